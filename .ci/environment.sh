@@ -1,7 +1,7 @@
-# For .ci/run, and for a shell that shares its build output: `. .ci/environment.sh`.
+# The environment for .ci/run. To share its build output in a shell, run `. .ci/environment.sh`.
 
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-${HOME:-/root}/.cache/kontiki/target}"
-# `make` and bins/xtask/console.sh build the pages there.
+# `make` and bins/xtask/console.sh build the console into this directory.
 export KONTIKI_CONSOLE_FILES="$CARGO_TARGET_DIR/console"
 mkdir -p "$KONTIKI_CONSOLE_FILES"
 

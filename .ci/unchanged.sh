@@ -1,12 +1,13 @@
-# For .ci/run: lets cargo see which sources are as they were in the last run.
+# Restores the modification times of sources that are unchanged since the last run of .ci/run.
 #
-# Cargo judges sources by their times, and a fresh clone has new times on all files. It would compile all our crates again, which takes longer than
-# the tests. So each run keeps a copy of its sources beside the build output, and the next run gives the old times back to what is equal.
+# Cargo detects changes by modification time, so a fresh clone would rebuild every workspace crate, which
+# takes longer than the tests. Each run therefore saves a copy of its sources next to the build output,
+# and the next run restores the timestamps of identical files.
 
 kept=$CARGO_TARGET_DIR/last-run/sources
 ended=$CARGO_TARGET_DIR/last-run/ended
 
-# What was compiled after the last run, by hand, may come from other sources than those that were kept.
+# Artifacts built manually after the last run may not match the saved sources.
 forget_later_builds() {
 	local package
 	for package in $(cargo tree --workspace --depth 0 --prefix none | cut -d ' ' -f 1); do
@@ -14,7 +15,7 @@ forget_later_builds() {
 	done | xargs -0 -r rm -rf
 }
 
-# Folders count too: build scripts watch them.
+# Directories matter too, because build scripts watch them.
 restore_times() {
 	local path
 	find "$kept" -mindepth 1 -printf '%P\0' | while IFS= read -r -d '' path; do
@@ -33,5 +34,5 @@ if [ -e "$ended" ]; then
 	forget_later_builds
 	restore_times
 fi
-# Without this mark, as after a run that was killed, the next run compiles everything.
+# If this marker is missing, for example after a killed run, the next run rebuilds everything.
 if keep_sources; then trap 'touch "$ended"' EXIT; fi

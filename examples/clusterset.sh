@@ -1,18 +1,20 @@
 #!/bin/sh
-# Three clusters on this machine, joined to a cluster set. Each is a `kontiki up` in a network namespace of its own. Run it as root.
+# Runs three local clusters joined in a cluster set. Each is a `kontiki up` in its own network namespace.
+# Requires root.
 #
 #   examples/clusterset.sh up               start the clusters a, b and c; a is the hub
-#   examples/clusterset.sh cut c            pull the cable of a cluster
-#   examples/clusterset.sh heal c           plug it in again
+#   examples/clusterset.sh cut c            disconnect a cluster from the network
+#   examples/clusterset.sh heal c           reconnect it
 #   examples/clusterset.sh on b COMMAND...  run a command on the machine of a cluster
-#   examples/clusterset.sh down             remove all of it
+#   examples/clusterset.sh down             remove everything
 #
-# It needs `wg` (wireguard-tools), and `wireguard-go` if the kernel has no WireGuard. See docs/multicluster.md.
+# Requires `wg` (wireguard-tools), and `wireguard-go` if the kernel lacks WireGuard support. See
+# docs/multicluster.md.
 set -eu
 
 kontiki=${KONTIKI:-target/quick/kontiki}
 dir=${CLUSTERSET_DIR:-/tmp/clusterset}
-# 198.18.0.0/15 is reserved for tests of networks (RFC 2544).
+# 198.18.0.0/15 is reserved for network benchmarks (RFC 2544).
 network=198.18.0
 
 on() {
@@ -20,7 +22,8 @@ on() {
     nsenter --net="/run/netns/$namespace" "$@"
 }
 
-# Makes the machine of a cluster, and starts the cluster. Pod CIDRs must differ between clusters; service CIDRs may be the same.
+# Creates a network namespace and starts a cluster in it. Pod CIDRs must differ between clusters; service
+# CIDRs may be the same.
 start() {
     name=$1 number=$2
     ip netns add "clusterset-$name"
@@ -31,7 +34,7 @@ start() {
     on "$name" ip address add "$network.1$number/24" dev eth0
     on "$name" ip route add default via "$network.1"
     on "$name" "$kontiki" up --quiet --data-dir "$dir/$name" --cluster-cidr "10.20$number.0.0/16" --image "$dir/hello.tar"
-    # Its kubeconfig, with its name for the context, and the address at which this machine reaches it.
+    # Write a kubeconfig with the cluster's name as the context and an address reachable from the host.
     sed -e "s/127\.0\.0\.1/$network.1$number/" -e "s/\"kontiki\"/\"$name\"/" "$dir/$name/kubeconfig" >"$dir/$name.kubeconfig"
 }
 
@@ -69,5 +72,5 @@ case ${1:-} in
 up | down | on) "$@" ;;
 cut) ip link set "clusterset-$2" nomaster ;;
 heal) ip link set "clusterset-$2" master clusterset ;;
-*) sed -n '2,10s/^# \{0,1\}//p' "$0" >&2 && exit 2 ;;
+*) sed -n '/^[^#]/q; 2,$s/^# \{0,1\}//p' "$0" >&2 && exit 2 ;;
 esac

@@ -1,4 +1,4 @@
-# One application in all clusters of a set: six replicas, divided among them, behind one name.
+# One application across a cluster set: six replicas divided among the clusters, behind one DNS name.
 #
 #   examples/clusterset.sh up
 #   kubectl --context a apply -f examples/clusterset.yaml
@@ -51,7 +51,7 @@ spec:
               port: http
             periodSeconds: 2
           lifecycle:
-            # Other clusters learn a moment later than this one that a pod goes.
+            # Other clusters see a pod's termination slightly later than this one.
             preStop:
               sleep:
                 seconds: 3

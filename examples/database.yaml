@@ -1,10 +1,10 @@
-# A stateful application: each of its pods keeps its data in a volume of its own, on the node where it runs.
+# A stateful application: each pod stores its data in its own local persistent volume.
 #
 #   kubectl apply -f examples/database.yaml
 #   kubectl exec log-0 -- cat /data/starts
-#   kubectl delete pod log-0                 # a new one takes its place, with the same volume
+#   kubectl delete pod log-0                 # the replacement pod uses the same volume
 #   kubectl exec log-0 -- cat /data/starts   # both starts are there
-#   kubectl delete -f examples/database.yaml && kubectl delete pvc -l app=log   # the data goes an hour after the claims
+#   kubectl delete -f examples/database.yaml && kubectl delete pvc -l app=log   # the data is deleted an hour after the claims
 apiVersion: v1
 kind: Service
 metadata:

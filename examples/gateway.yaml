@@ -1,4 +1,4 @@
-# The site of site.yaml once more, by a Gateway: with TLS, and with plain requests redirected. It needs the kinds of the
+# Exposes the site from site.yaml through a Gateway, with TLS and an HTTP-to-HTTPS redirect. Requires the CRDs of the
 # Gateway API (see docs/networking.md) and a certificate:
 #
 #   kubectl apply -f examples/site.yaml -f examples/gateway.yaml

@@ -1,4 +1,4 @@
-# Three copies of a small web server behind one address, configured by a ConfigMap.
+# Three replicas of a small web server behind a Service, configured by a ConfigMap.
 #
 #   kubectl apply -f examples/hello.yaml
 #   kubectl -n hello get pods -w

@@ -1,11 +1,11 @@
-//! An operator with its own kind: each Greeting gets a ConfigMap, which is created again when somebody deletes it.
+//! An operator with a custom resource: each Greeting gets a ConfigMap, which is recreated if it is deleted.
 //!
 //! Run it with `cargo run --release -p kontiki --example operator`.
 
 use std::{sync::Arc, time::Duration};
 
 use kontiki::{
-    Client, Context, ControlPlane, Plugin, PluginError, Rights, async_trait,
+    Client, Context, ControlPlane, Permissions, Plugin, PluginError, async_trait,
     client::{Error, driver::After, refs, typed::Deletion},
     k8s_openapi::api::core::v1::ConfigMap,
 };
@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 #[derive(CustomResource, Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[kube(group = "example.com", version = "v1", kind = "Greeting", namespaced)]
 struct GreetingSpec {
-    /// Who is greeted.
+    /// Name of the person to greet.
     name: String,
 }
 // ANCHOR_END: kind
@@ -31,8 +31,8 @@ impl Plugin for Greeter {
         "greeter"
     }
 
-    fn rights(&self) -> Rights {
-        Rights::new().read::<Greeting>().read::<ConfigMap>().write::<ConfigMap>()
+    fn permissions(&self) -> Permissions {
+        Permissions::new().read::<Greeting>().read::<ConfigMap>().write::<ConfigMap>()
     }
 
     async fn run(&self, context: Context) -> Result<(), PluginError> {
@@ -90,11 +90,11 @@ async fn main() -> anyhow::Result<()> {
 
     client.delete::<Greeting>("default", "hello", &Deletion::default()).await?;
     wait_for(&client, None).await?;
-    println!("the ConfigMap went with its Greeting");
+    println!("the ConfigMap was deleted with its Greeting");
     Ok(server.stop().await?)
 }
 
-/// Waits until the ConfigMap has this text, or is gone.
+/// Waits until the ConfigMap contains `text`, or until it is deleted if `text` is `None`.
 async fn wait_for(client: &Client, text: Option<&str>) -> anyhow::Result<()> {
     for _ in 0..3000 {
         let map = client.find::<ConfigMap>("default", "hello").await?;

@@ -17,7 +17,7 @@ import time
 
 import grpc
 
-# A real plugin would run protoc when it is built.
+# A real plugin would run protoc at build time.
 with tempfile.TemporaryDirectory() as generated:
     protocols = pathlib.Path(__file__).resolve().parent.parent / "proto/kontiki"
     subprocess.run(["protoc", "-I", protocols, f"--python_out={generated}", "objects.proto"], check=True)
@@ -30,7 +30,7 @@ ANNOTATION = "example.com/keys"
 
 # ANCHOR: plugin
 def call(channel, method, request):
-    """Calls Get, Create, Update, Patch or Delete, which all answer with an object as JSON."""
+    """Calls Get, Create, Update, Patch or Delete, which all return an object as JSON."""
     stub = channel.unary_unary(f"/kontiki.objects.v1.Objects/{method}", type(request).SerializeToString, pb.Object.FromString)
     return json.loads(stub(request, timeout=30).body)
 
@@ -75,7 +75,7 @@ def create(channel, resource, body, **target):
 
 
 def install(admin):
-    """Gives the plugin a service account with just the rights that it needs, and returns a token."""
+    """Gives the plugin a service account with only the permissions that it needs, and returns a token."""
     rbac, metadata = "rbac.authorization.k8s.io", {"name": "key-counter"}
     accounts = pb.Resource(version="v1", resource="serviceaccounts")
     create(admin, accounts, {"metadata": metadata})
@@ -87,7 +87,7 @@ def install(admin):
 
 
 def run_until(stop, channel):
-    """Watches end, for example with their server. A new one begins with the present objects, so nothing is missed."""
+    """A watch can end, for example if its server stops. A new watch starts with all current objects."""
     while not stop.is_set():
         try:
             run_plugin(channel)

@@ -1,4 +1,4 @@
-//! A service of three processes that manages Tenants. The replicas share their configuration, as in a StatefulSet.
+//! A three-replica service that manages Tenants. The replicas share their configuration, as in a StatefulSet.
 //!
 //! ```text
 //! cargo build --release -p kontiki --example replicated_service
@@ -13,8 +13,8 @@ use std::{env, path::Path, sync::Arc};
 
 use anyhow::{Context as _, bail};
 use kontiki::{
-    Builder, CancellationToken, ClusterAdmin, Context, ControlPlane, Crd, Peer, Plugin, PluginError,
-    Replicas, Rights, async_trait,
+    Builder, CancellationToken, ClusterAdmin, Context, ControlPlane, Crd, Peer, Permissions, Plugin,
+    PluginError, Replicas, async_trait,
     client::{self, driver::After},
     operations::{backup, files::write_private},
     serde_json::{Value, json},
@@ -50,8 +50,8 @@ impl Plugin for Provisioner {
         "provisioner"
     }
 
-    fn rights(&self) -> Rights {
-        Rights::new().read::<Tenant>().status::<Tenant>()
+    fn permissions(&self) -> Permissions {
+        Permissions::new().read::<Tenant>().status::<Tenant>()
     }
 
     async fn run(&self, context: Context) -> Result<(), PluginError> {
@@ -63,7 +63,7 @@ impl Plugin for Provisioner {
 async fn reconcile(tenant: Arc<Tenant>, context: Context) -> Result<After, client::Error> {
     let status = Some(TenantStatus { size: tenant.spec.size, replica: context.instance().to_owned() });
     if tenant.status != status {
-        // A status update ignores the spec, so it cannot erase the fields of a later release.
+        // A status update ignores the spec, so it cannot erase fields added by a later release.
         context.client.update_status(&Tenant { status, ..Tenant::clone(&tenant) }).await?;
     }
     Ok(After::Change)

@@ -1,4 +1,5 @@
-//! A backup controller with three classic bugs. An ordinary test misses them all, and the simulation finds each.
+//! A backup controller with three classic bugs. An ordinary test misses them all, and the simulation finds
+//! each.
 //!
 //! Run it with `cargo test -p kontiki --test simulation_tutorial -- --nocapture`.
 
@@ -8,7 +9,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use anyhow::ensure;
 use kontiki::{
-    Client, Context, ControlPlane, Plugin, PluginError, Rights, async_trait,
+    Client, Context, ControlPlane, Permissions, Plugin, PluginError, async_trait,
     client::{
         Error, ObjectKey,
         driver::After,
@@ -63,8 +64,8 @@ impl Plugin for BackupController {
         "backups"
     }
 
-    fn rights(&self) -> Rights {
-        Rights::new()
+    fn permissions(&self) -> Permissions {
+        Permissions::new()
             .read::<Database>()
             .read::<Backup>()
             .write::<Backup>()
@@ -262,7 +263,7 @@ fn simulation(bug: Option<Bug>) -> Simulation {
         .always("one job per backup", one_job_per_backup)
         .always("needed backups are kept", needed_backups_are_kept)
         .eventually("nothing leaks", one_backup_and_one_job_remain)
-        .patience(Duration::from_secs(30))
+        .convergence_timeout(Duration::from_secs(30))
 }
 
 #[test]

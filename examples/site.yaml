@@ -1,10 +1,10 @@
-# A web site that is reached by its name, in a namespace that lets in nothing else.
+# A website exposed through an Ingress, in a namespace that denies all other inbound traffic.
 #
 #   kubectl apply -f examples/site.yaml
 #   kubectl -n site get ingress
 #   curl --resolve site.example.com:80:<ADDRESS> http://site.example.com/
 #
-# For TLS, write a certificate and uncomment `tls` below:
+# For TLS, create a certificate and uncomment `tls` below:
 #
 #   openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=site.example.com -addext subjectAltName=DNS:site.example.com -keyout key.pem -out cert.pem
 #   kubectl -n site create secret tls site --cert cert.pem --key key.pem
@@ -74,7 +74,7 @@ spec:
                 port:
                   name: http
 ---
-# Only the pods of this namespace and the ingress proxy are let in.
+# Allows traffic only from pods in this namespace and from the ingress proxy.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:

@@ -13,7 +13,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=kontiki");
     println!("cargo:rerun-if-changed=kubelet");
     let etcd = ["etcd/rpc.proto", "etcd/lock.proto", "etcd/election.proto"];
-    let out = std::env::var_os("OUT_DIR").ok_or("cargo names a directory for what is built")?;
+    let out = std::env::var_os("OUT_DIR").ok_or("OUT_DIR is not set")?;
     std::fs::write(Path::new(&out).join("etcd.bin"), protox::compile(etcd, ["."])?.encode_to_vec())?;
     let objects = protox::compile(["kontiki/objects.proto"], ["."])?;
     std::fs::write(Path::new(&out).join("objects.bin"), objects.encode_to_vec())?;
@@ -27,9 +27,10 @@ fn main() -> Result<(), Box<dyn Error>> {
     ];
     let descriptors = protox::compile(etcd.into_iter().chain(ours).chain(kubernetes).chain(kubelet), ["."])?;
     services().compile_fds(descriptors)?;
-    // By itself, because a package named as an external one is not generated in the same run.
+    // Compiled separately, because prost does not generate a package that is also declared as an extern path.
     let mut descriptors = protox::compile(["kontiki/store.proto"], ["."])?;
-    // Services of the files that it names are generated already, and would take the place of their messages.
+    // The services of imported files are already generated. Generating them again would overwrite their
+    // messages.
     for file in descriptors.file.iter_mut().filter(|file| file.package() != "kontiki.store.v1") {
         file.service.clear();
     }

@@ -1,5 +1,5 @@
 #!/bin/sh
-# `cargo build` with the arguments given, which also says every half minute how far it is: the storage engine (RocksDB, in C++) takes
+# Runs `cargo build` with the given arguments and reports progress every 30 seconds. RocksDB (C++) takes
 # minutes to compile, and cargo prints nothing meanwhile.
 set -eu
 
@@ -8,12 +8,12 @@ begin=$(date +%s)
 scratch=$(mktemp -d)
 touch "$scratch/begin" "$scratch/said"
 
-# Cargo's progress bar as it was drawn last, without the bar: "388/431: librocksdb-sys(build), kontiki-registry".
+# Prints the text of cargo's latest progress bar: "388/431: librocksdb-sys(build), kontiki-registry".
 progress() {
     tail -c 4000 "$scratch/said" | tr '\r' '\n' | sed -n 's/.*Building.*\] \([0-9]*\/[0-9]*: .*[^ ]\) *$/\1/p' | tail -n 1
 }
 
-# How many files of the engine are compiled, of how many.
+# Prints the number of compiled RocksDB files and the total.
 engine() {
     sources=$(find "${CARGO_HOME:-$HOME/.cargo}/registry/src" -path '*/librocksdb-sys-*/rocksdb_lib_sources.txt' | sort | tail -n 1)
     compiled=$(find "${CARGO_TARGET_DIR:-target}" -path '*/librocksdb-sys-*/out/*.o' -newer "$scratch/begin" | wc -l)
@@ -30,7 +30,8 @@ report() {
         $((seconds / 60)) $((seconds % 60)) "${steps%/*}" "${steps#*/}" "$now" >&2
 }
 
-# We need the bar also where nobody would see it. Each time it is drawn it ends with a carriage return and not with a new line.
+# The progress bar is parsed, so enable it even without a terminal. Each redraw ends with a carriage return,
+# not a newline.
 export CARGO_TERM_PROGRESS_WHEN=always
 if [ -t 2 ]; then
     columns=$(stty size <&2 | cut -d ' ' -f 2)
@@ -43,7 +44,7 @@ else
     show() { sed -u 's/.*\r//'; }
 fi
 
-# The last `sleep` outlives us. It has no output, so that nobody who reads ours waits for it.
+# The last `sleep` outlives this script. Redirect its output so that it does not hold the caller's pipe open.
 while sleep "$interval" >/dev/null 2>&1; do report; done &
 reporter=$!
 trap 'kill "$reporter"; rm -rf "$scratch"' EXIT

@@ -1,5 +1,6 @@
 #!/bin/sh
-# Installs conda-forge packages and their dependencies into a new directory: `conda.sh PREFIX PACKAGE=VERSION...`.
+# Installs conda-forge packages and their dependencies into a new directory:
+# `conda.sh PREFIX PACKAGE=VERSION...`.
 #
 # Debian has no conda client. Without micromamba, this uses rattler, the conda project's library on PyPI.
 set -eu

@@ -1,7 +1,8 @@
 #!/bin/sh
-# Builds the console's pages into the directory given, from which bins/kontiki/build.rs embeds them.
+# Builds the console's assets into the given directory, from which bins/kontiki/build.rs embeds them.
 #
-# Without Node.js 20 or later the directory is left empty, and the program has no console. With CI=true or --required that is an error.
+# Without Node.js 20 or later, the directory is left empty and the binary has no console. With CI=true or
+# --required, that is an error.
 set -eu
 out=${1:?usage: console.sh DIRECTORY [--required]}
 mkdir -p "$out"

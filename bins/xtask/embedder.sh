@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Builds and runs tests/embedder as a user would: `embedder.sh DIRECTORY`.
 #
-# It depends on the output of `cargo package` and on the newest versions that resolve, without our lock file, profiles or Cargo configuration.
+# The crate is built against the output of `cargo package` and the newest compatible dependencies, without our
+# lock file, profiles or Cargo configuration.
 set -euo pipefail
 root=$(realpath "$(dirname "$0")/../..")
 target=$(realpath -m "$1")
@@ -17,13 +18,14 @@ for archive in "$target"/package/*.crate; do
 	directory=$staging/${name%%-[0-9]*}
 	mkdir "$directory"
 	tar -xzf "$archive" -C "$directory" --strip-components=1 --exclude=.cargo_vcs_info.json
-	# No registry has this version of our crates.
+	# Use path dependencies, because this version of our crates is not published.
 	sed -i -E 's|^package = "(kontiki-.*)"$|&\npath = "../\1"|' "$directory/Cargo.toml"
 done
 cp -r tests/embedder/src "$staging/embedder/"
 sed 's|"../../control-plane"|"../kontiki"|' tests/embedder/Cargo.toml >"$staging/embedder/Cargo.toml"
 
-# Cargo detects changes by modification time, which is constant in packages. Copy only the changed files, with the current time.
+# Cargo detects changes by modification time, which is constant in packages. Copy only the changed files, with
+# the current time.
 cd "$staging"
 find . -type f -print0 | while IFS= read -r -d '' file; do
 	cmp -s "$file" "$sources/$file" || install -D -m 644 "$file" "$sources/$file"

@@ -1,7 +1,8 @@
 #!/bin/bash
-# Cargo's RUSTC_WRAPPER while `cargo xtask verify` builds tests: compiles test binaries without optimisation, which no profile can say.
+# Cargo's RUSTC_WRAPPER for `cargo xtask verify`. Compiles test binaries without optimization, which a profile
+# cannot express.
 #
-# The unit tests of a crate compile all of it a second time, and optimising that takes longer than running them. The libraries and binaries that tests
-# use stay optimised.
+# Unit tests compile the whole crate a second time, and optimizing it takes longer than running them. The
+# libraries and binaries that tests use stay optimized.
 case " $* " in *" --test "*) ;; *) exec "$@" ;; esac
 exec "${@/#opt-level=[123s]/opt-level=0}"

@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
 # Installs what a make target needs: `setup.sh DIRECTORY GROUP...`. The groups are at the end of this file.
 #
-# Debian packages and RocksDB are installed on the machine, with sudo. All other tools go into DIRECTORY. They come from their authors, Debian or
-# conda-forge, and none is shipped. If such a tool cannot be installed, the tests that need it are reported as skipped, or fail with CI=true.
+# Debian packages and RocksDB are installed system-wide, with sudo. All other tools go into DIRECTORY. They
+# come from upstream, Debian or conda-forge, and none is shipped with Kontiki. If such a tool cannot be
+# installed, the tests that need it are reported as skipped, or fail with CI=true.
 set -u
 RUST=1.95
 here=$(realpath "$(dirname "$0")")
@@ -44,7 +45,7 @@ ensure() {
 	shift 2
 	[ -e "$file" ] && return
 	echo "installing $name"
-	# Twice, because downloads can be interrupted.
+	# Retry once, because downloads can be interrupted.
 	"$@" >"$dir/log" 2>&1 || "$@" >"$dir/log" 2>&1 || {
 		echo "could not install $name:"
 		tail -n 5 "$dir/log"
@@ -96,8 +97,8 @@ javascript_client() {
 		mv "$dir/node.part" "$dir/node"
 }
 
-# WORK PATTERN PACKAGE...: unpacks packages of Debian 13, and those of their dependencies that match the pattern, into WORK/root. They come from the
-# mirror that this machine uses, and are not installed.
+# WORK PATTERN PACKAGE...: unpacks Debian 13 packages, and any dependencies that match PATTERN, into WORK/root
+# without installing them. Downloads from this machine's configured mirror.
 unpack_debian() {
 	local work=$1 pattern=$2 mirror
 	shift 2
@@ -117,7 +118,8 @@ go_client() {
 	unpack_debian "$work" 'golang-*' golang-go golang-k8s-client-go-dev && mv "$work/root/usr" "$dir/go" && rm -rf "$work"
 }
 
-# The files of one image for Patroni, PostgreSQL and rsyslog, without the large ones that they do not need.
+# Builds the root filesystem of an image shared by Patroni, PostgreSQL and rsyslog, omitting large unused
+# files.
 debian_image() {
 	local work=$dir/debian-image.part
 	unpack_debian "$work" '*' base-files coreutils dash patroni python3-etcd postgresql-17 rsyslog-kubernetes &&
@@ -131,7 +133,7 @@ containerd() {
 	unpack_debian "$work" 'container*' containerd containernetworking-plugins && mv "$work/root" "$dir/containerd" && rm -rf "$work"
 }
 
-# Stripped, because a test puts it into an image.
+# The binary is stripped because a test copies it into a container image.
 traefik() {
 	conda_prefix "$dir/conda/traefik" traefik=3 && strip -o "$dir/usr/bin/traefik" "$dir/conda/traefik/bin/traefik" && rm -rf "$dir/conda/traefik"
 }
@@ -147,11 +149,12 @@ for group; do
 	build)
 		command -v cargo >/dev/null || fail "Rust is missing: see https://rustup.rs"
 		printf '%s\n' $RUST "$(rustc --version | cut -d ' ' -f 2)" | sort -CV || fail "Rust $RUST or later is required: see https://rustup.rs"
-		# libclang reads RocksDB's headers, and conda.sh uses pip. The second line is for the node.
+		# libclang parses RocksDB's headers, and conda.sh uses pip. The packages on the second line are needed to
+		# run a node.
 		packages ca-certificates g++ make libclang-dev python3-pip \
 			nftables iproute2 busybox-static util-linux
 		ensure "a prebuilt RocksDB in $rocksdb" "$rocksdb/lib/librocksdb.so" install_rocksdb
-		# For the console. Debian 12 has Node.js 18.
+		# The console needs Node.js 20 or later, but Debian 12 has version 18.
 		command -v npm >/dev/null && node -e 'process.exit(+(parseInt(process.versions.node) < 20))' || conda_forge nodejs=22 node npm
 		conda_forge kubernetes-client=1.34 kubectl
 		;;

@@ -1,4 +1,5 @@
-//! A node: CRI runtime, node agent, service proxy, network policies, cluster DNS and routes to the other nodes, in one process.
+//! A node: CRI runtime, node agent, service proxy, network policies, cluster DNS and routes to the other
+//! nodes, in one process.
 
 use std::{
     path::{Path, PathBuf},
@@ -14,7 +15,7 @@ use node_agent::cri;
 use operations::{
     files::failed,
     identity::Guard,
-    join::upkeep::{self, Upkeep},
+    join::upkeep::{self, NodeMaintenance},
 };
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -37,10 +38,10 @@ pub enum Error {
     /// The data directory was written by an incompatible version.
     #[error(transparent)]
     Format(#[from] crate::data_format::UnsupportedFormat),
-    /// Options that cannot be meant.
+    /// The options are invalid.
     #[error("{0}")]
     Options(String),
-    /// The ingress proxy does not end.
+    /// The ingress proxy could not be stopped.
     #[error("cannot stop the ingress proxy: {0}")]
     Ingress(String),
     /// A certificate or key could not be read.
@@ -49,29 +50,29 @@ pub enum Error {
     /// The servers' addresses or our certificates cannot be used.
     #[error("cannot connect to the servers")]
     Connect(#[from] client::grpc::ConnectError),
-    /// What the node keeps of having joined, or it has left.
+    /// The node's join state is unusable, or the node has left the cluster.
     #[error(transparent)]
     Join(#[from] operations::join::Error),
-    /// The container runtime.
+    /// The container runtime failed.
     #[error("the container runtime failed")]
     Runtime(#[from] runtime::Error),
-    /// The runtime's socket.
+    /// A request over the CRI socket failed.
     #[error("cannot reach the container runtime: {0}")]
     Cri(cri::Error),
-    /// The node agent.
+    /// The node agent failed.
     #[error("the node agent failed")]
     NodeAgent(#[from] node_agent::Error),
-    /// Cluster DNS.
+    /// Cluster DNS failed.
     #[error("cluster DNS failed")]
     Dns(#[source] std::io::Error),
-    /// The node's addresses.
+    /// The node's addresses could not be configured.
     #[error("the node's addresses cannot be set")]
     Address(#[from] network::address::Error),
-    /// The pod network.
+    /// The pod network failed.
     #[error("the pod network failed")]
     Network(#[source] Box<dyn std::error::Error + Send + Sync>),
-    /// A part ended although nobody asked it to.
-    #[error("{0} ended unexpectedly")]
+    /// The named task exited unexpectedly.
+    #[error("{0} exited unexpectedly")]
     Ended(&'static str),
 }
 
@@ -97,7 +98,7 @@ pub struct Agent {
 }
 
 impl Agent {
-    /// Starts the node. Pods that run already, of an earlier agent, are taken over as they are (invariant N1).
+    /// Starts the node. Pods left running by an earlier agent are adopted unchanged (invariant N1).
     #[boxed]
     pub async fn start(options: Options) -> Result<Self, Error> {
         let options = options.settled()?;
@@ -131,8 +132,11 @@ impl Agent {
         };
 
         let informers = Informers::new(objects.clone(), stop.clone());
-        let (upkeep, of, ending) =
-            (Upkeep::new(&options.operations(), connection.clone())?, informers.clone(), stop.clone());
+        let (upkeep, of, ending) = (
+            NodeMaintenance::new(&options.operations(), connection.clone())?,
+            informers.clone(),
+            stop.clone(),
+        );
         let certificates = agent_metrics::Certificates {
             files: [options.client_certificate.clone(), options.server_certificate.clone()],
             failed_renewals: upkeep.failed_renewals.clone(),
@@ -143,7 +147,7 @@ impl Agent {
         if let Some(own) = own_address.clone() {
             let changed = stop.clone().run_until_cancelled_owned(own.changed());
             parts.spawn(async move {
-                ("the check of the address", changed.await.map_or(Ok(()), |moved| Err(Error::from(moved))))
+                ("the address monitor", changed.await.map_or(Ok(()), |moved| Err(Error::from(moved))))
             });
         }
         let dns_address = ranges::dns_address(options.service_cidr);
@@ -164,10 +168,10 @@ impl Agent {
         let has_proxy = !options.disable.contains(&Component::ServiceProxy);
         if has_proxy {
             let serving = health.clone().serve(options.name.clone(), informers.clone(), stop.clone());
-            spawn(&mut parts, "the health of the service proxy", serving);
+            spawn(&mut parts, "the service proxy health server", serving);
         }
         let (recorder, events) = Recorder::new(Client::new(objects.clone()), "service-proxy", &options.name);
-        spawn(&mut parts, "the events of the service proxy", events.run(stop.clone()));
+        spawn(&mut parts, "the service proxy event recorder", events.run(stop.clone()));
         let remote_nodes = RemoteNodes::new(&options);
         let (remote, of, ending) = (remote_nodes.clone(), informers.clone(), stop.clone());
         let client = Client::new(objects.clone());
@@ -179,12 +183,12 @@ impl Agent {
                 proxy.remove().await.map_err(Error::network)?;
                 continue;
             }
-            let proxy = proxy.recording_to(recorder.clone()).following(remote_nodes.reachability());
+            let proxy = proxy.with_recorder(recorder.clone()).with_reachability(remote_nodes.reachability());
             let (proxy, of, ending) = (proxy.reporting_to(health.clone()), informers.clone(), stop.clone());
             spawn(&mut parts, "the service proxy", async move { proxy.run(of, ending).await });
         }
         let (needs, ending) = (options.firewall(), stop.clone());
-        spawn(&mut parts, "the check of firewalls", async move {
+        spawn(&mut parts, "the firewall check", async move {
             ending.run_until_cancelled(warn_of_firewalls(needs)).await
         });
         let (name, of, ending) = (options.name.clone(), informers.clone(), stop.clone());
@@ -194,15 +198,16 @@ impl Agent {
         let (recorder, writer) =
             Recorder::new(Client::new(objects.clone()), "network-policies", &options.name);
         let enforcer = Enforcer::new(options.policy()).reporting_to(outages.clone(), recorder);
-        let enforcer = enforcer.remembering_in(options.data_dir.join("no-network-policies"));
+        let enforcer = enforcer.with_marker_file(options.data_dir.join("no-network-policies"));
         let policies = enforcer.handle();
         let server =
             ingress::Server::new(ingress_proxy::options(&options), objects.clone(), informers.clone());
-        // The proxy of an earlier agent may be listening already.
+        // The ingress proxy started by a previous agent may already be listening.
         policies.set_proxy_ports(&options.ingress_ports, &[]);
-        let told = policies.clone();
-        let server = server.telling_ports_to(Box::new(move |tcp, udp| told.set_proxy_ports(tcp, udp)));
-        let server = server.following(remote_nodes.reachability());
+        let policy_handle = policies.clone();
+        let server =
+            server.with_ports_handler(Box::new(move |tcp, udp| policy_handle.set_proxy_ports(tcp, udp)));
+        let server = server.with_reachability(remote_nodes.reachability());
         let ingress_metrics = server.metrics();
         if options.disable.contains(&Component::Ingress) {
             drop(server);
@@ -271,10 +276,10 @@ impl Agent {
         let of = options.node_agent(socket);
         let prober = Arc::new(node_agent::TcpProber { connection: connection.clone() });
         #[cfg(feature = "pod-logs")]
-        let kept_logs = crate::kept_logs::KeptLogs::open(&options, &of)?;
+        let kept_logs = crate::kept_logs::LogPipeline::open(&options, &of)?;
         #[cfg(feature = "pod-logs")]
         if let Some(kept_logs) = kept_logs.clone() {
-            spawn(&mut parts, "kept logs", kept_logs.run(stop.clone()));
+            spawn(&mut parts, "log retention", kept_logs.run(stop.clone()));
         }
         let agent = node_agent::AgentPlugin::new(Box::new(move || {
             let agent = node_agent::Agent::new(of.clone(), objects.clone(), runtime.clone())?;
@@ -310,7 +315,7 @@ impl Agent {
         self.handle.ready().await;
     }
 
-    /// Works until `shutdown`, then stops; pods go on. Or returns why the node had to stop.
+    /// Runs until `shutdown` is canceled or a task fails. Pods keep running in either case.
     #[boxed]
     pub async fn run(mut self, shutdown: CancellationToken) -> Result<(), Error> {
         let first = tokio::select! {
@@ -322,42 +327,43 @@ impl Agent {
             None => Ok(()),
             Some(Ok((part, Ok(())))) => Err(Error::Ended(part)),
             Some(Ok((_, failed))) => failed,
-            Some(Err(_)) => Err(Error::Ended("a part that panicked")),
+            Some(Err(_)) => Err(Error::Ended("a task that panicked")),
         };
         while let Some(ended) = self.parts.join_next().await {
-            result = result.and(ended.map_or(Err(Error::Ended("a part that panicked")), |(_, ended)| ended));
+            result = result.and(ended.map_or(Err(Error::Ended("a task that panicked")), |(_, ended)| ended));
         }
         result
     }
 }
 
-/// Starts a part that cannot fail.
+/// Spawns an infallible task.
 fn spawn(parts: &mut Parts, name: &'static str, part: impl Future + Send + 'static) {
     parts.spawn(part.map(move |_| (name, Ok(()))));
 }
 
-/// How often the machine's firewalls are looked at: Docker may start after us.
+/// Interval between host firewall checks. Docker may start after the agent.
 const FIREWALL_CHECK: Duration = Duration::from_secs(300);
 
-/// Says in the log when a firewall begins to be in the way, and how to open it.
+/// Logs a warning, with the command to fix it, when a firewall starts blocking pod traffic.
 async fn warn_of_firewalls(needs: firewall::Needs) {
     let mut known = Vec::new();
     loop {
         let needs = needs.clone();
         let found =
             tokio::task::spawn_blocking(move || firewall::obstacles(&needs)).await.unwrap_or_default();
-        for firewall::Obstacle { firewall, command } in found.iter().filter(|one| !known.contains(*one)) {
-            warn!("the firewall of {firewall} drops the traffic of pods; to open it, run: {command}");
+        for firewall::Blocker { firewall, command } in found.iter().filter(|one| !known.contains(*one)) {
+            warn!("the firewall of {firewall} drops pod traffic; to allow it, run: {command}");
         }
         known = found;
         tokio::time::sleep(FIREWALL_CHECK).await;
     }
 }
 
-/// The directories in an agent's data directory below which [`clean_up`] unmounts everything.
+/// The subdirectories of an agent's data directory under which [`clean_up`] removes all mounts.
 pub const MOUNT_DIRS: [&str; 4] = ["run", "runtime/sandboxes", "agent/pods", "agent/plugins"];
 
-/// Removes everything a stopped agent left in the kernel: the ingress proxy, cluster DNS, containers, mounts, cgroups, interfaces, rules.
+/// Removes everything a stopped agent left in the kernel: the ingress proxy, cluster DNS, containers, mounts,
+/// cgroups, interfaces, rules.
 #[boxed]
 pub async fn clean_up(options: Options) -> Result<(), Error> {
     let options = options.settled()?;
@@ -377,7 +383,8 @@ pub async fn clean_up(options: Options) -> Result<(), Error> {
         serving.await.map_err(|_| Error::Ended("the container runtime"))??;
         removed?;
         network.remove().await.map_err(Error::network)?;
-        // Mounts elsewhere, such as for images, logs or a single volume, are the operator's disks.
+        // Leave other mounts alone: they are disks that the operator mounted, for example for images, logs or
+        // a single volume.
         let ours = MOUNT_DIRS.map(|name| options.data_dir.join(name));
         runtime::remove::leftovers(&ours, &of.cgroup_parent)?;
     }

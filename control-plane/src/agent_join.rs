@@ -7,17 +7,17 @@ use operations::{
     NodeOptions, files,
     join::{
         Error, Invitation,
-        node::{self, Joined},
+        node::{self, JoinState},
     },
 };
 
 use crate::agent::{self, Options};
 
-/// The options with which the agent of a node that joins, or has joined, is to start; see [`node::prepare`]. Those of other nodes are
-/// returned unchanged.
+/// Joins if necessary and returns the agent's startup options; see [`node::prepare`]. The options of a
+/// manually configured node are returned unchanged.
 pub async fn prepare(options: Options, invitation: Option<Invitation>) -> Result<Options, Error> {
     let given = options.clone();
-    let validate = move |joined: &Joined| {
+    let validate = move |joined: &JoinState| {
         given.clone().joined_as(joined).validate().map_err(|why| Error::Options(why.into()))
     };
     let Some(joined) = node::prepare(&options.operations(), invitation, &validate).await? else {
@@ -28,9 +28,9 @@ pub async fn prepare(options: Options, invitation: Option<Invitation>) -> Result
     Ok(options)
 }
 
-/// What the agent of a node that has joined was last started with; `None` for any other directory.
+/// Returns the options of a joined node's last start, or `None` if no node has joined from `data_dir`.
 pub fn last_options(data_dir: &Path) -> Result<Option<Options>, Error> {
-    let Some(joined) = Joined::read(data_dir)? else { return Ok(None) };
+    let Some(joined) = JoinState::read(data_dir)? else { return Ok(None) };
     let options: Options = node::agent_options(data_dir)?.unwrap_or_default();
     Ok(Some(Options { data_dir: files::resolve(data_dir), ..options }.joined_as(&joined)))
 }
@@ -42,7 +42,7 @@ pub async fn leave(options: Options, progress: &(dyn Fn(&str) + Sync)) -> Result
 }
 
 impl Options {
-    /// The part that [`operations`] needs.
+    /// Returns the subset of the options that [`operations`] needs.
     pub(crate) fn operations(&self) -> NodeOptions {
         NodeOptions {
             name: self.name.clone(),
@@ -58,7 +58,7 @@ impl Options {
         }
     }
 
-    fn joined_as(self, joined: &Joined) -> Self {
+    fn joined_as(self, joined: &JoinState) -> Self {
         let (node, cluster) = (joined.options(&self.data_dir), &joined.cluster);
         Self {
             name: node.name,

@@ -1,4 +1,4 @@
-//! The metrics of a node's certificates, under the kubelet's names.
+//! Node certificate metrics, with the same names as in the kubelet.
 
 use std::{
     path::PathBuf,
@@ -11,7 +11,8 @@ use std::{
 use apiserver::pki::Validity;
 use prometheus_text::{Format, Kind, Page};
 
-/// The names of the time that is left and of the failed renewals: for the client certificate, and for the serving one.
+/// Metric names for the remaining lifetime and failed renewals, first of the client and then of the serving
+/// certificate.
 const NAMES: [(&str, &str); 2] = [
     (
         "kubelet_certificate_manager_client_ttl_seconds",
@@ -27,7 +28,7 @@ pub(crate) struct Certificates {
 }
 
 impl Certificates {
-    /// Reads the files, which change when they are renewed.
+    /// Appends the metrics to `text`. Rereads the certificate files, which change on renewal.
     pub(crate) fn write(&self, now_s: i64, text: &mut String) {
         let mut page = Page::new(Format::Plain);
         for (at, (left, failures)) in NAMES.into_iter().enumerate() {
@@ -35,7 +36,7 @@ impl Certificates {
                 page.family(left, Kind::Gauge, "Time until the certificate expires.")
                     .value(&[], (validity.until_s - now_s) as f64);
             }
-            page.family(failures, Kind::Counter, "Renewals of the certificate that failed.")
+            page.family(failures, Kind::Counter, "Number of failed certificate renewals.")
                 .value(&[], self.failed_renewals[at].load(Ordering::Relaxed) as f64);
         }
         text.push_str(&page.end());

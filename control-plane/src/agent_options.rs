@@ -1,4 +1,4 @@
-//! What a node is told, and the options of its parts that follow from it.
+//! Node options, and the component options derived from them.
 
 use std::{
     collections::BTreeMap,
@@ -33,12 +33,13 @@ pub struct Options {
     pub port: u16,
     /// Data directory of the node, as an absolute path. No default.
     pub data_dir: PathBuf,
-    /// Tells this agent from others on the machine; the node's name when empty. Names of the cgroup and the
-    /// nftables tables carry it.
+    /// Distinguishes agents on the same machine in cgroup and nftables table names. Defaults to the node
+    /// name.
     pub instance: String,
     /// URLs of the API servers, `https://host:port`. No default.
     pub servers: Vec<String>,
-    /// A server or virtual IP, for `--join`. A node that has joined asks it for the list of servers when none of those it knows answers.
+    /// The `--join` server or virtual IP. A joined node fetches the server list from it when no known server
+    /// responds.
     #[serde(skip)]
     pub join_address: Option<String>,
     /// Certificate of the cluster CA.
@@ -51,60 +52,63 @@ pub struct Options {
     pub server_certificate: PathBuf,
     /// Key of the serving certificate.
     pub server_key: PathBuf,
-    /// Network namespace the process must be in. Entered by whoever starts the process, before any thread runs:
-    /// a namespace belongs to a thread.
+    /// Network namespace to run in. The caller must enter it before starting any threads, because namespaces
+    /// are per thread.
     pub network_namespace: Option<PathBuf>,
-    /// HTTP and HTTPS port of the ingress proxy. They are open only while there are Ingresses.
+    /// HTTP and HTTPS ports of the ingress proxy. They are open only while Ingresses exist.
     pub ingress_ports: [u16; 2],
     /// CIDRs of the proxies and load balancers that Ingresses and Gateways trust to report client addresses.
     pub ingress_trusted_proxies: Vec<ipnet::IpNet>,
     /// Whether the trusted proxies use the PROXY protocol.
     pub ingress_proxy_protocol: bool,
-    /// Memory limit of the ingress proxy, in MiB. If it needs more, it is killed and restarted.
+    /// Memory limit of the ingress proxy, in MiB. The proxy is killed and restarted if it exceeds the limit.
     #[serde(rename = "ingressMemoryLimitMiB")]
     pub ingress_memory_limit_mib: u32,
     /// Directories whose image archives are imported at start.
     pub image_dirs: Vec<PathBuf>,
-    /// File with mirrors, credentials and certificates of registries, in the format of k3s' `registries.yaml`. While there is none,
-    /// `/etc/kontiki/registries.yaml` or else k3s' own is read.
+    /// File with registry mirrors, credentials and certificates, in the k3s `registries.yaml` format. Falls
+    /// back to `/etc/kontiki/registries.yaml`, then to the k3s file.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub private_registry: Option<PathBuf>,
-    /// Socket of another CRI runtime; our own when not set.
+    /// Socket of an external CRI runtime. Defaults to the built-in runtime.
     pub container_runtime_endpoint: Option<PathBuf>,
-    /// Command that starts a pod's shim; this binary's `shim` when empty.
+    /// Command that starts a pod's shim. If empty, this binary's `shim` subcommand is used.
     pub shim_command: Vec<String>,
     /// Pod CIDRs of the cluster: one, or one of each address family.
     pub cluster_cidr: Cidrs,
-    /// Service CIDRs, of the same address families.
+    /// Service CIDRs, with the same address families as the pod CIDRs.
     pub service_cidr: Cidrs,
-    /// When traffic to pods on other nodes is encapsulated in VXLAN; by default when a router is between the nodes.
+    /// When to use VXLAN for traffic to pods on other nodes. By default, it is used if there is a router
+    /// between the nodes.
     pub encapsulation: Encapsulation,
-    /// How traffic to pods on other nodes is encrypted. When not set, as the cluster said when the node joined.
+    /// Encryption of pod traffic between nodes. Defaults to the cluster's setting when the node joined.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pod_encryption: Option<crate::PodEncryption>,
     /// DNS suffix of the cluster.
     pub domain: String,
-    /// With `external`, the node waits for a cloud-controller-manager and leaves its addresses to it.
+    /// With `external`, a cloud-controller-manager initializes the node and sets its addresses.
     pub cloud_provider: Option<crate::CloudProvider>,
-    /// Provider ID of this machine, if the cloud-controller-manager cannot find it out.
+    /// Provider ID of this machine, if the cloud-controller-manager cannot determine it.
     #[serde(rename = "providerID")]
     pub provider_id: Option<String>,
-    /// Labels of the Node. They are set at every start.
+    /// Node labels, applied at every start.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub node_labels: BTreeMap<String, String>,
-    /// Taints of the Node, each `KEY[=VALUE]:EFFECT`. They are set when it first registers.
+    /// Node taints as `KEY[=VALUE]:EFFECT`, applied at first registration.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub node_taints: Vec<String>,
-    /// Built-in components to switch off: `ingress`, `servicelb`, `local-storage`, `dns`, `network-policy`, `history`, `monitoring`, `console`, `kept-logs`.
+    /// Built-in components to disable: `ingress`, `servicelb`, `local-storage`, `dns`, `pod-network`,
+    /// `service-proxy`, `network-policy`, `history`, `monitoring`, `console`, `kept-logs`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub disable: Vec<Component>,
     /// URL of the proxy for image pulls over plain HTTP.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub http_proxy: Option<String>,
-    /// URL of the proxy for image pulls over HTTPS. With neither proxy, those of the environment apply.
+    /// URL of the proxy for image pulls over HTTPS. If neither proxy is set, the proxy environment variables
+    /// apply.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub https_proxy: Option<String>,
-    /// Domains, addresses and CIDRs that are reached without a proxy, besides those of the cluster.
+    /// Domains, addresses and CIDRs that bypass the proxy, in addition to the cluster's own.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub no_proxy: Vec<String>,
     /// Maximum number of processes and threads in one pod; -1 for no limit. 16,384 by default.
@@ -112,25 +116,27 @@ pub struct Options {
     pub pod_pids_limit: Option<i64>,
     /// Maximum number of pods on the node.
     pub pods_max: u32,
-    /// Disk space for the compressed logs of rotated files, ended containers and deleted pods; 0 keeps none. Default: 1Gi.
+    /// Disk space for compressed retained logs (rotated files, terminated containers, deleted pods); 0
+    /// disables retention. Default: 1Gi.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kept_logs_size: Option<String>,
-    /// How long those logs are kept. Default: 7d.
+    /// Maximum age of retained logs. Default: 7d.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kept_logs_age: Option<String>,
-    /// OTLP/HTTP receiver that the logs of all pods are forwarded to.
+    /// OTLP/HTTP receiver to forward all pod logs to.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub logs_otlp_url: Option<String>,
-    /// File with HTTP headers for the OTLP receiver, such as its credentials, one on each line.
+    /// File with HTTP headers for the OTLP receiver, such as credentials, one per line.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub logs_otlp_headers: Option<PathBuf>,
-    /// Elasticsearch or OpenSearch that the logs of all pods are forwarded to; a path names the index, as in /INDEX/_bulk.
+    /// Elasticsearch or OpenSearch URL to forward all pod logs to; the path selects the index, as in
+    /// /INDEX/_bulk.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub logs_elasticsearch_url: Option<String>,
-    /// File with HTTP headers for Elasticsearch, such as its credentials, one on each line.
+    /// File with HTTP headers for Elasticsearch, such as credentials, one per line.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub logs_elasticsearch_headers: Option<PathBuf>,
-    /// CA certificates of the receivers of logs. Default: those of the system.
+    /// CA certificates for verifying log receivers. Default: the system trust store.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub logs_ca: Option<PathBuf>,
     /// Whether pods without a seccomp profile get `RuntimeDefault` instead of none.
@@ -152,15 +158,17 @@ pub struct Options {
     /// CPUs that are reserved for the system, such as `0-1`.
     #[serde(rename = "reservedSystemCPUs")]
     pub reserved_system_cpus: String,
-    /// `cpu` and `memory` that are reserved for the system; 100m and 256Mi by default, and at most a tenth of the memory.
+    /// `cpu` and `memory` reserved for the system. Defaults to 100m and 256Mi. The memory default is capped
+    /// at a tenth of the node's memory.
     pub system_reserved: BTreeMap<String, String>,
-    /// The same for the agent and the runtime. The two are added.
+    /// `cpu` and `memory` reserved for the agent and the runtime, in addition to `systemReserved`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub kube_reserved: BTreeMap<String, String>,
-    /// Under cgroup v2, whether the OOM killer ends one process of a container instead of all.
+    /// Under cgroup v2, whether the OOM killer kills a single process instead of the whole container.
     #[serde(rename = "singleProcessOOMKill")]
     pub single_process_oom_kill: bool,
-    /// Seconds that the data of a deleted local volume stays in the trash; a day by default. At most an hour under `DiskPressure`.
+    /// Seconds to keep a deleted local volume's data in the trash. Defaults to one day, and is capped at one
+    /// hour under `DiskPressure`.
     pub local_volume_trash_s: u64,
     /// Whether containers may use swap.
     pub memory_swap: node_agent::MemorySwap,
@@ -170,7 +178,7 @@ pub struct Options {
     pub image_credential_provider_bin_dir: Option<PathBuf>,
     /// Seconds for graceful node shutdown; 0 disables it.
     pub shutdown_grace_period_seconds: u64,
-    /// The last part of that time, which is reserved for critical pods.
+    /// Seconds at the end of the shutdown grace period that are reserved for critical pods.
     pub shutdown_grace_period_critical_pods_seconds: u64,
 }
 
@@ -249,7 +257,8 @@ impl Options {
         if self.instance.is_empty() { &self.name } else { &self.instance }
     }
 
-    /// Takes the certificates from `ca.crt`, `client.crt`, `client.key`, `server.crt` and `server.key` in this directory.
+    /// Takes the certificates from `ca.crt`, `client.crt`, `client.key`, `server.crt` and `server.key` in
+    /// this directory.
     pub fn use_pki_dir(&mut self, dir: &Path) {
         self.ca = dir.join("ca.crt");
         self.client_certificate = dir.join("client.crt");
@@ -258,7 +267,7 @@ impl Options {
         self.server_key = dir.join("server.key");
     }
 
-    /// Refuses what cannot be meant.
+    /// Checks the options for missing, invalid or conflicting values.
     pub fn validate(&self) -> Result<(), Error> {
         let refuse = |why: &str| Err(Error::Options(why.to_owned()));
         if self.name.is_empty() {
@@ -274,7 +283,7 @@ impl Options {
             return refuse("the two addresses of a node must be of different families");
         }
         if self.ingress_proxy_protocol && self.ingress_trusted_proxies.is_empty() {
-            return refuse("ingressProxyProtocol needs ingressTrustedProxies, which says who speaks it");
+            return refuse("ingressProxyProtocol requires ingressTrustedProxies");
         }
         if self.wireguard().is_some() && self.container_runtime_endpoint.is_some() {
             return refuse(
@@ -306,7 +315,7 @@ impl Options {
         [self.address].into_iter().chain(self.secondary_address).collect()
     }
 
-    /// Where to listen for all addresses of the node. A socket of IPv6 takes IPv4 too.
+    /// Returns the wildcard listen address that covers all node addresses. An IPv6 socket also accepts IPv4.
     pub(crate) fn wildcard(&self) -> IpAddr {
         match self.addresses().iter().any(IpAddr::is_ipv6) {
             true => Ipv6Addr::UNSPECIFIED.into(),
@@ -314,7 +323,8 @@ impl Options {
         }
     }
 
-    /// The same with the data directory by its real name: mounts in it are known by that.
+    /// Validates the options, and creates and canonicalizes the data directory, because mounts are listed by
+    /// canonical path.
     pub(crate) fn settled(mut self) -> Result<Self, Error> {
         self.validate()?;
         let real = std::fs::create_dir_all(&self.data_dir).and_then(|()| self.data_dir.canonicalize());
@@ -364,12 +374,13 @@ impl Options {
         })
     }
 
-    /// The node's WireGuard key for other clusters. The file exists while the cluster is in a cluster set.
+    /// Returns the path of the node's WireGuard key for cross-cluster traffic. The file exists while the
+    /// cluster is in a cluster set.
     pub fn clusterset_key_file(&self) -> PathBuf {
         self.data_dir.join("clusterset-wireguard.key")
     }
 
-    /// One for each family.
+    /// Returns one service proxy per address family.
     pub(crate) fn proxies(&self) -> Vec<Proxy> {
         let options = |(service_cidr, cluster_cidr)| proxy::Options {
             table: format!("kontiki-services-{}", self.instance()),
@@ -407,7 +418,7 @@ impl Options {
             node_ip: self.address,
             secondary_node_ip: self.secondary_address,
             root_dir: self.data_dir.join("agent"),
-            // Nodes in network namespaces share their machine.
+            // A node in a network namespace shares the host with other nodes.
             host_root: self.network_namespace.is_none().then(|| "/".into()),
             runtime_endpoint: socket,
             cluster_dns: vec![ranges::dns_address(self.service_cidr)],

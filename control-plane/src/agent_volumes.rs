@@ -40,13 +40,14 @@ impl Servers for Endpoints {
         addresses.dedup();
         let mut attempts = FuturesUnordered::new();
         for address in &addresses {
-            attempts.push(Box::pin(ask(&tls, address, repository)));
+            attempts.push(Box::pin(request_access(&tls, address, repository)));
         }
         let mut failure = HttpError::NoServer;
         while let Some(outcome) = attempts.next().await {
             match outcome {
                 Ok(access) => return Ok(access),
-                // A server's response explains more than a failed connection to another.
+                // Keep an error response, which is more informative than a connection failure to another
+                // server.
                 Err(_) if matches!(failure, HttpError::Refused { .. }) => {}
                 Err(error) => failure = error,
             }
@@ -55,10 +56,10 @@ impl Servers for Endpoints {
     }
 }
 
-async fn ask(tls: &ClientTls, address: &str, repository: &str) -> Result<Access, HttpError> {
+async fn request_access(tls: &ClientTls, address: &str, repository: &str) -> Result<Access, HttpError> {
     let (client, path) = (Client::new(tls)?, repository_path(repository));
-    let password = client.ask_bytes(Method::GET, address, &format!("{path}password")).await?;
-    let exists = match client.ask_bytes(Method::GET, address, &format!("{path}config")).await {
+    let password = client.request_bytes(Method::GET, address, &format!("{path}password")).await?;
+    let exists = match client.request_bytes(Method::GET, address, &format!("{path}config")).await {
         Ok(_) => true,
         Err(HttpError::Refused { code: 404, .. }) => false,
         Err(error) => return Err(error),

@@ -1,4 +1,4 @@
-//! Describes a server and starts it.
+//! Configures and starts a server.
 
 mod cluster;
 
@@ -30,8 +30,8 @@ use crate::{
     tasks::Tasks,
 };
 
-/// Describes a server. Choose [`in_memory`](Self::in_memory) or a [`data_dir`](Self::data_dir); all else is optional. Mistakes are
-/// reported when it starts.
+/// Configures a server. Either [`in_memory`](Self::in_memory) or [`data_dir`](Self::data_dir) is required;
+/// everything else is optional. Configuration errors are reported at startup.
 ///
 /// ```no_run
 /// # async fn example() -> Result<(), kontiki::Error> {
@@ -52,8 +52,8 @@ pub struct Builder {
     /// See [`Plan::default_certificate`].
     pub(crate) default_certificate: Option<(Pem, Pem)>,
     /// See [`Plan::sandbox`].
-    pub(crate) sandbox: Option<store::Seams>,
-    // Kept apart from the options until the start, so that the order of the calls does not matter.
+    pub(crate) sandbox: Option<store::Dependencies>,
+    // Merged into the options only at startup, so that the call order does not matter.
     name: Option<String>,
     storage: Option<Storage>,
     creates_cluster: bool,
@@ -61,7 +61,7 @@ pub struct Builder {
     without_scheduler: bool,
     without_controllers: bool,
     disabled_controllers: Vec<String>,
-    /// The address and the token.
+    /// Join address and token.
     invitation: Option<(String, String)>,
     replicas: Option<crate::Replicas>,
     backups: Option<backup::Options>,
@@ -83,32 +83,36 @@ enum Storage {
 }
 
 impl Builder {
-    /// Keeps objects, keys and certificates in memory, and writes no audit log unless the options name one. All is lost when the
-    /// server ends. Its certificates are valid for a year and are not renewed.
+    /// Keeps objects, keys and certificates in memory, and writes no audit log unless one is configured. All
+    /// state is lost when the server stops. Certificates are valid for a year and are not renewed.
     pub fn in_memory(self) -> Self {
         Self { storage: Some(Storage::Memory), ..self }
     }
 
-    /// Keeps the state in this directory. The first start needs [`create_cluster`](Self::create_cluster) or [`join`](Self::join).
-    /// Needs the cargo feature `rocksdb`.
+    /// Keeps the state in this directory. The first start needs [`create_cluster`](Self::create_cluster) or
+    /// [`join`](Self::join). Needs the cargo feature `rocksdb`.
     pub fn data_dir(self, directory: impl Into<PathBuf>) -> Self {
         Self { storage: Some(Storage::Directory(directory.into())), ..self }
     }
 
-    /// Creates a new, empty cluster in the data directory. The start fails if the directory already belongs to a cluster.
+    /// Creates a new, empty cluster in the data directory. The start fails if the directory already belongs
+    /// to a cluster.
     ///
-    /// Call this when an operator asks for it, and not whenever the directory is empty: its disk may be lost or not mounted.
+    /// Call this only on explicit operator request, not whenever the data directory is empty. An empty
+    /// directory may mean that the disk was lost or is not mounted.
     pub fn create_cluster(self) -> Self {
         Self { creates_cluster: true, ..self }
     }
 
-    /// Joins the cluster of the server at `address`, with a token for servers from `kontiki token create --server` or
-    /// [`create_token`](crate::ClusterAdmin::create_token). Needs a data directory. Once the server has joined, the token is not used.
+    /// Joins the cluster of the server at `address`, using a server join token from
+    /// `kontiki token create --server` or [`create_token`](crate::ClusterAdmin::create_token). Requires a
+    /// data directory. The token is ignored once the server has joined.
     pub fn join(self, address: impl Into<String>, token: impl Into<String>) -> Self {
         Self { invitation: Some((address.into(), token.into())), ..self }
     }
 
-    /// Makes [backups](operations::backup), as `kontiki server` does. This has no effect on a server in memory or with an external store.
+    /// Enables [backups](operations::backup), as in `kontiki server`. Has no effect with an in-memory or
+    /// external store.
     pub fn backups(self, options: backup::Options) -> Self {
         Self { backups: Some(options), ..self }
     }
@@ -118,39 +122,41 @@ impl Builder {
         Self { name: Some(name.into()), ..self }
     }
 
-    /// Takes these options, such as those of a configuration file, in place of the defaults and of earlier calls of
-    /// [`configure`](Self::configure). What the other methods say takes precedence.
+    /// Replaces the options, including earlier [`configure`](Self::configure) changes, for example with those
+    /// from a configuration file. The other builder methods take precedence.
     pub fn options(self, options: Options) -> Self {
         Self { options, ..self }
     }
 
-    /// Changes options.
+    /// Modifies the options in place.
     pub fn configure(mut self, change: impl FnOnce(&mut Options)) -> Self {
         change(&mut self.options);
         self
     }
 
-    /// Serves namespaces, RBAC, custom resources, Leases, Events and the like, and nothing of pods or nodes. There is no scheduler, and
-    /// only the controllers of those kinds run.
+    /// Runs a generic control plane: namespaces, RBAC, custom resources, Leases, Events and similar APIs, but
+    /// no pods or nodes. There is no scheduler, and only the controllers for those kinds run.
     pub fn generic(self) -> Self {
         Self { is_generic: true, ..self }
     }
 
-    /// Gives a server in memory these keys in place of new ones.
+    /// Uses these keys for an in-memory server instead of generating new ones.
     pub fn keys(self, keys: Pki) -> Self {
         Self { keys: Some(keys), ..self }
     }
 
     /// Installs a CustomResourceDefinition, given as a [`Crd`] or as anything that serializes to one.
     ///
-    /// It is merged into the stored definition at every start. New fields and versions take effect at once, and omitted ones are kept.
-    /// The storage version and validation change once all members have the same definition. Plugins start once it is established.
+    /// The CRD is merged into the stored definition at every start. New fields and versions take effect
+    /// immediately, and omitted ones are kept. The storage version and validation change once all members
+    /// have the same definition. Plugins start once the CRD is established.
     pub fn crd(mut self, crd: impl Into<Crd>) -> Self {
         self.crds.push(crd.into());
         self
     }
 
-    /// Runs a plugin. One that has the name of a built-in controller, or `kube-scheduler`, replaces that.
+    /// Adds a plugin. A plugin named `kube-scheduler`, or with the name of a built-in controller, replaces
+    /// that component.
     pub fn plugin(self, plugin: impl Plugin) -> Self {
         self.plugins(vec![Arc::new(plugin) as Arc<dyn Plugin>])
     }
@@ -161,7 +167,8 @@ impl Builder {
         self
     }
 
-    /// Adds an admission plugin. Give all servers the same: each admits the requests that it serves.
+    /// Adds an admission plugin. Use the same plugins on all servers, because each admits the requests that
+    /// it serves.
     pub fn admission(mut self, plugin: impl AdmissionPlugin) -> Self {
         self.admission.push(Arc::new(plugin));
         self
@@ -173,30 +180,33 @@ impl Builder {
         self
     }
 
-    /// Leaves out a built-in controller, by its name in upstream's `--controllers`, such as `cronjob`.
+    /// Disables a built-in controller by its name in upstream's `--controllers`, such as `cronjob`.
     pub fn without_controller(mut self, name: impl Into<String>) -> Self {
         self.disabled_controllers.push(name.into());
         self
     }
 
-    /// Leaves out all built-in controllers.
+    /// Disables all built-in controllers.
     pub fn without_controllers(self) -> Self {
         Self { without_controllers: true, ..self }
     }
 
-    /// Leaves out the built-in scheduler.
+    /// Disables the built-in scheduler.
     pub fn without_scheduler(self) -> Self {
         Self { without_scheduler: true, ..self }
     }
 
-    /// Listens nowhere and runs all parts on the caller's runtime, for simulations. The caller brings clients to
-    /// [`ControlPlane::api`], and serves [`ControlPlane::peer_routes`] to the other servers.
+    /// Runs all components on the caller's runtime without opening listeners, for simulations. The caller
+    /// connects clients to [`ControlPlane::api`] and serves [`ControlPlane::peer_routes`] to the other
+    /// servers.
     pub fn host(self, host: Host) -> Self {
         Self { host: Some(host), ..self }
     }
 
-    /// Serves this certificate chain to clients that request one of its DNS names. IP addresses and the cluster's own names, including
-    /// [`Options::tls_san`], keep the certificate from the cluster CA. Renew it with [`apiserver::Handle::set_serving_certificate`].
+    /// Serves this certificate chain to clients that request one of its DNS names. Clients that connect by IP
+    /// address or by one of the cluster's own names, including [`Options::tls_san`], still get the
+    /// certificate from the cluster CA. To renew the custom certificate, call
+    /// [`apiserver::Handle::set_serving_certificate`].
     pub fn serving_certificate(self, certificate: Pem, key: Pem) -> Self {
         Self { serving_certificate: Some((certificate, key)), ..self }
     }
@@ -206,15 +216,17 @@ impl Builder {
         Self { authenticator: Some(Arc::new(authenticator)), ..self }
     }
 
-    /// Limits [`start`](Self::start) and [`start_cluster`](Self::start_cluster), which then fail with [`Error::StartTimeout`]. The default
-    /// is five minutes. `None` waits indefinitely, as [`spawn`](Self::spawn) always does.
+    /// Sets the timeout after which [`start`](Self::start) and [`start_cluster`](Self::start_cluster) fail
+    /// with [`Error::StartTimeout`]. The default is five minutes. `None` waits indefinitely, as
+    /// [`spawn`](Self::spawn) always does.
     pub fn start_timeout(self, timeout: impl Into<Option<Duration>>) -> Self {
         Self { start_timeout: Timeout(timeout.into()), ..self }
     }
 
     /// Starts the server and waits until it is [ready](ControlPlane::ready).
     ///
-    /// A failed start stops the server before it returns. Cancelling the future has the same effect as dropping the server.
+    /// If startup fails, the server is stopped before this returns. Canceling the future has the same effect
+    /// as dropping the server.
     #[boxed]
     pub async fn start(self) -> Result<ControlPlane, Error> {
         let deadline = self.start_timeout.begin();
@@ -222,14 +234,16 @@ impl Builder {
         Ok(when_ready(vec![server], deadline).await?.remove(0))
     }
 
-    /// Starts the server and returns as soon as it listens. It answers once a majority of its cluster runs.
+    /// Starts the server and returns as soon as it is listening. It serves requests once the cluster has a
+    /// quorum.
     #[boxed]
     pub async fn spawn(self) -> Result<ControlPlane, Error> {
         self.spawn_within(None, Timeout(None).begin()).await
     }
 
-    /// Starts a cluster of so many servers [in memory](Self::in_memory), and waits until all are ready. They are named `server-1`,
-    /// `server-2` and so on, share their keys and plugins, and reach each other over loopback. Drop one to kill it.
+    /// Starts a cluster of `servers` [in-memory](Self::in_memory) servers and waits until all are ready. They
+    /// are named `server-1`, `server-2` and so on, share their keys and plugins, and communicate over
+    /// loopback. Drop one to kill it.
     ///
     /// ```no_run
     /// # async fn example() -> Result<(), kontiki::Error> {
@@ -341,7 +355,7 @@ impl Builder {
         start::start(plan, startup).await
     }
 
-    /// The options with what the other methods have said.
+    /// Returns the options with the builder's overrides applied.
     fn settled_options(&self) -> Result<Options, Error> {
         let mut options = self.options.clone();
         match &self.storage {
@@ -363,13 +377,13 @@ impl Builder {
         if options.enabled_controllers.is_empty() {
             options.enabled_controllers.push("*".to_owned());
         }
-        // In front, because the first entry that names a controller decides.
+        // Prepend them, because the first entry that names a controller wins.
         let disabled = self.disabled_controllers.iter().map(|name| format!("-{name}"));
         options.enabled_controllers = disabled.chain(options.enabled_controllers).collect();
         Ok(options)
     }
 
-    /// Joins if that is asked for, and adds what the server remembers of having joined.
+    /// Joins a cluster if requested, and applies the persisted join state to the options.
     async fn join_cluster(&self, mut options: Options, in_memory: bool) -> Result<Options, Error> {
         self.check_replicas(&options)?;
         if in_memory || self.host.is_some() {
@@ -386,14 +400,14 @@ impl Builder {
         };
         options.join_address = invitation.as_ref().map(|one| one.address.clone()).or(options.join_address);
         if self.name.is_none() && options.name == Options::default().name {
-            // Which name is the default depends on whether the server joins.
+            // The default name depends on whether the server joins.
             options.name.clear();
         }
         backup::fence::check_marker(&options.data_dir)?;
         if backup::restore::is_unfinished(&options.data_dir) {
             let dir = options.data_dir.display();
             return Err(Error::Options(format!(
-                "a restore into {dir} has not ended: run `kontiki restore` again"
+                "a restore into {dir} is incomplete: run `kontiki restore` again"
             )));
         }
         let joined = self.join_replicas(options.operations()).await?;
@@ -401,7 +415,7 @@ impl Builder {
         let mut options = options.joined_as(joined);
         for listen in [&mut options.listen].into_iter().chain(&mut options.console_listen) {
             if options.advertise.is_ipv6() && listen.ip().is_unspecified() {
-                // A socket of IPv6 takes IPv4 too.
+                // An IPv6 socket also accepts IPv4.
                 listen.set_ip(Ipv6Addr::UNSPECIFIED.into());
             }
         }
@@ -435,7 +449,7 @@ impl Builder {
     }
 }
 
-/// Waits for all servers concurrently, because the others may be waiting for one that has failed.
+/// Waits concurrently for all servers to become ready, because one failed server may block the others.
 async fn when_ready(servers: Vec<ControlPlane>, deadline: Deadline) -> Result<Vec<ControlPlane>, Error> {
     let waits: Vec<_> =
         servers.iter().map(|server| deadline.enforce(&server.progress, server.ready())).collect();
@@ -446,7 +460,8 @@ async fn when_ready(servers: Vec<ControlPlane>, deadline: Deadline) -> Result<Ve
     }
 }
 
-/// Stops the servers of a failed start. Returns the error of a server that stopped by itself, or else `error`.
+/// Stops all servers after a failed start. If a server exited on its own, returns its error instead of
+/// `error`.
 async fn abandon(servers: Vec<ControlPlane>, mut error: Error) -> Error {
     for server in servers {
         if server.tasks.has_ended.is_cancelled() {

@@ -1,4 +1,4 @@
-//! The built-in scheduler and controllers, as plugins like any other.
+//! The built-in scheduler and controllers, packaged as ordinary plugins.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use tokio::sync::watch;
 
 use crate::{Component, Error, Options};
 
-/// Those that the options ask for.
+/// Returns the built-in plugins enabled by `options`.
 pub(crate) fn plugins(
     options: &Options,
     pki: &Pki,
@@ -61,7 +61,7 @@ pub(crate) fn controller_options(cluster: Cidrs, node_grace_s: u64, ca: String) 
     }
 }
 
-/// The controllers that a list in the form of upstream's `--controllers` enables.
+/// Returns the controllers enabled by `list`, which uses the syntax of upstream's `--controllers` flag.
 fn select(mut all: Vec<Arc<dyn Plugin>>, list: &[String]) -> Result<Vec<Arc<dyn Plugin>>, Error> {
     let mut named = Vec::new();
     for entry in list.iter().filter(|entry| *entry != "*") {
@@ -81,12 +81,13 @@ fn select(mut all: Vec<Arc<dyn Plugin>>, list: &[String]) -> Result<Vec<Arc<dyn 
     Ok(all)
 }
 
-/// Upstream has two spellings of most names: `garbagecollector` and `garbage-collector-controller`.
+/// Normalizes a controller name. Upstream has two spellings for most, such as `garbagecollector` and
+/// `garbage-collector-controller`.
 fn key(name: &str) -> String {
     name.strip_suffix("-controller").unwrap_or(name).replace('-', "")
 }
 
-/// What the controllers publish and sign with.
+/// Returns the CA bundle that the controllers publish and the key that they sign with.
 pub(crate) fn cluster_ca(pki: &Pki) -> controllers::ClusterCa {
     let key = controllers::Secret(pki.ca_key().to_owned());
     controllers::ClusterCa { certificates: pki.ca().to_owned(), key }
@@ -123,7 +124,10 @@ mod tests {
         assert!(names("-cronjob").unwrap().is_empty());
         all.retain(|name| name != "cronjob");
         assert_eq!(names("*,-cronjob-controller,cronjob").unwrap(), all);
-        let said = names("*,-cronjobs").unwrap_err().to_string();
-        assert!(said.contains("no controller \"cronjobs\"") && said.contains("deployment"), "{said}");
+        let error_text = names("*,-cronjobs").unwrap_err().to_string();
+        assert!(
+            error_text.contains("no controller \"cronjobs\"") && error_text.contains("deployment"),
+            "{error_text}"
+        );
     }
 }

@@ -1,10 +1,10 @@
-//! The built-in components that can be switched off, to run another implementation in their place.
+//! Built-in components that can be disabled and replaced with another implementation.
 
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// A value of `--disable`. Give all servers and nodes the same.
+/// A value of `--disable`. The setting must match on all servers and nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
@@ -12,15 +12,16 @@ pub enum Component {
     /// The proxy for Ingresses and Gateways, their status, and the default IngressClass.
     #[serde(alias = "traefik")]
     Ingress,
-    /// Addresses for Services of type `LoadBalancer` that name no class.
+    /// Address allocation for Services of type `LoadBalancer` without a `loadBalancerClass`.
     #[serde(rename = "servicelb")]
     LoadBalancer,
     /// The provisioner of local persistent volumes, and the default StorageClass.
     LocalStorage,
-    /// Cluster DNS and the Service `kube-dns`. Pods still ask the address of that Service.
+    /// Cluster DNS and the `kube-dns` Service. Pods still send queries to that Service's address.
     #[serde(alias = "coredns")]
     Dns,
-    /// The built-in pod network. The CNI plugin that is configured in `/etc/cni/net.d` connects pods instead.
+    /// The built-in pod network. If it is disabled, the CNI plugin configured in `/etc/cni/net.d` connects
+    /// pods instead.
     PodNetwork,
     /// The nftables rules for Services, and the health check ports.
     #[serde(alias = "kube-proxy")]
@@ -29,16 +30,16 @@ pub enum Component {
     NetworkPolicy,
     /// `kontiki history`, `diff`, `undelete` and `rollback`, and the console's pages for them.
     History,
-    /// Metrics of objects, the day of charts, and the search of logs.
+    /// Object metrics, charts and log search.
     Monitoring,
     /// The web console and its port.
     Console,
-    /// The logs that nodes keep of ended containers and deleted pods. As a size of 0 for them.
+    /// Log retention for terminated containers and deleted pods. Disabling it is equivalent to a size of 0.
     KeptLogs,
 }
 
 impl Component {
-    /// The built-in controllers that belong to it.
+    /// Returns the names of the component's built-in controllers.
     pub(crate) fn controllers(self) -> &'static [&'static str] {
         match self {
             Self::Ingress => &["ingress-status", "gateway-status"],
@@ -61,7 +62,8 @@ impl FromStr for Component {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         if text.starts_with("metrics") {
-            let why = "the metrics API needs no disabling: it measures only while it is asked, and the APIService of metrics-server replaces it";
+            let why = "the metrics API does not need to be disabled: it collects only on demand, and the \
+             APIService of metrics-server replaces it";
             return Err(crate::Error::options(why));
         }
         serde_json::from_value(text.into()).map_err(crate::Error::options)

@@ -1,17 +1,19 @@
 //! Refuses data directories that an incompatible version has written.
 //!
-//! Servers and agents check their directory when they start. Call these functions before writing anything else to one.
+//! Servers and agents check their data directory at startup. Call these functions before writing anything
+//! else to a data directory.
 
 use std::path::Path;
 
 pub use store::UnsupportedFormat;
 
-/// The format of a node's state: the records of the agent and the runtime, and the protocol of running shims.
+/// The format version of a node's state. It covers the agent's and runtime's records and the protocol of
+/// running shims.
 const NODE_FORMAT: u8 = 1;
-/// Holds that number in decimal.
+/// File that contains the node's format version in decimal.
 const NODE_MARKER: &str = "agent/format";
 
-/// Checks the data directory of a server without writing to it. Its format is that of its store.
+/// Checks a server's data directory without writing to it. The store's format determines compatibility.
 pub fn check_server(data_dir: &Path) -> Result<(), UnsupportedFormat> {
     store::check_format(&data_dir.join("store"))
         .map_err(|error| UnsupportedFormat { path: data_dir.to_owned(), ..error })
@@ -35,7 +37,8 @@ pub fn check_node(data_dir: &Path) -> Result<(), UnsupportedFormat> {
     }
 }
 
-/// Checks the data directory of a node, and marks a new one. A restart writes nothing, so it works on a full disk.
+/// Checks a node's data directory, and writes the format marker if the directory is new. A restart writes
+/// nothing, so it works on a full disk.
 #[cfg(feature = "node")]
 pub(crate) fn claim_for_node(data_dir: &Path) -> Result<(), crate::agent::Error> {
     check_node(data_dir)?;
@@ -106,8 +109,9 @@ mod tests {
         operations::pki::Pki::open(&directory.path().join("pki")).unwrap();
         let previous = Level(Level::KNOWN.0 - 1);
         let options = store::Options::single(directory.path().join("store"));
-        let seams = store::Seams { level: Some(previous), ..Default::default() };
-        let member = store::Server::start_with(options, store::Listeners::default(), seams).await.unwrap();
+        let dependencies = store::Dependencies { level: Some(previous), ..Default::default() };
+        let member =
+            store::Server::start_with(options, store::Listeners::default(), dependencies).await.unwrap();
         until(async || member.handle().level() == previous).await;
         member.stop().await.unwrap();
 

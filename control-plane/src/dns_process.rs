@@ -1,13 +1,16 @@
-//! Cluster DNS as a process of its own, so that pods have names while the agent restarts or cannot reach the API.
+//! Runs cluster DNS in a separate process, so that pods can resolve names while the agent restarts or cannot
+//! reach the API.
 //!
 //! ```text
-//!   agent --starts, and feeds through standard input--> new process <--hands over the sockets-- process of the agent before
+//!   agent --starts, and feeds through standard input--> new process <--hands over the sockets-- previous agent's process
 //! ```
 //!
-//! Each agent starts a new process: this binary, with [`ARGUMENT`]. It gets copies of the sockets from its predecessor, which goes on
-//! answering until the new one knows the cluster and tells it to end. The sockets are never closed in between, so no query is lost,
-//! and an upgrade is no special case. Processes find each other by their Unix sockets in one directory of the agent. That exchange
-//! must stay the same between versions: on connection, one byte with pairs of a UDP and a TCP socket; then any byte back to end it.
+//! Each agent starts a new process by running this binary with [`ARGUMENT`]. The process receives copies of
+//! the sockets from its predecessor, which keeps serving until the new one has synced and tells it to exit.
+//! The sockets are never closed, so no query is lost and upgrades need no special handling. Processes
+//! discover each other through Unix sockets in a directory of the agent. The handover protocol must stay
+//! stable across versions: on connection, the predecessor sends one byte with pairs of UDP and TCP sockets;
+//! any byte in reply makes it exit.
 
 use std::{
     ffi::OsString,
@@ -48,39 +51,42 @@ use tracing::{info, warn};
 
 use crate::subprocess;
 
-/// The first argument of the process.
+/// The first argument, which selects the DNS subprocess.
 pub(crate) const ARGUMENT: &str = "cluster-dns";
-/// Its user and group: the number after that of the ingress proxy.
+/// UID and GID of the DNS process: one above those of the ingress proxy.
 const USER: u32 = ingress::process::USER + 1;
-/// Below the agent's data directory.
+/// Directory of the handover sockets, relative to the agent's data directory.
 const DIRECTORY: &str = "dns";
-/// What the process gets of the agent's environment, which may hold a token.
+/// Environment variables passed to the process. The rest are cleared, because they may contain a token.
 const ENVIRONMENT: [&str; 4] = ["RUST_LOG", "NO_COLOR", "LD_LIBRARY_PATH", "MALLOC_ARENA_MAX"];
-/// Sockets that are handed over: two for each address, of which a node has one or a few.
+/// Maximum number of sockets in a handover: two for each of the node's few listen addresses.
 const SOCKETS_MAX: usize = 32;
-/// Time that a predecessor has to hand them over before it counts as stuck and is killed.
+/// Timeout for a predecessor to hand over its sockets, after which it is killed.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(10);
-/// Time that a new process has to listen, and that a killed one has to end.
+/// Timeout for a new process to start listening, and for a killed one to exit.
 const PROCESS_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long queries wait in the sockets of a server without a predecessor for it to know the cluster. Clients wait five seconds.
+/// How long a DNS process without a predecessor leaves queries queued while it waits for its initial sync.
+/// This is shorter than the five-second timeout of DNS clients.
 const FIRST_FEED_WAIT: Duration = Duration::from_secs(2);
-/// Time until a process that failed is replaced.
+/// Initial delay before restarting a failed process.
 const RESTART_DELAY: Duration = Duration::from_millis(200);
-/// The longest such time, while starts keep failing.
+/// Maximum restart backoff.
 const RESTART_DELAY_MAX: Duration = Duration::from_secs(10);
-/// How often the process looks whether the agent's directory was deleted, after which nobody could find and end it.
+/// How often the DNS process checks whether its socket directory was deleted. If so, the process exits,
+/// because an agent could no longer find and stop it.
 const DIRECTORY_CHECK: Duration = Duration::from_secs(5);
-/// With fewer free bytes a disk may refuse the directory or the socket of a new process.
+/// Free space below which creating the directory or socket of a new process may fail.
 const FREE_BYTES_MIN: u64 = 1 << 20;
 
-/// The agent's side.
+/// Starts, updates and restarts the DNS process from the agent.
 pub(crate) struct Supervisor {
     options: dns::Options,
     directory: PathBuf,
 }
 
 impl Supervisor {
-    /// Starts cluster DNS, and returns what keeps it current until shutdown. The process outlives that.
+    /// Starts cluster DNS and returns a future that keeps it updated until shutdown. The process outlives the
+    /// future.
     pub(crate) async fn start(
         options: dns::Options,
         data_dir: &Path,
@@ -96,12 +102,14 @@ impl Supervisor {
         let supervisor = Self { options, directory: data_dir.join(DIRECTORY) };
         let mut first = supervisor.spawn().await;
         if first.is_err() {
-            // A stuck predecessor may have been killed, and have freed the address since.
+            // Retry, because a stuck previous process may have been killed and released the address in the
+            // meantime.
             sleep(RESTART_DELAY).await;
             first = supervisor.spawn().await;
         }
         let first = match first {
-            // Only an agent that runs can make room. Other failures, such as a port that is taken, end it.
+            // Tolerate a full disk, because only a running agent can free space. Other errors, such as a port
+            // conflict, are fatal.
             Err(why) if !is_full(data_dir) => return Err(why),
             first => first,
         };
@@ -120,19 +128,20 @@ impl Supervisor {
                 Err(why) => Err(why),
             };
             if let Err(why) = ended {
-                warn!(%why, "cluster DNS has ended or does not answer, and is started again");
+                warn!(%why, "cluster DNS exited or is unresponsive; restarting it");
             }
             sleep(delay).await;
             started = self.spawn().await;
         }
     }
 
-    /// Returns when the new process has its sockets.
+    /// Spawns the DNS process and waits until it has its sockets.
     async fn spawn(&self) -> io::Result<tokio::net::UnixStream> {
         DirBuilder::new().recursive(true).mode(0o700).create(&self.directory)?;
         let (ours, theirs) = UnixStream::pair()?;
         let dns::Options { listen, domain, resolv_conf } = &self.options;
-        // It writes to the agent's log. The binary is the one that runs, also after an upgrade has replaced its file.
+        // The child inherits the agent's stderr. `/proc/self/exe` is the running binary even if an upgrade
+        // has replaced its file.
         let mut child = Command::new("/proc/self/exe")
             .arg0(std::env::args_os().next().unwrap_or_default())
             .args([ARGUMENT, &serde_json::to_string(&(listen, domain, resolv_conf))?])
@@ -144,10 +153,10 @@ impl Supervisor {
             .spawn()?;
         let mut ours = register(ours)?;
         match timeout(PROCESS_TIMEOUT, ours.read_u8()).await {
-            // When `child` is dropped the process goes on, and tokio collects it at its end.
+            // Dropping `child` leaves the process running; tokio reaps it when it exits.
             Ok(Ok(_)) => Ok(ours),
             Ok(Err(_)) => Err(io::Error::other(format!(
-                "its process ended with {}; the log says why",
+                "its process exited with {}; see the log for the cause",
                 child.wait().await?
             ))),
             Err(late) => child.start_kill().and(Err(late.into())),
@@ -155,7 +164,8 @@ impl Supervisor {
     }
 }
 
-/// Whether the disk of a directory is out of space or of inodes. Some file systems do not count inodes.
+/// Whether the file system containing `directory` is out of space or inodes. Some file systems do not report
+/// inode counts.
 fn is_full(directory: &Path) -> bool {
     rustix::fs::statvfs(directory).is_ok_and(|disk| {
         disk.f_bavail.saturating_mul(disk.f_frsize) < FREE_BYTES_MIN
@@ -163,7 +173,7 @@ fn is_full(directory: &Path) -> bool {
     })
 }
 
-/// For a program that would not become the DNS server when it is started again.
+/// Serves DNS in-process, for binaries that cannot be re-executed as the DNS subprocess.
 async fn serve_here(
     server: Server,
     sockets: Vec<Sockets>,
@@ -179,21 +189,21 @@ async fn serve_here(
     shutdown.run_until_cancelled(fed).await.unwrap_or(Ok(()))
 }
 
-/// Ends the processes of a stopped agent. That there are none is success.
+/// Kills the DNS processes of a stopped agent. Succeeds if there are none.
 pub(crate) async fn remove(data_dir: &Path) -> io::Result<()> {
     let directory = match File::open(data_dir.join(DIRECTORY)) {
         Err(why) if why.kind() == io::ErrorKind::NotFound => return Ok(()),
         opened => opened?,
     };
-    for running in Running::find_all(&directory)? {
+    for running in DnsProcess::find_all(&directory)? {
         running.kill();
-        // The connection breaks when the process is gone.
+        // The connection closes when the process exits.
         _ = timeout(PROCESS_TIMEOUT, register(running.stream)?.read_to_end(&mut Vec::new())).await?;
     }
     fs::remove_dir_all(data_dir.join(DIRECTORY))
 }
 
-/// The process's side, without root.
+/// The state of the unprivileged DNS process.
 pub(crate) struct Child {
     options: dns::Options,
     sockets: Vec<Sockets>,
@@ -204,23 +214,24 @@ pub(crate) struct Child {
 }
 
 impl Child {
-    /// Takes the arguments after [`ARGUMENT`]. To be called before any thread starts: the user belongs to a thread, and to those that
-    /// it starts.
+    /// Acquires the sockets and drops privileges, given the arguments after [`ARGUMENT`]. Call this before
+    /// starting any thread, because credentials are per thread and inherited.
     pub(crate) fn enter(mut arguments: impl Iterator<Item = OsString>) -> io::Result<Self> {
         let (listen, domain, resolv_conf) =
             serde_json::from_slice(arguments.next().unwrap_or_default().as_encoded_bytes())?;
         let options = dns::Options { listen, domain, resolv_conf };
-        // Leaves the agent's terminal and process group, so that what ends the agent does not end this.
+        // Leave the agent's terminal and process group, so that signals for the agent do not reach this
+        // process.
         process::setsid()?;
         thread::set_name(c"kontiki-dns")?;
         let (directory, mut inherited, mut predecessors) = (File::open(".")?, Vec::new(), Vec::new());
-        for running in Running::find_all(&directory)? {
+        for running in DnsProcess::find_all(&directory)? {
             match running.sockets() {
                 Ok(sockets) => {
                     inherited.extend(sockets);
                     predecessors.push(running.stream);
                 }
-                // If it still has the address, this start fails and the next one finds it free.
+                // If the killed process still holds the address, this start fails and the next one succeeds.
                 Err(why) if why.kind() == io::ErrorKind::WouldBlock => running.kill(),
                 Err(_) => {}
             }
@@ -248,7 +259,7 @@ impl Child {
         Ok(Self { options, sockets, agent, predecessors, successors, directory })
     }
 
-    /// Answers until shutdown, or until a successor does.
+    /// Serves queries until shutdown or until a successor takes over.
     pub(crate) async fn run(self, shutdown: CancellationToken) -> io::Result<()> {
         let server = Server::new(self.options).map_err(io::Error::other)?;
         let mut predecessors = self.predecessors.into_iter().map(register).collect::<io::Result<Vec<_>>>()?;
@@ -260,7 +271,7 @@ impl Child {
             if has_predecessor && !server.is_complete() {
                 return;
             }
-            info!(why, "the agent is gone; cluster DNS goes on with what it knows");
+            info!(why, "the agent disconnected; cluster DNS continues with its cached records");
             while self.directory.metadata().is_ok_and(|directory| directory.nlink() > 0) {
                 sleep(DIRECTORY_CHECK).await;
             }
@@ -277,7 +288,7 @@ impl Child {
     }
 }
 
-/// Returns when this process has to read the sockets: when it knows the cluster, or when nobody else would answer.
+/// Waits until this process has synced or no predecessor is left, then tells the predecessors to exit.
 async fn take_over(server: &Server, predecessors: &mut [tokio::net::UnixStream]) {
     let alone = async {
         for predecessor in predecessors.iter_mut() {
@@ -290,12 +301,13 @@ async fn take_over(server: &Server, predecessors: &mut [tokio::net::UnixStream])
         () = alone => {}
     }
     for predecessor in predecessors {
-        // It may have ended already.
+        // The predecessor may have exited already.
         _ = predecessor.write_u8(0).await;
     }
 }
 
-/// Gives the sockets to each that connects, which only root can, and shuts down when one of them says so. Never ends.
+/// Sends the sockets to each successor that connects (root only), and shuts down when one requests it. Never
+/// returns.
 async fn hand_over(successors: &tokio::net::UnixListener, sockets: &[Sockets], shutdown: &CancellationToken) {
     let mut waiting = JoinSet::new();
     loop {
@@ -324,17 +336,17 @@ fn send_sockets(to: &impl AsFd, sockets: &[Sockets]) -> io::Result<()> {
     Ok(())
 }
 
-/// Another process of cluster DNS.
-struct Running {
+/// A connection to another cluster DNS process.
+struct DnsProcess {
     stream: UnixStream,
     pid: Pid,
 }
 
-impl Running {
-    /// Also removes the sockets of those that have ended.
+impl DnsProcess {
+    /// Connects to all DNS processes in `directory`, and removes stale sockets.
     fn find_all(directory: &File) -> io::Result<Vec<Self>> {
         let mut all = Vec::new();
-        // The path of a socket may have 107 bytes only.
+        // Go through `/proc/self/fd`, because socket paths are limited to 107 bytes.
         for entry in fs::read_dir(format!("/proc/self/fd/{}", directory.as_raw_fd()))? {
             let path = entry?.path();
             match UnixStream::connect(&path) {
@@ -348,7 +360,8 @@ impl Running {
         Ok(all)
     }
 
-    /// Blocks. None of those that belong to another network namespace, as after the node's was made anew.
+    /// Receives the DNS process's sockets. Returns an empty list if the process is in another network
+    /// namespace, for example after the node's namespace was recreated. Performs blocking I/O.
     fn sockets(&self) -> io::Result<Vec<Sockets>> {
         self.stream.set_read_timeout(Some(HANDOVER_TIMEOUT))?;
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(SOCKETS_MAX))];
@@ -372,7 +385,7 @@ impl Running {
     }
 
     fn kill(&self) {
-        // It may have ended already.
+        // The process may have exited already.
         _ = process::kill_process(self.pid, Signal::KILL);
     }
 }

@@ -10,19 +10,19 @@ pub enum Error {
     /// The data directory was written by an incompatible version.
     #[error(transparent)]
     Format(#[from] crate::data_format::UnsupportedFormat),
-    /// Options that cannot be meant.
+    /// The options are invalid.
     #[error("{0}")]
     Options(String),
-    /// A generic control plane was started on the data of a Kubernetes cluster. Its controllers would delete namespaces and dependents
-    /// without seeing pods and the other objects that it does not serve.
+    /// A generic control plane was started on the data of a Kubernetes cluster. Its controllers would delete
+    /// namespaces and dependents without accounting for pods and other unserved resources.
     #[error(
         "the store holds the data of a Kubernetes cluster, so this server cannot start as a generic control plane"
     )]
     NotGeneric,
-    /// A controller was named that does not exist.
+    /// The options refer to an unknown controller.
     #[error("there is no controller {name:?}; the controllers are {}", known.join(", "))]
     UnknownController {
-        /// The name that was given.
+        /// The unknown name.
         name: String,
         /// The names of the built-in controllers.
         known: Vec<String>,
@@ -30,18 +30,19 @@ pub enum Error {
     /// A CustomResourceDefinition was refused, or did not become established in time.
     #[error("cannot install the CustomResourceDefinition {name}: {why}")]
     Crd {
-        /// Its name.
+        /// Name of the CRD.
         name: String,
-        /// What the API said last.
+        /// The last error message.
         why: String,
     },
     /// The cluster could not be joined.
     #[error("the server cannot join")]
     Join(#[from] operations::join::Error),
-    /// The address of the machine has changed. The server takes the new one when it is started again.
+    /// The machine's address has changed. The server uses the new one after a restart.
     #[error(transparent)]
     Address(operations::join::Error),
-    /// A store has data, and the cluster's keys are gone. New ones would lock out all nodes and users, and open no Secret.
+    /// The store has data, but the cluster keys are missing. New keys would lock out all nodes and users, and
+    /// could not decrypt Secrets.
     #[error(
         "{} holds a cluster, but there are no keys in {}: copy that directory from another server, or use `kontiki restore` with a backup, which has them",
         store.display(), keys.display()
@@ -49,7 +50,7 @@ pub enum Error {
     NoKeys {
         /// The directory of the store.
         store: std::path::PathBuf,
-        /// Where the keys should be.
+        /// The expected PKI directory.
         keys: std::path::PathBuf,
     },
     /// The data directory holds no cluster, or not the expected one.
@@ -66,25 +67,25 @@ pub enum Error {
     /// A backup could not be restored.
     #[error("cannot restore the backup")]
     Restore(#[source] Box<operations::backup::Error>),
-    /// Keys or certificates.
+    /// A key or certificate operation failed.
     #[error(transparent)]
     Pki(#[from] pki::Error),
-    /// A file of this server.
+    /// A file operation failed.
     #[error(transparent)]
     File(#[from] crate::FileError),
-    /// The store.
+    /// The store failed.
     #[error("the store failed")]
     Store(#[from] store::Error),
-    /// What says how the store is encrypted.
-    #[error("encryption in the store")]
+    /// The encryption-at-rest configuration cannot be used.
+    #[error("cannot configure encryption at rest")]
     Encryption(#[from] registry::encryption::Error),
-    /// The registry.
+    /// The registry failed.
     #[error("the registry failed: {0}")]
     Registry(Status),
-    /// The API server.
+    /// The API server failed.
     #[error("the API server failed")]
     ApiServer(#[from] apiserver::Error),
-    /// The threads of the scheduler or the controllers.
+    /// The scheduler or controller threads could not be started.
     #[error("cannot start threads")]
     Threads(#[source] std::io::Error),
     /// The server was not ready within its [start timeout](crate::Builder::start_timeout), and was stopped.
@@ -95,14 +96,14 @@ pub enum Error {
         /// The timeout that expired.
         timeout: std::time::Duration,
     },
-    /// Parts of the server did not stop in time, and were aborted.
+    /// Some tasks did not stop in time and were aborted.
     #[error("timed out waiting for {} to stop", tasks.join(", "))]
     StopTimeout {
-        /// The names of those parts.
+        /// Names of the aborted tasks.
         tasks: Vec<&'static str>,
     },
-    /// A part of the server ended although nobody asked it to.
-    #[error("{0} ended unexpectedly")]
+    /// The named task exited unexpectedly.
+    #[error("{0} exited unexpectedly")]
     Ended(&'static str),
 }
 

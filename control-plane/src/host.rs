@@ -1,4 +1,4 @@
-//! What a program supplies that runs a server on its own network and disks, as the simulation of the whole cluster does.
+//! Hooks for running a server on a caller-provided network and disks, as the cluster simulation does.
 
 use std::{io, net::SocketAddr};
 
@@ -7,13 +7,14 @@ use futures::future::BoxFuture;
 use operations::{backup::probe::Dialer, presence::Connect};
 use tokio::net::TcpStream;
 
-/// The surroundings of a server that opens no socket and starts no thread; see
+/// The environment of a server that opens no sockets and starts no threads; see
 /// [`Builder::host`](crate::Builder::host).
 #[derive(Clone)]
 pub struct Host {
-    /// Database, disk and outgoing connections of the store. Its members use no TLS: securing the network is up to the host.
-    pub store: store::Seams,
-    /// Connects to another API server, to learn whether it is alive. `ConnectionRefused` means that it has ended.
+    /// The store's database, disk and outgoing connections. Store members do not use TLS, so the embedding
+    /// host must secure the network.
+    pub store: store::Dependencies,
+    /// Connects to another API server to probe its liveness. `ConnectionRefused` means that it has exited.
     pub connect: Connect,
 }
 
@@ -23,7 +24,7 @@ impl Host {
     }
 }
 
-/// The [`Connect`] of this machine's network.
+/// The [`Connect`] implementation that opens real TCP connections.
 pub(crate) fn connect(address: SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn Transport>>> {
     Box::pin(async move { Ok(Box::new(TcpStream::connect(address).await?) as Box<dyn Transport>) })
 }

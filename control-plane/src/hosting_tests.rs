@@ -22,7 +22,7 @@ use tower::ServiceExt as _;
 
 use crate::{
     Authenticator, Builder, Caller, ControlPlane, Error, Peer, Pem, StartStage, async_trait,
-    tests::{PATIENCE, until},
+    tests::{TEST_TIMEOUT, until},
 };
 
 const NAMESPACES: &str = "/k8s/api/v1/namespaces";
@@ -97,7 +97,7 @@ async fn stop_releases_the_directory_and_the_port_while_clients_exist() {
     assert_eq!(open_files(dir.path()), 0);
     let restarted = builder.configure(|options| options.listen = address).start().await.unwrap();
 
-    timeout(PATIENCE, watch.take_while(|event| std::future::ready(event.is_ok())).count()).await.unwrap();
+    timeout(TEST_TIMEOUT, watch.take_while(|event| std::future::ready(event.is_ok())).count()).await.unwrap();
     client.get::<Namespace>("", "default").await.unwrap_err();
     namespaces.list(&kube::api::ListParams::default().match_any()).await.unwrap_err();
     api.ready().await.unwrap_err();
@@ -116,7 +116,7 @@ async fn a_failed_start_releases_the_directory() {
     builder.start().await.unwrap().stop().await.unwrap();
 }
 
-/// One of two servers. The other never starts.
+/// Configures one server of a two-server cluster whose other server never starts.
 fn without_quorum() -> Builder {
     let peer =
         |number: u8| Peer { name: format!("server-{number}"), url: format!("https://127.0.0.1:{number}") };
@@ -129,7 +129,7 @@ fn without_quorum() -> Builder {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_start_timeout_names_the_missing_quorum() {
     let starting = without_quorum().start_timeout(Duration::from_secs(10)).start();
-    let error = timeout(PATIENCE, starting).await.unwrap().err();
+    let error = timeout(TEST_TIMEOUT, starting).await.unwrap().err();
     assert!(matches!(error, Some(Error::StartTimeout { stage: StartStage::Quorum, .. })), "{error:?}");
 }
 
@@ -212,5 +212,5 @@ async fn a_mounted_watch_ends_when_the_server_is_dropped() {
     let watch = send(mount(&server), Request::get(format!("{NAMESPACES}?watch=true")), "admin", "").await;
     assert_eq!(watch.status(), 200);
     drop(server);
-    assert!(timeout(PATIENCE, watch.into_body().collect()).await.is_ok());
+    assert!(timeout(TEST_TIMEOUT, watch.into_body().collect()).await.is_ok());
 }

@@ -1,4 +1,4 @@
-//! Image archives that are put into a node's image directories while it runs.
+//! Imports image archives that are added to a running node's image directories.
 
 use std::{
     collections::BTreeMap,
@@ -10,11 +10,10 @@ use std::{
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-/// How often the image directories are looked at.
+/// Poll interval for the image directories.
 const IMAGES_POLL: Duration = Duration::from_secs(1);
 
-/// Imports archives that appear or change in the image directories. Those there at the start were imported already, except
-/// the `failed` ones.
+/// Imports new and changed archives. Those present at startup are already imported, except the `failed` ones.
 pub(crate) async fn follow(
     store: Arc<runtime::image::Store>,
     dirs: Vec<PathBuf>,
@@ -43,20 +42,21 @@ pub(crate) async fn follow(
                     free_at_failure.insert(path.clone(), free_bytes());
                     warn!(path = %path.display(), error = %why, "an image archive cannot be imported")
                 }
-                Err(_) => warn!(path = %path.display(), "importing an image archive was cut off"),
+                Err(_) => warn!(path = %path.display(), "an image archive import was aborted"),
             }
         }
         known = present;
     }
 }
 
-/// Whether so much space was freed that a failed import may now succeed. Each attempt fills the disk, so there must be few.
+/// Whether enough space was freed to retry a failed import. Each failed attempt fills the disk, so retries
+/// must be rare.
 fn should_retry(archive_bytes: u64, free_before: u64, free_now: u64) -> bool {
     free_now / 2 > free_before.max(archive_bytes)
 }
 
-/// Archives with what tells one state of a file from another. A file that was just written is left for the next look:
-/// it may still be growing.
+/// Lists the archives with their modification time and size. Recently modified files are skipped, because
+/// they may still be growing.
 fn archives(dirs: &[PathBuf]) -> BTreeMap<PathBuf, (SystemTime, u64)> {
     let entries = dirs.iter().filter_map(|dir| std::fs::read_dir(dir).ok()).flatten().flatten();
     entries

@@ -10,9 +10,9 @@ use crate::{
     subprocess,
 };
 
-/// Time that killed proxies have to leave their cgroup.
+/// Timeout for killed proxies to leave their cgroup.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often the cgroup is looked at meanwhile.
+/// Retry interval for removing the cgroup.
 const REMOVAL_POLL: Duration = Duration::from_millis(20);
 
 pub(crate) fn options(of: &Options) -> ingress::Options {
@@ -32,11 +32,12 @@ pub(crate) fn options(of: &Options) -> ingress::Options {
     }
 }
 
-/// Nothing for a program that would not become the proxy when it is started again.
+/// Returns the subprocess options, or `None` if this binary cannot be re-executed as the proxy.
 fn process(of: &Options) -> Option<ingress::process::Options> {
     if !subprocess::has_subprocesses() {
         warn!(
-            "the ingress proxy runs with the rights of this process: call kontiki::agent::run_subprocess first in main"
+            "the ingress proxy runs with the privileges of this process: call \
+             kontiki::agent::run_subprocess first in main"
         );
         return None;
     }
@@ -46,7 +47,7 @@ fn process(of: &Options) -> Option<ingress::process::Options> {
     Some(ingress::process::Options { directory: of.data_dir.clone(), confine: Arc::new(confine) })
 }
 
-/// Ends the proxy of a stopped agent, and those that it replaced and that still finish their requests.
+/// Kills a stopped agent's proxy and any predecessors that are still draining requests.
 pub(crate) async fn remove(of: &Options) -> Result<(), Error> {
     ingress::process::kill(&of.data_dir).await.map_err(|why| Error::Ingress(why.to_string()))?;
     let deadline = Instant::now() + REMOVAL_TIMEOUT;
@@ -62,7 +63,8 @@ fn memory_bytes(of: &Options) -> u64 {
     u64::from(of.ingress_memory_limit_mib) << 20
 }
 
-/// Beside that of the runtime, which a node with another runtime does not have.
+/// Returns the ingress proxy's cgroup. It is a sibling rather than a child of the built-in runtime's cgroup,
+/// because that cgroup does not exist when an external runtime is used.
 fn cgroup(of: &Options) -> String {
     format!("/kontiki-{}.ingress", of.instance())
 }

@@ -1,4 +1,4 @@
-//! Joins the archive of logs and its forwarders to a node agent.
+//! Connects the log archive and its forwarders to a node agent.
 
 use std::{
     io,
@@ -8,7 +8,7 @@ use std::{
 };
 
 use api::{
-    log_search::{Found, Search},
+    log_search::{Search, SearchResponse},
     quantity::Quantity,
 };
 use futures::{
@@ -22,20 +22,21 @@ use tracing::warn;
 
 use crate::agent::{Error, Options};
 
-/// About ten gigabytes of text.
+/// Default size of retained logs: about ten gigabytes of uncompressed text.
 const SIZE_DEFAULT: &str = "1Gi";
-/// Longer than a holiday weekend.
+/// Default log retention: longer than a holiday weekend.
 const AGE_DEFAULT: &str = "7d";
 
-/// The logs that a node keeps and forwards.
+/// A node's log archive and forwarders.
 #[derive(Clone)]
-pub(crate) struct KeptLogs {
+pub(crate) struct LogPipeline {
     archive: Arc<Archive>,
     forwarders: Vec<Arc<Forwarder>>,
 }
 
-impl KeptLogs {
-    /// `None` if they are switched off. What was kept is removed then: its links would hold on to the disk.
+impl LogPipeline {
+    /// Opens the archive. If retention is disabled, returns `None` and deletes the old archive, whose hard
+    /// links would pin disk space.
     pub(crate) fn open(options: &Options, agent: &node_agent::Options) -> Result<Option<Self>, Error> {
         let (budget, destinations) = settings(options)?;
         let root = directory(agent);
@@ -43,7 +44,7 @@ impl KeptLogs {
             if root.exists()
                 && let Err(error) = std::fs::remove_dir_all(&root)
             {
-                warn!(path = %root.display(), %error, "logs that were kept cannot be removed");
+                warn!(path = %root.display(), %error, "cannot remove retained logs");
             }
             return Ok(None);
         }
@@ -71,7 +72,7 @@ impl KeptLogs {
     }
 }
 
-impl node_agent::LogArchive for KeptLogs {
+impl node_agent::LogArchive for LogPipeline {
     fn describe(&self, dir: &Path, pod: &Pod) {
         let meta = &pod.metadata;
         let controller = meta.owner_references.iter().flatten().find(|owner| owner.controller == Some(true));
@@ -97,13 +98,17 @@ impl node_agent::LogArchive for KeptLogs {
         self.archive.shrink(largest_pod_bytes)
     }
 
-    fn search(&self, search: Search) -> BoxFuture<'static, io::Result<Found>> {
+    fn search(&self, search: Search) -> BoxFuture<'static, io::Result<SearchResponse>> {
         Box::pin(self.archive.clone().search(search).map_err(io::Error::other))
     }
 }
 
-/// Beside the agent's logs, because those are the `/var/log` of pods on a node that shares its machine: a symbolic link among the kept files
-/// would have root read and write anywhere. Only if the logs have a disk of their own is it among them, since hard links stay on one disk.
+/// Returns the log archive directory.
+///
+/// The archive is normally outside the agent's log directory, because pods can mount that directory as
+/// `/var/log` on a node that shares its machine. A pod could otherwise plant a symlink in the archive and
+/// make root read and write arbitrary paths. The archive is inside the log directory only if the logs are on
+/// a separate file system, because the archive's hard links cannot cross file systems.
 fn directory(agent: &node_agent::Options) -> PathBuf {
     let device = |path: &Path| path.metadata().ok().map(|found| found.dev());
     let logs = agent.logs_dir();
@@ -111,18 +116,18 @@ fn directory(agent: &node_agent::Options) -> PathBuf {
     if has_own_disk { logs.join("kept") } else { agent.root_dir.join("kept-logs") }
 }
 
-/// What the options say about logs, or what is wrong with that.
+/// Parses and validates the log retention and forwarding options.
 pub(crate) fn settings(options: &Options) -> Result<(Budget, Vec<Destination>), Error> {
     let is_disabled = options.disable.contains(&crate::Component::KeptLogs);
     let size = if is_disabled { "0" } else { options.kept_logs_size.as_deref().unwrap_or(SIZE_DEFAULT) };
     let size = size.parse::<Quantity>().ok();
     let bytes = size.and_then(|size| u64::try_from(size.units()).ok());
     let bytes =
-        bytes.ok_or_else(|| Error::options("the size of kept logs must be a quantity, such as 2Gi"))?;
+        bytes.ok_or_else(|| Error::options("the size of retained logs must be a quantity, such as 2Gi"))?;
     let nanos = go_duration::parse_openapi(options.kept_logs_age.as_deref().unwrap_or(AGE_DEFAULT));
     let nanos = nanos.and_then(|nanos| u64::try_from(nanos).ok()).filter(|nanos| *nanos > 0);
-    let nanos =
-        nanos.ok_or_else(|| Error::options("the age of kept logs must be a duration, such as 36h or 7d"))?;
+    let nanos = nanos
+        .ok_or_else(|| Error::options("the age of retained logs must be a duration, such as 36h or 7d"))?;
     let mut destinations = Vec::new();
     for (protocol, url, headers) in [
         (Protocol::Otlp, &options.logs_otlp_url, &options.logs_otlp_headers),
@@ -137,7 +142,7 @@ pub(crate) fn settings(options: &Options) -> Result<(Budget, Vec<Destination>), 
     }
     if bytes == 0 && !destinations.is_empty() {
         return Err(Error::Options(
-            "logs are forwarded from the kept ones, whose size must not be 0".to_owned(),
+            "log forwarding reads from retained logs, whose size must not be 0".to_owned(),
         ));
     }
     Ok((Budget { bytes, age: std::time::Duration::from_nanos(nanos) }, destinations))

@@ -14,23 +14,25 @@
 //! }
 //! ```
 //!
-//! A [`ControlPlane`] is a member of the replicated [`store`], an API server, a scheduler and controllers in one process. Its
-//! [`Builder`] adds your own parts, and leaves out or replaces the built-in ones:
+//! A [`ControlPlane`] runs a member of the replicated [`store`], an API server, a scheduler and controllers
+//! in one process. Use its [`Builder`] to add your own components, and to disable or replace the built-in
+//! ones:
 //!
 //! | to | call | with |
 //! |---|---|---|
 //! | keep state, and replicate it | [`data_dir`](Builder::data_dir), [`create_cluster`](Builder::create_cluster), [`join`](Builder::join), [`replicas`](Builder::replicas) | |
 //! | add a kind | [`crd`](Builder::crd) | a [`Crd`], or anything that serializes to a CustomResourceDefinition |
 //! | run a controller | [`plugin`](Builder::plugin) | a [`Plugin`] |
-//! | check or change writes | [`admission`](Builder::admission) | an [`AdmissionPlugin`] |
+//! | validate or mutate writes | [`admission`](Builder::admission) | an [`AdmissionPlugin`] |
 //! | place pods | [`scheduler_plugin`](Builder::scheduler_plugin) | a [`SchedulerPlugin`] |
-//! | serve nothing of pods and nodes | [`generic`](Builder::generic) | |
+//! | run without pod and node APIs | [`generic`](Builder::generic) | |
 //!
-//! The scheduler and the controllers are plugins too. Each plugin reaches the API server over an in-memory channel under its own
-//! identity. It is authenticated, authorized and audited as if it came by network (C1), and every write that it makes as a leader
-//! carries the fence of its election (C4).
+//! The scheduler and the controllers are plugins too. Each plugin reaches the API server over an in-memory
+//! channel under its own identity. It is authenticated, authorized and audited like a network client (C1),
+//! and every write that it makes as the leader carries its election's fencing token (C4).
 //!
-//! [`ControlPlane::admin`] manages join tokens, members and backups. Key rotation and upgrades are in [`operations`].
+//! [`ControlPlane::admin`] manages join tokens, members and backups. Key rotation and upgrades are in
+//! [`operations`].
 //!
 //! # Cargo features
 //!
@@ -41,11 +43,11 @@
 //! | `testing` | `kontiki::testing`: a cluster for tests, with simulated nodes | kube, the node agent |
 //! | `node` | `Agent`: a node that runs containers; Linux only | container runtime, pod network, DNS, ingress |
 //! | `virtual-ip` | [`Options::virtual_ip`]; Linux only | netlink |
-//! | `history` | history of objects, differences between moments, undelete and rollback | |
-//! | `monitoring` | metrics of objects, a day of charts, the search of logs | |
+//! | `history` | object history, point-in-time diffs, undelete and rollback | |
+//! | `monitoring` | object metrics, one day of chart data, log search | |
 //! | `console` | the web console | |
 //! | `multicluster` | cluster sets: Services and workloads across clusters | |
-//! | `pod-logs` | `node`, and logs that outlive their pod, their search and forwarding | |
+//! | `pod-logs` | `node`, plus log retention, search and forwarding | |
 //! | `full` | all of the above | |
 //! | `simulation` | `kontiki::simulation`: seeded fault tests in virtual time; Linux only | kube, the node agent |
 
@@ -134,11 +136,11 @@ pub use kube_client::{KubeContext, NotInProcess};
 pub use options::Options;
 pub use startup::StartStage;
 
-// The crates and types that the signatures above name.
+// Re-export the crates and types that appear in the public API.
 pub use api::{self, Cidrs, Status};
 pub use apiserver::{self, ApiService, Authenticator, Pem};
 pub use async_trait::async_trait;
-pub use client::{self, Client, Context, Identity, Leadership, Plugin, PluginError, Rights, Supervisor};
+pub use client::{self, Client, Context, Identity, Leadership, Permissions, Plugin, PluginError, Supervisor};
 #[cfg(feature = "console")]
 pub use console;
 pub use controllers;

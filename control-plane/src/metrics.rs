@@ -1,4 +1,4 @@
-//! The metrics that a server adds to those of its API server: of the process, and the store's page.
+//! Process and store metrics that a server exposes through its API server.
 
 use std::fs;
 
@@ -7,10 +7,10 @@ use http_body_util::BodyExt as _;
 use prometheus_text::{Format, Kind, Page};
 use tonic::{codegen::Service, service::Routes};
 
-/// Ticks in a second in the times of `/proc`, on every Linux machine.
+/// Clock ticks per second in `/proc`, which is the same on all Linux systems.
 const TICKS_PER_S: f64 = 100.0;
 
-/// Shows the process at `/metrics`, and the member of the store, if there is one, at `/metrics/etcd`.
+/// Exposes process metrics at `/metrics`, and the embedded store's metrics at `/metrics/etcd`.
 pub(crate) struct Report(pub(crate) Option<Routes>);
 
 impl apiserver::Report for Report {
@@ -26,10 +26,10 @@ impl apiserver::Report for Report {
 async fn of_store(mut routes: Routes) -> Option<String> {
     let request = http::Request::get("/metrics").header("accept", "application/openmetrics-text");
     let request = request.body(tonic::body::Body::empty()).ok()?;
-    // Routes are always ready.
-    let answer = routes.call(request).await.ok().filter(|answer| answer.status().is_success())?;
-    let page = answer.into_body().collect().await.ok()?.to_bytes();
-    // The process is that of the API server, whose page has it.
+    // `Routes` is always ready, so `poll_ready` can be skipped.
+    let response = routes.call(request).await.ok().filter(|response| response.status().is_success())?;
+    let page = response.into_body().collect().await.ok()?.to_bytes();
+    // Omit process metrics, which the API server already exports for the same process.
     let is_shown = |line: &&str| {
         let name = if line.starts_with('#') { line.split(' ').nth(2) } else { Some(*line) };
         name.is_some_and(|name| !name.starts_with("process_"))
@@ -37,14 +37,16 @@ async fn of_store(mut routes: Routes) -> Option<String> {
     Some(String::from_utf8_lossy(&page).split_inclusive('\n').filter(is_shown).collect())
 }
 
-/// Appends `process_*` and `kubernetes_build_info` in the OpenMetrics text format, without `# EOF`. What the kernel does not tell is left out.
+/// Appends `process_*` and `kubernetes_build_info` in the OpenMetrics text format, without `# EOF`.
+/// Unavailable values are omitted.
 pub(crate) fn write_process(text: &mut String) {
     let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
     let (stat, status) = (read("/proc/self/stat"), read("/proc/self/status"));
     let after = |text: &str, key: &str| -> Option<f64> {
         text.lines().find_map(|line| line.strip_prefix(key))?.split_whitespace().next()?.parse().ok()
     };
-    // Numbered as in proc(5). The second field is a name in parentheses, which may contain anything.
+    // Fields are numbered as in proc(5). The second field is the command name in parentheses, which may
+    // contain any character.
     let seconds = |number: usize| -> Option<f64> {
         Some(stat.rsplit_once(')')?.1.split_whitespace().nth(number - 3)?.parse::<f64>().ok()? / TICKS_PER_S)
     };
@@ -55,12 +57,22 @@ pub(crate) fn write_process(text: &mut String) {
     let files_max = after(&read("/proc/self/limits"), "Max open files");
     let mut page = Page::new(Format::OpenMetrics);
     for (name, kind, help, value) in [
-        ("process_cpu_seconds_total", Kind::Counter, "Processor time.", sum(seconds(14), seconds(15))),
+        (
+            "process_cpu_seconds_total",
+            Kind::Counter,
+            "Total user and system CPU time in seconds.",
+            sum(seconds(14), seconds(15)),
+        ),
         ("process_resident_memory_bytes", Kind::Gauge, "Resident memory.", bytes("VmRSS:")),
         ("process_virtual_memory_bytes", Kind::Gauge, "Virtual memory.", bytes("VmSize:")),
-        ("process_start_time_seconds", Kind::Gauge, "When the process started, since 1970.", started),
-        ("process_open_fds", Kind::Gauge, "Open files.", files),
-        ("process_max_fds", Kind::Gauge, "Files that may be open.", files_max),
+        (
+            "process_start_time_seconds",
+            Kind::Gauge,
+            "Process start time in seconds since the Unix epoch.",
+            started,
+        ),
+        ("process_open_fds", Kind::Gauge, "Number of open file descriptors.", files),
+        ("process_max_fds", Kind::Gauge, "Maximum number of open file descriptors.", files_max),
     ] {
         if let Some(value) = value {
             page.family(name, kind, help).value(&[], value);
@@ -70,7 +82,8 @@ pub(crate) fn write_process(text: &mut String) {
     let version = format!("v{kubernetes}+kontiki{}", env!("CARGO_PKG_VERSION"));
     let mut labels: Vec<(&str, &str)> = ["major", "minor"].into_iter().zip(kubernetes.split('.')).collect();
     labels.push(("git_version", &version));
-    page.family("kubernetes_build_info", Kind::Gauge, "The version, in the labels.").value(&labels, 1.0);
+    page.family("kubernetes_build_info", Kind::Gauge, "Constant 1, labeled with the version.")
+        .value(&labels, 1.0);
     text.push_str(page.end().trim_end_matches("# EOF\n"));
 }
 
@@ -84,7 +97,7 @@ mod tests {
 
     use crate::ControlPlane;
 
-    /// Each page with beginnings of lines that kubernetes-mixin selects.
+    /// Each metrics path with prefixes of the series that kubernetes-mixin selects.
     const PAGES: [(&str, &[&str]); 5] = [
         (
             "/metrics",
@@ -132,7 +145,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn each_component_has_its_names_on_a_page_of_its_own_for_those_who_may_read_it() {
+    async fn each_component_has_its_own_authorized_metrics_endpoint() {
         let server = ControlPlane::builder().in_memory().start().await.unwrap();
         let status = json!({"allocatable": {"pods": "9", "cpu": "1", "memory": "1Gi"}, "conditions": [{"type": "Ready", "status": "True"}]});
         let node: Node =
@@ -146,7 +159,7 @@ mod tests {
         let (client, mut missing) = (server.kube_client(), Vec::<&&str>::new());
         let all_are_there = async {
             loop {
-                // Refused until the namespace has its service account, and again once the pod exists.
+                // This fails until the namespace has its service account, and again once the pod exists.
                 let _ = server.client().create(&pod).await;
                 missing.clear();
                 for (path, lines) in PAGES {
@@ -170,7 +183,7 @@ mod tests {
                 "{path}"
             );
             for line in get(&client, path).await.unwrap().lines().filter(|line| line.starts_with("# TYPE ")) {
-                // These have other series for each component.
+                // These families appear for every component, with different series.
                 let is_shared =
                     ["rest_client_", "workqueue_", "leader_election_"].iter().any(|name| line.contains(name));
                 assert!(families.insert(line.to_owned()) || is_shared, "{line} again at {path}");

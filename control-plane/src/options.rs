@@ -13,8 +13,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Component, Error, http_proxy, limits::HISTORY_WINDOW_S_MIN, ranges};
 
-/// The options of a server, as `kontiki server --config` reads them; see [`Builder::configure`](crate::Builder::configure). The
-/// defaults give a cluster of one server on loopback and a free port.
+/// Server options, in the format read by `kontiki server --config`; see
+/// [`Builder::configure`](crate::Builder::configure). The defaults create a single-server cluster on a free
+/// loopback port.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 #[non_exhaustive]
@@ -27,48 +28,55 @@ pub struct Options {
     pub pki_dir: Option<PathBuf>,
     /// Listen address of the Kubernetes API. By default loopback, with a port that the kernel picks.
     pub listen: SocketAddr,
-    /// A second listen address, which the servers of one machine share. A server listens there only while it is ready, and pods are
-    /// sent to this port. None by default.
+    /// An additional listen address shared by all servers on the same machine. A server listens on it only
+    /// while ready, and API traffic from pods is directed to this port. Unset by default.
     pub listen_shared: Option<SocketAddr>,
-    /// Listen address of the web console. None by default; `kontiki server` takes port 7443 at the address of `listen`. While the
-    /// port is taken, the server runs without it and keeps trying.
+    /// Listen address of the web console. None by default; `kontiki server` uses port 7443 at the address of
+    /// `listen`. If the port is in use, the server runs without the console and keeps retrying.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub console_listen: Option<SocketAddr>,
-    /// `HOST:PORT` at which browsers reach the console; the consoles of a cluster set link to it. By default the virtual IP or else the
-    /// advertised address, with the port of `consoleListen`.
+    /// The `HOST:PORT` at which browsers reach the console, also used for links from other consoles in a
+    /// cluster set. Defaults to the virtual IP if set, otherwise the advertised address, with the port of
+    /// `consoleListen`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub console_address: Option<String>,
-    /// OpenID Connect client ID of the console. It must be an audience of an issuer in `authenticationConfig`.
+    /// OpenID Connect client ID of the console. It must be an audience of an issuer in
+    /// `authenticationConfig`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub console_oidc_client_id: Option<String>,
-    /// File with the secret of that client, if it is not a public one.
+    /// File with the console's OpenID Connect client secret, unless it is a public client.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub console_oidc_client_secret_file: Option<PathBuf>,
-    /// Scopes that the console asks for besides `openid`; `profile` and `email` when empty.
+    /// Scopes that the console requests in addition to `openid`; `profile` and `email` when empty.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub console_oidc_scopes: Vec<String>,
-    /// The pages of the console. Without them it opens no port.
+    /// The console's static files. Without them, the console opens no port.
     #[cfg(feature = "console")]
     #[serde(skip)]
     pub console_files: Option<console::Files>,
-    /// Virtual IP of the API: a free address in the servers' network, which the leader of the store holds. None by default.
+    /// Virtual IP of the API: an unused address in the servers' network, held by the store leader. None by
+    /// default.
     pub virtual_ip: Option<IpAddr>,
-    /// Address at which pods, nodes and other servers reach this one; the serving certificate is valid for it. Loopback by default.
-    /// With `0.0.0.0` or `::` it is detected, and detected again when it is gone.
+    /// Address advertised to pods, nodes and other servers, and included in the serving certificate. Loopback
+    /// by default. With `0.0.0.0` or `::`, the address is detected automatically, and is detected again if
+    /// the machine loses it.
     pub advertise: IpAddr,
-    /// Further DNS names and IP addresses for the serving certificate, such as those of a load balancer.
+    /// Additional DNS names and IP addresses for the serving certificate, such as those of a load balancer.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub tls_san: Vec<String>,
-    /// The initial members of the store, including this one, each with `name` and `url`. Empty for a cluster of one.
+    /// The initial members of the store, including this one, each with `name` and `url`. Empty for a cluster
+    /// of one.
     pub peers: Vec<Peer>,
-    /// Whether this server was added to an existing cluster of `peers`, like etcd's `--initial-cluster-state existing`.
+    /// Whether this server was added to an existing cluster of `peers`, like etcd's
+    /// `--initial-cluster-state existing`.
     pub has_joined: bool,
-    /// Another server, for `--join`. A server whose address has changed tells it first, and then those that it remembers.
+    /// The `--join` address. When this server's own address changes, it first notifies the server at the join
+    /// address, and then its known peers.
     #[serde(skip)]
     pub join_address: Option<String>,
     /// Listen address for Raft peers; needed with several servers.
     pub listen_peer: Option<SocketAddr>,
-    /// Listen address of the etcd API; clients need a certificate of the store CA. None by default.
+    /// Listen address of the etcd API; clients need a certificate signed by the store CA. None by default.
     pub listen_etcd: Option<SocketAddr>,
     /// Endpoints of an external store or of etcd, to use instead of an embedded member.
     pub etcd_servers: Vec<String>,
@@ -76,16 +84,16 @@ pub struct Options {
     pub cluster_token: String,
     /// Pod CIDRs: one, or one of each address family. 10.244.0.0/16 by default.
     pub cluster_cidr: Cidrs,
-    /// Service CIDRs, of the same address families. 10.96.0.0/16 by default.
+    /// Service CIDRs, with the same address families as the pod CIDRs. 10.96.0.0/16 by default.
     pub service_cidr: Cidrs,
     /// DNS suffix of the cluster.
     pub domain: String,
-    /// File with an `EncryptionConfiguration`, for encryption at rest; `encryption.yaml` among the shared keys when not set. It is
-    /// reloaded while the server runs.
+    /// File with an `EncryptionConfiguration` for encryption at rest; `encryption.yaml` in the PKI directory
+    /// when not set. It is reloaded at runtime.
     pub encryption_provider_config: Option<PathBuf>,
     /// File with an `AuthenticationConfiguration`: JWT and OpenID Connect authenticators.
     pub authentication_config: Option<PathBuf>,
-    /// Issuer URLs of service account tokens. New tokens name the first. All are accepted, and so is the default,
+    /// Issuer URLs of service account tokens. New tokens use the first. All are accepted, as is the default,
     /// `https://kubernetes.default.svc.DOMAIN`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub service_account_issuer: Vec<String>,
@@ -97,38 +105,47 @@ pub struct Options {
     pub authorization_config: Option<PathBuf>,
     /// Concurrency limit of API Priority and Fairness on this server, in seats. 600 by default.
     pub concurrency_limit: usize,
-    /// Whether this server takes part in [upgrades](operations::upgrade). Off by default; `kontiki run` turns it on for its server.
+    /// Whether this server takes part in [upgrades](operations::upgrade). Off by default; `kontiki run` turns
+    /// it on for its server.
     #[serde(skip)]
     pub upgrades: bool,
     /// Audit policy and backends. By default the log is `audit/audit.log` in the data directory.
     pub audit: apiserver::AuditOptions,
     /// Whether this server takes part in the scheduler's leader election.
     pub scheduler: bool,
-    /// File with a `KubeSchedulerConfiguration`: profiles and extenders. It is read once. Give all servers the same.
+    /// File with a `KubeSchedulerConfiguration`: profiles and extenders. It is read once. Must match on all
+    /// servers.
     pub scheduler_config: Option<PathBuf>,
     /// Whether this server takes part in the controllers' leader election.
     pub controllers: bool,
-    /// Which built-in controllers run, as upstream's `--controllers`: `foo` enables one, `-foo` disables it, and `*` enables all that
-    /// are not named. All when empty. Give all servers the same: one of them runs the controllers for all.
+    /// Built-in controllers to run, as in upstream's `--controllers`: `foo` enables one, `-foo` disables it,
+    /// and `*` enables all others. All when empty. Must match on all servers, because any of them may be
+    /// elected to run the controllers.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub enabled_controllers: Vec<String>,
-    /// `Kubernetes` by default; `Generic` serves nothing of pods and nodes. A server that joins takes the cluster's choice.
+    /// APIs to serve: `Kubernetes` by default, or `Generic`, which omits pods and nodes. A joining server
+    /// inherits the cluster's setting.
     #[serde(skip_serializing_if = "is_kubernetes")]
     pub apis: Apis,
-    /// Lease duration of the plugins' leader elections, in seconds; at least 3. A leader whose process has ended is
-    /// replaced at once. Writes are fenced, so a short time risks a needless takeover, never two writers.
+    /// Lease duration of the plugins' leader elections, in seconds; at least 3. A leader whose process has
+    /// exited is replaced immediately. Writes are fenced, so a short duration risks an unnecessary failover,
+    /// but never two writers.
     pub leadership_s: u64,
-    /// Node monitor grace period: seconds without a renewal of its Lease after which a node is not ready.
+    /// Node monitor grace period, in seconds. A node that does not renew its Lease for this long is
+    /// considered not ready.
     pub node_grace_s: u64,
-    /// Seconds that a local volume keeps its data after its claim was deleted, so that `kontiki undelete` can bring both back.
+    /// Seconds to keep a local volume's data after its claim is deleted, so that `kontiki undelete` can
+    /// restore the claim and the data.
     pub local_volume_grace_s: u64,
     /// Eviction rates for nodes that are not ready. The defaults are upstream's.
     pub node_eviction: controllers::NodeEviction,
-    /// Defaults and exemptions of Pod Security admission, as a `PodSecurityConfiguration`. By default all is allowed.
+    /// Defaults and exemptions of Pod Security admission, as a `PodSecurityConfiguration`. Unrestricted by
+    /// default.
     pub pod_security: registry::pod_security::PodSecurityConfiguration,
-    /// With `external`, Services of type `LoadBalancer` without a class are left to a cloud-controller-manager.
+    /// With `external`, Services of type `LoadBalancer` without a class are left to a
+    /// cloud-controller-manager.
     pub cloud_provider: Option<crate::CloudProvider>,
-    /// How nodes that join encrypt the traffic between pods. A server that joins takes the cluster's when this is not set.
+    /// Pod traffic encryption for joining nodes. If unset, a joining server inherits the cluster's setting.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pod_encryption: Option<crate::PodEncryption>,
     /// Whether new `externalIPs` in Services are refused.
@@ -138,40 +155,45 @@ pub struct Options {
     /// Directory of manifests that are applied server-side and pruned. None by default.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub manifests_dir: Option<PathBuf>,
-    /// For how long the store keeps every revision, size permitting, such as `1h`; at least `1m`. 10 minutes when not set, and 4 hours
-    /// if history is disabled. Give all servers the same.
+    /// How long the store retains every revision, size permitting, such as `1h`; at least `1m`. Defaults to
+    /// 10 minutes, or 4 hours if history is disabled. Must match on all servers.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub history_window: Option<String>,
-    /// For how long old values are kept: `7d` for all resources that are not named, `pods=1h` for one, `secrets=0` for only that window.
-    /// By default 3 days, and 4 hours for pods, Leases, Events and endpoints. Give all servers the same.
+    /// How long old values are retained: `7d` sets the default, `pods=1h` applies to one resource, and
+    /// `secrets=0` keeps old Secrets only for `historyWindow`. By default 3 days, and 4 hours for pods,
+    /// Leases, Events and endpoints. Must match on all servers.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub history_retention: Vec<String>,
-    /// Megabytes of old values outside that window, beyond which the largest namespace loses its oldest; 512 when not set.
-    /// The window ends early when it reaches the same size. Give all servers the same.
+    /// Size limit in megabytes for old values outside `historyWindow`; 512 by default. Above the limit, the
+    /// oldest values of the largest namespace are dropped. If the old values inside `historyWindow` reach the
+    /// same size, the window is shortened. Must match on all servers.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub history_size_mb: Option<u64>,
-    /// After an upgrade by hand: for how long all servers run this binary before they store what the previous one cannot read, and
-    /// serve this binary's version of Kubernetes. `24h` when not set; `0s` ends the way back at once. The leader's value counts.
+    /// After a manual upgrade: how long all servers must run this binary before they write new data formats
+    /// and serve its Kubernetes version. `24h` by default; `0s` rules out a rollback immediately. The
+    /// leader's value applies.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub upgrade_delay: Option<String>,
-    /// Built-in components to switch off: `ingress`, `servicelb`, `local-storage`, `dns`, `network-policy`, `history`, `monitoring`, `console`, `kept-logs`.
+    /// Built-in components to disable: `ingress`, `servicelb`, `local-storage`, `dns`, `pod-network`,
+    /// `service-proxy`, `network-policy`, `history`, `monitoring`, `console`, `kept-logs`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub disable: Vec<Component>,
     /// URL of the proxy for HTTPS requests to OpenID Connect issuers and S3. Webhooks never use it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub https_proxy: Option<String>,
-    /// An existing Prometheus, for the console's alerts and longer charts: a URL, or `NAMESPACE/SERVICE:PORT` for one in the cluster.
-    /// By default that of `kontiki addon enable prometheus`, while it is enabled.
+    /// An existing Prometheus for the console's alerts and long-range charts: a URL, or
+    /// `NAMESPACE/SERVICE:PORT` inside the cluster. Defaults to the instance from
+    /// `kontiki addon enable prometheus`, if enabled.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub prometheus: Option<String>,
-    /// Domains, addresses and CIDRs that are reached without the proxy, besides those of the cluster.
+    /// Domains, addresses and CIDRs that bypass the proxy, in addition to the cluster's own.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub no_proxy: Vec<String>,
 }
 
 impl Default for Options {
     fn default() -> Self {
-        let cidr = |a, b| Ipv4Net::new(Ipv4Addr::new(a, b, 0, 0), 16).expect("a constant that is valid");
+        let cidr = |a, b| Ipv4Net::new(Ipv4Addr::new(a, b, 0, 0), 16).expect("16 is a valid prefix length");
         Self {
             name: operations::DEFAULT_SERVER_NAME.to_owned(),
             data_dir: PathBuf::new(),
@@ -235,12 +257,13 @@ impl Default for Options {
 }
 
 impl Options {
-    /// Refuses options that contradict each other.
+    /// Checks the options for invalid or conflicting values.
     pub fn validate(&self) -> Result<(), Error> {
         ranges::check(self.cluster_cidr, self.service_cidr).map_err(Error::options)?;
         let (services, advertise) = (self.service_cidr.primary(), self.advertise);
         if Family::of(services.addr()) != Family::of(advertise) {
-            // The Service `kubernetes` has an address of that range, and leads to the advertised one.
+            // The `kubernetes` Service has a cluster IP from this CIDR and the advertised address as its
+            // endpoint.
             return Err(Error::Options(format!(
                 "the advertised address {advertise} must be of the family of the service CIDR {services}"
             )));
@@ -274,7 +297,7 @@ impl Options {
         Ok(())
     }
 
-    /// The URL at which a browser on another machine finds the console, if there is one.
+    /// Returns the console's externally reachable URL, if it has one.
     pub fn console_origin(&self) -> Option<String> {
         #[cfg(feature = "console")]
         let has_pages = self.console_files.is_some();
@@ -294,7 +317,7 @@ impl Options {
         is_reachable.then(|| format!("https://{}", SocketAddr::new(ip, listen.port())))
     }
 
-    /// Whether and for how long the past is kept.
+    /// Parses the history retention options.
     pub(crate) fn history(&self) -> Result<past::Options, Error> {
         let enabled = cfg!(feature = "history") && !self.disable.contains(&Component::History);
         let mut history = past::Options { enabled, ..past::Options::default() };
@@ -311,7 +334,7 @@ impl Options {
         Ok(history)
     }
 
-    /// The seconds for which the store keeps every revision, if they are set.
+    /// Returns the configured history window in seconds, if any.
     pub(crate) fn history_window_s(&self) -> Result<Option<u64>, Error> {
         let Some(text) = &self.history_window else { return Ok(None) };
         let seconds = past::parse_duration(text).map(|window| window.as_secs());
@@ -319,7 +342,7 @@ impl Options {
         seconds.filter(|seconds| *seconds >= HISTORY_WINDOW_S_MIN).map(Some).ok_or_else(wrong)
     }
 
-    /// The seconds of [`upgrade_delay`](Self::upgrade_delay), if it is set.
+    /// Returns [`upgrade_delay`](Self::upgrade_delay) in seconds, if it is set.
     pub(crate) fn upgrade_delay_s(&self) -> Result<Option<u64>, Error> {
         let Some(text) = &self.upgrade_delay else { return Ok(None) };
         let wrong = || Error::Options(format!("--upgrade-delay: {text:?} is not a duration"));
@@ -333,12 +356,12 @@ impl Options {
         apiserver::HttpProxy { url: self.https_proxy.clone(), exceptions }
     }
 
-    /// Where the keys are that all servers share.
+    /// Returns the directory of the shared cluster keys.
     pub(crate) fn authorities(&self) -> PathBuf {
         self.pki_dir.clone().unwrap_or_else(|| self.data_dir.join("pki"))
     }
 
-    /// The part that [`operations`] needs.
+    /// Returns the subset of the options that [`operations`] needs.
     pub(crate) fn operations(&self) -> ServerOptions {
         ServerOptions {
             name: self.name.clone(),
@@ -364,7 +387,7 @@ impl Options {
         }
     }
 
-    /// Takes the settings that joining decides.
+    /// Applies the settings determined by joining.
     pub(crate) fn joined_as(self, joined: ServerOptions) -> Self {
         Self {
             name: joined.name,
@@ -384,7 +407,7 @@ impl Options {
         }
     }
 
-    /// Adds this server's proxy and configuration files to the options of its backups.
+    /// Adds this server's HTTP proxy and configuration files to the backup options.
     pub(crate) fn backups(&self, mut backups: backup::Options) -> backup::Options {
         backups.http_proxy = self.http_proxy();
         let delegated = &self.delegated_authentication;
@@ -402,7 +425,7 @@ impl Options {
             &backups.s3_ca_file,
             &backups.s3_credentials_file,
         ];
-        // The manifests come last, so that they do not use up the room of the others.
+        // The manifests come last, so that they do not use up the size limit before the other files.
         backups.configuration = named
             .into_iter()
             .flatten()
@@ -414,7 +437,8 @@ impl Options {
     }
 }
 
-/// Defaults of newer options are not written, so that an older server can read the file.
+/// Whether `apis` has its default value. Newer options are not serialized at their defaults, so that older
+/// servers can read the file.
 fn is_kubernetes(apis: &Apis) -> bool {
     *apis == Apis::Kubernetes
 }

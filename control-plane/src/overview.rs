@@ -1,4 +1,5 @@
-//! Tells the console's overview what is in no object: the members of the store, certificates, backups and measurements.
+//! Supplies the console overview with state that is not in API objects: store members, certificates, backups
+//! and resource usage.
 
 use std::sync::Arc;
 
@@ -46,7 +47,7 @@ impl Source for OwnServer {
     fn usage(&self) -> Usage {
         use console::overview::{Gauge, NodeUsage};
 
-        let gauge = |fill: monitoring::charts::Fill| {
+        let gauge = |fill: monitoring::charts::FilesystemUsage| {
             let capacity = fill.capacity_bytes as f64;
             Gauge { used: Some(fill.used() * capacity), capacity }
         };
@@ -95,7 +96,8 @@ impl OwnServer {
 
     fn backup(&self) -> Option<Backup> {
         let status = backup::status(&self.options.data_dir).ok().flatten()?;
-        let made = |last: &backup::Made| Timestamp::from_millisecond(last.unix_ms.try_into().ok()?).ok();
+        let made =
+            |last: &backup::CompletedBackup| Timestamp::from_millisecond(last.unix_ms.try_into().ok()?).ok();
         Some(Backup {
             last: status.last.as_ref().and_then(made),
             is_overdue: status.is_overdue(store::clock::now_unix_ms()),

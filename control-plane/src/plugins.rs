@@ -20,10 +20,10 @@ use tokio_util::sync::CancellationToken;
 
 use crate::Error;
 
-/// Threads of one runtime, so that a few long plans leave one for the informers.
+/// Worker threads per runtime, so that a few long computations do not starve the informers.
 const THREADS: usize = 4;
 
-/// The sets of plugins that share threads and a page of metrics.
+/// Plugin pools. The plugins in a pool share threads and a metrics endpoint.
 const POOLS: [&str; 3] = ["scheduler", "controllers", "plugins"];
 
 /// How a server runs its plugins.
@@ -31,15 +31,17 @@ const POOLS: [&str; 3] = ["scheduler", "controllers", "plugins"];
 pub(crate) struct Hosting {
     /// The name of the server.
     pub(crate) name: String,
-    /// Seconds that others wait for a silent leader.
+    /// Leader election lease duration in seconds.
     pub(crate) leadership_s: u64,
     pub(crate) liveness: Liveness,
     pub(crate) may_skip_renewal: MaySkipRenewal,
-    /// Whether plugins run apart from the API server and the store, so that a long plan delays neither (invariant C5).
+    /// Whether plugins run on separate threads, so that a long computation delays neither the API server nor
+    /// the store (invariant C5).
     pub(crate) has_own_threads: bool,
 }
 
-/// Returns the future that runs the plugins until `stop`. Dropping it ends their tasks and threads.
+/// Returns a future that runs the plugins until `stop` is canceled. Dropping the future terminates the
+/// plugins' tasks and threads.
 pub(crate) fn host(
     plugins: Vec<Arc<dyn Plugin>>,
     api: &apiserver::Handle,
@@ -51,14 +53,14 @@ pub(crate) fn host(
     Ok(running)
 }
 
-/// The same for plugins that come and go. The server does not show their report.
+/// Like `host`, for plugins that start and stop dynamically. Returns their report instead of registering it.
 pub(crate) fn supervise(
     plugins: Vec<Arc<dyn Plugin>>,
     api: &apiserver::Handle,
     hosting: Hosting,
     stop: CancellationToken,
 ) -> Result<(BoxFuture<'static, ()>, Report), Error> {
-    let server = operations::presence::ourselves();
+    let server = operations::presence::server_identity();
     let own = api.clone();
     let pool = |plugin: &Arc<dyn Plugin>| pool_of(&unit(&**plugin));
     let pools = plugins.iter().map(|plugin| (plugin.name().to_owned(), pool(plugin))).collect();
@@ -106,7 +108,7 @@ pub(crate) fn supervise(
     Ok((running.boxed(), report))
 }
 
-/// The name of the plugin's group, or else its own.
+/// Returns the name of the plugin's leadership group, or the plugin's name if it has no group.
 fn unit(plugin: &dyn Plugin) -> String {
     match plugin.leadership() {
         Leadership::Group(group) => group,
@@ -114,7 +116,7 @@ fn unit(plugin: &dyn Plugin) -> String {
     }
 }
 
-/// Further plugins share their threads, so that their number does not grow with each.
+/// Maps a plugin or group to its pool. All additional plugins share one pool, which bounds the thread count.
 fn pool_of(unit: &str) -> &'static str {
     match unit {
         "kube-scheduler" => "scheduler",
@@ -123,17 +125,18 @@ fn pool_of(unit: &str) -> &'static str {
     }
 }
 
-/// Shows the plugins at `/metrics` and `/healthz/plugins`, and the scheduler and the controllers on pages of their own.
+/// Reports plugins at `/metrics` and `/healthz/plugins`. The scheduler and the controllers have separate
+/// metrics endpoints.
 pub(crate) struct Report {
     pub(crate) monitor: Monitor,
-    /// By plugin.
+    /// Pool name by plugin name.
     pools: BTreeMap<String, &'static str>,
-    /// By pool.
+    /// Client request metrics by pool name.
     requests: BTreeMap<&'static str, Requests>,
 }
 
 impl Report {
-    /// Answers whether a plugin of the pool runs here.
+    /// Writes a pool's metrics. Returns whether any of its plugins is running on this server.
     fn write_pool(&self, pool: &str, text: &mut String) -> bool {
         self.requests[pool].write(text);
         self.monitor
@@ -155,8 +158,12 @@ impl apiserver::Report for Report {
         };
         let (mut text, mut page) = (String::new(), Page::new(Format::Plain));
         let is_leader = self.write_pool(pool, &mut text);
-        page.family("leader_election_master_status", Kind::Gauge, "Whether the component leads here.")
-            .value(&[("name", lease)], f64::from(u8::from(is_leader)));
+        page.family(
+            "leader_election_master_status",
+            Kind::Gauge,
+            "Whether this instance of the component is the leader.",
+        )
+        .value(&[("name", lease)], f64::from(u8::from(is_leader)));
         text.push_str(&page.end());
         Some(std::future::ready(Some(text)).boxed())
     }
@@ -166,7 +173,8 @@ impl apiserver::Report for Report {
     }
 }
 
-/// Stops its runtimes when dropped. A plain runtime would wait for its tasks, which is not allowed inside of another.
+/// Shuts down its runtimes in the background on drop. Dropping a runtime normally blocks, which is not
+/// allowed in async code.
 struct Threads(Vec<Runtime>);
 
 impl Drop for Threads {

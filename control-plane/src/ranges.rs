@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use api::{Cidrs, Family};
 use ipnet::IpNet;
 
-/// Fewest bits that tell Services apart: cluster DNS has the tenth address.
+/// Minimum number of host bits in a service CIDR. Cluster DNS uses the tenth address.
 const SERVICE_BITS_MIN: u8 = 4;
 
 /// Why the pod and Service CIDRs cannot be used.
@@ -13,7 +13,7 @@ const SERVICE_BITS_MIN: u8 = 4;
 #[error("{0}")]
 pub struct Error(String);
 
-/// Refuses CIDRs that no cluster can have, with a message for the operator.
+/// Checks that the pod and service CIDRs have matching families, are large enough and do not overlap.
 pub fn check(pods: Cidrs, services: Cidrs) -> Result<(), Error> {
     if pods.families() != services.families() {
         return Err(Error(format!(
@@ -39,7 +39,7 @@ pub fn check(pods: Cidrs, services: Cidrs) -> Result<(), Error> {
     Ok(())
 }
 
-/// The prefix length of what each node gets of a cluster CIDR.
+/// Returns the prefix length of each node's pod CIDR.
 pub fn node_prefix(pods: IpNet) -> u8 {
     let defaults = controllers::Options::default();
     match Family::of(pods.addr()) {
@@ -48,7 +48,7 @@ pub fn node_prefix(pods: IpNet) -> u8 {
     }
 }
 
-/// Address of cluster DNS: the tenth of the service CIDR, as kubeadm has it.
+/// Returns the cluster DNS address: the tenth in the service CIDR, as with kubeadm.
 pub fn dns_address(service_cidr: Cidrs) -> IpAddr {
     service_cidr.host(10)
 }
@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranges_that_do_not_go_together_are_refused() {
+    fn incompatible_ranges_are_rejected() {
         let check = |pods: &str, services: &str| check(pods.parse().unwrap(), services.parse().unwrap());
         check("10.244.0.0/16,fd01::/56", "10.96.0.0/16,fd02::/112").unwrap();
         for (pods, services, why) in [

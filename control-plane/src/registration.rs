@@ -1,11 +1,12 @@
-//! The labels and taints that a node registers with. They are checked at the start, because the API would refuse the whole Node.
+//! The labels and taints that a node registers with. They are validated at startup, because a single invalid
+//! one would make the API server reject the whole Node.
 
 use api::names::{is_label_value, is_qualified_name};
 use k8s_openapi::api::core::v1::Taint;
 
 use crate::agent::Error;
 
-/// Refuses a label that is malformed, or that a node may not give itself.
+/// Rejects a label that is malformed or that a node may not set on itself.
 pub(crate) fn check_label(key: &str, value: &str) -> Result<(), Error> {
     if !is_qualified_name(key) || !is_label_value(value) {
         return Err(Error::Options(format!("{key}={value} is not a valid label")));
@@ -37,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_api_would_refuse_is_refused_at_the_start() {
+    fn invalid_labels_and_taints_are_rejected_at_startup() {
         let read = |text| taint(text).ok().map(|taint| (taint.key, taint.value, taint.effect));
         assert_eq!(
             read("a.io/gpu=yes:NoExecute"),

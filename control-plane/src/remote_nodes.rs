@@ -1,6 +1,7 @@
-//! Connects a node to the other clusters of its cluster set, for as long as the cluster lists their nodes.
+//! Connects a node to the other clusters in its cluster set while the local cluster lists remote nodes.
 //!
-//! The file with the node's private key also says that there may be something in the kernel. A node without it has nothing to clean up.
+//! The node's WireGuard private key file also indicates that the tunnel may be configured in the kernel. A
+//! node without this file has nothing to clean up.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -31,40 +32,43 @@ use tracing::{info, warn};
 
 use crate::{agent::Options, peers};
 
-/// How often device and routes are set although nothing has changed. A peer without a session gets its next endpoint then, and
-/// WireGuard has tried two handshakes.
+/// Resync interval for the device and routes. Each resync moves a peer without a session to its next
+/// endpoint, after WireGuard has tried two handshakes.
 const RESYNC: Duration = Duration::from_secs(10);
-/// Least time between two changes in the kernel, so that a cluster or a program that changes all the time keeps no core busy.
+/// Minimum interval between kernel updates, so that constant changes by a cluster or another process cannot
+/// saturate a core.
 const PAUSE: Duration = Duration::from_millis(500);
-/// How long the kernel's state waits for a write to the Node. It is tried again at the next resync.
+/// Timeout for updating the Node object. Changes to the tunnel's kernel configuration wait for that update.
+/// An update that times out is retried at the next resync.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the pod CIDRs of a cluster that has left stay unreachable. Its endpoints are removed at about the same time, and what is
-/// still sent to them must not take the default route.
+/// How long a departed cluster's pod CIDRs stay blocked. Its endpoints are removed at about the same time,
+/// and remaining traffic must not leak through the default route.
 const LINGER: Duration = Duration::from_secs(60);
 
-/// The node's part in the network of a cluster set.
+/// Manages this node's connection to the cluster set network.
 pub(crate) struct RemoteNodes {
     name: String,
     key_file: PathBuf,
     addresses: Vec<IpAddr>,
     /// The pod and Service CIDRs of this cluster.
     internal: Vec<IpNet>,
-    /// The API servers that are known by their addresses.
+    /// API servers that are configured by IP address.
     servers: Vec<IpAddr>,
     has_built_in_network: bool,
     tunnel: Tunnel,
     probes: Probes,
-    /// `None` outside a cluster set.
+    /// The cross-cluster connection status, or `None` outside a cluster set.
     status: Mutex<Option<Status>>,
-    /// The pod CIDRs of other clusters, each with when it was first missed in the list.
+    /// Pod CIDRs of other clusters. Each maps to the time at which it disappeared from the list of remote
+    /// nodes, or to `None` if it is still listed.
     closed: Mutex<BTreeMap<IpNet, Option<Instant>>>,
 }
 
-/// What the Node is to say.
+/// Tunnel status to publish on the Node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Status {
     public_key: Option<String>,
-    /// The reason and message of a condition that is false.
+    /// Reason and message if the tunnel condition is false.
     fault: Option<(&'static str, String)>,
 }
 
@@ -96,9 +100,10 @@ impl RemoteNodes {
         self.probes.subscribe()
     }
 
-    /// Follows the list of remote nodes. Never ends. What an earlier agent left goes on working until the list is known.
+    /// Watches the list of remote nodes. Never returns. An earlier agent's configuration keeps working until
+    /// the list has synced.
     pub(crate) async fn run(&self, client: &Client, informers: &Informers) {
-        // Separate, so that other informers do not wait for these to sync.
+        // Use a separate informer set, so that other informers do not wait for these to sync.
         let informers = informers.separate();
         let by_name = |name: &str| Selection::of_fields(&format!("metadata.name={name}"));
         let list = Selection::of_row(&REMOTE_NODES);
@@ -117,7 +122,7 @@ impl RemoteNodes {
         }
     }
 
-    /// Ends when the cluster has left its cluster set and all is cleaned up.
+    /// Maintains the tunnel until the cluster has left its set and cleanup is complete.
     async fn take_part(&self, maps: &Informer<ConfigMap>, client: &Client, own: &Informer<Node>) {
         let (mut map_changes, mut node_changes) = (maps.later_changes(), own.later_changes());
         let mut resync_at = Instant::now() + RESYNC;
@@ -156,7 +161,7 @@ impl RemoteNodes {
             sleep(PAUSE).await;
             tokio::select! {
                 () = sleep_until(resync_at) => {}
-                () = self.tunnel.disturbed() => {}
+                () = self.tunnel.changed_externally() => {}
                 _ = map_changes.next_batch() => {}
                 _ = node_changes.next_batch() => {}
             }
@@ -168,7 +173,7 @@ impl RemoteNodes {
         Plan::new(clusters, &self.addresses, &own_cidrs, &self.internal, &self.servers)
     }
 
-    /// The pod CIDRs of the plan's clusters, and of those that have left a short while ago.
+    /// Returns the pod CIDRs of the plan's clusters and of recently departed ones.
     fn close(&self, plan: &Plan) -> BTreeSet<IpNet> {
         let (mut closed, now) = (self.closed.lock(), Instant::now());
         let overlaps =
@@ -194,7 +199,8 @@ impl RemoteNodes {
             if public_key.is_none() {
                 public_key = Some(self.tunnel.public_key().await.map_err(unavailable)?);
             }
-            // The key stays published after such a failure, because what an earlier agent left still works.
+            // The key stays published after such a failure, because an earlier agent's configuration still
+            // works.
             guarded.map_err(|why| ("SetupFailed", chain(&why)))?;
             self.tunnel.connect(plan, is_resync).await.map_err(unavailable)?;
             plan.refused.values().next().map_or(Ok(()), |why| Err(("PodCIDROverlap", why.clone())))
@@ -208,13 +214,13 @@ impl RemoteNodes {
             return;
         }
         match status.map(|status| status.fault) {
-            Some(Some((_, why))) => warn!(error = why, "this node does not reach the pods of other clusters"),
+            Some(Some((_, why))) => warn!(error = why, "this node cannot reach the pods of other clusters"),
             Some(None) => info!(device = self.tunnel.device(), "the tunnel to other clusters is set up"),
             None => info!("the cluster has left its cluster set"),
         }
     }
 
-    /// Removes all that a stopped agent has left in the kernel.
+    /// Removes the kernel state left by a stopped agent.
     pub(crate) async fn remove(&self) -> Result<(), network::pod::Error> {
         if !self.key_file.exists() {
             return Ok(());
@@ -222,7 +228,7 @@ impl RemoteNodes {
         self.tunnel.remove(&BTreeSet::new()).await
     }
 
-    /// Writes nothing outside a cluster set.
+    /// Appends the cross-cluster metrics to `text`. Does nothing outside a cluster set.
     pub(crate) fn write_metrics(&self, text: &mut String) {
         let Some(status) = self.status.lock().clone() else { return };
         let mut page = Page::new(Format::Plain);
@@ -232,7 +238,7 @@ impl RemoteNodes {
             "Whether the tunnel to other clusters is set up.",
         )
         .value(&[], f64::from(u8::from(status.fault.is_none())));
-        let help = "Nodes of other clusters, by whether they answer probes through the tunnel.";
+        let help = "Number of nodes in other clusters, by reachability through the tunnel.";
         let mut family = page.family("kontiki_clusterset_remote_nodes", Kind::Gauge, help);
         for (cluster, counts) in self.probes.counts() {
             for (state, count) in ["reachable", "unreachable"].into_iter().zip(counts) {
@@ -243,7 +249,7 @@ impl RemoteNodes {
     }
 }
 
-/// Makes the Node's annotation and condition say this.
+/// Publishes `status` in the Node's annotation and condition.
 async fn publish(
     client: &Client,
     node: Option<Arc<Node>>,
@@ -262,7 +268,7 @@ async fn publish(
     Ok(())
 }
 
-/// The entry of a strategic merge patch, if the Node's condition has to change.
+/// Returns the strategic merge patch entry for the Node's condition, or `None` if no change is needed.
 fn condition(node: &Node, status: Option<&Status>) -> Option<Value> {
     let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
     let current = conditions.find(|condition| condition.type_ == CONDITION);

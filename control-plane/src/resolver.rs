@@ -1,4 +1,4 @@
-//! The machine's own resolver, which pods and cluster DNS ask for names outside the cluster.
+//! The host resolver, which pods and cluster DNS use for names outside the cluster.
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -9,31 +9,32 @@ use crate::agent::Options;
 
 /// The machine's resolver configuration.
 const RESOLV_CONF: &str = "/etc/resolv.conf";
-/// The same where systemd-resolved is in between. It answers on loopback of the machine's own network namespace, where no pod is.
-const RESOLV_CONF_BEHIND: &str = "/run/systemd/resolve/resolv.conf";
+/// The upstream configuration of systemd-resolved. Its stub listens on the host's loopback, which pods cannot
+/// reach.
+const UPSTREAM_RESOLV_CONF: &str = "/run/systemd/resolve/resolv.conf";
 
-/// Loopback addresses that a resolver configuration names, if it names no others.
+/// Returns the nameservers in `resolv_conf` if all are loopback addresses, otherwise none.
 fn local_resolvers(resolv_conf: &str) -> Vec<IpAddr> {
     let words = resolv_conf.lines().filter_map(|line| line.trim_start().strip_prefix("nameserver"));
     let servers: Vec<IpAddr> = words.filter_map(|address| address.trim().parse().ok()).collect();
     if servers.iter().all(IpAddr::is_loopback) { servers } else { Vec::new() }
 }
 
-/// Where the machine asks for names, if that is such a resolver.
+/// Returns the systemd-resolved stub addresses, if the host uses them.
 fn stubs() -> Vec<IpAddr> {
     let machine = std::fs::read_to_string(RESOLV_CONF).unwrap_or_default();
-    if Path::new(RESOLV_CONF_BEHIND).exists() { local_resolvers(&machine) } else { Vec::new() }
+    if Path::new(UPSTREAM_RESOLV_CONF).exists() { local_resolvers(&machine) } else { Vec::new() }
 }
 
-/// The resolver configuration that is of use in any network namespace.
+/// Returns the path of a resolver configuration that works in any network namespace.
 pub(crate) fn resolv_conf() -> PathBuf {
-    PathBuf::from(if stubs().is_empty() { RESOLV_CONF } else { RESOLV_CONF_BEHIND })
+    PathBuf::from(if stubs().is_empty() { RESOLV_CONF } else { UPSTREAM_RESOLV_CONF })
 }
 
 pub(crate) fn dns_options(options: &Options, address: IpAddr) -> dns::Options {
     let mut listen = vec![address];
     if options.network_namespace.is_some() {
-        // Who pulls images asks where the machine does, and nobody else answers there.
+        // Image pulls query the host's stub addresses, where nothing else listens in this namespace.
         listen.extend(stubs());
     }
     dns::Options {

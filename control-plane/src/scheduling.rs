@@ -1,4 +1,4 @@
-//! The scheduler's configuration file, and the HTTP by which it reaches the extenders that are named there.
+//! Loads the scheduler configuration and provides the HTTP transport for its extenders.
 
 use std::{
     fmt,
@@ -16,13 +16,13 @@ use rustls::{ClientConfig, pki_types::ServerName};
 use scheduler::{
     configuration::{self, Endpoint, Tls},
     extender::Transport,
-    limits::EXTENDER_ANSWER_BYTES_MAX,
+    limits::EXTENDER_RESPONSE_BYTES_MAX,
 };
 use tokio::net::TcpStream;
 
 use crate::Error;
 
-/// What a `KubeSchedulerConfiguration` says, or the defaults if there is none.
+/// Reads a `KubeSchedulerConfiguration`, or returns the defaults if `file` is `None`.
 pub(crate) fn options(
     file: Option<&Path>,
     registry: scheduler::Registry,
@@ -38,12 +38,13 @@ pub(crate) fn options(
     configuration::read(&text, registry, &Http::to).map_err(|why| wrong(&why))
 }
 
-/// One extender. Each call has a connection of its own, so an extender that was restarted fails none.
+/// HTTP transport for one extender. Each call opens a new connection, so an extender restart causes no
+/// stale-connection errors.
 #[derive(Debug)]
 struct Http {
     host: String,
     port: u16,
-    /// Host and port as the URL has them.
+    /// Host and port as written in the URL.
     authority: String,
     path: String,
     tls: Option<(Arc<ClientConfig>, ServerName<'static>)>,
@@ -68,38 +69,41 @@ impl Http {
 impl Transport for Http {
     async fn post(&self, verb: &str, body: Bytes) -> Result<Bytes, PluginError> {
         let request = Request::post(format!("{}/{verb}", self.path)).header(header::HOST, &self.authority);
-        let request = request.header(header::CONTENT_TYPE, "application/json").body(body).map_err(said)?;
-        let stream = TcpStream::connect((self.host.as_str(), self.port)).await.map_err(said)?;
-        stream.set_nodelay(true).map_err(said)?;
+        let request =
+            request.header(header::CONTENT_TYPE, "application/json").body(body).map_err(error_text)?;
+        let stream = TcpStream::connect((self.host.as_str(), self.port)).await.map_err(error_text)?;
+        stream.set_nodelay(true).map_err(error_text)?;
         let stream: Box<dyn Stream> = match &self.tls {
             None => Box::new(stream),
             Some((config, name)) => {
                 let connector = tokio_rustls::TlsConnector::from(Arc::clone(config));
-                Box::new(connector.connect(name.clone(), stream).await.map_err(said)?)
+                Box::new(connector.connect(name.clone(), stream).await.map_err(error_text)?)
             }
         };
-        let answer = http_client::exchange(stream, request, EXTENDER_ANSWER_BYTES_MAX).await.map_err(said)?;
-        if answer.status != StatusCode::OK {
-            return Err(format!("code {}", answer.status.as_u16()).into());
+        let response =
+            http_client::exchange(stream, request, EXTENDER_RESPONSE_BYTES_MAX).await.map_err(error_text)?;
+        if response.status != StatusCode::OK {
+            return Err(format!("code {}", response.status.as_u16()).into());
         }
-        Ok(answer.body.map_err(said)?)
+        Ok(response.body.map_err(error_text)?)
     }
 }
 
 fn secure(tls: &Tls, host: &str) -> Result<(Arc<ClientConfig>, ServerName<'static>), PluginError> {
     let trust = match pem(tls.ca_data.as_ref(), tls.ca_file.as_ref())? {
-        Some(_) if tls.insecure => return Err("a CA and `insecure` exclude each other".into()),
-        Some(authorities) => Trust::bundle(&authorities).map_err(said)?,
+        Some(_) if tls.insecure => return Err("a CA and `insecure` are mutually exclusive".into()),
+        Some(authorities) => Trust::bundle(&authorities).map_err(error_text)?,
         None if tls.insecure => Trust::insecure(),
         None => Trust::system(),
     };
     let certificate = pem(tls.cert_data.as_ref(), tls.cert_file.as_ref())?;
     let config = match (certificate, pem(tls.key_data.as_ref(), tls.key_file.as_ref())?) {
-        (Some(certificate), Some(key)) => trust.with_identity(&certificate, &key).map_err(said)?,
+        (Some(certificate), Some(key)) => trust.with_identity(&certificate, &key).map_err(error_text)?,
         (None, None) => trust.anonymous(),
         _ => return Err("a certificate and its key are needed together".into()),
     };
-    let name = ServerName::try_from(tls.server_name.as_deref().unwrap_or(host).to_owned()).map_err(said)?;
+    let name =
+        ServerName::try_from(tls.server_name.as_deref().unwrap_or(host).to_owned()).map_err(error_text)?;
     Ok((Arc::new(config), name))
 }
 
@@ -113,6 +117,6 @@ fn pem(data: Option<&String>, file: Option<&PathBuf>) -> Result<Option<Vec<u8>>,
     }
 }
 
-fn said(why: impl fmt::Display) -> String {
+fn error_text(why: impl fmt::Display) -> String {
     why.to_string()
 }

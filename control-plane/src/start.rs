@@ -1,4 +1,4 @@
-//! Puts a server together: store, registry, API server, the default objects, and plugins.
+//! Assembles a server: store, registry, API server, default objects and plugins.
 
 use std::{
     net::{IpAddr, SocketAddr, TcpListener},
@@ -36,20 +36,21 @@ use crate::{
     tasks::Tasks,
 };
 
-/// All that a [`Builder`](crate::Builder) has decided.
+/// The resolved configuration from a [`Builder`](crate::Builder).
 pub(crate) struct Plan {
     pub(crate) options: Options,
     pub(crate) in_memory: bool,
     pub(crate) start: Start,
     pub(crate) pki: Pki,
-    /// The cluster CA as it is rotated; `None` in a server that takes no part in rotations.
+    /// Publishes the cluster CA after each rotation phase; `None` if the server does not support rotation.
     pub(crate) ca: Option<tokio::sync::watch::Sender<controllers::ClusterCa>>,
     pub(crate) host: Option<Host>,
     /// Set for envtest: replaces the serving certificate from the cluster CA for all clients.
     pub(crate) default_certificate: Option<(Pem, Pem)>,
-    /// Set by the test fixture, which supplies the store's memory and dialer, and runs the whole server on one runtime.
-    pub(crate) sandbox: Option<store::Seams>,
-    /// The socket of `listen_peer`, if it had to be bound before the other servers could be told its port.
+    /// Set by the test fixture, which supplies the store's memory and dialer, and runs the whole server on
+    /// one runtime.
+    pub(crate) sandbox: Option<store::Dependencies>,
+    /// Pre-bound socket for `listen_peer`, if its port had to be known to configure the other servers.
     pub(crate) peer_listener: Option<TcpListener>,
     pub(crate) crds: Vec<crds::Definition>,
     pub(crate) plugins: Vec<Arc<dyn Plugin>>,
@@ -66,7 +67,7 @@ pub(crate) async fn start(mut plan: Plan, startup: &mut Startup) -> Result<Contr
     progress.enter(StartStage::Store);
     let (stop, this) = (tasks.stop.clone(), plan.options.operations());
     let (mut etcd_api, mut peer_routes) = (None, None);
-    // An etcd elsewhere has no level, and so no emulated version.
+    // An external etcd has no store level, and therefore no version emulation.
     let mut version = registry::VersionSource::default();
     let (kv, store, remote): (Arc<dyn Kv>, _, _) = if plan.options.etcd_servers.is_empty() {
         let server = storage::start_member(&mut plan).await?;
@@ -122,8 +123,8 @@ pub(crate) async fn start(mut plan: Plan, startup: &mut Startup) -> Result<Contr
         None => None,
     };
     let tidied = registry.clone();
-    let tidying = stop.clone().run_until_cancelled_owned(async move { tidied.tidy_past().await });
-    tasks.spawn("the upkeep of history", tidying.map(|_| Ok(())).boxed());
+    let tidying = stop.clone().run_until_cancelled_owned(async move { tidied.evict_past_views().await });
+    tasks.spawn("history maintenance", tidying.map(|_| Ok(())).boxed());
     let has_own_threads = plan.host.is_none() && plan.sandbox.is_none();
     let api_options = api_options(&plan)?;
     let Plan { options, in_memory, pki, ca, host, crds, mut plugins, .. } = plan;
@@ -169,14 +170,14 @@ pub(crate) async fn start(mut plan: Plan, startup: &mut Startup) -> Result<Contr
                 .serve(&server);
         tasks.spawn("key rotation", rotator.follow(stop.clone()).map(Ok).boxed());
     }
-    // A server that joins is sent the files of the keys, and one in memory has none.
+    // Joining servers receive the key files, which an in-memory server does not have.
     if let Some((member, store)) = etcd_api.filter(|_| !in_memory) {
         let members = Members { options: this.clone(), registry: registry.clone(), member, store };
         server.serve_membership(Box::new(members.clone()));
         if let Some(replicas) = replicas {
             let admitting = stop.clone().run_until_cancelled_owned(replicas.admit(members.clone()));
             let admitting = admitting.map(|result| result.unwrap_or(Ok(())).map_err(Error::from));
-            tasks.spawn("the admission of replicas", admitting.boxed());
+            tasks.spawn("replica admission", admitting.boxed());
         }
         if options.upgrades {
             let endpoint = upgrade::Endpoint::new(options.name.clone(), registry.clone());
@@ -192,7 +193,7 @@ pub(crate) async fn start(mut plan: Plan, startup: &mut Startup) -> Result<Contr
     if let Some(own) = if in_memory || host.is_some() { None } else { join::server::own_address(&this)? } {
         let changed = stop.clone().run_until_cancelled_owned(own.changed());
         let changed = changed.map(|moved| moved.map_or(Ok(()), |why| Err(Error::Address(why))));
-        tasks.spawn("the check of the address", changed.boxed());
+        tasks.spawn("the address monitor", changed.boxed());
     }
     #[cfg(any(feature = "history", feature = "monitoring", feature = "console"))]
     crate::services::start(&mut crate::services::Wiring {
@@ -217,7 +218,7 @@ pub(crate) async fn start(mut plan: Plan, startup: &mut Startup) -> Result<Contr
     #[cfg(feature = "virtual-ip")]
     if let (Some(address), Some(store)) = (options.virtual_ip, store.clone()) {
         let holding = crate::virtual_ip::run(address, store, api.clone(), stop.clone());
-        tasks.spawn("the virtual address", holding.map(Ok).boxed());
+        tasks.spawn("the virtual IP", holding.map(Ok).boxed());
     }
     if !in_memory {
         let renewing = certificates::renew(this.clone(), api.clone(), remote, stop.clone());
@@ -245,7 +246,8 @@ pub(crate) async fn start(mut plan: Plan, startup: &mut Startup) -> Result<Contr
         tasks.spawn("the cluster set", ready.then(|_| running).map(Ok).boxed());
     }
     let plugins = plugins::host(plugins, &api, hosting, stop.clone())?;
-    // Plugins may need the CRDs, and those of a generic control plane must not act before its data is known to be generic.
+    // Plugins wait for bootstrap if they may need the CRDs. In a generic control plane, they also must not
+    // run until the stored data is confirmed to be generic.
     let must_wait = !crds.is_empty() || options.apis != registry::Apis::Kubernetes;
     let (bootstrapped, ending) = (must_wait.then(|| is_bootstrapped.clone()), stop.clone());
     let plugins = async move {
@@ -325,7 +327,7 @@ async fn bootstrap(
     api: &apiserver::Handle,
     crds: crds::Installer,
 ) -> Result<(), Error> {
-    let mut said = false;
+    let mut has_logged = false;
     // This can fail only while the store has no leader.
     loop {
         let why = match registry.has_unserved_objects().await {
@@ -336,9 +338,9 @@ async fn bootstrap(
             },
             Err(why) => why,
         };
-        if !said {
+        if !has_logged {
             info!(%why, "waiting for the store to have a leader");
-            said = true;
+            has_logged = true;
         }
         tokio::time::sleep(START_RETRY).await;
     }
@@ -380,12 +382,12 @@ fn api_options(plan: &Plan) -> Result<apiserver::Options, Error> {
     if !*in_memory {
         audit.log_path.get_or_insert_with(|| options.data_dir.join("audit").join("audit.log"));
     }
-    let issue = |shown: CertificateRole| -> Result<(Pem, Pem), Error> {
+    let issue = |certificate_role: CertificateRole| -> Result<(Pem, Pem), Error> {
         if *in_memory {
-            let issued = shown.create(&options.operations(), pki)?;
+            let issued = certificate_role.create(&options.operations(), pki)?;
             return Ok((Pem::Inline(issued.certificate), Pem::Inline(issued.key)));
         }
-        let files = shown.issue(&options.operations(), pki)?;
+        let files = certificate_role.issue(&options.operations(), pki)?;
         Ok((Pem::Path(files.certificate), Pem::Path(files.key)))
     };
     let (server, node_client) = (issue(CertificateRole::Clients)?, issue(CertificateRole::Nodes)?);

@@ -1,4 +1,4 @@
-//! The store below a server: a member in this process, or an etcd elsewhere.
+//! A server's backing store: an embedded member or an external etcd.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use store_client::remote::{self, RemoteKv};
 
 use crate::{Error, start::Plan};
 
-/// Starts this server's member.
+/// Starts this server's store member.
 pub(crate) async fn start_member(plan: &mut Plan) -> Result<store::Server, Error> {
     let options = member_options(plan)?;
     let started = match (&plan.host, plan.peer_listener.take()) {
@@ -25,9 +25,9 @@ pub(crate) async fn start_member(plan: &mut Plan) -> Result<store::Server, Error
             store::Server::start_on(options, store::Listeners { peer: vec![listener], client: Vec::new() })
         }
         (None, None) => match plan.sandbox.clone() {
-            Some(seams) => {
+            Some(dependencies) => {
                 let listeners = store::Listeners::bind(&options)?;
-                store::Server::start_with(options, listeners, seams)
+                store::Server::start_with(options, listeners, dependencies)
             }
             None => store::Server::start(options),
         },
@@ -90,7 +90,7 @@ fn member_options(plan: &Plan) -> Result<store::Options, Error> {
     Ok(store)
 }
 
-/// A client of the store at `etcd_servers`.
+/// Creates a client for the store at `etcd_servers`.
 pub(crate) fn connect(plan: &Plan) -> Result<RemoteKv, Error> {
     let Plan { options, pki, in_memory, .. } = plan;
     let identity = if *in_memory {
@@ -107,12 +107,12 @@ pub(crate) fn connect(plan: &Plan) -> Result<RemoteKv, Error> {
     RemoteKv::new(options).map_err(|why| Error::Options(format!("etcdServers: {why}")))
 }
 
-/// How objects are encrypted at rest.
+/// Loads the encryption-at-rest configuration.
 pub(crate) fn encryption(plan: &Plan) -> Result<Encryption, Error> {
     let (options, connect) = (&plan.options, Box::new(apiserver::key_service::connect));
     Ok(match &options.encryption_provider_config {
         Some(path) => Encryption::open(path, connect)?,
-        // Nothing is at rest.
+        // Nothing is persisted, so no encryption is needed.
         None if plan.in_memory && options.pki_dir.is_none() => Encryption::default(),
         None => Encryption::open(&Pki::encryption_path(&options.authorities()), connect)?,
     })

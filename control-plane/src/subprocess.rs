@@ -1,4 +1,4 @@
-//! The processes that a node starts from its own binary.
+//! Subprocesses that a node starts by re-executing its own binary.
 
 use std::{
     io,
@@ -6,7 +6,7 @@ use std::{
     sync::atomic::{AtomicBool, Ordering},
 };
 
-use store::{stderr, until_asked_to_stop};
+use store::{shutdown_token, stderr};
 use tokio::runtime::Builder;
 
 use crate::dns_process;
@@ -14,9 +14,11 @@ use crate::dns_process;
 /// Whether `main` has called [`run_subprocess`].
 static HAS_SUBPROCESSES: AtomicBool = AtomicBool::new(false);
 
-/// A node starts its own binary again, as the shim of each pod, as cluster DNS and as the ingress proxy. If this process is one of those,
-/// this runs it and answers how it ended. To be called first in `main`, before any thread starts: the shim forks, and the
-/// others give up root. They call `start_log` once they have.
+/// Runs this process as a node subprocess if it was started as one, and returns its exit code.
+///
+/// A node re-executes its own binary as each pod's shim, cluster DNS and the ingress proxy. Call this first
+/// in `main`, before starting any thread: the shim forks, and the others drop root privileges and then call
+/// `start_log`.
 ///
 /// ```no_run
 /// fn main() -> std::process::ExitCode {
@@ -42,7 +44,7 @@ pub fn run_subprocess(start_log: fn()) -> Option<ExitCode> {
 
 fn exit_code(part: &str, ended: io::Result<()>) -> ExitCode {
     let Err(error) = ended else { return ExitCode::SUCCESS };
-    stderr::say(&format!("{part} failed: {}\n", client::error::chain(&error)));
+    stderr::write_message(&format!("{part} failed: {}\n", client::error::chain(&error)));
     ExitCode::FAILURE
 }
 
@@ -53,18 +55,18 @@ pub(crate) fn has_subprocesses() -> bool {
 fn run_ingress_proxy(arguments: impl Iterator<Item = std::ffi::OsString>, start_log: fn()) -> io::Result<()> {
     let proxy = ingress::process::Child::enter(arguments)?;
     start_log();
-    run_on(Builder::new_multi_thread(), async { proxy.run(until_asked_to_stop()?).await })
+    run_on(Builder::new_multi_thread(), async { proxy.run(shutdown_token()?).await })
 }
 
 fn run_cluster_dns(arguments: impl Iterator<Item = std::ffi::OsString>, start_log: fn()) -> io::Result<()> {
     let dns = dns_process::Child::enter(arguments)?;
     start_log();
-    // One thread answers more queries than the pods of a node ask, and each costs less.
-    run_on(Builder::new_current_thread(), async { dns.run(until_asked_to_stop()?).await })
+    // One thread can serve all pods of a node, at a lower cost per query.
+    run_on(Builder::new_current_thread(), async { dns.run(shutdown_token()?).await })
 }
 
 fn run_on(mut runtime: Builder, serving: impl Future<Output = io::Result<()>>) -> io::Result<()> {
-    let served = store::run_to_end(runtime.enable_all().build()?, serving);
+    let served = store::run_to_completion(runtime.enable_all().build()?, serving);
     stderr::flush();
     served
 }

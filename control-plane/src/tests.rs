@@ -1,4 +1,4 @@
-//! Servers in memory, started as an embedder starts them.
+//! Tests of in-memory servers through the embedding API.
 
 use std::time::Duration;
 
@@ -10,9 +10,9 @@ use k8s_openapi::api::core::v1::{Namespace, Secret, ServiceAccount};
 use serde_json::{Value, json};
 use tokio::{sync::mpsc, time::timeout};
 
-use crate::{Context, ControlPlane, Error, Plugin, PluginError, Rights, async_trait};
+use crate::{Context, ControlPlane, Error, Permissions, Plugin, PluginError, async_trait};
 
-pub(crate) const PATIENCE: Duration = Duration::from_secs(90);
+pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Polls a condition, and fails the test if it does not hold in time.
 pub(crate) async fn until(condition: impl AsyncFn() -> bool) {
@@ -21,7 +21,7 @@ pub(crate) async fn until(condition: impl AsyncFn() -> bool) {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     };
-    timeout(PATIENCE, waiting).await.unwrap();
+    timeout(TEST_TIMEOUT, waiting).await.unwrap();
 }
 
 fn crd() -> Value {
@@ -45,7 +45,7 @@ async fn create_backup(server: &ControlPlane, name: &str) {
     server.objects().create(&backup(name), body.to_string().into(), &WriteOptions::default()).await.unwrap();
 }
 
-/// Says on which server it begins to lead.
+/// A plugin that reports its server's name whenever it becomes the leader.
 struct Leader(&'static str, mpsc::Sender<String>);
 
 #[async_trait]
@@ -54,8 +54,8 @@ impl Plugin for Leader {
         self.0
     }
 
-    fn rights(&self) -> Rights {
-        Rights::new()
+    fn permissions(&self) -> Permissions {
+        Permissions::new()
     }
 
     async fn run(&self, context: Context) -> Result<(), PluginError> {
@@ -67,18 +67,18 @@ impl Plugin for Leader {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_in_memory_outlives_a_dropped_server() {
     let (sender, mut terms) = mpsc::channel(16);
-    // It has the name of a built-in controller, which would be refused if that one stayed.
+    // The plugin replaces a built-in controller; otherwise the duplicate name would be rejected.
     let builder =
         ControlPlane::builder().in_memory().generic().crd(crd()).plugin(Leader("namespace", sender));
-    let mut servers = timeout(PATIENCE, builder.start_cluster(3)).await.unwrap().unwrap();
+    let mut servers = timeout(TEST_TIMEOUT, builder.start_cluster(3)).await.unwrap().unwrap();
     for server in &servers {
         create_backup(server, server.name()).await;
     }
-    let first = timeout(PATIENCE, terms.recv()).await.unwrap().unwrap();
+    let first = timeout(TEST_TIMEOUT, terms.recv()).await.unwrap().unwrap();
     servers.retain(|server| server.name() != first);
     assert_eq!(servers.len(), 2);
-    while timeout(PATIENCE, terms.recv()).await.unwrap().unwrap() == first {}
-    timeout(PATIENCE, servers[0].ready()).await.unwrap().unwrap();
+    while timeout(TEST_TIMEOUT, terms.recv()).await.unwrap().unwrap() == first {}
+    timeout(TEST_TIMEOUT, servers[0].ready()).await.unwrap().unwrap();
     servers[0].objects().get(&backup(&first)).await.unwrap();
 }
 
@@ -90,7 +90,7 @@ async fn a_restart_keeps_the_objects_of_a_crd() {
     let server = builder.clone().create_cluster().start().await.unwrap();
     create_backup(&server, "first").await;
     server.stop().await.unwrap();
-    let server = timeout(PATIENCE, builder.start()).await.unwrap().unwrap();
+    let server = timeout(TEST_TIMEOUT, builder.start()).await.unwrap().unwrap();
     server.objects().get(&backup("first")).await.unwrap();
 }
 
@@ -103,7 +103,7 @@ async fn a_generic_control_plane_refuses_the_data_of_a_kubernetes_cluster() {
     let node = serde_json::from_value(json!({"metadata": {"name": "n"}})).unwrap();
     server.client().create::<k8s_openapi::api::core::v1::Node>(&node).await.unwrap();
     server.stop().await.unwrap();
-    let refused = timeout(PATIENCE, builder.generic().start()).await.unwrap().err();
+    let refused = timeout(TEST_TIMEOUT, builder.generic().start()).await.unwrap().err();
     assert!(matches!(refused, Some(Error::NotGeneric)), "{refused:?}");
 }
 
@@ -133,7 +133,7 @@ async fn a_generic_control_plane_has_no_pods_and_deletes_a_namespace_with_its_cu
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_token_controller_has_the_rights_to_fill_a_secret() {
+async fn the_token_controller_has_permission_to_populate_a_secret() {
     let server = ControlPlane::builder().in_memory().generic().start().await.unwrap();
     let account = json!({"metadata": {"name": "robot", "namespace": "default"}});
     let secret = json!({"type": "kubernetes.io/service-account-token", "metadata": {"name": "robot",
@@ -153,7 +153,7 @@ async fn an_invalid_crd_fails_the_start() {
     assert!(matches!(started, Err(Error::Crd { why, .. }) if why.contains("spec.scope")));
 }
 
-/// Counts for the whole process, so it starts the test binary again to be alone in one.
+/// Measures process-wide resources, so it re-executes the test binary to run alone.
 #[cfg(target_os = "linux")]
 #[test]
 fn dropped_servers_leave_nothing_behind() {
@@ -161,11 +161,11 @@ fn dropped_servers_leave_nothing_behind() {
     if std::env::var_os(ALONE).is_none() {
         let mut again = std::process::Command::new(std::env::current_exe().unwrap());
         again.args(["--exact", "tests::dropped_servers_leave_nothing_behind", "--nocapture"]);
-        // With more arenas, glibc keeps freed memory in each.
+        // Use a single arena, because glibc retains freed memory in each one.
         let output = again.env(ALONE, "1").env("MALLOC_ARENA_MAX", "1").output().unwrap();
-        let said = [output.stdout, output.stderr].concat();
-        let said = String::from_utf8_lossy(&said);
-        assert!(output.status.success() && said.contains("1 passed"), "{said}");
+        let printed = [output.stdout, output.stderr].concat();
+        let printed = String::from_utf8_lossy(&printed);
+        assert!(output.status.success() && printed.contains("1 passed"), "{printed}");
         return;
     }
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
@@ -191,7 +191,7 @@ fn dropped_servers_leave_nothing_behind() {
         line.split_whitespace().next().unwrap().parse::<u64>().unwrap()
     };
     let (warm, last) = (memory_kib_after(20), memory_kib_after(180));
-    // A server takes megabytes, so 180 that stayed would take hundreds.
+    // A server uses megabytes, so leaking 180 of them would add hundreds.
     assert!(last < warm + 40 * 1024, "{warm} KiB after 20 servers, {last} KiB after 200");
 }
 
@@ -217,7 +217,7 @@ async fn manifests_are_applied_in_order_and_pruned_only_when_all_files_are_sound
     let client = client::Client::new(std::sync::Arc::new(server.objects()));
     let wait_for = async |words: &str| {
         let has_words = |event: &Event| event.message.as_ref().is_some_and(|text| text.contains(words));
-        let deadline = tokio::time::Instant::now() + PATIENCE;
+        let deadline = tokio::time::Instant::now() + TEST_TIMEOUT;
         while !client.list::<Event>("kube-system", "").await.unwrap().iter().any(has_words) {
             assert!(tokio::time::Instant::now() < deadline, "no event says {words:?}");
             tokio::time::sleep(Duration::from_millis(100)).await;

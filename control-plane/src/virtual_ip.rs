@@ -1,9 +1,9 @@
 //! The virtual IP.
 //!
-//! One address for the servers of several machines. The server whose member leads the store has it.
+//! A single API address for servers on multiple machines, held by the store leader.
 //!
-//! That server has a majority behind it, so of two parts of a network only the one that works answers, and the address
-//! moves as fast as the store elects a leader.
+//! The store leader has a quorum, so during a network partition only the majority side serves the virtual IP.
+//! Failover is as fast as a leader election.
 
 use std::{net::IpAddr, time::Duration};
 
@@ -14,35 +14,35 @@ use tracing::{error, info};
 
 use crate::{Error, Options};
 
-/// How often the holder checks that it still serves, and renews and announces the address.
+/// How often the virtual IP holder checks its own readiness, then renews and announces the address.
 const RENEW: Duration = Duration::from_millis(500);
-/// A server that cannot answer a read for this long gives the address up.
-const PATIENCE: Duration = Duration::from_secs(2);
-/// The kernel removes the address this long after its last renewal: that of a server that was killed, or hangs. Until
-/// then its machine answers for it too, and the announcements of the new holder put the neighbours right again.
+/// A server that cannot serve a read within this time releases the address.
+const READY_TIMEOUT: Duration = Duration::from_secs(2);
+/// The kernel removes the address this long after its last renewal, in case the holder was killed or hangs.
+/// Until then, the old machine also responds for it, and the new holder's announcements correct the neighbor
+/// caches.
 const LIFETIME: Duration = Duration::from_secs(4);
 
-/// Says why a server with these options could not serve at its virtual address.
+/// Checks that a server with these options can serve on its virtual IP.
 pub(crate) fn check(options: &Options) -> Result<(), Error> {
     let Some(address) = options.virtual_ip else { return Ok(()) };
     let listen = options.listen.ip();
     if !options.etcd_servers.is_empty() {
         return Err(Error::Options(
-            "a virtual address follows the leader of the store, so it cannot be used with etcdServers"
-                .to_owned(),
+            "a virtual IP follows the store leader, so it cannot be used with etcdServers".to_owned(),
         ));
     }
     if !listen.is_unspecified() || address.is_ipv6() && listen.is_ipv4() {
         let all = if address.is_ipv4() { "0.0.0.0" } else { "[::]" };
         return Err(Error::Options(format!(
-            "to serve at the virtual address {address}, listen on {all}, not on {listen}"
+            "to serve at the virtual IP {address}, listen on {all}, not on {listen}"
         )));
     }
     announce::check(address)
         .map_err(|why| Error::Options(format!("the virtual IP cannot be used: {}", chain(&why))))
 }
 
-/// Holds the address whenever this server leads and is ready, until `stop`.
+/// Holds the virtual IP while this server is the leader and is ready. Runs until `stop` is canceled.
 pub(crate) async fn run(
     address: IpAddr,
     store: store::Handle,
@@ -50,12 +50,13 @@ pub(crate) async fn run(
     stop: CancellationToken,
 ) {
     let mut leadership = store.leadership();
-    // An earlier process may have left the address here, so the first round removes it if it is not ours.
+    // A previous process may have left the address assigned, so the first iteration removes it unless this
+    // server should hold it.
     let (mut held, mut has_failed) = (None, false);
     while !stop.is_cancelled() {
         let leads = leadership.borrow_and_update().is_self;
         let is_ours =
-            leads && tokio::time::timeout(PATIENCE, api.ready()).await.is_ok_and(|ready| ready.is_ok());
+            leads && tokio::time::timeout(READY_TIMEOUT, api.ready()).await.is_ok_and(|ready| ready.is_ok());
         let done = match (is_ours, held) {
             (true, _) => announce::add(address, LIFETIME).await.and_then(|()| announce::announce(address)),
             (false, Some(false)) => Ok(()),
@@ -82,7 +83,7 @@ pub(crate) async fn run(
         }
     }
     if let Err(why) = announce::remove(address).await {
-        error!(error = chain(&why), "the virtual IP stays until its lifetime is over");
+        error!(error = chain(&why), "cannot remove the virtual IP; it remains until it expires");
     }
 }
 

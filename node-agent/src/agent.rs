@@ -1,4 +1,4 @@
-//! The agent as a whole: options in, a running node out.
+//! Builds the node agent and runs its tasks.
 
 use std::{fs, os::unix::fs::PermissionsExt, sync::Arc};
 
@@ -59,9 +59,9 @@ pub struct Agent {
     metrics: Vec<(&'static str, WriteMetrics)>,
     measurements: Measurements,
     host: Arc<dyn Host>,
-    /// The host is not this machine, so nothing here is to be watched or cleaned up.
+    /// Whether the host is simulated, which disables monitoring and cleanup of the local machine.
     is_simulated: bool,
-    /// Where cluster-wide watches and the node's own come from, if the agent shares them.
+    /// Shared informers for cluster-wide and node-scoped watches, if provided.
     cluster_informers: Option<Informers>,
     node_informers: Option<Informers>,
     kernel: Arc<dyn Kernel>,
@@ -72,7 +72,7 @@ pub struct Agent {
     pub(crate) ready: watch::Sender<bool>,
 }
 
-/// Looks at a running agent. Cheap to clone.
+/// A handle for observing a running agent. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Handle {
     ready: watch::Receiver<bool>,
@@ -99,8 +99,8 @@ impl Handle {
 }
 
 impl Agent {
-    /// An agent over the verbs of the API and a CRI runtime. Takes the server's port, so that the node can be
-    /// registered with it.
+    /// Creates an agent from an API client and a CRI runtime. Binds the server port, so that it is known when
+    /// the node registers.
     pub fn new(
         mut options: Options,
         objects: Arc<dyn Objects>,
@@ -110,16 +110,16 @@ impl Agent {
         for path in [options.pods_dir(), options.log_root(), options.log_links_dir()] {
             fs::create_dir_all(&path).map_err(|source| Error::CreateDir { path, source })?;
         }
-        // The Secrets in it are usually world-readable files.
+        // Restrict the pods directory, because Secret volume files are usually world-readable.
         let path = options.pods_dir();
         fs::set_permissions(&path, fs::Permissions::from_mode(0o750))
             .map_err(|source| Error::CreateDir { path, source })?;
         if let Some(host_root) = options.host_root.clone() {
             if let Err(error) = host_paths::publish_root(&options, &host_root) {
-                warn!(%error, "only pods find this node's directory at /var/lib/kubelet");
+                warn!(%error, "cannot publish /var/lib/kubelet on the host; the path is only available to pods");
             }
             if let Err(error) = host_paths::publish_logs(&options, &host_root) {
-                warn!(%error, "only pods find this node's logs in /var/log");
+                warn!(%error, "cannot publish pod logs in /var/log on the host; the path is only available to pods");
                 options.host_root = None;
             }
         }
@@ -132,12 +132,12 @@ impl Agent {
             Some(tls) => Some(Server::bind(options.server_addr, tls)?),
             None => None,
         };
-        let measurements = Measurements::kept();
+        let measurements = Measurements::enabled();
         let runtime = Arc::new(cri::measured::Measured { runtime, measurements: measurements.clone() });
         Ok(Self { credential_providers, server, measurements, ..Self::with(options, objects, runtime, cpus) })
     }
 
-    /// An agent on another host than this machine. It has no server, no plugins and no static pods, and evicts nothing.
+    /// Creates an agent for a simulated host, without a server, plugins, static pods or eviction.
     pub fn simulated(
         options: Options,
         objects: Arc<dyn Objects>,
@@ -177,19 +177,19 @@ impl Agent {
         }
     }
 
-    /// Follows what concerns the whole cluster, and what concerns only this node, through informers that others use too.
+    /// Uses shared informers for cluster-wide and node-scoped watches.
     pub fn sharing(mut self, cluster: Informers, node: Informers) -> Self {
         (self.cluster_informers, self.node_informers) = (Some(cluster), Some(node));
         self
     }
 
-    /// Starts containers only after this has said yes.
+    /// Delays starting a pod's containers until `isolate` succeeds.
     pub fn isolated_by(mut self, isolate: Isolate) -> Self {
         self.isolate = Some(isolate);
         self
     }
 
-    /// Hands logs to this before it removes them, and serves its search as `/keptLogs`.
+    /// Passes logs to `archive` before removing them, and serves archive searches at `/keptLogs`.
     pub fn with_log_archive(mut self, archive: Arc<dyn LogArchive>) -> Self {
         self.log_archive = Some(archive);
         self
@@ -208,45 +208,45 @@ impl Agent {
         self
     }
 
-    /// Fails `/healthz` while this finds a fault.
+    /// Adds a check to `/healthz`.
     pub fn with_health_check(mut self, check: HealthCheck) -> Self {
         self.health_checks.push(check);
         self
     }
 
-    /// Reports the Node as not ready while this finds a fault.
+    /// Reports the Node as not ready while `check` fails.
     pub fn with_readiness_check(mut self, check: HealthCheck) -> Self {
         self.readiness_checks.push(check);
         self
     }
 
-    /// Shows these under `/metrics` too.
+    /// Serves additional metrics at `/metrics`.
     pub fn with_metrics(self, metrics: WriteMetrics) -> Self {
         self.with_metrics_at("", metrics)
     }
 
-    /// Shows these under `/metrics/{page}`, so that Prometheus can scrape them as a job of their own.
+    /// Serves metrics at `/metrics/{page}`, so that Prometheus can scrape them as a separate job.
     pub fn with_metrics_at(mut self, page: &'static str, metrics: WriteMetrics) -> Self {
         self.metrics.push((page, metrics));
         self
     }
 
-    /// With another kernel and clock, for tests.
+    /// Replaces the kernel interface and the clock, for tests.
     pub fn on(mut self, kernel: Arc<dyn Kernel>, clock: Clock) -> Self {
         self.kernel = kernel;
         self.clock = clock;
         self
     }
 
-    /// To look at it from outside.
+    /// Returns a handle for observing the agent.
     pub fn handle(&self) -> Handle {
         Handle { ready: self.ready.subscribe(), port: self.server.as_ref().map_or(0, Server::port) }
     }
 
-    /// Runs until shutdown. No container is stopped by it (invariant N1).
+    /// Runs until shutdown. Containers keep running afterward (invariant N1).
     #[boxed]
     pub async fn run(self, shutdown: CancellationToken) -> Result<(), Error> {
-        // However this ends, the parts end with it.
+        // Cancel all tasks when this future returns or is dropped.
         let shutdown = shutdown.child_token();
         let _stop = shutdown.clone().drop_guard();
         let (reader, client) = (Arc::clone(&self.objects), client::Client::new(Arc::clone(&self.objects)));
@@ -314,8 +314,8 @@ impl Agent {
         spawn(&mut parts, "lease", heartbeat);
         let registrar = Registrar::new(Arc::clone(&shared), port, self.ready);
         spawn(&mut parts, "node", registrar.run(shutdown.clone()));
-        let (orders, wishes) = mpsc::channel(limits::ORDERS_MAX);
-        let supervisor = Supervisor::new(Arc::clone(&shared), pods.clone(), wishes);
+        let (orders, order_receiver) = mpsc::channel(limits::ORDERS_MAX);
+        let supervisor = Supervisor::new(Arc::clone(&shared), pods.clone(), order_receiver);
         if !self.is_simulated {
             spawn_upkeep(&mut parts, &shared, &pods, orders, &shutdown)?;
             let devices = device::registration::run(Arc::clone(&shared), device_plugins, shutdown.clone());
@@ -345,7 +345,7 @@ impl Agent {
     }
 }
 
-/// Starts the parts that look after this machine.
+/// Spawns the tasks that maintain the local machine.
 fn spawn_upkeep(
     parts: &mut JoinSet<&'static str>,
     shared: &Arc<Shared>,
@@ -369,13 +369,13 @@ fn spawn_upkeep(
     Ok(())
 }
 
-/// Every part runs as long as the agent and answers its name when it ends.
+/// Spawns a task that must run for the agent's lifetime. The task returns its name when it exits.
 fn spawn(
     parts: &mut JoinSet<&'static str>,
     name: &'static str,
     part: impl Future<Output = ()> + Send + 'static,
 ) {
-    // Boxed, or the task would hold it twice.
+    // Box the future to avoid storing it twice in the task.
     let part = Box::pin(part);
     parts.spawn(async move {
         part.await;

@@ -1,8 +1,9 @@
 //! Checkpoints.
 //!
-//! What pods have to themselves, such as devices, written down so that the next agent knows it before it gives anything to anybody.
+//! Persists exclusive per-pod allocations, such as devices, so that a restarted agent knows them before it
+//! allocates anything.
 //!
-//! Each pod has a file in its own directory, so nothing of a pod outlives it.
+//! Each checkpoint is a file in its pod's directory and is removed with the pod.
 
 use std::{
     collections::BTreeMap,
@@ -19,7 +20,7 @@ use tracing::warn;
 #[error("write checkpoint {0}")]
 pub struct Error(PathBuf, #[source] io::Error);
 
-/// One value for each pod that has any, by UID.
+/// Checkpointed values, keyed by pod UID.
 #[derive(Debug)]
 pub struct Checkpoints<T> {
     pods_dir: PathBuf,
@@ -28,7 +29,7 @@ pub struct Checkpoints<T> {
 }
 
 impl<T: Clone + Default + Serialize + DeserializeOwned> Checkpoints<T> {
-    /// Reads the files of this name in the directories of all pods.
+    /// Loads the checkpoint named `file` from every pod directory.
     pub fn load(pods_dir: PathBuf, file: &'static str) -> Self {
         let dirs = fs::read_dir(&pods_dir).into_iter().flatten().flatten();
         let pods =
@@ -36,22 +37,23 @@ impl<T: Clone + Default + Serialize + DeserializeOwned> Checkpoints<T> {
         Self { pods: Mutex::new(pods.collect()), pods_dir, file }
     }
 
-    /// That of a pod.
+    /// Returns a pod's checkpoint.
     pub fn get(&self, uid: &str) -> Option<T> {
         self.pods.lock().get(uid).cloned()
     }
 
-    /// Whether a pod has one.
+    /// Whether a pod has a checkpoint.
     pub fn contains(&self, uid: &str) -> bool {
         self.pods.lock().contains_key(uid)
     }
 
-    /// Looks at those of all pods.
-    pub fn with_all<R>(&self, look: impl FnOnce(&BTreeMap<String, T>) -> R) -> R {
-        look(&self.pods.lock())
+    /// Calls a closure with the checkpoints of all pods.
+    pub fn with_all<R>(&self, inspect: impl FnOnce(&BTreeMap<String, T>) -> R) -> R {
+        inspect(&self.pods.lock())
     }
 
-    /// Changes that of a pod, which begins as the default. Nothing has changed unless it is on disk.
+    /// Updates a pod's checkpoint, starting from the default value. The change takes effect only once it is
+    /// on disk.
     pub fn update(&self, uid: &str, change: impl FnOnce(&mut T)) -> Result<(), Error> {
         let mut pods = self.pods.lock();
         let mut value = pods.get(uid).cloned().unwrap_or_default();
@@ -62,25 +64,25 @@ impl<T: Clone + Default + Serialize + DeserializeOwned> Checkpoints<T> {
         Ok(())
     }
 
-    /// Forgets that of a pod. Answers whether there was one.
+    /// Removes a pod's checkpoint. Returns whether it existed.
     pub fn remove(&self, uid: &str) -> bool {
         let had = self.pods.lock().remove(uid).is_some();
         let path = self.pods_dir.join(uid).join(self.file);
         if had && let Err(error) = fs::remove_file(&path) {
-            // The next agent finds that the pod has ended, and tries again.
+            // After a restart, the agent sees that the pod has terminated and retries.
             warn!(path = %path.display(), %error, "a checkpoint could not be removed");
         }
         had
     }
 }
 
-/// Reads a file. One that is damaged counts as none.
+/// Reads a checkpoint file. Returns `None` if it is unreadable or corrupt.
 pub fn read<T: DeserializeOwned>(path: &Path) -> Option<T> {
     let parsed = serde_json::from_slice(&fs::read(path).ok()?);
-    parsed.inspect_err(|error| warn!(path = %path.display(), %error, "a checkpoint is damaged")).ok()
+    parsed.inspect_err(|error| warn!(path = %path.display(), %error, "checkpoint is corrupt")).ok()
 }
 
-/// Replaces a file. A power cut leaves the old one or the new one.
+/// Replaces a checkpoint file atomically and durably.
 pub fn write<T: Serialize>(path: &Path, value: &T) -> io::Result<()> {
     path.parent().map_or(Ok(()), fs::create_dir_all)?;
     durable_file::write(path, serde_json::to_vec(value)?)
@@ -91,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_next_agent_knows_what_was_written_and_not_removed() {
+    fn checkpoints_survive_a_restart() {
         let dir = tempfile::tempdir().unwrap();
         let load = || Checkpoints::<Vec<u32>>::load(dir.path().to_owned(), "numbers.json");
         let first = load();

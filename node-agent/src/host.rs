@@ -1,7 +1,7 @@
-//! What the agent does to its machine besides calling the runtime: the files of pods, and connections to them.
+//! The agent's operations on its machine, other than runtime calls: pod files and connections to pods.
 //!
-//! Decisions are made before these calls, so a simulated node shares them all. Whatever a pod's worker needs of a file, a socket
-//! or a thread goes through [`Host`].
+//! Pod workers access files, sockets and threads only through [`Host`]. Decisions are made before these
+//! calls, so simulated nodes run the same logic.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,10 +21,10 @@ use crate::{
     csi,
     gc::{self, log_links::Link},
     manifest::ManifestDirectory,
-    pod::{ConfigError, allocation::Record, hook, last_words, observed, start::Start, users},
+    pod::{ConfigError, allocation::Record, hook, observed, start::Start, termination_log, users},
     probe::{
-        Purpose,
-        check::{self, Finding, Subject},
+        ProbeKind,
+        check::{self, ProbeResult, Subject},
     },
     shared::Shared,
     spec,
@@ -32,46 +32,46 @@ use crate::{
     volume::{self, Failure, Work, mounts::Images, persistent},
 };
 
-/// What is to be done for the claims of a pod, by volume, and the volumes that need nothing more.
+/// The pending work for a pod's claims, by volume name, and the volumes that are already set up.
 pub type Claims = (BTreeMap<String, Result<Work, Failure>>, BTreeSet<String>);
 
-/// The machine of a node.
+/// The machine that a node runs on.
 #[async_trait]
 pub trait Host: Send + Sync + 'static {
-    /// What the machine has now.
+    /// Reads the machine's current capacity and system information.
     async fn facts(&self, options: &Options) -> Facts;
-    /// The manifests of static pods, if the machine can have any.
+    /// Returns the static pod manifest directory, if the host supports static pods.
     fn manifests(&self, options: &Options) -> Option<ManifestDirectory>;
     /// The UIDs of the pods that have files.
     async fn pods_with_files(&self, options: &Options) -> Vec<String>;
-    /// What a pod was given of the node, if an agent wrote that down.
+    /// Loads a pod's resource allocation checkpoint, if any.
     fn load_record(&self, options: &Options, uid: &str) -> Option<Record>;
-    /// Writes it down.
+    /// Saves a pod's resource allocation checkpoint.
     fn save_record(&self, options: &Options, uid: &str, record: &Record) -> io::Result<()>;
 
-    /// Finds what is behind the claims of a pod, and has storage drivers provide it.
+    /// Resolves a pod's claims to volumes and has storage drivers publish them.
     async fn claims(&self, shared: &Shared, pod: &Arc<Pod>, cancel: &CancellationToken) -> Claims;
-    /// Sets volumes up, or brings them up to date. It is called again when the pod's labels or annotations change.
+    /// Sets up or refreshes volumes. Called again when the pod's labels or annotations change.
     async fn set_up_volumes(
         &self,
         shared: &Shared,
         pod: &Arc<Pod>,
         works: Vec<(Volume, Work)>,
     ) -> Result<(), Failure>;
-    /// The volumes of a pod that the node has no room to attach.
+    /// Returns the pod's volumes that exceed the node's attachment limit.
     async fn volumes_over_limit(&self, shared: &Shared, uid: &str) -> Vec<String>;
-    /// Takes all volumes away from a pod that runs no more.
-    async fn take_volumes_away(&self, shared: &Arc<Shared>, uid: &str) -> Result<(), volume::Error>;
-    /// The volumes that must stay attached; `None` if that cannot be told now.
+    /// Tears down all volumes of a terminated pod.
+    async fn tear_down_volumes(&self, shared: &Arc<Shared>, uid: &str) -> Result<(), volume::Error>;
+    /// Returns the volumes that must stay attached, or `None` if that cannot be determined now.
     async fn volumes_in_use(&self, shared: &Shared) -> Option<Vec<String>>;
-    /// The files of local persistent volumes, if the machine has any.
+    /// Returns the local persistent volume directory, if the host has one.
     fn local_volumes(&self, options: &Options) -> Option<volume::local::Directory>;
 
-    /// The user namespace of a pod that asks for one.
+    /// Returns the pod's user namespace, if it requests one.
     fn user_namespace(&self, options: &Options, pod: &Pod) -> io::Result<Option<v1::UserNamespace>>;
-    /// Makes the directories of a sandbox, and answers the machine's resolver configuration.
+    /// Creates a sandbox's directories and returns the host's resolver configuration.
     async fn prepare_sandbox(&self, options: &Options, pod: &Pod) -> io::Result<String>;
-    /// Makes the files of a container, and answers what it is given of the machine.
+    /// Creates a container's files and returns its mounts and devices.
     fn prepare_container(
         &self,
         start: &Start,
@@ -79,18 +79,18 @@ pub trait Host: Send + Sync + 'static {
         variables: &[(String, String)],
         images: &Images,
     ) -> Result<(Vec<v1::Mount>, Vec<v1::Device>), ConfigError>;
-    /// Makes the link by which log collectors find a container.
+    /// Creates the symlink that log collectors use to find a container's log.
     fn link_log(&self, options: &Options, link: &Link);
     /// The termination message of a container, from its file or its log.
     fn termination_message(&self, container: &observed::Container, file: &Path, log: &Path) -> String;
     /// Removes the termination message and the logs of a container.
     async fn remove_container_files(&self, file: PathBuf, log: PathBuf);
-    /// Removes directories; what stays is reported and found again by the next clean-up.
+    /// Removes directories. Failures are logged and retried by the next cleanup.
     async fn remove_dirs(&self, dirs: Vec<PathBuf>);
 
     /// Runs a probe once.
-    async fn probe(&self, subject: &Subject, purpose: Purpose, probe: &Probe) -> Finding;
-    /// Runs a lifecycle hook to its end. Cancel-safe.
+    async fn probe(&self, subject: &Subject, probe_kind: ProbeKind, probe: &Probe) -> ProbeResult;
+    /// Runs a lifecycle hook to completion. Cancel-safe.
     async fn hook(&self, target: &hook::Target<'_>, hook: &LifecycleHandler) -> Result<(), hook::Error>;
 }
 
@@ -137,7 +137,7 @@ impl Host for Local {
         works: Vec<(Volume, Work)>,
     ) -> Result<(), Failure> {
         let (pod_dir, now) = (shared.options.pod_dir(spec::uid(pod)), shared.clock.now());
-        // One that cannot be set up keeps no other from it.
+        // Continue with the other volumes after a failure.
         let mut outcome = Ok(());
         for work in works {
             let plugin = volume::plugin_name(&work.0);
@@ -153,9 +153,9 @@ impl Host for Local {
         csi::attachment::over_limit(shared, uid).await
     }
 
-    async fn take_volumes_away(&self, shared: &Arc<Shared>, uid: &str) -> Result<(), volume::Error> {
-        // All volumes of a pod go at once, whatever their plugins.
-        let all = Box::pin(volume::take_away(shared, uid));
+    async fn tear_down_volumes(&self, shared: &Arc<Shared>, uid: &str) -> Result<(), volume::Error> {
+        // All volumes are torn down together, so the metric has no plugin name.
+        let all = Box::pin(volume::tear_down_all(shared, uid));
         shared.measurements.storage_operation("volume_unmount", "", all).await
     }
 
@@ -173,7 +173,7 @@ impl Host for Local {
 
     async fn prepare_sandbox(&self, options: &Options, pod: &Pod) -> io::Result<String> {
         tokio::fs::create_dir_all(options.log_dir_of(pod)).await?;
-        // A host without a resolver configuration has none to pass on.
+        // Treat a missing resolver configuration as empty.
         Ok(tokio::fs::read_to_string(&options.resolv_conf).await.unwrap_or_default())
     }
 
@@ -190,12 +190,12 @@ impl Host for Local {
     }
 
     fn link_log(&self, options: &Options, link: &Link) {
-        // The next look at the logs tries again, and reports a failure.
+        // The next log check retries and reports any failure.
         drop(link.create(&options.log_links_dir()));
     }
 
     fn termination_message(&self, container: &observed::Container, file: &Path, log: &Path) -> String {
-        last_words::of(container, file, log)
+        termination_log::of(container, file, log)
     }
 
     async fn remove_container_files(&self, file: PathBuf, log: PathBuf) {
@@ -220,7 +220,7 @@ impl Host for Local {
         }
     }
 
-    async fn probe(&self, subject: &Subject, _: Purpose, probe: &Probe) -> Finding {
+    async fn probe(&self, subject: &Subject, _: ProbeKind, probe: &Probe) -> ProbeResult {
         check::run(subject, probe).await
     }
 

@@ -1,4 +1,4 @@
-//! One lock for each key, so that a plugin that hangs on one volume, claim or resource keeps nobody from the others.
+//! Per-key locks, so that a plugin that hangs on one volume, claim or resource does not block the others.
 
 use std::{
     collections::BTreeMap,
@@ -7,12 +7,12 @@ use std::{
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// The locks, each for `HOLDERS` at a time. Only those that somebody holds or waits for take room.
+/// A map of locks that each admit `HOLDERS` concurrent holders. Unused locks are freed.
 #[derive(Debug, Default)]
 pub struct KeyedMutex<K, const HOLDERS: usize = 1>(parking_lot::Mutex<BTreeMap<K, Weak<Semaphore>>>);
 
 impl<K: Ord, const HOLDERS: usize> KeyedMutex<K, HOLDERS> {
-    /// Waits until it is this caller's turn with a key.
+    /// Acquires the lock for `key`.
     pub async fn lock(&self, key: K) -> OwnedSemaphorePermit {
         let lock = {
             let mut locks = self.0.lock();
@@ -23,6 +23,6 @@ impl<K: Ord, const HOLDERS: usize> KeyedMutex<K, HOLDERS> {
                 lock
             })
         };
-        lock.acquire_owned().await.expect("nobody closes the semaphore")
+        lock.acquire_owned().await.expect("the semaphore is never closed")
     }
 }

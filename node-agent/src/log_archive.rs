@@ -1,4 +1,4 @@
-//! The seam to what keeps the logs of containers after the agent has removed them.
+//! The interface to the archive that retains container logs after the agent removes them.
 
 use std::{
     io,
@@ -6,30 +6,32 @@ use std::{
     sync::Arc,
 };
 
-use api::log_search::{Found, Search};
+use api::log_search::{Search, SearchResponse};
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::Pod;
 use tracing::warn;
 
 use crate::{limits, shared::Shared};
 
-/// Keeps logs beyond their container. `dir` is the log directory of a pod. All methods but `search` may block.
+/// Retains logs after their container is removed. `dir` is a pod's log directory. All methods except `search`
+/// may block.
 pub trait LogArchive: Send + Sync {
-    /// Says whose logs are in a directory. It is repeated now and then, since labels change.
+    /// Records the pod that a log directory belongs to. Called periodically, because labels change.
     fn describe(&self, dir: &Path, pod: &Pod);
 
-    /// Files of this directory are about to be removed.
+    /// Retains the files in `dir`, which are about to be removed.
     fn keep(&self, dir: &Path);
 
-    /// The disk is short of space: drops some logs of the namespaces that retain more than the largest evictable pod uses.
-    /// Returns false if there are none to drop.
+    /// Relieves disk pressure by deleting retained logs. Only affects namespaces whose logs exceed
+    /// `largest_pod_bytes`, the disk usage of the largest evictable pod. Returns false if nothing can be
+    /// deleted.
     fn shrink(&self, largest_pod_bytes: u64) -> bool;
 
-    /// One page of the lines that match.
-    fn search(&self, search: Search) -> BoxFuture<'static, io::Result<Found>>;
+    /// Returns one page of matching lines.
+    fn search(&self, search: Search) -> BoxFuture<'static, io::Result<SearchResponse>>;
 }
 
-/// Tells the archive about these pods.
+/// Records the metadata of these pods in the archive.
 pub(crate) async fn describe(shared: &Shared, pods: Vec<Arc<Pod>>) {
     if shared.log_archive.is_none() {
         return;
@@ -39,18 +41,18 @@ pub(crate) async fn describe(shared: &Shared, pods: Vec<Arc<Pod>>) {
     call(shared, move |archive| pods.iter().for_each(|(dir, pod)| archive.describe(dir, pod))).await;
 }
 
-/// To be called before files are removed from the log directory of a pod.
+/// Archives a pod's logs. Call this before removing files from its log directory.
 pub(crate) async fn keep(shared: &Shared, dir: &Path) {
     let dir = dir.to_owned();
     call(shared, move |archive| archive.keep(&dir)).await;
 }
 
-/// Whether the archive has dropped something.
+/// Shrinks the archive. Returns whether any logs were dropped.
 pub(crate) async fn shrink(shared: &Shared, largest_pod_bytes: u64) -> bool {
     call(shared, move |archive| archive.shrink(largest_pod_bytes)).await == Some(true)
 }
 
-/// No pod waits long for the archive, and none fails because of it.
+/// Runs a blocking archive call with a timeout, so that the archive cannot stall or fail a pod.
 async fn call<T: Send + 'static>(
     shared: &Shared,
     work: impl FnOnce(&dyn LogArchive) -> T + Send + 'static,
@@ -59,7 +61,7 @@ async fn call<T: Send + 'static>(
     let work = tokio::task::spawn_blocking(move || work(&*archive));
     let done = tokio::time::timeout(limits::LOG_ARCHIVE_WAIT, work).await.ok().and_then(Result::ok);
     if done.is_none() {
-        warn!("the archive of logs does not answer; logs may be lost");
+        warn!("the log archive is not responding; logs may be lost");
     }
     done
 }

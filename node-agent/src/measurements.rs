@@ -1,13 +1,13 @@
-//! How long the agent's work takes and how often it fails, under the kubelet's names and in its buckets.
+//! Latency and error metrics, with the kubelet's names and buckets.
 //!
-//! Every value of a label is a constant, so nobody can make the number of series grow.
+//! All label values are constants, which bounds the number of series.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use prometheus_text::{Kind, Page};
 
-/// A family of series. One without buckets is a counter.
+/// A metric family: a histogram, or a counter if it has no buckets.
 #[derive(Debug)]
 pub struct Metric {
     name: &'static str,
@@ -20,38 +20,38 @@ pub struct Metric {
 const USUAL: &[f64] = &[0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 const OPERATION: &[&str] = &["operation_type"];
 
-/// From the first sight of a pod until it runs.
+/// Time from first seeing a pod until it is running.
 pub const POD_START: Metric = Metric {
     name: "kubelet_pod_start_duration_seconds",
-    help: "Time from the first sight of a pod until it runs.",
+    help: "Time from first seeing a pod until it is running.",
     labels: &[],
     buckets: &[
         0.5, 1.0, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0, 20.0, 30.0, 45.0, 60.0, 120.0, 180.0, 240.0, 300.0,
         360.0, 480.0, 600.0, 900.0, 1200.0, 1800.0, 2700.0, 3600.0,
     ],
 };
-/// One turn of a pod's worker.
+/// Duration of one pod worker iteration.
 pub const POD_WORKER: Metric = Metric {
     name: "kubelet_pod_worker_duration_seconds",
     help: "Time to observe a pod, plan, and begin the actions.",
     labels: OPERATION,
     buckets: USUAL,
 };
-/// Setting the limits of the cgroups above pods.
+/// Time to update the limits of the pods' parent cgroups.
 pub const CGROUPS: Metric = Metric {
     name: "kubelet_cgroup_manager_duration_seconds",
     help: "Time to set the limits of cgroups.",
     labels: OPERATION,
     buckets: USUAL,
 };
-/// One listing of everything in the runtime.
+/// Duration of a runtime relist.
 pub const RELIST: Metric = Metric {
     name: "kubelet_pleg_relist_duration_seconds",
     help: "Time to list all sandboxes and containers.",
     labels: &[],
     buckets: USUAL,
 };
-/// From one such listing to the next.
+/// Interval between runtime relists.
 pub const RELIST_INTERVAL: Metric = Metric {
     name: "kubelet_pleg_relist_interval_seconds",
     help: "Time between two listings of all sandboxes and containers.",
@@ -79,7 +79,7 @@ const RUNTIME_ERRORS: Metric = Metric {
 };
 const RUNTIME_TIME: Metric = Metric {
     name: "kubelet_runtime_operations_duration_seconds",
-    help: "Time of calls to the container runtime.",
+    help: "Duration of container runtime calls.",
     labels: OPERATION,
     buckets: &[
         0.005,
@@ -111,7 +111,8 @@ const STORAGE_ERRORS: Metric = Metric {
     buckets: &[],
 };
 
-/// What was measured. Cheap to clone. The default keeps nothing, for nodes that nobody can scrape.
+/// The agent's metric registry. Cheap to clone. The default value records nothing, for nodes that cannot be
+/// scraped.
 #[derive(Clone, Debug, Default)]
 pub struct Measurements(Option<Arc<Mutex<BTreeMap<&'static str, Family>>>>);
 
@@ -123,28 +124,29 @@ struct Family {
 
 #[derive(Debug)]
 struct Series {
-    /// Not cumulative; the last is for all that took longer, and is the value of a counter.
+    /// For a histogram, the non-cumulative bucket counts, ending with the `+Inf` bucket. For a counter, the
+    /// last entry holds its value.
     counts: Vec<u64>,
     seconds: f64,
 }
 
 impl Measurements {
-    /// Measurements that are kept.
-    pub fn kept() -> Self {
+    /// Creates a registry that records metrics.
+    pub fn enabled() -> Self {
         Self(Some(Arc::default()))
     }
 
-    /// Adds a duration to a histogram. `values` are those of its labels.
+    /// Records a duration in a histogram. `values` are the label values.
     pub fn observe(&self, metric: &'static Metric, values: &[&'static str], took: Duration) {
         self.add(metric, values, 1, took.as_secs_f64());
     }
 
-    /// Adds to a counter. Adding 0 shows the series, without which Prometheus misses its first increase.
+    /// Increments a counter. Adding 0 creates the series, so that Prometheus sees its first increase.
     pub fn count(&self, metric: &'static Metric, values: &[&'static str], more: u64) {
         self.add(metric, values, more, 0.0);
     }
 
-    /// A call to the runtime has ended.
+    /// Records a completed runtime call.
     pub fn runtime_operation(&self, operation: &'static str, took: Duration, has_failed: bool) {
         self.observe(&RUNTIME_TIME, &[operation], took);
         self.count(&RUNTIME_CALLS, &[operation], 1);
@@ -212,7 +214,7 @@ mod tests {
 
     #[test]
     fn series_have_the_kubelets_names_and_buckets() {
-        let text = text(&Measurements::kept());
+        let text = text(&Measurements::enabled());
         for line in [
             r#"kubelet_evictions{eviction_signal="memory.available"} 0"#,
             r#"kubelet_runtime_operations_total{operation_type="start_container"} 2"#,

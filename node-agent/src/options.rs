@@ -1,5 +1,5 @@
-//! What an agent is told before it starts. Nothing else is global: directories, cgroups, ports and names all
-//! derive from here, so several agents live on one machine.
+//! Agent configuration. All directories, cgroups, ports and names derive from it, so several agents can share
+//! a machine.
 
 use std::{
     collections::BTreeMap,
@@ -25,116 +25,130 @@ use crate::{
 pub struct Options {
     /// Name of the Node object. No default.
     pub node_name: String,
-    /// InternalIP of the node: where the API server reaches the agent, and what pods see as host IP.
+    /// The node's InternalIP. The API server uses it to reach the agent, and pods see it as their host IP.
     pub node_ip: IpAddr,
     /// A second InternalIP, of the other address family.
     pub secondary_node_ip: Option<IpAddr>,
-    /// Whether a cloud-controller-manager initializes the Node and says what its addresses are.
+    /// Whether a cloud-controller-manager initializes the Node and sets its addresses.
     pub external_cloud_provider: bool,
-    /// What the cloud calls this machine. It is written when the Node is created.
+    /// The cloud provider's ID for this machine, set when the Node is created.
     pub provider_id: Option<String>,
     /// Labels put on the Node besides the well-known ones.
     pub labels: BTreeMap<String, String>,
-    /// Taints of the Node when it is created. As the kubelet's `registerWithTaints`.
+    /// Taints set when the Node is created. Equivalent to the kubelet's `registerWithTaints`.
     pub register_with_taints: Vec<Taint>,
-    /// Everything of the agent: pods' files below `pods/`, the data of node-local volumes below `volumes/`.
+    /// The agent's state directory. Holds pod files in `pods/` and local persistent volumes in `volumes/`.
     pub root_dir: PathBuf,
-    /// Container logs below `pods/`, links to them below `containers/`. Default: `logs` in `root_dir`.
+    /// The log directory. Holds container logs in `pods/` and symlinks to them in `containers/`. Default:
+    /// `logs` in `root_dir`.
     pub log_dir: Option<PathBuf>,
-    /// Root of the machine, below which the agent publishes the [kubelet's paths](crate::host_paths). `None` for a node that shares its machine.
+    /// The host's root directory, under which the agent publishes the [kubelet's paths](crate::host_paths).
+    /// `None` if the node shares its machine.
     pub host_root: Option<PathBuf>,
     /// Unix socket of the CRI runtime.
     pub runtime_endpoint: PathBuf,
-    /// Cluster DNS servers, written into pods with dnsPolicy ClusterFirst. Empty: pods get the host's.
+    /// DNS servers for pods with `dnsPolicy: ClusterFirst`. If empty, pods use the host's servers.
     pub cluster_dns: Vec<IpAddr>,
-    /// Domain of the cluster, for search lists.
+    /// The cluster domain, used in DNS search lists.
     pub cluster_domain: String,
     /// The host's resolver configuration, for dnsPolicy Default.
     pub resolv_conf: PathBuf,
-    /// Pods the node takes.
+    /// Maximum number of pods.
     pub pods_max: u32,
-    /// Where the agent's HTTPS server listens; port 0 takes a free one.
+    /// Listen address of the agent's HTTPS server. Port 0 selects a free port.
     pub server_addr: SocketAddr,
-    /// Certificates of the server; without them it does not start (and logs and exec do not work).
+    /// The server's TLS files. If unset, the server is disabled, and logs and exec do not work.
     pub server_tls: Option<ServerTls>,
-    /// Parent of all pod cgroups, as CRI understands it; empty for the root.
+    /// The parent of all pod cgroups, in CRI format. Empty means the root cgroup.
     pub cgroup_root: String,
-    /// Whether the Node advertises volume backups. [`Agent::with_volume_engine`](crate::Agent::with_volume_engine) sets this.
+    /// Whether the Node advertises volume backups.
+    /// [`Agent::with_volume_engine`](crate::Agent::with_volume_engine) sets this.
     #[serde(skip)]
     pub runs_volume_tasks: bool,
-    /// What has to be left of memory, disk and process ids; with less, pods are evicted. As the kubelet's `evictionHard`, with its defaults.
+    /// Hard eviction thresholds for memory, disk and process IDs. Equivalent to the kubelet's `evictionHard`,
+    /// with the same defaults.
     pub eviction_hard: BTreeMap<String, String>,
-    /// The same with patience: pods are evicted when there was less for a whole grace period. As the kubelet's `evictionSoft`.
+    /// Soft eviction thresholds, which must be crossed for a whole grace period. Equivalent to the kubelet's
+    /// `evictionSoft`.
     pub eviction_soft: BTreeMap<String, String>,
-    /// The grace period of each of them, such as `1m30s`.
+    /// The grace period of each soft threshold, such as `1m30s`.
     pub eviction_soft_grace_period: BTreeMap<String, String>,
-    /// Most seconds that a pod has to end when it is evicted for a soft threshold.
+    /// Maximum pod termination grace period for soft evictions, in seconds.
     pub eviction_max_pod_grace_period: u32,
-    /// Whether containers can have CPUs to themselves.
+    /// The CPU manager policy, which controls exclusive CPU assignment.
     pub cpu_manager_policy: cpu::Policy,
-    /// CPUs for the system, such as `0-1`: they are not allocatable, and no container has them to itself.
+    /// CPUs reserved for the system, such as `0-1`. They are not allocatable and are never assigned
+    /// exclusively.
     #[serde(rename = "reservedSystemCPUs")]
     pub reserved_system_cpus: String,
-    /// `cpu` and `memory` that pods leave to the system, as the kubelet's `systemReserved`. See [`limits::SYSTEM_MEMORY_BYTES`] for the defaults.
+    /// `cpu` and `memory` reserved for the system, like the kubelet's `systemReserved`. See
+    /// [`limits::SYSTEM_MEMORY_BYTES`] for the defaults.
     pub system_reserved: BTreeMap<String, String>,
-    /// The same for the agent and the runtime, as the kubelet's `kubeReserved`. The two are added.
+    /// `cpu` and `memory` reserved for the agent and the runtime, like the kubelet's `kubeReserved`. Added to
+    /// `system_reserved`.
     pub kube_reserved: BTreeMap<String, String>,
-    /// Most processes and threads of one pod, as the kubelet's `podPidsLimit`; 0 or less for no limit. 16,384 when not set.
+    /// Maximum processes and threads per pod, like the kubelet's `podPidsLimit`. 0 or less means unlimited.
+    /// Default: 16,384.
     pub pod_pids_limit: Option<i64>,
-    /// Under cgroup v2, whether a container that is out of memory loses one process and not all. As the kubelet's `singleProcessOOMKill`.
+    /// On cgroup v2, whether an OOM kill terminates one process instead of the whole container. Equivalent to
+    /// the kubelet's `singleProcessOOMKill`.
     #[serde(rename = "singleProcessOOMKill")]
     pub single_process_oom_kill: bool,
-    /// Seconds that the data of a deleted local volume stays in the trash; a day by default. At most an hour under `DiskPressure`.
+    /// How long a deleted local volume stays in the trash, in seconds. Defaults to one day. Capped at one
+    /// hour under `DiskPressure`.
     pub local_volume_trash_seconds: u64,
     /// Whether containers may use swap.
     pub memory_swap: MemorySwap,
-    /// File of kind `CredentialProviderConfig`: plugins that get credentials for registries.
+    /// Path of the `CredentialProviderConfig` file, which configures registry credential providers.
     pub image_credential_provider_config: Option<PathBuf>,
-    /// Directory of those binaries.
+    /// Directory of the credential provider binaries.
     pub image_credential_provider_bin_dir: Option<PathBuf>,
-    /// Time for all pods to end when the machine shuts down; zero leaves them to the machine. As the kubelet's `shutdownGracePeriod`.
+    /// Total time for pods to terminate during a node shutdown. Zero disables graceful shutdown. Equivalent
+    /// to the kubelet's `shutdownGracePeriod`.
     pub shutdown_grace_period: Duration,
-    /// The last part of it, for pods that the system needs.
+    /// The final part of `shutdown_grace_period`, reserved for critical pods.
     pub shutdown_grace_period_critical_pods: Duration,
-    /// Directory of manifests of static pods. Default: `manifests` in `root_dir`.
+    /// Directory of static pod manifests. Default: `manifests` in `root_dir`.
     pub static_pod_path: Option<PathBuf>,
-    /// Pods that say nothing about system calls get the profile `RuntimeDefault` instead of none. As the kubelet's `seccompDefault`.
+    /// Whether pods without a seccomp profile use `RuntimeDefault`. Equivalent to the kubelet's
+    /// `seccompDefault`.
     pub seccomp_default: bool,
-    /// Kernel settings that pods may have besides the safe ones, such as `kernel.msg*`. As the kubelet's `allowedUnsafeSysctls`.
+    /// Unsafe sysctls that pods may set, such as `kernel.msg*`. Equivalent to the kubelet's
+    /// `allowedUnsafeSysctls`.
     pub allowed_unsafe_sysctls: Vec<String>,
-    /// Version in the node's status.
+    /// The kubelet version reported in Node status.
     pub kubelet_version: String,
-    /// How often the node's status is computed. It is written when it changed.
+    /// How often the Node status is recomputed. A changed status is written to the API server.
     pub status_interval: Duration,
-    /// How long an unchanged node status may go unwritten.
+    /// Maximum interval between writes of an unchanged Node status.
     pub status_report_interval: Duration,
-    /// How often everything in the runtime is listed while its event stream works.
+    /// Relist interval while the runtime's event stream works.
     pub relist_interval: Duration,
     /// How often the node's Lease is renewed.
     pub lease_interval: Duration,
-    /// How long the Lease is good for.
+    /// The duration of the node's Lease.
     pub lease_duration: Duration,
 }
 
-/// As the kubelet's `memorySwap`.
+/// Swap configuration. Equivalent to the kubelet's `memorySwap`.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct MemorySwap {
-    /// Who may swap. It holds on cgroup v2 only.
+    /// Which containers may use swap. Applies only on cgroup v2.
     pub swap_behavior: SwapBehavior,
 }
 
 /// Which containers may use swap.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SwapBehavior {
-    /// None.
+    /// No container may use swap.
     #[default]
     NoSwap,
-    /// Those of Burstable pods, in proportion to the memory that they ask for.
+    /// Containers in Burstable pods may use swap in proportion to their memory requests.
     LimitedSwap,
 }
 
-/// Files of the agent's HTTPS server. They are read again when they change.
+/// TLS files of the agent's HTTPS server. Reloaded when they change.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ServerTls {
@@ -142,7 +156,7 @@ pub struct ServerTls {
     pub certificate: PathBuf,
     /// Private key, PEM.
     pub key: PathBuf,
-    /// The CA whose client certificates are trusted, PEM.
+    /// Path of the PEM-encoded CA certificate used to verify client certificates.
     pub client_ca: PathBuf,
 }
 
@@ -207,7 +221,7 @@ impl Options {
         [self.node_ip].iter().chain(&self.secondary_node_ip).map(ToString::to_string).collect()
     }
 
-    /// Says what is wrong, if anything.
+    /// Validates the options.
     pub fn validate(&self) -> Result<(), Error> {
         let fault = |text: &str| Err(Error::Options(text.to_owned()));
         if self.node_name.is_empty() {
@@ -227,7 +241,9 @@ impl Options {
         {
             for (name, text) in reserved {
                 if !["cpu", "memory"].contains(&name.as_str()) || amount(text).is_none() {
-                    return Err(Error::Options(format!("{key}: {name} is not cpu or memory with an amount")));
+                    return Err(Error::Options(format!(
+                        "{key}: {name} must be cpu or memory, with a valid quantity"
+                    )));
                 }
             }
         }
@@ -235,14 +251,15 @@ impl Options {
         Threshold::parse(&self.eviction_hard).map(|_| ())
     }
 
-    /// What the system has, or its default, and what the agent has.
+    /// Returns the sum of `systemReserved` (or its default) and `kubeReserved` for a resource.
     fn reserved(&self, resource: &str, system_default: u64, unit: fn(Quantity) -> u64) -> u64 {
         let [system, kube] = [&self.system_reserved, &self.kube_reserved]
             .map(|reserved| reserved.get(resource).and_then(|text| amount(text)).map(unit));
         system.unwrap_or(system_default).saturating_add(kube.unwrap_or(0))
     }
 
-    /// Thousandths of a CPU that are for pods. Reserved CPUs count instead of a reserved amount, as under a kubelet.
+    /// Returns the CPU allocatable to pods, in millicores. As in the kubelet, `reservedSystemCPUs` overrides
+    /// the reserved quantities.
     pub fn pods_cpu_millis(&self, facts: &Facts) -> u64 {
         let reserved = match cpu::set::parse(&self.reserved_system_cpus).map_or(0, |cpus| cpus.len() as u64) {
             0 => self.reserved("cpu", limits::SYSTEM_CPU_MILLIS, |cpu| cpu.millis().unsigned_abs()),
@@ -258,7 +275,8 @@ impl Options {
         facts.ordinary_memory_bytes().saturating_sub(reserved)
     }
 
-    /// The memory that pods may request, in bytes. Pods that stay within their requests then never cross the hard eviction threshold.
+    /// The memory that pods may request, in bytes. The hard eviction threshold is subtracted, so that pods
+    /// that stay within their requests never trigger it.
     pub fn allocatable_memory_bytes(&self, facts: &Facts) -> u64 {
         let thresholds = Threshold::parse(&self.eviction_hard).unwrap_or_default();
         let threshold = thresholds.iter().find(|threshold| threshold.signal == eviction::Signal::Memory);
@@ -271,22 +289,22 @@ impl Options {
         self.pods_dir().join(uid)
     }
 
-    /// Directory of manifests of static pods.
+    /// Directory of static pod manifests.
     pub fn manifests_dir(&self) -> PathBuf {
         self.static_pod_path.clone().unwrap_or_else(|| self.root_dir.join("manifests"))
     }
 
-    /// Directory of the profiles that pods name with type `Localhost`.
+    /// Directory of `Localhost` seccomp profiles.
     pub fn seccomp_dir(&self) -> PathBuf {
         self.root_dir.join("seccomp")
     }
 
-    /// Directory of all pods.
+    /// Returns the parent of all pod directories.
     pub fn pods_dir(&self) -> PathBuf {
         self.root_dir.join("pods")
     }
 
-    /// Directory of the volumes that live on this node, whatever becomes of pods.
+    /// Directory of local persistent volumes, which outlive pods.
     pub fn volumes_dir(&self) -> PathBuf {
         self.root_dir.join("volumes")
     }
@@ -301,17 +319,17 @@ impl Options {
         self.pod_log_dir(spec::namespace(pod), spec::name(pod), spec::uid(pod))
     }
 
-    /// Directory of all pods' logs.
+    /// Returns the parent of all pod log directories.
     pub fn log_root(&self) -> PathBuf {
         self.logs_dir().join("pods")
     }
 
-    /// Directory of the links to the logs of all containers.
+    /// Directory of the container log symlinks.
     pub fn log_links_dir(&self) -> PathBuf {
         self.logs_dir().join("containers")
     }
 
-    /// The directory that holds both.
+    /// Parent of the pod log and log symlink directories.
     pub fn logs_dir(&self) -> PathBuf {
         self.log_dir.clone().unwrap_or_else(|| self.root_dir.join("logs"))
     }

@@ -1,12 +1,12 @@
-//! The agent as a plugin, which a supervisor restarts when one of its parts has failed.
+//! Wraps the agent as a plugin, which the supervisor restarts if one of its tasks fails.
 
 use async_trait::async_trait;
-use client::{Context, Identity, Leadership, Plugin, PluginError, Rights};
+use client::{Context, Identity, Leadership, Permissions, Plugin, PluginError};
 use parking_lot::Mutex;
 
 use crate::{Agent, Error, Handle};
 
-/// Runs an [`Agent`], and a new one after a failure. No container is stopped by that (invariant N1).
+/// Runs an [`Agent`] and rebuilds it after a failure. Containers keep running (invariant N1).
 pub struct AgentPlugin {
     node_name: String,
     handle: Handle,
@@ -16,8 +16,8 @@ pub struct AgentPlugin {
 }
 
 impl AgentPlugin {
-    /// Builds the first agent now, so that bad options or a port in use are reported to the caller. Each agent uses the client and the
-    /// informers of its run, whatever it was built with.
+    /// Builds the first agent immediately, so that invalid options or a port conflict are reported to the
+    /// caller. Each run replaces the agent's client and informers with those of the plugin context.
     pub fn new(build: Box<dyn Fn() -> Result<Agent, Error> + Send + Sync>) -> Result<Self, Error> {
         let first = build()?;
         let (node_name, handle, ready) =
@@ -25,7 +25,7 @@ impl AgentPlugin {
         Ok(Self { node_name, handle, ready, first: Mutex::new(Some(first)), build })
     }
 
-    /// To look at the running agent from outside.
+    /// Returns a handle for observing the running agent.
     pub fn handle(&self) -> Handle {
         self.handle.clone()
     }
@@ -37,9 +37,10 @@ impl Plugin for AgentPlugin {
         "node-agent"
     }
 
-    /// The node authorizer gives a node its rights, and confines them to what its pods use. A role would give more.
-    fn rights(&self) -> Rights {
-        Rights::new()
+    /// Requests no RBAC permissions. The node authorizer limits a node to the objects that its pods use, and
+    /// a role would grant more.
+    fn permissions(&self) -> Permissions {
+        Permissions::new()
     }
 
     fn identity(&self) -> Identity {

@@ -1,7 +1,7 @@
 //! The plugin watcher.
 //!
-//! Plugins that come and go: storage drivers, DRA drivers and some device plugins. Whoever wants to be known puts a socket into the registry and
-//! answers there; when the socket goes, so does the plugin.
+//! Discovers CSI drivers, DRA drivers and some device plugins. A plugin registers by serving a socket in the
+//! registration directory, and is deregistered when the socket is removed.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -24,10 +24,10 @@ use tracing::warn;
 use crate::{
     csi, device, dra, limits,
     shared::Shared,
-    sys::socket::{CallError, ask, channel},
+    sys::socket::{CallError, call_plugin, channel},
 };
 
-/// A socket as it was when we saw it: another one may take its path.
+/// A socket's inode and ctime, which distinguish it from a replacement at the same path.
 type Identity = (u64, i64, i64);
 
 /// Why a plugin was not registered.
@@ -44,9 +44,9 @@ pub enum Error {
     DeviceVersions(Vec<String>, &'static str),
     #[error("the ResourceName {0:?} is invalid")]
     ResourceName(String),
-    #[error("the node has {0} resources of device plugins already")]
+    #[error("the node already has {0} device plugin resources")]
     TooManyResources(usize),
-    #[error("the node agent is ending")]
+    #[error("the node agent is shutting down")]
     ShuttingDown,
     #[error(transparent)]
     Csi(csi::Error),
@@ -56,7 +56,7 @@ pub enum Error {
     Task(#[from] JoinError),
 }
 
-/// What we know of a socket.
+/// The registration state of a socket.
 #[derive(Clone, Debug, PartialEq)]
 struct Plugin {
     identity: Identity,
@@ -65,21 +65,21 @@ struct Plugin {
 
 #[derive(Clone, Debug, PartialEq)]
 enum State {
-    /// It is being asked. The wait if that fails.
+    /// Registration is in progress. Holds the backoff to use if it fails.
     Busy(Duration),
     Registered,
-    /// Ask again then. The wait after that.
+    /// Registration failed. Holds the retry time and the next backoff.
     Failed(Instant, Duration),
 }
 
-/// What to do about the sockets.
+/// The sockets to register and deregister.
 #[derive(Debug, Default, PartialEq)]
 struct Plan {
     register: Vec<PathBuf>,
     forget: Vec<PathBuf>,
 }
 
-/// Follows the registry until shutdown.
+/// Watches the registration directory until shutdown.
 pub async fn run(shared: Arc<Shared>, shutdown: CancellationToken) {
     shutdown.run_until_cancelled(Registry::new(shared).work()).await;
 }
@@ -103,28 +103,29 @@ impl Registry {
                 warn!(path = %dir.display(), %error, "the plugin registration directory is unavailable");
             }
         }
-        csi::registration::introduce(&self.shared).await;
+        csi::registration::ensure_csi_node(&self.shared).await;
         let mut check = tokio::time::interval(limits::PLUGINS_CHECK);
         loop {
             tokio::select! {
-                _ = check.tick() => self.look(&layout.registry()),
+                _ = check.tick() => self.scan(&layout.registry()),
                 Some(done) = self.tasks.join_next_with_id() => self.settle(done),
             }
         }
     }
 
-    fn look(&mut self, registry: &Path) {
+    fn scan(&mut self, registry: &Path) {
         let mut present = BTreeMap::new();
         if let Err(error) = sockets(registry, limits::PLUGINS_DEPTH_MAX, &mut present) {
-            // It is taken for unchanged: drivers must not go because of that.
-            return warn!(%error, "the registry of plugins cannot be read");
+            // Assume no change, so that a read error does not deregister drivers.
+            return warn!(%error, "cannot read the plugin registration directory");
         }
         let plan = plan(&self.known, &present, Instant::now());
         for socket in plan.forget {
             self.known.remove(&socket);
             let shared = Arc::clone(&self.shared);
             self.tasks.spawn(async move {
-                // Each knows whether the socket was of one of theirs. Device plugins are gone when their list of devices ends.
+                // Each handler ignores unknown sockets. Device plugins are removed when their `ListAndWatch`
+                // stream ends.
                 csi::registration::deregister(&shared, &socket).await;
                 dra::registration::deregister(&shared, &socket).await;
                 Ok(())
@@ -151,9 +152,9 @@ impl Registry {
         };
         let Some((socket, identity)) = self.subjects.remove(&id) else { return };
         if let Err(error) = &outcome {
-            warn!(socket = %socket.display(), error = chain(error), "a plugin of the node could not be registered");
+            warn!(socket = %socket.display(), error = chain(error), "cannot register node plugin");
         }
-        // Another socket may have taken its place meanwhile.
+        // The socket may have been replaced in the meantime.
         let Some(plugin) = self.known.get_mut(&socket).filter(|plugin| plugin.identity == identity) else {
             return;
         };
@@ -184,14 +185,14 @@ fn plan(known: &BTreeMap<PathBuf, Plugin>, present: &BTreeMap<PathBuf, Identity>
     }
 }
 
-/// The sockets below a directory. Names that begin with a dot are not for us, as upstream.
+/// Finds sockets recursively. Skips names that start with a dot, as upstream.
 fn sockets(dir: &Path, depth: usize, found: &mut BTreeMap<PathBuf, Identity>) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
         if entry.file_name().to_string_lossy().starts_with('.') || found.len() >= limits::PLUGINS_MAX {
             continue;
         }
-        // What vanishes meanwhile is not there.
+        // Skip entries that were removed concurrently.
         let Ok(meta) = entry.metadata() else { continue };
         if meta.file_type().is_socket() {
             found.insert(entry.path(), (meta.ino(), meta.ctime(), meta.ctime_nsec()));
@@ -202,15 +203,15 @@ fn sockets(dir: &Path, depth: usize, found: &mut BTreeMap<PathBuf, Identity>) ->
     Ok(())
 }
 
-/// Asks who is there, and says what became of it.
+/// Identifies the plugin at `socket`, registers it, and notifies it of the result.
 async fn register(shared: &Shared, socket: &Path) -> Result<(), Error> {
     let mut plugin = RegistrationClient::new(channel(socket));
     let limit = limits::PLUGIN_TIMEOUT;
-    let said = ask("GetInfo", limit, plugin.get_info(InfoRequest {})).await?;
-    let (name, versions) = (&said.name, &said.supported_versions);
-    let endpoint = if said.endpoint.is_empty() { socket } else { Path::new(&said.endpoint) };
-    let endpoint = shared.csi.layout().meant(endpoint);
-    let outcome = match said.r#type.as_str() {
+    let plugin_info = call_plugin("GetInfo", limit, plugin.get_info(InfoRequest {})).await?;
+    let (name, versions) = (&plugin_info.name, &plugin_info.supported_versions);
+    let endpoint = if plugin_info.endpoint.is_empty() { socket } else { Path::new(&plugin_info.endpoint) };
+    let endpoint = shared.csi.layout().local_path(endpoint);
+    let outcome = match plugin_info.r#type.as_str() {
         _ if name.is_empty() => Err(Error::NoName),
         "CSIPlugin" => {
             csi::registration::register(shared, name, versions, &endpoint, socket).await.map_err(Error::Csi)
@@ -221,9 +222,10 @@ async fn register(shared: &Shared, socket: &Path) -> Result<(), Error> {
     };
     let error = outcome.as_ref().err().map(|error| chain(error)).unwrap_or_default();
     let status = RegistrationStatus { plugin_registered: outcome.is_ok(), error };
-    // The sidecar ends when it hears of a failure, and comes again with a new socket.
-    let told = ask("NotifyRegistrationStatus", limit, plugin.notify_registration_status(status)).await;
-    outcome.and(told.map(drop).map_err(Error::Call))
+    // On failure, the registrar sidecar exits and restarts with a new socket.
+    let notified =
+        call_plugin("NotifyRegistrationStatus", limit, plugin.notify_registration_status(status)).await;
+    outcome.and(notified.map(drop).map_err(Error::Call))
 }
 
 #[cfg(test)]
@@ -231,7 +233,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sockets_are_asked_when_they_are_new_and_after_failures() {
+    fn new_and_failed_sockets_are_registered() {
         let now = Instant::now();
         let plugin = |inode, state| Plugin { identity: (inode, 0, 0), state };
         let wait = Duration::from_secs(1);

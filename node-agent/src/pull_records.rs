@@ -1,13 +1,15 @@
-//! Who may use an image that is on the node, as with the kubelet's `KubeletEnsureSecretPulledImages` and its policy `NeverVerifyPreloadedImages`.
+//! Access control for images on the node. Equivalent to the kubelet's `KubeletEnsureSecretPulledImages` with
+//! the `NeverVerifyPreloadedImages` policy.
 //!
-//! | the image came | who runs it without asking the registry |
+//! | image origin | pods that may use it without a new pull |
 //! |---|---|
-//! | by no pull of the agent | every pod |
-//! | without credentials, or with those of the node | every pod |
-//! | with a pull secret | pods with that Secret, or with the same credentials |
-//! | by a pull whose end the agent did not see | nobody |
+//! | preloaded (not pulled by the agent) | all |
+//! | pulled anonymously or with node credentials | all |
+//! | pulled with a pull secret | pods with that Secret or the same credentials |
+//! | a pull whose completion the agent did not observe | none |
 //!
-//! An intent is on disk before a pull begins, so that no crash and no cancelled pull makes a private image look preloaded.
+//! An intent is persisted before each pull, so that a crash or a canceled pull cannot make a private image
+//! appear preloaded.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -28,16 +30,16 @@ use crate::{
     limits,
 };
 
-/// The records of a node. Cheap to clone.
+/// A node's image pull records. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct PullRecords(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
-    /// `None` for records that are not written down.
+    /// `None` for in-memory records.
     directory: Option<PathBuf>,
     state: Mutex<State>,
-    /// Keeps an older state from being written after a newer one.
+    /// Serializes file writes so that older state cannot overwrite newer state.
     writing: Mutex<()>,
 }
 
@@ -46,13 +48,13 @@ const FILE: &str = "pulls.json";
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct State {
-    /// By image ID, then by the repository that it was pulled from.
+    /// Pull records, keyed by image ID and then by source repository.
     images: BTreeMap<String, BTreeMap<String, Access>>,
-    /// By repository.
+    /// Pull intents, by repository.
     intents: BTreeMap<String, Intent>,
-    /// Records were lost, so an image without one may have been pulled.
+    /// Whether records were lost. If so, an image without a record may still have been pulled.
     is_incomplete: bool,
-    /// Grows with every pull that begins or ends.
+    /// Incremented whenever a pull starts or finishes.
     #[serde(skip)]
     version: u64,
 }
@@ -60,22 +62,22 @@ struct State {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct Access {
     everyone: bool,
-    /// What identifies the Secrets and credentials that the registry took, the newest first.
+    /// Identifiers of the Secrets and credentials that the registry accepted, newest first.
     proofs: VecDeque<String>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Intent {
-    /// IDs of the repository's images that were there before.
+    /// IDs of the repository's images that were present before the pull.
     before: BTreeSet<String>,
     #[serde(skip)]
     running: usize,
-    /// When a pull was last given up. The runtime may finish it all the same.
+    /// When a pull was last abandoned. The runtime may still complete it.
     #[serde(skip)]
     abandoned_at: Option<Instant>,
 }
 
-/// A pull that is under way. Dropping it gives the pull up.
+/// A pull in progress. Dropping it marks the pull as abandoned.
 #[derive(Debug)]
 pub struct Pull {
     records: PullRecords,
@@ -84,7 +86,7 @@ pub struct Pull {
 }
 
 impl PullRecords {
-    /// Reads those in the agent's directory.
+    /// Loads the records from the agent's root directory.
     pub fn load(root_dir: &Path) -> Self {
         let directory = root_dir.join("image_manager");
         let path = directory.join(FILE);
@@ -98,25 +100,26 @@ impl PullRecords {
         }))
     }
 
-    /// Records that end with the agent, for a node whose images have nothing to protect.
+    /// Creates non-persistent records, for nodes without private images.
     pub fn in_memory() -> Self {
         Self(Arc::new(Inner { directory: None, state: Mutex::default(), writing: Mutex::default() }))
     }
 
-    /// Whether a pod that has these proofs may use an image that it found by this name.
+    /// Whether a pod with these proofs may use `image`, which it references as `name`.
     pub fn allows(&self, name: &Reference, image: &v1::Image, proofs: &[String]) -> bool {
         let state = self.0.state.lock();
-        let (asked, known) = (name.name(), repositories(image));
-        if known.contains(&asked) {
-            return image.pinned || state.allows(&asked, &image.id, proofs);
+        let (requested, known) = (name.name(), repositories(image));
+        if known.contains(&requested) {
+            return image.pinned || state.allows(&requested, &image.id, proofs);
         }
-        // The pod named it by its ID.
-        let is_nameless =
-            known.is_empty() && !state.images.contains_key(&image.id) && state.allows(&asked, &image.id, &[]);
+        // The pod references the image by ID.
+        let is_nameless = known.is_empty()
+            && !state.images.contains_key(&image.id)
+            && state.allows(&requested, &image.id, &[]);
         image.pinned || is_nameless || known.iter().any(|other| state.allows(other, &image.id, &[]))
     }
 
-    /// Notes that a pull begins while the node has these images. It must not begin if that fails.
+    /// Persists a pull intent, given the images currently present. On error, the caller must not pull.
     pub async fn begin(&self, name: &Reference, present: &[v1::Image]) -> io::Result<Pull> {
         let repository = name.name();
         {
@@ -130,12 +133,13 @@ impl PullRecords {
         self.save().await.map(|()| pull)
     }
 
-    /// To be read before the images are listed for [`Self::prune`].
+    /// Returns the current version. Read it before listing the images for [`Self::prune`].
     pub fn version(&self) -> u64 {
         self.0.state.lock().version
     }
 
-    /// Forgets images that are gone, and settles pulls that were given up. Does nothing if a pull began or ended since `version`.
+    /// Drops the records of removed images and finalizes abandoned pulls. Does nothing if a pull started or
+    /// finished since `version`.
     pub async fn prune(&self, version: u64, present: &[v1::Image]) {
         let has_changed = {
             let mut state = self.0.state.lock();
@@ -146,10 +150,10 @@ impl PullRecords {
         }
     }
 
-    /// What is on disk then allows less, not more.
+    /// Saves the records and logs any error. A failure is safe, because the stale file is more restrictive.
     async fn save_or_warn(&self) {
         if let Err(error) = self.save().await {
-            warn!(%error, "the records of image pulls were not written");
+            warn!(%error, "cannot save image pull records");
         }
     }
 
@@ -167,7 +171,8 @@ impl PullRecords {
 }
 
 impl Pull {
-    /// The registry gave this image to the holder of these proofs; without any, to every pod of the node.
+    /// Grants access to an image to pods whose Secret or credentials match one of the identifiers in
+    /// `proofs`, or to all pods if `proofs` is empty.
     pub fn grant(&self, id: &str, proofs: &[String]) {
         let mut state = self.records.0.state.lock();
         state.version += 1;
@@ -178,7 +183,7 @@ impl Pull {
         access.proofs.truncate(limits::PULL_PROOFS_MAX);
     }
 
-    /// The runtime is done with it, well or not, and has these images now.
+    /// Finishes a successful or failed pull, given the images now present.
     pub async fn end(mut self, present: &[v1::Image]) {
         self.records.0.state.lock().settle(&self.repository, present);
         self.has_ended = true;
@@ -218,7 +223,7 @@ impl State {
         self.images.entry(id.to_owned()).or_default().entry(repository.to_owned()).or_default()
     }
 
-    /// Whatever has come to a repository since its intent counts as pulled.
+    /// Marks the repository's images that appeared since its intent as pulled.
     fn settle(&mut self, repository: &str, present: &[v1::Image]) {
         let Some(intent) = self.intents.get(repository) else { return };
         let new: Vec<String> = ids_in(repository, present).filter(|id| !intent.before.contains(id)).collect();
@@ -227,7 +232,7 @@ impl State {
         }
     }
 
-    /// Answers whether anything changed.
+    /// Finalizes expired intents and drops the records of removed images. Returns whether anything changed.
     fn prune(&mut self, present: &[v1::Image]) -> bool {
         let is_over = |intent: &Intent| {
             intent.running == 0 && intent.abandoned_at.is_none_or(|at| at.elapsed() >= limits::PULL_SETTLE)
@@ -266,7 +271,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_private_image_is_for_who_has_its_credentials_by_whatever_name() {
+    async fn a_private_image_requires_credentials_under_any_name() {
         let dir = tempfile::tempdir().unwrap();
         let all = [image("preloaded", "r.io/a:0"), image("private", "r.io/a:1"), image("public", "r.io/a:2")];
         let (records, ann) = (PullRecords::load(dir.path()), ["ann".to_owned()]);
@@ -276,10 +281,10 @@ mod tests {
             pull.end(&all[..=count]).await;
         }
         let restarted = PullRecords::load(dir.path());
-        for asked in ["r.io/a:1", "sha256:abcd", &format!("r.io/a@sha256:{}", "0".repeat(64))] {
+        for requested in ["r.io/a:1", "sha256:abcd", &format!("r.io/a@sha256:{}", "0".repeat(64))] {
             let allowed =
-                all.each_ref().map(|image| restarted.allows(&name(asked), image, &["bob".to_owned()]));
-            assert_eq!(allowed, [true, false, true], "{asked}");
+                all.each_ref().map(|image| restarted.allows(&name(requested), image, &["bob".to_owned()]));
+            assert_eq!(allowed, [true, false, true], "{requested}");
         }
         assert!(restarted.allows(&name("r.io/a:1"), &all[1], &ann));
 
@@ -291,13 +296,14 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_pull_whose_end_nobody_saw_leaves_no_preloaded_image() {
+    async fn an_abandoned_pull_does_not_count_as_preloaded() {
         let dir = tempfile::tempdir().unwrap();
-        let (all, asked) = ([image("preloaded", "a:0"), image("late", "a:1")], name("a:1"));
-        let allowed = |records: &PullRecords| all.each_ref().map(|image| records.allows(&asked, image, &[]));
+        let (all, requested) = ([image("preloaded", "a:0"), image("late", "a:1")], name("a:1"));
+        let allowed =
+            |records: &PullRecords| all.each_ref().map(|image| records.allows(&requested, image, &[]));
         let records = PullRecords::load(dir.path());
-        drop(records.begin(&asked, &all[..1]).await.unwrap());
-        records.begin(&asked, &all[..1]).await.unwrap().end(&all[..1]).await;
+        drop(records.begin(&requested, &all[..1]).await.unwrap());
+        records.begin(&requested, &all[..1]).await.unwrap().end(&all[..1]).await;
         records.prune(records.version(), &all[..1]).await;
         assert_eq!([allowed(&records), allowed(&PullRecords::load(dir.path()))], [[true, false]; 2]);
 

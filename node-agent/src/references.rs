@@ -1,5 +1,5 @@
-//! The ConfigMaps, Secrets and ClusterTrustBundles that pods of this node refer to: each is watched while some pod holds it, and
-//! no other is ever read.
+//! Caches the ConfigMaps, Secrets and ClusterTrustBundles that this node's pods reference. Each is watched
+//! only while a pod references it, and no others are read.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -21,7 +21,7 @@ use crate::{
     throttle::{Pacer, Throttled},
 };
 
-/// A kind that pods refer to.
+/// The kind of object that a pod references.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Kind {
     /// A ConfigMap.
@@ -34,16 +34,16 @@ pub enum Kind {
     Signer,
 }
 
-/// One object or signer. ConfigMaps and Secrets are in the namespace of whoever refers to them.
+/// A referenced object or signer. ConfigMaps and Secrets are in the referencing pod's namespace.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Reference {
-    /// What it is.
+    /// The kind of reference.
     pub kind: Kind,
-    /// Its name.
+    /// The object or signer name.
     pub name: String,
 }
 
-/// Everything a pod refers to.
+/// Returns all objects that a pod references.
 pub fn of(pod: &Pod) -> BTreeSet<Reference> {
     let mut found = BTreeSet::new();
     let mut add = |kind: Kind, name: &str| {
@@ -109,7 +109,7 @@ fn of_container(container: &Container, add: &mut impl FnMut(Kind, &str)) {
     }
 }
 
-/// The objects that are watched now. Cheap to clone.
+/// The set of watches on objects that pods reference. Cheap to clone.
 #[derive(Clone)]
 pub struct References {
     shared: Arc<Shared>,
@@ -119,14 +119,15 @@ struct Shared {
     objects: Arc<dyn Objects>,
     shutdown: CancellationToken,
     pacer: Arc<Pacer>,
-    /// One for each watch. A watch that was replaced in `watched` goes on for the pods that hold it.
+    /// Limits the number of watches, with one permit per watch. The size of `watched` is not an accurate
+    /// count, because a replaced watch keeps running for the pods that still use it.
     slots: Arc<Semaphore>,
     watched: Mutex<HashMap<(String, Reference), Weak<Watched>>>,
 }
 
 struct Watched {
     copy: Copy,
-    /// Without one, the object is read again from time to time, because the node has all the watches that it may have.
+    /// `None` if the node reached its watch limit, in which case the object is polled.
     _slot: Option<OwnedSemaphorePermit>,
     source: Arc<Throttled>,
     listeners: Arc<Listeners>,
@@ -142,7 +143,7 @@ enum Copy {
 }
 
 impl References {
-    /// Watches over these verbs until shutdown.
+    /// Creates an empty cache whose watches use `objects` and stop at shutdown.
     pub fn new(objects: Arc<dyn Objects>, shutdown: CancellationToken) -> Self {
         let objects = Arc::new(Throttled::new(objects, limits::REFERENCE_CALLS_MAX));
         let slots = Arc::new(Semaphore::new(limits::WATCHED_REFERENCES_MAX));
@@ -150,8 +151,9 @@ impl References {
         Self { shared: Arc::new(shared) }
     }
 
-    /// Watches what a pod refers to as long as the answer lives, and rings `changed` whenever it changes.
-    pub fn hold(&self, pod: &Pod, changed: &Arc<Notify>) -> Hold {
+    /// Watches a pod's references until the returned [`PodReferences`] is dropped, and notifies `changed` on
+    /// every change.
+    pub fn hold(&self, pod: &Pod, changed: &Arc<Notify>) -> PodReferences {
         let namespace = spec::namespace(pod).to_owned();
         let mut watched = self.shared.watched.lock();
         watched.retain(|_, watched| watched.strong_count() > 0);
@@ -164,7 +166,8 @@ impl References {
                 Kind::TrustBundle | Kind::Signer => "",
             };
             let key = (namespace.to_owned(), reference.clone());
-            // A new pod neither waits for an interrupted watch nor starts with its old copy.
+            // Do not reuse an interrupted watch, so that a new pod neither waits for it to resume nor starts
+            // with stale data.
             let found = watched.get(&key).and_then(Weak::upgrade).filter(|one| !one.source.is_resuming());
             let one = found.unwrap_or_else(|| {
                 let one = Arc::new(self.shared.watch(Arc::clone(&objects), namespace, &reference));
@@ -174,7 +177,7 @@ impl References {
             one.listeners.lock().push(Arc::downgrade(changed));
             held.insert(reference, one);
         }
-        Hold { namespace, held }
+        PodReferences { namespace, held }
     }
 
     /// How many objects are watched.
@@ -213,7 +216,7 @@ impl Shared {
     }
 }
 
-fn ring(listeners: &Listeners) {
+fn notify_listeners(listeners: &Listeners) {
     listeners.lock().retain(|listener| match listener.upgrade() {
         Some(listener) => {
             listener.notify_one();
@@ -226,18 +229,18 @@ fn ring(listeners: &Listeners) {
 /// Makes an informer notify the listeners of every change.
 fn notifying<K: client::Object>(informer: Informer<K>, listeners: &Arc<Listeners>) -> Informer<K> {
     let listeners = Arc::clone(listeners);
-    informer.on_change(move |_| ring(&listeners));
+    informer.on_change(move |_| notify_listeners(&listeners));
     informer
 }
 
-/// What one pod refers to, kept up to date while it lives.
-pub struct Hold {
+/// The objects that one pod references, kept up to date until this value is dropped.
+pub struct PodReferences {
     namespace: String,
     held: BTreeMap<Reference, Arc<Watched>>,
 }
 
-impl Hold {
-    /// Waits until everything held is known, or says what is not.
+impl PodReferences {
+    /// Waits for the initial sync of all referenced objects. Fails on timeout.
     pub async fn synced(&self) -> Result<(), env::Error> {
         let all = async {
             for watched in self.held.values() {
@@ -251,7 +254,7 @@ impl Hold {
         tokio::time::timeout(limits::REFERENCE_TIMEOUT, all).await.map_err(|_| env::Error::NotSynced)
     }
 
-    /// The bundle that a source names, or all bundles of its signer.
+    /// Returns the bundle named by `source`, or all bundles for the signer that it specifies.
     pub fn trust_bundles(
         &self,
         source: &ClusterTrustBundleProjection,
@@ -272,7 +275,7 @@ impl Hold {
     }
 }
 
-impl env::Sources for Hold {
+impl env::Sources for PodReferences {
     fn config_map(&self, name: &str) -> Result<Option<Arc<ConfigMap>>, env::Error> {
         match &self.get(Kind::ConfigMap, name)?.copy {
             Copy::ConfigMap(informer) => Ok(informer.find(&self.namespace, name)),
@@ -307,8 +310,9 @@ mod tests {
             names.iter().map(|name| json!({"name": name, "configMap": {"name": name}})).collect();
         let pod = json!({"metadata": {"namespace": "ns"}, "spec": {"containers": [], "volumes": volumes}});
         let pod: Pod = serde_json::from_value(pod).unwrap();
-        let known =
-            |hold: &Hold| names.iter().filter(|name| hold.config_map(name).unwrap().is_some()).count();
+        let known = |hold: &PodReferences| {
+            names.iter().filter(|name| hold.config_map(name).unwrap().is_some()).count()
+        };
         let first = references.hold(&pod, &Arc::default());
         first.synced().await.unwrap();
         tokio::time::sleep(Duration::from_secs(1)).await;

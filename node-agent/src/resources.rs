@@ -1,4 +1,4 @@
-//! Requests and limits: the quality of service class, and what the kernel is told.
+//! Computes QoS classes and cgroup settings from resource requests and limits.
 
 use std::collections::BTreeMap;
 
@@ -11,37 +11,37 @@ use crate::{
     spec::{self, request},
 };
 
-/// How the names of the resources of huge pages begin.
+/// The prefix of huge page resource names.
 pub const HUGE_PAGES: &str = "hugepages-";
-/// Period of the processor quota in microseconds: the kernel's default.
+/// The CFS quota period in microseconds. Matches the kernel's default.
 const CPU_PERIOD_US: i64 = 100_000;
-/// Smallest quota the kernel takes, microseconds.
+/// The kernel's minimum CFS quota, in microseconds.
 const CPU_QUOTA_US_MIN: i64 = 1_000;
-/// Processes and threads of one pod. Far more than programs need, and far less than the machine has numbers for: a pod that forks without
-/// end harms itself only.
+/// Default maximum processes and threads per pod. Far above normal use and far below the machine's PID limit,
+/// so a fork bomb affects only its own pod.
 const POD_PROCESSES_MAX: u32 = 16_384;
-/// Fewest processor shares the kernel takes.
+/// The kernel's minimum CPU shares.
 const CPU_SHARES_MIN: i64 = 2;
-/// Most processor shares the kernel takes.
+/// The kernel's maximum CPU shares.
 const CPU_SHARES_MAX: i64 = 262_144;
-/// OOM score of guaranteed containers, as upstream.
+/// OOM score adjustment for Guaranteed containers. Matches the kubelet.
 const OOM_GUARANTEED: i64 = -997;
-/// OOM score of containers without requests, as upstream.
+/// OOM score adjustment for BestEffort containers. Matches the kubelet.
 const OOM_BEST_EFFORT: i64 = 1_000;
 
 /// Quality of service class of a pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Qos {
-    /// Every container has limits for processor and memory, and requests equal to them.
+    /// Every container has CPU and memory limits, and requests equal to them.
     Guaranteed,
-    /// Some container asks for something.
+    /// At least one CPU or memory request or limit is set.
     Burstable,
-    /// Nothing is asked for.
+    /// No CPU or memory requests or limits are set.
     BestEffort,
 }
 
 impl Qos {
-    /// As the API spells it.
+    /// Returns the value for `status.qosClass`.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Guaranteed => "Guaranteed",
@@ -51,28 +51,28 @@ impl Qos {
     }
 }
 
-/// Whether a pod says what it needs as a whole, in `spec.resources`.
+/// Whether a pod sets pod-level resources in `spec.resources`.
 pub fn has_pod_level(pod: &Pod) -> bool {
     let halves = spec::of(pod).resources.iter().flat_map(|own| [&own.requests, &own.limits]);
     halves.flatten().any(|amounts| !amounts.is_empty())
 }
 
-/// A limit of the pod as a whole.
+/// Returns a nonzero pod-level limit.
 fn pod_level_limit(pod: &Pod, resource: &str) -> Option<Quantity> {
     spec::value(spec::of(pod).resources.as_ref()?.limits.as_ref(), resource).filter(|q| !q.is_zero())
 }
 
-/// A request of the pod as a whole.
 fn pod_level_request(pod: &Pod, resource: &str) -> Option<Quantity> {
     spec::value(spec::of(pod).resources.as_ref()?.requests.as_ref(), resource)
 }
 
-/// The limit that holds for a container: its own, or else that of its pod.
+/// Returns a container's effective limit: its own, or else the pod-level limit.
 pub fn limit(pod: &Pod, container: &Container, resource: &str) -> Option<Quantity> {
     spec::limit(container, resource).filter(|q| !q.is_zero()).or_else(|| pod_level_limit(pod, resource))
 }
 
-/// Computes the class; the API server sets the same in `status.qosClass`. What a pod says of itself counts instead of what its containers say.
+/// Computes the QoS class, matching the API server's `status.qosClass`. Pod-level resources take precedence
+/// over container resources.
 pub fn qos(pod: &Pod) -> Qos {
     let set = |q: Option<Quantity>| q.filter(|q| !q.is_zero());
     let mut any = false;
@@ -96,12 +96,12 @@ pub fn qos(pod: &Pod) -> Qos {
     }
 }
 
-/// The cgroup all of a pod's containers are below.
+/// Returns the parent cgroup of a pod's containers.
 pub fn cgroup_parent(root: &str, pod: &Pod) -> String {
     format!("{}/pod{}", class_cgroup(root, qos(pod)), spec::uid(pod))
 }
 
-/// The cgroup that the pods of a class are in. That of Guaranteed pods holds the others too.
+/// Returns the cgroup of a QoS class. The Guaranteed cgroup is the parent of the other two.
 pub fn class_cgroup(root: &str, class: Qos) -> String {
     let class = match class {
         Qos::Guaranteed => "",
@@ -111,29 +111,30 @@ pub fn class_cgroup(root: &str, class: Qos) -> String {
     format!("{}/kubepods{class}", root.trim_end_matches('/'))
 }
 
-/// Whether a resource is none of Kubernetes' own: its name has a domain, such as `example.com/gpu`.
+/// Whether `name` is an extended resource, such as `example.com/gpu`.
 pub fn is_extended(name: &str) -> bool {
     let is_native = !name.contains('/') || name.contains("kubernetes.io/");
-    // Quotas name it with this prefix.
+    // The name must remain valid with the `requests.` prefix used in quotas.
     !is_native && !name.starts_with("requests.") && api::names::is_qualified_name(&format!("requests.{name}"))
 }
 
-/// The resource of huge pages of a size, such as `hugepages-2Mi`.
+/// Returns the resource name for a huge page size, such as `hugepages-2Mi`.
 pub fn huge_pages_name(page_bytes: u64) -> String {
     format!("{HUGE_PAGES}{}", Quantity::from_bytes(i64::try_from(page_bytes).unwrap_or(i64::MAX)))
 }
 
-/// The bytes of huge pages that a pod asks for, by resource.
+/// Returns a pod's huge page requests in bytes, by resource.
 pub fn huge_pages(pod: &Pod) -> BTreeMap<String, i64> {
     let all = spec::containers(pod).map(|(_, c)| &c.resources).chain([&spec::of(pod).resources]).flatten();
-    let names = all.flat_map(|asked| asked.limits.iter().chain(&asked.requests)).flat_map(BTreeMap::keys);
-    let asked = names
+    let names =
+        all.flat_map(|desired| desired.limits.iter().chain(&desired.requests)).flat_map(BTreeMap::keys);
+    let desired = names
         .filter(|name| name.starts_with(HUGE_PAGES))
         .map(|name| (name.clone(), pod_request(pod, name).units()));
-    asked.filter(|(_, bytes)| *bytes > 0).collect()
+    desired.filter(|(_, bytes)| *bytes > 0).collect()
 }
 
-/// What a pod asks of the node.
+/// Returns a pod's total resource requests.
 pub fn requested(pod: &Pod) -> Amount {
     Amount {
         cpu_millis: pod_request(pod, "cpu").millis(),
@@ -142,7 +143,8 @@ pub fn requested(pod: &Pod) -> Amount {
     }
 }
 
-/// What it asks of one resource: as a whole or for its containers, and for its RuntimeClass.
+/// Returns a pod's effective request for a resource: the pod-level or aggregated container request, plus
+/// RuntimeClass overhead.
 pub fn pod_request(pod: &Pod, resource: &str) -> Quantity {
     let of_containers = || together(pod, |c| Some(request(c, resource).unwrap_or_default()));
     pod_level_request(pod, resource).or_else(of_containers).unwrap_or_default().plus(overhead(pod, resource))
@@ -152,7 +154,7 @@ fn overhead(pod: &Pod, resource: &str) -> Quantity {
     spec::value(spec::of(pod).overhead.as_ref(), resource).unwrap_or_default()
 }
 
-/// What a container's cgroup gets.
+/// Returns a container's cgroup settings.
 pub fn of_container(pod: &Pod, container: &Container, node_memory_bytes: u64) -> LinuxContainerResources {
     let cpu = limit(pod, container, "cpu");
     let mut resources = limits(request(container, "cpu").or(cpu), cpu, limit(pod, container, "memory"));
@@ -160,7 +162,8 @@ pub fn of_container(pod: &Pod, container: &Container, node_memory_bytes: u64) ->
     resources
 }
 
-/// What a pod's cgroup gets: what the pod says, or what its containers may need together, with limits only where every container has one.
+/// Returns a pod's cgroup settings from its pod-level or aggregated container resources. An aggregated limit
+/// applies only if every container has one.
 pub fn of_pod(pod: &Pod) -> LinuxContainerResources {
     let most = |resource: &str| {
         let most = pod_level_limit(pod, resource).or_else(|| together(pod, |c| limit(pod, c, resource)))?;
@@ -171,7 +174,8 @@ pub fn of_pod(pod: &Pod) -> LinuxContainerResources {
     limits
 }
 
-/// The most that the containers of a pod have at a time: each init container runs beside the sidecars that came before it, and the rest beside all sidecars.
+/// Returns the peak concurrent total of a per-container quantity. Each init container runs alongside earlier
+/// sidecars, and regular containers run alongside all sidecars.
 pub fn together(pod: &Pod, of: impl Fn(&Container) -> Option<Quantity>) -> Option<Quantity> {
     let (mut sidecars, mut most) = (Quantity::default(), Quantity::default());
     for container in spec::init(pod) {
@@ -199,7 +203,7 @@ fn limits(
     }
 }
 
-/// The CPU shares for a request.
+/// Converts a CPU request in millicores to CPU shares.
 pub fn shares(millis: i64) -> i64 {
     (millis.saturating_mul(1024) / 1000).clamp(CPU_SHARES_MIN, CPU_SHARES_MAX)
 }
@@ -208,7 +212,7 @@ fn quota(millis: i64) -> i64 {
     if millis == 0 { 0 } else { (millis.saturating_mul(CPU_PERIOD_US) / 1000).max(CPU_QUOTA_US_MIN) }
 }
 
-/// Upstream's formula: the more of the node's memory a container asks for, the later it is killed.
+/// Uses upstream's formula: a larger share of node memory requested gives a lower OOM score.
 fn oom_score_adj(pod: &Pod, container: &Container, node_memory_bytes: u64) -> i64 {
     if spec::of(pod).priority_class_name.as_deref() == Some("system-node-critical") {
         return OOM_GUARANTEED;
@@ -218,14 +222,14 @@ fn oom_score_adj(pod: &Pod, container: &Container, node_memory_bytes: u64) -> i6
         Qos::BestEffort => OOM_BEST_EFFORT,
         Qos::Burstable => {
             let of = |c: &Container| i128::from(request(c, "memory").map_or(0, Quantity::units));
-            // What the pod asks beyond its containers counts for all of them alike.
+            // Divide the pod-level request in excess of the container requests equally among the containers.
             let (count, sum) =
                 spec::containers(pod).fold((0, 0), |(count, sum), (_, c)| (count + 1, sum + of(c)));
             let beyond = i128::from(pod_level_request(pod, "memory").map_or(0, Quantity::units)) - sum;
-            let asked = of(container) + beyond.max(0) / i128::max(count, 1);
-            let share = 1000 * asked / i128::from(node_memory_bytes.max(1));
+            let desired = of(container) + beyond.max(0) / i128::max(count, 1);
+            let share = 1000 * desired / i128::from(node_memory_bytes.max(1));
             let score = i64::try_from(1000 - share).unwrap_or(0);
-            // Worse off than a guaranteed one, better off than a best-effort one.
+            // Keep the score strictly between those of Guaranteed and BestEffort containers.
             if score < 1000 + OOM_GUARANTEED { 1000 + OOM_GUARANTEED } else { score.min(OOM_BEST_EFFORT - 1) }
         }
     }
@@ -256,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_gets_what_its_containers_need_at_a_time() {
+    fn pod_resources_are_the_peak_of_concurrent_containers() {
         let container = |name: &str, memory: &str, policy: Value| json!({"name": name, "restartPolicy": policy, "resources": {"limits": {"memory": memory}}});
         let pod = |init: Value| -> Pod {
             let containers = json!([container("web", "128Mi", json!(null))]);

@@ -1,4 +1,4 @@
-//! Questions to a pod's specification that many parts ask, with the defaults of the API in one place.
+//! Pod spec accessors that apply the API's defaults.
 
 use std::{borrow::Cow, collections::BTreeMap, str::FromStr};
 
@@ -10,34 +10,34 @@ use k8s_openapi::{
 
 use crate::{limits, manifest};
 
-/// The action of a restart rule that begins the pod anew in its sandbox.
+/// The restart rule action that restarts all of a pod's containers in the same sandbox.
 pub const RESTART_ALL: &str = "RestartAllContainers";
 
-/// When a container that ended is started again.
+/// A container's restart policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RestartPolicy {
-    /// Whatever its exit code.
+    /// Restart regardless of the exit code.
     Always,
-    /// If it failed.
+    /// Restart after a nonzero exit code.
     OnFailure,
-    /// Not at all.
+    /// Never restart.
     Never,
 }
 
-/// A container's place in the life of its pod.
+/// A container's role in its pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// Runs to its end before the next starts.
+    /// An init container, which runs to completion before the next starts.
     Init,
-    /// Starts in its turn among the init containers, then runs as long as the pod.
+    /// An init container that keeps running for the pod's lifetime.
     Sidecar,
-    /// What the pod is for.
+    /// An application container.
     Regular,
-    /// Added to a running pod to look at it; runs once.
+    /// A debugging container added to a running pod. Never restarted.
     Ephemeral,
 }
 
-/// What a pod is called in logs and messages.
+/// Formats a pod as `name_namespace(uid)` for logs and messages.
 pub fn full_name(pod: &Pod) -> String {
     format!("{}_{}({})", name(pod), namespace(pod), uid(pod))
 }
@@ -57,13 +57,13 @@ pub fn uid(pod: &Pod) -> &str {
     pod.metadata.uid.as_deref().unwrap_or("")
 }
 
-/// The specification; an empty one for a pod without.
+/// Returns the pod's spec, or an empty one if unset.
 pub fn of(pod: &Pod) -> &PodSpec {
     static EMPTY: std::sync::LazyLock<PodSpec> = std::sync::LazyLock::new(PodSpec::default);
     pod.spec.as_ref().unwrap_or(&EMPTY)
 }
 
-/// The status as the API last had it.
+/// Returns the pod's status from the API, or an empty one if unset.
 pub fn status(pod: &Pod) -> &PodStatus {
     static EMPTY: std::sync::LazyLock<PodStatus> = std::sync::LazyLock::new(PodStatus::default);
     pod.status.as_ref().unwrap_or(&EMPTY)
@@ -79,25 +79,25 @@ pub fn regular(pod: &Pod) -> &[Container] {
     &of(pod).containers
 }
 
-/// Ephemeral containers, as ordinary ones: they have the same fields but for their target ([`target_of`]).
+/// Converts the ephemeral containers to `Container`s. Only the target is lost; see [`target_of`].
 pub fn ephemeral(pod: &Pod) -> Vec<Container> {
     let all = of(pod).ephemeral_containers.iter().flatten();
     all.filter_map(|e| serde_json::from_value(serde_json::to_value(e).ok()?).ok()).collect()
 }
 
-/// The container whose processes an ephemeral container sees, if it names one.
+/// Returns an ephemeral container's `targetContainerName`, if set.
 pub fn target_of<'a>(pod: &'a Pod, ephemeral: &str) -> Option<&'a str> {
     let named = of(pod).ephemeral_containers.iter().flatten().find(|e| e.name == ephemeral);
     named?.target_container_name.as_deref().filter(|name| !name.is_empty())
 }
 
-/// All containers with their roles that a pod begins with, init containers first.
+/// Returns all non-ephemeral containers with their roles, init containers first.
 pub fn containers(pod: &Pod) -> impl Iterator<Item = (Role, &Container)> {
     let first = init(pod).iter().map(|c| (if is_sidecar(c) { Role::Sidecar } else { Role::Init }, c));
     first.chain(regular(pod).iter().map(|c| (Role::Regular, c)))
 }
 
-/// One container by name, an ephemeral one too.
+/// Finds a container by name, including ephemeral containers.
 pub fn container<'a>(pod: &'a Pod, name: &str) -> Option<(Role, Cow<'a, Container>)> {
     let known = containers(pod).find(|(_, c)| c.name == name).map(|(role, c)| (role, Cow::Borrowed(c)));
     known.or_else(|| {
@@ -106,12 +106,12 @@ pub fn container<'a>(pod: &'a Pod, name: &str) -> Option<(Role, Cow<'a, Containe
     })
 }
 
-/// Whether an init container goes on running beside the regular ones.
+/// Whether an init container is a sidecar.
 pub fn is_sidecar(container: &Container) -> bool {
     container.restart_policy.as_deref() == Some("Always")
 }
 
-/// The policy of a container: its own, or else the pod's.
+/// Returns a container's restart policy, which defaults to the pod's.
 pub fn restart_policy(pod: &Pod, container: &Container) -> RestartPolicy {
     match container.restart_policy.as_deref().or(of(pod).restart_policy.as_deref()) {
         Some("Never") => RestartPolicy::Never,
@@ -120,7 +120,7 @@ pub fn restart_policy(pod: &Pod, container: &Container) -> RestartPolicy {
     }
 }
 
-/// The action of the first of a container's `restartPolicyRules` that matches an exit code.
+/// Returns the action of the first `restartPolicyRules` entry that matches `exit_code`.
 pub fn restart_action(container: &Container, exit_code: i32) -> Option<&str> {
     let rule = container.restart_policy_rules.iter().flatten().find(|rule| {
         rule.exit_codes.as_ref().is_some_and(|codes| {
@@ -131,7 +131,8 @@ pub fn restart_action(container: &Container, exit_code: i32) -> Option<&str> {
     rule.map(|rule| rule.action.as_str())
 }
 
-/// Whether a container that ended with this code runs again. Every action of a rule restarts at least the container itself.
+/// Whether a container restarts after exiting with this code. Any matching restart rule counts, because every
+/// rule action restarts at least this container.
 pub fn restarts_after(pod: &Pod, container: &Container, exit_code: i32) -> bool {
     restart_action(container, exit_code).is_some()
         || match restart_policy(pod, container) {
@@ -141,7 +142,7 @@ pub fn restarts_after(pod: &Pod, container: &Container, exit_code: i32) -> bool 
         }
 }
 
-/// Whether the end of some container may restart all of them.
+/// Whether any container has a `RestartAllContainers` rule.
 pub fn may_restart_all(pod: &Pod) -> bool {
     let mut rules = containers(pod).flat_map(|(_, c)| c.restart_policy_rules.iter().flatten());
     rules.any(|rule| rule.action == RESTART_ALL)
@@ -149,8 +150,8 @@ pub fn may_restart_all(pod: &Pod) -> bool {
 
 /// Seconds a container gets between its stop signal and SIGKILL.
 pub fn grace_s(pod: &Pod) -> i64 {
-    let asked = pod.metadata.deletion_timestamp.as_ref().and(pod.metadata.deletion_grace_period_seconds);
-    let grace = asked.or(of(pod).termination_grace_period_seconds).unwrap_or(limits::GRACE_S_DEFAULT);
+    let requested = pod.metadata.deletion_timestamp.as_ref().and(pod.metadata.deletion_grace_period_seconds);
+    let grace = requested.or(of(pod).termination_grace_period_seconds).unwrap_or(limits::GRACE_S_DEFAULT);
     grace.max(limits::GRACE_S_MIN)
 }
 
@@ -159,24 +160,25 @@ pub fn value(map: Option<&BTreeMap<String, Text>>, resource: &str) -> Option<Qua
     Quantity::from_str(&map?.get(resource)?.0).ok()
 }
 
-/// A limit of a container.
+/// Returns a container's limit for a resource.
 pub fn limit(container: &Container, resource: &str) -> Option<Quantity> {
     value(container.resources.as_ref()?.limits.as_ref(), resource)
 }
 
-/// A request of a container; its limit if only that is set, as the API defaults it.
+/// Returns a container's request for a resource, which defaults to the limit as in the API.
 pub fn request(container: &Container, resource: &str) -> Option<Quantity> {
     let resources: &ResourceRequirements = container.resources.as_ref()?;
     value(resources.requests.as_ref(), resource).or_else(|| value(resources.limits.as_ref(), resource))
 }
 
-/// Whether the pod comes from a manifest on the node and not from the API, where everybody can write annotations.
+/// Whether this is a static pod. Pods from the API never qualify, because any user can set the source
+/// annotation.
 pub fn is_static(pod: &Pod) -> bool {
     pod.metadata.resource_version.is_none()
         && annotations(&pod.metadata).get(manifest::SOURCE).is_some_and(|source| source == "file")
 }
 
-/// Whether the node itself needs the pod: it is not stopped for want of something.
+/// Whether the pod is static or has system-critical priority, which exempts it from node-pressure eviction.
 pub fn is_critical(pod: &Pod) -> bool {
     is_static(pod) || of(pod).priority.is_some_and(|priority| priority >= limits::PRIORITY_SYSTEM)
 }
@@ -191,17 +193,17 @@ pub fn fs_group(pod: &Pod) -> Option<u32> {
     u32::try_from(of(pod).security_context.as_ref()?.fs_group?).ok()
 }
 
-/// Whether the API asks for the pod to go.
+/// Whether the pod has a deletion timestamp.
 pub fn is_deleting(pod: &Pod) -> bool {
     pod.metadata.deletion_timestamp.is_some()
 }
 
-/// Whether the API says the pod has ended for good.
+/// Whether the pod's phase in the API is `Succeeded` or `Failed`.
 pub fn is_terminal(pod: &Pod) -> bool {
     matches!(status(pod).phase.as_deref(), Some("Succeeded" | "Failed"))
 }
 
-/// A map of metadata; empty if absent.
+/// Returns a label or annotation map, or an empty map if it is unset.
 pub fn map(map: &Option<BTreeMap<String, String>>) -> &BTreeMap<String, String> {
     static EMPTY: BTreeMap<String, String> = BTreeMap::new();
     map.as_ref().unwrap_or(&EMPTY)
@@ -217,7 +219,7 @@ pub fn annotations(meta: &ObjectMeta) -> &BTreeMap<String, String> {
     map(&meta.annotations)
 }
 
-/// FNV-1a over what cannot change without a restart of the container: its name and image.
+/// Returns the FNV-1a hash of the fields that require a restart to change: the container's name and image.
 pub fn hash(container: &Container) -> String {
     let image = container.image.as_deref().unwrap_or("");
     let mut hash: u64 = 0xcbf2_9ce4_8422_2325;

@@ -1,7 +1,8 @@
-//! Messages as bytes: what [`tonic_prost`] does, in rooms of the size that is needed.
+//! A protobuf codec like [`tonic_prost`], but with buffers sized to the message.
 //!
-//! tonic gives each call, and each stream for as long as it lasts, two rooms of 8 KiB. Most messages take a few hundred bytes, and most streams of
-//! watches and keep-alives are quiet: a member with a thousand calls under way would hold 16 MB, and touch them in turn.
+//! tonic allocates two 8 KiB buffers for the lifetime of each call or stream. Most messages are a few hundred
+//! bytes, and most watch and keep-alive streams are idle. A member with a thousand calls in flight would
+//! cycle through 16 MB of buffers.
 
 use std::marker::PhantomData;
 
@@ -10,17 +11,19 @@ use tonic::Status;
 use tonic::codec::{BufferSettings, EncodeBuf, Encoder};
 use tonic_prost::ProstDecoder;
 
-/// The room for what is sent: for small messages it is enough, and each that is larger gets one of its own.
-const SENT_BYTES: usize = 1 << 10;
+/// Initial size of the send buffer. It fits small messages, and each larger message gets its own allocation.
+const SEND_BUFFER_BYTES: usize = 1 << 10;
 
-/// There is none before something comes, and then as much as came, or as the message is said to take. Decompression would grow by such steps,
-/// so one who accepts compressed messages needs another value.
-const RECEIVED_BYTES: usize = 0;
+/// Initial size of the receive buffer, which grows on demand to fit the received data or the declared message
+/// length. Decompression grows the buffer in steps of this size, so accepting compressed messages would
+/// require a nonzero value.
+const RECEIVE_BUFFER_BYTES: usize = 0;
 
-/// When so much is encoded it is handed on, whether or not there is more; tonic's value.
-const HANDED_ON_BYTES: usize = 32 << 10;
+/// Encoded data is yielded once it reaches this size, even if more messages are ready. Matches tonic's
+/// default.
+const YIELD_THRESHOLD_BYTES: usize = 32 << 10;
 
-/// A codec whose rooms fit.
+/// A protobuf codec that sizes its buffers to the message.
 #[derive(Debug, Clone)]
 pub struct Codec<T, U>(PhantomData<(T, U)>);
 
@@ -37,34 +40,34 @@ where
 {
     type Encode = T;
     type Decode = U;
-    type Encoder = Fitting<T>;
+    type Encoder = PresizedEncoder<T>;
     type Decoder = ProstDecoder<U>;
 
-    fn encoder(&mut self) -> Fitting<T> {
-        Fitting(PhantomData)
+    fn encoder(&mut self) -> PresizedEncoder<T> {
+        PresizedEncoder(PhantomData)
     }
 
     fn decoder(&mut self) -> ProstDecoder<U> {
-        ProstDecoder::new(BufferSettings::new(RECEIVED_BYTES, HANDED_ON_BYTES))
+        ProstDecoder::new(BufferSettings::new(RECEIVE_BUFFER_BYTES, YIELD_THRESHOLD_BYTES))
     }
 }
 
-/// Makes room for a message at once, instead of by doubling.
+/// An encoder that reserves a message's full length up front instead of growing the buffer by doubling.
 #[derive(Debug, Clone)]
-pub struct Fitting<T>(PhantomData<T>);
+pub struct PresizedEncoder<T>(PhantomData<T>);
 
-impl<T: Message> Encoder for Fitting<T> {
+impl<T: Message> Encoder for PresizedEncoder<T> {
     type Item = T;
     type Error = Status;
 
     fn encode(&mut self, message: T, into: &mut EncodeBuf<'_>) -> Result<(), Status> {
         into.reserve(message.encoded_len());
-        // There is room: this cannot fail, and need not count again.
+        // The space is reserved, so encoding cannot fail and the length need not be computed again.
         message.encode_raw(into);
         Ok(())
     }
 
     fn buffer_settings(&self) -> BufferSettings {
-        BufferSettings::new(SENT_BYTES, HANDED_ON_BYTES)
+        BufferSettings::new(SEND_BUFFER_BYTES, YIELD_THRESHOLD_BYTES)
     }
 }

@@ -1,6 +1,5 @@
-//! Records as bytes: a version byte, then bincode in its standard layout, in which integers and lengths take
-//! as many bytes as they need. This is the only module that names bincode. The derives for records are
-//! re-exported here.
+//! Encodes records as a version byte followed by bincode's standard format, with variable-length integers. No
+//! other module refers to bincode, so its derive macros are re-exported here.
 //!
 //! | offset | size | field |
 //! |---|---|---|
@@ -14,22 +13,22 @@ pub(crate) use bincode::{BorrowDecode, Decode, Encode};
 
 use crate::limits::RECORD_BYTES_MAX;
 
-/// The layout this version writes. A reader of a later version must still read it.
+/// The current format version. Future releases must still be able to read it.
 const FORMAT: u8 = 2;
 
-/// Why bytes are not a record.
+/// An error decoding a record.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum DecodeError {
-    /// No bytes at all.
+    /// The input is empty.
     #[error("empty record")]
     Empty,
-    /// Written by a version we do not know.
+    /// The format version is unknown.
     #[error("unknown record format {0}")]
     Format(u8),
-    /// Not a record of the expected kind.
+    /// The input is not a record of the expected type.
     #[error("malformed record: {0}")]
     Malformed(String),
-    /// More bytes than the record has.
+    /// The input has trailing bytes after the record.
     #[error("{0} bytes after the record")]
     Trailing(usize),
 }
@@ -38,29 +37,30 @@ fn layout() -> Configuration<LittleEndian, Varint, Limit<RECORD_BYTES_MAX>> {
     bincode::config::standard().with_limit::<RECORD_BYTES_MAX>()
 }
 
-/// The bytes of `record`.
+/// Encodes `record` into a new buffer.
 pub(crate) fn encode<T: Encode>(record: &T) -> Vec<u8> {
-    // Counting first costs less than growing: a message to a peer may have thousands of entries.
+    // Computing the size first is cheaper than growing the buffer, because a message may have thousands of
+    // entries.
     let mut counter = EncoderImpl::new(SizeWriter::default(), layout());
-    record.encode(&mut counter).expect("every record can be counted");
+    record.encode(&mut counter).expect("computing a record's size cannot fail");
     let mut bytes = Vec::with_capacity(1 + counter.into_writer().bytes_written);
     encode_into(record, &mut bytes);
     bytes
 }
 
-/// Appends the bytes of `record` to `bytes`.
+/// Appends the encoded `record` to `bytes`.
 pub(crate) fn encode_into<T: Encode>(record: &T, bytes: &mut Vec<u8>) {
     bytes.push(FORMAT);
-    bincode::encode_into_std_write(record, bytes, layout()).expect("memory takes every record");
+    bincode::encode_into_std_write(record, bytes, layout()).expect("writing to a Vec cannot fail");
 }
 
-/// Reads a record; slices in it borrow from `bytes`.
+/// Decodes a record that borrows from `bytes`.
 pub(crate) fn decode<'a, T: BorrowDecode<'a, ()>>(bytes: &'a [u8]) -> Result<T, DecodeError> {
     let body = body(bytes)?;
     whole(body, bincode::borrow_decode_from_slice(body, layout()))
 }
 
-/// Reads a record that owns all it holds.
+/// Decodes an owned record.
 pub(crate) fn decode_owned<T: Decode<()>>(bytes: &[u8]) -> Result<T, DecodeError> {
     let body = body(bytes)?;
     whole(body, bincode::decode_from_slice(body, layout()))
@@ -75,7 +75,7 @@ fn body(bytes: &[u8]) -> Result<&[u8], DecodeError> {
     }
 }
 
-/// A record that took the whole of its bytes.
+/// Returns the decoded record, or an error if bytes remain after it.
 fn whole<T>(body: &[u8], read: Result<(T, usize), bincode::error::DecodeError>) -> Result<T, DecodeError> {
     let (record, used) = read.map_err(|error| DecodeError::Malformed(error.to_string()))?;
     match body.len() - used {

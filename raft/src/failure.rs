@@ -1,15 +1,15 @@
-//! Invariant S7 in one place: the first failure of the log or of the state machine stops this member for good.
+//! Enforces invariant S7: the first log or state machine failure stops this member permanently.
 //!
-//! Whoever writes to disk reports its failure here and checks here before it goes on.
-//! [`Node::run`](crate::Node::run) ends with the failure, and only a new process starts again: from what is
-//! on disk, after the log was verified. A write or a sync is never tried again, because after a failed fsync
-//! the kernel may have dropped the data and report success next time.
+//! All code that writes to disk reports failures here, and checks for one before it continues.
+//! [`Node::run`](crate::Node::run) returns the failure, and recovery requires a process restart, which
+//! verifies the log. Writes and syncs are never retried, because after a failed fsync the kernel may drop the
+//! data and report success next time.
 
 use tokio::sync::watch;
 
 use crate::error::Error;
 
-/// The failure that stops this member, if there was one. Cheap to clone; all clones are one.
+/// Holds the first storage failure, if any. Clones share the same state.
 #[derive(Clone, Debug)]
 pub(crate) struct StorageFailure {
     first: watch::Sender<Option<Error>>,
@@ -20,7 +20,7 @@ impl StorageFailure {
         Self { first: watch::Sender::new(None) }
     }
 
-    /// Records a failure. The first one counts, and nothing takes it back.
+    /// Records a failure. Only the first one is kept, and it is never cleared.
     pub(crate) fn report(&self, error: &Error) {
         let is_first = self.first.send_if_modified(|first| {
             let is_first = first.is_none();
@@ -30,7 +30,7 @@ impl StorageFailure {
             is_first
         });
         if is_first {
-            tracing::error!(%error, "storage failed; this member stops");
+            tracing::error!(%error, "storage failed; stopping this member");
         }
     }
 
@@ -42,7 +42,7 @@ impl StorageFailure {
         }
     }
 
-    /// Returns the failure as soon as there is one. Cancel-safe.
+    /// Waits for a failure and returns it. Cancel-safe.
     pub(crate) async fn reported(&self) -> Error {
         let mut first = self.first.subscribe();
         let error = match first.wait_for(Option::is_some).await {
@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_first_failure_stays() {
+    async fn the_first_failure_is_retained() {
         let failure = StorageFailure::new();
         assert!(failure.check().is_ok());
         failure.report(&Error::damaged("reading", "one"));

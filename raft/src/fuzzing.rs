@@ -1,4 +1,4 @@
-//! Where fuzz targets reach what is private: decoders of bytes from peers and from the disk. Not part of the API.
+//! Fuzzing entry points for the private wire and disk decoders. Not part of the public API.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -15,29 +15,29 @@ use crate::network::incarnations::Incarnations;
 use crate::record::{LogId, Owner, Position, Vote};
 use crate::snapshot::Receiver;
 
-/// A frame of a peer.
+/// Fuzzes the decoding of a peer frame.
 pub fn peer_frame(bytes: &[u8]) {
     adapter::fuzzing::frame(bytes);
 }
 
-/// One frame of each kind.
+/// Returns a seed frame for each message type.
 pub fn peer_frame_seeds() -> Vec<Vec<u8>> {
     adapter::fuzzing::seeds()
 }
 
-/// What the log holds.
+/// Fuzzes the decoding of a log record.
 pub fn log_record(bytes: &[u8]) {
     let buffer = Bytes::copy_from_slice(bytes);
     if let Ok(entry) = Entry::decode(&buffer) {
         let again = Entry::decode(&codec::encode(&entry.as_record()).into());
-        assert_eq!(again.as_ref(), Ok(&entry), "what is understood is written");
+        assert_eq!(again.as_ref(), Ok(&entry), "a decoded entry round-trips");
     }
     let _vote = codec::decode_owned::<Vote>(bytes);
     let _owner = codec::decode_owned::<Owner>(bytes);
     let _position = codec::decode_owned::<Position>(bytes);
 }
 
-/// One record of each kind.
+/// Returns a seed for each record type.
 pub fn log_record_seeds() -> Vec<Vec<u8>> {
     let id = LogId { term: 1, index: 7 };
     let entry = Entry { id, payload: Payload::Command(Bytes::from_static(b"command")) };
@@ -49,17 +49,17 @@ pub fn log_record_seeds() -> Vec<Vec<u8>> {
     ]
 }
 
-/// A segment of the log, as it lies on the disk.
+/// Fuzzes log recovery from an on-disk segment.
 pub fn log_segment(bytes: &[u8]) {
     log::segment(bytes);
 }
 
-/// Segments that somebody meant.
+/// Returns valid segments as seeds.
 pub fn log_segment_seeds() -> Vec<Vec<u8>> {
     log::segment_seeds()
 }
 
-/// The incarnations that a peer knows, as a call carries them. What is understood must be written the same.
+/// Fuzzes the parser for a peer's incarnation list, and checks that accepted input round-trips.
 pub fn incarnations(bytes: &[u8]) {
     let known = Incarnations::new(MemberId(1));
     known.load(1, BTreeMap::new());
@@ -72,8 +72,8 @@ pub fn incarnations(bytes: &[u8]) {
     assert_eq!(again.check_all(&told).map(|()| again.as_text(|_| true)), Ok(told));
 }
 
-/// Takes the chunks of a snapshot until one is refused.
+/// Feeds chunks to a snapshot receiver until it rejects one.
 pub fn snapshot(image: &Path, chunks: &[SnapshotChunk]) {
-    let mut receiver = Receiver::new(image.to_owned()).expect("the place is empty");
+    let mut receiver = Receiver::new(image.to_owned()).expect("the image directory can be created");
     let _first_refused = chunks.iter().try_for_each(|chunk| receiver.take(chunk));
 }

@@ -1,216 +1,218 @@
-//! Every bound of this crate (S8), with unit, value and reason. What happens at a bound is written where it
-//! is enforced.
+//! All limits of this crate (S8), with their units and rationale. The behavior at each limit is documented
+//! where it is enforced.
 
 use std::time::Duration;
 
-// The largest command must fit into every message and record that carries it, with room for what surrounds it.
+// The largest command, plus framing, must fit in every message and record that carries it.
 const _: () = assert!(2 * COMMAND_BYTES_CEILING < RECORD_BYTES_MAX && MESSAGE_BYTES_MAX <= RECORD_BYTES_MAX);
-// Whoever waits for room in a queue must get some while the writer works on one round.
+// The queue must have capacity left for new entries while the writer processes one round.
 const _: () = assert!(WRITE_BYTES_MAX < LOG_QUEUE_BYTES_MAX);
 
-/// Largest command any configuration may allow, in bytes. A command travels in one message, and a message of
-/// this size takes about a tenth of a second on a 1 Gbit/s link: longer would look like a dead leader.
+/// Upper bound for the configurable command size, in bytes. A message of this size takes about 100 ms on a 1
+/// Gbit/s link, and a longer delay could look like a failed leader.
 pub(crate) const COMMAND_BYTES_CEILING: usize = 16 << 20;
 
-/// Largest record the codec reads, in bytes: a full message of entries with room for their headers.
+/// Maximum size of a decoded record, in bytes. Fits a full append message, including entry headers.
 pub(crate) const RECORD_BYTES_MAX: usize = 64 << 20;
 
-/// Largest gRPC message between members, in bytes. The same as a record: a message carries one.
+/// Maximum size of a gRPC message between members, in bytes. Each message carries one record.
 pub(crate) const MESSAGE_BYTES_MAX: usize = RECORD_BYTES_MAX;
 
-/// Entries in one append message. Enough to fill [`APPEND_BYTES_MAX`] with small commands.
+/// Maximum entries per append message. Enough to fill [`APPEND_BYTES_MAX`] with small commands.
 pub(crate) const APPEND_ENTRIES_MAX: u64 = 1024;
 
-/// Bytes of commands in one append message, unless a single command is larger. Ten milliseconds of a
-/// 1 Gbit/s link, so that a message hardly delays the next heartbeat.
+/// Maximum command bytes per append message, unless a single command is larger. This takes 10 ms on a 1
+/// Gbit/s link, so it barely delays the next heartbeat.
 pub(crate) const APPEND_BYTES_MAX: usize = 1 << 20;
 
-/// Entries in one disk write. One write shares one sync, and its memory is bounded by
-/// [`LOG_QUEUE_BYTES_MAX`] anyway.
+/// Maximum entries per disk write and sync. [`LOG_QUEUE_BYTES_MAX`] bounds their memory.
 pub(crate) const WRITE_ENTRIES_MAX: u64 = 4096;
 
-/// Bytes of entries that may wait for the disk. Beyond it appending waits, and with it proposals.
+/// Maximum bytes of entries queued for the disk. Beyond this, appends and therefore proposals wait.
 pub(crate) const LOG_QUEUE_BYTES_MAX: usize = 64 << 20;
 
-/// Bytes of entries in one write to the log and one sync. They take a few milliseconds on a slow disk: in a
-/// burst, the first entries must not wait for the last.
+/// Maximum bytes of entries per log write and sync. This takes a few milliseconds on a slow disk, so the
+/// first entries of a burst do not wait for the last.
 pub(crate) const WRITE_BYTES_MAX: usize = 4 << 20;
 
-/// Bytes of entries that share a record in the log, unless a single one is larger. To find an entry its
-/// record is read from the beginning. The header of a record is less than a thousandth of so much.
+/// Maximum bytes of entries per log record, unless a single entry is larger. Finding an entry requires
+/// scanning its record. At this size, the header overhead is below 0.1%.
 pub(crate) const LOG_RECORD_BYTES: u64 = 64 << 10;
 
-/// Smallest segment of the log in bytes that options may ask for: what a handful of small writes takes.
+/// Minimum configurable log segment size in bytes, enough for a few small writes.
 pub(crate) const SEGMENT_BYTES_MIN: u64 = 4 << 10;
 
-/// Largest segment of the log in bytes that options may ask for. The space of the log is freed in whole
-/// segments, and at every start the last segment is read to the end of its file.
+/// Maximum configurable log segment size in bytes. Space is freed in whole segments, and startup reads the
+/// entire last segment file.
 pub(crate) const SEGMENT_BYTES_CEILING: u64 = 1 << 30;
 
-/// Purged segments that are kept to become the next ones. More are of no use: the log needs a new segment
-/// about as often as it purges one.
+/// Maximum number of purged segments kept for reuse. A few suffice, because segments are purged and created
+/// at about the same rate.
 pub(crate) const LOG_SPARES_MAX: usize = 2;
 
-/// How often a log without space looks whether there is some again.
+/// How often the log checks for free space while the disk is full.
 pub(crate) const SPACE_RETRY: Duration = Duration::from_millis(200);
 
-/// Bytes that an entry takes in memory beside its command: its place in the queue or cache, and the
-/// bookkeeping of the shared buffer.
+/// Memory overhead per entry in bytes: its queue or cache slot and the shared buffer's bookkeeping.
 pub(crate) const ENTRY_OVERHEAD_BYTES: usize = 96;
 
-/// Entries read from disk in one go while the log is verified or a follower catches up.
+/// Entries per disk read when verifying the log or catching up a follower.
 pub(crate) const READ_ENTRIES_MAX: u64 = 1024;
 
-/// The fewest log entries that are purged together. Each purge is a record in the log, which is too much for
-/// a few entries.
+/// Minimum number of entries per purge. Each purge writes a log record, which is not worthwhile for a few
+/// entries.
 pub(crate) const PURGE_ENTRIES_MIN: u64 = 1024;
 
-/// Bytes of the log that stay for members that are slow or are sent a snapshot. A member that is further
-/// behind gets another snapshot. This is enough for a state of 100 GiB, sent at 1 Gbit/s while clients write
-/// 10 MB each second. A disk that is short of space keeps less.
+/// Maximum log bytes retained for members that are slow or are receiving a snapshot. A member that lags
+/// further gets another snapshot. The limit is enough to send a 100 GiB state at 1 Gbit/s while clients write
+/// 10 MB/s. Less is retained when disk space is low.
 pub(crate) const LOG_NEEDED_BYTES_MAX: u64 = 8 << 30;
 
-/// How long the entries that follow a snapshot are kept after it has arrived: until the stream of the log to
-/// its receiver has begun again.
+/// How long to retain the entries after a delivered snapshot, so that log replication to the receiver can
+/// resume.
 pub(crate) const IMAGE_CLAIM_GRACE: Duration = Duration::from_secs(10);
 
-/// Bytes that must be free beside an image that is received, because the state needs some for its next flush.
+/// Free disk space required in addition to the size of an incoming snapshot, in bytes, so that the state
+/// machine can still flush.
 pub(crate) const IMAGE_SPARE_BYTES: u64 = 64 << 20;
 
-/// Pause after a member refused a snapshot for want of space. Making another image is expensive, and space is
-/// seldom freed at once.
+/// Backoff after a member rejects a snapshot for lack of disk space. The delay is long because snapshots are
+/// expensive to create, and space is rarely freed quickly.
 pub(crate) const IMAGE_REFUSED_PAUSE: Duration = Duration::from_secs(15);
 
-/// How long to wait for a flush of the state that was due, before the next one may be asked for.
+/// How long to wait for a size-triggered flush before another one may be requested.
 pub(crate) const SNAPSHOT_BY_BYTES_MAX: Duration = Duration::from_secs(10);
 
-/// Commands in one batch given to the state machine.
+/// Maximum commands per state machine batch.
 pub(crate) const APPLY_COMMANDS_MAX: usize = 1024;
 
-/// Bytes of commands in one batch given to the state machine, unless a single command is larger. Bounds how
-/// long one `apply` keeps the others waiting.
+/// Maximum command bytes per state machine batch, unless a single command is larger. Bounds the duration of
+/// one `apply` call.
 pub(crate) const APPLY_BYTES_MAX: usize = 4 << 20;
 
-/// Commands in a batch that the state machine is asked to apply on the calling thread. For a few commands,
-/// handing them to another thread and their responses back costs more than applying them.
+/// Maximum commands in a batch that is applied on the calling thread. For small batches, switching threads
+/// costs more than applying them.
 pub(crate) const APPLY_AT_ONCE_COMMANDS_MAX: usize = 8;
 
-/// Bytes of commands in such a batch.
+/// Maximum command bytes in a batch that is applied on the calling thread.
 pub(crate) const APPLY_AT_ONCE_BYTES_MAX: usize = 64 << 10;
 
-/// Messages in the queue of openraft's core. Beyond it callers wait.
+/// Capacity of the message queue of openraft's core. Callers wait when it is full.
 pub(crate) const API_QUEUE_MAX: u64 = 16 * 1024;
 
-/// How long openraft's core may take to answer a question about itself. If it takes longer, it waits for the disk.
-pub(crate) const CORE_ANSWER_MAX: Duration = Duration::from_millis(50);
+/// How long openraft's core may take to respond to a probe before it is considered blocked on the disk.
+pub(crate) const CORE_PROBE_TIMEOUT: Duration = Duration::from_millis(50);
 
-/// Proposals the core takes from its queue into one append.
+/// Maximum proposals that the core batches into one append.
 pub(crate) const API_BATCH_MAX: u64 = 4096;
 
-/// Proposals of one member that may wait for their outcome. Beyond it [`Overloaded`](crate::Error::Overloaded).
+/// Maximum in-flight proposals per member. Further ones fail with [`Overloaded`](crate::Error::Overloaded).
 pub(crate) const PROPOSALS_MAX: usize = 64 * 1024;
 
-/// Commands that a member forwards to the leader in one message. Enough to fill [`FORWARD_BYTES_MAX`] with
-/// small ones.
+/// Maximum commands forwarded to the leader per message. Enough to fill [`FORWARD_BYTES_MAX`] with small
+/// commands.
 pub(crate) const FORWARD_REQUESTS_MAX: usize = 1024;
 
-/// Bytes of commands in one such message, and of responses in one message back, unless a single one is
-/// larger. The same as for AppendEntries.
+/// Maximum payload bytes per forwarded request or response message, unless a single payload is larger.
+/// Matches the AppendEntries limit.
 pub(crate) const FORWARD_BYTES_MAX: usize = APPEND_BYTES_MAX;
 
-/// Heartbeat intervals after which a round of reads no longer relies on heartbeats: one for a heartbeat that
-/// was lost, and two to spare.
+/// Heartbeat intervals before a read round falls back to committing a no-op entry: one for a lost heartbeat,
+/// and two as a margin.
 pub(crate) const ROUND_TRIP_INTERVALS: u32 = 3;
 
-/// Reads that may wait for one round. Beyond it callers wait for a place in the queue.
+/// Maximum reads queued for one round. Further callers wait for queue capacity.
 pub(crate) const READERS_MAX: usize = 64 * 1024;
 
-/// Bytes of one snapshot chunk. Large enough to keep a link busy, small enough not to disturb it.
+/// Snapshot chunk size in bytes. Large enough to saturate a link, but small enough not to delay other
+/// traffic.
 pub(crate) const SNAPSHOT_CHUNK_BYTES: usize = 512 << 10;
 
-/// Files in one snapshot. A state of a terabyte in files of 64 MiB has sixteen thousand.
+/// Maximum files per snapshot. A 1 TB state in 64 MiB files has about 16,000.
 pub(crate) const SNAPSHOT_FILES_MAX: u64 = 1 << 20;
 
-/// Bytes of a file name in a snapshot, relative to its directory.
+/// Maximum length in bytes of a relative file path in a snapshot.
 pub(crate) const SNAPSHOT_NAME_BYTES_MAX: usize = 1024;
 
-/// How long one transfer of a snapshot may take: a terabyte at 1 Gbit/s takes two and a half hours.
+/// Timeout for a snapshot transfer. Sending 1 TB at 1 Gbit/s takes 2.5 hours.
 pub(crate) const SNAPSHOT_TRANSFER_MAX: Duration = Duration::from_secs(4 * 3600);
 
-/// How long to wait for a connection to a peer. Longer than any round trip on earth, shorter than an election.
+/// Timeout for connecting to a peer. Longer than an intercontinental round trip, but shorter than the
+/// election timeout.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_millis(400);
 
-/// Silence on a connection after which it is probed.
+/// Idle time after which a keep-alive ping is sent.
 pub(crate) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a probe may remain unanswered before the connection counts as dead.
+/// Timeout for a keep-alive ping, after which the connection is considered dead.
 pub(crate) const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long appended entries may remain unanswered before the stream is opened anew. A slow disk is normal, so
-/// this is far beyond an election.
-pub(crate) const APPEND_ANSWER_MAX: Duration = Duration::from_secs(10);
+/// Timeout for an append response, after which the stream is reopened. Much longer than the election timeout,
+/// because slow disks are common.
+pub(crate) const APPEND_RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// HTTP/2 window of one stream in bytes: a few append messages in flight.
+/// HTTP/2 stream window size in bytes. Allows a few append messages in flight.
 pub(crate) const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 
-/// HTTP/2 window of one connection in bytes.
+/// HTTP/2 connection window size in bytes.
 pub(crate) const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 
-/// First wait after a peer could not be reached.
+/// Initial backoff for an unreachable peer.
 pub(crate) const BACKOFF_MIN: Duration = Duration::from_millis(20);
 
-/// Longest wait between attempts to reach a peer. Bounds how long a returning member goes unnoticed.
+/// Maximum backoff for an unreachable peer. Bounds the time to detect that it has recovered.
 pub(crate) const BACKOFF_MAX: Duration = Duration::from_millis(500);
 
-/// Wait before a request is tried again that found no leader, unless a leader becomes known earlier.
+/// Delay before retrying a request that found no leader. The wait ends early if a leader becomes known.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(25);
 
-/// How long a learner may take to catch up with the log before its promotion is refused. Enough for one that
-/// was added a moment ago, and less than clients of etcd wait. etcd itself refuses at once.
+/// How long to wait for a learner to catch up before rejecting its promotion. Long enough for a newly added
+/// learner, but shorter than etcd client timeouts. etcd itself does not wait, and rejects such a promotion
+/// immediately.
 pub(crate) const PROMOTE_CATCH_UP_MAX: Duration = Duration::from_secs(3);
 
-/// How long a group may stay in a joint configuration before the leader completes the change of the membership.
+/// How long a group may stay in a joint configuration before the leader completes the membership change.
 pub(crate) const CHANGE_STEP_MAX: Duration = Duration::from_secs(5);
 
-/// Entries a learner may lag behind and still count as caught up.
+/// Maximum number of entries by which a learner may lag and still be considered caught up.
 pub(crate) const PROMOTE_LAG_MAX: u64 = 256;
 
-/// How long a transfer of the leadership that was asked for may take.
+/// Timeout for a requested leadership transfer.
 pub(crate) const TRANSFER_MAX: Duration = Duration::from_secs(5);
 
-/// How long a leader that stops tries to hand the leadership over. A little longer than the round trips it takes.
+/// Timeout for the leadership transfer at shutdown. Slightly longer than the required round trips.
 pub(crate) const HAND_OVER_MAX: Duration = Duration::from_secs(1);
 
-/// How long a member that stops waits for the answers to requests that it has forwarded to the leader.
+/// How long a stopping member waits for responses to requests that it forwarded to the leader.
 pub(crate) const FORWARDED_AT_STOP_MAX: Duration = Duration::from_secs(1);
 
-/// How long openraft's core may take to stop. After that the end of the process stops it.
+/// Timeout for stopping openraft's core. After that, it is left running until the process exits.
 pub(crate) const STOP_MAX: Duration = Duration::from_secs(10);
 
-/// A read that takes no bound: the caller limited the number of entries.
+/// Disables the byte limit of a read, for callers that already limit the number of entries.
 pub(crate) const READ_UNBOUNDED: usize = usize::MAX;
 
-/// How long a start waits for the first status. The limit lets a member start although its disk stalls.
+/// How long startup waits for the first status. The timeout lets a member start even if its disk is stalled.
 pub(crate) const FIRST_STATUS_MAX: Duration = Duration::from_secs(5);
 
-/// Members, removed ones included, whose incarnation is remembered. Beyond it no new one is. A group that
-/// replaces a member every day gets there in a decade.
+/// Maximum number of recorded member incarnations, including removed members. Further ones are not recorded.
+/// Replacing one member per day reaches this limit in a decade.
 pub(crate) const INCARNATIONS_MAX: usize = 4096;
 
-/// How long a member that forwarded a command holds the response back until it has applied the command itself.
-pub(crate) const FOLLOW_MAX: Duration = Duration::from_millis(200);
+/// How long a follower delays the response to a forwarded command while waiting to apply it locally.
+pub(crate) const LOCAL_APPLY_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// How long a former leader may still answer requests after its successor is known. A leader that handed over
-/// answers within a round trip, one that is paused or cut off never does.
-pub(crate) const LAST_ANSWER_MAX: Duration = Duration::from_millis(200);
+/// How long to wait for a former leader's response once the new leader is known. After a leadership transfer,
+/// the former leader responds within one round trip. A paused or partitioned one never responds.
+pub(crate) const FORMER_LEADER_GRACE: Duration = Duration::from_millis(200);
 
-/// Syncs and applied batches whose times are remembered, to tell later where the time of a slow request went.
-/// At a thousand each second these are those of the last quarter of a second.
+/// Number of recent sync and apply intervals kept to explain the latency of slow requests. At 1,000 per
+/// second, this covers 250 ms.
 pub const SPANS_REMEMBERED: usize = 256;
 
-/// Other members with metrics. Callers that are no members, or not yet known as such, may be among them.
+/// Maximum number of peers with metrics, which may include callers that are not known members.
 pub(crate) const PEERS_COUNTED_MAX: usize = 64;
 
-/// How long the disk of the only voter may finish nothing before that member refuses requests. Until then a
-/// stall costs latency. As long as a proposal waits by default.
+/// How long the sole voter's disk may stall before the member rejects requests. Shorter stalls only add
+/// latency. Equals the default proposal timeout.
 pub(crate) const LONE_DISK_STALL_MAX: Duration = Duration::from_secs(10);

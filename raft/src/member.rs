@@ -1,4 +1,4 @@
-//! The members of the group, and what a member tells about itself and the group.
+//! Member identity and status types.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::state_machine::{LogIndex, Term};
 
-/// Identity of a member. Never used again once its member was removed or lost its disk.
+/// A member's ID. It is never reused after the member is removed or loses its disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct MemberId(pub u64);
@@ -19,64 +19,64 @@ impl fmt::Display for MemberId {
     }
 }
 
-/// The name of a member, and where it is reached. Replicated as part of the membership.
+/// A member's name and URLs, replicated as part of the membership.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
-    /// A name for people.
+    /// A human-readable name.
     pub name: String,
-    /// Where the other members reach it: `https://host:port`, or `http://host:port` without TLS.
+    /// The URL for peer traffic: `https://host:port`, or `http://host:port` without TLS.
     pub peer_url: String,
-    /// Where clients of the layer above reach it. Not interpreted here.
+    /// The application's client URLs. Opaque to this crate.
     pub client_urls: Vec<String>,
 }
 
-/// Who leads, as far as this member knows.
+/// A member's view of the current leadership.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Leadership {
     /// The leader of `term`, if known.
     pub leader: Option<MemberId>,
     /// The newest term this member has seen.
     pub term: Term,
-    /// Whether this member leads, and a quorum acknowledged it.
+    /// Whether this member is the leader and is in contact with a quorum.
     pub is_self: bool,
 }
 
-/// A command that was applied.
+/// The result of a successful proposal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Proposed {
-    /// Where it stands in the log.
+    /// The command's log index.
     pub index: LogIndex,
-    /// Under which term it was proposed.
+    /// The term in which the command was proposed.
     pub term: Term,
-    /// What the state machine answered.
+    /// The state machine's response.
     pub response: Bytes,
 }
 
-/// What a member knows of itself and of the group at a moment.
+/// A member's point-in-time view of itself and the group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Status {
-    /// This member.
+    /// This member's ID.
     pub id: MemberId,
-    /// The cluster it belongs to.
+    /// The cluster ID.
     pub cluster_id: u64,
-    /// The newest term it has seen.
+    /// The latest term that this member has seen.
     pub term: Term,
-    /// Who leads, if known.
+    /// The current leader, if known.
     pub leader: Option<MemberId>,
-    /// The last entry in its log.
+    /// The index of the last entry in the local log.
     pub last_index: LogIndex,
-    /// The last entry it knows to be committed.
+    /// The highest index known to be committed.
     pub committed: LogIndex,
-    /// The last entry its state machine has applied.
+    /// The highest index applied to the state machine.
     pub applied: LogIndex,
-    /// The last entry that its state holds durably. The log up to there may be purged.
+    /// The highest index that is durable in the state machine. Entries up to it may be purged.
     pub snapshot_index: LogIndex,
     /// The last entry that was purged from the log.
     pub purged_index: LogIndex,
     /// All members; `true` marks a voter, `false` a learner.
     pub members: BTreeMap<MemberId, (Member, bool)>,
-    /// On the leader, the last entry each member is known to hold. Empty elsewhere.
+    /// The highest index known to be replicated to each member. Empty except on the leader.
     pub matched: BTreeMap<MemberId, LogIndex>,
-    /// On the leader, who has answered it lately. Empty elsewhere.
-    pub answering: BTreeSet<MemberId>,
+    /// The members that have responded recently. Empty except on the leader.
+    pub responsive: BTreeSet<MemberId>,
 }

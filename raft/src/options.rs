@@ -1,4 +1,4 @@
-//! How one member is set up.
+//! The configuration of a member.
 
 use std::path::PathBuf;
 
@@ -12,51 +12,53 @@ use crate::member::MemberId;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Options {
-    /// Identity of this member, never zero. It is written into the log at the first start; a directory with
-    /// another identity is refused.
+    /// This member's nonzero ID. It is stored in the log on first start, and a data directory with a
+    /// different ID is rejected.
     pub id: MemberId,
-    /// Identity of the cluster. Peers of another cluster are refused.
+    /// The cluster ID. Peers from other clusters are rejected.
     pub cluster_id: u64,
-    /// Where log and received snapshots live; created when missing. The state machine keeps its state on the
-    /// same file system, so that an image can be made of links.
+    /// The directory for the log and received snapshots, created if missing. The state machine must use the
+    /// same file system, so that snapshots can be created with hard links.
     pub data_dir: PathBuf,
-    /// Milliseconds between two heartbeats of the leader; 100. Should be at least one round trip.
+    /// The leader's heartbeat interval in milliseconds. Should be at least one round trip. Default: 100.
     pub heartbeat_interval_ms: u64,
-    /// Shortest silence of the leader, in milliseconds, after which a follower asks to be elected; 1000. At
-    /// least three heartbeats, so that one lost packet does not cost the leadership.
+    /// The minimum election timeout in milliseconds. Must be at least three heartbeat intervals, so that one
+    /// lost packet does not cause an election. Default: 1000.
     pub election_timeout_min_ms: u64,
-    /// Longest such silence in milliseconds; 1250, less than twice the shortest. The spread keeps two
-    /// candidates apart.
+    /// The maximum election timeout in milliseconds. Must be less than twice the minimum. Randomizing within
+    /// this range avoids split votes. Default: 1250.
     pub election_timeout_max_ms: u64,
-    /// Entries after which the state is made durable, however small they are; 100 000. Smaller keeps the log
-    /// short and a restart quick, larger flushes the state less often.
+    /// The number of applied entries that triggers a state machine flush. Lower values mean a shorter log and
+    /// faster restarts, but more flushes. Default: 100,000.
     pub snapshot_entries: u64,
-    /// Bytes of commands after which the state is made durable, however few entries they are; 24 MiB.
+    /// The number of applied command bytes that triggers a state machine flush. Default: 24 MiB.
     pub snapshot_bytes: u64,
-    /// Entries that stay in the log although the state holds them durably; 5000. A member that missed fewer
-    /// gets them from the log and needs no snapshot.
+    /// The number of flushed entries to retain in the log. A member that lags by fewer entries needs no
+    /// snapshot. Default: 5000.
     pub log_keep_entries: u64,
-    /// Bytes that those may take; 128 MiB, in whole segments and at least one. Of large entries fewer stay.
+    /// The size limit for the entries retained by `log_keep_entries`, rounded down to whole segments but at
+    /// least one. Default: 128 MiB.
     pub log_keep_bytes: u64,
-    /// Milliseconds for which the log also keeps what a member lacks that does not answer; 60 000, enough for
-    /// a restart. After that the member may need a snapshot.
+    /// How long to retain the entries that an unresponsive member needs, in milliseconds. After that it may
+    /// need a snapshot. Default: 60,000, enough for a restart.
     pub log_keep_absent_ms: u64,
-    /// Memory for the newest entries in bytes; 64 MiB, of which committed entries take at most a sixteenth.
-    /// Replication to members that keep up reads nothing else.
+    /// The entry cache size in bytes, of which committed entries use at most a sixteenth. Up-to-date members
+    /// are served entirely from this cache. Default: 64 MiB.
     pub log_cache_bytes: usize,
-    /// Size of one segment of the log in bytes; 16 MiB. The space of the log is freed in whole segments. The
-    /// newest one grows to this size in steps.
+    /// The log segment size in bytes. Space is freed in whole segments, and the active segment grows to this
+    /// size in steps. Default: 16 MiB.
     pub log_segment_bytes: u64,
-    /// Free bytes of the disk that the log does not take; none. A state on the same disk needs some to be
-    /// flushed. Only what is flushed can be purged from the log.
+    /// Disk space in bytes that the log leaves free, so that a state machine on the same disk can flush. Only
+    /// flushed entries can be purged. Default: 0.
     pub log_reserve_bytes: u64,
-    /// Largest command in bytes; 8 MiB.
+    /// The maximum command size in bytes. Default: 8 MiB.
     pub command_bytes_max: usize,
-    /// Milliseconds after which the outcome of a proposal is reported as unknown; 10 000.
+    /// The proposal timeout in milliseconds, after which the outcome is reported as unknown. Default: 10,000.
     pub propose_timeout_ms: u64,
-    /// Milliseconds after which a linearizable read gives up; 5000.
+    /// The timeout for linearizable reads in milliseconds. Default: 5000.
     pub read_timeout_ms: u64,
-    /// Milliseconds a proposal waits for a leader to appear; 3000. A little more than two elections.
+    /// How long a proposal waits for a leader, in milliseconds. Default: 3000, slightly more than two
+    /// election timeouts.
     pub leader_wait_ms: u64,
 }
 
@@ -86,7 +88,7 @@ impl Default for Options {
 }
 
 impl Options {
-    /// Refuses options that contradict each other.
+    /// Checks that the options are valid and consistent, or returns [`Error::Options`].
     pub fn validate(&self) -> Result<(), Error> {
         let refuse = |option, detail: String| Err(Error::Options { option, detail });
         if self.id.0 == 0 {
@@ -151,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn contradictions_are_refused() {
+    fn conflicting_options_are_rejected() {
         check(|_| {}, None);
         check(|options| options.id = MemberId(0), Some("id"));
         check(|options| options.data_dir = PathBuf::new(), Some("data_dir"));
@@ -163,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_said_has_its_default() {
+    fn omitted_options_have_defaults() {
         let options: Options = serde_json::from_str(r#"{"id": 3, "data_dir": "x"}"#).unwrap();
         let expected = Options { id: MemberId(3), data_dir: "x".into(), ..Options::default() };
         assert_eq!(options, expected);

@@ -1,20 +1,20 @@
-//! What this crate writes to disk and sends to peers, as plain data.
+//! The record types that this crate writes to disk and sends to peers.
 //!
-//! The order of fields and of variants is the format: see [`codec`](crate::codec). So fields never move, and
-//! a new variant is added at the end of its enum.
+//! The order of fields and variants defines the format (see [`codec`](crate::codec)). Never reorder them, and
+//! add new variants only at the end.
 
 use crate::codec::{BorrowDecode, Decode, Encode};
 use crate::member;
 
-/// Identity of a log entry: at most one entry ever has it.
+/// Uniquely identifies a log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub(crate) struct LogId {
     pub(crate) term: u64,
     pub(crate) index: u64,
 }
 
-/// The vote of a member, as Raft's `currentTerm` and `votedFor`; `committed` once a quorum voted the same, so
-/// that the candidate leads.
+/// A member's vote (Raft's `currentTerm` and `votedFor`). `committed` means that a quorum granted it, making
+/// the candidate the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Vote {
     pub(crate) term: u64,
@@ -22,7 +22,7 @@ pub(crate) struct Vote {
     pub(crate) committed: bool,
 }
 
-/// A member as the membership records it.
+/// A member's entry in the membership.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Member {
     pub(crate) id: u64,
@@ -37,21 +37,21 @@ impl Member {
         Self { id, name, peer_url, client_urls }
     }
 
-    /// The member and its id.
+    /// Splits the record into the ID and the member.
     pub(crate) fn into_member(self) -> (u64, member::Member) {
         let Self { id, name, peer_url, client_urls } = self;
         (id, member::Member { name, peer_url, client_urls })
     }
 }
 
-/// The voters, in two sets during a joint configuration, and all members, learners included.
+/// The voter sets (two during a joint configuration) and all members, including learners.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Membership {
     pub(crate) voters: Vec<Vec<u64>>,
     pub(crate) members: Vec<Member>,
 }
 
-/// How far the log was applied, and the membership as of there.
+/// The last applied log ID and the membership at that point.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Position {
     pub(crate) applied: Option<LogId>,
@@ -59,14 +59,14 @@ pub(crate) struct Position {
     pub(crate) membership: Membership,
 }
 
-/// What an entry carries.
+/// The payload of a log entry.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub(crate) enum Payload<'a> {
-    /// A new leader's first entry.
+    /// A no-op entry, such as a new leader's first one.
     Blank,
-    /// A command of the layer above.
+    /// An application command.
     Command(&'a [u8]),
-    /// A change of the membership.
+    /// A membership change.
     Membership(Membership),
 }
 
@@ -84,7 +84,7 @@ pub(crate) struct Owner {
     pub(crate) member: u64,
 }
 
-/// AppendEntries: entries from a leader, or none in a heartbeat.
+/// An AppendEntries request. Heartbeats have no entries.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub(crate) struct Append<'a> {
     pub(crate) vote: Vote,
@@ -93,18 +93,18 @@ pub(crate) struct Append<'a> {
     pub(crate) entries: Vec<Entry<'a>>,
 }
 
-/// Answer to [`Append`].
+/// The response to [`Append`].
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) enum Appended {
-    /// The log agrees up to here, durably.
+    /// The follower's log matches and is durable up to this entry.
     Matched(Option<LogId>),
-    /// The log does not hold this entry.
+    /// The follower's log does not contain this entry.
     Conflict(LogId),
     /// There is a newer leader or candidate.
     HigherVote(Vote),
 }
 
-/// RequestVote: a candidate asks for a vote, or in a pre-vote whether it would get one.
+/// A RequestVote or pre-vote request.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Ballot {
     pub(crate) vote: Vote,
@@ -112,15 +112,15 @@ pub(crate) struct Ballot {
     pub(crate) transfer: bool,
 }
 
-/// Answer to [`Ballot`].
+/// The response to [`Ballot`].
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct BallotAnswer {
+pub(crate) struct BallotResponse {
     pub(crate) vote: Vote,
     pub(crate) granted: bool,
     pub(crate) last: Option<LogId>,
 }
 
-/// A leader asks a voter to take over the leadership.
+/// A leadership transfer request from the leader to a voter.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Transfer {
     pub(crate) from: Vote,
@@ -128,28 +128,28 @@ pub(crate) struct Transfer {
     pub(crate) last: Option<LogId>,
 }
 
-/// Answer to [`Transfer`].
+/// The response to [`Transfer`].
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) enum TransferAnswer {
+pub(crate) enum TransferResponse {
     Accepted,
     VoteChanged { expected: Vote, actual: Vote },
     LogNotFlushed { expected: Option<LogId>, actual: Option<LogId> },
 }
 
-/// What precedes the files of a snapshot.
+/// The metadata sent before a snapshot's files.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct SnapshotHeader {
     pub(crate) vote: Vote,
     pub(crate) position: Position,
 }
 
-/// Answer to a snapshot: the receiver's vote.
+/// The response to a snapshot, containing the receiver's vote.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct SnapshotAnswer {
+pub(crate) struct SnapshotAck {
     pub(crate) vote: Vote,
 }
 
-/// What a member forwards to the leader for its caller.
+/// A request that a follower forwards to the leader.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub(crate) enum Request<'a> {
     Propose(&'a [u8]),
@@ -161,9 +161,9 @@ pub(crate) enum Request<'a> {
     TransferLeadership(u64),
 }
 
-/// Answer to [`Request`].
+/// The response to [`Request`].
 #[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
-pub(crate) enum Answer<'a> {
+pub(crate) enum Response<'a> {
     Applied { id: LogId, response: &'a [u8] },
     ReadIndex(u64),
     Done,
@@ -171,7 +171,7 @@ pub(crate) enum Answer<'a> {
     Failed(Failure),
 }
 
-/// The errors with which a leader answers a forwarded request.
+/// The errors that the leader returns for a forwarded request.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) enum Failure {
     Unknown(String),

@@ -1,14 +1,14 @@
-//! What only a leader can do for a caller, and what it answers.
+//! Leader-only requests and their results.
 //!
-//! A member that does not lead forwards these to the leader as the records [`record::Request`] and
-//! [`record::Answer`]. Here are both translations. How the leader is found is known to
-//! [`routing`](crate::routing), what it does to [`adapter`](crate::adapter).
+//! Followers forward these to the leader, and this module converts them to the wire records
+//! [`record::Request`] and [`record::Response`]. [`routing`](crate::routing) finds the leader, and
+//! [`adapter`](crate::adapter) executes the requests.
 
 use bytes::Bytes;
 
 use crate::error::Error;
 use crate::member::{Member, MemberId};
-use crate::record::{self, Answer, Failure, LogId};
+use crate::record::{self, Failure, LogId, Response};
 
 /// A request to the leader.
 #[derive(Clone, Debug)]
@@ -22,7 +22,7 @@ pub(crate) enum Request {
     TransferLeadership(MemberId),
 }
 
-/// What the leader answers to a [`Request`] that it has carried out.
+/// The result of a successful [`Request`].
 #[derive(Clone, Debug)]
 pub(crate) enum Outcome {
     Applied { id: LogId, response: Bytes },
@@ -30,12 +30,12 @@ pub(crate) enum Outcome {
     Done,
 }
 
-/// Why a [`Request`] was not carried out.
+/// Why a [`Request`] did not succeed.
 #[derive(Clone, Debug)]
 pub(crate) enum Refusal {
-    /// This member does not lead. The leader is named if it is known. Nothing was done.
+    /// This member is not the leader, so the request had no effect. Holds the leader's ID, if known.
     NotLeader(Option<MemberId>),
-    /// It failed.
+    /// The request failed with an error.
     Failed(Error),
 }
 
@@ -46,7 +46,8 @@ impl From<Error> for Refusal {
 }
 
 impl Request {
-    /// `record` borrows from `buffer`; a command shares that memory.
+    /// Converts a decoded record to a request. `record` must borrow from `buffer`, which the command shares
+    /// without copying.
     pub(crate) fn from_record(record: record::Request<'_>, buffer: &Bytes) -> Self {
         let member = |record: record::Member| {
             let (id, member) = record.into_member();
@@ -82,14 +83,14 @@ impl Request {
     }
 }
 
-/// What the member that forwarded a request is told.
-pub(crate) fn answer(outcome: &Result<Outcome, Refusal>) -> Answer<'_> {
+/// Converts the result of a forwarded request to its wire record.
+pub(crate) fn response_record(outcome: &Result<Outcome, Refusal>) -> Response<'_> {
     match outcome {
-        Ok(Outcome::Applied { id, response }) => Answer::Applied { id: *id, response },
-        Ok(Outcome::ReadIndex(index)) => Answer::ReadIndex(*index),
-        Ok(Outcome::Done) => Answer::Done,
-        Err(Refusal::NotLeader(leader)) => Answer::NotLeader(leader.map(|id| id.0)),
-        Err(Refusal::Failed(error)) => Answer::Failed(failure(error)),
+        Ok(Outcome::Applied { id, response }) => Response::Applied { id: *id, response },
+        Ok(Outcome::ReadIndex(index)) => Response::ReadIndex(*index),
+        Ok(Outcome::Done) => Response::Done,
+        Err(Refusal::NotLeader(leader)) => Response::NotLeader(leader.map(|id| id.0)),
+        Err(Refusal::Failed(error)) => Response::Failed(failure(error)),
     }
 }
 

@@ -1,6 +1,6 @@
-//! What a replicated state machine must provide: bytes in, bytes out, in log order.
+//! The interface of a replicated state machine, which applies opaque commands in log order.
 //!
-//! This module knows commands and positions in the log. It must not know keys, values or openraft.
+//! This module deals only with commands and log positions. It must not depend on keys, values or openraft.
 
 use std::any::Any;
 use std::fmt;
@@ -18,8 +18,8 @@ pub struct LogIndex(pub u64);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Term(pub u64);
 
-/// The bytes of a command, with what the state machine decoded from them. A state machine is asked about a command
-/// before it applies it, and so need not decode it each time.
+/// A command's bytes and its cached decoded form. The state machine inspects a command before applying it,
+/// and the cache avoids decoding it twice.
 #[derive(Default)]
 pub struct CommandBytes {
     bytes: Bytes,
@@ -27,8 +27,8 @@ pub struct CommandBytes {
 }
 
 impl CommandBytes {
-    /// What `decode` returns for the bytes. It runs only at the first call, so a state machine must always decode to
-    /// the same type.
+    /// Returns the decoded command, calling `decode` only the first time. Panics if later calls use a
+    /// different type.
     pub fn decoded<T: Any + Send + Sync>(&self, decode: impl FnOnce(&Bytes) -> T) -> &T {
         let decoded: &(dyn Any + Send + Sync) =
             self.decoded.get_or_init(|| Box::new(decode(&self.bytes))).as_ref();
@@ -65,73 +65,73 @@ impl fmt::Debug for CommandBytes {
 /// One committed command.
 #[derive(Clone, Debug)]
 pub struct Committed {
-    /// Its index in the log.
+    /// The command's log index.
     pub index: LogIndex,
-    /// The term under which it was proposed.
+    /// The term in which the command was proposed.
     pub term: Term,
-    /// What was proposed.
+    /// The proposed command.
     pub command: CommandBytes,
 }
 
-/// A run of committed commands, contiguous but for entries that Raft keeps to itself (blank, membership).
+/// Consecutive committed commands, omitting Raft's internal no-op and membership entries.
 #[derive(Clone, Debug)]
 pub struct Batch {
     /// The commands in log order; may be empty when only Raft's own entries were committed.
     pub commands: Vec<Committed>,
-    /// Opaque record of how far the log has been applied, at most 64 KiB. It must be stored atomically with
-    /// the effects of `commands` and returned by [`StateMachine::position`] ever after.
+    /// An opaque record of the applied position, at most 64 KiB. It must be stored atomically with the
+    /// effects of `commands` and then returned by [`StateMachine::position`].
     pub position: Bytes,
 }
 
-/// Why a state machine could not go on. Any of these stops the member (invariant S7): a command that
-/// merely fails is not an error, it is a response.
+/// A state machine failure. Unless a variant says otherwise, it stops the member (invariant S7). A rejected
+/// command is reported in its response instead.
 #[derive(Debug, thiserror::Error)]
 pub enum StateMachineError {
-    /// The storage below failed.
+    /// The underlying storage failed.
     #[error("{action} failed")]
     Storage {
-        /// What was being done.
+        /// The operation that failed.
         action: &'static str,
         /// The cause.
         #[source]
         source: Box<dyn std::error::Error + Send + Sync>,
     },
-    /// Bytes on disk or in the log are not what this version wrote.
+    /// Data on disk or in the log is corrupt or has an unknown format.
     #[error("corrupt {what}: {detail}")]
     Corrupt {
-        /// Which record.
+        /// The affected record.
         what: &'static str,
-        /// What is wrong with it.
+        /// A description of the corruption.
         detail: String,
     },
-    /// There is no space for an image now. Nothing was changed, and the member goes on. Only
+    /// There is no disk space for a snapshot. Nothing was changed, and the member keeps running. Only
     /// [`StateMachine::checkpoint`] may return this.
-    #[error("there is no space for an image")]
+    #[error("not enough disk space for a snapshot image")]
     NoSpace,
-    /// The commands of a batch take too much memory together. Nothing was changed, and they come again in
-    /// smaller batches. Only [`StateMachine::apply`] may return this, and not for a single command.
-    #[error("the commands take too much memory together")]
-    TooMuch,
+    /// The batch needs too much memory. Nothing was changed, and it is retried as smaller batches. Only
+    /// [`StateMachine::apply`] may return this, and never for a single command.
+    #[error("the batch needs too much memory")]
+    BatchTooLarge,
 }
 
-/// Bytes in, bytes out. Calls come from one thread at a time, except `checkpoint`, which may run beside
-/// `apply` and must then describe some position between the two.
+/// A replicated state machine with opaque commands and responses. Calls are serialized, except that
+/// `checkpoint` may run concurrently with `apply` and must still capture a consistent position.
 ///
-/// Deterministic (invariant S5): no clock, no randomness, no map order. The same commands give the same
-/// state and the same responses on every member.
+/// Implementations must be deterministic (invariant S5) and not depend on clocks, randomness or hash map
+/// order. The same commands must give the same state and responses on every member.
 pub trait StateMachine: Send + Sync + 'static {
-    /// Applies the batch and returns one response for each command, in order. Effects and `position` become
-    /// visible, and later durable, together.
+    /// Applies the batch and returns one response per command, in order. The effects and `position` must
+    /// become visible atomically, and later become durable atomically.
     fn apply(&self, batch: &Batch) -> Result<Vec<Bytes>, StateMachineError>;
 
-    /// The same as [`apply`](Self::apply), for small batches, and on a thread that must not block. Returns
-    /// `None` and changes nothing if it would have to wait for a disk, or would take long.
+    /// A non-blocking variant of [`apply`](Self::apply) for small batches. Returns `None` without changing
+    /// anything if it would block on the disk or run for long.
     fn apply_at_once(&self, _batch: &Batch) -> Option<Result<Vec<Bytes>, StateMachineError>> {
         None
     }
 
-    /// Whether a command may change very much. It is then the last one of its batch, because the changes of a
-    /// batch are held in memory until the end.
+    /// Whether a command may change a large amount of data. Such a command ends its batch, because a batch's
+    /// changes are buffered in memory.
     fn is_wide(&self, _command: &CommandBytes) -> bool {
         false
     }
@@ -139,15 +139,15 @@ pub trait StateMachine: Send + Sync + 'static {
     /// The position stored by the last durable `apply`, or `None` for an empty state.
     fn position(&self) -> Result<Option<Bytes>, StateMachineError>;
 
-    /// Makes everything applied so far durable, so that the log before it may be purged. Returns `false` if
-    /// there is no space for that now. Then the log stays, and this is called again later.
+    /// Makes all applied commands durable so that their entries can be purged. Returns `false` if the disk is
+    /// full, in which case the log is retained and the flush is retried later.
     fn flush(&self) -> Result<bool, StateMachineError>;
 
-    /// Writes a consistent image of the state into the directory `into`, which does not exist yet and is on
-    /// the same file system. Returns the position the image holds.
+    /// Writes a consistent snapshot into the directory `into`, which does not exist yet and is on the same
+    /// filesystem. Returns the snapshot's applied position.
     fn checkpoint(&self, into: &Path) -> Result<Option<Bytes>, StateMachineError>;
 
-    /// Replaces the whole state by the image in `from`, which may be consumed. Atomic: after a crash either
-    /// the old or the new state is there.
+    /// Atomically replaces the state with the snapshot in the directory `from`, whose files may be moved or
+    /// deleted. A crash must leave either the old or the new state.
     fn restore(&self, from: &Path) -> Result<(), StateMachineError>;
 }

@@ -1,4 +1,4 @@
-//! Promises of a group of members, each with its own directory and a real server on loopback.
+//! Integration tests of a Raft group. Each member has its own directory and a real server on loopback.
 
 #![expect(clippy::unwrap_used, reason = "these are tests")]
 
@@ -13,13 +13,13 @@ use bytes::Bytes;
 use futures::FutureExt;
 use kontiki_raft::disk::SimDisk;
 use kontiki_raft::{Environment, Error, LogIndex, MemberId, Node, Options, PeerTls, Status, Work};
-use support::Trouble::{Fails, Panics};
+use support::Fault::{Fails, Panics};
 use support::{Cluster, Running, command};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_single_member_replicates_to_itself_and_remembers() {
+async fn a_single_member_commits_and_persists() {
     let mut cluster = Cluster::new(1).await;
     for number in 0..20 {
         let proposed = cluster.handle(1).propose(command(number)).await.unwrap();
@@ -51,7 +51,7 @@ async fn any_member_takes_proposals_and_any_member_reads_them() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_writes_by_a_follower_finds_it_there() {
+async fn a_write_through_a_follower_is_visible_on_it() {
     let cluster = Cluster::on_simulated_disks(3).await;
     let follower = cluster.leader().await % 3 + 1;
     let mut late = 0;
@@ -59,7 +59,7 @@ async fn who_writes_by_a_follower_finds_it_there() {
         cluster.handle(follower).propose(command(number)).await.unwrap();
         late += usize::from(cluster.commands(follower).last() != Some(&command(number)));
     }
-    // Nobody waits for ever for a member that is behind, and a busy machine may make one of it.
+    // Allow a few misses: the wait for the local apply has a timeout, which a busy machine can hit.
     assert!(late < 10, "{late} of 200 were not there yet");
 }
 
@@ -92,7 +92,7 @@ async fn reads_are_confirmed_over_links_slower_than_the_heartbeats() {
     use_slow_links().await;
 }
 
-/// Returns how long the slowest read took, and a write after a pause.
+/// Returns the latency of the slowest read, and of a write after an idle period.
 async fn use_slow_links() -> (Duration, Duration) {
     let cluster = Cluster::far_apart(3, Duration::from_millis(80)).await;
     let leader = cluster.leader().await;
@@ -105,7 +105,7 @@ async fn use_slow_links() -> (Duration, Duration) {
         read = read.max(began.elapsed());
     }
     let term = cluster.handle(leader).leadership().borrow().term;
-    // Without a write for longer than members wait for a leader: only heartbeats tell it that it still is one.
+    // Stay idle for longer than the election timeout, so that only heartbeats maintain the leadership.
     tokio::time::sleep(Duration::from_secs(2)).await;
     let began = Instant::now();
     assert_eq!(cluster.handle(leader).propose(command(4)).await.unwrap().term, term, "there was no election");
@@ -115,7 +115,7 @@ async fn use_slow_links() -> (Duration, Duration) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_written_while_an_image_travels_follows_it() {
+async fn entries_written_during_a_snapshot_transfer_are_replicated() {
     let mut cluster = Cluster::far_apart(1, Duration::from_millis(40)).await;
     let leader = cluster.handle(1);
     for _ in 0..100 {
@@ -125,7 +125,7 @@ async fn what_is_written_while_an_image_travels_follows_it() {
     let member = cluster.prepare(2).await;
     leader.add_learner(MemberId(2), member).await.unwrap();
     let machine = cluster.machine(2);
-    // More than the log keeps for those that need no image.
+    // Write more than the log normally retains.
     for _ in 0..100 {
         leader.propose(vec![8; 64 << 10].into()).await.unwrap();
     }
@@ -183,26 +183,26 @@ async fn a_member_that_fell_far_behind_gets_an_image() {
     for number in 1..200 {
         cluster.handle(leader).propose(command(number)).await.unwrap();
     }
-    // Else the log is kept for who was there a moment ago.
-    cluster.handle(leader).set_short_of_space(true);
+    // Otherwise the log would retain entries for the recently seen member.
+    cluster.handle(leader).set_low_disk_space(true);
     cluster.handle(leader).snapshot().await.unwrap();
     support::wait_for("the log to be purged", || {
         cluster.handle(leader).status().purged_index > LogIndex(150)
     })
     .await;
     support::wait_for("the leader to notice", || {
-        !cluster.handle(leader).status().answering.contains(&MemberId(behind))
+        !cluster.handle(leader).status().responsive.contains(&MemberId(behind))
     })
     .await;
     assert_eq!(cluster.machine(leader).imaged(), 0, "nobody is there to take one");
     cluster.start(behind).await;
     cluster.handle(behind).read_index().await.unwrap();
     assert_eq!(cluster.commands(behind), (0..200).map(command).collect::<Vec<_>>());
-    // Another one is made if the first was on its way when a connection broke.
+    // A second image is created if a connection breaks during the first transfer.
     assert!(cluster.machine(leader).imaged() >= 1);
     assert_eq!(cluster.machine(behind).restored(), 1);
 
-    // What it was given is durable.
+    // The restored snapshot must survive a crash.
     cluster.handle(leader).propose(command(200)).await.unwrap();
     cluster.handle(behind).read_index().await.unwrap();
     cluster.kill(behind).await;
@@ -228,10 +228,10 @@ async fn the_state_is_made_durable_after_few_large_commands() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn of_large_commands_the_log_keeps_fewer() {
+async fn the_log_retains_fewer_large_commands() {
     let cluster = Cluster::on_simulated_disks(3).await;
     let leader = cluster.leader().await;
-    // The two segments that stay hold three of them each, and ten would stay if their size did not count.
+    // The two retained segments hold three commands each. Without the size limit, ten would be retained.
     for _ in 0..16 {
         cluster.handle(leader).propose(vec![7; 4 << 20].into()).await.unwrap();
     }
@@ -245,14 +245,14 @@ async fn of_large_commands_the_log_keeps_fewer() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_is_short_of_space_keeps_little_of_its_log() {
+async fn a_member_low_on_space_retains_a_short_log() {
     let cluster = Cluster::new(1).await;
     for _ in 0..5 {
         cluster.handle(1).propose(vec![7; 4 << 20].into()).await.unwrap();
     }
-    // Two segments, and fewer entries than are kept in any case.
+    // The log has two segments, but fewer entries than the retention count.
     assert_eq!(cluster.handle(1).status().purged_index, LogIndex(0));
-    cluster.handle(1).set_short_of_space(true);
+    cluster.handle(1).set_low_disk_space(true);
     support::wait_for("the log to be purged", || cluster.handle(1).status().purged_index > LogIndex(1)).await;
 }
 
@@ -284,7 +284,7 @@ async fn members_come_and_go() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_reads_in_place_only_as_long_as_it_is_alone() {
+async fn only_a_sole_member_reads_locally() {
     let delay = Duration::from_millis(40);
     let mut cluster = Cluster::far_apart(1, delay).await;
     let handle = cluster.handle(1);
@@ -305,7 +305,7 @@ async fn a_member_reads_in_place_only_as_long_as_it_is_alone() {
     cluster.kill(3).await;
     let read = handle.read_index().await;
     assert!(read.is_err(), "{read:?}");
-    // Only the heartbeat task notices this, and it slept while the member was alone.
+    // Only the heartbeat task detects quorum loss, and it was sleeping while the group had a single member.
     support::wait_for("the loss of the quorum", || handle.leadership().borrow().leader.is_none()).await;
 }
 
@@ -318,7 +318,8 @@ async fn a_leader_that_stops_hands_over_first() {
     let mut leadership = other.leadership();
     let term = leadership.borrow().term;
     cluster.stop(leader).await;
-    // Known at once, without an election timeout of a second: the old leader waited for it.
+    // The old leader waited for the transfer, so the new term is known before the one-second election
+    // timeout.
     let heir = leadership.wait_for(|now| now.term > term);
     tokio::time::timeout(Duration::from_millis(900), heir).await.unwrap().unwrap();
     cluster.leader().await;
@@ -326,7 +327,7 @@ async fn a_leader_that_stops_hands_over_first() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_follower_that_stops_waits_for_what_it_sent_on() {
+async fn a_stopping_follower_waits_for_forwarded_requests() {
     let mut cluster = Cluster::far_apart(3, Duration::from_millis(40)).await;
     let leader = cluster.leader().await;
     let follower = leader % 3 + 1;
@@ -337,7 +338,7 @@ async fn a_follower_that_stops_waits_for_what_it_sent_on() {
         let handle = handle.clone();
         proposals.spawn(async move { handle.propose(command(number)).await });
     }
-    // The leader has them, and its answers are far away.
+    // Wait until the leader has the proposals, while its responses are still in transit.
     support::wait_for("fifty entries", || leading.status().last_index.0 >= before + 50).await;
     cluster.stop(follower).await;
     while let Some(proposed) = proposals.join_next().await {
@@ -375,18 +376,19 @@ async fn without_a_quorum_nothing_is_acknowledged_and_nothing_is_read() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_whose_disk_hangs_makes_way_and_comes_back_as_a_follower() {
+async fn a_leader_with_a_stalled_disk_steps_down_and_rejoins_as_follower() {
     hang_the_leaders_disk().await;
 }
 
-/// Returns how long it took until the leader stepped down, and until another was known.
+/// Hangs the leader's disk. Returns the time until the leader stepped down and the time until a new leader
+/// was known.
 async fn hang_the_leaders_disk() -> (Duration, Duration) {
     let cluster = Cluster::on_simulated_disks(3).await;
     let hung = cluster.leader().await;
     cluster.handle(hung).propose(command(0)).await.unwrap();
     cluster.disk(hung).hang(true);
     let since = Instant::now();
-    // This one is lost or not; it makes the disk owe something.
+    // This proposal's outcome does not matter. It only gives the disk a pending write.
     let lost = cluster.handle(hung);
     let lost = tokio::spawn(async move { lost.propose(command(1)).await });
     let own = cluster.handle(hung);
@@ -414,7 +416,7 @@ async fn hang_the_leaders_disk() -> (Duration, Duration) {
 async fn how_long_a_slow_link_or_a_hung_disk_takes() {
     let (read, write) = use_slow_links().await;
     assert!(read.as_millis() < 2000 && write.as_millis() < 1000, "{read:?}, {write:?}");
-    // One election timeout to notice, one to hand over, and an election if that fails.
+    // Allow one election timeout to detect the stall, one for the transfer, and an election if that fails.
     let (stepped_down, replaced) = hang_the_leaders_disk().await;
     assert!(stepped_down.as_millis() < 2500 && replaced.as_millis() < 3500, "{stepped_down:?}, {replaced:?}");
 }
@@ -466,7 +468,7 @@ async fn full_disks_refuse_writes_keep_reading_and_recover_by_themselves() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_lost_its_disk_takes_no_part_under_its_old_id() {
+async fn a_member_that_lost_its_disk_cannot_rejoin_under_its_old_id() {
     let mut cluster = Cluster::new(3).await;
     let leader = cluster.leader().await;
     cluster.handle(leader).propose(command(0)).await.unwrap();
@@ -474,7 +476,7 @@ async fn a_member_that_lost_its_disk_takes_no_part_under_its_old_id() {
     cluster.kill(wiped).await;
     cluster.wipe(wiped);
     cluster.start(wiped).await;
-    // It would start as if it had never been there, and vote again.
+    // Without the incarnation check, the wiped member would start from scratch and vote again.
     let members = cluster.members(3);
     drop(cluster.handle(wiped).initialize(members).await);
     let ended = cluster.wait_end(wiped).await.unwrap_err().to_string();
@@ -485,7 +487,7 @@ async fn a_member_that_lost_its_disk_takes_no_part_under_its_old_id() {
     cluster.handle(leader).remove(MemberId(wiped)).await.unwrap();
     let member = cluster.prepare(4).await;
     let again = cluster.handle(leader).add_learner(MemberId(wiped), member.clone()).await;
-    assert!(matches!(&again, Err(Error::Membership(text)) if text.contains("not used again")), "{again:?}");
+    assert!(matches!(&again, Err(Error::Membership(text)) if text.contains("cannot be reused")), "{again:?}");
     cluster.handle(leader).add_learner(MemberId(4), member).await.unwrap();
     cluster.handle(leader).promote(MemberId(4)).await.unwrap();
     cluster.handle(4).read_index().await.unwrap();
@@ -528,8 +530,8 @@ async fn a_candidate_that_never_took_part_does_not_stop_a_sole_voter() {
     cluster.handle(1).propose(command(0)).await.unwrap();
 }
 
-/// From the loss of a leader to the first write through another member: `cargo test -p kontiki-raft --test
-/// cluster takes -- --ignored --nocapture`.
+/// Measures the time from a leader failure to the next write: `cargo test -p kontiki-raft --test cluster
+/// takes -- --ignored --nocapture`.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "measures; on demand"]
 async fn how_long_a_failover_takes() {
@@ -565,7 +567,7 @@ async fn groups_grow_and_shrink_under_load() {
     let acknowledged = Arc::new(AtomicU64::new(0));
     let numbers = Arc::new(parking_lot::Mutex::new(Vec::new()));
     let ended = CancellationToken::new();
-    // Proposes through whoever is there; every number once, the next when the last was answered.
+    // Propose each number once, sequentially, through a current member.
     let through = Arc::new(parking_lot::Mutex::new(cluster.handle(1)));
     let load = tokio::spawn({
         let (acknowledged, ended, through) = (Arc::clone(&acknowledged), ended.clone(), Arc::clone(&through));
@@ -581,7 +583,7 @@ async fn groups_grow_and_shrink_under_load() {
                         numbers.lock().push(number);
                         acknowledged.fetch_add(1, Ordering::Relaxed);
                     }
-                    // The leader went away with it: it may be there or not.
+                    // The leader was removed mid-request, so the command may or may not be applied.
                     Err(Error::Unknown { .. }) => {}
                     Err(error) => panic!("proposal {number}: {error}"),
                 }
@@ -596,7 +598,7 @@ async fn groups_grow_and_shrink_under_load() {
     }
     let voters = |status: Status| status.members.values().filter(|(_, voter)| *voter).count();
     support::wait_for("five voters", || voters(cluster.handle(5).status()) == 5).await;
-    // Whoever leads goes first, so that every removal is that of a leader.
+    // Always remove the current leader.
     let mut left: Vec<u64> = (1..=5).collect();
     while left.len() > 1 {
         let leader = cluster.leader_among(&left).await;
@@ -633,7 +635,7 @@ async fn a_member_of_another_cluster_is_refused() {
     let mut member = cluster.members(1)[&MemberId(1)].clone();
     member.peer_url = foreign.url();
     cluster.handle(1).add_learner(MemberId(7), member).await.unwrap();
-    // It never receives the log, so it is never promoted; asking does not harm the group.
+    // The foreign member never receives the log, so promotion fails without affecting the group.
     let promoted =
         tokio::time::timeout(Duration::from_millis(500), cluster.handle(1).promote(MemberId(7))).await;
     assert!(!matches!(promoted, Ok(Ok(()))));
@@ -651,22 +653,22 @@ async fn a_command_that_is_too_large_is_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failing_state_machine_stops_the_member() {
-    // Of two batches one is applied at once.
-    for (trouble, before) in [(Fails, 0), (Fails, 1), (Panics, 0), (Panics, 1)] {
+    // Every other batch is applied inline, so `before` covers both paths.
+    for (fault, before) in [(Fails, 0), (Fails, 1), (Panics, 0), (Panics, 1)] {
         let mut cluster = Cluster::new(1).await;
         for number in 0..before {
             cluster.handle(1).propose(command(number)).await.unwrap();
         }
-        cluster.machine(1).trouble(trouble);
+        cluster.machine(1).fault(fault);
         assert!(cluster.handle(1).propose(command(9)).await.is_err());
         let ended = cluster.wait_end(1).await;
-        assert!(matches!(ended, Err(Error::Storage { .. })), "{trouble:?} after {before}: {ended:?}");
+        assert!(matches!(ended, Err(Error::Storage { .. })), "{fault:?} after {before}: {ended:?}");
         assert!(matches!(cluster.handle(1).propose(command(10)).await, Err(Error::Stopped)));
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn members_with_keys_of_one_authority_talk_and_others_do_not() {
+async fn only_members_with_the_same_ca_can_communicate() {
     let (ours, theirs) = (support::our_keys(), support::foreign_keys());
     let keys = BTreeMap::from([(1, ours.clone()), (2, ours.clone()), (3, theirs)]);
     let cluster = Cluster::with_tls_quorum(3, keys, &[1, 2]).await;

@@ -1,13 +1,13 @@
-//! How commands and responses become bytes: the only place that names bincode.
+//! Serialization of commands and responses. The only module that calls bincode.
 //!
 //! | offset | |
 //! |---|---|
 //! | 0 | u8, version of the record format: 2 |
-//! | 1.. | bincode, standard layout: little endian; integers, lengths and variant numbers take as many bytes as they need |
+//! | 1.. | bincode, standard layout: little endian, with variable-length integers, lengths and variant numbers |
 //!
-//! Byte strings are borrowed from the encoded bytes, never copied; callers turn them into slices of the buffer that
-//! they came in. A record that contains records of its own kind wraps them in [`Nested`]: decoding is recursive, and a
-//! peer must not choose how deep.
+//! Byte strings are borrowed from the encoded buffer, never copied, and callers convert them to slices of
+//! that buffer. Recursive records are wrapped in [`Nested`], which limits the recursion depth that a peer can
+//! cause.
 
 use bincode::de::BorrowDecoder;
 use bincode::enc::{Encoder, EncoderImpl, write::SizeWriter};
@@ -21,7 +21,7 @@ use crate::limits::RECORD_BYTES_MAX;
 /// Version of the record format that this code writes.
 const FORMAT: u8 = 2;
 
-/// Why a record could not be written or read.
+/// An encoding or decoding error.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Error {
     /// The record exceeds the limit.
@@ -32,10 +32,10 @@ pub enum Error {
     Malformed(String),
 }
 
-/// How many more levels of nested records a decoder accepts.
+/// The remaining nesting depth that a decoder accepts.
 pub struct Nesting(usize);
 
-/// A record inside a record of its own kind.
+/// A recursively nested record, decoded with a depth limit.
 pub struct Nested<T>(pub T);
 
 impl<T: Encode> Encode for Nested<T> {
@@ -47,21 +47,22 @@ impl<T: Encode> Encode for Nested<T> {
 impl<'a, T: BorrowDecode<'a, Nesting>> BorrowDecode<'a, Nesting> for Nested<T> {
     fn borrow_decode<D: BorrowDecoder<'a, Context = Nesting>>(decoder: &mut D) -> Result<Self, DecodeError> {
         let Nesting(left) = decoder.context();
-        *left = left.checked_sub(1).ok_or(DecodeError::Other("records too deep inside of each other"))?;
+        *left = left.checked_sub(1).ok_or(DecodeError::Other("records are nested too deeply"))?;
         let inner = T::borrow_decode(decoder)?;
         decoder.context().0 += 1;
         Ok(Self(inner))
     }
 }
 
-/// Memory that a decoded record may take. That is many times its bytes if it has many short keys.
+/// Memory limit for a decoded record. A record with many short keys takes many times its encoded size.
 const CLAIM_BYTES_MAX: usize = 16 * RECORD_BYTES_MAX;
 
-/// Writes a record.
+/// Encodes a record. Fails if it exceeds the size limit.
 pub fn encode(record: &impl Encode) -> Result<Bytes, Error> {
     let settings = config::standard().with_limit::<RECORD_BYTES_MAX>();
     let malformed = |error: EncodeError| Error::Malformed(error.to_string());
-    // Counting first costs less than growing: the buffer fits, so it becomes shared bytes without a copy.
+    // Compute the encoded size first. That is cheaper than growing the buffer, and an exact-size buffer
+    // converts to `Bytes` without a copy.
     let mut counter = EncoderImpl::new(SizeWriter::default(), settings);
     record.encode(&mut counter).map_err(malformed)?;
     let length = 1 + counter.into_writer().bytes_written;
@@ -74,19 +75,19 @@ pub fn encode(record: &impl Encode) -> Result<Bytes, Error> {
     Ok(out.into())
 }
 
-/// Reads a record that borrows from its bytes.
+/// Decodes a record that borrows from `bytes`.
 pub fn decode<'a, T: BorrowDecode<'a, Nesting>>(bytes: &'a [u8]) -> Result<T, Error> {
     if bytes.len() > RECORD_BYTES_MAX {
         return Err(Error::TooLarge);
     }
     let Some((&FORMAT, record)) = bytes.split_first() else {
-        return Err(Error::Malformed(format!("it begins with {:?}", bytes.first())));
+        return Err(Error::Malformed(format!("the first byte is {:?}", bytes.first())));
     };
     let settings = config::standard().with_limit::<CLAIM_BYTES_MAX>();
     let read = bincode::borrow_decode_from_slice_with_context(record, settings, Nesting(TXN_DEPTH_MAX));
     let (record, length) = read.map_err(|error| Error::Malformed(error.to_string()))?;
     if length + 1 != bytes.len() {
-        return Err(Error::Malformed(format!("{} bytes too many", bytes.len() - length - 1)));
+        return Err(Error::Malformed(format!("{} trailing bytes", bytes.len() - length - 1)));
     }
     Ok(record)
 }

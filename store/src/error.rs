@@ -1,77 +1,79 @@
-//! Why a member cannot start or had to stop.
+//! Errors that prevent a member from starting or force it to stop.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use crate::{engine, mvcc};
 
-/// Failure of a whole member. What goes wrong with one request is a [`store_client::Error`].
+/// A fatal error of a member. Individual requests fail with [`store_client::Error`].
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The options contradict each other.
+    /// The options are invalid or inconsistent.
     #[error("option {option}: {detail}")]
     Options {
-        /// The option at fault.
+        /// The name of the invalid option.
         option: &'static str,
-        /// What is wrong with it.
+        /// The reason that the option is invalid.
         detail: String,
     },
     /// A directory cannot be used.
     #[error("cannot use {path}: {detail}", path = path.display())]
     Directory {
-        /// Which directory.
+        /// The path of the directory.
         path: PathBuf,
-        /// What is wrong.
+        /// A description of the problem.
         detail: String,
     },
     /// The data directory was written by an incompatible version.
     #[error(transparent)]
     Format(#[from] crate::UnsupportedFormat),
-    /// What the member had written is not what is there.
+    /// The member's data is corrupt.
     #[error(
-        "this member was found damaged ({detail}): remove it from the cluster and add it anew with an empty directory, or restore a backup"
+        "this member was found damaged ({detail}): remove it from the cluster and add it again with an \
+         empty directory, or restore a backup"
     )]
     Damaged {
-        /// What is damaged.
+        /// A description of the corruption.
         detail: String,
     },
     /// A listener could not be opened.
     #[error("cannot listen on {address}")]
     Listen {
-        /// Where.
+        /// The listen address.
         address: SocketAddr,
-        /// The cause; most often somebody else is there already.
+        /// The cause, usually that the address is already in use.
         #[source]
         source: std::io::Error,
     },
     /// Keys or certificates cannot be used.
     #[error("TLS: {detail}")]
     Tls {
-        /// What is wrong.
+        /// A description of the problem.
         detail: String,
     },
-    /// The cluster to join did not let us in.
+    /// Joining an existing cluster failed.
     #[error("cannot join the cluster: {detail}")]
     Join {
-        /// What the members said.
+        /// The errors returned by the existing members.
         detail: String,
     },
-    /// The others have removed this member.
+    /// This member was removed from the cluster.
     #[error(
-        "this member was removed from the cluster: its directory is of no use any more, and a new member needs an empty one"
+        "this member was removed from the cluster: its data directory cannot be reused, and a new \
+         member needs an empty one"
     )]
     Removed,
     /// The member's log, vote or transport failed.
     #[error(transparent)]
     Raft(#[from] raft::Error),
-    /// The member's state failed.
+    /// Reading or writing the member's state failed.
     #[error(transparent)]
     State(#[from] mvcc::Error),
-    /// A task of the member ended in a way it must not.
+    /// A background task terminated unexpectedly.
     #[error("a task of the member failed: {detail}")]
     Task {
-        /// What happened to it.
+        /// A description of the failure.
         detail: String,
     },
 }

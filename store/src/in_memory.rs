@@ -1,4 +1,4 @@
-//! What a member runs on that keeps everything in memory.
+//! Storage for in-memory members.
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder};
@@ -13,13 +13,13 @@ use raft::disk::{Disk, File};
 use crate::Error;
 use crate::engine::memory::MemoryEngine;
 use crate::limits::IN_MEMORY_SIZES;
-use crate::member::Seams;
+use crate::member::Dependencies;
 use crate::options::Options;
 
-/// The state and the log of an in-memory member. Clones share them; see [`Seams::memory`].
+/// The state and the log of an in-memory member. Clones share them; see [`Dependencies::memory`].
 #[derive(Clone)]
 pub struct Memory {
-    /// The paths on `disk` begin with this directory.
+    /// The root of all paths on `disk`.
     directory: PathBuf,
     engine: MemoryEngine,
     disk: Arc<MemoryDisk>,
@@ -32,26 +32,27 @@ impl Default for Memory {
     }
 }
 
-/// Puts the state and the log into memory.
-pub fn prepare(options: &mut Options, seams: &mut Seams) -> Result<Scratch, Error> {
+/// Configures in-memory storage for the state and the log.
+pub fn prepare(options: &mut Options, dependencies: &mut Dependencies) -> Result<Scratch, Error> {
     if options.backup_dir.is_some() {
-        let detail = "a member in memory makes no backups by itself".to_owned();
+        let detail = "an in-memory member does not support scheduled backups".to_owned();
         return Err(Error::Options { option: "backup_dir", detail });
     }
-    let Memory { directory, engine, disk } = seams.memory.take().unwrap_or_default();
+    let Memory { directory, engine, disk } = dependencies.memory.take().unwrap_or_default();
     let scratch = Scratch::create(directory)?;
     options.data_dir.clone_from(&scratch.0);
-    seams.engine = Some(Arc::new(engine));
-    seams.raft.disk = disk;
-    // Nothing waits for a disk, so no threads are needed. The check of hashes, which pauses its thread, looks for damaged disks.
-    seams.raft.work = raft::Work::Inline;
+    dependencies.engine = Some(Arc::new(engine));
+    dependencies.raft.disk = disk;
+    // There is no disk I/O, so no threads are needed. The hash check is disabled: it sleeps on its thread and
+    // is meant to detect disk corruption.
+    dependencies.raft.work = raft::Work::Inline;
     options.hash_check_interval_s = 0;
-    seams.sizes.get_or_insert(IN_MEMORY_SIZES);
+    dependencies.sizes.get_or_insert(IN_MEMORY_SIZES);
     Ok(scratch)
 }
 
-/// A private temporary directory, which is removed when this is dropped. Raft sends snapshots as files, so it is empty
-/// except while a member that has fallen far behind gets one.
+/// A private temporary directory, removed on drop. Raft transfers snapshots as files, so it is used only
+/// while a lagging member catches up.
 pub struct Scratch(PathBuf);
 
 impl Scratch {
@@ -71,7 +72,8 @@ impl Drop for Scratch {
     }
 }
 
-/// The files of the log. Unlike a simulated disk, it has one copy of each, and frees those that are removed.
+/// In-memory storage for the log files. Unlike the simulated disk, it keeps a single copy of each file and
+/// frees deleted files.
 #[derive(Default)]
 struct MemoryDisk(Mutex<BTreeMap<PathBuf, Arc<MemoryFile>>>);
 

@@ -1,35 +1,34 @@
-//! Rolling upgrades: which formats and commands the members of a cluster may use, while they run different versions of
-//! this program.
+//! Rolling upgrades: the formats and commands that a mixed-version cluster may use.
 //!
-//! A new version may write or send something that older versions do not understand. Each such thing belongs to a level,
-//! and is used only once the cluster is at that level. This is like the cluster version of etcd.
+//! A new version may write or send data that older versions do not understand. Each such feature belongs to a
+//! level and is used only once the cluster has reached it, like etcd's cluster version.
 //!
-//! The leader raises the level by a command in the log, after all members have run a version that knows it for a while.
-//! Until then each member can go back to its old version. From then on older versions refuse to start, and say why.
+//! The leader raises the level with a log command after all members have supported it for some time. Until
+//! then, any member can be rolled back. Afterward, older versions refuse to start and report the reason.
 //!
-//! | level | what is used from there on |
+//! | level | enables |
 //! |---|---|
 //! | 1 | everything that is not named below |
 //! | 2 | the servers above the store serve the API of Kubernetes 1.36; tests use it as the previous version |
 //! | 3 | they serve the API of Kubernetes 1.37 |
 //!
-//! A new kind of command, table or record needs a new row here, and a check of
-//! [`Machine::level`](crate::machine::Machine::level) before it is used. This module only decides when to raise the
-//! level; the members are asked in `background`.
+//! A new command, table or record type needs a new row here and a check of
+//! [`Machine::level`](crate::machine::Machine::level) before use. This module only decides when to raise the
+//! level; `background` polls the members.
 
 use std::fmt;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// A level. Higher levels include the lower ones.
+/// A cluster feature level. Higher levels include the lower ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Level(pub u32);
 
 impl Level {
-    /// The level of a new cluster.
+    /// The initial feature level of a new cluster.
     pub const FIRST: Self = Self(1);
-    /// The highest level that this program knows.
+    /// The highest level that this binary supports.
     pub const KNOWN: Self = Self(3);
 }
 
@@ -39,16 +38,16 @@ impl fmt::Display for Level {
     }
 }
 
-/// Decides when to raise the level of a cluster.
+/// Decides when to raise the cluster's feature level.
 #[derive(Debug, Default)]
-pub struct Rise {
-    /// The highest level that all members know, and since when they do.
+pub struct UpgradeTracker {
+    /// The highest level that all members support, and the time at which that was first observed.
     common: Option<(Level, Instant)>,
 }
 
-impl Rise {
-    /// Takes the levels that the members know now, with `None` for a member that did not answer. Returns the level to
-    /// which the cluster is to be raised from the level `at`: one that all members have known for `delay`.
+impl UpgradeTracker {
+    /// Records the level that each member supports (`None` if it did not respond). Returns a level above `at`
+    /// once all members have supported it for `delay`.
     pub fn consider(
         &mut self,
         at: Level,
@@ -56,18 +55,18 @@ impl Rise {
         delay: Duration,
         now: Instant,
     ) -> Option<Level> {
-        let all_said = known.iter().all(Option::is_some);
+        let all_responded = known.iter().all(Option::is_some);
         let common = known.iter().flatten().min().copied().filter(|common| *common > at);
         self.common = common.and_then(|common| match self.common {
             Some((level, since)) if level == common => Some((common, since)),
-            // A member that does not answer may run an older version than before.
-            Some(_) | None => all_said.then_some((common, now)),
+            // An unresponsive member may have been downgraded.
+            Some(_) | None => all_responded.then_some((common, now)),
         });
         let (level, since) = self.common?;
-        (all_said && now.duration_since(since) >= delay).then_some(level)
+        (all_responded && now.duration_since(since) >= delay).then_some(level)
     }
 
-    /// The level that all members know and that the cluster has not reached yet.
+    /// Returns the pending level: supported by all members but not yet enabled.
     pub fn awaited(&self) -> Option<Level> {
         self.common.map(|(level, _)| level)
     }
@@ -78,17 +77,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cluster_rises_once_all_members_have_known_a_level_for_a_while() {
+    fn the_level_is_raised_after_all_members_support_it_for_the_delay() {
         const DELAY: u64 = 10;
         let begin = Instant::now();
         let check = |rounds: &[(u64, &[u32], Option<u32>)]| {
-            let mut rise = Rise::default();
+            let mut tracker = UpgradeTracker::default();
             for (at_s, known, expected) in rounds {
-                // 0 stands for silence.
+                // 0 means no response.
                 let known: Vec<_> = known.iter().map(|level| (*level > 0).then_some(Level(*level))).collect();
                 let now = begin + Duration::from_secs(*at_s);
-                let risen = rise.consider(Level(1), &known, Duration::from_secs(DELAY), now);
-                assert_eq!(risen, expected.map(Level), "{at_s} s, {known:?}");
+                let upgrade = tracker.consider(Level(1), &known, Duration::from_secs(DELAY), now);
+                assert_eq!(upgrade, expected.map(Level), "{at_s} s, {known:?}");
             }
         };
         check(&[(0, &[2, 2, 2], None), (9, &[2, 2, 2], None), (10, &[2, 2, 2], Some(2))]);

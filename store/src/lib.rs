@@ -1,9 +1,9 @@
 //! A revisioned, replicated key-value store with watch streams and the etcd v3 API.
 //!
-//! A service that wants small and precious state, agreed on by several machines and observed by many, has to run a
-//! database beside itself. This is that database as a library: start a [`Server`] in each process, and every one of
-//! them reads, writes and watches through a [`Handle`], which implements [`store_client::Kv`]. The same server
-//! speaks the etcd v3 gRPC API to everybody else.
+//! A service that needs small, critical state, replicated across machines and watched by many clients,
+//! usually has to run a separate database. This crate provides that database as a library. Start a [`Server`]
+//! in each process, then read, write and watch through a [`Handle`], which implements [`store_client::Kv`].
+//! The same server exposes the etcd v3 gRPC API to external clients.
 //!
 //! ```
 //! use kontiki_store::{Options, Server};
@@ -17,7 +17,8 @@
 //! }
 //! ```
 //!
-//! A data directory needs the default feature `rocksdb`. Without it no C++ is compiled.
+//! On-disk storage requires the `rocksdb` feature, which is enabled by default. Disabling it avoids compiling
+//! C++.
 //!
 //! ```text
 //!   clients ──► server (listeners) ──► service (etcd v3 gRPC) ──┐
@@ -30,10 +31,10 @@
 //!                                                                             mvcc, engine (RocksDB)
 //! ```
 //!
-//! To read the code, begin with [`member`], which is what a running member consists of. [`machine`] applies what Raft
-//! has committed, and [`mvcc`] says how keys and their revisions are stored.
+//! To read the code, start with [`member`], which assembles a running member. [`machine`] applies committed
+//! Raft entries, and [`mvcc`] defines how keys and revisions are stored.
 //!
-//! A member is a process on a machine of its own; three of them go on without any one:
+//! Each member runs on its own machine. A cluster of three tolerates the loss of any one:
 //!
 //! ```no_run
 //! # async fn member(name: &str) -> Result<(), Box<dyn std::error::Error>> {
@@ -49,38 +50,40 @@
 //! .await?;
 //! let state = server.handle();
 //! state.put("greeting", "hello").await?;
-//! // Returns when the member has stopped, or had to because its disk failed: then the process ends, too.
+//! Returns when the member stops, on request or after a disk failure. The process should then exit.
 //! let stop = CancellationToken::new();
 //! server.run(stop).await?;
 //! # Ok(())
 //! # }
 //! ```
 //!
-//! **A write** is checked, encoded as a command, agreed on and durable on a quorum, applied in log order together with
-//! its neighbours as one engine batch, and answered with its revision. **A read** asks the quorum which index it
-//! must not be older than (a burst shares one round), waits until this member has applied it, and reads this
-//! member's engine. **A watch** is fed by what is applied here, and by history for what it missed.
+//! **A write** is validated, encoded as a command, committed durably on a quorum, and applied in log order in
+//! one engine batch with adjacent commands. The response carries its revision. **A read** obtains a read
+//! index from the quorum (concurrent reads share one round), waits until this member has applied it, and
+//! reads the local engine. **A watch** receives changes as they are applied locally, and catches up from
+//! history.
 //!
-//! # Promises
+//! # Guarantees
 //!
-//! | tag | promise | kept by |
+//! | tag | guarantee | enforced by |
 //! |---|---|---|
 //! | S1 | a revision is assigned once, in log order, one for each mutating transaction | `mvcc::Draft` |
 //! | S2 | an acknowledged write survives the crash of every member at once | the Raft log; [`machine`] |
-//! | S3 | a watcher sees every change from its start exactly once and in order, or is told what was compacted | [`watch`] |
+//! | S3 | a watcher sees every change from its start revision exactly once and in order, or gets a compaction error | [`watch`] |
 //! | S4 | a linearizable read is never older than any write acknowledged before it began | [`Handle`] |
-//! | S5 | applying is deterministic; members at the same revision have the same hash, and are asked for it | [`mvcc`], [`mvcc::hash`], [`member`] |
+//! | S5 | applying is deterministic; members at the same revision have the same hash, which is checked | [`mvcc`], [`mvcc::hash`], [`member`] |
 //! | S7 | an I/O error stops the member, nothing is retried; a damaged member does not start again | [`engine`], [`member`] |
-//! | S8 | everything has a bound | [`limits`], [`store_client::limits`] |
+//! | S8 | all resource use is bounded | [`limits`], [`store_client::limits`] |
 //!
-//! (S6, the order of what is durable, is the promise of the Raft log.)
+//! (S6, durability ordering, is guaranteed by the Raft log.)
 //!
-//! # Limits and what is left out on purpose
+//! # Limits and non-goals
 //!
-//! Memory does not grow with the data. There is no defragmentation, because compaction gives space back by itself.
-//! Whoever embeds the store is trusted: users and roles are for clients of the API.
+//! Memory use does not grow with the data. There is no defragmentation, because compaction reclaims space
+//! automatically. The embedding process is trusted: users and roles apply only to API clients.
 
-// The hidden modules are public for the simulations, the fuzzers and the commands of this project. They may change in any release.
+// The hidden modules are public for the simulations, the fuzzers and the commands of this project. They may
+// change in any release.
 #[doc(hidden)]
 pub mod auth;
 pub mod backup;
@@ -118,14 +121,14 @@ pub use data_dir::{UnsupportedFormat, check_format};
 pub use error::Error;
 pub use in_memory::Memory;
 pub use member::{
-    ChangeStream, Handle, Lock, LockError, MemberStatus, MembershipError, Seams, Session, Sizes,
+    ChangeStream, Dependencies, Handle, Lock, LockError, MemberStatus, MembershipError, Session, Sizes,
 };
 pub use options::{AllowedClients, ClusterState, Options, Tls, TlsFiles, TlsVersion, TlsVersions, TokenKind};
-pub use process::{run_to_end, runtime, stderr, until_asked_to_stop};
+pub use process::{run_to_completion, runtime, shutdown_token, stderr};
 pub use raft::LOG_FILTER as RAFT_LOG_FILTER;
 pub use server::{Listeners, Server};
 
-// What the signatures above name, so that this crate is the only dependency.
+// Re-export the types used in public signatures, so that users need no other dependency.
 pub use bytes::Bytes;
 pub use raft;
 pub use store_client::{

@@ -1,501 +1,536 @@
-//! Every bound of this crate, with its unit and why it has that value (invariant S8).
+//! All limits of this crate, with their units and rationale (invariant S8).
 
 use std::time::Duration;
 
-/// Bytes of one memtable. Batches are flushed in memtables, so this is also what a restart replays at most from
-/// the Raft log, times [`ENGINE_MEMTABLES_MAX`].
+/// Size of one memtable. A restart replays at most this amount times [`ENGINE_MEMTABLES_MAX`] from the Raft
+/// log.
 pub const ENGINE_MEMTABLE_BYTES: usize = 32 << 20;
 
-/// Bytes of one memtable of blobs. Their tables are never merged, so a larger one gains little. A smaller one would flush the
-/// keys too often, because both column families are flushed together.
+/// Size of one blob memtable. A larger memtable would gain little, because blob SST files are never merged. A
+/// smaller one would cause the keys to be flushed too often, because both column families are flushed
+/// together.
 pub const ENGINE_BLOB_MEMTABLE_BYTES: usize = 16 << 20;
 
-/// Bytes of a version's record from which on the engine stores most of it as a blob, apart from its key. For shorter
-/// ones, a second read and a second key cost more than what compactions write again. May be lowered, but not raised: a
-/// deletion looks for a blob only from this size on.
+/// Minimum size of a version record that is stored as a blob, separately from its key. For smaller records,
+/// the extra read and key cost more than the write amplification. May be lowered but not raised, because a
+/// deletion looks for a blob only at or above this size.
 pub const ENGINE_BLOB_BYTES_MIN: usize = 512;
 
-/// Part of a memtable that its filter takes: of 32 MiB some 2.7 million bits, which is 26 for each of 100,000 versions of 300 bytes.
+/// Fraction of a memtable used for its bloom filter. For 32 MiB this is about 2.7 million bits, or 26 bits
+/// for each of 100,000 versions of 300 bytes.
 pub const ENGINE_MEMTABLE_FILTER_RATIO: f64 = 0.01;
 
-/// Memtables that may wait for their flush before writers wait.
+/// Maximum number of unflushed memtables before writes stall.
 pub const ENGINE_MEMTABLES_MAX: i32 = 3;
 
-/// Tables in level 0 after which they are compacted into the level below. They overlap with all of that level, except
-/// for blobs, which are only moved.
+/// Number of level 0 SST files that triggers a compaction. Level 0 files of keys overlap the entire next
+/// level, so each compaction rewrites that level. Blob files do not overlap and are only moved.
 pub const ENGINE_L0_TABLES_BEFORE_COMPACTION: i32 = 8;
 
-/// Part of a table's entries that are deletions, from which on it is compacted soon. Where old versions are removed as
-/// fast as new ones are written it is about a half, and nothing is to be gained.
-pub const ENGINE_REMOVALS_PART: f64 = 0.75;
+/// Fraction of tombstones at which a table is marked for compaction. In steady state the fraction is about
+/// one half, where compacting gains nothing.
+pub const ENGINE_TOMBSTONE_RATIO: f64 = 0.75;
 
-/// Bytes of removed versions whose removal is made durable, and with it their space free again, without waiting for writes: as many as
-/// are written between two flushes.
+/// Bytes of removed versions that trigger a flush to reclaim their space without waiting for writes. Matches
+/// the amount written between two flushes.
 pub const GC_BYTES_PER_FLUSH: u64 = 24 << 20;
 
-/// Bytes of disk that a compaction of tables takes while it runs, at most and about: those of some flushes with the
-/// level below them, or half as many further down.
+/// Approximate maximum temporary disk space that a RocksDB compaction needs. A level 0 compaction rewrites
+/// the output of several flushes plus the next level. Compactions of deeper levels are limited to half of
+/// this value.
 pub const ENGINE_COMPACTION_BYTES_MAX: u64 = 1 << 30;
 
-/// Free bytes of the disk below which nothing is flushed: what the memtables of keys and of long values may hold, because a flush that runs
-/// out of space ends the member.
+/// Minimum free disk space for a flush. Covers the key and blob memtables, because a flush that runs out of
+/// space stops the member.
 pub const ENGINE_FLUSH_FREE_BYTES_MIN: u64 = 64 << 20;
 
-/// Free bytes of the disk that the log leaves to the engine: its memtables, the flush of each, and the compactions that follow.
-/// Half of what clients must leave by default, so that they are refused long before.
+/// Disk space that the Raft log leaves free for the engine's flushes and the resulting compactions. By
+/// default, client writes require twice this much free space, so they are rejected long before the log
+/// reaches this reserve.
 pub const ENGINE_RESERVE_BYTES: u64 = 128 << 20;
 
-/// Bytes of cached blocks, indexes and filters.
+/// Size of the cache for blocks, indexes and filters.
 pub const ENGINE_CACHE_BYTES: usize = 64 << 20;
 
-/// How often a cursor for a long scan is made again because something was written between the creation of its two
-/// iterators. After that it uses a snapshot.
+/// Maximum attempts to create a scan cursor's two iterators without an intervening write, before falling back
+/// to a snapshot.
 pub const ENGINE_CURSOR_ATTEMPTS_MAX: u32 = 100;
 
-/// How long RocksDB waits before it compacts tables of the lowest level because a snapshot ended. It would write each
-/// once more only to set sequence numbers to zero. Ten years: as good as never.
+/// Delay before RocksDB compacts bottom-level tables after a snapshot is released. Such a compaction would
+/// only zero their sequence numbers, so the delay is set to ten years to disable it.
 pub const ENGINE_BOTTOM_COMPACTION_DELAY: Duration = Duration::from_secs(10 * 365 * 86_400);
 
-/// Files the engine keeps open; beyond it reopens. Well below the usual limit of 1024 per process.
+/// Maximum number of files that the engine keeps open; others are reopened on demand. Well below the usual
+/// per-process limit of 1024.
 pub const ENGINE_OPEN_FILES_MAX: i32 = 256;
 
-/// Bytes of one encoded command or response. The client's bound on a transaction (8 MiB) plus its framing;
-/// below the ceiling of the Raft log (16 MiB).
+/// Maximum size of an encoded command or response: the client's transaction limit (8 MiB) plus framing, and
+/// below the Raft log's limit (16 MiB).
 pub const RECORD_BYTES_MAX: usize = 10 << 20;
 
-/// Bytes of keys and values that the reads inside one mutating transaction may return: their answer is a
-/// record.
+/// Maximum bytes of keys and values returned by the reads of a mutating transaction. The response must fit in
+/// one record.
 pub const TXN_READ_BYTES_MAX: usize = 8 << 20;
 
-/// Bytes that a batch of commands answers and writes together, unless it is a single one: it is held in memory as a whole. Some times what it is sent with.
+/// Maximum combined size of the responses and writes of a multi-command batch, which are held in memory. The
+/// limit is several times the maximum size of the batch's commands.
 pub const BATCH_BYTES_MAX: usize = 64 << 20;
 
-/// Bytes of the keys that one transaction deletes, which need not be sent: each is held some six times until it is applied.
+/// Maximum total size of the keys that one transaction deletes. The request size limit does not bound this,
+/// and about six copies of each key are held in memory until the transaction is applied.
 pub const DELETED_KEY_BYTES_PER_TXN_MAX: usize = 64 << 20;
 
-/// Bytes of values that count as much as a key, where a transaction that writes compares values.
+/// Bytes of compared values that count as one examined key in a mutating transaction.
 pub const BYTES_PER_KEY_EXAMINED: u32 = 4096;
 
-/// Keys that one transaction may change. Each takes about a kilobyte of memory on every member while the command is applied, and again when the log is
-/// replayed: a member must not be killed by a command that it can never get past.
+/// Maximum number of keys that one transaction may change. Each takes about a kilobyte of memory on every
+/// member during apply and log replay, so an oversized command could cause a permanent crash loop.
 pub const CHANGES_PER_TXN_MAX: usize = 500_000;
 
-/// Keys of ranges that one transaction may examine if it also writes. Others wait meanwhile, about a second.
+/// Maximum number of keys that a mutating transaction may scan. Scanning this many blocks other writes for
+/// about a second.
 pub const KEYS_EXAMINED_PER_TXN_MAX: i64 = 1_000_000;
 
-/// Part of the memory that this process may have, which all answers under way may take that are larger than [`ANSWER_STEP_BYTES`].
-pub const ANSWERS_PART_OF_MEMORY: usize = 4;
+/// In-flight responses larger than [`RESPONSE_STEP_BYTES`] may together use the process's memory limit
+/// divided by this.
+pub const RESPONSE_MEMORY_DIVISOR: usize = 4;
 
-/// What they may take however little that is.
-pub const ANSWERS_BYTES_MIN: usize = 64 << 20;
+/// Minimum memory budget for in-flight responses.
+pub const RESPONSE_MEMORY_BYTES_MIN: usize = 64 << 20;
 
-/// Steps in which they take it. Answers within the first are not counted.
-pub const ANSWER_STEP_BYTES: usize = 256 << 10;
+/// Granularity of response memory reservations. Smaller responses are not counted.
+pub const RESPONSE_STEP_BYTES: usize = 256 << 10;
 
-/// Bytes of an answer that are handed to a connection at a time: it holds what it was handed until the client takes it.
-pub const ANSWER_PIECE_BYTES: usize = 1 << 20;
+/// Size of the response chunks passed to a connection, which buffers each until the client reads it.
+pub const RESPONSE_CHUNK_BYTES: usize = 1 << 20;
 
-/// Bytes of keys and values in the answer to one read. A larger range is read in pages.
+/// Maximum bytes of keys and values in one read response. Larger ranges must be paginated.
 pub const RANGE_BYTES_MAX: usize = 512 << 20;
 
-/// Keys or leases that a command may read to be applied inline, on a thread of the async runtime.
+/// Maximum number of keys or leases that a command may read and still be applied inline on an async runtime
+/// thread.
 pub const INLINE_KEYS_MAX: usize = 16;
 
-/// Watches that a member may have for that: those of a changed key are notified on the same thread.
+/// Maximum number of watches for inline apply, which notifies watches on the same thread.
 pub const INLINE_WATCHERS_MAX: usize = 1000;
 
-/// Memory for the cache of recently written keys, enough for about a hundred thousand.
+/// Size limit in bytes for the cache of recently written keys. Fits about 100,000 keys.
 pub const KEY_CACHE_BYTES_MAX: usize = 16 << 20;
 
-/// Older versions of a key that a scan steps over one by one before it seeks to the next key: a seek costs
-/// about as much as this many steps.
+/// Number of old versions that a scan steps over before it seeks to the next key. A seek costs about this
+/// many steps.
 pub const SCAN_STEPS_BEFORE_SEEK: usize = 8;
 
-/// Revisions in the batches in which compacted versions are removed: small enough to keep the disk free for
-/// others in between.
+/// Maximum revisions per garbage collection batch. Small enough not to starve other disk I/O.
 pub const GC_REVISIONS_PER_BATCH: usize = 1000;
 
-/// Removals after which such a batch ends with its revision: one revision may have changed half a million keys.
+/// Number of deletions after which a garbage collection batch ends at the next revision boundary. One
+/// revision may change half a million keys.
 pub const GC_WRITES_PER_BATCH: usize = 10_000;
 
-/// Leases there may be: each member holds all of them in memory.
+/// Maximum number of leases. Every member holds all of them in memory.
 pub const LEASES_MAX: usize = 2_000_000;
 
-/// Leases ended by one command; the rest follows in the next. Others wait while it is applied, a millisecond or so.
+/// Maximum number of leases expired by one command. Applying it blocks other writes for about a millisecond.
 pub const LEASES_PER_COMMAND_MAX: usize = 100;
 
-/// Time between two such commands: a hundred thousand leases that end at once take half a minute, and the rest of the time is for others.
+/// Delay after a command that expires the maximum number of leases, to leave time for other writes. At this
+/// rate, expiring 100,000 leases takes about half a minute.
 pub const LEASES_PAUSE: Duration = Duration::from_millis(20);
 
-/// Renewed leases that are put back into the order of deadlines before others get at the table.
-pub const LEASES_PUT_BACK_MAX: usize = 1000;
+/// Maximum number of renewed leases rescheduled before the lease table's lock is released.
+pub const LEASES_RESCHEDULED_MAX: usize = 1000;
 
-/// Leases renewed by one command, while the next ones gather.
+/// Maximum number of lease renewals batched into one command.
 pub const LEASE_RENEWALS_PER_COMMAND_MAX: usize = 1000;
 
-/// Renewals waiting for the command that carries them; beyond, callers are refused until it is through.
+/// Maximum number of queued lease renewals. Further renewals are rejected.
 pub const LEASE_RENEWALS_WAITING_MAX: usize = 100_000;
 
-/// Milliseconds between two looks at the deadlines of leases; a lease ends at most this late, unless many end at once.
+/// Interval between lease expiration checks. A lease expires at most this late, unless many expire at once.
 pub const LEASE_TICK_MS: u64 = 250;
 
-/// The same on a lone member while no deadline is near. No new lease can expire sooner than this.
+/// Interval between lease expiration checks in a single-member cluster while no deadline is near. No new
+/// lease can expire sooner than this.
 pub const LEASE_IDLE_TICK: Duration = Duration::from_secs(1);
 
-/// Part of the memory that this process may have, which the queues of all watches should take at most.
-pub const WATCH_QUEUES_PART_OF_MEMORY: usize = 8;
+/// All watch queues together should use at most the process's memory limit divided by this.
+pub const WATCH_QUEUES_MEMORY_DIVISOR: usize = 8;
 
-/// Revisions queued for one watch before it is sent to read them from history instead.
+/// Maximum revisions queued for one watch before it falls back to reading history.
 pub const WATCH_QUEUE_REVISIONS_MAX: usize = 1024;
 
-/// Places for revisions that an empty queue keeps: most watchers are quiet most of the time, and one that is not should not take and give back
-/// memory with every change.
+/// Capacity that an empty watch queue retains. Most watches are usually idle, but a busy one should not
+/// reallocate on every change.
 pub const WATCH_QUEUE_REVISIONS_KEPT: usize = 4;
 
-/// Bytes of changes queued for one watch before it is sent to read them from history instead. As what clients are told of them they take as much again, once for all
-/// watches.
+/// Maximum bytes of changes queued for one watch before it falls back to reading history. The encoded events
+/// take the same amount again, shared by all watches.
 pub const WATCH_QUEUE_BYTES_MAX: usize = 4 << 20;
 
-/// Revisions read from history in one go by a watch that catches up.
+/// Maximum revisions per history read by a watch that is catching up.
 pub const WATCH_HISTORY_REVISIONS: usize = 1000;
 
-/// Bytes of changes read from history in one go by a watch that catches up; always at least one revision.
+/// Maximum bytes per history read by a watch that is catching up. At least one revision is always read.
 pub const WATCH_HISTORY_BYTES: usize = 1 << 20;
 
-/// Watches of one member.
+/// Maximum number of watches per member.
 pub const WATCHES_MAX: usize = 1_000_000;
 
-/// Shortest time to live of a lease, in election timeouts: etcd's value. A new leader must have had the time to hear of a renewal.
+/// Minimum lease TTL in election timeouts, as in etcd. A new leader needs time to receive a renewal.
 pub const LEASE_TTL_ELECTIONS_MIN: f64 = 1.5;
 
-/// How often within the history window what is older is forgotten: history is kept for at most this fraction of the
-/// window too long.
+/// Number of compaction checks per history window. History outlives the window by at most one check interval.
 pub const HISTORY_SAMPLES: u32 = 12;
 
-/// Free bytes that clients leave beside the room that tables need to be merged: what the log takes until they are.
-pub const ROOM_SPARE_BYTES: u64 = ENGINE_RESERVE_BYTES;
+/// Free disk space required to accept client writes, in addition to the space needed for RocksDB compactions.
+/// It allows the Raft log to grow until the compactions finish.
+pub const DISK_HEADROOM_BYTES: u64 = ENGINE_RESERVE_BYTES;
 
-/// Time between two looks at the free space of the disk, while there is much.
+/// Interval between free disk space checks while space is plentiful.
 pub const SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The same when it becomes little: writes should be refused before the log comes to what it leaves to the state.
+/// Interval between free disk space checks while space is low. Writes should be rejected before the log
+/// reaches the engine's reserve.
 pub const SPACE_CHECK_INTERVAL_NEAR: Duration = Duration::from_millis(50);
 
-/// Free space is little where there are fewer than so many times [`free_bytes_min`](crate::Options::free_bytes_min) beyond what must be free for
-/// writes: more than is written between two looks.
+/// Disk space counts as low once it is within this multiple of
+/// [`free_bytes_min`](crate::Options::free_bytes_min) of the threshold at which writes are rejected. That
+/// margin is larger than the amount written between two checks.
 pub const SPACE_NEAR_FACTOR: u64 = 3;
 
-/// Bytes in flight on one connection or stream before the receiver must take some.
+/// HTTP/2 flow control window for connections and streams.
 pub const HTTP2_WINDOW_BYTES: u32 = 1 << 20;
 
-/// How long a joining member waits for one answer of one member.
+/// Timeout for each request that a joining member sends to a peer.
 pub const JOIN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long a damaged member waits for another to replace it: for some changes of members.
+/// Timeout for a damaged member's replacement request, which takes several membership changes.
 pub const REPLACE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Time between two replacements of a damaged member: each costs the others a copy of everything and an id that is remembered for ever, and who is damaged
-/// again so soon has a broken disk.
+/// Minimum time between replacements of a damaged member. Each costs a full state transfer and a permanently
+/// recorded ID, and repeated damage indicates a faulty disk.
 pub const REPLACE_PAUSE: Duration = Duration::from_secs(3600);
 
-/// How long a damaged member asks the others before it stays as it is.
-pub const REPLACE_PATIENCE: Duration = Duration::from_secs(60);
+/// How long a damaged member retries its replacement request before it gives up.
+pub const REPLACE_RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long a founder waits to hear that its cluster was founded before: some round trips between distant members. Others that start with it refuse at once, or do not answer yet.
-pub const FOUNDED_PATIENCE: Duration = Duration::from_secs(2);
+/// How long an initial member waits to learn whether its cluster already exists. Allows several round trips
+/// between distant members. Peers that are also starting refuse the connection or do not respond yet.
+pub const CLUSTER_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How often a joining member asks each member before it gives up.
+/// Number of times that a joining member tries each peer before it gives up.
 pub const JOIN_ATTEMPTS: u32 = 5;
 
-/// How long a member may answer without progress before the leader checks whether its log was reverted.
+/// How long a member may respond without progress before the leader checks whether its log was reverted.
 pub const REVERTED_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Bytes a gRPC request may have beyond the limit on requests, for framing; etcd's value.
+/// Allowance for gRPC framing on top of the request size limit, as in etcd.
 pub const GRPC_OVERHEAD_BYTES: usize = 512 << 10;
 
-/// Keys in one message of a streamed range.
+/// Maximum number of keys per message of a streamed range.
 pub const RANGE_STREAM_KEYS: usize = 1000;
 
-/// Bytes of keys and values after which a message of a streamed range ends. With one more value it is below what clients take.
+/// Target size of a streamed range message. A message may exceed it by one value and still stay below the
+/// clients' message size limit.
 pub const RANGE_STREAM_BYTES: usize = 1 << 20;
 
-/// Renewals of one stream that are on their way at the same time.
+/// Maximum concurrent renewals per keep-alive stream.
 pub const KEEP_ALIVES_PER_STREAM: usize = 256;
 
-/// Bytes that a connection buffers before it writes: some hundred small answers.
+/// Maximum bytes that a connection buffers before writing: a few hundred small responses.
 pub const WRITE_BUFFER_BYTES_MAX: usize = 64 << 10;
 
-/// Bytes after which a flush waits once more for tasks that are ready, because they may add more.
+/// Number of buffered bytes after which a flush yields once more, so that ready tasks can add more data.
 pub const WRITE_BUFFER_BYTES_MORE: usize = 1 << 10;
 
-/// Bytes with which an empty write buffer begins.
+/// Initial capacity of a write buffer.
 pub const WRITE_BUFFER_BYTES_FIRST: usize = 4 << 10;
 
-/// Bytes of events in one response to a client that asked for fragments; etcd's value (1.5 MiB and framing).
+/// Maximum size of a watch response when the client requested fragments, as in etcd (1.5 MiB plus framing).
 pub const WATCH_RESPONSE_BYTES: usize = 2 << 20;
 
-/// Events that a watch stream sends before it looks at requests of the client, and at what was read from the database.
+/// Maximum consecutive events that a watch stream sends before it polls client requests and history reads.
 pub const EVENTS_IN_A_ROW_MAX: u32 = 32;
 
-/// Shortest time between two progress messages to a quiet watch that asked for them: each costs a message for each watch.
+/// Minimum interval between progress notifications to an idle watch. Each round costs one message per watch.
 pub const WATCH_PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
-/// How long a member that starts leaves its disk untidied while it replays its log. A log that has not been replayed by then may hold what was
-/// never committed, or have no leader.
+/// Maximum time that a starting member postpones disk cleanup for log replay. Replay may not finish if the
+/// log has uncommitted entries or there is no leader.
 pub const REPLAY_MAX: Duration = Duration::from_secs(30);
 
-/// Time between two attempts at something that needs the cluster and failed.
+/// Delay before retrying a failed cluster operation.
 pub const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often a member tries to record that a new member is to get a vote, before adding it counts as failed. With [`RETRY_INTERVAL`] in between
-/// this takes longer than an election.
+/// Number of attempts to record a new member's promotion request before the request to add the member fails.
+/// With [`RETRY_INTERVAL`] between attempts, the retries last longer than a leader election.
 pub const PROMOTION_REQUEST_ATTEMPTS: usize = 10;
 
-/// How long a connection of HTTP/1 may have nothing to ask; etcd's value, on which clients with pools of connections rely.
-pub const HTTP1_SILENCE_MAX: Duration = Duration::from_secs(300);
+/// Idle timeout for HTTP/1 connections. Matches etcd, because clients with connection pools rely on it.
+pub const HTTP1_IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Time between two looks at where the other members are.
-pub const OTHERS_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// Interval between checks for changed peer URLs.
+pub const PEER_URLS_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Time between two attempts of a member that starts to tell the others where it serves clients.
+/// Interval between a starting member's attempts to publish its client URLs.
 pub const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How long a list of the members waits until it has the URLs of the member that answers.
-pub const ANNOUNCE_PATIENCE: Duration = Duration::from_secs(2);
+/// How long a member list request waits for the responding member's own URLs to be published.
+pub const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Bytes of a chunk of an image, unless one entry has more: small enough to send as one message, large enough for a
-/// checksum each to cost nothing.
+/// Size of a chunk in a snapshot file, unless a single entry is larger. Small enough for one message, and
+/// large enough to amortize its checksum.
 pub const IMAGE_CHUNK_BYTES: usize = 256 << 10;
 
-/// Largest chunk of an image that is read: an entry is at most a command, with its key twice.
+/// Maximum accepted size of a chunk in a snapshot file. It fits the largest entry, which is at most the size
+/// of a command plus a second copy of its key.
 pub const IMAGE_CHUNK_BYTES_MAX: usize = 2 * RECORD_BYTES_MAX;
 
-/// Images that are being made at the same time by one member. Each holds on to files of the engine until it ends.
+/// Maximum concurrent image exports per member. Each pins engine files until it finishes.
 pub const IMAGES_MAX: usize = 2;
 
-/// Pieces of an image that wait for whoever reads it.
+/// Number of image chunks buffered for the receiver.
 pub const IMAGE_PIECES_IN_FLIGHT: usize = 4;
 
-/// Bytes written at once while restoring.
+/// Write batch size during a restore.
 pub const RESTORE_BATCH_BYTES: usize = 4 << 20;
 
-/// Bytes of one page of etcd's database, with those behind it that belong to it: a few values stand together, each below [`RECORD_BYTES_MAX`].
+/// Maximum size of a bbolt page, including overflow pages. A page holds a few values, each below
+/// [`RECORD_BYTES_MAX`].
 pub const BOLT_PAGE_BYTES_MAX: u64 = 64 << 20;
 
-/// The same for a page that only names others: one key for each of them, as many as fit into what the machine calls a page, or a few long ones.
+/// Maximum size of a bbolt branch page. It holds one key per child: as many as fit in an OS page, or a few
+/// long ones.
 pub const BOLT_BRANCH_BYTES_MAX: u64 = 1 << 20;
 
-/// Pages of etcd's database below each other. With the least number of keys in each that is still enough for more than there are disks.
+/// Maximum depth of a bbolt page tree. A valid tree of this depth would exceed any disk's capacity, even at
+/// the minimum fan-out.
 pub const BOLT_DEPTH_MAX: usize = 32;
 
-/// Buckets of etcd's database; version 3.6 has ten.
+/// Maximum number of buckets in an etcd database. etcd 3.6 has ten.
 pub const BOLT_BUCKETS_MAX: usize = 64;
 
-/// Bytes of keys that are sorted at once while a snapshot of etcd's kind is made: the keys are looked through once for each time that they have so many.
+/// Memory for sorting keys while exporting an etcd snapshot. Keys are sorted in batches of this size, and
+/// each batch requires another scan of all keys.
 pub const ETCD_SORT_BYTES: usize = 64 << 20;
 
-/// Bytes of one message with a piece of such a snapshot, at most: clients of all languages take it.
+/// Maximum message size when streaming an etcd snapshot. Clients in all languages accept it.
 pub const ETCD_PIECE_BYTES: usize = 256 << 10;
 
-/// Bytes of keys and values that one revision of etcd's may have changed: they are in memory together. A request to etcd has 1.5 MiB unless told otherwise;
-/// many keys may be deleted at once.
+/// Maximum bytes of keys and values changed by one imported etcd revision, which is held in memory. etcd
+/// limits requests to 1.5 MiB by default, but one request can delete many keys.
 pub const ETCD_REVISION_BYTES_MAX: usize = 256 << 20;
 
-/// Notes of time that fit into the history window: the longer it is, the further they are apart, and the table of times
-/// stays within some megabytes.
-pub const NOTES_PER_WINDOW: u32 = 86_400;
+/// Maximum number of time records (which map a wall-clock time to a revision) per history window. A longer
+/// window spaces them further apart, which keeps the time index within a few megabytes.
+pub const TIME_RECORDS_PER_WINDOW: u32 = 86_400;
 
-/// Shortest time between two notes of time: each is a command, and a second is what people tell times by.
-pub const NOTE_INTERVAL_MIN: Duration = Duration::from_secs(1);
+/// Minimum interval between time records. Each costs a command, and users specify times in seconds.
+pub const TIME_RECORD_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
-/// Time between two notes of time when history is kept for ever.
-pub const NOTE_INTERVAL_UNBOUNDED: Duration = Duration::from_secs(60);
+/// Interval between time records when history is kept forever.
+pub const TIME_RECORD_INTERVAL_UNBOUNDED: Duration = Duration::from_secs(60);
 
-/// How long a leader whose clock seems to be behind records no times. After that, the recorded times count as wrong.
+/// How long a leader stops recording revision timestamps while its clock is behind the existing records.
+/// After that, the existing records are assumed to be wrong.
 pub const CLOCK_BEHIND_MAX: Duration = Duration::from_secs(3600);
 
-/// The age of a revision is underestimated by at most this fraction, so history is kept that much longer.
+/// With a divisor of N, a revision's age is underestimated by at most 1/N, so history may be retained that
+/// much longer.
 pub const AGE_PRECISION_DIVISOR: u32 = 16;
 
-/// Time between two writes of the ages of revisions, a kilobyte or two. A restart forgets up to this much time.
+/// Interval between saves of the revision ages, which take one or two kilobytes. After a restart, revisions
+/// may appear younger by up to this interval.
 pub const AGES_SAVE_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Comparisons of two moments under way at one member. Each holds on to files of the engine until it ends.
+/// Maximum concurrent diffs per member. Each pins engine files until it finishes.
 pub const DIFFS_MAX: usize = 8;
 
-/// Bytes of differences in one piece, unless one difference has more.
+/// Size of a batch of differences, unless a single difference is larger.
 pub const DIFF_BYTES_PER_PIECE: usize = 256 << 10;
 
-/// How long an image or a comparison waits for whoever reads it.
-pub const READER_PATIENCE: Duration = Duration::from_secs(30);
+/// How long an image export or a diff waits for a stalled receiver.
+pub const STREAM_SEND_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Pieces of a comparison that wait for whoever reads it.
+/// Number of diff batches buffered for the receiver.
 pub const DIFF_PIECES_IN_FLIGHT: usize = 2;
 
-/// Keys brought back by one transaction; the rest follows in the next.
+/// Maximum number of keys restored per undelete transaction.
 pub const UNDELETE_KEYS_PER_TXN: usize = 1000;
 
-/// Bytes brought back by one transaction, unless one key has more.
+/// Maximum bytes restored per undelete transaction, unless a single key is larger.
 pub const UNDELETE_BYTES_PER_TXN: usize = 4 << 20;
 
-/// Keys that the refusal of an undelete names.
+/// Number of conflicting keys listed in an undelete error.
 pub const UNDELETE_EXAMPLES: usize = 5;
 
-/// Seconds of a lease that a lock or an election grants to a caller who brought none; etcd's value for a session.
+/// TTL of the lease that a lock or election grants if the caller provides none. Matches etcd's session
+/// default.
 pub const SESSION_TTL_S: i64 = 60;
 
 /// Delay before a session retries a request. Several attempts fit into the shortest time to live.
 pub const SESSION_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// How long a stopping member waits for reads in progress, which may scan the whole database, before it reports an error.
+/// How long shutdown waits for in-flight reads before reporting an error. A read may scan the whole database.
 pub const ENGINE_CLOSE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How often a stopping member checks whether those reads have finished.
+/// How often shutdown checks whether in-flight reads have finished.
 pub const ENGINE_CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Time between two looks at what the members' programs know, while some level is not used yet.
+/// Interval between polls of the members' supported levels while a level upgrade is pending.
 pub const LEVEL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a member may take to say that.
+/// Timeout for requesting a member's supported level.
 pub const LEVEL_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long a leader waits for the hash of another member's state: 16 GiB of short values take 20 minutes, of long ones five.
+/// Timeout for requesting a member's state hash. Hashing 16 GiB takes 20 minutes with small values and five
+/// with large ones.
 pub const HASH_CHECK_TIMEOUT: Duration = Duration::from_secs(1800);
 
-/// Longest time from the start of a member to its first comparison as the leader.
+/// Maximum delay between a member's start and its first corruption check as leader.
 pub const HASH_CHECK_FIRST: Duration = Duration::from_secs(30);
 
-/// Bytes of keys, and of values that are with them, hashed between two pauses: some milliseconds of work, so that it takes a small part of a core.
+/// Bytes of keys and inline values hashed between pauses. Each step takes only a few milliseconds, so hashing
+/// uses a small fraction of a core.
 pub const HASH_CHECK_BYTES_PER_STEP: usize = 256 << 10;
 
-/// Bytes of other values read between two pauses: with the reading itself at most some 64 MiB each second.
+/// Bytes of blobs verified between pauses. Limits the rate to about 64 MiB per second.
 pub const INSPECTION_BYTES_PER_STEP: usize = 1 << 20;
 
-/// Pause between two steps of hashing or reading.
+/// Delay between the hashing or reading steps of a hash check.
 pub const HASH_CHECK_PAUSE: Duration = Duration::from_millis(14);
 
-/// Bytes of a file that are copied or hashed in one go.
+/// Buffer size for copying and hashing files.
 pub const BACKUP_COPY_BYTES: usize = 1 << 20;
 
-/// Files of one backup. The engine's are at least some megabytes each once there are many.
+/// Maximum number of files in a backup. In a large database, each file has at least several megabytes.
 pub const BACKUP_FILES_MAX: usize = 100_000;
 
-/// How long a question after the health of a member may take; less than what usually asks waits.
-pub const HEALTH_PATIENCE: Duration = Duration::from_secs(2);
+/// Timeout for a health check. Shorter than typical probe timeouts.
+pub const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long a handshake waits for a look at the files of certificates. They are small; a disk that hangs must not keep
-/// clients out while the keys in memory are good.
-pub const KEYS_READ_PATIENCE: Duration = Duration::from_secs(1);
+/// How long a TLS handshake waits for the certificate files to be reloaded. A hung disk must not block
+/// clients while the cached keys are valid.
+pub const CERTIFICATE_RELOAD_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Time between two looks at the files of certificates without a handshake.
-pub const KEYS_WATCH_INTERVAL: Duration = Duration::from_secs(10);
+/// Interval between checks of the certificate files in the absence of handshakes.
+pub const CERTIFICATE_RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How long a new connection waits for the end of the one that makes room for it, whose task only has to notice.
+/// How long a new connection waits for an evicted connection to release its slot. The wait is short because
+/// the slot is released as soon as the evicted connection's task runs.
 pub const SLOT_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// Connections of other members. Each has a few; the rest is room for those that come anew before the old are seen to be dead.
+/// Maximum number of peer connections. Each peer needs a few; the rest is headroom for reconnects before dead
+/// connections are detected.
 pub const PEER_CONNECTIONS_MAX: usize = 1024;
 
-/// Open files that connections leave to the rest of the process: those of engine and log, and some to spare.
+/// File descriptors that connections may not use: those of the engine and the log, plus a margin.
 pub const FILES_RESERVED: u64 = ENGINE_OPEN_FILES_MAX as u64 + 256;
 
-/// Silence on a connection after which the system asks whether there still is another end.
-pub const TCP_SILENCE_MAX: Duration = Duration::from_secs(60);
+/// Idle time before TCP keepalive probes start.
+pub const TCP_KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
 
-/// Time between two such questions; the system asks nine times.
+/// Interval between TCP keepalive probes. The kernel sends nine.
 pub const TCP_PROBE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Pause after a connection could not be accepted: most often for want of files, which others must close first.
+/// Delay after a failed accept, which usually means that file descriptors are exhausted.
 pub const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// Shortest time between two reports of the same trouble.
+/// Minimum interval between log messages about the same problem.
 pub const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Bytes of the headers of one request; tokens and what is told of traces can be long.
+/// Maximum header size of a request. Tokens and trace context can be long.
 pub const HTTP2_HEADER_BYTES_MAX: u32 = 64 << 10;
 
-/// Streams that a client has opened and reset before we looked at them; beyond, its connection is closed.
+/// Maximum number of streams that a client may reset before they are accepted. Exceeding it closes the
+/// connection.
 pub const HTTP2_RESETS_PENDING_MAX: usize = 20;
 
-/// Streams of one connection that we reset for the client's mistakes; beyond, it is closed.
+/// Maximum number of streams per connection that are reset because of client errors. Exceeding it closes the
+/// connection.
 pub const HTTP2_RESETS_SENT_MAX: usize = 1024;
 
-/// How long the gateway waits for the first message of a request, and for the rest of any that has begun.
+/// How long the gateway waits for the first message of a request, or for the rest of a partial message.
 pub const GATEWAY_BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Bytes of an answer that the gateway turns into JSON, which takes several times as many for a while. More is for gRPC.
-pub const GATEWAY_ANSWER_BYTES_MAX: usize = 64 << 20;
+/// Maximum response size that the gateway converts to JSON, which temporarily takes several times as much
+/// memory. Larger responses require gRPC.
+pub const GATEWAY_RESPONSE_BYTES_MAX: usize = 64 << 20;
 
-/// Bytes of a request to watch, or about a lease: a key or two.
+/// Maximum size of a watch or lease request, which contains at most two keys.
 pub const LEASE_REQUEST_BYTES_MAX: usize = 256 << 10;
 
-/// How long a message of a request may take to arrive.
+/// Timeout for receiving one request message.
 pub const REQUEST_BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Steps of PBKDF2 with HMAC-SHA-512 at the default cost: a little more than the 210 000 that OWASP advises; about a tenth of a second.
+/// PBKDF2-HMAC-SHA-512 iterations at the default cost. Slightly above OWASP's recommended 210,000; takes
+/// about 100 ms.
 pub const PASSWORD_STEPS_AT_COST_10: u32 = 3_300 << 6;
 
-/// Logins and changes of passwords that wait for their turn at one member: some ten seconds of hashing on two cores.
-/// Beyond, callers are refused; beyond half of it, those whom nobody knows.
+/// Maximum number of queued logins and password changes per member. A full queue takes about ten seconds to
+/// hash on two cores. Requests are rejected when the queue is full, or when it is half full if the user is
+/// unknown.
 pub const PASSWORDS_WAITING_MAX: usize = 128;
 
-/// Bytes of a password, or of the name of a user or role.
+/// Maximum length of a password, user name or role name.
 pub const NAME_BYTES_MAX: usize = 1024;
 
-/// Users of a store. They are in memory, some hundred bytes each.
+/// Maximum number of users. Each takes a few hundred bytes of memory.
 pub const USERS_MAX: usize = 100_000;
 
-/// Roles of a store.
+/// Maximum number of roles.
 pub const ROLES_MAX: usize = 100_000;
 
-/// Roles of a user. A check looks at all of them.
+/// Maximum roles per user. Each permission check visits all of them.
 pub const ROLES_PER_USER_MAX: usize = 1000;
 
-/// Ranges a role is granted.
+/// Maximum permissions per role.
 pub const PERMISSIONS_PER_ROLE_MAX: usize = 10_000;
 
-/// Bytes of the keys of the ranges a role is granted: a role is one record.
+/// Maximum total size of the keys in a role's permissions. A role must fit in one record.
 pub const PERMISSION_BYTES_PER_ROLE_MAX: usize = 1 << 20;
 
-/// Tokens that are good at a time. They are in memory, some hundred bytes each.
+/// Maximum number of valid tokens. Each takes a few hundred bytes of memory.
 pub const TOKENS_MAX: usize = 100_000;
 
-/// Tokens renewed or ended by one command; the rest follows in the next.
+/// Maximum number of tokens renewed or expired by one command.
 pub const TOKENS_PER_COMMAND_MAX: usize = 1000;
 
-/// Parts of a token's life after which its use is told to the other members: a token lives at most this part longer
-/// after its last use than it was promised, and costs as many commands.
-pub const TOKEN_RENEWALS_PER_LIFE: u32 = 3;
+/// Maximum renewal commands per TTL for a token in use. After its last use, a token outlives its TTL by at
+/// most one renewal interval.
+pub const TOKEN_RENEWALS_PER_TTL: u32 = 3;
 
-/// Longest time between two looks at the tokens that were used or are due.
+/// Maximum interval between checks for used and expired tokens.
 pub const TOKEN_TICK: Duration = Duration::from_secs(1);
 
-/// Looks in the life of a token, if it is short.
-pub const TOKEN_TICKS_PER_LIFE: u32 = 10;
+/// Minimum number of token checks per TTL. Matters for short TTLs.
+pub const TOKEN_TICKS_PER_TTL: u32 = 10;
 
-/// How often a request is repeated when users or roles change while it runs.
+/// Maximum attempts for a request that races with changes to users or roles.
 pub const AUTH_ATTEMPTS: u32 = 4;
 
-/// How long a request waits for this member to learn of a change of users or roles that the others know.
-pub const AUTH_PATIENCE: Duration = Duration::from_secs(1);
+/// How long a request waits for this member to apply a pending change to users or roles.
+pub const AUTH_CHANGE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long a member tries to have the cluster take note of its disk, before it looks at the disk again.
-pub const ALARM_PATIENCE: Duration = Duration::from_secs(2);
+/// Timeout for proposing a disk space alarm, after which the disk is checked again.
+pub const ALARM_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Turns of tasks between two looks of the runtime at its sockets and clocks, while there are always tasks that can go on. Tokio's own 61 make
-/// for some 40 proposals in an append; with 600 nothing is gained beyond this.
-pub const TURNS_BETWEEN_LOOKS: u32 = 200;
+/// Tokio's event interval: the number of scheduler ticks between polls for I/O and timers under load. A
+/// longer interval batches more proposals into each log append. Tokio's default of 61 yields about 40 per
+/// append, and 600 performs no better than this value.
+pub const RUNTIME_EVENT_INTERVAL: u32 = 200;
 
-/// Bytes of the log that wait for standard error to take them: some ten thousand lines. Beyond, lines are left out.
+/// Maximum log output queued for stderr, about ten thousand lines. Further lines are dropped.
 pub const STDERR_QUEUE_BYTES_MAX: usize = 1 << 20;
 
-/// How long the end of a process, or a panic, waits for standard error to take what is queued.
-pub const STDERR_PATIENCE: Duration = Duration::from_secs(1);
+/// How long process exit or a panic waits for the stderr queue to drain.
+pub const STDERR_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long threads may take to end when all that matters has ended.
-pub const THREADS_END_MAX: Duration = Duration::from_secs(5);
+/// How long shutdown waits for remaining threads after the main work has finished.
+pub const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The log of a member in memory: all of it counts as memory, so it is kept short.
+/// Log sizes for an in-memory member. Kept small, because the whole log is in memory.
 pub(crate) const IN_MEMORY_SIZES: crate::Sizes = crate::Sizes {
     log_segment_bytes: 1 << 20,
     log_keep_bytes: 16 << 20,
@@ -503,49 +538,59 @@ pub(crate) const IN_MEMORY_SIZES: crate::Sizes = crate::Sizes {
     snapshot_bytes: 4 << 20,
 };
 
-/// Bytes of memory that a machine is taken to have where the system is not asked.
+/// Assumed memory size on platforms where it is not queried.
 #[cfg(not(target_os = "linux"))]
 pub(crate) const MACHINE_MEMORY_BYTES: usize = 2 << 30;
 
-/// Groups of keys that have a floor of their own, because the budget shortened their history. Further groups take their
-/// excess from the enclosing group. Half of the floors are reserved for floods, where that would do the most harm.
+/// Maximum number of key groups that get their own floor (oldest retained revision) because they exceeded
+/// their share of the retention budget. Beyond this limit, the history of the enclosing group is shortened
+/// instead. Half of the floors are reserved for groups flooded with writes, which would cost the enclosing
+/// group the most history.
 pub const RETENTION_GROUPS_MAX: usize = 4096;
 
-/// A group is flooded if it exceeds its share by this fraction of the budget.
+/// A key group is considered flooded if it exceeds its share of the retention budget by more than
+/// `budget / RETENTION_FLOOD_DIVISOR` bytes.
 pub const RETENTION_FLOOD_DIVISOR: u64 = 1024;
 
-/// Bytes of the prefix of a group: all of them are in one record.
+/// Maximum length of a group prefix. All prefixes must fit in one record.
 pub const RETENTION_PREFIX_BYTES_MAX: usize = 512;
 
-/// Bytes that a change takes beside its key, its record and the value it replaced: revisions and heads.
+/// Per-change overhead (revisions and headers) in addition to the key, the record and the replaced value.
 pub const RETENTION_CHANGE_BYTES: u64 = 32;
 
-/// Retention takes at most this fraction of the space that is left until puts are refused, so that it gives way first.
+/// Limits retained history to `spare / RETENTION_SPARE_DIVISOR` bytes, where `spare` is the disk space left
+/// for puts. As the disk fills up, history therefore shrinks before puts are rejected.
 pub const RETENTION_SPARE_DIVISOR: u64 = 4;
 
-/// Percentage of the disk that does not count as such space. Other programs need it: a kubelet evicts pods below 15 %.
+/// Percentage of the disk that retention leaves to other processes. A kubelet evicts pods below 15%.
 pub const RETENTION_DISK_FREE_PERCENT: u64 = 15;
 
-/// Fraction of the remaining space that retention may take even below that percentage, which is a lot on a large disk.
+/// Retained history may always use the remaining disk space divided by this value, even if less than
+/// [`RETENTION_DISK_FREE_PERCENT`] of the disk is free. On a large disk, that percentage is still a lot of
+/// space.
 pub const RETENTION_CROWDED_DIVISOR: u64 = 256;
 
-/// Time between two checks of the size of the history window. However fast clients write, a watch may lag this long.
+/// Interval between checks of the history's size. Regardless of the write rate, a watch can lag by this long
+/// before size-based compaction cancels it.
 pub const HISTORY_SIZE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Bytes that retention keeps however full the disk is: they would not save it, and somebody will ask what happened.
+/// Minimum retention budget, however full the disk is. Freeing this little would not help, and the history is
+/// needed for diagnosis.
 pub const RETENTION_BYTES_MIN: u64 = 16 << 20;
 
-/// Records of the change log that are read for one page of changes, or to find a time: some tens of milliseconds.
+/// Maximum change log records scanned per page of changes or time lookup: tens of milliseconds of work.
 pub const CHANGES_WORK_PER_PAGE: usize = 100_000;
 
-/// The same for one of the chunks in which the log is read backwards.
+/// Maximum records per chunk when the change log is read backward.
 pub const CHANGES_WORK_PER_CHUNK: usize = 4096;
 
-/// As how many records the seek to a chunk counts.
+/// The cost of seeking to a chunk, in records.
 pub const CHANGES_WORK_PER_SEEK: usize = 8;
 
-/// Bytes for which a record counts once more, so that long keys make short pages.
+/// A change log record counts as one extra unit of scan work per this many bytes, so a page scans fewer
+/// records when keys are long.
 pub const CHANGES_RECORD_BYTES: usize = 256;
 
-/// Milliseconds by which the time of an author may differ from the leader's notes, and still find its revision.
+/// Tolerated skew between an author's timestamp and the leader's time records when resolving a time to a
+/// revision.
 pub const AUTHOR_TIME_SLACK_MS: u64 = 2000;

@@ -1,8 +1,8 @@
 //! Creates files and directories that only their owner may read (modes 0600 and 0700).
 //!
-//! What a member writes may hold secrets: values of keys, and the hashes of passwords. A directory that only its owner
-//! may enter protects everything in it, also what the database engine writes. Files in other places, like backups, are
-//! created with a mode of their own.
+//! A member's files may contain secrets: values and password hashes. An owner-only directory protects all of
+//! its content, including the engine's files. Files elsewhere, such as backups, get restrictive permissions
+//! individually.
 
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io;
@@ -11,10 +11,10 @@ use std::path::Path;
 
 use rustix::fs::OFlags;
 
-/// The bits of a mode that are for others than the owner.
+/// The group and other permission bits.
 const OTHERS: u32 = 0o077;
 
-/// Creates a directory, unless it is there. Missing directories above it are created with the usual mode.
+/// Creates an owner-only directory if it does not exist. Missing parents get the default mode.
 pub fn create_dir(path: &Path) -> io::Result<()> {
     if let Some(above) = path.parent() {
         fs::create_dir_all(above)?;
@@ -22,24 +22,24 @@ pub fn create_dir(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
-/// Creates a directory. If it is there already and others may enter it, they no longer may.
+/// Creates an owner-only directory, or removes group and other permissions from an existing one.
 pub fn restrict_dir(path: &Path) -> io::Result<()> {
     create_dir(path)?;
     if let Some(mode) = mode_open_to_others(path)? {
-        // This fails for a user who is not the owner, but may be allowed to work in the directory.
+        // Ignore failure: a non-owner cannot change the mode but may still be able to use the directory.
         drop(fs::set_permissions(path, Permissions::from_mode(mode & !OTHERS)));
     }
     Ok(())
 }
 
-/// The mode of a file or directory, if it lets others than the owner read, change or enter it.
+/// Returns the mode of a file or directory if it has any group or other permissions.
 pub fn mode_open_to_others(path: &Path) -> io::Result<Option<u32>> {
     let mode = fs::metadata(path)?.mode() & 0o7777;
     Ok((mode & OTHERS != 0).then_some(mode))
 }
 
-/// Creates a working directory with a predictable name, in a place where other users may be able to write. An existing
-/// one is reused only if it is not a link and belongs to the current user.
+/// Creates a working directory at a predictable path whose parent may be writable by other users. An existing
+/// directory is reused only if it is not a symlink and is owned by the current user.
 pub fn create_work_dir(path: &Path) -> io::Result<()> {
     if let Some(above) = path.parent() {
         fs::create_dir_all(above)?;
@@ -51,7 +51,7 @@ pub fn create_work_dir(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Creates a file, or empties the one that is there. Refuses a symbolic link, and does not wait for a FIFO.
+/// Creates or truncates a file. Rejects symlinks and does not block on a FIFO.
 pub fn create_file(path: &Path) -> io::Result<File> {
     let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits().cast_signed();
     OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).custom_flags(flags).open(path)
@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_made_is_for_its_owner_alone() {
+    fn created_files_are_owner_only() {
         let scratch = tempfile::tempdir().unwrap();
         let (above, inside) = (scratch.path().join("above"), scratch.path().join("above/inside"));
         create_dir(&inside).unwrap();
@@ -71,7 +71,7 @@ mod tests {
         assert_eq!(mode_open_to_others(&inside.join("file")).unwrap(), None);
         fs::set_permissions(&above, Permissions::from_mode(0o755)).unwrap();
         create_dir(&above).unwrap();
-        assert_eq!(mode_open_to_others(&above).unwrap(), Some(0o755), "somebody else's");
+        assert_eq!(mode_open_to_others(&above).unwrap(), Some(0o755), "an existing mode is kept");
         restrict_dir(&above).unwrap();
         assert_eq!(mode_open_to_others(&above).unwrap(), None);
     }

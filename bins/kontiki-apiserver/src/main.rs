@@ -1,4 +1,4 @@
-//! The single-role binary kontiki-apiserver: an API server over a store elsewhere.
+//! The single-role binary kontiki-apiserver: an API server backed by an external store.
 
 use std::path::PathBuf;
 
@@ -6,11 +6,11 @@ use clap::Parser;
 use host::program;
 use kontiki::{ControlPlane, Options};
 
-/// Runs the Kubernetes API server over an external store, the setting `etcdServers`.
+/// Runs the Kubernetes API server against the external store configured in `etcdServers`.
 #[derive(Parser)]
 #[command(version)]
 struct Command {
-    /// JSON configuration file; the chapter "Settings" of the documentation lists its keys
+    /// JSON configuration file; see "Settings" in the documentation for its keys
     #[arg(long, value_name = "FILE")]
     config: PathBuf,
 }
@@ -21,8 +21,8 @@ fn main() -> anyhow::Result<()> {
     program::raise_file_limit();
     let options: Options = program::read_config(&command.config)?;
     program::block_on(async move {
-        let stop = program::until_asked_to_stop()?;
-        anyhow::ensure!(!options.etcd_servers.is_empty(), "etcdServers must name the store");
+        let stop = program::shutdown_token()?;
+        anyhow::ensure!(!options.etcd_servers.is_empty(), "etcdServers must be set");
         let server = ControlPlane::builder()
             .options(options)
             .without_scheduler()

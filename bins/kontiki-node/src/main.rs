@@ -10,7 +10,7 @@ use kontiki::agent::{self, Agent, Options};
 #[derive(Parser)]
 #[command(version)]
 struct Command {
-    /// JSON configuration file; the chapter "Settings" of the documentation lists its keys
+    /// JSON configuration file; see "Settings" in the documentation for its keys
     #[arg(long, value_name = "FILE")]
     config: PathBuf,
 }
@@ -22,7 +22,7 @@ fn main() -> ExitCode {
     match run(&Command::parse()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            program::complain(&format!("kontiki-node: {error:#}\n"));
+            program::print_error(&format!("kontiki-node: {error:#}\n"));
             ExitCode::FAILURE
         }
     }
@@ -34,7 +34,7 @@ fn run(command: &Command) -> anyhow::Result<()> {
     let options: Options = program::read_config(&command.config)?;
     anyhow::ensure!(options.network_namespace.is_none(), "start kontiki-node inside the network namespace");
     program::block_on(async move {
-        let stop = program::until_asked_to_stop()?;
+        let stop = program::shutdown_token()?;
         Ok(Agent::start(options).await?.run(stop).await?)
     })?
 }

@@ -1,4 +1,4 @@
-//! The single-role binary kontiki-scheduler: gives pods their nodes.
+//! The single-role binary kontiki-scheduler: assigns pods to nodes.
 
 use std::path::PathBuf;
 
@@ -10,7 +10,7 @@ use kontiki::roles;
 #[derive(Parser)]
 #[command(version)]
 struct Command {
-    /// JSON configuration file; the chapter "Settings" of the documentation lists its keys
+    /// JSON configuration file; see "Settings" in the documentation for its keys
     #[arg(long, value_name = "FILE")]
     config: PathBuf,
 }
@@ -20,7 +20,7 @@ fn main() -> anyhow::Result<()> {
     program::start_log();
     let options: roles::Options = program::read_config(&command.config)?;
     program::block_on(async move {
-        let stop = program::until_asked_to_stop()?;
+        let stop = program::shutdown_token()?;
         Ok(roles::scheduler(options, stop).await?)
     })?
 }

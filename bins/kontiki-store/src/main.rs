@@ -15,7 +15,7 @@ use tracing_subscriber::fmt::format::FmtSpan;
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// The package has another name, because the library has this one.
+/// The binary name. It differs from the package name because the library package is already called this.
 const NAME: &str = "kontiki-store";
 
 /// A replicated key-value store with watch streams and the etcd v3 API.
@@ -25,16 +25,16 @@ struct Command {
     #[command(flatten)]
     flags: store_ctl::serve::Flags,
     #[command(subcommand)]
-    ask: Option<Ask>,
+    action: Option<Action>,
 }
 
 #[derive(clap::Subcommand)]
-enum Ask {
+enum Action {
     #[command(flatten)]
     Store(Box<store_ctl::Command>),
     /// Print a shell completion script
     Completion {
-        /// The shell.
+        /// The shell to generate the script for.
         shell: clap_complete::Shell,
     },
     /// Print the version, and the etcd API version
@@ -48,7 +48,7 @@ fn main() -> ExitCode {
             ExitCode::SUCCESS
         }
         Err(error) => {
-            stderr::say(&format!("Error: {error:#}\n"));
+            stderr::write_message(&format!("Error: {error:#}\n"));
             error
                 .downcast_ref::<store_ctl::Error>()
                 .map_or(ExitCode::FAILURE, |error| error.exit_code().into())
@@ -59,29 +59,29 @@ fn main() -> ExitCode {
 fn start() -> anyhow::Result<()> {
     let command = store_ctl::parse();
     let runtime = store::runtime().context("cannot start the async runtime")?;
-    store::run_to_end(runtime, run(command))
+    store::run_to_completion(runtime, run(command))
 }
 
-async fn run(Command { flags, ask }: Command) -> anyhow::Result<()> {
-    let flags = if ask.is_none() { flags.resolve()? } else { flags };
+async fn run(Command { flags, action }: Command) -> anyhow::Result<()> {
+    let flags = if action.is_none() { flags.resolve()? } else { flags };
     let filter = EnvFilter::try_new(flags.log_filter()).context("--log-level")?;
-    stderr::start().context("cannot start the log")?;
+    stderr::start().context("cannot start logging")?;
     let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(stderr::lines);
-    // When a span ends it says how long it was: calls and what they waited for, at the level debug.
+    // Log the duration of each span when it closes. At debug level, this times requests and their waits.
     let log = log.with_span_events(FmtSpan::CLOSE);
     match flags.logs_json() {
         true => log.json().flatten_event(true).init(),
-        false => log.with_ansi(stderr::is_coloured()).init(),
+        false => log.with_ansi(stderr::use_color()).init(),
     }
     let out = &mut std::io::stdout();
-    match ask {
-        Some(Ask::Store(ask)) => return Ok(store_ctl::run(*ask, out).await?),
-        Some(Ask::Completion { shell }) => {
+    match action {
+        Some(Action::Store(action)) => return Ok(store_ctl::run(*action, out).await?),
+        Some(Action::Completion { shell }) => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Command::command(), NAME, &mut script);
             return Ok(out.write_all(&script)?);
         }
-        Some(Ask::Version) => {
+        Some(Action::Version) => {
             return Ok(write!(out, "{}", store_ctl::version(NAME, env!("CARGO_PKG_VERSION")))?);
         }
         None => {}
@@ -91,14 +91,14 @@ async fn run(Command { flags, ask }: Command) -> anyhow::Result<()> {
     Ok(store_ctl::serve::run(flags, shutdown).await?)
 }
 
-/// Cancels on SIGINT and SIGTERM.
+/// Cancels `shutdown` on SIGINT or SIGTERM.
 fn cancel_on_signal(shutdown: CancellationToken) -> anyhow::Result<impl Future<Output = ()>> {
     let mut interrupt = signal(SignalKind::interrupt()).context("cannot listen for SIGINT")?;
     let mut terminate = signal(SignalKind::terminate()).context("cannot listen for SIGTERM")?;
     Ok(async move {
         tokio::select! {
             _ = interrupt.recv() => tracing::info!("interrupted"),
-            _ = terminate.recv() => tracing::info!("asked to terminate"),
+            _ = terminate.recv() => tracing::info!("received SIGTERM"),
         }
         shutdown.cancel();
     })

@@ -1,4 +1,4 @@
-//! The program as scripts see it: exit codes, standard input, what its environment says, completion.
+//! Tests the binary's scripting interface: exit codes, stdin, environment variables and shell completion.
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is how a test fails")]
 
@@ -37,14 +37,14 @@ fn program() -> Command {
 async fn output(mut program: Command, input: &'static str) -> Output {
     let run = move || {
         let mut child = program.spawn().unwrap();
-        // Whoever fails at once does not read.
+        // The write can fail if the process exits before reading stdin.
         drop(child.stdin.take().unwrap().write_all(input.as_bytes()));
         child.wait_with_output().unwrap()
     };
     tokio::task::spawn_blocking(run).await.unwrap()
 }
 
-/// What is printed, what is complained about, and the exit code.
+/// Runs the binary and returns its stdout, stderr and exit code.
 async fn run(url: &str, line: &str, input: &'static str) -> (String, String, i32) {
     let mut program = program();
     program.env("ETCDCTL_ENDPOINTS", url).args(line.split_whitespace());
@@ -54,7 +54,7 @@ async fn run(url: &str, line: &str, input: &'static str) -> (String, String, i32
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn scripts_are_told_what_happened() {
+async fn output_and_exit_codes_report_the_outcome() {
     let member = start().await;
     let url = &member.url;
     assert_eq!(run(url, "kv put a", "from a pipe").await, ("OK\n".to_owned(), String::new(), 0));
@@ -78,7 +78,7 @@ async fn scripts_are_told_what_happened() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_silent_member_is_not_waited_for() {
-    // The kernel takes the connection; nobody answers.
+    // The kernel accepts the connection, but no server responds.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = silent.local_addr().unwrap().to_string();
     let (_, said, exit) = run(&url, "kv get a --command-timeout 100ms", "").await;
@@ -86,12 +86,12 @@ async fn a_silent_member_is_not_waited_for() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_environment_names_what_is_watched() {
+async fn watch_arguments_are_read_from_the_environment() {
     let member = start().await;
     run(&member.url, "kv put a 1", "").await;
     let mut watch = program();
     watch.env("ETCDCTL_ENDPOINTS", &member.url).env("ETCDCTL_WATCH_KEY", "a");
-    // A command that fails ends the watch.
+    // The watch stops if the command fails.
     watch.args([
         "kv",
         "watch",
@@ -107,7 +107,7 @@ async fn the_environment_names_what_is_watched() {
     assert_eq!(output.status.code(), Some(1));
 }
 
-/// A member of its own that listens for clients there.
+/// Builds the command for a single-member cluster that listens on the `client` URL.
 fn lone_member(client: &str, directory: &std::path::Path) -> Command {
     let peer = format!("http://{}", free());
     let mut member = Command::new(env!("CARGO_BIN_EXE_kontiki-store"));
@@ -124,10 +124,10 @@ fn free() -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_whose_log_nobody_reads_serves_and_stops() {
+async fn a_member_with_blocked_stderr_serves_and_stops() {
     let (unread, mut full) = std::io::pipe().unwrap();
     let stderr = full.try_clone().unwrap();
-    // Fills it for as long as it exists.
+    // Keep the pipe full until its read end is closed.
     std::thread::spawn(move || while full.write(&[b'x'; 4096]).is_ok() {});
     let (directory, client) = (tempfile::tempdir().unwrap(), format!("http://{}", free()));
     let mut member = lone_member(&client, directory.path());
@@ -162,12 +162,12 @@ async fn the_last_lines_of_a_log_are_written_without_colours() {
     tokio::time::timeout(Duration::from_secs(60), healthy).await.expect("it does not serve");
     assert!(Command::new("kill").arg(stop).status().unwrap().success());
     let said = String::from_utf8(member.wait_with_output().unwrap().stderr).unwrap();
-    let words = ["--enable-pprof is ignored", "serving", "asked to terminate"];
+    let words = ["--enable-pprof is ignored", "serving", "received SIGTERM"];
     assert!(words.iter().all(|words| said.contains(words)), "{said}");
     assert!(!said.contains('\u{1b}'), "{said:?}");
 }
 
-/// There it has a runtime of another kind.
+/// On a single core, the store uses a different runtime flavor.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_on_one_core_serves_watches_and_stops() {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
@@ -212,7 +212,7 @@ async fn a_member_on_one_core_serves_watches_and_stops() {
 }
 
 #[tokio::test]
-async fn the_program_says_what_it_is() {
+async fn the_binary_reports_its_name_and_version() {
     let version = env!("CARGO_PKG_VERSION");
     assert_eq!(run("", "--version", "").await.0, format!("kontiki-store {version}\n"));
     let expected = format!("kontiki-store version: {version}\nAPI version: 3.6\n");
@@ -220,7 +220,7 @@ async fn the_program_says_what_it_is() {
 }
 
 #[tokio::test]
-async fn what_etcd_left_behind_is_not_taken_for_an_empty_directory() {
+async fn an_etcd_data_directory_is_not_treated_as_empty() {
     let scratch = tempfile::tempdir().unwrap();
     let data = scratch.path().join("default.etcd");
     std::fs::create_dir_all(data.join("member/snap")).unwrap();
@@ -231,7 +231,10 @@ async fn what_etcd_left_behind_is_not_taken_for_an_empty_directory() {
     member.env("ETCD_CONFIG_FILE", &file);
     let output = output(member, "").await;
     let said = String::from_utf8(output.stderr).unwrap();
-    assert!(said.contains("proxy-read-timeout is ignored") && said.contains("the data of etcd"), "{said}");
+    assert!(
+        said.contains("proxy-read-timeout is ignored") && said.contains("an etcd data directory"),
+        "{said}"
+    );
     assert_eq!(output.status.code(), Some(1));
 }
 

@@ -23,40 +23,41 @@ pub struct Addon {
 
 #[derive(Clone, Copy, ValueEnum)]
 enum Name {
-    /// Prometheus, which scrapes all components and has a few alerts
+    /// Prometheus, configured to scrape all components, with basic alerts
     Prometheus,
 }
 
 #[derive(Subcommand)]
 enum Action {
-    /// Install an add-on, or change it to what these flags say
+    /// Install an add-on, or reconfigure it with these flags
     Enable(Enable),
-    /// Remove an add-on. Its data stays
+    /// Remove an add-on, keeping its data
     Disable {
-        /// The add-on
+        /// Name of the add-on
         name: Name,
-        /// Also delete its PersistentVolumeClaim
+        /// Also delete the add-on's PersistentVolumeClaim
         #[arg(long)]
         delete_data: bool,
     },
-    /// List the add-ons, and whether they run
+    /// List the add-ons and their status
     List,
 }
 
 #[derive(Args)]
 struct Enable {
-    /// The add-on
+    /// Name of the add-on
     name: Name,
-    /// Its image
+    /// Container image
     #[arg(long, default_value = "prom/prometheus:v3.5.0")]
     image: String,
-    /// Further rules: a rule file of Prometheus, or one PrometheusRule; may be repeated
+    /// Additional rules: a Prometheus rule file or one PrometheusRule; may be repeated
     #[arg(long, value_name = "FILE")]
     rules: Vec<PathBuf>,
-    /// Seconds between scrapes, and between evaluations of rules
+    /// Scrape and rule evaluation interval, in seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 30, value_parser = clap::value_parser!(u32).range(1..=120))]
     interval: u32,
-    /// Size of its volume in GiB when that is made; it keeps 15 days, or what fits into four fifths of the volume
+    /// Volume size in GiB, applied at creation; retention is 15 days or 80% of the volume, whichever is
+    /// reached first
     #[arg(long, value_name = "GIB", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=65536))]
     storage: u32,
     /// Send alerts to this Alertmanager; may be repeated
@@ -83,7 +84,8 @@ impl Action {
             }) => {
                 Prometheus { image, rules, interval, storage, alertmanager }.enable(api).await?;
                 println!(
-                    "Prometheus is enabled. `kontiki addon list` says when it is ready. Its own pages:\n"
+                    "Prometheus is enabled. Check its readiness with `kontiki addon list`. To open its \
+                     web UI:\n"
                 );
                 println!("  kubectl -n kube-system port-forward service/{NAME} 9090");
             }
@@ -91,7 +93,10 @@ impl Action {
                 let has_data = addon::disable(api, delete_data).await?;
                 println!("Prometheus is disabled.");
                 if has_data {
-                    println!("Its data stays in the claim kube-system/{NAME}; --delete-data deletes it.");
+                    println!(
+                        "Its data remains in the PersistentVolumeClaim kube-system/{NAME}; use \
+                     --delete-data to delete it."
+                    );
                 }
             }
             Self::List => {

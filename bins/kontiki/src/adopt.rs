@@ -6,15 +6,16 @@ use clap::Args;
 use host::{config::Config, install, program};
 use operations::identity;
 
-/// Let this machine replace the one that its data comes from, after a disk or a VM was moved.
+/// Take over the identity of the original machine after moving its disk or VM.
 ///
-/// The former machine must stay switched off. No data is deleted.
+/// The original machine must remain powered off. No data is deleted.
 #[derive(Args)]
 pub struct Adopt {
-    /// Directory of a server or an agent that is started by hand [default: those of the service, which is restarted]
+    /// Data directory of a manually started server or agent [default: the directories of the service, which
+    /// is restarted]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// Continue although Kontiki answers at the former machine's address
+    /// Continue even if Kontiki responds at the original machine's address
     #[arg(long)]
     force: bool,
 }
@@ -32,7 +33,7 @@ impl Adopt {
         }
         install::require_root()?;
         let Some(config) = Config::installed()? else {
-            anyhow::bail!("nothing is installed: give --data-dir")
+            anyhow::bail!("Kontiki is not installed: specify --data-dir")
         };
         for role in config.roles() {
             identity::adopt(&config.data_dir(role), self.force)?;

@@ -14,8 +14,8 @@ use crate::join::{AGENT_DIR, Join};
 
 /// Run one node in the foreground: containers, pod network, service proxy and DNS.
 ///
-/// It needs root. It joins a cluster with --join and --token; `kontiki token create` on a server makes the token.
-/// Stopping or killing the agent stops no container; the next one takes them over.
+/// Requires root. To join a cluster, pass --join and a --token from `kontiki token create` on a server.
+/// Containers keep running if the agent is stopped or killed, and are adopted when it restarts.
 #[derive(Args)]
 pub struct Agent {
     /// JSON configuration file; flags override its settings
@@ -29,10 +29,11 @@ pub struct Agent {
     /// Data directory of the node [default with --join: /var/lib/kontiki-agent]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// Node IP, at which servers and other nodes reach this one [default with --join: the source address towards the cluster]
+    /// Node IP, used by servers and other nodes [default with --join: the source address of the route to the
+    /// cluster]
     #[arg(long)]
     address: Option<IpAddr>,
-    /// URL of an API server; may be repeated. Only without --join
+    /// URL of an API server; may be repeated. Cannot be used with --join
     #[arg(long = "server", value_name = "URL", conflicts_with = "join")]
     servers: Vec<String>,
     /// Directory with ca.crt, client.crt, client.key, server.crt and server.key. Only without --join
@@ -41,31 +42,31 @@ pub struct Agent {
     /// Node IP of the other address family, in a dual-stack cluster
     #[arg(long, value_name = "ADDRESS")]
     secondary_address: Option<IpAddr>,
-    /// Pod CIDRs of the cluster, the same as on the servers [default: 10.244.0.0/16]
+    /// Pod CIDRs of the cluster; must match the servers [default: 10.244.0.0/16]
     #[arg(long, value_name = "CIDRS")]
     cluster_cidr: Option<Cidrs>,
-    /// Service CIDRs, the same as on the servers [default: 10.96.0.0/16]
+    /// Service CIDRs; must match the servers [default: 10.96.0.0/16]
     #[arg(long, value_name = "CIDRS")]
     service_cidr: Option<Cidrs>,
-    /// With `external`, the node waits for a cloud-controller-manager and leaves its addresses to it
+    /// With `external`, a cloud-controller-manager initializes the node and sets its addresses
     #[arg(long, value_name = "external")]
     cloud_provider: Option<CloudProvider>,
-    /// Encryption of the traffic between pods on different nodes [default: that of the cluster when the node joined]
+    /// Encryption of pod traffic between nodes [default: the cluster's setting when the node joined]
     #[arg(long, value_name = "wireguard|none")]
     pod_encryption: Option<kontiki::PodEncryption>,
-    /// Provider ID of this machine, if the cloud-controller-manager cannot find it out
+    /// Provider ID of this machine, if the cloud-controller-manager cannot determine it
     #[arg(long, value_name = "ID")]
     provider_id: Option<String>,
-    /// Labels of the Node; they are set at every start
+    /// Node labels, applied at every start
     #[arg(long, value_name = "KEY=VALUE", value_delimiter = ',', value_parser = parse_pair)]
     node_label: Vec<(String, String)>,
-    /// Taints of the Node; they are set when it first registers
+    /// Node taints, applied at first registration
     #[arg(long, value_name = "KEY=VALUE:EFFECT", value_delimiter = ',')]
     node_taint: Vec<String>,
-    /// CPU and memory that pods leave to the system [default: cpu=100m,memory=256Mi]
+    /// CPU and memory reserved for the system [default: cpu=100m,memory=256Mi]
     #[arg(long, value_name = "RESOURCE=AMOUNT", value_delimiter = ',', value_parser = parse_pair)]
     system_reserved: Vec<(String, String)>,
-    /// CPU and memory that pods leave to Kontiki; added to --system-reserved
+    /// CPU and memory reserved for Kontiki, in addition to --system-reserved
     #[arg(long, value_name = "RESOURCE=AMOUNT", value_delimiter = ',', value_parser = parse_pair)]
     kube_reserved: Vec<(String, String)>,
     /// Maximum number of processes and threads in one pod; -1 for no limit [default: 16384]
@@ -74,46 +75,50 @@ pub struct Agent {
     /// Maximum number of pods on the node [default: 110]
     #[arg(long, value_name = "NUMBER")]
     max_pods: Option<u32>,
-    /// Disk space for the compressed logs of rotated files, ended containers and deleted pods; 0 keeps none [default: 1Gi]
+    /// Disk space for compressed retained logs (rotated files, terminated containers, deleted pods); 0
+    /// disables retention [default: 1Gi]
     #[arg(long, value_name = "SIZE")]
     kept_logs_size: Option<String>,
-    /// How long those logs are kept [default: 7d]
+    /// Maximum age of retained logs [default: 7d]
     #[arg(long, value_name = "DURATION")]
     kept_logs_age: Option<String>,
-    /// OTLP/HTTP receiver that the logs of all pods are forwarded to
+    /// Forward all pod logs to this OTLP/HTTP receiver
     #[arg(long, value_name = "URL")]
     logs_otlp_url: Option<String>,
-    /// File with HTTP headers for the OTLP receiver, such as its credentials, one on each line
+    /// File with HTTP headers for the OTLP receiver, such as credentials, one per line
     #[arg(long, value_name = "FILE")]
     logs_otlp_headers: Option<PathBuf>,
-    /// Elasticsearch or OpenSearch that the logs of all pods are forwarded to; a path names the index, as in /INDEX/_bulk
+    /// Forward all pod logs to this Elasticsearch or OpenSearch URL; the path selects the index, as in
+    /// /INDEX/_bulk
     #[arg(long, value_name = "URL")]
     logs_elasticsearch_url: Option<String>,
-    /// File with HTTP headers for Elasticsearch, such as its credentials, one on each line
+    /// File with HTTP headers for Elasticsearch, such as credentials, one per line
     #[arg(long, value_name = "FILE")]
     logs_elasticsearch_headers: Option<PathBuf>,
-    /// CA certificates of the receivers of logs [default: those of the system]
+    /// CA certificates for verifying log receivers [default: the system trust store]
     #[arg(long, value_name = "FILE")]
     logs_ca: Option<PathBuf>,
-    /// Built-in components to switch off: ingress, servicelb, local-storage, dns, pod-network, service-proxy, network-policy, history, monitoring, console, kept-logs. Give all machines the same
+    /// Built-in components to disable: ingress, servicelb, local-storage, dns, pod-network, service-proxy,
+    /// network-policy, history, monitoring, console, kept-logs. Must match on all machines
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     disable: Vec<Component>,
     /// Proxy for image pulls over plain HTTP
     #[arg(long, value_name = "URL")]
     http_proxy: Option<String>,
-    /// Proxy for image pulls over HTTPS [default: the proxies of the environment]
+    /// Proxy for image pulls over HTTPS [default: the proxy environment variables]
     #[arg(long, value_name = "URL")]
     https_proxy: Option<String>,
-    /// Domains, addresses and CIDRs that are reached without a proxy, besides those of the cluster
+    /// Domains, addresses and CIDRs that bypass the proxy, in addition to the cluster's own
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     no_proxy: Vec<String>,
-    /// Registry mirrors, credentials and certificates, as in k3s; changes apply at once [default: /etc/kontiki/registries.yaml]
+    /// Registry mirrors, credentials and certificates, in k3s format; changes apply immediately [default:
+    /// /etc/kontiki/registries.yaml]
     #[arg(long, value_name = "FILE")]
     private_registry: Option<PathBuf>,
-    /// Socket of another CRI runtime, such as containerd's
+    /// Socket of an external CRI runtime, such as containerd
     #[arg(long, value_name = "SOCKET")]
     container_runtime_endpoint: Option<PathBuf>,
-    /// Instead of running, remove the containers, networks and mounts of a stopped agent
+    /// Remove the containers, networks and mounts of a stopped agent, then exit
     #[arg(long)]
     clean_up: bool,
 }
@@ -141,7 +146,7 @@ impl Agent {
         kontiki::data_format::check_node(&options.data_dir)?;
         program::block_on(async move {
             let options = agent::prepare(options, invitation).await.context("the node cannot join")?;
-            let stop = program::until_asked_to_stop()?;
+            let stop = program::shutdown_token()?;
             let agent = agent::Agent::start(options).await.context("the agent cannot start")?;
             Ok(disk_reserve::hold_during(&data_dir, Role::Agent, agent.run(stop)).await?)
         })?
@@ -164,7 +169,7 @@ impl Agent {
         options.join_address = self.join.address();
         options.name = self.name.unwrap_or(options.name);
         options.data_dir = self.data_dir.unwrap_or(options.data_dir);
-        if self.join.is_asked() && options.data_dir.as_os_str().is_empty() {
+        if self.join.is_requested() && options.data_dir.as_os_str().is_empty() {
             options.data_dir = AGENT_DIR.into();
         }
         options.address = self.address.unwrap_or(options.address);

@@ -1,4 +1,4 @@
-//! `kontiki backup`, and the flags of a server for its backups.
+//! `kontiki backup`, and the server's backup flags.
 
 use std::{
     io::{self, IsTerminal as _},
@@ -14,9 +14,10 @@ use operations::{
     backup::{self, Key, Location, Options},
 };
 
-/// Make, list and verify the backups of a server.
+/// Create, list and verify server backups.
 ///
-/// A backup is one encrypted file with the store, the cluster's keys and the configuration. `kontiki restore` makes a cluster of it.
+/// A backup is one encrypted file containing the store, the cluster keys and the configuration. Restore it
+/// with `kontiki restore`.
 #[derive(Args)]
 pub struct Backup {
     #[command(subcommand)]
@@ -27,35 +28,36 @@ pub struct Backup {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Make a backup, and wait until it is verified
+    /// Create a backup and wait until it is verified
     Now,
-    /// List the backups in a location, the oldest first
+    /// List the backups in a location, oldest first
     List {
-        /// A directory or s3://BUCKET/PREFIX [default: that of this machine's server]
+        /// A directory or s3://BUCKET/PREFIX [default: the local server's backup location]
         location: Option<String>,
         #[command(flatten)]
         s3: S3,
     },
-    /// Read backups to their end, and decrypt every object in them
+    /// Verify backups by reading them in full and decrypting every object
     Verify {
-        /// One backup, or a location with all backups for the key [default: that of this machine's server]
+        /// One backup, or a location to verify all backups that match the key [default: the local server's
+        /// backup location]
         source: Option<String>,
         #[command(flatten)]
         key: KeyFlag,
         #[command(flatten)]
         s3: S3,
     },
-    /// Print the backup key. Keep a copy away from the servers: no backup can be restored without it
+    /// Print the backup key. Keep a copy outside the cluster: no backup can be restored without it
     Key,
 }
 
-/// The flags of `kontiki server`.
+/// Backup flags of `kontiki server`.
 #[derive(Args)]
 pub struct Schedule {
-    /// Where backups go: a directory, or s3://BUCKET/PREFIX [default: DATA_DIR/backups]
+    /// Backup location: a directory or s3://BUCKET/PREFIX [default: DATA_DIR/backups]
     #[arg(long, value_name = "LOCATION")]
     backup_location: Option<String>,
-    /// Time between two backups; 0 for none but those of `kontiki backup now` [default: 6h]
+    /// Interval between scheduled backups; 0 disables them, but not `kontiki backup now` [default: 6h]
     #[arg(long, value_name = "DURATION", value_parser = go_duration::parse)]
     backup_interval: Option<Duration>,
     /// Number of backups that each server keeps [default: 8]
@@ -67,7 +69,7 @@ pub struct Schedule {
 
 #[derive(Args)]
 struct S3 {
-    /// URL of the S3 server [default: that of AWS for the region]
+    /// URL of the S3 server [default: the AWS endpoint for the region]
     #[arg(long = "backup-s3-endpoint", value_name = "URL")]
     s3_endpoint: Option<String>,
     /// Region of the S3 bucket [default: us-east-1]
@@ -76,14 +78,15 @@ struct S3 {
     /// CA certificate of the S3 server [default: the system's trust store]
     #[arg(long = "backup-s3-ca-file", value_name = "FILE")]
     s3_ca_file: Option<PathBuf>,
-    /// File with aws_access_key_id and aws_secret_access_key [default: AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY]
+    /// File with aws_access_key_id and aws_secret_access_key [default: AWS_ACCESS_KEY_ID and
+    /// AWS_SECRET_ACCESS_KEY]
     #[arg(long = "backup-s3-credentials-file", value_name = "FILE")]
     s3_credentials_file: Option<PathBuf>,
 }
 
 #[derive(Args)]
 pub struct KeyFlag {
-    /// File with the backup key, as `kontiki backup key` printed it [default: KONTIKI_BACKUP_KEY, or it is asked for]
+    /// File containing the output of `kontiki backup key` [default: KONTIKI_BACKUP_KEY, or a prompt]
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
 }
@@ -91,15 +94,18 @@ pub struct KeyFlag {
 impl Backup {
     pub fn run(self) -> anyhow::Result<()> {
         let data_dir = || server_dir(&self.server);
-        // A machine without a server can read backups too, if it is told where they are.
+        // With an explicit location, backups can also be read on a machine without a server.
         let options = |s3: &S3, is_needed: bool| -> anyhow::Result<Options> {
             let own = data_dir().and_then(|dir| Ok(backup::source(&dir)?.backups));
             Ok(s3.apply(if is_needed { own? } else { own.unwrap_or_default() }))
         };
         match &self.command {
             Command::Now => {
-                let made = program::block_on(ClusterAdmin::new(data_dir()?, None).backup())??;
-                println!("{}: revision {}, {} bytes, verified", made.location, made.revision, made.bytes);
+                let completed = program::block_on(ClusterAdmin::new(data_dir()?, None).backup())??;
+                println!(
+                    "{}: revision {}, {} bytes, verified",
+                    completed.location, completed.revision, completed.bytes
+                );
             }
             Command::List { location, s3 } => {
                 let options = options(s3, location.is_none())?;
@@ -110,7 +116,7 @@ impl Backup {
             }
             Command::Verify { source, key, s3 } => {
                 let options = options(s3, source.is_none())?;
-                let key = key.given_or_own(&self.server)?;
+                let key = key.key_or_server_key(&self.server)?;
                 verify(source.as_ref().unwrap_or(&options.location), &options, &key)?;
             }
             Command::Key => println!("{}", key_of(&data_dir()?)?),
@@ -139,7 +145,7 @@ fn verify(source: &str, options: &Options, key: &Key) -> anyhow::Result<()> {
         match outcome {
             Ok(snapshot) => {
                 println!(
-                    "{}: whole, revision {}, {} keys",
+                    "{}: intact, revision {}, {} keys",
                     location.path_of(name),
                     snapshot.revision,
                     snapshot.keys
@@ -152,7 +158,7 @@ fn verify(source: &str, options: &Options, key: &Key) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The backup key of the server in this directory.
+/// Returns the backup key of the server that uses `data_dir`.
 pub fn key_of(data_dir: &Path) -> anyhow::Result<Key> {
     Ok(ClusterAdmin::new(data_dir, None).backup_key()?)
 }
@@ -178,20 +184,20 @@ impl S3 {
 }
 
 impl KeyFlag {
-    /// Like [`Self::given_or_typed`], but tries the key of this machine's server before prompting.
-    pub fn given_or_own(&self, server: &crate::location::Location) -> anyhow::Result<Key> {
+    /// Like [`Self::key_or_prompt`], but tries the key of this machine's server before prompting.
+    pub fn key_or_server_key(&self, server: &crate::location::Location) -> anyhow::Result<Key> {
         match (self.given()?, server_dir(server).and_then(|dir| key_of(&dir))) {
             (Some(key), _) | (None, Ok(key)) => Ok(key),
-            (None, Err(_)) => self.given_or_typed(),
+            (None, Err(_)) => self.key_or_prompt(),
         }
     }
 
-    /// The key of the flag or the environment, or else a line of standard input.
-    pub fn given_or_typed(&self) -> anyhow::Result<Key> {
+    /// Returns the key from the flag or the environment, or prompts for it on the terminal.
+    pub fn key_or_prompt(&self) -> anyhow::Result<Key> {
         if let Some(key) = self.given()? {
             return Ok(key);
         }
-        ensure!(io::stdin().is_terminal(), "the backup key is needed: name its file with --key-file");
+        ensure!(io::stdin().is_terminal(), "the backup key is required: specify --key-file");
         eprint!("backup key: ");
         let mut line = String::new();
         io::stdin().read_line(&mut line)?;

@@ -5,13 +5,13 @@ use std::path::PathBuf;
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
 use host::program;
-use operations::join::revocation::{Revocations, Revoked};
+use operations::join::revocation::{RevocationTarget, Revocations};
 
 use crate::location::Location;
 
-/// Revoke client certificates, and list those that are revoked.
+/// Revoke client certificates and list revocations.
 ///
-/// Run it on a server: it reads the cluster's keys.
+/// Run this on a server: it needs the cluster keys.
 #[derive(Args)]
 pub struct Certificate {
     #[command(flatten)]
@@ -22,21 +22,22 @@ pub struct Certificate {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Make all servers and nodes refuse a certificate; servers also close its open connections
-    Revoke(Which),
+    /// Revoke a certificate on all servers and nodes; servers also close its open connections
+    Revoke(CertificateSelector),
     /// List the revoked certificates
     List,
 }
 
 #[derive(Args)]
 #[group(required = true, multiple = false)]
-struct Which {
-    /// A file with the certificate, in PEM
+struct CertificateSelector {
+    /// Certificate file in PEM format
     file: Option<PathBuf>,
     /// The serial number of the certificate, in hexadecimal
     #[arg(long, value_name = "HEX")]
     serial: Option<String>,
-    /// All certificates issued to this user so far. Certificates are backdated by five minutes, so wait that long before issuing a new one
+    /// All certificates issued to this user so far. Certificates are backdated by five minutes, so wait that
+    /// long before issuing a new one
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
 }
@@ -46,14 +47,15 @@ impl Certificate {
         let (dir, port) = self.location.find()?;
         let revocations = Revocations::of(&dir, port)?;
         match self.command {
-            Command::Revoke(Which { file, serial, user }) => {
+            Command::Revoke(CertificateSelector { file, serial, user }) => {
                 let read = |path: PathBuf| {
                     std::fs::read(&path).with_context(|| format!("cannot read {}", path.display()))
                 };
-                let revoked = file.map(read).transpose()?.map(Revoked::Certificate);
-                let revoked = revoked.or(serial.map(Revoked::Serial)).or(user.map(Revoked::User));
+                let revoked = file.map(read).transpose()?.map(RevocationTarget::Certificate);
+                let revoked =
+                    revoked.or(serial.map(RevocationTarget::Serial)).or(user.map(RevocationTarget::User));
                 program::block_on(
-                    revocations.revoke(&revoked.context("name a file, a serial number or a user")?),
+                    revocations.revoke(&revoked.context("specify a file, a serial number or a user")?),
                 )??;
                 println!("revoked");
             }

@@ -8,14 +8,15 @@ use kontiki::multicluster::admin;
 use operations::join::{Invitation, clusterset::Administrator};
 use store_ctl::Table;
 
-use crate::{location::Location, logs::harmless};
+use crate::{location::Location, logs::escape_for_terminal};
 
-/// How long the token that `init` prints can be used.
+/// Lifetime of the token that `init` prints.
 const TOKEN_TTL: &str = "1h";
 
-/// Join clusters to a set that shares Services and workloads.
+/// Manage a cluster set, whose members share Services and workloads.
 ///
-/// Run it on a server: it reads the cluster's keys. One cluster is the hub, and the others dial its API.
+/// Run this on a server: it needs the cluster keys. One cluster is the hub, and the others connect to its
+/// API.
 #[derive(Args)]
 pub struct Clusterset {
     #[command(flatten)]
@@ -32,7 +33,7 @@ enum Command {
         #[arg(long)]
         name: String,
     },
-    /// At the hub: create a token that admits one cluster, and print it
+    /// On the hub: create and print a join token for one cluster
     Token {
         /// Time to live, such as 30m or 48h
         #[arg(long, value_name = "DURATION", default_value = TOKEN_TTL, value_parser = parse_ttl)]
@@ -41,27 +42,27 @@ enum Command {
         #[arg(long, value_name = "NAME")]
         member: Option<String>,
     },
-    /// Make this cluster a member of a set
+    /// Join this cluster to a set
     Join {
         /// Address of the hub's API: a host, with or without https:// and a port
         hub: String,
-        /// What `kontiki clusterset token` printed at the hub
+        /// Token from `kontiki clusterset token` on the hub
         #[arg(long, env = "KONTIKI_CLUSTERSET_TOKEN", hide_env_values = true)]
         token: String,
         /// Name of this cluster in the set: a DNS label
         #[arg(long)]
         name: String,
     },
-    /// Take this cluster out of its set. Imported Services are deleted; placed workloads stay
+    /// Remove this cluster from its set. Imported Services are deleted; placed workloads remain
     Leave,
-    /// At the hub: take a member out of the set, and revoke its credential
+    /// On the hub: remove a member from the set and revoke its credential
     Remove {
         /// Name of the member
         name: String,
     },
-    /// At a hub that was restored from a backup: let the members connect again
+    /// On a hub restored from a backup: allow the members to reconnect
     Resume,
-    /// List the members with their health, and say whether the hub is in reach
+    /// Show the members, their health, and whether the hub is reachable
     Status,
 }
 
@@ -69,15 +70,15 @@ fn parse_ttl(text: &str) -> anyhow::Result<SignedDuration> {
     go_duration::parse_nanos(text)
         .map(SignedDuration::from_nanos)
         .filter(SignedDuration::is_positive)
-        .context("expected a time such as 30m or 48h")
+        .context("expected a duration such as 30m or 48h")
 }
 
 impl Clusterset {
     pub fn run(self) -> anyhow::Result<()> {
         let (dir, port) = self.location.find()?;
         let outcome = program::block_on(async { self.command.run(&Administrator::of(&dir, port)?).await })?;
-        // An error may have the words of the hub, which is another cluster.
-        outcome.map_err(|error| anyhow::Error::msg(harmless(&format!("{error:#}"))))
+        // Errors may contain untrusted text from the hub.
+        outcome.map_err(|error| anyhow::Error::msg(escape_for_terminal(&format!("{error:#}"))))
     }
 }
 
@@ -88,7 +89,8 @@ impl Command {
                 let address = cluster.init(&name).await?;
                 let token = cluster.token(TOKEN_TTL.parse()?).await?;
                 println!(
-                    "This cluster is the hub {name}. Within {TOKEN_TTL}, one more can join; on a server of it, run:\n"
+                    "This cluster is the hub {name}. To join another cluster, run this on one of its \
+                     servers within {TOKEN_TTL}:\n"
                 );
                 println!("kontiki clusterset join {address} --token {token} --name NAME");
             }
@@ -98,18 +100,20 @@ impl Command {
                 println!("this cluster has joined as {name}");
             }
             Self::Leave => {
-                let untold = admin::leave(cluster.client()).await?;
+                let notify_error = admin::leave(cluster.client()).await?;
                 println!("this cluster has left the set");
-                if let Some(why) = untold.as_deref().map(harmless) {
+                if let Some(why) = notify_error.as_deref().map(escape_for_terminal) {
                     eprintln!(
-                        "The hub was not told: {why}. If it still lists this cluster, run `kontiki clusterset remove` there."
+                        "The hub was not notified: {why}. If it still lists this cluster, run `kontiki \
+                         clusterset remove` there."
                     );
                 }
             }
             Self::Remove { name } => {
                 admin::remove(cluster.client(), &name).await?;
                 println!(
-                    "{name} is removed. If it is out of reach now, run `kontiki clusterset leave` there"
+                    "{name} is removed. If it is currently unreachable, run `kontiki clusterset leave` \
+                     there"
                 );
             }
             Self::Resume => match admin::resume(cluster.client()).await?.as_slice() {
@@ -124,13 +128,13 @@ impl Command {
 
 fn show(status: &admin::Status) {
     let admin::Status { name, hub, is_leaving, is_suspended, hub_failure, members } = status;
-    let hub = harmless(hub);
+    let hub = escape_for_terminal(hub);
     println!(
         "This cluster is {name}{}; the hub is {hub}.",
         if *is_leaving { ", and is leaving" } else { "" }
     );
-    if let Some(why) = hub_failure.as_deref().map(harmless) {
-        println!("The hub cannot be used: {why}. This is what it said last.");
+    if let Some(why) = hub_failure.as_deref().map(escape_for_terminal) {
+        println!("The hub cannot be used: {why}. Showing the last known state.");
     }
     if *is_suspended {
         println!("Warning: {}.", kontiki::multicluster::restore::ADVICE);

@@ -11,9 +11,9 @@ use crate::{agent::Agent, server::Server};
 /// Check the configuration of an installed machine.
 #[derive(Subcommand)]
 pub enum Config {
-    /// Find unknown keys and wrong values in the file and its additions
+    /// Check the file and its drop-ins for unknown keys and invalid values
     Check {
-        /// The main file; its additions are in FILE.d
+        /// Main configuration file; drop-ins are read from FILE.d
         #[arg(default_value = config::FILE)]
         file: PathBuf,
     },
@@ -22,7 +22,7 @@ pub enum Config {
 impl Config {
     pub fn run(self) -> anyhow::Result<()> {
         let Self::Check { file } = self;
-        anyhow::ensure!(file.exists(), "there is no {}: `kontiki install` writes it", file.display());
+        anyhow::ensure!(file.exists(), "{} does not exist: `kontiki install` creates it", file.display());
         let config = config::Config::load_file(&file)?;
         check(&config)?;
         let roles: Vec<&str> = config.roles().into_iter().map(Role::as_str).collect();
@@ -31,7 +31,7 @@ impl Config {
     }
 }
 
-/// Finds what the flags refuse, and what the server and the agent would refuse when they start.
+/// Runs flag parsing and the startup validation of the server and agent on `config`.
 pub fn check(config: &config::Config) -> anyhow::Result<()> {
     let flags = flags();
     flags.check(config)?;
@@ -53,7 +53,7 @@ fn parse<T: Args>(words: Vec<String>) -> Result<T, clap::Error> {
     T::from_arg_matches(&command.try_get_matches_from(words)?)
 }
 
-/// The flags that are the keys of the configuration.
+/// Returns the server and agent flags, which define the configuration keys.
 pub fn flags() -> Flags {
     Flags::new(Server::augment_args(Command::new("server")), Agent::augment_args(Command::new("agent")))
 }

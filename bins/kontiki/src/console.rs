@@ -1,4 +1,4 @@
-//! `kontiki console`, and the pages that this program serves.
+//! `kontiki console`, and the console's static files.
 
 use std::process::{Command, Stdio};
 
@@ -12,14 +12,14 @@ use serde_json::Value;
 
 use crate::cluster::Cluster;
 
-/// What `build.rs` has found.
+/// Static files embedded by `build.rs`, as name and contents.
 static EMBEDDED: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/console.rs"));
 
-/// Open the web console, signed in as the user of the kubeconfig.
+/// Open the web console, signed in as the kubeconfig user.
 ///
-/// It prints a link that works once and for a minute, and opens it in the browser. The session has that user's rights, and ends
-/// after 12 hours, or earlier when the certificate or token does. The console has the server's certificate: the browser warns unless
-/// it trusts the cluster CA.
+/// Prints a single-use link, valid for one minute, and opens it in the browser. The session has the user's
+/// permissions and expires after 12 hours, or earlier if the certificate or token does. The console uses the
+/// server certificate, so the browser shows a warning unless it trusts the cluster CA.
 #[derive(Args)]
 pub struct Console {
     #[command(flatten)]
@@ -27,7 +27,7 @@ pub struct Console {
     /// Only print the link
     #[arg(long)]
     no_browser: bool,
-    /// Where the console is reached, such as through a forwarded port [default: the host of the API, with the console's port]
+    /// Address of the console, such as a forwarded port [default: the API host with the console port]
     #[arg(long, value_name = "HOST:PORT")]
     address: Option<Authority>,
 }
@@ -43,7 +43,7 @@ impl Console {
         let link = program::block_on(Box::pin(self.link()))??;
         println!("{link}");
         if !self.no_browser && !open(&link) {
-            eprintln!("Open this link in a browser. It works once, and for a minute.");
+            eprintln!("Open this link in a browser. It can be used once, within one minute.");
         }
         Ok(())
     }
@@ -54,23 +54,25 @@ impl Console {
         let Code { code, port } = issued.context("cannot sign in to the console")?;
         let own = format!("{}:{port}", api.server.host().unwrap_or_default());
         let origin = format!("https://{}", self.address.as_ref().map_or(own, Authority::to_string));
-        // The browser may not know the cluster CA, so its user cannot tell the console from another program that has taken the port.
+        // Verify the console here: a browser that does not trust the cluster CA cannot distinguish it from
+        // another process listening on the port.
         let console = api.at(origin.parse::<Uri>()?)?;
-        let answer = console.json::<Value>(Method::GET, "/console/v1/ping", None).await;
-        answer.with_context(|| {
-            format!("this cluster's console is not at {origin}; --address says where it is")
+        let response = console.json::<Value>(Method::GET, "/console/v1/ping", None).await;
+        response.with_context(|| {
+            format!("this cluster's console is not at {origin}; specify its address with --address")
         })?;
         Ok(format!("{origin}/#code={code}"))
     }
 }
 
-/// The pages, unless the program was built without them. `KONTIKI_CONSOLE_DIR` names others, for work on them.
+/// Returns the console's static files, or `None` if the binary was built without them. `KONTIKI_CONSOLE_DIR`
+/// overrides them for development.
 pub fn files() -> Option<Files> {
     let directory = std::env::var_os("KONTIKI_CONSOLE_DIR").and_then(|path| std::path::absolute(path).ok());
     directory.map(Files::Directory).or_else(|| (!EMBEDDED.is_empty()).then_some(Files::Embedded(EMBEDDED)))
 }
 
-/// The line about the console among the next steps after a start.
+/// Returns the console line of the next steps printed after startup.
 pub fn hint() -> String {
     let program = std::env::args().next().unwrap_or_else(|| "kontiki".to_owned());
     match files() {
@@ -79,7 +81,7 @@ pub fn hint() -> String {
     }
 }
 
-/// Whether a browser was started.
+/// Opens `link` in a browser. Returns whether one was started.
 fn open(link: &str) -> bool {
     let has_display = ["DISPLAY", "WAYLAND_DISPLAY"].into_iter().any(|name| std::env::var_os(name).is_some());
     let browser = std::env::var_os("BROWSER").or_else(|| has_display.then(|| "xdg-open".into()));

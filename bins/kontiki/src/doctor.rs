@@ -5,15 +5,16 @@ use std::path::PathBuf;
 use clap::Args;
 use host::{config, doctor, install};
 
-/// Find out what is wrong with this server, node or local cluster, and how to fix it.
+/// Diagnose this server, node or local cluster, and suggest fixes.
 ///
-/// It works while the API is down and changes nothing. The exit status is 1 if there are findings.
+/// Works while the API is down and makes no changes. The exit status is 1 if there are findings.
 #[derive(Args)]
 pub struct Doctor {
-    /// Directory of a cluster that `up` started [default: the installed machine, or .kontiki]
+    /// Directory of a cluster started by `up` [default: the installed machine, or .kontiki]
     #[arg(long, value_name = "DIR", env = "KONTIKI_DATA_DIR")]
     data_dir: Option<PathBuf>,
-    /// Also write a .tar.gz with the findings, the configuration, the log and the state of the network, without secrets
+    /// Also write a .tar.gz support bundle with the findings, configuration, log and network state, without
+    /// secrets
     #[arg(long, value_name = "FILE")]
     bundle: Option<PathBuf>,
 }
@@ -30,14 +31,14 @@ impl Doctor {
         if let Some(file) = self.bundle {
             doctor::write_bundle(&report, &std::path::absolute(&file)?)?;
             println!(
-                "\nWrote {}. It has names and addresses: read it before you pass it on.",
+                "\nWrote {}. It contains names and addresses: review it before sharing.",
                 file.display()
             );
         }
         match report.findings() {
             0 => Ok(()),
             1 => anyhow::bail!("1 finding"),
-            count => anyhow::bail!("{count} findings; begin with the first"),
+            count => anyhow::bail!("{count} findings; start with the first"),
         }
     }
 }

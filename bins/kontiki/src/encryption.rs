@@ -9,7 +9,7 @@ use crate::location::Location;
 
 /// Show the keys that encrypt Secrets at rest, and re-encrypt stored objects.
 ///
-/// Run it on a server: it reads the cluster's keys.
+/// Run this on a server: it needs the cluster keys.
 ///
 /// `kontiki rotate encryption-key` changes the key.
 #[derive(Args)]
@@ -34,8 +34,8 @@ impl Encryption {
             Command::Status => self.status(),
             Command::Rewrite => {
                 let (dir, port) = self.location.find()?;
-                let written = program::block_on(encryption::encrypt_anew(&dir, port))??;
-                println!("{written} objects were encrypted anew");
+                let written = program::block_on(encryption::reencrypt(&dir, port))??;
+                println!("{written} objects were re-encrypted");
                 Ok(())
             }
         }
@@ -58,7 +58,7 @@ impl Encryption {
         println!("\n{table}");
         if overview.outdated > 0 {
             println!(
-                "\n{} objects are not stored as the configuration says; `rewrite` changes that",
+                "\n{} objects do not match the encryption configuration; run `rewrite` to re-encrypt them",
                 overview.outdated
             );
         }

@@ -1,9 +1,9 @@
-//! `kontiki help` lists the commands under headings, which clap cannot do by itself.
+//! Groups the commands in `kontiki help` under headings, which clap does not support.
 
 use clap::{Command, Subcommand as _};
 
-const LOCAL: &str = "A cluster on this machine";
-const LOOK: &str = "What happens in a cluster, and what happened";
+const LOCAL: &str = "Local clusters";
+const OBSERVABILITY: &str = "Observability and history";
 const MACHINES: &str = "Servers and nodes";
 const SECURITY: &str = "Credentials and encryption";
 const STORE: &str = "The key-value store (as etcd and etcdctl)";
@@ -12,7 +12,7 @@ const OTHER: &str = "Other";
 fn heading_of(command: &str) -> &'static str {
     match command {
         "up" | "down" | "envtest" | "status" | "image" => LOCAL,
-        "console" | "logs" | "history" | "diff" | "undelete" | "rollback" | "addon" => LOOK,
+        "console" | "logs" | "history" | "diff" | "undelete" | "rollback" | "addon" => OBSERVABILITY,
         "install" | "reset-server" | "uninstall" | "init" | "config" | "run" => MACHINES,
         "backup" | "restore" | "volume" | "upgrade" | "release" | "doctor" => MACHINES,
         "server" | "agent" | "simulate" | "leave" | "adopt" | "clusterset" => MACHINES,
@@ -22,7 +22,8 @@ fn heading_of(command: &str) -> &'static str {
     }
 }
 
-/// A trait, so that `#[command(...)]` can call it after the subcommands have been added.
+/// Groups the subcommands in the help text. This is a trait so that `#[command(...)]` can call it after the
+/// subcommands have been added.
 pub trait Grouped {
     fn with_grouped_help(self) -> Self;
 }
@@ -32,7 +33,7 @@ impl Grouped for Command {
         let (header, literal) = (*self.get_styles().get_header(), *self.get_styles().get_literal());
         let width = self.get_subcommands().map(|command| command.get_name().len()).max().unwrap_or(0);
         let mut template = String::from("{about-with-newline}\n{usage-heading} {usage}\n");
-        for heading in [LOCAL, LOOK, MACHINES, SECURITY, STORE, OTHER] {
+        for heading in [LOCAL, OBSERVABILITY, MACHINES, SECURITY, STORE, OTHER] {
             template += &format!("\n{header}{heading}:{header:#}\n");
             for command in self.get_subcommands().filter(|command| heading_of(command.get_name()) == heading)
             {

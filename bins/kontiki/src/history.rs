@@ -15,13 +15,13 @@ use store_ctl::Table;
 
 use crate::cluster::Cluster;
 
-/// Which objects.
+/// Arguments that select objects.
 #[derive(Args)]
 struct Selection {
     /// TYPE/NAME or TYPE, as for kubectl: deployment/web, cm, namespace/shop, widgets.example.com/one
     #[arg(value_name = "TYPE[/NAME]")]
     object: Option<String>,
-    /// The namespace [default: with a TYPE that of the context, else all]
+    /// Namespace [default: the context's namespace if TYPE is given, otherwise all]
     #[arg(short, long)]
     namespace: Option<String>,
     #[command(flatten)]
@@ -30,30 +30,31 @@ struct Selection {
 
 /// List who changed what, and when.
 ///
-/// Shows the writes to an object, a kind, a namespace or the cluster, newest first, each with its authenticated user and the fields
-/// that it changed. You see what you may read and have the verb `history` for. A MOMENT is an age (-10m, -2h, -1d), a time in
-/// RFC 3339, or a revision.
+/// Shows the writes to an object, a kind, a namespace or the cluster, newest first, each with its
+/// authenticated user and changed fields. Only objects for which you have read permission and the `history`
+/// verb are shown. A MOMENT is a point in time: an age (-10m, -2h, -1d), an RFC 3339 timestamp, or a
+/// revision.
 #[derive(Args)]
 #[command(after_help = "Examples:\n  kontiki history deployment/web\n  kontiki history -n shop --from -1h")]
 pub struct History {
     #[command(flatten)]
     selection: Selection,
-    /// With a TYPE: look in all namespaces
+    /// With a TYPE: search all namespaces
     #[arg(short = 'A', long, conflicts_with = "namespace")]
     all_namespaces: bool,
-    /// Only writes after this moment
+    /// Only writes after this point in time
     #[arg(long, value_name = "MOMENT", allow_hyphen_values = true)]
     from: Option<String>,
-    /// Only writes up to this moment
+    /// Only writes up to this point in time
     #[arg(long, value_name = "MOMENT", allow_hyphen_values = true)]
     to: Option<String>,
-    /// The number of writes to show
+    /// Maximum number of writes to show
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..))]
     limit: u32,
-    /// Also show changes of status, and what controllers do to the objects that they own
+    /// Also show status changes, and writes by controllers to the objects they own
     #[arg(long)]
     all: bool,
-    /// Erase the old values of one Secret, for good. Who wrote them, and when, stays
+    /// Permanently erase the old values of one Secret. Authors and timestamps are retained
     #[arg(long, requires = "object", conflicts_with_all = ["from", "to", "all", "all_namespaces"])]
     purge: bool,
     /// Print JSON
@@ -61,25 +62,25 @@ pub struct History {
     json: bool,
 }
 
-/// Show what differs between two moments.
+/// Show the differences between two points in time.
 ///
-/// Leaves out status, leases, events and the objects that controllers own. A MOMENT is an age (-10m, -2h, -1d), a time in RFC 3339, or a
-/// revision.
+/// Omits status, leases, events and controller-owned objects. A MOMENT is a point in time: an age (-10m, -2h,
+/// -1d), an RFC 3339 timestamp, or a revision.
 #[derive(Args)]
 #[command(after_help = "Examples:\n  kontiki diff --from -1h\n  kontiki diff --from -2h --to -1h -n shop")]
 pub struct Diff {
     #[command(flatten)]
     selection: Selection,
-    /// With a TYPE: look in all namespaces
+    /// With a TYPE: search all namespaces
     #[arg(short = 'A', long, conflicts_with = "namespace")]
     all_namespaces: bool,
-    /// The first moment
+    /// Start of the comparison
     #[arg(long, value_name = "MOMENT", allow_hyphen_values = true)]
     from: String,
-    /// The second moment [default: now]
+    /// End of the comparison [default: now]
     #[arg(long, value_name = "MOMENT", allow_hyphen_values = true)]
     to: Option<String>,
-    /// Also show status, and the objects that controllers own
+    /// Also show status and controller-owned objects
     #[arg(long)]
     all: bool,
     /// Print JSON
@@ -87,10 +88,11 @@ pub struct Diff {
     json: bool,
 }
 
-/// Bring back a deleted object, or a namespace with its contents.
+/// Restore a deleted object, or a namespace with its contents.
 ///
-/// Creates what is missing and changes nothing that exists, with your rights and through admission. What controllers make is left to
-/// them. A claim gets its volume back if that still exists, and a CustomResourceDefinition its objects.
+/// Creates missing objects with your permissions, subject to admission. Existing objects are not changed, and
+/// controller-owned objects are left to their controllers. A PersistentVolumeClaim is rebound to its volume
+/// if that still exists, and a CustomResourceDefinition is restored with its custom resources.
 #[derive(Args)]
 #[command(
     after_help = "Examples:\n  kontiki undelete namespace/shop --dry-run\n  kontiki undelete configmap/settings -n shop\n  kontiki undelete -n shop --to -10m"
@@ -98,7 +100,8 @@ pub struct Diff {
 pub struct Undelete {
     #[command(flatten)]
     selection: Selection,
-    /// As of this moment: an age (-10m), a time in RFC 3339, or a revision [default: just before the last deletion]
+    /// Point in time to restore: an age (-10m), an RFC 3339 timestamp, or a revision [default: just before
+    /// the last deletion]
     #[arg(long, visible_alias = "at", value_name = "MOMENT", allow_hyphen_values = true)]
     to: Option<String>,
     /// Only show what would be done
@@ -109,10 +112,10 @@ pub struct Undelete {
     json: bool,
 }
 
-/// Make an object or a namespace what it was at a moment.
+/// Roll back an object or a namespace to a point in time.
 ///
-/// Updates what has changed and creates what is missing, with your rights and through admission. What controllers make is left to them,
-/// and the data in volumes stays as it is.
+/// Updates changed objects and creates missing ones with your permissions, subject to admission.
+/// Controller-owned objects are left to their controllers, and volume data is not affected.
 #[derive(Args)]
 #[command(
     after_help = "Examples:\n  kontiki rollback deployment/web\n  kontiki rollback namespace/shop --to -1h --dry-run"
@@ -120,16 +123,17 @@ pub struct Undelete {
 pub struct Rollback {
     #[command(flatten)]
     selection: Selection,
-    /// To this moment: an age (-10m), a time in RFC 3339, or a revision [default: before the object's last change]
+    /// Point in time to roll back to: an age (-10m), an RFC 3339 timestamp, or a revision [default: before
+    /// the object's last change]
     #[arg(long, visible_alias = "at", value_name = "MOMENT", allow_hyphen_values = true)]
     to: Option<String>,
-    /// To the moment before this revision of `kontiki history`
+    /// Roll back to just before this revision, as listed by `kontiki history`
     #[arg(long, value_name = "REVISION", conflicts_with = "to")]
     before: Option<u64>,
-    /// Do nothing if an object that would be written was changed after this revision, which a dry run names
+    /// Abort if an affected object was changed after this revision, which a dry run prints
     #[arg(long, value_name = "REVISION")]
     unchanged_since: Option<u64>,
-    /// Also delete what was made since, except claims and their owners
+    /// Also delete objects created since then, except PersistentVolumeClaims and their owners
     #[arg(long)]
     prune: bool,
     /// Only show what would be done
@@ -141,7 +145,8 @@ pub struct Rollback {
 }
 
 impl Selection {
-    /// Connects, and says in a query what is selected. `namespace/NAME` means the namespace with its contents.
+    /// Connects and encodes the selection as a query. `namespace/NAME` selects the namespace and its
+    /// contents.
     async fn open(&self, all_namespaces: bool) -> anyhow::Result<(Api, Query)> {
         let api = Box::pin(self.cluster.connect()).await?;
         let mut query = Query::default();
@@ -166,21 +171,21 @@ impl Selection {
 
 impl History {
     pub fn run(self) -> anyhow::Result<()> {
-        print(&program::block_on(Box::pin(self.answer()))??);
+        print(&program::block_on(Box::pin(self.output_lines()))??);
         Ok(())
     }
 
-    async fn answer(&self) -> anyhow::Result<Vec<String>> {
+    async fn output_lines(&self) -> anyhow::Result<Vec<String>> {
         let (api, mut query) = self.selection.open(self.all_namespaces).await?;
         if self.purge {
-            let done: wire::Purged = ask(&api, Method::POST, "purge", &query).await?;
+            let done: wire::Purged = call_endpoint(&api, Method::POST, "purge", &query).await?;
             return if self.json {
                 as_json(&done)
             } else {
                 let mut lines = vec![format!("Old values erased: {}", done.purged)];
                 if let count @ 1.. = done.differing_copies {
                     lines.push(format!(
-                        "Works with a different value: {count}. Purge again when they are updated."
+                        "Work objects with a different value: {count}. Purge again after they are updated."
                     ));
                 }
                 Ok(lines)
@@ -193,7 +198,7 @@ impl History {
             let mut query = query.clone();
             query.push("limit", (limit - entries.len()).to_string());
             add(&mut query, &[("before", &before)], &[]);
-            let page: wire::History = ask(&api, Method::GET, "history", &query).await?;
+            let page: wire::History = call_endpoint(&api, Method::GET, "history", &query).await?;
             entries.extend(page.items);
             before = page.next.map(|revision| revision.to_string());
             if before.is_none() || entries.len() >= limit {
@@ -206,16 +211,16 @@ impl History {
         }
         if entries.is_empty() && !gaps.is_empty() {
             return Ok(
-                [gaps, vec!["The retained history has no entries that you may see.".to_owned()]].concat()
+                [gaps, vec!["The retained history has no entries visible to you.".to_owned()]].concat()
             );
         }
         if entries.is_empty() {
-            return Ok(vec![format!("No changes that you may see. The past is kept since {oldest:.0}.")]);
+            return Ok(vec![format!("No changes visible to you. History is retained since {oldest:.0}.")]);
         }
         let user = |entry: &wire::Entry| match (entry.user.as_str(), entry.impersonator.as_str()) {
             ("", _) => "(unknown)".to_owned(),
             (user, "") => user.to_owned(),
-            // The built-in controllers act as their service accounts.
+            // The built-in controllers impersonate their service accounts.
             (user, impersonator) if impersonator.starts_with("system:") && user.starts_with("system:") => {
                 user.to_owned()
             }
@@ -223,7 +228,7 @@ impl History {
         };
         let mut table = Table::new(&["REVISION", "TIME", "USER", "CHANGE"]);
         for entry in &entries {
-            let (time, what) = (format!("{:.0}", entry.time), happened(entry.action, &entry.object));
+            let (time, what) = (format!("{:.0}", entry.time), describe_change(entry.action, &entry.object));
             table.row(&[&entry.revision, &time, &user(entry), &what]);
         }
         let mut lines = table.lines();
@@ -233,7 +238,7 @@ impl History {
         }
         lines.extend(gaps);
         if before.is_some() {
-            lines.push("There may be older ones: raise --limit.".to_owned());
+            lines.push("There may be older entries: raise --limit.".to_owned());
         }
         Ok(lines)
     }
@@ -241,39 +246,42 @@ impl History {
 
 impl Diff {
     pub fn run(self) -> anyhow::Result<()> {
-        print(&program::block_on(Box::pin(self.answer()))??);
+        print(&program::block_on(Box::pin(self.output_lines()))??);
         Ok(())
     }
 
-    async fn answer(&self) -> anyhow::Result<Vec<String>> {
+    async fn output_lines(&self) -> anyhow::Result<Vec<String>> {
         let (api, mut query) = self.selection.open(self.all_namespaces).await?;
         query.push("from", self.from.as_str());
         add(&mut query, &[("to", &self.to)], &[("all", self.all)]);
-        let diff: wire::Diff = ask(&api, Method::GET, "diff", &query).await?;
+        let diff: wire::Diff = call_endpoint(&api, Method::GET, "diff", &query).await?;
         if self.json {
             return as_json(&diff);
         }
         let mut lines = Vec::new();
         if diff.clamped {
             lines.push(format!(
-                "The cluster's past begins at {:.0}, so the comparison starts there.",
+                "The cluster's history starts at {:.0}, so the comparison starts there.",
                 diff.from
             ));
         }
         for item in &diff.items {
             let by =
                 if item.users.is_empty() { String::new() } else { format!(" by {}", item.users.join(", ")) };
-            lines.push(format!("{}{by}", happened(item.action, &item.object)));
+            lines.push(format!("{}{by}", describe_change(item.action, &item.object)));
             lines.extend(details(&item.fields, item.note.as_deref()));
         }
         if diff.items.is_empty() && diff.unread.is_empty() && !diff.truncated {
-            lines.push("No differences that you may see.".to_owned());
+            lines.push("No differences visible to you.".to_owned());
         }
         if !diff.unread.is_empty() {
-            lines.push(format!("Older changes are no longer kept for: {}.", diff.unread.join(", ")));
+            lines.push(format!("Older changes are no longer retained for: {}.", diff.unread.join(", ")));
         }
         if diff.truncated {
-            lines.push("There are too many changes, and the oldest are missing: choose a namespace or a shorter time.".to_owned());
+            lines.push(
+                "Too many changes; the oldest were omitted. Select a namespace or a shorter time range."
+                    .to_owned(),
+            );
         }
         Ok(lines)
     }
@@ -304,23 +312,24 @@ fn restore(
 ) -> anyhow::Result<()> {
     let is_named =
         selection.object.as_ref().map_or(selection.namespace.is_some(), |object| object.contains('/'));
-    ensure!(is_named, "name one object or one namespace, such as deployment/web or namespace/shop");
+    ensure!(is_named, "specify one object or one namespace, such as deployment/web or namespace/shop");
     let report: Report = program::block_on(Box::pin(async {
         let (api, mut query) = selection.open(false).await?;
         add(&mut query, values, flags);
-        ask::<Report>(&api, Method::POST, command, &query).await
+        call_endpoint::<Report>(&api, Method::POST, command, &query).await
     }))??;
     print(&if json { as_json(&report)? } else { describe(&report) });
     if command == "rollback" && report.dry_run && !report.steps.is_empty() && !json {
         println!(
-            "To do this only if nobody changes these objects meanwhile: --unchanged-since {}",
+            "To apply this only if these objects remain unchanged: --unchanged-since {}",
             report.planned_at
         );
     }
     let failed = report.steps.iter().filter(|step| step.error.is_some()).count();
     ensure!(
         report.complete,
-        "{failed} of {} steps failed or are incomplete; when the cause is gone, run the command again with --to {}",
+        "{failed} of {} steps failed or are incomplete; fix the cause and run the command again with \
+         --to {}",
         report.steps.len(),
         report.revision
     );
@@ -366,21 +375,22 @@ fn add(query: &mut Query, values: &[(&str, &Option<String>)], flags: &[(&str, bo
     }
 }
 
-async fn ask<T: DeserializeOwned>(
+async fn call_endpoint<T: DeserializeOwned>(
     api: &Api,
     method: Method,
     service: &str,
     query: &Query,
 ) -> anyhow::Result<T> {
-    let answer = Box::pin(api.json(method, &format!("/kontiki/v1/{service}?{}", query.encode()), None)).await;
-    match answer {
+    let response =
+        Box::pin(api.json(method, &format!("/kontiki/v1/{service}?{}", query.encode()), None)).await;
+    match response {
         Err(kubeconfig::Error::Status(status)) if status == api::Status::no_such_resource() => Err(status)
-            .context("the server has no history: it is switched off, or the context is one of a past moment"),
-        answer => Ok(answer?),
+            .context("the server has no history: it is disabled, or this is a point-in-time context"),
+        response => Ok(response?),
     }
 }
 
-fn happened(action: Action, object: &Object) -> String {
+fn describe_change(action: Action, object: &Object) -> String {
     let verb = match action {
         Action::Created => "created",
         Action::Updated => "updated",
@@ -413,7 +423,7 @@ fn as_json(value: &impl serde::Serialize) -> anyhow::Result<Vec<String>> {
     Ok(serde_json::to_string_pretty(value)?.lines().map(str::to_owned).collect())
 }
 
-/// Names and values are other people's text, and must not steer the terminal.
+/// Prints `lines` with control characters replaced, because names and values are untrusted.
 fn print(lines: &[String]) {
     for line in lines {
         println!("{}", line.replace(char::is_control, "\u{fffd}"));

@@ -11,15 +11,15 @@ use host::{
 
 use crate::settings::Settings;
 
-/// Make this machine the first server of a cluster, or join one, as a service of systemd.
+/// Install Kontiki as a systemd service, and create or join a cluster.
 ///
-/// A server is a node too. For further machines, `kontiki token create` prints the whole command.
+/// A server is also a node. `kontiki token create` prints the command that adds more machines.
 ///
-/// Each flag becomes a key in /etc/kontiki/config.yaml. On an installed machine only the keys that you give are changed, and an empty
-/// value removes one.
+/// Each flag becomes a key in /etc/kontiki/config.yaml. On an installed machine, only the specified keys are
+/// changed, and an empty value removes a key.
 #[derive(Args)]
 pub struct Install {
-    /// Write the configuration and the unit, and start nothing
+    /// Write the configuration and the systemd unit without starting the service
     #[arg(long)]
     no_start: bool,
     #[command(flatten)]
@@ -37,7 +37,7 @@ impl Install {
         crate::config::check(&config)?;
         install::check(&config)?;
         if install::is_running() && !install::is_installed_binary() {
-            println!("the service keeps its binary, {BINARY}; `kontiki upgrade` changes that");
+            println!("the service continues to use {BINARY}; run `kontiki upgrade` to replace it");
         }
         let before = program::block_on(install::working_configuration())?;
         if install::creates_cluster(&config) {
@@ -61,36 +61,36 @@ impl Install {
             let error = anyhow::Error::from(error);
             let reverted = before.as_deref().map(|text| program::block_on(install::revert(text, &progress)));
             let advice = match reverted.transpose()? {
-                Some(Ok(true)) => "The change was undone, and the machine runs as before.",
+                Some(Ok(true)) => "The change was reverted, and the previous configuration is running.",
                 Some(Ok(false) | Err(_)) | None => {
-                    "The service keeps trying; `journalctl -u kontiki` shows its log. Run `kontiki install` again with the flags that \
-                     you want to change, or `kontiki uninstall`."
+                    "The service keeps retrying; `journalctl -u kontiki` shows its log. Run `kontiki \
+                     install` again with the flags to change, or `kontiki uninstall`."
                 }
             };
             anyhow::bail!("{error:#}\n\n{advice}");
         }
         if let Err(error) = program::block_on(install::label_node(&config))? {
             let error = anyhow::Error::from(error);
-            eprintln!(
-                "cannot label the Node as a server's: {error:#}\nRun `kontiki install` again to retry."
-            );
+            eprintln!("cannot label the Node as a server: {error:#}\nRun `kontiki install` again to retry.");
         }
         report(&config)?;
         if is_new_cluster && config.has(Role::Server) {
             println!(
-                "\nBackups are encrypted with this key. Keep a copy away from the cluster: a restore needs it."
+                "\nBackups are encrypted with this key. Keep a copy outside the cluster: it is \
+                 required for a restore."
             );
             println!("  {}", crate::backup::key_of(&server_dir)?);
         } else if config.has(Role::Server) {
             println!(
-                "\nA restore needs the key that `sudo kontiki backup key` prints. Keep a copy away from the cluster."
+                "\nA restore requires the key from `sudo kontiki backup key`. Keep a copy outside the \
+                 cluster."
             );
         }
         Ok(())
     }
 }
 
-/// Says that the machine is ready, and what to type next.
+/// Prints that the machine is ready, followed by the next steps.
 pub fn report(config: &Config) -> anyhow::Result<()> {
     let what = match (config.has(Role::Server), config.has(Role::Agent)) {
         (true, true) => "a server and a node",
@@ -99,7 +99,7 @@ pub fn report(config: &Config) -> anyhow::Result<()> {
     };
     println!("\n{} is ready as {what}.", config.name());
     if config.get(config::UPGRADE_KEY).is_none() {
-        println!("It refuses upgrades until you pin a key with --upgrade-key; see `kontiki help release`.");
+        println!("Upgrades are rejected until you pin a key with --upgrade-key; see `kontiki help release`.");
     }
     if !config.has(Role::Server) {
         return Ok(());
@@ -115,16 +115,17 @@ pub fn report(config: &Config) -> anyhow::Result<()> {
     if !std::env::split_paths(&path).any(|dir| dir.join("kubectl").exists()) {
         println!("kubectl is not part of Kontiki: https://kubernetes.io/docs/tasks/tools/");
     }
-    println!("\nThese print the command that adds a machine:");
+    println!("\nTo print the join command for another machine:");
     println!("  sudo kontiki token create            # a node");
-    println!("  sudo kontiki token create --server   # a server; three survive the loss of one");
+    println!("  sudo kontiki token create --server   # a server; three tolerate one failure");
     Ok(())
 }
 
-/// Rejoin this machine's server to its cluster as a new member; the node, its pods and its volumes stay.
+/// Rejoin this machine's server to its cluster as a new member, preserving the node, its pods and its
+/// volumes.
 ///
-/// Use it on a server whose data is lost or outdated, such as after a restore on another server. The old store and keys are moved to
-/// store-before-TIME in the data directory.
+/// Use it on a server whose data is lost or outdated, such as after a restore on another server. The old
+/// store and keys are moved to store-before-TIME in the data directory.
 #[derive(Args)]
 pub struct ResetServer {
     /// Address of a healthy server
@@ -150,17 +151,19 @@ impl ResetServer {
 
 /// Remove this machine from its cluster, and Kontiki from this machine.
 ///
-/// Deletes its Node, removes its server from the store's members, ends its containers, and deletes data, configuration, unit and binary.
-/// To move the pods away first, run `kubectl drain`.
+/// Deletes the Node, removes the server from the store membership, stops the containers, and deletes the
+/// data, configuration, systemd unit and binary. To evict the pods first, run `kubectl drain`.
 #[derive(Args)]
 pub struct Uninstall {
-    /// Allow this on the last server, which deletes the cluster and the backups in the data directory; volumes also need --delete-volumes
+    /// Allow uninstalling the last server, which deletes the cluster and the backups in the data directory;
+    /// volumes also need --delete-volumes
     #[arg(long)]
     delete_cluster: bool,
     /// Allow the deletion of this node's local persistent volumes, including those in the trash
     #[arg(long)]
     delete_volumes: bool,
-    /// Go on if the cluster cannot be reached; it then keeps this machine as a Node and as a member
+    /// Continue if the cluster is unreachable; this machine then remains registered as a Node and store
+    /// member
     #[arg(long)]
     force: bool,
 }

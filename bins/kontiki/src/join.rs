@@ -1,4 +1,4 @@
-//! The flags with which servers and agents join a cluster.
+//! Flags for joining a cluster, shared by servers and agents.
 
 use clap::Args;
 pub use host::config::{AGENT_DIR, SERVER_DIR};
@@ -7,7 +7,8 @@ use operations::join::Invitation;
 
 #[derive(Args)]
 pub struct Join {
-    /// Join the cluster at this server or virtual IP. A machine that has joined needs no token, and finds servers that have moved there
+    /// Join the cluster at this server or virtual IP. A machine that has already joined needs no token, and
+    /// uses this address to find servers that have moved
     #[arg(long, value_name = "ADDRESS")]
     join: Option<String>,
     /// Bootstrap token, from `kontiki token create`
@@ -16,13 +17,14 @@ pub struct Join {
 }
 
 impl Join {
-    /// The token is read here and not by clap, whose errors repeat what they refuse.
+    /// Returns the join address and token, if both are set. The token is not parsed by clap, whose errors
+    /// would print it.
     pub fn invitation(&self) -> anyhow::Result<Option<Invitation>> {
         let (Some(address), Some(token)) = (&self.join, &self.token) else { return Ok(None) };
         Ok(Some(Invitation { address: address.clone(), token: token.parse()? }))
     }
 
-    /// Has a server join, if that is asked for.
+    /// Configures `server` to join a cluster if the address and token are set.
     pub fn apply(&self, server: Builder) -> Builder {
         let (Some(address), Some(token)) = (&self.join, &self.token) else { return server };
         server.join(address, token)
@@ -32,7 +34,7 @@ impl Join {
         self.join.clone()
     }
 
-    pub fn is_asked(&self) -> bool {
+    pub fn is_requested(&self) -> bool {
         self.join.is_some()
     }
 }

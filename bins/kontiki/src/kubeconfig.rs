@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use anyhow::Context;
 use clap::Args;
 use host::{config, kubeconfig, local::state::Layout, program};
-use kontiki::past::Moment;
+use kontiki::past::PointInTime;
 use operations::{
     ClusterAdmin,
     pki::{self, Pki},
@@ -13,16 +13,16 @@ use operations::{
 
 use crate::cluster::Cluster;
 
-/// Print a kubeconfig for a user of a cluster, or write the certificates of a node.
+/// Print a kubeconfig for a user, or write a node's certificates.
 ///
-/// Run it on a server: it reads the cluster's keys. With --at it runs anywhere, and prints the context of your own kubeconfig at that
-/// moment, unless you ask for a directory, server, user or group.
+/// Run this on a server: it needs the cluster keys. With --at it runs anywhere and prints a point-in-time
+/// version of your current context, unless you specify a directory, server, user or group.
 #[derive(Args)]
 pub struct Kubeconfig {
-    /// Directory of a cluster that `up` started, or of a server [default: that of the installed server, or .kontiki]
+    /// Directory of a server or of a cluster started by `up` [default: the installed server, or .kontiki]
     #[arg(long, value_name = "DIR", env = "KONTIKI_DATA_DIR")]
     data_dir: Option<PathBuf>,
-    /// URL of the API server [default: the address that machines join with]
+    /// URL of the API server [default: the cluster's join address]
     #[arg(long = "server", value_name = "URL")]
     servers: Vec<String>,
     /// User name in the client certificate [default: kubernetes-admin]
@@ -31,16 +31,17 @@ pub struct Kubeconfig {
     /// Group of the user; may be repeated [default: system:masters for kubernetes-admin]
     #[arg(long = "group")]
     groups: Vec<String>,
-    /// Read the cluster as it was at this moment: an age (-10m), a time (2026-11-21T03:00:00Z) or a revision
-    #[arg(long, value_name = "MOMENT", allow_hyphen_values = true, value_parser = Moment::parse_now, conflicts_with = "node")]
-    at: Option<Moment>,
-    /// Write the certificates of this node instead
+    /// Read the cluster as of this point in time: an age (-10m), a timestamp (2026-11-21T03:00:00Z) or a
+    /// revision
+    #[arg(long, value_name = "MOMENT", allow_hyphen_values = true, value_parser = PointInTime::parse_now, conflicts_with = "node")]
+    at: Option<PointInTime>,
+    /// Write certificates for this node instead of a kubeconfig
     #[arg(long, requires_all = ["address", "out"])]
     node: Option<String>,
-    /// IP address of that node
+    /// IP address of the node, with --node
     #[arg(long)]
     address: Option<std::net::IpAddr>,
-    /// Directory for the certificates of the node
+    /// Output directory for the node's certificates
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
     #[command(flatten)]
@@ -52,7 +53,7 @@ impl Kubeconfig {
         let needs_keys = self.user.is_some() || !self.groups.is_empty() || !self.servers.is_empty();
         anyhow::ensure!(
             !self.cluster.is_named() || (self.at.is_some() && !needs_keys),
-            "--kubeconfig and --context need --at, and exclude --server, --user and --group"
+            "--kubeconfig and --context require --at, and conflict with --server, --user and --group"
         );
         if let Some(at) = self.at
             && (self.cluster.is_named() || !(needs_keys || self.data_dir.is_some()))
@@ -64,7 +65,8 @@ impl Kubeconfig {
         let layout = Layout::new(&dir);
         anyhow::ensure!(
             layout.pki().join("ca.crt").exists(),
-            "{} holds no keys of a cluster: start one with `kontiki up`, or name a server's directory",
+            "{} contains no cluster keys: start a cluster with `kontiki up`, or specify a server's \
+             data directory",
             dir.display()
         );
         let pki = Pki::open(&layout.pki())?;
@@ -77,9 +79,9 @@ impl Kubeconfig {
         }
         let servers = if self.servers.is_empty() && !layout.exists() {
             let address = program::block_on(ClusterAdmin::new(&dir, port).join_address())?;
-            vec![address.context("--server says where the API server is")?]
+            vec![address.context("specify the API server URL with --server")?]
         } else if self.servers.is_empty() {
-            let cluster = layout.read().context("--server says where the API server is")?;
+            let cluster = layout.read().context("specify the API server URL with --server")?;
             let own = cluster.servers.iter().map(|server| server.api_url());
             cluster.shared_port.map(|_| cluster.api_url()).into_iter().chain(own).collect()
         } else {

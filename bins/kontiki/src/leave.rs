@@ -10,10 +10,10 @@ use host::{
 };
 use operations::ClusterAdmin;
 
-/// Remove this machine from its cluster, or a server that is lost; `uninstall` also deletes the files.
+/// Remove this machine or a failed server from the cluster; `uninstall` also deletes the files.
 ///
-/// On a node: stops the agent, removes its containers and networks, and deletes the Node. Volumes stay on the disk. To move the pods
-/// away first, run `kubectl drain`.
+/// On a node: stops the agent, removes its containers and networks, and deletes the Node. Volumes remain on
+/// disk. To evict the pods first, run `kubectl drain`.
 ///
 /// On a server, which must be running: removes its member from the store. The server then exits.
 #[derive(Args)]
@@ -21,10 +21,10 @@ pub struct Leave {
     /// Directory of the agent or the server [default: /var/lib/kontiki-agent or /var/lib/kontiki]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// On a machine that is a server too, remove only the node
+    /// On a machine that is also a server, remove only the node
     #[arg(long, conflicts_with_all = ["server", "data_dir"])]
     node: bool,
-    /// Remove this other server instead, such as one whose machine is lost
+    /// Remove the named server instead, for example after its machine has failed
     #[arg(long, value_name = "NAME")]
     server: Option<String>,
     /// Port of the API server on this machine [default: 6443]
@@ -50,7 +50,7 @@ impl Leave {
             None => agent_dir,
         };
         if dir.join("cluster.json").exists() {
-            bail!("{} holds a cluster that `up` started: `kontiki down` ends it", dir.display());
+            bail!("{} contains a cluster started by `up`: stop it with `kontiki down`", dir.display());
         }
         if self.server.is_some() || is_of_server(&dir) {
             let is_own = self.server.is_none();
@@ -64,14 +64,15 @@ impl Leave {
             if is_own {
                 operations::files::write_private(&dir.join(install::LEFT), b"")?;
                 println!(
-                    "{} still holds the keys and the data of the cluster: delete it, or run `kontiki reset-server` to rejoin",
+                    "{} still contains the cluster's keys and data: delete it, or run `kontiki \
+                     reset-server` to rejoin",
                     dir.display()
                 );
             }
             return Ok(());
         }
         let Some(options) = kontiki::agent::last_options(&dir)? else {
-            bail!("{} belongs to no server, and to no node that has joined a cluster", dir.display());
+            bail!("{} is not the data directory of a server or of a joined node", dir.display());
         };
         host::local::machine::enter(&options)?;
         let name = options.name.clone();

@@ -1,4 +1,4 @@
-//! The flags with which a command finds a server of this machine.
+//! Flags that locate a server on this machine.
 
 use std::path::PathBuf;
 
@@ -7,24 +7,24 @@ use host::config;
 
 #[derive(Args, Clone)]
 pub struct Location {
-    /// Directory of a server, or of a cluster that `up` started [default: that of the installed server, or .kontiki]
+    /// Directory of a server or of a cluster started by `up` [default: the installed server, or .kontiki]
     #[arg(long, value_name = "DIR", env = "KONTIKI_DATA_DIR", global = true)]
     pub data_dir: Option<PathBuf>,
-    /// Port of the API server on this machine [default: that of the cluster, or 6443]
+    /// Port of the API server on this machine [default: the cluster's port, or 6443]
     #[arg(long, global = true)]
     port: Option<u16>,
 }
 
 impl Location {
-    /// The configuration of this machine if it is installed, and no other cluster is meant.
+    /// Returns the installed configuration, if there is one and no other cluster is selected.
     pub fn installed(&self) -> anyhow::Result<Option<config::Config>> {
-        if self.data_dir.is_some() || self.port.is_some() || config::means_local_cluster() {
+        if self.data_dir.is_some() || self.port.is_some() || config::targets_local_cluster() {
             return Ok(None);
         }
         Ok(config::Config::installed()?)
     }
 
-    /// The data directory, and the port of the API unless it is the usual one.
+    /// Returns the data directory and the API port (`None` for the default port).
     pub fn find(&self) -> anyhow::Result<(PathBuf, Option<u16>)> {
         Ok(config::find_server(self.data_dir.clone(), self.port)?)
     }

@@ -14,47 +14,49 @@ use host::program;
 
 use crate::cluster::Cluster;
 
-/// Longest silence of the server: more than it takes to ask all nodes once.
+/// Idle timeout of the response stream. Longer than the server needs to query all nodes once.
 const SILENCE_MAX: Duration = Duration::from_secs(180);
-/// Lines that `--follow` begins with, unless it is told where to begin.
+/// Number of existing lines that `--follow` prints without `--since` or `--tail`.
 const FOLLOW_TAIL: usize = 10;
 
 /// Search the logs of many pods, deleted ones included, merged by time
 ///
-/// All nodes are asked. Those that do not answer are named, and the exit code is 1 then. It takes the right to get pods/log.
+/// Queries all nodes. If any do not respond, they are listed and the exit code is 1. Requires permission to
+/// get pods/log.
 #[derive(Args)]
 pub struct Logs {
-    /// A pod, or a workload such as deployment/web, sts/db or cronjob/nightly; it need not exist any more [default: all pods]
+    /// A pod, or a workload such as deployment/web, sts/db or cronjob/nightly, even if deleted [default: all
+    /// pods]
     #[arg(value_name = "POD | KIND/NAME")]
     subject: Option<String>,
-    /// The namespace [default: that of the context]
+    /// Namespace [default: the context's namespace]
     #[arg(long, short, value_name = "NAME")]
     namespace: Option<String>,
     /// Search all namespaces
     #[arg(long, short = 'A', conflicts_with = "namespace")]
     all_namespaces: bool,
-    /// Only pods with these labels, such as app=web
+    /// Select pods by label, such as app=web
     #[arg(long, short = 'l', value_name = "SELECTOR")]
     selector: Option<String>,
     /// Only this container
     #[arg(long, short, value_name = "NAME")]
     container: Option<String>,
-    /// Only lines since an age, such as 2h, or a time in RFC 3339
+    /// Only lines newer than a duration, such as 2h, or an RFC 3339 timestamp
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     since: Option<String>,
-    /// Only lines before an age or a time
+    /// Only lines older than a duration or timestamp
     #[arg(long, value_name = "TIME", allow_hyphen_values = true, conflicts_with = "follow")]
     until: Option<String>,
-    /// Only lines that match a regular expression; begin it with (?i) to ignore case
+    /// Only lines that match a regular expression; prefix it with (?i) to ignore case
     #[arg(long, value_name = "REGEX", allow_hyphen_values = true)]
     grep: Option<String>,
-    /// Only the newest lines, at most 5000 [default: all, or 10 with --follow and without --since]
+    /// Show only the last N lines, at most 5000 [default: all, or 10 with --follow and without --since]
     #[arg(long, value_name = "N")]
     tail: Option<usize>,
-    /// Go on printing new lines, also of new pods
+    /// Stream new lines, including those of new pods
     #[arg(long, short)]
     follow: bool,
-    /// What is printed for each line
+    /// Output format
     #[arg(long, short, value_name = "FORMAT", default_value = "text")]
     output: Format,
     #[command(flatten)]
@@ -67,7 +69,7 @@ enum Format {
     Text,
     /// Only the text
     Plain,
-    /// An object with all that is known of the line
+    /// A JSON object with the text and all metadata
     Json,
 }
 
@@ -80,37 +82,42 @@ impl Logs {
         let api = self.cluster.connect().await?;
         let mut pieces = api.stream(&format!("/kontiki/v1/logs?{}", self.query(&api.namespace)?)).await?;
         let (mut pending, mut is_complete, mut unanswered) = (Vec::new(), false, 0);
-        while let Some(piece) =
-            tokio::time::timeout(SILENCE_MAX, pieces.next()).await.context("the server has fallen silent")?
+        while let Some(piece) = tokio::time::timeout(SILENCE_MAX, pieces.next())
+            .await
+            .context("timed out waiting for the server")?
         {
             pending.extend_from_slice(&piece?);
             let whole = pending.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
             let mut text = String::new();
             for item in serde_json::Deserializer::from_slice(&pending[..whole]).into_iter::<Item>() {
-                let item = item.context("cannot understand the server's answer")?;
+                let item = item.context("cannot parse the server's response")?;
                 is_complete = item == Item::Current;
                 match item {
                     Item::Line(line) => text += &self.format(&line)?,
                     Item::Unanswered { node, reason } => {
                         unanswered += 1;
-                        eprintln!("kontiki: node {} did not answer: {}", harmless(&node), harmless(&reason));
+                        eprintln!(
+                            "kontiki: node {} did not respond: {}",
+                            escape_for_terminal(&node),
+                            escape_for_terminal(&reason)
+                        );
                     }
-                    Item::Error { message } => bail!("{}", harmless(&message)),
+                    Item::Error { message } => bail!("{}", escape_for_terminal(&message)),
                     Item::Truncated | Item::Current => {}
                 }
             }
             pending.drain(..whole);
             match io::stdout().write_all(text.as_bytes()) {
-                // As after `| head`.
+                // The reader has exited, as with `| head`.
                 Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(()),
                 written => written?,
             }
         }
         ensure!(
             is_complete && !self.follow,
-            "the server has ended the search: it stops, or the right to read logs is gone"
+            "the server closed the search: it is shutting down, or permission to read logs was revoked"
         );
-        ensure!(unanswered == 0, "the lines of {unanswered} of the nodes are missing");
+        ensure!(unanswered == 0, "logs from {unanswered} of the nodes are missing");
         Ok(())
     }
 
@@ -124,7 +131,7 @@ impl Logs {
             ensure!(!name.is_empty(), "{subject:?} lacks a name");
             match singular(kind).as_str() {
                 "pod" => query.push("pod", name),
-                "svc" | "service" => bail!("a Service owns no pods: give its selector with -l"),
+                "svc" | "service" => bail!("a Service owns no pods: pass its selector with -l"),
                 kind => query.push("workload", format!("{kind}/{name}")),
             }
         }
@@ -154,11 +161,11 @@ impl Logs {
             Format::Text => format!("{time:.3} {pod} {container} {text}"),
             Format::Json => serde_json::to_string(line)?,
         };
-        Ok(harmless(&shown) + "\n")
+        Ok(escape_for_terminal(&shown) + "\n")
     }
 }
 
-/// The kind that one of kubectl's names stands for. Others are taken as kinds.
+/// Resolves a kubectl short name or plural to a lowercase kind. Other names are treated as kinds.
 fn singular(name: &str) -> String {
     let name = name.split('.').next().unwrap_or(name).to_lowercase();
     let kinds = [
@@ -176,8 +183,9 @@ fn singular(name: &str) -> String {
     known.map_or(name, |(kind, _)| kind.to_owned())
 }
 
-/// Writes what would command a terminal, or turn the text around, as JSON escapes it: pods and nodes say what they like.
-pub fn harmless(text: &str) -> String {
+/// Escapes control characters and bidirectional overrides in JSON style, so that untrusted text is safe to
+/// print on a terminal.
+pub fn escape_for_terminal(text: &str) -> String {
     let mut shown = String::with_capacity(text.len());
     for letter in text.chars() {
         let turns = matches!(letter, '\u{202A}'..='\u{202E}' | '\u{2066}'..='\u{2069}');

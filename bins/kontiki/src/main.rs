@@ -6,7 +6,7 @@ use clap::{CommandFactory, Parser, Subcommand};
 
 use crate::help::Grouped as _;
 
-// Its macros hold only for the modules below it.
+// Must come first: its macros apply only to modules declared after it.
 #[macro_use]
 mod output;
 
@@ -52,7 +52,7 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// A Kubernetes-compatible cluster in one binary.
 ///
-/// To try it: `kontiki up`, then use kubectl with the kubeconfig it names.
+/// To get started, run `kontiki up`, then use kubectl with the kubeconfig path it prints.
 #[derive(Parser)]
 #[command(name = "kontiki", version, propagate_version = true, arg_required_else_help = true)]
 #[command(with_grouped_help())]
@@ -99,7 +99,7 @@ enum Command {
     Clusterset(clusterset::Clusterset),
     Store(Box<store::Store>),
     #[command(flatten)]
-    Ask(Box<store_ctl::Command>),
+    StoreCtl(Box<store_ctl::Command>),
     Kubeconfig(kubeconfig::Kubeconfig),
     Encryption(encryption::Encryption),
     Rotate(rotate::Rotate),
@@ -107,7 +107,7 @@ enum Command {
     Image(image::Image),
     /// Print a shell completion script
     Completion {
-        /// The shell.
+        /// Shell to generate the script for
         shell: clap_complete::Shell,
     },
     /// Print the version and the build profile
@@ -124,10 +124,10 @@ fn main() -> ExitCode {
     };
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
-        // The reader of a stream has gone. A shell gives this code to a program that SIGPIPE has ended.
+        // The reader closed the pipe. Shells report 141 for a process killed by SIGPIPE.
         Err(error) if is_closed_pipe(&error) => ExitCode::from(141),
         Err(error) => {
-            ::store::stderr::say(&format!("kontiki: {error:#}\n"));
+            ::store::stderr::write_message(&format!("kontiki: {error:#}\n"));
             error
                 .downcast_ref::<store_ctl::Error>()
                 .map_or(ExitCode::FAILURE, |error| error.exit_code().into())
@@ -173,7 +173,7 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Adopt(adopt) => adopt.run(),
         Command::Clusterset(clusterset) => clusterset.run(),
         Command::Store(store) => store.run(),
-        Command::Ask(ask) => store::ask(*ask),
+        Command::StoreCtl(command) => store::run_ctl(*command),
         Command::Kubeconfig(kubeconfig) => kubeconfig.run(),
         Command::Encryption(encryption) => encryption.run(),
         Command::Rotate(rotate) => rotate.run(),

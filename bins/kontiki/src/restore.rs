@@ -11,24 +11,26 @@ use host::{
 
 use crate::{backup::KeyFlag, settings::Settings};
 
-/// Restore a cluster from a backup on an empty machine, or from the survivor of a lost majority.
+/// Restore a cluster from a backup on an empty machine, or from a surviving server after quorum loss.
 ///
-/// The machine is installed as the cluster's only server, with the backup's configuration and the flags that you give. Nodes come back
-/// with their containers running, and further servers join as usual.
+/// The machine is installed as the cluster's only server, with the backup's configuration and the specified
+/// flags. Nodes reconnect with their containers still running, and additional servers join as usual.
 #[derive(Args)]
 pub struct Restore {
-    /// A backup, as a file or an s3:// URL; or a directory or s3://BUCKET/PREFIX, whose newest backup is taken
+    /// A backup file or s3:// URL; or a directory or s3://BUCKET/PREFIX to restore its newest backup
     #[arg(required_unless_present = "from_survivor")]
     source: Option<String>,
     #[command(flatten)]
     key: KeyFlag,
-    /// Make a cluster of one of this machine's server, after most servers are lost for good
+    /// Turn this machine's server into a single-member cluster after permanent quorum loss
     #[arg(long, conflicts_with_all = ["source", "key_file"])]
     from_survivor: bool,
-    /// Continue if it cannot be determined that the old servers are off, or if a named backup has objects that cannot be decrypted
+    /// Continue even if the old servers cannot be confirmed as stopped, or if the specified backup has
+    /// objects that cannot be decrypted
     #[arg(long)]
     force: bool,
-    /// A file or directory outside /etc/kontiki where the backup may create configuration files; can be repeated
+    /// A file or directory outside /etc/kontiki where the backup may create configuration files; can be
+    /// repeated
     #[arg(long, value_name = "PATH", conflicts_with = "from_survivor")]
     allow_path: Vec<PathBuf>,
     /// Do not start the service; this also works without systemd
@@ -42,19 +44,23 @@ impl Restore {
     pub fn run(self) -> anyhow::Result<()> {
         let Some(source) = &self.source else { return self.recover() };
         install::require_root()?;
-        let key = self.key.given_or_typed()?;
+        let key = self.key.key_or_prompt()?;
         let allowed_paths = self.allow_path.clone();
         let mode = restore::Mode { force: self.force, no_start: self.no_start, allowed_paths };
-        let config =
-            restore::from_backup(source, &key, &self.settings.0, &crate::config::flags(), mode, &say)?;
+        let config = restore::from_backup(
+            source,
+            &key,
+            &self.settings.0,
+            &crate::config::flags(),
+            mode,
+            &report_progress,
+        )?;
         self.start(&config)?;
         if config.get("virtual-ip").is_none() {
-            println!("\nIf the nodes know this server by no address or name yet, run on each of them:");
+            println!("\nIf the nodes do not know this server's address or name yet, run on each of them:");
             println!("  sudo kontiki install --join ADDRESS");
         }
-        println!(
-            "\n`kubectl delete node NAME` removes the nodes that are lost, such as those of the old servers."
-        );
+        println!("\nRemove lost nodes, such as those of the old servers, with `kubectl delete node NAME`.");
         Ok(())
     }
 
@@ -69,32 +75,33 @@ impl Restore {
         let installed = installed
             .filter(|config| !is_named || config.data_dir(Role::Server) == given.data_dir(Role::Server));
         let Some(config) = installed else {
-            restore::from_survivor(&given.data_dir(Role::Server), false, self.force, &say)?;
+            restore::from_survivor(&given.data_dir(Role::Server), false, self.force, &report_progress)?;
             println!("start the server as before");
             return Ok(());
         };
-        restore::from_survivor(&config.data_dir(Role::Server), true, self.force, &say)?;
+        restore::from_survivor(&config.data_dir(Role::Server), true, self.force, &report_progress)?;
         self.start(&config)?;
         println!(
-            "\n`kubectl delete node NAME` removes the nodes of the lost servers. Bring old servers back one at a time, with `kontiki reset-server`."
+            "\nRemove the nodes of the lost servers with `kubectl delete node NAME`. Rejoin old \
+             servers one at a time with `kontiki reset-server`."
         );
         Ok(())
     }
 
     fn start(&self, config: &Config) -> anyhow::Result<()> {
         if !install::has_systemd() {
-            println!("to start, let your service manager run: kontiki run");
+            println!("to start, configure your service manager to run: kontiki run");
             return Ok(());
         }
         if self.no_start {
             println!("to start: systemctl enable kontiki && systemctl restart kontiki");
             return Ok(());
         }
-        program::block_on(install::start(config, &say))??;
+        program::block_on(install::start(config, &report_progress))??;
         crate::install::report(config)
     }
 }
 
-fn say(step: &str) {
+fn report_progress(step: &str) {
     println!("{step}");
 }

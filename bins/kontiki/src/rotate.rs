@@ -6,10 +6,10 @@ use operations::rotation::{Key, Request, administrator};
 
 use crate::location::Location;
 
-/// Replace the cluster CA, the service account key or the encryption key while the cluster runs.
+/// Rotate the cluster CA, the service account key or the encryption key while the cluster is running.
 ///
-/// Run it on any server. It goes through phases, and begins each when all have confirmed the one before. It can be interrupted at any
-/// time; run it again, on any server, to go on.
+/// Run this on any server. Each phase starts after all participants have confirmed the previous one. The
+/// rotation can be interrupted at any time; run the command again, on any server, to resume.
 #[derive(Args)]
 pub struct Rotate {
     #[command(flatten)]
@@ -31,7 +31,8 @@ enum Command {
     },
     /// Replace the key that signs service account tokens
     ServiceAccountKey {
-        /// Retire the old key without waiting for pods to renew their tokens. They are refused until they have
+        /// Retire the old key without waiting for pods to renew their tokens. Their requests are rejected
+        /// until they do
         #[arg(long)]
         now: bool,
     },
@@ -51,18 +52,19 @@ impl Rotate {
         let overview = program::block_on(administrator::overview(&dir, port, &request))??;
         println!("servers: {}", overview.servers.join(", "));
         for server in &overview.servers_away {
-            println!("the server {server} does not answer, and will hold up the rotation");
+            println!("the server {server} does not respond, and will block the rotation");
         }
         if key == Key::Ca {
             println!("nodes: {}", overview.nodes);
         }
         for node in overview.nodes_not_ready.iter().filter(|node| !request.skipped_nodes.contains(node)) {
             println!(
-                "the node {node} is not ready, and will hold up the rotation unless you add --skip-node {node}"
+                "the node {node} is not ready, and will block the rotation unless you add --skip-node \
+                 {node}"
             );
         }
         if let Some(phase) = overview.phase {
-            println!("a rotation is under way, in phase {}", phase + 1);
+            println!("a rotation is in progress, in phase {}", phase + 1);
         }
         if self.dry_run {
             for (number, phase) in key.phases().iter().enumerate().skip(overview.phase.unwrap_or(0)) {
@@ -71,11 +73,11 @@ impl Rotate {
             println!("afterwards:\n{}\ndry run: nothing was changed", consequences(key));
             return Ok(());
         }
-        let say = |line: &str| println!("{line}");
-        for path in program::block_on(rotate::run(&dir, port, request, &say))?? {
-            say(&format!("rewrote {}", path.display()));
+        let report_progress = |line: &str| println!("{line}");
+        for path in program::block_on(rotate::run(&dir, port, request, &report_progress))?? {
+            report_progress(&format!("rewrote {}", path.display()));
         }
-        say(&format!("the rotation is complete. From now on:\n{}", consequences(key)));
+        report_progress(&format!("the rotation is complete. From now on:\n{}", consequences(key)));
         Ok(())
     }
 }
@@ -83,13 +85,13 @@ impl Rotate {
 fn consequences(key: Key) -> &'static str {
     match key {
         Key::Ca => {
-            "  - client certificates of the old CA are refused: copies of the admin kubeconfig, and all that `kontiki kubeconfig` has made\n  \
-             - earlier join tokens name the old CA, but are not revoked: `kontiki token delete` them, and create new ones\n  \
-             - earlier backups hold the old CA, which the nodes do not trust: make a new one with `kontiki backup now`"
+            "  - client certificates of the old CA are rejected: copies of the admin kubeconfig, and all created by `kontiki kubeconfig`\n  \
+             - earlier join tokens pin the old CA, but are not revoked: `kontiki token delete` them, and create new ones\n  \
+             - earlier backups contain the old CA, which the nodes do not trust: create a new one with `kontiki backup now`"
         }
         Key::ServiceAccountKey => {
-            "  - tokens of the old key are refused: those of `kubectl create token`, and copies of the tokens in Secrets\n  \
-             - earlier backups hold the old key: make a new one with `kontiki backup now`"
+            "  - tokens of the old key are rejected: those of `kubectl create token`, and copies of the tokens in Secrets\n  \
+             - earlier backups contain the old key: create a new one with `kontiki backup now`"
         }
         Key::EncryptionKey => {
             "  - all objects are encrypted with the new key; the old one stays in pki/encryption.yaml, to read the store's history"

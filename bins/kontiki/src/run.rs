@@ -1,4 +1,4 @@
-//! `kontiki run`, and the entry of its children.
+//! `kontiki run`, and the entry point of its child processes.
 
 use clap::{Args, Parser as _};
 use host::{
@@ -9,9 +9,10 @@ use host::{
 
 use crate::{Cli, config};
 
-/// Run this machine's server and agent as /etc/kontiki/config.yaml says; this is the process of kontiki.service.
+/// Run the server and agent configured in /etc/kontiki/config.yaml; this is the main process of
+/// kontiki.service.
 ///
-/// It restarts them when they end. Stopping it stops them, and no container.
+/// Restarts them when they exit. Stopping this command stops them, but containers keep running.
 #[derive(Args)]
 pub struct Run {}
 
@@ -23,19 +24,19 @@ impl Run {
         let upgrade: Hook = Box::new(|supervisor, _| host::upgrade::participate(supervisor));
         let hooks = vec![renew, upgrade];
         program::block_on(async move {
-            let stop = program::until_asked_to_stop()?;
+            let stop = program::shutdown_token()?;
             Ok(service::run(host::upgrade::binary_to_start, hooks, stop).await?)
         })?
     }
 }
 
-/// The role of this process, if `kontiki run` has started it.
+/// Returns the role of this process if it was started by `kontiki run`.
 pub fn supervised_role() -> Option<Role> {
     let arguments: Vec<_> = std::env::args_os().skip(1).collect();
     Role::ALL.into_iter().find(|role| arguments == [role.as_str(), service::SUPERVISED])
 }
 
-/// Runs a role with the flags that the configuration stands for.
+/// Runs a role with flags derived from the configuration file.
 pub fn supervised(role: Role) -> anyhow::Result<()> {
     let lock = Lock::take(role.as_str())?;
     let run = || -> anyhow::Result<()> {

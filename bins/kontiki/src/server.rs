@@ -14,8 +14,8 @@ use crate::join::{Join, SERVER_DIR};
 
 /// Run one server in the foreground: store, API server, scheduler and controllers.
 ///
-/// Without --join, in a directory that no server has used, it creates a cluster, which others can join if it has --advertise. For that they need a token from
-/// `kontiki token create --server`.
+/// Without --join and with an unused data directory, this creates a cluster. If --advertise is set, other
+/// servers can join it with a token from `kontiki token create --server`.
 #[derive(Args)]
 pub struct Server {
     /// JSON configuration file; flags override its settings
@@ -35,67 +35,77 @@ pub struct Server {
     /// Listen address of the Kubernetes API [default: 0.0.0.0:6443]
     #[arg(long, value_name = "ADDRESS:PORT")]
     listen: Option<SocketAddr>,
-    /// Address at which nodes, pods and other servers reach this one; `auto` (`auto6` for IPv6) detects it, and follows when it changes [default with --join: auto]
+    /// Address advertised to nodes, pods and other servers; `auto` (`auto6` for IPv6) detects it and tracks
+    /// changes [default with --join: auto]
     #[arg(long, value_name = "ADDRESS", value_parser = parse_advertise)]
     advertise: Option<IpAddr>,
-    /// Virtual IP of the API: a free address in the servers' network, which a healthy server holds. Servers that join inherit it
+    /// Virtual IP of the API: an unused address in the servers' network, held by a healthy server. Joining
+    /// servers inherit it
     #[arg(long, value_name = "ADDRESS")]
     virtual_ip: Option<IpAddr>,
-    /// Further DNS names and IP addresses for the certificate of the API, such as those of a load balancer
+    /// Additional DNS names and IP addresses for the API server certificate, such as those of a load balancer
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     tls_san: Vec<String>,
-    /// An initial member of the cluster; repeat it for each, including this server. All need the same keys
+    /// Initial cluster member; repeat for each member, including this server. All members need the same keys
     #[arg(long = "peer", value_name = "NAME=URL", value_parser = parse_peer, conflicts_with = "join")]
     peers: Vec<Peer>,
     /// Listen address for Raft peers [default: port 2380 of --advertise]
     #[arg(long, value_name = "ADDRESS:PORT")]
     listen_peer: Option<SocketAddr>,
-    /// Listen address of the etcd API; clients need a certificate of the store CA
+    /// Listen address of the etcd API; clients need a certificate signed by the store CA
     #[arg(long, value_name = "ADDRESS:PORT")]
     listen_etcd: Option<SocketAddr>,
     /// Pod CIDRs: IPv4, IPv6, or both separated by a comma [default: 10.244.0.0/16]
     #[arg(long, value_name = "CIDRS")]
     cluster_cidr: Option<Cidrs>,
-    /// Service CIDRs, of the same address families [default: 10.96.0.0/16]
+    /// Service CIDRs, with the same address families as the pod CIDRs [default: 10.96.0.0/16]
     #[arg(long, value_name = "CIDRS")]
     service_cidr: Option<Cidrs>,
     /// With `external`, Services of type LoadBalancer without a class are left to a cloud-controller-manager
     #[arg(long, value_name = "external")]
     cloud_provider: Option<CloudProvider>,
-    /// Encryption of the traffic between pods on different nodes; machines that join take it over [default: none]
+    /// Encryption of pod traffic between nodes; joining machines inherit it [default: none]
     #[arg(long, value_name = "wireguard|none")]
     pod_encryption: Option<kontiki::PodEncryption>,
     /// Scheduler profiles and extenders, as a KubeSchedulerConfiguration
     #[arg(long, value_name = "FILE")]
     scheduler_config: Option<PathBuf>,
-    /// Controllers to run: `foo` enables one, `-foo` disables it, and `*` enables all others. Give all servers the same [default: *]
+    /// Controllers to run: `foo` enables one, `-foo` disables it, and `*` enables all others. Must match on
+    /// all servers [default: *]
     #[arg(long, value_name = "NAMES", value_delimiter = ',', allow_hyphen_values = true)]
     controllers: Option<Vec<String>>,
-    /// Directory of manifests that are applied and pruned [default on an installed machine: /etc/kontiki/manifests]
+    /// Directory of manifests that are applied and pruned [default on an installed machine:
+    /// /etc/kontiki/manifests]
     #[arg(long, value_name = "DIR")]
     manifests_dir: Option<PathBuf>,
-    /// Built-in components to switch off: ingress, servicelb, local-storage, dns, pod-network, service-proxy, network-policy, history, monitoring, console, kept-logs. Give all machines the same
+    /// Built-in components to disable: ingress, servicelb, local-storage, dns, pod-network, service-proxy,
+    /// network-policy, history, monitoring, console, kept-logs. Must match on all machines
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     disable: Vec<Component>,
-    /// An existing Prometheus for the console: a URL, or NAMESPACE/SERVICE:PORT [default: that of `kontiki addon`, if enabled]
+    /// Existing Prometheus for the console: a URL or NAMESPACE/SERVICE:PORT [default: the add-on from
+    /// `kontiki addon`, if enabled]
     #[arg(long, value_name = "LOCATION")]
     prometheus: Option<String>,
-    /// Time for which the store keeps every revision, unless they exceed --history-size-mb. Give all servers the same [default: 10m]
+    /// How long the store retains every revision, subject to --history-size-mb. Must match on all servers
+    /// [default: 10m]
     #[arg(long, value_name = "DURATION")]
     history_window: Option<String>,
-    /// Time for which old values of resources are kept, such as 7d,pods=1h,secrets=0. Give all servers the same [default: 3d, and 4h for pods, Leases, Events and endpoints]
+    /// Retention of old values per resource, such as 7d,pods=1h,secrets=0. Must match on all servers
+    /// [default: 3d, and 4h for pods, Leases, Events and endpoints]
     #[arg(long, value_name = "RULES", value_delimiter = ',')]
     history_retention: Vec<String>,
-    /// Size in megabytes of old values outside that window, beyond which the largest namespace loses its oldest [default: 512]
+    /// Size limit in megabytes for old values outside --history-window; above it, the oldest values of the
+    /// largest namespace are dropped [default: 512]
     #[arg(long, value_name = "MB")]
     history_size_mb: Option<u64>,
-    /// After an upgrade by hand: time for which all servers can return to the old binary, and serve its version of Kubernetes [default: 24h]
+    /// After a manual upgrade: how long servers can roll back to the old binary and keep serving its
+    /// Kubernetes version [default: 24h]
     #[arg(long, value_name = "DURATION")]
     upgrade_delay: Option<String>,
     /// Proxy for HTTPS requests to OpenID Connect issuers and S3
     #[arg(long, value_name = "URL")]
     https_proxy: Option<String>,
-    /// Domains, addresses and CIDRs that are reached without a proxy, besides those of the cluster
+    /// Domains, addresses and CIDRs that bypass the proxy, in addition to the cluster's own
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     no_proxy: Vec<String>,
     /// Encryption at rest, as an EncryptionConfiguration [default: PKI_DIR/encryption.yaml]
@@ -104,10 +114,11 @@ pub struct Server {
     /// JWT and OpenID Connect authenticators, as an AuthenticationConfiguration
     #[arg(long, value_name = "FILE")]
     authentication_config: Option<PathBuf>,
-    /// Issuer of service account tokens; if repeated, new tokens name the first and all are accepted
+    /// Issuer of service account tokens; if repeated, the first is used for new tokens and all are accepted
     #[arg(long, value_name = "URL")]
     service_account_issuer: Vec<String>,
-    /// Static token file in kube-apiserver's format; a token is valid until it is removed and all servers are restarted
+    /// Static token file in kube-apiserver's format; a token is valid until it is removed and all servers are
+    /// restarted
     #[arg(long, value_name = "FILE")]
     token_auth_file: Option<PathBuf>,
     #[command(flatten)]
@@ -120,29 +131,31 @@ pub struct Server {
     backups: crate::backup::Schedule,
 }
 
-/// The web console.
+/// Web console flags.
 #[derive(Args)]
 struct ConsoleFlags {
     /// Listen address of the web console [default: port 7443 at the address of --listen]
     #[arg(long, value_name = "ADDRESS:PORT")]
     console_listen: Option<SocketAddr>,
-    /// Where browsers reach the console; the consoles of a cluster set link to it [default: the virtual IP or the advertised address, with the console's port]
+    /// External address of the console, which other consoles in a cluster set link to [default: the virtual
+    /// IP or advertised address, with the console port]
     #[arg(long, value_name = "HOST:PORT")]
     console_address: Option<String>,
-    /// OpenID Connect client ID of the console: an audience of an issuer in --authentication-config. Its redirect URI is https://HOST:7443/callback
+    /// OpenID Connect client ID of the console: an audience of an issuer in --authentication-config. Its
+    /// redirect URI is https://HOST:7443/callback
     #[arg(long, value_name = "ID")]
     console_oidc_client_id: Option<String>,
-    /// File with the secret of that client, if it is not a public one
+    /// File with the console's OpenID Connect client secret, unless it is a public client
     #[arg(long, value_name = "FILE")]
     console_oidc_client_secret_file: Option<PathBuf>,
-    /// Scopes that the console asks for besides openid [default: profile,email]
+    /// Scopes that the console requests in addition to openid [default: profile,email]
     #[arg(long, value_name = "SCOPES", value_delimiter = ',')]
     console_oidc_scopes: Vec<String>,
 }
 
 impl ConsoleFlags {
     fn apply(self, options: &mut Options, joins: bool) {
-        // A server that joins is given all addresses later, together with the port of its cluster.
+        // A joining server later switches to the wildcard address and the cluster's port.
         let is_open = joins && options.listen == Options::default().listen;
         let address = if is_open { IpAddr::from([0u8; 4]) } else { options.listen.ip() };
         let usual = SocketAddr::new(address, kontiki::console::PORT);
@@ -157,19 +170,19 @@ impl ConsoleFlags {
     }
 }
 
-/// Authentication, authorization and concurrency. The names are those of kube-apiserver, but for the last.
+/// Authentication, authorization and concurrency flags. All but the last are named as in kube-apiserver.
 #[derive(Args)]
 struct Access {
     /// Kubeconfig of a webhook for token authentication
     #[arg(long, value_name = "FILE")]
     authentication_token_webhook_config_file: Option<PathBuf>,
-    /// API version of the TokenReviews that the webhook gets, v1 or v1beta1 [default: v1beta1]
+    /// API version of the TokenReviews sent to the webhook, v1 or v1beta1 [default: v1beta1]
     #[arg(long, value_name = "VERSION")]
     authentication_token_webhook_version: Option<String>,
-    /// CA certificate of authenticating proxies, which name the user in X-Remote-User and X-Remote-Group
+    /// CA certificate of authenticating proxies, which pass the user in X-Remote-User and X-Remote-Group
     #[arg(long, value_name = "FILE")]
     requestheader_client_ca_file: Option<PathBuf>,
-    /// Allowed common names in the client certificates of these proxies [default: any]
+    /// Allowed common names in the client certificates of authenticating proxies [default: any]
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     requestheader_allowed_names: Option<Vec<String>>,
     /// The chain of authorizers, as an AuthorizationConfiguration [default: Node and RBAC]
@@ -198,10 +211,10 @@ impl Access {
     }
 }
 
-/// Flags of kube-apiserver, with its names.
+/// Audit flags, named as in kube-apiserver.
 #[derive(Args)]
 struct Audit {
-    /// Audit policy [default: writes, reads of Secrets, exec and refused requests]
+    /// Audit policy [default: writes, reads of Secrets, exec and denied requests]
     #[arg(long, value_name = "FILE")]
     audit_policy_file: Option<PathBuf>,
     /// Audit log file; - for standard output, /dev/null for none [default: DATA_DIR/audit/audit.log]
@@ -249,20 +262,22 @@ impl Server {
         backups.configuration.push(options.data_dir.join(host::restore::CONFIG_COPY));
         builder = builder.backups(backups);
         let data_dir = options.data_dir.clone();
-        // A service is restarted unattended, so only `kontiki install` or `kontiki init` creates its cluster.
+        // The systemd service restarts unattended, so it must never create a cluster. Only `kontiki install`
+        // or `kontiki init` does that.
         let may_create = crate::run::supervised_role().is_none() && options.join_address.is_none();
         if may_create && operations::lineage::is_unused(&data_dir, options.pki_dir.as_deref()) {
             builder = builder.create_cluster();
         }
         kontiki::data_format::check_server(&data_dir)?;
         disk_reserve::release_if_full(&data_dir);
-        // A supervised server was checked as root, and the servers of `kontiki up` can only be copied together.
+        // Skip the machine identity check for a supervised server, which was already checked as root, and for
+        // the servers of `kontiki up`, which can only be copied together.
         let is_local = data_dir.ancestors().any(|dir| dir.join("cluster.json").exists());
         if crate::run::supervised_role().is_none() && !is_local {
             operations::identity::check_server(&data_dir)?;
         }
         program::block_on(async move {
-            let stop = program::until_asked_to_stop()?;
+            let stop = program::shutdown_token()?;
             let Some(server) = stop.run_until_cancelled(builder.options(options).spawn()).await else {
                 return anyhow::Ok(());
             };
@@ -273,7 +288,7 @@ impl Server {
 
     /// Validates the options, except those that depend on the machine's network or come from the cluster.
     pub fn check(mut self) -> anyhow::Result<()> {
-        let inherits = self.join.is_asked();
+        let inherits = self.join.is_requested();
         self.data_dir = Some(SERVER_DIR.into());
         let (mut options, defaults) = (self.options()?, Options::default());
         if inherits {
@@ -290,13 +305,13 @@ impl Server {
             options = program::read_config(path)?;
             has_listen = program::read_config::<serde_json::Value>(path)?.get("listen").is_some();
         }
-        // The library's default is a free port on loopback. A server that joins takes the port of its cluster.
-        if !has_listen && (self.config.is_none() || !self.join.is_asked()) {
+        // The library defaults to a free loopback port. A joining server uses the cluster's port.
+        if !has_listen && (self.config.is_none() || !self.join.is_requested()) {
             options.listen = SocketAddr::from(([0, 0, 0, 0], 6443));
         }
         options.enabled_controllers = self.controllers.unwrap_or(options.enabled_controllers);
         options.data_dir = self.data_dir.unwrap_or(options.data_dir);
-        if self.join.is_asked() && options.data_dir.as_os_str().is_empty() {
+        if self.join.is_requested() && options.data_dir.as_os_str().is_empty() {
             options.data_dir = SERVER_DIR.into();
         }
         options.join_address = self.join.address();
@@ -328,7 +343,7 @@ impl Server {
             options.service_account_issuer = self.service_account_issuer;
         }
         options.token_auth_file = self.token_auth_file.or(options.token_auth_file);
-        self.console.apply(&mut options, self.join.is_asked());
+        self.console.apply(&mut options, self.join.is_requested());
         self.access.apply(&mut options);
         let (audit, flags) = (&mut options.audit, self.audit);
         audit.policy_file = flags.audit_policy_file.or(audit.policy_file.take());
@@ -340,10 +355,7 @@ impl Server {
         if !self.peers.is_empty() {
             options.peers = self.peers;
         }
-        anyhow::ensure!(
-            !options.data_dir.as_os_str().is_empty(),
-            "--data-dir says where the server keeps its state"
-        );
+        anyhow::ensure!(!options.data_dir.as_os_str().is_empty(), "--data-dir is required");
         Ok(options)
     }
 }

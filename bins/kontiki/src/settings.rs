@@ -1,4 +1,4 @@
-//! Every key of the configuration as a flag, for the commands that write the file.
+//! Exposes every configuration key as a flag, for the commands that write the configuration file.
 
 use std::sync::LazyLock;
 
@@ -6,19 +6,19 @@ use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 use host::config::{Config, Role, UPGRADE_KEY};
 use serde_json::Value;
 
-/// The keys that say what a machine is, which the help shows first.
+/// Keys that determine a machine's role. They are listed first in the help.
 const FIRST: [&str; 2] = ["join", "token"];
 
-/// Clap wants names that live for ever.
+/// Static because clap requires `'static` names.
 static KEYS: LazyLock<Vec<Key>> = LazyLock::new(keys);
 
-/// The keys that were given as flags. Their values are not checked yet.
+/// Configuration keys specified as flags. Their values are not validated yet.
 #[derive(Clone, Default)]
 pub struct Settings(pub Config);
 
 struct Key {
     name: String,
-    /// The flag of the server or the agent.
+    /// The corresponding server or agent flag.
     original: Arg,
     value_name: String,
     heading: Option<&'static str>,
@@ -32,8 +32,8 @@ fn keys() -> Vec<Key> {
         heading: None,
     };
     let mut keys = vec![
-        switch("server", "With --join: be a server too, and not only a node"),
-        switch("no-node", "Be only a server, and run no pods"),
+        switch("server", "With --join: join as a server as well as a node"),
+        switch("no-node", "Run only a server, without pods"),
         Key {
             name: UPGRADE_KEY.to_owned(),
             original: Arg::new(UPGRADE_KEY)
@@ -82,7 +82,7 @@ impl Key {
         if self.is_switch() {
             return matches.get_flag(&self.name).then_some(Value::Bool(true));
         }
-        // The service has another working directory.
+        // Make paths absolute, because the service has a different working directory.
         let is_path = matches!(self.value_name.as_str(), "FILE" | "DIR" | "SOCKET");
         let absolute = |text: &String| match std::path::absolute(text) {
             Ok(path) if is_path && text != "-" => path.display().to_string(),

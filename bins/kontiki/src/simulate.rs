@@ -7,44 +7,47 @@ use host::{program, simulated};
 
 /// Add simulated nodes to a cluster, and run them in the foreground.
 ///
-/// They run the real node agent, but no process runs in their containers, so thousands fit on one machine and root is not
-/// needed. Run this where the cluster's keys are. Remove them afterwards with `kubectl delete nodes -l kontiki.io/simulated`.
+/// They run the real node agent but no container processes, so thousands fit on one machine and root is not
+/// required. Run this on a machine that has the cluster keys. Remove the nodes afterwards with
+/// `kubectl delete nodes -l kontiki.io/simulated`.
 #[derive(Args)]
 pub struct Simulate {
     /// Number of nodes
     #[arg(long, value_name = "N", required_unless_present = "config")]
     nodes: Option<u32>,
-    /// Directory of a server, or of a cluster that `up` started
+    /// Directory of a server or of a cluster started by `up`
     #[arg(long, value_name = "DIR", default_value = ".kontiki", env = "KONTIKI_DATA_DIR")]
     data_dir: PathBuf,
-    /// URL of an API server; may be repeated [default: the servers that `up` started, or https://127.0.0.1:6443]
+    /// URL of an API server; may be repeated [default: the servers that `up` started, or
+    /// https://127.0.0.1:6443]
     #[arg(long = "server", value_name = "URL")]
     servers: Vec<String>,
-    /// Number of the first node; they are named sim-1, sim-2 and so on
+    /// Index of the first node; nodes are named sim-1, sim-2 and so on
     #[arg(long, value_name = "N", default_value_t = defaults().first)]
     first: u32,
-    /// How many nodes watch all Services, EndpointSlices, policies and peers themselves, as real nodes do
+    /// Number of nodes that open their own watches on Services, EndpointSlices, policies and peers, as real
+    /// nodes do
     #[arg(long, value_name = "N", default_value_t = defaults().own_watches)]
     own_watches: u32,
     /// Number of zones; 0 for none
     #[arg(long, value_name = "N", default_value_t = defaults().zones)]
     zones: u32,
-    /// Label of every node; may be repeated
+    /// Label to add to every node; may be repeated
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = crate::agent::parse_pair)]
     labels: Vec<(String, String)>,
     /// Do not taint the nodes with kontiki.io/simulated, so that all pods can be scheduled on them
     #[arg(long)]
     no_taint: bool,
-    /// CPUs of each node
+    /// Number of CPUs per node
     #[arg(long, value_name = "N", default_value_t = defaults().cpus)]
     cpus: u64,
-    /// Memory of each node, in GiB
+    /// Memory per node, in GiB
     #[arg(long, value_name = "N", default_value_t = defaults().memory_gib)]
     memory_gib: u32,
     /// Maximum number of pods on each node
     #[arg(long, value_name = "N", default_value_t = defaults().pods_max)]
     max_pods: u32,
-    /// JSON configuration file, as `up` writes it
+    /// JSON configuration file, as written by `up`
     #[arg(long, value_name = "FILE", conflicts_with = "nodes")]
     config: Option<PathBuf>,
 }
@@ -67,11 +70,9 @@ impl Simulate {
                 pods_max: self.max_pods,
             },
         };
-        // What one agent logs at INFO is too much from thousands.
+        // INFO logs from thousands of agents would be too noisy.
         program::start_log_at("info,kontiki_node_agent=warn,kontiki_client=warn", false);
-        program::block_on(async {
-            anyhow::Ok(simulated::run(options, program::until_asked_to_stop()?).await?)
-        })?
+        program::block_on(async { anyhow::Ok(simulated::run(options, program::shutdown_token()?).await?) })?
     }
 }
 

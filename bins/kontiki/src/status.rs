@@ -19,7 +19,7 @@ enum Output {
     Json,
 }
 
-/// Show which servers answer, which nodes are ready, the last backup and the upgrade.
+/// Show the status of servers, nodes, backups and upgrades.
 #[derive(Args)]
 pub struct Status {
     #[command(flatten)]
@@ -60,7 +60,7 @@ impl Status {
                 summary(status);
             }
         }
-        anyhow::ensure!(status.api.is_some(), "no server is ready: `kontiki doctor` looks for the cause");
+        anyhow::ensure!(status.api.is_some(), "no server is ready: run `kontiki doctor` to diagnose");
         let any = |state: State| status.servers.iter().any(|server| server.state == state);
         anyhow::ensure!(
             any(State::Ready) || !any(State::NoSpace),
@@ -83,7 +83,7 @@ fn table_of_servers(status: &status::Status) {
             State::Untrusted(_) => "not trusted",
             State::Unreachable(_) => "unreachable",
         };
-        // Until the others have elected a new leader, they name the one that is gone.
+        // Until a new leader is elected, members still report the failed one.
         let (name, votes, leads) = server.member.as_ref().map_or(("-", "-", "-"), |member| {
             (member.name.as_str(), yes(member.votes), yes(member.leads && server.state.is_serving()))
         });
@@ -100,7 +100,7 @@ fn summary(status: &status::Status) {
     if let Some(address) = status.virtual_ip {
         println!(
             "Virtual IP:   {address} {}",
-            if status.virtual_ip_answers { "answers" } else { "does not answer" }
+            if status.virtual_ip_answers { "responds" } else { "does not respond" }
         );
     }
     if let Some(nodes) = &status.nodes {
@@ -110,7 +110,11 @@ fn summary(status: &status::Status) {
         let names = if down.is_empty() { String::new() } else { format!("; not ready: {}", down.join(", ")) };
         println!("Nodes:        {} of {first}{} ready{names}", nodes.len() - down.len(), nodes.len());
         for node in nodes.iter().filter(|node| !node.pressures.is_empty()) {
-            println!("Pressure:     {} has {}, and evicts pods", node.name, node.pressures.join(" and "));
+            println!(
+                "Pressure:     {} has {}, and is evicting pods",
+                node.name,
+                node.pressures.join(" and ")
+            );
         }
         for node in nodes.iter().filter(|node| !node.missing_volumes.is_empty()) {
             println!("Volumes:      data is missing on {}; run `kontiki doctor`", node.name);
@@ -140,7 +144,8 @@ fn summary(status: &status::Status) {
 }
 
 fn describe(backup: &backup::Status) -> String {
-    let last = backup.last.as_ref().map(|made| format!("{}, {}", status::age(made), made.location));
+    let last =
+        backup.last.as_ref().map(|completed| format!("{}, {}", status::age(completed), completed.location));
     let failure = backup.failure.as_ref().map(|why| format!("; the last attempt failed: {why}"));
     format!("{}{}", last.as_deref().unwrap_or("none yet"), failure.unwrap_or_default())
 }
@@ -170,7 +175,7 @@ fn table(status: &local::Status) {
     }
     println!("\n{table}");
     match status.answering.as_slice() {
-        [] => println!("\nNo server answers at {}", status.url),
-        names => println!("\n{} is answered by {}", status.url, names.join(", ")),
+        [] => println!("\nNo server responds at {}", status.url),
+        names => println!("\n{} is served by {}", status.url, names.join(", ")),
     }
 }

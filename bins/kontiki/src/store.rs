@@ -5,7 +5,7 @@ use host::program;
 
 /// Run only the replicated key-value store, with the etcd v3 API.
 ///
-/// Flags have etcd's names where they mean the same.
+/// Flags with an etcd equivalent have the same name.
 #[derive(Args)]
 pub struct Store {
     #[command(flatten)]
@@ -17,15 +17,15 @@ impl Store {
         let flags = self.flags.resolve()?;
         program::start_log_at(&flags.log_filter(), flags.logs_json());
         program::block_on_store(async move {
-            let stop = program::until_asked_to_stop()?;
+            let stop = program::shutdown_token()?;
             Ok(store_ctl::serve::run(flags, stop).await?)
         })?
     }
 }
 
 /// `kontiki kv`, `lease`, `member`, `endpoint` and `snapshot`
-pub fn ask(ask: store_ctl::Command) -> anyhow::Result<()> {
-    if let Some(file) = ask.local_snapshot()
+pub fn run_ctl(ctl_command: store_ctl::Command) -> anyhow::Result<()> {
+    if let Some(file) = ctl_command.local_snapshot()
         && let Ok((dir, _)) = host::config::find_server(None, None)
         && operations::backup::is_served(&dir)
     {
@@ -37,6 +37,6 @@ pub fn ask(ask: store_ctl::Command) -> anyhow::Result<()> {
         );
         return Ok(());
     }
-    host::service::aim_at_installed_store()?;
-    program::block_on(async move { Ok(store_ctl::run(ask, &mut std::io::stdout()).await?) })?
+    host::service::use_installed_store()?;
+    program::block_on(async move { Ok(store_ctl::run(ctl_command, &mut std::io::stdout()).await?) })?
 }

@@ -5,15 +5,15 @@ use clap::{Args, Subcommand};
 use host::{program, upgrade::signature::UpgradeKey};
 use operations::{
     ClusterAdmin,
-    join::tokens::{Listed, Role, SignedDuration, Timestamp},
+    join::tokens::{Role, SignedDuration, Timestamp, TokenSummary},
 };
 use store_ctl::Table;
 
 use crate::location::Location;
 
-/// Create, list and revoke the bootstrap tokens with which machines join a cluster.
+/// Create, list and revoke bootstrap tokens for joining a cluster.
 ///
-/// Run it on a server: it reads the cluster's keys.
+/// Run this on a server: it needs the cluster keys.
 #[derive(Args)]
 pub struct Token {
     #[command(flatten)]
@@ -26,13 +26,13 @@ pub struct Token {
 enum Command {
     /// Create a token and print it; any number of machines can join with it until it expires
     Create {
-        /// Create a token for servers. It gives access to all keys of the cluster
+        /// Create a token for servers. It grants access to all cluster keys
         #[arg(long)]
         server: bool,
         /// Time to live, such as 30m or 48h; 0 never expires [default: 24h, for servers 1h]
         #[arg(long, value_name = "DURATION", value_parser = parse_ttl)]
         ttl: Option<SignedDuration>,
-        /// Description that `list` shows
+        /// Description of the token, shown by `list`
         #[arg(long, default_value = "")]
         description: String,
         /// Print the whole join command
@@ -41,16 +41,16 @@ enum Command {
     },
     /// List the tokens, without their secrets
     List,
-    /// Revoke a token. Machines that have joined with it stay
+    /// Revoke a token. Machines that have already joined are not affected
     Delete {
-        /// The token, or its id
+        /// The token or its ID
         token: String,
     },
 }
 
 fn parse_ttl(text: &str) -> anyhow::Result<SignedDuration> {
     let ttl = go_duration::parse_nanos(text).map(SignedDuration::from_nanos);
-    ttl.filter(|ttl| !ttl.is_negative()).context("expected a time such as 30m or 48h, or 0")
+    ttl.filter(|ttl| !ttl.is_negative()).context("expected a duration such as 30m or 48h, or 0")
 }
 
 impl Token {
@@ -84,7 +84,7 @@ impl Token {
                 } else {
                     println!("{token}");
                     if is_installed {
-                        // Not on standard output, where scripts read the token.
+                        // Use stderr, because scripts read the token from stdout.
                         eprintln!("\nOn the new machine, run:\n  {command}");
                     }
                 }
@@ -99,9 +99,9 @@ impl Token {
     }
 }
 
-fn table(tokens: &[Listed]) {
+fn table(tokens: &[TokenSummary]) {
     let mut table = Table::new(&["ID", "FOR", "EXPIRES", "DESCRIPTION"]);
-    for Listed { id, role, expires, description } in tokens {
+    for TokenSummary { id, role, expires, description } in tokens {
         let role = match role {
             Some(Role::Node) => "nodes",
             Some(Role::Server) => "servers",

@@ -9,16 +9,16 @@ use clap::Args;
 use host::{ephemeral, local, program};
 use kontiki::{Cidrs, Component, ControlPlane, testing::Cluster};
 
-/// In the sources; who installed the binary does not have it.
+/// Example manifest. Exists only in a source checkout.
 const EXAMPLE: &str = "examples/hello.yaml";
 
 /// Start a cluster on this machine, wait until it is ready, and leave it running.
 ///
-/// Running it again on the same directory starts only what does not run, so it also brings back a server or an agent
-/// that was killed. `kontiki down` ends the cluster.
+/// Running it again on the same directory starts only the missing processes, such as a server or agent that
+/// was killed. `kontiki down` stops the cluster.
 ///
-/// With --ephemeral it is a cluster for tests: it stays in the foreground, prints its kubeconfig as one line when it is ready,
-/// and exits at SIGINT, SIGTERM or SIGHUP, or with its parent process.
+/// With --ephemeral, it runs a test cluster in the foreground, prints the kubeconfig as one line when ready,
+/// and exits on SIGINT, SIGTERM or SIGHUP, or when its parent process exits.
 #[derive(Args)]
 pub struct Up {
     /// Data directory, which holds all files of the cluster
@@ -27,7 +27,7 @@ pub struct Up {
     /// Also write the kubeconfig to this file
     #[arg(long, value_name = "FILE")]
     kubeconfig: Option<PathBuf>,
-    /// Number of servers; 3 survive the loss of one [default: 1]
+    /// Number of servers; 3 tolerate one failure [default: 1]
     #[arg(long, value_name = "N")]
     servers: Option<u16>,
     /// Number of nodes; 0 starts only the control plane [default: 1, or 0 with simulated nodes]
@@ -36,31 +36,36 @@ pub struct Up {
     /// Number of simulated nodes, on which pods become ready but nothing runs; they need no root
     #[arg(long, value_name = "N")]
     simulated_nodes: Option<u32>,
-    /// Give even a single node a network namespace of its own (several always have one)
+    /// Run a single node in its own network namespace (multiple nodes always are)
     #[arg(long)]
     isolated: bool,
-    /// Pod CIDRs: IPv4, IPv6, or both separated by a comma [default: 10.244.0.0/16 if it is free, larger for over 256 nodes]
+    /// Pod CIDRs: IPv4, IPv6, or both separated by a comma [default: 10.244.0.0/16 if it is free, larger for
+    /// over 256 nodes]
     #[arg(long, value_name = "CIDRS")]
     cluster_cidr: Option<Cidrs>,
-    /// Service CIDRs, of the same address families [default: 10.96.0.0/16, if it is free, and fd00:10:96::/112]
+    /// Service CIDRs, with the same address families as the pod CIDRs [default: 10.96.0.0/16, if it is free,
+    /// and fd00:10:96::/112]
     #[arg(long, value_name = "CIDRS")]
     service_cidr: Option<Cidrs>,
     /// Image archive to import on every node; may be repeated
     #[arg(long = "image", value_name = "FILE")]
     images: Vec<PathBuf>,
-    /// Registry mirrors, credentials and certificates, as in k3s' registries.yaml; changes apply at once
+    /// Registry mirrors, credentials and certificates, in the k3s registries.yaml format; changes apply
+    /// immediately
     #[arg(long, value_name = "FILE")]
     private_registry: Option<PathBuf>,
-    /// Built-in components to switch off in the servers and nodes that this starts, as for `kontiki server`
+    /// Built-in components to disable in the started servers and nodes, as for `kontiki server`
     #[arg(long, value_name = "NAMES", value_delimiter = ',', conflicts_with = "ephemeral")]
     disable: Vec<Component>,
-    /// Time for which the store keeps every revision, as for `kontiki server` [default: 10m]
+    /// How long the store retains every revision, as for `kontiki server` [default: 10m]
     #[arg(long, value_name = "DURATION", conflicts_with = "ephemeral")]
     history_window: Option<String>,
-    /// For the data of an older binary: time for which that binary can take it back, as for `kontiki server` [default: 24h]
+    /// With data from an older binary: how long a rollback to that binary remains possible, as for
+    /// `kontiki server` [default: 24h]
     #[arg(long, value_name = "DURATION", conflicts_with = "ephemeral")]
     upgrade_delay: Option<String>,
-    /// Keep the cluster in memory and in the foreground, and print its kubeconfig; needs no root and no --data-dir
+    /// Keep the cluster in memory and in the foreground, and print its kubeconfig; needs no root and no
+    /// --data-dir
     #[arg(long, conflicts_with_all = ["agents", "isolated", "images", "private_registry"])]
     ephemeral: bool,
     #[command(flatten)]
@@ -76,7 +81,7 @@ impl Up {
             return self.run_ephemeral();
         }
         let (begin, quiet) = (Instant::now(), self.quiet);
-        let say = move |step: &str| {
+        let report_progress = move |step: &str| {
             if !quiet {
                 println!("[{:6.2} s] {step}", begin.elapsed().as_secs_f64());
             }
@@ -96,7 +101,7 @@ impl Up {
             upgrade_delay: self.upgrade_delay,
             program: std::env::current_exe()?,
         };
-        let started = program::block_on(local::up(request, &say))??;
+        let started = program::block_on(local::up(request, &report_progress))??;
         if !quiet {
             println!("\nThe cluster is up. Next:\n");
             println!("  export KUBECONFIG={}", started.kubeconfig.display());

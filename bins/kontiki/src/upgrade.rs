@@ -13,11 +13,12 @@ use store_ctl::Table;
 
 use crate::location::Location;
 
-/// Upgrade the whole cluster to another binary, with a way back.
+/// Upgrade the whole cluster to a new binary, with rollback support.
 ///
-/// Run it as root on a server. It checks the cluster and the binary, takes a backup, and sends the binary to all machines. Servers
-/// restart one by one, the leader last, and then the nodes' agents; containers keep running. If the binary does not become healthy on
-/// one machine, all return to the old one. The upgrade goes on if this command is interrupted.
+/// Run this as root on a server. It checks the cluster and the binary, takes a backup, and distributes the
+/// binary to all machines. Servers restart one at a time, leader last, followed by the node agents;
+/// containers keep running. If the binary fails to become healthy on any machine, all machines roll back. The
+/// upgrade continues if this command is interrupted.
 #[derive(Args)]
 #[command(group = ArgGroup::new("action").required(true))]
 pub struct Upgrade {
@@ -27,22 +28,22 @@ pub struct Upgrade {
     /// Show the current or last upgrade
     #[arg(long, group = "action")]
     status: bool,
-    /// Return all machines to the old binary; works until --finalize
+    /// Roll all machines back to the old binary; possible until --finalize
     #[arg(long, group = "action")]
     rollback: bool,
     /// Replace the old binary everywhere, and allow new data formats; there is no rollback afterwards
     #[arg(long, group = "action")]
     finalize: bool,
-    /// Only check, and print the plan
+    /// Only run the checks and print the plan
     #[arg(long, conflicts_with_all = ["status", "rollback", "finalize"])]
     dry_run: bool,
-    /// Leave out these nodes
+    /// Skip these nodes
     #[arg(long, value_name = "NODE", value_delimiter = ',')]
     skip: Vec<String>,
-    /// Time that the binary has on each machine to become healthy
+    /// Timeout for the new binary to become healthy on each machine
     #[arg(long, value_name = "SECONDS", default_value_t = 120, value_parser = clap::value_parser!(u64).range(10..=3600))]
     timeout: u64,
-    /// Return at once instead of following the progress
+    /// Return immediately instead of following the progress
     #[arg(long)]
     no_wait: bool,
     #[command(flatten)]
@@ -99,7 +100,8 @@ fn conclude(status: &Progress, is_rollback: bool) -> anyhow::Result<()> {
         Phase::RolledBack => bail!("the upgrade was rolled back: {}", status.reason),
         Phase::Finalized => println!("The upgrade is finalized."),
         _ => println!(
-            "The cluster is upgraded. End with `kontiki upgrade --finalize`, or go back with `--rollback`."
+            "The cluster is upgraded. Finish with `kontiki upgrade --finalize`, or revert with \
+             `--rollback`."
         ),
     }
     Ok(())

@@ -32,10 +32,10 @@ struct Selection {
     /// Names of PersistentVolumes, or NAMESPACE/CLAIM
     #[arg(value_name = "VOLUME")]
     names: Vec<String>,
-    /// Select all volumes of this node
+    /// Select all volumes on this node
     #[arg(long)]
     node: Option<String>,
-    /// Select all volumes of the cluster
+    /// Select all volumes in the cluster
     #[arg(long)]
     all: bool,
 }
@@ -52,7 +52,7 @@ struct Placement {
 
 #[derive(Subcommand)]
 enum Action {
-    /// List the cluster's volumes, or the backups of one
+    /// List the cluster's volumes, or a single volume's backups
     List {
         /// Name of a PersistentVolume, or NAMESPACE/CLAIM
         volume: Option<String>,
@@ -75,7 +75,7 @@ enum Action {
         #[arg(long)]
         overwrite: bool,
     },
-    /// Move volumes and their pods to another node without losing a write
+    /// Move volumes and their pods to another node without data loss
     Move {
         #[command(flatten)]
         selection: Selection,
@@ -93,7 +93,7 @@ enum Action {
     },
     /// Take a volume out of the trash, and print its PersistentVolume for `kubectl create -f -`
     ///
-    /// This also works for a volume that is not in the trash, but that the cluster does not know.
+    /// This also works for a volume that is not in the trash but is unknown to the cluster.
     Recover {
         /// Name of the volume
         name: String,
@@ -127,7 +127,7 @@ impl Volume {
             }
             Action::Password { name, key } => {
                 ensure!(!name.contains('/'), "expected the name of a PersistentVolume, not a claim");
-                println!("{}", key.given_or_own(&location)?.volume_password(&name));
+                println!("{}", key.key_or_server_key(&location)?.volume_password(&name));
             }
             Action::List { volume, local: false } => program::block_on(Box::pin(list(&location, volume)))??,
             Action::List { local: true, .. } => {
@@ -208,9 +208,10 @@ async fn operate(
     let cluster = &connect(location).await?;
     let mut found = cluster.find(&selection.names).await?;
     found.retain(|volume| selection.node.as_ref().is_none_or(|node| *node == volume.node));
-    // A mistyped node name must not look like a node that is safe to remove.
+    // Fail on an empty selection. Otherwise a mistyped node name would suggest that the node is safe to
+    // remove.
     ensure!(selection.all || !found.is_empty(), "no node with that name has local volumes");
-    // Plans depend on the pods, so all are made before an operation deletes any.
+    // Plans depend on the pods, so compute all plans before an operation deletes any pod.
     let mut plans = Vec::new();
     for volume in &found {
         plans.push(cluster.plan(&volume.name, request.clone(), overwrite).await);

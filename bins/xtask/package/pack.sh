@@ -3,8 +3,8 @@
 #
 #   pack.sh BUILD OUT KEY
 #
-# BUILD contains `kontiki`, `kontiki-store`, the rendered `book` and the output of dependencies.sh. KEY is a minisign
-# secret key file. The same inputs produce identical artifacts.
+# BUILD contains `kontiki`, `kontiki-store`, the rendered `book` and the output of dependencies.sh. KEY is a
+# minisign secret key file. The same inputs produce identical artifacts.
 set -eu
 export LC_ALL=C
 umask 022

@@ -1,6 +1,6 @@
 #!/bin/sh
-# Runs a command with C and C++ compilers that target an older glibc, so that its output runs on older distributions.
-# The compilers are installed from conda-forge on first use.
+# Runs a command with C and C++ compilers that target an older glibc, so that its output runs on older
+# distributions. The compilers are installed from conda-forge on first use.
 #
 #   toolchain.sh DIRECTORY GLIBC COMMAND...     an empty GLIBC selects the host's compilers
 set -eu

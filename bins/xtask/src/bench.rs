@@ -1,29 +1,30 @@
-//! `cargo xtask bench NAME`: builds what is measured, and runs the program that measures it.
+//! `cargo xtask bench NAME`: builds the binaries and runs a benchmark.
 
 use crate::cargo::cargo;
 
-/// Options of the task.
+/// Command-line options of the `bench` task.
 #[derive(clap::Args)]
 pub struct Options {
-    /// Measure what is made for other machines (`make dist`), and not what `make up` builds.
+    /// Use the profile for published binaries (`make dist`) instead of the release profile.
     #[arg(long)]
     dist: bool,
-    /// Which program: start, fixture, pod, failover, api, scheduler, store, console, net, scale, idle or overhead.
+    /// The benchmark to run: start, fixture, pod, failover, api, scheduler, store, console, net, scale, idle
+    /// or overhead.
     name: String,
-    /// What the program is told, such as --quick or --help.
+    /// Arguments for the benchmark, such as --quick or --help.
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     arguments: Vec<String>,
 }
 
-/// Builds and runs.
+/// Builds and runs the benchmark.
 pub fn run(options: &Options) -> anyhow::Result<()> {
-    // Both in one target directory, so that the program finds `kontiki` beside itself.
+    // Use one target directory, so that the benchmark finds `kontiki` next to its own binary.
     let mut packages = vec!["--package", "kontiki-cli", "--package", "bench", "--bins"];
     if options.name == "scheduler" {
         packages.extend(["--package", "kontiki-scheduler-bin"]);
     }
     if ["console", "idle", "overhead"].contains(&options.name.as_str()) {
-        anyhow::ensure!(crate::console::build()?, "the pages of the console cannot be built");
+        anyhow::ensure!(crate::console::build()?, "failed to build the console assets");
     }
     let profile = ["--profile", if options.dist { "dist" } else { "release" }];
     cargo(&[&["build"], &profile[..], &packages].concat())?;

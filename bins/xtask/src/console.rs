@@ -1,4 +1,4 @@
-//! The console's pages, which the program `kontiki` embeds.
+//! Builds the console assets that the `kontiki` binary embeds.
 
 use std::{
     path::{Path, PathBuf},
@@ -7,23 +7,24 @@ use std::{
 
 use anyhow::Context;
 
-/// Tells `bins/kontiki/build.rs` where they are.
+/// The environment variable that passes the asset directory to `bins/kontiki/build.rs`.
 pub const VARIABLE: &str = "KONTIKI_CONSOLE_FILES";
 
-/// Where they are built: the same directory as for `make`, so that neither has the program built anew.
+/// Returns the directory of the console's assets. `make` uses the same directory, so switching between `make`
+/// and `cargo xtask` triggers no rebuild.
 pub fn directory() -> anyhow::Result<PathBuf> {
     let directory = match std::env::var_os(VARIABLE) {
         Some(given) => PathBuf::from(given),
         None => crate::cargo::target_directory()?.join("console"),
     };
-    // Cargo takes a directory that is missing for one that has changed.
+    // Cargo treats a missing directory as changed.
     std::fs::create_dir_all(&directory)?;
     Ok(directory)
 }
 
-/// Builds them, and says whether that passed. Without Node.js there are none, which passes unless `CI` is set.
+/// Builds the assets and returns whether that succeeded. A missing Node.js is a failure only if `CI` is set.
 pub fn build() -> anyhow::Result<bool> {
-    let xtask = std::env::var_os("CARGO_MANIFEST_DIR").context("cargo runs xtask")?;
+    let xtask = std::env::var_os("CARGO_MANIFEST_DIR").context("xtask must be run by cargo")?;
     let status = Command::new(Path::new(&xtask).join("console.sh")).arg(directory()?).status();
     Ok(status.context("running console.sh")?.success())
 }

@@ -1,4 +1,4 @@
-//! `cargo xtask docs`: generates the references of flags and settings from the code, and builds the book.
+//! `cargo xtask docs`: generates the flag and settings reference pages from the code, and builds the book.
 
 use std::{collections::BTreeMap, fs, path::Path, process::Command};
 
@@ -6,7 +6,7 @@ use anyhow::{Context, ensure};
 
 use crate::machine::find;
 
-/// The heading, the file and the name of each struct that is read from a configuration file.
+/// The configuration structs to document, as (heading, source file, struct name).
 const SETTINGS: &[(&str, &str, &str)] = &[
     ("## Server", "control-plane/src/options.rs", "Options"),
     ("### `audit`", "control-plane/apiserver/src/audit/mod.rs", "Options"),
@@ -17,9 +17,9 @@ const SETTINGS: &[(&str, &str, &str)] = &[
     ("### `cluster`", "control-plane/src/roles.rs", "Shared"),
 ];
 
-/// Builds the book into the target directory. The binary `kontiki` must have been built, or the variable `KONTIKI` names one.
+/// Builds the book into the target directory. Requires a built `kontiki` binary, or its path in `KONTIKI`.
 pub fn run() -> anyhow::Result<()> {
-    let root = std::env::var_os("CARGO_MANIFEST_DIR").context("cargo runs xtask")?;
+    let root = std::env::var_os("CARGO_MANIFEST_DIR").context("xtask must be run by cargo")?;
     let root = Path::new(&root).join("../..");
     let target = crate::cargo::target_directory()?;
 
@@ -44,9 +44,9 @@ pub fn run() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The help text of a command, and those of its subcommands.
+/// Returns the help text of a command and all its subcommands.
 fn flags(kontiki: &Path, command: &[&str]) -> anyhow::Result<String> {
-    // Without an environment, because help texts show the values of variables.
+    // Clear the environment, because help texts show the values of variables.
     let output = Command::new(kontiki).env_clear().arg("help").args(command).output();
     let output = output.with_context(|| format!("running {}", kontiki.display()))?;
     ensure!(output.status.success(), "kontiki help {} failed", command.join(" "));
@@ -62,7 +62,8 @@ fn flags(kontiki: &Path, command: &[&str]) -> anyhow::Result<String> {
     Ok(page)
 }
 
-/// The first word of each line that is indented by two spaces and is no flag, argument or example.
+/// Returns the subcommands in a help text: the first word of each line that is indented by two spaces and is
+/// not a flag, argument or example.
 fn subcommands(help: &str) -> Vec<&str> {
     let words = help.lines().filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
     words
@@ -70,7 +71,8 @@ fn subcommands(help: &str) -> Vec<&str> {
         .collect()
 }
 
-/// A row for each field of a struct whose keys are in camel case: key, default if it is a literal, and documentation.
+/// Renders a table for a struct with camelCase keys. Each row shows a field's key, its default (if a literal)
+/// and its documentation.
 fn settings_table(source: &str, name: &str) -> anyhow::Result<String> {
     let defaults: BTreeMap<&str, &str> = block(source, &format!("impl Default for {name} {{"))
         .filter_map(|line| line.strip_suffix(',')?.split_once(": "))
@@ -98,13 +100,13 @@ fn settings_table(source: &str, name: &str) -> anyhow::Result<String> {
     Ok(format!("| key | default | meaning |\n|---|---|---|\n{rows}"))
 }
 
-/// The trimmed lines of the top-level item that begins with this line.
+/// Returns the trimmed body lines of the top-level item that starts with the line `first`.
 fn block<'a>(source: &'a str, first: &str) -> impl Iterator<Item = &'a str> {
     let lines = source.lines().skip_while(move |line| *line != first).skip(1);
     lines.take_while(|line| *line != "}").map(str::trim)
 }
 
-/// The expression as JSON, if it is a literal.
+/// Returns the expression as JSON if it is a literal.
 fn literal(expression: &str) -> Option<&str> {
     let value = expression.trim_end_matches(".to_owned()").trim_end_matches(".into()");
     serde_json::from_str::<serde_json::Value>(value).is_ok().then_some(value)

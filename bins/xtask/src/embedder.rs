@@ -5,9 +5,9 @@ use std::process::Command;
 
 use anyhow::Context;
 
-/// Builds and runs it.
+/// Builds and runs the embedder crate.
 pub fn run() -> anyhow::Result<()> {
-    let xtask = PathBuf::from(std::env::var_os("CARGO_MANIFEST_DIR").context("cargo runs xtask")?);
+    let xtask = PathBuf::from(std::env::var_os("CARGO_MANIFEST_DIR").context("xtask must be run by cargo")?);
     let target = crate::cargo::target_directory()?.join("embedder");
     let status =
         Command::new(xtask.join("embedder.sh")).arg(target).status().context("running embedder.sh")?;

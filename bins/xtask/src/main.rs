@@ -1,4 +1,4 @@
-//! The project's own tasks: verify, soak, schema, bench, chaos, etcd, faults, fuzz, simulate.
+//! Development tasks: verify, soak, schema, bench, chaos, etcd, faults, fuzz, simulate.
 
 mod bench;
 mod cargo;
@@ -19,7 +19,7 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 
 #[derive(Parser)]
-#[command(about = "The project's own tasks")]
+#[command(about = "Development tasks for Kontiki")]
 struct Arguments {
     #[command(subcommand)]
     task: Task,
@@ -27,26 +27,27 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Task {
-    /// Measure, and print a table: start, pod, failover, api, store, console.
+    /// Run a benchmark and print a table: start, pod, failover, api, store, console.
     Bench(bench::Options),
-    /// Build the book, with references that are generated from the code. Needs the binary `kontiki`.
+    /// Build the book, including reference pages generated from the code. Requires the `kontiki` binary.
     Docs,
     /// Build and run tests/embedder, a crate outside the workspace that uses only the public API.
     Embedder,
-    /// Make the same random calls to our store and to etcd, and compare the answers: --calls N --seed S.
+    /// Send the same random requests to the store and to etcd, and compare the responses: --calls N --seed S.
     Etcd(program::Options),
-    /// Strike real processes of a store with random faults, and judge what their clients saw: --runs N --seed S.
+    /// Inject random faults into real store processes, and check the client histories: --runs N --seed S.
     Faults(program::Options),
-    /// Strike a whole cluster of real processes and containers with random faults, and check its invariants: --minutes N --seed S.
+    /// Inject random faults into a cluster of real processes and containers, and check its invariants:
+    /// --minutes N --seed S.
     Chaos(program::Options),
-    /// Feed every decoder with bytes that nobody meant, guided by coverage.
+    /// Run coverage-guided fuzzing on every decoder.
     Fuzz(fuzz::Options),
-    /// Derive the committed schema table from the published definitions.
+    /// Generate the checked-in schema table from the Kubernetes OpenAPI definitions.
     Schema(schema::Options),
-    /// Simulate whole clusters of the store, each from a seed and with its own faults: --seeds N --seed S --bug M4.
-    /// `simulate cluster` does the same with servers, nodes and workloads.
+    /// Simulate store clusters with seeded faults: --seeds N --seed S --bug M4. `simulate cluster` adds
+    /// servers, nodes and workloads.
     Simulate(program::Options),
-    /// Go on with what `verify` tries with a few seeds, for a given time.
+    /// Run the randomized tests with new seeds for a given time.
     Soak(soak::Options),
     /// Run tests and checks, and count the results.
     Verify(verify::Options),

@@ -1,4 +1,5 @@
-//! Builds tests as the current user and runs them as root, which containers and network namespaces need.
+//! Builds tests as the current user, but runs them as root so that they can create containers and network
+//! namespaces.
 
 use std::fs::{self, File};
 use std::process::{Command, Stdio};
@@ -9,10 +10,11 @@ use crate::cargo::{self, target_directory};
 use crate::machine::{find, is_root};
 use crate::summary::Summary;
 
-/// Runs the tests of the selected packages with a profile of `.config/nextest.toml`, and returns whether they passed.
+/// Runs the selected packages' tests with a profile from `.config/nextest.toml`, and returns whether they
+/// passed.
 pub fn run(selection: &str, profile: &str, summary: &mut Summary) -> anyhow::Result<bool> {
     let nextest = find("cargo-nextest").context("cargo-nextest is missing: `make test` installs it")?;
-    // The user creates this directory and its files, and can therefore delete them later.
+    // Create the directory and its files as the current user, so that deleting them does not require root.
     let directory = target_directory()?.join("nextest").join(profile);
     fs::create_dir_all(&directory)?;
     let [binaries, metadata, events, skips] =
@@ -38,7 +40,7 @@ pub fn run(selection: &str, profile: &str, summary: &mut Summary) -> anyhow::Res
 
 /// Runs cargo with `rustc-for-tests.sh`, unless the user has another wrapper.
 fn build(arguments: &str, output: Stdio) -> anyhow::Result<()> {
-    let xtask = std::env::var("CARGO_MANIFEST_DIR").context("cargo runs xtask")?;
+    let xtask = std::env::var("CARGO_MANIFEST_DIR").context("xtask must be run by cargo")?;
     let wrapper = std::env::var("RUSTC_WRAPPER").unwrap_or_else(|_| format!("{xtask}/rustc-for-tests.sh"));
     let mut cargo = cargo::command()?;
     cargo.env("RUSTC_WRAPPER", wrapper).args(arguments.split(' ')).stdout(output);
@@ -46,7 +48,8 @@ fn build(arguments: &str, output: Stdio) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The command `env`, as root if sudo allows it. Otherwise the tests that need root report themselves as skipped.
+/// Returns an `env` command that runs as root if sudo permits. Otherwise, tests that require root report
+/// themselves as skipped.
 fn privileged_env() -> anyhow::Result<Command> {
     let sudo = || {
         let mut sudo = Command::new("sudo");
@@ -57,7 +60,8 @@ fn privileged_env() -> anyhow::Result<Command> {
         return Ok(Command::new("env"));
     }
     let mut env = sudo();
-    // Sudo replaces PATH. With the user's HOME, tools would leave caches there that belong to root.
+    // Restore PATH, which sudo resets. Override HOME so that tools do not leave root-owned caches in the
+    // user's home directory.
     env.arg(format!("PATH={}", std::env::var("PATH")?)).args(["HOME=/root", "PYTHONDONTWRITEBYTECODE=1"]);
     Ok(env)
 }

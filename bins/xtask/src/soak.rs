@@ -1,4 +1,4 @@
-//! `cargo xtask soak`: what `make test` tries with a few seeds, tried with others for as long as one likes.
+//! `cargo xtask soak`: runs the randomized tests of `make test` with new seeds for a given time.
 
 use std::process::Command;
 use std::time::{Duration, Instant, SystemTime};
@@ -9,25 +9,25 @@ use crate::cargo::{cargo, passes_with, target_directory};
 use crate::machine::{has, is_root};
 use crate::program::{self, CHAOS, ETCD, FAULTS, SIMULATE, SIMULATE_CLUSTER};
 
-/// Options of the task.
+/// Command-line options of the `soak` task.
 #[derive(clap::Args)]
 pub struct Options {
-    /// How long. The part that is under way then comes to its end.
+    /// Duration in minutes. The part that is running at the deadline still completes.
     #[arg(long, default_value_t = 60)]
     minutes: u64,
-    /// The first seed; another one each time if it is not given.
+    /// The first seed. Defaults to the current time.
     #[arg(long)]
     seed: Option<u64>,
 }
 
-/// A part of each round.
+/// One test suite in a soak round.
 struct Part {
     name: &'static str,
-    /// How long it takes on two cores.
+    /// Approximate duration on two cores.
     minutes: u64,
-    /// What it needs that this machine lacks.
+    /// Returns a prerequisite that this machine lacks, if any.
     lacks: fn() -> Option<&'static str>,
-    /// Runs it from a seed on.
+    /// Runs the suite, starting at the given seed.
     run: fn(&str) -> anyhow::Result<()>,
 }
 
@@ -66,19 +66,19 @@ const PARTS: &[Part] = &[
         run: |seed| program::run(&CHAOS, &["--minutes", "15", "--seed", seed]),
     },
     Part {
-        name: "the same calls to our store and to etcd",
+        name: "differential test against etcd",
         minutes: 2,
         lacks: || (!has(&["etcd"])).then_some("etcd"),
         run: |seed| program::run(&ETCD, &["--calls", "100000", "--seed", seed]),
     },
     Part {
-        name: "the same by users who come and go",
+        name: "differential test against etcd, with changing users",
         minutes: 2,
         lacks: || (!has(&["etcd"])).then_some("etcd"),
         run: |seed| program::run(&ETCD, &["--users", "--calls", "40000", "--seed", seed]),
     },
     Part {
-        name: "tests that make up their input",
+        name: "randomized tests",
         minutes: 5,
         lacks: || None,
         run: |seed| {
@@ -88,17 +88,17 @@ const PARTS: &[Part] = &[
         },
     },
     Part {
-        name: "faults that make test leaves out",
+        name: "fault tests that `make test` skips",
         minutes: 4,
         lacks: || (!is_root()).then_some("root"),
         run: |seed| tests(seed, &["--package", "e2e", "--run-ignored", "only"]),
     },
 ];
 
-/// Seeds of a round, at most; the next one begins after them.
+/// Maximum number of seeds per round. The next round starts after them.
 const SEEDS: usize = 10_000;
 
-/// Goes round until the time is over, and fails at its end if anything did.
+/// Runs rounds until the time is up. Returns an error at the end if any part failed.
 pub fn run(options: &Options) -> anyhow::Result<()> {
     let parts: Vec<&Part> = PARTS.iter().filter(|part| is_possible(part)).collect();
     let longest = parts.iter().map(|part| part.minutes).max().unwrap_or_default();
@@ -113,10 +113,10 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
         if passed > Duration::from_secs(options.minutes * 60) {
             break;
         }
-        println!("[{} min] {}, from seed {seed} on", passed.as_secs() / 60, part.name);
+        println!("[{} min] {}, starting at seed {seed}", passed.as_secs() / 60, part.name);
         if let Err(error) = (part.run)(&seed.to_string()) {
             println!("FAILED: {error:#}");
-            failed.push(format!("{} from seed {seed} on", part.name));
+            failed.push(format!("{} starting at seed {seed}", part.name));
         }
     }
     ensure!(failed.is_empty(), "failed: {}", failed.join("; "));
@@ -125,7 +125,7 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
 
 fn is_possible(part: &Part) -> bool {
     let lacks = (part.lacks)();
-    lacks.iter().for_each(|what| println!("left out without {what}: {}", part.name));
+    lacks.iter().for_each(|what| println!("skipped, requires {what}: {}", part.name));
     lacks.is_none()
 }
 
@@ -139,7 +139,7 @@ fn recovery_commands(seed: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs tests of some packages; the profile `soak` in `.config/nextest.toml` says which.
+/// Runs the tests that the `soak` profile in `.config/nextest.toml` selects in the given packages.
 fn tests(seed: &str, which: &[&str]) -> anyhow::Result<()> {
     let run = ["nextest", "run", "--cargo-profile", "release", "--profile", "soak"];
     ensure!(passes_with(&[("KONTIKI_SOAK", seed)], &[&run[..], which].concat())?, "see above");

@@ -1,7 +1,7 @@
-//! X.509 certificates, and requests for them as PKCS #10 has them.
+//! X.509 certificates and PKCS #10 certificate signing requests.
 //!
-//! Invariant C6: whom a certificate or a request names is parsed by one function, so the approver, the signer and everybody who authenticates see
-//! the same [`Subject`].
+//! Invariant C6: a single function parses the subject of certificates and requests, so the approver, the
+//! signer and all authenticators see the same [`Subject`].
 
 use std::net::IpAddr;
 
@@ -16,66 +16,67 @@ use x509_parser::{
 
 use crate::{Invalid, pem};
 
-/// The last number in the identifier 2.5.4.N of the attribute "common name".
+/// Last arc of the common name OID (2.5.4.3).
 pub const COMMON_NAME: u8 = 3;
-/// The same of "organization".
+/// Last arc of the organization OID (2.5.4.10).
 pub const ORGANIZATION: u8 = 10;
-/// The same of the attributes that describe a subject and decide nothing: serial number, country, locality, province, street, organizational unit
-/// and postal code. Upstream's signer keeps no others either.
+/// Last OID arcs of the informational attributes: serial number, country, locality, province, street,
+/// organizational unit and postal code. As in upstream's signer, all others are dropped.
 const DESCRIPTIONS: [u8; 7] = [5, 6, 7, 8, 9, 11, 17];
 
-/// Whom a certificate or a request names.
+/// The subject of a certificate or signing request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Subject {
-    /// The common name: a user. Empty if there is none.
+    /// The common name, used as the user name. Empty if absent.
     pub common_name: String,
-    /// The organizations: groups.
+    /// The organizations, used as group names.
     pub organizations: Vec<String>,
-    /// Attributes such as the country, each with the last number of its identifier 2.5.4.N.
+    /// Informational attributes such as the country, each with the last arc of its OID (2.5.4.N).
     pub descriptions: Vec<(u8, String)>,
 }
 
-/// What identifies a certificate and its holder. Whether it is signed and valid is for TLS to check.
+/// The identifying fields of a certificate. The TLS layer verifies its signature and validity.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Certificate {
-    /// Whom it names.
+    /// The certificate's subject.
     pub subject: Subject,
     /// The serial number in hexadecimal: upper case, without leading zeros.
     pub serial: String,
-    /// When it became valid.
+    /// Start of the validity period.
     pub not_before: Timestamp,
 }
 
-/// What a request asks to be certified.
+/// A parsed certificate signing request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SigningRequest {
-    /// Whom it names.
+    /// The requested subject.
     pub subject: Subject,
     /// The public key with its algorithm, in DER.
     pub public_key: Vec<u8>,
-    /// The other names of the subject.
+    /// The requested subject alternative names.
     pub names: Vec<Name>,
 }
 
-/// One alternative name.
+/// A subject alternative name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Name {
-    /// A host.
+    /// A DNS name.
     Dns(String),
-    /// An address.
+    /// An IP address.
     Address(IpAddr),
-    /// A mailbox.
+    /// An email address.
     Email(String),
-    /// Anything with a scheme.
+    /// A URI.
     Uri(String),
 }
 
 impl Subject {
-    /// Refuses what two readers could understand differently: a second common name, and names that are no plain text.
+    /// Parses a subject. Rejects input that parsers could interpret differently: multiple common names, and
+    /// names that are not plain text.
     fn read(name: &X509Name<'_>) -> Result<Self, Invalid> {
         let (mut subject, mut has_name) = (Self::default(), false);
         for attribute in name.iter_attributes() {
-            // 2.5.4 is written as these two bytes.
+            // These two bytes encode the OID prefix 2.5.4.
             let &[0x55, 0x04, kind] = attribute.attr_type().as_bytes() else { continue };
             let text = attribute.as_str().ok().filter(|text| !text.contains(char::is_control));
             match (kind, text) {
@@ -109,18 +110,18 @@ impl Certificate {
         })
     }
 
-    /// Reads the first certificate of a text in PEM.
+    /// Parses the first certificate in PEM data.
     pub fn read_pem(pem: &[u8]) -> Result<Self, Invalid> {
         let der = pem::certificates(pem).next();
-        Self::read(&der.ok_or_else(|| Invalid("there is no certificate in PEM".to_owned()))?)
+        Self::read(&der.ok_or_else(|| Invalid("no PEM certificate found".to_owned()))?)
     }
 }
 
 impl SigningRequest {
-    /// Reads a request from PEM. Whoever made it must have the private key.
+    /// Parses a PEM-encoded request and verifies its signature, which proves possession of the private key.
     pub fn read(pem: &[u8]) -> Result<Self, Invalid> {
         let invalid = |why: &dyn std::fmt::Display| Invalid(why.to_string());
-        // External approvers read the same text, and must find the request that is signed here.
+        // Parse strictly, so that external approvers see the same request as the signer.
         let blocks = pem::strict(pem, "CERTIFICATE REQUEST").unwrap_or_default();
         let [der] = blocks.as_slice() else {
             return Err(invalid(&"PEM block type must be CERTIFICATE REQUEST"));
@@ -138,7 +139,7 @@ impl SigningRequest {
     }
 }
 
-/// Whether a text holds certificates in PEM, and nothing else that looks like PEM.
+/// Checks that `pem` contains at least one certificate and no other or malformed PEM blocks.
 pub fn check_chain(pem: &[u8]) -> Result<(), Invalid> {
     let invalid = |why: &dyn std::fmt::Display| Invalid(why.to_string());
     let blocks = pem::strict(pem, "CERTIFICATE").map_err(|why| match why {
@@ -153,7 +154,7 @@ pub fn check_chain(pem: &[u8]) -> Result<(), Invalid> {
     if blocks.is_empty() { Err(invalid(&"must contain at least one CERTIFICATE PEM block")) } else { Ok(()) }
 }
 
-/// Kinds of names that nobody asks for here are left out, as upstream does.
+/// Converts a subject alternative name. As upstream, unsupported name types are dropped.
 fn name(name: &GeneralName<'_>) -> Option<Name> {
     match name {
         GeneralName::DNSName(name) => Some(Name::Dns((*name).to_owned())),
@@ -184,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_says_who_asks_for_which_names() {
+    fn a_request_yields_its_subject_and_alternative_names() {
         let read = SigningRequest::read(request().as_bytes()).unwrap();
         assert_eq!(
             (read.subject.common_name.as_str(), &read.subject.organizations[..]),
@@ -215,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_request_or_is_signed_by_another_is_refused() {
+    fn malformed_or_wrongly_signed_requests_are_rejected() {
         let wrong = SigningRequest::read(b"nonsense").unwrap_err();
         assert_eq!(wrong.to_string(), "PEM block type must be CERTIFICATE REQUEST");
         let certificate = request().replace("CERTIFICATE REQUEST", "CERTIFICATE");

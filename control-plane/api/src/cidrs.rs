@@ -1,4 +1,4 @@
-//! Address families, and the CIDRs that a cluster has in one of them or in both.
+//! IP families and single-stack or dual-stack CIDRs.
 
 use std::{
     fmt,
@@ -19,12 +19,12 @@ pub enum Family {
 }
 
 impl Family {
-    /// That of an address.
+    /// Returns the family of `address`.
     pub fn of(address: IpAddr) -> Self {
         if address.is_ipv4() { Self::V4 } else { Self::V6 }
     }
 
-    /// As the API writes it.
+    /// The family's name in the Kubernetes API.
     pub fn name(self) -> &'static str {
         match self {
             Self::V4 => "IPv4",
@@ -32,7 +32,7 @@ impl Family {
         }
     }
 
-    /// What nft calls its tables and its header.
+    /// The nftables keyword for the table family and the IP header.
     pub fn nft(self) -> &'static str {
         match self {
             Self::V4 => "ip",
@@ -40,7 +40,7 @@ impl Family {
         }
     }
 
-    /// What nft calls the type of its addresses.
+    /// The nftables address type.
     pub fn nft_address(self) -> &'static str {
         match self {
             Self::V4 => "ipv4_addr",
@@ -49,7 +49,7 @@ impl Family {
     }
 }
 
-/// One CIDR, or one of each family. Written as in Kubernetes' flags: `10.96.0.0/16,fd00:10:96::/112`.
+/// A single CIDR, or one per IP family. Uses the Kubernetes flag syntax: `10.96.0.0/16,fd00:10:96::/112`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Cidrs {
@@ -57,39 +57,39 @@ pub struct Cidrs {
     secondary: Option<IpNet>,
 }
 
-/// Why a text names no [`Cidrs`].
+/// An error parsing [`Cidrs`].
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CidrsError {
-    /// One part is not a CIDR.
+    /// A list element is not a valid CIDR.
     #[error("{0:?} is not a CIDR, such as 10.244.0.0/16 or fd00:10:244::/56")]
     Syntax(String),
-    /// The parts do not go together.
-    #[error("expected one CIDR, or one of IPv4 and one of IPv6 with a comma between them")]
+    /// The list is neither a single CIDR nor one CIDR per family.
+    #[error("expected one CIDR, or a comma-separated pair of one IPv4 and one IPv6 CIDR")]
     Families,
 }
 
 impl Cidrs {
-    /// The first range. Its family is that of whatever has only one address.
+    /// The first CIDR. Its family is the default for single-stack objects.
     pub fn primary(self) -> IpNet {
         self.primary
     }
 
-    /// All ranges, the primary one first.
+    /// Iterates over the CIDRs, primary first.
     pub fn iter(self) -> impl Iterator<Item = IpNet> {
         std::iter::once(self.primary).chain(self.secondary)
     }
 
-    /// Their families, in the same order.
+    /// The IP families, primary first.
     pub fn families(self) -> Vec<Family> {
         self.iter().map(|range| Family::of(range.addr())).collect()
     }
 
-    /// The range of a family.
+    /// The CIDR of `family`, if configured.
     pub fn of(self, family: Family) -> Option<IpNet> {
         self.iter().find(|range| Family::of(range.addr()) == family)
     }
 
-    /// The `n`th address of the primary range.
+    /// The `n`th address of the primary CIDR.
     pub fn host(self, n: u32) -> IpAddr {
         match self.primary.network() {
             IpAddr::V4(network) => Ipv4Addr::from(u32::from(network).saturating_add(n)).into(),

@@ -1,4 +1,4 @@
-//! The kubeconfig format: where a server is, and the credentials for it. The caller reads the files.
+//! Kubeconfig parsing. The caller performs the file I/O.
 //!
 //! ```
 //! use kontiki_api::kubeconfig::Context;
@@ -15,17 +15,17 @@
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde::{Deserialize, de::IgnoredAny};
 
-/// One context of a kubeconfig, with its cluster and its user. Certificates and keys are PEM.
+/// A kubeconfig context with its cluster and user. Certificates and keys are PEM-encoded.
 #[derive(Clone, Default)]
 #[non_exhaustive]
 pub struct Context {
     /// The URL of the server.
     pub server: String,
-    /// The CA of the server's certificate.
+    /// The CA used to verify the server's certificate.
     pub certificate_authority: Option<Vec<u8>>,
     /// The name to verify in the server's certificate, if it is not the host of the URL.
     pub tls_server_name: Option<String>,
-    /// Whether the file asks not to verify the server's certificate.
+    /// Whether to skip verification of the server's certificate.
     pub insecure_skip_tls_verify: bool,
     /// The client certificate chain.
     pub client_certificate: Option<Vec<u8>>,
@@ -41,7 +41,8 @@ pub struct Context {
     pub impersonate_groups: Vec<String>,
     /// The default namespace.
     pub namespace: Option<String>,
-    /// A field that is set and not represented here, such as `exec`. To ignore it would change the identity or the route.
+    /// An unsupported field that is set, such as `exec`. Ignoring it would change the client's identity or
+    /// network path.
     pub unsupported: Option<&'static str>,
 }
 
@@ -51,32 +52,32 @@ impl std::fmt::Debug for Context {
     }
 }
 
-/// Why a kubeconfig cannot be used.
+/// An error loading a kubeconfig.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The parser's message is left out: it would show the line, and perhaps a token on it.
+    /// Invalid syntax. The parser's message is omitted because it quotes the line, which may contain a token.
     #[error("not a valid kubeconfig")]
     Syntax,
-    /// The context of this name is missing.
-    #[error("it has no context {0:?}")]
+    /// The named context does not exist.
+    #[error("context {0:?} not found")]
     NoContext(String),
-    /// The cluster of the context is missing.
-    #[error("its context names no cluster")]
+    /// The context's cluster is not defined.
+    #[error("the context's cluster is not defined")]
     NoCluster,
     /// A field that ends in `-data` is malformed.
     #[error("a certificate is not valid base64")]
     Base64,
-    /// A file that the kubeconfig names cannot be read.
+    /// A referenced file cannot be read.
     #[error("read {0}")]
     File(String, #[source] std::io::Error),
 }
 
-/// Reads a file that a kubeconfig names.
+/// Reads a file referenced by a kubeconfig.
 pub type ReadFile<'a> = &'a dyn Fn(&str) -> std::io::Result<Vec<u8>>;
 
 impl Context {
-    /// Finds the context `name`, or the current one, in the text of a kubeconfig.
+    /// Parses a kubeconfig and returns the context called `name`, or the current context if `name` is `None`.
     pub fn parse(text: &str, name: Option<&str>, read: ReadFile<'_>) -> Result<Self, Error> {
         let file: File = serde_saphyr::from_str(text).map_err(|_| Error::Syntax)?;
         let name = name.unwrap_or(&file.current_context);

@@ -1,23 +1,23 @@
-//! What a server asks a node when logs are searched, and what the node answers.
+//! Request and response types for log searches, exchanged between the API server and nodes.
 //!
-//! All lines have one order, by [`Position`]. A node answers with one bounded [`Page`] of them, the server merges the pages of all nodes
-//! into another, and asks again from where that ends. So a node remembers nothing of a search.
+//! Lines are totally ordered by [`Position`]. Each node returns one bounded [`Page`]. The server merges these
+//! pages and resumes from the end of the merged page, so nodes keep no search state.
 
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-/// Lines of a page: what a browser shows without effort.
+/// Maximum lines per page, chosen so that a browser can render a page quickly.
 pub const PAGE_LINES_MAX: usize = 5_000;
-/// JSON of the lines of a page, unless it has only one.
+/// Maximum JSON size of a page's lines. A single line may exceed it.
 pub const PAGE_BYTES_MAX: usize = 2 << 20;
-/// Size of a compiled `grep` expression.
+/// Maximum size of a compiled `grep` expression.
 const PATTERN_BYTES_MAX: usize = 1 << 20;
-/// JSON of a line without its strings.
+/// JSON size of a line, excluding its string values.
 const LINE_OVERHEAD_BYTES: usize = 192;
 
-/// Which lines are wanted. An empty string matches everything.
+/// A log query. An empty string filter matches everything.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Search {
@@ -25,23 +25,24 @@ pub struct Search {
     pub namespace: String,
     /// Name of the pod.
     pub pod: String,
-    /// An owner of the pods, such as `deployment/web`.
+    /// The workload that owns the pods, such as `deployment/web`.
     pub workload: String,
     /// A label selector for the pods.
     pub selector: String,
     /// Name of the container.
     pub container: String,
-    /// A regular expression.
+    /// A regular expression that lines must match.
     pub grep: String,
-    /// Only lines after this position.
+    /// Return only lines after this position.
     pub after: Option<Position>,
-    /// Only lines before this time.
+    /// Return only lines logged before this time.
     pub until: Option<Timestamp>,
-    /// Lines of the page at most.
+    /// Maximum number of lines to return.
     pub lines: usize,
-    /// Whether the page has the newest lines instead of the oldest.
+    /// Whether to return the newest matching lines instead of the oldest.
     pub newest: bool,
-    /// Whether the search will be continued. The newest lines are then left to the next page: older ones may still be on their way to the disk.
+    /// Whether the client is following the logs. If so, the newest lines are deferred to the next page,
+    /// because older lines may not have been written to disk yet.
     pub follow: bool,
 }
 
@@ -52,30 +53,30 @@ impl Search {
     }
 }
 
-/// The place of a line among all lines.
+/// The sort key of a log line.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Position {
-    /// As [`Line::time`].
+    /// See [`Line::time`].
     pub time: Timestamp,
-    /// As [`Line::id`].
+    /// See [`Line::id`].
     pub id: String,
 }
 
 impl Position {
-    /// The position before all lines of this time.
+    /// Returns the position just before all lines with this timestamp.
     pub fn before(time: Timestamp) -> Self {
         Self { time, id: String::new() }
     }
 }
 
-/// A line that a container wrote.
+/// A container log line.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Line {
-    /// When, by the clock of its node.
+    /// The timestamp, from the node's clock.
     pub time: Timestamp,
-    /// Unique, and ascending within a log file.
+    /// A unique ID that increases within a log file.
     pub id: String,
-    /// Name of the node. The server fills it in.
+    /// The node name, set by the server.
     pub node: String,
     /// Namespace of the pod.
     pub namespace: String,
@@ -83,23 +84,23 @@ pub struct Line {
     pub pod: String,
     /// Name of the container.
     pub container: String,
-    /// Restarts of the container before the run that wrote the line.
+    /// The container's restart count when it wrote the line.
     pub restart: u32,
     /// `stdout` or `stderr`.
     pub stream: String,
-    /// The line without its end. It may contain anything, terminal escapes too.
+    /// The line without its terminator. It may contain any characters, including terminal escapes.
     pub text: String,
     /// Whether the pod is no longer on its node.
     pub deleted: bool,
 }
 
 impl Line {
-    /// Its place among all lines.
+    /// Returns the line's sort key.
     pub fn position(&self) -> Position {
         Position { time: self.time, id: self.id.clone() }
     }
 
-    /// An upper bound of its size in JSON.
+    /// Returns an upper bound on the line's JSON size.
     fn bytes(&self) -> usize {
         let strings =
             [&self.id, &self.node, &self.namespace, &self.pod, &self.container, &self.stream, &self.text];
@@ -112,44 +113,44 @@ impl Line {
     }
 }
 
-/// The answer of a node.
+/// A node's response to a [`Search`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Found {
-    /// Oldest first.
+pub struct SearchResponse {
+    /// The matching lines, oldest first.
     pub lines: Vec<Line>,
-    /// Whether there are lines that did not fit.
+    /// Whether more lines matched than fit in the page.
     pub more: bool,
-    /// The search covered what is older than this.
+    /// The search covered lines older than this time.
     pub horizon: Timestamp,
-    /// Whether a pod that matches is on the node now.
+    /// Whether a matching pod is currently on the node.
     pub live: bool,
 }
 
-/// One line of the server's answer.
+/// One item in the server's response stream.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "camelCase")]
 pub enum Item {
-    /// A line that matches.
+    /// A matching log line.
     Line(Line),
-    /// The lines of this node are missing.
+    /// A node could not be searched, so its lines are missing.
     Unanswered {
-        /// Its name.
+        /// The node name.
         node: String,
-        /// What went wrong.
+        /// The error message.
         reason: String,
     },
-    /// There are older lines than those that follow.
+    /// Older matching lines were omitted.
     Truncated,
     /// All lines that exist so far have been sent.
     Current,
-    /// The search has failed. Nothing follows.
+    /// The search failed. This is the last item.
     Error {
-        /// Why.
+        /// The error message.
         message: String,
     },
 }
 
-/// The oldest or the newest of the lines that are pushed, without a gap, within a bound of lines and bytes.
+/// Collects a contiguous run of the oldest or newest lines, bounded in count and size.
 #[derive(Debug)]
 pub struct Page {
     lines: BTreeMap<Position, Line>,
@@ -160,13 +161,13 @@ pub struct Page {
 }
 
 impl Page {
-    /// An empty page for so many lines, at most [`PAGE_LINES_MAX`].
+    /// Creates an empty page for `lines_max` lines, capped at [`PAGE_LINES_MAX`].
     pub fn new(lines_max: usize, newest: bool) -> Self {
         let lines_max = lines_max.min(PAGE_LINES_MAX);
         Self { lines: BTreeMap::new(), bytes: 0, lines_max, newest, edge: None }
     }
 
-    /// Adds a line, and drops what no longer fits.
+    /// Adds a line and evicts lines that exceed the limits.
     pub fn push(&mut self, line: Line) {
         let position = line.position();
         if self.edge.as_ref().is_some_and(|edge| self.is_beyond(&position, edge)) {
@@ -184,7 +185,8 @@ impl Page {
         }
     }
 
-    /// Says that lines are missing from this position on. It and what is beyond it leave the page, which has no gap.
+    /// Truncates the page at `edge`, the position from which lines are missing. Lines at or beyond that
+    /// position are removed so that the page has no gaps.
     pub fn cut(&mut self, edge: Position) {
         if self.edge.as_ref().is_some_and(|known| self.is_beyond(&edge, known)) {
             return;
@@ -195,7 +197,7 @@ impl Page {
         self.edge = Some(edge);
     }
 
-    /// The nearest line that did not fit, if any. Nothing beyond it gets into the page.
+    /// The position of the nearest excluded line, if any. Lines at or beyond it are rejected.
     pub fn edge(&self) -> Option<&Position> {
         self.edge.as_ref()
     }
@@ -214,7 +216,7 @@ impl Page {
 mod tests {
     use super::*;
 
-    /// The seconds of the lines that stay of these, each a second and a length.
+    /// Pushes lines given as `(second, length)` and returns the seconds of those retained.
     fn kept(mut page: Page, lines: &[(i64, usize)]) -> Vec<i64> {
         for (second, bytes) in lines {
             let time = Timestamp::from_second(*second).unwrap();
@@ -224,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_keeps_one_end_without_a_gap() {
+    fn a_page_keeps_contiguous_oldest_or_newest_lines() {
         let short = [(3, 1), (1, 1), (4, 1), (2, 1)];
         assert_eq!(kept(Page::new(2, false), &short), [1, 2]);
         assert_eq!(kept(Page::new(2, true), &short), [3, 4]);
@@ -234,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_beyond_a_cut_gets_in() {
+    fn lines_beyond_the_cutoff_are_excluded() {
         for (newest, expected) in [(false, vec![1]), (true, vec![3])] {
             let mut page = Page::new(9, newest);
             page.cut(Position::before(Timestamp::from_second(2).unwrap()));

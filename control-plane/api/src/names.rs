@@ -1,16 +1,17 @@
-//! DNS names, label keys and label values: what is valid, and what is wrong in upstream's words (k8s.io/apimachinery
-//! `pkg/util/validation`). The `is_` functions do not allocate; the `_faults` functions return nothing for a valid name.
+//! Validation of DNS names, label keys and label values, with the messages of k8s.io/apimachinery
+//! `pkg/util/validation`. The `is_` functions do not allocate. The `_errors` functions return an empty list
+//! for a valid name.
 //!
 //! ```
-//! use kontiki_api::names::{dns_label_faults, is_dns_subdomain};
+//! use kontiki_api::names::{dns_label_errors, is_dns_subdomain};
 //!
 //! assert!(is_dns_subdomain("example.com"));
-//! assert_eq!(dns_label_faults("example.com"), ["must not contain dots"]);
+//! assert_eq!(dns_label_errors("example.com"), ["must not contain dots"]);
 //! ```
 
-/// Longest DNS label, label value, and name part of a label key.
+/// Maximum length of a DNS label, a label value, and the name part of a label key.
 pub const LABEL_BYTES_MAX: usize = 63;
-/// Longest DNS subdomain.
+/// Maximum length of a DNS subdomain.
 const SUBDOMAIN_BYTES_MAX: usize = 253;
 
 const LABEL_TOO_LONG: &str = "must be no more than 63 characters";
@@ -30,45 +31,47 @@ pub fn is_dns_subdomain(text: &str) -> bool {
     text.len() <= SUBDOMAIN_BYTES_MAX && has_subdomain_syntax(text)
 }
 
-/// Whether `text` may be a label key: an optional DNS subdomain and slash, then a name of at most 63 characters.
+/// Whether `text` is a valid label key: an optional DNS subdomain and slash, followed by a name of at most 63
+/// characters.
 pub fn is_qualified_name(text: &str) -> bool {
     let (prefix, name) = text.split_once('/').map_or((None, text), |(prefix, name)| (Some(prefix), name));
     prefix.is_none_or(is_dns_subdomain) && !name.is_empty() && is_label_value(name)
 }
 
-/// Whether `text` may be a label value: empty, or at most 63 of `[-A-Za-z0-9_.]` beginning and ending alphanumeric.
+/// Whether `text` is a valid label value: either empty, or at most 63 characters from `[-A-Za-z0-9_.]` that
+/// start and end with an alphanumeric character.
 pub fn is_label_value(text: &str) -> bool {
     text.len() <= LABEL_BYTES_MAX && has_value_syntax(text)
 }
 
-/// Why `text` is no RFC 1123 label.
-pub fn dns_label_faults(text: &str) -> Vec<&'static str> {
+/// Validates an RFC 1123 label and returns the error messages.
+pub fn dns_label_errors(text: &str) -> Vec<&'static str> {
     let syntax = (!has_label_syntax(text))
         .then(|| if has_subdomain_syntax(text) { "must not contain dots" } else { LABEL });
     (text.len() > LABEL_BYTES_MAX).then_some(LABEL_TOO_LONG).into_iter().chain(syntax).collect()
 }
 
-/// Why `text` is no RFC 1035 label, which also begins with a letter.
-pub fn dns_1035_label_faults(text: &str) -> Vec<&'static str> {
+/// Validates an RFC 1035 label, which must also start with a letter, and returns the error messages.
+pub fn dns_1035_label_errors(text: &str) -> Vec<&'static str> {
     let is_valid = text.starts_with(|first: char| first.is_ascii_lowercase()) && has_label_syntax(text);
-    faults([(text.len() > LABEL_BYTES_MAX, LABEL_TOO_LONG), (!is_valid, LABEL_1035)])
+    errors([(text.len() > LABEL_BYTES_MAX, LABEL_TOO_LONG), (!is_valid, LABEL_1035)])
 }
 
-/// Why `text` is no RFC 1123 subdomain.
-pub fn dns_subdomain_faults(text: &str) -> Vec<&'static str> {
-    subdomain_faults(text, "must be no more than 253 characters")
+/// Validates an RFC 1123 subdomain and returns the error messages.
+pub fn dns_subdomain_errors(text: &str) -> Vec<&'static str> {
+    subdomain_errors(text, "must be no more than 253 characters")
 }
 
-/// Why `text` is no label value.
-pub fn label_value_faults(text: &str) -> Vec<&'static str> {
-    faults([
+/// Validates a label value and returns the error messages.
+pub fn label_value_errors(text: &str) -> Vec<&'static str> {
+    errors([
         (text.len() > LABEL_BYTES_MAX, "must be no more than 63 bytes"),
         (!has_value_syntax(text), LABEL_VALUE),
     ])
 }
 
-/// Why `text` is no label key.
-pub fn qualified_name_faults(text: &str) -> Vec<String> {
+/// Validates a label key and returns the error messages.
+pub fn qualified_name_errors(text: &str) -> Vec<String> {
     let (mut all, name) = match text.split_once('/') {
         None => (Vec::new(), text),
         Some((_, name)) if name.contains('/') => {
@@ -79,8 +82,8 @@ pub fn qualified_name_faults(text: &str) -> Vec<String> {
         }
         Some(("", name)) => (vec!["prefix part must be non-empty".to_owned()], name),
         Some((prefix, name)) => {
-            // Upstream counts bytes here, and characters in other DNS names.
-            let of_prefix = subdomain_faults(prefix, "must be no more than 253 bytes");
+            // Upstream's error message says "bytes" here, but "characters" for other DNS names.
+            let of_prefix = subdomain_errors(prefix, "must be no more than 253 bytes");
             (of_prefix.iter().map(|fault| format!("prefix part {fault}")).collect(), name)
         }
     };
@@ -95,7 +98,7 @@ pub fn qualified_name_faults(text: &str) -> Vec<String> {
     all
 }
 
-/// Whether `text` is an RFC 1123 label but for its length, as each part of a subdomain is.
+/// Whether `text` is an RFC 1123 label, ignoring the length limit. Each part of a subdomain has this syntax.
 pub fn has_label_syntax(text: &str) -> bool {
     let is_edge = |byte: &u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
     let bytes = text.as_bytes();
@@ -115,11 +118,11 @@ fn has_value_syntax(text: &str) -> bool {
         && bytes.iter().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.'))
 }
 
-fn subdomain_faults(text: &str, too_long: &'static str) -> Vec<&'static str> {
-    faults([(text.len() > SUBDOMAIN_BYTES_MAX, too_long), (!has_subdomain_syntax(text), SUBDOMAIN)])
+fn subdomain_errors(text: &str, too_long: &'static str) -> Vec<&'static str> {
+    errors([(text.len() > SUBDOMAIN_BYTES_MAX, too_long), (!has_subdomain_syntax(text), SUBDOMAIN)])
 }
 
-fn faults(checks: [(bool, &'static str); 2]) -> Vec<&'static str> {
+fn errors(checks: [(bool, &'static str); 2]) -> Vec<&'static str> {
     checks.into_iter().filter(|(has_failed, _)| *has_failed).map(|(_, fault)| fault).collect()
 }
 
@@ -128,9 +131,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_is_valid_exactly_when_it_has_no_faults() {
+    fn a_name_is_valid_exactly_when_it_has_no_errors() {
         let (long, longer) = ("a".repeat(64), "a".repeat(254));
-        // Label, RFC 1035 label, subdomain, label value, label key.
+        // Columns: valid as DNS label, RFC 1035 label, subdomain, label value, label key.
         for (text, expected) in [
             ("a-1", [true, true, true, true, true]),
             ("1-a", [true, false, true, true, true]),
@@ -150,11 +153,11 @@ mod tests {
                 [is_dns_label(text), is_dns_subdomain(text), is_label_value(text), is_qualified_name(text)];
             assert_eq!(valid, [label, subdomain, value, key], "{text}");
             let faultless = [
-                dns_label_faults(text).is_empty(),
-                dns_1035_label_faults(text).is_empty(),
-                dns_subdomain_faults(text).is_empty(),
-                label_value_faults(text).is_empty(),
-                qualified_name_faults(text).is_empty(),
+                dns_label_errors(text).is_empty(),
+                dns_1035_label_errors(text).is_empty(),
+                dns_subdomain_errors(text).is_empty(),
+                label_value_errors(text).is_empty(),
+                qualified_name_errors(text).is_empty(),
             ];
             assert_eq!(faultless, expected, "{text}");
         }
@@ -163,9 +166,9 @@ mod tests {
     #[test]
     fn the_prefix_of_a_key_is_measured_in_bytes() {
         let long = "a".repeat(254);
-        assert_eq!(dns_subdomain_faults(&long), ["must be no more than 253 characters"]);
+        assert_eq!(dns_subdomain_errors(&long), ["must be no more than 253 characters"]);
         assert_eq!(
-            qualified_name_faults(&format!("{long}/a")),
+            qualified_name_errors(&format!("{long}/a")),
             ["prefix part must be no more than 253 bytes"]
         );
     }

@@ -1,5 +1,6 @@
-//! Go's regular expressions for Rust's engine: Kubernetes compiles the patterns of its users with Go's. Both are RE2's family and
-//! take linear time; the differences are in what `\d` means and in which characters need a backslash.
+//! Translates Go regular expressions into the syntax of the `regex` crate. Kubernetes uses Go's syntax for
+//! user-supplied patterns. Both engines derive from RE2 and run in linear time, but they differ in character
+//! classes such as `\d` and in escaping rules.
 
 use std::collections::HashMap;
 
@@ -7,25 +8,26 @@ use regex::{Regex, RegexBuilder};
 
 use crate::Invalid;
 
-/// Bytes of one compiled pattern. A bound of some hundred repetitions of any letter needs less; Go would take more, and a definition may have
-/// thousands of patterns.
+/// Maximum size of a compiled pattern, enough for a few hundred repetitions of a class that matches any
+/// letter. The limit is lower than Go's because a CRD may contain thousands of patterns.
 const BYTES_MAX: usize = 2 * 1024 * 1024;
-/// The same for the few large patterns of a schema. `[\p{L}\p{N}]{1,256}`, which the definitions of cloud providers have, takes 13 MB: Go counts
-/// a class of Unicode as one instruction, and Rust's engine as an automaton over bytes.
+/// Higher limit on the compiled size, which a few patterns per schema may use. For example,
+/// `[\p{L}\p{N}]{1,256}`, found in cloud provider CRDs, takes 13 MB. Go compiles a Unicode class to one
+/// instruction, whereas `regex` builds a byte-level automaton.
 const LARGE_BYTES_MAX: usize = 32 * 1024 * 1024;
-/// How many different large patterns one schema may have.
+/// Maximum number of distinct large patterns per schema.
 const LARGE_PATTERNS_MAX: usize = 8;
-/// How often Go repeats an expression at most.
+/// Go's maximum repetition count.
 const REPETITIONS_MAX: u32 = 1_000;
 
-/// Compiles a pattern as Go understands it. The error is in Go's words where people compare them.
+/// Compiles a pattern with Go semantics. Common errors use Go's wording.
 ///
-/// The [`Regex`] shows the translation; who needs the pattern as it was written keeps it.
+/// The [`Regex`] displays the translated pattern. Callers that need the original must keep it.
 pub fn compile(pattern: &str) -> Result<Regex, Invalid> {
     compile_within(pattern, BYTES_MAX).map_err(Invalid)
 }
 
-/// The patterns of one schema. Each is compiled once, however many fields have it.
+/// A per-schema cache that compiles each distinct pattern once.
 #[derive(Default)]
 pub(crate) struct Patterns {
     compiled: HashMap<String, Regex>,
@@ -33,7 +35,7 @@ pub(crate) struct Patterns {
 }
 
 impl Patterns {
-    /// As [`compile`], but a few patterns may be large.
+    /// Like [`compile`], but allows a few large patterns.
     pub(crate) fn compile(&mut self, pattern: &str) -> Result<Regex, String> {
         if let Some(compiled) = self.compiled.get(pattern) {
             return Ok(compiled.clone());
@@ -55,15 +57,17 @@ fn compile_within(pattern: &str, bytes_max: usize) -> Result<Regex, String> {
     built.map_err(|error| {
         let reason = error.to_string();
         let reason = reason.lines().last().unwrap_or_default().trim_start_matches("error: ");
-        let reason = GO_WORDS.iter().find(|(ours, _)| *ours == reason).map_or(reason, |(_, gos)| gos);
+        let reason = GO_MESSAGES.iter().find(|(ours, _)| *ours == reason).map_or(reason, |(_, gos)| gos);
         format!("error parsing regexp: {reason}: `{pattern}`")
     })
 }
 
-/// Faults as Rust's engine calls them, and as Go does. Both name the whole pattern.
-const GO_WORDS: [(&str, &str); 2] =
+/// Maps `regex` error messages to Go's. Both of these errors quote the whole pattern.
+const GO_MESSAGES: [(&str, &str); 2] =
     [("unclosed group", "missing closing )"), ("unopened group", "unexpected )")];
-/// ASCII classes, outside of brackets and within. Those within end with a range: a dash after it is only a dash.
+/// ASCII expansions of Perl character classes, as
+/// `(letter, expansion outside brackets, expansion inside brackets)`. Expansions inside brackets end with a
+/// range, so that a following dash is parsed as a literal.
 const CLASSES: [(char, &str, &str); 6] = [
     ('d', "[0-9]", "0-9"),
     ('D', "[^0-9]", "[^0-9]"),
@@ -95,7 +99,7 @@ fn translate(pattern: &str) -> String {
                     translated.push('^');
                     rest = negated;
                 }
-                // The first bracket does not close the class.
+                // A leading `]` is literal.
                 if let Some(literal) = rest.strip_prefix(']') {
                     translated.push_str(r"\]");
                     rest = literal;
@@ -105,7 +109,7 @@ fn translate(pattern: &str) -> String {
                 in_class = false;
                 translated.push(']');
             }
-            // `&&`, `--` and `~~` combine classes in Rust.
+            // Escape `&&`, `--` and `~~`, which are character class operators in Rust's regex syntax.
             '&' | '~' if in_class => translated.extend(['\\', c]),
             '-' if in_class && after.starts_with('-') => translated.push_str(r"\-"),
             '{' if !in_class && !is_repetition(after) => translated.push_str(r"\{"),
@@ -115,12 +119,13 @@ fn translate(pattern: &str) -> String {
     translated
 }
 
-/// Length of `:alpha:]`, which is a class after a bracket within brackets. Any other bracket there stands for itself.
+/// Returns the length of a POSIX class tail such as `:alpha:]` after a nested `[`, or 0 if that bracket is
+/// literal.
 fn named_class(after: &str) -> usize {
     after.strip_prefix(':').and_then(|name| name.find(":]")).map_or(0, |at| at + 3)
 }
 
-/// Writes what a backslash means; returns what follows it.
+/// Translates one escape sequence and returns the remaining input.
 fn escape<'p>(after: &'p str, in_class: bool, translated: &mut String) -> &'p str {
     let Some(c) = after.chars().next() else {
         translated.push('\\');
@@ -132,7 +137,7 @@ fn escape<'p>(after: &'p str, in_class: bool, translated: &mut String) -> &'p st
         return rest;
     }
     if let Some((name, rest)) = braced(after) {
-        // Go negates a class by `\p{^Greek}`, too.
+        // Go also accepts `\p{^Greek}` as a negation.
         let (c, name) = match (c, name.strip_prefix('^')) {
             ('p', Some(name)) => ('P', name),
             ('P', Some(name)) => ('p', name),
@@ -143,7 +148,7 @@ fn escape<'p>(after: &'p str, in_class: bool, translated: &mut String) -> &'p st
     }
     match c {
         'b' | 'B' if !in_class => translated.push_str(if c == 'b' { r"(?-u:\b)" } else { r"(?-u:\B)" }),
-        // Up to three octal digits; a single one would refer back, unless it is a zero.
+        // Up to three octal digits. A single nonzero digit would be a backreference.
         '0'..='7' => {
             let digits = after.bytes().take(3).take_while(|byte| matches!(byte, b'0'..=b'7')).count();
             let code = u32::from_str_radix(&after[..digits], 8).unwrap_or_default();
@@ -154,7 +159,7 @@ fn escape<'p>(after: &'p str, in_class: bool, translated: &mut String) -> &'p st
             }
             return &after[digits..];
         }
-        // Everything up to `\E` stands for itself.
+        // Everything up to `\E` is literal.
         'Q' if !in_class => {
             let (quoted, rest) = rest.split_once(r"\E").unwrap_or((rest, ""));
             translated.push_str(&regex::escape(quoted));
@@ -166,15 +171,16 @@ fn escape<'p>(after: &'p str, in_class: bool, translated: &mut String) -> &'p st
     rest
 }
 
-/// Splits `p{Greek}`, `P{L}` or `x{1F600}` after a backslash into what is in the braces and what follows them.
+/// Parses `p{Greek}`, `P{L}` or `x{1F600}` after a backslash. Returns the text in braces and the remaining
+/// input.
 fn braced(after: &str) -> Option<(&str, &str)> {
     after.strip_prefix(['p', 'P', 'x'])?.strip_prefix('{')?.split_once('}')
 }
 
-/// `a**` and `a{1001}` are wrong in Go, and `(?x)` and `(?R)` are no flags there.
+/// Detects syntax that only Go rejects, such as `a**`, `a{1001}`, `(?x)` and `(?R)`.
 fn repetition_fault(pattern: &str) -> Option<String> {
     let (mut rest, mut in_class) = (pattern, false);
-    // Where the repetition before began, if one has just ended.
+    // Start of the previous token, if it was a repetition operator.
     let mut before = None;
     while let Some(c) = rest.chars().next() {
         let start = pattern.len() - rest.len();
@@ -219,7 +225,7 @@ fn repetition_fault(pattern: &str) -> Option<String> {
                         let shown = pattern.get(start..end).unwrap_or(pattern);
                         return Some(format!("invalid or unsupported Perl syntax: `{shown}`"));
                     }
-                    // `(?:` is no repetition.
+                    // The `?` in `(?:` is not a repetition operator.
                     rest = group;
                 }
             }
@@ -236,7 +242,7 @@ fn repetition_fault(pattern: &str) -> Option<String> {
     None
 }
 
-/// Whether `{` begins `{2}`, `{2,}` or `{2,3}`.
+/// Whether the text after a `{` completes a repetition such as `{2}`, `{2,}` or `{2,3}`.
 fn is_repetition(after: &str) -> bool {
     let Some((counts, _)) = after.split_once('}') else { return false };
     let (from, to) = counts.split_once(',').unwrap_or((counts, ""));
@@ -248,7 +254,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patterns_mean_what_they_mean_in_go() {
+    fn patterns_follow_go_semantics() {
         let cases = [
             (r"^\d+$", "12", true),
             (r"^\d+$", "١٢", false),

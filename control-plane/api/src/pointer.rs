@@ -1,15 +1,15 @@
 //! JSON pointers (RFC 6901) without allocation.
 //!
-//! [`Value::pointer`] allocates twice for each step of a path, and a write follows hundreds of paths.
+//! [`Value::pointer`] allocates twice per path segment, and each API write looks up hundreds of paths.
 
 use serde_json::Value;
 
 /// Looks values up by JSON pointer.
 pub trait Pointer {
-    /// The same as [`Value::pointer`].
+    /// Equivalent to [`Value::pointer`].
     fn at(&self, pointer: &str) -> Option<&Value>;
 
-    /// The same as [`Value::pointer_mut`].
+    /// Equivalent to [`Value::pointer_mut`].
     fn at_mut(&mut self, pointer: &str) -> Option<&mut Value>;
 }
 
@@ -21,7 +21,7 @@ impl Pointer for Value {
             let (key, tail) = path.split_at(end);
             match value {
                 Value::Object(fields) if !tail.starts_with('~') => value = fields.get(key)?,
-                // Escapes and indexes are rare.
+                // Escapes and array indexes are rare, so fall back to `Value::pointer`.
                 _ => return value.pointer(rest),
             }
             rest = tail;
@@ -41,7 +41,7 @@ impl Pointer for Value {
     }
 }
 
-/// The string at a pointer, or an empty one.
+/// Returns the string at `pointer`, or an empty string.
 pub fn text<'a>(value: &'a Value, pointer: &str) -> &'a str {
     value.at(pointer).and_then(Value::as_str).unwrap_or_default()
 }
@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_finds_what_serde_json_finds() {
+    fn lookup_matches_serde_json() {
         let value = json!({"a": {"b": [{"c": 1}], "x/y": {"~": 2}, "": 3}, "n": null});
         for pointer in
             ["", "/", "a", "/a", "/a/", "/a/b/0/c", "/a/b/00", "/a/x~1y/~0", "/a/x/y", "/n", "/n/m"]

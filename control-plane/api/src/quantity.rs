@@ -1,100 +1,101 @@
 //! Kubernetes quantities: exact fixed-point numbers with a suffix, such as `100m`, `1.5Gi`, `2e3`.
 //!
-//! A quantity is held in nano-units, so every legal value down to `1n` is exact. The canonical form keeps the
-//! family of the suffix that was written (binary, decimal or exponent), as k8s.io/apimachinery
-//! `pkg/api/resource` does. Values beyond i64 are clamped as upstream clamps them.
+//! A quantity is stored in nano-units, so every valid value down to `1n` is exact. As in k8s.io/apimachinery
+//! `pkg/api/resource`, the canonical form preserves the input's suffix format (binary, decimal or exponent),
+//! and values outside the `i64` range are clamped.
 
 use std::{cmp::Ordering, fmt, str::FromStr};
 
 const NANO: i128 = 1_000_000_000;
-/// Upstream caps at 2^63-1 whole units.
+/// The maximum value in nano-units. Upstream caps quantities at 2^63-1 whole units.
 const MAX: i128 = i64::MAX as i128 * NANO;
 
 /// Which family of suffixes the canonical form uses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Format {
-    /// `n u m k M G T P E`.
+    /// Decimal SI suffixes: `n u m k M G T P E`.
     #[default]
     Decimal,
-    /// `Ki Mi Gi Ti Pi Ei`.
+    /// Binary suffixes: `Ki Mi Gi Ti Pi Ei`.
     Binary,
     /// `e3`, `E-3`.
     Exponent,
 }
 
-/// An exact amount of something.
+/// A Kubernetes resource quantity.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Quantity {
     nanos: i128,
     format: Format,
 }
 
-/// The text is no quantity.
+/// An error parsing a [`Quantity`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("quantities must match the regular expression '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'")]
 pub struct Invalid;
 
 impl Quantity {
-    /// A whole number of units.
+    /// Creates a quantity from whole units.
     pub fn from_units(units: i64) -> Self {
         Self { nanos: i128::from(units) * NANO, format: Format::Decimal }
     }
 
-    /// A number of thousandths, the unit of CPU time.
+    /// Creates a quantity from milli-units, such as millicores.
     pub fn from_millis(millis: i64) -> Self {
         Self { nanos: i128::from(millis) * (NANO / 1000), format: Format::Decimal }
     }
 
-    /// A number of billionths, in which metrics say how much of a CPU is used.
+    /// Creates a quantity from nano-units, which metrics use for CPU usage.
     pub fn from_nanos(nanos: i64) -> Self {
         Self { nanos: i128::from(nanos), format: Format::Decimal }
     }
 
-    /// A number of bytes, shown with binary suffixes.
+    /// Creates a byte quantity that is formatted with binary suffixes.
     pub fn from_bytes(bytes: i64) -> Self {
         Self { nanos: i128::from(bytes) * NANO, format: Format::Binary }
     }
 
-    /// Whole units, rounded up as upstream's `Value()` rounds; saturates at i64.
+    /// Returns the value in whole units, rounded up like upstream's `Value()`. Saturates at the `i64` bounds.
     pub fn units(self) -> i64 {
         clamp(div_up(self.nanos, NANO))
     }
 
-    /// Thousandths, rounded up as upstream's `MilliValue()` rounds; saturates at i64.
+    /// Returns the value in milli-units, rounded up like upstream's `MilliValue()`. Saturates at the `i64`
+    /// bounds.
     pub fn millis(self) -> i64 {
         clamp(div_up(self.nanos, NANO / 1000))
     }
 
-    /// The same in whole units, rounded up.
+    /// Rounds up to whole units.
     #[must_use]
     pub fn rounded_up(self) -> Self {
         Self { nanos: div_up(self.nanos, NANO) * NANO, format: self.format }
     }
 
-    /// The closest floating-point number.
+    /// Returns the value as an approximate floating-point number.
     pub fn approximate(self) -> f64 {
         let (whole, rest) = (self.nanos / NANO, self.nanos % NANO);
         whole as f64 + rest as f64 / NANO as f64
     }
 
-    /// Whether it is zero.
+    /// Whether the quantity is zero.
     pub fn is_zero(self) -> bool {
         self.nanos == 0
     }
 
-    /// Whether it is below zero.
+    /// Whether the quantity is negative.
     pub fn is_negative(self) -> bool {
         self.nanos < 0
     }
 
-    /// The sum, in the format of `self` unless `self` is zero.
+    /// Adds `other`. The result uses the format of `self`, or of `other` if `self` is zero.
     #[must_use]
     pub fn plus(self, other: Self) -> Self {
         let format = if self.is_zero() { other.format } else { self.format };
         Self { nanos: (self.nanos + other.nanos).clamp(-MAX, MAX), format }
     }
 
-    /// The difference, in the format of `self` unless `self` is zero.
+    /// Subtracts `other`. The result uses the format of `self`, or of `other` if `self` is zero.
     #[must_use]
     pub fn minus(self, other: Self) -> Self {
         self.plus(Self { nanos: -other.nanos, format: other.format })
@@ -105,7 +106,7 @@ fn clamp(value: i128) -> i64 {
     i64::try_from(value).unwrap_or(if value < 0 { i64::MIN } else { i64::MAX })
 }
 
-/// Division away from zero.
+/// Divides, rounding away from zero.
 fn div_up(value: i128, by: i128) -> i128 {
     let whole = value / by;
     if value % by == 0 { whole } else { whole + value.signum() }
@@ -131,7 +132,7 @@ impl Ord for Quantity {
     }
 }
 
-/// What a suffix multiplies by: a power of two, or a power of ten.
+/// A suffix's multiplier, as a power of two or ten.
 enum Scale {
     Binary(u32),
     Ten(i32),
@@ -190,7 +191,7 @@ impl FromStr for Quantity {
     }
 }
 
-/// `None` when too large to hold. What is finer than a nano-unit is rounded up, as upstream does.
+/// Converts a decimal number to nano-units, rounding up as upstream does. Returns `None` on overflow.
 fn decimal_value(whole: &str, fraction: &str, power: i32) -> Option<i128> {
     let digits = format!("{whole}{fraction}");
     let digits = digits.trim_start_matches('0');
@@ -214,7 +215,7 @@ fn binary_value(whole: &str, fraction: &str, bits: u32) -> Option<i128> {
     let unit = 1i128 << bits;
     let whole: i128 = if whole.is_empty() { 0 } else { whole.parse().ok()? };
     let mut nanos = whole.checked_mul(unit)?.checked_mul(NANO)?;
-    // Beyond 18 digits a fraction of an exbibyte is less than a byte.
+    // Keep 18 fractional digits. Further digits amount to about a byte at most, even with the `Ei` suffix.
     let fraction = &fraction[..fraction.len().min(18)];
     if !fraction.is_empty() {
         let scale = 10i128.pow(u32::try_from(fraction.len()).ok()?);
@@ -299,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_refused() {
+    fn invalid_quantities_are_rejected() {
         for text in ["", "abc", "1.2.3", "1 Gi", "1gi", "--1", "1e", ".", "1KiB", "Mi"] {
             assert_eq!(text.parse::<Quantity>(), Err(Invalid), "{text:?}");
         }

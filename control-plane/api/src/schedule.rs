@@ -1,16 +1,18 @@
-//! Schedules of CronJobs: five fields, the `@` shorthands and `@every`. Pure.
+//! CronJob schedules: five-field expressions, `@` shorthands and `@every`.
 //!
-//! What is a schedule, and the words about what is none, are those of github.com/robfig/cron, which Kubernetes
-//! uses. Day of month and day of week are alternatives if both are restricted. A time that a change of clocks
-//! skips is taken after the gap.
+//! Syntax and error messages follow github.com/robfig/cron, which Kubernetes uses. If both day of month and
+//! day of week are restricted, either may match. A time skipped by a daylight saving transition is moved past
+//! the gap.
 
 use jiff::{Timestamp, ToSpan, Zoned, civil::DateTime, tz::TimeZone};
 
 use crate::Invalid;
 
-/// Years to look ahead: the 29th of February on a given weekday comes at least this often.
+/// Maximum number of years to search for the next run. February 29 falls on any given weekday at least this
+/// often.
 const YEARS_MAX: i16 = 30;
-/// How far back to look for the last time, in minutes, shortest first, so that no search takes many steps.
+/// Look-back windows for finding the most recent run, in minutes. Trying the shortest first keeps each search
+/// short.
 const LOOK_BACK: [i64; 5] = [60, 24 * 60, 32 * 24 * 60, 366 * 24 * 60, 5 * 366 * 24 * 60];
 const MONTHS: [&str; 12] =
     ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
@@ -25,8 +27,8 @@ const SHORTHANDS: [(&str, &str); 7] = [
     ("@hourly", "0 * * * *"),
 ];
 
-/// A time zone by its name in the IANA database, spelled as there. Systems without that database use the copy
-/// that is built in.
+/// Looks up an IANA time zone by its case-sensitive name. Falls back to the bundled database if the system
+/// has none.
 pub fn time_zone(name: &str) -> Result<TimeZone, Invalid> {
     let spelled_so = |zone: &TimeZone| zone.iana_name() == Some(name) && !zone.is_unknown();
     let built_in = || {
@@ -37,7 +39,7 @@ pub fn time_zone(name: &str) -> Result<TimeZone, Invalid> {
     zone.ok_or_else(|| Invalid(format!("unknown time zone {name}")))
 }
 
-/// A time as people in a zone write it, in the form of RFC 3339.
+/// Formats a timestamp as RFC 3339 in `zone`.
 pub fn local_time(at: Timestamp, zone: &TimeZone) -> String {
     let local: Zoned = at.to_zoned(zone.clone());
     let format = if local.offset().seconds() == 0 { "%Y-%m-%dT%H:%M:%SZ" } else { "%Y-%m-%dT%H:%M:%S%:z" };
@@ -53,12 +55,12 @@ pub struct Schedule {
 
 #[derive(Clone, Debug)]
 enum Times {
-    /// Again and again after this many seconds.
+    /// A fixed interval, in seconds.
     Every(i64),
     Fields(Fields),
 }
 
-/// Allowed values as bits.
+/// The allowed values of each field, as bitmasks.
 #[derive(Clone, Debug)]
 struct Fields {
     minutes: u64,
@@ -66,12 +68,13 @@ struct Fields {
     days: u64,
     months: u64,
     weekdays: u64,
-    /// Both day fields are restricted: either may match.
+    /// Set if both day of month and day of week are restricted, in which case matching either is enough.
     either_day: bool,
 }
 
 impl Schedule {
-    /// Parses a schedule, in UTC unless it names a zone itself (`CRON_TZ=Asia/Tokyo 0 3 * * *`).
+    /// Parses a cron schedule. The time zone is UTC unless the schedule specifies one
+    /// (`CRON_TZ=Asia/Tokyo 0 3 * * *`).
     pub fn parse(text: &str) -> Result<Self, Invalid> {
         let named = text.strip_prefix("TZ=").or_else(|| text.strip_prefix("CRON_TZ="));
         let (zone, text) = match named {
@@ -102,12 +105,12 @@ impl Schedule {
         Fields::parse(text).map(|fields| Self { times: Times::Fields(fields), zone }).map_err(Invalid)
     }
 
-    /// The same schedule by the clocks of this zone.
+    /// Sets the time zone in which the schedule is evaluated.
     pub fn in_zone(self, zone: TimeZone) -> Self {
         Self { zone, ..self }
     }
 
-    /// The first time after `after`; `None` if there is none within 30 years.
+    /// Returns the first scheduled time after `after`, or `None` if there is none within 30 years.
     pub fn next(&self, after: Timestamp) -> Option<Timestamp> {
         let fields = match &self.times {
             Times::Every(seconds) => return Timestamp::from_second(after.as_second() + seconds).ok(),
@@ -119,14 +122,14 @@ impl Schedule {
         loop {
             at = fields.first_from(at.checked_add(1.minute()).ok()?, year_max)?;
             let found = self.zone.to_ambiguous_timestamp(at).compatible().ok()?;
-            // Clocks that are set back show a time twice.
+            // Local times repeat when daylight saving time ends.
             if found > after {
                 return Some(found);
             }
         }
     }
 
-    /// The last time in `(from, to]`.
+    /// Returns the last scheduled time in `(from, to]`.
     pub fn last(&self, from: Timestamp, to: Timestamp) -> Option<Timestamp> {
         if let Times::Every(seconds) = self.times {
             let times = (to.as_second() - from.as_second()) / seconds;
@@ -193,7 +196,7 @@ impl Fields {
     }
 }
 
-/// The values that a field allows, and whether it is a mere `*` or `?`.
+/// Parses a field into a bitmask, and reports whether it is a plain `*` or `?`.
 fn field(text: &str, min: u32, max: u32, names: &[&str]) -> Result<(u64, bool), String> {
     let (mut set, mut any) = (0, false);
     for part in text.split(',').filter(|part| !part.is_empty()) {
@@ -217,7 +220,7 @@ fn field(text: &str, min: u32, max: u32, names: &[&str]) -> Result<(u64, bool), 
         let step = match step {
             None => 1,
             Some(step) => {
-                // "5/20" begins at 5 and goes on to the end.
+                // `5/20` means `5-max/20`.
                 last = if high.is_none() { max } else { last };
                 number(step)?
             }
@@ -240,7 +243,7 @@ fn field(text: &str, min: u32, max: u32, names: &[&str]) -> Result<(u64, bool), 
     Ok((set, any))
 }
 
-/// A number or a name. Names of months count from 1, those of days from 0, like their fields.
+/// Parses a number or a name. Months are numbered from 1 and weekdays from 0.
 fn value(text: &str, names: &[&str], min: u32) -> Result<u32, String> {
     match names.iter().zip(min..).find(|(name, _)| name.eq_ignore_ascii_case(text)) {
         Some((_, value)) => Ok(value),
@@ -273,7 +276,7 @@ mod tests {
             ("30 6 * * mon-fri", "2026-01-02T07:00:00Z", "2026-01-05T06:30:00Z"),
             ("0 12 * * 0", "2026-01-01T00:00:00Z", "2026-01-04T12:00:00Z"),
             ("0 0 13 * fri", "2026-01-01T00:00:00Z", "2026-01-02T00:00:00Z"),
-            // A step restricts the days, so that the weekday is an alternative.
+            // A step counts as restricting the day of month, so either day field may match.
             ("0 0 */30 * sun", "2026-01-01T00:00:00Z", "2026-01-04T00:00:00Z"),
             ("0 0 29 feb *", "2026-01-01T00:00:00Z", "2028-02-29T00:00:00Z"),
             ("@hourly", "2026-12-31T23:10:00Z", "2027-01-01T00:00:00Z"),
@@ -313,7 +316,7 @@ mod tests {
         assert_eq!(local_time(due, &time_zone("Etc/UTC").unwrap()), "2026-01-01T18:00:00Z");
         let daily = Schedule::parse("0 3 * * *").unwrap().in_zone(tokyo);
         assert_eq!(daily.next(at("2026-01-01T00:30:00Z")), Some(due));
-        // In Berlin, this night has no 02:30.
+        // Daylight saving time skips 02:30 in Berlin on this date.
         let nightly = Schedule::parse("30 2 * * *").unwrap().in_zone(time_zone("Europe/Berlin").unwrap());
         assert_eq!(nightly.next(at("2026-03-28T12:00:00Z")), Some(at("2026-03-29T01:30:00Z")));
         assert!(time_zone("UTC").is_ok());
@@ -323,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_schedule_is_refused_in_the_known_words() {
+    fn invalid_schedules_fail_with_upstream_messages() {
         let cases = [
             ("", "empty spec string"),
             ("* * * *", "expected exactly 5 fields, found 4: [* * * *]"),

@@ -1,7 +1,8 @@
 //! Label and field selectors, parsed once and matched often.
 //!
-//! The grammar is that of k8s.io/apimachinery `pkg/labels` and `pkg/fields`: `a=b`, `a==b`, `a!=b`, `a in (b,c)`,
-//! `a notin (b,c)`, `a`, `!a`, `a>1`, `a<1`, separated by commas; field selectors know only the first three.
+//! The grammar follows k8s.io/apimachinery `pkg/labels` and `pkg/fields`: `a=b`, `a==b`, `a!=b`,
+//! `a in (b,c)`, `a notin (b,c)`, `a`, `!a`, `a>1` and `a<1`, separated by commas. Field selectors support
+//! only the first three.
 
 use serde_json::Value;
 
@@ -11,10 +12,10 @@ use crate::{
     pointer::text,
 };
 
-/// Longest selector text that is accepted, in bytes: a selector is matched against every object of a list.
+/// Maximum selector length in bytes. It bounds the cost of matching every object in a list.
 const TEXT_BYTES_MAX: usize = 64 * 1024;
 
-/// How a requirement of a label selector or a node selector compares a label with its values.
+/// The operator in a label selector or node selector requirement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operator {
     /// The label has one of the values.
@@ -25,14 +26,14 @@ pub enum Operator {
     Exists,
     /// The label is absent.
     DoesNotExist,
-    /// The label is an integer above the only value.
+    /// The label is an integer greater than the single value.
     Gt,
-    /// The label is an integer below the only value.
+    /// The label is an integer less than the single value.
     Lt,
 }
 
 impl Operator {
-    /// The operator that objects spell this way.
+    /// Parses an operator name as used in `matchExpressions`.
     #[inline]
     pub fn parse(name: &str) -> Option<Self> {
         match name {
@@ -46,7 +47,8 @@ impl Operator {
         }
     }
 
-    /// Whether a label, `None` if it is absent, satisfies the requirement. The scheduler asks this for every node.
+    /// Whether a label value (`None` if absent) satisfies the requirement. The scheduler calls this for every
+    /// node.
     #[inline]
     pub fn matches(self, values: &[String], label: Option<&str>) -> bool {
         let is_listed = || label.is_some_and(|label| values.iter().any(|value| value == label));
@@ -114,7 +116,7 @@ impl LabelSelector {
         let mut requirements = Vec::new();
         for (key, value) in selector.get("matchLabels").and_then(Value::as_object).into_iter().flatten() {
             let value =
-                value.as_str().ok_or_else(|| Invalid(format!("value of label {key:?} is no string")))?;
+                value.as_str().ok_or_else(|| Invalid(format!("value of label {key:?} is not a string")))?;
             requirements.push(Requirement::equal(key, value));
         }
         for expression in selector.get("matchExpressions").and_then(Value::as_array).into_iter().flatten() {
@@ -133,12 +135,12 @@ impl LabelSelector {
         Ok(Self { requirements })
     }
 
-    /// The selector that demands each of these labels, as in a Service's or a replication controller's selector.
+    /// Creates a selector that requires all of `labels`, as in a Service or ReplicationController.
     pub fn from_map<'a>(labels: impl IntoIterator<Item = (&'a str, &'a str)>) -> Self {
         Self { requirements: labels.into_iter().map(|(key, value)| Requirement::equal(key, value)).collect() }
     }
 
-    /// Whether it matches everything.
+    /// Whether the selector has no requirements and therefore matches everything.
     pub fn is_empty(&self) -> bool {
         self.requirements.is_empty()
     }
@@ -148,25 +150,26 @@ impl LabelSelector {
         self.requirements.iter().all(|r| r.operator.matches(&r.values, get(&r.key)))
     }
 
-    /// Whether labels sorted by key satisfy every requirement.
+    /// Whether `labels` satisfy every requirement. The labels must be sorted by key.
     pub fn matches(&self, labels: &[(String, String)]) -> bool {
         self.matches_with(|key| {
             labels.binary_search_by(|(k, _)| k.as_str().cmp(key)).ok().map(|at| labels[at].1.as_str())
         })
     }
 
-    /// Whether the labels of an object (the tree of `metadata.labels`, or null) satisfy every requirement.
+    /// Whether `labels`, the JSON value of `metadata.labels` or null, satisfies every requirement.
     pub fn matches_value(&self, labels: &Value) -> bool {
         self.matches_with(|key| labels.get(key).and_then(Value::as_str))
     }
 }
 
-/// The text form, as in `kubectl -l`, of a structured selector (`matchLabels`, `matchExpressions`).
+/// Formats a structured selector (`matchLabels`, `matchExpressions`) in `kubectl -l` syntax.
 pub fn selector_text(selector: &impl serde::Serialize) -> String {
     terms(&serde_json::to_value(selector).unwrap_or_default()).join(",")
 }
 
-/// The requirements of a structured selector in text form, without validation. Sets of values are sorted, as upstream.
+/// Formats each requirement of a structured selector as text, without validation. Value sets are sorted, as
+/// in Kubernetes.
 pub fn terms(selector: &Value) -> Vec<String> {
     let labels = selector["matchLabels"].as_object().into_iter().flatten();
     let labels = labels.map(|(key, value)| format!("{key}={}", text(value, "")));
@@ -312,14 +315,14 @@ pub struct FieldSelector {
     terms: Vec<Term>,
 }
 
-/// One comparison of a field selector.
+/// A single comparison in a field selector.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Term {
     /// Path of the field, such as `status.phase`.
     pub field: String,
-    /// The value it is compared with.
+    /// The value to compare the field with.
     pub value: String,
-    /// Whether it must be equal, or must differ.
+    /// `true` for `=`, and `false` for `!=`.
     pub equal: bool,
 }
 
@@ -343,7 +346,7 @@ impl FieldSelector {
         Ok(Self { terms })
     }
 
-    /// Whether it matches everything.
+    /// Whether the selector has no terms and therefore matches everything.
     pub fn is_empty(&self) -> bool {
         self.terms.is_empty()
     }
@@ -353,7 +356,7 @@ impl FieldSelector {
         &self.terms
     }
 
-    /// The selector with other names for some fields.
+    /// Renames the fields for which `name` returns a replacement.
     pub fn renamed(mut self, name: impl Fn(&str) -> Option<String>) -> Self {
         for term in &mut self.terms {
             if let Some(other) = name(&term.field) {
@@ -363,12 +366,13 @@ impl FieldSelector {
         self
     }
 
-    /// The value a field is required to equal, if there is one: lets a reader use an index.
+    /// Returns the value that `field` must equal, if any, so that the caller can use an index.
     pub fn required(&self, field: &str) -> Option<&str> {
         self.terms.iter().find(|t| t.equal && t.field == field).map(|t| t.value.as_str())
     }
 
-    /// Whether fields, looked up by `get` (missing ones as empty), satisfy every comparison.
+    /// Whether the fields satisfy every term. `get` looks up a field and returns an empty string if it is
+    /// missing.
     pub fn matches_with<'a>(&self, get: impl Fn(&str) -> &'a str) -> bool {
         self.terms.iter().all(|t| (get(&t.field) == t.value) == t.equal)
     }
@@ -454,7 +458,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_selectors_are_refused() {
+    fn invalid_selectors_are_rejected() {
         for text in [
             "app=web,", "=x", "a in", "a in (", "a in (b", "a ~ b", "a>b", "-a=b", "a=b=c", "a/b/c=d",
             "a=b c",

@@ -1,4 +1,4 @@
-//! The Kubernetes `Status`: every failure of the API is one of these, whoever answers.
+//! The Kubernetes `Status` type, which represents every API error.
 //!
 //! Codes, reasons and wording follow k8s.io/apimachinery `pkg/api/errors`, because clients match on them.
 
@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::resource::GroupResource;
 
-/// Machine-readable reason of a failure. Names are upstream's `StatusReason`.
+/// The machine-readable reason for a failure. Variant names match upstream's `StatusReason`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(missing_docs, reason = "the names are the documentation, and upstream's")]
+#[allow(missing_docs, reason = "the variants are upstream's self-explanatory names")]
 pub enum Reason {
     Unknown,
     Unauthorized,
@@ -58,9 +58,9 @@ impl Reason {
     }
 }
 
-/// Why one field was refused. Names are upstream's `CauseType`.
+/// Machine-readable type of a cause. The names match upstream's `CauseType`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[allow(missing_docs, reason = "the names are the documentation, and upstream's")]
+#[allow(missing_docs, reason = "the variants are upstream's self-explanatory names")]
 pub enum CauseType {
     FieldValueNotFound,
     FieldValueRequired,
@@ -79,17 +79,17 @@ pub enum CauseType {
     NodeCapacity,
     NamespaceTerminating,
     UnsupportedPlatform,
-    /// Not upstream's: the caller is a node that has left the cluster.
+    /// Kontiki extension: the caller is a node that has left the cluster.
     NodeDeparted,
 }
 
 /// One cause of a failure: which field, and what is wrong with it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Cause {
-    /// What kind of fault.
+    /// The type of error.
     #[serde(rename = "reason")]
     pub kind: CauseType,
-    /// For people.
+    /// A human-readable description.
     #[serde(default)]
     pub message: String,
     /// Path of the field, such as `spec.containers[0].name`.
@@ -162,10 +162,11 @@ fn with_detail(what: &str, detail: &str) -> String {
     if detail.is_empty() { what.to_owned() } else { format!("{what}: {detail}") }
 }
 
-/// Bytes of a value that a cause shows. A rule may name one large value once for each item of a long list.
+/// Maximum length in bytes of a value quoted in a status cause. Without this limit, a validation rule could
+/// repeat the same large value for every item of a long list.
 const SHOWN_BYTES_MAX: usize = 1024;
 
-/// A value as a message shows it. The time this takes does not depend on how much of it is left out.
+/// Formats and truncates a value for a message. The cost does not depend on the size of the omitted part.
 fn shown(value: &serde_json::Value) -> String {
     if let serde_json::Value::String(text) = value {
         let start = &text[..text.floor_char_boundary(SHOWN_BYTES_MAX)];
@@ -178,31 +179,32 @@ fn shown(value: &serde_json::Value) -> String {
     format!("{}{}", String::from_utf8_lossy(&buffer[..length]), if is_cut { "..." } else { "" })
 }
 
-/// What the failure is about.
+/// Additional details of a [`Status`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Details {
     /// Name of the object.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub name: String,
-    /// Its API group.
+    /// API group of the object.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub group: String,
-    /// Its resource, or its kind for invalid objects.
+    /// The object's resource, or its kind for `Invalid` errors.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub kind: String,
-    /// Its UID.
+    /// UID of the object.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub uid: String,
-    /// The faults, field by field.
+    /// The individual errors.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub causes: Vec<Cause>,
-    /// When to try again.
+    /// Seconds that the client should wait before retrying.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry_after_seconds: Option<u32>,
 }
 
-/// A failure (or, rarely, a success without an object) as the API reports it.
+/// A Kubernetes `Status`. It usually describes a failure, but can also report a success that returns no
+/// object.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{message}")]
 pub struct Status {
@@ -214,13 +216,13 @@ pub struct Status {
     /// `Success` or `Failure`.
     #[serde(default)]
     pub status: String,
-    /// For people.
+    /// A human-readable description.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub message: String,
-    /// For programs.
+    /// The machine-readable reason.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<Reason>,
-    /// What it is about.
+    /// The affected object and the causes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub details: Option<Box<Details>>,
     /// HTTP status code.
@@ -243,7 +245,7 @@ impl Status {
         }
     }
 
-    /// A success that has no object to show, such as a finished deletion.
+    /// A success response without an object, such as for a completed deletion.
     pub fn success(resource: &GroupResource, name: &str, uid: &str) -> Self {
         let details = Details {
             name: name.into(),
@@ -287,7 +289,7 @@ impl Status {
             .about(resource, name)
     }
 
-    /// 409: somebody was faster, or a precondition failed.
+    /// 409: a concurrent write won, or a precondition failed.
     pub fn conflict(resource: &GroupResource, name: &str, why: &str) -> Self {
         let message = format!("Operation cannot be fulfilled on {resource} {name:?}: {why}");
         Self::failure(Reason::Conflict, message).about(resource, name)
@@ -302,7 +304,7 @@ impl Status {
         )
     }
 
-    /// 403.
+    /// 403: the request is not allowed.
     pub fn forbidden(resource: &GroupResource, name: &str, why: &str) -> Self {
         let message = if name.is_empty() {
             format!("{resource} is forbidden: {why}")
@@ -312,12 +314,13 @@ impl Status {
         Self::failure(Reason::Forbidden, message).about(resource, name)
     }
 
-    /// 422 with one cause per faulty field. `kind` is the kind, not the resource, as upstream has it.
+    /// Creates a 422 error with one cause per invalid field. As in Kubernetes, the error names the kind
+    /// instead of the resource.
     pub fn invalid(group: &str, kind: &str, name: &str, mut causes: Vec<Cause>) -> Self {
-        /// Nobody reads more, and an answer must not be many times larger than its request.
+        /// Keeps the response from being many times larger than the request.
         const CAUSES_MAX: usize = 1_000;
         causes.truncate(CAUSES_MAX);
-        // The causes keep what is said twice; the message does not.
+        // Deduplicate the message, but keep duplicates in the causes.
         let mut seen = BTreeSet::new();
         let shown = causes.iter().map(|c| format!("{}: {}", c.field, c.message));
         let shown: Vec<String> = shown.filter(|fault| seen.insert(fault.clone())).collect();
@@ -337,12 +340,12 @@ impl Status {
         status
     }
 
-    /// 400.
+    /// 400: the request is malformed.
     pub fn bad_request(message: impl Into<String>) -> Self {
         Self::failure(Reason::BadRequest, message)
     }
 
-    /// 405.
+    /// 405: the resource does not support the verb.
     pub fn method_not_allowed(resource: &GroupResource, verb: &str) -> Self {
         let message = format!("{verb} is not supported on resources of kind {:?}", resource.to_string());
         Self::failure(Reason::MethodNotAllowed, message).about(resource, "")
@@ -353,28 +356,28 @@ impl Status {
         Self::failure(Reason::Expired, message)
     }
 
-    /// The same with a token, by which a list that cannot go on as it was can go on as it is.
+    /// Adds a continue token with which an expired list can resume from the current state.
     pub fn with_continue(mut self, token: &str) -> Self {
         self.metadata.insert("continue".into(), token.into());
         self
     }
 
-    /// 500.
+    /// 500: an internal error.
     pub fn internal(message: impl std::fmt::Display) -> Self {
         Self::failure(Reason::InternalError, format!("Internal error occurred: {message}"))
     }
 
-    /// 503.
+    /// 503: the service is unavailable.
     pub fn unavailable(message: impl Into<String>) -> Self {
         Self::failure(Reason::ServiceUnavailable, message)
     }
 
-    /// 504: gave up waiting; a write may have happened.
+    /// 504: the request timed out. A write may still have been applied.
     pub fn timeout(message: impl Into<String>) -> Self {
         Self::failure(Reason::Timeout, message)
     }
 
-    /// 429 with a hint when to come back.
+    /// 429 with a retry delay in seconds.
     pub fn too_many_requests(message: impl Into<String>, retry_after_s: u32) -> Self {
         let mut status = Self::failure(Reason::TooManyRequests, message);
         status.details =
@@ -382,7 +385,8 @@ impl Status {
         status
     }
 
-    /// Refuses to create an object in a namespace that is being deleted. `forbid` builds the status from the explanation.
+    /// Returns the error for creating an object in a terminating namespace. `forbid` builds the status from
+    /// the message.
     pub fn namespace_terminating(namespace: &str, forbid: impl FnOnce(&str) -> Self) -> Self {
         let mut status = forbid(&format!(
             "unable to create new content in namespace {namespace} because it is being terminated"
@@ -395,7 +399,7 @@ impl Status {
         status
     }
 
-    /// Whether the reason is this one.
+    /// Whether the status has the given reason.
     pub fn is(&self, reason: Reason) -> bool {
         self.reason == Some(reason)
     }
@@ -405,8 +409,9 @@ impl Status {
         self.details.iter().flat_map(|details| &details.causes).any(|cause| cause.kind == kind)
     }
 
-    /// Whether a webhook denied the request or could not be called. Kubernetes defines no reason or cause for this, and a webhook chooses its
-    /// own code, so only the message identifies it.
+    /// Whether a webhook denied the request or could not be called. Such errors can be recognized only by
+    /// their message: Kubernetes defines no reason or cause for them, and a webhook chooses its own status
+    /// code.
     pub fn is_from_webhook(&self) -> bool {
         self.message.contains("webhook")
     }
@@ -427,7 +432,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fault_that_is_found_twice_is_told_once_and_kept_twice() {
+    fn duplicate_causes_appear_once_in_the_message() {
         let fault = || Cause::too_many("a", 2, 1);
         let status = Status::invalid("", "Pod", "x", vec![fault(), fault()]);
         assert_eq!(status.message, "Pod \"x\" is invalid: a: Too many: 2: must have at most 1 item");

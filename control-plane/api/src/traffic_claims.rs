@@ -1,8 +1,9 @@
-//! The table that says who owns a port of the nodes, an external address with a port, or a host.
+//! The ownership table for ports on nodes, ports on external addresses, and host names.
 //!
-//! It is one ConfigMap, which tenants cannot write. A controller enters each claim when it first appears and removes it
-//! when no object of its holder makes it any more, so the first keeps it however old the objects of others are. The
-//! service proxy and the ingress proxy of each node follow it. A line is a claim, a space, and its holder:
+//! The table is a ConfigMap that tenants cannot write. A controller records each claim when it first appears,
+//! and removes the claim once none of the holder's objects uses it. The first claimant therefore keeps its
+//! claim, even if an older object later makes the same claim. Each node's service proxy and ingress proxy
+//! watch the table. Each line contains a claim and its holder, separated by a space:
 //!
 //! ```text
 //!   TCP/8080 shop/Service/web                 this port at the addresses of all nodes
@@ -12,25 +13,25 @@
 
 use std::{collections::BTreeMap, fmt, net::IpAddr, ops::RangeInclusive};
 
-/// The namespace of the ConfigMap.
+/// The namespace of the traffic claims ConfigMap.
 pub const NAMESPACE: &str = "kube-system";
-/// Its name.
+/// The name of the ConfigMap.
 pub const NAME: &str = "traffic-claims";
-/// The key that has the table. The other keys are the administrator's.
+/// The key that contains the table. Administrators manage the other keys.
 pub const CLAIMS: &str = "claims";
 /// The key that lists the namespaces whose Services may take [`INGRESS_PORTS`].
 pub const INGRESS_NAMESPACES: &str = "ingress-port-namespaces";
-/// The key that lists the hosts that belong to nobody.
+/// The key that lists shared host names, which have no owner.
 pub const SHARED_HOSTS: &str = "shared-hosts";
 
-/// The TCP ports on which the nodes serve Ingresses, without and with TLS.
+/// The HTTP and HTTPS ports on which nodes serve Ingress traffic.
 pub const INGRESS_PORTS: [i32; 2] = [80, 443];
 /// The ports that the API server allocates as node ports.
 pub const NODE_PORTS: RangeInclusive<i32> = 30_000..=32_767;
-/// Pairs of an external IP and a port that one Service may have. Each is a rule on every node.
+/// Maximum number of external IP and port pairs per Service. Each pair adds a rule on every node.
 pub const EXTERNAL_PORTS_MAX: usize = 4096;
 
-/// What the nodes themselves use a port for, if they do.
+/// Returns the purpose for which a port is reserved on nodes, if any.
 pub fn reserved(protocol: &str, port: i32) -> Option<&'static str> {
     let purpose = crate::listeners::find(protocol, port).map(|listener| listener.purpose);
     purpose.or(NODE_PORTS.contains(&port).then_some("node ports"))
@@ -41,39 +42,39 @@ pub fn is_ingress_port(protocol: &str, port: i32) -> bool {
     protocol == "TCP" && INGRESS_PORTS.contains(&port)
 }
 
-/// The claim to a port at the addresses of all nodes.
+/// Returns the claim key for a port on all node addresses.
 pub fn node_port(protocol: &str, port: i32) -> String {
     format!("{protocol}/{port}")
 }
 
-/// The claim to a port at one address.
+/// Returns the claim key for a port on a single address.
 pub fn address_port(address: IpAddr, protocol: &str, port: i32) -> String {
     format!("{address} {protocol}/{port}")
 }
 
-/// The entries of a list that an administrator wrote, with commas or white space between them.
+/// Splits a list separated by commas or whitespace.
 pub fn entries(list: &str) -> impl Iterator<Item = &str> {
     list.split(|c: char| c == ',' || c.is_whitespace()).filter(|entry| !entry.is_empty())
 }
 
-/// Who holds a claim.
+/// The owner of a claim.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Holder {
     /// The namespace.
     pub namespace: String,
     /// The kind of object that made the claim.
     pub kind: String,
-    /// Its name; empty if the claim is that of the whole namespace.
+    /// The object's name, or empty if the whole namespace holds the claim.
     pub name: String,
 }
 
 impl Holder {
-    /// From its parts.
+    /// Creates a holder.
     pub fn new(namespace: &str, kind: &str, name: &str) -> Self {
         Self { namespace: namespace.to_owned(), kind: kind.to_owned(), name: name.to_owned() }
     }
 
-    /// A Service.
+    /// Creates the holder for a Service.
     pub fn service(namespace: &str, name: &str) -> Self {
         Self::new(namespace, "Service", name)
     }
@@ -88,7 +89,7 @@ impl fmt::Display for Holder {
 /// The holder of each claim.
 pub type Table = BTreeMap<String, Holder>;
 
-/// Reads a table. A line that is no claim is left out.
+/// Parses a table, skipping malformed lines.
 pub fn parse(text: &str) -> Table {
     let read = |line: &str| {
         let (claim, holder) = line.trim().rsplit_once(' ')?;
@@ -99,7 +100,7 @@ pub fn parse(text: &str) -> Table {
     text.lines().filter_map(read).collect()
 }
 
-/// Writes a table.
+/// Serializes a table.
 pub fn render(table: &Table) -> String {
     table.iter().map(|(claim, holder)| [claim, " ", &holder.to_string(), "\n"].concat()).collect()
 }
@@ -109,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_table_is_read_as_it_was_written() {
+    fn a_table_round_trips() {
         let table = Table::from([
             (node_port("TCP", 8080), Holder::service("shop", "web")),
             (address_port([0xfd00_u16, 0, 0, 0, 0, 0, 0, 1].into(), "UDP", 53), Holder::service("a", "b")),

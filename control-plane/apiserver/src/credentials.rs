@@ -1,4 +1,4 @@
-//! The credentials of a watch, which are checked again while it is open: it may outlast its token or its right to impersonate.
+//! Reauthentication of open watches, which can outlive their token or their permission to impersonate.
 
 use std::sync::Arc;
 
@@ -11,25 +11,27 @@ use crate::{
     limits,
 };
 
-/// What a watch, or a stream of watches, was authenticated with.
+/// The credentials that authenticated a watch or a multiplexed watch stream.
 pub struct Credentials {
     peer: Peer,
     headers: HeaderMap,
-    /// Whom they named at first, before impersonation.
+    /// The originally authenticated user, before impersonation.
     sender: Identity,
 }
 
 impl Credentials {
-    /// Keeps them if they must be checked again. A revoked client certificate closes its connection instead.
+    /// Captures a request's credentials for periodic rechecking, or returns `None` if that is unnecessary.
+    /// Client certificates are not rechecked, because revoking a certificate closes its connections.
     pub fn of(peer: &Peer, headers: &HeaderMap, sender: &Identity) -> Option<Arc<Self>> {
         let may_lapse = matches!(peer, Peer::Unknown)
             || headers.contains_key(header::AUTHORIZATION)
-            || impersonate::is_asked(headers);
+            || impersonate::is_requested(headers);
         may_lapse
             .then(|| Arc::new(Self { peer: peer.clone(), headers: headers.clone(), sender: sender.clone() }))
     }
 
-    /// Checks that they still name the same user.
+    /// Checks that the credentials still authenticate the same user, and that any impersonation is still
+    /// allowed.
     pub async fn check(&self, authenticator: &Authenticator, authorizer: &Authorizer) -> Result<(), Status> {
         let sender = authenticator.authenticate(&self.peer, None, &self.headers).await?;
         if sender != self.sender {
@@ -38,7 +40,7 @@ impl Credentials {
         impersonate::apply(authorizer, sender, &self.headers).await.map(drop)
     }
 
-    /// Completes when the token has expired or was revoked.
+    /// Rechecks the credentials periodically, and resolves once they have expired or been revoked.
     pub async fn lapsed(
         self: Arc<Self>,
         authenticator: Arc<Authenticator>,

@@ -1,6 +1,6 @@
 //! Request timeouts.
 //!
-//! Requests and bodies that have their time: who reads or sends too slowly does not hold a place for ever.
+//! Deadlines on requests and bodies keep slow clients from holding an in-flight permit forever.
 
 use std::{
     pin::Pin,
@@ -14,7 +14,8 @@ use tokio::time::{Instant, Sleep};
 
 use crate::{limits, reply::BoxError};
 
-/// How long a request may take that has this parameter `timeout`. A client can shorten the server's limit, not lengthen it.
+/// Returns the request timeout for a `timeout` query parameter. A client can shorten the server's limit but
+/// not extend it.
 pub fn allotted(timeout: Option<&str>) -> Result<Duration, Status> {
     let Some(text) = timeout.filter(|text| !text.is_empty()) else { return Ok(limits::REQUEST_TIMEOUT) };
     let nanoseconds = go_duration::parse_nanos(text).ok_or_else(|| {
@@ -22,22 +23,22 @@ pub fn allotted(timeout: Option<&str>) -> Result<Duration, Status> {
             "invalid timeout specified in the request URL - time: invalid duration {text:?}"
         ))
     })?;
-    let asked = u64::try_from(nanoseconds).ok().filter(|n| *n > 0).map(Duration::from_nanos);
-    Ok(asked.unwrap_or(Duration::MAX).min(limits::REQUEST_TIMEOUT))
+    let requested = u64::try_from(nanoseconds).ok().filter(|n| *n > 0).map(Duration::from_nanos);
+    Ok(requested.unwrap_or(Duration::MAX).min(limits::REQUEST_TIMEOUT))
 }
 
-/// A body that fails at its deadline, and holds a place until it is dropped.
+/// A body that fails at its deadline and holds a permit until it is dropped.
 pub struct Timed<P, B> {
     body: B,
     due: Pin<Box<Sleep>>,
-    #[expect(dead_code, reason = "it is given back when it is dropped")]
-    place: P,
+    #[expect(dead_code, reason = "released on drop")]
+    permit: P,
 }
 
 impl<P, B> Timed<P, B> {
-    /// Holds `place` for `body`.
-    pub fn new(deadline: Instant, place: P, body: B) -> Self {
-        Self { body, due: Box::pin(tokio::time::sleep_until(deadline)), place }
+    /// Wraps `body` with a deadline and a permit.
+    pub fn new(deadline: Instant, permit: P, body: B) -> Self {
+        Self { body, due: Box::pin(tokio::time::sleep_until(deadline)), permit }
     }
 }
 
@@ -50,9 +51,7 @@ impl<P: Unpin, B: Body<Error: Into<BoxError>> + Unpin> Body for Timed<P, B> {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<B::Data>, BoxError>>> {
         if self.due.as_mut().poll(context).is_ready() {
-            return Poll::Ready(Some(Err(
-                "the body did not come to its end within the allotted timeout".into()
-            )));
+            return Poll::Ready(Some(Err("the body was not completed within the allotted timeout".into())));
         }
         Pin::new(&mut self.body).poll_frame(context).map_err(Into::into)
     }
@@ -77,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_client_can_only_shorten_its_time() {
+    fn a_client_can_only_shorten_the_timeout() {
         assert_eq!(allotted(Some("1.5s")).unwrap(), Duration::from_millis(1500));
         for timeout in [None, Some(""), Some("0s"), Some("-1s"), Some("24h")] {
             assert_eq!(allotted(timeout).unwrap(), limits::REQUEST_TIMEOUT, "{timeout:?}");
@@ -86,16 +85,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_is_too_slow_loses_the_body_and_its_place() {
-        let place = Arc::new(());
+    async fn a_slow_body_times_out_and_releases_its_permit() {
+        let permit = Arc::new(());
         let pieces = stream::iter([Ok::<_, BoxError>(Frame::data(Bytes::from_static(b"x")))]);
         let body = StreamBody::new(pieces.chain(stream::pending()));
         let deadline = Instant::now() + Duration::from_millis(50);
-        let mut body = Timed::new(deadline, place.clone(), body);
+        let mut body = Timed::new(deadline, permit.clone(), body);
         assert_eq!(body.frame().await.unwrap().unwrap().into_data().unwrap(), "x");
-        assert_eq!(Arc::strong_count(&place), 2);
+        assert_eq!(Arc::strong_count(&permit), 2);
         assert!(body.frame().await.unwrap().is_err());
         drop(body);
-        assert_eq!(Arc::strong_count(&place), 1);
+        assert_eq!(Arc::strong_count(&permit), 1);
     }
 }

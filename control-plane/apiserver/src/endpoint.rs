@@ -1,10 +1,10 @@
-//! Non-resource URLs that the embedding program answers. The API server authenticates, authorizes and records these requests like
-//! all others.
+//! Non-resource URLs served by the embedding application. The API server authenticates, authorizes and audits
+//! these requests like all others.
 //!
-//! * An [`Endpoint`] has one path, such as `/kontiki/upgrade`, and needs a rule for that path. Its requests have no body: all parameters
-//!   are in the query, where the audit log sees them.
-//! * A [`Service`] has all paths below `/kontiki/v1/NAME`, which every authenticated user may reach. So it must authorize what it shows
-//!   and does, as verbs on resources: [`Access`] is its way to do that.
+//! * An [`Endpoint`] serves one path, such as `/kontiki/upgrade`, and requires permission for that path. Its
+//!   requests have no body: all parameters are in the query, so the audit log records them.
+//! * A [`Service`] serves all paths under `/kontiki/v1/NAME`, which every authenticated user can reach. It
+//!   must therefore authorize its own reads and writes, as verbs on resources, through [`Access`].
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -32,72 +32,74 @@ pub use crate::{
     server::access::{Access, Action},
 };
 
-/// What the path of every [`Service`] begins with.
+/// The path prefix of every [`Service`].
 pub const PREFIX: &str = "/kontiki/v1/";
 
-/// A request that was authorized.
+/// An authorized request to an [`Endpoint`].
 #[derive(Clone, Copy)]
 pub struct Request<'a> {
-    /// Who sent it.
+    /// The authenticated user.
     pub caller: &'a Caller,
-    /// Its method in lower case, such as `get`.
+    /// The lowercase HTTP method, such as `get`.
     pub verb: &'a str,
-    /// Its path.
+    /// The request path.
     pub path: &'a str,
-    /// Its parameters.
+    /// The query parameters.
     pub query: &'a Query,
 }
 
-/// Answers the requests for one path.
+/// Handles the requests for one path.
 #[async_trait]
 pub trait Endpoint: Send + Sync {
-    /// The body of the answer.
+    /// Handles a request and returns the response body.
     async fn serve(&self, request: Request<'_>) -> Result<Bytes, Status>;
 }
 
-/// Answers the requests below one name; see [`Access::serve`].
+/// Handles the requests under one service name. See [`Access::serve`].
 #[async_trait]
 pub trait Service: Send + Sync {
-    /// Runs under the deadline of a request, and is dropped at it or when the client goes.
-    async fn serve(&self, call: Call) -> Result<Answer, Status>;
+    /// Handles a call. The future is dropped at the request deadline or when the client disconnects.
+    async fn serve(&self, call: Call) -> Result<ServiceResponse, Status>;
 
-    /// How many calls run at once. The server divides them among tenants; further calls wait, and then get a 429.
+    /// Maximum number of concurrent calls, shared fairly among tenants. Excess calls wait and then fail
+    /// with 429.
     fn calls_max(&self) -> usize {
         limits::SERVICE_CALLS_MAX
     }
 
-    /// Replaces the usual limit on request bodies for this caller. Such a body is read only once the call may run.
+    /// Overrides the request body limit, in bytes, for this caller. The body is then read only after the call
+    /// is admitted.
     fn upload_bytes_max(&self, _caller: &Caller) -> Option<usize> {
         None
     }
 
-    /// How many streamed responses are open at once. The server divides them among tenants; further calls get a 429.
+    /// Maximum number of open streaming responses, shared fairly among tenants. Excess calls fail with 429.
     fn streams_max(&self) -> usize {
         limits::SERVICE_STREAMS_MAX
     }
 }
 
-/// A request to a [`Service`], of a user who is authenticated and may have no rights at all.
+/// A request to a [`Service`]. The user is authenticated but may have no permissions.
 #[derive(Debug)]
 pub struct Call {
-    /// Who sent it, after impersonation.
+    /// The user, after impersonation.
     pub caller: Caller,
-    /// Its method.
+    /// The HTTP method.
     pub method: Method,
-    /// The path behind the name of the service, without a slash at either end, and still encoded.
+    /// The percent-encoded path after the service name, without leading or trailing slashes.
     pub path: String,
-    /// Its parameters.
+    /// The query parameters.
     pub query: Query,
-    /// Its headers.
+    /// The request headers.
     pub headers: HeaderMap,
-    /// What the server or the embedding program has attached to it.
+    /// Request extensions set by the server or the embedding application.
     pub extensions: http::Extensions,
-    /// Its body, at most 3 MiB by default. The audit log does not see it.
+    /// The request body, at most 3 MiB by default. It is not audited.
     pub body: Bytes,
 }
 
-/// What a [`Service`] answers with the code 200, or 206 if it has a `Content-Range` header.
-pub struct Answer {
+/// A successful response from a [`Service`]. The status is 200, or 206 with a `Content-Range` header.
+pub struct ServiceResponse {
     content_type: &'static str,
     content: Content,
     headers: HeaderMap,
@@ -108,19 +110,19 @@ enum Content {
     Stream(BoxStream<'static, Result<Bytes, Status>>),
 }
 
-impl Answer {
-    /// An answer that is complete.
+impl ServiceResponse {
+    /// Creates a response with a buffered body.
     pub fn bytes(content_type: &'static str, body: impl Into<Bytes>) -> Self {
         Self { content_type, content: Content::Whole(body.into()), headers: HeaderMap::new() }
     }
 
-    /// A value as JSON.
+    /// Creates a JSON response. Fails if `value` cannot be serialized.
     pub fn json(value: &impl serde::Serialize) -> Result<Self, Status> {
         Ok(Self::bytes(reply::JSON, serde_json::to_vec(value).map_err(Status::internal)?))
     }
 
-    /// An answer that may last: it has no deadline and holds no seat. The number of them is bounded, and they end when the server
-    /// stops. An error cuts the answer off.
+    /// Creates a streaming response, which has no deadline and holds no priority and fairness seat. Streams
+    /// are limited in number and end at server shutdown. An error item aborts the response.
     pub fn stream(
         content_type: &'static str,
         pieces: impl Stream<Item = Result<Bytes, Status>> + Send + 'static,
@@ -136,15 +138,15 @@ impl Answer {
     }
 }
 
-/// Marks the response of a service that may last.
+/// A response extension that marks a service response as long-running.
 #[derive(Clone, Copy)]
-pub(crate) struct Lasting;
+pub(crate) struct LongRunning;
 
-/// The services of a server, by name.
+/// The services registered with this server, by name.
 #[derive(Default)]
 pub(crate) struct Services(RwLock<BTreeMap<&'static str, Registered>>);
 
-/// A service and its budgets.
+/// A service and its concurrency limits.
 #[derive(Clone)]
 struct Registered {
     service: Arc<dyn Service>,
@@ -166,7 +168,7 @@ impl Services {
             .collect()
     }
 
-    /// Whether a service answers this path.
+    /// Whether a service handles this path.
     pub(crate) fn has(&self, path: &str) -> bool {
         self.0.read().contains_key(split(path).0)
     }
@@ -200,7 +202,7 @@ impl Services {
             extensions: head.extensions,
             body,
         };
-        let Answer { content_type, content, headers } = service.serve(call).await?;
+        let ServiceResponse { content_type, content, headers } = service.serve(call).await?;
         let mut response = match content {
             Content::Whole(body) if headers.contains_key(http::header::CONTENT_RANGE) => {
                 reply::bytes(206, content_type, body)
@@ -214,7 +216,7 @@ impl Services {
                     piece.map_err(|status| BoxError::from(status.message))
                 });
                 let mut response = reply::stream(content_type, pieces);
-                response.extensions_mut().insert(Lasting);
+                response.extensions_mut().insert(LongRunning);
                 response
             }
         };
@@ -223,7 +225,7 @@ impl Services {
     }
 }
 
-/// The name of the service, and the path behind it.
+/// Splits a path into the service name and the remainder.
 fn split(path: &str) -> (&str, &str) {
     let path = path.trim_end_matches('/');
     path.strip_prefix(PREFIX).map_or((path, ""), |rest| rest.split_once('/').unwrap_or((rest, "")))
@@ -244,7 +246,7 @@ mod tests {
         assert_eq!(split("/kontiki/v1/logs"), ("logs", ""));
         assert_eq!(split("/kontiki/v1/logs/a/b/"), ("logs", "a/b"));
         assert_eq!(split("/metrics/state"), ("/metrics/state", ""));
-        // The rule for the prefix must not open a path that needs a rule of its own.
+        // Permission for the service prefix must not grant access to a path that requires its own rule.
         assert_eq!(split("/kontiki/v1//metrics/state").0, "");
     }
 }

@@ -1,5 +1,5 @@
-//! The filters that every authenticated action passes, over REST and over gRPC: audit, priority and fairness,
-//! authorization, timeout and metrics. They are named after those of k8s.io/apiserver.
+//! The filters applied to every authenticated REST or gRPC request: audit, priority and fairness,
+//! authorization, timeout and metrics. Filter names follow k8s.io/apiserver.
 
 use std::{sync::Arc, time::Duration};
 
@@ -25,12 +25,12 @@ pub struct Filters {
     flow_control: Arc<FlowControl>,
     authorizer: Authorizer,
     metrics: Arc<Metrics>,
-    /// Where requests with large objects wait and run.
+    /// Queues for requests that process large objects.
     offload: offload::Queues,
 }
 
 impl Filters {
-    /// Puts the stages together.
+    /// Creates the filter chain.
     pub fn new(
         registry: Registry,
         auditor: Arc<Auditor>,
@@ -43,10 +43,10 @@ impl Filters {
 
     /// Audits a request that was refused before it reached these filters.
     pub fn audit_refusal(&self, sender: &Identity, what: &Attributes, origin: &Origin, status: &Status) {
-        self.auditor.begin(sender, None, what, origin).answered(status.code, Some(status));
+        self.auditor.begin(sender, None, what, origin).complete(status.code, Some(status));
     }
 
-    /// Begins the audit entry of an action. `acting` is whom the sender impersonates.
+    /// Starts the audit entry of an action. `acting` is the impersonated user, if any.
     pub async fn with_audit<'a>(
         &'a self,
         sender: &'a Identity,
@@ -54,16 +54,16 @@ impl Filters {
         what: &'a Attributes,
         origin: &'a Origin,
     ) -> Entry<'a> {
-        self.auditor.make_room(sender, what).await;
+        self.auditor.wait_for_capacity(sender, what).await;
         self.auditor.begin(sender, acting, what, origin)
     }
 
-    /// Finds the FlowSchema and the priority level of an action.
+    /// Returns the FlowSchema and priority level for a request.
     pub fn classify(&self, who: &Identity, what: &Attributes) -> Classification {
         self.flow_control.classify(who, what)
     }
 
-    /// Waits for the seats of an action.
+    /// Acquires the priority and fairness seats for an action, queuing if necessary.
     pub async fn with_priority_and_fairness(
         &self,
         class: &Classification,
@@ -75,7 +75,7 @@ impl Filters {
         seats.inspect_err(|_| _ = self.metrics.rejected.inc())
     }
 
-    /// Authorizes the user and the attributes of an audit entry, and notes the decision there.
+    /// Authorizes the user and attributes of an audit entry, and records the decision in it.
     pub async fn with_authorization(&self, entry: &Entry<'_>) -> Result<(), Status> {
         entry.authorized(
             self.authorizer
@@ -85,7 +85,7 @@ impl Filters {
         )
     }
 
-    /// Runs the handler of an action until the deadline.
+    /// Runs the handler of an action, and fails with a timeout status at the deadline.
     pub async fn with_timeout<T>(
         &self,
         deadline: Instant,
@@ -101,13 +101,14 @@ impl Filters {
         }
     }
 
-    /// Counts a finished action.
+    /// Records the metrics of a finished action.
     pub fn count(&self, what: &Attributes, code: u16, took: Duration) {
         self.metrics.request(&self.registry, what, code, took);
     }
 }
 
-/// Invariants C1 and C2, asserted just before a handler executes `what` as `who`.
+/// Asserts that the request is authenticated (invariant C1) and authorized (C2). Called just before the
+/// handler runs.
 pub fn assert_authorized(entry: &Entry<'_>, who: &Identity, what: &Attributes) {
     assert!(!who.is_anonymous(), "C1: an anonymous request reached a handler");
     assert!(entry.is_allowed(), "C1: a request reached a handler without authorization");

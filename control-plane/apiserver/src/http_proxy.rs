@@ -1,4 +1,5 @@
-//! The proxy through which a server reaches HTTPS services outside the cluster, such as OpenID Connect issuers.
+//! The proxy through which a server reaches HTTPS services outside the cluster, such as OpenID Connect
+//! issuers.
 
 use std::{io, sync::Arc};
 
@@ -12,10 +13,10 @@ use tokio::{
     net::TcpStream,
 };
 
-/// Largest answer of a proxy to `CONNECT`, in bytes. It is a status line and a few headers.
-const ANSWER_BYTES_MAX: usize = 8 * 1024;
+/// Maximum size of a proxy's response to `CONNECT`, which is only a status line and a few headers.
+const RESPONSE_BYTES_MAX: usize = 8 * 1024;
 
-/// A proxy for HTTPS. The default is none.
+/// Proxy settings for outgoing HTTPS. By default, no proxy is used.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct HttpProxy {
     /// `http://[USER:PASSWORD@]HOST:PORT`.
@@ -31,7 +32,7 @@ impl std::fmt::Debug for HttpProxy {
 }
 
 impl HttpProxy {
-    /// Makes a client use the proxy, if there is one. TLS goes through it from end to end.
+    /// Configures a client to use the proxy, if any. TLS remains end to end.
     pub fn configure(&self, client: Builder) -> Builder {
         let Some(url) = &self.url else { return client };
         let matcher = Matcher::builder().https(url.clone()).no(self.exceptions.join(",")).build();
@@ -49,19 +50,19 @@ async fn connect(proxy: Option<Intercept>, target: Uri) -> io::Result<Box<dyn St
         credentials.map(|value| format!("Proxy-Authorization: {value}\r\n")).unwrap_or_default();
     let request = format!("CONNECT {target} HTTP/1.1\r\nHost: {target}\r\n{credentials}\r\n");
     stream.write_all(request.as_bytes()).await?;
-    // Byte by byte, because what follows belongs to the caller.
-    let mut answer = Vec::new();
-    while !answer.ends_with(b"\r\n\r\n") {
-        if answer.len() == ANSWER_BYTES_MAX {
-            return Err(io::Error::other("the answer of the proxy is too long"));
+    // Read one byte at a time, because the data after the headers belongs to the caller.
+    let mut response = Vec::new();
+    while !response.ends_with(b"\r\n\r\n") {
+        if response.len() == RESPONSE_BYTES_MAX {
+            return Err(io::Error::other("the proxy's response is too long"));
         }
-        answer.push(stream.read_u8().await?);
+        response.push(stream.read_u8().await?);
     }
-    let answer = String::from_utf8_lossy(&answer);
-    let status = answer.lines().next().unwrap_or_default();
+    let response = String::from_utf8_lossy(&response);
+    let status = response.lines().next().unwrap_or_default();
     match status.split(' ').nth(1) {
         Some("200") => Ok(Box::new(stream)),
-        _ => Err(io::Error::other(format!("the proxy does not connect to {target}: {status}"))),
+        _ => Err(io::Error::other(format!("the proxy failed to connect to {target}: {status}"))),
     }
 }
 
@@ -79,12 +80,12 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_proxy_is_asked_to_connect_unless_the_target_is_an_exception() {
+    async fn connect_uses_the_proxy_unless_the_target_is_excluded() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let proxy =
             HttpProxy { url: Some(format!("http://a:b@{address}")), exceptions: vec!["127.0.0.0/8".into()] };
-        let client = proxy.configure(Client::builder(Arc::new(Trust::nobody().anonymous()))).build();
+        let client = proxy.configure(Client::builder(Arc::new(Trust::none().anonymous()))).build();
         let tunnel: &[u8] = b"CONNECT a.example:443 HTTP/1.1\r\nHost: a.example:443\r\nProxy-Authorization: Basic YTpi\r\n\r\n";
         let handshake: &[u8] = &[0x16, 3];
         for (url, expect) in

@@ -1,4 +1,4 @@
-//! The client of a KMS plugin: KMS v2 over a Unix socket. What is wrapped, and when, is the registry's affair.
+//! A KMS v2 plugin client over a Unix socket. The registry decides which keys to wrap, and when.
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 
@@ -9,14 +9,15 @@ use registry::encryption::{KeyService, KeyServiceError, KeyServiceStatus, Wrappe
 use tokio::net::UnixStream;
 use tonic::transport::{Channel, Endpoint};
 
-/// A key service that is connected to when it is asked, and again after it was gone.
+/// A KMS client that connects on first use and reconnects after failures.
 struct Client(KeyManagementServiceClient<Channel>);
 
-/// A client for an endpoint such as `unix:///run/kms.sock`. Nothing is asked yet. Must be called within a runtime.
+/// Creates a lazily connecting client for an endpoint such as `unix:///run/kms.sock`. Fails if it is not a
+/// `unix://` URL. Must be called within a Tokio runtime.
 pub fn connect(endpoint: &str) -> Result<Arc<dyn KeyService>, KeyServiceError> {
     let path = endpoint.strip_prefix("unix://").filter(|path| !path.is_empty());
     let path =
-        PathBuf::from(path.ok_or_else(|| KeyServiceError(format!("{endpoint:?} names no Unix socket")))?);
+        PathBuf::from(path.ok_or_else(|| KeyServiceError(format!("{endpoint:?} is not a Unix socket URL")))?);
     let connector = tower::service_fn(move |_| {
         let path = path.clone();
         async move { UnixStream::connect(path).await.map(TokioIo::new) }
@@ -32,15 +33,15 @@ fn failed(status: tonic::Status) -> KeyServiceError {
 #[tonic::async_trait]
 impl KeyService for Client {
     async fn status(&self) -> Result<KeyServiceStatus, KeyServiceError> {
-        let answer = self.0.clone().status(wire::StatusRequest {}).await.map_err(failed)?;
-        let wire::StatusResponse { version, healthz, key_id } = answer.into_inner();
+        let response = self.0.clone().status(wire::StatusRequest {}).await.map_err(failed)?;
+        let wire::StatusResponse { version, healthz, key_id } = response.into_inner();
         Ok(KeyServiceStatus { version, healthz, key_id })
     }
 
     async fn encrypt(&self, uid: &str, plain: &[u8]) -> Result<WrappedKey, KeyServiceError> {
         let request = wire::EncryptRequest { plaintext: Bytes::copy_from_slice(plain), uid: uid.to_owned() };
-        let answer = self.0.clone().encrypt(request).await.map_err(failed)?;
-        let wire::EncryptResponse { ciphertext, key_id, annotations } = answer.into_inner();
+        let response = self.0.clone().encrypt(request).await.map_err(failed)?;
+        let wire::EncryptResponse { ciphertext, key_id, annotations } = response.into_inner();
         Ok(WrappedKey {
             key_id,
             ciphertext,
@@ -67,7 +68,7 @@ mod tests {
 
     use super::*;
 
-    /// Turns bytes round.
+    /// A fake KMS plugin that encrypts by reversing the bytes.
     struct Server;
 
     fn turned(bytes: &Bytes) -> Bytes {

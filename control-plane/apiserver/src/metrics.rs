@@ -1,4 +1,4 @@
-//! Counters in the Prometheus text format, under kube-apiserver's names.
+//! Prometheus metrics, with kube-apiserver's names.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -12,13 +12,13 @@ use registry::Registry;
 
 use crate::{flow_control, limits, request::Attributes};
 
-/// Upstream's buckets for its objectives. Rules name the bounds 1, 5 and 30.
+/// Upstream's SLI latency buckets. Prometheus rules depend on the bounds 1, 5 and 30.
 const SLI_BOUNDS_S: [f64; 21] = [
     0.05, 0.1, 0.2, 0.4, 0.6, 0.8, 1.0, 1.25, 1.5, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0, 15.0, 20.0, 30.0,
     45.0, 60.0,
 ];
 
-/// Upstream's buckets for what is left of a certificate, in hours.
+/// Upstream's buckets for the remaining lifetime of a certificate, in hours.
 const EXPIRY_BOUNDS_H: [f64; 14] =
     [0.0, 0.5, 1.0, 2.0, 6.0, 12.0, 24.0, 48.0, 96.0, 168.0, 720.0, 2160.0, 4320.0, 8640.0];
 
@@ -41,10 +41,10 @@ struct RequestLabels {
     operation: Operation,
 }
 
-/// All that a request counts in, so that it looks up once.
+/// All series that a request updates, grouped so that it needs only one lookup.
 struct Series {
     requests: Counter,
-    /// None for what lasts, such as a watch.
+    /// `None` for long-running requests, such as watches.
     durations: Option<[Histogram; 2]>,
 }
 
@@ -53,27 +53,27 @@ struct PluginLabels {
     plugin: &'static str,
 }
 
-/// All counters of the server.
+/// The API server's metrics.
 pub struct Metrics {
     registry: Metered,
     requests: Family<RequestLabels, Counter>,
-    /// With our buckets, and with those of upstream's objectives.
+    /// The request duration histograms: one with our buckets, one with upstream's SLI buckets.
     durations: [Histograms; 2],
     series: RwLock<HashMap<RequestLabels, Series>>,
     expiry: Histogram,
-    /// Requests that got no seat.
+    /// Requests rejected by priority and fairness.
     pub rejected: Counter,
-    /// Requests that were ended at their deadline.
+    /// Requests that timed out.
     pub timed_out: Counter,
-    /// Seats and queues.
+    /// Priority and fairness metrics.
     pub flow_control: flow_control::Metrics,
-    /// Watches that are open.
+    /// Open watches.
     pub watches: Gauge,
-    /// Tunnels that nodes keep to this server.
+    /// Open node tunnels.
     pub tunnels: Gauge,
     /// Handlers that panicked.
     pub panics: Counter,
-    /// Audit records that were made.
+    /// Audit events generated.
     pub audit_events: Counter,
     audit_lost: Family<PluginLabels, Counter>,
 }
@@ -89,22 +89,22 @@ impl Default for Metrics {
 }
 
 impl Metrics {
-    /// Counters at zero.
+    /// Creates and registers all metrics.
     pub fn new() -> Self {
         let mut registry = Metered::default();
         let requests = Family::default();
         registry.register("apiserver_request", "Requests by verb, resource and code", requests.clone());
         let latency = Histograms::new_with_constructor(buckets);
-        let help = "Time from the request to the begin of its answer";
+        let help = "Time from receiving a request to the start of its response";
         registry.register_with_unit("apiserver_request_duration", help, Unit::Seconds, latency.clone());
         let sli = Histograms::new_with_constructor(|| Histogram::new(SLI_BOUNDS_S));
         registry.register_with_unit("apiserver_request_sli_duration", help, Unit::Seconds, sli.clone());
         for scope in ["resource", "namespace", "cluster"] {
-            // Rules add the three scopes up, and have no result while one is missing.
+            // Prometheus rules sum the three scopes, and return nothing if one is missing.
             drop(sli.get_or_create_owned(&Operation { verb: "LIST", scope, ..Operation::default() }));
         }
         let expiry = Histogram::new(EXPIRY_BOUNDS_H.map(|hours| hours * 3600.0));
-        let help = "What is left of the client certificate of a request";
+        let help = "Remaining lifetime of the client certificate of a request";
         registry.register_with_unit(
             "apiserver_client_certificate_expiration",
             help,
@@ -115,7 +115,7 @@ impl Metrics {
         let [rejected, timed_out] = ["429", "504"].map(|code| ended.get_or_create_owned(&[("code", code)]));
         registry.register(
             "apiserver_request_terminations",
-            "Requests that the server ended to protect itself",
+            "Requests that the server terminated to protect itself",
             ended,
         );
         let flow_control = flow_control::Metrics::new(&mut registry);
@@ -124,15 +124,15 @@ impl Metrics {
         let tunnels = Gauge::default();
         registry.register(
             "kontiki_apiserver_node_tunnels",
-            "Tunnels that nodes keep to this server",
+            "Open tunnels from nodes to this server",
             tunnels.clone(),
         );
         let panics = Counter::default();
         registry.register("apiserver_handler_panics", "Handlers that panicked", panics.clone());
         let audit_events = Counter::default();
-        registry.register("apiserver_audit_event", "Audit records that were made", audit_events.clone());
+        registry.register("apiserver_audit_event", "Audit events generated", audit_events.clone());
         let audit_lost = Family::default();
-        let help = "Audit records that were lost, by what could not take them";
+        let help = "Audit events lost, by backend";
         registry.register("apiserver_audit_error", help, audit_lost.clone());
         Self {
             registry,
@@ -151,12 +151,12 @@ impl Metrics {
         }
     }
 
-    /// Counts the audit records that `plugin` could not take.
+    /// Returns the counter of audit events lost by the backend `plugin`.
     pub fn audit_lost(&self, plugin: &'static str) -> Counter {
         self.audit_lost.get_or_create(&PluginLabels { plugin }).clone()
     }
 
-    /// Counts a finished request. Labels come from closed sets only: what is not served counts without a resource.
+    /// Records a finished request. To bound label cardinality, unknown resources get empty resource labels.
     pub fn request(&self, known: &Registry, what: &Attributes, code: u16, took: Duration) {
         let mut operation = Operation { verb: verb(&what.verb), ..Operation::default() };
         if let Some(row) = known.catalog().get(&what.gvr()) {
@@ -178,7 +178,7 @@ impl Metrics {
         if known.len() >= limits::METRIC_SERIES_MAX {
             let Operation { verb, scope, .. } = labels.operation;
             labels.operation = Operation { verb, scope, ..Operation::default() };
-            // A pod behind a proxy answers with any code.
+            // Round the code to its class, because a proxied pod can return any code.
             labels.code = labels.code.min(500) / 100 * 100;
             if let Some(series) = known.get(&labels) {
                 return series.count(took);
@@ -197,7 +197,7 @@ impl Metrics {
         }
     }
 
-    /// Notes when the client certificate of a request expires.
+    /// Records the remaining lifetime of a request's client certificate.
     pub fn client_certificate(&self, not_after: jiff::Timestamp) {
         self.expiry.observe((not_after.as_second() - jiff::Timestamp::now().as_second()).max(0) as f64);
     }
@@ -219,7 +219,7 @@ impl Series {
     }
 }
 
-/// How much a request is about. Each scope has its own objective for latency.
+/// Returns the `scope` label of a request. Each scope has its own latency objective.
 fn scope(what: &Attributes) -> &'static str {
     if !what.name.is_empty() || what.verb == "create" {
         "resource"
@@ -241,7 +241,7 @@ fn verb(verb: &str) -> &'static str {
         ("delete", "DELETE"),
         ("deletecollection", "DELETECOLLECTION"),
     ];
-    VERBS.iter().find(|(word, _)| *word == verb).map_or("OTHER", |(_, shown)| shown)
+    VERBS.iter().find(|(word, _)| *word == verb).map_or("OTHER", |(_, presented)| presented)
 }
 
 #[cfg(test)]
@@ -249,7 +249,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn resources_that_come_and_go_cannot_make_series_without_end() {
+    fn metric_cardinality_is_bounded() {
         let metrics = Metrics::new();
         for number in 0..limits::METRIC_SERIES_MAX + 500 {
             let operation = Operation { verb: "GET", resource: format!("r{number}"), ..Operation::default() };

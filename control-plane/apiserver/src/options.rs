@@ -1,4 +1,4 @@
-//! What can be set about the API server.
+//! API server configuration.
 
 use std::{fmt, net::SocketAddr, path::PathBuf};
 
@@ -10,13 +10,13 @@ use crate::{
     limits,
 };
 
-/// PEM text, given as such or by path. Paths are read again when certificates are reloaded.
+/// PEM data, inline or in a file. Files are reread when certificates are reloaded.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Pem {
-    /// The text.
+    /// Inline PEM text.
     Inline(String),
-    /// A file.
+    /// The path of a PEM file.
     Path(PathBuf),
 }
 
@@ -30,7 +30,7 @@ impl fmt::Debug for Pem {
 }
 
 impl Pem {
-    /// The text.
+    /// Returns the PEM text. Fails if the file cannot be read.
     pub fn read(&self) -> Result<String, PemError> {
         match self {
             Self::Inline(text) => Ok(text.clone()),
@@ -47,7 +47,7 @@ impl Default for Pem {
     }
 }
 
-/// A PEM file that cannot be read.
+/// An error reading a PEM file.
 #[derive(Debug, thiserror::Error)]
 #[error("reading {path}", path = path.display())]
 pub struct PemError {
@@ -56,13 +56,13 @@ pub struct PemError {
     source: std::io::Error,
 }
 
-/// A bearer token that is known from the start, such as one for joining nodes.
+/// A statically configured bearer token, such as one for joining nodes.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct StaticToken {
-    /// The secret.
+    /// The secret token value.
     pub token: String,
-    /// Its user.
+    /// The user that the token authenticates.
     pub user: String,
     /// The user's groups; `system:authenticated` is added.
     #[serde(default)]
@@ -79,7 +79,7 @@ impl fmt::Debug for StaticToken {
 }
 
 impl StaticToken {
-    /// The token with the identity it stands for.
+    /// Returns the token and the identity it authenticates.
     pub(crate) fn identity(&self) -> (String, Identity) {
         let groups: Vec<&str> = self.groups.iter().map(String::as_str).collect();
         (self.token.clone(), Identity::new(&self.user, &groups))
@@ -95,50 +95,54 @@ pub struct ClientCertificate {
     pub key: Pem,
 }
 
-/// Options of the API server. Anonymous requests reach health and version only; that cannot be set.
+/// API server options. Anonymous access is always limited to the health and version endpoints.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct Options {
-    /// Where to listen; default all addresses, port 6443.
+    /// The listen address. Defaults to `0.0.0.0:6443`.
     pub bind: SocketAddr,
-    /// Where to listen too, together with other servers of this machine and only while ready; default nowhere.
+    /// An additional listen address, shared with other servers on this machine and open only while this
+    /// server is ready. Unset by default.
     pub bind_shared: Option<SocketAddr>,
     /// Server certificate, with intermediates.
     pub certificate: Pem,
-    /// Its private key.
+    /// The private key of the server certificate.
     pub key: Pem,
-    /// CAs whose client certificates are trusted; also those of the node agents' certificates.
+    /// The CAs that verify client certificates and the certificates of node agents.
     pub client_ca: Pem,
-    /// Private keys of service account tokens; the first signs, all verify. Without any there are no tokens.
+    /// Private keys for service account tokens. The first signs and all verify. If empty, service account
+    /// tokens are disabled.
     pub service_account_keys: Vec<Pem>,
-    /// Name of the issuer of service account tokens; default `https://kubernetes.default.svc.cluster.local`.
+    /// The issuer of service account tokens. Defaults to `https://kubernetes.default.svc.cluster.local`.
     pub service_account_issuer: String,
-    /// Other names of that issuer, which are accepted in tokens as issuer and as audience; default none.
+    /// Additional issuer names accepted in service account tokens, as both issuer and audience. Empty by
+    /// default.
     pub accepted_service_account_issuers: Vec<String>,
-    /// Audiences that tokens for the API itself name; default the issuer.
+    /// The API server's token audiences. Defaults to the issuer.
     pub api_audiences: Vec<String>,
-    /// The client certificate for node agents. Without it logs, exec, attach and port-forward are unavailable.
+    /// The client certificate for connecting to node agents. Required for logs, exec, attach and
+    /// port-forward.
     pub node_client: Option<ClientCertificate>,
-    /// Bearer tokens known from the start.
+    /// Static bearer tokens.
     pub tokens: Vec<StaticToken>,
-    /// Whose tokens are taken besides our own: a file with an `AuthenticationConfiguration`, as upstream's
-    /// `--authentication-config`. It is read again when it changes.
+    /// An `AuthenticationConfiguration` file for external JWT issuers, like upstream's
+    /// `--authentication-config`. Reloaded when it changes.
     pub authentication_config: Option<PathBuf>,
-    /// The proxy through which the keys of its issuers are fetched; default none.
+    /// The proxy for fetching the keys of external JWT issuers. None by default.
     pub http_proxy: crate::HttpProxy,
-    /// A file with more of them, as kube-apiserver's `--token-auth-file`; it is read once.
+    /// A file of additional static tokens, like kube-apiserver's `--token-auth-file`. Read once, at startup.
     pub token_auth_file: Option<PathBuf>,
-    /// Others that say who somebody is: a token webhook, and proxies.
+    /// Token webhook and front proxy authentication.
     pub delegated_authentication: delegated::Options,
-    /// Who is asked what somebody may do: a file with an `AuthorizationConfiguration`, as upstream's `--authorization-config`. It is read again
-    /// when it changes. Without it, the rules for nodes and RBAC.
+    /// An `AuthorizationConfiguration` file, like upstream's `--authorization-config`. Reloaded when it
+    /// changes. If unset, the Node and RBAC authorizers are used.
     pub authorization_config: Option<PathBuf>,
-    /// Who did what: where it is recorded, and how much.
+    /// The audit policy and backends.
     pub audit: audit::Options,
-    /// Connections open at once of clients that have not said who they are.
+    /// Maximum open connections that have not authenticated yet.
     pub strangers_max: usize,
-    /// Seats that the priority levels share; default 600.
+    /// Total seats shared by all priority levels. Defaults to 600.
     pub concurrency_limit: usize,
 }
 
@@ -162,14 +166,14 @@ impl Default for Options {
             delegated_authentication: delegated::Options::default(),
             authorization_config: None,
             audit: audit::Options::default(),
-            strangers_max: limits::STRANGERS_MAX,
+            strangers_max: limits::UNAUTHENTICATED_CONNECTIONS_MAX,
             concurrency_limit: limits::CONCURRENCY_LIMIT,
         }
     }
 }
 
 impl Options {
-    /// Checks what can be checked without reading files.
+    /// Validates the options without reading any files.
     pub fn validate(&self) -> Result<(), Error> {
         self.check().map_err(Error::Options)
     }

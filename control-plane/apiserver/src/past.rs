@@ -1,15 +1,16 @@
-//! Requests below `/kontiki/v1/at/MOMENT`: the usual handlers, given the registry as it was.
+//! Historical reads under `/kontiki/v1/at/MOMENT`. They run the usual handlers against the registry's state
+//! at that time.
 
 use api::{Reason, Status};
 use http::Request;
-use registry::past::{self, Moment};
+use registry::past::{self, PointInTime};
 use tonic::body::Body as RequestBody;
 
 use crate::{
     authz::Authorizer, connect, context::Context, discovery, reply::Response, request::Attributes, rest,
 };
 
-/// Executes an authorized request that names a moment.
+/// Executes an authorized request for a point in time.
 pub async fn serve(
     verbs: &rest::Handler,
     documents: &discovery::Handler,
@@ -24,7 +25,9 @@ pub async fn serve(
     let _permit = verbs.inflight.enter_past(&context.who).await?;
     let moment = what.moment.filter(|_| what.is_read_only() && !connect::handles(what));
     let registry = match context.registry.at(moment.ok_or_else(past::read_only)?).await {
-        // Clients do not show why discovery failed. They get today's, and the reason with their first read.
+        // If the requested point in time is invalid or unavailable, serve the current discovery documents.
+        // Clients hide the cause of discovery errors, so it is better to report the error on their first
+        // resource read.
         Err(status) if !what.is_resource() && is_about_moment(&status) => context.registry.clone(),
         registry => registry?,
     };
@@ -50,13 +53,14 @@ pub async fn serve(
     }
 }
 
-/// What is wrong with the moment in a path that could not be read, if anything.
+/// Returns the parse error if the path contains an invalid point in time.
 pub fn bad_path(path: &str) -> Option<Status> {
     let moment = path.strip_prefix(past::PREFIX)?.split('/').next()?;
-    crate::query::decode(moment, false).parse::<Moment>().err()
+    crate::query::decode(moment, false).parse::<PointInTime>().err()
 }
 
-/// Reviews store nothing, and answer for today: the past is read with today's rights.
+/// Whether the request creates a review. Reviews store nothing and use current state, because current
+/// permissions govern historical reads.
 fn is_review(what: &Attributes) -> bool {
     what.verb == "create" && matches!(what.group.as_str(), "authentication.k8s.io" | "authorization.k8s.io")
 }

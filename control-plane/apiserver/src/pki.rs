@@ -1,4 +1,4 @@
-//! The cluster's own certificate authority: makes it, and issues certificates with it. New keys are ECDSA P-256.
+//! Creates the cluster CA and issues certificates with it. New keys are ECDSA P-256.
 
 use std::{net::IpAddr, path::Path, time::Duration};
 
@@ -9,53 +9,54 @@ use rcgen::{
 };
 use x509_parser::{parse_x509_certificate, prelude::X509Certificate};
 
-/// Lifetime of a CA: ten years, as kubeadm's.
+/// CA lifetime: ten years, as in kubeadm.
 pub const AUTHORITY_LIFETIME: Duration = Duration::from_secs(10 * 365 * 86_400);
 
-/// Lifetime of an issued certificate: a year, renewed by [`needs_renewal`] long before.
+/// Lifetime of an issued certificate: one year. [`needs_renewal`] triggers renewal well before expiry.
 pub const LEAF_LIFETIME: Duration = Duration::from_secs(365 * 86_400);
 
-/// The ConfigMap in `kube-system` that tells nodes of a new cluster CA.
+/// The ConfigMap in `kube-system` that announces a new cluster CA to nodes.
 pub const CA_CONFIG_MAP: &str = "kontiki-cluster-ca";
 
-/// Certificates begin to be valid this long before they are made, for clocks that are behind.
+/// How far certificates are backdated, to tolerate clock skew.
 const BACKDATE: Duration = Duration::from_secs(300);
 
-/// A CA is not reissued when the clock is corrected, so it allows for a hardware clock that runs in any local time.
+/// Extra backdating of a CA certificate. A CA is not reissued after the clock is corrected, so it must be
+/// valid even if it was created with the hardware clock set to the wrong time zone.
 const AUTHORITY_BACKDATE: Duration = Duration::from_secs(86_400);
 
-/// Object identifier of the attribute "organization" of a subject.
+/// The OID of the subject's organization attribute.
 const ORGANIZATION: [u64; 4] = [2, 5, 4, 10];
 
-/// Why something cannot be issued or read.
+/// An error issuing, parsing or storing a certificate or key.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// Making a key or certificate.
-    #[error("making {what}")]
+    /// Creating a key or certificate failed.
+    #[error("creating {what}")]
     Make {
-        /// What was made.
+        /// The item being created.
         what: &'static str,
-        /// Why not.
+        /// The underlying error.
         #[source]
         source: rcgen::Error,
     },
-    /// A certificate carries at most two groups.
+    /// Too many groups were requested. A certificate can carry at most two.
     #[error("{0} groups do not fit in a certificate")]
     Groups(usize),
-    /// A certificate that cannot be read.
+    /// The certificate cannot be read.
     #[error("the certificate cannot be read: {0}")]
     Read(String),
     /// No certificate was found, or it cannot be parsed.
     #[error("the certificate cannot be read: it is not X.509 in PEM")]
     Malformed,
-    /// A file of the CA.
+    /// Reading or writing a certificate or key file failed.
     #[error("{action} {path}", path = path.display())]
     File {
-        /// Reading or writing.
+        /// The operation: `reading` or `writing`.
         action: &'static str,
-        /// Which.
+        /// The path of the file.
         path: std::path::PathBuf,
-        /// Why not.
+        /// The underlying I/O error.
         #[source]
         source: std::io::Error,
     },
@@ -82,7 +83,7 @@ pub struct Authority {
 }
 
 impl Authority {
-    /// Makes a new CA with this common name.
+    /// Creates a self-signed CA with this common name.
     pub fn create(name: &str) -> Result<Self, Error> {
         let key = key_pair::generate().map_err(make("the CA key"))?;
         let params = authority_params(name)?;
@@ -91,8 +92,9 @@ impl Authority {
         Ok(Self { issuer: Issuer::new(params, key), certificate, key: key_pem })
     }
 
-    /// Makes a new CA, and a cross-signed certificate of it: with that in the chain, clients that trust only this CA accept the
-    /// certificates of the new one. The name must differ from this CA's.
+    /// Creates a new CA and a certificate for it cross-signed by this CA. With that certificate in the chain,
+    /// clients that trust only this CA accept certificates from the new one. `name` must differ from this
+    /// CA's name.
     pub fn successor(&self, name: &str) -> Result<(Self, String), Error> {
         let next = Self::create(name)?;
         let mut params = authority_params(name)?;
@@ -101,7 +103,7 @@ impl Authority {
         Ok((next, cross.pem()))
     }
 
-    /// Loads a CA from its PEM texts. Of several certificates, the one that belongs to the key is taken.
+    /// Loads a CA from PEM. If there are several certificates, uses the one that matches the key.
     pub fn from_pem(certificates: &str, key: &str) -> Result<Self, Error> {
         let pair = key_pair::from_pem(key).map_err(make("the CA from its key"))?;
         let public = pair.subject_public_key_info();
@@ -140,7 +142,8 @@ impl Authority {
         &self.key
     }
 
-    /// A certificate for a server reachable under these names and addresses; it may also act as a client.
+    /// Issues a certificate for these DNS names and IP addresses, valid for both server and client
+    /// authentication.
     pub fn issue_server(
         &self,
         name: &str,
@@ -150,7 +153,7 @@ impl Authority {
     ) -> Result<Issued, Error> {
         let mut params = params(name, groups, LEAF_LIFETIME)?;
         for name in names {
-            let name = name.as_str().try_into().map_err(make("a name of the server"))?;
+            let name = name.as_str().try_into().map_err(make("a subject alternative name"))?;
             params.subject_alt_names.push(SanType::DnsName(name));
         }
         params.subject_alt_names.extend(addresses.iter().copied().map(SanType::IpAddress));
@@ -159,7 +162,7 @@ impl Authority {
         self.issue(params)
     }
 
-    /// A certificate for a client: `user` with `groups`.
+    /// Issues a client certificate for `user` and at most two `groups`.
     pub fn issue_client(&self, user: &str, groups: &[&str]) -> Result<Issued, Error> {
         let mut params = params(user, groups, LEAF_LIFETIME)?;
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
@@ -196,8 +199,7 @@ fn params(name: &str, groups: &[&str], lifetime: Duration) -> Result<Certificate
     let mut params = CertificateParams::new(Vec::new()).map_err(make("a certificate"))?;
     let mut subject = DistinguishedName::new();
     subject.push(DnType::CommonName, name);
-    // A subject of the issuing crate holds one value per attribute name; the second group takes the same attribute
-    // by its number.
+    // rcgen stores one value per attribute type, so the second group specifies the same attribute by OID.
     let names = [DnType::OrganizationName, DnType::CustomDnType(ORGANIZATION.to_vec())];
     if groups.len() > names.len() {
         return Err(Error::Groups(groups.len()));
@@ -220,18 +222,19 @@ fn serial() -> SerialNumber {
     SerialNumber::from_slice(&bytes)
 }
 
-/// Creates the file with its mode from the start, so that a key is never readable by others.
+/// Sets the file mode at creation, so that a key is never readable by other users.
 fn write(path: &Path, text: &str, mode: u32) -> Result<(), Error> {
     let file = |source| Error::File { action: "writing", path: path.into(), source };
     durable_file::Options::new().mode(mode).write(path, text).map_err(file)
 }
 
-/// A private key, as PEM: for service account tokens, or for a [`signing_request`].
+/// Generates a PEM private key for service account tokens or a [`signing_request`].
 pub fn signing_key() -> Result<String, Error> {
     Ok(key_pair::generate().map_err(make("a signing key"))?.serialize_pem())
 }
 
-/// A request for a certificate of `user` in `group` with the private key `key`, both as PEM. A server names its addresses.
+/// Creates a PEM certificate signing request for `user` in `group`, signed with the PEM `key`. For a serving
+/// certificate, `addresses` become IP SANs.
 pub fn signing_request(key: &str, user: &str, group: &str, addresses: &[IpAddr]) -> Result<String, Error> {
     let key = key_pair::from_pem(key).map_err(make("a request from its key"))?;
     let mut params = CertificateParams::default();
@@ -242,26 +245,26 @@ pub fn signing_request(key: &str, user: &str, group: &str, addresses: &[IpAddr])
     params.serialize_request(&key).and_then(|request| request.pem()).map_err(make("a request"))
 }
 
-/// Whether less than a third of a certificate's lifetime is left at `now`, or it is not valid at all.
+/// Whether the certificate is invalid at `now` or has less than a third of its lifetime left.
 pub fn needs_renewal(certificate_pem: &str, now: jiff::Timestamp) -> Result<bool, Error> {
     let Validity { from_s, until_s } = Validity::of(certificate_pem.as_bytes()).ok_or(Error::Malformed)?;
     Ok(now.as_second() < from_s || until_s - now.as_second() < (until_s - from_s) / 3)
 }
 
-/// When a certificate is valid, in seconds since 1970.
+/// The validity period of a certificate, in Unix seconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Validity {
-    /// The first second.
+    /// The start of the period, inclusive.
     pub from_s: i64,
-    /// The end.
+    /// The end of the period, exclusive.
     pub until_s: i64,
 }
 
 impl Validity {
-    /// A certificate is reported this long before it expires, or in the last tenth of its life if that is less.
+    /// How long before expiry a warning starts, capped at a tenth of the certificate's lifetime.
     const WARNING_S: i64 = 30 * 24 * 3600;
 
-    /// Reads it from the first certificate of a PEM text. `None` if that is damaged.
+    /// Reads the validity period of the first PEM certificate. Returns `None` if it is missing or malformed.
     pub fn of(pem: &[u8]) -> Option<Self> {
         let der = pem::certificates(pem).next()?;
         let (_, certificate) = parse_x509_certificate(&der).ok()?;
@@ -274,7 +277,8 @@ impl Validity {
         (self.from_s..self.until_s).contains(&time.as_second())
     }
 
-    /// Says what an operator should know, as the rest of a sentence about the certificate: `has expired`.
+    /// Fails if the certificate is not yet valid, has expired or expires soon. The error is a sentence
+    /// fragment, such as `has expired`.
     pub fn check(self, now_s: i64) -> Result<(), api::Invalid> {
         let Self { from_s, until_s } = self;
         if now_s < from_s {
@@ -289,17 +293,21 @@ impl Validity {
     }
 }
 
-/// Whether one of the CAs in `authorities` has signed the first certificate of a PEM text. Dates are not checked.
+/// Whether the first certificate in the PEM bundle `certificate` is signed by a CA in `authorities`. Validity
+/// dates are not checked.
 pub fn is_issued_by(certificate: &str, authorities: &str) -> bool {
     let Some(der) = pem::certificates(certificate).next() else { return false };
     let Some(certificate) = parse(&der) else { return false };
     pem::certificates(authorities).any(|ca| parse(&ca).is_some_and(|ca| has_signed(&ca, &certificate)))
 }
 
-/// The announced CAs as PEM, if there are any and all are endorsed. Trust the result, never `announced`: it holds exactly what was checked.
+/// Returns the CAs in `announced` as PEM, provided that there is at least one and all are endorsed. Callers
+/// must trust only the return value, never `announced`, because only the return value is limited to the
+/// verified certificates.
 ///
-/// A CA is endorsed if it is one of `trusted`. Otherwise it needs the name and key of a trusted CA, or of a certificate in `cross` that a
-/// trusted CA has signed, and it must be signed by one of those.
+/// A CA is endorsed if it appears in `trusted`. Otherwise, it must have the name and key of an anchor and be
+/// signed by an anchor. An anchor is a trusted CA, or a certificate in `cross` that is signed by a trusted
+/// CA.
 pub fn endorsed(announced: &str, trusted: &str, cross: &str) -> Option<String> {
     let [announced, trusted, cross] =
         [announced, trusted, cross].map(|text| pem::certificates(text).collect::<Vec<_>>());
@@ -318,7 +326,7 @@ pub fn endorsed(announced: &str, trusted: &str, cross: &str) -> Option<String> {
         .then(|| announced.iter().map(|der| pem::encode("CERTIFICATE", der)).collect())
 }
 
-/// Parses a certificate, and refuses trailing bytes.
+/// Parses a DER certificate, rejecting trailing bytes.
 fn parse(der: &[u8]) -> Option<X509Certificate<'_>> {
     parse_x509_certificate(der).ok().and_then(|(rest, certificate)| rest.is_empty().then_some(certificate))
 }
@@ -327,7 +335,7 @@ fn has_signed(ca: &X509Certificate<'_>, certificate: &X509Certificate<'_>) -> bo
     certificate.verify_signature(Some(ca.public_key())).is_ok()
 }
 
-/// A kubeconfig that reaches `server` (an HTTPS URL) as the user of a client certificate.
+/// Builds a kubeconfig for `server` (an HTTPS URL) that authenticates with a client certificate.
 pub fn kubeconfig(name: &str, server: &str, authority_pem: &str, client: &Issued) -> String {
     use base64::{Engine, engine::general_purpose::STANDARD};
     let (authority, certificate, key) =
@@ -429,20 +437,22 @@ pub(crate) mod tests {
     fn an_announcement_cannot_hide_a_foreign_ca() {
         let (ours, foreign) = (Authority::create("ours").unwrap(), Authority::create("foreign").unwrap());
         let (ca, hidden) = (ours.certificate(), foreign.certificate().replace('\n', "\r"));
-        // A parser that ends lines only at a line feed finds our CA in the second block. rustls finds the foreign one.
+        // A parser that splits lines only on LF reads the second block as our CA, whereas rustls reads it as
+        // the foreign CA.
         let announced = format!("{ca}{hidden}\n{}", ca.split_once('\n').unwrap().1);
         assert_eq!(endorsed(&announced, ca, ""), None);
         assert_eq!(endorsed("", ca, ""), None);
-        // Text that rustls skips is not passed on: OpenSSL would trust this block.
+        // PEM blocks that rustls skips must be dropped from the result. For example, OpenSSL would trust this
+        // `TRUSTED CERTIFICATE` block.
         let skipped = foreign.certificate().replace("CERTIFICATE", "TRUSTED CERTIFICATE");
         assert_eq!(endorsed(&format!("{skipped}{ca}"), ca, "").as_deref(), Some(ca));
-        // Our name and public key, with extensions of the attacker's choice.
+        // A forged certificate with our CA's name and public key, but attacker-chosen extensions.
         let copy = authority_params("ours").unwrap().signed_by(ours.issuer.key(), &foreign.issuer).unwrap();
         assert_eq!(endorsed(&copy.pem(), ca, ""), None);
     }
 
     #[test]
-    fn an_authority_survives_its_files() {
+    fn a_ca_round_trips_through_files() {
         let directory = tempfile::tempdir().unwrap();
         let (certificate, key) = (directory.path().join("ca.crt"), directory.path().join("ca.key"));
         Authority::create("test").unwrap().save(&certificate, &key).unwrap();

@@ -1,4 +1,5 @@
-//! How an answer goes out: indented when people read it, compressed when it is large. Streams that last pass untouched.
+//! Response post-processing: pretty-prints JSON for human readers and compresses large bodies. Long-running
+//! streams are not modified.
 
 use std::io::Write;
 
@@ -17,21 +18,21 @@ use crate::{
     rest::negotiate,
 };
 
-/// How the names of programs begin whose users read what they get.
-const PEOPLE: [&str; 3] = ["curl", "Wget", "Mozilla/5.0"];
+/// User agent prefixes of clients that show responses directly to a human.
+const PRETTY_USER_AGENTS: [&str; 3] = ["curl", "Wget", "Mozilla/5.0"];
 
-/// Documents that upstream sends as they are.
-const AS_THEY_ARE: [&str; 3] = ["/openapi", "/openid", "/.well-known"];
+/// Path prefixes of documents that upstream never pretty-prints.
+const VERBATIM_PATHS: [&str; 3] = ["/openapi", "/openid", "/.well-known"];
 
-/// The last touch to an answer.
+/// Pretty-prints and compresses a response where appropriate.
 pub fn present(context: &Context, response: Response) -> Response {
     let path = &context.what.path;
     let is_plain = !response.headers().contains_key(header::CONTENT_ENCODING);
     let is_json = has(response.headers(), &header::CONTENT_TYPE, |media| media.starts_with(reply::JSON));
     let indent = is_json
         && is_plain
-        && !AS_THEY_ARE.iter().any(|raw| path.starts_with(raw))
-        && is_for_people(&context.headers, &context.query);
+        && !VERBATIM_PATHS.iter().any(|raw| path.starts_with(raw))
+        && wants_pretty(&context.headers, &context.query);
     let response = if indent { indented(response) } else { response };
     let reads_gzip = has(&context.headers, &header::ACCEPT_ENCODING, |all| {
         all.split(',').any(|encoding| encoding.trim() == "gzip")
@@ -45,18 +46,22 @@ fn has(headers: &HeaderMap, name: &header::HeaderName, test: impl Fn(&str) -> bo
     headers.get_all(name).iter().filter_map(|value| value.to_str().ok()).any(test)
 }
 
-/// Upstream's rule: whoever asks for it, and whoever uses a program that shows what it gets.
-fn is_for_people(headers: &HeaderMap, query: &Query) -> bool {
+/// Whether to pretty-print the response. As in kube-apiserver, this happens if the client requests it, and by
+/// default for curl, Wget and browsers.
+fn wants_pretty(headers: &HeaderMap, query: &Query) -> bool {
     if negotiate::accepted(headers).first().is_some_and(|range| range.parameter("pretty") == "1") {
         return true;
     }
     match query.get("pretty").unwrap_or_default() {
-        "" => has(headers, &header::USER_AGENT, |agent| PEOPLE.iter().any(|name| agent.starts_with(name))),
-        asked => matches!(asked, "1" | "t" | "T" | "true" | "TRUE" | "True"),
+        "" => has(headers, &header::USER_AGENT, |agent| {
+            PRETTY_USER_AGENTS.iter().any(|name| agent.starts_with(name))
+        }),
+        requested => matches!(requested, "1" | "t" | "T" | "true" | "TRUE" | "True"),
     }
 }
 
-/// A body that is there is indented at once, so that its length is known; one that comes in pieces, piece by piece.
+/// Indents a JSON response. A buffered body is processed at once, so its length stays known; a streamed body
+/// is processed per chunk.
 fn indented(response: Response) -> Response {
     let (mut parts, body) = response.into_parts();
     parts.headers.remove(header::CONTENT_LENGTH);
@@ -70,11 +75,11 @@ fn indented(response: Response) -> Response {
     Response::from_parts(parts, StreamBody::new(frames).boxed_unsync())
 }
 
-/// Indents JSON by two spaces for each level, without a newline at the end; the order of the fields stays.
+/// A streaming JSON indenter. Uses two spaces per level, preserves field order, and adds no trailing newline.
 #[derive(Default)]
 struct Indenter {
     depth: usize,
-    /// Behind an opening bracket: nothing may stand between it and the closing one.
+    /// Whether the last token was an opening bracket. Empty objects and arrays stay on one line.
     opened: bool,
     in_text: bool,
     escaped: bool,
@@ -120,7 +125,7 @@ impl Indenter {
     }
 }
 
-/// Compresses a body as it is sent, as quickly as possible: that saves most of what there is to save.
+/// Compresses a body while streaming it. The fastest gzip level achieves most of the possible savings.
 fn compressed(response: Response) -> Response {
     let (mut parts, body) = response.into_parts();
     parts.headers.remove(header::CONTENT_LENGTH);
@@ -169,7 +174,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_there_keeps_its_length_and_what_comes_in_pieces_is_never_whole() {
+    async fn indenting_keeps_buffered_bodies_sized_and_streams_unbuffered() {
         let whole = indented(reply::bytes(200, reply::JSON, r#"{"a":1}"#));
         assert_eq!(whole.body().size_hint().exact(), Some(12));
         let endless = stream::repeat_with(|| Ok(Bytes::from_static(b"[1,")));
@@ -178,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn people_are_known_by_their_programs() {
+    fn pretty_printing_depends_on_the_user_agent() {
         let agent = |name: &str| HeaderMap::from_iter([(header::USER_AGENT, name.parse().unwrap())]);
         let table = [
             ("curl/8.1", "", true),
@@ -190,16 +195,16 @@ mod tests {
             ("curl/8.1", "pretty=", true),
         ];
         for (name, query, expect) in table {
-            assert_eq!(is_for_people(&agent(name), &Query::parse(query)), expect, "{name} {query}");
+            assert_eq!(wants_pretty(&agent(name), &Query::parse(query)), expect, "{name} {query}");
         }
     }
 
     #[tokio::test]
-    async fn what_was_compressed_is_the_same() {
+    async fn compression_round_trips() {
         let text = "abc".repeat(100_000);
-        let answer = compressed(reply::text(200, text.clone()));
-        assert_eq!(answer.headers()[header::CONTENT_ENCODING], "gzip");
-        let body = answer.into_body().collect().await.unwrap().to_bytes();
+        let response = compressed(reply::text(200, text.clone()));
+        assert_eq!(response.headers()[header::CONTENT_ENCODING], "gzip");
+        let body = response.into_body().collect().await.unwrap().to_bytes();
         assert!(body.len() < 10_000);
         let mut back = String::new();
         flate2::read::GzDecoder::new(&body[..]).read_to_string(&mut back).unwrap();

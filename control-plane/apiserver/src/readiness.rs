@@ -1,9 +1,10 @@
 //! Readiness of the API server.
 //!
-//! Whether this server may answer at all (invariant C7). Every request passes here, over REST, over gRPC or in memory.
+//! Decides whether this server may serve requests (invariant C7). Applies to REST, gRPC and in-memory
+//! requests.
 //!
-//! A server that is starting lets requests wait until it knows all that it serves and who may do what. A stale one refuses them at
-//! once, so that clients go elsewhere. Health and version are always answered.
+//! A starting server holds requests until it has loaded all resources and the authorization policy. A stale
+//! server rejects them immediately, so that clients fail over. Health and version are always served.
 
 use std::sync::{Arc, atomic::AtomicBool};
 
@@ -23,26 +24,26 @@ use crate::{
     request::Attributes,
 };
 
-/// Everything that must be current before a request is served.
+/// The components that must be up to date before the server can serve requests.
 pub struct Readiness {
-    /// Says whether the watch caches are complete and current.
+    /// Reports whether the watch caches are complete and current.
     pub registry: Registry,
-    /// Says whether the access rules are current.
+    /// Reports whether the RBAC policy is current.
     pub authorizer: Authorizer,
-    /// Says whether the revoked credentials are known.
+    /// Reports whether the revocations are loaded.
     pub revocations: Revocations,
-    /// Says whether its configuration is known.
+    /// Reports whether the flow control configuration is loaded.
     pub flow_control: Arc<FlowControl>,
-    /// How many sources of access rules are complete.
+    /// The number of RBAC resources that have completed their initial sync.
     pub rules_filled: watch::Sender<usize>,
-    /// Whether the server listens on the port that it shares with others, if there is one.
+    /// Whether the server is listening on the shared port. `None` if none is configured.
     pub shared_port: Option<AtomicBool>,
-    /// Shutdown began.
+    /// Canceled when shutdown starts.
     pub closing: CancellationToken,
 }
 
 impl Readiness {
-    /// Waits until requests are let in; fails if the store does not answer.
+    /// Waits until the server accepts requests. Fails if the store is unavailable.
     pub async fn ready(&self) -> Result<(), Status> {
         self.registry.ready().await?;
         self.started().await?;
@@ -50,7 +51,7 @@ impl Readiness {
         Ok(())
     }
 
-    /// Whether the resources, the access rules, the revocations and the configuration of flow control are known.
+    /// Whether the resources, RBAC policy, revocations and flow control configuration are loaded.
     pub fn has_started(&self) -> bool {
         self.registry.readiness().is_complete
             && *self.rules_filled.borrow() >= policy::FILLED
@@ -66,15 +67,15 @@ impl Readiness {
         self.revocations.known().await
     }
 
-    /// Lets a request in, or says why not.
-    pub(crate) async fn let_in(&self, is_remote: bool, what: &Attributes) -> Result<(), &'static str> {
+    /// Waits until the request may be served, or returns the reason for rejecting it.
+    pub(crate) async fn admit_request(&self, is_remote: bool, what: &Attributes) -> Result<(), &'static str> {
         const STALE: &str = "this server is cut off from the store or far behind it";
         if !self.has_started() && !known_bugs::is_on(Bug::K5) {
             let start = async {
                 tokio::select! {
                     biased;
                     Ok(()) = self.started() => Ok(()),
-                    // Plugins of this process have no other server to go to.
+                    // Only remote clients fail fast: in-process plugins cannot fail over.
                     () = self.registry.wait_until(|now| now.is_stale), if is_remote => Err(STALE),
                     () = self.closing.cancelled() => Err("this server is shutting down"),
                     () = tokio::time::sleep(limits::START_WAIT_MAX) => Err("this server is still starting"),
@@ -82,13 +83,14 @@ impl Readiness {
             };
             Box::pin(start).await?;
         }
-        // The watches of the rules end when the server is stale. Until they are read again, rights revoked meanwhile would hold.
+        // RBAC watches end while the server is stale. Wait for them to resync, because permissions that were
+        // revoked in the meantime would otherwise still be honored.
         if self.authorizer.is_behind() {
             let catch_up = async {
                 tokio::select! {
                     biased;
                     () = self.authorizer.caught_up() => Ok(()),
-                    // That is judged below.
+                    // Staleness is handled below.
                     () = self.registry.wait_until(|now| now.is_stale) => Ok(()),
                     () = self.closing.cancelled() => Err("this server is shutting down"),
                     () = tokio::time::sleep(limits::START_WAIT_MAX) => Err(STALE),
@@ -96,7 +98,8 @@ impl Readiness {
             };
             Box::pin(catch_up).await?;
         }
-        // These say why the server is stale. The state of objects would be old.
+        // These metrics help diagnose a stale server. Object state metrics are excluded, because they would
+        // be outdated.
         let is_metrics = matches!(
             what.path.as_str(),
             "/metrics" | "/metrics/etcd" | "/metrics/scheduler" | "/metrics/controller-manager"

@@ -1,4 +1,4 @@
-//! For the few objects that the API server looks after itself: reads them, acts, and does so again when they change.
+//! A list-and-watch reconcile loop for the few objects that the API server itself manages.
 
 use std::time::Duration;
 
@@ -12,17 +12,17 @@ use serde_json::Value;
 
 use crate::{authn::Identity, authn::MASTERS, limits};
 
-/// Whom the server writes as.
+/// Returns the user for the server's own writes.
 pub fn caller() -> Caller {
     Identity::new("system:apiserver", &[MASTERS]).caller
 }
 
-/// Options of a write by this field manager.
+/// Returns write options with this field manager.
 pub fn managed_by(manager: &str) -> WriteOptions {
     WriteOptions { field_manager: manager.into(), ..WriteOptions::default() }
 }
 
-/// Writes the status of an object without a namespace, unless the object has changed since it was read.
+/// Updates the status of a cluster-scoped object. Fails if the object has changed since it was read.
 pub async fn write_status(
     registry: &Registry,
     resource: &GroupVersionResource,
@@ -33,7 +33,8 @@ pub async fn write_status(
     registry.update(&caller(), &target, object, &managed_by(manager)).await.map(drop)
 }
 
-/// Calls `act` with all objects of each resource: now, after every change, and after a pause when it has failed. Never returns.
+/// Calls `act` with all objects of each resource: initially, after every change, and with backoff after a
+/// failure. Never returns.
 pub async fn forever<const N: usize, F: Future<Output = Result<(), Status>>>(
     registry: &Registry,
     resources: &[GroupVersionResource; N],
@@ -44,16 +45,16 @@ pub async fn forever<const N: usize, F: Future<Output = Result<(), Status>>>(
         pause = match once(registry, resources, pause, &act).await {
             Ok(()) => limits::RECONCILE_PAUSE,
             Err(why) => {
-                tracing::debug!(resource = resources.first().map(|first| &first.resource), %why, "objects were not brought up to date");
+                tracing::debug!(resource = resources.first().map(|first| &first.resource), %why, "failed to reconcile objects");
                 (pause * 2).min(limits::RECONCILE_PAUSE_MAX)
             }
         };
-        // Also when nothing could be read, which is soon tried again.
+        // Also covers read failures, whose backoff has a lower cap.
         tokio::time::sleep(pause.min(limits::RECONCILE_READ_PAUSE_MAX)).await;
     }
 }
 
-/// Returns after the next change; if `act` fails, after `pause` at the latest.
+/// Reconciles once and waits for the next change. If `act` fails, waits at most `pause`.
 async fn once<const N: usize, F: Future<Output = Result<(), Status>>>(
     registry: &Registry,
     resources: &[GroupVersionResource; N],
@@ -67,7 +68,7 @@ async fn once<const N: usize, F: Future<Output = Result<(), Status>>>(
         *objects =
             listed.items.iter().filter_map(|item| serde_json::from_slice(&item.json.bytes()).ok()).collect();
         let from = WatchOptions { resource_version: listed.revision.to_string(), ..WatchOptions::default() };
-        // The end of a watch counts as a change: nothing more would be heard of its resource.
+        // Treat the end of a watch as a change, or later updates would be missed.
         watches.push(registry.watch(&scope, &from).await?.map(drop).chain(stream::iter([()])));
     }
     let mut changes = stream::select_all(watches);

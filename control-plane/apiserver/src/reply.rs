@@ -1,4 +1,4 @@
-//! Answers: bodies, content types, and the one translation of a [`Status`] to HTTP.
+//! HTTP response construction: bodies, content types, and the only mapping from [`Status`] to HTTP.
 
 use api::Status;
 use bytes::Bytes;
@@ -10,11 +10,11 @@ use tokio::time::Instant;
 
 use crate::deadline::Timed;
 
-/// What can go wrong while a body is sent.
+/// The error type of response bodies.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
-/// The body of every answer.
+/// The body type of all responses.
 pub type Body = UnsyncBoxBody<Bytes, BoxError>;
-/// Every answer.
+/// An HTTP response with a boxed body.
 pub type Response = http::Response<Body>;
 /// The result of a handler.
 pub type Reply = Result<Response, Status>;
@@ -26,12 +26,12 @@ pub const YAML: &str = "application/yaml";
 /// `text/plain`.
 pub const TEXT: &str = "text/plain; charset=utf-8";
 
-/// An answer from bytes.
+/// Builds a response with a buffered body.
 pub fn bytes(code: u16, content_type: &'static str, body: impl Into<Bytes>) -> Response {
     assemble(code, content_type, Full::new(body.into()).map_err(|never| match never {}).boxed_unsync())
 }
 
-/// An answer from a serializable value as JSON.
+/// Builds a JSON response, or a 500 if serialization fails.
 pub fn json(code: u16, value: &impl serde::Serialize) -> Response {
     match serde_json::to_vec(value) {
         Ok(mut body) => {
@@ -42,12 +42,12 @@ pub fn json(code: u16, value: &impl serde::Serialize) -> Response {
     }
 }
 
-/// An answer of plain text.
+/// Builds a plain text response.
 pub fn text(code: u16, body: impl Into<Bytes>) -> Response {
     bytes(code, TEXT, body)
 }
 
-/// An answer whose body comes in pieces.
+/// Builds a 200 response with a streaming body.
 pub fn stream(
     content_type: &'static str,
     pieces: impl Stream<Item = Result<Bytes, BoxError>> + Send + 'static,
@@ -55,12 +55,12 @@ pub fn stream(
     assemble(200, content_type, StreamBody::new(pieces.map(|piece| piece.map(Frame::data))).boxed_unsync())
 }
 
-/// An answer without a body.
+/// Builds a response with an empty body.
 pub fn empty(code: u16) -> Response {
     assemble(code, TEXT, Full::default().map_err(|never| match never {}).boxed_unsync())
 }
 
-/// The answer to HEAD. HTTP/2 would send a body that is there.
+/// Strips the body for a HEAD request, keeping its length. HTTP/2 would otherwise send the body.
 pub fn only_head(response: Response) -> Response {
     let (mut parts, body) = response.into_parts();
     if let Some(length) = body.size_hint().exact() {
@@ -69,16 +69,16 @@ pub fn only_head(response: Response) -> Response {
     Response::from_parts(parts, Empty::new().map_err(|never| match never {}).boxed_unsync())
 }
 
-/// An answer that is cut off at the deadline if its client has not read it by then. It holds `place` until its end. One that is made already costs
-/// nothing more, and passes as it is.
-pub fn until(deadline: Instant, place: impl Send + Unpin + 'static, response: Response) -> Response {
+/// Applies a deadline to a streaming response, which holds the permit until it ends. A buffered response
+/// needs no further work and is returned unchanged.
+pub fn until(deadline: Instant, permit: impl Send + Unpin + 'static, response: Response) -> Response {
     if response.body().size_hint().exact().is_some() {
         return response;
     }
-    response.map(|body| Timed::new(deadline, place, body).boxed_unsync())
+    response.map(|body| Timed::new(deadline, permit, body).boxed_unsync())
 }
 
-/// A failure, or a success without an object.
+/// Builds a response from a `Status`: an error, or a success without an object.
 pub fn status(status: &Status) -> Response {
     let mut body = serde_json::to_vec(status).expect("a Status is made of strings and numbers");
     body.push(b'\n');
@@ -100,7 +100,7 @@ fn assemble(code: u16, content_type: &'static str, body: Body) -> Response {
     response
 }
 
-/// Adds `Warning` headers as RFC 7234 writes them: code 299, no agent, quoted text.
+/// Adds RFC 7234 `Warning` headers: code 299, no agent, quoted text.
 pub fn warn(response: &mut Response, warnings: &[String]) {
     for warning in warnings.iter().take(crate::limits::WARNINGS_MAX) {
         let quoted: String = warning
@@ -127,14 +127,14 @@ mod tests {
     }
 
     #[test]
-    fn a_head_says_how_long_the_body_would_be() {
-        let answer = only_head(text(200, "hello"));
-        assert_eq!(answer.headers()[header::CONTENT_LENGTH], "5");
-        assert!(answer.body().is_end_stream());
+    fn a_head_response_has_a_content_length() {
+        let response = only_head(text(200, "hello"));
+        assert_eq!(response.headers()[header::CONTENT_LENGTH], "5");
+        assert!(response.body().is_end_stream());
     }
 
     #[test]
-    fn a_refused_client_is_told_when_to_come_back() {
+    fn too_many_requests_sets_retry_after() {
         let response = status(&Status::too_many_requests("slow down", 7));
         assert_eq!(
             (response.status().as_u16(), &response.headers()[header::RETRY_AFTER]),

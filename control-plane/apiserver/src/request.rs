@@ -1,7 +1,7 @@
-//! What a request asks for: the one reading of method, path and query that authorization and routing share
+//! Request attributes, parsed once from the method, path and query, and shared by authorization and routing
 //! (invariant C2).
 //!
-//! The rules are those of upstream's request info resolver (k8s.io/apiserver pkg/endpoints/request).
+//! Parsing follows upstream's request info resolver (k8s.io/apiserver pkg/endpoints/request).
 
 use api::{
     GroupVersionResource,
@@ -9,41 +9,42 @@ use api::{
     selector::FieldSelector,
 };
 use http::Method;
-use registry::past::{self, Moment};
+use registry::past::{self, PointInTime};
 
 use crate::query::{self, Query};
 
-/// A request in the words of authorization.
+/// The attributes of a request, used for authorization and routing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Attributes {
-    /// `get`, `list`, `watch`, `create`, ... or, for other paths, the method in lower case.
+    /// The Kubernetes verb (`get`, `list`, `watch`, `create`, ...), or the lowercase HTTP method for
+    /// non-resource paths.
     pub verb: String,
     /// API group; empty for the core group.
     pub group: String,
     /// Version within the group.
     pub version: String,
-    /// Plural; empty when the path names no resource.
+    /// The plural resource name, or empty for non-resource paths.
     pub resource: String,
     /// Subresource, or empty.
     pub subresource: String,
-    /// Namespace, or empty for all or for cluster-scoped resources.
+    /// The namespace, or empty for all namespaces and for cluster-scoped resources.
     pub namespace: String,
     /// Object name, or empty.
     pub name: String,
-    /// The path as sent, without the prefix that names a moment.
+    /// The request path, without the point-in-time prefix of a historical read.
     pub path: String,
-    /// Path segments behind the subresource, still encoded; only `proxy` uses them.
+    /// The percent-encoded path after the subresource. Only used by `proxy`.
     pub rest: String,
-    /// The field selector of a list, watch or deletion of many.
+    /// The field selector of a list, watch or deletecollection request.
     pub field_selector: String,
-    /// The label selector of a list, watch or deletion of many.
+    /// The label selector of a list, watch or deletecollection request.
     pub label_selector: String,
-    /// The moment that is asked about, unless it is the present.
-    pub moment: Option<Moment>,
+    /// The point in time of a historical read.
+    pub moment: Option<PointInTime>,
 }
 
 impl Attributes {
-    /// Whether an API resource is asked for.
+    /// Whether this is a resource request.
     pub fn is_resource(&self) -> bool {
         !self.resource.is_empty()
     }
@@ -53,17 +54,17 @@ impl Attributes {
         api::protected::is_secret(&self.group, &self.resource)
     }
 
-    /// Whether the verb changes nothing.
+    /// Whether the verb is read-only.
     pub fn is_read_only(&self) -> bool {
         matches!(self.verb.as_str(), "get" | "list" | "watch" | "head")
     }
 
-    /// Whether a token of a service account is asked for, which the transport answers.
+    /// Whether this targets `serviceaccounts/token`, which the API server handles instead of the registry.
     pub fn is_token_request(&self) -> bool {
         self.group.is_empty() && self.resource == "serviceaccounts" && self.subresource == "token"
     }
 
-    /// Whether the request may last: a watch, a log, a tunnel.
+    /// Whether the request is long-running, such as a watch, log stream or tunnel.
     pub fn is_long_running(&self) -> bool {
         self.verb == "watch"
             || self.verb == "proxy"
@@ -76,22 +77,23 @@ impl Attributes {
         GroupVersionResource::new(&self.group, &self.version, &self.resource)
     }
 
-    /// The collection.
+    /// The targeted collection.
     pub fn scope(&self) -> Scope {
         Scope { resource: self.gvr(), namespace: self.storage_namespace().to_owned() }
     }
 
-    /// The object or its subresource.
+    /// The targeted object or subresource.
     pub fn target(&self) -> Target {
         Target::new(self.gvr(), self.storage_namespace(), &self.name).subresource(&self.subresource)
     }
 
-    /// The namespace an object lives in; a Namespace itself lives in none, though its rules are looked up in it.
+    /// Returns the namespace under which the object is stored. This is empty for a Namespace object, which is
+    /// cluster-scoped even though authorization uses its name as the namespace.
     fn storage_namespace(&self) -> &str {
         if self.resource == "namespaces" && self.group.is_empty() { "" } else { &self.namespace }
     }
 
-    /// `pods` or `pods/log`, as RBAC rules name it.
+    /// Returns the resource and subresource in RBAC rule syntax, such as `pods` or `pods/log`.
     pub fn qualified_resource(&self) -> String {
         if self.subresource.is_empty() {
             self.resource.clone()
@@ -100,12 +102,12 @@ impl Attributes {
         }
     }
 
-    /// A request for a path that names no resource.
+    /// Builds the attributes of a non-resource request.
     pub fn of_path(method: &Method, path: &str) -> Self {
         Self { verb: method.as_str().to_ascii_lowercase(), path: path.to_owned(), ..Self::default() }
     }
 
-    /// An action on a target that did not come by HTTP.
+    /// Builds the attributes of a non-REST action on one object.
     pub fn of(verb: &str, target: &Target) -> Self {
         let resource = &target.scope.resource;
         Self {
@@ -123,7 +125,7 @@ impl Attributes {
         }
     }
 
-    /// A verb on many objects that did not come by HTTP.
+    /// Builds the attributes of a non-REST action on a collection.
     pub fn of_many(verb: &str, scope: &Scope, field_selector: &str, label_selector: &str) -> Self {
         let target = Target::new(scope.resource.clone(), &scope.namespace, "");
         let mut what = Self::of(verb, &target);
@@ -134,16 +136,17 @@ impl Attributes {
     }
 }
 
-/// Why a path is refused before anything else looks at it.
+/// The error for a request path that is not canonical.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the path is not canonical")]
 pub struct BadPath;
 
-/// Reads a request line. Paths with empty, dot or slash-hiding segments are refused, but behind `proxy`.
+/// Parses a request line. Rejects paths with empty segments, dot segments or encoded slashes, except after
+/// `proxy`.
 pub fn parse(method: &Method, path: &str, query: &Query) -> Result<Attributes, BadPath> {
     let Some(rest) = path.strip_prefix(past::PREFIX) else { return parse_present(method, path, query) };
     let (moment, path) = rest.split_at(rest.find('/').ok_or(BadPath)?);
-    let moment: Moment = query::decode(moment, false).parse().map_err(|_| BadPath)?;
+    let moment: PointInTime = query::decode(moment, false).parse().map_err(|_| BadPath)?;
     if !matches!(path.split('/').nth(1), Some("api" | "apis" | "openapi" | "version")) {
         return Err(BadPath);
     }
@@ -193,7 +196,7 @@ fn verb_of(method: &Method) -> &'static str {
     }
 }
 
-/// Decodes segments up to a `proxy` subresource, behind which everything belongs to somebody else.
+/// Decodes path segments up to a `proxy` subresource. The remainder belongs to the proxied backend.
 fn decode_segments(raw: &[&str], head: usize) -> Result<Vec<String>, BadPath> {
     let mut out = Vec::with_capacity(raw.len());
     for (i, segment) in raw.iter().enumerate() {
@@ -201,7 +204,7 @@ fn decode_segments(raw: &[&str], head: usize) -> Result<Vec<String>, BadPath> {
         if decoded.is_empty() || decoded == "." || decoded == ".." || decoded.contains(['/', '\\', '\0']) {
             return Err(BadPath);
         }
-        // Where a subresource stands; before that it is a name like any other.
+        // `proxy` is special only in the subresource position; earlier, it is an ordinary name.
         let ends = decoded == "proxy" && {
             let start = head + usize::from(out.get(head).is_some_and(|first| first == "watch"));
             i == start + if out.get(start).is_some_and(|first| first == "namespaces") { 4 } else { 2 }
@@ -240,7 +243,9 @@ fn locate(found: &mut Attributes, segments: &[String], raw: &[&str], query: &Que
         return Err(BadPath);
     }
     if watch_prefix && !found.name.is_empty() {
-        // The right to watch one object by its old path would be the right to watch all, or to connect to it. Clients name it by a field selector.
+        // Reject object names on the legacy `/watch/` path. Otherwise, permission to watch one object would
+        // allow watching the whole collection, or connecting to that object. Clients use a field selector to
+        // watch a single object.
         return Err(BadPath);
     }
     refine_verb(found, query, watch_prefix);
@@ -262,14 +267,14 @@ fn refine_verb(found: &mut Attributes, query: &Query, watch_prefix: bool) {
     }
 }
 
-/// `x` of a field selector that requires `metadata.name=x`, so that rules with resource names apply. What cannot be parsed names nothing, and
-/// is refused when it is used.
+/// Returns `x` if the field selector requires `metadata.name=x`, so that RBAC `resourceNames` apply. An
+/// invalid selector yields an empty name and is rejected later.
 pub fn selected_name(field_selector: &str) -> String {
     let selector = FieldSelector::parse(field_selector).unwrap_or_default();
     selector.required("metadata.name").unwrap_or_default().to_owned()
 }
 
-/// Whether a path is answered without credentials.
+/// Whether the request is allowed without credentials.
 pub fn is_open_to_all(what: &Attributes) -> bool {
     let path = what.path.trim_end_matches('/');
     let health = ["/healthz", "/livez", "/readyz"]
@@ -315,7 +320,7 @@ mod tests {
             "/api/v1/pods?fieldSelector=metadata.name%3Dx",
             ["list", "", "v1", "", "pods", "", "x"],
         );
-        // One term, whose value has a comma: nothing is required of the name.
+        // A single term whose value contains a comma, so it selects no name.
         check(
             M::GET,
             "/api/v1/pods?fieldSelector=metadata.name%21%3Dx%5C%2Cmetadata.name%3Dmine",
@@ -345,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_authorized_leads_back_to_what_is_executed() {
+    fn authorized_attributes_match_the_executed_target() {
         for (group, resource, namespace, name, subresource) in [
             ("apps", "deployments", "a", "d", "scale"),
             ("", "nodes", "", "n", ""),
@@ -393,10 +398,10 @@ mod tests {
     }
 
     #[test]
-    fn a_moment_stands_before_the_paths_of_the_api_only() {
+    fn the_history_prefix_applies_only_to_api_paths() {
         let read = |rest: &str| parse(&Method::GET, &format!("{}{rest}", past::PREFIX), &Query::default());
         let today = parse(&Method::GET, "/api/v1/namespaces/a/pods", &Query::default()).unwrap();
-        let then = Attributes { moment: Some(Moment::Revision(7)), ..today };
+        let then = Attributes { moment: Some(PointInTime::Revision(7)), ..today };
         assert_eq!(read("7/api/v1/namespaces/a/pods"), Ok(then));
         let time = read("2026-11-21T04%3A00:00+01:00/version").unwrap().moment;
         assert_eq!(time.unwrap().to_string(), "2026-11-21T03:00:00Z");

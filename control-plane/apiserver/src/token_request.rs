@@ -1,4 +1,4 @@
-//! `POST .../serviceaccounts/<name>/token`: a TokenRequest answered with a signed token.
+//! `POST .../serviceaccounts/<name>/token`: issues a signed token for a TokenRequest.
 
 use std::sync::LazyLock;
 
@@ -32,8 +32,8 @@ static FIELDS: LazyLock<Selection> = LazyLock::new(|| {
     Selection::only(paths.map(|path| path.split('.')))
 });
 
-/// Answers a TokenRequest for the account that `target` names.
-pub async fn answer(
+/// Handles a TokenRequest for the service account `target`.
+pub async fn issue(
     registry: &Registry,
     authorizer: &Authorizer,
     issuer: &Issuer,
@@ -88,8 +88,8 @@ pub async fn answer(
     }))
 }
 
-/// The token that the token controller writes into a Secret, so that no controller needs the signing key. The caller must be allowed to write and
-/// read that Secret, and so could have had the token anyway.
+/// Issues the legacy token that the token controller stores in a Secret, so that no controller needs the
+/// signing key. The caller must be allowed to read and update that Secret, and so gains no additional access.
 async fn for_secret(
     registry: &Registry,
     authorizer: &Authorizer,
@@ -109,7 +109,7 @@ async fn for_secret(
     let account = meta::annotation(&stored, identity::ACCOUNT_NAME);
     if stored["type"] != identity::TOKEN_SECRET_TYPE || account != Some(about.serviceaccount.name.as_str()) {
         return Err(Status::bad_request(format!(
-            "secret {:?} is not for a token of this service account",
+            "secret {:?} is not a token secret for this service account",
             secret.name
         )));
     }
@@ -125,21 +125,22 @@ async fn for_secret(
 }
 
 fn lifetime_s(name: &str, spec: &Value) -> Result<i64, Status> {
-    let asked = spec.get("expirationSeconds").and_then(Value::as_i64).unwrap_or(limits::TOKEN_TTL_S_DEFAULT);
-    if asked < limits::TOKEN_TTL_S_MIN {
+    let requested =
+        spec.get("expirationSeconds").and_then(Value::as_i64).unwrap_or(limits::TOKEN_TTL_S_DEFAULT);
+    if requested < limits::TOKEN_TTL_S_MIN {
         let cause = Cause::invalid(
             "spec.expirationSeconds",
-            &json!(asked),
+            &json!(requested),
             "may not specify a duration less than 10 minutes",
         );
         return Err(Status::invalid("authentication.k8s.io", "TokenRequest", name, vec![cause]));
     }
-    Ok(asked.min(limits::TOKEN_TTL_S_MAX))
+    Ok(requested.min(limits::TOKEN_TTL_S_MAX))
 }
 
 fn audiences(spec: &Value, issuer: &Issuer) -> Vec<String> {
-    let asked = strings(spec.get("audiences"));
-    if asked.is_empty() { issuer.audiences().to_vec() } else { asked }
+    let requested = strings(spec.get("audiences"));
+    if requested.is_empty() { issuer.audiences().to_vec() } else { requested }
 }
 
 /// Reads the [`FIELDS`] of an object.
@@ -150,7 +151,7 @@ async fn read(registry: &Registry, resource: &str, namespace: &str, name: &str) 
     FIELDS.parse(json).map_or_else(|| serde_json::from_str(json).map_err(Status::internal), Ok)
 }
 
-/// Names in `about` what the token is bound to. Answers the pod, if it is one.
+/// Resolves the bound object and records it in `about`. Returns the object if it is a pod.
 async fn bind(
     registry: &Registry,
     about: &mut Kubernetes,
@@ -201,7 +202,8 @@ async fn bind(
     Ok(Some(object))
 }
 
-/// Why a node does not get this token: it gets tokens only for pods that run on it, and only for audiences that these pods ask for.
+/// Returns the reason to deny a node's token request, if any. A node may request tokens only for its own
+/// pods, and only for audiences that they use or that it is explicitly authorized for.
 async fn refusal_of_node(
     registry: &Registry,
     authorizer: &Authorizer,
@@ -223,7 +225,7 @@ async fn refusal_of_node(
         return Some("node may only request 0 or 1 audiences".into());
     }
     let audience = text("/audiences/0");
-    if asks_for(registry, pod, audience) {
+    if uses_audience(registry, pod, audience) {
         return None;
     }
     let permission = Attributes {
@@ -243,8 +245,9 @@ async fn refusal_of_node(
     ))
 }
 
-/// Whether a volume of the pod needs a token for the audience: a projected token, or a CSI driver that is given tokens.
-fn asks_for(registry: &Registry, pod: &Value, audience: &str) -> bool {
+/// Whether a volume of the pod needs a token for the audience, through a projection or a CSI driver's
+/// `tokenRequests`.
+fn uses_audience(registry: &Registry, pod: &Value, audience: &str) -> bool {
     let items = |of: &'_ Value, pointer: &str| {
         of.pointer(pointer).and_then(Value::as_array).cloned().unwrap_or_default()
     };
@@ -259,7 +262,7 @@ fn asks_for(registry: &Registry, pod: &Value, audience: &str) -> bool {
     })
 }
 
-/// The CSI driver behind a volume, directly or through its claim.
+/// Returns the CSI driver of a volume, inline or through its claim.
 fn driver_of(registry: &Registry, pod: &Value, volume: &Value) -> Option<String> {
     let text = |of: &Value, pointer: &str| of.pointer(pointer).and_then(Value::as_str).map(str::to_owned);
     if let Some(driver) = text(volume, "/csi/driver") {
@@ -272,7 +275,7 @@ fn driver_of(registry: &Registry, pod: &Value, volume: &Value) -> Option<String>
     text(&volume, "/spec/csi/driver")
 }
 
-/// An object as the watch cache has it.
+/// Reads an object from the watch cache.
 fn stored(registry: &Registry, group: &str, resource: &str, namespace: &str, name: &str) -> Option<Value> {
     let cached = registry.cached(&GroupVersionResource::new(group, "v1", resource))?;
     serde_json::from_slice(&cached.get(namespace, name)?.json.bytes()).ok()

@@ -1,8 +1,9 @@
 //! Paces the watches that nodes resume after this server has started.
 //!
-//! They all come at once, and in a large cluster they are more than the queues of flow control hold. So they wait here, before flow
-//! control, and leave the CPU to Lease renewals, the scheduler and the controllers. A watch that waits misses nothing. ConfigMaps and
-//! Secrets are by far the most watches and the least urgent, so each has a slow queue of its own.
+//! These watches all arrive at once, and in a large cluster they would overflow the flow control queues. They
+//! wait here first, which leaves CPU for Lease renewals, the scheduler and the controllers. A delayed watch
+//! misses no events. ConfigMap and Secret watches are by far the most numerous and least urgent, so each has
+//! its own slower queue.
 
 use tokio::{
     sync::{Semaphore, SemaphorePermit},
@@ -11,7 +12,7 @@ use tokio::{
 
 use crate::limits;
 
-/// The queues.
+/// Per-resource queues for resuming watches.
 #[derive(Debug)]
 pub struct WatchPacing {
     pods: Semaphore,
@@ -32,7 +33,8 @@ impl Default for WatchPacing {
 }
 
 impl WatchPacing {
-    /// Waits for a permit, which is to be held until the watch has begun. `None` after the longest wait: flow control decides then.
+    /// Waits for a permit to hold until the watch is established. Returns `None` on timeout, leaving the
+    /// decision to flow control.
     pub(crate) async fn turn(&self, resource: &str) -> Option<SemaphorePermit<'_>> {
         let queue = match resource {
             "pods" => &self.pods,
@@ -54,7 +56,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_crowd_is_spread_over_time_and_delays_no_watch_of_pods() {
+    async fn a_burst_is_paced_without_delaying_pod_watches() {
         let (pacing, begin) = (&WatchPacing::default(), Instant::now());
         let wait = |resource: &'static str| async move {
             assert!(pacing.turn(resource).await.is_some());
@@ -67,7 +69,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn watches_that_hang_hold_up_others_for_a_limited_time() {
+    async fn stalled_watches_delay_others_for_a_limited_time() {
         let pacing = WatchPacing::default();
         let _hanging =
             join_all((0..limits::RESUMING_CONFIG_WATCHES_MAX).map(|_| pacing.turn("secrets"))).await;

@@ -1,7 +1,8 @@
-//! WebSockets that only tell: logs and watches for clients that cannot read an endless answer, such as browsers.
+//! Server-to-client WebSockets: logs and watches for clients, such as browsers, that cannot read an unbounded
+//! HTTP response.
 //!
-//! What the client sends is ignored. Exec, attach and port-forward are conversations, and those are between client and node
-//! agent (see [`connect`](crate::connect)).
+//! Client messages are ignored. Exec, attach and port-forward are bidirectional and are proxied to the node
+//! agent instead (see [`connect`](crate::connect)).
 
 use api::{Reason, Status};
 use base64::{Engine, engine::general_purpose::STANDARD};
@@ -21,34 +22,34 @@ use tokio_tungstenite::{
 use tonic::body::Body as RequestBody;
 
 use crate::{
-    audit::Conversation,
+    audit::UpgradeGuard,
     connect::tunnel,
     context::Context,
     limits,
     reply::{self, Reply},
 };
 
-/// Sub-protocols of a stream of bytes, as upstream has them; none offered means binary messages.
+/// Upstream's byte stream subprotocols, and whether each uses binary messages. The default is binary.
 const STREAM: [(&str, bool); 3] = [("", true), ("binary.k8s.io", true), ("base64.binary.k8s.io", false)];
 
-/// Before a token in the list of sub-protocols.
+/// The prefix of the subprotocol that carries a bearer token.
 pub const BEARER: &str = "base64url.bearer.authorization.k8s.io.";
 
-/// Whether a client asks for a WebSocket.
+/// Whether the headers request a WebSocket upgrade.
 pub fn is_wanted(headers: &HeaderMap) -> bool {
     let websocket =
         headers.get(header::UPGRADE).is_some_and(|v| v.as_bytes().eq_ignore_ascii_case(b"websocket"));
     websocket && tunnel::is_upgrade(headers)
 }
 
-/// The sub-protocols that a client offers, in its order, without the one that carries its token.
+/// Returns the client's offered subprotocols in order, excluding the bearer token.
 pub fn offered(headers: &HeaderMap) -> Vec<String> {
     let values = headers.get_all(header::SEC_WEBSOCKET_PROTOCOL).iter().filter_map(|v| v.to_str().ok());
     let all = values.flat_map(|value| value.split(',')).map(str::trim);
     all.filter(|protocol| !protocol.is_empty() && !protocol.starts_with(BEARER)).map(str::to_owned).collect()
 }
 
-/// The sub-protocol for a stream of bytes, and whether its messages are binary.
+/// Negotiates the subprotocol for a byte stream, and returns whether its messages are binary.
 fn of_stream(headers: &HeaderMap) -> Result<(&'static str, bool), Status> {
     let mut offered = offered(headers);
     if offered.is_empty() {
@@ -63,7 +64,7 @@ fn of_stream(headers: &HeaderMap) -> Result<(&'static str, bool), Status> {
     })
 }
 
-/// One message.
+/// Builds a text message if `is_text` is set and the bytes are UTF-8, and a binary message otherwise.
 pub fn message(bytes: Bytes, is_text: bool) -> Message {
     if is_text && let Ok(text) = std::str::from_utf8(&bytes) {
         return Message::Text(text.into());
@@ -71,7 +72,8 @@ pub fn message(bytes: Bytes, is_text: bool) -> Message {
     Message::Binary(bytes)
 }
 
-/// Sends a stream of bytes, begun by an empty message that tells the client that the connection stands.
+/// Streams bytes over a WebSocket. An initial empty message tells the client that the connection is
+/// established.
 pub fn send_bytes<E: Send + 'static>(
     context: &Context,
     request: Request<RequestBody>,
@@ -89,7 +91,7 @@ pub fn send_bytes<E: Send + 'static>(
     send(context, request, protocol, all)
 }
 
-/// Accepts a WebSocket and sends `messages` until they or the client end.
+/// Accepts a WebSocket and sends `messages` until the stream ends or the client disconnects.
 pub fn send(
     context: &Context,
     mut request: Request<RequestBody>,
@@ -101,15 +103,15 @@ pub fn send(
     let accept = HeaderValue::try_from(derive_accept_key(key.as_bytes())).map_err(Status::internal)?;
     let upgrade = hyper::upgrade::on(&mut request);
     let mut response = reply::empty(StatusCode::SWITCHING_PROTOCOLS.as_u16());
-    let conversation = Conversation::default();
-    response.extensions_mut().insert(conversation.clone());
+    let upgrade_guard = UpgradeGuard::default();
+    response.extensions_mut().insert(upgrade_guard.clone());
     let closed = context.lifecycle.closed.clone();
     context.lifecycle.tasks.spawn(async move {
         tokio::select! {
             () = closed.cancelled() => {}
             () = run(upgrade, messages) => {}
         }
-        drop(conversation);
+        drop(upgrade_guard);
     });
     let headers = response.headers_mut();
     headers.clear();
@@ -135,7 +137,7 @@ async fn run(upgrade: OnUpgrade, messages: impl Stream<Item = Message> + Send) {
     let socket = WebSocketStream::from_raw_socket(stream, Role::Server, Some(config)).await;
     let (mut to_client, mut from_client) = socket.split();
     let gone = async { while let Some(Ok(_ignored)) = from_client.next().await {} };
-    let told = async {
+    let sending = async {
         let mut messages = std::pin::pin!(messages);
         while let Some(message) = messages.next().await {
             if to_client.send(message).await.is_err() {
@@ -143,12 +145,12 @@ async fn run(upgrade: OnUpgrade, messages: impl Stream<Item = Message> + Send) {
             }
         }
         let close = CloseFrame { code: CloseCode::Normal, reason: "".into() };
-        // The client may be gone.
+        // The client may have disconnected.
         let _ = to_client.send(Message::Close(Some(close))).await;
     };
     tokio::select! {
         () = gone => {}
-        () = told => {}
+        () = sending => {}
     }
 }
 
@@ -161,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_protocol_that_is_known_is_spoken() {
+    fn the_first_supported_subprotocol_is_selected() {
         assert_eq!(of_stream(&HeaderMap::new()).unwrap(), ("", true));
         assert_eq!(of_stream(&headers("binary.k8s.io")).unwrap(), ("binary.k8s.io", true));
         let with_token = format!("{BEARER}eA, other, base64.binary.k8s.io");

@@ -1,7 +1,7 @@
-//! Volumes of CSI drivers that are attached to nodes: the names by which everybody knows them. Pure.
+//! Naming and status helpers for CSI volume attachments.
 //!
-//! The controller that attaches, the node agents and the drivers' own sidecars find each other's objects by these names, so they are
-//! those of `pkg/volume/csi`.
+//! The attach/detach controller, node agents and CSI sidecars identify each other's objects by these names,
+//! so they must match `pkg/volume/csi`.
 
 use std::fmt::Write as _;
 
@@ -11,25 +11,25 @@ use k8s_openapi::api::{
 };
 use sha2::{Digest, Sha256};
 
-/// Annotation of Nodes whose volumes the control plane attaches.
+/// Annotation on Nodes whose volumes are attached by the control plane.
 pub const MANAGED: &str = "volumes.kubernetes.io/controller-managed-attach-detach";
 
-/// What a Node says of a volume: in `status.volumesInUse` and `status.volumesAttached`.
+/// Returns the unique volume name used in a Node's `status.volumesInUse` and `status.volumesAttached`.
 pub fn volume_name(driver: &str, handle: &str) -> String {
     format!("kubernetes.io/csi/{driver}^{handle}")
 }
 
-/// The same for the source of a PersistentVolume.
+/// Returns the [`volume_name`] of a PersistentVolume's CSI source.
 pub fn name_of(source: &CSIPersistentVolumeSource) -> String {
     volume_name(&source.driver, &source.volume_handle)
 }
 
-/// The VolumeAttachment of a volume and a node.
+/// Returns the name of the VolumeAttachment for a volume and a node.
 pub fn attachment_name(driver: &str, handle: &str, node: &str) -> String {
     format!("csi-{}", digest(&[handle, driver, node]))
 }
 
-/// SHA-256 of texts put together, in hexadecimal.
+/// Returns the hex-encoded SHA-256 of the concatenated `parts`.
 pub fn digest(parts: &[&str]) -> String {
     let mut hash = Sha256::new();
     parts.iter().for_each(|part| hash.update(part));
@@ -40,18 +40,18 @@ pub fn digest(parts: &[&str]) -> String {
     })
 }
 
-/// Whether volumes of a driver must be attached before a node can use them. One that does not say so must.
-pub fn are_attached(driver: Option<&CSIDriver>) -> bool {
+/// Whether a driver's volumes must be attached before use. Defaults to `true`.
+pub fn requires_attach(driver: Option<&CSIDriver>) -> bool {
     driver.is_none_or(|driver| driver.spec.attach_required.unwrap_or(true))
 }
 
-/// Whether a node says that it uses a volume.
+/// Whether the node lists the volume in `status.volumesInUse`.
 pub fn is_in_use(node: &Node, volume: &str) -> bool {
     let status = node.status.as_ref();
     status.is_some_and(|status| status.volumes_in_use.iter().flatten().any(|name| name == volume))
 }
 
-/// Whether a node was told that a volume is attached to it.
+/// Whether the node lists the volume in `status.volumesAttached`.
 pub fn is_announced(node: &Node, volume: &str) -> bool {
     let status = node.status.as_ref();
     status.is_some_and(|status| status.volumes_attached.iter().flatten().any(|each| each.name == volume))
@@ -63,7 +63,7 @@ mod tests {
 
     #[test]
     fn names_are_those_of_upstream() {
-        // Of `printf 'vol-1ebs.csi.aws.comnode-a' | sha256sum`.
+        // From `printf 'vol-1ebs.csi.aws.comnode-a' | sha256sum`.
         let expect = "csi-7ba6b8ed285c3c863d675c3b4567d68ede4307ae1a37202e02bf2c4b9f42f28b";
         assert_eq!(attachment_name("ebs.csi.aws.com", "vol-1", "node-a"), expect);
         assert_eq!(volume_name("ebs.csi.aws.com", "vol-1"), "kubernetes.io/csi/ebs.csi.aws.com^vol-1");

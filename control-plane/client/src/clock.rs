@@ -1,30 +1,30 @@
-//! The only place that reads the wall clock. Decisions take the time as an argument.
+//! Wall clock access. Other modules read the time only from here, and decision logic takes it as an argument.
 
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, Time};
 
 use crate::limits;
 
-/// The wall clock.
+/// Returns the current time.
 pub fn now() -> Timestamp {
     Timestamp::now()
 }
 
-/// The wall clock as objects write it, whole seconds.
+/// Returns the current time in whole seconds, as stored in API objects.
 pub fn time() -> Time {
     whole_seconds(now())
 }
 
-/// The wall clock as leases write it, microseconds.
+/// Returns the current time as a `MicroTime`, as used in Leases.
 pub fn micro_time() -> MicroTime {
     MicroTime(now())
 }
 
-/// The wall clock and the monotonic clock at one moment.
+/// A simultaneous reading of the wall clock and the monotonic clock.
 #[derive(Clone, Copy, Debug)]
 pub struct Reading {
     wall: Timestamp,
-    /// Not tokio's, which tests pause and advance.
+    /// Uses the standard clock, because tests pause and advance tokio's.
     monotonic: std::time::Instant,
 }
 
@@ -34,7 +34,7 @@ impl Reading {
         Self { wall: now(), monotonic: std::time::Instant::now() }
     }
 
-    /// Reads the clocks again, and returns whether the wall clock was set in between.
+    /// Takes a new reading, and returns whether the wall clock has jumped since the previous one.
     pub fn detect_step(&mut self) -> bool {
         let earlier = std::mem::replace(self, Self::now());
         self.was_set_since(&earlier)
@@ -48,7 +48,7 @@ impl Reading {
     }
 }
 
-/// What the API stores of a timestamp.
+/// Truncates a timestamp to whole seconds, the precision that the API stores.
 pub fn whole_seconds(at: Timestamp) -> Time {
     Time(Timestamp::from_second(at.as_second()).expect("a timestamp without its fraction is in range"))
 }
@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_that_was_set_is_told_from_one_that_ran() {
+    fn a_clock_step_is_detected() {
         let earlier = Reading::now();
         for (wall_s, was_set) in [(5, false), (6, false), (3605, true), (-3595, true)] {
             let later = Reading {

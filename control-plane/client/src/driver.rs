@@ -1,9 +1,10 @@
 //! The reconcile loop.
 //!
-//! The loop around a controller: takes keys from a queue, reconciles them, and decides what comes after.
+//! Takes keys from a work queue, reconciles them and requeues them as needed.
 //!
-//! Knows workers, back-off and logging; must not know what is reconciled. A failure is logged here and
-//! nowhere else: conflicts and objects that are gone quietly, since they only mean that the cache was behind.
+//! This module handles workers, backoff and logging, independent of the reconciled resource. Failures are
+//! logged only here. Conflict and not-found errors are logged at debug level, since they only indicate a
+//! stale cache.
 //!
 //! [`Controller`](crate::Controller) starts this loop.
 
@@ -25,26 +26,27 @@ use crate::{
     refs,
 };
 
-/// When to look at a key again, apart from changes.
+/// When to reconcile a key again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum After {
-    /// When something changes.
+    /// Only when a watched object changes.
     Change,
-    /// After this long at the latest.
+    /// After this delay, or earlier if a watched object changes.
     Delay(Duration),
 }
 
-/// Brings what a key stands for to its desired state: reads, plans, applies. Level triggered.
+/// A level-triggered reconciler that drives the object identified by a key to its desired state.
 #[async_trait]
 pub trait Reconcile: Send + Sync + 'static {
-    /// What it is called with.
+    /// The work queue key.
     type Key: Key;
 
-    /// One pass. An error brings the key back after its back-off.
+    /// Reconciles one key. On error, the key is requeued with backoff.
     async fn reconcile(&self, key: &Self::Key) -> Result<After, Error>;
 
-    /// The revision at which what the key stands for last changed. The first pass over all keys begins with the highest, because
-    /// that is where the former leader left work undone.
+    /// Returns the revision at which the key's object last changed. The initial sync handles the most
+    /// recently changed objects first, because the previous leader is most likely to have left them
+    /// unreconciled.
     fn last_change(&self, _key: &Self::Key) -> u64 {
         0
     }
@@ -57,14 +59,14 @@ pub fn last_change<K: Cached, C: Cached>(object: Option<Arc<K>>, children: &Info
     children.iter().map(|child| refs::revision(child.meta())).fold(refs::revision(object.meta()), u64::max)
 }
 
-/// Looks again as soon as this time is over.
+/// Requeues the key just after the time `at`.
 pub fn after(at: Timestamp) -> After {
     let left = Duration::try_from(at.duration_since(clock::now())).unwrap_or_default();
-    // A moment later, so that it is over by then.
+    // Add a second to make sure that the time has passed.
     After::Delay(left + Duration::from_secs(1))
 }
 
-/// Runs `workers` workers over the queue until shutdown, then lets them finish what they do.
+/// Runs `workers` workers until shutdown, then waits for in-flight reconciles.
 pub(crate) async fn run<K: Key>(
     name: &'static str,
     controller: Arc<dyn Reconcile<Key = K>>,
@@ -77,7 +79,7 @@ pub(crate) async fn run<K: Key>(
     for _ in 0..workers.max(1) {
         tasks.spawn(work(name, controller.clone(), queue.clone()));
     }
-    // Most delays are the distance to a time in an object. One that was computed while the clock was an hour behind is an hour too long.
+    // Most delays are derived from timestamps in objects, so a wall clock step invalidates them.
     let mut clock = clock::Reading::now();
     while shutdown.run_until_cancelled(tokio::time::sleep(limits::CLOCK_CHECK_PERIOD)).await.is_some() {
         if clock.detect_step() {
@@ -93,7 +95,7 @@ pub(crate) async fn run<K: Key>(
 
 async fn work<K: Key>(name: &'static str, controller: Arc<dyn Reconcile<Key = K>>, queue: Queue<K>) {
     while let Some(key) = queue.next().await {
-        // A panic is a broken invariant of one key; it must not take the other keys' worker down.
+        // Run in a separate task, so that a panic on one key does not kill the worker.
         let pass = tokio::spawn(pass(controller.clone(), key.clone()));
         let guard = AbortOnDrop(pass.abort_handle());
         match pass.await {
@@ -129,7 +131,7 @@ fn settle<K: Key>(name: &'static str, queue: &Queue<K>, key: &K, outcome: Result
             }
         }
         Err(error) if error.is_conflict() || error.is_not_found() || error.is_namespace_terminating() => {
-            debug!(controller = name, ?key, error = chain(&error), "will try again");
+            debug!(controller = name, ?key, error = chain(&error), "requeuing");
             queue.retry(key.clone());
         }
         Err(error) => {
@@ -186,7 +188,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_first_pass_begins_with_what_changed_last() {
+    async fn the_first_pass_starts_with_the_latest_changes() {
         let ((done, mut finished), queue) = (mpsc::unbounded_channel(), Queue::default());
         (0..200_u64).rev().for_each(|key| queue.add(key));
         tokio::spawn(run("ranked", Arc::new(Ranked(done)), queue, 1, CancellationToken::new()));
@@ -194,7 +196,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn failures_panics_and_delays_bring_the_key_back() {
+    async fn failures_panics_and_delays_requeue_the_key() {
         let (done, mut finished) = mpsc::unbounded_channel();
         let controller = Arc::new(Flaky { calls: AtomicU32::new(0), done });
         let (queue, shutdown) = (Queue::default(), CancellationToken::new());

@@ -26,10 +26,12 @@ pub enum Cleanup {
     Pending(After),
 }
 
-/// Performs one reconcile pass under a finalizer. Awaits at most one of the two futures; both must be idempotent.
+/// Runs one reconcile pass guarded by a finalizer. Awaits at most one of `apply` and `cleanup`; both must be
+/// idempotent.
 ///
-/// The first pass only adds the finalizer, and that change triggers the next pass. So `apply` never runs for an object that could be
-/// deleted without `cleanup`. Once deletion has begun, `cleanup` runs until it returns [`Cleanup::Done`]. Needs permission to `patch`.
+/// The first pass only adds the finalizer, and that change triggers the next pass. So `apply` never runs for
+/// an object that could be deleted without `cleanup`. Once deletion has begun, `cleanup` runs until it
+/// returns [`Cleanup::Done`]. Needs permission to `patch`.
 pub async fn run<K: Object>(
     client: &Client,
     object: &K,
@@ -50,18 +52,19 @@ pub async fn run<K: Object>(
     Ok(After::Change)
 }
 
-/// Adds a finalizer. Fails with a conflict if the object has changed since it was read. Needs the right to `patch`.
+/// Adds a finalizer. Fails with a conflict if the object has changed since it was read. Requires the `patch`
+/// permission.
 pub async fn add<K: Object>(client: &Client, object: &K, finalizer: &str) -> Result<(), Error> {
     let mut all = object.metadata().finalizers.clone().unwrap_or_default();
     all.push(finalizer.to_owned());
-    client.merge_seen(object, json!({"metadata": {"finalizers": all}})).await.map(|_| ())
+    client.merge_if_unchanged(object, json!({"metadata": {"finalizers": all}})).await.map(|_| ())
 }
 
-/// Removes a finalizer, on the same terms as [`add`]. An object that is gone is no error.
+/// Removes a finalizer, with the same requirements as [`add`]. Succeeds if the object no longer exists.
 pub async fn remove<K: Object>(client: &Client, object: &K, finalizer: &str) -> Result<(), Error> {
     let all = object.metadata().finalizers.iter().flatten();
     let left: Vec<&String> = all.filter(|own| *own != finalizer).collect();
-    match client.merge_seen(object, json!({"metadata": {"finalizers": left}})).await {
+    match client.merge_if_unchanged(object, json!({"metadata": {"finalizers": left}})).await {
         Err(error) if !error.is_not_found() => Err(error),
         _ => Ok(()),
     }

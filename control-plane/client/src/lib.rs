@@ -1,8 +1,8 @@
-//! What plugins import: the objects client and the parts a control loop is made of.
+//! The client library for plugins: an API client and the building blocks of controllers.
 //!
-//! A plugin (scheduler, controllers, node agent, or somebody else's) sees the cluster only through the trait
-//! [`api::objects::Objects`]. It cannot tell whether that is an in-memory channel in one process, TLS across
-//! machines ([`grpc::Remote`]), or a test's [`fake::Objects`].
+//! A plugin (the scheduler, a controller, the node agent or third-party code) accesses the cluster only
+//! through the [`api::objects::Objects`] trait. The implementation can be an in-process channel, a TLS
+//! connection ([`grpc::Remote`]), or [`fake::Objects`] in tests.
 //!
 //! ```text
 //!   API server --watch--> informer::Informer --keys--> queue::Queue --key--> driver::Reconcile
@@ -11,28 +11,28 @@
 //!        +---- typed::Client (fenced by the Supervisor) <------- writes ----------+
 //! ```
 //!
-//! | module | knows | must not know |
+//! | module | responsible for | independent of |
 //! |---|---|---|
-//! | [`grpc`] | endpoints, failover, status decoding | what the objects mean |
-//! | [`typed`] | which resource a Rust type is | caching |
-//! | [`informer`] | list, watch, resume, local indexes | who listens |
+//! | [`grpc`] | endpoints, failover, status decoding | object semantics |
+//! | [`typed`] | mapping Rust types to resources | caching |
+//! | [`informer`] | list, watch, resume, local indexes | event handlers |
 //! | [`queue`], [`driver`] | keys, back-off, workers | objects |
-//! | [`Supervisor`] | identities, rights and restarts of plugins | what plugins do |
-//! | [`election`] | the Lease and its fence | what leaders do |
-//! | [`labels`], [`nodes`], [`volumes`] | what selectors and claims ask for | who decides by them |
-//! | [`peers`] | what nodes need of each other | routes and rules |
-//! | [`remote_nodes`] | what nodes need of those in other clusters | tunnels, the hub |
-//! | [`placement`] | how a Deployment's share of this cluster is written | cluster sets |
-//! | [`attachments`] | what volumes on nodes are called | who attaches them |
-//! | [`local_volumes`] | what provisioner and node agents say to each other | how data is kept |
-//! | [`volume_backups`], [`volume_tasks`] | the state of volume backups, and the orders to nodes | how data is copied |
-//! | [`events`] | aggregation and rate of Events | who reports |
-//! | [`fake`] | the verbs in memory, for tests | the real server |
+//! | [`Supervisor`] | plugin identities, permissions and restarts | plugin logic |
+//! | [`election`] | the Lease and its fence | the leader's work |
+//! | [`labels`], [`nodes`], [`volumes`] | matching of selectors and PVCs | their callers |
+//! | [`peers`] | addresses of other nodes | routes and rules |
+//! | [`remote_nodes`] | addresses of nodes in other clusters | tunnels, the hub |
+//! | [`placement`] | annotations for a Deployment's local replicas | cluster sets |
+//! | [`attachments`] | names of attached CSI volumes | the attach/detach controller |
+//! | [`local_volumes`] | the protocol between provisioner and node agents | data storage |
+//! | [`volume_backups`], [`volume_tasks`] | volume backup state and node tasks | data transfer |
+//! | [`events`] | Event aggregation and rate limiting | event sources |
+//! | [`fake`] | an in-memory API server for tests | the real server |
 //!
-//! Promises: a key that changed is reconciled at least once after the change, never twice at the same time;
-//! an informer's store is never older than what it has reported to its handlers; a write made by a leader
-//! that lost its Lease is refused (invariant C4); an object that cannot be decoded or handled
-//! fails alone (invariant C5); every queue and buffer has a bound (`limits`).
+//! Guarantees: a changed key is reconciled at least once after the change, and never concurrently. An
+//! informer's store is never older than the changes delivered to its handlers. Writes from a leader that lost
+//! its Lease are rejected (invariant C4). An object that cannot be decoded or handled does not affect others
+//! (invariant C5). Every queue and buffer is bounded (`limits`).
 
 k8s_openapi::k8s_if_le_1_36! {
     compile_error!("Kontiki needs the Kubernetes v1.37 types: enable the feature `v1_37` of k8s-openapi instead of an older version");
@@ -77,8 +77,8 @@ pub use error::Error;
 pub use expectations::Expectations;
 pub use informer::{Informer, Informers, ObjectKey};
 pub use plugin::{
-    Connection, Context, Controller, Identity, Leadership, Monitor, Plugin, PluginError, Rights, Supervisor,
-    SupervisorError,
+    Connection, Context, Controller, Identity, Leadership, Monitor, Permissions, Plugin, PluginError,
+    Supervisor, SupervisorError,
 };
 pub use prometheus_client;
 pub use queue::Queue;

@@ -7,11 +7,11 @@ use prometheus_text::{Family, Format, Kind, Labels, Page};
 
 use crate::queue;
 
-/// Upper bounds of the buckets in seconds: client-go's for requests, after two for what takes next to no time.
+/// Bucket upper bounds in seconds: client-go's request buckets plus two smaller ones.
 const BOUNDS_S: [f64; 15] =
     [0.0001, 0.001, 0.005, 0.025, 0.1, 0.25, 0.5, 1.0, 2.0, 4.0, 8.0, 15.0, 30.0, 60.0, f64::INFINITY];
 
-/// A histogram for an owner that has a lock already.
+/// A duration histogram that relies on its owner's lock.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Durations {
     counts: [u64; BOUNDS_S.len()],
@@ -31,11 +31,11 @@ impl Durations {
     }
 }
 
-/// Counts the calls of one or more clients. Clones count together.
+/// Request metrics for one or more clients. Clones share the counters.
 #[derive(Clone, Default)]
 pub struct Requests(Arc<Mutex<BTreeMap<&'static str, Calls>>>);
 
-/// The calls with one HTTP method.
+/// Request metrics for one HTTP method.
 #[derive(Clone, Default)]
 struct Calls {
     by_code: BTreeMap<u16, u64>,
@@ -46,7 +46,7 @@ impl Requests {
     pub(crate) fn count(&self, method: &'static str, code: u16, took: Duration) {
         let mut all = self.0.lock();
         let calls = all.entry(method).or_default();
-        // The server chooses the code, and must not choose how many series there are.
+        // Map invalid codes to 500, so that the server cannot inflate label cardinality.
         *calls.by_code.entry(if (100..600).contains(&code) { code } else { 500 }).or_default() += 1;
         calls.durations.observe(took);
     }
@@ -54,13 +54,13 @@ impl Requests {
     /// Appends `rest_client_*` in the OpenMetrics text format, without `# EOF`.
     pub fn write(&self, text: &mut String) {
         let (all, mut page) = (self.0.lock().clone(), Page::new(Format::OpenMetrics));
-        let mut family = page.family("rest_client_requests_total", Kind::Counter, "Calls of the API server.");
+        let mut family = page.family("rest_client_requests_total", Kind::Counter, "Number of API requests.");
         for (method, calls) in &all {
             for (code, count) in &calls.by_code {
                 family.value(&[("code", &code.to_string()), ("method", method)], *count as f64);
             }
         }
-        let help = "Time of a call of the API server, with all its tries.";
+        let help = "API request latency in seconds, including retries.";
         let mut family = page.family("rest_client_request_duration_seconds", Kind::Histogram, help);
         for (method, calls) in &all {
             calls.durations.write(&mut family, &[("verb", method)]);
@@ -69,27 +69,30 @@ impl Requests {
     }
 }
 
-/// What a queue has counted and timed.
+/// A snapshot of a work queue's metrics.
 pub(crate) struct QueueSample {
     pub(crate) counts: queue::Metrics,
     pub(crate) waited: Durations,
     pub(crate) worked: Durations,
-    /// For how long the key that was handed out first is with its worker.
+    /// Age of the longest-running in-flight key.
     pub(crate) longest_work: Duration,
 }
 
-/// Appends `workqueue_*` for queues by name.
+/// Appends the `workqueue_*` metrics for each named queue.
 pub(crate) fn write_queues(queues: &BTreeMap<String, QueueSample>, text: &mut String) {
     type Row = (&'static str, Kind, &'static str, fn(&QueueSample) -> f64);
     const ROWS: [Row; 4] = [
-        ("workqueue_adds_total", Kind::Counter, "Keys accepted.", |one| one.counts.added as f64),
-        ("workqueue_depth", Kind::Gauge, "Keys that wait for a worker.", |one| one.counts.depth as f64),
-        ("workqueue_retries_total", Kind::Counter, "Keys that came back after a failure.", |one| {
+        ("workqueue_adds_total", Kind::Counter, "Number of keys added.", |one| one.counts.added as f64),
+        ("workqueue_depth", Kind::Gauge, "Current queue depth.", |one| one.counts.depth as f64),
+        ("workqueue_retries_total", Kind::Counter, "Number of keys requeued after a failure.", |one| {
             one.counts.retried as f64
         }),
-        ("workqueue_longest_running_processor_seconds", Kind::Gauge, "Age of the oldest work.", |one| {
-            one.longest_work.as_secs_f64()
-        }),
+        (
+            "workqueue_longest_running_processor_seconds",
+            Kind::Gauge,
+            "Age of the oldest in-flight key.",
+            |one| one.longest_work.as_secs_f64(),
+        ),
     ];
     if queues.is_empty() {
         return;
@@ -102,12 +105,12 @@ pub(crate) fn write_queues(queues: &BTreeMap<String, QueueSample>, text: &mut St
         }
     }
     let mut family =
-        page.family("workqueue_queue_duration_seconds", Kind::Histogram, "Time that a key waited.");
+        page.family("workqueue_queue_duration_seconds", Kind::Histogram, "Time a key spent in the queue.");
     for (name, one) in queues {
         one.waited.write(&mut family, &[("name", name)]);
     }
     let mut family =
-        page.family("workqueue_work_duration_seconds", Kind::Histogram, "Time of the work on a key.");
+        page.family("workqueue_work_duration_seconds", Kind::Histogram, "Time spent processing a key.");
     for (name, one) in queues {
         one.worked.write(&mut family, &[("name", name)]);
     }
@@ -124,7 +127,7 @@ mod tests {
     use crate::Queue;
 
     #[test]
-    fn calls_are_counted_by_method_and_a_strange_code_makes_no_series() {
+    fn calls_are_counted_by_method_and_unknown_codes_add_no_series() {
         let (requests, mut text) = (Requests::default(), String::new());
         requests.count("GET", 200, Duration::from_secs(1));
         requests.clone().count("GET", 40_000, Duration::from_secs(99));

@@ -1,10 +1,11 @@
-//! The work queue: keys wait once, are worked on by one worker at a time, and come back later after failures.
+//! A work queue that deduplicates keys, gives each key to one worker at a time, and retries failures with
+//! backoff.
 //!
-//! Knows keys, times and counts; must not know what a key stands for. A key added while it is worked on is
-//! handed out again afterwards, so the last change is never missed.
+//! Keys are opaque to the queue. A key added while it is being processed is requeued afterward, so the last
+//! change is never missed.
 //!
-//! A controller that starts looks at every object once, and nearly all need nothing. These keys are its backlog: keys
-//! that change meanwhile go first.
+//! At startup, a controller reconciles every object once, although almost none need work. These keys form a
+//! backlog, and keys that change in the meantime take priority.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet, VecDeque},
@@ -22,7 +23,7 @@ use crate::{
     metrics::{Durations, QueueSample},
 };
 
-/// What can wait in a queue.
+/// A work queue key.
 pub trait Key: Clone + Eq + Hash + Ord + Send + Sync + std::fmt::Debug + 'static {}
 
 impl<K: Clone + Eq + Hash + Ord + Send + Sync + std::fmt::Debug + 'static> Key for K {}
@@ -46,10 +47,11 @@ struct Shared<K> {
 
 struct State<K> {
     ready: VecDeque<K>,
-    /// Taken from the end. A key that is not in `deferred` any more is skipped.
+    /// Popped from the end. Keys that are no longer in `deferred` are skipped.
     backlog: Vec<K>,
     deferred: HashSet<K>,
-    /// In `ready` or `deferred`, or to be put into `ready` once its worker is done; and since when.
+    /// Keys that need processing, with their enqueue times. Each is in `ready` or `deferred`, or is requeued
+    /// when its worker finishes.
     dirty: HashMap<K, Instant>,
     working: HashMap<K, Instant>,
     failures: HashMap<K, u32>,
@@ -61,16 +63,16 @@ struct State<K> {
     closed: bool,
 }
 
-/// What a queue has done so far.
+/// Work queue counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Metrics {
-    /// Keys that wait now, without those that wait for their time.
+    /// Number of queued keys, excluding delayed ones.
     pub depth: usize,
     /// Keys accepted.
     pub added: u64,
     /// Keys handed to a worker.
     pub started: u64,
-    /// Keys that came back after a failure.
+    /// Keys requeued after a failure.
     pub retried: u64,
     /// Keys refused because the queue was full.
     pub refused: u64,
@@ -83,7 +85,7 @@ impl<K: Key> Default for Queue<K> {
 }
 
 impl<K: Key> Queue<K> {
-    /// Empty, with this back-off per key.
+    /// Creates an empty queue with the given per-key backoff.
     pub fn new(backoff: Backoff) -> Self {
         let state = State {
             ready: VecDeque::new(),
@@ -102,13 +104,13 @@ impl<K: Key> Queue<K> {
         Self { shared: Arc::new(Shared { state: Mutex::new(state), changed: Notify::new(), backoff }) }
     }
 
-    /// Hands the key out as soon as a worker is free, and no worker has it.
+    /// Enqueues a key. If a worker is processing it, it is requeued when that worker is done.
     pub fn add(&self, key: K) {
         self.shared.state.lock().add(key);
         self.shared.changed.notify_one();
     }
 
-    /// Adds the key after a while; of several such wishes the earliest counts.
+    /// Enqueues a key after `delay`. If it is already scheduled, the earlier time wins.
     pub fn add_after(&self, key: K, delay: Duration) {
         if delay.is_zero() {
             return self.add(key);
@@ -118,8 +120,8 @@ impl<K: Key> Queue<K> {
         }
     }
 
-    /// Makes the keys that wait now the backlog, if they are many. The highest `rank` is handed out first, and of equal ones the
-    /// newest. `rank` must not use the queue.
+    /// If many keys are queued, moves them to the backlog. The backlog is processed by descending `rank`,
+    /// then newest first. `rank` must not access the queue.
     pub fn defer_waiting(&self, rank: impl Fn(&K) -> u64) {
         let state = &mut *self.shared.state.lock();
         if state.ready.len() >= limits::QUEUE_BACKLOG_MIN {
@@ -129,7 +131,7 @@ impl<K: Key> Queue<K> {
         }
     }
 
-    /// Adds the key after its back-off, which grows with each call until [`Self::forget`].
+    /// Requeues the key after a backoff delay, which grows with each call until [`Self::forget`] resets it.
     pub fn retry(&self, key: K) {
         let delay = {
             let mut state = self.shared.state.lock();
@@ -141,7 +143,8 @@ impl<K: Key> Queue<K> {
         self.add_after(key, delay);
     }
 
-    /// Hands out at once every key that waits after a failure, because the cause may be gone.
+    /// Immediately enqueues all keys that are in backoff. Call this when the cause of their failures may have
+    /// been resolved.
     pub fn retry_now(&self) {
         let state = &mut *self.shared.state.lock();
         let failed: Vec<K> = state.failures.keys().cloned().collect();
@@ -149,24 +152,24 @@ impl<K: Key> Queue<K> {
         self.shared.changed.notify_one();
     }
 
-    /// Hands out at once every key that waits for its time.
+    /// Immediately enqueues all delayed keys.
     pub(crate) fn end_delays(&self) {
         self.shared.state.lock().promote(Instant::now() + limits::QUEUE_DELAY_MAX);
         self.shared.changed.notify_one();
     }
 
-    /// Ends the key's back-off.
+    /// Resets the key's backoff.
     pub fn forget(&self, key: &K) {
         self.shared.state.lock().failures.remove(key);
     }
 
-    /// How often the key failed in a row.
+    /// Returns the key's number of consecutive failures.
     pub fn failures(&self, key: &K) -> u32 {
         self.shared.state.lock().failures.get(key).copied().unwrap_or(0)
     }
 
-    /// The next key, which is the caller's until [`Self::done`]; `None` once closed. Cancel-safe: a key is
-    /// taken only when it is returned.
+    /// Waits for the next key, which the caller holds until [`Self::done`]. Returns `None` once the queue is
+    /// closed. Cancel-safe.
     pub async fn next(&self) -> Option<K> {
         loop {
             let changed = self.shared.changed.notified();
@@ -194,26 +197,26 @@ impl<K: Key> Queue<K> {
         }
     }
 
-    /// The worker has finished with the key.
+    /// Marks the key as processed.
     pub fn done(&self, key: &K) {
         self.shared.state.lock().done(key);
         self.shared.changed.notify_one();
     }
 
-    /// Hands out nothing any more.
+    /// Closes the queue, so that [`Self::next`] returns `None`.
     pub fn close(&self) {
         self.shared.state.lock().closed = true;
         self.shared.changed.notify_waiters();
         self.shared.changed.notify_one();
     }
 
-    /// What the queue has done so far.
+    /// Returns the queue's counters.
     pub fn metrics(&self) -> Metrics {
         let state = self.shared.state.lock();
         Metrics { depth: state.depth(), ..state.metrics }
     }
 
-    /// The same with times, for `workqueue_*`.
+    /// Returns the counters and durations for the `workqueue_*` metrics.
     pub(crate) fn sample(&self) -> QueueSample {
         let counts = self.metrics();
         let state = self.shared.state.lock();
@@ -241,7 +244,7 @@ impl<K: Key> State<K> {
         self.dirty.insert(key, Instant::now());
     }
 
-    /// Answers whether the key is due earlier than it was.
+    /// Schedules a key and returns whether it is now due earlier than before.
     fn add_at(&mut self, key: K, at: Instant) -> bool {
         if self.due.get(&key).is_some_and(|earlier| *earlier <= at) {
             return false;
@@ -294,7 +297,7 @@ impl<K: Key> State<K> {
         }
         let key = std::iter::from_fn(|| self.backlog.pop()).find(|key| self.deferred.remove(key));
         if self.deferred.is_empty() {
-            // The tables were made for every object of the cluster.
+            // Release capacity that was sized for every object in the cluster.
             (self.backlog, self.deferred) = Default::default();
             self.dirty.shrink_to_fit();
         }
@@ -320,7 +323,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_key_waits_once_and_is_not_worked_on_twice_at_a_time() {
+    async fn a_key_is_queued_once_and_never_processed_concurrently() {
         let queue = queue();
         queue.add("a");
         queue.add("a");
@@ -334,7 +337,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn of_two_delays_the_earlier_counts() {
+    async fn the_shorter_delay_wins() {
         let queue = queue();
         let start = Instant::now();
         queue.add_after("a", Duration::from_secs(10));
@@ -347,7 +350,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn failures_wait_longer_until_forgotten() {
+    async fn backoff_grows_until_the_key_is_forgotten() {
         let queue = queue();
         let mut waits = Vec::new();
         for _ in 0..4 {
@@ -379,7 +382,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_delay_that_no_clock_can_hold_is_shortened() {
+    async fn an_overflowing_delay_is_capped() {
         let (queue, start) = (queue(), Instant::now());
         queue.add_after("a", Duration::MAX);
         assert_eq!(queue.next().await, Some("a"));

@@ -1,6 +1,7 @@
-//! What nodes know of the nodes in the other clusters of their cluster set.
+//! Network information about nodes in the other clusters of a cluster set.
 //!
-//! It is one ConfigMap, so a cluster that never joined pays for one idle watch on each node. A node takes part while the ConfigMap exists.
+//! The list of remote nodes is stored in one ConfigMap, so the only cost to a standalone cluster is one idle
+//! watch per node. Nodes take part in the cluster set network while the ConfigMap exists.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,31 +13,32 @@ use ipnet::IpNet;
 use k8s_openapi::{api::core::v1::ConfigMap, apimachinery::pkg::apis::meta::v1::ObjectMeta};
 use serde::{Deserialize, Serialize};
 
-/// The namespace of the ConfigMap.
+/// The namespace of the ConfigMap that lists remote clusters' nodes.
 pub const NAMESPACE: &str = REMOTE_NODES.namespace;
-/// Its name. It has one key for each other cluster, with a [`Cluster`] in JSON.
+/// The name of the ConfigMap. It has one key per remote cluster, with a [`Cluster`] in JSON.
 pub const NAME: &str = REMOTE_NODES.name;
-/// On a Node, written by its agent: its WireGuard public key for other clusters, in base64.
+/// Node annotation set by the agent: its base64-encoded WireGuard public key for cross-cluster traffic.
 pub const PUBLIC_KEY: &str = "multicluster.kontiki.io/wireguard-public-key";
-/// On a Node, written by an administrator: where other clusters reach it, as `address` or `address:port` with commas between them.
+/// Node annotation set by an administrator: comma-separated `address` or `address:port` endpoints at which
+/// other clusters reach the node.
 pub const ENDPOINT: &str = "multicluster.kontiki.io/wireguard-endpoint";
-/// The type of the Node condition that says whether the node's tunnel is set up.
+/// The Node condition type that reports whether the node's cluster set tunnel is set up.
 pub const CONDITION: &str = "ClusterSetNetworkReady";
-/// The UDP port of the tunnel. The one below is for WireGuard within a cluster.
+/// The tunnel's UDP port, one above the in-cluster WireGuard port.
 pub const PORT: u16 = api::listeners::CLUSTER_SET.port;
-/// On an imported EndpointSlice: the name of the cluster that its endpoints are in.
+/// Identifies the source cluster of an imported EndpointSlice.
 pub const SOURCE_CLUSTER: &str = "multicluster.kubernetes.io/source-cluster";
 
 /// The other clusters, by name.
 pub type Clusters = BTreeMap<String, Cluster>;
 
-/// Another cluster.
+/// A remote cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cluster {
     /// The pod CIDRs of the whole cluster.
     #[serde(rename = "podCIDRs")]
     pub pod_cidrs: Vec<IpNet>,
-    /// Its nodes. Their pod CIDRs are within those of the cluster, and do not overlap.
+    /// The cluster's nodes. Their pod CIDRs are within the cluster's and do not overlap.
     pub nodes: Vec<RemoteNode>,
 }
 
@@ -44,17 +46,17 @@ pub struct Cluster {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RemoteNode {
-    /// Its public key, in base64.
+    /// The base64-encoded WireGuard public key.
     pub public_key: String,
-    /// Where it may be reached, the most likely first.
+    /// Candidate endpoints, most likely first.
     #[serde(default)]
     pub endpoints: Vec<SocketAddr>,
-    /// At most one of each family.
+    /// The node's pod CIDRs, at most one per IP family.
     #[serde(rename = "podCIDRs")]
     pub pod_cidrs: Vec<IpNet>,
 }
 
-/// The clusters in the ConfigMap. One that cannot be read is left out.
+/// Parses the clusters in the ConfigMap, skipping malformed entries.
 pub fn read(map: &Protected<ConfigMap>) -> Clusters {
     let entries = map.data.iter().flatten();
     entries.filter_map(|(name, text)| Some((name.clone(), serde_json::from_str(text).ok()?))).collect()
@@ -74,25 +76,26 @@ pub fn config_map(clusters: &Clusters) -> ConfigMap {
     }
 }
 
-/// Which pods of other clusters one node reaches. Its proxies avoid the others.
+/// The remote pods that a node can reach. Its proxies avoid all other remote pods.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Reachability {
     /// The pod CIDRs of the other clusters.
     pub clusters: BTreeSet<IpNet>,
     /// The pod CIDRs of the remote nodes that answer probes. They do not overlap.
-    pub answering: BTreeSet<IpNet>,
-    /// The names of the clusters whose pod CIDRs overlap with addresses here. They are not routed into the tunnel, so their endpoints are
-    /// never used: the packets would go to other machines, unencrypted.
+    pub responsive: BTreeSet<IpNet>,
+    /// The names of clusters whose pod CIDRs overlap with local addresses. These CIDRs are not routed into
+    /// the tunnel. Endpoints in these clusters are therefore never used, because packets sent to them would
+    /// reach the wrong machines unencrypted.
     pub refused: BTreeSet<String>,
 }
 
 impl Reachability {
-    /// Whether the address is in another cluster, and not on a node that answers.
+    /// Whether the address is in another cluster and not on a node that responds to probes.
     pub fn is_unreachable(&self, address: IpAddr) -> bool {
         let has = |cidrs: &BTreeSet<IpNet>| {
             cidrs.range(..=IpNet::from(address)).next_back().is_some_and(|cidr| cidr.contains(&address))
         };
-        has(&self.clusters) && !has(&self.answering)
+        has(&self.clusters) && !has(&self.responsive)
     }
 }
 
@@ -105,7 +108,7 @@ mod tests {
         let cidrs = |all: &[&str]| all.iter().map(|cidr| cidr.parse().unwrap()).collect();
         let reachability = Reachability {
             clusters: cidrs(&["10.1.0.0/16", "10.3.0.0/16", "fd01::/48"]),
-            answering: cidrs(&["10.1.0.0/24", "10.1.2.0/24", "fd01:0:0:1::/64"]),
+            responsive: cidrs(&["10.1.0.0/24", "10.1.2.0/24", "fd01:0:0:1::/64"]),
             ..Reachability::default()
         };
         for (address, expect) in [

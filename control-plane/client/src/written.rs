@@ -1,4 +1,4 @@
-//! Waits for a cache to have seen our own writes, by the API's revisions.
+//! Uses revisions to track whether a cache reflects a controller's own writes.
 
 use std::collections::HashMap;
 
@@ -6,8 +6,9 @@ use parking_lot::Mutex;
 
 use crate::ObjectKey;
 
-/// The newest revision written for each key that is still worked on. A controller that must not act twice, for
-/// example create a second child with a generated name, skips its pass until the cache shows its last write.
+/// Tracks the latest revision written for each key that is still being reconciled. A controller can skip
+/// reconciling until its cache reflects that write, to avoid repeating an action such as creating a child
+/// with a generated name.
 ///
 /// ```
 /// use kontiki_client::{ObjectKey, Written};
@@ -19,30 +20,30 @@ use crate::ObjectKey;
 /// ```
 #[derive(Default)]
 pub struct Written {
-    revisions: Mutex<HashMap<ObjectKey, Unseen>>,
+    revisions: Mutex<HashMap<ObjectKey, PendingWrite>>,
 }
 
 #[derive(Default)]
-struct Unseen {
+struct PendingWrite {
     revision: u64,
-    /// A pass was put off until the cache shows it.
+    /// Whether a reconcile was deferred until the cache reaches `revision`.
     is_awaited: bool,
 }
 
 impl Written {
-    /// Something was written for the key at this revision.
+    /// Records a write for `key` at `revision`.
     pub fn note(&self, key: &ObjectKey, revision: u64) {
         let mut revisions = self.revisions.lock();
         let newest = revisions.entry(key.clone()).or_default();
         newest.revision = newest.revision.max(revision);
     }
 
-    /// The key is gone.
+    /// Drops the record of a deleted key.
     pub fn forget(&self, key: &ObjectKey) {
         self.revisions.lock().remove(key);
     }
 
-    /// Whether a cache at this revision shows all of it.
+    /// Whether a cache at revision `cached` reflects all writes recorded for `key`.
     pub fn is_seen(&self, key: &ObjectKey, cached: u64) -> bool {
         let mut revisions = self.revisions.lock();
         if let Some(unseen) = revisions.get_mut(key).filter(|unseen| unseen.revision > cached) {
@@ -53,7 +54,7 @@ impl Written {
         true
     }
 
-    /// Whether [`Self::is_seen`] has said no since it last said yes.
+    /// Whether the last call to [`Self::is_seen`] for this key returned `false`.
     pub fn is_awaited(&self, key: &ObjectKey) -> bool {
         self.revisions.lock().get(key).is_some_and(|unseen| unseen.is_awaited)
     }

@@ -1,4 +1,4 @@
-//! The files of the pages. They are public: they hold nothing of the cluster.
+//! The console's static files. They contain no cluster data and are served without authentication.
 
 use std::{borrow::Cow, collections::HashMap, fmt, io::Write as _, path::PathBuf, sync::Arc};
 
@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use crate::headers;
 
 const INDEX: &str = "index.html";
-/// The names of the files in this directory change with their contents.
+/// File names in this directory contain a content hash.
 const ASSETS: &str = "assets/";
 const MEDIA_TYPES: [(&str, &str); 7] = [
     ("html", "text/html; charset=utf-8"),
@@ -25,12 +25,12 @@ const MEDIA_TYPES: [(&str, &str); 7] = [
     ("txt", "text/plain; charset=utf-8"),
 ];
 
-/// Where the files are that `web/build.sh` has made.
+/// The location of the static files built by `web/build.sh`.
 #[derive(Clone)]
 pub enum Files {
-    /// In the program: the path below the root, and the contents, of each.
+    /// Embedded in the binary, as pairs of relative path and contents.
     Embedded(&'static [(&'static str, &'static [u8])]),
-    /// In a directory, which is read at each request.
+    /// In a directory that is read on every request.
     Directory(PathBuf),
 }
 
@@ -43,7 +43,7 @@ impl fmt::Debug for Files {
     }
 }
 
-/// Serves the files, and compresses each when it is first asked for.
+/// Serves the static files, compressing each on first request.
 pub(crate) struct Pages {
     files: Files,
     prepared: Mutex<HashMap<String, Arc<File>>>,
@@ -60,8 +60,9 @@ impl Pages {
         Self { files, prepared: Mutex::default() }
     }
 
-    /// Answers a GET. A path that is no file is a view of the pages, which `index.html` shows. It may block.
-    pub(crate) fn serve(&self, path: &str, asked: &HeaderMap) -> Result<Response<Bytes>, Status> {
+    /// Serves a GET request. A missing file under `assets/` returns 404. Any other unmatched path is a
+    /// client-side route and gets `index.html`. May block.
+    pub(crate) fn serve(&self, path: &str, request_headers: &HeaderMap) -> Result<Response<Bytes>, Status> {
         let name = path.strip_prefix('/').unwrap_or(path);
         let is_asset = name.starts_with(ASSETS);
         let found = self.file(name).map(|file| (name, file));
@@ -69,19 +70,22 @@ impl Pages {
         let (name, file) = found.ok_or_else(Status::no_such_resource)?;
         let extension = name.rsplit('.').next().unwrap_or_default();
         let media = MEDIA_TYPES.iter().find(|(known, _)| *known == extension);
-        let answer = Response::builder()
+        let response = Response::builder()
             .header(header::CONTENT_TYPE, media.map_or("application/octet-stream", |(_, media)| *media))
             .header(header::CACHE_CONTROL, if is_asset { "max-age=31536000, immutable" } else { "no-cache" })
             .header(header::VARY, "Accept-Encoding")
             .header(header::ETAG, file.tag.as_str());
-        let answer = if headers::items(asked, header::IF_NONE_MATCH, b',').any(|tag| tag == file.tag) {
-            answer.status(StatusCode::NOT_MODIFIED).body(Bytes::new())
-        } else if headers::items(asked, header::ACCEPT_ENCODING, b',').any(|coding| coding == "gzip") {
-            answer.header(header::CONTENT_ENCODING, "gzip").body(file.gzip.clone())
-        } else {
-            answer.body(file.plain.clone())
-        };
-        answer.map_err(Status::internal)
+        let response =
+            if headers::items(request_headers, header::IF_NONE_MATCH, b',').any(|tag| tag == file.tag) {
+                response.status(StatusCode::NOT_MODIFIED).body(Bytes::new())
+            } else if headers::items(request_headers, header::ACCEPT_ENCODING, b',')
+                .any(|coding| coding == "gzip")
+            {
+                response.header(header::CONTENT_ENCODING, "gzip").body(file.gzip.clone())
+            } else {
+                response.body(file.plain.clone())
+            };
+        response.map_err(Status::internal)
     }
 
     fn file(&self, name: &str) -> Option<Arc<File>> {
@@ -89,7 +93,7 @@ impl Pages {
             Cow::Borrowed(bytes) => Bytes::from_static(bytes),
             Cow::Owned(bytes) => Bytes::from(bytes),
         };
-        // Held while a file is compressed, so that many requests do that once.
+        // Hold the lock while compressing, so that concurrent requests compress a file only once.
         let mut prepared = self.prepared.lock();
         if let Some(known) = prepared.get(name).filter(|known| known.plain == plain) {
             return Some(known.clone());
@@ -122,7 +126,7 @@ mod tests {
     const ALL: &[(&str, &[u8])] = &[("index.html", b"page"), ("assets/a-1.js", b"script")];
 
     #[test]
-    fn a_view_is_the_index_and_a_missing_asset_is_missing() {
+    fn only_non_asset_paths_fall_back_to_the_index() {
         let pages = Pages::new(Files::Embedded(ALL));
         let get =
             |path| pages.serve(path, &HeaderMap::new()).map(Response::into_body).map_err(|why| why.code);
@@ -136,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_is_followed_and_not_left() {
+    fn a_directory_is_reread_and_cannot_be_escaped() {
         let dir = tempfile::tempdir().unwrap();
         let (root, secret) = (dir.path().join("pages"), dir.path().join("secret"));
         std::fs::create_dir(&root).unwrap();

@@ -1,24 +1,25 @@
-//! What the headers of a browser's request must say, and which headers pass in either direction. Pure.
+//! Pure functions that validate browser request headers and filter forwarded headers in both directions.
 
 use api::{Reason, Status};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, header, uri::Authority};
 
 use crate::sessions::Secrets;
 
-/// The prefix makes a browser refuse it from a sibling domain and over plain HTTP.
+/// The `__Host-` prefix makes browsers reject the cookie from a sibling domain or over plain HTTP.
 const COOKIE: &str = "__Host-kontiki";
 const SESSION: &str = "x-kontiki-session";
-/// Before the token in the sub-protocols of a WebSocket, which can have no header of its own.
+/// Prefix of the WebSocket subprotocol that carries the session token. Browsers cannot set headers on a
+/// WebSocket.
 const SESSION_PROTOCOL: &str = "session.kontiki.io.";
 
-/// The content security policy of the pages.
+/// The content security policy for static files.
 const PAGE_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; \
                            font-src 'self'; connect-src 'self'; manifest-src 'self'; base-uri 'none'; form-action 'none'; \
                            frame-ancestors 'none'";
-/// That of all other answers.
+/// The content security policy for all other responses.
 const DATA_POLICY: &str = "sandbox; default-src 'none'; frame-ancestors 'none'";
 
-/// Headers of a request that reach the API server. Those that impersonate, and the session's secrets, are not among them.
+/// Request headers forwarded to the API server. Excludes impersonation headers and session secrets.
 const TO_SERVER: [HeaderName; 5] = [
     header::ACCEPT,
     header::ACCEPT_ENCODING,
@@ -26,40 +27,42 @@ const TO_SERVER: [HeaderName; 5] = [
     header::CONTENT_TYPE,
     header::IF_NONE_MATCH,
 ];
-/// Headers of an answer that reach the browser. An aggregated API server can neither set a cookie nor redirect.
+/// The response headers that are forwarded to the browser. `Set-Cookie` and `Location` are excluded, so that
+/// an aggregated API server cannot set a cookie or redirect the browser.
 const TO_BROWSER: [&str; 6] =
     ["audit-id", "content-encoding", "content-length", "etag", "retry-after", "warning"];
-/// Headers of the handshake of a WebSocket, in both directions.
-const OF_WEBSOCKET: [HeaderName; 5] = [
+/// WebSocket handshake headers, forwarded in both directions.
+const WEBSOCKET_HEADERS: [HeaderName; 5] = [
     header::CONNECTION,
     header::UPGRADE,
     header::SEC_WEBSOCKET_ACCEPT,
     header::SEC_WEBSOCKET_KEY,
     header::SEC_WEBSOCKET_VERSION,
 ];
-/// Media types that no browser executes. Any other becomes `application/octet-stream`.
+/// Media types that browsers never execute. All others are replaced with `application/octet-stream`.
 const INERT: [&str; 4] = ["application/json", "application/x-ndjson", "application/yaml", "text/plain"];
 
-/// The origin that a request was sent to. Its host must be one of the server's names, or the request comes by DNS rebinding.
+/// Returns the origin that a request was sent to. Rejects hosts other than the server's names, to prevent DNS
+/// rebinding.
 pub(crate) fn own_origin<B>(request: &Request<B>, has_name: impl Fn(&str) -> bool) -> Result<String, Status> {
     let host = request.headers().get(header::HOST).and_then(|host| Authority::try_from(host.as_bytes()).ok());
     let authority = request.uri().authority().cloned().or(host).filter(|named| !named.as_str().contains('@'));
     match authority.filter(|named| has_name(named.host().trim_matches(['[', ']']))) {
         Some(authority) => Ok(format!("https://{authority}")),
         None => {
-            Err(forbidden("the server's certificate does not have this host name: add it with --tls-san"))
+            Err(forbidden("the server certificate does not include this host name: add it with --tls-san"))
         }
     }
 }
 
-/// Refuses what another origin has caused. Browsers name the origin in all requests that can change something, and in WebSockets.
+/// Rejects cross-origin requests. Browsers send `Origin` with all mutating requests and WebSocket handshakes.
 pub(crate) fn check_origin<B>(request: &Request<B>, own: &str) -> Result<(), Status> {
     let headers = request.headers();
     let is_read =
         matches!(*request.method(), Method::GET | Method::HEAD) && !headers.contains_key(header::UPGRADE);
     let is_own = headers.get(header::ORIGIN).map_or(is_read, |origin| origin == own)
         && headers.get("sec-fetch-site").is_none_or(|site| site == "same-origin");
-    if is_own { Ok(()) } else { Err(forbidden("the request does not come from the console's own pages")) }
+    if is_own { Ok(()) } else { Err(forbidden("cross-origin requests are not allowed")) }
 }
 
 /// The console's cookie.
@@ -67,14 +70,15 @@ pub(crate) fn cookie(headers: &HeaderMap) -> Option<&str> {
     items(headers, header::COOKIE, b';').find_map(|pair| pair.strip_prefix(COOKIE)?.strip_prefix('='))
 }
 
-/// Gives a browser the cookie, for as long as a session can last.
+/// Builds the `Set-Cookie` value, which expires after the maximum session lifetime.
 pub(crate) fn set_cookie(value: &str) -> Result<HeaderValue, Status> {
     let age = crate::limits::SESSION_LIFETIME.as_secs();
     let text = format!("{COOKIE}={value}; Path=/; Max-Age={age}; Secure; HttpOnly; SameSite=Strict");
     HeaderValue::try_from(text).map_err(Status::internal)
 }
 
-/// The secrets of a session, if the request has both. Cookies ignore ports, so a pod behind a node port may have seen the cookie.
+/// Returns the session token and cookie if the request has both. The cookie alone is not enough: browsers
+/// send cookies to every port on a host, so a pod behind a node port may have received the cookie.
 pub(crate) fn secrets(headers: &HeaderMap) -> Option<Secrets> {
     let in_header = headers.get(SESSION).and_then(|token| token.to_str().ok());
     let token =
@@ -82,27 +86,27 @@ pub(crate) fn secrets(headers: &HeaderMap) -> Option<Secrets> {
     Some(Secrets { token: token.to_owned(), cookie: cookie(headers)?.to_owned() })
 }
 
-/// The headers of a request as the API server gets them.
+/// Returns the request headers to forward to the API server.
 pub(crate) fn to_server(headers: &HeaderMap) -> HeaderMap {
     let is_websocket =
         headers.get(header::UPGRADE).is_some_and(|to| to.as_bytes().eq_ignore_ascii_case(b"websocket"));
     let mut passed =
-        only(headers, |name| TO_SERVER.contains(name) || is_websocket && OF_WEBSOCKET.contains(name));
+        only(headers, |name| TO_SERVER.contains(name) || is_websocket && WEBSOCKET_HEADERS.contains(name));
     let offered: Vec<&str> = protocols(headers).filter(|name| !name.starts_with(SESSION_PROTOCOL)).collect();
     if let (true, false, Ok(offered)) =
         (is_websocket, offered.is_empty(), HeaderValue::try_from(offered.join(", ")))
     {
         passed.insert(header::SEC_WEBSOCKET_PROTOCOL, offered);
     }
-    // The audit log and `managedFields` show it.
+    // The user agent appears in the audit log and in `managedFields`.
     passed.insert(header::USER_AGENT, HeaderValue::from_static("kontiki-console"));
     passed
 }
 
-/// The headers of an answer of the API server as the browser gets them.
+/// Returns the API server response headers to forward to the browser.
 pub(crate) fn to_browser(headers: &HeaderMap, is_upgrade: bool) -> HeaderMap {
     let of_upgrade =
-        |name: &HeaderName| OF_WEBSOCKET.contains(name) || name == header::SEC_WEBSOCKET_PROTOCOL;
+        |name: &HeaderName| WEBSOCKET_HEADERS.contains(name) || name == header::SEC_WEBSOCKET_PROTOCOL;
     let mut passed =
         only(headers, |name| TO_BROWSER.contains(&name.as_str()) || is_upgrade && of_upgrade(name));
     let media = items(headers, header::CONTENT_TYPE, b';').next();
@@ -111,13 +115,13 @@ pub(crate) fn to_browser(headers: &HeaderMap, is_upgrade: bool) -> HeaderMap {
     passed
 }
 
-/// Adds what every answer has. Only the files of the pages may run scripts, or be kept in a cache.
+/// Adds security headers to a response. Only static files may run scripts or be cached.
 pub(crate) fn protect(headers: &mut HeaderMap, is_file: bool) {
     for (name, value) in [
         ("content-security-policy", if is_file { PAGE_POLICY } else { DATA_POLICY }),
         ("cross-origin-opener-policy", "same-origin"),
         ("cross-origin-resource-policy", "same-origin"),
-        // With `no-referrer` a browser may send `Origin: null` with the page's own writes.
+        // With `no-referrer`, a browser may send `Origin: null` on same-origin write requests.
         ("referrer-policy", "same-origin"),
         ("x-content-type-options", "nosniff"),
     ] {
@@ -128,7 +132,7 @@ pub(crate) fn protect(headers: &mut HeaderMap, is_file: bool) {
     }
 }
 
-/// The items of all headers of a name. One that is no text does not hide the others.
+/// Splits all values of a header at `separator`, skipping items that are not valid UTF-8.
 pub(crate) fn items(headers: &HeaderMap, name: HeaderName, separator: u8) -> impl Iterator<Item = &str> {
     let all = headers
         .get_all(name)
@@ -171,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn the_host_is_one_of_the_certificate() {
+    fn the_host_must_match_the_certificate() {
         let origin = |host| {
             own_origin(&request("GET", &[("host", host)]), |name| ["a.example", "::1"].contains(&name))
         };
@@ -229,8 +233,9 @@ mod tests {
             ("text/javascript", "application/octet-stream"),
             ("text/plain;a=b, text/html", "text/plain"),
         ] {
-            let answer = request("GET", &[("content-type", media), ("set-cookie", "a=b"), ("location", "/")]);
-            let passed = to_browser(answer.headers(), false);
+            let response =
+                request("GET", &[("content-type", media), ("set-cookie", "a=b"), ("location", "/")]);
+            let passed = to_browser(response.headers(), false);
             assert_eq!(names(&passed), ["content-type"]);
             assert_eq!(passed["content-type"], expected);
         }

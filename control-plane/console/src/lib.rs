@@ -1,32 +1,37 @@
-//! The web console of a Kontiki cluster: its port, its sessions, and what its pages need beyond the Kubernetes API.
+//! The Kontiki web console: its listener, its sessions, and the endpoints that the UI needs in addition to
+//! the Kubernetes API.
 //!
 //! ```text
 //! kontiki console ── API port ── POST /kontiki/v1/console ──> code ─┐
-//!                                                                   │ in the URL, behind `#`
-//! browser ── console's port ─┬─ files (web/)                        │
-//!                            ├─ /console/v1/session <───────────────┘ or a code of an OpenID provider
-//!                            └─ session ─> credential ─> API server ─┬─ resources, logs, exec, the past
+//!                                                                   │ in the URL fragment
+//! browser ─── console port ──┬─ files (web/)                        │
+//!                            ├─ /console/v1/session <───────────────┘ or an OIDC authorization code
+//!                            └─ session ─> credential ─> API server ─┬─ resources, logs, exec, history
 //!                                                                    └─ /kontiki/v1/{table,search,overview}
 //! ```
 //!
-//! # A request
+//! # Request handling
 //!
-//! The console has no rights and no identity. A session keeps the certificate or token that its user signed in with, and each request
-//! is handed to the API server with it, where it is authenticated, authorized and audited like any other. So a session ends when its
-//! credential expires or is revoked, and after 12 hours at the latest. Sessions are in the store, and work on all servers.
+//! The console has no identity or permissions of its own. A session stores the certificate or token that the
+//! user signed in with. Each request is forwarded with that credential to the API server, which
+//! authenticates, authorizes and audits it as usual. A session therefore ends when its credential expires or
+//! is revoked, or after at most 12 hours. Sessions are persisted in the store and are valid on all servers.
 //!
 //! # Invariants
 //!
-//! * Without a session only the files and the sign-in are served. A session takes two secrets: a cookie, which scripts cannot read,
-//!   and a token, which other ports of the same host cannot read.
-//! * `Host` is a name of the server's certificate, and `Origin` is the console's own, on WebSockets too.
-//! * Only the files can run scripts on this origin. Proxies are refused, and answers of the API have inert media types.
-//! * A session cannot get a code, and so cannot prolong itself.
-//! * S8: the bounds are in `limits`. Tables hold memory only while somebody looks at them.
+//! * Without a session, only static files and sign-in are available. A session requires two secrets: a
+//!   cookie, which scripts cannot read, and a token, which other ports on the same host cannot read.
+//! * `Host` must match the server certificate, and `Origin` must be the console's origin, including for
+//!   WebSockets.
+//! * Only static files can run scripts on this origin. Proxy requests are rejected, and API responses have
+//!   non-executable media types.
+//! * A session cannot obtain a sign-in code, so it cannot extend itself.
+//! * S8: all bounds are in `limits`. Tables use memory only while they are being viewed.
 //!
-//! # Not here
+//! # Not supported
 //!
-//! Refresh tokens: a session by OpenID Connect ends with its ID token. Tables of aggregated APIs. A certificate other than the server's.
+//! Refresh tokens (an OpenID Connect session expires with its ID token), tables for aggregated APIs, and a
+//! serving certificate other than the API server's.
 
 mod codes;
 mod files;
@@ -57,30 +62,32 @@ use self::{
 };
 pub use self::{files::Files, oidc::OidcOptions};
 
-/// The usual port of the console.
+/// The default console port.
 pub const PORT: u16 = api::listeners::CONSOLE.port;
 
-/// The method and path of each request that the console's port answers itself. Other requests are for files or for the API server.
+/// Returns the method and path of each route that the console handles itself. Other requests go to the static
+/// files or the API server.
 pub fn routes() -> impl Iterator<Item = (&'static str, &'static str)> {
     site::ROUTES.into_iter().map(|(method, path, _)| (method, path))
 }
 
-/// What a console is started with.
+/// Console configuration.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
-    /// The name of this server, which the pages show.
+    /// The name of this server, shown in the UI.
     pub server: String,
-    /// Where the pages are served. Without it, or without `files`, no port is opened.
+    /// The listen address. No port is opened if this or `files` is `None`.
     pub listen: Option<SocketAddr>,
-    /// The pages.
+    /// The static files of the UI.
     pub files: Option<Files>,
-    /// Sign-in by OpenID Connect, besides that by a code.
+    /// Enables OpenID Connect sign-in in addition to sign-in codes.
     pub oidc: Option<OidcOptions>,
-    /// The id of the store's cluster. Sessions of another id, such as those in a restored backup, do not count.
+    /// The store's cluster ID. Sessions with a different ID, such as those in a restored backup, are invalid.
     pub cluster_id: u64,
 }
 
-/// Adds the console's paths to an API server, and gives the task that serves its port until `stop`. `kv` is the store below that server.
+/// Registers the console's endpoints with an API server and returns the task that serves the console port
+/// until `stop` is canceled. `kv` is the API server's backing store.
 pub fn start(
     options: Options,
     server: &apiserver::Handle,
@@ -90,7 +97,7 @@ pub fn start(
     let Options { server: name, listen, files, oidc, cluster_id } = options;
     let (access, threads, sessions) = (server.access(), Threads::new(), Sessions { kv, cluster_id });
     let port = watch::Sender::new(match (listen, &files) {
-        (None, _) => Err("this server has no address for the console: see --console-listen"),
+        (None, _) => Err("this server has no console listen address: see --console-listen"),
         (_, None) => Err("this server was built without Node.js, and has no console"),
         (Some(address), Some(_)) => Ok(address.port()),
     });

@@ -1,4 +1,4 @@
-//! The console's port: connections, their bounds, TLS and HTTP.
+//! The console listener: connection limits, TLS and HTTP.
 
 use std::{convert::Infallible, net::SocketAddr, sync::Arc};
 
@@ -21,17 +21,18 @@ use crate::{
     site::{Peer, Site},
 };
 
-/// Listens as soon as the address is free. So the servers of one machine can be given the same one: when one ends, the next takes over.
+/// Binds the address, retrying until it is free. Servers on one machine can therefore share an address: when
+/// one exits, another takes over.
 pub(crate) async fn bind(address: SocketAddr) -> TcpListener {
     let mut has_warned = false;
     loop {
         match TcpListener::bind(address).await {
             Ok(listener) => {
-                info!(address = %listener.local_addr().unwrap_or(address), "the console listens");
+                info!(address = %listener.local_addr().unwrap_or(address), "console listening");
                 return listener;
             }
             Err(error) if !std::mem::replace(&mut has_warned, true) => {
-                warn!(%address, %error, "the console cannot listen, and keeps trying");
+                warn!(%address, %error, "failed to bind the console address; retrying");
             }
             Err(_) => {}
         }
@@ -39,9 +40,10 @@ pub(crate) async fn bind(address: SocketAddr) -> TcpListener {
     }
 }
 
-/// Accepts connections, and never ends. They are cut off at `stop`.
+/// Accepts connections forever. Open connections are closed when `stop` is canceled.
 pub(crate) async fn accept(listener: TcpListener, site: Arc<Site>, stop: &CancellationToken) {
-    let connections = Connections::with_limits(limits::STRANGERS_MAX, limits::USER_CONNECTIONS_MAX);
+    let connections =
+        Connections::with_limits(limits::UNAUTHENTICATED_CONNECTIONS_MAX, limits::USER_CONNECTIONS_MAX);
     let sockets = Arc::new(Semaphore::new(limits::SOCKETS_MAX));
     while let Ok(socket) = sockets.clone().acquire_owned().await {
         match listener.accept().await {
@@ -52,25 +54,26 @@ pub(crate) async fn accept(listener: TcpListener, site: Arc<Site>, stop: &Cancel
                 tokio::spawn(serve(site.clone(), stream, Arc::new(peer)));
             }
             Err(error) => {
-                warn!(%error, "a connection to the console was not accepted");
+                warn!(%error, "failed to accept a console connection");
                 tokio::time::sleep(limits::LISTEN_RETRY).await;
             }
         }
     }
 }
 
-/// A stream that holds its place, also after an upgrade, and breaks when it loses the place or at `cut`. Its end cancels `cut`.
+/// Wraps a stream so that it holds its permits, even after an upgrade, and fails when it is evicted or `cut`
+/// is canceled. Dropping the stream cancels `cut`.
 fn bounded(
     stream: TcpStream,
     socket: OwnedSemaphorePermit,
     permit: Arc<ConnectionPermit>,
     cut: CancellationToken,
 ) -> Revocable<TcpStream> {
-    // Only a connection that is gone already refuses this.
+    // This fails only if the connection is already closed.
     _ = stream.set_nodelay(true);
-    let held = (socket, cut.clone().drop_guard());
+    let guards = (socket, cut.clone().drop_guard());
     let revoked = async move {
-        let _held = held;
+        let _guards = guards;
         cut.run_until_cancelled(permit.lost()).await;
     };
     Revocable::new(stream, revoked.boxed())
@@ -80,11 +83,11 @@ async fn serve(site: Arc<Site>, stream: Revocable<TcpStream>, peer: Arc<Peer>) {
     let remote = peer.remote;
     let handshake = tokio::time::timeout(limits::HANDSHAKE_TIMEOUT, site.frontend.acceptor().accept(stream));
     let Ok(Ok(stream)) = handshake.await else {
-        return debug!(%remote, "a TLS handshake with the console failed");
+        return debug!(%remote, "console TLS handshake failed");
     };
     let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2".as_slice());
     let service =
-        service_fn(move |request| site.clone().answer(peer.clone(), request).map(Ok::<_, Infallible>));
+        service_fn(move |request| site.clone().handle(peer.clone(), request).map(Ok::<_, Infallible>));
     let serving = if is_http2 {
         http2::Builder::new(TokioExecutor::new())
             .timer(TokioTimer::new())
@@ -103,6 +106,6 @@ async fn serve(site: Arc<Site>, stream: Revocable<TcpStream>, peer: Arc<Peer>) {
             .boxed()
     };
     if let Err(error) = serving.await {
-        debug!(%remote, %error, "a connection to the console ended");
+        debug!(%remote, %error, "console connection closed with an error");
     }
 }

@@ -1,7 +1,7 @@
-//! Sign-in by OpenID Connect: the authorization code flow with PKCE (RFC 7636).
+//! OpenID Connect sign-in using the authorization code flow with PKCE (RFC 7636).
 //!
-//! The page keeps state and verifier, and sends the user to the provider. The server exchanges the code, so the ID token never
-//! reaches the browser. Whether the token counts is for the API server's JWT authenticator to say.
+//! The browser stores the state and verifier and redirects the user to the provider. The server exchanges the
+//! code, so the ID token never reaches the browser. The API server's JWT authenticator validates the token.
 
 use std::path::PathBuf;
 
@@ -24,18 +24,18 @@ use tokio::{
 
 use crate::limits;
 
-/// The console as a client of an OpenID provider.
+/// OpenID Connect client configuration for the console.
 #[derive(Clone, Debug)]
 pub struct OidcOptions {
-    /// The client ID. The provider is the JWT issuer of the API server that has it among its audiences.
+    /// The client ID. The provider is the API server's JWT issuer that lists this ID in its audiences.
     pub client_id: String,
-    /// File with the client secret, for a provider that has no public clients. It is read at each sign-in.
+    /// Path to the client secret, for providers that do not support public clients. Read on every sign-in.
     pub client_secret_file: Option<PathBuf>,
     /// Scopes besides `openid`; `profile` and `email` when empty.
     pub scopes: Vec<String>,
 }
 
-/// The two steps of the flow that need the server.
+/// The server-side steps of the OpenID Connect flow: discovery and code exchange.
 pub(crate) struct Oidc {
     pub(crate) options: OidcOptions,
     discovered: Mutex<Option<(Instant, Result<Discovery, Status>)>>,
@@ -54,7 +54,7 @@ impl Oidc {
         Self { options, discovered: Mutex::default(), exchanges: Semaphore::new(limits::EXCHANGES_MAX) }
     }
 
-    /// What the page needs to send the user to the provider.
+    /// Returns the parameters that the browser needs to redirect the user to the provider.
     pub(crate) async fn describe(&self, provider: &Provider) -> Result<Value, Status> {
         let OidcOptions { client_id, scopes, .. } = &self.options;
         let scopes = if scopes.is_empty() { "profile email".to_owned() } else { scopes.join(" ") };
@@ -64,7 +64,7 @@ impl Oidc {
         )
     }
 
-    /// The ID token for the code that the provider has sent to `origin`.
+    /// Exchanges the authorization code that the provider sent to `origin` for an ID token.
     pub(crate) async fn exchange(
         &self,
         provider: &Provider,
@@ -89,11 +89,11 @@ impl Oidc {
             let both = format!("{}:{}", encode(&self.options.client_id), encode(secret.trim()));
             request = request.header(header::AUTHORIZATION, format!("Basic {}", STANDARD.encode(both)));
         }
-        let (status, answer) = ask(provider, request, form.encode().into()).await?;
-        match answer["id_token"].as_str().filter(|_| status.is_success()) {
+        let (status, response) = fetch_json(provider, request, form.encode().into()).await?;
+        match response["id_token"].as_str().filter(|_| status.is_success()) {
             Some(token) => Ok(Credential::token(token.to_owned())),
             None => {
-                let why = answer["error"].as_str().unwrap_or("it sent no ID token");
+                let why = response["error"].as_str().unwrap_or("it sent no ID token");
                 Err(Status::failure(
                     Reason::Unauthorized,
                     format!("the OpenID provider refused the sign-in: {why}"),
@@ -104,13 +104,13 @@ impl Oidc {
 
     async fn discover(&self, provider: &Provider) -> Result<Discovery, Status> {
         let mut discovered = self.discovered.lock().await;
-        if let Some((_, known)) =
+        if let Some((_, cached)) =
             discovered.as_ref().filter(|(at, _)| at.elapsed() < limits::DISCOVERY_LIFETIME)
         {
-            return known.clone();
+            return cached.clone();
         }
-        let answer = ask(provider, Request::get(provider.discovery.as_str()), Bytes::new()).await;
-        let found = answer.and_then(|(_, document)| read_discovery(document, &provider.issuer));
+        let response = fetch_json(provider, Request::get(provider.discovery.as_str()), Bytes::new()).await;
+        let found = response.and_then(|(_, document)| read_discovery(document, &provider.issuer));
         *discovered = Some((Instant::now(), found.clone()));
         found
     }
@@ -118,31 +118,29 @@ impl Oidc {
 
 fn read_discovery(document: Value, issuer: &str) -> Result<Discovery, Status> {
     let found: Discovery = serde_json::from_value(document).map_err(unreachable)?;
-    // The page navigates there, and a `javascript:` URL would run in it.
+    // The browser navigates to this endpoint, so a `javascript:` URL would run in the console's origin.
     match found.issuer == issuer && found.authorization_endpoint.starts_with("https://") {
         true => Ok(found),
-        false => {
-            Err(unreachable("its discovery document names another issuer, or an endpoint without HTTPS"))
-        }
+        false => Err(unreachable("its discovery document has a different issuer or a non-HTTPS endpoint")),
     }
 }
 
-fn ask(
+fn fetch_json(
     provider: &Provider,
     request: http::request::Builder,
     body: Bytes,
 ) -> BoxFuture<'static, Result<(StatusCode, Value), Status>> {
     let request = request.header(header::ACCEPT, "application/json").body(http_client::full(body));
     let sent = request.map(|request| provider.http.request(request));
-    let asking = async move {
-        let answer = sent.map_err(unreachable)?.await.map_err(unreachable)?;
-        let status = answer.status();
-        let body = Limited::new(answer.into_body(), limits::PROVIDER_ANSWER_BYTES_MAX).collect().await;
+    let fetch = async move {
+        let response = sent.map_err(unreachable)?.await.map_err(unreachable)?;
+        let status = response.status();
+        let body = Limited::new(response.into_body(), limits::PROVIDER_RESPONSE_BYTES_MAX).collect().await;
         let body = body.map_err(unreachable)?.to_bytes();
         Ok::<_, Status>((status, serde_json::from_slice::<Value>(&body).map_err(unreachable)?))
     };
-    let in_time = tokio::time::timeout(limits::PROVIDER_TIMEOUT, asking);
-    in_time.map(|done| done.unwrap_or_else(|late| Err(unreachable(late)))).boxed()
+    let with_timeout = tokio::time::timeout(limits::PROVIDER_TIMEOUT, fetch);
+    with_timeout.map(|done| done.unwrap_or_else(|late| Err(unreachable(late)))).boxed()
 }
 
 fn unreachable(why: impl std::fmt::Display) -> Status {
@@ -154,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_provider_names_itself_and_sends_users_to_https() {
+    fn discovery_requires_a_matching_issuer_and_https() {
         let read = |issuer: &str, endpoint: &str| {
             let document = json!({"issuer": issuer, "authorization_endpoint": endpoint, "token_endpoint": "https://a/t"});
             read_discovery(document, "https://a").is_ok()

@@ -1,4 +1,5 @@
-//! `GET /kontiki/v1/search`: finds objects of all resources by name, namespace, kind and labels. It parses no object.
+//! `GET /kontiki/v1/search`: searches all resources by name, namespace, kind and labels, without parsing
+//! objects.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -6,7 +7,7 @@ use std::{
 };
 
 use api::{Status, objects::Scope};
-use apiserver::endpoint::{Access, Answer, Call, Service, tenant};
+use apiserver::endpoint::{Access, Call, Service, ServiceResponse, tenant};
 use async_trait::async_trait;
 use fair_share::RateLimit;
 use registry::{Catalog, Encoded, ListOptions, Resource};
@@ -21,7 +22,7 @@ use crate::{
     words::{Subject, Words},
 };
 
-/// Answers searches.
+/// Serves search requests.
 pub(crate) struct Search {
     access: Access,
     threads: Threads,
@@ -34,7 +35,7 @@ impl Search {
     }
 }
 
-/// One result. The order of the fields is that of the results.
+/// A search result. The field order defines the sort order.
 #[derive(PartialEq, Eq, PartialOrd, Ord, Serialize)]
 struct Item {
     #[serde(skip)]
@@ -47,7 +48,7 @@ struct Item {
     resource: String,
 }
 
-/// One search under way.
+/// The state of a search in progress.
 struct Run<'a> {
     view: View,
     threads: &'a Threads,
@@ -55,8 +56,8 @@ struct Run<'a> {
     limit: usize,
     items: Vec<Item>,
     authorizations: usize,
-    began: Instant,
-    /// Whether something that the caller may list was not searched.
+    started: Instant,
+    /// Whether any objects that the caller can list were skipped.
     is_incomplete: bool,
 }
 
@@ -66,7 +67,7 @@ impl Service for Search {
         limits::CALLS_MAX
     }
 
-    async fn serve(&self, call: Call) -> Result<Answer, Status> {
+    async fn serve(&self, call: Call) -> Result<ServiceResponse, Status> {
         if !self.rate.admit(&tenant(&call.caller), Instant::now()) {
             return Err(Status::too_many_requests("too many searches, please try again later", 1));
         }
@@ -74,15 +75,15 @@ impl Service for Search {
         let limit = view::count(&call.query, "limit", limits::RESULTS_DEFAULT)?.min(limits::ROWS_MAX);
         let view = View::of(&self.access, &call).await?;
         let resources = if words.is_empty() { Vec::new() } else { resources(&view.registry.catalog()) };
-        let (threads, items, began) = (&self.threads, Vec::new(), Instant::now());
+        let (threads, items, started) = (&self.threads, Vec::new(), Instant::now());
         let mut run =
-            Run { view, threads, words, limit, items, authorizations: 0, began, is_incomplete: false };
+            Run { view, threads, words, limit, items, authorizations: 0, started, is_incomplete: false };
         for resource in resources {
             run.search(&resource).await?;
         }
         let more = run.items.len() > limit || run.is_incomplete;
         run.items.truncate(limit);
-        Answer::json(&json!({"items": run.items, "more": more}))
+        ServiceResponse::json(&json!({"items": run.items, "more": more}))
     }
 }
 
@@ -99,7 +100,7 @@ impl Run<'_> {
         loop {
             let listed = match self.view.registry.list(&scope, &options).await {
                 Ok(listed) => listed,
-                // The past of this resource is not kept that long.
+                // This resource's history is not retained that far back.
                 Err(status) if status.code == 410 => return Ok(()),
                 Err(_) => break,
             };
@@ -112,7 +113,7 @@ impl Run<'_> {
             if options.continue_token.is_empty() {
                 return Ok(());
             }
-            if self.began.elapsed() > limits::PAST_SEARCH_TIME_MAX {
+            if self.started.elapsed() > limits::PAST_SEARCH_TIME_MAX {
                 break;
             }
         }
@@ -120,24 +121,26 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Keeps the best of what the caller may list. `namespaces` has the authorizer's answers, unless the caller may list all.
+    /// Keeps the best-ranked matches that the caller can list. `namespaces` caches authorization decisions,
+    /// and is `None` if the caller can list cluster-wide.
     async fn add(
         &mut self,
         resource: &Resource,
-        found: Vec<Found>,
+        found: Vec<RankedMatch>,
         mut namespaces: Option<&mut HashMap<String, bool>>,
     ) {
         let before = self.items.len();
         for (rank, object) in found {
-            if let Some(known) = namespaces.as_deref_mut() {
-                if !known.contains_key(&object.namespace) && self.authorizations < limits::AUTHORIZATIONS_MAX
+            if let Some(decisions) = namespaces.as_deref_mut() {
+                if !decisions.contains_key(&object.namespace)
+                    && self.authorizations < limits::AUTHORIZATIONS_MAX
                 {
                     self.authorizations += 1;
-                    let asked =
+                    let decision =
                         self.view.require_list(&resource.group, &resource.plural, &object.namespace).await;
-                    known.insert(object.namespace.clone(), asked.is_ok());
+                    decisions.insert(object.namespace.clone(), decision.is_ok());
                 }
-                if known.get(&object.namespace) != Some(&true) {
+                if decisions.get(&object.namespace) != Some(&true) {
                     continue;
                 }
             }
@@ -159,10 +162,10 @@ impl Run<'_> {
     }
 }
 
-/// An object that matches, with its rank and the length of its name.
-type Found = ((u8, usize), Arc<Encoded>);
+/// A matching object, with its rank and name length.
+type RankedMatch = ((u8, usize), Arc<Encoded>);
 
-fn matching(mut words: Words, kind: &str, objects: Vec<Arc<Encoded>>) -> Vec<Found> {
+fn matching(mut words: Words, kind: &str, objects: Vec<Arc<Encoded>>) -> Vec<RankedMatch> {
     let mut found = Vec::new();
     for object in objects {
         let subject =
@@ -175,7 +178,8 @@ fn matching(mut words: Words, kind: &str, objects: Vec<Arc<Encoded>>) -> Vec<Fou
     found
 }
 
-/// Each stored resource but Events once, in the version that needs no conversion if that is served.
+/// Returns one version of each stored resource except Events, preferring the storage version to avoid
+/// conversion.
 fn resources(catalog: &Catalog) -> Vec<Arc<Resource>> {
     let mut chosen = BTreeMap::new();
     for row in catalog.rows() {

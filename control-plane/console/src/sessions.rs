@@ -1,14 +1,15 @@
-//! Codes and sessions, as the store keeps them.
+//! Storage of sign-in codes and sessions.
 //!
 //! ```text
 //! key    /kontiki/console/{codes,sessions}/OWNER/ID    OWNER: a hash of the user's tenant; ID: a hash of the secrets
-//! value  AES-256-GCM of {"credential": ..., "expires": ...}, under another hash of the secrets
-//! token  OWNER.SECRET                                  the code, or what the page sends in a header
+//! value  AES-256-GCM of {"credential": ..., "expires": ...}, keyed by another hash of the secrets
+//! token  OWNER.SECRET                                  the sign-in code or the session header
 //! ```
 //!
-//! The secrets of a code are its token; those of a session are its token and the browser's cookie. Neither is stored, so the store
-//! and its backups reveal no credential. No resource of the API lies at these keys, so no right to write objects forges a session.
-//! The hashes also cover the id of the cluster, which a restore changes: a backup brings no session back.
+//! A code's secret is its token. A session's secrets are its token and the browser cookie. Secrets are never
+//! stored, so the store and its backups reveal no credentials. No API resource maps to these keys, so write
+//! access to objects cannot forge a session. The hashes include the cluster ID, which changes on restore, so
+//! restoring a backup does not revive sessions.
 
 use std::{sync::Arc, time::Duration};
 
@@ -28,14 +29,14 @@ const SECRET_LEN: usize = 43;
 const CODES: &str = "/kontiki/console/codes/";
 const SESSIONS: &str = "/kontiki/console/sessions/";
 
-/// The records of all servers. Cheap to clone.
+/// The session store shared by all servers. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Sessions {
     pub(crate) kv: Arc<dyn Kv>,
     pub(crate) cluster_id: u64,
 }
 
-/// What a code or a session stands for.
+/// The credential and expiry time of a code or session.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Record {
     pub(crate) credential: Credential,
@@ -53,16 +54,16 @@ pub(crate) struct Secrets {
     pub(crate) cookie: String,
 }
 
-/// Where a record is, and what opens it.
-struct Place {
+/// The storage key and encryption key of a record.
+struct RecordKeys {
     owner_prefix: String,
     key: String,
     cipher: aead::LessSafeKey,
 }
 
 impl Sessions {
-    /// Makes a code that stands for the credential of `user`. That takes no right and writes to the store, so a tenant gets only few
-    /// within their lifetime.
+    /// Issues a sign-in code for the credential of `user`. Codes are limited per tenant, because issuing one
+    /// writes to the store and requires no permission.
     pub(crate) async fn issue_code(
         &self,
         user: &str,
@@ -70,41 +71,42 @@ impl Sessions {
         now: Timestamp,
     ) -> Result<(String, Timestamp), Status> {
         let code = new_token(user)?;
-        let place = self.place(CODES, &code, "")?;
-        let issued = Range { count_only: true, ..Range::new(KeyRange::prefix(place.owner_prefix.clone())) };
-        if usize::try_from(in_time(self.kv.range(issued)).await?.count)
+        let keys = self.keys(CODES, &code, "")?;
+        let issued = Range { count_only: true, ..Range::new(KeyRange::prefix(keys.owner_prefix.clone())) };
+        if usize::try_from(with_timeout(self.kv.range(issued)).await?.count)
             .is_ok_and(|count| count >= limits::RECORDS_PER_TENANT_MAX)
         {
             return Err(Status::too_many_requests("too many sign-ins within a minute", 10));
         }
-        Ok((code, self.put(&place, credential, limits::CODE_LIFETIME, now).await?))
+        Ok((code, self.put(&keys, credential, limits::CODE_LIFETIME, now).await?))
     }
 
-    /// The credential of a code. Of all who try, on whichever server, one gets it.
+    /// Exchanges a code for its credential. Only one attempt succeeds across all servers.
     pub(crate) async fn redeem(&self, code: &str, now: Timestamp) -> Result<Credential, Status> {
         let spent = |status: Status| match status.is(Reason::Unauthorized) {
             true => Status::failure(
                 Reason::Unauthorized,
-                "the code was used or has expired: run `kontiki console` again",
+                "the code has expired or was already used: run `kontiki console` again",
             ),
             false => status,
         };
-        let place = self.place(CODES, code, "").map_err(spent)?;
-        // A read first, so that a wrong code costs no write.
-        let record = self.get(&place, now).await.map_err(spent)?;
-        // It stays, empty, until its lease ends: a code that was used counts too.
+        let keys = self.keys(CODES, code, "").map_err(spent)?;
+        // Read first, so that an invalid code causes no write.
+        let record = self.get(&keys, now).await.map_err(spent)?;
+        // Keep an empty record until the lease expires, so that used codes count toward the tenant's limit.
         let spend = Txn {
-            compare: vec![Compare::mod_revision(place.key.clone(), record.revision)],
-            success: vec![place.put(Bytes::new(), record.lease)],
+            compare: vec![Compare::mod_revision(keys.key.clone(), record.revision)],
+            success: vec![keys.put(Bytes::new(), record.lease)],
             ..Txn::default()
         };
-        match in_time(self.kv.txn(spend)).await?.succeeded {
+        match with_timeout(self.kv.txn(spend)).await?.succeeded {
             true => Ok(record.credential),
             false => Err(spent(signed_out())),
         }
     }
 
-    /// Begins a session. A browser that has a cookie keeps it: its other sessions on this host need it.
+    /// Creates a session. Reuses an existing cookie, because the browser's other sessions on this host depend
+    /// on it.
     pub(crate) async fn begin(
         &self,
         user: &str,
@@ -117,24 +119,24 @@ impl Sessions {
             None => new_secret()?,
         };
         let token = new_token(user)?;
-        let place = self.place(SESSIONS, &token, &cookie)?;
-        let expires = self.put(&place, credential, limits::SESSION_LIFETIME, now).await?;
-        self.end_oldest(&place.owner_prefix).await?;
+        let keys = self.keys(SESSIONS, &token, &cookie)?;
+        let expires = self.put(&keys, credential, limits::SESSION_LIFETIME, now).await?;
+        self.end_oldest(&keys.owner_prefix).await?;
         Ok((Secrets { token, cookie }, expires))
     }
 
-    /// The record of a session; 401 if there is none, 503 if the store does not answer.
+    /// Looks up a session. Fails with 401 if it does not exist, or 503 if the store is unavailable.
     pub(crate) async fn find(&self, secrets: &Secrets, now: Timestamp) -> Result<Record, Status> {
-        let place = self.place(SESSIONS, &secrets.token, &secrets.cookie)?;
-        self.get(&place, now).await
+        let keys = self.keys(SESSIONS, &secrets.token, &secrets.cookie)?;
+        self.get(&keys, now).await
     }
 
     /// Ends a session on all servers.
     pub(crate) async fn end(&self, record: &Record) -> Result<(), Status> {
-        in_time(self.kv.lease_revoke(record.lease)).await.map(drop)
+        with_timeout(self.kv.lease_revoke(record.lease)).await.map(drop)
     }
 
-    fn place(&self, prefix: &str, token: &str, cookie: &str) -> Result<Place, Status> {
+    fn keys(&self, prefix: &str, token: &str, cookie: &str) -> Result<RecordKeys, Status> {
         let parts = token.split_once('.').filter(|(owner, secret)| is_secret(owner) && is_secret(secret));
         let (owner, _) = parts.ok_or_else(signed_out)?;
         let hash = |purpose: &str| {
@@ -144,17 +146,22 @@ impl Sessions {
         let owner_prefix = format!("{prefix}{owner}/");
         let key = format!("{owner_prefix}{}", URL_SAFE_NO_PAD.encode(hash("id")));
         let cipher = aead::UnboundKey::new(&aead::AES_256_GCM, hash("key").as_ref());
-        Ok(Place { owner_prefix, key, cipher: aead::LessSafeKey::new(cipher.map_err(Status::internal)?) })
+        Ok(RecordKeys {
+            owner_prefix,
+            key,
+            cipher: aead::LessSafeKey::new(cipher.map_err(Status::internal)?),
+        })
     }
 
-    async fn get(&self, place: &Place, now: Timestamp) -> Result<Record, Status> {
-        let found = in_time(self.kv.range(Range::new(KeyRange::Key(Bytes::from(place.key.clone()))))).await?;
+    async fn get(&self, keys: &RecordKeys, now: Timestamp) -> Result<Record, Status> {
+        let found =
+            with_timeout(self.kv.range(Range::new(KeyRange::Key(Bytes::from(keys.key.clone()))))).await?;
         let stored = found.kvs.first().ok_or_else(signed_out)?;
         let mut sealed = stored.value.to_vec();
-        let json = place.cipher.open_in_place(nonce(), aead::Aad::empty(), &mut sealed);
+        let json = keys.cipher.open_in_place(nonce(), aead::Aad::empty(), &mut sealed);
         let record: Record =
             serde_json::from_slice(json.map_err(|_| signed_out())?).map_err(|_| signed_out())?;
-        // The lease only removes the record: a new leader of the store may prolong it.
+        // Check the expiry explicitly. The lease is only for cleanup, and a leader change may extend it.
         if now < record.expires {
             Ok(Record { lease: stored.lease, revision: stored.mod_revision, ..record })
         } else {
@@ -164,7 +171,7 @@ impl Sessions {
 
     async fn put(
         &self,
-        place: &Place,
+        keys: &RecordKeys,
         credential: Credential,
         lifetime: Duration,
         now: Timestamp,
@@ -173,42 +180,41 @@ impl Sessions {
         let expires = credential.expires().map_or(longest, |own| own.min(longest));
         let record = Record { credential, expires, lease: LeaseId(0), revision: Revision(0) };
         let mut value = serde_json::to_vec(&record).map_err(Status::internal)?;
-        place
-            .cipher
+        keys.cipher
             .seal_in_place_append_tag(nonce(), aead::Aad::empty(), &mut value)
             .map_err(Status::internal)?;
         let ttl_s = (expires.as_second() - now.as_second()).max(0) + 1;
-        let lease = in_time(self.kv.lease_grant(LeaseId(0), ttl_s)).await?.id;
-        let put = place.put(value.into(), lease);
-        in_time(self.kv.txn(Txn { success: vec![put], ..Txn::default() })).await?;
+        let lease = with_timeout(self.kv.lease_grant(LeaseId(0), ttl_s)).await?.id;
+        let put = keys.put(value.into(), lease);
+        with_timeout(self.kv.txn(Txn { success: vec![put], ..Txn::default() })).await?;
         Ok(expires)
     }
 
     async fn end_oldest(&self, owner_prefix: &str) -> Result<(), Status> {
         let range = Range { keys_only: true, ..Range::new(KeyRange::prefix(owner_prefix.to_owned())) };
-        let mut all = in_time(self.kv.range(range)).await?.kvs;
+        let mut all = with_timeout(self.kv.range(range)).await?.kvs;
         all.sort_by_key(|record| std::cmp::Reverse(record.create_revision));
         for old in all.into_iter().skip(limits::RECORDS_PER_TENANT_MAX) {
-            // Another server may have been faster. Otherwise the next record tries again.
-            _ = in_time(self.kv.lease_revoke(old.lease)).await;
+            // Another server may have revoked it already. Any other failure is retried at the next sign-in.
+            _ = with_timeout(self.kv.lease_revoke(old.lease)).await;
         }
         Ok(())
     }
 }
 
-impl Place {
+impl RecordKeys {
     fn put(&self, value: Bytes, lease: LeaseId) -> Op {
         let key = self.key.clone().into();
         Op::Put { key, value, lease, prev_kv: false, ignore_value: false, ignore_lease: false }
     }
 }
 
-/// The answer to a request without a session.
+/// The error for a request without a valid session.
 pub(crate) fn signed_out() -> Status {
     Status::failure(Reason::Unauthorized, "not signed in: run `kontiki console`")
 }
 
-/// Each key seals one value, so the nonce need not differ.
+/// A constant nonce is safe because each key encrypts only one value.
 fn nonce() -> aead::Nonce {
     aead::Nonce::assume_unique_for_key([0; aead::NONCE_LEN])
 }
@@ -229,10 +235,10 @@ fn is_secret(text: &str) -> bool {
     text.len() == SECRET_LEN && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
 }
 
-async fn in_time<T>(work: impl Future<Output = Result<T, store_client::Error>>) -> Result<T, Status> {
+async fn with_timeout<T>(work: impl Future<Output = Result<T, store_client::Error>>) -> Result<T, Status> {
     match tokio::time::timeout(limits::STORE_TIMEOUT, work).await {
-        Ok(done) => done.map_err(|why| Status::unavailable(format!("the store cannot be asked: {why}"))),
-        Err(_) => Err(Status::unavailable("the store does not answer")),
+        Ok(done) => done.map_err(|why| Status::unavailable(format!("store request failed: {why}"))),
+        Err(_) => Err(Status::unavailable("store request timed out")),
     }
 }
 
@@ -268,7 +274,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_user_gets_few_codes_also_if_they_are_used() {
+    async fn used_codes_count_toward_the_limit() {
         let sessions = sessions();
         for _ in 0..limits::RECORDS_PER_TENANT_MAX {
             let (code, _) = sessions.issue_code("ann", credential(), at(0)).await.unwrap();
@@ -295,14 +301,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_session_ends_with_its_credential() {
+    async fn a_session_expires_with_its_credential() {
         let token = format!("a.{}.c", URL_SAFE_NO_PAD.encode(r#"{"exp":300}"#));
         let (_, expires) = sessions().begin("ann", Credential::token(token), None, at(0)).await.unwrap();
         assert_eq!(expires, at(300));
     }
 
     #[tokio::test]
-    async fn the_store_has_few_sessions_of_a_user_and_no_secret() {
+    async fn stored_sessions_are_limited_and_contain_no_secrets() {
         let sessions = sessions();
         let (bobs, _) = sessions.begin("bob", credential(), None, at(0)).await.unwrap();
         let (first, _) = sessions.begin("ann", credential(), None, at(0)).await.unwrap();

@@ -1,4 +1,4 @@
-//! One request to the console's origin: a file, a step of signing in, or a request for the API server.
+//! Routes console requests to static files, the sign-in endpoints or the API server.
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -28,12 +28,13 @@ use crate::{
 
 type Response = http::Response<Body>;
 
-/// The first segments of the paths that are no files. What of them a browser may reach, the API server decides.
+/// First path segments that are not static files. The API server decides which of these paths a browser may
+/// access.
 const NOT_FILES: [&str; 6] = ["api", "apis", "console", "kontiki", "openapi", "version"];
 const SESSION: &str = "/console/v1/session";
-/// The requests that the console answers itself.
+/// The routes that the console handles itself.
 pub(crate) const ROUTES: [(&str, &str, Route); 5] = [
-    // `kontiki console` asks for it before it sends a browser here.
+    // `kontiki console` calls this before it opens a browser.
     ("GET", "/console/v1/ping", Route::Ping),
     ("GET", "/console/v1/sign-in", Route::DescribeSignIn),
     ("POST", SESSION, Route::SignIn),
@@ -50,49 +51,50 @@ pub(crate) enum Route {
     SignOut,
 }
 
-/// What answers on the console's port.
+/// The request handler for the console port.
 pub(crate) struct Site {
     pub(crate) frontend: Frontend,
     pub(crate) sessions: Sessions,
     pub(crate) pages: Pages,
     pub(crate) oidc: Option<Oidc>,
-    /// Of its own, so that the pages load while tables are sorted, and strangers take no turn from those.
+    /// The thread pool for static files. It is separate from the pool for tables, so that sorting a table
+    /// does not delay static files, and unauthenticated file requests cannot delay tables.
     pub(crate) threads: Threads,
     /// The name of this server.
     pub(crate) server: String,
 }
 
-/// The connection of a request.
+/// The client connection that a request arrived on.
 pub(crate) struct Peer {
     pub(crate) remote: SocketAddr,
     pub(crate) permit: Arc<ConnectionPermit>,
-    /// Breaks the connection, and is cancelled when it has ended.
+    /// Cancel this to close the connection. It is also canceled when the connection closes.
     pub(crate) cut: CancellationToken,
 }
 
 #[derive(Deserialize)]
 struct SignIn {
     code: String,
-    /// With it, the code is one of the OpenID provider.
+    /// The PKCE verifier. If set, `code` is an OpenID Connect authorization code.
     verifier: Option<String>,
 }
 
 impl Site {
-    /// Never fails: every failure is an answer.
-    pub(crate) fn answer(
+    /// Handles a request, converting every error to an HTTP response.
+    pub(crate) fn handle(
         self: Arc<Self>,
         peer: Arc<Peer>,
         request: Request<Incoming>,
     ) -> BoxFuture<'static, Response> {
         async move {
             let is_file = !NOT_FILES.contains(&request.uri().path().split('/').nth(1).unwrap_or_default());
-            let answer = match headers::own_origin(&request, |host| self.frontend.has_name(host)) {
+            let result = match headers::own_origin(&request, |host| self.frontend.has_name(host)) {
                 Ok(_) if is_file => self.file(request).await,
                 Ok(origin) => self.call(&peer, &origin, request).await,
                 Err(status) => Err(status),
             };
-            let is_file = is_file && answer.is_ok();
-            let mut response = answer.unwrap_or_else(|status| refusal(&status));
+            let is_file = is_file && result.is_ok();
+            let mut response = result.unwrap_or_else(|status| refusal(&status));
             headers::protect(response.headers_mut(), is_file);
             response
         }
@@ -102,7 +104,7 @@ impl Site {
     async fn file(self: &Arc<Self>, request: Request<Incoming>) -> Result<Response, Status> {
         let (site, (head, _)) = (self.clone(), request.into_parts());
         if head.method != Method::GET {
-            return Err(Status::failure(Reason::MethodNotAllowed, "the pages can only be read"));
+            return Err(Status::failure(Reason::MethodNotAllowed, "static files only support GET"));
         }
         let file = self.threads.run(move || site.pages.serve(head.uri.path(), &head.headers)).await?;
         Ok(file?.map(http_client::full))
@@ -120,7 +122,7 @@ impl Site {
             .into_iter()
             .find_map(|(method, path, route)| (requested == (method, path)).then_some(route));
         match route {
-            Some(Route::Ping) => return Ok(in_json(&json!({}))),
+            Some(Route::Ping) => return Ok(json_response(&json!({}))),
             Some(Route::DescribeSignIn) => return self.describe_sign_in().await,
             Some(Route::SignIn) => return self.sign_in(origin, request).await,
             Some(Route::DescribeSession | Route::SignOut) | None => {}
@@ -129,20 +131,20 @@ impl Site {
         let (record, caller) = self.check(&secrets).await?;
         peer.permit.belongs_to(&caller);
         match route {
-            Some(Route::DescribeSession) => Ok(in_json(&self.describe(&caller, record.expires))),
-            Some(Route::SignOut) => self.sessions.end(&record).await.map(|()| in_json(&json!({}))),
-            _ => Ok(self.pass_on(peer, secrets, &record.credential, request).await),
+            Some(Route::DescribeSession) => Ok(json_response(&self.describe(&caller, record.expires))),
+            Some(Route::SignOut) => self.sessions.end(&record).await.map(|()| json_response(&json!({}))),
+            _ => Ok(self.forward(peer, secrets, &record.credential, request).await),
         }
     }
 
-    /// The session and its user, while both count.
+    /// Validates a session and authenticates its credential.
     async fn check(&self, secrets: &Secrets) -> Result<(Record, Caller), Status> {
         let record = self.sessions.find(secrets, Timestamp::now()).await?;
         let caller = self.frontend.authenticate(&record.credential).await?;
         Ok((record, caller))
     }
 
-    async fn pass_on(
+    async fn forward(
         self: &Arc<Self>,
         peer: &Peer,
         secrets: Secrets,
@@ -168,16 +170,16 @@ impl Site {
         }
     }
 
-    /// Ends when the session has, or when that cannot be known for a while.
+    /// Completes when the session ends or after too many consecutive inconclusive checks.
     fn until_ended(self: Arc<Self>, secrets: Secrets) -> BoxFuture<'static, ()> {
         async move {
-            let mut unanswered = 0;
-            while unanswered < limits::SESSION_CHECKS_UNANSWERED_MAX {
+            let mut failures = 0;
+            while failures < limits::SESSION_CHECK_FAILURES_MAX {
                 tokio::time::sleep(limits::SESSION_CHECK).await;
                 match self.check(&secrets).await {
-                    Ok(_) => unanswered = 0,
+                    Ok(_) => failures = 0,
                     Err(status) if status.is(Reason::Unauthorized) => return,
-                    Err(_) => unanswered += 1,
+                    Err(_) => failures += 1,
                 }
             }
         }
@@ -186,23 +188,23 @@ impl Site {
 
     async fn describe_sign_in(&self) -> Result<Response, Status> {
         if self.oidc.is_none() {
-            return Ok(in_json(&json!({"oidc": null})));
+            return Ok(json_response(&json!({"oidc": null})));
         }
         let (oidc, provider) = self.provider()?;
         let described = oidc.describe(&provider).await?;
-        Ok(in_json(&json!({"oidc": described})))
+        Ok(json_response(&json!({"oidc": described})))
     }
 
     async fn sign_in(&self, origin: &str, request: Request<Incoming>) -> Result<Response, Status> {
         let (head, body) = request.into_parts();
-        let asked: SignIn = serde_json::from_slice(&read(body).await?)
-            .map_err(|why| Status::bad_request(format!("the sign-in cannot be read: {why}")))?;
-        let credential = match &asked.verifier {
+        let params: SignIn = serde_json::from_slice(&read(body).await?)
+            .map_err(|why| Status::bad_request(format!("invalid sign-in request: {why}")))?;
+        let credential = match &params.verifier {
             Some(verifier) => {
                 let (oidc, provider) = self.provider()?;
-                oidc.exchange(&provider, origin, &asked.code, verifier).await?
+                oidc.exchange(&provider, origin, &params.code, verifier).await?
             }
-            None => self.sessions.redeem(&asked.code, Timestamp::now()).await?,
+            None => self.sessions.redeem(&params.code, Timestamp::now()).await?,
         };
         let caller = self.frontend.authenticate(&credential).await?;
         let cookie = headers::cookie(&head.headers);
@@ -211,7 +213,7 @@ impl Site {
         tracing::info!(user = caller.user, "signed in to the console");
         let mut described = self.describe(&caller, expires);
         described["token"] = secrets.token.into();
-        let mut response = in_json(&described);
+        let mut response = json_response(&described);
         response.headers_mut().insert(header::SET_COOKIE, headers::set_cookie(&secrets.cookie)?);
         Ok(response)
     }
@@ -238,12 +240,14 @@ fn until(body: Body, ended: BoxFuture<'static, ()>) -> Body {
 
 fn read(body: Incoming) -> BoxFuture<'static, Result<Bytes, Status>> {
     let reading = Limited::new(body, limits::SIGN_IN_BYTES_MAX).collect();
-    let in_time = tokio::time::timeout(limits::HANDSHAKE_TIMEOUT, reading);
-    let whole = in_time.map(|read| Some(read.ok()?.ok()?.to_bytes()));
-    whole.map(|body| body.ok_or_else(|| Status::bad_request("the sign-in is too long, or too slow"))).boxed()
+    let with_timeout = tokio::time::timeout(limits::HANDSHAKE_TIMEOUT, reading);
+    let whole = with_timeout.map(|read| Some(read.ok()?.ok()?.to_bytes()));
+    whole
+        .map(|body| body.ok_or_else(|| Status::bad_request("the sign-in request is too large or timed out")))
+        .boxed()
 }
 
-fn in_json(value: &Value) -> Response {
+fn json_response(value: &Value) -> Response {
     let mut response = Response::new(http_client::full(value.to_string().into()));
     response.headers_mut().insert(header::CONTENT_TYPE, header::HeaderValue::from_static("application/json"));
     response

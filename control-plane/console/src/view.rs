@@ -1,4 +1,4 @@
-//! The objects that a call is about, now or at a moment, and the caller's right to list them.
+//! Authorized access to current or historical objects for one request.
 
 use api::Status;
 use apiserver::endpoint::{Access, Action, Call, Query};
@@ -6,23 +6,23 @@ use http::Method;
 use jiff::Timestamp;
 use registry::{
     Caller, Registry,
-    past::{self, Moment},
+    past::{self, PointInTime},
 };
 
-/// What a table or a search reads from.
+/// The data source of a table or search request.
 pub(crate) struct View {
     access: Access,
     caller: Caller,
-    /// Of the present, or of the moment.
+    /// The live registry, or a view of it at the requested time.
     pub(crate) registry: Registry,
-    /// The revision of the moment, if it is in the past.
+    /// The revision of a historical view.
     pub(crate) past: Option<i64>,
-    /// What ages are counted from.
+    /// The reference time for computing ages.
     pub(crate) now: Timestamp,
 }
 
 impl View {
-    /// For a GET, at the moment of its parameter `at`.
+    /// Creates the view for a GET request, at the time given by its `at` parameter.
     pub(crate) async fn of(access: &Access, call: &Call) -> Result<Self, Status> {
         if call.method != Method::GET || !call.path.is_empty() {
             return Err(Status::no_such_resource());
@@ -31,21 +31,22 @@ impl View {
         let mut view =
             Self { access: access.clone(), caller: call.caller.clone(), registry, past: None, now };
         if let Some(text) = call.query.get("at").filter(|text| !text.is_empty()) {
-            let moment = Moment::parse(text, now)?;
+            let moment = PointInTime::parse(text, now)?;
             let point = access.registry().resolve(moment).await?;
             view.registry = access.registry().at(moment).await?;
             view.past = Some(point.revision);
             view.now = match moment {
-                Moment::Time(time) => time,
-                // An external store tells no times.
-                Moment::Revision(_) if point.time == Timestamp::UNIX_EPOCH => now,
-                Moment::Revision(_) => point.time,
+                PointInTime::Time(time) => time,
+                // An external store does not record revision times.
+                PointInTime::Revision(_) if point.time == Timestamp::UNIX_EPOCH => now,
+                PointInTime::Revision(_) => point.time,
             };
         }
         Ok(view)
     }
 
-    /// Fails as the list would for the caller. The past is read with today's rights, and takes a verb of its own.
+    /// Checks that the caller can list the resource. Historical reads use current permissions and also
+    /// require the `history` verb.
     pub(crate) async fn require_list(
         &self,
         group: &str,
@@ -68,10 +69,12 @@ impl View {
     }
 }
 
-/// A parameter that is a count.
+/// Parses a non-negative integer query parameter.
 pub(crate) fn count(query: &Query, name: &str, default: usize) -> Result<usize, Status> {
     match query.get(name).filter(|text| !text.is_empty()) {
-        Some(text) => text.parse().map_err(|_| Status::bad_request(format!("{name}: {text:?} is no count"))),
+        Some(text) => text
+            .parse()
+            .map_err(|_| Status::bad_request(format!("{name}: {text:?} is not a non-negative integer"))),
         None => Ok(default),
     }
 }

@@ -1,24 +1,24 @@
-//! The words of a search, and what they are looked for in. Pure.
+//! Pure functions for parsing and matching search queries.
 
 use api::Status;
 
 use crate::limits;
 
-/// Words that must all be found, in any case.
+/// Case-insensitive search words, all of which must match.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Words {
     words: Vec<String>,
-    /// Reused for each object.
+    /// A scratch buffer, reused across objects.
     buffer: String,
 }
 
-/// An object as a search sees it.
+/// The searchable fields of an object.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Subject<'a> {
     pub(crate) namespace: &'a str,
     pub(crate) name: &'a str,
     pub(crate) labels: &'a [(String, String)],
-    /// What else is searched: its cells, or its kind.
+    /// Additional searchable text: the object's cells or kind.
     pub(crate) text: &'a str,
 }
 
@@ -27,7 +27,9 @@ impl Words {
         let words: Vec<String> = text.split_whitespace().map(str::to_ascii_lowercase).collect();
         if text.len() > limits::SEARCH_BYTES_MAX || words.len() > limits::WORDS_MAX {
             let (words, bytes) = (limits::WORDS_MAX, limits::SEARCH_BYTES_MAX);
-            return Err(Status::bad_request(format!("a search has at most {words} words and {bytes} bytes")));
+            return Err(Status::bad_request(format!(
+                "a search query is limited to {words} words and {bytes} bytes"
+            )));
         }
         Ok(Self { words, buffer: String::new() })
     }
@@ -36,7 +38,8 @@ impl Words {
         self.words.is_empty()
     }
 
-    /// Whether each word is in `namespace/name`, in a label as `key=value`, or in the text.
+    /// Returns whether every search word occurs in the subject's `namespace/name`, labels (as `key=value`) or
+    /// text.
     pub(crate) fn match_all(&mut self, subject: Subject<'_>) -> bool {
         if self.words.is_empty() {
             return true;
@@ -50,7 +53,8 @@ impl Words {
         self.words.iter().all(|word| self.buffer.contains(word.as_str()))
     }
 
-    /// How well a name fits, the lower the better: it is a word, begins with one, has one, or has none.
+    /// Ranks a name against the search words: 0 for an exact match, 1 for a prefix, 2 for a substring and 3
+    /// for no match.
     pub(crate) fn rank(&self, name: &str) -> u8 {
         let rank = |word: &String| match name.find(word.as_str()) {
             Some(0) => u8::from(name.len() > word.len()),
@@ -66,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_word_is_somewhere() {
+    fn every_word_must_match() {
         let labels = [("app".to_owned(), "Shop".to_owned())];
         let subject = Subject { namespace: "prod", name: "web-1", labels: &labels, text: "CrashLoopBackOff" };
         for (text, expected) in [
@@ -82,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn the_name_itself_comes_first() {
+    fn an_exact_name_ranks_first() {
         let words = Words::parse("web prod").unwrap();
         assert_eq!(["web", "web-1", "my-web", "shop"].map(|name| words.rank(name)), [0, 1, 2, 3]);
     }

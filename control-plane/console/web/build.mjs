@@ -1,10 +1,10 @@
-// Bundles the pages: index.html, and assets/ whose names carry a hash of their content.
+// Bundles the console into index.html and content-hashed files in assets/.
 import { existsSync, mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { basename, join } from "node:path";
 import { gzipSync } from "node:zlib";
 import { build } from "esbuild";
 
-/** What a first visit may download before it shows a page, compressed. */
+/** Maximum compressed size of the initial page load. */
 const FIRST_LOAD_BYTES_MAX = 100_000;
 
 const out = process.argv[2];

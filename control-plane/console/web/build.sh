@@ -1,5 +1,5 @@
 #!/bin/sh
-# Builds the console's pages into OUTDIR. Files that would not change are not touched, so that Cargo embeds nothing anew.
+# Builds the console into OUTDIR. Unchanged files are not rewritten, so that Cargo does not rebuild.
 set -eu
 out=$(realpath -m "${1:?usage: build.sh OUTDIR}")
 cd "$(dirname "$0")"

@@ -1,9 +1,9 @@
-//! The table of controllers, and what makes a plugin of each row.
+//! The table of controllers, and the adapter that turns each row into a plugin.
 
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use client::{Context, Identity, Leadership, Plugin, PluginError, Rights};
+use client::{Context, Identity, Leadership, Permissions, Plugin, PluginError};
 
 use crate::{
     Options, OptionsError, attachdetach, bootstraptoken, certificates, clusterrole, cronjob, daemonset,
@@ -14,72 +14,74 @@ use crate::{
     volumeprotection,
 };
 
-/// The name of the Lease and of the field manager that all controllers share, as upstream's.
+/// The Lease name and field manager shared by all controllers. Matches upstream.
 pub const GROUP: &str = "kube-controller-manager";
 
-/// The verbs of an informer, and `get`.
+/// The verbs that an informer needs, plus `get`.
 pub(crate) const READ: &[&str] = &["get", "list", "watch"];
 
-/// The name, which is upstream's for `--controllers`; upstream's service account in `kube-system`; the rights; and how it starts.
-type Row = (&'static str, Option<&'static str>, fn() -> Rights, fn(&Context, &Options));
+/// A controller's name (as in upstream's `--controllers`), its upstream service account in `kube-system`, its
+/// permissions and its start function.
+type Row = (&'static str, Option<&'static str>, fn() -> Permissions, fn(&Context, &Options));
 
-/// The controllers of pods, nodes, Services and volumes.
+/// The controllers for pods, nodes, Services and volumes.
 #[rustfmt::skip]
 const KUBERNETES: &[Row] = &[
-    ("deployment", Some("deployment-controller"), deployment::rights, deployment::start),
-    ("replicaset", Some("replicaset-controller"), replicaset::rights, replicaset::start),
-    ("replicationcontroller", Some("replication-controller"), replicaset::legacy_rights, replicaset::start_legacy),
-    ("daemonset", Some("daemon-set-controller"), daemonset::rights, daemonset::start),
-    ("statefulset", Some("statefulset-controller"), statefulset::rights, statefulset::start),
-    ("job", Some("job-controller"), job::rights, job::start),
-    ("cronjob", Some("cronjob-controller"), cronjob::rights, cronjob::start),
-    ("disruption", Some("disruption-controller"), disruption::rights, disruption::start),
-    ("horizontalpodautoscaling", Some("horizontal-pod-autoscaler"), podautoscaler::rights, podautoscaler::start),
-    ("podgc", Some("pod-garbage-collector"), podgc::rights, podgc::start),
-    ("endpointslice", Some("endpointslice-controller"), endpoints::rights, endpoints::start),
-    ("endpointslicemirroring", Some("endpointslicemirroring-controller"), endpointslicemirroring::rights, endpointslicemirroring::start),
-    ("service", Some("service-controller"), loadbalancer::rights, loadbalancer::start),
-    ("ingress-status", None, loadbalancer::ingress::rights, loadbalancer::ingress::start),
-    ("gateway-status", None, loadbalancer::gateway::rights, loadbalancer::gateway::start),
-    ("traffic-claims", None, loadbalancer::claims::rights, loadbalancer::claims::start),
-    ("service-cidr-controller", Some("service-cidrs-controller"), servicecidr::rights, servicecidr::start),
-    ("nodelifecycle", Some("node-controller"), nodelifecycle::rights, nodelifecycle::start),
-    ("nodeipam", Some("node-controller"), nodeipam::rights, nodeipam::start),
-    ("node-departure", None, nodedeparture::rights, nodedeparture::start),
-    ("csrapproving", Some("certificate-controller"), certificates::approver_rights, certificates::start_approver),
-    ("ttl", Some("ttl-controller"), nodettl::rights, nodettl::start),
-    ("persistentvolume-binder", Some("persistent-volume-binder"), persistentvolume::rights, persistentvolume::start),
-    ("persistentvolume-expander", Some("expand-controller"), volumeexpand::rights, volumeexpand::start),
-    ("attachdetach", Some("attachdetach-controller"), attachdetach::rights, attachdetach::start),
-    ("local-volume", None, localvolume::rights, localvolume::start),
-    ("ephemeral-volume", Some("ephemeral-volume-controller"), ephemeralvolume::rights, ephemeralvolume::start),
-    ("pvc-protection", Some("pvc-protection-controller"), volumeprotection::claims::rights, volumeprotection::claims::start),
-    ("pv-protection", Some("pv-protection-controller"), volumeprotection::volumes::rights, volumeprotection::volumes::start),
-    ("volumeattributesclass-protection-controller", Some("volumeattributesclass-protection-controller"), volumeprotection::attributes::rights, volumeprotection::attributes::start),
-    ("resource-claim-controller", Some("resource-claim-controller"), resourceclaim::rights, resourceclaim::start),
-    ("device-taint-eviction-controller", Some("device-taint-eviction-controller"), devicetainteviction::rights, devicetainteviction::start),
-    ("podcertificaterequest-cleaner-controller", Some("podcertificaterequestcleaner"), certificates::pod_requests::rights, certificates::pod_requests::start),
+    ("deployment", Some("deployment-controller"), deployment::permissions, deployment::start),
+    ("replicaset", Some("replicaset-controller"), replicaset::permissions, replicaset::start),
+    ("replicationcontroller", Some("replication-controller"), replicaset::legacy_permissions, replicaset::start_legacy),
+    ("daemonset", Some("daemon-set-controller"), daemonset::permissions, daemonset::start),
+    ("statefulset", Some("statefulset-controller"), statefulset::permissions, statefulset::start),
+    ("job", Some("job-controller"), job::permissions, job::start),
+    ("cronjob", Some("cronjob-controller"), cronjob::permissions, cronjob::start),
+    ("disruption", Some("disruption-controller"), disruption::permissions, disruption::start),
+    ("horizontalpodautoscaling", Some("horizontal-pod-autoscaler"), podautoscaler::permissions, podautoscaler::start),
+    ("podgc", Some("pod-garbage-collector"), podgc::permissions, podgc::start),
+    ("endpointslice", Some("endpointslice-controller"), endpoints::permissions, endpoints::start),
+    ("endpointslicemirroring", Some("endpointslicemirroring-controller"), endpointslicemirroring::permissions, endpointslicemirroring::start),
+    ("service", Some("service-controller"), loadbalancer::permissions, loadbalancer::start),
+    ("ingress-status", None, loadbalancer::ingress::permissions, loadbalancer::ingress::start),
+    ("gateway-status", None, loadbalancer::gateway::permissions, loadbalancer::gateway::start),
+    ("traffic-claims", None, loadbalancer::claims::permissions, loadbalancer::claims::start),
+    ("service-cidr-controller", Some("service-cidrs-controller"), servicecidr::permissions, servicecidr::start),
+    ("nodelifecycle", Some("node-controller"), nodelifecycle::permissions, nodelifecycle::start),
+    ("nodeipam", Some("node-controller"), nodeipam::permissions, nodeipam::start),
+    ("node-departure", None, nodedeparture::permissions, nodedeparture::start),
+    ("csrapproving", Some("certificate-controller"), certificates::approver_permissions, certificates::start_approver),
+    ("ttl", Some("ttl-controller"), nodettl::permissions, nodettl::start),
+    ("persistentvolume-binder", Some("persistent-volume-binder"), persistentvolume::permissions, persistentvolume::start),
+    ("persistentvolume-expander", Some("expand-controller"), volumeexpand::permissions, volumeexpand::start),
+    ("attachdetach", Some("attachdetach-controller"), attachdetach::permissions, attachdetach::start),
+    ("local-volume", None, localvolume::permissions, localvolume::start),
+    ("ephemeral-volume", Some("ephemeral-volume-controller"), ephemeralvolume::permissions, ephemeralvolume::start),
+    ("pvc-protection", Some("pvc-protection-controller"), volumeprotection::claims::permissions, volumeprotection::claims::start),
+    ("pv-protection", Some("pv-protection-controller"), volumeprotection::volumes::permissions, volumeprotection::volumes::start),
+    ("volumeattributesclass-protection-controller", Some("volumeattributesclass-protection-controller"), volumeprotection::attributes::permissions, volumeprotection::attributes::start),
+    ("resource-claim-controller", Some("resource-claim-controller"), resourceclaim::permissions, resourceclaim::start),
+    ("device-taint-eviction-controller", Some("device-taint-eviction-controller"), devicetainteviction::permissions, devicetainteviction::start),
+    ("podcertificaterequest-cleaner-controller", Some("podcertificaterequestcleaner"), certificates::pod_requests::permissions, certificates::pod_requests::start),
 ];
 
-/// The controllers that need none of those kinds.
+/// The controllers that do not depend on pods, nodes, Services or volumes.
 #[rustfmt::skip]
 const GENERIC: &[Row] = &[
-    ("namespace", Some("namespace-controller"), namespace::rights, namespace::start),
-    ("serviceaccount", Some("service-account-controller"), serviceaccount::rights, serviceaccount::start),
-    ("root-ca-cert-publisher", Some("root-ca-cert-publisher"), serviceaccount::publisher_rights, serviceaccount::start_publisher),
-    ("serviceaccount-token", None, serviceaccounttoken::rights, serviceaccounttoken::start),
-    ("csrsigning", Some("certificate-controller"), certificates::signer_rights, certificates::start_signer),
-    ("csrcleaner", Some("certificate-controller"), certificates::cleaner_rights, certificates::start_cleaner),
-    ("kube-apiserver-serving-clustertrustbundle-publisher-controller", Some("kube-apiserver-serving-clustertrustbundle-publisher"), certificates::trust_bundle::rights, certificates::trust_bundle::start),
-    ("storage-version-migrator-controller", Some("storage-version-migrator-controller"), storagemigration::rights, storagemigration::start),
-    ("bootstrapsigner", Some("bootstrap-signer"), bootstraptoken::signer_rights, bootstraptoken::start_signer),
-    ("tokencleaner", Some("token-cleaner"), bootstraptoken::cleaner_rights, bootstraptoken::start_cleaner),
-    ("clusterrole-aggregation", Some("clusterrole-aggregation-controller"), clusterrole::rights, clusterrole::start),
-    ("resourcequota", Some("resourcequota-controller"), resourcequota::rights, resourcequota::start),
-    ("garbagecollector", Some("generic-garbage-collector"), garbagecollector::rights, garbagecollector::start),
+    ("namespace", Some("namespace-controller"), namespace::permissions, namespace::start),
+    ("serviceaccount", Some("service-account-controller"), serviceaccount::permissions, serviceaccount::start),
+    ("root-ca-cert-publisher", Some("root-ca-cert-publisher"), serviceaccount::publisher_permissions, serviceaccount::start_publisher),
+    ("serviceaccount-token", None, serviceaccounttoken::permissions, serviceaccounttoken::start),
+    ("csrsigning", Some("certificate-controller"), certificates::signer_permissions, certificates::start_signer),
+    ("csrcleaner", Some("certificate-controller"), certificates::cleaner_permissions, certificates::start_cleaner),
+    ("kube-apiserver-serving-clustertrustbundle-publisher-controller", Some("kube-apiserver-serving-clustertrustbundle-publisher"), certificates::trust_bundle::permissions, certificates::trust_bundle::start),
+    ("storage-version-migrator-controller", Some("storage-version-migrator-controller"), storagemigration::permissions, storagemigration::start),
+    ("bootstrapsigner", Some("bootstrap-signer"), bootstraptoken::signer_permissions, bootstraptoken::start_signer),
+    ("tokencleaner", Some("token-cleaner"), bootstraptoken::cleaner_permissions, bootstraptoken::start_cleaner),
+    ("clusterrole-aggregation", Some("clusterrole-aggregation-controller"), clusterrole::permissions, clusterrole::start),
+    ("resourcequota", Some("resourcequota-controller"), resourcequota::permissions, resourcequota::start),
+    ("garbagecollector", Some("generic-garbage-collector"), garbagecollector::permissions, garbagecollector::start),
 ];
 
-/// All controllers, each a plugin with its own identity and rights. They share one election and one set of informers.
+/// Returns all controllers, each as a plugin with its own identity and permissions. They share one leader
+/// election and one set of informers. Fails if `options` is invalid.
 ///
 /// ```
 /// use kontiki_controllers::{Options, all};
@@ -92,8 +94,8 @@ pub fn all(options: Options) -> Result<Vec<Arc<dyn Plugin>>, OptionsError> {
     plugins(&[KUBERNETES, GENERIC].concat(), options)
 }
 
-/// Those of [`all`] that a control plane without pods and nodes needs: for namespaces, service accounts, certificates, bootstrap tokens,
-/// aggregated ClusterRoles, quotas and garbage collection.
+/// Returns the subset of [`all`] for a control plane without pods and nodes: the controllers for namespaces,
+/// service accounts, certificates, bootstrap tokens, aggregated ClusterRoles, quotas and garbage collection.
 pub fn generic(options: Options) -> Result<Vec<Arc<dyn Plugin>>, OptionsError> {
     plugins(GENERIC, options)
 }
@@ -101,8 +103,8 @@ pub fn generic(options: Options) -> Result<Vec<Arc<dyn Plugin>>, OptionsError> {
 fn plugins(rows: &[Row], options: Options) -> Result<Vec<Arc<dyn Plugin>>, OptionsError> {
     options.validate()?;
     let options = Arc::new(options);
-    let plugin = |&(name, account, rights, start): &Row| -> Arc<dyn Plugin> {
-        Arc::new(Controller { name, account, rights, start, options: options.clone() })
+    let plugin = |&(name, account, permissions, start): &Row| -> Arc<dyn Plugin> {
+        Arc::new(Controller { name, account, permissions, start, options: options.clone() })
     };
     Ok(rows.iter().map(plugin).collect())
 }
@@ -110,7 +112,7 @@ fn plugins(rows: &[Row], options: Options) -> Result<Vec<Arc<dyn Plugin>>, Optio
 struct Controller {
     name: &'static str,
     account: Option<&'static str>,
-    rights: fn() -> Rights,
+    permissions: fn() -> Permissions,
     start: fn(&Context, &Options),
     options: Arc<Options>,
 }
@@ -121,8 +123,8 @@ impl Plugin for Controller {
         self.name
     }
 
-    fn rights(&self) -> Rights {
-        (self.rights)()
+    fn permissions(&self) -> Permissions {
+        (self.permissions)()
     }
 
     fn identity(&self) -> Identity {
@@ -154,7 +156,7 @@ mod tests {
     #[test]
     fn no_generic_controller_writes_nodes() {
         for plugin in generic(Options::default()).unwrap() {
-            assert!(!plugin.rights().allows("create", "", "nodes", "", ""), "{}", plugin.name());
+            assert!(!plugin.permissions().allows("create", "", "nodes", "", ""), "{}", plugin.name());
         }
     }
 }

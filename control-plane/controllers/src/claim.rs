@@ -1,8 +1,9 @@
 //! Adoption and release by controller reference.
 //!
-//! Which children belong to an owner: adoption of orphans that match, release of children that no longer do.
+//! An owner adopts orphans that match its selector, and releases children that no longer match.
 //!
-//! Pure; the rules are upstream's controller reference rules. A child is known by its owner's UID, never by name.
+//! The decision performs no I/O and follows upstream's controller reference rules. Owners are matched by UID,
+//! never by name.
 
 use std::sync::Arc;
 
@@ -20,7 +21,7 @@ use serde_json::{Value, json};
 
 use crate::{pods::Pod, writes::if_found};
 
-/// What can be adopted.
+/// An object that can be adopted.
 pub(crate) trait Child: Object {
     /// `metadata.labels`.
     fn labels(&self) -> Option<&Labels> {
@@ -36,12 +37,13 @@ impl Child for Pod {
     }
 }
 
-/// Whether a workload's selector selects the labels. One that is empty or absent selects nothing.
+/// Returns whether a workload's selector matches the labels. An empty or missing selector matches nothing.
 pub(crate) fn selects(selector: Option<&LabelSelector>, labels: Option<&Labels>) -> bool {
     selector.is_some_and(|s| !labels::is_empty(s) && labels::matches(s, labels))
 }
 
-/// The owner of a pod, before and after a change; of an orphan that is new to them, everybody who might adopt it.
+/// Returns the workloads affected by a pod change: the old and new owner, and every potential adopter of a
+/// new or relabeled orphan.
 pub(crate) fn concerned<O: Object, K: Cached>(
     candidates: &Informer<K>,
     change: &Change<Pod>,
@@ -65,17 +67,17 @@ pub(crate) fn concerned<O: Object, K: Cached>(
     keys
 }
 
-/// What an owner should do about the objects that might be its children.
+/// An owner's candidate children, grouped by action.
 pub(crate) struct Claim<K> {
-    /// Its children.
+    /// Owned children that match the selector.
     pub(crate) mine: Vec<Arc<K>>,
-    /// Orphans that match its selector.
+    /// Orphans that match the selector.
     pub(crate) adopt: Vec<Arc<K>>,
-    /// Children that no longer match.
+    /// Children that no longer match the owner's selector.
     pub(crate) release: Vec<Arc<K>>,
 }
 
-/// Sorts candidates for the owner with this UID.
+/// Classifies the candidates for the owner with this UID.
 pub(crate) fn claim<K: Child>(
     owner_uid: &str,
     owner_ends: bool,
@@ -98,8 +100,8 @@ pub(crate) fn claim<K: Child>(
     claim
 }
 
-/// Makes the adoptions and releases true, and answers all children. The owner is read again before the first
-/// adoption: a stale cache must not adopt for an owner that is gone.
+/// Applies the adoptions and releases, and returns all children. Rereads the owner before the first adoption,
+/// so that a stale cache cannot cause adoption by a deleted owner.
 pub(crate) async fn settle<O: Object, K: Object>(
     client: &Client,
     owner: &O,
@@ -108,7 +110,7 @@ pub(crate) async fn settle<O: Object, K: Object>(
     settle_holding(client, owner, claim, None).await
 }
 
-/// As [`settle`], for owners that hold each child by a finalizer.
+/// Like [`settle`], for owners that put a finalizer on each child.
 pub(crate) async fn settle_holding<O: Object, K: Object>(
     client: &Client,
     owner: &O,
@@ -116,24 +118,26 @@ pub(crate) async fn settle_holding<O: Object, K: Object>(
     finalizer: Option<&str>,
 ) -> Result<Vec<Arc<K>>, Error> {
     let mut mine = claim.mine;
-    // The index of owners knows only UIDs, and a tenant of another namespace can name any.
+    // Ignore children in other namespaces. The owner index is keyed by UID alone, and a tenant can put any
+    // UID in an owner reference.
     mine.retain(|child| child.metadata().namespace == owner.metadata().namespace);
     for child in &claim.release {
         let owners = without(child.metadata().owner_references.as_deref().unwrap_or(&[]), refs::uid(owner));
-        if_found(client.merge_seen(&**child, links(&**child, owners, finalizer, false)).await)?;
+        if_found(client.merge_if_unchanged(&**child, links(&**child, owners, finalizer, false)).await)?;
     }
     if !claim.adopt.is_empty() && may_adopt(client, owner).await? {
         for orphan in &claim.adopt {
             let mut owners = orphan.metadata().owner_references.clone().unwrap_or_default();
             owners.push(refs::controller_reference(owner));
-            let adopted = client.merge_seen(&**orphan, links(&**orphan, owners, finalizer, true)).await;
+            let adopted =
+                client.merge_if_unchanged(&**orphan, links(&**orphan, owners, finalizer, true)).await;
             mine.extend(if_found(adopted)?.map(Arc::new));
         }
     }
     Ok(mine)
 }
 
-/// A patch of what ties a child to its owners.
+/// Builds a patch of a child's owner references and finalizers.
 fn links<K: Object>(child: &K, owners: Vec<OwnerReference>, finalizer: Option<&str>, held: bool) -> Value {
     let mut metadata = json!({"ownerReferences": owners});
     if let Some(finalizer) = finalizer {

@@ -1,4 +1,4 @@
-//! Which resources the cluster serves, for the controllers that work on objects of every kind.
+//! API discovery for the controllers that handle objects of every kind.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -16,19 +16,20 @@ use crate::{
     limits,
 };
 
-/// Asks the API server. The answer has every resource that was registered before the call.
+/// Fetches discovery from the API server. The result includes every resource registered before the call.
 pub(crate) async fn discover(client: &Client) -> Result<Arc<Discovery>, Error> {
     let failed =
         |source| Error::Api { doing: "discover", what: "resources".into(), source: Box::new(source) };
     client.objects().discover().await.map_err(failed)
 }
 
-/// The last discovery, for a controller that needs one in each pass. The server assembles every answer anew.
+/// Caches the last discovery result for controllers that need it in every reconcile. Without the cache, the
+/// API server would rebuild the result for each request.
 #[derive(Default)]
-pub(crate) struct Recent(parking_lot::Mutex<Option<(Instant, Arc<Discovery>)>>);
+pub(crate) struct DiscoveryCache(parking_lot::Mutex<Option<(Instant, Arc<Discovery>)>>);
 
-impl Recent {
-    /// Asks again unless the last answer is recent and has this kind.
+impl DiscoveryCache {
+    /// Returns the cached result if it is recent and contains the kind, and otherwise refreshes it.
     pub(crate) async fn with_kind(
         &self,
         client: &Client,
@@ -48,7 +49,8 @@ impl Recent {
     }
 }
 
-/// Starts a controller once the server has the kind `K`, which a cluster that emulates an earlier version of Kubernetes has not.
+/// Starts a controller once the kind `K` is served. A cluster that emulates an earlier Kubernetes version may
+/// not serve it.
 pub(crate) fn when_served<K: client::Object>(
     context: &Context,
     start: impl FnOnce(&Context) + Send + 'static,
@@ -65,20 +67,22 @@ pub(crate) fn group_of(api_version: &str) -> &str {
     api_version.split_once('/').map_or("", |(group, _)| group)
 }
 
-/// Whether it is neither a custom nor an aggregated resource. Only those can be listed whatever else is down.
+/// Returns whether the resource is neither custom nor aggregated. Listing a built-in resource never depends
+/// on a conversion webhook or an aggregated API server.
 pub(crate) fn is_built_in(resource: &ApiResource) -> bool {
     !resource.custom && !resource.aggregated
 }
 
-/// Whether its objects are followed, to collect or count them. Events change often and nobody owns them, and IPAddresses go with their
-/// Service in another way.
+/// Returns whether the resource is watched for garbage collection and quota. Events are excluded because they
+/// change often and have no owners. IPAddresses are excluded because a separate mechanism releases them when
+/// their Service is deleted.
 pub(crate) fn is_followed(resource: &ApiResource) -> bool {
     let name = (resource.resource.group.as_str(), resource.resource.resource.as_str());
     !matches!(name, ("" | "events.k8s.io", "events") | ("networking.k8s.io", "ipaddresses"))
         && ["list", "watch", "delete"].iter().all(|verb| resource.supports(verb))
 }
 
-/// The objects of a resource. `wait_synced` of `informers` waits for built-in resources only.
+/// Returns the cache for a resource. `informers.wait_synced` waits only for built-in resources.
 pub(crate) fn cache(informers: &Informers, resource: &ApiResource) -> Arc<dyn BareCache> {
     let informers = match (resource.aggregated, resource.custom) {
         (true, _) => informers.aggregated(),
@@ -88,9 +92,11 @@ pub(crate) fn cache(informers: &Informers, resource: &ApiResource) -> Arc<dyn Ba
     bare::follow(&informers, &resource.resource)
 }
 
-/// Starts the informers of all built-in resources on a standby, so that its first term need not list them.
+/// Starts informers for all built-in resources on a standby server, so that it need not list them when it
+/// first becomes leader.
 pub(crate) fn warm_up(client: Client, informers: Informers) {
-    // No term is there to own the task. It makes one call, and if that fails the first term starts the informers.
+    // This task is not tied to a leadership term, so it makes only one discovery call. If that call fails,
+    // the informers start when this server first becomes leader.
     tokio::spawn(async move {
         let Ok(Ok(discovery)) = tokio::time::timeout(limits::WARM_UP_TIMEOUT, discover(&client)).await else {
             return;
@@ -103,8 +109,8 @@ pub(crate) fn warm_up(client: Client, informers: Informers) {
     });
 }
 
-/// Tells `on_discovery` all resources, each in one version: when definitions or APIServices change, and from time to time. Stops the
-/// informers of resources that are gone. Never returns.
+/// Calls `on_discovery` with one version of every resource, periodically and whenever CRDs or APIServices
+/// change. Stops the informers of removed resources. Never returns.
 pub(crate) async fn follow(
     client: Client,
     informers: Informers,
@@ -124,7 +130,7 @@ pub(crate) async fn follow(
                 limits::DISCOVERY_PERIOD
             }
             Err(error) => {
-                tracing::warn!(error = chain(&error), "discovery failed; will try again");
+                tracing::warn!(error = chain(&error), "discovery failed; retrying");
                 limits::DISCOVERY_RETRY
             }
         };
@@ -132,7 +138,7 @@ pub(crate) async fn follow(
     }
 }
 
-/// The resources of the last discovery, those of groups that fail, and those that went a moment ago.
+/// The resources from the last discovery, plus those of failing groups and those that disappeared recently.
 struct Served {
     informers: Informers,
     known: BTreeMap<GroupResource, DiscoveredResource>,
@@ -158,7 +164,8 @@ impl Served {
         }
         for (name, mut known) in before {
             let missing = known.missing_since.get_or_insert_with(Instant::now).elapsed();
-            // An owner of this kind would be looked for under the old name, and be found absent.
+            // Drop a renamed resource at once, or owner lookups would use the old name and report the owner
+            // as absent.
             let is_renamed = discovery.find_kind(&name.group, &known.resource.kind).is_some();
             if !is_renamed && (discovery.has_failed(&name.group) || missing < limits::DISCOVERY_GRACE) {
                 self.known.insert(name, known);
@@ -176,7 +183,8 @@ impl Served {
     }
 }
 
-/// Informers outlive a term of leadership, and a standby would not notice that their resources go.
+/// Stops the informers, which would otherwise outlive the leadership term. A standby would not notice the
+/// removal of their resources.
 impl Drop for Served {
     fn drop(&mut self) {
         self.known.values().for_each(|known| self.stop(known));
@@ -187,13 +195,14 @@ pub(crate) fn definitions() -> GroupVersionResource {
     GroupVersionResource::new("apiextensions.k8s.io", "v1", "customresourcedefinitions")
 }
 
-/// Whether a failure is about one object, not about its whole resource.
+/// Returns whether an error refers to a single object rather than the whole resource.
 pub(crate) fn names_object(status: &Status) -> bool {
     status.details.as_ref().is_some_and(|details| !details.name.is_empty())
 }
 
-/// Whether a failure proves that what was asked for does not exist. A 404 that names no object only says that the server does not
-/// serve the resource in this version; while its definition is established, objects may well be stored.
+/// Returns whether an error proves that the requested object does not exist. A 404 that names no object means
+/// only that this version of the resource is not served. In that case, the object may still be stored as long
+/// as its CRD is established.
 pub(crate) async fn proves_absence(
     objects: &dyn Objects,
     resource: &GroupVersionResource,
@@ -224,7 +233,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_recent_discovery_is_reused_for_the_kinds_that_it_has() {
-        let (objects, recent) = (client::fake::Objects::new(), Recent::default());
+        let (objects, recent) = (client::fake::Objects::new(), DiscoveryCache::default());
         let client = Client::new(Arc::new(objects.clone()));
         let has_boats = async |group: &str, kind: &str| {
             recent.with_kind(&client, group, kind).await.unwrap().find_kind("example.com", "Boat").is_some()
@@ -240,7 +249,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_unknown_resource_proves_nothing_while_its_definition_is_established() {
+    async fn an_unknown_resource_is_not_absent_while_its_crd_is_established() {
         let (objects, boats) =
             (client::fake::Objects::new(), GroupVersionResource::new("example.com", "v1", "boats"));
         let (unknown, options) = (Status::no_such_resource(), WriteOptions::default());

@@ -1,4 +1,5 @@
-//! ControllerRevisions: the templates that DaemonSets and StatefulSets have had, for `kubectl rollout undo`.
+//! ControllerRevisions, which store the template history of DaemonSets and StatefulSets for
+//! `kubectl rollout undo`.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -14,27 +15,27 @@ use crate::{
     writes::{delete_seen, if_found},
 };
 
-/// Label of pods and revisions that names the revision.
+/// The label on pods and ControllerRevisions that identifies the revision.
 pub(crate) const HASH_LABEL: &str = "controller-revision-hash";
-/// Names tried when a hash is taken by another template.
+/// The maximum number of names to try on hash collisions.
 const COLLISIONS_MAX: i32 = 8;
 
 /// The revisions of one owner.
 pub(crate) struct History {
     /// The revision of the current template.
     pub(crate) newest: Arc<ControllerRevision>,
-    /// The others, oldest first.
+    /// All other revisions, oldest first.
     pub(crate) older: Vec<Arc<ControllerRevision>>,
 }
 
 impl History {
-    /// A revision by its name.
+    /// Looks up a revision by name.
     pub(crate) fn find(&self, name: &str) -> Option<&Arc<ControllerRevision>> {
         std::iter::once(&self.newest).chain(&self.older).find(|r| refs::name(&***r) == name)
     }
 }
 
-/// The template a revision holds.
+/// Returns the pod template stored in a ControllerRevision.
 pub(crate) fn template(revision: &ControllerRevision) -> Option<PodTemplateSpec> {
     let mut template = revision.data.0.pointer("/spec/template")?.clone();
     template.as_object_mut()?.remove("$patch");
@@ -47,7 +48,7 @@ pub(crate) fn hash(revision: &ControllerRevision) -> &str {
     labels.and_then(|l| l.get(HASH_LABEL)).map_or("", String::as_str)
 }
 
-/// Finds the revision of the present template, makes it the newest, or creates it.
+/// Finds or creates the revision for the current template, and ensures that it has the highest number.
 pub(crate) async fn sync<O: Object>(
     client: &Client,
     revisions: &Informer<ControllerRevision>,
@@ -98,8 +99,9 @@ async fn create<O: Object>(
             other => return other,
         }
     }
-    Err(refused
-        .unwrap_or_else(|| Error::internal("name a revision of", refs::name(owner), "no name is free")))
+    Err(refused.unwrap_or_else(|| {
+        Error::internal("name a revision of", refs::name(owner), "too many hash collisions")
+    }))
 }
 
 fn new_revision<O: Object>(
@@ -110,7 +112,8 @@ fn new_revision<O: Object>(
 ) -> ControllerRevision {
     let hash = template_hash(wanted, Some(collisions));
     let mut tree = serde_json::to_value(wanted).expect("a decoded template encodes");
-    // Undo applies the data as a strategic patch that must replace the whole template.
+    // `kubectl rollout undo` applies the data as a strategic merge patch, which must replace the whole
+    // template.
     tree["$patch"] = Value::from("replace");
     let mut revision = ControllerRevision { revision: Some(number), ..ControllerRevision::default() };
     revision.data = RawExtension(json!({"spec": {"template": tree}}));
@@ -127,14 +130,14 @@ fn new_revision<O: Object>(
     revision
 }
 
-/// Deletes the oldest revisions beyond the limit that no pod has.
+/// Deletes the oldest unused revisions beyond the limit.
 pub(crate) async fn prune(
     client: &Client,
     history: &History,
     live: &BTreeSet<String>,
     limit: Option<i32>,
 ) -> Result<(), Error> {
-    // A negative limit keeps them all.
+    // A negative limit retains all revisions.
     let limit = usize::try_from(limit.unwrap_or(10)).unwrap_or(usize::MAX);
     let is_live = |r: &Arc<ControllerRevision>| live.contains(hash(r)) || live.contains(refs::name(&**r));
     let idle: Vec<_> = history.older.iter().filter(|r| !is_live(r)).collect();

@@ -1,145 +1,173 @@
-//! Every bound of this package, with unit, value and reason.
+//! The limits and timeouts of this crate, with their units and rationale.
 
 use std::time::Duration;
 
-/// Pods created or deleted in one pass of one owner, as upstream's burst.
+/// Maximum pods created or deleted in one reconcile of an owner. Matches upstream's burst.
 pub const BURST_PODS: usize = 500;
-/// First size of a batch of creations; it doubles after each success, so that a quota or a broken webhook
-/// costs one refused request and not hundreds.
+/// Initial batch size for pod creation. It doubles after each success, so that a quota or a broken webhook
+/// causes one rejected request instead of hundreds.
 pub const SLOW_START_FIRST: usize = 1;
-/// Writes sent in one call: keeps a message of ordinary objects below a few MiB.
+/// Maximum writes per batch. Keeps a message of typical objects below a few MiB.
 pub const BATCH_WRITES: usize = 100;
-/// Bytes of JSON in one such call. Large pods go in smaller batches, and take many times their size while they are built.
+/// Maximum bytes of JSON per batch. Large pods need smaller batches, because building them takes many times
+/// their size in memory.
 pub const BATCH_BYTES: usize = 1 << 20;
-/// Single writes under way at the same time for one owner: hides their latency without a burst.
+/// Maximum concurrent unbatched writes per owner. Hides latency without causing a burst.
 pub const CONCURRENT_WRITES: usize = 16;
-/// Tries of one write whose object others write, too, before the owner's back-off takes over.
+/// Maximum attempts for a conflicting write before the owner is requeued with backoff.
 pub const CONFLICT_TRIES: u32 = 4;
-/// Finished pods that one pass notes in the status of a Job, so that it stays below 20 kB, as upstream.
+/// Maximum number of finished pods recorded in a Job's status per reconcile. As in Kubernetes, this keeps the
+/// status below 20 kB.
 pub const UNCOUNTED_PODS: usize = 500;
-/// How soon to look again while the cache lags behind our own writes. Usually a change comes earlier.
+/// Requeue delay while the cache lags behind the controller's own writes. A watch notification usually
+/// arrives sooner.
 pub const EXPECTATION_RECHECK: Duration = Duration::from_secs(5);
-/// How long the progress of starting and terminating pods is collected before it is reported, while more is to come.
-/// Upstream's Job controller collects for a second.
+/// How long updates of starting and terminating pods are batched while more are expected. Upstream's Job
+/// controller batches for one second.
 pub const PROGRESS_DELAY: Duration = Duration::from_millis(250);
-/// Addresses in one EndpointSlice, as upstream's default.
+/// Maximum endpoints per EndpointSlice. Matches upstream's default.
 pub const SLICE_ENDPOINTS: usize = 100;
-/// Addresses in an Endpoints object before it is cut, as upstream.
+/// Maximum addresses in an Endpoints object before truncation. Matches upstream.
 pub const ENDPOINTS_ADDRESSES: usize = 1_000;
-/// Ports in all distinct sets of ports of one Service. Pods that give a named port different numbers need a set each, so
-/// this is a product of ports and pods.
+/// Maximum total number of ports across a Service's distinct port sets. Pods that map a named port to
+/// different numbers need separate sets, so without a limit the total could reach the number of ports times
+/// the number of pods.
 pub const SERVICE_PORTS: usize = 100_000;
-/// Pairs of a port and an address that are mirrored from one Endpoints object: 1,000 addresses with 100 ports.
+/// Maximum port-address pairs mirrored from one Endpoints object: 1,000 addresses with 100 ports.
 pub const MIRRORED_PAIRS: usize = 100_000;
-/// Bytes of labels and annotations in all slices that mirror one Endpoints object. Each slice has a copy.
+/// Maximum bytes of labels and annotations across the slices that mirror one Endpoints object. Each slice has
+/// a copy.
 pub const MIRRORED_METADATA_BYTES: usize = 4 << 20;
-/// Slices that mirror one Endpoints object.
+/// Maximum slices that mirror one Endpoints object.
 pub const MIRRORED_SLICES: usize = 1_000;
-/// Addresses that are mirrored from one subset of an Endpoints object, as upstream.
+/// Maximum addresses mirrored from one Endpoints subset. Matches upstream.
 pub const MIRRORED_ADDRESSES: usize = 1_000;
-/// Characters of a ReplicaSet's revision history annotation, as upstream.
+/// Maximum length of a ReplicaSet's revision history annotation. Matches upstream.
 pub const REVISION_HISTORY_CHARS: usize = 2_000;
-/// Time from the deletion of a namespace until its content is deleted. Install files begin with their namespace, and
-/// `kubectl delete -f` fails on each object that is gone before it gets there. Upstream waits for five seconds.
+/// Delay before the content of a deleted namespace is removed. Manifests usually list their namespace first,
+/// and `kubectl delete -f` fails on each object that is already gone. Upstream waits five seconds.
 pub const NAMESPACE_DELETION_DELAY: Duration = Duration::from_secs(2);
-/// Time between looks at the remaining content of an ending namespace.
+/// Interval between checks of a terminating namespace's remaining content.
 pub const NAMESPACE_RECHECK: Duration = Duration::from_secs(1);
-/// Nodes that are worked on at once. 500 lost nodes are then marked in 16 rounds of writes, and most seats of the controllers' priority
-/// level stay free.
+/// Maximum number of nodes reconciled concurrently. This is enough to update 500 failed nodes in 16 rounds of
+/// writes, and leaves most seats of the controllers' priority level free.
 pub const NODE_WORKERS: usize = 32;
-/// Time between looks at the nodes while one is in doubt, and the least time between two looks.
-pub const NODE_LOOK_MIN: Duration = Duration::from_millis(500);
-/// How late a look at the nodes may be and still count in full as their silence. The rest was the controller's own pause.
-pub const NODE_LOOK_LATE: Duration = Duration::from_secs(1);
-/// When the controller could not look for so long, all nodes get a new grace period: they may have to connect again.
-pub const NODE_LOOK_OUTAGE: Duration = Duration::from_secs(10);
-/// Silence after which a node is in doubt, with the default grace period: one and a half of its intervals of renewal.
+/// Minimum interval between node health checks. Also the interval while any node is suspect.
+pub const NODE_CHECK_INTERVAL_MIN: Duration = Duration::from_millis(500);
+/// If a health check runs late, at most this much of the delay counts toward each node's time without a
+/// heartbeat. Any further delay is attributed to a stall in the controller, not in the nodes.
+pub const NODE_CHECK_DELAY_MAX: Duration = Duration::from_secs(1);
+/// A gap this long between health checks restarts every node's grace period, because nodes may have to
+/// reconnect.
+pub const NODE_CHECK_OUTAGE: Duration = Duration::from_secs(10);
+/// Time without a heartbeat after which a node is suspect, with the default grace period: 1.5 Lease renewal
+/// intervals.
 pub const NODE_OVERDUE: Duration = Duration::from_secs(15);
-/// Nodes that must have renewed when they were overdue before the grace period of all is longer. One or two say nothing about the others.
+/// Minimum number of nodes with late renewals before the grace period is extended for all nodes. One or two
+/// do not indicate a general problem.
 pub const NODES_LATE_MIN: usize = 3;
-/// The same in percent of all nodes.
+/// Like [`NODES_LATE_MIN`], as a percentage of all nodes.
 pub const NODES_LATE_PERCENT: usize = 1;
-/// How many times longer it is then. Two minutes by default: a node that is really lost is still found.
+/// Grace period multiplier while many nodes renew late. The result is two minutes by default, so failed nodes
+/// are still detected.
 pub const NODE_GRACE_FACTOR_WHEN_LATE: u32 = 3;
-/// Time that a node has to renew its Lease on request. TCP sends a lost segment again three times within it.
-pub const NODE_ANSWER_TIMEOUT: Duration = Duration::from_millis(2500);
-/// Timeout of the controller's own probe of a node. TCP retransmits a lost SYN once within it.
+/// How long a node has to renew its Lease after the controller requests a renewal. This is long enough for
+/// TCP to retransmit a lost segment three times.
+pub const NODE_RESPONSE_TIMEOUT: Duration = Duration::from_millis(2500);
+/// Timeout for the controller's direct node probe. Long enough for TCP to retransmit a lost SYN once.
 pub const NODE_PROBE_TIMEOUT: Duration = Duration::from_millis(1200);
-/// Percentage of the grace period after which a node that is confirmed down may be tainted. That is 28 s by default, so a short
-/// network outage evicts nothing, and nodes that failed at the same time are overdue by then.
+/// Percentage of the grace period that must elapse before a node confirmed as down may be tainted (28 s by
+/// default). The delay prevents evictions during a short network outage, and lets nodes that failed at the
+/// same time become overdue.
 pub const NODE_DOWN_GRACE_PERCENT: u32 = 70;
-/// How often the cache of Leases is asked whether it has the controller's own write.
+/// Interval for polling the Lease cache for the controller's own write.
 pub const NODE_CACHE_POLL: Duration = Duration::from_millis(20);
-/// Leases that get other neighbors in one look, so that nodes that join or fail in crowds cause at most 200 writes a second.
+/// Maximum number of node Leases whose neighbor assignments are updated per health check. This limits the
+/// write rate to 200 per second when many nodes join or fail at once.
 pub const NEIGHBOR_ASSIGNMENTS: usize = 100;
-/// Time between looks for orphaned and superfluous pods, as upstream.
+/// Interval between scans for orphaned and excess pods. Matches upstream.
 pub const POD_GC_PERIOD: Duration = Duration::from_secs(20);
-/// How long a node must be gone before its pods are deleted, as upstream's quarantine.
+/// How long a node must be missing before its pods are deleted. Matches upstream's quarantine period.
 pub const NODE_GONE_QUARANTINE: Duration = Duration::from_secs(40);
-/// Time until an owner that was not found is looked for again, lest a cache that lags behind be believed.
+/// Delay before an unresolved owner is looked up again, in case a cache was stale.
 pub const OWNER_RECHECK: Duration = Duration::from_secs(30);
-/// How long a new garbage collector waits for the caches of custom resources before it ends a foreground deletion without them.
+/// How long a new garbage collector waits for custom resource caches before completing foreground deletions
+/// without them.
 pub const DEPENDENTS_SYNC_TIMEOUT: Duration = Duration::from_secs(15);
-/// Time for one page of a list of possible dependents. A conversion webhook that hangs would keep a worker for 30 s.
+/// Timeout per page when listing potential dependents. A hung conversion webhook would otherwise block a
+/// worker for 30 s.
 pub const DEPENDENTS_LIST_TIMEOUT: Duration = Duration::from_secs(10);
-/// Time until such a list is tried again after it has timed out.
+/// Delay before retrying a list of dependents that timed out.
 pub const DEPENDENTS_LIST_PAUSE: Duration = Duration::from_secs(60);
-/// Objects looked at to find out whether owners wait for each other in a circle.
-pub const CIRCLE_OBJECTS: usize = 1_000;
-/// Parts a cluster CIDR may be divided into: bounds the allocation bitmap.
+/// Maximum objects visited when searching for an ownership cycle.
+pub const CYCLE_OBJECTS_MAX: usize = 1_000;
+/// Maximum node CIDRs per cluster CIDR. Bounds the allocation bitmap.
 pub const NODE_CIDRS_MAX: u128 = 1 << 16;
-/// Volumes whose data one node is told to remove at the same time. Each is an annotation of about 100 bytes, of 256 KiB in all.
+/// Maximum pending volume removals per node. Each uses about 100 bytes of the Node's 256 KiB annotation
+/// limit.
 pub const REMOVED_VOLUMES: usize = 1_000;
-/// Volumes that one node is told to make larger at the same time, for the same reason.
+/// Maximum pending volume expansions per node. They also count toward the Node's annotation limit.
 pub const GROWN_VOLUMES: usize = 500;
-/// Time until a node that has so many is looked at again.
+/// Retry delay for a node that has reached its limit of pending volume operations.
 pub const REMOVED_VOLUMES_RECHECK: Duration = Duration::from_secs(30);
-/// How long a node that is not ready may keep a volume that no pod wants and that it says it uses, as upstream.
-pub const UNMOUNT_PATIENCE: Duration = Duration::from_secs(360);
-/// How long a Service waits until the cache shows the address that was given before its own.
+/// How long to wait for an unready node to unmount an unneeded volume before force-detaching it. Matches
+/// upstream.
+pub const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(360);
+/// Requeue delay for a Service while the cache does not yet reflect the previous address allocation.
 pub const ADDRESS_CATCH_UP: Duration = Duration::from_millis(20);
-/// Time between full measurements of all resource quotas, as upstream. What changes is measured at once.
-pub const QUOTA_ROUND: Duration = Duration::from_secs(300);
-/// How long a quota waits for the news of a change that it already counts, before it asks the server.
+/// Interval between full recalculations of all resource quotas, as upstream. Changes trigger an immediate
+/// recalculation.
+pub const QUOTA_RESYNC_PERIOD: Duration = Duration::from_secs(300);
+/// How long to wait for the cache to reflect a change that a quota already counts, before querying the
+/// server.
 pub const QUOTA_CATCH_UP: Duration = Duration::from_millis(50);
-/// Time until a ServiceCIDR is looked at again that is kept by an IPAddress of which no Service is known.
+/// Requeue delay for a ServiceCIDR whose deletion is blocked by an IPAddress with no known Service.
 pub const SERVICE_CIDR_RECHECK: Duration = Duration::from_secs(30);
-/// Bytes of the table of claims. A ConfigMap holds 1 MiB, and the administrator's keys need some of it.
+/// Maximum size of the traffic claims table, in bytes. The table must fit in a ConfigMap (1 MiB) together
+/// with any keys that an administrator adds.
 pub const CLAIMS_BYTES_MAX: usize = 900 * 1024;
-/// Ports, at the nodes or at external IPs, that the Services of one namespace may claim. The rest are left for others.
+/// Maximum ports on node addresses or external IPs that one namespace's Services can claim. Leaves room for
+/// other namespaces.
 pub const SERVICE_CLAIMS_MAX: usize = 4096;
-/// Time between discoveries, as upstream's garbage collector. Changes of definitions and APIServices cause one at once.
+/// Discovery refresh interval, as in upstream's garbage collector. CRD and APIService changes trigger an
+/// immediate refresh.
 pub const DISCOVERY_PERIOD: Duration = Duration::from_secs(30);
-/// How long the autoscaler uses one discovery for all its objects.
+/// How long the autoscaler caches a discovery result.
 pub const DISCOVERY_REUSE: Duration = Duration::from_secs(5);
-/// Time until a discovery that failed is tried again.
+
+/// Delay before a PodDisruptionBudget is reconciled again if the `scale` subresource of a workload could not
+/// be read. Polling is needed because that subresource is not watched.
+pub const BUDGET_SCALE_RETRY: Duration = Duration::from_secs(30);
+/// Retry delay after a failed discovery.
 pub const DISCOVERY_RETRY: Duration = Duration::from_secs(2);
-/// Longest that a standby waits for the discovery from which it starts informers.
+/// Timeout for the discovery request that a standby uses to start its informers.
 pub const WARM_UP_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a resource is still followed after it has left discovery. Its last objects were deleted just before, and their dependents
-/// can be collected only while the kind is known.
+/// How long a resource is still watched after it disappears from discovery. Its last objects were just
+/// deleted, and their dependents can be collected only while the kind is known.
 pub const DISCOVERY_GRACE: Duration = Duration::from_secs(20);
-/// How long the measurement of a quota waits for the first list of a resource, which may never come.
+/// How long a quota calculation waits for a resource's cache to sync, which may never happen.
 pub const QUOTA_SYNC_TIMEOUT: Duration = Duration::from_secs(30);
-/// Age at which a PodCertificateRequest is deleted, whatever became of it, as upstream's. A node that still waits makes a new one.
+/// Age at which a PodCertificateRequest is deleted regardless of its state, as upstream. A node that is still
+/// waiting creates a new one.
 pub const POD_CERTIFICATE_REQUEST_AGE_MAX: Duration = Duration::from_secs(15 * 60);
-/// Time between two updates of a DeviceTaintRule's status while pods wait for their eviction.
+/// Interval between DeviceTaintRule status updates while pods await eviction.
 pub const TAINT_RULE_STATUS_PERIOD: Duration = Duration::from_secs(10);
-/// Storage version migrations that run at the same time; others wait.
+/// Maximum concurrent storage version migrations.
 pub const MIGRATIONS_MAX: usize = 2;
-/// Objects of one page of a migration. Only their metadata is read.
+/// List page size for a migration. Only metadata is read.
 pub const MIGRATION_PAGE: u32 = 500;
-/// Writes of one migration under way at the same time: few, so that it does not crowd out other writers.
+/// Maximum concurrent writes per migration. Kept low to avoid starving other writers.
 pub const MIGRATION_WRITES: usize = 4;
-/// Waits before a write of a migration is tried again. After the last the whole pass is.
+/// Delays between retries of a migration write. After the last one, the whole reconcile is retried.
 pub const MIGRATION_RETRY_WAITS: [Duration; 3] =
     [Duration::from_secs(1), Duration::from_secs(4), Duration::from_secs(15)];
-/// Wait before a migration begins, so that every server knows the storage version that was set just before it.
+/// Delay before a migration starts, so that every server has observed a recent storage version change.
 pub const MIGRATION_SETTLE: Duration = Duration::from_secs(3);
-/// How long a migration waits for a resource that is not served, as one whose definition is applied along with it.
+/// How long a migration waits for its resource to be served, for example when the CRD is applied along with
+/// it.
 pub const MIGRATION_RESOURCE_WAIT: Duration = Duration::from_secs(60);
-/// Bytes of the message that says why a migration failed. It quotes a refusal, which can be long.
+/// Maximum size of a migration's failure message, in bytes. It quotes an API error, which can be long.
 pub const MIGRATION_MESSAGE_BYTES_MAX: usize = 1024;
 
-/// Minimum time between two writes of load balancer addresses that another controller keeps removing.
+/// Minimum interval between rewrites of load balancer addresses when another controller keeps removing them.
 pub(crate) const ADDRESS_CONFLICT_BACKOFF: Duration = Duration::from_secs(30);

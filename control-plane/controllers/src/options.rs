@@ -1,4 +1,4 @@
-//! What an operator may choose.
+//! Controller configuration.
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
@@ -6,7 +6,7 @@ use tokio::sync::watch;
 
 use crate::certificates::{Authority, AuthorityError};
 
-/// A text that is never shown.
+/// A string that is redacted in `Debug` output.
 #[derive(Clone, Default, Deserialize)]
 #[serde(transparent)]
 pub struct Secret(pub String);
@@ -17,17 +17,17 @@ impl std::fmt::Debug for Secret {
     }
 }
 
-/// The cluster CA at one moment.
+/// A snapshot of the cluster CA.
 #[derive(Clone, Debug, Default)]
 pub struct ClusterCa {
-    /// As [`Options::root_ca`].
+    /// The CA certificates. See [`Options::root_ca`].
     pub certificates: String,
-    /// As [`Options::signing_key`].
+    /// The CA key. See [`Options::signing_key`].
     pub key: Secret,
 }
 
 impl ClusterCa {
-    /// Who signs certificates, if anybody does.
+    /// Loads the signer, or returns `None` if no key is configured.
     pub(crate) fn authority(&self) -> Result<Option<Authority>, AuthorityError> {
         match self.key.0.as_str() {
             "" => Ok(None),
@@ -36,17 +36,19 @@ impl ClusterCa {
     }
 }
 
-/// How fast nodes that are not ready get the taint that evicts their pods. Names and defaults follow kube-controller-manager's flags.
+/// Rate limits for adding the NoExecute taint to unready nodes. Names and defaults follow
+/// kube-controller-manager's flags.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct NodeEviction {
-    /// Nodes per second in each zone. Default 0.1.
+    /// Eviction rate per zone, in nodes per second. Default 0.1.
     pub rate: f64,
-    /// The same in a large zone that is unhealthy. Default 0.01.
+    /// Nodes per second in a large, unhealthy zone. Default 0.01.
     pub secondary_rate: f64,
-    /// An unhealthy zone with at most so many nodes evicts nothing. Default 50.
+    /// Eviction stops in an unhealthy zone with at most this many nodes. Default 50.
     pub large_cluster_size_threshold: usize,
-    /// Share of its nodes, and at least three, that must be lost for a zone to be unhealthy. Default 0.55.
+    /// A zone is unhealthy when at least this fraction of its nodes, and at least three nodes, are lost.
+    /// Default 0.55.
     pub unhealthy_zone_threshold: f64,
 }
 
@@ -61,52 +63,58 @@ impl Default for NodeEviction {
     }
 }
 
-/// Settings of all controllers.
+/// Configuration for all controllers.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct Options {
-    /// Addresses of all pods; each node gets a part of each range. One range, or one of each family. Default 10.244.0.0/16.
+    /// The CIDRs from which node pod CIDRs are allocated: one, or one per IP family. Default 10.244.0.0/16.
     pub cluster_cidrs: Vec<IpNet>,
-    /// Prefix length of a node's part of an IPv4 range. Default 24 (254 pods).
+    /// Prefix length of a node's IPv4 pod CIDR. Default 24 (254 pods).
     pub node_cidr_prefix: u8,
-    /// The same for IPv6. Default 64, as upstream.
+    /// Prefix length of a node's IPv6 pod CIDR. Default 64, as upstream.
     pub node_cidr_prefix_ipv6: u8,
-    /// Seconds without a renewal of a node's Lease after which its state is unknown. Default 40, as upstream.
+    /// Seconds that a node may go without renewing its Lease before it is marked `Unknown`. Default 40, as
+    /// upstream.
     pub node_grace_seconds: u64,
-    /// The same for a node that has never reported its status, if that is longer. Default 60, as upstream.
+    /// Grace period in seconds for a node that has never reported its status, if longer than the normal one.
+    /// Default 60, as upstream.
     pub node_startup_grace_seconds: u64,
-    /// Rate limits for emptying nodes that are not ready.
+    /// Rate limits for evicting pods from unready nodes.
     pub node_eviction: NodeEviction,
-    /// Seconds between looks at the nodes. Default 5, as upstream.
+    /// Seconds between node health checks. Default 5, as upstream.
     pub node_period_seconds: u64,
-    /// Ended pods to keep before the oldest are deleted; 0 keeps all. Default 12500, as upstream.
+    /// Terminated pods to keep before the oldest are deleted; 0 keeps all. Default 12500, as upstream.
     pub terminated_pods_max: usize,
-    /// Seconds between looks at the metrics of an autoscaler. Default 15, as upstream.
+    /// Seconds between evaluations of a HorizontalPodAutoscaler. Default 15, as upstream.
     pub autoscaler_period_seconds: u64,
-    /// Seconds in which the highest recommendation counts before a target shrinks, unless its autoscaler says otherwise.
-    /// Default 300, as upstream.
+    /// Scale-down stabilization window in seconds, unless the autoscaler overrides it. Default 300, as
+    /// upstream.
     pub autoscaler_downscale_seconds: u64,
-    /// Seconds after the start of a pod in which its CPU time counts only while it is ready. Default 300, as upstream.
+    /// Seconds after a pod starts during which its CPU usage counts only while it is ready. Default 300, as
+    /// upstream.
     pub autoscaler_cpu_initialization_seconds: u64,
-    /// Seconds after the start of a pod in which changes of its readiness are those of its start. Default 30, as upstream.
+    /// Seconds after a pod starts during which readiness changes are treated as initial readiness. Default
+    /// 30, as upstream.
     pub autoscaler_readiness_delay_seconds: u64,
-    /// Share of the goal by which usage may miss it before a target is scaled. Default 0.1, as upstream.
+    /// The relative deviation from the metric target that is tolerated without scaling. Default 0.1, as
+    /// upstream.
     pub autoscaler_tolerance: f64,
-    /// Whether Services of type `LoadBalancer` without a class are left to a cloud-controller-manager. Default false.
+    /// Whether Services of type `LoadBalancer` without a class are left to a cloud-controller-manager.
+    /// Default false.
     pub external_cloud_provider: bool,
     /// Whether ports 80 and 443 of the nodes are reserved for the built-in ingress proxy. Default true.
     pub built_in_ingress: bool,
-    /// Seconds that a deleted ServiceCIDR stays at least, so that every server has stopped taking addresses from it.
+    /// Minimum seconds to retain a deleted ServiceCIDR, so that every server has stopped allocating from it.
     /// Default 10, as upstream.
     pub service_cidr_grace_seconds: u64,
     /// Seconds that a local volume keeps its data after its claim was deleted. Default 0.
     pub local_volume_grace_seconds: u64,
-    /// Certificates of the cluster CA as PEM, published in every namespace; empty publishes none.
+    /// The PEM-encoded cluster CA certificates to publish in every namespace. Empty disables publishing.
     pub root_ca: String,
-    /// Private key of one of those certificates as PEM, to sign requests for certificates; empty signs none.
+    /// The PEM private key for one of the `root_ca` certificates, used to sign CSRs. Empty disables signing.
     #[serde(skip_serializing)]
     pub signing_key: Secret,
-    /// A CA that may be rotated while the controllers run. It takes the place of `root_ca` and `signing_key`.
+    /// A CA that can be rotated at runtime. Overrides `root_ca` and `signing_key`.
     #[serde(skip)]
     pub rotating_ca: Option<watch::Receiver<ClusterCa>>,
 }
@@ -138,43 +146,43 @@ impl Default for Options {
     }
 }
 
-/// A setting that cannot work.
+/// An invalid controller configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum OptionsError {
-    /// A node's part must fit into the whole.
+    /// The node CIDR prefix length does not fit the cluster CIDR.
     #[error("nodeCidrPrefix {prefix} must lie between the prefix of {cluster} and {max}")]
     NodePrefix {
-        /// The prefix asked for.
+        /// The configured prefix length.
         prefix: u8,
-        /// The whole.
+        /// The cluster CIDR.
         cluster: IpNet,
-        /// The longest that makes sense.
+        /// The longest usable prefix length.
         max: u8,
     },
-    /// A node has one part of each family at most.
+    /// There is no cluster CIDR, or more than one in an IP family.
     #[error("clusterCidrs must be one CIDR, or one of each address family")]
     Families,
-    /// The CA must be able to sign.
-    #[error("signingKey does not go with rootCa")]
+    /// The CA cannot be used for signing.
+    #[error("signingKey does not match rootCa")]
     Authority(#[from] AuthorityError),
-    /// A rate or a share that is none.
+    /// An eviction rate or threshold is out of range.
     #[error(
         "the rates of nodeEviction must not be negative, and its unhealthyZoneThreshold must lie between 0 and 1"
     )]
     NodeEviction,
-    /// Zero where something must happen.
+    /// The named setting is zero but must be positive.
     #[error("{0} must be at least 1")]
     Zero(&'static str),
 }
 
 impl Options {
-    /// The cluster CA, now and from now on.
+    /// Returns a receiver for the current cluster CA and its rotations.
     pub(crate) fn ca(&self) -> watch::Receiver<ClusterCa> {
         let fixed = || ClusterCa { certificates: self.root_ca.clone(), key: self.signing_key.clone() };
         self.rotating_ca.clone().unwrap_or_else(|| watch::channel(fixed()).1)
     }
 
-    /// Calls `handler` whenever the cluster CA changes, until the context ends.
+    /// Calls `handler` whenever the cluster CA changes, until shutdown.
     pub(crate) fn on_ca_change(&self, context: &client::Context, handler: impl Fn() + Send + 'static) {
         let Some(mut ca) = self.rotating_ca.clone() else { return };
         ca.mark_unchanged();
@@ -185,12 +193,12 @@ impl Options {
         });
     }
 
-    /// Prefix length of a node's part of a range.
+    /// Returns the node CIDR prefix length for a cluster CIDR's family.
     pub(crate) fn node_prefix(&self, cluster: IpNet) -> u8 {
         if cluster.addr().is_ipv4() { self.node_cidr_prefix } else { self.node_cidr_prefix_ipv6 }
     }
 
-    /// Refuses settings that cannot work.
+    /// Validates the options, returning the first error.
     pub fn validate(&self) -> Result<(), OptionsError> {
         match self.cluster_cidrs[..] {
             [_] => {}
@@ -226,7 +234,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn settings_that_cannot_work_are_refused() {
+    fn invalid_settings_are_rejected() {
         assert!(Options::default().validate().is_ok());
         assert!(Options { node_cidr_prefix: 8, ..Options::default() }.validate().is_err());
         assert!(Options { node_period_seconds: 0, ..Options::default() }.validate().is_err());

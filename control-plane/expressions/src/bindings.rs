@@ -1,4 +1,4 @@
-//! Values of variables for one evaluation.
+//! Variable bindings for one evaluation.
 
 use std::sync::Arc;
 
@@ -16,46 +16,46 @@ enum Binding<'a> {
     Value(Value<'a>),
 }
 
-/// Values of the variables. They borrow: nothing is copied.
+/// Variable values for an evaluation. JSON values are borrowed, not copied.
 #[derive(Clone, Debug, Default)]
 pub struct Bindings<'a> {
     values: Vec<(&'a str, Binding<'a>)>,
 }
 
 impl<'a> Bindings<'a> {
-    /// No variables.
+    /// Creates an empty set of bindings.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Sets a variable. The JSON is read as the declared type says.
+    /// Binds a variable to JSON, interpreted according to the variable's declared type.
     #[must_use]
     pub fn json(self, name: &'a str, value: &'a Json) -> Self {
         self.set(name, Binding::Json(value))
     }
 
-    /// Sets a variable to the answer of another expression.
+    /// Binds a variable to a CEL value, such as the result of another expression.
     #[must_use]
     pub fn value(self, name: &'a str, value: Value<'a>) -> Self {
         self.set(name, Binding::Value(value))
     }
 
-    /// Sets a variable of an optional type, such as `oldSelf` of a rule with `optionalOldSelf`.
+    /// Binds an optional variable, such as `oldSelf` in a rule with `optionalOldSelf`.
     #[must_use]
     pub fn optional(self, name: &'a str, value: Option<Value<'a>>) -> Self {
         let value = value.map_or(Ok(Value::Optional(None)), Value::some);
         self.set(name, Binding::Value(value.unwrap_or(Value::Optional(None))))
     }
 
-    /// Sets a variable whose fields are answers of other expressions, such as `variables` of a policy. Reading a field
-    /// that failed fails again, so those that an expression skips do no harm.
+    /// Binds a variable whose fields are results of other expressions, such as a policy's `variables`. A
+    /// failed field causes an error only if it is read.
     #[must_use]
     pub fn fields(
         self,
         name: &'a str,
         fields: impl IntoIterator<Item = (String, Result<Value<'a>, EvaluationError>)>,
     ) -> Self {
-        let fields = fields.into_iter().map(|(name, answer)| (name, answer.map_err(Failure::from)));
+        let fields = fields.into_iter().map(|(name, result)| (name, result.map_err(Failure::from)));
         self.set(name, Binding::Value(Value::Map(Map::Evaluated(Arc::new(fields.collect())))))
     }
 
@@ -77,7 +77,7 @@ impl<'a> Bindings<'a> {
         self
     }
 
-    /// The values in the order in which an environment declares them.
+    /// Returns the values in the environment's declaration order.
     pub(crate) fn slots(&self, variables: &'a [(String, Type)]) -> Vec<Slot<'a>> {
         let slot = |(name, of): &'a (String, Type)| {
             let schema = if let Type::Schema(schema) = of { Some(&**schema) } else { None };

@@ -1,7 +1,8 @@
-//! Selectors of devices, as DeviceClasses and ResourceClaims have them: expressions about the variable `device`.
+//! Device selectors for DeviceClasses and ResourceClaims: CEL expressions over the variable `device`.
 //!
-//! Attributes and capacities are grouped by domain: `device.attributes["gpu.example.com"].model`. A name without a domain belongs to
-//! that of the driver. A domain of which a device says nothing is an empty map, so that `has()` can ask about any device.
+//! Attributes and capacities are grouped by domain: `device.attributes["gpu.example.com"].model`. An
+//! unqualified name belongs to the driver's domain. An unknown domain yields an empty map, so `has()` works
+//! on any device.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,36 +15,36 @@ use crate::types::{Form, Schema};
 use crate::value::{Failure, Map, Opaque, Value};
 use crate::{Bindings, Budget, CompileError, Environment, EvaluationError, Expression, Type};
 
-/// Attributes and capacities of one device together; upstream's. Costs are estimated from it.
+/// Maximum combined attributes and capacities per device, as upstream. Used for cost estimation.
 pub const ENTRIES_MAX: usize = 32;
-/// Bytes of the name of a driver; upstream's.
+/// Maximum length of a driver name, as upstream.
 pub const DRIVER_BYTES_MAX: usize = 63;
-/// Bytes of an attribute that is a text or a version; upstream's.
+/// Maximum length of a string or version attribute, as upstream.
 pub const VALUE_BYTES_MAX: usize = 64;
 
 /// The value of an attribute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Attribute<'a> {
-    /// True or false.
+    /// A boolean.
     Bool(bool),
-    /// A number.
+    /// An integer.
     Int(i64),
-    /// A text.
+    /// A string.
     String(&'a str),
     /// A semantic version.
     Version(&'a str),
 }
 
-/// What a selector sees of a device.
+/// The device properties available to a selector.
 #[derive(Clone, Debug, Default)]
 pub struct Device<'a> {
-    /// Name of its driver.
+    /// The name of the device's driver.
     pub driver: &'a str,
-    /// Whether several requests may share it.
+    /// Whether several requests may share the device.
     pub allows_multiple_allocations: bool,
-    /// Its attributes, by their names with or without a domain.
+    /// The attributes, by name with an optional domain prefix.
     pub attributes: Vec<(&'a str, Attribute<'a>)>,
-    /// Its capacities, named in the same way.
+    /// The capacities, by name with an optional domain prefix.
     pub capacity: Vec<(&'a str, Quantity)>,
 }
 
@@ -52,22 +53,25 @@ pub struct Device<'a> {
 pub struct Selector(Expression);
 
 impl Selector {
-    /// Compiles an expression. The type of an attribute is known only while running, so one may be the answer.
+    /// Compiles a selector. The result type must be `bool` or `dyn`, because attribute types are known only
+    /// at runtime.
     pub fn compile(text: &str) -> Result<Self, CompileError> {
         let environment = Environment::new().with_bind().variable("device", device_type());
         let expression = Expression::compile(text, &environment, &Type::Dyn)?;
-        match expression.answers() {
+        match expression.result_type() {
             Type::Bool | Type::Dyn => Ok(Self(expression)),
-            other => Err(CompileError::Answer { wanted: format!("bool or the unknown type, not {other}") }),
+            other => {
+                Err(CompileError::ResultType { wanted: format!("bool or the unknown type, not {other}") })
+            }
         }
     }
 
-    /// Whether one evaluation may cost more than is allowed.
+    /// Whether the estimated cost exceeds the per-evaluation limit.
     pub fn is_too_complex(&self) -> bool {
         self.0.cost() > CALL_COST_MAX
     }
 
-    /// Whether the device is one of those meant.
+    /// Evaluates the selector for a device. Fails if the result is not a boolean.
     pub fn matches(&self, device: &Device<'_>, budget: &mut Budget) -> Result<bool, EvaluationError> {
         let attributes = device.attributes.iter().map(|(name, value)| (*name, attribute(*value)));
         let capacity = device
@@ -82,15 +86,15 @@ impl Selector {
         ];
         let bindings =
             Bindings::new().fields("device", fields.map(|(name, value)| (name.to_owned(), Ok(value))));
-        let answer = self.0.evaluate(&bindings, budget)?;
-        answer.as_bool().ok_or_else(|| {
-            let found = answer.type_name();
+        let result = self.0.evaluate(&bindings, budget)?;
+        result.as_bool().ok_or_else(|| {
+            let found = result.type_name();
             EvaluationError::Failed(format!("CEL result of type {found} could not be converted to bool"))
         })
     }
 }
 
-/// Whether a text can be the value of an attribute that is a version.
+/// Whether `text` is a valid value for a version attribute.
 pub fn is_version(text: &str) -> bool {
     semver::parse(text).is_ok()
 }
@@ -101,7 +105,7 @@ fn attribute(attribute: Attribute<'_>) -> Result<Value<'static>, Failure> {
         Attribute::Int(value) => Value::Int(value),
         Attribute::String(text) => Value::text(text),
         Attribute::Version(text) => {
-            Value::Opaque(Opaque::Semver(Arc::new(semver::parse(text).map_err(Failure::said)?)))
+            Value::Opaque(Opaque::Semver(Arc::new(semver::parse(text).map_err(Failure::message)?)))
         }
     })
 }
@@ -137,7 +141,7 @@ fn device_type() -> Type {
 mod tests {
     use super::*;
 
-    fn answer(text: &str) -> Result<bool, String> {
+    fn evaluate(text: &str) -> Result<bool, String> {
         let device = Device {
             driver: "gpu.example.com",
             allows_multiple_allocations: false,
@@ -168,12 +172,12 @@ mod tests {
             ("'other.com' in device.attributes", false),
             ("device.attributes.exists(domain, 'numa' in device.attributes[domain])", true),
         ] {
-            assert_eq!(answer(text), Ok(expect), "{text}");
+            assert_eq!(evaluate(text), Ok(expect), "{text}");
         }
     }
 
     #[test]
-    fn wrong_selectors_say_what_is_wrong() {
+    fn invalid_selectors_report_errors() {
         for (text, part) in [
             ("device.drivr == ''", "undefined field 'drivr'"),
             ("device.driver", "must evaluate to bool or the unknown type, not string"),
@@ -183,7 +187,7 @@ mod tests {
                 "CEL result of type int could not be converted to bool",
             ),
         ] {
-            let why = answer(text).unwrap_err();
+            let why = evaluate(text).unwrap_err();
             assert!(why.contains(part), "{text}: {why}");
         }
         let nested =

@@ -12,36 +12,36 @@ use crate::value::Patterns;
 use crate::value::{Failure, Meter, Value};
 use crate::{Bindings, Environment, Type};
 
-/// Why an expression is refused when it is written, in upstream's words.
+/// A compilation error, with upstream's message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CompileError {
-    /// Wrong syntax or types; each fault with the line and an arrow.
+    /// Syntax or type errors, each with its source line and a position marker.
     #[error("compilation failed: {0}")]
-    Faults(String),
-    /// The answer has another type than was wanted.
+    Issues(String),
+    /// The expression has the wrong result type.
     #[error("must evaluate to {wanted}")]
-    Answer {
-        /// The wanted type.
+    ResultType {
+        /// The expected type.
         wanted: String,
     },
-    /// A constant cannot be computed.
+    /// A constant subexpression failed to evaluate.
     #[error("program instantiation failed: {0}")]
     Constant(String),
 }
 
-/// Why an evaluation has no answer.
+/// An error evaluating an expression.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EvaluationError {
-    /// One evaluation cost more than is allowed for each, in time or in memory.
+    /// The evaluation exceeded the per-expression cost or memory limit.
     #[error("operation cancelled: actual cost limit exceeded")]
     CostLimit,
-    /// The budget that several evaluations share is used up.
+    /// The budget shared by several evaluations is exhausted.
     #[error("out of budget")]
     OutOfBudget,
     /// No overload of a function or operator accepts the arguments.
     #[error("no such overload")]
     NoOverload,
-    /// `no such key: x`, `division by zero` and so on.
+    /// A runtime error, such as `no such key: x` or `division by zero`.
     #[error("{0}")]
     Failed(String),
 }
@@ -50,7 +50,7 @@ impl From<Failure> for EvaluationError {
     fn from(failure: Failure) -> Self {
         match failure {
             Failure::Overload => Self::NoOverload,
-            Failure::Said(message) => Self::Failed(message.into_string()),
+            Failure::Message(message) => Self::Failed(message.into_string()),
             Failure::Cost => Self::CostLimit,
         }
     }
@@ -60,22 +60,22 @@ impl From<EvaluationError> for Failure {
     fn from(error: EvaluationError) -> Self {
         match error {
             EvaluationError::NoOverload => Self::Overload,
-            EvaluationError::Failed(message) => Self::said(message),
+            EvaluationError::Failed(message) => Self::message(message),
             EvaluationError::CostLimit | EvaluationError::OutOfBudget => Self::Cost,
         }
     }
 }
 
-/// What evaluations may cost together, in CEL's units of about 50 ns.
+/// A cost budget shared by several evaluations, in CEL cost units of about 50 ns.
 #[derive(Clone, Debug)]
 pub struct Budget {
     remaining: u64,
 }
 
 impl Budget {
-    /// Upstream's for the rules or policies of one object, about a second.
+    /// Upstream's budget for all rules or policies on one object: about one second.
     pub const OBJECT: u64 = 10_000_000;
-    /// Upstream's for the match conditions of one webhook or policy.
+    /// Upstream's budget for the match conditions of one webhook or policy.
     pub const MATCH_CONDITIONS: u64 = 2_500_000;
 
     /// A budget of `cost` units.
@@ -83,12 +83,12 @@ impl Budget {
         Self { remaining: cost }
     }
 
-    /// What is left.
+    /// Returns the remaining cost units.
     pub fn remaining(&self) -> u64 {
         self.remaining
     }
 
-    /// Takes a cost away; false if there is not as much.
+    /// Deducts `cost`. Returns false if it exceeds the remaining budget.
     fn spend(&mut self, cost: u64) -> bool {
         let enough = cost <= self.remaining;
         self.remaining = self.remaining.saturating_sub(cost);
@@ -96,7 +96,8 @@ impl Budget {
     }
 }
 
-/// An expression that has been parsed, checked and costed. Cheap to evaluate many times, also at the same time.
+/// A parsed, type-checked and cost-estimated expression. It can be evaluated repeatedly and concurrently at
+/// low cost.
 #[derive(Debug)]
 pub struct Expression {
     variables: Vec<(String, Type)>,
@@ -104,20 +105,20 @@ pub struct Expression {
     cost: u64,
     step: Step,
     patterns: Arc<Patterns>,
-    /// `a` and `a.b` for each variable and each of its fields that the expression reads.
+    /// The variables (`a`) and their fields (`a.b`) that the expression reads.
     reads: BTreeSet<String>,
 }
 
 impl Expression {
-    /// Compiles `text`, whose answer must be of the type `wanted`. [`Type::Dyn`] wants nothing.
+    /// Compiles `text`, whose result must have type `wanted`. [`Type::Dyn`] accepts any type.
     pub fn compile(text: &str, environment: &Environment, wanted: &Type) -> Result<Self, CompileError> {
-        let faults = |issues: Vec<Issue>| CompileError::Faults(Source(text).show(issues));
+        let faults = |issues: Vec<Issue>| CompileError::Issues(Source(text).show(issues));
         let (tree, mut node) = parse(text, environment.macros()).map_err(|issue| faults(vec![issue]))?;
         let mut checked = check(&mut node, &tree, environment).map_err(faults)?;
         let of = checked.types[node.id].clone();
         let wanted = wanted.checked();
         if wanted != Type::Dyn && of != wanted {
-            return Err(CompileError::Answer { wanted: wanted.to_string() });
+            return Err(CompileError::ResultType { wanted: wanted.to_string() });
         }
         Self::lowered(&node, &mut checked, environment, of)
     }
@@ -143,13 +144,13 @@ impl Expression {
         })
     }
 
-    /// The most that one evaluation can cost, estimated from the sizes that schemas allow.
+    /// The worst-case cost of one evaluation, estimated from schema size limits.
     pub fn cost(&self) -> u64 {
         self.cost
     }
 
-    /// The type of the answer.
-    pub fn answers(&self) -> &Type {
+    /// The type of the expression's result.
+    pub fn result_type(&self) -> &Type {
         &self.of
     }
 
@@ -158,7 +159,7 @@ impl Expression {
         self.reads.contains(name)
     }
 
-    /// Evaluates, and takes the cost from the budget.
+    /// Evaluates the expression and charges its cost to `budget`.
     pub fn evaluate<'a>(
         &'a self,
         bindings: &Bindings<'a>,
@@ -167,17 +168,18 @@ impl Expression {
         let variables = bindings.slots(&self.variables);
         let meter = Meter::new(self.patterns.clone());
         let mut machine = Machine { variables, locals: Vec::new(), meter };
-        let answer = machine.evaluate(&self.step);
+        let result = machine.evaluate(&self.step);
         let cost = machine.meter.cost();
-        // The limit of one evaluation is said first, unless the budget was smaller.
+        // Report the per-evaluation limit first, unless the remaining budget was smaller.
         if !budget.spend(cost.min(CALL_COST_MAX)) {
             return Err(EvaluationError::OutOfBudget);
         }
-        answer.map_err(EvaluationError::from)
+        result.map_err(EvaluationError::from)
     }
 }
 
-/// Remembers what is read of the environment's variables. Names that a macro hides are remembered, too.
+/// Collects the environment variables and fields that an expression reads. Names shadowed by a macro are
+/// included too.
 fn collect(node: &Node, environment: &Environment, reads: &mut BTreeSet<String>) {
     match &node.kind {
         Kind::Literal(_) => {}

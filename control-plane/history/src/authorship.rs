@@ -1,4 +1,5 @@
-//! Whether a controller really manages an object. Any writer can set an owner reference, so the authenticated author decides.
+//! Determines whether a controller actually manages an object. Any client can set an owner reference, so the
+//! decision is based on the authenticated author.
 
 use api::{Reason, Status, identity};
 use apiserver::endpoint::{Access, Action};
@@ -10,20 +11,22 @@ use serde_json::Value;
 
 use crate::limits;
 
-/// The author of an object that names a controller.
+/// The author of an object that has a controller reference.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Author {
-    /// The history does not tell.
+    /// The history does not record the author.
     Unknown,
     /// A component of the cluster.
     Cluster,
-    /// Any other user: the owner reference counts for nothing.
+    /// Any other user. The owner reference is ignored.
     User,
-    /// A service account that may write the status of the object or of its owner, where that is a custom resource.
+    /// A service account allowed to write the status of a custom resource that is either the object or its
+    /// owner.
     Operator,
 }
 
-/// Whether a user is a component of the cluster. Built-in controllers act as service accounts of `kube-system`.
+/// Whether a user is a component of the cluster. Built-in controllers act as service accounts of
+/// `kube-system`.
 pub fn is_cluster(user: &str) -> bool {
     match identity::service_account_of(user) {
         Some((namespace, _)) => namespace == "kube-system",
@@ -36,7 +39,8 @@ pub fn is_cluster(user: &str) -> bool {
     }
 }
 
-/// Finds the creator of an object or, if it is older than the revision `after`, the greatest [`Author`] of its changes since.
+/// Classifies an object's creator. If the object predates revision `after`, returns the highest-ranking
+/// [`Author`] of its later changes instead.
 pub async fn find(
     access: &Access,
     row: &Resource,
@@ -44,7 +48,7 @@ pub async fn find(
     owner: &Value,
     after: i64,
 ) -> Result<Author, Status> {
-    let mut asked = Changes {
+    let mut changes_query = Changes {
         resource: Some(row.group_resource()),
         namespace: namespace.to_owned(),
         name: name.to_owned(),
@@ -54,8 +58,8 @@ pub async fn find(
     };
     let mut author = Author::Unknown;
     for _ in 0..limits::AUTHOR_PAGES_MAX {
-        let mut page = match access.registry().changes(&asked).await {
-            // An external store lists no changes.
+        let mut page = match access.registry().changes(&changes_query).await {
+            // An external store does not support listing changes.
             Err(status) if status.is(Reason::NotFound) => break,
             page => page?,
         };
@@ -68,7 +72,7 @@ pub async fn find(
             author = author.max(writer);
         }
         let Some(until) = page.next else { break };
-        asked.until = until;
+        changes_query.until = until;
     }
     Ok(author)
 }

@@ -1,4 +1,4 @@
-//! The fields in which two states of an object differ. Pure.
+//! Computes the field-level diff between two states of an object. Performs no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,8 @@ use crate::{
     wire::{Field, Fields},
 };
 
-/// What every write changes, or what only repeats the rest. The last one would repeat the values of a Secret.
+/// Fields excluded from diffs because every write changes them or because they duplicate other fields. The
+/// last-applied annotation would also expose the values of a Secret.
 const BOOKKEEPING: [&str; 6] = [
     "metadata.resourceVersion",
     "metadata.generation",
@@ -19,12 +20,12 @@ const BOOKKEEPING: [&str; 6] = [
     r#"metadata.annotations["kubectl.kubernetes.io/last-applied-configuration"]"#,
 ];
 
-/// How to compare.
+/// Comparison options.
 #[derive(Clone, Copy, Default)]
 pub struct View {
-    /// Whether `status` counts.
+    /// Whether to compare `status`.
     pub with_status: bool,
-    /// Whether only the paths are shown.
+    /// Whether to omit values and report only the changed paths.
     pub hides_values: bool,
 }
 
@@ -102,7 +103,8 @@ fn join(path: &str, key: &str) -> String {
 
 type Pair<'a> = (&'a str, Option<&'a Value>, Option<&'a Value>);
 
-/// The items of two lists side by side, if each has a name of its own and those in both lists have kept their order.
+/// Pairs the items of two lists by name. Returns `None` if a name is missing or duplicated, or if the common
+/// items were reordered.
 fn by_name<'a>(old: &'a [Value], new: &'a [Value]) -> Option<Vec<Pair<'a>>> {
     let names = |list: &'a [Value]| list.iter().map(|item| item["name"].as_str()).collect::<Option<Vec<_>>>();
     let (old_names, new_names) = (names(old)?, names(new)?);
@@ -118,7 +120,7 @@ fn by_name<'a>(old: &'a [Value], new: &'a [Value]) -> Option<Vec<Pair<'a>>> {
     Some(all.map(|name| (*name, before.get(*name).copied(), after.get(*name).copied())).collect())
 }
 
-/// Both values within their bound. Long texts are shown from the first line in which they differ.
+/// Truncates both values to the size limit. Long strings start at the first line that differs.
 fn shortened(old: Option<&Value>, new: Option<&Value>) -> (Option<Value>, Option<Value>) {
     if let (Some(Value::String(old)), Some(Value::String(new))) = (old, new)
         && old.len().max(new.len()) > limits::VALUE_BYTES_MAX
@@ -184,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_shown_is_bounded() {
+    fn diff_output_is_bounded() {
         let many: Value = (0..1000).map(|number| (format!("k{number}"), number)).collect();
         let found = compare(&json!({}), &many, View::default());
         assert_eq!((found.changes.len(), found.omitted), (limits::FIELDS_MAX, 1000 - limits::FIELDS_MAX));

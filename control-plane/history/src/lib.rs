@@ -1,6 +1,7 @@
-//! The history of a Kontiki cluster's objects: who changed what, differences, undelete and rollback.
+//! Object history for a Kontiki cluster: change attribution, diffs, undelete and rollback.
 //!
-//! The registry keeps the past ([`registry::past`]). This crate turns it into answers for people, and into writes that bring it back.
+//! The registry retains earlier object states ([`registry::past`]). This crate turns them into human-readable
+//! reports, and into writes that restore them.
 //!
 //! ```text
 //! GET  /kontiki/v1/history   ─┬─ timeline ── registry::past::changes ── fields (what differs)
@@ -10,18 +11,20 @@
 //! POST /kontiki/v1/purge     ─── the old values of a Secret
 //! ```
 //!
-//! All parameters are in the query, where the audit log sees them. The answers are the types of [`wire`].
+//! All parameters are passed in the query string, so the audit log records them. The response types are in
+//! [`wire`].
 //!
 //! # Invariants
 //!
-//! * The crate has no rights. It shows an object's past to who may read the object today and has the verb `history` on it. Of a
-//!   Secret, a reader without that verb learns who changed which key, and no value.
-//! * Every write is a request of the caller, through authorization, admission and audit (C1).
-//! * A restore and its dry run share one plan, which includes what built-in controllers and the garbage collector do next. The report
-//!   names everything that could not be restored (D3).
-//! * A restore keeps no state. One that was cut off is finished by asking again.
+//! * The crate has no permissions of its own. To see an object's history, a caller needs current read access
+//!   and the `history` verb on it. For a Secret, a reader without that verb sees who changed which key, but
+//!   no values.
+//! * Every write is sent as the caller and passes through authorization, admission and audit (C1).
+//! * A restore and its dry run use the same plan, which accounts for how built-in controllers and the garbage
+//!   collector will react. The report lists everything that could not be restored (D3).
+//! * A restore is stateless. Repeating the request completes an interrupted restore.
 //!
-//! Nothing runs and nothing is held between requests.
+//! The crate runs no background tasks and holds no state between requests.
 
 #![allow(
     clippy::result_large_err,
@@ -31,8 +34,8 @@
 mod authorship;
 mod fields;
 mod limits;
+mod permissions;
 mod restore;
-mod rights;
 mod selection;
 mod timeline;
 pub mod wire;
@@ -40,22 +43,22 @@ pub mod wire;
 use std::sync::Arc;
 
 use api::{Reason, Status};
-use apiserver::endpoint::{Access, Answer, Call, Service};
+use apiserver::endpoint::{Access, Call, Service, ServiceResponse};
 use async_trait::async_trait;
 use http::Method;
 
 use crate::restore::Mode;
 
-/// Has the API server answer the paths of this crate.
+/// Registers this crate's endpoints with the API server.
 pub fn serve(access: &Access) {
-    for (name, operation, at_once) in [
+    for (name, operation, concurrency) in [
         ("history", Operation::History, limits::HISTORIES_MAX),
         ("diff", Operation::Diff, limits::COMPARISONS_MAX),
         ("undelete", Operation::Restore(Mode::Undelete), limits::COMPARISONS_MAX),
         ("rollback", Operation::Restore(Mode::Rollback), limits::COMPARISONS_MAX),
         ("purge", Operation::Purge, limits::COMPARISONS_MAX),
     ] {
-        access.serve(name, Arc::new(Route { access: access.clone(), operation, at_once }));
+        access.serve(name, Arc::new(Route { access: access.clone(), operation, concurrency }));
     }
 }
 
@@ -70,16 +73,16 @@ enum Operation {
 struct Route {
     access: Access,
     operation: Operation,
-    at_once: usize,
+    concurrency: usize,
 }
 
 #[async_trait]
 impl Service for Route {
     fn calls_max(&self) -> usize {
-        self.at_once
+        self.concurrency
     }
 
-    async fn serve(&self, call: Call) -> Result<Answer, Status> {
+    async fn serve(&self, call: Call) -> Result<ServiceResponse, Status> {
         if !call.path.is_empty() {
             return Err(Status::no_such_resource());
         }
@@ -92,10 +95,12 @@ impl Service for Route {
         }
         let access = &self.access;
         match self.operation {
-            Operation::History => Answer::json(&Box::pin(timeline::history(access, &call)).await?),
-            Operation::Diff => Answer::json(&Box::pin(timeline::diff(access, &call)).await?),
-            Operation::Restore(mode) => Answer::json(&Box::pin(restore::run(access, &call, mode)).await?),
-            Operation::Purge => Answer::json(&Box::pin(purge(access, &call)).await?),
+            Operation::History => ServiceResponse::json(&Box::pin(timeline::history(access, &call)).await?),
+            Operation::Diff => ServiceResponse::json(&Box::pin(timeline::diff(access, &call)).await?),
+            Operation::Restore(mode) => {
+                ServiceResponse::json(&Box::pin(restore::run(access, &call, mode)).await?)
+            }
+            Operation::Purge => ServiceResponse::json(&Box::pin(purge(access, &call)).await?),
         }
     }
 }
@@ -106,14 +111,14 @@ async fn purge(access: &Access, call: &Call) -> Result<wire::Purged, Status> {
     let Some(resource) =
         selection.resource.as_ref().filter(|resource| selection::is_secret(resource) && !name.is_empty())
     else {
-        return Err(Status::bad_request("only the past of one Secret can be purged"));
+        return Err(Status::bad_request("only the history of a single Secret can be purged"));
     };
     if call.query.flag("dryRun") {
-        return Err(Status::bad_request("a purge has no dry run"));
+        return Err(Status::bad_request("purge does not support dry run"));
     }
-    let mut rights = rights::Rights::new(access, &call.caller);
+    let mut permissions = permissions::Permissions::new(access, &call.caller);
     for verb in ["delete", registry::past::VERB] {
-        rights.require(verb, resource, namespace, name).await?;
+        permissions.require(verb, resource, namespace, name).await?;
     }
     let purged = access.registry().purge(resource, namespace, name).await?;
     Ok(wire::Purged { purged: purged.values, differing_copies: purged.differing_copies })

@@ -1,14 +1,14 @@
-//! What a request is about: which objects, and which moments.
+//! Parses the objects and points in time that a request selects.
 
 use api::{GroupResource, Reason, Status};
 use apiserver::endpoint::Query;
-use registry::{Catalog, Resource, past::Moment};
+use registry::{Catalog, Resource, past::PointInTime};
 
-/// Objects by resource, namespace and name. What is empty selects all.
+/// Selects objects by resource, namespace and name. An empty field matches everything.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Selection {
     pub resource: Option<GroupResource>,
-    /// Empty for a resource that has no namespaces.
+    /// Empty for a cluster-scoped resource.
     pub namespace: String,
     pub name: String,
 }
@@ -16,21 +16,22 @@ pub struct Selection {
 impl Selection {
     pub fn of(query: &Query, catalog: &Catalog) -> Result<Self, Status> {
         let (mut namespace, name) = (query.text("namespace"), query.text("name"));
-        let (mut asked, group) = (query.text("resource"), query.text("group"));
-        if [&namespace, &name, &asked, &group].iter().any(|text| text.contains(['/', '\0'])) {
+        let (mut requested, group) = (query.text("resource"), query.text("group"));
+        if [&namespace, &name, &requested, &group].iter().any(|text| text.contains(['/', '\0'])) {
             return Err(Status::bad_request("resource, namespace and name must not contain a slash"));
         }
-        if asked.is_empty() && !name.is_empty() {
-            return Err(Status::bad_request("a name needs a resource"));
+        if requested.is_empty() && !name.is_empty() {
+            return Err(Status::bad_request("name requires resource"));
         }
-        if asked.is_empty() {
+        if requested.is_empty() {
             return Ok(Self { resource: None, namespace, name });
         }
         if !group.is_empty() {
-            asked = format!("{asked}.{group}");
+            requested = format!("{requested}.{group}");
         }
-        let asked = asked.to_ascii_lowercase();
-        let (word, group) = asked.split_once('.').map_or((asked.as_str(), None), |(a, b)| (a, Some(b)));
+        let requested = requested.to_ascii_lowercase();
+        let (word, group) =
+            requested.split_once('.').map_or((requested.as_str(), None), |(a, b)| (a, Some(b)));
         let fits = |row: &Resource| {
             row.location.is_some()
                 && group.is_none_or(|group| row.group == group)
@@ -41,7 +42,10 @@ impl Selection {
         };
         let resource = match (catalog.rows().iter().find(|row| fits(row)), group) {
             (Some(row), _) if row.namespaced && namespace.is_empty() && !name.is_empty() => {
-                return Err(Status::bad_request(format!("the name of a {} needs a namespace", row.kind)));
+                return Err(Status::bad_request(format!(
+                    "a namespace is required to select a {} by name",
+                    row.kind
+                )));
             }
             (Some(row), _) => {
                 if !row.namespaced {
@@ -49,12 +53,11 @@ impl Selection {
                 }
                 row.group_resource()
             }
-            // Its definition may have been deleted.
+            // The CRD may have been deleted.
             (None, Some(group)) => resource(group, word),
             (None, None) => {
-                let why = format!(
-                    "there is no resource {word:?}; write one whose definition is gone as PLURAL.GROUP"
-                );
+                let why =
+                    format!("unknown resource {word:?}; if its CRD was deleted, specify it as PLURAL.GROUP");
                 return Err(Status::failure(Reason::NotFound, why));
             }
         };
@@ -78,22 +81,22 @@ pub fn is_namespaces(resource: &GroupResource) -> bool {
     is_core(resource, "namespaces")
 }
 
-pub fn moment(query: &Query, key: &str) -> Result<Option<Moment>, Status> {
-    query.get(key).filter(|text| !text.is_empty()).map(Moment::parse_now).transpose()
+pub fn moment(query: &Query, key: &str) -> Result<Option<PointInTime>, Status> {
+    query.get(key).filter(|text| !text.is_empty()).map(PointInTime::parse_now).transpose()
 }
 
-/// The revision before the one that the parameter `before` names.
+/// Returns the revision that precedes the `before` parameter.
 pub fn before(query: &Query) -> Result<Option<i64>, Status> {
     Ok(revision(query, "before")?.map(|revision| revision - 1))
 }
 
-/// A parameter that is a revision.
+/// Parses a query parameter as a revision.
 pub fn revision(query: &Query, key: &str) -> Result<Option<i64>, Status> {
     let Some(text) = query.get(key).filter(|text| !text.is_empty()) else { return Ok(None) };
-    // Revision 0 would mean the newest.
+    // The store would interpret revision 0 as the latest revision.
     let revision = text.parse::<i64>().ok().filter(|revision| *revision > 1);
-    let revision =
-        revision.ok_or_else(|| Status::bad_request(format!("{key}: {text:?} is no revision above 1")))?;
+    let revision = revision
+        .ok_or_else(|| Status::bad_request(format!("{key}: {text:?} is not a revision greater than 1")))?;
     Ok(Some(revision))
 }
 
@@ -111,7 +114,7 @@ mod tests {
         for name in ["deploy", "Deployment", "deployments.apps", "deployments&group=apps"] {
             assert_eq!(of(&format!("resource={name}&namespace=a")), "deployments.apps a");
         }
-        // A binding in a namespace must not open the past of what has none.
+        // A namespaced binding must not grant access to the history of a cluster-scoped resource.
         assert_eq!(of("resource=node&namespace=a&name=n"), "nodes ");
         assert_eq!(of("resource=widgets.example.com&namespace=a"), "widgets.example.com a");
         assert_eq!(of("resource=widgets"), "404");

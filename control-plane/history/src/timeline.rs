@@ -1,4 +1,4 @@
-//! The writes of the past as people read them: one by one as a history, or summed up as a difference.
+//! Presents recorded writes to users, either individually (history) or aggregated (diff).
 
 use std::collections::{BTreeMap, BTreeSet, btree_map};
 
@@ -7,7 +7,7 @@ use apiserver::endpoint::{Access, Call};
 use jiff::Timestamp;
 use registry::{
     Catalog, Encoded, Registry,
-    past::{self, Change, Changes, Moment, Point},
+    past::{self, Change, Changes, Point, PointInTime},
 };
 use serde_json::Value;
 use tokio::time::Instant;
@@ -16,13 +16,14 @@ use crate::{
     authorship,
     fields::{self, View},
     limits,
+    permissions::Permissions,
     restore::{controller, is_claims, unbound},
-    rights::Rights,
     selection::{self, Selection, is_namespaces, is_secret},
     wire::{Action, Diff, Difference, Entry, Fields, Gap, History, Object},
 };
 
-/// Resources that have no list of changes by default. They count as a gap only if the query names them.
+/// Resources whose changes are not recorded by default. They are reported as a gap only if the query names
+/// them.
 const UNLISTED: [&str; 6] = [
     "endpoints",
     "endpointslices.discovery.k8s.io",
@@ -32,7 +33,7 @@ const UNLISTED: [&str; 6] = [
     "leases.coordination.k8s.io",
 ];
 
-/// One write, with both sides parsed.
+/// A write with its before and after states parsed.
 pub struct Write {
     pub change: Change,
     before: Option<Value>,
@@ -46,7 +47,7 @@ impl Write {
         Self { change, before, after }
     }
 
-    /// What it means to a person, if anything; see [`meaning`]. The binding of a claim means nothing either.
+    /// Returns the user-visible action, if any; see [`meaning`]. Binding a claim is also ignored.
     pub fn meaning(&self) -> Option<Action> {
         if is_claims(&self.change.resource) && self.change.user.starts_with("system:") {
             let (before, after) = (self.before.as_ref().map(unbound), self.after.as_ref().map(unbound));
@@ -63,7 +64,7 @@ impl Write {
         }
     }
 
-    /// Whether the cluster itself wrote an object that has a controller.
+    /// Returns whether this is a cluster component's write to a controller-owned object.
     fn is_routine(&self) -> bool {
         authorship::is_cluster(&self.change.user)
             && self.before.iter().chain(&self.after).any(|object| controller(object).is_some())
@@ -87,8 +88,9 @@ impl Write {
     }
 }
 
-/// An object is deleted by who asks for it, not by the controller that takes the last finalizer off. A write that changes only status
-/// means nothing. A side that is missing from an update could not be read.
+/// Maps a write to its user-visible action. A deletion is attributed to the user who requested it, not to the
+/// controller that removed the last finalizer. Status-only writes return `None`. For an update, a missing
+/// `before` or `after` means that the state was unreadable.
 fn meaning(literal: Action, before: Option<&Value>, after: Option<&Value>) -> Option<Action> {
     if before.is_some_and(meta::is_terminating) {
         return None;
@@ -103,18 +105,18 @@ fn meaning(literal: Action, before: Option<&Value>, after: Option<&Value>) -> Op
     }
 }
 
-/// Reads the writes that a caller has selected and may see, page by page into the past.
+/// Pages backward through the selected writes that the caller may see.
 struct Scan<'a> {
     registry: &'a Registry,
-    rights: Rights<'a>,
+    permissions: Permissions<'a>,
     selection: Selection,
-    /// Whether noise is wanted too.
+    /// Whether to include routine writes, such as status updates.
     all: bool,
-    /// Resources that are left out as noise.
+    /// Resources omitted as noise.
     skip: Vec<GroupResource>,
-    /// The next page; `None` after the last.
+    /// The query for the next page, or `None` after the last page.
     next: Option<Changes>,
-    /// The values of Secrets are shown only to who names one and may read its past.
+    /// Whether to show Secret values. The caller must name the Secret and be allowed to read its history.
     shows_secrets: bool,
 }
 
@@ -122,15 +124,15 @@ impl<'a> Scan<'a> {
     async fn open(access: &'a Access, call: &'a Call, after: i64, until: i64) -> Result<Scan<'a>, Status> {
         let registry = access.registry();
         let selection = Selection::of(&call.query, &registry.catalog())?;
-        let mut rights = Rights::new(access, &call.caller);
+        let mut permissions = Permissions::new(access, &call.caller);
         let Selection { resource, namespace, name } = selection.clone();
         let mut shows_secrets = false;
         if let Some(resource) = resource.as_ref().filter(|_| !(namespace.is_empty() && name.is_empty())) {
-            rights.follow(resource, &namespace, &name).await?;
-            shows_secrets = !name.is_empty() && rights.read(resource, &namespace, &name).await.is_ok();
+            permissions.follow(resource, &namespace, &name).await?;
+            shows_secrets = !name.is_empty() && permissions.read(resource, &namespace, &name).await.is_ok();
         }
         let all = call.query.flag("all");
-        // Most writes of a cluster are the status of its pods.
+        // Most writes in a cluster are pod status updates.
         let is_cluster = resource.is_none() && namespace.is_empty();
         let skip = if is_cluster && !all { vec![selection::resource("", "pods")] } else { Vec::new() };
         let next = Some(Changes {
@@ -142,34 +144,34 @@ impl<'a> Scan<'a> {
             until,
             ..Changes::default()
         });
-        Ok(Scan { registry, rights, selection, all, skip, next, shows_secrets })
+        Ok(Scan { registry, permissions, selection, all, skip, next, shows_secrets })
     }
 
     async fn page(&mut self) -> Result<Vec<Change>, Status> {
-        let Some(asked) = self.next.take() else { return Ok(Vec::new()) };
+        let Some(changes_query) = self.next.take() else { return Ok(Vec::new()) };
         tokio::task::yield_now().await;
-        let page = self.registry.changes(&asked).await?;
-        self.next = page.next.map(|until| Changes { until, ..asked });
+        let page = self.registry.changes(&changes_query).await?;
+        self.next = page.next.map(|until| Changes { until, ..changes_query });
         let mut visible = Vec::new();
         for change in page.changes {
-            // The right to get objects is not the right to learn their names.
+            // Permission to get objects does not include permission to list their names.
             let is_named = !self.selection.name.is_empty()
                 || (is_namespaces(&change.resource) && change.name == self.selection.namespace);
             let name = if is_named { change.name.as_str() } else { "" };
-            match self.rights.follow(&change.resource, &change.namespace, name).await {
+            match self.permissions.follow(&change.resource, &change.namespace, name).await {
                 Ok(()) => {}
                 Err(refusal) if refusal.is(Reason::Forbidden) => continue,
                 Err(failure) => return Err(failure),
             }
-            if self.rights.reaches(&change.resource, &change.namespace, name, change.revision).await? {
+            if self.permissions.reaches(&change.resource, &change.namespace, name, change.revision).await? {
                 visible.push(change);
             }
         }
         Ok(visible)
     }
 
-    /// Finds the selected resources whose changes after a revision are not all retained. Call it after reading the changes, because
-    /// retention advances meanwhile.
+    /// Finds the selected resources whose history is incomplete after revision `after`. Call this after
+    /// reading the changes, because history may expire during the read.
     async fn gaps(&mut self, after: i64) -> Result<Vec<Gap>, Status> {
         let Selection { resource, namespace, name } = self.selection.clone();
         let mut resources: BTreeSet<GroupResource> = resource.iter().cloned().collect();
@@ -189,9 +191,11 @@ impl<'a> Scan<'a> {
         for resource in resources {
             let oldest = self.registry.oldest_in(&resource, &namespace).await?;
             let until = self.registry.lists_changes(&resource).then_some(oldest.time);
-            // A cluster-wide query also shows single namespaces, so it needs its gaps whatever the caller's permissions are.
+            // Always report gaps for a cluster-wide query, because it returns results from individual
+            // namespaces even without cluster-wide permission.
             if (until.is_none() || oldest.revision > after)
-                && (namespace.is_empty() || self.rights.follow(&resource, &namespace, &name).await.is_ok())
+                && (namespace.is_empty()
+                    || self.permissions.follow(&resource, &namespace, &name).await.is_ok())
             {
                 by_end.entry(until).or_default().push(resource.to_string());
             }
@@ -199,7 +203,7 @@ impl<'a> Scan<'a> {
         Ok(by_end.into_iter().map(|(until, resources)| Gap { resources, until }).collect())
     }
 
-    /// Whether objects that controllers make are left out.
+    /// Whether controller-managed objects are omitted.
     fn is_quiet(&self) -> bool {
         !self.all && self.selection.resource.is_none()
     }
@@ -231,7 +235,7 @@ pub async fn history(access: &Access, call: &Call) -> Result<History, Status> {
     let mut items: Vec<Entry> = Vec::new();
     let next = 'pages: loop {
         for change in scan.page().await? {
-            // The writes of one revision stay on one page.
+            // Never split a revision's writes across pages.
             if let Some(last) =
                 items.last().filter(|last| items.len() >= limit && last.revision != change.revision)
             {
@@ -256,7 +260,7 @@ pub async fn history(access: &Access, call: &Call) -> Result<History, Status> {
 }
 
 fn entry(scan: &Scan<'_>, catalog: &Catalog, write: Write) -> Option<Entry> {
-    // What a person does to a pod is news. What its controller does is not.
+    // Show a user's changes to a pod, but not its controller's.
     if scan.is_quiet() && write.is_routine() {
         return None;
     }
@@ -270,8 +274,8 @@ fn entry(scan: &Scan<'_>, catalog: &Catalog, write: Write) -> Option<Entry> {
     Some(Entry { revision, time, user, impersonator, action, object, fields, note: unreadable })
 }
 
-/// The moment or, if that is no longer kept, the oldest that is; and whether it is the oldest.
-async fn start(registry: &Registry, from: Moment) -> Result<(Point, bool), Status> {
+/// Resolves `from`, clamping it to the oldest retained point. Also returns whether it was clamped.
+async fn start(registry: &Registry, from: PointInTime) -> Result<(Point, bool), Status> {
     match registry.resolve(from).await {
         Ok(point) => Ok((point, false)),
         Err(status) if status.is(Reason::Expired) => Ok((registry.oldest(None).await?, true)),
@@ -279,13 +283,13 @@ async fn start(registry: &Registry, from: Moment) -> Result<(Point, bool), Statu
     }
 }
 
-/// The writes to one object between two moments.
+/// The writes to one object between two points in time.
 struct Span {
     object: Object,
     users: Vec<String>,
-    /// What the earliest write did, and the state before it.
+    /// The action of the earliest write, and the state before it.
     first: (Action, Option<Value>),
-    /// What the latest write did, and the state after it.
+    /// The action of the latest write, and the state after it.
     last: (Action, Option<Value>),
     note: Option<String>,
 }
@@ -327,11 +331,12 @@ pub async fn diff(access: &Access, call: &Call) -> Result<Diff, Status> {
 /// Namespace, resource and name.
 type Key = (String, GroupResource, String);
 
-/// The spans of all objects, and whether a bound ended the scan.
+/// Returns the spans of all objects, and whether a limit truncated the scan.
 async fn spans(scan: &mut Scan<'_>) -> Result<(BTreeMap<Key, Span>, bool), Status> {
     let (catalog, deadline) = (scan.registry.catalog(), Instant::now() + limits::DIFF_SCAN_MAX);
     let (mut spans, mut bytes) = (BTreeMap::<Key, Span>::new(), 0);
-    // A routine deletion is not shown by itself, but it ends the span of a user's earlier write.
+    // A cluster component's deletion of an owned object is not listed on its own, but still determines the
+    // final state of an object that a user wrote earlier.
     let mut collected = BTreeSet::<Key>::new();
     while scan.next.is_some() {
         if Instant::now() >= deadline {
@@ -378,7 +383,7 @@ async fn spans(scan: &mut Scan<'_>) -> Result<(BTreeMap<Key, Span>, bool), Statu
     Ok((spans, false))
 }
 
-/// What a run of writes did in all, from its first and its last.
+/// Returns the net effect of a sequence of writes, given the first and the last.
 fn sum(first: Action, last: Action) -> Option<Action> {
     match (first == Action::Created, last == Action::Deleted) {
         (true, true) => None,
@@ -395,7 +400,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_deletion_belongs_to_who_asked_for_it_and_status_is_no_news() {
+    fn deletion_is_attributed_to_the_requester_and_status_is_ignored() {
         let live = json!({"metadata": {}, "spec": {"a": 1}});
         let ending = json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}, "spec": {"a": 1}});
         assert_eq!(meaning(Action::Updated, Some(&live), Some(&ending)), Some(Action::Deleted));
@@ -430,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn what_came_and_went_is_no_difference() {
+    fn creation_followed_by_deletion_has_no_net_effect() {
         assert_eq!(sum(Action::Created, Action::Deleted), None);
         assert_eq!(sum(Action::Created, Action::Updated), Some(Action::Created));
         assert_eq!(sum(Action::Deleted, Action::Created), Some(Action::Updated));

@@ -1,4 +1,5 @@
-//! What an administrator does with a cluster set. Each function takes a client with all rights, and returns when the change is in force.
+//! Cluster set administration. Each function takes a client with full permissions, and returns once the
+//! change has taken effect.
 
 use std::sync::Arc;
 
@@ -24,11 +25,11 @@ use crate::{
     restore, runtime,
 };
 
-/// Why a command has failed.
+/// An error from an administrative command.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// What was asked for contradicts what is there, or did not happen in time.
+    /// The command conflicts with the current state, or timed out.
     #[error("{0}")]
     Refused(String),
     /// A request failed.
@@ -39,15 +40,15 @@ pub enum Error {
     Connect(#[from] ConnectError),
 }
 
-/// What a cluster joins with.
+/// The hub address and credentials needed to join a set.
 pub struct Invitation {
-    /// `https://HOST:PORT` of the hub.
+    /// The hub's URL, as `https://HOST:PORT`.
     pub url: String,
     /// The hub's cluster CA in PEM, which the caller has verified.
     pub ca: String,
-    /// `ID.SECRET` of a join token.
+    /// The join token, as `ID.SECRET`.
     pub token: String,
-    /// A new random secret in the form of a bootstrap token's. It becomes the member's credential.
+    /// A new random secret in bootstrap token format. It becomes the member's credential.
     pub secret: String,
 }
 
@@ -58,17 +59,17 @@ pub struct Status {
     pub name: String,
     /// The name of the hub.
     pub hub: String,
-    /// Whether the cluster is cleaning up after its membership.
+    /// Whether the cluster is leaving the set and cleaning up.
     pub is_leaving: bool,
-    /// Why the hub cannot be used. `members` is then what it said last.
+    /// The error from contacting the hub, if any. `members` is then the last known list.
     pub hub_failure: Option<String>,
-    /// Whether this is a restored hub that refuses its members until [`resume`].
+    /// Whether this hub was restored from a backup and rejects its members until [`resume`] is called.
     pub is_suspended: bool,
     /// All members.
     pub members: Vec<Cluster>,
 }
 
-/// Makes this cluster the hub and first member of a new set. Doing it again changes nothing.
+/// Creates a set with this cluster as its hub and first member. Idempotent.
 #[boxed]
 pub async fn init(client: &Client, name: &str) -> Result<(), Error> {
     let membership = Membership { name: name.to_owned(), set: name.to_owned(), hub: None, is_leaving: false };
@@ -83,7 +84,7 @@ pub async fn init(client: &Client, name: &str) -> Result<(), Error> {
             )));
         }
         install(client, true).await?;
-        // The parts then have their rights as a member from the start.
+        // Grant the member permissions first, so that the parts have them at startup.
         manifests::apply(client, &hub::access::of_member(name, "", &runtime::hub_resources(&crate::parts())))
             .await?;
         membership.create(client).await?;
@@ -91,7 +92,8 @@ pub async fn init(client: &Client, name: &str) -> Result<(), Error> {
     until_healthy(client, name).await
 }
 
-/// Stores a bootstrap token with which one cluster can join, or with which the existing `member` gets a new credential.
+/// Stores a bootstrap token that lets one cluster join or, if `member` is set, lets that existing member
+/// obtain a new credential.
 #[boxed]
 pub async fn add_token(
     client: &Client,
@@ -117,7 +119,8 @@ pub async fn add_token(
     Ok(())
 }
 
-/// Joins a set under this name, or replaces this member's credential. A refusal leaves this cluster and the token as they were.
+/// Joins a set under this name, or replaces this member's credential. A rejection leaves the cluster and the
+/// token unchanged.
 #[boxed]
 pub async fn join(client: &Client, name: &str, invitation: Invitation) -> Result<(), Error> {
     let is_member = Membership::read(client)
@@ -139,7 +142,7 @@ pub async fn join(client: &Client, name: &str, invitation: Invitation) -> Result
     let as_guest = connect(&access)?;
     let published = ClusterInfo::read(&as_guest).await.map_err(|why| {
         refused(format!(
-            "cannot use the hub at {url}: {}. Its certificate must have that address: see --tls-san",
+            "cannot use the hub at {url}: {}. Its certificate must include that address: see --tls-san",
             chain(&why)
         ))
     })?;
@@ -152,7 +155,7 @@ pub async fn join(client: &Client, name: &str, invitation: Invitation) -> Result
         secret,
         is_member,
     };
-    let profile = ask(&as_guest, &connect(&access)?, &id, &request).await?;
+    let profile = request_join(&as_guest, &connect(&access)?, &id, &request).await?;
     if published.urls().contains(&url) {
         (access.servers, access.follows_servers) = (published.urls(), true);
     }
@@ -167,26 +170,27 @@ pub async fn join(client: &Client, name: &str, invitation: Invitation) -> Result
     until_healthy(client, name).await
 }
 
-/// Leaves the set. Answers why the hub could not be told, if it could not: it then lists this cluster until it is removed there.
+/// Leaves the set. Returns `Some` with the error if the hub could not be notified. The hub then lists this
+/// cluster until it is removed there.
 #[boxed]
 pub async fn leave(client: &Client) -> Result<Option<String>, Error> {
     let membership = require_member(client).await?;
     let namespace = namespace_of(&membership.name);
-    let mut untold = None;
+    let mut notify_error = None;
     if let Some(access) = &membership.hub {
         let (hub, patch) = (connect(access)?, json!({"metadata": {"labels": {LEAVING_LABEL: "true"}}}));
-        untold = failure_of(hub.merge::<Lease>(&namespace, MEMBER, &patch)).await;
+        notify_error = failure_of(hub.merge::<Lease>(&namespace, MEMBER, &patch)).await;
     } else if let Some(other) = members(client).await?.iter().find(|other| other.name != membership.name) {
         return Err(refused(format!(
             "the hub leaves last: first run `kontiki clusterset remove {}`",
             other.name
         )));
     }
-    let deadline = Deadline::new("the cluster has not cleaned up");
+    let deadline = Deadline::new("the cluster did not finish cleaning up");
     while let Some(current) = Membership::read(client).await? {
         if !current.is_leaving {
             match Membership::update(client, |membership| membership.is_leaving = true).await {
-                // The server does the same when it sees that the hub has removed the cluster.
+                // The server also sets this when it notices that the hub has removed the cluster.
                 Err(why) if why.is_conflict() || why.is_not_found() => {}
                 updated => updated?,
             }
@@ -196,14 +200,14 @@ pub async fn leave(client: &Client) -> Result<Option<String>, Error> {
     if membership.hub.is_none() {
         crate::delete::<Namespace>(client, "", &namespace).await?;
     }
-    Ok(untold)
+    Ok(notify_error)
 }
 
-/// At the hub: removes a member, and revokes its credential.
+/// Removes a member and revokes its credential. Must be called on the hub.
 #[boxed]
 pub async fn remove(client: &Client, name: &str) -> Result<(), Error> {
     if require_hub(client).await?.name == name {
-        return Err(refused(format!("{name} is the hub: `kontiki clusterset leave` ends the set")));
+        return Err(refused(format!("{name} is the hub: `kontiki clusterset leave` deletes the set")));
     }
     if !names::is_member_name(name) || client.find::<ClusterProfile>(NAMESPACE, name).await?.is_none() {
         return Err(refused(format!("the set has no member {name}; `kontiki clusterset status` lists them")));
@@ -217,15 +221,15 @@ pub async fn remove(client: &Client, name: &str) -> Result<(), Error> {
     Ok(())
 }
 
-/// At a hub that was restored from a backup: lets the members connect again, and returns their names. First [`remove`] those that
-/// were removed after the backup.
+/// Allows members to reconnect to a hub that was restored from a backup, and returns their names. First
+/// [`remove`] any members that were removed after the backup.
 #[boxed]
 pub async fn resume(client: &Client) -> Result<Vec<String>, Error> {
     require_hub(client).await?;
     Ok(restore::resume(client).await?)
 }
 
-/// The set as this cluster knows it, and whether the hub answers.
+/// Returns this cluster's view of the set, and whether the hub is reachable.
 #[boxed]
 pub async fn status(client: &Client) -> Result<Status, Error> {
     let Membership { name, set, hub, is_leaving } = require_member(client).await?;
@@ -237,8 +241,8 @@ pub async fn status(client: &Client) -> Result<Status, Error> {
     Ok(Status { name, hub: set, is_leaving, is_suspended, hub_failure, members: members(client).await? })
 }
 
-/// Writes the request, and waits until the hub has refused it or the new credential works.
-async fn ask(
+/// Submits the join request, and waits until the hub rejects it or the new credential works.
+async fn request_join(
     as_guest: &Client,
     as_member: &Client,
     id: &str,
@@ -248,7 +252,7 @@ async fn ask(
     let mut secret = match as_guest.get::<Secret>(namespace, &name).await {
         Err(why) if why.is(api::Reason::Forbidden) => {
             return Err(refused(
-                "the token is not for a cluster set: `kontiki clusterset token` at the hub makes one",
+                "the token is not for a cluster set: create one with `kontiki clusterset token` on the hub",
             ));
         }
         found => found?,
@@ -256,22 +260,22 @@ async fn ask(
     let encoded = k8s_openapi::ByteString(client::typed::encode(request)?.to_vec());
     secret.data = Some([(request::REQUEST.to_owned(), encoded)].into());
     as_guest.update(&secret).await?;
-    let deadline = Deadline::new("the hub has not answered the request");
+    let deadline = Deadline::new("the hub did not respond to the join request");
     loop {
         deadline.pause().await?;
         if let Ok(profile) = as_member.get(NAMESPACE, &request.name).await {
             return Ok(profile);
         }
-        // The token ends when the cluster is admitted.
+        // Ignore errors, because the token is revoked when the cluster is admitted.
         let secret = as_guest.get::<Secret>(namespace, &name).await.unwrap_or_default();
         let refusal = String::from_utf8_lossy(bytes_in(&secret, request::REFUSAL));
         if !refusal.is_empty() {
-            return Err(refused(format!("the hub refuses this cluster: {refusal}")));
+            return Err(refused(format!("the hub rejected this cluster: {refusal}")));
         }
     }
 }
 
-/// Applies the manifests. The servers do that too, but cannot show a failure to the administrator.
+/// Applies the manifests. The servers also apply them, but cannot report failures to the administrator.
 async fn install(client: &Client, is_hub: bool) -> Result<(), Error> {
     let parts = crate::parts();
     let mut objects: Vec<Value> = runtime::own_manifests(&parts, is_hub)?;
@@ -299,14 +303,15 @@ async fn check_new(client: &Client, name: &str) -> Result<(), Error> {
     }
     match Membership::read(client).await? {
         Some(Membership { name, set, .. }) => Err(refused(format!(
-            "this cluster is the member {name} of the set of {set}: first run `kontiki clusterset leave`"
+            "this cluster is already the member {name} of the cluster set {set}: first run `kontiki \
+             clusterset leave`"
         ))),
         None => Ok(()),
     }
 }
 
 async fn require_member(client: &Client) -> Result<Membership, Error> {
-    let none = || refused("this cluster is in no cluster set: see `kontiki clusterset init` and `join`");
+    let none = || refused("this cluster is not in a cluster set: see `kontiki clusterset init` and `join`");
     Membership::read(client).await?.ok_or_else(none)
 }
 
@@ -328,15 +333,18 @@ fn connect(access: &HubAccess) -> Result<Client, Error> {
     Ok(Client::new(Arc::new(access.connect()?)))
 }
 
-/// Why a request to the hub failed, if it did.
+/// Awaits a request to the hub, and returns an error message if it fails or times out.
 async fn failure_of<T>(request: impl Future<Output = Result<T, client::Error>>) -> Option<String> {
     match timeout(limits::HUB_TIMEOUT, request).await {
         Ok(Ok(_)) => None,
-        Ok(Err(why)) if why.is(api::Reason::Unauthorized) => {
-            Some("it refuses the credential, as it does after `kontiki clusterset remove`, or after a restore until `kontiki clusterset resume`. For an expired credential, join again with `kontiki clusterset token --member`".to_owned())
-        }
+        Ok(Err(why)) if why.is(api::Reason::Unauthorized) => Some(
+            "the credential was rejected, which happens after `kontiki clusterset remove`, or after a \
+             restore until `kontiki clusterset resume`. For an expired credential, join again with \
+             `kontiki clusterset token --member`"
+                .to_owned(),
+        ),
         Ok(Err(why)) => Some(chain(&why)),
-        Err(_) => Some("it does not answer".to_owned()),
+        Err(_) => Some("the request timed out".to_owned()),
     }
 }
 
@@ -344,7 +352,7 @@ fn refused(why: impl Into<String>) -> Error {
     Error::Refused(why.into())
 }
 
-/// The end of one wait.
+/// The deadline of a polling loop.
 struct Deadline {
     at: Instant,
     failure: &'static str,
@@ -355,7 +363,7 @@ impl Deadline {
         Self { at: Instant::now() + limits::STEP_TIMEOUT, failure }
     }
 
-    /// Waits before the next look, unless the time is over.
+    /// Sleeps until the next poll, or fails if the deadline has passed.
     async fn pause(&self) -> Result<(), Error> {
         if Instant::now() > self.at {
             return Err(refused(format!(

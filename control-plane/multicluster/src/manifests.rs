@@ -9,10 +9,12 @@ use serde_json::Value;
 
 use crate::{Part, limits};
 
-/// The same for commands and all servers, so that a field which a new version lacks is removed, except from the schema of a CRD.
+/// The field manager that CLI commands and all servers use to apply manifests. Because they share it,
+/// server-side apply removes fields that a new version has dropped. CRD schemas are an exception and keep
+/// such fields.
 const FIELD_MANAGER: &str = "kontiki-clusterset";
 
-/// The documents of a part.
+/// Parses a part's manifests.
 pub(crate) fn of_part(part: &dyn Part, is_hub: bool) -> Result<Vec<Value>, Error> {
     let mut texts = part.manifests();
     texts.extend(if is_hub { part.hub_manifests() } else { Vec::new() });
@@ -23,7 +25,8 @@ pub(crate) fn parse(text: &str) -> Result<Vec<Value>, Error> {
     serde_saphyr::from_multiple(text).map_err(|why| Error::internal("parse", "a manifest", why))
 }
 
-/// Applies the objects server-side, and waits for each CRD to be established. Answers the last object as it is stored.
+/// Applies the objects server-side, and waits for each CRD to be established. Returns the last object as
+/// stored.
 pub(crate) async fn apply(client: &Client, objects: &[Value]) -> Result<Value, Error> {
     let (client, mut last) = (client.clone().managed_by(FIELD_MANAGER), Value::Null);
     for object in objects {
@@ -64,14 +67,15 @@ async fn apply_one(client: &Client, object: &Value) -> Result<Value, Status> {
             return Ok(stored);
         }
         if tokio::time::Instant::now() > deadline {
-            return Err(Status::timeout("it did not become established"));
+            return Err(Status::timeout("the CRD did not become established"));
         }
         tokio::time::sleep(limits::POLL_PERIOD).await;
         body = client.objects().get(&target).await?;
     }
 }
 
-/// The CRD with the fields and versions that a newer server has stored, conditional on the stored resource version.
+/// Returns the CRD extended with any fields and versions that a newer server has stored. Sets the stored
+/// resource version as a precondition.
 async fn widened(client: &Client, target: &Target, crd: &Value) -> Result<Value, Status> {
     let mut crd = crd.clone();
     let stored: Value = match client.objects().get(target).await {

@@ -1,4 +1,4 @@
-//! The Secret that makes a cluster a member: its name, and how it reaches the hub.
+//! The membership Secret, which holds this cluster's name and its hub connection settings.
 
 use client::{
     Client, Error,
@@ -8,7 +8,7 @@ use client::{
 use k8s_openapi::{ByteString, api::core::v1::Secret, apimachinery::pkg::apis::meta::v1::ObjectMeta};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-/// Who can write Secrets there administers the cluster already.
+/// The namespace of the Secret. Users who can write Secrets there are already cluster administrators.
 pub(crate) const NAMESPACE: &str = "kube-system";
 pub(crate) const NAME: &str = "kontiki-clusterset";
 const KEY: &str = "membership.json";
@@ -18,27 +18,29 @@ const KEY: &str = "membership.json";
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Membership {
     pub(crate) name: String,
-    /// The name of the set, which is that of its hub.
+    /// The cluster set's name, which is the same as the hub's name.
     pub(crate) set: String,
-    /// None at the hub, which needs no network to reach itself.
+    /// The hub connection settings. `None` on the hub itself.
     pub(crate) hub: Option<HubAccess>,
-    /// The parts have to clean up. The Secret is deleted when they have.
+    /// Whether the cluster is leaving. The Secret is deleted once all parts have cleaned up.
     #[serde(default)]
     pub(crate) is_leaving: bool,
 }
 
-/// The way to the hub.
+/// The addresses and credentials for connecting to the hub.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct HubAccess {
     pub(crate) servers: Vec<String>,
-    /// Whether `servers` follows what the hub publishes. It does not if the cluster has joined through a name or a load balancer.
+    /// Whether `servers` tracks the hub's published addresses. False if the cluster joined through a DNS name
+    /// or load balancer.
     pub(crate) follows_servers: bool,
     /// The hub's cluster CA, in PEM.
     pub(crate) ca: String,
-    /// A bootstrap token of the hub.
+    /// The bootstrap token used to authenticate to the hub.
     pub(crate) token: String,
-    /// The replacement of `token`. It is stored before the hub learns of it, so that a crash cannot lose it.
+    /// The pending replacement for `token`. Persisted before it is sent to the hub, so that a crash cannot
+    /// lose it.
     pub(crate) next_token: Option<String>,
     /// Replaced tokens, newest first.
     #[serde(default)]
@@ -64,7 +66,7 @@ impl Membership {
         client.create(&self.secret(ObjectMeta { namespace, name, ..ObjectMeta::default() })?).await.map(drop)
     }
 
-    /// Changes the stored membership. Fails with a conflict if somebody else does so at the same time.
+    /// Updates the stored membership. Fails with a conflict on a concurrent update.
     pub(crate) async fn update(client: &Client, change: impl FnOnce(&mut Self)) -> Result<(), Error> {
         let stored: Secret = client.get(NAMESPACE, NAME).await?;
         let mut membership = Self::of(&stored)?;
@@ -83,22 +85,24 @@ impl HubAccess {
         Ok(Remote::connect(&self.endpoints(), &self.tls())?.with_token(Token::fixed(&self.token)))
     }
 
-    /// Stores `new`, unless the stored access is no longer this one: that could undo the renewal of a credential.
+    /// Stores `new` only if the stored value still equals `self`, so that a concurrent credential renewal is
+    /// not reverted.
     pub(crate) async fn replace(&self, client: &Client, new: Self) -> Result<(), Error> {
         let stored: Secret = client.get(NAMESPACE, NAME).await?;
         let mut membership = Membership::of(&stored)?;
         if membership.hub.replace(new).as_ref() != Some(self) {
-            return Err(Error::internal("update", "the membership", "it has changed"));
+            return Err(Error::internal("update", "the membership", "it was modified concurrently"));
         }
         client.update(&membership.secret(stored.metadata)?).await.map(drop)
     }
 
-    /// Gives a connection these servers and this CA.
+    /// Updates a connection's servers and CA.
     pub(crate) fn configure(&self, remote: &Remote) -> Result<(), ConnectError> {
         remote.replace(&self.endpoints(), &self.tls())
     }
 
-    /// A lone address is listed twice. A client with one address stays on a dead connection for longer than a Lease may be silent.
+    /// Returns the hub's server addresses. A single address is listed twice, because a client with only one
+    /// address uses long timeouts and would stay on a dead connection for longer than the Lease grace period.
     fn endpoints(&self) -> Vec<String> {
         self.servers.iter().cycle().take(self.servers.len().max(2)).cloned().collect()
     }
@@ -108,7 +112,7 @@ impl HubAccess {
     }
 }
 
-/// The value of a key of a Secret; empty if it has none.
+/// Returns the Secret's value for `key`, or an empty slice if the key is missing.
 pub(crate) fn bytes_in<'a>(secret: &'a Secret, key: &str) -> &'a [u8] {
     secret.data.as_ref().and_then(|data| data.get(key)).map_or(&[], |value| &value.0)
 }

@@ -1,106 +1,113 @@
-//! What a part of the cluster set declares, and what it is given.
+//! The interface between the cluster set runtime and its parts.
 
 use api::GroupVersionResource;
 use async_trait::async_trait;
-use client::{Client, Context, Informers, PluginError, Rights};
+use client::{Client, Context, Informers, Permissions, PluginError};
 
 use crate::Clusters;
 
 /// One capability of a cluster set, such as Services.
 ///
-/// While the cluster is a member, a part runs as the plugin `clusterset-NAME`, and at the hub also as `clusterset-NAME-hub`. Each has an
-/// identity of its own, and all share one election and one set of local informers.
+/// While the cluster is a member, each part runs as the plugin `clusterset-NAME`. On the hub it also runs as
+/// `clusterset-NAME-hub`. Each plugin has its own identity; all share one leader election and one set of
+/// local informers.
 #[async_trait]
 pub trait Part: Send + Sync + 'static {
-    /// A DNS label.
+    /// The part's name, a DNS label.
     fn name(&self) -> &'static str;
 
-    /// YAML documents that are applied in every member, in this order, before the part runs: CRDs, admission policies, roles.
+    /// YAML documents that are applied in every member, in this order, before the part runs: CRDs, admission
+    /// policies, roles.
     fn manifests(&self) -> Vec<&'static str> {
         Vec::new()
     }
 
-    /// The same, at the hub only.
+    /// Like [`Part::manifests`], but applied only on the hub.
     fn hub_manifests(&self) -> Vec<&'static str> {
         Vec::new()
     }
 
-    /// What [`Part::run_member`] and [`Part::leave`] may do in their own cluster. The right to read ClusterProfiles is added.
-    fn rights(&self) -> Rights;
+    /// The local permissions of [`Part::run_member`] and [`Part::leave`]. Read access to ClusterProfiles is
+    /// added automatically.
+    fn permissions(&self) -> Permissions;
 
-    /// What [`Part::run_hub`] may do. `None` says that the part has nothing to run at the hub.
-    fn hub_rights(&self) -> Option<Rights> {
+    /// The permissions of [`Part::run_hub`], or `None` if the part runs nothing on the hub.
+    fn hub_permissions(&self) -> Option<Permissions> {
         None
     }
 
-    /// What a member may do at the hub.
+    /// The hub resources that members can access.
     fn hub_resources(&self) -> Vec<HubResource>;
 
-    /// Runs in every member, the hub too, as [`client::Plugin::run`] does. It starts whether or not the hub is in reach.
+    /// Runs in every member, including the hub, like [`client::Plugin::run`]. Starts even if the hub is
+    /// unreachable.
     async fn run_member(&self, context: Context, member: Member) -> Result<(), PluginError>;
 
-    /// Runs at the hub, as [`client::Plugin::run`] does.
+    /// Like [`client::Plugin::run`], but runs only on the hub.
     async fn run_hub(&self, _context: Context, _hub: Hub) -> Result<(), PluginError> {
         Ok(())
     }
 
-    /// Removes from this cluster what the part has made of other clusters' objects. [`Part::run_member`] has ended, and the hub may be
-    /// gone. It is called again until it succeeds.
+    /// Removes the local objects that the part derived from other clusters. Called after [`Part::run_member`]
+    /// has stopped, and retried until it succeeds. The hub may be unavailable.
     async fn leave(&self, client: &Client) -> Result<(), PluginError>;
 }
 
 /// A namespaced resource at the hub that members use.
 #[derive(Clone, Debug)]
 pub struct HubResource {
-    /// A custom resource of the part. Never a built-in one that is shared: members would read the hub's own objects.
+    /// A custom resource of the part. Never share a built-in resource, because members could then read the
+    /// hub's own objects.
     pub resource: GroupVersionResource,
-    /// What a member may do in its own namespace besides reading, such as `create`.
+    /// The write verbs, such as `create`, that a member has in its own namespace.
     pub verbs: &'static [&'static str],
-    /// What it may do to the subresource `status` there.
+    /// The verbs that a member has on the `status` subresource in its own namespace.
     pub status_verbs: &'static [&'static str],
-    /// Whether members may read it in all namespaces.
+    /// Whether members may read this resource in all namespaces.
     pub is_shared: bool,
-    /// The quota of one member's namespace, in objects.
+    /// The object count quota for each member's namespace.
     pub count_max: u32,
 }
 
 impl HubResource {
-    /// A resource that each member writes in its own namespace, and reads in all.
+    /// Declares a resource that each member can write in its own namespace and read in all namespaces.
     pub fn published(resource: GroupVersionResource, count_max: u32) -> Self {
         let verbs = &["create", "update", "patch", "delete"];
         Self { resource, verbs, status_verbs: &[], is_shared: true, count_max }
     }
 
-    /// A resource that the hub writes for one member, which reads it and writes its status.
+    /// Declares a resource that the hub writes for one member. The member can read it and update its status.
     pub fn assigned(resource: GroupVersionResource, count_max: u32) -> Self {
         Self { resource, verbs: &[], status_verbs: &["update", "patch"], is_shared: false, count_max }
     }
 }
 
-/// What a part is given in a member, besides its local context.
+/// The cluster set context passed to [`Part::run_member`].
 #[derive(Clone)]
 pub struct Member {
     /// The name of this cluster in the set.
     pub name: String,
-    /// Its namespace at the hub.
+    /// This cluster's namespace on the hub.
     pub namespace: String,
     /// Whether this cluster is the hub too.
     pub is_hub: bool,
-    /// The hub, with this member's rights. Objects that it writes may have labels, but no annotations, finalizers or owners.
+    /// A hub client with this member's permissions. Written objects may have labels, but no annotations,
+    /// finalizers or owners.
     pub hub: Client,
-    /// Informers of the hub, which end with the run. A controller does not wait for them, and without the hub they never sync: wait
-    /// for [`Informers::wait_synced`] before taking the absence of an object for its deletion.
+    /// Informers on the hub, which stop with the part. Controllers do not wait for them, and they never sync
+    /// while the hub is unreachable. Wait for [`Informers::wait_synced`] before treating a missing object as
+    /// deleted.
     pub hub_informers: Informers,
-    /// All members. The context's informers include it.
+    /// All members, backed by one of the context's informers.
     pub clusters: Clusters,
 }
 
-/// What a part is given at the hub, besides its context.
+/// The cluster set context passed to [`Part::run_hub`].
 #[derive(Clone)]
 pub struct Hub {
     /// The name of this cluster in the set.
     pub name: String,
-    /// All members. The context's informers include it.
+    /// All members, backed by one of the context's informers.
     pub clusters: Clusters,
     pub(crate) server: std::sync::Arc<dyn crate::Server>,
 }

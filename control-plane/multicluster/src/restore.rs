@@ -1,7 +1,8 @@
-//! A hub that was restored from a backup (invariant D3).
+//! Handles a hub restored from a backup (invariant D3).
 //!
-//! The backup has the credentials of members that were removed since, and the hub cannot know which. So a restore suspends them all,
-//! until the administrator has checked the members and calls [`admin::resume`](crate::admin::resume).
+//! The backup may contain credentials for members that were later removed, and the hub cannot identify them.
+//! A restore therefore suspends all member credentials until the administrator reviews the members and calls
+//! [`admin::resume`](crate::admin::resume).
 
 use api::bootstrap_token::{NAMESPACE, SECRET_TYPE};
 use client::{Client, Error, refs};
@@ -10,15 +11,16 @@ use serde_json::{Value, json};
 
 use crate::names::{MEMBER_LABEL, MEMBERS_GROUP, TOKENS_GROUP};
 
-/// What the administrator of a restored hub has to do.
+/// The instructions shown to the administrator of a restored hub.
 pub const ADVICE: &str = "this hub was restored from a backup and refuses its members. Run `kontiki clusterset remove` for those \
                           that were removed after the backup, and then `kontiki clusterset resume`";
-/// The label of a suspended token.
+/// Label that marks a token as suspended.
 const SUSPENDED: &str = "multicluster.kontiki.io/suspended";
 /// A bootstrap token authenticates only while this key is `true`.
 const USAGE: &str = "usage-bootstrap-authentication";
 
-/// Disables a restored Secret if it is the credential of a member or a join token, which may have been used since.
+/// Disables a restored Secret if it is a member credential or a join token. A join token may have been used
+/// after the backup.
 pub fn suspend(secret: &mut Value) {
     if secret["type"] != SECRET_TYPE {
         return;
@@ -45,10 +47,10 @@ pub(crate) async fn resume(client: &Client) -> Result<Vec<String>, Error> {
     for credential in suspended(client).await? {
         let labels = credential.metadata.labels.as_ref();
         let member = labels.and_then(|labels| labels.get(MEMBER_LABEL)).cloned().unwrap_or_default();
-        // The revision of the suspension differs for each restore.
+        // The revision at which the credential was suspended uniquely identifies the restore.
         crate::placement::mark_restored(client, &member, refs::revision(&credential.metadata)).await?;
         let patch = json!({"metadata": {"labels": {SUSPENDED: null}}, "stringData": {USAGE: "true"}});
-        client.merge_seen(&credential, patch).await?;
+        client.merge_if_unchanged(&credential, patch).await?;
         members.push(member);
     }
     Ok(members)

@@ -1,4 +1,5 @@
-//! Runs the plugins of a cluster set while the cluster is a member. Before that it stores nothing, and holds one watch.
+//! Runs the cluster set plugins while the cluster is a member. Until the cluster joins, this module stores
+//! nothing and keeps only one watch open.
 
 use std::sync::Arc;
 
@@ -6,7 +7,7 @@ use api::objects::Objects;
 use async_recursion::async_recursion as boxed;
 use async_trait::async_trait;
 use client::{
-    Client, Context, Error, Informer, Informers, Leadership, Object, Plugin, PluginError, Rights,
+    Client, Context, Error, Informer, Informers, Leadership, Object, Permissions, Plugin, PluginError,
     error::chain, grpc::Remote, refs,
 };
 use futures::future::BoxFuture;
@@ -24,29 +25,33 @@ use crate::{
     names::{ELECTION, NAMESPACE, groups_of, namespace_of},
 };
 
-/// What a cluster set needs of the server that it runs in.
+/// The services that the host server provides to the cluster set.
 pub trait Server: Send + Sync + 'static {
-    /// The API of this cluster, as a user in these groups.
+    /// Connects to this cluster's API as the given user and groups.
     fn connect(&self, user: &str, groups: &[String]) -> Arc<dyn Objects>;
 
-    /// The future that runs plugins under identities of their own until `stop`, as [`client::Supervisor::prepare`] returns it.
+    /// Returns a future that runs each plugin under its own identity until `stop` is canceled. See
+    /// [`client::Supervisor::prepare`].
     fn supervise(
         &self,
         plugins: Vec<Arc<dyn Plugin>>,
         stop: CancellationToken,
     ) -> Result<BoxFuture<'static, ()>, PluginError>;
 
-    /// Where people reach the API of this cluster.
+    /// Returns the user-facing URL of this cluster's API.
     fn api_url(&self) -> String;
 
-    /// Where people reach its console.
+    /// Returns the user-facing URL of the console, if any.
     fn console_url(&self) -> Option<String>;
 
-    /// The CAs of `announced`, encoded again, if each is in `trusted` or was cross-signed by one of those in `cross`. All are PEM.
+    /// Returns the CAs in `announced`, re-encoded, if all of them are endorsed. A CA is endorsed if it is in
+    /// `trusted`, or if `cross` contains a certificate for it that a trusted CA has signed. All arguments and
+    /// the result are PEM bundles.
     fn endorsed(&self, announced: &str, trusted: &str, cross: &str) -> Option<String>;
 }
 
-/// Runs the parts whenever this cluster is a member of a set, until `shutdown`. Every server of a cluster calls it.
+/// Runs `parts` whenever this cluster belongs to a cluster set, until `shutdown` is canceled. Called on every
+/// server.
 #[boxed]
 pub async fn run(server: Arc<dyn Server>, parts: Vec<Arc<dyn Part>>, shutdown: CancellationToken) {
     let objects = server.connect("system:apiserver", &["system:masters".to_owned()]);
@@ -70,7 +75,7 @@ pub async fn run(server: Arc<dyn Server>, parts: Vec<Arc<dyn Part>>, shutdown: C
     }
 }
 
-/// What must exist before any plugin runs.
+/// Returns the objects that must exist before any plugin runs.
 pub(crate) fn own_manifests(parts: &[Arc<dyn Part>], is_hub: bool) -> Result<Vec<Value>, Error> {
     let mut all = manifests::parse(member::MANIFESTS)?;
     if is_hub {
@@ -86,7 +91,7 @@ pub(crate) fn hub_resources(parts: &[Arc<dyn Part>]) -> Vec<HubResource> {
 struct Runtime {
     server: Arc<dyn Server>,
     parts: Vec<Arc<dyn Part>>,
-    /// Applies manifests. No plugin is given it.
+    /// A privileged client for applying manifests. It is never passed to a part.
     administrator: Client,
     secret: Informer<Secret>,
 }
@@ -99,12 +104,12 @@ impl Runtime {
             membership::NAMESPACE,
             membership::NAME,
         )?;
-        let read = Membership::of(&secret)
-            .inspect_err(|_| warn!("the Secret of the cluster set cannot be understood"));
+        let read =
+            Membership::of(&secret).inspect_err(|_| warn!("cannot decode the cluster set membership Secret"));
         Some((refs::uid(&*secret).to_owned(), read.ok()?))
     }
 
-    /// Runs the plugins until `stop`, or until the membership needs others.
+    /// Runs the plugins until `stop`, or until a membership change requires a restart.
     async fn run(
         &self,
         uid: &str,
@@ -131,7 +136,7 @@ impl Runtime {
         }
     }
 
-    /// Gives the connection to the hub new servers and CAs. Returns at any other change.
+    /// Applies server and CA changes to the hub connection. Returns on any other membership change.
     async fn follow(&self, uid: &str, mut known: Membership, remote: Option<&Remote>) {
         let mut changes = self.secret.later_changes();
         loop {
@@ -165,7 +170,7 @@ impl Runtime {
         for part in parts {
             let member = PartPlugin {
                 name: format!("clusterset-{}", part.name()),
-                rights: part.rights(),
+                permissions: part.permissions(),
                 hub: Some(hub.clone()),
                 cluster: name.clone(),
                 is_hub,
@@ -174,9 +179,9 @@ impl Runtime {
                 installed: Arc::default(),
                 part,
             };
-            if let Some(rights) = member.part.hub_rights().filter(|_| is_hub) {
+            if let Some(permissions) = member.part.hub_permissions().filter(|_| is_hub) {
                 let name = format!("{}-hub", member.name);
-                plugins.push(Arc::new(PartPlugin { name, rights, hub: None, ..member.clone() }));
+                plugins.push(Arc::new(PartPlugin { name, permissions, hub: None, ..member.clone() }));
             }
             plugins.push(Arc::new(member));
         }
@@ -202,19 +207,19 @@ impl Runtime {
     }
 }
 
-/// One side of a part, as a plugin.
+/// The member side or the hub side of a part, as a plugin.
 #[derive(Clone)]
 struct PartPlugin {
     name: String,
-    rights: Rights,
+    permissions: Permissions,
     part: Arc<dyn Part>,
-    /// The hub with this member's rights; none for the side that runs at the hub only.
+    /// The hub connection with this member's permissions. `None` for the hub side.
     hub: Option<Arc<dyn Objects>>,
     cluster: String,
     is_hub: bool,
     administrator: Client,
     server: Arc<dyn Server>,
-    /// Set once the part's manifests are applied. A part whose manifests are refused holds up no other.
+    /// Set once the part's manifests are applied. A failure does not block other parts.
     installed: Arc<tokio::sync::OnceCell<Value>>,
 }
 
@@ -224,8 +229,8 @@ impl Plugin for PartPlugin {
         &self.name
     }
 
-    fn rights(&self) -> Rights {
-        self.rights.clone().in_namespace(NAMESPACE, Rights::new().read::<ClusterProfile>())
+    fn permissions(&self) -> Permissions {
+        self.permissions.clone().in_namespace(NAMESPACE, Permissions::new().read::<ClusterProfile>())
     }
 
     fn leadership(&self) -> Leadership {

@@ -23,15 +23,15 @@ use crate::{
 pub enum CertificateRole {
     /// Clients of the API.
     Clients,
-    /// Agents of nodes, which are asked for logs and shells.
+    /// Node agents, for log and exec requests.
     Nodes,
     /// The other members of the store, and its clients.
     Members,
-    /// A store elsewhere.
+    /// An external store.
     Store,
 }
 
-/// A certificate and its key.
+/// Paths of a certificate and its private key.
 pub struct Files {
     /// The certificate, as PEM.
     pub certificate: PathBuf,
@@ -40,14 +40,14 @@ pub struct Files {
 }
 
 impl Files {
-    /// What they hold: certificate and key.
+    /// Reads the certificate and the key, in that order.
     pub fn read(&self) -> Result<(String, String), Error> {
         Ok((read_text(&self.certificate)?, read_text(&self.key)?))
     }
 }
 
 impl CertificateRole {
-    /// Those that a server needs.
+    /// Returns the certificate roles that a server with these options needs.
     pub fn by(options: &ServerOptions) -> [Self; 3] {
         let store = if options.has_embedded_store { Self::Members } else { Self::Store };
         [Self::Clients, Self::Nodes, store]
@@ -65,7 +65,7 @@ impl CertificateRole {
         Files { certificate: dir.join(format!("{name}.crt")), key: dir.join(format!("{name}.key")) }
     }
 
-    /// Makes a new one, in memory.
+    /// Issues a new certificate without writing it to disk.
     pub fn create(self, options: &ServerOptions, pki: &Pki) -> Result<Issued, Error> {
         let peer_url = options.peer_url().unwrap_or_default();
         let host = peer_host(&peer_url).map(|(host, _)| host);
@@ -76,10 +76,11 @@ impl CertificateRole {
                 names.retain(|name| name.parse::<IpAddr>().is_err());
                 let mut issued =
                     pki.server_with_names(&options.name, &api_addresses(options), &options.domain, &names)?;
-                // For clients that trust only an earlier CA: most pods read `ca.crt` once.
+                // Include cross certificates for clients that trust only an earlier CA. Most pods read
+                // `ca.crt` only once.
                 issued.certificate =
                     pki::with_cross_certificates(&issued.certificate, pki.cross_certificates());
-                // A machine that joins knows only the hash of the CA, and finds it here.
+                // Append the CA, because a joining machine knows only its hash.
                 issued.certificate.push_str(pki.ca());
                 issued
             }
@@ -94,17 +95,17 @@ impl CertificateRole {
         })
     }
 
-    /// Makes a new one, and writes its files.
+    /// Issues a new certificate and writes it and its key to disk.
     pub fn issue(self, options: &ServerOptions, pki: &Pki) -> Result<Files, Error> {
         let Issued { certificate, key } = self.create(options, pki)?;
         let files = self.files(options);
-        // The certificate last: by its age it is known whether this has to be done again.
+        // Write the certificate last, because its age determines whether the renewal is retried.
         write_private(&files.key, key.as_bytes())?;
         write_private(&files.certificate, certificate.as_bytes())?;
         Ok(files)
     }
 
-    /// Makes a new one if that in use ends soon; says whether it did.
+    /// Renews the certificate if it expires soon. Returns whether it was renewed.
     fn renew(self, options: &ServerOptions, now: jiff::Timestamp) -> Result<bool, Error> {
         let current = read_text(&self.files(options).certificate)?;
         let is_due = apiserver::pki::needs_renewal(&current, now)?;
@@ -115,32 +116,32 @@ impl CertificateRole {
     }
 }
 
-/// Renews what the server shows, as long as it runs. The member of the store reads its files by itself.
+/// Renews the server's certificates until `stop` is canceled. The store member reloads its own files.
 pub async fn renew(
     options: ServerOptions,
     api: apiserver::Handle,
     store: Option<RemoteKv>,
     stop: CancellationToken,
 ) {
-    let mut all = CertificateRole::by(&options).map(|shown| (shown, false));
+    let mut all = CertificateRole::by(&options).map(|role| (role, false));
     loop {
         tokio::select! {
             () = stop.cancelled() => return,
             () = tokio::time::sleep(RENEWAL_CHECK) => {}
         }
-        for (shown, is_new) in &mut all {
-            let shown = *shown;
+        for (role, is_new) in &mut all {
+            let role = *role;
             let mut renewed = || -> Result<bool, Box<dyn std::error::Error>> {
-                // One that could not be taken into use is still new.
-                *is_new |= shown.renew(&options, jiff::Timestamp::now())?;
+                // Keep the flag set if an earlier reload failed, so that it is retried.
+                *is_new |= role.renew(&options, jiff::Timestamp::now())?;
                 if !*is_new {
                     return Ok(false);
                 }
-                match (shown, &store) {
+                match (role, &store) {
                     (CertificateRole::Clients | CertificateRole::Nodes, _) => api.reload_certificates()?,
                     (CertificateRole::Store, Some(store)) => {
                         let pki = Pki::load(&options.pki_dir)?;
-                        let tls = client_tls(&pki, shown.files(&options).read()?);
+                        let tls = client_tls(&pki, role.files(&options).read()?);
                         store.renew_tls(&tls)?;
                     }
                     (CertificateRole::Members | CertificateRole::Store, _) => {}
@@ -150,23 +151,23 @@ pub async fn renew(
             };
             match renewed() {
                 Ok(true) => {
-                    info!(server = options.name, to = ?shown, "a certificate of the server was renewed")
+                    info!(server = options.name, to = ?role, "server certificate renewed")
                 }
                 Ok(false) => {}
                 Err(why) => {
-                    warn!(error = %why, to = ?shown, "a certificate of the server could not be renewed");
+                    warn!(error = %why, to = ?role, "cannot renew a server certificate");
                 }
             }
         }
     }
 }
 
-/// How an external store is reached, with this certificate and key.
+/// Returns the TLS configuration for an external store. `identity` is the certificate and key.
 pub fn client_tls(pki: &Pki, identity: (String, String)) -> remote::Tls {
     remote::Tls { ca_pem: pki.store_ca().to_owned(), identity_pem: Some(identity), server_name: None }
 }
 
-/// The addresses in the certificate of a server's API.
+/// Returns the IP SANs of the API serving certificate.
 pub(crate) fn api_addresses(options: &ServerOptions) -> Vec<IpAddr> {
     let service = options.service_cidr.host(1);
     let further = options.tls_san.iter().filter_map(|name| name.parse::<IpAddr>().ok());
@@ -174,7 +175,7 @@ pub(crate) fn api_addresses(options: &ServerOptions) -> Vec<IpAddr> {
     addresses(options, &[options.listen], &others)
 }
 
-/// Where a server is reached.
+/// Returns the loopback, advertised and listen addresses plus `others`, deduplicated.
 fn addresses(options: &ServerOptions, listeners: &[SocketAddr], others: &[IpAddr]) -> Vec<IpAddr> {
     let listeners = listeners.iter().map(SocketAddr::ip).filter(|ip| !ip.is_unspecified());
     let mut addresses = vec![IpAddr::V4(Ipv4Addr::LOCALHOST), options.advertise];
@@ -189,7 +190,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_serving_certificate_has_the_further_names_and_addresses() {
+    fn the_serving_certificate_includes_extra_sans() {
         use rustls::pki_types::{CertificateDer, ServerName, pem::PemObject as _};
         let options = ServerOptions {
             tls_san: vec!["*.example.com".into(), "192.0.2.7".into()],
@@ -205,20 +206,20 @@ mod tests {
     }
 
     #[test]
-    fn each_is_renewed_when_a_third_of_its_year_is_left() {
+    fn certificates_are_renewed_with_a_third_of_their_lifetime_left() {
         let dir = tempfile::tempdir().unwrap();
         let options = ServerOptions::in_dir(dir.path());
         let remote = ServerOptions { has_embedded_store: false, ..options.clone() };
         let pki = Pki::open(&options.pki_dir).unwrap();
         let after = |days: i64| jiff::Timestamp::now() + jiff::SignedDuration::from_hours(24 * days);
-        for shown in CertificateRole::by(&options).into_iter().chain([CertificateRole::by(&remote)[2]]) {
-            let before = shown.issue(&options, &pki).unwrap().read().unwrap();
-            assert!(!shown.renew(&options, after(240)).unwrap());
-            assert_eq!(shown.files(&options).read().unwrap(), before);
-            assert!(shown.renew(&options, after(250)).unwrap());
-            assert_ne!(shown.files(&options).read().unwrap(), before);
+        for role in CertificateRole::by(&options).into_iter().chain([CertificateRole::by(&remote)[2]]) {
+            let before = role.issue(&options, &pki).unwrap().read().unwrap();
+            assert!(!role.renew(&options, after(240)).unwrap());
+            assert_eq!(role.files(&options).read().unwrap(), before);
+            assert!(role.renew(&options, after(250)).unwrap());
+            assert_ne!(role.files(&options).read().unwrap(), before);
         }
-        // Those of new CAs would be refused by everybody.
+        // Renewal must not generate new CAs, which no peer would trust.
         std::fs::rename(&options.pki_dir, dir.path().join("away")).unwrap();
         let before = CertificateRole::Clients.files(&options).read().unwrap();
         CertificateRole::Clients.renew(&options, after(250)).unwrap_err();

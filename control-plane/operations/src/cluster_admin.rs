@@ -10,7 +10,7 @@ use crate::{
     backup,
     join::{
         Admin, Error, LocalServer,
-        server::{Removed, Servers},
+        server::{RemoveResponse, Servers},
     },
 };
 
@@ -36,7 +36,8 @@ pub struct ClusterAdmin {
 }
 
 impl ClusterAdmin {
-    /// Uses the server that runs in `data_dir`, possibly in another process. `port` overrides the API port that it has recorded there.
+    /// Creates a handle for the server running in `data_dir`, possibly in another process. `port` overrides
+    /// the API port recorded in that directory.
     pub fn new(data_dir: impl Into<PathBuf>, port: Option<u16>) -> Self {
         Self { data_dir: data_dir.into(), port }
     }
@@ -44,13 +45,14 @@ impl ClusterAdmin {
     /// Lists the members, including those that are down. Requires a quorum.
     #[boxed]
     pub async fn members(&self) -> Result<Servers, Error> {
-        Ok(self.connect()?.ask(Method::GET, membership::PATH).await?)
+        Ok(self.connect()?.request_json(Method::GET, membership::PATH).await?)
     }
 
-    /// Removes a member by name or peer URL. If it is running, it stops within seconds. The last voter cannot be removed.
+    /// Removes a member by name or peer URL. A running member stops within seconds. The last voter cannot be
+    /// removed.
     #[boxed]
     pub async fn remove_member(&self, name: &str) -> Result<(), Error> {
-        // The endpoint would remove this server.
+        // With an empty name, the endpoint would remove this server.
         if name.is_empty() {
             return Err(Error::EmptyName);
         }
@@ -65,7 +67,7 @@ impl ClusterAdmin {
 
     /// Writes a backup to the server's backup location, and verifies it. Requires a quorum.
     #[boxed]
-    pub async fn backup(&self) -> Result<backup::Made, backup::Error> {
+    pub async fn backup(&self) -> Result<backup::CompletedBackup, backup::Error> {
         backup::now(&self.data_dir).await
     }
 
@@ -79,6 +81,10 @@ impl ClusterAdmin {
     }
 
     async fn remove(&self, name: &str) -> Result<String, Error> {
-        Ok(self.connect()?.ask::<Removed>(Method::DELETE, &membership::path(name, None)).await?.name)
+        Ok(self
+            .connect()?
+            .request_json::<RemoveResponse>(Method::DELETE, &membership::path(name, None))
+            .await?
+            .name)
     }
 }

@@ -1,4 +1,4 @@
-//! Keys for what is encrypted in the store: looked at and applied to stored objects through a server of this machine.
+//! Inspects encryption at rest and re-encrypts stored objects through a local server.
 
 use std::path::Path;
 
@@ -8,24 +8,25 @@ use registry::encryption::Rewritten;
 
 use crate::join::{Admin, Error};
 
-/// Where a server answers, below its address.
+/// Path of the encryption endpoint.
 const PATH: &str = "/kontiki/encryption";
-/// The user for those requests.
+/// User name for requests to the encryption endpoint.
 const USER: &str = "kontiki-encryption";
 
-/// Says what is encrypted with which key.
+/// Reports which resources are encrypted with which key.
 #[boxed]
 pub async fn overview(data_dir: &Path, port: Option<u16>) -> Result<Overview, Error> {
-    Ok(Admin::of(data_dir, port, USER)?.ask(http::Method::GET, PATH).await?)
+    Ok(Admin::of(data_dir, port, USER)?.request_json(http::Method::GET, PATH).await?)
 }
 
-/// Encrypts everything anew that is not as the configuration says. Returns how many objects were written.
+/// Re-encrypts all objects that do not match the encryption configuration. Returns the number of objects
+/// written.
 #[boxed]
-pub async fn encrypt_anew(data_dir: &Path, port: Option<u16>) -> Result<u64, Error> {
+pub async fn reencrypt(data_dir: &Path, port: Option<u16>) -> Result<u64, Error> {
     let admin = Admin::of(data_dir, port, USER)?;
     let (mut sum, mut path) = (0, PATH.to_owned());
     loop {
-        let Rewritten { rewritten, next } = admin.ask(http::Method::POST, &path).await?;
+        let Rewritten { rewritten, next } = admin.request_json(http::Method::POST, &path).await?;
         sum += rewritten;
         if next.is_empty() {
             return Ok(sum);

@@ -10,7 +10,7 @@ use std::{
 #[derive(Debug, thiserror::Error)]
 #[error("cannot {action} {path}", path = path.display())]
 pub struct FileError {
-    /// What was being done, such as `read`.
+    /// The failed operation, such as `read`.
     pub action: &'static str,
     /// The file or directory.
     pub path: PathBuf,
@@ -48,18 +48,19 @@ pub fn remove(path: &Path) -> Result<(), FileError> {
     }
 }
 
-/// The bytes that unprivileged users can still write to the file system of a directory.
+/// Returns the bytes available to unprivileged users on the file system that contains `directory`.
 pub fn free_bytes(directory: &Path) -> io::Result<u64> {
     let disk = rustix::fs::statvfs(directory)?;
     Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
-/// Makes a directory and its parents, readable by the owner only.
+/// Creates a directory and its parents with mode 0700.
 pub fn make_dir(path: &Path) -> Result<(), FileError> {
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(failed("make directory", path))
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(failed("create directory", path))
 }
 
-/// Replaces a file atomically and durably, readable by the owner only. Written by root, it keeps its owner, or gets that of its directory.
+/// Replaces a file atomically and durably, readable only by its owner. When run as root, preserves the file's
+/// owner or uses the directory's.
 ///
 /// A full disk is not an error if the file already has these contents.
 pub fn write_private(path: &Path, bytes: &[u8]) -> Result<(), FileError> {
@@ -74,17 +75,18 @@ pub fn write_private(path: &Path, bytes: &[u8]) -> Result<(), FileError> {
     }
 }
 
-/// Like [`write_private`], for a path from the command line. Its directory must pass [`make_trusted_dir`].
+/// Like [`write_private`], for a path from the command line. Its directory must pass [`create_trusted_dir`].
 pub fn export_private(path: &Path, bytes: &[u8]) -> Result<(), FileError> {
     if let Some(dir) = path.parent().filter(|dir| !dir.as_os_str().is_empty()) {
-        make_trusted_dir(dir)?;
+        create_trusted_dir(dir)?;
     }
     write_private(path, bytes)
 }
 
-/// Like [`make_dir`], but root refuses a path through a directory or link that another user has put in a shared directory, such as
-/// `/tmp`. That user would own, or could replace, the files that root writes there. The user who ran `sudo` is trusted.
-pub fn make_trusted_dir(path: &Path) -> Result<(), FileError> {
+/// Like [`make_dir`], but when run as root, rejects paths through a directory or symlink that another user
+/// created in a shared directory such as `/tmp`. That user would own, or could replace, the files written
+/// there. The user who ran `sudo` is trusted.
+pub fn create_trusted_dir(path: &Path) -> Result<(), FileError> {
     if !rustix::process::geteuid().is_root() {
         return make_dir(path);
     }
@@ -94,7 +96,7 @@ pub fn make_trusted_dir(path: &Path) -> Result<(), FileError> {
         entry.push(component);
         let Some(parent) = entry.parent() else { continue };
         let parent = fs::metadata(parent).map_err(failed("examine", parent))?;
-        // A missing entry never passes the check, because it could be planted afterwards.
+        // Create a missing entry before checking it, or another user could create it afterwards.
         if fs::symlink_metadata(&entry).is_err() {
             make_dir(&entry)?;
         }
@@ -142,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_planted_in_a_shared_directory_lends_neither_mode_nor_owner() {
+    fn mode_and_owner_are_not_inherited_from_a_planted_file() {
         let dir = tempfile::tempdir().unwrap();
         fs::set_permissions(&dir, fs::Permissions::from_mode(0o775)).unwrap();
         let (path, user) = (dir.path().join("kubeconfig"), rustix::process::geteuid());
@@ -171,7 +173,7 @@ mod tests {
     fn a_directory_cannot_be_planted_after_its_check() {
         let shared = tempfile::tempdir().unwrap();
         let dir = shared.path().join("clusters/one");
-        make_trusted_dir(&dir).unwrap();
+        create_trusted_dir(&dir).unwrap();
         assert_eq!(fs::create_dir(&dir).unwrap_err().kind(), io::ErrorKind::AlreadyExists);
     }
 }

@@ -1,7 +1,8 @@
-//! Connections to a server: one of this machine, or the one that a machine joins through.
+//! Connections to a local server, or to the server that a machine joins through.
 //!
-//! Objects are read and written with the typed client, which [`Client::objects`] connects. [`Client::ask`] is for the endpoints that are
-//! not objects, such as `/readyz` and `/kontiki/servers`. Neither uses an HTTP proxy.
+//! Objects are read and written with the typed client, which [`Client::objects`] connects.
+//! [`Client::request_json`] is for the endpoints that are not objects, such as `/readyz` and
+//! `/kontiki/servers`. Neither uses an HTTP proxy.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -17,53 +18,53 @@ use tokio::{net::TcpStream, time::timeout};
 use tokio_rustls::client::TlsStream;
 use tonic::transport::Endpoint;
 
-/// Largest answer that is read, in bytes.
-const ANSWER_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// Longest wait for a connection. A machine that is switched off does not refuse it.
+/// Maximum response size in bytes.
+const RESPONSE_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// Connect timeout. Needed because a powered-off machine does not refuse connections.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Longest wait for an answer: a little more than the server allows itself.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(70);
+/// Response timeout: slightly longer than the server's request timeout.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(70);
 
-/// An error of the network, TLS or HTTP.
+/// A network, TLS or HTTP error.
 pub type Cause = Box<dyn std::error::Error + Send + Sync>;
 
-/// Why a question was not answered.
+/// An error from a request to a server.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// Keys or certificates cannot be used.
     #[error("cannot use the certificates: {0}")]
     Tls(Cause),
-    /// The server was not reached or broke off.
+    /// The server was unreachable or closed the connection.
     #[error("cannot reach the server at {address}: {why}")]
     Connection {
-        /// Its host and port.
+        /// Host and port of the server.
         address: String,
-        /// What went wrong.
+        /// The underlying error.
         why: Cause,
     },
-    /// What answers there has no certificate of the trusted CA.
+    /// The server's certificate is not signed by the trusted CA.
     #[error("{address} is not a server of this cluster: {why}")]
     Untrusted {
-        /// Its host and port.
+        /// Host and port of the server.
         address: String,
-        /// What is wrong with its certificate.
+        /// The certificate verification error.
         why: Cause,
     },
-    /// The server answered, but not with what was asked for.
-    #[error("the server answered {code}: {message}")]
+    /// The server responded with an error status.
+    #[error("the server returned {code}: {message}")]
     Refused {
         /// The status code.
         code: u16,
-        /// What it said.
+        /// The server's error message.
         message: String,
-        /// The machine-readable causes in its `Status`.
+        /// Machine-readable causes from the `Status`.
         causes: Vec<CauseType>,
     },
     /// The response does not have the expected type.
-    #[error("cannot understand the server's answer: {0}")]
+    #[error("cannot parse the server's response: {0}")]
     Decode(serde_json::Error),
     /// No server is known.
-    #[error("no server answers")]
+    #[error("no server responds")]
     NoServer,
 }
 
@@ -85,30 +86,30 @@ impl From<client::Error> for Error {
 }
 
 impl Error {
-    /// The server at this address did not answer in time.
+    /// Creates a timeout error for the server at `address`.
     pub fn timeout(address: &str) -> Self {
-        broken(address, "no answer in time")
+        broken(address, "request timed out")
     }
 
     pub(crate) fn has_cause(&self, cause: CauseType) -> bool {
         matches!(self, Self::Refused { causes, .. } if causes.contains(&cause))
     }
 
-    /// Whether the server answered with this status code.
+    /// Whether the server responded with this status code.
     pub(crate) fn is(&self, status: u16) -> bool {
         matches!(self, Self::Refused { code, .. } if *code == status)
     }
 
-    /// Whether the same question may be answered in a moment, or by another server.
+    /// Whether the request may succeed on retry or on another server.
     pub(crate) fn is_transient(&self) -> bool {
         matches!(self, Self::Connection { .. } | Self::Refused { code: 429 | 500.., .. })
     }
 }
 
-/// Opens a new connection for each request.
+/// An HTTPS client that opens a new connection for each request.
 ///
-/// Every server of a cluster, and no node, has a certificate for the name `localhost`. That name is checked, so a
-/// server may be asked under any address.
+/// Server certificates, unlike node certificates, include the name `localhost`. The client verifies that
+/// name, so it can connect to a server at any address.
 #[derive(Clone)]
 pub struct Client {
     tls: Arc<rustls::ClientConfig>,
@@ -116,7 +117,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// A client with this identity that trusts this CA.
+    /// Creates a client with the identity and CA in `tls`.
     pub fn new(tls: &ClientTls) -> Result<Self, Error> {
         let mut roots = rustls::RootCertStore::empty();
         for certificate in CertificateDer::pem_slice_iter(&tls.ca) {
@@ -126,14 +127,14 @@ impl Client {
         Ok(Self { tls: Arc::new(config), token: None })
     }
 
-    /// A client that shows a bearer token to the servers that `trust` accepts.
+    /// Creates a client that sends a bearer token to servers accepted by `trust`.
     pub fn with_token(token: String, trust: Trust) -> Self {
         Self { tls: Arc::new(trust.anonymous()), token: Some(token) }
     }
 
-    /// Connects the typed client to the server at `address`, a host and a port.
+    /// Connects the typed client to the server at `address` (`HOST:PORT`).
     ///
-    /// The first connection is opened here, so that an untrusted server is told from an unreachable one.
+    /// The first connection is opened eagerly, to distinguish an untrusted server from an unreachable one.
     #[boxed]
     pub async fn objects(&self, address: &str) -> Result<client::Client, Error> {
         let mut tls = rustls::ClientConfig::clone(&self.tls);
@@ -164,21 +165,27 @@ impl Client {
         Ok(self.send(http::Method::GET, &format!("127.0.0.1:{port}"), path).await?.0)
     }
 
-    /// What the server at `address`, a host and a port, answers with success.
-    pub async fn ask<T: DeserializeOwned>(
+    /// Sends a request to `address` (`host:port`) and decodes the JSON response. Fails on a non-2xx status.
+    pub async fn request_json<T: DeserializeOwned>(
         &self,
         method: http::Method,
         address: &str,
         path: &str,
     ) -> Result<T, Error> {
-        let answer = self.ask_bytes(method, address, path).await?;
-        serde_json::from_slice(&answer).map_err(Error::Decode)
+        let response = self.request_bytes(method, address, path).await?;
+        serde_json::from_slice(&response).map_err(Error::Decode)
     }
 
-    /// The same for an answer that is not JSON.
-    pub async fn ask_bytes(&self, method: http::Method, address: &str, path: &str) -> Result<Bytes, Error> {
-        let answer = timeout(ANSWER_TIMEOUT, Box::pin(self.send(method, address, path))).await;
-        let (code, body) = answer.map_err(|why| broken(address, why))??;
+    /// Sends a request to `address` (`host:port`) and returns the raw response body. Fails on a non-2xx
+    /// status.
+    pub async fn request_bytes(
+        &self,
+        method: http::Method,
+        address: &str,
+        path: &str,
+    ) -> Result<Bytes, Error> {
+        let response = timeout(RESPONSE_TIMEOUT, Box::pin(self.send(method, address, path))).await;
+        let (code, body) = response.map_err(|why| broken(address, why))??;
         if !(200..300).contains(&code) {
             let text = |_| Error::Refused {
                 code,
@@ -201,9 +208,9 @@ impl Client {
             request = request.header("authorization", format!("Bearer {token}"));
         }
         let request = request.body(Bytes::new()).map_err(|why| broken(address, why))?;
-        let answer = http_client::exchange(Box::new(tls), request, ANSWER_BYTES_MAX).await;
-        let answer = answer.map_err(|why| broken(address, why))?;
-        Ok((answer.status.as_u16(), answer.body.map_err(|why| broken(address, why))?))
+        let response = http_client::exchange(Box::new(tls), request, RESPONSE_BYTES_MAX).await;
+        let response = response.map_err(|why| broken(address, why))?;
+        Ok((response.status.as_u16(), response.body.map_err(|why| broken(address, why))?))
     }
 
     /// Opens a TLS connection to the server at `address`.
@@ -215,9 +222,9 @@ impl Client {
 
     async fn handshake(&self, address: &str) -> Result<TlsStream<TcpStream>, Error> {
         let tcp = TcpStream::connect(address).await.map_err(|why| broken(address, why))?;
-        // Small frames must not wait for one another.
+        // Disable Nagle's algorithm, which would delay small frames.
         tcp.set_nodelay(true).map_err(|why| broken(address, why))?;
-        let name = ServerName::try_from("localhost").expect("a constant that is a name");
+        let name = ServerName::try_from("localhost").expect("localhost is a valid server name");
         tokio_rustls::TlsConnector::from(self.tls.clone()).connect(name, tcp).await.map_err(|why| {
             match why.kind() {
                 io::ErrorKind::InvalidData => {
@@ -229,12 +236,14 @@ impl Client {
     }
 }
 
-/// Whether the server ended a connection with a TLS alert. TLS 1.3 refuses a client certificate that way, after the handshake.
+/// Whether the server closed the connection with a TLS alert. TLS 1.3 rejects a client certificate this way,
+/// after the handshake.
 pub fn is_tls_alert(error: &(dyn std::error::Error + 'static)) -> bool {
     tls_errors(error).any(|error| matches!(error, rustls::Error::AlertReceived(_)))
 }
 
-/// Whether either side refused a certificate because it has expired or is not valid yet, as happens when clocks differ.
+/// Whether either side refused a certificate because it has expired or is not valid yet, as happens when
+/// clocks differ.
 pub fn is_outside_validity(error: &(dyn std::error::Error + 'static)) -> bool {
     use rustls::CertificateError::{Expired, ExpiredContext, NotValidYet, NotValidYetContext};
     tls_errors(error).any(|error| {

@@ -1,11 +1,13 @@
-//! Which cluster a server's data directory belongs to, so that lost data is never mistaken for a first start (invariant D2).
+//! Records which cluster a server's data directory belongs to, so that data loss is never mistaken for a
+//! first start (invariant D2).
 //!
-//! [`create`] writes the permission to found a cluster into `lineage.json`. The first start replaces it with the cluster's [`Lineage`]
-//! and the addresses of the other members. The permission is in the data directory, so losing the directory does not renew it.
+//! [`create`] records the permission to create a cluster in `lineage.json`. The first start replaces it with
+//! the cluster's [`Lineage`] and the addresses of the other members. The permission is stored in the data
+//! directory, so losing the directory does not grant it again.
 //!
 //! | `lineage.json` | store | other members | the server |
 //! |---|---|---|---|
-//! | permits a new cluster | | | founds it |
+//! | permits a new cluster | | | creates it |
 //! | otherwise | present | | resumes, unless the store belongs to another cluster |
 //! | otherwise | missing | known | gets the data from them |
 //! | otherwise | missing | none | refuses to start |
@@ -32,16 +34,16 @@ use crate::{
     files::{self, FileError, failed, write_json, write_private},
 };
 
-/// The name of the record in a data directory.
+/// The file name of the lineage record in a data directory.
 pub const FILE: &str = "lineage.json";
-/// The annotation of the namespace `kube-system` that holds [`Lineage::generation`].
+/// Annotation on the `kube-system` namespace that holds [`Lineage::generation`].
 pub const GENERATION: &str = "kontiki.io/restore-generation";
-/// The store's key of that namespace.
+/// Store key of the `kube-system` namespace.
 const NAMESPACE_KEY: &str = "/registry/core/namespaces/kube-system";
-/// Any of these shows that a server has used a directory.
+/// Paths whose existence shows that a server has used a directory.
 const TRACES: [&str; 6] =
     [FILE, "store/member.json", "store/raft", "joined.json", "backup-state", "restoring"];
-/// How often the record is compared with the membership, which is in memory.
+/// Interval for comparing the lineage record with the in-memory store membership.
 const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The identity of a cluster.
@@ -53,42 +55,44 @@ pub struct Lineage {
     pub generation: i64,
 }
 
-/// How a server starts its member of the store. The sets hold the peer URLs of the other members when it last ran.
+/// How a server starts its store member. The sets contain the other members' peer URLs from the last run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Start {
-    /// It founds a cluster.
+    /// Creates a new cluster.
     Found,
-    /// It continues with its data.
+    /// Resumes from its existing data.
     Resume(BTreeSet<String>),
-    /// It has no data, and gets it from the other members.
+    /// Has no data, and replicates it from the other members.
     Join(BTreeSet<String>),
 }
 
-/// Why a server must not start in a data directory.
+/// An error that prevents a server from starting with a data directory.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// No cluster was created in this directory, or all of it was lost.
+    /// No cluster was created in this directory, or all of its data was lost.
     #[error(
         "{0} holds no cluster. If it should, mount its disk; if the data is lost, run `kontiki reset-server` when other servers run, and `kontiki restore` otherwise. To create a new, empty cluster, run `kontiki init --data-dir {0}` (`Builder::create_cluster` in the library)"
     )]
     NoCluster(PathBuf),
     /// The store in this directory is gone, and no other member is known.
     #[error(
-        "{0}/store is missing, and this server knows no other to get the data from. Put the store back, or stop the server, move {0} aside (it has pki/backup.key, and by default the backups) and run `kontiki restore`"
+        "{0}/store is missing, and this server knows no peer to replicate from. Put the store back, or \
+         stop the server, move {0} aside (it contains pki/backup.key, and by default the backups) and \
+         run `kontiki restore`"
     )]
     StoreLost(PathBuf),
     /// A cluster cannot be created in this directory.
     #[error("{0} already belongs to a cluster, and a new one needs an unused directory")]
     AlreadyUsed(PathBuf),
-    /// The store was replaced by that of another cluster.
+    /// The store was replaced with another cluster's store.
     #[error(
         "the store in {dir} belongs to cluster {found}, and the rest of the directory to {expected}: put the right store back, or delete {dir}/{FILE} to accept this one"
     )]
     ForeignStore {
         /// The data directory.
         dir: PathBuf,
-        /// The cluster of the store.
+        /// The cluster that the store belongs to.
         found: String,
         /// The recorded cluster.
         expected: String,
@@ -105,7 +109,7 @@ enum Record {
     Member { lineage: Lineage, peers: BTreeSet<String> },
 }
 
-/// Permits the next server in this directory to found a cluster. It can be repeated until that has happened.
+/// Permits the next server in this directory to create a cluster. Idempotent until the cluster is created.
 pub fn create(data_dir: &Path) -> Result<(), Error> {
     match read(data_dir)? {
         Some(Record::New) => Ok(()),
@@ -114,12 +118,12 @@ pub fn create(data_dir: &Path) -> Result<(), Error> {
     }
 }
 
-/// Whether nothing shows that a server has used this directory. `pki_dir` is where its keys are, if they are elsewhere.
+/// Whether no server appears to have used this directory. Pass `pki_dir` if the keys are stored elsewhere.
 pub fn is_unused(data_dir: &Path, pki_dir: Option<&Path>) -> bool {
     !has_traces(data_dir) && !pki_dir.is_some_and(|keys| witness(data_dir, keys).exists())
 }
 
-/// Decides how a server starts. `has_peers` says whether its options name other members. Writes nothing.
+/// Decides how a server starts. `has_peers` is whether other members are configured. Writes nothing.
 pub fn decide(data_dir: &Path, has_peers: bool) -> Result<Start, Error> {
     let has = |name: &str| data_dir.join("store").join(name).exists();
     let has_store = has("member.json") && (has("raft") || has("state"));
@@ -153,12 +157,12 @@ pub fn of(data_dir: &Path) -> Option<Lineage> {
     }
 }
 
-/// Removes the record of a directory that joins a cluster or receives a backup.
+/// Removes the lineage record when a directory joins a cluster or is restored from a backup.
 pub(crate) fn forget(data_dir: &Path) -> Result<(), FileError> {
     files::remove(&data_dir.join(FILE))
 }
 
-/// Keeps the record of a running server current.
+/// Keeps a running server's lineage record up to date.
 pub struct Recorder {
     options: ServerOptions,
     store: store::Handle,
@@ -168,7 +172,8 @@ pub struct Recorder {
 }
 
 impl Recorder {
-    /// Refuses the store of another cluster. Needs no quorum, so it can precede the first request.
+    /// Opens the lineage record, and fails if the store belongs to another cluster. Needs no quorum, so it
+    /// can be called before the server handles its first request.
     #[boxed]
     pub async fn open(
         options: ServerOptions,
@@ -181,7 +186,8 @@ impl Recorder {
         Ok(recorder)
     }
 
-    /// Writes the record if it has changed. The local member must have caught up. A full disk only delays this.
+    /// Writes the lineage record if it has changed. The local store member must have caught up. If the disk
+    /// is full, the write is deferred.
     #[boxed]
     pub async fn update(&mut self) -> Result<(), Error> {
         if self.lineage.is_none() {
@@ -209,7 +215,7 @@ impl Recorder {
         Ok(())
     }
 
-    /// Follows changes of the membership. Returns only an error.
+    /// Records membership changes. Returns only on error.
     #[boxed]
     pub async fn run(mut self) -> Result<(), Error> {
         loop {
@@ -239,14 +245,17 @@ impl Recorder {
     }
 }
 
-/// A file among keys that outlive the data directory. Nodes would trust an empty cluster that was founded with those keys.
+/// Returns the path of a marker file in an external PKI directory, which records that `data_dir` was used. If
+/// `data_dir` is lost, the marker prevents creating an empty cluster with the same keys, which existing nodes
+/// would trust.
 pub fn witness(data_dir: &Path, pki_dir: &Path) -> PathBuf {
     let path = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.to_owned());
     let hash = Sha256::digest(path.as_os_str().as_encoded_bytes());
     pki_dir.join(format!(".used-by-{}", crate::backup::hex(&hash[..8])))
 }
 
-/// If the write fails, as on a full disk, this still withdraws the permission to found a cluster, which needs no space.
+/// Writes the lineage record. If the write fails, for example on a full disk, the permission to create a
+/// cluster is still revoked by deleting the old record, which needs no disk space.
 fn save(data_dir: &Path, record: &Record) -> Result<(), FileError> {
     let written = write_json(&data_dir.join(FILE), record);
     if written.is_err() && read(data_dir)? == Some(Record::New) {
@@ -260,7 +269,8 @@ fn has_traces(data_dir: &Path) -> bool {
     TRACES.iter().any(|name| data_dir.join(name).exists())
 }
 
-/// A damaged record permits nothing, and must not keep a server with an intact store from starting.
+/// Reads the record. A corrupt one is treated as missing, so that a server with an intact store can still
+/// start.
 fn read(data_dir: &Path) -> Result<Option<Record>, FileError> {
     let path = data_dir.join(FILE);
     let text = match fs::read(&path) {
@@ -277,7 +287,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_permission_founds_a_cluster() {
+    fn bootstrapping_a_cluster_requires_permission() {
         let (none, other) = (BTreeSet::new, || BTreeSet::from(["https://b:2380".to_owned()]));
         let member =
             |peers| Some(Record::Member { lineage: Lineage { cluster: "a".into(), generation: 0 }, peers });
@@ -321,9 +331,10 @@ mod tests {
     }
 
     #[test]
-    fn the_permission_ends_even_if_the_record_cannot_be_written() {
+    fn bootstrap_permission_is_consumed_even_if_the_record_write_fails() {
         let scratch = tempfile::tempdir().unwrap();
-        // The record's path fits in PATH_MAX and that of its temporary file does not, so the write fails for root too.
+        // The record's path fits within `PATH_MAX` but the temporary file's path does not, so the write fails
+        // even for root.
         let mut dir = scratch.path().to_owned();
         while dir.as_os_str().len() < 4050 {
             dir.push("d".repeat(20));

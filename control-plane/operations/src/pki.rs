@@ -2,21 +2,22 @@
 //!
 //! The cluster's keys on disk, shared by its servers.
 //!
-//! | file | what |
+//! | file | content |
 //! |---|---|
-//! | `ca.crt`, `ca.key` | the CA of servers, nodes and people: whom the API trusts |
-//! | `store-ca.crt`, `store-ca.key` | the CA of the store: who may read and write it past the API |
+//! | `ca.crt`, `ca.key` | the cluster CA, for servers, nodes and users of the API |
+//! | `store-ca.crt`, `store-ca.key` | the store CA, for direct access that bypasses the API |
 //! | `sa.key` | signs service account tokens |
-//! | `encryption.yaml` | what is encrypted in the store, and the keys for it |
+//! | `encryption.yaml` | the encryption-at-rest configuration and keys |
 //! | `ca-cross.crt` | after a rotation: each CA signed by the one before, newest first, for clients that trust an earlier one |
 //! | `sa-accepted.key` | during a rotation: the keys whose tokens are accepted |
-//! | `generation` | after a rotation: how many phases of rotations the directory has taken |
+//! | `generation` | after a rotation: the number of rotation phases applied to the directory |
 //!
-//! During a rotation `ca.crt` and `store-ca.crt` hold two certificates, and the key says which of them signs.
+//! During a rotation, `ca.crt` and `store-ca.crt` each contain two certificates. The one that matches the key
+//! is the signer.
 //!
-//! The two CAs are apart because a certificate for the API, with whatever few rights, must never open the store.
+//! The CAs are separate because a certificate for the API must never grant access to the store.
 //!
-//! Everything else is issued when it is needed and renewed while it is used.
+//! All other certificates are issued on demand and renewed while in use.
 
 use std::{
     net::IpAddr,
@@ -32,14 +33,14 @@ use crate::{
     limits::CROSS_CERTIFICATES_MAX,
 };
 
-/// Why keys cannot be made or read.
+/// An error generating or loading keys.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// Something about a certificate.
+    /// A key or certificate operation failed.
     #[error(transparent)]
     Pki(#[from] pki::Error),
-    /// A file.
+    /// A file operation failed.
     #[error(transparent)]
     File(#[from] FileError),
 }
@@ -57,7 +58,8 @@ pub struct Pki {
 }
 
 impl Pki {
-    /// The files that all servers share. The CA's certificate comes last: its presence says that the rest is complete.
+    /// The files that all servers share. The CA certificate is last, because its presence marks the set as
+    /// complete.
     pub const FILES: [&str; 10] = [
         "generation",
         "ca-cross.crt",
@@ -71,7 +73,7 @@ impl Pki {
         "ca.crt",
     ];
 
-    /// New keys, not on disk.
+    /// Generates new keys in memory.
     pub fn create() -> Result<Self, Error> {
         let (authority, store) = (Authority::create("kontiki")?, Authority::create("kontiki-store")?);
         Ok(Self {
@@ -85,23 +87,24 @@ impl Pki {
         })
     }
 
-    /// The keys of a directory; made there first if it holds none.
+    /// Loads the keys from `dir`, or generates and writes them if it has none.
     pub fn open(dir: &Path) -> Result<Self, Error> {
         let (certificate, key, signing) = (dir.join("ca.crt"), dir.join("ca.key"), dir.join("sa.key"));
         if certificate.exists() {
             return Self::load(dir);
         }
-        let made = Self::create()?;
-        // The certificate comes last: its presence says that the rest is complete.
-        write_private(&signing, made.signing_key.as_bytes())?;
+        let created = Self::create()?;
+        // Write the CA certificate last, because its presence marks the set as complete.
+        write_private(&signing, created.signing_key.as_bytes())?;
         write_private(&Self::encryption_path(dir), registry::encryption::new_configuration().as_bytes())?;
         write_private(&dir.join("backup.key"), format!("{}\n", crate::backup::Key::generate()).as_bytes())?;
-        made.store.save(&Self::store_ca_path(dir), &dir.join("store-ca.key"))?;
-        made.authority.save(&certificate, &key)?;
-        Ok(made)
+        created.store.save(&Self::store_ca_path(dir), &dir.join("store-ca.key"))?;
+        created.authority.save(&certificate, &key)?;
+        Ok(created)
     }
 
-    /// The keys of a directory that must hold them: a cluster that runs cannot go over to others.
+    /// Loads the keys from `dir`. Fails if they are missing, because an existing cluster cannot switch to new
+    /// keys.
     pub fn load(dir: &Path) -> Result<Self, Error> {
         let signing_key = read_text(&dir.join("sa.key"))?;
         Ok(Self {
@@ -115,17 +118,18 @@ impl Pki {
         })
     }
 
-    /// The CA's certificate, as PEM. During a rotation, those of the old and the new CA.
+    /// The trusted CA bundle, as PEM. During a rotation, it contains the old and the new CA.
     pub fn ca(&self) -> &str {
         &self.trusted
     }
 
-    /// Adds PEM certificates to the bundle of trusted CAs, in memory only. Those CAs can then issue certificates for any user.
+    /// Adds PEM certificates to the bundle of trusted CAs, in memory only. Those CAs can then issue
+    /// certificates for any user.
     pub fn trusting(self, certificates: &str) -> Self {
         Self { trusted: format!("{}\n{certificates}", self.trusted.trim_end()), ..self }
     }
 
-    /// The certificate of the one CA that issues certificates, as PEM.
+    /// Returns the PEM certificate of the current signing CA.
     pub fn signer(&self) -> &str {
         self.authority.certificate()
     }
@@ -134,14 +138,14 @@ impl Pki {
         &self.cross
     }
 
-    /// The keys whose service account tokens are accepted, as PEM. The first one signs.
+    /// Returns the PEM keys that verify service account tokens. The first is the signing key.
     pub fn service_account_keys(&self) -> Vec<String> {
         let signing = api::pem::key_blocks(&self.signing_key).next();
         let others = api::pem::key_blocks(&self.accepted_keys).filter(|key| Some(key) != signing.as_ref());
         std::iter::once(self.signing_key.clone()).chain(others).collect()
     }
 
-    /// The CA's private key, as PEM: for who signs requests for certificates.
+    /// The CA's private key, as PEM, for signing certificate requests.
     pub fn ca_key(&self) -> &str {
         self.authority.key()
     }
@@ -151,17 +155,17 @@ impl Pki {
         &self.store_trusted
     }
 
-    /// Where that certificate is among the files of a directory.
+    /// Returns the path of the store CA certificate in `dir`.
     pub fn store_ca_path(dir: &Path) -> PathBuf {
         dir.join("store-ca.crt")
     }
 
-    /// Where it is said what is encrypted in the store.
+    /// Returns the path of the encryption configuration in `dir`.
     pub fn encryption_path(dir: &Path) -> PathBuf {
         dir.join("encryption.yaml")
     }
 
-    /// A certificate for a member of the store, as a server and as a client of the others.
+    /// Issues a store member certificate, valid for server and client authentication.
     pub fn store_member(&self, name: &str, addresses: &[IpAddr]) -> Result<Issued, Error> {
         self.store_member_at(name, addresses, None)
     }
@@ -177,17 +181,17 @@ impl Pki {
         Ok(self.store.issue_server(&format!("member:{name}"), &[], &names, addresses)?)
     }
 
-    /// A certificate for a client of the store: all rights over the data.
+    /// Issues a store client certificate, which grants full access to the data.
     pub fn store_client(&self, name: &str) -> Result<Issued, Error> {
         Ok(self.store.issue_client(name, &[])?)
     }
 
-    /// A certificate for an API server.
+    /// Issues an API server's serving certificate.
     pub fn server(&self, name: &str, addresses: &[IpAddr], domain: &str) -> Result<Issued, Error> {
         self.server_with_names(name, addresses, domain, &[])
     }
 
-    /// The same with further DNS names.
+    /// Issues an API server's serving certificate with additional DNS names.
     pub(crate) fn server_with_names(
         &self,
         name: &str,
@@ -205,13 +209,13 @@ impl Pki {
         Ok(self.authority.issue_server(&format!("kontiki-server:{name}"), &[], &names, addresses)?)
     }
 
-    /// A certificate for the HTTPS server of a node agent.
+    /// Issues a node agent's serving certificate.
     pub fn node_server(&self, node: &str, address: IpAddr) -> Result<Issued, Error> {
         let user = api::identity::node_user(node);
         Ok(self.authority.issue_server(&user, &["system:nodes"], &[node.to_owned()], &[address])?)
     }
 
-    /// A certificate for a client.
+    /// Issues an API client certificate.
     pub fn client(&self, user: &str, groups: &[&str]) -> Result<Issued, Error> {
         Ok(self.authority.issue_client(user, groups)?)
     }
@@ -222,7 +226,8 @@ impl Pki {
         Ok(ClientTls { ca: self.ca().into(), cert: certificate.into(), key: key.into() })
     }
 
-    /// The names and contents of the files of a node that does not join with a token. Each key precedes its certificate.
+    /// Returns the credential files, as (name, contents), for a node that joins without a token. Each key
+    /// precedes its certificate.
     pub fn node_files(&self, node: &str, address: IpAddr) -> Result<[(&'static str, String); 5], Error> {
         let client = self.client(&api::identity::node_user(node), &["system:nodes"])?;
         let server = self.node_server(node, address)?;
@@ -235,14 +240,15 @@ impl Pki {
         ])
     }
 
-    /// A kubeconfig with all rights for people, one context per server, the first of them chosen.
+    /// Creates an administrator kubeconfig with one context per server. The first is the current context.
     pub fn admin_kubeconfig(&self, servers: &[(String, String)]) -> Result<String, Error> {
         let admin = self.client("kubernetes-admin", &["system:masters"])?;
         Ok(kubeconfig(self.ca(), &admin, servers))
     }
 }
 
-/// The first certificate of `leaf`, followed by those of `cross` that lead from it to earlier CAs.
+/// Builds a chain from the first certificate in `leaf` and the certificates in `cross` that link it to
+/// earlier CAs.
 pub(crate) fn with_cross_certificates(leaf: &str, cross: &str) -> String {
     let mut last = api::pem::certificate_blocks(leaf).next().unwrap_or_else(|| leaf.to_owned());
     let mut chain = last.clone();
@@ -255,7 +261,7 @@ pub(crate) fn with_cross_certificates(leaf: &str, cross: &str) -> String {
     chain
 }
 
-/// The text of a file; empty if there is none.
+/// Reads a text file. Returns an empty string if it does not exist.
 pub(crate) fn read_optional(path: &Path) -> Result<String, FileError> {
     match std::fs::read_to_string(path) {
         Err(why) if why.kind() == std::io::ErrorKind::NotFound => Ok(String::new()),
@@ -263,7 +269,8 @@ pub(crate) fn read_optional(path: &Path) -> Result<String, FileError> {
     }
 }
 
-/// A kubeconfig for a client certificate, with one context per server; the first is chosen.
+/// Creates a kubeconfig for a client certificate, with one context per server. The first is the current
+/// context.
 pub fn kubeconfig(ca: &str, client: &Issued, servers: &[(String, String)]) -> String {
     use base64::{Engine as _, engine::general_purpose::STANDARD};
     let encoded = |text: &str| STANDARD.encode(text);
@@ -280,6 +287,6 @@ pub fn kubeconfig(ca: &str, client: &Issued, servers: &[(String, String)]) -> St
             "client-key-data": encoded(&client.key),
         }}],
     });
-    // JSON is YAML, and every client reads it.
+    // JSON is valid YAML, so every client can parse it.
     serde_json::to_string_pretty(&config).expect("a kubeconfig is plain data") + "\n"
 }

@@ -1,10 +1,11 @@
-//! Which API servers are alive: each keeps a Lease, and all of them publish the live ones behind the service
-//! `default/kubernetes` and in `cluster-info`, so that pods, nodes and machines that join reach one that answers.
+//! Tracks live API servers. Each server renews a Lease and publishes the live servers in the endpoints of the
+//! `default/kubernetes` Service and in `cluster-info`, so that pods, nodes and joining machines reach a
+//! working one.
 //!
-//! A server is live while it renews its Lease and takes connections. The second is looked at more often, so one that
-//! was killed is gone within two seconds. One that is frozen or cut off from the store still takes connections, and is gone
-//! when its Lease has not changed for ten seconds (invariant C7). No clocks are compared, and only time in which this server
-//! could read the store counts.
+//! A server is live while it renews its Lease and accepts connections. Connections are probed more often, so
+//! a killed server is removed within two seconds. A server that is frozen or partitioned from the store still
+//! accepts connections, and is removed once its Lease has not changed for ten seconds (invariant C7). No
+//! clocks are compared, and only time during which this server could read the store counts.
 
 use std::{collections::BTreeMap, io, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -24,22 +25,23 @@ use tracing::warn;
 
 use crate::{ServerOptions, certificates, join::cluster_info::Settings};
 
-/// Where the Leases are.
+/// Namespace of the server Leases.
 const NAMESPACE: &str = "kube-system";
-/// Seconds after which a server whose Lease has not changed is not published any more. It renews five times as often.
+/// Lease duration in seconds, after which a server is no longer published. The Lease is renewed five times
+/// per duration.
 const LIFETIME_S: u64 = 10;
-/// The same while there is no other server to look at the Lease.
+/// Lease duration in seconds while there is no other server to observe the Lease.
 const LONE_LIFETIME_S: u64 = 50;
-/// Time between looks at the other servers, and how long each has to take a connection.
+/// Interval and connect timeout for probing the other servers.
 const PROBE: Duration = Duration::from_secs(1);
 
-/// The annotation of the leader's Lease with its [`lags`], as JSON. The other servers cannot know them.
+/// Annotation on the leader's Lease with its [`lags`] as JSON. Only the leader knows them.
 const LAGS: &str = "kontiki.io/lags";
 
 /// Opens a connection.
 pub type Connect = fn(SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn apiserver::Transport>>>;
 
-/// One server's part in this.
+/// Renews one server's Lease and publishes the live servers.
 pub struct Presence {
     registry: Registry,
     name: String,
@@ -53,12 +55,12 @@ pub struct Presence {
     /// The revision of our Lease after the last renewal; 0 if it is unknown.
     revision: u64,
     renewals: Renewals,
-    /// Whether the servers in `settings` are what was last written.
+    /// Whether the server list in `settings` matches the last published one.
     is_published: bool,
 }
 
 impl Presence {
-    /// `address` is where the server is reached.
+    /// Creates the publisher for the server reachable at `address`.
     pub fn new(
         registry: Registry,
         options: &ServerOptions,
@@ -84,12 +86,12 @@ impl Presence {
         }
     }
 
-    /// Publishes how far the other members of the store are behind, while this one leads.
+    /// Also publishes the replication lag of the other members while `member` is the leader.
     pub fn reporting(self, member: Option<store::Handle>) -> Self {
         Self { member, ..self }
     }
 
-    /// Publishes the cluster CA anew when it is rotated.
+    /// Republishes the cluster CA when it is rotated.
     pub fn following(self, ca: watch::Receiver<String>) -> Self {
         Self { rotating_ca: Some(ca), ..self }
     }
@@ -102,7 +104,7 @@ impl Presence {
                 warn!(%why, "cannot publish the addresses of the API servers");
             }
             has_failed = done.is_err();
-            // Others may have published a list without us meanwhile.
+            // During a failure, other servers may have published a server list that omits this server.
             self.is_published &= !has_failed;
             shutdown.run_until_cancelled(tokio::time::sleep(PROBE)).await;
         }
@@ -124,7 +126,7 @@ impl Presence {
         }
         if !self.is_published || live != self.settings.servers {
             match registry::bootstrap::publish_servers(&self.registry, &live).await {
-                // Loopback cannot be the endpoint of a Service, and trying again would not change that.
+                // A loopback address is not a valid Service endpoint, so do not retry.
                 Err(why) if why.is(Reason::Invalid) && self.address.ip().is_loopback() => {}
                 published => published?,
             }
@@ -174,8 +176,8 @@ impl Presence {
     }
 }
 
-/// Whether a server may [skip the renewal](Registry::may_skip_renewal) of one of its Leases. `member` is its embedded store, which
-/// must have no other members.
+/// Whether a server may [skip the renewal](Registry::may_skip_renewal) of one of its Leases. `member` is its
+/// embedded store, which must have no other members.
 pub fn may_skip_renewal(
     registry: &Registry,
     member: Option<&store::Handle>,
@@ -185,11 +187,11 @@ pub fn may_skip_renewal(
     member.is_some_and(|member| member.raft().is_whole_group()) && registry.may_skip_renewal(lease, revision)
 }
 
-/// On the leader: by how many log entries each member that answers is behind it.
+/// Returns the lag of each responsive member in log entries, or `None` if this member is not the leader.
 pub fn lags(status: &store::raft::Status) -> Option<BTreeMap<String, u64>> {
-    let answering =
-        status.members.iter().filter(|(id, _)| **id == status.id || status.answering.contains(*id));
-    let lags = answering.map(|(id, (member, _))| {
+    let responsive =
+        status.members.iter().filter(|(id, _)| **id == status.id || status.responsive.contains(*id));
+    let lags = responsive.map(|(id, (member, _))| {
         let held = status.matched.get(id).filter(|_| *id != status.id).unwrap_or(&status.committed);
         (member.name.clone(), status.committed.0.saturating_sub(held.0))
     });
@@ -202,24 +204,27 @@ pub fn published_lags(registry: &Registry, leader: &str) -> Option<BTreeMap<Stri
     serde_json::from_str(api::meta::annotation(&lease, LAGS)?).ok()
 }
 
-/// Deletes the Lease of a server that leaves.
+/// Deletes the Lease of a server that is leaving the cluster.
 pub(crate) async fn forget(registry: &Registry, name: &str) -> Result<(), Status> {
     delete_object(registry, Target::new(leases(), NAMESPACE, &lease_name(name))).await
 }
 
 /// Deletes an object if it exists.
 pub(crate) async fn delete_object(registry: &Registry, target: Target) -> Result<(), Status> {
-    match registry.delete(&ourselves(), &target, Value::Null, &write_options()).await {
+    match registry.delete(&server_identity(), &target, Value::Null, &write_options()).await {
         Err(status) if !status.is(Reason::NotFound) => Err(status),
         Ok(_) | Err(_) => Ok(()),
     }
 }
 
-/// Deletes the Leases of all servers. Those that run make theirs again.
+/// Deletes the Leases of all servers. Running servers recreate theirs.
 pub(crate) async fn forget_all(registry: &Registry) -> Result<(), Status> {
     let scope = Scope { resource: leases(), namespace: NAMESPACE.to_owned() };
     let options = ListOptions { label_selector: format!("{SERVER_LEASE}=true"), ..ListOptions::default() };
-    registry.delete_collection(&ourselves(), &scope, &options, Value::Null, &write_options()).await.map(drop)
+    registry
+        .delete_collection(&server_identity(), &scope, &options, Value::Null, &write_options())
+        .await
+        .map(drop)
 }
 
 async fn if_listening(connect: Connect, address: SocketAddr) -> Option<SocketAddr> {
@@ -234,8 +239,8 @@ fn lease_name(server: &str) -> String {
     format!("kontiki-{server}")
 }
 
-/// The server writes for itself, past authorization: it is the authority.
-pub fn ourselves() -> Caller {
+/// Returns the identity for the server's own writes, which bypass authorization.
+pub fn server_identity() -> Caller {
     Caller {
         user: "system:apiserver".to_owned(),
         groups: vec!["system:masters".to_owned()],
@@ -247,17 +252,20 @@ pub(crate) fn write_options() -> WriteOptions {
     WriteOptions { field_manager: "kontiki".to_owned(), ..WriteOptions::default() }
 }
 
-/// Merges an object into the one that is stored, or creates it. Returns the revision that it wrote, or 0.
+/// Merges `object` into the stored object, or creates it. Returns the revision of the write, or 0.
 async fn upsert(registry: &Registry, resource: GroupVersionResource, object: Value) -> Result<u64, Status> {
     let revision = |written: registry::Written| {
         let stored: Value = serde_json::from_slice(&written.json).unwrap_or_default();
         api::meta::resource_version(&stored).parse::<u64>().unwrap_or(0)
     };
     let target = Target::new(resource, api::meta::namespace(&object), api::meta::name(&object));
-    match registry.patch(&ourselves(), &target, PatchBody::Merge(object.clone()), &write_options()).await {
+    match registry
+        .patch(&server_identity(), &target, PatchBody::Merge(object.clone()), &write_options())
+        .await
+    {
         Err(status) if status.is(Reason::NotFound) => {
-            match registry.create(&ourselves(), &target, object, &write_options()).await {
-                // Another server was faster, with the same.
+            match registry.create(&server_identity(), &target, object, &write_options()).await {
+                // Another server created the same object first.
                 Err(status) if status.is(Reason::AlreadyExists) => Ok(0),
                 created => created.map(revision),
             }
@@ -266,12 +274,13 @@ async fn upsert(registry: &Registry, resource: GroupVersionResource, object: Val
     }
 }
 
-/// The last renewal of each server's Lease, and for how many rounds it has been the last. A round takes a second or more.
+/// Each server's last Lease renewal time and the number of rounds since it changed. A round takes at least a
+/// second.
 #[derive(Default)]
 struct Renewals(BTreeMap<String, (Value, u64)>);
 
 impl Renewals {
-    /// Takes the Leases of one round, and gives the addresses of the servers that still renew theirs.
+    /// Records one round of Leases, and returns the addresses of the servers that are still renewing theirs.
     fn observe(&mut self, leases: &[Protected<Value>]) -> Vec<SocketAddr> {
         let before = std::mem::take(&mut self.0);
         let address_if_live = |lease: &Protected<Value>| {
@@ -304,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_is_live_while_its_lease_changes_whatever_its_clock_says() {
+    fn a_server_is_live_while_its_lease_changes_despite_clock_skew() {
         let mut renewals = Renewals::default();
         let mut is_live = |renewed: &str| {
             let spec = json!({"renewTime": renewed, "leaseDurationSeconds": LIFETIME_S});

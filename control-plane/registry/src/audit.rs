@@ -1,6 +1,6 @@
-//! Audit annotations.
+//! Audit annotations added by admission to a request's audit event.
 //!
-//! What admission has to say to the audit log about one request.
+//! The number of annotations and the size of each value are bounded.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -8,7 +8,8 @@ use parking_lot::Mutex;
 
 use crate::limits;
 
-/// The annotations of one request's audit record. The default takes none and costs nothing. Clones share their contents.
+/// The annotations of one request's audit event. The default value discards them at no cost. Clones share
+/// their contents.
 #[derive(Clone, Debug, Default)]
 pub struct AuditAnnotations(Option<Arc<Recorded>>);
 
@@ -19,22 +20,24 @@ struct Recorded {
 }
 
 impl AuditAnnotations {
-    /// For a request that is recorded. `with_contents`: the record may show parts of objects, such as the patch of a webhook.
+    /// Creates a collector for an audited request. If `with_contents` is set, annotations may include object
+    /// contents, such as a webhook's patch.
     pub fn recorded(with_contents: bool) -> Self {
         Self(Some(Arc::new(Recorded { with_contents, annotations: Mutex::default() })))
     }
 
-    /// All that were added.
+    /// Returns all annotations added so far.
     pub fn all(&self) -> BTreeMap<String, String> {
         self.0.as_ref().map(|recorded| recorded.annotations.lock().clone()).unwrap_or_default()
     }
 
-    /// Whether annotations may show parts of objects.
-    pub fn takes_contents(&self) -> bool {
+    /// Whether annotations may include object contents.
+    pub fn includes_contents(&self) -> bool {
         self.0.as_ref().is_some_and(|recorded| recorded.with_contents)
     }
 
-    /// Adds one. The first value of a key stays, and what is no qualified name with a prefix is left out, as upstream has it.
+    /// Adds an annotation. As upstream, the first value for a key wins, and keys that are not prefixed
+    /// qualified names are ignored.
     pub fn add(&self, key: &str, value: impl FnOnce() -> String) {
         let Some(recorded) = &self.0 else { return };
         let mut annotations = recorded.annotations.lock();

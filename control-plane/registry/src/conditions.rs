@@ -1,4 +1,4 @@
-//! `matchConditions`: expressions about a request that must all be true for a webhook to be asked, or a policy to hold.
+//! `matchConditions`: CEL expressions that must all be true for a webhook or policy to apply to a request.
 
 use expressions::{Authorizer, Bindings, Budget, Check, Environment, EvaluationError, Expression, Type};
 use serde_json::Value;
@@ -8,23 +8,25 @@ use crate::strategy::rules::{items, text};
 /// The conditions of one webhook or policy, compiled.
 #[derive(Debug)]
 pub(crate) struct Conditions {
-    /// With their texts. One that cannot be compiled, which validation refuses, fails whenever it is evaluated.
+    /// Each expression's source and compilation result. Validation normally rejects expressions that do not
+    /// compile. If such an expression was stored anyway, evaluating it returns an error.
     expressions: Vec<(String, Result<Expression, String>)>,
     ignores_failure: bool,
 }
 
-/// What expressions can name.
+/// The variables available to match conditions.
 pub(crate) struct Variables<'a> {
     pub(crate) object: &'a Value,
     pub(crate) old: &'a Value,
     pub(crate) request: &'a Value,
-    /// Who decides for expressions that ask whether the caller may do something.
+    /// The authorizer behind the `authorizer` CEL variable.
     pub(crate) authorizer: &'a dyn Authorizer,
     /// Group and plural of the request's resource.
     pub(crate) resource: (&'a str, &'a str),
 }
 
-/// The fields of `request`, so that a misspelled one is refused when it is written. `uid` is for policies that were stored with it.
+/// The CEL type of `request`, so that misspelled fields are rejected at write time. `uid` is included for
+/// stored policies that use it.
 pub(crate) fn request_type() -> Type {
     let record = |name: &str, texts: &[&str], others: Vec<(&str, Type)>| {
         let fields = texts.iter().map(|field| (*field, Type::String)).chain(others);
@@ -64,13 +66,14 @@ fn compile(expression: &str, has_parameters: bool) -> Result<Expression, String>
     Expression::compile(expression, &environment, &Type::Bool).map_err(|why| why.to_string())
 }
 
-/// What is wrong with the expression of a condition. Those of some policies can name `params`.
+/// Checks that a condition compiles. If `has_parameters` is set, it may reference `params`.
 pub(crate) fn check(expression: &str, has_parameters: bool) -> Result<(), String> {
     compile(expression, has_parameters).map(drop)
 }
 
 impl Conditions {
-    /// Reads a list of `matchConditions`. `ignores_failure`: a condition that cannot be evaluated counts as false, and does not refuse the request.
+    /// Compiles a list of `matchConditions`. With `ignores_failure`, an evaluation error counts as false
+    /// instead of failing the request.
     pub(crate) fn compile(list: Option<&Value>, ignores_failure: bool) -> Self {
         let one = |condition| {
             let expression = text(condition, "/expression").trim();
@@ -84,7 +87,7 @@ impl Conditions {
         self.expressions.is_empty()
     }
 
-    /// Whether all are true. One that is false decides, even if others fail.
+    /// Returns whether all conditions are true. A false condition takes precedence over errors in the others.
     pub(crate) fn hold(&self, variables: &Variables<'_>) -> Result<bool, String> {
         let bindings = Bindings::new()
             .json("object", variables.object)
@@ -103,7 +106,7 @@ impl Conditions {
             let holds = match expression {
                 Err(why) => Err(format!("compilation error: {why}")),
                 Ok(expression) => match expression.evaluate(&bindings, &mut budget) {
-                    Ok(answer) => answer.as_bool().ok_or_else(|| "the answer is no bool".to_owned()),
+                    Ok(result) => result.as_bool().ok_or_else(|| "the expression did not evaluate to a bool".to_owned()),
                     Err(EvaluationError::OutOfBudget) => {
                         Err("validation failed due to running out of cost budget, no further validation rules will be run".into())
                     }

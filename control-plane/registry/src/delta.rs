@@ -1,8 +1,10 @@
 //! Delta compression.
 //!
-//! A text as its difference from a similar one. The pods of a workload, and the Events about them, differ in a few hundred bytes.
+//! Encodes bytes as the difference from a similar base. The pods of a workload, and their Events, differ by
+//! only a few hundred bytes.
 //!
-//! A delta lives only in memory. It is the length of the text, and then steps; all numbers have two bytes.
+//! Deltas exist only in memory. A delta consists of the decoded length followed by steps. All numbers are two
+//! bytes long.
 //!
 //! | offset in a step | bytes | meaning |
 //! |---|---|---|
@@ -13,15 +15,17 @@
 
 use std::ops::Range;
 
-/// Bytes by which a place of the base is found again. JSON repeats shorter runs too often.
+/// The size in bytes of the hashed window used to find matches in the base. Shorter sequences repeat too
+/// often in JSON.
 const WINDOW: usize = 16;
-/// Every so many bytes of the base are indexed.
+/// The distance in bytes between indexed positions in the base.
 const STRIDE: usize = 8;
-/// A shorter copy saves less than its step costs.
+/// The minimum match length in bytes. A shorter copy saves less than the overhead of its step.
 const COPY_MIN: usize = 10;
 const INDEX_BITS: u32 = 11;
 
-/// The difference, unless it is longer than `bytes_max` or a text has more than 64 KiB. Takes time linear in the texts.
+/// Encodes `text` against `base` in linear time. Returns `None` if the delta exceeds `bytes_max` or an input
+/// exceeds 64 KiB.
 pub(crate) fn encode(base: &[u8], text: &[u8], bytes_max: usize) -> Option<Box<[u8]>> {
     let mut index = [0u16; 1 << INDEX_BITS];
     let mut at = 0;
@@ -31,10 +35,12 @@ pub(crate) fn encode(base: &[u8], text: &[u8], bytes_max: usize) -> Option<Box<[
     }
     let mut delta = Vec::with_capacity(bytes_max);
     put(&mut delta, text.len())?;
-    // `aligned` is where the base goes on if the literal replaces as many bytes, as a UID or a time does.
+    // `aligned` is the next base offset if the literal is a same-length replacement, such as a UID or
+    // timestamp.
     let (mut literal, mut at, mut aligned) = (0, 0, 0);
     while let Some(window) = text[at..].first_chunk::<WINDOW>() {
-        // Within a literal nearly every candidate fails, so one word is compared first.
+        // Nearly every match candidate inside a literal run fails, so compare the first 8 bytes as a fast
+        // check.
         let matching = |from: usize| match base.get(from..) {
             Some(rest) if rest.first_chunk::<8>() == window.first_chunk() => common_prefix(rest, &text[at..]),
             _ => 0,
@@ -57,14 +63,14 @@ pub(crate) fn encode(base: &[u8], text: &[u8], bytes_max: usize) -> Option<Box<[
     (delta.len() <= bytes_max).then(|| delta.as_slice().into())
 }
 
-/// The text from which [`encode`] made `delta` with this base.
+/// Reverses [`encode`], given the same base.
 pub(crate) fn decode(base: &[u8], delta: &[u8]) -> Vec<u8> {
     let mut text = Vec::with_capacity(text_len(delta));
     append(&mut text, base, delta, 0..text_len(delta));
     text
 }
 
-/// Appends the part of that text that lies in `range`.
+/// Appends the decoded bytes within `range` to `out`.
 pub(crate) fn append(out: &mut Vec<u8>, base: &[u8], delta: &[u8], mut range: Range<usize>) {
     let mut rest = &delta[2..];
     while !range.is_empty()
@@ -125,10 +131,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn any_edit_of_any_text_comes_back() {
+    fn random_edits_round_trip() {
         let mut random = StdRng::seed_from_u64(1);
         for _ in 0..2_000 {
-            // Few letters make many false matches.
+            // A small alphabet produces many false matches.
             let letters = random.random_range(1..30u8);
             let base: Vec<u8> =
                 (0..random.random_range(0..600)).map(|_| random.random_range(0..letters)).collect();
@@ -150,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_similar_or_too_long_has_no_delta() {
+    fn dissimilar_or_oversized_inputs_have_no_delta() {
         assert!(encode(&[b'a'; 1_000], &[b'b'; 1_000], 400).is_none());
         assert!(encode(&[b'a'; 1_000], &[b'a'; 1_000], 20).is_some());
         assert!(encode(&vec![b'a'; 70_000], &[b'a'; 1_000], 400).is_none());

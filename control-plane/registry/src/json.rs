@@ -1,6 +1,7 @@
-//! The text of an object in memory: whole, or as its difference from a text that many objects share.
+//! In-memory object JSON, stored either in full or as a delta against a shared base.
 //!
-//! A compressed text also caches what lists derive from it. The text is immutable, so nothing is ever invalidated.
+//! A compressed JSON value also caches the other encodings that are derived from it for list responses. The
+//! JSON is immutable, so these encodings never need to be invalidated.
 
 use std::{
     any::Any,
@@ -28,7 +29,7 @@ pub struct Packed(Form);
 pub enum CachedEncoding {
     /// The object as an item of a protobuf list.
     Protobuf,
-    /// Its `PartialObjectMetadata` as an item of a protobuf list.
+    /// The object's `PartialObjectMetadata` as an item of a protobuf list.
     ProtobufMetadata,
 }
 
@@ -54,7 +55,7 @@ struct Derived {
 }
 
 impl Json {
-    /// The text. It may be put together anew at each call, which takes about as long as a copy.
+    /// Returns the JSON bytes. A delta is decoded on every call, which costs about as much as a copy.
     pub fn bytes(&self) -> Bytes {
         match &self.text.0 {
             Form::Whole(text) => text.clone(),
@@ -64,7 +65,7 @@ impl Json {
     }
 
     /// The length of the text.
-    #[expect(clippy::len_without_is_empty, reason = "an object has a text")]
+    #[expect(clippy::len_without_is_empty, reason = "an object's JSON is never empty")]
     pub fn len(&self) -> usize {
         self.text.len()
     }
@@ -84,8 +85,8 @@ impl Json {
         self.derived.get()?.encodings[encoding as usize].get()
     }
 
-    /// Stores an encoding of the object, compressed against its family. Returns `false` and stores nothing if the object has
-    /// no family, which is the case for Secrets and large objects.
+    /// Caches an encoding of the object, compressed against its [family](Self::family) of similar objects.
+    /// Returns `false` and caches nothing if the object has no family, as with Secrets and large objects.
     pub fn cache_encoding(&self, encoding: CachedEncoding, bytes: &[u8]) -> bool {
         let Some(family) = self.base() else { return false };
         let copy = || Bytes::copy_from_slice(bytes);
@@ -96,23 +97,24 @@ impl Json {
         true
     }
 
-    /// Returns a small value that is computed from the text once. Returns `None` if a value of another type is cached.
+    /// Returns a small value derived from the JSON text, computing and caching it on first use. Returns
+    /// `None` if a value of another type is already cached.
     pub fn summary<T: Any + Send + Sync>(&self, compute: impl FnOnce(&[u8]) -> T) -> Option<&T> {
         let derived = self.derived.get_or_init(Arc::default);
         derived.summary.get_or_init(|| Box::new(compute(&self.bytes()))).downcast_ref()
     }
 
-    /// `text` as its difference from `base`, if that has at most `bytes_max`.
+    /// Encodes `text` against `base`. Returns `None` if the delta exceeds `bytes_max`.
     pub(crate) fn delta(base: &Arc<Base>, text: &[u8], bytes_max: usize) -> Option<Self> {
         Packed::delta(base, text, bytes_max).map(Self::new)
     }
 
-    /// `text` as the first member of a new family.
+    /// Stores `text` as a new base for similar objects.
     pub(crate) fn new_base(text: Bytes) -> Self {
         Self::new(Packed(Form::Base(Base::new(text))))
     }
 
-    /// The base of its family.
+    /// Returns the shared delta base, if any.
     pub(crate) fn base(&self) -> Option<&Arc<Base>> {
         match &self.text.0 {
             Form::Whole(_) => None,
@@ -120,7 +122,7 @@ impl Json {
         }
     }
 
-    /// The bytes that it adds to its family.
+    /// Returns the bytes used by this object, excluding a base that it only refers to.
     pub(crate) fn own_len(&self) -> usize {
         self.text.own_len()
     }

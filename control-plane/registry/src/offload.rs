@@ -1,8 +1,9 @@
-//! Keeps heavy requests off the threads that serve (invariant C5).
+//! Keeps heavy requests from blocking the async worker threads (invariant C5).
 //!
-//! A request begins like any task. When it meets a large body or a large stored object it calls [`weigh`]. From then on it
-//! waits for its turn among the heavy requests of its namespace, and the thread that runs it first hands its other tasks to
-//! another thread. It stays the same future, so it ends at the next [`checkpoint`] when its client leaves or its time is over.
+//! A request starts as a normal task and calls [`weigh`] when it encounters a large body or stored object. It
+//! then waits for a permit from its namespace's queue, and is polled with `block_in_place`, which moves the
+//! thread's other tasks elsewhere. It remains the same future, so a disconnect or timeout cancels it at the
+//! next [`checkpoint`].
 
 use std::{
     cell::Cell,
@@ -23,14 +24,14 @@ tokio::task_local! {
     static LOAD: Load;
 }
 
-/// What the current request has said about itself.
+/// The load reported by the current request.
 #[derive(Default)]
 struct Load {
     bytes: Cell<usize>,
     calls_webhook: Cell<bool>,
 }
 
-/// The queues in which the heavy requests of one server wait.
+/// A server's queues for expensive requests.
 pub struct Queues {
     turns: [Semaphore; limits::HEAVY_QUEUES],
     webhook_places: [Semaphore; limits::HEAVY_QUEUES],
@@ -46,7 +47,7 @@ impl Default for Queues {
 }
 
 impl Queues {
-    /// Runs one request of a namespace (empty: of the cluster). Cancel-safe if the request is.
+    /// Runs a request. `namespace` is empty for cluster-scoped requests. Cancel-safe if the request is.
     pub async fn run<F: Future + Unpin>(&self, namespace: &str, mut request: F) -> F::Output {
         let work = async {
             let while_light = poll_fn(|context| match request.poll_unpin(context) {
@@ -64,7 +65,8 @@ impl Queues {
                     true => tokio::task::block_in_place(|| request.poll_unpin(context)),
                     false => request.poll_unpin(context),
                 };
-                // The places are kept to the end. A request that waited for a turn again could hold a lock meanwhile.
+                // Keep the webhook slots until the request completes instead of reacquiring the permit.
+                // Otherwise the request could wait for a permit while holding a lock.
                 if LOAD.with(|load| load.calls_webhook.take()) && places.is_none() {
                     let count =
                         LOAD.with(|load| load.bytes.get()).div_ceil(limits::HEAVY_WEBHOOK_PLACE_BYTES);
@@ -81,18 +83,19 @@ impl Queues {
     }
 }
 
-/// Says that the current request is about to work on so many bytes. Outside of [`Queues::run`] it does nothing.
+/// Reports that the current request is about to process `bytes` bytes. Does nothing outside [`Queues::run`].
 pub async fn weigh(bytes: usize) {
     _ = LOAD.try_with(|load| load.bytes.set(load.bytes.get().max(bytes)));
     checkpoint().await;
 }
 
-/// Lets a heavy request give up its turn: the webhook may be slow, or write a large object before it answers.
+/// Lets a heavy request release its permit before calling a webhook. The webhook may be slow, or may itself
+/// write a large object, and thus need a permit, before responding.
 pub(crate) fn before_webhook() {
     _ = LOAD.try_with(|load| load.calls_webhook.set(true));
 }
 
-/// Lets a heavy request end here if nobody waits for it any more.
+/// Yields in a heavy request, so that it can be canceled here.
 pub async fn checkpoint() {
     let mut yields = is_heavy();
     let once = poll_fn(|context| {
@@ -143,14 +146,14 @@ mod tests {
         all.push(request(1));
         all.iter_mut().for_each(|one| assert!(one.now_or_never().is_none()));
         assert_eq!(begun.get(), limits::HEAVY_REQUESTS_PER_QUEUE + 1);
-        // The client of the first leaves.
+        // The first request's client disconnects.
         drop(all.remove(0));
         all.iter_mut().for_each(|one| assert!(one.now_or_never().is_none()));
         assert_eq!(begun.get(), limits::HEAVY_REQUESTS_PER_QUEUE + 2);
     }
 
     #[tokio::test]
-    async fn requests_that_wait_for_a_webhook_give_up_their_turn_while_there_are_places() {
+    async fn requests_waiting_for_a_webhook_yield_their_turn_up_to_a_limit() {
         let (queues, begun) = (Queues::default(), Cell::new(0));
         let request = || async {
             weigh(4 * limits::HEAVY_WEBHOOK_PLACE_BYTES).await;

@@ -1,4 +1,4 @@
-//! The expressions of an admission policy, compiled: for who validates policies, and for who evaluates them.
+//! Compiles the CEL expressions of an admission policy, for both validation and evaluation.
 
 use api::{GroupVersionKind, Reason};
 use expressions::{Environment, Expression, Type};
@@ -6,7 +6,8 @@ use serde_json::{Value, json};
 
 use crate::strategy::rules::{items, text};
 
-/// An expression with its text. One that cannot be compiled, which validation refuses, fails whenever it is evaluated.
+/// An expression's source and compilation result. Validation normally rejects expressions that do not
+/// compile. If such an expression was stored anyway, evaluating it returns an error.
 #[derive(Debug)]
 pub(crate) struct Compiled {
     pub(crate) text: String,
@@ -21,7 +22,7 @@ impl Compiled {
     }
 }
 
-/// One thing that must hold.
+/// One entry of a policy's `validations`.
 #[derive(Debug)]
 pub(crate) struct Validation {
     pub(crate) rule: Compiled,
@@ -30,12 +31,12 @@ pub(crate) struct Validation {
     pub(crate) reason: Option<Reason>,
 }
 
-/// One change of the object.
+/// One entry of a policy's `mutations`.
 #[derive(Debug)]
 pub(crate) enum Change {
-    /// `Object{...}`, merged into the object.
+    /// An expression that yields an `Object{...}` to merge into the object.
     Apply(Compiled),
-    /// A list of `JSONPatch{...}`.
+    /// An expression that yields a list of `JSONPatch{...}` operations.
     Patch(Compiled),
 }
 
@@ -43,15 +44,15 @@ pub(crate) enum Change {
 #[derive(Debug)]
 pub(crate) struct Expressions {
     pub(crate) conditions: Vec<Compiled>,
-    /// In order: each sees those before it.
+    /// The variables in order. Each can reference the earlier ones.
     pub(crate) variables: Vec<(String, Compiled)>,
     pub(crate) validations: Vec<Validation>,
-    /// Keys, and what makes their values.
+    /// Audit annotation keys and their value expressions.
     pub(crate) audit_annotations: Vec<(String, Compiled)>,
     pub(crate) changes: Vec<Change>,
 }
 
-/// What every expression of a policy can name.
+/// Declares the CEL variables available to every policy expression.
 fn environment(object: &Type, parameters: Option<&Type>) -> Environment {
     let environment = Environment::new()
         .variable("object", object.clone())
@@ -67,14 +68,14 @@ fn environment(object: &Type, parameters: Option<&Type>) -> Environment {
 }
 
 impl Expressions {
-    /// Compiles the `spec` of a policy of either kind.
+    /// Compiles the `spec` of a validating or mutating admission policy.
     pub(crate) fn compile(spec: &Value) -> Self {
         Self::typed(spec, &Type::Dyn, &Type::Dyn)
     }
 
-    /// The same for objects and parameters of known types.
+    /// Compiles a policy with known object and parameter types.
     fn typed(spec: &Value, object: &Type, parameters: &Type) -> Self {
-        // Conditions are evaluated before variables are.
+        // Match conditions are evaluated before the policy's variables.
         let before = environment(object, spec["paramKind"].is_object().then_some(parameters));
         let conditions = items(spec.get("matchConditions"))
             .map(|condition| Compiled::new(text(condition, "/expression"), &before, &Type::Bool));
@@ -83,8 +84,8 @@ impl Expressions {
         for variable in items(spec.get("variables")) {
             let name = text(variable, "/name").to_owned();
             let compiled = Compiled::new(text(variable, "/expression"), &environment, &Type::Dyn);
-            let answers = compiled.expression.as_ref().map_or(Type::Dyn, |one| one.answers().clone());
-            fields.push((name.clone(), answers));
+            let value_type = compiled.expression.as_ref().map_or(Type::Dyn, |one| one.result_type().clone());
+            fields.push((name.clone(), value_type));
             let record = Type::record("kubernetes.variables", fields.clone());
             environment = environment.variable("variables", record);
             variables.push((name, compiled));
@@ -126,13 +127,13 @@ impl Expressions {
 
 /// An expression that cannot be compiled.
 pub(crate) struct Fault {
-    /// Where it is below `spec`.
+    /// The field path relative to `spec`.
     pub(crate) path: String,
     pub(crate) expression: String,
     pub(crate) why: String,
 }
 
-/// What is wrong with the expressions of a policy's `spec`, except its `matchConditions`.
+/// Returns the compilation errors in a policy's `spec`, excluding `matchConditions`.
 pub(crate) fn faults(spec: &Value) -> Vec<Fault> {
     let policy = Expressions::compile(spec);
     let mut faults = Vec::new();
@@ -164,7 +165,8 @@ pub(crate) fn faults(spec: &Value) -> Vec<Fault> {
     faults
 }
 
-/// The `status.typeChecking.expressionWarnings` of a ValidatingAdmissionPolicy: what is wrong with its validations for objects of these kinds.
+/// Type-checks a ValidatingAdmissionPolicy against the given kinds and returns its
+/// `status.typeChecking.expressionWarnings`.
 pub fn type_warnings(spec: &Value, kinds: &[(GroupVersionKind, Type)], parameters: &Type) -> Vec<Value> {
     let compiled: Vec<_> =
         kinds.iter().map(|(kind, of)| (kind, Expressions::typed(spec, of, parameters))).collect();

@@ -1,8 +1,9 @@
-//! What a pod names of other objects: its service account, Secrets, ConfigMaps, claims.
+//! The objects that a pod references: its service account, Secrets, ConfigMaps and claims.
 //!
-//! Two rules stand on this one list. The node authorizer lets a node read a Secret because one of its pods names it, and
-//! NodeRestriction refuses mirror pods that name anything, because a node that could write such a name could read whatever it
-//! likes. A place that only one of the two knew would be a vulnerability; a test holds the list against the schema of the Pod.
+//! Two checks share this list. The node authorizer lets a node read the Secrets that its pods reference.
+//! NodeRestriction therefore rejects mirror pods with references, which would let a node read anything. A
+//! field known to only one of them would be a vulnerability, so a test checks the list against the Pod
+//! schema.
 
 use api::meta;
 use serde_json::Value;
@@ -10,7 +11,7 @@ use serde_json::Value;
 /// Marks pods that mirror a node's static pods.
 pub const MIRROR: &str = "kubernetes.io/config.mirror";
 
-/// Where a pod names objects: their resource, and the path in `spec`, where `*` stands for every item of a list.
+/// References in a pod `spec`, as (resource, path). `*` matches every list item.
 const IN_SPEC: &[(&str, &str)] = &[
     ("serviceaccounts", "serviceAccountName"),
     ("serviceaccounts", "serviceAccount"),
@@ -19,7 +20,7 @@ const IN_SPEC: &[(&str, &str)] = &[
     ("resourceclaimtemplates", "resourceClaims/*/resourceClaimTemplateName"),
 ];
 
-/// The same for each container, of all three lists.
+/// References in each init, regular and ephemeral container.
 const IN_CONTAINER: &[(&str, &str)] = &[
     ("secrets", "env/*/valueFrom/secretKeyRef/name"),
     ("secrets", "envFrom/*/secretRef/name"),
@@ -27,7 +28,7 @@ const IN_CONTAINER: &[(&str, &str)] = &[
     ("configmaps", "envFrom/*/configMapRef/name"),
 ];
 
-/// The same for each volume.
+/// References in each volume.
 const IN_VOLUME: &[(&str, &str)] = &[
     ("secrets", "secret/secretName"),
     ("secrets", "projected/sources/*/secret/name"),
@@ -48,8 +49,8 @@ const IN_VOLUME: &[(&str, &str)] = &[
 
 const CONTAINER_LISTS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
 
-/// Volumes that a node can provide without asking the API for anything. Other kinds, and those that are yet to be invented, cannot be
-/// in a mirror pod.
+/// Volume types that need no API access. All other types, including future ones, are forbidden in mirror
+/// pods.
 const LOCAL_VOLUMES: &[&str] = &[
     "awsElasticBlockStore",
     "azureDisk",
@@ -75,16 +76,17 @@ const LOCAL_VOLUMES: &[&str] = &[
     "vsphereVolume",
 ];
 
-/// An object that a pod names, in the pod's namespace.
+/// An object that a pod references, in the pod's namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reference<'a> {
-    /// Plural of the core or resource group: `secrets`.
+    /// The plural resource name in the core or `resource.k8s.io` group, such as `secrets`.
     pub resource: &'static str,
-    /// Its name; never empty.
+    /// The object's name. Never empty.
     pub name: &'a str,
 }
 
-/// Everything that the pod names, in no order. Claims of generic ephemeral volumes are named after the pod, see [`ephemeral_claims`].
+/// Returns all of a pod's references, in no particular order. For generic ephemeral volumes, whose claims are
+/// named after the pod, see [`ephemeral_claims`].
 pub fn of(pod: &Value) -> Vec<Reference<'_>> {
     let mut found = Vec::new();
     let Some(spec) = pod.get("spec") else { return found };
@@ -98,26 +100,27 @@ pub fn of(pod: &Value) -> Vec<Reference<'_>> {
     found
 }
 
-/// Whether a pod mirrors a static pod of its node, which wrote it.
+/// Whether the pod is a mirror pod, created by a node for one of its static pods.
 pub fn is_mirror(pod: &Value) -> bool {
     meta::annotation(pod, MIRROR).is_some()
 }
 
-/// The names of the claims that are made for the pod's generic ephemeral volumes.
+/// Returns the claim names of the pod's generic ephemeral volumes.
 pub fn ephemeral_claims(pod: &Value) -> impl Iterator<Item = String> {
     let volumes = pod.get("spec").into_iter().flat_map(|spec| items(spec, "volumes"));
     volumes.filter_map(|volume| ephemeral_claim(pod, volume))
 }
 
-/// The name of the claim that is made for a volume, if it is a generic ephemeral one.
+/// Returns the claim name if the volume is a generic ephemeral volume.
 pub fn ephemeral_claim(pod: &Value, volume: &Value) -> Option<String> {
     volume.get("ephemeral").filter(|source| !source.is_null())?;
     let volume = volume.get("name").and_then(Value::as_str).unwrap_or_default();
     Some(format!("{}-{volume}", meta::name(pod)))
 }
 
-/// The first thing for which somebody would have to ask the API to run this pod, or `None`: then a node can run it by itself.
-pub fn first_need(pod: &Value) -> Option<String> {
+/// Describes the pod's first dependency on an API object. Returns `None` if a node can run the pod without
+/// the API.
+pub fn first_api_dependency(pod: &Value) -> Option<String> {
     if let Some(reference) = of(pod).first() {
         return Some(reference.resource.to_owned());
     }
@@ -211,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_can_run_some_pods_without_asking() {
+    fn detects_api_dependencies_of_pods() {
         let table = [
             (json!({}), None),
             (
@@ -230,11 +233,11 @@ mod tests {
             ),
         ];
         for (spec, expect) in table {
-            assert_eq!(first_need(&json!({"spec": spec})).as_deref(), expect, "{spec}");
+            assert_eq!(first_api_dependency(&json!({"spec": spec})).as_deref(), expect, "{spec}");
         }
     }
 
-    /// Types of the schema whose `name` is the name of another object.
+    /// Schema types whose `name` field references another object.
     const NAMING: [&str; 9] = [
         "LocalObjectReference",
         "SecretKeySelector",

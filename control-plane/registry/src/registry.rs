@@ -1,4 +1,4 @@
-//! The handle that transports hold.
+//! The public registry handle used by the transport layer.
 
 use std::sync::{Arc, Weak};
 
@@ -28,7 +28,8 @@ use crate::{
     verbs::{self, Call, Core},
 };
 
-/// What admission, authorization and authentication look at with every request.
+/// Resources cached at startup, because authentication, authorization and admission read them on every
+/// request.
 const WARM: [(&str, &str, &str); 29] = [
     ("", "v1", "namespaces"),
     ("", "v1", "serviceaccounts"),
@@ -61,34 +62,34 @@ const WARM: [(&str, &str, &str); 29] = [
     ("rbac.authorization.k8s.io", "v1", "clusterrolebindings"),
 ];
 
-/// The one write path, and the reads. Cheap to clone.
+/// The entry point for all API reads and writes. Cheap to clone.
 #[derive(Clone)]
 pub struct Registry {
     pub(crate) core: Arc<Core>,
-    /// The moment that it shows, unless that is the present.
+    /// The historical view, or `None` for the current state.
     pub(crate) view: Option<Arc<View>>,
 }
 
-/// A handle that does not keep the registry: for what the registry itself holds.
+/// A weak registry handle, for components that the registry itself owns.
 #[derive(Clone)]
 pub struct WeakRegistry {
     core: Weak<Core>,
 }
 
 impl WeakRegistry {
-    /// The registry, while anybody else holds it.
+    /// Returns the registry, unless it has been dropped.
     pub fn upgrade(&self) -> Option<Registry> {
         Some(Registry { core: self.core.upgrade()?, view: None })
     }
 }
 
 impl Registry {
-    /// A handle that does not keep the registry.
+    /// Returns a handle that does not keep the registry alive.
     pub fn downgrade(&self) -> WeakRegistry {
         WeakRegistry { core: Arc::downgrade(&self.core) }
     }
 
-    /// Begins to follow the store. Returns at once; [`Registry::ready`] waits.
+    /// Starts watching the store and returns immediately. Use [`Registry::ready`] to wait for the caches.
     #[boxed]
     pub async fn start(
         kv: Arc<dyn Kv>,
@@ -98,7 +99,7 @@ impl Registry {
         Self::start_encrypted(kv, options, Encryption::default(), shutdown).await
     }
 
-    /// The same, with values encrypted as a configuration says.
+    /// Like [`Registry::start`], with encryption at rest.
     #[boxed]
     pub async fn start_encrypted(
         kv: Arc<dyn Kv>,
@@ -118,7 +119,7 @@ impl Registry {
         Ok(Self { core, view: None })
     }
 
-    /// Waits until the caches that admission and authorization need are filled, and a majority of the store answers.
+    /// Waits until the caches needed for admission and authorization are loaded and the store has a quorum.
     #[boxed]
     pub async fn ready(&self) -> Result<(), Status> {
         for (group, version, plural) in WARM {
@@ -132,13 +133,14 @@ impl Registry {
         Ok(())
     }
 
-    /// Serves the version of Kubernetes that [`Options::version`] names now, and returns it. Its default objects are made by
-    /// [`bootstrap::ensure`](crate::bootstrap::ensure).
+    /// Switches to the Kubernetes version that [`Options::version`] currently reports, and returns it.
+    /// [`bootstrap::ensure`](crate::bootstrap::ensure) creates that version's default objects.
     pub fn follow_version(&self) -> api::KubernetesVersion {
         self.core.follow_version()
     }
 
-    /// Whether clients may be served now (invariant C7). Transports ask; the verbs do not.
+    /// Whether clients may be served now (invariant C7). The transport layer must check this; the verbs do
+    /// not.
     pub fn readiness(&self) -> Readiness {
         *self.core.storage.freshness.readiness.borrow()
     }
@@ -148,27 +150,28 @@ impl Registry {
         self.core.storage.encrypted.raw().is_full()
     }
 
-    /// Whether a resource version is from before this registry began to follow the store.
+    /// Whether a resource version predates the start of this registry's store watch.
     pub fn is_from_before_start(&self, resource_version: &str) -> bool {
         let first = self.core.storage.first_revision.get().copied().unwrap_or(0);
         resource_version.parse::<i64>().is_ok_and(|revision| (1..=first).contains(&revision))
     }
 
-    /// Waits until [`Registry::readiness`] fulfils a condition.
+    /// Waits until [`Registry::readiness`] satisfies a condition.
     #[boxed]
     pub async fn wait_until(&self, condition: fn(Readiness) -> bool) {
         // The sender lives as long as `self`.
         _ = self.core.storage.freshness.readiness.subscribe().wait_for(|now| condition(*now)).await;
     }
 
-    /// Waits until the catalog and the caches have all that was stored before the call, through any server. To be called before a
-    /// client is told that a resource does not exist.
+    /// Waits until the catalog and caches reflect every earlier write through any server. Call this before
+    /// reporting that a resource does not exist.
     #[boxed]
     pub async fn definitions_current(&self) -> Result<(), Status> {
         custom::current(&self.core).await
     }
 
-    /// Fails with `Conflict` unless the fence holds now. For writes that are stored elsewhere (invariant C4).
+    /// Fails with `Conflict` unless the fence is currently valid. Used for writes that are stored outside the
+    /// registry (invariant C4).
     #[boxed]
     pub async fn check_fence(&self, fence: &Fence) -> Result<(), Status> {
         verbs::fence::check(&self.core, fence).await
@@ -179,13 +182,13 @@ impl Registry {
         self.view.as_ref().map_or_else(|| self.core.catalog.load_full(), |view| Arc::clone(&view.catalog))
     }
 
-    /// Waits, for some seconds at most, until every definition whose resource is in the catalog says that it is established.
+    /// Waits up to a few seconds until every CRD in the catalog has the `Established` condition.
     #[boxed]
     pub async fn definitions_settled(&self) {
         custom::settled(&self.core).await;
     }
 
-    /// The row of a resource. One that was just defined may take a moment.
+    /// Looks up a resource, waiting briefly if its CRD was just created.
     #[boxed]
     pub async fn resource(&self, name: &GroupVersionResource) -> Option<Arc<Resource>> {
         if let Some(view) = &self.view {
@@ -201,8 +204,9 @@ impl Registry {
         }
     }
 
-    /// Reads one object or subresource. `resource_version`: empty for the newest (linearizable), `"0"` for
-    /// whatever the cache has, `"N"` for something at least as new. "Not found" is always linearizable.
+    /// Reads an object or subresource. An empty `resource_version` reads the latest version (linearizable),
+    /// `"0"` accepts any cached version, and `"N"` requires a state no older than N. A "not found" result is
+    /// always linearizable.
     #[boxed]
     pub async fn get(&self, target: &Target, resource_version: &str) -> Result<Bytes, Status> {
         if let Some(view) = &self.view {
@@ -212,7 +216,7 @@ impl Registry {
         across_replacement(|| verbs::get::get(&self.core, target, resource_version)).await
     }
 
-    /// Reads many from one snapshot.
+    /// Lists objects from a single snapshot.
     #[boxed]
     pub async fn list(&self, scope: &Scope, options: &ListOptions) -> Result<Listed, Status> {
         if let Some(view) = &self.view {
@@ -221,7 +225,7 @@ impl Registry {
         across_replacement(|| verbs::list::list(&self.core, scope, options)).await
     }
 
-    /// Watches many. The stream ends without an error when the server becomes stale.
+    /// Watches objects. The stream ends without an error if the server becomes stale.
     #[boxed]
     pub async fn watch(&self, scope: &Scope, options: &WatchOptions) -> Result<WatchStream, Status> {
         if self.view.is_some() {
@@ -243,7 +247,7 @@ impl Registry {
         verbs::create::create(Call { core: &self.core, caller, target, options }, body).await
     }
 
-    /// Replaces an object or a subresource; creates it where the kind allows that.
+    /// Replaces an object or subresource. Creates a missing object if the kind allows create-on-update.
     #[boxed]
     pub async fn update(
         &self,
@@ -256,7 +260,7 @@ impl Registry {
         verbs::update::update(Call { core: &self.core, caller, target, options }, body).await
     }
 
-    /// Patches an object or a subresource. Tries again on conflict unless the patch names a resource version.
+    /// Patches an object or subresource. Retries on conflict unless the patch specifies a resource version.
     #[boxed]
     pub async fn patch(
         &self,
@@ -282,7 +286,7 @@ impl Registry {
         verbs::delete::delete(Call { core: &self.core, caller, target, options }, delete_options).await
     }
 
-    /// Deletes everything that matches; answers what was there.
+    /// Deletes all matching objects and returns them.
     #[boxed]
     pub async fn delete_collection(
         &self,
@@ -297,8 +301,8 @@ impl Registry {
             .await
     }
 
-    /// Asks admission about a connection through an object, such as `pods/exec`, before it is made. `options` is what the caller says about it,
-    /// as an object of the subresource's kind.
+    /// Runs admission for a connect request such as `pods/exec`, before the connection is opened. `options`
+    /// is an object of the subresource's kind, such as `PodExecOptions`.
     #[boxed]
     pub async fn admit_connect(
         &self,
@@ -312,8 +316,9 @@ impl Registry {
         verbs::posted::connect(Call { core: &self.core, caller, target, options: &write }, options).await
     }
 
-    /// The watch cache of a resource, without waiting. `None` while it was never filled; the caches of RBAC,
-    /// service accounts, secrets, namespaces, nodes and pods are filled from the start. The past has none.
+    /// Returns a snapshot of a resource's watch cache without waiting. Returns `None` if the cache is not
+    /// loaded or this registry is a historical view. The caches for RBAC, service accounts, Secrets,
+    /// namespaces, nodes and pods are loaded at startup.
     pub fn cached(&self, resource: &GroupVersionResource) -> Option<Snapshot> {
         self.check_present().ok()?;
         let row = self.core.catalog.load().get(resource).cloned()?;
@@ -321,15 +326,15 @@ impl Registry {
         Some(cache.snapshot(self.core.storage.reached()))
     }
 
-    /// Takes for Services what they say they hold, and gives back what no Service holds: after somebody
-    /// edited addresses by hand.
+    /// Repairs Service allocations, for example after manual edits: allocates the IPs and ports that Services
+    /// use, and releases the rest.
     #[boxed]
     pub async fn repair_claims(&self) -> Result<(), Status> {
         self.core.repair_claims().await
     }
 
-    /// Whether the store holds Services, nodes or pods although they are not served: it is that of a Kubernetes cluster, and this is a
-    /// [generic](crate::Apis::Generic) control plane.
+    /// Whether this is a [generic](crate::Apis::Generic) control plane whose store contains the Services,
+    /// nodes or pods of a Kubernetes cluster.
     #[boxed]
     pub async fn has_unserved_objects(&self) -> Result<bool, Status> {
         if self.core.options.apis == crate::Apis::Kubernetes {
@@ -345,7 +350,8 @@ impl Registry {
 
     /// Calls `edit` with every object of a resource in the core group, and stores those that it changes.
     ///
-    /// This is a step of a restore, for use before the API is served. It skips validation and admission, whose webhooks cannot be reached yet.
+    /// Use this during a restore, before the API is served. It skips validation and admission, because
+    /// admission webhooks are not reachable yet.
     pub fn edit_restored<'a>(
         &'a self,
         plural: &'a str,
@@ -354,45 +360,45 @@ impl Registry {
         Box::pin(async move { self.core.storage.edit(&crate::catalog::prefix("", plural), edit).await })
     }
 
-    /// What encrypts the stored values.
+    /// Returns the encryption-at-rest handle.
     pub fn encryption(&self) -> &Encryption {
         self.core.storage.encrypted.encryption()
     }
 
-    /// What is encrypted with what. Reads all objects.
+    /// Reports which keys encrypt which resources. Reads all objects.
     #[boxed]
     pub async fn encryption_overview(&self) -> Result<Overview, Status> {
         self.core.storage.encrypted.overview().await.map_err(|why| store_status(&why))
     }
 
-    /// Writes objects anew that are not encrypted as the configuration says, up to [`limits::REWRITE_MAX`]. `from` is empty, or where the last
-    /// call said to go on.
+    /// Re-encrypts up to [`limits::REWRITE_MAX`] objects that do not match the current configuration. `from`
+    /// is empty or the continuation token from the previous call.
     #[boxed]
-    pub async fn encrypt_anew(&self, from: &str) -> Result<Rewritten, Status> {
+    pub async fn reencrypt(&self, from: &str) -> Result<Rewritten, Status> {
         self.core.storage.encrypted.rewrite(from).await.map_err(|why| store_status(&why))
     }
 
-    /// The options it was started with.
+    /// Returns the options that the registry was started with.
     pub fn options(&self) -> &Options {
         &self.core.options
     }
 
-    /// Lends the decisions about what callers may do, for admission policies that ask; what was lent first stays.
-    pub fn lend_authorization(&self, authorization: Arc<dyn Authorization>) {
+    /// Installs the authorizer used by admission. Only the first call has an effect.
+    pub fn set_authorization(&self, authorization: Arc<dyn Authorization>) {
         _ = self.core.authorization.set(authorization);
     }
 
-    /// Lends the means to call webhooks; what was lent first stays.
-    pub fn lend(&self, webhooks: Arc<dyn Webhooks>) {
+    /// Installs the webhook client. Only the first call has an effect.
+    pub fn set_webhooks(&self, webhooks: Arc<dyn Webhooks>) {
         _ = self.core.webhooks.set(webhooks);
     }
 }
 
-/// Says when all is read that requests depend on: at the start, and whenever the caches had to be emptied.
+/// Sets `is_complete` once the caches that requests depend on are loaded, at startup and after each reset.
 async fn keep_complete(core: Arc<Core>) {
     let freshness = &core.storage.freshness;
     let mut readiness = freshness.readiness.subscribe();
-    // Secrets cannot be read while a key service is down, and that must not stop everything else.
+    // Skip Secrets: they are unreadable while a KMS plugin is down, which must not block everything else.
     let needed = || {
         let rows = WARM.into_iter().filter(|(group, _, plural)| !api::protected::is_secret(group, plural));
         rows.filter_map(|(group, version, plural)| core.cache_of(group, version, plural)).collect::<Vec<_>>()
@@ -405,7 +411,8 @@ async fn keep_complete(core: Arc<Core>) {
     };
     while readiness.wait_for(|now| !now.is_complete).await.is_ok() {
         match read_all().await {
-            // The first caches may have been emptied while the last were waited for. The check shares the lock with whoever says so.
+            // Earlier caches may have been reset while waiting for later ones. Recheck under the lock that a
+            // reset also takes.
             Ok(()) => {
                 let caches = needed();
                 let are_filled = || caches.iter().all(|cache| cache.is_filled());
@@ -416,7 +423,7 @@ async fn keep_complete(core: Arc<Core>) {
     }
 }
 
-/// Reads again when the cache was replaced meanwhile, as it is by each change of a definition.
+/// Retries a read if its cache was replaced concurrently, which happens on every CRD change.
 async fn across_replacement<T, F>(read: impl Fn() -> F) -> Result<T, Status>
 where
     F: Future<Output = Result<T, Status>>,

@@ -1,4 +1,4 @@
-//! The pods behind Services, and how requests are shared among them.
+//! Resolves Services to endpoints, and balances requests across them.
 
 use std::{
     collections::{BTreeSet, HashMap, HashSet},
@@ -15,64 +15,64 @@ use k8s_openapi::api::{
 };
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
-use crate::{Key, behaviour::Behaviour, key, tls::BackendTls};
+use crate::{Key, behavior::Behavior, key, tls::BackendTls};
 
-/// Names the Service of a slice.
+/// The label that names the Service owning an EndpointSlice.
 const SERVICE_NAME: &str = "kubernetes.io/service-name";
 
-/// Marks a slice of another cluster, for a Service that prefers near endpoints.
+/// Marks a remote cluster's slice for a Service that prefers local endpoints.
 const FALLBACK: &str = "multicluster.kontiki.io/fallback";
 
 /// The API group of ServiceImports.
 pub(crate) const MULTICLUSTER: &str = "multicluster.x-k8s.io";
 
-/// Who chose the addresses of a backend. It decides where the proxy may connect, and as whom.
+/// The source of a backend's addresses. It determines where the proxy may connect, and with which identity.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Origin {
-    /// They are pods of the rule's namespace, or of one that granted it access.
+    /// Pods in the rule's namespace, or in a namespace that granted access.
     Pods,
-    /// They are pods of a namespace that was not asked.
+    /// Pods in another namespace, which has not granted access.
     ForeignPods,
-    /// Somebody wrote them into an EndpointSlice.
+    /// Arbitrary addresses listed in an EndpointSlice.
     #[default]
     Addresses,
-    /// They are what the name of an ExternalName Service resolves to.
+    /// Addresses resolved from an ExternalName Service.
     ExternalName,
-    /// They are what the host of an `auth-url` resolves to.
+    /// Addresses resolved from the host of an `auth-url`.
     AuthenticationUrl,
 }
 
-/// The pods of a Service's port.
+/// The endpoints of one Service port.
 #[derive(Debug, Default)]
 pub struct Backend {
-    /// Where they listen.
+    /// The endpoint addresses.
     pub pods: Vec<SocketAddr>,
-    /// A name and port outside the cluster, in place of pods. It is resolved when a request comes.
+    /// An external hostname and port to use instead of pods. Resolved at request time.
     pub name: Option<(String, u16)>,
-    /// Who chose the addresses.
+    /// The source of the addresses.
     pub origin: Origin,
-    /// Whether there is such a Service; it may have no pods.
+    /// Whether the Service exists, even if it has no endpoints.
     pub exists: bool,
     /// The name of the port in the Service.
     pub(crate) port_name: String,
-    /// Whether the Service says that they speak HTTP/2.
+    /// Whether the port's `appProtocol` indicates HTTP/2.
     pub(crate) speaks_http2: bool,
     turn: AtomicUsize,
 }
 
 impl Backend {
-    /// Takes the addresses of the pods.
+    /// Creates a backend from endpoint addresses.
     pub fn new(pods: Vec<SocketAddr>) -> Self {
         Self { pods, exists: true, ..Self::default() }
     }
 
-    /// The same addresses, chosen by somebody else.
+    /// Sets the source of the addresses.
     #[must_use]
     pub fn with_origin(self, origin: Origin) -> Self {
         Self { origin, ..self }
     }
 
-    /// The pods in the order in which they are to be tried: each is the first in its turn.
+    /// Returns the endpoints in the order to try them. The starting point rotates round-robin.
     pub fn tries(&self) -> impl Iterator<Item = SocketAddr> + Clone + '_ {
         let first = match self.pods.len() {
             0 => 0,
@@ -82,36 +82,36 @@ impl Backend {
     }
 }
 
-/// A backend, and how a rule speaks to it. The default is one that does not exist.
+/// A backend and its connection settings. The default is a nonexistent backend.
 #[derive(Clone, Debug, Default)]
 pub struct Target {
-    /// Its pods.
+    /// The backend's endpoints.
     pub backend: Arc<Backend>,
-    /// Whether they are asked by HTTP/2.
+    /// Whether to use HTTP/2.
     pub speaks_http2: bool,
-    /// Whether they are asked by TLS, and how they prove who they are.
+    /// The TLS and verification settings, if the backend uses TLS.
     pub tls: Option<Arc<BackendTls>>,
-    /// Takes the place of the rule's behaviour, if the backend has filters of its own.
-    pub behaviour: Option<Arc<Behaviour>>,
+    /// Overrides the rule's behavior if the backend has its own filters.
+    pub behavior: Option<Arc<Behavior>>,
 }
 
 impl From<Arc<Backend>> for Target {
     fn from(backend: Arc<Backend>) -> Self {
-        Self { speaks_http2: backend.speaks_http2, backend, tls: None, behaviour: None }
+        Self { speaks_http2: backend.speaks_http2, backend, tls: None, behavior: None }
     }
 }
 
-/// Backends that share the requests of a rule, each with its weight.
+/// The weighted backends of a rule.
 #[derive(Debug, Default)]
 pub struct Shares(pub Vec<(u32, Target)>);
 
 impl Shares {
-    /// One backend for all.
+    /// Sends all requests to one backend.
     pub fn one(target: Target) -> Self {
         Self(vec![(1, target)])
     }
 
-    /// The backend that a random number stands for. One without weight is never picked.
+    /// Selects a backend by weight, given a random number. Never selects a backend with weight 0.
     pub fn pick(&self, random: u32) -> Option<&Target> {
         let total = self.0.iter().fold(0u32, |sum, (weight, _)| sum.saturating_add(*weight));
         let mut at = scaled(random, total);
@@ -125,33 +125,33 @@ impl Shares {
     }
 }
 
-/// A part of all requests.
+/// A fraction of requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fraction {
-    /// So many requests...
+    /// The number of requests selected out of every `denominator`.
     pub numerator: u32,
-    /// ...of so many.
+    /// The total that `numerator` is relative to.
     pub denominator: u32,
 }
 
 impl Fraction {
-    /// Whether the request that drew this random number belongs to the part.
+    /// Returns whether a request with this random number is selected.
     pub fn includes(self, random: u32) -> bool {
         scaled(random, self.denominator) < self.numerator
     }
 }
 
-/// A random number below `end`.
+/// Maps a random `u32` to the range `0..end`.
 fn scaled(random: u32, end: u32) -> u32 {
     ((u64::from(random) * u64::from(end)) >> 32) as u32
 }
 
-/// What a port of a Service is named by.
+/// A reference to a Service port.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum PortRef {
-    /// Its name.
+    /// The port name.
     Name(String),
-    /// Its number.
+    /// The port number.
     Number(i32),
 }
 
@@ -173,25 +173,26 @@ impl std::fmt::Display for PortRef {
     }
 }
 
-/// Finds pods. Each port of a Service is looked for once, and all rules share what was found.
+/// Resolves Service ports to backends. Results are cached and shared by all rules.
 pub struct Backends<'a> {
     services: HashMap<Key, &'a Service>,
     slices: HashMap<Key, Vec<&'a EndpointSlice>>,
     known: HashMap<(Key, PortRef, &'static str), Arc<Backend>>,
-    /// The backends of `known`, as rules of other namespaces get them.
+    /// Copies of the `known` backends for rules in other namespaces.
     foreign: HashMap<(Key, u16), Arc<Backend>>,
     by_cluster_ip: OnceLock<HashMap<IpAddr, &'a Service>>,
     /// The derived Service of each ServiceImport.
     by_import: OnceLock<HashMap<Key, Key>>,
-    /// The Services that were looked for.
+    /// The Services that were looked up.
     read: HashSet<Key>,
 }
 
 impl<'a> Backends<'a> {
-    /// Among all Services and slices.
+    /// Creates a resolver over all Services and EndpointSlices.
     pub fn new(services: &'a [Arc<Service>], slices: &'a [Arc<EndpointSlice>]) -> Self {
         let mut by_service: HashMap<Key, Vec<&EndpointSlice>> = HashMap::new();
-        // The names in a slice of type FQDN mean nothing in Kubernetes, and nothing checks them: `127.0.0.1` is one.
+        // FQDN slices have no defined meaning in Kubernetes, and their names are unchecked: `127.0.0.1` is
+        // accepted.
         for slice in slices.iter().filter(|slice| slice.address_type != "FQDN") {
             if let Some(service) = service_of(slice) {
                 by_service.entry(service).or_default().push(slice);
@@ -207,19 +208,19 @@ impl<'a> Backends<'a> {
         self.read.contains(&key(&service.metadata))
     }
 
-    /// Whether it depends on this slice.
+    /// Whether a plan depends on this slice.
     pub fn has_read_slice(&self, slice: &EndpointSlice) -> bool {
         service_of(slice).is_some_and(|service| self.read.contains(&service))
     }
 
-    /// As [`Backends::find`] for TCP, but the Service may be of type ExternalName.
+    /// Like [`Backends::find`] for TCP, but also supports ExternalName Services.
     pub(crate) fn find_or_follow(&mut self, service: Key, port: PortRef) -> Result<Arc<Backend>, String> {
         let spec = self.services.get(&service).copied().and_then(|found| found.spec.as_ref());
         let Some(spec) = spec.filter(|spec| spec.type_.as_deref() == Some("ExternalName")) else {
             return self.find(service, port, "TCP");
         };
         self.read.insert(service.clone());
-        // Such a Service need not list its ports.
+        // An ExternalName Service need not list its ports.
         let number = match (spec.ports.iter().flatten().find(|one| port.names(one)), &port) {
             (Some(ServicePort { target_port: Some(IntOrString::Int(number @ 1..)), .. }), _)
             | (Some(ServicePort { port: number, .. }), _)
@@ -235,8 +236,9 @@ impl<'a> Backends<'a> {
         })
     }
 
-    /// The pods behind `NAME.NAMESPACE.svc` or a cluster IP, for a rule of the namespace `from`. Nothing for other hosts.
-    /// Nodes do not ask the cluster's DNS, so these are resolved here.
+    /// Resolves a `host` of the form `NAME.NAMESPACE.svc`, or a cluster IP, to a Service backend for a rule
+    /// in namespace `from`. Such hosts are resolved here because nodes do not use cluster DNS. Returns `None`
+    /// for other hosts.
     pub(crate) fn find_by_host(
         &mut self,
         from: &str,
@@ -267,7 +269,7 @@ impl<'a> Backends<'a> {
         }))
     }
 
-    /// The Service that stands for a ServiceImport: the one of its namespace that the import controls.
+    /// Returns a ServiceImport's derived Service, which is the Service that it controls in its namespace.
     pub(crate) fn derived_service(&self, import: &Key) -> Result<Key, String> {
         let index = self.by_import.get_or_init(|| {
             let mut pairs: Vec<(Key, Key)> = Vec::new();
@@ -279,7 +281,7 @@ impl<'a> Backends<'a> {
                 });
                 pairs.extend(owners.map(|owner| ((key.0.clone(), owner.name.clone()), key.clone())));
             }
-            // Of several, the first by name counts, as in cluster DNS.
+            // If there are several, the first by name wins, as in cluster DNS.
             pairs.sort();
             pairs.into_iter().rev().collect()
         });
@@ -300,7 +302,7 @@ impl<'a> Backends<'a> {
         index.get(&address).copied()
     }
 
-    /// The pods of a port with the protocol `TCP` or `UDP`, or what is missing.
+    /// Resolves a `TCP` or `UDP` Service port. Fails if the Service or port does not exist.
     pub(crate) fn find(
         &mut self,
         service: Key,
@@ -344,7 +346,7 @@ fn service_of(slice: &EndpointSlice) -> Option<Key> {
     Some((key(&slice.metadata).0, name.clone()))
 }
 
-/// Where a slice's ready pods listen for a port of the Service.
+/// Returns the addresses of a slice's ready endpoints for a Service port.
 fn pods<'a>(slice: &'a EndpointSlice, port: &str) -> impl Iterator<Item = SocketAddr> + 'a {
     let mut ports = slice.ports.iter().flatten();
     let port = ports.find(|one| one.name.as_deref().unwrap_or_default() == port).and_then(|one| one.port);
@@ -367,13 +369,13 @@ mod tests {
         Backend::new((1..=count).map(|port| SocketAddr::from(([10, 0, 0, 1], port))).collect())
     }
 
-    /// A thousand numbers that are spread evenly over all.
+    /// Returns 1,000 numbers spread evenly over the `u32` range.
     fn randoms() -> impl Iterator<Item = u32> {
         (0..1000).map(|step| step * (u32::MAX / 1000) + 1000)
     }
 
     #[test]
-    fn a_backend_knows_who_chose_its_addresses() {
+    fn backend_records_its_address_origin() {
         let ports = json!([{"port": 80}]);
         let external = |key, name: &str| object(key, json!({"type": "ExternalName", "externalName": name}));
         let services = [
@@ -444,7 +446,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_take_turns() {
+    fn pods_are_selected_round_robin() {
         let backend = backend(3);
         let firsts: Vec<u16> = (0..4).map(|_| backend.tries().next().unwrap().port()).collect();
         assert_eq!(firsts, [1, 2, 3, 1]);

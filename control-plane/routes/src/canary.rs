@@ -1,25 +1,25 @@
-//! Canaries of ingress-nginx: a second Ingress for the same host and path gets some of the requests.
+//! ingress-nginx canaries: a second Ingress for the same host and path receives a share of the requests.
 
 use http::{HeaderMap, HeaderName};
 
 use crate::{affinity::cookie, backends::Fraction, pattern::Work, table::Text};
 
-/// Which requests go to a canary. The header counts first, then the cookie, then the weight.
+/// Selects the requests for a canary. The order of precedence is header, cookie, weight.
 #[derive(Clone, Debug)]
 pub struct Canary {
-    /// A header that says `always` or `never`.
+    /// A header whose value `always` or `never` selects or bypasses the canary.
     pub header: Option<HeaderName>,
-    /// What that header has to be instead of `always`.
+    /// The header value to match instead of `always`.
     pub header_value: Option<Text>,
-    /// A cookie that says `always` or `never`.
+    /// A cookie whose value `always` or `never` selects or bypasses the canary.
     pub cookie: Option<String>,
-    /// Its part of the other requests.
+    /// The fraction of the remaining requests sent to the canary.
     pub weight: Fraction,
 }
 
 impl Canary {
-    /// Whether a request wants the canary, if it says so.
-    pub(crate) fn is_asked_for(&self, headers: &HeaderMap) -> Option<bool> {
+    /// Returns whether the header or cookie selects the canary, or `None` if neither decides.
+    pub(crate) fn is_requested(&self, headers: &HeaderMap) -> Option<bool> {
         let word = |word: &str| match word {
             "always" => Some(true),
             "never" => Some(false),

@@ -1,7 +1,7 @@
-//! Who may use a host, and a port of the nodes. See [`api::traffic_claims`] for the table.
+//! Ownership of hosts and of ports on node addresses. See [`api::traffic_claims`] for the table.
 //!
-//! A host belongs to the namespace that the table names, on all ports. What the table does not have yet goes to the first
-//! who asks in this plan. A Gateway with addresses of its own has hosts of its own: it is another *scope*.
+//! A host belongs, on all ports, to the namespace recorded in the table. An unclaimed host goes to the first
+//! claimant in this plan. A Gateway with dedicated addresses has a separate *scope* of hosts.
 //!
 //! | claim | holder |
 //! |---|---|
@@ -24,26 +24,27 @@ use crate::{
     material::{Lookup, Source},
 };
 
-/// The ConfigMap key that lists the namespaces that may use the hosts of all others.
+/// The ConfigMap key that lists the namespaces allowed to use any other namespace's hosts.
 pub const TRUSTED_NAMESPACES: &str = "trusted-namespaces";
-/// The ConfigMap key that lists the ports on nodes to which an EndpointSlice may lead the proxy.
+/// The ConfigMap key that lists the allowed backend ports for EndpointSlice endpoints that point to a node's
+/// address.
 pub const NODE_BACKEND_PORTS: &str = "node-backend-ports";
-/// The kind of holder of a port on which Gateways listen.
+/// The holder kind for a port that Gateways listen on.
 pub const GATEWAY: &str = "Gateway";
-/// The kind of holder of a host that a route has on a wider listener.
+/// The holder kind for a host that a route claims on a less specific listener.
 pub(crate) const ROUTE: &str = "Route";
-/// Top-level domains that are not on the internet, so that one namespace may well have all of one.
+/// Private top-level domains, which one namespace can own entirely.
 const PRIVATE_DOMAINS: [&str; 9] =
     ["corp", "example", "home", "internal", "invalid", "lan", "local", "localhost", "test"];
-/// The scope of all that is served at the addresses of the nodes.
+/// The scope for everything served on the node addresses.
 pub(crate) const AT_NODES: &str = "";
 
-/// The table as it was read, and what one plan claims.
+/// The stored claims table, and the claims made by one plan.
 #[derive(Debug, Default)]
 pub struct Claims {
-    /// What was read and what was claimed since.
+    /// The stored claims plus those made by this plan.
     known: Table,
-    /// What was claimed. The controller writes this as the next table.
+    /// The claims made by this plan. The controller stores them as the new table.
     pub made: Table,
     scopes: HashMap<String, Scope>,
     /// Hosts that the administrator opened to all namespaces.
@@ -52,19 +53,20 @@ pub struct Claims {
     trusted: BTreeSet<String>,
     /// See [`NODE_BACKEND_PORTS`].
     pub node_backend_ports: BTreeSet<u16>,
-    /// How many pairs of a host and a guest each namespace has claimed.
+    /// The number of (host, guest namespace) pairs that each namespace has claimed.
     share_counts: HashMap<String, usize>,
 }
 
 #[derive(Debug, Default)]
 struct Scope {
-    /// The host as it is written, and its namespace.
+    /// Each claimed host pattern and its namespace.
     owners: Hosts<(String, String)>,
-    /// The same for hosts of routes, by the host written backwards: those below a wildcard are neighbours.
+    /// Like `owners`, for route hosts. Keyed by the reversed host, so that the hosts under a wildcard are
+    /// adjacent.
     of_routes: BTreeMap<String, (String, String)>,
 }
 
-/// The owners of the hosts of one scope, in the form that requests are checked against.
+/// The host owners within one claim scope, indexed for checking requests.
 #[derive(Debug, Default)]
 pub(crate) struct HostOwners {
     owners: Hosts<HostOwner>,
@@ -72,10 +74,10 @@ pub(crate) struct HostOwners {
     shared: Arc<Hosts<()>>,
 }
 
-/// Who may get the requests for a host.
+/// The namespaces that may receive a host's requests.
 #[derive(Debug)]
 pub(crate) struct HostOwner {
-    /// The host or wildcard that was claimed, written as [`Hosts`] has it.
+    /// The claimed host or wildcard, in [`Hosts`] key format.
     pub host: String,
     pub namespace: String,
     guests: HashSet<String>,
@@ -89,24 +91,25 @@ impl HostOwners {
 }
 
 impl HostOwner {
-    /// Whether a namespace is the owner or one of its guests.
+    /// Whether a namespace owns the host or has been granted guest access to it.
     pub fn allows(&self, namespace: &str) -> bool {
         self.namespace == namespace || self.guests.contains(namespace) || self.guests.contains("*")
     }
 }
 
-/// An object that asks for a host.
+/// An object that claims a host.
 #[derive(Clone, Copy)]
 pub(crate) struct Claimant<'a> {
     pub scope: &'a str,
     pub namespace: &'a str,
     pub kind: &'static str,
-    /// Whether a namespace, which has a host by a listener, lets this object use it.
+    /// Given an owner namespace and a host that it holds through a listener, returns whether this object may
+    /// use the host.
     pub is_admitted: &'a dyn Fn(&str, &str) -> bool,
 }
 
 impl Claims {
-    /// Reads the cluster's table. Without one, the age of objects decides.
+    /// Reads the cluster's claims ConfigMap. If it does not exist, conflicts are resolved by object age.
     pub fn read(lookup: Lookup<'_>) -> Self {
         let map = lookup(&Source::ConfigMap((traffic_claims::NAMESPACE.into(), traffic_claims::NAME.into())));
         let text = |key: &str| {
@@ -121,14 +124,14 @@ impl Claims {
         Self { node_backend_ports: ports.collect(), ..claims.trusting(text(TRUSTED_NAMESPACES)) }
     }
 
-    /// Makes the listed namespaces guests of every host.
+    /// Grants the listed namespaces guest access to every host.
     #[must_use]
     pub fn trusting(self, namespaces: &str) -> Self {
         let names = traffic_claims::entries(namespaces).filter(|name| api::names::is_dns_label(name));
         Self { trusted: names.take(limits::GUESTS_MAX).map(str::to_owned).collect(), ..self }
     }
 
-    /// From a table and the list of shared hosts, in which `*` stands for all.
+    /// Creates the claims from a table and a list of shared hosts, in which `*` matches all hosts.
     pub fn new(known: Table, shared_hosts: &str) -> Self {
         let mut claims = Self::default();
         for (claim, holder) in &known {
@@ -165,28 +168,29 @@ impl Claims {
         by_scope
     }
 
-    /// Who has a claim.
+    /// Returns a claim's holder.
     pub(crate) fn holder(&self, claim: &str) -> Option<&Holder> {
         self.known.get(claim)
     }
 
-    /// Notes a claim that was found to be free, or the holder's already.
+    /// Records a claim. The caller must have checked that it is free or already held by `holder`.
     pub(crate) fn make(&mut self, claim: String, holder: Holder) {
         self.made.entry(claim.clone()).or_insert_with(|| holder.clone());
         self.known.entry(claim).or_insert(holder);
     }
 
-    /// The Service that has a port of the nodes.
+    /// Returns the Service that holds a port on the node addresses.
     pub(crate) fn service_on(&self, protocol: &str, port: i32) -> Option<&Holder> {
         self.holder(&traffic_claims::node_port(protocol, port)).filter(|holder| holder.kind != GATEWAY)
     }
 
-    /// Gives a host, written as [`Hosts`] has it, to a namespace or lets it in as a guest; or says why not.
+    /// Claims a host, given in [`Hosts`] key format. The claimant's namespace becomes the owner, or uses the
+    /// host as a guest if it is shared by another owner. Returns the reason if the claim is denied.
     pub(crate) fn take_host(&mut self, host: &str, by: Claimant<'_>) -> Result<(), String> {
         if host.is_empty() {
             return Ok(());
         }
-        // A shared host keeps its owner, who has it again when the administrator ends the sharing.
+        // A shared host keeps its owner, which regains exclusive use when the administrator stops sharing it.
         let (known, is_shared) =
             (&self.known, self.shared.matching(host).next().is_some() || self.trusted.contains(by.namespace));
         let is_guest = |owner: &str, key: &str| {
@@ -194,7 +198,7 @@ impl Claims {
         };
         let refused = |why: &str| Err(format!("host {:?}: {why}", host.replacen("**.", "*.", 1)));
         if host.contains(char::is_whitespace) {
-            return refused("it is no host name");
+            return refused("invalid host name");
         }
         let scope = self.scopes.entry(by.scope.to_owned()).or_default();
         let exact = scope.owners.get(host);
@@ -203,19 +207,20 @@ impl Claims {
             let is_admitted = (by.is_admitted)(owner, key);
             if !is_admitted && !is_guest(owner, key) {
                 return refused(&format!(
-                    "another namespace has it; its owner can set the annotation kontiki.io/share-hosts-with, or an \
-                     administrator can add {} to {TRUSTED_NAMESPACES} in the ConfigMap {}/{}",
+                    "another namespace owns it; its owner can set the annotation \
+                     kontiki.io/share-hosts-with, or an administrator can add {} to \
+                     {TRUSTED_NAMESPACES} in the ConfigMap {}/{}",
                     by.namespace,
                     traffic_claims::NAMESPACE,
                     traffic_claims::NAME
                 ));
             }
-            // A guest owns nothing, so that it has to leave when it is no longer let in.
+            // A guest gets no claim, so that it loses access when sharing is revoked.
             if exact.is_some() || !is_admitted {
                 return Ok(());
             }
         }
-        // The listener for a wildcard would be more exact than the one on which the route is.
+        // A wildcard listener would be more specific than the route's listener, and would shadow the route.
         let is_hidden = |(key, owner): &(String, String)| owner != by.namespace && !is_guest(owner, key);
         if exact.is_none() && scope.routes_below(host).any(is_hidden) {
             return refused("it includes the host of a route of another namespace");
@@ -227,7 +232,7 @@ impl Claims {
         Ok(())
     }
 
-    /// Lets other namespaces use a host, if this one has it. The guest `*` stands for all.
+    /// Shares a host with guest namespaces, if the claimant owns it. The guest `*` matches all namespaces.
     pub(crate) fn share_host<'g>(
         &mut self,
         host: &str,
@@ -238,7 +243,7 @@ impl Claims {
         if owner.is_none_or(|(_, owner)| owner != by.namespace) {
             return;
         }
-        // Anything else in an annotation could add a line to the table.
+        // Validate the names, or an annotation could inject a line into the table.
         let is_name = |guest: &&str| *guest == "*" || api::names::is_dns_label(guest);
         for guest in guests.take(limits::GUESTS_MAX).filter(is_name).filter(|guest| *guest != by.namespace) {
             let count = self.share_counts.entry(by.namespace.to_owned()).or_default();
@@ -261,7 +266,7 @@ impl Scope {
         }
     }
 
-    /// None unless the host is a wildcard.
+    /// Returns the route hosts under a wildcard. Empty if `host` is not a wildcard.
     fn routes_below(&self, host: &str) -> impl Iterator<Item = &(String, String)> {
         let is_wildcard = host.starts_with('*');
         let end: String = host.trim_start_matches('*').chars().rev().collect();
@@ -270,12 +275,13 @@ impl Scope {
     }
 }
 
-/// The claim of Ingresses to the requests of a port that are for nobody's host.
+/// Returns the claim key with which Ingresses receive a port's requests for unclaimed hosts.
 pub(crate) fn default_host(port: i32) -> String {
     format!("default TCP/{port}")
 }
 
-/// Nobody has all of `*.com`. Such a wildcard is served, but keeps no other namespace from the hosts below it.
+/// Returns whether this is a wildcard for a public top-level domain, such as `*.com`. It is served, but
+/// reserves no hosts.
 fn is_top_level_wildcard(key: &str) -> bool {
     let domain = key.split_once("*.").map(|(_, domain)| domain);
     domain.is_some_and(|domain| !domain.contains('.') && !PRIVATE_DOMAINS.contains(&domain))

@@ -1,25 +1,25 @@
-//! Cross-origin resource sharing (CORS), as the Fetch standard has it.
+//! Cross-origin resource sharing (CORS), as defined by the Fetch standard.
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method, header};
 
-/// Which other sites may read answers in a browser. In each list `*` stands for all.
+/// A CORS policy. In each list, `*` matches everything.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cors {
-    /// Such as `https://example.com` or `https://*.example.com:8443`.
+    /// The allowed origins, such as `https://example.com` or `https://*.example.com:8443`.
     pub origins: Vec<String>,
-    /// Methods that they may use.
+    /// The allowed methods.
     pub methods: Vec<String>,
-    /// Headers that they may send.
+    /// The allowed request headers.
     pub headers: Vec<String>,
-    /// Headers that they may read.
+    /// The exposed response headers.
     pub exposed: Vec<String>,
-    /// Whether they may send cookies.
+    /// Whether credentials, such as cookies, are allowed.
     pub allows_credentials: bool,
-    /// Seconds that a browser may remember this.
+    /// How long a browser may cache a preflight response, in seconds.
     pub max_age_seconds: u64,
 }
 
-/// Whether a browser asks if it may send a request. That is answered without a pod.
+/// Returns whether a request is a CORS preflight, which the proxy handles without a backend.
 pub fn is_preflight(method: &Method, headers: &HeaderMap) -> bool {
     method == Method::OPTIONS
         && headers.contains_key(header::ORIGIN)
@@ -27,13 +27,13 @@ pub fn is_preflight(method: &Method, headers: &HeaderMap) -> bool {
 }
 
 impl Cors {
-    /// The headers for the answer to a request; none if its origin is not allowed.
-    pub fn grant(&self, method: &Method, asked: &HeaderMap) -> HeaderMap {
+    /// Returns the CORS response headers for a request. Empty if its origin is not allowed.
+    pub fn grant(&self, method: &Method, request_headers: &HeaderMap) -> HeaderMap {
         let mut granted = HeaderMap::new();
         let is_allowed = |origin: &&HeaderValue| {
             origin.to_str().is_ok_and(|origin| self.origins.iter().any(|allowed| includes(allowed, origin)))
         };
-        let Some(origin) = asked.get(header::ORIGIN).filter(is_allowed) else { return granted };
+        let Some(origin) = request_headers.get(header::ORIGIN).filter(is_allowed) else { return granted };
         let mut put =
             |name: HeaderName, value: Option<HeaderValue>| granted.extend(value.map(|value| (name, value)));
         put(header::ACCESS_CONTROL_ALLOW_ORIGIN, Some(origin.clone()));
@@ -42,12 +42,13 @@ impl Cors {
             self.allows_credentials.then(|| HeaderValue::from_static("true")),
         );
         put(header::ACCESS_CONTROL_EXPOSE_HEADERS, joined(&self.exposed));
-        if is_preflight(method, asked) {
-            // With credentials a browser takes a star for a name, so it is told what it asked for.
-            let list = |allowed: &[String], wish: HeaderName| match allowed.iter().any(|one| one == "*") {
-                true => asked.get(wish).cloned(),
-                false => joined(allowed),
-            };
+        if is_preflight(method, request_headers) {
+            // With credentials, browsers treat `*` literally, so echo the requested values.
+            let list =
+                |allowed: &[String], request_header: HeaderName| match allowed.iter().any(|one| one == "*") {
+                    true => request_headers.get(request_header).cloned(),
+                    false => joined(allowed),
+                };
             put(
                 header::ACCESS_CONTROL_ALLOW_METHODS,
                 list(&self.methods, header::ACCESS_CONTROL_REQUEST_METHOD),
@@ -62,12 +63,12 @@ impl Cors {
     }
 }
 
-/// Puts what was granted into an answer, in place of what the pod grants.
-pub fn apply(granted: HeaderMap, answer: &mut HeaderMap) {
-    answer.remove(header::ACCESS_CONTROL_ALLOW_ORIGIN);
-    answer.remove(header::ACCESS_CONTROL_ALLOW_CREDENTIALS);
-    answer.extend(granted);
-    answer.append(header::VARY, HeaderValue::from_static("Origin"));
+/// Adds the CORS headers to a response, replacing the backend's.
+pub fn apply(granted: HeaderMap, response: &mut HeaderMap) {
+    response.remove(header::ACCESS_CONTROL_ALLOW_ORIGIN);
+    response.remove(header::ACCESS_CONTROL_ALLOW_CREDENTIALS);
+    response.extend(granted);
+    response.append(header::VARY, HeaderValue::from_static("Origin"));
 }
 
 fn joined(list: &[String]) -> Option<HeaderValue> {
@@ -118,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn a_preflight_is_told_the_lists_or_what_it_asked_for() {
+    fn preflight_returns_allowed_lists_or_echoes_the_request() {
         let list = |text: &str| text.split(' ').map(str::to_owned).collect::<Vec<_>>();
         let cors = Cors {
             origins: list("https://a.io"),
@@ -128,12 +129,12 @@ mod tests {
             ..Cors::default()
         };
         let grant = |method: Method, origin: &'static str| {
-            let asked = crate::fixtures::headers(&[
+            let request_headers = crate::fixtures::headers(&[
                 ("origin", origin),
                 ("access-control-request-method", "PUT"),
                 ("access-control-request-headers", "x-one"),
             ]);
-            let granted = cors.grant(&method, &asked);
+            let granted = cors.grant(&method, &request_headers);
             granted.values().map(|value| value.to_str().unwrap().to_owned()).collect::<Vec<_>>()
         };
         assert_eq!(grant(Method::OPTIONS, "https://a.io"), ["https://a.io", "GET, PUT", "x-one", "5"]);

@@ -1,4 +1,4 @@
-//! What the tests plan with: some Services, Secrets and ConfigMaps.
+//! Test fixtures: Services, Secrets and ConfigMaps.
 
 use std::sync::{Arc, LazyLock};
 
@@ -20,7 +20,7 @@ pub fn read<T: serde::de::DeserializeOwned>(value: Value) -> Arc<T> {
     Arc::new(serde_json::from_value(value).unwrap())
 }
 
-/// An object by `namespace/name`. Without times of creation, the order of names is that of age.
+/// Builds an object named `namespace/name`. It has no creation time, so names determine seniority.
 pub fn object<T: serde::de::DeserializeOwned>(key: &str, spec: Value) -> Arc<T> {
     let (namespace, name) = key.split_once('/').unwrap_or(("ns", key));
     read(json!({"metadata": {"namespace": namespace, "name": name}, "spec": spec}))
@@ -33,8 +33,9 @@ pub fn headers(pairs: &[(&'static str, &'static str)]) -> HeaderMap {
         .collect()
 }
 
-/// The Services `ns/a`, `ns/b` and `other/c` have one ready pod each: 10.0.0.1, 2 and 3. Their ports are `http` (80), `alt` (81)
-/// and `dns` (53, UDP). Each is also the derived Service of the ServiceImport `all-NAME`.
+/// The Services `ns/a`, `ns/b` and `other/c` have one ready pod each: 10.0.0.1, 2 and 3. Their ports are
+/// `http` (80), `alt` (81) and `dns` (53, UDP). Each is also the derived Service of the ServiceImport
+/// `all-NAME`.
 pub fn with_backends<T>(plan: impl FnOnce(&mut Backends<'_>) -> T) -> T {
     let ports = json!([{"name": "http", "port": 80}, {"name": "alt", "port": 81}, {"name": "dns", "port": 53, "protocol": "UDP"}]);
     let (mut services, mut slices) = (Vec::new(), Vec::new());
@@ -56,7 +57,8 @@ pub fn with_backends<T>(plan: impl FnOnce(&mut Backends<'_>) -> T) -> T {
     plan(&mut Backends::new(&services, &slices))
 }
 
-/// Every namespace has the Secrets `cert` and `users`, the ConfigMap `ca`, and both by the name `malformed`.
+/// Looks up test data. Every namespace has the Secrets `cert`, `users` and `malformed`, and the ConfigMaps
+/// `ca` and `malformed`.
 pub fn lookup(source: &Source) -> Option<Arc<Material>> {
     static PEM: LazyLock<(String, String)> = LazyLock::new(|| {
         let made = key_pair::self_signed("a.io").unwrap();
@@ -92,11 +94,11 @@ pub fn rule<'a>(plan: &'a Plan, port: u16, url: &str) -> Option<&'a Rule> {
     plan.ports.get(&port)?.listeners.nearest(host)?.table.find(&asked)
 }
 
-/// Where a rule leads: the name of the Service, or the status that is answered instead.
+/// Returns the name of the Service that a rule routes to, or the response status code.
 pub fn outcome(rule: Option<&Rule>, headers: &HeaderMap) -> String {
     let Some(rule) = rule else { return "404".into() };
     let pod = rule.target(headers, u32::MAX / 2).and_then(|target| target.backend.pods.first());
-    match (rule.behaviour.refusal, pod.map(|pod| pod.ip().to_string()).as_deref()) {
+    match (rule.behavior.refusal, pod.map(|pod| pod.ip().to_string()).as_deref()) {
         (Some(code), _) => code.to_string(),
         (None, Some("10.0.0.1")) => "a".into(),
         (None, Some("10.0.0.2")) => "b".into(),

@@ -2,11 +2,11 @@
 
 use std::collections::HashMap;
 
-/// Values by host. Keys are in lower case: `example.com`; `*.example.com` for one more label, as Ingresses mean it;
-/// `**.example.com` for any number, as Gateways do; or empty for all hosts.
+/// A map keyed by lowercase host pattern: `example.com`; `*.example.com` for exactly one label, as in
+/// Ingresses; `**.example.com` for any number of labels, as in Gateways; or the empty string for all hosts.
 #[derive(Clone, Debug)]
 pub struct Hosts<T> {
-    /// One map for each [`Form`], so that looking for a host builds no strings.
+    /// One map per [`Form`], so that lookups do not allocate.
     maps: [HashMap<String, T>; 3],
 }
 
@@ -30,29 +30,30 @@ impl<T> Hosts<T> {
         self.maps[form as usize].get(name)
     }
 
-    /// The same, to be changed.
+    /// Returns a mutable reference to the value of exactly this key.
     pub fn get_mut(&mut self, key: &str) -> Option<&mut T> {
         let (form, name) = split(key);
         self.maps[form as usize].get_mut(name)
     }
 
-    /// The value of a key, which is made if there is none.
+    /// Returns the value of a key, inserting one if it is missing.
     pub fn get_or_insert(&mut self, key: &str, make: impl FnOnce() -> T) -> &mut T {
         let (form, name) = split(key);
         self.maps[form as usize].entry(name.to_owned()).or_insert_with(make)
     }
 
-    /// The value that stands for a host: its own, or that of the nearest wildcard, or that for all.
+    /// Returns the most specific match for a host: exact, then the nearest wildcard, then the catch-all.
     pub fn nearest(&self, host: &str) -> Option<&T> {
         self.matching(host).next()
     }
 
-    /// All values that stand for a host, the most exact first.
+    /// Returns all matches for a host, most specific first.
     pub fn matching(&self, host: &str) -> impl Iterator<Item = &T> {
         self.named(host).chain(std::iter::once("").filter_map(|all| self.maps[Form::Exact as usize].get(all)))
     }
 
-    /// The same without the value for all hosts. A host `*.example.com` finds the wildcards that include it.
+    /// Like [`Self::matching`], without the catch-all. A host such as `*.example.com` matches the wildcards
+    /// that cover it.
     pub fn named(&self, host: &str) -> impl Iterator<Item = &T> {
         let parents = host.match_indices('.').map(move |(at, _)| &host[at + 1..]);
         let keys = std::iter::once((Form::Exact, host))
@@ -62,12 +63,12 @@ impl<T> Hosts<T> {
             .filter_map(|(form, name)| self.maps[form as usize].get(name))
     }
 
-    /// All values, in no order.
+    /// Iterates over all values in arbitrary order.
     pub fn values(&self) -> impl Iterator<Item = &T> {
         self.maps.iter().flat_map(HashMap::values)
     }
 
-    /// The same, to be changed.
+    /// Iterates mutably over all values in arbitrary order.
     pub fn values_mut(&mut self) -> impl Iterator<Item = &mut T> {
         self.maps.iter_mut().flat_map(HashMap::values_mut)
     }
@@ -86,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_most_exact_key_comes_first() {
+    fn the_most_specific_key_is_first() {
         let mut hosts = Hosts::default();
         for key in ["", "a.x.io", "*.x.io", "**.x.io", "**.io"] {
             hosts.get_or_insert(key, || key);

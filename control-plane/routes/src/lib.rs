@@ -1,4 +1,4 @@
-//! What Ingresses and the Gateway API mean. Pure: objects in, decisions out.
+//! Translates Ingresses and Gateway API objects into a routing plan and statuses. Performs no I/O.
 //!
 //! ```text
 //!   Gateway, routes --gateway--\            /--> port > listener > rule > backend: node agents serve it
@@ -6,10 +6,10 @@
 //!   Ingress ---ingress---------/            \--> conditions: a controller writes them into the objects' status
 //! ```
 //!
-//! The node agents and the controller use the same code, so that no status promises what no node does. Who has a
-//! host or a port is in [`claims`], so the controller of statuses need not look at Ingresses.
+//! Node agents and the controller share this code, so statuses match what the nodes serve. Host and port
+//! ownership is recorded in [`claims`], so the status controller does not need to read Ingresses.
 //!
-//! What asks for a protection that cannot be given is refused, never served without it.
+//! Routing fails closed: if a configured protection cannot be enforced, requests are rejected.
 
 k8s_openapi::k8s_if_le_1_36! {
     compile_error!("Kontiki needs the Kubernetes v1.37 types: enable the feature `v1_37` of k8s-openapi instead of an older version");
@@ -18,7 +18,7 @@ k8s_openapi::k8s_if_le_1_36! {
 pub mod access;
 pub mod affinity;
 pub mod backends;
-pub mod behaviour;
+pub mod behavior;
 pub mod canary;
 pub mod claims;
 pub mod cors;
@@ -50,7 +50,8 @@ pub fn key(metadata: &ObjectMeta) -> Key {
     (metadata.namespace.clone().unwrap_or_default(), metadata.name.clone().unwrap_or_default())
 }
 
-/// Sorts objects so that the one that wins a conflict comes first: the oldest, then by namespace and name.
+/// Returns the sort key for conflict resolution: the oldest object wins, and ties are broken by namespace and
+/// name.
 fn seniority(metadata: &ObjectMeta) -> impl Ord + use<> {
     (metadata.creation_timestamp.as_ref().map(|at| at.0), key(metadata))
 }
@@ -58,46 +59,48 @@ fn seniority(metadata: &ObjectMeta) -> impl Ord + use<> {
 /// The Ingress or route that a rule comes from.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Owner {
-    /// Its kind.
+    /// The object's kind.
     pub kind: &'static str,
-    /// Its namespace and name.
+    /// The object's namespace and name.
     pub key: Key,
 }
 
-/// Something that is wrong with an Ingress, for an event.
+/// A problem with an Ingress, to be reported as an event.
 #[derive(Clone, Debug)]
 pub struct Fault {
-    /// Which.
+    /// The affected Ingress.
     pub ingress: Arc<Ingress>,
-    /// One word.
+    /// A CamelCase event reason.
     pub reason: &'static str,
-    /// For people.
+    /// A human-readable message.
     pub message: String,
 }
 
-/// What the nodes have to do.
+/// The proxy configuration for the nodes.
 #[derive(Debug, Default)]
 pub struct Plan {
-    /// Ports of TCP, by number.
+    /// TCP ports by number.
     pub ports: BTreeMap<u16, Port>,
-    /// Ports of UDP, by number.
+    /// UDP ports by number.
     pub udp_ports: BTreeMap<u16, Port>,
-    /// What is wrong with Ingresses.
+    /// The problems found in Ingresses.
     pub faults: Vec<Fault>,
-    /// Who has which host and port.
+    /// Host and port ownership.
     pub claims: Claims,
     patterns: Patterns,
-    /// While Gateways are added: the ports of each that has addresses of its own, by the numbers of its listeners.
+    /// Temporary plans for Gateways with dedicated addresses. They use listener port numbers until moved to
+    /// node ports.
     apart: BTreeMap<Key, Plan>,
 }
 
 impl Plan {
-    /// An empty plan that follows these claims and compiles only the expressions that are not in the cache.
+    /// Creates an empty plan that respects these claims and reuses cached regexes.
     pub fn new(claims: Claims, cache: &pattern::Cache) -> Self {
         Self { claims, patterns: Patterns::new(cache), ..Self::default() }
     }
 
-    /// Puts the rules of all ports in order and tells their tables who owns which host. To be called once all are there.
+    /// Sorts the rules of all ports and attaches host ownership to their tables. Call it after adding all
+    /// objects.
     #[must_use]
     pub fn ordered(mut self) -> Self {
         let listeners = self.ports.values_mut().flat_map(|port| port.listeners.values_mut());
@@ -109,7 +112,7 @@ impl Plan {
         self
     }
 
-    /// The Ingresses and routes that are served, each as often as it has rules.
+    /// Returns the served Ingresses and routes, once per rule.
     pub fn owners(&self) -> impl Iterator<Item = &Arc<Owner>> {
         let listeners =
             self.ports.values().chain(self.udp_ports.values()).flat_map(|port| port.listeners.values());

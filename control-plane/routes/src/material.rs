@@ -1,6 +1,6 @@
-//! What is read from Secrets and ConfigMaps: certificates, keys and passwords.
+//! Certificates, keys and passwords parsed from Secrets and ConfigMaps.
 //!
-//! Reading a key takes long, so whoever plans keeps a [`Material`] until its object changes.
+//! Parsing a key is slow, so callers should cache a [`Material`] until its object changes.
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
@@ -15,7 +15,7 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
 
 use crate::{Key, key};
 
-/// An object that a plan reads.
+/// A Secret or ConfigMap that a routing plan depends on.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Source {
     /// A Secret.
@@ -33,18 +33,18 @@ impl fmt::Display for Source {
     }
 }
 
-/// Finds what an object holds. It is asked only for objects that the plan may read.
+/// Looks up an object's content. Called only for objects that the plan is allowed to read.
 pub type Lookup<'a> = &'a dyn Fn(&Source) -> Option<Arc<Material>>;
 
-/// What one version of a Secret or ConfigMap holds.
+/// The parsed content of one version of a Secret or ConfigMap.
 pub struct Material {
     /// The object's resource version.
     pub resource_version: Option<String>,
-    /// Differs between any two objects, and between versions of one.
+    /// Uniquely identifies the object and its version.
     pub(crate) version: Arc<str>,
-    /// From `tls.crt` and `tls.key`.
+    /// The certificate and key from `tls.crt` and `tls.key`.
     pub(crate) certificate: Result<Arc<CertifiedKey>, String>,
-    /// From `ca.crt`.
+    /// The CAs from `ca.crt`.
     pub(crate) authorities: Result<RootCertStore, String>,
     pub(crate) data: BTreeMap<String, Vec<u8>>,
 }
@@ -75,34 +75,34 @@ impl Material {
     }
 }
 
-/// What an object holds, or that it is missing.
+/// Looks up an object's content. Fails if the object does not exist.
 pub(crate) fn read(lookup: Lookup<'_>, source: &Source) -> Result<Arc<Material>, String> {
     lookup(source).ok_or_else(|| format!("{source} does not exist"))
 }
 
 fn field<'a>(data: &'a BTreeMap<String, Vec<u8>>, name: &str) -> Result<&'a [u8], String> {
-    data.get(name).map(Vec::as_slice).ok_or_else(|| format!("it has no {name}"))
+    data.get(name).map(Vec::as_slice).ok_or_else(|| format!("missing key {name}"))
 }
 
 fn chain(data: &BTreeMap<String, Vec<u8>>, name: &str) -> Result<Vec<CertificateDer<'static>>, String> {
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(field(data, name)?).collect();
-    chain.ok().filter(|chain| !chain.is_empty()).ok_or_else(|| format!("{name} has no certificate in PEM"))
+    chain.ok().filter(|chain| !chain.is_empty()).ok_or_else(|| format!("{name} contains no PEM certificate"))
 }
 
-/// The messages end up in statuses and events, so they never quote what was read.
+/// Parses the certificate and key. Errors appear in statuses and events, so they never quote the data.
 fn certificate(data: &BTreeMap<String, Vec<u8>>) -> Result<Arc<CertifiedKey>, String> {
     let chain = chain(data, "tls.crt")?;
-    ParsedCertificate::try_from(&chain[0]).map_err(|_| "tls.crt is no certificate of X.509 version 3")?;
-    let key =
-        PrivateKeyDer::from_pem_slice(field(data, "tls.key")?).map_err(|_| "tls.key has no key in PEM")?;
-    let key = any_supported_type(&key).map_err(|_| "tls.key is of a type or size that is not supported")?;
+    ParsedCertificate::try_from(&chain[0]).map_err(|_| "tls.crt is not an X.509 v3 certificate")?;
+    let key = PrivateKeyDer::from_pem_slice(field(data, "tls.key")?)
+        .map_err(|_| "tls.key contains no PEM private key")?;
+    let key = any_supported_type(&key).map_err(|_| "tls.key has an unsupported type or size")?;
     let certified = CertifiedKey::new(chain, key);
-    certified.keys_match().map_err(|_| "tls.key is not the key of tls.crt")?;
+    certified.keys_match().map_err(|_| "tls.key does not match tls.crt")?;
     Ok(Arc::new(certified))
 }
 
 fn authorities(data: &BTreeMap<String, Vec<u8>>) -> Result<RootCertStore, String> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(chain(data, "ca.crt")?);
-    if roots.is_empty() { Err("ca.crt has no certificate that can be read".into()) } else { Ok(roots) }
+    if roots.is_empty() { Err("ca.crt contains no valid certificate".into()) } else { Ok(roots) }
 }

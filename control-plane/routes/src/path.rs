@@ -1,15 +1,15 @@
 //! Path normalization.
 //!
-//! One spelling for each path, so that the rule that checks a request and the pod that serves it mean the same.
+//! Gives each path a canonical form, so that the matching rule and the backend interpret it the same way.
 
 use std::borrow::Cow;
 
-/// Where a certificate authority looks for the answers to its HTTP-01 challenges (RFC 8555, section 8.3).
+/// The path prefix of ACME HTTP-01 challenges (RFC 8555, section 8.3).
 pub const ACME_CHALLENGES: &str = "/.well-known/acme-challenge/";
 
-/// The path that rules are compared with (RFC 3986, section 6.2.2): letters and digits are not escaped,
-/// blanks and what is not ASCII are, escapes are in upper case, `.` and `..` are resolved, and no slash follows another.
-/// Nothing if it is no valid path.
+/// Normalizes a path for matching (RFC 3986, section 6.2.2). Decodes unreserved characters, encodes spaces
+/// and non-ASCII bytes, uppercases escapes, resolves `.` and `..`, and merges repeated slashes. Returns
+/// `None` for an invalid path.
 pub fn normalize(path: &str) -> Option<Cow<'_, str>> {
     if !path.starts_with('/') {
         return None;
@@ -18,35 +18,36 @@ pub fn normalize(path: &str) -> Option<Cow<'_, str>> {
     if is_plain && !path.contains("//") && !path.contains("/.") {
         return Some(Cow::Borrowed(path));
     }
-    Some(Cow::Owned(resolve(respelled(path, b"-._~")?.split('/'))))
+    Some(Cow::Owned(resolve(normalize_escapes(path, b"-._~")?.split('/'))))
 }
 
-/// The normalized path with its repeated slashes left in, which the keys of object stores and URLs inside paths need.
-/// Nothing if it has none, or if they could change what it means: beside `.` and `..`, or at the start, where parsers
-/// of URLs take what follows for a host.
+/// Normalizes a path but keeps repeated slashes, which object store keys and embedded URLs need. Returns
+/// `None` if the path has no repeated slashes or if they are ambiguous. They are ambiguous in a path with `.`
+/// or `..` segments, and at the start of a path, where URL parsers expect a host.
 pub fn unmerged(path: &str) -> Option<String> {
     if !path.contains("//") || path.starts_with("//") {
         return None;
     }
-    let path = respelled(path, b"-._~")?;
-    (!climbs(&path) && !path.split('/').any(|segment| segment == ".")).then_some(path)
+    let path = normalize_escapes(path, b"-._~")?;
+    (!has_parent_segment(&path) && !path.split('/').any(|segment| segment == ".")).then_some(path)
 }
 
-/// How some servers read a normalized path: they take `%2F` and backslashes for slashes and `%3A` for a colon, or drop what
-/// follows a `;` in a segment. A request is refused when one of these readings would belong to another rule.
-pub fn other_readings(path: &str) -> Vec<String> {
+/// Returns the other ways that backends may interpret a normalized path: treating `%2F` and backslashes as
+/// slashes, decoding `%3A` as a colon, or dropping `;` parameters. A request is rejected if any of these
+/// matches a different rule.
+pub fn alternative_interpretations(path: &str) -> Vec<String> {
     if !path.contains(['%', '\\', ';']) {
         return Vec::new();
     }
-    let decoded = with_slashes(&respelled(path, b"!$&'()*+,;=:@[]^|{}<>`").unwrap_or_default());
+    let decoded = with_slashes(&normalize_escapes(path, b"!$&'()*+,;=:@[]^|{}<>`").unwrap_or_default());
     let bare = |path: &str| resolve(path.split('/').map(without_parameters));
     let mut readings = vec![resolve(decoded.split('/')), bare(path), bare(&decoded)];
     readings.retain(|reading| reading != path);
     readings
 }
 
-/// Decodes the escapes of letters, digits and `plain`, and writes all others in one way.
-fn respelled(path: &str, plain: &[u8]) -> Option<String> {
+/// Decodes escaped letters, digits and `plain` characters, and canonicalizes all other escapes.
+fn normalize_escapes(path: &str, plain: &[u8]) -> Option<String> {
     let (mut text, mut bytes) = (String::with_capacity(path.len()), path.bytes());
     while let Some(first) = bytes.next() {
         let mut digit = || char::from(bytes.next()?).to_digit(16);
@@ -61,8 +62,9 @@ fn respelled(path: &str, plain: &[u8]) -> Option<String> {
     Some(text)
 }
 
-/// Whether some server may find `..` in a path. A rewritten path with it would leave the directory that the rule names.
-pub fn climbs(path: &str) -> bool {
+/// Returns whether a backend could find a `..` segment in the path. A rewritten path would then escape the
+/// rule's directory.
+pub fn has_parent_segment(path: &str) -> bool {
     with_slashes(path).split('/').any(|segment| without_parameters(segment) == "..")
 }
 
@@ -75,16 +77,16 @@ fn without_parameters(segment: &str) -> &str {
 }
 
 fn resolve<'a>(segments: impl Iterator<Item = &'a str>) -> String {
-    let (mut kept, mut is_folder) = (Vec::new(), true);
+    let (mut kept, mut is_directory) = (Vec::new(), true);
     for segment in segments {
-        is_folder = matches!(segment, "" | "." | "..");
+        is_directory = matches!(segment, "" | "." | "..");
         if segment == ".." {
             kept.pop();
-        } else if !is_folder {
+        } else if !is_directory {
             kept.push(segment);
         }
     }
-    let end = if is_folder && !kept.is_empty() { "/" } else { "" };
+    let end = if is_directory && !kept.is_empty() { "/" } else { "" };
     format!("/{}{end}", kept.join("/"))
 }
 
@@ -93,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_has_one_spelling() {
+    fn paths_are_normalized() {
         for (path, expect) in [
             ("/", Some("/")),
             ("/a/b/", Some("/a/b/")),
@@ -116,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn repeated_slashes_stay_where_they_mean_nothing_else() {
+    fn repeated_slashes_are_preserved_when_unambiguous() {
         assert_eq!(unmerged("/%61/https://b.io//").as_deref(), Some("/a/https://b.io//"));
         for path in ["/a/b", "//b.io/admin", "/a//../b", "/a//%2e/b", "/a//..%2fb", "/a//%"] {
             assert_eq!(unmerged(path), None, "{path}");
@@ -124,13 +126,16 @@ mod tests {
     }
 
     #[test]
-    fn what_other_servers_make_of_a_path_is_known() {
+    fn alternative_path_interpretations_are_listed() {
         for path in ["/open/..%2fadmin", "/open/..\\admin", "/open/..;/admin", "/admin;x", "/%5Cadmin"] {
-            assert!(other_readings(path).contains(&"/admin".to_owned()), "{path}");
+            assert!(alternative_interpretations(path).contains(&"/admin".to_owned()), "{path}");
         }
-        assert!(other_readings("/jobs%3Acancel").contains(&"/jobs:cancel".to_owned()));
-        assert!(other_readings("/%3C%60%3E").contains(&"/<`>".to_owned()));
-        assert!(other_readings("/a%20b").is_empty());
-        assert_eq!(["/a/../b", "/a/..%2Fb", "/a/..;x/b", "/a..b/..c"].map(climbs), [true, true, true, false]);
+        assert!(alternative_interpretations("/jobs%3Acancel").contains(&"/jobs:cancel".to_owned()));
+        assert!(alternative_interpretations("/%3C%60%3E").contains(&"/<`>".to_owned()));
+        assert!(alternative_interpretations("/a%20b").is_empty());
+        assert_eq!(
+            ["/a/../b", "/a/..%2Fb", "/a/..;x/b", "/a..b/..c"].map(has_parent_segment),
+            [true, true, true, false]
+        );
     }
 }

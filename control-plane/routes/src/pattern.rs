@@ -1,8 +1,8 @@
-//! Regular expressions that users wrote. Every node compiles what any namespace writes, so each object and each namespace
-//! has a budget, and an expression is compiled once and not for every plan.
+//! User-supplied regular expressions. Every node compiles the regexes of all namespaces, so each object and
+//! namespace has a budget, and compiled regexes are cached across plans.
 //!
-//! As in RE2, `\w`, `\d` and ignoring case are about ASCII; paths and headers have nothing else. Only the NFA is built:
-//! the faster engines keep up to megabytes for each expression and thread.
+//! As in RE2, `\w`, `\d` and case-insensitive matching are ASCII-only, like paths and headers. Only the NFA
+//! is built, because faster engines use up to megabytes per regex and thread.
 
 use std::{
     cell::Cell,
@@ -14,7 +14,7 @@ use regex_automata::{meta::Regex, util::syntax};
 
 use crate::limits;
 
-/// A compiled expression. Cheap to clone.
+/// A compiled regular expression. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Pattern(Arc<Matcher>);
 
@@ -25,21 +25,22 @@ enum Matcher {
 }
 
 impl Pattern {
-    /// Compiles an expression outside of any budget; nothing if it is not valid or too large.
+    /// Compiles a regex without charging a budget. Returns `None` if it is invalid or too large.
     pub fn new(text: &str) -> Option<Self> {
         compile(text).0
     }
 
-    /// For all that begins with a text, in any case. It needs no budget.
+    /// Creates a case-insensitive prefix matcher, which needs no budget.
     pub(crate) fn starting_with(text: &str) -> Self {
         Self(Arc::new(Matcher::Start(text.to_owned())))
     }
 
-    /// Whether it is found in a text. False if that could take more work than is left.
+    /// Returns whether the pattern matches. Returns false if matching could exceed the remaining work budget.
     pub(crate) fn is_match(&self, text: &str, work: &Work) -> bool {
         match &*self.0 {
             Matcher::Regex(regex) => {
-                // At worst each byte visits each state. A rewrite searches again, and copies the groups at each step.
+                // In the worst case, matching visits every regex state for each input byte. A rewrite
+                // searches again and copies the capture groups at each step.
                 let per_byte = regex.memory_usage() * (1 + regex.captures_len() / 8);
                 work.spend(per_byte.saturating_mul(text.len())) && regex.is_match(text)
             }
@@ -49,7 +50,7 @@ impl Pattern {
         }
     }
 
-    /// The groups of its match in a text, by number; one that took no part is empty.
+    /// Returns the capture groups by number, or `None` without a match. Unmatched groups are empty.
     pub fn groups<'t>(&self, text: &'t str) -> Option<Vec<&'t str>> {
         let Matcher::Regex(regex) = &*self.0 else { return None };
         let mut found = regex.create_captures();
@@ -60,12 +61,12 @@ impl Pattern {
     }
 }
 
-/// What matching has cost for one request. The threads that match serve all namespaces.
+/// The matching cost of one request. It is limited because all namespaces share the proxy's threads.
 #[derive(Default)]
 pub(crate) struct Work(Cell<usize>);
 
 impl Work {
-    /// False if that is more than is left.
+    /// Charges `amount`. Returns false if that exceeds the budget.
     pub fn spend(&self, amount: usize) -> bool {
         self.0.set(self.0.get().saturating_add(amount));
         !self.is_exhausted()
@@ -76,10 +77,10 @@ impl Work {
     }
 }
 
-/// An expression, if it is valid, and its cost in bytes.
+/// A compiled regex (`None` if invalid) and its cost in bytes.
 type Compiled = (Option<Pattern>, usize);
 
-/// What the last two plans compiled. Whoever plans again and again keeps one.
+/// The regexes compiled by the last two plans. Reuse one cache across plans.
 #[derive(Clone, Debug, Default)]
 pub struct Cache(Arc<Mutex<Generations>>);
 
@@ -101,7 +102,8 @@ impl Cache {
     }
 }
 
-/// Compiles for one plan. What is in the cache costs the same, so all nodes serve the same rules.
+/// Compiles regexes for one plan. A cached regex counts against the budget like a newly compiled one, so that
+/// all nodes accept the same rules regardless of their cache contents.
 #[derive(Debug, Default)]
 pub(crate) struct Patterns {
     cache: Cache,
@@ -109,21 +111,21 @@ pub(crate) struct Patterns {
 }
 
 impl Patterns {
-    /// Begins a plan, and forgets what the last one did not use.
+    /// Starts a plan, and evicts the regexes that the previous plan did not use.
     pub fn new(cache: &Cache) -> Self {
         let Generations { current, previous } = &mut *cache.lock();
         *previous = std::mem::take(current);
         Self { cache: cache.clone(), spent_by_namespace: HashMap::new() }
     }
 
-    /// The budget of the next object of a namespace.
+    /// Returns the regex budget for the next object in a namespace.
     pub fn budget(&mut self, namespace: &str) -> Budget<'_> {
         let by_namespace = self.spent_by_namespace.entry(namespace.to_owned()).or_default();
         Budget { cache: &self.cache, by_namespace, by_object: 0 }
     }
 }
 
-/// What one object and its namespace have spent.
+/// The regex budget used by one object and its namespace.
 pub(crate) struct Budget<'a> {
     cache: &'a Cache,
     by_namespace: &'a mut usize,
@@ -131,29 +133,29 @@ pub(crate) struct Budget<'a> {
 }
 
 impl Budget<'_> {
-    /// Compiles an expression, or says what is wrong with it as the end of a sentence.
+    /// Compiles a regex. The error is a sentence fragment that starts with "is".
     pub(crate) fn compile(&mut self, text: &str) -> Result<Pattern, &'static str> {
         self.check()?;
         let (pattern, cost) = self.cache.get(text);
         self.by_object += cost;
         *self.by_namespace += cost;
         self.check()?;
-        pattern.ok_or("is no regular expression of the syntax RE2 without Unicode classes, or is too large")
+        pattern.ok_or("is not a valid RE2 regular expression, uses Unicode classes, or is too large")
     }
 
     fn check(&self) -> Result<(), &'static str> {
         if self.by_object > limits::REGEX_OBJECT_BYTES_MAX {
-            return Err("is beyond the budget of one object for regular expressions");
+            return Err("is over the regular expression budget of one object");
         }
         if *self.by_namespace > limits::REGEX_NAMESPACE_BYTES_MAX {
-            return Err("is beyond the budget of the namespace for regular expressions");
+            return Err("is over the regular expression budget of the namespace");
         }
         Ok(())
     }
 }
 
 fn compile(text: &str) -> Compiled {
-    // It may have been built up to the limit before it failed.
+    // Charge the maximum on failure, because compilation may have reached the size limit.
     let failed = (None, limits::REGEX_BYTES_MAX);
     if text.len() > limits::REGEX_TEXT_BYTES_MAX || has_foreign_flag(text) {
         return failed;
@@ -163,13 +165,14 @@ fn compile(text: &str) -> Compiled {
     let config = engines.utf8_empty(false).nfa_size_limit(Some(limits::REGEX_BYTES_MAX));
     let syntax = syntax::Config::new().unicode(false).utf8(false);
     let Ok(regex) = Regex::builder().configure(config).syntax(syntax).build(text) else { return failed };
-    // A search keeps the bounds of every group for every state.
+    // A search stores the offsets of every capture group for every regex state.
     let cost = limits::REGEX_BYTES_MIN + text.len() + regex.memory_usage() * (1 + regex.captures_len());
     (Some(Pattern(Arc::new(Matcher::Regex(regex)))), cost)
 }
 
-/// RE2 has neither `u` nor `x`. The first brings back Unicode, where one class takes milliseconds, and the second could
-/// hide the first.
+/// Returns whether a regex uses the `u` or `x` flag, which RE2 lacks. `u` enables Unicode mode, in which a
+/// single character class takes milliseconds to compile. `x` makes whitespace insignificant, which could hide
+/// a `u` flag from this check.
 fn has_foreign_flag(text: &str) -> bool {
     text.split("(?").skip(1).any(|rest| {
         let (flags, rest) =
@@ -183,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn expressions_are_those_of_re2_and_small() {
+    fn regexes_use_re2_syntax_and_have_a_size_limit() {
         let pattern = Pattern::new(r"(?i)^/(\w{3})(x)?([^/].*)").unwrap();
         assert_eq!(pattern.groups("/Abc-d"), Some(vec!["/Abc-d", "Abc", "", "-d"]));
         assert_eq!(pattern.groups("/a"), None);

@@ -1,4 +1,4 @@
-//! What a port of the nodes does. A host belongs to the most exact listener, and only that listener's rules count.
+//! The configuration of a proxy port. A host is served only by the rules of its most specific listener.
 
 use crate::{
     hosts::Hosts,
@@ -6,32 +6,32 @@ use crate::{
     tls::{ClientValidation, Identity},
 };
 
-/// What clients send first. All listeners of a port agree on it.
+/// The outer protocol of a port, shared by all its listeners.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Transport {
-    /// A request of HTTP, whose `Host` chooses the listener.
+    /// Plain HTTP. The `Host` header selects the listener.
     Http,
-    /// A handshake of TLS, whose server name (SNI) chooses the listener.
+    /// TLS. The server name (SNI) selects the listener.
     Tls,
-    /// Anything. There is one listener.
+    /// Raw TCP, with a single listener.
     Tcp,
-    /// Datagrams. There is one listener.
+    /// UDP, with a single listener.
     Udp,
 }
 
-/// What a port does.
+/// A port that the proxy listens on.
 #[derive(Debug)]
 pub struct Port {
-    /// What clients speak.
+    /// The port's protocol.
     pub transport: Transport,
-    /// Who takes them.
+    /// The listeners by host.
     pub listeners: Hosts<Listener>,
-    /// The port that clients dial, if the Service of a Gateway leads them here.
+    /// The client-facing port, if traffic arrives through a Gateway's Service.
     pub service_port: Option<u16>,
 }
 
 impl Port {
-    /// Without listeners yet.
+    /// Creates a port with no listeners.
     pub fn new(transport: Transport) -> Self {
         Self { transport, listeners: Hosts::default(), service_port: None }
     }
@@ -40,30 +40,31 @@ impl Port {
 /// What a listener does with a connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Mode {
-    /// Nothing: it is not valid. It keeps its hosts, so that a less exact listener does not serve them.
+    /// Serves nothing, because the listener is invalid. It keeps its hosts, so that no less specific listener
+    /// serves them.
     #[default]
     Closed,
-    /// Reads requests.
+    /// Proxies HTTP requests.
     Http,
-    /// Ends TLS and passes on what is inside.
+    /// Terminates TLS and forwards the decrypted stream.
     Terminate,
-    /// Passes on the bytes as they are.
+    /// Forwards the bytes unchanged.
     Passthrough,
 }
 
-/// A listener of a Gateway, or one host of Ingresses.
+/// A Gateway listener, or a single host served by Ingresses.
 #[derive(Debug, Default)]
 pub struct Listener {
-    /// What it does.
+    /// How connections are handled.
     pub mode: Mode,
-    /// Where requests or connections go.
+    /// The routing table.
     pub table: Table,
-    /// Certificates to choose from. Without any, clients see one that nobody trusts.
+    /// The serving certificates. If empty, an untrusted fallback certificate is presented.
     pub certificates: Vec<Identity>,
-    /// What clients have to prove.
+    /// Client certificate validation, if enabled.
     pub client_validation: Option<ClientValidation>,
-    /// The certificate that is shown to pods that ask for one.
+    /// The client certificate presented to backends that request one.
     pub client_certificate: Option<Identity>,
-    /// Whether it is a Gateway's. Those take requests only on connections whose server name chose them.
-    pub is_of_gateway: bool,
+    /// Whether this is a Gateway listener, which accepts requests only on connections whose SNI selected it.
+    pub belongs_to_gateway: bool,
 }

@@ -1,6 +1,6 @@
 //! The routing table.
 //!
-//! Which requests go where. Rules for a more exact host come first, and among them the more exact rule.
+//! Maps requests to rules. More specific hosts take precedence, then more specific rules.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use http::{HeaderMap, HeaderName, Method};
 use crate::{
     Owner,
     backends::{Shares, Target},
-    behaviour::Behaviour,
+    behavior::Behavior,
     canary::Canary,
     claims::HostOwners,
     hosts::Hosts,
@@ -18,31 +18,32 @@ use crate::{
     pattern::{Pattern, Work},
 };
 
-/// How paths are compared.
+/// A path matcher.
 #[derive(Clone, Debug)]
 pub enum Path {
-    /// The whole path.
+    /// Matches the whole path.
     Exact(String),
-    /// Whole elements: `/a` is the start of `/a/b`, and not of `/ab`.
+    /// Matches a prefix of whole segments: `/a` matches `/a/b`, but not `/ab`.
     Prefix(String),
-    /// Characters, as in nginx: `/a` is the start of `/ab`, too.
+    /// Matches a string prefix, as in nginx: `/a` also matches `/ab`.
     Start(String),
     /// A regular expression.
     Pattern {
-        /// With its anchors.
+        /// The compiled regex, including anchors.
         regex: Pattern,
-        /// Its length as the user wrote it, by which rules are ordered.
+        /// The length of the original pattern, used to order rules.
         length: usize,
     },
 }
 
 impl Path {
-    /// A prefix, spelled as the paths of requests are, without the slash at its end.
+    /// Creates a segment prefix matcher. Normalizes the path and removes a trailing slash.
     pub fn prefix(path: &str) -> Self {
         Self::Prefix(normalize(path).unwrap_or(path.into()).trim_end_matches('/').to_owned())
     }
 
-    /// The first characters of paths. With a slash at its end it is a prefix, so that `/a/` also takes `/a`.
+    /// Creates a string prefix matcher. A trailing slash makes it a segment prefix, so that `/a/` also
+    /// matches `/a`.
     pub fn start(path: &str) -> Self {
         match normalize(path).unwrap_or(path.into()) {
             path if path.ends_with('/') => Self::prefix(&path),
@@ -50,7 +51,7 @@ impl Path {
         }
     }
 
-    /// A whole path, spelled as the paths of requests are.
+    /// Creates an exact matcher for the normalized path.
     pub fn exact(path: &str) -> Self {
         Self::Exact(normalize(path).unwrap_or(path.into()).into_owned())
     }
@@ -66,7 +67,7 @@ impl Path {
         }
     }
 
-    /// Whole paths before others, long ones before short ones.
+    /// A sort key that orders exact matches first, then longer paths.
     fn order(&self) -> (bool, usize) {
         let (is_exact, length) = match self {
             Self::Exact(text) => (true, text.len()),
@@ -77,12 +78,12 @@ impl Path {
     }
 }
 
-/// How a value is compared.
+/// A matcher for a header or query parameter value.
 #[derive(Clone, Debug)]
 pub enum Text {
     /// The whole value.
     Exact(String),
-    /// An expression that the whole value matches.
+    /// A regular expression that must match the whole value.
     Pattern(Pattern),
 }
 
@@ -95,14 +96,14 @@ impl Text {
     }
 }
 
-/// What must hold for a request besides its path.
+/// A rule's match conditions other than the path.
 #[derive(Clone, Debug, Default)]
 pub struct Conditions {
-    /// Its method.
+    /// The required method.
     pub method: Option<Method>,
-    /// Its headers.
+    /// The required headers.
     pub headers: Vec<(HeaderName, Text)>,
-    /// Parameters of its query.
+    /// The required query parameters.
     pub query: Vec<(String, Text)>,
 }
 
@@ -126,44 +127,45 @@ impl Conditions {
     }
 }
 
-/// Where some requests, or the connections for a host, go.
+/// A routing rule for requests, or for a host's connections.
 #[derive(Clone, Debug)]
 pub struct Rule {
-    /// The Ingress or route that has it.
+    /// The Ingress or route that defines the rule.
     pub owner: Arc<Owner>,
-    /// Which paths.
+    /// The path matcher.
     pub path: Path,
-    /// What else must hold.
+    /// Additional match conditions.
     pub conditions: Conditions,
-    /// To whom.
+    /// The weighted backends.
     pub backends: Arc<Shares>,
-    /// Who gets some of the requests instead.
+    /// The canary settings and backend, if any.
     pub canary: Option<Arc<(Canary, Target)>>,
-    /// How.
-    pub behaviour: Arc<Behaviour>,
+    /// The request processing settings.
+    pub behavior: Arc<Behavior>,
 }
 
 impl Rule {
-    /// A rule for all requests of a path.
-    pub fn new(owner: &Arc<Owner>, path: Path, backends: Shares, behaviour: &Arc<Behaviour>) -> Self {
+    /// Creates a rule that matches all requests for a path.
+    pub fn new(owner: &Arc<Owner>, path: Path, backends: Shares, behavior: &Arc<Behavior>) -> Self {
         Self {
             owner: Arc::clone(owner),
             path,
             conditions: Conditions::default(),
             backends: Arc::new(backends),
             canary: None,
-            behaviour: Arc::clone(behaviour),
+            behavior: Arc::clone(behavior),
         }
     }
 
-    /// The backend for a request. A client with a session stays with the backend that has its pod.
+    /// Selects the backend for a request. With session affinity, a client stays on the backend that contains
+    /// the session's pod.
     pub fn target(&self, headers: &HeaderMap, random: u32) -> Option<&Target> {
         let main = self.backends.pick(random);
         let Some((canary, other)) = self.canary.as_deref() else { return main };
-        let session = self.behaviour.affinity.as_ref();
+        let session = self.behavior.affinity.as_ref();
         let has_session =
             |target: &Target| session.is_some_and(|of| of.pod(headers, &target.backend).is_some());
-        let is_canary = canary.is_asked_for(headers).unwrap_or_else(|| {
+        let is_canary = canary.is_requested(headers).unwrap_or_else(|| {
             has_session(other) || (!main.is_some_and(has_session) && canary.weight.includes(random))
         });
         if is_canary && (!other.backend.pods.is_empty() || other.backend.name.is_some()) {
@@ -177,11 +179,11 @@ impl Rule {
 /// The parts of a request that rules match.
 #[derive(Clone, Copy, Debug)]
 pub struct RequestHead<'a> {
-    /// In lower case, without its port.
+    /// The lowercase host, without the port.
     pub host: &'a str,
-    /// Without the query.
+    /// The path, without the query.
     pub path: &'a str,
-    /// Without the question mark.
+    /// The query string, without the question mark.
     pub query: &'a str,
     /// The method.
     pub method: &'a Method,
@@ -193,23 +195,23 @@ pub struct RequestHead<'a> {
 #[derive(Clone, Debug, Default)]
 pub struct Table {
     pub(crate) hosts: Hosts<Vec<Rule>>,
-    /// The scope of its hosts: see [`crate::claims`].
+    /// The claim scope of the table's hosts. See [`crate::claims`].
     pub(crate) scope: String,
-    /// Who owns the hosts of that scope.
+    /// The host owners in that scope.
     pub(crate) owners: Option<Arc<HostOwners>>,
-    /// The namespaces of the Gateway and the ListenerSet, which decided what may attach here.
+    /// The namespaces of the Gateway and ListenerSet, which control attachment to this listener.
     pub(crate) parent_namespaces: Vec<String>,
-    /// The host that all rules name, if they are of Ingresses.
+    /// The host shared by all rules, for an Ingress listener.
     pub(crate) ingress_host: String,
 }
 
 impl Table {
-    /// Adds a rule for a host, written as [`Hosts`] has it. Of two that are alike the first stays first.
+    /// Adds a rule for a host in [`Hosts`] key format. Equivalent rules keep their insertion order.
     pub fn add(&mut self, host: &str, rule: Rule) {
         self.hosts.get_or_insert(host, Vec::new).push(rule);
     }
 
-    /// Puts the rules in order, as the Gateway API has it.
+    /// Sorts the rules by Gateway API precedence.
     pub fn order(&mut self) {
         for rules in self.hosts.values_mut() {
             rules.sort_by_key(|Rule { path, conditions: of, .. }| {
@@ -223,27 +225,29 @@ impl Table {
         }
     }
 
-    /// The rule for a request. None if it is too costly to find: a later rule may lack the guards of the one that was skipped.
+    /// Finds the rule for a request. Returns `None` if the matching budget runs out, because a later rule may
+    /// lack a skipped rule's access controls.
     pub fn find(&self, request: &RequestHead<'_>) -> Option<&Rule> {
         let work = Work::default();
         let mut rules = self.candidates(request.host).take_while(|_| !work.is_exhausted());
         rules.find(|rule| rule.path.matches(request.path, &work) && rule.conditions.hold(request, &work))
     }
 
-    /// The rule for a connection whose content is not looked at.
+    /// Finds the rule for a connection that is forwarded without inspection.
     pub fn for_connection(&self, server_name: &str) -> Option<&Rule> {
         self.candidates(server_name).next()
     }
 
-    /// The rules for a host, the most exact first. Wildcards and rules without a host are left out if another namespace owns
-    /// the host, unless it shares the host with them or admitted them to its own listener.
+    /// Returns the rules for a host, most specific first. Omits wildcard and hostless rules from namespaces
+    /// that do not own the host, unless the owner shares the host with those namespaces or allows their
+    /// routes on its own listener.
     fn candidates(&self, host: &str) -> impl Iterator<Item = &Rule> {
         let owner = self.owners.as_deref().and_then(|owners| owners.of(host));
         let owner = owner.filter(|owner| {
             owner.host != self.ingress_host && !self.parent_namespaces.contains(&owner.namespace)
         });
         self.hosts.matching(host).flat_map(move |rules| {
-            // Rules that name what was claimed were checked when they were added.
+            // Rules for exactly the claimed host were checked when they were added.
             let owner = owner
                 .filter(|owner| !self.hosts.get(&owner.host).is_some_and(|named| std::ptr::eq(named, rules)));
             rules.iter().filter(move |rule| owner.is_none_or(|owner| owner.allows(&rule.owner.key.0)))

@@ -1,7 +1,7 @@
-//! Who proves what by TLS: the node to clients and pods, clients and pods to the node.
+//! TLS certificates and verification settings for client and backend connections.
 //!
-//! Each of these has a `version` that changes with its content. It tells whether a connection that was made earlier
-//! still meets what is asked now.
+//! Each type has a `version` that changes with its content. It is used to detect connections that were
+//! established under outdated settings.
 
 use std::sync::Arc;
 
@@ -16,14 +16,14 @@ use crate::{
 /// A certificate with its key.
 #[derive(Clone, Debug)]
 pub struct Identity {
-    /// Changes with the content.
+    /// An identifier that changes with the certificate.
     pub version: Arc<str>,
-    /// The chain and the key.
+    /// The certificate chain and private key.
     pub key: Arc<CertifiedKey>,
 }
 
 impl Identity {
-    /// That of a Secret, or why there is none.
+    /// Loads the certificate and key from a Secret.
     pub(crate) fn read(lookup: Lookup<'_>, secret: Key) -> Result<Self, String> {
         let source = Source::Secret(secret);
         let material = material::read(lookup, &source)?;
@@ -32,32 +32,33 @@ impl Identity {
     }
 }
 
-/// Clients are asked for a certificate that one of the given CAs has signed.
+/// Client certificate validation against a set of CAs.
 #[derive(Clone, Debug)]
 pub struct ClientValidation {
-    /// Changes with the content.
+    /// An identifier that changes with the CAs.
     pub version: Arc<str>,
-    /// Checks it.
+    /// The certificate verifier.
     pub verifier: Arc<dyn ClientCertVerifier>,
-    /// Whether clients with another certificate, or with none, are let in too.
+    /// Whether to allow clients with a missing or invalid certificate.
     pub is_optional: bool,
 }
 
-/// How pods are spoken to by TLS.
+/// TLS settings for backend connections.
 #[derive(Clone, Debug)]
 pub struct BackendTls {
-    /// Changes with the content.
+    /// An identifier that changes with the settings.
     pub version: Arc<str>,
-    /// Sent as SNI, and looked for in the certificate unless there are `alternative_names`. The pod's address if not set.
+    /// The SNI name, also verified against the certificate unless `alternative_names` is set. Defaults to the
+    /// pod's address.
     pub server_name: Option<ServerName<'static>>,
-    /// The certificate has to have one of these.
+    /// If not empty, the certificate must contain one of these names.
     pub alternative_names: Vec<AlternativeName>,
-    /// Who has to have signed it.
+    /// The trusted issuers.
     pub trust: Trust,
 }
 
 impl BackendTls {
-    /// For a server of this name, or of any name.
+    /// Creates settings with an optional server name and no alternative names.
     pub fn new(server_name: Option<ServerName<'static>>, trust: Trust) -> Self {
         let version = format!("{server_name:?} {trust:?}").into();
         Self { version, server_name, alternative_names: Vec::new(), trust }
@@ -67,19 +68,19 @@ impl BackendTls {
 /// A subject alternative name of a certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AlternativeName {
-    /// A name of DNS.
+    /// A DNS name.
     Hostname(String),
-    /// Such as a SPIFFE ID.
+    /// A URI, such as a SPIFFE ID.
     Uri(String),
 }
 
-/// Whose certificates are believed.
+/// The trust roots for backend certificates.
 #[derive(Clone, Debug)]
 pub enum Trust {
-    /// Those that these CAs have signed.
+    /// Trust these CAs.
     Authorities(Arc<RootCertStore>),
-    /// Those that the machine believes.
+    /// Trust the system's root CAs.
     System,
-    /// Anybody's, as ingress-nginx does with `backend-protocol: HTTPS`.
-    Anybody,
+    /// Skip verification, as ingress-nginx does for `backend-protocol: HTTPS`.
+    Insecure,
 }

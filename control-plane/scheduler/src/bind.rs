@@ -1,4 +1,4 @@
-//! Binds pods to their nodes, many in one call.
+//! Binds pods to nodes in batches.
 
 use std::{panic::AssertUnwindSafe, sync::Arc};
 
@@ -19,12 +19,12 @@ use crate::{
 /// Binds pods for a [plugin](crate::SchedulerPlugin::binder).
 #[async_trait]
 pub trait Binder: Send + Sync + 'static {
-    /// Answers for each binding, in their order. After an error, a panic or [`BIND_TIMEOUT`] a pod is tried again with a back-off,
-    /// unless the API shows it bound.
+    /// Returns one result per binding, in order. After an error, a panic or [`BIND_TIMEOUT`], the pod is
+    /// retried with backoff unless the API shows it as bound.
     async fn bind(&self, client: &Client, bindings: &[Binding<'_>]) -> Vec<Result<(), Status>>;
 }
 
-/// A pod and the node that it was given.
+/// A pod and its selected node.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct Binding<'a> {
@@ -34,37 +34,37 @@ pub struct Binding<'a> {
     pub node: &'a str,
 }
 
-/// Who binds a pod.
+/// The extender or plugin that binds a pod.
 pub(crate) enum BoundBy {
     Extender(Arc<Extender>),
     Plugin(Arc<dyn Binder>),
 }
 
-/// A pod that was given a node.
+/// A pod that has been assigned a node and awaits binding.
 pub(crate) struct Placed {
     pub(crate) pod: Pod,
     pub(crate) node: String,
-    /// What has to become of its claims first.
+    /// Volume binding decisions to apply before binding the pod.
     pub(crate) claims: Vec<(ObjectKey, Decision)>,
-    /// What has to be written to its ResourceClaims first.
+    /// ResourceClaim updates to write before binding the pod.
     pub(crate) devices: Vec<Reservation>,
-    /// What plugins have reserved for it.
+    /// The plugins' reservations for the pod.
     pub(crate) reserved: Reservations,
     pub(crate) binder: BoundBy,
-    /// When its cycle began.
+    /// When the current scheduling cycle started.
     pub(crate) begun: tokio::time::Instant,
-    /// When its first cycle began.
+    /// When the pod's first scheduling cycle started.
     pub(crate) first_tried: tokio::time::Instant,
 }
 
 impl Placed {
-    /// Whether claims must be written before it is bound.
+    /// Whether the pod has volume or device claims that must be updated before binding.
     pub(crate) fn has_claims(&self) -> bool {
         !self.claims.is_empty() || !self.devices.is_empty()
     }
 }
 
-/// Answers with what a plugin or an extender said to each.
+/// Binds each pod through its plugin or extender and returns the results.
 pub(crate) async fn bind(client: Client, all: Vec<Placed>) -> Vec<(Placed, Result<(), Status>)> {
     let mut batches: Vec<(Arc<dyn Binder>, Vec<Placed>)> = Vec::new();
     let mut others = Vec::new();
@@ -103,8 +103,8 @@ async fn by_plugin(
     let outcomes = match tokio::time::timeout(BIND_TIMEOUT, call).await {
         Ok(Ok(outcomes)) => outcomes,
         Ok(Err(_)) => vec![Err(Status::internal("the Bind plugin panicked")); batch.len()],
-        Err(_) => vec![Err(Status::timeout("the bindings were not answered in time")); batch.len()],
+        Err(_) => vec![Err(Status::timeout("binding timed out")); batch.len()],
     };
-    let missing = || Err(Status::internal("fewer bindings were answered than were sent"));
+    let missing = || Err(Status::internal("the Bind plugin returned too few results"));
     batch.into_iter().zip(outcomes.into_iter().chain(std::iter::repeat_with(missing))).collect()
 }

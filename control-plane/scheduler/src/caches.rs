@@ -1,4 +1,4 @@
-//! What the scheduler follows of the API.
+//! The scheduler's informers.
 
 use api::Reason;
 use client::{
@@ -17,13 +17,13 @@ use k8s_openapi::api::{
 };
 
 use crate::{
-    known::KnownPod,
+    known::CachedPod,
     workloads::{Kind, Workload},
 };
 
 /// One informer for each kind.
 pub(crate) struct Caches {
-    pub(crate) pods: Informer<KnownPod>,
+    pub(crate) pods: Informer<CachedPod>,
     pub(crate) nodes: Informer<Node>,
     pub(crate) namespaces: Informer<Namespace>,
     pub(crate) claims: Informer<PersistentVolumeClaim>,
@@ -35,16 +35,16 @@ pub(crate) struct Caches {
     pub(crate) device_classes: Informer<DeviceClass>,
     pub(crate) device_claims: Informer<ResourceClaim>,
     pub(crate) slices: Informer<ResourceSlice>,
-    /// `wait_synced` does not wait for them: see [`Caches::wait_for_taint_rules`].
+    /// Excluded from `wait_synced`; see [`Caches::wait_for_taint_rules`].
     pub(crate) taint_rules: Informer<DeviceTaintRule>,
     pub(crate) workloads: [(Kind, Informer<Workload>); 4],
-    /// Read when pods are to make room.
+    /// Used during preemption.
     pub(crate) budgets: Informer<PodDisruptionBudget>,
 }
 
 impl Caches {
     pub(crate) fn new(informers: &Informers) -> Self {
-        let pods = informers.custom::<KnownPod>(&resource_of::<Pod>(), Selection::default());
+        let pods = informers.custom::<CachedPod>(&resource_of::<Pod>(), Selection::default());
         pods.decode_with(crate::known::decoder());
         let recent = Interner::default();
         pods.share_with(move |pod, other| pod.share(other, &recent));
@@ -73,7 +73,8 @@ impl Caches {
         }
     }
 
-    /// Waits until the DeviceTaintRules are known. While 1.36 is emulated there are none, and the scheduler may not list them.
+    /// Waits until the DeviceTaintRule informer has synced, or until listing the rules is forbidden. The
+    /// latter happens while the cluster emulates Kubernetes 1.36, in which case no rules exist.
     pub(crate) fn wait_for_taint_rules(&self, client: Client) -> impl Future<Output = ()> + Send + use<> {
         let rules = self.taint_rules.clone();
         async move {

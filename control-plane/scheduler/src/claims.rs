@@ -1,9 +1,11 @@
 //! Volume binding.
 //!
-//! Brings the claims of a pod to their volumes before the pod is bound: a node must not get a pod whose data is not there.
+//! Binds a pod's PVCs before the pod itself, so that a node never receives a pod whose volumes it cannot
+//! access.
 //!
-//! A free volume is made to name the claim; for all others the claim is made to name the node, for which the provisioner then makes a
-//! volume. The binder does the rest, and a provisioner that cannot takes the node's name away again.
+//! For an existing volume, the scheduler sets its `claimRef`. Otherwise it sets the claim's selected-node
+//! annotation, which triggers provisioning. The PV controller completes the binding. If provisioning fails,
+//! the provisioner removes the annotation.
 
 use std::time::Duration;
 
@@ -21,18 +23,18 @@ use serde_json::json;
 
 use crate::{
     bind::Placed,
-    known::KnownPod,
+    known::CachedPod,
     pod::Pod,
     storage::{Decision, volume_name},
 };
 
-/// How often to see whether the pod is still there. Claims are followed.
+/// How often to check that the pod still exists. Claims are watched instead of polled.
 const POD_RECHECK: Duration = Duration::from_secs(1);
 
-/// Writes the claims of a pod before it is bound. The methods for ResourceClaims are in `reserve`.
+/// Updates a pod's claims before the pod is bound. The methods for ResourceClaims are in `reserve`.
 pub(crate) struct Claims {
     pub(crate) client: Client,
-    pub(crate) pods: Informer<KnownPod>,
+    pub(crate) pods: Informer<CachedPod>,
     pub(crate) claims: Informer<PersistentVolumeClaim>,
     pub(crate) device_claims: Informer<ResourceClaim>,
     pub(crate) volumes: Informer<PersistentVolume>,
@@ -41,7 +43,7 @@ pub(crate) struct Claims {
 }
 
 impl Claims {
-    /// Returns when all claims of the pod are bound, or says why they are not.
+    /// Binds all of the pod's PVCs and waits until binding completes, fails or times out.
     pub(crate) async fn bind(&self, placed: &Placed) -> Result<(), String> {
         let outcome = tokio::time::timeout(self.timeout, self.bind_all(placed)).await;
         let outcome = outcome.unwrap_or_else(|_| Err("context deadline exceeded".to_owned()));
@@ -75,17 +77,20 @@ impl Claims {
         }
     }
 
-    /// Makes a decision known; answers the revision at which it is. Since it was made, the claim or the volume may have been given to
-    /// others, or have made room for others of the same name.
+    /// Writes a binding decision and returns its revision. Fails if the claim or volume has since been
+    /// assigned elsewhere or replaced by an incompatible one.
     async fn write(&self, key: &ObjectKey, decision: &Decision) -> Result<u64, Error> {
         let stale = |why: &str| Error::internal("bind", key.to_string(), why);
-        let claim = self.claims.get(key).ok_or_else(|| stale("it is gone"))?;
+        let claim = self.claims.get(key).ok_or_else(|| stale("the claim no longer exists"))?;
         if !volume_name(&claim).is_empty() {
             return Ok(refs::revision(&claim.metadata));
         }
         match decision {
             Decision::Volume(name) => {
-                let volume = self.volumes.find("", name).ok_or_else(|| stale("its volume is gone"))?;
+                let volume = self
+                    .volumes
+                    .find("", name)
+                    .ok_or_else(|| stale("the selected volume no longer exists"))?;
                 let mut patch = json!({"spec": {"claimRef": refs::object_reference(&*claim)}});
                 if !volumes::is_bound_to(&volume, &claim) {
                     if volume.spec.as_ref().is_some_and(|spec| spec.claim_ref.is_some()) {
@@ -96,7 +101,7 @@ impl Claims {
                     }
                     patch["metadata"] = json!({"annotations": {BOUND_BY_CONTROLLER: "yes"}});
                 }
-                Ok(refs::revision(&self.client.merge_seen(&*volume, patch).await?.metadata))
+                Ok(refs::revision(&self.client.merge_if_unchanged(&*volume, patch).await?.metadata))
             }
             Decision::Node(name) if annotation(&claim.metadata, SELECTED_NODE) == Some(name.as_str()) => {
                 Ok(refs::revision(&claim.metadata))
@@ -106,12 +111,12 @@ impl Claims {
             }
             Decision::Node(name) => {
                 let patch = json!({"metadata": {"annotations": {SELECTED_NODE: name}}});
-                Ok(refs::revision(&self.client.merge_seen(&*claim, patch).await?.metadata))
+                Ok(refs::revision(&self.client.merge_if_unchanged(&*claim, patch).await?.metadata))
             }
         }
     }
 
-    /// Whether a claim has its volume; an error if it will not get it.
+    /// Whether a claim is bound. Returns an error if binding can no longer succeed.
     fn is_bound(
         &self,
         key: &ObjectKey,
@@ -142,10 +147,10 @@ impl Claims {
         Ok(false)
     }
 
-    /// Whether the node reaches the volume of a claim: that may be another one than was decided.
+    /// Checks the node affinity of the bound volume, which may differ from the selected one.
     fn is_reached(&self, claim: &PersistentVolumeClaim, node: &str) -> Result<bool, String> {
         let name = volume_name(claim);
-        // The cache of volumes may be behind that of claims.
+        // The PV cache may lag behind the PVC cache.
         let Some(volume) = self.volumes.find("", name) else { return Ok(false) };
         let found =
             self.nodes.find("", node).ok_or_else(|| format!("failed to get node {node:?}: not found"))?;

@@ -1,9 +1,9 @@
 //! The scheduler cache.
 //!
-//! The scheduler's picture of the cluster: nodes in columns, and the pods on them.
+//! Holds the nodes, indexed by slot, and the pods on them.
 //!
-//! Every change of a node, or of the pods on it, raises the node's generation; judgements of a node are kept
-//! until its generation moves. Pods that were just given a node are *assumed* until the API confirms them.
+//! Any change to a node or its pods increments the node's generation, which invalidates cached filter and
+//! score results. Newly scheduled pods are *assumed* until the API server confirms their binding.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::{any::Any, ops::Range, sync::Arc};
@@ -13,16 +13,16 @@ use client::{Informer, Object};
 use k8s_openapi::api::core::v1::{Node as KubeNode, Taint};
 
 use crate::{
-    census::Census,
     devices::{Devices, extended::Providers},
     images::Images,
     pod::{HostPort, Pod, Requirements},
+    pod_counts::PodCounts,
     resources::Resources,
     storage::Storage,
     workloads::Workloads,
 };
 
-/// A node, or a pod's claim on one.
+/// The cached state of a node. It may be a placeholder for pods whose Node object is unknown.
 #[derive(Clone, Debug, Default)]
 pub struct Node {
     /// `metadata.name`.
@@ -35,40 +35,41 @@ pub struct Node {
     pub unschedulable: bool,
     /// `status.declaredFeatures`.
     pub features: Vec<String>,
-    /// The extended resources that DeviceClasses provide. All nodes share it.
+    /// The extended resources that DeviceClasses provide. The map is shared by all nodes.
     pub(crate) providers: Arc<Providers>,
-    /// What pods may use in all.
+    /// The node's allocatable resources.
     pub allocatable: Resources,
-    /// How many pods it may run.
+    /// The node's pod capacity.
     pub pods_max: i64,
-    /// What its pods ask for.
+    /// Total requests of the node's pods.
     pub requested: Resources,
-    /// What its pods are taken to use when nodes are compared.
+    /// Total requests for scoring, with defaults for unset requests.
     pub scored: Resources,
-    /// Ports claimed by its pods.
+    /// Host ports used by the node's pods.
     pub host_ports: Vec<HostPort>,
-    /// Its pods by UID.
+    /// The node's pods, by UID.
     pub pods: HashMap<String, Arc<Pod>>,
-    /// How many of its pods care for other pods at all.
+    /// Number of pods with pod affinity or anti-affinity.
     pub affine: usize,
     /// Whether the Node object exists; pods may be known before their node.
     pub known: bool,
-    /// The whole Node, while a plugin reads objects.
+    /// The full Node object. Only kept if a plugin reads full objects.
     pub(crate) object: Option<Arc<KubeNode>>,
 }
 
 impl Node {
-    /// What its pods ask for and are.
+    /// Iterates over the requirements of the node's pods.
     pub fn requirements(&self) -> impl Iterator<Item = &Requirements> {
         self.pods.values().map(|pod| &*pod.requirements)
     }
 
-    /// The DeviceClass whose devices stand for an extended resource here. What the node has itself comes first.
+    /// Returns the DeviceClass that provides an extended resource, unless the node advertises that resource
+    /// itself.
     pub(crate) fn provider_of(&self, resource: &str) -> Option<&str> {
         self.providers.get(resource).filter(|_| self.allocatable.get(resource) <= 0).map(String::as_str)
     }
 
-    /// Adds a pod that it does not have yet.
+    /// Adds a pod, unless it is already present.
     pub(crate) fn place(&mut self, placed: Arc<Pod>) {
         if self.pods.contains_key(&placed.uid) {
             return;
@@ -81,7 +82,7 @@ impl Node {
         self.pods.insert(placed.uid.clone(), placed);
     }
 
-    /// Takes a pod away.
+    /// Removes a pod.
     pub(crate) fn displace(&mut self, uid: &str) {
         let Some(placed) = self.pods.remove(uid) else { return };
         let pod = &placed.requirements;
@@ -110,10 +111,10 @@ pub type Slot = usize;
 /// Labels of namespaces, by name.
 pub type Namespaces = HashMap<String, BTreeMap<String, String>>;
 
-/// What every cycle asks of every node, kept apart so that it need not visit them.
+/// Per-node state that every cycle reads, stored separately for fast scanning.
 #[derive(Clone, Copy, Debug, Default)]
 struct Summary {
-    /// Raised by every change.
+    /// Increases on every change to the node or its pods.
     generation: u64,
     known: bool,
     has_affine: bool,
@@ -125,13 +126,13 @@ pub struct Cluster {
     /// Nodes by slot; a freed slot holds an unknown node without pods.
     pub nodes: Vec<Node>,
     summaries: Vec<Summary>,
-    /// Of how many summaries each of these is true.
+    /// `known` and `affine` count the summaries that have the corresponding flag set.
     known: usize,
     affine: usize,
     slots: HashMap<String, Slot>,
     free: Vec<Slot>,
     placed: HashMap<String, Slot>,
-    /// How many placed pods have each priority.
+    /// The number of placed pods per priority.
     priorities: BTreeMap<i32, usize>,
     generation: u64,
     /// Labels of namespaces, for affinity terms with a namespace selector.
@@ -145,18 +146,18 @@ pub struct Cluster {
     pub images: Images,
     /// The selectors of Services and controllers.
     pub workloads: Workloads,
-    /// The placed pods, counted.
-    pub census: Census,
-    /// Pods that wait for others to leave a node, by UID.
+    /// Counts of placed pods by equivalence class.
+    pub pod_counts: PodCounts,
+    /// Pods nominated to a node by preemption, by UID.
     nominated: BTreeMap<String, (Slot, Arc<Pod>)>,
-    /// Pods that are about to be deleted to make room, by UID; the API does not say so yet.
-    doomed: HashSet<String>,
+    /// UIDs of preemption victims whose deletion is not yet visible in the API.
+    pending_victims: HashSet<String>,
     /// An `Informer` for each kind that plugins watch.
     pub(crate) informers: Vec<Box<dyn Any + Send + Sync>>,
 }
 
 impl Cluster {
-    /// How many nodes exist.
+    /// Returns the number of nodes.
     pub fn len(&self) -> usize {
         self.known
     }
@@ -169,7 +170,7 @@ impl Cluster {
     /// The objects of a kind that a plugin [watches](crate::SchedulerPlugin::watches).
     ///
     /// # Panics
-    /// If no plugin watches the kind.
+    /// Panics if no plugin watches the kind.
     pub fn informer<K: Object>(&self) -> &Informer<K> {
         let found = self.informers.iter().find_map(|informer| informer.downcast_ref::<Informer<K>>());
         found.expect("a scheduler plugin reads only the kinds that it watches")
@@ -180,17 +181,17 @@ impl Cluster {
         self.summaries.iter().map(|summary| summary.generation)
     }
 
-    /// Whether any placed pod cares for other pods.
+    /// Whether any placed pod has pod affinity or anti-affinity.
     pub fn has_affine(&self) -> bool {
         self.affine > 0
     }
 
-    /// Whether a pod is placed somewhere.
+    /// Whether a pod is bound or assumed.
     pub fn is_placed(&self, uid: &str) -> bool {
         self.placed.contains_key(uid)
     }
 
-    /// A pod that is placed somewhere.
+    /// Looks up a bound or assumed pod by UID.
     pub fn placed(&self, uid: &str) -> Option<&Pod> {
         self.placed.get(uid).and_then(|slot| self.nodes[*slot].pods.get(uid)).map(|pod| &**pod)
     }
@@ -225,7 +226,7 @@ impl Cluster {
         self.affine = self.affine + usize::from(has_affine) - usize::from(before.has_affine);
     }
 
-    /// A node appeared or changed. Answers whether that may change which pods fit.
+    /// Adds or updates a node. Returns whether the change can affect which pods fit.
     pub(crate) fn put_node(&mut self, node: &KubeNode) -> bool {
         let Some(name) = node.metadata.name.as_deref() else { return false };
         let spec = node.spec.clone().unwrap_or_default();
@@ -253,7 +254,7 @@ impl Cluster {
             return false;
         }
         entry.known = true;
-        self.census.locate(slot, &labels);
+        self.pod_counts.locate(slot, &labels);
         entry.labels = labels;
         entry.taints = taints;
         entry.features = features.to_vec();
@@ -264,7 +265,7 @@ impl Cluster {
         true
     }
 
-    /// Tells the nodes which extended resources the DeviceClasses provide now.
+    /// Propagates the extended resources provided by DeviceClasses to all nodes.
     pub(crate) fn update_providers(&mut self) {
         let providers = self.devices.providers();
         if *self.providers != providers {
@@ -281,13 +282,13 @@ impl Cluster {
         pod.shares.iter().any(|share| self.providers.contains_key(&share.resource))
     }
 
-    /// A node went away. Its pods stay known until they go too.
+    /// Removes a node. Its pods stay cached until they are deleted.
     pub(crate) fn remove_node(&mut self, name: &str) {
         let Some(slot) = self.slots.get(name).copied() else { return };
         self.nodes[slot].known = false;
         self.nodes[slot].object = None;
         self.images.put(slot, &[]);
-        self.census.locate(slot, &BTreeMap::new());
+        self.pod_counts.locate(slot, &BTreeMap::new());
         self.nominated.retain(|_, (at, _)| *at != slot);
         self.touch(slot);
         self.release(slot);
@@ -302,12 +303,12 @@ impl Cluster {
         }
     }
 
-    /// A pod is on a node: by the API's word, or assumed. Finished pods hold nothing.
+    /// Records a bound or assumed pod on a node. Finished pods hold no resources.
     pub(crate) fn place(&mut self, pod: &Pod, node: &str) {
         self.place_shared(&Arc::new(pod.clone()), node);
     }
 
-    /// The same without a copy of the pod.
+    /// Like [`Self::place`], without cloning the pod.
     pub(crate) fn place_shared(&mut self, pod: &Arc<Pod>, node: &str) {
         if !pod.finished
             && let Some(slot) = self.placed.get(&pod.uid)
@@ -316,32 +317,32 @@ impl Cluster {
             && known.requirements.class == pod.requirements.class
             && known.priority == pod.priority
         {
-            // Nothing that others are judged by, but perhaps when it started.
+            // Nothing that affects filtering or scoring changed, but the start time may have.
             *known = Arc::clone(pod);
             return;
         }
-        let is_doomed = self.doomed.contains(&pod.uid);
+        let is_victim = self.pending_victims.contains(&pod.uid);
         self.displace(&pod.uid);
         if pod.finished {
             return;
         }
         let slot = self.slot(node);
         self.nodes[slot].place(Arc::clone(pod));
-        self.census.add(&pod.requirements, slot);
+        self.pod_counts.add(&pod.requirements, slot);
         *self.priorities.entry(pod.priority).or_default() += 1;
-        if is_doomed {
-            self.doomed.insert(pod.uid.clone());
+        if is_victim {
+            self.pending_victims.insert(pod.uid.clone());
         }
         self.placed.insert(pod.uid.clone(), slot);
         self.touch(slot);
     }
 
-    /// A pod left its node. Answers whether it was on one.
+    /// Removes a pod from its node. Returns whether it was placed.
     pub(crate) fn displace(&mut self, uid: &str) -> bool {
-        self.doomed.remove(uid);
+        self.pending_victims.remove(uid);
         let Some(slot) = self.placed.remove(uid) else { return false };
         if let Some(pod) = self.nodes[slot].pods.get(uid) {
-            self.census.remove(&pod.requirements, slot);
+            self.pod_counts.remove(&pod.requirements, slot);
             self.priorities.entry(pod.priority).and_modify(|count| *count -= 1);
         }
         self.priorities.retain(|_, count| *count > 0);
@@ -351,22 +352,23 @@ impl Cluster {
         true
     }
 
-    /// A pod waits for others to leave a node. Until then its place there is taken for pods of less priority.
+    /// Nominates a pod to a node, which reserves room against lower-priority pods while its victims
+    /// terminate.
     pub(crate) fn nominate(&mut self, pod: &Pod, slot: Slot) {
         self.nominated.insert(pod.uid.clone(), (slot, Arc::new(pod.clone())));
     }
 
-    /// A pod waits for no node any more. Answers whether it did.
+    /// Clears a pod's nomination. Returns whether it had one.
     pub(crate) fn withdraw(&mut self, uid: &str) -> bool {
         self.nominated.remove(uid).is_some()
     }
 
-    /// The node that a pod waits for.
+    /// Returns the pod's nominated node, if any.
     pub fn nomination(&self, uid: &str) -> Option<Slot> {
         self.nominated.get(uid).map(|(slot, _)| *slot).filter(|slot| self.nodes[*slot].known)
     }
 
-    /// Pods that wait for some of these nodes and go before this one, by node.
+    /// Returns the other pods of equal or higher priority that are nominated to `slots`, by node.
     pub fn ahead_of(&self, pod: &Pod, slots: Range<Slot>) -> HashMap<Slot, Vec<Arc<Pod>>> {
         let mut ahead: HashMap<Slot, Vec<Arc<Pod>>> = HashMap::new();
         let goes_first = |other: &Pod| other.priority >= pod.priority && other.uid != pod.uid;
@@ -378,18 +380,18 @@ impl Cluster {
         ahead
     }
 
-    /// Whether a pod that waits for a node cares for other pods.
+    /// Whether any nominated pod has pod affinity or anti-affinity.
     pub fn awaits_affine(&self) -> bool {
         self.nominated.values().any(|(_, pod)| pod.requirements.is_affine())
     }
 
-    /// Pods that wait for this node and go after a pod.
+    /// Returns the pods nominated to `slot` with a lower priority than `pod`.
     pub fn behind(&self, pod: &Pod, slot: Slot) -> Vec<Arc<Pod>> {
         let goes_later = |(at, other): &&(Slot, Arc<Pod>)| *at == slot && other.priority < pod.priority;
         self.nominated.values().filter(goes_later).map(|(_, other)| Arc::clone(other)).collect()
     }
 
-    /// Whether any placed pod has less priority than this.
+    /// Whether any placed pod has a priority below `priority`.
     pub fn has_less_than(&self, priority: i32) -> bool {
         self.priorities.first_key_value().is_some_and(|(lowest, _)| *lowest < priority)
     }
@@ -399,19 +401,20 @@ impl Cluster {
         self.slots.get(name).copied().filter(|slot| self.nodes[*slot].known)
     }
 
-    /// A pod is about to be deleted to make room.
-    pub(crate) fn doom(&mut self, uid: &str) {
+    /// Marks a pod as a preemption victim.
+    pub(crate) fn mark_victim(&mut self, uid: &str) {
         if self.placed.contains_key(uid) {
-            self.doomed.insert(uid.to_owned());
+            self.pending_victims.insert(uid.to_owned());
         }
     }
 
-    /// The deletion failed.
-    pub(crate) fn spare(&mut self, uid: &str) {
-        self.doomed.remove(uid);
+    /// Unmarks a victim whose deletion failed.
+    pub(crate) fn unmark_victim(&mut self, uid: &str) {
+        self.pending_victims.remove(uid);
     }
 
-    /// The UIDs of the pods that wait for a node, if this placed pod is the last that goes from it to make room.
+    /// If `uid` is the last remaining victim on its node, returns the UIDs of the pods nominated to that
+    /// node.
     pub(crate) fn waiting_only_for(&self, uid: &str) -> Vec<String> {
         let Some(&slot) = self.placed.get(uid).filter(|_| !self.nominated.is_empty()) else {
             return Vec::new();
@@ -423,8 +426,8 @@ impl Cluster {
         self.nominated.iter().filter(|(_, (at, _))| *at == slot).map(|(uid, _)| uid.clone()).collect()
     }
 
-    /// Whether a placed pod goes to make room.
+    /// Whether a placed pod is being preempted.
     pub fn is_leaving(&self, pod: &Pod) -> bool {
-        pod.preempted || self.doomed.contains(&pod.uid)
+        pod.preempted || self.pending_victims.contains(&pod.uid)
     }
 }

@@ -1,8 +1,9 @@
-//! One scheduling cycle: which node gets the pod, or why none can. Pure but for the cache of judgements.
+//! The scheduling cycle: selects a node for a pod or explains why none fits. Pure, except for its result
+//! cache.
 //!
-//! Equal pods form a class. For each class and node the local judgement (reasons or scores) is kept with the
-//! node's generation, so scheduling the next pod of a class re-judges only nodes that changed meanwhile. The pods
-//! of all workloads that ask the same of a node are one class here.
+//! Pods with the same node-local requirements form an equivalence class, even across workloads. Local filter
+//! and score results are cached per class and node generation, so the next pod of a class re-evaluates only
+//! the nodes that changed.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -16,7 +17,7 @@ use client::{ObjectKey, error::chain};
 use crate::{
     cluster::{Cluster, Node, Slot},
     extender::Verdict,
-    framework::{Binder, ClaimReservations, Local, Normalize, Obstacle, Reason, SchedulerPlugin, View},
+    framework::{Binder, ClaimReservations, CycleError, Local, Normalize, Reason, SchedulerPlugin, View},
     plugins::node_affinity,
     pod::{Pod, Requirements},
     profile::Profile,
@@ -25,41 +26,43 @@ use crate::{
     trial::Trial,
 };
 
-/// Most classes whose judgements are kept; the least recently used goes first. Each costs about 100 bytes per node.
+/// Maximum number of equivalence classes in the LRU result cache. Each costs about 100 bytes per node.
 const CLASSES_MAX: usize = 64;
 
-/// No node fits.
+/// Describes why no node fits a pod.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Unschedulable {
-    /// How many nodes were looked at.
+    /// Number of nodes considered.
     pub nodes: usize,
-    /// What has to happen before any node can fit. Then no node gave a reason.
+    /// A reason that rules out all nodes. If set, `reasons` is empty.
     pub blocker: Option<String>,
-    /// How many nodes gave each reason.
+    /// Number of nodes rejected for each reason.
     pub reasons: BTreeMap<String, usize>,
-    /// Nodes that might fit if pods left them.
-    pub curable: Vec<Slot>,
-    /// A ResourceClaim whose devices keep the pod from a node, and that it should give up.
+    /// Nodes on which preemption might help.
+    pub resolvable_nodes: Vec<Slot>,
+    /// A ResourceClaim that the pod should release, because its allocation rules out a node.
     pub stranded: Option<ObjectKey>,
-    /// What went wrong, if the cycle could not be finished.
+    /// The error that aborted the cycle, if any.
     pub error: Option<String>,
 }
 
 impl Unschedulable {
-    /// The cycle could not be finished.
+    /// Creates the result of an aborted cycle.
     pub(crate) fn failed(why: String) -> Self {
         Self { error: Some(why), ..Self::default() }
     }
 
-    /// A plugin keeps the pod from all nodes.
-    fn by(&self, plugin: &str, obstacle: Obstacle) -> Self {
+    /// Creates the result for a plugin that rules out all nodes.
+    fn by(&self, plugin: &str, obstacle: CycleError) -> Self {
         match obstacle {
-            Obstacle::Unschedulable(why) => Self { nodes: self.nodes, blocker: Some(why), ..Self::default() },
-            Obstacle::Error(why) => Self::failed(format!("running {plugin:?} filter plugin: {why}")),
+            CycleError::Unschedulable(why) => {
+                Self { nodes: self.nodes, blocker: Some(why), ..Self::default() }
+            }
+            CycleError::Error(why) => Self::failed(format!("running {plugin:?} filter plugin: {why}")),
         }
     }
 
-    /// One more node gave this reason.
+    /// Counts one node rejected for `reason`.
     pub fn add(&mut self, reason: &Reason) {
         match self.reasons.get_mut(&*reason.text) {
             Some(count) => *count += 1,
@@ -67,7 +70,7 @@ impl Unschedulable {
         }
     }
 
-    /// All that one node has said, which may be nothing.
+    /// Counts one node's rejection reasons, and records whether preemption could resolve them.
     fn add_node<'a>(&mut self, slot: Slot, reasons: impl Iterator<Item = &'a Reason>) {
         let mut is_resolvable = None;
         for reason in reasons {
@@ -75,13 +78,13 @@ impl Unschedulable {
             is_resolvable = Some(is_resolvable.unwrap_or(true) && reason.is_resolvable);
         }
         if is_resolvable == Some(true) {
-            self.curable.push(slot);
+            self.resolvable_nodes.push(slot);
         }
     }
 }
 
 impl std::fmt::Display for Unschedulable {
-    /// In kube-scheduler's words: `0/3 nodes are available: 1 Insufficient cpu, 2 Too many pods.`
+    /// Uses kube-scheduler's format: `0/3 nodes are available: 1 Insufficient cpu, 2 Too many pods.`
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         if let Some(error) = &self.error {
             return f.write_str(error);
@@ -100,34 +103,34 @@ impl std::fmt::Display for Unschedulable {
     }
 }
 
-/// The local judgements of one class of pods, in columns by slot: a cycle reads each of them from end to end.
+/// Cached local plugin results for one equivalence class, stored in columns by slot for sequential scans.
 #[derive(Default)]
 struct Class {
     used: u64,
     generations: Vec<u64>,
     fits: Vec<bool>,
     reasons: Vec<Vec<Reason>>,
-    /// Raw scores, one column for each local plugin. It is empty while the plugin has no opinion of such pods.
+    /// Raw scores, one column per local plugin. A column stays empty while all of its scores are zero.
     scores: Vec<Vec<i64>>,
 }
 
-/// The nodes that are left of a cycle's candidates.
+/// The nodes that passed all filters.
 struct Feasible {
     slots: Vec<Slot>,
     class: u64,
     global: Vec<Active>,
-    /// The weight and the raw scores of each filter that ran last.
+    /// The weight and raw scores of each `LastFilter`.
     last_scores: Vec<(i64, HashMap<Slot, i64>)>,
 }
 
-/// The plugins of one profile, and what they judged so far.
+/// The plugins of one profile and their cached results.
 pub struct Scheduler {
     profile: Profile,
-    /// Each with whether it may refuse nodes, and the weight of its score.
+    /// The local plugins, as `(plugin, is filter enabled, score weight)`.
     locals: Vec<(Box<dyn Local>, bool, i64)>,
     plugins: Vec<Enabled>,
     pub(crate) post_filters: Vec<Arc<dyn SchedulerPlugin>>,
-    /// Whether the local plugins read nothing but what [`Requirements::local_class`] covers.
+    /// Whether the per-node plugins read only fields covered by [`Requirements::local_class`].
     shares_local_class: bool,
     classes: HashMap<u64, Class>,
     clock: u64,
@@ -141,13 +144,13 @@ impl Default for Scheduler {
 }
 
 impl Scheduler {
-    /// With the built-in plugins.
+    /// Creates a scheduler with the built-in plugins.
     #[cfg(test)]
     pub fn new(profile: Profile) -> Self {
         Self::with_plugins(profile, &Registry::default())
     }
 
-    /// With those plugins of the registry that the profile enables.
+    /// Creates a scheduler with the plugins from `registry` that the profile enables.
     pub fn with_plugins(profile: Profile, registry: &Registry) -> Self {
         let plugins = registry.enabled(&profile);
         let local = |one: &Enabled| Some((one.plugin.local(&profile)?, one.filters, one.weight));
@@ -158,19 +161,19 @@ impl Scheduler {
         Self { profile, locals, plugins, post_filters, shares_local_class, classes: HashMap::new(), clock: 0 }
     }
 
-    /// Whether a plugin needs whole pods and nodes.
+    /// Whether any plugin needs full Pod and Node objects.
     pub fn reads_objects(&self) -> bool {
         self.plugins.iter().any(|one| one.plugin.reads_objects())
     }
 
-    /// The plugins that have something to say about this pod in this cycle, in order.
+    /// Prepares the plugins that apply to this pod in this cycle, in order.
     pub(crate) fn prepare(&self, pod: &Pod, cluster: &Cluster) -> Vec<Active> {
         let mut all = Vec::new();
         self.plugins.iter().for_each(|one| one.prepare(pod, cluster, &self.profile, &mut all));
         all
     }
 
-    /// Why a plugin holds the pod back, if one does.
+    /// Runs the PreEnqueue hooks and returns the first rejection.
     pub(crate) fn pre_enqueue(&self, pod: &Pod, cluster: &Cluster) -> Result<(), Reason> {
         self.plugins.iter().try_for_each(|one| one.plugin.pre_enqueue(pod, cluster))
     }
@@ -187,12 +190,12 @@ impl Scheduler {
         self.plugins.iter().filter(|one| one.filters)
     }
 
-    /// Why no node can fit, if a plugin knows that beforehand.
+    /// Runs the PreFilter hooks and returns the first rejection.
     fn pre_filter(&self, pod: &Pod, cluster: &Cluster) -> Option<Reason> {
         self.filters().find_map(|one| one.plugin.pre_filter(pod, cluster).err())
     }
 
-    /// What the pod's claims get on the node, if that is still possible.
+    /// Reserves volumes and devices for the pod on `node`, or returns `None` if they are no longer available.
     pub(crate) fn reserve_claims(
         &self,
         pod: &Pod,
@@ -212,7 +215,7 @@ impl Scheduler {
         self.plugins.iter().rev().find_map(|one| one.plugin.binder(pod))
     }
 
-    /// Runs Reserve of each plugin in order. If one fails, those before it are unreserved.
+    /// Runs each plugin's Reserve in order. If one fails, the earlier reservations are released.
     pub(crate) fn reserve(&self, pod: &Pod, node: &Node, cluster: &Cluster) -> Result<Reservations, String> {
         let mut all = Reservations::default();
         for Enabled { plugin, args, .. } in &self.plugins {
@@ -227,7 +230,7 @@ impl Scheduler {
         Ok(all)
     }
 
-    /// The class whose judgements the pod shares. It covers all that the local plugins can read of a pod.
+    /// Returns the pod's equivalence class, which covers every field that the local plugins can read.
     fn class_of(&self, pod: &Requirements) -> u64 {
         if self.shares_local_class {
             return pod.local_class;
@@ -237,9 +240,9 @@ impl Scheduler {
         hasher.finish()
     }
 
-    /// Chooses a node for the pod. The cluster is as before afterwards.
+    /// Selects a node for the pod. `cluster` is unchanged on return.
     pub fn choose(&mut self, pod: &Pod, cluster: &mut Cluster) -> Result<Slot, Unschedulable> {
-        // Others made room for it there.
+        // Try the nominated node first, since preemption made room there.
         if let Some(slot) = cluster.nomination(&pod.uid)
             && self.filter(pod, cluster, slot..slot + 1, None).is_ok()
         {
@@ -252,8 +255,8 @@ impl Scheduler {
         Ok(self.best(pod, feasible, cluster, None))
     }
 
-    /// The node that the pod names, if it plainly fits there. Each pod of a DaemonSet is a class of its own, for which all other
-    /// nodes would be judged in vain.
+    /// Fast path for a pod pinned to one node by name. Each DaemonSet pod is its own equivalence class, so
+    /// evaluating all other nodes would be wasted work.
     fn fitting_named_node(&self, pod: &Pod, cluster: &Cluster) -> Option<Slot> {
         let slot = cluster.slot_of(pod.requirements.named_node()?)?;
         let is_plain = self.profile.filters(node_affinity::NAME)
@@ -272,7 +275,7 @@ impl Scheduler {
         reasons.is_empty().then_some(slot)
     }
 
-    /// The same, after extenders have had their say.
+    /// Like [`Self::choose`], but also applies the extenders' results.
     pub fn choose_with(
         &mut self,
         pod: &Pod,
@@ -284,12 +287,12 @@ impl Scheduler {
         Ok(nominated.unwrap_or_else(|| self.best(pod, feasible, cluster, Some(verdict))))
     }
 
-    /// All nodes that the pod fits.
+    /// Returns all feasible nodes for the pod.
     pub fn feasible(&mut self, pod: &Pod, cluster: &mut Cluster) -> Result<Vec<Slot>, Unschedulable> {
         Ok(self.filter(pod, cluster, 0..cluster.nodes.len(), None)?.slots)
     }
 
-    /// At least one of the candidates, or why none fits.
+    /// Filters the candidates. Returns at least one feasible node, or the reasons why none fits.
     fn filter(
         &mut self,
         pod: &Pod,
@@ -306,12 +309,12 @@ impl Scheduler {
             return Err(refused);
         }
         let id = self.class_of(&pod.requirements);
-        self.judge(id, &pod.requirements, cluster);
+        self.refresh_class(id, &pod.requirements, cluster);
         let class = &self.classes[&id];
         let mut global = self.prepare(pod, cluster);
         let mut slots: Vec<Slot> = Vec::with_capacity(candidates.len());
         slots.extend(candidates.clone().filter(|slot| class.fits[*slot]));
-        // Reasons are counted only if no node is left.
+        // Rejection reasons are aggregated only if no feasible node remains.
         let mut refusals: Vec<(Slot, Reason)> = Vec::new();
         if !global.is_empty() {
             narrow(&mut slots, &mut refusals, |slot| {
@@ -359,26 +362,28 @@ impl Scheduler {
         }
         for mut filter in last {
             refused.stranded = refused.stranded.take().or_else(|| filter.stranded_claim());
-            // Nobody should go from a node that this filter would refuse anyway.
-            let count = refused.curable.len();
-            refused.curable.retain(|slot| matches!(filter.filter(&cluster.nodes[*slot], count), Ok(Ok(_))));
+            // Do not preempt pods on a node that this filter would reject anyway.
+            let count = refused.resolvable_nodes.len();
+            refused
+                .resolvable_nodes
+                .retain(|slot| matches!(filter.filter(&cluster.nodes[*slot], count), Ok(Ok(_))));
         }
         Err(refused)
     }
 
-    /// Counts cycles, for choices that are to differ from one to the next.
+    /// Returns the cycle counter, used to vary choices between cycles.
     pub(crate) fn clock(&self) -> u64 {
         self.clock
     }
 
-    /// What speaks against a node as it would be. Judgements that are kept are neither used nor changed.
+    /// Filters a node in its simulated state, bypassing the result cache.
     pub(crate) fn refusals(&self, trial: &Trial<'_>) -> Vec<Reason> {
         let mut reasons = Vec::new();
         filter_locally(&self.locals, &trial.incoming.requirements, trial.node(), &mut reasons);
         if reasons.is_empty() { trial.refusal().into_iter().collect() } else { reasons }
     }
 
-    /// The same, as if others were on the node that are to come there.
+    /// Filters a simulated node with the nominated pods `others` temporarily added.
     pub(crate) fn refusals_beside(&self, trial: &mut Trial<'_>, others: &[Arc<Pod>]) -> Vec<Reason> {
         others.iter().for_each(|other| trial.place(other));
         let reasons = self.refusals(trial);
@@ -416,18 +421,18 @@ impl Scheduler {
         }
         let best = totals.iter().copied().max().unwrap_or(0);
         let mut ties = slots.iter().zip(&totals).filter(|(_, total)| **total == best);
-        // Equal nodes take turns; the clock stands in for a random choice and keeps runs repeatable.
+        // Break ties with the cycle counter instead of randomly, to keep runs deterministic.
         let turn = usize::try_from(self.clock).unwrap_or(0) % ties.clone().count();
         *ties.nth(turn).expect("the turn is less than the number of ties").0
     }
 
-    /// How many classes have judgements.
+    /// Returns the number of cached equivalence classes.
     #[cfg(test)]
     pub(crate) fn classes(&self) -> usize {
         self.classes.len()
     }
 
-    fn judge(&mut self, id: u64, pod: &Requirements, cluster: &Cluster) {
+    fn refresh_class(&mut self, id: u64, pod: &Requirements, cluster: &Cluster) {
         if !self.classes.contains_key(&id) && self.classes.len() >= CLASSES_MAX {
             let oldest = self.classes.iter().min_by_key(|(_, class)| class.used).map(|(id, _)| *id);
             if let Some(oldest) = oldest {
@@ -445,10 +450,10 @@ impl Scheduler {
             .iter_mut()
             .filter(|column| !column.is_empty())
             .for_each(|column| column.resize(count, 0));
-        for (slot, (judged, generation)) in
+        for (slot, (cached_generation, generation)) in
             class.generations.iter_mut().zip(cluster.generations()).enumerate()
         {
-            if *judged == generation {
+            if *cached_generation == generation {
                 continue;
             }
             let (node, reasons) = (&cluster.nodes[slot], &mut class.reasons[slot]);
@@ -460,19 +465,19 @@ impl Scheduler {
             for ((plugin, _, weight), column) in self.locals.iter().zip(&mut class.scores) {
                 let score =
                     if class.fits[slot] && *weight > 0 { plugin.score(pod, node).unwrap_or(0) } else { 0 };
-                // As long as all nodes have 0, the column would change no order.
+                // An all-zero column does not affect the ranking, so allocate it lazily.
                 if score != 0 || !column.is_empty() {
                     column.resize(count, 0);
                     column[slot] = score;
                 }
             }
-            // Last, so that a plugin that panics leaves no half-made judgement for the next pod.
-            *judged = generation;
+            // Update this last, so that a plugin panic cannot leave a partial result marked as valid.
+            *cached_generation = generation;
         }
     }
 }
 
-/// Adds the reasons of the first plugin that has any.
+/// Runs the local filters until one rejects the node.
 fn filter_locally(
     locals: &[(Box<dyn Local>, bool, i64)],
     pod: &Requirements,
@@ -487,7 +492,7 @@ fn filter_locally(
     }
 }
 
-/// Moves the nodes against which there are reasons from `slots` to `refusals`.
+/// Moves rejected nodes from `slots` to `refusals`.
 fn narrow<R: IntoIterator<Item = Reason>>(
     slots: &mut Vec<Slot>,
     refusals: &mut Vec<(Slot, Reason)>,

@@ -1,4 +1,4 @@
-//! Deletes pods that must make room for one of higher priority.
+//! Deletes preemption victims.
 
 use std::sync::Arc;
 
@@ -13,24 +13,25 @@ use crate::{
     pod::{PREEMPTED, Pod},
 };
 
-/// Pods that are deleted at the same time for one other.
-const AT_ONCE: usize = 16;
+/// Maximum concurrent deletions per preemptor.
+const CONCURRENT_DELETES_MAX: usize = 16;
 
-/// Who goes for whom.
+/// A preemptor and its victims.
 pub(crate) struct Eviction {
     pub(crate) preemptor: Pod,
     pub(crate) node: String,
     pub(crate) victims: Vec<Arc<Pod>>,
 }
 
-/// What became of each victim.
+/// The result of deleting each victim.
 pub(crate) struct Evicted {
     pub(crate) preemptor: Pod,
     pub(crate) node: String,
     pub(crate) victims: Vec<(Arc<Pod>, Result<(), Error>)>,
 }
 
-/// Tells the victims why, and deletes them with their grace. Those that end already are left alone.
+/// Sets the `DisruptionTarget` condition on each victim and deletes it gracefully. Skips pods that are
+/// already terminating.
 pub(crate) async fn evict(client: Client, eviction: Eviction) -> Evicted {
     let Eviction { preemptor, node, victims } = eviction;
     let living = victims.into_iter().filter(|victim| !victim.terminating);
@@ -40,14 +41,14 @@ pub(crate) async fn evict(client: Client, eviction: Eviction) -> Evicted {
             let deleted = tokio::time::timeout(EVICTION_TIMEOUT, delete(&client, &victim, &scheduler)).await;
             let outcome =
                 match deleted.unwrap_or_else(|late| Err(Error::internal("evict", victim.key(), late))) {
-                    // Somebody was faster, or the name belongs to another pod by now.
+                    // The pod was already deleted, or replaced by another with the same name.
                     Err(error) if error.is_not_found() || error.is_conflict() => Ok(()),
                     outcome => outcome,
                 };
             (victim, outcome)
         }
     });
-    let victims = stream::iter(deletions).buffer_unordered(AT_ONCE).collect().await;
+    let victims = stream::iter(deletions).buffer_unordered(CONCURRENT_DELETES_MAX).collect().await;
     Evicted { preemptor, node, victims }
 }
 

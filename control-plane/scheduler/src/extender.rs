@@ -1,5 +1,5 @@
-//! Extenders: HTTP services that take part in scheduling, in kube-scheduler's protocol. They can refuse nodes, score them, and bind
-//! the pod themselves. This module knows the messages; how they travel is behind [`Transport`].
+//! Scheduler extenders: HTTP services that filter nodes, score them or bind pods, using kube-scheduler's
+//! protocol. This module implements the messages, and a [`Transport`] delivers them.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -20,54 +20,56 @@ use crate::{framework::SCORE_MAX, pod::Pod};
 /// Highest score that an extender gives.
 const EXTENDER_SCORE_MAX: i64 = 10;
 
-/// Reaches one extender.
+/// The HTTP transport to one extender.
 #[async_trait]
 pub trait Transport: fmt::Debug + Send + Sync {
-    /// Posts JSON to the extender's URL with `/verb` behind it. Answers the body if the status is 200.
+    /// Posts JSON to `<URL>/<verb>`. Returns the response body if the status is 200.
     async fn post(&self, verb: &str, body: Bytes) -> Result<Bytes, PluginError>;
 }
 
-/// One extender. It is not asked for what it has no verb for.
+/// A configured extender. Calls without a configured verb are skipped.
 #[derive(Clone, Debug)]
 pub struct Extender {
-    /// What messages call it: its URL.
+    /// The extender's URL, used as its name in messages.
     pub name: String,
-    /// How it is reached.
+    /// The transport for its requests.
     pub transport: Arc<dyn Transport>,
-    /// Where it is asked which nodes fit.
+    /// The URL suffix for filter calls.
     pub filter_verb: Option<String>,
-    /// Where it is asked for scores.
+    /// The URL suffix for prioritize calls.
     pub prioritize_verb: Option<String>,
-    /// Where it is asked to bind.
+    /// The URL suffix for bind calls.
     pub bind_verb: Option<String>,
-    /// How much its scores count.
+    /// The multiplier for its scores.
     pub weight: i64,
-    /// Whether it knows the nodes, so that their names are enough.
+    /// Whether the extender caches nodes, so that only node names are sent.
     pub node_cache_capable: bool,
-    /// It is asked only about pods that want one of these extended resources; about all if there are none.
+    /// The extender is called only for pods that request one of these extended resources. Empty means all
+    /// pods.
     pub managed_resources: Vec<String>,
-    /// Whether pods are scheduled without it when it fails.
+    /// Whether scheduling continues if the extender fails.
     pub ignorable: bool,
-    /// Longest that a call may take.
+    /// The timeout of each call.
     pub timeout: Duration,
 }
 
-/// What all extenders said of the nodes that a pod fits.
+/// The combined filter and score results of all extenders.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Verdict {
-    /// The nodes that are left, with the weighted sum of their scores.
+    /// The nodes that passed, with their weighted total scores.
     scores: HashMap<String, i64>,
-    /// Why others are not, where that was said.
+    /// Rejection reasons by node, where provided.
     refusals: HashMap<String, String>,
 }
 
 impl Verdict {
-    /// Why the pod cannot go to a node, if so. A node that began to fit after the extenders were asked waits for the next cycle.
+    /// Returns why a node was rejected, if it was. A node that became feasible after the extender calls is
+    /// excluded until the next cycle.
     pub(crate) fn refusal(&self, node: &str) -> Option<String> {
-        let said = || {
+        let reported = || {
             self.refusals.get(node).map_or("node(s) didn't satisfy extender(s)", String::as_str).to_owned()
         };
-        (!self.scores.contains_key(node)).then(said)
+        (!self.scores.contains_key(node)).then(reported)
     }
 
     pub(crate) fn score(&self, node: &str) -> i64 {
@@ -75,50 +77,50 @@ impl Verdict {
     }
 }
 
-/// A pod and the nodes that it fits, for the extenders that care for it.
-pub(crate) struct Consultation {
+/// A pod and its feasible nodes, to be sent to the interested extenders.
+pub(crate) struct ExtenderCall {
     pub(crate) client: Client,
     pub(crate) extenders: Vec<Arc<Extender>>,
     pub(crate) pod: Pod,
     pub(crate) nodes: Vec<Arc<Node>>,
 }
 
-impl Consultation {
-    /// Each extender filters what the one before has left; then all score.
+impl ExtenderCall {
+    /// Runs the extenders' filters in sequence, then collects their scores.
     pub(crate) async fn run(self) -> Result<Verdict, String> {
         let Self { client, extenders, pod, mut nodes } = self;
-        // Extenders get the whole pod, which the scheduler does not keep.
+        // Fetch the full Pod, which extenders need but the scheduler does not cache.
         let whole = client.find::<KubePod>(&pod.namespace, &pod.name).await.map_err(|why| chain(&why))?;
         let pod = whole.filter(|whole| refs::uid(whole) == pod.uid).ok_or("pod does not exist any more")?;
         let mut verdict = Verdict::default();
         for extender in &extenders {
             let Some(verb) = extender.filter_verb.as_ref().filter(|_| !nodes.is_empty()) else { continue };
             match extender.call(verb, extender.arguments(&pod, &nodes)).await {
-                Ok(answer) => {
-                    let passed = passed(&answer);
+                Ok(response) => {
+                    let passed = passed(&response);
                     nodes.retain(|node| passed.contains(refs::name(&**node)));
                     for failed in ["FailedNodes", "FailedAndUnresolvableNodes"] {
-                        let said = field(&answer, failed).as_object().into_iter().flatten();
+                        let reported = field(&response, failed).as_object().into_iter().flatten();
                         verdict.refusals.extend(
-                            said.filter_map(|(node, why)| Some((node.clone(), why.as_str()?.to_owned()))),
+                            reported.filter_map(|(node, why)| Some((node.clone(), why.as_str()?.to_owned()))),
                         );
                     }
                 }
-                Err(why) if extender.ignorable => warn!(why, "an extender that may be ignored has failed"),
+                Err(why) if extender.ignorable => warn!(why, "ignorable extender failed"),
                 Err(why) => return Err(why),
             }
         }
         verdict.scores = nodes.iter().map(|node| (refs::name(&**node).to_owned(), 0)).collect();
         for extender in &extenders {
             let Some(verb) = extender.prioritize_verb.as_ref().filter(|_| nodes.len() > 1) else { continue };
-            // The pod fits all of these nodes, so it need not wait for a preference.
-            let answer = extender.call(verb, extender.arguments(&pod, &nodes)).await;
-            let answer =
-                answer.inspect_err(|why| warn!(why, "an extender gave no scores")).unwrap_or_default();
-            for one in answer.as_array().into_iter().flatten() {
+            // Ignore scoring errors, since all remaining nodes are feasible.
+            let response = extender.call(verb, extender.arguments(&pod, &nodes)).await;
+            let response =
+                response.inspect_err(|why| warn!(why, "extender failed to score nodes")).unwrap_or_default();
+            for one in response.as_array().into_iter().flatten() {
                 if let Some(total) = field(one, "Host").as_str().and_then(|node| verdict.scores.get_mut(node))
                 {
-                    // Some extenders score up to 100, and kube-scheduler lets them.
+                    // Some extenders return scores up to 100, which kube-scheduler accepts.
                     let score = field(one, "Score").as_i64().unwrap_or(0).clamp(0, i64::from(u16::MAX));
                     *total += score * extender.weight * (SCORE_MAX / EXTENDER_SCORE_MAX);
                 }
@@ -129,19 +131,20 @@ impl Consultation {
 }
 
 impl Extender {
-    /// Whether it is asked about this pod. An extended resource is requested as much as it is limited.
-    pub(crate) fn cares_for(&self, pod: &Pod) -> bool {
-        let asked = &pod.requirements.requests.extended;
+    /// Whether the extender applies to this pod. Checking requests suffices, because an extended resource's
+    /// request equals its limit.
+    pub(crate) fn is_interested(&self, pod: &Pod) -> bool {
+        let requested = &pod.requirements.requests.extended;
         self.managed_resources.is_empty()
-            || self.managed_resources.iter().any(|name| asked.contains_key(name))
+            || self.managed_resources.iter().any(|name| requested.contains_key(name))
     }
 
-    /// Whether it has a say in the choice of a node.
-    pub(crate) fn judges(&self) -> bool {
+    /// Whether the extender filters or scores nodes.
+    pub(crate) fn filters_or_scores(&self) -> bool {
         self.filter_verb.is_some() || self.prioritize_verb.is_some()
     }
 
-    /// Has it bind a pod.
+    /// Calls the extender to bind a pod.
     pub(crate) async fn bind(&self, pod: &Pod, node: &str) -> Result<(), String> {
         let arguments =
             json!({"PodName": pod.name, "PodNamespace": pod.namespace, "PodUID": pod.uid, "Node": node});
@@ -161,26 +164,26 @@ impl Extender {
         let failed =
             |why: &dyn fmt::Display| format!("failed {verb} with extender at URL {}: {why}", self.name);
         let sent = self.transport.post(verb, Bytes::from(arguments.to_string()));
-        let answer = tokio::time::timeout(self.timeout, sent).await.map_err(|why| failed(&why))?;
-        let answer: Value =
-            serde_json::from_slice(&answer.map_err(|why| failed(&why))?).map_err(|why| failed(&why))?;
-        match field(&answer, "Error").as_str() {
-            None | Some("") => Ok(answer),
+        let response = tokio::time::timeout(self.timeout, sent).await.map_err(|why| failed(&why))?;
+        let response: Value =
+            serde_json::from_slice(&response.map_err(|why| failed(&why))?).map_err(|why| failed(&why))?;
+        match field(&response, "Error").as_str() {
+            None | Some("") => Ok(response),
             Some(why) => Err(failed(&why)),
         }
     }
 }
 
-/// Go reads the names of fields in any case, and extenders rely on that.
+/// Looks up a field case-insensitively, as Go does. Extenders rely on this.
 fn field<'a>(object: &'a Value, name: &str) -> &'a Value {
     let found = object.as_object().into_iter().flatten().find(|(key, _)| key.eq_ignore_ascii_case(name));
     found.map_or(&Value::Null, |(_, value)| value)
 }
 
-/// The nodes that an answer lets pass, whether it names them or sends them back.
-fn passed(answer: &Value) -> HashSet<&str> {
-    let named = field(answer, "NodeNames").as_array().into_iter().flatten();
-    let whole = field(answer, "Nodes")["items"]
+/// Returns the nodes that passed a filter call, from either `NodeNames` or `Nodes`.
+fn passed(response: &Value) -> HashSet<&str> {
+    let named = field(response, "NodeNames").as_array().into_iter().flatten();
+    let whole = field(response, "Nodes")["items"]
         .as_array()
         .into_iter()
         .flatten()

@@ -1,6 +1,7 @@
 //! The interface of scheduler plugins.
 //!
-//! Most plugins need only [`SchedulerPlugin::filter`] or [`SchedulerPlugin::score`], which get the whole Pod and the whole Node:
+//! Most plugins need only [`SchedulerPlugin::filter`] or [`SchedulerPlugin::score`], which get the whole Pod
+//! and the whole Node:
 //!
 //! ```
 //! # extern crate kontiki_scheduler as scheduler;
@@ -28,8 +29,9 @@
 //! Registry::default().register(std::sync::Arc::new(NearData)).unwrap();
 //! ```
 //!
-//! These two are called for every pod and every node that the built-in filters have left; no result is reused. The built-in plugins
-//! use faster hooks of the same trait, which work on the scheduler's parsed state ([`Cluster`], [`NodeInfo`], [`PodInfo`]):
+//! These two hooks are called for every pod and every node that passes the built-in filters, without caching.
+//! The built-in plugins use faster hooks of the same trait, which work on the scheduler's parsed state
+//! ([`Cluster`], [`NodeInfo`], [`PodInfo`]):
 //!
 //! | hook | kube-scheduler's extension points | called |
 //! |---|---|---|
@@ -37,7 +39,7 @@
 //! | [`prepare`](SchedulerPlugin::prepare) | PreFilter, AddPod, RemovePod, Filter, PreScore, Score | once per scheduling cycle |
 //! | [`score_nodes`](SchedulerPlugin::score_nodes) | PreScore, Score, NormalizeScore | once per scheduling cycle |
 //!
-//! The other extension points, in the order in which a pod meets them:
+//! The other extension points, in execution order:
 //!
 //! | hook | kube-scheduler's extension points | built-in plugins |
 //! |---|---|---|
@@ -51,25 +53,27 @@
 //! | [`permit`](SchedulerPlugin::permit) | Permit | Coscheduling |
 //! | [`binder`](SchedulerPlugin::binder) | Bind | DefaultBinder |
 //!
-//! Plugins decide and the scheduler acts: it evicts the victims, holds a gang back, and writes volumes and devices to their claims.
+//! Plugins only make decisions. The scheduler carries them out: it evicts preemption victims, delays
+//! incomplete gangs, and records volumes and devices in their claims.
 //!
-//! `queue_sort`, `post_filter`, `permit` and `binder` need one answer. They are asked from the last plugin to the first, so yours
-//! come before the built-in ones. `permit` runs in all profiles, `post_filter` in those that do not disable it at `postFilter`, and
-//! the others in those that enable the plugin's filter or its score.
+//! `queue_sort`, `post_filter`, `permit` and `binder` use a single result. Plugins are called in reverse
+//! order, so custom plugins take precedence over built-in ones. `permit` runs in all profiles, `post_filter`
+//! in those that do not disable it at `postFilter`, and the others in those that enable the plugin's filter
+//! or score.
 //!
-//! A plugin can also [take the place](SchedulerPlugin::is_replacement) of a built-in one, and is then asked where that was.
+//! A plugin can also [replace](SchedulerPlugin::is_replacement) a built-in one, and then takes its position
+//! in the order.
 
 use std::{any::Any, borrow::Cow, sync::Arc};
 
 use async_trait::async_trait;
-use client::{Client, Informer, Informers, Object, ObjectKey, PluginError, Rights, informer::Changes};
+use client::{Client, Informer, Informers, Object, ObjectKey, Permissions, PluginError, informer::Changes};
 use k8s_openapi::api::core::v1::{Node, Pod};
 use serde_json::Value;
 
 use crate::profile::Profile;
 pub use crate::{
     bind::{Binder, Binding},
-    census::{Census, Group, Location},
     cluster::{Cluster, Namespaces, Node as NodeInfo, Slot},
     cycle::Unschedulable,
     devices::{Devices, Reservation as DeviceReservation},
@@ -82,6 +86,7 @@ pub use crate::{
         resources_fit::{ResourcesFit, Strategy},
     },
     pod::{Claim, DeviceClaim, HostPort, Pod as PodInfo, Requirements},
+    pod_counts::{Group, Location, PodCounts},
     post_filter::{Candidate, DryRun, FailedCycle, NoVictims},
     resources::Resources,
     storage::{Decision, Storage},
@@ -93,13 +98,14 @@ pub const SCORE_MAX: i64 = 100;
 
 /// Filters and scores nodes for a pod. See the [module](self) for an example.
 ///
-/// A plugin runs on the scheduler's task and must not block. If it panics, that pod is tried again later and the others go on. A pod
-/// that it rejected is tried again when the pod, a node, the pods on a node or a [watched](Self::watches) object change.
+/// A plugin runs on the scheduler's task and must not block. If it panics, that pod is retried later and
+/// other pods are unaffected. A rejected pod is retried when the pod, a node, the pods on a node or a
+/// [watched](Self::watches) object change.
 pub trait SchedulerPlugin: Send + Sync + 'static {
-    /// The name by which a KubeSchedulerConfiguration enables, disables, weighs and configures it.
+    /// The plugin's name in a KubeSchedulerConfiguration.
     fn name(&self) -> &str;
 
-    /// Says why the pod cannot run on the node, if so.
+    /// Returns an error if the pod cannot run on the node.
     fn filter(&self, _pod: &Pod, _node: &Node, _view: &View<'_>) -> Result<(), Reason> {
         Ok(())
     }
@@ -109,55 +115,59 @@ pub trait SchedulerPlugin: Send + Sync + 'static {
         0
     }
 
-    /// The weight of its score in profiles that do not set one. The built-in plugins have 1 to 3.
+    /// The plugin's score weight in profiles that do not set one. Built-in plugins use weights from 1 to 3.
     fn default_weight(&self) -> i64 {
         1
     }
 
-    /// The kinds that it reads through [`View::get`] and [`View::list`]. The scheduler gets the right to read them.
+    /// The kinds that the plugin reads through [`View::get`] and [`View::list`]. The scheduler is granted
+    /// read access to them.
     fn watches(&self) -> Watches {
         Watches::new()
     }
 
-    /// What else it does with the client of [`Reserved::pre_bind`]. The scheduler gets these rights.
-    fn rights(&self) -> Rights {
-        Rights::new()
+    /// Additional permissions needed by the client in [`Reserved::pre_bind`]. They are granted to the
+    /// scheduler.
+    fn permissions(&self) -> Permissions {
+        Permissions::new()
     }
 
-    /// Takes its `args` from the `pluginConfig` of a profile. By default they are kept for [`View::args`]. An error refuses the
-    /// configuration.
+    /// Applies the plugin's `args` from a profile's `pluginConfig`. By default, stores them for
+    /// [`View::args`]. An error rejects the configuration.
     fn configure(&self, args: Value, profile: &mut Profile) -> Result<(), PluginError> {
         profile.args.insert(self.name().to_owned(), args);
         Ok(())
     }
 
-    /// Whether it takes the place of the registered plugin of the same name, which it can [find](crate::Registry::find) and call.
+    /// Whether this plugin replaces the registered plugin of the same name, which it can
+    /// [find](crate::Registry::find) and delegate to.
     fn is_replacement(&self) -> bool {
         false
     }
 
-    /// Whether it runs even in profiles that disable it. They can still disable its score and its PostFilter.
+    /// Whether the plugin runs even in profiles that disable it. Such profiles can still disable its Score
+    /// and PostFilter.
     fn is_required(&self) -> bool {
         false
     }
 
-    /// Whether [`filter`](Self::filter) and [`score`](Self::score) are called. While no plugin needs them, the scheduler keeps no
-    /// whole pods.
+    /// Whether [`filter`](Self::filter) and [`score`](Self::score) are called. If no plugin needs them, the
+    /// scheduler does not cache full Pod objects.
     fn reads_objects(&self) -> bool {
         true
     }
 
-    /// Its part that looks at one node alone, for one profile.
+    /// Returns the plugin's cacheable per-node filter and score for a profile, if any.
     fn local(&self, _profile: &Profile) -> Option<Box<dyn Local>> {
         None
     }
 
-    /// Computes what it needs from the whole cluster for one pod, or has nothing to say about that pod.
+    /// Precomputes cluster-wide state for one pod, or returns `None` to skip the pod.
     fn prepare(&self, _pod: &PodInfo, _cluster: &Cluster, _profile: &Profile) -> Option<Box<dyn Prepared>> {
         None
     }
 
-    /// Scores all feasible nodes at once, in their order, from 0 to [`SCORE_MAX`].
+    /// Scores all feasible nodes at once. Returns one score from 0 to [`SCORE_MAX`] per node, in input order.
     fn score_nodes(
         &self,
         _pod: &PodInfo,
@@ -168,7 +178,8 @@ pub trait SchedulerPlugin: Send + Sync + 'static {
         None
     }
 
-    /// The pod's rank in the queue: higher goes first, and of equal ones the older. By default it is the pod's priority.
+    /// Returns the pod's queue rank. Higher ranks go first, and ties go to the older pod. Defaults to the
+    /// pod's priority.
     fn queue_sort(&self, _pod: &PodInfo) -> Option<i64> {
         None
     }
@@ -178,58 +189,64 @@ pub trait SchedulerPlugin: Send + Sync + 'static {
         true
     }
 
-    /// Says why no node can fit the pod, if so.
+    /// Returns an error if no node can fit the pod.
     fn pre_filter(&self, _pod: &PodInfo, _cluster: &Cluster) -> Result<(), Reason> {
         Ok(())
     }
 
-    /// Like [`prepare`](Self::prepare), for a filter so expensive that it should see only the nodes that all others have left.
+    /// Like [`prepare`](Self::prepare), for an expensive filter that should only see nodes that passed all
+    /// others.
     fn prepare_last<'a>(
         &self,
         _pod: &'a PodInfo,
         _cluster: &'a Cluster,
-    ) -> Result<Option<Box<dyn LastFilter + 'a>>, Obstacle> {
+    ) -> Result<Option<Box<dyn LastFilter + 'a>>, CycleError> {
         Ok(None)
     }
 
-    /// No node fits. Says which pods must be evicted from which node, or why none. The first [`Candidate`] of any plugin is taken.
-    /// It is not called for a member of a gang that is being placed.
+    /// Called when no node fits. Returns a node and its victims, or the reason why preemption cannot help.
+    /// The first [`Candidate`] from any plugin wins. Not called for members of a gang that is being
+    /// scheduled.
     fn post_filter(&self, _cycle: &mut FailedCycle<'_>) -> Option<Result<Candidate, NoVictims>> {
         None
     }
 
-    /// Adds the volumes and devices that the pod's claims get on [`View::node`]. Answers false if they cannot have them after all;
-    /// then the pod is tried again with a back-off.
+    /// Adds the volumes and devices for the pod's claims on [`View::node`]. Returns `false` if they are
+    /// unavailable, in which case the pod is retried with backoff.
     fn reserve_claims(&self, _pod: &PodInfo, _view: &View<'_>, _claims: &mut ClaimReservations) -> bool {
         true
     }
 
-    /// The gang of the pod: no member is bound before enough of them have nodes. It is asked about every pod of the cluster, without
-    /// [`PodInfo::object()`], and the group must follow from the pod alone. To let a single pod wait, use [`Reserved::pre_bind`].
+    /// Returns the pod's gang. No member is bound until enough members have been assigned nodes. This hook is
+    /// called for every pod in the cluster, and [`PodInfo::object()`] is not available in it. The returned
+    /// group must depend only on the pod. To delay a single pod, use [`Reserved::pre_bind`].
     fn permit(&self, _pod: &PodInfo, _cluster: &Cluster) -> Option<Membership> {
         None
     }
 
-    /// What binds the pod, unless an extender does. Pods that get the same `Arc` are bound in batches.
+    /// Returns the binder for the pod, which is used unless an extender binds the pod. Pods for which the
+    /// same `Arc` is returned are bound together in batches.
     fn binder(&self, _pod: &PodInfo) -> Option<Arc<dyn Binder>> {
         None
     }
 
-    /// Says why the pod must not be scheduled yet, if so. No node is looked at and nobody is preempted for it. It is asked again like
-    /// a pod that was rejected, so [watch](Self::watches) what it waits for.
+    /// Returns an error if the pod must not be scheduled yet, which skips filtering and preemption. The pod
+    /// is retried like a rejected pod, so [watch](Self::watches) the objects that it waits for.
     fn pre_enqueue(&self, _pod: &PodInfo, _cluster: &Cluster) -> Result<(), Reason> {
         Ok(())
     }
 
-    /// The pod was given [`View::node`]. The plugin can note that in its own state before the next pod is filtered, and return what
-    /// is to hear of the rest. After an error the pod is tried again with a back-off.
+    /// Called when the pod is assigned to [`View::node`], before the next pod is filtered. The plugin can
+    /// update its state and return a handle for the remaining hooks. On error, the pod is retried with
+    /// backoff.
     fn reserve(&self, _pod: &PodInfo, _view: &View<'_>) -> Result<Option<Box<dyn Reserved>>, PluginError> {
         Ok(None)
     }
 }
 
-/// What a plugin has [reserved](SchedulerPlugin::reserve) for one pod on one node. It ends with exactly one call of
-/// [`post_bind`](Self::post_bind) or [`unreserve`](Self::unreserve), unless the process ends first. No method may block its thread.
+/// A plugin's [reservation](SchedulerPlugin::reserve) for one pod on one node. Exactly one of
+/// [`post_bind`](Self::post_bind) and [`unreserve`](Self::unreserve) is called, unless the process exits
+/// first. Methods must not block the thread.
 ///
 /// ```
 /// # extern crate kontiki_scheduler as scheduler;
@@ -253,28 +270,30 @@ pub trait SchedulerPlugin: Send + Sync + 'static {
 /// ```
 #[async_trait]
 pub trait Reserved: Send + Sync + 'static {
-    /// Does what must be done before the pod is bound, and before its volumes and devices are. Other pods are scheduled meanwhile.
-    /// After an error, a panic or [`PRE_BIND_TIMEOUT`](crate::limits::PRE_BIND_TIMEOUT) the pod is tried again with a back-off.
+    /// Runs before the pod, its volumes and its devices are bound, while other pods continue to be scheduled.
+    /// After an error, a panic or [`PRE_BIND_TIMEOUT`](crate::limits::PRE_BIND_TIMEOUT), the pod is retried
+    /// with backoff.
     async fn pre_bind(&mut self, _client: &Client) -> Result<(), PluginError> {
         Ok(())
     }
 
-    /// The pod was bound.
+    /// Called after the pod is bound.
     fn post_bind(self: Box<Self>) {}
 
-    /// The scheduler has given the node up: a plugin or the binding failed, the pod's gang did not fit, or the scheduler stops. A
-    /// binding whose answer was lost may have succeeded all the same. Plugins are called in reverse order.
+    /// Called, in reverse plugin order, when a plugin or the binding fails, the pod's gang does not fit, or
+    /// the scheduler stops. The binding may still have succeeded if its response was lost.
     fn unreserve(self: Box<Self>) {}
 }
 
-/// What the claims of a pod get on its node. The scheduler shows it to the next cycles at once, in [`Storage::decision`] and
-/// [`Devices::allocation`], writes it to the claims, and binds the pod when they are ready. If that fails, it is forgotten.
+/// The volumes and devices reserved for a pod's claims. Later cycles see them immediately through
+/// [`Storage::decision`] and [`Devices::allocation`]. The scheduler writes them to the claims and binds the
+/// pod once these are ready. On failure, the reservations are dropped.
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct ClaimReservations {
-    /// For PersistentVolumeClaims that wait for their first consumer.
+    /// Decisions for `WaitForFirstConsumer` PersistentVolumeClaims.
     pub volumes: Vec<(ObjectKey, Decision)>,
-    /// For ResourceClaims.
+    /// Allocations for ResourceClaims.
     pub devices: Vec<DeviceReservation>,
 }
 
@@ -282,9 +301,9 @@ pub struct ClaimReservations {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Reason {
-    /// As events show it, after the number of nodes: `node(s) were unschedulable`.
+    /// The text that follows the node count in events, such as `node(s) were unschedulable`.
     pub text: Cow<'static, str>,
-    /// Whether preempting pods on the node could change it.
+    /// Whether preempting pods on the node could resolve the failure.
     pub is_resolvable: bool,
 }
 
@@ -300,7 +319,7 @@ impl Reason {
     }
 }
 
-/// What a plugin can read besides the pod and the node.
+/// The scheduler state available to a plugin.
 pub struct View<'a> {
     pub(crate) cluster: &'a Cluster,
     pub(crate) node: &'a NodeInfo,
@@ -313,8 +332,8 @@ impl View<'_> {
         self.args
     }
 
-    /// The node with its pods and their requests. This includes pods that are not bound yet, and lacks those whose preemption is
-    /// being considered.
+    /// The node with its pods and their requests. Includes assumed pods, and excludes potential victims
+    /// during a preemption dry run.
     pub fn node(&self) -> &NodeInfo {
         self.node
     }
@@ -324,10 +343,11 @@ impl View<'_> {
         self.cluster
     }
 
-    /// One object of a [watched](SchedulerPlugin::watches) kind; `namespace` is empty for cluster-scoped kinds.
+    /// One object of a [watched](SchedulerPlugin::watches) kind; `namespace` is empty for cluster-scoped
+    /// kinds.
     ///
     /// # Panics
-    /// If no plugin watches the kind.
+    /// Panics if no plugin watches the kind.
     pub fn get<K: Object>(&self, namespace: &str, name: &str) -> Option<Arc<K>> {
         self.cluster.informer::<K>().find(namespace, name)
     }
@@ -341,23 +361,24 @@ impl View<'_> {
 /// Starts an informer. The box holds an `Informer<K>`.
 pub(crate) type StartInformer = fn(&Informers) -> (Box<dyn Any + Send + Sync>, Changes);
 
-/// The kinds that a plugin reads, as in `Watches::new().kind::<ConfigMap>()`. No pod is scheduled before they have been listed.
+/// The kinds that a plugin reads, as in `Watches::new().kind::<ConfigMap>()`. Scheduling starts only after
+/// the initial list of each kind completes.
 #[derive(Clone, Debug, Default)]
 #[must_use]
 pub struct Watches {
-    pub(crate) rights: Rights,
+    pub(crate) permissions: Permissions,
     pub(crate) informers: Vec<StartInformer>,
 }
 
 impl Watches {
-    /// No kinds.
+    /// Creates an empty set of watches.
     pub fn new() -> Self {
         Self::default()
     }
 
     /// Adds all objects of a built-in or custom kind.
     pub fn kind<K: Object>(mut self) -> Self {
-        self.rights = self.rights.read::<K>();
+        self.permissions = self.permissions.read::<K>();
         self.informers.push(start_informer::<K>);
         self
     }
@@ -369,41 +390,42 @@ fn start_informer<K: Object>(informers: &Informers) -> (Box<dyn Any + Send + Syn
     (Box::new(informer), changes)
 }
 
-/// Filters and scores one node without looking at others. Results are reused for equal pods until the node or its pods change, so
-/// they must depend on nothing but the arguments.
+/// Filters and scores each node independently. Results are reused for equivalent pods until the node or its
+/// pods change, so they must depend only on the arguments.
 pub trait Local: Send + Sync {
-    /// Whether it reads only what [`Requirements::local_class`] covers. Then its results are shared by more pods.
+    /// Whether the plugin reads only fields covered by [`Requirements::local_class`], which lets more pods
+    /// share its results.
     fn reads_only_local_class(&self) -> bool {
         false
     }
 
-    /// Adds the reasons why the pod cannot go there.
+    /// Appends the reasons why the pod does not fit the node.
     fn filter(&self, _pod: &Requirements, _node: &NodeInfo, _reasons: &mut Vec<Reason>) {}
 
-    /// 0 to [`SCORE_MAX`], or any scale when [`Local::normalize`] says how to bring it there.
+    /// Scores the node from 0 to [`SCORE_MAX`], or on any scale if [`Local::normalize`] rescales it.
     fn score(&self, _pod: &Requirements, _node: &NodeInfo) -> Option<i64> {
         None
     }
 
-    /// How raw scores of all feasible nodes become 0 to [`SCORE_MAX`].
+    /// Selects how raw scores are scaled to the range 0 to [`SCORE_MAX`].
     fn normalize(&self) -> Normalize {
         Normalize::Not
     }
 }
 
-/// How raw scores are brought to the common scale.
+/// A score normalization mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Normalize {
-    /// They are on it already.
+    /// Scores are already normalized.
     Not,
-    /// In proportion to the largest; more is better.
+    /// Scale relative to the maximum; higher raw scores are better.
     More,
-    /// In proportion to the largest; less is better.
+    /// Scale relative to the maximum; lower raw scores are better.
     Less,
 }
 
 impl Normalize {
-    /// Brings scores to the common scale.
+    /// Normalizes `scores` in place.
     pub fn apply(self, scores: &mut [i64]) {
         let max = scores.iter().copied().max().unwrap_or(0);
         match self {
@@ -416,53 +438,56 @@ impl Normalize {
     }
 }
 
-/// Another pod that comes to a node or leaves it.
+/// The addition or removal of another pod on a node.
 #[derive(Clone, Copy)]
 #[non_exhaustive]
 pub struct Move<'a> {
-    /// The pod that is to be placed.
+    /// The pod being scheduled.
     pub incoming: &'a Requirements,
-    /// The one that comes or goes.
+    /// The pod being added or removed.
     pub other: &'a Requirements,
-    /// Where.
+    /// The affected node.
     pub node: &'a NodeInfo,
     /// Labels of namespaces.
     pub namespaces: &'a Namespaces,
-    /// How many such pods come; negative if they go.
+    /// The number of pods added, or a negative number if they are removed.
     pub by: i64,
 }
 
-/// What a plugin has computed from the whole cluster for one pod. It lives for one scheduling cycle.
+/// A plugin's precomputed state for one pod and one scheduling cycle.
 pub trait Prepared {
-    /// Why the pod cannot go to the node, if so.
+    /// Returns a reason if the pod does not fit the node.
     fn filter(&self, node: &NodeInfo, cluster: &Cluster) -> Option<Reason>;
 
-    /// Counts another pod in or out while preemption is considered. Only [`Prepared::filter`] is called afterwards.
+    /// Accounts for a pod added or removed during a preemption dry run. Only [`Prepared::filter`] is called
+    /// afterward.
     fn shift(&mut self, _moved: &Move<'_>) {}
 
-    /// Scores of the feasible nodes from 0 to [`SCORE_MAX`], or `None` when it has no opinion.
+    /// Scores the feasible nodes from 0 to [`SCORE_MAX`], or returns `None` to skip scoring.
     fn score(&self, _feasible: &[Slot], _cluster: &Cluster) -> Option<Vec<i64>> {
         None
     }
 }
 
-/// A filter that [runs last](SchedulerPlugin::prepare_last). It lives for one scheduling cycle, and sees no [`DryRun`].
+/// A filter that [runs last](SchedulerPlugin::prepare_last). It lives for one scheduling cycle, and sees no
+/// [`DryRun`].
 pub trait LastFilter {
-    /// Why one of so many `nodes` does not fit, or its score if there is one. Scores count in proportion to the largest.
-    fn filter(&mut self, node: &NodeInfo, nodes: usize) -> Result<Result<Option<i64>, Reason>, Obstacle>;
+    /// Filters one node. `nodes` is the total number of candidate nodes. Returns a rejection reason, or an
+    /// optional raw score that is later normalized relative to the highest score.
+    fn filter(&mut self, node: &NodeInfo, nodes: usize) -> Result<Result<Option<i64>, Reason>, CycleError>;
 
-    /// Asked if no node fits: a ResourceClaim whose devices keep the pod from a node. The scheduler takes the pod out of it, and
-    /// preempts nobody.
+    /// Called when no node fits. Returns a ResourceClaim whose allocation rules out a node. The scheduler
+    /// then releases the pod's reservation instead of preempting.
     fn stranded_claim(&mut self) -> Option<ObjectKey> {
         None
     }
 }
 
-/// What ends a scheduling cycle for all nodes.
+/// A failure that aborts the scheduling cycle for all nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Obstacle {
-    /// The pod waits until something changes.
+pub enum CycleError {
+    /// The pod is retried when the cluster changes.
     Unschedulable(String),
-    /// The pod is tried again with a back-off.
+    /// The pod is retried with backoff.
     Error(String),
 }

@@ -1,4 +1,4 @@
-//! What the scheduler keeps of each pod of the cluster. A whole pod of k8s-openapi takes four times as much.
+//! The scheduler's compact cached form of a pod. A full k8s-openapi pod takes four times the memory.
 
 use std::{hash::RandomState, sync::Arc};
 
@@ -15,22 +15,23 @@ use crate::{
     projection::Projection,
 };
 
-/// A pod as the API last showed it.
+/// A pod in the informer cache.
 #[derive(Deserialize)]
 #[serde(try_from = "Projection")]
-pub(crate) struct KnownPod {
-    /// Only what names the pod and its version.
+pub(crate) struct CachedPod {
+    /// Only the identity and version fields.
     pub(crate) metadata: ObjectMeta,
-    /// The cluster holds the same.
+    /// Shared with the scheduler cache.
     pub(crate) pod: Arc<Pod>,
-    /// The condition PodScheduled, while it is false.
+    /// The `PodScheduled` condition, if it is false.
     pub(crate) unscheduled: Option<Box<PodCondition>>,
     /// The digest of the fields from which [`decoder`] read `pod`, if the pod [is steady](is_steady).
     digest: Option<u64>,
 }
 
-/// Returns a decoder that skips large fields that [`Projection`] lacks, and reuses the previous [`Pod`] if its inputs are unchanged.
-pub(crate) fn decoder() -> impl Fn(&str, Option<&KnownPod>) -> Option<KnownPod> + Send + Sync + 'static {
+/// Returns a decoder that skips large fields that [`Projection`] lacks, and reuses the previous [`Pod`] if
+/// its inputs are unchanged.
+pub(crate) fn decoder() -> impl Fn(&str, Option<&CachedPod>) -> Option<CachedPod> + Send + Sync + 'static {
     const STATUSES: &[&str] = &["status.containerStatuses", "status.initContainerStatuses"];
     let used = Selection::without(&[
         (&["spec.containers", "spec.initContainers"], &["args", "command", "env", "envFrom", "volumeMounts"]),
@@ -42,18 +43,18 @@ pub(crate) fn decoder() -> impl Fn(&str, Option<&KnownPod>) -> Option<KnownPod> 
     let inputs =
         Selection::without(&[(&["metadata"], &["resourceVersion"]), (&["status"], &["conditions", "phase"])]);
     let (rest, key) = (Selection::except(&["spec"]), RandomState::new());
-    move |json: &str, previous: Option<&KnownPod>| {
+    move |json: &str, previous: Option<&CachedPod>| {
         let parse = |json: &str| serde_json::from_str::<Projection>(json).ok().map(KubePod::from);
         let json = used.filter(json)?;
         let digest = inputs.digest(&json, &key)?;
         if let Some(previous) = previous.filter(|previous| previous.digest == Some(digest))
             && let Some(object) = parse(&rest.filter(&json)?).filter(is_steady)
         {
-            return Some(KnownPod::new(object, Arc::clone(&previous.pod), Some(digest)));
+            return Some(CachedPod::new(object, Arc::clone(&previous.pod), Some(digest)));
         }
         let object = parse(&json)?;
         let (pod, digest) = (Pod::read(&object)?, is_steady(&object).then_some(digest));
-        Some(KnownPod::new(object, Arc::new(pod), digest))
+        Some(CachedPod::new(object, Arc::new(pod), digest))
     }
 }
 
@@ -67,7 +68,7 @@ fn is_steady(pod: &KubePod) -> bool {
     })
 }
 
-impl KnownPod {
+impl CachedPod {
     fn new(whole: KubePod, pod: Arc<Pod>, digest: Option<u64>) -> Self {
         let ObjectMeta { namespace, name, uid, resource_version, generation, .. } = whole.metadata;
         let mut conditions = whole.status.and_then(|status| status.conditions).into_iter().flatten();
@@ -88,12 +89,12 @@ impl KnownPod {
         }
     }
 
-    /// Whether it is the pod with this UID, and is not being deleted.
+    /// Whether the cached pod has this UID and is not terminating.
     pub(crate) fn is_alive(&self, uid: &str) -> bool {
         self.pod.uid == uid && !self.pod.terminating
     }
 
-    /// Reuses equal requirements of the other pod or of a recent one. They are most of a pod's size.
+    /// Deduplicates the requirements, which are most of a pod's size, against `other` and recently seen pods.
     pub(crate) fn share(&mut self, other: &Self, recent: &Interner<Requirements>) {
         let (own, theirs) = (&mut Arc::make_mut(&mut self.pod).requirements, &other.pod.requirements);
         if own.class == theirs.class && (Arc::ptr_eq(own, theirs) || *own == *theirs) {
@@ -103,7 +104,7 @@ impl KnownPod {
     }
 }
 
-impl TryFrom<Projection> for KnownPod {
+impl TryFrom<Projection> for CachedPod {
     type Error = &'static str;
 
     fn try_from(part: Projection) -> Result<Self, Self::Error> {
@@ -111,16 +112,16 @@ impl TryFrom<Projection> for KnownPod {
     }
 }
 
-impl TryFrom<KubePod> for KnownPod {
+impl TryFrom<KubePod> for CachedPod {
     type Error = &'static str;
 
     fn try_from(whole: KubePod) -> Result<Self, Self::Error> {
-        let pod = Pod::read(&whole).ok_or("a pod has a name and a spec")?;
+        let pod = Pod::read(&whole).ok_or("a pod must have a name and a spec")?;
         Ok(Self::new(whole, Arc::new(pod), None))
     }
 }
 
-impl Cached for KnownPod {
+impl Cached for CachedPod {
     fn meta(&self) -> &ObjectMeta {
         &self.metadata
     }
@@ -143,7 +144,7 @@ mod tests {
             json!({"metadata": {"name": "p"}, "spec": {"containers": [container]}, "status": {}});
         let condition = |kind: &str, status: &str, reason: &str| json!([{"type": kind, "status": status, "reason": reason}]);
         let running = |cpu: &str, ready: bool| json!([{"name": "c", "ready": ready, "resources": {"requests": {"cpu": cpu}}}]);
-        let show = |known: &KnownPod| format!("{:?}", (&known.metadata, &known.pod, &known.unscheduled));
+        let show = |known: &CachedPod| format!("{:?}", (&known.metadata, &known.pod, &known.unscheduled));
         let decode = decoder();
         let mut previous = decode(&object.to_string(), None).unwrap();
         for (parent, field, value, is_reused) in [
@@ -165,7 +166,7 @@ mod tests {
             object[parent][field] = value;
             let json = object.to_string();
             let known = decode(&json, Some(&previous)).unwrap();
-            assert_eq!(show(&known), show(&serde_json::from_str::<KnownPod>(&json).unwrap()));
+            assert_eq!(show(&known), show(&serde_json::from_str::<CachedPod>(&json).unwrap()));
             assert_eq!(Arc::ptr_eq(&known.pod, &previous.pod), is_reused, "{json}");
             previous = known;
         }

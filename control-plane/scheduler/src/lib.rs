@@ -1,4 +1,4 @@
-//! Plugin: gives every pod a node.
+//! The scheduler plugin, which assigns pods to nodes.
 //!
 //! ```text
 //!   informers --> cluster (nodes in columns, pods placed or assumed)
@@ -8,29 +8,30 @@
 //!                +------- parked <----+------- back-off <-------+
 //! ```
 //!
-//! The extension points and default plugins are kube-scheduler's, with the same feasible set for every pod:
+//! The extension points and default plugins match kube-scheduler's and yield the same feasible nodes:
 //! NodeUnschedulable, TaintToleration, NodeAffinity, NodePorts, NodeResourcesFit (least allocated), balanced
-//! allocation, VolumeRestrictions, NodeVolumeLimits, VolumeBinding, VolumeZone, PodTopologySpread, InterPodAffinity,
-//! DynamicResources, ImageLocality. A pod that fits nowhere
-//! gets the condition `PodScheduled=False` and an event that says how many nodes refused it for which reason. If pods of lower
-//! priority must go for it, they are evicted, and their place is kept for it (`status.nominatedNodeName`).
+//! allocation, VolumeRestrictions, NodeVolumeLimits, VolumeBinding, VolumeZone, PodTopologySpread,
+//! InterPodAffinity, DynamicResources, ImageLocality. An unschedulable pod gets the condition
+//! `PodScheduled=False` and an event that counts the rejected nodes by reason. If preemption helps,
+//! lower-priority pods are evicted and the node is reserved through `status.nominatedNodeName`.
 //!
-//! A pod whose claims wait for their first consumer gets its node first, then its claims are bound to volumes of that node, and
-//! only then the pod is bound. In the same way the devices of its ResourceClaims are chosen with the node and written first.
+//! For a pod with `WaitForFirstConsumer` claims, the scheduler selects a node, binds the claims to volumes on
+//! that node, and then binds the pod. Devices for ResourceClaims are likewise allocated and written before
+//! the pod is bound.
 //!
-//! Pods choose a [`Profile`] by `spec.schedulerName`. Profiles and [`extender`]s come from a KubeSchedulerConfiguration
-//! ([`configuration`]). The members of a gang get their nodes together or not at all.
+//! Pods choose a [`Profile`] by `spec.schedulerName`. Profiles and [`extender`]s come from a
+//! KubeSchedulerConfiguration ([`configuration`]). The members of a gang are scheduled together or not at
+//! all.
 //!
 //! Further plugins are added to the [`Registry`] of the [`Options`]; [`framework`] shows how to write one.
 //!
-//! Promises: a pod is bound at most once (the API refuses a second binding); what was assumed and then refused
-//! is given back; a restart loses nothing, because the API is the only memory.
+//! Guarantees: a pod is bound at most once, because the API server rejects a second binding. Assumed
+//! resources are released if binding fails. A restart loses nothing, because all state is in the API.
 //!
-//! Not done yet: extended resources that a DeviceClass provides, preemption for gangs.
+//! Not yet implemented: preemption for gangs.
 
 mod bind;
 mod caches;
-mod census;
 mod claims;
 mod cluster;
 pub mod configuration;
@@ -47,6 +48,7 @@ pub mod limits;
 mod metrics;
 mod plugins;
 mod pod;
+mod pod_counts;
 mod post_filter;
 mod profile;
 mod projection;

@@ -1,49 +1,58 @@
-//! The bounds of the scheduler that are no options, with unit, value and reason.
+//! The scheduler's fixed limits and timeouts, with their rationale.
 
 use std::time::Duration;
 
-/// How long cycles may follow each other before changes of the API are taken in and leadership is renewed.
+/// Maximum time spent on consecutive cycles before yielding to process API changes and renew leadership.
 pub const ROUND_MAX: Duration = Duration::from_millis(100);
-/// Resources that one node is said to lack for one pod. The reasons are kept for each node, and a pod can name thousands.
+/// Maximum `Insufficient` reasons per node and pod. Reasons are cached for each node, and a pod can request
+/// thousands of resources.
 pub const INSUFFICIENT_REASONS_MAX: usize = 16;
-/// Names of images that are kept of one node; those of smaller images come later and are left out. A kubelet reports 250 unless it is told otherwise.
+/// Maximum image names tracked per node. Smaller images are listed last and are dropped first. A kubelet
+/// reports up to 250 by default.
 pub const NODE_IMAGE_NAMES_MAX: usize = 1_024;
-/// Devices of one claim; the API refuses more.
+/// Maximum devices per claim, as enforced by API validation.
 pub const CLAIM_DEVICES_MAX: usize = 32;
-/// Requests and devices of one pod together. The search recurses once for each, on a stack of 2 MiB.
+/// Maximum combined number of requests and devices per pod. The search recurses once for each, on a 2 MiB
+/// stack.
 pub const SEARCH_DEPTH_MAX: usize = 512;
-/// Devices that are tried for one pod, on all nodes together: a fraction of a second. Constraints can make the search exponential.
+/// Maximum number of device search steps per pod across all nodes. This many steps take a fraction of a
+/// second. Without a limit, constraints could make the search take exponential time.
 pub const SEARCH_STEPS_MAX: usize = 2_000_000;
-/// Devices that may be tried on each node however many nodes share the bound above. Honest claims need a few dozen.
+/// Minimum search steps allowed per node, however many nodes share [`SEARCH_STEPS_MAX`]. Typical claims need
+/// a few dozen.
 pub const SEARCH_STEPS_MIN: usize = 10_000;
-/// What selectors may cost for one pod, in CEL's units: about half a second. Answers are kept, so the next try gets further.
+/// CEL cost budget for one pod's device selectors, equivalent to about half a second of evaluation. Selector
+/// results are cached, so a pod that exhausts the budget makes progress on each retry.
 pub const SELECTOR_COST_MAX: u64 = 10_000_000;
-/// Times that a device is held against a request or a selector for one pod, about a second: 5,000 nodes of 128 devices, 30 times.
-/// Nodes that come later count as unfit.
+/// Maximum number of times that devices are checked against one pod's requests or selectors. This takes about
+/// a second, and allows 30 checks per device on 5,000 nodes with 128 devices each. Once the limit is reached,
+/// the remaining nodes are treated as infeasible.
 pub const DEVICE_CHECKS_MAX: usize = 20_000_000;
-/// Alternatives and selectors of all requests of one pod. Each selector may have to be compiled.
+/// Maximum alternatives and selectors across a pod's requests. Each selector may need compiling.
 pub const POD_SELECTORS_MAX: usize = 1_024;
-/// Compiled selectors that are kept, and selectors whose answers one pool keeps. At the bound all are forgotten.
+/// Capacity of the compiled selector cache and of each pool's result cache. A full cache is cleared.
 pub const SELECTORS_MAX: usize = 64;
-/// Time between two tries to write a claim while the API fails.
+/// Retry interval for failed claim writes.
 pub const CLAIM_RETRY: Duration = Duration::from_millis(500);
-/// How often a pod that waits for its devices is looked at. Claims are followed.
+/// How often to recheck a pod that is waiting for its devices. Claims are watched instead of polled.
 pub const DEVICES_RECHECK: Duration = Duration::from_secs(1);
-/// Longest that giving up a claim may take; then the pod is tried again.
+/// Timeout for releasing a claim, after which the pod is retried.
 pub const RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Longest that the deletion of one victim may take; then its preemptor is tried again.
+/// Timeout for deleting one victim, after which the preemptor is retried.
 pub const EVICTION_TIMEOUT: Duration = Duration::from_secs(30);
-/// Longest that a call of an extender may take unless it is configured. kube-scheduler's default.
+/// Default timeout of an extender call, as in kube-scheduler.
 pub const EXTENDER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Bytes of an extender's answer. One that keeps no nodes itself sends all of them back: 5,000 nodes of 12 KiB.
-pub const EXTENDER_ANSWER_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Pods that extenders are asked to bind at the same time, for each batch.
+/// Maximum size of an extender response in bytes. An extender without a node cache returns full Node objects,
+/// and the limit allows 5,000 of them at 12 KiB each.
+pub const EXTENDER_RESPONSE_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Maximum concurrent extender bind calls per batch.
 pub const EXTENDER_BINDINGS_MAX: usize = 16;
-/// Longest that one plugin's PreBind may take for one pod, whose room on the node is taken meanwhile.
+/// Timeout of one plugin's PreBind for one pod, which holds its node resources in the meantime.
 pub const PRE_BIND_TIMEOUT: Duration = Duration::from_secs(60);
-/// Pods that wait for PreBind plugins at once; further ones are tried again later. Each is one future.
+/// Maximum number of pods in PreBind at once, each using one future. Further pods are retried later.
 pub const PRE_BINDING_MAX: usize = 4_096;
-/// Longest that a batch of bindings may take; then the outcome is unknown and the API's watch decides.
+/// Timeout of a batch of bindings. After a timeout, the pod watch reveals the outcome.
 pub const BIND_TIMEOUT: Duration = Duration::from_secs(30);
-/// Time between two looks for a claim that the scheduler has created itself. The informer has it after a few milliseconds.
+/// Poll interval while waiting for a newly created claim to reach the informer, which takes a few
+/// milliseconds.
 pub(crate) const CREATED_POLL: Duration = Duration::from_millis(10);

@@ -1,4 +1,4 @@
-//! Metrics under kube-scheduler's names.
+//! Scheduler metrics, with the same names as in kube-scheduler.
 
 use std::time::Duration;
 
@@ -22,20 +22,20 @@ pub(crate) enum Outcome {
     Error,
 }
 
-/// The series of one run. They are looked up once, so counting costs no search.
+/// The metrics of one run. Series are resolved once to avoid a lookup per update.
 pub(crate) struct Metrics {
-    /// By [`Outcome`].
+    /// Indexed by [`Outcome`].
     attempts: [(Counter, Histogram); 3],
-    /// Filtering and scoring for one pod.
+    /// Time spent filtering and scoring for one pod.
     pub(crate) algorithm: Histogram,
-    /// From the first cycle of a pod to its binding.
+    /// Time from a pod's first cycle to its binding.
     pub(crate) pod: Histogram,
-    /// Pods that have no node.
+    /// Number of unscheduled pods.
     pub(crate) pending: Gauge,
     pub(crate) victims: Counter,
 }
 
-/// From a millisecond to 16 seconds.
+/// Creates a histogram with buckets from 1 ms to 16 s.
 fn short() -> Histogram {
     Histogram::new(exponential_buckets(0.001, 2.0, 15))
 }
@@ -51,14 +51,14 @@ impl Metrics {
         let pod = Histogram::new(exponential_buckets(0.01, 2.0, 20));
         let (algorithm, pending, victims) = (short(), Gauge::default(), Counter::default());
         context.register_standard_metric("scheduler_schedule_attempts", "Attempts to schedule a pod", counts);
-        let help = "Time of an attempt, with its binding";
+        let help = "Scheduling attempt latency, including binding";
         context.register_standard_metric("scheduler_scheduling_attempt_duration_seconds", help, times);
         let (name, help) = ("scheduler_scheduling_algorithm_duration_seconds", "Time to filter and score");
         context.register_standard_metric(name, help, algorithm.clone());
         let (name, help) =
-            ("scheduler_pod_scheduling_sli_duration_seconds", "Time from the first attempt to a node");
+            ("scheduler_pod_scheduling_sli_duration_seconds", "Time from the first attempt to binding");
         context.register_standard_metric(name, help, pod.clone());
-        context.register_standard_metric("scheduler_pending_pods", "Pods that wait", pending.clone());
+        context.register_standard_metric("scheduler_pending_pods", "Pending pods", pending.clone());
         context.register_standard_metric("scheduler_preempted_pods", "Pods preempted", victims.clone());
         Self { attempts, algorithm, pod, pending, victims }
     }

@@ -1,4 +1,4 @@
-//! A pod as the scheduler sees it: what constrains its placement, parsed once.
+//! The scheduler's representation of a pod: its placement constraints, parsed once.
 
 use std::{
     collections::BTreeMap,
@@ -20,13 +20,13 @@ use crate::{
     workloads::Kind,
 };
 
-/// Reason of the condition of pods that had to make room.
+/// The reason in a preemption victim's `DisruptionTarget` condition.
 pub const PREEMPTED: &str = "PreemptionByScheduler";
 
-/// A port claimed on the node itself.
+/// A host port used by a pod.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct HostPort {
-    /// Address it is bound to; `0.0.0.0` conflicts with all.
+    /// The host IP. `0.0.0.0` conflicts with every address.
     pub ip: String,
     /// `TCP`, `UDP` or `SCTP`.
     pub protocol: String,
@@ -35,7 +35,7 @@ pub struct HostPort {
 }
 
 impl HostPort {
-    /// Whether both cannot be bound at once.
+    /// Whether the two ports conflict on the same node.
     pub fn conflicts(&self, other: &Self) -> bool {
         let any = |ip: &str| ip == "0.0.0.0" || ip.is_empty();
         self.port == other.port
@@ -47,25 +47,25 @@ impl HostPort {
 /// A claim that a pod mounts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Claim {
-    /// Its name, in the pod's namespace.
+    /// The PVC's name in the pod's namespace.
     pub name: String,
-    /// It is made for the pod alone.
+    /// Whether the PVC belongs to a generic ephemeral volume.
     pub is_ephemeral: bool,
 }
 
 /// A ResourceClaim that a pod needs, in its namespace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DeviceClaim {
-    /// The pod's spec names it.
+    /// Referenced by name in the pod's spec.
     Named(String),
-    /// It was made from a template, for this pod alone.
+    /// Generated from a template for this pod.
     Generated(String),
-    /// It has yet to be made from a template.
+    /// Not yet generated from its template.
     Awaited,
 }
 
 impl DeviceClaim {
-    /// Its name, once it has one.
+    /// Returns the claim's name, or `None` if it has not been generated yet.
     pub fn name(&self) -> Option<&str> {
         match self {
             Self::Named(name) | Self::Generated(name) => Some(name),
@@ -74,52 +74,53 @@ impl DeviceClaim {
     }
 }
 
-/// What decides where a pod may go. Pods with equal requirements form a class.
+/// A pod's scheduling constraints. Pods with equal requirements form an equivalence class.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Requirements {
     /// The pod's namespace.
     pub namespace: String,
-    /// Its labels.
+    /// The pod's labels.
     pub labels: BTreeMap<String, String>,
-    /// What it asks for.
+    /// The pod's effective resource requests.
     pub requests: Resources,
-    /// What it is taken to use when nodes are compared.
+    /// The requests used for scoring, with defaults for unset CPU and memory.
     pub scored: Resources,
-    /// Ports it claims on the node.
+    /// The pod's host ports.
     pub host_ports: Vec<HostPort>,
-    /// `spec.nodeName` wanted by the user, for pods that name a node but are not bound by us.
+    /// `spec.nodeSelector`.
     pub node_selector: BTreeMap<String, String>,
-    /// Node, pod and anti-affinity.
+    /// Node affinity, pod affinity and pod anti-affinity.
     pub affinity: Affinity,
-    /// What it tolerates.
+    /// `spec.tolerations`.
     pub tolerations: Vec<Toleration>,
-    /// What its node must have declared.
+    /// The features that the node must declare.
     pub features: Vec<&'static str>,
-    /// How it must spread.
+    /// `spec.topologySpreadConstraints`.
     pub spread: Vec<TopologySpreadConstraint>,
-    /// Claims that it mounts. They do not change, and are judged for each pod anew.
+    /// The pod's PVCs. They are immutable and are evaluated separately for each pod.
     pub claims: Vec<Claim>,
-    /// Kind and name of its controller, if the pods of such are spread by default. It is no part of the class.
+    /// Kind and name of the pod's controller, if default spreading applies to that kind. Does not affect the
+    /// pod's equivalence class.
     pub controller: Option<(Kind, String)>,
-    /// The images of its containers and volumes, while it has no node. They are no part of the class.
+    /// Container and volume images. Only set for unscheduled pods, and not part of the class.
     pub images: Vec<String>,
-    /// How many containers and init containers it has.
+    /// Number of containers, including init containers.
     pub containers: u32,
-    /// It is being deleted: others need not keep away from where it was.
+    /// Whether the pod is being deleted. Topology spreading ignores such pods.
     pub terminating: bool,
-    /// Equal for pods that are judged alike.
+    /// The hash that identifies the pod's equivalence class.
     pub class: u64,
-    /// Equal for pods with equal requests, host ports, node selector, node affinity, tolerations and features.
+    /// A hash of the requests, host ports, node selector, node affinity, tolerations and features.
     pub local_class: u64,
 }
 
 impl Requirements {
-    /// Whether it has pod affinity or anti-affinity.
+    /// Whether the pod has pod affinity or anti-affinity.
     pub fn is_affine(&self) -> bool {
         self.affinity.pod_affinity.is_some() || self.affinity.pod_anti_affinity.is_some()
     }
 
-    /// The only node that its affinity allows, as for the pods of DaemonSets.
+    /// Returns the node name if the required affinity pins the pod to one node, as for DaemonSet pods.
     pub fn named_node(&self) -> Option<&str> {
         let affinity = self.affinity.node_affinity.as_ref()?;
         let required = affinity.required_during_scheduling_ignored_during_execution.as_ref()?;
@@ -130,13 +131,13 @@ impl Requirements {
         Some(name)
     }
 
-    /// Whether the judgement of a node depends on pods of other nodes.
-    pub fn looks_at_other_nodes(&self) -> bool {
+    /// Whether a node's feasibility or score can depend on pods on other nodes.
+    pub fn depends_on_other_nodes(&self) -> bool {
         !self.spread.is_empty() || !self.claims.is_empty() || self.is_affine()
     }
 }
 
-/// Identity of a pod and what constrains it.
+/// A pod's identity, state and scheduling constraints.
 #[derive(Clone, Debug)]
 pub struct Pod {
     /// `metadata.namespace`.
@@ -149,47 +150,47 @@ pub struct Pod {
     pub node: String,
     /// `spec.priority`.
     pub priority: i32,
-    /// Whether deletion has begun.
+    /// Whether `metadata.deletionTimestamp` is set.
     pub terminating: bool,
     /// Whether `status.phase` is final.
     pub finished: bool,
-    /// Whether that phase is `Succeeded`.
+    /// Whether `status.phase` is `Succeeded`.
     pub succeeded: bool,
-    /// Whether it ends because the scheduler gave its place to another.
+    /// Whether the pod is terminating because the scheduler preempted it.
     pub preempted: bool,
-    /// Whether it may take the place of pods with less priority.
+    /// Whether the pod may preempt lower-priority pods.
     pub may_preempt: bool,
-    /// When its node took it; `None` before.
+    /// `status.startTime`.
     pub started: Option<Timestamp>,
-    /// `status.nominatedNodeName`: where it waits for others to go. Or empty.
+    /// `status.nominatedNodeName`, or empty.
     pub nominated: String,
-    /// Whether `spec.schedulingGates` still hold it back.
+    /// Whether the pod is still blocked by `spec.schedulingGates`.
     pub gated: bool,
-    /// `spec.schedulerName`: its profile, if it is ours.
+    /// `spec.schedulerName`, which selects the profile.
     pub scheduler: String,
-    /// Its ResourceClaims. They differ between pods of one class.
+    /// The pod's ResourceClaims. Not part of the equivalence class.
     pub device_claims: Vec<DeviceClaim>,
-    /// What its containers ask for of extended resources, while it has no node.
+    /// The containers' extended resource requests. Only set for unscheduled pods.
     pub(crate) shares: Vec<Share>,
-    /// Whether its status names a claim for them. Its node will wait for that claim.
+    /// Whether the status names an extended resource claim, which the node will wait for.
     pub(crate) has_extended_claim: bool,
-    /// What decides where it may go.
+    /// The pod's scheduling constraints.
     pub requirements: Arc<Requirements>,
-    /// What QueueSort said, while it waits for a node.
+    /// The QueueSort rank of a pending pod.
     pub(crate) rank: i64,
-    /// The whole Pod, while it waits for a node and a plugin of its profile reads objects.
+    /// The full Pod object. Only set while the pod is pending and a plugin in its profile reads objects.
     pub(crate) object: Option<Arc<KubePod>>,
 }
 
 impl Pod {
-    /// The whole Pod. It is there while the pod waits for a node, for plugins that
-    /// [read objects](crate::SchedulerPlugin::reads_objects).
+    /// Returns the full Pod object, which is available for pending pods to plugins that [read
+    /// objects](crate::SchedulerPlugin::reads_objects).
     pub fn object(&self) -> Option<&KubePod> {
         self.object.as_deref()
     }
 
-    /// Reads a pod; `None` when it has no name or spec, which the API never delivers. The informer decodes only the fields that
-    /// `projection.rs` names.
+    /// Parses a pod. Returns `None` if the name or spec is missing, which never happens for pods from the
+    /// API. The informer decodes only the fields listed in `projection.rs`.
     pub fn read(pod: &KubePod) -> Option<Self> {
         let meta = &pod.metadata;
         let spec = pod.spec.as_ref()?;
@@ -241,7 +242,7 @@ impl Pod {
     }
 }
 
-/// Whether the scheduler wrote so on the pod before it deleted it.
+/// Whether the pod has the `DisruptionTarget` condition that the scheduler sets on victims.
 fn is_preempted(pod: &KubePod) -> bool {
     let conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
     conditions.into_iter().any(|condition| {
@@ -259,7 +260,8 @@ fn claims(pod: &KubePod, spec: &PodSpec) -> Vec<Claim> {
     volumes.filter_map(claim).collect()
 }
 
-/// `None` if the status says that the pod needs no claim from this template.
+/// Resolves a pod's resource claim reference. Returns `None` if the pod status shows that no claim is needed
+/// for this template.
 fn device_claim(pod: &KubePod, wanted: &PodResourceClaim) -> Option<DeviceClaim> {
     if let Some(name) = &wanted.resource_claim_name {
         return Some(DeviceClaim::Named(name.clone()));
@@ -301,7 +303,8 @@ fn requirements(pod: &KubePod, spec: &PodSpec, namespace: &str) -> Requirements 
         local_class: 0,
     };
     if has_node && requirements.named_node().is_some() {
-        // It has done its work, and would make each pod of a DaemonSet a class of its own.
+        // Once the pod is bound, its node affinity is irrelevant. Keeping it would put each DaemonSet pod in
+        // its own equivalence class.
         requirements.affinity.node_affinity = None;
     }
     requirements.local_class = local_class(&requirements);
@@ -309,7 +312,7 @@ fn requirements(pod: &KubePod, spec: &PodSpec, namespace: &str) -> Requirements 
     requirements
 }
 
-/// With the tag that a node adds to a name without one.
+/// Returns the pod's image names, adding `:latest` to untagged ones as nodes do.
 fn images(spec: &PodSpec) -> Vec<String> {
     let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
     let volumes =
@@ -340,7 +343,8 @@ fn host_ports(spec: &PodSpec) -> Vec<HostPort> {
     ports
 }
 
-/// Covers all that the built-in [local plugins](crate::framework::Local) read. Typed API structs have no `Hash`; their debug form is complete.
+/// Hashes every field that the built-in [local plugins](crate::framework::Local) read. API structs lack
+/// `Hash`, so their `Debug` output is hashed instead.
 fn local_class(requirements: &Requirements) -> u64 {
     let mut hasher = DefaultHasher::new();
     requirements.requests.hash(&mut hasher);
@@ -355,7 +359,7 @@ fn local_class(requirements: &Requirements) -> u64 {
     hasher.finish()
 }
 
-/// Equal requirements give equal classes.
+/// Computes the equivalence class hash.
 fn class(requirements: &Requirements) -> u64 {
     let mut hasher = DefaultHasher::new();
     requirements.local_class.hash(&mut hasher);

@@ -1,4 +1,4 @@
-//! The extension point PostFilter: what a plugin can ask about a pod that fits nowhere, and what it can answer.
+//! The inputs and results of the PostFilter extension point.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -13,45 +13,45 @@ use crate::{
     trial::Trial,
 };
 
-/// Who must go from where. The scheduler evicts them and nominates the pod for the node.
+/// A preemption candidate. The scheduler evicts the victims and nominates the pod to the node.
 #[derive(Clone, Debug)]
 pub struct Candidate {
     /// The node.
     pub slot: Slot,
-    /// Pods of that node.
+    /// The pods to evict from the node.
     pub victims: Vec<Arc<Pod>>,
 }
 
-/// Nobody must go.
+/// A PostFilter result that evicts no pods.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NoVictims {
-    /// Why, as events show it.
+    /// The explanation shown in events.
     pub why: String,
-    /// The pod still waits for others to leave the node that it was promised.
+    /// Whether the pod keeps its nomination, for example while earlier victims terminate.
     pub keeps_waiting: bool,
 }
 
-/// Pods that are nominated for a node and go before the pod of the cycle.
+/// Nominated pods that take precedence over the incoming pod, by node.
 type Ahead = HashMap<Slot, Vec<Arc<Pod>>>;
 
-/// A scheduling cycle in which no node fitted.
+/// A scheduling cycle that found no feasible node.
 pub struct FailedCycle<'a> {
     scheduler: &'a Scheduler,
     pod: &'a Pod,
     refused: &'a Unschedulable,
     budgets: &'a [Arc<PodDisruptionBudget>],
     cluster: &'a mut Cluster,
-    /// Made for the first dry run. Most pods that wait need none.
+    /// Computed on the first dry run, since most unschedulable pods need none.
     prepared: Option<(Vec<Active>, Ahead)>,
 }
 
 impl<'a> FailedCycle<'a> {
-    /// The pod that fits nowhere.
+    /// The unschedulable pod.
     pub fn pod(&self) -> &'a Pod {
         self.pod
     }
 
-    /// What the filters said.
+    /// The results of the filter phase.
     pub fn unschedulable(&self) -> &'a Unschedulable {
         self.refused
     }
@@ -66,12 +66,12 @@ impl<'a> FailedCycle<'a> {
         self.cluster
     }
 
-    /// Grows with each cycle. It stands in for a random number and keeps runs repeatable.
+    /// The cycle counter. Use it instead of a random number to keep runs deterministic.
     pub fn number(&self) -> u64 {
         self.scheduler.clock()
     }
 
-    /// Begins to try what the filters say of a node with other pods on it.
+    /// Starts a dry run that evaluates the filters with pods added to or removed from a node.
     pub fn dry_run(&mut self, slot: Slot) -> DryRun<'_> {
         let (scheduler, pod, cluster) = (self.scheduler, self.pod, &mut *self.cluster);
         let (global, ahead) = self.prepared.get_or_insert_with(|| {
@@ -82,7 +82,7 @@ impl<'a> FailedCycle<'a> {
     }
 }
 
-/// A node as it would be if some pods came and others went. All is as before when this is dropped.
+/// A simulation of adding and removing pods on a node. Dropping it reverts all changes.
 pub struct DryRun<'a> {
     scheduler: &'a Scheduler,
     trial: Trial<'a>,
@@ -90,7 +90,7 @@ pub struct DryRun<'a> {
 }
 
 impl DryRun<'_> {
-    /// The node as it would be.
+    /// The node in its simulated state.
     pub fn node(&self) -> &Node {
         self.trial.node()
     }
@@ -105,7 +105,8 @@ impl DryRun<'_> {
         self.trial.displace(pod);
     }
 
-    /// Why the pod of the cycle would not fit, without or with those that are nominated ahead of it. Empty if it would.
+    /// Runs the filters both without and with the nominated pods that take precedence. Returns no reasons if
+    /// the pod fits.
     pub fn filter(&mut self) -> Vec<Reason> {
         let reasons = self.scheduler.refusals(&self.trial);
         if reasons.is_empty() && !self.ahead.is_empty() {
@@ -116,8 +117,8 @@ impl DryRun<'_> {
 }
 
 impl Scheduler {
-    /// The first candidate of any plugin, or else the last refusal. `refused` is what [`Scheduler::choose`] just said. The cluster is
-    /// as before afterwards.
+    /// Runs the PostFilter plugins and returns the first candidate, or else the last failure. `refused` is
+    /// the result of [`Scheduler::choose`]. `cluster` is unchanged on return.
     pub(crate) fn post_filter(
         &self,
         pod: &Pod,
@@ -134,9 +135,9 @@ impl Scheduler {
                     let why = format!("the victims of {:?} are not on the node that it chose", plugin.name());
                     refusal = Some(NoVictims { why, keeps_waiting: false });
                 }
-                // Room is being made already, so no later plugin may evict more.
-                Some(Err(nobody)) if nobody.keeps_waiting => return Some(Err(nobody)),
-                Some(Err(nobody)) => refusal = Some(nobody),
+                // Preemption is already in progress, so later plugins must not evict more pods.
+                Some(Err(no_victims)) if no_victims.keeps_waiting => return Some(Err(no_victims)),
+                Some(Err(no_victims)) => refusal = Some(no_victims),
                 None => {}
             }
         }

@@ -1,6 +1,6 @@
 //! The scheduling queue.
 //!
-//! Pods that wait for a node.
+//! The scheduling queue of pending pods.
 //!
 //! ```text
 //!   add --> active --pop--> (cycle) --bound
@@ -9,7 +9,8 @@
 //!          backing off <--- parked --- something changed that could help
 //! ```
 //!
-//! Time is passed in. A pod is in one place only; the number of pods is bounded by what the API holds.
+//! The caller supplies the current time. Each pod is in exactly one sub-queue, and the queue size is bounded
+//! by the number of pods in the API.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -19,12 +20,12 @@ use std::{
 use client::backoff::Backoff;
 use tokio::time::Instant;
 
-/// How long a pod that did not fit waits before it is tried again. kube-scheduler's default.
+/// Retry backoff for unschedulable pods, as in kube-scheduler.
 pub const BACKOFF: Backoff = Backoff { first: Duration::from_secs(1), max: Duration::from_secs(10) };
-/// A parked pod is tried again after this, whatever happened. kube-scheduler's default.
+/// Maximum time that an unschedulable pod stays parked without a retry, as in kube-scheduler.
 pub const PARKED_MAX: Duration = Duration::from_secs(300);
 
-/// Identity of a waiting pod.
+/// The UID of a queued pod.
 pub type Uid = String;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,12 +39,12 @@ enum SubQueue {
     Parked {
         since: Instant,
     },
-    /// Popped, in a cycle or being bound.
+    /// Popped from the queue: the pod is in a scheduling cycle or being bound.
     Taken,
 }
 
 impl SubQueue {
-    /// When a pod becomes active by itself.
+    /// Returns when the pod automatically moves to the active queue.
     fn due(self) -> Option<Instant> {
         match self {
             Self::BackingOff { until } => Some(until),
@@ -58,13 +59,14 @@ struct Waiting {
     place: SubQueue,
     priority: i64,
     failures: u32,
-    /// Something helpful happened while the pod was taken: do not park it on what was true before.
-    helped: bool,
-    /// When its first cycle began.
+    /// A relevant cluster event occurred while the pod was in flight, so it must back off instead of being
+    /// parked.
+    needs_requeue: bool,
+    /// When the pod's first cycle started.
     since: Option<Instant>,
 }
 
-/// The queue.
+/// The queue of pending pods.
 #[derive(Debug)]
 pub struct Queue {
     waiting: HashMap<Uid, Waiting>,
@@ -72,7 +74,8 @@ pub struct Queue {
     active: BTreeMap<(i64, u64), Uid>,
     next: u64,
     backoff: Backoff,
-    /// No pod is due before this, so that most ticks need not look at any. `None` if none is parked or backs off.
+    /// A lower bound on the next due time, which lets most ticks skip the scan. `None` if no pod is parked or
+    /// in backoff.
     due: Option<Instant>,
 }
 
@@ -82,8 +85,8 @@ impl Queue {
         Self { waiting: HashMap::new(), active: BTreeMap::new(), next: 0, backoff, due: None }
     }
 
-    /// A pod appeared or changed. A pod that backs off or is taken keeps its place; a parked one is activated,
-    /// for the change may be what it waited for.
+    /// Adds or updates a pod. A parked pod is activated, since the update may make it schedulable. Other
+    /// queued pods keep their position.
     pub fn add(&mut self, uid: &str, priority: i64) {
         match self.waiting.get_mut(uid) {
             Some(known) => {
@@ -96,56 +99,56 @@ impl Queue {
                 let place = SubQueue::Taken;
                 self.waiting.insert(
                     uid.to_owned(),
-                    Waiting { place, priority, failures: 0, helped: false, since: None },
+                    Waiting { place, priority, failures: 0, needs_requeue: false, since: None },
                 );
                 self.activate(uid);
             }
         }
     }
 
-    /// A pod needs no node any more.
+    /// Removes a pod that no longer needs scheduling.
     pub fn remove(&mut self, uid: &str) {
         if let Some(Waiting { place: SubQueue::Active { rank }, .. }) = self.waiting.remove(uid) {
             self.active.remove(&rank);
         }
     }
 
-    /// A pod is scheduled now, out of turn.
+    /// Takes a pod for scheduling out of order.
     pub fn take(&mut self, uid: &str) {
         let Some(waiting) = self.waiting.get_mut(uid) else { return };
         if let SubQueue::Active { rank } = std::mem::replace(&mut waiting.place, SubQueue::Taken) {
             self.active.remove(&rank);
         }
-        waiting.helped = false;
+        waiting.needs_requeue = false;
     }
 
-    /// A pod gets its turn without a back-off.
+    /// Moves a pod to the active queue without backoff.
     pub fn activate(&mut self, uid: &str) {
         let Some(waiting) = self.waiting.get_mut(uid) else { return };
         if let SubQueue::Active { rank } = waiting.place {
             self.active.remove(&rank);
         }
         self.next += 1;
-        // The complement reverses the order as the negative would, and cannot overflow.
+        // Bitwise NOT reverses the order like negation, but cannot overflow.
         let rank = (!waiting.priority, self.next);
         waiting.place = SubQueue::Active { rank };
-        waiting.helped = false;
+        waiting.needs_requeue = false;
         self.active.insert(rank, uid.to_owned());
     }
 
-    /// A pod that is parked or backs off gets its turn now.
+    /// Activates a pod if it is parked or in backoff.
     pub fn end_wait(&mut self, uid: &str) {
         if self.waiting.get(uid).is_some_and(|waiting| waiting.place.due().is_some()) {
             self.activate(uid);
         }
     }
 
-    /// Since when a pod is being scheduled: the `now` of the first call for it.
+    /// Returns the time of the pod's first attempt, recording `now` on the first call.
     pub fn since(&mut self, uid: &str, now: Instant) -> Instant {
         self.waiting.get_mut(uid).map_or(now, |waiting| *waiting.since.get_or_insert(now))
     }
 
-    /// Whether a pod was tried in vain before.
+    /// Whether the pod has had a failed attempt.
     pub fn has_failed(&self, uid: &str) -> bool {
         self.waiting.get(uid).is_some_and(|waiting| waiting.failures > 0)
     }
@@ -155,21 +158,21 @@ impl Queue {
         let (_, uid) = self.active.pop_first()?;
         if let Some(waiting) = self.waiting.get_mut(&uid) {
             waiting.place = SubQueue::Taken;
-            waiting.helped = false;
+            waiting.needs_requeue = false;
         }
         Some(uid)
     }
 
-    /// Whether a pod could be placed now.
+    /// Whether the active queue is non-empty.
     pub fn is_ready(&self) -> bool {
         !self.active.is_empty()
     }
 
-    /// No node fitted: wait for something to change.
+    /// Parks an unschedulable pod until the cluster changes.
     pub fn park(&mut self, uid: &str, now: Instant) {
         let Some(waiting) = self.waiting.get_mut(uid) else { return };
         waiting.failures += 1;
-        waiting.place = if waiting.helped {
+        waiting.place = if waiting.needs_requeue {
             SubQueue::BackingOff { until: now + self.backoff.after(waiting.failures) }
         } else {
             SubQueue::Parked { since: now }
@@ -177,7 +180,7 @@ impl Queue {
         self.due = earlier(self.due, waiting.place.due());
     }
 
-    /// Binding failed: try again after a back-off.
+    /// Requeues a pod with backoff, such as after a failed binding.
     pub fn retry(&mut self, uid: &str, now: Instant) {
         let Some(waiting) = self.waiting.get_mut(uid) else { return };
         waiting.failures += 1;
@@ -185,17 +188,17 @@ impl Queue {
         self.due = earlier(self.due, waiting.place.due());
     }
 
-    /// Nodes or placed pods changed in a way that may help: parked pods are tried again after their back-off.
-    pub fn help(&mut self, now: Instant) {
-        self.help_some(now, |_| true);
+    /// Moves parked pods to the backoff queue after a cluster change that may make them schedulable.
+    pub fn requeue(&mut self, now: Instant) {
+        self.requeue_matching(now, |_| true);
     }
 
-    /// The same for some of them.
-    pub fn help_some(&mut self, now: Instant, is_helped: impl Fn(&str) -> bool) {
-        let can_be_helped =
+    /// Like [`Self::requeue`], but only for the pods whose UID matches the predicate.
+    pub fn requeue_matching(&mut self, now: Instant, should_requeue: impl Fn(&str) -> bool) {
+        let can_requeue =
             |waiting: &Waiting| matches!(waiting.place, SubQueue::Parked { .. } | SubQueue::Taken);
         for (_, waiting) in
-            self.waiting.iter_mut().filter(|(uid, waiting)| can_be_helped(waiting) && is_helped(uid))
+            self.waiting.iter_mut().filter(|(uid, waiting)| can_requeue(waiting) && should_requeue(uid))
         {
             match waiting.place {
                 SubQueue::Parked { since } => {
@@ -204,13 +207,13 @@ impl Queue {
                     };
                     self.due = earlier(self.due, waiting.place.due());
                 }
-                SubQueue::Taken => waiting.helped = true,
+                SubQueue::Taken => waiting.needs_requeue = true,
                 SubQueue::Active { .. } | SubQueue::BackingOff { .. } => {}
             }
         }
     }
 
-    /// Activates what has waited long enough; answers when to call again.
+    /// Activates the pods that are due and returns the next due time.
     pub fn tick(&mut self, now: Instant) -> Option<Instant> {
         if self.due.is_none_or(|at| at > now) {
             return self.due;
@@ -240,7 +243,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn higher_priority_goes_first_and_then_the_older() {
+    async fn pods_are_ordered_by_priority_then_age() {
         let mut queue = Queue::new(BACKOFF);
         queue.add("a", 0);
         queue.add("b", 10);
@@ -252,7 +255,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_pod_that_did_not_fit_waits_for_help_and_then_backs_off() {
+    async fn an_unschedulable_pod_is_parked_until_requeued_and_then_backs_off() {
         let mut queue = Queue::new(BACKOFF);
         let start = Instant::now();
         queue.add("a", 0);
@@ -260,19 +263,19 @@ mod tests {
         queue.park("a", start);
         assert_eq!(queue.tick(start + Duration::from_secs(60)), Some(start + PARKED_MAX));
         assert!(!queue.is_ready());
-        queue.help(start);
+        queue.requeue(start);
         assert_eq!(queue.tick(start), Some(start + BACKOFF.first));
         queue.tick(start + BACKOFF.first);
         assert_eq!(queue.pop().as_deref(), Some("a"));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn help_that_comes_during_the_cycle_is_not_lost() {
+    async fn a_requeue_during_the_cycle_is_not_lost() {
         let mut queue = Queue::new(BACKOFF);
         let start = Instant::now();
         queue.add("a", 0);
         queue.pop();
-        queue.help(start);
+        queue.requeue(start);
         queue.park("a", start);
         assert_eq!(queue.tick(start), Some(start + BACKOFF.first));
     }

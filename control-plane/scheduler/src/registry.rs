@@ -1,8 +1,8 @@
-//! The plugins that a scheduler has, and those of them that one profile enables.
+//! The registry of scheduler plugins and their per-profile settings.
 
 use std::{fmt, sync::Arc};
 
-use client::Rights;
+use client::Permissions;
 use k8s_openapi::api::core::v1::Pod as KubePod;
 use serde_json::Value;
 
@@ -19,8 +19,8 @@ use crate::{
 #[error("there is already a scheduler plugin named {0:?}")]
 pub struct DuplicatePlugin(pub String);
 
-/// The plugins of a scheduler, in the order in which they run. The default has the built-in ones. See [`framework`](crate::framework)
-/// for an example.
+/// The plugins of a scheduler, in the order in which they run. The default has the built-in ones. See
+/// [`framework`](crate::framework) for an example.
 #[derive(Clone)]
 pub struct Registry {
     plugins: Vec<Arc<dyn SchedulerPlugin>>,
@@ -39,8 +39,8 @@ impl fmt::Debug for Registry {
 }
 
 impl Registry {
-    /// Adds a plugin. It runs in every profile that does not disable it. Register it before a configuration is
-    /// [read](crate::configuration::read).
+    /// Adds a plugin, which runs in every profile that does not disable it. Call this before
+    /// [reading](crate::configuration::read) a configuration.
     pub fn register(&mut self, plugin: Arc<dyn SchedulerPlugin>) -> Result<(), DuplicatePlugin> {
         let known = self.names().position(|name| name == plugin.name());
         match known {
@@ -65,16 +65,16 @@ impl Registry {
         self.plugins.iter().find(|plugin| plugin.name() == name)
     }
 
-    /// The gang of a pod. No profile has a say, because the members may have different ones.
+    /// Returns the pod's gang. Profiles are ignored, because members may use different ones.
     pub(crate) fn permit(&self, pod: &Pod, cluster: &Cluster) -> Option<Membership> {
         self.plugins.iter().rev().find_map(|plugin| plugin.permit(pod, cluster))
     }
 
-    /// The rights that the plugins ask for, and those to read what they watch.
-    pub(crate) fn rights(&self) -> Rights {
-        self.plugins
-            .iter()
-            .fold(Rights::new(), |rights, plugin| rights.and(plugin.watches().rights).and(plugin.rights()))
+    /// Returns the permissions that the plugins declare, plus read access to their watched kinds.
+    pub(crate) fn permissions(&self) -> Permissions {
+        self.plugins.iter().fold(Permissions::new(), |permissions, plugin| {
+            permissions.and(plugin.watches().permissions).and(plugin.permissions())
+        })
     }
 
     /// The plugins that filter or score in a profile.
@@ -89,17 +89,17 @@ impl Registry {
     }
 }
 
-/// A plugin as one profile has it.
+/// A plugin with its settings in one profile.
 pub(crate) struct Enabled {
     pub(crate) plugin: Arc<dyn SchedulerPlugin>,
-    /// Whether it may refuse nodes.
+    /// Whether the plugin's filter is enabled.
     pub(crate) filters: bool,
     pub(crate) weight: i64,
     pub(crate) args: Arc<Value>,
 }
 
 impl Enabled {
-    /// Adds what the plugin has to say about one pod in one cycle.
+    /// Appends the plugin's per-cycle state for `pod` to `all`.
     pub(crate) fn prepare(&self, pod: &Pod, cluster: &Cluster, profile: &Profile, all: &mut Vec<Active>) {
         let active =
             |prepared: Box<dyn Prepared>| Active { prepared, filters: self.filters, weight: self.weight };
@@ -114,7 +114,7 @@ impl Enabled {
     }
 }
 
-/// A plugin that was prepared for one cycle, as the profile has it.
+/// A plugin's per-cycle state with its profile settings.
 pub(crate) struct Active {
     prepared: Box<dyn Prepared>,
     filters: bool,
@@ -135,7 +135,8 @@ impl Active {
     }
 }
 
-/// Calls [`SchedulerPlugin::filter`] and [`SchedulerPlugin::score`]. It lives for one cycle, so no other pod gets its results.
+/// An adapter that calls [`SchedulerPlugin::filter`] and [`SchedulerPlugin::score`]. It lives for one
+/// scheduling cycle, so results are never reused for other pods.
 struct WholeObjects {
     plugin: Arc<dyn SchedulerPlugin>,
     pod: Arc<KubePod>,

@@ -1,4 +1,4 @@
-//! Tells people and programs why a pod waits: an event, the condition PodScheduled, and the node whose pods make room for it.
+//! Reports why a pod is pending through an event, the `PodScheduled` condition and `nominatedNodeName`.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -17,41 +17,41 @@ use serde_json::{Value, json};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::warn;
 
-use crate::{known::KnownPod, pod::Pod, profile::Profile};
+use crate::{known::CachedPod, pod::Pod, profile::Profile};
 
-/// Most reports on their way at once; further ones wait.
+/// Maximum concurrent status updates. Further ones are queued.
 const REPORTS_MAX: usize = 64;
-/// Tries of a report while others change its pod; then it is left to the pod's next cycle.
+/// Maximum attempts on conflict. After that, the update is left to the pod's next cycle.
 const TRIES_MAX: usize = 5;
 
-/// What is to be written to the status of a pod.
+/// A pending update of a pod's status.
 struct Report {
     uid: String,
-    /// Reason and message of the condition, unless it stays as it is.
+    /// The condition's reason and message, or `None` to leave it unchanged.
     condition: Option<(String, String)>,
     nominated: String,
 }
 
-/// Reports that wait: the newest for each pod, so there are no more of them than pods.
+/// Queued status updates. Only the newest is kept for each pod, which bounds their number.
 #[derive(Default)]
 struct Backlog {
     reports: BTreeMap<ObjectKey, Report>,
     writers: usize,
 }
 
-/// Where it is told.
+/// Writes scheduling events and pod status updates.
 pub(crate) struct Reporter {
-    /// By profile: events name the scheduler that their pod asked for.
+    /// One recorder per profile, so that events name the scheduler that the pod requested.
     events: HashMap<String, Recorder>,
     client: Client,
-    pods: Informer<KnownPod>,
+    pods: Informer<CachedPod>,
     backlog: Arc<Mutex<Backlog>>,
     shutdown: CancellationToken,
     tasks: TaskTracker,
 }
 
 impl Reporter {
-    pub(crate) fn new(context: &Context, profiles: &[Profile], pods: Informer<KnownPod>) -> Self {
+    pub(crate) fn new(context: &Context, profiles: &[Profile], pods: Informer<CachedPod>) -> Self {
         let (mut events, tasks) = (HashMap::new(), TaskTracker::new());
         for Profile { name, .. } in profiles {
             let (recorder, writer) =
@@ -63,7 +63,7 @@ impl Reporter {
         Self { events, client: context.client.clone(), pods, backlog, shutdown, tasks }
     }
 
-    /// An event about a pod, from the scheduler with this name.
+    /// Records an event about a pod, with `scheduler` as the source.
     pub(crate) fn event(
         &self,
         scheduler: &str,
@@ -85,13 +85,13 @@ impl Reporter {
         }
     }
 
-    /// No node has the pod, because of `why`; it waits for others to leave the node `nominated`, if that is not empty.
+    /// Reports a failed scheduling attempt. `nominated` is the nominated node, or empty.
     pub(crate) fn unscheduled(&self, pod: &Pod, reason: &str, why: &str, nominated: &str) {
         self.event(&pod.scheduler, pod, EventType::Warning, "FailedScheduling", why);
         self.send(pod, Some((reason.to_owned(), why.to_owned())), nominated);
     }
 
-    /// The pod waits for no node any more.
+    /// Clears the pod's `nominatedNodeName`.
     pub(crate) fn withdrawn(&self, pod: &Pod) {
         self.send(pod, None, "");
     }
@@ -111,7 +111,7 @@ impl Reporter {
     }
 }
 
-async fn write_all(client: Client, pods: Informer<KnownPod>, backlog: Arc<Mutex<Backlog>>) {
+async fn write_all(client: Client, pods: Informer<CachedPod>, backlog: Arc<Mutex<Backlog>>) {
     let next = || {
         let mut backlog = backlog.lock();
         let next = backlog.reports.pop_first();
@@ -128,8 +128,9 @@ async fn write_all(client: Client, pods: Informer<KnownPod>, backlog: Arc<Mutex<
     }
 }
 
-/// The patch names the version that it was made for, so that a report that is late does not call a bound pod unschedulable.
-async fn write(client: &Client, mut known: Arc<KnownPod>, report: &Report) -> Result<(), Error> {
+/// Patches the status with a resource version precondition, so that a late update cannot mark a bound pod as
+/// unschedulable.
+async fn write(client: &Client, mut known: Arc<CachedPod>, report: &Report) -> Result<(), Error> {
     for _ in 0..TRIES_MAX {
         let Some(status) = changes(&known, report) else { break };
         let patch =
@@ -137,7 +138,7 @@ async fn write(client: &Client, mut known: Arc<KnownPod>, report: &Report) -> Re
         let (namespace, name) = (&known.pod.namespace, &known.pod.name);
         match client.patch::<KubePod>(namespace, name, "status", PatchType::Strategic, &patch).await {
             Err(error) if error.is_conflict() => {
-                let Ok(newer) = KnownPod::try_from(client.get::<KubePod>(namespace, name).await?) else {
+                let Ok(newer) = CachedPod::try_from(client.get::<KubePod>(namespace, name).await?) else {
                     break;
                 };
                 known = Arc::new(newer);
@@ -148,18 +149,19 @@ async fn write(client: &Client, mut known: Arc<KnownPod>, report: &Report) -> Re
     Ok(())
 }
 
-/// What the status lacks of a report; `None` if nothing, or if the report is outdated.
-fn changes(known: &KnownPod, report: &Report) -> Option<Value> {
+/// Returns the status patch for a report, or `None` if it is already applied or outdated.
+fn changes(known: &CachedPod, report: &Report) -> Option<Value> {
     if known.pod.uid != report.uid || !known.pod.node.is_empty() {
         return None;
     }
     let mut status = json!({});
-    let said = known.unscheduled.as_deref();
+    let reported = known.unscheduled.as_deref();
     if let Some((reason, why)) = &report.condition
-        && said.is_none_or(|said| said.message.as_ref() != Some(why))
+        && reported.is_none_or(|reported| reported.message.as_ref() != Some(why))
     {
-        let since =
-            said.and_then(|said| said.last_transition_time.clone()).unwrap_or_else(client::clock::time);
+        let since = reported
+            .and_then(|reported| reported.last_transition_time.clone())
+            .unwrap_or_else(client::clock::time);
         status["conditions"] = json!([{"type": "PodScheduled", "status": "False", "reason": reason, "message": why, "lastTransitionTime": since}]);
         status["conditions"][0]["observedGeneration"] = json!(known.metadata.generation);
     }

@@ -1,7 +1,8 @@
-//! Writes devices and consumers into the ResourceClaims of a pod before the pod is bound: a node refuses a pod whose claims do not
-//! name it.
+//! Writes allocations and `reservedFor` to a pod's ResourceClaims before binding, because a node rejects a
+//! pod whose claims are not reserved for it.
 //!
-//! Every write names the version of the claim that it was computed from, so it cannot undo what the controller or another scheduler did.
+//! Every write has a resource version precondition, so it cannot overwrite changes by the controller or
+//! another scheduler.
 
 use std::sync::Arc;
 
@@ -23,7 +24,8 @@ use crate::{
 };
 
 impl Claims {
-    /// Returns when the pod may use all its devices, or says why it may not. Then it has left its claims again, if that was possible.
+    /// Reserves the pod's claims and waits until its devices are ready. On failure, tries to release the
+    /// claims.
     pub(crate) async fn reserve(&self, placed: &mut Placed) -> Result<(), String> {
         let Placed { pod, devices, .. } = placed;
         let outcome = tokio::time::timeout(self.timeout, self.reserve_all(pod, devices)).await;
@@ -40,7 +42,8 @@ impl Claims {
 
     async fn reserve_all(&self, pod: &Pod, reservations: &mut [Reservation]) -> Result<(), String> {
         for reservation in reservations.iter_mut() {
-            // A write without an answer may have happened. Its devices must stay assumed until that is known, so it is not given up.
+            // A write that got no response may have succeeded. Keep retrying, because the devices must stay
+            // assumed until the outcome is known.
             loop {
                 match self.write_reservation(pod, reservation).await {
                     Ok(outcome) => break outcome?,
@@ -66,7 +69,7 @@ impl Claims {
         Ok(())
     }
 
-    /// One try. The inner error says why the reservation has become impossible.
+    /// Makes one attempt to write a reservation. The inner error is a permanent failure.
     async fn write_reservation(
         &self,
         pod: &Pod,
@@ -93,7 +96,7 @@ impl Claims {
                     finalizers.push(allocation::FINALIZER.to_owned());
                     claim = self
                         .client
-                        .merge_seen(&claim, json!({"metadata": {"finalizers": finalizers}}))
+                        .merge_if_unchanged(&claim, json!({"metadata": {"finalizers": finalizers}}))
                         .await?;
                 }
                 let allocation_timestamp = Some(client::clock::time());
@@ -118,7 +121,7 @@ impl Claims {
             let status = json!({"resourceClaimName": key.name, "requestMappings": extended.mappings});
             let patch =
                 json!({"metadata": {"uid": pod.uid}, "status": {"extendedResourceClaimStatus": status}});
-            // A conflict means that another pod has the name now, so trying again would not end.
+            // A conflict means that the pod was replaced, so retrying would never succeed.
             match self
                 .client
                 .patch::<KubePod>(&pod.namespace, &pod.name, "status", PatchType::Merge, &patch)
@@ -131,7 +134,8 @@ impl Claims {
         Ok(Ok(()))
     }
 
-    /// Creates the claim of a pod's extended resources, and waits until the informer has it. Answers its UID, unless it is another's.
+    /// Creates a pod's extended resource claim and waits until the informer has it. Returns its UID, or
+    /// `None` if the pod does not own it.
     async fn create(&self, pod: &Pod, wanted: &ResourceClaim) -> Result<Option<String>, Error> {
         let key = ObjectKey::of(&wanted.metadata);
         let claim: ResourceClaim = match self.client.create(wanted).await {
@@ -144,7 +148,7 @@ impl Claims {
         Ok(refs::is_controlled_by(&claim.metadata, &pod.uid).then(|| refs::uid(&claim).to_owned()))
     }
 
-    /// Whether the drivers are done with devices that must be attached or set up first.
+    /// Whether the binding conditions of all reserved devices are met.
     fn are_ready(&self, reservations: &[Reservation]) -> Result<bool, String> {
         let mut are_ready = true;
         for Reservation { key, latest, .. } in reservations {
@@ -158,19 +162,19 @@ impl Claims {
         Ok(are_ready)
     }
 
-    /// Takes a pod that has no node out of a claim, and gives the devices back if nobody else needs them. Answers the claim as it is
-    /// then, or nothing if that failed: the pod's next cycle will ask again.
+    /// Removes an unbound pod from a claim's `reservedFor`, and deallocates the claim if no consumers remain.
+    /// Returns the updated claim, or `None` on failure, in which case the pod's next cycle retries.
     pub(crate) async fn release(&self, pod: &Pod, key: &ObjectKey) -> Option<Arc<ResourceClaim>> {
         let released = tokio::time::timeout(RELEASE_TIMEOUT, self.leave(pod, key)).await.ok()?;
         released
-            .inspect_err(|error| debug!(claim = %key, error = chain(error), "a claim was not given up"))
+            .inspect_err(|error| debug!(claim = %key, error = chain(error), "failed to release a claim"))
             .ok()
             .map(Arc::new)
     }
 
     async fn leave(&self, pod: &Pod, key: &ObjectKey) -> Result<ResourceClaim, Error> {
         let claim: ResourceClaim = self.client.get(&key.namespace, &key.name).await?;
-        // A binding that was not answered may have happened.
+        // A binding that got no response may have succeeded.
         let known = self
             .client
             .find::<KubePod>(&pod.namespace, &pod.name)

@@ -1,34 +1,34 @@
-//! Amounts of node resources: what a node offers, what a pod asks for.
+//! Resource amounts for node capacity and pod requests.
 
 use std::collections::BTreeMap;
 
 use api::quantity::Quantity;
 use k8s_openapi::{
     api::core::v1::{Container, Pod},
-    apimachinery::pkg::api::resource::Quantity as Written,
+    apimachinery::pkg::api::resource::Quantity as KubeQuantity,
 };
 
-/// CPU assumed for a container that asks for none, when nodes are scored. In millicores, kube-scheduler's value.
+/// kube-scheduler's default CPU request for scoring, in millicores.
 const SCORED_CPU_M: i64 = 100;
-/// Memory assumed for a container that asks for none, when nodes are scored. In bytes, kube-scheduler's value.
+/// kube-scheduler's default memory request for scoring, in bytes.
 const SCORED_MEMORY: i64 = 200 * 1024 * 1024;
 
-/// Amounts. CPU in millicores, memory and storage in bytes, the rest in units.
+/// Resource amounts: CPU in millicores, memory and storage in bytes, and others in whole units.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Resources {
-    /// Millicores.
+    /// CPU in millicores.
     pub cpu_m: i64,
-    /// Bytes.
+    /// Memory in bytes.
     pub memory: i64,
-    /// Bytes.
+    /// Ephemeral storage in bytes.
     pub ephemeral_storage: i64,
     /// Huge pages, devices and other extended resources by name.
     pub extended: BTreeMap<String, i64>,
 }
 
 impl Resources {
-    /// Reads a resource list; what cannot be parsed counts as zero, since the API has validated it.
-    pub fn read(list: Option<&BTreeMap<String, Written>>) -> Self {
+    /// Parses a resource list. The API server has validated it, so a parse error simply yields zero.
+    pub fn read(list: Option<&BTreeMap<String, KubeQuantity>>) -> Self {
         let mut amounts = Self::default();
         for (name, written) in list.into_iter().flatten() {
             let quantity: Quantity = written.0.parse().unwrap_or_default();
@@ -45,41 +45,40 @@ impl Resources {
         amounts
     }
 
-    /// What a pod asks for: the sum of its containers and sidecars, or the peak of its init containers if that
-    /// is more, plus overhead (kubernetes/component-helpers `resource.PodRequests`).
+    /// Returns a pod's requests: the sum of its containers and sidecars, or the peak of its init containers
+    /// if that is higher, plus overhead (kubernetes/component-helpers `resource.PodRequests`).
     pub fn of_pod(pod: &Pod) -> Self {
         Self::aggregate(pod, |container| Self::of_container(pod, container))
     }
 
-    /// What a container asks for. While it is resized it holds what it had, and what it will have is kept for it, so the larger
-    /// counts.
+    /// Returns a container's requests. During an in-place resize, this is the maximum of actual and desired.
     fn of_container(pod: &Pod, container: &Container) -> Self {
-        let asked = Self::read(container.resources.as_ref().and_then(|r| r.requests.as_ref()));
+        let requested = Self::read(container.resources.as_ref().and_then(|r| r.requests.as_ref()));
         let status = pod.status.as_ref();
         let lists = status.into_iter().flat_map(|it| [&it.container_statuses, &it.init_container_statuses]);
         let row = lists.flatten().flatten().find(|row| row.name == container.name);
-        let Some((row, Some(held))) = row.map(|row| (row, &row.resources)) else { return asked };
+        let Some((row, Some(held))) = row.map(|row| (row, &row.resources)) else { return requested };
         let refused = status.iter().flat_map(|status| status.conditions.iter().flatten()).any(|condition| {
             condition.type_ == "PodResizePending" && condition.reason.as_deref() == Some("Infeasible")
         });
-        let mut most = if refused { Self::default() } else { asked };
+        let mut most = if refused { Self::default() } else { requested };
         most.raise(&Self::read(held.requests.as_ref()));
         most.raise(&Self::read(row.allocated_resources.as_ref()));
         most
     }
 
-    /// As [`Resources::of_pod`], with an assumed minimum for containers that ask for nothing, so that such
-    /// pods do not pile up on one node.
+    /// Like [`Resources::of_pod`], but with defaults for unset requests, so that pods without requests do not
+    /// pile up on one node.
     pub fn scored(pod: &Pod) -> Self {
         Self::aggregate(pod, |container| {
-            let mut asked = Self::of_container(pod, container);
-            if asked.cpu_m == 0 {
-                asked.cpu_m = SCORED_CPU_M;
+            let mut requested = Self::of_container(pod, container);
+            if requested.cpu_m == 0 {
+                requested.cpu_m = SCORED_CPU_M;
             }
-            if asked.memory == 0 {
-                asked.memory = SCORED_MEMORY;
+            if requested.memory == 0 {
+                requested.memory = SCORED_MEMORY;
             }
-            asked
+            requested
         })
     }
 
@@ -91,15 +90,16 @@ impl Resources {
         }
         let (mut sidecars, mut peak) = (Self::default(), Self::default());
         for container in spec.init_containers.iter().flatten() {
-            let asked = ask(container);
+            let requested = ask(container);
             if container.restart_policy.as_deref() == Some("Always") {
-                sidecars.add(&asked);
-                total.add(&asked);
+                sidecars.add(&requested);
+                total.add(&requested);
             } else {
-                // What only sidecars ask for is in the total already.
-                let extended = asked.extended.keys().map(|name| (name.clone(), sidecars.get(name))).collect();
+                // Resources requested only by sidecars are already in the total.
+                let extended =
+                    requested.extended.keys().map(|name| (name.clone(), sidecars.get(name))).collect();
                 let mut while_it_runs = Self { extended, ..sidecars };
-                while_it_runs.add(&asked);
+                while_it_runs.add(&requested);
                 peak.raise(&while_it_runs);
             }
         }
@@ -121,15 +121,16 @@ impl Resources {
         }
     }
 
-    /// How much of a resource a node would use with this added, at most all, and how much it has. `None` if the resource is not to be
-    /// scored: the node has none, or it is an extended one that is not asked for.
+    /// Returns `(used, allocatable)` for a resource after adding `self`, with usage capped at allocatable.
+    /// Returns `None` if the resource is not scored: the node lacks it, or it is an unrequested extended
+    /// resource.
     pub fn share_after(&self, used: &Self, all: &Self, name: &str) -> Option<(i64, i64)> {
-        let (asked, all) = (self.get(name), all.get(name));
-        let matters = asked > 0 || matches!(name, "cpu" | "memory" | "ephemeral-storage");
-        (all > 0 && matters).then(|| (used.get(name).saturating_add(asked).min(all), all))
+        let (requested, all) = (self.get(name), all.get(name));
+        let matters = requested > 0 || matches!(name, "cpu" | "memory" | "ephemeral-storage");
+        (all > 0 && matters).then(|| (used.get(name).saturating_add(requested).min(all), all))
     }
 
-    /// Whether this is more than another amount, of anything.
+    /// Whether any resource is greater than in `other`.
     pub fn exceeds(&self, other: &Self) -> bool {
         let of = |name: &String| other.extended.get(name).copied().unwrap_or(0);
         self.cpu_m > other.cpu_m
@@ -143,13 +144,13 @@ impl Resources {
         self.combine(other, i64::saturating_add);
     }
 
-    /// Takes another amount away.
+    /// Subtracts another amount.
     pub fn subtract(&mut self, other: &Self) {
         self.combine(other, |own, other| own - other);
         self.extended.retain(|_, amount| *amount != 0);
     }
 
-    /// Whether a sum has reached the largest number, so that nothing can be subtracted from it again.
+    /// Whether any amount has saturated at `i64::MAX`, which makes subtraction inaccurate.
     pub fn is_saturated(&self) -> bool {
         [self.cpu_m, self.memory, self.ephemeral_storage]
             .iter()

@@ -1,9 +1,9 @@
-//! The loop: follows the API, runs cycles, and brings what they decide to the API.
+//! The scheduler's main loop: processes watch events, runs scheduling cycles and writes the results.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use client::{Context, Identity, ObjectKey, Plugin, PluginError, Rights, informer::Changes};
+use client::{Context, Identity, ObjectKey, Permissions, Plugin, PluginError, informer::Changes};
 use futures::{StreamExt, future::select_all, stream::FuturesUnordered};
 use tokio::time::Instant;
 use tracing::info;
@@ -12,33 +12,35 @@ use crate::{
     bind::{self, Placed},
     claims::Claims,
     evict,
-    extender::{Consultation, Extender},
+    extender::{Extender, ExtenderCall},
     profile::Profile,
     registry::Registry,
     work::Work,
 };
 
-/// How the scheduler behaves.
+/// The scheduler's configuration.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Options {
-    /// Pods are ours when `spec.schedulerName` names one of these. By default `default-scheduler` and `kontiki-bin-packing`.
+    /// The profiles that pods select with `spec.schedulerName`. Defaults to `default-scheduler` and
+    /// `kontiki-bin-packing`.
     pub profiles: Vec<Profile>,
     /// The plugins that profiles choose from. By default the built-in ones.
     pub registry: Registry,
-    /// Who else is asked, in this order, for the pods of all profiles.
+    /// The extenders, called in order for all profiles.
     pub extenders: Vec<Arc<Extender>>,
-    /// How long a pod waits between tries.
+    /// The backoff between a pod's scheduling attempts.
     pub backoff: client::backoff::Backoff,
-    /// Most pods placed before their bindings are sent together.
+    /// Maximum number of bindings per batch.
     pub batch_pods_max: usize,
-    /// Most batches on their way at once; beyond that placing waits.
+    /// Maximum binding batches in flight. Scheduling pauses at this limit.
     pub batches_max: usize,
-    /// Most pods whose claims are being bound at once; further ones are tried again later.
+    /// Maximum number of pods whose claims are being bound at once. Further pods are retried later.
     pub claiming_max: usize,
-    /// Most pods for which others are being evicted at once; beyond that placing waits.
+    /// Maximum concurrent preemptions. Scheduling pauses at this limit.
     pub evicting_max: usize,
-    /// How long a pod may wait for its volumes, and for its devices, before it is scheduled anew. kube-scheduler's default.
+    /// How long a pod may wait for its volumes, and again for its devices, before it is rescheduled. The
+    /// default matches kube-scheduler's.
     pub claims_timeout: Duration,
 }
 
@@ -58,14 +60,14 @@ impl Default for Options {
     }
 }
 
-/// The plugin.
+/// The scheduler, as a plugin for a supervisor.
 #[derive(Default)]
 pub struct Scheduling {
     options: Options,
 }
 
 impl Scheduling {
-    /// With these options.
+    /// Creates the scheduler plugin.
     pub fn new(options: Options) -> Self {
         Self { options }
     }
@@ -77,11 +79,11 @@ impl Plugin for Scheduling {
         "kube-scheduler"
     }
 
-    fn rights(&self) -> Rights {
+    fn permissions(&self) -> Permissions {
         const READ: &[&str] = &["get", "list", "watch"];
         const CHANGE: &[&str] = &["update", "patch"];
         let (storage, devices) = ("storage.k8s.io", "resource.k8s.io");
-        Rights::new()
+        Permissions::new()
             .allow(READ, "", &["pods", "nodes", "namespaces", "services", "replicationcontrollers"])
             .allow(READ, "", &["persistentvolumes", "persistentvolumeclaims"])
             .allow(READ, "apps", &["replicasets", "statefulsets"])
@@ -95,7 +97,7 @@ impl Plugin for Scheduling {
             .allow(CHANGE, "", &["pods/status", "persistentvolumes", "persistentvolumeclaims"])
             .allow(CHANGE, devices, &["resourceclaims", "resourceclaims/status", "resourceclaims/binding"])
             .allow(&["create", "delete"], devices, &["resourceclaims"])
-            .and(self.options.registry.rights())
+            .and(self.options.registry.permissions())
     }
 
     fn identity(&self) -> Identity {
@@ -128,22 +130,22 @@ impl Plugin for Scheduling {
         let mut workloads = work.caches.workloads.each_ref().map(|(_, informer)| informer.later_changes());
         let (mut device_claims, mut pod_groups) = (work.caches.device_claims.later_changes(), None);
         let mut pending_pods = work.pending_pods.as_ref().map(client::Informer::later_changes);
-        info!("scheduler follows pods, nodes, volumes and devices");
+        info!("scheduler is watching pods, nodes, volumes and devices");
         work.read_all();
         let client = context.client.clone();
         let mut bindings = FuturesUnordered::new();
         let mut claiming = FuturesUnordered::new();
         let mut evictions = FuturesUnordered::new();
         let mut releases = FuturesUnordered::new();
-        let mut consultations = FuturesUnordered::new();
-        // Pods whose claims are ready, and members of gangs, for which no batch was free yet.
+        let mut extender_calls = FuturesUnordered::new();
+        // Pods with ready claims, and gang members, that are waiting for a free binding batch.
         let mut unbound: Vec<Placed> = Vec::new();
         loop {
             work.queue.tick(Instant::now());
             while bindings.len() < work.options.batches_max {
                 let round = work.place_some(work.options.batch_pods_max.saturating_sub(unbound.len()));
                 claiming.extend(round.claiming.into_iter().map(|placed| prepare(work.claims(), placed)));
-                consultations.extend(round.consultation.map(Consultation::run));
+                extender_calls.extend(round.extender_call.map(ExtenderCall::run));
                 for (pod, key) in round.releases {
                     let writer = work.claims();
                     releases.push(async move { (writer.release(&pod, &key).await, key) });
@@ -159,7 +161,8 @@ impl Plugin for Scheduling {
             if pod_groups.is_none() {
                 pod_groups = work.pod_groups.as_ref().map(client::Informer::changes);
             }
-            // Placing may have begun a back-off, and nothing else need happen before it ends.
+            // Recompute the wakeup time: scheduling may have started a backoff, and no other event may wake
+            // the loop.
             let wake = work.queue.tick(Instant::now());
             let ready = work.is_ready() && bindings.len() < work.options.batches_max;
             tokio::select! {
@@ -168,7 +171,7 @@ impl Plugin for Scheduling {
                 Some(outcomes) = bindings.next() => work.bound(outcomes),
                 Some((placed, outcome)) = claiming.next() => unbound.extend(work.claimed(placed, outcome)),
                 Some((latest, key)) = releases.next() => work.released(&key, latest.as_ref()),
-                Some(verdict) = consultations.next() => work.consulted(verdict),
+                Some(verdict) = extender_calls.next() => work.extenders_finished(verdict),
                 Some(outcome) = evictions.next() => work.evicted(outcome),
                 changed = nodes.next_batch() => changed.iter().for_each(|key| work.node_changed(key)),
                 changed = claims.next_batch() => work.claims_changed(&changed),
@@ -182,9 +185,10 @@ impl Plugin for Scheduling {
                 changed = slices.next_batch() => work.slices_changed(&changed),
                 changed = device_claims.next_batch() => work.device_claims_changed(&changed),
                 changed = next_if_followed(&mut pod_groups) => work.pod_groups_changed(changed),
-                // Before pods, so that the first pods of a new controller find it.
+                // Handle workloads before pods, so that a new controller is known when its first pods are
+                // scheduled.
                 (which, changed) = next_of_any(&mut workloads) => work.workloads_changed(which, &changed),
-                _ = next_of_any(&mut watched) => work.queue.help(Instant::now()),
+                _ = next_of_any(&mut watched) => work.queue.requeue(Instant::now()),
                 changed = next_if_followed(&mut pending_pods) => changed.iter().for_each(|key| work.pod_changed(key)),
                 changed = pods.next_batch() => changed.iter().for_each(|key| work.pod_changed(key)),
                 changed = namespaces.next_batch() => changed.iter().for_each(|key| work.namespace_changed(key)),
@@ -195,8 +199,9 @@ impl Plugin for Scheduling {
     }
 }
 
-/// Plugins first, so that their refusal leaves nothing written. Then volumes: they may take minutes, and devices that are
-/// written to a claim are kept even if the scheduler is replaced.
+/// Runs the PreBind plugins, then binds volumes, then reserves devices. Plugins run first, so that nothing
+/// has been written if one rejects the pod. Devices come last, because volume binding may take minutes and a
+/// written device allocation persists across a scheduler failover.
 async fn prepare(claims: Claims, mut placed: Placed) -> (Placed, Result<(), String>) {
     let mut outcome = placed.reserved.pre_bind(&claims.client).await;
     if outcome.is_ok() && !placed.claims.is_empty() {
@@ -215,7 +220,7 @@ async fn next_if_followed(changes: &mut Option<Changes>) -> BTreeSet<ObjectKey> 
     }
 }
 
-/// Which of them has changes, and those.
+/// Waits for any subscription to change, and returns its index and changed keys.
 async fn next_of_any(all: &mut [Changes]) -> (usize, BTreeSet<ObjectKey>) {
     if all.is_empty() {
         return std::future::pending().await;

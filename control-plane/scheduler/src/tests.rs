@@ -1,4 +1,4 @@
-//! The feasible set and the choice, as tables of clusters and pods.
+//! Table-driven tests for filtering and node selection.
 
 mod allocator;
 mod devices;
@@ -36,8 +36,8 @@ fn pod(name: &str, extra: Value) -> Pod {
     });
     merge(&mut pod, &extra);
     let whole = Pod::read(&serde_json::from_value(pod.clone()).unwrap()).unwrap();
-    // So every test of a field also shows that the informer decodes it.
-    let known: crate::known::KnownPod = serde_json::from_value(pod).unwrap();
+    // This makes every test also verify that the informer decodes the fields it uses.
+    let known: crate::known::CachedPod = serde_json::from_value(pod).unwrap();
     assert_eq!(format!("{:?}", known.pod), format!("{whole:?}"));
     whole
 }
@@ -78,7 +78,7 @@ fn check(nodes: Vec<Node>, placed: &[(Pod, &str)], incoming: &Pod, expect: Resul
 }
 
 #[test]
-fn a_pod_that_fits_nowhere_is_told_why_in_the_words_users_know() {
+fn unschedulable_messages_match_upstream() {
     check(vec![], &[], &pod("p", json!({})), Err("no nodes available to schedule pods"));
     check(
         vec![
@@ -95,7 +95,7 @@ fn a_pod_that_fits_nowhere_is_told_why_in_the_words_users_know() {
 }
 
 #[test]
-fn requests_of_placed_pods_count_and_come_back() {
+fn requests_of_scheduled_pods_are_counted_and_released() {
     let mut cluster = cluster(vec![node("a", json!({}))]);
     let mut scheduler = Scheduler::default();
     for name in ["1", "2", "3", "4"] {
@@ -255,7 +255,7 @@ fn hard_spread_constraints_bound_the_skew() {
 }
 
 #[test]
-fn pods_stay_near_or_apart_as_they_ask() {
+fn pod_affinity_and_anti_affinity_are_honored() {
     let labelled = |name: &str| pod(name, json!({"metadata": {"labels": {"app": "db"}}}));
     let term =
         json!([{"topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": {"app": "db"}}}]);
@@ -291,7 +291,7 @@ fn a_removed_node_is_not_chosen_and_its_slot_is_reused() {
 }
 
 #[test]
-fn a_pod_that_asked_for_everything_leaves_the_others_counted() {
+fn removing_a_pod_with_saturating_requests_restores_node_totals() {
     let asking = |name: &str, memory: &str| {
         pod(
             name,
@@ -307,7 +307,7 @@ fn a_pod_that_asked_for_everything_leaves_the_others_counted() {
 }
 
 #[test]
-fn workloads_that_ask_the_same_of_a_node_share_its_judgement() {
+fn workloads_with_equal_requirements_share_cached_results() {
     let (mut scheduler, mut cluster) = (Scheduler::default(), cluster(vec![node("a", json!({}))]));
     for name in ["one", "two", "three", "four"] {
         let metadata = json!({"metadata": {"namespace": name, "labels": {"app": name}}});
@@ -318,7 +318,7 @@ fn workloads_that_ask_the_same_of_a_node_share_its_judgement() {
 }
 
 #[test]
-fn a_pod_that_names_its_node_is_judged_there_alone() {
+fn a_pinned_pod_is_evaluated_only_on_its_node() {
     let small = json!({"status": {"allocatable": {"cpu": "1"}}});
     let (mut scheduler, mut cluster) =
         (Scheduler::default(), cluster(vec![node("a", json!({})), node("b", small)]));

@@ -1,4 +1,4 @@
-//! What the scheduler knows and what waits: takes changes of the API in, and hands decisions out.
+//! The scheduler's state machine, which consumes API changes and produces decisions.
 
 mod devices;
 mod follow;
@@ -17,7 +17,7 @@ use k8s_openapi::api::core::v1::Pod as KubePod;
 use tokio::time::Instant;
 use tracing::warn;
 
-use self::{gangs::Attempt, place::Consulting};
+use self::{gangs::Attempt, place::ExtenderState};
 use crate::{
     Options,
     bind::Placed,
@@ -26,7 +26,7 @@ use crate::{
     cluster::Cluster,
     cycle::Scheduler,
     evict::{Evicted, Eviction},
-    extender::Consultation,
+    extender::ExtenderCall,
     gang::{Gangs, PodGroup},
     metrics::{Metrics, Outcome},
     pod::Pod,
@@ -35,49 +35,49 @@ use crate::{
     report::Reporter,
 };
 
-/// The state of the loop.
+/// The state of the scheduling loop.
 pub(crate) struct Work {
     pub(crate) options: Options,
     pub(crate) caches: Caches,
     pub(crate) queue: Queue,
     pub(crate) pod_groups: Option<Informer<PodGroup>>,
-    /// Whole pods that have no node, while a plugin reads objects.
+    /// An informer of full unscheduled Pod objects. Only runs if a plugin reads objects.
     pub(crate) pending_pods: Option<Informer<KubePod>>,
     informers: Informers,
     cluster: Cluster,
-    /// By the name of their profile.
+    /// Keyed by profile name.
     schedulers: HashMap<String, Scheduler>,
     gangs: Gangs,
     attempt: Option<Attempt>,
-    consulting: Consulting,
-    /// Pods by UID, as last read; those that wait for a node.
+    extender_state: ExtenderState,
+    /// The latest state of each pending pod, by UID.
     waiting: HashMap<String, Pod>,
-    /// UID of each known pod by key, since a deletion delivers only the key.
+    /// Maps pod keys to UIDs, because a deletion event carries only the key.
     uids: HashMap<ObjectKey, String>,
     reporter: Reporter,
     metrics: Metrics,
     client: Client,
-    /// Pods whose claims are being bound.
+    /// Number of pods whose claims are being bound.
     claiming: usize,
-    /// Pods that wait for PreBind plugins, or for their claims after those.
+    /// Number of pods with plugin reservations that are still in PreBind or claim binding.
     pre_binding: usize,
-    /// Pods for which others are being evicted.
+    /// Number of preemptions in progress.
     evicting: usize,
 }
 
-/// What some cycles decided.
+/// The decisions from a batch of scheduling cycles.
 #[derive(Default)]
 pub(crate) struct Round {
     /// Pods to bind.
     pub(crate) placed: Vec<Placed>,
-    /// Pods whose claims or PreBind plugins come first.
+    /// Pods that need claim binding or PreBind plugins before they are bound.
     pub(crate) claiming: Vec<Placed>,
     /// Pods to delete.
     pub(crate) evictions: Vec<Eviction>,
-    /// ResourceClaims that pods give up.
+    /// ResourceClaims to release.
     pub(crate) releases: Vec<(Pod, ObjectKey)>,
-    /// What extenders are asked before any further pod is placed.
-    pub(crate) consultation: Option<Consultation>,
+    /// An extender call that must complete before the next pod is scheduled.
+    pub(crate) extender_call: Option<ExtenderCall>,
 }
 
 impl Work {
@@ -102,7 +102,7 @@ impl Work {
             cluster: Cluster::default(),
             gangs: Gangs::default(),
             attempt: None,
-            consulting: Consulting::No,
+            extender_state: ExtenderState::No,
             waiting: HashMap::new(),
             uids: HashMap::new(),
             claiming: 0,
@@ -111,7 +111,7 @@ impl Work {
         }
     }
 
-    /// Starts the informers that plugins ask for, and answers their changes.
+    /// Starts the informers that plugins watch and subscribes to their changes.
     pub(crate) fn watch_for_plugins(&mut self) -> Vec<Changes> {
         let mut all = Vec::new();
         for start in self.options.registry.plugins().iter().flat_map(|plugin| plugin.watches().informers) {
@@ -122,7 +122,7 @@ impl Work {
         all
     }
 
-    /// What is needed to bind claims.
+    /// Returns a handle for binding claims.
     pub(crate) fn claims(&self) -> Claims {
         Claims {
             client: self.client.clone(),
@@ -135,7 +135,7 @@ impl Work {
         }
     }
 
-    /// Pods were evicted, or could not be.
+    /// Handles the results of deleting preemption victims.
     pub(crate) fn evicted(&mut self, evicted: Evicted) {
         self.evicting -= 1;
         let Evicted { preemptor, node, victims } = evicted;
@@ -155,24 +155,25 @@ impl Work {
                 Err(error) => {
                     let error = client::error::chain(&error);
                     warn!(pod = %victim.key(), preemptor = %preemptor.key(), error, "a pod could not be preempted");
-                    self.cluster.spare(&victim.uid);
-                    self.queue.help_some(Instant::now(), |uid| uid == preemptor.uid);
+                    self.cluster.unmark_victim(&victim.uid);
+                    self.queue.requeue_matching(Instant::now(), |uid| uid == preemptor.uid);
                 }
             }
         }
     }
 
-    /// PreBind plugins and claims are done, and the pod may be bound; or they failed, and it must be scheduled anew.
+    /// Handles the result of PreBind and claim binding. Returns the pod if it can be bound, and otherwise
+    /// requeues it.
     pub(crate) fn claimed(&mut self, placed: Placed, outcome: Result<(), String>) -> Option<Placed> {
         self.claiming -= usize::from(placed.has_claims());
         self.pre_binding -= usize::from(!placed.reserved.is_empty());
-        // What was decided is forgotten, so what came of it must be known before.
+        // Refresh the claims and volumes before dropping the assumed decisions.
         if !placed.claims.is_empty() {
             self.claims_changed(&placed.claims.iter().map(|(key, _)| key.clone()).collect());
             self.volumes_changed(&self.volumes_of(&placed));
             self.cluster.storage.settle(&placed.claims);
         }
-        // A claim that was just created must be known before its devices cease to be assumed.
+        // Cache a newly created claim before dropping its assumed allocation.
         let created = placed.devices.iter().filter(|one| one.extended.is_some()).map(|one| one.key.clone());
         self.device_claims_changed(&created.collect());
         if self.cluster.devices.settle(&placed.devices) {
@@ -192,11 +193,11 @@ impl Work {
         None
     }
 
-    /// The API answered to bindings.
+    /// Handles the results of a batch of bindings.
     pub(crate) fn bound(&mut self, outcomes: Vec<(Placed, Result<(), Status>)>) {
         if outcomes.iter().any(|(_, outcome)| outcome.is_ok()) {
-            // Who wants to be near others may have waited for one of these.
-            self.help_those_who_count_others();
+            // Pending pods with pod affinity may have been waiting for one of these.
+            self.requeue_dependent_pods();
         }
         for (placed, outcome) in outcomes {
             let Placed { pod, node, reserved, begun, first_tried, .. } = placed;
@@ -212,7 +213,7 @@ impl Work {
                     self.reporter.event(&pod.scheduler, &pod, EventType::Normal, "Scheduled", message);
                 }
                 Err(why) => {
-                    // Unless the API meanwhile told us that the pod is bound, the assumption was wrong.
+                    // Forget the assumed pod, unless the informer already shows it as bound.
                     if !self.is_confirmed(&pod) {
                         self.release(&pod.uid);
                         self.queue.retry(&pod.uid, Instant::now());
@@ -220,7 +221,7 @@ impl Work {
                     if !why.is(Reason::NotFound) && !why.is(Reason::Conflict) {
                         warn!(pod = %pod.key(), %node, %why, "binding was refused");
                         let message = format!("Binding rejected: {}", why.message);
-                        // After a timeout or an error of the server the pod may be bound all the same.
+                        // After a timeout or a server error, the binding may still have succeeded.
                         if matches!(why.code, 400 | 403 | 422) {
                             self.reporter.unscheduled(&pod, "SchedulerError", &message, "");
                         } else {
@@ -233,7 +234,7 @@ impl Work {
         }
     }
 
-    /// Whether the API has told us that the pod has a node.
+    /// Whether the informer shows the pod as bound.
     fn is_confirmed(&self, pod: &Pod) -> bool {
         self.caches
             .pods
@@ -241,30 +242,30 @@ impl Work {
             .is_some_and(|known| known.pod.uid == pod.uid && !known.pod.node.is_empty())
     }
 
-    /// Something happened that may help those of the waiting pods.
-    fn help(&mut self, is_helped: impl Fn(&Pod) -> bool) {
+    /// Requeues the unschedulable pods that match the predicate.
+    fn requeue(&mut self, should_requeue: impl Fn(&Pod) -> bool) {
         let waiting = &self.waiting;
-        self.queue.help_some(Instant::now(), |uid| waiting.get(uid).is_some_and(&is_helped));
+        self.queue.requeue_matching(Instant::now(), |uid| waiting.get(uid).is_some_and(&should_requeue));
     }
 
-    /// The pods on some node have changed, which may help those that are judged by the pods of other nodes.
-    fn help_those_who_count_others(&mut self) {
+    /// Requeues the unschedulable pods whose placement depends on other pods.
+    fn requeue_dependent_pods(&mut self) {
         let profiles = &self.options.profiles;
         let must_spread = |pod: &Pod| {
             profiles.iter().any(|one| one.default_spread.can_refuse() && one.name == pod.scheduler)
         };
-        let is_helped =
-            |pod: &Pod| pod.requirements.looks_at_other_nodes() || pod.object.is_some() || must_spread(pod);
-        self.queue.help_some(Instant::now(), |uid| self.waiting.get(uid).is_some_and(is_helped));
+        let should_requeue =
+            |pod: &Pod| pod.requirements.depends_on_other_nodes() || pod.object.is_some() || must_spread(pod);
+        self.queue.requeue_matching(Instant::now(), |uid| self.waiting.get(uid).is_some_and(should_requeue));
     }
 
-    /// A pod holds nothing any more.
+    /// Releases a pod's resources on its node.
     fn release(&mut self, uid: &str) {
         let preemptors = self.cluster.waiting_only_for(uid);
         if self.cluster.displace(uid) {
-            self.queue.help(Instant::now());
+            self.queue.requeue(Instant::now());
         }
-        // Their room is free now, and would stay empty for the length of a back-off.
+        // The last victim is gone, so let the preemptors skip their backoff.
         preemptors.iter().for_each(|uid| self.queue.end_wait(uid));
     }
 }

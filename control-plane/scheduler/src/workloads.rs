@@ -1,4 +1,4 @@
-//! Which pods belong together without saying so: those that the selectors of their Services and of their controller find.
+//! Groups pods into workloads for default spreading, using the selectors of their Services and controller.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -25,7 +25,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// The kind of a pod's controller, if it is one of these.
+    /// Returns the kind of a controller reference, if default spreading supports it.
     pub fn of_controller(owner: &OwnerReference) -> Option<Self> {
         match (owner.api_version.as_str(), owner.kind.as_str()) {
             ("v1", "ReplicationController") => Some(Self::ReplicationController),
@@ -36,18 +36,18 @@ impl Kind {
     }
 }
 
-/// What the scheduler keeps of an object of these kinds.
+/// The cached selector of a Service or controller.
 #[derive(Debug, Deserialize)]
-#[serde(from = "Written")]
+#[serde(from = "RawWorkload")]
 pub struct Workload {
-    /// Only what names the object and its version.
+    /// Only the identity and version fields.
     metadata: ObjectMeta,
-    /// Empty if it has none.
+    /// Empty if the object has no selector.
     selector: LabelSelector,
 }
 
 #[derive(Deserialize)]
-struct Written {
+struct RawWorkload {
     metadata: ObjectMeta,
     spec: Option<Spec>,
 }
@@ -57,7 +57,7 @@ struct Spec {
     selector: Option<Selector>,
 }
 
-/// The older kinds have plain labels.
+/// Services and ReplicationControllers use a plain label map as their selector.
 #[derive(Deserialize)]
 #[serde(untagged)]
 enum Selector {
@@ -65,8 +65,8 @@ enum Selector {
     Typed(LabelSelector),
 }
 
-impl From<Written> for Workload {
-    fn from(written: Written) -> Self {
+impl From<RawWorkload> for Workload {
+    fn from(written: RawWorkload) -> Self {
         let ObjectMeta { namespace, name, uid, resource_version, .. } = written.metadata;
         let selector = match written.spec.and_then(|spec| spec.selector) {
             Some(Selector::Labels(labels)) => {
@@ -92,18 +92,18 @@ impl Cached for Workload {
     }
 }
 
-/// All of them.
+/// An index of Service and controller selectors.
 #[derive(Debug, Default)]
 pub struct Workloads {
     all: HashMap<(Kind, ObjectKey), Arc<Workload>>,
-    /// The names of Services, each under one of the labels that it requires.
+    /// Service names, each indexed under one label of its selector.
     services: LabelIndex<String>,
 }
 
 impl Workloads {
-    /// An object is now like this, or gone.
+    /// Adds or updates a workload, or removes it if `workload` is `None`.
     pub(crate) fn put(&mut self, kind: Kind, key: &ObjectKey, workload: Option<Arc<Workload>>) {
-        // The longest value is the most likely to be rare.
+        // Index by the longest label value, which is likely the most selective.
         let entry = |one: &Workload| {
             let labels = one.selector.match_labels.iter().flatten();
             let longest = labels.max_by_key(|(_, value)| value.len());
@@ -121,7 +121,7 @@ impl Workloads {
         }
     }
 
-    /// Finds the pods that all Services of this pod and its controller select. `None` if it has neither.
+    /// Combines the selectors of the pod's Services and controller. Returns `None` if it has neither.
     pub fn selector(&self, pod: &Requirements) -> Option<LabelSelector> {
         let find = |kind: Kind, name: &str| self.all.get(&(kind, ObjectKey::new(&pod.namespace, name)));
         let names = Entry::all(&pod.namespace, Some(&pod.labels)).flat_map(|entry| self.services.get(entry));

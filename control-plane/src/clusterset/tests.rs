@@ -1,4 +1,4 @@
-//! Clusters in memory that join a set over the network, leave it, and turn hostile.
+//! Tests in which in-memory clusters join a set over the network, leave it, or are compromised.
 
 use api::{
     GroupVersionResource, Status,
@@ -57,7 +57,7 @@ impl Cluster {
         self.admin.join(name, &Invitation { address: hub.server.url(), token }).await
     }
 
-    /// Empty in a cluster that is in no set.
+    /// Returns the member names, or nothing if the cluster is not in a set.
     async fn members(&self) -> Vec<String> {
         let members = admin::status(self.admin.client()).await.map(|status| status.members);
         members.unwrap_or_default().into_iter().map(|member| member.name).collect()
@@ -68,7 +68,7 @@ impl Cluster {
         serde_json::from_slice(&secret.data?["membership.json"].0).ok()
     }
 
-    /// What somebody who has taken this cluster over finds in it.
+    /// Returns the hub token that an attacker would find in this cluster.
     async fn credential(&self) -> String {
         self.membership().await.unwrap()["hub"]["token"].as_str().unwrap().to_owned()
     }
@@ -87,14 +87,15 @@ impl Cluster {
     }
 }
 
-/// `resource` is `GROUP/VERSION/PLURAL`, and `path` is `NAMESPACE/NAME/SUBRESOURCE`, whose end may be left out.
+/// `resource` is `GROUP/VERSION/PLURAL`, and `path` is `NAMESPACE/NAME/SUBRESOURCE`, with optional trailing
+/// parts.
 async fn call(remote: &Remote, verb: &str, resource: &str, path: &str, body: Value) -> Result<Value, Status> {
     let part = |text: &str, index: usize| text.split('/').nth(index).unwrap_or_default().to_owned();
     let resource = GroupVersionResource::new(&part(resource, 0), &part(resource, 1), &part(resource, 2));
     let scope = Scope { resource, namespace: part(path, 0) };
     let target = Target { scope, name: part(path, 1), subresource: part(path, 2) };
     let (body, options) = (body.to_string().into(), WriteOptions::default());
-    let answer = match verb {
+    let response = match verb {
         "list" => return remote.list(&target.scope, &ListOptions::default()).await.map(|_| Value::Null),
         "get" => remote.get(&target).await,
         "create" => remote.create(&target, body, &options).await,
@@ -103,7 +104,7 @@ async fn call(remote: &Remote, verb: &str, resource: &str, path: &str, body: Val
         "delete" => remote.delete(&target, "{}".into(), &options).await,
         other => panic!("no verb {other}"),
     };
-    Ok(serde_json::from_slice(&answer?).unwrap())
+    Ok(serde_json::from_slice(&response?).unwrap())
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -114,11 +115,11 @@ async fn clusters_join_are_refused_leave_and_are_removed() {
         Cluster::start("10.201.128.0/17").await,
     );
     let token = hub.token().await;
-    let said = overlapping.join("c", &hub, token.clone()).await.unwrap_err().to_string();
+    let error_text = overlapping.join("c", &hub, token.clone()).await.unwrap_err().to_string();
     assert!(
-        said.contains("overlaps with the pod CIDR 10.201.0.0/16 of the member a")
-            && said.contains("--cluster-cidr"),
-        "{said}"
+        error_text.contains("overlaps with the pod CIDR 10.201.0.0/16 of the member a")
+            && error_text.contains("--cluster-cidr"),
+        "{error_text}"
     );
     assert!(overlapping.server.client().find::<Namespace>("", "kontiki-clusterset").await.unwrap().is_none());
 
@@ -127,8 +128,8 @@ async fn clusters_join_are_refused_leave_and_are_removed() {
     for (name, value) in [("cluster.clusterset.k8s.io", "b"), ("clusterset.k8s.io", "a")] {
         assert_eq!(b.server.client().get::<ClusterProperty>("", name).await.unwrap().spec["value"], value);
     }
-    let said = overlapping.join("c", &hub, token).await.unwrap_err().to_string();
-    assert!(said.contains("was used"), "{said}");
+    let error_text = overlapping.join("c", &hub, token).await.unwrap_err().to_string();
+    assert!(error_text.contains("was used"), "{error_text}");
     assert!(admin::leave(hub.admin.client()).await.unwrap_err().to_string().contains("the hub leaves last"));
 
     assert_eq!(admin::leave(b.admin.client()).await.unwrap(), None);
@@ -141,7 +142,7 @@ async fn clusters_join_are_refused_leave_and_are_removed() {
     b.join("b", &hub, hub.token().await).await.unwrap();
     let stolen = hub.connect(&b.credential().await);
     call(&stolen, "list", PROFILES, "kontiki-clusterset", Value::Null).await.unwrap();
-    // Open watches are authorized again as the user who began them, so a later member `b` must be another user.
+    // Open watches are reauthorized as their original user, so a later member `b` must be a different user.
     let binding: RoleBinding = hub.server.client().get("clusterset-b", "member").await.unwrap();
     let subjects: Vec<String> = binding.subjects.unwrap().into_iter().map(|subject| subject.name).collect();
     assert_eq!(subjects, [format!("system:bootstrap:{}", &b.credential().await[..6])]);
@@ -156,14 +157,14 @@ async fn clusters_join_are_refused_leave_and_are_removed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_is_taken_over_gains_nothing() {
+async fn a_compromised_member_gains_no_privileges() {
     let (hub, b) = (Cluster::hub().await, Cluster::start("10.202.0.0/16").await);
     b.join("b", &hub, hub.token().await).await.unwrap();
     let (hostile, unused) = (hub.connect(&b.credential().await), hub.token().await);
     let request = format!("kube-system/clusterset-join-{}", unused.id());
     let named = |name: &str| json!({"metadata": {"name": name}});
 
-    // The quota admits nothing until it has been counted.
+    // The quota rejects requests until its usage has been calculated.
     until(async || call(&hostile, "create", EXPORTS, "clusterset-b", named("shop.web")).await.is_ok()).await;
     let own = call(&hostile, "create", EXPORTS, "clusterset-b", named("shop.db")).await.unwrap();
     assert!(own["metadata"]["managedFields"].is_null(), "{own}");
@@ -222,7 +223,7 @@ async fn a_member_that_is_taken_over_gains_nothing() {
     let status = call(&hostile, "create", NETWORKS, "clusterset-b", named("second")).await.unwrap_err();
     assert!(status.message.contains("exceeded quota"), "{status}");
 
-    // A join token can do no more than ask.
+    // A join token permits only submitting the join request.
     let guest = hub.connect(&unused.bearer());
     let stored = call(&guest, "get", "/v1/secrets", &request, Value::Null).await.unwrap();
     for (field, value) in [
@@ -274,7 +275,7 @@ async fn the_hub_limits_what_a_member_exports_and_stores() {
     let status = call(&hostile, "patch", LEASES, "clusterset-b/member", holder).await.unwrap_err();
     assert!(status.message.contains("no holder"), "{status}");
 
-    // The hub deletes a Work without a Placement, but for the finalizer.
+    // The finalizer keeps the hub from deleting this Work, which has no Placement.
     let works = GroupVersionResource::new("multicluster.kontiki.io", "v1alpha1", "works");
     let work = json!({"metadata": {"name": "shop.web", "finalizers": ["example.com/stay"]}, "spec": {}});
     let (client, target) = (hub.server.client(), Target::new(works, "clusterset-b", ""));
@@ -315,7 +316,7 @@ async fn a_restored_hub_refuses_its_members_until_it_is_resumed() {
     let unused = hub.token().await;
     hub.server.stop().await.unwrap();
 
-    // The marker that a restore leaves.
+    // Simulate a restore by writing its marker file.
     std::fs::write(dir.path().join("store/restored"), "backup").unwrap();
     let hub = Cluster::of(builder().start().await.unwrap()).await;
     let member = hub.connect(&b.credential().await);
@@ -362,7 +363,7 @@ async fn a_placement_is_bound_by_the_hubs_admission_and_its_authors_permissions(
         (POLICIES, "", json!({"spec": policy})),
         (POLICY_BINDINGS, "", json!({"spec": {"policyName": "web", "validationActions": ["Deny"]}})),
         (ROLE_BINDINGS, "default", binding),
-        // A full quota at the hub must not keep pods from members.
+        // An exhausted quota on the hub must not block pods in member clusters.
         ("/v1/resourcequotas", "default", json!({"spec": {"hard": {"pods": "0"}}})),
         (
             DEPLOYMENTS,
@@ -445,8 +446,8 @@ async fn a_credential_is_renewed_and_an_expired_one_can_be_replaced() {
 
     expire_in(-1).await;
     until(async || !is_accepted(&second).await).await;
-    let said = b.join("b", &hub, hub.token().await).await.unwrap_err().to_string();
-    assert!(said.contains("token --member"), "{said}");
+    let error_text = b.join("b", &hub, hub.token().await).await.unwrap_err().to_string();
+    assert!(error_text.contains("token --member"), "{error_text}");
     let token = hub.admin.token_for(Some("b".into()), SignedDuration::from_hours(1)).await.unwrap();
     b.join("b", &hub, token).await.unwrap();
     until(async || is_accepted(&b.credential().await).await).await;

@@ -1,4 +1,4 @@
-//! Stores the definitions of a starting server. Several servers may do so at once.
+//! Installs a server's CRDs at startup. Several servers may do so concurrently.
 
 use api::{
     GroupVersionResource, Reason, Status,
@@ -31,7 +31,7 @@ impl Installer {
     /// Merges each definition into the stored one, and waits until this server serves its resource.
     pub(crate) async fn run(&self, objects: &dyn Objects) -> Result<(), Error> {
         for own in &self.definitions {
-            let mut last = "the API did not answer".to_owned();
+            let mut last = "the API did not respond".to_owned();
             let attempts = async {
                 loop {
                     let Err(status) = self.attempt(objects, own, &mut last).await else { return true };
@@ -68,7 +68,8 @@ impl Installer {
             sleep(CRD_POLL).await;
             stored = parse(&objects.get(&target).await?)?;
         }
-        // Another server may have established it. Discovery is consistent, so it waits until this one has caught up.
+        // Another server may have established the CRD. Discovery is a consistent read, so this call waits
+        // until the local server has caught up.
         objects.discover().await?;
         Ok(())
     }
@@ -76,7 +77,8 @@ impl Installer {
     async fn write(&self, objects: &dyn Objects, target: &Target, own: &Definition) -> Result<Value, Status> {
         let options = WriteOptions { field_manager: FIELD_MANAGER.to_owned(), ..WriteOptions::default() };
         let new = plan::create(own, &self.membership().own).to_string();
-        // Validates the whole definition even if it exists, so a mistake stops the first member of a rollout and not the last.
+        // Validate the whole CRD even if it already exists, so that a mistake stops a rollout at the first
+        // member instead of the last.
         let dry_run = WriteOptions { dry_run: true, ..options.clone() };
         match objects.create(target, new.clone().into(), &dry_run).await {
             Err(status) if !status.is(Reason::AlreadyExists) => return Err(status),
@@ -88,13 +90,15 @@ impl Installer {
             }
             stored => parse(&stored?)?,
         };
-        // After the linearizable read, so that the membership is at least as new as the digests.
+        // Get the membership after the linearizable read of the CRD, so that the membership is at least as
+        // new as the member digests recorded in the CRD.
         let next = plan::update(own, &stored, &self.membership())
             .map_err(|why| Status::bad_request(why.to_string()))?;
         parse(&objects.update(target, next.to_string().into(), &options).await?)
     }
 
-    /// Members are identified by ID, because a replacement may reuse a name with another release.
+    /// Returns the current membership. Members are identified by ID, because a replacement server may reuse a
+    /// name while running a different release.
     fn membership(&self) -> Membership {
         let Some(store) = &self.store else { return Membership { own: self.server_name.clone(), all: None } };
         let all = store.raft().status().members.keys().map(ToString::to_string).collect();
@@ -106,7 +110,8 @@ fn parse(body: &[u8]) -> Result<Value, Status> {
     serde_json::from_slice(body).map_err(Status::internal)
 }
 
-/// Fails if its names belong to another definition, for then it never will be.
+/// Returns whether the CRD is established. Fails if its names conflict with another CRD, because it would
+/// then never become established.
 fn is_established(crd: &Value) -> Result<bool, Status> {
     let conditions = crd["status"]["conditions"].as_array().map(Vec::as_slice).unwrap_or_default();
     let find = |kind: &str, status: &str| {

@@ -1,4 +1,4 @@
-//! Rolling upgrades of a definition, as plans and against servers.
+//! Tests of rolling CRD upgrades, covering both the planning logic and running servers.
 
 use api::{
     GroupVersionResource,
@@ -14,7 +14,8 @@ use crate::ControlPlane;
 
 const SPEC: &str = "/spec/versions/0/schema/openAPIV3Schema/properties/spec";
 
-/// A definition with these fields of `spec` in v1, v2 and so on. The last version is stored.
+/// Builds a CRD with one version (v1, v2, ...) per set of `spec` fields. The last version is the storage
+/// version.
 fn manifest(fields: &[Value]) -> Value {
     let version = |(at, properties): (usize, &Value)| {
         let schema =
@@ -88,7 +89,7 @@ fn a_rollback_without_conversion_keeps_the_new_storage_version() {
 }
 
 #[test]
-fn a_field_is_removed_only_when_all_members_ask_for_it() {
+fn a_field_is_removed_only_when_all_members_request_it() {
     let ports = |fields: Value| json!({"ports": {"type": "array", "items": {"type": "object", "properties": fields}}});
     let (with, without) = (ports(json!({"name": {"type": "string"}})), ports(json!({})));
     let mut stored = created(release(with.clone()));

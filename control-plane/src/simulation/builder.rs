@@ -1,4 +1,4 @@
-//! Describes a simulation.
+//! The simulation builder.
 
 use std::{fmt::Display, ops::Range, sync::Arc, time::Duration};
 
@@ -8,7 +8,7 @@ use futures::{FutureExt as _, TryFutureExt as _, future::BoxFuture};
 use super::{
     Faults, Report, State,
     engine::{Failure, limits::NODES_MAX, server::Configure},
-    limits::{PATIENCE, PLUGIN_REPLICAS},
+    limits::{CONVERGENCE_TIMEOUT, PLUGIN_REPLICAS},
     search, worker,
 };
 use crate::{Builder, Crd, limits::CLUSTER_SERVERS_MAX};
@@ -23,18 +23,19 @@ pub(super) enum Controller {
     Kube(Task<()>),
 }
 
-/// A cluster, controllers, faults and checks. See the [module](super) for an example.
+/// A builder for a simulation's cluster, controllers, faults and checks. See the [module](super) for an
+/// example.
 #[must_use = "a simulation starts with `run`"]
 pub struct Simulation {
     pub(super) servers: usize,
     pub(super) nodes: usize,
     pub(super) configure: Vec<Configure>,
-    /// One entry for each process, with its name.
+    /// The controller processes and their names.
     pub(super) controllers: Vec<(String, Controller)>,
     pub(super) faults: Faults,
     pub(super) always: Vec<Check>,
     pub(super) eventually: Vec<Check>,
-    pub(super) patience: Duration,
+    pub(super) convergence_timeout: Duration,
     pub(super) seeds: Range<u64>,
 }
 
@@ -45,7 +46,7 @@ impl Default for Simulation {
 }
 
 impl Simulation {
-    /// Three servers, no nodes, all faults and the seeds `0..20`.
+    /// Creates a simulation with three servers, no nodes, all faults enabled and the seeds `0..20`.
     pub fn new() -> Self {
         Self {
             servers: 3,
@@ -55,7 +56,7 @@ impl Simulation {
             faults: Faults::all(),
             always: Vec::new(),
             eventually: Vec::new(),
-            patience: PATIENCE,
+            convergence_timeout: CONVERGENCE_TIMEOUT,
             seeds: 0..20,
         }
     }
@@ -82,7 +83,8 @@ impl Simulation {
         self.configure(move |builder| builder.crd(crd.clone()))
     }
 
-    /// Runs a plugin in two processes, with its declared permissions and leader election. `new` is called at each process start.
+    /// Runs a plugin in two processes, with its declared permissions and leader election. `new` is called at
+    /// each process start.
     pub fn plugin<P: Plugin>(mut self, new: impl Fn() -> P + Send + Sync + 'static) -> Self {
         let name = new().name().to_owned();
         let plugin = Controller::Plugin(Arc::new(move || Arc::new(new()) as Arc<dyn Plugin>));
@@ -91,7 +93,8 @@ impl Simulation {
         self
     }
 
-    /// Runs a kube-rs controller in one process, as an administrator. `main` is called at each process start, and must not return.
+    /// Runs a kube-rs controller in one process, as an administrator. `main` is called at each process start,
+    /// and must not return.
     pub fn controller<F>(
         mut self,
         name: &str,
@@ -120,7 +123,8 @@ impl Simulation {
         self
     }
 
-    /// Adds a check that must become true, and stay true for five seconds, after the workload and all faults have ended.
+    /// Adds a check that must become true, and stay true for five seconds, after the workload and all faults
+    /// have ended.
     pub fn eventually<E: Display + 'static>(
         mut self,
         name: &str,
@@ -130,20 +134,23 @@ impl Simulation {
         self
     }
 
-    /// Sets how much virtual time may pass without faults until the workload writes again or returns, and then until the
-    /// [`eventually`](Self::eventually) checks hold. The default is two minutes.
-    pub fn patience(self, patience: Duration) -> Self {
-        Self { patience, ..self }
+    /// Sets the timeout, in fault-free virtual time, for the workload to write again or return. The same
+    /// timeout then applies to the [`eventually`](Self::eventually) checks. The default is two minutes.
+    pub fn convergence_timeout(self, convergence_timeout: Duration) -> Self {
+        Self { convergence_timeout, ..self }
     }
 
-    /// Selects the seeds. The environment variable `KONTIKI_SEED` overrides them with one seed (`7`) or a range (`0..500`).
+    /// Selects the seeds. The environment variable `KONTIKI_SEED` overrides them with one seed (`7`) or a
+    /// range (`0..500`).
     pub fn seeds(self, seeds: Range<u64>) -> Self {
         Self { seeds, ..self }
     }
 
-    /// Runs the workload once for each seed. It acts as the cluster's user, and its requests wait while a server has a fault.
+    /// Runs the workload once per seed. The workload acts as the cluster's user, and its requests are delayed
+    /// while any server has an active fault.
     ///
-    /// Call this on the thread of a `#[test]`. The test is executed again in a child process, up to this call.
+    /// Call this on the thread of a `#[test]`. The test is executed again in a child process, up to this
+    /// call.
     ///
     /// # Panics
     ///

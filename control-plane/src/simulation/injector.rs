@@ -1,11 +1,12 @@
-//! Triggers planned faults when their writes occur, and records the timeline. The proxies and the driver share it.
+//! Injects each planned fault when its triggering write occurs, and records the timeline. The injector is
+//! shared by the proxies and the driver.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::Mutex;
 
 use super::{
-    engine::{Cluster, Direction, Failure, Fault, Reach, Who, ambient},
+    engine::{Cluster, Direction, Failure, Fault, FaultTarget, Reach, ambient},
     faults::{Action, Disruption, Injection, Profile, Target, Write},
     limits::STABLE_MS,
     report::{Event, Topic},
@@ -17,18 +18,18 @@ pub(super) type Shared = Arc<Mutex<Injector>>;
 pub(super) struct Injector {
     pub(super) profile: Profile,
     pub(super) events: Vec<Event>,
-    /// The part of the plan whose writes have occurred.
+    /// The planned faults whose triggering writes have occurred.
     pub(super) triggered: Vec<Injection>,
-    /// Operations that RBAC denied when they were last tried, with the message.
+    /// Operations that RBAC denied on their most recent attempt, mapped to the error message.
     pub(super) denied: BTreeMap<String, String>,
-    /// Of the plugin processes, by index.
+    /// Health monitors of the plugin processes, by index.
     pub(super) monitors: BTreeMap<usize, client::Monitor>,
-    /// Ends the run.
+    /// If set, the run stops with this failure.
     pub(super) failure: Option<Failure>,
     pub(super) has_workload_ended: bool,
     /// The last time at which a fault is in force or the workload makes progress.
     pub(super) busy_until_ms: u64,
-    /// Each workload request holds a clone, which postpones the faults of servers.
+    /// Each in-flight workload request holds a clone. Server faults are postponed while any clone exists.
     pub(super) workload_requests: Arc<()>,
     /// The healthy leader, to which the workload may send requests.
     pub(super) workload_server: Option<usize>,
@@ -46,7 +47,7 @@ struct Scheduled {
     at_ms: u64,
     for_ms: u64,
     how: Disruption,
-    who: Who,
+    who: FaultTarget,
 }
 
 impl Injector {
@@ -58,7 +59,7 @@ impl Injector {
         self.events.push(Event { at_ms: now_ms() - self.began_ms, text, topic });
     }
 
-    /// The name of a controller process, or else of the workload.
+    /// Returns the name of a controller process, or `workload` for `None`.
     pub(super) fn name(&self, controller: Option<usize>) -> &str {
         controller.map_or("workload", |index| self.controllers[index].as_str())
     }
@@ -67,7 +68,8 @@ impl Injector {
         self.busy_until_ms = self.busy_until_ms.max(now_ms() + for_ms);
     }
 
-    /// Starts the faults of a write that is about to be sent. Returns the fault that applies to its response.
+    /// Starts the faults triggered by a write that is about to be sent. Returns the fault to apply to the
+    /// response, if any.
     pub(super) fn before_write(&mut self, controller: Option<usize>, operation: String) -> Option<Injection> {
         match controller {
             Some(index) => self.last_writer = index,
@@ -91,10 +93,10 @@ impl Injector {
                 }
                 Action::Disrupt { how, target, delay_ms } => {
                     let who = match *target {
-                        Target::StoreLeader => Who::StoreLeader,
-                        Target::Server(index) => Who::Server(index),
-                        Target::Node(index) => Who::Node(index),
-                        Target::Controller => Who::Program(self.last_writer),
+                        Target::StoreLeader => FaultTarget::StoreLeader,
+                        Target::Server(index) => FaultTarget::Server(index),
+                        Target::Node(index) => FaultTarget::Node(index),
+                        Target::Controller => FaultTarget::Program(self.last_writer),
                     };
                     self.stay_busy(*delay_ms);
                     self.scheduled.push(Scheduled { at_ms: now_ms() + delay_ms, for_ms, how: *how, who });
@@ -111,7 +113,7 @@ impl Injector {
             at_ms: 0,
             for_ms,
             how: Disruption::Kill,
-            who: Who::Program(controller),
+            who: FaultTarget::Program(controller),
         });
     }
 
@@ -153,7 +155,7 @@ impl Injector {
             if at_ms > now_ms() {
                 continue;
             }
-            if matches!(who, Who::Server(_) | Who::StoreLeader) {
+            if matches!(who, FaultTarget::Server(_) | FaultTarget::StoreLeader) {
                 self.hold_workload(for_ms);
                 if Arc::strong_count(&self.workload_requests) > 1 {
                     continue;
@@ -165,14 +167,15 @@ impl Injector {
     }
 }
 
-/// Injects a scheduled fault if one is due. The lock is released meanwhile, because a kill runs destructors of user code.
-pub(super) fn strike(injector: &Shared, cluster: &mut Cluster) {
+/// Injects a scheduled fault if one is due. The lock is not held during injection, because killing a process
+/// runs destructors in user code.
+pub(super) fn inject_fault(injector: &Shared, cluster: &mut Cluster) {
     let Some(Scheduled { for_ms, how, who, .. }) = injector.lock().next_due() else { return };
     let name = match who {
-        Who::StoreLeader => "the store's leader".to_owned(),
-        Who::Server(index) => cluster.servers[index].name.clone(),
-        Who::Node(index) => cluster.nodes[index].name.clone(),
-        Who::Program(index) => injector.lock().controllers[index].clone(),
+        FaultTarget::StoreLeader => "the store's leader".to_owned(),
+        FaultTarget::Server(index) => cluster.servers[index].name.clone(),
+        FaultTarget::Node(index) => cluster.nodes[index].name.clone(),
+        FaultTarget::Program(index) => injector.lock().controllers[index].clone(),
     };
     let (fault, what) = match how {
         Disruption::Kill => (Fault::Kill(who), "is killed, and down"),
@@ -181,7 +184,7 @@ pub(super) fn strike(injector: &Shared, cluster: &mut Cluster) {
             (Fault::Cut(who, Reach::Servers, Direction::Both), "is partitioned from the servers")
         }
     };
-    if cluster.strike(fault, for_ms) {
+    if cluster.inject_fault(fault, for_ms) {
         injector.lock().fault(format!("{name} {what} for {for_ms} ms"), for_ms);
     }
 }

@@ -1,4 +1,5 @@
-//! One run: starts the controllers and the workload on a booted cluster, and evaluates the checks while time passes.
+//! One run: starts the controllers and the workload on a booted cluster, and evaluates the checks while time
+//! passes.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -29,7 +30,7 @@ use super::{
 };
 use crate::{Component, kube_client};
 
-/// Checks read Secrets from the store, so they are not encrypted.
+/// Disables encryption at rest, because checks read Secrets directly from the store.
 const NO_ENCRYPTION: &str = "apiVersion: apiserver.config.k8s.io/v1
 kind: EncryptionConfiguration
 resources: [{resources: [secrets], providers: [{identity: {}}]}]
@@ -50,7 +51,7 @@ pub(super) struct Outcome {
     pub(super) events: Vec<Event>,
     pub(super) triggered: Vec<Injection>,
     pub(super) profile: Profile,
-    /// A hash of the times and connections of all packets.
+    /// A hash of every packet's timestamp and connection.
     pub(super) digest: u64,
 }
 
@@ -91,7 +92,7 @@ impl<'a> Runner<'a> {
             if nodes == cluster.nodes.len() && cluster.servers.iter().all(Server::is_recording) {
                 ready_ms += SAMPLE_MS;
             }
-            // The built-in controllers start meanwhile, once for all runs.
+            // The built-in controllers start during this wait, so all runs share one startup.
             Ok(ready_ms >= QUIET_MS)
         })?;
         if has_booted {
@@ -131,7 +132,7 @@ impl<'a> Runner<'a> {
             match self.journal.require(revision).and_then(|()| self.check_convergence(&injector)) {
                 Ok(()) if idle_ms.min(now_ms - failed_ms) >= QUIET_MS => return Ok(()),
                 Ok(()) => {}
-                Err(failure) if u128::from(idle_ms) > self.simulation.patience.as_millis() => {
+                Err(failure) if u128::from(idle_ms) > self.simulation.convergence_timeout.as_millis() => {
                     return Err(failure);
                 }
                 Err(_) => failed_ms = now_ms,
@@ -141,7 +142,7 @@ impl<'a> Runner<'a> {
 
     fn pass(&mut self, shared: &Shared, ms: u64) -> Result<(), Failure> {
         for _ in 0..ms {
-            injector::strike(shared, &mut self.cluster);
+            injector::inject_fault(shared, &mut self.cluster);
             self.cluster.pass(1)?;
             let mut injector = shared.lock();
             for revision in self.journal.take().chunk_by(|a, b| a.mod_revision == b.mod_revision) {
@@ -165,7 +166,7 @@ impl<'a> Runner<'a> {
         Ok(())
     }
 
-    /// Causes are checked before their symptoms.
+    /// Checks whether the run has converged. Root causes are checked before their symptoms.
     fn check_convergence(&self, injector: &Injector) -> Result<(), Failure> {
         if let Some(message) = injector.denied.values().next() {
             return Err(Failure::new("permissions", message));
@@ -177,8 +178,8 @@ impl<'a> Runner<'a> {
         }
         if !injector.has_workload_ended {
             let why = format!(
-                "it has neither written nor returned within the patience of {:?}",
-                self.simulation.patience
+                "it has neither written nor returned within the timeout of {:?}",
+                self.simulation.convergence_timeout
             );
             return Err(Failure::new("workload", why));
         }

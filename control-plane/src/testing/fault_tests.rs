@@ -1,4 +1,4 @@
-//! Faults have their effect, and the cluster recovers from them with its data.
+//! Tests that injected faults take effect and that the cluster recovers without data loss.
 
 use std::{
     sync::{
@@ -17,13 +17,13 @@ use super::{
     tests::{create_map, deploy},
     wait_for,
 };
-use crate::{Context, ControlPlane, Plugin, PluginError, Rights};
+use crate::{Context, ControlPlane, Permissions, Plugin, PluginError};
 
 fn bare() -> crate::Builder {
     ControlPlane::builder().without_controllers().without_scheduler()
 }
 
-/// Uses a new connection.
+/// Returns a ConfigMap client that uses a new connection.
 fn maps(cluster: &Cluster) -> Api<ConfigMap> {
     Api::default_namespaced(cluster.client().unwrap())
 }
@@ -89,8 +89,8 @@ impl Plugin for Ticker {
         "ticker"
     }
 
-    fn rights(&self) -> Rights {
-        Rights::new()
+    fn permissions(&self) -> Permissions {
+        Permissions::new()
     }
 
     async fn run(&self, _context: Context) -> Result<(), PluginError> {

@@ -1,4 +1,4 @@
-//! A Kubernetes cluster for tests, in the test's own process: what envtest is for Go.
+//! An in-process Kubernetes cluster for tests, similar to Go's envtest.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -9,12 +9,13 @@
 //! # Ok(()) }
 //! ```
 //!
-//! It needs no root, no binary and no file, and listens on loopback ports that the kernel picks, so each test can have its own.
-//! Dropping it stops it.
+//! A test cluster needs no root privileges, external binaries or files. It listens on ephemeral loopback
+//! ports, so each test can run its own. The cluster stops when dropped.
 //!
-//! Unlike envtest it runs the controllers and the scheduler: a deleted namespace goes away, dependents follow their owner, and a
-//! Deployment gets pods. On simulated nodes the pods become ready, although no process runs in them; [`annotations`] make them
-//! fail or end. For nodes with other labels, sizes or lifetimes, run a [`simulated::Machine`] of your own.
+//! Unlike envtest, it runs the controllers and the scheduler: namespace deletion completes, dependents are
+//! garbage collected, and a Deployment gets pods. On simulated nodes, pods become ready although no process
+//! runs in them; [`annotations`] make them fail or exit. For nodes with other labels, sizes or lifetimes, run
+//! your own [`simulated::Machine`].
 
 mod builder;
 #[cfg(test)]
@@ -55,14 +56,14 @@ pub use self::{builder::Builder, user::User, webhooks::Webhooks};
 use self::{nodes::Nodes, slot::Slot};
 use crate::ControlPlane;
 
-/// Why a test cluster could not do what was asked.
+/// An error from a test cluster operation.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// A server did not start, or failed.
+    /// A server failed during or after startup.
     #[error(transparent)]
     ControlPlane(#[from] crate::Error),
-    /// More nodes were asked for than a test cluster can have.
+    /// The requested number of nodes exceeds the limit.
     #[error("a test cluster has at most {} nodes", limits::NODES_MAX)]
     TooManyNodes,
     /// A certificate could not be issued.
@@ -71,26 +72,26 @@ pub enum Error {
     /// A file or directory could not be read or written.
     #[error("cannot use {path}", path = path.display())]
     File {
-        /// Which one.
+        /// The file or directory.
         path: PathBuf,
         /// The cause.
         #[source]
         source: Box<dyn std::error::Error + Send + Sync>,
     },
-    /// A path holds no manifest of the kind that it was given for.
+    /// A path contains no manifest of the expected kind.
     #[error("there is no {kind} in {path}", path = path.display())]
     NoManifest {
         /// The file or directory.
         path: PathBuf,
-        /// What was looked for.
+        /// The expected kind.
         kind: &'static str,
     },
     /// The API server refused a webhook configuration.
     #[error("cannot install the webhook configuration {name}")]
     Webhook {
-        /// Its name.
+        /// Name of the webhook configuration.
         name: String,
-        /// The server's answer.
+        /// The server's response.
         #[source]
         source: Box<api::Status>,
     },
@@ -98,18 +99,18 @@ pub enum Error {
     #[error("cannot bind a port")]
     Port(#[source] std::io::Error),
     /// A client could not be set up.
-    #[error("cannot make a client")]
+    #[error("cannot create a client")]
     Client(#[source] Box<dyn std::error::Error + Send + Sync>),
     /// No running server has this name.
     #[error("no server named {0} is running")]
     NoSuchServer(String),
-    /// The other servers could not go on without this one.
+    /// Killing this server would lose quorum.
     #[error("without {0} the store would have no quorum")]
     Quorum(String),
     /// Too many servers are killed, paused or partitioned to elect a leader.
     #[error("no majority of the servers can reach each other")]
     NoMajority,
-    /// Something that takes moments did not happen in a minute.
+    /// An operation did not complete within a minute.
     #[error("timed out waiting for {0}")]
     Timeout(&'static str),
 }
@@ -131,22 +132,22 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Describes a cluster: by default one server and no nodes.
+    /// Returns a builder that defaults to one server and no nodes.
     pub fn builder() -> Builder {
         Builder::default()
     }
 
-    /// A kube-rs client with all rights. Its new connections go to servers that have no fault.
+    /// Returns an administrator kube-rs client. New connections go to healthy servers.
     pub fn client(&self) -> Result<kube::Client, Error> {
         self.admin.client()
     }
 
-    /// A kubeconfig with all rights, for kubectl or any other program.
+    /// Returns an administrator kubeconfig for kubectl or other tools.
     pub fn kubeconfig(&self) -> String {
         self.admin.kubeconfig()
     }
 
-    /// A further user, in at most two groups. It has the rights that the test binds to it.
+    /// Creates an additional user in at most two groups. Grant it permissions through RBAC bindings.
     ///
     /// ```no_run
     /// # fn example(cluster: kontiki::testing::Cluster) -> Result<(), kontiki::testing::Error> {
@@ -162,18 +163,19 @@ impl Cluster {
         &self.servers
     }
 
-    /// Waits until a server fails without having been killed; [`run`](Self::run) then returns its error. Cancel safe.
+    /// Waits until a server fails without having been killed; [`run`](Self::run) then returns its error.
+    /// Cancel safe.
     #[boxed]
     pub async fn failed(&self) {
         let ends: Vec<_> =
             self.servers.iter().map(|server| Box::pin(server.tasks.has_ended.cancelled())).collect();
-        // A failed restart can leave no server.
+        // After a failed restart, there may be no servers left.
         if !ends.is_empty() {
             select_all(ends).await;
         }
     }
 
-    /// Keeps the cluster running until a server fails. It is for programs that only host a cluster.
+    /// Runs the cluster until a server fails. Intended for programs that only host a cluster.
     #[boxed]
     pub async fn run(mut self) -> Result<(), Error> {
         self.failed().await;
@@ -189,7 +191,8 @@ impl Cluster {
 
 /// Runs the API server of `kontiki envtest` until it fails.
 ///
-/// envtest starts its tests as soon as `/healthz` responds, so `address` opens only when the default objects and the nodes are ready.
+/// envtest starts its tests as soon as `/healthz` responds, so `address` opens only when the default objects
+/// and the nodes are ready.
 #[doc(hidden)]
 #[boxed]
 pub async fn serve_envtest(
@@ -208,7 +211,7 @@ pub async fn serve_envtest(
     Ok(server.run(CancellationToken::new()).await?)
 }
 
-/// Calls `check` until it finds something.
+/// Polls `check` until it returns `Some` or the timeout expires.
 async fn wait_for<T, F>(what: &'static str, mut check: impl FnMut() -> F) -> Result<T, Error>
 where
     F: Future<Output = Option<T>>,

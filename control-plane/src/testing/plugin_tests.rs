@@ -1,4 +1,5 @@
-//! The health of a plugin under the real RBAC authorizer, whose messages the client must recognize.
+//! Tests plugin health reporting against the real RBAC authorizer, whose denial messages the client must
+//! recognize.
 
 use std::sync::Arc;
 
@@ -11,7 +12,7 @@ use k8s_openapi::api::{
 use serde_json::{from_value, json};
 
 use super::{Cluster, wait_for};
-use crate::{Client, Context, ControlPlane, Plugin, PluginError, Rights};
+use crate::{Client, Context, ControlPlane, Permissions, Plugin, PluginError};
 
 /// Deletes the Secret `default/stale`, but declares no permissions.
 struct Cleaner;
@@ -22,8 +23,8 @@ impl Plugin for Cleaner {
         "cleaner"
     }
 
-    fn rights(&self) -> Rights {
-        Rights::new()
+    fn permissions(&self) -> Permissions {
+        Permissions::new()
     }
 
     async fn run(&self, context: Context) -> Result<(), PluginError> {

@@ -13,7 +13,7 @@ use super::{
 use crate::ControlPlane;
 
 pub(super) struct Slot {
-    /// Known after the first start.
+    /// Server name, known after the first start.
     pub(super) name: String,
     pub(super) index: usize,
     /// `None` while the server is killed.
@@ -51,7 +51,7 @@ impl Slot {
         builder.options.listen = api.address;
         let raft = store::raft::Environment { dial: network::DIALERS[index], ..Default::default() };
         builder.sandbox =
-            Some(store::Seams { raft, memory: Some(store::Memory::default()), ..Default::default() });
+            Some(store::Dependencies { raft, memory: Some(store::Memory::default()), ..Default::default() });
         let (link, member) = (Port::on_loopback()?, Port::on_loopback()?);
         Ok(Self { name: String::new(), index, process: None, builder, api, link, member })
     }

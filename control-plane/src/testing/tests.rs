@@ -26,7 +26,7 @@ use serde_json::{Value, json};
 use tokio::{net::TcpListener, sync::mpsc};
 
 use super::{Cluster, Error, Webhooks, limits, wait_for};
-use crate::{Context, ControlPlane, KubeContext as _, Plugin, PluginError, Rights};
+use crate::{Context, ControlPlane, KubeContext as _, Permissions, Plugin, PluginError};
 
 fn object<K: DeserializeOwned>(value: Value) -> K {
     serde_json::from_value(value).unwrap()
@@ -59,7 +59,7 @@ pub(super) async fn deploy(client: kube::Client, name: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_deleted_namespace_goes_with_its_content() {
+async fn deleting_a_namespace_deletes_its_contents() {
     let cluster = Cluster::builder().start().await.unwrap();
     let namespaces = &Api::<Namespace>::all(cluster.client().unwrap());
     namespaces.create(&PostParams::default(), &object(json!({"metadata": {"name": "a"}}))).await.unwrap();
@@ -139,7 +139,7 @@ async fn the_crds_of_a_directory_are_served_at_once() {
     assert!(matches!(started, Err(Error::NoManifest { .. })));
 }
 
-/// Denies every request, and names the path at which it was asked.
+/// Denies every request, and includes the request path in the message.
 async fn deny(request: http::Request<Incoming>) -> Result<http::Response<Full<Bytes>>, Infallible> {
     let message = format!("denied at {}", request.uri().path());
     let body = request.into_body().collect().await.unwrap().to_bytes();
@@ -174,7 +174,7 @@ async fn a_webhook_on_localhost_is_called_in_the_place_of_its_service() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_further_user_has_the_rights_that_are_bound_to_it() {
+async fn an_additional_user_has_its_rbac_permissions() {
     let cluster = Cluster::builder().start().await.unwrap();
     let kubeconfig = cluster.user("ann", &["developers"]).unwrap().kubeconfig();
     let kubeconfig = kube::config::Kubeconfig::from_yaml(&kubeconfig).unwrap();
@@ -221,7 +221,7 @@ async fn a_client_in_memory_watches_and_is_authorized() {
     assert_eq!(refusal(maps.get("seen").await), Some(403));
 }
 
-/// Hands the client of each term to the test.
+/// Sends the plugin's client to the test in each leadership term.
 struct Lender(mpsc::Sender<kube::Client>);
 
 #[async_trait::async_trait]
@@ -230,8 +230,8 @@ impl Plugin for Lender {
         "lender"
     }
 
-    fn rights(&self) -> Rights {
-        Rights::new().write::<ConfigMap>()
+    fn permissions(&self) -> Permissions {
+        Permissions::new().write::<ConfigMap>()
     }
 
     async fn run(&self, context: Context) -> Result<(), PluginError> {
@@ -241,7 +241,7 @@ impl Plugin for Lender {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_client_of_a_plugin_has_its_rights_and_its_fence() {
+async fn a_plugin_client_has_its_permissions_and_fence() {
     let (sender, mut clients) = mpsc::channel(1);
     let server = ControlPlane::builder().in_memory().plugin(Lender(sender)).start().await.unwrap();
     let client = tokio::time::timeout(limits::WAIT_MAX, clients.recv()).await.unwrap().unwrap();

@@ -1,7 +1,9 @@
-//! Keeps a tunnel from this node to every server. Servers reach the node's agent and pods through it, so they need no route here.
+//! Maintains a tunnel from this node to every server. Servers reach the agent and pods through it, so they
+//! need no route to the node.
 //!
-//! The servers are the endpoints of the Service `default/kubernetes`. The other addresses that the agent was given, such as the
-//! virtual IP, are used only while one of these cannot be reached. The protocol is described in the API server's `dialer/tunnels.rs`.
+//! The servers are the endpoints of the `default/kubernetes` Service. Other configured addresses, such as the
+//! virtual IP, are used only while an endpoint is unreachable. The protocol is described in the API server's
+//! `dialer/tunnels.rs`.
 
 #[cfg(test)]
 #[cfg(feature = "rocksdb")]
@@ -35,15 +37,16 @@ use crate::agent::Options;
 
 const PATH: &str = "/kontiki/tunnel";
 const PROTOCOL: &str = "kontiki-tunnel";
-/// How often the list of servers in memory and the client certificate are looked at.
+/// Poll interval for the cached server list and the client certificate.
 const CHECK: Duration = Duration::from_secs(1);
-/// Longest wait for the upgrade. A server that is starting holds a request for up to 20 s.
+/// Timeout for the HTTP upgrade. A starting server holds requests for up to 20 s.
 const UPGRADE_TIMEOUT: Duration = Duration::from_secs(25);
-/// A server waits 5 s for a tunnel before it gives a connection up.
+/// Reconnect backoff. Stays below the 5 s that a server waits for a tunnel.
 const RETRY: Backoff = Backoff { first: Duration::from_millis(200), max: Duration::from_secs(4) };
-/// After a server has refused, as an older version does. Each attempt costs it a TLS handshake.
+/// Backoff after a server rejects the tunnel, as servers of older versions do. The backoff is long because
+/// each attempt costs the server a TLS handshake.
 const RETRY_REFUSED: Backoff = Backoff { first: Duration::from_secs(2), max: Duration::from_secs(60) };
-/// Failures in a row after which the log says so: about half a minute, which a restart of a server does not take.
+/// Consecutive failures before logging a warning: about 30 seconds, longer than a server restart.
 const FAILURES_BEFORE_WARNING: u32 = 12;
 
 /// The tunnels of one node.
@@ -57,9 +60,9 @@ pub(crate) struct Tunnels {
 /// Addresses are `host:port`.
 #[derive(Default)]
 struct State {
-    /// Those that are dialled again when their tunnel ends.
+    /// Addresses that are redialed when their tunnel closes.
     wanted: BTreeSet<String>,
-    /// Those whose last attempt failed.
+    /// Addresses whose last connection attempt failed.
     failing: BTreeSet<String>,
     open: u32,
 }
@@ -69,7 +72,7 @@ struct State {
 enum Failure {
     #[error("{0}")]
     Connection(String),
-    #[error("the server answered {0}")]
+    #[error("the server returned {0}")]
     Refused(StatusCode),
 }
 
@@ -84,7 +87,7 @@ impl Tunnels {
         text.push_str(&page.end());
     }
 
-    /// Never ends. `port` is that of the agent's own server.
+    /// Maintains the tunnels and never returns. `port` is the agent's HTTPS port.
     pub(crate) async fn run(self: Arc<Self>, port: u16) {
         let destinations = Arc::new(Destinations::new(&self.options, port, self.runtime.clone()));
         let given =
@@ -98,12 +101,14 @@ impl Tunnels {
             let servers = slice.map(|slice| upkeep::servers(&slice)).unwrap_or_default();
             let servers: BTreeSet<String> = servers.iter().map(ToString::to_string).collect();
             let wanted = self.state.lock().plan(&servers, &given);
-            // Servers close the connections of a certificate that was replaced, so new tunnels must be there before.
+            // Servers close connections that use a replaced certificate, so open new tunnels before that
+            // happens.
             let current = std::fs::read(&self.options.client_certificate).ok();
             let is_renewed = current != certificate;
             certificate = current;
             while tasks.try_join_next().is_some() {}
-            // A server that is no longer listed may still be finishing requests, so its tunnel stays until it breaks.
+            // A server that is no longer listed may still be finishing requests, so its tunnel stays until it
+            // breaks.
             listed.retain(|address| running.contains_key(address));
             listed.extend(servers);
             running.retain(|address, (task, retire)| {
@@ -122,7 +127,8 @@ impl Tunnels {
         }
     }
 
-    /// Keeps one tunnel while its address is wanted. After `retire` it takes no new streams, and ends with its last one.
+    /// Maintains one tunnel while its address is needed. Once `retire` is canceled, the tunnel accepts no new
+    /// streams and closes after the last one.
     async fn keep(
         self: Arc<Self>,
         address: String,
@@ -137,7 +143,7 @@ impl Tunnels {
             failures = failures.saturating_add(1);
             let backoff = match opened {
                 Ok(connection) => {
-                    info!(server = address, "the tunnel to a server is open");
+                    info!(server = address, "tunnel to server opened");
                     let began = Instant::now();
                     self.state.lock().opened(&address);
                     let ended = Box::pin(streams::serve(connection, destinations.clone(), &retire)).await;
@@ -145,7 +151,7 @@ impl Tunnels {
                     info!(
                         server = address,
                         error = ended.err().map(|why| chain(&why)),
-                        "the tunnel to a server has ended"
+                        "tunnel to server closed"
                     );
                     failures = if began.elapsed() > RETRY.max { 1 } else { failures };
                     RETRY
@@ -155,7 +161,7 @@ impl Tunnels {
                     if failures == FAILURES_BEFORE_WARNING {
                         warn!(server = address, %why, "no tunnel to a server: it needs a route to this node and its pods");
                     } else {
-                        debug!(server = address, %why, "the tunnel to a server was not opened");
+                        debug!(server = address, %why, "cannot open a tunnel to a server");
                     }
                     if matches!(why, Failure::Refused(_)) { RETRY_REFUSED } else { RETRY }
                 }
@@ -182,13 +188,13 @@ impl Tunnels {
             .body(http_client::full(Bytes::new()))
             .map_err(broken)?;
         let upgrade = async {
-            let answer = sender.send_request(request).await.map_err(broken)?;
-            match answer.status() {
-                StatusCode::SWITCHING_PROTOCOLS => hyper::upgrade::on(answer).await.map_err(broken),
+            let response = sender.send_request(request).await.map_err(broken)?;
+            match response.status() {
+                StatusCode::SWITCHING_PROTOCOLS => hyper::upgrade::on(response).await.map_err(broken),
                 code @ (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN | StatusCode::NOT_FOUND) => {
                     Err(Failure::Refused(code))
                 }
-                code => Err(Failure::Connection(format!("the server answered {code}"))),
+                code => Err(Failure::Connection(format!("the server returned {code}"))),
             }
         };
         let both = futures::future::try_join(upgrade, async { connection.await.map_err(broken) });
@@ -198,7 +204,8 @@ impl Tunnels {
 }
 
 impl State {
-    /// Decides which addresses are wanted: the servers' own, and while one of these fails or none is known, the given ones too.
+    /// Selects the addresses to dial: the server endpoints, plus the configured addresses while an endpoint
+    /// is failing or none is known.
     fn plan(&mut self, servers: &BTreeSet<String>, given: &BTreeSet<String>) -> BTreeSet<String> {
         self.failing.retain(|address| servers.contains(address));
         self.wanted.clone_from(servers);

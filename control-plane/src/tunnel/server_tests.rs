@@ -6,7 +6,7 @@ use client::{Client, grpc::Remote};
 use k8s_openapi::api::core::v1::Node;
 use operations::join::{
     Invitation,
-    revocation::{Revocations, Revoked},
+    revocation::{RevocationTarget, Revocations},
     tokens::Role,
 };
 
@@ -20,7 +20,7 @@ async fn a_server_reaches_a_node_through_its_tunnel_until_its_certificate_is_rev
     let server = ControlPlane::builder().data_dir(&data).create_cluster().start().await.unwrap();
     let admin = crate::ClusterAdmin::new(&data, None);
     let token = admin.create_token(Role::Node, None, "").await.unwrap();
-    // Nothing leads to the node's address, 192.0.2.1.
+    // The node's address, 192.0.2.1, is unroutable.
     let (address, data_dir) = ([192, 0, 2, 1].into(), dir.path().join("n1"));
     let options = agent::Options { name: "n1".to_owned(), address, data_dir, ..Default::default() };
     let options = agent::prepare(options, Some(Invitation { address: server.url(), token })).await.unwrap();
@@ -53,7 +53,7 @@ async fn a_server_reaches_a_node_through_its_tunnel_until_its_certificate_is_rev
 
     let revocations = Revocations::of(&data, Some(address.port())).unwrap();
     revocations
-        .revoke(&Revoked::Certificate(std::fs::read(&options.client_certificate).unwrap()))
+        .revoke(&RevocationTarget::Certificate(std::fs::read(&options.client_certificate).unwrap()))
         .await
         .unwrap();
     let closed = async {

@@ -1,4 +1,4 @@
-//! The streams of a tunnel: each is one TCP connection that a server asks for, to this agent or to a pod of this node.
+//! Tunnel streams. Each carries one TCP connection from a server to this agent or to a pod on this node.
 
 use std::{
     convert::Infallible,
@@ -28,27 +28,29 @@ use tokio_util::sync::CancellationToken;
 
 use crate::agent::Options;
 
-/// `namespace/name` of the pod. A stream without it is for the agent.
+/// Header with the target pod as `namespace/name`. A stream without it targets the agent.
 const POD_HEADER: &str = "kontiki-pod";
-/// Streams of one tunnel. One more is declined, and the server dials directly.
+/// Maximum number of streams per tunnel. Additional ones are rejected, and the server dials directly.
 const STREAMS_MAX: u32 = 1024;
-/// Bytes that a server may send on one stream before they are read. The connection's window holds those of all streams, so a slow
-/// one holds up no other.
+/// Flow control window per stream. The connection window covers all streams, so a slow one does not block the
+/// others.
 const STREAM_WINDOW_BYTES: u32 = 256 * 1024;
-/// Bytes of one stream that wait to be sent.
+/// Send buffer size per stream.
 const SEND_BUFFER_BYTES: usize = 32 * 1024;
-/// Silence after which the server is pinged. That also keeps the mapping of a NAT, and costs a server of 5,000 nodes 500 pings a second.
+/// Idle time before the node pings the server. Pings also keep NAT mappings alive. With 5,000 nodes, each
+/// server receives 500 pings per second.
 const PING_INTERVAL: Duration = Duration::from_secs(10);
-/// Time the server has to answer. A busy one must not lose the tunnels of all nodes.
+/// Ping timeout. Generous, so that a busy server does not lose all its tunnels.
 const PING_TIMEOUT: Duration = Duration::from_secs(10);
-/// Longest time to find a pod and connect to it; less than the server waits.
+/// Timeout for looking up a pod and connecting to it. Shorter than the server's timeout.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(8);
-/// How long one direction goes on after the other has ended. A pod that never closes would keep its stream for ever.
+/// How long a half-closed stream stays open. Otherwise, a pod that never closes would hold its stream
+/// forever.
 const HALF_CLOSED_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What a server may be connected to.
+/// The destinations that a server may reach through the tunnel.
 pub(super) struct Destinations {
-    /// The port of the agent's own server.
+    /// The node agent's server port.
     port: u16,
     node_addresses: Vec<IpAddr>,
     runtime: Arc<dyn cri::Runtime>,
@@ -59,8 +61,12 @@ impl Destinations {
         Self { port, node_addresses: options.addresses(), runtime }
     }
 
-    async fn connect(&self, pod: Option<&str>, asked: Option<SocketAddr>) -> Result<TcpStream, StatusCode> {
-        let to = match (pod, asked) {
+    async fn connect(
+        &self,
+        pod: Option<&str>,
+        requested: Option<SocketAddr>,
+    ) -> Result<TcpStream, StatusCode> {
+        let to = match (pod, requested) {
             (None, _) => SocketAddr::from((Ipv4Addr::LOCALHOST, self.port)),
             (Some(pod), Some(to)) if self.runs(pod, to.ip()).await == Some(true) => to,
             (Some(_), _) => return Err(StatusCode::FORBIDDEN),
@@ -73,7 +79,8 @@ impl Destinations {
         Ok(stream)
     }
 
-    /// Whether the pod runs here with this address. The runtime is asked, since users can write addresses into the API.
+    /// Returns whether the pod runs on this node and has this address. Queries the container runtime rather
+    /// than the API, because users can write arbitrary addresses to API objects.
     async fn runs(&self, pod: &str, address: IpAddr) -> Option<bool> {
         let (namespace, name) = pod.split_once('/')?;
         let selector = [(labels::POD_NAMESPACE, namespace), (labels::POD_NAME, name)];
@@ -89,7 +96,8 @@ impl Destinations {
     }
 }
 
-/// A sandbox in the host's network has the addresses of the node. One that has stopped has none: another pod may have them by now.
+/// Returns whether `sandbox` has `address`. A host-network sandbox has the node's addresses. A stopped
+/// sandbox has no addresses, because its former ones may have been reassigned.
 fn has_address(sandbox: &v1::PodSandboxStatus, node_addresses: &[IpAddr], address: IpAddr) -> bool {
     if sandbox.state != v1::PodSandboxState::SandboxReady as i32 {
         return false;
@@ -112,12 +120,12 @@ pub(super) async fn serve(
     let places = Arc::new(Semaphore::new(STREAMS_MAX as usize));
     let service = service_fn(move |request: Request<Incoming>| {
         let opened = open(destinations.clone(), places.clone(), request);
-        let answer = opened.map(|code| {
+        let reply = opened.map(|code| {
             let mut response = Response::new(String::new());
             *response.status_mut() = code.err().unwrap_or(StatusCode::OK);
             Ok::<_, Infallible>(response)
         });
-        answer.boxed()
+        reply.boxed()
     });
     let mut builder = http2::Builder::new(TokioExecutor::new());
     builder
@@ -125,9 +133,9 @@ pub(super) async fn serve(
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(STREAM_WINDOW_BYTES * STREAMS_MAX)
         .max_send_buf_size(SEND_BUFFER_BYTES)
-        // There is room to decline, so that nothing waits at the server.
+        // Allow extra streams so that they can be rejected instead of queuing at the server.
         .max_concurrent_streams(2 * STREAMS_MAX)
-        // A server gives up many streams at once when a webhook times out.
+        // A server resets many streams at once when a webhook times out.
         .max_pending_accept_reset_streams(STREAMS_MAX as usize)
         .keep_alive_interval(PING_INTERVAL)
         .keep_alive_timeout(PING_TIMEOUT);
@@ -150,12 +158,12 @@ async fn open(
     }
     let place = places.try_acquire_owned().map_err(|_| StatusCode::TOO_MANY_REQUESTS)?;
     let pod = request.headers().get(POD_HEADER).map(|pod| pod.to_str().unwrap_or_default().to_owned());
-    let asked: Option<SocketAddr> =
+    let requested: Option<SocketAddr> =
         request.uri().authority().and_then(|authority| authority.as_str().parse().ok());
     let upgrade = hyper::upgrade::on(request);
-    let connected = timeout(CONNECT_TIMEOUT, destinations.connect(pod.as_deref(), asked)).await;
+    let connected = timeout(CONNECT_TIMEOUT, destinations.connect(pod.as_deref(), requested)).await;
     let stream = connected.map_err(|_| StatusCode::GATEWAY_TIMEOUT)??;
-    // It ends with its tunnel at the latest.
+    // The task exits when the tunnel closes, at the latest.
     tokio::spawn(join(upgrade, stream).map(move |()| drop(place)));
     Ok(())
 }

@@ -1,13 +1,14 @@
-//! Names of images, normalised the way every Kubernetes runtime does it.
+//! Image references, normalized as in other Kubernetes runtimes.
 //!
-//! The agent chooses credentials by a name and the runtime fetches by it, so both parse it here (C6).
+//! The node agent uses an image reference to select registry credentials, and the runtime uses it to pull the
+//! image. Both use this parser, so that they agree on the registry (invariant C6).
 
 use std::fmt;
 
-/// The registry of names that have none.
+/// The registry used when a reference does not specify one.
 pub const DEFAULT_REGISTRY: &str = "docker.io";
 
-/// A text that is no name of an image.
+/// An error parsing an image reference.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("invalid image name {text:?}: {why}")]
 pub struct InvalidReference {
@@ -24,12 +25,12 @@ pub struct Reference {
     pub repository: String,
     /// Tag; `latest` when neither tag nor digest was given.
     pub tag: Option<String>,
-    /// `sha256:...`; wins over the tag.
+    /// The digest (`sha256:...`). Takes precedence over the tag.
     pub digest: Option<String>,
 }
 
 impl Reference {
-    /// Parses a name as people write it.
+    /// Parses and normalizes a reference, which may be a short name such as `busybox`.
     pub fn parse(text: &str) -> Result<Self, InvalidReference> {
         let invalid = |why| InvalidReference { text: text.to_owned(), why };
         if text.is_empty() || text.len() > 1024 {
@@ -37,7 +38,7 @@ impl Reference {
         }
         let (rest, digest) = match text.split_once('@') {
             Some((rest, digest)) if is_digest(digest) => (rest, Some(digest.to_string())),
-            Some(_) => return Err(invalid("what follows @ is no sha256 digest")),
+            Some(_) => return Err(invalid("@ must be followed by a sha256 digest")),
             None => (text, None),
         };
         let (name, tag) = match rest.rsplit_once(':') {
@@ -45,7 +46,7 @@ impl Reference {
             _ => (rest, None),
         };
         if tag.is_some_and(|tag| !is_tag(tag)) {
-            return Err(invalid("the tag has characters a tag cannot have"));
+            return Err(invalid("the tag contains invalid characters"));
         }
         let (registry, path) = match name.split_once('/') {
             Some((host, path)) if host.contains(['.', ':']) || host == "localhost" => {
@@ -54,7 +55,7 @@ impl Reference {
             _ => (DEFAULT_REGISTRY, name),
         };
         if !is_host(registry) {
-            return Err(invalid("the registry is no host name or address with an optional port"));
+            return Err(invalid("the registry must be a host name or address with an optional port"));
         }
         let is_official = registry == DEFAULT_REGISTRY && !path.contains('/');
         let repository = if is_official { format!("library/{path}") } else { path.to_string() };
@@ -72,12 +73,12 @@ impl Reference {
         format!("{}/{}", self.registry, self.repository)
     }
 
-    /// The name with the tag, if there is one.
+    /// Returns the reference in the form `name:tag`, or `None` if it has no tag.
     pub fn tagged(&self) -> Option<String> {
         self.tag.as_ref().map(|tag| format!("{}:{tag}", self.name()))
     }
 
-    /// The name with a digest.
+    /// Returns the reference in the form `name@digest`.
     pub fn at(&self, digest: &str) -> String {
         format!("{}@{digest}", self.name())
     }
@@ -96,7 +97,7 @@ impl fmt::Display for Reference {
     }
 }
 
-/// The one name of a registry that has several.
+/// Resolves registry aliases to the canonical host name.
 pub fn canonical_registry(host: &str) -> &str {
     match host {
         "index.docker.io" | "registry-1.docker.io" => DEFAULT_REGISTRY,
@@ -104,14 +105,15 @@ pub fn canonical_registry(host: &str) -> &str {
     }
 }
 
-/// Whether this is a sha256 digest as it is written.
+/// Whether `text` is a well-formed sha256 digest.
 pub fn is_digest(text: &str) -> bool {
     text.strip_prefix("sha256:").is_some_and(|hex| {
         hex.len() == 64 && hex.bytes().all(|byte| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte))
     })
 }
 
-/// It becomes part of a URL, where other characters would name another host.
+/// Validates a registry host. It is inserted into a URL, where special characters could select a different
+/// host.
 fn is_host(text: &str) -> bool {
     let is_port = |port: &str| !port.starts_with('+') && port.parse::<u16>().is_ok();
     let host = text.rsplit_once(':').filter(|(_, port)| is_port(port)).map_or(text, |(host, _)| host);

@@ -11,10 +11,10 @@ use v1::{image_service_client::ImageServiceClient, runtime_service_client::Runti
 use super::{Error, Events, Kind, PullProgress, Result, Runtime, Selector, v1};
 use crate::limits;
 
-/// Where our own runtime tells how far a pull is, in the `info` of a verbose `ImageStatus`.
+/// The key under which the built-in runtime reports pull progress in the `info` of a verbose `ImageStatus`.
 const PULL_PROGRESS_KEY: &str = "pullProgress";
 
-/// The client. Connects when first used and again whenever the connection breaks; cheap to clone.
+/// A CRI client. Connects lazily and reconnects automatically. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Remote {
     runtime: RuntimeServiceClient<Channel>,
@@ -22,7 +22,7 @@ pub struct Remote {
 }
 
 impl Remote {
-    /// A client of the runtime behind a socket (a path, or a `unix://` address).
+    /// Creates a client for the runtime at `socket` (a path or a `unix://` address).
     pub fn new(socket: &Path) -> Result<Self> {
         let text = socket.to_string_lossy();
         let path = PathBuf::from(text.strip_prefix("unix://").unwrap_or(&text));
@@ -53,7 +53,7 @@ impl From<tonic::Status> for Error {
     }
 }
 
-/// Awaits a call with a bound on its time.
+/// Awaits a call with a timeout.
 async fn bounded<T>(
     limit: Duration,
     call: impl Future<Output = std::result::Result<tonic::Response<T>, tonic::Status>>,
@@ -67,7 +67,8 @@ async fn bounded<T>(
     }
 }
 
-/// A call that should be immediate. Boxed: some requests are large, and futures hold them by value.
+/// Awaits a call with the default timeout. Boxed because futures hold their requests, some of which are
+/// large.
 async fn quick<T>(
     call: impl Future<Output = std::result::Result<tonic::Response<T>, tonic::Status>>,
 ) -> Result<T> {
@@ -75,10 +76,10 @@ async fn quick<T>(
 }
 
 fn missing(what: &str) -> Error {
-    Error::new(Kind::Failed, format!("the runtime answered without {what}"))
+    Error::new(Kind::Failed, format!("the runtime response is missing {what}"))
 }
 
-/// What is already gone is as good as stopped or removed.
+/// Treats `NotFound` as success, which makes stop and remove calls idempotent.
 fn gone_is_done<T: Default>(outcome: Result<T>) -> Result<T> {
     match outcome {
         Err(e) if e.kind == Kind::NotFound => Ok(T::default()),
@@ -98,13 +99,13 @@ impl Runtime for Remote {
     }
 
     async fn status(&self) -> Result<v1::RuntimeStatus> {
-        let answer = quick(self.runtime.clone().status(v1::StatusRequest { verbose: false })).await?;
-        answer.status.ok_or_else(|| missing("a status"))
+        let response = quick(self.runtime.clone().status(v1::StatusRequest { verbose: false })).await?;
+        response.status.ok_or_else(|| missing("a status"))
     }
 
     async fn handlers(&self) -> Result<Vec<v1::RuntimeHandler>> {
-        let answer = quick(self.runtime.clone().status(v1::StatusRequest { verbose: false })).await?;
-        Ok(answer.runtime_handlers)
+        let response = quick(self.runtime.clone().status(v1::StatusRequest { verbose: false })).await?;
+        Ok(response.runtime_handlers)
     }
 
     async fn update_pod_cidr(&self, cidr: &str) -> Result<()> {
@@ -116,7 +117,7 @@ impl Runtime for Remote {
 
     async fn run_sandbox(&self, config: v1::PodSandboxConfig, handler: &str) -> Result<String> {
         let request = v1::RunPodSandboxRequest { config: Some(config), runtime_handler: handler.into() };
-        // Upstream doubles the limit here: the network may be slow to set up.
+        // Upstream doubles the timeout here, because network setup can be slow.
         let call = async { self.runtime.clone().run_pod_sandbox(request).await };
         Ok(Box::pin(bounded(limits::CRI_TIMEOUT * 2, call)).await?.pod_sandbox_id)
     }
@@ -133,8 +134,8 @@ impl Runtime for Remote {
 
     async fn sandbox_status(&self, id: &str) -> Result<v1::PodSandboxStatus> {
         let request = v1::PodSandboxStatusRequest { pod_sandbox_id: id.into(), verbose: false };
-        let answer = quick(self.runtime.clone().pod_sandbox_status(request)).await?;
-        answer.status.ok_or_else(|| missing("a sandbox status"))
+        let response = quick(self.runtime.clone().pod_sandbox_status(request)).await?;
+        response.status.ok_or_else(|| missing("a sandbox status"))
     }
 
     async fn list_sandboxes(&self, labels: Selector) -> Result<Vec<v1::PodSandbox>> {
@@ -183,8 +184,8 @@ impl Runtime for Remote {
 
     async fn container_status(&self, id: &str) -> Result<v1::ContainerStatus> {
         let request = v1::ContainerStatusRequest { container_id: id.into(), verbose: false };
-        let answer = quick(self.runtime.clone().container_status(request)).await?;
-        answer.status.ok_or_else(|| missing("a container status"))
+        let response = quick(self.runtime.clone().container_status(request)).await?;
+        response.status.ok_or_else(|| missing("a container status"))
     }
 
     async fn update_container(&self, id: &str, limits: v1::LinuxContainerResources) -> Result<()> {

@@ -1,6 +1,6 @@
-//! What the administrator says in the ConfigMap `kube-system/kube-dns`. Pure.
+//! Parses the DNS configuration in the ConfigMap `kube-system/kube-dns`.
 //!
-//! `stubDomains` and `upstreamNameservers` are written as kube-dns has them; `autopath` is `"true"` or `"false"`.
+//! `stubDomains` and `upstreamNameservers` use the kube-dns format; `autopath` is `"true"` or `"false"`.
 
 use std::{
     collections::BTreeMap,
@@ -13,7 +13,7 @@ use crate::limits::STUB_DOMAINS_MAX;
 
 /// Namespace of the ConfigMap.
 pub const NAMESPACE: &str = client::protected::DNS.namespace;
-/// Its name.
+/// Name of the ConfigMap.
 pub const NAME: &str = client::protected::DNS.name;
 
 /// An invalid entry of the ConfigMap, with its key.
@@ -21,16 +21,16 @@ pub const NAME: &str = client::protected::DNS.name;
 #[error("{0}: {1}")]
 pub struct Invalid(String, Fault);
 
-/// What is wrong with an entry.
+/// The reason why an entry is invalid.
 #[derive(Debug, thiserror::Error)]
 enum Fault {
     #[error("expected stubDomains, upstreamNameservers or autopath")]
     UnknownKey,
-    #[error("there are more than {STUB_DOMAINS_MAX}")]
+    #[error("at most {STUB_DOMAINS_MAX} domains are allowed")]
     TooManyDomains,
-    #[error("{0:?} is no DNS name")]
+    #[error("{0:?} is not a valid DNS name")]
     Name(String),
-    #[error("{0:?} is no address")]
+    #[error("{0:?} is not a valid address")]
     Address(String),
     #[error(transparent)]
     Bool(std::str::ParseBoolError),
@@ -38,19 +38,19 @@ enum Fault {
     Json(#[from] serde_json::Error),
 }
 
-/// Settings that all nodes share, and that may change while they run.
+/// Cluster-wide DNS settings, which can change at runtime.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Config {
-    /// Domains that have name servers of their own.
+    /// Domains with dedicated name servers.
     pub stub_domains: Vec<(Name, Vec<SocketAddr>)>,
-    /// Who is asked for all other names; the node's own name servers when empty.
+    /// The name servers for all other names. If empty, the node's name servers are used.
     pub upstream: Vec<SocketAddr>,
-    /// Whether the search path of pods is followed here, which saves them questions.
+    /// Whether the server resolves the search path for pods, which saves round trips.
     pub autopath: bool,
 }
 
 impl Config {
-    /// Reads the data of the ConfigMap, or says which key is wrong.
+    /// Parses the ConfigMap's data. The error names the invalid key.
     pub fn read(data: &BTreeMap<String, String>) -> Result<Self, Invalid> {
         let mut config = Self::default();
         for (key, value) in data {
@@ -90,7 +90,7 @@ fn addresses(servers: &[String]) -> Result<Vec<SocketAddr>, Fault> {
     servers.iter().map(read).collect()
 }
 
-/// A name as people write it, with or without the last dot.
+/// Parses a name with an optional trailing dot as fully qualified.
 fn absolute(name: &str) -> Option<Name> {
     Name::from_utf8(format!("{}.", name.trim_end_matches('.'))).ok()
 }
@@ -104,16 +104,16 @@ mod tests {
     }
 
     #[test]
-    fn servers_have_a_port_or_the_usual_one() {
+    fn server_ports_are_optional() {
         let config = read("upstreamNameservers", r#"["192.0.2.1", "fd00::1", "[fd00::1]:8600"]"#).unwrap();
         let shown: Vec<_> = config.upstream.iter().map(ToString::to_string).collect();
         assert_eq!(shown, ["192.0.2.1:53", "[fd00::1]:53", "[fd00::1]:8600"]);
     }
 
     #[test]
-    fn a_mistake_is_named_with_its_key() {
+    fn errors_include_the_key() {
         let why = read("stubDomains", r#"{"corp": ["ns1"]}"#).unwrap_err().to_string();
-        assert_eq!(why, r#"stubDomains: "ns1" is no address"#);
+        assert_eq!(why, r#"stubDomains: "ns1" is not a valid address"#);
         assert!(read("autopath", "yes").unwrap_err().to_string().starts_with("autopath: "));
         assert!(read("stubdomains", "{}").unwrap_err().to_string().starts_with("stubdomains: expected"));
     }

@@ -1,7 +1,8 @@
-//! The agent's side: follows the cluster, and tells a server what has changed.
+//! The agent's side of cluster DNS: watches the cluster and sends changes to the DNS server.
 //!
-//! It sends batches of the lines that [`table`] describes, each ended by an empty line. The first has everything. The server
-//! answers each batch with its metrics: a length of four bytes, big-endian, and so many bytes.
+//! The feed sends batches of the lines described in [`table`], each terminated by an empty line. The first
+//! batch is a full snapshot. The server responds to each batch with its metrics, prefixed by a four-byte
+//! big-endian length.
 
 use std::{collections::BTreeSet, io, net::IpAddr, sync::Arc, time::Duration};
 
@@ -30,7 +31,7 @@ use crate::{
     table::{self, WireEndpoint, WirePort},
 };
 
-/// The watches of cluster DNS. Cheap to clone.
+/// Watches the objects that cluster DNS needs. Cheap to clone.
 #[derive(Clone)]
 pub struct Feed {
     informers: Informers,
@@ -39,7 +40,7 @@ pub struct Feed {
 }
 
 impl Feed {
-    /// For the node whose pods are the clients.
+    /// Creates a feed for the DNS server on `node_name`.
     pub fn new(informers: &Informers, node_name: &str) -> Self {
         Self {
             informers: informers.clone(),
@@ -48,23 +49,24 @@ impl Feed {
         }
     }
 
-    /// Appends the server's counters as it last told them.
+    /// Appends the metrics that the server last reported.
     pub fn write_metrics(&self, to: &mut String) {
         to.push_str(&self.metrics.borrow());
     }
 
-    /// Keeps a [`Server`](crate::Server) current. Ends only when that is gone or stuck.
+    /// Keeps a [`Server`](crate::Server) up to date. Returns only if the server disconnects or stops
+    /// responding.
     #[boxed]
     pub async fn run(&self, mut server: UnixStream) -> io::Result<()> {
         let selection = Selection::of_row(&DNS);
-        let mut services = Followed::new(table::SERVICE, self.informers.get(), service);
-        let mut slices = Followed::new(table::SLICE, self.informers.get(), slice);
+        let mut services = KindWatch::new(table::SERVICE, self.informers.get(), service);
+        let mut slices = KindWatch::new(table::SLICE, self.informers.get(), slice);
         let mut namespaces =
-            Followed::new(table::NAMESPACE, self.informers.get(), |_: &Namespace| Some(json!(true)));
-        let mut maps = Followed::new(table::CONFIG, self.informers.select(selection), |map: &ConfigMap| {
+            KindWatch::new(table::NAMESPACE, self.informers.get(), |_: &Namespace| Some(json!(true)));
+        let mut maps = KindWatch::new(table::CONFIG, self.informers.select(selection), |map: &ConfigMap| {
             client::protected::accept(&DNS, Arc::new(map.clone())).map(|map| json!(map.data))
         });
-        let mut pods: Option<Followed<Pod>> = None;
+        let mut pods: Option<KindWatch<Pod>> = None;
         let peers = Peers::follow(&self.informers);
         let mut peer_changes = peers.changes();
         let everything = async {
@@ -84,11 +86,11 @@ impl Feed {
         };
         loop {
             batch.push('\n');
-            let metrics = timeout(limits::SERVER_ANSWER_TIMEOUT, exchange(&mut server, &batch)).await??;
+            let metrics = timeout(limits::SERVER_RESPONSE_TIMEOUT, exchange(&mut server, &batch)).await??;
             self.metrics.send_replace(metrics);
             if pods.is_none() && wants_autopath(&maps.informer) {
                 let own = Selection::of_fields(&format!("spec.nodeName={}", self.node_name));
-                pods = Some(Followed::new(table::POD, self.informers.select(own), pod));
+                pods = Some(KindWatch::new(table::POD, self.informers.select(own), pod));
             }
             batch = tokio::select! {
                 batch = services.next() => batch,
@@ -104,7 +106,7 @@ impl Feed {
     }
 }
 
-/// The server parses what pods send, so its answer is not trusted.
+/// Sends a batch and reads the metrics. The response is untrusted, because the server parses input from pods.
 async fn exchange(server: &mut UnixStream, batch: &str) -> io::Result<String> {
     server.write_all(batch.as_bytes()).await?;
     let length = server.read_u32().await?;
@@ -121,16 +123,16 @@ fn wants_autopath(maps: &Informer<ConfigMap>) -> bool {
     map.and_then(|map| Config::read(map.data.as_ref()?).ok()).is_some_and(|config| config.autopath)
 }
 
-/// One kind of objects, as lines.
-struct Followed<K> {
+/// Watches one kind and encodes its changes as lines.
+struct KindWatch<K> {
     kind: &'static str,
     informer: Informer<K>,
     changes: Changes,
-    /// Nothing for an object that means nothing to DNS.
+    /// Encodes an object, or returns `None` if it is irrelevant to DNS.
     value: fn(&K) -> Option<Value>,
 }
 
-impl<K: Object> Followed<K> {
+impl<K: Object> KindWatch<K> {
     fn new(kind: &'static str, informer: Informer<K>, value: fn(&K) -> Option<Value>) -> Self {
         Self { kind, changes: informer.changes(), informer, value }
     }
@@ -140,7 +142,7 @@ impl<K: Object> Followed<K> {
         timeout(Duration::ZERO, self.next()).await.unwrap_or_default()
     }
 
-    /// Cancel-safe.
+    /// Waits for the next changes. Cancel-safe.
     async fn next(&mut self) -> String {
         let keys: BTreeSet<ObjectKey> = self.changes.next_batch().await;
         let mut lines = String::new();
@@ -154,7 +156,7 @@ impl<K: Object> Followed<K> {
     }
 }
 
-/// The line with the internal addresses of all nodes.
+/// Builds the feed line that lists the internal addresses of all nodes.
 fn nodes(peers: &Peers) -> String {
     let mut by_name = serde_json::Map::new();
     for node in peers.list() {
@@ -204,7 +206,8 @@ fn port(name: Option<&String>, protocol: Option<&String>, port: Option<i32>) -> 
     Some((name.cloned().unwrap_or_default(), protocol, u16::try_from(port?).ok()?))
 }
 
-/// The addresses of a pod that has the usual search path. Those of a pod that has ended may belong to another.
+/// Returns the IPs of a pod that uses the default search path. Skips terminated pods, whose IPs may have been
+/// reused.
 fn pod(pod: &Pod) -> Option<Value> {
     let (spec, status) = (pod.spec.as_ref()?, pod.status.as_ref()?);
     let is_usual = spec.host_network != Some(true)

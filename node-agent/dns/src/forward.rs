@@ -1,7 +1,7 @@
 //! Forwarding to upstream name servers.
 //!
-//! Names outside the cluster are asked of other servers: those of a stub domain, or else the upstream ones. Their
-//! answers are cached, also those that say that a name does not exist.
+//! Queries for external names go to the servers of the matching stub domain, or else to the upstream servers.
+//! Both positive and negative responses are cached.
 
 use std::{
     fs::File,
@@ -30,17 +30,18 @@ use crate::{
     reply::Reply,
 };
 
-/// What the node's `resolv.conf` says.
+/// The settings in the node's `resolv.conf`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Host {
-    /// Its name servers.
+    /// The name servers.
     pub servers: Vec<SocketAddr>,
-    /// Its search path, which ends that of every pod.
+    /// The search path, which is appended to that of every pod.
     pub search: Vec<Name>,
 }
 
 impl Host {
-    /// Reads the file. `None` if it is missing or names no server, as while it is being rewritten.
+    /// Reads the file. Returns `None` if it is missing or lists no server, which can happen while it is being
+    /// rewritten.
     pub fn read(resolv_conf: &Path) -> Option<Self> {
         let mut text = Vec::new();
         File::open(resolv_conf).ok()?.take(RESOLV_CONF_BYTES_MAX).read_to_end(&mut text).ok()?;
@@ -51,15 +52,16 @@ impl Host {
     }
 }
 
-/// Asks other servers.
+/// Forwards queries to other name servers.
 pub struct Forwarder {
-    /// The longest domain first, the root last. Without a resolver, every name of the domain fails at once.
+    /// Resolvers by domain, longest first and the root last. Queries for a domain without a resolver fail
+    /// immediately.
     domains: Vec<(Name, Option<TokioResolver>)>,
-    under_way: Semaphore,
+    in_flight: Semaphore,
 }
 
 impl Forwarder {
-    /// Never forwards to `own`, which would be a loop.
+    /// Creates a forwarder that excludes the addresses in `own`, to prevent loops.
     pub fn new(config: &Config, host: &Host, own: &[SocketAddr]) -> Self {
         let upstream = if config.upstream.is_empty() { &host.servers } else { &config.upstream };
         let root = (Name::root(), upstream.clone());
@@ -67,24 +69,24 @@ impl Forwarder {
         let mut domains: Vec<_> =
             all.map(|(domain, servers)| (domain.clone(), resolver(servers, own))).collect();
         domains.sort_by_key(|(domain, _)| std::cmp::Reverse(domain.num_labels()));
-        Self { domains, under_way: Semaphore::new(FORWARDS_MAX) }
+        Self { domains, in_flight: Semaphore::new(FORWARDS_MAX) }
     }
 
-    /// Whether a stub domain within `zone` has the name.
+    /// Whether `name` belongs to a stub domain within `zone`.
     pub fn has_stub_domain(&self, zone: &Name, name: &Name) -> bool {
         self.domains.iter().any(|(domain, _)| zone.zone_of(domain) && domain.zone_of(name))
     }
 
-    /// What the servers of a name say of it.
+    /// Resolves a name through the servers responsible for it.
     pub async fn lookup(&self, name: &Name, kind: RecordType) -> Reply {
         let Some((_, Some(resolver))) = self.domains.iter().find(|(domain, _)| domain.zone_of(name)) else {
             return Reply::empty(ResponseCode::ServFail);
         };
-        let Ok(_permit) = self.under_way.try_acquire() else { return Reply::empty(ResponseCode::Refused) };
+        let Ok(_permit) = self.in_flight.try_acquire() else { return Reply::empty(ResponseCode::Refused) };
         match resolver.lookup(name.clone(), kind).await {
             Ok(found) => Reply { answers: found.answers().to_vec(), ..Reply::empty(ResponseCode::NoError) },
             Err(NetError::Dns(DnsError::NoRecordsFound(none))) => {
-                // The SOA tells the client how long it may remember this.
+                // The SOA tells the client how long to cache the negative response.
                 let authorities = none.soa.map(|soa| soa.into_record_of_rdata()).into_iter().collect();
                 Reply { authorities, ..Reply::empty(none.response_code) }
             }

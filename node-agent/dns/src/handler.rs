@@ -1,4 +1,4 @@
-//! Finds the answer to one question: in the cluster's zone, along the client's search path, or at other servers.
+//! Resolves a query from the cluster zone, through the client's search path, or by forwarding.
 
 use std::{
     net::IpAddr,
@@ -28,17 +28,17 @@ use crate::{
     zone::{Answer, Zone, addresses},
 };
 
-/// What is made anew when the configuration changes.
+/// State that is rebuilt when the configuration changes.
 pub struct Configured {
     pub config: Config,
     pub host: Host,
     pub forwarder: Forwarder,
 }
 
-/// Answers questions.
+/// Handles DNS queries.
 pub struct Handler {
-    /// How often several addresses were answered.
-    pub turn: AtomicUsize,
+    /// Round-robin counter for responses with multiple addresses.
+    pub rotation: AtomicUsize,
     pub zone: Zone,
     pub table: watch::Sender<Table>,
     pub configured: watch::Sender<Arc<Configured>>,
@@ -46,13 +46,13 @@ pub struct Handler {
 }
 
 impl Handler {
-    /// The answer to a message, in at most so many bytes. Nothing if the message is no query.
+    /// Returns the encoded response, truncated to `bytes_max`, or `None` if the message is not a query.
     pub async fn answer(&self, client: IpAddr, message: &[u8], bytes_max: u16) -> Option<Vec<u8>> {
         let asked = Header::read(&mut BinDecoder::new(message)).ok()?.metadata;
         if asked.message_type != MessageType::Query {
             return None;
         }
-        // Only over TCP may an answer be as long as its length can say.
+        // Only TCP allows the maximum message length.
         let protocol = if bytes_max == u16::MAX { "tcp" } else { "udp" };
         let mut response = Message::response(asked.id, asked.op_code);
         response.metadata = Metadata::response_from_request(&asked);
@@ -61,8 +61,8 @@ impl Handler {
             [query] if asked.op_code == OpCode::Query => {
                 let (begin, kind) = (Instant::now(), query.query_type());
                 let reply = self.reply(client, &query.name().to_lowercase(), kind).await;
-                self.metrics.asked(kind, protocol, client);
-                self.metrics.answered(reply.code, reply.authoritative, begin.elapsed());
+                self.metrics.record_request(kind, protocol, client);
+                self.metrics.record_response(reply.code, reply.authoritative, begin.elapsed());
                 debug!(%client, name = %query.name(), %kind, code = %reply.code, "answered");
                 reply
             }
@@ -101,7 +101,7 @@ impl Handler {
                         .insert(0, Record::from_rdata(name.clone(), TTL_S, RData::CNAME(CNAME(next))));
                     return found;
                 }
-                // The client goes on by itself, and decides what a failure means.
+                // Let the client continue the search and handle the failure itself.
                 _ => break,
             }
         }
@@ -110,7 +110,7 @@ impl Handler {
 
     async fn resolve(&self, forwarder: &Forwarder, name: &Name, kind: RecordType) -> Reply {
         let is_imported = self.is_imported(forwarder, name);
-        // NXDOMAIN would be believed and cached; after SERVFAIL the client asks again.
+        // Clients would cache NXDOMAIN, but they retry after SERVFAIL.
         if !self.table.borrow().is_complete
             && (is_imported || self.zone.domain.zone_of(name) || name.parse_arpa_name().is_ok())
         {
@@ -123,7 +123,8 @@ impl Handler {
         }
     }
 
-    /// Whether the name is ours in `clusterset.local`. Another implementation of that zone is set up as a stub domain.
+    /// Whether this server resolves the name in `clusterset.local`. A stub domain can delegate that zone to
+    /// another implementation.
     fn is_imported(&self, forwarder: &Forwarder, name: &Name) -> bool {
         let set = &cluster_set::ZONE.domain;
         set.zone_of(name) && !self.zone.domain.zone_of(name) && !forwarder.has_stub_domain(set, name)
@@ -144,14 +145,14 @@ impl Handler {
     async fn inside(&self, forwarder: &Forwarder, zone: &Zone, answer: Answer, kind: RecordType) -> Reply {
         let mut answers = answer.answers;
         if let Some(target) = answer.resolve {
-            // Without more, the alias itself is a valid answer; the client may know how to go on.
+            // The CNAME alone is a valid answer; the client may be able to resolve the target itself.
             answers.extend(match self.look_up(forwarder, &target, kind) {
                 Some(inside) => inside.answers,
                 None => forwarder.lookup(&target, kind).await.answers,
             });
         } else if kind.is_ip_addr() && answers.len() > 1 {
-            // Many clients take the first.
-            let first = self.turn.fetch_add(1, Ordering::Relaxed) % answers.len();
+            // Rotate the addresses, because many clients use only the first.
+            let first = self.rotation.fetch_add(1, Ordering::Relaxed) % answers.len();
             answers.rotate_left(first);
         }
         let code = if answer.exists { ResponseCode::NoError } else { ResponseCode::NXDomain };
@@ -160,7 +161,7 @@ impl Handler {
     }
 }
 
-/// What does not fit is left out, and the answer says that it is truncated.
+/// Encodes a message. Omits records beyond `bytes_max` and sets the truncation flag.
 fn encode(message: &Message, bytes_max: u16) -> Option<Vec<u8>> {
     let mut bytes = Vec::with_capacity(512);
     let mut encoder = BinEncoder::new(&mut bytes);

@@ -1,65 +1,70 @@
-//! Bounds of the DNS server.
+//! Limits of the DNS server.
 
 use std::time::Duration;
 
-/// Most forwarded queries under way at once; CoreDNS allows 1000 by default.
+/// Maximum forwarded queries in flight. CoreDNS allows 1000 by default.
 pub const FORWARDS_MAX: usize = 1000;
 
-/// A TCP connection without a query is closed after this.
+/// Idle timeout for TCP connections.
 pub const TCP_IDLE: Duration = Duration::from_secs(10);
 
-/// TCP connections at once for each address; further ones wait in the kernel.
+/// Maximum concurrent TCP connections per listen address. Further connections wait in the kernel's backlog.
 pub const TCP_CONNECTIONS_MAX: usize = 10_000;
 
-/// Of those, from one client address; further ones are closed. A resolver keeps a few, and one pod must not take those of all others.
+/// Maximum TCP connections per client IP; further connections are closed. A resolver needs only a few, and
+/// one pod must not starve the others.
 pub const TCP_CONNECTIONS_PER_CLIENT_MAX: usize = 250;
 
-/// Queries over UDP under way at once for each address; further ones wait in the socket. More than [`FORWARDS_MAX`], so that slow
-/// servers outside do not hold up the names of the cluster.
+/// Maximum UDP queries in flight per listen address; further queries wait in the socket buffer. Exceeds
+/// [`FORWARDS_MAX`], so that slow upstream servers cannot block queries for cluster names.
 pub const UDP_QUERIES_MAX: usize = 4 * FORWARDS_MAX;
 
-/// Bytes of a query over UDP: the most that clients announce with EDNS.
+/// Maximum size of a UDP query: the largest size that clients advertise with EDNS.
 pub const UDP_QUERY_BYTES_MAX: usize = 4096;
 
-/// Bytes of an answer over UDP (RFC 1035). For more, the client asks again over TCP.
+/// Maximum size of a UDP response (RFC 1035). Clients retry over TCP for larger responses.
 pub const UDP_ANSWER_BYTES_MAX: u16 = 512;
 
-/// SRV records that are made for one query: more than the largest answer holds. Endpoints times ports can be hundreds of thousands.
+/// Maximum number of SRV records generated per query. This is more than fit in any response. Without a limit,
+/// one record per endpoint and port could amount to hundreds of thousands.
 pub const SRV_RECORDS_MAX: usize = 4096;
 
-/// Time until a socket is read again after an error, such as a lack of descriptors.
+/// Retry delay after a socket error, such as running out of file descriptors.
 pub const SOCKET_RETRY: Duration = Duration::from_millis(10);
 
-/// How long a server that ends goes on with the queries that it has read; clients wait no longer.
+/// Time allowed for in-flight queries at shutdown. Clients do not wait longer than this.
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Time that a server has to take a batch of changes, which may be the whole cluster, before it counts as stuck.
-pub const SERVER_ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+/// Timeout for the server to acknowledge a batch of changes, which may cover the whole cluster.
+pub const SERVER_RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How often the agent asks for the server's metrics while nothing changes.
+/// Interval at which the agent polls the server's metrics when there are no changes.
 pub const METRICS_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Bytes of those metrics; they take a few thousand.
+/// Maximum size of the server's metrics, which normally take a few kilobytes.
 pub const METRICS_BYTES_MAX: u32 = 1 << 20;
 
-/// How long clients may keep what we answered, in seconds. CoreDNS's default for cluster names: short, because
-/// endpoints come and go.
+/// TTL of cluster records, in seconds. Matches the CoreDNS default, which is short because endpoints change
+/// often.
 pub const TTL_S: u32 = 5;
 
-/// Answers of other servers that are kept, for each stub domain and for the rest; CoreDNS keeps about as many.
+/// Maximum cached responses for each stub domain and for the upstream servers. Similar to CoreDNS.
 pub const CACHE_ANSWERS_MAX: u64 = 10_000;
 
-/// Longest that such an answer is kept, whatever its TTL; as in the configuration that kubeadm gives CoreDNS.
+/// Maximum time that a forwarded response is cached, regardless of its TTL. Matches kubeadm's CoreDNS
+/// configuration.
 pub const CACHE_TTL_MAX: Duration = Duration::from_secs(30);
 
-/// Most stub domains. Each has a cache, and every forwarded name is compared with all of them.
+/// Maximum stub domains. Each has a cache, and every forwarded name is compared with all of them.
 pub const STUB_DOMAINS_MAX: usize = 64;
 
-/// Bytes of `resolv.conf` that are read; the resolver of libc reads no more either.
+/// Maximum bytes read from `resolv.conf`, as in the libc resolver.
 pub const RESOLV_CONF_BYTES_MAX: u64 = 64 << 10;
 
-/// How often `resolv.conf` is read. DHCP and VPN clients rewrite it, and names fail until that is noticed.
+/// Poll interval for `resolv.conf`. DHCP and VPN clients rewrite it, and lookups fail until the change is
+/// detected.
 pub const RESOLV_CONF_CHECK: Duration = Duration::from_secs(2);
 
-/// Addresses in the answer for a node name. A node usually has one in each family, but can report any number.
+/// Maximum addresses returned for a node name. A node usually has one per IP family, but can report any
+/// number.
 pub const NODE_ADDRESSES_MAX: usize = 4;

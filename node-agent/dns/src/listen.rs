@@ -1,5 +1,5 @@
-//! Takes queries from UDP and TCP sockets. It can stop reading and still answer what it has read, so that another process can go on
-//! with the same sockets and no query is lost.
+//! Receives queries on UDP and TCP sockets. The listener can stop reading and still finish in-flight queries,
+//! so another process can take over the sockets without losing any.
 
 use std::{
     io,
@@ -19,23 +19,23 @@ use tracing::debug;
 
 use crate::{handler::Handler, limits};
 
-/// The two sockets of one address.
+/// The UDP and TCP sockets of one listen address.
 #[derive(Debug)]
 pub struct Sockets {
-    /// For queries over UDP.
+    /// The UDP socket.
     pub udp: std::net::UdpSocket,
-    /// For queries over TCP.
+    /// The TCP listener.
     pub tcp: std::net::TcpListener,
 }
 
 impl Sockets {
-    /// Binds both. With port 0, both get the same free port.
+    /// Binds both sockets. With port 0, they get the same free port.
     pub fn bind(address: SocketAddr) -> io::Result<Self> {
         let udp = std::net::UdpSocket::bind(address)?;
         Ok(Self { tcp: std::net::TcpListener::bind(udp.local_addr()?)?, udp })
     }
 
-    /// Copies that belong to the current runtime.
+    /// Duplicates the sockets and registers them with the current runtime.
     pub(crate) fn register(&self) -> io::Result<(UdpSocket, TcpListener)> {
         self.udp.set_nonblocking(true)?;
         self.tcp.set_nonblocking(true)?;
@@ -43,7 +43,7 @@ impl Sockets {
     }
 }
 
-/// Cancel-safe: what was read is in a task of `tasks`.
+/// Serves UDP queries. Cancel-safe: each received query runs in a task tracked by `tasks`.
 pub(crate) async fn udp(socket: UdpSocket, handler: &Arc<Handler>, tasks: &TaskTracker) {
     let (socket, slots) = (Arc::new(socket), Arc::new(Semaphore::new(limits::UDP_QUERIES_MAX)));
     let mut buffer = vec![0; limits::UDP_QUERY_BYTES_MAX];
@@ -57,14 +57,14 @@ pub(crate) async fn udp(socket: UdpSocket, handler: &Arc<Handler>, tasks: &TaskT
             if let Some(answer) = handler.answer(client.ip(), &query, limits::UDP_ANSWER_BYTES_MAX).await
                 && let Err(why) = socket.send_to(&answer, client).await
             {
-                debug!(error = %why, "DNS answer was not delivered");
+                debug!(error = %why, "failed to send a DNS response");
             }
             drop(slot);
         });
     }
 }
 
-/// Cancel-safe: what was accepted is in a task of `tasks`.
+/// Serves TCP connections. Cancel-safe: each accepted connection runs in a task tracked by `tasks`.
 pub(crate) async fn tcp(listener: TcpListener, handler: &Arc<Handler>, tasks: &TaskTracker) {
     let slots = Arc::new(Semaphore::new(limits::TCP_CONNECTIONS_MAX));
     let clients =
@@ -80,7 +80,7 @@ pub(crate) async fn tcp(listener: TcpListener, handler: &Arc<Handler>, tasks: &T
         };
         let handler = handler.clone();
         tasks.spawn(async move {
-            // Otherwise the second of two answers would wait for the acknowledgement of the first.
+            // With Nagle's algorithm, a second response would wait for the first to be acknowledged.
             _ = stream.set_nodelay(true);
             while exchange(&mut stream, client.ip(), &handler).await.is_ok() {}
             drop((client_slot, slot));

@@ -1,4 +1,5 @@
-//! Answers from what an agent has told it, also after that agent is gone. It has no connection to the API.
+//! The DNS server. It has no API connection: it serves the data received from the agent, even after the agent
+//! exits.
 
 use std::{
     io,
@@ -30,20 +31,21 @@ use crate::{
     zone::Zone,
 };
 
-/// How the server behaves.
+/// DNS server options.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Addresses that it answers on, usually the cluster DNS address of this node, port 53. It never forwards to them.
+    /// The listen addresses, usually the node's cluster DNS address on port 53. Queries are never forwarded
+    /// to them.
     pub listen: Vec<SocketAddr>,
     /// The cluster's domain, such as `cluster.local`.
     pub domain: String,
-    /// The node's `resolv.conf`, whose servers are asked for other names. Changes take effect within seconds.
+    /// The node's `resolv.conf`, whose servers resolve external names. Changes take effect within seconds.
     pub resolv_conf: PathBuf,
 }
 
-/// The cluster's domain is no DNS name.
+/// The cluster domain is not a valid DNS name.
 #[derive(Debug, thiserror::Error)]
-#[error("cluster domain {domain:?} is no DNS name: {why}")]
+#[error("cluster domain {domain:?} is not a valid DNS name: {why}")]
 pub struct Error {
     domain: String,
     why: String,
@@ -56,14 +58,14 @@ pub struct Server {
 }
 
 impl Server {
-    /// One that knows nothing of the cluster yet.
+    /// Creates a server without cluster data. Fails if the domain is invalid.
     pub fn new(options: Options) -> Result<Self, Error> {
         let domain = Name::from_utf8(format!("{}.", options.domain.trim_end_matches('.')))
             .map_err(|why| Error { domain: options.domain.clone(), why: why.to_string() })?;
         let (zone, host) = (Zone { domain: domain.to_lowercase() }, Host::read(&options.resolv_conf));
         let configured = configured(&options, Config::default(), host.unwrap_or_default());
         let handler = Handler {
-            turn: AtomicUsize::new(0),
+            rotation: AtomicUsize::new(0),
             zone,
             table: watch::Sender::new(Table::default()),
             configured: watch::Sender::new(configured),
@@ -72,7 +74,7 @@ impl Server {
         Ok(Self { options, handler: Arc::new(handler) })
     }
 
-    /// Takes what a [`Feed`](crate::Feed) sends, until that is gone.
+    /// Applies updates from a [`Feed`](crate::Feed) until it disconnects.
     #[boxed]
     pub async fn follow(&self, agent: UnixStream) -> io::Result<()> {
         let (mut agent, mut line, mut data) = (BufReader::new(agent), Vec::new(), None);
@@ -98,7 +100,7 @@ impl Server {
                 Some(line) => {
                     self.handler.table.send_if_modified(|table| {
                         if let Err(why) = table.apply(line) {
-                            warn!(error = %why, "cluster DNS does not understand a line of its agent");
+                            warn!(error = %why, "cluster DNS failed to parse an update from the agent");
                         }
                         false
                     });
@@ -107,19 +109,19 @@ impl Server {
         }
     }
 
-    /// Whether it has been told everything once. Until then it answers SERVFAIL for the names of the cluster.
+    /// Whether the initial snapshot has arrived. Until then, queries for cluster names get SERVFAIL.
     pub fn is_complete(&self) -> bool {
         self.handler.table.borrow().is_complete
     }
 
-    /// Waits until it [is complete](Self::is_complete).
+    /// Waits for the [initial snapshot](Self::is_complete).
     #[boxed]
     pub async fn wait_complete(&self) {
         // The sender lives in `self`, so this cannot fail.
         _ = self.handler.table.subscribe().wait_for(|table| table.is_complete).await;
     }
 
-    /// Answers until shutdown, and then finishes what it has read. The sockets stay open.
+    /// Serves until shutdown, then drains in-flight queries. The sockets stay open.
     #[boxed]
     pub async fn serve(&self, sockets: &[Sockets], shutdown: CancellationToken) -> io::Result<()> {
         let (tasks, mut listeners) = (TaskTracker::new(), JoinSet::new());
@@ -129,11 +131,11 @@ impl Server {
                 tokio::join!(listen::udp(udp, &handler, &tasks), listen::tcp(tcp, &handler, &tasks));
             });
         }
-        info!(addresses = ?self.options.listen, "cluster DNS answers");
+        info!(addresses = ?self.options.listen, "serving cluster DNS");
         shutdown.run_until_cancelled(self.follow_resolv_conf()).await;
         listeners.shutdown().await;
         tasks.close();
-        // Only clients that keep a TCP connection take longer, and they connect again.
+        // Only persistent TCP connections outlast the timeout, and their clients reconnect.
         _ = timeout(limits::DRAIN_TIMEOUT, tasks.wait()).await;
         Ok(())
     }
@@ -151,12 +153,12 @@ impl Server {
                 self.replace(config, current.host.clone());
             }
             Err(why) => {
-                warn!(error = %why, "the ConfigMap kube-system/kube-dns is wrong; cluster DNS stays as it is")
+                warn!(error = %why, "invalid ConfigMap kube-system/kube-dns; keeping the current DNS configuration")
             }
         }
     }
 
-    /// Never ends.
+    /// Polls `resolv.conf` for changes. Never returns.
     async fn follow_resolv_conf(&self) {
         loop {
             sleep(limits::RESOLV_CONF_CHECK).await;

@@ -1,14 +1,14 @@
-//! What the server knows of the cluster, and the lines in which the agent tells it. Pure.
+//! The server's view of the cluster, and the line protocol that the agent uses to update it. Performs no I/O.
 //!
-//! A line is the JSON array `[key, value]`, with the key `kind/namespace/name`. A null value removes the entry. Agent and server are
-//! always the same binary.
+//! A line is the JSON array `[key, value]`, with the key `kind/namespace/name`. A null value removes the
+//! entry. Agent and server are always the same binary.
 //!
 //! | kind | value |
 //! |---|---|
 //! | `service` | `[external name or null, is headless, [address], [port], the import that it is derived from or null]` |
 //! | `slice` | `[service, [port], [[address, host name or null, is ready]], source cluster or null]` |
 //! | `namespace` | `true` |
-//! | `pod` | `[address]` of a pod of this node that has the usual search path |
+//! | `pod` | `[address]` of a local pod that uses the default search path |
 //! | `nodes` | `{name: [address]}` of all nodes |
 //! | `config` | the data of the ConfigMap |
 //!
@@ -34,7 +34,7 @@ pub const POD: &str = "pod";
 pub const NODES: &str = "nodes";
 pub const CONFIG: &str = "config";
 
-/// Of keys in the index only.
+/// A kind that appears only in index keys.
 const IMPORT: &str = "import";
 
 pub type WirePort = (String, String, u16);
@@ -49,9 +49,9 @@ pub fn key(kind: &str, namespace: &str, name: &str) -> String {
 pub struct Table {
     entries: HashMap<Arc<str>, Entry>,
     by_ip: BTreeSet<(IpAddr, Arc<str>)>,
-    /// The key of a service, and that of one of its slices; the key of an import, and that of its derived service.
+    /// Maps Service keys to their slice keys, and import keys to the key of their derived Service.
     by_service: BTreeSet<(String, Arc<str>)>,
-    /// Whether it has been told everything once. Until then it cannot say that a name does not exist.
+    /// Whether the initial snapshot has arrived. Until then, a missing name may still exist.
     pub is_complete: bool,
 }
 
@@ -86,7 +86,7 @@ impl Table {
         Ok(())
     }
 
-    /// The data of the ConfigMap.
+    /// Returns the data in the DNS ConfigMap.
     pub fn config(&self) -> BTreeMap<String, String> {
         let Some(Entry::Config(data)) = self.get(CONFIG, config::NAMESPACE, config::NAME) else {
             return BTreeMap::new();
@@ -94,14 +94,15 @@ impl Table {
         data.clone()
     }
 
-    /// The addresses of a node. A node chooses its own name, so names that could mean another host are ignored.
+    /// Returns a node's addresses. Nodes choose their own names, so names that could refer to another host
+    /// are ignored.
     pub fn node(&self, name: &str) -> Option<&[IpAddr]> {
         let Entry::Nodes(nodes) = self.get(NODES, "", "")? else { return None };
         let is_safe = !name.contains('.') && name != "localhost";
         nodes.get(name).map(Vec::as_slice).filter(|ips| is_safe && !ips.is_empty())
     }
 
-    /// The namespace of the one pod that has this address.
+    /// Returns the namespace of the pod with this IP, if there is exactly one.
     pub fn namespace_of(&self, ip: IpAddr) -> Option<&str> {
         let mut pods = self.with_address(ip).filter(|(_, entry)| matches!(entry, Entry::Pod(_)));
         let (key, _) = pods.next()?;
@@ -113,7 +114,7 @@ impl Table {
         self.below(key(IMPORT, namespace, import)).next()?.rsplit('/').next()
     }
 
-    /// The ready endpoints of a service by address, each with its cluster if it is imported.
+    /// Returns a Service's ready endpoints sorted by address, each with its source cluster if imported.
     pub fn ready_endpoints(&self, namespace: &str, service: &str) -> Vec<(Endpoint, Option<&str>)> {
         let mut found = Vec::new();
         for slice in self.below(key(SERVICE, namespace, service)) {
@@ -161,7 +162,8 @@ impl Entry {
                     None if is_headless => Service::Headless,
                     None => Service::Cluster { ips, ports: ports(wire) },
                 };
-                // Nothing checks the name in an owner reference, and a dot in it would reach into another namespace.
+                // The name in an owner reference is not validated, and a dot could create a name in another
+                // namespace.
                 let import = import.filter(|name| !name.contains(['.', '/']));
                 Self::Service { service, import: import.map(|name| key(IMPORT, namespace, &name)) }
             }
@@ -194,12 +196,12 @@ impl Entry {
     }
 }
 
-/// `web.default.svc` for the key of that service.
+/// Converts a Service key to a name such as `web.default.svc`.
 fn relative_name(service: &str) -> String {
     service.rsplit('/').take(2).chain(["svc"]).collect::<Vec<_>>().join(".")
 }
 
-/// `web.default.svc.clusterset.local.` for the key of that import.
+/// Converts an import key to a name such as `web.default.svc.clusterset.local.`.
 fn imported_name(import: &str) -> String {
     format!("{}.{}", relative_name(import), cluster_set::DOMAIN)
 }
@@ -242,7 +244,7 @@ impl Source for Table {
                 Entry::Namespace | Entry::Pod(_) | Entry::Nodes(_) | Entry::Config(_) => {}
             }
         }
-        // Programs that look up their own address expect the same name after an export.
+        // Prefer local names, so that exporting a Service does not change reverse lookups.
         Vec::from_iter(if names.is_empty() { imported } else { names })
     }
 }
@@ -252,7 +254,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slice_that_changes_or_goes_leaves_nothing_behind() {
+    fn an_updated_or_deleted_slice_leaves_no_stale_records() {
         let (mut table, ip) = (Table::default(), IpAddr::from([10, 0, 0, 1]));
         let first =
             br#"["slice/ns/a", ["db", [], [["10.0.0.1", "db-0", true], ["10.0.0.2", null, false]], null]]"#;

@@ -1,4 +1,4 @@
-//! The server over the wire, with other name servers on loopback.
+//! Tests the server over real sockets, with upstream name servers on loopback.
 
 use std::{
     net::SocketAddr,
@@ -64,7 +64,7 @@ impl Running {
         self.client.create::<ConfigMap>(&serde_json::from_value(map).unwrap()).await.unwrap();
     }
 
-    /// The response code, and the data of the answers.
+    /// Sends a query and returns the response code and the answer data.
     async fn ask(&self, name: &str, kind: RecordType) -> (ResponseCode, Vec<String>) {
         let answer = ask(self.address, name, kind).await;
         (answer.metadata.response_code, answer.answers.iter().map(|record| record.data.to_string()).collect())
@@ -100,7 +100,7 @@ async fn ask(server: SocketAddr, name: &str, kind: RecordType) -> Message {
     Message::from_vec(&buffer[..bytes]).unwrap()
 }
 
-/// A name server that knows every name that begins with `www`. It counts the questions it gets.
+/// Starts a name server that resolves every name starting with `www`, and counts its queries.
 async fn other_server(answer: [u8; 4]) -> (SocketAddr, Arc<AtomicUsize>) {
     serve(UdpSocket::bind("127.0.0.1:0").await.unwrap(), answer)
 }
@@ -176,7 +176,7 @@ async fn an_import_is_found_unless_its_zone_is_a_stub_domain() {
 }
 
 #[tokio::test]
-async fn a_server_that_was_told_nothing_does_not_deny_a_name() {
+async fn an_unsynced_server_does_not_return_nxdomain() {
     let stop = CancellationToken::new();
     let (_server, address) = serving(PathBuf::new(), &stop);
     let answer = ask(address, "web.default.svc.cluster.local.", RecordType::A).await;
@@ -227,7 +227,7 @@ async fn one_client_cannot_hold_all_tcp_connections() {
 }
 
 #[tokio::test]
-async fn the_longest_stub_domain_is_asked_and_its_answers_are_cached() {
+async fn the_longest_stub_domain_is_queried_and_its_answers_are_cached() {
     let dns = Running::start().await;
     let (upstream, _) = other_server([192, 0, 2, 1]).await;
     let (corp, _) = other_server([192, 0, 2, 2]).await;
@@ -246,7 +246,7 @@ async fn the_longest_stub_domain_is_asked_and_its_answers_are_cached() {
     for _ in 0..20 {
         ask_lab().await;
     }
-    // Two, unless the machine is so slow that a question was repeated.
+    // Expect two queries, plus retransmissions on a slow machine.
     assert!(asked.load(Ordering::SeqCst) < 20, "{asked:?}");
 }
 
@@ -272,7 +272,7 @@ async fn autopath_answers_the_first_question_of_a_pod() {
 
 #[tokio::test]
 async fn a_changed_resolv_conf_is_followed() {
-    // The file has no syntax for ports, so the servers differ in their addresses.
+    // `resolv.conf` cannot specify ports, so use different addresses.
     let [.., a, b] = std::process::id().to_be_bytes();
     let servers = [1, 2].map(|n| std::net::Ipv4Addr::new(127, 50 + n, a, b));
     for server in servers {

@@ -1,6 +1,6 @@
 //! The cluster zone.
 //!
-//! What a name of the cluster's domain means. Pure: services and endpoints come from a [`Source`].
+//! Resolves names in the cluster domain. Performs no I/O: Services and endpoints come from a [`Source`].
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,27 +17,27 @@ use crate::limits::{SRV_RECORDS_MAX, TTL_S};
 /// A port of a service or endpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Port {
-    /// Its name; empty when it has none.
+    /// The port name; empty if unnamed.
     pub name: String,
-    /// Lower case: `tcp`, `udp`, `sctp`.
+    /// The lowercase protocol: `tcp`, `udp` or `sctp`.
     pub protocol: String,
-    /// The number.
+    /// The port number.
     pub port: u16,
 }
 
-/// What a service is to DNS.
+/// The DNS view of a Service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Service {
-    /// It has an address of its own.
+    /// A Service with a cluster IP.
     Cluster {
-        /// Its address in each of its families.
+        /// One cluster IP per IP family.
         ips: Vec<IpAddr>,
-        /// Its ports.
+        /// The Service's ports.
         ports: Vec<Port>,
     },
-    /// Its endpoints are its addresses.
+    /// A headless Service, which resolves to its endpoints.
     Headless,
-    /// It stands for a name outside.
+    /// An ExternalName Service, with its target name.
     External(String),
 }
 
@@ -48,57 +48,59 @@ pub struct Endpoint {
     pub ip: IpAddr,
     /// `hostname` of the endpoint, if set.
     pub hostname: Option<String>,
-    /// Its ports.
+    /// The endpoint's ports.
     pub ports: Vec<Port>,
 }
 
 impl Endpoint {
-    /// Its label below the service: the host name, else the address with dashes.
+    /// Returns the endpoint's DNS label: its hostname, or else its address with dashes.
     pub(crate) fn label(&self) -> String {
         self.hostname.clone().unwrap_or_else(|| dashed(self.ip))
     }
 }
 
-/// An address as a label. A label cannot end with a dash, so `fd00::` becomes `fd00--0`.
+/// Converts an address to a DNS label. A label cannot end with a dash, so `fd00::` becomes `fd00--0`.
 pub(crate) fn dashed(ip: IpAddr) -> String {
     let label = ip.to_string().replace(['.', ':'], "-");
     if label.ends_with('-') { label + "0" } else { label }
 }
 
-/// Where services and endpoints are known.
+/// Provides the Services and endpoints of a zone.
 pub trait Source {
-    /// A service.
+    /// Looks up a Service.
     fn service(&self, namespace: &str, name: &str) -> Option<Service>;
-    /// The endpoints of a service that may be given to clients.
+    /// Returns the endpoints of a Service that may be published to clients.
     fn endpoints(&self, namespace: &str, service: &str) -> Vec<Endpoint>;
     /// Whether a namespace exists.
     fn has_namespace(&self, namespace: &str) -> bool;
-    /// Names, relative to the cluster's domain, of an address: `web.default.svc`. One of another domain ends with a dot.
+    /// Returns the names of an address, relative to the cluster domain, such as `web.default.svc`. Names in
+    /// other domains end with a dot.
     fn names_of(&self, ip: IpAddr) -> Vec<String>;
 }
 
-/// What to answer.
+/// The result of a zone lookup.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Answer {
     /// Whether the name exists.
     pub exists: bool,
-    /// Records of the type asked for.
+    /// Records of the requested type.
     pub answers: Vec<Record>,
-    /// Addresses of names in the answers.
+    /// Address records for the names in `answers`.
     pub additionals: Vec<Record>,
-    /// The name is an alias of one that others must resolve.
+    /// A CNAME target that the caller must resolve.
     pub resolve: Option<Name>,
 }
 
-/// The cluster's domain.
+/// The DNS zone of a cluster.
 #[derive(Clone, Debug)]
 pub struct Zone {
-    /// Such as `cluster.local.`.
+    /// The fully qualified domain, such as `cluster.local.`.
     pub domain: Name,
 }
 
 impl Zone {
-    /// Answers a query for a name of the domain or of the reverse tree; `None` when somebody else must.
+    /// Answers a query for a name in the domain, or a reverse lookup. Returns `None` if the zone is not
+    /// authoritative for the name.
     pub fn answer(&self, source: &dyn Source, name: &Name, kind: RecordType) -> Option<Answer> {
         if self.domain.zone_of(name) {
             let labels = labels(name, usize::from(self.domain.num_labels()))?;
@@ -107,7 +109,7 @@ impl Zone {
         self.reverse(source, name, kind)
     }
 
-    /// The record that negative answers carry (RFC 2308).
+    /// Returns the SOA record included in negative responses (RFC 2308).
     pub fn soa(&self) -> Record {
         let below = |label: &str| Name::from_ascii(label).and_then(|n| n.append_domain(&self.domain));
         let (ns, admin) = (below("ns.dns"), below("hostmaster"));
@@ -117,7 +119,7 @@ impl Zone {
         Record::from_rdata(self.domain.clone(), TTL_S, RData::SOA(soa))
     }
 
-    /// `labels` are those below the domain, as written: `["web", "default", "svc"]`.
+    /// Resolves a name in the domain. `labels` excludes the domain itself: `["web", "default", "svc"]`.
     fn inside(&self, source: &dyn Source, name: &Name, kind: RecordType, labels: &[String]) -> Answer {
         let labels: Vec<&str> = labels.iter().map(String::as_str).collect();
         match labels.as_slice() {
@@ -167,7 +169,7 @@ impl Zone {
             }
             Some(Service::Headless) => {
                 let endpoints = source.endpoints(namespace, service);
-                // A headless service without endpoints does not exist, as CoreDNS sees it.
+                // As in CoreDNS, a headless Service without endpoints gets NXDOMAIN.
                 let mut answer = addresses(name, kind, endpoints.iter().map(|endpoint| endpoint.ip));
                 answer.exists = !endpoints.is_empty();
                 answer
@@ -195,7 +197,7 @@ impl Zone {
     ) -> Answer {
         let wanted =
             |port: &Port| only.is_none_or(|(name, protocol)| port.name == name && port.protocol == protocol);
-        // A target with an address in each family is one record.
+        // A dual-stack target gets a single SRV record.
         let (mut targets, mut known) = (Vec::<(String, u16)>::new(), BTreeSet::new());
         let mut ips_of: BTreeMap<String, BTreeSet<IpAddr>> = BTreeMap::new();
         let mut add = |target: String, ips: &[IpAddr], ports: &[Port]| {
@@ -270,13 +272,13 @@ fn record(name: &Name, data: RData) -> Record {
     Record::from_rdata(name.clone(), TTL_S, data)
 }
 
-/// A name that exists, with these records if they are of the type asked for.
+/// Builds the answer for an existing name. Includes `data` only if it has the requested type.
 pub(crate) fn only(asked: bool, name: &Name, data: Vec<RData>) -> Answer {
     let answers = if asked { data.into_iter().map(|data| record(name, data)).collect() } else { Vec::new() };
     Answer { exists: true, answers, ..Answer::default() }
 }
 
-/// A name that exists, with those of its addresses that are of the type asked for.
+/// Builds the answer for an existing name from the addresses of the requested type.
 pub(crate) fn addresses(name: &Name, kind: RecordType, ips: impl IntoIterator<Item = IpAddr>) -> Answer {
     only(true, name, ips.into_iter().map(RData::from).filter(|data| data.record_type() == kind).collect())
 }
@@ -392,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_reverse_names_and_the_version_answer() {
+    fn pod_reverse_and_version_queries_resolve() {
         check("10-244-0-9.default.pod.cluster.local.", RecordType::A, &["10.244.0.9"]);
         check("fd00--9.default.pod.cluster.local.", RecordType::AAAA, &["fd00::9"]);
         check("fd00--9.default.pod.cluster.local.", RecordType::A, &[]);
@@ -401,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_exist_is_told_from_what_has_no_such_record() {
+    fn nxdomain_is_distinguished_from_nodata() {
         for name in ["cluster.local.", "svc.cluster.local.", "default.svc.cluster.local."] {
             check(name, RecordType::A, &[]);
         }
@@ -418,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn other_names_are_for_others() {
+    fn names_outside_the_zone_are_not_answered() {
         assert!(ask("example.com.", RecordType::A).is_none());
         assert!(ask("1.2.3.4.in-addr.arpa.", RecordType::PTR).is_none());
     }

@@ -1,7 +1,8 @@
-//! Which files in a data directory are Kontiki's (invariant D1).
+//! Tracks which files in a data directory belong to Kontiki (invariant D1).
 //!
-//! A data directory may be a symlink or a mount point, and may hold the operator's files too. Kontiki owns a fixed set of names in it,
-//! and only after a role has claimed it. A claim fails if one of those names is taken.
+//! A data directory may be a symlink or a mount point, and may also contain the operator's files. Kontiki
+//! owns only a fixed set of file names there, and only after a server or agent has claimed the directory.
+//! Claiming fails if any of those names is already in use.
 
 use std::{
     fs,
@@ -21,23 +22,25 @@ use crate::config::{Config, Role, SERVER_USER};
 
 /// Marks a directory that an agent has claimed.
 const CLAIM: &str = ".kontiki-agent";
-/// Lists the archives that `kontiki image import` created in `images`. The other files there are the operator's.
+/// Lists the archives that `kontiki image import` created in `images`. The other files there are the
+/// operator's.
 const IMPORTED: &str = "imported-images";
-/// What a crash during an atomic write leaves.
+/// Matches the temporary files left by a crash during an atomic write.
 const TEMPORARY: &str = ".*.kontiki.tmp";
-/// Directories in `agent` that the operator fills, possibly before the installation.
+/// Subdirectories of `agent` that the operator populates, possibly before installation.
 const SUPPLIED: [&str; 2] = ["manifests", "seccomp"];
-/// The local persistent volumes in an agent's directory, and their trash and metadata inside that.
+/// The directory of local persistent volumes, relative to the agent's data directory, and its trash and
+/// metadata subdirectories.
 const VOLUMES: &str = "agent/volumes";
 const TRASH: &str = ".trash";
 const RECORDS: &str = ".records";
-/// Provisioned volumes, and the copies that an interrupted backup or restore leaves.
+/// Name patterns for provisioned volumes and for copies left by an interrupted backup or restore.
 const VOLUME_NAMES: [&str; 4] = ["pvc-*", ".clone-pvc-*", ".staged-pvc-*", ".staging-pvc-*"];
 /// The files that an agent creates in `pki`.
 const AGENT_KEYS: [&str; 6] =
     ["ca.crt", "client.crt", "client.spare", "server.crt", "server.key", "client.key"];
 
-/// The names that an agent creates. `*` matches any text.
+/// Files and directories that an agent creates. `*` is a wildcard.
 const AGENT_NAMES: &[&str] = &[
     TEMPORARY,
     "address.json",
@@ -61,7 +64,7 @@ const AGENT_NAMES: &[&str] = &[
     "wireguard.key",
     CLAIM,
 ];
-/// The names that a server creates.
+/// Files and directories that a server creates.
 const SERVER_NAMES: &[&str] = &[
     TEMPORARY,
     "address.json",
@@ -86,7 +89,7 @@ const SERVER_NAMES: &[&str] = &[
     "pki",
 ];
 
-/// Why a data directory cannot be claimed or cleared.
+/// An error from claiming or clearing a data directory.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum Error {
@@ -107,7 +110,7 @@ pub(crate) fn is_claimed(dir: &Path, role: Role) -> bool {
                 || has(&["pki/ca.key", "pki/store-ca.key"])
                 || has(&["store/raft"])
         }
-        // An agent that was started by hand leaves no marker.
+        // A manually started agent does not write the marker file.
         Role::Agent => {
             has(&[CLAIM]) || has(&["joined.json", "pki/client.key"]) || has(&["runtime", "agent/format"])
         }
@@ -124,7 +127,8 @@ pub(crate) fn claim_for_agent(config: &Config) -> Result<(), Error> {
     if let Some(taken) = reserved(config, Role::Agent)?.into_iter().find(is_taken) {
         return Err(Error::NameTaken(taken));
     }
-    // The server's directory may have the same parents, and its user must be able to enter them.
+    // The server's data directory may share these parents, so the server's user must be able to traverse
+    // them.
     make_public_parents(&dir)?;
     Ok(files::write_private(&dir.join(CLAIM), b"")?)
 }
@@ -136,12 +140,13 @@ pub(crate) fn make_public_parents(path: &Path) -> Result<(), FileError> {
     for dir in missing.into_iter().rev() {
         fs::create_dir_all(dir)
             .and_then(|()| fs::set_permissions(dir, fs::Permissions::from_mode(0o755)))
-            .map_err(failed("make directory", dir))?;
+            .map_err(failed("create directory", dir))?;
     }
     Ok(())
 }
 
-/// Whether [`remove`] could delete more than empty directories, such as those of a newly mounted disk.
+/// Returns whether [`remove`] could delete any files. Empty directories, such as those on a newly mounted
+/// disk, do not count.
 fn holds_files(path: &Path) -> bool {
     removable_entries(path).ok().is_none_or(|entries| entries.iter().any(|entry| holds_files(entry)))
 }
@@ -164,7 +169,8 @@ pub(crate) fn record_import(images: &Path, name: &Path) -> Result<(), FileError>
     list.and_then(|mut list| writeln!(list, "{}", name.display())).map_err(failed("write", path))
 }
 
-/// The local persistent volumes that clearing an agent's directory would delete, including those in the trash.
+/// The local persistent volumes that clearing an agent's directory would delete, including those in the
+/// trash.
 pub(crate) fn volumes(agent_dir: &Path) -> Result<Vec<PathBuf>, FileError> {
     let (dir, mut found) = (agent_dir.join(VOLUMES), Vec::new());
     for parent in [dir.clone(), dir.join(TRASH)] {
@@ -189,7 +195,8 @@ pub(crate) fn has_backups(server_dir: &Path) -> bool {
         && entries.any(|entry| backup::Entry::parse(&entry.file_name().to_string_lossy(), 0).is_some())
 }
 
-/// Fails if one of the operator's mounts would stop [`clear`]. Changes nothing, and works while pods run.
+/// Fails if a mount created by the operator would block [`clear`]. This check is read-only and works while
+/// pods are running.
 pub(crate) fn check_mounts(config: &Config, role: Role) -> Result<(), Error> {
     let dir = files::resolve(&config.data_dir(role));
     if !is_claimed(&dir, role) {
@@ -202,7 +209,7 @@ pub(crate) fn check_mounts(config: &Config, role: Role) -> Result<(), Error> {
     found.map_or(Ok(()), |mount| Err(Error::Mounted(mount)))
 }
 
-/// `mount` is relative to the data directory.
+/// Whether a mount prevents clearing the data directory. `mount` is relative to that directory.
 fn blocks_clearing(mount: &Path, role: Role) -> bool {
     let parent = mount.parent().unwrap_or(mount);
     let top = parent.iter().next().unwrap_or_default().to_string_lossy();
@@ -212,7 +219,8 @@ fn blocks_clearing(mount: &Path, role: Role) -> bool {
         && mount != Path::new(VOLUMES)
 }
 
-/// Deletes a role's files. The directory itself is deleted only if it is then empty, and neither a symlink nor a mount point.
+/// Deletes a role's files. The directory itself is deleted only if it is then empty, and neither a symlink
+/// nor a mount point.
 pub(crate) fn clear(config: &Config, role: Role) -> Result<(), Error> {
     let dir = config.data_dir(role);
     if !is_claimed(&dir, role) {
@@ -245,7 +253,8 @@ pub(crate) fn clear_imports(dir: &Path) -> Result<(), Error> {
     remove(&dir.join(IMPORTED))
 }
 
-/// Deletes these files from a directory if it exists, and the directory if it is then empty.
+/// Deletes the named files from `dir`, then removes `dir` if it is empty. Does nothing if `dir` does not
+/// exist.
 pub(crate) fn remove_named(dir: &Path, names: &[&str]) -> Result<(), Error> {
     if dir.is_dir() { remove_files(dir, |name| names.contains(&name)) } else { Ok(()) }
 }
@@ -269,7 +278,7 @@ fn clear_claimed(config: &Config, role: Role) -> Result<(), Error> {
     Ok(())
 }
 
-/// Deletes Kontiki's files in a directory, and the directory if it is then empty.
+/// Deletes Kontiki's files from `dir`, then removes `dir` if it is empty.
 fn remove_files(dir: &Path, is_ours: impl Fn(&str) -> bool) -> Result<(), Error> {
     for path in removable_entries(dir).map_err(failed("read", dir))? {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
@@ -281,7 +290,8 @@ fn remove_files(dir: &Path, is_ours: impl Fn(&str) -> bool) -> Result<(), Error>
     Ok(())
 }
 
-/// Deletes `agent`, except the operator's files in [`SUPPLIED`] and in `volumes`. A disk at `volumes` stays mounted.
+/// Deletes `agent`, except the operator's files in [`SUPPLIED`] and in `volumes`. A disk at `volumes` stays
+/// mounted.
 fn clear_agent_state(dir: &Path) -> Result<(), Error> {
     let resolved = files::resolve(dir);
     let mounts = runtime::remove::mounts_inside(&resolved).map_err(failed("list the mounts in", dir))?;
@@ -303,7 +313,8 @@ fn clear_agent_state(dir: &Path) -> Result<(), Error> {
     Ok(())
 }
 
-/// Deletes a file, a symlink or a tree, if it exists. A mount point is emptied; a mount below it, such as a network volume, is an error.
+/// Deletes a file, a symlink or a tree, if it exists. A mount point is emptied; a mount below it, such as a
+/// network volume, is an error.
 pub(crate) fn remove(path: &Path) -> Result<(), Error> {
     let outcome = if path.is_dir() && !path.is_symlink() {
         let mounts = runtime::remove::mounts_inside(&files::resolve(path));
@@ -320,7 +331,8 @@ pub(crate) fn remove(path: &Path) -> Result<(), Error> {
     }
 }
 
-/// The existing entries with a role's names, in the order of the table: the claim is last, so an interrupted [`clear`] can be repeated.
+/// Returns the existing entries whose names are reserved for a role, in table order. The claim marker comes
+/// last, so an interrupted [`clear`] can be retried.
 fn reserved(config: &Config, role: Role) -> Result<Vec<PathBuf>, FileError> {
     let (dir, names) = (config.data_dir(role), if role == Role::Agent { AGENT_NAMES } else { SERVER_NAMES });
     let entries: Vec<fs::DirEntry> = match fs::read_dir(&dir).and_then(Iterator::collect) {
@@ -404,7 +416,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_in_which_our_names_are_taken_is_neither_claimed_nor_cleared() {
+    fn a_directory_with_conflicting_names_is_neither_claimed_nor_cleared() {
         let (dir, foreign) = (tempfile::tempdir().unwrap(), ["pki/ca.key", "backups/dump.sql"]);
         create(dir.path(), &foreign);
         assert!(matches!(claim_for_agent(&config(dir.path())), Err(Error::NameTaken(_))));

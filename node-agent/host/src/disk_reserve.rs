@@ -1,8 +1,8 @@
-//! Files that hold disk space, and are deleted when something else has filled the disk (invariant D4).
+//! Files that reserve disk space and are deleted when the disk fills up (invariant D4).
 //!
 //! | reserve | held by | released | so that |
 //! |---|---|---|---|
-//! | `start-reserve` | servers and agents | at a start on a full disk | certificates, sockets and state files can be written, and the agent can evict |
+//! | `start-reserve` | servers and agents | at startup on a full disk | certificates, sockets and state files can be written, and the agent can evict |
 //! | `disk-reserve` | servers | also while running | the store accepts writes, such as the deletion of the pod that filled the disk |
 
 use std::{convert::Infallible, fs, io, path::Path, time::Duration};
@@ -13,26 +13,29 @@ use tracing::{debug, info, warn};
 
 use crate::config::Role;
 
-/// The file, in the data directory.
+/// The name of the reserve file in the data directory.
 const FILE: &str = "disk-reserve";
-/// With fewer free bytes the store refuses writes, by default.
+/// The store's default minimum free space. Below it, the store rejects writes.
 const FREE_BYTES_MIN: u64 = 256 << 20;
-/// Size of the reserve: on a disk that was full, the store has 128 MiB to write.
+/// Size of the reserve. Releasing it on a full disk lets the store write 128 MiB.
 const BYTES: u64 = FREE_BYTES_MIN + (128 << 20);
-/// With fewer free bytes no reserve is taken: the rest would be too little to work with.
+/// Minimum free space for allocating the reserve. With less, too little usable space would remain.
 const TAKE_BYTES_MIN: u64 = 1 << 30;
-/// A disk that loses more than this many bytes between two checks is still being filled, and the reserve would go the same way.
+/// If free space drops by more than this between two checks, the disk is still filling up, and a released
+/// reserve would be consumed too.
 const FILLING_BYTES: u64 = 1 << 20;
-/// Time between two checks.
+/// Interval between free space checks.
 const CHECK: Duration = Duration::from_secs(2);
 
-/// The directory of the start reserve, in the data directory.
+/// Subdirectory of the data directory that holds the disk space reserved for startup.
 const START_DIR: &str = "start-reserve";
-/// The start reserve consists of many files, because a disk can also run out of inodes.
+/// Number of files in the startup reserve. The reserve is split into many files so that it also reserves
+/// inodes.
 const START_FILES: u64 = 64;
 /// Size of each file: 8 MiB in total.
 const START_FILE_BYTES: u64 = 128 << 10;
-/// The start reserve is released below this many free bytes or inodes, and taken with twice as many.
+/// The startup reserve is released when free bytes or free inodes fall below these minimums, and is allocated
+/// when both reach twice the minimum.
 const START_FREE_BYTES_MIN: u64 = 32 << 20;
 const START_FREE_INODES_MIN: u64 = 256;
 
@@ -43,7 +46,7 @@ enum Step {
     Release,
 }
 
-/// Decides by the free bytes at the last check and now.
+/// Decides whether to allocate or release the reserve, given the free bytes at the previous check and now.
 fn plan(is_held: bool, before: u64, free: u64) -> Option<Step> {
     if is_held {
         (free < FREE_BYTES_MIN && before.saturating_sub(free) <= FILLING_BYTES).then_some(Step::Release)
@@ -52,7 +55,8 @@ fn plan(is_held: bool, before: u64, free: u64) -> Option<Step> {
     }
 }
 
-/// Decides on the start reserve. Some file systems do not count inodes.
+/// Decides whether to allocate or release the startup reserve. `free_inodes` is `None` on file systems that
+/// do not count inodes.
 fn plan_start(free_bytes: u64, free_inodes: Option<u64>) -> Option<Step> {
     match (free_bytes / START_FREE_BYTES_MIN).min(free_inodes.unwrap_or(u64::MAX) / START_FREE_INODES_MIN) {
         0 => Some(Step::Release),
@@ -66,7 +70,8 @@ fn start_step(data_dir: &Path) -> Option<Step> {
     plan_start(disk.f_bavail.saturating_mul(disk.f_frsize), (disk.f_files > 0).then_some(disk.f_favail))
 }
 
-/// Releases the reserves in a data directory if its disk is full. Call this before a server or an agent starts.
+/// Releases the reserves in a data directory if its disk is full. Call this before a server or an agent
+/// starts.
 pub fn release_if_full(data_dir: &Path) {
     if start_step(data_dir) == Some(Step::Release) && fs::remove_dir_all(data_dir.join(START_DIR)).is_ok() {
         warn!("the disk is full: starting with reserved space");
@@ -78,7 +83,7 @@ pub fn release_if_full(data_dir: &Path) {
     }
 }
 
-/// Holds the reserves of a role while there is room for them, until `work` ends.
+/// Maintains the reserves of a role, as free space allows, until `work` completes.
 pub async fn hold_during<T>(data_dir: &Path, role: Role, work: impl Future<Output = T>) -> T {
     tokio::select! {
         done = work => done,
@@ -113,12 +118,14 @@ fn apply(data_dir: &Path, step: Step) {
     let path = data_dir.join(FILE);
     match step {
         Step::Take => match take(&path, BYTES) {
-            Ok(()) => info!(bytes = BYTES, "disk space is held in reserve"),
-            // Not every file system can allocate ahead.
-            Err(error) => debug!(%error, "no disk space could be held in reserve"),
+            Ok(()) => info!(bytes = BYTES, "reserved disk space"),
+            // Not every file system supports preallocation.
+            Err(error) => debug!(%error, "cannot reserve disk space"),
         },
         Step::Release => match fs::remove_file(path) {
-            Ok(()) => warn!(bytes = BYTES, "the disk is full: the reserve is in use, make space soon"),
+            Ok(()) => {
+                warn!(bytes = BYTES, "the disk is full: released the reserved space, free up disk space soon")
+            }
             Err(error) => warn!(%error, "the disk is full, and the reserve could not be released"),
         },
     }
@@ -133,7 +140,7 @@ fn take_start(dir: &Path) -> io::Result<()> {
     (1..=START_FILES).try_for_each(|number| take(&path(number), START_FILE_BYTES))
 }
 
-/// The file gets its name when it has its space.
+/// Allocates a reserve file. It appears at `path` only after the allocation has succeeded.
 fn take(path: &Path, bytes: u64) -> io::Result<()> {
     let writer = durable_file::Options::new().no_sync().create(path)?;
     fallocate(writer.file(), FallocateFlags::empty(), 0, bytes)?;
@@ -159,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn the_reserve_covers_what_the_store_wants_free() {
+    fn the_reserve_covers_the_free_space_required_by_the_store() {
         assert_eq!(kontiki::store::Options::single("/data").free_bytes_min, FREE_BYTES_MIN);
     }
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures::{StreamExt as _, stream::BoxStream};
 use http::{Method, Request, header};
 use http_body_util::{BodyExt as _, Limited};
-use kontiki::past::{self, Moment};
+use kontiki::past::{self, PointInTime};
 pub use kube::config::Kubeconfig;
 use kube::{
     client::Body,
@@ -19,22 +19,23 @@ use serde_json::{Value, json};
 
 use crate::config;
 
-/// Largest answer that is read whole, in bytes.
-const ANSWER_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Longest wait for the head of an answer, and again for a body that is read whole: a little more than the server allows itself.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(70);
+/// Maximum size of a buffered response body, in bytes.
+const RESPONSE_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Timeout for the response headers, and separately for a buffered body. Slightly longer than the server's
+/// request timeout.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(70);
 
-/// Why a kubeconfig cannot be used, or a request failed.
+/// An error from using a kubeconfig or sending an API request.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum Error {
-    #[error("no kubeconfig was found: give --kubeconfig, or set KUBECONFIG")]
+    #[error("no kubeconfig was found: pass --kubeconfig, or set KUBECONFIG")]
     NotFound,
     #[error("cannot use the kubeconfig")]
     Invalid(#[from] KubeconfigError),
     #[error("cannot use the kubeconfig")]
     Client(#[from] Box<kube::Error>),
-    #[error("no context is current: give --context")]
+    #[error("no current context is set: pass --context")]
     NoCurrentContext,
     #[error("there is no context {0}")]
     NoContext(Value),
@@ -50,17 +51,17 @@ pub enum Error {
     Unreachable { server: http::Uri, source: Box<dyn std::error::Error + Send + Sync> },
     #[error(transparent)]
     Status(#[from] api::Status),
-    #[error("the server answered {code}: {body}")]
+    #[error("the server returned {code}: {body}")]
     Http { code: http::StatusCode, body: String },
-    #[error("the server's answer broke off")]
+    #[error("cannot read the server's response")]
     Body(#[source] Box<dyn std::error::Error + Send + Sync>),
-    #[error("the server's answer did not end")]
+    #[error("timed out reading the server's response")]
     Timeout,
-    #[error("cannot understand the server's answer")]
+    #[error("cannot decode the server's response")]
     Decode(#[source] serde_json::Error),
 }
 
-/// A connection to the API as the user of a kubeconfig.
+/// An API client that authenticates with a kubeconfig.
 #[derive(Clone)]
 pub struct Api {
     client: kube::Client,
@@ -71,7 +72,8 @@ pub struct Api {
     pub namespace: String,
 }
 
-/// Reads the given kubeconfig, or else that of the environment, the local cluster, the home directory or the installed server.
+/// Reads the kubeconfig at `path`. If unset, searches the environment, the local cluster, the home directory
+/// and the installed server, in that order.
 pub fn find(path: Option<&Path>) -> Result<Kubeconfig, Error> {
     if let Some(path) = path {
         return Ok(Kubeconfig::read_from(path)?);
@@ -93,7 +95,7 @@ impl Api {
     pub async fn connect(kubeconfig: Kubeconfig) -> Result<Self, Error> {
         let mut config =
             kube::Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await?;
-        // An interactive command reports at once that the server is not ready.
+        // An interactive command should fail immediately if the server is not ready.
         config.default_retry = false;
         Self::new(config)
     }
@@ -104,14 +106,16 @@ impl Api {
         Ok(Self { client, config: config.into(), server, namespace })
     }
 
-    /// Another address of the same cluster, whose certificate must come from the same CA.
+    /// Returns a client for another address of the same cluster. The server certificate must be signed by the
+    /// same CA.
     pub fn at(&self, server: http::Uri) -> Result<Self, Error> {
         let mut config = kube::Config::clone(&self.config);
         config.cluster_url = server;
         Self::new(config)
     }
 
-    /// Sends JSON and reads JSON; a PATCH is a merge patch, and `path` includes the query.
+    /// Sends a JSON request and decodes the JSON response. PATCH requests use merge patch. `path` includes
+    /// the query string.
     pub async fn json<T: DeserializeOwned>(
         &self,
         method: Method,
@@ -120,30 +124,31 @@ impl Api {
     ) -> Result<T, Error> {
         let media = if method == Method::PATCH { "application/merge-patch+json" } else { "application/json" };
         let body = body.map(|body| body.to_string().into_bytes()).unwrap_or_default();
-        let answer = read(self.send(method, path, media, body).await?).await?;
-        serde_json::from_slice(&answer).map_err(Error::Decode)
+        let response = read(self.send(method, path, media, body).await?).await?;
+        serde_json::from_slice(&response).map_err(Error::Decode)
     }
 
-    /// The pieces of an answer that may last.
+    /// Sends a GET request and streams the response body, which may be long-lived.
     #[boxed]
     pub async fn stream(&self, path: &str) -> Result<BoxStream<'static, Result<Bytes, Error>>, Error> {
         let body = self.send(Method::GET, path, "application/json", Vec::new()).await?;
         Ok(body.into_data_stream().map(|piece| piece.map_err(|why| Error::Body(why.into()))).boxed())
     }
 
-    /// Sends a body of any media type, and gives the body of a success.
+    /// Sends a request with any media type, and returns the response body on success.
     #[boxed]
     pub async fn send(&self, method: Method, path: &str, media: &str, body: Vec<u8>) -> Result<Body, Error> {
         let request = Request::builder().method(method).uri(path).header(header::CONTENT_TYPE, media);
         let sending = Box::pin(self.client.send(request.body(Body::from(body))?));
         let unreachable = |source| Error::Unreachable { server: self.server.clone(), source };
-        let answer = tokio::time::timeout(ANSWER_TIMEOUT, sending).await;
-        let answer = answer.map_err(|why| unreachable(why.into()))?.map_err(|why| unreachable(why.into()))?;
-        let code = answer.status();
+        let response = tokio::time::timeout(RESPONSE_TIMEOUT, sending).await;
+        let response =
+            response.map_err(|why| unreachable(why.into()))?.map_err(|why| unreachable(why.into()))?;
+        let code = response.status();
         if code.is_success() {
-            return Ok(answer.into_body());
+            return Ok(response.into_body());
         }
-        let text = read(answer.into_body()).await?;
+        let text = read(response.into_body()).await?;
         Err(match serde_json::from_slice::<api::Status>(&text) {
             Ok(status) => status.into(),
             Err(_) => Error::Http { code, body: String::from_utf8_lossy(&text).trim().to_owned() },
@@ -152,13 +157,13 @@ impl Api {
 }
 
 async fn read(body: Body) -> Result<Bytes, Error> {
-    let read = tokio::time::timeout(ANSWER_TIMEOUT, Limited::new(body, ANSWER_BYTES_MAX).collect()).await;
+    let read = tokio::time::timeout(RESPONSE_TIMEOUT, Limited::new(body, RESPONSE_BYTES_MAX).collect()).await;
     let read = read.map_err(|_| Error::Timeout)?;
     Ok(read.map_err(Error::Body)?.to_bytes())
 }
 
-/// A kubeconfig that has only the current context of another, at a moment.
-pub fn at_moment(kubeconfig: &Kubeconfig, at: Moment) -> Result<Value, Error> {
+/// Derives a kubeconfig that contains only the current context and views the cluster at a past point in time.
+pub fn at_moment(kubeconfig: &Kubeconfig, at: PointInTime) -> Result<Value, Error> {
     let kubeconfig = json!(kubeconfig);
     let find = |list: &str, name: &Value| {
         kubeconfig[list].as_array().into_iter().flatten().find(|entry| entry["name"] == *name).cloned()
@@ -173,7 +178,7 @@ pub fn at_moment(kubeconfig: &Kubeconfig, at: Moment) -> Result<Value, Error> {
     cluster["name"] = name.as_str().into();
     context["name"] = name.as_str().into();
     context["context"]["cluster"] = name.as_str().into();
-    // The new file may be put into another directory.
+    // Make paths absolute, because the new file may be saved in another directory.
     for entry in user.iter_mut().chain([&mut cluster]) {
         for file in [
             "/cluster/certificate-authority",
@@ -195,8 +200,9 @@ pub fn at_moment(kubeconfig: &Kubeconfig, at: Moment) -> Result<Value, Error> {
     }))
 }
 
-/// The server URL for a point in time, replacing any that the URL already names.
-pub fn address_at(url: &str, at: Moment) -> String {
+/// Returns the server URL for reading at the point in time `at`, replacing any point in time already in
+/// `url`.
+pub fn address_at(url: &str, at: PointInTime) -> String {
     let server = url.split_once(past::PREFIX).map_or(url, |(server, _)| server);
     format!("{}{}{at}", server.trim_end_matches('/'), past::PREFIX)
 }

@@ -1,4 +1,4 @@
-//! What the mains of all binaries share: configuration from a file, a log, and an orderly end.
+//! Process setup shared by all binaries: configuration files, logging and graceful shutdown.
 
 use std::{
     future::Future,
@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::format::FmtSpan;
 
-/// Largest configuration file that is read, in bytes.
+/// Maximum size of a configuration file, in bytes.
 const CONFIG_BYTES_MAX: u64 = 1024 * 1024;
 
 /// Why a binary could not start.
@@ -26,18 +26,18 @@ pub enum Error {
     /// A file could not be read.
     #[error(transparent)]
     Read(#[from] kontiki::FileError),
-    /// A file is too large to be a configuration.
+    /// A configuration file exceeds the size limit.
     #[error("{path} is larger than {CONFIG_BYTES_MAX} bytes", path = path.display())]
     TooLarge {
-        /// Which.
+        /// The path of the file.
         path: PathBuf,
     },
-    /// A file is not what it should be.
-    #[error("{path} is no valid configuration", path = path.display())]
+    /// A configuration file cannot be parsed.
+    #[error("{path} is not a valid configuration", path = path.display())]
     Config {
-        /// Which.
+        /// The path of the file.
         path: PathBuf,
-        /// What is wrong with it, and where.
+        /// The parse error, including its position.
         #[source]
         source: serde_json::Error,
     },
@@ -55,56 +55,58 @@ pub fn read_config<T: DeserializeOwned>(path: &Path) -> Result<T, Error> {
     serde_json::from_slice(&text).map_err(|source| Error::Config { path: path.to_owned(), source })
 }
 
-/// Writes the log to standard error; `RUST_LOG` chooses what is in it.
+/// Starts logging to standard error, filtered by `RUST_LOG`.
 pub fn start_log() {
     start_log_at(&format!("info,{}", store::RAFT_LOG_FILTER), false);
 }
 
-/// The same, with another choice of what is logged than ours; that of the environment still comes first. Each line may be an object of JSON.
+/// Starts logging with `filter`, unless `RUST_LOG` overrides it. If `json` is set, each line is a JSON
+/// object.
 pub fn start_log_at(filter: &str, json: bool) {
     let chosen = std::env::var(EnvFilter::DEFAULT_ENV).ok().filter(|text| EnvFilter::try_new(text).is_ok());
     let chosen = chosen.as_deref().unwrap_or(filter);
     let filter = EnvFilter::new(without_noise(chosen));
     if let Err(error) = stderr::start() {
-        eprintln!("there will be no log: {error}");
+        eprintln!("logging is disabled: {error}");
         return;
     }
     #[cfg(feature = "cluster")]
     match traces::Options::from_variables(&|name| std::env::var(name).ok()) {
         Ok(Some(options)) if !json => return start_log_with_traces(filter, options),
         Ok(_) => {}
-        Err(why) => complain(&format!("there will be no traces: {why}\n")),
+        Err(why) => print_error(&format!("tracing is disabled: {why}\n")),
     }
     let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(stderr::lines);
     let log = log.with_span_events(FmtSpan::CLOSE);
-    // Started twice only by a mistake of ours, which costs nothing but the second one.
+    // Fails only if logging is already initialized, which is harmless.
     let _ = match json {
         true => log.json().flatten_event(true).try_init(),
-        false => log.with_ansi(stderr::is_coloured()).try_init(),
+        false => log.with_ansi(stderr::use_color()).try_init(),
     };
 }
 
-/// The filter is that of the log alone, so that the spans of traces are made whatever is logged.
+/// Starts logging and trace export. The filter applies only to the log, so spans are recorded at any log
+/// level.
 #[cfg(feature = "cluster")]
 fn start_log_with_traces(filter: EnvFilter, options: traces::Options) {
     use tracing_subscriber::{Layer as _, layer::SubscriberExt as _, util::SubscriberInitExt as _};
 
-    let log = tracing_subscriber::fmt::layer().with_writer(stderr::lines).with_ansi(stderr::is_coloured());
+    let log = tracing_subscriber::fmt::layer().with_writer(stderr::lines).with_ansi(stderr::use_color());
     let log = log.with_span_events(FmtSpan::CLOSE).with_filter(filter);
     let _ = tracing_subscriber::registry().with(log).with(traces::layer(options)).try_init();
 }
 
-/// Adds directives for the targets that log each request, unless the filter names them. Audit records have a file of their own, and the DNS
-/// library writes lines for every query, which any pod could fill the disk with.
+/// Silences the targets that log every request, unless the filter names them. Audit records have their own
+/// file, and the DNS library logs every query, which would let any pod fill the disk.
 fn without_noise(filter: &str) -> String {
     let is_named = |target: &str| filter.split(',').any(|directive| directive.starts_with(target));
     let quiet = [("audit", "off"), ("hickory", "error")].into_iter().filter(|(target, _)| !is_named(target));
     quiet.fold(filter.to_owned(), |filter, (target, level)| format!("{filter},{target}={level}"))
 }
 
-/// Writes an error that ends the program, after all that is logged.
-pub fn complain(text: &str) {
-    stderr::say(text);
+/// Prints an error to standard error, after all pending log output.
+pub fn print_error(text: &str) {
+    stderr::write_message(text);
 }
 
 /// Runs a future on a multi-threaded runtime.
@@ -112,30 +114,30 @@ pub fn block_on<T>(future: impl Future<Output = T>) -> Result<T, Error> {
     run_on(Builder::new_multi_thread().enable_all().build(), future)
 }
 
-/// The same on one that suits a member of the store.
+/// Runs a future on a runtime tuned for a store member.
 pub fn block_on_store<T>(future: impl Future<Output = T>) -> Result<T, Error> {
     run_on(store::runtime(), future)
 }
 
 fn run_on<T>(runtime: io::Result<Runtime>, future: impl Future<Output = T>) -> Result<T, Error> {
-    let done = store::run_to_end(runtime.map_err(Error::Runtime)?, future);
+    let done = store::run_to_completion(runtime.map_err(Error::Runtime)?, future);
     stderr::flush();
     Ok(done)
 }
 
-/// Raises the limit of open files as far as the system allows, and answers it; `None` is no limit. Each connection takes a file,
-/// and the usual limit is 1,024.
+/// Raises the open file limit to the hard limit and returns it. `None` means unlimited. Each connection needs
+/// a file descriptor, and the usual soft limit is 1,024.
 pub fn raise_file_limit() -> Option<u64> {
     let maximum = getrlimit(Resource::Nofile).maximum;
-    // If this fails, the program works for fewer clients.
+    // On failure, the process can serve fewer clients.
     let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
     getrlimit(Resource::Nofile).current
 }
 
-/// Raises a node agent's limit of open files to that of `kontiki.service`. Containers inherit the limit, and some programs allocate
-/// memory for every possible descriptor, so it is not raised to the maximum.
+/// Raises the node agent's open file limit to match `kontiki.service`. The maximum is avoided because
+/// containers inherit the limit, and some programs allocate memory for every possible descriptor.
 pub fn raise_agent_file_limit() {
-    // If this fails, the agent works for fewer clients.
+    // On failure, the agent can serve fewer clients.
     let _ = setrlimit(Resource::Nofile, agent_file_limit(getrlimit(Resource::Nofile)));
 }
 
@@ -144,9 +146,9 @@ fn agent_file_limit(Rlimit { current, maximum }: Rlimit) -> Rlimit {
     Rlimit { current: current.map(|files| files.max(FILES).min(maximum.unwrap_or(u64::MAX))), maximum }
 }
 
-/// A token that ends at SIGINT or SIGTERM.
-pub fn until_asked_to_stop() -> Result<CancellationToken, Error> {
-    store::until_asked_to_stop().map_err(Error::Runtime)
+/// Returns a token that is canceled on SIGINT or SIGTERM.
+pub fn shutdown_token() -> Result<CancellationToken, Error> {
+    store::shutdown_token().map_err(Error::Runtime)
 }
 
 #[cfg(test)]
@@ -166,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn queries_are_logged_only_for_who_asks_for_them() {
+    fn dns_queries_are_logged_only_on_request() {
         let logs_queries = |filter: &str| {
             let log =
                 tracing_subscriber::fmt().with_env_filter(EnvFilter::new(without_noise(filter))).finish();

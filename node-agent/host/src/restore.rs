@@ -1,6 +1,8 @@
-//! `kontiki restore`: installs an empty machine as the one server of a cluster from a backup, or recovers from a lost majority.
+//! `kontiki restore`: restores a backup onto an empty machine as a single-server cluster, or recovers from
+//! quorum loss.
 //!
-//! The data is the business of [`operations::backup::restore`]. This module decides the new machine's configuration, and handles its service.
+//! [`operations::backup::restore`] restores the data. This module derives the new machine's configuration and
+//! manages its service.
 
 use std::{
     collections::BTreeMap,
@@ -28,14 +30,14 @@ use crate::{
 
 /// The copy of the configuration in an installed server's data directory.
 pub const CONFIG_COPY: &str = "config.yaml";
-/// The copy of the S3 credentials there.
+/// The copy of the S3 credentials in an installed server's data directory.
 pub const CREDENTIALS_COPY: &str = "s3-credentials";
-/// The key that names the original of that copy.
+/// The configuration key for the path of the original S3 credentials file.
 pub const CREDENTIALS_KEY: &str = "backup-s3-credentials-file";
 
-/// Keys that describe the old machine, and not its cluster. So do all that begin with `agent-`.
+/// Machine-specific keys, which are not restored. Keys with the prefix `agent-` are also machine-specific.
 const MACHINE_KEYS: [&str; 15] = [
-    // A server writes the backup, and must not be able to choose this key.
+    // Backups are written by servers, which must not be able to choose the upgrade key.
     config::UPGRADE_KEY,
     "join",
     "token",
@@ -52,7 +54,7 @@ const MACHINE_KEYS: [&str; 15] = [
     "pki-dir",
     "config",
 ];
-/// The same among the options of a JSON configuration.
+/// Machine-specific options in a JSON configuration, which are not restored.
 const MACHINE_OPTIONS: [&str; 13] = [
     "name",
     "dataDir",
@@ -68,21 +70,21 @@ const MACHINE_OPTIONS: [&str; 13] = [
     "consoleListen",
     "virtualIp",
 ];
-/// Options that a server which has joined has from its cluster, and not from its configuration; with their keys.
+/// Options that a joined server inherits from its cluster, and the corresponding configuration keys.
 const CLUSTER_KEYS: [(&str, &str); 4] = [
     ("clusterCidr", "cluster-cidr"),
     ("serviceCidr", "service-cidr"),
     ("virtualIp", "virtual-ip"),
     ("podEncryption", "pod-encryption"),
 ];
-/// More of these, which have no key.
+/// Inherited cluster options that have no configuration key.
 const CLUSTER_OPTIONS: [&str; 3] = ["domain", "apis", "clusterToken"];
-/// Where the options go that the old server did not have from keys.
+/// The file for restored options that the old server did not set through configuration keys.
 const OPTIONS_FILE: &str = "/etc/kontiki/server.json";
-/// Paths that configure processes running as root, including the upgrade key. A backup never supplies them.
+/// Files that configure root processes, including the upgrade key. These are never restored from a backup.
 const MACHINE_PATHS: [&str; 4] =
     [config::FILE, config::ADDITIONS, config::KUBECONFIG, "/etc/kontiki/registries.yaml"];
-/// How long a server that still holds the virtual IP has to take a connection.
+/// Connection timeout for checking whether a server still holds the virtual IP.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why a cluster cannot be restored.
@@ -99,15 +101,16 @@ pub enum Error {
     Config(#[from] config::Error),
     #[error(transparent)]
     File(#[from] kontiki::FileError),
-    #[error("a restored server is alone, with its keys in its data directory: remove `{0}`")]
+    #[error("a restored server starts without peers and keeps its keys in its data directory: remove `{0}`")]
     ConflictingKey(&'static str),
     #[error("the cluster's virtual IP cannot be used here: {}. To restore without that address, add --virtual-ip ''", chain(.0))]
     VirtualIpUnusable(network::announce::Error),
     #[error(
-        "a server still answers at the cluster's virtual IP {0}: stop the old servers. To restore without that address, add --virtual-ip ''"
+        "a server still responds at the cluster's virtual IP {0}: stop the old servers. To restore \
+         without that address, add --virtual-ip ''"
     )]
     VirtualIpInUse(IpAddr),
-    #[error("this machine has no default route: give its address with --advertise")]
+    #[error("this machine has no default route: specify its address with --advertise")]
     NoAddress,
     #[error(
         "the backup would create files outside {dir}: {0:?}. If they belong to the server's configuration, add --allow-path for each file or its directory",
@@ -116,10 +119,11 @@ pub enum Error {
     PathsNotAllowed(Vec<PathBuf>),
 }
 
-/// The switches of `kontiki restore`.
+/// The options of `kontiki restore`.
 #[derive(Clone, Debug)]
 pub struct Mode {
-    /// Continue although a check is inconclusive, or a named backup has objects that cannot be decrypted.
+    /// Continue even if a check is inconclusive or an explicitly named backup contains objects that cannot be
+    /// decrypted.
     pub force: bool,
     /// The caller will not start the service, so systemd is not needed.
     pub no_start: bool,
@@ -127,8 +131,9 @@ pub struct Mode {
     pub allowed_paths: Vec<PathBuf>,
 }
 
-/// Puts the data of a backup in place and installs the service, without starting it. `source` is an archive, or a location whose newest
-/// archive is taken. The keys in `given` win over those of this machine, and these over those of the backup. Blocks.
+/// Restores a backup and installs the service without starting it. `source` is an archive, or a location
+/// whose newest archive is used. Settings in `given` override this machine's, which override the backup's.
+/// Blocks the calling thread.
 pub fn from_backup(
     source: &str,
     key: &Key,
@@ -145,7 +150,10 @@ pub fn from_backup(
     let (mut archive, verified) = backup::open_source(source, &s3_options(&own), key, mode.force, progress)?;
     let (theirs, ours) = (&archive.manifest.version, env!("CARGO_PKG_VERSION"));
     if theirs != ours {
-        progress(&format!("Kontiki {theirs} made it, and this is {ours}: the nodes may run another version"));
+        progress(&format!(
+            "the backup was created by Kontiki {theirs}, and this is {ours}: the nodes may run a different \
+         version"
+        ));
     }
     let (mut settings, files) = plan(&archive.manifest.source, archive.manifest.files()?, &own)?;
     let files = confine(files, &mode.allowed_paths, progress)?;
@@ -157,7 +165,7 @@ pub fn from_backup(
     let check = if mode.no_start { install::check_without_systemd } else { install::check };
     check(&config)?;
     check_addresses(&config)?;
-    progress("checking that the old servers are off");
+    progress("checking that the old servers are stopped");
     if mode.force
         && let Some(why) = archive.unreadable()
     {
@@ -180,15 +188,16 @@ pub fn from_backup(
     Ok(config)
 }
 
-/// Makes a cluster of one of the server in `data_dir`. With `stops_service`, that is stopped once the majority is known to be lost, and the
-/// caller starts it again. After a failure it is restarted here. Blocks.
+/// Turns the server in `data_dir` into a single-member cluster. If `stops_service` is set, stops the service
+/// once quorum loss is confirmed. The caller must restart the service on success; on failure, this function
+/// restarts it if it was running. Blocks the calling thread.
 pub fn from_survivor(
     data_dir: &Path,
     stops_service: bool,
     force: bool,
     progress: &dyn Fn(&str),
 ) -> Result<(), Error> {
-    progress("asking the servers whether they have a majority");
+    progress("checking whether the servers have a majority");
     restore::check_quorum_is_lost(data_dir, force)?;
     let was_running = stops_service && install::is_running();
     if stops_service {
@@ -199,15 +208,12 @@ pub fn from_survivor(
         install::start_in_background()?;
     }
     let (snapshot, kept) = recovered?;
-    progress(&format!(
-        "this server is now a cluster of its own, with the data of revision {}",
-        snapshot.revision
-    ));
-    progress(&format!("the old store is kept in {}; delete it when all is well", kept.display()));
+    progress(&format!("this server is now a single-server cluster at revision {}", snapshot.revision));
+    progress(&format!("the old store is kept in {}; delete it once the cluster is healthy", kept.display()));
     Ok(())
 }
 
-/// How the keys of a configuration say that S3 is reached.
+/// Extracts the S3 connection options from a configuration.
 fn s3_options(config: &Config) -> backup::Options {
     let mut options = backup::Options::default();
     options.s3_endpoint = config.text("backup-s3-endpoint");
@@ -222,10 +228,11 @@ fn s3_options(config: &Config) -> backup::Options {
 
 type Files = BTreeMap<PathBuf, Vec<u8>>;
 
-/// Resolves the paths, and limits new files to [`config::DIR`] and `allowed`. A compromised server can declare any path as its
-/// configuration, so this limit must not come from the backup.
+/// Resolves the paths, and limits new files to [`config::DIR`] and `allowed`. A compromised server can
+/// declare any path as its configuration, so this limit must not come from the backup.
 ///
-/// Other paths are an error instead of being skipped: a server may not start without them, and prunes the objects of missing manifests.
+/// Other paths cause an error rather than being skipped, because a server might fail to start without them,
+/// and would prune objects whose manifests are missing.
 fn confine(files: Files, allowed: &[PathBuf], progress: &dyn Fn(&str)) -> Result<Files, Error> {
     let (mut accepted, mut refused) = (Files::new(), Vec::new());
     for (path, content) in files {
@@ -235,7 +242,7 @@ fn confine(files: Files, allowed: &[PathBuf], progress: &dyn Fn(&str)) -> Result
         if MACHINE_PATHS.iter().any(|root| is_below(Path::new(root))) {
             progress(&format!("warning: skipping {path:?}, which configures this machine"));
         } else if is_allowed || path.is_file() {
-            // An existing file is only compared.
+            // Existing files are only compared, never overwritten.
             accepted.insert(path, content);
         } else {
             refused.push(path);
@@ -244,7 +251,8 @@ fn confine(files: Files, allowed: &[PathBuf], progress: &dyn Fn(&str)) -> Result
     if refused.is_empty() { Ok(accepted) } else { Err(Error::PathsNotAllowed(refused)) }
 }
 
-/// The keys to set and the files to write on a machine that has the keys `own`, for a backup of the server `old`.
+/// Returns the settings and files needed to restore a backup of the server `old` on a machine whose
+/// configuration is `own`.
 fn plan(old: &Source, mut files: Files, own: &Config) -> Result<(Config, Files), Error> {
     let old_dir = Path::new(old.options["dataDir"].as_str().unwrap_or_default());
     let copy = files.remove(&old_dir.join(CONFIG_COPY));
@@ -282,7 +290,7 @@ fn plan(old: &Source, mut files: Files, own: &Config) -> Result<(Config, Files),
         files.insert(OPTIONS_FILE.into(), format!("{:#}\n", Value::Object(options)).into_bytes());
         settings.set("config", OPTIONS_FILE);
     }
-    // The host name may change.
+    // Pin the name, because the hostname may change.
     settings.set("name", own.name());
     for (key, _) in own.iter() {
         settings.remove(key);
@@ -294,7 +302,8 @@ fn plan(old: &Source, mut files: Files, own: &Config) -> Result<(Config, Files),
     Ok((settings, files))
 }
 
-/// Refuses what would keep the server from starting, or would take nodes away from a cluster that still works.
+/// Rejects settings that would prevent the server from starting, or divert nodes from a cluster that is still
+/// running.
 fn check_addresses(config: &Config) -> Result<(), Error> {
     if let Some(key) = ["join", "peer", "pki-dir"].into_iter().find(|key| config.get(key).is_some()) {
         return Err(Error::ConflictingKey(key));
@@ -309,7 +318,8 @@ fn check_addresses(config: &Config) -> Result<(), Error> {
     }
 }
 
-/// The member that the server will be. If it comes up at another address, it corrects its peer URL by itself.
+/// Returns the restored server's member entry. If the server starts at another address, it updates its peer
+/// URL automatically.
 fn member(config: &Config) -> Result<Member, Error> {
     let listen = config.text("listen-peer").and_then(|text| text.parse::<SocketAddr>().ok());
     let advertise = config.text("advertise").or(config.text("address")).unwrap_or_default();
@@ -322,12 +332,15 @@ fn member(config: &Config) -> Result<Member, Error> {
     Ok(Member { name: config.name(), peer_url: format!("https://{address}") })
 }
 
-/// Writes a file of the configuration so that the server's user can read it, unless this machine has one.
+/// Restores a configuration file, readable by the server's user, unless it already exists.
 fn put_back(path: &Path, content: &[u8], progress: &dyn Fn(&str)) -> Result<(), Error> {
     let found = fs::read(path);
     if !found.as_ref().is_err_and(|why| why.kind() == io::ErrorKind::NotFound) {
         if found.map_err(failed("read", path))? != content {
-            progress(&format!("{} differs from the backup's, and stays as it is", path.display()));
+            progress(&format!(
+                "{} differs from the copy in the backup and was left unchanged",
+                path.display()
+            ));
         }
         return Ok(());
     }
@@ -352,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_had_joined_gives_its_cluster_and_not_its_machine() {
+    fn cluster_settings_are_restored_but_machine_settings_are_not() {
         let options = json!({
             "dataDir": "/d", "listen": "10.0.0.2:443", "virtualIp": "10.0.0.9", "domain": "cluster.local", "scheduler": false,
         });
@@ -371,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_ran_by_flags_gives_its_options() {
+    fn options_from_flags_are_restored() {
         let options =
             json!({"dataDir": "/d", "advertise": "10.0.0.2", "tokenAuthFile": "/t", "scheduler": true});
         let (settings, files) = planned(options, &[("/t", "token")], "");

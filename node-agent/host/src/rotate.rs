@@ -28,24 +28,24 @@ pub enum Error {
     Install(#[from] install::Error),
 }
 
-/// Runs a rotation to its end. Returns the kubeconfigs that were rewritten.
+/// Runs a rotation to completion. Returns the kubeconfigs that were rewritten.
 #[boxed]
 pub async fn run(
     data_dir: &Path,
     port: Option<u16>,
     request: Request,
-    say: &(dyn Fn(&str) + Sync),
+    progress: &(dyn Fn(&str) + Sync),
 ) -> Result<Vec<PathBuf>, Error> {
     let (is_ca, mut credentials) = (request.key == Key::Ca, Credentials::default());
     let renew = || if is_ca { credentials.renew(data_dir) } else { Ok(()) };
-    administrator::run(data_dir, port, request, say, renew).await?;
+    administrator::run(data_dir, port, request, progress, renew).await?;
     Ok(credentials.kubeconfigs)
 }
 
-/// The credentials on this machine that no process renews.
+/// Credentials on this machine that are not renewed automatically.
 #[derive(Default)]
 struct Credentials {
-    /// The trusted CAs and the signing one, when they were last renewed.
+    /// The trusted CA bundle and the signing CA at the last renewal.
     renewed_for: (String, String),
     kubeconfigs: Vec<PathBuf>,
 }

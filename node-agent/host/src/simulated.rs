@@ -22,46 +22,49 @@ use tracing::{info, warn};
 
 use crate::local::{plan::Server, state::Layout};
 
-/// Most nodes of one process: twice what Kubernetes supports.
+/// Maximum number of nodes per process: twice what Kubernetes supports.
 pub const NODES_MAX: u32 = 10_000;
-/// Highest number of a node. Its address is that many after [`FIRST_ADDRESS`], in a /15.
+/// Maximum node number. A node's address is [`FIRST_ADDRESS`] plus its number, within a /15.
 const NUMBER_MAX: u32 = 100_000;
-/// The range that RFC 2544 reserves for benchmarks, so no real node has these addresses.
+/// The first address of 198.18.0.0/15. RFC 2544 reserves that range for benchmarks, so simulated node
+/// addresses do not collide with those of real nodes.
 const FIRST_ADDRESS: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 0);
-/// Open files that the process needs besides one connection for each node.
+/// File descriptors needed in addition to one connection per node.
 const FILES_SPARE: u64 = 100;
-/// Nodes that make their first connection at the same time, so that a busy server slows the start down.
+/// Maximum number of nodes that connect concurrently, so that a busy server throttles startup.
 const CONNECTING_MAX: usize = 16;
-/// Time between the starts of two nodes, which spreads the renewals of their Leases.
+/// Delay between node starts, which spreads out their Lease renewals.
 const START_PAUSE: Duration = Duration::from_millis(2);
-/// How long after the last start every node should have its pod CIDR.
+/// Time allowed for all nodes to get a pod CIDR after the last node starts.
 const POD_CIDR_WAIT: Duration = Duration::from_secs(30);
 
 /// Which nodes to simulate, and for which cluster.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct Options {
-    /// Directory of a server, or of a cluster that `up` started. The cluster CA in it signs the nodes' certificates.
+    /// Data directory of a server or a `kontiki up` cluster. Its cluster CA signs the node certificates.
     pub data_dir: PathBuf,
-    /// URLs of the API servers. Default: those of the cluster that `up` started, or the server on this machine.
+    /// API server URLs. Defaults to the servers of the `kontiki up` cluster, or the server on this machine.
     pub servers: Vec<String>,
-    /// How many nodes.
+    /// Number of nodes.
     pub nodes: u32,
-    /// Number of the first; they are named `sim-NUMBER`. Processes that simulate the same cluster need different numbers.
+    /// The number of the first node. Nodes are named `sim-NUMBER`, so processes for the same cluster need
+    /// disjoint ranges.
     pub first: u32,
-    /// How many of them hold their own cluster-wide watches; see [`Watches`].
+    /// Number of nodes that open their own cluster-wide watches; see [`Watches`].
     pub own_watches: u32,
-    /// Over how many zones they are spread; 0 for no zone label.
+    /// Number of zones to spread the nodes across, or 0 for no zone label.
     pub zones: u32,
-    /// Labels of every node.
+    /// Labels applied to every node.
     pub labels: BTreeMap<String, String>,
-    /// Whether only pods that tolerate the taint [`SIMULATED`] are scheduled there.
+    /// Whether to add the [`SIMULATED`] taint, so that only pods that tolerate it are scheduled on these
+    /// nodes.
     pub taint: bool,
-    /// Processors of each.
+    /// CPUs per node.
     pub cpus: u64,
-    /// Memory of each, in GiB.
+    /// Memory per node, in GiB.
     pub memory_gib: u32,
-    /// Pods that each takes.
+    /// Maximum number of pods per node.
     pub pods_max: u32,
 }
 
@@ -90,7 +93,8 @@ pub enum Error {
     #[error(transparent)]
     Cluster(#[from] crate::local::Error),
     #[error(
-        "cannot make certificates for the nodes; --data-dir must be the directory of a server or of `kontiki up`"
+        "cannot issue certificates for the nodes; --data-dir must be the directory of a server or of \
+         `kontiki up`"
     )]
     Pki(#[from] operations::pki::Error),
     #[error("cannot connect to the servers")]
@@ -128,7 +132,7 @@ impl Options {
     }
 }
 
-/// Runs the nodes until shutdown. Their Nodes stay in the API, as those of machines that were switched off.
+/// Runs the nodes until shutdown. Their Node objects remain, as if the machines had been powered off.
 #[boxed]
 pub async fn run(options: Options, shutdown: CancellationToken) -> Result<(), Error> {
     if !(1..=NODES_MAX).contains(&options.nodes) || options.first > NUMBER_MAX - options.nodes {
@@ -144,14 +148,14 @@ async fn simulate(options: &Options, stop: &CancellationToken) -> Result<(), Err
     let pki = Pki::load(&Layout::new(&options.data_dir).pki())?;
     let servers =
         if options.servers.is_empty() { servers_of(&options.data_dir)? } else { options.servers.clone() };
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let connecting = (0..options.nodes).map(|index| {
         let machine = options.machine(options.first + index);
         let objects = connect(&pki, &servers, machine.name());
         async move {
             let objects = objects?;
-            tokio::time::sleep_until(begun + START_PAUSE * index).await;
-            // Opens the connection. If that fails, the agent goes on trying and says why.
+            tokio::time::sleep_until(started_at + START_PAUSE * index).await;
+            // Opens the connection. On failure, the agent retries and logs the error.
             let found = Client::new(Arc::clone(&objects)).find::<Node>("", machine.name()).await;
             refuse_real(found.ok().flatten().as_ref())?;
             Ok::<_, Error>((index, machine, objects))
@@ -178,7 +182,8 @@ async fn simulate(options: &Options, stop: &CancellationToken) -> Result<(), Err
     }
 }
 
-/// A simulated agent would label a real node of its name, and all other nodes would drop their routes to it.
+/// Fails if `node` is a real Node. A simulated agent with the same name would label that Node as simulated,
+/// and all other nodes would then drop their routes to it.
 fn refuse_real(node: Option<&Node>) -> Result<(), Error> {
     let Some(Node { metadata, .. }) = node else { return Ok(()) };
     if metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(SIMULATED)) {
@@ -188,7 +193,7 @@ fn refuse_real(node: Option<&Node>) -> Result<(), Error> {
     Err(Error::RealNode { name: name.to_owned() })
 }
 
-/// Never ends.
+/// Logs a warning if nodes have no pod CIDR after [`POD_CIDR_WAIT`]. Never returns.
 async fn warn_of_missing_pod_cidrs(machines: &[Machine]) {
     tokio::time::sleep(POD_CIDR_WAIT).await;
     let nodes = machines.iter().filter(|machine| !machine.has_pod_cidr()).count();

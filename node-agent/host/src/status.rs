@@ -1,4 +1,4 @@
-//! `kontiki status` on a server or a node: what answers now. Every server is asked itself, and nothing needs a working API.
+//! `kontiki status` on a server or a node. Probes each server directly, so it works while the API is down.
 
 use std::{
     collections::BTreeMap,
@@ -17,7 +17,7 @@ use kontiki::store::clock::now_unix_ms;
 use operations::{
     backup,
     http::{Client, Error},
-    join::server::{Listed, Servers},
+    join::server::{ServerSummary, Servers},
     pki::Pki,
     upgrade::{Phase, Upgrade},
     volumes,
@@ -31,16 +31,17 @@ use crate::{
     service::{self, ProbeError},
 };
 
-/// Longest wait for one answer.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(6);
-/// Succeeds if a server serves requests, even with a full store: recovery needs a server that starts and answers.
+/// Timeout for one request.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(6);
+/// A readiness path that succeeds whenever the server is serving requests. It ignores a full store, because
+/// recovering from that condition requires a running server.
 pub(crate) const SERVING_PATH: &str = "/readyz?exclude=store-space";
-/// Answers 500 if the store of a server refuses writes for lack of space.
+/// Returns 500 if the server's store rejects writes because it is out of space.
 pub(crate) const SPACE_PATH: &str = "/readyz/store-space";
-/// Most Nodes that are listed; more may not fit into one answer.
+/// Maximum number of Nodes to list. More might exceed the response size limit.
 pub const NODES_MAX: usize = 500;
 
-/// A machine and its cluster.
+/// The status of a machine and its cluster.
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Status {
@@ -48,93 +49,94 @@ pub struct Status {
     pub roles: Vec<Process>,
     /// The address of a server that is ready; `None` if there is none.
     pub api: Option<String>,
-    /// The members of the store, or else the servers that this machine knows.
+    /// The store's members or, if they cannot be listed, the servers known to this machine.
     pub servers: Vec<Server>,
-    /// The address that the servers share.
+    /// The virtual IP shared by the servers.
     pub virtual_ip: Option<IpAddr>,
-    /// Whether a server answers there.
+    /// Whether a server responds at the virtual IP.
     pub virtual_ip_answers: bool,
     /// The first [`NODES_MAX`] Nodes; `None` if they could not be listed.
     pub nodes: Option<Vec<Node>>,
-    /// The backups of this machine's server.
+    /// Backup status of this machine's server.
     pub backup: Option<backup::Status>,
     /// The local volumes and their backups. Only on a server.
     pub volumes: Vec<volumes::Summary>,
-    /// The phase of the current or last upgrade, and what it waits for. Only on a server.
+    /// The phase and status message of the current or last upgrade. Only on a server.
     pub upgrade: Option<(Phase, String)>,
-    /// What could not be found out, and why.
+    /// Errors that occurred while collecting the status.
     pub errors: Vec<String>,
 }
 
 /// The server or the agent of this machine.
 #[derive(Debug, Serialize)]
 pub struct Process {
-    /// Which of the two.
+    /// The role of the process.
     pub role: Role,
-    /// Its process, if it runs.
+    /// The process ID, if running.
     pub pid: Option<u32>,
-    /// Why it is not healthy.
+    /// The health check error, if the process is unhealthy.
     pub problem: Option<String>,
 }
 
 /// A server of the cluster.
 #[derive(Debug, Serialize)]
 pub struct Server {
-    /// Its member of the store, if the members could be listed.
+    /// The server's store member, if the members could be listed.
     #[serde(flatten)]
-    pub member: Option<Listed>,
-    /// The host and port of its API.
+    pub member: Option<ServerSummary>,
+    /// The host and port of the server's API.
     pub address: String,
-    /// What it answers.
+    /// The result of probing the server.
     pub state: State,
 }
 
-/// What a server answers.
+/// The result of probing a server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub enum State {
-    /// It serves.
+    /// The server is serving requests.
     Ready,
-    /// It serves reads, but its store refuses writes for lack of space.
+    /// The server serves reads, but its store rejects writes because it is out of space.
     NoSpace,
-    /// It runs, and says that it cannot serve.
+    /// The server is running but reports that it is not ready.
     NotReady,
-    /// Its API answers, but its port for the other servers does not.
+    /// The server's API responds, but its peer port is unreachable.
     PeerPortClosed,
-    /// It does not accept this machine's certificate, or this machine does not accept its.
+    /// The server rejects this machine's certificate, or this machine rejects the server's.
     Untrusted(String),
-    /// Its certificate or this machine's has expired or is not valid yet, by the clock of the other side.
+    /// The server's or this machine's certificate is expired or not yet valid, according to the other side's
+    /// clock.
     WrongClock(String),
-    /// Nothing answers.
+    /// The server does not respond.
     Unreachable(String),
 }
 
 impl State {
-    /// Whether the server serves requests, or at least reads.
+    /// Returns whether the server is serving requests, possibly read-only.
     pub fn is_serving(&self) -> bool {
         matches!(self, Self::Ready | Self::NoSpace)
     }
 }
 
-/// What matters of a Node.
+/// A summary of a Node.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Node {
-    /// Its name.
+    /// The node name.
     pub name: String,
-    /// Whether it is ready.
+    /// Whether the node is ready.
     pub ready: bool,
-    /// Its other conditions that are true, such as `DiskPressure`.
+    /// The node's other conditions that are true, such as `DiskPressure`.
     pub pressures: Vec<String>,
-    /// The local volumes whose data it cannot find.
+    /// The local volumes whose data is missing on the node.
     pub missing_volumes: Vec<String>,
-    /// Its internal addresses.
+    /// The node's `InternalIP` addresses.
     pub addresses: Vec<IpAddr>,
-    /// The CIDR of its pods, of the primary family.
+    /// The node's pod CIDR in the primary IP family.
     pub pod_cidr: Option<ipnet::IpNet>,
 }
 
-/// Looks at an installed machine and its cluster. Needs root.
+/// Returns the status of an installed machine and its cluster. Requires root.
 #[boxed]
 pub async fn of_machine(config: &Config) -> Status {
     let processes = config.roles().into_iter().map(|role| async move {
@@ -147,14 +149,14 @@ pub async fn of_machine(config: &Config) -> Status {
     Status { roles, ..status }
 }
 
-/// Looks at the cluster of a server that was started by hand.
+/// Returns the cluster status through a manually started server.
 #[boxed]
 pub async fn of_server(data_dir: &Path, port: Option<u16>) -> Status {
     let access = Access::of_server(data_dir, port.unwrap_or(operations::join::SERVER_PORT));
     survey(access, Some(data_dir)).await
 }
 
-/// Looks at a cluster that `up` started.
+/// Returns the status of a `kontiki up` cluster.
 #[boxed]
 pub async fn of_local(data_dir: &Path) -> Result<Status, local::Error> {
     let layout = Layout::new(data_dir);
@@ -179,8 +181,8 @@ fn local_process(role: Role, dir: &Path) -> Process {
     Process { role, pid, problem }
 }
 
-/// How long ago a backup was made, such as `3h12m ago`.
-pub fn age(made: &backup::Made) -> String {
+/// Formats the age of a backup, such as `3h12m ago`.
+pub fn age(made: &backup::CompletedBackup) -> String {
     let Some(age_ms) = made.age_ms(now_unix_ms()) else { return "before the clock was set back".to_owned() };
     let minutes = age_ms / 60_000;
     format!("{}h{:02}m ago", minutes / 60, minutes % 60)
@@ -197,14 +199,14 @@ async fn survey(access: Result<Access, ProbeError>, server_dir: Option<&Path>) -
     let access = match access {
         Ok(access) => access,
         Err(why) => {
-            status.errors.push(format!("this machine cannot ask a server: {}", chain(&why)));
+            status.errors.push(format!("this machine cannot query a server: {}", chain(&why)));
             return status;
         }
     };
     status.servers = join_all(access.known.iter().map(|address| access.server(address.clone(), None))).await;
     if let Some(port) = access.own_port {
-        let asked = first_ready(&status.servers).unwrap_or_else(|| loopback(port));
-        if let Ok(members) = access.get::<Servers>(&asked, apiserver::membership::PATH).await {
+        let queried = first_ready(&status.servers).unwrap_or_else(|| loopback(port));
+        if let Ok(members) = access.get::<Servers>(&queried, apiserver::membership::PATH).await {
             status.api = first_ready(&status.servers);
             let is_alone = members.servers.len() == 1;
             let servers = members.servers.into_iter().map(|member| access.member(member, port, is_alone));
@@ -247,7 +249,7 @@ fn loopback(port: u16) -> String {
 }
 
 async fn in_time<T>(address: &str, request: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-    timeout(ANSWER_TIMEOUT, Box::pin(request)).await.unwrap_or_else(|_| Err(Error::timeout(address)))
+    timeout(RESPONSE_TIMEOUT, Box::pin(request)).await.unwrap_or_else(|_| Err(Error::timeout(address)))
 }
 
 fn node(object: v1::Node) -> Node {
@@ -266,11 +268,12 @@ fn node(object: v1::Node) -> Node {
     }
 }
 
-/// The credentials of this machine, and the servers that it knows without asking one.
+/// This machine's credentials and its locally known server addresses.
 pub(crate) struct Access {
     client: Client,
     known: Vec<String>,
-    /// The port of this machine's server. With one, the client is an administrator; without, a node.
+    /// The local server's API port. If set, the client has administrator credentials, and otherwise node
+    /// credentials.
     own_port: Option<u16>,
     /// The API ports of the servers that `up` started, by peer URL.
     local_ports: BTreeMap<String, u16>,
@@ -290,7 +293,7 @@ impl Access {
                 local_ports: BTreeMap::new(),
             }
         };
-        // This machine's server is known by its loopback address already.
+        // Skip the local server, which is already listed under its loopback address.
         let own = node.as_ref().ok().zip(access.own_port);
         let own = own.map(|(options, port)| SocketAddr::new(options.address, port).to_string());
         for url in node.iter().flat_map(|options| &options.servers) {
@@ -318,7 +321,7 @@ impl Access {
     }
 
     pub(crate) async fn get<T: DeserializeOwned>(&self, address: &str, path: &str) -> Result<T, Error> {
-        in_time(address, self.client.ask(Method::GET, address, path)).await
+        in_time(address, self.client.request_json(Method::GET, address, path)).await
     }
 
     async fn nodes(&self, address: &str) -> Result<Vec<Node>, Error> {
@@ -329,7 +332,8 @@ impl Access {
     }
 
     async fn state(&self, address: &str) -> State {
-        let check = |path: &'static str| in_time(address, self.client.ask_bytes(Method::GET, address, path));
+        let check =
+            |path: &'static str| in_time(address, self.client.request_bytes(Method::GET, address, path));
         match check("/readyz").await {
             Ok(_) => State::Ready,
             Err(Error::Refused { code: 500, .. }) => match check(SPACE_PATH).await {
@@ -351,12 +355,13 @@ impl Access {
         }
     }
 
-    async fn server(&self, address: String, member: Option<Listed>) -> Server {
+    async fn server(&self, address: String, member: Option<ServerSummary>) -> Server {
         Server { state: self.state(&address).await, address, member }
     }
 
-    /// Servers on different machines have the same API port. A lone one may listen only on loopback, and for no peers.
-    async fn member(&self, member: Listed, port: u16, is_alone: bool) -> Server {
+    /// Probes a member's API and peer ports. Servers on different machines use the same API port. A single
+    /// server may listen only on loopback and have no peer listener.
+    async fn member(&self, member: ServerSummary, port: u16, is_alone: bool) -> Server {
         let port = self.local_ports.get(&member.peer_url).copied().unwrap_or(port);
         let url = member.peer_url.parse::<Uri>().ok().filter(|_| !is_alone);
         let Some(peer) = url.as_ref().and_then(Uri::authority) else {
@@ -364,7 +369,7 @@ impl Access {
         };
         let (mut server, connected) = tokio::join!(
             self.server(format!("{}:{port}", peer.host()), Some(member)),
-            timeout(ANSWER_TIMEOUT, TcpStream::connect(peer.as_str())),
+            timeout(RESPONSE_TIMEOUT, TcpStream::connect(peer.as_str())),
         );
         if matches!(server.state, State::Ready | State::NotReady) && !matches!(connected, Ok(Ok(_))) {
             server.state = State::PeerPortClosed;

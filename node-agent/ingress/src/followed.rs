@@ -1,4 +1,4 @@
-//! The objects that a plan is made of.
+//! Watches the objects from which a plan is built.
 
 use std::{collections::BTreeSet, net::IpAddr, sync::Arc};
 
@@ -20,19 +20,20 @@ use tokio::sync::Notify;
 
 use crate::{snapshot::Snapshot, upstream::Topology};
 
-pub struct Followed {
+pub struct WatchedObjects {
     ingresses: Informer<Ingress>,
     classes: Informer<IngressClass>,
     services: Informer<Service>,
     slices: Informer<EndpointSlice>,
     namespaces: Informer<Namespace>,
     nodes: Peers,
-    /// The Services whose endpoints the last plan has read; `None` while a plan is made.
+    /// The Services whose endpoints the last plan used; `None` while a plan is being built.
     backends: Arc<Mutex<Option<BTreeSet<ObjectKey>>>>,
     gateway_classes: Informer<GatewayClass>,
     informers: Informers,
     changed: Arc<Notify>,
-    /// Followed from the first class of ours on: asking again and again for kinds that are not installed costs.
+    /// The Gateway API informers. They are started only once a GatewayClass names this controller, because
+    /// polling for kinds that are not installed is wasteful.
     gateway_api: Option<GatewayApi>,
 }
 
@@ -54,8 +55,8 @@ fn follow<K: client::Object>(informers: &Informers, changed: &Arc<Notify>) -> In
     informer
 }
 
-impl Followed {
-    /// Rings whenever something changes that a plan may depend on.
+impl WatchedObjects {
+    /// Starts the informers. Notifies `changed` on every change that may affect the plan.
     pub fn new(informers: &Informers, changed: &Arc<Notify>) -> Self {
         let (nodes, moved) = (Peers::follow(informers), Arc::clone(changed));
         nodes.on_change(move || moved.notify_one());
@@ -76,7 +77,7 @@ impl Followed {
             services: follow(informers, changed),
             slices,
             namespaces: follow(informers, changed),
-            // Where the Gateway API is not installed this stays empty, and fills within half a minute once it is.
+            // Empty if the Gateway API is not installed. Syncs within 30 seconds of its installation.
             gateway_classes: follow(informers, changed).usually_absent(),
             informers: informers.clone(),
             changed: Arc::clone(changed),
@@ -84,7 +85,7 @@ impl Followed {
         }
     }
 
-    /// Waits until all objects that a plan needs are known. A route must not be served before its policy is.
+    /// Waits until all informers have synced. A route must not be served before its policy is known.
     pub async fn wait_synced(&mut self) {
         self.ingresses.wait_synced().await;
         self.classes.wait_synced().await;
@@ -123,18 +124,20 @@ impl Followed {
         self.gateway_api = Some(api);
     }
 
-    /// The plan of the last snapshot has read these Services. The endpoints of others, which change all the time, ring no more.
+    /// Records the Services that the last plan used. The frequent endpoint changes of other Services no
+    /// longer trigger replanning.
     pub fn has_read(&self, services: &[Arc<Service>]) {
         *self.backends.lock() =
             Some(services.iter().map(|service| ObjectKey::of(&service.metadata)).collect());
     }
 
-    /// With all Services and slices, and without Secrets and ConfigMaps.
+    /// Builds a snapshot with all Services and EndpointSlices, but no Secrets or ConfigMaps.
     pub fn snapshot(&self, mut topology: Topology) -> Snapshot {
         *self.backends.lock() = None;
         let (mut ingresses, classes) = (self.ingresses.list(), self.classes.list());
         ingresses.retain(|ingress| routes::ingress::is_ours(ingress, &classes));
-        // Most changes are those of Services, and with many of them planning takes long.
+        // Return early if there is nothing to route: Services change often, and planning with many of them is
+        // slow.
         if ingresses.is_empty() && self.gateway_api.as_ref().is_none_or(|api| api.gateways.is_empty()) {
             return Snapshot::default();
         }
@@ -152,7 +155,11 @@ impl Followed {
             backend_tls_policies: api.backend_tls_policies.list(),
             grants: api.grants.list(),
             namespaces: self.namespaces.list(),
-            services: services.iter().filter(|service| gateway::is_of_gateway(service)).cloned().collect(),
+            services: services
+                .iter()
+                .filter(|service| gateway::belongs_to_gateway(service))
+                .cloned()
+                .collect(),
         });
         Snapshot { topology, ingresses, classes, services, slices, gateway_api, ..Snapshot::default() }
     }

@@ -1,188 +1,202 @@
-//! Every bound and every wait.
+//! Limits and timeouts.
 
 use std::time::Duration;
 
-/// What a connection may hold before a request is whole: a head with the buffers of TLS, or a ClientHello and its copy.
-/// Connections get half of the proxy's memory; further ones are closed.
+/// Memory charged per connection before a request is complete: a request head plus TLS buffers, or a
+/// ClientHello and its copy. Connections may use half of the proxy's memory; further connections are closed.
 pub const CONNECTION_BYTES: usize = 128 * 1024;
 
-/// What a request in flight counts besides its head: its task and its connection to a pod.
+/// Memory charged per in-flight request, excluding its head: its task and its backend connection.
 pub const REQUEST_BYTES: usize = 32 * 1024;
 
-/// What a large request body counts: the write buffer towards the pod and the frame that waits for it.
+/// Memory charged for a large request body: the backend write buffer and one pending frame.
 pub const UPLOAD_BYTES: usize = 2 * HEAD_BYTES_MAX as usize;
 
-/// Unread request bodies of one HTTP/2 connection: four times nginx's window, or 5 MB/s at a round trip of 50 ms.
+/// Receive window of an HTTP/2 connection. This is four times nginx's window, and allows 5 MB/s at a
+/// round-trip time of 50 ms.
 pub const HTTP2_WINDOW_BYTES: u32 = 256 * 1024;
 
-/// Unsent bytes of an HTTP/2 stream above which no further frame is queued.
+/// Send buffer size per HTTP/2 stream. No more frames are queued while unsent data exceeds this.
 pub const HTTP2_SEND_BUFFER_BYTES: usize = 32 * 1024;
 
-/// The kernel's receive buffer for a connection to a pod. With cgroup v2 it counts towards the proxy's memory limit, and autotuning
-/// would grow it to megabytes. This allows about 200 MB/s at a round trip of 1 ms.
+/// The kernel's receive buffer for a connection to a pod. With cgroup v2 it counts towards the proxy's memory
+/// limit, and autotuning would grow it to megabytes. This allows about 200 MB/s at a round trip of 1 ms.
 pub const POD_RECEIVE_BUFFER_BYTES: usize = 256 * 1024;
 
-/// Unsent bytes that the kernel queues for one connection. Bytes in flight are not limited, so distant clients keep their throughput.
+/// Maximum unsent bytes that the kernel queues per connection. Bytes in flight are not limited, so
+/// high-latency clients keep their throughput.
 pub const UNSENT_BYTES_MAX: i32 = 32 * 1024;
 
-/// Frames of a response that the proxy holds while the client does not read: two on each side.
+/// Number of response frames buffered while the client is not reading: two on each side of the proxy.
 pub const BUFFERED_FRAMES: usize = 4;
 
 /// Response frames up to this size are covered by [`REQUEST_BYTES`].
 pub const SMALL_FRAME_BYTES: usize = 2 * 1024;
 
-/// A client may hold this multiple of what is still free, so it leaves a sixteenth of what it finds.
+/// A client may hold up to this factor times the capacity that is still free. A single client therefore
+/// leaves at least one sixteenth of the capacity for others.
 pub const CLIENT_SHARE_FACTOR: usize = 15;
 
-/// One part in this many of each budget is kept for clients that hold little.
+/// Each budget reserves its capacity divided by this value for clients with low usage.
 pub const CLIENT_FLOOR_DIVISOR: usize = 16;
 
-/// The number of clients among which that part is divided. With 1 GiB, each gets eight connections: enough for a browser.
+/// The number of clients that share the reserved capacity. With 1 GiB, each gets eight connections: enough
+/// for a browser.
 pub const CLIENTS_GUARANTEED: usize = 32;
 
-/// What a header counts besides its name and value: its entry in the map.
+/// Memory charged per header for its map entry, in addition to its name and value.
 pub const HEADER_ENTRY_BYTES: usize = 128;
 
-/// Time a client has for its TLS handshake.
+/// Timeout for a client's TLS handshake.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Time a client has to send the head of a request, from the first byte.
+/// Timeout for receiving a request head, measured from its first byte.
 pub const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Bytes of the head of a request: twice what ingress-nginx takes, since HTTP/2 counts 32 more for each header.
+/// Maximum size of a request head: twice the ingress-nginx limit, because HTTP/2 counts 32 extra bytes per
+/// header.
 pub const HEAD_BYTES_MAX: u32 = 64 * 1024;
 
-/// The longest line of a request head that is buffered for a repair. nginx rejects longer lines.
+/// Maximum length of a request or header line that is buffered for repair. nginx rejects longer lines.
 pub const REPAIRED_LINE_BYTES_MAX: usize = 8 * 1024;
 
-/// Headers of a request of HTTP/1.1.
+/// Maximum headers in an HTTP/1.1 request.
 pub const HEADERS_MAX: usize = 500;
 
-/// Requests of one HTTP/2 connection at once, as nginx.
+/// Maximum concurrent streams per HTTP/2 connection, as in nginx.
 pub const STREAMS_MAX: u32 = 128;
 
-/// Pods that are tried for one request, as nginx-ingress.
+/// Maximum pods tried per request, as in ingress-nginx.
 pub const TRIES_MAX: usize = 3;
 
-/// Unused connections kept to one pod, as nginx-ingress keeps in all.
+/// Maximum idle connections per pod. Matches the total limit of ingress-nginx.
 pub const IDLE_PER_POD_MAX: usize = 320;
 
-/// How long an unused connection is kept: less than servers usually do, which end them after 60 s or more.
+/// Idle timeout for backend connections. Shorter than typical server timeouts of 60 s or more.
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Open requests have so long to end after shutdown began.
+/// Time allowed for in-flight requests to finish at shutdown.
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a connection stays open after shutdown began. A request that is on its way would fail if it closed at once; this way
-/// the answer tells a busy client to reconnect.
+/// How long a connection stays open after shutdown starts. Closing immediately would fail a request in
+/// transit; the delay lets the response tell a busy client to reconnect.
 pub const CLOSE_DELAY: Duration = Duration::from_secs(1);
 
-/// Wait before a port that is taken is tried again. UDP is not served for so long when the proxy is replaced.
+/// Retry interval for binding a port that is in use. UDP is interrupted for this long when the proxy is
+/// replaced.
 pub const LISTEN_RETRY: Duration = Duration::from_millis(100);
 
-/// Wait after a socket failed, so that a lack of file descriptors does not spin a core.
+/// Retry delay after a socket error, so that running out of file descriptors does not cause a busy loop.
 pub const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 
-/// Wait after a change of objects before planning: changes come in crowds.
+/// Debounce delay before planning, because object changes arrive in bursts.
 pub const PLAN_DELAY: Duration = Duration::from_millis(10);
 
-/// Longest wait for Secrets that a new plan names. Meanwhile the old plan is served, so that a listener that changes its
-/// Secret is never without a certificate.
+/// Maximum wait for the Secrets that a new plan references. The old plan stays active meanwhile, so a
+/// listener that switches Secrets always has a certificate.
 pub const MATERIAL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The same for an agent's first plan, which replaces that of a proxy that has all its certificates.
+/// Maximum wait for the Secrets of an agent's first plan. This is longer than for later plans, because the
+/// first plan may replace that of a running proxy that already has all its certificates.
 pub const FIRST_MATERIAL_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Bytes of the Secrets and ConfigMaps of one namespace that the proxy holds: thousands of certificates. Further ones
-/// count as missing, so that one namespace does not fill the proxy's memory with them.
+/// Maximum bytes of Secrets and ConfigMaps per namespace: enough for thousands of certificates. Further
+/// objects are treated as missing, so that one namespace cannot exhaust the proxy's memory.
 pub const MATERIAL_BYTES_PER_NAMESPACE_MAX: usize = 16 * 1024 * 1024;
 
-/// The same for the JSON of its Ingresses, Gateways, routes, policies, Services and slices.
+/// Maximum JSON bytes per namespace of Ingresses, Gateways, routes, policies, Services and EndpointSlices.
 pub const OBJECT_BYTES_PER_NAMESPACE_MAX: usize = MATERIAL_BYTES_PER_NAMESPACE_MAX;
 
-/// Bytes that a client may send until its ClientHello is whole; the largest message that rustls takes, with its records.
+/// Maximum bytes read for a ClientHello: the largest message that rustls accepts, plus record overhead.
 pub const HELLO_BYTES_MAX: usize = 80 * 1024;
 
-/// A silent client of HTTP/2 is sent a ping after this time, so that dead ones give their place back.
+/// Keepalive ping interval for idle HTTP/2 clients, so that dead connections release their capacity.
 pub const PING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Bytes of a body that are held so that its request can be sent again. Requests with more are sent once.
+/// Maximum body size buffered for retries. Larger requests are not retried.
 pub const RETRY_BODY_BYTES_MAX: u64 = 64 * 1024;
 
-/// Time a client has to send such a body.
+/// Timeout for receiving a body that is buffered for retries.
 pub const RETRY_BODY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Mirrored requests under way at once; further copies are not sent.
+/// Maximum mirrored requests in flight. Further requests are not mirrored.
 pub const MIRRORS_MAX: usize = 256;
 
-/// Pieces of a body that a mirror may lag behind. Then its copy is broken off: a mirror never slows the real request.
+/// Maximum body frames that a mirror may lag behind before it is aborted. A mirror never slows the original
+/// request.
 pub const MIRROR_FRAMES_MAX: usize = 32;
 
-/// Time a mirrored request may take in all.
+/// Total timeout for a mirrored request.
 pub const MIRROR_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Clients whose rate is remembered, of all Ingresses. Further ones share one allowance per Ingress.
+/// Maximum clients tracked for rate limiting across all Ingresses. Further clients share one allowance per
+/// Ingress.
 pub const RATE_CLIENTS_MAX: usize = 65_536;
 
-/// Passwords that are hashed at once. Hashing is slow by design, and must leave cores for everything else.
+/// Maximum concurrent password checks. Hashing is deliberately slow and must not occupy all cores.
 pub const PASSWORD_CHECKS_MAX: usize = 2;
 
-/// Right passwords that are remembered, so that not every request is hashed. When it is full all are forgotten.
-pub const PASSWORDS_REMEMBERED_MAX: usize = 4096;
+/// Maximum cached successful password checks, which avoid hashing on every request. The cache is cleared when
+/// full.
+pub const PASSWORDS_CACHED_MAX: usize = 4096;
 
-/// Bytes of a password.
+/// Maximum password length.
 pub const PASSWORD_BYTES_MAX: usize = 256;
 
-/// Highest cost of bcrypt, which takes about a second. With a higher one a namespace could keep all checks busy for days.
+/// Maximum bcrypt cost factor. A password check at this cost takes about a second. Without a limit, one
+/// namespace could block all password checks for days.
 pub const BCRYPT_COST_MAX: u32 = 14;
 
-/// Time an external server has to authenticate a request.
+/// Timeout for external authentication.
 pub const AUTHENTICATION_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Bytes of that server's answer that are read to keep the connection.
+/// Maximum bytes drained from an authentication response so that the connection can be reused.
 pub const AUTHENTICATION_BODY_BYTES_MAX: usize = 64 * 1024;
 
-/// Clients of one port of UDP at once; each takes a socket. Datagrams of further ones are dropped.
+/// Maximum concurrent clients per UDP port; each uses a socket. Datagrams from further clients are dropped.
 pub const UDP_SESSIONS_MAX: usize = 4096;
 
-/// A client of UDP that was silent for so long is forgotten, as by the kernel's connection tracking.
+/// Idle timeout for UDP sessions, as in the kernel's connection tracking.
 pub const UDP_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Bytes of the largest datagram.
+/// Maximum datagram size.
 pub const DATAGRAM_BYTES_MAX: usize = 65_535;
 
-/// Bytes of the addresses and extensions in a header of the PROXY protocol. Balancers send about a hundred.
+/// Maximum size of the addresses and extensions in a PROXY protocol header. Load balancers send about 100
+/// bytes.
 pub const PROXY_HEADER_BYTES_MAX: usize = 4096;
 
-/// Times that a request may have left a proxy of ours for a name. One that comes back more often is in a loop.
+/// Maximum times that Kontiki proxies may forward one request to a DNS name. More indicates a loop.
 pub const LOOPS_MAX: usize = 4;
 
-/// Time a request waits for the addresses of a name.
+/// Timeout for resolving a DNS name.
 pub const RESOLVE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Names of one namespace that are looked up at once; further ones wait. Each takes one of the runtime's 512 threads.
+/// Maximum concurrent DNS lookups per namespace; further lookups wait. Each occupies one of the runtime's 512
+/// blocking threads.
 pub const LOOKUPS_PER_NAMESPACE_MAX: usize = 8;
 
-/// How long the addresses of a name are used, as in ingress-nginx.
+/// How long resolved addresses are cached, as in ingress-nginx.
 pub const RESOLVED_AGE_MAX: Duration = Duration::from_secs(30);
 
-/// How long a name without addresses is not asked for again.
+/// How long a failed lookup is cached.
 pub const UNRESOLVED_AGE_MAX: Duration = Duration::from_secs(2);
 
-/// How long the list of the machine's own addresses is used. Reading it takes a millisecond on a full node.
+/// How long the list of local addresses is cached. Reading it takes a millisecond on a full node.
 pub const LOCAL_ADDRESSES_AGE_MAX: Duration = Duration::from_secs(1);
 
-/// Time the proxy has to start, or to answer its agent, planning included. Then it is killed and started again.
-pub const PROXY_ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+/// Timeout for the proxy to start or to respond to the agent, including planning. After it, the proxy is
+/// killed and restarted.
+pub const PROXY_RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How often the agent looks whether a new proxy listens.
+/// Poll interval while the agent waits for a new proxy to listen.
 pub const START_POLL: Duration = Duration::from_millis(5);
 
-/// Wait before a proxy that has ended is started again, so that one that cannot start does not spin a core.
+/// Delay before restarting a proxy that exited, so that a startup failure does not cause a busy loop.
 pub const RESTART_DELAY: Duration = Duration::from_millis(500);
 
-/// How often the agent asks the proxy for its metrics, and so sees that it is not stuck.
+/// Interval at which the agent polls the proxy's metrics, which also serves as a liveness check.
 pub const METRICS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Bytes of those metrics: enough for 30,000 Ingresses that all have requests.
+/// Maximum size of the proxy's metrics: enough for 30,000 Ingresses with traffic.
 pub const METRICS_BYTES_MAX: u32 = 64 * 1024 * 1024;

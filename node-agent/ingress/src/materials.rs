@@ -1,4 +1,5 @@
-//! The Secrets and ConfigMaps that plans read. Each is watched alone, since a node may read no others.
+//! Watches the Secrets and ConfigMaps that plans reference. Each is watched individually, because a node is
+//! not authorized to read the others.
 
 use std::{cell::RefCell, collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -17,7 +18,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::{limits, snapshot::Snapshot};
 
-/// What is watched.
+/// The watched Secrets and ConfigMaps.
 pub struct Materials {
     objects: Arc<dyn Objects>,
     shutdown: CancellationToken,
@@ -27,11 +28,11 @@ pub struct Materials {
 
 struct Watched {
     object: Watch,
-    /// Has this one informer.
+    /// Contains only the informer for this object.
     informers: Informers,
-    /// The content of the version that was read last.
+    /// The parsed content of the most recently read version.
     material: Option<Arc<Material>>,
-    /// Whether it fits into what its namespace may have.
+    /// Whether the object fits in its namespace's budget.
     is_in_budget: bool,
     _stop: DropGuard,
 }
@@ -42,13 +43,14 @@ enum Watch {
 }
 
 impl Materials {
-    /// Watches nothing yet. `changed` rings when something that is watched changes.
+    /// Creates an empty set. Notifies `changed` whenever a watched object changes.
     pub fn new(objects: Arc<dyn Objects>, changed: Arc<Notify>, shutdown: CancellationToken) -> Self {
         Self { objects, shutdown, changed, watched: BTreeMap::new() }
     }
 
-    /// Makes a plan, and watches exactly what it reads. If that is something new, it plans again once that is known.
-    pub async fn plan(&mut self, patience: Duration, mut make: impl FnMut(Lookup<'_>) -> Plan) -> Plan {
+    /// Builds a plan and watches exactly the objects that it reads. If it reads new objects, waits up to
+    /// `sync_timeout` for them to sync and plans again.
+    pub async fn plan(&mut self, sync_timeout: Duration, mut make: impl FnMut(Lookup<'_>) -> Plan) -> Plan {
         let (plan, new) = self.plan_once(&mut make);
         if new.is_empty() {
             return plan;
@@ -58,13 +60,13 @@ impl Materials {
                 informers.wait_synced().await;
             }
         };
-        if tokio::time::timeout(patience, synced).await.is_err() {
+        if tokio::time::timeout(sync_timeout, synced).await.is_err() {
             tracing::warn!("a Secret or ConfigMap of an Ingress or Gateway cannot be read yet");
         }
         self.plan_once(&mut make).0
     }
 
-    /// Adds the objects that the last plan has read.
+    /// Adds the objects referenced by the most recent plan to `snapshot`.
     pub fn add_to(&self, snapshot: &mut Snapshot) {
         for watched in self.watched.values().filter(|watched| watched.is_in_budget) {
             match &watched.object {
@@ -75,7 +77,7 @@ impl Materials {
     }
 
     fn plan_once(&mut self, make: &mut impl FnMut(Lookup<'_>) -> Plan) -> (Plan, Vec<Informers>) {
-        // What was watched, what this plan reads, and the informers that it started.
+        // The previous watches, the watches that this plan uses, and the newly started informers.
         let state = RefCell::new((std::mem::take(&mut self.watched), BTreeMap::new(), Vec::new()));
         let bytes_by_namespace = RefCell::new(BTreeMap::<String, usize>::new());
         let plan = make(&|source| {
@@ -111,7 +113,7 @@ impl Materials {
     }
 
     fn select<K: Object>(&self, informers: &Informers, (namespace, name): &Key) -> Informer<K> {
-        // A name with a comma must not add terms of its own to the selector.
+        // Escape the name, so that a comma cannot inject terms into the selector.
         let name = name.replace('\\', "\\\\").replace(',', "\\,").replace('=', "\\=");
         let fields = format!("metadata.name={name}");
         let informer =

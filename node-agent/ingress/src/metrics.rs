@@ -1,4 +1,4 @@
-//! What each Ingress and route has served on this node, as Prometheus reads it.
+//! Prometheus metrics for the traffic of each Ingress and route on this node.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -11,15 +11,15 @@ use parking_lot::Mutex;
 use prometheus_text::{Format, Kind, Page};
 use routes::{Owner, Plan};
 
-/// Upper bounds of the buckets of durations, in seconds; Prometheus' usual ones.
+/// Upper bounds of the duration buckets in seconds: the Prometheus defaults.
 const BUCKETS: [f64; 11] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 
-/// What the proxy last reported, which prints as Prometheus' text format. Cheap to clone.
+/// The metrics that the proxy last reported, displayed in the Prometheus text format. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct Metrics(Arc<Mutex<String>>);
 
 impl Metrics {
-    /// The proxy is not believed about other metrics than its own.
+    /// Stores the reported metrics. The proxy is untrusted, so only `kontiki_ingress_*` metrics are kept.
     pub(crate) fn set(&self, text: &[u8]) {
         let is_own = |line: &&str| {
             let mut starts =
@@ -36,14 +36,14 @@ impl fmt::Display for Metrics {
     }
 }
 
-/// The figures in the proxy. Requests that match no rule have empty labels.
+/// The counters inside the proxy. Requests that match no rule have empty labels.
 #[derive(Default)]
 pub struct Counters(Mutex<HashMap<Arc<Owner>, Counts>>);
 
 #[derive(Clone, Default)]
 struct Counts {
     by_status: BTreeMap<u16, u64>,
-    /// Not summed up; the last is for all that took longer.
+    /// Non-cumulative bucket counts. The last is the overflow bucket.
     by_duration: [u64; BUCKETS.len() + 1],
     seconds: f64,
     connections: u64,
@@ -62,7 +62,7 @@ impl Counters {
         self.0.lock().entry(Arc::clone(owner)).or_default().connections += 1;
     }
 
-    /// Forgets what is no longer served, which bounds the number of series.
+    /// Removes the counters of routes that are no longer served, which bounds the number of series.
     pub(crate) fn retain(&self, plan: &Plan) {
         let served: HashSet<&Arc<Owner>> = plan.owners().collect();
         self.0.lock().retain(|owner, _| owner.kind.is_empty() || served.contains(owner));
@@ -75,22 +75,21 @@ impl fmt::Display for Counters {
         all.sort_by(|(a, _), (b, _)| (a.kind, &a.key).cmp(&(b.kind, &b.key)));
         let mut page = Page::new(Format::Plain);
 
-        let mut family =
-            page.family("kontiki_ingress_requests_total", Kind::Counter, "Requests that were answered.");
+        let mut family = page.family("kontiki_ingress_requests_total", Kind::Counter, "Requests served.");
         for (owner, counts) in &all {
             let [kind, namespace, name] = labels(owner);
             for (code, count) in &counts.by_status {
                 family.value(&[kind, namespace, name, ("code", code.to_string().as_str())], *count as f64);
             }
         }
-        let help = "Time until the answer began.";
+        let help = "Time until the response headers were ready.";
         let mut family = page.family("kontiki_ingress_request_duration_seconds", Kind::Histogram, help);
         for (owner, counts) in all.iter().filter(|(_, counts)| !counts.by_status.is_empty()) {
             let buckets: Vec<(f64, u64)> =
                 BUCKETS.into_iter().chain([f64::INFINITY]).zip(counts.by_duration).collect();
             family.histogram(&labels(owner), &buckets, counts.seconds);
         }
-        let help = "Connections of TLS, TCP and UDP that were passed on.";
+        let help = "TLS, TCP and UDP connections forwarded.";
         let mut family = page.family("kontiki_ingress_connections_total", Kind::Counter, help);
         for (owner, counts) in all.iter().filter(|(_, counts)| counts.connections > 0) {
             family.value(&labels(owner), counts.connections as f64);

@@ -1,4 +1,4 @@
-//! The body of a request on its way to a pod.
+//! Request bodies forwarded to pods.
 
 use std::{
     pin::Pin,
@@ -18,37 +18,37 @@ use tokio::sync::mpsc;
 
 use crate::limits;
 
-/// What a pod is sent.
+/// A request body sent to a pod.
 pub enum RequestBody {
-    /// All of it is here, so it can be sent again.
+    /// A fully buffered body, which can be retried.
     Whole(Full<Bytes>),
-    /// Passed on as it comes.
+    /// A body streamed from the client.
     Streamed {
         body: Limited<Incoming>,
         progress: Arc<Progress>,
-        /// Mirrors. `None` tells them that the body is complete.
+        /// Channels to the mirrors. Sending `None` marks the end of the body.
         copies: Vec<mpsc::Sender<Option<Bytes>>>,
     },
-    /// What a mirror gets of a streamed body.
+    /// A mirror's copy of a streamed body.
     Copy(mpsc::Receiver<Option<Bytes>>),
 }
 
-/// How far a streamed body has come.
+/// The progress of a streamed body.
 #[derive(Default)]
 pub struct Progress {
-    /// Counts its pieces, so that a long upload is not taken for a pod that does not answer.
+    /// The number of frames so far. Distinguishes a long upload from an unresponsive pod.
     pub frames: AtomicU64,
-    /// It has gone over its limit. The error that HTTP/2 reports then does not say so.
+    /// Whether the body exceeded its limit, which the resulting HTTP/2 error does not reveal.
     pub is_too_long: AtomicBool,
 }
 
 impl RequestBody {
-    /// No body.
+    /// Creates an empty body.
     pub fn empty() -> Self {
         Self::Whole(Full::default())
     }
 
-    /// A client's body, which fails after `bytes_max`.
+    /// Wraps a client's body. Reading fails beyond `bytes_max`.
     pub fn new(body: Incoming, bytes_max: Option<u64>) -> Self {
         if body.is_end_stream() {
             return Self::empty();
@@ -57,23 +57,23 @@ impl RequestBody {
         Self::Streamed { body: Limited::new(body, bytes_max), progress: Arc::default(), copies: Vec::new() }
     }
 
-    /// The same body once more, if all of it is here.
-    pub fn again(&self) -> Option<Self> {
+    /// Clones the body if it is fully buffered.
+    pub fn try_clone(&self) -> Option<Self> {
         match self {
             Self::Whole(bytes) => Some(Self::Whole(bytes.clone())),
             Self::Streamed { .. } | Self::Copy(_) => None,
         }
     }
 
-    /// A body that gets what this one has, unless it is read too slowly.
+    /// Returns a copy for a mirror. The copy fails if it is read too slowly.
     pub fn copy(&mut self) -> Option<Self> {
-        let Self::Streamed { copies, .. } = self else { return self.again() };
+        let Self::Streamed { copies, .. } = self else { return self.try_clone() };
         let (sender, receiver) = mpsc::channel(limits::MIRROR_FRAMES_MAX);
         copies.push(sender);
         Some(Self::Copy(receiver))
     }
 
-    /// Tells about the body while it is being sent.
+    /// Returns the progress tracker of a streamed body.
     pub fn progress(&self) -> Option<Arc<Progress>> {
         match self {
             Self::Streamed { progress, .. } => Some(Arc::clone(progress)),
@@ -131,7 +131,8 @@ impl Body for RequestBody {
     fn size_hint(&self) -> SizeHint {
         match self {
             Self::Whole(bytes) => bytes.size_hint(),
-            // Only an exact size is of use. A limit would make a larger body look as if it had exactly that size.
+            // Report no size, because only an exact size is useful. A size hint capped at the body size limit
+            // would make an oversized body appear to be exactly as large as the limit.
             Self::Streamed { .. } | Self::Copy(_) => SizeHint::default(),
         }
     }

@@ -1,4 +1,5 @@
-//! The agent's part: follows the cluster, reports faults, and tells the proxy what to serve.
+//! The agent's side of ingress: watches the cluster, reports configuration problems, and sends snapshots to
+//! the proxy.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -23,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     Metrics, budget,
-    followed::Followed,
+    followed::WatchedObjects,
     limits,
     materials::Materials,
     process,
@@ -33,44 +34,44 @@ use crate::{
     worker::Settings,
 };
 
-/// How the server behaves.
+/// Ingress server options.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Where all ports are.
+    /// The listen address for all ports.
     pub address: IpAddr,
-    /// Ports of Ingresses: for plain requests and for TLS. Gateways name their own.
+    /// The HTTP and HTTPS ports for Ingresses. Gateways specify their own.
     pub ports: [u16; 2],
-    /// Ports that others of this node have, which no Gateway gets.
+    /// Ports used by other components on this node, which Gateways cannot use.
     pub reserved: Vec<u16>,
-    /// Who is believed about the addresses of clients.
+    /// The proxies trusted to report client addresses.
     pub trusted_proxies: TrustedProxies,
     /// Name of the node, for events.
     pub node_name: String,
-    /// Addresses of pods. No name that a user writes may lead there.
+    /// The pod CIDRs. User-supplied DNS names must not resolve into them.
     pub pod_cidrs: Vec<IpNet>,
-    /// Addresses of Services, to which the proxy never connects.
+    /// The Service CIDRs, to which the proxy never connects.
     pub service_cidrs: Vec<IpNet>,
-    /// The proxy's memory limit, from which its bounds on connections and requests follow.
+    /// The proxy's memory limit, which determines its connection and request limits.
     pub memory_bytes: u64,
-    /// How the proxy's process is run. If not set, the proxy runs in this one, with its rights.
+    /// Options for the proxy process. If `None`, the proxy runs in the current process, with its privileges.
     pub process: Option<process::Options>,
 }
 
-/// The ingress of one node.
+/// The ingress controller of one node.
 pub struct Server {
     options: Options,
     objects: Arc<dyn Objects>,
     informers: Informers,
     metrics: Metrics,
-    tell_ports: PortsHandler,
+    on_ports: PortsHandler,
     reachability: watch::Receiver<Reachability>,
 }
 
-/// Is called with the ports of TCP, and those of UDP.
+/// A callback that receives the proxy's TCP ports and UDP ports.
 pub type PortsHandler = Box<dyn Fn(&[u16], &[u16]) + Send + Sync>;
 
 impl Server {
-    /// Serves nothing until [`Server::run`].
+    /// Creates a server. Call [`Server::run`] to start it.
     pub fn new(options: Options, objects: Arc<dyn Objects>, informers: Informers) -> Self {
         let (_, reachability) = watch::channel(Reachability::default());
         Self {
@@ -78,29 +79,30 @@ impl Server {
             objects,
             informers,
             metrics: Metrics::default(),
-            tell_ports: Box::new(|_, _| ()),
+            on_ports: Box::new(|_, _| ()),
             reachability,
         }
     }
 
-    /// What it has served.
+    /// Returns a handle to the traffic metrics.
     pub fn metrics(&self) -> Metrics {
         self.metrics.clone()
     }
 
-    /// The same, telling whom it concerns on which ports of TCP and of UDP the proxy listens, whenever that is planned.
+    /// Sets a callback that receives the proxy's TCP and UDP ports each time a plan is built.
     #[must_use]
-    pub fn telling_ports_to(self, tell: PortsHandler) -> Self {
-        Self { tell_ports: tell, ..self }
+    pub fn with_ports_handler(self, handler: PortsHandler) -> Self {
+        Self { on_ports: handler, ..self }
     }
 
-    /// The same, avoiding the endpoints in other clusters that are unreachable.
+    /// Sets the reachability updates used to avoid unreachable endpoints in other clusters.
     #[must_use]
-    pub fn following(self, reachability: watch::Receiver<Reachability>) -> Self {
+    pub fn with_reachability(self, reachability: watch::Receiver<Reachability>) -> Self {
         Self { reachability, ..self }
     }
 
-    /// Works until shutdown. The proxy's process goes on, for the next agent to take over; [`process::kill`] ends it.
+    /// Runs until shutdown. The proxy process keeps running so that the next agent can adopt it;
+    /// [`process::kill`] terminates it.
     #[boxed]
     pub async fn run(self, shutdown: CancellationToken) {
         let Options { address, trusted_proxies, node_name, process, .. } = &self.options;
@@ -122,7 +124,7 @@ impl Server {
         shutdown.run_until_cancelled(work).await;
     }
 
-    /// Makes a snapshot after each change, and passes it on if it differs from the last.
+    /// Builds a snapshot after each change and publishes it if it differs from the previous one.
     async fn follow(
         &self,
         recorder: &Recorder,
@@ -130,21 +132,22 @@ impl Server {
         shutdown: CancellationToken,
     ) {
         let changed = Arc::new(Notify::new());
-        let mut followed = Followed::new(&self.informers, &changed);
+        let mut followed = WatchedObjects::new(&self.informers, &changed);
         let mut materials = Materials::new(Arc::clone(&self.objects), Arc::clone(&changed), shutdown);
-        let (mut told, mut is_first, patterns) = (BTreeSet::new(), true, pattern::Cache::default());
+        let (mut reported, mut is_first, patterns) = (BTreeSet::new(), true, pattern::Cache::default());
         let (mut over_budget, mut reachability) = (BTreeSet::new(), self.reachability.clone());
         loop {
             followed.wait_synced().await;
-            let patience = if is_first { limits::FIRST_MATERIAL_TIMEOUT } else { limits::MATERIAL_TIMEOUT };
+            let sync_timeout =
+                if is_first { limits::FIRST_MATERIAL_TIMEOUT } else { limits::MATERIAL_TIMEOUT };
             let mut snapshot = followed.snapshot(self.topology());
-            crate::unreachable::leave_out(&mut snapshot.slices, &reachability.borrow_and_update());
-            let plan = plan_and_trim(&mut snapshot, &mut materials, &patterns, patience).await;
+            crate::unreachable::remove_unreachable(&mut snapshot.slices, &reachability.borrow_and_update());
+            let plan = plan_and_trim(&mut snapshot, &mut materials, &patterns, sync_timeout).await;
             followed.has_read(&snapshot.services);
-            report(&plan, recorder, &mut told);
+            report(&plan, recorder, &mut reported);
             let [tcp, udp] =
                 [&plan.ports, &plan.udp_ports].map(|ports| Vec::from_iter(ports.keys().copied()));
-            (self.tell_ports)(&tcp, &udp);
+            (self.on_ports)(&tcp, &udp);
             let is_needed = !tcp.is_empty() || !udp.is_empty();
             drop(plan);
             let namespaces = budget::enforce(&mut snapshot, limits::OBJECT_BYTES_PER_NAMESPACE_MAX);
@@ -165,7 +168,7 @@ impl Server {
         }
     }
 
-    /// Without the nodes and their open ports.
+    /// Returns the static part of the topology, without node addresses and backend ports.
     fn topology(&self) -> Topology {
         Topology {
             nodes: BTreeSet::new(),
@@ -178,16 +181,18 @@ impl Server {
     }
 }
 
-/// Plans, and leaves in the snapshot exactly the Services, slices, Secrets and ConfigMaps that the plan has read.
+/// Builds a plan and trims the snapshot to the Services, EndpointSlices, Secrets and ConfigMaps that the plan
+/// read.
 async fn plan_and_trim(
     snapshot: &mut Snapshot,
     materials: &mut Materials,
     patterns: &pattern::Cache,
-    patience: Duration,
+    sync_timeout: Duration,
 ) -> Plan {
     let (services, slices) = (std::mem::take(&mut snapshot.services), std::mem::take(&mut snapshot.slices));
     let mut backends = Backends::new(&services, &slices);
-    let mut plan = materials.plan(patience, |lookup| snapshot.plan(&mut backends, lookup, patterns)).await;
+    let mut plan =
+        materials.plan(sync_timeout, |lookup| snapshot.plan(&mut backends, lookup, patterns)).await;
     snapshot.services = services.iter().filter(|one| backends.has_read_service(one)).cloned().collect();
     snapshot.slices = slices.iter().filter(|one| backends.has_read_slice(one)).cloned().collect();
     materials.add_to(snapshot);
@@ -197,7 +202,7 @@ async fn plan_and_trim(
     plan
 }
 
-/// One fault for each Ingress with a manually written endpoint to which the proxy will not connect.
+/// Returns a fault for each Ingress that has a manually managed endpoint the proxy refuses to connect to.
 fn refused_backends(plan: &Plan, snapshot: &Snapshot) -> Vec<Fault> {
     let destinations = Destinations::default();
     destinations.set(snapshot.topology.clone());
@@ -222,11 +227,11 @@ fn refused_backends(plan: &Plan, snapshot: &Snapshot) -> Vec<Fault> {
     faults.collect()
 }
 
-/// Tells each fault of an Ingress once, and again when it came back.
-fn report(plan: &Plan, recorder: &Recorder, told: &mut BTreeSet<(String, String)>) {
+/// Records one warning event per Ingress fault, and another if the fault clears and recurs.
+fn report(plan: &Plan, recorder: &Recorder, reported: &mut BTreeSet<(String, String)>) {
     let id = |fault: &Fault| (fault.ingress.metadata.uid.clone().unwrap_or_default(), fault.message.clone());
-    for fault in plan.faults.iter().filter(|fault| !told.contains(&id(fault))) {
+    for fault in plan.faults.iter().filter(|fault| !reported.contains(&id(fault))) {
         recorder.warning(&*fault.ingress, fault.reason, fault.message.as_str());
     }
-    *told = plan.faults.iter().map(id).collect();
+    *reported = plan.faults.iter().map(id).collect();
 }

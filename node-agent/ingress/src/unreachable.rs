@@ -1,4 +1,4 @@
-//! Takes the endpoints in other clusters that this node does not reach out of slices. Pure.
+//! Filters unreachable endpoints of other clusters out of EndpointSlices. Performs no I/O.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -7,8 +7,9 @@ use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 
 use crate::followed::service_of;
 
-/// A Service keeps them if it has no other ready endpoint, unless their cluster is refused.
-pub fn leave_out(slices: &mut Vec<Arc<EndpointSlice>>, reachability: &Reachability) {
+/// Removes unreachable endpoints, unless their Service has no other ready endpoint. Endpoints of refused
+/// clusters are always removed.
+pub fn remove_unreachable(slices: &mut Vec<Arc<EndpointSlice>>, reachability: &Reachability) {
     slices.retain(|slice| {
         let source = slice.metadata.labels.as_ref().and_then(|labels| labels.get(SOURCE_CLUSTER));
         source.is_none_or(|source| !reachability.refused.contains(source))
@@ -61,7 +62,7 @@ mod tests {
         // Each cluster is named after its one endpoint.
         let (clusters, refused) =
             (["10.2.0.0/16".parse().unwrap()].into(), ["192.168.0.3".to_owned()].into());
-        leave_out(&mut slices, &Reachability { clusters, answering: BTreeSet::new(), refused });
+        remove_unreachable(&mut slices, &Reachability { clusters, responsive: BTreeSet::new(), refused });
         let counts: Vec<usize> =
             slices.iter().map(|slice| slice.endpoints.iter().flatten().count()).collect();
         assert_eq!(counts, [1, 0, 1, 1]);

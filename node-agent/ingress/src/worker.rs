@@ -1,4 +1,5 @@
-//! The proxy: opens and closes ports as the snapshots of the agent want. Without an agent it serves the last one.
+//! The proxy's main loop: opens and closes ports according to the agent's snapshots. While the agent is down,
+//! it serves the last snapshot.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -29,19 +30,19 @@ use crate::{
     snapshot::Snapshot,
 };
 
-/// What does not change while a proxy runs.
+/// Settings that are fixed for the lifetime of a proxy.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Settings {
-    /// Where all ports are.
+    /// The listen address for all ports.
     pub address: IpAddr,
     pub trusted_proxies: TrustedProxies,
     pub memory_bytes: u64,
 }
 
-/// The ports of one protocol that are listened on: what each does, and what closes it.
+/// The open ports of one protocol, each with its configuration and a guard that closes it.
 type Open = HashMap<u16, (Arc<ArcSwap<Port>>, DropGuard)>;
 
-/// When this is dropped, all ports close.
+/// A running proxy. Dropping it closes all ports.
 pub struct Worker {
     address: IpAddr,
     proxy: Arc<Proxy>,
@@ -49,7 +50,7 @@ pub struct Worker {
     tasks: TaskTracker,
     tcp: Open,
     udp: Open,
-    /// The sockets of the proxy before, until the first snapshot says which are still wanted.
+    /// Sockets from the previous proxy, held until the first snapshot shows which are still needed.
     inherited: Vec<TcpListener>,
     materials: HashMap<Source, Arc<Material>>,
     patterns: pattern::Cache,
@@ -57,7 +58,7 @@ pub struct Worker {
 }
 
 impl Worker {
-    /// Serves nothing yet. Fails only where keys cannot be made.
+    /// Creates a worker with no open ports. Fails only if key generation fails.
     pub fn new(settings: &Settings) -> io::Result<Self> {
         let proxy = Arc::new(Proxy::new(settings.trusted_proxies.clone(), settings.memory_bytes));
         let swept = Arc::clone(&proxy);
@@ -81,12 +82,12 @@ impl Worker {
         })
     }
 
-    /// Has it use these sockets instead of binding their addresses.
+    /// Uses these sockets instead of binding their addresses again.
     pub fn inherit(&mut self, listeners: Vec<TcpListener>) {
         self.inherited = listeners;
     }
 
-    /// Takes the snapshots of one agent until it goes away.
+    /// Applies snapshots from an agent until it disconnects.
     pub async fn follow(&mut self, mut agent: UnixStream) -> io::Result<()> {
         loop {
             let message = channel::receive(&mut agent, u32::MAX).await?;
@@ -98,13 +99,13 @@ impl Worker {
         }
     }
 
-    /// Closes all ports, and lets open requests end for [`limits::DRAIN_TIMEOUT`].
+    /// Closes all ports and waits up to [`limits::DRAIN_TIMEOUT`] for in-flight requests.
     pub async fn drain(self) {
         let tasks = self.tasks.clone();
         drop(self);
         tasks.close();
         if tokio::time::timeout(limits::DRAIN_TIMEOUT, tasks.wait()).await.is_err() {
-            tracing::warn!("requests were still open at the drain timeout");
+            tracing::warn!("drain timed out with requests still in flight");
         }
     }
 
@@ -125,7 +126,7 @@ impl Worker {
         (self.tcp, self.udp) = (tcp, udp);
     }
 
-    /// Reading a key takes long, so only what has changed is read.
+    /// Parses only the Secrets and ConfigMaps that changed, because parsing keys is slow.
     fn read_materials(&mut self, snapshot: &Snapshot) {
         let mut before = std::mem::take(&mut self.materials);
         let mut keep = |source: Source, version: &Option<String>, read: &dyn Fn() -> Material| {
@@ -144,7 +145,7 @@ impl Worker {
         }
     }
 
-    /// Opens what is wanted, closes what is not, and tells every port what it does now.
+    /// Opens new ports, closes removed ports, and updates the configuration of the rest.
     fn serve(&self, wanted: BTreeMap<u16, Port>, open: &mut Open, mut start: impl FnMut(Socket)) {
         open.retain(|number, _| wanted.contains_key(number));
         for (number, port) in wanted {

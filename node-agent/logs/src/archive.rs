@@ -1,4 +1,4 @@
-//! The directory of kept logs, and its index in memory.
+//! The directory of retained logs and its in-memory index.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -30,21 +30,21 @@ use crate::{
 
 const IDENTITY: &str = "pod.json";
 const POSITIONS: &str = "sent.json";
-/// The extension of files that are not complete. They are removed at the start.
+/// The extension of incomplete files, which are removed at startup.
 const TEMPORARY: &str = "tmp";
 
-/// The logs of a node, those that the agent has removed included. A pod is known by the name of its log directory.
+/// A node's pod logs, including those that the agent has removed. Pods are keyed by log directory name.
 pub struct Archive {
     live: PathBuf,
     root: PathBuf,
     budget: Budget,
     pods: Mutex<BTreeMap<String, Pod>>,
     removed_bytes: AtomicU64,
-    /// Consecutive upkeeps that found the disk full.
+    /// Number of consecutive maintenance passes that found the disk full.
     full_upkeeps: AtomicU64,
-    /// Bytes that were removed before a receiver had them, by protocol.
+    /// Bytes removed before they were forwarded, by protocol.
     lost_bytes: [AtomicU64; 2],
-    /// Whether a file could not be linked because the two directories are on different mounts.
+    /// Whether hard-linking failed because the live log directory and the archive are on different mounts.
     is_across_mounts: AtomicBool,
     pub(crate) searches: fair_share::Budget,
 }
@@ -52,7 +52,7 @@ pub struct Archive {
 #[derive(Default)]
 pub(crate) struct Pod {
     pub segments: BTreeMap<Name, Segment>,
-    /// Whether the agent still has a directory for it.
+    /// Whether the agent still has a log directory for the pod.
     pub is_live: bool,
     has_unsaved_positions: bool,
 }
@@ -61,20 +61,20 @@ pub(crate) struct Pod {
 pub(crate) struct Segment {
     /// The length of the log, uncompressed.
     pub bytes: u64,
-    /// No line is newer.
+    /// Upper bound on the timestamps in the segment.
     pub last: Timestamp,
     pub state: State,
-    /// How much of it was forwarded, by protocol.
+    /// Bytes forwarded so far, by protocol.
     pub sent: [u64; 2],
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum State {
-    /// The agent has the file too. It may grow, and costs the archive nothing.
+    /// Hard-linked to the agent's file. The file may still grow and does not count against the budget.
     Linked {
         inode: u64,
     },
-    /// Only the archive has it.
+    /// The agent has removed its link, and the file is not yet compressed.
     Ended,
     Compressed {
         disk_bytes: u64,
@@ -82,7 +82,8 @@ pub(crate) enum State {
 }
 
 impl Archive {
-    /// Over the directory of all pods' logs, and one of its own on the same mount, which no pod may reach. What cannot be read there is left out.
+    /// Opens the archive at `root` for the pod log directory `live`. `root` must be on the same mount and
+    /// inaccessible to pods. Unreadable entries are skipped.
     pub fn open(live: PathBuf, root: PathBuf, budget: Budget) -> Self {
         let pods = entries(&root).map(|entry| (file_name(&entry), load(&entry.path()))).collect();
         Self {
@@ -98,7 +99,7 @@ impl Archive {
         }
     }
 
-    /// Links, compresses and removes files until shutdown.
+    /// Hard-links, compresses and removes log files until shutdown.
     #[boxed]
     pub async fn run(self: Arc<Self>, shutdown: CancellationToken) {
         let mut clock = RetentionClock::load(self.root.with_extension("clock"));
@@ -107,7 +108,7 @@ impl Archive {
             let (archive, stop) = (Arc::clone(&self), shutdown.clone());
             let upkeep = tokio::task::spawn_blocking(move || archive.upkeep(now, &stop));
             if let Err(error) = upkeep.await {
-                warn!(%error, "the upkeep of kept logs was interrupted");
+                warn!(%error, "log archive maintenance was interrupted");
             }
             if shutdown.run_until_cancelled(tokio::time::sleep(limits::UPKEEP)).await.is_none() {
                 return;
@@ -115,7 +116,7 @@ impl Archive {
         }
     }
 
-    /// Records whose logs are in a directory of the agent, if there is such a directory. Blocks.
+    /// Stores the pod's identity, if the pod has a live log directory. Performs blocking I/O.
     pub fn describe(&self, pod: &str, identity: &Identity) {
         if !self.live.join(pod).exists() || self.identity(pod) == *identity {
             return;
@@ -123,28 +124,29 @@ impl Archive {
         let mut pods = self.pods.lock();
         pods.entry(pod.to_owned()).or_default().is_live = true;
         if let Err(error) = write_json(&self.root.join(pod).join(IDENTITY), identity) {
-            debug!(pod, %error, "the labels of a pod cannot be kept with its logs");
+            debug!(pod, %error, "cannot store pod labels in the log archive");
         }
     }
 
-    /// Links the files that are in a directory of the agent now, so that they outlast their removal. Blocks.
+    /// Hard-links the pod's current log files so that they survive removal by the agent. Performs blocking
+    /// I/O.
     pub fn keep(&self, pod: &str) {
-        let (live, kept) = (self.live.join(pod), self.root.join(pod));
+        let (live, archive_dir) = (self.live.join(pod), self.root.join(pod));
         let mut pods = self.pods.lock();
         let known = pods.entry(pod.to_owned()).or_default();
         known.is_live = live.exists();
         // A pod with a hostPath volume can put anything there, such as a symbolic link to another directory.
         for container in entries(&live).filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())) {
             for file in entries(&container.path()) {
-                // Not the inode that the directory lists: on overlayfs that may be another.
+                // Use the inode from `stat`. On overlayfs, the directory entry may report a different one.
                 let Ok(found) = file.metadata() else { continue };
                 let state = State::Linked { inode: found.ino() };
                 if !known.segments.values().any(|segment| segment.state == state)
-                    && let Err(error) = link(&file, &found, file_name(&container), &kept, known)
+                    && let Err(error) = link(&file, &found, file_name(&container), &archive_dir, known)
                     && error.kind() != io::ErrorKind::NotFound
                 {
                     if error.kind() != io::ErrorKind::CrossesDevices {
-                        warn!(path = %file.path().display(), %error, "a log cannot be kept");
+                        warn!(path = %file.path().display(), %error, "cannot retain log file");
                     } else if !self.is_across_mounts.swap(true, Relaxed) {
                         error!(kept = %self.root.display(), "{}", SearchError::OtherMount);
                     }
@@ -153,7 +155,7 @@ impl Archive {
         }
         known.segments.retain(|name, segment| {
             if matches!(segment.state, State::Linked { .. }) {
-                match fs::metadata(path(&kept, name, segment)) {
+                match fs::metadata(path(&archive_dir, name, segment)) {
                     Ok(found) => *segment = uncompressed(&found, segment.sent),
                     Err(error) => return error.kind() != io::ErrorKind::NotFound,
                 }
@@ -162,9 +164,11 @@ impl Archive {
         });
     }
 
-    /// Removes up to half of the retained logs, for a disk that is short of space. Returns false if nothing may be removed. Blocks.
+    /// Removes up to half of the retained logs to relieve disk pressure. Returns false if nothing can be
+    /// removed. Performs blocking I/O.
     ///
-    /// Logs that did not cause the shortage stay (invariant L5). `largest_pod_bytes` is the most that evicting one pod would free.
+    /// Logs that did not cause the disk pressure are kept (invariant L5). `largest_pod_bytes` is the most
+    /// space that evicting a single pod would free.
     pub fn shrink(&self, largest_pod_bytes: u64) -> bool {
         self.keep_all("");
         let disk_bytes =
@@ -172,12 +176,12 @@ impl Archive {
         let protected = (disk_bytes / 100 * limits::PROTECTED_DISK_PERCENT).min(self.budget.bytes / 2);
         let removed = self.trim(|total| protected.max(total / 2), Some(largest_pod_bytes), Timestamp::MIN);
         if removed > 0 {
-            warn!(files = removed, "kept logs were removed because the disk is short of space");
+            warn!(files = removed, "removed retained logs because of disk pressure");
         }
         removed > 0
     }
 
-    /// Appends its metrics in the text format of Prometheus.
+    /// Appends the archive's metrics in Prometheus text format.
     pub fn write_metrics(&self, text: &mut String) {
         let (mut files, mut bytes) = (0, 0);
         for segment in self.pods.lock().values().flat_map(|pod| pod.segments.values()) {
@@ -191,12 +195,22 @@ impl Archive {
         let removed = self.removed_bytes.load(Relaxed);
         let mut page = Page::new(Format::Plain);
         for (name, kind, help, value) in [
-            ("kontiki_logs_kept_bytes", Kind::Gauge, "Disk space of logs that only the archive has.", bytes),
-            ("kontiki_logs_kept_files", Kind::Gauge, "Log files that only the archive has.", files),
+            (
+                "kontiki_logs_kept_bytes",
+                Kind::Gauge,
+                "Disk space used by retained logs, excluding live log files.",
+                bytes,
+            ),
+            (
+                "kontiki_logs_kept_files",
+                Kind::Gauge,
+                "Number of retained log files, excluding live log files.",
+                files,
+            ),
             (
                 "kontiki_logs_removed_bytes_total",
                 Kind::Counter,
-                "Logs removed for age or space, uncompressed.",
+                "Uncompressed bytes of logs removed because of age or size limits.",
                 removed,
             ),
         ] {
@@ -205,7 +219,7 @@ impl Archive {
         text.push_str(&page.end());
     }
 
-    /// [`keep`](Self::keep) for all pods whose directory begins so.
+    /// Calls [`keep`](Self::keep) for every pod whose directory name starts with `prefix`.
     pub(crate) fn keep_all(&self, prefix: &str) {
         let mut names: BTreeSet<String> = entries(&self.live).map(|entry| file_name(&entry)).collect();
         names.extend(self.pods.lock().iter().filter(|(_, pod)| pod.is_live).map(|(name, _)| name.clone()));
@@ -214,21 +228,21 @@ impl Archive {
         }
     }
 
-    /// Why the archive has none of the logs, if that is so.
+    /// Fails if logs cannot be retained because the archive is on a different mount.
     pub(crate) fn check(&self) -> Result<(), SearchError> {
         if self.is_across_mounts.load(Relaxed) { Err(SearchError::OtherMount) } else { Ok(()) }
     }
 
-    /// Looks at the index, which is locked meanwhile.
-    pub(crate) fn look<T>(&self, look: impl FnOnce(&BTreeMap<String, Pod>) -> T) -> T {
-        look(&self.pods.lock())
+    /// Calls a closure with the index locked.
+    pub(crate) fn with_index<T>(&self, inspect: impl FnOnce(&BTreeMap<String, Pod>) -> T) -> T {
+        inspect(&self.pods.lock())
     }
 
     pub(crate) fn identity(&self, pod: &str) -> Identity {
         read_json(&self.root.join(pod).join(IDENTITY)).unwrap_or_else(|| Identity::of_directory(pod))
     }
 
-    /// Opens a file. It is `NotFound` if it was removed.
+    /// Opens a segment. Returns `NotFound` if it was removed.
     pub(crate) fn source(&self, pod: &str, name: &Name) -> io::Result<Source> {
         let pods = self.pods.lock();
         let segment = pods.get(pod).and_then(|pod| pod.segments.get(name)).ok_or(io::ErrorKind::NotFound)?;
@@ -236,7 +250,7 @@ impl Archive {
         Ok(Source::new(file, segment.bytes, matches!(segment.state, State::Compressed { .. })))
     }
 
-    /// Notes that a receiver has a file up to this offset.
+    /// Records that a segment has been forwarded up to `offset`.
     pub(crate) fn mark_sent(&self, protocol: Protocol, pod: &str, name: &Name, offset: u64) {
         if let Some(pod) = self.pods.lock().get_mut(pod)
             && let Some(segment) = pod.segments.get_mut(name)
@@ -250,7 +264,7 @@ impl Archive {
         &self.lost_bytes[protocol as usize]
     }
 
-    /// Positions are not synced to disk: to lose one only repeats lines.
+    /// Saves forwarding positions without fsync. Losing one only causes duplicate lines.
     pub(crate) fn save_positions(&self) {
         let unsaved = |(name, pod): (&String, &Pod)| pod.has_unsaved_positions.then(|| name.clone());
         let names: Vec<String> = self.pods.lock().iter().filter_map(unsaved).collect();
@@ -268,7 +282,8 @@ impl Archive {
         let oldest = now.checked_sub(self.budget.age).unwrap_or(Timestamp::MIN);
         self.keep_all("");
         self.save_positions();
-        // The sizes are guesses until the files are compressed. This only bounds the work when pods write faster than that.
+        // Sizes are estimates until the files are compressed. This first trim only bounds the work when pods
+        // write faster than logs can be compressed.
         self.trim(|_| self.budget.bytes.saturating_mul(2), None, oldest);
         let mut ended: Vec<(String, Name)> = Vec::new();
         for (pod, known) in self.pods.lock().iter() {
@@ -280,24 +295,25 @@ impl Archive {
                 Ok(()) => {}
                 Err(_) if stop.is_cancelled() => return,
                 Err(error) if error.kind() == io::ErrorKind::StorageFull => {
-                    // Eviction gets time to remove the culprit first. It does not watch a disk that holds only logs.
+                    // Give the eviction manager time to evict the pod that filled the disk. If the disk stays
+                    // full, shrink the archive, because eviction does not monitor a dedicated log disk.
                     if self.full_upkeeps.fetch_add(1, Relaxed) >= limits::FULL_UPKEEPS_MAX {
                         self.shrink(0);
                     }
                     return;
                 }
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                Err(error) => warn!(pod, %name, %error, "a kept log cannot be compressed"),
+                Err(error) => warn!(pod, %name, %error, "cannot compress retained log"),
             }
         }
         self.full_upkeeps.store(0, Relaxed);
         self.trim(|_| self.budget.bytes, None, oldest);
     }
 
-    /// The link goes only when the compressed file is on disk under its name (invariant L2).
+    /// Compresses a segment. Removes the original only after the compressed file is durable (invariant L2).
     fn compress(&self, pod: &str, name: &Name, stop: &CancellationToken) -> io::Result<()> {
-        let kept = self.root.join(pod);
-        let raw = kept.join(format!("{name}.log"));
+        let archive_dir = self.root.join(pod);
+        let raw = archive_dir.join(format!("{name}.log"));
         // The file and the directory are synced separately, outside the lock.
         let writer = durable_file::Options::new().no_sync().create(&raw)?;
         let (bytes, disk_bytes) = segment::compress(&raw, writer.file(), stop)?;
@@ -307,15 +323,16 @@ impl Archive {
             let segment =
                 segment.filter(|segment| segment.state == State::Ended).ok_or(io::ErrorKind::NotFound)?;
             let compressed = Segment { bytes, state: State::Compressed { disk_bytes }, ..*segment };
-            writer.commit_as(&path(&kept, name, &compressed))?;
+            writer.commit_as(&path(&archive_dir, name, &compressed))?;
             *segment = compressed;
         }
-        durable_file::sync_directory(&kept)?;
+        durable_file::sync_directory(&archive_dir)?;
         fs::remove_file(raw)
     }
 
-    /// Removes files down to a size, which may depend on the present one, and pods that have none left. Answers how many files went.
-    /// Under disk pressure, `pressure_floor` is what each namespace may keep, and uncompressed files count in full.
+    /// Trims the archive to `bytes_max(current size)` and removes pods without files. Returns the number of
+    /// files removed. Under disk pressure, `pressure_floor` is the number of bytes each namespace may retain,
+    /// and uncompressed files count at full size.
     fn trim(
         &self,
         bytes_max: impl FnOnce(u64) -> u64,
@@ -358,10 +375,10 @@ impl Archive {
         files.iter().for_each(|file| remove(file));
         for name in over {
             let mut pods = self.pods.lock();
-            // A static pod may have come back under the same name.
+            // A static pod may have been recreated with the same name.
             if pods.get(&name).is_some_and(|pod| !pod.is_live && pod.segments.is_empty()) {
                 pods.remove(&name);
-                // What is left is found again at the next start.
+                // Leftovers are rediscovered at the next startup.
                 let _ = fs::remove_dir_all(self.root.join(&name));
             }
         }
@@ -369,12 +386,19 @@ impl Archive {
     }
 }
 
-/// Gives a file of the agent a name in the archive, once it has a line. It is linked before it is read, since it may be rotated meanwhile.
-fn link(file: &DirEntry, found: &Metadata, container: String, kept: &Path, pod: &mut Pod) -> io::Result<()> {
+/// Hard-links a live log file into the archive once it contains a line. Links before reading, because the
+/// file may be rotated concurrently.
+fn link(
+    file: &DirEntry,
+    found: &Metadata,
+    container: String,
+    archive_dir: &Path,
+    pod: &mut Pod,
+) -> io::Result<()> {
     let restart = file_name(file).split_once(".log").and_then(|(restart, _)| restart.parse::<u32>().ok());
     let Some(restart) = restart.filter(|_| found.is_file() && found.len() > 0) else { return Ok(()) };
-    create_dir(kept)?;
-    let temporary = kept.join(format!("link.{TEMPORARY}"));
+    create_dir(archive_dir)?;
+    let temporary = archive_dir.join(format!("link.{TEMPORARY}"));
     remove(&temporary);
     fs::hard_link(file.path(), &temporary)?;
     let named = name_link(&temporary, container, restart, pod);
@@ -393,25 +417,25 @@ fn name_link(link: &Path, container: String, restart: u32, pod: &mut Pod) -> io:
         return Ok(());
     };
     let name = Name { first: first.time, container, restart };
-    // The name is known if the data directory was copied, which makes two files of one.
+    // The segment already exists if the data directory was copied, which breaks hard links.
     let sent = pod.segments.get(&name).map_or([0; 2], |copy| copy.sent);
     let segment = uncompressed(&file.metadata()?, sent);
-    let kept = link.parent().unwrap_or(link);
-    fs::rename(link, path(kept, &name, &segment))?;
+    let archive_dir = link.parent().unwrap_or(link);
+    fs::rename(link, path(archive_dir, &name, &segment))?;
     if let Some(copy) = pod.segments.insert(name.clone(), segment)
         && matches!(copy.state, State::Compressed { .. })
     {
-        remove(&path(kept, &name, &copy));
+        remove(&path(archive_dir, &name, &copy));
     }
     Ok(())
 }
 
-/// Reads the directory of a pod, and removes what a crash has left there.
-fn load(kept: &Path) -> Pod {
-    let sent: BTreeMap<String, [u64; 2]> = read_json(&kept.join(POSITIONS)).unwrap_or_default();
+/// Loads a pod's archive directory and removes files left by a crash.
+fn load(archive_dir: &Path) -> Pod {
+    let sent: BTreeMap<String, [u64; 2]> = read_json(&archive_dir.join(POSITIONS)).unwrap_or_default();
     let mut segments = BTreeMap::new();
-    let mut files: Vec<DirEntry> = entries(kept).collect();
-    // A link sorts before the file that it was compressed to.
+    let mut files: Vec<DirEntry> = entries(archive_dir).collect();
+    // An uncompressed file sorts before its compressed version.
     files.sort_by_key(DirEntry::file_name);
     for file in files {
         let (text, Ok(found)) = (file_name(&file), file.metadata()) else { continue };
@@ -433,10 +457,10 @@ fn load(kept: &Path) -> Pod {
         let Some(name) = Name::parse(stem) else { continue };
         segment.sent = sent.get(stem).copied().unwrap_or_default();
         if let Some(replaced) = segments.insert(name.clone(), segment) {
-            remove(&path(kept, &name, &replaced));
+            remove(&path(archive_dir, &name, &replaced));
         }
     }
-    // The first look at the agent's directory corrects this.
+    // The first scan of the live directory corrects `is_live`.
     Pod { segments, is_live: true, has_unsaved_positions: false }
 }
 
@@ -448,14 +472,14 @@ fn uncompressed(found: &Metadata, sent: [u64; 2]) -> Segment {
     Segment { bytes: found.len(), last, state, sent }
 }
 
-fn path(kept: &Path, name: &Name, segment: &Segment) -> PathBuf {
-    kept.join(match segment.state {
+fn path(archive_dir: &Path, name: &Name, segment: &Segment) -> PathBuf {
+    archive_dir.join(match segment.state {
         State::Linked { .. } | State::Ended => format!("{name}.log"),
         State::Compressed { .. } => format!("{name}_{}.zst", segment.bytes),
     })
 }
 
-/// What can be listed of a directory. It may be removed at any time.
+/// Lists a directory, ignoring errors because it may be removed at any time.
 fn entries(dir: &Path) -> impl Iterator<Item = DirEntry> + use<> {
     fs::read_dir(dir).into_iter().flatten().flatten()
 }
@@ -472,7 +496,7 @@ fn remove(file: &Path) {
     if let Err(error) = fs::remove_file(file)
         && error.kind() != io::ErrorKind::NotFound
     {
-        warn!(path = %file.display(), %error, "a kept log cannot be removed");
+        warn!(path = %file.display(), %error, "cannot remove retained log");
     }
 }
 

@@ -1,4 +1,4 @@
-//! Which files go when too much is kept (invariant L4).
+//! Selects the files to remove when the retention budget is exceeded (invariant L4).
 
 use std::{
     collections::{BTreeMap, BinaryHeap},
@@ -7,24 +7,24 @@ use std::{
 
 use jiff::Timestamp;
 
-/// How much is kept of the logs that the agent has removed.
+/// Retention limits for logs that the agent has removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Budget {
-    /// Bytes on disk, after compression.
+    /// Maximum bytes on disk, after compression.
     pub bytes: u64,
-    /// A file goes when its last line is older.
+    /// Maximum age of a file, measured from its last line.
     pub age: Duration,
 }
 
-/// A file that may go.
+/// A file that is eligible for removal.
 pub(crate) struct Candidate<'a> {
     pub namespace: &'a str,
     pub last: Timestamp,
     pub bytes: u64,
 }
 
-/// The indexes of the files that go, so that none ends before `oldest` and the rest fit into `bytes_max`. A namespace with
-/// at most `floor_bytes` loses files only to age.
+/// Returns the indexes of the files to remove so that none is older than `oldest` and the rest fit in
+/// `bytes_max`. In a namespace that uses at most `floor_bytes`, only expired files are removed.
 pub(crate) fn excess(
     files: &[Candidate<'_>],
     bytes_max: u64,
@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_old_go_and_then_the_oldest_of_the_largest_namespace() {
+    fn expired_files_are_removed_before_the_largest_namespace_is_trimmed() {
         let at = |second| Timestamp::from_second(second).unwrap();
         let files = [("quiet", 1, 10), ("noisy", 4, 40), ("noisy", 3, 40), ("noisy", 5, 5), ("quiet", 2, 10)]
             .map(|(namespace, last, bytes)| Candidate { namespace, last: at(last), bytes });

@@ -1,16 +1,16 @@
-//! The time by which logs expire.
+//! The clock used for log expiry.
 //!
-//! A machine that boots with its clock a year ahead must not delete its logs. So this clock is saved across restarts, and follows the
-//! wall clock at a bounded speed.
+//! A machine that boots with its clock a year ahead must not delete its logs. So this clock is saved across
+//! restarts, and follows the wall clock at a bounded speed.
 
 use std::{fs, path::PathBuf, time::Duration};
 
 use jiff::{SignedDuration, Timestamp};
 use tracing::debug;
 
-/// How much faster than real time it runs while it is behind, as after the machine was switched off.
+/// Maximum speed relative to real time while the clock catches up, for example after a shutdown.
 const CATCH_UP_FACTOR: u32 = 2;
-/// How far it advances between two writes of its file.
+/// Interval between writes of the clock's state file.
 const SAVE_INTERVAL: SignedDuration = SignedDuration::from_mins(10);
 
 pub(crate) struct RetentionClock {
@@ -25,7 +25,7 @@ impl RetentionClock {
         Self { file, time, saved: time }
     }
 
-    /// Returns the time after `elapsed` has really passed. It is never later than `wall`.
+    /// Advances the clock after `elapsed` real time. The returned time is never later than `wall`.
     pub(crate) fn advance(&mut self, wall: Timestamp, elapsed: Duration) -> Timestamp {
         let before = self.time.unwrap_or(wall);
         let time = wall.clamp(before, before.checked_add(elapsed * CATCH_UP_FACTOR).unwrap_or(before));
@@ -33,7 +33,7 @@ impl RetentionClock {
         if self.saved.is_none_or(|saved| time.duration_since(saved) >= SAVE_INTERVAL) {
             match durable_file::write(&self.file, time.to_string()) {
                 Ok(()) => self.saved = Some(time),
-                Err(error) => debug!(%error, "cannot save the clock of log retention"),
+                Err(error) => debug!(%error, "cannot save the log retention clock"),
             }
         }
         time.min(wall)

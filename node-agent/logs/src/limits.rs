@@ -1,61 +1,68 @@
-//! Every bound of this crate.
+//! Limits, intervals and timeouts.
 
 use std::time::Duration;
 
 use client::backoff::Backoff;
 use jiff::SignedDuration;
 
-/// How often files are linked, compressed and removed, and positions are saved. As often as the agent rotates.
+/// Interval for linking, compressing and removing files and saving positions. Matches the agent's rotation
+/// interval.
 pub const UPKEEP: Duration = Duration::from_secs(10);
-/// Consecutive upkeeps that may find the disk full before the archive frees space itself: time for a few evictions.
+/// Consecutive maintenance passes that may find the disk full before the archive frees space itself. Allows
+/// time for a few evictions.
 pub const FULL_UPKEEPS_MAX: u64 = 6;
-/// The part of its disk that the archive keeps under disk pressure. It is small beside the eviction thresholds.
+/// Percentage of the disk that the archive may retain under disk pressure. Small relative to the eviction
+/// thresholds.
 pub const PROTECTED_DISK_PERCENT: u64 = 1;
-/// Files that are kept. Each counts as at least its share of the budget, which bounds inodes and the index in memory.
+/// Maximum number of retained files, which bounds inode usage and the in-memory index. To enforce it, each
+/// file is charged at least `1 / FILES_MAX` of the disk budget.
 pub const FILES_MAX: u64 = 10_000;
-/// What the directory, the description and the last block of a file take besides its bytes.
+/// Per-file disk overhead for the directory, the pod metadata and the last partial block.
 pub const FILE_OVERHEAD_BYTES: u64 = 12 << 10;
-/// How much smaller a file is expected to become while it waits for compression.
+/// Assumed compression ratio for files that are not yet compressed.
 pub const COMPRESSION_EXPECTED: u64 = 8;
-/// Bytes that are compressed together. It is part of the format on disk.
+/// Size of a compression block. Part of the on-disk format.
 pub const BLOCK_BYTES: u64 = 256 << 10;
 /// Zstandard's default, which compresses hundreds of megabytes a second.
 pub const COMPRESSION_LEVEL: i32 = 3;
-/// How much later than the modification time of its file a line may seem: that clock is coarse.
+/// Maximum amount by which a line's timestamp may exceed the file's mtime, which uses a coarse clock.
 pub const MODIFIED_SLACK: SignedDuration = SignedDuration::from_secs(1);
-/// Bytes of a line that are joined from the runtime's parts of 16 KiB. A longer line becomes several.
+/// Maximum size of a line reassembled from the runtime's 16 KiB fragments. Longer lines are split.
 pub const LINE_BYTES_MAX: usize = 256 << 10;
-/// Bytes of a pod's labels that are kept. They are forwarded with every line.
+/// Maximum size of a pod's retained labels, which are forwarded with every line.
 pub const LABELS_BYTES_MAX: usize = 8 << 10;
-/// Bytes of the kind and the name of an owner, which are forwarded with every line too. The API takes references of any length.
+/// Maximum size of an owner's kind and name, which are forwarded with every line. The API does not limit the
+/// length of owner references.
 pub const OWNER_BYTES_MAX: usize = 63 + 253;
 
-/// Searches at once. Each takes a thread and a few megabytes.
+/// Maximum concurrent searches. Each uses a thread and a few megabytes.
 pub const SEARCHES_MAX: usize = 4;
-/// Time for a search, its wait for a turn included. Less than servers wait, so that they learn the reason.
+/// Search timeout, including queueing. Shorter than the servers' timeout, so that they receive the error.
 pub const SEARCH_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long a line may take from getting its time to being in its file, if a followed search is to find it.
+/// How long a search in follow mode allows for a line to be written after it is timestamped. A line that is
+/// written later can be missed.
 pub const FOLLOW_DELAY: SignedDuration = SignedDuration::from_millis(500);
 
-/// How often a forwarder that has sent everything looks for more.
+/// Poll interval of an idle forwarder.
 pub const FORWARD_POLL: Duration = Duration::from_secs(2);
-/// How long a file must be unchanged before its last line is forwarded without an end.
+/// How long a file must be unchanged before an unterminated last line is forwarded.
 pub const UNFINISHED_WAIT: SignedDuration = SignedDuration::from_secs(5);
-/// Lines of one request.
+/// Maximum lines per request.
 pub const BATCH_LINES_MAX: usize = 2_000;
-/// Bytes of text and labels at which a request is full; below the 1 MiB that proxies often allow.
+/// Maximum bytes of text and labels per request. Below the 1 MiB limit common in proxies.
 pub const BATCH_BYTES_MAX: usize = 768 << 10;
-/// Pods whose lines share a request.
+/// Maximum pods per request.
 pub const BATCH_PODS_MAX: usize = 50;
-/// Files of one pod whose lines share a request.
+/// Maximum files per pod in a request.
 pub const BATCH_FILES_PER_POD_MAX: usize = 16;
-/// Time for one request to a receiver.
+/// Timeout for a request to a receiver.
 pub const SEND_TIMEOUT: Duration = Duration::from_secs(30);
-/// Bytes of a receiver's answer: a kilobyte of complaints for each line.
-pub const ANSWER_BYTES_MAX: usize = 4 << 20;
-/// Characters of a receiver's complaint that are logged.
-pub const COMPLAINT_CHARS_MAX: usize = 300;
-/// Waits after failures of a receiver.
+/// Maximum size of a receiver's response. Allows a kilobyte of error text per line.
+pub const RESPONSE_BYTES_MAX: usize = 4 << 20;
+/// Maximum characters logged from a receiver's error message.
+pub const ERROR_CHARS_MAX: usize = 300;
+/// Retry backoff after receiver failures.
 pub const RETRY: Backoff = Backoff { first: Duration::from_millis(500), max: Duration::from_secs(30) };
-/// How often a single line must make a receiver fail, which takes another line in between, before it is dropped.
+/// Number of internal errors that a single line must cause, on an otherwise healthy receiver, before it is
+/// dropped.
 pub const CRASHES_MAX: u32 = 6;

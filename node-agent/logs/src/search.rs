@@ -1,9 +1,9 @@
-//! One page of the lines that match a search.
+//! Paginated log search.
 
 use std::{cmp::Reverse, io, sync::Arc};
 
 use api::{
-    log_search::{Found, Line, Page, Search},
+    log_search::{Line, Page, Search, SearchResponse},
     selector::LabelSelector,
 };
 use async_recursion::async_recursion as boxed;
@@ -19,10 +19,11 @@ use crate::{Archive, Identity, limits, reader::Reader, segment::Name};
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum SearchError {
     #[error(
-        "no logs are kept, searched or forwarded: the logs of pods are on another mount than the kept ones"
+        "log retention, search and forwarding are disabled: pod logs are on another mount than the log \
+         archive"
     )]
     OtherMount,
-    #[error("the search takes too long: ask for fewer pods or a shorter time")]
+    #[error("the search timed out: select fewer pods or a shorter time range")]
     Timeout,
     #[error("cannot read a log")]
     Read(#[source] io::Error),
@@ -32,7 +33,7 @@ pub enum SearchError {
     Task(#[from] tokio::task::JoinError),
 }
 
-/// A file that may have lines that match.
+/// A file that may contain matching lines.
 struct File {
     pod: String,
     name: Name,
@@ -40,7 +41,7 @@ struct File {
     is_live: bool,
 }
 
-/// A search under way.
+/// The state of a running search.
 struct Scan<'a> {
     search: &'a Search,
     matches: &'a dyn Fn(&str) -> bool,
@@ -50,9 +51,9 @@ struct Scan<'a> {
 }
 
 impl Archive {
-    /// One page of the lines that match, or why not. Dropping the future ends the work.
+    /// Returns one page of matching lines. Dropping the future cancels the search.
     #[boxed]
-    pub async fn search(self: Arc<Self>, search: Search) -> Result<Found, SearchError> {
+    pub async fn search(self: Arc<Self>, search: Search) -> Result<SearchResponse, SearchError> {
         let stop = CancellationToken::new();
         let _stop = stop.clone().drop_guard();
         // A search of all namespaces requires cluster-wide permissions.
@@ -76,7 +77,7 @@ impl Archive {
         search: &Search,
         now: Timestamp,
         stop: &CancellationToken,
-    ) -> Result<Found, SearchError> {
+    ) -> Result<SearchResponse, SearchError> {
         let pattern = search.pattern().map_err(|why| SearchError::Query(why.into()))?;
         let selector =
             LabelSelector::parse(&search.selector).map_err(|why| SearchError::Query(why.into()))?;
@@ -96,23 +97,23 @@ impl Archive {
             match scan.file(self, file).map_err(|error| (error.kind(), error)) {
                 Ok(()) | Err((io::ErrorKind::NotFound, _)) => {}
                 Err((io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof, error)) => {
-                    warn!(pod = file.pod, name = %file.name, %error, "a kept log is damaged");
+                    warn!(pod = file.pod, name = %file.name, %error, "retained log is corrupted");
                 }
                 Err((_, error)) => return Err(SearchError::Read(error)),
             }
         }
         let more = scan.page.edge().is_some();
-        Ok(Found { lines: scan.page.into_lines(), more, horizon, live })
+        Ok(SearchResponse { lines: scan.page.into_lines(), more, horizon, live })
     }
 
-    /// The files of the pods that match, and whether one of those pods is on the node.
+    /// Returns the files of the matching pods, and whether any of those pods is still on the node.
     fn files(&self, search: &Search, selector: &LabelSelector) -> (Vec<File>, bool) {
         let prefix =
             if search.namespace.is_empty() { String::new() } else { format!("{}_", search.namespace) };
         self.keep_all(&prefix);
         let since = search.after.as_ref().map_or(Timestamp::MIN, |after| after.time);
         let mut pods = Vec::new();
-        self.look(|index| {
+        self.with_index(|index| {
             for (pod, known) in index.iter().filter(|(pod, _)| pod.starts_with(&prefix)) {
                 let wanted = known.segments.iter().filter(|(name, segment)| {
                     segment.last >= since
@@ -162,7 +163,7 @@ impl Scan<'_> {
         }
         let mut reader = Reader::new(archive.source(&file.pod, &file.name)?, 0, true);
         let first = if from > file.name.first { reader.block_before(from)? } else { 0 };
-        // For the newest lines, ever more of the end is read until they fill a page.
+        // To find the newest lines, read a growing suffix of the file until the page is full.
         let mut blocks = if self.search.newest { 1 } else { u64::MAX };
         loop {
             let start = reader.blocks().saturating_sub(blocks).max(first);
@@ -179,7 +180,7 @@ impl Scan<'_> {
         }
     }
 
-    /// The lines that match from where the reader is, up to a time.
+    /// Collects matching lines from the reader's position up to the time `to`.
     fn read(&self, reader: &mut Reader, file: &File, to: Timestamp) -> io::Result<Page> {
         let (identity, id) = (Identity::of_directory(&file.pod), file.name.id(&file.pod));
         let mut page = Page::new(self.search.lines, self.search.newest);

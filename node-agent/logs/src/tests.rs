@@ -1,10 +1,10 @@
-//! The archive on a real directory, with a receiver on a real socket.
+//! Tests of the archive that use a real directory and a receiver on a real socket.
 
 use std::{
     collections::BTreeMap, fs, io::Write, os::unix::fs::symlink, path::PathBuf, sync::Arc, time::Duration,
 };
 
-use api::log_search::{Found, Position, Search};
+use api::log_search::{Position, Search, SearchResponse};
 use jiff::Timestamp;
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
@@ -42,7 +42,8 @@ impl Node {
         self.dir.path().join("pods").join(pod).join("app/0.log")
     }
 
-    /// Appends as the runtime does. Each line has its second, and begins with its tag.
+    /// Appends lines in CRI format. Each item is a timestamp in seconds and text that starts with the `F` or
+    /// `P` tag.
     fn write<T: AsRef<str>>(&self, pod: &str, lines: impl IntoIterator<Item = (i64, T)>) {
         fs::create_dir_all(self.log(pod).parent().unwrap()).unwrap();
         let line = |(second, text): (i64, T)| format!("{} stdout {}\n", at(second), text.as_ref());
@@ -69,7 +70,7 @@ impl Node {
         files.map(|file| file.unwrap().file_name().into_string().unwrap()).collect()
     }
 
-    fn find(&self, search: &Search) -> Found {
+    fn find(&self, search: &Search) -> SearchResponse {
         self.archive.find(search, Timestamp::now(), &CancellationToken::new()).unwrap()
     }
 
@@ -139,7 +140,7 @@ fn pages_give_each_line_of_a_long_log_once() {
 }
 
 #[test]
-fn a_crash_in_the_middle_of_compression_doubles_nothing() {
+fn a_crash_during_compression_creates_no_duplicates() {
     let node = Node::new();
     node.write(WEB, [(1, "F one")]);
     let (text, kept) = (fs::read(node.log(WEB)).unwrap(), node.dir.path().join("kept").join(WEB));
@@ -151,7 +152,7 @@ fn a_crash_in_the_middle_of_compression_doubles_nothing() {
 }
 
 #[test]
-fn logs_go_for_the_budget_for_a_full_disk_and_for_their_age() {
+fn logs_are_removed_for_budget_disk_pressure_and_age() {
     let node = Node::new();
     node.write("live_pod_u", [(0, "F live")]);
     node.write(WEB, [(1, "F quiet")]);
@@ -193,8 +194,8 @@ fn a_search_fails_where_no_log_can_be_linked() {
     assert!(found.unwrap_err().to_string().contains("another mount"));
 }
 
-/// Answers one request, and gives its text.
-async fn receive(listener: &TcpListener, status: u16, answer: &str) -> String {
+/// Responds to one request and returns the request's text.
+async fn receive(listener: &TcpListener, status: u16, response: &str) -> String {
     let mut stream = BufReader::new(listener.accept().await.unwrap().0);
     let mut head = String::new();
     while !head.ends_with("\r\n\r\n") {
@@ -203,17 +204,17 @@ async fn receive(listener: &TcpListener, status: u16, answer: &str) -> String {
     let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")).unwrap();
     let mut body = vec![0; length.parse().unwrap()];
     stream.read_exact(&mut body).await.unwrap();
-    let length = answer.len();
-    let answer =
-        format!("HTTP/1.1 {status} X\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n{answer}");
-    stream.write_all(answer.as_bytes()).await.unwrap();
+    let length = response.len();
+    let response =
+        format!("HTTP/1.1 {status} X\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n{response}");
+    stream.write_all(response.as_bytes()).await.unwrap();
     head + &String::from_utf8_lossy(&body)
 }
 
 #[tokio::test]
-async fn forwarding_goes_on_from_its_position_after_an_outage_and_a_restart() {
+async fn forwarding_resumes_after_an_outage_and_a_restart() {
     let created = r#"{"items":[{"create":{"status":201}}]}"#;
-    for (protocol, answer, path, owner) in [
+    for (protocol, response, path, owner) in [
         (Protocol::Otlp, "", "POST /v1/logs ", "k8s.deployment.name"),
         (Protocol::Elasticsearch, created, "POST /kontiki-logs/_bulk ", r#""kind":"Deployment""#),
     ] {
@@ -228,7 +229,7 @@ async fn forwarding_goes_on_from_its_position_after_an_outage_and_a_restart() {
         node.write(WEB, [(1, "F first")]);
         node.describe_web();
         let (before, mut turn) = (forwarder(&node), String::new());
-        let receiver = async { (receive(&listener, 503, "").await, receive(&listener, 200, answer).await) };
+        let receiver = async { (receive(&listener, 503, "").await, receive(&listener, 200, response).await) };
         let (_, (_, request)) = tokio::join!(before.forward_batch(&mut turn), receiver);
         for expected in [path, "authorization: Bearer secret", "first", "shop", "pod-template-hash", owner] {
             assert!(request.contains(expected), "{expected} is not in {request}");
@@ -237,7 +238,7 @@ async fn forwarding_goes_on_from_its_position_after_an_outage_and_a_restart() {
         node.delete(WEB);
         let node = node.restarted();
         let after = Arc::new(forwarder(&node));
-        let (_, request) = tokio::join!(after.forward_batch(&mut turn), receive(&listener, 200, answer));
+        let (_, request) = tokio::join!(after.forward_batch(&mut turn), receive(&listener, 200, response));
         assert!(request.contains("second") && !request.contains("first"), "{request}");
         let mut metrics = String::new();
         Forwarder::write_metrics(&[after], &mut metrics);

@@ -1,5 +1,5 @@
-//! Addresses that this node answers on for the whole cluster, such as that of cluster DNS. They sit on the loopback
-//! interface, where every packet that reaches the node finds them.
+//! Cluster-wide addresses that this node serves locally, such as the cluster DNS address. They are assigned
+//! to loopback, so they are reachable through any interface.
 
 use std::net::IpAddr;
 
@@ -10,15 +10,15 @@ use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags};
 /// Why an address could not be added or removed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// No connection to the kernel.
-    #[error("cannot talk to the kernel about addresses")]
+    /// The netlink socket could not be opened.
+    #[error("cannot open a netlink socket to manage addresses")]
     Connection(#[source] std::io::Error),
-    /// The kernel refused.
+    /// The kernel rejected the request.
     #[error("cannot {action} address {address}")]
     Kernel {
-        /// What was being done.
+        /// The failed operation.
         action: &'static str,
-        /// To which address.
+        /// The affected address.
         address: IpAddr,
         /// The cause.
         #[source]
@@ -29,18 +29,18 @@ pub enum Error {
 /// Loopback has this index in every network namespace.
 const LOOPBACK: u32 = 1;
 
-/// Makes the node answer on `address`, in the network namespace of the calling process. Idempotent.
+/// Assigns `address` to loopback in the network namespace of the calling process. Idempotent.
 #[boxed]
 pub async fn add(address: IpAddr) -> Result<(), Error> {
     let (handle, _driver) = crate::netlink::connect().map_err(Error::Connection)?;
     let host_mask = if address.is_ipv4() { 32 } else { 128 };
     let mut request = handle.address().add(LOOPBACK, address, host_mask).replace();
-    // Otherwise an address of IPv6 cannot be listened on at once.
+    // Skip duplicate address detection, so that an IPv6 address can be bound immediately.
     request.message_mut().header.flags |= AddressHeaderFlags::Nodad;
     request.execute().await.map_err(|source| Error::Kernel { action: "add", address, source })
 }
 
-/// Ends that. That the address is not there is success.
+/// Removes `address` from loopback. Succeeds if it is not assigned.
 #[boxed]
 pub async fn remove(address: IpAddr) -> Result<(), Error> {
     let (handle, _driver) = crate::netlink::connect().map_err(Error::Connection)?;

@@ -1,12 +1,13 @@
 //! Virtual IPs.
 //!
-//! Addresses that move between machines, such as the virtual address of the API or that of a load balancer.
+//! A virtual IP moves between machines. Examples are the addresses of the API server and of load balancers.
 //!
-//! Such an address is put on the link whose subnet contains it, so the kernel answers ARP requests and neighbour
-//! solicitations for it. Neighbours still remember the machine that had it before, and are told by a gratuitous ARP
-//! request (RFC 5227) or an unsolicited neighbour advertisement (RFC 4861, 7.2.6).
+//! A virtual IP is assigned to the interface whose subnet contains it, so the kernel responds to ARP requests
+//! and neighbor solicitations for it. A gratuitous ARP request (RFC 5227) or an unsolicited neighbor
+//! advertisement (RFC 4861, 7.2.6) updates neighbors that have cached the previous holder.
 //!
-//! Who should have an address is not decided here. Everything happens in the network namespace of the process.
+//! This module does not decide which machine holds an address. It operates in the network namespace of the
+//! process.
 
 use std::{
     io,
@@ -29,18 +30,18 @@ use rustix::net::{AddressFamily, SendFlags, SocketFlags, SocketType, ipproto, so
 /// Why an address could not be added, announced or removed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// No neighbour of this machine would ask for the address.
+    /// The address is not in any directly connected subnet.
     #[error("no network interface has a subnet that contains {0}")]
     NoLink(IpAddr),
-    /// The address belongs to the machine, which must not lose it.
-    #[error("{0} is an address of this machine itself")]
+    /// The address is one of the machine's own, and must not be moved.
+    #[error("{0} is one of this machine's own addresses")]
     OwnAddress(IpAddr),
-    /// The kernel refused.
+    /// The kernel rejected the request.
     #[error("cannot {action} address {address}")]
     Kernel {
-        /// What was being done.
+        /// The failed operation.
         action: &'static str,
-        /// To which address.
+        /// The affected address.
         address: IpAddr,
         /// The cause.
         #[source]
@@ -48,31 +49,32 @@ pub enum Error {
     },
 }
 
-/// The group of all IPv6 nodes on a link.
+/// The IPv6 all-nodes multicast address.
 const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
-/// Neighbour discovery is believed only with this hop limit, which shows that no router forwarded it.
+/// Neighbor discovery requires this hop limit, which proves that no router forwarded the packet.
 const HOP_LIMIT: u32 = 255;
 
-/// Makes the machine answer on `address` for `lifetime`, in whole seconds and at least one. Calling it again begins the
-/// lifetime anew. Afterwards the kernel removes the address, so a process that was killed leaves none behind.
+/// Assigns `address` for `lifetime`, rounded down to whole seconds with a minimum of one. Calling it again
+/// renews the lifetime. The kernel removes an expired address, so a killed process leaves none behind.
 #[boxed]
 pub async fn add(address: IpAddr, lifetime: Duration) -> Result<(), Error> {
     let index = link(address)?.ifindex() as u32;
     let (handle, _driver) = crate::netlink::connect().map_err(failed("add", address))?;
     let mut request = handle.address().add(index, address, IpNet::from(address).prefix_len()).replace();
-    // The preferred lifetime stays 0, so connections that the machine opens do not come from this address.
+    // Leave the preferred lifetime at 0, so that outgoing connections do not use this source address.
     let mut lifetimes = CacheInfo::default();
     lifetimes.ifa_valid = u32::try_from(lifetime.as_secs()).unwrap_or(u32::MAX).max(1);
     let attributes = &mut request.message_mut().attributes;
     attributes.push(AddressAttribute::CacheInfo(lifetimes));
     if address.is_ipv6() {
-        // The machine that had it before may still answer for a moment, which must not make it unusable here.
+        // Skip duplicate address detection, because the previous holder may still respond briefly.
         attributes.push(AddressAttribute::Flags(AddressFlags::Nodad | AddressFlags::Noprefixroute));
     }
     request.execute().await.map_err(io::Error::other).map_err(failed("add", address))
 }
 
-/// Tells the neighbours that `address`, which was added, is here. A packet may be lost, so callers repeat this.
+/// Announces a previously added `address` to the neighbors. Callers should repeat this, because packets can
+/// be lost.
 pub fn announce(address: IpAddr) -> Result<(), Error> {
     let link = link(address)?;
     let sent = match address {
@@ -82,7 +84,7 @@ pub fn announce(address: IpAddr) -> Result<(), Error> {
     sent.map_err(failed("announce", address))
 }
 
-/// Takes away what [`add`] added. That the address is not there is success.
+/// Removes an address assigned by [`add`]. Succeeds if it is not assigned.
 #[boxed]
 pub async fn remove(address: IpAddr) -> Result<(), Error> {
     let (handle, _driver) = crate::netlink::connect().map_err(failed("remove", address))?;
@@ -99,7 +101,7 @@ pub async fn remove(address: IpAddr) -> Result<(), Error> {
     removed.await.map_err(io::Error::other).map_err(failed("remove", address))
 }
 
-/// Says why `address` could not be added, without changing anything.
+/// Checks that `address` can be added, without changing anything.
 pub fn check(address: IpAddr) -> Result<(), Error> {
     link(address).map(drop)
 }
@@ -108,7 +110,7 @@ fn failed(action: &'static str, address: IpAddr) -> impl FnOnce(io::Error) -> Er
     move |source| Error::Kernel { action, address, source }
 }
 
-/// Index and hardware address of the interface on which neighbours ask for `address`.
+/// Returns the index and hardware address of the interface whose subnet contains `address`.
 fn link(address: IpAddr) -> Result<LinkAddr, Error> {
     let all = getifaddrs().map_err(io::Error::from).map_err(failed("find the link of", address))?;
     let is_usable = |entry: &InterfaceAddress| {
@@ -121,7 +123,7 @@ fn link(address: IpAddr) -> Result<LinkAddr, Error> {
     of_link.find_map(|entry| entry.address?.as_link_addr().copied()).ok_or(Error::NoLink(address))
 }
 
-/// The name of an entry's interface, and its address with the length of its prefix.
+/// Returns an entry's interface name and its address with prefix length.
 fn subnet(entry: &InterfaceAddress) -> Option<(&str, IpNet)> {
     let ip = |address: SockaddrStorage| {
         let v4 = address.as_sockaddr_in().map(|v4| IpAddr::V4(v4.ip()));
@@ -132,7 +134,8 @@ fn subnet(entry: &InterfaceAddress) -> Option<(&str, IpNet)> {
     Some((name, IpNet::with_netmask(ip(entry.address?)?, ip(entry.netmask?)?).ok()?))
 }
 
-/// The interface with the narrowest subnet that contains `address`. Single addresses, such as ours, are no subnets.
+/// Returns the interface with the narrowest subnet that contains `address`. Ignores host prefixes, such as
+/// virtual IPs.
 fn choose<'a>(subnets: &[(&'a str, IpNet)], address: IpAddr) -> Result<&'a str, Error> {
     let around =
         subnets.iter().filter(|(_, net)| net.prefix_len() < net.max_prefix_len() && net.contains(&address));
@@ -163,19 +166,20 @@ fn send_advertisement(link: &LinkAddr, address: Ipv6Addr) -> io::Result<()> {
     Ok(())
 }
 
-/// An Ethernet frame to everybody, with an ARP request whose sender and target are both `address`.
+/// Builds a broadcast Ethernet frame with an ARP request whose sender and target are both `address`.
 fn gratuitous_arp(mac: [u8; 6], address: Ipv4Addr) -> Vec<u8> {
     let (broadcast, ether_type, ip) = ([0xff; 6], [0x08, 0x06], address.octets());
-    // Ethernet, IPv4, the lengths of their addresses, and the operation "request".
+    // ARP header: hardware type Ethernet, protocol type IPv4, their address lengths, and the request opcode.
     let header = [0, 1, 0x08, 0x00, 6, 4, 0, 1];
     [&broadcast[..], &mac, &ether_type, &header, &mac, &ip, &[0; 6], &ip].concat()
 }
 
-/// An ICMPv6 message that replaces what neighbours know of `address`. The kernel fills in the checksum.
+/// Builds an ICMPv6 message that overrides neighbor cache entries for `address`. The kernel fills in the
+/// checksum.
 fn neighbour_advertisement(mac: [u8; 6], address: Ipv6Addr) -> Vec<u8> {
-    // Type, code, checksum, and the flag "override".
+    // Type, code, checksum and the Override flag.
     let header = [136, 0, 0, 0, 0x20, 0, 0, 0];
-    // The option "target link-layer address", of 8 bytes.
+    // The 8-byte Target Link-Layer Address option.
     let option = [2, 1];
     [&header[..], &address.octets(), &option, &mac].concat()
 }
@@ -212,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn an_advertisement_names_the_address_and_who_has_it() {
+    fn an_advertisement_contains_the_address_and_its_owner() {
         let address: Ipv6Addr = "fd00::100".parse().unwrap();
         let message = neighbour_advertisement(MAC, address);
         assert_eq!((&message[8..24], &message[26..]), (&address.octets()[..], &MAC[..]));

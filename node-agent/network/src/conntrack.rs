@@ -2,13 +2,13 @@
 //!
 //! Removes flows from the kernel's connection tracking.
 //!
-//! The kernel translates the first packet of a flow and treats all later ones alike. UDP has no end, so a client that
-//! never pauses stays with its pod for ever, also when the pod is gone. When the flow is deleted, the next packet is a
-//! first one again.
+//! The kernel applies NAT to the first packet of a flow and reuses the mapping for later packets. UDP has no
+//! teardown, so a continuously sending client sticks to its pod even after the pod is deleted. Deleting the
+//! flow makes the next packet pass through NAT again.
 //!
-//! This speaks ctnetlink (`linux/netfilter/nfnetlink_conntrack.h`). A message is:
+//! This module uses ctnetlink (`linux/netfilter/nfnetlink_conntrack.h`). The message layout is:
 //!
-//! | offset | bytes | what |
+//! | offset | bytes | field |
 //! |---|---|---|
 //! | 0 | 4 | length of the message |
 //! | 4 | 2 | type |
@@ -34,12 +34,12 @@ use crate::{
     netlink::{HEADER_BYTES, attributes, find},
 };
 
-// Types of messages.
+// Message types.
 const ERROR: u16 = 2;
 const DONE: u16 = 3;
 const GET: u16 = 0x101;
 const DELETE: u16 = 0x102;
-// Their flags.
+// Message flags.
 const REQUEST: u16 = 0x1;
 const ACKNOWLEDGE: u16 = 0x4;
 const DUMP: u16 = 0x300;
@@ -48,10 +48,10 @@ const ORIGINAL: u16 = 1;
 const REPLY: u16 = 2;
 const ID: u16 = 12;
 const ZONE: u16 = 18;
-// Attributes of a direction.
+// Attributes of a tuple, which describes one direction of a flow.
 const ADDRESSES: u16 = 1;
 const TRANSPORT: u16 = 2;
-// Attributes of its transport.
+// Transport-layer attributes of a tuple.
 const PROTOCOL: u16 = 1;
 const SOURCE_PORT: u16 = 2;
 const DESTINATION_PORT: u16 = 3;
@@ -61,15 +61,15 @@ const UDP: u8 = 17;
 /// A UDP flow that the kernel tracks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Flow {
-    /// Where the client sends to.
+    /// The original destination.
     pub destination: SocketAddr,
-    /// Whether that is an address of this node.
+    /// Whether `destination` is an address of this node.
     pub to_node: bool,
-    /// Where the packets go instead; the same when they are not translated.
+    /// The destination after NAT; equal to `destination` if the flow is not translated.
     pub endpoint: SocketAddr,
 }
 
-/// Deletes the UDP flows of a family that are stale, and says how many those were.
+/// Deletes the stale UDP flows of an IP family and returns their count.
 pub async fn delete_udp(
     family: Family,
     is_stale: impl Fn(&Flow) -> bool + Send + 'static,
@@ -81,8 +81,8 @@ pub async fn delete_udp(
     tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
 }
 
-/// Deletes the flows of every protocol from and to an address. Its next owner would inherit them, and policies let the
-/// answers of a known flow pass.
+/// Deletes all flows from and to an address. Otherwise its next owner would inherit them, and network
+/// policies allow replies on established flows.
 pub async fn delete_of(address: IpAddr) -> io::Result<usize> {
     let octets = match address {
         IpAddr::V4(address) => address.octets().to_vec(),
@@ -98,8 +98,8 @@ pub async fn delete_of(address: IpAddr) -> io::Result<usize> {
         .map_err(io::Error::other)?
 }
 
-/// Deletes the flows of every protocol that were translated to an endpoint that is lost. A client that still tries to connect then gets
-/// another endpoint, and one that was connected gets a reset instead of waiting.
+/// Deletes all flows that were translated to a lost endpoint. A connecting client then gets another endpoint,
+/// and a connected client gets a reset instead of hanging.
 #[cfg(feature = "proxy")]
 pub async fn delete_translated(
     family: Family,
@@ -114,14 +114,14 @@ pub async fn delete_translated(
 }
 
 fn delete(family: Family, is_stale: &dyn Fn(&[u8]) -> bool) -> io::Result<usize> {
-    // One socket cannot answer a request while it is in the middle of a list.
+    // Use two sockets, because a netlink socket cannot serve another request during a dump.
     let (lister, deleter) = (open()?, open()?);
     let mut deleted = 0;
     exchange(&lister, &message(GET, DUMP, family, &[]), &mut |entry| {
         if !is_stale(entry) {
             return Ok(());
         }
-        // With the id, a newer flow between the same ports stays.
+        // Include the ID, so that a newer flow between the same ports is not deleted.
         let named = attributes(entry).filter(|attribute| [ORIGINAL, ID, ZONE].contains(&attribute.kind));
         let key: Vec<u8> = named.flat_map(|attribute| attribute.whole).copied().collect();
         match exchange(&deleter, &message(DELETE, ACKNOWLEDGE, family, &key), &mut |_| Ok(())) {
@@ -160,13 +160,13 @@ fn message(kind: u16, flags: u16, family: Family, attributes: &[u8]) -> Vec<u8> 
     [&length.to_ne_bytes()[..], &kind.to_ne_bytes(), &flags, &[0; 8], &[family, 0, 0, 0], attributes].concat()
 }
 
-/// Sends a request and hands over the attributes of each answer, until the kernel says that it is done.
+/// Sends a request and passes the attributes of each response to `each`, until the kernel signals completion.
 fn exchange(
     socket: &OwnedFd,
     request: &[u8],
     each: &mut dyn FnMut(&[u8]) -> io::Result<()>,
 ) -> io::Result<()> {
-    let damaged = || io::Error::new(io::ErrorKind::InvalidData, "a netlink message is cut off");
+    let damaged = || io::Error::new(io::ErrorKind::InvalidData, "truncated netlink message");
     net::send(socket, request, SendFlags::empty())?;
     let mut buffer = vec![0; limits::NETLINK_DATAGRAM_BYTES_MAX];
     loop {
@@ -189,7 +189,7 @@ fn exchange(
     }
 }
 
-/// The attributes of the source and the destination address.
+/// Returns the netlink attribute types for the source and destination addresses.
 fn address_attributes(family: Family) -> (u16, u16) {
     match family {
         Family::V4 => (1, 2),
@@ -205,7 +205,7 @@ fn address(direction: &[u8], kind: u16, family: Family) -> Option<IpAddr> {
     })
 }
 
-/// `None` for flows of other protocols.
+/// Parses a UDP flow. Returns `None` for other protocols.
 fn flow(entry: &[u8], family: Family, own: &BTreeSet<IpAddr>) -> Option<Flow> {
     let (source, destination) = address_attributes(family);
     let end = |direction: u16, kind: u16, port: u16| {
@@ -216,6 +216,6 @@ fn flow(entry: &[u8], family: Family, own: &BTreeSet<IpAddr>) -> Option<Flow> {
     };
     let destination = end(ORIGINAL, destination, DESTINATION_PORT)?;
     let to_node = destination.ip().is_loopback() || own.contains(&destination.ip());
-    // Answers come from where the packets really went.
+    // The reply source is the destination after NAT.
     Some(Flow { destination, to_node, endpoint: end(REPLY, source, SOURCE_PORT)? })
 }

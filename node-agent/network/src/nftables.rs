@@ -1,7 +1,8 @@
-//! One of our nftables tables: changes it through the `nft` binary, and notices when another program does.
+//! Manages an nftables table through the `nft` binary, and detects changes by other programs.
 //!
-//! The kernel announces each change with the socket that asked for it. While a transaction of ours runs, one such socket is
-//! expected. Any other belongs to somebody else, such as the `flush ruleset` of `systemctl restart nftables`.
+//! Each kernel notification identifies the socket that requested the change. Exactly one socket is expected
+//! during our own transaction. A notification from any other socket indicates an external change, such as the
+//! `flush ruleset` run by `systemctl restart nftables`.
 
 use std::{collections::BTreeSet, process::Stdio, sync::OnceLock, time::Duration};
 
@@ -21,11 +22,11 @@ use crate::{
 
 /// The bit of the multicast group `NFNLGRP_NFTABLES`.
 const GROUP: u32 = 1 << 6;
-/// The attribute that names the table, in notifications about tables, chains, rules, sets and elements alike.
+/// The table name attribute, which is the same in table, chain, rule, set and element notifications.
 const TABLE_NAME: u16 = 1;
-/// The notification that ends a transaction. It is about no table.
+/// The notification that ends a transaction. It does not refer to a table.
 const NEW_GENERATION: u16 = 0xa0f;
-/// How the names of all our tables begin.
+/// The name prefix of all Kontiki tables.
 const OUR_PREFIX: &[u8] = b"kontiki-";
 
 /// Why rules could not be loaded.
@@ -37,34 +38,34 @@ pub enum Error {
     /// The kernel or `nft` refused the transaction.
     #[error("nft refused the rules: {0}")]
     Refused(String),
-    /// It took too long.
+    /// `nft` timed out.
     #[error("nft did not finish within {0:?}")]
     Hung(Duration),
 }
 
-/// A table that we own.
+/// An nftables table managed by Kontiki.
 #[derive(Debug)]
 pub struct Table {
-    /// None is `inet`, which has both.
+    /// `None` selects `inet`, which covers both IP families.
     family: Option<Family>,
     name: String,
     notifications: OnceLock<Option<Subscription>>,
-    /// Held while a transaction runs, and by whoever reads notifications.
-    turn: Mutex<()>,
-    /// Remembers changes of others that were found around a transaction.
+    /// Held while running a transaction or reading notifications.
+    transaction_lock: Mutex<()>,
+    /// Signals external changes detected before or during a transaction.
     tampered: Notify,
 }
 
 impl Table {
-    /// It is watched from its first use on, in the network namespace of that thread.
+    /// Creates a table handle. Watching starts on first use, in that thread's network namespace.
     pub fn new(family: Option<Family>, name: &str) -> Self {
-        let (turn, tampered) = (Mutex::default(), Notify::new());
-        Self { family, name: name.to_owned(), notifications: OnceLock::new(), turn, tampered }
+        let (transaction_lock, tampered) = (Mutex::default(), Notify::new());
+        Self { family, name: name.to_owned(), notifications: OnceLock::new(), transaction_lock, tampered }
     }
 
-    /// Runs one atomic transaction in nft's language.
+    /// Applies an nft script as one atomic transaction.
     pub async fn change(&self, transaction: &str) -> Result<(), Error> {
-        let _turn = self.turn.lock().await;
+        let _guard = self.transaction_lock.lock().await;
         let was_tampered = self.read_notifications() != (0, true);
         let outcome = run(transaction).await;
         let (writers, is_complete) = self.read_notifications();
@@ -74,7 +75,7 @@ impl Table {
         outcome
     }
 
-    /// Waits until another program has changed or deleted the table, or may have. Cancel-safe.
+    /// Waits until another process may have changed or deleted the table. Cancel-safe.
     pub async fn changed_by_others(&self) {
         let Some(notifications) = self.notifications() else { return std::future::pending().await };
         loop {
@@ -82,7 +83,7 @@ impl Table {
                 () = self.tampered.notified() => break,
                 () = notifications.readable() => {}
             }
-            let _turn = self.turn.lock().await;
+            let _guard = self.transaction_lock.lock().await;
             if self.read_notifications() != (0, true) {
                 break;
             }
@@ -90,7 +91,7 @@ impl Table {
         warn!(table = self.name, "another process changed our nftables table, rewriting it");
     }
 
-    /// The table as nft lists it, without elements; `None` if it is not there or cannot be read.
+    /// Returns nft's listing of the table without elements, or `None` if the table is missing or unreadable.
     #[cfg(feature = "proxy")]
     pub async fn outline(&self) -> Option<String> {
         let arguments = ["--terse", "list", "table", self.family.map_or("inet", Family::nft), &self.name];
@@ -107,7 +108,8 @@ impl Table {
         self.notifications.get_or_init(open).as_ref()
     }
 
-    /// How many sockets have changed the table since the last call, and whether that count can be trusted.
+    /// Returns the number of netlink sockets that changed the table since the last call, and whether that
+    /// count is reliable.
     fn read_notifications(&self) -> (usize, bool) {
         let mut tally = Tally::default();
         let is_complete = self
@@ -117,14 +119,14 @@ impl Table {
     }
 }
 
-/// What the notifications of one reading were about.
+/// A summary of one batch of notifications.
 #[derive(Default)]
 struct Tally {
     /// The sockets that changed the watched table.
     writers: BTreeSet<u32>,
-    /// Notifications about any table of ours.
+    /// The number of notifications about Kontiki tables.
     ours: usize,
-    /// Notifications about other tables.
+    /// The number of notifications about other tables.
     foreign: usize,
 }
 
@@ -149,8 +151,9 @@ impl Tally {
         }
     }
 
-    /// Every socket hears of every table, so one huge table of ours overflows them all. If that counted as tampering, two such
-    /// tables would make each other be written anew for ever.
+    /// Whether Kontiki's own tables caused most of the notifications. Every socket is notified about every
+    /// table, so loading one huge table overflows the receive buffers of all sockets. If such an overflow
+    /// counted as an external change, two huge tables would trigger each other's rewrites forever.
     fn is_mostly_ours(&self) -> bool {
         self.ours > self.foreign
     }
@@ -165,24 +168,24 @@ async fn run(transaction: &str) -> Result<(), Error> {
         .kill_on_drop(true)
         .spawn()
         .map_err(Error::Run)?;
-    let mut input = child.stdin.take().expect("stdin was asked to be a pipe");
+    let mut input = child.stdin.take().expect("stdin is piped");
     let run = async {
-        // A program that refuses early closes its input; its complaint says more than the broken pipe.
+        // If nft fails early, it closes stdin. Prefer its error output to the broken pipe error.
         let written = input.write_all(transaction.as_bytes()).await;
         drop(input);
         let output = child.wait_with_output().await.map_err(Error::Run)?;
         if output.status.success() {
             return written.map_err(Error::Run);
         }
-        let complaint = String::from_utf8_lossy(&output.stderr);
-        Err(Error::Refused(complaint.chars().take(limits::COMPLAINT_CHARS_MAX).collect()))
+        let error_output = String::from_utf8_lossy(&output.stderr);
+        Err(Error::Refused(error_output.chars().take(limits::STDERR_CHARS_MAX).collect()))
     };
     timeout(limits::LOAD_TIMEOUT, run).await.map_err(|_| Error::Hung(limits::LOAD_TIMEOUT))?
 }
 
 /// The text of a transaction whose statements all refer to one table.
 pub struct Transaction {
-    /// The family and the name.
+    /// The table's family and name.
     table: String,
     pub text: String,
 }
@@ -211,7 +214,7 @@ impl Transaction {
     /// Adds or deletes elements of a set or map.
     #[cfg(feature = "proxy")]
     pub fn elements(&mut self, verb: &str, set: &str, elements: impl Iterator<Item = String>) {
-        /// Most elements in one statement: nft's parser is quadratic in very long lines.
+        /// Maximum elements per statement, because nft's parser is quadratic on very long lines.
         const ELEMENTS_PER_STATEMENT: usize = 1000;
         let elements: Vec<String> = elements.collect();
         for part in elements.chunks(ELEMENTS_PER_STATEMENT) {
@@ -220,7 +223,7 @@ impl Transaction {
     }
 }
 
-/// Removes a table of the family `inet`, whether or not it exists.
+/// Returns a transaction that deletes an `inet` table. It succeeds even if the table does not exist.
 pub fn removal(table: &str) -> String {
     // Adding first makes the deletion succeed when there is nothing to delete.
     format!("add table inet {table}\ndelete table inet {table}\n")
@@ -242,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn another_table_of_ours_that_fills_the_buffer_is_no_tampering() {
+    fn buffer_overflow_from_another_own_table_is_not_tampering() {
         let sibling = tally(&["kontiki-services-a", "kontiki-services-a", "filter"]);
         assert!(sibling.is_mostly_ours() && sibling.writers.is_empty());
         let foreign = tally(&["filter", "filter", "kontiki-policies-a"]);

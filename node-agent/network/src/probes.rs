@@ -1,4 +1,4 @@
-//! Answers the health checks of load balancers outside: one short request and answer of HTTP on each connection.
+//! A minimal HTTP server for health checks from external load balancers. Serves one request per connection.
 
 use std::{io, net::SocketAddr};
 
@@ -13,16 +13,16 @@ use tracing::warn;
 
 use crate::limits;
 
-/// What a probe is told.
-pub(crate) struct Answer {
+/// The response to a health check.
+pub(crate) struct HealthResponse {
     pub(crate) status: &'static str,
-    /// Whole lines.
+    /// Complete header lines, each ending in CRLF.
     headers: String,
     body: String,
 }
 
-impl Answer {
-    /// A verdict with its reasons.
+impl HealthResponse {
+    /// Creates a 200 or 503 response with `reasons` as its JSON body.
     pub(crate) fn verdict(is_healthy: bool, reasons: &Value) -> Self {
         let status = if is_healthy { "200 OK" } else { "503 Service Unavailable" };
         Self { status, headers: String::new(), body: reasons.to_string() }
@@ -44,19 +44,19 @@ impl Answer {
     }
 }
 
-/// A port at all addresses: of both families where the machine has them.
-pub(crate) fn everywhere(port: u16) -> [SocketAddr; 2] {
+/// Returns the wildcard addresses for `port`: dual-stack first, then IPv4 as a fallback.
+pub(crate) fn wildcard_addresses(port: u16) -> [SocketAddr; 2] {
     [SocketAddr::from(([0u16; 8], port)), SocketAddr::from(([0u8; 4], port))]
 }
 
-/// Listens at the first of the addresses that can be had, and waits until one can.
+/// Binds the first available address, retrying until one succeeds.
 pub(crate) async fn bind(addresses: &[SocketAddr]) -> TcpListener {
-    let mut is_told = false;
+    let mut has_warned = false;
     loop {
         match TcpListener::bind(addresses).await {
             Ok(listener) => return listener,
-            Err(error) if !std::mem::replace(&mut is_told, true) => {
-                warn!(?addresses, %error, "health checks are not answered until the port is free");
+            Err(error) if !std::mem::replace(&mut has_warned, true) => {
+                warn!(?addresses, %error, "cannot serve health checks until the port is free");
             }
             Err(_) => {}
         }
@@ -64,8 +64,11 @@ pub(crate) async fn bind(addresses: &[SocketAddr]) -> TcpListener {
     }
 }
 
-/// Answers each request by its path, for ever.
-pub(crate) async fn serve(listener: TcpListener, answer: impl Fn(&str) -> Answer + Clone + Send + 'static) {
+/// Serves requests by passing each path to the handler. Never returns.
+pub(crate) async fn serve(
+    listener: TcpListener,
+    answer: impl Fn(&str) -> HealthResponse + Clone + Send + 'static,
+) {
     let mut checks = JoinSet::new();
     loop {
         if checks.len() >= limits::HEALTH_CHECKS_MAX {
@@ -79,20 +82,21 @@ pub(crate) async fn serve(listener: TcpListener, answer: impl Fn(&str) -> Answer
     }
 }
 
-async fn exchange(mut stream: TcpStream, answer: impl Fn(&str) -> Answer) -> io::Result<()> {
+async fn exchange(mut stream: TcpStream, answer: impl Fn(&str) -> HealthResponse) -> io::Result<()> {
     let mut lines = BufReader::new((&mut stream).take(limits::HEALTH_CHECK_BYTES_MAX)).lines();
     let request = lines.next_line().await?.unwrap_or_default();
     while lines.next_line().await?.is_some_and(|line| !line.is_empty()) {}
-    let Answer { status, headers, body } = answer(request.split([' ', '?']).nth(1).unwrap_or_default());
+    let HealthResponse { status, headers, body } =
+        answer(request.split([' ', '?']).nth(1).unwrap_or_default());
     let (length, body) = (body.len(), if request.starts_with("HEAD ") { "" } else { &body });
     let text =
         format!("HTTP/1.1 {status}\r\n{headers}Content-Length: {length}\r\nConnection: close\r\n\r\n{body}");
     stream.write_all(text.as_bytes()).await
 }
 
-/// All that a server answers for a path.
+/// Sends a GET request for `path` and returns the raw response.
 #[cfg(test)]
-pub(crate) async fn ask(address: SocketAddr, path: &str) -> String {
+pub(crate) async fn http_get(address: SocketAddr, path: &str) -> String {
     let (mut stream, mut answer) = (TcpStream::connect(address).await.unwrap(), String::new());
     stream.write_all(format!("GET {path} HTTP/1.1\r\nHost: node\r\n\r\n").as_bytes()).await.unwrap();
     stream.read_to_string(&mut answer).await.unwrap();
@@ -104,16 +108,16 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_answer_is_that_for_the_path_without_its_query() {
+    async fn the_query_string_is_ignored() {
         let listener = bind(&[([127, 0, 0, 1], 0).into()]).await;
         let address = listener.local_addr().unwrap();
-        tokio::spawn(serve(listener, Answer::text));
-        let answer = ask(address, "/livez?verbose").await;
+        tokio::spawn(serve(listener, HealthResponse::text));
+        let answer = http_get(address, "/livez?verbose").await;
         assert!(answer.ends_with("Content-Length: 6\r\nConnection: close\r\n\r\n/livez"), "{answer}");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_port_that_is_taken_is_waited_for() {
+    async fn binding_waits_for_a_port_in_use() {
         let other = TcpListener::bind("127.0.0.1:0").await.unwrap();
         assert!(timeout(limits::LISTEN_RETRY * 3, bind(&[other.local_addr().unwrap()])).await.is_err());
     }

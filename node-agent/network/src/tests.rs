@@ -1,4 +1,4 @@
-//! Real packets between pods of three nodes, in both families. Needs root.
+//! Tests pod-to-pod traffic across three nodes with real IPv4 and IPv6 packets. Requires root.
 //!
 //! ```text
 //!   node 1 ──┬── router ── node 3         every link carries 1400 bytes
@@ -36,8 +36,8 @@ use crate::{
 };
 
 const DEADLINE: Duration = Duration::from_secs(60);
-/// How long an answer is waited for before the question is sent again.
-const PATIENCE: Duration = Duration::from_millis(50);
+/// Time to wait for a reply before retransmitting.
+const READ_TIMEOUT: Duration = Duration::from_millis(50);
 const FAMILIES: [Family; 2] = [Family::V4, Family::V6];
 
 fn enter(name: &str) {
@@ -45,7 +45,8 @@ fn enter(name: &str) {
     rustix::thread::move_into_link_name_space(file.as_fd(), None).unwrap();
 }
 
-/// Sockets stay in the namespace where they were made, whoever uses them later.
+/// Runs `work` in a network namespace. Sockets stay in the namespace where they were created, regardless of
+/// which thread uses them.
 fn inside<T: Send>(namespace: &InNamespace, work: impl FnOnce() -> T + Send) -> T {
     let entered = || {
         enter(&namespace.0);
@@ -73,7 +74,7 @@ fn nft(namespace: &InNamespace, command: &str) -> String {
 fn socket_in(namespace: &InNamespace, family: Family, port: u16) -> UdpSocket {
     let any = if family == Family::V4 { "0.0.0.0" } else { "::" };
     let socket = inside(namespace, || UdpSocket::bind((any, port))).unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    socket.set_read_timeout(Some(READ_TIMEOUT)).unwrap();
     socket
 }
 
@@ -102,7 +103,7 @@ struct Node {
 }
 
 impl Node {
-    /// Plugs a node into a bridge of the router, and starts a pod on it.
+    /// Connects a node to one of the router's bridges and starts a pod on the node.
     fn start(name: &str, router: &InNamespace, lan: u8, number: u8) -> Self {
         let node = namespace(&format!("{name}-node{number}")).unwrap();
         ip(
@@ -142,14 +143,14 @@ impl Node {
         self.pod_addresses[usize::from(family == Family::V6)]
     }
 
-    /// A UDP socket of the pod.
+    /// Binds a UDP socket in the pod.
     fn socket(&self, family: Family, port: u16) -> UdpSocket {
         let socket = inside(&self.pod, || UdpSocket::bind((self.pod_address(family), port))).unwrap();
-        socket.set_read_timeout(Some(PATIENCE)).unwrap();
+        socket.set_read_timeout(Some(READ_TIMEOUT)).unwrap();
         socket
     }
 
-    /// What a service proxy has written, as nft lists it; empty before that.
+    /// Returns nft's listing of the service proxy's table; empty if it does not exist yet.
     fn table(&self, family: Family) -> String {
         let list = || Command::new("nft").args(["list", "table", family.nft(), "test"]).output().unwrap();
         String::from_utf8(inside(&self.namespace, list).stdout).unwrap()
@@ -191,7 +192,8 @@ fn cluster(name: &str) -> Option<(InNamespace, [Node; 3])> {
     let router = namespace(name)?;
     inside(&router, || FAMILIES.map(|family| crate::forwarding::enable(family).unwrap()));
     for lan in [1, 2] {
-        // Without an address of its own, a bridge changes it with its ports, and nodes would send to the old one.
+        // Set a fixed MAC address. Otherwise it changes as ports are added, and nodes would send to the old
+        // one.
         ip(&router, &format!("link add lan{lan} address 02:00:00:00:00:0{lan} up type bridge"));
         ip(&router, &format!("address add 192.168.{lan}.254/24 dev lan{lan}"));
         ip(&router, &format!("address add fd00:{lan}::254/64 dev lan{lan} nodad"));
@@ -205,8 +207,8 @@ fn cluster(name: &str) -> Option<(InNamespace, [Node; 3])> {
     Some((router, nodes))
 }
 
-/// Sends until the server has heard the client and the client the server. Says whom the server saw.
-fn converse(client: &UdpSocket, to: SocketAddr, server: &UdpSocket, bytes: usize) -> IpAddr {
+/// Retries until a round trip succeeds. Returns the source address that the server saw.
+fn round_trip(client: &UdpSocket, to: SocketAddr, server: &UdpSocket, bytes: usize) -> IpAddr {
     let (mut buffer, mut seen) = (vec![0; bytes], None);
     wait_for(&format!("{server:?} to answer at {to}"), || {
         // The kernel reports here that an earlier packet was refused, or too large.
@@ -221,7 +223,7 @@ fn converse(client: &UdpSocket, to: SocketAddr, server: &UdpSocket, bytes: usize
 
 fn check_pods_talk(from: &Node, to: &Node, family: Family) {
     let (client, server) = (from.socket(family, 0), to.socket(family, 0));
-    let seen = converse(&client, server.local_addr().unwrap(), &server, 4000);
+    let seen = round_trip(&client, server.local_addr().unwrap(), &server, 4000);
     assert_eq!(seen, from.pod_address(family), "pods see each other's addresses");
     let listener = inside(&to.pod, || TcpListener::bind((to.pod_address(family), 0))).unwrap();
     let address = listener.local_addr().unwrap();
@@ -243,15 +245,15 @@ fn pods_talk_by_routes_on_one_link_and_by_vxlan_across_a_router() {
         assert!(ip(&one.namespace, &format!("link show {device}")).contains(&format!("mtu {mtu}")));
         check_pods_talk(&one, &two, family);
         check_pods_talk(&one, &three, family);
-        // The router knows no pods, so the answer to the node itself must find the tunnel too.
+        // The router has no pod routes, so replies to the node itself must also use the tunnel.
         let address = one.peer.addresses[usize::from(family == Family::V6)];
         let (node, server) =
             (inside(&one.namespace, || UdpSocket::bind((address, 0))).unwrap(), three.socket(family, 0));
-        node.set_read_timeout(Some(PATIENCE)).unwrap();
-        converse(&node, server.local_addr().unwrap(), &server, 10);
+        node.set_read_timeout(Some(READ_TIMEOUT)).unwrap();
+        round_trip(&node, server.local_addr().unwrap(), &server, 10);
     }
 
-    // Nodes that have only IPv4 carry the IPv6 of their pods in it.
+    // IPv4-only nodes tunnel their pods' IPv6 traffic over IPv4.
     let only_ipv4 = |node: &Node| Peer { addresses: node.peer.addresses[..1].into(), ..node.peer.clone() };
     one.set_peers(vec![only_ipv4(&two), only_ipv4(&three)]);
     three.set_peers(vec![only_ipv4(&one)]);
@@ -273,7 +275,8 @@ fn only_nodes_send_packets_into_a_tunnel() {
     let shown = ip(&three.namespace, "link show kontiki-vxlan4");
     let mac = shown.split_whitespace().skip_while(|word| *word != "link/ether").nth(1).unwrap();
     let mac: Vec<u8> = mac.split(':').map(|byte| u8::from_str_radix(byte, 16).unwrap()).collect();
-    // VXLAN, Ethernet, IP from 10.244.2.2 to 10.244.3.2, UDP to port 7, and one byte that says who sent it.
+    // VXLAN, Ethernet, IP from 10.244.2.2 to 10.244.3.2, UDP to port 7, and one byte that identifies the
+    // sender.
     let send = |from: &InNamespace, sender: u8| {
         let (vxlan, ethernet) = ([8, 0, 0, 0, 0, 0x4b, 0x54, 0], [2, 0, 0, 0, 0, 1, 8, 0]);
         let ip = [0x45, 0, 0, 29, 0, 0, 0, 0, 64, 17, 0x5f, 0xe5, 10, 244, 2, 2, 10, 244, 3, 2];
@@ -296,7 +299,7 @@ fn only_nodes_send_packets_into_a_tunnel() {
     }
 }
 
-/// A service of both families on port 53 and node port 30053, which leads to port 5353.
+/// Creates a dual-stack Service with port 53, node port 30053 and target port 5353.
 fn create_service(client: &Client, protocol: &str) {
     let service = json!({"metadata": {"namespace": "default", "name": "s"}, "spec": {"clusterIPs": ["10.96.0.5", "fd02::5"],
         "ports": [{"port": 53, "nodePort": 30053, "protocol": protocol}]}});
@@ -325,15 +328,15 @@ fn a_udp_client_that_never_pauses_moves_on_to_the_next_pod() {
         [(Family::V4, "10.96.0.5:53", "192.168.1.1:30053"), (Family::V6, "[fd02::5]:53", "[fd00:1::1]:30053")]
     {
         let (pod, outsider) = (one.socket(family, 0), socket_in(&router, family, 0));
-        // The last one is the client itself.
+        // The last endpoint is the client itself.
         for node in [&two, &three, &one] {
             let server = node.socket(family, 5353);
             set_endpoint(&client, node.pod_address(family));
-            converse(&pod, service.parse().unwrap(), &server, 10);
-            converse(&outsider, node_port.parse().unwrap(), &server, 10);
+            round_trip(&pod, service.parse().unwrap(), &server, 10);
+            round_trip(&outsider, node_port.parse().unwrap(), &server, 10);
         }
 
-        // This flow begins before the host port exists.
+        // This flow starts before the host port exists.
         let host_port = SocketAddr::new(two.peer.addresses[usize::from(family == Family::V6)], 5300);
         outsider.send_to(b"early", host_port).unwrap();
         let port = PortMapping {
@@ -344,11 +347,11 @@ fn a_udp_client_that_never_pauses_moves_on_to_the_next_pod() {
         };
         inside(&two.namespace, || block_on(two.network.map_ports("pod", &two.pod_addresses, &[port])))
             .unwrap();
-        converse(&outsider, host_port, &two.socket(family, 53), 10);
+        round_trip(&outsider, host_port, &two.socket(family, 53), 10);
     }
 }
 
-/// The first packet of an association (RFC 9260), which is all that translation looks at.
+/// Builds an SCTP INIT packet (RFC 9260), the only packet that NAT rules inspect.
 fn sctp_init(from: u16, to: u16) -> Vec<u8> {
     let chunk = [1, 0, 0, 20, 0, 0, 0, 1, 0, 1, 0, 0, 0, 1, 0, 1, 0, 0, 0, 1];
     let mut packet = [&from.to_be_bytes()[..], &to.to_be_bytes(), &[0; 8], &chunk].concat();
@@ -368,7 +371,7 @@ fn sctp_reaches_pods_by_services_node_ports_and_host_ports() {
     let port = PortMapping { protocol: "sctp".into(), host_ip: None, host_port: 99, container_port: 5353 };
     inside(&three.namespace, || block_on(three.network.map_ports("pod", &three.pod_addresses, &[port])))
         .unwrap();
-    // Raw sockets work also where the kernel has none for SCTP. They send and receive as those of UDP do.
+    // Raw sockets work even if the kernel lacks SCTP sockets. They use the same calls as UDP sockets.
     let raw = |namespace| {
         let open = || rustix::net::socket(AddressFamily::INET, SocketType::RAW, Some(ipproto::SCTP));
         UdpSocket::from(inside(namespace, open).unwrap())
@@ -377,10 +380,10 @@ fn sctp_reaches_pods_by_services_node_ports_and_host_ports() {
         [(&one.pod, "10.96.0.5", 53), (&router, "192.168.1.1", 30053), (&router, "192.168.2.3", 99)]
     {
         let (sender, receiver, mut packet) = (raw(from), raw(&three.pod), [0; 100]);
-        receiver.set_read_timeout(Some(PATIENCE)).unwrap();
+        receiver.set_read_timeout(Some(READ_TIMEOUT)).unwrap();
         let mut source_port = 40_000;
         wait_for(&format!("SCTP to {address}:{port}"), || {
-            // What was sent before the rules were there stays untranslated, so each try is another association.
+            // Use a new association for each attempt, because flows that predate the rules stay untranslated.
             source_port += 1;
             let _ = sender.send_to(&sctp_init(source_port, port), (address, 0));
             receiver.recv(&mut packet).is_ok()
@@ -390,12 +393,12 @@ fn sctp_reaches_pods_by_services_node_ports_and_host_ports() {
 }
 
 #[test]
-fn a_pod_is_reached_at_once_at_an_address_that_another_had() {
+fn a_pod_with_a_reused_address_is_reachable_immediately() {
     let Some(node) = namespace("kontiki-reuse-node") else { return };
     let state = tempfile::tempdir().unwrap();
     let mut options = pod::Options::new("test", state.path().into());
     options.mtu = Some(1500);
-    // It has room for one pod.
+    // This CIDR has room for only one pod.
     options.pod_cidrs = vec!["10.244.1.0/30".parse().unwrap()];
     let network = PodNetwork::new(options).unwrap();
     for id in ["first", "second"] {
@@ -403,7 +406,8 @@ fn a_pod_is_reached_at_once_at_an_address_that_another_had() {
         let (address, path) = (addresses[0], Path::new("/run/netns").join(&pod.0));
         let socket = inside(&pod, || UdpSocket::bind((address, 7))).unwrap();
         socket.set_read_timeout(Some(DEADLINE / 6)).unwrap();
-        // Sent only once: the kernel would find a new hardware address by itself after some seconds.
+        // Send only once. Retrying would hide a stale neighbor entry, because the kernel learns the new MAC
+        // address on its own after a few seconds.
         inside(&node, || UdpSocket::bind("0.0.0.0:0").unwrap().send_to(b"x", (address, 7)).unwrap());
         assert!(socket.recv(&mut [0]).is_ok(), "{id}");
         inside(&node, || block_on(network.detach(id, &path))).unwrap();

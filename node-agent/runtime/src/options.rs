@@ -1,5 +1,5 @@
-//! What the runtime can be told, and what follows from it. Every name it gives to anything outside its own
-//! directories derives from here, so that several runtimes share a machine.
+//! Runtime configuration. The names of all resources outside the runtime's own directories derive from it, so
+//! several runtimes can share a machine.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, Result};
 
-/// HTTP proxies. With neither URL, `HTTP_PROXY`, `HTTPS_PROXY` and `NO_PROXY` of the environment apply.
+/// HTTP proxy settings. If neither URL is set, the `HTTP_PROXY`, `HTTPS_PROXY` and `NO_PROXY` environment
+/// variables apply.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Proxies {
@@ -21,7 +22,7 @@ pub struct Proxies {
     pub exceptions: Vec<String>,
 }
 
-/// The URLs may hold passwords.
+/// Omits the URLs, which may contain passwords.
 impl std::fmt::Debug for Proxies {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Proxies").field("exceptions", &self.exceptions).finish_non_exhaustive()
@@ -32,32 +33,34 @@ impl std::fmt::Debug for Proxies {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Options {
-    /// Directory of what must survive a reboot: images and the records of sandboxes and containers.
+    /// The directory for persistent state: images, and sandbox and container records.
     pub root: PathBuf,
-    /// Directory of what a reboot may take: control sockets and pinned namespaces. Best on tmpfs.
+    /// The directory for state that need not survive a reboot: control sockets and pinned namespaces.
+    /// Preferably on tmpfs.
     pub run_dir: PathBuf,
-    /// Where CRI is served.
+    /// The path of the CRI socket.
     pub socket: PathBuf,
     /// Directories whose archives (`*.tar`, `*.tar.gz`, `*.tgz`) are imported when the server starts.
     #[serde(default)]
     pub image_dirs: Vec<PathBuf>,
-    /// Directories of CDI spec files. Where two have the same device, the later one wins.
+    /// Directories of CDI spec files. If several define the same device, the last takes precedence.
     #[serde(default = "default_cdi_spec_dirs")]
     pub cdi_spec_dirs: Vec<PathBuf>,
-    /// Cgroup, as an absolute path in the hierarchy, under which shims live, and pods whose
-    /// `cgroup_parent` is empty. No two runtimes of a machine may share it.
+    /// The absolute path of the parent cgroup for shims, and for pods whose `cgroup_parent` is empty. Must be
+    /// unique among the runtimes on a machine.
     pub cgroup_parent: String,
-    /// Binary and first arguments that become a shim, for example `["/usr/bin/kontiki", "shim"]`.
+    /// The command that starts a shim, for example `["/usr/bin/kontiki", "shim"]`.
     pub shim_command: Vec<String>,
-    /// Address of the server behind exec, attach and port-forward URLs. Loopback, with a port the kernel picks.
+    /// The listen address of the exec, attach and port-forward server. Must be loopback. Defaults to an
+    /// ephemeral port.
     #[serde(default = "default_streaming_address")]
     pub streaming_address: SocketAddr,
-    /// The pod network. Pods on the host's network work without it.
+    /// The pod network settings. Host-network pods do not depend on them.
     pub network: network::pod::Options,
-    /// Places of k3s' `registries.yaml`. The first file that exists is read for each pull.
+    /// Candidate paths of the k3s-style `registries.yaml`. The first file that exists is read for each pull.
     #[serde(default)]
     pub registries_files: Vec<PathBuf>,
-    /// The proxies of image pulls.
+    /// The proxies for image pulls.
     #[serde(default)]
     pub proxies: Proxies,
 }
@@ -71,8 +74,9 @@ fn default_streaming_address() -> SocketAddr {
 }
 
 impl Options {
-    /// The usual layout inside one directory. `name` (letters, digits and dashes) tells this runtime from others on
-    /// the machine: the cgroup and the nftables table carry it. `shim_command` as in the field.
+    /// Returns the default layout within `dir`. `name` (letters, digits and dashes) must be unique on the
+    /// machine, and is used for the cgroup and the nftables table. See [`Self::shim_command`] for the last
+    /// argument.
     pub fn in_dir(dir: &Path, name: &str, shim_command: Vec<String>) -> Self {
         let root = dir.join("runtime");
         Self {
@@ -97,7 +101,7 @@ impl Options {
         self
     }
 
-    /// Says which field cannot be used, and why.
+    /// Validates the options. The error names the invalid field.
     pub fn validate(&self) -> Result<()> {
         if self.shim_command.is_empty() {
             return Err(Error::Invalid("shim_command is empty: no binary to start shims with".into()));
@@ -108,7 +112,7 @@ impl Options {
         }
         if !self.streaming_address.ip().is_loopback() {
             return Err(Error::Invalid(format!(
-                "streaming_address {} is not loopback; its URLs carry no other protection than a token",
+                "streaming_address {} is not loopback; streaming URLs are protected only by a token",
                 self.streaming_address
             )));
         }

@@ -1,4 +1,4 @@
-//! The files and connections of a machine in memory.
+//! Simulated file and network operations of an in-memory machine.
 
 use std::{
     collections::BTreeMap,
@@ -18,8 +18,8 @@ use node_agent::{
     manifest::ManifestDirectory,
     pod::{ConfigError, allocation::Record, hook, observed, start::Start},
     probe::{
-        Purpose,
-        check::{Finding, Subject},
+        ProbeKind,
+        check::{ProbeResult, Subject},
     },
     shared::Shared,
     spec::{self, Role},
@@ -91,7 +91,7 @@ impl Host for Machine {
         pod: &Arc<Pod>,
         works: Vec<(Volume, Work)>,
     ) -> Result<(), Failure> {
-        // The start of a container reports an annotation that cannot be read.
+        // An invalid annotation is reported when the container starts.
         let ready_after = annotations::ready_after(pod).unwrap_or(None);
         self.with(|state, _| {
             state.files.entry(spec::uid(pod).to_owned()).or_default().ready_after = ready_after
@@ -103,8 +103,8 @@ impl Host for Machine {
         Vec::new()
     }
 
-    async fn take_volumes_away(&self, shared: &Arc<Shared>, uid: &str) -> Result<(), volume::Error> {
-        if self.has_disk() { Local.take_volumes_away(shared, uid).await } else { Ok(()) }
+    async fn tear_down_volumes(&self, shared: &Arc<Shared>, uid: &str) -> Result<(), volume::Error> {
+        if self.has_disk() { Local.tear_down_volumes(shared, uid).await } else { Ok(()) }
     }
 
     async fn volumes_in_use(&self, _: &Shared) -> Option<Vec<String>> {
@@ -159,16 +159,16 @@ impl Host for Machine {
         }
     }
 
-    async fn probe(&self, subject: &Subject, purpose: Purpose, _: &Probe) -> Finding {
+    async fn probe(&self, subject: &Subject, probe_kind: ProbeKind, _: &Probe) -> ProbeResult {
         let is_ready = |state: &mut State, now: Timestamp| {
             let container = state.containers.get(&runtime::number(&subject.container_id))?;
             let delay = state.files.get(&state.sandboxes.get(&container.sandbox)?.pod.uid)?.ready_after?;
             Some(clock::remaining(container.started_at?, now) >= delay)
         };
-        if purpose != Purpose::Readiness || self.with(is_ready) == Some(true) {
-            return Finding::Success;
+        if probe_kind != ProbeKind::Readiness || self.with(is_ready) == Some(true) {
+            return ProbeResult::Success;
         }
-        Finding::Failure(format!(
+        ProbeResult::Failure(format!(
             "the simulated container is not ready; see the annotation {}",
             annotations::READY_AFTER
         ))

@@ -1,4 +1,4 @@
-//! CRI on a machine in memory.
+//! The CRI implementation of an in-memory machine.
 
 use std::{net::IpAddr, time::Duration};
 
@@ -18,10 +18,10 @@ use crate::{
     state::{Container, KILLED, PodRef, Sandbox, State},
 };
 
-/// What the ID of an image has before its name.
+/// The prefix that turns an image name into its ID.
 const IMAGE_ID: &str = "simulated:";
 
-/// The number in the ID of a sandbox or container; 0, which none has, for another text.
+/// Parses a sandbox or container ID. Returns 0, which is never assigned, for invalid input.
 pub(crate) fn number(id: &str) -> u64 {
     id.parse().unwrap_or(0)
 }
@@ -45,8 +45,9 @@ impl Runtime for Machine {
             false => v1::RuntimeCondition {
                 status: false,
                 reason: "NoPodCIDR".into(),
-                message: "the Node has no pod CIDR; the cluster CIDR may be too small for so many nodes"
-                    .into(),
+                message:
+                    "the Node has no pod CIDR; the cluster CIDR may be too small for the number of nodes"
+                        .into(),
                 ..ready("NetworkReady")
             },
         };
@@ -236,7 +237,7 @@ impl Runtime for Machine {
         Ok(Vec::new())
     }
 
-    /// Only containers that stop are reported, and of each only its pod's UID.
+    /// Reports only container stop events, which carry only the pod UID.
     async fn events(&self) -> Result<Events> {
         let next = |machine: Self| async move {
             let uid = machine.wait_for(|state| state.changed.pop_first()).await;
@@ -290,7 +291,8 @@ impl Runtime for Machine {
 }
 
 impl Machine {
-    /// Looks again whenever a container has exited. The machine has no task of its own, so whoever waits keeps its time.
+    /// Re-evaluates `find` after each container exit. The machine has no background task, so waiters drive
+    /// its timers.
     async fn wait_for<T>(&self, find: impl Fn(&mut State) -> Option<T>) -> T {
         loop {
             let changed = self.0.changed.notified();
@@ -307,7 +309,7 @@ impl Machine {
     }
 }
 
-/// The sandboxes that a selector may mean, found without decoding any.
+/// Prefilters sandboxes by the selector's pod UID without decoding their status.
 fn candidates<'a>(state: &'a State, selector: &'a Selector) -> impl Iterator<Item = (&'a u64, &'a Sandbox)> {
     let uid = selector.get(labels::POD_UID);
     state.sandboxes.iter().filter(move |(_, sandbox)| uid.is_none_or(|uid| *uid == sandbox.pod.uid))
@@ -339,7 +341,7 @@ fn container_status(container: &Container) -> v1::ContainerStatus {
 }
 
 fn decode<T: Message + Default>(encoded: &[u8]) -> T {
-    T::decode(encoded).expect("this machine has encoded it")
+    T::decode(encoded).expect("the machine encoded this message itself")
 }
 
 fn image(name: &str) -> v1::Image {

@@ -1,4 +1,4 @@
-//! A simulated node against an API in memory, in paused time.
+//! Tests of a simulated node against an in-memory API, with paused time.
 
 use std::{sync::Arc, time::Duration};
 
@@ -85,7 +85,7 @@ fn web() -> Value {
 }
 
 #[tokio::test(start_paused = true)]
-async fn containers_outlive_the_agent_but_not_the_power() {
+async fn containers_survive_an_agent_restart_but_not_power_loss() {
     let mut cluster = Cluster::start().await;
     cluster.create(json!({"name": "p"}), web()).await;
     assert_eq!(cluster.pod("p", is_ready).await["status"]["podIP"], "10.1.2.2");
@@ -113,7 +113,7 @@ async fn containers_outlive_the_agent_but_not_the_power() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn pods_of_jobs_complete_and_annotations_say_otherwise() {
+async fn job_pods_complete_unless_annotations_override() {
     let cluster = Cluster::start().await;
     let owner =
         json!([{"apiVersion": "batch/v1", "kind": "Job", "name": "j", "uid": "j", "controller": true}]);

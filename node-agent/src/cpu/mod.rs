@@ -1,17 +1,19 @@
-//! The CPU manager. Under the policy `static`, containers of Guaranteed pods that ask for whole CPUs have them to themselves.
+//! The CPU manager. Under the `static` policy, containers in Guaranteed pods with integer CPU requests get
+//! exclusive CPUs.
 //!
 //! ```text
-//! all CPUs = exclusive ones, each of one container + the shared pool, for all other containers
-//!                                                    (the reserved CPUs are always in it, so it is never empty)
+//! all CPUs = exclusive CPUs, one container each + the shared pool, for all other containers
+//!                                                 (includes the reserved CPUs, so it is never empty)
 //! ```
 //!
-//! CPUs are chosen when a pod is admitted, and are in a checkpoint from then on. Containers in the shared pool are moved whenever that changes.
+//! CPUs are assigned and checkpointed at pod admission. Containers in the shared pool are updated whenever
+//! the pool changes.
 //!
-//! | module | is |
+//! | module | purpose |
 //! |---|---|
-//! | [`set`] | sets of CPUs as text |
-//! | [`topology`] | which CPUs belong together |
-//! | [`reconcile`] | keeping running containers on their CPUs |
+//! | [`set`] | parses and formats CPU sets |
+//! | [`topology`] | cores and NUMA nodes |
+//! | [`reconcile`] | updates the cpusets of running containers |
 
 pub mod reconcile;
 pub mod set;
@@ -31,7 +33,7 @@ use crate::{
     spec::{self, Role},
 };
 
-/// Why a pod gets no exclusive CPUs.
+/// An error assigning exclusive CPUs to a pod.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum AdmitError {
@@ -41,37 +43,37 @@ pub enum AdmitError {
     Checkpoint(#[from] checkpoint::Error),
 }
 
-/// As the kubelet's `cpuManagerPolicy`.
+/// The CPU manager policy, equivalent to the kubelet's `cpuManagerPolicy`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Policy {
     /// All containers run on all CPUs.
     #[default]
     None,
-    /// Some have CPUs to themselves.
+    /// Eligible containers get exclusive CPUs.
     Static,
 }
 
 /// The exclusive CPUs of a pod, by container.
 type Assignment = BTreeMap<String, CpuSet>;
 
-/// Who has which CPUs.
+/// The node's CPU assignments.
 #[derive(Debug)]
 pub struct Cpus {
     policy: Policy,
     topology: Topology,
     reserved: CpuSet,
     assigned: Checkpoints<Assignment>,
-    /// Rings when the shared pool has changed.
+    /// Notified when the shared pool changes.
     changed: Notify,
 }
 
 impl Cpus {
-    /// As the last agent left them, on this machine.
+    /// Validates the CPU options and loads existing assignments from checkpoints.
     pub fn load(options: &Options, topology: Topology) -> Result<Self, Error> {
         let text = &options.reserved_system_cpus;
         let reserved = set::parse(text)
-            .ok_or_else(|| Error::Options(format!("{text:?} is no list of CPUs such as 0-3,8")))?;
+            .ok_or_else(|| Error::Options(format!("{text:?} is not a CPU list such as 0-3,8")))?;
         let all = topology.cpus();
         if !reserved.is_subset(&all) {
             return Err(Error::Options(format!(
@@ -88,7 +90,7 @@ impl Cpus {
         Ok(Self { policy: options.cpu_manager_policy, topology, reserved, assigned, changed: Notify::new() })
     }
 
-    /// Gives a new pod the CPUs that it is to have to itself. Pods are admitted one after the other.
+    /// Assigns exclusive CPUs to a new pod. Callers must admit pods serially.
     pub fn admit(&self, uid: &str, pod: &Pod) -> Result<(), AdmitError> {
         if self.policy == Policy::None || self.assigned.contains(uid) {
             return Ok(());
@@ -101,30 +103,30 @@ impl Cpus {
         Ok(())
     }
 
-    /// Whether a running pod can get the resources of `wanted` without other exclusive CPUs than it has. Those never change.
+    /// Whether `pod` can be resized to `wanted` without changing its exclusive CPUs, which are fixed.
     pub fn allows_resize(&self, pod: &Pod, wanted: &Pod) -> bool {
         let counts = |pod| spec::containers(pod).map(move |(_, container)| exclusive_count(pod, container));
         self.policy == Policy::None || counts(pod).eq(counts(wanted))
     }
 
-    /// The pod has ended.
+    /// Releases the exclusive CPUs of a terminated pod.
     pub fn release(&self, uid: &str) {
         if self.assigned.remove(uid) {
             self.changed.notify_one();
         }
     }
 
-    /// Whether a container of the pod has CPUs to itself.
+    /// Whether any container in the pod has exclusive CPUs.
     pub fn holds(&self, uid: &str) -> bool {
         self.policy == Policy::Static && self.assigned.contains(uid)
     }
 
-    /// Those of one container.
+    /// Returns a container's exclusive CPUs.
     pub fn exclusive(&self, uid: &str, container: &str) -> Option<CpuSet> {
         self.assigned.get(uid).filter(|_| self.policy == Policy::Static)?.remove(container)
     }
 
-    /// Where a container runs, as the runtime is told; empty for anywhere.
+    /// Returns the container's cpuset for the runtime. An empty string means no restriction.
     pub fn of_container(&self, uid: &str, container: &str) -> String {
         match self.policy {
             Policy::None => String::new(),
@@ -134,7 +136,7 @@ impl Cpus {
         }
     }
 
-    /// Those that can be given to a container alone.
+    /// Returns the CPUs that are eligible for exclusive assignment.
     pub fn allocatable(&self) -> CpuSet {
         match self.policy {
             Policy::None => CpuSet::new(),
@@ -146,19 +148,19 @@ impl Cpus {
         let taken = self
             .assigned
             .with_all(|pods| pods.values().flat_map(BTreeMap::values).flatten().copied().collect());
-        // A CPU may have been reserved after a pod got it.
+        // A CPU may have been reserved after it was assigned to a pod.
         &(&self.topology.cpus() - &taken) | &self.reserved
     }
 }
 
-/// How many CPUs a container is to have to itself. In a pod with resources of its own none has any.
+/// Returns the number of exclusive CPUs for a container. Always 0 if the pod has pod-level resources.
 fn exclusive_count(pod: &Pod, container: &Container) -> usize {
     let millis = spec::request(container, "cpu").map_or(0, |cpu| cpu.millis());
     let is_entitled = resources::qos(pod) == Qos::Guaranteed && !resources::has_pod_level(pod);
     if is_entitled && millis % 1000 == 0 { usize::try_from(millis / 1000).unwrap_or(0) } else { 0 }
 }
 
-/// Chooses for all containers of a pod. What an init container had goes to those after it first.
+/// Assigns CPUs to all containers in a pod. Later containers reuse the CPUs of init containers first.
 fn assign(pod: &Pod, topology: &Topology, mut free: CpuSet) -> Result<Assignment, AdmitError> {
     let (mut assignment, mut reusable) = (Assignment::new(), CpuSet::new());
     for (role, container) in spec::containers(pod) {
@@ -199,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn whole_cpus_of_guaranteed_pods_are_theirs_until_they_end() {
+    fn guaranteed_pods_hold_exclusive_cpus_until_termination() {
         let dir = tempfile::tempdir().unwrap();
         let cpus = load(&dir, Policy::Static, "0").unwrap();
         let containers = [container("one", "1"), container("two", "2"), container("part", "1500m")];

@@ -1,4 +1,4 @@
-//! Keeping running containers on their CPUs: those of the shared pool leave a CPU that a container gets to itself, and come back when it has ended.
+//! Updates the cpusets of running containers as exclusive CPUs leave and rejoin the shared pool.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -12,7 +12,8 @@ use crate::{
     shared::Shared,
 };
 
-/// Works until shutdown: after each change, and now and then for containers that were being made during one.
+/// Runs until shutdown. Reconciles after each change, and periodically to catch containers created during a
+/// change.
 pub async fn run(shared: Arc<Shared>, shutdown: CancellationToken) {
     if shared.cpus.policy == Policy::None {
         return shutdown.cancelled().await;
@@ -21,16 +22,16 @@ pub async fn run(shared: Arc<Shared>, shutdown: CancellationToken) {
         let mut applied = HashMap::new();
         loop {
             if let Err(error) = reconcile(&shared, &mut applied).await {
-                warn!(%error, "containers may run on CPUs that are not theirs");
+                warn!(%error, "cannot update container cpusets");
             }
-            // A change and the end of the wait mean the same.
+            // Reconcile on either a change or the timeout.
             drop(tokio::time::timeout(limits::CPU_RECONCILE, shared.cpus.changed.notified()).await);
         }
     };
     shutdown.run_until_cancelled(work).await;
 }
 
-/// `applied` has the CPUs that the runtime was told, by the id of the container.
+/// `applied` holds the cpuset last sent to the runtime, by container ID.
 async fn reconcile(shared: &Shared, applied: &mut HashMap<String, String>) -> cri::Result<()> {
     let mut running = shared.runtime.list_containers(cri::Selector::new()).await?;
     running.retain(|container| container.state == v1::ContainerState::ContainerRunning as i32);
@@ -48,7 +49,7 @@ async fn reconcile(shared: &Shared, applied: &mut HashMap<String, String>) -> cr
         let limits = v1::LinuxContainerResources { cpuset_cpus: cpus.clone(), ..Default::default() };
         match shared.runtime.update_container(&container.id, limits).await {
             Ok(()) => drop(applied.insert(container.id, cpus)),
-            // One that fails keeps no other from being moved.
+            // Continue with the other containers.
             Err(error) => outcome = Err(error),
         }
     }

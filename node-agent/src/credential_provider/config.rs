@@ -1,4 +1,4 @@
-//! The kubelet's `CredentialProviderConfig`: which providers there are, and for which images.
+//! Parses the kubelet's `CredentialProviderConfig`, which maps images to credential providers.
 
 use std::{
     fs,
@@ -11,7 +11,7 @@ use serde::Deserialize;
 
 use super::Error;
 
-/// The versions of requests and responses. They have the same fields, as far as they are used here.
+/// Supported request and response API versions. The fields used here are identical in all of them.
 const API_VERSIONS: [&str; 3] = [
     "credentialprovider.kubelet.k8s.io/v1",
     "credentialprovider.kubelet.k8s.io/v1beta1",
@@ -28,21 +28,21 @@ struct Config {
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Provider {
-    /// The file name of its binary.
+    /// The file name of the provider's binary.
     pub name: String,
-    /// The images that it is asked for.
+    /// Patterns of the images for which the provider is invoked.
     pub match_images: Vec<String>,
     default_cache_duration: String,
-    /// The API version of its requests and responses.
+    /// The API version of requests and responses.
     pub api_version: String,
-    /// Its arguments.
+    /// Command-line arguments.
     #[serde(default)]
     pub args: Vec<String>,
-    /// Its variables besides the agent's.
+    /// Environment variables added to those inherited from the agent.
     #[serde(default)]
     pub env: Vec<Variable>,
     token_attributes: Option<serde_json::Value>,
-    /// Where it is.
+    /// The path of the provider's binary.
     #[serde(skip)]
     pub program: PathBuf,
 }
@@ -50,16 +50,16 @@ pub struct Provider {
 /// An environment variable of a provider.
 #[derive(Debug, Deserialize)]
 pub struct Variable {
-    /// Its name.
+    /// The variable's name.
     pub name: String,
-    /// Its value.
+    /// The variable's value.
     pub value: String,
 }
 
-/// Reads a file in YAML or JSON, whose binaries are in `bin_dir`.
+/// Reads a YAML or JSON configuration file. Provider binaries are resolved in `bin_dir`.
 pub(super) fn read(file: &Path, bin_dir: &Path) -> Result<Vec<Provider>, Error> {
     let bytes = fs::read(file)?;
-    // By way of a tree, so that the parser of YAML is compiled for one type only.
+    // Parse into a `Value` first, so that the YAML parser is instantiated for only one type.
     let tree: serde_json::Value = serde_saphyr::from_slice(&bytes).map_err(Box::new)?;
     let Config { kind, mut providers } = serde_json::from_value(tree)?;
     if kind != "CredentialProviderConfig" {
@@ -73,9 +73,9 @@ pub(super) fn read(file: &Path, bin_dir: &Path) -> Result<Vec<Provider>, Error> 
 }
 
 impl Provider {
-    /// How long an answer is kept that says this about it, or nothing.
-    pub(super) fn cache_duration(&self, said: Option<&str>) -> Result<Duration, Error> {
-        let text = said.unwrap_or(&self.default_cache_duration);
+    /// Parses a response's cache duration, falling back to the provider's default.
+    pub(super) fn cache_duration(&self, duration_text: Option<&str>) -> Result<Duration, Error> {
+        let text = duration_text.unwrap_or(&self.default_cache_duration);
         let duration = go_duration::parse(text).ok();
         duration.ok_or_else(|| Error::Duration(text.to_owned()))
     }

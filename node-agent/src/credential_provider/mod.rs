@@ -1,10 +1,11 @@
-//! Credential providers: binaries on the node that get short-lived credentials for a registry, such as `ecr-credential-provider`.
+//! Credential providers: binaries on the node that get short-lived credentials for a registry, such as
+//! `ecr-credential-provider`.
 //!
 //! ```text
-//! image ──matches a provider?──▶ its answer is in the cache? ──no──▶ program: request on stdin, response on stdout ──▶ credentials for the pull
+//! image ──matches a provider?──▶ response cached? ──no──▶ binary: request on stdin, response on stdout ──▶ credentials for the pull
 //! ```
 //!
-//! Credentials are only ever in memory, and in no log.
+//! Credentials are never written to disk or logged.
 
 mod config;
 mod pattern;
@@ -40,7 +41,7 @@ enum Error {
     Yaml(#[from] Box<serde_saphyr::Error>),
     #[error(transparent)]
     Schema(#[from] serde_json::Error),
-    #[error("it is not of kind CredentialProviderConfig")]
+    #[error("kind must be CredentialProviderConfig")]
     Kind,
     #[error("provider {0}")]
     Provider(String, #[source] Box<Error>),
@@ -52,25 +53,26 @@ enum Error {
     NoImages,
     #[error("tokenAttributes are not supported")]
     TokenAttributes,
-    #[error("{0:?} is no duration")]
+    #[error("{0:?} is not a valid duration")]
     Duration(String),
-    #[error("starting it")]
+    #[error("cannot start the provider")]
     Spawn(#[source] io::Error),
-    #[error("waiting for it")]
+    #[error("cannot wait for the provider")]
     Wait(#[source] io::Error),
-    #[error("it did not answer in time")]
+    #[error("the provider timed out")]
     Timeout,
     #[error("{0}: {1}")]
     Exit(ExitStatus, String),
-    #[error("its answer is no CredentialProviderResponse of {0}")]
+    #[error("the output is not a {0} CredentialProviderResponse")]
     Response(String),
 }
 
-/// The providers of a node.
+/// A node's credential providers and their caches.
 #[derive(Default)]
 pub struct Providers(Vec<(Provider, Mutex<Cache>)>);
 
-/// The answers of one provider with the time when they end, by the image or the registry that they are for, or by the empty text if they are for all.
+/// One provider's cached responses and their expiry times. Keyed by image, by registry, or by the empty
+/// string for global responses.
 type Cache = BTreeMap<String, (Instant, Arc<Response>)>;
 
 #[derive(Deserialize)]
@@ -80,7 +82,7 @@ struct Response {
     kind: String,
     cache_key_type: CacheKeyType,
     cache_duration: Option<String>,
-    /// By the pattern of the images that they are for.
+    /// Credentials keyed by image pattern.
     auth: Option<BTreeMap<String, Credentials>>,
 }
 
@@ -99,7 +101,7 @@ struct Credentials {
 }
 
 impl Providers {
-    /// Those that the options name.
+    /// Loads the providers configured in `options`.
     pub fn load(options: &Options) -> Result<Self, crate::Error> {
         let Some(file) = &options.image_credential_provider_config else { return Ok(Self::default()) };
         let bin_dir = options.image_credential_provider_bin_dir.as_ref();
@@ -111,7 +113,8 @@ impl Providers {
         Ok(Self(providers.into_iter().map(|provider| (provider, Mutex::default())).collect()))
     }
 
-    /// The credentials to try for an image, the most specific of each provider first. One that fails has none: the image may need none.
+    /// Returns the credentials to try for an image, most specific first within each provider. Failing
+    /// providers are skipped, because the image may be public.
     pub async fn credentials(&self, image: &str) -> Vec<AuthConfig> {
         let repository = pattern::repository(image);
         let is_for_it = |pattern: &String| pattern::matches(pattern, &repository);
@@ -119,8 +122,8 @@ impl Providers {
         for (provider, cache) in
             self.0.iter().filter(|(provider, _)| provider.match_images.iter().any(is_for_it))
         {
-            // Pulls that begin together wait for one answer.
-            match answer(provider, &mut *cache.lock().await, &repository).await {
+            // The lock makes concurrent pulls share one provider call.
+            match cached_response(provider, &mut *cache.lock().await, &repository).await {
                 Ok(response) => {
                     let entries =
                         response.auth.iter().flatten().rev().filter(|(pattern, _)| is_for_it(pattern));
@@ -140,7 +143,11 @@ impl Providers {
     }
 }
 
-async fn answer(provider: &Provider, cache: &mut Cache, repository: &str) -> Result<Arc<Response>, Error> {
+async fn cached_response(
+    provider: &Provider,
+    cache: &mut Cache,
+    repository: &str,
+) -> Result<Arc<Response>, Error> {
     let key = |kind| match kind {
         CacheKeyType::Image => repository,
         CacheKeyType::Registry => repository.split('/').next().unwrap_or(repository),
@@ -151,9 +158,12 @@ async fn answer(provider: &Provider, cache: &mut Cache, repository: &str) -> Res
     if let Some((_, known)) = kinds.into_iter().find_map(|kind| cache.get(key(kind))) {
         return Ok(Arc::clone(known));
     }
-    let asked =
-        tokio::time::timeout(limits::CREDENTIAL_PROVIDER_TIMEOUT, Box::pin(ask(provider, repository))).await;
-    let response = Arc::new(asked.map_err(|_| Error::Timeout)??);
+    let result = tokio::time::timeout(
+        limits::CREDENTIAL_PROVIDER_TIMEOUT,
+        Box::pin(run_provider(provider, repository)),
+    )
+    .await;
+    let response = Arc::new(result.map_err(|_| Error::Timeout)??);
     let until = Instant::now().checked_add(provider.cache_duration(response.cache_duration.as_deref())?);
     if let Some(until) = until.filter(|_| cache.len() < limits::CREDENTIALS_CACHED_MAX) {
         cache.insert(key(response.cache_key_type).to_owned(), (until, Arc::clone(&response)));
@@ -161,7 +171,7 @@ async fn answer(provider: &Provider, cache: &mut Cache, repository: &str) -> Res
     Ok(response)
 }
 
-async fn ask(provider: &Provider, repository: &str) -> Result<Response, Error> {
+async fn run_provider(provider: &Provider, repository: &str) -> Result<Response, Error> {
     let mut child = Command::new(&provider.program)
         .args(&provider.args)
         .envs(provider.env.iter().map(|variable| (&variable.name, &variable.value)))
@@ -174,7 +184,7 @@ async fn ask(provider: &Provider, repository: &str) -> Result<Response, Error> {
     let request =
         json!({"apiVersion": provider.api_version, "kind": "CredentialProviderRequest", "image": repository});
     if let Some(mut input) = child.stdin.take() {
-        // One that does not read it may answer all the same.
+        // Ignore write errors: a provider may respond without reading the request.
         drop(input.write_all(format!("{request}\n").as_bytes()).await);
     }
     let (output, errors) = tokio::join!(read(child.stdout.take()), read(child.stderr.take()));
@@ -182,14 +192,14 @@ async fn ask(provider: &Provider, repository: &str) -> Result<Response, Error> {
     if !status.success() {
         return Err(Error::Exit(status, String::from_utf8_lossy(&errors).trim().to_owned()));
     }
-    // The parser's own words could quote a password.
+    // Discard the parse error, which could quote a password.
     let response: Option<Response> = serde_json::from_slice(&output).ok();
     let is_expected =
         |it: &Response| it.kind == "CredentialProviderResponse" && it.api_version == provider.api_version;
     response.filter(is_expected).ok_or_else(|| Error::Response(provider.api_version.clone()))
 }
 
-/// What a program prints, up to a bound. An answer that was cut short does not parse.
+/// Reads a provider's output up to the size limit. A truncated response fails to parse.
 async fn read(stream: Option<impl AsyncRead + Unpin>) -> Vec<u8> {
     let mut bytes = Vec::new();
     if let Some(stream) = stream {
@@ -206,7 +216,7 @@ mod tests {
 
     use super::*;
 
-    /// A node whose provider is a shell. It notes its requests in a file and answers with `response`.
+    /// Configures a shell script provider that logs its requests to a file and prints `response`.
     fn load(dir: &tempfile::TempDir, response: &Value, more: &Value) -> Result<Providers, crate::Error> {
         let mut provider = json!({
             "name": "sh", "matchImages": ["*.example.com"], "defaultCacheDuration": "10m",
@@ -235,8 +245,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_provider_is_asked_for_its_images_unless_its_last_answer_still_holds() {
-        for (kind, duration, asked) in
+    async fn a_provider_runs_for_matching_images_unless_cached() {
+        for (kind, duration, result) in
             [("Image", None, 3), ("Registry", None, 2), ("Global", None, 1), ("Global", Some("0s"), 4)]
         {
             let dir = tempfile::tempdir().unwrap();
@@ -253,13 +263,13 @@ mod tests {
                 assert_eq!(users, expected, "{image}");
             }
             let requests = fs::read_to_string(dir.path().join("requests")).unwrap();
-            assert_eq!(requests.lines().count(), asked, "{kind} {duration:?}");
+            assert_eq!(requests.lines().count(), result, "{kind} {duration:?}");
             assert!(requests.contains(r#""image":"a.example.com/team/app""#), "{requests}");
         }
     }
 
     #[tokio::test]
-    async fn a_provider_that_fails_gives_nothing_and_one_that_cannot_work_is_refused() {
+    async fn a_failing_provider_returns_nothing_and_an_invalid_one_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let good = response("Image", None);
         let fails = json!({"args": ["-c", "echo \"$0\"; exit 1", good.to_string()]});
@@ -269,7 +279,7 @@ mod tests {
         for (more, why) in [
             (json!({"name": "no-such-provider"}), "is not a binary"),
             (json!({"apiVersion": "v2"}), "is not supported"),
-            (json!({"defaultCacheDuration": "long"}), "is no duration"),
+            (json!({"defaultCacheDuration": "long"}), "is not a valid duration"),
             (json!({"tokenAttributes": {"requireServiceAccount": true}}), "are not supported"),
         ] {
             assert!(load(&dir, &good, &more).err().unwrap().to_string().contains(why), "{more}");

@@ -1,6 +1,6 @@
-//! Which images a pattern such as `*.dkr.ecr.*.amazonaws.com` or `registry.io:5000/team` stands for.
+//! Matches images against patterns such as `*.dkr.ecr.*.amazonaws.com` or `registry.io:5000/team`.
 
-/// An image or a pattern in its three parts.
+/// An image or pattern, split into host, port and path.
 struct Location<'a> {
     host: &'a str,
     port: &'a str,
@@ -21,7 +21,8 @@ pub fn repository(image: &str) -> String {
     crate::cri::Reference::parse(image).map(|name| name.name()).unwrap_or_default()
 }
 
-/// Whether a [`repository`] matches: the labels of its host one by one, the same port, and a path that begins with that of the pattern.
+/// Whether a [`repository`] matches `pattern`: each host label matches, the ports are equal, and the
+/// pattern's path is a prefix.
 pub fn matches(pattern: &str, repository: &str) -> bool {
     let (pattern, image) = (Location::of(pattern), Location::of(repository));
     let (globs, labels) = (pattern.host.split('.'), image.host.split('.'));
@@ -31,7 +32,7 @@ pub fn matches(pattern: &str, repository: &str) -> bool {
         && image.path.starts_with(pattern.path)
 }
 
-/// A `*` stands for any text.
+/// Matches one host label against a glob in which `*` matches any text.
 fn is_like(glob: &str, label: &str) -> bool {
     let Some((before, after)) = glob.split_once('*') else { return glob == label };
     let Some(rest) = label.strip_prefix(before) else { return false };
@@ -43,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_star_stands_for_a_part_of_one_label() {
+    fn a_wildcard_matches_within_one_label() {
         for (pattern, image, expected) in [
             ("*.dkr.ecr.*.amazonaws.com", "12.dkr.ecr.eu-west-1.amazonaws.com/app:1", true),
             ("*.azurecr.io", "a.b.azurecr.io/app", false),

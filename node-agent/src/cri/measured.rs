@@ -1,4 +1,4 @@
-//! A runtime whose calls are counted and timed, under the kubelet's names for them.
+//! A runtime wrapper that records call counts and latencies under the kubelet's operation names.
 
 use std::sync::Arc;
 
@@ -8,22 +8,22 @@ use tokio::time::Instant;
 use super::{Events, Kind, PullProgress, Result, Runtime, Selector, v1};
 use crate::measurements::Measurements;
 
-/// Passes every call on.
+/// Delegates every call to a runtime and records metrics.
 pub struct Measured {
-    /// Who answers.
+    /// The wrapped runtime.
     pub runtime: Arc<dyn Runtime>,
-    /// Where calls are counted.
+    /// The metrics to update.
     pub measurements: Measurements,
 }
 
 macro_rules! calls {
-    ($($operation:literal: $call:ident($($argument:ident: $type:ty),*) -> $answer:ty;)*) => {
+    ($($operation:literal: $call:ident($($argument:ident: $type:ty),*) -> $output:ty;)*) => {
         #[async_trait]
         impl Runtime for Measured {
-            $(async fn $call(&self, $($argument: $type),*) -> Result<$answer> {
+            $(async fn $call(&self, $($argument: $type),*) -> Result<$output> {
                 let began = Instant::now();
                 let outcome = self.runtime.$call($($argument),*).await;
-                // To ask for what was just removed is part of the normal course.
+                // `NotFound` is expected for objects that were just removed.
                 let has_failed = outcome.as_ref().is_err_and(|error| error.kind != Kind::NotFound);
                 self.measurements.runtime_operation($operation, began.elapsed(), has_failed);
                 outcome

@@ -1,4 +1,4 @@
-//! Giving devices to containers. Those of all containers of a pod are chosen at once, when the first of them starts.
+//! Device allocation. Devices for all of a pod's containers are selected when the first container starts.
 
 use std::path::Path;
 
@@ -14,15 +14,15 @@ use super::{
 };
 use crate::{cri::v1, limits, shared::Shared, spec, volume::csi::layout::Layout};
 
-/// Adds the devices of a container to what the runtime is told.
-pub async fn give(
+/// Allocates a container's devices and adds them to its CRI configuration.
+pub async fn add_devices(
     shared: &Shared,
     pod: &Pod,
     container: &str,
     config: &mut v1::ContainerConfig,
 ) -> Result<(), Error> {
     for resource in plan::demands(pod).into_keys() {
-        let given = give_one(shared, pod, container, &resource).await;
+        let given = allocate_resource(shared, pod, container, &resource).await;
         if let Some(response) = given.map_err(|why| Error::Plugin(resource, Box::new(why)))? {
             apply(response, shared.csi.layout(), config);
         }
@@ -30,7 +30,7 @@ pub async fn give(
     Ok(())
 }
 
-async fn give_one(
+async fn allocate_resource(
     shared: &Shared,
     pod: &Pod,
     container: &str,
@@ -56,8 +56,8 @@ async fn give_one(
     Ok(Some(ContainerAllocateResponse::decode(bytes.as_slice())?))
 }
 
-/// Chooses the devices of all containers, and asks the plugin for them. What a container had before the machine started again it gets again, if that
-/// is still healthy.
+/// Selects devices for all containers and calls the plugin's `Allocate`. After a reboot, containers get their
+/// previous devices if those are still healthy.
 async fn assign(
     shared: &Shared,
     pod: &Pod,
@@ -88,7 +88,8 @@ async fn assign(
     Ok(assignment)
 }
 
-/// The plugin of a resource, and its healthy devices. Plugins start with the node, too.
+/// Returns a resource's plugin and healthy devices. Waits for registration, because the plugin may still be
+/// starting.
 async fn wait_for(plugins: &Plugins, resource: &str) -> Result<(Plugin, Ids), Error> {
     let present = || {
         let known = plugins.resources.borrow().get(resource).cloned()?;
@@ -100,14 +101,15 @@ async fn wait_for(plugins: &Plugins, resource: &str) -> Result<(Plugin, Ids), Er
             changes.next().await;
         }
     };
-    // Whether it came or the time is over shows now.
+    // A timeout is reported as `NotRegistered` below.
     drop(tokio::time::timeout(limits::DRIVER_WAIT, comes).await);
     present().ok_or(Error::NotRegistered)
 }
 
-/// What the container says itself, and what an earlier plugin said, stays.
+/// Merges a plugin's response into `config`. Settings from the container or an earlier plugin take
+/// precedence.
 fn apply(response: ContainerAllocateResponse, layout: &Layout, config: &mut v1::ContainerConfig) {
-    let here = |path: &str| layout.meant(Path::new(path)).to_string_lossy().into_owned();
+    let here = |path: &str| layout.local_path(Path::new(path)).to_string_lossy().into_owned();
     for (key, value) in response.envs {
         if !config.envs.iter().any(|known| known.key == key) {
             config.envs.push(v1::KeyValue { key, value });

@@ -2,18 +2,19 @@
 //!
 //! ```text
 //! plugin ──Register──▶ kubelet.sock ──ListAndWatch──▶ capacity and allocatable of the Node ──▶ the scheduler sends a pod
-//!        pod is admitted: devices are counted ──▶ its first container starts: they are chosen, Allocate ──▶ the pod ends: they are free
+//!        pod admission: devices are counted ──▶ first container start: Allocate ──▶ pod termination: devices are released
 //! ```
 //!
-//! No device belongs to two pods. Which pod has which is in a checkpoint before any container gets it, so a new agent knows. While a plugin is away,
-//! as after a start of the agent or the machine, its pods run on and new ones wait for it.
+//! A device is never assigned to two pods. Assignments are checkpointed before use, so they survive an agent
+//! restart. While a plugin is disconnected, for example after a restart or reboot, its pods keep running and
+//! new pods wait.
 //!
-//! | module | is |
+//! | module | purpose |
 //! |---|---|
 //! | [`plan`] | pure: how many devices a pod needs, and which it gets |
 //! | [`plugin`] | calls to a plugin |
-//! | [`registration`] | plugins that come and go |
-//! | [`allocate`] | giving devices to containers |
+//! | [`registration`] | plugin registration and disconnection |
+//! | [`allocate`] | allocates devices to containers |
 
 pub mod allocate;
 pub mod plan;
@@ -36,7 +37,7 @@ use crate::{
     sys::socket::CallError,
 };
 
-/// Why a pod does not get its devices.
+/// An error allocating devices to a pod.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum Error {
@@ -46,11 +47,11 @@ pub enum Error {
     NotRegistered,
     #[error("requested number of devices unavailable for {0}. Requested: {1}, Available: {2}")]
     Unavailable(String, usize, usize),
-    #[error("Allocate answered for no container")]
+    #[error("Allocate returned no container response")]
     EmptyResponse,
-    #[error("damaged checkpoint")]
+    #[error("corrupt checkpoint")]
     Base64(#[from] base64::DecodeError),
-    #[error("damaged checkpoint")]
+    #[error("corrupt checkpoint")]
     Protobuf(#[from] prost::DecodeError),
     #[error(transparent)]
     Call(#[from] CallError),
@@ -58,17 +59,17 @@ pub enum Error {
     Checkpoint(#[from] checkpoint::Error),
 }
 
-/// The device plugins of this node, and who has their devices.
+/// The node's device plugins and device assignments.
 pub struct Plugins {
-    /// By the name of the resource.
+    /// Keyed by resource name.
     resources: watch::Sender<BTreeMap<String, Resource>>,
-    /// Where the next agent finds which resources are of plugins.
+    /// Checkpoint of the resources and devices that plugins provide.
     resources_file: PathBuf,
-    /// For each pod, by the name of the resource.
+    /// Each pod's assignments, keyed by resource name.
     assigned: Checkpoints<BTreeMap<String, Assignment>>,
-    /// How many devices admitted pods need, by UID and resource.
+    /// Number of devices that admitted pods need, by pod UID and resource.
     promised: Mutex<BTreeMap<String, BTreeMap<String, usize>>>,
-    /// One pod chooses among the devices of a resource at a time.
+    /// Serializes device selection per resource.
     choosing: KeyedMutex<String>,
     arrivals: mpsc::Sender<Plugin>,
 }
@@ -76,43 +77,44 @@ pub struct Plugins {
 /// The devices of one plugin.
 #[derive(Clone, Debug, Default)]
 struct Resource {
-    /// None while it is away.
+    /// `None` while the plugin is disconnected.
     plugin: Option<Plugin>,
-    /// Empty once it has been away for too long.
+    /// All device IDs. Cleared when a disconnected plugin's grace period expires.
     all: Ids,
     healthy: Ids,
 }
 
-/// What a pod has of one resource.
+/// A pod's devices of one resource.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Assignment {
-    /// What the plugin has prepared is lost when the machine starts again.
+    /// Detects reboots, which invalidate the plugin's device setup.
     boot_id: String,
-    /// The plugin wants to be called before each start of a container.
+    /// Whether the plugin requires `PreStartContainer` before each container start.
     pre_start: bool,
     containers: BTreeMap<String, Granted>,
 }
 
-/// What one container has of it.
+/// A container's devices of one resource.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Granted {
     ids: Ids,
-    /// The plugin's answer to `Allocate`, as protobuf in base64.
+    /// The plugin's `Allocate` response, as base64-encoded protobuf.
     response: String,
 }
 
-/// How many devices of a resource the node has.
+/// The node's device counts for one resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Count {
-    /// All.
+    /// The total number of devices.
     pub capacity: usize,
-    /// The healthy ones.
+    /// The number of healthy devices.
     pub allocatable: usize,
 }
 
 impl Plugins {
-    /// As the last agent left them, with every plugin away. The receiver is for [`registration::run`].
+    /// Restores the state from checkpoints, with all plugins disconnected. Pass the receiver to
+    /// [`registration::run`].
     pub fn load(options: &Options) -> (Self, mpsc::Receiver<Plugin>) {
         let resources_file = options.root_dir.join("device_plugins.json");
         let known: BTreeMap<String, Ids> = checkpoint::read(&resources_file).unwrap_or_default();
@@ -129,7 +131,7 @@ impl Plugins {
         (plugins, arrived)
     }
 
-    /// What the Node says, by resource.
+    /// Returns the device counts for Node status, by resource.
     pub fn counts(&self) -> BTreeMap<String, Count> {
         let count = |of: &Resource| Count { capacity: of.all.len(), allocatable: of.healthy.len() };
         self.resources.borrow().iter().map(|(name, resource)| (name.clone(), count(resource))).collect()
@@ -140,18 +142,19 @@ impl Plugins {
         self.resources.borrow().iter().map(|(name, of)| (name.clone(), of.healthy.clone())).collect()
     }
 
-    /// To learn when devices or their health have changed.
+    /// Subscribes to changes in devices or their health.
     pub fn changes(&self) -> Changes {
         Changes(self.resources.subscribe())
     }
 
-    /// Promises a new pod its devices, if so many are left. Extended resources that no plugin offers are only the scheduler's to count.
+    /// Reserves devices for a new pod, or fails if too few are available. Extended resources without a plugin
+    /// are tracked only by the scheduler.
     pub fn admit(&self, uid: &str, pod: &Pod) -> Result<(), Error> {
         let mut promised = self.promised.lock();
         let demands = plan::demands(pod);
         for (name, requested) in &demands {
             let Some(resource) = self.resources.borrow().get(name).cloned() else { continue };
-            // A plugin that is away is expected back with all its devices.
+            // Assume that a disconnected plugin will return with all its devices.
             let usable = if resource.plugin.is_some() { resource.healthy } else { resource.all };
             let has_them = |uid: &str| self.assigned.get(uid).is_some_and(|has| has.contains_key(name));
             let waiting = promised.iter().filter(|(other, _)| *other != uid && !has_them(other));
@@ -165,7 +168,7 @@ impl Plugins {
         Ok(())
     }
 
-    /// Takes note of a pod that an earlier agent admitted.
+    /// Restores the reservation of a pod admitted before an agent restart.
     pub fn keep(&self, uid: &str, pod: &Pod) {
         self.promised.lock().insert(uid.to_owned(), plan::demands(pod));
     }
@@ -175,7 +178,7 @@ impl Plugins {
         self.assigned.contains(uid)
     }
 
-    /// The pod uses its devices no more.
+    /// Releases a pod's devices.
     pub fn release(&self, uid: &str) {
         self.promised.lock().remove(uid);
         self.assigned.remove(uid);
@@ -188,7 +191,7 @@ impl Plugins {
             .collect()
     }
 
-    /// How they are, for the status of the container.
+    /// Returns the health of a container's devices, for its status.
     pub fn health(&self, uid: &str, container: &str) -> Vec<ResourceStatus> {
         let devices = self.of_container(uid, container);
         let resources = self.resources.borrow();
@@ -204,7 +207,7 @@ impl Plugins {
         devices.into_iter().map(status).collect()
     }
 
-    /// The devices of a resource that other pods than this one have.
+    /// Returns the devices of a resource that are assigned to pods other than `uid`.
     fn taken(&self, resource: &str, uid: &str) -> Ids {
         self.assigned.with_all(|pods| {
             let others =
@@ -217,14 +220,14 @@ impl Plugins {
     }
 }
 
-/// Tells of changes among the devices.
+/// A subscription to device changes.
 pub struct Changes(watch::Receiver<BTreeMap<String, Resource>>);
 
 impl Changes {
-    /// Waits for the next one. Cancel-safe.
+    /// Waits for the next change. Cancel-safe.
     pub async fn next(&mut self) {
         if self.0.changed().await.is_err() {
-            // The agent has ended.
+            // The agent has shut down.
             std::future::pending::<()>().await;
         }
     }

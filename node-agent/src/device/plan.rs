@@ -1,4 +1,4 @@
-//! How many devices the containers of a pod need, and which ones they get.
+//! Computes how many devices a pod's containers need and which devices to assign.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,10 +10,11 @@ use crate::{
     spec::{self, Role},
 };
 
-/// Devices, by the names that their plugin gives them.
+/// A set of device IDs, as reported by a plugin.
 pub type Ids = BTreeSet<String>;
 
-/// How many devices of a resource a container needs from a plugin. Those that the scheduler gave it through a ResourceClaim come from a DRA driver.
+/// Returns the number of devices a container needs from a plugin. Excludes devices that the scheduler
+/// allocated through a ResourceClaim, which come from a DRA driver.
 pub fn need(pod: &Pod, container: &Container, resource: &str) -> usize {
     let mut claimed =
         spec::status(pod).extended_resource_claim_status.iter().flat_map(|s| &s.request_mappings);
@@ -23,7 +24,7 @@ pub fn need(pod: &Pod, container: &Container, resource: &str) -> usize {
     spec::limit(container, resource).and_then(|count| usize::try_from(count.units()).ok()).unwrap_or(0)
 }
 
-/// For each extended resource that a pod asks for, the most that it uses at a time.
+/// Returns a pod's peak concurrent demand for each extended resource.
 pub fn demands(pod: &Pod) -> BTreeMap<String, usize> {
     let limits = spec::containers(pod).filter_map(|(_, c)| c.resources.as_ref()?.limits.as_ref());
     let names = limits.flat_map(BTreeMap::keys).filter(|name| resources::is_extended(name));
@@ -35,32 +36,33 @@ pub fn demands(pod: &Pod) -> BTreeMap<String, usize> {
     names.filter_map(demand).collect()
 }
 
-/// The devices that the containers of one pod choose from, in the order in which they start.
+/// The devices available to a pod's containers, which allocate in start order.
 #[derive(Debug, Default)]
 pub struct Pool {
-    /// Nobody has them.
+    /// Unassigned devices.
     free: Ids,
-    /// Init containers of the pod had them, and have ended by now.
+    /// Devices used by the pod's earlier init containers.
     reusable: Ids,
 }
 
 impl Pool {
-    /// Before the first container.
+    /// Creates the pool for a pod's first container.
     pub fn new(free: Ids) -> Self {
         Self { free, reusable: Ids::new() }
     }
 
-    /// All that the next container could get.
+    /// Returns all devices available to the next container.
     pub fn available(&self) -> Vec<String> {
         self.reusable.union(&self.free).cloned().collect()
     }
 
-    /// Those that it gets in any case: the pod has them already.
+    /// Returns the devices that the next container must reuse, because the pod already holds them.
     pub fn required(&self, count: usize) -> Vec<String> {
         self.reusable.iter().take(count).cloned().collect()
     }
 
-    /// Takes devices for a container: the required ones, then those that are preferred, then any. Nothing if there are too few.
+    /// Takes `count` devices for a container: required first, then preferred, then any. Returns `None` if too
+    /// few are available.
     pub fn take(&mut self, role: Role, count: usize, preferred: &[String]) -> Option<Ids> {
         let preferred = preferred.iter().filter(|id| self.free.contains(*id));
         let mut chosen = Ids::new();
@@ -92,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn devices_of_init_containers_are_used_again_and_those_of_sidecars_are_not() {
+    fn devices_are_reused_from_init_containers_but_not_sidecars() {
         let mut pool = Pool::new(ids("abcde"));
         let preferred = ["unknown", "e", "e", "d"].map(String::from);
         assert_eq!(pool.take(Role::Init, 2, &preferred), Some(ids("de")));
@@ -104,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_needs_what_it_uses_at_a_time_and_has_no_claim_for() {
+    fn demand_is_peak_usage_excluding_claimed_devices() {
         let asking = |name: &str, gpus: &str| json!({"name": name, "resources": {"limits": {"a.com/gpu": gpus, "a.com/nic": "1", "cpu": "1"}}});
         let claimed = ["first", "web", "log"]
             .map(|name| json!({"containerName": name, "resourceName": "a.com/nic", "requestName": "r"}));

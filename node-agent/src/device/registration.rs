@@ -1,6 +1,7 @@
 //! Device plugin registration.
 //!
-//! Device plugins that come and go. They register at `device-plugins/kubelet.sock`, and are there for as long as their list of devices is open.
+//! Plugins register at `device-plugins/kubelet.sock` and count as connected while their `ListAndWatch` stream
+//! is open.
 
 use std::{
     collections::BTreeMap,
@@ -35,13 +36,13 @@ use crate::{
 /// The only version of the protocol.
 const VERSION: &str = "v1beta1";
 
-/// Serves the socket and follows the plugins until shutdown.
+/// Serves the registration socket and watches the plugins until shutdown.
 pub async fn run(shared: Arc<Shared>, arrived: mpsc::Receiver<Plugin>, shutdown: CancellationToken) {
     let work = async { tokio::join!(Box::pin(serve(&shared)), follow_all(&shared.devices, arrived)) };
     shutdown.run_until_cancelled(work).await;
 }
 
-/// Takes in a plugin, in the place of an earlier one of the same resource.
+/// Registers a plugin, replacing any earlier plugin for the same resource.
 pub async fn register(
     plugins: &Plugins,
     resource: &str,
@@ -64,7 +65,7 @@ pub async fn register(
 
 async fn serve(shared: &Arc<Shared>) {
     let dir = shared.options.root_dir.join("device-plugins");
-    // Plugins register again when their socket is gone, or when ours is new.
+    // Plugins re-register when their socket is removed or `kubelet.sock` is recreated.
     for entry in fs::read_dir(&dir).into_iter().flatten().flatten() {
         if entry.file_type().is_ok_and(|kind| kind.is_socket())
             && let Err(error) = fs::remove_file(entry.path())
@@ -94,7 +95,7 @@ impl Registration for Service {
         let v1::RegisterRequest { version, endpoint, resource_name, .. } = request.into_inner();
         if !Path::new(&endpoint).components().all(|part| matches!(part, Component::Normal(_))) {
             return Err(Status::invalid_argument(format!(
-                "the endpoint {endpoint:?} is not beside kubelet.sock"
+                "the endpoint {endpoint:?} is not in the directory of kubelet.sock"
             )));
         }
         match register(&self.shared.devices, &resource_name, &[version], &self.dir.join(endpoint)).await {
@@ -108,7 +109,8 @@ impl Registration for Service {
     }
 }
 
-/// Keeps one follower for each resource. That of a new plugin takes the place of the last one, which so can no longer declare the devices lost.
+/// Runs one watcher per resource. When a new plugin registers, the resource's previous watcher is dropped, so
+/// that it cannot expire the new plugin's devices.
 async fn follow_all(plugins: &Plugins, mut arrived: mpsc::Receiver<Plugin>) {
     let once = futures::stream::once::<BoxFuture<'_, ()>>;
     let mut followers = StreamMap::new();
@@ -130,7 +132,7 @@ async fn follow(plugins: &Plugins, plugin: Plugin) {
     let resource = plugin.resource.clone();
     info!(resource, "a device plugin has registered");
     let ended = listen(plugins, plugin).await;
-    warn!(resource, error = ended.err().map(|error| chain(&error)), "a device plugin is gone");
+    warn!(resource, error = ended.err().map(|error| chain(&error)), "a device plugin has disconnected");
     change(plugins, &resource, |known| (known.plugin, known.healthy) = (None, Ids::new()));
     expire(plugins, resource).await;
 }
@@ -148,13 +150,13 @@ async fn listen(plugins: &Plugins, plugin: Plugin) -> Result<(), CallError> {
     Ok(())
 }
 
-/// Gives the devices of a plugin up that does not come back.
+/// Removes a disconnected plugin's devices after the grace period.
 async fn expire(plugins: &Plugins, resource: String) {
     tokio::time::sleep(limits::DEVICE_PLUGIN_GRACE).await;
     change(plugins, &resource, |known| known.all.clear());
 }
 
-/// Changes what is known of a resource, and writes down which devices there are if that is new.
+/// Updates a resource and checkpoints the device list if it changed.
 fn change(plugins: &Plugins, resource: &str, edit: impl FnOnce(&mut Resource)) {
     let devices = || -> BTreeMap<String, Ids> {
         let resources = plugins.resources.borrow();
@@ -167,6 +169,6 @@ fn change(plugins: &Plugins, resource: &str, edit: impl FnOnce(&mut Resource)) {
     if after != before
         && let Err(error) = checkpoint::write(&plugins.resources_file, &after)
     {
-        warn!(%error, "the next agent will not know the devices until their plugins have registered");
+        warn!(%error, "cannot checkpoint devices; after a restart they are unknown until their plugins register");
     }
 }

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::Error;
 use crate::spec;
 
-/// What is written down of a claim: enough to unprepare it without the API.
+/// A checkpointed claim, with enough data to unprepare it without the API server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Claim {
     /// The namespace of the claim and its pods.
@@ -20,36 +20,37 @@ pub struct Claim {
     pub name: String,
     /// The UID of the ResourceClaim.
     pub uid: String,
-    /// Its drivers, each with its devices once it has prepared them.
+    /// The claim's drivers, each with its devices once they are prepared.
     pub drivers: BTreeMap<String, Option<Vec<Device>>>,
 }
 
 /// A prepared device.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Device {
-    /// The requests of the claim that it serves; all of them if there are none.
+    /// The claim requests that the device satisfies. Empty means all.
     pub requests: Vec<String>,
-    /// Its pool.
+    /// The resource pool name.
     pub pool: String,
-    /// Its name in the pool.
+    /// The device name within the pool.
     pub name: String,
-    /// What the runtime is told.
+    /// The CDI device IDs passed to the runtime.
     pub cdi: Vec<String>,
 }
 
-/// A device of a container.
+/// A device used by a container.
 #[derive(Clone, Copy, Debug)]
 pub struct Used<'a> {
-    /// Through which it has the device.
+    /// The claim that provides the device.
     pub claim: &'a Claim,
-    /// Who prepared it.
+    /// The driver that prepared the device.
     pub driver: &'a str,
     /// The device.
     pub device: &'a Device,
 }
 
 impl Claim {
-    /// A claim that is not prepared yet, if the scheduler has given it to this pod. Whoever names a node in a pod does not get round that.
+    /// Creates an unprepared claim. Fails unless it is allocated and reserved for this pod, so that setting
+    /// `nodeName` cannot bypass the scheduler's reservation.
     pub fn of(object: &ResourceClaim, pod: &Pod) -> Result<Self, Error> {
         let name = object.metadata.name.clone().unwrap_or_default();
         let uid = object.metadata.uid.clone().unwrap_or_default();
@@ -67,14 +68,16 @@ impl Claim {
     }
 }
 
-/// The names of all ResourceClaims of a pod, also of that which the scheduler made for its extended resources.
+/// Returns the names of a pod's ResourceClaims, including the one that the scheduler created for extended
+/// resources.
 pub fn names(pod: &Pod) -> Result<Vec<&str>, Error> {
     let own = spec::of(pod).resource_claims.iter().flatten().filter_map(|entry| name(pod, entry).transpose());
     let extended = spec::status(pod).extended_resource_claim_status.iter();
     own.chain(extended.map(|status| Ok(status.resource_claim_name.as_str()))).collect()
 }
 
-/// The ResourceClaim behind an entry of the pod. One from a template may turn out to be needless, and then there is none.
+/// Resolves a `resourceClaims` entry to a ResourceClaim name. Returns `None` if no claim had to be generated
+/// from the template.
 fn name<'a>(pod: &'a Pod, entry: &'a PodResourceClaim) -> Result<Option<&'a str>, Error> {
     if let Some(name) = &entry.resource_claim_name {
         return Ok(Some(name));
@@ -85,7 +88,7 @@ fn name<'a>(pod: &'a Pod, entry: &'a PodResourceClaim) -> Result<Option<&'a str>
     Ok(made.resource_claim_name.as_deref())
 }
 
-/// The devices of a container among those that are prepared for its pod.
+/// Selects a container's devices from its pod's prepared claims.
 pub fn devices<'a>(pod: &Pod, container: &Container, claims: &'a [Claim]) -> Result<Vec<Used<'a>>, Error> {
     let mut used: Vec<Used<'a>> = Vec::new();
     for (name, request) in requests(pod, container)? {
@@ -93,7 +96,7 @@ pub fn devices<'a>(pod: &Pod, container: &Container, claims: &'a [Claim]) -> Res
         let claim = claims.iter().rfind(|claim| claim.name == name).ok_or_else(unprepared)?;
         for (driver, devices) in &claim.drivers {
             for device in devices.as_ref().ok_or_else(unprepared)? {
-                // A request with alternatives is served as `request/alternative`.
+                // Subrequests are named `request/subrequest`.
                 let serves = |request| {
                     device.requests.iter().any(|r| r == request || r.split('/').next() == Some(request))
                 };
@@ -107,13 +110,13 @@ pub fn devices<'a>(pod: &Pod, container: &Container, claims: &'a [Claim]) -> Res
     Ok(used)
 }
 
-/// The ResourceClaims that a container names, each with the request if it wants only one.
+/// Returns the ResourceClaims that a container references, each with its optional request name.
 fn requests<'a>(pod: &'a Pod, container: &'a Container) -> Result<Vec<(&'a str, Option<&'a str>)>, Error> {
     let mut all = Vec::new();
-    for wish in container.resources.iter().flat_map(|resources| resources.claims.iter().flatten()) {
-        let entry = spec::of(pod).resource_claims.iter().flatten().find(|entry| entry.name == wish.name);
-        let entry = entry.ok_or_else(|| Error::UnknownClaim(wish.name.clone()))?;
-        let request = wish.request.as_deref().filter(|request| !request.is_empty());
+    for claim_ref in container.resources.iter().flat_map(|resources| resources.claims.iter().flatten()) {
+        let entry = spec::of(pod).resource_claims.iter().flatten().find(|entry| entry.name == claim_ref.name);
+        let entry = entry.ok_or_else(|| Error::UnknownClaim(claim_ref.name.clone()))?;
+        let request = claim_ref.request.as_deref().filter(|request| !request.is_empty());
         all.extend(name(pod, entry)?.map(|name| (name, request)));
     }
     if let Some(extended) = &spec::status(pod).extended_resource_claim_status {
@@ -171,14 +174,14 @@ mod tests {
                 .map(|used| &*used.device.name)
                 .collect()
         };
-        for (wishes, expected) in [
+        for (claim_refs, expected) in [
             (json!([]), ""),
             (json!([{"name": "needless"}]), ""),
             (json!([{"name": "own"}]), "abc"),
             (json!([{"name": "own", "request": "large"}]), "bc"),
             (json!([{"name": "own", "request": "small"}, {"name": "own", "request": "large"}]), "acb"),
         ] {
-            assert_eq!(found(&pod(wishes.clone()), 0), expected, "{wishes}");
+            assert_eq!(found(&pod(claim_refs.clone()), 0), expected, "{claim_refs}");
         }
         let pod = pod(json!([{"name": "own"}]));
         assert_eq!(found(&pod, 1), "ac");

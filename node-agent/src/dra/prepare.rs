@@ -1,4 +1,4 @@
-//! Having drivers prepare and unprepare the claims of a pod. Both may be repeated.
+//! Prepares and unprepares a pod's claims. Both operations are idempotent.
 
 use k8s_openapi::api::{core::v1::Pod, resource::v1::ResourceClaim};
 use proto::dra as v1;
@@ -7,9 +7,10 @@ use super::{
     Drivers, Error,
     claim::{self, Claim, Device},
 };
-use crate::{checkpoint, limits::DRA_TIMEOUT, shared::Shared, spec, sys::socket::ask};
+use crate::{checkpoint, limits::DRA_TIMEOUT, shared::Shared, spec, sys::socket::call_plugin};
 
-/// Prepares all claims of a pod. It is done for each sandbox: what a driver prepared is lost when the machine starts again.
+/// Prepares all of a pod's claims. Called for each new sandbox, because preparation does not survive a
+/// reboot.
 pub async fn prepare(shared: &Shared, pod: &Pod) -> Result<(), Error> {
     let (drivers, uid) = (&shared.dra, spec::uid(pod));
     for name in claim::names(pod)? {
@@ -17,7 +18,7 @@ pub async fn prepare(shared: &Shared, pod: &Pod) -> Result<(), Error> {
         let object = object.map_err(|e| Error::Fetch(name.to_owned(), e))?;
         let mut claim = Claim::of(&object, pod)?;
         let mut clients = Vec::new();
-        // First, so that a pod whose driver never came can be deleted without it.
+        // Wait before checkpointing, so that a pod whose driver never registers can still be deleted.
         for driver in claim.drivers.keys() {
             clients.push((driver.clone(), drivers.wait_for(driver).await?));
         }
@@ -26,19 +27,20 @@ pub async fn prepare(shared: &Shared, pod: &Pod) -> Result<(), Error> {
         for (driver, mut client) in clients {
             let call =
                 client.node_prepare_resources(v1::NodePrepareResourcesRequest { claims: named(&claim) });
-            let answer = ask("NodePrepareResources", DRA_TIMEOUT, call).await?.claims.remove(&claim.uid);
-            let answer = answer.ok_or_else(|| Error::Skipped("NodePrepareResources", name.to_owned()))?;
-            if !answer.error.is_empty() {
-                return Err(Error::Refused("NodePrepareResources", name.to_owned(), answer.error));
+            let response =
+                call_plugin("NodePrepareResources", DRA_TIMEOUT, call).await?.claims.remove(&claim.uid);
+            let response = response.ok_or_else(|| Error::Skipped("NodePrepareResources", name.to_owned()))?;
+            if !response.error.is_empty() {
+                return Err(Error::Refused("NodePrepareResources", name.to_owned(), response.error));
             }
-            claim.drivers.insert(driver, Some(answer.devices.into_iter().map(device).collect()));
+            claim.drivers.insert(driver, Some(response.devices.into_iter().map(device).collect()));
         }
         note(drivers, uid, &claim)?;
     }
     Ok(())
 }
 
-/// Unprepares the claims of a pod that runs no more, except those that other pods still use.
+/// Unprepares a terminated pod's claims, except those that other pods still use.
 pub async fn unprepare(drivers: &Drivers, uid: &str) -> Result<(), Error> {
     for claim in drivers.claims(uid) {
         let _turn = drivers.calling.lock(claim.uid.clone()).await;
@@ -61,9 +63,9 @@ async fn unprepare_at(drivers: &Drivers, driver: &str, claim: &Claim) -> Result<
     let mut client = drivers.wait_for(driver).await?;
     let call = client.node_unprepare_resources(v1::NodeUnprepareResourcesRequest { claims: named(claim) });
     let name = claim.name.clone();
-    match ask("NodeUnprepareResources", DRA_TIMEOUT, call).await?.claims.remove(&claim.uid) {
-        Some(answer) if answer.error.is_empty() => Ok(()),
-        Some(answer) => Err(Error::Refused("NodeUnprepareResources", name, answer.error)),
+    match call_plugin("NodeUnprepareResources", DRA_TIMEOUT, call).await?.claims.remove(&claim.uid) {
+        Some(response) if response.error.is_empty() => Ok(()),
+        Some(response) => Err(Error::Refused("NodeUnprepareResources", name, response.error)),
         None => Err(Error::Skipped("NodeUnprepareResources", name)),
     }
 }
@@ -79,11 +81,11 @@ fn named(claim: &Claim) -> Vec<v1::Claim> {
     vec![v1::Claim { namespace: claim.namespace.clone(), uid: claim.uid.clone(), name: claim.name.clone() }]
 }
 
-fn device(said: v1::Device) -> Device {
+fn device(prepared: v1::Device) -> Device {
     Device {
-        requests: said.request_names,
-        pool: said.pool_name,
-        name: said.device_name,
-        cdi: said.cdi_device_ids,
+        requests: prepared.request_names,
+        pool: prepared.pool_name,
+        name: prepared.device_name,
+        cdi: prepared.cdi_device_ids,
     }
 }

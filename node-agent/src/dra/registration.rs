@@ -1,4 +1,4 @@
-//! DRA drivers that come and go, as the [plugin watcher](crate::plugin_watcher) finds them.
+//! Registers and deregisters the DRA drivers found by the [plugin watcher](crate::plugin_watcher).
 
 use std::path::Path;
 
@@ -11,10 +11,10 @@ use tracing::{info, warn};
 use super::{Drivers, Registered};
 use crate::{limits, plugin_watcher::Error, shared::Shared, sys::socket};
 
-/// What drivers name among their versions if they speak ours.
+/// The gRPC service that a driver must list among its supported versions.
 const SERVICE: &str = "v1.DRAPlugin";
 
-/// Takes in the driver that registers by `socket` and works at `endpoint`.
+/// Registers a driver that was discovered at `socket` and serves requests at `endpoint`.
 pub fn register(
     drivers: &Drivers,
     name: &str,
@@ -34,8 +34,8 @@ pub fn register(
     Ok(())
 }
 
-/// Forgets the driver that registered by a socket, if any did. Unless it comes back soon its ResourceSlices go, or the scheduler would go on sending
-/// pods that cannot start.
+/// Deregisters the driver at `socket`, if any. Unless it re-registers soon, its ResourceSlices are deleted so
+/// that the scheduler stops assigning pods that cannot start.
 pub async fn deregister(shared: &Shared, socket: &Path) {
     let drivers = &shared.dra;
     let gone = drivers
@@ -46,7 +46,7 @@ pub async fn deregister(shared: &Shared, socket: &Path) {
         .map(|known| known.name.clone());
     let Some(name) = gone else { return };
     drivers.registered.send_modify(|all| all.retain(|known| known.socket != socket));
-    info!(driver = name, "a DRA driver is gone");
+    info!(driver = name, "a DRA driver has deregistered");
     let scope = Scope { resource: resource_of::<ResourceSlice>(), namespace: String::new() };
     let field_selector = format!("spec.nodeName={},spec.driver={name}", shared.options.node_name);
     let selectors = ListOptions { field_selector, ..ListOptions::default() };

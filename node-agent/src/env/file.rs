@@ -1,6 +1,7 @@
 //! Variables from a file that an earlier container wrote into an emptyDir (`valueFrom.fileKeyRef`).
 //!
-//! The format is a part of the shell's: lines of `NAME='value'` and comments. A value may span lines, and nothing in it is expanded.
+//! The format is a subset of shell syntax: `NAME='value'` lines and comments. Values may span lines and are
+//! not expanded.
 
 use std::{
     fs::File,
@@ -15,7 +16,7 @@ use rustix::fs::{FileType, Mode, OFlags, ResolveFlags, fstat, open, openat2};
 use super::Error;
 use crate::{limits, spec};
 
-/// Gives the text of the file at a path in a volume.
+/// A function that reads a file from a volume.
 pub type Read<'a> = &'a dyn Fn(&Volume, &str) -> io::Result<String>;
 
 const BLANKS: [char; 2] = [' ', '\t'];
@@ -25,11 +26,12 @@ const BLANKS: [char; 2] = [' ', '\t'];
 #[error("line {0}: {1}")]
 pub struct SyntaxError(usize, &'static str);
 
-/// The value that a selector names; `None` if it is optional and missing. An empty value counts as missing, as upstream has it.
+/// Returns the selected value, or `None` if it is optional and missing. As upstream, an empty value counts as
+/// missing.
 pub(super) fn value(pod: &Pod, selector: &FileKeySelector, read: Read<'_>) -> Result<Option<String>, Error> {
     let FileKeySelector { key, path, volume_name, optional } = selector;
     let is_optional = optional.unwrap_or(false);
-    // Static pods have passed no validation.
+    // Check the volume type here, because static pods bypass API validation.
     let volume =
         spec::of(pod).volumes.iter().flatten().find(|v| v.name == *volume_name && v.empty_dir.is_some());
     let volume = volume.ok_or_else(|| Error::NoEmptyDir(volume_name.clone()))?;
@@ -44,7 +46,8 @@ pub(super) fn value(pod: &Pod, selector: &FileKeySelector, read: Read<'_>) -> Re
     }
 }
 
-/// The first value of a key; empty if there is none. Errors quote nothing of the file, because they become events.
+/// Returns the first value of `key`, or an empty string. Errors never quote the file, because they appear in
+/// events.
 fn find<'a>(text: &'a str, key: &str) -> Result<&'a str, SyntaxError> {
     let split_line = |text: &'a str| text.split_once('\n').unwrap_or((text, ""));
     let is_blank = |line: &str| line.trim().is_empty() || line.trim_start().starts_with('#');
@@ -57,12 +60,12 @@ fn find<'a>(text: &'a str, key: &str) -> Result<&'a str, SyntaxError> {
         if is_blank(line) {
             continue;
         }
-        let (name, _) = line.split_once('=').ok_or_else(|| fault("there is no '='"))?;
+        let (name, _) = line.split_once('=').ok_or_else(|| fault("missing '='"))?;
         if name.is_empty() || name.ends_with(BLANKS) {
-            return Err(fault("a name must stand right before '='"));
+            return Err(fault("expected a name directly before '='"));
         }
         let assigned = &here[name.len() + 1..];
-        // To a shell, `NAME= 'value'` assigns nothing.
+        // In a shell, `NAME= 'value'` assigns an empty value.
         let mut value = "";
         if !assigned.starts_with(BLANKS) {
             let quoted = assigned.strip_prefix('\'').and_then(|open| open.split_once('\''));
@@ -80,9 +83,10 @@ fn find<'a>(text: &'a str, key: &str) -> Result<&'a str, SyntaxError> {
     Ok("")
 }
 
-/// Reads a file of a volume that containers may change at the same moment. Links are resolved as if the volume were the root.
+/// Reads a file from a volume that containers may modify concurrently. Symlinks are resolved with the volume
+/// as the root.
 pub fn read(volume: &Path, path: &str) -> io::Result<String> {
-    // With O_PATH nothing is really opened: a pipe does not block, and a device does nothing.
+    // With `O_PATH`, opening a FIFO does not block and opening a device has no side effects.
     let flags = OFlags::PATH | OFlags::CLOEXEC;
     let root = open(volume, flags | OFlags::DIRECTORY, Mode::empty())?;
     let inside = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS | ResolveFlags::NO_XDEV;
@@ -90,7 +94,7 @@ pub fn read(volume: &Path, path: &str) -> io::Result<String> {
     if FileType::from_raw_mode(fstat(&found)?.st_mode) != FileType::RegularFile {
         return Err(io::Error::other("it is not a regular file"));
     }
-    // The owner of a file can hold a lease on it, which an open that may block would wait for.
+    // A blocking open would wait if the file's owner holds a lease on it.
     let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let file = File::from(open(format!("/proc/self/fd/{}", found.as_raw_fd()), flags, Mode::empty())?);
     let mut bytes = Vec::new();
@@ -119,9 +123,9 @@ mod tests {
             ("A='1'", Ok("")),
             ("A='1\n'\nK=bare", Err("line 3: the value must be in single quotes")),
             ("K='open", Err("line 1: the value must be in single quotes")),
-            ("K ='x'", Err("line 1: a name must stand right before '='")),
+            ("K ='x'", Err("line 1: expected a name directly before '='")),
             ("K='x' y", Err("line 1: only a comment may follow the value")),
-            ("words\nK='x'", Err("line 1: there is no '='")),
+            ("words\nK='x'", Err("line 1: missing '='")),
         ] {
             assert_eq!(
                 find(text, "K").map_err(|e| e.to_string()),

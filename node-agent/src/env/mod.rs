@@ -1,7 +1,8 @@
-//! The environment of a container: services, ConfigMaps, Secrets, fields of the pod, and what refers to what.
+//! Builds a container's environment from Services, ConfigMaps, Secrets, pod fields and variable references.
 //!
-//! Resolution is pure: everything it needs is in [`Sources`] or comes from a [`file::Read`]. Order and precedence are upstream's: service
-//! variables give way to `envFrom`, which gives way to `env`; later entries override earlier ones.
+//! Resolution is pure: all inputs come from [`Sources`] or a [`file::Read`]. Order and precedence match
+//! upstream: `env` overrides `envFrom`, which overrides service variables, and later entries override earlier
+//! ones.
 
 pub mod expand;
 pub mod field;
@@ -23,7 +24,7 @@ use crate::{
 pub enum Error {
     #[error("failed to sync configmap or secret cache: timed out waiting for the condition")]
     NotSynced,
-    #[error("{:?} is not among the at most {} ConfigMaps and Secrets of the pod", .0, limits::POD_REFERENCES_MAX)]
+    #[error("{:?} exceeds the limit of {} ConfigMaps and Secrets per pod", .0, limits::POD_REFERENCES_MAX)]
     TooManyReferences(String),
     #[error("{0} {1:?} not found")]
     NotFound(&'static str, String),
@@ -37,7 +38,7 @@ pub enum Error {
     Divisor(String),
     #[error("container {0} not found")]
     UnknownContainer(String),
-    #[error("fileKeyRef names {0:?}, which is no emptyDir of the pod")]
+    #[error("fileKeyRef references {0:?}, which is not an emptyDir volume of the pod")]
     NoEmptyDir(String),
     #[error("couldn't read env file {0:?}")]
     ReadFile(String, #[source] io::Error),
@@ -49,28 +50,28 @@ pub enum Error {
     Budget(#[from] Exceeded),
 }
 
-/// What variables can refer to.
+/// The objects that environment variables can reference.
 pub trait Sources {
-    /// A ConfigMap of the pod's namespace; an error if it cannot be known now.
+    /// Looks up a ConfigMap in the pod's namespace. Fails if its state is currently unknown.
     fn config_map(&self, name: &str) -> Result<Option<std::sync::Arc<ConfigMap>>, Error>;
-    /// A Secret of the pod's namespace; an error if it cannot be known now.
+    /// Looks up a Secret in the pod's namespace. Fails if its state is currently unknown.
     fn secret(&self, name: &str) -> Result<Option<std::sync::Arc<Secret>>, Error>;
 }
 
-/// Facts a variable can show.
+/// The inputs of the downward API.
 #[derive(Clone, Debug)]
 pub struct Facts<'a> {
-    /// The pod, with the addresses it has now.
+    /// The pod, with its current addresses.
     pub pod: &'a Pod,
     /// Addresses of the pod.
     pub pod_ips: &'a [String],
     /// Addresses of the node.
     pub host_ips: &'a [String],
-    /// What containers without limits may use.
+    /// The default limits for containers that set none.
     pub allocatable: &'a field::Allocatable,
 }
 
-/// The variables of a container, in the order they are handed over.
+/// Returns a container's environment variables, in the order passed to the runtime.
 pub fn of(
     facts: &Facts<'_>,
     container: &Container,
@@ -81,7 +82,7 @@ pub fn of(
     let mut known: BTreeMap<String, String> = BTreeMap::new();
     let mut ordered: Vec<String> = Vec::new();
     let budget = Budget::of_container("the environment variables", facts.pod);
-    // A whole file is read for each variable in it.
+    // Each `fileKeyRef` reads its whole file, so limit the total.
     let files = Budget::new("reading the files of environment variables", limits::POD_ENV_BYTES_MAX);
     let read = |volume: &Volume, path: &str| {
         let text = read(volume, path)?;
@@ -94,7 +95,7 @@ pub fn of(
         let value = match (&variable.value, &variable.value_from) {
             (Some(text), _) if !text.is_empty() => {
                 let lookup = |name: &str| known.get(name).or_else(|| services.get(name)).map(String::as_str);
-                // What it grows to is spent below.
+                // The expanded value is charged to the main budget below.
                 Some(expand::expand(
                     text,
                     lookup,
@@ -121,7 +122,7 @@ pub fn of(
     Ok(all)
 }
 
-/// The values of variables, for looking them up.
+/// Indexes variables by name.
 pub fn by_name(variables: &[(String, String)]) -> BTreeMap<&str, &str> {
     variables.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect()
 }

@@ -93,7 +93,7 @@ fn variables_come_from_keys_fields_and_resources() {
 }
 
 #[test]
-fn what_is_missing_is_an_error_unless_optional() {
+fn a_missing_reference_is_an_error_unless_optional() {
     let missing = |optional: bool| {
         resolve(json!({"env": [{"name": "X", "valueFrom": {
             "configMapKeyRef": {"name": "settings", "key": "NONE", "optional": optional}}}]}))

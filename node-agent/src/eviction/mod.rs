@@ -1,18 +1,19 @@
 //! Node-pressure eviction.
 //!
-//! Keeping a node alive that runs out of memory, disk or process ids.
+//! Evicts pods when the node runs low on memory, disk space or process IDs.
 //!
 //! ```text
-//! every 10 s: observe ──▶ thresholds crossed? ──▶ conditions of the node (for 5 min more) ──▶ taints: no new pods
-//!                                 └─▶ disk: unused images go ──▶ still? ──▶ the first of the ranked pods is evicted ──▶ wait for it, again
+//! every 10 s: observe ──▶ thresholds crossed? ──▶ node conditions (held for 5 min) ──▶ taints: no new pods
+//!                                 └─▶ disk: remove unused images ──▶ still crossed? ──▶ evict the top-ranked pod ──▶ wait, repeat
 //! ```
 //!
-//! A hard threshold evicts at once, a [`soft`] one after its grace period.
+//! A hard threshold triggers eviction immediately. A [`soft`] threshold does so after its grace period.
 //!
-//! A pod that is evicted for the disk loses its files at once, and no other is evicted before they are gone. What pods have ended or are being
-//! deleted counts too. None of this waits for the API, whose store may be on the same disk.
+//! When a pod is evicted for disk pressure, its files are removed immediately, before any other pod is
+//! evicted. Terminated and terminating pods are candidates too. Eviction never waits for the API server,
+//! whose store may be on the same disk.
 //!
-//! Signals, defaults, order and words are upstream's. Pods of the system and of the node's manifests stay.
+//! Signals, defaults, ranking and messages match upstream. Critical and static pods are never evicted.
 
 pub mod rank;
 pub mod signal;
@@ -53,10 +54,10 @@ use crate::{
     sys::{Clock, Pressure, cgroup, clock::after},
 };
 
-/// The kubelet's signal for a pod that has written more than its own limit.
+/// The kubelet's eviction signal for a pod that exceeds its ephemeral storage limit.
 const OWN_LIMIT: &str = "ephemeralpodfs.limit";
 
-/// Watches over the node.
+/// Monitors node resources and evicts pods.
 pub struct Watchdog {
     shared: Arc<Shared>,
     pods: Informer<Pod>,
@@ -67,18 +68,19 @@ pub struct Watchdog {
     storage_due: Timestamp,
     clock: Clock,
     started: Instant,
-    /// The API's list of pods has been complete for a while. Before that, a pod without a worker looks like one that has ended.
+    /// Whether the pod informer has been synced long enough for workers to start. Until then, a pod without a
+    /// worker would appear terminated.
     has_workers: bool,
 }
 
-/// Pods that were told to go.
+/// Pods whose eviction was requested.
 struct Evicted {
     pods: Vec<Arc<Pod>>,
     discards_files: bool,
 }
 
 impl Watchdog {
-    /// For the pods of the API.
+    /// Creates a watchdog for the pods in the `pods` informer.
     pub fn new(
         shared: Arc<Shared>,
         pods: Informer<Pod>,
@@ -105,11 +107,11 @@ impl Watchdog {
         }
     }
 
-    /// Looks now and then until shutdown.
+    /// Checks the thresholds periodically until shutdown.
     pub async fn run(mut self, shutdown: CancellationToken) {
         let work = async {
             loop {
-                let evicted = self.look().await;
+                let evicted = self.check_thresholds().await;
                 if let Some(evicted) = &evicted {
                     self.wait_for_end_of(evicted).await;
                 }
@@ -124,13 +126,14 @@ impl Watchdog {
         shutdown.run_until_cancelled(work).await;
     }
 
-    /// Answers the pods that were evicted, if any.
-    async fn look(&mut self) -> Option<Evicted> {
+    /// Runs one check and returns the evicted pods, if any.
+    async fn check_thresholds(&mut self) -> Option<Evicted> {
         let now = self.clock.now();
         let (mut observed, image_fs) = self.observe().await;
         let mut crossed =
             [signal::crossed(&self.thresholds, &observed), self.soft.observe(&observed, now)].concat();
-        // Retained logs go first, unless a pod uses more: a pod that fills the disk must not erase the logs of other tenants.
+        // Remove retained logs before evicting pods, but only from namespaces whose logs use more space than
+        // the largest pod. A pod that fills the disk must not cause other tenants' logs to be deleted.
         let mut disk_candidates = None;
         if self.shared.log_archive.is_some() && self.concerns_logs(&crossed, image_fs.as_deref()) {
             disk_candidates = Some(self.candidates(true).await);
@@ -166,7 +169,7 @@ impl Watchdog {
         self.evict(candidates, &threshold, &observed, grace_s).await
     }
 
-    /// Whether one of these thresholds is about the disk that has the logs.
+    /// Whether any crossed threshold applies to the filesystem that holds the logs.
     fn concerns_logs(&self, crossed: &[Threshold], image_fs: Option<&Path>) -> bool {
         let options = &self.shared.options;
         let device = |path: &Path| path.metadata().ok().map(|found| found.dev());
@@ -176,7 +179,7 @@ impl Watchdog {
         })
     }
 
-    /// The threshold to evict a pod for, and the seconds that the pod has to end.
+    /// Returns the most urgent threshold that requires an eviction, and the pod's grace period in seconds.
     fn most_urgent(&self, observed: &Observations, now: Timestamp) -> Option<(Threshold, i64)> {
         let hard =
             signal::crossed(&self.thresholds, observed).first().map(|hard| (*hard, limits::EVICTION_GRACE_S));
@@ -186,14 +189,15 @@ impl Watchdog {
     }
 
     async fn observe(&self) -> (Observations, Option<PathBuf>) {
-        // A runtime that does not say has its images where the agent is.
+        // If the runtime reports no image filesystem, assume that it shares the agent's.
         let info = self.shared.runtime.image_fs().await.unwrap_or_default();
         let image_fs = info.image_filesystems.into_iter().find_map(|fs| fs.fs_id).map(|id| id.mountpoint);
         let image_fs = image_fs.filter(|path| !path.is_empty()).map(PathBuf::from);
         (self.measure(image_fs.as_deref()), image_fs)
     }
 
-    /// Pods are short of memory also when they near the limit of their common cgroup, where the kernel would kill one.
+    /// Reads the eviction signals. Available memory is capped by the headroom of the pods' parent cgroup,
+    /// whose limit would trigger an OOM kill.
     fn measure(&self, image_fs: Option<&Path>) -> Observations {
         let Shared { options, facts, .. } = &*self.shared;
         let mut observed = signal::observe(&options.root_dir, image_fs);
@@ -217,7 +221,8 @@ impl Watchdog {
         }
     }
 
-    /// The pods of the node, except static ones. Of those that the API does not have, such as after a forced deletion, only the names are known.
+    /// Returns the node's non-static pods. Pods missing from the API, for example after a forced deletion,
+    /// have only their identifying metadata.
     async fn pods(&self) -> Vec<Arc<Pod>> {
         let sandboxes = self.shared.runtime.list_sandboxes(Selector::new()).await.unwrap_or_default();
         let named = sandboxes
@@ -245,7 +250,7 @@ impl Watchdog {
         !spec::is_terminal(pod) && self.shared.allocations.holds(spec::uid(pod))
     }
 
-    /// Its logs are the last that a pod loses.
+    /// Checks the log directory, which is removed last.
     fn has_files(&self, pod: &Pod) -> bool {
         self.shared.options.log_dir_of(pod).exists()
     }
@@ -296,8 +301,9 @@ impl Watchdog {
         })
     }
 
-    /// The agent has never heard from the API, perhaps because the full disk keeps a server from starting. Pods have no workers then and their
-    /// priorities are unknown, so only one that is plainly to blame is removed. It starts anew when the API is back.
+    /// Frees disk space when the API server has never been reachable, possibly because the full disk prevents
+    /// it from starting. In that state, pods have no workers and their priorities are unknown, so only a pod
+    /// that clearly caused the disk pressure is removed. The pod restarts once the API server is reachable.
     async fn remove_without_api(&self, candidates: &[Candidate], signal: Signal, observed: &Observations) {
         let used = |candidate: &&Candidate| candidate.share(signal).0;
         let least = observed
@@ -310,7 +316,7 @@ impl Watchdog {
             return;
         }
         let pod = spec::full_name(&largest.pod);
-        warn!(pod, "the API does not answer; removing the pod that fills the disk");
+        warn!(pod, "the API server is unavailable; removing the pod that fills the disk");
         if let Err(error) =
             orphan::remove_all(&self.shared, spec::uid(&largest.pod), limits::EVICTION_GRACE_S).await
         {
@@ -326,11 +332,11 @@ impl Watchdog {
             discards_files,
             ..Stop::new("Evicted", message)
         };
-        // Without a supervisor the agent ends.
+        // Sending fails only if the supervisor has exited, which stops the agent.
         self.orders.send(Order { uid: spec::uid(pod).to_owned(), stop }).await.ok()
     }
 
-    /// Pods that have written more than they may go, whatever room there is.
+    /// Evicts a pod that exceeds its ephemeral storage limit, regardless of free space.
     async fn check_storage(&mut self, now: Timestamp) -> Option<Evicted> {
         if now < self.storage_due {
             return None;
@@ -353,7 +359,7 @@ impl Watchdog {
         None
     }
 
-    /// What pods use, by UID, as far as the runtime knows.
+    /// Returns the resource usage reported by the runtime, by pod UID.
     async fn usage(&self) -> BTreeMap<String, Usage> {
         let runtime = &self.shared.runtime;
         let (running, sandboxes) = tokio::join!(runtime.container_stats(), runtime.sandbox_stats());
@@ -364,7 +370,7 @@ impl Watchdog {
             if let Some(count) = linux.process.and_then(|p| p.process_count) {
                 all.entry(uid).or_default().processes = count.value;
             }
-            // These include the containers that have ended, as one does that has filled the disk.
+            // Sandbox stats include exited containers, such as one that crashed after filling the disk.
             containers.extend(linux.containers);
         }
         let mut counted = BTreeSet::new();
@@ -382,13 +388,13 @@ impl Watchdog {
             usage.memory_bytes += memory;
             usage.disk_bytes += disk;
             usage.inodes += layer(|l| l.inodes_used.as_ref());
-            // The running incarnation comes first, and it is the one that a limit is about.
+            // The running instance is listed first, and limits apply to it.
             usage.containers.entry(label(labels::CONTAINER_NAME)).or_insert((memory, disk));
         }
         all
     }
 
-    /// What they used is only free when they have ended.
+    /// Waits for evicted pods to terminate and release their resources.
     async fn wait_for_end_of(&self, evicted: &Evicted) {
         let earliest = Instant::now() + limits::EVICTION_WAIT;
         let latest = earliest + Duration::from_secs(self.shared.options.eviction_max_pod_grace_period.into());
@@ -396,7 +402,7 @@ impl Watchdog {
             self.shared.allocations.holds(spec::uid(pod)) || (evicted.discards_files && self.has_files(pod))
         };
         while evicted.pods.iter().any(is_left) && Instant::now() < latest {
-            // A hard threshold does not wait for a pod that was given time.
+            // Stop waiting for a soft eviction's grace period if a hard threshold is crossed.
             if Instant::now() >= earliest
                 && !signal::crossed(&self.thresholds, &self.observe().await.0).is_empty()
             {

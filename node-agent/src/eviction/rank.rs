@@ -1,6 +1,6 @@
 //! Eviction order.
 //!
-//! Who is evicted first, and what is said about it.
+//! Ranks pods for eviction and builds the eviction message.
 
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
@@ -10,18 +10,18 @@ use k8s_openapi::api::core::v1::Pod;
 use super::signal::{Observations, Signal, Threshold};
 use crate::{limits, spec, sys::Pressure};
 
-/// What a pod uses.
+/// A pod's resource usage.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// Memory that cannot be reclaimed easily.
+    /// The memory working set, in bytes.
     pub memory_bytes: u64,
-    /// What it has written.
+    /// Ephemeral storage used, in bytes.
     pub disk_bytes: u64,
-    /// In so many files.
+    /// Inodes used.
     pub inodes: u64,
     /// Processes and threads.
     pub processes: u64,
-    /// Memory and disk of each container.
+    /// Memory and disk usage in bytes, by container name.
     pub containers: BTreeMap<String, (u64, u64)>,
 }
 
@@ -30,9 +30,9 @@ pub struct Usage {
 pub struct Candidate {
     /// The pod.
     pub pod: Arc<Pod>,
-    /// What it uses.
+    /// The pod's resource usage.
     pub usage: Usage,
-    /// Nothing of it runs, so only its files can go.
+    /// Whether the pod has terminated, so that only its files can be reclaimed.
     pub has_ended: bool,
 }
 
@@ -42,7 +42,7 @@ impl Candidate {
         u64::try_from(spec::containers(&self.pod).map(of).sum::<i64>()).unwrap_or(0)
     }
 
-    /// What it uses of what is short, and what it asked for.
+    /// Returns the pod's usage and request for the signal's resource.
     pub fn share(&self, signal: Signal) -> (u64, u64) {
         match signal {
             Signal::Memory => (self.usage.memory_bytes, self.requests("memory")),
@@ -55,9 +55,11 @@ impl Candidate {
 
 /// The pods to evict next.
 ///
-/// First those that use more than they asked for; among them the least important ones; among them those that use the most beyond it. Nobody can ask
-/// for process ids, so there only importance and use count. That is upstream's order. For the disk two rules come before it: a pod whose files are
-/// negligible beside another's goes last, since its end would free nothing; and the files of all other pods that have ended go first.
+/// As upstream, pods are ranked by whether usage exceeds requests, then by lowest priority, then by usage
+/// above requests. Process IDs have no requests, so only priority and usage count.
+///
+/// For disk pressure, two rules apply first: pods with comparatively negligible usage are skipped, because
+/// evicting them would free nothing, and the remaining terminated pods are chosen before running ones.
 pub fn choose(mut candidates: Vec<Candidate>, signal: Signal) -> Vec<Candidate> {
     let most = candidates.iter().map(|candidate| candidate.share(signal).0).max().unwrap_or(0);
     let is_negligible = |candidate: &Candidate| {
@@ -87,7 +89,7 @@ pub(super) fn bytes(amount: u64) -> Quantity {
     Quantity::from_bytes(i64::try_from(amount).unwrap_or(i64::MAX))
 }
 
-/// Why a pod is evicted, in upstream's words.
+/// Builds the eviction message, with upstream's wording.
 pub fn message(candidate: &Candidate, threshold: &Threshold, observed: &Observations) -> String {
     let signal = threshold.signal;
     let resource = signal.resource();
@@ -142,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn who_uses_more_than_asked_for_goes_first() {
+    fn pods_exceeding_their_requests_are_evicted_first() {
         let mut all = vec![
             candidate("modest", -5, "1Gi", 900),
             candidate("important", 100, "0", 500),
@@ -159,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn the_pod_is_told_why() {
+    fn the_eviction_message_gives_the_cause() {
         let threshold = Threshold { signal: Signal::Memory, bound: Bound::Amount(100 << 20) };
         let observed = [(Signal::Memory, Observation { available: 52 << 20, capacity: 1 << 30 })].into();
         assert_eq!(

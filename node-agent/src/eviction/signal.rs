@@ -1,6 +1,6 @@
 //! Eviction signals and thresholds.
 //!
-//! What there may be too little of, and how little is too little.
+//! Measures available resources and compares them with the configured minimums.
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -14,24 +14,25 @@ use crate::{
     },
 };
 
-/// What is observed. In the order in which it is cared for: memory that is gone ends processes at once.
+/// An eviction signal, in order of urgency. Memory is first because exhausting it kills processes
+/// immediately.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Signal {
-    /// Memory.
+    /// Available memory.
     Memory,
-    /// Bytes of the agent's file system.
+    /// Available bytes on the node filesystem.
     Disk,
-    /// Its inodes.
+    /// Free inodes on the node filesystem.
     Inodes,
-    /// Bytes of the images' file system.
+    /// Available bytes on the image filesystem.
     ImageDisk,
-    /// Its inodes.
+    /// Free inodes on the image filesystem.
     ImageInodes,
-    /// Process ids.
+    /// Available process IDs.
     Processes,
 }
 
-/// Each with its name in options and that of the resource in messages.
+/// Each signal with its configuration name and the resource name used in messages.
 const SIGNALS: [(Signal, &str, &str); 6] = [
     (Signal::Memory, "memory.available", "memory"),
     (Signal::Disk, "nodefs.available", "ephemeral-storage"),
@@ -41,7 +42,7 @@ const SIGNALS: [(Signal, &str, &str); 6] = [
     (Signal::Processes, "pid.available", "pids"),
 ];
 
-/// Thresholds unless the options say otherwise.
+/// The default eviction thresholds.
 pub const DEFAULTS: [(&str, &str); 5] = [
     ("memory.available", "100Mi"),
     ("nodefs.available", "10%"),
@@ -55,17 +56,17 @@ impl Signal {
         SIGNALS[self as usize]
     }
 
-    /// As options spell it.
+    /// Returns the signal's name in the configuration.
     pub fn name(self) -> &'static str {
         self.row().1
     }
 
-    /// What messages call it.
+    /// Returns the resource name used in eviction messages.
     pub fn resource(self) -> &'static str {
         self.row().2
     }
 
-    /// The condition that follows.
+    /// Returns the corresponding node pressure condition.
     pub fn pressure(self) -> Pressure {
         match self {
             Self::Memory => Pressure::Memory,
@@ -75,33 +76,36 @@ impl Signal {
     }
 }
 
-/// How much has to be left.
+/// The minimum amount of a resource that must remain available.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Bound {
-    /// So much.
+    /// An absolute quantity.
     Amount(u64),
-    /// This share of all there is.
+    /// A percentage of capacity.
     Percent(f64),
 }
 
-/// Less than this is too little.
+/// An eviction threshold, crossed when availability falls below its bound.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Threshold {
     /// The eviction signal that this applies to.
     pub signal: Signal,
-    /// How much.
+    /// The minimum available amount.
     pub bound: Bound,
 }
 
 impl Threshold {
-    /// Reads options such as `memory.available: 100Mi` or `nodefs.available: 10%`; 0 is never too little.
+    /// Parses thresholds such as `memory.available: 100Mi` or `nodefs.available: 10%`. A value of 0 disables
+    /// a threshold.
     pub fn parse(options: &BTreeMap<String, String>) -> Result<Vec<Self>, Error> {
         let one = |(name, text): (&String, &String)| {
             let row = SIGNALS.iter().find(|(_, known, _)| known == name);
             let (signal, _, _) =
                 *row.ok_or_else(|| Error::Options(format!("unsupported eviction signal {name}")))?;
             let wrong = || {
-                Error::Options(format!("eviction threshold {name} {text:?} is no amount and no percentage"))
+                Error::Options(format!(
+                    "eviction threshold {name} {text:?} must be a quantity or a percentage"
+                ))
             };
             let bound = match text.strip_suffix('%') {
                 Some(share) => Bound::Percent(share.parse().map_err(|_| wrong())?),
@@ -117,7 +121,7 @@ impl Threshold {
         Ok(all)
     }
 
-    /// The amount, where there is so much in all.
+    /// Returns the threshold as an absolute amount for the given capacity.
     pub fn amount(&self, capacity: u64) -> u64 {
         match self.bound {
             Bound::Amount(amount) => amount,
@@ -126,19 +130,19 @@ impl Threshold {
     }
 }
 
-/// What is left, and how much there is in all.
+/// The measured availability of a resource.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Observation {
-    /// Left.
+    /// The available amount.
     pub available: u64,
-    /// In all.
+    /// The total amount.
     pub capacity: u64,
 }
 
-/// What was observed; signals that could not be are not there.
+/// Measurements by signal. Signals that could not be measured are absent.
 pub type Observations = BTreeMap<Signal, Observation>;
 
-/// Looks at the machine.
+/// Measures all signals on this machine.
 pub fn observe(root: &Path, images: Option<&Path>) -> Observations {
     let memory = Consumption::read();
     let (processes, ids) = facts::processes();

@@ -1,4 +1,5 @@
-//! Soft thresholds: pods are evicted only when one has been crossed for its whole grace period, and then get time to end.
+//! Soft eviction thresholds. Pods are evicted, gracefully, only after a threshold stays crossed for its
+//! entire grace period.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -7,7 +8,7 @@ use jiff::Timestamp;
 use super::signal::{self, Observations, Signal, Threshold};
 use crate::{Error, sys::clock::after};
 
-/// The soft thresholds of a node, and since when they are crossed.
+/// A node's soft thresholds and the time at which each was crossed.
 #[derive(Clone, Debug, Default)]
 pub struct Soft {
     thresholds: Vec<Threshold>,
@@ -31,7 +32,7 @@ impl Soft {
             Ok((
                 threshold.signal,
                 period.ok_or_else(|| {
-                    Error::Options(format!("the grace period {text:?} of {name} is no duration"))
+                    Error::Options(format!("the grace period {text:?} of {name} is not a valid duration"))
                 })?,
             ))
         };
@@ -39,7 +40,7 @@ impl Soft {
         Ok(Self { thresholds, grace, since: BTreeMap::new() })
     }
 
-    /// Takes in what was observed, and answers the thresholds that are crossed now. The grace period of the others begins anew.
+    /// Records an observation and returns the crossed thresholds. Resets the grace period of the others.
     pub fn observe(&mut self, observed: &Observations, now: Timestamp) -> Vec<Threshold> {
         let crossed = signal::crossed(&self.thresholds, observed);
         let since = |signal: Signal| (signal, self.since.get(&signal).copied().unwrap_or(now));
@@ -47,7 +48,7 @@ impl Soft {
         crossed
     }
 
-    /// The thresholds that have been crossed for long enough, the most urgent first.
+    /// Returns the thresholds that have been crossed for their entire grace period, most urgent first.
     pub fn due(&self, now: Timestamp) -> Vec<Threshold> {
         let is_due =
             |signal| self.since.get(&signal).is_some_and(|since| after(*since, self.grace[&signal]) <= now);
@@ -65,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn a_threshold_is_due_when_it_was_crossed_without_a_pause() {
+    fn a_threshold_fires_only_if_continuously_exceeded() {
         let mut soft = parse(&[("memory.available", "1m30s")]).unwrap();
         for (second, available, expected) in [
             (0, 50, (1, 0)),

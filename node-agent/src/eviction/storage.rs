@@ -1,6 +1,6 @@
 //! Ephemeral storage.
 //!
-//! What pods write on the node's disk: layers of containers, logs and emptyDir volumes.
+//! Measures pods' disk usage: writable container layers, logs and emptyDir volumes.
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 
@@ -15,16 +15,17 @@ use crate::{
     volume::{self, scratch},
 };
 
-/// Resource of what a container may write.
+/// The resource name of local ephemeral storage.
 const STORAGE: &str = "ephemeral-storage";
 
-/// Measured off the async threads.
+/// Measures the bytes and inodes of each path on a blocking thread.
 async fn measured(paths: Vec<PathBuf>) -> Vec<(u64, u64)> {
     let measure = move || paths.iter().map(|path| tree::measure(path)).collect();
     tokio::task::spawn_blocking(measure).await.unwrap_or_default()
 }
 
-/// Adds logs and the pod's directory to what the runtime knows of each pod. Volumes that are mounted or linked there do not count.
+/// Adds the disk usage of each pod's logs and pod directory to the usage reported by the runtime. Volumes
+/// that are mounted or linked inside those directories are not counted.
 pub async fn add(options: &Options, pods: &[Arc<Pod>], usage: &mut BTreeMap<String, Usage>) {
     for pod in pods {
         for (bytes, inodes) in measured(vec![options.pod_dir(spec::uid(pod)), options.log_dir_of(pod)]).await
@@ -41,13 +42,14 @@ fn size_limit(volume: &Volume) -> Option<Quantity> {
     Some(limit).filter(|limit| !limit.is_zero())
 }
 
-/// Whether a pod has a limit to what it may write.
+/// Whether a pod has an ephemeral storage limit or an emptyDir size limit.
 pub fn is_limited(pod: &Pod) -> bool {
     scratch(pod).any(|volume| size_limit(volume).is_some())
         || spec::containers(pod).any(|(_, container)| spec::limit(container, STORAGE).is_some())
 }
 
-/// Why a pod has written too much, in upstream's words. `layers` is what the runtime knows.
+/// Returns upstream's eviction message if the pod exceeds a storage limit. `layers` is the usage reported by
+/// the runtime.
 pub async fn excess(options: &Options, pod: &Pod, layers: Usage) -> Option<String> {
     let pod_dir = options.pod_dir(spec::uid(pod));
     let volumes: Vec<&Volume> = scratch(pod).collect();
@@ -93,7 +95,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_pod_that_writes_too_much_is_told_where() {
+    async fn the_message_names_the_exceeded_storage_limit() {
         let directory = tempfile::tempdir().unwrap();
         let options = Options { root_dir: directory.path().into(), ..Options::default() };
         let pod = |volume_limit: &str, container_limit: &str| -> Pod {
@@ -108,12 +110,12 @@ mod tests {
         assert!(is_limited(&of));
         assert_eq!(excess(&options, &of, Usage::default()).await, None);
         fs::write(path.join("data"), vec![7; 2 << 20]).unwrap();
-        let said = excess(&options, &of, Usage::default()).await;
-        assert_eq!(said.as_deref(), Some("Usage of EmptyDir volume \"v\" exceeds the limit \"1Mi\". "));
-        let said = excess(&options, &pod("5Mi", "1Mi"), Usage::default()).await.unwrap();
-        assert!(said.starts_with("Pod ephemeral local storage usage exceeds"), "{said}");
+        let message = excess(&options, &of, Usage::default()).await;
+        assert_eq!(message.as_deref(), Some("Usage of EmptyDir volume \"v\" exceeds the limit \"1Mi\". "));
+        let message = excess(&options, &pod("5Mi", "1Mi"), Usage::default()).await.unwrap();
+        assert!(message.starts_with("Pod ephemeral local storage usage exceeds"), "{message}");
         let layers = Usage { containers: [("c".to_owned(), (0, 3 << 20))].into(), ..Usage::default() };
-        let said = excess(&options, &pod("5Mi", "1Mi"), layers).await.unwrap();
-        assert_eq!(said, "Container c exceeded its local ephemeral storage limit \"1Mi\". ");
+        let message = excess(&options, &pod("5Mi", "1Mi"), layers).await.unwrap();
+        assert_eq!(message, "Container c exceeded its local ephemeral storage limit \"1Mi\". ");
     }
 }

@@ -1,6 +1,6 @@
 //! Image garbage collection.
 //!
-//! Unused images go when their file system fills up: the longest unused first, until there is room.
+//! When the image filesystem fills up, unused images are removed, least recently used first.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,14 +19,14 @@ use crate::{
     sys::{clock::after, facts},
 };
 
-/// When images were last seen in use. Pure.
+/// Tracks when each image was first seen and last used. Performs no I/O.
 #[derive(Clone, Debug, Default)]
 pub struct Ledger {
     seen: BTreeMap<String, (Timestamp, Timestamp)>,
 }
 
 impl Ledger {
-    /// Takes note of what is there and what is in use.
+    /// Records which images are present and which are in use.
     pub fn note(&mut self, present: &[v1::Image], used: &BTreeSet<String>, now: Timestamp) {
         self.seen.retain(|id, _| present.iter().any(|image| image.id == *id));
         for image in present {
@@ -37,7 +37,7 @@ impl Ledger {
         }
     }
 
-    /// The images to remove to free some bytes: unused and old enough, the longest unused first.
+    /// Selects unused images above the minimum age to free `bytes`, least recently used first.
     pub fn choose(&self, present: &[v1::Image], bytes: u64, now: Timestamp) -> Vec<String> {
         let mut free: Vec<(Timestamp, &v1::Image)> = Vec::new();
         for image in present.iter().filter(|image| !image.pinned) {
@@ -60,7 +60,7 @@ impl Ledger {
     }
 }
 
-/// Looks now and then until shutdown.
+/// Collects images periodically until shutdown.
 pub async fn run(shared: Arc<Shared>, shutdown: CancellationToken) {
     let work = async {
         let (mut ledger, clock) = (Ledger::default(), shared.clock.monotonic());
@@ -81,20 +81,20 @@ async fn collect(shared: &Shared, ledger: &mut Ledger, now: Timestamp) -> cri::R
     let used = in_use(shared).await?;
     ledger.note(&present, &used, now);
     for id in ledger.choose(&present, excess(shared).await?, now) {
-        info!(image = id, "removing an unused image to make room");
+        info!(image = id, "removing an unused image to free disk space");
         shared.runtime.remove_image(&id).await?;
     }
     Ok(())
 }
 
-/// Removes every image that no container has, and answers how many there were. For a node that has no room left.
+/// Removes all unused images to relieve disk pressure. Returns the number removed.
 pub async fn remove_unused(shared: &Shared) -> usize {
     let (Ok(present), Ok(used)) = (shared.runtime.list_images().await, in_use(shared).await) else {
         return 0;
     };
     let mut removed = 0;
     for image in present.iter().filter(|image| !image.pinned && !is_used(image, &used)) {
-        info!(image = image.id, "removing an unused image: the node has no room left");
+        info!(image = image.id, "removing an unused image because of disk pressure");
         match shared.runtime.remove_image(&image.id).await {
             Ok(()) => removed += 1,
             Err(e) => warn!(image = image.id, error = %e, "an image could not be removed"),
@@ -103,7 +103,7 @@ pub async fn remove_unused(shared: &Shared) -> usize {
     removed
 }
 
-/// Names and ids of the images that containers have.
+/// Returns the names and IDs of the images used by containers.
 async fn in_use(shared: &Shared) -> cri::Result<BTreeSet<String>> {
     let containers = shared.runtime.list_containers(Selector::new()).await?;
     let names = |c: v1::Container| {
@@ -119,7 +119,7 @@ fn is_used(image: &v1::Image, used: &BTreeSet<String>) -> bool {
     in_use(&image.id) || image.repo_tags.iter().any(in_use) || image.repo_digests.iter().any(in_use)
 }
 
-/// Bytes to free on the images' file system; 0 while there is room.
+/// Returns the bytes to free on the image filesystem, or 0 if usage is below the high threshold.
 async fn excess(shared: &Shared) -> cri::Result<u64> {
     let info = shared.runtime.image_fs().await?;
     let mountpoint = info.image_filesystems.into_iter().find_map(|fs| fs.fs_id).map(|id| id.mountpoint);
@@ -141,7 +141,7 @@ mod tests {
     use super::{Ledger, Timestamp, after, v1};
 
     #[test]
-    fn the_longest_unused_go_first_and_used_ones_stay() {
+    fn unused_images_are_removed_in_lru_order() {
         let image = |id: &str| v1::Image { id: id.into(), size: 10, ..v1::Image::default() };
         let present = [image("a"), image("b"), image("c"), v1::Image { pinned: true, ..image("d") }];
         let at = |minutes: u64| after(Timestamp::UNIX_EPOCH, Duration::from_secs(minutes * 60));

@@ -26,14 +26,14 @@ use crate::{
 /// The extension of a rotated log, as the kubelet writes it.
 const ROTATED: &str = "%Y%m%d-%H%M%S";
 
-/// Looks at the logs of running containers now and then until shutdown.
+/// Periodically rotates the logs of running containers until shutdown.
 pub async fn run(shared: Arc<Shared>, pods: Informer<Pod>, shutdown: CancellationToken) {
     let work = async {
         loop {
             let statics: Vec<Arc<Pod>> = shared.statics.read().values().cloned().collect();
             log_archive::describe(&shared, [pods.list(), statics].concat()).await;
             if let Err(e) = check(&shared).await {
-                debug!(error = %e, "logs could not be looked at");
+                debug!(error = %e, "cannot check container logs");
             }
             tokio::time::sleep(limits::LOG_CHECK).await;
         }
@@ -46,7 +46,7 @@ async fn check(shared: &Shared) -> cri::Result<()> {
     let links = log_links::list(&links_dir);
     let containers = shared.runtime.list_containers(Selector::new()).await?;
     if let Err(error) = log_links::reconcile(&links_dir, links, &containers) {
-        warn!(%error, "the links to the logs of containers are not up to date");
+        warn!(%error, "cannot update container log symlinks");
     }
     for container in containers {
         if container.state != v1::ContainerState::ContainerRunning as i32 {
@@ -59,7 +59,7 @@ async fn check(shared: &Shared) -> cri::Result<()> {
         match moved {
             Ok(Ok(false)) => {}
             Ok(Ok(true)) => {
-                // A later rotation removes this file.
+                // Archive the file now, because a later rotation removes it.
                 if let Some(dir) = path.ancestors().nth(2) {
                     log_archive::keep(shared, dir).await;
                 }
@@ -75,7 +75,8 @@ async fn check(shared: &Shared) -> cri::Result<()> {
     Ok(())
 }
 
-/// Moves a log aside if it is too long, and removes the oldest; true if it moved.
+/// Rotates a log that has reached `bytes_max` and removes the oldest rotated files. Returns whether it was
+/// rotated.
 fn rotate(path: &Path, now: Timestamp, bytes_max: u64) -> io::Result<bool> {
     let length = match fs::metadata(path) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(false),
@@ -86,7 +87,7 @@ fn rotate(path: &Path, now: Timestamp, bytes_max: u64) -> io::Result<bool> {
     }
     let mut old = rotated(path)?;
     old.sort();
-    // Names are the order of the files, also after the clock was set back.
+    // Keep file names in rotation order even if the clock was set back.
     let newest = old.last().and_then(|file| DateTime::strptime(ROTATED, file.extension()?.to_str()?).ok());
     let newest = newest.and_then(|time| Offset::UTC.to_timestamp(time).ok());
     let now = newest.map_or(now, |newest| now.max(after(newest, Duration::from_secs(1))));
@@ -100,7 +101,7 @@ fn rotate(path: &Path, now: Timestamp, bytes_max: u64) -> io::Result<bool> {
     Ok(true)
 }
 
-/// The runtime goes on writing to the newest rotated file: give it its name back.
+/// Undoes a rotation after a failed reopen, because the runtime still writes to the renamed file.
 fn put_back(path: &Path) {
     let newest = rotated(path).ok().and_then(|mut files| {
         files.sort();
@@ -109,11 +110,11 @@ fn put_back(path: &Path) {
     if let Some(newest) = newest
         && let Err(e) = fs::rename(newest, path)
     {
-        warn!(path = %path.display(), error = %e, "a log lost its name");
+        warn!(path = %path.display(), error = %e, "cannot undo log rotation");
     }
 }
 
-/// The files a log was rotated to.
+/// Lists a log's rotated files.
 pub(crate) fn rotated(path: &Path) -> io::Result<Vec<PathBuf>> {
     let Some((dir, name)) = path.parent().zip(path.file_name()) else { return Ok(Vec::new()) };
     let prefix = format!("{}.", name.to_string_lossy());
@@ -135,7 +136,7 @@ mod tests {
     use crate::sys::clock::after;
 
     #[test]
-    fn long_logs_move_aside_and_the_oldest_go() {
+    fn large_logs_are_rotated_and_the_oldest_removed() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("0.log");
         assert!(!rotate(&path, Timestamp::UNIX_EPOCH, 4).unwrap());

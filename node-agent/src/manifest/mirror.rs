@@ -1,4 +1,4 @@
-//! Mirror pods: what the API shows of static pods.
+//! Mirror pods, which represent static pods in the API.
 
 use std::sync::Arc;
 
@@ -12,13 +12,15 @@ use tracing::warn;
 use super::{MIRROR, Pods};
 use crate::spec;
 
-/// The UID of the static pod that a pod of the API shows; `None` for others. Anybody may have written it: see [`shown`].
+/// Returns the static pod UID in a mirror pod's annotation, or `None` for other pods. The annotation is
+/// untrusted; see [`static_pod`].
 pub fn hash(pod: &Pod) -> Option<&str> {
     spec::annotations(&pod.metadata).get(MIRROR).map(String::as_str)
 }
 
-/// The static pod that a mirror shows. One with another name is none: it would lend its rights to somebody else's pod.
-pub fn shown<'a>(statics: &'a Pods, mirror: &Pod) -> Option<&'a Arc<Pod>> {
+/// Returns the static pod that `mirror` represents. The names must match, or a forged mirror would grant
+/// access to another pod.
+pub fn static_pod<'a>(statics: &'a Pods, mirror: &Pod) -> Option<&'a Arc<Pod>> {
     statics.get(hash(mirror)?).filter(|of| name(of) == name(mirror))
 }
 
@@ -26,20 +28,20 @@ fn name(pod: &Pod) -> (&str, &str) {
     (spec::namespace(pod), spec::name(pod))
 }
 
-/// What has to be done in the API.
+/// The mirror pods to delete and create.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Plan {
-    /// Mirrors of pods that are no more, or are others by now, or that somebody deletes.
+    /// Mirror pods that are terminating, or whose static pod was removed or changed.
     pub delete: Vec<Arc<Pod>>,
-    /// Static pods that have none.
+    /// Static pods without a mirror pod.
     pub create: Vec<Arc<Pod>>,
 }
 
-/// Compares the static pods with the pods that the API has of this node.
+/// Compares the static pods with this node's pods in the API.
 pub fn plan(statics: &Pods, present: &[Arc<Pod>]) -> Plan {
     let mirrors = present.iter().filter(|pod| hash(pod).is_some());
-    let delete = mirrors.filter(|pod| shown(statics, pod).is_none() || spec::is_deleting(pod));
-    // While something is in the way of a name nothing can be created there.
+    let delete = mirrors.filter(|pod| static_pod(statics, pod).is_none() || spec::is_deleting(pod));
+    // A mirror pod cannot be created while another pod has its name.
     let taken = |pod: &Pod| present.iter().any(|other| name(other) == name(pod));
     Plan {
         delete: delete.cloned().collect(),
@@ -47,7 +49,7 @@ pub fn plan(statics: &Pods, present: &[Arc<Pod>]) -> Plan {
     }
 }
 
-/// Does it. What fails is planned again.
+/// Applies a plan. Failed operations are retried by the next plan.
 pub async fn apply(client: Client, node: String, plan: Plan) {
     for mirror in plan.delete {
         let uid = mirror.metadata.uid.as_deref().unwrap_or_default();
@@ -114,12 +116,12 @@ mod tests {
                 (delete.iter().map(|s| (*s).into()).collect(), create.iter().map(|s| (*s).into()).collect())
             );
         }
-        let shown = mirror(&statics["hash-a"], "n1", "node-uid");
-        assert_eq!((hash(&shown), shown.metadata.uid.as_deref()), (Some("hash-a"), None));
-        assert_eq!(super::shown(&statics, &shown).map(|of| spec::name(of)), Some("a"));
+        let mirrored = mirror(&statics["hash-a"], "n1", "node-uid");
+        assert_eq!((hash(&mirrored), mirrored.metadata.uid.as_deref()), (Some("hash-a"), None));
+        assert_eq!(super::static_pod(&statics, &mirrored).map(|of| spec::name(of)), Some("a"));
         let forged = pod("mine", "7", Some("hash-a"));
-        assert!(super::shown(&statics, &forged).is_none());
-        let owner = json!(shown.metadata.owner_references);
+        assert!(super::static_pod(&statics, &forged).is_none());
+        let owner = json!(mirrored.metadata.owner_references);
         assert_eq!(owner[0]["uid"], Value::from("node-uid"));
     }
 }

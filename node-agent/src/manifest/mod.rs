@@ -1,7 +1,8 @@
-//! Static pods: manifests in a directory of the node, which run with or without an API.
+//! Static pods, which are defined by manifests on the node and run even without the API server.
 //!
-//! Each is a file with one Pod. Its UID is a hash of the file and its place, so a changed file is another pod. For people to see it there is a
-//! *mirror* in the API ([`mirror`]); to delete that stops nothing.
+//! Each file contains one Pod. The UID is a hash of the file's content and location, so editing the file
+//! creates a new pod. A mirror pod ([`mirror`]) makes it visible in the API; deleting the mirror does not
+//! stop the pod.
 
 pub mod mirror;
 
@@ -23,7 +24,7 @@ use crate::{limits, references, spec};
 pub const SOURCE: &str = "kubernetes.io/config.source";
 /// Annotation: the hash of a static pod, which is its UID.
 pub const HASH: &str = "kubernetes.io/config.hash";
-/// Annotation of mirrors: the hash of the pod that they show.
+/// Mirror pod annotation: the hash of the corresponding static pod.
 pub const MIRROR: &str = "kubernetes.io/config.mirror";
 
 /// Static pods by their UID.
@@ -40,13 +41,13 @@ enum Error {
     Yaml(#[from] Box<serde_saphyr::Error>),
     #[error(transparent)]
     Schema(#[from] serde_json::Error),
-    #[error("it has {0} bytes")]
+    #[error("the manifest is too large ({0} bytes)")]
     TooLarge(u64),
-    #[error("it is not of kind Pod, version v1")]
+    #[error("the manifest must be a v1 Pod")]
     Kind,
-    #[error("a pod has a name and containers")]
+    #[error("the pod must have a name and at least one container")]
     Incomplete,
-    #[error("static pods cannot refer to objects of the API")]
+    #[error("static pods cannot reference API objects")]
     References,
 }
 
@@ -59,12 +60,13 @@ pub struct ManifestDirectory {
 }
 
 impl ManifestDirectory {
-    /// For a node. The directory need not exist.
+    /// Creates a reader for a node's manifest directory, which need not exist.
     pub fn new(path: PathBuf, node: &str) -> Self {
         Self { path, node: node.to_owned(), seen: None }
     }
 
-    /// All pods, if any file has changed since the last call. A file that is no pod is reported and left out.
+    /// Returns all static pods if any file changed since the last call. Invalid manifests are logged and
+    /// skipped.
     pub fn changed(&mut self) -> io::Result<Option<Pods>> {
         let present = stamps(&self.path)?;
         if self.seen.as_ref() == Some(&present) {
@@ -83,9 +85,9 @@ impl ManifestDirectory {
     }
 }
 
-/// The files of a directory but hidden ones, with what changes when they do.
-fn stamps(folder: &Path) -> io::Result<BTreeMap<PathBuf, Stamp>> {
-    let entries = match fs::read_dir(folder) {
+/// Returns the mtime and size of each non-hidden file in a directory.
+fn stamps(manifest_dir: &Path) -> io::Result<BTreeMap<PathBuf, Stamp>> {
+    let entries = match fs::read_dir(manifest_dir) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(BTreeMap::new()),
         entries => entries?,
     };
@@ -93,7 +95,7 @@ fn stamps(folder: &Path) -> io::Result<BTreeMap<PathBuf, Stamp>> {
     for entry in entries {
         let path = entry?.path();
         let is_hidden = path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));
-        // A file that vanishes meanwhile is seen as gone the next time.
+        // Skip files that were removed concurrently.
         if let (false, Ok(meta)) = (is_hidden, fs::metadata(&path))
             && meta.is_file()
         {
@@ -111,7 +113,7 @@ fn read(path: &Path) -> Result<Vec<u8>, Error> {
     Ok(fs::read(path)?)
 }
 
-/// The static pod of a manifest, JSON or YAML, as it runs on a node.
+/// Parses a JSON or YAML manifest into a static pod for `node`.
 fn pod(manifest: &[u8], source: &str, node: &str) -> Result<Pod, Error> {
     let options = serde_saphyr::options! { strict_booleans: false, legacy_octal_numbers: true };
     let value: Value = serde_saphyr::from_slice_with_options(manifest, options).map_err(Box::new)?;
@@ -136,7 +138,7 @@ fn pod(manifest: &[u8], source: &str, node: &str) -> Result<Pod, Error> {
     meta.resource_version = None;
     let spec = pod.spec.get_or_insert_default();
     spec.node_name = Some(node.to_owned());
-    // Trouble of the node is no reason to stop what runs it.
+    // Tolerate all `NoExecute` taints, because the node may depend on its static pods.
     let anything = Toleration {
         operator: Some("Exists".into()),
         effect: Some("NoExecute".into()),
@@ -146,7 +148,7 @@ fn pod(manifest: &[u8], source: &str, node: &str) -> Result<Pod, Error> {
     Ok(pod)
 }
 
-/// FNV-1a of 128 bits over all parts.
+/// Computes the 128-bit FNV-1a hash of all parts.
 fn hash(parts: &[&[u8]]) -> u128 {
     const OFFSET: u128 = 0x6c62_272e_07bb_0142_62b8_2175_6295_c58d;
     const PRIME: u128 = 0x0000_0000_0100_0000_0000_0000_0000_013b;
@@ -179,18 +181,18 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_is_read_when_it_changes() {
+    fn the_directory_is_reread_when_it_changes() {
         let directory = tempfile::tempdir().unwrap();
-        let mut folder = ManifestDirectory::new(directory.path().join("manifests"), "n1");
-        assert_eq!(folder.changed().unwrap(), Some(Pods::new()));
-        assert_eq!(folder.changed().unwrap(), None);
+        let mut manifest_dir = ManifestDirectory::new(directory.path().join("manifests"), "n1");
+        assert_eq!(manifest_dir.changed().unwrap(), Some(Pods::new()));
+        assert_eq!(manifest_dir.changed().unwrap(), None);
         fs::create_dir(directory.path().join("manifests")).unwrap();
         for (name, text) in [("web.yaml", MANIFEST), (".web.yaml.swp", MANIFEST), ("notes.txt", "hello")] {
             fs::write(directory.path().join("manifests").join(name), text).unwrap();
         }
-        let pods = folder.changed().unwrap().unwrap();
+        let pods = manifest_dir.changed().unwrap().unwrap();
         assert_eq!(pods.values().map(|pod| spec::name(pod)).collect::<Vec<_>>(), ["web-n1"]);
         fs::remove_file(directory.path().join("manifests/web.yaml")).unwrap();
-        assert_eq!(folder.changed().unwrap(), Some(Pods::new()));
+        assert_eq!(manifest_dir.changed().unwrap(), Some(Pods::new()));
     }
 }

@@ -22,21 +22,22 @@ use tracing::warn;
 use super::neighbors::{self, Prober};
 use crate::{limits, shared::Shared};
 
-/// Where the Leases of nodes are.
+/// The namespace of node Leases.
 pub const NAMESPACE: &str = "kube-node-lease";
 
-/// Renews the Lease until shutdown. With a prober, the Lease also brings the node's neighbors and carries its report about them.
+/// Renews the Lease until shutdown. With a prober, the Lease also carries the assigned neighbors and the list
+/// of unreachable ones.
 pub async fn run(shared: Arc<Shared>, prober: Option<Arc<dyn Prober>>, shutdown: CancellationToken) {
     let (assigned, report) = (watch::Sender::new(Vec::new()), watch::Sender::new(String::new()));
     let requested = Arc::new(Notify::new());
     let probing = async {
         let Some(prober) = &prober else { return };
-        let told = Arc::clone(&requested);
+        let notify = Arc::clone(&requested);
         shared.own_node.on_change(move |change| {
             let [old, new] = [&change.old, &change.new]
                 .map(|node| annotation(&node.as_ref()?.metadata, HEARTBEAT_REQUESTED));
             if old != new {
-                told.notify_one();
+                notify.notify_one();
             }
         });
         neighbors::run(prober.as_ref(), &assigned, &report).await;
@@ -51,7 +52,8 @@ pub async fn run(shared: Arc<Shared>, prober: Option<Arc<dyn Prober>>, shutdown:
             let renewed = tokio::select! {
                 biased;
                 renewed = renew(&shared, is_owned, unreachable) => renewed,
-                // The request may be stuck on the machine that is being reported.
+                // The list of unreachable neighbors changed. Restart the renewal, because the pending request
+                // may be waiting for an API server on a machine that just became unreachable.
                 _ = reports.changed() => continue,
             };
             let pause = match renewed {
@@ -61,7 +63,7 @@ pub async fn run(shared: Arc<Shared>, prober: Option<Arc<dyn Prober>>, shutdown:
                     failures = 0;
                     aligned(until_next_beat(interval, began.elapsed()), shared.clock.now())
                 }
-                // It is tried again soon, long before the Lease ends.
+                // Retry well before the Lease expires.
                 Err(error) => {
                     warn!(error = chain(&error), "the node's lease could not be renewed");
                     failures = failures.saturating_add(1);
@@ -78,13 +80,13 @@ pub async fn run(shared: Arc<Shared>, prober: Option<Arc<dyn Prober>>, shutdown:
     shutdown.run_until_cancelled(async { tokio::join!(probing, renewing) }).await;
 }
 
-/// The pause after a renewal that `took` so long. It keeps the node's phase: a server that was paused answers all nodes at the same
-/// moment, and they would renew together from then on.
+/// Returns the delay until the next renewal, after one that lasted `took`. Keeps the node on its original
+/// schedule. Otherwise a stalled server that responds to all nodes at once would synchronize their renewals.
 fn until_next_beat(interval: Duration, took: Duration) -> Duration {
     interval.saturating_sub(remainder(took, interval))
 }
 
-/// Shortens a pause so that it ends where a slot begins; see [`limits::LEASE_SLOT`].
+/// Shortens `pause` so that it ends on a slot boundary. See [`limits::LEASE_SLOT`].
 fn aligned(pause: Duration, now: jiff::Timestamp) -> Duration {
     if pause <= limits::LEASE_SLOT {
         return pause;
@@ -98,7 +100,8 @@ fn remainder(time: Duration, period: Duration) -> Duration {
     Duration::from_nanos(u64::try_from(ns).unwrap_or(0))
 }
 
-/// `is_owned` says that the Lease belongs to the Node already, so that it goes when that does.
+/// Renews or creates the Lease. `is_owned` is true if the Lease already has an owner reference to the Node,
+/// so that it is deleted with the Node.
 async fn renew(shared: &Shared, is_owned: bool, unreachable: Option<String>) -> Result<Lease, client::Error> {
     let name = &shared.options.node_name;
     let now = MicroTime(shared.clock.now());
@@ -147,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_late_answer_does_not_shift_the_following_renewals() {
+    fn a_late_response_does_not_shift_later_renewals() {
         let pause = |took_s| until_next_beat(Duration::from_secs(10), Duration::from_secs(took_s)).as_secs();
         assert_eq!([0, 3, 14, 20].map(pause), [10, 7, 6, 10]);
     }

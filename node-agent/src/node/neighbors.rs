@@ -1,6 +1,7 @@
-//! Probes the few nodes that the control plane assigns, so that a dead one leaves the endpoints of Services within seconds.
+//! Probes the neighbors assigned by the control plane, so that a dead node is removed from Service endpoints
+//! within seconds.
 //!
-//! Knows only who answers. What follows from that is decided by the node lifecycle controller.
+//! This module only reports reachability. The node lifecycle controller acts on the reports.
 
 use std::{collections::BTreeMap, io::ErrorKind, sync::Arc, time::Duration};
 
@@ -17,26 +18,29 @@ use tracing::info;
 
 use crate::limits;
 
-/// Finds out whether the machine of another node is there.
+/// Checks whether another node's machine is reachable.
 #[async_trait]
 pub trait Prober: Send + Sync {
-    /// One attempt. True if the machine answers, even while its agent does not run. The caller limits the time.
+    /// Probes once. Returns true if the machine responds, even if its agent is not running. The caller
+    /// applies the timeout.
     async fn reaches(&self, neighbor: &Neighbor) -> bool;
 
-    /// Called once when a neighbor stops answering, before it is reported.
+    /// Called once when a neighbor becomes unreachable, before it is reported.
     fn lost(&self, _neighbor: &Neighbor) {}
 }
 
-/// Connects to the port of the other node's agent.
+/// Probes another node by opening a TCP connection to its agent.
 pub struct TcpProber {
-    /// The agent's connection to the API. It leaves a server on a lost machine, which could not receive the report.
+    /// The agent's API connection. When a neighbor becomes unreachable, the connection fails over from any
+    /// API server on that machine, so that the report can still be delivered.
     pub connection: Arc<Remote>,
 }
 
 #[async_trait]
 impl Prober for TcpProber {
     async fn reaches(&self, neighbor: &Neighbor) -> bool {
-        // A refusal comes from a kernel that lives, and a lack of descriptors or ports here says nothing about it.
+        // A refused connection proves that the kernel is alive. Local errors, such as running out of
+        // descriptors or ports, prove nothing.
         let error = TcpStream::connect(neighbor.address).await.err().map(|error| error.kind());
         !matches!(
             error,
@@ -51,13 +55,13 @@ impl Prober for TcpProber {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Reach {
-    /// A firewall may stand between the nodes, so this is not reported.
+    /// Never reached. Not reported, because a firewall may separate the nodes.
     Never,
     Reached,
     Lost,
 }
 
-/// Keeps `report` at the names of the assigned neighbors that have stopped answering, with commas between them.
+/// Publishes the comma-separated names of neighbors that became unreachable to `report`.
 pub(super) async fn run(
     prober: &dyn Prober,
     assigned: &watch::Sender<Vec<Neighbor>>,
@@ -75,7 +79,7 @@ pub(super) async fn run(
         let lost = known.iter().filter(|(_, reach)| **reach == Reach::Lost);
         let lost = lost.map(|(neighbor, _)| neighbor.name.as_str()).collect::<Vec<_>>().join(",");
         if *report.borrow() != lost {
-            info!(unreachable = lost, "the list of neighbors that do not answer has changed");
+            info!(unreachable = lost, "the set of unreachable neighbors has changed");
             report.send_replace(lost);
         }
         sleep(limits::NEIGHBOR_PROBE_INTERVAL).await;
@@ -84,7 +88,7 @@ pub(super) async fn run(
 
 async fn check(prober: &dyn Prober, neighbor: Neighbor, before: Reach) -> (Neighbor, Reach) {
     let is_reached = attempt(prober, &neighbor, Duration::ZERO).await
-        || before == Reach::Reached && insist(prober, &neighbor).await;
+        || before == Reach::Reached && retry(prober, &neighbor).await;
     let reach = match before {
         _ if is_reached => Reach::Reached,
         Reach::Never => Reach::Never,
@@ -97,8 +101,8 @@ async fn check(prober: &dyn Prober, neighbor: Neighbor, before: Reach) -> (Neigh
     (neighbor, reach)
 }
 
-/// Many attempts in a short time, so that lost packets are not taken for a lost machine.
-async fn insist(prober: &dyn Prober, neighbor: &Neighbor) -> bool {
+/// Retries in quick succession, so that packet loss is not mistaken for a dead machine.
+async fn retry(prober: &dyn Prober, neighbor: &Neighbor) -> bool {
     let mut attempts = FuturesUnordered::new();
     for number in 0..limits::NEIGHBOR_RETRIES {
         attempts.push(attempt(prober, neighbor, limits::NEIGHBOR_RETRY_INTERVAL * number));
@@ -126,7 +130,7 @@ mod tests {
 
     use super::*;
 
-    /// Answers the attempts whose numbers pass the test, and lets the others wait.
+    /// A prober that succeeds if the attempt number matches a predicate, and hangs otherwise.
     struct Scripted(AtomicU32, fn(u32) -> bool);
 
     #[async_trait]
@@ -136,11 +140,11 @@ mod tests {
         }
     }
 
-    /// The reports of one minute, each with its second.
-    async fn reports(answers: fn(u32) -> bool) -> Vec<(u64, String)> {
+    /// Collects one minute of reports, each with its time in seconds.
+    async fn reports(responds: fn(u32) -> bool) -> Vec<(u64, String)> {
         let neighbor = Neighbor { name: "n2".into(), address: ([192, 0, 2, 2], 10250).into() };
         let (assigned, report) = (watch::Sender::new(vec![neighbor]), watch::Sender::new(String::new()));
-        let (prober, began, mut found) = (Scripted(AtomicU32::new(0), answers), Instant::now(), Vec::new());
+        let (prober, began, mut found) = (Scripted(AtomicU32::new(0), responds), Instant::now(), Vec::new());
         let mut changes = report.subscribe();
         let collect = async {
             while changes.changed().await.is_ok() {
@@ -155,7 +159,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_neighbor_is_reported_from_when_it_stops_answering_until_it_answers_again() {
+    async fn a_neighbor_is_reported_while_unresponsive() {
         assert_eq!(reports(|n| n == 0 || n > 10).await, [(3, "n2".to_owned()), (6, String::new())]);
         assert_eq!(reports(|n| n.is_multiple_of(8)).await, [], "most packets are lost");
         assert_eq!(reports(|_| false).await, [], "it was never reached");

@@ -1,6 +1,6 @@
 //! Node registration.
 //!
-//! Creating the Node, and keeping its status true.
+//! Creates the Node and keeps its status up to date.
 
 use std::{sync::Arc, time::Duration};
 
@@ -22,7 +22,7 @@ use crate::{
     sys::{Facts, clock},
 };
 
-/// Keeps the Node object.
+/// Registers the Node and updates its status.
 pub struct Registrar {
     shared: Arc<Shared>,
     port: u16,
@@ -33,7 +33,7 @@ pub struct Registrar {
 }
 
 impl Registrar {
-    /// For a node whose server listens on `port` (0 for none). `ready` follows the Ready condition.
+    /// Creates a registrar for a node that serves on `port` (0 if none). `ready` tracks the Ready condition.
     pub fn new(shared: Arc<Shared>, port: u16, ready: watch::Sender<bool>) -> Self {
         Self { shared, port, ready, pod_cidr: None, written_revision: 0 }
     }
@@ -60,7 +60,7 @@ impl Registrar {
         loop {
             let pause = match Box::pin(self.update(&mut last)).await {
                 Ok(true) => options.status_interval,
-                // Not ready yet: look again soon, so that a node that comes up is used at once.
+                // Poll quickly while not ready, so that the node becomes schedulable promptly.
                 Ok(false) => options.status_interval.min(Duration::from_millis(500)),
                 Err(error) if error.is_not_found() => {
                     warn!("the node is gone from the API; registering again");
@@ -80,13 +80,14 @@ impl Registrar {
                 tokio::time::sleep(limits::NODE_CHANGE_PAUSE).await;
             };
             tokio::select! {
-                // It may have got its pod CIDR, or have been given up for lost.
+                // The Node may have been assigned a pod CIDR or marked unreachable.
                 () = changed => {}
                 () = tokio::time::sleep(pause) => {}
-                // Pods wait for the Node to say which volumes they use.
+                // Pods wait until their volumes are listed in `volumesInUse`.
                 () = self.shared.csi.changed() => {}
                 () = devices.next() => {}
-                // Otherwise the replacements of terminated pods are scheduled here and rejected.
+                // Report a shutdown immediately. Otherwise, replacement pods are scheduled to this node and
+                // rejected.
                 _ = shutting_down.changed() => {}
             }
         }
@@ -101,7 +102,7 @@ impl Registrar {
             Err(error) if error.is(Reason::AlreadyExists) => {
                 let labels = status::labels(options, &inputs.facts);
                 let mut annotations = json!(status::annotations(options));
-                // Null removes it from a node that has left its cloud.
+                // Null removes the annotation if the node no longer uses a cloud provider.
                 annotations[cloud::PROVIDED_NODE_IP] = cloud::provided_node_ip(options).into();
                 let patch = json!({"metadata": {"labels": labels, "annotations": annotations}});
                 self.shared.client.merge::<Node>("", &options.node_name, &patch).await.map(|_| ())
@@ -110,7 +111,7 @@ impl Registrar {
         }
     }
 
-    /// Computes the status and writes it if it has to be; answers whether the node is ready.
+    /// Computes the status and writes it if needed. Returns whether the node is ready.
     async fn update(
         &mut self,
         last: &mut Option<(NodeStatus, jiff::Timestamp)>,
@@ -119,9 +120,10 @@ impl Registrar {
         let options = &shared.options;
         let name = options.node_name.clone();
         let present = Box::pin(self.present(&name)).await?;
-        // Whoever gave us up while we were cut off has written so: then that is what changes.
+        // If the control plane changed the conditions while the node was unreachable, diff against the status
+        // stored in the API instead of the status last written by the agent.
         let before = match last.as_ref() {
-            Some((status, _)) if status::judges_alike(status, &present) => status.clone(),
+            Some((status, _)) if status::same_conditions(status, &present) => status.clone(),
             _ => present,
         };
         let inputs = self.inputs().await;
@@ -138,24 +140,24 @@ impl Registrar {
             debug!(node = name, ready, "wrote the node's status");
             self.written_revision = refs::revision(&written.metadata);
             *last = Some((status, inputs.now));
-            self.take_pod_cidr(&written).await;
+            self.sync_pod_cidr(&written).await;
         }
-        self.shared.csi.note_reported(in_use);
+        self.shared.csi.record_reported(in_use);
         self.ready.send_if_modified(|seen| std::mem::replace(seen, ready) != ready);
         Ok(ready && self.pod_cidr.is_some())
     }
 
-    /// What the API holds of the node's status.
+    /// Reads the Node's current status from the API.
     async fn present(&mut self, name: &str) -> Result<NodeStatus, client::Error> {
         let node = match self.shared.own_node.find("", name) {
             Some(node) if refs::revision(&node.metadata) >= self.written_revision => node,
             _ => Arc::new(self.shared.client.get::<Node>("", name).await?),
         };
-        self.take_pod_cidr(&node).await;
+        self.sync_pod_cidr(&node).await;
         let mut status = node.status.clone().unwrap_or_default();
         let advertised = status::advertised(&status, &self.shared.devices.counts());
         if !advertised.is_empty() {
-            // Only to the Node as it was read: the administrator may have changed it again.
+            // Use a precondition, because an administrator may have changed the capacity again.
             let metadata = json!({"resourceVersion": node.metadata.resource_version});
             let patch = json!({"metadata": metadata, "status": {"allocatable": advertised}});
             match self.shared.client.patch::<Node>("", name, "status", PatchType::Merge, &patch).await {
@@ -163,26 +165,26 @@ impl Registrar {
                 _ => {}
             }
         }
-        // Others have conditions of theirs there.
+        // Ignore conditions owned by other components.
         if let Some(conditions) = &mut status.conditions {
             conditions.retain(|condition| status::CONDITIONS.contains(&condition.type_.as_str()));
         }
-        // Nor is it ours to say what is attached.
+        // The control plane owns `volumesAttached`.
         status.volumes_attached = None;
         status.volumes_in_use.get_or_insert_default();
         Ok(status)
     }
 
-    /// Hands the node's pod network to the runtime.
-    async fn take_pod_cidr(&mut self, node: &Node) {
+    /// Passes the node's pod CIDRs to the runtime.
+    async fn sync_pod_cidr(&mut self, node: &Node) {
         let Some(spec) = &node.spec else { return };
-        // CRI takes the ranges of both families with a comma between them.
+        // CRI expects dual-stack CIDRs to be comma-separated.
         let all = spec.pod_cidrs.as_ref().filter(|all| !all.is_empty()).map(|all| all.join(","));
         let cidr = all.or_else(|| spec.pod_cidr.clone()).filter(|c| !c.is_empty());
         let Some(cidr) = cidr.filter(|c| self.pod_cidr.as_ref() != Some(c)) else { return };
         match self.shared.runtime.update_pod_cidr(&cidr).await {
             Ok(()) => {
-                info!(cidr, "the runtime has the pod CIDR");
+                info!(cidr, "updated the runtime's pod CIDR");
                 self.pod_cidr = Some(cidr);
             }
             Err(e) => warn!(error = %e, "the runtime refused the pod CIDR"),
@@ -191,7 +193,7 @@ impl Registrar {
 
     async fn inputs(&self) -> Inputs {
         let read = self.shared.host.facts(&self.shared.options).await;
-        // Pods are admitted and limited by the huge pages that there were at the start.
+        // Report the huge pages detected at startup, which admission and limits are based on.
         let facts = Facts { huge_pages: self.shared.facts.huge_pages.clone(), ..read };
         let runtime = &self.shared.runtime;
         let (status, version, images) =
@@ -217,8 +219,8 @@ impl Registrar {
     }
 }
 
-/// The addresses as a patch that replaces the list: merging by type would make one of two InternalIPs. Those of types
-/// that only others write, such as the ExternalIP of a cloud, stay.
+/// Builds a patch that replaces the address list, because merging by type would collapse two InternalIPs.
+/// Preserves types that the agent does not write, such as a cloud provider's ExternalIP.
 fn addresses_patch(before: &NodeStatus, after: &NodeStatus) -> Value {
     let ours = after.addresses.as_deref().unwrap_or_default();
     let others =
@@ -226,7 +228,8 @@ fn addresses_patch(before: &NodeStatus, after: &NodeStatus) -> Value {
     ours.iter().chain(others).map(|address| json!(address)).chain([json!({"$patch": "replace"})]).collect()
 }
 
-/// The fields that changed. Conditions are merged by type, so they are sent as they are.
+/// Returns a patch with the changed fields. Conditions are sent unmodified, because the server merges them by
+/// type.
 fn diff(before: &NodeStatus, after: &NodeStatus) -> Value {
     let addresses = addresses_patch(before, after);
     let encode = |status: &NodeStatus| match serde_json::to_value(status) {

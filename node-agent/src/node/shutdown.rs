@@ -1,9 +1,10 @@
 //! Graceful node shutdown.
 //!
-//! The machine shuts down: pods end first, in their own time.
+//! Terminates pods gracefully before the machine shuts down.
 //!
-//! systemd waits for whoever holds a lock, and says on its bus when a shutdown begins. Its own programs do both, so that nothing here speaks that
-//! protocol: `systemd-inhibit` holds the lock for as long as `busctl` listens. Does nothing without systemd.
+//! systemd announces a shutdown on D-Bus and delays it while an inhibitor lock is held. To avoid implementing
+//! D-Bus, the agent runs `systemd-inhibit`, which holds the lock while `busctl` monitors the bus. Does
+//! nothing without systemd.
 
 use std::{fs, io, path::Path, process::Stdio, sync::Arc, time::Duration};
 
@@ -26,13 +27,13 @@ use crate::{
     spec,
 };
 
-/// Where systemd's login manager is on the bus.
+/// The D-Bus name, object path and interface of logind.
 const LOGIN: [&str; 3] =
     ["org.freedesktop.login1", "/org/freedesktop/login1", "org.freedesktop.login1.Manager"];
 /// The logind drop-in that sets how long a lock may delay a shutdown.
 pub const SETTINGS: &str = "/etc/systemd/logind.conf.d/99-kontiki.conf";
 
-/// Waits for shutdowns until the agent ends.
+/// Handles machine shutdowns until the agent stops.
 pub async fn run(
     shared: Arc<Shared>,
     pods: Informer<Pod>,
@@ -47,7 +48,7 @@ pub async fn run(
         let mut has_warned = false;
         loop {
             match wait_for_shutdown(period).await {
-                // The lock is let go when this is dropped, and the machine goes on.
+                // Dropping `_lock` releases the inhibitor and lets the shutdown proceed.
                 Ok(_lock) => {
                     info!("graceful node shutdown: terminating pods");
                     shared.shutting_down.send_replace(true);
@@ -60,7 +61,7 @@ pub async fn run(
                 }
             }
             tokio::time::sleep(limits::SHUTDOWN_RETRY).await;
-            // Whoever is still here after that called the shutdown off.
+            // If the agent is still running, the shutdown was canceled.
             shared.shutting_down.send_if_modified(std::mem::take);
         }
     };
@@ -73,7 +74,7 @@ async fn wait_for_shutdown(period: Duration) -> io::Result<Child> {
     let [sender, _, interface] = LOGIN;
     let mut command = Command::new("systemd-inhibit");
     command
-        .args(["--what=shutdown", "--mode=delay", "--who=kontiki", "--why=Pods need time to end"])
+        .args(["--what=shutdown", "--mode=delay", "--who=kontiki", "--why=Pods need time to terminate"])
         .args(["busctl", "--system", "--json=short", "monitor"])
         .arg(format!(
             "--match=type='signal',sender='{sender}',interface='{interface}',member='PrepareForShutdown'"
@@ -82,7 +83,8 @@ async fn wait_for_shutdown(period: Duration) -> io::Result<Child> {
         .stdout(Stdio::piped())
         .stderr(Stdio::null())
         .kill_on_drop(true);
-    // The service has `KillMode=process`, so the lock of a killed agent would stay and delay every shutdown.
+    // The service uses `KillMode=process`, so the inhibitor lock would otherwise outlive a killed agent and
+    // delay every shutdown.
     #[expect(unsafe_code, reason = "the closure only makes a system call")]
     unsafe {
         command.pre_exec(|| set_parent_process_death_signal(Some(Signal::KILL)).map_err(io::Error::from));
@@ -95,31 +97,33 @@ async fn wait_for_shutdown(period: Duration) -> io::Result<Child> {
             return Ok(child);
         }
     }
-    Err(io::Error::other("systemd-inhibit ended"))
+    Err(io::Error::other("systemd-inhibit exited"))
 }
 
-/// Whether a message of the bus says that a shutdown begins, and not that one was called off.
+/// Whether a D-Bus message announces a shutdown, as opposed to its cancellation.
 fn begins(line: &str) -> bool {
     let message: serde_json::Value = serde_json::from_str(line).unwrap_or_default();
     message["member"] == "PrepareForShutdown" && message["payload"]["data"][0] == true
 }
 
-/// Has systemd wait for us as long as pods may take.
+/// Raises logind's `InhibitDelayMaxSec` to at least `period`.
 async fn allow_delay(period: Duration) -> io::Result<()> {
     let [service, path, interface] = LOGIN;
-    let asked = Command::new("busctl")
+    let result = Command::new("busctl")
         .args(["--system", "get-property", service, path, interface, "InhibitDelayMaxUSec"])
         .stdin(Stdio::null())
         .output()
         .await?;
-    let text = String::from_utf8_lossy(&asked.stdout).into_owned();
+    let text = String::from_utf8_lossy(&result.stdout).into_owned();
     let micros = text.split_whitespace().nth(1).and_then(|number| number.parse().ok());
-    let present = Duration::from_micros(micros.ok_or_else(|| io::Error::other("systemd does not answer"))?);
+    let present = Duration::from_micros(
+        micros.ok_or_else(|| io::Error::other("cannot read InhibitDelayMaxUSec from systemd"))?,
+    );
     if present >= period {
         return Ok(());
     }
-    if let Some(folder) = Path::new(SETTINGS).parent() {
-        fs::create_dir_all(folder)?;
+    if let Some(directory) = Path::new(SETTINGS).parent() {
+        fs::create_dir_all(directory)?;
     }
     durable_file::Options::new().mode(0o644).write(
         SETTINGS.as_ref(),
@@ -129,11 +133,12 @@ async fn allow_delay(period: Duration) -> io::Result<()> {
     Command::new("systemctl").args(reload).stdin(Stdio::null()).output().await.map(|_| ())
 }
 
-/// Stops ordinary pods, then those that the system needs, each group in its part of the time.
+/// Stops regular pods, then critical pods, each group within its share of the grace period.
 async fn stop_all(shared: &Shared, pods: &Informer<Pod>, orders: &mpsc::Sender<Order>) {
     let options = &shared.options;
     let last = options.shutdown_grace_period_critical_pods.min(options.shutdown_grace_period);
-    // A period shorter than the default share of critical pods must not leave the others without time.
+    // If critical pods would consume the entire grace period, give them a quarter so that regular pods also
+    // have time to stop.
     let last = if last == options.shutdown_grace_period { last / 4 } else { last };
     let statics = shared.statics.read().values().cloned().collect::<Vec<_>>();
     let all = pods.list().into_iter().chain(statics).filter(|pod| shared.allocations.holds(spec::uid(pod)));
@@ -162,7 +167,7 @@ mod tests {
     use super::begins;
 
     #[test]
-    fn a_shutdown_that_is_called_off_is_none() {
+    fn a_canceled_shutdown_is_ignored() {
         let message = |data: &str| {
             format!(
                 r#"{{"type":"signal","member":"PrepareForShutdown","payload":{{"type":"b","data":[{data}]}}}}"#

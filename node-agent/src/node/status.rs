@@ -1,6 +1,6 @@
 //! Node status.
 //!
-//! What a Node says of itself: a pure function of the machine, the runtime and what was said before.
+//! Computes Node status as a pure function of the machine, the runtime and the previous status.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,34 +26,34 @@ use crate::{
     sys::{Facts, Pressure},
 };
 
-/// Everything a status is made from.
+/// The inputs for computing Node status.
 #[derive(Clone, Debug)]
 pub struct Inputs {
-    /// The machine.
+    /// The machine's capacity and system information.
     pub facts: Facts,
-    /// The devices of plugins, by resource.
+    /// Device plugin counts, by resource.
     pub devices: BTreeMap<String, device::Count>,
-    /// What there is too little of.
+    /// The active pressure conditions.
     pub pressure: BTreeSet<Pressure>,
-    /// The machine is about to end.
+    /// Whether the machine is shutting down.
     pub shutting_down: bool,
-    /// Why the node cannot work, apart from its runtime.
+    /// The error from a failed readiness check, other than the runtime's.
     pub fault: Option<String>,
-    /// Volumes that must stay attached. Nothing if that cannot be told now: then what was said before stands.
+    /// Volumes that must stay attached. `None` if unknown, which preserves the previous value.
     pub volumes_in_use: Option<Vec<String>>,
-    /// Port of the agent's server; 0 for none.
+    /// The port of the agent's server, or 0 if there is no server.
     pub port: u16,
     /// Name and version of the runtime, as `name://version`.
     pub runtime_version: String,
-    /// The runtime's conditions, or why it does not answer.
+    /// The runtime's conditions, or the error from querying them.
     pub runtime: cri::Result<v1::RuntimeStatus>,
     /// Images present.
     pub images: Vec<v1::Image>,
-    /// The time.
+    /// The current time.
     pub now: Timestamp,
 }
 
-/// Labels every node has, besides those it was told.
+/// Returns the well-known node labels and the configured labels.
 pub fn labels(options: &Options, facts: &Facts) -> BTreeMap<String, String> {
     let well_known = [
         ("kubernetes.io/hostname", options.node_name.as_str()),
@@ -62,7 +62,7 @@ pub fn labels(options: &Options, facts: &Facts) -> BTreeMap<String, String> {
         ("beta.kubernetes.io/os", "linux"),
         ("beta.kubernetes.io/arch", facts.architecture.as_str()),
     ];
-    // A cloud knows better.
+    // A cloud provider sets the real instance type.
     let instance_type =
         (!options.external_cloud_provider).then_some(("node.kubernetes.io/instance-type", "kontiki"));
     let well_known = well_known.into_iter().chain(instance_type);
@@ -74,7 +74,7 @@ pub fn annotations(options: &Options) -> BTreeMap<String, String> {
     let volumes = options.volumes_dir().to_string_lossy().into_owned();
     [
         (local_volumes::DIRECTORY.to_owned(), volumes),
-        // The control plane attaches volumes, not the node.
+        // Volumes are attached by the control plane rather than by the node.
         (attachments::MANAGED.to_owned(), "true".to_owned()),
     ]
     .into_iter()
@@ -87,7 +87,8 @@ pub fn annotations(options: &Options) -> BTreeMap<String, String> {
     .collect()
 }
 
-/// The Node as it is first registered: not ready, so that nothing is put on it before it can run pods.
+/// Builds the Node to register. It is tainted as not ready, so that no pods are scheduled before it can run
+/// them.
 pub fn registration(options: &Options, inputs: &Inputs) -> Node {
     let taint =
         Taint { key: "node.kubernetes.io/not-ready".into(), effect: "NoSchedule".into(), ..Taint::default() };
@@ -113,14 +114,15 @@ pub fn registration(options: &Options, inputs: &Inputs) -> Node {
     }
 }
 
-/// What this agent can do of the things that not every kubelet can, sorted. Upstream's scheduler places pods that need one by this list.
+/// The optional kubelet features that this agent supports, sorted. Upstream's scheduler uses the list to
+/// place pods that need them.
 const DECLARED_FEATURES: [&str; 3] = [
     "InPlacePodLevelResourcesVerticalScaling",
     "InPlacePodVerticalScalingInitContainers",
     "RestartAllContainersOnContainerExits",
 ];
 
-/// The status. Conditions keep their transition time while they do not change.
+/// Computes the status. Unchanged conditions keep their transition time.
 pub fn of(options: &Options, inputs: &Inputs, last: &NodeStatus) -> NodeStatus {
     let mut capacity = capacity(options, &inputs.facts);
     let mut allocatable = capacity.clone();
@@ -148,8 +150,8 @@ pub fn of(options: &Options, inputs: &Inputs, last: &NodeStatus) -> NodeStatus {
     }
 }
 
-/// What has to change of a Node's `allocatable` so that it follows the extended resources that an administrator wrote into `capacity`, or took out of
-/// it. `None` removes one.
+/// Returns the changes that sync `allocatable` with the extended resources that an administrator manages in
+/// `capacity`. `None` removes a resource.
 pub fn advertised(
     status: &NodeStatus,
     devices: &BTreeMap<String, device::Count>,
@@ -163,7 +165,7 @@ pub fn advertised(
     differing.map(|name| (name.clone(), capacity.get(name).cloned())).collect()
 }
 
-/// Whether two statuses differ in more than their heartbeats.
+/// Whether two statuses differ, ignoring heartbeat timestamps.
 pub fn differs(before: &NodeStatus, after: &NodeStatus) -> bool {
     let still = |status: &NodeStatus| {
         let mut status = status.clone();
@@ -175,8 +177,8 @@ pub fn differs(before: &NodeStatus, after: &NodeStatus) -> bool {
     still(before) != still(after)
 }
 
-/// Whether two statuses have the same conditions, whenever and for whatever reason.
-pub fn judges_alike(one: &NodeStatus, other: &NodeStatus) -> bool {
+/// Whether two statuses have the same condition values, ignoring timestamps and reasons.
+pub fn same_conditions(one: &NodeStatus, other: &NodeStatus) -> bool {
     let conditions = |status: &NodeStatus| -> BTreeSet<(String, String)> {
         let all = status.conditions.iter().flatten();
         all.map(|condition| (condition.type_.clone(), condition.status.clone())).collect()
@@ -184,7 +186,7 @@ pub fn judges_alike(one: &NodeStatus, other: &NodeStatus) -> bool {
     conditions(one) == conditions(other)
 }
 
-/// Whether a status says that pods can run.
+/// Whether the Ready condition is true.
 pub fn is_ready(status: &NodeStatus) -> bool {
     status.conditions.iter().flatten().any(|c| c.type_ == "Ready" && c.status == "True")
 }
@@ -295,7 +297,7 @@ fn condition(r#type: &str, verdict: Verdict, now: Timestamp, last: &NodeStatus) 
     }
 }
 
-/// Ready only while the runtime and its network are.
+/// Computes the Ready condition, which requires a ready runtime and network.
 fn ready(inputs: &Inputs) -> Verdict {
     let fault = match &inputs.runtime {
         _ if inputs.shutting_down => Some("node is shutting down".to_owned()),
@@ -362,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_says_what_it_has_too_little_of() {
+    fn pressure_is_reported_as_conditions() {
         let inputs = Inputs { pressure: [Pressure::Disk].into(), ..inputs(true) };
         let status = of(&Options::default(), &inputs, &NodeStatus::default());
         let holds = status.conditions.unwrap().into_iter().filter(|c| c.status == "True");
@@ -380,7 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn heartbeats_alone_are_no_difference() {
+    fn heartbeats_alone_are_not_a_change() {
         let options = Options::default();
         let first = of(&options, &inputs(true), &NodeStatus::default());
         let later = Inputs { now: Timestamp::MAX, ..inputs(true) };
@@ -391,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn a_registration_says_who_and_where() {
+    fn registration_includes_name_and_address() {
         let options = Options { node_name: "n1".into(), ..Options::default() };
         let node = registration(&options, &inputs(true));
         let labels = node.metadata.labels.unwrap();

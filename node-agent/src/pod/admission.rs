@@ -1,6 +1,7 @@
 //! Pod admission on the node.
 //!
-//! Which pods the node refuses: what nobody here could enforce, and what would change the node itself. The reasons and words are upstream's.
+//! Rejects pods whose requirements the node cannot enforce, or that would alter the node itself. Reasons and
+//! messages match upstream.
 
 use std::collections::BTreeSet;
 
@@ -12,25 +13,25 @@ use super::{
 };
 use crate::{spec, sys::Pressure};
 
-/// What a verdict depends on besides the pod.
+/// The node state that admission depends on.
 #[derive(Clone, Copy, Debug)]
 pub struct Node<'a> {
-    /// The kernel has AppArmor.
+    /// Whether the kernel supports AppArmor.
     pub apparmor: bool,
-    /// Kernel settings that pods may have besides the safe ones; a trailing `*` stands for any ending.
+    /// Allowed unsafe sysctls. A trailing `*` matches any suffix.
     pub sysctls: &'a [String],
-    /// Its machine is about to end.
+    /// Whether the machine is shutting down.
     pub shutting_down: bool,
-    /// What it has too little of.
+    /// The active pressure conditions.
     pub pressure: &'a BTreeSet<Pressure>,
 }
 
-/// Why a pod is refused.
+/// The reason a pod was rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rejection {
-    /// For `status.reason`.
+    /// The value for `status.reason`.
     pub reason: String,
-    /// For `status.message`.
+    /// The value for `status.message`.
     pub message: String,
 }
 
@@ -39,14 +40,14 @@ impl Rejection {
         Self { reason: reason.to_owned(), message: message.into() }
     }
 
-    /// The node lacks something that the scheduler counted on.
+    /// Creates the rejection for a failure to allocate resources that the scheduler considered available.
     pub fn unexpected(error: impl std::error::Error) -> Self {
         let why = client::error::chain(&error);
         Self::new("UnexpectedAdmissionError", format!("Allocate failed due to {why}, which is unexpected"))
     }
 }
 
-/// Kernel settings that belong to the pod alone and harm nobody else.
+/// Safe sysctls, which are namespaced and cannot affect other pods.
 const SAFE: [&str; 14] = [
     "kernel.shm_rmid_forced",
     "net.ipv4.ip_local_port_range",
@@ -64,8 +65,8 @@ const SAFE: [&str; 14] = [
     "net.ipv4.tcp_notsent_lowat",
 ];
 
-/// Whether a node takes a pod.
-pub fn judge(pod: &Pod, node: Node<'_>) -> Result<(), Rejection> {
+/// Admits or rejects a pod.
+pub fn check_pod(pod: &Pod, node: Node<'_>) -> Result<(), Rejection> {
     let spec = spec::of(pod);
     if spec.os.as_ref().is_some_and(|os| os.name != "linux") {
         let message = "Failed to admit pod as the OS field doesn't match node OS";
@@ -74,7 +75,7 @@ pub fn judge(pod: &Pod, node: Node<'_>) -> Result<(), Rejection> {
     if node.shutting_down {
         return Err(Rejection::new("NodeShutdown", "Pod was rejected as the node is shutting down."));
     }
-    if is_crowded(pod, node.pressure) {
+    if is_blocked_by_pressure(pod, node.pressure) {
         let conditions: Vec<&str> = node.pressure.iter().map(|pressure| pressure.condition()).collect();
         let message = format!("The node had condition: [{}]. ", conditions.join(" "));
         return Err(Rejection::new("Evicted", message));
@@ -101,8 +102,9 @@ pub fn matches_node(pod: &Pod, name: &str, labels: &client::labels::Labels) -> b
         && required.is_none_or(|selector| client::nodes::selects(selector, name, labels))
 }
 
-/// Whether there is no room for a pod. Where only memory is short, those that asked for theirs have it.
-fn is_crowded(pod: &Pod, pressure: &BTreeSet<Pressure>) -> bool {
+/// Whether node pressure prevents admitting a pod. Memory pressure alone rejects only BestEffort pods that do
+/// not tolerate it.
+fn is_blocked_by_pressure(pod: &Pod, pressure: &BTreeSet<Pressure>) -> bool {
     if pressure.is_empty() || spec::is_critical(pod) {
         return false;
     }
@@ -119,7 +121,7 @@ fn needs_apparmor(pod: &Pod) -> bool {
     profiles.any(|profile| profile.type_ != "Unconfined")
 }
 
-/// The name with dots between its parts. Where the first separator is a slash, slashes separate and dots belong to names.
+/// Normalizes a sysctl name to dot notation. If the first separator is a slash, slashes and dots are swapped.
 pub fn sysctl_name(name: &str) -> String {
     if name.find(['.', '/']).is_some_and(|at| name[at..].starts_with('/')) {
         let swap = |c| match c {
@@ -158,11 +160,11 @@ mod tests {
         let pod: Pod = serde_json::from_value(json!({ "spec": spec })).unwrap();
         let sysctls = &["kernel.msg*".into()];
         let node = Node { apparmor, sysctls, shutting_down: false, pressure: &BTreeSet::new() };
-        judge(&pod, node).err().map(|r| (r.reason, r.message))
+        check_pod(&pod, node).err().map(|r| (r.reason, r.message))
     }
 
     #[test]
-    fn settings_of_the_kernel_are_refused_unless_they_are_the_pods_own() {
+    fn unsafe_sysctls_are_rejected() {
         for (name, spec, expected) in [
             ("kernel.shm_rmid_forced", json!({}), None),
             ("net/ipv4/tcp_syncookies", json!({}), None),
@@ -188,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_crowded_node_takes_few_pods() {
+    fn node_pressure_restricts_admission() {
         let modest = json!({"containers": [{"name": "a", "resources": {"requests": {"memory": "1Mi"}}}]});
         for (spec, memory, disk) in [
             (json!({"containers": [{"name": "a"}]}), false, false),
@@ -204,14 +206,15 @@ mod tests {
             let pod: Pod = serde_json::from_value(json!({ "spec": spec })).unwrap();
             let takes = |pressure: Pressure| {
                 let pressure = &[pressure].into();
-                judge(&pod, Node { apparmor: false, sysctls: &[], shutting_down: false, pressure }).is_ok()
+                check_pod(&pod, Node { apparmor: false, sysctls: &[], shutting_down: false, pressure })
+                    .is_ok()
             };
             assert_eq!((takes(Pressure::Memory), takes(Pressure::Disk)), (memory, disk), "{spec}");
         }
     }
 
     #[test]
-    fn a_profile_that_nobody_enforces_is_refused() {
+    fn an_unenforceable_apparmor_profile_is_rejected() {
         let with = |kind: &str| json!({"containers": [{"name": "a", "securityContext": {"appArmorProfile": {"type": kind}}}]});
         assert_eq!(refused(with("RuntimeDefault"), false).unwrap().0, "AppArmor");
         assert_eq!(refused(with("RuntimeDefault"), true), None);

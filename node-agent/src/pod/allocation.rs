@@ -1,7 +1,8 @@
-//! What the node has given to its pods: processor time and memory, by container, and ports of its own.
+//! Tracks the CPU, memory and host ports allocated to pods.
 //!
-//! The specification says what a pod wants. It may want more while it runs than the node has left; until there is room it keeps what it was given,
-//! and runs on. That is written down in the pod's directory, so that a new agent does not take the wish for the gift.
+//! A resize can request more than the node has available. The pod then keeps running with its current
+//! allocation. Allocations are checkpointed in the pod's directory, so that a restarted agent does not
+//! mistake desired resources for allocated ones.
 
 use std::{collections::BTreeMap, fs, io, path::Path, sync::Arc};
 
@@ -13,15 +14,15 @@ use tokio::sync::watch;
 use super::resources;
 use crate::spec;
 
-/// Stands for the pod as a whole where resources are kept by the name or the id of a container. No container is called so.
+/// The key for pod-level resources in maps keyed by container name or ID. Never a valid name or ID.
 pub const POD_LEVEL: &str = "";
 
-/// What a pod and its containers were given.
+/// The resources allocated to a pod and its containers.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Grant(BTreeMap<String, ResourceRequirements>);
 
 impl Grant {
-    /// What a pod wants.
+    /// Returns the desired resources from the pod's spec.
     pub fn wanted(pod: &Pod) -> Self {
         let containers =
             spec::containers(pod).map(|(_, c)| (c.name.clone(), c.resources.clone().unwrap_or_default()));
@@ -32,7 +33,7 @@ impl Grant {
         )
     }
 
-    /// The pod as it is to run: with what it was given in the place of what it wants.
+    /// Returns the pod with its desired resources replaced by the allocated ones.
     pub fn apply(&self, pod: &Arc<Pod>) -> Arc<Pod> {
         if *self == Self::wanted(pod) {
             return Arc::clone(pod);
@@ -53,26 +54,26 @@ impl Grant {
     }
 }
 
-/// What is written down about a pod's resources.
+/// The checkpoint of a pod's resources.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Record {
-    /// What it was given.
+    /// The allocated resources.
     pub grant: Grant,
-    /// Limits that were changed while a container ran, by its id, and those of the pod's own cgroup as [`POD_LEVEL`].
+    /// Resources applied by in-place resizes, by container ID. The pod's cgroup uses the key [`POD_LEVEL`].
     pub applied: BTreeMap<String, ResourceRequirements>,
-    /// The pod's own cgroup does not have the limits that follow from the grant yet.
+    /// Whether the pod's cgroup still has to be updated to match the allocation.
     #[serde(default)]
     pub pod_limits_due: bool,
 }
 
 impl Record {
-    /// Reads that of a pod; `None` if it has none, or one that a power cut cut short.
+    /// Loads a pod's checkpoint. Returns `None` if it is missing or was truncated by a power failure.
     pub fn load(pod_dir: &Path) -> Option<Self> {
         serde_json::from_slice(&fs::read(pod_dir.join("resources.json")).ok()?).ok()
     }
 
-    /// Writes it without syncing: no container outlives a power failure.
+    /// Saves the checkpoint without fsync, because no container survives a power failure.
     pub fn save(&self, pod_dir: &Path) -> io::Result<()> {
         fs::create_dir_all(pod_dir)?;
         durable_file::Options::new()
@@ -81,28 +82,28 @@ impl Record {
     }
 }
 
-/// What is asked of a node.
+/// A quantity of node resources.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Amount {
-    /// Thousandths of a processor.
+    /// CPU in millicores.
     pub cpu_millis: i64,
-    /// Memory.
+    /// Memory in bytes.
     pub memory_bytes: i64,
-    /// Pods.
+    /// Number of pods.
     pub pods: i64,
 }
 
 impl Amount {
-    /// With upstream's names of resources.
+    /// Pairs each quantity with its resource name.
     fn rows(self) -> [(&'static str, i64); 3] {
         [("cpu", self.cpu_millis), ("memory", self.memory_bytes), ("pods", self.pods)]
     }
 }
 
-/// Why a pod does not get what it wants.
+/// A resource request that the node cannot satisfy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Shortage {
-    /// What there is too little of: `cpu`, `memory`, `pods` or a size of huge pages.
+    /// The insufficient resource: `cpu`, `memory`, `pods` or a huge page size.
     pub resource: String,
     requested: i64,
     used: i64,
@@ -110,15 +111,15 @@ pub struct Shortage {
 }
 
 impl Shortage {
-    /// Whether the node could not even give it if nobody else were there.
-    pub fn is_for_good(&self) -> bool {
+    /// Whether the request exceeds the node's total capacity.
+    pub fn is_infeasible(&self) -> bool {
         self.requested > self.capacity
     }
 
-    /// In upstream's words.
+    /// Returns upstream's message for this shortage.
     pub fn message(&self) -> String {
         let Self { resource, requested, used, capacity } = self;
-        if self.is_for_good() {
+        if self.is_infeasible() {
             return format!(
                 "Node didn't have enough capacity: {resource}, requested: {requested}, capacity: {capacity}"
             );
@@ -129,17 +130,17 @@ impl Shortage {
     }
 }
 
-/// Why a new pod cannot be here.
+/// The reason a new pod does not fit on the node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// Another pod has a port of the node that it wants.
+    /// A requested host port is in use.
     Ports,
-    /// There is too little of something.
+    /// A resource is insufficient.
     Shortage(Shortage),
 }
 
 impl Refusal {
-    /// For `status.reason`.
+    /// Returns the value for `status.reason`.
     pub fn reason(&self) -> String {
         match self {
             Self::Ports => "NodePorts".into(),
@@ -147,7 +148,7 @@ impl Refusal {
         }
     }
 
-    /// In upstream's words.
+    /// Returns upstream's rejection message.
     pub fn message(&self) -> String {
         match self {
             Self::Ports => {
@@ -159,10 +160,10 @@ impl Refusal {
     }
 }
 
-/// A port of the node that leads to a pod.
+/// A host port used by a pod.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct HostPort {
-    /// `None` for every address.
+    /// The host IP, or `None` for all addresses.
     address: Option<String>,
     protocol: String,
     number: i32,
@@ -186,9 +187,9 @@ impl HostPort {
     }
 }
 
-/// What one pod has.
+/// The resources allocated to one pod.
 #[derive(Debug, Default)]
-struct Held {
+struct PodAllocation {
     amount: Amount,
     is_burstable: bool,
     /// Bytes, by resource.
@@ -196,7 +197,7 @@ struct Held {
     ports: Vec<HostPort>,
 }
 
-impl Held {
+impl PodAllocation {
     fn of(pod: &Pod) -> Self {
         Self {
             amount: resources::requested(pod),
@@ -207,20 +208,21 @@ impl Held {
     }
 }
 
-/// What all pods of the node have.
+/// The resource allocations of all pods on the node.
 #[derive(Debug)]
 pub struct Allocations {
     capacity: Amount,
     /// Bytes, by resource.
     huge_pages: BTreeMap<String, i64>,
-    /// By which the agent itself is reached: no pod gets it.
+    /// The agent's own port, which pods cannot use.
     own_port: Option<HostPort>,
-    pods: Mutex<BTreeMap<String, Held>>,
+    pods: Mutex<BTreeMap<String, PodAllocation>>,
     freed: watch::Sender<()>,
 }
 
 impl Allocations {
-    /// Starts with an empty node. A resource whose capacity is zero is unknown, and is not counted.
+    /// Creates an empty set of allocations. A capacity of zero means unknown, and that resource is not
+    /// checked.
     pub fn new(capacity: Amount) -> Self {
         Self {
             capacity,
@@ -231,7 +233,7 @@ impl Allocations {
         }
     }
 
-    /// With so many huge pages of each size in bytes.
+    /// Sets the huge page capacity, given as page counts by page size in bytes.
     #[must_use]
     pub fn with_huge_pages(self, pages: &BTreeMap<u64, u64>) -> Self {
         let bytes = |(size, count): (&u64, &u64)| {
@@ -240,25 +242,26 @@ impl Allocations {
         Self { huge_pages: pages.iter().map(bytes).collect(), ..self }
     }
 
-    /// Keeps the port at which the agent listens.
+    /// Reserves the agent's listening port.
     #[must_use]
     pub fn without_port(self, number: u16) -> Self {
         let port = HostPort { address: None, protocol: "TCP".into(), number: number.into() };
         Self { own_port: Some(port), ..self }
     }
 
-    /// Gives a new pod what it wants, if no other has it.
+    /// Allocates a new pod's resources and host ports, if they are available.
     pub fn admit(&self, uid: &str, pod: &Pod) -> Result<(), Refusal> {
         let mut pods = self.pods.lock();
         let wanted = HostPort::all(pod);
-        let others = pods.iter().filter(|(other, _)| *other != uid).flat_map(|(_, held)| &held.ports);
+        let others =
+            pods.iter().filter(|(other, _)| *other != uid).flat_map(|(_, allocated)| &allocated.ports);
         let mut taken = others.chain(&self.own_port);
         if taken.any(|port| wanted.iter().any(|wanted| wanted.meets(port))) {
             return Err(Refusal::Ports);
         }
         for (resource, requested) in resources::huge_pages(pod) {
             let others = pods.iter().filter(|(other, _)| *other != uid);
-            let used: i64 = others.filter_map(|(_, held)| held.huge_pages.get(&resource)).sum();
+            let used: i64 = others.filter_map(|(_, allocated)| allocated.huge_pages.get(&resource)).sum();
             let capacity = self.huge_pages.get(&resource).copied().unwrap_or(0);
             if used.saturating_add(requested) > capacity {
                 return Err(Refusal::Shortage(Shortage { resource, requested, used, capacity }));
@@ -267,16 +270,21 @@ impl Allocations {
         self.take_from(&mut pods, uid, pod).map_err(Refusal::Shortage)
     }
 
-    /// Gives a pod what it wants if there is room for what it wants more than it has.
+    /// Updates a pod's allocation. Fails if an increased request does not fit.
     pub fn take(&self, uid: &str, pod: &Pod) -> Result<(), Shortage> {
         self.take_from(&mut self.pods.lock(), uid, pod)
     }
 
-    fn take_from(&self, pods: &mut BTreeMap<String, Held>, uid: &str, pod: &Pod) -> Result<(), Shortage> {
+    fn take_from(
+        &self,
+        pods: &mut BTreeMap<String, PodAllocation>,
+        uid: &str,
+        pod: &Pod,
+    ) -> Result<(), Shortage> {
         let wanted = resources::requested(pod);
-        let has = pods.get(uid).map(|held| held.amount).unwrap_or_default();
+        let has = pods.get(uid).map(|allocated| allocated.amount).unwrap_or_default();
         let others = |of: fn(Amount) -> i64| -> i64 {
-            pods.iter().filter(|(other, _)| *other != uid).map(|(_, held)| of(held.amount)).sum()
+            pods.iter().filter(|(other, _)| *other != uid).map(|(_, allocated)| of(allocated.amount)).sum()
         };
         let used = Amount {
             cpu_millis: others(|a| a.cpu_millis),
@@ -289,27 +297,27 @@ impl Allocations {
                 return Err(Shortage { resource: resource.to_owned(), requested, used, capacity });
             }
         }
-        pods.insert(uid.to_owned(), Held::of(pod));
+        pods.insert(uid.to_owned(), PodAllocation::of(pod));
         if wanted != has {
             self.freed.send_replace(());
         }
         Ok(())
     }
 
-    /// Takes note of what a pod has already.
+    /// Records an existing allocation without checking capacity.
     pub fn keep(&self, uid: &str, pod: &Pod) {
-        self.pods.lock().insert(uid.to_owned(), Held::of(pod));
+        self.pods.lock().insert(uid.to_owned(), PodAllocation::of(pod));
         self.freed.send_replace(());
     }
 
-    /// The pod uses nothing any more.
+    /// Releases a pod's allocation.
     pub fn release(&self, uid: &str) {
         if self.pods.lock().remove(uid).is_some() {
             self.freed.send_replace(());
         }
     }
 
-    /// Whether a pod still uses anything.
+    /// Whether a pod has an allocation.
     pub fn holds(&self, uid: &str) -> bool {
         self.pods.lock().contains_key(uid)
     }
@@ -318,12 +326,12 @@ impl Allocations {
     pub fn burstable_cpu_millis(&self) -> i64 {
         let pods = self.pods.lock();
         pods.values()
-            .filter(|held| held.is_burstable)
-            .map(|held| held.amount.cpu_millis)
+            .filter(|allocated| allocated.is_burstable)
+            .map(|allocated| allocated.amount.cpu_millis)
             .fold(0, i64::saturating_add)
     }
 
-    /// Changes whenever what pods have changes: there may be more room.
+    /// Subscribes to allocation changes, which may free capacity.
     pub fn freed(&self) -> watch::Receiver<()> {
         self.freed.subscribe()
     }
@@ -342,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_gives_what_it_has() {
+    fn allocation_is_limited_by_capacity() {
         let node = Allocations::new(Amount { cpu_millis: 2_000, memory_bytes: 1 << 30, pods: 2 });
         assert_eq!(node.take("a", &pod("1500m", "100Mi")), Ok(()));
         let short = node.take("b", &pod("1", "1Mi")).unwrap_err();
@@ -350,8 +358,8 @@ mod tests {
             short.message(),
             "Node didn't have enough resource: cpu, requested: 1000, used: 1500, capacity: 2000"
         );
-        assert!(!short.is_for_good());
-        assert!(node.take("b", &pod("3", "1Mi")).unwrap_err().is_for_good());
+        assert!(!short.is_infeasible());
+        assert!(node.take("b", &pod("3", "1Mi")).unwrap_err().is_infeasible());
         let mut freed = node.freed();
         assert_eq!(node.take("a", &pod("500m", "100Mi")), Ok(()));
         assert!(freed.has_changed().unwrap());
@@ -364,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_of_the_node_leads_to_one_pod() {
+    fn host_ports_are_exclusive() {
         let with = |port: serde_json::Value| -> Pod {
             serde_json::from_value(json!({"spec": {"containers": [{"name": "a", "ports": [port]}]}})).unwrap()
         };
@@ -388,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_that_has_too_much_may_have_less() {
+    fn an_overcommitted_pod_can_shrink() {
         let node = Allocations::new(Amount { cpu_millis: 1_000, memory_bytes: 0, pods: 0 });
         node.keep("a", &pod("3", "1Mi"));
         node.keep("b", &pod("1", "1Mi"));
@@ -397,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_given_takes_the_place_of_what_is_wanted() {
+    fn allocated_resources_replace_desired_resources() {
         let (small, large) = (Arc::new(pod("1", "1Mi")), Arc::new(pod("2", "1Mi")));
         let directory = tempfile::tempdir().unwrap();
         let record = Record { grant: Grant::wanted(&small), ..Record::default() };

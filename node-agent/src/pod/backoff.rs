@@ -1,7 +1,7 @@
 //! Back-off.
 //!
-//! Growing waits per key: 10 s, 20 s, ... 300 s; forgotten after twice the longest wait without a failure.
-//! The rules are upstream's (client-go `flowcontrol.Backoff`), so users see the waits they know.
+//! Exponential backoff per key: 10 s, 20 s, ... 300 s. Resets after twice the maximum delay passes without a
+//! failure. Matches client-go's `flowcontrol.Backoff`, so the delays are familiar to users.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -10,7 +10,7 @@ use jiff::Timestamp;
 
 use crate::{limits, sys::clock::after};
 
-/// Consecutive failures by key, and the waits that follow from them. Knows no clock: times are passed in.
+/// Tracks consecutive failures and backoff delays by key. The caller supplies the time.
 #[derive(Clone, Debug)]
 pub struct Retries {
     backoff: Backoff,
@@ -31,12 +31,13 @@ impl Default for Retries {
 }
 
 impl Retries {
-    /// Waits from `min`, doubling to `max`.
+    /// Creates a backoff that starts at `min` and doubles up to `max`.
     pub fn new(min: Duration, max: Duration) -> Self {
         Self { backoff: Backoff { first: min, max }, entries: HashMap::new() }
     }
 
-    /// Until when to wait after something that happened at `event`; `None` when no wait is due.
+    /// Returns the time at which the backoff for a failure at time `event` expires, or `None` if there is no
+    /// backoff.
     pub fn until(&self, key: &str, event: Timestamp) -> Option<Timestamp> {
         let entry = self.entries.get(key)?;
         if self.is_stale(entry, event) {
@@ -46,12 +47,12 @@ impl Retries {
         }
     }
 
-    /// How long the wait is, for messages.
+    /// Returns the current delay, for use in messages.
     pub fn delay(&self, key: &str) -> Duration {
         self.backoff.after(self.entries.get(key).map_or(1, |entry| entry.failures))
     }
 
-    /// Takes note of an attempt after something that happened at `event`: the next wait is longer.
+    /// Records a retry of the failure at `event`, which increases the next delay.
     pub fn next(&mut self, key: &str, event: Timestamp) {
         let failures = match self.entries.get(key) {
             Some(entry) if !self.is_stale(entry, event) => entry.failures.saturating_add(1),
@@ -60,7 +61,7 @@ impl Retries {
         self.entries.insert(key.to_owned(), Entry { failures, updated: event });
     }
 
-    /// Forgets a key.
+    /// Resets the backoff for `key`.
     pub fn reset(&mut self, key: &str) {
         self.entries.remove(key);
     }
@@ -79,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_failure_waits_for_nothing_and_then_waits_double() {
+    fn the_first_retry_is_immediate_then_backoff_doubles() {
         let mut backoff = Retries::new(Duration::from_secs(10), Duration::from_secs(300));
         assert_eq!(backoff.until("web", at(0)), None);
         let mut waits = Vec::new();
@@ -92,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn ten_quiet_minutes_are_forgiven() {
+    fn backoff_resets_after_ten_minutes() {
         let mut backoff = Retries::new(Duration::from_secs(10), Duration::from_secs(300));
         backoff.next("web", at(0));
         backoff.next("web", at(0));

@@ -1,4 +1,5 @@
-//! What the cgroups of a pod and its containers get on this node: their [`resources`], with the node's CPUs, huge pages and swap.
+//! Computes pod and container cgroup settings from their [`resources`] and the node's CPUs, huge pages and
+//! swap.
 
 use api::quantity::Quantity;
 use k8s_openapi::api::core::v1::{Container, Pod};
@@ -12,10 +13,10 @@ use crate::{
     sys::Facts,
 };
 
-/// The quota of who has none. On CPUs of its own a quota could only throttle a container.
+/// Disables the CPU quota. With exclusive CPUs, a quota would only cause needless throttling.
 const UNLIMITED: i64 = -1;
 
-/// For a container.
+/// Returns a container's cgroup settings.
 pub fn of_container(shared: &Shared, pod: &Pod, container: &Container) -> LinuxContainerResources {
     let (uid, facts) = (spec::uid(pod), &shared.facts);
     let mut limits = resources::of_container(pod, container, facts.memory_bytes);
@@ -28,13 +29,14 @@ pub fn of_container(shared: &Shared, pod: &Pod, container: &Container) -> LinuxC
         limits.unified.insert("memory.swap.max".into(), bytes.to_string());
     }
     if facts.cgroup_v2 && !shared.options.single_process_oom_kill {
-        // A container that has lost one of its processes would run on, broken, and never be restarted.
+        // Kill the whole container on OOM. After losing a single process, it could stay broken and never
+        // restart.
         limits.unified.insert("memory.oom.group".into(), "1".into());
     }
     limits
 }
 
-/// For a pod.
+/// Returns a pod's cgroup settings.
 pub fn of_pod(shared: &Shared, pod: &Pod) -> LinuxContainerResources {
     let mut limits = resources::of_pod(pod);
     if let Some(limit) = shared.options.pod_pids_limit {
@@ -49,21 +51,21 @@ pub fn of_pod(shared: &Shared, pod: &Pod) -> LinuxContainerResources {
     limits
 }
 
-/// A limit for each size of which the node has pages. A container that requests none may use none.
-fn huge_pages(facts: &Facts, asked: impl Fn(&str) -> Option<Quantity>) -> Vec<HugepageLimit> {
+/// Returns a limit for each huge page size on the node. Sizes that are not requested are limited to 0.
+fn huge_pages(facts: &Facts, requested: impl Fn(&str) -> Option<Quantity>) -> Vec<HugepageLimit> {
     let limit = |(size, _): (&u64, &u64)| {
         let name = resources::huge_pages_name(*size);
         HugepageLimit {
-            // The kernel's files say `2MB` for `hugepages-2Mi`.
+            // The kernel names the `hugepages-2Mi` page size `2MB`.
             page_size: name.trim_start_matches(resources::HUGE_PAGES).replace('i', "B"),
-            limit: asked(&name).and_then(|bytes| u64::try_from(bytes.units()).ok()).unwrap_or(0),
+            limit: requested(&name).and_then(|bytes| u64::try_from(bytes.units()).ok()).unwrap_or(0),
         }
     };
     facts.huge_pages.iter().filter(|(_, count)| **count > 0).map(limit).collect()
 }
 
-/// How much swap a container may use, where the node has any and can limit it. Only those of Burstable pods get some, unless they have all the memory
-/// that they may use: the same share of the swap as they ask of the memory.
+/// Returns a container's swap limit, or `None` if the node has no swap or cannot limit it. Only containers in
+/// Burstable pods whose memory request differs from their limit get swap, in proportion to that request.
 fn swap_bytes(pod: &Pod, container: &Container, facts: &Facts, behavior: SwapBehavior) -> Option<u64> {
     if facts.swap_bytes == 0 || !facts.cgroup_v2 {
         return None;
@@ -73,9 +75,9 @@ fn swap_bytes(pod: &Pod, container: &Container, facts: &Facts, behavior: SwapBeh
         && resources::qos(pod) == Qos::Burstable
         && !spec::is_critical(pod)
         && request != spec::limit(container, "memory");
-    let asked =
+    let requested =
         request.filter(|_| may_swap).and_then(|bytes| u128::try_from(bytes.units()).ok()).unwrap_or(0);
-    let share = asked * u128::from(facts.swap_bytes) / u128::from(facts.memory_bytes.max(1));
+    let share = requested * u128::from(facts.swap_bytes) / u128::from(facts.memory_bytes.max(1));
     Some(u64::try_from(share).unwrap_or(u64::MAX).min(facts.swap_bytes))
 }
 

@@ -1,5 +1,5 @@
-//! The conditions of a pod that the agent owns. Others (readiness gates, PodScheduled of the scheduler) are
-//! only read.
+//! Computes the pod conditions that the agent owns. Other conditions (readiness gates, the scheduler's
+//! `PodScheduled`) are only read.
 
 use client::clock::whole_seconds;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodCondition, PodStatus};
@@ -11,11 +11,11 @@ use crate::spec::{self, Role};
 pub const OWNED: [&str; 5] =
     ["PodReadyToStartContainers", "Initialized", "Ready", "ContainersReady", "PodScheduled"];
 
-/// Types of the conditions that are there only while they hold, and that only the agent writes.
-pub const PASSING: [&str; 2] = ["PodResizePending", "PodResizeInProgress"];
-/// Type of a condition that the agent writes when it stops a pod for the node's sake. Others write it for reasons of theirs.
+/// Agent-owned condition types that are present only while true.
+pub const TRANSIENT: [&str; 2] = ["PodResizePending", "PodResizeInProgress"];
+/// The condition set when the agent disrupts a pod. Other components also set it, with their own reasons.
 pub const DISRUPTED: &str = "DisruptionTarget";
-/// Type of the condition of pods that have a rule with the action RestartAllContainers.
+/// The condition type for pods with a `RestartAllContainers` rule.
 pub const RESTARTING: &str = "AllContainersRestarting";
 
 struct Verdict {
@@ -34,32 +34,33 @@ impl Verdict {
     }
 }
 
-/// Computes them for a status that is complete but for its conditions.
+/// Computes the conditions for an otherwise complete status.
 pub fn of(context: Context<'_>, plan: &Plan, status: &PodStatus, last: &PodStatus) -> Vec<PodCondition> {
     let pod = context.pod;
     let containers_ready = containers_ready(pod, status);
     let ready = ready(pod, &containers_ready);
     let verdicts = [sandbox(context), initialized(pod, status), ready, containers_ready, Verdict::yes()];
     let condition = |(r#type, verdict): (&str, Verdict)| condition(context, r#type, verdict, last);
-    let passing = PASSING.into_iter().chain([DISRUPTED]).zip(passing(context, plan));
-    let passing = passing.filter_map(|(r#type, verdict)| Some((r#type, verdict?)));
+    let transient = TRANSIENT.into_iter().chain([DISRUPTED]).zip(transient(context, plan));
+    let transient = transient.filter_map(|(r#type, verdict)| Some((r#type, verdict?)));
     let restarting = spec::may_restart_all(pod).then(|| (RESTARTING, restarting(plan, status)));
     let mut all: Vec<PodCondition> =
-        OWNED.into_iter().zip(verdicts).chain(passing).chain(restarting).map(condition).collect();
-    if let (Some(wish), Some(pending)) =
-        (&context.memory.resize.pending, all.iter_mut().find(|c| c.type_ == PASSING[0]))
+        OWNED.into_iter().zip(verdicts).chain(transient).chain(restarting).map(condition).collect();
+    if let (Some(requested), Some(pending)) =
+        (&context.memory.resize.pending, all.iter_mut().find(|c| c.type_ == TRANSIENT[0]))
     {
-        // Newer specifications may have come since, which want the same.
-        pending.observed_generation = wish.generation;
+        // Report the generation that requested the resize. Later generations may request the same resources.
+        pending.observed_generation = requested.generation;
     }
     all
 }
 
-/// In the order of [`PASSING`], and then [`DISRUPTED`].
-fn passing(context: Context<'_>, plan: &Plan) -> [Option<Verdict>; 3] {
+/// Evaluates the [`TRANSIENT`] conditions in order, followed by [`DISRUPTED`].
+fn transient(context: Context<'_>, plan: &Plan) -> [Option<Verdict>; 3] {
     let memory = context.memory;
     let holds = |reason, message| Verdict { holds: true, reason, message };
-    let pending = memory.resize.pending.as_ref().map(|wish| holds(wish.reason, wish.message.clone()));
+    let pending =
+        memory.resize.pending.as_ref().map(|requested| holds(requested.reason, requested.message.clone()));
     let resizing = plan.resizing.then(|| match &memory.resize.error {
         Some(why) => holds("Error", why.clone()),
         None => Verdict::yes(),
@@ -81,7 +82,7 @@ fn restarting(plan: &Plan, status: &PodStatus) -> Verdict {
     }
 }
 
-/// Whether a pod serves, according to a status.
+/// Whether the Ready condition is true.
 pub fn is_ready(status: &PodStatus) -> bool {
     status.conditions.iter().flatten().any(|c| c.type_ == "Ready" && c.status == "True")
 }

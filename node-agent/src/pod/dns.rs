@@ -1,13 +1,13 @@
-//! What a pod's resolv.conf says.
+//! Generates a pod's DNS configuration (`resolv.conf`).
 
 use k8s_openapi::api::core::v1::Pod;
 
 use crate::spec;
 use crate::{cri::v1::DnsConfig, options::Options};
 
-/// Servers in one file that the C library looks at.
+/// Maximum name servers that the C library uses.
 const SERVERS_MAX: usize = 3;
-/// Search domains the API allows.
+/// Maximum search domains that the API allows.
 const SEARCHES_MAX: usize = 32;
 
 /// The DNS configuration of a pod. `host` is the text of the host's resolv.conf.
@@ -38,7 +38,7 @@ fn cluster(namespace: &str, options: &Options, host: DnsConfig) -> DnsConfig {
     }
 }
 
-/// Adds `spec.dnsConfig`: servers and searches are appended, options replaced by name.
+/// Merges `spec.dnsConfig`: appends nameservers and search domains, and replaces options by name.
 fn with_own(pod: &Pod, mut config: DnsConfig) -> DnsConfig {
     let own = spec::of(pod).dns_config.clone().unwrap_or_default();
     config.servers = unique(config.servers.into_iter().chain(own.nameservers.into_iter().flatten()));
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn cluster_first_asks_the_cluster_and_knows_the_namespace() {
+    fn cluster_first_uses_cluster_dns_and_searches_the_namespace() {
         let (servers, searches, options) = lines(json!({"containers": []}));
         assert_eq!(servers, ["10.96.0.10"]);
         assert_eq!(
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn host_network_and_default_ask_the_host() {
+    fn host_network_and_default_use_host_dns() {
         for spec in [
             json!({"containers": [], "hostNetwork": true}),
             json!({"containers": [], "dnsPolicy": "Default"}),
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn own_configuration_is_merged_or_stands_alone() {
+    fn custom_config_is_merged_or_used_alone() {
         let own = json!({"nameservers": ["1.1.1.1"], "options": [{"name": "ndots", "value": "2"}, {"name": "edns0"}]});
         let (servers, _, options) = lines(json!({"containers": [], "dnsConfig": own.clone()}));
         assert_eq!(servers, ["10.96.0.10", "1.1.1.1"]);

@@ -1,4 +1,4 @@
-//! What a worker's actions do, besides starting and stopping containers. Thin: decisions are in the plan.
+//! Executes a worker's actions, except container starts and stops. All decisions are made in the plan.
 
 use std::{io, sync::Arc};
 
@@ -14,17 +14,17 @@ use super::{
 use crate::{
     cri::{self, v1},
     dra, env, log_archive,
-    references::Hold,
+    references::PodReferences,
     shared::Shared,
     spec,
     volume::{self, Credentials, Failure, payload},
 };
 
-/// Sets all volumes up, or brings them up to date.
+/// Sets up or refreshes all of a pod's volumes.
 pub(super) async fn volumes(
     shared: Arc<Shared>,
     pod: Arc<Pod>,
-    hold: Arc<Hold>,
+    hold: Arc<PodReferences>,
     credentials: Arc<Mutex<Credentials>>,
     pod_ips: Vec<String>,
     cancel: CancellationToken,
@@ -42,7 +42,7 @@ pub(super) async fn volumes(
 async fn set_up(
     shared: Arc<Shared>,
     pod: Arc<Pod>,
-    hold: &Hold,
+    hold: &PodReferences,
     credentials: &Mutex<Credentials>,
     pod_ips: &[String],
     cancel: &CancellationToken,
@@ -51,12 +51,12 @@ async fn set_up(
     let volumes = spec::of(&pod).volumes.clone().unwrap_or_default();
     let first = volumes.first().map(|v| v.name.clone()).unwrap_or_default();
     hold.synced().await.map_err(|error| Failure::new(&first, error))?;
-    // One that cannot be set up keeps no other from being renewed: tokens end.
+    // Continue after a failure, so that tokens in other volumes are refreshed before they expire.
     let mut failed = None;
     let mut credentials = credentials.lock().await;
     for volume in &volumes {
-        let asks = payload::tokens(volume);
-        let tokens = credentials.tokens.refresh(&shared.client, &pod, &asks, now).await;
+        let token_specs = payload::tokens(volume);
+        let tokens = credentials.tokens.refresh(&shared.client, &pod, &token_specs, now).await;
         let certificates =
             cancel.run_until_cancelled(credentials.certificates.refresh(&shared, &pod, volume)).await;
         let certificates = certificates.unwrap_or(Ok(())).map_err(volume::Error::Certificate);
@@ -85,7 +85,9 @@ async fn set_up(
         for volume in volumes.into_iter().filter(|volume| !settled.contains(&volume.name)) {
             match claims.remove(&volume.name).unwrap_or_else(|| volume::work(&inputs, &volume)) {
                 Ok(work) => works.push((volume, work)),
-                // The kubelet skips unused volumes, and charts rely on that for Secrets that they do not create.
+                // Ignore errors for Secret and ConfigMap volumes that no container mounts, because the
+                // kubelet skips unused volumes. Some Helm charts rely on this and reference Secrets that they
+                // do not create.
                 Err(_)
                     if (volume.secret.is_some() || volume.config_map.is_some())
                         && !is_mounted(&pod, &volume.name) => {}
@@ -125,7 +127,7 @@ async fn make_sandbox(shared: &Shared, pod: &Pod, attempt: u32) -> cri::Result<(
     let handler = handler(shared, pod).await?;
     let users = shared.host.user_namespace(&shared.options, pod).map_err(failed)?;
     if users.is_some() && !supports_users(&shared.runtime.handlers().await?, &handler) {
-        // To run it as the host's users would be less than it asks for.
+        // Fail instead of running the pod with less isolation than it requested.
         let why = if handler.is_empty() {
             "can't set `spec.hostUsers: false`, runtime does not support user namespaces".to_owned()
         } else {
@@ -147,7 +149,7 @@ async fn make_sandbox(shared: &Shared, pod: &Pod, attempt: u32) -> cri::Result<(
     Ok(())
 }
 
-/// What the runtime calls the pod's RuntimeClass; empty for its usual way.
+/// Returns the runtime handler of the pod's RuntimeClass, or an empty string for the default handler.
 async fn handler(shared: &Shared, pod: &Pod) -> cri::Result<String> {
     let Some(name) = spec::of(pod).runtime_class_name.as_deref().filter(|name| !name.is_empty()) else {
         return Ok(String::new());
@@ -173,7 +175,7 @@ pub(super) async fn remove_sandbox(shared: Arc<Shared>, id: String) -> Outcome {
     Outcome::Removed(shared.runtime.remove_sandbox(&id).await)
 }
 
-/// Removes a dead container and what it wrote.
+/// Removes a dead container, its logs and its termination message.
 pub(super) async fn remove_container(
     shared: Arc<Shared>,
     pod: Arc<Pod>,
@@ -185,15 +187,16 @@ pub(super) async fn remove_container(
     if outcome.is_ok() {
         let options = &shared.options;
         let logs = options.log_dir_of(&pod);
-        let words = start::termination_file(&options.pod_dir(spec::uid(&pod)), &name, restarts);
+        let message_file = start::termination_file(&options.pod_dir(spec::uid(&pod)), &name, restarts);
         let log = logs.join(start::log_path(&name, restarts));
         log_archive::keep(&shared, &logs).await;
-        shared.host.remove_container_files(words, log).await;
+        shared.host.remove_container_files(message_file, log).await;
     }
     Outcome::Removed(outcome)
 }
 
-/// Frees the disk of what a pod that runs no more has written. Needs neither the API nor free space. The logs go last: eviction waits for that.
+/// Deletes a terminated pod's files. Needs neither the API server nor free space. Logs are removed last,
+/// because eviction waits for them to disappear.
 pub(super) async fn discard(shared: Arc<Shared>, pod: Arc<Pod>, containers: Vec<String>) -> Outcome {
     let (options, uid) = (&shared.options, spec::uid(&pod));
     let pod_dir = options.pod_dir(uid);
@@ -212,26 +215,27 @@ pub(super) async fn discard(shared: Arc<Shared>, pod: Arc<Pod>, containers: Vec<
     Outcome::Discarded
 }
 
-/// Gives back what the pod has outside the runtime.
+/// Releases the pod's resources outside the runtime.
 pub(super) async fn tear_down(shared: Arc<Shared>, pod: Arc<Pod>) -> Outcome {
-    Outcome::TornDown(give_back(&shared, spec::uid(&pod)).await)
+    Outcome::TornDown(release_resources(&shared, spec::uid(&pod)).await)
 }
 
-/// Takes the volumes of a pod down and has its ResourceClaims unprepared. The one does not wait for a driver of the other.
-pub(super) async fn give_back(shared: &Arc<Shared>, uid: &str) -> Result<(), TearDownError> {
+/// Tears down a pod's volumes and unprepares its ResourceClaims concurrently, so that a slow driver blocks
+/// only one of them.
+pub(super) async fn release_resources(shared: &Arc<Shared>, uid: &str) -> Result<(), TearDownError> {
     let claims = Box::pin(dra::prepare::unprepare(&shared.dra, uid));
-    let (volumes, claims) = tokio::join!(shared.host.take_volumes_away(shared, uid), claims);
+    let (volumes, claims) = tokio::join!(shared.host.tear_down_volumes(shared, uid), claims);
     volumes?;
     Ok(claims?)
 }
 
-/// Tells the API that the pod is gone, once it knows the last status.
+/// Deletes the pod from the API after its final status has been written.
 pub(super) async fn delete(shared: Arc<Shared>, pod: Arc<Pod>) -> Outcome {
     shared.reporter.flushed(spec::uid(&pod)).await;
     let deletion = Deletion { grace_seconds: Some(0), ..Deletion::of_uid(spec::uid(&pod)) };
     let outcome = shared.client.delete::<Pod>(spec::namespace(&pod), spec::name(&pod), &deletion).await;
     Outcome::Deleted(match outcome {
-        // Somebody was faster, or the name belongs to another pod by now.
+        // The pod was already deleted or replaced.
         Err(e) if e.is_not_found() || e.is_conflict() => Ok(()),
         other => other,
     })

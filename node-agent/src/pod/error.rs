@@ -1,4 +1,4 @@
-//! Why a step in the life of a pod failed. With its causes, each message becomes a status or an event.
+//! Pod lifecycle errors. Each message, with its causes, is reported in a status or an event.
 
 use std::io;
 
@@ -17,7 +17,7 @@ pub enum ConfigError {
     UserNamespace(#[source] io::Error),
     #[error("write the pod's hosts file")]
     HostsFile(#[source] io::Error),
-    #[error("make the termination message file")]
+    #[error("create the termination message file")]
     TerminationFile(#[source] io::Error),
     #[error(transparent)]
     Budget(#[from] budget::Exceeded),
@@ -38,13 +38,13 @@ pub enum ConfigError {
 pub(super) enum PullError {
     #[error("record the pull")]
     Record(#[source] io::Error),
-    #[error("image {0:?} is not there after its pull")]
+    #[error("image {0:?} is missing after a successful pull")]
     Missing(String),
     #[error(transparent)]
     Runtime(#[from] cri::Error),
 }
 
-/// Why a pod that has terminated still holds volumes or devices.
+/// An error releasing the volumes or devices of a terminated pod.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum TearDownError {
     #[error(transparent)]

@@ -1,10 +1,10 @@
-//! The pod's own /etc/hosts.
+//! Generates a pod's `/etc/hosts` file.
 
 use k8s_openapi::api::core::v1::Pod;
 
 use crate::spec;
 
-/// Longest hostname the kernel takes.
+/// Maximum length of a hostname.
 const HOSTNAME_BYTES_MAX: usize = 63;
 
 /// A pod's hostname, and its fully qualified name if it has a subdomain.
@@ -22,19 +22,19 @@ pub fn hostname(pod: &Pod, cluster_domain: &str) -> (String, Option<String>) {
     (host, full)
 }
 
-/// What the kernel calls the pod.
+/// Returns the hostname to set in the pod's UTS namespace.
 pub fn kernel_hostname(pod: &Pod, cluster_domain: &str) -> String {
     let (host, full) = hostname(pod, cluster_domain);
     full.filter(|_| spec::of(pod).set_hostname_as_fqdn.unwrap_or(false)).unwrap_or(host)
 }
 
-/// Returns the FQDN that a pod wants as its hostname, if it is too long for the kernel.
+/// Returns the pod's FQDN if `setHostnameAsFQDN` applies and the name exceeds the kernel's hostname limit.
 pub fn oversized_fqdn(pod: &Pod, cluster_domain: &str) -> Option<String> {
     let is_wanted = spec::of(pod).set_hostname_as_fqdn == Some(true) && !spec::host_network(pod);
     hostname(pod, cluster_domain).1.filter(|full| is_wanted && full.len() > HOSTNAME_BYTES_MAX + 1)
 }
 
-/// The text of the file. Pods with the node's network get the node's file (`host`) and their aliases.
+/// Returns the contents of the hosts file. Host network pods get the node's file (`host`) plus their aliases.
 pub fn file(pod: &Pod, ips: &[String], cluster_domain: &str, host: &str) -> String {
     let mut text = if spec::host_network(pod) {
         format!("# Kubernetes-managed hosts file (host network).\n{host}")
@@ -75,7 +75,7 @@ mod tests {
     use super::file;
 
     #[test]
-    fn a_pod_knows_itself_and_its_aliases() {
+    fn the_hosts_file_lists_the_pod_and_its_aliases() {
         let pod: Pod = serde_json::from_value(json!({
             "metadata": {"name": "web-0", "namespace": "shop"},
             "spec": {"containers": [], "subdomain": "web",

@@ -1,4 +1,4 @@
-//! Getting a container's image: pull policy, credentials, references.
+//! Image pull policies, credentials and references.
 
 use k8s_openapi::api::core::v1::Secret;
 use serde_json::{Value, json};
@@ -14,29 +14,30 @@ use crate::{
 #[error("Failed to apply default image tag {0:?}: couldn't parse image name {0:?}: invalid reference format")]
 pub struct InvalidName(String);
 
-/// One entry of a pull secret, or what a provider of the node answered.
+/// Registry credentials from a pull secret or a credential provider.
 #[derive(Clone, Default)]
 pub struct Credentials {
-    /// For the runtime; none for a pull without any.
+    /// The credentials passed to the runtime, or `None` for an anonymous pull.
     pub auth: Option<v1::AuthConfig>,
-    /// What a later pod must share with these to use the image: the Secret itself, or a hash of the entry. Empty for what every pod has.
+    /// The pull Secret's UID and a hash of its credential entry. A later pod must match one of the two to
+    /// reuse the pulled image. Empty for credentials that are available to all pods.
     pub proofs: Vec<String>,
 }
 
-/// When an image is pulled.
+/// An image pull policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Policy {
-    /// Before every start.
+    /// Pull before every start.
     Always,
-    /// If it is not there.
+    /// Pull only if the image is missing.
     IfNotPresent,
-    /// Not at all.
+    /// Never pull.
     Never,
 }
 
-/// The policy for an image; `latest` (also by default) is always pulled unless the pod says otherwise.
-pub fn policy(image: &str, said: Option<&str>) -> Policy {
-    match said {
+/// Returns the effective pull policy. Defaults to `Always` for an explicit or implicit `latest` tag.
+pub fn policy(image: &str, pull_policy: Option<&str>) -> Policy {
+    match pull_policy {
         Some("Always") => Policy::Always,
         Some("Never") => Policy::Never,
         Some("IfNotPresent") => Policy::IfNotPresent,
@@ -49,7 +50,8 @@ pub fn policy(image: &str, said: Option<&str>) -> Policy {
     }
 }
 
-/// The reference, and its text as the pod has it with the default tag; an error in upstream's words if it is none.
+/// Parses an image name, and also returns the original text with the default tag applied. An invalid name
+/// fails with the same error message as in the kubelet.
 pub fn with_tag(image: &str) -> Result<(Reference, String), InvalidName> {
     let reference = Reference::parse(image).map_err(|_| InvalidName(image.to_owned()))?;
     let lacks_tag = reference.digest.is_none()
@@ -58,7 +60,7 @@ pub fn with_tag(image: &str) -> Result<(Reference, String), InvalidName> {
     Ok((reference, if lacks_tag { format!("{image}:latest") } else { image.to_owned() }))
 }
 
-/// The entries of pull secrets that are for an image, the most specific first.
+/// Returns the pull secret entries that match an image, most specific first.
 pub fn credentials<'a>(image: &Reference, secrets: impl Iterator<Item = &'a Secret>) -> Vec<Credentials> {
     let mut found = Vec::new();
     for secret in secrets {

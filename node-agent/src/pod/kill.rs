@@ -1,4 +1,4 @@
-//! Stopping one container: preStop hook, then the stop signal, then SIGKILL, all within the grace.
+//! Stops a container within its grace period: preStop hook, stop signal, then SIGKILL.
 
 use std::{sync::Arc, time::Duration};
 
@@ -7,31 +7,31 @@ use k8s_openapi::api::core::v1::Pod;
 use super::{events::Events, hook};
 use crate::{cri, limits, shared::Shared, spec};
 
-/// Seconds a container has after its hook used the grace up, as upstream.
+/// Extra seconds granted when the preStop hook uses up the grace period, as upstream.
 const AFTER_HOOK_S: i64 = 2;
 
-/// One container to stop.
+/// The parameters for stopping a container.
 pub struct Kill {
-    /// What workers share.
+    /// State shared by all workers.
     pub shared: Arc<Shared>,
-    /// Its pod.
+    /// The container's pod.
     pub pod: Arc<Pod>,
-    /// The incarnation.
+    /// The container ID.
     pub id: String,
-    /// Its name.
+    /// The container name.
     pub name: String,
-    /// Seconds in all.
+    /// The total grace period, in seconds.
     pub grace_s: i64,
-    /// What the event says.
+    /// The message of the `Killing` event.
     pub message: String,
     /// The pod's address.
     pub pod_ip: String,
-    /// Whether the hook is to be run: not when an earlier stop with a longer grace already did.
+    /// Whether to run the preStop hook. False if an earlier stop with a longer grace period already ran it.
     pub first: bool,
 }
 
 impl Kill {
-    /// Does it.
+    /// Stops the container.
     pub async fn run(self) -> cri::Result<()> {
         let events = self.shared.events(&self.pod);
         let mut left_s = self.grace_s.max(0);
@@ -42,7 +42,7 @@ impl Kill {
         self.shared.runtime.stop_container(&self.id, left_s).await
     }
 
-    /// Runs the hook, and answers the seconds that are left.
+    /// Runs the preStop hook and returns the remaining grace period in seconds.
     async fn pre_stop(&self, grace_s: i64, events: &Events) -> i64 {
         let container = spec::container(&self.pod, &self.name).map(|(_, c)| c);
         let hook = container.as_deref().and_then(|c| Some((c, c.lifecycle.as_ref()?.pre_stop.as_ref()?)));
@@ -57,7 +57,7 @@ impl Kill {
         let limit = Duration::from_secs(u64::try_from(grace_s).unwrap_or(0));
         let failure = match tokio::time::timeout(limit, self.shared.host.hook(&target, hook)).await {
             Ok(outcome) => outcome.err().map(|why| format!("PreStopHook failed: {why}")),
-            Err(_) => Some(format!("PreStopHook did not end within the grace period of {grace_s}s")),
+            Err(_) => Some(format!("PreStopHook did not complete within the grace period of {grace_s}s")),
         };
         if let Some(text) = failure {
             events.container_warning(&self.name, "FailedPreStopHook", text);

@@ -1,4 +1,4 @@
-//! Pods: one worker each, which observes, plans and acts.
+//! Pod lifecycle. Each pod has a worker that observes, plans and acts.
 //!
 //! ```text
 //!   API (informer) --\                              /--> report --> pods/status
@@ -7,12 +7,12 @@
 //!                                      +------- outcomes ---------+
 //! ```
 //!
-//! | module | is |
+//! | module | purpose |
 //! |---|---|
-//! | [`plan`], [`status`], [`phase`], [`conditions`], [`backoff`] | pure: what should happen, and what is shown |
-//! | [`resources`], [`cgroup`], [`security`], [`dns`], [`hosts`], [`sandbox`], [`image`] | pure: the API's words in CRI's |
-//! | [`admission`], [`allocation`], [`users`] | which pods the node takes, and what it gives them |
-//! | [`observed`] | what the runtime has |
+//! | [`plan`], [`status`], [`phase`], [`conditions`], [`backoff`] | pure: next actions and pod status |
+//! | [`resources`], [`cgroup`], [`security`], [`dns`], [`hosts`], [`sandbox`], [`image`] | pure: pod spec to CRI conversion |
+//! | [`admission`], [`allocation`], [`users`] | pod admission and resource allocation |
+//! | [`observed`] | the pod's state in the runtime |
 //! | [`worker`], [`start`], [`kill`], [`resize`], [`hook`], `pull` and `effects` | thin effects |
 //! | [`supervisor`], [`orphan`] | all pods of the node |
 
@@ -28,7 +28,6 @@ pub mod hook;
 pub mod hosts;
 pub mod image;
 pub mod kill;
-pub mod last_words;
 pub mod observed;
 pub mod orphan;
 pub mod phase;
@@ -42,6 +41,7 @@ pub mod security;
 pub mod start;
 pub mod status;
 pub mod supervisor;
+pub mod termination_log;
 pub mod terminations;
 #[cfg(test)]
 mod tests;

@@ -1,7 +1,7 @@
 //! Orphaned pods.
 //!
-//! Pods the runtime has but the API does not: they are stopped and removed, once the API's list is complete.
-//! All that is known of them is on their labels and annotations.
+//! Pods that exist in the runtime but not in the API are stopped and removed once the pod list has synced.
+//! Only their CRI labels and annotations are available.
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 
@@ -16,15 +16,16 @@ use crate::{
     shared::Shared,
 };
 
-/// Removes everything of one pod. Runs again later if anything fails.
+/// Removes an orphaned pod. Called again later if it fails.
 pub async fn remove(shared: Arc<Shared>, uid: String) {
     match remove_all(&shared, &uid, i64::MAX).await {
-        Ok(()) => info!(uid, "removed a pod that the API no longer has"),
-        Err(e) => warn!(uid, error = %e, "a pod that the API no longer has could not be removed"),
+        Ok(()) => info!(uid, "removed an orphaned pod"),
+        Err(e) => warn!(uid, error = %e, "cannot remove an orphaned pod"),
     }
 }
 
-/// Stops a pod without a worker within so many seconds, and removes everything of it.
+/// Stops a pod that has no worker within `grace_s_max` seconds, and removes its containers, sandboxes and
+/// files.
 pub async fn remove_all(shared: &Arc<Shared>, uid: &str, grace_s_max: i64) -> cri::Result<()> {
     let selector = || Selector::from([(labels::POD_UID.to_owned(), uid.to_owned())]);
     let containers = shared.runtime.list_containers(selector()).await?;
@@ -52,10 +53,10 @@ pub async fn remove_all(shared: &Arc<Shared>, uid: &str, grace_s_max: i64) -> cr
     Ok(())
 }
 
-/// Unmounts and removes the directories of a pod that runs nowhere.
+/// Unmounts and removes the directories of a pod that is no longer running.
 pub async fn remove_files(shared: &Arc<Shared>, uid: &str, mut dirs: Vec<PathBuf>) {
     shared.release(uid);
-    match effects::give_back(shared, uid).await {
+    match effects::release_resources(shared, uid).await {
         Ok(()) => dirs.push(shared.options.pod_dir(uid)),
         Err(why) => {
             warn!(uid, why = chain(&why), "volumes or claims of an orphaned pod could not be released")
@@ -69,15 +70,15 @@ fn grace_s(container: &v1::Container) -> i64 {
     noted.unwrap_or(limits::GRACE_S_DEFAULT).max(limits::GRACE_S_MIN)
 }
 
-/// The state of everything in the runtime, by pod.
+/// A snapshot of all sandboxes and containers in the runtime, grouped by pod.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Inventory {
-    /// Per pod, the ids of its sandboxes and containers with their states.
+    /// Sandbox and container states, keyed by pod UID and then by runtime ID.
     pub pods: BTreeMap<String, BTreeMap<String, i32>>,
 }
 
 impl Inventory {
-    /// Lists everything.
+    /// Lists all sandboxes and containers.
     pub async fn take(runtime: &dyn cri::Runtime) -> cri::Result<Self> {
         let mut pods: BTreeMap<String, BTreeMap<String, i32>> = BTreeMap::new();
         let mut add = |labels_of: &std::collections::HashMap<String, String>, id: &str, state: i32| {

@@ -4,21 +4,21 @@ use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
 
 use crate::spec::{self, RestartPolicy};
 
-/// Where a pod is in its life.
+/// A pod's lifecycle phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
-    /// Not everything has started.
+    /// Not all containers have started.
     Pending,
-    /// Bound, and at least one container runs or will run again.
+    /// The pod is bound to a node, and at least one container is running or will restart.
     Running,
-    /// Every container ended with success and none runs again.
+    /// All containers exited successfully and none will restart.
     Succeeded,
-    /// Every container ended and at least one failed, or the pod was stopped.
+    /// All containers exited and at least one failed, or the agent stopped the pod.
     Failed,
 }
 
 impl Phase {
-    /// As the API spells it.
+    /// Returns the value for `status.phase`.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Pending => "Pending",
@@ -28,15 +28,15 @@ impl Phase {
         }
     }
 
-    /// Whether it is the last.
+    /// Whether the phase is `Succeeded` or `Failed`.
     pub fn is_terminal(self) -> bool {
         matches!(self, Self::Succeeded | Self::Failed)
     }
 }
 
-/// Computes the phase; it never goes back from `last`. `stopped` says that the agent decided to end the pod,
-/// `stopping` that it ends for whatever reason. The last phase tells the scheduler that the pod's place is free, so it comes
-/// when nothing runs any more.
+/// Computes the phase, which never regresses from `last`. `stopped` means that the agent decided to stop the
+/// pod; `stopping` means that it is terminating for any reason. A terminal phase frees the pod's resources
+/// for the scheduler, so it is reported only after all containers have exited.
 pub fn of(
     pod: &Pod,
     init: &[ContainerStatus],
@@ -60,7 +60,8 @@ pub fn of(
     if phase == Phase::Pending && last == Some("Running") { Phase::Running } else { phase }
 }
 
-/// The phase of a pod that would have ended, were its containers not started again against their policies.
+/// Returns the phase of a pod whose containers have exited but will restart regardless of their restart
+/// policies.
 pub fn interrupted(last: Option<&str>) -> Phase {
     let later = [Phase::Running, Phase::Succeeded, Phase::Failed];
     later.into_iter().find(|phase| last == Some(phase.as_str())).unwrap_or(Phase::Pending)
@@ -103,7 +104,7 @@ struct Counts {
     running: usize,
     stopped: usize,
     succeeded: usize,
-    /// Those of the stopped that run again.
+    /// The number of stopped containers that will restart.
     restarting: usize,
 }
 
@@ -212,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn phases_never_go_back() {
+    fn phases_never_regress() {
         assert_eq!(phase("Always", &[], &[RUN], "Failed"), Phase::Failed);
         assert_eq!(phase("Never", &[], &["1"], "Succeeded"), Phase::Succeeded);
         assert_eq!(phase("Always", &[RUN], &[WAIT], "Running"), Phase::Running);

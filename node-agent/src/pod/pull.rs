@@ -1,6 +1,6 @@
 //! Image pulls.
 //!
-//! Getting the images of a container that is to start, with events that say how it goes.
+//! Pulls the images of a starting container and reports progress through events.
 
 use std::{convert::Infallible, time::Duration};
 
@@ -22,7 +22,7 @@ use crate::{
 };
 
 impl Start {
-    /// The container's own image, and those that it has as volumes.
+    /// Ensures that the container's image and image volumes are present.
     pub(super) async fn images(
         &self,
         container: &Container,
@@ -32,43 +32,48 @@ impl Start {
         for volume in spec::of(&self.pod).volumes.iter().flatten() {
             let is_used = container.volume_mounts.iter().flatten().any(|mount| mount.name == volume.name);
             let Some(source) = volume.image.as_ref().filter(|_| is_used) else { continue };
-            let asked = source.reference.as_deref().unwrap_or("");
-            let policy = image::policy(asked, source.pull_policy.as_deref());
-            let image = self.image(asked, policy, events).await?;
-            volumes.insert(volume.name.clone(), image_spec(&image, asked));
+            let requested = source.reference.as_deref().unwrap_or("");
+            let policy = image::policy(requested, source.pull_policy.as_deref());
+            let image = self.image(requested, policy, events).await?;
+            volumes.insert(volume.name.clone(), image_spec(&image, requested));
         }
-        let asked = container.image.as_deref().unwrap_or("");
-        let policy = image::policy(asked, container.image_pull_policy.as_deref());
-        Ok((self.image(asked, policy, events).await?, volumes))
+        let requested = container.image.as_deref().unwrap_or("");
+        let policy = image::policy(requested, container.image_pull_policy.as_deref());
+        Ok((self.image(requested, policy, events).await?, volumes))
     }
 
-    async fn image(&self, asked: &str, policy: Policy, events: &Events) -> Result<v1::Image, Failure> {
-        let (reference, name) = image::with_tag(asked).map_err(|why| {
+    async fn image(&self, requested: &str, policy: Policy, events: &Events) -> Result<v1::Image, Failure> {
+        let (reference, name) = image::with_tag(requested).map_err(|why| {
             events.container_warning(&self.name, "InspectFailed", why.to_string());
             Failure::new("InvalidImageName", why.to_string())
         })?;
         let inspect = |e: cri::Error| Failure::new("ImageInspectError", e.message);
         let present = self.shared.runtime.image(&name).await.map_err(inspect)?;
-        // To look for an image that is there already would end the back-off at once.
+        // Watch only for absent images. A present one would end the backoff immediately.
         let missing_image = (policy != Policy::Always && present.is_none()).then(|| name.clone());
         if let Some(image) = present.filter(|_| policy != Policy::Always)
             && self.may_use(&reference, &image).await
         {
             let text = format!(
-                "Container image {asked:?} already present on machine and can be accessed by the pod"
+                "Container image {requested:?} already present on machine and can be accessed by the pod"
             );
             events.container(&self.name, "Pulled", text);
             return Ok(image);
         }
         if policy == Policy::Never {
-            // The same words for an image of others: that it is here is not this pod's business.
-            let text = format!("Container image {asked:?} is not present with pull policy of Never");
+            // Use the same message whether the image is missing or the pod may not access it, so that the
+            // message does not reveal that the image is on the node.
+            let text = format!("Container image {requested:?} is not present with pull policy of Never");
             events.container_warning(&self.name, "ErrImageNeverPull", text.clone());
             return Err(Failure { missing_image, ..Failure::new("ErrImageNeverPull", text) });
         }
-        Box::pin(self.pull(asked, &reference, &name, events)).await.map_err(|why| {
+        Box::pin(self.pull(requested, &reference, &name, events)).await.map_err(|why| {
             let why = chain(&why);
-            events.container_warning(&self.name, "Failed", format!("Failed to pull image {asked:?}: {why}"));
+            events.container_warning(
+                &self.name,
+                "Failed",
+                format!("Failed to pull image {requested:?}: {why}"),
+            );
             Failure { missing_image, ..Failure::new("ErrImagePull", why) }
         })
     }
@@ -86,7 +91,7 @@ impl Start {
     async fn own_credentials(&self, reference: &Reference) -> Vec<Credentials> {
         let names = spec::of(&self.pod).image_pull_secrets.as_deref().unwrap_or_default();
         if !names.is_empty() {
-            // A Secret that is not known in time is as one that does not exist: the image may need none.
+            // Treat a Secret that does not sync in time as missing, because the image may be public.
             drop(self.hold.synced().await);
         }
         let secrets: Vec<_> = names.iter().filter_map(|r| self.hold.secret(&r.name).ok().flatten()).collect();
@@ -95,14 +100,14 @@ impl Start {
 
     async fn pull(
         &self,
-        asked: &str,
+        requested: &str,
         reference: &Reference,
         name: &str,
         events: &Events,
     ) -> Result<v1::Image, PullError> {
-        events.container(&self.name, "Pulling", format!("Pulling image {asked:?}"));
+        events.container(&self.name, "Pulling", format!("Pulling image {requested:?}"));
         let waiting = self.shared.clock.now();
-        // A pod waits only for itself, and for the pods of its namespace that use the same registry.
+        // Pulls queue only behind those of the same pod, or of the same namespace and registry.
         let _of_pod = self.shared.pulls.lock(spec::uid(&self.pod).to_owned()).await;
         let _of_registry =
             self.shared.pulls.lock(format!("{}/{}", spec::namespace(&self.pod), reference.registry)).await;
@@ -110,10 +115,10 @@ impl Start {
         let image = tokio::select! {
             biased;
             outcome = Box::pin(self.pull_and_record(reference, name)) => outcome?,
-            never = Box::pin(self.report_progress(asked, name, begun)) => match never {},
+            never = Box::pin(self.report_progress(requested, name, begun)) => match never {},
         };
         let text = format!(
-            "Successfully pulled image {asked:?} in {} ({} including waiting). Image size: {} bytes.",
+            "Successfully pulled image {requested:?} in {} ({} including waiting). Image size: {} bytes.",
             go_duration::format(self.since(begun)),
             go_duration::format(self.since(waiting)),
             image.size
@@ -127,7 +132,7 @@ impl Start {
         let before = runtime.list_images().await?;
         let pull = self.shared.pull_records.begin(reference, &before).await.map_err(PullError::Record)?;
         let outcome = match self.pull_with_credentials(reference, name).await {
-            // By what the runtime answered: another pull may have moved the tag by now.
+            // Look up the returned ID, because another pull may have moved the tag.
             Ok((pulled, proofs)) => match runtime.image(&pulled).await? {
                 Some(image) => {
                     pull.grant(&image.id, &proofs);
@@ -135,7 +140,7 @@ impl Start {
                 }
                 None => Err(PullError::Missing(name.to_owned())),
             },
-            // The runtime may not have stopped yet.
+            // The runtime may still be pulling, so leave the pull record open.
             Err(e) if e.kind == cri::Kind::Timeout => return Err(e.into()),
             Err(e) => Err(e.into()),
         };
@@ -145,21 +150,26 @@ impl Start {
         outcome
     }
 
-    /// Says how far a pull is, less and less often.
-    async fn report_progress(&self, asked: &str, name: &str, begun: jiff::Timestamp) -> Infallible {
+    /// Records pull progress events at increasing intervals.
+    async fn report_progress(&self, requested: &str, name: &str, begun: jiff::Timestamp) -> Infallible {
         let events = Events::new(self.shared.progress_recorder.clone(), &self.pod);
         let mut pause = limits::PULL_PROGRESS_MIN;
         loop {
             tokio::time::sleep(pause).await;
-            // If the runtime does not say, the time alone is worth telling.
+            // If the runtime reports no progress, still report the elapsed time.
             let progress = self.shared.runtime.pull_progress(name).await.unwrap_or(None);
-            events.container(&self.name, "PullProgress", progress_text(asked, self.since(begun), progress));
+            events.container(
+                &self.name,
+                "PullProgress",
+                progress_text(requested, self.since(begun), progress),
+            );
             pause = (pause * 2).min(limits::PULL_PROGRESS_MAX);
         }
     }
 
-    /// Tries the credentials of the pod's Secrets, then those of the node's providers, until some work. Without any it tries without.
-    /// Answers the image, and the proofs of the credentials that worked.
+    /// Tries the pod's pull secrets, then the node's credential providers, until a pull succeeds. Pulls
+    /// anonymously if there are no credentials. Returns the image ID and the identifiers (`proofs`) of the
+    /// credentials that were used.
     async fn pull_with_credentials(
         &self,
         reference: &Reference,
@@ -210,7 +220,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn progress_is_told_as_far_as_the_runtime_knows_it() {
+    fn the_progress_message_includes_available_details() {
         for (bytes, detail) in [
             (None, ""),
             (Some((0, 0)), ": waiting for the registry"),

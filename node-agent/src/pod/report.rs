@@ -1,8 +1,8 @@
-//! Pods' statuses on their way to the API: the newest of each pod, in batches, again until it is written.
+//! Writes each pod's latest status to the API server, with batching and retries.
 //!
-//! Only fields the agent owns are patched, and only those that changed since the last write, so others' fields
-//! survive. A status that is superseded before it was sent is never sent. The first status of a new pod is held back for a moment:
-//! the next one follows soon, and each write costs the API server and everybody who watches pods.
+//! Patches contain only changed fields that the agent owns, so other writers' fields are preserved.
+//! Superseded statuses are never sent. A new pod's first status is delayed briefly, because the next one
+//! follows soon and each write loads the API server and all pod watchers.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,7 +26,7 @@ use tracing::{debug, warn};
 use super::conditions;
 use crate::{limits, spec};
 
-/// Fields of the status the agent writes as a whole.
+/// Status fields that the agent always writes in full.
 const FIELDS: [&str; 13] = [
     "phase",
     "reason",
@@ -42,10 +42,10 @@ const FIELDS: [&str; 13] = [
     "resources",
     "observedGeneration",
 ];
-/// Lists that the API merges by key, so that what is gone has to be said.
+/// Lists that the API merges by key, so removals need an explicit patch directive.
 const ADDRESSES: [&str; 2] = ["hostIPs", "podIPs"];
 
-/// Hands statuses over. Cheap to clone.
+/// A handle for submitting pod statuses. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct Handle {
     shared: Arc<Shared>,
@@ -60,19 +60,19 @@ struct Shared {
 
 struct Entry {
     target: Target,
-    /// What the API has is another object with the same name: the mirror of a static pod.
+    /// Whether the status is written to a mirror pod, which has a different UID.
     is_static: bool,
     written: Encoded,
     desired: Encoded,
-    /// The revision of the last write, until the watch has got that far. Older copies of the pod are stale.
+    /// The revision of the last write, until the watch catches up. Older copies of the pod are stale.
     written_revision: u64,
-    /// The newest copy of the pod that came while a write was due.
+    /// The newest copy of the pod received while a write was pending.
     observed: Option<Arc<Pod>>,
-    /// Nothing is written before this, unless the pod stops being [`is_starting`].
+    /// Delays writes until this time, as long as the status [`is_starting`].
     held_until: Option<Instant>,
 }
 
-/// A status as JSON text, which takes a tenth of the memory of a parsed one.
+/// A JSON-encoded status, which uses a tenth of the memory of the parsed form.
 type Encoded = Arc<str>;
 
 impl Entry {
@@ -80,7 +80,7 @@ impl Entry {
         self.written != self.desired
     }
 
-    /// Takes what somebody else has written after us for what the API has, unless we are about to write anyway.
+    /// Adopts a newer status from another writer as the baseline for diffs, unless a write is pending.
     fn take_observed(&mut self) {
         if self.is_due() {
             return;
@@ -99,7 +99,8 @@ impl Entry {
     }
 }
 
-/// Whether a status says only that the containers are being created. An address is never held back: network policies wait for it.
+/// Whether a status reports only that containers are being created. False once there is a pod IP: network
+/// policies depend on it, so its write must not be delayed.
 fn is_starting(status: &PodStatus) -> bool {
     let mut containers = status.container_statuses.iter().flatten();
     status.phase.as_deref() == Some("Pending")
@@ -111,7 +112,7 @@ fn is_starting(status: &PodStatus) -> bool {
 }
 
 impl Handle {
-    /// Reports a pod's status. What the API has according to `pod` counts as written when the pod is new here.
+    /// Submits a pod's status. For a new entry, the status in `pod` is the baseline for the first patch.
     pub fn report(&self, pod: &Pod, status: &PodStatus) {
         let desired = encode(status);
         let mut pods = self.shared.pods.lock();
@@ -133,7 +134,8 @@ impl Handle {
         }
     }
 
-    /// The API has another status than was written; compare anew. `uid` is that by which the node knows the pod.
+    /// Records a pod update from the API and rewrites the status if it diverged. `uid` is the pod's UID on
+    /// the node.
     pub fn observed(&self, uid: &str, pod: &Arc<Pod>) {
         if let Some(entry) = self.shared.pods.lock().get_mut(uid) {
             entry.observed = Some(Arc::clone(pod));
@@ -150,7 +152,7 @@ impl Handle {
         self.shared.written.notify_waiters();
     }
 
-    /// Waits until the newest status of a pod is written, or the pod is forgotten.
+    /// Waits until the pod's latest status is written or the pod is no longer tracked.
     pub async fn flushed(&self, uid: &str) {
         loop {
             let written = self.shared.written.notified();
@@ -164,7 +166,7 @@ impl Handle {
         }
     }
 
-    /// Writes until shutdown.
+    /// Writes statuses until shutdown.
     pub async fn run(self, client: client::Client, shutdown: CancellationToken) {
         let work = async {
             let mut wait = Duration::ZERO;
@@ -189,7 +191,7 @@ impl Handle {
         self.shared.pods.lock().values().filter_map(|entry| entry.held_until).min()
     }
 
-    /// Writes everything that differs; false if something is left.
+    /// Writes all pending statuses. Returns false if any write failed.
     async fn write_all(&self, client: &client::Client) -> bool {
         let mut tried = BTreeSet::new();
         let mut complete = true;
@@ -227,7 +229,7 @@ impl Handle {
             .filter(|(uid, entry)| entry.held_until.is_none() && entry.is_due() && !tried.contains(*uid));
         let write = |(uid, entry): (&String, &mut Entry)| {
             let Some(status) = diff(&decode(&entry.written), &decode(&entry.desired)) else {
-                // They differ only in what is not ours to write.
+                // The statuses differ only in fields that the agent does not own.
                 let desired = Arc::clone(&entry.desired);
                 self.mark_written(entry, desired);
                 return None;
@@ -248,7 +250,7 @@ impl Handle {
         }
     }
 
-    /// Takes note of an outcome; false if the write has to be repeated.
+    /// Records the result of a write. Returns false if it must be retried.
     fn settle(&self, uid: &str, desired: Encoded, outcome: Result<u64, api::Status>) -> bool {
         let mut pods = self.shared.pods.lock();
         match outcome {
@@ -261,7 +263,7 @@ impl Handle {
             }
             // The pod is gone: its status no longer matters.
             Err(status) if status.is(Reason::NotFound) => {
-                debug!(uid, error = %status, "a pod's status is no longer wanted");
+                debug!(uid, error = %status, "dropping the status of a deleted pod");
                 pods.remove(uid);
                 true
             }
@@ -302,7 +304,7 @@ fn revision_of(object: &[u8]) -> u64 {
         .unwrap_or(0)
 }
 
-/// What has to be patched to get from one status to another; `None` for nothing.
+/// Returns the patch from `written` to `desired`, or `None` if it would be empty.
 fn diff(written: &Value, desired: &Value) -> Option<Value> {
     let mut patch = Map::new();
     for field in FIELDS {
@@ -331,7 +333,7 @@ fn value(status: &Value, field: &str) -> Value {
     }
 }
 
-/// A list that is merged by key, replaced as a whole.
+/// Builds a patch that replaces a list instead of merging it by key.
 fn replaced(before: Value, after: Value) -> Value {
     match (before, after) {
         (Value::Array(_), Value::Array(items)) => {
@@ -341,7 +343,7 @@ fn replaced(before: Value, after: Value) -> Value {
     }
 }
 
-/// The agent's conditions if any of them changed; what a condition no longer has is said with null.
+/// Returns the patch for the agent's conditions if any changed. Removed fields are set to null.
 fn changed_conditions(written: &Value, desired: &Value) -> Vec<Value> {
     let of = |status: &Value, r#type: &str| {
         let list = status.get("conditions").and_then(Value::as_array);
@@ -349,11 +351,11 @@ fn changed_conditions(written: &Value, desired: &Value) -> Vec<Value> {
     };
     let types = conditions::OWNED
         .iter()
-        .chain(&conditions::PASSING)
+        .chain(&conditions::TRANSIENT)
         .chain([&conditions::DISRUPTED, &conditions::RESTARTING]);
     let own = types.map(|t| (of(written, t), of(desired, t)));
     let (pairs, gone): (Vec<_>, Vec<_>) = own.partition(|(_, after)| !after.is_null());
-    let is_ours = |before: &Value| conditions::PASSING.iter().any(|t| before["type"] == **t);
+    let is_ours = |before: &Value| conditions::TRANSIENT.iter().any(|t| before["type"] == **t);
     let gone = gone.into_iter().filter(|(before, _)| is_ours(before));
     let gone: Vec<Value> =
         gone.map(|(before, _)| json!({"type": before["type"], "$patch": "delete"})).collect();
@@ -383,7 +385,7 @@ mod tests {
             let metadata = json!({"uid": "u", "resourceVersion": revision.to_string()});
             Arc::new(serde_json::from_value(json!({"metadata": metadata, "status": status})).unwrap())
         };
-        // Our write gets revision 5: a copy from before it is only late.
+        // The agent's write gets revision 5, so an earlier copy is merely stale.
         for (seen, writes) in [(4, 0), (6, 1)] {
             let reporter = Handle::default();
             reporter.report(&pod(1, "False"), spec::status(&pod(1, "True")));
@@ -395,7 +397,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_status_that_only_says_starting_is_held_until_there_is_more_or_time_is_up() {
+    async fn a_starting_status_is_deferred_until_progress_or_timeout() {
         let pod: Pod = serde_json::from_value(json!({"metadata": {"uid": "u"}})).unwrap();
         let waiting = |reason: &str| -> PodStatus {
             let container = json!({"name": "c", "state": {"waiting": {"reason": reason}}});

@@ -1,10 +1,10 @@
 //! In-place pod resize.
 //!
-//! Changing the processor time and memory of containers while they run.
+//! Changes the CPU and memory of running containers.
 //!
-//! A container has *applied* resources: those that it was started with, or that were set since. When it was given others ([`super::allocation`]), its
-//! limits are changed, or it is started again if its `resizePolicy` says so. The same holds for the resources of the pod as a whole, which are the limits
-//! of its containers that have none.
+//! A container's *applied* resources are those it was started with or last resized to. When its allocation
+//! ([`super::allocation`]) differs, its limits are updated, or it is restarted if its `resizePolicy` requires
+//! that. The same applies to pod-level resources, which limit containers that have no limits of their own.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -32,40 +32,40 @@ pub enum Error {
     Runtime(#[from] cri::Error),
 }
 
-/// Why a pod does not have what it wants yet.
+/// The reason a resize is pending.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pending {
-    /// `Deferred` until others need less, or `Infeasible` on this node.
+    /// `Deferred` until capacity is available, or `Infeasible` on this node.
     pub reason: &'static str,
-    /// A sentence.
+    /// A human-readable message.
     pub message: String,
-    /// The generation of the spec that asks for the resize.
+    /// The pod generation that requested the resize.
     pub generation: Option<i64>,
 }
 
-/// What the worker remembers of resizing.
+/// A worker's resize state.
 #[derive(Clone, Debug, Default)]
 pub struct Memory {
-    /// The pod waits for room.
+    /// Set while a requested resize cannot be allocated.
     pub pending: Option<Pending>,
-    /// The resources of the pod as a whole that are applied.
+    /// The applied pod-level resources.
     pub pod_level: Option<ResourceRequirements>,
-    /// The pod was given something else since the limits of its own cgroup were set.
+    /// Whether the allocation changed since the pod's cgroup was last updated.
     pub pod_limits_due: bool,
-    /// Why the last change of limits failed.
+    /// The error from the last resize attempt.
     pub error: Option<String>,
-    /// Limits are not changed before.
+    /// The earliest time to retry the resize.
     pub due: Option<Timestamp>,
 }
 
-/// What a running container needs to have what it was given.
+/// The change needed to apply a running container's allocation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// Nothing.
+    /// The resources already match.
     None,
-    /// Other limits.
+    /// Update the limits in place.
     Limits,
-    /// Another start.
+    /// Restart the container.
     Restart,
 }
 
@@ -77,12 +77,12 @@ fn limit(resources: &ResourceRequirements, resource: &str) -> Option<Quantity> {
     spec::value(resources.limits.as_ref(), resource)
 }
 
-/// A request that is not there is the limit, as the API has it.
+/// Returns a resource request, which defaults to the limit as in the API.
 fn request(resources: &ResourceRequirements, resource: &str) -> Option<Quantity> {
     spec::value(resources.requests.as_ref(), resource).or_else(|| limit(resources, resource))
 }
 
-/// What has to be done about a container that runs with these resources.
+/// Determines the change needed for a container running with the `applied` resources.
 pub fn change(container: &ContainerSpec, applied: &ResourceRequirements) -> Change {
     let given = container.resources.clone().unwrap_or_default();
     let differs = |resource: &&str| {
@@ -101,7 +101,8 @@ pub fn change(container: &ContainerSpec, applied: &ResourceRequirements) -> Chan
     }
 }
 
-/// Whether a container has to start again because a limit changes that it has from its pod. `applied` is what the pod has so far.
+/// Whether a container must restart because an inherited pod-level limit changed. `applied` holds the current
+/// pod-level resources.
 pub fn restarts_with_pod(
     pod: &Pod,
     container: &ContainerSpec,
@@ -116,25 +117,25 @@ pub fn restarts_with_pod(
     })
 }
 
-/// Containers whose limits are to be changed.
+/// An in-place resize of a pod and its containers.
 pub struct Resize {
-    /// What workers share.
+    /// State shared by all workers.
     pub shared: Arc<Shared>,
-    /// The pod, with what it was given.
+    /// The pod, with its allocated resources.
     pub pod: Arc<Pod>,
-    /// The resources of the pod as a whole that are applied so far.
+    /// The currently applied pod-level resources.
     pub pod_level: Option<ResourceRequirements>,
-    /// Where it runs.
+    /// The pod's sandbox.
     pub sandbox_id: String,
-    /// The incarnations.
+    /// The container instances to resize.
     pub containers: Vec<Container>,
 }
 
-/// Resources that are applied now, by container id.
+/// The currently applied resources, by container ID.
 pub type Applied = BTreeMap<String, ResourceRequirements>;
 
 impl Resize {
-    /// Does it: the pod's own limits are wide enough at each moment for what its containers have.
+    /// Applies the resize, ordering the updates so that the pod's limits always cover its containers' limits.
     pub async fn run(self) -> Result<Applied, Error> {
         self.check_memory().await?;
         let (before, after) =
@@ -146,7 +147,7 @@ impl Resize {
             .iter()
             .filter_map(|c| Some((c, spec::container(&self.pod, &c.name)?.1)))
             .collect();
-        // Whoever gives something back comes first.
+        // Shrink containers before growing others.
         containers.sort_by_key(|(seen, container)| {
             let had = seen.resources.as_ref().and_then(|r| limit(r, "memory")).map_or(0, Quantity::units);
             spec::limit(container, "memory").map_or(0, Quantity::units) - had
@@ -161,7 +162,7 @@ impl Resize {
         Ok(applied)
     }
 
-    /// The pod with what its containers have.
+    /// Returns the pod with its currently applied resources.
     fn before(&self) -> Pod {
         let mut pod = Pod::clone(&self.pod);
         if let Some(spec) = &mut pod.spec {
@@ -180,13 +181,13 @@ impl Resize {
 
     async fn limit_pod(&self, limits: LinuxContainerResources) -> cri::Result<()> {
         match self.shared.runtime.update_sandbox(&self.sandbox_id, limits).await {
-            // Then it keeps no limits of pods that could be in the way.
+            // Such a runtime enforces no pod limits that could conflict.
             Err(e) if e.kind == cri::Kind::Unimplemented => Ok(()),
             outcome => outcome,
         }
     }
 
-    /// A container that uses more than its new limit would be killed.
+    /// Rejects memory limits below current usage, which would trigger an OOM kill.
     async fn check_memory(&self) -> Result<(), Error> {
         let shrinks = |c: &&Container| {
             let wanted =
@@ -229,7 +230,7 @@ impl Resize {
     }
 }
 
-/// The wider of two limits each; none at all is the widest, and 0 stands for it.
+/// Returns the larger value of each limit, where 0 means unlimited.
 fn widest(one: &LinuxContainerResources, two: &LinuxContainerResources) -> LinuxContainerResources {
     let wider = |a: i64, b: i64| if a == 0 || b == 0 { 0 } else { a.max(b) };
     LinuxContainerResources {
@@ -240,7 +241,7 @@ fn widest(one: &LinuxContainerResources, two: &LinuxContainerResources) -> Linux
     }
 }
 
-/// What events say about the resources of a pod, as upstream says it.
+/// Formats the message of a resize event, matching upstream.
 pub fn summary(pod: &Pod, what: &str, error: Option<&str>) -> String {
     let list = |containers: &[ContainerSpec]| {
         let row =
@@ -289,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn on_the_way_a_pod_has_the_wider_limits() {
+    fn a_pod_has_the_larger_limits_during_a_resize() {
         let limits = |quota, memory| LinuxContainerResources {
             cpu_quota: quota,
             memory_limit_in_bytes: memory,

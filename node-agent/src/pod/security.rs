@@ -1,4 +1,4 @@
-//! Security contexts: what the pod and the container ask for, as CRI says it.
+//! Converts pod and container security contexts to CRI.
 
 use std::{
     path::{Component, Path, PathBuf},
@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::{
 use crate::cri::v1::{self, security_profile::ProfileType};
 use crate::{options::Options, spec};
 
-/// What a container may not look at unless it is privileged (or asks for `procMount: Unmasked`).
+/// Paths that are masked unless a container is privileged or sets `procMount: Unmasked`.
 const MASKED: [&str; 12] = [
     "/proc/asound",
     "/proc/acpi",
@@ -27,14 +27,14 @@ const MASKED: [&str; 12] = [
     "/sys/firmware",
     "/sys/devices/virtual/powercap",
 ];
-/// The same with what this machine has for each processor: how often it was slowed down tells what others do.
+/// [`MASKED`] plus each CPU's `thermal_throttle` directory, which leaks information about other workloads.
 static MASKED_HERE: LazyLock<Vec<String>> = LazyLock::new(|| {
     let processors = std::fs::read_dir("/sys/devices/system/cpu").into_iter().flatten().flatten();
     let throttles = processors.map(|processor| processor.path().join("thermal_throttle"));
     let throttles = throttles.filter(|path| path.is_dir()).map(|path| path.to_string_lossy().into_owned());
     MASKED.into_iter().map(String::from).chain(throttles).collect()
 });
-/// What a container may not write to unless it is privileged.
+/// Paths that are read-only unless a container is privileged.
 const READ_ONLY: [&str; 5] = ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
 
 /// Why the security context of a container is refused.
@@ -79,7 +79,7 @@ fn number(value: Option<i64>) -> Option<v1::Int64Value> {
     value.map(|value| v1::Int64Value { value })
 }
 
-/// The namespaces a pod's sandbox has of its own. `users` are those that [`users::of`](super::users::of) gives it.
+/// Returns a pod's Linux namespace options. `users` comes from [`users::of`](super::users::of).
 pub fn namespaces(pod: &Pod, users: Option<v1::UserNamespace>) -> v1::NamespaceOption {
     let spec = spec::of(pod);
     let mode = |node: Option<bool>, own: v1::NamespaceMode| {
@@ -99,7 +99,7 @@ pub fn namespaces(pod: &Pod, users: Option<v1::UserNamespace>) -> v1::NamespaceO
     }
 }
 
-/// The groups every process of a pod is in besides its own.
+/// Returns a pod's supplemental groups, including `fsGroup`.
 pub fn supplemental_groups(pod: &Pod) -> Vec<i64> {
     let context = of_pod(pod);
     context.supplemental_groups.into_iter().flatten().chain(context.fs_group).collect()
@@ -117,7 +117,7 @@ pub fn sandbox(pod: &Pod, users: Option<v1::UserNamespace>) -> v1::LinuxSandboxS
         supplemental_groups: supplemental_groups(pod),
         supplemental_groups_policy: policy(&context),
         privileged,
-        // Its own process does nothing; those of containers have their own.
+        // The sandbox process is idle, so the default profile suffices. Containers set their own.
         seccomp: Some(v1::SecurityProfile::default()),
         ..v1::LinuxSandboxSecurityContext::default()
     }
@@ -169,17 +169,17 @@ pub fn container(
     })
 }
 
-/// Whom an image runs as when the pod does not say.
+/// The default user of an image.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ImageUser {
-    /// A number; 0 when the image does not say either.
+    /// A numeric UID, or 0 if the image specifies no user.
     Id(i64),
-    /// A name, to be looked up inside the image.
+    /// A user name to resolve inside the image.
     Name(String),
 }
 
 impl ImageUser {
-    /// From what the runtime says of the image.
+    /// Reads the user from the runtime's image metadata.
     pub fn of(image: &v1::Image) -> Self {
         match &image.uid {
             Some(uid) => Self::Id(uid.value),
@@ -194,7 +194,7 @@ fn verify_non_root(user: Option<i64>, image: &ImageUser) -> Result<(), NonRootEr
         (Some(0), _) => Err(NonRootError::RootUser),
         (Some(_), _) => Ok(()),
         (None, ImageUser::Id(0)) => Err(NonRootError::RootImage),
-        // Another runtime may cut such a number down to 0.
+        // Another runtime might truncate an out-of-range UID to 0.
         (None, ImageUser::Id(id)) if !(1..=i64::from(i32::MAX)).contains(id) => {
             Err(NonRootError::InvalidId(*id))
         }
@@ -214,10 +214,12 @@ fn profile(kind: ProfileType, localhost_ref: String) -> v1::SecurityProfile {
     v1::SecurityProfile { profile_type: kind as i32, localhost_ref }
 }
 
-/// Which system calls a container may make. Files are named within the agent's own directory.
-fn seccomp(wish: Option<&SeccompProfile>, options: &Options) -> Result<v1::SecurityProfile, Error> {
-    let named = wish.and_then(|wish| wish.localhost_profile.as_deref()).filter(|name| !name.is_empty());
-    match (wish.map(|wish| wish.type_.as_str()), named) {
+/// Converts a seccomp profile. `Localhost` paths are relative to the agent's seccomp directory.
+fn seccomp(requested: Option<&SeccompProfile>, options: &Options) -> Result<v1::SecurityProfile, Error> {
+    let named = requested
+        .and_then(|requested| requested.localhost_profile.as_deref())
+        .filter(|name| !name.is_empty());
+    match (requested.map(|requested| requested.type_.as_str()), named) {
         (Some("Localhost"), None) => Err(Error::NoProfile),
         (Some("Localhost"), Some(name)) => {
             let path = profile_file(&options.seccomp_dir(), name)?;
@@ -229,8 +231,8 @@ fn seccomp(wish: Option<&SeccompProfile>, options: &Options) -> Result<v1::Secur
     }
 }
 
-/// The file of a profile. Neither its name nor a link may lead out of the directory: the message of a file that is no profile could tell what is in it.
-/// One that is not there is the runtime's to report.
+/// Resolves a seccomp profile's path. Neither the name nor a symlink may escape the directory, because a
+/// parse error could leak the file's contents. The runtime reports missing files.
 fn profile_file(directory: &Path, name: &str) -> Result<PathBuf, Error> {
     if Path::new(name).components().any(|part| !matches!(part, Component::Normal(_) | Component::CurDir)) {
         return Err(Error::ProfilePath(name.to_owned()));
@@ -245,8 +247,8 @@ fn profile_file(directory: &Path, name: &str) -> Result<PathBuf, Error> {
     }
 }
 
-/// The AppArmor profile that a container asks for: by its own field, by the annotation that older manifests have, or by the pod's field. Whoever says
-/// nothing gets what the runtime gives everybody.
+/// Returns a container's AppArmor profile from its own field, the legacy annotation or the pod's field, in
+/// that order. `None` selects the runtime's default.
 pub fn apparmor_profile(pod: &Pod, container: &Container) -> Option<AppArmorProfile> {
     let annotated = || {
         let key = format!("container.apparmor.security.beta.kubernetes.io/{}", container.name);
@@ -261,9 +263,11 @@ pub fn apparmor_profile(pod: &Pod, container: &Container) -> Option<AppArmorProf
     of_container(container).app_armor_profile.or_else(annotated).or_else(|| of_pod(pod).app_armor_profile)
 }
 
-fn apparmor(wish: &AppArmorProfile) -> v1::SecurityProfile {
-    match wish.type_.as_str() {
-        "Localhost" => profile(ProfileType::Localhost, wish.localhost_profile.clone().unwrap_or_default()),
+fn apparmor(requested: &AppArmorProfile) -> v1::SecurityProfile {
+    match requested.type_.as_str() {
+        "Localhost" => {
+            profile(ProfileType::Localhost, requested.localhost_profile.clone().unwrap_or_default())
+        }
         "Unconfined" => profile(ProfileType::Unconfined, String::new()),
         _ => profile(ProfileType::RuntimeDefault, String::new()),
     }
@@ -303,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn system_calls_are_limited_as_the_container_the_pod_or_the_node_says() {
+    fn seccomp_follows_container_pod_or_node_settings() {
         let profile = |text: &str| match text.split_once(':') {
             Some((kind, name)) => json!({"type": kind, "localhostProfile": name}),
             None if text.is_empty() => json!(null),
@@ -354,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn root_images_are_refused_where_root_is_not_wanted() {
+    fn run_as_non_root_rejects_root_images() {
         let pod: Pod = serde_json::from_value(json!({"metadata": {}, "spec": {
             "hostNetwork": true,
             "containers": [{"name": "web", "securityContext": {"runAsNonRoot": true}}],

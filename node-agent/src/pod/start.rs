@@ -1,4 +1,5 @@
-//! Starting one container: image, environment, mounts, creation, start, postStart hook.
+//! Starts a container: prepares its image, environment and mounts, creates and starts it, and runs its
+//! postStart hook.
 
 use std::{
     collections::HashMap,
@@ -24,19 +25,20 @@ use crate::{
     device, dra, env,
     gc::log_links::Link,
     limits,
-    references::Hold,
+    references::PodReferences,
     shared::Shared,
     spec, volume,
 };
 
-/// Why a container did not start: the reason its status shows, and words.
+/// A container start failure, as reported in the container's status.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
-    /// Such as `ErrImagePull`.
+    /// A machine-readable reason, such as `ErrImagePull`.
     pub reason: &'static str,
-    /// For people.
+    /// A human-readable message.
     pub message: String,
-    /// The image that the node lacks, where it would do if the image came by other ways than a pull.
+    /// The missing image that caused the failure, if the start could succeed without a pull once that image
+    /// is on the node.
     pub missing_image: Option<String>,
 }
 
@@ -52,43 +54,43 @@ impl From<ConfigError> for Failure {
     }
 }
 
-/// The container that an ephemeral one looks at.
+/// The target of an ephemeral container.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Target {
-    /// Its name.
+    /// The target container's name.
     pub name: String,
-    /// The incarnation, if there is one.
+    /// The target container's ID, if it exists.
     pub id: Option<String>,
 }
 
-/// One container to start.
+/// The parameters for starting a container.
 pub struct Start {
-    /// What workers share.
+    /// State shared by all workers.
     pub shared: Arc<Shared>,
-    /// What the pod refers to.
-    pub hold: Arc<Hold>,
-    /// Its pod.
+    /// The API objects that the pod references.
+    pub hold: Arc<PodReferences>,
+    /// The container's pod.
     pub pod: Arc<Pod>,
-    /// Its name.
+    /// The container name.
     pub name: String,
-    /// Where.
+    /// The sandbox to start the container in.
     pub sandbox_id: String,
     /// How many sandboxes the pod had before this one.
     pub sandbox_attempt: u32,
     /// The pod's addresses.
     pub pod_ips: Vec<String>,
-    /// How often it was restarted before.
+    /// The restart count of the new instance.
     pub restarts: u32,
-    /// How often all containers were restarted together before.
+    /// The number of all-container restarts so far.
     pub round: u32,
-    /// Whose processes it sees besides its own.
+    /// The container whose PID namespace to join.
     pub target: Option<Target>,
-    /// The pod is to stop: do not begin anything new.
+    /// Canceled when the pod is stopping.
     pub cancel: CancellationToken,
 }
 
 impl Target {
-    /// Puts a container into the process namespace of this one. Where the whole pod shares one, it is there already.
+    /// Joins the target's PID namespace, unless the pod already shares one.
     fn share_processes(&self, options: &mut v1::NamespaceOption) -> Result<(), ConfigError> {
         if options.pid == v1::NamespaceMode::Container as i32 {
             let id = self.id.clone();
@@ -100,7 +102,7 @@ impl Target {
 }
 
 impl Start {
-    /// Does it, with events.
+    /// Starts the container and records events.
     pub async fn run(self) -> Result<(), Failure> {
         let events = self.shared.events(&self.pod);
         let outcome = Box::pin(self.steps(&events)).await;
@@ -147,13 +149,13 @@ impl Start {
         self.post_start(container, &id, events).await
     }
 
-    /// Adds what the container has of device plugins and of ResourceClaims.
+    /// Adds the container's devices from device plugins and ResourceClaims.
     async fn devices(
         &self,
         container: &Container,
         config: &mut v1::ContainerConfig,
     ) -> Result<(), ConfigError> {
-        device::allocate::give(&self.shared, &self.pod, &self.name, config).await?;
+        device::allocate::add_devices(&self.shared, &self.pod, &self.name, config).await?;
         let claims = self.shared.dra.claims(spec::uid(&self.pod));
         let names =
             dra::claim::devices(&self.pod, container, &claims)?.into_iter().flat_map(|used| &used.device.cdi);
@@ -161,7 +163,7 @@ impl Start {
         Ok(())
     }
 
-    /// Waits until the pod is closed to whom policies do not name, before anything in it runs (invariant N3).
+    /// Waits until the pod's network policies are enforced, before any container runs (invariant N3).
     async fn isolate(&self, events: &Events) {
         let Some(isolate) = self.shared.isolate.as_ref().filter(|_| !spec::host_network(&self.pod)) else {
             return;
@@ -187,7 +189,7 @@ impl Start {
                 let text = format!("PostStartHook failed: {why}");
                 events.container_warning(&self.name, "FailedPostStartHook", text.clone());
                 events.container(&self.name, "Killing", "FailedPostStartHook");
-                // The outcome shows in the container's state; a failure here is seen and repeated there.
+                // A failed stop shows up in the observed container state and is handled from there.
                 let stopped = self.shared.runtime.stop_container(id, spec::grace_s(&self.pod)).await;
                 let more = stopped.err().map(|e| format!("; {}", e.message)).unwrap_or_default();
                 Err(Failure::new("PostStartHookError", format!("{text}{more}")))
@@ -213,7 +215,7 @@ impl Start {
         let (mut mounts, devices) =
             self.shared.host.prepare_container(self, container, &variables, volumes)?;
         if let Some(users) = users {
-            // Files on the host belong to the user inside who has the same number as their owner.
+            // Use ID-mapped mounts, so that files keep their numeric owners inside the user namespace.
             for mount in &mut mounts {
                 (mount.uid_mappings, mount.gid_mappings) = (users.uids.clone(), users.gids.clone());
             }
@@ -265,7 +267,7 @@ impl Start {
         env::of(&facts, container, services, &*self.hold, &read)
     }
 
-    /// Makes the files that a container has of this machine, and answers its mounts.
+    /// Creates a container's files on the host and returns its mounts.
     pub(crate) fn mounts(
         &self,
         container: &Container,
@@ -291,7 +293,7 @@ impl Start {
 
     fn hosts_file(&self, pod_dir: &Path) -> io::Result<PathBuf> {
         let path = pod_dir.join("etc-hosts");
-        // A host without a hosts file has nothing to add to the pod's.
+        // Treat a missing hosts file as empty.
         let host = fs::read_to_string("/etc/hosts").unwrap_or_default();
         let text = hosts::file(&self.pod, &self.pod_ips, &self.shared.options.cluster_domain, &host);
         fs::create_dir_all(pod_dir)?;
@@ -323,7 +325,7 @@ impl Start {
     }
 
     pub(super) fn sandbox_config(&self, users: Option<v1::UserNamespace>) -> v1::PodSandboxConfig {
-        // The runtime takes the resolver from the sandbox that is already there.
+        // The runtime uses the existing sandbox's DNS configuration.
         sandbox::config(&self.pod, &self.shared.options, self.sandbox_attempt, "", users)
     }
 
@@ -332,28 +334,28 @@ impl Start {
     }
 }
 
-/// The reason of a start that was given up because the pod is to stop; never shown.
+/// The failure reason for a start that was canceled because the pod is stopping. Never reported.
 pub const CANCELLED: &str = "Cancelled";
 
 pub(super) fn cancelled() -> Failure {
     Failure::new(CANCELLED, "the pod is being stopped")
 }
 
-pub(super) fn image_spec(image: &v1::Image, asked: &str) -> v1::ImageSpec {
-    let reference = if image.id.is_empty() { asked } else { &image.id };
+pub(super) fn image_spec(image: &v1::Image, requested: &str) -> v1::ImageSpec {
+    let reference = if image.id.is_empty() { requested } else { &image.id };
     v1::ImageSpec {
         image: reference.to_owned(),
-        user_specified_image: asked.to_owned(),
+        user_specified_image: requested.to_owned(),
         ..v1::ImageSpec::default()
     }
 }
 
-/// Log of an incarnation, relative to the pod's log directory.
+/// Returns a container instance's log path, relative to the pod's log directory.
 pub fn log_path(name: &str, restarts: u32) -> String {
     format!("{name}/{restarts}.log")
 }
 
-/// Where an incarnation's last words are kept on the host.
+/// Returns the host path of a container instance's termination message file.
 pub fn termination_file(pod_dir: &Path, name: &str, restarts: u32) -> PathBuf {
     pod_dir.join("containers").join(name).join(restarts.to_string())
 }
@@ -371,7 +373,7 @@ fn make_termination_file(path: &Path) -> io::Result<()> {
         fs::create_dir_all(parent)?;
     }
     fs::write(path, b"")?;
-    // Whoever the container runs as may write here.
+    // The file must be writable by any container user.
     fs::set_permissions(path, fs::Permissions::from_mode(0o666))
 }
 

@@ -1,5 +1,5 @@
-//! The pods of the node: one worker for each, told what the API and the runtime have to say. Pods of other nodes have
-//! none (invariant N2).
+//! Runs one worker per pod and forwards API and runtime changes to it. Pods on other nodes get no worker
+//! (invariant N2).
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -30,16 +30,16 @@ use crate::{
     spec,
 };
 
-/// A wish of the agent to stop a pod.
+/// An internal request to stop a pod.
 #[derive(Clone, Debug)]
 pub struct Order {
-    /// Which.
+    /// The pod's UID.
     pub uid: String,
-    /// Why.
+    /// Why and how to stop the pod.
     pub stop: Stop,
 }
 
-/// The supervisor.
+/// Manages the node's pod workers.
 pub struct Supervisor {
     shared: Arc<Shared>,
     pods: Informer<Pod>,
@@ -51,20 +51,20 @@ pub struct Supervisor {
     names: HashMap<String, (String, String)>,
     orphans: HashSet<String>,
     inventory: Inventory,
-    /// When the last listing of the runtime began.
+    /// When the last runtime relist started.
     relisted_at: Option<Instant>,
     events: Option<cri::Events>,
     orders: mpsc::Receiver<Order>,
     manifests: Option<ManifestDirectory>,
-    /// The manifests could be read, so pods that are not among them are no static pods.
+    /// Whether the manifests have been read, so that all static pods are known.
     manifests_known: bool,
     mirroring: Option<AbortHandle>,
-    /// The API's list of pods was complete once.
+    /// Whether the pod informer has completed its initial sync.
     synced: bool,
 }
 
 impl Supervisor {
-    /// For the pods an informer shows and those of the node's manifests.
+    /// Creates a supervisor for the informer's pods and the node's static pods.
     pub fn new(shared: Arc<Shared>, pods: Informer<Pod>, orders: mpsc::Receiver<Order>) -> Self {
         let manifests = shared.host.manifests(&shared.options);
         Self {
@@ -87,11 +87,11 @@ impl Supervisor {
         }
     }
 
-    /// Works until shutdown; then the workers are dropped and the containers run on.
+    /// Runs until shutdown, then drops the workers. Containers keep running.
     pub async fn run(mut self, shutdown: CancellationToken) {
         let work = async {
             let mut changes = self.pods.changes();
-            // They do not wait for the API: it may be one of them.
+            // Static pods do not wait for the API server, which may be one of them.
             let mut files = interval_at(Instant::now(), limits::MANIFESTS_CHECK);
             let pods = self.pods.clone();
             let synced = pods.wait_synced();
@@ -103,7 +103,7 @@ impl Supervisor {
                 }
             }
             self.read_manifests(&shutdown);
-            info!(pods = self.pods.len(), "the API's list of pods is complete");
+            info!(pods = self.pods.len(), "the pod list is synced");
             self.listen().await;
             self.relist(&shutdown).await;
             let mut relist = self.relist_timer();
@@ -112,9 +112,9 @@ impl Supervisor {
             let mut reopen = interval_at(Instant::now() + limits::EVENTS_RETRY, limits::EVENTS_RETRY);
             loop {
                 tokio::select! {
-                    key = changes.next() => self.take_change(&key, &shutdown),
+                    key = changes.next() => self.on_pod_change(&key, &shutdown),
                     event = next_event(&mut self.events) => match event {
-                        Some(event) => self.take_event(event),
+                        Some(event) => self.on_runtime_event(event),
                         None => {
                             self.events = None;
                             relist = self.relist_timer();
@@ -125,7 +125,7 @@ impl Supervisor {
                         relist = self.relist_timer();
                     }
                     _ = relist.tick() => {
-                        // The tokens of pods may have become invalid.
+                        // A clock jump may have invalidated pods' tokens.
                         if clock.detect_step() {
                             self.workers.values().for_each(Handle::wake);
                         }
@@ -144,7 +144,7 @@ impl Supervisor {
                             Ok((id, ())) => id,
                             Err(e) => e.id(),
                         };
-                        self.take_end(id, &shutdown);
+                        self.on_task_exit(id, &shutdown);
                     }
                 }
             }
@@ -152,13 +152,13 @@ impl Supervisor {
         shutdown.run_until_cancelled(work).await;
     }
 
-    fn take_change(&mut self, key: &ObjectKey, shutdown: &CancellationToken) {
-        // The watch selects this node's pods, but N2 must not depend on the server's filter.
+    fn on_pod_change(&mut self, key: &ObjectKey, shutdown: &CancellationToken) {
+        // The watch selects this node's pods, but invariant N2 must not depend on server-side filtering.
         let node = Some(self.shared.options.node_name.as_str());
         let pod = self.pods.get(key).filter(|pod| spec::of(pod).node_name.as_deref() == node);
         if let Some(uid) = pod.as_ref().and_then(|pod| mirror::hash(pod)) {
-            if let (Some(worker), Some(shown)) = (self.workers.get(uid), &pod) {
-                self.shared.reporter.observed(uid, shown);
+            if let (Some(worker), Some(mirror_pod)) = (self.workers.get(uid), &pod) {
+                self.shared.reporter.observed(uid, mirror_pod);
                 worker.wake();
             }
             return self.mirror();
@@ -166,19 +166,19 @@ impl Supervisor {
         let uid = pod.as_ref().map(|p| spec::uid(p).to_owned());
         if let Some(old) = self.by_key.get(key).filter(|old| Some(*old) != uid.as_ref()) {
             if let Some(worker) = self.workers.get(old) {
-                worker.tell(Input::Removed);
+                worker.send_input(Input::Removed);
             }
             self.by_key.remove(key);
         }
         let (Some(pod), Some(uid)) = (pod, uid) else { return };
         self.by_key.insert(key.clone(), uid.clone());
         match self.workers.get(&uid) {
-            Some(worker) => worker.tell(Input::Desired(pod)),
-            None => self.hire(uid, pod, shutdown),
+            Some(worker) => worker.send_input(Input::Desired(pod)),
+            None => self.spawn_worker(uid, pod, shutdown),
         }
     }
 
-    /// Takes in what changed among the manifests. A directory that cannot be read is taken for unchanged.
+    /// Applies changes to static pod manifests. An unreadable directory is treated as unchanged.
     fn read_manifests(&mut self, shutdown: &CancellationToken) {
         let pods = match self.manifests.as_mut().map_or(Ok(None), ManifestDirectory::changed) {
             Ok(Some(pods)) => pods,
@@ -189,15 +189,16 @@ impl Supervisor {
         let before = std::mem::replace(&mut *self.shared.statics.write(), pods);
         for uid in before.keys().filter(|uid| !self.shared.statics.read().contains_key(*uid)) {
             if let Some(worker) = self.workers.get(uid) {
-                worker.tell(Input::Removed);
+                worker.send_input(Input::Removed);
             }
         }
-        self.hire_statics(shutdown);
+        self.spawn_static_workers(shutdown);
         self.mirror();
     }
 
-    /// Static pods that nobody works for get a worker, once an earlier one of the same name has ended.
-    fn hire_statics(&mut self, shutdown: &CancellationToken) {
+    /// Starts a worker for each static pod without one, once any earlier pod with the same name has
+    /// terminated.
+    fn spawn_static_workers(&mut self, shutdown: &CancellationToken) {
         let statics = self.shared.statics.read().clone();
         for (uid, pod) in &statics {
             if self.workers.contains_key(uid) {
@@ -209,13 +210,13 @@ impl Supervisor {
             });
             if !is_there {
                 self.names.insert(uid.clone(), (name.0.to_owned(), name.1.to_owned()));
-                self.hire(uid.clone(), Arc::clone(pod), shutdown);
+                self.spawn_worker(uid.clone(), Arc::clone(pod), shutdown);
             }
         }
         self.names.retain(|uid, _| self.workers.contains_key(uid));
     }
 
-    /// Shows static pods in the API, unless that is under way.
+    /// Reconciles mirror pods, unless that is already in progress.
     fn mirror(&mut self) {
         if !self.synced || self.mirroring.as_ref().is_some_and(|task| !task.is_finished()) {
             return;
@@ -227,7 +228,7 @@ impl Supervisor {
         }
     }
 
-    fn hire(&mut self, uid: String, pod: Arc<Pod>, shutdown: &CancellationToken) {
+    fn spawn_worker(&mut self, uid: String, pod: Arc<Pod>, shutdown: &CancellationToken) {
         if self.workers.len() >= limits::WORKERS_MAX {
             warn!(pod = spec::full_name(&pod), "too many pods; this one waits until another is gone");
             return;
@@ -235,11 +236,11 @@ impl Supervisor {
         let node = spec::of(&pod).node_name.as_deref();
         assert_eq!(node, Some(self.shared.options.node_name.as_str()), "N2: only the pod's own node runs it");
         assert!(!self.workers.contains_key(&uid), "N2: a pod has one worker at most");
-        debug!(pod = spec::full_name(&pod), "a worker begins");
+        debug!(pod = spec::full_name(&pod), "starting a pod worker");
         let (handle, worker) = Handle::new(Arc::clone(&self.shared), pod);
         let work = std::panic::AssertUnwindSafe(worker.run(shutdown.clone()));
         let task = self.tasks.spawn(async move {
-            // The next worker would meet the same pod at once.
+            // Delay the restart, because the same pod would likely cause another panic.
             if futures::FutureExt::catch_unwind(work).await.is_err() {
                 tokio::time::sleep(limits::WORKER_PANIC_PAUSE).await;
             }
@@ -248,19 +249,19 @@ impl Supervisor {
         self.workers.insert(uid, handle);
     }
 
-    /// A worker or a clean-up ended. A worker that broke off is replaced.
-    fn take_end(&mut self, id: Id, shutdown: &CancellationToken) {
+    /// Handles the exit of a worker or cleanup task. Replaces a worker that exited prematurely.
+    fn on_task_exit(&mut self, id: Id, shutdown: &CancellationToken) {
         let Some(uid) = self.uids.remove(&id) else { return };
         self.orphans.remove(&uid);
         self.workers.remove(&uid);
         let key = self.by_key.iter().find(|(_, u)| **u == uid).map(|(key, _)| key.clone());
         if let Some(key) = key {
-            self.take_change(&key, shutdown);
+            self.on_pod_change(&key, shutdown);
         }
-        self.hire_statics(shutdown);
+        self.spawn_static_workers(shutdown);
         if self.workers.len() + 1 == limits::WORKERS_MAX {
             for pod in self.pods.list() {
-                self.take_change(&ObjectKey::of(&pod.metadata), shutdown);
+                self.on_pod_change(&ObjectKey::of(&pod.metadata), shutdown);
             }
         }
     }
@@ -269,7 +270,7 @@ impl Supervisor {
         let period =
             if self.events.is_some() { self.shared.options.relist_interval } else { limits::RELIST_FAST };
         let mut timer = interval_at(Instant::now() + period, period);
-        // After a pause of the process, one listing is as good as all that were missed.
+        // After a process stall, one relist covers all missed ticks.
         timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
         timer
     }
@@ -277,11 +278,11 @@ impl Supervisor {
     async fn listen(&mut self) {
         match self.shared.runtime.events().await {
             Ok(events) => self.events = Some(events),
-            Err(e) => debug!(error = %e, "the runtime offers no events; it is asked instead"),
+            Err(e) => debug!(error = %e, "the runtime event stream is unavailable; polling instead"),
         }
     }
 
-    fn take_event(&mut self, event: cri::Result<cri::v1::ContainerEventResponse>) {
+    fn on_runtime_event(&mut self, event: cri::Result<cri::v1::ContainerEventResponse>) {
         let sandbox = event.ok().and_then(|e| e.pod_sandbox_status);
         match sandbox.and_then(|s| s.metadata).map(|m| m.uid) {
             Some(uid) => {
@@ -289,12 +290,12 @@ impl Supervisor {
                     worker.wake();
                 }
             }
-            // Events were missed, or do not say about whom: everybody looks.
+            // Events were lost or do not identify the pod, so wake all workers.
             None => self.workers.values().for_each(Handle::wake),
         }
     }
 
-    /// Looks at everything in the runtime: whoever changed is told, whoever is unknown is removed.
+    /// Lists the runtime's state, wakes the workers of changed pods, and removes orphans.
     async fn relist(&mut self, shutdown: &CancellationToken) {
         let began = Instant::now();
         if let Some(before) = self.relisted_at.replace(began) {
@@ -326,12 +327,13 @@ impl Supervisor {
             let removal = async move {
                 shutdown.run_until_cancelled(orphan::remove(shared, subject)).await;
             };
-            self.tend(uid, removal);
+            self.spawn_cleanup(uid, removal);
         }
         self.inventory = inventory;
     }
 
-    /// Directories of pods that neither the API nor the runtime has. What has to stay because its storage driver is not there is tried again.
+    /// Removes the directories of pods that are in neither the API nor the runtime. Cleanup blocked by a
+    /// missing storage driver is retried later.
     async fn remove_stray_dirs(&mut self, shutdown: &CancellationToken) {
         let uids = self.shared.host.pods_with_files(&self.shared.options).await;
         let known: HashSet<String> = self.pods.list().iter().map(|p| spec::uid(p).to_owned()).collect();
@@ -347,14 +349,14 @@ impl Supervisor {
             let removal = async move {
                 shutdown.run_until_cancelled(orphan::remove_files(&shared, &subject, Vec::new())).await;
             };
-            self.tend(uid, removal);
+            self.spawn_cleanup(uid, removal);
         }
     }
 
-    /// Cleans up after a pod without a worker.
-    fn tend(&mut self, uid: String, removal: impl Future<Output = ()> + Send + 'static) {
+    /// Spawns a cleanup task for a pod that has no worker.
+    fn spawn_cleanup(&mut self, uid: String, removal: impl Future<Output = ()> + Send + 'static) {
         assert!(self.synced && self.manifests_known, "N1: no pod is an orphan before all pods are known");
-        assert!(!self.workers.contains_key(&uid), "N1: a pod that has a worker is no orphan");
+        assert!(!self.workers.contains_key(&uid), "N1: a pod with a worker is not an orphan");
         self.orphans.insert(uid.clone());
         let task = self.tasks.spawn(removal);
         self.uids.insert(task.id(), uid);

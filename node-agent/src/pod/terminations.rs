@@ -1,4 +1,4 @@
-//! Counts the containers that have ended, for the kubelet's metric `terminated_containers_total`.
+//! Counts terminated containers for the kubelet's `terminated_containers_total` metric.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,15 +7,15 @@ use parking_lot::Mutex;
 
 use crate::limits;
 
-/// The type of a container, its exit code and the reason.
+/// Metric label values: container type, exit code and termination reason.
 pub type Series = (&'static str, i32, String);
 
-/// The counters.
+/// Container termination counts, by label set.
 #[derive(Debug, Default)]
 pub struct Terminations(Mutex<BTreeMap<Series, u64>>);
 
 impl Terminations {
-    /// Counts the ends that a status shows and the one before it did not.
+    /// Counts the terminations that are in `after` but not in `before`.
     pub fn count(&self, before: &PodStatus, after: &PodStatus) {
         for (kind, before, after) in [
             ("init_container", &before.init_container_statuses, &after.init_container_statuses),
@@ -43,7 +43,8 @@ impl Terminations {
     }
 }
 
-/// The newest end of each container. One that is restarted at once shows it only as its last state, and an older one can reappear there.
+/// Returns each container's latest termination, from `state` or else from `lastState`. After an immediate
+/// restart, the termination appears only in `lastState`. An older termination can also reappear there.
 fn ends(rows: &Option<Vec<ContainerStatus>>) -> impl Iterator<Item = &ContainerStateTerminated> {
     let rows = rows.iter().flatten();
     rows.filter_map(|row| row.state.iter().chain(&row.last_state).find_map(|state| state.terminated.as_ref()))
@@ -56,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_end_is_counted_once() {
+    fn each_termination_is_counted_once() {
         let status = |(state, last): (Option<&str>, Option<&str>)| -> PodStatus {
             let end =
                 |id: &str| json!({"terminated": {"containerID": id, "exitCode": 139, "reason": "Error"}});

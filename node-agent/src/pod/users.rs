@@ -1,7 +1,8 @@
-//! User namespaces for pods (`hostUsers: false`): which ids of the host a pod's users have.
+//! Allocates host ID ranges for pod user namespaces (`hostUsers: false`).
 //!
-//! Each such pod has a range that no other pod has. It is written into the pod's directory, in upstream's format, and belongs to the pod as long as
-//! that directory is there: longer than anything of the pod runs. What is written is all that is known, so a restart of the agent forgets nothing.
+//! Each pod with a user namespace gets a unique ID range, which is stored in the pod's directory in the
+//! kubelet's file format. The range stays reserved until the directory is removed, after the pod's processes
+//! have exited. These files are the only state, so allocations survive an agent restart.
 
 use std::{collections::BTreeSet, fs, io, path::Path};
 
@@ -11,17 +12,18 @@ use serde::{Deserialize, Serialize};
 
 use crate::{cri::v1, options::Options, spec};
 
-/// Ids that one pod has, as upstream gives it by default: as many as files of images commonly use.
+/// Number of IDs per pod. Matches upstream's default and covers the IDs commonly used in images.
 const IDS: u32 = 1 << 16;
-/// The ranges: the first one has the host's own users, and the last one the number that means nobody.
+/// The allocatable ranges. Excludes the first, which holds the host's users, and the last, which contains the
+/// invalid ID `u32::MAX`.
 const RANGES: std::ops::Range<u32> = 1..(u32::MAX / IDS);
-/// Name of the file in the directory of a pod.
+/// The name of the mappings file in a pod's directory.
 const FILE: &str = "userns";
 
-/// One pod chooses at a time, so that no two find the same range free.
+/// Serializes allocation, so that two pods cannot pick the same range.
 static CHOOSING: Mutex<()> = Mutex::new(());
 
-/// What the file has.
+/// The contents of the mappings file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Mappings {
@@ -42,14 +44,15 @@ impl Mapping {
         Self { host_id: range * IDS, container_id: 0, length: IDS }
     }
 
-    /// The range that this is.
+    /// Returns the index of this mapping's range, if it is valid.
     fn range(self) -> Option<u32> {
         let range = self.host_id / IDS;
         (RANGES.contains(&range) && self == Self::of(range)).then_some(range)
     }
 }
 
-/// What the runtime is told of a pod's users: nothing if they are the host's. The first call for a pod chooses them.
+/// Returns a pod's CRI user namespace, or `None` if it uses the host's. The first call allocates the ID
+/// range.
 pub fn of(pod: &Pod, options: &Options) -> io::Result<Option<v1::UserNamespace>> {
     if spec::of(pod).host_users != Some(false) {
         return Ok(None);
@@ -60,7 +63,7 @@ pub fn of(pod: &Pod, options: &Options) -> io::Result<Option<v1::UserNamespace>>
     Ok(Some(v1::UserNamespace { mode: v1::NamespaceMode::Pod as i32, uids: ids.clone(), gids: ids }))
 }
 
-/// The range of a pod, by its directory. All pods' directories are beside it.
+/// Returns or allocates a pod's range. Scans the sibling pod directories for ranges in use.
 fn choose(pod_dir: &Path) -> io::Result<u32> {
     let _choosing = CHOOSING.lock();
     if let Some(range) = read(pod_dir)? {
@@ -92,13 +95,14 @@ fn read(pod_dir: &Path) -> io::Result<Option<u32>> {
     let mappings: Mappings = serde_json::from_slice(&text).map_err(|e| wrong(&e.to_string()))?;
     match mappings.uid_mappings[..] {
         [one] if mappings.gid_mappings == [one] => {
-            one.range().map(Some).ok_or_else(|| wrong("this is no range of a pod"))
+            one.range().map(Some).ok_or_else(|| wrong("not a valid pod ID range"))
         }
-        _ => Err(wrong("users and groups must have one range, and the same")),
+        _ => Err(wrong("UID and GID mappings must be a single identical range")),
     }
 }
 
-/// Writes it so that it is there after a power failure: files in volumes may have owners of this range by then.
+/// Writes the mappings durably. They must survive a power failure, because files in the pod's volumes may
+/// still be owned by IDs in this range.
 fn write(pod_dir: &Path, range: u32) -> io::Result<()> {
     let ids = vec![Mapping::of(range)];
     let text = serde_json::to_vec(&Mappings { uid_mappings: ids.clone(), gid_mappings: ids })?;
@@ -122,7 +126,7 @@ mod tests {
         let first = |uid: &str| of(&pod(uid, false), &options).unwrap().unwrap().uids[0].host_id;
         assert_eq!([first("a"), first("b"), first("a")], [65_536, 131_072, 65_536]);
         assert_eq!(of(&pod("c", true), &options).unwrap(), None);
-        // Its directory goes when nothing of it is left; then others may have its range.
+        // A range can be reused once its pod's directory is removed.
         fs::remove_dir_all(options.pod_dir("a")).unwrap();
         assert_eq!([first("d"), first("e")], [65_536, 196_608]);
 
@@ -130,7 +134,7 @@ mod tests {
         let ids = json!([{"hostId": 65536, "containerId": 0, "length": 65536}]);
         let written: serde_json::Value = serde_json::from_str(&text).unwrap();
         assert_eq!(written, json!({"uidMappings": ids, "gidMappings": ids}));
-        // What cannot be read could be anybody's range.
+        // A corrupt file could refer to any range, so allocation fails.
         fs::write(options.pod_dir("b").join(FILE), "{").unwrap();
         assert!(of(&pod("f", false), &options).unwrap_err().to_string().contains("invalid user namespace"));
     }

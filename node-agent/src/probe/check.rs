@@ -1,4 +1,4 @@
-//! One run of a probe.
+//! Executes a single probe.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -26,74 +26,75 @@ enum GrpcError {
     Transport(#[from] tonic::transport::Error),
 }
 
-/// What a run found.
+/// The result of one probe execution.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Finding {
-    /// The container does what it should.
+pub enum ProbeResult {
+    /// The probe succeeded.
     Success,
-    /// It counts as a success, but may not be what was meant; the words are for an event.
+    /// The probe succeeded with a warning, which is recorded as an event.
     Warning(String),
-    /// It does not; the words are for an event.
+    /// The probe failed. The message is recorded as an event.
     Failure(String),
     /// The probe itself could not be run.
     Error(String),
 }
 
-/// What a probe is run against.
+/// The container that a probe runs against.
 #[derive(Clone)]
 pub struct Subject {
-    /// To run commands.
+    /// The runtime, for exec probes.
     pub runtime: Arc<dyn cri::Runtime>,
     /// The container's specification.
     pub container: Arc<Container>,
-    /// The incarnation that is probed.
+    /// The ID of the container instance.
     pub container_id: String,
-    /// Where the pod is.
+    /// The pod's IP address.
     pub pod_ip: String,
     /// The UID of the pod.
     pub pod_uid: String,
-    /// The pods that cannot respond now.
+    /// The pods whose probes are suspended.
     pub pauses: super::Pauses,
 }
 
-/// How long a probe may take.
+/// Returns the probe's timeout.
 pub fn limit(probe: &Probe) -> Duration {
     Duration::from_secs(u64::try_from(probe.timeout_seconds.unwrap_or(1)).unwrap_or(1).max(1))
 }
 
 /// Runs a probe once.
-pub async fn run(subject: &Subject, probe: &Probe) -> Finding {
+pub async fn run(subject: &Subject, probe: &Probe) -> ProbeResult {
     let limit = limit(probe);
     if let Some(action) = &probe.exec {
         return match expanded(action.command.as_deref().unwrap_or_default(), &subject.container) {
             Ok(command) => exec(subject, command, limit).await,
-            Err(why) => Finding::Error(why.to_string()),
+            Err(why) => ProbeResult::Error(why.to_string()),
         };
     }
     if let Some(action) = &probe.http_get {
         return match Get::of(action, &subject.container, &subject.pod_ip) {
             Ok(get) => http(&get, limit).await,
-            Err(why) => Finding::Error(why.to_string()),
+            Err(why) => ProbeResult::Error(why.to_string()),
         };
     }
     if let Some(action) = &probe.tcp_socket {
         let host = action.host.clone().filter(|h| !h.is_empty()).unwrap_or_else(|| subject.pod_ip.clone());
         return match port(&action.port, &subject.container) {
             Ok(port) => tcp(&authority(&host, port), limit).await,
-            Err(why) => Finding::Error(why.to_string()),
+            Err(why) => ProbeResult::Error(why.to_string()),
         };
     }
     if let Some(action) = &probe.grpc {
         let Ok(port) = u16::try_from(action.port) else {
-            return Finding::Error(format!("invalid port number: {}", action.port));
+            return ProbeResult::Error(format!("invalid port number: {}", action.port));
         };
         let service = action.service.clone().unwrap_or_default();
         return grpc(&authority(&subject.pod_ip, port), service, limit).await;
     }
-    Finding::Error("missing probe handler".into())
+    ProbeResult::Error("missing probe handler".into())
 }
 
-/// Expands `$(NAME)` as the kubelet does for probes: only literal values count, and a variable with `valueFrom` is empty.
+/// Expands `$(NAME)` as the kubelet does for probes: only literal values are used, and `valueFrom` variables
+/// expand to an empty string.
 fn expanded(command: &[String], container: &Container) -> Result<Vec<String>, Exceeded> {
     let variables = container.env.iter().flatten();
     let values: BTreeMap<&str, &str> = variables
@@ -103,35 +104,35 @@ fn expanded(command: &[String], container: &Container) -> Result<Vec<String>, Ex
     command.iter().map(|word| expand(word, |name| values.get(name).copied(), &budget)).collect()
 }
 
-async fn exec(subject: &Subject, command: Vec<String>, limit: Duration) -> Finding {
+async fn exec(subject: &Subject, command: Vec<String>, limit: Duration) -> ProbeResult {
     let seconds = i64::try_from(limit.as_secs()).unwrap_or(i64::MAX);
     let line = command.join(" ");
     match subject.runtime.exec_sync(&subject.container_id, command, seconds).await {
-        Ok(done) if done.exit_code == 0 => Finding::Success,
-        Ok(done) => Finding::Failure(cri::exec_output(&done)),
+        Ok(done) if done.exit_code == 0 => ProbeResult::Success,
+        Ok(done) => ProbeResult::Failure(cri::exec_output(&done)),
         Err(e) if e.kind == cri::Kind::Timeout => {
-            Finding::Failure(format!("command timed out: {line:?} timed out after {}s", limit.as_secs()))
+            ProbeResult::Failure(format!("command timed out: {line:?} timed out after {}s", limit.as_secs()))
         }
-        Err(e) => Finding::Error(e.message),
+        Err(e) => ProbeResult::Error(e.message),
     }
 }
 
-async fn http(get: &Get, limit: Duration) -> Finding {
+async fn http(get: &Get, limit: Duration) -> ProbeResult {
     match get.send("kube-probe/1.37", limit).await {
-        Ok(answer) if (200..300).contains(&answer.code) => Finding::Success,
-        Ok(answer) if (300..400).contains(&answer.code) => {
-            Finding::Warning(format!("Probe terminated redirects, Response body: {}", answer.body))
+        Ok(response) if (200..300).contains(&response.code) => ProbeResult::Success,
+        Ok(response) if (300..400).contains(&response.code) => {
+            ProbeResult::Warning(format!("Probe terminated redirects, Response body: {}", response.body))
         }
-        Ok(answer) => Finding::Failure(format!("HTTP probe failed with statuscode: {}", answer.code)),
-        Err(why) => Finding::Failure(why.to_string()),
+        Ok(response) => ProbeResult::Failure(format!("HTTP probe failed with statuscode: {}", response.code)),
+        Err(why) => ProbeResult::Failure(why.to_string()),
     }
 }
 
-async fn tcp(address: &str, limit: Duration) -> Finding {
+async fn tcp(address: &str, limit: Duration) -> ProbeResult {
     match tokio::time::timeout(limit, TcpStream::connect(address)).await {
-        Ok(Ok(_)) => Finding::Success,
-        Ok(Err(e)) => Finding::Failure(format!("dial tcp {address}: {e}")),
-        Err(_) => Finding::Failure(format!("dial tcp {address}: i/o timeout")),
+        Ok(Ok(_)) => ProbeResult::Success,
+        Ok(Err(e)) => ProbeResult::Failure(format!("dial tcp {address}: {e}")),
+        Err(_) => ProbeResult::Failure(format!("dial tcp {address}: i/o timeout")),
     }
 }
 
@@ -151,18 +152,18 @@ struct HealthCheckResponse {
 
 const SERVING: i32 = 1;
 
-async fn grpc(address: &str, service: String, limit: Duration) -> Finding {
+async fn grpc(address: &str, service: String, limit: Duration) -> ProbeResult {
     let late =
-        || Finding::Failure(format!("timeout: health rpc did not complete within {}s", limit.as_secs()));
-    match tokio::time::timeout(limit, ask(address, service)).await {
-        Ok(Ok(SERVING)) => Finding::Success,
-        Ok(Ok(_)) => Finding::Failure("service unhealthy (responded with \"NOT_SERVING\")".into()),
-        Ok(Err(why)) => Finding::Failure(why.to_string()),
+        || ProbeResult::Failure(format!("timeout: health rpc did not complete within {}s", limit.as_secs()));
+    match tokio::time::timeout(limit, grpc_check(address, service)).await {
+        Ok(Ok(SERVING)) => ProbeResult::Success,
+        Ok(Ok(_)) => ProbeResult::Failure("service unhealthy (responded with \"NOT_SERVING\")".into()),
+        Ok(Err(why)) => ProbeResult::Failure(why.to_string()),
         Err(_) => late(),
     }
 }
 
-async fn ask(address: &str, service: String) -> Result<i32, GrpcError> {
+async fn grpc_check(address: &str, service: String) -> Result<i32, GrpcError> {
     let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{address}"))?;
     let channel = endpoint.connect().await.map_err(|e| GrpcError::Connect(address.to_owned(), e))?;
     let mut client = tonic::client::Grpc::new(channel);
@@ -170,8 +171,8 @@ async fn ask(address: &str, service: String) -> Result<i32, GrpcError> {
     let path = PathAndQuery::from_static("/grpc.health.v1.Health/Check");
     let codec = tonic_prost::ProstCodec::<HealthCheckRequest, HealthCheckResponse>::default();
     let request = tonic::Request::new(HealthCheckRequest { service });
-    let answer = client.unary(request, path, codec).await;
-    answer.map(|a| a.into_inner().status).map_err(GrpcError::Call)
+    let response = client.unary(request, path, codec).await;
+    response.map(|a| a.into_inner().status).map_err(GrpcError::Call)
 }
 
 #[cfg(test)]

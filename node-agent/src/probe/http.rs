@@ -1,5 +1,5 @@
-//! One HTTP GET from the agent to a pod, for probes and hooks. Certificates are not verified: the pod is
-//! addressed by its IP, as upstream does.
+//! Sends HTTP GET requests to pods for probes and hooks. As in the kubelet, certificates are not verified,
+//! because pods are addressed by IP.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -16,7 +16,7 @@ use tower::BoxError;
 
 use crate::limits;
 
-/// Why a request got no response. The message includes the cause, as that of Go's client does.
+/// An HTTP request failure. As in Go's HTTP client, the message includes the cause.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum Error {
@@ -32,14 +32,14 @@ pub enum Error {
     Redirects(String),
 }
 
-/// A GET to be made.
+/// An HTTP GET request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Get {
     /// `http` or `https`.
     pub scheme: String,
-    /// Where to connect.
+    /// The host name or IP address.
     pub host: String,
-    /// Port.
+    /// The TCP port.
     pub port: u16,
     /// Path and query.
     pub path: String,
@@ -47,17 +47,17 @@ pub struct Get {
     pub headers: Vec<(String, String)>,
 }
 
-/// What came back.
+/// The response to a [`Get`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Answer {
+pub struct HttpResponse {
     /// HTTP status code.
     pub code: u16,
-    /// The beginning of the body.
+    /// The body, up to the size limit.
     pub body: String,
 }
 
 impl Get {
-    /// From an action; `pod_ip` is the host unless the action names one.
+    /// Builds the request for an `httpGet` action. The host defaults to `pod_ip`.
     pub fn of(action: &HTTPGetAction, container: &Container, pod_ip: &str) -> Result<Self, Error> {
         let host = action.host.clone().filter(|h| !h.is_empty()).unwrap_or_else(|| pod_ip.to_owned());
         let path = action.path.clone().unwrap_or_default();
@@ -71,32 +71,32 @@ impl Get {
         })
     }
 
-    /// As messages show it.
+    /// Returns the URL, for use in messages.
     pub fn url(&self) -> String {
         format!("{}://{}{}", self.scheme, authority(&self.host, self.port), self.path)
     }
 
-    /// Makes it, following redirects on the same host.
-    pub async fn send(&self, agent: &str, limit: Duration) -> Result<Answer, Error> {
+    /// Sends the request, following redirects on the same host.
+    pub async fn send(&self, agent: &str, limit: Duration) -> Result<HttpResponse, Error> {
         tokio::time::timeout(limit, self.follow(agent)).await.map_err(|_| Error::Timeout(self.url()))?
     }
 
-    async fn follow(&self, agent: &str) -> Result<Answer, Error> {
+    async fn follow(&self, agent: &str) -> Result<HttpResponse, Error> {
         let mut get = self.clone();
         for _ in 0..=limits::HTTP_REDIRECTS_MAX {
-            let (answer, location) = once(&get, agent).await?;
+            let (response, location) = once(&get, agent).await?;
             let next =
-                location.filter(|_| (300..400).contains(&answer.code)).and_then(|l| redirected(&get, &l));
+                location.filter(|_| (300..400).contains(&response.code)).and_then(|l| redirected(&get, &l));
             match next {
                 Some(next) => get = next,
-                None => return Ok(answer),
+                None => return Ok(response),
             }
         }
         Err(Error::Redirects(self.url()))
     }
 }
 
-/// A port given by number or by the name a container gives it.
+/// Resolves a port number or a named container port.
 pub fn port(port: &IntOrString, container: &Container) -> Result<u16, Error> {
     let number = match port {
         IntOrString::Int(number) => Some(*number),
@@ -111,12 +111,12 @@ pub fn port(port: &IntOrString, container: &Container) -> Result<u16, Error> {
     }
 }
 
-/// `host:port`, with brackets where they belong.
+/// Formats `host:port`, with brackets around IPv6 addresses.
 pub fn authority(host: &str, port: u16) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
-/// Where a redirect leads, if it stays on the same host.
+/// Returns the redirected request, if it stays on the same host.
 fn redirected(get: &Get, location: &str) -> Option<Get> {
     let uri: Uri = location.parse().ok()?;
     let same = uri.host().is_none_or(|host| host.trim_matches(['[', ']']) == get.host);
@@ -139,7 +139,7 @@ fn redirected(get: &Get, location: &str) -> Option<Get> {
     Some(Get { scheme, port, path, ..get.clone() })
 }
 
-async fn once(get: &Get, agent: &str) -> Result<(Answer, Option<String>), Error> {
+async fn once(get: &Get, agent: &str) -> Result<(HttpResponse, Option<String>), Error> {
     let failed = |e| Error::Request(get.url(), e);
     let address = authority(&get.host, get.port);
     let stream = TcpStream::connect(&address).await.map_err(|e| Error::Dial(get.url(), address, e))?;
@@ -151,13 +151,14 @@ async fn once(get: &Get, agent: &str) -> Result<(Answer, Option<String>), Error>
         Box::new(stream)
     };
     let request = request(get, agent).map_err(|e| failed(e.into()))?;
-    let answer = http_client::exchange(stream, request, limits::HTTP_BODY_BYTES_MAX)
+    let response = http_client::exchange(stream, request, limits::HTTP_BODY_BYTES_MAX)
         .await
         .map_err(|e| failed(e.into()))?;
-    let location = answer.headers.get(header::LOCATION).and_then(|v| v.to_str().ok()).map(ToOwned::to_owned);
-    // A body that is too long or breaks off does not change the verdict.
-    let body = String::from_utf8_lossy(&answer.body.unwrap_or_default()).into_owned();
-    Ok((Answer { code: answer.status.as_u16(), body }, location))
+    let location =
+        response.headers.get(header::LOCATION).and_then(|v| v.to_str().ok()).map(ToOwned::to_owned);
+    // An oversized or truncated body does not affect the result.
+    let body = String::from_utf8_lossy(&response.body.unwrap_or_default()).into_owned();
+    Ok((HttpResponse { code: response.status.as_u16(), body }, location))
 }
 
 fn request(get: &Get, agent: &str) -> http::Result<Request<Bytes>> {

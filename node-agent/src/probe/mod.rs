@@ -1,7 +1,7 @@
-//! Startup, liveness and readiness probes: one task per probe of a running container, and what they found.
+//! Startup, liveness and readiness probes, with one task per probe of a running container.
 //!
-//! A task belongs to one incarnation of a container and ends with it. It writes its verdict into the pod's
-//! [`Set`] and rings the pod's worker; the worker reads verdicts as [`Health`] and decides.
+//! Each task lives as long as one container instance. It stores its result in the pod's [`Set`] and notifies
+//! the pod's worker, which reads the results as [`Health`].
 
 pub mod check;
 pub mod http;
@@ -24,7 +24,7 @@ use tokio::{
 
 pub use self::pause::Pauses;
 use self::{
-    check::{Finding, Subject},
+    check::{ProbeResult, Subject},
     tally::Tally,
 };
 use crate::{
@@ -32,19 +32,19 @@ use crate::{
     sys::{Clock, clock},
 };
 
-/// What a probe is for.
+/// The type of a probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Purpose {
-    /// Whether the container has come up; the others wait for it.
+pub enum ProbeKind {
+    /// Checks that the container has started. The other probes wait for it.
     Startup,
-    /// Whether it has to be restarted.
+    /// Checks whether the container must be restarted.
     Liveness,
-    /// Whether it may be sent requests.
+    /// Checks whether the container can receive traffic.
     Readiness,
 }
 
-impl Purpose {
-    /// As events name it.
+impl ProbeKind {
+    /// Returns the name used in events.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Startup => "Startup",
@@ -62,17 +62,17 @@ impl Purpose {
     }
 }
 
-const PURPOSES: [Purpose; 3] = [Purpose::Startup, Purpose::Liveness, Purpose::Readiness];
+const PROBE_KINDS: [ProbeKind; 3] = [ProbeKind::Startup, ProbeKind::Liveness, ProbeKind::Readiness];
 
 /// Whether a container has a probe.
 pub fn has_any(container: &Container) -> bool {
-    PURPOSES.iter().any(|purpose| purpose.of(container).is_some())
+    PROBE_KINDS.iter().any(|probe_kind| probe_kind.of(container).is_some())
 }
 
-/// Bad news of a probe, for an event.
-pub type Report = Arc<dyn Fn(&str, Purpose, &Finding) + Send + Sync>;
+/// A callback that records an event for a probe failure or warning.
+pub type Report = Arc<dyn Fn(&str, ProbeKind, &ProbeResult) + Send + Sync>;
 
-type Key = (String, Purpose);
+type Key = (String, ProbeKind);
 
 /// The probes of one pod.
 pub struct Set {
@@ -85,7 +85,7 @@ pub struct Set {
 struct Context {
     verdicts: Mutex<BTreeMap<Key, bool>>,
     changed: Arc<Notify>,
-    /// Tells the probes that wait for a startup probe of each new verdict.
+    /// Notifies probes that are waiting for the startup probe when a result changes.
     verdict_given: watch::Sender<()>,
     at_once: Arc<Semaphore>,
     host: Arc<dyn Host>,
@@ -93,32 +93,33 @@ struct Context {
     report: Report,
 }
 
-/// What probes found out about one incarnation of a container.
+/// The probe state of one container instance.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Health {
-    /// The postStart hook and the startup probe are done.
+    /// Whether the postStart hook and the startup probe have completed.
     pub started: bool,
-    /// The readiness probe succeeds, or there is none.
+    /// Whether the readiness probe is passing or is not configured.
     pub ready: bool,
-    /// The liveness probe gave up.
+    /// The liveness probe reached its failure threshold.
     pub liveness_failed: bool,
-    /// The startup probe gave up.
+    /// The startup probe reached its failure threshold.
     pub startup_failed: bool,
 }
 
 /// A running container that is to be probed.
 pub struct Probed {
-    /// Against what.
+    /// The probe target.
     pub subject: Subject,
     /// When the container started.
     pub started_at: Timestamp,
-    /// What the API last said about this very incarnation, if it did: an agent restart must not make pods
-    /// look unready until they are probed again.
+    /// This instance's last reported `(started, ready)` state, if any. Keeps pods ready across an agent
+    /// restart.
     pub before: Option<(bool, bool)>,
 }
 
 impl Set {
-    /// No probes yet. `changed` is rung after every new verdict; `report` is told every finding but success.
+    /// Creates an empty set. `changed` is notified when a probe's state changes, and `report` receives every
+    /// result except success.
     pub fn new(
         host: Arc<dyn Host>,
         clock: Clock,
@@ -131,7 +132,7 @@ impl Set {
         Self { context, tasks: JoinSet::new(), running: BTreeMap::new() }
     }
 
-    /// Runs the probes of exactly these containers.
+    /// Starts the probes of these containers and stops all others.
     pub fn reconcile(&mut self, containers: Vec<Probed>) {
         while self.tasks.try_join_next().is_some() {}
         let ids: BTreeSet<&str> = containers.iter().map(|c| c.subject.container_id.as_str()).collect();
@@ -144,37 +145,37 @@ impl Set {
         });
         self.context.verdicts.lock().retain(|(id, _), _| ids.contains(id.as_str()));
         for container in &containers {
-            for purpose in PURPOSES {
-                let key = (container.subject.container_id.clone(), purpose);
-                if let Some(probe) = purpose.of(&container.subject.container)
+            for probe_kind in PROBE_KINDS {
+                let key = (container.subject.container_id.clone(), probe_kind);
+                if let Some(probe) = probe_kind.of(&container.subject.container)
                     && !self.running.contains_key(&key)
                 {
-                    let task = self.spawn(container, purpose, probe.clone());
+                    let task = self.spawn(container, probe_kind, probe.clone());
                     self.running.insert(key, task);
                 }
             }
         }
     }
 
-    /// What is known of a running container.
+    /// Returns the probe state of a running container.
     pub fn health(&self, id: &str, container: &Container) -> Health {
         let verdicts = self.context.verdicts.lock();
-        let verdict = |purpose: Purpose| verdicts.get(&(id.to_owned(), purpose)).copied();
-        let started = container.startup_probe.is_none() || verdict(Purpose::Startup) == Some(true);
+        let verdict = |probe_kind: ProbeKind| verdicts.get(&(id.to_owned(), probe_kind)).copied();
+        let started = container.startup_probe.is_none() || verdict(ProbeKind::Startup) == Some(true);
         Health {
             started,
-            ready: container.readiness_probe.is_none() || verdict(Purpose::Readiness) == Some(true),
-            liveness_failed: verdict(Purpose::Liveness) == Some(false),
-            startup_failed: verdict(Purpose::Startup) == Some(false),
+            ready: container.readiness_probe.is_none() || verdict(ProbeKind::Readiness) == Some(true),
+            liveness_failed: verdict(ProbeKind::Liveness) == Some(false),
+            startup_failed: verdict(ProbeKind::Startup) == Some(false),
         }
     }
 
-    fn spawn(&mut self, container: &Probed, purpose: Purpose, probe: Probe) -> tokio::task::AbortHandle {
-        let key = (container.subject.container_id.clone(), purpose);
-        let before = container.before.and_then(|(started, ready)| match purpose {
-            Purpose::Startup => started.then_some(true),
-            Purpose::Readiness => Some(ready),
-            Purpose::Liveness => None,
+    fn spawn(&mut self, container: &Probed, probe_kind: ProbeKind, probe: Probe) -> tokio::task::AbortHandle {
+        let key = (container.subject.container_id.clone(), probe_kind);
+        let before = container.before.and_then(|(started, ready)| match probe_kind {
+            ProbeKind::Startup => started.then_some(true),
+            ProbeKind::Readiness => Some(ready),
+            ProbeKind::Liveness => None,
         });
         if let Some(verdict) = before {
             self.context.verdicts.lock().insert(key.clone(), verdict);
@@ -182,7 +183,7 @@ impl Set {
         let task = Task {
             key,
             probe,
-            purpose,
+            probe_kind,
             subject: container.subject.clone(),
             started_at: container.started_at,
             has_startup: container.subject.container.startup_probe.is_some(),
@@ -195,7 +196,7 @@ impl Set {
 struct Task {
     key: Key,
     probe: Probe,
-    purpose: Purpose,
+    probe_kind: ProbeKind,
     subject: Subject,
     started_at: Timestamp,
     has_startup: bool,
@@ -208,7 +209,7 @@ impl Task {
             Duration::from_secs(value.and_then(|v| u64::try_from(v).ok()).unwrap_or(default))
         };
         let period = seconds(self.probe.period_seconds, 10).max(Duration::from_secs(1));
-        // The start is in the future if the clock was set back.
+        // The start time can be in the future if the clock was set back.
         let started_at = self.started_at.min(self.context.clock.now());
         let first = clock::after(started_at, seconds(self.probe.initial_delay_seconds, 0));
         self.context.clock.sleep_until(first).await;
@@ -226,15 +227,15 @@ impl Task {
                 continue;
             }
             let Ok(permit) = self.context.at_once.acquire().await else { return };
-            let mut check = self.context.host.probe(&self.subject, self.purpose, &self.probe);
-            let in_turn = tokio::time::timeout(crate::limits::PROBE_TURN_MAX, &mut check).await;
+            let mut check = self.context.host.probe(&self.subject, self.probe_kind, &self.probe);
+            let in_turn = tokio::time::timeout(crate::limits::PROBE_PERMIT_HOLD_MAX, &mut check).await;
             drop(permit);
-            let finding = match in_turn {
-                Ok(finding) => finding,
+            let result = match in_turn {
+                Ok(result) => result,
                 Err(_) => check.await,
             };
             if !self.is_paused() {
-                self.take(&mut tally, &finding);
+                self.take(&mut tally, &result);
             }
         }
     }
@@ -243,28 +244,29 @@ impl Task {
         self.subject.pauses.contains(&self.subject.pod_uid)
     }
 
-    /// Liveness and readiness wait until the container has started.
+    /// Whether this is a liveness or readiness probe that must still wait for the startup probe.
     fn is_early(&self) -> bool {
-        let startup = || self.context.verdicts.lock().get(&(self.key.0.clone(), Purpose::Startup)).copied();
-        self.purpose != Purpose::Startup && self.has_startup && startup() != Some(true)
+        let startup = || self.context.verdicts.lock().get(&(self.key.0.clone(), ProbeKind::Startup)).copied();
+        self.probe_kind != ProbeKind::Startup && self.has_startup && startup() != Some(true)
     }
 
-    /// A startup probe that has its verdict is done, and so is a failed liveness probe: the container goes.
+    /// Whether probing should stop: a startup probe has reached a threshold, or a liveness probe has failed.
     fn is_over(&self) -> bool {
         let verdict = self.context.verdicts.lock().get(&self.key).copied();
-        match self.purpose {
-            Purpose::Startup => verdict.is_some(),
-            Purpose::Liveness => verdict == Some(false),
-            Purpose::Readiness => false,
+        match self.probe_kind {
+            ProbeKind::Startup => verdict.is_some(),
+            ProbeKind::Liveness => verdict == Some(false),
+            ProbeKind::Readiness => false,
         }
     }
 
-    fn take(&self, tally: &mut Tally, finding: &Finding) {
-        if *finding != Finding::Success {
-            (self.context.report)(&self.subject.container.name, self.purpose, finding);
+    fn take(&self, tally: &mut Tally, result: &ProbeResult) {
+        if *result != ProbeResult::Success {
+            (self.context.report)(&self.subject.container.name, self.probe_kind, result);
         }
-        // A probe that could not be run counts as a failure, as upstream counts it.
-        let Some(verdict) = tally.count(matches!(finding, Finding::Success | Finding::Warning(_))) else {
+        // As in upstream, a probe that could not be run counts as a failure.
+        let Some(verdict) = tally.count(matches!(result, ProbeResult::Success | ProbeResult::Warning(_)))
+        else {
             return;
         };
         if self.context.verdicts.lock().insert(self.key.clone(), verdict) != Some(verdict) {

@@ -1,8 +1,8 @@
-//! Thresholds: how many findings in a row turn a verdict. Pure.
+//! Applies a probe's success and failure thresholds.
 
 use k8s_openapi::api::core::v1::Probe;
 
-/// Counts findings in a row.
+/// Counts consecutive identical probe results.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tally {
     success_threshold: u32,
@@ -12,7 +12,7 @@ pub struct Tally {
 }
 
 impl Tally {
-    /// With the thresholds of a probe.
+    /// Creates a counter with the probe's thresholds.
     pub fn new(probe: &Probe) -> Self {
         let threshold = |value: Option<i32>, default: u32| {
             value.and_then(|v| u32::try_from(v).ok()).filter(|v| *v > 0).unwrap_or(default)
@@ -25,7 +25,7 @@ impl Tally {
         }
     }
 
-    /// Counts a finding, and answers the verdict if it is reached (anew or still).
+    /// Counts a result, and returns it if its threshold has been reached.
     pub fn count(&mut self, success: bool) -> Option<bool> {
         if self.last == Some(success) {
             self.run = self.run.saturating_add(1);
@@ -45,7 +45,7 @@ mod tests {
     use super::Tally;
 
     #[test]
-    fn verdicts_need_findings_in_a_row() {
+    fn thresholds_require_consecutive_results() {
         let probe = Probe { success_threshold: Some(2), failure_threshold: Some(3), ..Probe::default() };
         let mut tally = Tally::new(&probe);
         let findings = [false, false, true, false, false, false, false, true, true];

@@ -1,7 +1,9 @@
-//! Callers with a bearer token, such as Prometheus and metrics-server. The API server says who they are and what they may read.
+//! Bearer token authentication and authorization, delegated to the API server. Used by clients such as
+//! Prometheus and metrics-server.
 //!
-//! A token reaches only what tells about the node. Logs and streams of containers stay behind the API server, which asks for rights to the
-//! pod: a kubelet lets whoever may get `nodes/proxy` run commands in every container.
+//! Tokens grant access only to node monitoring endpoints. Container logs and streams must go through the API
+//! server, which checks permissions on the pod. In contrast, the kubelet lets any user who can get
+//! `nodes/proxy` run commands in every container.
 
 use std::collections::HashMap;
 
@@ -18,13 +20,13 @@ use tracing::debug;
 use super::find::Fault;
 use crate::{limits, shared::Shared};
 
-/// Subresources of the Node; the right to get one of them is enough.
-type Rights = &'static [&'static str];
+/// Node subresources. `get` permission on any one of them grants access.
+type Subresources = &'static [&'static str];
 
-/// Asks about tokens, and remembers those that were allowed.
+/// Reviews bearer tokens and caches successful authorizations.
 pub struct Reviews {
-    /// Until when.
-    allowed: Mutex<HashMap<(String, Rights), Instant>>,
+    /// The expiry time of each cached authorization.
+    allowed: Mutex<HashMap<(String, Subresources), Instant>>,
     turns: Semaphore,
 }
 
@@ -35,22 +37,22 @@ impl Default for Reviews {
 }
 
 impl Reviews {
-    /// Whether the sender of these headers may get a path.
+    /// Authenticates the bearer token in `headers` and authorizes it for `path`.
     pub async fn admit(&self, shared: &Shared, headers: &HeaderMap, path: &[&str]) -> Result<(), Fault> {
-        let (token, rights) = token(headers).zip(rights(path)).ok_or_else(unauthorized)?;
-        let (key, now) = ((token.to_owned(), rights), Instant::now());
+        let (token, subresources) = token(headers).zip(subresources(path)).ok_or_else(unauthorized)?;
+        let (key, now) = ((token.to_owned(), subresources), Instant::now());
         if self.allowed.lock().get(&key).is_some_and(|until| *until > now) {
             return Ok(());
         }
         let in_turn = async {
             let _turn = self.turns.acquire().await;
-            review(&shared.client, &shared.options.node_name, token, rights).await
+            review(&shared.client, &shared.options.node_name, token, subresources).await
         };
         tokio::time::timeout(limits::TOKEN_REVIEW_TIMEOUT, in_turn).await.map_err(|_| unavailable())??;
         let mut allowed = self.allowed.lock();
         allowed.retain(|_, until| *until > now);
-        if allowed.len() < limits::TOKEN_VERDICTS_MAX {
-            allowed.insert(key, now + limits::TOKEN_VERDICT_KEPT);
+        if allowed.len() < limits::TOKEN_DECISIONS_MAX {
+            allowed.insert(key, now + limits::TOKEN_DECISION_TTL);
         }
         Ok(())
     }
@@ -61,8 +63,8 @@ fn token(headers: &HeaderMap) -> Option<&str> {
     scheme.eq_ignore_ascii_case("bearer").then_some(token.trim())
 }
 
-/// What a kubelet asks for at a path; `None` where no token is enough.
-fn rights(path: &[&str]) -> Option<Rights> {
+/// Returns the subresources that the kubelet checks for a path, or `None` if tokens cannot access it.
+fn subresources(path: &[&str]) -> Option<Subresources> {
     match *path.first()? {
         "metrics" => Some(&["metrics"]),
         "stats" => Some(&["stats"]),
@@ -73,7 +75,7 @@ fn rights(path: &[&str]) -> Option<Rights> {
     }
 }
 
-async fn review(client: &Client, node: &str, token: &str, rights: Rights) -> Result<(), Fault> {
+async fn review(client: &Client, node: &str, token: &str, subresources: Subresources) -> Result<(), Fault> {
     let failed = |error: client::Error| {
         debug!(error = client::error::chain(&error), "a token could not be reviewed");
         unavailable()
@@ -83,14 +85,14 @@ async fn review(client: &Client, node: &str, token: &str, rights: Rights) -> Res
     let status = client.create(&question).await.map_err(failed)?.status;
     let user = status.filter(|status| status.authenticated == Some(true)).and_then(|status| status.user);
     let user = user.ok_or_else(unauthorized)?;
-    for subresource in rights {
-        let answer = client.create(&may_get(&user, node, subresource)).await.map_err(failed)?;
-        if answer.status.is_some_and(|status| status.allowed) {
+    for subresource in subresources {
+        let response = client.create(&may_get(&user, node, subresource)).await.map_err(failed)?;
+        if response.status.is_some_and(|status| status.allowed) {
             return Ok(());
         }
     }
-    let (name, rights) = (user.username.unwrap_or_default(), rights.join(" "));
-    let why = format!("Forbidden (user={name}, verb=get, resource=nodes, subresource(s)=[{rights}])");
+    let (name, subresources) = (user.username.unwrap_or_default(), subresources.join(" "));
+    let why = format!("Forbidden (user={name}, verb=get, resource=nodes, subresource(s)=[{subresources}])");
     Err(Fault::new(StatusCode::FORBIDDEN, why))
 }
 
@@ -131,13 +133,13 @@ mod tests {
     #[test]
     fn no_token_reaches_a_container() {
         for first in ["exec", "attach", "portForward", "containerLogs", "logs", ""] {
-            assert_eq!(rights(&[first, "metrics", "pods", "healthz"]), None, "{first}");
+            assert_eq!(subresources(&[first, "metrics", "pods", "healthz"]), None, "{first}");
         }
-        assert_eq!(rights(&["metrics", "resource"]), Some(&["metrics"][..]));
+        assert_eq!(subresources(&["metrics", "resource"]), Some(&["metrics"][..]));
     }
 
     #[test]
-    fn only_bearer_tokens_are_taken() {
+    fn only_bearer_tokens_are_accepted() {
         for (value, expected) in
             [("Bearer a.b", Some("a.b")), ("bearer x", Some("x")), ("Bearer ", None), ("Basic x", None)]
         {

@@ -1,6 +1,8 @@
-//! `/metrics/cadvisor`: what containers use, under the names and labels of cAdvisor, which common dashboards and alerts ask for.
+//! `/metrics/cadvisor`: container resource usage, with the cAdvisor names and labels that common dashboards
+//! and alerts expect.
 //!
-//! CPU and memory come from the runtime. What CRI does not report is read from the containers' cgroups and from `/proc`.
+//! CPU and memory usage come from the runtime. Values that CRI lacks are read from container cgroups and
+//! `/proc`.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -20,47 +22,47 @@ use crate::{
     },
 };
 
-/// What is known of one container.
+/// The statistics of one container.
 struct Container {
     stats: v1::ContainerStats,
-    /// Queries tell containers from whole pods by `image!=""`.
+    /// Queries use `image!=""` to distinguish containers from pods.
     image: String,
     group: Group,
 }
 
-/// Name, type, help and value of a figure about a container.
-type Figure = (&'static str, Kind, &'static str, fn(&Container) -> Option<f64>);
+/// A container metric's name, type, help text and value accessor.
+type ContainerMetric = (&'static str, Kind, &'static str, fn(&Container) -> Option<f64>);
 
-const FIGURES: [Figure; 10] = [
-    ("container_cpu_usage_seconds_total", Kind::Counter, "CPU time that was used, in seconds.", |c| {
+const CONTAINER_METRICS: [ContainerMetric; 10] = [
+    ("container_cpu_usage_seconds_total", Kind::Counter, "Cumulative CPU time consumed, in seconds.", |c| {
         Some(c.stats.cpu.as_ref()?.usage_core_nano_seconds.as_ref()?.value as f64 / 1e9)
     }),
-    ("container_cpu_cfs_periods_total", Kind::Counter, "Periods of the CPU quota in which it ran.", |c| {
+    ("container_cpu_cfs_periods_total", Kind::Counter, "Number of elapsed CFS periods.", |c| {
         Some(c.group.throttling?[0])
     }),
-    ("container_cpu_cfs_throttled_periods_total", Kind::Counter, "Periods in which it was throttled.", |c| {
+    ("container_cpu_cfs_throttled_periods_total", Kind::Counter, "Number of throttled CFS periods.", |c| {
         Some(c.group.throttling?[1])
     }),
-    ("container_cpu_cfs_throttled_seconds_total", Kind::Counter, "Time for which it was throttled.", |c| {
+    ("container_cpu_cfs_throttled_seconds_total", Kind::Counter, "Total time throttled, in seconds.", |c| {
         Some(c.group.throttling?[2])
     }),
-    ("container_memory_working_set_bytes", Kind::Gauge, "Memory that cannot be given back.", |c| {
+    ("container_memory_working_set_bytes", Kind::Gauge, "Current working set, in bytes.", |c| {
         Some(c.stats.memory.as_ref()?.working_set_bytes.as_ref()?.value as f64)
     }),
-    ("container_memory_usage_bytes", Kind::Gauge, "All memory, with the cache of files.", |c| {
+    ("container_memory_usage_bytes", Kind::Gauge, "Memory usage including the page cache.", |c| {
         Some(c.stats.memory.as_ref()?.usage_bytes.as_ref()?.value as f64)
     }),
-    ("container_memory_rss", Kind::Gauge, "Memory that is in no file, in bytes.", |c| {
+    ("container_memory_rss", Kind::Gauge, "Anonymous memory, in bytes.", |c| {
         Some(c.stats.memory.as_ref()?.rss_bytes.as_ref()?.value as f64)
     }),
-    ("container_memory_cache", Kind::Gauge, "The cache of files, in bytes.", |c| c.group.cache_bytes),
+    ("container_memory_cache", Kind::Gauge, "Page cache, in bytes.", |c| c.group.cache_bytes),
     ("container_memory_swap", Kind::Gauge, "Swap in use, in bytes.", |c| c.group.swap_bytes),
-    ("container_fs_usage_bytes", Kind::Gauge, "What it has written over its image.", |c| {
+    ("container_fs_usage_bytes", Kind::Gauge, "Bytes used by the container's writable layer.", |c| {
         Some(c.stats.writable_layer.as_ref()?.used_bytes.as_ref()?.value as f64)
     }),
 ];
 
-/// The figures of all containers of the node.
+/// Renders the metrics of all containers on the node.
 pub async fn of_containers(shared: &Shared) -> String {
     let (stats, listed) =
         tokio::join!(shared.runtime.container_stats(), shared.runtime.list_containers(Selector::new()));
@@ -100,9 +102,10 @@ impl Container {
 
 fn write(all: &[Container], proc: &Path, [cpus, memory_bytes]: [u64; 2]) -> String {
     let mut page = Page::new(Format::Plain);
-    page.family("machine_cpu_cores", Kind::Gauge, "CPUs of the node.").value(&[], cpus as f64);
-    page.family("machine_memory_bytes", Kind::Gauge, "Memory of the node.").value(&[], memory_bytes as f64);
-    for (name, kind, help, value) in FIGURES {
+    page.family("machine_cpu_cores", Kind::Gauge, "Number of logical CPUs.").value(&[], cpus as f64);
+    page.family("machine_memory_bytes", Kind::Gauge, "Total memory, in bytes.")
+        .value(&[], memory_bytes as f64);
+    for (name, kind, help, value) in CONTAINER_METRICS {
         let mut family = page.family(name, kind, help);
         for container in all {
             if let Some(value) = value(container) {
@@ -119,7 +122,7 @@ fn disks(page: &mut Page, all: &[Container], proc: &Path) {
     let disks = counters::disks(proc);
     for (at, name) in ["reads", "writes", "reads_bytes", "writes_bytes"].iter().enumerate() {
         let name = format!("container_fs_{name}_total");
-        let mut family = page.family(&name, Kind::Counter, "Input and output of a container on a disk.");
+        let mut family = page.family(&name, Kind::Counter, "Cumulative container disk I/O, by device.");
         for container in all {
             for (number, counts) in &container.group.disks {
                 let device = disks.get(number).map_or(number.clone(), |(name, _)| format!("/dev/{name}"));
@@ -130,7 +133,7 @@ fn disks(page: &mut Page, all: &[Container], proc: &Path) {
     }
 }
 
-/// The containers of a pod share their interfaces, so these are told once. A pod on the node's network has none of its own.
+/// Writes network metrics once per pod, because containers share their interfaces. Skips host network pods.
 fn network(page: &mut Page, all: &[Container], proc: &Path) {
     let node = fs::read_link(proc.join("thread-self/ns/net")).ok();
     let mut pods = BTreeMap::new();
@@ -145,7 +148,7 @@ fn network(page: &mut Page, all: &[Container], proc: &Path) {
     }
     for (at, _, name) in INTERFACE_COLUMNS {
         let name = format!("container_network_{name}_total");
-        let mut family = page.family(&name, Kind::Counter, "Traffic of a pod on an interface.");
+        let mut family = page.family(&name, Kind::Counter, "Cumulative pod network traffic, by interface.");
         for ((namespace, pod), interfaces) in &pods {
             for (interface, row) in interfaces.iter().filter(|(name, _)| name != "lo") {
                 let labels = [("interface", interface.as_str()), *namespace, *pod];
@@ -193,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn traffic_is_told_once_for_a_pod_and_not_for_one_on_the_nodes_network() {
+    fn traffic_is_reported_once_per_pod_except_on_the_host_network() {
         let (proc, table) = (tree(&[]), "lo: 1\neth0: 900 9\n");
         for (process, namespace) in [("thread-self", "node"), ("1", "pod"), ("2", "pod"), ("3", "node")] {
             let process = proc.path().join(process);

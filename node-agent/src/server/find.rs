@@ -1,4 +1,4 @@
-//! From names in a path to what the runtime has, with kubelet's words for what is not there.
+//! Resolves the names in a request path to runtime objects, with the kubelet's error messages.
 
 use std::{path::PathBuf, sync::Arc};
 
@@ -14,22 +14,22 @@ use crate::{
     spec,
 };
 
-/// Why a request is refused.
+/// An HTTP error response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fault {
     /// HTTP status code.
     pub code: StatusCode,
-    /// For people.
+    /// A human-readable message.
     pub message: String,
 }
 
 impl Fault {
-    /// A refusal.
+    /// Creates an error with the given status code.
     pub fn new(code: StatusCode, message: impl Into<String>) -> Self {
         Self { code, message: message.into() }
     }
 
-    /// The runtime failed.
+    /// Maps a runtime error to an HTTP error.
     pub fn of_runtime(error: cri::Error) -> Self {
         let code = match error.kind {
             cri::Kind::NotFound => StatusCode::NOT_FOUND,
@@ -42,16 +42,17 @@ impl Fault {
     }
 }
 
-/// A log to be read.
+/// A container's log file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Log {
-    /// Its file.
+    /// The path of the log file.
     pub path: PathBuf,
-    /// The incarnation that writes it.
+    /// The ID of the container instance that writes the log.
     pub container_id: String,
 }
 
-/// A pod of this node; `uid` may be empty. For the mirror of a static pod it is that pod, with the status that the API has.
+/// Finds a pod on this node. An empty `uid` matches any UID. A mirror pod resolves to its static pod, with
+/// the mirror's status.
 pub fn pod(
     shared: &Shared,
     pods: &Informer<Pod>,
@@ -63,7 +64,7 @@ pub fn pod(
     let found = match found {
         Some(pod) if mirror::hash(&pod).is_some() => {
             let statics = shared.statics.read();
-            let of = mirror::shown(&statics, &pod);
+            let of = mirror::static_pod(&statics, &pod);
             of.map(|of| Arc::new(Pod { status: pod.status.clone(), ..Pod::clone(of) }))
         }
         found => found,
@@ -75,14 +76,14 @@ async fn observe(shared: &Shared, pod: &Pod) -> Result<Observed, Fault> {
     Observed::of(&*shared.runtime, spec::uid(pod)).await.map_err(Fault::of_runtime)
 }
 
-/// The running incarnation of a container.
+/// Returns the ID of a container's running instance.
 pub async fn running(shared: &Shared, pod: &Pod, container: &str) -> Result<String, Fault> {
     let observed = observe(shared, pod).await?;
     let found = observed.newest(container).filter(|c| c.state == State::Running).map(|c| c.id.clone());
     found.ok_or_else(|| Fault::new(StatusCode::NOT_FOUND, format!("container not found ({container:?})")))
 }
 
-/// The sandbox of a pod that runs.
+/// Returns the ID of a pod's ready sandbox.
 pub async fn sandbox(shared: &Shared, pod: &Pod) -> Result<String, Fault> {
     let observed = observe(shared, pod).await?;
     let found = observed.sandboxes.first().filter(|s| s.ready).map(|s| s.id.clone());
@@ -90,7 +91,7 @@ pub async fn sandbox(shared: &Shared, pod: &Pod) -> Result<String, Fault> {
     found.ok_or_else(|| Fault::new(StatusCode::NOT_FOUND, format!("sandbox of pod {name:?} not found")))
 }
 
-/// The log of a container: of its newest incarnation that has one, or of the one before.
+/// Finds the log of a container's newest started instance, or of the previous instance.
 pub async fn log(shared: &Shared, pod: &Pod, container: &str, previous: bool) -> Result<Log, Fault> {
     let name = spec::name(pod);
     let bad = |message: String| Fault::new(StatusCode::BAD_REQUEST, message);
@@ -106,7 +107,7 @@ pub async fn log(shared: &Shared, pod: &Pod, container: &str, previous: bool) ->
     let newest = started.next();
     let waits = waiting_reason(pod, container);
     let chosen = match (previous, newest) {
-        // While it waits to be restarted, the incarnation that ended is the previous one as well.
+        // While a container waits to restart, its exited instance also counts as the previous one.
         (true, Some(ended)) if ended.state == State::Exited && waits.is_some() => Some(ended),
         (true, _) => started.next(),
         (false, newest) => newest,

@@ -1,6 +1,6 @@
-//! Container logs as CRI writes them, from a file that may grow and be rotated while it is read.
+//! Reads CRI container logs, which may grow and be rotated during the read.
 //!
-//! A line is `<RFC 3339 time> <stdout|stderr> <F|P> <content>`; `P` means that the line goes on in the next.
+//! Each line is `<RFC 3339 time> <stdout|stderr> <F|P> <content>`, where `P` marks a partial line.
 
 use std::{io, os::unix::fs::MetadataExt, path::Path};
 
@@ -22,32 +22,32 @@ use crate::{
     limits,
 };
 
-/// Polls of the file between two looks at the container.
-const POLLS_PER_LOOK: u32 = 10;
+/// Number of file polls between container status checks.
+const POLLS_PER_STATUS_CHECK: u32 = 10;
 /// Bytes read at a time.
 const BLOCK_BYTES: usize = 64 << 10;
 
-/// What of a log is wanted.
+/// The options of a container log request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LogOptions {
-    /// Go on when the end is reached.
+    /// Whether to stream new lines as they are written.
     pub follow: bool,
     /// Whether to read the log of the previous container instance.
     pub previous: bool,
-    /// With times.
+    /// Whether to prefix each line with its timestamp.
     pub timestamps: bool,
-    /// Only the last lines.
+    /// Number of lines to return from the end of the log.
     pub tail_lines: Option<u64>,
-    /// Only what is newer.
+    /// Omit lines older than this time.
     pub since: Option<Timestamp>,
-    /// No more than this.
+    /// Maximum number of bytes to return.
     pub limit_bytes: Option<u64>,
-    /// Only one stream, by its CRI name.
+    /// Return only this stream (`stdout` or `stderr`).
     pub stream: Option<&'static str>,
 }
 
 impl LogOptions {
-    /// From query parameters.
+    /// Parses the options from query parameters.
     pub fn parse(query: &Query, now: Timestamp) -> Result<Self, Fault> {
         let invalid =
             |name: &str, text: &str| Fault::new(StatusCode::BAD_REQUEST, format!("invalid {name}: {text:?}"));
@@ -79,8 +79,8 @@ impl LogOptions {
     }
 }
 
-/// Copies a log to a reader until its end, or as long as the container runs if it is followed. Ends when the
-/// reader goes away.
+/// Streams a log to `out`. In follow mode, continues until the container exits. Returns early if the client
+/// disconnects.
 pub async fn copy(
     log: &Log,
     options: &LogOptions,
@@ -94,11 +94,11 @@ pub async fn copy(
         None => 0,
     };
     file.seek(SeekFrom::Start(start)).await?;
-    // Who does not follow gets the log as it was when they asked, however fast it grows.
+    // Without `follow`, stop at the size the log had when the request arrived.
     let mut file = file.take(if options.follow { u64::MAX } else { end - start });
     let mut writer = Writer::new(options);
     let mut pending = Vec::new();
-    let mut last_look = false;
+    let mut is_last_read = false;
     let mut polls = 0u32;
     loop {
         let read = read_block(&mut file, &mut pending).await?;
@@ -113,7 +113,7 @@ pub async fn copy(
         if read > 0 {
             continue;
         }
-        if !options.follow || last_look {
+        if !options.follow || is_last_read {
             return Ok(());
         }
         if let Some(next) = rotated(file.get_ref(), &log.path).await {
@@ -121,9 +121,9 @@ pub async fn copy(
             continue;
         }
         polls += 1;
-        if polls.is_multiple_of(POLLS_PER_LOOK) {
-            // What was written before it ended is still to be read.
-            last_look = !is_running(runtime, &log.container_id).await;
+        if polls.is_multiple_of(POLLS_PER_STATUS_CHECK) {
+            // After the container exits, read once more to get its final output.
+            is_last_read = !is_running(runtime, &log.container_id).await;
         }
         tokio::select! {
             () = tokio::time::sleep(limits::LOG_POLL) => {}
@@ -136,14 +136,14 @@ async fn read_block(file: &mut tokio::io::Take<File>, pending: &mut Vec<u8>) -> 
     let mut block = vec![0u8; BLOCK_BYTES];
     let read = file.read(&mut block).await?;
     pending.extend_from_slice(&block[..read]);
-    // A line that never ends is not kept for ever.
+    // Bound the buffer by terminating overlong lines.
     if pending.len() > limits::LOG_LINE_BYTES_MAX + BLOCK_BYTES {
         pending.push(b'\n');
     }
     Ok(read)
 }
 
-/// The file that took the path's place, if the one being read was moved aside.
+/// Opens the new file at `path` if `file` has been rotated.
 async fn rotated(file: &File, path: &Path) -> Option<File> {
     let (open, present) = (file.metadata().await.ok()?, tokio::fs::metadata(path).await.ok()?);
     if open.ino() == present.ino() { None } else { File::open(path).await.ok() }
@@ -156,7 +156,7 @@ async fn is_running(runtime: &dyn Runtime, id: &str) -> bool {
     }
 }
 
-/// Where the last `lines` lines before `end` begin.
+/// Returns the offset of the last `lines` lines before `end`.
 async fn tail_start(file: &mut File, end: u64, lines: u64) -> io::Result<u64> {
     if lines == 0 {
         return Ok(end);
@@ -171,7 +171,7 @@ async fn tail_start(file: &mut File, end: u64, lines: u64) -> io::Result<u64> {
         file.read_exact(&mut block).await?;
         for (offset, _) in block.iter().enumerate().rev().filter(|(_, byte)| **byte == b'\n') {
             let after = at + u64::try_from(offset).unwrap_or(0) + 1;
-            // The newline at the very end closes the last line; it begins none.
+            // A trailing newline does not start a new line.
             if after < end {
                 found += 1;
                 if found == lines {
@@ -183,7 +183,7 @@ async fn tail_start(file: &mut File, end: u64, lines: u64) -> io::Result<u64> {
     Ok(0)
 }
 
-/// Turns CRI lines into what the reader sees.
+/// Filters and formats CRI log lines for the response.
 struct Writer<'a> {
     options: &'a LogOptions,
     left: u64,
@@ -199,7 +199,7 @@ impl<'a> Writer<'a> {
         self.left == 0
     }
 
-    /// Takes the whole lines off what was read.
+    /// Consumes the complete lines in `pending` and returns their formatted output.
     fn take_lines(&mut self, pending: &mut Vec<u8>) -> Option<Bytes> {
         let end = pending.iter().rposition(|byte| *byte == b'\n')? + 1;
         let mut out = Vec::with_capacity(end);
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_written_after_the_request_is_only_for_those_who_follow() {
+    async fn later_lines_are_returned_only_with_follow() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("0.log");
         let long = LOG.repeat(4 * super::BLOCK_BYTES / LOG.len());
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_asked_for_is_read() {
+    async fn log_options_are_applied() {
         let table = [
             ("", "one\ntwo\nthree\n"),
             ("tailLines=1", "three\n"),

@@ -1,4 +1,4 @@
-//! `/metrics/node`: the basics of the machine, under the names and labels of node_exporter.
+//! `/metrics/node`: basic machine metrics, with node_exporter's names and labels.
 
 use std::{collections::BTreeSet, path::Path};
 
@@ -7,11 +7,11 @@ use prometheus_text::{Format, Kind, Page};
 
 use crate::sys::counters::{self, INTERFACE_COLUMNS, keyed, numbers, text};
 
-/// The columns of a CPU in `stat`.
+/// The CPU modes, in `/proc/stat` column order.
 const MODES: [&str; 8] = ["user", "nice", "system", "idle", "iowait", "irq", "softirq", "steal"];
-/// Ticks in a second in `stat`; a promise of Linux to programs.
+/// Ticks per second in `/proc/stat`, fixed by the Linux userspace ABI.
 const TICKS_PER_S: f64 = 100.0;
-/// Column in `diskstats`, name, and the column's unit.
+/// The exported `/proc/diskstats` columns, as (index, metric name, scale factor).
 const DISK_COLUMNS: [(usize, &str, f64); 8] = [
     (0, "reads_completed", 1.0),
     (2, "read_bytes", 512.0),
@@ -22,7 +22,7 @@ const DISK_COLUMNS: [(usize, &str, f64); 8] = [
     (9, "io_time_seconds", 0.001),
     (10, "io_time_weighted_seconds", 0.001),
 ];
-/// Of the hundreds of counters in `snmp` and `netstat`, those that dashboards read.
+/// The subset of `snmp` and `netstat` counters that dashboards use.
 const NETSTAT: [(&str, &[&str]); 3] = [
     (
         "Tcp",
@@ -40,9 +40,9 @@ const NETSTAT: [(&str, &[&str]); 3] = [
     ("TcpExt", &["TCPSynRetrans", "TCPTimeouts", "ListenOverflows", "ListenDrops"]),
     ("Udp", &["InDatagrams", "OutDatagrams", "InErrors", "NoPorts", "RcvbufErrors", "SndbufErrors"]),
 ];
-/// How the names of the interfaces that lead to pods begin: ours, and those of common CNI plugins.
+/// Name prefixes of host-side pod interfaces, for Kontiki and common CNI plugins.
 const POD_INTERFACES: [&str; 4] = ["kp", "veth", "cali", "lxc"];
-/// Name, file, and which of its words.
+/// Single-value metrics: name, file and field index.
 const SINGLE: [(&str, &str, usize); 7] = [
     ("node_load1", "loadavg", 0),
     ("node_load5", "loadavg", 1),
@@ -53,7 +53,7 @@ const SINGLE: [(&str, &str, usize); 7] = [
     ("node_nf_conntrack_entries_limit", "sys/net/netfilter/nf_conntrack_max", 0),
 ];
 
-/// Reads everything from `proc`, where procfs is mounted. Blocks.
+/// Renders all metrics from the procfs mounted at `proc`. Performs blocking I/O.
 pub fn read(proc: &Path, now: Timestamp) -> String {
     let mut page = Page::new(Format::Plain);
     processors(&mut page, proc);
@@ -71,8 +71,8 @@ pub fn read(proc: &Path, now: Timestamp) -> String {
     let words = words.map(|word| word.to_str().unwrap_or_default());
     let labels: Vec<_> =
         ["machine", "nodename", "release", "sysname", "version"].into_iter().zip(words).collect();
-    page.family("node_uname_info", Kind::Gauge, "What uname says.").value(&labels, 1.0);
-    page.family("node_time_seconds", Kind::Gauge, "The time of the machine.")
+    page.family("node_uname_info", Kind::Gauge, "System information from uname.").value(&labels, 1.0);
+    page.family("node_time_seconds", Kind::Gauge, "System time in seconds since the epoch.")
         .value(&[], now.as_millisecond() as f64 / 1e3);
     page.end()
 }
@@ -115,7 +115,7 @@ fn memory(page: &mut Page, proc: &Path) {
 
 fn network(page: &mut Page, proc: &Path) {
     let own = proc.join("thread-self");
-    // The node's end of each pod would count its traffic a second time, and come and go with it.
+    // Skip host-side pod interfaces, which would double-count traffic and churn series.
     let mut interfaces = counters::interfaces(&own);
     interfaces.retain(|(name, _)| !POD_INTERFACES.iter().any(|prefix| name.starts_with(prefix)));
     for (at, name, _) in INTERFACE_COLUMNS {
@@ -127,7 +127,7 @@ fn network(page: &mut Page, proc: &Path) {
     }
     let tables = text(own.join("net/snmp")) + &text(own.join("net/netstat"));
     for (protocol, wanted) in NETSTAT {
-        // A line of names, then one of numbers.
+        // Each protocol has a header line followed by a line of values.
         let mut rows = tables.lines().filter_map(|line| line.strip_prefix(protocol)?.strip_prefix(':'));
         let Some((names, row)) = rows.next().zip(rows.next()) else { continue };
         for (name, number) in names.split_whitespace().zip(numbers(row)) {
@@ -152,7 +152,7 @@ fn disks(page: &mut Page, proc: &Path) {
     }
 }
 
-/// Partitions would be counted twice in sums.
+/// Excludes virtual devices and partitions, which sums would count twice.
 fn is_whole_disk(name: &str) -> bool {
     let stem = name.trim_end_matches(|letter: char| letter.is_ascii_digit());
     let begins = |prefixes: &[&str]| prefixes.iter().any(|prefix| name.starts_with(prefix));
@@ -160,7 +160,8 @@ fn is_whole_disk(name: &str) -> bool {
     !is_partition && !begins(&["loop", "ram", "zram", "fd"])
 }
 
-/// Only file systems of this machine, since one whose server is gone would never answer; and each once, though pods mount it many times.
+/// Writes filesystem metrics. Only local filesystems are included, because querying an unreachable network
+/// filesystem would hang. Each is reported once, even if pods mount it many times.
 fn file_systems(page: &mut Page, proc: &Path) {
     let (mounts, mut devices, mut points) =
         (text(proc.join("self/mounts")), BTreeSet::new(), BTreeSet::new());
@@ -204,7 +205,7 @@ mod tests {
     use crate::sys::counters::tests::tree;
 
     #[test]
-    fn the_machine_is_told_in_node_exporters_words() {
+    fn metrics_use_node_exporter_names() {
         let proc = tree(&[
             ("stat", "cpu  300 0 0 0\ncpu0 150 0 25 1000 0 0 0 0 0 0\nbtime 17\n"),
             ("meminfo", "MemTotal:  16 kB\nActive(anon): 1 kB\nHugePages_Total: 0\n"),

@@ -1,4 +1,4 @@
-//! `/metrics` and `/metrics/resource`, as Prometheus reads them.
+//! `/metrics` and `/metrics/resource`, in Prometheus text format.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -19,7 +19,7 @@ use crate::{
     volume,
 };
 
-/// What the agent does.
+/// Renders the agent's own metrics.
 pub async fn of_agent(shared: &Shared, pods: &Informer<Pod>) -> String {
     let containers = shared.runtime.list_containers(Selector::new()).await.unwrap_or_default();
     let mut sandboxes = shared.runtime.list_sandboxes(Selector::new()).await.unwrap_or_default();
@@ -28,11 +28,11 @@ pub async fn of_agent(shared: &Shared, pods: &Informer<Pod>) -> String {
     let mut page = Page::new(Format::Plain);
     page.family("kubelet_node_name", Kind::Gauge, "The node's name. The count is always 1.")
         .value(&[("node", &shared.options.node_name)], 1.0);
-    page.family("kubelet_desired_pods", Kind::Gauge, "Number of pods the API wants on this node.")
+    page.family("kubelet_desired_pods", Kind::Gauge, "Number of pods bound to this node.")
         .value(&[], count(pods.len()));
     page.family("kubelet_running_pods", Kind::Gauge, "Number of pods whose sandbox is ready.")
         .value(&[], count(sandboxes.len()));
-    let help = "Always 0: an agent whose configuration is wrong does not start.";
+    let help = "Always 0: the agent does not start with an invalid configuration.";
     page.family("kubelet_node_config_error", Kind::Gauge, help).value(&[], 0.0);
     let mut family =
         page.family("kubelet_running_containers", Kind::Gauge, "Number of containers currently in a state.");
@@ -54,7 +54,7 @@ pub async fn of_agent(shared: &Shared, pods: &Informer<Pod>) -> String {
     page.family(
         "kontiki_agent_events_dropped",
         Kind::Gauge,
-        "Number of events that did not fit their queue.",
+        "Number of events dropped because the queue was full.",
     )
     .value(&[], shared.recorder.dropped() as f64);
     let names =
@@ -65,14 +65,14 @@ pub async fn of_agent(shared: &Shared, pods: &Informer<Pod>) -> String {
     page.end() + &of_parts(shared, "")
 }
 
-/// What other parts of the node show on a page.
+/// Renders the metrics that other node components registered for `page`.
 pub fn of_parts(shared: &Shared, page: &str) -> String {
     let mut text = String::new();
     shared.metrics.iter().filter(|(known, _)| *known == page).for_each(|(_, write)| write(&mut text));
     text
 }
 
-/// A pod gets its sandbox when all its volumes are set up.
+/// Counts desired and actual volumes by plugin. A pod with a sandbox has all its volumes set up.
 fn volumes_by_plugin(page: &mut Page, pods: &[Arc<Pod>], sandboxes: &[v1::PodSandbox]) {
     let running: HashSet<&str> =
         sandboxes.iter().filter_map(|s| Some(s.metadata.as_ref()?.uid.as_str())).collect();
@@ -84,7 +84,7 @@ fn volumes_by_plugin(page: &mut Page, pods: &[Arc<Pod>], sandboxes: &[v1::PodSan
             *desired += 1;
         }
     }
-    let help = "Volumes that pods want, and those that running pods have.";
+    let help = "Number of desired and mounted pod volumes.";
     let mut family = page.family("volume_manager_total_volumes", Kind::Gauge, help);
     for (plugin, [actual, desired]) in counts {
         family.value(&[("plugin_name", plugin), ("state", "actual_state_of_world")], count(actual));
@@ -92,19 +92,19 @@ fn volumes_by_plugin(page: &mut Page, pods: &[Arc<Pod>], sandboxes: &[v1::PodSan
     }
 }
 
-/// Name, help and value of a figure about a volume.
-type Figure = (&'static str, &'static str, fn(&Usage) -> i64);
+/// A volume metric's name, help text and value accessor.
+type VolumeMetric = (&'static str, &'static str, fn(&Usage) -> i64);
 
-/// How full the volumes behind claims are. `namespaces` are those of pods, by UID.
+/// Writes usage metrics for PersistentVolumeClaims. `namespaces` maps pod UIDs to namespaces.
 fn volumes(page: &mut Page, usages: &Usages, namespaces: &BTreeMap<String, String>) {
-    // Pods that share a claim say the same.
+    // Deduplicate claims that several pods share.
     let mut claims = BTreeMap::new();
     for (uid, usages) in usages {
         let Some(namespace) = namespaces.get(uid) else { continue };
         let of_claims = usages.iter().filter_map(|usage| Some(((namespace, usage.claim.as_ref()?), usage)));
         claims.extend(of_claims);
     }
-    let table: [Figure; 6] = [
+    let table: [VolumeMetric; 6] = [
         ("kubelet_volume_stats_available_bytes", "Number of available bytes in the volume", |u| u.bytes[0]),
         ("kubelet_volume_stats_capacity_bytes", "Capacity in bytes of the volume", |u| u.bytes[1]),
         ("kubelet_volume_stats_used_bytes", "Number of used bytes in the volume", |u| u.bytes[2]),
@@ -121,7 +121,7 @@ fn volumes(page: &mut Page, usages: &Usages, namespaces: &BTreeMap<String, Strin
     }
 }
 
-/// What node, pods and containers use: what metrics-server reads. Names and labels are upstream's.
+/// Renders node, pod and container usage for metrics-server, with upstream's names and labels.
 pub async fn of_resources(shared: &Shared) -> String {
     let (stats, listed) =
         tokio::join!(shared.runtime.container_stats(), shared.runtime.list_containers(Selector::new()));
@@ -133,9 +133,9 @@ pub async fn of_resources(shared: &Shared) -> String {
     page.end()
 }
 
-/// Namespace, pod and container; a row of a pod has no container.
+/// Namespace, pod and container labels. Pod-level series have no container.
 type SeriesLabels = (String, String, Option<String>);
-/// Where, how much, and when that was so in nanoseconds since 1970.
+/// A sample: labels, value, and timestamp in nanoseconds since the epoch.
 type Row = (SeriesLabels, f64, i64);
 
 fn resources(
@@ -190,7 +190,7 @@ fn resources(
     page
 }
 
-/// Sums of the containers of each pod, as of the latest of them.
+/// Sums container samples by pod, using the latest timestamp.
 fn by_pod(rows: &[Row]) -> Vec<Row> {
     let mut pods: BTreeMap<SeriesLabels, (f64, i64)> = BTreeMap::new();
     for ((namespace, pod, _), number, at) in rows {
@@ -224,7 +224,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn volumes_are_told_by_their_claims() {
+    fn volume_metrics_are_labeled_by_claim() {
         let usage = |claim: Option<&str>| Usage {
             volume: "v".into(),
             claim: claim.map(str::to_owned),
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn metrics_server_finds_what_it_reads() {
+    fn metrics_required_by_metrics_server_are_exposed() {
         let stat = |container: &str, id: &str| {
             let labels =
                 [(labels::POD_NAMESPACE, "ns"), (labels::POD_NAME, "p"), (labels::CONTAINER_NAME, container)];

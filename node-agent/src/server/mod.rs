@@ -1,15 +1,16 @@
-//! The agent's HTTPS server, with kubelet's paths: what the API server asks for on behalf of users.
+//! The agent's HTTPS server. Serves the kubelet API, which the API server calls on behalf of users.
 //!
-//! The API server and administrators (`system:masters`) may ask for everything, with a client certificate of the cluster's
-//! CA. Holders of tokens may read the last row as far as their roles say; everybody else is answered 401.
+//! The API server and administrators (`system:masters`) have full access with a client certificate from the
+//! cluster CA. Clients with a bearer token can read the paths in the last row of the table below, if their
+//! roles allow it. All other clients get a 401.
 //!
-//! | path | answers |
+//! | path | response |
 //! |---|---|
-//! | `/containerLogs/{ns}/{pod}/{container}` | a log, followed if so asked |
+//! | `/containerLogs/{ns}/{pod}/{container}` | a container log, optionally followed |
 //! | `/keptLogs?search={JSON}` | a page of the lines that the [`LogArchive`](crate::LogArchive) finds |
 //! | `/logs/{path}` | a file or a directory of the node's `/var/log` |
-//! | `/exec/...`, `/attach/...`, `/portForward/...` | an upgraded connection, passed on to the runtime as it is |
-//! | `/pods`, `/stats/summary`, `/metrics`, `/metrics/{resource,cadvisor,node}`, the metrics of other parts of the node, `/configz`, `/healthz` | what is going on |
+//! | `/exec/...`, `/attach/...`, `/portForward/...` | an upgraded connection, proxied to the runtime |
+//! | `/pods`, `/stats/summary`, `/metrics`, `/metrics/{resource,cadvisor,node}`, other node components' metrics, `/configz`, `/healthz` | monitoring data |
 
 mod bearer;
 mod cadvisor;
@@ -40,7 +41,7 @@ use tracing::{debug, warn};
 use self::{route::Routes, tls::Identity};
 use crate::{Error, limits, options::ServerTls, shared::Shared};
 
-/// The server; its port is taken when it is made.
+/// The HTTPS server, already bound to its port.
 pub struct Server {
     listener: std::net::TcpListener,
     addr: SocketAddr,
@@ -48,7 +49,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// Takes the port and reads the certificates.
+    /// Binds `addr` and loads the certificates.
     pub fn bind(addr: SocketAddr, tls: &ServerTls) -> Result<Self, Error> {
         let listen = |source| Error::Listen { addr, source };
         let listener = std::net::TcpListener::bind(addr).map_err(listen)?;
@@ -57,12 +58,12 @@ impl Server {
         Ok(Self { listener, addr, identity: Identity::load(tls)? })
     }
 
-    /// The port that was taken.
+    /// Returns the bound port.
     pub fn port(&self) -> u16 {
         self.addr.port()
     }
 
-    /// Serves until shutdown; connections are cut then.
+    /// Serves until shutdown, then closes all connections.
     pub async fn run(self, shared: Arc<Shared>, pods: Informer<Pod>, shutdown: CancellationToken) {
         let listener = match TcpListener::from_std(self.listener) {
             Ok(listener) => listener,
@@ -105,11 +106,12 @@ impl Server {
     }
 }
 
-/// `share` counts the connection against its address until the peer presents an authorized certificate.
+/// Serves one connection. `share` counts it toward the per-address limit until the peer presents an
+/// authorized certificate.
 async fn serve(stream: TcpStream, peer: SocketAddr, share: Permit, identity: &Identity, routes: Arc<Routes>) {
-    // Without it small frames of interactive sessions would wait for one another.
+    // Disable Nagle's algorithm, which would delay the small frames of interactive sessions.
     if let Err(e) = stream.set_nodelay(true) {
-        debug!(%peer, error = %e, "no-delay is refused");
+        debug!(%peer, error = %e, "cannot set TCP_NODELAY");
     }
     let handshake = identity.acceptor().accept(stream);
     let stream = match tokio::time::timeout(limits::HANDSHAKE_TIMEOUT, handshake).await {
@@ -119,18 +121,19 @@ async fn serve(stream: TcpStream, peer: SocketAddr, share: Permit, identity: &Id
             return;
         }
         Err(_) => {
-            debug!(%peer, "a handshake took too long");
+            debug!(%peer, "TLS handshake timed out");
             return;
         }
     };
     let caller = tls::caller(&stream);
-    // Without such a certificate a caller gets one answer, and does not keep its place.
+    // Disable keep-alive for clients without an authorized certificate, so they cannot hold a connection
+    // slot.
     let stays = caller.as_ref().is_some_and(tls::Caller::is_allowed);
     let service = service_fn(move |request| {
         let (routes, caller) = (Arc::clone(&routes), caller.clone());
-        async move { Ok::<_, std::convert::Infallible>(routes.answer(caller.as_ref(), request).await) }
+        async move { Ok::<_, std::convert::Infallible>(routes.handle(caller.as_ref(), request).await) }
     });
-    // With a timer there is a limit to how long a request may take to come.
+    // Setting a timer enables hyper's header read timeout.
     let mut builder = hyper::server::conn::http1::Builder::new();
     if stays {
         drop(share);
@@ -140,6 +143,6 @@ async fn serve(stream: TcpStream, peer: SocketAddr, share: Permit, identity: &Id
     let connection =
         builder.timer(TokioTimer::new()).keep_alive(stays).serve_connection(TokioIo::new(stream), service);
     if let Err(e) = connection.with_upgrades().await {
-        debug!(%peer, error = %e, "a connection broke");
+        debug!(%peer, error = %e, "connection error");
     }
 }

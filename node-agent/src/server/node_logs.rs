@@ -1,7 +1,7 @@
-//! `/logs`: the files of the node's `/var/log`.
+//! The `/logs` endpoint, which serves files from the node's `/var/log`.
 //!
-//! Pods with a hostPath volume can put anything there. So the kernel resolves each path beneath that directory, whatever links say, and only
-//! regular files and directories are opened.
+//! Pods with a hostPath volume can create arbitrary files there. Paths are therefore resolved with
+//! `RESOLVE_BENEATH`, so symlinks cannot escape, and only regular files and directories are opened.
 
 use std::{
     fs, io,
@@ -25,16 +25,17 @@ use super::{
 };
 use crate::{host_paths, limits};
 
-/// What a path names.
+/// A resolved path.
 enum Entry {
-    /// With its length: a log may grow faster than it is read.
+    /// A file and its length when it was opened. Reading stops at that length, because a log may grow faster
+    /// than it is read.
     File(fs::File, u64),
-    /// A page of links.
+    /// An HTML directory listing.
     Directory(String),
 }
 
-/// Answers with a file or a listing below `root`.
-pub async fn answer(root: PathBuf, parts: &[&str]) -> Result<Response<Body>, Fault> {
+/// Serves a file or a directory listing below `root`.
+pub async fn serve(root: PathBuf, parts: &[&str]) -> Result<Response<Body>, Fault> {
     let path = PathBuf::from(format!("./{}", parts.join("/")));
     let found = tokio::task::spawn_blocking(move || open(&root, &path)).await;
     let found = found.unwrap_or_else(|why| Err(io::Error::other(why)));
@@ -50,9 +51,9 @@ pub async fn answer(root: PathBuf, parts: &[&str]) -> Result<Response<Body>, Fau
             (BodyExt::boxed_unsync(StreamBody::new(frames)), "text/plain; charset=utf-8")
         }
     };
-    let mut answer = response(kind, body);
-    answer.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    Ok(answer)
+    let mut reply = response(kind, body);
+    reply.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    Ok(reply)
 }
 
 fn open(root: &Path, path: &Path) -> io::Result<Entry> {
@@ -62,7 +63,7 @@ fn open(root: &Path, path: &Path) -> io::Result<Entry> {
         openat2(&root, path, flags | OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), resolve)
     };
     let found = match beneath(path, OFlags::empty()) {
-        // The links in `containers` are absolute.
+        // The symlinks in `/var/log/containers` have absolute targets.
         Err(Errno::XDEV) => {
             let target = readlinkat(beneath(path, OFlags::NOFOLLOW)?, c"", Vec::new())?;
             let target = Path::new(target.to_str().map_err(io::Error::other)?);
@@ -80,7 +81,7 @@ fn open(root: &Path, path: &Path) -> io::Result<Entry> {
     }
 }
 
-/// The page that Go's file server makes of a directory.
+/// Renders a directory listing in the format of Go's file server.
 fn listing(entries: fs::ReadDir) -> String {
     let row = |entry: fs::DirEntry| {
         let slash = if entry.file_type().is_ok_and(|kind| kind.is_dir()) { "/" } else { "" };
@@ -121,7 +122,7 @@ mod tests {
             symlink(target, root.join(link)).unwrap();
         }
         let get = async |path: &str| {
-            let body = answer(root.clone(), &[path]).await.ok()?.into_body();
+            let body = serve(root.clone(), &[path]).await.ok()?.into_body();
             Some(String::from_utf8(body.collect().await.unwrap().to_bytes().into()).unwrap())
         };
         assert_eq!(get("pods/0.log").await.as_deref(), Some("line"));

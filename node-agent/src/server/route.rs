@@ -1,4 +1,4 @@
-//! Which path does what.
+//! HTTP request routing.
 
 use std::sync::Arc;
 
@@ -27,10 +27,10 @@ use super::{
 };
 use crate::{cri::v1, host_paths, limits, shared::Shared};
 
-/// What an answer carries.
+/// An HTTP response body.
 pub type Body = UnsyncBoxBody<Bytes, std::io::Error>;
 
-/// The paths of the server.
+/// The server's request handlers and their state.
 pub struct Routes {
     shared: Arc<Shared>,
     pods: Informer<Pod>,
@@ -41,7 +41,7 @@ pub struct Routes {
     revoked: Informer<ConfigMap>,
 }
 
-/// Query parameters in order; repeated names stay repeated.
+/// Query parameters in their original order, including duplicates.
 pub struct Query(Vec<(String, String)>);
 
 impl Query {
@@ -65,13 +65,13 @@ impl Query {
         self.0.iter().filter(|(n, _)| n == name).map(|(_, v)| v.clone()).collect()
     }
 
-    /// Whether any of these is set to something like yes.
+    /// Whether any of these parameters has a true value.
     pub fn is_set(&self, names: &[&str]) -> bool {
         names.iter().any(|name| matches!(self.get(name), Some("1" | "true" | "True" | "TRUE" | "t")))
     }
 }
 
-/// Percent-decoding, with `+` for a blank.
+/// Percent-decodes `text`, treating `+` as a space.
 fn decode(text: &str) -> String {
     let bytes = text.as_bytes();
     let mut out = Vec::with_capacity(bytes.len());
@@ -97,7 +97,7 @@ fn decode(text: &str) -> String {
 }
 
 impl Routes {
-    /// Over what the agent knows.
+    /// Creates the routes and starts watching the certificate revocation list.
     pub fn new(
         shared: Arc<Shared>,
         pods: Informer<Pod>,
@@ -118,8 +118,8 @@ impl Routes {
         }
     }
 
-    /// Answers a request of a caller.
-    pub async fn answer(&self, caller: Option<&Caller>, request: Request<Incoming>) -> Response<Body> {
+    /// Authorizes and handles a request.
+    pub async fn handle(&self, caller: Option<&Caller>, request: Request<Incoming>) -> Response<Body> {
         let path = request.uri().path().trim_end_matches('/').to_owned();
         let parts: Vec<String> = path.split('/').skip(1).map(decode).collect();
         let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
@@ -154,10 +154,10 @@ impl Routes {
                 Ok(text(StatusCode::OK, metrics::of_parts(&self.shared, page)))
             }
             ["stats", "summary"] if get => {
-                Ok(json_answer(&stats::summary(&self.shared, &self.sampler).await))
+                Ok(json_response(&stats::summary(&self.shared, &self.sampler).await))
             }
             ["logs", path @ ..] if get => {
-                node_logs::answer(host_paths::node_logs(&self.shared.options), path).await
+                node_logs::serve(host_paths::node_logs(&self.shared.options), path).await
             }
             ["keptLogs"] if get => self.kept_logs(&Query::of(request.uri().query())).await,
             ["containerLogs", namespace, pod, container] if get => {
@@ -180,12 +180,12 @@ impl Routes {
     fn list_pods(&self) -> Response<Body> {
         let pods: Vec<Arc<Pod>> = self.pods.list();
         let items: Vec<&Pod> = pods.iter().map(AsRef::as_ref).collect();
-        json_answer(&json!({"kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": items}))
+        json_response(&json!({"kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": items}))
     }
 
     fn configz(&self) -> Response<Body> {
         let options = &self.shared.options;
-        json_answer(&json!({"kubeletconfig": {
+        json_response(&json!({"kubeletconfig": {
             "kind": "KubeletConfiguration",
             "apiVersion": "kubelet.config.k8s.io/v1beta1",
             "clusterDomain": options.cluster_domain,
@@ -213,7 +213,7 @@ impl Routes {
         let (runtime, shutdown) = (Arc::clone(&self.shared.runtime), self.shutdown.clone());
         self.tasks.spawn(async move {
             let copy = async {
-                // The reader went away, or is told by the broken body.
+                // Report the error by aborting the body. Sending fails if the client has disconnected.
                 if let Err(e) = logs::copy(&log, &options, &*runtime, &sender).await {
                     let _ = sender.send(Err(e)).await;
                 }
@@ -279,31 +279,31 @@ impl Routes {
             .flat_map(|p| p.split(',').map(str::to_owned).collect::<Vec<_>>())
             .filter_map(|p| p.parse().ok())
             .collect();
-        let asked = v1::PortForwardRequest { pod_sandbox_id, port };
-        let url = self.shared.runtime.port_forward(asked).await.map_err(Fault::of_runtime)?;
+        let cri_request = v1::PortForwardRequest { pod_sandbox_id, port };
+        let url = self.shared.runtime.port_forward(cri_request).await.map_err(Fault::of_runtime)?;
         stream::proxy(request, &url, &self.tasks, &self.shutdown).await
     }
 }
 
-/// A whole body.
+/// Creates a non-streaming body.
 pub fn full(bytes: impl Into<Bytes>) -> Body {
     Full::new(bytes.into()).map_err(|never| match never {}).boxed_unsync()
 }
 
 /// A response with status 200 and the given content type.
 pub fn response(content_type: &'static str, body: Body) -> Response<Body> {
-    let mut answer = Response::new(body);
-    answer.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
-    answer
+    let mut reply = Response::new(body);
+    reply.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
+    reply
 }
 
 fn text(code: StatusCode, message: impl Into<String>) -> Response<Body> {
-    let mut answer = response("text/plain; version=0.0.4; charset=utf-8", full(message.into()));
-    *answer.status_mut() = code;
-    answer
+    let mut reply = response("text/plain; version=0.0.4; charset=utf-8", full(message.into()));
+    *reply.status_mut() = code;
+    reply
 }
 
-fn json_answer(value: &serde_json::Value) -> Response<Body> {
+fn json_response(value: &serde_json::Value) -> Response<Body> {
     response("application/json", full(value.to_string()))
 }
 

@@ -1,4 +1,4 @@
-//! `/stats/summary`: what node, pods and containers use, in kubelet's words.
+//! `/stats/summary`: node, pod and container resource usage in the kubelet's format.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -20,17 +20,17 @@ use crate::{
     },
 };
 
-/// What a pod uses besides its containers.
+/// Sandbox-level statistics of a pod.
 #[derive(Default)]
-struct Around {
+struct SandboxStats {
     network: Option<v1::NetworkUsage>,
     processes: Option<u64>,
 }
 
-/// When containers were made, by id, in nanoseconds since 1970.
+/// Container creation times in nanoseconds since the epoch, by ID.
 type Starts = HashMap<String, i64>;
 
-/// Remembers the last processor times, to tell rates.
+/// Stores the last CPU time samples to compute usage rates.
 #[derive(Default)]
 pub struct Sampler {
     last: Mutex<HashMap<String, Sample>>,
@@ -44,7 +44,7 @@ struct Sample {
 }
 
 impl Sampler {
-    /// The processor rate since the last look, in billionths of a processor.
+    /// Returns the CPU usage since the last sample, in nanocores.
     fn rate(&self, key: &str, at_nanos: i64, cpu_nanos: u64) -> u64 {
         let mut last = self.last.lock();
         let rate = match last.get(key) {
@@ -60,16 +60,16 @@ impl Sampler {
         rate
     }
 
-    /// Forgets what is no longer there.
+    /// Drops the samples of removed containers.
     fn retain(&self, present: &[String]) {
         self.last.lock().retain(|key, _| key.is_empty() || present.contains(key));
     }
 }
 
-/// The summary.
+/// Builds the `/stats/summary` response.
 pub async fn summary(shared: &Shared, sampler: &Sampler) -> Value {
     let now = shared.clock.now();
-    // A runtime without statistics leaves them out.
+    // Omit statistics that the runtime cannot provide.
     let (containers, sandboxes, listed) = tokio::join!(
         shared.runtime.container_stats(),
         shared.runtime.sandbox_stats(),
@@ -83,7 +83,7 @@ pub async fn summary(shared: &Shared, sampler: &Sampler) -> Value {
         let uid = s.attributes?.labels.get(labels::POD_UID)?.clone();
         let linux = s.linux?;
         let processes = linux.process.and_then(|process| process.process_count).map(|count| count.value);
-        Some((uid, Around { network: linux.network, processes }))
+        Some((uid, SandboxStats { network: linux.network, processes }))
     });
     let started = listed.unwrap_or_default().into_iter().map(|c| (c.id, c.created_at)).collect();
     json!({
@@ -92,7 +92,7 @@ pub async fn summary(shared: &Shared, sampler: &Sampler) -> Value {
     })
 }
 
-/// Adds how full the pods' volumes are, as far as that is known.
+/// Adds the available volume usage statistics to each pod.
 fn with_volumes(shared: &Shared, time: &str, mut pods: Vec<Value>) -> Vec<Value> {
     let usages = shared.csi.usages();
     for pod in &mut pods {
@@ -161,7 +161,7 @@ fn file_system(path: &Path, time: &str) -> Value {
 fn pods(
     sampler: &Sampler,
     containers: &[v1::ContainerStats],
-    sandboxes: &BTreeMap<String, Around>,
+    sandboxes: &BTreeMap<String, SandboxStats>,
     started: &Starts,
 ) -> Vec<Value> {
     let mut by_pod: BTreeMap<&str, Vec<&v1::ContainerStats>> = BTreeMap::new();
@@ -178,7 +178,7 @@ fn pod(
     sampler: &Sampler,
     uid: &str,
     stats: &[&v1::ContainerStats],
-    around: Option<&Around>,
+    sandbox_usage: Option<&SandboxStats>,
     started: &Starts,
 ) -> Value {
     let label = |key: &str| {
@@ -202,10 +202,10 @@ fn pod(
             "rssBytes": rows.iter().map(|r| r.rss_bytes).sum::<u64>(),
         },
     });
-    if let Some(count) = around.and_then(|around| around.processes) {
+    if let Some(count) = sandbox_usage.and_then(|sandbox_usage| sandbox_usage.processes) {
         pod["process_stats"] = json!({ "process_count": count });
     }
-    let network = around.and_then(|around| around.network.as_ref());
+    let network = sandbox_usage.and_then(|sandbox_usage| sandbox_usage.network.as_ref());
     if let Some(interface) = network.and_then(|n| n.default_interface.as_ref()) {
         pod["network"] = json!({
             "time": rows.first().map(|r| r.time.clone()),
@@ -217,7 +217,7 @@ fn pod(
     pod
 }
 
-/// What one container uses.
+/// The resource usage of one container.
 pub struct Usage {
     name: String,
     started: Timestamp,
@@ -236,8 +236,9 @@ impl Usage {
         let memory = stats.memory.unwrap_or_default();
         let attributes = stats.attributes.clone().unwrap_or_default();
         let cpu_nanos = value(cpu.usage_core_nano_seconds.as_ref());
-        let told = value(cpu.usage_nano_cores.as_ref());
-        let rate = if told > 0 { told } else { sampler.rate(&attributes.id, cpu.timestamp, cpu_nanos) };
+        let reported = value(cpu.usage_nano_cores.as_ref());
+        let rate =
+            if reported > 0 { reported } else { sampler.rate(&attributes.id, cpu.timestamp, cpu_nanos) };
         let started = started.get(&attributes.id).copied().unwrap_or(0);
         Self {
             started: from_nanos(started).unwrap_or(Timestamp::UNIX_EPOCH),
@@ -272,7 +273,7 @@ impl Usage {
     }
 }
 
-/// A wrapped number of CRI; 0 if it is not there.
+/// Unwraps an optional CRI integer, defaulting to 0.
 pub fn value(number: Option<&v1::UInt64Value>) -> u64 {
     number.map_or(0, |n| n.value)
 }
@@ -282,7 +283,7 @@ mod tests {
     use super::Sampler;
 
     #[test]
-    fn rates_are_told_from_two_samples() {
+    fn rates_are_computed_from_two_samples() {
         let sampler = Sampler::default();
         assert_eq!(sampler.rate("c", 1_000, 0), 0);
         assert_eq!(sampler.rate("c", 2_000, 500), 500_000_000);

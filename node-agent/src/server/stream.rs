@@ -1,5 +1,5 @@
-//! Passing an upgraded connection on to the runtime's streaming server: the request's headers there, the
-//! answer's headers back, then bytes both ways. Which protocol is spoken (WebSocket, SPDY/3.1) is not looked at.
+//! Proxies upgraded connections to the runtime's streaming server. Forwards the request and response headers,
+//! then copies bytes in both directions, regardless of protocol (WebSocket or SPDY/3.1).
 
 use http::{HeaderName, Request, Response, StatusCode, Uri, header};
 use http_body_util::BodyExt;
@@ -15,7 +15,7 @@ use super::{
 };
 use crate::limits;
 
-/// Connects a caller to a streaming URL of the runtime.
+/// Proxies a client connection to the runtime's streaming URL.
 pub async fn proxy(
     mut request: Request<Incoming>,
     url: &str,
@@ -36,21 +36,21 @@ pub async fn proxy(
     let token = shutdown.clone();
     tasks.spawn(async move {
         if let Some(Err(e)) = token.run_until_cancelled(connection).await {
-            debug!(error = %e, "a stream to the runtime broke");
+            debug!(error = %e, "the streaming connection to the runtime failed");
         }
     });
     let onward = onward(&request, &uri).map_err(|e| gateway(&e))?.map(http_client::full);
-    let mut answer = sender.send_request(onward).await.map_err(|e| gateway(&e))?;
-    if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
-        let (parts, body) = answer.into_parts();
+    let mut response = sender.send_request(onward).await.map_err(|e| gateway(&e))?;
+    if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+        let (parts, body) = response.into_parts();
         return Ok(Response::from_parts(parts, body.map_err(std::io::Error::other).boxed_unsync()));
     }
-    let (near, far) = (hyper::upgrade::on(&mut request), hyper::upgrade::on(&mut answer));
+    let (near, far) = (hyper::upgrade::on(&mut request), hyper::upgrade::on(&mut response));
     let token = shutdown.clone();
     tasks.spawn(async move {
         token.run_until_cancelled(splice(near, far)).await;
     });
-    let (parts, _) = answer.into_parts();
+    let (parts, _) = response.into_parts();
     Ok(Response::from_parts(parts, full("")))
 }
 
@@ -64,13 +64,13 @@ async fn splice(near: hyper::upgrade::OnUpgrade, far: hyper::upgrade::OnUpgrade)
     };
     let (mut near, mut far) = (TokioIo::new(near), TokioIo::new(far));
     let size = limits::STREAM_BUFFER_BYTES;
-    // A stream that breaks off ends like one that ends: both sides see the connection close.
+    // Errors need no special handling: both sides see the connection close.
     if let Err(e) = copy_bidirectional_with_sizes(&mut near, &mut far, size, size).await {
-        debug!(error = %e, "a stream broke off");
+        debug!(error = %e, "a proxied stream was interrupted");
     }
 }
 
-/// The same request to the runtime: all headers but the host's.
+/// Builds the request to the runtime, copying all headers except `Host` and body framing.
 fn onward(request: &Request<Incoming>, uri: &Uri) -> Result<Request<bytes::Bytes>, http::Error> {
     let path = uri.path_and_query().map_or("/", |p| p.as_str());
     let mut builder = Request::builder().method(request.method()).uri(path);

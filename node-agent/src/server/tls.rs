@@ -1,4 +1,4 @@
-//! Who the server is, and who its callers are.
+//! Serving certificates and client certificate authentication.
 
 use std::{fs, path::Path, sync::Arc, time::SystemTime};
 
@@ -16,10 +16,10 @@ use crate::{Error, limits, options::ServerTls};
 
 /// The group whose members may do anything.
 const MASTERS: &str = "system:masters";
-/// The API server when it calls kubelets.
+/// The common name of the API server's kubelet client certificate.
 const API_SERVER: &str = "kube-apiserver-kubelet-client";
 
-/// Certificates of the server, read again when they change.
+/// The server's TLS configuration, reloaded when its files change.
 pub struct Identity {
     files: ServerTls,
     current: Mutex<(Stamp, TlsAcceptor)>,
@@ -28,13 +28,14 @@ pub struct Identity {
 type Stamp = [Option<SystemTime>; 3];
 
 impl Identity {
-    /// Reads the files.
+    /// Loads the certificate, key and client CA.
     pub fn load(files: &ServerTls) -> Result<Self, Error> {
         let current = Mutex::new((stamp(files), acceptor(files)?));
         Ok(Self { files: files.clone(), current })
     }
 
-    /// For the next handshake. The files are looked at first; those that do not fit together are not taken.
+    /// Returns the acceptor for the next handshake. Reloads changed files, unless they are invalid or
+    /// inconsistent.
     pub fn acceptor(&self) -> TlsAcceptor {
         let mut current = self.current.lock();
         let now = stamp(&self.files);
@@ -42,10 +43,10 @@ impl Identity {
             current.0 = now;
             match acceptor(&self.files) {
                 Ok(acceptor) => {
-                    info!("the server has new certificates");
+                    info!("reloaded the serving certificates");
                     current.1 = acceptor;
                 }
-                Err(e) => warn!(error = %e, "new certificates are not usable; the old ones stay"),
+                Err(e) => warn!(error = %e, "cannot load the new certificates; keeping the old ones"),
             }
         }
         current.1.clone()
@@ -71,7 +72,7 @@ fn acceptor(files: &ServerTls) -> Result<TlsAcceptor, Error> {
     let pem = fs::read(&files.key).map_err(|e| fault(&files.key, &e))?;
     let key = PrivateKeyDer::from_pem_slice(&pem).map_err(|e| fault(&files.key, &e))?;
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    // Callers without a certificate get as far as a 401 that says so.
+    // Let clients without a certificate complete the handshake, so that they get an HTTP response.
     let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider))
         .allow_unauthenticated()
         .build()
@@ -87,18 +88,19 @@ fn acceptor(files: &ServerTls) -> Result<TlsAcceptor, Error> {
     Ok(TlsAcceptor::from(Arc::new(config)))
 }
 
-/// Who is at the other end of a connection.
+/// A client authenticated by its certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Caller(Certificate);
 
 impl Caller {
-    /// Whether it may use this server.
+    /// Whether the client has full access to this server.
     pub fn is_allowed(&self) -> bool {
         let subject = &self.0.subject;
         subject.common_name == API_SERVER || subject.organizations.iter().any(|g| g == MASTERS)
     }
 
-    /// Whether the cluster has revoked its certificate. Until the list is known, that is assumed of everybody but the API server.
+    /// Whether the client's certificate is revoked. Until the revocation list has synced, all clients except
+    /// the API server count as revoked.
     pub async fn is_revoked(&self, list: &Informer<ConfigMap>) -> bool {
         if self.0.subject.common_name != API_SERVER
             && tokio::time::timeout(limits::TOKEN_REVIEW_TIMEOUT, list.wait_synced()).await.is_err()
@@ -112,7 +114,8 @@ impl Caller {
     }
 }
 
-/// The holder of the client certificate, which the handshake has verified. One whose subject is ambiguous names nobody.
+/// Returns the client identified by the verified certificate, or `None` if there is none or its subject is
+/// ambiguous.
 pub fn caller(stream: &TlsStream<TcpStream>) -> Option<Caller> {
     Certificate::read(stream.get_ref().1.peer_certificates()?.first()?).ok().map(Caller)
 }

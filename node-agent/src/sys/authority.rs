@@ -1,8 +1,9 @@
-//! Lets in gRPC clients that send the path of the socket as `:authority`, as many device plugins and exporters do.
+//! Accepts gRPC clients that send the socket path as `:authority`, as many device plugins and exporters do.
 //!
-//! A path is no host name, so the HTTP/2 library resets such requests, and it cannot be told otherwise. Nothing reads the authority on a unix socket.
-//! So its value is replaced before the library sees it, in the compressed headers (HPACK, RFC 7541). The new value is never longer than the old one:
-//! the server's table of earlier headers then keeps everything that the client's keeps, under the same numbers.
+//! The HTTP/2 library always resets such requests, because a path is not a valid host name. The authority is
+//! unused on a Unix socket, so it is rewritten in the HPACK-encoded headers (RFC 7541) before the library
+//! sees it. The replacement is never longer than the original, so the server's dynamic table retains every
+//! entry in the client's table at the same index.
 
 use std::{
     io,
@@ -25,27 +26,27 @@ use tokio_util::{
 };
 use tonic::transport::server::Connected;
 
-/// What a client sends before its first frame, in bytes.
+/// Length of the HTTP/2 client connection preface.
 const PREFACE_BYTES: usize = 24;
-/// The head of a frame: three bytes of length, its type, its flags, four bytes of stream.
+/// Length of a frame header: length (3 bytes), type, flags and stream ID (4 bytes).
 const HEAD_BYTES: usize = 9;
-/// Longest payload of a frame: the protocol's default, which our servers keep.
+/// Maximum frame payload. This is the protocol default, which the agent's servers do not change.
 const PAYLOAD_BYTES_MAX: usize = 16_384;
-/// The type of the frame that begins a request.
+/// The HTTP/2 HEADERS frame type, which starts a request.
 const HEADERS: u8 = 1;
-/// Its flags that put something before the headers, each with how many bytes: padding and priority.
+/// The PADDED and PRIORITY flags, each with the number of bytes it adds before the header block.
 const PREFIXES: [(u8, usize); 2] = [(0x08, 1), (0x20, 5)];
-/// The new value, as HPACK writes it: its length, and one letter.
+/// The HPACK-encoded replacement value: a length byte and one letter.
 const REPLACEMENT: &[u8] = b"\x01a";
 
-/// A connection of a client, whose requests all have a valid authority.
+/// A client connection that rewrites `:authority` to a valid value.
 pub struct Connection {
     reader: StreamReader<FramedRead<OwnedReadHalf, Frames>, Bytes>,
     writer: OwnedWriteHalf,
 }
 
 impl Connection {
-    /// Around a connection from which nothing was read yet.
+    /// Wraps a connection that has not been read from.
     pub fn new(stream: UnixStream) -> Self {
         let (reader, writer) = stream.into_split();
         Self { reader: StreamReader::new(FramedRead::new(reader, Frames { has_begun: false })), writer }
@@ -78,7 +79,7 @@ impl Decoder for Frames {
     }
 }
 
-/// The frame with another authority; nothing if it spells out none.
+/// Returns the frame with its authority replaced, or `None` if it has no literal authority.
 fn replaced(frame: &[u8]) -> Option<Vec<u8>> {
     let (kind, flags) = (frame[3], frame[4]);
     if kind != HEADERS {
@@ -95,17 +96,19 @@ fn replaced(frame: &[u8]) -> Option<Vec<u8>> {
     Some(new)
 }
 
-/// Walks over compressed headers without decompressing them. Each step answers nothing at the end of the frame.
+/// A cursor over HPACK header fields that does not decode them. Methods return `None` at the end of the
+/// frame.
 struct Fields<'a> {
     frame: &'a [u8],
     at: usize,
 }
 
 impl Fields<'_> {
-    /// Where the value of `:authority` is, with its length.
+    /// Returns the byte range of the `:authority` value, including its length prefix.
     fn authority(&mut self) -> Option<Range<usize>> {
         loop {
-            // The first bits say what follows: a known header, a header to remember, a size of the table, or a header to forget.
+            // The high bits select the representation: indexed field, literal with indexing, table size
+            // update, or literal without indexing.
             let (bits, has_value) = match *self.frame.get(self.at)? {
                 0x80.. => (7, false),
                 0x40.. => (6, true),
@@ -127,7 +130,8 @@ impl Fields<'_> {
         }
     }
 
-    /// A number in the last `bits` of a byte. If they are all set, further bytes add seven bits each.
+    /// Reads an HPACK integer with a prefix of `bits` bits. If all are set, each continuation byte adds seven
+    /// bits.
     fn number(&mut self, bits: u8) -> Option<usize> {
         let mask = (1 << bits) - 1;
         let mut number = usize::from(self.byte()?) & mask;
@@ -221,7 +225,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_that_names_the_socket_is_answered_again_and_again() {
+    async fn repeated_requests_with_a_path_authority_are_accepted() {
         const RESET: u8 = 3;
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("kubelet.sock");
@@ -232,7 +236,7 @@ mod tests {
             .write_all(&[&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &frame(4, 0, 0, b"")].concat())
             .await
             .unwrap();
-        // POST, http, the path `/`, and the authority: spelled out, and then by its number in the table.
+        // POST, http, the path `/`, and the authority: first as a literal, then as a dynamic table index.
         for (stream, headers) in
             [(1, &b"\x83\x86\x84\x41\x11/var/kubelet.sock"[..]), (3, b"\x83\x86\x84\xbe")]
         {

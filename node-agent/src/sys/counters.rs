@@ -1,4 +1,4 @@
-//! The kernel's counters of cgroups, network interfaces and disks. What cannot be read is left out.
+//! Kernel counters for cgroups, network interfaces and disks. Unreadable counters are omitted.
 
 use std::{
     collections::BTreeMap,
@@ -8,10 +8,10 @@ use std::{
 
 use super::cgroup::directory;
 
-/// What a container's cgroup has counted, beyond what CRI reports.
+/// Container cgroup statistics that CRI does not report.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Group {
-    /// Periods of the CPU quota, those in which it was used up, and the seconds of waiting. `None` without a quota.
+    /// Elapsed CFS periods, throttled periods and throttled seconds. `None` without a CPU quota.
     pub throttling: Option<[f64; 3]>,
     /// Page cache, in bytes.
     pub cache_bytes: Option<f64>,
@@ -19,12 +19,13 @@ pub struct Group {
     pub swap_bytes: Option<f64>,
     /// Reads, writes, bytes read and bytes written, by `major:minor` of the disk.
     pub disks: BTreeMap<String, [f64; 4]>,
-    /// One of its processes.
+    /// The PID of any process in the cgroup.
     pub process: Option<u32>,
 }
 
 impl Group {
-    /// Reads the cgroup of a container, which is in one of `pods`. Every runtime has the container's id in its name.
+    /// Finds and reads a container's cgroup under one of the `pods` cgroups. All runtimes include the
+    /// container ID in the name.
     pub fn of_container(mount: &Path, pods: &[String], id: &str) -> Option<Self> {
         pods.iter().find_map(|pod| {
             let entries = fs::read_dir(directory(mount, "memory", pod).0).ok()?.flatten();
@@ -62,7 +63,7 @@ impl Group {
             throttling: periods
                 .map(|periods| [periods, keyed(&cpu, "nr_throttled").unwrap_or(0.0), waited.unwrap_or(0.0)]),
             cache_bytes: keyed(&memory, "total_cache").or(keyed(&memory, "file")),
-            // A kernel that does not account swap has neither file.
+            // Kernels without swap accounting report neither value.
             swap_bytes: swap.or(keyed(&memory, "total_swap")).or((!memory.is_empty()).then_some(0.0)),
             disks,
             process: file("memory", "cgroup.procs").lines().next().and_then(|pid| pid.parse().ok()),
@@ -70,10 +71,10 @@ impl Group {
     }
 }
 
-/// A name and the numbers after it.
+/// A device name and its counters.
 pub type Row = (String, Vec<f64>);
 
-/// The columns of `net/dev` that are shown, with node_exporter's and cAdvisor's names for them.
+/// The exported `net/dev` columns, as (index, node_exporter name, cAdvisor name).
 pub const INTERFACE_COLUMNS: [(usize, &str, &str); 8] = [
     (0, "receive_bytes", "receive_bytes"),
     (1, "receive_packets", "receive_packets"),
@@ -85,14 +86,15 @@ pub const INTERFACE_COLUMNS: [(usize, &str, &str); 8] = [
     (11, "transmit_drop", "transmit_packets_dropped"),
 ];
 
-/// The interfaces that a process sees. `process` is its directory in `/proc`.
+/// Returns the interface counters for a process's network namespace. `process` is its `/proc` directory.
 pub fn interfaces(process: &Path) -> Vec<Row> {
     let table = text(process.join("net/dev"));
     let rows = table.lines().filter_map(|line| line.split_once(':'));
     rows.map(|(name, rest)| (name.trim().to_owned(), numbers(rest))).collect()
 }
 
-/// The interface of the default route, or else the first that has a route.
+/// Returns the counters for the default route's interface, falling back to the first interface that has a
+/// route.
 pub fn main_interface(process: &Path) -> Option<Row> {
     let table = text(process.join("net/route"));
     let routes = table.lines().skip(1).filter_map(|line| line.split_once('\t'));
@@ -100,7 +102,7 @@ pub fn main_interface(process: &Path) -> Option<Row> {
     interfaces(process).into_iter().find(|(known, _)| known == name)
 }
 
-/// The disks by `major:minor`, with the columns of `diskstats`.
+/// Returns the `diskstats` counters for each disk, keyed by `major:minor`.
 pub fn disks(proc: &Path) -> BTreeMap<String, Row> {
     let row = |line: &str| {
         let mut words = line.split_whitespace();
@@ -116,12 +118,12 @@ pub fn text(path: PathBuf) -> String {
     fs::read(path).map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).unwrap_or_default()
 }
 
-/// The words of a text as numbers.
+/// Parses whitespace-separated numbers. Invalid fields become 0.
 pub fn numbers(text: &str) -> Vec<f64> {
     text.split_whitespace().map(|word| word.parse().unwrap_or(0.0)).collect()
 }
 
-/// The number in the line `key number`.
+/// Returns the value for `key` from text that consists of `key value` lines.
 pub fn keyed(table: &str, key: &str) -> Option<f64> {
     table.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(' ')?.trim().parse().ok())
 }
@@ -130,7 +132,7 @@ pub fn keyed(table: &str, key: &str) -> Option<f64> {
 pub(crate) mod tests {
     use super::*;
 
-    /// A directory with these files.
+    /// Creates a temporary directory with these files.
     pub(crate) fn tree(files: &[(&str, &str)]) -> tempfile::TempDir {
         let root = tempfile::tempdir().unwrap();
         for (file, content) in files {
@@ -142,7 +144,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn both_versions_of_cgroups_say_the_same() {
+    fn cgroup_v1_and_v2_report_the_same_values() {
         let v1 = [
             ("cpu/pod/c1/cpu.stat", "nr_periods 10\nnr_throttled 4\nthrottled_time 500000000\n"),
             ("memory/pod/c1/memory.stat", "cache 1\ntotal_cache 30\ntotal_swap 7\n"),

@@ -1,4 +1,4 @@
-//! File systems on block devices, by the tools of the distribution: `blkid`, `mkfs` and `mount`.
+//! Formats and mounts block devices with the host's `blkid`, `mkfs` and `mount`.
 
 use std::{
     io,
@@ -8,15 +8,15 @@ use std::{
 
 use parking_lot::Mutex;
 
-/// What a blank device gets when its volume names no file system.
+/// The filesystem for a blank device whose volume does not specify one.
 const DEFAULT_FILE_SYSTEM: &str = "ext4";
 /// The exit code of `blkid` when it has found no signature.
 const NOTHING_FOUND: i32 = 2;
 
-/// Two pods with one volume must not both find its device blank.
+/// Serializes formatting, so that two pods sharing a volume cannot both format it.
 static FORMATTING: Mutex<()> = Mutex::new(());
 
-/// Mounts a device. One that has no signature at all, of a file system, a partition table or anything else, is formatted first.
+/// Mounts a device. Formats it first if it has no filesystem, partition table or other signature.
 pub(super) fn mount(device: &Path, fs_type: Option<&str>, options: &[String], at: &Path) -> io::Result<()> {
     {
         let _alone = FORMATTING.lock();
@@ -33,7 +33,7 @@ pub(super) fn mount(device: &Path, fs_type: Option<&str>, options: &[String], at
 }
 
 fn is_blank(device: &Path) -> io::Result<bool> {
-    // `blkid` also finds nothing on what it cannot read.
+    // Check readability first, because `blkid` also reports nothing for an unreadable device.
     io::Read::read_exact(&mut std::fs::File::open(device)?, &mut [0; 4096])?;
     let found = run(Command::new("blkid").arg("--probe").arg(device))?;
     Ok(found.status.code() == Some(NOTHING_FOUND) && found.stderr.is_empty())
@@ -41,11 +41,11 @@ fn is_blank(device: &Path) -> io::Result<bool> {
 
 fn format(device: &Path, fs_type: &str) -> io::Result<()> {
     if !fs_type.chars().all(|letter| letter.is_ascii_alphanumeric()) {
-        return Err(io::Error::other(format!("{fs_type:?} is no type of file system")));
+        return Err(io::Error::other(format!("{fs_type:?} is not a valid filesystem type")));
     }
     let mut mkfs = Command::new(format!("mkfs.{fs_type}"));
     if fs_type.starts_with("ext") {
-        // It asks no questions, and keeps no blocks for root.
+        // Do not prompt, and reserve no blocks for root.
         mkfs.args(["-F", "-m0"]);
     }
     succeed(mkfs.arg(device))
@@ -56,7 +56,7 @@ fn run(command: &mut Command) -> io::Result<Output> {
     command.output().map_err(|error| io::Error::new(error.kind(), format!("running {program}: {error}")))
 }
 
-/// Runs a program; what it complains about is the error.
+/// Runs a command. On failure, returns its stderr as the error.
 pub(super) fn succeed(command: &mut Command) -> io::Result<()> {
     let done = run(command)?;
     let why = || String::from_utf8_lossy(&done.stderr).trim().to_owned();
@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_blank_is_formatted() {
+    fn only_blank_devices_are_formatted() {
         let directory = tempfile::tempdir().unwrap();
         let [disk, at] = ["disk", "at"].map(|name| directory.path().join(name));
         std::fs::File::create(&disk).unwrap().set_len(16 << 20).unwrap();

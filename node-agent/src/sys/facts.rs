@@ -1,57 +1,57 @@
-//! Facts about the machine, from /proc, /sys and the file system.
+//! Machine information from `/proc`, `/sys` and the filesystem.
 
 use std::{collections::BTreeMap, fs, path::Path};
 
-/// What a node's status says about its machine.
+/// The machine's capacity and system information, as reported in Node status.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Facts {
-    /// Processors the agent may use.
+    /// Number of CPUs available to the agent.
     pub cpus: u64,
-    /// Memory, bytes: the machine's or the enclosing cgroup's, whichever is less.
+    /// Total memory in bytes, capped by the enclosing cgroup's limit.
     pub memory_bytes: u64,
-    /// Huge pages that the kernel has set aside: how many there are of each size in bytes. They are part of the memory.
+    /// Preallocated huge page counts, by page size in bytes. Included in `memory_bytes`.
     pub huge_pages: BTreeMap<u64, u64>,
-    /// Swap, bytes.
+    /// Total swap, in bytes.
     pub swap_bytes: u64,
-    /// All cgroup controllers are in one tree.
+    /// Whether the machine uses the cgroup v2 unified hierarchy.
     pub cgroup_v2: bool,
-    /// Size of the file system of the agent's directory, bytes.
+    /// Size of the filesystem that holds the agent's root directory, in bytes.
     pub disk_bytes: u64,
     /// `/etc/machine-id`.
     pub machine_id: String,
     /// DMI product UUID.
     pub system_uuid: String,
-    /// Changes with every boot.
+    /// The kernel's boot ID, which changes on every boot.
     pub boot_id: String,
     /// `uname -r`.
     pub kernel: String,
     /// `PRETTY_NAME` of os-release.
     pub os_image: String,
-    /// As Go spells it.
+    /// The CPU architecture in Go's notation, such as `amd64`.
     pub architecture: String,
-    /// The kernel enforces AppArmor profiles.
+    /// Whether the kernel enforces AppArmor profiles.
     pub apparmor: bool,
 }
 
-/// Memory and processor use of the whole node.
+/// Node-wide CPU and memory usage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Consumption {
-    /// Processor time since boot, nanoseconds.
+    /// CPU time used since boot, in nanoseconds.
     pub cpu_nanos: u64,
-    /// Memory in use, reclaimable included, bytes.
+    /// Memory in use, including reclaimable memory, in bytes.
     pub memory_usage_bytes: u64,
-    /// Memory in use that cannot be reclaimed easily, bytes.
+    /// The memory working set, in bytes.
     pub working_set_bytes: u64,
     /// Anonymous memory, bytes.
     pub rss_bytes: u64,
     /// Memory available, bytes.
     pub available_bytes: u64,
-    /// Swap in use, bytes.
+    /// Swap usage in bytes.
     pub swap_bytes: u64,
 }
 
 impl Facts {
-    /// Reads them. What cannot be read is empty or zero: a node with holes in its facts is still a node.
+    /// Reads the machine's information. Unreadable values are empty or zero, so that the node can still run.
     pub fn read(root_dir: &Path) -> Self {
         Self {
             cpus: std::thread::available_parallelism().map_or(1, |n| n.get() as u64),
@@ -70,14 +70,14 @@ impl Facts {
         }
     }
 
-    /// Memory that is not set aside as huge pages, bytes.
+    /// Returns the memory capacity in bytes, excluding huge pages.
     pub fn ordinary_memory_bytes(&self) -> u64 {
         self.memory_bytes.saturating_sub(self.huge_pages.iter().map(|(size, count)| size * count).sum())
     }
 }
 
 impl Consumption {
-    /// Reads it.
+    /// Reads the current usage from `/proc`.
     pub fn read() -> Self {
         let memory = fs::read_to_string("/proc/meminfo").unwrap_or_default();
         let field = |name: &str| meminfo(&memory, name);
@@ -94,20 +94,20 @@ impl Consumption {
     }
 }
 
-/// When the machine was started.
+/// Returns the machine's boot time.
 pub fn booted() -> jiff::Timestamp {
     let stat = fs::read_to_string("/proc/stat").unwrap_or_default();
     let seconds = stat.lines().find_map(|line| line.strip_prefix("btime ")?.trim().parse().ok());
     jiff::Timestamp::from_second(seconds.unwrap_or(0)).unwrap_or_default()
 }
 
-/// Total and available bytes of the file system of a path.
+/// Returns the total and available bytes on the filesystem that contains `path`.
 pub fn disk(path: &Path) -> Option<(u64, u64)> {
     let stat = rustix::fs::statvfs(path).ok()?;
     Some((stat.f_blocks.saturating_mul(stat.f_frsize), stat.f_bavail.saturating_mul(stat.f_frsize)))
 }
 
-/// Total, free and used inodes of the file system of a path.
+/// Returns the total and free inodes of the filesystem that contains `path`.
 pub fn inodes(path: &Path) -> Option<(u64, u64)> {
     let stat = rustix::fs::statvfs(path).ok()?;
     Some((stat.f_files, stat.f_ffree))
@@ -136,7 +136,8 @@ fn meminfo(table: &str, name: &str) -> u64 {
     kib.unwrap_or(0).saturating_mul(1024)
 }
 
-/// User, nice, system, irq, softirq and steal time of the first line of /proc/stat; ticks are 10 ms.
+/// Returns busy CPU time in nanoseconds: the sum of user, nice, system, irq, softirq and steal in the first
+/// line of `/proc/stat`. One tick is 10 ms.
 fn cpu_nanos(stat: &str) -> u64 {
     let fields: Vec<u64> =
         stat.lines().next().unwrap_or("").split_whitespace().skip(1).filter_map(|f| f.parse().ok()).collect();
@@ -144,7 +145,7 @@ fn cpu_nanos(stat: &str) -> u64 {
     busy.saturating_mul(10_000_000)
 }
 
-/// Process ids in use, and how many there are.
+/// Returns the number of PIDs in use and the PID limit.
 pub fn processes() -> (u64, u64) {
     let load = line("/proc/loadavg");
     let total = load.split_whitespace().nth(3).and_then(|f| f.split('/').nth(1)?.parse().ok());
@@ -188,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn architectures_are_named_as_go_names_them() {
+    fn architectures_use_go_names() {
         assert_eq!(go_architecture("x86_64"), "amd64");
     }
 }

@@ -1,5 +1,5 @@
-//! Mounting from NFS servers: by the tools of the distribution where they are, which know all versions and options; else by the
-//! kernel alone, which speaks version 4.
+//! Mounts NFS exports. Uses `mount.nfs` if installed, which supports all versions and options. Otherwise
+//! mounts NFSv4 directly through the kernel.
 
 use std::{
     io,
@@ -10,12 +10,12 @@ use std::{
 
 use rustix::mount::MountFlags;
 
-/// The helper that `mount` calls for NFS.
+/// Possible locations of the NFS mount helper.
 const TOOLS: [&str; 2] = ["/sbin/mount.nfs", "/usr/sbin/mount.nfs"];
-/// Port of NFS servers since version 4.
+/// The NFSv4 port.
 const PORT: u16 = 2049;
 
-/// Options that are no text for the file system but flags of the mount.
+/// Options that map to mount flags instead of filesystem data.
 const FLAGS: [(&str, MountFlags); 7] = [
     ("ro", MountFlags::RDONLY),
     ("nosuid", MountFlags::NOSUID),
@@ -25,10 +25,10 @@ const FLAGS: [(&str, MountFlags); 7] = [
     ("nodiratime", MountFlags::NODIRATIME),
     ("relatime", MountFlags::RELATIME),
 ];
-/// Options that only `mount` itself understands, or that are so anyway.
+/// Options to drop, because they are defaults or are only meaningful to `mount(8)`.
 const NO_OPTIONS: [&str; 5] = ["rw", "defaults", "_netdev", "auto", "noauto"];
 
-/// Mounts `server:/path`. Waits for the server.
+/// Mounts `server:/path`, blocking while it waits for the server.
 pub(super) fn mount(share: &str, options: &[String], at: &Path) -> io::Result<()> {
     if TOOLS.iter().any(|tool| Path::new(tool).exists()) {
         return by_tools(share, options, at);
@@ -50,14 +50,14 @@ fn by_tools(share: &str, options: &[String], at: &Path) -> io::Result<()> {
     super::disk::succeed(command.arg(share).arg(at))
 }
 
-/// Server and path. The server may be an IPv6 address in brackets.
+/// Splits a share into server and path. The server may be a bracketed IPv6 address.
 fn split(share: &str) -> Option<(&str, &str)> {
     let at = share.find(":/")?;
     let server = share[..at].trim_start_matches('[').trim_end_matches(']');
     Some((server, &share[at + 1..]))
 }
 
-/// The address from which this machine reaches another. Nothing is sent.
+/// Returns the local source address for reaching `other`, without sending a packet.
 fn own_address(other: IpAddr) -> io::Result<IpAddr> {
     let any = if other.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
     let socket = UdpSocket::bind(any)?;
@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shares_and_options_are_what_the_kernel_wants() {
+    fn shares_and_options_use_the_kernel_format() {
         assert_eq!(split("[fd00::1]:/x"), Some(("fd00::1", "/x")));
         assert_eq!(split("nas.local:/x/y"), Some(("nas.local", "/x/y")));
         assert_eq!(split("nas"), None);

@@ -1,7 +1,7 @@
-//! How much a directory may hold, on file systems with project quotas (ext4 and XFS, mounted with `prjquota`).
+//! Directory size limits through project quotas (ext4 and XFS, mounted with `prjquota`).
 //!
-//! Each directory is a project of its own. What is made in it belongs to the project, and programs see the limit as the size of the file
-//! system. Processes with CAP_SYS_RESOURCE may exceed it, which containers do not have unless they ask for it.
+//! Each directory gets its own project, which new files inherit. Applications see the limit as the filesystem
+//! size. Processes with `CAP_SYS_RESOURCE` can exceed it, but containers lack that capability by default.
 
 use std::{
     collections::BTreeSet,
@@ -16,17 +16,17 @@ use nix::{
 };
 use rustix::fs::{CWD, Mode, OFlags, openat};
 
-/// The directory, beside the limited ones, to which deleted volumes move. They keep their projects there.
+/// The sibling directory that holds deleted volumes, which keep their project IDs.
 pub(crate) const TRASH: &str = ".trash";
-/// Numbers below are left to others: kubelets begin at 2^20, people at 1.
+/// The project IDs to allocate from. Avoids those of the kubelet (from 2^20) and administrators (from 1).
 const PROJECTS: std::ops::Range<u32> = 0x4b00_0000..0x4c00_0000;
-/// What is made in the directory belongs to its project.
+/// `FS_XFLAG_PROJINHERIT`: new files inherit the directory's project.
 const INHERITS: u32 = 0x200;
 const SET_QUOTA: u32 = 0x0080_0008;
 const OF_PROJECT: u32 = 2;
-/// Unit of limits.
+/// The unit of quota limits.
 const BLOCK_BYTES: u64 = 1024;
-/// Only the limit of blocks is meant.
+/// `QIF_BLIMITS`: set only the block limits.
 const LIMIT_OF_BLOCKS: u32 = 1;
 
 /// The kernel's `struct fsxattr`.
@@ -48,7 +48,8 @@ mod calls {
     nix::ioctl_write_ptr!(set_attributes, b'X', 32, Attributes);
 }
 
-/// Lets a directory hold this much; false if its file system has no quotas for projects, or if the directory had files before it had a limit.
+/// Limits a directory to `bytes`. Returns false if the filesystem has no project quotas, or if the directory
+/// has files but no project yet.
 pub fn limit(directory: &Path, bytes: u64) -> io::Result<bool> {
     let open = |path: &Path| openat(CWD, path, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty());
     let opened = open(directory)?;
@@ -66,30 +67,24 @@ pub fn limit(directory: &Path, bytes: u64) -> io::Result<bool> {
             }
         }
         let mut free = PROJECTS.filter(|project| !taken.contains(project));
-        attributes.project = free.next().ok_or_else(|| io::Error::other("no project is free"))?;
+        attributes.project = free.next().ok_or_else(|| io::Error::other("no free quota project ID"))?;
         attributes.flags |= INHERITS;
-        // First the limit: a project without one would have all there is.
+        // Set the limit before assigning the project, so that the project is never unlimited.
         return Ok(set_limit(&opened, attributes.project, bytes)? && assign(&opened, attributes)?);
     }
     set_limit(&opened, attributes.project, bytes)
 }
 
-/// What the file system says of a directory; `None` if it knows no projects.
+/// Reads a directory's `fsxattr`. Returns `None` if the filesystem does not support projects.
 fn attributes(directory: &OwnedFd) -> io::Result<Option<Attributes>> {
     let mut attributes = Attributes::default();
-    #[expect(
-        unsafe_code,
-        reason = "the kernel writes what the pointer leads to, which is as large as it says"
-    )]
+    #[expect(unsafe_code, reason = "the pointer is valid for writes of the size that the ioctl declares")]
     let found = unsafe { calls::get_attributes(directory.as_raw_fd(), &raw mut attributes) };
     supported(found).map(|is_known| is_known.then_some(attributes))
 }
 
 fn assign(directory: &OwnedFd, attributes: Attributes) -> io::Result<bool> {
-    #[expect(
-        unsafe_code,
-        reason = "the kernel reads what the pointer leads to, which is as large as it says"
-    )]
+    #[expect(unsafe_code, reason = "the pointer is valid for reads of the size that the ioctl declares")]
     let assigned = unsafe { calls::set_attributes(directory.as_raw_fd(), &raw const attributes) };
     supported(assigned)
 }
@@ -107,14 +102,14 @@ fn set_limit(directory: &OwnedFd, project: u32, bytes: u64) -> io::Result<bool> 
         dqb_valid: LIMIT_OF_BLOCKS,
     };
     let command = SET_QUOTA << 8 | OF_PROJECT;
-    #[expect(unsafe_code, reason = "no library has this call; the kernel reads what the pointer leads to")]
+    #[expect(unsafe_code, reason = "no library wraps this call; the kernel only reads the pointee")]
     let set = unsafe {
         libc::syscall(libc::SYS_quotactl_fd, directory.as_raw_fd(), command, project, &raw const limit)
     };
     supported(Errno::result(set))
 }
 
-/// False if the kernel or the file system cannot do it, or was not told to.
+/// Returns false if quotas are unsupported or not enabled.
 fn supported<T>(outcome: nix::Result<T>) -> io::Result<bool> {
     match outcome {
         Ok(_) => Ok(true),
@@ -130,8 +125,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn directories_hold_what_they_may() {
-        // A file system with project quotas, as the test of a machine that has one names it.
+    fn directory_quotas_are_enforced() {
+        // This variable names a directory on a filesystem with project quotas, if the machine has one.
         let place = std::env::var_os("KONTIKI_TEST_QUOTA_DIR");
         let dir = match &place {
             Some(place) => tempfile::tempdir_in(place).unwrap(),
@@ -146,7 +141,7 @@ mod tests {
                 return;
             }
         }
-        // As in a container.
+        // Drop `CAP_SYS_RESOURCE`, as in a container.
         let mut mine = rustix::thread::capabilities(None).unwrap();
         mine.effective.remove(CapabilitySet::SYS_RESOURCE);
         rustix::thread::set_capabilities(None, mine).unwrap();

@@ -1,4 +1,4 @@
-//! gRPC over unix sockets, by which the agent and the plugins of its node reach each other.
+//! gRPC over Unix sockets between the agent and node plugins.
 
 use std::{
     fs, io,
@@ -24,7 +24,7 @@ use tonic::{
 
 use super::authority::Connection;
 
-/// Longest path that a socket's address holds, in bytes.
+/// Maximum length of a Unix socket path, in bytes.
 const PATH_BYTES_MAX: usize = 107;
 
 /// A failed call to a plugin: the name of the method, and its status.
@@ -32,7 +32,7 @@ const PATH_BYTES_MAX: usize = 107;
 #[error("{} failed: {}", .0, .1.message())]
 pub struct CallError(pub &'static str, pub Status);
 
-/// A channel that connects when it is first used, and again whenever the connection breaks.
+/// Returns a channel that connects lazily and reconnects automatically.
 pub fn channel(socket: &Path) -> Channel {
     let socket = socket.to_owned();
     let connect = move |_: Uri| {
@@ -45,7 +45,8 @@ pub fn channel(socket: &Path) -> Channel {
     Endpoint::from_static("http://localhost").connect_with_connector_lazy(tower::service_fn(connect))
 }
 
-/// Listens in the place of whoever did before. Its directory is made if it is missing. Both are closed to other users.
+/// Listens on `socket`, replacing any existing file and creating the directory if needed. Other users get no
+/// access to either.
 pub fn listen(socket: &Path) -> io::Result<BoxStream<'static, io::Result<Connection>>> {
     socket.parent().map_or(Ok(()), |dir| fs::DirBuilder::new().recursive(true).mode(0o750).create(dir))?;
     match fs::remove_file(socket) {
@@ -58,7 +59,8 @@ pub fn listen(socket: &Path) -> io::Result<BoxStream<'static, io::Result<Connect
     Ok(UnixListenerStream::new(listener).map_ok(Connection::new).boxed())
 }
 
-/// A path that is short enough. For a longer one it leads through the directory, which must stay open meanwhile.
+/// Returns a path that fits in a socket address. Long paths go through `/proc/self/fd`, so the returned
+/// directory must stay open.
 fn address(socket: &Path) -> io::Result<(PathBuf, Option<fs::File>)> {
     if socket.as_os_str().as_bytes().len() <= PATH_BYTES_MAX {
         return Ok((socket.to_owned(), None));
@@ -70,7 +72,7 @@ fn address(socket: &Path) -> io::Result<(PathBuf, Option<fs::File>)> {
     Ok((Path::new("/proc/self/fd").join(open.as_raw_fd().to_string()).join(name), Some(open)))
 }
 
-/// Awaits an answer, but not for ever. Boxed: some requests are large, and futures hold them by value.
+/// Awaits a call with a timeout. Boxed because futures hold their requests, some of which are large.
 pub async fn within<T>(
     limit: Duration,
     call: impl Future<Output = Result<Response<T>, Status>>,
@@ -81,8 +83,8 @@ pub async fn within<T>(
     }
 }
 
-/// The same where only the words of a failure matter. They begin with the name of the call.
-pub async fn ask<T>(
+/// Like [`within`], but adds the method name to the error.
+pub async fn call_plugin<T>(
     name: &'static str,
     limit: Duration,
     call: impl Future<Output = Result<Response<T>, Status>>,

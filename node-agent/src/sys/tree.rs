@@ -1,7 +1,8 @@
-//! Trees of files that containers may change at the same moment.
+//! Operations on directory trees that containers may modify concurrently.
 //!
-//! Everything goes by open directories. A name that becomes a symbolic link meanwhile leads nowhere, and what is mounted below a tree does not
-//! belong to it. Depth costs neither stack nor open files, because a container can nest as many directories as it likes.
+//! All access is relative to open directory descriptors. Symlinks are never followed, even if swapped in
+//! concurrently, and mount points are never crossed. Stack and descriptor usage are constant, because a
+//! container can nest directories arbitrarily deep.
 
 use std::{
     ffi::{CStr, CString},
@@ -26,13 +27,13 @@ use tracing::warn;
 
 const DIRECTORY: OFlags = OFlags::DIRECTORY.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 
-/// Opens what has this name in a directory itself, be it a link, on the same file system.
+/// Opens a directory entry without following symlinks or crossing mounts.
 pub(super) fn open_entry(at: BorrowedFd<'_>, name: &CStr, flags: OFlags) -> rustix::io::Result<OwnedFd> {
     let here = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV;
     openat2(at, name, flags | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty(), here)
 }
 
-/// Names in a directory, and whether each may be a directory.
+/// Lists a directory's entries as (name, whether the entry may be a directory).
 fn entries(directory: BorrowedFd<'_>) -> io::Result<Vec<(CString, bool)>> {
     let mut found = Vec::new();
     for entry in Dir::read_from(directory)? {
@@ -46,13 +47,14 @@ fn entries(directory: BorrowedFd<'_>) -> io::Result<Vec<(CString, bool)>> {
     Ok(found)
 }
 
-/// Calls `visit` for everything below a directory, directories before what is in them. What vanishes meanwhile is left out.
+/// Calls `visit` for every entry below a directory, parents first. Skips entries that are removed
+/// concurrently.
 pub(super) fn walk(
     top: &OwnedFd,
     mut visit: impl FnMut(BorrowedFd<'_>, &CStr) -> io::Result<()>,
 ) -> io::Result<()> {
     let identity = |directory: &OwnedFd| fstat(directory).map(|found| (found.st_dev, found.st_ino));
-    let mut look = |directory: &OwnedFd| -> io::Result<Vec<CString>> {
+    let mut scan = |directory: &OwnedFd| -> io::Result<Vec<CString>> {
         let mut directories = Vec::new();
         for (name, may_be_directory) in entries(directory.as_fd())? {
             visit(directory.as_fd(), &name)?;
@@ -64,23 +66,23 @@ pub(super) fn walk(
     };
     let mut above = Vec::new();
     let mut here = top.try_clone()?;
-    let mut left = look(&here)?;
+    let mut left = scan(&here)?;
     loop {
         if let Some(name) = left.pop() {
             match open_entry(here.as_fd(), &name, OFlags::DIRECTORY) {
-                // It became something else, or something is mounted there.
+                // The entry was removed or replaced, or is a mount point.
                 Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP | Errno::XDEV) => {}
                 Err(error) => return Err(error.into()),
                 Ok(next) => {
                     above.push((identity(&here)?, left));
                     here = next;
-                    left = look(&here)?;
+                    left = scan(&here)?;
                 }
             }
         } else if let Some((parent, names)) = above.pop() {
             here = openat(&here, c"..", DIRECTORY | OFlags::PATH, Mode::empty())?;
             if identity(&here)? != parent {
-                return Err(io::Error::other("a directory was moved meanwhile"));
+                return Err(io::Error::other("a directory was moved during traversal"));
             }
             left = names;
         } else {
@@ -89,8 +91,8 @@ pub(super) fn walk(
     }
 }
 
-/// Gives a directory and all below it to a group, with upstream's modes for fsGroup. The directory itself comes last, so that it tells
-/// whether all is done.
+/// Recursively applies `fsGroup` ownership, and sets the same permission bits as the kubelet. The root
+/// directory is changed last, so its ownership shows whether the whole tree is done.
 pub fn own_by_group(path: &Path, group: u32, read_only: bool) -> io::Result<()> {
     let top = openat(CWD, path, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
     let mut refused = None;
@@ -98,19 +100,19 @@ pub fn own_by_group(path: &Path, group: u32, read_only: bool) -> io::Result<()> 
         match open_entry(at, name, OFlags::PATH) {
             Err(Errno::NOENT | Errno::XDEV) => {}
             Err(error) => return Err(error.into()),
-            Ok(entry) => refused = give(&entry, group, read_only).err().or(refused.take()),
+            Ok(entry) => refused = apply_group(&entry, group, read_only).err().or(refused.take()),
         }
         Ok(())
     })?;
-    refused = give(&top, group, read_only).err().or(refused);
+    refused = apply_group(&top, group, read_only).err().or(refused);
     if let Some(error) = refused {
-        // Not every file system has owners, and pods may do without.
+        // Not fatal: some filesystems do not support ownership, and the pod may work anyway.
         warn!(path = %path.display(), group, %error, "fsGroup could not be applied to some files");
     }
     Ok(())
 }
 
-fn give(file: &OwnedFd, group: u32, read_only: bool) -> rustix::io::Result<()> {
+fn apply_group(file: &OwnedFd, group: u32, read_only: bool) -> rustix::io::Result<()> {
     let before = fstat(file)?.st_mode;
     chownat(file, c"", None, Some(Gid::from_raw(group)), AtFlags::EMPTY_PATH)?;
     let shared = match (FileType::from_raw_mode(before), read_only) {
@@ -120,17 +122,17 @@ fn give(file: &OwnedFd, group: u32, read_only: bool) -> rustix::io::Result<()> {
         (_, true) => 0o440,
         (_, false) => 0o660,
     };
-    // The file that is open, whatever has its name by now.
+    // Go through the descriptor, because the name may now refer to another file.
     let open = format!("/proc/self/fd/{}", file.as_raw_fd());
     chmod(open, Mode::from_raw_mode(before & 0o7777 | shared))
 }
 
-/// Bytes and inodes in use below a directory. What changes meanwhile may be left out.
+/// Returns the bytes and inodes used below a directory. Concurrent changes may be missed.
 pub fn measure(path: &Path) -> (u64, u64) {
     let Ok(top) = openat(CWD, path, DIRECTORY, Mode::empty()) else { return (0, 0) };
     let size = |found: &Stat| u64::try_from(found.st_blocks).unwrap_or(0) * 512;
     let (mut bytes, mut inodes) = (fstat(&top).as_ref().map_or(0, size), 1);
-    // What was counted until then is better than nothing.
+    // On error, return the partial count.
     drop(walk(&top, |at, name| {
         if let Ok(found) = statat(at, name, AtFlags::SYMLINK_NOFOLLOW) {
             bytes += size(&found);
@@ -141,12 +143,12 @@ pub fn measure(path: &Path) -> (u64, u64) {
     (bytes, inodes)
 }
 
-/// Makes a directory with exactly this mode unless something has its name already. It never has another mode: to change that afterwards could
-/// reach what a container puts in its place, and would not happen after a crash.
+/// Creates a directory with exactly this mode, unless the path exists. A separate `chmod` could hit a symlink
+/// swapped in by a container, or be lost in a crash.
 pub fn make(at: BorrowedFd<'_>, path: &Path, mode: u32) -> io::Result<()> {
-    #[expect(unsafe_code, reason = "only files would be unsafe to have for oneself")]
+    #[expect(unsafe_code, reason = "only unsharing the file descriptor table is unsafe")]
     let make = || {
-        // The mask for new files is common to all threads but this one.
+        // Give this thread its own umask, so that other threads are unaffected.
         unsafe { unshare_unsafe(UnshareFlags::FS) }?;
         umask(Mode::empty());
         match mkdirat(at, path, Mode::from_raw_mode(mode)) {
@@ -155,12 +157,13 @@ pub fn make(at: BorrowedFd<'_>, path: &Path, mode: u32) -> io::Result<()> {
         }
     };
     let made = std::thread::scope(|scope| scope.spawn(make).join());
-    Ok(made.map_err(|_| io::Error::other("making a directory was interrupted"))??)
+    Ok(made.map_err(|_| io::Error::other("directory creation was interrupted"))??)
 }
 
-/// Removes a directory with all below it, or a file. That there is none is success. What is mounted below is never removed: that is an error.
+/// Recursively removes a directory or file. Succeeds if it does not exist. Fails at a mount point instead of
+/// removing its contents.
 ///
-/// Directories that are not empty move to the top one by one, and are emptied there.
+/// To avoid recursion, non-empty subdirectories are moved to the top level and emptied there.
 pub fn remove(path: &Path) -> io::Result<()> {
     let name = CString::new(path.as_os_str().as_bytes())?;
     if remove_entry(CWD, &name)? {
@@ -173,7 +176,7 @@ pub fn remove(path: &Path) -> io::Result<()> {
             continue;
         }
         let directory = open_entry(top.as_fd(), &name, OFlags::DIRECTORY)?;
-        // Once more, for what may appear meanwhile.
+        // Revisit the directory, because entries may be added concurrently.
         left.push(name);
         for below in names(directory.as_fd())? {
             if !remove_entry(directory.as_fd(), &below)? {
@@ -188,7 +191,7 @@ fn names(directory: BorrowedFd<'_>) -> io::Result<Vec<CString>> {
     Ok(entries(directory)?.into_iter().map(|(name, _)| name).collect())
 }
 
-/// Removes a file or an empty directory; false if it is not empty.
+/// Removes a file or an empty directory. Returns `false` for a non-empty directory.
 fn remove_entry(at: BorrowedFd<'_>, name: &CStr) -> rustix::io::Result<bool> {
     let removed = match unlinkat(at, name, AtFlags::empty()) {
         Err(Errno::ISDIR) => unlinkat(at, name, AtFlags::REMOVEDIR),
@@ -201,7 +204,7 @@ fn remove_entry(at: BorrowedFd<'_>, name: &CStr) -> rustix::io::Result<bool> {
     }
 }
 
-/// Moves a directory to another under a name that is free there, and answers that.
+/// Moves a directory into `to` under an unused name, and returns that name.
 fn lift(
     from: BorrowedFd<'_>,
     name: &CStr,
@@ -228,7 +231,7 @@ mod tests {
 
     use super::*;
 
-    /// Directories in each other, far beyond what a path can name or a stack can hold.
+    /// Creates nested directories, far beyond the path length and stack limits.
     fn nest(top: &Path, depth: usize) {
         let mut here = openat(CWD, top, DIRECTORY, Mode::empty()).unwrap();
         for _ in 0..depth {
@@ -238,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn depth_has_no_end() {
+    fn arbitrarily_deep_trees_are_supported() {
         let dir = tempfile::tempdir().unwrap();
         let top = dir.path().join("top");
         fs::create_dir_all(top.join("1/2/3")).unwrap();
@@ -251,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn links_lead_nowhere() {
+    fn symlinks_are_not_followed() {
         let dir = tempfile::tempdir().unwrap();
         let (volume, host) = (dir.path().join("volume"), dir.path().join("host"));
         fs::create_dir_all(volume.join("sub")).unwrap();
@@ -271,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_swapped_meanwhile_leads_nowhere_either() {
+    fn concurrently_swapped_symlinks_are_not_followed() {
         let dir = tempfile::tempdir().unwrap();
         let (volume, secret) = (dir.path().join("volume"), dir.path().join("secret"));
         fs::create_dir(&volume).unwrap();
@@ -304,7 +307,7 @@ mod tests {
         assert_eq!(fs::metadata(&path).unwrap().mode() & 0o7777, 0o777);
         make(CWD, &path, 0o700).unwrap();
         assert_eq!(fs::metadata(&path).unwrap().mode() & 0o7777, 0o777, "what is there stays");
-        // Others keep their mask.
+        // The umask of other threads is unchanged.
         let other = dir.path().join("other");
         fs::create_dir(&other).unwrap();
         assert_eq!(fs::metadata(&other).unwrap().mode() & 0o022, 0);

@@ -1,4 +1,4 @@
-//! Files that change all at once. The layout is upstream's atomic writer:
+//! Atomic updates of a volume's files, with the layout of upstream's atomic writer:
 //!
 //! ```text
 //! <volume>/..2026_11_20_12_00_00.123456789/   the files
@@ -24,7 +24,8 @@ use super::payload::{File, Payload};
 const DATA: &str = "..data";
 const DATA_NEXT: &str = "..data_tmp";
 
-/// Makes a volume show exactly these files; true if anything changed. `prepare` gives them their owners before anybody sees them.
+/// Atomically replaces a volume's files with `payload`. Returns whether anything changed. `prepare` sets
+/// their ownership before they are published.
 pub fn write(
     volume: &Path,
     payload: &Payload,
@@ -50,7 +51,8 @@ pub fn write(
     Ok(true)
 }
 
-/// Creates a file to mount over. Its modification time marks it as not part of the payload: a rewrite would detach the mount.
+/// Creates a file to use as a mount point. Its mtime is set to the Unix epoch to mark it as not part of the
+/// payload. Otherwise the extra file would cause the volume to be rewritten, which would detach the mount.
 pub(super) fn create_mount_point(path: &Path) -> io::Result<()> {
     fs::File::create_new(path)?.set_modified(UNIX_EPOCH)
 }
@@ -73,7 +75,7 @@ fn put(dir: &Path, path: &str, file: &File) -> io::Result<()> {
     if let Some(parent) = full.parent() {
         fs::create_dir_all(parent)?;
     }
-    // Containers see this directory already, and the file may be a private key.
+    // Create with mode 0600: containers can already access this directory, and the file may be a private key.
     let mut closed = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&full)?;
     io::Write::write_all(&mut closed, &file.data)?;
     if file.owner.is_some() {
@@ -91,7 +93,7 @@ fn same(dir: &Path, payload: &Payload) -> bool {
     payload.iter().all(|(path, file)| {
         let full = dir.join(path);
         let mode = fs::metadata(&full).map(|m| m.permissions().mode() & 0o777);
-        // A group that owns the volume may have been given more than was asked for.
+        // Ignore the group bits, which `fsGroup` may have widened.
         let modes_agree = mode.is_ok_and(|mode| mode & 0o707 == file.mode & 0o707);
         modes_agree && fs::read(&full).is_ok_and(|data| data == file.data)
     })
@@ -110,7 +112,7 @@ fn list(dir: &Path, below: &Path, out: &mut BTreeSet<PathBuf>) -> io::Result<()>
     Ok(())
 }
 
-/// One link per top-level name; links to names that are gone are removed.
+/// Creates a symlink for each top-level name and removes stale ones.
 fn link_names(volume: &Path, payload: &Payload) -> io::Result<()> {
     let names: BTreeSet<&str> =
         payload.keys().filter_map(|path| path.split('/').find(|p| !p.is_empty())).collect();
@@ -164,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn files_change_together_and_old_ones_go() {
+    fn files_update_atomically_and_old_ones_are_removed() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path();
         let early = payload(&[("a", "1"), ("sub/b", "2")]);
@@ -191,7 +193,7 @@ mod tests {
         let failed = || Err(io::Error::other("no owner"));
         assert!(write(dir.path(), &late, Timestamp::UNIX_EPOCH, failed).is_err());
         assert_eq!(fs::read_to_string(dir.path().join("a")).unwrap(), "1");
-        // As after a crash: the next try does all of it again.
+        // As after a crash, the next attempt repeats the whole write.
         assert!(put(dir.path(), &late));
         assert_eq!(fs::read_to_string(dir.path().join("a")).unwrap(), "2");
     }

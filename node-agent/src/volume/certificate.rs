@@ -1,7 +1,8 @@
-//! Certificates of pods: a key is generated, a PodCertificateRequest is made for it, and both are replaced when the signer says.
+//! Pod certificates. Generates a key, creates a PodCertificateRequest for it, and rotates both at the
+//! signer's refresh time.
 //!
-//! A key is never written anywhere but to the pod's volume, which is in memory. Requests are polled and not watched: most are answered
-//! at once, and a watch would take one of the connection's streams.
+//! Keys are written only to the pod's tmpfs volume. Requests are polled instead of watched, because most
+//! complete immediately and a watch would occupy an HTTP/2 stream.
 
 use std::{collections::BTreeMap, path::Path, sync::Arc};
 
@@ -23,10 +24,10 @@ use serde_json::json;
 use super::payload;
 use crate::{limits, shared::Shared, spec, sys::clock::after};
 
-/// The name of a volume, and the place of a source in it.
-pub type Place = (String, usize);
+/// A volume name and the index of a projected source in it.
+pub type SourceKey = (String, usize);
 
-/// Why a pod has no current certificate.
+/// An error obtaining or renewing a pod certificate.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum Error {
@@ -56,35 +57,36 @@ pub enum Error {
     Task(#[from] tokio::task::JoinError),
 }
 
-/// The name of a signer, and the condition with which it denied or failed a request.
+/// A denied or failed certificate request: the signer name and the condition that the signer set.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("the signer {} {} the request: {}: {}", .0, .1.type_.to_lowercase(), .1.reason, .1.message)]
 pub struct Refusal(String, Box<Condition>);
 
-/// A key with its certificates, both in PEM.
+/// A PEM-encoded private key and certificate chain.
 pub struct Issued {
-    /// In PKCS #8.
+    /// The private key in PKCS #8 format.
     pub key: String,
-    /// The pod's certificate, then those of intermediate CAs.
+    /// The pod's certificate, followed by any intermediate CA certificates.
     pub chain: String,
     refresh_at: Timestamp,
 }
 
 /// The certificates of one pod.
 #[derive(Default)]
-pub struct Certificates(BTreeMap<Place, Slot>);
+pub struct Certificates(BTreeMap<SourceKey, Slot>);
 
-/// One source.
+/// The state of one `podCertificate` source.
 #[derive(Default)]
 struct Slot {
     issued: Option<Arc<Issued>>,
-    /// The next key. It is kept until it has a certificate, because generating one can be expensive.
+    /// The key for the next certificate. It is reused until a certificate is issued, because key generation
+    /// can be expensive.
     key: Option<Key>,
-    /// The name of the request for that key.
+    /// The name of the pending request for `key`.
     request: Option<String>,
-    /// When a signer that has refused is asked again, and what it said.
+    /// The retry time and reason after the signer denied or failed a request.
     refused: Option<(Timestamp, Refusal)>,
-    /// Until when no further warning is recorded.
+    /// Warning events are suppressed until this time.
     quiet_until: Timestamp,
 }
 
@@ -94,8 +96,8 @@ struct Key {
     request: Vec<u8>,
 }
 
-/// What a signer has made of a request.
-enum Answer {
+/// The state of a PodCertificateRequest.
+enum RequestState {
     Pending,
     /// The request was deleted.
     Gone,
@@ -107,7 +109,8 @@ enum Answer {
 }
 
 impl Certificates {
-    /// Gets the certificates of a volume that are missing or due. One that cannot be replaced stays, and fails nothing.
+    /// Obtains a volume's missing or due certificates. A failed renewal keeps the current certificate and is
+    /// not an error.
     pub async fn refresh(&mut self, shared: &Shared, pod: &Pod, volume: &Volume) -> Result<(), Error> {
         let mut outcome = Ok(());
         let sources = volume.projected.as_ref().and_then(|projected| projected.sources.as_deref());
@@ -128,14 +131,14 @@ impl Certificates {
         outcome
     }
 
-    /// What the sources have now.
-    pub fn issued(&self) -> BTreeMap<Place, Arc<Issued>> {
+    /// Returns the current certificate of each source.
+    pub fn issued(&self) -> BTreeMap<SourceKey, Arc<Issued>> {
         self.0.iter().filter_map(|(place, slot)| Some((place.clone(), slot.issued.clone()?))).collect()
     }
 
-    /// When the first is to be looked at again.
+    /// Returns the earliest time at which a certificate needs a refresh or a poll.
     pub fn due(&self, now: Timestamp) -> Option<Timestamp> {
-        self.0.values().filter_map(|slot| Some(next_look(slot.issued.as_ref()?.refresh_at, now))).min()
+        self.0.values().filter_map(|slot| Some(next_poll(slot.issued.as_ref()?.refresh_at, now))).min()
     }
 }
 
@@ -161,7 +164,7 @@ impl Slot {
         Ok(())
     }
 
-    /// Takes the next step towards a new certificate. An error says why there is none yet.
+    /// Advances the issuance of a new certificate. Returns an error until it has been issued.
     async fn replace(
         &mut self,
         shared: &Shared,
@@ -187,19 +190,19 @@ impl Slot {
         self.request = Some(name.clone());
         for wait in waits {
             tokio::time::sleep(*wait).await;
-            match answer(read(shared, pod, &name).await?, key) {
-                Answer::Pending => {}
-                Answer::Gone => {
+            match request_state(read(shared, pod, &name).await?, key) {
+                RequestState::Pending => {}
+                RequestState::Gone => {
                     self.request = None;
                     break;
                 }
-                Answer::Refused(why) => {
+                RequestState::Refused(why) => {
                     self.request = None;
                     self.refused = Some((after(now, limits::POD_CERTIFICATE_RETRY), why.clone()));
                     return Err(why.into());
                 }
-                Answer::Issued { chain, refresh_at } => {
-                    // A node whose clock is far ahead must not ask without pause.
+                RequestState::Issued { chain, refresh_at } => {
+                    // Avoid a request loop if the node's clock is far ahead.
                     let refresh_at = refresh_at.max(after(now, limits::POD_CERTIFICATE_RETRY));
                     let issued = Issued { key: key.pem.clone(), chain, refresh_at };
                     *self = Self { issued: Some(Arc::new(issued)), ..Self::default() };
@@ -211,8 +214,8 @@ impl Slot {
     }
 }
 
-/// The longer a refresh is overdue, the less often it is looked at.
-fn next_look(refresh_at: Timestamp, now: Timestamp) -> Timestamp {
+/// Returns the next poll time. The interval grows the longer a refresh is overdue.
+fn next_poll(refresh_at: Timestamp, now: Timestamp) -> Timestamp {
     if refresh_at > now {
         return refresh_at;
     }
@@ -220,8 +223,9 @@ fn next_look(refresh_at: Timestamp, now: Timestamp) -> Timestamp {
     after(now, overdue.clamp(limits::POD_CERTIFICATE_POLL_MIN, limits::POD_CERTIFICATE_POLL_MAX))
 }
 
-/// What an earlier agent has put into the volume. It is replaced at once, but until then containers can restart, and the other files of
-/// the volume are updated, even if the signer is down.
+/// Loads the existing certificate from the volume after an agent restart. The certificate is due for renewal
+/// immediately. Until it is renewed, it allows containers to restart and the volume's other files to be
+/// updated, even if the signer is down.
 async fn mounted(volume: &Path, source: &PodCertificateProjection, now: Timestamp) -> Option<Issued> {
     let paths = [&source.credential_bundle_path, &source.key_path, &source.certificate_chain_path];
     let (mut key, mut chain) = (String::new(), String::new());
@@ -246,7 +250,7 @@ fn generate(key_type: &str) -> Result<Key, Error> {
         "ECDSAP384" => KeyPair::generate_for(&rcgen::PKCS_ECDSA_P384_SHA384),
         "ECDSAP521" => KeyPair::generate_for(&rcgen::PKCS_ECDSA_P521_SHA512),
         "ED25519" => {
-            // Version 1 of PKCS #8, because OpenSSL 3.0 cannot read version 2.
+            // Use PKCS #8 v1, because OpenSSL 3.0 cannot read v2.
             let document = Ed25519KeyPair::generate().and_then(|key| key.to_pkcs8v1())?;
             let der: &[u8] = document.as_ref();
             KeyPair::try_from(der)
@@ -260,7 +264,7 @@ fn generate(key_type: &str) -> Result<Key, Error> {
     Ok(Key { pem: key.serialize_pem(), request: request.der().to_vec() })
 }
 
-/// Makes a request, which the pod owns, and answers its name.
+/// Creates a PodCertificateRequest owned by the pod and returns its name.
 async fn create(
     shared: &Shared,
     pod: &Pod,
@@ -288,7 +292,8 @@ async fn create(
     Ok(refs::name(&created).to_owned())
 }
 
-/// It lists, because the authorizer may not know a new request yet and would refuse to get it.
+/// Reads a PodCertificateRequest with a `list` call. The node authorizer may not have seen a newly created
+/// object yet, and would deny a `get`.
 async fn read(shared: &Shared, pod: &Pod, name: &str) -> Result<Option<PodCertificateRequest>, Error> {
     let node = spec::of(pod).node_name.as_deref().unwrap_or_default();
     let scope = Scope {
@@ -304,20 +309,22 @@ async fn read(shared: &Shared, pod: &Pod, name: &str) -> Result<Option<PodCertif
     Ok(found.items.first().map(|body| typed::decode(body)).transpose()?)
 }
 
-/// The API server has checked that an issued certificate is one for the key of its request.
-fn answer(request: Option<PodCertificateRequest>, key: &Key) -> Answer {
+/// Determines a request's state. The API server has verified that an issued certificate matches the request's
+/// key.
+fn request_state(request: Option<PodCertificateRequest>, key: &Key) -> RequestState {
     let Some(request) = request.filter(|request| request.spec.stub_pkc_s10_request.0 == key.request) else {
-        return Answer::Gone;
+        return RequestState::Gone;
     };
     let status = request.status.unwrap_or_default();
     if let Some(refusal) = status.conditions.into_iter().flatten().find(|one| one.type_ != "Issued") {
-        return Answer::Refused(Refusal(request.spec.signer_name, Box::new(refusal)));
+        return RequestState::Refused(Refusal(request.spec.signer_name, Box::new(refusal)));
     }
     match (status.certificate_chain, status.begin_refresh_at) {
-        (Some(chain), Some(refresh_at)) => {
-            Answer::Issued { chain: api::pem::certificate_blocks(&chain).collect(), refresh_at: refresh_at.0 }
-        }
-        _ => Answer::Pending,
+        (Some(chain), Some(refresh_at)) => RequestState::Issued {
+            chain: api::pem::certificate_blocks(&chain).collect(),
+            refresh_at: refresh_at.0,
+        },
+        _ => RequestState::Pending,
     }
 }
 
@@ -329,7 +336,7 @@ mod tests {
     fn a_silent_signer_is_polled_less_and_less_often() {
         let at = |seconds| Timestamp::from_second(seconds).unwrap();
         for (now, expect) in [(0, 100), (100, 110), (130, 160), (1_000, 1_120)] {
-            assert_eq!(next_look(at(100), at(now)), at(expect), "{now}");
+            assert_eq!(next_poll(at(100), at(now)), at(expect), "{now}");
         }
     }
 

@@ -1,11 +1,12 @@
-//! Failures of volumes, in upstream's words. With its causes, each message becomes an event.
+//! Volume errors, with upstream's messages. Each is recorded as an event, with its causes.
 
 use std::{io, path::PathBuf};
 
 use super::{certificate, csi, local, token};
 use crate::{budget, env};
 
-/// A volume that could not be set up. Upstream's message has a space before the colon.
+/// A volume that could not be set up. The message ends in a space to match the kubelet, which prints a space
+/// before the colon that introduces the cause.
 #[derive(Debug, thiserror::Error)]
 #[error("MountVolume.SetUp failed for volume {volume:?} ")]
 pub struct Failure {
@@ -34,9 +35,9 @@ pub enum Error {
     NoBlockMode,
     #[error("no volume plugin matched")]
     NoPlugin,
-    #[error("the medium must name a size, as the pod asks for huge pages of several")]
+    #[error("the medium must specify a page size, because the pod requests several huge page sizes")]
     AmbiguousPageSize,
-    #[error("the pod does not ask for the huge pages of the medium HugePages{0}")]
+    #[error("the pod does not request the huge pages of the medium HugePages{0}")]
     PageSize(String),
     #[error("hostPath type check failed: {0} is not {1}")]
     HostPathMismatch(String, &'static str),
@@ -48,7 +49,7 @@ pub enum Error {
     SecretKey(String),
     #[error("invalid path: {0:?} must be relative and may not contain '..'")]
     InvalidPath(String),
-    #[error("the {0} is not there yet")]
+    #[error("the {0} has not been issued yet")]
     NotIssued(&'static str),
     #[error("combination of signerName and labelSelector matched zero ClusterTrustBundles")]
     NoTrustBundle,
@@ -70,7 +71,7 @@ pub enum Error {
     File(PathBuf, #[source] io::Error),
     #[error("{0} {1}")]
     Operation(&'static str, PathBuf, #[source] io::Error),
-    #[error("setting volumes up was interrupted")]
+    #[error("volume setup was interrupted")]
     Interrupted,
     #[error(transparent)]
     Owner(#[from] api::Invalid),
@@ -90,7 +91,7 @@ pub enum Error {
     Task(#[from] tokio::task::JoinError),
 }
 
-/// Why a PersistentVolumeClaim does not lead to a PersistentVolume.
+/// An error resolving a PersistentVolumeClaim to its PersistentVolume.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum ClaimError {

@@ -1,6 +1,7 @@
-//! How full the volumes behind claims are that have no storage driver to say so.
+//! Usage statistics for persistent volumes without a CSI driver.
 //!
-//! The figures are those of the file system: of the volume alone where that has a quota for it, else of all that shares the disk.
+//! The values come from the filesystem. They cover only the volume if it has a quota, and the whole disk
+//! otherwise.
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 
@@ -14,17 +15,18 @@ use super::csi::{
 };
 use crate::{limits, options::Options, spec};
 
-/// Available, in all and in use: bytes, then inodes.
-type Figures = ([i64; 3], [i64; 3]);
+/// Available, total and used amounts of bytes and of inodes.
+type FilesystemStats = ([i64; 3], [i64; 3]);
 
-/// The looks that have not ended, by the place of their volume. A server that is gone never answers, and must not get a thread each time.
+/// Unfinished measurements, by volume path. Measuring a volume on an unreachable file server blocks a thread
+/// indefinitely, so no new measurement starts while one is unfinished.
 #[derive(Default)]
-pub(super) struct Looks(BTreeMap<PathBuf, JoinHandle<Option<Figures>>>);
+pub(super) struct StatsCollector(BTreeMap<PathBuf, JoinHandle<Option<FilesystemStats>>>);
 
-impl Looks {
-    /// Adds the claims of these pods.
+impl StatsCollector {
+    /// Measures these pods' claims and adds the results to `usages`.
     pub(super) async fn add(&mut self, options: &Options, pods: &[Arc<Pod>], usages: &mut Usages) {
-        self.0.retain(|_, look| !look.is_finished());
+        self.0.retain(|_, measurement| !measurement.is_finished());
         let mut begun = Vec::new();
         for pod in pods {
             for volume in spec::of(pod).volumes.iter().flatten() {
@@ -37,21 +39,21 @@ impl Looks {
             }
         }
         let deadline = Instant::now() + limits::VOLUME_FILL_TIMEOUT;
-        for (pod, volume, claim, place, mut look) in begun {
-            match tokio::time::timeout_at(deadline, &mut look).await {
+        for (pod, volume, claim, place, mut measurement) in begun {
+            match tokio::time::timeout_at(deadline, &mut measurement).await {
                 Ok(Ok(Some((bytes, inodes)))) => {
                     let usage = Usage { volume: volume.name.clone(), claim: Some(claim), bytes, inodes };
                     usages.entry(spec::uid(pod).to_owned()).or_default().push(usage);
                 }
                 Ok(_) => {}
-                Err(_) => drop(self.0.insert(place, look)),
+                Err(_) => drop(self.0.insert(place, measurement)),
             }
         }
     }
 }
 
-fn read(place: &std::path::Path) -> Option<Figures> {
-    if std::fs::read_link(place).is_ok_and(|target| layout::is_of_driver(&target)) || !place.is_dir() {
+fn read(place: &std::path::Path) -> Option<FilesystemStats> {
+    if std::fs::read_link(place).is_ok_and(|target| layout::is_csi_path(&target)) || !place.is_dir() {
         return None;
     }
     let stat = rustix::fs::statvfs(place).ok()?;
@@ -79,7 +81,7 @@ mod tests {
             std::fs::create_dir_all(crate::volume::path(&options.pod_dir("u"), volume)).unwrap();
         }
         let mut usages = Usages::new();
-        Looks::default().add(&options, &[Arc::new(pod)], &mut usages).await;
+        StatsCollector::default().add(&options, &[Arc::new(pod)], &mut usages).await;
         let [usage] = &usages["u"][..] else { panic!("{usages:?}") };
         assert!(
             usage.claim.as_deref() == Some("data") && usage.bytes[1] >= usage.bytes[0].max(1),

@@ -1,4 +1,4 @@
-//! hostPath volumes: what may be there and what is made.
+//! Type checks and path creation for hostPath volumes.
 
 use std::{
     fs, io,
@@ -7,7 +7,7 @@ use std::{
 
 use super::Error;
 
-/// Checks (and for the `...OrCreate` types makes) a path of the host.
+/// Checks a host path's type, and creates it for the `...OrCreate` types.
 pub fn check(path: &str, r#type: &str) -> Result<(), Error> {
     let kind = fs::metadata(path).ok().map(|found| found.file_type());
     let not_created = |e| Error::Operation("create", path.into(), e);
@@ -25,17 +25,18 @@ pub fn check(path: &str, r#type: &str) -> Result<(), Error> {
     if is_expected { Ok(()) } else { Err(Error::HostPathMismatch(path.to_owned(), expected)) }
 }
 
-/// With its parents. Their modes are not changed afterwards: that could reach what a pod puts in their place.
+/// Creates a directory and its parents. Avoids a later `chmod`, which could hit a symlink swapped in by a
+/// pod.
 fn make_dir(path: &str) -> io::Result<()> {
     fs::DirBuilder::new().recursive(true).mode(0o755).create(path)
 }
 
-/// Without its parents, as upstream.
+/// Creates a file but not its parent directories, as upstream.
 fn make_file(path: &str) -> io::Result<()> {
     let file = fs::OpenOptions::new().write(true).create_new(true).mode(0o644).open(path);
     match file {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
-        // Somebody was faster: with a file, or the runtime says what is wrong.
+        // The path may have been created concurrently. If it is not a file, the runtime reports the error.
         _ => Ok(()),
     }
 }
@@ -45,7 +46,7 @@ mod tests {
     use super::check;
 
     #[test]
-    fn types_are_checked_and_made() {
+    fn path_types_are_checked_and_created() {
         let dir = tempfile::tempdir().unwrap();
         let path = |name: &str| dir.path().join(name).to_string_lossy().into_owned();
         assert!(check(&path("none"), "").is_ok());

@@ -1,8 +1,9 @@
-//! Volumes of pods: setting them up, keeping them up to date, taking them down.
+//! Pod volume setup, refresh and teardown.
 //!
-//! Set-up is idempotent: it runs once at start, again after an agent restart, and whenever a source changed.
-//! Layout, below the pod's directory: `volumes/kubernetes.io~<plugin>/<volume name>`. For claims that may be a link to where the
-//! data is, so that removing the pod's directory can never remove data. Local volumes are also mounted at the kubelet's path.
+//! Setup is idempotent. It runs at pod start, after an agent restart, and whenever a source changes. Volumes
+//! are at `volumes/kubernetes.io~<plugin>/<volume name>` in the pod's directory. For a PersistentVolumeClaim,
+//! this path may be a symlink, so that removing the pod's directory never deletes the data. Local volumes are
+//! also mounted at the path where the kubelet would mount them.
 
 pub mod atomic;
 pub mod certificate;
@@ -41,7 +42,7 @@ use crate::{
     sys::{Kernel, kernel::Tmpfs, tree},
 };
 
-/// What the API has issued for one pod. It is lost with the agent, and asked for anew.
+/// The credentials issued for one pod. Held in memory and requested again after an agent restart.
 #[derive(Default)]
 pub struct Credentials {
     /// Service account tokens.
@@ -50,42 +51,42 @@ pub struct Credentials {
     pub certificates: certificate::Certificates,
 }
 
-/// What is to be done for one volume; computed without effects.
+/// The setup that a volume needs, computed without side effects.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Work {
-    /// Files, written all at once; on a tmpfs if they are secret.
+    /// Files that are written atomically.
     Files {
-        /// Which.
+        /// The files to write.
         files: Payload,
-        /// Never touches a disk.
+        /// Whether to use a tmpfs, so that the files never reach a disk.
         secret: bool,
     },
-    /// An empty directory, in memory if so asked.
+    /// An emptyDir volume.
     Empty {
-        /// On a tmpfs.
+        /// Whether to use a tmpfs.
         memory: bool,
-        /// Bytes of the tmpfs.
+        /// The tmpfs size, in bytes.
         size_bytes: u64,
     },
-    /// An empty directory whose files are huge pages.
+    /// An emptyDir volume backed by huge pages.
     HugePages {
-        /// Bytes of one page.
+        /// The page size, in bytes.
         page_bytes: u64,
     },
-    /// Nothing: the runtime shows an image to each container that wants it.
+    /// An image volume. Needs no setup, because the runtime mounts it.
     Image,
-    /// A path of the host.
+    /// A hostPath volume.
     Host {
-        /// Where.
+        /// The path on the host.
         path: String,
-        /// What has to be there.
+        /// The hostPath type, such as `Directory`.
         r#type: String,
     },
     /// Data that outlives the pod.
     Persistent(Source),
 }
 
-/// Decides what a volume needs.
+/// Determines how to set up a volume.
 pub fn work(inputs: &payload::Inputs<'_>, volume: &Volume) -> Result<Work, Failure> {
     let failed = |error: Error| Failure::new(&volume.name, error);
     if let Some(files) = payload::of(inputs, volume) {
@@ -97,7 +98,7 @@ pub fn work(inputs: &payload::Inputs<'_>, volume: &Volume) -> Result<Work, Failu
             return Ok(Work::HugePages { page_bytes: page_bytes(inputs.facts.pod, size).map_err(failed)? });
         }
         let memory = empty.medium.as_deref() == Some("Memory");
-        // On disk a size limit is only enforced by eviction.
+        // For a disk-backed emptyDir, the size limit is enforced only by eviction.
         return Ok(Work::Empty {
             memory,
             size_bytes: if memory { memory_bytes(&inputs.facts, empty) } else { 0 },
@@ -116,25 +117,28 @@ pub fn work(inputs: &payload::Inputs<'_>, volume: &Volume) -> Result<Work, Failu
     Err(failed(Error::Unsupported))
 }
 
-/// The size of an emptyDir in memory: no more than it may have, and no more than the pod may use, or else than the node has.
+/// Returns the size of a memory-backed emptyDir: the minimum of its size limit, the pod's memory limit and
+/// the node's allocatable memory.
 fn memory_bytes(facts: &Facts<'_>, empty: &EmptyDirVolumeSource) -> u64 {
-    let asked = empty.size_limit.as_ref().and_then(|size| size.0.parse::<Quantity>().ok());
+    let requested = empty.size_limit.as_ref().and_then(|size| size.0.parse::<Quantity>().ok());
     let sizes = [
-        asked.map_or(0, Quantity::units),
+        requested.map_or(0, Quantity::units),
         resources::of_pod(facts.pod).memory_limit_in_bytes,
         facts.allocatable.memory_bytes,
     ];
     sizes.into_iter().filter(|size| *size > 0).min().and_then(|size| u64::try_from(size).ok()).unwrap_or(0)
 }
 
-/// The size of the pages of an emptyDir: what follows `HugePages` in its medium, such as `-2Mi`, or else the only size that the pod asks for.
+/// Returns an emptyDir's huge page size: the suffix of its `HugePages` medium, such as `-2Mi`, or else the
+/// only size that the pod requests.
 fn page_bytes(pod: &Pod, named: &str) -> Result<u64, Error> {
     let bytes = |text: &str| u64::try_from(text.parse::<Quantity>().ok()?.units()).ok();
-    let asked = resources::huge_pages(pod).into_keys();
-    let asked: Vec<u64> = asked.filter_map(|name| bytes(name.strip_prefix(resources::HUGE_PAGES)?)).collect();
-    match (named.strip_prefix('-').map(bytes), asked.as_slice()) {
+    let requested = resources::huge_pages(pod).into_keys();
+    let requested: Vec<u64> =
+        requested.filter_map(|name| bytes(name.strip_prefix(resources::HUGE_PAGES)?)).collect();
+    match (named.strip_prefix('-').map(bytes), requested.as_slice()) {
         (None, [only]) => Ok(*only),
-        (Some(Some(size)), _) if asked.contains(&size) => Ok(size),
+        (Some(Some(size)), _) if requested.contains(&size) => Ok(size),
         (None, [_, _, ..]) => Err(Error::AmbiguousPageSize),
         _ => Err(Error::PageSize(named.to_owned())),
     }
@@ -147,7 +151,7 @@ pub fn scratch(pod: &Pod) -> impl Iterator<Item = &Volume> {
     spec::of(pod).volumes.iter().flatten().filter(on_disk)
 }
 
-/// Where a volume is on the host.
+/// Returns a volume's path on the host.
 pub fn path(pod_dir: &Path, volume: &Volume) -> PathBuf {
     if let Some(host) = &volume.host_path {
         return PathBuf::from(&host.path);
@@ -155,15 +159,15 @@ pub fn path(pod_dir: &Path, volume: &Volume) -> PathBuf {
     pod_dir.join("volumes").join(format!("kubernetes.io~{}", plugin(volume))).join(&volume.name)
 }
 
-/// What containers are given of a volume that is set up: its place, or what that links to.
+/// Returns the host path to mount into containers: the volume's path or, for claims, its symlink target.
 pub fn root(pod_dir: &Path, volume: &Volume) -> PathBuf {
     let at = path(pod_dir, volume);
-    // A hostPath may be a link itself, which is the runtime's to follow.
+    // A hostPath may itself be a symlink, which the runtime resolves.
     let link = (plugin(volume) == persistent::PLUGIN).then(|| fs::read_link(&at).ok()).flatten();
     link.unwrap_or(at)
 }
 
-/// What metrics call the kind of a volume.
+/// Returns a volume's plugin name, as used in metrics.
 pub fn plugin_name(volume: &Volume) -> &'static str {
     match plugin(volume) {
         _ if volume.host_path.is_some() => "kubernetes.io/host-path",
@@ -196,7 +200,7 @@ fn plugin(volume: &Volume) -> &'static str {
     }
 }
 
-/// Whether containers may never write to a volume.
+/// Whether a volume is always mounted read-only.
 pub fn is_read_only(volume: &Volume) -> bool {
     is_generated(volume)
         || volume.persistent_volume_claim.as_ref().is_some_and(|claim| claim.read_only == Some(true))
@@ -212,7 +216,7 @@ fn is_generated(volume: &Volume) -> bool {
         || volume.downward_api.is_some()
 }
 
-/// Does the work of all volumes of a pod, off the async threads.
+/// Sets up a pod's volumes on a blocking thread.
 pub async fn set_up(
     kernel: Arc<dyn Kernel>,
     pod: Arc<Pod>,
@@ -229,7 +233,7 @@ pub async fn set_up(
         let mut failed = None;
         for (volume, work) in &works {
             let at = path(&pod_dir, volume);
-            // Whoever may only read a volume leaves its owners alone.
+            // Do not change the ownership of read-only volumes.
             let ownership = ownership.filter(|_| !is_read_only(volume));
             if let Err(error) = set_up_one(&*kernel, &at, work, (group, ownership), now) {
                 failed.get_or_insert(Failure::new(&volume.name, error));
@@ -264,7 +268,7 @@ fn set_up_one(
             if kernel.is_mount_point(at).map_err(io)? {
                 return Ok(());
             }
-            // Sticky, as a tmpfs is by default and so under a kubelet.
+            // Keep the sticky bit, which is the tmpfs default and matches the kubelet.
             let mode = if group.is_some() { 0o3777 } else { 0o1777 };
             kernel.mount_tmpfs(at, Tmpfs { size_bytes: *size_bytes, mode, group }).map_err(io)
         }
@@ -285,7 +289,7 @@ fn set_up_one(
     }
 }
 
-/// A directory with exactly this mode if it is new.
+/// Creates a directory with exactly this mode, unless it exists.
 fn make_dir(path: &Path, mode: u32) -> io::Result<()> {
     if path.exists() {
         return Ok(());
@@ -294,12 +298,13 @@ fn make_dir(path: &Path, mode: u32) -> io::Result<()> {
     tree::make(rustix::fs::CWD, path, mode)
 }
 
-/// A directory that all containers of a pod may write to. It gets its name when it is ready, so a crash leaves no half of it.
+/// Creates a directory that all of a pod's containers can write to. It is renamed into place when ready, so a
+/// crash cannot leave it half initialized.
 fn make_empty(kernel: &dyn Kernel, at: &Path, group: Option<u32>) -> io::Result<()> {
     if at.exists() {
         return Ok(());
     }
-    // Names of volumes have no dots.
+    // This cannot collide with another volume, because volume names contain no dots.
     let fresh = at.with_extension("new");
     tree::remove(&fresh)?;
     make_dir(&fresh, 0o777)?;
@@ -307,14 +312,14 @@ fn make_empty(kernel: &dyn Kernel, at: &Path, group: Option<u32>) -> io::Result<
     fs::rename(fresh, at)
 }
 
-/// Takes all volumes away from a pod that runs no more.
-pub async fn take_away(shared: &Arc<Shared>, pod_uid: &str) -> Result<(), Error> {
-    // First, because the rest would unmount what drivers must.
+/// Tears down all volumes of a terminated pod.
+pub async fn tear_down_all(shared: &Arc<Shared>, pod_uid: &str) -> Result<(), Error> {
+    // CSI volumes come first, because only their drivers may unmount them.
     csi::unmount::all(shared, pod_uid).await?;
     tear_down(Arc::clone(&shared.kernel), shared.options.pod_dir(pod_uid)).await
 }
 
-/// Unmounts everything of a pod and removes its volumes. Host paths are never touched. Idempotent.
+/// Unmounts all of a pod's mounts and removes its volumes. Never touches host paths. Idempotent.
 pub async fn tear_down(kernel: Arc<dyn Kernel>, pod_dir: PathBuf) -> Result<(), Error> {
     let all = move || {
         let volumes = pod_dir.join("volumes");
@@ -322,7 +327,7 @@ pub async fn tear_down(kernel: Arc<dyn Kernel>, pod_dir: PathBuf) -> Result<(), 
         for point in kernel.mounts_below(&pod_dir).map_err(io)? {
             kernel.unmount(&point).map_err(|e| Error::Operation("unmount", point, e))?;
         }
-        // What could not be unmounted must not be deleted from within.
+        // Never delete files inside a volume that is still mounted.
         if let Some(left) = kernel.mounts_below(&pod_dir).map_err(io)?.first() {
             return Err(Error::StillMounted(left.clone()));
         }
@@ -375,10 +380,10 @@ mod tests {
     }
 
     #[test]
-    fn directories_are_complete_or_not_there() {
+    fn directories_are_created_atomically() {
         let dir = tempfile::tempdir().unwrap();
         let at = dir.path().join("kubernetes.io~empty-dir/cache");
-        // What a crash left behind.
+        // Simulate leftovers from a crash.
         fs::create_dir_all(at.with_extension("new").join("half")).unwrap();
         make_empty(&crate::sys::kernel::Fake::default(), &at, Some(7)).unwrap();
         let mode = std::os::unix::fs::MetadataExt::mode(&fs::metadata(&at).unwrap());
@@ -388,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn a_volume_has_huge_pages_of_a_size_that_its_pod_asks_for() {
+    fn a_volume_uses_a_huge_page_size_requested_by_its_pod() {
         let (one, two) =
             (json!({"hugepages-2Mi": "4Mi"}), json!({"hugepages-2Mi": "4Mi", "hugepages-1Gi": "1Gi"}));
         for (limits, named, expected) in [

@@ -1,6 +1,6 @@
 //! Volume mounts.
 //!
-//! Which path of the host a container sees where.
+//! Maps host paths to container paths.
 
 use std::{
     collections::BTreeMap,
@@ -25,7 +25,7 @@ use crate::{
     sys::{kernel::Kernel, tree},
 };
 
-/// Images that are there to be mounted, by the name of their volume.
+/// The pulled images of image volumes, by volume name.
 pub type Images = BTreeMap<String, v1::ImageSpec>;
 
 /// Why a volume cannot be mounted in a container.
@@ -52,8 +52,8 @@ pub enum Error {
     Budget(#[from] Exceeded),
 }
 
-/// The mounts a container's specification asks for. `variables` is its environment, for `subPathExpr`.
-/// Directories for sub-paths are made here, so this must run after the volumes are set up.
+/// Returns the CRI mounts for a container's `volumeMounts`. `variables` is its environment, for
+/// `subPathExpr`. Creates `subPath` directories, so it must run after volume setup.
 pub fn of(
     pod: &Pod,
     container: &Container,
@@ -78,7 +78,8 @@ pub fn of(
     Ok(mounts)
 }
 
-/// Creates the mount points inside a volume that only the agent writes. The runtime cannot, because it mounts the volume read-only.
+/// Creates nested mount points inside an agent-generated volume. The runtime cannot create them because it
+/// mounts the volume read-only.
 fn create_nested_mount_points(outer: &v1::Mount, all: &[v1::Mount]) -> Result<(), Error> {
     for inner in all {
         let relative = Path::new(&inner.container_path).strip_prefix(&outer.container_path).ok();
@@ -114,7 +115,7 @@ fn of_image(
     })
 }
 
-/// Whether mounts below a read-only one are to be read-only as well.
+/// Whether the mount requests recursive read-only mode.
 pub fn is_recursive(mount: &VolumeMount) -> bool {
     matches!(mount.recursive_read_only.as_deref(), Some("Enabled" | "IfPossible"))
 }
@@ -131,10 +132,11 @@ fn one(
     let volume = volumes.iter().find(|v| v.name == mount.name);
     let volume = volume.ok_or_else(|| Error::NoVolume(mount.name.clone()))?;
     let root = super::root(pod_dir, volume);
-    // Only what the agent keeps may get a pod's SELinux label: other files of the host have theirs for a reason.
+    // Relabel only agent-managed paths. Other host files must keep their SELinux labels.
     let is_managed = pod_dir.ancestors().nth(2).is_some_and(|agent| root.starts_with(agent));
     let selinux_relabel = is_managed && volume.host_path.is_none();
-    // The runtime would create an empty directory for a container that restarts.
+    // Fail if the data is missing. Otherwise, the runtime would create an empty directory for a restarting
+    // container.
     if is_managed && !root.exists() && super::path(pod_dir, volume).is_symlink() {
         return Err(Error::DataMissing(mount.name.clone()));
     }
@@ -160,13 +162,13 @@ fn one(
     })
 }
 
-/// The block devices that a container's specification asks for.
+/// Returns the CRI devices for a container's `volumeDevices`.
 pub fn devices(pod: &Pod, container: &Container, pod_dir: &Path) -> Result<Vec<v1::Device>, Error> {
     let volumes = spec::of(pod).volumes.as_deref().unwrap_or(&[]);
     let one = |device: &VolumeDevice| {
         let volume = volumes.iter().find(|volume| volume.name == device.name);
         let volume = volume.ok_or_else(|| Error::NoVolume(device.name.clone()))?;
-        // The runtime asks what is there, and a link is no device.
+        // Resolve symlinks, because the runtime requires a device node.
         let host = super::root(pod_dir, volume).canonicalize();
         let host = host.map_err(|e| Error::Device(device.name.clone(), e))?;
         let may = if super::is_read_only(volume) { "r" } else { "mrw" };
@@ -206,8 +208,8 @@ fn sub_path(variables: &[(String, String)], mount: &VolumeMount) -> Result<Optio
     }
 }
 
-/// Opens what a sub-path names, and makes directories where there is nothing. It must not lead out of its volume, also not
-/// through symbolic links, whatever containers that share the volume do with them meanwhile.
+/// Opens a `subPath`, creating missing directories. The path cannot escape the volume, even if other
+/// containers swap in symlinks concurrently.
 fn open_inside(root: &Path, sub: &str) -> Result<OwnedFd, Error> {
     let failed = |e: io::Error| match Errno::from_io_error(&e) {
         Some(Errno::XDEV | Errno::LOOP) => Error::SubPathEscapes(sub.to_owned()),
@@ -217,7 +219,7 @@ fn open_inside(root: &Path, sub: &str) -> Result<OwnedFd, Error> {
     let flags = OFlags::PATH | OFlags::CLOEXEC;
     let root =
         rustix::fs::open(root, flags | OFlags::DIRECTORY, Mode::empty()).map_err(|e| failed(e.into()))?;
-    // Whoever may write to the volume may write to what is made in it.
+    // New directories inherit the mode of the volume's root.
     let mode = fstat(&root).map_err(|e| failed(e.into()))?.st_mode & 0o7777;
     let open = |path: &Path| {
         openat2(&root, path, flags, Mode::empty(), ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS)
@@ -238,13 +240,15 @@ fn open_inside(root: &Path, sub: &str) -> Result<OwnedFd, Error> {
     Ok(at)
 }
 
-/// Shows a sub-path at a place that no container can change, and returns that: by its name in the volume it could be another thing when it is mounted.
+/// Bind-mounts a `subPath` at a location that containers cannot modify, and returns that location. Passing
+/// the original path to the runtime would be unsafe, because a container could replace it with a symlink
+/// before it is mounted.
 fn pinned(kernel: &dyn Kernel, root: &Path, sub: &str, place: &Path) -> Result<PathBuf, Error> {
     let failed = |e: io::Error| Error::PrepareSubPath(sub.to_owned(), e);
     let open = open_inside(root, sub)?;
     let is_directory = FileType::from_raw_mode(fstat(&open).map_err(|e| failed(e.into()))?.st_mode).is_dir();
     while kernel.is_mount_point(place).map_err(failed)? {
-        // Of the container before this one.
+        // Remove the previous container instance's mount.
         kernel.unmount(place).map_err(failed)?;
     }
     let parent = place.parent().unwrap_or(Path::new("/"));
@@ -252,7 +256,7 @@ fn pinned(kernel: &dyn Kernel, root: &Path, sub: &str, place: &Path) -> Result<P
     match (is_directory, place.is_dir()) {
         (true, true) => {}
         (true, false) => {
-            // None is there, or a file.
+            // The mount point is missing or is a file.
             drop(std::fs::remove_file(place));
             std::fs::create_dir(place).map_err(failed)?;
         }
@@ -260,7 +264,7 @@ fn pinned(kernel: &dyn Kernel, root: &Path, sub: &str, place: &Path) -> Result<P
             if is_dir {
                 std::fs::remove_dir(place).map_err(failed)?;
             }
-            // Never emptied: were something mounted there, it would be that.
+            // Never truncate: if a file were still mounted here, its data would be lost.
             std::fs::File::options().append(true).create(true).open(place).map_err(failed)?;
         }
     }
@@ -305,13 +309,13 @@ mod tests {
             assert!(pin(outside).is_err(), "{outside}");
         }
         assert!(pin(".").is_ok() && pin("./a//b/").is_ok());
-        // A link may lead up as long as it stays in the volume.
+        // A symlink may contain `..` as long as it stays inside the volume.
         symlink("../within", root.join("a/up")).unwrap();
         assert!(pin("a/up/c").is_ok() && root.join("a/c").is_dir());
     }
 
     #[test]
-    fn what_is_made_for_a_sub_path_never_changes_the_host() {
+    fn creating_a_sub_path_never_modifies_the_host() {
         use std::{
             fs,
             os::unix::fs::{MetadataExt, PermissionsExt},
@@ -325,7 +329,7 @@ mod tests {
         fs::set_permissions(&secret, fs::Permissions::from_mode(0o700)).unwrap();
         let is_over = AtomicBool::new(false);
         std::thread::scope(|scope| {
-            // A container that shares the volume puts a link where the directory was just made.
+            // Simulate another container replacing the new directory with a symlink.
             scope.spawn(|| {
                 let name = root.join("x");
                 while !is_over.load(Ordering::Relaxed) {
@@ -348,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_mounted_stays_what_it_was() {
+    fn a_mounted_sub_path_cannot_be_swapped() {
         let dir = tempfile::tempdir().unwrap();
         let (root, place) = (dir.path().join("volume"), dir.path().join("place"));
         std::fs::create_dir_all(root.join("x")).unwrap();
@@ -361,7 +365,7 @@ mod tests {
         symlink("/etc", root.join("x")).unwrap();
         let seen = place.join("mine").exists();
 
-        // The next container has a file there, and the one after that the same.
+        // Later container instances repeatedly mount a file at the same location.
         std::fs::write(root.join("file"), "text").unwrap();
         let read = [0; 3].map(|_| {
             pinned(&Linux, &root, "file", &place).unwrap();

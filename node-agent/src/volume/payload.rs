@@ -1,4 +1,4 @@
-//! The files a volume shows: computed from ConfigMaps, Secrets, fields, tokens and certificates; nothing is written here.
+//! Computes a volume's files from ConfigMaps, Secrets, pod fields, tokens and certificates. Writes nothing.
 
 use std::{
     collections::BTreeMap,
@@ -14,7 +14,7 @@ use k8s_openapi::api::core::v1::{
 
 use super::{
     Error,
-    certificate::{Issued, Place},
+    certificate::{Issued, SourceKey},
     trust_bundle,
 };
 use crate::{
@@ -23,66 +23,66 @@ use crate::{
     limits, spec,
 };
 
-/// Mode of files when nobody says.
+/// The default file mode.
 const MODE_DEFAULT: i32 = 0o644;
 
-/// One file.
+/// A file in a volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct File {
-    /// What is in it.
+    /// The file's contents.
     pub data: Vec<u8>,
-    /// Its permissions.
+    /// The permission bits.
     pub mode: u32,
-    /// The user that it belongs to, if not root.
+    /// The owner's UID, or `None` for root.
     pub owner: Option<u32>,
 }
 
 /// Files by relative path.
 pub type Payload = BTreeMap<String, File>;
 
-/// A service account token that a projected volume asks for.
+/// The parameters of a requested service account token.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct TokenAsk {
-    /// For whom; empty for the API server.
+pub struct TokenSpec {
+    /// The token's audience. Empty for the API server.
     pub audience: String,
-    /// Seconds it shall be good for.
+    /// The requested lifetime, in seconds.
     pub expiration_s: i64,
 }
 
-/// Finds the ClusterTrustBundles with the name or the signer of a source.
+/// Looks up the ClusterTrustBundles that match a projection's name or signer.
 pub type TrustBundles<'a> =
     dyn Fn(&ClusterTrustBundleProjection) -> Result<Vec<Arc<ClusterTrustBundle>>, env::Error> + 'a;
 
-/// What a volume is made from.
+/// The inputs for generating a volume's files.
 pub struct Inputs<'a> {
     /// The pod and its node.
     pub facts: Facts<'a>,
     /// ConfigMaps and Secrets.
     pub sources: &'a dyn Sources,
-    /// Tokens that were got for the pod.
-    pub tokens: &'a BTreeMap<TokenAsk, String>,
+    /// The tokens issued for the pod.
+    pub tokens: &'a BTreeMap<TokenSpec, String>,
     /// Certificates that were issued for the pod.
-    pub certificates: &'a BTreeMap<Place, Arc<Issued>>,
+    pub certificates: &'a BTreeMap<SourceKey, Arc<Issued>>,
     /// ClusterTrustBundles.
     pub trust_bundles: &'a TrustBundles<'a>,
-    /// What is left for the files of all volumes of the pod.
+    /// The size budget shared by all of the pod's volumes.
     pub budget: Budget,
 }
 
 /// The tokens a volume needs.
-pub fn tokens(volume: &Volume) -> Vec<TokenAsk> {
+pub fn tokens(volume: &Volume) -> Vec<TokenSpec> {
     let sources = volume.projected.iter().flat_map(|p| p.sources.iter().flatten());
-    sources.filter_map(|s| s.service_account_token.as_ref()).map(ask).collect()
+    sources.filter_map(|s| s.service_account_token.as_ref()).map(token_spec).collect()
 }
 
-fn ask(token: &k8s_openapi::api::core::v1::ServiceAccountTokenProjection) -> TokenAsk {
-    TokenAsk {
+fn token_spec(token: &k8s_openapi::api::core::v1::ServiceAccountTokenProjection) -> TokenSpec {
+    TokenSpec {
         audience: token.audience.clone().unwrap_or_default(),
         expiration_s: token.expiration_seconds.unwrap_or(3_600),
     }
 }
 
-/// The files of a volume; `None` if the volume is not made of files.
+/// Returns a volume's files, or `None` if its type has no generated files.
 pub fn of(inputs: &Inputs<'_>, volume: &Volume) -> Option<Result<Payload, Error>> {
     if let Some(source) = &volume.config_map {
         let mode = source.default_mode;
@@ -112,7 +112,8 @@ fn projected(inputs: &Inputs<'_>, volume: &str, source: &ProjectedVolumeSource) 
             payload.extend(downward(inputs, from.items.as_deref(), mode)?);
         }
         if let Some(token) = &part.service_account_token {
-            let text = inputs.tokens.get(&ask(token)).ok_or(Error::NotIssued("service account token"))?;
+            let text =
+                inputs.tokens.get(&token_spec(token)).ok_or(Error::NotIssued("service account token"))?;
             payload.extend(credential(inputs, &token.path, text.clone(), mode)?);
         }
         if let Some(from) = &part.cluster_trust_bundle {
@@ -136,7 +137,7 @@ fn projected(inputs: &Inputs<'_>, volume: &str, source: &ProjectedVolumeSource) 
     Ok(payload)
 }
 
-/// One file that has the mode and owner of a token.
+/// Builds a single file with the same mode and owner as a token.
 fn credential(inputs: &Inputs<'_>, path: &str, text: String, mode: Option<i32>) -> Result<Payload, Error> {
     let (mode, owner) = token_access(inputs.facts.pod, mode);
     let mut file = Payload::new();
@@ -145,7 +146,8 @@ fn credential(inputs: &Inputs<'_>, path: &str, text: String, mode: Option<i32>) 
     Ok(file)
 }
 
-/// Mode and owner of a token. It is closed to others where its readers are known: the pod's group, or the one user of all containers.
+/// Returns a token file's mode and owner. Access is restricted if the pod has an `fsGroup` or all containers
+/// run as the same user.
 fn token_access(pod: &Pod, default: Option<i32>) -> (Option<i32>, Option<u32>) {
     let context = spec::of(pod).security_context.as_ref();
     let of_pod = context.and_then(|context| context.run_as_user);
@@ -200,7 +202,7 @@ fn select(
     missing: fn(String) -> Error,
 ) -> Result<Payload, Error> {
     let mut payload = Payload::new();
-    // Many sources that each take nothing from a large object cost time, too.
+    // Charge for scanning the keys, which takes time even if a source selects none.
     inputs.budget.spend(entries.len() * size_of::<(&str, &[u8])>())?;
     match items.filter(|items| !items.is_empty()) {
         None => {
@@ -256,7 +258,7 @@ fn put(
     Ok(())
 }
 
-/// A relative path without detours, if it stays inside the directory it is relative to.
+/// Normalizes a relative path. Returns `None` if it is absolute or contains `..`.
 pub fn inside(path: &str) -> Option<PathBuf> {
     let mut inside = PathBuf::new();
     for part in Path::new(path).components() {
@@ -274,7 +276,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_closed_to_others_where_its_readers_are_known() {
+    fn a_token_is_not_world_readable_if_its_readers_are_known() {
         use serde_json::json;
         for (of_pod, of_second, expected) in [
             (json!({}), json!({}), (Some(0o644), None)),
@@ -304,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn one_large_key_cannot_be_shown_without_bound() {
+    fn repeated_projection_of_a_large_key_is_bounded() {
         use serde_json::json;
 
         struct Large;

@@ -1,8 +1,8 @@
-//! Persistent volumes: what is behind the claims of a pod, and how it is shown to the pod.
+//! Resolves a pod's claims to PersistentVolumes and makes them available to the pod.
 //!
-//! A claim is looked up once for each pod. What is behind it is then linked to, or mounted at, the place of the volume below
-//! the pod's directory, and that place is all that is asked afterwards: neither a restart of the agent, nor an API that does
-//! not answer, nor a claim that is being deleted changes what a running pod has.
+//! A claim is resolved once per pod. Its volume is then symlinked or mounted in the pod's directory, and only
+//! that path is checked afterward. An agent restart, an API outage or the claim's deletion therefore does not
+//! affect a running pod.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,62 +22,62 @@ use tokio_util::sync::CancellationToken;
 use super::{ClaimError, Error, Failure, Work, csi, host, kubelet_layout, local, make_dir};
 use crate::{limits, shared::Shared, spec, sys::Kernel};
 
-/// The directory, below a pod's volumes, of those that are claims.
+/// The plugin name in the directory path of a pod's claims.
 pub const PLUGIN: &str = "persistent-volume-claim";
 
-/// What a volume is made of.
+/// The storage that backs a volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Source {
-    /// A path of the host, as in hostPath volumes.
+    /// A hostPath volume.
     Host {
-        /// Where.
+        /// The path on the host.
         path: PathBuf,
-        /// What has to be there.
+        /// The hostPath type, such as `Directory`.
         r#type: String,
     },
-    /// A directory of the host that belongs to the volume, so that its owners may be changed.
+    /// A host directory dedicated to the volume, whose ownership may be changed.
     Directory {
-        /// Where.
+        /// The path on the host.
         path: PathBuf,
-        /// What it may hold, if it is one of the [agent's own](super::local).
+        /// The quota in bytes, for [volumes that the agent provisions](super::local).
         size_bytes: Option<u64>,
     },
-    /// A directory of the host, or a block device whose file system is to be mounted. Only the host knows which of the two.
+    /// A host directory, or a block device with a filesystem. Which one is determined at mount time.
     Local {
-        /// Where.
+        /// The path on the host.
         path: PathBuf,
         /// The file system of the device.
         fs_type: Option<String>,
-        /// Options of the device's mount.
+        /// The device's mount options.
         options: Vec<String>,
     },
-    /// A block device of the host, which containers get as it is.
+    /// A raw block device on the host.
     Device(PathBuf),
-    /// A directory of an NFS server.
+    /// An NFS export.
     Nfs {
         /// `server:/path`.
         share: String,
-        /// Options of the mount.
+        /// Mount options.
         options: Vec<String>,
     },
 }
 
-/// The groups that files of a volume are to belong to.
+/// The `fsGroup` ownership to apply to a volume.
 #[derive(Clone, Copy, Debug)]
 pub struct Ownership {
     /// `fsGroup` of the pod.
     pub group: u32,
-    /// `fsGroupChangePolicy` is OnRootMismatch: what looks right at the top is not looked at below.
+    /// Whether `fsGroupChangePolicy` is `OnRootMismatch`, which skips the change if the root already matches.
     pub only_on_mismatch: bool,
 }
 
-/// The source of a volume that names an NFS server itself.
+/// Converts an NFS volume source, adding the mount options in `more`.
 pub fn nfs(source: &NFSVolumeSource, more: &[String]) -> Source {
     let mut options = more.to_vec();
     if source.read_only == Some(true) {
         options.push("ro".into());
     }
-    // IPv6 addresses have colons of their own.
+    // IPv6 addresses need brackets.
     let server = if source.server.contains(':') && !source.server.starts_with('[') {
         format!("[{}]", source.server)
     } else {
@@ -86,8 +86,8 @@ pub fn nfs(source: &NFSVolumeSource, more: &[String]) -> Source {
     Source::Nfs { share: format!("{server}:{}", source.path), options }
 }
 
-/// Looks up what is behind those volumes of a pod that are claims. Claims whose volumes are in their places already are left out
-/// of the first answer, and named in the second.
+/// Resolves a pod's claims. Returns the work for volumes that need setup, and the names of those already set
+/// up.
 pub async fn works(
     shared: &Shared,
     pod: &Arc<Pod>,
@@ -103,14 +103,14 @@ pub async fn works(
     let places: Vec<(String, PathBuf)> =
         claims.iter().map(|volume| (volume.name.clone(), super::path(pod_dir, volume))).collect();
     let (kernel, ours) = (Arc::clone(&shared.kernel), shared.options.volumes_dir());
-    // A server that is gone makes even this wait.
-    let look = move || {
+    // Use a blocking thread, because even this check hangs on an unreachable server.
+    let find_settled = move || {
         let settled =
             places.into_iter().filter(|(_, at)| is_settled(&*kernel, at) && !unlink_if_lost(at, &ours));
         let settled = settled.inspect(|(_, at)| kubelet_layout::restore(&*kernel, at, &ours));
         settled.map(|(name, _)| name).collect::<BTreeSet<_>>()
     };
-    let settled = tokio::task::spawn_blocking(look).await.unwrap_or_default();
+    let settled = tokio::task::spawn_blocking(find_settled).await.unwrap_or_default();
     let left = claims.iter().filter(|volume| !settled.contains(&volume.name));
     let works = left.map(|volume| async move {
         let failed = |error| Failure::new(&volume.name, error);
@@ -120,7 +120,7 @@ pub async fn works(
     (join_all(works).await.into_iter().collect(), settled)
 }
 
-/// Finds what a volume is made of. Where that is for a driver to provide, it has done so afterwards.
+/// Resolves a volume to its source. CSI volumes are published before this returns.
 async fn provide(
     shared: &Shared,
     pod: &Arc<Pod>,
@@ -164,26 +164,28 @@ async fn of_csi(
     volume: &csi::volume::Volume,
     cancel: &CancellationToken,
 ) -> Result<Source, Error> {
-    let given = Box::pin(csi::mount::give(shared, pod, volume, cancel));
+    let given = Box::pin(csi::mount::set_up(shared, pod, volume, cancel));
     Ok(shared.measurements.storage_operation("volume_mount", "kubernetes.io/csi", given).await?)
 }
 
 fn is_settled(kernel: &dyn Kernel, at: &Path) -> bool {
     match fs::read_link(at) {
-        // What drivers provide is gone when the machine has started anew.
-        Ok(target) if csi::layout::is_of_driver(&target) => kernel.is_mount_point(&target).unwrap_or(false),
+        // CSI mounts do not survive a reboot.
+        Ok(target) if csi::layout::is_csi_path(&target) => kernel.is_mount_point(&target).unwrap_or(false),
         Ok(_) => true,
         Err(_) => kernel.is_mount_point(at).unwrap_or(false),
     }
 }
 
-/// Returns whether `at` links to a local volume that is missing, as when its disk was not mounted after a reboot.
+/// Removes the symlink `at` if its local volume is missing, for example because the disk was not mounted
+/// after a reboot. Returns whether the volume is missing.
 ///
-/// Without the link, [`local::open`] checks the directory that appears there later, and withdraws its report of missing data.
+/// Removing the symlink makes [`local::open`] run again, which validates the directory once it reappears and
+/// clears the missing-data report.
 fn unlink_if_lost(at: &Path, ours: &Path) -> bool {
     let is_lost = fs::read_link(at).is_ok_and(|to| to.starts_with(ours) && !to.exists());
     if is_lost {
-        // The pod's next attempt to mount retries this.
+        // On failure, the pod's next mount attempt retries the removal.
         let _ = fs::remove_file(at);
     }
     is_lost
@@ -204,7 +206,7 @@ async fn find(shared: &Shared, pod: &Pod, volume: &Volume, name: &str) -> Result
     check(&found, &claim).map_err(faulty)?;
     if found.spec.as_ref().is_some_and(|spec| spec.node_affinity.is_some()) {
         let node: Node = client.get("", &shared.options.node_name).await.map_err(Error::FetchNode)?;
-        // A pod that names its node has not met the scheduler.
+        // Pods that set `nodeName` bypass the scheduler's node affinity check.
         if !volumes::reaches(&found, spec::labels(&node.metadata)) {
             return Err(Error::NodeAffinity);
         }
@@ -212,7 +214,7 @@ async fn find(shared: &Shared, pod: &Pod, volume: &Volume, name: &str) -> Result
     Ok(found)
 }
 
-/// The volume that a claim has, if pods may begin to use it.
+/// Returns the name of a claim's volume, if the claim is bound and not terminating.
 fn bound_volume(claim: &PersistentVolumeClaim) -> Result<&str, ClaimError> {
     if refs::is_terminating(claim) {
         return Err(ClaimError::Deleting);
@@ -234,7 +236,7 @@ fn check(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Result<(),
     }
 }
 
-/// What a volume is made of. `ours` is where the agent keeps volumes itself.
+/// Returns a PersistentVolume's source. `ours` is the directory of volumes that the agent provisions.
 fn source(volume: &PersistentVolume, ours: &Path) -> Result<Source, Error> {
     let spec = volume.spec.clone().unwrap_or_default();
     let is_block = spec.volume_mode.as_deref() == Some("Block");
@@ -262,7 +264,7 @@ fn source(volume: &PersistentVolume, ours: &Path) -> Result<Source, Error> {
     }
 }
 
-/// Puts a volume into its place. May run again at any time.
+/// Links or mounts a volume at `at`. Idempotent.
 pub fn set_up(
     kernel: &dyn Kernel,
     at: &Path,
@@ -287,7 +289,7 @@ pub fn set_up(
             if let Some(size_bytes) = size_bytes {
                 kernel.limit(path, *size_bytes).map_err(failed)?;
             }
-            give(kernel, path, ownership).map_err(failed)?;
+            apply_ownership(kernel, path, ownership).map_err(failed)?;
             path
         }
         Source::Local { path, fs_type, options } => {
@@ -302,8 +304,11 @@ pub fn set_up(
             make_dir(at, 0o755).map_err(io)?;
             let mounted = kernel.mount_disk(path, fs_type.as_deref(), options, at);
             mounted.map_err(|e| Error::Operation("mount", path.clone(), e))?;
-            // A volume that is mounted counts as set up, so it must not stay mounted with the wrong owners.
-            return give(kernel, at, ownership).inspect_err(|_| drop(kernel.unmount(at))).map_err(io);
+            // Unmount the volume if setting its ownership fails. Otherwise the next attempt would treat the
+            // mounted volume as set up, and it would keep the wrong ownership.
+            return apply_ownership(kernel, at, ownership)
+                .inspect_err(|_| drop(kernel.unmount(at)))
+                .map_err(io);
         }
         Source::Device(path) => {
             host::check(&path.to_string_lossy(), "BlockDevice")?;
@@ -325,8 +330,8 @@ pub fn set_up(
     symlink(target, at).map_err(io)
 }
 
-/// Gives the files of a volume to the pod's group, if it has one.
-fn give(kernel: &dyn Kernel, top: &Path, ownership: Option<Ownership>) -> io::Result<()> {
+/// Applies the pod's `fsGroup` to a volume, if set.
+fn apply_ownership(kernel: &dyn Kernel, top: &Path, ownership: Option<Ownership>) -> io::Result<()> {
     match ownership {
         Some(wanted) if must_change(&fs::metadata(top)?, wanted) => {
             kernel.own_by_group(top, wanted.group, false)
@@ -335,9 +340,9 @@ fn give(kernel: &dyn Kernel, top: &Path, ownership: Option<Ownership>) -> io::Re
     }
 }
 
-/// Whether the files of a volume may belong to others than they should.
+/// Whether a volume needs a recursive ownership change.
 fn must_change(top: &fs::Metadata, wanted: Ownership) -> bool {
-    // What a group needs to share a directory: to read, write and enter it, and to have what is made in it.
+    // Read, write and search permission for owner and group, plus setgid.
     const SHARED: u32 = 0o2770;
     let is_right = top.gid() == wanted.group && top.mode() & SHARED == SHARED;
     !(wanted.only_on_mismatch && is_right)
@@ -355,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn a_volume_is_what_its_source_says() {
+    fn a_volume_is_resolved_from_its_source() {
         let ours = Path::new("/data/volumes");
         let of = |spec: Value| source(&volume(spec), ours).map_err(|e| e.to_string());
         let directory = |path: &str, size_bytes| Ok(Source::Directory { path: path.into(), size_bytes });
@@ -414,7 +419,7 @@ mod tests {
         assert_eq!(put("new", Some(5)), Ok(dir.path().join("new")));
         assert_eq!(kernel.limits.lock().get(&dir.path().join("new")), Some(&5));
         assert!(put("none", None).unwrap_err().contains("does not exist"));
-        // What is linked outlives the pod's directory.
+        // Linked data survives the removal of the pod's directory.
         fs::write(dir.path().join("new/row"), "data").unwrap();
         fs::remove_dir_all(dir.path().join("pod")).unwrap();
         assert_eq!(fs::read_to_string(dir.path().join("new/row")).unwrap(), "data");
@@ -434,12 +439,12 @@ mod tests {
     }
 
     #[test]
-    fn owners_are_changed_unless_the_top_is_right() {
+    fn ownership_is_changed_only_on_root_mismatch() {
         let dir = tempfile::tempdir().unwrap();
         let top = fs::metadata(dir.path()).unwrap();
         let wanted = |group, only_on_mismatch| Ownership { group, only_on_mismatch };
         assert!(must_change(&top, wanted(top.gid(), false)));
-        // A temporary directory is its owner's alone.
+        // A new temporary directory lacks the required group permissions.
         assert!(must_change(&top, wanted(top.gid(), true)));
         fs::set_permissions(dir.path(), std::os::unix::fs::PermissionsExt::from_mode(0o2770)).unwrap();
         let top = fs::metadata(dir.path()).unwrap();

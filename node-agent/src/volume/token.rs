@@ -1,4 +1,4 @@
-//! Service account tokens of pods: asked for through TokenRequest, bound to the pod, renewed in time.
+//! Requests pod-bound service account tokens through TokenRequest and renews them before they expire.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -7,10 +7,10 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
 
-use super::payload::TokenAsk;
+use super::payload::TokenSpec;
 use crate::{limits, spec, sys::clock::after};
 
-/// Why a pod has no service account token.
+/// An error obtaining a service account token for a pod.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum Error {
@@ -18,7 +18,7 @@ pub enum Error {
     TooMany,
     #[error("failed to fetch token")]
     Fetch(#[source] Box<Error>),
-    #[error("the answer has no {0}")]
+    #[error("the response has no {0}")]
     Missing(&'static str),
     #[error(transparent)]
     Api(#[from] Box<api::Status>),
@@ -26,41 +26,41 @@ pub enum Error {
     Decode(#[from] serde_json::Error),
 }
 
-/// The tokens of one pod. Lost with the agent, and asked for anew.
+/// One pod's tokens. Held in memory and requested again after an agent restart.
 #[derive(Clone, Debug, Default)]
 pub struct Tokens {
-    held: BTreeMap<TokenAsk, Held>,
+    cached: BTreeMap<TokenSpec, CachedToken>,
 }
 
 #[derive(Clone, Debug)]
-struct Held {
+struct CachedToken {
     text: String,
     renew_at: Timestamp,
 }
 
 impl Tokens {
-    /// Gets what is asked for and not held, or due for renewal. A token that cannot be renewed is kept while
-    /// it lasts.
+    /// Requests the tokens that are missing or due for renewal. A failed renewal keeps the current token.
     pub async fn refresh(
         &mut self,
         client: &client::Client,
         pod: &Pod,
-        asks: &[TokenAsk],
+        token_specs: &[TokenSpec],
         now: Timestamp,
     ) -> Result<(), Error> {
-        for ask in asks {
-            if self.held.get(ask).is_some_and(|held| held.renew_at > now) {
+        for token_spec in token_specs {
+            if self.cached.get(token_spec).is_some_and(|cached| cached.renew_at > now) {
                 continue;
             }
-            if self.held.len() >= limits::POD_TOKENS_MAX && !self.held.contains_key(ask) {
+            if self.cached.len() >= limits::POD_TOKENS_MAX && !self.cached.contains_key(token_spec) {
                 return Err(Error::TooMany);
             }
-            match request(client, pod, ask).await {
+            match request(client, pod, token_spec).await {
                 Ok((text, expires)) => {
-                    self.held.insert(ask.clone(), Held { text, renew_at: renew_at(now, expires) });
+                    self.cached
+                        .insert(token_spec.clone(), CachedToken { text, renew_at: renew_at(now, expires) });
                 }
-                Err(why) => match self.held.get_mut(ask) {
-                    Some(held) => held.renew_at = after(now, limits::TOKEN_REFRESH_MIN),
+                Err(why) => match self.cached.get_mut(token_spec) {
+                    Some(cached) => cached.renew_at = after(now, limits::TOKEN_REFRESH_MIN),
                     None => return Err(Error::Fetch(Box::new(why))),
                 },
             }
@@ -68,50 +68,51 @@ impl Tokens {
         Ok(())
     }
 
-    /// The tokens by what was asked for.
-    pub fn texts(&self) -> BTreeMap<TokenAsk, String> {
-        self.held.iter().map(|(ask, held)| (ask.clone(), held.text.clone())).collect()
+    /// Returns the tokens, keyed by their request parameters.
+    pub fn texts(&self) -> BTreeMap<TokenSpec, String> {
+        self.cached.iter().map(|(token_spec, cached)| (token_spec.clone(), cached.text.clone())).collect()
     }
 
-    /// When the first is due for renewal.
+    /// Returns the earliest renewal time.
     pub fn due(&self) -> Option<Timestamp> {
-        self.held.values().map(|held| held.renew_at).min()
+        self.cached.values().map(|cached| cached.renew_at).min()
     }
 }
 
-/// After 80 % of its life, or a day.
+/// Returns the renewal time: after 80% of the token's lifetime, or after one day at most.
 fn renew_at(now: Timestamp, expires: Timestamp) -> Timestamp {
     let life = Duration::try_from(expires.duration_since(now)).unwrap_or_default();
     let share = life * u32::try_from(limits::TOKEN_REFRESH_PERCENT).unwrap_or(80) / 100;
     after(now, share.clamp(limits::TOKEN_REFRESH_MIN, limits::TOKEN_AGE_MAX))
 }
 
-/// A token, and when it ends.
+/// Requests a token and returns it with its expiration time.
 pub async fn request(
     client: &client::Client,
     pod: &Pod,
-    ask: &TokenAsk,
+    token_spec: &TokenSpec,
 ) -> Result<(String, Timestamp), Error> {
     let account =
         spec::of(pod).service_account_name.as_deref().filter(|n| !n.is_empty()).unwrap_or("default");
     let resource = api::GroupVersionResource::new("", "v1", "serviceaccounts");
     let target = Target::new(resource, spec::namespace(pod), account).subresource("token");
-    let audiences: Vec<&str> = if ask.audience.is_empty() { Vec::new() } else { vec![&ask.audience] };
+    let audiences: Vec<&str> =
+        if token_spec.audience.is_empty() { Vec::new() } else { vec![&token_spec.audience] };
     let body = json!({
         "apiVersion": "authentication.k8s.io/v1",
         "kind": "TokenRequest",
         "spec": {
             "audiences": audiences,
-            "expirationSeconds": ask.expiration_s,
+            "expirationSeconds": token_spec.expiration_s,
             "boundObjectRef": {
                 "apiVersion": "v1", "kind": "Pod", "name": spec::name(pod), "uid": spec::uid(pod),
             },
         },
     });
     let sent = client.objects().create(&target, body.to_string().into(), client.write_options()).await;
-    let answer: Value = serde_json::from_slice(&sent.map_err(Box::new)?)?;
-    let token = answer.pointer("/status/token").and_then(Value::as_str).ok_or(Error::Missing("token"))?;
-    let expires = answer.pointer("/status/expirationTimestamp").and_then(Value::as_str).unwrap_or("");
+    let response: Value = serde_json::from_slice(&sent.map_err(Box::new)?)?;
+    let token = response.pointer("/status/token").and_then(Value::as_str).ok_or(Error::Missing("token"))?;
+    let expires = response.pointer("/status/expirationTimestamp").and_then(Value::as_str).unwrap_or("");
     let expires = expires.parse().map_err(|_| Error::Missing("expiration"))?;
     Ok((token.to_owned(), expires))
 }

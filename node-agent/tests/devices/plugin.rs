@@ -1,4 +1,4 @@
-//! A small device plugin. Each of its devices is `/dev/zero` under a name of its own.
+//! A minimal device plugin whose devices are all aliases of `/dev/zero`.
 
 use std::{collections::BTreeMap, path::Path, pin::Pin, sync::Arc};
 
@@ -17,12 +17,12 @@ use tonic::{Request, Response, Status, transport::Server};
 
 pub const RESOURCE: &str = "example.com/zero";
 
-/// What outlives a run of the plugin.
+/// Plugin state that survives plugin restarts.
 #[derive(Clone)]
 pub struct Plugin {
-    /// Whether each is healthy.
+    /// Each device's health.
     pub devices: watch::Sender<BTreeMap<&'static str, bool>>,
-    /// Such as `allocate a`.
+    /// The recorded calls, such as `allocate a`.
     pub calls: Arc<Mutex<Vec<String>>>,
     stop: CancellationToken,
 }
@@ -33,7 +33,7 @@ impl Plugin {
         Self { devices, calls: Arc::default(), stop: CancellationToken::new() }
     }
 
-    /// Serves in the agent's directory of device plugins until the guard is dropped, and registers under a name.
+    /// Registers as `resource` and serves in the agent's device plugin directory until the guard is dropped.
     pub async fn start(&self, dir: &Path, resource: &str) -> Result<DropGuard, Status> {
         let stop = CancellationToken::new();
         let service = DevicePluginServer::new(Self { stop: stop.clone(), ..self.clone() });
@@ -81,14 +81,14 @@ impl DevicePlugin for Plugin {
         Ok(Response::new(Box::pin(lists.take_until(self.stop.clone().cancelled_owned()))))
     }
 
-    /// It likes the last ones best.
+    /// Prefers the last available devices.
     async fn get_preferred_allocation(
         &self,
         request: Request<v1::PreferredAllocationRequest>,
     ) -> Result<Response<v1::PreferredAllocationResponse>, Status> {
-        let wish = request.into_inner().container_requests.remove(0);
-        let count = wish.allocation_size.try_into().unwrap();
-        let device_ids = wish.available_device_ids.into_iter().rev().take(count).collect();
+        let container_request = request.into_inner().container_requests.remove(0);
+        let count = container_request.allocation_size.try_into().unwrap();
+        let device_ids = container_request.available_device_ids.into_iter().rev().take(count).collect();
         let container_responses = vec![v1::ContainerPreferredAllocationResponse { device_ids }];
         Ok(Response::new(v1::PreferredAllocationResponse { container_responses }))
     }

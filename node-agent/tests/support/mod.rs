@@ -1,4 +1,4 @@
-//! A stage for an agent: a runtime, an API in memory, certificates, and a network namespace.
+//! The test environment for an agent: a runtime, an in-memory API, certificates and a network namespace.
 
 use std::{
     collections::BTreeMap,
@@ -24,8 +24,8 @@ use serde_json::{Value, json};
 use tokio::{io::AsyncReadExt, net::TcpStream, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
 
-/// How long anything may take here, on a machine that others use.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// The timeout for all waits, generous enough for a shared machine.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const IMAGE: &str = "docker.io/library/kontiki-hello:1";
 
 /// A running agent.
@@ -35,7 +35,7 @@ pub struct Running {
     task: JoinHandle<()>,
 }
 
-/// Everything around it.
+/// An agent and its test environment.
 pub struct Stage {
     pub client: Client,
     pub agent: Option<Running>,
@@ -56,7 +56,7 @@ pub fn row<'a>(pod: &'a Pod, name: &str) -> Option<&'a ContainerStatus> {
 }
 
 impl Stage {
-    /// Plays a scene on a fresh stage, or says why it cannot.
+    /// Runs a test in a fresh environment, or skips it if a prerequisite is missing.
     pub fn play(name: &str, scene: impl AsyncFnOnce(&mut Stage)) {
         if !rustix::process::geteuid().is_root() {
             test_support::skip("root");
@@ -67,7 +67,7 @@ impl Stage {
             return;
         }
         if std::env::var_os("STAGE_INSIDE").is_none() {
-            // Processes and threads alike are to be in the new namespace, so the program starts again there.
+            // Re-execute the binary, so that all threads and child processes are in the new namespace.
             let me = std::env::current_exe().unwrap();
             let mut inside = Command::new("unshare");
             inside.arg("--net").arg(me).args(std::env::args_os().skip(1)).env("STAGE_INSIDE", "1");
@@ -119,7 +119,7 @@ impl Stage {
         self.start_agent_with(Options::default());
     }
 
-    /// With other settings than the usual ones.
+    /// Starts the agent with custom options.
     pub fn start_agent_with(&mut self, settings: Options) {
         let options = Options {
             node_name: "n1".into(),
@@ -133,7 +133,7 @@ impl Stage {
                 client_ca: self.path("ca.crt"),
             }),
             cgroup_root: format!("/kontiki-{}", self.name),
-            // The disk of a machine that tests may be nearly full.
+            // Disable eviction, because the test machine's disk may be nearly full.
             eviction_hard: BTreeMap::new(),
             ..settings
         };
@@ -155,9 +155,9 @@ impl Stage {
         self.client.create::<Pod>(&serde_json::from_value(pod).unwrap()).await.unwrap();
     }
 
-    /// Tries something until it is there.
+    /// Polls `find` until it returns a value.
     pub async fn wait_for<T>(&self, what: &str, find: impl AsyncFn(&Stage) -> Option<T>) -> T {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
             if let Some(found) = find(self).await {
                 return found;
@@ -168,7 +168,7 @@ impl Stage {
     }
 
     pub async fn wait_for_pod(&self, name: &str, what: &str, check: impl Fn(&Pod) -> bool) -> Pod {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
             let pod = self.client.find::<Pod>("default", name).await.unwrap();
             if let Some(pod) = pod.as_ref().filter(|p| check(p)) {
@@ -184,7 +184,7 @@ impl Stage {
         }
     }
 
-    /// What a shell in a container says.
+    /// Runs a shell script in a container and returns its output.
     pub async fn exec(&self, pod: &str, container: &str, script: &str) -> String {
         let remote = self.remote();
         let labels = [("io.kubernetes.pod.name", pod), ("io.kubernetes.container.name", container)];
@@ -203,7 +203,8 @@ impl Stage {
         page
     }
 
-    /// Asks the agent's server as the API server would; with an upgrade, everything that comes after it.
+    /// Sends a request to the agent as the API server. After a protocol upgrade, returns the stream's
+    /// contents.
     pub async fn fetch(&self, path: &str, headers: &[(&str, &str)]) -> (u16, String) {
         exchange(self.connect(&self.client_tls).await, path, headers).await
     }
@@ -251,7 +252,7 @@ impl Stage {
             .any(|line| line.split(' ').nth(4) == Some(path.as_str()))
     }
 
-    /// Whether nothing is left of any pod: in the runtime, on disk, among mounts.
+    /// Whether no containers, sandboxes, pod files or mounts remain.
     pub async fn is_empty(&self) -> bool {
         let remote = self.remote();
         let containers = remote.list_containers(Selector::new()).await.unwrap();
@@ -277,17 +278,17 @@ where
     for (name, value) in headers {
         request = request.header(*name, *value);
     }
-    let mut answer = sender.send_request(request.body(Empty::<Bytes>::new()).unwrap()).await.unwrap();
-    let code = answer.status().as_u16();
+    let mut response = sender.send_request(request.body(Empty::<Bytes>::new()).unwrap()).await.unwrap();
+    let code = response.status().as_u16();
     if code == 101 {
-        let mut upgraded = TokioIo::new(hyper::upgrade::on(&mut answer).await.unwrap());
+        let mut upgraded = TokioIo::new(hyper::upgrade::on(&mut response).await.unwrap());
         let mut bytes = Vec::new();
         let all = upgraded.read_to_end(&mut bytes);
-        // A stream that is cut at its end has said what it had to say.
+        // Ignore an abrupt close, because the output has already been read.
         let _ = tokio::time::timeout(Duration::from_secs(10), all).await;
         return (code, String::from_utf8_lossy(&bytes).into_owned());
     }
-    let body = answer.into_body().collect().await.unwrap().to_bytes();
+    let body = response.into_body().collect().await.unwrap().to_bytes();
     (code, String::from_utf8_lossy(&body).into_owned())
 }
 

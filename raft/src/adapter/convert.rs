@@ -1,7 +1,7 @@
-//! openraft's types as our records, which go to disk and wire, and back.
+//! Converts between openraft's types and our disk and wire records.
 //!
-//! Every value of openraft has a record. The other way fails for records that no member writes, such as
-//! entries with a gap between them: openraft would take them for a bug of its own and end this member.
+//! Converting to a record always succeeds. Converting from a record rejects invalid input, such as
+//! non-contiguous entries, which openraft would treat as an internal bug and shut down.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -55,7 +55,7 @@ pub(super) fn membership(record: record::Membership) -> Result<OpenMembership, S
     let voters: Vec<BTreeSet<u64>> = record.voters.into_iter().map(|set| set.into_iter().collect()).collect();
     let members: BTreeMap<u64, Member> =
         record.members.into_iter().map(record::Member::into_member).collect();
-    OpenMembership::new(voters, members).map_err(|error| format!("impossible membership: {error}"))
+    OpenMembership::new(voters, members).map_err(|error| format!("invalid membership: {error}"))
 }
 
 pub(super) fn membership_record(membership: &OpenMembership) -> record::Membership {
@@ -112,7 +112,7 @@ fn entry_record(entry: &EntryOf<Types>) -> record::Entry<'_> {
     record::Entry { id: log_id_record(&entry.log_id), payload }
 }
 
-/// The entry at which a message ends: its last one, or the one it follows.
+/// Returns the ID of the request's last entry, or its previous log ID if it has no entries.
 pub(super) fn end(request: &AppendEntriesRequest<Types>) -> Option<record::LogId> {
     let last = request.entries.last().map(|entry| &entry.log_id);
     last.or(request.prev_log_id.as_ref()).map(log_id_record)
@@ -127,7 +127,8 @@ pub(super) fn append_record(request: &AppendEntriesRequest<Types>) -> record::Ap
     }
 }
 
-/// `record` borrows from `buffer`; the commands share that memory.
+/// Converts an append record to an openraft request. `record` must borrow from `buffer`, which the commands
+/// share without copying.
 pub(super) fn append(
     record: record::Append<'_>,
     buffer: &Bytes,
@@ -184,15 +185,15 @@ pub(super) fn ballot(record: record::Ballot) -> VoteRequest<Types> {
     }
 }
 
-pub(super) fn ballot_answer_record(answer: &VoteResponse<Types>) -> record::BallotAnswer {
-    record::BallotAnswer {
-        vote: vote_record(&answer.vote),
-        granted: answer.vote_granted,
-        last: log_id_option_record(&answer.last_log_id),
+pub(super) fn ballot_response_record(response: &VoteResponse<Types>) -> record::BallotResponse {
+    record::BallotResponse {
+        vote: vote_record(&response.vote),
+        granted: response.vote_granted,
+        last: log_id_option_record(&response.last_log_id),
     }
 }
 
-pub(super) fn ballot_answer(record: record::BallotAnswer) -> VoteResponse<Types> {
+pub(super) fn ballot_response(record: record::BallotResponse) -> VoteResponse<Types> {
     VoteResponse {
         vote: vote(record.vote),
         vote_granted: record.granted,
@@ -212,15 +213,15 @@ pub(super) fn transfer(record: record::Transfer) -> TransferLeaderRequest<Types>
     TransferLeaderRequest::new(vote(record.from), record.to, log_id_option(record.last))
 }
 
-pub(super) fn transfer_answer_record(answer: &TransferLeaderResponse<Types>) -> record::TransferAnswer {
-    match answer {
-        Ok(()) => record::TransferAnswer::Accepted,
-        Err(TransferLeaderError::VoteChanged { expected, actual }) => record::TransferAnswer::VoteChanged {
+pub(super) fn transfer_response_record(response: &TransferLeaderResponse<Types>) -> record::TransferResponse {
+    match response {
+        Ok(()) => record::TransferResponse::Accepted,
+        Err(TransferLeaderError::VoteChanged { expected, actual }) => record::TransferResponse::VoteChanged {
             expected: vote_record(expected),
             actual: vote_record(actual),
         },
         Err(TransferLeaderError::LogNotFlushed { expected, actual }) => {
-            record::TransferAnswer::LogNotFlushed {
+            record::TransferResponse::LogNotFlushed {
                 expected: log_id_option_record(expected),
                 actual: log_id_option_record(actual),
             }
@@ -228,13 +229,13 @@ pub(super) fn transfer_answer_record(answer: &TransferLeaderResponse<Types>) -> 
     }
 }
 
-pub(super) fn transfer_answer(record: record::TransferAnswer) -> TransferLeaderResponse<Types> {
+pub(super) fn transfer_response(record: record::TransferResponse) -> TransferLeaderResponse<Types> {
     match record {
-        record::TransferAnswer::Accepted => Ok(()),
-        record::TransferAnswer::VoteChanged { expected, actual } => {
+        record::TransferResponse::Accepted => Ok(()),
+        record::TransferResponse::VoteChanged { expected, actual } => {
             Err(TransferLeaderError::VoteChanged { expected: vote(expected), actual: vote(actual) })
         }
-        record::TransferAnswer::LogNotFlushed { expected, actual } => {
+        record::TransferResponse::LogNotFlushed { expected, actual } => {
             Err(TransferLeaderError::LogNotFlushed {
                 expected: log_id_option(expected),
                 actual: log_id_option(actual),

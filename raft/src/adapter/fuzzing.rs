@@ -1,30 +1,30 @@
-//! Where fuzz targets reach the decoders of what peers send.
+//! Fuzzing entry points for the peer message decoders.
 
 use bytes::Bytes;
 
 use super::convert;
 use crate::codec;
 use crate::record::{
-    Answer, Append, Appended, Ballot, BallotAnswer, Entry, Failure, LogId, Member, Membership, Payload,
-    Position, Request, SnapshotAnswer, SnapshotHeader, Transfer, TransferAnswer, Vote,
+    Append, Appended, Ballot, BallotResponse, Entry, Failure, LogId, Member, Membership, Payload, Position,
+    Request, Response, SnapshotAck, SnapshotHeader, Transfer, TransferResponse, Vote,
 };
 use crate::request;
 
-/// Reads a frame as each kind of message there is. What is understood must read back the same.
+/// Decodes a frame as every message type, and checks that decoded messages round-trip.
 pub(crate) fn frame(bytes: &[u8]) {
     let frame = Bytes::copy_from_slice(bytes);
     if let Ok(append) = codec::decode::<Append<'_>>(&frame)
         && let Ok(request) = convert::append(append.clone(), &frame)
     {
         let again = codec::encode(&convert::append_record(&request));
-        let understood = codec::decode::<Append<'_>>(&again).expect("we wrote it");
+        let understood = codec::decode::<Append<'_>>(&again).expect("an encoded record decodes");
         assert_eq!(understood.entries.len(), append.entries.len());
     }
     if let Ok(ballot) = codec::decode_owned::<Ballot>(&frame) {
         assert_eq!(convert::ballot_record(&convert::ballot(ballot.clone())), ballot);
     }
-    if let Ok(answer) = codec::decode_owned::<BallotAnswer>(&frame) {
-        convert::ballot_answer(answer);
+    if let Ok(reply) = codec::decode_owned::<BallotResponse>(&frame) {
+        convert::ballot_response(reply);
     }
     if let Ok(appended) = codec::decode_owned::<Appended>(&frame) {
         let _result = convert::appended(appended);
@@ -32,22 +32,22 @@ pub(crate) fn frame(bytes: &[u8]) {
     if let Ok(transfer) = codec::decode_owned::<Transfer>(&frame) {
         convert::transfer(transfer);
     }
-    if let Ok(answer) = codec::decode_owned::<TransferAnswer>(&frame) {
-        let _result = convert::transfer_answer(answer);
+    if let Ok(reply) = codec::decode_owned::<TransferResponse>(&frame) {
+        let _result = convert::transfer_response(reply);
     }
     if let Ok(header) = codec::decode_owned::<SnapshotHeader>(&frame) {
         let _meta = convert::snapshot_meta(&header.position);
         convert::vote(header.vote);
     }
-    let _answer = codec::decode_owned::<SnapshotAnswer>(&frame);
+    let _response = codec::decode_owned::<SnapshotAck>(&frame);
     if let Ok(request) = codec::decode::<Request<'_>>(&frame) {
         let understood = request::Request::from_record(request.clone(), &frame);
         assert_eq!(understood.as_record(), request);
     }
-    let _answer = codec::decode::<Answer<'_>>(&frame);
+    let _response = codec::decode::<Response<'_>>(&frame);
 }
 
-/// One frame of each kind.
+/// Returns a seed frame for each message type.
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let vote = Vote { term: 3, member: 1, committed: true };
     let id = LogId { term: 3, index: 9 };
@@ -67,15 +67,15 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
         codec::encode(&Append { vote, previous: Some(id), committed: None, entries }),
         codec::encode(&Append { vote, previous: None, committed: Some(id), entries: vec![] }),
         codec::encode(&Ballot { vote, last: Some(id), transfer: false }),
-        codec::encode(&BallotAnswer { vote, granted: true, last: None }),
+        codec::encode(&BallotResponse { vote, granted: true, last: None }),
         codec::encode(&Appended::Conflict(id)),
         codec::encode(&Transfer { from: vote, to: 2, last: Some(id) }),
-        codec::encode(&TransferAnswer::LogNotFlushed { expected: Some(id), actual: None }),
+        codec::encode(&TransferResponse::LogNotFlushed { expected: Some(id), actual: None }),
         codec::encode(&SnapshotHeader { vote, position }),
-        codec::encode(&SnapshotAnswer { vote }),
+        codec::encode(&SnapshotAck { vote }),
         codec::encode(&Request::Propose(b"command")),
         codec::encode(&Request::AddLearner(member(4))),
-        codec::encode(&Answer::Applied { id, response: b"response" }),
-        codec::encode(&Answer::Failed(Failure::TooLarge { size: 9, limit: 8 })),
+        codec::encode(&Response::Applied { id, response: b"response" }),
+        codec::encode(&Response::Failed(Failure::TooLarge { size: 9, limit: 8 })),
     ]
 }

@@ -1,7 +1,7 @@
-//! What peers send, decoded and handed to openraft.
+//! Decodes inbound peer messages and passes them to openraft.
 //!
-//! Nothing that a peer sends is believed without a check: [`convert`] and the checks here refuse what
-//! openraft would take for a bug of its own.
+//! All peer input is validated. This module and [`convert`] reject messages that openraft would treat as an
+//! internal bug.
 
 use std::sync::Arc;
 
@@ -35,7 +35,7 @@ fn encoded<T: codec::Encode>(record: &T) -> Bytes {
     Bytes::from(codec::encode(record))
 }
 
-/// Answers peers for a group.
+/// Handles peer requests for a group.
 pub(crate) struct Inbound {
     pub(crate) group: Arc<Group>,
 }
@@ -49,7 +49,7 @@ impl PeerHandler for Inbound {
     }
 
     fn has_followed_leader(&self, ballot: &Bytes) -> bool {
-        // Every founder writes the entry at index 0 itself.
+        // Each founding member writes entry 0 itself, so only later entries come from a leader.
         codec::decode_owned(ballot)
             .is_ok_and(|ballot: record::Ballot| ballot.last.is_some_and(|last| last.index > 0))
     }
@@ -57,48 +57,50 @@ impl PeerHandler for Inbound {
     fn append(&self, from: MemberId, frames: Frames) -> Frames {
         let group = Arc::clone(&self.group);
         let raft = &self.group.consensus.raft;
-        // Streams end with the group. An idle one would otherwise outlive it, and keep the server from ending.
+        // Close streams when the group stops. An idle stream would otherwise block server shutdown.
         let ending = &self.group.ending;
         let requests = frames.take_until(ending.clone().cancelled_owned()).scan((), move |(), frame| {
             let request = frame.and_then(|frame| {
                 if group.core_stall.is_stalled() {
-                    return Err(Status::unavailable("this member waits for its disk"));
+                    return Err(Status::unavailable("this member's disk is stalled"));
                 }
                 let record = codec::decode(&frame).map_err(malformed)?;
                 group.leadership.contact().heard_leader();
                 convert::append(record, &frame).map_err(malformed)
             });
-            // A message that cannot be read ends the stream; the peer opens a new one.
+            // An invalid message closes the stream, and the peer opens a new one.
             if let Err(status) = &request {
-                tracing::debug!(%from, reason = status.message(), "a stream of appends ended");
+                tracing::debug!(%from, reason = status.message(), "append stream closed");
             }
             std::future::ready(request.ok())
         });
         raft.stream_append(requests)
             .take_until(ending.clone().cancelled_owned())
-            .map(|answer| answer.map(|answer| encoded(&convert::appended_record(&answer))).map_err(stopped))
+            .map(|response| {
+                response.map(|response| encoded(&convert::appended_record(&response))).map_err(stopped)
+            })
             .boxed()
     }
 
     async fn vote(&self, frame: Bytes) -> Result<Bytes, Status> {
         let ballot = codec::decode_owned(&frame).map_err(malformed)?;
         let call = self.group.consensus.raft.vote(convert::ballot(ballot));
-        let answer = self.group.consensus.log_filter.apply(call).await.map_err(stopped)?;
-        Ok(encoded(&convert::ballot_answer_record(&answer)))
+        let response = self.group.consensus.log_filter.apply(call).await.map_err(stopped)?;
+        Ok(encoded(&convert::ballot_response_record(&response)))
     }
 
     async fn pre_vote(&self, frame: Bytes) -> Result<Bytes, Status> {
         let ballot = codec::decode_owned(&frame).map_err(malformed)?;
         let call = self.group.consensus.raft.pre_vote(convert::ballot(ballot));
-        let answer = self.group.consensus.log_filter.apply(call).await.map_err(stopped)?;
-        Ok(encoded(&convert::ballot_answer_record(&answer)))
+        let response = self.group.consensus.log_filter.apply(call).await.map_err(stopped)?;
+        Ok(encoded(&convert::ballot_response_record(&response)))
     }
 
     async fn transfer_leader(&self, frame: Bytes) -> Result<Bytes, Status> {
         let transfer = convert::transfer(codec::decode_owned(&frame).map_err(malformed)?);
         let call = self.group.consensus.raft.handle_transfer_leader(transfer);
-        let answer = self.group.consensus.log_filter.apply(call).await.map_err(stopped)?;
-        Ok(encoded(&convert::transfer_answer_record(&answer)))
+        let response = self.group.consensus.log_filter.apply(call).await.map_err(stopped)?;
+        Ok(encoded(&convert::transfer_response_record(&response)))
     }
 
     async fn snapshot(&self, mut chunks: Chunks) -> Result<Bytes, Status> {
@@ -109,13 +111,15 @@ impl PeerHandler for Inbound {
         let (applied, ours) = (header.position.applied, machine.position().applied);
         let contradicts = applied > ours && applied.map(|id| id.index) <= ours.map(|id| id.index);
         if !header.vote.committed || applied.is_some_and(|id| id.term > header.vote.term) || contradicts {
-            return Err(malformed("a state that its sender cannot have"));
+            return Err(malformed(
+                "snapshot position is inconsistent with the sender's vote or the local state",
+            ));
         }
         let images = machine.images().clone();
         let needed = first.total_bytes.saturating_add(limits::IMAGE_SPARE_BYTES);
         let free = images.free_bytes().map_err(|error| Status::internal(error.to_string()))?;
         if first.total_bytes > 0 && free < needed {
-            tracing::warn!(free, needed, "there is no space for an image that this member needs");
+            tracing::warn!(free, needed, "not enough disk space to receive a snapshot");
             return Err(Status::resource_exhausted(format!("{free} bytes are free, {needed} are needed")));
         }
         let image = TemporaryImage { path: images.incoming(), images };
@@ -123,9 +127,9 @@ impl PeerHandler for Inbound {
         let snapshot = Snapshot { meta, snapshot: Image::Received(Arc::new(image)) };
         let raft = &self.group.consensus.raft;
         let call = raft.install_full_snapshot(convert::vote(header.vote), snapshot);
-        let answer = self.group.consensus.log_filter.apply(call).await;
-        let answer = answer.map_err(stopped)?;
-        Ok(encoded(&record::SnapshotAnswer { vote: convert::vote_record(&answer.vote) }))
+        let response = self.group.consensus.log_filter.apply(call).await;
+        let response = response.map_err(stopped)?;
+        Ok(encoded(&record::SnapshotAck { vote: convert::vote_record(&response.vote) }))
     }
 
     fn forward(&self, requests: Vec<Bytes>) -> Result<Replies, Status> {
@@ -136,13 +140,13 @@ impl PeerHandler for Inbound {
         let requests = requests.collect::<Result<Vec<_>, Status>>()?;
         let reply = |request| {
             let group = Arc::clone(&self.group);
-            async move { encoded(&request::answer(&group.perform(request).await)) }
+            async move { encoded(&request::response_record(&group.perform(request).await)) }
         };
         Ok(requests.into_iter().map(reply).collect::<FuturesOrdered<_>>().boxed())
     }
 }
 
-/// Writes the files of a snapshot.
+/// Writes the received snapshot chunks to the image directory.
 async fn receive(mut chunks: Chunks, image: &TemporaryImage, work: Work) -> Result<(), Status> {
     let root = image.path.clone();
     let mut receiver = blocking(work, move || Receiver::new(root)).await?;
@@ -161,7 +165,6 @@ async fn blocking<T: Send + 'static>(
 ) -> Result<T, Status> {
     let result = place.run(work).await;
     let result = result.map_err(|error| Status::internal(error.to_string()))?;
-    // An error here, such as a full disk, costs this image and nothing else: it is no failure of the member's
-    // storage.
+    // An error here, such as a full disk, fails only this transfer. It is not a fatal storage failure.
     result.map_err(|error| Status::internal(format!("receiving a snapshot: {error}")))
 }

@@ -1,11 +1,10 @@
-//! Members that are far behind, while this member leads: which entries must stay in the log for them.
+//! Tracks which log entries the leader must retain for lagging members.
 //!
-//! openraft purges nothing that is being replicated to a member, however much that is. But it keeps nothing
-//! for a member that is sent a snapshot: when the snapshot has arrived, the entries written meanwhile could
-//! be gone, and the member would need another snapshot, without end. So whoever sends a snapshot claims here
-//! the entries that follow it. And a member that is so far behind that the log gets too long has its stream
-//! ended, after which openraft sends it a snapshot. How long is too long is decided in
-//! [`retention`](crate::log::retention).
+//! openraft never purges entries that it is replicating, however many there are. But it retains nothing for a
+//! member that is receiving a snapshot, so entries written during the transfer could be purged and the member
+//! would need snapshots forever. The snapshot sender therefore claims the entries that follow the snapshot.
+//! Conversely, if a lagging member makes the log grow too large, its stream is closed and openraft sends it a
+//! snapshot. [`retention`](crate::log::retention) sets the limit.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use crate::limits;
 use crate::member::MemberId;
 
-/// Cheap to clone; all clones are one table.
+/// A cheaply cloneable handle to the shared table of claims and streams.
 #[derive(Clone, Default)]
 pub(crate) struct LaggingPeers {
     table: Arc<Mutex<Table>>,
@@ -26,22 +25,22 @@ pub(crate) struct LaggingPeers {
 #[derive(Default)]
 struct Table {
     claims: BTreeMap<MemberId, Claim>,
-    /// How many claims there have been.
+    /// The number of claims issued so far, used to identify each one.
     count: u64,
-    /// Ends the stream of the log to each member when cancelled.
+    /// Tokens that close each member's replication stream when canceled.
     streams: BTreeMap<MemberId, CancellationToken>,
 }
 
-/// The entries that follow a snapshot.
+/// Retains the entries that follow a snapshot.
 struct Claim {
     number: u64,
-    /// The first entry that the snapshot does not hold.
+    /// The first index that the snapshot does not cover.
     first: u64,
-    /// When the snapshot had arrived, or was given up.
+    /// When the snapshot transfer completed or was aborted.
     ended: Option<Instant>,
 }
 
-/// Holds a claim while a snapshot is being sent.
+/// Retains log entries for a peer while a snapshot is being sent to it.
 pub(super) struct ClaimGuard {
     lagging: LaggingPeers,
     target: MemberId,
@@ -49,7 +48,7 @@ pub(super) struct ClaimGuard {
 }
 
 impl LaggingPeers {
-    /// Claims the entries from `first` on for a member that is being sent a snapshot without them.
+    /// Retains entries from index `first` onward while a snapshot is sent to `target`.
     pub(super) fn claim(&self, target: MemberId, first: u64) -> ClaimGuard {
         let mut table = self.table.lock();
         table.count += 1;
@@ -58,22 +57,23 @@ impl LaggingPeers {
         ClaimGuard { lagging: self.clone(), target, number }
     }
 
-    /// The first entry that is claimed.
+    /// Returns the lowest claimed index.
     pub(super) fn first_needed(&self) -> Option<u64> {
         let claims = &mut self.table.lock().claims;
-        // openraft learns a little later that a snapshot has arrived, and from then on keeps itself what follows.
+        // Keep a claim for a grace period, until openraft learns that the snapshot arrived and retains the
+        // following entries itself.
         claims.retain(|_, claim| claim.ended.is_none_or(|at| at.elapsed() < limits::IMAGE_CLAIM_GRACE));
         claims.values().map(|claim| claim.first).min()
     }
 
-    /// Registers a new stream of the log to a member. The stream must end when the result is cancelled.
+    /// Registers a replication stream to a member. The stream must close when the returned token is canceled.
     pub(super) fn register_stream(&self, target: MemberId) -> CancellationToken {
         let end = CancellationToken::new();
         self.table.lock().streams.insert(target, end.clone());
         end
     }
 
-    /// Ends the stream of the log to a member, so that it gets a snapshot.
+    /// Closes the replication stream to a member so that it is sent a snapshot.
     pub(super) fn end_stream(&self, target: MemberId) {
         if let Some(stream) = self.table.lock().streams.remove(&target) {
             stream.cancel();
@@ -83,7 +83,7 @@ impl LaggingPeers {
 
 impl Drop for ClaimGuard {
     fn drop(&mut self) {
-        // The member may have a newer claim by now.
+        // A newer log retention claim for this member may have replaced this one.
         if let Some(claim) = self.lagging.table.lock().claims.get_mut(&self.target)
             && claim.number == self.number
         {
@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_snapshot_claims_what_follows_it_until_a_little_after_its_end() {
+    async fn a_snapshot_pins_later_entries_until_shortly_after_completion() {
         let lagging = LaggingPeers::default();
         assert_eq!(lagging.first_needed(), None);
         let (one, other) = (lagging.claim(MemberId(1), 7), lagging.claim(MemberId(2), 9));

@@ -1,4 +1,4 @@
-//! openraft's own storage suite, over our log and any state.
+//! Runs openraft's storage test suite against our log and a given state machine.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -18,12 +18,12 @@ use crate::record::Owner;
 use crate::snapshot::Images;
 use crate::state_machine::StateMachine;
 
-/// Makes the state of a group in an empty directory.
+/// Creates a state machine in an empty directory.
 pub type MakeState = fn(&Path) -> Arc<dyn StateMachine>;
 
-/// Passes if our log on a disk, and a state, do all that openraft expects of them; panics otherwise.
+/// Runs openraft's storage test suite on the given disk and state machine. Panics on failure.
 pub async fn suite(environment: Environment, state: MakeState) {
-    Suite::test_all(Builder { environment, state }).await.expect("the storage works");
+    Suite::test_all(Builder { environment, state }).await.expect("the storage suite passes");
 }
 
 struct Builder {
@@ -33,7 +33,7 @@ struct Builder {
 
 impl StoreBuilder<Types, LogStore, Machine, TempDir> for Builder {
     async fn build(&self) -> Result<(TempDir, LogStore, Machine), StorageError<Types>> {
-        let directory = tempfile::tempdir().expect("a directory can be made");
+        let directory = tempfile::tempdir().expect("a directory can be created");
         let failure = StorageFailure::new();
         let setup = Setup {
             directory: directory.path().join("log"),
@@ -45,7 +45,7 @@ impl StoreBuilder<Types, LogStore, Machine, TempDir> for Builder {
             metrics: Metrics::default(),
         };
         let log = Log::open(&setup, failure.clone()).expect("an empty log opens");
-        let images = Images::open(directory.path().join("images")).expect("a directory can be made");
+        let images = Images::open(directory.path().join("images")).expect("a directory can be created");
         let state = (self.state)(&directory.path().join("state"));
         let machine = Machine::open(state, images, failure.clone(), setup.environment.work, None, u64::MAX);
         Ok((directory, LogStore::new(log, failure), machine.expect("an empty state opens")))
@@ -68,7 +68,7 @@ pub(super) mod tests {
     use crate::state_machine::{Batch, StateMachineError};
     use bytes::Bytes;
 
-    /// A state that is nothing but its position.
+    /// A state machine that stores only its position.
     #[derive(Default)]
     pub(in crate::adapter) struct Positioned {
         position: Mutex<Option<Bytes>>,
@@ -123,7 +123,7 @@ pub(super) mod tests {
     }
 
     #[tokio::test]
-    async fn an_image_stays_until_it_is_installed_though_whoever_brought_it_is_gone() {
+    async fn a_received_image_outlives_its_sender_until_installed() {
         let (_directory, _log, mut machine) =
             Builder { environment: Environment::default(), state: positioned }.build().await.unwrap();
         let position = Position { applied: Some(LogId { term: 1, index: 4 }), ..Position::default() };
@@ -131,7 +131,7 @@ pub(super) mod tests {
         std::fs::create_dir(&path).unwrap();
         std::fs::write(path.join("position"), codec::encode(&position)).unwrap();
         let received = Arc::new(TemporaryImage { images: machine.images().clone(), path: path.clone() });
-        // The sender crashes: its call is dropped while openraft holds what it brought.
+        // Simulate a sender crash: its request is dropped while openraft still holds the image.
         let queued = Image::Received(received.clone());
         drop(received);
         machine.install_snapshot(&convert::snapshot_meta(&position).unwrap(), queued).await.unwrap();

@@ -1,7 +1,7 @@
-//! A disk in memory that knows what was synced, crashes as the contract of [`Disk`] allows, and fails when
-//! told to.
+//! An in-memory disk that tracks unsynced data, and injects I/O errors and any crash that the [`Disk`]
+//! contract allows.
 //!
-//! Deterministic: what a crash keeps follows from its seed, and nothing here asks a clock or a thread.
+//! It is deterministic: a seed decides which data survives a crash, independent of clocks and threads.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -15,35 +15,35 @@ use tokio::sync::watch;
 
 use super::{Disk, File};
 
-/// What a crash keeps of a write in one piece, in bytes.
+/// The sector size in bytes, which is the unit in which torn writes are kept or lost.
 const SECTOR: usize = 512;
 
-/// What remains of what was not synced.
+/// How much unsynced data survives a crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Crash {
-    /// Nothing: the power failed before anything reached the disk.
+    /// All unsynced data is lost, as in a power failure.
     Nothing,
-    /// Everything: only the process was killed.
+    /// All unsynced data survives, as when only the process is killed.
     Everything,
-    /// Some: each write is kept, lost, cut short, or kept in some of its sectors, as the seed decides; and of the
-    /// changes of names a prefix.
+    /// The seed decides whether each write is kept, lost, truncated or kept only in some sectors. A prefix of
+    /// the directory changes survives.
     Torn(u64),
 }
 
-/// What really happened to what a disk was asked for.
+/// Counts of the faults that actually occurred.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FaultCounts {
-    /// Operations that failed because they were to.
+    /// Operations that failed with an injected error.
     pub errors: u64,
-    /// Writes that found no space.
+    /// Writes that failed because the disk was full.
     pub refused: u64,
-    /// Writes that were not synced and did not outlive a crash.
+    /// Unsynced writes that were lost in a crash.
     pub lost: u64,
-    /// Writes of which a crash has left a part.
+    /// Writes that partially survived a crash.
     pub torn: u64,
 }
 
-/// A simulated disk. Cheap to clone; all clones are one disk.
+/// A simulated disk. Clones refer to the same disk.
 #[derive(Clone, Default)]
 pub struct SimDisk {
     shared: Arc<Shared>,
@@ -52,9 +52,9 @@ pub struct SimDisk {
 #[derive(Default)]
 struct Shared {
     state: Mutex<State>,
-    /// Told when the disk no longer hangs, for writers with a thread.
+    /// Wakes writer threads when the disk stops hanging.
     moving: Condvar,
-    /// The same for writers without.
+    /// Publishes the hang state and latency to async writers.
     pace: watch::Sender<Pace>,
 }
 
@@ -69,10 +69,10 @@ struct State {
     inodes: Vec<Inode>,
     names: BTreeMap<PathBuf, usize>,
     durable_names: BTreeMap<PathBuf, usize>,
-    renamings: Vec<Renaming>,
+    renamings: Vec<DirectoryChange>,
     directories: BTreeSet<PathBuf>,
     locks: BTreeSet<PathBuf>,
-    /// Grows with each crash: what was opened before is of no use.
+    /// Incremented on each crash, which invalidates all open handles.
     boots: u64,
     operations: u64,
     syncs: u64,
@@ -90,15 +90,15 @@ struct Inode {
     unsynced: Vec<(u64, Vec<u8>)>,
 }
 
-/// A change of names that is not durable yet.
+/// A directory change that is not yet durable.
 #[derive(Clone)]
-enum Renaming {
+enum DirectoryChange {
     Set(PathBuf, usize),
     Remove(PathBuf),
     Move(PathBuf, PathBuf),
 }
 
-impl Renaming {
+impl DirectoryChange {
     fn apply(&self, names: &mut BTreeMap<PathBuf, usize>) {
         match self {
             Self::Set(path, inode) => drop(names.insert(path.clone(), *inode)),
@@ -122,7 +122,7 @@ fn not_found(path: &Path) -> io::Error {
 }
 
 impl State {
-    /// Counts an operation that changes something, and lets it fail if it should.
+    /// Counts a mutating operation and returns any injected failure.
     fn operate(&mut self, boot: u64) -> io::Result<()> {
         self.alive(boot)?;
         if self.crash_after.is_some_and(|after| self.operations >= after) {
@@ -133,7 +133,7 @@ impl State {
         {
             self.fail_after = None;
             self.faults.errors += 1;
-            return Err(io::Error::new(kind, "as the simulation wants"));
+            return Err(io::Error::new(kind, "simulated I/O error"));
         }
         self.operations += 1;
         Ok(())
@@ -150,12 +150,12 @@ impl State {
         self.names.values().map(|inode| self.inodes[*inode].live.len() as u64).sum()
     }
 
-    fn rename_live(&mut self, renaming: Renaming) {
+    fn rename_live(&mut self, renaming: DirectoryChange) {
         renaming.apply(&mut self.names);
         self.renamings.push(renaming);
     }
 
-    /// Fails when so many bytes more do not fit.
+    /// Fails if `bytes` additional bytes would exceed the capacity.
     fn grow(&mut self, bytes: u64) -> io::Result<()> {
         match self.capacity {
             Some(capacity) if bytes > 0 && self.used() + bytes > capacity => {
@@ -183,15 +183,15 @@ impl State {
         for inode in &mut self.inodes {
             for (offset, bytes) in std::mem::take(&mut inode.unsynced) {
                 let left = match crash {
-                    Crash::Nothing => Left::Nothing,
+                    Crash::Nothing => Survived::Nothing,
                     Crash::Everything => {
                         put(&mut inode.durable, offset, &bytes);
-                        Left::Everything
+                        Survived::Everything
                     }
                     Crash::Torn(_) => tear(&mut inode.durable, offset, &bytes, &mut random),
                 };
-                self.faults.lost += u64::from(left == Left::Nothing);
-                self.faults.torn += u64::from(left == Left::Part);
+                self.faults.lost += u64::from(left == Survived::Nothing);
+                self.faults.torn += u64::from(left == Survived::Part);
             }
             inode.live = inode.durable.clone();
         }
@@ -211,25 +211,25 @@ fn put(content: &mut Vec<u8>, offset: u64, bytes: &[u8]) {
     content[start..end].copy_from_slice(bytes);
 }
 
-/// What a crash leaves of a write.
+/// How much of a write survived a crash.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Left {
+enum Survived {
     Nothing,
     Part,
     Everything,
 }
 
-/// Writes what a torn write leaves.
-fn tear(content: &mut Vec<u8>, offset: u64, bytes: &[u8], random: &mut Random) -> Left {
+/// Applies a random part of a write, to simulate a torn write.
+fn tear(content: &mut Vec<u8>, offset: u64, bytes: &[u8], random: &mut Random) -> Survived {
     match random.below(4) {
-        0 => Left::Nothing,
+        0 => Survived::Nothing,
         1 => {
             put(content, offset, bytes);
-            Left::Everything
+            Survived::Everything
         }
         2 => {
             put(content, offset, &bytes[..random.below(bytes.len() as u64 + 1) as usize]);
-            Left::Part
+            Survived::Part
         }
         _ => {
             let mut at = 0;
@@ -241,12 +241,12 @@ fn tear(content: &mut Vec<u8>, offset: u64, bytes: &[u8], random: &mut Random) -
                 }
                 at = end;
             }
-            Left::Part
+            Survived::Part
         }
     }
 }
 
-/// SplitMix64: enough to choose what a crash keeps.
+/// A SplitMix64 generator, which is good enough to choose the data that survives a crash.
 struct Random(u64);
 
 impl Random {
@@ -264,65 +264,66 @@ impl Random {
 }
 
 impl SimDisk {
-    /// The machine stops and starts: what was synced remains, the rest as `crash` says. Files opened before
-    /// fail from now on.
+    /// Simulates a crash and reboot. Synced data survives, and `crash` determines how much unsynced data
+    /// survives. Existing file handles become invalid.
     pub fn crash(&self, crash: Crash) {
         self.shared.state.lock().crash(crash);
     }
 
-    /// Operations that changed, or were to change, something so far: creations, writes, syncs, changes of names.
+    /// Returns the number of mutating operations so far: creations, writes, syncs and directory changes.
     pub fn operations(&self) -> u64 {
         self.shared.state.lock().operations
     }
 
-    /// What happened to them.
+    /// Returns the counts of faults that have occurred.
     pub fn faults(&self) -> FaultCounts {
         self.shared.state.lock().faults
     }
 
-    /// Syncs of files so far.
+    /// Returns the number of file syncs so far.
     pub fn syncs(&self) -> u64 {
         self.shared.state.lock().syncs
     }
 
-    /// From operation number `operations` on everything fails, until [`crash`](Self::crash).
+    /// Fails all operations from number `operations` onward, until [`crash`](Self::crash) is called.
     pub fn crash_after(&self, operations: u64) {
         self.shared.state.lock().crash_after = Some(operations);
     }
 
-    /// The one operation after `operations` more fails with `kind`, once.
+    /// Lets `operations` more operations succeed, then fails one with `kind`.
     pub fn fail_after(&self, operations: u64, kind: io::ErrorKind) {
         let mut state = self.shared.state.lock();
         state.fail_after = Some((state.operations + operations, kind));
     }
 
-    /// The next sync of a file fails, once.
+    /// Fails the next file sync.
     pub fn fail_sync(&self) {
         self.shared.state.lock().fail_sync = true;
     }
 
-    /// Bytes that files may take together; `None` for no bound. What is there stays there.
+    /// Limits the total size of all files in bytes, or removes the limit with `None`. Existing data is
+    /// unaffected.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.shared.state.lock().capacity = bytes;
     }
 
-    /// Bytes that files take together.
+    /// Returns the total size of all files in bytes.
     pub fn used(&self) -> u64 {
         self.shared.state.lock().used()
     }
 
-    /// Writes and syncs hang, or no longer do.
+    /// Sets whether writes and syncs hang.
     pub fn hang(&self, hanging: bool) {
         self.shared.pace.send_modify(|pace| pace.hanging = hanging);
         self.shared.moving.notify_all();
     }
 
-    /// Every round of writes takes so long, for logs that write without a thread.
+    /// Sets the latency of each write batch. Applies only to logs without a writer thread.
     pub fn set_latency(&self, latency: Duration) {
         self.shared.pace.send_modify(|pace| pace.latency = latency);
     }
 
-    /// Flips a bit of a file, of what is durable and what is not.
+    /// Flips a bit in both the durable and the cached contents of a file.
     pub fn flip_bit(&self, path: &Path, bit: u64) -> io::Result<()> {
         let mut state = self.shared.state.lock();
         let inode = *state.names.get(path).ok_or_else(|| not_found(path))?;
@@ -344,7 +345,7 @@ impl SimDisk {
         sizes.collect()
     }
 
-    /// A second disk with the same content and no faults.
+    /// Returns an independent copy of the disk, without its injected faults.
     pub fn duplicate(&self) -> Self {
         let state = self.shared.state.lock();
         let copy = State {
@@ -397,7 +398,7 @@ impl Disk for SimDisk {
             }
             state.inodes.push(Inode::default());
             let inode = state.inodes.len() - 1;
-            state.rename_live(Renaming::Set(path.to_owned(), inode));
+            state.rename_live(DirectoryChange::Set(path.to_owned(), inode));
             Ok((inode, state.boots))
         })?;
         Ok(self.file(inode, boot))
@@ -414,7 +415,7 @@ impl Disk for SimDisk {
             if !state.names.contains_key(from) {
                 return Err(not_found(from));
             }
-            state.rename_live(Renaming::Move(from.to_owned(), to.to_owned()));
+            state.rename_live(DirectoryChange::Move(from.to_owned(), to.to_owned()));
             Ok(())
         })
     }
@@ -424,7 +425,7 @@ impl Disk for SimDisk {
             if !state.names.contains_key(path) {
                 return Err(not_found(path));
             }
-            state.rename_live(Renaming::Remove(path.to_owned()));
+            state.rename_live(DirectoryChange::Remove(path.to_owned()));
             Ok(())
         })
     }
@@ -433,8 +434,8 @@ impl Disk for SimDisk {
         self.operate(|state| {
             let (durable, pending) = std::mem::take(&mut state.renamings)
                 .into_iter()
-                .partition(|item: &Renaming| item.concerns(directory));
-            let durable: Vec<Renaming> = durable;
+                .partition(|item: &DirectoryChange| item.concerns(directory));
+            let durable: Vec<DirectoryChange> = durable;
             state.renamings = pending;
             durable.iter().for_each(|renaming| renaming.apply(&mut state.durable_names));
             Ok(())
@@ -466,7 +467,8 @@ impl Disk for SimDisk {
                     return;
                 }
                 tokio::time::sleep(latency).await;
-                // It may hang since: who goes on now would hold up everybody on this thread.
+                // The disk may have started hanging during the sleep. Writing now would block all tasks on
+                // this thread.
                 if !pace.borrow().hanging {
                     return;
                 }
@@ -475,7 +477,7 @@ impl Disk for SimDisk {
     }
 }
 
-/// Gives a lock back, unless a crash did.
+/// Releases a file lock on drop, unless a crash already released it.
 struct Guard {
     shared: Arc<Shared>,
     path: PathBuf,
@@ -565,7 +567,7 @@ impl File for SimFile {
         });
         let mut state = self.shared.state.lock();
         if synced.is_err() && due && state.fail_after.is_none() {
-            // As Linux does: what could not be written counts as clean, can still be read, and is never written.
+            // Like Linux, mark the unwritten data clean. It stays readable but never becomes durable.
             state.inodes[self.inode].unsynced.clear();
         }
         synced

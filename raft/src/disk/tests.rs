@@ -1,4 +1,4 @@
-//! What both disks promise, and what only the simulated one can show.
+//! Contract tests for both disk implementations, and fault injection tests for the simulated disk.
 
 use super::*;
 
@@ -44,7 +44,7 @@ fn a_small_append_dirties_no_large_folio() {
         let io = std::fs::read_to_string("/proc/thread-self/io").ok()?;
         io.lines().find_map(|line| line.strip_prefix("write_bytes: "))?.parse().ok()
     };
-    // The minimum leaves out updates of the inode. Kernels without I/O accounting report nothing.
+    // Take the minimum to exclude inode updates. Kernels without I/O accounting report nothing.
     let cost = |file: &dyn File| {
         let append = |number: u64| {
             file.sync().unwrap();
@@ -70,7 +70,7 @@ fn a_small_append_dirties_no_large_folio() {
     assert!(cost(&*file) <= page.map(|bytes| 2 * bytes), "after recovery with a cold page cache");
 }
 
-/// A disk with one synced write of `a`, and an unsynced one of `b` over it, in a file with a durable name.
+/// Creates a durable file with a synced write of `a`, overwritten by an unsynced write of `b`.
 fn half_synced(bytes: usize) -> (SimDisk, Arc<dyn File>) {
     let disk = SimDisk::default();
     disk.create_dir(Path::new("/d")).unwrap();
@@ -90,7 +90,7 @@ fn content(disk: &SimDisk) -> Vec<u8> {
 }
 
 #[test]
-fn what_a_failed_sync_did_not_write_never_becomes_durable() {
+fn data_lost_by_a_failed_sync_never_becomes_durable() {
     let (disk, file) = half_synced(10);
     disk.fail_sync();
     file.write_at(9, b"c").unwrap();
@@ -102,7 +102,7 @@ fn what_a_failed_sync_did_not_write_never_becomes_durable() {
 }
 
 #[test]
-fn a_crash_keeps_what_was_synced_and_any_part_of_the_rest() {
+fn a_crash_keeps_synced_data_and_any_subset_of_the_rest() {
     let (disk, before) = half_synced(4000);
     disk.crash(Crash::Nothing);
     assert_eq!(content(&disk), [b'a'; 4000]);
@@ -134,7 +134,7 @@ fn names_are_durable_when_their_directory_is_synced() {
 }
 
 #[test]
-fn it_fails_and_fills_up_when_told_to() {
+fn io_errors_and_a_full_disk_can_be_injected() {
     let (disk, file) = half_synced(100);
     disk.fail_after(1, io::ErrorKind::TimedOut);
     file.write_at(0, b"x").unwrap();

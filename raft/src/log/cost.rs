@@ -1,5 +1,5 @@
-//! What one durable append costs: this log beside the same records through RocksDB and its write-ahead log,
-//! as this crate did before. On demand, optimized:
+//! Benchmarks a durable append to this log against the same records in RocksDB with its write-ahead log. Run
+//! it manually, with optimizations:
 //!
 //! ```text
 //! CARGO_PROFILE_DEV_OPT_LEVEL=3 cargo test -p kontiki-raft --lib cost -- --ignored --nocapture
@@ -77,7 +77,8 @@ fn with_rocksdb(path: &std::path::Path, batch: u64, rounds: u64) {
     });
 }
 
-/// With the queue, and like RocksDB above without a thread. Recycled segments, as after a while of running.
+/// Measures this log, including its queue. Like the RocksDB case, it uses no writer thread. Segments are
+/// recycled, as in steady state.
 fn with_segments(path: &std::path::Path, batch: u64, rounds: u64) {
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     let environment = Environment { work: Work::Inline, ..Environment::default() };
@@ -92,7 +93,7 @@ fn with_segments(path: &std::path::Path, batch: u64, rounds: u64) {
     measure("segments", batch, rounds, |entries| runtime.block_on(append_durably(&log, entries)).unwrap());
 }
 
-/// The floor: a write of the same size and a sync, nothing else.
+/// The baseline: a plain file write of the same size, followed by a sync.
 fn with_a_file(path: &std::path::Path, batch: u64, rounds: u64) {
     let disk = crate::disk::RealDisk;
     let file = disk.create(path).unwrap();
@@ -107,7 +108,7 @@ fn with_a_file(path: &std::path::Path, batch: u64, rounds: u64) {
 }
 
 #[test]
-#[ignore = "measures; on demand"]
+#[ignore = "benchmark; run manually"]
 fn cost_of_a_durable_append() {
     let directory =
         tempfile::tempdir_in(std::env::var_os("COST_DIR").unwrap_or_else(|| "/var/tmp".into())).unwrap();

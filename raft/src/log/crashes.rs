@@ -1,8 +1,8 @@
-//! Crashes at every point of a scripted life of the log, and disks that fill up, hang and fail.
+//! Crashes the log at every point of a scripted workload, and tests full, stalled and failing disks.
 //!
-//! The promise, after any crash: what was acknowledged is there, in order and without holes; the vote is not
-//! older than any that was acknowledged, and none that was never asked for; what was not acknowledged is
-//! there or is not, but never changed and never out of order; and the log works on.
+//! After any crash, acknowledged entries must be present, in order and without gaps. The vote must be one
+//! that was submitted, and no older than the last acknowledged one. Unacknowledged entries may be missing but
+//! never altered or reordered, and the log must remain usable.
 
 use std::io;
 use std::path::Path;
@@ -30,11 +30,11 @@ fn entry(term: u64, index: u64) -> Entry {
 enum Step {
     Vote(u64),
     Append(u64),
-    /// Appends without waiting, so that rounds hold more than one thing.
+    /// Appends without waiting, so that one write round contains several jobs.
     Burst(u64),
     Truncate(u64),
     Purge(u64),
-    /// As when a snapshot newer than the whole log was installed.
+    /// Purges past the end of the log, as when a newer snapshot is installed.
     Jump(u64),
     Commit,
     Reopen,
@@ -58,12 +58,12 @@ fn script() -> Vec<Step> {
     steps
 }
 
-/// What the log should hold: after the last thing acknowledged, and after each asked for since.
+/// The expected contents of the log at one point in the script.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Model {
     vote: u64,
     purged: Option<LogId>,
-    /// All entries ever that were not cut off, purged ones too.
+    /// The term of every entry that was not truncated, including purged ones.
     terms: Vec<u64>,
 }
 
@@ -82,13 +82,13 @@ impl Model {
     }
 }
 
-/// The states a crash may leave: the one acknowledged, and those that were under way, in order.
-struct Life {
+/// The valid states after a crash: the last acknowledged one, followed by each in-flight one.
+struct CrashStates {
     states: Vec<Model>,
     now: Model,
 }
 
-impl Life {
+impl CrashStates {
     fn changed(&mut self) {
         self.states.push(self.now.clone());
     }
@@ -98,7 +98,7 @@ impl Life {
     }
 }
 
-async fn append(log: &Log, life: &mut Life, count: u64) -> Result<Pending, Error> {
+async fn append(log: &Log, life: &mut CrashStates, count: u64) -> Result<Pending, Error> {
     let term = life.now.vote;
     let mut entries = Vec::new();
     for _ in 0..count {
@@ -116,7 +116,7 @@ async fn wait_all(appends: Vec<Pending>) -> Result<(), Error> {
     Ok(())
 }
 
-async fn perform(log: &mut Log, setup: &Setup, life: &mut Life, step: Step) -> Result<(), Error> {
+async fn perform(log: &mut Log, setup: &Setup, life: &mut CrashStates, step: Step) -> Result<(), Error> {
     match step {
         Step::Vote(term) => {
             life.now.vote = term;
@@ -143,7 +143,7 @@ async fn perform(log: &mut Log, setup: &Setup, life: &mut Life, step: Step) -> R
             life.now.purged = Some(upto);
             life.changed();
             log.purge(upto);
-            // A purge is not acknowledged; whatever is written next comes after it.
+            // Purges are not acknowledged, so wait for a later append instead.
             return wait(append(log, life, 1).await?).await.map(|()| life.acknowledged());
         }
         Step::Jump(count) => {
@@ -167,9 +167,9 @@ async fn perform(log: &mut Log, setup: &Setup, life: &mut Life, step: Step) -> R
     Ok(())
 }
 
-/// Runs the script until it ends or the disk does, and returns what may be found afterwards.
-async fn run(disk: &SimDisk, steps: &[Step]) -> Life {
-    let mut life = Life { states: vec![Model::default()], now: Model::default() };
+/// Runs the script until it completes or the disk fails, and returns the valid recovery states.
+async fn run(disk: &SimDisk, steps: &[Step]) -> CrashStates {
+    let mut life = CrashStates { states: vec![Model::default()], now: Model::default() };
     let setup = setup(disk);
     let Ok(mut log) = Log::open(&setup, StorageFailure::new()) else { return life };
     for step in steps {
@@ -194,13 +194,13 @@ async fn found(log: &Log) -> Model {
     Model { vote: log.vote().map_or(0, |vote| vote.term), purged: ends.purged, terms }
 }
 
-/// Whether what was found is one of the states a crash may leave.
+/// Whether the recovered state matches `model`.
 fn matches(model: &Model, found: &Model) -> bool {
     let first = model.first() as usize;
     model.vote == found.vote && model.purged == found.purged && model.terms[first..] == found.terms[..]
 }
 
-async fn check(disk: &SimDisk, life: &Life, what: &str) {
+async fn check(disk: &SimDisk, life: &CrashStates, what: &str) {
     let setup = setup(disk);
     let log = Log::open(&setup, StorageFailure::new()).unwrap_or_else(|error| panic!("{what}: {error}"));
     let first = found(&log).await;
@@ -209,7 +209,7 @@ async fn check(disk: &SimDisk, life: &Life, what: &str) {
         "{what}: found {first:?}, expected one of {:?}",
         life.states
     );
-    // It works on, over what the crash left, and across another crash.
+    // The recovered log must accept new writes and survive another crash.
     let term = first.vote.max(1);
     let next = first.purged.map_or(0, |id| id.index + 1) + first.terms.len() as u64;
     log.save_vote(Vote { term, member: 1, committed: true }).await.unwrap();
@@ -223,7 +223,7 @@ async fn check(disk: &SimDisk, life: &Life, what: &str) {
 }
 
 #[tokio::test]
-async fn nothing_acknowledged_is_lost_wherever_it_crashes() {
+async fn acknowledged_writes_survive_every_crash_point() {
     let steps = script();
     let whole = SimDisk::default();
     let life = run(&whole, &steps).await;
@@ -234,7 +234,7 @@ async fn nothing_acknowledged_is_lost_wherever_it_crashes() {
         let disk = SimDisk::default();
         disk.crash_after(operation);
         let life = run(&disk, &steps).await;
-        // Tasks of the log that end late must not reach the disk after the crash.
+        // Crash a copy of the disk, so that lingering log tasks cannot write to it afterward.
         let torn = (0..4).map(|seed| Crash::Torn(operation * 4 + seed));
         for crash in [Crash::Nothing, Crash::Everything].into_iter().chain(torn) {
             let disk = disk.duplicate();
@@ -245,10 +245,11 @@ async fn nothing_acknowledged_is_lost_wherever_it_crashes() {
 }
 
 #[tokio::test]
-async fn what_is_said_to_be_committed_is_there_wherever_it_crashes() {
+async fn the_commit_index_never_exceeds_the_log_after_a_crash() {
     let start =
         |disk: &SimDisk| Log::open(&Setup { segment_bytes: 16 << 20, ..setup(disk) }, StorageFailure::new());
-    // The disk is behind: these do not go together in one write, and others have all of them already.
+    // Simulate a lagging disk: these entries need separate writes, but other members have already committed
+    // them.
     let run = async |disk: &SimDisk| -> Result<(), Error> {
         let log = start(disk)?;
         log.save_vote(Vote { term: 1, member: 1, committed: true }).await?;
@@ -266,7 +267,7 @@ async fn what_is_said_to_be_committed_is_there_wherever_it_crashes() {
     for operation in 0..whole.operations() {
         let disk = SimDisk::default();
         disk.crash_after(operation);
-        // The last operations are those of ending.
+        // The run may succeed, because the last disk operations belong to shutdown.
         let _crashed = run(&disk).await;
         disk.crash(Crash::Everything);
         let log = start(&disk).unwrap();
@@ -277,7 +278,7 @@ async fn what_is_said_to_be_committed_is_there_wherever_it_crashes() {
         );
         most = most.max(committed);
     }
-    assert!(most.is_some(), "nothing was ever said to be committed");
+    assert!(most.is_some(), "no commit index was ever recovered");
 }
 
 #[tokio::test]
@@ -291,7 +292,7 @@ async fn a_second_crash_over_a_torn_tail_resurrects_nothing() {
         let setup = setup(&disk);
         let log = Log::open(&setup, StorageFailure::new()).unwrap();
         let before = found(&log).await;
-        // Of the same size as what may stand there, but of another term.
+        // Write an entry with the same size as the torn one, but a different term.
         log.save_vote(Vote { term: 2, member: 1, committed: true }).await.unwrap();
         append_durably(&log, vec![entry(2, before.terms.len() as u64)]).await.unwrap();
         drop(log);
@@ -302,10 +303,11 @@ async fn a_second_crash_over_a_torn_tail_resurrects_nothing() {
 }
 
 #[tokio::test]
-async fn every_flipped_bit_of_what_was_synced_is_refused_or_harmless() {
+async fn every_bit_flip_in_synced_data_is_detected_or_harmless() {
     let disk = SimDisk::default();
     let life = run(&disk, &script()[..20]).await;
-    // The mark is not synced: after a power failure a flip in the very last round would look like a torn tail.
+    // Keep unsynced data. The superblock is not synced, so after a power failure a bit flip in the last round
+    // would look like a torn tail.
     disk.crash(Crash::Everything);
     let expected = &life.states[0];
     let mut refused = 0;
@@ -338,7 +340,7 @@ async fn the_first_error_stops_the_log_and_nothing_unsynced_is_acknowledged() {
             }
             acknowledged = index + 1;
         }
-        // The disk is well again, and the log still refuses (S7).
+        // The disk has recovered, but the log must still reject writes (S7).
         assert!(failure.check().is_err());
         assert!(log.save_vote(Vote { term: 2, member: 1, committed: true }).await.is_err());
         drop(log);
@@ -349,7 +351,7 @@ async fn the_first_error_stops_the_log_and_nothing_unsynced_is_acknowledged() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_full_disk_keeps_what_is_there_and_writes_go_on_when_there_is_space() {
+async fn a_full_disk_preserves_data_and_writes_resume_when_space_is_freed() {
     let disk = SimDisk::default();
     let setup = setup(&disk);
     let failure = StorageFailure::new();
@@ -362,9 +364,9 @@ async fn a_full_disk_keeps_what_is_there_and_writes_go_on_when_there_is_space() 
         waiting.push(enqueue(&log, vec![entry(1, index)]).await.unwrap());
     }
     full.wait_for(|full| *full).await.unwrap();
-    assert!(failure.check().is_ok(), "a full disk is no damage");
+    assert!(failure.check().is_ok(), "a full disk is not a storage failure");
     let kept = log.read(0, 100, usize::MAX).await.unwrap();
-    assert_eq!(kept.len(), 100, "reads go on");
+    assert_eq!(kept.len(), 100, "reads still work");
     disk.set_capacity(None);
     wait_all(waiting).await.unwrap();
     full.wait_for(|full| !*full).await.unwrap();
@@ -390,14 +392,14 @@ async fn a_full_disk_leaves_room_for_votes() {
     log.close().await.unwrap();
 }
 
-/// Writes entries one after the other.
+/// Durably appends `count` entries, one at a time.
 async fn write(log: &Log, count: u64) {
     for index in 0..count {
         append_durably(log, vec![entry(1, index)]).await.unwrap();
     }
 }
 
-/// Fills the disk up with entries from `index` on, and returns what then waits for space.
+/// Appends entries from `index` onward until the disk is full, and returns the pending appends.
 async fn fill(log: &Log, disk: &SimDisk, mut index: u64) -> Vec<Pending> {
     let mut full = log.full();
     disk.set_capacity(Some(disk.used()));
@@ -430,7 +432,7 @@ async fn on_a_full_disk_the_log_keeps_no_spares() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn on_a_full_disk_what_makes_room_does_not_wait_for_room() {
+async fn purges_skip_the_queue_on_a_full_disk() {
     let disk = SimDisk::default();
     let setup = setup(&disk);
     let log = Log::open(&setup, StorageFailure::new()).unwrap();
@@ -438,7 +440,7 @@ async fn on_a_full_disk_what_makes_room_does_not_wait_for_room() {
     write(&log, 400).await;
     let waiting = fill(&log, &disk, 400).await;
     let next = 400 + waiting.len() as u64;
-    // Who stands for election waits for the entries before.
+    // A candidate's vote is queued behind the pending entries.
     let vote = Vote { term: 2, member: 1, committed: false };
     let (voted, ()) = tokio::join!(log.save_vote(vote), async { log.purge(LogId { term: 1, index: 300 }) });
     voted.unwrap();
@@ -452,7 +454,7 @@ async fn on_a_full_disk_what_makes_room_does_not_wait_for_room() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_left_to_the_state_is_not_taken() {
+async fn the_log_leaves_the_reserve_free() {
     const RESERVE: u64 = 100_000;
     let disk = SimDisk::default();
     let log = Log::open(&Setup { reserve_bytes: RESERVE, ..setup(&disk) }, StorageFailure::new()).unwrap();
@@ -470,7 +472,7 @@ async fn what_is_left_to_the_state_is_not_taken() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_hanging_disk_acknowledges_nothing_until_it_moves() {
+async fn a_stalled_disk_acknowledges_nothing_until_it_recovers() {
     let disk = SimDisk::default();
     let log = Log::open(&setup(&disk), StorageFailure::new()).unwrap();
     disk.hang(true);

@@ -1,4 +1,4 @@
-//! The directory of the log, and how much of its disk the log may take.
+//! The log directory and its disk space limit.
 
 use std::io;
 use std::path::PathBuf;
@@ -11,22 +11,24 @@ pub(super) struct LogDirectory {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) path: PathBuf,
     pub(super) segment_bytes: u64,
-    /// Free bytes of the disk that the log does not take.
+    /// Disk space in bytes that the log must leave free.
     pub(super) reserve_bytes: u64,
 }
 
 impl LogDirectory {
-    /// Extends a file as [`File::preallocate`] does. If that would take some of the reserve, the disk counts
-    /// as full.
+    /// Like [`File::preallocate`], but reports a full disk instead of using the reserve.
     pub(super) fn preallocate(&self, file: &dyn File, size: u64) -> io::Result<()> {
         let more = size.saturating_sub(file.size()?);
         if more > 0 && self.has_less_free_than(self.reserve_bytes.saturating_add(more))? {
-            return Err(io::Error::new(io::ErrorKind::StorageFull, "what is free is left to the state"));
+            return Err(io::Error::new(
+                io::ErrorKind::StorageFull,
+                "the remaining space is reserved for the state machine",
+            ));
         }
         file.preallocate(size)
     }
 
-    /// Whether fewer bytes are free. Without a reserve nobody asks the disk, and the answer is no.
+    /// Whether less than `bytes` is free. Always false if no reserve is configured.
     pub(super) fn has_less_free_than(&self, bytes: u64) -> io::Result<bool> {
         Ok(self.reserve_bytes > 0 && self.disk.free_bytes(&self.path)? < bytes)
     }

@@ -1,4 +1,4 @@
-//! Where the fuzz target of the log reaches its recovery: a directory with a segment that holds anything.
+//! Fuzzes log recovery with a segment of arbitrary content.
 
 use std::sync::Arc;
 
@@ -16,10 +16,11 @@ const OWNER: Owner = Owner { cluster: 1, member: 2 };
 const CACHE_BYTES: usize = 1 << 16;
 const SEGMENT_BYTES: u64 = 1 << 16;
 
-/// Opens a log with a segment. The first byte of the input says whether the rest is the segment's bytes, or
-/// records to be sealed as the log seals them: a byte for the kind, two with the length of the body, the
-/// body; the body of entries is again two bytes with a length and an entry, any number of times. What opens
-/// must open again, the same.
+/// Opens a log with one fuzzed segment. If that succeeds, reopening must give the same result.
+///
+/// The first input byte selects whether the rest is a raw segment or a list of records that get valid
+/// checksums. Each record is a kind byte, a two-byte length and a body. An entries body is a list of entries,
+/// each with a two-byte length prefix.
 pub(crate) fn segment(bytes: &[u8]) {
     let Some((how, rest)) = bytes.split_first() else { return };
     let content = if how % 2 == 0 { rest.to_vec() } else { sealed(rest) };
@@ -27,15 +28,15 @@ pub(crate) fn segment(bytes: &[u8]) {
     let directory = directory(&disk);
     drop(recovery::open(&directory, OWNER, CACHE_BYTES).expect("an empty disk opens"));
     let path = directory.join(&layout::segment_name(1));
-    let file = disk.create(&path).expect("the directory is there");
+    let file = disk.create(&path).expect("the directory exists");
     file.write_at(0, &content).expect("there is space");
-    file.sync().expect("the disk is sound");
+    file.sync().expect("no disk fault is injected");
     let found = |opened: &recovery::Opened| (opened.memory.last, opened.memory.vote, opened.memory.purged);
     let Ok(opened) = recovery::open(&directory, OWNER, CACHE_BYTES) else { return };
     let first = found(&opened);
     drop(opened);
-    let again = recovery::open(&directory, OWNER, CACHE_BYTES).expect("it did open");
-    assert_eq!(found(&again), first, "what was read once reads the same again");
+    let again = recovery::open(&directory, OWNER, CACHE_BYTES).expect("the log opened before");
+    assert_eq!(found(&again), first, "reopening gives the same state");
 }
 
 fn directory(disk: &SimDisk) -> LogDirectory {
@@ -52,7 +53,7 @@ fn sealed(mut bytes: &[u8]) -> Vec<u8> {
         let Some(kind) = Kind::from_number(u32::from(*kind)) else { break };
         bytes = rest;
         let stamp = Stamp { number: 1, sequence, durable: sequence - 1, epoch: 1 };
-        // What comes after a truncation continues the chain from there.
+        // Entries after a truncation continue the checksum chain from the truncation point.
         if kind == Kind::Truncation
             && let Ok(truncation) = codec::decode::<Truncation>(body)
         {
@@ -65,7 +66,7 @@ fn sealed(mut bytes: &[u8]) -> Vec<u8> {
         layout::write_record(&mut out, stamp, kind, |out| match &entries {
             None => out.extend(body),
             Some(entries) => {
-                entries.iter().for_each(|entry| chain = layout::seal_beside(entry, chain, out));
+                entries.iter().for_each(|entry| chain = layout::seal_with_length(entry, chain, out));
             }
         });
     }
@@ -91,7 +92,7 @@ fn with_length(bytes: &[u8]) -> Vec<u8> {
     [&length.to_le_bytes(), bytes].concat()
 }
 
-/// Logs that somebody meant, and the bytes of one.
+/// Returns valid logs as seeds: record lists and one raw segment.
 pub(crate) fn segment_seeds() -> Vec<Vec<u8>> {
     let bytes_of = |index| {
         let payload = Payload::Command(Bytes::from_static(b"command"));

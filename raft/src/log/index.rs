@@ -1,15 +1,15 @@
-//! A sparse index: the places on disk of some entries, from which a reader goes on to those between them.
+//! A sparse index of entry positions on disk. Readers scan forward from the nearest indexed entry.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use crate::disk::File;
 
-/// Entries from one anchor to the next. A reader skips up to so many that it does not want. An anchor takes
-/// 24 bytes of memory.
+/// Number of entries between two anchors (indexed file offsets), and thus the most that a reader has to skip.
+/// Each anchor uses 24 bytes of memory.
 const ENTRIES_PER_ANCHOR: u64 = 64;
 
-/// The place of an entry. The entries after it follow in the same segment, up to the next anchor.
+/// The disk position of an entry. Later entries up to the next anchor are in the same segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Anchor {
     pub(super) index: u64,
@@ -18,27 +18,28 @@ pub(super) struct Anchor {
     pub(super) offset: u64,
 }
 
-/// A segment that was not removed.
+/// A live segment file.
 #[derive(Clone)]
 pub(super) struct Segment {
     pub(super) number: u64,
     pub(super) file: Arc<dyn File>,
 }
 
-/// A run of entries as they stand on disk.
+/// A run of consecutive entries on disk, starting at an anchor.
 pub(super) struct Run {
     pub(super) anchor: Anchor,
     pub(super) file: Arc<dyn File>,
-    /// The index after the last entry of the run.
+    /// The exclusive end index of this contiguous run of entries.
     pub(super) end: u64,
 }
 
-/// The segments, and where in them entries are.
+/// The segments and the positions of entries within them.
 #[derive(Default)]
 pub(super) struct Index {
     segments: VecDeque<Segment>,
     anchors: VecDeque<Anchor>,
-    /// Whether the next entry needs an anchor, because it does not follow the one before it on disk.
+    /// Whether the next entry needs its own anchor (a recorded file offset), because it is not contiguous
+    /// with the previous entry on disk.
     apart: bool,
 }
 
@@ -49,7 +50,7 @@ impl Index {
         self.apart = true;
     }
 
-    /// Notes the offset of the next entry in the newest segment.
+    /// Records the offset of a new entry in the newest segment.
     pub(super) fn note(&mut self, index: u64, offset: u64) {
         let near = self.anchors.back().is_some_and(|anchor| index < anchor.index + ENTRIES_PER_ANCHOR);
         let Some(segment) = self.segments.back() else { return };
@@ -59,7 +60,7 @@ impl Index {
         }
     }
 
-    /// Removes the entries from `next` on.
+    /// Removes all entries at or after index `next`.
     pub(super) fn truncate(&mut self, next: u64) {
         while self.anchors.pop_back_if(|anchor| anchor.index >= next).is_some() {}
         self.apart = true;
@@ -76,8 +77,8 @@ impl Index {
         }
     }
 
-    /// Removes and returns the oldest segment if no entry from `first` to before `next` is in it. The newest
-    /// one always stays.
+    /// Removes and returns the oldest segment if it has no entry in `first..next`. The newest segment is
+    /// never removed.
     pub(super) fn take_obsolete(&mut self, first: u64, next: u64) -> Option<Segment> {
         let needed = match self.anchors.front() {
             Some(anchor) if first < next => anchor.number,
@@ -86,7 +87,7 @@ impl Index {
         self.segments.pop_front_if(|segment| segment.number < needed)
     }
 
-    /// The first entry in the newest `segments`; `None` when there are no older ones.
+    /// Returns the first index in the newest `segments` segments, or `None` if there are no older segments.
     pub(super) fn first_of_newest(&self, segments: usize) -> Option<u64> {
         let oldest = self.segments.len().checked_sub(segments).filter(|older| *older > 0)?;
         let number = self.segments.get(oldest)?.number;
@@ -94,7 +95,7 @@ impl Index {
         self.anchors.get(at).map(|anchor| anchor.index)
     }
 
-    /// Finds the run that holds an entry.
+    /// Finds the contiguous run of entries that contains `index`.
     pub(super) fn find(&self, index: u64) -> Option<Run> {
         let after = self.anchors.partition_point(|anchor| anchor.index <= index);
         let anchor = *self.anchors.get(after.checked_sub(1)?)?;
@@ -146,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_truncation_entries_stand_elsewhere() {
+    fn entry_positions_change_after_truncation() {
         let mut index = index(1);
         index.truncate(70);
         index.note(70, 9999);
@@ -167,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn segments_without_an_entry_that_counts_are_given_up() {
+    fn segments_without_live_entries_are_released() {
         let mut index = index(3);
         index.purge(120, 300);
         assert_eq!(place(&index, 120), Some((100, 2, 164)));

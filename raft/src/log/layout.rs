@@ -1,36 +1,36 @@
-//! The format of the log on disk, and the checksums by which damage is noticed.
+//! The on-disk log format and the checksums that detect corruption.
 //!
-//! | file | holds |
+//! | file | contents |
 //! |---|---|
 //! | `lock` | nothing; locked while the log is open |
-//! | `mark` | whose log it is, and how long it is at least: see [`superblock`](super::superblock) |
-//! | 16 hexadecimal digits, `.log` | the segment of that number; numbers begin with 1 and have no gaps |
-//! | `spare-` and a number | a former segment, or preallocated space; its content means nothing |
+//! | `mark` | the log's owner and minimum length: see [`superblock`](super::superblock) |
+//! | 16 hexadecimal digits, `.log` | a segment; segments are numbered consecutively from 1 |
+//! | `spare-` and a number | a former segment or preallocated space; its contents are ignored |
 //!
-//! A segment is a sequence of records from its first byte on, then anything: zeros, or what the file held
-//! when it was another segment. All numbers are little-endian. A record:
+//! A segment is a sequence of records, followed by zeros or by stale data from the file's previous use. All
+//! numbers are little-endian. Record layout:
 //!
 //! | offset | size | field |
 //! |---|---|---|
 //! | 0 | 4 | crc32c of the segment's number (8 bytes) and of everything after this field but the padding |
 //! | 4 | 4 | n, the length of the body |
-//! | 8 | 8 | sequence: one more than that of the record before, across segments; begins with 1 |
+//! | 8 | 8 | sequence: starts at 1 and increments with each record, across segments |
 //! | 16 | 8 | durable: all records below this sequence were synced before this one was written |
-//! | 24 | 4 | epoch: one more each time the log is opened, from a random number on |
+//! | 24 | 4 | epoch: starts at a random value and increments each time the log is opened |
 //! | 28 | 4 | kind |
 //! | 32 | n | body |
 //! | 32 + n | 0..7 | zeros up to a multiple of 8 |
 //!
 //! | kind | body |
 //! |---|---|
-//! | 1 head | [`Head`], the first record of each segment: what the segments before it amount to |
-//! | 2 entries | sealed entries, one after the other; before each its length (4 bytes) |
+//! | 1 head | [`Head`], the first record of each segment: the log state after all earlier segments |
+//! | 2 entries | a sequence of sealed entries, each with a 4-byte length prefix |
 //! | 3 vote | [`Vote`](crate::record::Vote) |
-//! | 4 truncation | [`Truncation`]: entries after this one are void |
-//! | 5 purge | [`LogId`](crate::record::LogId): entries up to this one are void |
-//! | 6 committed | [`LogId`](crate::record::LogId) known to be committed, at least |
+//! | 4 truncation | [`Truncation`]: entries after this one are discarded |
+//! | 5 purge | [`LogId`](crate::record::LogId): entries up to this one are discarded |
+//! | 6 committed | [`LogId`](crate::record::LogId): a lower bound for the committed entries |
 //!
-//! A sealed entry:
+//! Layout of a sealed (checksummed) entry:
 //!
 //! | offset | size | field |
 //! |---|---|---|
@@ -38,17 +38,15 @@
 //! | 4 | 4 | chain: crc32c of the previous entry's chain and this entry's crc |
 //! | 8 | n | the record, in the crate's codec |
 //!
-//! What each part is for:
+//! Rationale:
 //!
-//! - The number of the segment in the crc: a segment is written over a former one, whose records must not
-//!   look valid.
-//! - The epoch: after a crash the log continues over records that were never acknowledged, and those must not
-//!   look valid either. It begins with a random number, so that a client cannot write a command that looks
-//!   like a record.
-//! - `durable`: it tells a torn end, which was never acknowledged, from damage. If a later record says that a
-//!   record was durable, that one must be there.
-//! - The crc of an entry with its index finds an entry in a wrong place, the chain one that follows another
-//!   entry than the one before it.
+//! - The CRC covers the segment number so that stale records in a recycled file are invalid.
+//! - The epoch invalidates unacknowledged records that are left over from a crash. It starts at a random
+//!   value so that a client cannot forge a record inside a command.
+//! - `durable` distinguishes an unacknowledged torn tail from corruption. A record must exist if a later
+//!   record reports it as durable.
+//! - An entry's CRC covers its index to detect misplaced entries. The chain detects an entry that was written
+//!   after a different predecessor.
 
 use bytes::Bytes;
 
@@ -56,18 +54,18 @@ use crate::codec::{self, Decode, Encode};
 use crate::log::entry::Entry;
 use crate::record::{LogId, Vote};
 
-/// Bytes before the body of a record.
+/// Size of a record header in bytes.
 pub(super) const HEADER_BYTES: usize = 32;
 
-/// Records begin at multiples of this.
+/// Record alignment in bytes.
 pub(super) const ALIGNMENT: u64 = 8;
 
 const SEAL_BYTES: usize = 8;
 
-/// Before each entry in a record of entries.
+/// Size of the length prefix of each entry in an entries record.
 const LENGTH_BYTES: usize = 4;
 
-/// What a record is.
+/// The type of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u32)]
 pub(super) enum Kind {
@@ -92,19 +90,19 @@ pub(super) struct Head {
     pub(super) vote: Option<Vote>,
     pub(super) purged: Option<LogId>,
     pub(super) committed: Option<LogId>,
-    /// The last entry, and its chain.
+    /// The last entry. `chain` is its chain checksum.
     pub(super) last: Option<LogId>,
     pub(super) chain: u32,
 }
 
-/// The log ends with `last`, whose chain is `chain`.
+/// A truncation record: the log now ends at `last`, whose chain checksum is `chain`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(super) struct Truncation {
     pub(super) last: Option<LogId>,
     pub(super) chain: u32,
 }
 
-/// What stands before the body.
+/// A record header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Header {
     crc: u32,
@@ -116,7 +114,7 @@ pub(super) struct Header {
 }
 
 impl Header {
-    /// Reads a header; `None` if no header has these bytes.
+    /// Parses a header, or returns `None` if it is invalid.
     pub(super) fn parse(bytes: &[u8; HEADER_BYTES]) -> Option<Self> {
         let word = |at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes"));
         let long = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"));
@@ -133,18 +131,18 @@ impl Header {
         (sane && header.sequence > 0).then_some(header)
     }
 
-    /// Bytes of the whole record.
+    /// The total record size in bytes, including header and padding.
     pub(super) fn record_bytes(&self) -> u64 {
         record_bytes(self.length as usize)
     }
 
-    /// Whether the checksum holds of `bytes`, header and body, in the segment of this number.
+    /// Verifies the checksum of `bytes` (header and body) for segment `number`.
     pub(super) fn matches(&self, number: u64, bytes: &[u8]) -> bool {
         self.crc == checksum_of_record(number, bytes)
     }
 }
 
-/// The size of a record whose body has so many bytes.
+/// The total size of a record with a body of `body` bytes.
 pub(super) fn record_bytes(body: usize) -> u64 {
     ((HEADER_BYTES + body) as u64).next_multiple_of(ALIGNMENT)
 }
@@ -153,7 +151,7 @@ fn checksum_of_record(number: u64, bytes: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&number.to_le_bytes()), &bytes[4..])
 }
 
-/// The fields of the header that do not follow from the body.
+/// The header inputs that are not derived from the body.
 #[derive(Clone, Copy)]
 pub(super) struct Stamp {
     pub(super) number: u64,
@@ -181,12 +179,12 @@ pub(super) fn write_record(out: &mut Vec<u8>, stamp: Stamp, kind: Kind, body: im
     out.resize(padded, 0);
 }
 
-/// Name of the segment of this number.
+/// Returns the file name of segment `number`.
 pub(super) fn segment_name(number: u64) -> String {
     format!("{number:016x}.log")
 }
 
-/// Number of the segment of this name.
+/// Parses the number from a segment's file name.
 pub(super) fn segment_number(name: &str) -> Option<u64> {
     let digits = name.strip_suffix(".log").filter(|digits| digits.len() == 16)?;
     u64::from_str_radix(digits, 16).ok()
@@ -203,7 +201,7 @@ fn checksum(index: u64, record: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&index.to_be_bytes()), record)
 }
 
-/// Appends the sealed entry to `out` and returns its chain.
+/// Appends the entry and its checksums to `out`, and returns its chain checksum.
 pub(super) fn seal(entry: &Entry, previous_chain: u32, out: &mut Vec<u8>) -> u32 {
     let start = out.len();
     out.extend([0; SEAL_BYTES]);
@@ -216,8 +214,8 @@ pub(super) fn seal(entry: &Entry, previous_chain: u32, out: &mut Vec<u8>) -> u32
     chain
 }
 
-/// Appends the sealed entry to the body of a record of entries and returns its chain.
-pub(super) fn seal_beside(entry: &Entry, previous_chain: u32, body: &mut Vec<u8>) -> u32 {
+/// Appends a length-prefixed sealed entry to a record body, and returns its chain checksum.
+pub(super) fn seal_with_length(entry: &Entry, previous_chain: u32, body: &mut Vec<u8>) -> u32 {
     let start = body.len();
     body.extend([0; LENGTH_BYTES]);
     let chain = seal(entry, previous_chain, body);
@@ -227,7 +225,7 @@ pub(super) fn seal_beside(entry: &Entry, previous_chain: u32, body: &mut Vec<u8>
     chain
 }
 
-/// A sealed entry whose crc holds.
+/// An entry whose CRC has been verified.
 #[derive(Debug)]
 pub(super) struct Sealed {
     pub(super) entry: Entry,
@@ -236,13 +234,13 @@ pub(super) struct Sealed {
 }
 
 impl Sealed {
-    /// Whether it was written after an entry with this chain.
+    /// Whether this entry directly follows the entry with checksum `previous_chain`.
     pub(super) fn follows(&self, previous_chain: u32) -> bool {
         self.chain == link(previous_chain, self.crc)
     }
 }
 
-/// The entries of a record, opened one after the other. Records of other kinds have none.
+/// Decodes and verifies the entries of a record. Yields nothing for other record kinds.
 pub(super) fn entries(kind: Kind, body: Bytes) -> impl Iterator<Item = Result<Sealed, String>> {
     let mut rest = match kind {
         Kind::Entries => body,
@@ -256,24 +254,24 @@ pub(super) fn entries(kind: Kind, body: Bytes) -> impl Iterator<Item = Result<Se
     })
 }
 
-/// Splits off the first of some sealed entries that have their lengths before them.
+/// Splits the first length-prefixed sealed entry off `rest`.
 fn split_first(rest: &mut Bytes) -> Result<Bytes, String> {
     let length = rest.first_chunk().map(|bytes| LENGTH_BYTES + u32::from_le_bytes(*bytes) as usize);
     match length.filter(|length| *length <= rest.len()) {
         Some(length) => Ok(rest.split_to(length).split_off(LENGTH_BYTES)),
-        None => Err(format!("{} bytes are no whole entry", std::mem::take(rest).len())),
+        None => Err(format!("truncated entry of {} bytes", std::mem::take(rest).len())),
     }
 }
 
-/// Opens a sealed entry, or says what is wrong with it.
+/// Decodes a sealed entry and verifies its CRC.
 fn open(value: &Bytes) -> Result<Sealed, String> {
     if value.len() <= SEAL_BYTES {
-        return Err(format!("an entry has {} bytes only", value.len()));
+        return Err(format!("entry of {} bytes is too short", value.len()));
     }
     let word = |at: usize| u32::from_le_bytes(value[at..at + 4].try_into().expect("four bytes"));
     let (crc, chain) = (word(0), word(4));
     let record = value.slice(SEAL_BYTES..);
-    let entry = Entry::decode(&record).map_err(|error| format!("an entry makes no sense: {error}"))?;
+    let entry = Entry::decode(&record).map_err(|error| format!("cannot decode entry: {error}"))?;
     if checksum(entry.id.index, &record) != crc {
         return Err(format!("entry {} does not match its checksum", entry.id.index));
     }
@@ -345,10 +343,10 @@ mod tests {
     #[test]
     fn entries_in_one_record_are_read_one_after_the_other() {
         let mut body = Vec::new();
-        let chain = seal_beside(&entry(7), 99, &mut body);
+        let chain = seal_with_length(&entry(7), 99, &mut body);
         let first = body.len();
         assert_eq!(body[..LENGTH_BYTES], u32::try_from(first - LENGTH_BYTES).unwrap().to_le_bytes());
-        seal_beside(&entry(8), chain, &mut body);
+        seal_with_length(&entry(8), chain, &mut body);
         let read = |kind, bytes: &[u8]| entries(kind, Bytes::copy_from_slice(bytes)).collect::<Vec<_>>();
         let found: Vec<_> = read(Kind::Entries, &body).into_iter().map(Result::unwrap).collect();
         assert!(found[0].follows(99) && found[1].follows(chain));

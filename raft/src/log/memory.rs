@@ -1,24 +1,25 @@
-//! What is known of the log without reading the disk: its ends, the vote, and a cache of the newest entries.
+//! The in-memory log state: its bounds, the vote and a cache of the newest entries.
 
 use std::collections::VecDeque;
 
 use crate::log::entry::Entry;
 use crate::record::{LogId, Vote};
 
-/// Committed entries are evicted once the cache exceeds its bound divided by this. Only a lagging member still needs them.
+/// Committed entries are evicted once the cache exceeds its size limit divided by this value. They get only
+/// this fraction of the cache because only lagging members still need them.
 const COMMITTED_DIVISOR: usize = 16;
 
-/// The entries in it have no gap, up to `last` (S6).
+/// The in-memory log state. Cached entries are contiguous and end at `last` (S6).
 #[derive(Default)]
 pub(super) struct Memory {
     entries: VecDeque<Entry>,
     bytes: usize,
     bytes_max: usize,
-    /// Entries below this index are durable, so they may leave the memory.
+    /// Entries below this index are durable and may be evicted.
     written: u64,
-    /// The index of the very first entry. It is zero, except in tests of openraft.
+    /// The index of the very first entry. Zero except in openraft's test suite.
     origin: u64,
-    /// How often the log was truncated. A read during which that happened starts over.
+    /// The number of truncations. A read restarts if this changes while it runs.
     pub(super) truncations: u64,
     pub(super) last: Option<LogId>,
     pub(super) purged: Option<LogId>,
@@ -41,12 +42,12 @@ impl Memory {
         self.last.map_or(0, |id| id.index + 1)
     }
 
-    /// The first index in memory; [`next_index`](Self::next_index) when there is none.
+    /// Returns the first cached index, or [`next_index`](Self::next_index) if the cache is empty.
     pub(super) fn cached_from(&self) -> u64 {
         self.entries.front().map_or_else(|| self.next_index(), |entry| entry.id.index)
     }
 
-    /// Whether an entry at `index` would continue the log.
+    /// Whether an entry at `index` can be appended without a gap or overlap.
     pub(super) fn continues_with(&self, index: u64) -> bool {
         match self.last.or(self.purged) {
             Some(last) => index == last.index + 1,
@@ -54,7 +55,7 @@ impl Memory {
         }
     }
 
-    /// The first of some entries that does not continue the log, if they were appended.
+    /// Returns the first of `entries` that would leave a gap in the log.
     pub(super) fn first_gap<'e>(&self, entries: &'e [Entry]) -> Option<&'e Entry> {
         let first = entries.first().filter(|first| !self.continues_with(first.id.index));
         let later = || entries.windows(2).find(|pair| pair[1].id.index != pair[0].id.index + 1);
@@ -72,7 +73,8 @@ impl Memory {
         self.entries.push_back(entry);
     }
 
-    /// Notes that all entries below `next` are durable, and removes the oldest of them beyond the bound (S8).
+    /// Marks all entries below `next` as durable, and evicts the oldest while the cache exceeds its limit
+    /// (S8).
     pub(super) fn written_below(&mut self, next: u64) {
         self.written = next.min(self.next_index());
         self.evict();
@@ -95,7 +97,7 @@ impl Memory {
         }
     }
 
-    /// Removes everything after `last`. Returns whether there was anything.
+    /// Removes all entries after `last`. Returns whether there were any.
     pub(super) fn truncate(&mut self, last: Option<LogId>) -> bool {
         let next = last.map_or(0, |id| id.index + 1);
         if next >= self.next_index() {
@@ -110,7 +112,7 @@ impl Memory {
         true
     }
 
-    /// Removes everything up to `upto`. A log that ends before it continues after it.
+    /// Removes all entries up to and including `upto`. If the log is shorter, it resumes after `upto`.
     pub(super) fn purge(&mut self, upto: LogId) {
         while self.entries.front().is_some_and(|entry| entry.id.index <= upto.index) {
             self.pop_front();
@@ -121,8 +123,8 @@ impl Memory {
         }
     }
 
-    /// Adds to `out` the entries from `from` to before `to`, all of which are in memory, up to `bytes_max`
-    /// but at least one.
+    /// Appends the entries in `from..to`, which must be cached, to `out`. Stops at `bytes_max`, but yields at
+    /// least one entry.
     pub(super) fn read(&self, from: u64, to: u64, bytes_max: usize, out: &mut Vec<Entry>) {
         let Some(start) = from.checked_sub(self.cached_from()) else { return };
         let mut bytes: usize = out.iter().map(Entry::bytes).sum();
@@ -158,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_on_disk_leaves_the_memory() {
+    fn only_durable_entries_are_evicted() {
         let mut memory = log(0, 0..5);
         assert_eq!(memory.cached_from(), 0);
         memory.written_below(3);
@@ -178,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn truncation_and_purge_keep_the_ends_right() {
+    fn truncation_and_purge_maintain_log_bounds() {
         let mut memory = log(1 << 20, 0..5);
         assert!(!memory.truncate(Some(LogId { term: 1, index: 4 })));
         assert!(memory.truncate(Some(LogId { term: 1, index: 2 })));

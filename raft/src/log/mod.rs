@@ -1,32 +1,33 @@
-//! The log and the vote, in segments of preallocated files.
+//! Stores the Raft log and the vote in preallocated segment files.
 //!
 //! ```text
 //!  append ──► memory (readable at once) ──► queue ──► writer: write, sync once, complete all in order
 //!  read   ──► memory, else segments
 //! ```
 //!
-//! It knows entries and votes, and that they must survive (S2, S6, S7). It must not know why they are
-//! written, nor openraft.
+//! This module makes entries and votes durable (S2, S6, S7). It must not depend on consensus logic or
+//! openraft.
 //!
-//! Why not RocksDB: its write path took 2.5 us of CPU per entry of 300 bytes in batches of 16, and 1.8 in
-//! batches of 256, where this takes 0.4 and 0.2 (`cost`, on a file system in memory); it drops what follows a
-//! damaged record unless told otherwise; and it can neither be simulated nor have its space set aside.
+//! RocksDB is not used for three reasons. It needs 2.5 us of CPU per 300-byte entry in batches of 16 and 1.8
+//! us in batches of 256, versus 0.4 and 0.2 us here (see `cost`, measured on an in-memory file system). By
+//! default it drops everything after a corrupted record. And it supports neither simulation nor reserving
+//! space.
 //!
-//! | module | knows |
+//! | module | responsibility |
 //! |---|---|
 //! | [`entry`] | an entry in memory |
-//! | [`layout`] | the bytes of records and entries, the names of files |
-//! | [`segment`] | how to read one record after the other |
-//! | [`index`] | in which segment an entry is, and where |
-//! | [`superblock`] | whose log it is, and how long it is at least |
-//! | [`recovery`] | how to open a log and prove that it is whole |
-//! | [`directory`] | how much of the disk the log may take |
-//! | [`journal`] | how records are written and synced, and the segments they are written to |
-//! | [`queue`] | what is still to be written |
-//! | [`writer`] | when to write it, and whom to tell |
-//! | [`memory`] | the newest entries, the vote, the ends of the log |
-//! | [`read`] | how to find entries that are no longer in memory |
-//! | [`retention`] | how many entries stay for other members |
+//! | [`layout`] | record and entry formats, file names |
+//! | [`segment`] | sequential record reader |
+//! | [`index`] | the segment and offset of each entry |
+//! | [`superblock`] | the log's owner and minimum length |
+//! | [`recovery`] | opening and verifying the log |
+//! | [`directory`] | disk space limit |
+//! | [`journal`] | writing and syncing records, allocating segments |
+//! | [`queue`] | pending write jobs |
+//! | [`writer`] | batching and completing jobs |
+//! | [`memory`] | the newest entries, the vote, the log's bounds |
+//! | [`read`] | reading evicted entries from disk |
+//! | [`retention`] | how many entries to retain for other members |
 
 mod directory;
 pub(crate) mod entry;
@@ -76,20 +77,20 @@ use crate::state_machine::{LogIndex, Term};
 /// Called once, when a job is durable or has failed.
 pub(crate) type Done = Box<dyn FnOnce(Result<(), Error>) + Send>;
 
-/// Cheap to clone; all clones are one log.
+/// A cheaply cloneable handle to the log.
 #[derive(Clone)]
 pub(crate) struct Log {
     shared: Arc<Shared>,
 }
 
-/// Whose log to open, where, and how large it may get.
+/// Parameters for opening a log: its owner, location and size limits.
 #[derive(Clone)]
 pub(crate) struct Setup {
     pub(crate) directory: PathBuf,
     pub(crate) owner: Owner,
     pub(crate) cache_bytes: usize,
     pub(crate) segment_bytes: u64,
-    /// Free bytes of the disk that the log does not take.
+    /// Disk space in bytes that the log must leave free.
     pub(crate) reserve_bytes: u64,
     pub(crate) environment: Environment,
     pub(crate) metrics: Metrics,
@@ -108,13 +109,13 @@ struct Shared {
     writer: Mutex<Option<Running>>,
 }
 
-/// The writer at work.
+/// The join handle of the running writer.
 enum Running {
     Thread(thread::JoinHandle<()>),
     Task(tokio::task::JoinHandle<()>),
 }
 
-/// The ends of the log.
+/// The last purged entry and the last entry of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Ends {
     pub(crate) purged: Option<LogId>,
@@ -181,28 +182,28 @@ impl Log {
         Ok(Self { shared: Arc::new(shared) })
     }
 
-    /// Follows whether the log has no space left. Jobs wait for space then.
+    /// Subscribes to whether the disk is full. While it is, jobs wait for space.
     pub(crate) fn full(&self) -> watch::Receiver<bool> {
         self.shared.full.subscribe()
     }
 
-    /// A random number from the creation of the log. A member that lost its log comes back with another one.
+    /// A random number chosen when the log was created. It changes if a member loses its log.
     pub(crate) fn incarnation(&self) -> u64 {
         self.shared.incarnation
     }
 
-    /// How far the writer has come.
+    /// Returns the counts of queued and finished write jobs.
     pub(crate) fn backlog(&self) -> Backlog {
         self.shared.queue.backlog()
     }
 
-    /// The ends of the log.
+    /// Returns the IDs of the last purged entry and the last entry.
     pub(crate) fn ends(&self) -> Ends {
         let memory = self.shared.memory.lock();
         Ends { purged: memory.purged, last: memory.last }
     }
 
-    /// The last vote that was to be saved.
+    /// The most recent vote, which may not be durable yet.
     pub(crate) fn vote(&self) -> Option<Vote> {
         self.shared.memory.lock().vote
     }
@@ -214,16 +215,15 @@ impl Log {
             let Vote { term, member, committed } = vote;
             observer.voted(ObservedVote { term: Term(term), candidate: member, leads: committed });
         }
-        self.ask(|done| Job::Vote { vote, done }).await
+        self.execute(|done| Job::Vote { vote, done }).await
     }
 
-    /// Notes up to where the log is committed. This is written with the next entries, so on disk it may lag
-    /// behind.
+    /// Records the committed log ID. It is persisted with the next append, so the value on disk may lag.
     pub(crate) fn save_committed(&self, committed: Option<LogId>) {
         self.shared.memory.lock().committed = committed;
     }
 
-    /// What was noted as committed.
+    /// The last recorded committed log ID.
     pub(crate) fn committed(&self) -> Option<LogId> {
         self.shared.memory.lock().committed
     }
@@ -233,11 +233,11 @@ impl Log {
     pub(crate) async fn append(&self, entries: Vec<Entry>, done: Done) -> Result<(), Error> {
         self.shared.queue.room().await;
         self.shared.failure.check()?;
-        // Memory and queue change under one lock, so that both have the entries in the same order.
+        // Update the cache and the queue under one lock, so that both have the same entry order.
         let mut memory = self.shared.memory.lock();
         let committed = memory.committed;
         if let Some(entry) = memory.first_gap(&entries) {
-            let detail = format!("entry {} does not continue {:?}", entry.id.index, memory.last);
+            let detail = format!("entry {} does not follow {:?}", entry.id.index, memory.last);
             return Err(Error::broken("appending to the log", detail));
         }
         for entry in &entries {
@@ -251,7 +251,7 @@ impl Log {
         Ok(())
     }
 
-    /// Deletes everything after `last`, and returns when that is durable.
+    /// Deletes all entries after `last` and waits until the truncation is durable.
     pub(crate) async fn truncate(&self, last: Option<LogId>) -> Result<(), Error> {
         let finished = {
             let mut memory = self.shared.memory.lock();
@@ -268,22 +268,22 @@ impl Log {
         wait(finished).await
     }
 
-    /// The first of the newest entries that take no more than `bytes`, counted in whole segments of which one
-    /// always fits. `None` when the whole log fits.
+    /// Returns the first index of the newest whole segments that fit in `bytes`, counting at least one
+    /// segment. `None` if the entire log fits.
     pub(crate) fn first_within(&self, bytes: u64) -> Option<u64> {
         let segments = (bytes / self.shared.segment_bytes).max(1);
         self.shared.index.lock().first_of_newest(usize::try_from(segments).unwrap_or(usize::MAX))
     }
 
-    /// Deletes everything up to `upto`, which the state must hold durably (S2).
+    /// Deletes all entries up to and including `upto`, which must be durable in the state machine (S2).
     pub(crate) fn purge(&self, upto: LogId) {
         let mut memory = self.shared.memory.lock();
         memory.purge(upto);
         self.shared.push(Job::Purge { upto });
     }
 
-    /// The entries from `from` to before `to`, as far as the log holds them: up to `bytes_max` bytes, but at
-    /// least one entry if there is one.
+    /// Reads the available entries in `from..to`. Stops at `bytes_max`, but returns at least one entry if
+    /// there is one.
     pub(crate) async fn read(&self, from: u64, to: u64, bytes_max: usize) -> Result<Vec<Entry>, Error> {
         match self.shared.read_memory(from, to, bytes_max) {
             Some(entries) => Ok(entries),
@@ -297,9 +297,9 @@ impl Log {
         }
     }
 
-    /// Makes everything durable and ends the writer. The log takes no more jobs afterwards.
+    /// Syncs all pending writes and stops the writer. Later jobs are rejected.
     pub(crate) async fn close(&self) -> Result<(), Error> {
-        let closed = self.ask(|done| Job::Close { done }).await;
+        let closed = self.execute(|done| Job::Close { done }).await;
         let writer = self.shared.writer.lock().take();
         let ended = match writer {
             Some(Running::Thread(thread)) => {
@@ -314,7 +314,7 @@ impl Log {
         closed
     }
 
-    async fn ask(&self, job: impl FnOnce(Done) -> Job) -> Result<(), Error> {
+    async fn execute(&self, job: impl FnOnce(Done) -> Job) -> Result<(), Error> {
         let (done, finished) = completion();
         self.shared.push(job(done));
         wait(finished).await
@@ -323,7 +323,7 @@ impl Log {
 
 fn completion() -> (Done, oneshot::Receiver<Result<(), Error>>) {
     let (sender, finished) = oneshot::channel();
-    // The receiver may be gone: its caller has given up.
+    // The receiver is dropped if the caller was canceled.
     let done = move |result| drop(sender.send(result));
     (Box::new(done), finished)
 }
@@ -339,7 +339,7 @@ impl Shared {
         }
     }
 
-    /// Reads from memory. `None` when some of it is on disk only.
+    /// Reads from the cache, or returns `None` if part of the range has been evicted.
     fn read_memory(&self, from: u64, to: u64, bytes_max: usize) -> Option<Vec<Entry>> {
         let memory = self.memory.lock();
         let (from, to) = (from.max(memory.first_index()), to.min(memory.next_index()));
@@ -354,7 +354,7 @@ impl Shared {
         Some(out)
     }
 
-    /// Reads from disk, and from memory what follows there. Blocks.
+    /// Reads evicted entries from disk and the rest from the cache. Blocking.
     fn read_disk(&self, from: u64, to: u64, bytes_max: usize) -> Result<Vec<Entry>, Error> {
         loop {
             let (first, until, truncations) = {
@@ -369,7 +369,7 @@ impl Shared {
             };
             let memory = self.memory.lock();
             if memory.truncations != truncations || memory.first_index() > from {
-                // The log was truncated or purged during the read, so the entries may not belong together.
+                // The log was truncated or purged during the read, so the entries may be inconsistent.
                 continue;
             }
             outcome?;
@@ -383,8 +383,8 @@ impl Shared {
                 memory.read(next, to, bytes_max, &mut out);
                 return Ok(out);
             }
-            // Entries have left the memory during the read. A reader with a bound takes what there is, any
-            // other starts over.
+            // More entries were evicted during the read. A size-limited read returns a partial result, and an
+            // unlimited read retries.
             if bytes_max < limits::READ_UNBOUNDED {
                 return Ok(out);
             }
@@ -395,7 +395,7 @@ impl Shared {
 impl Drop for Shared {
     fn drop(&mut self) {
         let ignore: Done = Box::new(|_| {});
-        // Usually the log was closed before, and this is refused.
+        // This push fails harmlessly if the log is already closed, which is the usual case.
         drop(self.queue.push(Job::Close { done: ignore }));
         if let Some(Running::Thread(thread)) = self.writer.get_mut().take()
             && thread.join().is_err()

@@ -1,5 +1,5 @@
-//! What the [`writer`](super::writer) is asked to do, in order. The bytes of the entries in the queue are
-//! bounded (S8): whoever appends waits for room first.
+//! The ordered job queue of the [`writer`](super::writer). Its size in bytes is bounded (S8), so appends wait
+//! for capacity.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -14,11 +14,10 @@ use crate::error::Error;
 use crate::limits;
 use crate::record::{LogId, Vote};
 
-/// What the writer is asked to do.
+/// An operation for the writer.
 pub(super) enum Job {
-    /// Write entries that continue the log, and what was known to be committed before them. What is known
-    /// when they are written may concern entries that still wait in the queue, and after a crash a log must
-    /// not end before what it says is committed.
+    /// Append entries, together with the committed ID as of when they were queued. A newer committed ID could
+    /// refer to entries still in the queue, and after a crash the log must not end before its committed ID.
     Append { entries: Vec<Entry>, committed: Option<LogId>, done: Done },
     /// Write the vote.
     Vote { vote: Vote, done: Done },
@@ -26,11 +25,11 @@ pub(super) enum Job {
     Truncate { last: Option<LogId>, done: Done },
     /// Delete everything up to an entry.
     Purge { upto: LogId },
-    /// Make everything durable, the superblock included, and end.
+    /// Sync everything, including the superblock, and stop.
     Close { done: Done },
 }
 
-/// A job with its number in the queue.
+/// A queued job and its sequence number.
 pub(super) struct Queued {
     pub(super) number: u64,
     pub(super) job: Job,
@@ -39,9 +38,9 @@ pub(super) struct Queued {
 #[derive(Default)]
 pub(super) struct Queue {
     state: Mutex<State>,
-    /// For a writer with a thread of its own.
+    /// Wakes a writer that runs on its own thread.
     filled: Condvar,
-    /// For a writer without one.
+    /// Wakes a writer that runs as an async task.
     filled_task: Notify,
     drained: Notify,
 }
@@ -49,23 +48,23 @@ pub(super) struct Queue {
 #[derive(Default)]
 struct State {
     jobs: VecDeque<Queued>,
-    /// Memory of all jobs that are not finished.
+    /// Memory used by unfinished jobs, in bytes.
     bytes: usize,
     closed: bool,
     backlog: Backlog,
 }
 
-/// How far the writer has come.
+/// The writer's progress counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Backlog {
-    /// Jobs ever queued.
+    /// Total number of jobs queued.
     pub(crate) queued: u64,
-    /// Jobs ever finished.
+    /// Total number of jobs finished.
     pub(crate) finished: u64,
 }
 
 impl Queue {
-    /// Adds a job. Returns it when the writer has ended.
+    /// Queues a job, or returns it as the error if the writer has stopped.
     pub(super) fn push(&self, job: Job) -> Result<(), Job> {
         let bytes = job.bytes();
         let mut state = self.state.lock();
@@ -82,7 +81,7 @@ impl Queue {
         Ok(())
     }
 
-    /// Waits until there is room. Cancel-safe.
+    /// Waits until the queue has capacity. Cancel-safe.
     pub(super) async fn room(&self) {
         loop {
             let drained = self.drained.notified();
@@ -104,12 +103,13 @@ impl Queue {
         !state.closed && state.bytes >= limits::LOG_QUEUE_BYTES_MAX
     }
 
-    /// Moves what is queued to `jobs`. It counts for the bound until it is [`finished`](Self::finished).
+    /// Moves all queued jobs to `jobs`. They count toward the limit until they are
+    /// [`finished`](Self::finished).
     pub(super) fn take(&self, jobs: &mut VecDeque<Queued>) {
         jobs.append(&mut self.state.lock().jobs);
     }
 
-    /// Blocks this thread until something is queued.
+    /// Blocks until a job is queued.
     pub(super) fn wait(&self) {
         let mut state = self.state.lock();
         while state.jobs.is_empty() {
@@ -117,7 +117,7 @@ impl Queue {
         }
     }
 
-    /// Blocks this thread until something is queued, but not for longer than `time`.
+    /// Blocks until a job is queued or `time` elapses.
     pub(super) fn wait_for(&self, time: Duration) {
         let mut state = self.state.lock();
         if state.jobs.is_empty() {
@@ -125,24 +125,22 @@ impl Queue {
         }
     }
 
-    /// Returns when something was queued. Cancel-safe.
+    /// Waits until a job is queued. Cancel-safe.
     pub(super) async fn filled(&self) {
         self.filled_task.notified().await;
     }
 
-    /// The writer has finished so many jobs with so many bytes.
+    /// Records finished jobs and releases their queue capacity.
     pub(super) fn finished(&self, jobs: u64, bytes: usize) {
         let mut state = self.state.lock();
         state.backlog.finished += jobs;
         let left = state.bytes.checked_sub(bytes);
-        state.bytes = left.expect(
-            "jobs are finished with the bytes they were queued with: else the queue has no bound (S8)",
-        );
+        state.bytes = left.expect("finished bytes never exceed queued bytes (S8)");
         drop(state);
         self.drained.notify_waiters();
     }
 
-    /// Refuses jobs from now on, and returns those that are left.
+    /// Closes the queue and returns the remaining jobs.
     pub(super) fn close(&self) -> VecDeque<Queued> {
         let mut state = self.state.lock();
         state.closed = true;
@@ -154,7 +152,7 @@ impl Queue {
 }
 
 impl Job {
-    /// The memory that it takes in the queue.
+    /// The job's memory usage in bytes.
     pub(super) fn bytes(&self) -> usize {
         match self {
             Self::Append { entries, .. } => entries.iter().map(Entry::bytes).sum(),
@@ -162,7 +160,7 @@ impl Job {
         }
     }
 
-    /// More than it takes in the log, in bytes.
+    /// An upper bound on the job's size on disk, in bytes.
     pub(super) fn room(&self) -> u64 {
         match self {
             Self::Append { entries, .. } => entries.iter().map(journal::entry_bytes).sum(),
@@ -182,7 +180,7 @@ impl Job {
         }
     }
 
-    /// Tells whoever waits that nothing will happen.
+    /// Completes the job with `error` without executing it.
     pub(super) fn refuse(self, error: Error) {
         if let Some(done) = self.into_done() {
             done(Err(error));
@@ -205,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_appends_waits_until_the_writer_has_finished_enough() {
+    fn appends_wait_for_queue_capacity() {
         let queue = Queue::default();
         let job = append(limits::LOG_QUEUE_BYTES_MAX);
         let bytes = job.bytes();
@@ -220,7 +218,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "(S8)")]
-    fn no_more_is_finished_than_was_queued() {
+    fn completions_never_exceed_queued_work() {
         let queue = Queue::default();
         assert!(queue.push(append(1)).is_ok());
         queue.finished(1, 1 << 20);

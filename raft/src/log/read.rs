@@ -1,4 +1,4 @@
-//! Reads entries from disk that are no longer in memory.
+//! Reads evicted entries from disk.
 
 use parking_lot::Mutex;
 
@@ -14,8 +14,8 @@ fn damaged(detail: impl Into<String>) -> Error {
     Error::damaged("reading the log", detail)
 }
 
-/// Calls `take` with the entries of a run from `from` to before `to`, until it returns false. Returns the
-/// index of the first entry that was not taken.
+/// Calls `take` for each of the run's entries in `from..to` until it returns false. Returns the index of the
+/// first entry not taken.
 fn scan(run: Run, from: u64, to: u64, mut take: impl FnMut(Sealed) -> bool) -> Result<u64, Error> {
     let mut next = run.anchor.index;
     let mut reader = Reader::new(run.file, run.anchor.number, run.anchor.offset);
@@ -26,12 +26,9 @@ fn scan(run: Run, from: u64, to: u64, mut take: impl FnMut(Sealed) -> bool) -> R
         for sealed in layout::entries(record.kind, record.body) {
             let sealed = sealed.map_err(damaged)?;
             if sealed.entry.id.index != next {
-                return Err(damaged(format!(
-                    "entry {} stands in the place of {next}",
-                    sealed.entry.id.index
-                )));
+                return Err(damaged(format!("found entry {}, expected {next}", sealed.entry.id.index)));
             }
-            // The rest of this record may be truncated entries.
+            // Stop at `end`, because later entries in this record may have been truncated.
             if next >= end || next >= from && !take(sealed) {
                 return Ok(next);
             }
@@ -45,8 +42,8 @@ fn run_of(index: &Mutex<Index>, entry: u64) -> Result<Run, Error> {
     index.lock().find(entry).ok_or_else(|| damaged(format!("entry {entry} is missing")))
 }
 
-/// Adds to `out` the entries from `from` to before `to`, up to `bytes_max` but at least one. A missing one is
-/// damage.
+/// Appends the entries in `from..to` to `out`. Stops at `bytes_max`, but yields at least one entry. A missing
+/// entry is reported as corruption.
 pub(super) fn entries(
     index: &Mutex<Index>,
     from: u64,
@@ -63,7 +60,7 @@ pub(super) fn entries(
             bytes += sealed.entry.bytes();
             full = (bytes > bytes_max && !out.is_empty()) || out.len() as u64 >= entries_max;
             if !full {
-                // With memory of its own: else one entry would keep all that was read together with it.
+                // Copy the entry so that it does not keep the whole read buffer alive.
                 out.push(sealed.entry.compact());
             }
             !full
@@ -73,7 +70,7 @@ pub(super) fn entries(
     Ok(())
 }
 
-/// The chain of an entry, as [`layout`] describes it; zero when there is no entry, or when it was purged.
+/// Returns an entry's chain checksum (see [`layout`]), or zero if `id` is `None` or was purged.
 pub(super) fn chain_at(index: &Mutex<Index>, id: Option<LogId>) -> Result<u32, Error> {
     let Some(id) = id else { return Ok(0) };
     let Some(run) = index.lock().find(id.index) else { return Ok(0) };
@@ -84,7 +81,7 @@ pub(super) fn chain_at(index: &Mutex<Index>, id: Option<LogId>) -> Result<u32, E
     })?;
     match found {
         Some((found, chain)) if found == id => Ok(chain),
-        Some((found, _)) => Err(damaged(format!("{found:?} stands in the place of {id:?}"))),
+        Some((found, _)) => Err(damaged(format!("found entry {found:?}, expected {id:?}"))),
         None => Err(damaged(format!("entry {} is missing", id.index))),
     }
 }

@@ -1,8 +1,7 @@
-//! Opens the log: reads all of it once, proves that it is whole, and finds its end.
+//! Opens the log by reading and verifying all records and locating its end.
 //!
-//! Records at the end that were never acknowledged may be torn by a crash, and are dropped. If anything else
-//! is missing or changed the log is not opened, and the member does not start: with a part of its votes or
-//! entries it must not take part any more (S7).
+//! A crash may tear unacknowledged records at the tail, and these are dropped. Any other loss or corruption
+//! prevents startup, because a member that lost votes or entries must not rejoin (S7).
 
 use std::io;
 use std::sync::Arc;
@@ -21,14 +20,14 @@ use crate::disk::File;
 use crate::error::Error;
 use crate::record::{LogId, Owner, Vote};
 
-/// A log that is whole.
+/// A successfully verified log.
 pub(super) struct Opened {
     pub(super) journal: Journal,
     pub(super) index: Arc<Mutex<Index>>,
     pub(super) memory: Memory,
-    /// A random number from the creation of the log. A member that lost its log comes back with another one.
+    /// A random number chosen when the log was created. It changes if a member loses its log.
     pub(super) incarnation: u64,
-    /// Keeps other processes out for as long as it lives.
+    /// The file lock that excludes other processes until it is dropped.
     pub(super) lock: Box<dyn Send + Sync>,
 }
 
@@ -41,7 +40,7 @@ fn reading(error: io::Error) -> Error {
     Error::storage("reading the log", error)
 }
 
-/// Opens the log, creating it when there is none, and proves that it is whole.
+/// Opens and verifies the log, creating it if it does not exist.
 pub(super) fn open(directory: &LogDirectory, owner: Owner, cache_bytes: usize) -> Result<Opened, Error> {
     let unusable =
         |error: io::Error| Error::Directory { path: directory.path.clone(), detail: error.to_string() };
@@ -76,9 +75,9 @@ pub(super) fn open(directory: &LogDirectory, owner: Owner, cache_bytes: usize) -
 fn open_superblock(directory: &LogDirectory, owner: Owner, names: &[String]) -> Result<Superblock, Error> {
     let disk = &*directory.disk;
     if !Superblock::exists(names) {
-        // It is created before the first segment.
+        // The superblock is created before the first segment, so segments cannot exist without it.
         if names.iter().any(|name| layout::segment_number(name).is_some()) {
-            return Err(damaged("the log lost its mark"));
+            return Err(damaged("the log superblock (file `mark`) is missing"));
         }
         let created = Superblock::create(disk, &directory.path, owner);
         return created.map_err(|error| Error::storage("creating the log", error));
@@ -86,7 +85,7 @@ fn open_superblock(directory: &LogDirectory, owner: Owner, names: &[String]) -> 
     let superblock = Superblock::open(disk, &directory.path);
     let superblock = superblock.map_err(|error| match error.kind() {
         io::ErrorKind::InvalidData => damaged(error),
-        _ => Error::storage("opening the mark of the log", error),
+        _ => Error::storage("opening the log superblock", error),
     })?;
     match superblock.owner() {
         found if found == owner => Ok(superblock),
@@ -99,7 +98,7 @@ fn open_superblock(directory: &LogDirectory, owner: Owner, names: &[String]) -> 
     }
 }
 
-/// The segments in order, without a gap.
+/// Opens the segments in order. Fails if one is missing.
 fn segments(directory: &LogDirectory, names: &[String]) -> Result<Vec<Segment>, Error> {
     let mut numbers: Vec<u64> = names.iter().filter_map(|name| layout::segment_number(name)).collect();
     numbers.sort_unstable();
@@ -113,18 +112,19 @@ fn segments(directory: &LogDirectory, names: &[String]) -> Result<Vec<Segment>, 
     numbers.into_iter().map(open).collect::<io::Result<_>>().map_err(reading)
 }
 
-/// What the records say that were read so far.
+/// The log state rebuilt from the records read so far.
 struct Replay {
     memory: Memory,
     chain: u32,
-    /// The sequence of the next record.
+    /// The sequence number of the next record.
     sequence: u64,
     epoch: u32,
-    /// The last epoch that was begun. Something that looks like a record of a later one was written by a client.
+    /// The latest epoch in the superblock. No real record can have a later epoch, so bytes that parse as such
+    /// a record must be part of a client's command.
     epoch_last: u32,
     /// The first index that the segments hold.
     base: u64,
-    /// Whether the first head was read.
+    /// Whether the first segment's head record has been read.
     started: bool,
     index: Index,
 }
@@ -135,8 +135,8 @@ impl Replay {
         Self { memory, chain: 0, sequence: 1, epoch: 0, epoch_last, base: 0, started: false, index }
     }
 
-    /// Reads all segments and returns the one in which the log ends. Later ones, which hold nothing that was
-    /// acknowledged, are removed.
+    /// Replays all segments and returns the one in which the log ends. Later segments contain no acknowledged
+    /// data and are deleted.
     fn read_all(
         &mut self,
         directory: &LogDirectory,
@@ -151,12 +151,12 @@ impl Replay {
             };
             if offset == 0 {
                 if !self.started && segment.number > 1 {
-                    return Err(damaged("the log lost its beginning"));
+                    return Err(damaged("the start of the log is missing"));
                 }
                 discarded.push(segment);
                 continue;
             }
-            // What a killed process wrote may not be synced yet. New records are about to follow it.
+            // A killed process may have left unsynced writes. Sync them before appending new records.
             segment.file.sync().map_err(|error| Error::storage("syncing the log", error))?;
             active = Some(ActiveSegment { number: segment.number, file: segment.file, offset });
         }
@@ -172,8 +172,8 @@ impl Replay {
         Ok(active)
     }
 
-    /// Refuses a segment if a record from `offset` on says that more was durable than was found: then what is
-    /// missing is no torn end.
+    /// Distinguishes corruption from a torn tail. Fails if a valid record at or after `offset` reports that a
+    /// record which could not be recovered was already durable.
     fn check_rest(&self, segment: &Segment, offset: u64) -> Result<(), Error> {
         #[cfg(feature = "known-bugs")]
         if crate::bugs::is_on(crate::bugs::Bug::M18) {
@@ -186,7 +186,7 @@ impl Replay {
         }
     }
 
-    /// Reads a segment up to the first record that does not continue the log, and returns the offset of that one.
+    /// Replays a segment up to the first invalid or out-of-sequence record, and returns that record's offset.
     fn read_segment(&mut self, segment: &Segment) -> Result<u64, Error> {
         let mut reader = Reader::new(Arc::clone(&segment.file), segment.number, 0);
         loop {
@@ -194,14 +194,13 @@ impl Replay {
             let Some(record) = reader.next().map_err(reading)? else { return Ok(offset) };
             let begins = offset == 0;
             if begins != (record.kind == Kind::Head) {
-                return Err(damaged(format!("segment {} does not begin with its head", segment.number)));
+                return Err(damaged(format!("segment {} does not start with a head record", segment.number)));
             }
             if begins && !self.started {
                 self.sequence = record.sequence;
             }
             if record.sequence != self.sequence || !(self.epoch..=self.epoch_last).contains(&record.epoch) {
-                // It was left behind by a crash, and the log has continued before it since; or a client wrote
-                // what looks like a record.
+                // This is either a stale record from before a crash, or client data that looks like a record.
                 return Ok(offset);
             }
             if begins {
@@ -263,7 +262,7 @@ impl Replay {
         };
         match found == head {
             true => Ok(()),
-            false => Err(damaged(format!("the log holds {found:?} where it should hold {head:?}"))),
+            false => Err(damaged(format!("log state {found:?} does not match segment head {head:?}"))),
         }
     }
 
@@ -283,11 +282,11 @@ impl Replay {
     fn entry(&mut self, sealed: Sealed) -> Result<(), Error> {
         let id = sealed.entry.id;
         let problem = match self.memory.last {
-            Some(last) if id.index != last.index + 1 => Some("does not continue the log"),
+            Some(last) if id.index != last.index + 1 => Some("is out of sequence"),
             Some(last) if id.term < last.term => Some("has an older term than the entry before it"),
             None if id.index != 0 => Some("is not the first entry"),
-            None if self.memory.purged.is_some() => Some("is purged already"),
-            _ if !sealed.follows(self.chain) => Some("belongs to another history than the entry before it"),
+            None if self.memory.purged.is_some() => Some("is already purged"),
+            _ if !sealed.follows(self.chain) => Some("breaks the checksum chain"),
             _ => None,
         };
         if let Some(problem) = problem {
@@ -299,8 +298,7 @@ impl Replay {
         Ok(())
     }
 
-    /// Checks that nothing is missing at the end and at the beginning of the log, and that no entry is newer
-    /// than the vote.
+    /// Checks that neither end of the log is missing records, and that no entry is newer than the saved vote.
     fn check(&self, superblock: &Superblock) -> Result<(), Error> {
         #[cfg(feature = "known-bugs")]
         if crate::bugs::is_on(crate::bugs::Bug::M18) {
@@ -314,7 +312,7 @@ impl Replay {
             )));
         }
         if self.base > self.memory.first_index() {
-            return Err(damaged(format!("the log lost what is before entry {}", self.base)));
+            return Err(damaged(format!("log entries before {} are missing", self.base)));
         }
         let vote_term = self.memory.vote.map_or(0, |vote| vote.term);
         match self.memory.last {
@@ -329,5 +327,5 @@ impl Replay {
 
 fn decode<T: codec::Decode<()>>(record: &Record) -> Result<T, Error> {
     codec::decode_owned(&record.body)
-        .map_err(|error| damaged(format!("record {} makes no sense: {error}", record.sequence)))
+        .map_err(|error| damaged(format!("cannot decode record {}: {error}", record.sequence)))
 }

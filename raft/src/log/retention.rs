@@ -1,55 +1,54 @@
-//! How many entries stay in the log although the state holds them durably.
+//! Decides how many entries to retain after the state machine has flushed them.
 //!
-//! They are for members that are slow or were away: what such a member lacks it gets from the log, or else as
-//! a snapshot of the whole state. This is the decision only; the log is purged by the group, and segments are
-//! removed by the [`journal`](super::journal).
+//! Retained entries let slow or briefly offline members catch up without a full snapshot. This module only
+//! decides: the group purges the log, and the [`journal`](super::journal) removes segments.
 
 use std::time::Duration;
 
 use crate::limits::{LOG_NEEDED_BYTES_MAX, PURGE_ENTRIES_MIN};
 
-/// What [`Options`](crate::Options) ask to be kept.
+/// The retention policy configured in [`Options`](crate::Options).
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Retention {
-    /// The number of newest entries that stay.
+    /// The number of recent entries to retain.
     pub(crate) entries: u64,
-    /// The bytes that those may take. If they take more, fewer stay.
+    /// The size limit in bytes for the retained entries. It takes precedence over `entries`.
     pub(crate) bytes: u64,
-    /// What a member lacks stays, too, as long as it has been silent for no longer than this.
+    /// How long to retain the entries that an unresponsive member still needs.
     pub(crate) absent: Duration,
-    /// The disk is short of space: as little stays as possible.
+    /// Whether disk space is low, in which case retention is minimized.
     pub(crate) short_of_space: bool,
 }
 
-/// Where the log, the state and the other members stand. Each position is the first index of what follows.
+/// The log indexes that determine how much of the log can be purged, collected from the log, the state
+/// machine and the followers. Each field is the first index after the boundary that it describes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LogPositions {
-    /// The state holds everything before this durably.
+    /// All entries before this index are durable in the state machine.
     pub(crate) durable: u64,
-    /// Everything before this is purged.
+    /// All entries before this index have been purged.
     pub(crate) purged: u64,
-    /// The first of the newest entries that take no more than [`Retention::bytes`]; `None` if the whole log
-    /// does not.
+    /// The first index of the log suffix that fits in [`Retention::bytes`], or `None` if the whole log fits.
     pub(crate) within_bytes: Option<u64>,
     /// The first entry that another member needs.
     pub(crate) needed: Option<u64>,
-    /// The first of the newest entries that may stay for other members; `None` if the whole log may.
+    /// The oldest index that may be retained for lagging members, or `None` if the whole log may be.
     pub(crate) claimable: Option<u64>,
 }
 
 impl Retention {
-    /// The bytes that the newest entries may take.
+    /// The current size limit for retained recent entries.
     pub(crate) fn bytes_now(&self) -> u64 {
         if self.short_of_space { 0 } else { self.bytes }
     }
 
-    /// The bytes that may stay for members that are behind.
+    /// The current size limit for entries retained for lagging members.
     pub(crate) fn claimable_bytes(&self) -> u64 {
         if self.short_of_space { self.bytes } else { LOG_NEEDED_BYTES_MAX }
     }
 
-    /// The first entry that stays. Never one after [`LogPositions::durable`]: a crash must find in the log
-    /// what the state has not made durable (S2). `None` when too few entries would go to be worth a purge.
+    /// Returns the first index to retain, or `None` if a purge would remove too few entries. It never exceeds
+    /// [`LogPositions::durable`], because crash recovery replays unflushed entries from the log (S2).
     pub(crate) fn first_kept(&self, positions: &LogPositions) -> Option<u64> {
         let LogPositions { durable, purged, within_bytes, needed, claimable } = *positions;
         let within_bytes = within_bytes.unwrap_or(0).min(durable);
@@ -58,8 +57,8 @@ impl Retention {
             Some(needed) if !self.short_of_space => wanted.min(needed.max(claimable.unwrap_or(0))),
             Some(_) | None => wanted,
         };
-        assert!(first <= durable, "what the state does not hold durably stays in the log (S2)");
-        // The bound in bytes is one of whole segments, each of which is worth a purge.
+        assert!(first <= durable, "unflushed entries stay in the log (S2)");
+        // The byte limit counts whole segments, and freeing a segment always justifies a purge.
         let frees_segment = within_bytes.min(first) > purged;
         let batch = PURGE_ENTRIES_MIN.min(self.entries.max(1));
         (frees_segment || first >= purged + batch).then_some(first)
@@ -71,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_others_need_stays_within_bounds() {
+    fn entries_for_lagging_members_are_retained_within_limits() {
         const KEEP: Retention =
             Retention { entries: 100, bytes: 1 << 20, absent: Duration::ZERO, short_of_space: false };
         const LOG: LogPositions =

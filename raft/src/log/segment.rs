@@ -1,6 +1,6 @@
-//! Reads a segment: one record after the other, up to the first that is not valid.
+//! Reads a segment's records in order, up to the first invalid one.
 //!
-//! It knows where records begin and end. It must not know what they mean.
+//! This module handles only record framing and must not interpret record bodies.
 
 use std::io;
 use std::ops::RangeInclusive;
@@ -11,17 +11,17 @@ use bytes::{Bytes, BytesMut};
 use super::layout::{ALIGNMENT, HEADER_BYTES, Header, Kind};
 use crate::disk::File;
 
-/// Bytes read from disk at a time, unless one record is larger.
+/// Read size in bytes. Larger records are read in full.
 const CHUNK_BYTES: usize = 128 << 10;
 
-/// A record whose checksum holds.
+/// A record with a valid checksum.
 #[derive(Debug)]
 pub(super) struct Record {
     pub(super) kind: Kind,
     pub(super) sequence: u64,
     pub(super) epoch: u32,
     pub(super) body: Bytes,
-    /// Where it begins in the segment.
+    /// The record's offset in the segment.
     pub(super) offset: u64,
 }
 
@@ -39,12 +39,12 @@ impl Reader {
         Self { file, number, offset, buffer: Bytes::new(), buffer_at: offset }
     }
 
-    /// Where the next record would begin.
+    /// The offset of the next record.
     pub(super) fn offset(&self) -> u64 {
         self.offset
     }
 
-    /// The next record; `None` where there is no valid one.
+    /// Reads the next record, or returns `None` if it is missing or invalid.
     pub(super) fn next(&mut self) -> io::Result<Option<Record>> {
         let Some((header, bytes)) = self.record_at(self.offset)? else { return Ok(None) };
         let offset = self.offset;
@@ -53,8 +53,8 @@ impl Reader {
         Ok(Some(Record { kind: header.kind, sequence: header.sequence, epoch: header.epoch, body, offset }))
     }
 
-    /// Whether a record from here on was written, in one of these epochs, after everything up to `sequence`
-    /// was durable.
+    /// Scans the rest of the segment for a valid record in `epochs` that shows that record `sequence` was
+    /// durable.
     pub(super) fn proves_durable_beyond(
         mut self,
         sequence: u64,
@@ -66,8 +66,7 @@ impl Reader {
             let chunk = self.bytes(at, (size - at).min(CHUNK_BYTES as u64) as usize)?.unwrap_or_default();
             let last = chunk.len().saturating_sub(HEADER_BYTES);
             for start in (0..=last).step_by(ALIGNMENT as usize) {
-                // Most of this is zeros, or what the file held as another segment. The body is read only if
-                // the header may be one of a record.
+                // Most of the data is zeros or stale, so read the body only if the header is plausible.
                 let header = chunk[start..].first_chunk().and_then(Header::parse);
                 if header.is_some_and(|header| header.durable > sequence && epochs.contains(&header.epoch))
                     && self.record_at(at + start as u64)?.is_some()
@@ -91,7 +90,7 @@ impl Reader {
         Ok(bytes.filter(|bytes| header.matches(self.number, bytes)).map(|bytes| (header, bytes)))
     }
 
-    /// Reads `length` bytes from an offset; `None` if the file ends before.
+    /// Reads `length` bytes at offset `at`, or returns `None` if the file is too short.
     fn bytes(&mut self, at: u64, length: usize) -> io::Result<Option<Bytes>> {
         let buffered = self.buffer_at..=self.buffer_at + self.buffer.len() as u64;
         if !buffered.contains(&at) || !buffered.contains(&(at + length as u64)) {
@@ -144,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn records_are_read_until_the_first_that_is_not_whole() {
+    fn reading_stops_at_the_first_incomplete_record() {
         let bytes = records(100);
         assert_eq!(count(&bytes), 100);
         assert_eq!(count(&bytes[..bytes.len() - 8]), 99);
@@ -155,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_after_a_sync_proves_what_is_missing_before_it() {
+    fn later_records_reveal_lost_durable_records() {
         let mut bytes = records(10);
         assert!(!Reader::new(file(&bytes), 5, 0).proves_durable_beyond(10, 1..=1).unwrap());
         bytes[40] ^= 1;
@@ -170,9 +169,9 @@ mod tests {
         );
     }
 
-    /// Bytes as they may come from a damaged disk: random ones, and records with some of them changed.
+    /// Simulates disk corruption with random bytes and with mutated valid records.
     #[test]
-    fn no_bytes_make_the_reader_panic_or_believe_them() {
+    fn arbitrary_bytes_are_rejected_without_panic() {
         let mut seed = 1_u64;
         let mut random = || {
             seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);

@@ -1,22 +1,22 @@
-//! The superblock: whose log it is, and how long it is at least, remembered outside of the log.
+//! The superblock stores the log's owner and minimum length in a separate file.
 //!
-//! A log that lost its end looks like a shorter log that is whole. The superblock tells the two apart (S7).
-//! Its length is raised after each sync of the log, so it never says too much. Raising it is not synced, so
-//! after a power failure it may say too little. It only ever grows, because it counts records, and truncating
-//! the log adds one.
+//! A log that lost its tail looks like an intact shorter log. To distinguish the two, the superblock stores
+//! the log's length (S7). The stored length is updated after each log sync, so it is never too high. The
+//! update is not synced, so the length may be too low after a power failure. It never decreases, because it
+//! counts records, and even a truncation is written as a new record.
 //!
-//! The file `mark` holds two copies, 512 bytes apart. The second one is raised. The first one was written
-//! when the log was opened. They are never written without a sync in between, so a crash leaves one of them
-//! whole.
+//! The file `mark` holds two copies of the superblock, 512 bytes apart. The first is written when the log is
+//! opened, and the second is updated continuously. A sync always separates a write to one copy from a write
+//! to the other, so at least one copy survives any crash.
 //!
 //! | offset in a copy | size | field |
 //! |---|---|---|
 //! | 0 | 8 | cluster |
 //! | 8 | 8 | member |
 //! | 16 | 8 | the first sequence that may be missing |
-//! | 24 | 4 | epoch: one more each time the log is opened, from a random number on |
+//! | 24 | 4 | epoch: starts at a random value and increments each time the log is opened |
 //! | 28 | 8 | incarnation: a random number from when the log was created |
-//! | 36 | 4 | crc32c of the former |
+//! | 36 | 4 | crc32c of the preceding fields |
 
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::io;
@@ -28,13 +28,13 @@ use crate::record::Owner;
 
 const BYTES: usize = 40;
 
-/// Where the copies begin: the one from the last opening, and the one that is raised.
+/// Offsets of the copy written on open and of the copy that is updated continuously.
 const OPENED: u64 = 0;
 const RAISED: u64 = 512;
 
 const NAME: &str = "mark";
 
-/// The open file, and what it says.
+/// The open superblock file and its current fields.
 pub(super) struct Superblock {
     file: Arc<dyn File>,
     fields: Fields,
@@ -52,7 +52,7 @@ fn damaged(detail: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, detail)
 }
 
-/// Reads a copy, if it is whole.
+/// Reads one copy, or returns `None` if it is truncated or corrupted.
 fn read(file: &dyn File, at: u64) -> io::Result<Option<Fields>> {
     let mut bytes = [0; BYTES];
     let read = file.read_at(at, &mut bytes)?;
@@ -67,7 +67,7 @@ fn read(file: &dyn File, at: u64) -> io::Result<Option<Fields>> {
 }
 
 impl Superblock {
-    /// Whether there is one among the names in a directory.
+    /// Whether a directory listing contains the superblock.
     pub(super) fn exists(names: &[String]) -> bool {
         names.iter().any(|name| name == NAME)
     }
@@ -76,7 +76,7 @@ impl Superblock {
     pub(super) fn create(disk: &dyn Disk, directory: &Path, owner: Owner) -> io::Result<Self> {
         let fresh = directory.join("mark.new");
         let incarnation = RandomState::new().build_hasher().finish();
-        // Random, because a client could write a command that looks like a record of a known epoch.
+        // Start at a random epoch, because a client that knew it could forge a record inside a command.
         let epoch = (incarnation >> 33) as u32;
         let fields = Fields { owner, next: 1, epoch, incarnation };
         let superblock = Self { file: disk.create(&fresh)?, fields };
@@ -93,14 +93,15 @@ impl Superblock {
         let file = disk.open(&directory.join(NAME))?;
         let copies = [read(&*file, OPENED)?, read(&*file, RAISED)?];
         let newest = copies.into_iter().flatten().max_by_key(|copy| (copy.epoch, copy.next));
-        let fields = newest.ok_or_else(|| damaged("the mark does not match its checksum"))?;
+        let fields =
+            newest.ok_or_else(|| damaged("the log superblock (file `mark`) does not match its checksum"))?;
         Ok(Self { file, fields })
     }
 
-    /// Begins a new epoch, durably, and returns it. No record has its number yet.
+    /// Durably starts a new, unused epoch and returns it.
     pub(super) fn begin_epoch(&mut self) -> io::Result<u32> {
         let next = self.fields.epoch.checked_add(1);
-        self.fields.epoch = next.ok_or_else(|| damaged("the log was opened too often"))?;
+        self.fields.epoch = next.ok_or_else(|| damaged("the log epoch overflowed"))?;
         for copy in [RAISED, OPENED] {
             self.write(copy)?;
             self.file.sync()?;
@@ -108,27 +109,27 @@ impl Superblock {
         Ok(self.fields.epoch)
     }
 
-    /// The last epoch that was begun.
+    /// The latest epoch.
     pub(super) fn epoch(&self) -> u32 {
         self.fields.epoch
     }
 
-    /// Whose log it is.
+    /// The cluster and member that own the log.
     pub(super) fn owner(&self) -> Owner {
         self.fields.owner
     }
 
-    /// A random number from the creation of the log. A member that lost its log comes back with another one.
+    /// A random number chosen when the log was created. It changes if a member loses its log.
     pub(super) fn incarnation(&self) -> u64 {
         self.fields.incarnation
     }
 
-    /// The log holds every record below this sequence.
+    /// Returns the sequence number below which the log must contain every record.
     pub(super) fn next(&self) -> u64 {
         self.fields.next
     }
 
-    /// Notes that the log is durable below `next`.
+    /// Records that the log is durable below sequence `next`.
     pub(super) fn raise(&mut self, next: u64) -> io::Result<()> {
         if next > self.fields.next {
             self.fields.next = next;

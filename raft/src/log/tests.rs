@@ -1,6 +1,5 @@
-//! What is promised of the log across crashes and damage, on the disk of this machine. A crash is a copy of
-//! the directory taken while the log is open: what only memory holds is not in the copy, just as after `kill
-//! -9`.
+//! Tests crash recovery and corruption detection on a real disk. A crash is simulated by copying the
+//! directory of an open log, which loses in-memory state just like `kill -9`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -15,12 +14,12 @@ use crate::log::entry::Payload;
 const OWNER: Owner = Owner { cluster: 1, member: 1 };
 const CACHE_BYTES: usize = 1 << 20;
 
-struct Scene {
+struct Fixture {
     directory: TempDir,
     log: Log,
 }
 
-/// Small, so that tests have many.
+/// Small, so that tests span many segments.
 const SEGMENT_BYTES: u64 = 16 << 10;
 
 pub(super) fn setup_at(path: &Path, cache_bytes: usize) -> Setup {
@@ -53,10 +52,10 @@ fn open_at(path: &Path, cache_bytes: usize) -> Result<Log, Error> {
     Log::open(&setup_at(path, cache_bytes), StorageFailure::new())
 }
 
-fn scene(cache_bytes: usize) -> Scene {
+fn scene(cache_bytes: usize) -> Fixture {
     let directory = tempfile::tempdir().unwrap();
     let log = open_at(&directory.path().join("log"), cache_bytes).unwrap();
-    Scene { directory, log }
+    Fixture { directory, log }
 }
 
 fn entry(term: u64, index: u64) -> Entry {
@@ -68,8 +67,8 @@ fn id(term: u64, index: u64) -> Option<LogId> {
     Some(LogId { term, index })
 }
 
-impl Scene {
-    /// Appends and returns what will tell of durability.
+impl Fixture {
+    /// Appends entries and returns a receiver that resolves when they are durable.
     async fn append(&self, term: u64, indexes: std::ops::Range<u64>) -> Pending {
         enqueue(&self.log, indexes.map(|index| entry(term, index)).collect()).await.unwrap()
     }
@@ -82,7 +81,7 @@ impl Scene {
         self.log.save_vote(Vote { term, member: 1, committed: true }).await.unwrap();
     }
 
-    /// The directory as a crash now would leave it.
+    /// Simulates a crash by copying the log directory, and returns the copy's path.
     fn crash(&self, name: &str) -> PathBuf {
         let to = self.directory.path().join(name);
         copy(&self.directory.path().join("log"), &to);
@@ -92,7 +91,7 @@ impl Scene {
 
 fn copy(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
-    // The mark before the segments: a crash is one moment, a copy is not.
+    // Copying is not atomic, so copy the superblock first to keep it from being ahead of the segments.
     let mut items: Vec<_> = fs::read_dir(from).unwrap().map(|item| item.unwrap()).collect();
     items.sort_by_key(|item| std::cmp::Reverse(item.file_name()));
     for item in items {
@@ -109,7 +108,7 @@ async fn ids(log: &Log, from: u64, to: u64) -> Vec<LogId> {
 }
 
 #[tokio::test]
-async fn what_was_acknowledged_survives_a_crash_at_any_point() {
+async fn acknowledged_entries_survive_a_crash_at_any_point() {
     let scene = scene(CACHE_BYTES);
     scene.vote(3).await;
     for round in 0..20_u64 {
@@ -152,7 +151,7 @@ async fn completions_come_in_order_and_entries_are_readable_at_once() {
 }
 
 #[tokio::test]
-async fn entries_that_left_the_memory_are_read_from_disk() {
+async fn evicted_entries_are_read_from_disk() {
     let scene = scene(0);
     scene.vote(1).await;
     scene.append_durably(1, 0..500).await;
@@ -192,7 +191,7 @@ async fn a_purged_log_starts_behind_the_purge() {
     let log = open_at(&scene.crash("crash"), CACHE_BYTES).unwrap();
     assert_eq!(log.ends(), Ends { purged: id(5, 59), last: id(5, 100) });
     assert_eq!(ids(&log, 0, 1000).await.first(), id(5, 60).as_ref());
-    // As after a snapshot that is newer than the whole log.
+    // Purge past the end, as when a snapshot newer than the whole log is installed.
     scene.log.purge(LogId { term: 5, index: 500 });
     scene.append_durably(5, 501..502).await;
     let log = open_at(&scene.crash("jumped"), CACHE_BYTES).unwrap();
@@ -232,7 +231,7 @@ fn segments(path: &Path) -> Vec<PathBuf> {
     names.iter().map(|name| path.join(name)).collect()
 }
 
-/// The places of the records of a segment, and what they are.
+/// Returns the kind and byte range of each record in a segment.
 fn records(segment: &Path) -> Vec<(layout::Kind, std::ops::Range<usize>)> {
     let disk = crate::disk::RealDisk;
     let number = layout::segment_number(segment.file_name().unwrap().to_str().unwrap()).unwrap();
@@ -326,12 +325,13 @@ async fn a_lost_tail_is_noticed() {
     for index in 0..50 {
         scene.append_durably(1, index..index + 1).await;
     }
-    // The mark is raised right after the completion; the next write orders us behind it.
+    // The superblock is updated just after a write is acknowledged. Wait for one more write to ensure that
+    // the update has happened.
     scene.vote(1).await;
     let path = scene.crash("crash");
     let segment = segments(&path).pop().unwrap();
     let (_, last) = records(&segment).pop().unwrap();
-    // Even the last record of all: that it was acknowledged only the mark knows.
+    // Erase the final records, so that only the superblock shows that they were acknowledged.
     let (_, last_but_one) = records(&segment).iter().rev().nth(1).cloned().unwrap();
     change(&segment, |bytes| bytes[last_but_one.start..last.end].fill(0));
     let error = open_at(&path, CACHE_BYTES).err().unwrap();
@@ -339,7 +339,7 @@ async fn a_lost_tail_is_noticed() {
 }
 
 #[tokio::test]
-async fn purged_segments_become_the_next_ones() {
+async fn purged_segments_are_recycled() {
     let scene = scene(0);
     scene.vote(1).await;
     let path = scene.directory.path().join("log");
@@ -376,7 +376,7 @@ async fn an_entry_larger_than_a_segment_has_one_of_its_own() {
 }
 
 #[tokio::test]
-async fn two_cannot_use_one_log() {
+async fn a_log_cannot_be_opened_twice() {
     let scene = scene(CACHE_BYTES);
     let error = open_at(&scene.directory.path().join("log"), CACHE_BYTES).err().unwrap();
     assert!(matches!(error, Error::Directory { .. }), "{error}");

@@ -1,9 +1,8 @@
-//! The one writer of the log.
+//! The log's single writer.
 //!
-//! It takes everything that was queued while it was busy, writes it in the order of the queue, and syncs
-//! once. Only then it completes the jobs, in the same order (S2, S6). No write and no sync is tried again:
-//! the first error stops this member (S7). Only room for a round, which is made before any of it is written,
-//! is asked for until there is some.
+//! In each round, the writer writes the queued jobs in order, syncs once, and only then completes them in the
+//! same order (S2, S6). Writes and syncs are never retried: the first error stops this member (S7). Only
+//! space allocation, which precedes the write, is retried.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -34,7 +33,7 @@ pub(super) struct Writer {
     /// Whether the disk is full.
     pub(super) full: watch::Sender<bool>,
     pub(super) metrics: Metrics,
-    /// Taken from the queue, not written yet.
+    /// Jobs taken from the queue but not yet written.
     pub(super) jobs: VecDeque<Queued>,
     /// The number of the last job that was completed.
     pub(super) completed: u64,
@@ -43,22 +42,22 @@ pub(super) struct Writer {
     pub(super) late_votes: Vec<Vote>,
 }
 
-/// What to do after a turn.
+/// The writer's next action after a loop iteration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Next {
-    /// There may be more jobs already.
+    /// Continue without waiting, because more jobs may be queued.
     Continue,
     /// Wait for jobs.
     WaitForJobs,
-    /// Wait a little for space.
+    /// Wait briefly for free disk space.
     WaitForSpace,
     End,
 }
 
-/// What is written between two syncs.
+/// A batch of jobs that share one sync.
 #[derive(Default)]
 struct Round {
-    /// Who waits for it, by the numbers of the jobs.
+    /// The completion callbacks, with their job numbers.
     done: Vec<(u64, Done)>,
     committed: Option<LogId>,
     jobs: u64,
@@ -67,7 +66,7 @@ struct Round {
 }
 
 impl Writer {
-    /// Works on this thread until told to close, or until the first error.
+    /// Runs on the current thread until the log is closed or an error occurs.
     pub(super) fn run(mut self) {
         loop {
             match self.turn() {
@@ -80,7 +79,7 @@ impl Writer {
         self.end();
     }
 
-    /// The same as a task, at the pace of the disk.
+    /// Runs the writer as an async task, waiting for the disk to be ready before each round.
     pub(super) async fn run_inline(mut self, disk: Arc<dyn Disk>) {
         let queue = Arc::clone(&self.queue);
         loop {
@@ -98,14 +97,14 @@ impl Writer {
     fn end(mut self) {
         for Queued { job, .. } in std::mem::take(&mut self.jobs).into_iter().chain(self.queue.close()) {
             match (job, self.failure.check()) {
-                // All that was acknowledged is durable.
+                // Closing succeeds because all acknowledged writes are durable.
                 (Job::Close { done }, Ok(())) => done(Ok(())),
                 (job, failure) => job.refuse(failure.err().unwrap_or(Error::Stopped)),
             }
         }
     }
 
-    /// Does one round, if there are jobs for one.
+    /// Writes one round, if any jobs are pending.
     fn turn(&mut self) -> Next {
         self.queue.take(&mut self.jobs);
         match self.try_turn() {
@@ -123,14 +122,14 @@ impl Writer {
         }
         let Some(jobs) = self.next_round()? else {
             self.set_full(true);
-            // A member that stops does not wait for space: the jobs that are refused then were never acknowledged.
+            // Do not wait for space during shutdown. The rejected jobs were never acknowledged.
             let closing = self.jobs.iter().any(|queued| matches!(queued.job, Job::Close { .. }));
             return Ok(if closing { Next::End } else { Next::WaitForSpace });
         };
         let mut round = Round::default();
         let result = self.write(jobs, &mut round);
         if let Err(error) = result {
-            // Before anybody is told, so that whoever is told finds this member stopped.
+            // Report the failure before completing the jobs, so that their callers see the member as stopped.
             self.failure.report(&error);
             round.done.into_iter().for_each(|(_, done)| done(Err(error.clone())));
             return Err(error);
@@ -141,8 +140,8 @@ impl Writer {
         self.headroom(Next::Continue)
     }
 
-    /// Takes the jobs of the next round, for which there is room now: as many as go into one write, else the
-    /// first one, else a purge, which frees space.
+    /// Takes the next jobs for which there is disk space. Tries a full batch, and then only the first job. If
+    /// neither fits, tries a purge job, because purging frees space.
     fn next_round(&mut self) -> Result<Option<Vec<Queued>>, Error> {
         for bytes_max in [limits::WRITE_BYTES_MAX as u64, 0] {
             let (count, room) = self.together(bytes_max);
@@ -166,8 +165,8 @@ impl Writer {
         })
     }
 
-    /// How many of the first jobs make a round of up to `bytes_max`, but at least one, and how much room they
-    /// take.
+    /// Returns the count and disk size of the leading jobs that fit in `bytes_max`, including at least one
+    /// job.
     fn together(&self, bytes_max: u64) -> (usize, u64) {
         let (mut count, mut room) = (0, journal::SMALL_BYTES);
         for queued in &self.jobs {
@@ -181,7 +180,7 @@ impl Writer {
         (count, room)
     }
 
-    /// Moves purges before the jobs that have no room, because purges may free some.
+    /// Moves purges ahead of jobs that are waiting for space, because purges may free some.
     fn purges_first(&mut self) {
         let jobs = std::mem::take(&mut self.jobs);
         let (mut first, others): (VecDeque<_>, VecDeque<_>) =
@@ -190,12 +189,13 @@ impl Writer {
         self.jobs = first;
     }
 
-    /// Only a purge of entries that are written: no job that waits can change those any more.
+    /// Whether a job may skip the queue. Only a purge of already written entries may, because no pending job
+    /// can change them.
     fn may_overtake(&self, job: &Job) -> bool {
         matches!(job, Job::Purge { upto } if upto.index < self.journal.next())
     }
 
-    /// Makes room before it is needed.
+    /// Preallocates space for upcoming rounds and updates the disk-full flag.
     fn headroom(&mut self, next: Next) -> Result<Next, Error> {
         let full = !self.journal.keep_headroom()?;
         self.set_full(full);
@@ -206,20 +206,20 @@ impl Writer {
         let changed = self.full.send_if_modified(|known| std::mem::replace(known, full) != full);
         match (changed, full) {
             (true, true) => {
-                tracing::error!("no space is left for the log; writes are refused until there is")
+                tracing::error!("no space is left for the log; rejecting writes until space is freed")
             }
-            (true, false) => tracing::info!("there is space for the log again"),
+            (true, false) => tracing::info!("disk space is available for the log again"),
             (false, _) => {}
         }
     }
 
-    /// Writes and syncs the round, then completes its jobs.
+    /// Writes and fsyncs a batch of jobs, then completes them.
     fn write(&mut self, jobs: Vec<Queued>, round: &mut Round) -> Result<(), Error> {
         let mut result = Ok(());
         #[cfg(feature = "known-bugs")]
         let jobs = self.votes_last(jobs, round);
         for queued in jobs {
-            // Registered even after an error, so that whoever waits for the job is told.
+            // Register the job even after an error, so that its caller is notified.
             result = result.and_then(|()| self.collect(&queued.job));
             round.register(queued);
         }
@@ -274,7 +274,7 @@ impl Writer {
         others
     }
 
-    /// Adds one job to what is written.
+    /// Adds a job's records to the journal's buffer.
     fn collect(&mut self, job: &Job) -> Result<(), Error> {
         match job {
             Job::Append { entries, .. } => self.journal.append(entries),

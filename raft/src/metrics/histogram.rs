@@ -1,4 +1,4 @@
-//! Histograms of durations, and the recent intervals behind them.
+//! Duration histograms and a record of recent timing intervals.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,10 +8,10 @@ use parking_lot::Mutex;
 
 use crate::limits::SPANS_REMEMBERED;
 
-/// Buckets of a [`Histogram`], the last one for everything longer.
+/// The number of buckets in a [`Histogram`], including the final unbounded one.
 const BUCKETS: usize = 17;
 
-/// A histogram of durations. The upper bound of each bucket is twice that of the one before.
+/// A duration histogram whose bucket bounds double at each step.
 #[derive(Debug)]
 pub struct Histogram {
     first_ns: u64,
@@ -19,30 +19,30 @@ pub struct Histogram {
     sum_ns: AtomicU64,
 }
 
-/// What a [`Histogram`] has counted at a moment.
+/// A point-in-time copy of a [`Histogram`].
 #[derive(Clone, Debug, PartialEq)]
 pub struct Distribution {
-    /// All durations together, in seconds.
+    /// The sum of all observations, in seconds.
     pub sum_s: f64,
-    /// The number of durations.
+    /// The number of observations.
     pub count: u64,
-    /// For each bucket its upper bound in seconds and the number of durations in it. The last bound is infinite.
+    /// The (upper bound in seconds, count) pair for each bucket. The last bound is infinite.
     pub buckets: Vec<(f64, u64)>,
 }
 
 impl Histogram {
-    /// `first` is the upper bound of the first bucket.
+    /// Creates a histogram whose first bucket has the upper bound `first`.
     pub fn new(first: Duration) -> Self {
         let first_ns = u64::try_from(first.as_nanos()).unwrap_or(u64::MAX).max(1);
         Self { first_ns, counts: Default::default(), sum_ns: AtomicU64::new(0) }
     }
 
-    /// Counts a duration.
+    /// Records one observation.
     pub fn observe(&self, duration: Duration) {
         self.observe_all(duration, 1);
     }
 
-    /// Counts `count` equal durations.
+    /// Records `count` observations of the same duration.
     pub fn observe_all(&self, duration: Duration, count: u64) {
         let ns = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
         let times = ns.saturating_sub(1) / self.first_ns;
@@ -51,7 +51,7 @@ impl Histogram {
         self.sum_ns.fetch_add(ns.saturating_mul(count), Ordering::Relaxed);
     }
 
-    /// What was counted so far.
+    /// Returns the current bucket counts.
     pub fn distribution(&self) -> Distribution {
         let counts = self.counts.iter().map(|count| count.load(Ordering::Relaxed));
         let bound = |bucket: usize| match bucket {
@@ -64,8 +64,7 @@ impl Histogram {
     }
 }
 
-/// The last `SPANS_REMEMBERED` intervals in which something was under way, to tell later where the time of
-/// a slow request went.
+/// The last `SPANS_REMEMBERED` intervals of an operation, used to explain the latency of slow requests.
 #[derive(Debug, Default)]
 pub struct Recent {
     spans: Mutex<VecDeque<(Instant, Instant)>>,
@@ -81,29 +80,29 @@ impl Recent {
         spans.push_back((begin, end));
     }
 
-    /// How long it was under way between `begin` and `end`.
+    /// Returns the total overlap of the recorded intervals with `begin..end`.
     pub fn within(&self, begin: Instant, end: Instant) -> Duration {
         let spans = self.spans.lock();
         spans.iter().map(|(from, to)| (*to).min(end).saturating_duration_since((*from).max(begin))).sum()
     }
 }
 
-/// The durations of one kind of work, and when it was under way lately.
+/// The duration histogram and recent intervals of one operation.
 #[derive(Debug)]
 pub struct Timed {
-    /// How long it took each time.
+    /// The distribution of durations.
     pub histogram: Histogram,
-    /// When that was.
+    /// The most recent intervals.
     pub recent: Recent,
 }
 
 impl Timed {
-    /// `first` is the upper bound of the first bucket.
+    /// Creates a timer whose first histogram bucket has the upper bound `first`.
     pub fn new(first: Duration) -> Self {
         Self { histogram: Histogram::new(first), recent: Recent::default() }
     }
 
-    /// Runs `run` and counts how long it took.
+    /// Calls `run` and records its duration.
     pub fn time<T>(&self, run: impl FnOnce() -> T) -> T {
         let begin = Instant::now();
         let done = run();
@@ -111,7 +110,7 @@ impl Timed {
         done
     }
 
-    /// Counts work that began at `begin` and ends now, and returns how long it took.
+    /// Records an interval from `begin` until now, and returns its duration.
     pub fn ends(&self, begin: Instant) -> Duration {
         let end = Instant::now();
         let duration = end.saturating_duration_since(begin);
@@ -139,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn what_happened_meanwhile_is_remembered() {
+    fn recent_intervals_report_their_overlap() {
         let (recent, zero) = (Recent::default(), Instant::now());
         let at = |seconds| zero + Duration::from_secs(seconds);
         recent.note(at(1), at(3));

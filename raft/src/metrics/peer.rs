@@ -1,23 +1,23 @@
-//! What a member counts for each other member, and whether that one is reachable.
+//! Per-peer metrics and reachability.
 
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::time::Duration;
 
 use super::{Distribution, Histogram};
 
-/// Whether another member answers. A leader knows this of all members, a follower of its leader only.
+/// Whether a peer is responding. The leader tracks all members, and a follower tracks only the leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Reachability {
-    /// Nothing is known.
+    /// No information is available.
     #[default]
     Unknown,
-    /// It does not answer.
+    /// The peer is not responding.
     Unreachable,
-    /// It answers.
+    /// The peer is responding.
     Reachable,
 }
 
-/// What is counted for one other member.
+/// The metrics of one peer.
 #[derive(Debug)]
 pub struct PeerMetrics {
     round_trips: Histogram,
@@ -28,27 +28,27 @@ pub struct PeerMetrics {
     reachability: AtomicU8,
 }
 
-/// What a [`PeerMetrics`] has counted at a moment.
+/// A point-in-time copy of [`PeerMetrics`].
 #[derive(Clone, Debug)]
 pub struct PeerSample {
-    /// Times from a heartbeat to its answer, while this member led.
+    /// Heartbeat round-trip times, measured while this member is the leader.
     pub round_trips: Distribution,
-    /// Bytes of messages to it.
+    /// Message bytes sent to the peer.
     pub sent_bytes: u64,
-    /// Bytes of messages from it.
+    /// Message bytes received from the peer.
     pub received_bytes: u64,
-    /// Messages, or streams of them, that did not get there or were not answered.
+    /// The number of requests or streams that were not delivered or got no response.
     pub failures: u64,
-    /// How often it became unreachable.
+    /// How many times the peer became unreachable.
     pub losses: u64,
-    /// Whether it answers.
+    /// Whether the peer is responding.
     pub reachability: Reachability,
 }
 
 impl Default for PeerMetrics {
     fn default() -> Self {
         Self {
-            // The buckets of etcd's metric of the same meaning.
+            // The buckets match those of the equivalent etcd metric.
             round_trips: Histogram::new(Duration::from_micros(100)),
             sent_bytes: AtomicU64::new(0),
             received_bytes: AtomicU64::new(0),
@@ -72,7 +72,7 @@ impl PeerMetrics {
         self.failures.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(crate) fn answered_after(&self, duration: Duration) {
+    pub(crate) fn record_round_trip(&self, duration: Duration) {
         self.round_trips.observe(duration);
     }
 
@@ -84,7 +84,7 @@ impl PeerMetrics {
         }
     }
 
-    /// Only one task may call this: it reads and writes in two steps.
+    /// Updates the reachability. The update is not atomic, so only one task may call this.
     pub(crate) fn set_reachability(&self, now: Reachability) {
         if now == Reachability::Unreachable && self.reachability() == Reachability::Reachable {
             self.losses.fetch_add(1, Ordering::Relaxed);
@@ -92,7 +92,7 @@ impl PeerMetrics {
         self.reachability.store(now as u8, Ordering::Relaxed);
     }
 
-    /// What was counted so far.
+    /// Returns the current values.
     pub fn sample(&self) -> PeerSample {
         PeerSample {
             round_trips: self.round_trips.distribution(),

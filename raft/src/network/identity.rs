@@ -1,5 +1,5 @@
-//! Who calls whom: every call names the cluster, the caller and the callee in its metadata, and a member
-//! answers only calls that are meant for it.
+//! Peer identity checks. Each request carries the cluster, sender and recipient IDs in its metadata, and a
+//! member rejects requests that are not addressed to it.
 
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Request, Status};
@@ -14,7 +14,7 @@ const TO: &str = "kontiki-to";
 const INCARNATION: &str = "kontiki-incarnation";
 const KNOWN: &str = "kontiki-known";
 
-/// A member of a cluster.
+/// A member's cluster ID and member ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Identity {
     pub(crate) cluster: u64,
@@ -22,7 +22,7 @@ pub(crate) struct Identity {
 }
 
 impl Identity {
-    /// A call from this member to another one.
+    /// Builds a request from this member to `to`, with identity metadata.
     pub(crate) fn request<T>(&self, to: MemberId, message: T) -> Request<T> {
         let mut request = Request::new(message);
         let metadata = request.metadata_mut();
@@ -32,11 +32,12 @@ impl Identity {
         request
     }
 
-    /// Checks that a call is meant for this member, and returns the caller.
+    /// Checks that a request is addressed to this member, and returns the sender's ID.
     pub(crate) fn admit(&self, metadata: &MetadataMap) -> Result<MemberId, Status> {
         let cluster = number(metadata, CLUSTER)?;
         if cluster != self.cluster {
-            let detail = format!("a member of cluster {cluster:x} called one of cluster {:x}", self.cluster);
+            let detail =
+                format!("a request from cluster {cluster:x} reached a member of cluster {:x}", self.cluster);
             return Err(Status::permission_denied(detail));
         }
         let to = number(metadata, TO)?;
@@ -55,26 +56,27 @@ impl Identity {
     }
 }
 
-/// Adds this member's incarnation to a call or an answer, and those of the other members that `concern` chooses.
+/// Adds this member's incarnation, and those of the members selected by `selector`, to request or response
+/// metadata.
 pub(crate) fn attach_incarnations(
     metadata: &mut MetadataMap,
     incarnations: &Incarnations,
-    concern: impl Fn(MemberId) -> bool,
+    selector: impl Fn(MemberId) -> bool,
 ) {
     if let Some(own) = incarnations.own() {
         metadata.insert(INCARNATION, MetadataValue::from(own));
     }
-    if let Ok(known) = MetadataValue::try_from(incarnations.as_text(concern)) {
+    if let Ok(known) = MetadataValue::try_from(incarnations.as_text(selector)) {
         metadata.insert(KNOWN, known);
     }
 }
 
-/// The incarnation of the sender of a call or an answer, if it is attached.
+/// Returns the sender's incarnation from request or response metadata, if present.
 pub(crate) fn incarnation(metadata: &MetadataMap) -> Option<u64> {
     number(metadata, INCARNATION).ok()
 }
 
-/// Checks the incarnation of a caller, and what the caller knows of the others, this member included.
+/// Checks the caller's incarnation and those that it reports for other members, including this one.
 pub(crate) fn check_incarnations(
     metadata: &MetadataMap,
     from: MemberId,
@@ -91,7 +93,7 @@ pub(crate) fn check_incarnations(
 
 fn number(metadata: &MetadataMap, name: &'static str) -> Result<u64, Status> {
     let value = metadata.get(name).and_then(|value| value.to_str().ok()).and_then(|value| value.parse().ok());
-    value.ok_or_else(|| Status::invalid_argument(format!("the call carries no {name}")))
+    value.ok_or_else(|| Status::invalid_argument(format!("missing request metadata {name}")))
 }
 
 #[cfg(test)]

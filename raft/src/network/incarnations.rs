@@ -1,16 +1,15 @@
-//! Refuses members that come back without their data (S7).
+//! Rejects members that rejoin after losing their data (S7).
 //!
-//! A member that lost its disk has forgotten its votes and its entries. Under its old id it could vote a
-//! second time in a term, or elect a leader that lacks what it had acknowledged. So each log has a random
-//! number from its creation, its incarnation. Every call and every answer carries it, and a member that
-//! appears with another incarnation than before is refused.
+//! A member that lost its disk has lost its votes and entries. Under its old ID, it could vote twice in a
+//! term or elect a leader that lacks acknowledged entries. So each log gets a random incarnation number when
+//! it is created. Requests and responses carry it, and a member whose incarnation has changed is rejected.
 //!
-//! A leader sends with its heartbeats what it knows of the others. So members know the incarnations of those
-//! they never talk to, and a member that lost its disk learns that from others. All is kept in a file beside
-//! the log, removed members too, so that their ids are never used again.
+//! The leader's heartbeats include the incarnations that it knows. Members thus learn about peers that they
+//! never contact, and a wiped member learns of its own data loss. All incarnations are stored in a file next
+//! to the log, including those of removed members, so that IDs are never reused.
 //!
-//! The format of the file is one line for each member, with its id and its incarnation in hexadecimal. In
-//! calls the lines are separated by commas.
+//! The file has one line per member, with its ID and incarnation in hexadecimal. Request metadata uses commas
+//! instead of newlines.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -26,7 +25,7 @@ use crate::member::MemberId;
 
 const NAME: &str = "incarnations";
 
-/// Cheap to clone; all clones are one.
+/// The known incarnations of all members. Clones share the same state.
 #[derive(Clone)]
 pub(crate) struct Incarnations {
     shared: Arc<Shared>,
@@ -36,16 +35,16 @@ struct Shared {
     own: MemberId,
     own_incarnation: OnceLock<u64>,
     known: Mutex<BTreeMap<MemberId, u64>>,
-    /// Grows when `known` does.
+    /// Incremented whenever a member is added to `known`.
     version: watch::Sender<u64>,
 }
 
-/// A member has another incarnation than before: it lost its data.
+/// A member's incarnation has changed, which means that it lost its data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WrongIncarnation {
-    /// Another member.
+    /// A peer lost its data.
     Peer(MemberId),
-    /// This member.
+    /// The local member lost its data.
     Ourselves(MemberId),
 }
 
@@ -54,7 +53,7 @@ impl std::fmt::Display for WrongIncarnation {
         let (Self::Peer(id) | Self::Ourselves(id)) = self;
         write!(
             f,
-            "member {id} came back without the data it had; it must not take part under its old id: remove it from the \
+            "member {id} came back without the data it had and must not rejoin under its old ID: remove it from the \
              group and add it as a new member"
         )
     }
@@ -66,8 +65,7 @@ impl Incarnations {
         Self { shared: Arc::new(Shared { own, own_incarnation, known, version }) }
     }
 
-    /// Sets the incarnation of this member, which is that of its log, and adds what was known before the last
-    /// stop.
+    /// Sets the local incarnation from the log, and adds the persisted incarnations of other members.
     pub(crate) fn load(&self, incarnation: u64, known: BTreeMap<MemberId, u64>) {
         self.shared.own_incarnation.get_or_init(|| incarnation);
         self.shared.known.lock().extend(known);
@@ -78,13 +76,12 @@ impl Incarnations {
         self.shared.own_incarnation.get().copied()
     }
 
-    /// Whether there ever was a member with this id, as far as this one knows.
+    /// Whether an incarnation has ever been recorded for this member ID.
     pub(crate) fn has_met(&self, id: MemberId) -> bool {
         self.shared.known.lock().contains_key(&id)
     }
 
-    /// Compares the incarnation of a member with the one that is known. The first one that is seen becomes
-    /// the known one.
+    /// Checks a member's incarnation against the recorded one, or records it on first contact.
     pub(crate) fn check(&self, id: MemberId, incarnation: u64) -> Result<(), WrongIncarnation> {
         #[cfg(feature = "known-bugs")]
         if crate::bugs::is_on(crate::bugs::Bug::M16) {
@@ -110,8 +107,8 @@ impl Incarnations {
         }
     }
 
-    /// The same with all that another member knows. It is an error only if this member is wrong: another one
-    /// may have been replaced, and its caller may not know yet.
+    /// Checks the incarnation list reported by a peer. Only a mismatch for the local member is an error,
+    /// because the peer's information about others may be stale.
     pub(crate) fn check_all(&self, known: &str) -> Result<(), WrongIncarnation> {
         for (id, incarnation) in parse(known, ',') {
             match self.check(id, incarnation) {
@@ -122,14 +119,14 @@ impl Incarnations {
         Ok(())
     }
 
-    /// The known incarnations of the members that `concern` chooses, as calls carry them.
-    pub(crate) fn as_text(&self, concern: impl Fn(MemberId) -> bool) -> String {
+    /// Formats the incarnations of the members selected by `selector` for request metadata.
+    pub(crate) fn as_text(&self, selector: impl Fn(MemberId) -> bool) -> String {
         let known = self.shared.known.lock();
-        let lines: Vec<String> = known.iter().filter(|(id, _)| concern(**id)).map(line).collect();
+        let lines: Vec<String> = known.iter().filter(|(id, _)| selector(**id)).map(line).collect();
         lines.join(",")
     }
 
-    /// Writes the file whenever something new is known, until aborted.
+    /// Rewrites the file whenever an incarnation is added. Runs until aborted.
     pub(crate) async fn persist(self, disk: Arc<dyn Disk>, directory: PathBuf) {
         let mut version = self.shared.version.subscribe();
         version.mark_changed();
@@ -137,9 +134,9 @@ impl Incarnations {
             version.borrow_and_update();
             let known = self.shared.known.lock().clone();
             disk.ready().await;
-            // No damage: the same is learned again from the next calls.
+            // A failure is not fatal, because later requests carry the same information.
             if let Err(error) = write(&*disk, &directory, &known) {
-                tracing::warn!(%error, "cannot write down which members were met");
+                tracing::warn!(%error, "failed to persist member incarnations");
             }
         }
     }
@@ -156,7 +153,7 @@ fn parse(text: &str, separator: char) -> impl Iterator<Item = (MemberId, u64)> {
     })
 }
 
-/// Reads the file. A missing one counts as empty.
+/// Reads the recorded incarnations. A missing file is treated as empty.
 pub(crate) fn read(disk: &dyn Disk, directory: &std::path::Path) -> io::Result<BTreeMap<MemberId, u64>> {
     let file = match disk.open(&directory.join(NAME)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(BTreeMap::new()),
@@ -214,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_learned_is_read_again() {
+    fn persisted_incarnations_survive_a_crash() {
         let disk = SimDisk::default();
         let directory = Path::new("/d");
         disk.create_dir(directory).unwrap();

@@ -1,5 +1,4 @@
-//! Connections to the other members. Each member has a few, which are opened when they are first used, and
-//! stay open.
+//! Outbound peer connections. Each peer has one per traffic class, which is opened lazily and kept open.
 
 use std::collections::HashMap;
 use std::error::Error as StdError;
@@ -19,12 +18,12 @@ use crate::limits;
 use crate::member::MemberId;
 use crate::metrics::Metrics;
 
-/// What a connection is for. Each purpose has its own, so that a snapshot never delays a heartbeat.
+/// A traffic class. Each has its own connection, so that a snapshot never delays a heartbeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Lane {
-    /// Entries.
+    /// Log replication.
     Log,
-    /// Heartbeats, votes, transfers of the leadership.
+    /// Heartbeats, votes and leadership transfers.
     Heartbeat,
     /// Snapshots.
     Snapshot,
@@ -40,11 +39,11 @@ pub(crate) enum CallError {
     /// The peer is unknown or not reachable. It certainly did not receive the call.
     #[error("not sent: {0}")]
     NotSent(String),
-    /// The peer refuses this member, or is not the one that was meant.
+    /// The peer rejected this member or has an unexpected identity.
     #[error("refused: {0}")]
     Foreign(String),
     /// The peer may have received the call.
-    #[error("no answer: {0}")]
+    #[error("no response: {0}")]
     Lost(String),
 }
 
@@ -64,7 +63,7 @@ impl From<Status> for CallError {
     }
 }
 
-/// Cheap to clone; all clones share the connections.
+/// The pool of peer connections. Clones share the same connections.
 #[derive(Clone)]
 pub(crate) struct Peers {
     shared: Arc<Shared>,
@@ -76,13 +75,13 @@ struct Shared {
     keys: Option<watch::Receiver<PeerTls>>,
     dial: Dial,
     metrics: Metrics,
-    known: Mutex<Known>,
+    known: Mutex<Connections>,
 }
 
 #[derive(Default)]
-struct Known {
+struct Connections {
     peers: HashMap<MemberId, Peer>,
-    /// The keys with which the connections were opened.
+    /// The TLS credentials that the cached connections use.
     keys: Option<PeerTls>,
 }
 
@@ -91,9 +90,9 @@ struct Peer {
     channels: [Option<Channel>; LANES],
 }
 
-impl Known {
-    /// If the keys have changed, forgets the connections, so that new calls open new ones. Calls under way go
-    /// on with the old ones.
+impl Connections {
+    /// Drops the cached connections if the TLS credentials have changed. In-flight requests continue on the
+    /// old connections.
     fn renew(&mut self, keys: &watch::Receiver<PeerTls>) {
         let now = keys.borrow();
         if self.keys.as_ref() == Some(&*now) {
@@ -118,14 +117,14 @@ impl Peers {
         }
     }
 
-    /// Checks that the keys are usable.
+    /// Validates the TLS credentials.
     pub(crate) fn check_tls(&self) -> Result<(), Error> {
         let endpoint = Endpoint::from_static("https://localhost");
         let Some(tls) = self.tls() else { return Ok(()) };
         endpoint.tls_config(tls).map(drop).map_err(|error| Error::Tls { detail: full(&error) })
     }
 
-    /// Notes the URL of a member. If it has changed, the connections to the former one are dropped.
+    /// Records a member's URL, dropping its connections if the URL has changed.
     pub(crate) fn learn(&self, id: MemberId, url: &str) {
         let mut known = self.shared.known.lock();
         let peer = known
@@ -137,12 +136,12 @@ impl Peers {
         }
     }
 
-    /// Forgets members that `keep` refuses.
+    /// Removes the members for which `keep` returns false.
     pub(crate) fn retain(&self, keep: impl Fn(MemberId) -> bool) {
         self.shared.known.lock().peers.retain(|id, _| keep(*id));
     }
 
-    /// A client for calls to a member.
+    /// Returns a gRPC client for a member and traffic class.
     pub(crate) fn client(&self, id: MemberId, lane: Lane) -> Result<PeerClient<Channel>, CallError> {
         let mut known = self.shared.known.lock();
         if let Some(keys) = &self.shared.keys {
@@ -162,18 +161,18 @@ impl Peers {
             .max_encoding_message_size(limits::MESSAGE_BYTES_MAX))
     }
 
-    /// A call to a member, with this member's identity and what it knows of the incarnations of others.
+    /// Builds a request that carries this member's identity and the known incarnations.
     pub(crate) fn request<T>(&self, to: MemberId, message: T) -> Request<T> {
         let mut request = self.shared.identity.request(to, message);
         let known = self.shared.known.lock();
-        let concern = |id| known.peers.contains_key(&id);
-        identity::attach_incarnations(request.metadata_mut(), &self.shared.incarnations, concern);
+        let selector = |id| known.peers.contains_key(&id);
+        identity::attach_incarnations(request.metadata_mut(), &self.shared.incarnations, selector);
         request
     }
 
-    /// Checks that the member that answered has the incarnation that is known.
-    pub(crate) fn check_answer(&self, id: MemberId, answer: &MetadataMap) -> Result<(), CallError> {
-        let met = identity::incarnation(answer)
+    /// Checks the incarnation in a response against the one recorded for the member.
+    pub(crate) fn check_response(&self, id: MemberId, response: &MetadataMap) -> Result<(), CallError> {
+        let met = identity::incarnation(response)
             .map_or(Ok(()), |incarnation| self.shared.incarnations.check(id, incarnation));
         met.map_err(|wrong| {
             tracing::error!("{wrong}");
@@ -191,12 +190,12 @@ impl Peers {
         &self.shared.metrics
     }
 
-    /// Who this member is.
+    /// The local cluster ID and member ID.
     pub(crate) fn identity(&self) -> Identity {
         self.shared.identity
     }
 
-    /// The keys for new connections.
+    /// The TLS configuration for new connections.
     fn tls(&self) -> Option<ClientTlsConfig> {
         let tls = self.shared.keys.as_ref()?.borrow();
         let identity = TlsIdentity::from_pem(&tls.cert_pem, &tls.key_pem);
@@ -222,7 +221,7 @@ impl Peers {
     }
 }
 
-/// An error with all its causes, without which tonic's errors say nothing.
+/// Formats an error with its source chain, because tonic's top-level errors are uninformative.
 fn full(error: &dyn StdError) -> String {
     let mut text = error.to_string();
     let mut source = error.source();

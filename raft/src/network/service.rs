@@ -1,4 +1,4 @@
-//! The gRPC service that the other members call. It checks who calls, and hands the messages to a [`PeerHandler`].
+//! The gRPC service for peers. It verifies the caller's identity and passes messages to a [`PeerHandler`].
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -20,13 +20,13 @@ use crate::member::MemberId;
 use crate::metrics::Metrics;
 use crate::metrics::PeerMetrics;
 
-/// Answers on their way to a peer.
-pub(crate) type Answers = Pin<Box<dyn Stream<Item = Result<Frame, Status>> + Send>>;
+/// A stream of append responses to a peer.
+pub(crate) type AppendResponses = Pin<Box<dyn Stream<Item = Result<Frame, Status>> + Send>>;
 
-/// Answers to forwarded requests.
+/// Encoded responses to forwarded requests.
 pub(crate) type Replies = BoxStream<'static, Bytes>;
 
-/// The same as messages.
+/// Responses to forwarded requests, batched into gRPC messages.
 pub(crate) type ReplyMessages = BoxStream<'static, Result<ForwardResponse, Status>>;
 
 /// The payloads of a stream of messages.
@@ -35,28 +35,28 @@ pub(crate) type Frames = BoxStream<'static, Result<Bytes, Status>>;
 /// A snapshot in chunks.
 pub(crate) type Chunks = BoxStream<'static, Result<SnapshotChunk, Status>>;
 
-/// Answers the calls of peers. It knows what the messages mean, which this module must not know.
+/// Decodes and handles peer requests, which are opaque to this module.
 #[tonic::async_trait]
 pub(crate) trait PeerHandler: Send + Sync + 'static {
     /// Whether this member is its group's only voter, and `peer` is not a learner in it.
     fn is_sole_voter_without(&self, peer: MemberId) -> bool;
-    /// Whether the candidate that sent this ballot has entries from an elected leader.
+    /// Whether the candidate that sent this vote request has entries from an elected leader.
     fn has_followed_leader(&self, ballot: &Bytes) -> bool;
-    /// Answers a stream of AppendEntries, in order.
+    /// Handles a stream of AppendEntries requests and responds in order.
     fn append(&self, from: MemberId, frames: Frames) -> Frames;
-    /// Answers a candidate that asks for a vote.
+    /// Handles a RequestVote request.
     async fn vote(&self, frame: Bytes) -> Result<Bytes, Status>;
-    /// Answers whether a candidate would get a vote.
+    /// Handles a pre-vote request, which checks whether the candidate would get a vote.
     async fn pre_vote(&self, frame: Bytes) -> Result<Bytes, Status>;
-    /// Takes over the leadership.
+    /// Handles a leadership transfer request.
     async fn transfer_leader(&self, frame: Bytes) -> Result<Bytes, Status>;
     /// Receives a snapshot.
     async fn snapshot(&self, chunks: Chunks) -> Result<Bytes, Status>;
-    /// Carries out requests that another member forwards, and answers them in order.
+    /// Executes forwarded requests and responds in order.
     fn forward(&self, requests: Vec<Bytes>) -> Result<Replies, Status>;
 }
 
-/// Answers the other members.
+/// The gRPC service that handles requests from other members.
 #[derive(Clone)]
 pub struct Service {
     identity: Identity,
@@ -77,12 +77,14 @@ impl Service {
         Self { identity, incarnations, failure, metrics, handler }
     }
 
-    /// Checks a call, and returns the caller and its metrics.
+    /// Verifies a request's identity metadata, and returns the caller's ID and metrics.
     fn admit<T>(&self, request: &Request<T>) -> Result<(MemberId, Arc<PeerMetrics>), Status> {
         self.admit_caller(request, true)
     }
 
-    /// Ballots are the only calls of a member that has never known a leader, such as one that was removed before its first start.
+    /// Verifies a vote request. Skips `check_reverted` if the candidate has never followed a leader. Such a
+    /// member, for example one that was removed before its first start, sends only vote requests, and they do
+    /// not prove that the local disk was rolled back.
     fn admit_candidate(&self, request: &Request<Frame>) -> Result<(MemberId, Arc<PeerMetrics>), Status> {
         self.admit_caller(request, self.handler.has_followed_leader(&request.get_ref().payload))
     }
@@ -101,13 +103,14 @@ impl Service {
             met.map(|()| from).map_err(|wrong| self.refuse(wrong))
         });
         let admitted = admitted.inspect_err(|status| {
-            tracing::warn!(reason = status.message(), "refused a call of a peer");
+            tracing::warn!(reason = status.message(), "rejected a peer request");
         });
         admitted.map(|from| (from, self.metrics.peer(from)))
     }
 
-    /// No member can join without the sole voter, so a call from an unknown one proves that the voter's disk was reverted. It
-    /// must stop (S7): it is a quorum by itself, and may already have committed entries that conflict with the group's.
+    /// Detects a rolled-back disk on a sole voter. No member can join without that voter, so a request from
+    /// an unknown member proves that the disk was reverted. The voter must stop (S7): it forms a quorum by
+    /// itself and may already have committed entries that conflict with the group's log.
     fn check_reverted(&self, from: MemberId) -> Result<(), Status> {
         if self.incarnations.has_met(from) || !self.handler.is_sole_voter_without(from) {
             return Ok(());
@@ -117,7 +120,8 @@ impl Service {
         Err(Status::permission_denied(detail))
     }
 
-    /// Refuses a caller that lost its data. If others say that this member did, it stops (S7).
+    /// Rejects a request with an incarnation mismatch. If the mismatch shows that the local member lost its
+    /// data, also stops the local member (S7).
     fn refuse(&self, wrong: WrongIncarnation) -> Status {
         match wrong {
             WrongIncarnation::Peer(_) => {}
@@ -128,29 +132,29 @@ impl Service {
         Status::permission_denied(wrong.to_string())
     }
 
-    /// Adds this member's incarnation to an answer.
-    fn with_incarnation<T>(&self, mut answer: Response<T>) -> Response<T> {
-        super::identity::attach_incarnations(answer.metadata_mut(), &self.incarnations, |_| false);
-        answer
+    /// Adds this member's incarnation to a response.
+    fn with_incarnation<T>(&self, mut response: Response<T>) -> Response<T> {
+        super::identity::attach_incarnations(response.metadata_mut(), &self.incarnations, |_| false);
+        response
     }
 }
 
-/// The message of a call, counted.
+/// Extracts a request's payload and records its size.
 fn received(request: Request<Frame>, from: &PeerMetrics) -> Bytes {
     let payload = request.into_inner().payload;
     from.received(payload.len());
     payload
 }
 
-/// The answer to a call, counted.
-fn answer(payload: Bytes, to: &PeerMetrics) -> Response<Frame> {
+/// Wraps a payload in a response and records its size.
+fn frame_response(payload: Bytes, to: &PeerMetrics) -> Response<Frame> {
     to.sent(payload.len());
     Response::new(Frame { payload })
 }
 
 #[tonic::async_trait]
 impl Peer for Service {
-    type AppendStream = Answers;
+    type AppendStream = AppendResponses;
     type ForwardStream = ReplyMessages;
 
     async fn append(
@@ -168,27 +172,27 @@ impl Peer for Service {
             receiver.sent(payload.len());
             Frame { payload }
         };
-        let answers = self.handler.append(from, frames);
-        let answers: Answers = answers.map(move |answer| answer.map(&frame)).boxed();
-        Ok(self.with_incarnation(Response::new(answers)))
+        let responses = self.handler.append(from, frames);
+        let responses: AppendResponses = responses.map(move |response| response.map(&frame)).boxed();
+        Ok(self.with_incarnation(Response::new(responses)))
     }
 
     async fn vote(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
         let (_, from) = self.admit_candidate(&request)?;
         let voted = self.handler.vote(received(request, &from)).await;
-        voted.map(|voted| self.with_incarnation(answer(voted, &from)))
+        voted.map(|voted| self.with_incarnation(frame_response(voted, &from)))
     }
 
     async fn pre_vote(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
         let (_, from) = self.admit_candidate(&request)?;
         let voted = self.handler.pre_vote(received(request, &from)).await;
-        voted.map(|voted| self.with_incarnation(answer(voted, &from)))
+        voted.map(|voted| self.with_incarnation(frame_response(voted, &from)))
     }
 
     async fn transfer_leader(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
         let (_, from) = self.admit(&request)?;
         let taken = self.handler.transfer_leader(received(request, &from)).await;
-        taken.map(|taken| answer(taken, &from))
+        taken.map(|taken| frame_response(taken, &from))
     }
 
     async fn snapshot(&self, request: Request<Streaming<SnapshotChunk>>) -> Result<Response<Frame>, Status> {
@@ -200,7 +204,7 @@ impl Peer for Service {
         let installed = self.handler.snapshot(chunks.boxed());
         let installed = tokio::time::timeout(limits::SNAPSHOT_TRANSFER_MAX, installed).await;
         let late = |_| Err(Status::deadline_exceeded("the snapshot took too long"));
-        installed.unwrap_or_else(late).map(|installed| answer(installed, &from))
+        installed.unwrap_or_else(late).map(|installed| frame_response(installed, &from))
     }
 
     async fn forward(
@@ -211,7 +215,7 @@ impl Peer for Service {
         let ForwardRequest { cluster_id, payloads } = request.into_inner();
         from.received(payloads.iter().map(Bytes::len).sum());
         if cluster_id != self.identity.cluster {
-            return Err(Status::permission_denied("a request of another cluster"));
+            return Err(Status::permission_denied("the request is for another cluster"));
         }
         let (count, limit) = (payloads.len(), limits::FORWARD_REQUESTS_MAX);
         if count > limit {
@@ -222,7 +226,7 @@ impl Peer for Service {
     }
 }
 
-/// Puts answers that are ready at the same time into as few messages as their size allows.
+/// Batches ready responses into as few messages as the size limit allows.
 fn batched(replies: Replies) -> ReplyMessages {
     let mut replies = replies.peekable();
     let messages = futures::stream::poll_fn(move |context| {
@@ -246,7 +250,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn answers_share_messages_in_order_and_within_bounds() {
+    async fn responses_are_batched_in_order_and_within_limits() {
         let large = Bytes::from(vec![1; limits::FORWARD_BYTES_MAX]);
         let small = |text: &'static str| Bytes::from_static(text.as_bytes());
         let replies = futures::stream::iter([small("a"), small("b"), large.clone(), small("c")]);

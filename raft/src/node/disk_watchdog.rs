@@ -1,7 +1,7 @@
-//! Notices when the disk of the log hangs. A leader with such a disk would send heartbeats for ever and
-//! commit nothing. So it steps aside, and does not stand for election until the disk works again.
+//! Detects a stalled log disk. A leader with a stalled disk would keep sending heartbeats without committing
+//! anything, so it steps aside and does not campaign until the disk recovers.
 //!
-//! A slow disk does not count as hanging: it finishes something within an election timeout.
+//! A slow disk is not considered stalled as long as it completes a write within each election timeout.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,17 +12,18 @@ use crate::adapter::group::Group;
 use crate::limits;
 use crate::log::{Backlog, Log};
 
-/// Decides from the progress of the log's writer whether the disk hangs.
+/// Detects a disk stall from the log writer's progress.
 struct Watchdog {
-    /// A disk that has finished nothing for so long hangs.
+    /// How long the disk may make no progress before it is considered stalled.
     stall_max: Duration,
     finished: u64,
-    /// Since when the writer has had work without finishing any.
+    /// The start of the current period with pending jobs but no progress.
     stalled_since: Option<Instant>,
 }
 
 impl Watchdog {
-    /// Whether the disk hangs. The only voter waits longer, because nobody serves if it steps aside.
+    /// Returns whether the disk is stalled. A sole voter tolerates longer stalls, because no other member can
+    /// take over.
     fn observe(&mut self, now: Instant, backlog: Backlog, is_alone: bool) -> bool {
         if backlog.queued == backlog.finished {
             self.stalled_since = None;
@@ -36,7 +37,7 @@ impl Watchdog {
     }
 }
 
-/// Works until aborted. `stall_max` is an election timeout, `interval` a fraction of it.
+/// Runs the watchdog until aborted. `stall_max` is an election timeout, and `interval` is a fraction of it.
 pub(super) async fn watch(group: Arc<Group>, log: Log, stall_max: Duration, interval: Duration) {
     let mut watchdog = Watchdog { stall_max, finished: 0, stalled_since: None };
     let mut ticks = tokio::time::interval(interval);
@@ -44,7 +45,8 @@ pub(super) async fn watch(group: Arc<Group>, log: Log, stall_max: Duration, inte
     let mut hanging = false;
     loop {
         let now = ticks.tick().await;
-        // The only voter has nobody to hand over to. While it waits for space it can still answer reads.
+        // Do not treat a full disk as a stall on a sole voter. No other member can take over, and it can
+        // still serve reads while it waits for disk space.
         let is_alone = group.reads.index_as_only_voter().is_some();
         let waits_alone = *log.full().borrow() && is_alone;
         let hangs = watchdog.observe(now, log.backlog(), is_alone) && !waits_alone;
@@ -53,16 +55,16 @@ pub(super) async fn watch(group: Arc<Group>, log: Log, stall_max: Duration, inte
             (false, true) => {
                 tracing::error!(
                     ?stall_max,
-                    "the disk of the log hangs; this member does not lead until it moves"
+                    "the log disk is stalled; this member will not lead until it recovers"
                 );
                 group.leadership.step_aside().await;
             }
             (true, false) => {
-                tracing::info!("the disk of the log moves again");
+                tracing::info!("the log disk has recovered");
                 group.leadership.step_back_in();
             }
             (true, true) => group.core_stall.probe(),
-            // A lone member tolerates a much longer stall, so it checks less often.
+            // A single-member group tolerates a much longer stall, so check less often.
             (false, false) if group.reads.is_whole_group() => ticks.reset_after(stall_max),
             (false, false) => {}
         }
@@ -74,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slow_is_not_hanging() {
+    fn a_slow_disk_is_not_treated_as_hung() {
         let start = Instant::now();
         let mut watchdog =
             Watchdog { stall_max: Duration::from_millis(1000), finished: 0, stalled_since: None };

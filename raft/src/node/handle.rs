@@ -1,4 +1,4 @@
-//! What callers can ask of a member, leader or not.
+//! The request API of a member.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use crate::routing::Router;
 use crate::routing::read_index::ReadQueue;
 use crate::state_machine::{LogIndex, Term};
 
-/// Cheap to clone; works on any member, leader or not.
+/// A cheaply cloneable handle for sending requests to a member, whether or not it is the leader.
 #[derive(Clone)]
 pub struct Handle {
     router: Router,
@@ -59,24 +59,23 @@ impl Handle {
         Self { router, reads, proposals, short_of_space, last_at_start, limits, metrics }
     }
 
-    /// Gives the group its first members. Once per cluster, on one of them, which must be among `members`.
-    /// Fails with [`Error::AlreadyInitialized`] on a member that has a log or voted.
+    /// Initializes the group's membership. Call it once per cluster, on a member listed in `members`. Fails
+    /// with [`Error::AlreadyInitialized`] if this member already has log entries or has voted.
     #[boxed]
     pub async fn initialize(&self, members: BTreeMap<MemberId, Member>) -> Result<(), Error> {
         self.router.group.membership.initialize(members).await
     }
 
-    /// Whether this member knows who the members are: because it was initialized, or from a leader.
+    /// Whether this member has a membership configuration, from initialization or from a leader.
     pub fn is_initialized(&self) -> bool {
         self.router.group.membership.is_initialized()
     }
 
-    /// Replicates a command and returns what the state machine of the leader answered. The command is shared,
-    /// not copied.
+    /// Replicates a command and returns the response of the leader's state machine. The command's buffer is
+    /// shared, not copied.
     ///
-    /// An error that [is retryable](Error::is_retryable) means that the command was not proposed;
-    /// [`Error::Unknown`] that it may have been or may yet be applied. Dropping the future does not take the
-    /// command back.
+    /// A [retryable](Error::is_retryable) error means that the command was not proposed. [`Error::Unknown`]
+    /// means that it may have been applied or may still be. Dropping the future does not cancel the command.
     pub async fn propose(&self, command: Bytes) -> Result<Proposed, Error> {
         let (size, limit) = (command.len(), self.limits.command_bytes_max);
         if size > limit {
@@ -84,21 +83,21 @@ impl Handle {
         }
         let permit = self.proposals.try_acquire();
         let _permit = permit.map_err(|_| Error::Overloaded { what: "proposals" })?;
-        let outcome = self.ask(Request::Propose(command), self.limits.propose).await;
+        let outcome = self.execute(Request::Propose(command), self.limits.propose).await;
         match outcome.inspect_err(|_| self.metrics.proposal_failed())? {
             Outcome::Applied { id, response } => {
                 Ok(Proposed { index: LogIndex(id.index), term: Term(id.term), response })
             }
             Outcome::ReadIndex(_) | Outcome::Done => Err(Error::Unknown {
                 action: "proposing a command",
-                detail: "the leader answered another question".into(),
+                detail: "unexpected response type from the leader".into(),
             }),
         }
     }
 
-    /// Returns once the local state machine holds every command that was acknowledged, by any member, before
-    /// the call (S4). The leader is confirmed by a quorum each time, unless it is the quorum; clocks play no
-    /// part. Cancel-safe.
+    /// Waits until the local state machine has applied every command that any member acknowledged before this
+    /// call (S4). A quorum confirms the leader each time, unless it is the sole voter, so no clock is
+    /// trusted. Cancel-safe.
     pub async fn read_index(&self) -> Result<LogIndex, Error> {
         if let Some(index) = self.router.group.reads.index_as_only_voter() {
             return Ok(LogIndex(index));
@@ -109,91 +108,89 @@ impl Handle {
         Ok(LogIndex(index))
     }
 
-    /// Whether this member leads, has applied all that was acknowledged, and is the whole group, learners
-    /// included. Whatever only this member needs to remember need not go through the log then.
+    /// Whether this member is the leader, has applied all acknowledged commands, and has no peers, not even
+    /// learners. In that case, state that only this member needs can bypass the log.
     pub fn is_whole_group(&self) -> bool {
         self.router.group.reads.is_whole_group()
     }
 
-    /// Whether this member takes part without a vote.
+    /// Whether this member is a learner (a non-voting member).
     pub fn is_learner(&self) -> bool {
         self.router.group.membership.is_learner()
     }
 
-    /// Returns once the local state machine has applied what the log of this member held when it started. As
-    /// some of that may never be committed, it also returns when `within` has passed, or when the member
-    /// ends. Cancel-safe.
+    /// Waits until the state machine has applied all entries that were in the log at startup. Some may never
+    /// commit, so this also returns after `within` or when the member stops. Cancel-safe.
     pub async fn replayed(&self, within: Duration) {
         if let Some(last) = self.last_at_start {
             drop(self.router.group.reads.wait_applied(last, Instant::now() + within).await);
         }
     }
 
-    /// What this member counts and times.
+    /// Returns this member's metrics.
     pub fn metrics(&self) -> &Metrics {
         &self.metrics
     }
 
-    /// The number of commands that were proposed here and wait for their answer.
+    /// The number of in-flight proposals made through this member.
     pub fn proposals_pending(&self) -> usize {
         limits::PROPOSALS_MAX - self.proposals.available_permits()
     }
 
-    /// Who leads, now and from now on.
+    /// Subscribes to the current leadership and its changes.
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.router.leadership.clone()
     }
 
-    /// What this member knows of itself and of the group at this moment.
+    /// Returns this member's current view of itself and the group.
     pub fn status(&self) -> Status {
         self.router.group.status()
     }
 
-    /// Adds a member that receives the log and does not vote. Its id must never have been used before.
-    /// Does nothing if it is there already.
+    /// Adds a non-voting member, whose ID must never have been used before. Does nothing if the same member
+    /// already exists.
     pub async fn add_learner(&self, id: MemberId, member: Member) -> Result<(), Error> {
         self.change(Request::AddLearner(id, member)).await
     }
 
-    /// Makes a learner a voter, once it has caught up with the log. Does nothing if it is one.
+    /// Promotes a learner to voter once it has caught up. Does nothing if it is already a voter.
     pub async fn promote(&self, id: MemberId) -> Result<(), Error> {
         self.change(Request::Promote(id)).await
     }
 
-    /// Removes a member, voter or learner. Its id must not be used again. Does nothing if it is gone.
+    /// Removes a voter or learner, whose ID must not be reused. Does nothing if it is not a member.
     pub async fn remove(&self, id: MemberId) -> Result<(), Error> {
         self.change(Request::Remove(id)).await
     }
 
-    /// Changes how a member is called and reached.
+    /// Updates a member's name and URLs.
     pub async fn update(&self, id: MemberId, member: Member) -> Result<(), Error> {
         self.change(Request::Update(id, member)).await
     }
 
-    /// Hands the leadership to a voter and returns once it leads.
+    /// Transfers leadership to a voter and waits until it is the leader.
     pub async fn transfer_leadership(&self, to: MemberId) -> Result<(), Error> {
         self.change(Request::TransferLeadership(to)).await
     }
 
-    /// Makes the state of this member durable, so that the log before may be purged.
+    /// Flushes the local state machine so that earlier log entries can be purged.
     pub async fn snapshot(&self) -> Result<(), Error> {
         self.router.group.compaction.snapshot(self.limits.propose).await
     }
 
-    /// Tells this member whether its disk is short of space. While it is, the log keeps only its newest
-    /// segment of what the state holds durably, instead of as much as [`Options`] say, so a member that is
-    /// behind is more likely to need a snapshot. Each call with `true` has the member try again to make the
-    /// state durable.
-    pub fn set_short_of_space(&self, short: bool) {
+    /// Reports whether disk space is low. While it is, flushed entries are retained only in the newest
+    /// segment regardless of [`Options`], so lagging members are more likely to need a snapshot. Each call
+    /// with `true` triggers another flush attempt.
+    pub fn set_low_disk_space(&self, short: bool) {
         self.short_of_space.send_replace(short);
     }
 
     async fn change(&self, request: Request) -> Result<(), Error> {
-        self.ask(request, self.limits.propose + limits::PROMOTE_CATCH_UP_MAX).await.map(drop)
+        self.execute(request, self.limits.propose + limits::PROMOTE_CATCH_UP_MAX).await.map(drop)
     }
 
-    async fn ask(&self, request: Request, within: Duration) -> Result<Outcome, Error> {
+    async fn execute(&self, request: Request, within: Duration) -> Result<Outcome, Error> {
         let now = Instant::now();
-        self.router.ask(request, now + self.limits.leader_wait, now + within).await
+        self.router.execute(request, now + self.limits.leader_wait, now + within).await
     }
 }

@@ -1,5 +1,4 @@
-//! Keeps the other parts of this member up to date on who leads and who the members are, and logs each change
-//! of the leadership once.
+//! Publishes leadership and membership changes to the other components, and logs each leadership change once.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,7 +10,7 @@ use crate::member::{Leadership, Member, MemberId};
 use crate::metrics::Metrics;
 use crate::network::Peers;
 
-/// Publishes that no leader is known when it is dropped, which also covers an aborted task.
+/// Publishes that there is no leader on drop, including when the task is aborted.
 struct Publisher(watch::Sender<Leadership>);
 
 impl Drop for Publisher {
@@ -20,7 +19,7 @@ impl Drop for Publisher {
     }
 }
 
-/// Works until the group has ended.
+/// Publishes changes until the group stops.
 pub(super) async fn follow(
     group: Arc<Group>,
     peers: Peers,
@@ -56,16 +55,16 @@ pub(super) async fn follow(
     }
 }
 
-/// How the leadership changed, as one member sees it.
+/// A leadership change from one member's point of view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Change {
     /// This member was elected.
     Elected,
-    /// This member leads no more. The new leader is named if it is known.
+    /// This member is no longer the leader. Holds the new leader, if known.
     SteppedDown(Option<MemberId>),
-    /// Another member leads.
+    /// Another member became the leader.
     NewLeader(MemberId),
-    /// This member has lost its leader, and knows no other.
+    /// This member lost contact with the given leader and knows no other.
     LeaderLost(MemberId),
 }
 
@@ -96,21 +95,21 @@ fn log_change(
     match change(before, now) {
         None => {}
         Some(Change::Elected) => {
-            tracing::info!(member = %own, name = name(own), term, "this member was elected and leads");
+            tracing::info!(member = %own, name = name(own), term, "this member became the leader");
         }
         Some(Change::SteppedDown(Some(leader))) => {
-            tracing::info!(%leader, name = name(leader), term, "this member leads no more: another does");
+            tracing::info!(%leader, name = name(leader), term, "this member stepped down for a new leader");
         }
         Some(Change::SteppedDown(None)) => {
-            tracing::warn!(term, "this member leads no more, and no other leader is known");
+            tracing::warn!(term, "this member stepped down and no leader is known");
         }
-        // A candidate that has won its votes is named as the leader a moment before it leads.
+        // A winning candidate is reported as the leader shortly before it enters the leader state.
         Some(Change::NewLeader(leader)) if leader == own => {}
         Some(Change::NewLeader(leader)) => {
-            tracing::info!(%leader, name = name(leader), term, "a member leads");
+            tracing::info!(%leader, name = name(leader), term, "following a new leader");
         }
         Some(Change::LeaderLost(leader)) => {
-            tracing::warn!(%leader, name = name(leader), term, "the leader is not heard any more");
+            tracing::warn!(%leader, name = name(leader), term, "lost contact with the leader");
         }
     }
 }

@@ -1,7 +1,7 @@
-//! Keeps the log short: flushes the state when many bytes of commands were applied or the disk is short of
-//! space, and has what nobody needs purged.
+//! Bounds the log size: flushes the state machine after enough command bytes or when disk space is low, and
+//! then purges unneeded entries.
 //!
-//! openraft itself asks for a flush after a number of entries, however small they are.
+//! openraft separately triggers a flush based on the entry count.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::limits;
 use crate::log::Log;
 use crate::log::retention::Retention;
 
-/// Works until the group has ended. `short_of_space` says whether the disk has little space left.
+/// Runs until the group stops. `short_of_space` signals low disk space.
 pub(super) async fn run(
     group: Arc<Group>,
     machine: Machine,
@@ -27,8 +27,8 @@ pub(super) async fn run(
         let flushed = tokio::select! {
             () = machine.flush_due() => compaction.snapshot(limits::SNAPSHOT_BY_BYTES_MAX).await,
             () = becomes_true(&mut short_of_space) => {
-                // First purge what is durable already: there may be no space to flush the state, and
-                // openraft's core may be waiting for space in the log.
+                // Purge already flushed entries first. There may be no space to flush, and openraft's core
+                // may be waiting for log space.
                 retention.short_of_space = true;
                 match compaction.purge(&log, &retention).await {
                     Ok(()) => compaction.snapshot(limits::SNAPSHOT_BY_BYTES_MAX).await,
@@ -38,12 +38,12 @@ pub(super) async fn run(
             next = machine.flushed() => compaction.wait_snapshot(next, limits::SNAPSHOT_BY_BYTES_MAX).await,
         };
         retention.short_of_space = *short_of_space.borrow();
-        // Also when there was no space to flush: what was durable before can be purged.
+        // Purge even if the flush failed, because previously flushed entries can still be removed.
         match flushed.and(compaction.purge(&log, &retention).await) {
             Ok(()) => {}
             Err(Error::Stopped) => return,
-            // The flush is asked for again when more was applied.
-            Err(error) => tracing::debug!(%error, "the state could not be made durable yet"),
+            // The flush is retried after more commands are applied.
+            Err(error) => tracing::debug!(%error, "could not flush the state machine yet"),
         }
     }
 }
@@ -52,7 +52,7 @@ pub(super) async fn run(
 async fn becomes_true(value: &mut watch::Receiver<bool>) {
     loop {
         if value.changed().await.is_err() {
-            // Nobody is left who could change it.
+            // The sender was dropped, so the value can never change.
             return std::future::pending().await;
         }
         if *value.borrow_and_update() {

@@ -1,12 +1,12 @@
-//! The service: one member of the group, and the tasks that it runs.
+//! A Raft member and its background tasks.
 //!
-//! | task | does |
+//! | task | responsibility |
 //! |---|---|
-//! | [`heartbeat`] | sends heartbeats while this member leads, and notices who does not answer |
-//! | [`leadership`] | tells the other parts who leads and who the members are |
-//! | [`joint_configuration`] | completes changes of the membership that a lost leader began |
+//! | [`heartbeat`] | sends the leader's heartbeats and detects unresponsive members |
+//! | [`leadership`] | publishes the leader and the membership to other components |
+//! | [`joint_configuration`] | completes membership changes that a failed leader started |
 //! | [`log_compaction`] | flushes the state and purges the log |
-//! | [`disk_watchdog`] | has this member step aside while its disk hangs |
+//! | [`disk_watchdog`] | gives up leadership while the disk is stalled |
 
 mod disk_watchdog;
 mod handle;
@@ -45,8 +45,8 @@ use crate::routing::read_index::read_index;
 use crate::snapshot::Images;
 use crate::state_machine::StateMachine;
 
-/// One member of the group. It takes part from [`start`](Self::start) on; [`run`](Self::run) watches over it and
-/// ends it. Dropping it ends it too, without waiting.
+/// One member of a Raft group. It is active after [`start`](Self::start), and [`run`](Self::run) supervises
+/// it and shuts it down gracefully. Dropping it stops it without waiting.
 pub struct Node {
     handle: Handle,
     service: Service,
@@ -55,19 +55,19 @@ pub struct Node {
     log: Log,
     failure: StorageFailure,
     stopped: CancellationToken,
-    /// Cancelled after `stopped`, when every request that was forwarded to a leader is answered.
+    /// Canceled after `stopped`, once all forwarded requests have completed.
     forwarded: CancellationToken,
     /// Aborted when dropped.
     tasks: JoinSet<()>,
 }
 
-/// Log and state, both open and found whole.
+/// The opened and verified log and state machine.
 struct Stores {
     log: Log,
     machine: Machine,
 }
 
-/// Opens log and state. Blocks.
+/// Opens the log and the state machine. Blocking.
 fn open(
     options: &Options,
     machine: Arc<dyn StateMachine>,
@@ -93,7 +93,8 @@ fn open(
     let (purged, applied) = (log.ends().purged, machine.position().applied);
     if purged > applied {
         let detail = format!(
-            "the log before {purged:?} is gone but the state stands at {applied:?}; this member must be replaced by a new one"
+            "the log is purged up to {purged:?} but the state is only at {applied:?}; this member must \
+             be replaced by a new one"
         );
         return Err(Error::damaged("opening the state", detail));
     }
@@ -101,10 +102,10 @@ fn open(
 }
 
 impl Node {
-    /// Opens log and state, checks that both are whole (S7), and joins the group they describe.
+    /// Opens and verifies the log and the state machine (S7), and joins the group recorded in them.
     ///
-    /// Nobody can reach this member before [`service`](Self::service) is served on its `peer_url`. When `tls`
-    /// changes, connections that are opened from then on use the new keys.
+    /// Peers cannot reach this member until [`service`](Self::service) is served on its `peer_url`. When
+    /// `tls` changes, new connections use the new credentials.
     #[boxed]
     pub async fn start(
         options: Options,
@@ -114,7 +115,7 @@ impl Node {
         Self::start_on(options, machine, tls, Environment::default()).await
     }
 
-    /// The same, on another disk than this machine's, or without threads: for simulations.
+    /// Like [`start`](Self::start), but with a custom environment, such as a simulated disk and no threads.
     #[boxed]
     pub async fn start_on(
         options: Options,
@@ -139,7 +140,7 @@ impl Node {
         let last_at_start = log.ends().last.map(|last| last.index);
         let peers_known = peers.incarnations().clone();
         let written = incarnations::read(&*disk, &log_dir);
-        let written = written.map_err(|error| Error::storage("reading which members were met", error))?;
+        let written = written.map_err(|error| Error::storage("reading member incarnations", error))?;
         peers_known.load(log.incarnation(), written);
         let group = Group::start(&options, log.clone(), machine.clone(), peers.clone(), failure.clone());
         let group = Arc::new(group.await?);
@@ -180,8 +181,8 @@ impl Node {
         let interval = Duration::from_millis(options.heartbeat_interval_ms);
         tasks.spawn(heartbeat::send(Arc::clone(&group), interval, silence_max, metrics.clone()));
         tasks.spawn(joint_configuration::complete(Arc::clone(&group)));
-        // The shortest timeout, because a disk that hangs is noticed up to an interval late: still within the
-        // longest one.
+        // Use the minimum election timeout as the stall threshold. A stall can be detected one heartbeat
+        // interval late, which is still within the maximum election timeout.
         let stall_max = Duration::from_millis(options.election_timeout_min_ms);
         tasks.spawn(disk_watchdog::watch(Arc::clone(&group), log.clone(), stall_max, interval));
         let inbound = Arc::new(Inbound { group: Arc::clone(&group) });
@@ -189,9 +190,9 @@ impl Node {
         Ok(Self { handle, service, group, machine, log, failure, stopped, forwarded, tasks })
     }
 
-    /// Applies to a copy of a stopped member's state what the member's log holds beyond it, whether or not a
-    /// quorum had it. This is for operators who have lost the other members for good. It takes a copy,
-    /// because the others may have committed something else, which the member itself must then be able to
+    /// Applies all remaining entries of a stopped member's log, committed or not, to a copy of its state.
+    /// This is for disaster recovery after the other members are permanently lost. The original state must
+    /// stay untouched, because the others may have committed different entries that the member would need to
     /// apply.
     #[boxed]
     pub async fn replay(options: Options, copy: Arc<dyn StateMachine>) -> Result<(), Error> {
@@ -213,21 +214,22 @@ impl Node {
         log.close().await
     }
 
-    /// The way to ask this member for something.
+    /// Returns a handle for sending requests to this member.
     pub fn handle(&self) -> Handle {
         self.handle.clone()
     }
 
-    /// The gRPC service the other members call; add it to the server that listens on this member's `peer_url`.
+    /// The gRPC service the other members call; add it to the server that listens on this member's
+    /// `peer_url`.
     pub fn service(&self) -> PeerServer<Service> {
         PeerServer::new(self.service.clone())
             .max_decoding_message_size(limits::MESSAGE_BYTES_MAX)
             .max_encoding_message_size(limits::MESSAGE_BYTES_MAX)
     }
 
-    /// Runs until `shutdown`, then hands over the leadership, and flushes and closes log and state. Keep serving
-    /// [`service`](Self::service) until it returns. Returns an error as soon as storage fails
-    /// (S7); the process must then exit, and may be started again.
+    /// Runs until `shutdown`, then transfers leadership and flushes and closes the log and the state machine.
+    /// Keep serving [`service`](Self::service) until this returns. Returns an error as soon as storage fails
+    /// (S7), after which the process must exit and may be restarted.
     #[boxed]
     pub async fn run(mut self, shutdown: CancellationToken) -> Result<(), Error> {
         let ended = tokio::select! {
@@ -242,9 +244,7 @@ impl Node {
         if ended.is_ok()
             && tokio::time::timeout(limits::FORWARDED_AT_STOP_MAX, self.forwarded.cancelled()).await.is_err()
         {
-            tracing::info!(
-                "a leader has not answered everything that it was asked for callers of this member"
-            );
+            tracing::info!("timed out waiting for responses to forwarded requests");
         }
         self.group.stop().await;
         self.tasks.shutdown().await;
@@ -262,8 +262,8 @@ impl Drop for Node {
         }
         self.stopped.cancel();
         let group = Arc::clone(&self.group);
-        // Drop cannot wait, but the group ends by itself within a bounded time. Without a runtime it has
-        // ended already.
+        // `drop` cannot await, so stop the group in a task, which has a timeout. Without a runtime, the group
+        // has already stopped.
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             drop(runtime.spawn(async move { group.stop().await }));
         }

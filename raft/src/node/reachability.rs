@@ -1,4 +1,4 @@
-//! Which members answer: kept in the metrics, and logged by the leader when it changes.
+//! Tracks peer reachability in the metrics. The leader also logs changes.
 
 use std::time::Duration;
 
@@ -8,12 +8,12 @@ use crate::member::{MemberId, Status};
 use crate::metrics::{Metrics, Reachability};
 use crate::state_machine::Term;
 
-/// Looks now and then which members answer.
+/// Periodically checks which members are responding.
 pub(super) struct Tracker {
-    /// Silence after which a member counts as unreachable.
+    /// How long a member may be unresponsive before it is considered unreachable.
     silence_max: Duration,
     looked: Option<Instant>,
-    /// In which term this member leads, and since when.
+    /// The term and start time of this member's leadership, if it is the leader.
     leads: Option<(Term, Instant)>,
 }
 
@@ -22,8 +22,8 @@ impl Tracker {
         Self { silence_max, looked: None, leads: None }
     }
 
-    /// To be called with every heartbeat. Looks at most twice within `silence_max`. Only a leader logs: it
-    /// alone hears of all members.
+    /// Updates reachability at most twice per `silence_max`. Call it on every heartbeat. Only the leader logs
+    /// changes, because only it hears from all members.
     pub(super) fn look(&mut self, leads: bool, metrics: &Metrics, status: impl FnOnce() -> Status) {
         let now = Instant::now();
         if self.looked.is_some_and(|looked| now.saturating_duration_since(looked) < self.silence_max / 2) {
@@ -45,10 +45,10 @@ impl Tracker {
             match (before, now) {
                 _ if !leads => {}
                 (Reachability::Unknown | Reachability::Reachable, Reachability::Unreachable) => {
-                    tracing::warn!(member = %id, name = member.name, url = member.peer_url, "a member does not answer");
+                    tracing::warn!(member = %id, name = member.name, url = member.peer_url, "peer is unreachable");
                 }
                 (Reachability::Unreachable, Reachability::Reachable) => {
-                    tracing::info!(member = %id, name = member.name, "a member answers again");
+                    tracing::info!(member = %id, name = member.name, "peer is reachable again");
                 }
                 _ => {}
             }
@@ -56,15 +56,16 @@ impl Tracker {
     }
 }
 
-/// Whether a member answers. `settled` is `None` on a follower. On a leader it says whether it has led for
-/// long enough to have heard of everybody.
+/// Determines a member's reachability. `settled` is `None` on a follower. On the leader, it is true once all
+/// members have had time to respond.
 fn reachability(before: Reachability, status: &Status, id: MemberId, settled: Option<bool>) -> Reachability {
     match settled {
-        Some(_) if status.answering.contains(&id) => Reachability::Reachable,
+        Some(_) if status.responsive.contains(&id) => Reachability::Reachable,
         Some(true) => Reachability::Unreachable,
         Some(false) => before,
         None if status.leader == Some(id) => Reachability::Reachable,
-        // This member knew of it until the leader was lost, so it was the leader.
+        // Followers track only the leader, so a peer with known reachability must be the leader that was just
+        // lost.
         None if status.leader.is_none() && before != Reachability::Unknown => Reachability::Unreachable,
         None => Reachability::Unknown,
     }
@@ -80,9 +81,9 @@ mod tests {
     #[test]
     fn a_leader_knows_of_all_members_and_a_follower_of_its_leader() {
         use Reachability::{Reachable, Unknown, Unreachable};
-        let status = |leader, answering: &[MemberId]| Status {
+        let status = |leader, responsive: &[MemberId]| Status {
             leader,
-            answering: answering.iter().copied().collect(),
+            responsive: responsive.iter().copied().collect(),
             ..Status::default()
         };
         let (leads, follows) = (status(Some(ONE), &[]), status(Some(TWO), &[]));

@@ -1,8 +1,7 @@
-//! Forwards requests to a leader on another member.
+//! Forwards requests to the leader when this member is not the leader.
 //!
-//! Commands that are ready at the same time share a message, so that a member that does not lead makes one
-//! call for many of them. They do not wait for others to come. Any other request travels alone: a read must
-//! not wait for the commands beside it.
+//! Pending commands are batched into one message, without waiting for more to arrive. Other requests are sent
+//! individually, so that a read never waits for commands in the same batch.
 
 use std::collections::VecDeque;
 
@@ -18,36 +17,36 @@ use crate::codec;
 use crate::limits;
 use crate::member::{Leadership, MemberId};
 use crate::network::{CallError, Lane, Peers};
-use crate::record::Answer;
+use crate::record::Response;
 use crate::request::Request;
 
 type Reply = Result<Bytes, CallError>;
 
-const MEMBER_ENDS: &str = "this member ends";
+const MEMBER_STOPPING: &str = "this member is stopping";
 
-/// The sending end of the queue of the [`ForwardLoop`]. Cheap to clone.
+/// A cheaply cloneable sender that queues requests for the [`ForwardLoop`].
 #[derive(Clone)]
 pub(crate) struct Forwarder {
     queue: mpsc::Sender<Forwarded>,
 }
 
-/// A request on its way to a leader.
+/// A request queued for forwarding to the leader.
 struct Forwarded {
     leader: MemberId,
     request: Bytes,
-    /// Whether other requests may travel in the same message.
+    /// Whether the request may share a message with others.
     is_batchable: bool,
     until: Instant,
     reply: oneshot::Sender<Reply>,
 }
 
-/// Takes requests from the queue, sends them in batches, and hands back the answers.
+/// Sends queued requests in batches and delivers their responses.
 pub(crate) struct ForwardLoop {
     queue: mpsc::Receiver<Forwarded>,
     leader: LeaderClient,
 }
 
-/// Creates both ends of the queue. `applied` is the first index that is not applied on this member.
+/// Creates the forwarding queue's sender and worker. `applied` tracks the next log index to apply locally.
 pub(crate) fn forwarding(
     peers: Peers,
     leadership: watch::Receiver<Leadership>,
@@ -59,7 +58,7 @@ pub(crate) fn forwarding(
 }
 
 impl Forwarder {
-    /// Sends a request to `leader`, and returns its answer.
+    /// Sends a request to `leader` and returns its response.
     pub(crate) async fn forward(&self, leader: MemberId, request: &Request, until: Instant) -> Reply {
         let (reply, replied) = oneshot::channel();
         let forwarded = Forwarded {
@@ -71,19 +70,19 @@ impl Forwarder {
         };
         match timeout_at(until, self.queue.send(forwarded)).await {
             Ok(Ok(())) => {}
-            Ok(Err(_closed)) => return Err(CallError::NotSent(MEMBER_ENDS.into())),
-            Err(_) => return Err(CallError::NotSent("too much is on its way".into())),
+            Ok(Err(_closed)) => return Err(CallError::NotSent(MEMBER_STOPPING.into())),
+            Err(_) => return Err(CallError::NotSent("the forwarding queue is full".into())),
         }
         match timeout_at(until, replied).await {
             Ok(Ok(reply)) => reply,
-            Ok(Err(_dropped)) => Err(CallError::Lost(MEMBER_ENDS.into())),
-            Err(_) => Err(CallError::Lost(format!("member {leader} takes too long"))),
+            Ok(Err(_dropped)) => Err(CallError::Lost(MEMBER_STOPPING.into())),
+            Err(_) => Err(CallError::Lost(format!("timed out waiting for member {leader}"))),
         }
     }
 }
 
 impl ForwardLoop {
-    /// Works until `stopped`; then waits for the answers that are still expected.
+    /// Runs until `stopped`, then waits for outstanding responses.
     pub(crate) async fn run(mut self, stopped: CancellationToken) {
         let mut calls = JoinSet::new();
         loop {
@@ -94,7 +93,7 @@ impl ForwardLoop {
             };
             let Some(first) = first else { break };
             let mut batch = Batch::of(first);
-            // Lets all tasks run that are ready: they may have requests, too.
+            // Yield so that other runnable tasks can add their requests to this batch.
             tokio::task::yield_now().await;
             while let Ok(next) = self.queue.try_recv() {
                 if let Err(next) = batch.add(next) {
@@ -107,24 +106,24 @@ impl ForwardLoop {
         }
         self.queue.close();
         while let Some(forwarded) = self.queue.recv().await {
-            forwarded.answer(Err(CallError::NotSent(MEMBER_ENDS.into())));
+            forwarded.respond(Err(CallError::NotSent(MEMBER_STOPPING.into())));
         }
         while calls.join_next().await.is_some() {}
     }
 }
 
 impl Forwarded {
-    fn answer(self, reply: Reply) {
-        // The caller may have given up.
+    fn respond(self, reply: Reply) {
+        // The caller may have been canceled.
         drop(self.reply.send(reply));
     }
 }
 
-fn answer_all(answered: &mut VecDeque<(Forwarded, Bytes)>) {
-    answered.drain(..).for_each(|(forwarded, payload)| forwarded.answer(Ok(payload)));
+fn respond_all(answered: &mut VecDeque<(Forwarded, Bytes)>) {
+    answered.drain(..).for_each(|(forwarded, payload)| forwarded.respond(Ok(payload)));
 }
 
-/// Requests that travel in one message.
+/// Requests that are sent in one message.
 struct Batch {
     leader: MemberId,
     is_batchable: bool,
@@ -139,7 +138,7 @@ impl Batch {
         Self { leader, is_batchable, bytes: first.request.len(), until, requests: VecDeque::from([first]) }
     }
 
-    /// Takes one more, or gives it back.
+    /// Adds a request, or returns it as the error if it cannot join this batch.
     fn add(&mut self, next: Forwarded) -> Result<(), Forwarded> {
         let bytes = self.bytes + next.request.len();
         let fits = bytes <= limits::FORWARD_BYTES_MAX && self.requests.len() < limits::FORWARD_REQUESTS_MAX;
@@ -153,43 +152,43 @@ impl Batch {
     }
 }
 
-/// Calls leaders. Cheap to clone.
+/// A cheaply cloneable client that sends batches to the leader.
 #[derive(Clone)]
 struct LeaderClient {
     peers: Peers,
     leadership: watch::Receiver<Leadership>,
-    /// The first index that is not applied here.
+    /// The next log index to apply locally.
     applied: watch::Receiver<u64>,
 }
 
 impl LeaderClient {
-    /// Sends a batch, and answers each of its callers.
+    /// Sends a batch and delivers a result to each caller.
     async fn send(self, batch: Batch) {
         let Batch { leader, until, mut requests, .. } = batch;
         let mut answered = VecDeque::new();
         let failed = tokio::select! {
             biased;
             ended = timeout_at(until, self.call(leader, &mut requests, &mut answered)) => match ended {
-                Ok(Ok(())) => CallError::Lost("the leader did not answer everything".into()),
+                Ok(Ok(())) => CallError::Lost("the leader closed the stream with responses outstanding".into()),
                 Ok(Err(failed)) => failed,
-                Err(_) => CallError::Lost(format!("member {leader} takes too long")),
+                Err(_) => CallError::Lost(format!("timed out waiting for member {leader}")),
             },
-            // The connection to a leader that is paused or cut off may stay open. That another member leads
-            // is the only sign then.
-            () = self.wait_successor(leader) => CallError::Lost(format!("member {leader} leads no more")),
+            // The connection to a paused or partitioned leader may stay open, so a leader change is the only
+            // sign of failure.
+            () = self.wait_successor(leader) => CallError::Lost(format!("member {leader} is no longer the leader")),
         };
-        // The leader has answered these, however the call ended.
-        answer_all(&mut answered);
+        // Deliver the responses that were received, even if the call then failed.
+        respond_all(&mut answered);
         if !requests.is_empty() {
             self.peers.metrics().peer(leader).failed();
         }
         for forwarded in requests {
-            forwarded.answer(Err(failed.clone()));
+            forwarded.respond(Err(failed.clone()));
         }
     }
 
-    /// Sends the requests. Those that are answered move from `requests` to `answered` until their callers are
-    /// told.
+    /// Sends the requests. Each moves from `requests` to `answered` when its response arrives, and stays
+    /// there until it is delivered.
     async fn call(
         &self,
         leader: MemberId,
@@ -202,44 +201,44 @@ impl LeaderClient {
         let peer_metrics = self.peers.metrics().peer(leader);
         peer_metrics.sent(payloads.iter().map(Bytes::len).sum());
         let request = self.peers.request(leader, ForwardRequest { cluster_id, payloads });
-        let mut answers = client.forward(request).await?.into_inner();
-        // From here on the leader has the requests: any failure leaves their outcome unknown.
+        let mut responses = client.forward(request).await?.into_inner();
+        // The leader has received the requests, so any later failure leaves their outcome unknown.
         let lost = |status: Status| CallError::Lost(format!("{}: {}", status.code(), status.message()));
-        while let Some(message) = answers.message().await.map_err(lost)? {
+        while let Some(message) = responses.message().await.map_err(lost)? {
             peer_metrics.received(message.payloads.iter().map(Bytes::len).sum());
             for payload in message.payloads {
                 let forwarded = requests.pop_front();
-                let forwarded =
-                    forwarded.ok_or_else(|| CallError::Lost("more answers than questions".into()))?;
+                let forwarded = forwarded
+                    .ok_or_else(|| CallError::Lost("received more responses than requests".into()))?;
                 answered.push_back((forwarded, payload));
             }
             if let Some((_, last)) = answered.back() {
                 self.wait_applied(last).await;
             }
-            answer_all(answered);
+            respond_all(answered);
         }
         Ok(())
     }
 
-    /// Waits until a command is applied on this member, too, so that its caller finds here what it wrote. The
-    /// commands of a message are answered in order, so the last one is enough. The wait is short, for a
-    /// member that is far behind.
-    async fn wait_applied(&self, answer: &[u8]) {
-        if let Ok(Answer::Applied { id, .. }) = codec::decode(answer) {
+    /// Waits until a command is also applied locally, so that the caller can read its own write. Responses
+    /// are ordered, so waiting for a message's last one is enough. The timeout is short because this member
+    /// may be lagging.
+    async fn wait_applied(&self, response: &[u8]) {
+        if let Ok(Response::Applied { id, .. }) = codec::decode(response) {
             let mut applied = self.applied.clone();
-            drop(timeout(limits::FOLLOW_MAX, applied.wait_for(|next| *next > id.index)).await);
+            drop(timeout(limits::LOCAL_APPLY_TIMEOUT, applied.wait_for(|next| *next > id.index)).await);
         }
     }
 
-    /// Returns when another member leads, and the former leader had time to answer what it was asked.
+    /// Waits for a new leader, plus a grace period for the former leader's outstanding responses.
     async fn wait_successor(&self, leader: MemberId) {
         let mut leadership = self.leadership.clone();
         let other = |now: &Leadership| now.leader.is_some_and(|now| now != leader);
         if leadership.wait_for(other).await.is_err() {
-            // The group has ended. The call ends by itself then.
+            // The group has stopped, so let the call complete or time out.
             return std::future::pending().await;
         }
-        tokio::time::sleep(limits::LAST_ANSWER_MAX).await;
+        tokio::time::sleep(limits::FORMER_LEADER_GRACE).await;
     }
 }
 

@@ -1,7 +1,7 @@
-//! Gets a request to whoever leads: this member, or another one.
+//! Routes a request to the leader, whether local or remote.
 //!
-//! It waits for a leader, and sends a request again only when it was certainly not carried out. It must not
-//! know what requests do.
+//! The router waits for a leader and retries a request only if it definitely had no effect. It must not know
+//! what requests do.
 
 pub(crate) mod forward;
 pub(crate) mod read_index;
@@ -19,12 +19,12 @@ use crate::error::Error;
 use crate::limits;
 use crate::member::{Leadership, MemberId};
 use crate::network::CallError;
-use crate::record::{Answer, Failure};
+use crate::record::{Failure, Response};
 use crate::request::{Outcome, Refusal, Request};
 
 use self::forward::Forwarder;
 
-/// Cheap to clone.
+/// Routes requests to the current leader. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Router {
     pub(crate) group: Arc<Group>,
@@ -35,7 +35,7 @@ pub(crate) struct Router {
 
 /// Why an attempt failed.
 enum Failed {
-    /// The request was certainly not carried out; another attempt may succeed.
+    /// The request definitely had no effect, and a retry may succeed.
     Retryable(Error),
     /// The request must not be sent again.
     Final(Error),
@@ -51,7 +51,7 @@ impl From<Refusal> for Failed {
     }
 }
 
-/// The failure when nobody knows whether the leader has carried out the request. Only a read can be repeated then.
+/// Classifies a failure whose outcome is unknown. Only reads can be retried in that case.
 fn outcome_lost(request: &Request, detail: String) -> Failed {
     match request {
         Request::ReadIndex => Failed::Retryable(Error::ReadNotConfirmed { detail }),
@@ -67,9 +67,8 @@ fn outcome_lost(request: &Request, detail: String) -> Failed {
 }
 
 impl Router {
-    /// Has the leader carry out `request`. Looks for a leader until `leader_by`, waits for the outcome until
-    /// `until`.
-    pub(crate) async fn ask(
+    /// Executes `request` on the leader. Retries until `leader_by`, and waits for the outcome until `until`.
+    pub(crate) async fn execute(
         &self,
         request: Request,
         leader_by: Instant,
@@ -99,24 +98,24 @@ impl Router {
 
     async fn attempt(&self, now: Leadership, request: &Request, until: Instant) -> Result<Outcome, Failed> {
         match now.leader {
-            Some(_) if now.is_self => self.ask_here(request, until).await,
-            // Boxed, so that the future of a request that stays here does not reserve memory for forwarding.
+            Some(_) if now.is_self => self.execute_locally(request, until).await,
+            // Boxed so that forwarding does not inflate the future of local requests.
             Some(leader) if leader != self.group.consensus.id => {
-                Box::pin(self.ask_member(leader, request, until)).await
+                Box::pin(self.execute_remotely(leader, request, until)).await
             }
             Some(_) | None => Err(Failed::Retryable(Error::NoLeader)),
         }
     }
 
-    async fn ask_here(&self, request: &Request, until: Instant) -> Result<Outcome, Failed> {
+    async fn execute_locally(&self, request: &Request, until: Instant) -> Result<Outcome, Failed> {
         let performed = pin!(self.group.perform(request.clone()));
         match timeout_at(until, performed).await {
             Ok(outcome) => Ok(outcome?),
-            Err(_) => Err(outcome_lost(request, "it takes too long".into())),
+            Err(_) => Err(outcome_lost(request, "timed out".into())),
         }
     }
 
-    async fn ask_member(
+    async fn execute_remotely(
         &self,
         leader: MemberId,
         request: &Request,
@@ -131,17 +130,17 @@ impl Router {
     }
 }
 
-/// Reads the answer of a leader elsewhere.
+/// Decodes a remote leader's response.
 fn outcome_of(request: &Request, payload: &bytes::Bytes) -> Result<Outcome, Failed> {
-    let answer = codec::decode(payload).map_err(|error| outcome_lost(request, error.to_string()))?;
-    let failure = match answer {
-        Answer::Applied { id, response } => {
+    let reply = codec::decode(payload).map_err(|error| outcome_lost(request, error.to_string()))?;
+    let failure = match reply {
+        Response::Applied { id, response } => {
             return Ok(Outcome::Applied { id, response: payload.slice_ref(response) });
         }
-        Answer::ReadIndex(index) => return Ok(Outcome::ReadIndex(index)),
-        Answer::Done => return Ok(Outcome::Done),
-        Answer::NotLeader(_) => return Err(Failed::Retryable(Error::NoLeader)),
-        Answer::Failed(failure) => failure,
+        Response::ReadIndex(index) => return Ok(Outcome::ReadIndex(index)),
+        Response::Done => return Ok(Outcome::Done),
+        Response::NotLeader(_) => return Err(Failed::Retryable(Error::NoLeader)),
+        Response::Failed(failure) => failure,
     };
     Err(match failure {
         Failure::NoLeader => Failed::Retryable(Error::NoLeader),

@@ -1,8 +1,8 @@
-//! Linearizable reads by Raft's ReadIndex (thesis, section 6.4), many of them in one round.
+//! Batched linearizable reads using Raft's ReadIndex (thesis, section 6.4).
 //!
-//! A round asks the leader for its commit index, which a quorum confirms after the round began. Reads that
-//! arrive during a round share the next one. A read never gets the index of a round that began before the
-//! read: that index may lack writes acknowledged in between (S4).
+//! Each round requests the leader's commit index, which a quorum confirms after the round starts. Reads that
+//! arrive during a round share the next one, because the current round's index may miss writes acknowledged
+//! since it started (S4).
 
 use std::pin::pin;
 use std::time::Duration;
@@ -17,30 +17,30 @@ use crate::limits;
 use crate::metrics::Metrics;
 use crate::request::{Outcome, Request};
 
-/// A read that waits for its index.
+/// A linearizable read that is waiting for a read index.
 struct Read {
     reply: oneshot::Sender<Result<u64, Error>>,
     until: Instant,
 }
 
 fn too_late() -> Error {
-    Error::ReadNotConfirmed { detail: "it takes too long".into() }
+    Error::ReadNotConfirmed { detail: "timed out".into() }
 }
 
-fn answer(reads: impl Iterator<Item = Read>, result: &Result<u64, Error>) {
+fn respond(reads: impl Iterator<Item = Read>, result: &Result<u64, Error>) {
     for read in reads {
-        // The caller may have given up.
+        // The caller may have been canceled.
         drop(read.reply.send(result.clone()));
     }
 }
 
-/// The sending end of the queue of the [`ReadLoop`]. Cheap to clone.
+/// A cheaply cloneable sender that queues reads for the [`ReadLoop`].
 #[derive(Clone)]
 pub(crate) struct ReadQueue {
     waiting: mpsc::Sender<Read>,
 }
 
-/// Runs one round after the other, as long as reads wait.
+/// Runs consecutive ReadIndex rounds while reads are waiting.
 pub(crate) struct ReadLoop {
     waiting: mpsc::Receiver<Read>,
     router: Router,
@@ -49,7 +49,7 @@ pub(crate) struct ReadLoop {
     metrics: Metrics,
 }
 
-/// Creates both ends of the queue.
+/// Creates the read queue and the loop that serves it.
 pub(crate) fn read_index(
     router: Router,
     leader_wait: Duration,
@@ -61,7 +61,7 @@ pub(crate) fn read_index(
 }
 
 impl ReadQueue {
-    /// An index at which everything is applied that was acknowledged before the call.
+    /// Returns an index that covers every write acknowledged before this call.
     pub(crate) async fn index(&self, until: Instant) -> Result<u64, Error> {
         let (reply, replied) = oneshot::channel();
         match self.waiting.try_send(Read { reply, until }) {
@@ -72,13 +72,13 @@ impl ReadQueue {
             }
             Err(TrySendError::Closed(_)) => return Err(Error::Stopped),
         }
-        // The loop answers in time: one timer there serves all reads of a round.
+        // No timeout is needed here. The loop enforces all deadlines of a round with one timer.
         replied.await.unwrap_or(Err(Error::Stopped))
     }
 }
 
 impl ReadLoop {
-    /// Runs until no [`ReadQueue`] is left.
+    /// Runs until all [`ReadQueue`] handles are dropped.
     pub(crate) async fn run(mut self) {
         let mut reads = Vec::new();
         while self.waiting.recv_many(&mut reads, limits::READERS_MAX).await > 0 {
@@ -90,16 +90,16 @@ impl ReadLoop {
 
     async fn round(&self) -> Result<u64, Error> {
         let now = Instant::now();
-        match self.router.ask(Request::ReadIndex, now + self.leader_wait, now + self.timeout).await? {
+        match self.router.execute(Request::ReadIndex, now + self.leader_wait, now + self.timeout).await? {
             Outcome::ReadIndex(index) => Ok(index),
             Outcome::Applied { .. } | Outcome::Done => {
-                Err(Error::ReadNotConfirmed { detail: "the leader answered another question".into() })
+                Err(Error::ReadNotConfirmed { detail: "unexpected response type from the leader".into() })
             }
         }
     }
 }
 
-/// Answers all reads with the result of their round, and those whose time ends earlier at that time.
+/// Completes each read with the round's result, or with a timeout if its deadline passes first.
 async fn finish(
     round: impl Future<Output = Result<u64, Error>>,
     reads: &mut Vec<Read>,
@@ -109,11 +109,11 @@ async fn finish(
         tokio::select! {
             biased;
             result = &mut round => {
-                answer(reads.drain(..), &result);
+                respond(reads.drain(..), &result);
                 return result;
             }
             () = sleep_until(first) => {
-                answer(reads.extract_if(.., |read| read.until <= first), &Err(too_late()));
+                respond(reads.extract_if(.., |read| read.until <= first), &Err(too_late()));
             }
         }
     }
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_round_without_an_end_is_left_by_each_read_in_time() {
+    async fn reads_time_out_individually_in_a_stalled_round() {
         let (mut reads, replied) = reads(&[2, 1, 3]);
         let begin = Instant::now();
         let waiting = replied.into_iter().map(|replied| async move {
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_round_that_ends_answers_the_reads_that_still_wait() {
+    async fn a_completed_round_resolves_pending_reads() {
         let (mut reads, replied) = reads(&[1, 3]);
         let round = async {
             tokio::time::sleep(Duration::from_secs(2)).await;

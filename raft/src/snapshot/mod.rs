@@ -1,6 +1,6 @@
-//! Snapshots as they travel: an image of the state, which is a directory of files, sent in chunks.
+//! Transfers snapshots. A snapshot image, which is a directory with a copy of the state, is sent in chunks.
 //!
-//! It knows directories and chunks. It must not know what the files hold.
+//! This module handles directories and chunks, and must not interpret file contents.
 //!
 //! ```text
 //! sender                                              receiver
@@ -24,7 +24,7 @@ use crate::disk::{Disk as _, RealDisk};
 pub(crate) use receive::Receiver;
 pub(crate) use send::chunks;
 
-/// The directory for images that are sent or received. Nothing in it is needed after a crash.
+/// The staging directory for incoming and outgoing snapshots. Its contents are not needed after a crash.
 #[derive(Clone)]
 pub(crate) struct Images {
     root: Arc<Path>,
@@ -48,32 +48,34 @@ impl Images {
         self.root.join(format!("{kind}-{number}"))
     }
 
-    /// A path for an image about to be sent; nothing is there yet.
+    /// Returns an unused path for an outgoing image.
     pub(crate) fn outgoing(&self) -> PathBuf {
         self.fresh("outgoing")
     }
 
-    /// A path for an image about to be received; nothing is there yet.
+    /// Returns an unused path for an incoming image.
     pub(crate) fn incoming(&self) -> PathBuf {
         self.fresh("incoming")
     }
 
-    /// Free bytes of the disk.
+    /// Returns the free disk space in bytes.
     pub(crate) fn free_bytes(&self) -> io::Result<u64> {
         RealDisk.free_bytes(&self.root)
     }
 
-    /// Removes an image. If that fails, it is removed at the next start.
+    /// Removes a snapshot. On failure, the snapshot is removed at the next startup.
     pub(crate) fn discard(&self, image: &Path) {
         match std::fs::remove_dir_all(image) {
             Ok(()) => {}
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => tracing::warn!(image = %image.display(), %error, "cannot remove an image"),
+            Err(error) => {
+                tracing::warn!(image = %image.display(), %error, "failed to remove a snapshot image")
+            }
         }
     }
 }
 
-/// An image that is removed when this is dropped.
+/// An image directory that is deleted on drop.
 pub(crate) struct TemporaryImage {
     pub(crate) images: Images,
     pub(crate) path: PathBuf,

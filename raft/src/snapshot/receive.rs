@@ -1,4 +1,5 @@
-//! Writes an image from chunks. The sender is a member, but names, order and checksums are verified nevertheless.
+//! Writes a received snapshot to disk from its chunks. File names, chunk order and checksums are verified,
+//! even though the sender is a cluster member.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -8,7 +9,7 @@ use proto::raft::SnapshotChunk;
 
 use crate::limits;
 
-/// Writes an image. Every call blocks.
+/// Writes a received image to disk. All methods block.
 pub(crate) struct Receiver {
     root: PathBuf,
     open: Option<Open>,
@@ -28,16 +29,16 @@ fn refuse(detail: String) -> io::Error {
 }
 
 impl Receiver {
-    /// Begins an image in the directory `root`, which must not exist yet.
+    /// Creates the image directory `root`, which must not exist yet.
     pub(crate) fn new(root: PathBuf) -> io::Result<Self> {
         std::fs::create_dir(&root)?;
         Ok(Self { root, open: None, files: 0, finished: false })
     }
 
-    /// Takes the next chunk after the header.
+    /// Verifies and writes the next chunk. The header chunk must not be passed here.
     pub(crate) fn take(&mut self, chunk: &SnapshotChunk) -> io::Result<()> {
         if self.finished {
-            return Err(refuse("a chunk after the last one".into()));
+            return Err(refuse("received a chunk after the final one".into()));
         }
         if chunk.file.is_empty() {
             return self.finish(chunk);
@@ -65,7 +66,7 @@ impl Receiver {
         Ok(())
     }
 
-    /// Whether the last chunk was taken: the image is complete and durable.
+    /// Whether the final chunk was received, which means that the image is complete and durable.
     pub(crate) fn is_finished(&self) -> bool {
         self.finished
     }
@@ -77,7 +78,7 @@ impl Receiver {
         let plain = name.len() <= limits::SNAPSHOT_NAME_BYTES_MAX
             && Path::new(name).components().all(|part| matches!(part, Component::Normal(_)));
         if !plain {
-            return Err(refuse(format!("file name {name:?}")));
+            return Err(refuse(format!("invalid file name {name:?}")));
         }
         let path = self.root.join(name);
         if let Some(parent) = path.parent() {

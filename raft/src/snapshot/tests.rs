@@ -1,4 +1,4 @@
-//! An image arrives as it was sent, or not at all.
+//! Tests that an image is either received intact or rejected.
 
 use std::path::Path;
 
@@ -70,7 +70,7 @@ fn names_cannot_leave_the_image() {
 }
 
 #[test]
-fn what_a_crash_left_is_removed() {
+fn leftover_images_are_removed_on_open() {
     let directory = tempfile::tempdir().unwrap();
     let root = directory.path().join("images");
     std::fs::create_dir_all(root.join("incoming-0")).unwrap();

@@ -1,4 +1,5 @@
-//! Members in one process: own directories, real servers on loopback, a state machine that remembers its commands.
+//! An in-process test cluster with separate directories, real loopback servers and a state machine that
+//! records commands.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot be set up has failed")]
 
@@ -28,8 +29,8 @@ use tonic::transport::{Certificate, Identity, ServerTlsConfig};
 
 const CLUSTER: u64 = 0xC1;
 
-/// How long a test waits for something that must happen.
-const PATIENCE: Duration = Duration::from_secs(20);
+/// The timeout for conditions that a test expects to become true.
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 pub fn command(number: u64) -> Bytes {
     Bytes::from(format!("command {number}"))
@@ -46,24 +47,24 @@ pub async fn wait_for(what: &str, condition: impl Fn() -> bool) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, wait).await.unwrap_or_else(|_| panic!("waited in vain for {what}"));
+    tokio::time::timeout(TIMEOUT, wait).await.unwrap_or_else(|_| panic!("waited in vain for {what}"));
 }
 
-/// Remembers every command; durable only when flushed, like the real one.
+/// A state machine that records every command. Like the real one, it is durable only after a flush.
 #[derive(Default)]
 pub struct Journal {
     live: Mutex<State>,
     durable: Mutex<State>,
     restored: AtomicUsize,
     imaged: AtomicUsize,
-    trouble: Mutex<Option<Trouble>>,
-    /// Applied batches: every other is applied at once.
+    fault: Mutex<Option<Fault>>,
+    /// The number of applied batches. Every other batch is applied inline.
     batches: AtomicUsize,
 }
 
-/// What becomes of the next batch.
+/// A fault to inject into the next batch.
 #[derive(Clone, Copy, Debug)]
-pub enum Trouble {
+pub enum Fault {
     Fails,
     Panics,
 }
@@ -83,16 +84,16 @@ impl Journal {
         self.restored.load(Ordering::Relaxed)
     }
 
-    /// How many images were made of it.
+    /// The number of images created from this state machine.
     pub fn imaged(&self) -> usize {
         self.imaged.load(Ordering::Relaxed)
     }
 
-    pub fn trouble(&self, trouble: Trouble) {
-        *self.trouble.lock() = Some(trouble);
+    pub fn fault(&self, fault: Fault) {
+        *self.fault.lock() = Some(fault);
     }
 
-    /// What a crash leaves: only what was flushed. A new machine, so that nothing of the old life reaches it.
+    /// Returns a new state machine with only the flushed state, isolated from the crashed member's tasks.
     fn crashed(&self) -> Self {
         let durable = self.durable.lock().clone();
         Self { live: Mutex::new(durable.clone()), durable: Mutex::new(durable), ..Self::default() }
@@ -105,14 +106,14 @@ fn storage(source: std::io::Error) -> StateMachineError {
 
 impl StateMachine for Journal {
     fn apply(&self, batch: &Batch) -> Result<Vec<Bytes>, StateMachineError> {
-        match *self.trouble.lock() {
+        match *self.fault.lock() {
             None => {}
-            Some(Trouble::Fails) => return Err(storage(std::io::Error::other("the disk is on fire"))),
-            Some(Trouble::Panics) => panic!("this was not to be"),
+            Some(Fault::Fails) => return Err(storage(std::io::Error::other("the disk is on fire"))),
+            Some(Fault::Panics) => panic!("this was not to be"),
         }
         let number = self.batches.fetch_add(1, Ordering::Relaxed);
         if number % 3 == 1 && batch.commands.len() > 1 {
-            return Err(StateMachineError::TooMuch);
+            return Err(StateMachineError::BatchTooLarge);
         }
         let before_last = batch.commands.iter().rev().skip(1);
         assert!(
@@ -131,7 +132,7 @@ impl StateMachine for Journal {
 
     fn apply_at_once(&self, batch: &Batch) -> Option<Result<Vec<Bytes>, StateMachineError>> {
         let applied = self.batches.load(Ordering::Relaxed).is_multiple_of(2).then(|| self.apply(batch))?;
-        (!matches!(applied, Err(StateMachineError::TooMuch))).then_some(applied)
+        (!matches!(applied, Err(StateMachineError::BatchTooLarge))).then_some(applied)
     }
 
     fn is_wide(&self, command: &CommandBytes) -> bool {
@@ -170,14 +171,14 @@ impl StateMachine for Journal {
     }
 }
 
-/// Starts a member whose former life in this process may still hold the lock of its directory.
-async fn start_patiently(
+/// Starts a member, retrying while its previous instance still holds the directory lock.
+async fn start_with_retries(
     options: &Options,
     machine: Arc<Journal>,
     tls: Option<PeerTls>,
     environment: Environment,
 ) -> Node {
-    let patience = tokio::time::Instant::now() + PATIENCE;
+    let deadline = tokio::time::Instant::now() + TIMEOUT;
     loop {
         let machine = Arc::clone(&machine) as Arc<dyn StateMachine>;
         match Node::start_on(
@@ -189,7 +190,7 @@ async fn start_patiently(
         .await
         {
             Ok(node) => return node,
-            Err(error) if tokio::time::Instant::now() > patience => panic!("{error}"),
+            Err(error) if tokio::time::Instant::now() > deadline => panic!("{error}"),
             Err(_) => tokio::time::sleep(Duration::from_millis(10)).await,
         }
     }
@@ -201,7 +202,7 @@ fn server_tls(tls: &PeerTls) -> ServerTlsConfig {
         .client_ca_root(Certificate::from_pem(&tls.ca_pem))
 }
 
-/// Keys of members on this machine, all of one authority. Worthless anywhere else; valid for a hundred years.
+/// Test-only credentials for local members, signed by one CA and valid for a hundred years.
 pub fn our_keys() -> PeerTls {
     PeerTls {
         ca_pem: include_bytes!("keys/ours-ca.pem").to_vec(),
@@ -210,7 +211,7 @@ pub fn our_keys() -> PeerTls {
     }
 }
 
-/// The same of another authority.
+/// Test-only credentials signed by a different CA.
 pub fn foreign_keys() -> PeerTls {
     PeerTls {
         ca_pem: include_bytes!("keys/theirs-ca.pem").to_vec(),
@@ -219,14 +220,14 @@ pub fn foreign_keys() -> PeerTls {
     }
 }
 
-/// A member that runs.
+/// A running member.
 pub struct Running {
     address: SocketAddr,
     handle: Handle,
     node: Option<JoinHandle<Result<(), Error>>>,
     closed: CancellationToken,
     shutdown: CancellationToken,
-    /// Removed with the member.
+    /// A temporary directory that is deleted when the member is dropped.
     directory: Option<TempDir>,
 }
 
@@ -239,7 +240,7 @@ impl Running {
         environment: Environment,
     ) -> Self {
         let address = listener.local_addr().unwrap();
-        let node = start_patiently(&options, machine, tls.clone(), environment).await;
+        let node = start_with_retries(&options, machine, tls.clone(), environment).await;
         let (handle, service) = (node.handle(), node.service());
         let shutdown = CancellationToken::new();
         let closed = CancellationToken::new();
@@ -255,7 +256,7 @@ impl Running {
         Self { address, handle, node, closed, shutdown, directory: None }
     }
 
-    /// A member of a cluster of its own, without members.
+    /// Starts an uninitialized member of a different cluster.
     pub async fn foreign(cluster_id: u64) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let options = Options {
@@ -278,7 +279,7 @@ impl Running {
         self.handle.clone()
     }
 
-    /// Gone without a farewell.
+    /// Aborts the member without a graceful shutdown.
     fn kill(&mut self) {
         self.closed.cancel();
         if let Some(node) = self.node.take() {
@@ -303,14 +304,14 @@ pub struct Cluster {
     tls: BTreeMap<u64, PeerTls>,
     /// Members that keep their log on a simulated disk.
     disks: BTreeMap<u64, SimDisk>,
-    /// How long bytes take from member to member.
+    /// The one-way network latency between members.
     delay: Option<Duration>,
 }
 
-/// Hands on what connections carry, later.
+/// A TCP proxy that delays all data by `delay`.
 async fn relay(listener: TcpListener, to: SocketAddr, delay: Duration) {
     while let Ok((near, _)) = listener.accept().await {
-        // A member that has stopped.
+        // The target member has stopped.
         let Ok(far) = TcpStream::connect(to).await else { continue };
         let ((near_in, near_out), (far_in, far_out)) = (near.into_split(), far.into_split());
         tokio::spawn(later(near_in, far_out, delay));
@@ -318,7 +319,7 @@ async fn relay(listener: TcpListener, to: SocketAddr, delay: Duration) {
     }
 }
 
-/// One direction of a connection.
+/// Copies one direction of a connection with a delay.
 async fn later(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, delay: Duration) {
     let (sender, mut under_way) = tokio::sync::mpsc::channel::<(tokio::time::Instant, Bytes)>(1024);
     let arriving = async move {
@@ -342,29 +343,29 @@ async fn later(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, delay: Duration)
 }
 
 impl Cluster {
-    /// A group of so many voters that has a leader.
+    /// Starts a group of `size` voters and waits for a leader.
     pub async fn new(size: u64) -> Self {
-        let everybody: Vec<u64> = (1..=size).collect();
-        Self::with_tls_quorum(size, BTreeMap::new(), &everybody).await
+        let all_ids: Vec<u64> = (1..=size).collect();
+        Self::with_tls_quorum(size, BTreeMap::new(), &all_ids).await
     }
 
-    /// The same; members that have keys use them, and only `quorum` is expected to find together.
+    /// Starts a group with per-member TLS credentials. Only the members in `quorum` must agree on a leader.
     pub async fn with_tls_quorum(size: u64, tls: BTreeMap<u64, PeerTls>, quorum: &[u64]) -> Self {
         Self::build(size, tls, quorum, BTreeMap::new(), None).await
     }
 
-    /// A group of so many voters, with their logs on simulated disks.
+    /// Starts a group of `size` voters with their logs on simulated disks.
     pub async fn on_simulated_disks(size: u64) -> Self {
         let disks = (1..=size).map(|id| (id, SimDisk::default())).collect();
-        let everybody: Vec<u64> = (1..=size).collect();
-        Self::build(size, BTreeMap::new(), &everybody, disks, None).await
+        let all_ids: Vec<u64> = (1..=size).collect();
+        Self::build(size, BTreeMap::new(), &all_ids, disks, None).await
     }
 
-    /// The same, far from each other.
+    /// Starts a group on simulated disks, with a one-way latency of `delay` between members.
     pub async fn far_apart(size: u64, delay: Duration) -> Self {
         let disks = (1..=size).map(|id| (id, SimDisk::default())).collect();
-        let everybody: Vec<u64> = (1..=size).collect();
-        Self::build(size, BTreeMap::new(), &everybody, disks, Some(delay)).await
+        let all_ids: Vec<u64> = (1..=size).collect();
+        Self::build(size, BTreeMap::new(), &all_ids, disks, Some(delay)).await
     }
 
     async fn build(
@@ -466,13 +467,13 @@ impl Cluster {
         self.machines[&id].commands()
     }
 
-    /// Waits until all running members agree on a leader that runs.
+    /// Waits until all running members agree on a running leader.
     pub async fn leader(&self) -> u64 {
         let running: Vec<u64> = self.running.keys().copied().collect();
         self.leader_among(&running).await
     }
 
-    /// The same of some of them.
+    /// Waits until `members` agree on a leader among them.
     pub async fn leader_among(&self, members: &[u64]) -> u64 {
         let agreed = Mutex::new(0);
         let condition = || {
@@ -487,13 +488,13 @@ impl Cluster {
         agreed.into_inner()
     }
 
-    /// As `kill -9` would: nothing is flushed, and the state machine forgets what it had not flushed.
+    /// Simulates `kill -9`: the state machine loses all unflushed state.
     pub async fn kill(&mut self, id: u64) {
         self.running.remove(&id).unwrap().kill();
         self.handles.remove(&id);
         let machine = self.machine(id);
         self.forget(id);
-        // A process is gone at once; what runs in ours takes a moment.
+        // Unlike a killed process, in-process tasks take a moment to stop.
         wait_for("the end of a member", || Arc::strong_count(&machine) == 1).await;
     }
 
@@ -501,7 +502,7 @@ impl Cluster {
         self.directory.path().join(id.to_string())
     }
 
-    /// Everything a member that does not run had is lost.
+    /// Deletes all data of a stopped member.
     pub fn wipe(&mut self, id: u64) {
         std::fs::remove_dir_all(self.data_dir(id)).unwrap();
         self.machines.insert(id, Arc::default());
@@ -512,7 +513,7 @@ impl Cluster {
         self.machines.insert(id, crashed);
     }
 
-    /// Ends a member properly.
+    /// Stops a member gracefully.
     pub async fn stop(&mut self, id: u64) {
         let mut running = self.running.remove(&id).unwrap();
         running.shutdown.cancel();
@@ -521,13 +522,13 @@ impl Cluster {
         self.forget(id);
     }
 
-    /// What `run` of a member returned.
+    /// Waits for a member to stop and returns the result of its `run`.
     pub async fn wait_end(&mut self, id: u64) -> Result<(), Error> {
         let node = self.running.get_mut(&id).unwrap().node.take().unwrap();
-        tokio::time::timeout(PATIENCE, node).await.unwrap().unwrap()
+        tokio::time::timeout(TIMEOUT, node).await.unwrap().unwrap()
     }
 
-    /// Starts a member that was there before, on another address.
+    /// Restarts a member on a new address.
     pub async fn relocate(&mut self, id: u64) -> Member {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         self.addresses.insert(id, listener.local_addr().unwrap());
@@ -535,14 +536,14 @@ impl Cluster {
         self.member(id)
     }
 
-    /// Starts a member that was there before, on its old address.
+    /// Restarts a member on its previous address.
     pub async fn start(&mut self, id: u64) {
         let address = self.addresses[&id];
-        let patience = tokio::time::Instant::now() + PATIENCE;
+        let deadline = tokio::time::Instant::now() + TIMEOUT;
         let listener = loop {
             match TcpListener::bind(address).await {
                 Ok(listener) => break listener,
-                Err(error) if tokio::time::Instant::now() > patience => panic!("{address}: {error}"),
+                Err(error) if tokio::time::Instant::now() > deadline => panic!("{address}: {error}"),
                 Err(_) => tokio::time::sleep(Duration::from_millis(10)).await,
             }
         };

@@ -1,12 +1,12 @@
-//! When a condition of a transaction holds.
+//! Evaluates transaction conditions.
 
 use std::cmp::Ordering;
 
 use crate::{Compare, KeyValue, LeaseId, Order, Revision, Target};
 
 impl Compare {
-    /// Whether the condition holds for what was found in its range. An empty range compares as one key whose
-    /// fields are all zero, except that a value that is not there never satisfies a comparison.
+    /// Whether the condition holds for all keys in `found`. An empty range compares as one key with all
+    /// fields zero, except that value comparisons always fail.
     pub fn holds<'a>(&self, found: impl IntoIterator<Item = &'a KeyValue>) -> bool {
         let mut found = found.into_iter().peekable();
         if found.peek().is_none() {
@@ -38,7 +38,7 @@ mod tests {
     use crate::KeyRange;
 
     #[test]
-    fn fields_compare_as_the_table_says() {
+    fn field_comparisons_match_the_table() {
         let kv = KeyValue {
             key: "k".into(),
             value: "m".into(),

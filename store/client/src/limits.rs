@@ -1,48 +1,50 @@
-//! Every bound of this crate, with its unit and why it has that value (invariant S8).
+//! All limits of this crate, with their units and rationale (invariant S8).
 
 use std::time::Duration;
 
-/// Operations in one transaction, nested ones included. etcd's default is 128; bulk deletes of the API
-/// server want more, and one command must stay a small part of a Raft batch.
+/// Maximum operations per transaction, including nested ones. The API server's bulk deletes need more than
+/// etcd's default of 128, but one command must stay a small part of a Raft batch.
 pub const TXN_OPS_MAX: usize = 4096;
 
-/// Transactions inside transactions. Deep nesting has no use and recursion needs a bound.
+/// Maximum transaction nesting depth. Deep nesting is not useful, and recursion must be bounded.
 pub const TXN_DEPTH_MAX: usize = 16;
 
-/// Bytes of one key. etcd bounds only the request; a key is held in memory per watch and per change.
+/// Maximum key size in bytes. etcd limits only the request size, but keys are held in memory per watch and
+/// per change.
 pub const KEY_BYTES_MAX: usize = 64 * 1024;
 
-/// Bytes of keys and values in one transaction: the largest object Kubernetes accepts (3 MiB) with room.
+/// Maximum bytes of keys and values per transaction. Leaves headroom above the largest Kubernetes object (3
+/// MiB).
 pub const TXN_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// Longest time to live of a lease, in seconds; etcd's own bound (285 years).
+/// Maximum lease TTL in seconds (285 years). Matches etcd.
 pub const LEASE_TTL_S_MAX: i64 = 9_000_000_000;
 
-/// Messages a watch of the memory store holds for a consumer before it is cut off as slow.
+/// Maximum messages buffered per watch in the memory store before the watch is canceled as slow.
 pub const MEMORY_WATCH_MESSAGES_MAX: usize = 4096;
 
-/// Bytes of one response a remote store may send: a whole range may be one message.
+/// Maximum response size from a remote store, in bytes. A whole range may arrive in one message.
 pub const REMOTE_RESPONSE_BYTES_MAX: usize = 512 << 20;
 
-/// Time between two questions of a remote watch how far it is, if its consumer wants to know.
+/// Interval between progress requests for a remote watch that wants progress notifications.
 pub const REMOTE_PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Time between two attempts to resume a remote watch.
 pub const REMOTE_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Time for which a member is not asked that did not answer, where there are others.
-pub const REMOTE_REST: Duration = Duration::from_secs(5);
+/// How long to avoid an unresponsive endpoint if others are available.
+pub const REMOTE_COOLDOWN: Duration = Duration::from_secs(5);
 
-/// Longest for a member to answer a login, which others wait for: it hashes a password.
+/// Timeout for a login, which involves password hashing and blocks other requests.
 pub const REMOTE_LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Logins of a remote store for one request, or for one watch without a success: a token may end while a request is under way,
-/// but when a fresh one is refused again and again, another will not help.
+/// Maximum logins per request, or consecutive logins per watch. A token may expire mid-request, but if fresh
+/// tokens keep being rejected, more will not help.
 pub const REMOTE_LOGINS_MAX: usize = 3;
 
-/// Bytes of the name of an author: two names of users. It is recorded with each change, and logs have commands with so
-/// many, so it must never be lowered.
+/// Maximum author length in bytes, enough for two user names. It must never be lowered, because existing logs
+/// may contain commands with authors this long.
 pub const AUTHOR_BYTES_MAX: usize = 600;
 
-/// Changes in one page of the past. They have no values, so a page is about a megabyte.
+/// Maximum changes per history page. They carry no values, so a page is about 1 MB.
 pub const CHANGES_PER_PAGE_MAX: usize = 10_000;

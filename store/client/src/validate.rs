@@ -1,7 +1,7 @@
-//! What every implementation of [`Kv`](crate::Kv) refuses before it looks at any key.
+//! Request validation shared by all [`Kv`](crate::Kv) implementations.
 //!
-//! These rules need only the request. The texts are etcd's, without its `etcdserver: ` prefix, because clients
-//! of the etcd API compare them.
+//! These checks do not access stored data. The messages match etcd's, without the `etcdserver: ` prefix,
+//! because etcd clients compare them.
 
 use std::collections::HashSet;
 
@@ -10,19 +10,19 @@ use bytes::Bytes;
 use crate::limits::{KEY_BYTES_MAX, LEASE_TTL_S_MAX, TXN_BYTES_MAX, TXN_DEPTH_MAX, TXN_OPS_MAX};
 use crate::{Error, KeyRange, LeaseId, Op, Range, Txn};
 
-/// Text of a request without a key.
+/// The error message for a request without a key.
 pub const EMPTY_KEY: &str = "key is not provided";
-/// Text of a transaction that changes a key twice.
+/// The error message for a transaction that changes a key twice.
 pub const DUPLICATE_KEY: &str = "duplicate key given in txn request";
-/// Text of a transaction with too many operations.
+/// The error message for a transaction with too many operations.
 pub const TOO_MANY_OPS: &str = "too many operations in txn request";
-/// Text of a write that keeps the value or lease of a key that does not exist.
+/// The error message for `ignore_value` or `ignore_lease` on a missing key.
 pub const KEY_NOT_FOUND: &str = "key not found";
-/// Text of a write that both gives a value and asks to keep the current one.
+/// The error message for a put with both a value and `ignore_value`.
 pub const VALUE_PROVIDED: &str = "value is provided";
-/// Text of a write that both gives a lease and asks to keep the current one.
+/// The error message for a put with both a lease and `ignore_lease`.
 pub const LEASE_PROVIDED: &str = "lease is provided";
-/// Text of a lease that would live too long.
+/// The error message for a lease TTL above the limit.
 pub const LEASE_TTL_TOO_LARGE: &str = "too large lease TTL";
 
 /// Checks a read.
@@ -30,11 +30,12 @@ pub fn range(range: &Range) -> Result<(), Error> {
     keys(&range.keys)
 }
 
-/// Checks a transaction: keys present, sizes, number of operations, and that no key is changed twice.
+/// Validates a transaction: keys must be present, sizes and operation counts must be within limits, and no
+/// key may be modified twice.
 pub fn txn(txn: &Txn) -> Result<(), Error> {
     let mut size = Size::default();
     shape(txn, 0, &mut size)?;
-    // One operation changes nothing twice.
+    // A single operation cannot change a key twice.
     if size.ops > 1 {
         changed_once(&txn.success)?;
         changed_once(&txn.failure)?;
@@ -46,12 +47,12 @@ pub fn txn(txn: &Txn) -> Result<(), Error> {
 pub fn author(author: &crate::past::Author) -> Result<(), Error> {
     let max = crate::limits::AUTHOR_BYTES_MAX;
     if author.name.len() > max {
-        return Err(Error::TooLarge(format!("the name of an author has at most {max} bytes")));
+        return Err(Error::TooLarge(format!("author name exceeds {max} bytes")));
     }
     Ok(())
 }
 
-/// Checks a request for a lease.
+/// Checks the TTL of a lease grant.
 pub fn lease_grant(ttl_s: i64) -> Result<(), Error> {
     if ttl_s > LEASE_TTL_S_MAX {
         return Err(invalid(LEASE_TTL_TOO_LARGE));
@@ -59,7 +60,7 @@ pub fn lease_grant(ttl_s: i64) -> Result<(), Error> {
     Ok(())
 }
 
-/// Checks which keys a request names.
+/// Checks that a single key is not empty and that no key is too long.
 pub fn keys(keys: &KeyRange) -> Result<(), Error> {
     match keys {
         KeyRange::Key(only) => key(only),
@@ -77,7 +78,10 @@ fn key(key: &Bytes) -> Result<(), Error> {
 
 fn short(key: &Bytes) -> Result<(), Error> {
     if key.len() > KEY_BYTES_MAX {
-        return Err(Error::TooLarge(format!("a key has {} bytes, at most {KEY_BYTES_MAX} fit", key.len())));
+        return Err(Error::TooLarge(format!(
+            "key of {} bytes exceeds the limit of {KEY_BYTES_MAX}",
+            key.len()
+        )));
     }
     Ok(())
 }
@@ -100,7 +104,7 @@ impl Size {
             return Err(invalid(TOO_MANY_OPS));
         }
         if self.bytes > TXN_BYTES_MAX {
-            return Err(Error::TooLarge(format!("a transaction carries at most {TXN_BYTES_MAX} bytes")));
+            return Err(Error::TooLarge(format!("transaction exceeds {TXN_BYTES_MAX} bytes")));
         }
         Ok(())
     }
@@ -176,8 +180,9 @@ impl<'a> Touched<'a> {
     }
 }
 
-/// No key may be written twice, nor written and deleted, because all changes of a transaction have one
-/// revision. The two branches of a nested transaction exclude each other, so both may write the same key.
+/// Rejects a key that is written twice, or both written and deleted, because all changes in a transaction
+/// share one revision. The branches of a nested transaction are mutually exclusive, so both may write the
+/// same key.
 fn changed_once(ops: &[Op]) -> Result<Touched<'_>, Error> {
     let deletes = ops.iter().filter_map(|op| match op {
         Op::Delete { keys, .. } => Some(keys),

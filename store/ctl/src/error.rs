@@ -1,92 +1,92 @@
-//! Why a command failed: a message for people, and an exit code for scripts.
+//! Command errors and their exit codes.
 //!
 //! | exit code | when |
 //! |---|---|
-//! | 1 | what was asked for did not happen |
-//! | 3 | standard input is no transaction or no watch |
-//! | 4 | the answer cannot be printed in the format of `--write-out` |
+//! | 1 | the operation failed |
+//! | 3 | standard input is not a valid transaction or watch |
+//! | 4 | the `--write-out` format is not supported |
 //! | 5 | the store canceled a watch |
-//! | 128 | the arguments make no sense together |
-//! | that of the program | the program that `lock` has run failed |
+//! | 128 | invalid combination of arguments |
+//! | the child's exit code | the command run by `lock` failed |
 //!
-//! They are those of etcdctl. Arguments that cannot be parsed end the program with 2.
+//! The codes match etcdctl's. Argument parsing errors exit with 2.
 
 use std::process::ExitStatus;
 
 use store_client::Denial;
 
-/// The exit code where an answer cannot be printed in the format of `--write-out`.
+/// The exit code for an unsupported `--write-out` format.
 pub(crate) const BAD_FORMAT_EXIT_CODE: u8 = 4;
 
 /// Why a command failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The arguments make no sense.
+    /// The arguments are invalid.
     #[error("{0}")]
     Usage(String),
-    /// Standard input cannot be understood.
+    /// Standard input is malformed.
     #[error("{0}")]
     Input(String),
-    /// The command could not do what it was asked for.
+    /// The operation failed.
     #[error("{0}")]
     Failed(String),
     /// The store canceled a watch.
     #[error("{0}")]
     Canceled(String),
-    /// The answer of this command has no such output format.
+    /// The command does not support this output format.
     #[error("{0} is not supported as output format of this command")]
     Format(&'static str),
-    /// The program that `lock` has run failed.
+    /// The command run by `lock` failed.
     #[error("{}", .0.to_string().replacen("status: ", "status ", 1))]
     Child(ExitStatus),
     /// No member could be reached.
     #[error("cannot reach {endpoint}")]
     Connect {
-        /// Where.
+        /// The last endpoint that was tried.
         endpoint: String,
-        /// Why not.
+        /// The transport error.
         #[source]
         source: tonic::transport::Error,
     },
-    /// The member did not answer within `--command-timeout`.
-    #[error("context deadline exceeded: no answer within --command-timeout")]
+    /// The member did not respond within `--command-timeout`.
+    #[error("context deadline exceeded: no response within --command-timeout")]
     Timeout,
-    /// The member answered with an error.
+    /// The member returned an error.
     #[error("{}", .0.message())]
     Refused(tonic::Status),
-    /// A file could not be read or written, or the output.
+    /// An I/O error on a file or the output.
     #[error("{0}")]
     File(#[from] std::io::Error),
-    /// A backup could not be made, read or restored.
+    /// A backup could not be created, read or restored.
     #[error(transparent)]
     Backup(#[from] store::backup::Error),
 }
 
 impl From<tonic::Status> for Error {
     fn from(status: tonic::Status) -> Self {
-        // This is how tonic reports that our own timeout has passed. A member that gives up says it in other words.
+        // tonic reports client-side timeouts this way. Server-side timeouts have a different message.
         let timed_out = status.code() == tonic::Code::Cancelled && status.message() == "Timeout expired";
         if timed_out { Self::Timeout } else { Self::Refused(status) }
     }
 }
 
-/// Whether a member refused a request because of its token, so that logging in again helps.
+/// Whether a request was rejected for an invalid or stale auth token, so that the client must log in again.
 pub(crate) fn needs_login(status: &tonic::Status) -> bool {
     matches!(Denial::of_status(status.message()), Some(Denial::InvalidToken | Denial::OldRevision))
 }
 
 impl Error {
-    /// Whether the command may go on after it has connected again, and logged in again.
+    /// Whether the command can continue after reconnecting and logging in again.
     pub(crate) fn is_transient(&self) -> bool {
         self.is_unreachable() || matches!(self, Self::Refused(status) if needs_login(status))
     }
 
-    /// Whether the connection failed and not the request, so that another member may answer it.
+    /// Whether this is a connection failure, so that another member may serve the request.
     pub(crate) fn is_unreachable(&self) -> bool {
         match self {
             Self::Connect { .. } | Self::Timeout => true,
-            // An error of the transport has a source, and an answer of a member has none. A proxy may end a stream
-            // without a status.
+            // A status with a source error comes from the transport, not from the server. A proxy may also
+            // close a stream without sending a gRPC status.
             Self::Refused(status) => {
                 status.code() == tonic::Code::Unavailable
                     || std::error::Error::source(status).is_some()
@@ -96,7 +96,7 @@ impl Error {
         }
     }
 
-    /// The exit code for a program that has run the command.
+    /// The process exit code for this error.
     pub fn exit_code(&self) -> u8 {
         match self {
             Self::Usage(_) => 128,

@@ -1,15 +1,14 @@
-//! Reads command lines as the Go programs etcd and etcdctl do, because users have scripts and unit files that were
-//! written for those.
+//! Parses command lines like etcd and etcdctl, so that existing scripts and unit files keep working.
 //!
-//! clap alone would refuse these:
+//! Without this module, clap would reject the following forms:
 //!
 //! | example | what Go accepts |
 //! |---|---|
 //! | `--endpoints h:2379 kv get a` | a global flag before the command |
-//! | `-name a` | a long flag of a member with one dash |
-//! | `--name a --name b` | a flag that is given twice: the last value counts |
-//! | `--prefix=true` | a value for a flag that needs none |
-//! | `ETCD_SNAPSHOT_COUNT=` | an empty environment variable, which counts as none |
+//! | `-name a` | a long server flag with a single dash |
+//! | `--name a --name b` | a repeated flag: the last value wins |
+//! | `--prefix=true` | an explicit value for a boolean flag |
+//! | `ETCD_SNAPSHOT_COUNT=` | an empty environment variable, treated as unset |
 
 use std::collections::VecDeque;
 use std::ffi::{OsStr, OsString};
@@ -20,8 +19,7 @@ use clap::{Arg, ArgAction, ArgMatches, Args, Command, Parser};
 use crate::commands::GlobalFlags;
 use crate::error::BAD_FORMAT_EXIT_CODE;
 
-/// Reads the command line of this process. Where it is wrong, or asks for help, this prints the message and ends the
-/// process.
+/// Parses the process's arguments. On an error or a help request, prints the message and exits.
 pub fn parse<P: Parser>() -> P {
     let mut program = without_empty_variables(P::command());
     let words = std::env::args_os().map(|word| with_two_dashes(&program, word));
@@ -38,12 +36,12 @@ pub fn parse<P: Parser>() -> P {
     })
 }
 
-/// Parses the words. Where a flag is given several times, the last one counts, also for flags that take a list.
+/// Parses the arguments. The last occurrence of a flag wins, even for list flags.
 fn parse_words(program: &Command, words: &[OsString]) -> Result<ArgMatches, clap::Error> {
-    // Each copy of the commands takes a megabyte, so the second is made only when it is needed.
+    // Each clone of the command tree takes 1 MB, so create the second one only if needed.
     let copy = || program.clone().args_override_self(true);
     match copy().try_get_matches_from(words) {
-        // This is clap's error for a value of a flag that takes none.
+        // clap reports this error when a boolean flag is given a value.
         Err(error) if error.kind() == ErrorKind::TooManyValues => {
             with_boolean_values(copy()).try_get_matches_from(words)
         }
@@ -51,8 +49,8 @@ fn parse_words(program: &Command, words: &[OsString]) -> Result<ArgMatches, clap
     }
 }
 
-/// Lets flags that take no value accept `true` and `false`. This is done only where it is needed, because the help
-/// would show the value with each flag.
+/// Lets boolean flags accept `true` and `false`. Used only as a fallback, because the help would show a value
+/// for every flag.
 fn with_boolean_values(program: Command) -> Command {
     let with_value = |flag: Arg| match flag.get_action() {
         ArgAction::SetTrue => flag
@@ -67,7 +65,7 @@ fn with_boolean_values(program: Command) -> Command {
     program.mut_args(with_value).mut_subcommands(with_boolean_values)
 }
 
-/// Whether the value of `--write-out` is wrong, which has an exit code of its own.
+/// Whether the error is an invalid `--write-out` value, which has its own exit code.
 fn is_about_output_format(error: &clap::Error) -> bool {
     let flag = error.get(ContextKind::InvalidArg);
     error.kind() == ErrorKind::InvalidValue
@@ -84,16 +82,16 @@ pub fn without_empty_variables(program: Command) -> Command {
         .mut_subcommands(without_empty_variables)
 }
 
-/// Reads a value of a flag that is on or off, in all spellings that Go accepts.
+/// Parses a boolean in any spelling that Go accepts.
 pub(crate) fn boolean(text: &str) -> Result<bool, String> {
     match text {
         "1" | "t" | "T" | "true" | "True" | "TRUE" => Ok(true),
         "0" | "f" | "F" | "false" | "False" | "FALSE" => Ok(false),
-        _ => Err("it is neither true nor false".to_owned()),
+        _ => Err("expected true or false".to_owned()),
     }
 }
 
-/// Adds the second dash to a long flag of a member that has only one.
+/// Rewrites a single-dash long server flag to use two dashes.
 fn with_two_dashes(program: &Command, word: OsString) -> OsString {
     let Some(text) = word.to_str().filter(|text| !text.starts_with("--")) else { return word };
     let Some(name) = text.strip_prefix('-').map(|long| long.split_once('=').map_or(long, |(name, _)| name))
@@ -105,8 +103,8 @@ fn with_two_dashes(program: &Command, word: OsString) -> OsString {
     if is_long { OsString::from(format!("-{text}")) } else { word }
 }
 
-/// Moves global flags that stand before a command behind it, where clap expects them. Other words stay where they
-/// are, also wrong ones, which clap reports.
+/// Moves global flags from before the subcommand to after it, where clap expects them. Other arguments stay
+/// in place, including invalid ones for clap to report.
 fn move_global_flags_behind_command(
     program: &Command,
     words: impl IntoIterator<Item = OsString>,
@@ -122,8 +120,8 @@ fn move_global_flags_behind_command(
             seen.push(word);
             continue;
         }
-        // Global flags come first: `kontiki-store` has flags of a member with the same names, and accepts them in any
-        // position.
+        // Global flags take precedence, because `kontiki-store` has server flags with the same names, which
+        // it accepts in any position.
         let (flag, to) = match (flag(&global, &word), flag(command, &word)) {
             (Some(flag), _) => (flag, &mut moved),
             (None, Some(flag)) => (flag, &mut seen),
@@ -141,7 +139,7 @@ fn move_global_flags_behind_command(
     seen.into_iter().chain(moved).chain(words).collect()
 }
 
-/// Finds the flag of a command that a word names. The word may contain the value, too.
+/// Finds the flag that an argument refers to. The argument may include a value.
 fn flag<'a>(command: &'a Command, word: &OsStr) -> Option<&'a Arg> {
     let word = word.to_str()?;
     match word.strip_prefix("--") {
@@ -156,7 +154,7 @@ fn flag<'a>(command: &'a Command, word: &OsStr) -> Option<&'a Arg> {
     }
 }
 
-/// Whether the value of a flag is the next word.
+/// Whether the flag takes its value from the next argument.
 fn takes_next_word(flag: &Arg, word: &OsStr) -> bool {
     let word = word.to_string_lossy();
     let ends = if word.starts_with("--") { !word.contains('=') } else { word.chars().count() == 2 };
@@ -190,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_have_gos_syntax() {
+    fn flags_use_go_syntax() {
         let prefix = |line: &str| {
             let matches = read_store(line).unwrap();
             let (_, kv) = matches.subcommand().unwrap();
@@ -200,7 +198,7 @@ mod tests {
         assert!(!prefix("s kv get --prefix=false a") && !prefix("s kv get --hex=1 a"));
         assert!(!prefix("s kv get --prefix=T --prefix=F a"));
         let wrong = read_store("s kv get --prefix=perhaps a").unwrap_err();
-        assert!(wrong.to_string().contains("neither true nor false"), "{wrong}");
+        assert!(wrong.to_string().contains("expected true or false"), "{wrong}");
         let line = "s --name a --name=b --logger zap --logger zap --listen-client-urls http://a:1,http://b:1 \
                     --listen-client-urls http://c:1 --enable-grpc-gateway=false --enable-grpc-gateway";
         let flags = crate::serve::Flags::from_arg_matches(&read_store(line).unwrap()).unwrap();
@@ -208,12 +206,12 @@ mod tests {
         assert_eq!(flags.listen_client_urls, ["http://c:1"]);
         let matches = read_store("s kv get a --endpoints a:1 --endpoints b:1").unwrap();
         let (_, get) = matches.subcommand().unwrap().1.subcommand().unwrap();
-        // The one list that etcdctl continues.
+        // `--endpoints` is the only list flag that etcdctl accumulates.
         assert_eq!(get.get_many::<String>("endpoints").unwrap().collect::<Vec<_>>(), ["a:1", "b:1"]);
     }
 
     #[test]
-    fn a_wrong_output_format_is_told_from_other_mistakes() {
+    fn an_invalid_output_format_is_distinguished_from_other_errors() {
         for (line, expected) in [
             ("s kv get a -w bogus", true),
             ("s kv get a --write-out=bogus", true),
@@ -224,13 +222,13 @@ mod tests {
         }
     }
 
-    /// Whether the line is wrong, wherever the flags stand.
+    /// Whether the command line is invalid regardless of flag order.
     fn expected_to_fail(line: &str) -> bool {
         line.contains("wrong") || line.ends_with("--endpoints")
     }
 
     #[test]
-    fn flags_are_read_wherever_they_stand() {
+    fn flags_are_parsed_in_any_position() {
         for (line, expected) in [
             ("kontiki kv get a", "kontiki kv get a"),
             ("kontiki kv get a --hex", "kontiki kv get a --hex"),

@@ -1,8 +1,8 @@
-//! Strings in double quotes as Go's `strconv.Quote` writes them, which etcdctl reads and prints.
+//! Quoted strings in the format of Go's `strconv.Quote`, which etcdctl uses for input and output.
 
 use std::fmt::Write;
 
-/// Puts bytes in double quotes, and escapes what cannot be printed.
+/// Wraps bytes in double quotes and escapes non-printable characters.
 pub fn quoted(bytes: &[u8]) -> String {
     let mut text = "\"".to_owned();
     for chunk in bytes.utf8_chunks() {
@@ -21,7 +21,7 @@ pub fn hex_escaped(bytes: &[u8]) -> String {
 }
 
 fn hex(byte: u8, text: &mut String) {
-    write!(text, "\\x{byte:02x}").expect("a string takes everything");
+    write!(text, "\\x{byte:02x}").expect("writing to a String cannot fail");
 }
 
 fn escape(character: char, text: &mut String) {
@@ -38,15 +38,15 @@ fn escape(character: char, text: &mut String) {
         other => {
             return match u8::try_from(other) {
                 Ok(byte) if byte < 0x80 => hex(byte, text),
-                _ => write!(text, "\\u{:04x}", u32::from(other)).expect("a string takes everything"),
+                _ => write!(text, "\\u{:04x}", u32::from(other)).expect("writing to a String cannot fail"),
             };
         }
     };
     text.extend(['\\', short]);
 }
 
-/// Reads the quoted string at the beginning of a text, and returns the text after it. `None` if there is no string,
-/// or it does not end.
+/// Parses a leading quoted string and returns it with the remaining text. `None` if it is missing or
+/// malformed.
 pub fn unquoted(text: &str) -> Option<(Vec<u8>, &str)> {
     let mut rest = text.strip_prefix('"')?;
     let mut bytes = Vec::new();
@@ -61,7 +61,7 @@ pub fn unquoted(text: &str) -> Option<(Vec<u8>, &str)> {
     }
 }
 
-/// Reads an escape sequence behind its backslash, and returns the text after it.
+/// Parses the escape sequence after a backslash and returns the remaining text.
 fn unescaped<'t>(text: &'t str, bytes: &mut Vec<u8>) -> Option<&'t str> {
     let (first, rest) = text.split_at_checked(1)?;
     let plain = match first {
@@ -95,8 +95,8 @@ fn unescaped<'t>(text: &'t str, bytes: &mut Vec<u8>) -> Option<&'t str> {
     Some(rest)
 }
 
-/// Splits a line into words, which may be in single or in double quotes. `None` if a quote is not closed, or holds
-/// bytes that are no UTF-8.
+/// Splits a line into words, honoring single and double quotes. `None` if a quote is unclosed or contains
+/// invalid UTF-8.
 pub fn words(line: &str) -> Option<Vec<String>> {
     let mut words = Vec::new();
     let mut rest = line.trim();
@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_quoted_reads_back() {
+    fn quoted_strings_round_trip() {
         let cases: [(&[u8], &str); 6] = [
             (b"plain", "\"plain\""),
             (b"", "\"\""),
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_has_words() {
+    fn a_line_is_split_into_words() {
         let cases: [(&str, &[&str]); 4] = [
             ("put a 1", &["put", "a", "1"]),
             ("  put  'a b' \"c\\td\" ", &["put", "a b", "c\td"]),

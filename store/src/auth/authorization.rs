@@ -1,17 +1,17 @@
-//! The rules of authorization: which permissions a caller needs for a request.
+//! Authorization rules: the permissions that each request requires.
 //!
-//! | request | the caller must be allowed |
+//! | request | required permission |
 //! |---|---|
-//! | range, comparison, watch, previous value | to read the range |
-//! | put | to write the key; to write all keys of the lease it is attached to; to read the key for its previous value |
-//! | delete | to write the range; to read it for previous values |
-//! | transaction | all of that for both branches, nested ones included, whichever runs |
-//! | to revoke or renew a lease | to write all its keys |
-//! | the keys of a lease | to read all of them |
-//! | to grant a lease | nothing, but must be a user |
-//! | compaction, users, roles, members, maintenance | everything: it needs the role root |
+//! | range, comparison, watch, previous value | read the range |
+//! | put | write the key and all keys of its lease; read the key if the previous value is requested |
+//! | delete | write the range; read it if previous values are requested |
+//! | transaction | the above for both branches, including nested transactions, whichever branch runs |
+//! | revoke or renew a lease | write all attached keys |
+//! | list the keys of a lease | read all attached keys |
+//! | grant a lease | none, but the caller must be authenticated |
+//! | compaction, users, roles, members, maintenance | the root role |
 //!
-//! What is checked is the very value that is executed, with the users and roles at that moment (C2).
+//! The check uses the exact command that is executed, and the users and roles at the time of execution (C2).
 
 use bytes::Bytes;
 use store_client::{Denial, KeyRange, LeaseId, Op, Txn};
@@ -25,54 +25,54 @@ use crate::mvcc::Failure;
 pub type LeaseKeys<'k> =
     dyn FnMut(LeaseId, &mut dyn FnMut(Bytes) -> Result<(), Denial>) -> Result<(), Failure> + 'k;
 
-/// What is done with keys.
+/// The type of access to a key range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
-    /// They are read.
+    /// Read-only access.
     Read,
-    /// They are read and written.
+    /// Read and write access.
     ReadWrite,
 }
 
-/// What a caller may do.
+/// A caller's effective permissions.
 #[derive(Clone, Copy)]
-pub enum Rights<'s> {
-    /// Everything.
+pub enum Permissions<'s> {
+    /// Unrestricted access.
     All,
-    /// What the roles of a user allow.
+    /// The permissions granted by the user's roles.
     Of(&'s State, &'s User),
 }
 
 impl State {
-    /// What a caller may do with keys.
-    pub fn rights(&self, caller: &Caller) -> Result<Rights<'_>, Denial> {
-        let Some(identity) = self.require_user(caller)? else { return Ok(Rights::All) };
+    /// Returns the caller's key permissions. Fails if the caller was authenticated at an older auth revision.
+    pub fn permissions(&self, caller: &Caller) -> Result<Permissions<'_>, Denial> {
+        let Some(identity) = self.require_user(caller)? else { return Ok(Permissions::All) };
         if identity.revision < self.revision {
             return Err(Denial::OldRevision);
         }
-        self.rights_now(&identity.name)
+        self.current_permissions(&identity.name)
     }
 
-    /// What a user may do now, whenever it was found out who it is.
-    pub fn rights_now(&self, user: &str) -> Result<Rights<'_>, Denial> {
+    /// Returns a user's current permissions, regardless of when the user was authenticated.
+    pub fn current_permissions(&self, user: &str) -> Result<Permissions<'_>, Denial> {
         let user = self.users.get(user).ok_or(Denial::PermissionDenied)?;
-        Ok(if user.is_root() { Rights::All } else { Rights::Of(self, user) })
+        Ok(if user.is_root() { Permissions::All } else { Permissions::Of(self, user) })
     }
 
-    /// Refuses those who did not say who they are. `None` when nothing is to be checked.
+    /// Rejects anonymous callers. Returns `None` if the caller is trusted or auth is disabled.
     pub fn require_user<'c>(&self, caller: &'c Caller) -> Result<Option<&'c Identity>, Denial> {
         match caller {
             Caller::Trusted => Ok(None),
-            Caller::Nobody | Caller::User(_) if !self.enabled => Ok(None),
-            Caller::Nobody => Err(Denial::UserEmpty),
-            // Certificates may have no name.
+            Caller::Anonymous | Caller::User(_) if !self.enabled => Ok(None),
+            Caller::Anonymous => Err(Denial::UserEmpty),
+            // A certificate may have no common name.
             Caller::User(identity) if identity.name.is_empty() => Err(Denial::UserEmpty),
             Caller::User(identity) => Ok(Some(identity)),
         }
     }
 
-    /// Refuses all but those who have the role root. As in etcd, an older revision does not matter, unless another user
-    /// had the name then.
+    /// Requires the root role. As in etcd, an older auth revision is accepted, unless the name belonged to a
+    /// different user at that revision.
     pub fn root(&self, caller: &Caller) -> Result<(), Denial> {
         let Some(identity) = self.require_user(caller)? else { return Ok(()) };
         let user = self.users.get(&identity.name).ok_or(Denial::UserNotFound)?;
@@ -82,25 +82,25 @@ impl State {
         if user.is_root() { Ok(()) } else { Err(Denial::PermissionDenied) }
     }
 
-    /// Whether a caller may look at a user: root may, and everybody at itself.
-    pub fn see_user(&self, caller: &Caller, name: &str) -> Result<(), Denial> {
+    /// Checks that the caller may read a user. Root may read any user, others only themselves.
+    pub fn check_read_user(&self, caller: &Caller, name: &str) -> Result<(), Denial> {
         match caller {
             Caller::User(identity) if identity.name == name => Ok(()),
-            Caller::Trusted | Caller::Nobody | Caller::User(_) => self.root(caller),
+            Caller::Trusted | Caller::Anonymous | Caller::User(_) => self.root(caller),
         }
     }
 
-    /// Whether a caller may look at a role: root may, and everybody at the own ones.
-    pub fn see_role(&self, caller: &Caller, role: &str) -> Result<(), Denial> {
+    /// Checks that the caller may read a role. Root may read any role, others only their own.
+    pub fn check_read_role(&self, caller: &Caller, role: &str) -> Result<(), Denial> {
         match caller {
             Caller::User(identity) if self.users.get(&identity.name).is_some_and(|user| user.has(role)) => {
                 Ok(())
             }
-            Caller::Trusted | Caller::Nobody | Caller::User(_) => self.root(caller),
+            Caller::Trusted | Caller::Anonymous | Caller::User(_) => self.root(caller),
         }
     }
 
-    /// Checks a change of users and roles before it is made.
+    /// Authorizes a change to users or roles.
     pub(crate) fn check_change(&self, caller: &Caller, change: &Change) -> Result<(), Denial> {
         match change {
             Change::Enable
@@ -121,8 +121,8 @@ impl State {
     }
 }
 
-impl Rights<'_> {
-    /// To read a range.
+impl Permissions<'_> {
+    /// Checks permission to read a range.
     pub fn read(&self, keys: &KeyRange) -> Result<(), Denial> {
         match self {
             Self::All => Ok(()),
@@ -131,7 +131,7 @@ impl Rights<'_> {
         }
     }
 
-    /// To write to a range.
+    /// Checks permission to write to a range.
     pub fn write(&self, keys: &KeyRange) -> Result<(), Denial> {
         match self {
             Self::All => Ok(()),
@@ -140,7 +140,7 @@ impl Rights<'_> {
         }
     }
 
-    /// To do something with a range.
+    /// Checks permission for the given type of access to a range.
     pub fn access(&self, keys: &KeyRange, access: Access) -> Result<(), Denial> {
         self.read(keys)?;
         match access {
@@ -149,12 +149,12 @@ impl Rights<'_> {
         }
     }
 
-    /// To write the keys of a lease.
+    /// Checks permission to write all keys attached to a lease.
     pub fn write_lease(&self, lease: LeaseId, leases: &mut LeaseKeys<'_>) -> Result<(), Failure> {
         self.each_key(lease, leases, &|key| self.write(key))
     }
 
-    /// To read the keys of a lease.
+    /// Checks permission to read all keys attached to a lease.
     pub fn read_lease(&self, lease: LeaseId, leases: &mut LeaseKeys<'_>) -> Result<(), Failure> {
         self.each_key(lease, leases, &|key| self.read(key))
     }
@@ -171,7 +171,7 @@ impl Rights<'_> {
         Ok(())
     }
 
-    /// To run a transaction, whichever branches will be taken.
+    /// Checks permission to run a transaction, covering all of its branches.
     pub fn txn(&self, txn: &Txn, leases: &mut LeaseKeys<'_>) -> Result<(), Failure> {
         if let Self::All = self {
             return Ok(());
@@ -188,7 +188,7 @@ impl Rights<'_> {
             Op::Put { key, lease, prev_kv, value: _, ignore_value: _, ignore_lease: _ } => {
                 let key = KeyRange::Key(key.clone());
                 self.write(&key)?;
-                // Whoever attaches a key to a lease takes part in who ends it.
+                // Attaching a key to a lease affects who may revoke the lease.
                 self.write_lease(*lease, leases)?;
                 if *prev_kv { Ok(self.read(&key)?) } else { Ok(()) }
             }

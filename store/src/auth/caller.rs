@@ -1,20 +1,20 @@
-//! Who sends a request, and on whose behalf a [`Handle`](crate::Handle) acts.
+//! Credentials and identity of the caller on whose behalf a [`Handle`](crate::Handle) acts.
 
 use std::sync::Arc;
 
-/// What a request has to prove who sends it.
+/// The credentials presented with a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Credentials {
-    /// Nothing.
+    /// No credentials.
     #[default]
     None,
-    /// A token.
+    /// An auth token.
     Token(Secret),
-    /// The common name of a client certificate that was verified.
+    /// The common name of a verified client certificate.
     CommonName(String),
 }
 
-/// Something that must not be printed.
+/// A string that is redacted in `Debug` output.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Secret(pub String);
 
@@ -24,34 +24,34 @@ impl std::fmt::Debug for Secret {
     }
 }
 
-/// Who acts.
+/// The originator of a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Caller {
-    /// The process that embeds the store, or the store itself: nothing is checked.
+    /// The embedding process or the store itself. Bypasses authorization.
     #[default]
     Trusted,
-    /// A client that did not say who it is; may do everything while auth is off, and nothing while it is on.
-    Nobody,
-    /// A user.
+    /// An anonymous client. Has full access while auth is disabled and none while it is enabled.
+    Anonymous,
+    /// An authenticated user.
     User(Arc<Identity>),
 }
 
-/// A user, and since when that is known.
+/// The result of authenticating a user.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Identity {
     /// The user's name.
     pub name: String,
-    /// The revision of users and roles when the name was found out: when that has moved on, it has to be found out
-    /// again.
+    /// The auth revision at authentication. The caller must be authenticated again once the revision
+    /// advances.
     pub revision: u64,
-    /// What the name was found out from.
+    /// The credentials that the user presented.
     pub credentials: Credentials,
-    /// The revision is that of a signature, so to look again would find the same.
+    /// Whether the revision comes from a signed token, in which case reauthenticating cannot refresh it.
     pub signed: bool,
 }
 
 impl Caller {
-    /// A user as a command in the log names it.
+    /// Creates a caller from the user name and auth revision recorded in a log entry.
     pub fn user(name: &str, revision: u64) -> Self {
         Self::User(Arc::new(Identity { name: name.to_owned(), revision, ..Identity::default() }))
     }

@@ -3,42 +3,42 @@
 use bincode::{BorrowDecode, Encode};
 use bytes::Bytes;
 
-use super::password::Hashed;
+use super::password::PasswordHash;
 use super::state::{Permission, PermissionKind};
 use super::token::TokenId;
 use crate::codec;
 
-/// A change.
+/// A command that changes the auth state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// From now on callers must be known.
+    /// Enable auth.
     Enable,
-    /// From now on everybody may do everything, and no token is good any more.
+    /// Disable auth and invalidate all tokens.
     Disable,
     /// Add a user.
     UserAdd {
-        /// Its name.
+        /// The user name.
         name: String,
-        /// What its password is recognized by; without one, only certificates stand for the user.
-        password: Option<Hashed>,
+        /// The password hash. Without one, the user can authenticate only with a certificate.
+        password: Option<PasswordHash>,
     },
     /// Delete a user.
     UserDelete(String),
-    /// Give a user another password. One that has none keeps having none.
+    /// Change a user's password. A passwordless user remains passwordless.
     UserPassword {
         /// The user.
         name: String,
-        /// What the password is recognized by.
-        password: Hashed,
+        /// The hash of the new password.
+        password: PasswordHash,
     },
-    /// Give a user a role.
+    /// Grant a role to a user.
     UserGrant {
         /// The user.
         name: String,
         /// The role.
         role: String,
     },
-    /// Take a role from a user.
+    /// Revoke a role from a user.
     UserRevoke {
         /// The user.
         name: String,
@@ -47,45 +47,45 @@ pub enum Change {
     },
     /// Add a role.
     RoleAdd(String),
-    /// Delete a role, from its users too.
+    /// Delete a role and revoke it from all users.
     RoleDelete(String),
-    /// Allow a role something; replaces what it was allowed on the same range.
+    /// Grant a permission to a role, replacing any existing permission on the same range.
     RoleGrant {
         /// The role.
         name: String,
-        /// What it may do.
+        /// The permission to grant.
         permission: Permission,
     },
-    /// Take back what a role was allowed on a range.
+    /// Revoke a role's permission on a range.
     RoleRevoke {
         /// The role.
         name: String,
-        /// The first key, as it was granted.
+        /// The start of the range, exactly as granted.
         key: Bytes,
-        /// The end, as it was granted.
+        /// The end of the range, exactly as granted.
         range_end: Bytes,
     },
-    /// A user has shown a password: from now on a token stands for the user.
+    /// Issue a token to a user whose password has been verified.
     TokenIssue {
         /// The user.
         user: String,
-        /// The revision of users and roles when the password was compared.
+        /// The auth revision at which the password was verified.
         revision: u64,
         /// The token.
         token: TokenId,
     },
-    /// Tokens were used.
+    /// Renew recently used tokens.
     TokensRenew(Vec<TokenId>),
-    /// End tokens that were not used for long, as the leader of a term sees it. Without effect in any other term.
+    /// Expire idle tokens. Has no effect outside the term of the leader that proposed it.
     TokensExpire {
-        /// The term.
+        /// The term of the proposing leader.
         term: u64,
-        /// The tokens, each with the index of its last renewal that the leader knew.
+        /// The tokens, each with the log index of the last renewal known to the leader.
         tokens: Vec<(TokenId, u64)>,
     },
 }
 
-/// The record of a change. Variants and fields are only ever added at the end.
+/// The serialized form of a [`Change`]. New variants and fields must be appended.
 #[derive(Encode, BorrowDecode)]
 pub(crate) enum ChangeRecord<'a> {
     Enable,
@@ -110,7 +110,7 @@ impl Change {
             Self::Enable => ChangeRecord::Enable,
             Self::Disable => ChangeRecord::Disable,
             Self::UserAdd { name, password } => {
-                ChangeRecord::UserAdd { name, password: password.as_ref().map(Hashed::as_bytes) }
+                ChangeRecord::UserAdd { name, password: password.as_ref().map(PasswordHash::as_bytes) }
             }
             Self::UserDelete(name) => ChangeRecord::UserDelete(name),
             Self::UserPassword { name, password } => {
@@ -139,7 +139,8 @@ impl Change {
 
     pub(crate) fn of_record(record: &ChangeRecord<'_>) -> Result<Self, codec::Error> {
         let hashed = |bytes: &[u8]| {
-            Hashed::decode(bytes).ok_or_else(|| codec::Error::Malformed("a hashed password".to_owned()))
+            PasswordHash::decode(bytes)
+                .ok_or_else(|| codec::Error::Malformed("invalid password hash".to_owned()))
         };
         let text = |text: &&str| (*text).to_owned();
         Ok(match record {

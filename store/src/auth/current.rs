@@ -1,9 +1,9 @@
-//! The users and roles that are current on this member, for readers of keys.
+//! Publishes this member's current auth state to readers.
 //!
-//! One batch of commands may change users and keys together, but a reader looks at them one after the other. So it
-//! first takes a ticket with the users and roles it is checked against, then reads the keys, and then asks whether the
-//! ticket is still valid. It is not if a batch that changes users was being applied in between. Then the reader throws
-//! away what it has read, and starts again. This is a sequence lock.
+//! A batch of commands may change users and keys atomically, but a reader accesses them in two steps. A
+//! sequence lock keeps the two consistent: the reader takes a ticket with the auth state, reads the keys, and
+//! then validates the ticket. If a batch that changes users was being applied in between, the ticket is
+//! invalid, and the reader discards its result and retries.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -13,85 +13,85 @@ use tokio::sync::watch;
 
 use super::State;
 
-/// Users, roles and tokens as this member has applied them.
+/// The auth state (users, roles and tokens) currently applied on this member.
 #[derive(Debug)]
 pub struct Current {
-    /// The same as in the state; what those look at who have nothing to check while auth is off.
+    /// A copy of `State::enabled`, for the fast path when auth is disabled.
     enabled: AtomicBool,
-    /// Odd while a batch that changes users is being written.
+    /// A sequence counter that is odd while a batch with auth changes is being written.
     sequence: AtomicU64,
     state: ArcSwap<State>,
-    told: watch::Sender<u64>,
+    changed: watch::Sender<u64>,
 }
 
-/// A state, and the right to rely on it until something changes.
+/// A snapshot of the auth state, valid until the next change starts.
 #[derive(Clone, Debug)]
 pub struct Ticket {
-    /// The state.
+    /// The auth state when the ticket was taken.
     pub state: Arc<State>,
     sequence: u64,
 }
 
 impl Current {
-    /// Publishes a first state.
+    /// Publishes the initial state.
     pub fn new(state: State) -> Self {
         Self {
             enabled: AtomicBool::new(state.enabled),
             sequence: AtomicU64::new(0),
             state: ArcSwap::from_pointee(state),
-            told: watch::Sender::new(0),
+            changed: watch::Sender::new(0),
         }
     }
 
-    /// Whether callers must be known, as far as this member knows. Costs nothing.
+    /// Whether auth is enabled on this member. Costs one atomic load.
     pub fn enabled(&self) -> bool {
         self.enabled.load(Ordering::Relaxed)
     }
 
-    /// The state.
+    /// Returns the most recently published state.
     pub fn state(&self) -> Arc<State> {
         self.state.load_full()
     }
 
-    /// A ticket; `None` while a change is under way.
+    /// Returns a ticket, or `None` while a change is in progress.
     pub fn ticket(&self) -> Option<Ticket> {
         let sequence = self.sequence.load(Ordering::SeqCst);
         let ticket = Ticket { state: self.state.load_full(), sequence };
-        (sequence.is_multiple_of(2) && self.is_good(&ticket)).then_some(ticket)
+        (sequence.is_multiple_of(2) && self.is_current(&ticket)).then_some(ticket)
     }
 
-    /// Whether nothing has changed, nor begun to change, since the ticket was taken.
-    pub fn is_good(&self, ticket: &Ticket) -> bool {
+    /// Whether no change has started since the ticket was taken.
+    pub fn is_current(&self, ticket: &Ticket) -> bool {
         self.sequence.load(Ordering::SeqCst) == ticket.sequence
     }
 
-    /// A change of state begins to be written. Must be followed by [`Current::put`], unless the member stops.
+    /// Marks the start of a state change. Must be followed by [`Current::put`], unless the member stops.
     pub fn begin(&self) {
         self.sequence.fetch_add(1, Ordering::SeqCst);
     }
 
-    /// Callers must be known from now on, though the state that says so is not published yet.
+    /// Requires authentication immediately, before the state that enables auth is published.
     pub fn close(&self) {
         self.enabled.store(true, Ordering::Relaxed);
     }
 
-    /// Publishes the next state, which is written.
+    /// Publishes the new state after it has been written.
     pub fn put(&self, state: Arc<State>) {
         self.enabled.store(state.enabled, Ordering::Relaxed);
         self.state.store(state);
         let sequence = self.sequence.fetch_add(1, Ordering::SeqCst) + 1;
-        debug_assert!(sequence.is_multiple_of(2), "a change begins before it ends");
-        self.told.send_replace(sequence);
+        debug_assert!(sequence.is_multiple_of(2), "begin() precedes put()");
+        self.changed.send_replace(sequence);
     }
 
-    /// Which change was the last; grows with each.
+    /// Returns the sequence number, which increases with each change.
     pub fn sequence(&self) -> u64 {
         self.sequence.load(Ordering::SeqCst)
     }
 
-    /// Tells after each change.
+    /// Subscribes to state changes.
     pub fn changes(&self) -> watch::Receiver<u64> {
-        self.told.subscribe()
+        self.changed.subscribe()
     }
 }
 
@@ -100,17 +100,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_ticket_is_good_until_a_change_begins() {
+    fn a_ticket_is_valid_until_a_change_starts() {
         let published = Current::new(State::default());
         let ticket = published.ticket().unwrap();
-        assert!(published.is_good(&ticket));
+        assert!(published.is_current(&ticket));
         published.begin();
-        assert!(!published.is_good(&ticket));
+        assert!(!published.is_current(&ticket));
         assert!(published.ticket().is_none(), "keys may be newer than users now");
-        let told = published.changes();
+        let changed = published.changes();
         published.put(Arc::new(State { enabled: true, revision: 2, ..State::default() }));
-        assert!(told.has_changed().unwrap());
-        assert!(published.enabled() && !published.is_good(&ticket));
+        assert!(changed.has_changed().unwrap());
+        assert!(published.enabled() && !published.is_current(&ticket));
         assert_eq!(published.ticket().unwrap().state.revision, 2);
     }
 }

@@ -1,4 +1,4 @@
-//! Applies changes of users, roles and tokens in memory, before a batch of commands is written.
+//! Stages user, role and token changes in memory until the command batch is written.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ pub struct LogPosition {
     pub term: u64,
 }
 
-/// The state as a run of commands leaves it, and what of it differs from what is stored.
+/// The auth state after a batch of commands, with a record of the entries that must be persisted.
 #[derive(Debug)]
 pub struct Draft {
     state: Arc<State>,
@@ -36,17 +36,17 @@ pub struct Draft {
     events: Vec<Event>,
 }
 
-/// The outcome of a run of commands that changed something.
+/// The result of a batch of commands that changed the auth state.
 #[derive(Debug)]
-pub struct Drafted {
-    /// The state.
+pub struct AuthUpdate {
+    /// The new state.
     pub state: Arc<State>,
-    /// What happened to tokens.
+    /// Token renewals and removals.
     pub events: Vec<Event>,
 }
 
 impl Draft {
-    /// A draft on a state.
+    /// Starts a draft based on `state`.
     pub fn new(state: Arc<State>) -> Self {
         Self {
             state,
@@ -58,18 +58,18 @@ impl Draft {
         }
     }
 
-    /// The state as the commands so far leave it.
+    /// Returns the state including all changes applied so far.
     pub fn state(&self) -> &State {
         &self.state
     }
 
-    /// Moves everything that differs into the batch; nothing if nothing does.
-    pub fn finish(self, batch: &mut Batch) -> Option<Drafted> {
+    /// Adds the modified entries to `batch`. Returns `None` if nothing changed.
+    pub fn finish(self, batch: &mut Batch) -> Option<AuthUpdate> {
         if !self.facts && self.tokens.is_empty() {
             return None;
         }
         if self.facts {
-            record::write_facts(&self.state, batch);
+            record::write_metadata(&self.state, batch);
         }
         for name in &self.users {
             record::write_user(name, self.state.users.get(name).map(Arc::as_ref), batch);
@@ -80,10 +80,10 @@ impl Draft {
         for id in &self.tokens {
             record::write_token(*id, self.state.tokens.get(id).map(Arc::as_ref), batch);
         }
-        Some(Drafted { state: self.state, events: self.events })
+        Some(AuthUpdate { state: self.state, events: self.events })
     }
 
-    /// Makes a change, or refuses it and leaves everything as it is.
+    /// Applies a change. A rejected change leaves the state unmodified.
     pub fn apply(&mut self, change: &Change, at: LogPosition) -> Result<(), Refusal> {
         match change {
             Change::Enable => self.enable(),
@@ -136,7 +136,7 @@ impl Draft {
         Ok(())
     }
 
-    fn user_add(&mut self, name: &str, password: Option<password::Hashed>) -> Result<(), Refusal> {
+    fn user_add(&mut self, name: &str, password: Option<password::PasswordHash>) -> Result<(), Refusal> {
         check_name(name, Denial::UserEmpty)?;
         if self.state.users.contains_key(name) {
             return Err(Denial::UserExists.into());
@@ -159,7 +159,7 @@ impl Draft {
         Ok(())
     }
 
-    fn user_password(&mut self, name: &str, password: &password::Hashed) -> Result<(), Refusal> {
+    fn user_password(&mut self, name: &str, password: &password::PasswordHash) -> Result<(), Refusal> {
         let user = self.user(name)?;
         self.revise();
         let password = user.password.as_ref().map(|_| password.clone());
@@ -174,7 +174,7 @@ impl Draft {
             self.role(role)?;
         }
         let Err(at) = user.roles.binary_search_by(|own| own.as_str().cmp(role)) else { return Ok(()) };
-        bounded(user.roles.len(), ROLES_PER_USER_MAX, "roles of a user")?;
+        bounded(user.roles.len(), ROLES_PER_USER_MAX, "roles per user")?;
         let mut roles = user.roles.clone();
         roles.insert(at, role.to_owned());
         self.put_user(name, User { roles, ..User::clone(&user) });
@@ -232,10 +232,10 @@ impl Draft {
         match permissions.iter_mut().find(|own| same(own)) {
             Some(own) => own.kind = granted.kind,
             None => {
-                bounded(permissions.len(), PERMISSIONS_PER_ROLE_MAX, "permissions of a role")?;
+                bounded(permissions.len(), PERMISSIONS_PER_ROLE_MAX, "permissions per role")?;
                 permissions.push(granted.clone());
                 let bytes = permissions.iter().map(|own| own.key.len() + own.range_end.len()).sum::<usize>();
-                bounded(bytes, PERMISSION_BYTES_PER_ROLE_MAX, "bytes of permissions of a role")?;
+                bounded(bytes, PERMISSION_BYTES_PER_ROLE_MAX, "permission bytes per role")?;
             }
         }
         self.put_role(name, Role::new(permissions));
@@ -259,7 +259,7 @@ impl Draft {
         if !self.state.enabled {
             return Err(Denial::NotEnabled.into());
         }
-        // The password that was compared may not be the password any more.
+        // The password may have changed since it was verified.
         if revision != self.state.revision {
             return Err(Denial::OldRevision.into());
         }
@@ -321,7 +321,7 @@ impl Draft {
         self.put_user(name, User { roles, ..user.clone() });
     }
 
-    /// The state, to be changed.
+    /// Returns the state for modification (copy-on-write).
     fn next(&mut self) -> &mut State {
         Arc::make_mut(&mut self.state)
     }
@@ -337,14 +337,14 @@ fn check_name(name: &str, empty: Denial) -> Result<(), Refusal> {
         return Err(empty.into());
     }
     if name.len() > NAME_BYTES_MAX {
-        return Err(Refusal::TooLarge(format!("a name has at most {NAME_BYTES_MAX} bytes")));
+        return Err(Refusal::TooLarge(format!("name must be at most {NAME_BYTES_MAX} bytes")));
     }
     Ok(())
 }
 
-fn bounded(there_are: usize, max: usize, what: &str) -> Result<(), Refusal> {
-    if there_are >= max {
-        return Err(Refusal::TooLarge(format!("there are {max} {what} already")));
+fn bounded(count: usize, max: usize, what: &str) -> Result<(), Refusal> {
+    if count >= max {
+        return Err(Refusal::TooLarge(format!("limit of {max} {what} reached")));
     }
     Ok(())
 }
@@ -352,7 +352,7 @@ fn bounded(there_are: usize, max: usize, what: &str) -> Result<(), Refusal> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::auth::password::{COST_MIN, Hashed, steps};
+    use crate::auth::password::{COST_MIN, PasswordHash, steps};
     use crate::auth::state::PermissionKind;
     use crate::auth::token;
     use crate::engine::{Engine, memory::MemoryEngine};
@@ -365,8 +365,8 @@ mod tests {
         text.to_owned()
     }
 
-    fn hashed() -> Hashed {
-        Hashed::of("p", steps(COST_MIN))
+    fn hashed() -> PasswordHash {
+        PasswordHash::of("p", steps(COST_MIN))
     }
 
     fn user(name: &str) -> Change {
@@ -390,7 +390,7 @@ mod tests {
         Change::RoleRevoke { name: text(role), key: key.into(), range_end: end.into() }
     }
 
-    /// Applies changes in order; each is refused as said, and moves the revision on as said.
+    /// Applies changes in order, asserting the expected denial and auth revision after each.
     fn script(steps: Vec<(Change, Option<Denial>, u64)>) -> Draft {
         let mut draft = Draft::new(Arc::default());
         for (number, (change, refused, revision)) in steps.into_iter().enumerate() {
@@ -410,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn users_and_roles_come_and_go_by_etcds_rules() {
+    fn user_and_role_management_matches_etcd() {
         use PermissionKind::{Read, ReadWrite, Write};
         let draft = script(vec![
             (Change::Enable, Some(Denial::RootUserMissing), 1),
@@ -419,7 +419,7 @@ mod tests {
             (user("root"), Some(Denial::UserExists), 2),
             (Change::Enable, Some(Denial::RootRoleMissing), 2),
             (grant("ann", "root"), Some(Denial::UserNotFound), 2),
-            // The role root may be given before it exists.
+            // The root role may be granted before it exists.
             (grant("root", "root"), None, 3),
             (grant("root", "root"), None, 3),
             (grant("root", "r"), Some(Denial::RoleNotFound), 3),
@@ -454,7 +454,7 @@ mod tests {
             (Change::UserDelete(text("root")), Some(Denial::UserNotFound), 15),
         ]);
         let ann = draft.state.users.get("ann").unwrap();
-        assert!(ann.roles.is_empty(), "a deleted role is nobody's");
+        assert!(ann.roles.is_empty(), "a deleted role is revoked from its users");
         assert_eq!(ann.since, 12, "another password is another user");
     }
 
@@ -468,7 +468,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_end_with_what_they_stand_for() {
+    fn tokens_are_invalidated_with_their_credentials() {
         let id = token::id;
         let issue = |user: &str, revision, name: &str| Change::TokenIssue {
             user: text(user),
@@ -506,7 +506,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_reads_back() {
+    fn written_data_round_trips() {
         let mut draft = script(vec![
             (user("root"), None, 2),
             (grant("root", "root"), None, 3),

@@ -1,16 +1,16 @@
-//! JSON Web Tokens, in the format of etcd. They are signed, so no member has to remember them.
+//! JSON Web Tokens in etcd's format. They are signed, so members do not need to store them.
 //!
 //! | claim | |
 //! |---|---|
 //! | `username` | the user |
-//! | `revision` | that of users and roles when the password was compared |
-//! | `exp` | when the token ends, in seconds since 1970 UTC |
+//! | `revision` | the auth revision at which the password was verified |
+//! | `exp` | the expiration time, in seconds since the Unix epoch |
 //!
-//! Whoever has the key can make one; members that only have the public key can recognize them. A token of an older
-//! revision is refused, so any change of users or roles has everybody log in again. The algorithm is the one that was
-//! configured, whatever a token says.
+//! Issuing a token requires the private key; verifying one requires only the public key. Tokens with an older
+//! auth revision are rejected, so any change to users or roles forces all clients to log in again.
+//! Verification always uses the configured algorithm, regardless of the token header.
 //!
-//! The caller passes the time in, so that tests and simulations can choose it.
+//! The caller supplies the current time, so that tests and simulations can control it.
 
 use std::str::FromStr;
 
@@ -18,17 +18,18 @@ use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, EncodingKey, Header}
 use key_pair::{JwtKey, Kind, jwt};
 use serde::{Deserialize, Serialize};
 
-/// How tokens are signed.
+/// JWT signing configuration.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Settings {
-    /// The algorithm, as JSON Web Signatures name it: `RS256`, `ES256`, `EdDSA`, `HS256`...
+    /// The JWS algorithm name, such as `RS256`, `ES256`, `EdDSA` or `HS256`.
     pub method: String,
-    /// The public key (PEM), if it is not to be found out from the private one.
+    /// The public key (PEM). Derived from the private key if unset.
     pub public_pem: Option<String>,
-    /// The private key (PEM), or the secret of an `HS` algorithm; members without it recognize tokens and make none.
+    /// The private key (PEM), or the secret of an `HS` algorithm. Without it, a member can verify tokens but
+    /// not issue them.
     pub private_pem: Option<String>,
-    /// Seconds a token is good; 300, as etcd.
+    /// Token lifetime in seconds. The default is 300, as in etcd.
     pub ttl_s: u64,
 }
 
@@ -46,47 +47,48 @@ struct Claims {
     exp: u64,
 }
 
-/// Makes and recognizes tokens.
+/// Signs and verifies tokens.
 pub struct Signer {
     algorithm: Algorithm,
-    signs: Option<EncodingKey>,
-    recognizes: DecodingKey,
+    encoding_key: Option<EncodingKey>,
+    decoding_key: DecodingKey,
     ttl_s: u64,
 }
 
 impl Signer {
-    /// A signer, or why there cannot be one.
+    /// Creates a signer. Fails if the algorithm is unknown or the keys are missing, invalid or mismatched.
     pub fn new(settings: &Settings) -> Result<Self, crate::Error> {
         Self::read(settings).map_err(|detail| crate::Error::Options { option: "auth_token", detail })
     }
 
     fn read(settings: &Settings) -> Result<Self, String> {
         let method = &settings.method;
-        let algorithm = Algorithm::from_str(method)
-            .map_err(|_| format!("{method:?} is not a sign-method that is known"))?;
-        let signs = settings.private_pem.as_deref().map(|pem| Pair::read(algorithm, pem)).transpose()?;
+        let algorithm = Algorithm::from_str(method).map_err(|_| format!("unknown sign-method {method:?}"))?;
+        let encoding_key =
+            settings.private_pem.as_deref().map(|pem| Pair::read(algorithm, pem)).transpose()?;
         let own = settings.public_pem.as_deref().filter(|_| algorithm.family() != AlgorithmFamily::Hmac);
         let own = own.map(|pem| public(algorithm, pem)).transpose()?;
-        let (signs, derived) = signs.map(|pair| (pair.signs, pair.recognizes)).unzip();
-        let recognizes = own.or(derived).ok_or("missing key data: pub-key or priv-key is needed")?;
-        let signer = Self { algorithm, signs, recognizes, ttl_s: settings.ttl_s };
-        if signer.signs.is_some() {
-            let probe = signer.sign("probe", 1, 0).ok_or("the private key does not sign")?;
-            signer.recognize(&probe, 0).ok_or("public and private keys don't match")?;
+        let (encoding_key, derived) = encoding_key.map(|pair| (pair.encoding_key, pair.decoding_key)).unzip();
+        let decoding_key = own.or(derived).ok_or("missing key data: pub-key or priv-key is needed")?;
+        let signer = Self { algorithm, encoding_key, decoding_key, ttl_s: settings.ttl_s };
+        if signer.encoding_key.is_some() {
+            let probe = signer.sign("probe", 1, 0).ok_or("cannot sign with the private key")?;
+            signer.verify(&probe, 0).ok_or("public and private keys don't match")?;
         }
         Ok(signer)
     }
 
-    /// A token for a user; `None` without a private key.
+    /// Issues a token for a user. Returns `None` without a private key.
     pub fn sign(&self, user: &str, revision: u64, now_s: u64) -> Option<String> {
         let exp = now_s.saturating_add(self.ttl_s);
         let claims = Claims { username: user.to_owned(), revision, exp };
-        jwt::sign(&Header::new(self.algorithm), &claims, self.signs.as_ref()?).ok()
+        jwt::sign(&Header::new(self.algorithm), &claims, self.encoding_key.as_ref()?).ok()
     }
 
-    /// User and revision of a token that is good.
-    pub fn recognize(&self, token: &str, now_s: u64) -> Option<(String, u64)> {
-        let Claims { username, revision, exp } = jwt::verify(token, &self.recognizes, self.algorithm).ok()?;
+    /// Verifies a token and returns its user and auth revision, or `None` if it is invalid or expired.
+    pub fn verify(&self, token: &str, now_s: u64) -> Option<(String, u64)> {
+        let Claims { username, revision, exp } =
+            jwt::verify(token, &self.decoding_key, self.algorithm).ok()?;
         (now_s < exp).then_some((username, revision))
     }
 }
@@ -97,10 +99,10 @@ impl std::fmt::Debug for Signer {
     }
 }
 
-/// A private key and the public one that belongs to it.
+/// A signing key and its verification key.
 struct Pair {
-    signs: EncodingKey,
-    recognizes: DecodingKey,
+    encoding_key: EncodingKey,
+    decoding_key: DecodingKey,
 }
 
 impl Pair {
@@ -110,11 +112,11 @@ impl Pair {
             if pem.is_empty() {
                 return Err(wrong(&"the secret is empty"));
             }
-            let (signs, recognizes) = (EncodingKey::from_secret(pem.as_bytes()), pem.as_bytes());
-            return Ok(Self { signs, recognizes: DecodingKey::from_secret(recognizes) });
+            let (encoding_key, decoding_key) = (EncodingKey::from_secret(pem.as_bytes()), pem.as_bytes());
+            return Ok(Self { encoding_key, decoding_key: DecodingKey::from_secret(decoding_key) });
         }
         let JwtKey { kind, private, public } = JwtKey::from_pem(pem).map_err(|error| wrong(&error))?;
-        let (signs, recognizes) = match (kind, algorithm) {
+        let (encoding_key, decoding_key) = match (kind, algorithm) {
             (Kind::Rsa, _) if algorithm.family() == AlgorithmFamily::Rsa => {
                 (EncodingKey::from_rsa_der(&private), DecodingKey::from_rsa_der(&public))
             }
@@ -126,7 +128,7 @@ impl Pair {
             }
             _ => return Err(wrong(&format!("a key of type {kind:?} cannot sign with {algorithm:?}"))),
         };
-        Ok(Self { signs, recognizes })
+        Ok(Self { encoding_key, decoding_key })
     }
 }
 
@@ -135,7 +137,7 @@ fn public(algorithm: Algorithm, pem: &str) -> Result<DecodingKey, String> {
         AlgorithmFamily::Rsa => DecodingKey::from_rsa_pem(pem.as_bytes()),
         AlgorithmFamily::Ec => DecodingKey::from_ec_pem(pem.as_bytes()),
         AlgorithmFamily::Ed => DecodingKey::from_ed_pem(pem.as_bytes()),
-        AlgorithmFamily::Hmac => return Err("pub-key: an HS algorithm has none".to_owned()),
+        AlgorithmFamily::Hmac => return Err("pub-key: not supported with HS algorithms".to_owned()),
     };
     read.map_err(|error| format!("pub-key: {error}"))
 }
@@ -153,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_good_for_its_time_with_its_key_and_algorithm() {
+    fn verification_checks_expiration_key_and_algorithm() {
         let pairs = [
             ("ES256", &rcgen::PKCS_ECDSA_P256_SHA256),
             ("ES384", &rcgen::PKCS_ECDSA_P384_SHA384),
@@ -170,10 +172,10 @@ mod tests {
             let stranger = Signer::new(&settings(method, Some(other.serialize_pem()), None)).unwrap();
             let token = whole.sign("ann", 7, 1000).unwrap();
             for signer in [&whole, &both, &public] {
-                assert_eq!(signer.recognize(&token, 1059), Some(("ann".to_owned(), 7)), "{method}");
-                assert_eq!(signer.recognize(&token, 1060), None, "{method}: its time is over");
+                assert_eq!(signer.verify(&token, 1059), Some(("ann".to_owned(), 7)), "{method}");
+                assert_eq!(signer.verify(&token, 1060), None, "{method}: its time is over");
             }
-            assert_eq!(stranger.recognize(&token, 1000), None, "{method}: another key");
+            assert_eq!(stranger.verify(&token, 1000), None, "{method}: another key");
             assert_eq!(public.sign("ann", 7, 1000), None, "{method}: a public key signs nothing");
             let mismatch = Signer::new(&settings(method, Some(private), Some(other.public_key_pem())))
                 .unwrap_err()
@@ -182,27 +184,27 @@ mod tests {
         }
         let secret = Signer::new(&settings("HS256", Some("secret".to_owned()), None)).unwrap();
         let token = secret.sign("ann", 7, 0).unwrap();
-        assert_eq!(secret.recognize(&token, 0), Some(("ann".to_owned(), 7)));
+        assert_eq!(secret.verify(&token, 0), Some(("ann".to_owned(), 7)));
     }
 
     #[test]
-    fn a_public_key_is_no_secret() {
-        // X3: whoever knows the public key signs with it as if it were a shared secret.
+    fn algorithm_confusion_is_rejected() {
+        // X3: algorithm confusion. An attacker uses the public key as an HMAC secret.
         let pair = key(&rcgen::PKCS_RSA_SHA256);
         let public = pair.public_key_pem();
         let member = Signer::new(&settings("RS256", None, Some(public.clone()))).unwrap();
         let forger = Signer::new(&settings("HS256", Some(public), None)).unwrap();
-        assert_eq!(member.recognize(&forger.sign("root", 7, 0).unwrap(), 0), None);
+        assert_eq!(member.verify(&forger.sign("root", 7, 0).unwrap(), 0), None);
         // {"alg":"none"}.{"username":"root","revision":7,"exp":9999999999}.
         let unsigned = "eyJhbGciOiJub25lIn0.\
                         eyJ1c2VybmFtZSI6InJvb3QiLCJyZXZpc2lvbiI6NywiZXhwIjo5OTk5OTk5OTk5fQ.";
         for token in [unsigned, "", "a.b.c", "a.1"] {
-            assert_eq!(member.recognize(token, 0), None, "{token}");
+            assert_eq!(member.verify(token, 0), None, "{token}");
         }
     }
 
     #[test]
-    fn what_cannot_sign_is_named() {
+    fn invalid_settings_are_reported() {
         let pem = || Some(key(&rcgen::PKCS_ED25519).serialize_pem());
         let cases = [
             (settings("", pem(), None), "sign-method"),

@@ -1,26 +1,26 @@
-//! Sets of keys, as unions of intervals; what etcd calls range permissions.
+//! Key sets represented as unions of intervals, equivalent to etcd's range permissions.
 //!
-//! A request is allowed when the set of its keys is within the union of what the roles of its user grant; which grants
-//! the union is made of does not matter, so adjacent ones count as one, across roles too.
+//! A request is allowed if its keys lie within the union of the ranges granted by the user's roles. Adjacent
+//! grants count as one range, even across roles.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use store_client::KeyRange;
 
-/// `start <= key < end`; without an end, everything from `start` on.
+/// The interval `start <= key < end`, unbounded above if there is no `end`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Span {
-    /// The first key; never empty, as no key is.
+    /// The inclusive start. Never empty, because keys cannot be empty.
     pub start: Bytes,
-    /// The first key after.
+    /// The exclusive end.
     pub end: Option<Bytes>,
 }
 
-/// The least key there is: one zero byte.
+/// The smallest possible key: one zero byte.
 const LEAST: &[u8] = &[0];
 
 impl Span {
-    /// The keys of a range. One that ends before it starts holds no key, and is taken for its first: to be asked for
-    /// nothing must not be a way round being asked.
+    /// Converts a key range. An inverted range is treated as its start key, so that an empty range cannot
+    /// bypass authorization.
     pub fn of(keys: &KeyRange) -> Self {
         match keys {
             KeyRange::Key(key) => Self::point(key),
@@ -45,7 +45,7 @@ fn least(key: &Bytes) -> Bytes {
     if key.is_empty() { Bytes::from_static(LEAST) } else { key.clone() }
 }
 
-/// A set of keys: spans in order that neither overlap nor touch.
+/// A set of keys, stored as sorted spans that are neither overlapping nor adjacent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Set {
     spans: Vec<Span>,
@@ -70,7 +70,7 @@ impl Set {
         Self { spans: merged }
     }
 
-    /// How far the set goes on from a key in it, without a gap; `None` when the key is not in it.
+    /// Returns the end of the span that contains `key`, or `None` if the key is not in the set.
     fn reach(&self, key: &[u8]) -> Option<Reach<'_>> {
         let after = self.spans.partition_point(|span| span.start.as_ref() <= key);
         let span = self.spans.get(after.checked_sub(1)?)?;
@@ -82,12 +82,12 @@ impl Set {
     }
 }
 
-/// Where a set ends that holds a key.
+/// The upper bound of a span.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Reach<'a> {
-    /// Before this key.
+    /// The span ends before this key.
     Until(&'a [u8]),
-    /// Not at all.
+    /// The span is unbounded.
     End,
 }
 
@@ -104,7 +104,7 @@ pub fn cover<'a>(sets: impl Iterator<Item = &'a Set> + Clone, keys: &KeyRange) -
             (None, _) => return false,
             (Some(Reach::End), _) => return true,
             (Some(Reach::Until(reached)), Some(end)) if reached >= end.as_ref() => return true,
-            // What is reached lies behind `at`, so this ends after each span was looked at once.
+            // `reached` is greater than `at`, so the loop visits each span at most once.
             (Some(Reach::Until(reached)), _) => at = reached,
         }
     }
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_is_covered_by_the_union_of_what_is_granted() {
+    fn a_range_is_covered_by_the_union_of_grants() {
         type Case = (&'static [fn() -> KeyRange], fn() -> KeyRange, bool);
         let table: &[Case] = &[
             (&[], || key("a"), false),
@@ -155,20 +155,20 @@ mod tests {
             (&[|| from("\0")], || from(""), true),
             (&[|| from("\0")], || interval("", "z"), true),
             (&[|| interval("\0", "z")], || from("\0"), false),
-            // A range that ends before it starts: as its first key.
+            // An inverted range is treated as its start key.
             (&[|| key("b")], || interval("b", "a"), true),
             (&[|| key("a")], || interval("b", "a"), false),
             (&[|| key("a")], || interval("b", "b"), false),
         ];
-        for (number, (granted, asked, expect)) in table.iter().enumerate() {
+        for (number, (granted, requested, expect)) in table.iter().enumerate() {
             let one = [Set::union(granted.iter().map(|range| Span::of(&range())).collect())];
             let each: Vec<Set> = granted.iter().map(|range| Set::union(vec![Span::of(&range())])).collect();
-            assert_eq!(cover(one.iter(), &asked()), *expect, "case {number} as one set");
-            assert_eq!(cover(each.iter(), &asked()), *expect, "case {number} as a set each");
+            assert_eq!(cover(one.iter(), &requested()), *expect, "case {number} as one set");
+            assert_eq!(cover(each.iter(), &requested()), *expect, "case {number} as a set each");
         }
     }
 
-    /// All keys of up to two letters from a small alphabet that includes both ends of a byte.
+    /// All keys of up to two bytes over a small alphabet that includes 0x00 and 0xff.
     fn universe() -> Vec<Bytes> {
         const LETTERS: [u8; 4] = [0x00, b'a', b'b', 0xff];
         let mut keys: Vec<Bytes> = LETTERS.iter().map(|letter| Bytes::copy_from_slice(&[*letter])).collect();
@@ -189,7 +189,8 @@ mod tests {
         }
     }
 
-    /// Between two neighbours of the universe there are longer keys; each neighbour stands for itself and for them.
+    /// Models a range as a finite set. Each key of the universe represents both itself and the longer keys
+    /// between it and its successor.
     fn stands_for(range: &KeyRange, universe: &[Bytes]) -> BTreeSet<(Bytes, bool)> {
         let mut found = BTreeSet::new();
         for key in universe {
@@ -200,7 +201,7 @@ mod tests {
         found
     }
 
-    /// M20: what is allowed is exactly what a set of keys allows, however the grants are cut.
+    /// M20: authorization matches a plain set of keys, however the grants are split.
     #[test]
     fn covering_agrees_with_sets_of_keys() {
         let universe = universe();
@@ -209,21 +210,21 @@ mod tests {
             let mut random = StdRng::seed_from_u64(seed);
             let granted: Vec<KeyRange> =
                 (0..random.random_range(0..6)).map(|_| random_range(&mut random, &universe)).collect();
-            // An empty grant cannot be made.
+            // Empty ranges cannot be granted.
             let granted: Vec<KeyRange> =
                 granted.into_iter().filter(|range| !stands_for(range, &universe).is_empty()).collect();
             let model: BTreeSet<_> = granted.iter().flat_map(|range| stands_for(range, &universe)).collect();
             let roles: Vec<Set> =
                 granted.chunks(2).map(|role| Set::union(role.iter().map(Span::of).collect())).collect();
             for _ in 0..50 {
-                let asked = random_range(&mut random, &universe);
-                let keys = stands_for(&asked, &universe);
-                let got = cover(roles.iter(), &asked);
+                let requested = random_range(&mut random, &universe);
+                let keys = stands_for(&requested, &universe);
+                let got = cover(roles.iter(), &requested);
                 if keys.is_empty() {
                     continue;
                 }
                 let expect = keys.is_subset(&model);
-                assert_eq!(got, expect, "seed {seed}: {asked:?} with {granted:?}");
+                assert_eq!(got, expect, "seed {seed}: {requested:?} with {granted:?}");
                 *(if expect { &mut allowed } else { &mut refused }) += 1;
             }
         }

@@ -1,25 +1,25 @@
-//! Hashes passwords and checks them. A password itself is never stored.
+//! Password hashing and verification. Plaintext passwords are never stored.
 //!
-//! The function is PBKDF2 with HMAC-SHA-512. A guess costs whoever steals the state as many steps as it cost the user's
-//! login. The record says how many, so a user keeps the number the password was set with.
+//! The algorithm is PBKDF2 with HMAC-SHA-512, so each guess against a stolen database costs as much as a
+//! login. The record stores the iteration count that was in effect when the password was set.
 //!
 //! | bytes | record |
 //! |---|---|
-//! | 1 | function, 1 |
-//! | 4 | number of steps, little endian |
+//! | 1 | algorithm, 1: PBKDF2 |
+//! | 4 | iteration count, little endian |
 //! | 16 | salt |
-//! | 32 | result |
+//! | 32 | hash |
 //!
-//! Users who came along from etcd are recognized by what it made of their passwords, until they get new ones:
+//! Users imported from etcd keep their bcrypt hashes until their passwords change:
 //!
 //! | bytes | record |
 //! |---|---|
-//! | 1 | function, 2: bcrypt |
-//! | 60 | `$2a$`, cost, `$`, salt and result, as etcd has it |
+//! | 1 | algorithm, 2: bcrypt |
+//! | 60 | `$2a$`, cost, `$`, salt and hash, as stored by etcd |
 //!
-//! Hashing takes about a tenth of a second of one core, on purpose. So it happens on the member that takes the call,
-//! never while applying; on threads for blocking work; few at a time, and with a bounded queue: a flood of logins is
-//! slow for those who log in and for nobody else.
+//! Hashing deliberately takes about 100 ms of CPU time. It therefore runs on the member that receives the
+//! request, never in the apply path. It uses blocking threads with limited concurrency and a bounded queue,
+//! so a login flood slows down only logins.
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -34,8 +34,8 @@ use tokio::sync::Semaphore;
 
 use crate::limits::{PASSWORD_STEPS_AT_COST_10, PASSWORDS_WAITING_MAX};
 
-/// Begins what no hash of bcrypt begins with.
-const NOT_ETCDS: &[u8] = b"kontiki:";
+/// Marks non-bcrypt hashes in an etcd snapshot. No bcrypt hash starts with this prefix.
+const NON_BCRYPT_PREFIX: &[u8] = b"kontiki:";
 
 const PBKDF2: u8 = 1;
 const BCRYPT: u8 = 2;
@@ -43,14 +43,14 @@ const SALT_BYTES: usize = 16;
 const RESULT_BYTES: usize = 32;
 const RECORD_BYTES: usize = 1 + 4 + SALT_BYTES + RESULT_BYTES;
 
-/// Least cost, as of etcd's flag `--bcrypt-cost`.
+/// Minimum cost, on the scale of etcd's `--bcrypt-cost` flag.
 pub const COST_MIN: u8 = 4;
-/// Greatest cost.
+/// Maximum cost.
 pub const COST_MAX: u8 = 24;
-/// Cost unless told otherwise, as etcd's.
+/// Default cost, as in etcd.
 pub const COST_DEFAULT: u8 = 10;
 
-/// Steps of the function at a cost; one more doubles them.
+/// Returns the PBKDF2 iteration count for a cost. Each cost increment doubles it.
 pub fn steps(cost: u8) -> NonZeroU32 {
     let cost = u32::from(cost.clamp(COST_MIN, COST_MAX));
     let at_min = PASSWORD_STEPS_AT_COST_10 >> (u32::from(COST_DEFAULT) - u32::from(COST_MIN));
@@ -58,18 +58,18 @@ pub fn steps(cost: u8) -> NonZeroU32 {
     NonZeroU32::new(steps).unwrap_or(NonZeroU32::MIN)
 }
 
-/// What a password is recognized by.
+/// A password hash.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Hashed(Box<[u8]>);
+pub struct PasswordHash(Box<[u8]>);
 
-impl std::fmt::Debug for Hashed {
+impl std::fmt::Debug for PasswordHash {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("***")
     }
 }
 
-impl Hashed {
-    /// Hashes a password with fresh salt. Takes long; see [`Hasher`].
+impl PasswordHash {
+    /// Hashes a password with a fresh salt. CPU-intensive; see [`Hasher`].
     pub fn of(password: &str, steps: NonZeroU32) -> Self {
         let mut record = [0; RECORD_BYTES];
         record[0] = PBKDF2;
@@ -81,30 +81,30 @@ impl Hashed {
         Self(record.into())
     }
 
-    /// Reads what a snapshot of etcd has for a password: a hash of bcrypt, or what [`for_etcd`](Self::for_etcd) made of
-    /// another one.
+    /// Parses the password field of an etcd snapshot: a bcrypt hash, or another hash encoded by
+    /// [`for_etcd`](Self::for_etcd).
     pub fn from_etcd(hash: &[u8]) -> Option<Self> {
-        match hash.strip_prefix(NOT_ETCDS) {
+        match hash.strip_prefix(NON_BCRYPT_PREFIX) {
             Some(record) => Self::decode(record),
             None => Self::decode(&[&[BCRYPT], hash].concat()),
         }
     }
 
-    /// What a snapshot of etcd has for it. etcd recognizes the passwords that came from there; with others nobody logs
-    /// in there until they are set anew.
+    /// Encodes the hash for an etcd snapshot. etcd can verify only the bcrypt hashes that were originally
+    /// imported from etcd. Users with any other hash need a password reset before they can log in to etcd.
     pub fn for_etcd(&self) -> Bytes {
         match self.bcrypt() {
             Some(hash) => Bytes::copy_from_slice(hash.as_bytes()),
-            None => [NOT_ETCDS, &self.0].concat().into(),
+            None => [NON_BCRYPT_PREFIX, &self.0].concat().into(),
         }
     }
 
-    /// Whether etcd can recognize the password.
-    pub fn is_etcds(&self) -> bool {
+    /// Whether this is a bcrypt hash, which etcd can verify.
+    pub fn is_bcrypt(&self) -> bool {
         self.bcrypt().is_some()
     }
 
-    /// Whether it is the hash of a password. Takes long; see [`Hasher`].
+    /// Verifies a password against this hash. CPU-intensive; see [`Hasher`].
     pub fn is_of(&self, password: &str) -> bool {
         if let Some(hash) = self.bcrypt() {
             return bcrypt::verify(password, hash).unwrap_or(false);
@@ -124,12 +124,12 @@ impl Hashed {
         NonZeroU32::new(u32::from_le_bytes(field))
     }
 
-    /// The record.
+    /// Returns the encoded record.
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
 
-    /// Reads a record; `None` if it is none.
+    /// Decodes a record. Returns `None` if it is invalid.
     pub fn decode(record: &[u8]) -> Option<Self> {
         let hashed = Self(record.into());
         let known = match record.first() {
@@ -147,16 +147,16 @@ impl Hashed {
     }
 }
 
-/// Hashes and compares passwords, few at a time.
+/// Hashes and verifies passwords with limited concurrency.
 #[derive(Clone, Debug)]
 pub struct Hasher {
     steps: NonZeroU32,
-    turns: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     waiting: Arc<AtomicUsize>,
     work: Work,
 }
 
-/// Somebody who waits for a turn, or has one.
+/// A guard that counts one queued or running hash operation.
 struct Waiting(Arc<AtomicUsize>);
 
 impl Drop for Waiting {
@@ -166,27 +166,28 @@ impl Drop for Waiting {
 }
 
 impl Hasher {
-    /// A hasher of a cost. It uses at most half of the machine's cores.
+    /// Creates a hasher with the given cost. It uses at most half of the machine's cores.
     pub fn new(cost: u8, work: Work) -> Self {
         let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
         Self {
             steps: steps(cost),
-            turns: Arc::new(Semaphore::new((cores / 2).max(1))),
+            permits: Arc::new(Semaphore::new((cores / 2).max(1))),
             waiting: Arc::default(),
             work,
         }
     }
 
     /// Hashes a password.
-    pub async fn hash(&self, password: String) -> Result<Hashed, Error> {
+    pub async fn hash(&self, password: String) -> Result<PasswordHash, Error> {
         let steps = self.steps;
-        self.run(move || Hashed::of(&password, steps)).await
+        self.run(move || PasswordHash::of(&password, steps)).await
     }
 
-    /// Compares a password. Without anything to compare with it takes as long, so that nobody learns from the time who
-    /// exists.
-    pub async fn compare(&self, hashed: Option<Hashed>, password: String) -> Result<bool, Error> {
-        // Else whoever invents names could keep out those who have one.
+    /// Verifies a password. Takes equally long if `hashed` is `None`, so that timing does not reveal which
+    /// users exist. The exception is a queue that is at least half full, in which case such a request is
+    /// rejected immediately.
+    pub async fn compare(&self, hashed: Option<PasswordHash>, password: String) -> Result<bool, Error> {
+        // Otherwise logins with made-up names could fill the queue and lock out real users.
         if hashed.is_none() && self.waiting.load(Ordering::Relaxed) >= PASSWORDS_WAITING_MAX / 2 {
             return Ok(false);
         }
@@ -195,8 +196,14 @@ impl Hasher {
             Some(hashed) => hashed.is_of(&password),
             None => {
                 let mut result = [0; RESULT_BYTES];
-                let nobody = [0; SALT_BYTES];
-                pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA512, steps, &nobody, password.as_bytes(), &mut result);
+                let dummy_salt = [0; SALT_BYTES];
+                pbkdf2::derive(
+                    pbkdf2::PBKDF2_HMAC_SHA512,
+                    steps,
+                    &dummy_salt,
+                    password.as_bytes(),
+                    &mut result,
+                );
                 false
             }
         })
@@ -210,10 +217,10 @@ impl Hasher {
             return Err(Error::Outage(Outage::Busy));
         }
         let stopped = || Error::Outage(Outage::Stopped);
-        let turn = self.turns.clone().acquire_owned().await.map_err(|_| stopped())?;
-        // The turn ends with the work, even if the caller has gone.
+        let permit = self.permits.clone().acquire_owned().await.map_err(|_| stopped())?;
+        // Hold the permit until hashing finishes, even if the caller is canceled.
         let work = move || {
-            let _turn = turn;
+            let _turn = permit;
             work()
         };
         self.work.run(work).await.map_err(|_| stopped())
@@ -225,36 +232,40 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_password_is_recognized_by_its_hash_alone() {
-        let hashed = Hashed::of("secret", steps(COST_MIN));
+    fn a_password_is_verified_against_its_hash() {
+        let hashed = PasswordHash::of("secret", steps(COST_MIN));
         assert!(hashed.is_of("secret"));
         assert!(!hashed.is_of("Secret") && !hashed.is_of(""));
-        assert_ne!(hashed, Hashed::of("secret", steps(COST_MIN)), "the salt differs");
-        assert_eq!(Hashed::decode(hashed.as_bytes()), Some(hashed.clone()));
+        assert_ne!(hashed, PasswordHash::of("secret", steps(COST_MIN)), "the salt differs");
+        assert_eq!(PasswordHash::decode(hashed.as_bytes()), Some(hashed.clone()));
         assert_eq!(format!("{hashed:?}"), "***");
         let mut other = hashed.as_bytes().to_vec();
         other[0] = 2;
-        assert_eq!(Hashed::decode(&other), None);
-        assert_eq!(Hashed::decode(&hashed.as_bytes()[1..]), None);
+        assert_eq!(PasswordHash::decode(&other), None);
+        assert_eq!(PasswordHash::decode(&hashed.as_bytes()[1..]), None);
         other[..5].copy_from_slice(&[PBKDF2, 0xff, 0xff, 0xff, 0xff]);
-        assert_eq!(Hashed::decode(&other), None, "a record must not be able to hold up a core for minutes");
+        assert_eq!(
+            PasswordHash::decode(&other),
+            None,
+            "a record must not be able to hold up a core for minutes"
+        );
     }
 
     #[test]
     fn passwords_of_etcd_are_recognized() {
-        // Of the package golang.org/x/crypto/bcrypt, with which etcd makes them.
+        // A test vector from golang.org/x/crypto/bcrypt, which etcd uses.
         let hash = b"$2a$10$XajjQvNhvvRt5GSeFk1xFeyqRrsxkhBkUiQeg0dt.wU1qD4aFDcga";
-        let hashed = Hashed::from_etcd(hash).unwrap();
+        let hashed = PasswordHash::from_etcd(hash).unwrap();
         assert!(hashed.is_of("allmine"));
         assert!(!hashed.is_of("allmin") && !hashed.is_of(""));
-        assert!(hashed.is_etcds() && hashed.for_etcd() == hash[..]);
-        assert_eq!(Hashed::decode(hashed.as_bytes()), Some(hashed));
-        let own = Hashed::of("secret", steps(COST_MIN));
-        assert!(!own.is_etcds());
-        assert_eq!(Hashed::from_etcd(&own.for_etcd()), Some(own), "it comes back");
+        assert!(hashed.is_bcrypt() && hashed.for_etcd() == hash[..]);
+        assert_eq!(PasswordHash::decode(hashed.as_bytes()), Some(hashed));
+        let own = PasswordHash::of("secret", steps(COST_MIN));
+        assert!(!own.is_bcrypt());
+        assert_eq!(PasswordHash::from_etcd(&own.for_etcd()), Some(own), "it comes back");
         let costly = [b"$2a$31", &hash[6..]].concat();
         for broken in [&b""[..], &hash[1..], &hash[..59], b"secret", &costly] {
-            assert_eq!(Hashed::from_etcd(broken), None);
+            assert_eq!(PasswordHash::from_etcd(broken), None);
         }
     }
 
@@ -267,11 +278,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_crowd_is_refused_at_once() {
+    async fn a_full_queue_rejects_requests_immediately() {
         let hasher = Hasher::new(COST_MIN, Work::default());
-        let all = hasher.turns.clone().acquire_many_owned(hasher.turns.available_permits() as u32);
-        let turns = all.await.unwrap();
-        let known = Hashed::of("p", steps(COST_MIN));
+        let all = hasher.permits.clone().acquire_many_owned(hasher.permits.available_permits() as u32);
+        let permits = all.await.unwrap();
+        let known = PasswordHash::of("p", steps(COST_MIN));
         let waiting: Vec<_> = (0..PASSWORDS_WAITING_MAX)
             .map(|_| {
                 let (hasher, known) = (hasher.clone(), known.clone());
@@ -281,15 +292,15 @@ mod tests {
         while hasher.waiting.load(Ordering::Relaxed) < PASSWORDS_WAITING_MAX {
             tokio::task::yield_now().await;
         }
-        assert!(!hasher.compare(None, String::new()).await.unwrap(), "nobody knows this one");
+        assert!(!hasher.compare(None, String::new()).await.unwrap(), "the user is unknown");
         let refused = hasher.compare(Some(known), String::new()).await;
         assert!(matches!(refused, Err(Error::Outage(Outage::Busy))));
         waiting.iter().for_each(tokio::task::JoinHandle::abort);
         while hasher.waiting.load(Ordering::Relaxed) > 0 {
             tokio::task::yield_now().await;
         }
-        drop(turns);
+        drop(permits);
         let hashed = hasher.hash("p".to_owned()).await.unwrap();
-        assert!(hasher.compare(Some(hashed), "p".to_owned()).await.unwrap(), "and there is room again");
+        assert!(hasher.compare(Some(hashed), "p".to_owned()).await.unwrap(), "the queue has drained");
     }
 }

@@ -12,14 +12,14 @@ use std::sync::Arc;
 use bincode::{BorrowDecode, Encode};
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::password::Hashed;
+use super::password::PasswordHash;
 use super::state::{Permission, PermissionKind, Role, State, User};
 use super::token::{Token, TokenId};
 use crate::codec;
 use crate::engine::{Batch, Cursor, Reader};
 use crate::mvcc::{Error, layout};
 
-const FACTS: u8 = b'0';
+const METADATA: u8 = b'0';
 const USERS: u8 = b'u';
 const ROLES: u8 = b'r';
 const TOKENS: u8 = b't';
@@ -53,24 +53,24 @@ fn key(part: u8, name: &[u8]) -> Bytes {
 
 fn put(key: Bytes, record: Option<Result<Bytes, codec::Error>>, batch: &mut Batch) {
     match record {
-        Some(record) => batch.put(key, record.expect("what was bounded when it was added fits a record")),
+        Some(record) => batch.put(key, record.expect("size limits were enforced on insertion")),
         None => batch.delete(key),
     }
 }
 
-/// Records whether auth is on, and its revision.
-pub fn write_facts(state: &State, batch: &mut Batch) {
+/// Writes the enabled flag and the auth revision.
+pub fn write_metadata(state: &State, batch: &mut Batch) {
     let mut value = BytesMut::with_capacity(9);
     value.put_u8(u8::from(state.enabled));
     value.put_u64_le(state.revision);
-    batch.put(key(FACTS, b""), value.freeze());
+    batch.put(key(METADATA, b""), value.freeze());
 }
 
-/// Records a user, or that there is none of that name.
+/// Writes a user, or deletes it if `user` is `None`.
 pub fn write_user(name: &str, user: Option<&User>, batch: &mut Batch) {
     let record = user.map(|user| {
         codec::encode(&UserRecord {
-            password: user.password.as_ref().map(Hashed::as_bytes),
+            password: user.password.as_ref().map(PasswordHash::as_bytes),
             roles: user.roles.iter().map(String::as_str).collect(),
             since: user.since,
         })
@@ -78,7 +78,7 @@ pub fn write_user(name: &str, user: Option<&User>, batch: &mut Batch) {
     put(key(USERS, name.as_bytes()), record, batch);
 }
 
-/// Records a role, or that there is none of that name.
+/// Writes a role, or deletes it if `role` is `None`.
 pub fn write_role(name: &str, role: Option<&Role>, batch: &mut Batch) {
     let record = role.map(|role| {
         let permissions = role.permissions().iter();
@@ -89,7 +89,7 @@ pub fn write_role(name: &str, role: Option<&Role>, batch: &mut Batch) {
     put(key(ROLES, name.as_bytes()), record, batch);
 }
 
-/// Records a token, or that it is gone.
+/// Writes a token, or deletes it if `token` is `None`.
 pub fn write_token(id: TokenId, token: Option<&Token>, batch: &mut Batch) {
     let record = token.map(|token| {
         codec::encode(&TokenRecord { user: &token.user, issued: token.issued, renewed: token.renewed })
@@ -97,19 +97,19 @@ pub fn write_token(id: TokenId, token: Option<&Token>, batch: &mut Batch) {
     put(key(TOKENS, &id.0), record, batch);
 }
 
-/// Whether an entry of the engine is a token: those do not survive a restore, as the clients of a cluster do not come
-/// along with its image.
+/// Whether an engine key belongs to a token. A restore drops tokens, because client sessions do not carry
+/// over to the restored cluster.
 pub fn is_token(entry: &[u8]) -> bool {
     entry.starts_with(&[layout::AUTH, TOKENS])
 }
 
-/// The state an engine holds.
+/// Loads the auth state from an engine.
 pub fn read_all(reader: &dyn Reader) -> Result<State, Error> {
     let (lower, upper) = layout::table(layout::AUTH);
     read(reader.cursor(&lower, &upper).as_mut())
 }
 
-/// The same from what a cursor sees of the table of users.
+/// Loads the auth state from a cursor over the auth table.
 pub fn read(cursor: &mut dyn Cursor) -> Result<State, Error> {
     cursor.seek(&[layout::AUTH])?;
     let mut state = State::default();
@@ -124,7 +124,7 @@ fn take(state: &mut State, entry: &[u8], value: &[u8]) -> Result<(), Error> {
     let unknown = || Error::corrupt("auth key", format!("{} bytes", entry.len()));
     let (part, name) = entry.get(1..).and_then(<[u8]>::split_first).ok_or_else(unknown)?;
     match *part {
-        FACTS => (state.enabled, state.revision) = facts(value)?,
+        METADATA => (state.enabled, state.revision) = facts(value)?,
         USERS => {
             state.users.insert(text(name)?, Arc::new(user(value)?));
         }
@@ -148,20 +148,21 @@ fn facts(value: &[u8]) -> Result<(bool, u64), Error> {
     let revision = value.get(1..).and_then(|field| field.try_into().ok()).map(u64::from_le_bytes);
     match (value.first(), revision) {
         (Some(enabled @ (0 | 1)), Some(revision @ 1..=REVISION_MAX)) => Ok((*enabled == 1, revision)),
-        _ => Err(Error::corrupt("auth facts", format!("{value:?}"))),
+        _ => Err(Error::corrupt("auth metadata", format!("{value:?}"))),
     }
 }
 
-/// No store ever counts half as far; and from there on, counting on would overflow.
+/// The maximum valid auth revision. It is unreachable in practice and leaves headroom against overflow.
 pub const REVISION_MAX: u64 = u64::MAX / 2;
 
 fn user(value: &[u8]) -> Result<User, Error> {
     let corrupt = |detail: String| Error::corrupt("user", detail);
     let record: UserRecord<'_> = codec::decode(value).map_err(|error| corrupt(error.to_string()))?;
-    let hashed = |bytes| Hashed::decode(bytes).ok_or_else(|| corrupt("its password".to_owned()));
+    let hashed =
+        |bytes| PasswordHash::decode(bytes).ok_or_else(|| corrupt("invalid password hash".to_owned()));
     let roles: Vec<String> = record.roles.into_iter().map(str::to_owned).collect();
     if !roles.is_sorted() {
-        return Err(corrupt("its roles are not in order".to_owned()));
+        return Err(corrupt("roles are not sorted".to_owned()));
     }
     Ok(User { password: record.password.map(hashed).transpose()?, roles, since: record.since })
 }
@@ -176,7 +177,7 @@ fn role(value: &[u8]) -> Result<Role, Error> {
         if permission.is_valid() {
             Ok(permission)
         } else {
-            Err(corrupt("a permission on nothing".to_owned()))
+            Err(corrupt("permission has an empty key range".to_owned()))
         }
     };
     Ok(Role::new(record.permissions.into_iter().map(permission).collect::<Result<_, _>>()?))

@@ -1,4 +1,4 @@
-//! The value that holds all users, roles and tokens.
+//! The in-memory auth state: all users, roles and tokens.
 
 use std::sync::Arc;
 
@@ -7,23 +7,23 @@ use imbl::OrdMap;
 use store_client::KeyRange;
 
 use super::key_set::{Set, Span};
-use super::password::Hashed;
+use super::password::PasswordHash;
 use super::token::{Token, TokenId};
 use super::{ROOT, key_set};
 
-/// What a permission allows.
+/// The type of access that a permission grants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PermissionKind {
-    /// To read.
+    /// Read access.
     Read,
-    /// To write and delete.
+    /// Write and delete access.
     Write,
-    /// Both.
+    /// Read, write and delete access.
     ReadWrite,
 }
 
 impl PermissionKind {
-    /// The number etcd's protocol has for it; also in records.
+    /// Returns the numeric value used in the etcd protocol and in stored records.
     pub fn number(self) -> u8 {
         match self {
             Self::Read => 0,
@@ -32,7 +32,7 @@ impl PermissionKind {
         }
     }
 
-    /// The kind of a number.
+    /// Converts from the numeric value. Returns `None` if it is unknown.
     pub fn of_number(number: u8) -> Option<Self> {
         match number {
             0 => Some(Self::Read),
@@ -43,19 +43,19 @@ impl PermissionKind {
     }
 }
 
-/// Something a role may do, as it was granted.
+/// A permission on a key range, exactly as granted to a role.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Permission {
-    /// What.
+    /// The type of access.
     pub kind: PermissionKind,
-    /// On which keys: the first.
+    /// The start of the range.
     pub key: Bytes,
-    /// The end, as in etcd's requests: nothing for one key, a zero byte for no end.
+    /// The end of the range, as in etcd requests: empty for a single key, a zero byte for no upper bound.
     pub range_end: Bytes,
 }
 
 impl Permission {
-    /// The keys.
+    /// Returns the key range that the permission covers.
     pub fn keys(&self) -> KeyRange {
         let (key, end) = (self.key.clone(), self.range_end.clone());
         match end.as_ref() {
@@ -65,13 +65,13 @@ impl Permission {
         }
     }
 
-    /// Whether it makes sense: some keys, beginning with one.
+    /// Whether both the start key and the range are non-empty.
     pub fn is_valid(&self) -> bool {
         !self.key.is_empty() && (matches!(self.range_end.as_ref(), [] | [0]) || self.key < self.range_end)
     }
 }
 
-/// A set of permissions with a name.
+/// A named set of permissions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Role {
     permissions: Vec<Permission>,
@@ -80,7 +80,7 @@ pub struct Role {
 }
 
 impl Role {
-    /// A role that may do this.
+    /// Creates a role with the given permissions.
     pub fn new(mut permissions: Vec<Permission>) -> Self {
         permissions.sort_by(|a, b| a.key.cmp(&b.key));
         let union = |without: PermissionKind| {
@@ -91,26 +91,26 @@ impl Role {
         Self { read, write, permissions }
     }
 
-    /// What it may do, in the order of first keys.
+    /// Returns the permissions, sorted by start key.
     pub fn permissions(&self) -> &[Permission] {
         &self.permissions
     }
 }
 
-/// Somebody who may ask.
+/// A user account.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct User {
-    /// What the password is recognized by; none for users who only have certificates.
-    pub password: Option<Hashed>,
-    /// The names of the roles, in order.
+    /// The password hash, or `None` for certificate-only users.
+    pub password: Option<PasswordHash>,
+    /// The names of the user's roles, sorted.
     pub roles: Vec<String>,
-    /// The revision of users and roles at which the user was added or got the present password. What was found out
-    /// about the name before is about somebody else.
+    /// The auth revision at which the user was added or the password last changed. Earlier authentications
+    /// under this name do not apply to this user.
     pub since: u64,
 }
 
 impl User {
-    /// Whether the user may do everything.
+    /// Whether the user has the root role.
     pub fn is_root(&self) -> bool {
         self.has(ROOT)
     }
@@ -121,18 +121,18 @@ impl User {
     }
 }
 
-/// Everything about users. Cheap to clone.
+/// The complete auth state. Cheap to clone.
 #[derive(Clone, Debug, PartialEq)]
 pub struct State {
-    /// Whether callers must be known.
+    /// Whether auth is enabled.
     pub enabled: bool,
-    /// Counter of changes of users and roles, from 1; not the store's revision.
+    /// The auth revision: counts changes to users and roles, starting at 1. Unrelated to the store revision.
     pub revision: u64,
     /// Users by name.
     pub users: OrdMap<String, Arc<User>>,
     /// Roles by name.
     pub roles: OrdMap<String, Arc<Role>>,
-    /// Tokens that are good.
+    /// Valid simple tokens.
     pub tokens: OrdMap<TokenId, Arc<Token>>,
 }
 
@@ -149,13 +149,13 @@ impl Default for State {
 }
 
 impl State {
-    /// Whether the roles of a user, together, allow to read a range.
+    /// Whether the user's roles, combined, grant read access to a range.
     pub fn may_read(&self, user: &User, keys: &KeyRange) -> bool {
         let roles = user.roles.iter().filter_map(|role| self.roles.get(role));
         key_set::cover(roles.map(|role| &role.read), keys)
     }
 
-    /// Whether the roles of a user, together, allow to write to a range.
+    /// Whether the user's roles, combined, grant write access to a range.
     pub fn may_write(&self, user: &User, keys: &KeyRange) -> bool {
         let roles = user.roles.iter().filter_map(|role| self.roles.get(role));
         key_set::cover(roles.map(|role| &role.write), keys)

@@ -1,14 +1,15 @@
-//! Simple tokens: their format, and when they expire.
+//! Format and expiration of simple tokens.
 //!
-//! A token is `RANDOM.INDEX`, as etcd's simple tokens: sixteen letters, and the index of the log entry that issued it.
-//! The index lets a member that is asked with a token it does not know tell whether it is behind. The random part is a
-//! secret; the state knows its SHA-256.
+//! As in etcd, a token has the form `RANDOM.INDEX`: sixteen letters and the index of the log entry that
+//! issued it. The index lets a member that receives an unknown token detect that it is lagging. The random
+//! part is secret, and only its SHA-256 is stored.
 //!
-//! Tokens live like leases: which are good is replicated, only the clock is here. Each member counts from when it
-//! applied the issue or the last renewal. A member that sees a token used proposes its renewal, but not more often than
-//! a few times in its life, and the leader proposes the end of what is overdue; the command names the renewal it knew.
+//! As with leases, the set of valid tokens is replicated and the timers are local. Each member starts a
+//! token's timer when it applies the command that issues or renews the token. A member that sees a token in
+//! use proposes a renewal, at most a few times per TTL. The leader proposes expiring overdue tokens, and that
+//! command includes the last renewal that the leader saw for each token.
 //!
-//! The caller passes the time in, so that tests and simulations can choose it.
+//! The caller supplies the current time, so that tests and simulations can control it.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -18,54 +19,54 @@ use rand::Rng;
 use sha2::{Digest, Sha256};
 use tokio::time::Instant;
 
-use crate::limits::TOKEN_RENEWALS_PER_LIFE;
+use crate::limits::TOKEN_RENEWALS_PER_TTL;
 
-/// What a token is known by.
+/// The SHA-256 of a token's random part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TokenId(pub [u8; 32]);
 
-/// What is known about a token.
+/// The replicated state of a token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Token {
-    /// Whom it stands for.
+    /// The user that the token authenticates.
     pub user: String,
-    /// Index of the log entry that issued it.
+    /// Index of the log entry that issued the token.
     pub issued: u64,
-    /// Index of the last renewal.
+    /// The log index of the last renewal.
     pub renewed: u64,
 }
 
 const LETTERS: &[u8; 52] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
 const LENGTH: usize = 16;
 
-/// The random part of a new token.
+/// Generates the random part of a new token.
 pub fn random() -> String {
     let mut random = rand::rng();
     (0..LENGTH).map(|_| char::from(LETTERS[random.random_range(0..LETTERS.len())])).collect()
 }
 
-/// The text of a token.
+/// Formats a token as `RANDOM.INDEX`.
 pub fn text(random: &str, issued: u64) -> String {
     format!("{random}.{issued}")
 }
 
-/// What a random part is known by.
+/// Derives a token's ID from its random part.
 pub fn id(random: &str) -> TokenId {
     TokenId(Sha256::digest(random.as_bytes()).into())
 }
 
-/// What a token is known by, and the index it was issued at; `None` if it does not look like a token.
+/// Parses a token into its ID and issue index. Returns `None` if it is malformed.
 pub fn parse(text: &str) -> Option<(TokenId, u64)> {
     let (random, issued) = text.split_once('.')?;
     Some((id(random), issued.parse().ok()?))
 }
 
-/// What a command did to a token.
+/// The effect of a command on a token.
 #[derive(Clone, Copy, Debug)]
 pub enum Event {
-    /// It was issued or renewed, at an index.
+    /// The token was issued or renewed at this log index.
     Renewed(TokenId, u64),
-    /// It is gone.
+    /// The token was removed.
     Ended(TokenId),
 }
 
@@ -83,13 +84,13 @@ struct Clock {
 }
 
 impl Deadlines {
-    /// Starts anew with these tokens, each with its full time.
+    /// Replaces all tracked tokens, giving each a full TTL.
     pub fn replace(&self, tokens: impl Iterator<Item = (TokenId, u64)>, now: Instant) {
         let clock = |renewed| Clock { renewed, since: now, used: false };
         *self.tokens.lock() = tokens.map(|(id, renewed)| (id, clock(renewed))).collect();
     }
 
-    /// Takes note of what commands did.
+    /// Updates the deadlines from applied token events.
     pub fn apply(&self, events: &[Event], now: Instant) {
         if events.is_empty() {
             return;
@@ -107,33 +108,34 @@ impl Deadlines {
         }
     }
 
-    /// A token was used.
+    /// Marks a token as used.
     pub fn used(&self, id: TokenId) {
         if let Some(clock) = self.tokens.lock().get_mut(&id) {
             clock.used = true;
         }
     }
 
-    /// Gives every token its full time again: what a new leader does, because renewals may have been lost with the old
-    /// one.
+    /// Resets every token to its full TTL. A new leader calls this because renewals may have been lost with
+    /// the old leader.
     pub fn extend_all(&self, now: Instant) {
         self.tokens.lock().values_mut().for_each(|clock| clock.since = now);
     }
 
-    /// Tokens whose use is to be told, at most `max`.
-    pub fn used_lately(&self, ttl: Duration, now: Instant, max: usize) -> Vec<TokenId> {
-        let patience = ttl / TOKEN_RENEWALS_PER_LIFE;
+    /// Returns up to `max` recently used tokens that are due for renewal.
+    pub fn due_for_renewal(&self, ttl: Duration, now: Instant, max: usize) -> Vec<TokenId> {
+        let renew_after = ttl / TOKEN_RENEWALS_PER_TTL;
         let tokens = self.tokens.lock();
-        let told =
-            tokens.iter().filter(|(_, clock)| clock.used && now.duration_since(clock.since) >= patience);
-        told.map(|(id, _)| *id).take(max).collect()
+        let renewable =
+            tokens.iter().filter(|(_, clock)| clock.used && now.duration_since(clock.since) >= renew_after);
+        renewable.map(|(id, _)| *id).take(max).collect()
     }
 
-    /// Tokens whose time is up, at most `max`, each with its last renewal. One that was used is given the time to be
-    /// renewed.
+    /// Returns up to `max` expired tokens, each with its last renewal index. Tokens used since their last
+    /// renewal are excluded. Unused tokens expire after `ttl` plus one renewal interval, because a use may be
+    /// reported late.
     pub fn due(&self, ttl: Duration, now: Instant, max: usize) -> Vec<(TokenId, u64)> {
         let tokens = self.tokens.lock();
-        let life = ttl + ttl / TOKEN_RENEWALS_PER_LIFE;
+        let life = ttl + ttl / TOKEN_RENEWALS_PER_TTL;
         let due = tokens.iter().filter(|(_, clock)| !clock.used && now.duration_since(clock.since) >= life);
         due.map(|(id, clock)| (*id, clock.renewed)).take(max).collect()
     }
@@ -144,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_has_the_form_of_etcds() {
+    fn the_token_format_matches_etcd() {
         let random = random();
         assert!(random.len() == 16 && random.bytes().all(|byte| byte.is_ascii_alphabetic()), "{random}");
         assert_eq!(parse(&text(&random, 42)), Some((id(&random), 42)));
@@ -155,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_end_when_nobody_uses_them() {
+    fn idle_tokens_expire() {
         const TTL: Duration = Duration::from_secs(30);
         let start = Instant::now();
         let after = |seconds| start + Duration::from_secs(seconds);
@@ -163,12 +165,12 @@ mod tests {
         let deadlines = Deadlines::default();
         deadlines.apply(&[Event::Renewed(idle, 1), Event::Renewed(used, 2)], start);
         deadlines.used(used);
-        assert_eq!(deadlines.used_lately(TTL, after(9), 9), [], "a renewal is not worth it yet");
-        assert_eq!(deadlines.used_lately(TTL, after(10), 9), [used]);
-        assert_eq!(deadlines.due(TTL, after(39), 9), [], "the last use may have been told late");
+        assert_eq!(deadlines.due_for_renewal(TTL, after(9), 9), [], "a renewal is not worth it yet");
+        assert_eq!(deadlines.due_for_renewal(TTL, after(10), 9), [used]);
+        assert_eq!(deadlines.due(TTL, after(39), 9), [], "the last use may have been reported late");
         assert_eq!(deadlines.due(TTL, after(40), 9), [(idle, 1)]);
         deadlines.apply(&[Event::Renewed(used, 7), Event::Ended(idle)], after(40));
-        assert_eq!(deadlines.used_lately(TTL, after(60), 9), [], "it was told");
+        assert_eq!(deadlines.due_for_renewal(TTL, after(60), 9), [], "already renewed");
         assert_eq!(deadlines.due(TTL, after(80), 9), [(used, 7)]);
         deadlines.extend_all(after(80));
         assert_eq!(deadlines.due(TTL, after(100), 9), []);

@@ -1,9 +1,9 @@
-//! Reads files of [bbolt](https://github.com/etcd-io/bbolt), the database of etcd: buckets of sorted keys and values,
-//! in a tree of pages.
+//! Reads [bbolt](https://github.com/etcd-io/bbolt) files, etcd's database format: buckets of sorted keys and
+//! values in a tree of pages.
 //!
 //! | offset | bytes | page |
 //! |---|---|---|
-//! | 0 | 8 | its number; the page begins at this multiple of the page size |
+//! | 0 | 8 | page number; the file offset is this number times the page size |
 //! | 8 | 2 | kind: 1 branch, 2 leaf, 4 meta, 16 freelist |
 //! | 10 | 2 | number of elements |
 //! | 12 | 4 | overflow: how many of the next pages belong to this one |
@@ -12,22 +12,22 @@
 //! | bytes | element of a branch | | bytes | element of a leaf |
 //! |---|---|---|---|---|
 //! | 4 | distance from this element to the key | | 4 | 1 for a bucket, 0 for a value |
-//! | 4 | bytes of the key | | 4 | distance from this element to the key, which the value follows |
-//! | 8 | number of the page below | | 4, 4 | bytes of the key and of the value |
+//! | 4 | key length | | 4 | distance from this element to the key, which the value follows |
+//! | 8 | child page number | | 4, 4 | key and value lengths |
 //!
-//! | offset | bytes | meta, in pages 0 and 1; the one with the later transaction counts |
+//! | offset | bytes | meta, in pages 0 and 1; the one with the later transaction wins |
 //! |---|---|---|
 //! | 16 | 4, 4, 4, 4 | magic number, version 2, page size, flags |
 //! | 32 | 8, 8 | page of the root bucket, a counter |
 //! | 48 | 8, 8, 8 | page of the freelist, number of pages, transaction |
-//! | 72 | 8 | FNV-1a over the 56 bytes before |
+//! | 72 | 8 | FNV-1a of the preceding 56 bytes |
 //!
-//! The value of a bucket is its page and a counter, 8 bytes each. If the page is 0, the bucket is inline: its only page
-//! follows. Numbers are little endian.
+//! A bucket's value is its root page number and a counter, 8 bytes each. Page number 0 marks an inline
+//! bucket, whose only page follows. Integers are little-endian.
 //!
-//! A file may be damaged or made by an attacker. So it is checked that each page is read at most once and lies in the
-//! file, and that its keys are in order and do not overlap. Reading a file takes no more time than its length allows,
-//! and no more memory than [`BOLT_PAGE_BYTES_MAX`] and the branches above a page.
+//! A file may be corrupt or malicious. The reader therefore checks that each page is read at most once and
+//! lies within the file, and that its keys are sorted and do not overlap. Time is bounded by the file size,
+//! and memory by [`BOLT_PAGE_BYTES_MAX`] plus the ancestor branch pages.
 
 pub mod write;
 
@@ -38,15 +38,15 @@ use bytes::{Buf, Bytes};
 use super::Error;
 use crate::limits::{BOLT_BRANCH_BYTES_MAX, BOLT_BUCKETS_MAX, BOLT_DEPTH_MAX, BOLT_PAGE_BYTES_MAX};
 
-/// Bytes of a page before its elements.
+/// Size of the page header.
 const HEADER_BYTES: usize = 16;
 const ELEMENT_BYTES: usize = 16;
-/// The kinds of pages.
+/// Page types.
 const BRANCH: u16 = 1;
 const LEAF: u16 = 2;
 const META: u16 = 4;
 const FREE: u16 = 16;
-/// The flag of an entry that is a bucket.
+/// The flag that marks a leaf entry as a bucket.
 const IS_BUCKET: u32 = 1;
 
 /// The magic number of a meta page.
@@ -56,14 +56,14 @@ const VERSION: u32 = 2;
 const META_BYTES: usize = 64;
 const BUCKET_BYTES: usize = 16;
 
-/// Page sizes that exist: those of operating systems, and those that tests of bbolt use.
+/// Accepted page sizes. Covers those used by operating systems and by bbolt's tests.
 const PAGE_BYTES: std::ops::RangeInclusive<u32> = 512..=1 << 24;
 
-/// A file. Each bucket can be read once, in the order of its keys.
+/// A bbolt file reader. Each bucket can be read once, in key order.
 pub struct Bolt<R> {
     input: R,
     meta: Meta,
-    /// How many pages were not read yet.
+    /// The number of pages not yet read.
     left: u64,
 }
 
@@ -75,12 +75,12 @@ struct Meta {
     transaction: u64,
 }
 
-/// Where a bucket's entries are.
+/// The location of a bucket's entries.
 #[derive(Clone, Debug)]
 pub enum Bucket {
-    /// In a tree with this page as its root.
+    /// A tree rooted at this page.
     Page(u64),
-    /// In a page that is the value of the bucket, at this offset of the file.
+    /// A page stored inline in the bucket's value, with its file offset.
     Inline(u64, Bytes),
 }
 
@@ -89,7 +89,7 @@ impl Bucket {
     fn into_owned(self) -> Result<Self, Error> {
         match self {
             Self::Inline(offset, bytes) if bytes.len() as u64 > BOLT_BRANCH_BYTES_MAX => {
-                Err(damaged(offset, "a bucket is too long to stand in a page"))
+                Err(damaged(offset, "inline bucket is too large"))
             }
             Self::Inline(offset, bytes) => Ok(Self::Inline(offset, Bytes::copy_from_slice(&bytes))),
             Self::Page(number) => Ok(Self::Page(number)),
@@ -97,12 +97,12 @@ impl Bucket {
     }
 }
 
-/// What a bucket has under a key.
+/// The item stored under a key in a bucket.
 #[derive(Clone, Debug)]
 pub enum Item {
     /// A value.
     Value(Bytes),
-    /// A bucket inside of it.
+    /// A nested bucket.
     Bucket(Bucket),
 }
 
@@ -114,7 +114,7 @@ impl<R: Read + Seek> Bolt<R> {
     /// Reads the meta pages.
     pub fn open(mut input: R) -> Result<Self, Error> {
         let first = meta_at(&mut input, 0)?;
-        // If the first meta page is damaged, the page size is not known, and with it the offset of the second.
+        // If the first meta page is corrupt, the page size is unknown, and so is the offset of the second.
         let sizes = first.map_or(PAGE_BYTES, |first| first.page_bytes..=first.page_bytes);
         let mut newest = first;
         let mut size = *sizes.start();
@@ -123,16 +123,16 @@ impl<R: Read + Seek> Bolt<R> {
             newest = newest.into_iter().chain(found).max_by_key(|meta| meta.transaction);
             size *= 2;
         }
-        let meta = newest.ok_or_else(|| damaged(0, "it is neither an image nor a snapshot of etcd"))?;
+        let meta = newest.ok_or_else(|| damaged(0, "file is neither an image nor a snapshot of etcd"))?;
         let length = input.seek(SeekFrom::End(0)).map_err(failed(0))?;
         let bolt = Self { input, meta, left: meta.pages };
         if bolt.bytes() > length {
-            return Err(damaged(length, format!("it ends too early: it had {} bytes", bolt.bytes())));
+            return Err(damaged(length, format!("file is truncated: expected {} bytes", bolt.bytes())));
         }
         Ok(bolt)
     }
 
-    /// Bytes of all pages. The file may be longer.
+    /// Returns the total size of all pages in bytes. The file may be longer.
     pub fn bytes(&self) -> u64 {
         self.meta.pages.saturating_mul(self.meta.page_bytes.into())
     }
@@ -148,8 +148,8 @@ impl<R: Read + Seek> Bolt<R> {
                     // Copied, because a slice would keep the whole page in memory.
                     found.push((Bytes::copy_from_slice(&name), bucket.into_owned()?));
                 }
-                Item::Bucket(_) => return Err(damaged(0, "there are too many buckets")),
-                Item::Value(_) => return Err(damaged(0, "there is a value outside of all buckets")),
+                Item::Bucket(_) => return Err(damaged(0, "too many buckets")),
+                Item::Value(_) => return Err(damaged(0, "value outside any bucket")),
             }
         }
         Ok(found)
@@ -167,9 +167,9 @@ impl<R: Read + Seek> Bolt<R> {
     fn page(&mut self, number: u64) -> Result<Page, Error> {
         let page_bytes = u64::from(self.meta.page_bytes);
         let offset = number.saturating_mul(page_bytes);
-        // The first two are the meta pages.
+        // Pages 0 and 1 are the meta pages.
         if !(2..self.meta.pages).contains(&number) {
-            return Err(damaged(0, format!("page {number} is named, of {}", self.meta.pages)));
+            return Err(damaged(0, format!("page {number} is out of range ({} pages)", self.meta.pages)));
         }
         let mut bytes = vec![0; self.meta.page_bytes as usize];
         read_at(&mut self.input, offset, &mut bytes).map_err(failed(offset))?;
@@ -177,19 +177,19 @@ impl<R: Read + Seek> Bolt<R> {
         let (own, _kind, _count, more) =
             (header.get_u64_le(), header.get_u16_le(), header.get_u16_le(), u64::from(header.get_u32_le()));
         if own != number {
-            return Err(damaged(offset, format!("page {number} says that it is page {own}")));
+            return Err(damaged(offset, format!("page {number} has page number {own} in its header")));
         }
         let length = (1 + more) * page_bytes;
         if number + more >= self.meta.pages || length > BOLT_PAGE_BYTES_MAX {
-            return Err(damaged(offset, format!("a page claims {length} bytes")));
+            return Err(damaged(offset, format!("invalid page length of {length} bytes")));
         }
         self.left = self
             .left
             .checked_sub(1 + more)
-            .ok_or_else(|| damaged(offset, "pages are in more than one place"))?;
+            .ok_or_else(|| damaged(offset, "pages are referenced more than once"))?;
         if more > 0 {
             let first = bytes.len();
-            bytes.resize(usize::try_from(length).expect("it is bounded"), 0);
+            bytes.resize(usize::try_from(length).expect("the length is bounded"), 0);
             read_at(&mut self.input, offset + page_bytes, &mut bytes[first..]).map_err(failed(offset))?;
         }
         Page::new(offset, bytes.into())
@@ -236,7 +236,7 @@ fn fnv(bytes: &[u8]) -> u64 {
         .fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3))
 }
 
-/// A page, and how far it was read.
+/// A page with a read position.
 #[derive(Debug)]
 struct Page {
     offset: u64,
@@ -244,7 +244,7 @@ struct Page {
     is_leaf: bool,
     count: usize,
     next: usize,
-    /// The first byte that the next key may have.
+    /// The minimum valid offset of the next key.
     free: usize,
 }
 
@@ -258,7 +258,9 @@ impl Page {
         let is_leaf = match kind {
             LEAF => true,
             BRANCH if bytes.len() as u64 <= BOLT_BRANCH_BYTES_MAX => false,
-            _ => return Err(damaged(offset, format!("a page of kind {kind} and {} bytes", bytes.len()))),
+            _ => {
+                return Err(damaged(offset, format!("invalid page of type {kind} and {} bytes", bytes.len())));
+            }
         };
         if free > bytes.len() || (count == 0 && !is_leaf) {
             return Err(damaged(offset, format!("a page of {} bytes has {count} elements", bytes.len())));
@@ -274,7 +276,7 @@ impl Page {
         is_there.then(|| (at, self.bytes.slice(at..at + ELEMENT_BYTES)))
     }
 
-    /// The key or value of an element, given its distance from the element and its length.
+    /// Reads an element's key or value: `length` bytes at offset `distance` from the element.
     fn named(&mut self, element: usize, distance: u32, length: u64) -> Result<(u64, Bytes), Error> {
         let start = element + distance as usize;
         let end = usize::try_from(length).ok().and_then(|length| start.checked_add(length));
@@ -283,7 +285,7 @@ impl Page {
                 self.free = end;
                 Ok((self.offset + start as u64, self.bytes.slice(start..end)))
             }
-            None => Err(damaged(self.offset + element as u64, "an element names what is not its own")),
+            None => Err(damaged(self.offset + element as u64, "element data is out of bounds or overlaps")),
         }
     }
 
@@ -318,14 +320,14 @@ impl Page {
 /// The entries of a bucket.
 pub struct Entries<'f, R> {
     file: &'f mut Bolt<R>,
-    /// The pages from the root to the present leaf.
+    /// The pages from the root to the current leaf.
     path: Vec<Page>,
     last: Option<Bytes>,
 }
 
 impl<R: Read + Seek> Entries<'_, R> {
     /// The next entry.
-    #[expect(clippy::should_implement_trait, reason = "an iterator would go on after an error")]
+    #[expect(clippy::should_implement_trait, reason = "an iterator would continue after an error")]
     pub fn next(&mut self) -> Result<Option<(Bytes, Item)>, Error> {
         while let Some(page) = self.path.last_mut() {
             let offset = page.offset;
@@ -343,7 +345,7 @@ impl<R: Read + Seek> Entries<'_, R> {
             match page.below()? {
                 None => drop(self.path.pop()),
                 Some(_) if self.path.len() >= BOLT_DEPTH_MAX => {
-                    return Err(damaged(offset, "pages are too deep below each other"));
+                    return Err(damaged(offset, "page tree is too deep"));
                 }
                 Some(number) => {
                     let below = self.file.page(number)?;
@@ -362,14 +364,14 @@ mod tests {
     use super::*;
     use crate::fuzzing::etcd::{Bucket, database};
 
-    /// Everything in a file.
+    /// Reads all entries of a file as (bucket, key, value).
     fn read(file: &[u8]) -> Result<Vec<(Bytes, Bytes, Bytes)>, Error> {
         let mut bolt = Bolt::open(Cursor::new(file))?;
         let mut found = Vec::new();
         for (name, bucket) in bolt.buckets()? {
             let mut entries = bolt.entries(&bucket)?;
             while let Some((key, item)) = entries.next()? {
-                // None was written there, but a bit may say so.
+                // The test writes no nested buckets, but a flipped bit can produce one.
                 let Item::Value(value) = item else { return Err(damaged(0, "a bucket in a bucket")) };
                 found.push((name.clone(), key, value));
             }
@@ -392,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_is_read_in_order() {
+    fn entries_are_read_in_order() {
         let (buckets, file) = file();
         let written = buckets.into_iter().flat_map(|(name, entries)| {
             entries.into_iter().map(move |(key, value)| (Bytes::from(name), key.into(), value.into()))
@@ -414,7 +416,7 @@ mod tests {
     }
 
     #[test]
-    fn no_cut_and_no_flipped_bit_is_a_panic() {
+    fn truncation_and_bit_flips_do_not_panic() {
         let (_, file) = file();
         let expected = read(&file).unwrap();
         for at in 0..file.len() {
@@ -427,9 +429,9 @@ mod tests {
     }
 
     #[test]
-    fn a_page_is_read_once_however_often_it_is_named() {
+    fn page_cycles_are_rejected() {
         let (_, file) = file();
-        // Each branch names itself, again and again.
+        // Make every element of a branch page point back to that page.
         let pages = (2..file.len() / 512).map(|page| page * 512);
         let branches = pages.filter(|at| file[at + 8..at + 10] == BRANCH.to_le_bytes());
         let mut changed = 0;

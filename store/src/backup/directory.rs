@@ -1,17 +1,17 @@
-//! A directory of backups; each is complete, but files that are the same in several of them are stored once.
+//! A backup directory. Every backup is a full backup, but identical files are stored only once.
 //!
 //! ```text
 //! lock
-//! files/<SHA-256 in hex>          a file of the engine, once, however many backups have it
-//! backups/<name>.json             what a backup consists of; written last, so a backup is there or not
+//! files/<SHA-256 in hex>          an engine file, shared by all backups that contain it
+//! backups/<name>.json             the manifest; written last, so a backup appears atomically
 //! ```
 //!
-//! RocksDB never changes a file once it is written, so most files of a backup are there from the one before. A file
-//! that has the name, size, time and inode that it had then is not even read again. Old backups are removed as a whole,
-//! and a file is removed with the last backup that has it.
+//! RocksDB files are immutable, so most files of a backup already exist from the previous one. A file with
+//! unchanged name, size, mtime and inode is not read again. Old backups are removed as a whole, and a file is
+//! removed with the last backup that references it.
 //!
-//! Each member writes backups of itself to its own disk, whether or not it leads. So a backup needs no network and no
-//! majority, and survives the loss of all other members.
+//! Every member, leader or follower, backs up to its own disk. A backup therefore needs neither the network
+//! nor a quorum, and survives the loss of all other members.
 
 use std::collections::{BTreeSet, HashMap};
 use std::fs::{self, File};
@@ -33,79 +33,79 @@ use crate::{data_dir, private_files};
 
 const FORMAT: u32 = 1;
 
-/// What a backup consists of.
+/// The metadata and file list of a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Manifest {
-    /// Version of this record.
+    /// The manifest format version.
     pub format: u32,
-    /// The cluster.
+    /// The ID of the source cluster.
     pub cluster_id: u64,
-    /// The member.
+    /// The ID of the source member.
     pub member_id: u64,
-    /// When it was made, in milliseconds since 1970 UTC.
+    /// Creation time, in milliseconds since the Unix epoch.
     pub made_unix_ms: u64,
-    /// The newest revision in it.
+    /// The newest revision in the backup.
     pub revision: i64,
-    /// The oldest that can be restored.
+    /// The oldest revision that can be restored.
     pub compacted: i64,
-    /// The files of the engine.
+    /// The storage engine files in this backup.
     pub files: Vec<Part>,
 }
 
-/// A file of a backup.
+/// A file in a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Part {
-    /// Its name in the engine.
+    /// The file name in the engine's directory.
     pub name: String,
-    /// Bytes.
+    /// The file size in bytes.
     pub size: u64,
-    /// SHA-256 in hex; its name here.
+    /// The hex-encoded SHA-256, which is also the file name in the backup directory.
     pub sha256: String,
-    /// The inode and the time of the last change that the file had on the member's disk. The next backup recognizes it
-    /// by them.
+    /// The inode and mtime (seconds, nanoseconds) of the source file. The next backup uses them to detect
+    /// unchanged files.
     pub place: (u64, i64, i64),
 }
 
-/// Which backups are kept.
+/// The backup retention policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Retention {
-    /// The newest so many.
+    /// Keep this many of the newest backups.
     Count(usize),
-    /// Those younger than so many seconds, and always the newest.
+    /// Keep backups younger than this many seconds, and always the newest.
     Seconds(u64),
 }
 
-/// What a backup cost.
+/// A summary of a completed backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Made {
-    /// Its name.
+pub struct BackupSummary {
+    /// The name of the backup.
     pub name: String,
-    /// The newest revision in it.
+    /// The newest revision in the backup.
     pub revision: i64,
-    /// Bytes of all its files.
+    /// Total size of the backup's files in bytes.
     pub bytes: u64,
-    /// Bytes of the files that no earlier backup had.
+    /// Size in bytes of the files not shared with an earlier backup.
     pub bytes_new: u64,
-    /// Backups that retention removed.
+    /// The number of backups removed by the retention policy.
     pub removed: usize,
 }
 
-/// A directory of backups. No other process can use it meanwhile.
+/// An open backup directory, locked against other processes.
 pub struct Directory {
     root: PathBuf,
     _lock: File,
 }
 
 impl Directory {
-    /// Opens or creates a directory.
+    /// Opens or creates a backup directory.
     pub fn open(root: &Path) -> Result<Self, Error> {
         let lock = data_dir::lock(root).map_err(|error| Error::Refused(error.to_string()))?;
         for part in ["files", "backups"] {
             let path = root.join(part);
-            // Pruning would delete the files in the link's target.
+            // Reject symlinks, because pruning would delete files in the link's target.
             if path.is_symlink() {
                 return Err(Error::Refused(format!("{} is a symbolic link", path.display())));
             }
@@ -114,11 +114,11 @@ impl Directory {
         Ok(Self { root: root.to_owned(), _lock: lock })
     }
 
-    /// Opens one that is there already.
+    /// Opens an existing backup directory.
     pub fn existing(root: &Path) -> Result<Self, Error> {
         if !root.join("backups").is_dir() {
             let detail = format!(
-                "{} is no directory of --backup-dir: there is no folder of backups in it",
+                "{} is not a backup directory (--backup-dir): it has no backups subdirectory",
                 root.display()
             );
             return Err(Error::Refused(detail));
@@ -126,12 +126,12 @@ impl Directory {
         Self::open(root)
     }
 
-    /// Names of the backups, the oldest first.
+    /// Returns the backup names, oldest first.
     pub fn names(&self) -> Result<Vec<String>, Error> {
         let path = self.root.join("backups");
         let mut names = Vec::new();
-        for entry in fs::read_dir(&path).map_err(Error::file("look into", &path))? {
-            let entry = entry.map_err(Error::file("look into", &path))?;
+        for entry in fs::read_dir(&path).map_err(Error::file("list", &path))? {
+            let entry = entry.map_err(Error::file("list", &path))?;
             let name = entry.file_name().to_string_lossy().into_owned();
             names.extend(name.strip_suffix(".json").map(str::to_owned));
         }
@@ -139,7 +139,7 @@ impl Directory {
         Ok(names)
     }
 
-    /// What a backup consists of.
+    /// Reads and validates the manifest of a backup.
     pub fn manifest(&self, name: &str) -> Result<Manifest, Error> {
         let path = self.manifest_path(name);
         let content = fs::read(&path).map_err(Error::file("read", &path))?;
@@ -163,20 +163,20 @@ impl Directory {
         self.root.join("files").join(sha256)
     }
 
-    /// Adds a backup of the state of a member. The database makes its files in `scratch` first, which is empty or
-    /// missing, and is removed afterwards. `check_room` is given the number of new bytes, and may refuse the backup.
-    /// Blocks. Fails if the member ends meanwhile.
+    /// Backs up a member's state. The engine first writes a checkpoint to `scratch`, which must be empty or
+    /// absent and is removed afterward. `check_space` receives the number of new bytes and may reject the
+    /// backup. Blocks, and fails if the member shuts down in the meantime.
     pub fn back_up(
         &self,
         machine: &Machine,
         origin: Origin,
         scratch: &Path,
-        check_room: impl FnOnce(u64) -> Result<(), Error>,
-    ) -> Result<Made, Error> {
+        check_space: impl FnOnce(u64) -> Result<(), Error>,
+    ) -> Result<BackupSummary, Error> {
         remove(scratch)?;
         let made = machine.engine().checkpoint(scratch, &meta::revisions_key()).map_err(Error::from);
         let ends = || machine.is_ending();
-        let added = made.and_then(|now| self.copy_files(scratch, now.as_deref(), origin, check_room, &ends));
+        let added = made.and_then(|now| self.copy_files(scratch, now.as_deref(), origin, check_space, &ends));
         remove(scratch)?;
         added
     }
@@ -186,14 +186,15 @@ impl Directory {
         image: &Path,
         now: Option<&[u8]>,
         origin: Origin,
-        check_room: impl FnOnce(u64) -> Result<(), Error>,
+        check_space: impl FnOnce(u64) -> Result<(), Error>,
         ends: &dyn Fn() -> bool,
-    ) -> Result<Made, Error> {
+    ) -> Result<BackupSummary, Error> {
         let revisions = now.map(meta::decode_revisions).transpose()?.unwrap_or_default();
         let known = self.known(origin.member_id)?;
         let found = list(image)?;
-        let is_new = |(name, place, size): &&Seen| !known.contains_key(&(name.clone(), *place, *size));
-        check_room(found.iter().filter(is_new).map(|(_, _, size)| size).sum())?;
+        let is_new =
+            |(name, place, size): &&FileIdentity| !known.contains_key(&(name.clone(), *place, *size));
+        check_space(found.iter().filter(is_new).map(|(_, _, size)| size).sum())?;
         let (mut files, mut bytes, mut bytes_new) = (Vec::new(), 0, 0);
         for (name, place, size) in found {
             let sha256 = match known.get(&(name.clone(), place, size)) {
@@ -210,7 +211,7 @@ impl Directory {
         let (revision, compacted) = (revisions.current, revisions.compacted);
         let manifest =
             Manifest { format: FORMAT, cluster_id, member_id, made_unix_ms, revision, compacted, files };
-        // After all that are here, whatever the clock said then.
+        // The name must sort after all existing backups, even if the clock went backward.
         let newest = self.names()?.last().and_then(|name| stamp(name));
         let after = newest.map_or(0, |newest| newest.saturating_add(1));
         let name = format!("{:014}-{revision}", made_unix_ms.max(after));
@@ -219,13 +220,13 @@ impl Directory {
         let mut draft = Draft::create(&self.manifest_path(&name))?;
         draft.write(&content)?;
         draft.finish()?;
-        Ok(Made { name, revision, bytes, bytes_new, removed: 0 })
+        Ok(BackupSummary { name, revision, bytes, bytes_new, removed: 0 })
     }
 
-    /// The hashes of files that the last backup of this member has, by what the next backup recognizes them by.
-    fn known(&self, member_id: u64) -> Result<HashMap<Seen, String>, Error> {
+    /// Returns the hashes of the files in this member's last backup, keyed by file identity.
+    fn known(&self, member_id: u64) -> Result<HashMap<FileIdentity, String>, Error> {
         let Some(newest) = self.names()?.pop() else { return Ok(HashMap::new()) };
-        // If the last backup cannot be read, all files are copied anew.
+        // If the last backup is unreadable, copy all files again.
         let Ok(manifest) = self.manifest(&newest) else { return Ok(HashMap::new()) };
         if manifest.member_id != member_id {
             return Ok(HashMap::new());
@@ -237,7 +238,7 @@ impl Directory {
         Ok(here.map(|part| ((part.name, part.place, part.size), part.sha256)).collect())
     }
 
-    /// Copies a file, unless one with its content is here.
+    /// Copies a file into the directory under its content hash, and returns the hash.
     fn copy(&self, from: &Path, ends: &dyn Fn() -> bool) -> Result<String, Error> {
         let draft_path = self.root.join("files").join("copy");
         let mut source = File::open(from).map_err(Error::file("open", from))?;
@@ -247,7 +248,7 @@ impl Directory {
         let mut buffer = vec![0; BACKUP_COPY_BYTES];
         loop {
             if ends() {
-                return Err(Error::Refused("the member ends".to_owned()));
+                return Err(Error::Refused("the member is shutting down".to_owned()));
             }
             let count = source.read(&mut buffer).map_err(Error::file("read", from))?;
             if count == 0 {
@@ -262,15 +263,15 @@ impl Directory {
         Ok(sha256)
     }
 
-    /// Removes the backups that are not to be kept, and the files that no other has. Returns how many.
+    /// Removes expired backups and unreferenced files. Returns the number of backups removed.
     pub fn retain(&self, retention: Retention, now_unix_ms: u64) -> Result<usize, Error> {
         let names = self.names()?;
         let keep = match retention {
             Retention::Count(count) => count.max(1),
             Retention::Seconds(seconds) => {
                 let oldest = now_unix_ms.saturating_sub(seconds.saturating_mul(1000));
-                // Only one is removed at a time, because a clock that jumps ahead for a moment makes all of them look
-                // old.
+                // Remove at most one backup at a time, because a brief forward clock jump makes all of them
+                // look old.
                 self.younger(&names, oldest).max(names.len().saturating_sub(1)).max(1)
             }
         };
@@ -280,15 +281,16 @@ impl Directory {
             fs::remove_file(&path).map_err(Error::file("remove", &path))?;
         }
         sync_directory(&self.root.join("backups"))?;
-        // A backup that failed may have left files, too.
+        // Also remove any files left by failed backups.
         self.sweep()?;
         Ok(gone.len())
     }
 
-    /// How many of the newest were made at a time or after.
+    /// Counts the newest backups created at or after `oldest_unix_ms`.
     fn younger(&self, names: &[String], oldest_unix_ms: u64) -> usize {
         for (younger, name) in names.iter().rev().enumerate() {
-            // A backup is never younger than those after it. One that says so was made while the clock was ahead.
+            // Stop at the first expired backup. If an earlier backup has a later timestamp, it was created
+            // while the clock was ahead, so it is expired too.
             if self.manifest(name).is_ok_and(|manifest| manifest.made_unix_ms < oldest_unix_ms) {
                 return younger;
             }
@@ -302,16 +304,16 @@ impl Directory {
         for name in self.names()? {
             match self.manifest(&name) {
                 Ok(manifest) => used.extend(manifest.files.into_iter().map(|part| part.sha256)),
-                // Whatever belongs to it may be among the files.
+                // Any of the files might belong to the unreadable backup.
                 Err(error) => {
-                    tracing::warn!(name, %error, "a backup cannot be read: no files are removed");
+                    tracing::warn!(name, %error, "cannot read a backup manifest; skipping removal of unreferenced files");
                     return Ok(());
                 }
             }
         }
         let files = self.root.join("files");
-        for entry in fs::read_dir(&files).map_err(Error::file("look into", &files))? {
-            let entry = entry.map_err(Error::file("look into", &files))?;
+        for entry in fs::read_dir(&files).map_err(Error::file("list", &files))? {
+            let entry = entry.map_err(Error::file("list", &files))?;
             if !used.contains(entry.file_name().to_string_lossy().as_ref()) {
                 fs::remove_file(entry.path()).map_err(Error::file("remove", &entry.path()))?;
             }
@@ -319,8 +321,8 @@ impl Directory {
         Ok(())
     }
 
-    /// Reads all files of all backups and compares them with their hashes; calls `found` with what is wrong. Returns
-    /// the number of backups that are whole.
+    /// Verifies the hashes of all files in all backups and calls `found` for each problem. Returns the number
+    /// of intact backups.
     pub fn verify(&self, mut found: impl FnMut(&str, String)) -> Result<usize, Error> {
         let mut checked: HashMap<String, Option<String>> = HashMap::new();
         let mut whole = 0;
@@ -346,13 +348,13 @@ impl Directory {
         Ok(whole)
     }
 
-    /// Checks a file, and returns what is wrong with it. A damaged file is renamed: else the next backup would take it
-    /// for the good file of the member, which has the same name and length. The next backup copies that one, and with
-    /// it all backups that share the file are whole again.
+    /// Verifies a backup file and returns the problem, if any. A corrupt file is renamed so that the next
+    /// backup does not reuse it. The next backup then copies the intact original from the member's database,
+    /// which repairs all backups that share the file.
     fn check_or_set_aside(&self, part: &Part) -> Option<String> {
         let wrong = self.check(part).err()?;
         let path = self.file_path(&part.sha256);
-        // This fails if the file is missing or the disk is read-only.
+        // Best effort: the rename fails if the file is missing or the disk is read-only.
         drop(fs::rename(&path, path.with_extension("damaged")));
         Some(wrong)
     }
@@ -382,7 +384,8 @@ impl Directory {
         }
     }
 
-    /// Turns a backup into an image, by way of a scratch directory on a disk with room for both.
+    /// Converts a backup to a snapshot file at `image`. `scratch` must be on a disk with space for both the
+    /// backup and the snapshot file.
     pub fn image(&self, name: &str, image: &Path, scratch: &Path) -> Result<Header, Error> {
         let manifest = self.manifest(name)?;
         remove(scratch)?;
@@ -408,21 +411,21 @@ impl Directory {
     }
 }
 
-/// When a backup was made, as its name has it.
+/// Parses the timestamp in a backup name.
 fn stamp(name: &str) -> Option<u64> {
     name.split('-').next()?.parse().ok()
 }
 
-/// Name; inode and time of the last change; size.
-type Seen = (String, (u64, i64, i64), u64);
+/// Identifies an unchanged file by name, (inode, mtime) and size.
+type FileIdentity = (String, (u64, i64, i64), u64);
 
-fn list(image: &Path) -> Result<Vec<Seen>, Error> {
+fn list(image: &Path) -> Result<Vec<FileIdentity>, Error> {
     let mut found = Vec::new();
-    for entry in fs::read_dir(image).map_err(Error::file("look into", image))? {
-        let entry = entry.map_err(Error::file("look into", image))?;
-        let metadata = entry.metadata().map_err(Error::file("look at", &entry.path()))?;
+    for entry in fs::read_dir(image).map_err(Error::file("list", image))? {
+        let entry = entry.map_err(Error::file("list", image))?;
+        let metadata = entry.metadata().map_err(Error::file("stat", &entry.path()))?;
         let name = entry.file_name().to_string_lossy().into_owned();
-        // The log and the lock of RocksDB are no part of the state.
+        // RocksDB's info log and lock file are not part of the state.
         if metadata.is_file() && name != "LOCK" && !name.starts_with("LOG") {
             found.push((name, (metadata.ino(), metadata.mtime(), metadata.mtime_nsec()), metadata.len()));
         }
@@ -450,7 +453,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_backup_made_while_the_clock_was_ahead_is_not_the_newest_for_ever() {
+    fn a_future_dated_backup_does_not_stay_the_newest() {
         const HOUR_MS: u64 = 3_600_000;
         let scratch = tempfile::tempdir().unwrap();
         let engine = engine::open(&scratch.path().join("state"), false).unwrap();

@@ -1,36 +1,36 @@
-//! Writes the state of a member as an [image](super::image).
+//! Exports a member's state as a [snapshot file](super::image).
 
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
 use super::Error;
-use super::image::{Encoder, Header, Measure};
+use super::image::{Encoder, Header, SizeCounter};
 use crate::engine::{Cursor, Reader};
 use crate::mvcc::hash::Content;
 use crate::mvcc::layout;
 use crate::mvcc::meta::{self, Revisions};
 
-/// Whose state it is, and when.
+/// The source and creation time of an image.
 #[derive(Clone, Copy, Debug)]
 pub struct Origin {
-    /// The cluster.
+    /// The ID of the source cluster.
     pub cluster_id: u64,
-    /// The member.
+    /// The ID of the source member.
     pub member_id: u64,
-    /// Milliseconds since 1970 UTC.
+    /// Creation time, in milliseconds since the Unix epoch.
     pub made_unix_ms: u64,
 }
 
-/// Takes the next bytes of an image and how many follow; may end the export.
+/// A callback that receives the next chunk of an exported snapshot and the number of bytes remaining. It can
+/// abort the export by returning `Break`.
 pub type Sink<'s> = dyn FnMut(Bytes, u64) -> ControlFlow<()> + 's;
 
-/// Above every key of every table.
+/// An upper bound for the keys of all tables.
 pub(super) const END: [u8; 1] = [0xff];
 
-/// Hands the image of what a reader sees now to `sink`, piece by piece. `None` when the sink ended it. Reads the state
-/// twice, because the header says how long the image is and what its hash is; what is written meanwhile is not
-/// seen. Blocks.
+/// Streams a point-in-time snapshot image of `reader` to `sink`. Returns `None` if the sink aborts. Reads the
+/// state twice, because the header contains the image's length and hash. Blocks the calling thread.
 pub fn export(reader: &dyn Reader, origin: Origin, sink: &mut Sink<'_>) -> Result<Option<Header>, Error> {
     meta::check_format(reader)?;
     let mut cursor = reader.scan_cursor(b"", &END);
@@ -57,11 +57,11 @@ pub fn export(reader: &dyn Reader, origin: Origin, sink: &mut Sink<'_>) -> Resul
     Ok(Some(header))
 }
 
-/// The first reading: everything that the header says.
+/// Computes the header in a first pass over the state.
 fn survey(cursor: &mut dyn Cursor, origin: Origin) -> Result<Header, Error> {
     let Revisions { current: revision, compacted } = current_revisions(cursor)?;
     let mut content = Content::new(compacted, revision);
-    let mut measure = Measure::default();
+    let mut measure = SizeCounter::default();
     let mut entries = 0;
     visit(cursor, &mut |key, value| {
         entries += 1;
@@ -76,7 +76,7 @@ fn survey(cursor: &mut dyn Cursor, origin: Origin) -> Result<Header, Error> {
     Ok(Header { cluster_id, member_id, revision, compacted, made_unix_ms, entries, keys, bytes, hash })
 }
 
-/// The newest and the compacted revision that a cursor over all tables sees.
+/// Reads the current and compacted revisions through `cursor`, which must span all tables.
 pub(super) fn current_revisions(cursor: &mut dyn Cursor) -> Result<Revisions, Error> {
     let key = meta::revisions_key();
     cursor.seek(&key)?;
@@ -88,7 +88,7 @@ pub(super) fn current_revisions(cursor: &mut dyn Cursor) -> Result<Revisions, Er
 
 type Visit<'v> = dyn FnMut(&[u8], &[u8]) -> Result<ControlFlow<()>, Error> + 'v;
 
-/// Calls `take` with every entry that belongs into an image.
+/// Calls `take` for every entry that belongs in an image.
 fn visit(cursor: &mut dyn Cursor, take: &mut Visit<'_>) -> Result<(), Error> {
     let position = meta::position_key();
     cursor.seek(b"")?;

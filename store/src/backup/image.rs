@@ -1,4 +1,4 @@
-//! The format of an image: the file of a snapshot or backup.
+//! The image format, used for snapshot and backup files.
 //!
 //! | offset | bytes | header |
 //! |---|---|---|
@@ -6,20 +6,20 @@
 //! | 8 | 4 | version of this format, 1 |
 //! | 12 | 4 | version of the layout of the entries, [`meta::FORMAT`] |
 //! | 16 | 8 | cluster id |
-//! | 24 | 8 | id of the member whose state it is |
+//! | 24 | 8 | source member id |
 //! | 32 | 8 | revision |
 //! | 40 | 8 | compacted revision |
-//! | 48 | 8 | when it was made, milliseconds since 1970 UTC |
+//! | 48 | 8 | creation time, milliseconds since the Unix epoch |
 //! | 56 | 8 | number of entries |
 //! | 64 | 8 | number of keys that exist at the revision |
-//! | 72 | 8 | bytes of the whole image |
-//! | 80 | 4 | hash of the content at the revision, as HashKV answers it |
+//! | 72 | 8 | total image size |
+//! | 80 | 4 | content hash at the revision, as returned by HashKV |
 //! | 84 | 4 | CRC-32C of bytes 0 to 84 |
 //!
 //! | offset | bytes | each chunk, from byte 88 on |
 //! |---|---|---|
-//! | 0 | 4 | length of what follows the checksum; 0 ends the chunks |
-//! | 4 | 4 | CRC-32C of the number of the chunk (u64) and of what follows |
+//! | 0 | 4 | payload length; 0 marks the last chunk |
+//! | 4 | 4 | CRC-32C of the chunk number (u64) and the payload |
 //! | 8 | n | whole entries: key length u32, value length u32, key, value; in key order throughout the image |
 //!
 //! | bytes | trailer |
@@ -27,9 +27,9 @@
 //! | 0 to 511 | zeros up to a multiple of 512 |
 //! | 32 | SHA-256 of everything before |
 //!
-//! Numbers are little endian. The entries are those of all tables of [`mvcc`](crate::mvcc) but what Raft stored: its
-//! position belongs to a log that the image does not have. That the length is 32 more than a multiple of 512 is how
-//! etcdctl knows a snapshot with a checksum, so `etcdctl snapshot save` saves images too.
+//! Numbers are little endian. An image contains all [`mvcc`](crate::mvcc) tables except the Raft position,
+//! which refers to a log that is not included. etcdctl recognizes a checksummed snapshot by a length of 32
+//! modulo 512, so `etcdctl snapshot save` can also save images.
 
 use std::io::Read;
 
@@ -40,42 +40,42 @@ use super::Error;
 use crate::limits::{IMAGE_CHUNK_BYTES, IMAGE_CHUNK_BYTES_MAX};
 use crate::mvcc::meta;
 
-/// The first bytes.
+/// The magic number at the start of an image.
 pub const MAGIC: &[u8; 8] = b"KNTKIMG\n";
 const FORMAT: u32 = 1;
 
-/// Bytes of the header.
+/// The header size in bytes.
 pub const HEADER_BYTES: usize = 88;
 const CHUNK_HEADER_BYTES: u64 = 8;
 const ENTRY_HEADER_BYTES: usize = 8;
 const ALIGNMENT: u64 = 512;
 const DIGEST_BYTES: u64 = 32;
 
-/// What an image says about itself.
+/// The metadata at the start of an image.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Header {
-    /// The cluster it comes from.
+    /// The ID of the source cluster.
     pub cluster_id: u64,
-    /// The member whose state it is.
+    /// The ID of the source member.
     pub member_id: u64,
-    /// The newest revision in it.
+    /// The newest revision in the image.
     pub revision: i64,
-    /// The oldest revision it can be restored at.
+    /// The oldest revision that can be restored.
     pub compacted: i64,
-    /// When it was made, in milliseconds since 1970 UTC.
+    /// Creation time, in milliseconds since the Unix epoch.
     pub made_unix_ms: u64,
     /// Number of entries.
     pub entries: u64,
-    /// Keys that exist at the revision.
+    /// The number of keys at `revision`.
     pub keys: u64,
-    /// Bytes of the whole image.
+    /// The total image size in bytes.
     pub bytes: u64,
-    /// Hash of the content at the revision.
+    /// Hash of the contents at the snapshot's revision.
     pub hash: u32,
 }
 
 impl Header {
-    /// The header's bytes.
+    /// Encodes the header, including its checksum.
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::with_capacity(HEADER_BYTES);
         out.put_slice(MAGIC);
@@ -99,7 +99,7 @@ impl Header {
         let damaged = |offset, detail: String| Err(Error::Damaged { offset, detail });
         let mut fields = &bytes[..];
         if !bytes.starts_with(MAGIC) {
-            return damaged(0, "it is not an image of a kontiki store".to_owned());
+            return damaged(0, "not an image of a kontiki store".to_owned());
         }
         fields.advance(MAGIC.len());
         let (format, layout) = (fields.get_u32_le(), fields.get_u32_le());
@@ -130,14 +130,14 @@ impl Header {
     }
 }
 
-/// Adds up how long an image will be.
+/// Computes the size of an image without encoding it.
 #[derive(Debug, Default)]
-pub struct Measure {
+pub struct SizeCounter {
     filled: usize,
     bytes: u64,
 }
 
-impl Measure {
+impl SizeCounter {
     /// Counts an entry.
     pub fn entry(&mut self, key: &[u8], value: &[u8]) {
         let length = entry_bytes(key, value);
@@ -154,7 +154,7 @@ impl Measure {
         }
     }
 
-    /// The bytes of the whole image.
+    /// Returns the total image size in bytes.
     pub fn finish(mut self) -> u64 {
         self.close();
         let end = HEADER_BYTES as u64 + self.bytes + CHUNK_HEADER_BYTES;
@@ -162,7 +162,7 @@ impl Measure {
     }
 }
 
-/// Turns entries into the bytes of an image.
+/// Encodes entries as an image.
 #[derive(Debug, Default)]
 pub struct Encoder {
     payload: BytesMut,
@@ -172,12 +172,12 @@ pub struct Encoder {
 }
 
 impl Encoder {
-    /// The first bytes.
+    /// Encodes the header. Must be called first.
     pub fn header(&mut self, header: &Header) -> Bytes {
         self.seen(header.encode())
     }
 
-    /// Takes an entry; gives back the chunk before it when that is full.
+    /// Adds an entry. Returns the previous chunk if it is full.
     pub fn entry(&mut self, key: &[u8], value: &[u8]) -> Option<Bytes> {
         let length = |bytes: &[u8]| u32::try_from(bytes.len()).expect("keys and values are below 4 GiB");
         let full = is_full(self.payload.len(), entry_bytes(key, value)).then(|| self.chunk());
@@ -188,7 +188,7 @@ impl Encoder {
         full
     }
 
-    /// The last bytes.
+    /// Returns the remaining chunks and the trailer.
     pub fn finish(mut self) -> Bytes {
         let mut out = BytesMut::new();
         if !self.payload.is_empty() {
@@ -231,8 +231,8 @@ fn chunk_crc(number: u64, payload: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&number.to_le_bytes()), payload)
 }
 
-/// Reads an image from its first byte to its last. Nothing in it is believed before its checksum was compared; that
-/// the image is whole is known once [`Decoder::chunk`] has returned `None`.
+/// Reads an image sequentially, verifying each checksum before using the data. The image as a whole is
+/// verified only once [`Decoder::chunk`] returns `None`.
 pub struct Decoder<R> {
     input: R,
     header: Header,
@@ -252,17 +252,17 @@ impl<R: Read> Decoder<R> {
         Ok(decoder)
     }
 
-    /// What the image says about itself.
+    /// Returns the image header.
     pub fn header(&self) -> Header {
         self.header
     }
 
-    /// Where the next byte is.
+    /// Returns the offset of the next byte to read.
     pub fn offset(&self) -> u64 {
         self.offset
     }
 
-    /// The entries of the next chunk; `None` at the end, when the whole image was compared with its hash.
+    /// Returns the entries of the next chunk, or `None` at the end, after verifying the image's SHA-256.
     pub fn chunk(&mut self) -> Result<Option<Vec<(Bytes, Bytes)>>, Error> {
         let start = self.offset;
         let damaged = |detail: String| Error::Damaged { offset: start, detail };
@@ -296,14 +296,14 @@ impl<R: Read> Decoder<R> {
         self.fill(&mut expected)?;
         let damaged = |detail: &str| Error::Damaged { offset: self.offset, detail: detail.to_owned() };
         if digest.as_slice() != expected {
-            return Err(damaged("the whole does not match its SHA-256"));
+            return Err(damaged("the image does not match its SHA-256"));
         }
         if self.offset != self.header.bytes {
-            return Err(damaged(&format!("it ends here and not at byte {}", self.header.bytes)));
+            return Err(damaged(&format!("expected the image to end at byte {}", self.header.bytes)));
         }
         match self.input.read(&mut [0]) {
             Ok(0) => Ok(()),
-            Ok(_) => Err(damaged("something follows the end")),
+            Ok(_) => Err(damaged("unexpected trailing data")),
             Err(error) => Err(damaged(&format!("reading failed: {error}"))),
         }
     }
@@ -313,7 +313,7 @@ impl<R: Read> Decoder<R> {
         while filled < buffer.len() {
             let offset = self.offset + filled as u64;
             match self.input.read(&mut buffer[filled..]) {
-                Ok(0) => return Err(Error::Damaged { offset, detail: "it ends too early".to_owned() }),
+                Ok(0) => return Err(Error::Damaged { offset, detail: "file is truncated".to_owned() }),
                 Ok(count) => filled += count,
                 Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
                 Err(error) => {
@@ -349,7 +349,7 @@ mod tests {
     fn image(count: usize) -> (Header, Vec<u8>) {
         let value = vec![7; 1000];
         let entries: Vec<_> = (0..count).map(|number| format!("{number:06}")).collect();
-        let mut measure = Measure::default();
+        let mut measure = SizeCounter::default();
         entries.iter().for_each(|key| measure.entry(key.as_bytes(), &value));
         let header = Header {
             cluster_id: 1,
@@ -381,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn an_image_is_as_long_as_it_says_and_reads_back() {
+    fn an_image_has_its_declared_length_and_round_trips() {
         for count in [0, 1, 2000] {
             let (header, bytes) = image(count);
             assert_eq!(bytes.len() as u64, header.bytes);
@@ -393,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn any_flipped_bit_and_any_cut_is_found() {
+    fn bit_flips_and_truncation_are_detected() {
         let (_, bytes) = image(3);
         for at in 0..bytes.len() {
             let mut flipped = bytes.clone();

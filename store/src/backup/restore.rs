@@ -1,23 +1,23 @@
-//! Restores an image into the data directory of a member of a new cluster.
+//! Restores a snapshot file into a member data directory for a new cluster.
 //!
 //! ```text
 //! verify the image ──► write the state beside the target ──► flush, read back, compare the hash ──► member.json ──► rename
 //! ```
 //!
-//! The directory appears under its name by one rename, when everything in it is durable: a crash before leaves a
-//! hidden directory beside it, which the next attempt empties.
+//! The directory is renamed into place once all of its content is durable. An earlier crash leaves a hidden
+//! sibling directory, which the next attempt empties.
 //!
-//! What is changed on the way in:
+//! A restore changes the state as follows:
 //!
-//! | | |
+//! | state | effect of the restore |
 //! |---|---|
-//! | revision | the image's newest plus a bump, so that no revision the old cluster has shown is assigned again, even those after the image was made |
-//! | compacted | the same: whoever watched or cached the old cluster is told that its revision is gone |
-//! | at an older revision | what was written later is left out; a key whose lease has ended since is kept without it; a key whose value of then was purged is left out |
-//! | leases | keep their time to live and start over |
-//! | time index, and what clients had compacted of the past | dropped when history is, see above |
-//! | users and roles | as in the image, whatever the moment; auth stays on if it was |
-//! | tokens | dropped |
+//! | current revision | Set to the snapshot's newest revision plus `bump`. The bump avoids reusing revisions of the old cluster, including those written after the snapshot was taken. |
+//! | compacted revision | Set to the new current revision, so that watches and caches from the old cluster get a compaction error. Unchanged if the newest revision is restored with neither `bump` nor `mark_compacted`. |
+//! | keys, when restoring an older revision | Later writes are dropped. A key whose lease has since expired is kept without a lease. A key whose value was purged is dropped. |
+//! | leases | Restart with their full TTL. |
+//! | time index, and retained history below the compacted revision | Dropped if the restore sets the compacted revision. |
+//! | users and roles | Copied from the snapshot, regardless of the restore point. If auth was enabled, it stays enabled. |
+//! | auth tokens | Dropped. |
 
 use std::collections::{BTreeMap, HashSet};
 use std::fs;
@@ -37,43 +37,44 @@ use crate::mvcc::layout::{self, LeaseRecord, Version};
 use crate::mvcc::meta::{self, Revisions};
 use crate::mvcc::times;
 
-/// Revisions by which a restored cluster is ahead of its image unless told otherwise: at a thousand writes each second,
-/// what a cluster makes in eleven days after its image was made.
+/// The default amount by which a restore increases the revision. Enough for an old cluster that served 1,000
+/// writes per second for eleven days after the snapshot was taken.
 pub const BUMP_DEFAULT: i64 = 1_000_000_000;
 
-/// Which moment of the image to restore.
+/// The point in the image's history to restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Moment {
-    /// The newest.
+pub enum PointInTime {
+    /// The newest revision.
     Newest,
-    /// As it was at a revision.
+    /// The state at a revision.
     Revision(i64),
-    /// As it was at a time, in milliseconds since 1970 UTC.
+    /// The state at a time, in milliseconds since the Unix epoch.
     UnixMs(u64),
 }
 
-/// What to restore, and as what.
+/// The parameters of a restore.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// The image.
+    /// The path of the image.
     pub image: PathBuf,
-    /// The directory to make; must not exist or be empty.
+    /// The data directory to create. Must be absent or empty.
     pub data_dir: PathBuf,
-    /// The member's name; among `members`.
+    /// This member's name. Must be in `members`.
     pub name: String,
-    /// All members of the new cluster: name and peer URL.
+    /// The peer URL of each member of the new cluster, by name.
     pub members: BTreeMap<String, String>,
-    /// The token they will be started with.
+    /// The cluster token that the members will be started with.
     pub cluster_token: String,
-    /// Which moment.
-    pub moment: Moment,
-    /// By how much the revision grows; [`BUMP_DEFAULT`].
+    /// The point in history to restore.
+    pub moment: PointInTime,
+    /// The amount added to the revision. See [`BUMP_DEFAULT`].
     pub bump: i64,
-    /// Whether history ends here. It always does with a bump or an older moment.
+    /// Whether to mark all earlier revisions as compacted. They are always marked if the revision is bumped,
+    /// or if the restore point is older than the snapshot's newest revision.
     pub mark_compacted: bool,
 }
 
-/// What came of it.
+/// The result of a restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Restored {
     /// The image's header.
@@ -82,31 +83,31 @@ pub struct Restored {
     pub restored: i64,
     /// The revision the cluster starts at.
     pub revision: i64,
-    /// The new cluster.
+    /// The ID of the new cluster.
     pub cluster_id: u64,
-    /// The member.
+    /// The ID of the new member.
     pub member_id: u64,
-    /// Keys that exist.
+    /// The number of live keys.
     pub keys: u64,
-    /// Hash of the content at the revision it starts at; the same on every member.
+    /// The content hash at the starting revision. Identical on all members.
     pub hash: u32,
 }
 
-/// Restores. Blocks. After a failure or a crash nothing stands under the target's name.
+/// Runs a restore. Blocks. A failure or crash leaves nothing at the target path.
 pub fn run(plan: &Plan) -> Result<Restored, Error> {
     check(plan)?;
-    // A directory cannot take the place of a link to one.
+    // Resolve symlinks, because a directory cannot be renamed over one.
     let data_dir = fs::canonicalize(&plan.data_dir).unwrap_or_else(|_| plan.data_dir.clone());
     let device = |path: &Path| fs::metadata(path).map(|found| found.dev()).ok();
     if device(&data_dir).is_some_and(|own| device(parent(&data_dir)) != Some(own)) {
-        let detail = format!("{} is a mount point: name a directory in it", data_dir.display());
+        let detail = format!("{} is a mount point: specify a directory inside it", data_dir.display());
         return Err(Error::Refused(detail));
     }
-    let seen = survey(&plan.image)?;
-    let at = revision(plan.moment, &seen)?;
+    let summary = survey(&plan.image)?;
+    let at = revision(plan.moment, &summary)?;
     let draft = draft_of(&data_dir)?;
     let lock = lock(&draft)?;
-    let restored = write(plan, &seen, at, &draft)?;
+    let restored = write(plan, &summary, at, &draft)?;
     sync_directory(&draft)?;
     drop(lock);
     file::rename(&draft, &data_dir)?;
@@ -116,14 +117,14 @@ pub fn run(plan: &Plan) -> Result<Restored, Error> {
 fn check(plan: &Plan) -> Result<(), Error> {
     let refuse = |detail: String| Err(Error::Refused(detail));
     if plan.bump < 0 {
-        return refuse("revisions only grow: the bump must not be negative".to_owned());
+        return refuse("the revision bump must not be negative".to_owned());
     }
     if !plan.members.contains_key(&plan.name) {
         return refuse(format!("{} is not among the members {:?}", plan.name, plan.members));
     }
     match fs::read_dir(&plan.data_dir) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
-        Err(error) => Err(Error::file("look into", &plan.data_dir)(error)),
+        Err(error) => Err(Error::file("list", &plan.data_dir)(error)),
         Ok(mut entries) => match entries.next() {
             None => Ok(()),
             Some(_) => refuse(format!("{} is not empty", plan.data_dir.display())),
@@ -131,17 +132,17 @@ fn check(plan: &Plan) -> Result<(), Error> {
     }
 }
 
-/// What the first reading of the image finds.
-struct Seen {
+/// The result of the first pass over the image.
+struct ImageSummary {
     header: Header,
-    /// The oldest revision it has, whether or not clients had compacted it.
+    /// The oldest revision in the image, including history that clients have compacted.
     oldest: i64,
     leases: HashSet<i64>,
     times: BTreeMap<u64, i64>,
 }
 
-/// Reads the whole image before anything is written.
-fn survey(image: &Path) -> Result<Seen, Error> {
+/// Verifies and summarizes the entire snapshot before the restore writes anything.
+fn survey(image: &Path) -> Result<ImageSummary, Error> {
     let (mut leases, mut times, mut oldest) = (HashSet::new(), BTreeMap::new(), 0);
     let header = file::verify(image, |key, value| {
         match key.first() {
@@ -155,20 +156,20 @@ fn survey(image: &Path) -> Result<Seen, Error> {
         }
         Ok(())
     })?;
-    Ok(Seen { header, oldest, leases, times })
+    Ok(ImageSummary { header, oldest, leases, times })
 }
 
-/// The revision of a moment, if the image holds it.
-fn revision(moment: Moment, seen: &Seen) -> Result<i64, Error> {
-    let (Header { revision: newest, made_unix_ms, .. }, oldest) = (seen.header, seen.oldest.max(1));
+/// Resolves a restore point to a revision. Fails if the image does not contain it.
+fn revision(moment: PointInTime, summary: &ImageSummary) -> Result<i64, Error> {
+    let (Header { revision: newest, made_unix_ms, .. }, oldest) = (summary.header, summary.oldest.max(1));
     let at = match moment {
-        Moment::Newest => return Ok(newest),
-        Moment::Revision(revision) => revision,
-        Moment::UnixMs(time) if time >= made_unix_ms => newest,
-        Moment::UnixMs(time) => {
-            let at = seen.times.range(..=time).next_back().map(|(_, revision)| *revision);
+        PointInTime::Newest => return Ok(newest),
+        PointInTime::Revision(revision) => revision,
+        PointInTime::UnixMs(time) if time >= made_unix_ms => newest,
+        PointInTime::UnixMs(time) => {
+            let at = summary.times.range(..=time).next_back().map(|(_, revision)| *revision);
             at.filter(|at| *at >= oldest).ok_or_else(|| {
-                let oldest = seen.times.iter().find(|(_, revision)| **revision >= oldest);
+                let oldest = summary.times.iter().find(|(_, revision)| **revision >= oldest);
                 let oldest = oldest.map_or(made_unix_ms, |(time, _)| *time);
                 let show = crate::clock::show;
                 Error::Refused(format!(
@@ -186,9 +187,9 @@ fn revision(moment: Moment, seen: &Seen) -> Result<i64, Error> {
 }
 
 fn draft_of(data_dir: &Path) -> Result<PathBuf, Error> {
-    let name = data_dir
-        .file_name()
-        .ok_or_else(|| Error::Refused(format!("{} cannot be made: it has no name", data_dir.display())))?;
+    let name = data_dir.file_name().ok_or_else(|| {
+        Error::Refused(format!("cannot create {}: the path has no final component", data_dir.display()))
+    })?;
     let above = parent(data_dir);
     fs::create_dir_all(above).map_err(Error::file("create", above))?;
     let mut draft = std::ffi::OsString::from(".");
@@ -197,12 +198,12 @@ fn draft_of(data_dir: &Path) -> Result<PathBuf, Error> {
     Ok(data_dir.with_file_name(draft))
 }
 
-/// Makes the draft's directory ours and empty.
+/// Creates, locks and empties the temporary directory.
 fn lock(draft: &Path) -> Result<fs::File, Error> {
     crate::private_files::create_work_dir(draft).map_err(Error::file("create", draft))?;
     let lock = data_dir::lock(draft).map_err(|error| Error::Refused(error.to_string()))?;
-    for entry in fs::read_dir(draft).map_err(Error::file("look into", draft))? {
-        let entry = entry.map_err(Error::file("look into", draft))?;
+    for entry in fs::read_dir(draft).map_err(Error::file("list", draft))? {
+        let entry = entry.map_err(Error::file("list", draft))?;
         let path = entry.path();
         let removed = match entry.file_type() {
             Ok(kind) if kind.is_dir() => fs::remove_dir_all(&path),
@@ -215,8 +216,8 @@ fn lock(draft: &Path) -> Result<fs::File, Error> {
     Ok(lock)
 }
 
-fn write(plan: &Plan, seen: &Seen, at: i64, draft: &Path) -> Result<Restored, Error> {
-    let image = seen.header;
+fn write(plan: &Plan, summary: &ImageSummary, at: i64, draft: &Path) -> Result<Restored, Error> {
+    let image = summary.header;
     let cluster = RestoredCluster::new(&plan.cluster_token, &plan.members, &origin_of(plan, &image, at));
     let identity = cluster.identity(&plan.name).ok_or_else(|| Error::Refused("not a member".to_owned()))?;
     let ends = plan.mark_compacted || plan.bump > 0 || at < image.revision;
@@ -232,7 +233,7 @@ fn write(plan: &Plan, seen: &Seen, at: i64, draft: &Path) -> Result<Restored, Er
         content: Content::new(revisions.compacted, revisions.current),
         at,
         keep_times: !ends,
-        leases: &seen.leases,
+        leases: &summary.leases,
         head: Bytes::new(),
     };
     let mut decoder = file::open(&plan.image)?;
@@ -252,7 +253,7 @@ fn write(plan: &Plan, seen: &Seen, at: i64, draft: &Path) -> Result<Restored, Er
     writer.commit()?;
     let (hash, keys) = (writer.content.hash(), writer.content.keys());
     if !engine.flush()? {
-        return Err(Error::Refused(format!("there is too little space in {}", state.display())));
+        return Err(Error::Refused(format!("not enough disk space in {}", state.display())));
     }
     read_back(engine.reader().as_ref(), revisions, hash)?;
     drop(engine);
@@ -270,8 +271,8 @@ fn write(plan: &Plan, seen: &Seen, at: i64, draft: &Path) -> Result<Restored, Er
     })
 }
 
-/// Says which state was restored. Clusters with the same members but different states get different ids from this, so
-/// that their members cannot mix.
+/// Describes the restored state as input to ID derivation. Clusters with the same members but different
+/// states get different IDs, so that their members cannot mix.
 fn origin_of(plan: &Plan, image: &Header, at: i64) -> String {
     format!("{image:?} at {at} bump {} compacted {}", plan.bump, plan.mark_compacted)
 }
@@ -280,7 +281,7 @@ fn read_back(reader: &dyn Reader, revisions: Revisions, expected: u32) -> Result
     let found = hash::content(reader, revisions.compacted, revisions.current)?;
     if found != expected {
         return Err(Error::Refused(format!(
-            "what was written reads back with hash {found:08x} instead of {expected:08x}: the disk is not to be trusted"
+            "the restored state has hash {found:08x} instead of {expected:08x}: the disk may be faulty"
         )));
     }
     Ok(())
@@ -294,7 +295,7 @@ struct Writer<'a> {
     at: i64,
     keep_times: bool,
     leases: &'a HashSet<i64>,
-    /// The group whose newest version was written already.
+    /// The last key group whose newest version has been written.
     head: Bytes,
 }
 
@@ -305,12 +306,13 @@ impl Writer<'_> {
             Some(&layout::LOG) if layout::log_revision(&key)? > self.at => Ok(()),
             Some(&layout::TIMES) if !self.keep_times => Ok(()),
             Some(&layout::META) if !self.keep_times && key == meta::ages_key() => Ok(()),
-            // Made anew from the versions: at an older revision other keys hung on the leases.
+            // Skip the lease attachments. They are rebuilt from the key versions, because different keys may
+            // have been attached to the leases at the restored revision.
             Some(&layout::ATTACHMENTS) => Ok(()),
-            // Of members that are not those of the new cluster.
+            // Alarms refer to members of the old cluster.
             Some(&layout::ALARMS) => Ok(()),
             Some(&layout::LEASES) => {
-                // The renewals were counted in a log that is gone.
+                // Renewal indexes refer to the old cluster's log.
                 let record = LeaseRecord { renewed: 0, ..LeaseRecord::decode(&value)? };
                 self.put(key, record.encode())
             }

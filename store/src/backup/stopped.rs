@@ -1,9 +1,9 @@
-//! Makes an image from the data directory of a member that has stopped. This is for a cluster that has lost a majority
-//! for good, and has no newer backup.
+//! Creates a snapshot file from the data directory of a stopped member, to recover a cluster that has
+//! permanently lost its quorum and has no newer backup.
 //!
-//! The state of the member is copied, and the rest of its log is applied to the copy, whether or not it was committed.
-//! So the image has every acknowledged write that this member knew of, and perhaps some that were never acknowledged.
-//! The data directory stays as it is.
+//! The member's state is copied and the rest of its log, committed or not, is applied to the copy. The
+//! snapshot therefore contains every acknowledged write that this member received, and possibly some
+//! unacknowledged ones. The data directory is not modified.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -16,12 +16,14 @@ use crate::engine;
 use crate::machine::Machine;
 use crate::private_files;
 
-/// Makes the image, by way of a scratch directory on a disk with room for the state.
+/// Writes a snapshot of the member in `data_dir` to the file `image`. `scratch` must be on a disk with space
+/// for a copy of the state.
 pub async fn image(data_dir: &Path, image: &Path, scratch: &Path) -> Result<Header, Error> {
     let refuse = |error: &dyn std::fmt::Display| Error::Refused(error.to_string());
     data_dir::check_format(data_dir).map_err(|error| refuse(&error))?;
-    let record = identity::read(data_dir).map_err(Error::file("look into", data_dir))?;
-    let record = record.ok_or_else(|| refuse(&format!("{} is no member's", data_dir.display())))?;
+    let record = identity::read(data_dir).map_err(Error::file("read", data_dir))?;
+    let record =
+        record.ok_or_else(|| refuse(&format!("{} is not a member's data directory", data_dir.display())))?;
     let _lock = data_dir::lock(data_dir).map_err(|error| refuse(&error))?;
     damage::check(data_dir).map_err(|error| refuse(&error))?;
     directory::remove(scratch)?;
@@ -44,7 +46,7 @@ async fn replayed(
     let options =
         raft::Options { id, cluster_id, data_dir: data_dir.join(data_dir::RAFT), ..Default::default() };
     let replayed = raft::Node::replay(options, copy).await;
-    replayed.map_err(|error| Error::Refused(format!("the log of the member: {error}")))?;
+    replayed.map_err(|error| Error::Refused(format!("cannot replay the member's log: {error}")))?;
     let origin = Origin { cluster_id, member_id: id.0, made_unix_ms: now_unix_ms() };
     file::save(engine.reader().as_ref(), origin, image)
 }

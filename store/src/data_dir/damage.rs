@@ -1,6 +1,6 @@
-//! The file `damaged`, which keeps a member from starting again after its log or its state was found corrupt.
+//! The `damaged` marker file, which prevents a member with a corrupt log or state from restarting.
 //!
-//! A damaged member must not vote, lead or answer clients, not even after a restart. So it writes down what it found
+//! A damaged member must not vote, lead or serve clients, even after a restart, so it records the corruption
 //! before it stops.
 
 use std::fs;
@@ -14,7 +14,7 @@ use crate::{Error, engine, mvcc, private_files};
 
 const FILE: &str = "damaged";
 
-/// Refuses the directory of a member that was found damaged.
+/// Fails if the directory is marked as damaged.
 pub fn check(directory: &Path) -> Result<(), Error> {
     let path = directory.join(FILE);
     match fs::read_to_string(&path) {
@@ -24,26 +24,26 @@ pub fn check(directory: &Path) -> Result<(), Error> {
     }
 }
 
-/// When a member was found damaged.
+/// Returns the time at which the member was marked as damaged.
 pub fn found_at(directory: &Path) -> Option<SystemTime> {
     fs::metadata(directory.join(FILE)).and_then(|mark| mark.modified()).ok()
 }
 
-/// Writes down why a member had to stop, if that is damage. Any other reason may be gone at the next start.
+/// Marks the member as damaged if `error` indicates corruption. Other errors may be transient.
 pub fn record(directory: &Path, error: &Error) {
     let Some(detail) = of_error(error) else { return };
     match write(&directory.join(FILE), &detail) {
         Ok(()) => tracing::error!(%detail, "this member must be replaced"),
-        Err(error) => tracing::error!(%error, "that this member is damaged could not be written down"),
+        Err(error) => tracing::error!(%error, "failed to mark this member as damaged"),
     }
 }
 
-/// Removes the file, once the member was replaced.
+/// Removes the marker after the member has been replaced.
 pub fn clear(directory: &Path) -> io::Result<()> {
     fs::remove_file(directory.join(FILE))
 }
 
-/// What is damaged, if an error says that something is.
+/// Describes the corruption that an error indicates, if any.
 pub fn of_error(error: &Error) -> Option<String> {
     match error {
         Error::Damaged { detail } => Some(detail.clone()),
@@ -54,7 +54,7 @@ pub fn of_error(error: &Error) -> Option<String> {
             match source.downcast_ref::<StateMachineError>()? {
                 error @ StateMachineError::Corrupt { .. } => Some(error.to_string()),
                 StateMachineError::Storage { source, .. } => of_engine_error(source.downcast_ref()?),
-                StateMachineError::NoSpace | StateMachineError::TooMuch => None,
+                StateMachineError::NoSpace | StateMachineError::BatchTooLarge => None,
             }
         }
         Error::State(mvcc::Error::Format { .. } | mvcc::Error::Level { .. })
@@ -74,7 +74,8 @@ fn of_engine_error(error: &engine::Error) -> Option<String> {
     error.is_corruption().then(|| format!("{error}: {}", error.source))
 }
 
-/// Writes in place, not atomically: on a full disk an empty file must remain, because it still marks the member.
+/// Writes the corruption marker in place rather than atomically. On a full disk this leaves an empty file,
+/// which still marks the member as corrupt.
 fn write(path: &Path, detail: &str) -> io::Result<()> {
     let mut file = private_files::create_file(path)?;
     writeln!(file, "{detail}")?;
@@ -87,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn damage_is_written_down_whoever_finds_it_and_nothing_else_is() {
+    fn only_corruption_errors_mark_the_member_as_damaged() {
         let corrupt = || mvcc::Error::corrupt("state", "it is another");
         let of_raft = |error: StateMachineError| {
             let source =

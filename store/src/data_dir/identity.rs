@@ -1,8 +1,8 @@
-//! The ids of a member and of its cluster, and the file `member.json` that keeps them.
+//! The member and cluster IDs, and the `member.json` file that stores them.
 //!
-//! The founding members of a cluster compute their ids from the cluster token and the peer URLs, as etcd does. So each
-//! founder knows the ids of all founders before any of them talks to another. A member that is added later gets its id
-//! from the cluster. Either way the ids are written into the data directory, and do not change afterwards.
+//! As in etcd, the initial members derive their IDs from the cluster token and the peer URLs, so they know
+//! each other's IDs without communicating. A member added later is assigned its ID by the cluster. In both
+//! cases the IDs are stored in the data directory and never change.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,13 +16,13 @@ pub(super) const FILE: &str = "member.json";
 /// The ids of a member and of its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// The member.
+    /// The member ID.
     pub id: MemberId,
-    /// Its cluster.
+    /// The cluster ID.
     pub cluster_id: u64,
 }
 
-/// What `member.json` holds.
+/// The content of `member.json`.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Record {
@@ -34,7 +34,7 @@ pub struct Record {
 }
 
 impl Record {
-    /// The ids.
+    /// Returns the member and cluster IDs.
     pub fn identity(&self) -> Identity {
         Identity { id: self.id, cluster_id: self.cluster_id }
     }
@@ -49,7 +49,7 @@ pub fn read(directory: &Path) -> io::Result<Option<Record>> {
     }
 }
 
-/// Writes `member.json`. It is replaced as a whole, so a crash leaves the old one or the new one.
+/// Replaces `member.json` atomically.
 pub fn write(directory: &Path, identity: Identity, cluster_token: &str) -> io::Result<()> {
     let Identity { id, cluster_id } = identity;
     let record =
@@ -62,21 +62,21 @@ pub fn exists(directory: &Path) -> bool {
     directory.join(FILE).exists()
 }
 
-/// The id of a founding member.
+/// Derives the ID of an initial member.
 pub fn founder_id(cluster_token: &str, peer_url: &str) -> MemberId {
     MemberId(hash(&[cluster_token, peer_url]))
 }
 
-/// The id of a cluster that these members found.
-pub fn founded_cluster_id<'a>(cluster_token: &'a str, peer_urls: impl Iterator<Item = &'a str>) -> u64 {
+/// Derives the cluster ID from the initial members.
+pub fn initial_cluster_id<'a>(cluster_token: &'a str, peer_urls: impl Iterator<Item = &'a str>) -> u64 {
     let mut texts = vec![cluster_token];
     texts.extend(peer_urls);
     texts[1..].sort_unstable();
     hash(&texts)
 }
 
-/// A founding member as all founders describe it. Its client URLs are missing: the others learn them when it has
-/// started.
+/// Returns the description of an initial member, which is identical on all members. It has no client URLs
+/// until the member starts and publishes them.
 pub fn founder(name: &str, peer_url: &str) -> Member {
     Member { name: name.to_owned(), peer_url: peer_url.to_owned(), client_urls: Vec::new() }
 }
@@ -85,14 +85,13 @@ pub fn founder(name: &str, peer_url: &str) -> Member {
 pub struct RestoredCluster {
     cluster_id: u64,
     names: BTreeMap<String, MemberId>,
-    /// All members, as each of them describes them.
+    /// The initial membership, identical on all members.
     pub members: BTreeMap<MemberId, Member>,
 }
 
 impl RestoredCluster {
-    /// Computes the ids of the members, given by name and peer URL. `origin` says which state was restored: clusters
-    /// that are restored from different states get different ids, and none gets the ids of the cluster that the backup
-    /// was made of.
+    /// Derives the IDs of `members` (name to peer URL). `origin` identifies the restored state, so the IDs
+    /// differ from those of the source cluster and of clusters restored from other states.
     pub fn new(cluster_token: &str, members: &BTreeMap<String, String>, origin: &str) -> Self {
         let mut texts: Vec<&str> = members.values().map(String::as_str).collect();
         texts.sort_unstable();
@@ -105,14 +104,14 @@ impl RestoredCluster {
         Self { cluster_id: hash(&texts), names, members }
     }
 
-    /// The ids of the member with a name.
+    /// Returns the identity of the named member.
     pub fn identity(&self, name: &str) -> Option<Identity> {
         self.names.get(name).map(|id| Identity { id: *id, cluster_id: self.cluster_id })
     }
 }
 
-/// FNV-1a over length-prefixed texts; never zero. It need not be hard to guess, but must never change: ids of founders
-/// come from it.
+/// FNV-1a over length-prefixed strings; never zero. It need not be cryptographic, but must never change,
+/// because the initial member IDs are derived from it.
 fn hash(texts: &[&str]) -> u64 {
     let mut hash = 0xcbf2_9ce4_8422_2325_u64;
     for text in texts {

@@ -1,48 +1,48 @@
-//! What a damaged member leaves behind when it is replaced by a new one in the same directory.
+//! Preserves the data of a damaged member that is replaced by a new one in the same directory.
 //!
-//! Its log and database are moved into `set-aside/`, for whoever wants to know what was wrong. They are deleted when
-//! the disk becomes full, and when the member is replaced once more.
+//! The log and database are moved to `set-aside/` for diagnosis. They are deleted when the disk fills up or
+//! the member is replaced again.
 
 use std::io;
 use std::path::Path;
 use std::time::SystemTime;
 
-use super::{FOLDERS, Identity, identity};
+use super::{Identity, SUBDIRECTORIES, identity};
 use crate::private_files;
 
-const FOLDER: &str = "set-aside";
+const DIRECTORY: &str = "set-aside";
 
-/// Sets the log and the database aside, and writes down the ids of the member that uses the directory from now on.
+/// Moves the log and database aside and records the new member's identity.
 pub fn replace_member(directory: &Path, new: Identity, cluster_token: &str) -> io::Result<()> {
     delete(directory)?;
-    let aside = directory.join(FOLDER);
+    let aside = directory.join(DIRECTORY);
     private_files::create_dir(&aside)?;
-    for folder in FOLDERS {
-        let path = directory.join(folder);
-        // A link or a mount point stays, and only what is in it is removed.
-        if path.exists() && (path.is_symlink() || std::fs::rename(&path, aside.join(folder)).is_err()) {
+    for subdirectory in SUBDIRECTORIES {
+        let path = directory.join(subdirectory);
+        // Keep a symlink or mount point and remove only its content.
+        if path.exists() && (path.is_symlink() || std::fs::rename(&path, aside.join(subdirectory)).is_err()) {
             remove_content(&path)?;
         }
     }
     identity::write(directory, new, cluster_token)
 }
 
-/// When the member was replaced last, if what was set aside then is still there.
+/// Returns the time of the last replacement, if `set-aside/` still exists.
 pub fn replaced_at(directory: &Path) -> Option<SystemTime> {
-    std::fs::metadata(directory.join(FOLDER)).and_then(|aside| aside.modified()).ok()
+    std::fs::metadata(directory.join(DIRECTORY)).and_then(|aside| aside.modified()).ok()
 }
 
-/// Deletes what was set aside.
+/// Deletes `set-aside/`.
 pub fn delete(directory: &Path) -> io::Result<()> {
-    match std::fs::remove_dir_all(directory.join(FOLDER)) {
+    match std::fs::remove_dir_all(directory.join(DIRECTORY)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     }
 }
 
-/// Empties a folder, but for the `lost+found` that a file system may have in it.
-pub fn remove_content(folder: &Path) -> io::Result<()> {
-    for entry in std::fs::read_dir(folder)? {
+/// Empties a directory, except for `lost+found`.
+pub fn remove_content(subdirectory: &Path) -> io::Result<()> {
+    for entry in std::fs::read_dir(subdirectory)? {
         let entry = entry?;
         if entry.file_name() == "lost+found" {
             continue;

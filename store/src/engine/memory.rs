@@ -1,7 +1,8 @@
-//! An engine in memory, for members without a data directory, tests and simulation.
+//! An in-memory engine for members without a data directory, tests and simulation.
 //!
-//! It can lose on purpose what was not flushed ([`MemoryEngine::crash`], [`MemoryEngine::crash_after`]), as an engine
-//! without a write-ahead log does in a power failure. Images are files, so that members can send them to each other.
+//! It can drop unflushed writes ([`MemoryEngine::crash`], [`MemoryEngine::crash_after`]) to simulate a power
+//! failure of an engine without a write-ahead log. Checkpoints are files, so that members can send them to
+//! each other.
 //!
 //! | image file `content` | |
 //! |---|---|
@@ -22,8 +23,8 @@ use super::{Batch, Blocking, Cursor, Engine, Error, FRONT_BYTES, Reader, VERSION
 
 type Content = OrdMap<Bytes, Bytes>;
 
-/// Unflushed writes that a crash can lose. Earlier ones count as flushed, as an engine on disk flushes by itself at
-/// some time.
+/// Maximum number of unflushed writes that a crash can lose. Older ones count as flushed, which models
+/// background flushes.
 const UNFLUSHED_MAX: usize = 4096;
 
 const IMAGE_FILE: &str = "content";
@@ -38,9 +39,9 @@ pub struct MemoryEngine {
 struct Shared {
     written: Content,
     durable: Content,
-    /// The content after each write since the last flush, the newest last.
+    /// The contents after each unflushed write, oldest first.
     unflushed: VecDeque<Content>,
-    /// Whether only `written` is kept.
+    /// Whether to keep only the current contents, without durable or unflushed copies.
     is_volatile: bool,
 }
 
@@ -59,18 +60,19 @@ impl MemoryEngine {
         Self::default()
     }
 
-    /// An empty engine that keeps no earlier states, which take most of the memory. A crash loses everything.
+    /// Creates an empty engine that does not retain earlier states, which would account for most of its
+    /// memory use. A crash loses all data.
     pub(crate) fn volatile() -> Self {
         Self { shared: Arc::new(Mutex::new(Shared { is_volatile: true, ..Shared::default() })) }
     }
 
-    /// Loses everything that was not flushed, as in a crash.
+    /// Simulates a crash that loses all unflushed writes.
     pub fn crash(&self) {
         self.crash_after(|_| 0);
     }
 
-    /// Loses some of what was not flushed, as in a crash: `keep` is called with the number of unflushed writes, and
-    /// returns how many of them, from the first on, were on the disk all the same. Returns that number.
+    /// Simulates a crash that keeps a prefix of the unflushed writes. `keep` maps the number of unflushed
+    /// writes to the length of that prefix, which is also returned.
     pub fn crash_after(&self, keep: impl FnOnce(usize) -> usize) -> usize {
         let mut shared = self.shared.lock();
         let kept = keep(shared.unflushed.len()).min(shared.unflushed.len());
@@ -171,14 +173,14 @@ impl Cursor for MemoryCursor {
     }
 
     fn next(&mut self) -> Result<(), Error> {
-        let (at, _) = self.entry.as_ref().expect("a cursor moves on only from an entry");
+        let (at, _) = self.entry.as_ref().expect("the cursor is positioned on an entry");
         let after = (Bound::Excluded(at.as_ref()), Bound::Unbounded);
         let found = self.content.range::<_, [u8]>(after).next().map(|(k, v)| (k.clone(), v.clone()));
         self.take(found);
         Ok(())
     }
 
-    /// Shows no more of a value than an engine must, so that tests find a caller that relies on more.
+    /// Returns only the guaranteed prefix of a value, so that tests catch callers that rely on more.
     fn entry(&self) -> Option<(&[u8], &[u8])> {
         let (key, value) = self.entry.as_ref()?;
         let at_hand = if key.first() == Some(&VERSIONS) { FRONT_BYTES.min(value.len()) } else { value.len() };
@@ -190,7 +192,7 @@ impl Cursor for MemoryCursor {
     }
 
     fn value_from(&self, start: usize) -> Result<Bytes, Error> {
-        let (_, value) = self.entry.as_ref().expect("a cursor has a value on an entry only");
+        let (_, value) = self.entry.as_ref().expect("the cursor is positioned on an entry");
         Ok(value.slice(start..))
     }
 
@@ -237,7 +239,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_crash_keeps_what_was_flushed_and_a_prefix_of_the_rest() {
+    fn a_crash_keeps_flushed_writes_and_a_prefix_of_the_rest() {
         let engine = MemoryEngine::new();
         let write = |key: &'static str| {
             let mut batch = Batch::default();

@@ -1,21 +1,21 @@
-//! What the store needs from a storage engine: ordered keys and values of bytes, on some medium.
+//! The storage engine interface: an ordered map of byte strings.
 //!
 //! | implementation | for |
 //! |---|---|
 //! | `rocks` | members: memory is bounded whatever the size of the data |
-//! | [`memory`] | members in memory, tests and simulation: deterministic, and it can lose what was not flushed, as in a crash |
-//! | [`sometimes_blocks`] | the same: wraps another engine, and often reports that a call would have to wait |
+//! | [`memory`] | in-memory members, tests and simulation: deterministic, and can simulate the loss of unflushed writes |
+//! | [`sometimes_blocks`] | tests and simulation: wraps another engine and injects would-block errors |
 //!
-//! An engine has no write-ahead log, because the Raft log is one. After a crash it has the effects of some first part
-//! of the batches that were written, at least of those before the last [`Engine::flush`]. The Raft position, which is
-//! stored in the batches, says where the log has to be applied again.
+//! An engine has no write-ahead log, because the Raft log serves as one. After a crash it contains a prefix
+//! of the written batches, including at least those before the last [`Engine::flush`]. The Raft position
+//! stored in the batches determines where log replay starts.
 //!
 //! # Invariants
 //!
-//! - S7, an I/O error stops the member and nothing is retried: a flush that failed says nothing about what is on the
-//!   disk. The only exception is an error that says that a call [would block](Error::is_would_block).
+//! - S7: an I/O error stops the member and is not retried, because the disk state after a failed flush is
+//!   unknown. The only exception is a [would-block](Error::is_would_block) error.
 //!
-//! This module knows bytes. It must not know keys, revisions or leases.
+//! This module deals with bytes. It must not depend on store keys, revisions or leases.
 
 pub mod memory;
 #[cfg(feature = "rocksdb")]
@@ -31,36 +31,35 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-/// Ends the part of a key that names its group. Keys that are equal up to the first of these belong to one group. An
-/// engine may have filters that tell quickly whether a group exists.
+/// Terminates the group prefix of a key. Keys that are equal up to the first terminator form a group. An
+/// engine may use prefix filters to check quickly whether a group exists.
 pub const GROUP_END: [u8; 2] = [0x00, 0x01];
 
-/// First byte of the keys of versions. Such a key is written once, and ends with [`SEQUENCE_BYTES`] that count down
-/// from one write to the next. So an engine may store long values elsewhere, in the order in which they come. Then a
-/// cursor has only the front of such a value: see [`Cursor::entry`].
+/// The first byte of version keys. Such a key is written once and ends with a descending sequence number of
+/// [`SEQUENCE_BYTES`]. An engine may therefore store large values separately in write order, in which case
+/// [`Cursor::entry`] returns only a prefix of the value.
 pub const VERSIONS: u8 = b'k';
 
-/// Bytes at the end of the key of a version that say in which order versions were written.
+/// Length of the version key suffix that encodes the write order.
 pub const SEQUENCE_BYTES: usize = 8;
 
-/// Bytes of a version's value that a cursor always has, if the value has so many.
+/// Length of the prefix of a version's value that a cursor always provides inline.
 pub const FRONT_BYTES: usize = 32;
 
 /// Whether a call may wait for the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Blocking {
-    /// It may not. If it would have to, it does nothing and returns an error that says so: see
-    /// [`Error::is_would_block`].
+    /// A call that would wait has no effect and fails instead. See [`Error::is_would_block`].
     Never,
-    /// It may.
+    /// The call may block on disk I/O.
     Allowed,
 }
 
-/// Why an engine failed.
+/// A storage engine error.
 #[derive(Debug, thiserror::Error)]
 #[error("the storage engine failed to {action}")]
 pub struct Error {
-    /// What was being done.
+    /// The operation that failed.
     pub action: &'static str,
     /// The cause.
     #[source]
@@ -68,29 +67,28 @@ pub struct Error {
 }
 
 impl Error {
-    /// An error with its cause.
+    /// Creates an error from the failed operation and its cause.
     pub fn new(action: &'static str, source: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Self {
         Self { action, source: source.into() }
     }
 
-    /// The error of a call that would have to wait for the disk and [may not](Blocking::Never).
+    /// Creates the error for a [non-blocking](Blocking::Never) call that would have to wait for the disk.
     pub fn would_block() -> Self {
-        Self::new("do it without waiting", WouldBlock)
+        Self::new("complete a call without blocking", WouldBlock)
     }
 
-    /// Whether this is the error of a call that would have to wait for the disk. It did nothing, and may be repeated
-    /// where it can wait.
+    /// Whether the call would have blocked. It had no effect and can be retried on a blocking thread.
     pub fn is_would_block(&self) -> bool {
         self.source.is::<WouldBlock>()
     }
 
-    /// Whether nothing was done because the disk is nearly full.
+    /// Whether the operation was skipped because the disk is nearly full.
     pub fn is_full(&self) -> bool {
         let cause = self.source.downcast_ref::<std::io::Error>();
         cause.is_some_and(|cause| cause.kind() == std::io::ErrorKind::StorageFull)
     }
 
-    /// Whether the disk returned other data than was written, as opposed to failing.
+    /// Whether the error indicates corrupt data rather than an I/O failure.
     pub fn is_corruption(&self) -> bool {
         #[cfg(feature = "rocksdb")]
         if rocks::is_corruption(self.source.as_ref()) {
@@ -100,10 +98,11 @@ impl Error {
     }
 }
 
-/// What is said where a database on disk is asked for without the feature.
+/// The error message for opening an on-disk database without the `rocksdb` feature.
 pub(crate) const NO_ROCKSDB: &str = "a data directory needs the cargo feature `rocksdb`";
 
-/// Opens the database in a directory. With `for_replay` it postpones compactions until [`Engine::resume_compactions`].
+/// Opens the database in `directory`. If `for_replay` is set, compactions are deferred until
+/// [`Engine::resume_compactions`].
 #[cfg(feature = "rocksdb")]
 pub(crate) fn open(directory: &Path, for_replay: bool) -> Result<Arc<dyn Engine>, Error> {
     let open = if for_replay { rocks::RocksEngine::open_for_replay } else { rocks::RocksEngine::open };
@@ -116,21 +115,21 @@ pub(crate) fn open(_directory: &Path, _for_replay: bool) -> Result<Arc<dyn Engin
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("the disk would have to be waited for")]
+#[error("the operation would block")]
 struct WouldBlock;
 
-/// Writes that become visible, and later durable, together. If a key is written several times, the last write counts.
+/// An atomic batch of writes. The last write to a key wins.
 #[derive(Clone, Debug, Default)]
 pub struct Batch {
     writes: Vec<(Bytes, Write)>,
 }
 
-/// What is done to a key.
+/// An operation on a key.
 #[derive(Clone, Debug)]
 pub enum Write {
-    /// It has this value.
+    /// Sets the value.
     Put(Bytes),
-    /// It is deleted. Its value has no more bytes than this.
+    /// Deletes the key. Carries an upper bound on the size of its value in bytes.
     Delete(usize),
 }
 
@@ -145,8 +144,8 @@ impl Batch {
         self.delete_small(key, usize::MAX);
     }
 
-    /// Deletes a key whose value has no more than so many bytes. This is cheaper if the value is too short to be stored
-    /// elsewhere.
+    /// Deletes a key whose value has at most `value_bytes_max` bytes. Cheaper if the value is too small to be
+    /// stored separately.
     pub fn delete_small(&mut self, key: impl Into<Bytes>, value_bytes_max: usize) {
         self.writes.push((key.into(), Write::Delete(value_bytes_max)));
     }
@@ -162,12 +161,13 @@ impl Batch {
     }
 }
 
-/// Ordered byte keys.
+/// An ordered map of byte strings.
 pub trait Engine: Send + Sync + 'static {
-    /// A reader of the present content. It keeps reading that after a [`restore`](Engine::restore).
+    /// Returns a reader of the current database. It keeps reading the old content after a
+    /// [`restore`](Engine::restore).
     fn reader_at(&self, blocking: Blocking) -> Arc<dyn Reader>;
 
-    /// The same for a caller that can wait.
+    /// Returns a reader that may block.
     fn reader(&self) -> Arc<dyn Reader> {
         self.reader_at(Blocking::Allowed)
     }
@@ -175,100 +175,102 @@ pub trait Engine: Send + Sync + 'static {
     /// Applies a batch atomically. Readers see it when this returns.
     fn write_at(&self, blocking: Blocking, batch: &Batch) -> Result<(), Error>;
 
-    /// The same for a caller that can wait.
+    /// Applies a batch atomically, blocking if necessary.
     fn write(&self, batch: &Batch) -> Result<(), Error> {
         self.write_at(Blocking::Allowed, batch)
     }
 
-    /// Makes everything written durable. `false` when there is no space for that now; nothing was changed then.
+    /// Makes all writes durable. Returns `false`, with no effect, if there is not enough disk space.
     fn flush(&self) -> Result<bool, Error>;
 
-    /// The same after garbage collection deleted so many bytes, whose disk space is to be freed soon.
+    /// Like [`flush`](Engine::flush), with the number of garbage-collected bytes whose disk space should be
+    /// reclaimed soon.
     fn flush_deletions(&self, _bytes: u64) -> Result<bool, Error> {
         self.flush()
     }
 
-    /// Writes a consistent and durable image into `into`, which must not exist and is on the same file system. Returns
-    /// the value that `key` has in the image, by which the caller knows what is in it.
+    /// Writes a consistent, durable checkpoint to `into`, which must not exist and must be on the same file
+    /// system. Returns the value of `key` in the checkpoint, so that the caller can identify its content.
     fn checkpoint(&self, into: &Path, key: &[u8]) -> Result<Option<Bytes>, Error>;
 
-    /// Replaces the content by the image in `from`, which is consumed. After a crash, either all of the old or all of
-    /// the new content is there.
+    /// Replaces the content with the checkpoint in `from`, which is consumed. Atomic with respect to crashes.
     fn restore(&self, from: &Path) -> Result<(), Error>;
 
-    /// Begins compactions that were postponed while the log was replayed, if there are any.
+    /// Resumes compactions if they were postponed during log replay.
     fn resume_compactions(&self) -> Result<(), Error> {
         Ok(())
     }
 
-    /// Free bytes of disk that compactions need to free the space of what was deleted: new tables are written before
-    /// old ones are removed.
+    /// Returns the free disk space in bytes that compactions need to reclaim deleted data. They write new
+    /// tables before removing old ones.
     fn compaction_space_bytes(&self) -> u64 {
         0
     }
 
-    /// Bytes of disk that the content takes, roughly.
+    /// Returns the approximate disk usage in bytes.
     fn size_bytes(&self) -> u64;
 
-    /// Waits for existing readers and releases the engine's files, if it has any. Later calls may fail. Blocks.
+    /// Waits for existing readers and releases the engine's files, if it has any. Later calls may fail.
+    /// Blocks.
     fn close(&self) -> Result<(), Error> {
         Ok(())
     }
 }
 
-/// Reads an engine. It is not a snapshot: each call sees what was written before it.
+/// A read handle for an engine. It is not a snapshot: each call sees all preceding writes.
 pub trait Reader: Send + Sync {
     /// The value of one key.
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error>;
 
-    /// A cursor over `lower <= key < upper`, not yet positioned. It sees the content as of this call, whatever is
-    /// written later.
+    /// Returns an unpositioned cursor over `lower <= key < upper`. The cursor reads a snapshot taken at this
+    /// call and does not see later writes.
     fn cursor<'a>(&'a self, lower: &[u8], upper: &[u8]) -> Box<dyn Cursor + 'a>;
 
-    /// The same for reads of single groups (see [`GROUP_END`]), many of which do not exist. After a seek the cursor
-    /// sees the rest of the group of that key; it may not see the groups behind it.
+    /// A cursor optimized for lookups of single groups (see [`GROUP_END`]) that often do not exist. After a
+    /// seek it sees the rest of that key's group, but not necessarily later groups.
     fn group_cursor<'a>(&'a self, lower: &[u8], upper: &[u8]) -> Box<dyn Cursor + 'a> {
         self.cursor(lower, upper)
     }
 
-    /// The same for a long scan: what it reads does not replace other content in the cache.
+    /// A cursor for long scans that does not evict other data from the cache.
     fn scan_cursor<'a>(&'a self, lower: &[u8], upper: &[u8]) -> Box<dyn Cursor + 'a> {
         self.cursor(lower, upper)
     }
 
-    /// Reads values that are stored elsewhere, about so many bytes of them, only to find out whether they are damaged:
-    /// a scan that asks for no values does not touch them. Begins at the place that the last call returned, the first
-    /// time at an empty one. Returns `None` at the end.
+    /// Checks about `bytes` bytes of separately stored values for corruption, since key-only scans never read
+    /// them. Starts at the position returned by the previous call, initially empty. Returns `None` at the
+    /// end.
     fn verify(&self, _place: &[u8], _bytes: usize) -> Result<Option<Bytes>, Error> {
         Ok(None)
     }
 }
 
-/// A position in key order.
+/// A seekable iterator over entries in key order.
 pub trait Cursor {
     /// Moves to the first entry whose key is at or after `key`.
     fn seek(&mut self, key: &[u8]) -> Result<(), Error>;
 
-    /// Moves to the next entry. The cursor must stand on one.
+    /// Advances to the next entry. The cursor must be positioned on an entry.
     fn next(&mut self) -> Result<(), Error>;
 
-    /// Key and value at the position; `None` past the end. Of the value of a [version](VERSIONS) it may be only the
-    /// first [`FRONT_BYTES`].
+    /// Returns the current key and value, or `None` past the end. The value of a [version](VERSIONS) may be
+    /// truncated to [`FRONT_BYTES`].
     fn entry(&self) -> Option<(&[u8], &[u8])>;
 
-    /// How many bytes the value at the position has. The cursor must stand on an entry.
+    /// Returns the full length of the current value. The cursor must be positioned on an entry.
     fn value_len(&self) -> usize;
 
-    /// The value at the position, from a byte on that is within its front. The cursor must stand on an entry.
+    /// Returns the current value from offset `start`, which must be within the inline prefix. The cursor must
+    /// be positioned on an entry.
     fn value_from(&self, start: usize) -> Result<Bytes, Error>;
 
-    /// CRC-32C of the value at the position, as it was written. An engine may have stored it with the value, which is
-    /// then not read. The cursor must stand on an entry.
+    /// Returns the CRC-32C of the current value as written. An engine may return a stored CRC without reading
+    /// the value. The cursor must be positioned on an entry.
     fn value_crc(&self) -> Result<u32, Error>;
 }
 
 impl dyn Cursor + '_ {
-    /// The whole value at the position. The cursor must stand on an entry.
+    /// Returns the complete current value. The cursor must be positioned on an entry.
     pub fn value(&self) -> Result<Cow<'_, [u8]>, Error> {
         match self.entry() {
             Some((_, front)) if front.len() == self.value_len() => Ok(Cow::Borrowed(front)),

@@ -1,4 +1,4 @@
-//! What every engine must do, run against each of them.
+//! The conformance suite that runs against every engine.
 
 use std::path::Path;
 
@@ -37,7 +37,7 @@ fn suite(engine: &dyn Engine, scratch: &Path) {
     cursors_keep_their_view_and_bounds(engine);
     cursors_of_groups_find_all_of_a_group(engine);
     values_are_whole_however_long(engine);
-    an_image_brings_back_its_moment(engine, scratch);
+    a_checkpoint_restores_its_state(engine, scratch);
 }
 
 fn batches_apply_whole_and_in_order(engine: &dyn Engine) {
@@ -57,16 +57,16 @@ fn cursors_keep_their_view_and_bounds(engine: &dyn Engine) {
     cursor.seek(b"a").unwrap();
     assert_eq!(cursor.entry(), Some((&b"c"[..], &b"1"[..])), "not below the lower bound");
     cursor.next().unwrap();
-    assert_eq!(cursor.entry(), Some((&b"d"[..], &b"1"[..])), "as it was when the cursor was made");
+    assert_eq!(cursor.entry(), Some((&b"d"[..], &b"1"[..])), "a cursor does not see later writes");
     cursor.next().unwrap();
     assert_eq!(cursor.entry(), None, "not beyond the upper bound");
     cursor.seek(b"cb").unwrap();
-    assert_eq!(cursor.entry(), Some((&b"d"[..], &b"1"[..])), "a cursor may go back");
+    assert_eq!(cursor.entry(), Some((&b"d"[..], &b"1"[..])), "a cursor can seek backward");
     assert_eq!(scan(engine, "b", "f"), ["b=1", "c=2", "cc=1", "e=1"]);
     engine.write(&batch(&[("b", None), ("c", None), ("cc", None), ("e", None)])).unwrap();
 }
 
-/// What stands in the memtable, in one table, and in many must be found alike.
+/// Entries must be found whether they are in the memtable, in one table or in several.
 fn cursors_of_groups_find_all_of_a_group(engine: &dyn Engine) {
     let key = |group: u32, version: u8| [b"g", &group.to_be_bytes()[2..], &GROUP_END, &[version]].concat();
     let mut written = std::collections::BTreeSet::new();
@@ -107,7 +107,7 @@ fn version(name: &str, sequence: u64) -> Bytes {
     [&[VERSIONS], name.as_bytes(), &GROUP_END, &(!sequence).to_be_bytes()].concat().into()
 }
 
-/// Some that begin as no record does, too.
+/// Values of various lengths, including some whose first byte never occurs in real records.
 fn long_values() -> Vec<Bytes> {
     let lengths = [0, 1, FRONT_BYTES, ENGINE_BLOB_BYTES_MIN - 1, ENGINE_BLOB_BYTES_MIN, 100_000];
     lengths
@@ -147,7 +147,7 @@ fn values_are_whole_however_long(engine: &dyn Engine) {
     assert_eq!(versions(reader.as_ref()), values);
     let mut place = Bytes::new();
     while let Some(next) = reader.verify(&place, 1000).unwrap() {
-        assert!(next > place, "it goes on");
+        assert!(next > place, "verification makes progress");
         place = next;
     }
 
@@ -160,12 +160,12 @@ fn values_are_whole_however_long(engine: &dyn Engine) {
     assert!(engine.flush().unwrap());
     for (value, sequence) in values.iter().zip(1..) {
         before.seek(&version(&format!("{sequence:02}"), sequence)).unwrap();
-        assert_eq!(before.value().unwrap(), value.as_ref(), "as it was when the cursor was made");
+        assert_eq!(before.value().unwrap(), value.as_ref(), "a cursor does not see later writes");
     }
     assert!(versions(reader.as_ref()).is_empty());
 }
 
-fn an_image_brings_back_its_moment(engine: &dyn Engine, scratch: &Path) {
+fn a_checkpoint_restores_its_state(engine: &dyn Engine, scratch: &Path) {
     let long = Bytes::from(vec![7; 2 * ENGINE_BLOB_BYTES_MIN]);
     let mut of_versions = Batch::default();
     of_versions.put(version("long", 1), long.clone());
@@ -205,7 +205,7 @@ fn rocks_passes_the_suite() {
 }
 
 #[test]
-fn memory_forgets_what_was_not_flushed() {
+fn memory_engine_loses_unflushed_writes() {
     let engine = MemoryEngine::new();
     engine.write(&batch(&[("a", Some("1"))])).unwrap();
     assert!(engine.flush().unwrap());
@@ -215,7 +215,7 @@ fn memory_forgets_what_was_not_flushed() {
 }
 
 #[test]
-fn a_database_that_has_lost_its_files_is_not_made_anew() {
+fn a_database_with_missing_files_is_not_recreated() {
     for lost in ["CURRENT", "MANIFEST", ".sst"] {
         let scratch = tempfile::tempdir().unwrap();
         let directory = scratch.path().join("state");

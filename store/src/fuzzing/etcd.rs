@@ -1,4 +1,4 @@
-//! Fuzzing of snapshots in etcd's format, and a writer of small ones for seeds and tests.
+//! Fuzzes the etcd snapshot reader, and generates small snapshots for seeds and tests.
 
 use std::io::Cursor;
 use std::sync::Arc;
@@ -13,15 +13,15 @@ use crate::engine::memory::MemoryEngine;
 use crate::machine::Machine;
 use crate::mvcc::{self, hash};
 
-/// Bytes of a page.
+/// Page size in bytes.
 const PAGE: usize = 512;
-/// Entries of a leaf page. A bucket with fewer is stored inside of the page above, as bolt does.
+/// Entries per leaf page. As in bbolt, a smaller bucket is stored inline in its parent page.
 const ENTRIES: usize = 3;
 
-/// A name and its entries, in order.
+/// A bucket's name and sorted entries.
 pub type Bucket = (&'static str, Vec<(Vec<u8>, Vec<u8>)>);
 
-/// A database with these buckets.
+/// Builds a bbolt file with the given buckets.
 pub fn database(buckets: Vec<Bucket>) -> Vec<u8> {
     let mut file = vec![0; 2 * PAGE];
     let mut add = |page: &Page| {
@@ -61,8 +61,8 @@ pub fn database(buckets: Vec<Bucket>) -> Vec<u8> {
     file
 }
 
-/// A change as etcd's `key` has it: of a key at a revision, with its number there, and what was written: when the key
-/// was created, its version, its lease and its value.
+/// Builds an entry of etcd's `key` bucket. `number` is the sub-revision. `written` is (create revision,
+/// version, lease, value), or `None` for a deletion.
 pub fn change(
     revision: i64,
     number: i64,
@@ -84,9 +84,9 @@ pub fn change(
     (at, kv.encode_to_vec())
 }
 
-/// The buckets of a member that was compacted at 4 and stands at 8: `a` is written three times, `b` deleted, `c` hangs
-/// on a lease, and the last transaction writes `d` and deletes it; the first revision changed nothing. The user `ann`
-/// has a password of the cost 4, `secret`.
+/// Returns the buckets of a member at revision 8, compacted at 4. `a` is written three times, `b` is deleted,
+/// `c` is attached to a lease, and the last transaction writes and deletes `d`. The first revision is empty.
+/// User `ann` has the password `secret`, with cost 4.
 pub fn buckets() -> Vec<Bucket> {
     let hash = "$2a$04$abcdefghijklmnopqrstuu2r9OfJnfCsdneAXAGHnS4UpFFP8WIrW";
     // A user who had a password and may now only use certificates, and one without a password.
@@ -148,7 +148,7 @@ pub fn buckets() -> Vec<Bucket> {
     ]
 }
 
-/// Reads a snapshot and restores it. If that succeeds, a member must be able to start with the state.
+/// Reads and restores a snapshot. If the restore succeeds, checks that a member can start from the result.
 pub fn run(bytes: &[u8]) {
     let Ok(mut database) = Database::open(Cursor::new(bytes)) else { return };
     let _seen = Status::of(&mut database);
@@ -159,7 +159,7 @@ pub fn run(bytes: &[u8]) {
     }
     let reader = crate::engine::Engine::reader(&engine);
     let revisions = mvcc::meta::read(reader.as_ref()).expect("it was written");
-    hash::content(reader.as_ref(), revisions.compacted, revisions.current).expect("versions are whole");
+    hash::content(reader.as_ref(), revisions.compacted, revisions.current).expect("the versions are intact");
     drop(Machine::open(Arc::new(engine)).expect("a member can start with it"));
 }
 

@@ -1,5 +1,5 @@
-//! Gives the fuzz targets access to private code that reads untrusted input: requests of clients, and backups. Not part
-//! of the API.
+//! Gives fuzz targets access to the private code that parses untrusted client requests and backups. Not part
+//! of the public API.
 
 pub mod etcd;
 
@@ -25,10 +25,10 @@ use crate::options::Options;
 use crate::service::convert;
 pub use crate::service::json_paths;
 
-/// Operations in one transaction, as etcd's default.
+/// Maximum number of operations per transaction. Matches etcd's default.
 const OPS_MAX: usize = 128;
 
-/// Decodes, converts and validates a request. The first byte says which kind it is.
+/// Decodes, converts and validates a request. The first byte selects the request type.
 pub fn request(bytes: &[u8]) {
     let mut bytes = Bytes::copy_from_slice(bytes);
     if bytes.is_empty() {
@@ -69,12 +69,13 @@ pub fn request(bytes: &[u8]) {
     }
 }
 
-/// Reads the common name of a certificate.
+/// Parses the common name of a certificate.
 pub fn certificate(bytes: &[u8]) {
     let _name = crate::x509::common_name(bytes);
 }
 
-/// Reads a whole image, as before a restore. The first byte says whether its checksums are corrected first.
+/// Reads an entire snapshot file, as a restore does. The first byte selects whether to fix up the checksums
+/// first.
 pub fn image(bytes: &[u8]) {
     let Some((how, rest)) = bytes.split_first() else { return };
     let content = if how % 2 == 0 { rest.to_vec() } else { with_checksums(rest.to_vec()) };
@@ -91,8 +92,8 @@ pub fn image(bytes: &[u8]) {
     let _found = (state.hash(), state.keys());
 }
 
-/// Corrects the checksums of an image, as far as it has the form of one; its layout is told in
-/// [`image`](crate::backup::image).
+/// Recomputes the checksums of the well-formed part of an image. See [`image`](crate::backup::image) for the
+/// layout.
 fn with_checksums(mut image: Vec<u8>) -> Vec<u8> {
     let word = |image: &[u8], at: usize| {
         image.get(at..at + 4).and_then(|word| word.try_into().ok()).map(u32::from_le_bytes)
@@ -123,7 +124,7 @@ fn with_checksums(mut image: Vec<u8>) -> Vec<u8> {
     image
 }
 
-/// The image of an engine, once for each value of the first byte of [`image`].
+/// Returns an engine's image, prefixed with each mode byte of [`image`].
 pub fn image_seeds(engine: &dyn Engine) -> Vec<Vec<u8>> {
     let origin = Origin { cluster_id: 1, member_id: 2, made_unix_ms: 1_700_000_000_000 };
     let mut image = Vec::new();
@@ -131,13 +132,13 @@ pub fn image_seeds(engine: &dyn Engine) -> Vec<Vec<u8>> {
         image.extend_from_slice(&bytes);
         ControlFlow::Continue(())
     });
-    let header = made.expect("the engine can be read").expect("the sink takes everything");
+    let header = made.expect("the engine can be read").expect("the sink never aborts");
     assert_eq!(header.bytes, image.len() as u64);
     assert_eq!(with_checksums(image.clone()), image, "its checksums are correct");
     [0, 1].map(|how| [&[how], &image[..]].concat()).into()
 }
 
-/// Reads the identity file in a member's directory, as a start does; returns the member id and the cluster id.
+/// Reads the identity file in a data directory, as at startup. Returns the member and cluster IDs.
 #[boxed]
 pub async fn identity(directory: &Path) -> Option<(u64, u64)> {
     let (options, dial) = (Options::single(directory), |endpoint: Endpoint| endpoint.connect_lazy());
@@ -145,8 +146,8 @@ pub async fn identity(directory: &Path) -> Option<(u64, u64)> {
     Some((found.id.0, found.cluster_id))
 }
 
-/// Verifies and prunes a directory of backups with this manifest. The directory is made in `around`, which is empty;
-/// nothing may be written outside of it.
+/// Verifies and prunes a backup directory with this manifest. The directory is created in the empty directory
+/// `around`, and nothing may be written outside it.
 pub fn manifest(bytes: &[u8], around: &Path) {
     let root = around.join("backups");
     let directory = Directory::open(&root).expect("it is empty");
@@ -156,14 +157,14 @@ pub fn manifest(bytes: &[u8], around: &Path) {
     std::fs::write(file, b"").expect("there is space");
     let mut wrong = 0;
     let whole = directory.verify(|_, _| wrong += 1).expect("the directory can be read");
-    assert!(whole == 1 || wrong > 0, "the backup is whole, or an error is reported");
-    // If a manifest cannot be read, all files stay, because some may belong to it.
-    let _kept = directory.retain(Retention::Count(1), 0).expect("there is one");
-    let names = std::fs::read_dir(around).expect("it is there").count();
-    assert_eq!(names, 1, "something was written beside the directory");
+    assert!(whole == 1 || wrong > 0, "the backup is intact, or an error is reported");
+    // If a manifest is unreadable, no files are deleted, because it may reference any of them.
+    let _kept = directory.retain(Retention::Count(1), 0).expect("pruning succeeds");
+    let names = std::fs::read_dir(around).expect("the directory exists").count();
+    assert_eq!(names, 1, "a file was written outside the backup directory");
 }
 
-/// Manifests of a backup without files, of one with an empty file, and of one that would leave the directory.
+/// Returns seed manifests: one without files, one with an empty file, and one that attempts path traversal.
 pub fn manifest_seeds() -> Vec<Vec<u8>> {
     let part = |name: &str, sha256: &str| Part {
         name: name.to_owned(),

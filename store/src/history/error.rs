@@ -1,44 +1,45 @@
-//! Why the past could not be read, or deleted keys not brought back.
+//! Errors from historical reads and undelete.
 
 use store_client::Error as Refusal;
 
 use crate::clock::show;
 use crate::mvcc::times::RevisionTime;
 
-/// What can go wrong with a question to history.
+/// An error from a history operation.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Error {
-    /// The time is before all that is kept.
-    #[error("nothing is kept of {}: {}", show(*asked_unix_ms), oldest_in_words(*oldest))]
+    /// The requested time precedes the retained history.
+    #[error("no history is retained for {}: {}", show(*requested_unix_ms), oldest_in_words(*oldest))]
     Before {
-        /// The time that was asked for.
-        asked_unix_ms: u64,
-        /// The oldest moment that can be read.
+        /// The requested time.
+        requested_unix_ms: u64,
+        /// The oldest readable point in time.
         oldest: Option<RevisionTime>,
     },
-    /// An undelete would replace what was written since.
+    /// An undelete would overwrite newer values.
     #[error("{count} of the keys have been written since, among them {}; force replaces them", examples.join(", "))]
     Newer {
-        /// How many.
+        /// The number of conflicting keys.
         count: u64,
-        /// Some of them, in readable form.
+        /// A sample of the conflicting keys, in readable form.
         examples: Vec<String>,
     },
-    /// There is nothing to bring back.
+    /// There are no deleted keys to restore.
     #[error(
-        "nothing to bring back: no key of the range was deleted, as far as history reaches (revision {oldest})"
+        "nothing to restore: no key in the range was deleted within the retained history (revision \
+         {oldest})"
     )]
     NothingDeleted {
-        /// The oldest revision of which deletions can be taken back.
+        /// The oldest revision whose deletions can be undone.
         oldest: i64,
     },
-    /// Somebody wrote to the keys at the same time.
-    #[error("the keys were changed at the same time: {restored} were brought back before; try again")]
+    /// The keys were modified concurrently.
+    #[error("the keys were modified concurrently after {restored} were restored; try again")]
     Changed {
-        /// Keys brought back by the transactions before.
+        /// The number of keys restored by earlier transactions.
         restored: u64,
     },
-    /// The store refused or failed.
+    /// The store rejected the request or failed.
     #[error(transparent)]
     Store(#[from] Refusal),
 }
@@ -46,8 +47,8 @@ pub enum Error {
 fn oldest_in_words(oldest: Option<RevisionTime>) -> String {
     match oldest {
         Some(RevisionTime { unix_ms, revision }) => {
-            format!("the oldest readable moment is {} (revision {revision})", show(unix_ms))
+            format!("the oldest readable time is {} (revision {revision})", show(unix_ms))
         }
-        None => "no moment is readable yet".to_owned(),
+        None => "no history has been recorded yet".to_owned(),
     }
 }

@@ -1,14 +1,15 @@
-//! Reads the store as it was at a revision or at a time, compares two moments, and brings back deleted keys.
+//! Reads the store at a past revision or time, diffs two points in time, and restores deleted keys.
 //!
-//! Every revision can be read here until the window of history is over. That holds also for revisions that clients have
-//! compacted, and that etcd's API therefore refuses: Kubernetes compacts what is older than five minutes. Revisions are
-//! removed sooner if the disk becomes full, or if a client compacts with `physical`. Keys with a rule of
-//! [retention](crate::Options::history_retention) are kept longer, and a range can be read as far back as all its keys.
+//! Every revision within the history window is readable here. This includes revisions that clients have
+//! compacted and that the etcd API therefore rejects (Kubernetes compacts after five minutes). Revisions are
+//! removed earlier if the disk fills up or a client compacts with `physical`. Keys with a
+//! [retention](crate::Options::history_retention) rule are kept longer, and a range is readable as far back
+//! as all of its keys are.
 //!
-//! The leader records once a second which revision is the newest (less often with a very long window), see
-//! [`times`](crate::mvcc::times). These records are replicated, so each member can answer for any time within the
-//! window. The state "at a time" is the one at that time or up to a second before. If the clock of the leader jumps
-//! by more than the window, ahead or back, history is removed too early; nothing else depends on clocks.
+//! The leader records the current revision once per second (less often with a very long window); see
+//! [`times`](crate::mvcc::times). These records are replicated, so every member can resolve any time within
+//! the window. The state returned for a time may be up to a second older. If the leader's clock jumps in
+//! either direction by more than the window, history is removed too early. Nothing else depends on clocks.
 
 mod error;
 mod past;
@@ -26,41 +27,41 @@ use crate::member::{Handle, retry_if_auth_changes};
 use crate::mvcc::diff::Difference;
 use crate::mvcc::times::RevisionTime;
 pub use error::Error;
-pub use time::Moment;
+pub use time::PointInTime;
 pub use undelete::{Undelete, Undeleted};
 
-/// What differs between two revisions, as it is found.
+/// A stream of the differences between two revisions.
 #[derive(Debug)]
 pub struct Diff {
-    /// The revision on the one side.
+    /// The base revision.
     pub from: Revision,
-    /// The revision on the other.
+    /// The revision compared against the base.
     pub to: Revision,
-    /// Differences in key order; ends after an error.
+    /// Batches of differences in key order. The channel closes after an error.
     pub pieces: mpsc::Receiver<Result<Vec<Difference>, Refusal>>,
 }
 
-/// The past of the store, and bringing it back.
+/// Historical reads and undelete.
 #[derive(Clone, Copy)]
 pub struct History<'a> {
     member: &'a Handle,
 }
 
 impl Handle {
-    /// The past of the store, and bringing it back.
+    /// Returns the API for historical reads and undelete.
     pub fn history(&self) -> History<'_> {
         History { member: self }
     }
 }
 
 impl History<'_> {
-    /// The revision that was the newest at a time, given in milliseconds since 1970 UTC, and when that was recorded.
+    /// Returns the revision that was current at `unix_ms`, and the time at which it was recorded.
     pub async fn revision_at(self, unix_ms: u64) -> Result<RevisionTime, Error> {
         let oldest = self.member.machine().oldest_of(&KeyRange::From(bytes::Bytes::new()));
         self.revision_since(unix_ms, oldest.any).await
     }
 
-    /// The same, unless that is before `oldest`.
+    /// Like `revision_at`, but fails if the revision is older than `oldest`.
     async fn revision_since(self, unix_ms: u64, oldest: Revision) -> Result<RevisionTime, Error> {
         self.member.read_index().await?;
         let now = self.member.unix_ms();
@@ -69,23 +70,23 @@ impl History<'_> {
         }
         let machine = self.member.machine().clone();
         let found = self.member.run_read(move || Ok(machine.revision_at_time(unix_ms, oldest.0)?)).await?;
-        found.map_err(|oldest| Error::Before { asked_unix_ms: unix_ms, oldest })
+        found.map_err(|oldest| Error::Before { requested_unix_ms: unix_ms, oldest })
     }
 
-    /// The revision of a moment. It may be one that cannot be read any more.
-    async fn resolve(self, keys: &KeyRange, moment: Moment) -> Result<Revision, Error> {
+    /// Resolves a point in time to a revision, which may no longer be readable.
+    async fn resolve(self, keys: &KeyRange, moment: PointInTime) -> Result<Revision, Error> {
         match moment {
-            Moment::Revision(0) => Ok(self.member.read_revision().await?),
-            Moment::Revision(revision) => Ok(Revision(revision)),
-            Moment::UnixMs(time) => {
+            PointInTime::Revision(0) => Ok(self.member.read_revision().await?),
+            PointInTime::Revision(revision) => Ok(Revision(revision)),
+            PointInTime::UnixMs(time) => {
                 let oldest = self.member.machine().oldest_of(keys).all;
                 Ok(Revision(self.revision_since(time, oldest).await?.revision))
             }
         }
     }
 
-    /// Reads a range as it was at a moment.
-    pub async fn range(self, range: Range, moment: Moment) -> Result<RangeResult, Error> {
+    /// Reads a range at a point in time.
+    pub async fn range(self, range: Range, moment: PointInTime) -> Result<RangeResult, Error> {
         let revision = self.resolve(&range.keys, moment).await?;
         let range = Range { revision, ..range };
         validate::range(&range)?;
@@ -96,32 +97,33 @@ impl History<'_> {
         })?)
     }
 
-    /// Compares a range at two moments. The differences are found as they are read; dropping them ends the work.
-    pub async fn diff(self, keys: KeyRange, from: Moment, to: Moment) -> Result<Diff, Error> {
+    /// Compares a range at two points in time. Differences are computed on demand, and dropping the stream
+    /// cancels the work.
+    pub async fn diff(self, keys: KeyRange, from: PointInTime, to: PointInTime) -> Result<Diff, Error> {
         validate::keys(&keys)?;
         let (from, to) = (self.resolve(&keys, from).await?, self.resolve(&keys, to).await?);
         self.member.read_index().await?;
         let permit = self
             .member
             .permit_diff()
-            .ok_or_else(|| Refusal::Unavailable(format!("{DIFFS_MAX} comparisons are under way already")))?;
+            .ok_or_else(|| Refusal::Unavailable(format!("{DIFFS_MAX} diffs are already in progress")))?;
         let machine = self.member.machine().clone();
         self.member.auth().check_keys(&keys, Access::Read).await?;
-        // These are checked again below. Here the caller sees the error at once, and not in place of the first piece.
+        // Checked again below, but failing here returns the error directly instead of through the stream.
         machine.check_past(&keys, from)?;
         machine.check_past(&keys, to)?;
         let (sender, pieces) = mpsc::channel(DIFF_PIECES_IN_FLIGHT);
         let member = self.member.clone();
         tokio::task::spawn_blocking(move || {
-            let _until_it_ends = permit;
+            let _permit = permit;
             let mut batcher =
                 Batcher { member: &member, keys: &keys, sender: &sender, piece: Vec::new(), bytes: 0 };
             let result = machine.diff(&keys, from, to, &mut |difference| batcher.push(difference));
             match result.map_err(|failure| member.read_error(failure)) {
                 Ok(()) => drop(batcher.flush()),
-                // It does not matter if nobody reads any more.
+                // Ignore a closed receiver.
                 Err(error) => {
-                    let _nobody_reads = member.send_or_give_up(&sender, Err(error));
+                    let _receiver_closed = member.send_or_give_up(&sender, Err(error));
                 }
             }
         });
@@ -129,11 +131,11 @@ impl History<'_> {
     }
 }
 
-/// Sends differences in pieces of bounded size.
+/// Sends differences in batches of bounded size.
 struct Batcher<'a> {
     member: &'a Handle,
     keys: &'a KeyRange,
-    sender: &'a mpsc::Sender<Piece>,
+    sender: &'a mpsc::Sender<DiffChunk>,
     piece: Vec<Difference>,
     bytes: usize,
 }
@@ -149,9 +151,9 @@ impl Batcher<'_> {
     fn flush(&mut self) -> ControlFlow<()> {
         self.bytes = 0;
         let piece = std::mem::take(&mut self.piece);
-        // The caller may have lost the right to read these keys while they were read.
+        // The caller may have lost read permission during the scan.
         if let Err(denied) = self.member.auth().check_keys_once(self.keys, Access::Read) {
-            let _nobody_reads = self.member.send_or_give_up(self.sender, Err(denied));
+            let _receiver_closed = self.member.send_or_give_up(self.sender, Err(denied));
             return ControlFlow::Break(());
         }
         if piece.is_empty() || self.member.send_or_give_up(self.sender, Ok(piece)).is_continue() {
@@ -161,4 +163,4 @@ impl Batcher<'_> {
     }
 }
 
-type Piece = Result<Vec<Difference>, Refusal>;
+type DiffChunk = Result<Vec<Difference>, Refusal>;

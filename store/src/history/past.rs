@@ -1,4 +1,4 @@
-//! The past as the layers above the store read it: [`Past`].
+//! Implements [`Past`], the history interface for the layers above the store.
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -50,19 +50,20 @@ impl Past for Handle {
         Ok(time.unwrap_or_else(|| self.unix_ms().saturating_mul(1000)))
     }
 
-    async fn changes(&self, asked: Changes) -> Result<ChangePage, Error> {
-        validate::keys(&asked.keys)?;
-        self.catch_up_to(asked.until).await?;
+    async fn changes(&self, requested: Changes) -> Result<ChangePage, Error> {
+        validate::keys(&requested.keys)?;
+        self.catch_up_to(requested.until).await?;
         let (machine, caller) = (self.machine().clone(), self.caller().clone());
-        self.run_read(move || machine.past_changes(&caller, &asked)).await
+        self.run_read(move || machine.past_changes(&caller, &requested)).await
     }
 }
 
 impl Handle {
-    /// How far back a range may be read.
+    /// Returns the oldest readable revisions for a key range.
     ///
-    /// Keys with a retention of zero expire at the compaction revision, which is replicated, so all members agree. Each
-    /// member removes their versions later, by its own [ages](crate::mvcc::ages), which fall behind while it is down.
+    /// Keys with zero retention expire at the compaction revision, which is replicated, so all members agree.
+    /// Each member removes the expired versions later, based on its local [revision ages](crate::mvcc::ages),
+    /// which do not advance while it is down.
     fn oldest_readable(&self, keys: &KeyRange) -> Oldest {
         let compacted = self.compacted_revision().0;
         let rules = self.options().history_retention.rules.iter();
@@ -73,7 +74,8 @@ impl Handle {
         Oldest { all: replicated.all.max(stored.all), any: replicated.any.max(stored.any) }
     }
 
-    /// Waits until this member has a revision if the cluster has it; 0 stands for the newest.
+    /// Waits until this member has applied `revision`, if the cluster has reached it. 0 means the newest
+    /// revision.
     async fn catch_up_to(&self, revision: Revision) -> Result<(), Error> {
         if (1..=self.revision().0).contains(&revision.0) { Ok(()) } else { self.read_index().await }
     }

@@ -1,10 +1,10 @@
-//! Moments in the past of the store.
+//! Points in the store's history.
 
-/// A moment in the past of the store.
+/// A point in the store's history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Moment {
+pub enum PointInTime {
     /// The state at a revision; 0 for the newest.
     Revision(i64),
-    /// The state at a time, in milliseconds since 1970 UTC.
+    /// The state at a time, in milliseconds since the Unix epoch.
     UnixMs(u64),
 }

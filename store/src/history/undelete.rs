@@ -1,12 +1,12 @@
-//! Brings back deleted keys.
+//! Restores deleted keys.
 //!
 //! ```text
-//! look for newer keys (refuse unless forced) ──► values of the past, in batches ──► transactions, each only if nobody
-//!                                                                                  wrote to its keys meanwhile
+//! check for newer keys (fail unless forced) ──► read old values in batches ──► write transactions, each guarded
+//!                                                                              against concurrent changes
 //! ```
 //!
-//! If everything fits into one transaction, it is written in one. Keys come back as new keys, and without the lease
-//! they had, which may have ended.
+//! A single transaction is used if all keys fit in one. Keys are restored as new keys without their old
+//! lease, which may have expired.
 
 use std::ops::ControlFlow;
 
@@ -14,59 +14,60 @@ use bytes::Bytes;
 use store_client::{Compare, KeyRange, KeyValue, Kv, Op, Revision, Txn, validate};
 use tokio::sync::mpsc;
 
-use super::{Error, History, Moment};
+use super::{Error, History, PointInTime};
 use crate::auth::authorization::Access;
 use crate::limits::{UNDELETE_BYTES_PER_TXN, UNDELETE_EXAMPLES, UNDELETE_KEYS_PER_TXN};
 use crate::machine::Machine;
 use crate::mvcc::Failure;
 
-/// What to bring back.
+/// An undelete request.
 #[derive(Clone, Debug)]
 pub struct Undelete {
-    /// Which keys.
+    /// The key range to restore.
     pub keys: KeyRange,
-    /// The moment whose keys come back; `None` for each key as it was before its deletion.
-    pub at: Option<Moment>,
-    /// Replace what was written since.
+    /// The point in time to restore. `None` restores each key to its value before deletion.
+    pub at: Option<PointInTime>,
+    /// Whether to overwrite newer values.
     pub force: bool,
 }
 
-/// What came of it.
+/// The result of an undelete.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Undeleted {
-    /// The store's revision afterwards.
+    /// The store's revision after the undelete.
     pub revision: Revision,
-    /// Keys brought back.
+    /// The number of keys restored.
     pub keys: u64,
-    /// In how many transactions.
+    /// The number of transactions used.
     pub transactions: u64,
 }
 
-/// A key to be written as it was.
+/// A key and the old value to restore.
 #[derive(Clone, Debug)]
-struct Lost {
+struct KeyToRestore {
     key: Bytes,
     value: Bytes,
-    /// Revision of what stands there now; 0 for nothing.
+    /// The key's current mod revision, or 0 if it does not exist.
     now: i64,
 }
 
 impl History<'_> {
-    /// Brings back what was deleted, or the keys as they were at a moment.
-    pub async fn undelete(self, ask: Undelete) -> Result<Undeleted, Error> {
-        validate::keys(&ask.keys)?;
-        let at = match ask.at {
-            Some(moment) => Some(self.resolve(&ask.keys, moment).await?),
+    /// Restores deleted keys, or restores keys to their values at a point in time.
+    pub async fn undelete(self, request: Undelete) -> Result<Undeleted, Error> {
+        validate::keys(&request.keys)?;
+        let at = match request.at {
+            Some(moment) => Some(self.resolve(&request.keys, moment).await?),
             None => None,
         };
         self.member.read_index().await?;
-        self.member.auth().check_keys(&ask.keys, Access::ReadWrite).await?;
-        let newer = self.refuse_newer(&ask, at).await;
-        // The error names some keys, which the caller may no longer be allowed to read.
-        self.member.auth().check_keys(&ask.keys, Access::ReadWrite).await?;
+        self.member.auth().check_keys(&request.keys, Access::ReadWrite).await?;
+        let newer = self.refuse_newer(&request, at).await;
+        // Recheck permissions first, because the error lists keys that the caller may no longer be allowed to
+        // read.
+        self.member.auth().check_keys(&request.keys, Access::ReadWrite).await?;
         newer?;
         let (sender, mut batches) = mpsc::channel(1);
-        let (machine, keys) = (self.member.machine().clone(), ask.keys.clone());
+        let (machine, keys) = (self.member.machine().clone(), request.keys.clone());
         let reading = tokio::task::spawn_blocking(move || {
             let mut batch = Batch::default();
             let mut send = |batch: Batch| match sender.blocking_send(batch) {
@@ -78,21 +79,21 @@ impl History<'_> {
                 full.map_or(ControlFlow::Continue(()), &mut send)
             })?;
             if !batch.lost.is_empty() {
-                // If the last batch is not taken, writing has failed before, and that error is returned.
+                // If the send fails, an earlier write failed, and that error is returned.
                 let _taken_or_not = send(batch);
             }
             Ok(())
         });
         let mut done = Undeleted::default();
         while let Some(batch) = batches.recv().await {
-            self.write_back(batch, ask.force, &mut done).await?;
+            self.write_back(batch, request.force, &mut done).await?;
         }
         self.member.read_result(reading).await?;
         Ok(done)
     }
 
-    async fn refuse_newer(self, ask: &Undelete, at: Option<Revision>) -> Result<(), Error> {
-        let (machine, keys) = (self.member.machine().clone(), ask.keys.clone());
+    async fn refuse_newer(self, request: &Undelete, at: Option<Revision>) -> Result<(), Error> {
+        let (machine, keys) = (self.member.machine().clone(), request.keys.clone());
         let looking = move || {
             let (mut lost, mut newer, mut examples) = (0_u64, 0_u64, Vec::new());
             visit(&machine, &keys, at, &mut |found| {
@@ -110,7 +111,7 @@ impl History<'_> {
         let (lost, count, examples, oldest) = self.member.run_read(looking).await?;
         match (lost, count) {
             (0, _) => Err(Error::NothingDeleted { oldest }),
-            (_, 1..) if !ask.force => Err(Error::Newer { count, examples }),
+            (_, 1..) if !request.force => Err(Error::Newer { count, examples }),
             (_, _) => Ok(()),
         }
     }
@@ -138,13 +139,13 @@ impl History<'_> {
 /// Keys for one transaction.
 #[derive(Default)]
 struct Batch {
-    lost: Vec<Lost>,
+    lost: Vec<KeyToRestore>,
     bytes: usize,
 }
 
 impl Batch {
-    /// Takes a key; gives back the batch before it when that is full.
-    fn push(&mut self, lost: Lost) -> Option<Self> {
+    /// Adds a key. Returns the previous batch if it is full.
+    fn push(&mut self, lost: KeyToRestore) -> Option<Self> {
         let bytes = lost.key.len() * 2 + lost.value.len();
         let full = self.lost.len() >= UNDELETE_KEYS_PER_TXN
             || (self.bytes + bytes > UNDELETE_BYTES_PER_TXN && !self.lost.is_empty());
@@ -155,17 +156,17 @@ impl Batch {
     }
 }
 
-/// Calls `take` with every key that is to be written.
+/// Calls `take` for every key that needs to be restored.
 fn visit(
     machine: &Machine,
     keys: &KeyRange,
     at: Option<Revision>,
-    take: &mut dyn FnMut(Lost) -> ControlFlow<()>,
+    take: &mut dyn FnMut(KeyToRestore) -> ControlFlow<()>,
 ) -> Result<(), Failure> {
     let mut lost = |then: KeyValue, now: i64| match then.version {
-        // Its value was purged.
+        // The value was purged.
         0 => ControlFlow::Continue(()),
-        _ => take(Lost { key: then.key, value: then.value, now }),
+        _ => take(KeyToRestore { key: then.key, value: then.value, now }),
     };
     match at {
         None => machine.deleted(keys, &mut |then| lost(then, 0)),
@@ -173,7 +174,7 @@ fn visit(
             let newest = Revision(machine.revisions().current);
             machine.diff(keys, at, newest, &mut |difference| match (difference.before, difference.after) {
                 (Some(then), None) => lost(then, 0),
-                // Only the lease differs: the value is there.
+                // Only the lease differs, so there is nothing to restore.
                 (Some(then), Some(now)) if then.value == now.value => ControlFlow::Continue(()),
                 (Some(then), Some(now)) => lost(then, now.mod_revision.0),
                 (None, _) => ControlFlow::Continue(()),

@@ -1,12 +1,11 @@
-//! The deadlines of leases, by this member's clock: what etcd calls the lessor.
+//! Lease deadlines on this member's clock. The equivalent of etcd's lessor.
 //!
-//! Which leases exist, and which keys are attached to them, is replicated state in [`mvcc`](crate::mvcc). Deadlines are
-//! not: every member counts the time to live from when it applied the grant or the last renewal. The leader proposes to
-//! end the leases that are due. Its command names the leader's term and the last renewal that it knew, and has no
-//! effect if another member leads by then or the lease was renewed. A new leader gives every lease its full time to
-//! live again.
+//! Leases and their attached keys are replicated state in [`mvcc`](crate::mvcc). Deadlines are local: each
+//! member starts the TTL when it applies the grant or the last renewal. The leader proposes the expiration of
+//! overdue leases. That command carries the leader's term and the last renewal that it saw, and has no effect
+//! if leadership has changed or the lease was renewed. A new leader resets every lease to its full TTL.
 //!
-//! This module is given the time. It must not read a clock.
+//! Callers pass in the time. This module must not read a clock.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::time::Duration;
@@ -16,20 +15,20 @@ use store_client::LeaseId;
 use tokio::time::Instant;
 
 use crate::engine::Reader;
-use crate::limits::LEASES_PUT_BACK_MAX;
+use crate::limits::LEASES_RESCHEDULED_MAX;
 use crate::mvcc::Error;
 use crate::mvcc::layout::{self, LeaseRecord};
 
-/// What a command did to a lease.
+/// The effect of a command on a lease.
 #[derive(Clone, Copy, Debug)]
 pub enum Event {
-    /// It was granted or renewed.
+    /// The lease was granted or renewed.
     Renewed(LeaseId, LeaseRecord),
-    /// It was revoked or has expired.
+    /// The lease was revoked or expired.
     Ended(LeaseId),
 }
 
-/// All leases of the state, in order.
+/// Reads all stored leases in order.
 pub fn read_all(reader: &dyn Reader) -> Result<Vec<(LeaseId, LeaseRecord)>, Error> {
     let (lower, upper) = layout::table(layout::LEASES);
     let mut cursor = reader.cursor(&lower, &upper);
@@ -51,9 +50,11 @@ pub struct Deadlines {
 #[derive(Debug, Default)]
 struct Table {
     leases: HashMap<LeaseId, Lease>,
-    /// When each lease is to be checked. Most are renewed before that, and a renewal does not change this order.
+    /// Scheduled expiration checks. Most leases are renewed before their check, and a renewal does not
+    /// reorder this set.
     checks: BTreeSet<(Instant, LeaseId)>,
-    /// Leases that were returned as due, so that a command may end them at any moment. Only a command can renew them.
+    /// Leases that were reported as expired, for which an expiration command may be in flight. They cannot be
+    /// renewed locally, only through the Raft log.
     ending: HashSet<LeaseId>,
 }
 
@@ -61,7 +62,7 @@ struct Table {
 struct Lease {
     record: LeaseRecord,
     deadline: Instant,
-    /// When it is to be checked: at the deadline or before.
+    /// The time of the next expiration check, at or before the deadline.
     check_at: Instant,
 }
 
@@ -87,7 +88,7 @@ impl Table {
 }
 
 impl Deadlines {
-    /// Replaces all leases; each has its full time to live.
+    /// Replaces all leases, starting each with its full TTL.
     pub fn replace(&self, leases: Vec<(LeaseId, LeaseRecord)>, now: Instant) {
         let mut table = self.table.lock();
         *table = Table { ending: std::mem::take(&mut table.ending), ..Table::default() };
@@ -96,7 +97,7 @@ impl Deadlines {
         }
     }
 
-    /// Applies what commands did to leases.
+    /// Updates the deadlines from applied lease events.
     pub fn apply(&self, events: &[Event], now: Instant) {
         if events.is_empty() {
             return;
@@ -112,22 +113,23 @@ impl Deadlines {
         }
     }
 
-    /// Gives every lease its full time to live again. A new leader does this, because renewals may have been lost with
-    /// the old one.
+    /// Resets every lease to its full TTL. A new leader calls this because renewals sent to the previous
+    /// leader may have been lost.
     pub fn extend_all(&self, now: Instant) {
         let mut table = self.table.lock();
         let leases: Vec<_> = table.leases.iter().map(|(id, lease)| (*id, lease.record)).collect();
         leases.into_iter().for_each(|(id, record)| table.set(id, record, now));
     }
 
-    /// Whether a lease may be due at or before this instant.
+    /// Whether any lease may expire at or before `instant`.
     pub(crate) fn may_be_due_by(&self, instant: Instant) -> bool {
         self.table.lock().checks.first().is_some_and(|(at, _)| *at <= instant)
     }
 
-    /// Leases that are due, at most `max`, each with its last renewal. `None` means that many checks were of renewed
-    /// leases: call again, after others could use the table. This happens after a start, when all leases were given
-    /// their time to live at once.
+    /// Returns up to `max` expired leases, each with its last renewal index.
+    ///
+    /// To avoid holding the lock for long, returns `None` if too many renewed leases had to be rescheduled.
+    /// The caller should then yield and call again. This happens after startup, when all TTLs start at once.
     pub fn due(&self, now: Instant, max: usize) -> Option<Vec<(LeaseId, u64)>> {
         let mut table = self.table.lock();
         let Table { leases, checks, ending } = &mut *table;
@@ -138,11 +140,11 @@ impl Deadlines {
                 Some(_) => renewed.push(*id),
                 None => {}
             }
-            if due.len() == max || renewed.len() == LEASES_PUT_BACK_MAX {
+            if due.len() == max || renewed.len() == LEASES_RESCHEDULED_MAX {
                 break;
             }
         }
-        let is_all = renewed.len() < LEASES_PUT_BACK_MAX || due.len() == max;
+        let is_all = renewed.len() < LEASES_RESCHEDULED_MAX || due.len() == max;
         for id in renewed {
             if let Some(lease) = leases.get_mut(&id) {
                 checks.remove(&(lease.check_at, id));
@@ -157,8 +159,8 @@ impl Deadlines {
         Some(due)
     }
 
-    /// Renews a lease without a command, for a member that is the whole cluster; returns the time to live in seconds.
-    /// `None` if the lease is unknown or was due: then only a command can tell whether it ended before.
+    /// Renews a lease locally in a single-member cluster and returns its TTL in seconds. Returns `None` if
+    /// the lease is unknown or overdue, in which case the renewal must go through the log.
     pub fn renew(&self, id: LeaseId, now: Instant) -> Option<i64> {
         let mut table = self.table.lock();
         let Table { leases, ending, .. } = &mut *table;
@@ -173,8 +175,8 @@ impl Deadlines {
     /// Sorts leases by their deadline; unknown ones come last.
     pub fn sort(&self, ids: &mut [LeaseId]) {
         let mut order = Vec::with_capacity(ids.len());
-        // The table is locked for a part of them at a time, because others need it.
-        for some in ids.chunks(LEASES_PUT_BACK_MAX) {
+        // Lock per chunk to keep the hold time short.
+        for some in ids.chunks(LEASES_RESCHEDULED_MAX) {
             let table = self.table.lock();
             let ends = |id: &LeaseId| table.leases.get(id).map(|lease| lease.deadline);
             order.extend(some.iter().map(|id| (ends(id), *id)));
@@ -183,7 +185,7 @@ impl Deadlines {
         ids.iter_mut().zip(order).for_each(|(id, (_, next))| *id = next);
     }
 
-    /// How many leases there are.
+    /// Returns the number of leases.
     pub fn count(&self) -> usize {
         self.table.lock().leases.len()
     }
@@ -198,7 +200,7 @@ impl Deadlines {
 
 fn deadline(record: LeaseRecord, now: Instant) -> Instant {
     let ttl = Duration::from_secs(u64::try_from(record.granted_ttl_s).unwrap_or(0));
-    // A client may ask for centuries, and `Instant` may not reach that far.
+    // A client may request a TTL of centuries, which could overflow `Instant`.
     now.checked_add(ttl).unwrap_or_else(|| now + Duration::from_secs(u64::from(u32::MAX)))
 }
 
@@ -211,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn leases_are_due_in_order_until_renewed_or_ended() {
+    fn leases_expire_in_order_unless_renewed_or_revoked() {
         let start = Instant::now();
         let after = |seconds| start + Duration::from_secs(seconds);
         let deadlines = Deadlines::default();
@@ -233,11 +235,11 @@ mod tests {
     }
 
     #[test]
-    fn checks_of_many_renewed_leases_hide_none_that_is_due() {
+    fn many_renewed_leases_do_not_hide_an_expired_one() {
         let start = Instant::now();
         let after = |seconds| start + Duration::from_secs(seconds);
         let deadlines = Deadlines::default();
-        let count = 2 * i64::try_from(LEASES_PUT_BACK_MAX).unwrap() + 1;
+        let count = 2 * i64::try_from(LEASES_RESCHEDULED_MAX).unwrap() + 1;
         deadlines.replace((1..=count).map(|id| (LeaseId(id), record(10, 5))).collect(), start);
         for id in 1..count {
             assert_eq!(deadlines.renew(LeaseId(id), after(5)), Some(10));
@@ -248,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_that_a_command_may_end_is_not_renewed_without_one() {
+    fn an_expiring_lease_is_not_renewed_locally() {
         let start = Instant::now();
         let after = |seconds| start + Duration::from_secs(seconds);
         let deadlines = Deadlines::default();
@@ -257,11 +259,11 @@ mod tests {
         assert_eq!(deadlines.renew(LeaseId(3), after(5)), None);
         assert_eq!(deadlines.due(after(14), 9), Some(vec![]));
         assert_eq!(deadlines.due(after(15), 9), Some(vec![(LeaseId(1), 5)]));
-        // The clock may have been read before the lease was due.
+        // The renewal's timestamp may have been taken before the lease expired.
         assert_eq!(deadlines.renew(LeaseId(1), after(14)), None);
         assert_eq!(deadlines.renew(LeaseId(2), after(14)), Some(20));
         assert_eq!(deadlines.renew(LeaseId(2), after(34)), None);
-        // The command that ends it may still be in the log.
+        // The expiration command may still be in the log.
         deadlines.extend_all(after(35));
         assert_eq!(deadlines.renew(LeaseId(1), after(36)), None);
         deadlines.apply(&[Event::Renewed(LeaseId(1), record(10, 7))], after(37));

@@ -1,23 +1,24 @@
-//! Which reads a caller may do, by the users and roles of the cluster.
+//! Authorization of reads.
 //!
-//! Users, roles and keys change in the same batches, but a reader sees one after the other. So a read is checked with a
-//! ticket: if users or roles have changed before it ends, nothing of its result is shown. Writes need no ticket,
-//! because they are checked [when they are applied](super::execute).
+//! Auth changes and key changes are applied in the same batches, but a read checks permissions and fetches
+//! keys in separate steps. A read therefore first takes a ticket that identifies the current auth state, and
+//! its result is discarded if users or roles change before it finishes. Writes need no ticket, because they
+//! are authorized [when they are applied](super::execute).
 
 use bytes::Bytes;
 use store_client::{Denial, LeaseId};
 
 use super::Machine;
-use crate::auth::{Caller, authorization::Rights};
+use crate::auth::{Caller, authorization::Permissions};
 use crate::mvcc::{Failure, WriteTxn};
 
 impl Machine {
-    /// Reads on behalf of a caller, if `check` allows it. If users or roles change meanwhile, the refusal is
-    /// [`Denial::OldRevision`], and the caller may try again.
+    /// Runs a read for a caller if `check` allows it. Fails with the retryable [`Denial::OldRevision`] if
+    /// users or roles change concurrently.
     pub fn read_as<T>(
         &self,
         caller: &Caller,
-        check: impl FnOnce(&Rights<'_>) -> Result<(), Failure>,
+        check: impl FnOnce(&Permissions<'_>) -> Result<(), Failure>,
         read: impl FnOnce() -> Result<T, Failure>,
     ) -> Result<T, Failure> {
         if matches!(caller, Caller::Trusted) {
@@ -25,27 +26,27 @@ impl Machine {
         }
         if !self.auth.enabled() {
             let result = read();
-            // Authentication may have been enabled together with what was read.
+            // Auth may have been enabled in the same batch as the data that was read.
             return if self.auth.enabled() { Err(Denial::UserEmpty.into()) } else { result };
         }
         let ticket = self.auth.ticket().ok_or(Denial::OldRevision)?;
-        check(&ticket.state.rights(caller)?)?;
+        check(&ticket.state.permissions(caller)?)?;
         let result = read()?;
-        if !self.auth.is_good(&ticket) {
+        if !self.auth.is_current(&ticket) {
             return Err(Denial::OldRevision.into());
         }
         Ok(result)
     }
 
-    /// Refuses a caller who may not renew a lease.
+    /// Checks that the caller may renew a lease.
     pub fn check_renewal(&self, caller: &Caller, id: LeaseId) -> Result<(), Failure> {
-        let check = |rights: &Rights<'_>| {
-            rights.write_lease(id, &mut |lease, check| self.check_lease_keys(lease, check))
+        let check = |permissions: &Permissions<'_>| {
+            permissions.write_lease(id, &mut |lease, check| self.check_lease_keys(lease, check))
         };
         self.read_as(caller, check, || Ok(()))
     }
 
-    /// Calls `check` with each key that is attached to a lease, until it refuses one.
+    /// Calls `check` for each key attached to a lease, stopping at the first denial.
     pub(super) fn check_lease_keys(
         &self,
         id: LeaseId,

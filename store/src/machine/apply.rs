@@ -1,5 +1,5 @@
-//! Applying a batch of commands: run them in memory, write their effects as one engine batch, then show those to
-//! readers and watches.
+//! Applies a batch of commands: runs them in memory, writes their effects as one engine batch, and publishes
+//! them to readers and watches.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -16,27 +16,27 @@ use crate::limits::{BATCH_BYTES_MAX, KEY_CACHE_BYTES_MAX};
 use crate::mvcc::key_cache::KeyCache;
 use crate::mvcc::{self, ChangeSet, WriteTxn, alarms, meta};
 
-/// What only the thread that applies commands uses.
-pub(super) struct Applying {
+/// State used only by the apply thread.
+pub(super) struct ApplyState {
     key_cache: KeyCache,
     /// Index of the last command that was applied since the member started or its state was replaced.
     last_index: LogIndex,
 }
 
-impl Default for Applying {
+impl Default for ApplyState {
     fn default() -> Self {
         Self { key_cache: KeyCache::new(KEY_CACHE_BYTES_MAX), last_index: LogIndex(0) }
     }
 }
 
-impl Applying {
-    /// The state was replaced.
+impl ApplyState {
+    /// Clears the cached data after the state has been replaced.
     pub(super) fn reset(&mut self) {
         self.key_cache.clear();
         self.last_index = LogIndex(0);
     }
 
-    /// Checks that a batch follows what was applied; returns the index of its last command.
+    /// Asserts that the batch continues in log order, and returns the index of its last command.
     fn check_order(&self, batch: &Batch) -> LogIndex {
         batch.commands.iter().fold(self.last_index, |last, committed| {
             assert!(
@@ -51,8 +51,8 @@ impl Applying {
 }
 
 impl Machine {
-    /// Applies a batch. With [`Blocking::Never`] the error may be that it [would block](mvcc::Error::is_would_block);
-    /// nothing was changed then.
+    /// Applies a batch. With [`Blocking::Never`] it may fail with a
+    /// [would-block](mvcc::Error::is_would_block) error, in which case nothing has changed.
     pub(super) fn apply_batch(&self, batch: &Batch, blocking: Blocking) -> Result<Vec<Bytes>, ApplyError> {
         let begin = Instant::now();
         let reader = self.engine().reader_at(blocking);
@@ -94,8 +94,7 @@ impl Machine {
         applying.last_index = last_index;
         drop(applying);
 
-        // What follows makes the effects visible, in this order: who may read, what can be read, and last what watches
-        // are sent.
+        // Publish the effects in this order: access restrictions, readable data, watch events.
         if auth_changes.as_ref().is_some_and(|changed| changed.state.enabled) {
             self.auth.close();
         }
@@ -104,11 +103,11 @@ impl Machine {
             self.set_alarms(alarms::read_all(self.storage.reader().as_ref())?);
         }
         if let Some(level) = raised_level {
-            tracing::info!(%level, "the cluster has risen: earlier versions of this program are refused from now on");
+            tracing::info!(%level, "cluster level upgraded: earlier versions can no longer be used");
             self.set_level(level);
         }
         self.lease_deadlines.apply(&effects.lease_events, TokioInstant::now());
-        if let Some(auth::draft::Drafted { state, events }) = auth_changes {
+        if let Some(auth::draft::AuthUpdate { state, events }) = auth_changes {
             self.token_deadlines.apply(&events, TokioInstant::now());
             self.auth.put(state);
         }
@@ -137,7 +136,7 @@ fn run_commands(
         response_bytes += response.len();
         responses.push(response);
         if batch.commands.len() > 1 && response_bytes + write_txn.pending_bytes() > BATCH_BYTES_MAX {
-            return Err(ApplyError::TooMuch);
+            return Err(ApplyError::BatchTooLarge);
         }
     }
     Ok(responses)
@@ -147,11 +146,12 @@ fn changes(change_sets: &[Arc<ChangeSet>]) -> impl Iterator<Item = &store_client
     change_sets.iter().flat_map(|change_set| &change_set.changes)
 }
 
-/// Why a batch could not be applied. All but [`TooMuch`](Self::TooMuch) stop the member (invariant S7).
+/// An error while applying a batch. All except [`BatchTooLarge`](Self::BatchTooLarge) stop the member
+/// (invariant S7).
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ApplyError {
     #[error("the commands of a batch take too much memory")]
-    TooMuch,
+    BatchTooLarge,
     #[error(transparent)]
     Mvcc(#[from] mvcc::Error),
     #[error(transparent)]
@@ -163,7 +163,7 @@ pub(super) enum ApplyError {
 impl From<ApplyError> for StateMachineError {
     fn from(error: ApplyError) -> Self {
         match error {
-            ApplyError::TooMuch => Self::TooMuch,
+            ApplyError::BatchTooLarge => Self::BatchTooLarge,
             ApplyError::Mvcc(mvcc::Error::Corrupt { what, detail }) => Self::Corrupt { what, detail },
             ApplyError::Mvcc(mvcc::Error::Engine(error)) | ApplyError::Engine(error) => {
                 Self::Storage { action: error.action, source: Box::new(error) }
@@ -171,8 +171,7 @@ impl From<ApplyError> for StateMachineError {
             ApplyError::Mvcc(error @ (mvcc::Error::Format { .. } | mvcc::Error::Level { .. })) => {
                 Self::Storage { action: "read the state", source: Box::new(error) }
             }
-            // Not corrupt: the log has checksums of its own, so the command is as it was written, by a later version of
-            // this program.
+            // Not corruption: the log has its own checksums, so the command was written by a later version.
             ApplyError::Codec(error) => Self::Storage { action: "read a command", source: Box::new(error) },
         }
     }
@@ -223,14 +222,14 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "S1: commands are applied once and in log order, not 2 after 2")]
-    fn a_command_that_was_applied_is_not_applied_again() {
+    fn a_command_is_not_applied_twice() {
         let (machine, put) = (machine(), txn(vec![Op::put("a", "1")]));
         apply(&machine, 1, &[put.clone(), put.clone()]);
         apply(&machine, 2, &[put]);
     }
 
     #[test]
-    fn a_read_after_a_response_sees_what_was_written() {
+    fn a_read_after_a_response_sees_the_write() {
         let machine = machine();
         for index in 1..10 {
             let response = apply(&machine, index, &[txn(vec![Op::put("a", index.to_string())])]).remove(0);

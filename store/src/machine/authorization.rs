@@ -1,5 +1,4 @@
-//! Which commands a caller may run. What a command does to keys is checked by the rules of
-//! [`authorization`](crate::auth::authorization).
+//! Authorization of commands. Key access follows the rules in [`authorization`](crate::auth::authorization).
 
 use store_client::Denial;
 
@@ -9,7 +8,7 @@ use crate::auth::{Caller, State};
 use crate::mvcc::Failure;
 
 impl State {
-    /// Checks a command before it is executed.
+    /// Authorizes a command before it is executed.
     pub fn check(
         &self,
         caller: &Caller,
@@ -20,11 +19,11 @@ impl State {
             return Ok(());
         }
         match command {
-            Command::Txn(txn) | Command::TxnBy(txn, _) => self.rights(caller)?.txn(txn, leases),
+            Command::Txn(txn) | Command::TxnBy(txn, _) => self.permissions(caller)?.txn(txn, leases),
             Command::Compact(_) | Command::Alarm { .. } | Command::RaiseLevel(_) => Ok(self.root(caller)?),
             Command::LeaseGrant { .. } => Ok(self.require_user(caller).map(drop)?),
-            Command::LeaseRevoke(id) => self.rights(caller)?.write_lease(*id, leases),
-            // Only members propose these.
+            Command::LeaseRevoke(id) => self.permissions(caller)?.write_lease(*id, leases),
+            // These commands are internal and cannot be proposed by clients.
             Command::LeaseRenew(_) | Command::LeaseExpire { .. } | Command::RecordTime { .. } => {
                 Err(Denial::PermissionDenied.into())
             }

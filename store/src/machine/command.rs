@@ -1,7 +1,7 @@
-//! Commands: what Raft replicates for the store, and how it is encoded.
+//! The commands that Raft replicates for the store, and their encoding.
 //!
-//! The records have the same fields as the types of [`store_client`]. They are types of their own because their bytes
-//! are in logs: variants and fields may only be added at the end, and belong to a [level](crate::level).
+//! The record types mirror those of [`store_client`], but are separate because their encoding is persisted in
+//! logs. New variants and fields must be appended and assigned to a [level](crate::level).
 
 use bincode::{BorrowDecode, Encode};
 use bytes::Bytes;
@@ -16,7 +16,7 @@ use crate::codec::{self, Nested, Nesting};
 use crate::level::Level;
 use crate::mvcc::alarms::Alarm;
 
-/// A command.
+/// A replicated state machine command.
 #[derive(Clone, Debug)]
 pub enum Command {
     /// Run a transaction.
@@ -25,56 +25,56 @@ pub enum Command {
     Compact(Revision),
     /// Grant a lease.
     LeaseGrant {
-        /// Chosen by the proposer, never 0.
+        /// The lease ID, chosen by the proposer. Never 0.
         id: LeaseId,
         /// Time to live in seconds.
         ttl_s: i64,
     },
-    /// End a lease.
+    /// Revoke a lease.
     LeaseRevoke(LeaseId),
     /// Renew leases.
     LeaseRenew(Vec<LeaseId>),
-    /// End leases whose time is up, as the leader of a term sees it. Without effect in any other term.
+    /// Expire overdue leases. Has no effect outside the term of the leader that proposed it.
     LeaseExpire {
-        /// The term in which the leader decided.
+        /// The term of the proposing leader.
         term: u64,
-        /// The leases, each with the index of its last renewal that the leader knew.
+        /// The leases, each with the log index of the last renewal known to the leader.
         leases: Vec<(LeaseId, u64)>,
     },
-    /// Record that the current revision is the newest one at a time, by the leader's clock.
+    /// Associate the current revision with a time from the leader's clock.
     RecordTime {
-        /// Milliseconds since 1970 UTC.
+        /// Milliseconds since the Unix epoch.
         unix_ms: u64,
     },
     /// Change users, roles or tokens.
     Auth(Change),
-    /// Raise or end an alarm.
+    /// Raise or clear an alarm.
     Alarm {
-        /// Which one.
+        /// The alarm to change.
         alarm: Alarm,
-        /// Whether it is raised.
+        /// `true` to raise the alarm, `false` to clear it.
         on: bool,
     },
-    /// Raise the cluster to a level. Without effect if it is there or higher.
+    /// Raise the cluster level. Has no effect if the cluster is already at or above it.
     RaiseLevel(Level),
-    /// Run a transaction, and record who makes its changes.
+    /// Run a transaction and record the author of its changes.
     TxnBy(Txn, Author),
 }
 
 impl Command {
-    /// The command's bytes.
+    /// Encodes the command for a trusted caller.
     pub fn encode(&self) -> Result<Bytes, codec::Error> {
         codec::encode(&self.record())
     }
 
-    /// The bytes of the command as proposed by a caller, who may be refused.
+    /// Encodes the command together with its caller, who is authorized when it is applied.
     pub fn encode_for(&self, caller: &Caller) -> Result<Bytes, codec::Error> {
         let (user, auth_revision) = match (caller, self) {
             (Caller::Trusted, _) => return self.encode(),
-            (Caller::Nobody, Self::Txn(txn)) => {
+            (Caller::Anonymous, Self::Txn(txn)) => {
                 return codec::encode(&CommandRecord::TxnOfNobody(txn_record(txn)));
             }
-            (Caller::Nobody, _) => ("", 0),
+            (Caller::Anonymous, _) => ("", 0),
             (Caller::User(identity), _) => (identity.name.as_str(), identity.revision),
         };
         codec::encode(&CommandRecord::Of { user, auth_revision, command: &self.encode()? })
@@ -103,18 +103,18 @@ impl Command {
         }
     }
 
-    /// A committed command and who proposed it. Decoded only the first time, however often it is asked for.
+    /// Decodes a committed command and its caller, caching the result.
     pub(super) fn decoded(bytes: &CommandBytes) -> Result<&(Caller, Self), codec::Error> {
         bytes.decoded(Self::decode_with_caller).as_ref().map_err(Clone::clone)
     }
 
-    /// Decodes a command and who proposed it. Its byte strings are slices of `bytes`.
+    /// Decodes a command and its caller. Byte strings are slices of `bytes`.
     pub fn decode_with_caller(bytes: &Bytes) -> Result<(Caller, Self), codec::Error> {
         match codec::decode(bytes)? {
-            CommandRecord::TxnOfNobody(record) => Ok((Caller::Nobody, Self::Txn(txn(&record, bytes)?))),
+            CommandRecord::TxnOfNobody(record) => Ok((Caller::Anonymous, Self::Txn(txn(&record, bytes)?))),
             CommandRecord::Of { user, auth_revision, command } => {
                 let caller = match user {
-                    "" => Caller::Nobody,
+                    "" => Caller::Anonymous,
                     user => Caller::user(user, auth_revision),
                 };
                 Ok((caller, Self::decode(&bytes.slice_ref(command))?))
@@ -145,14 +145,17 @@ impl Command {
             }
             CommandRecord::Rise(level) => Self::RaiseLevel(Level(level)),
             CommandRecord::TxnBy { name, .. } if name.len() > AUTHOR_BYTES_MAX => {
-                return Err(codec::Error::Malformed(format!("an author of {} bytes", name.len())));
+                return Err(codec::Error::Malformed(format!(
+                    "author name is too long ({} bytes)",
+                    name.len()
+                )));
             }
             CommandRecord::TxnBy { record, unix_us, name } => {
                 Self::TxnBy(txn(&record, bytes)?, Author { unix_us, name: bytes.slice_ref(name) })
             }
             CommandRecord::Auth(record) => Self::Auth(Change::of_record(&record)?),
             CommandRecord::TxnOfNobody(_) | CommandRecord::Of { .. } => {
-                return Err(codec::Error::Malformed("a command within a command".to_owned()));
+                return Err(codec::Error::Malformed("unexpected nested command".to_owned()));
             }
         })
     }
@@ -177,17 +180,16 @@ enum CommandRecord<'a> {
         unix_ms: u64,
     },
     Auth(ChangeRecord<'a>),
-    /// A transaction of a client that did not log in. Most are of this kind where authentication is off, so it takes no
-    /// more bytes than [`Self::Txn`].
+    /// A transaction from an anonymous client. This is the common case with auth disabled, so it is as
+    /// compact as [`Self::Txn`].
     TxnOfNobody(TxnRecord<'a>),
-    /// A command of a client, with an empty user if it did not log in. The command is a record of one of the kinds
-    /// above.
+    /// A client's command, encoded as one of the variants above. `user` is empty for an anonymous client.
     Of {
         user: &'a str,
         auth_revision: u64,
         command: &'a [u8],
     },
-    /// An alarm is raised or ended.
+    /// Raises or clears an alarm.
     Alarm {
         member: u64,
         kind: u8,
@@ -390,10 +392,10 @@ mod tests {
     }
 
     #[test]
-    fn who_proposed_a_command_is_read_back() {
+    fn the_caller_of_a_command_round_trips() {
         let txn = Command::Txn(Txn { success: vec![Op::put("k", "v")], ..Txn::default() });
         let compact = Command::Compact(Revision(7));
-        let callers = [Caller::Trusted, Caller::Nobody, Caller::user("ann", 9)];
+        let callers = [Caller::Trusted, Caller::Anonymous, Caller::user("ann", 9)];
         for caller in callers {
             for command in [&txn, &compact] {
                 let bytes = command.encode_for(&caller).unwrap();
@@ -402,8 +404,8 @@ mod tests {
                 assert_eq!(format!("{read:?}"), format!("{command:?}"));
             }
         }
-        let nobody = txn.encode_for(&Caller::Nobody).unwrap();
-        assert_eq!(nobody.len(), txn.encode().unwrap().len(), "nothing more to write while auth is off");
+        let anonymous = txn.encode_for(&Caller::Anonymous).unwrap();
+        assert_eq!(anonymous.len(), txn.encode().unwrap().len(), "nothing more to write while auth is off");
         let ann = Caller::user("ann", 9);
         let inner = txn.encode_for(&ann).unwrap();
         let nested = CommandRecord::Of { user: "root", auth_revision: 9, command: &inner };
@@ -412,11 +414,11 @@ mod tests {
         assert!(Command::decode(&inner).is_err());
     }
 
-    /// The bytes of so many transactions inside of each other, as a member would write them that knows no bound.
+    /// Encodes transactions nested `depth` levels deep, ignoring the depth limit.
     fn deep(depth: usize) -> Bytes {
         let mut bytes = b"\x02\0".to_vec();
         (0..depth).for_each(|_| bytes.extend([0, 1, 3]));
-        // The innermost has nothing; then each has no failure.
+        // The innermost transaction is empty, and each enclosing one has an empty failure branch.
         bytes.extend([0; 3]);
         bytes.extend(vec![0; depth]);
         bytes.into()
@@ -450,7 +452,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_a_command_is_refused() {
+    fn malformed_commands_are_rejected() {
         let good = Command::LeaseRevoke(LeaseId(1)).encode().unwrap();
         let mut other_format = good.to_vec();
         other_format[0] = 9;

@@ -1,4 +1,4 @@
-//! Counts the commands of a batch, for the metrics of a member.
+//! Counts the commands in a batch for metrics.
 
 use std::time::Duration;
 
@@ -9,10 +9,10 @@ use super::response::Response;
 use crate::lease;
 use crate::metrics::{Metrics, OPS, ranges};
 
-/// How many commands of each kind are applied together.
+/// Per-kind command counts for one batch.
 #[derive(Debug, Default)]
 pub struct Commands {
-    /// By [kind](OPS), refused ones and others.
+    /// Counts by [kind](OPS), as (rejected, successful).
     ops: [[u64; 2]; OPS.len()],
     ranges: u64,
     txns: u64,
@@ -45,14 +45,14 @@ impl Commands {
         OPS.iter().position(|op| *op == name)
     }
 
-    /// Counts what a command has read, by the answer to it.
-    pub fn answer(&mut self, response: &Response) {
+    /// Counts the range reads in a command's response.
+    pub fn count_reads(&mut self, response: &Response) {
         if let Response::Txn(result) = response {
             self.ranges += ranges(result);
         }
     }
 
-    /// Counts leases that a command has granted, or has ended because they had expired or were revoked.
+    /// Counts the leases that a command granted, expired or revoked.
     pub fn leases(&mut self, granted: bool, expired: bool, events: &[lease::Event]) {
         let ended = events.iter().filter(|event| matches!(event, lease::Event::Ended(_))).count() as u64;
         self.granted += u64::from(granted);
@@ -67,7 +67,7 @@ impl Commands {
     }
 }
 
-/// The name of a command in the metrics of etcd, if etcd has such a command.
+/// Returns the command's name in etcd's metrics, or `None` if etcd has no equivalent.
 fn op(command: &Command) -> Option<&'static str> {
     Some(match command {
         Command::Txn(Txn { compare, success, failure })
@@ -87,8 +87,8 @@ fn op(command: &Command) -> Option<&'static str> {
 }
 
 impl Metrics {
-    /// Adds a batch of commands that was applied, and how long that took. The time is divided equally among them: to
-    /// time each one would take longer than some commands do.
+    /// Records an applied batch. The duration is split equally among the commands, because timing a cheap
+    /// command would cost more than running it.
     pub fn commands(&self, commands: &Commands, took: Duration) {
         let Commands { ops, ranges, txns, granted, revoked, renewed, expired } = commands;
         let all = ops.iter().flatten().sum::<u64>();

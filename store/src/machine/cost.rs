@@ -1,5 +1,5 @@
-//! How much a command costs, as far as it can be said before it runs. Raft asks, to decide where and with which others
-//! the command is applied.
+//! Estimates the cost of a command before it runs. Raft uses this to choose the thread and the batch
+//! boundaries.
 
 use raft::CommandBytes;
 use store_client::{KeyRange, LeaseId, Op, Txn};
@@ -8,8 +8,8 @@ use super::command::Command;
 use crate::auth::Caller;
 use crate::limits::INLINE_KEYS_MAX;
 
-/// Whether a command takes little time whatever the state is, because it reads a few single keys or leases. Then it may
-/// run inline, on a thread of the async runtime.
+/// Whether a command touches only a few keys or leases regardless of the state, so that it can run inline on
+/// an async runtime thread.
 pub(super) fn is_quick(command: &CommandBytes) -> bool {
     match Command::decoded(command) {
         Ok((caller, Command::Txn(txn) | Command::TxnBy(txn, _))) => {
@@ -17,19 +17,19 @@ pub(super) fn is_quick(command: &CommandBytes) -> bool {
         }
         Ok((Caller::Trusted, Command::LeaseRenew(ids))) => ids.len() <= INLINE_KEYS_MAX,
         Ok((_, Command::LeaseGrant { .. })) => true,
-        // What cannot be decoded is reported when it is applied.
+        // Decoding errors are reported when the command is applied.
         Ok(_) | Err(_) => false,
     }
 }
 
-/// How many keys a transaction reads at most; `None` if that depends on the state.
+/// Returns the maximum number of keys that a transaction reads, or `None` if it depends on the stored data.
 fn keys_read(txn: &Txn, caller: &Caller) -> Option<usize> {
     let single = |keys: &KeyRange| matches!(keys, KeyRange::Key(_)).then_some(1);
     let compared = txn.compare.iter().map(|compare| single(&compare.keys));
     let ops = txn.success.iter().chain(&txn.failure).map(|op| match op {
         Op::Range(range) => single(&range.keys),
         Op::Delete { keys, .. } => single(keys),
-        // A caller who attaches a key to a lease must be allowed to write all keys that it has.
+        // Attaching a key to a lease requires write permission on all of the lease's keys.
         Op::Put { lease, .. } if *lease != LeaseId(0) && !matches!(caller, Caller::Trusted) => None,
         Op::Put { .. } => Some(1),
         Op::Txn(nested) => keys_read(nested, caller),
@@ -37,8 +37,8 @@ fn keys_read(txn: &Txn, caller: &Caller) -> Option<usize> {
     compared.chain(ops).sum()
 }
 
-/// Whether a command may change many more keys than it names. Then it is the last one of its batch, which is held in
-/// memory as a whole.
+/// Whether a command may change many more keys than it lists. Such a command ends its batch, because a batch
+/// is held in memory.
 pub(super) fn is_wide(command: &CommandBytes) -> bool {
     match Command::decoded(command) {
         Ok((_, Command::Txn(txn) | Command::TxnBy(txn, _))) => deletes_range(txn),
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn of_other_commands_few_are_quick() {
+    fn few_non_transaction_commands_are_quick() {
         let renew = |count| Command::LeaseRenew(vec![LeaseId(1); count]);
         assert!(is_quick_for(&Caller::Trusted, renew(INLINE_KEYS_MAX)));
         assert!(!is_quick_for(&Caller::Trusted, renew(INLINE_KEYS_MAX + 1)));
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_change_more_keys_than_it_names_is_wide() {
+    fn range_deletions_and_lease_removals_are_wide() {
         let failing = |ops| Command::Txn(Txn { failure: ops, ..Txn::default() });
         let all = || Op::Delete { keys: KeyRange::From(Bytes::new()), prev_kv: false };
         for (command, expected) in [
@@ -121,7 +121,7 @@ mod tests {
             (Command::LeaseRevoke(LeaseId(1)), true),
             (Command::Compact(Revision(1)), false),
         ] {
-            for caller in [Caller::Trusted, Caller::Nobody, Caller::user("ann", 9)] {
+            for caller in [Caller::Trusted, Caller::Anonymous, Caller::user("ann", 9)] {
                 assert_eq!(is_wide(&command.encode_for(&caller).unwrap().into()), expected, "{command:?}");
             }
         }

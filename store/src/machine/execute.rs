@@ -1,4 +1,4 @@
-//! What each command does to the state.
+//! Executes individual commands.
 
 use std::collections::BTreeSet;
 
@@ -15,14 +15,14 @@ use crate::lease;
 use crate::mvcc::layout::LeaseRecord;
 use crate::mvcc::{Failure, WriteTxn};
 
-/// What the commands of a batch do besides writing.
+/// The side effects of a batch other than its writes.
 #[derive(Default)]
 pub(super) struct Effects {
     pub lease_events: Vec<lease::Event>,
     pub counts: Commands,
 }
 
-/// Runs one command and encodes its response. If it is refused, it has no effect but that response.
+/// Runs one command and encodes its response. A rejected command has no other effect.
 pub(super) fn run(
     write_txn: &mut WriteTxn<'_>,
     auth: &mut auth::Draft,
@@ -35,20 +35,20 @@ pub(super) fn run(
     let grants = matches!(command, Command::LeaseGrant { .. });
     let expires = matches!(command, Command::LeaseExpire { .. });
     let mut lease_events = Vec::new();
-    let answer = write_txn.command(|write_txn| {
-        // A caller who attaches keys to a lease must be allowed to write all keys that it has. They are checked once
-        // for each lease.
+    let outcome = write_txn.command(|write_txn| {
+        // Attaching a key to a lease requires write permission on all of the lease's keys. Check each lease
+        // only once.
         let mut checked = BTreeSet::new();
         let mut keys = |lease: LeaseId, check: &mut dyn FnMut(Bytes) -> Result<(), Denial>| {
             if checked.insert(lease.0) { write_txn.check_attached(lease, check) } else { Ok(()) }
         };
         auth.state().check(caller, command, &mut keys)?;
         let response = execute(write_txn, auth, command, committed, &mut lease_events)?;
-        counts.answer(&response);
+        counts.count_reads(&response);
         response.encode().map_err(|error| Refusal::TooLarge(error.to_string()).into())
     });
-    counts.ended(op, answer.is_ok());
-    match answer {
+    counts.ended(op, outcome.is_ok());
+    match outcome {
         Ok(response) => {
             counts.leases(grants, expires, &lease_events);
             effects.lease_events.append(&mut lease_events);
@@ -79,7 +79,7 @@ fn execute(
         Command::RaiseLevel(level) => write_txn.raise_level(*level)?,
         Command::LeaseGrant { id, ttl_s } => {
             if *ttl_s < 0 {
-                return Err(Refusal::Invalid("a lease cannot end before it begins".to_owned()).into());
+                return Err(Refusal::Invalid("lease TTL must not be negative".to_owned()).into());
             }
             if write_txn.lease(*id)?.is_some() {
                 return Err(Refusal::LeaseExists.into());
@@ -117,7 +117,7 @@ fn execute(
     Ok(Response::Done(Revision(write_txn.read_revision())))
 }
 
-/// Bug M15, where it is switched on.
+/// Whether known bug M15 is enabled.
 fn old_leaders_end_leases() -> bool {
     #[cfg(feature = "known-bugs")]
     return raft::bugs::is_on(raft::bugs::Bug::M15);
@@ -125,7 +125,7 @@ fn old_leaders_end_leases() -> bool {
     false
 }
 
-/// Gives a lease its time to live from now on.
+/// Restarts a lease with the given TTL.
 fn renew(
     write_txn: &mut WriteTxn<'_>,
     id: LeaseId,
@@ -138,8 +138,8 @@ fn renew(
     lease_events.push(lease::Event::Renewed(id, record));
 }
 
-/// Ends a lease and deletes its keys. If they are more than one command may delete, the lease stays with a time to live
-/// of 0, so that the leader ends it again at once.
+/// Removes a lease and its keys. If it has more keys than one command may delete, the lease remains with a
+/// TTL of 0, so that the leader expires it again immediately.
 fn end(
     write_txn: &mut WriteTxn<'_>,
     id: LeaseId,

@@ -1,14 +1,14 @@
 //! Stops the member when its state cannot be read (invariant S7).
 //!
-//! Any reader may be the first to notice. It reports the error here, and a task of the [member](crate::member) waits
-//! for that and ends the member.
+//! Any reader can report an error here. A task of the [member](crate::member) waits for the report and stops
+//! the member.
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::mvcc;
 
-/// The first error that this member cannot go on with.
+/// Holds the member's first fatal error.
 #[derive(Debug, Default)]
 pub struct FatalError {
     first: Mutex<Option<mvcc::Error>>,
@@ -20,13 +20,13 @@ impl FatalError {
     pub fn report(&self, error: mvcc::Error) {
         tracing::error!(
             error = &error as &dyn std::error::Error,
-            "the state cannot be read: this member stops"
+            "cannot read the state; stopping this member"
         );
         self.first.lock().get_or_insert(error);
         self.reported.notify_one();
     }
 
-    /// Waits for a report, and takes it.
+    /// Waits for an error to be reported and takes it.
     pub async fn wait(&self) -> mvcc::Error {
         loop {
             if let Some(error) = self.first.lock().take() {

@@ -1,4 +1,4 @@
-//! Hashes of the state, by which members find out whether they have the same data (invariant S5).
+//! State hashes, which members compare to verify that they have the same data (invariant S5).
 
 use std::ops::ControlFlow;
 
@@ -11,27 +11,27 @@ use crate::limits::{HASH_CHECK_BYTES_PER_STEP, HASH_CHECK_PAUSE, INSPECTION_BYTE
 use crate::mvcc::{self, Failure, Revisions, check_readable, hash};
 
 impl Machine {
-    /// The hash of everything that can be read at a revision (0 for the newest), with the revisions between which that
-    /// is.
+    /// Returns the hash of the readable history up to `revision` (0 for the newest), and the revision range
+    /// that it covers.
     pub fn hash(&self, revision: Revision) -> Result<(u32, Revisions), Failure> {
         let (revisions, (hash, current)) = self.storage.read(Blocking::Allowed, |reader, revisions| {
             check_readable(revision, revisions)?;
             let at = if revision.0 > 0 { revision.0 } else { revisions.current };
-            // It needs all versions since the compacted revision.
+            // The hash needs all versions since the compacted revision.
             Ok((revisions.compacted, (hash::content(reader, revisions.compacted, at)?, at)))
         })?;
         Ok((hash, Revisions { current, ..revisions }))
     }
 
-    /// The hash of everything that can be read between two revisions; `None` if this member does not have all of it, or
-    /// [stops](Self::stop).
+    /// Hashes all data readable between two revisions. Returns `None` if this member lacks part of that
+    /// history or is [stopping](Self::stop).
     ///
-    /// Takes long, as it pauses between steps: members compare their hashes all the time, and clients must not notice.
-    /// Also reads all long values, to find damage on the disk. Blocks.
-    pub fn hash_between(&self, asked: Revisions) -> Result<Option<u32>, mvcc::Error> {
+    /// Throttled, so that the periodic hash checks do not affect clients. Also reads all large values to
+    /// detect disk corruption. Blocks.
+    pub fn hash_between(&self, requested: Revisions) -> Result<Option<u32>, mvcc::Error> {
         let hashed = self.storage.scan(&KeyRange::From(Bytes::new()), |mut scan| {
             let Revisions { current, compacted } = scan.revisions;
-            if compacted > asked.compacted || current < asked.current {
+            if compacted > requested.compacted || current < requested.current {
                 return Ok(None);
             }
             let mut bytes_since_pause = 0;
@@ -43,9 +43,11 @@ impl Machine {
                 bytes_since_pause = 0;
                 self.pause()
             };
-            let Some(hash) = hash::paced(scan.cursor.as_mut(), asked, &mut pace)? else { return Ok(None) };
+            let Some(hash) = hash::paced(scan.cursor.as_mut(), requested, &mut pace)? else {
+                return Ok(None);
+            };
             drop(scan.cursor);
-            // The hash uses the checksums that were stored with long values, not the values.
+            // The hash covers only the stored checksums of large values, so verify the values separately.
             let mut place = Bytes::new();
             while let Some(next) = scan.reader.verify(&place, INSPECTION_BYTES_PER_STEP)? {
                 place = next;
@@ -58,7 +60,7 @@ impl Machine {
         Ok(hashed.flatten())
     }
 
-    /// A pause between two steps of work that takes long and is not urgent.
+    /// Sleeps between steps of throttled work. Breaks if the member is stopping.
     fn pause(&self) -> ControlFlow<()> {
         std::thread::sleep(HASH_CHECK_PAUSE);
         if self.storage.is_stopping() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }

@@ -1,5 +1,4 @@
-//! Reads of the past: changes for watches that start there, and what clients ask about revisions that may already be
-//! compacted.
+//! Historical reads: catch-up for watches, and queries of revisions that may already be compacted.
 //!
 //! A compacted revision can be read here until its versions are [removed](super::gc).
 
@@ -17,7 +16,7 @@ use crate::mvcc::{self, Failure, Revisions, changes, check_readable, diff, histo
 use crate::watch::{History, Hub};
 
 impl Machine {
-    /// Reads a range at any revision that is still complete here.
+    /// Reads a range at any revision that this member still retains.
     pub fn past_range(
         &self,
         caller: &Caller,
@@ -27,45 +26,46 @@ impl Machine {
         self.range_since(caller, range, Blocking::Allowed, reservation, Reach::Past(&range.keys))
     }
 
-    /// The same for the first keys of a range.
+    /// Reads the first page of a range at any retained revision.
     pub fn past_page(&self, caller: &Caller, range: &Range) -> Result<RangeResult, Failure> {
         self.page_since(caller, range, Reach::Past(&range.keys))
     }
 
-    /// How far back a range is complete here.
+    /// Returns the oldest revisions retained for a range.
     pub fn oldest_of(&self, keys: &KeyRange) -> Oldest {
         self.storage.oldest_of(keys)
     }
 
-    /// Refuses a revision at which a range is not complete here any more, or that does not exist yet.
+    /// Fails if the revision is in the future or no longer retained for the whole range.
     pub fn check_past(&self, keys: &KeyRange, revision: Revision) -> Result<(), Refusal> {
         check_readable(revision, self.storage.readable(Reach::Past(keys), self.revisions()))
     }
 
-    /// One page of the changes that are kept, the newest first.
-    pub fn past_changes(&self, caller: &Caller, asked: &Changes) -> Result<ChangePage, Failure> {
+    /// Returns one page of retained changes, newest first.
+    pub fn past_changes(&self, caller: &Caller, requested: &Changes) -> Result<ChangePage, Failure> {
         let read = || {
             self.storage.read_one_state(Blocking::Allowed, |reader| {
                 let newest = self.revisions().current;
-                let until = if asked.until.0 > 0 { asked.until.0.min(newest) } else { newest };
-                let after = asked.after.max(self.oldest_of(&asked.keys).any).0;
-                let mut page = changes::page(reader, &asked.keys, after, until, asked.page_limit())?;
+                let until = if requested.until.0 > 0 { requested.until.0.min(newest) } else { newest };
+                let after = requested.after.max(self.oldest_of(&requested.keys).any).0;
+                let mut page = changes::page(reader, &requested.keys, after, until, requested.page_limit())?;
                 let floors = self.storage.floors();
                 page.records.retain(|record| record.revision.0 > floors.group_of(&record.key).1);
                 Ok::<_, Failure>(page)
             })
         };
-        self.read_as(caller, |rights| Ok(rights.read(&asked.keys)?), read)
+        self.read_as(caller, |permissions| Ok(permissions.read(&requested.keys)?), read)
     }
 
-    /// The newest revision at a time, by the authors of the changes. See [`changes::revision_at`].
+    /// Returns the revision that was current at a time, using author timestamps. See
+    /// [`changes::revision_at`].
     pub fn exact_revision_at(&self, unix_us: u64) -> Result<Option<Revision>, mvcc::Error> {
         self.storage.read_one_state(Blocking::Allowed, |reader| {
             Ok(changes::revision_at(reader, unix_us, self.revisions().current)?.map(Revision))
         })
     }
 
-    /// When a revision was made; 0 stands for the newest. See [`changes::time_of`].
+    /// Returns the time of a revision (0 for the newest). See [`changes::time_of`].
     pub fn time_of(&self, revision: Revision) -> Result<Option<u64>, Failure> {
         let revisions = Revisions { compacted: 0, ..self.revisions() };
         check_readable(revision, revisions)?;
@@ -73,8 +73,8 @@ impl Machine {
         Ok(changes::time_of(self.storage.reader().as_ref(), revision)?)
     }
 
-    /// The newest revision at a time. If that is before the revision `oldest`, the error has the oldest recorded time
-    /// whose revision is not.
+    /// Returns the revision that was current at `unix_ms`. If that revision is unknown or precedes `oldest`,
+    /// the inner error holds the first time record at or after `oldest`.
     pub fn revision_at_time(
         &self,
         unix_ms: u64,
@@ -88,7 +88,7 @@ impl Machine {
         })
     }
 
-    /// The last recorded time at or before a time, whether or not its revision is complete.
+    /// Returns the last time record at or before `unix_ms`, even if its revision is no longer retained.
     pub(crate) fn last_revision_time(&self, unix_ms: u64) -> Result<Option<RevisionTime>, mvcc::Error> {
         times::at(self.storage.reader().as_ref(), unix_ms)
     }
@@ -133,7 +133,7 @@ impl History for Machine {
         &self.hub
     }
 
-    fn changes(&self, keys: &KeyRange, start: i64, end: i64) -> Result<history::Piece, mvcc::Error> {
+    fn changes(&self, keys: &KeyRange, start: i64, end: i64) -> Result<history::HistoryChunk, mvcc::Error> {
         self.storage.read_one_state(Blocking::Allowed, |reader| history::read(reader, keys, start, end))
     }
 
@@ -142,7 +142,7 @@ impl History for Machine {
     }
 
     fn before_without_waiting(&self, key: &Bytes, revision: i64) -> Option<Option<KeyValue>> {
-        // Any error counts as one of waiting: the same read with waiting finds the others, too.
+        // Treat every error as would-block. The blocking retry reports real errors.
         history::before(self.storage.engine().reader_at(Blocking::Never).as_ref(), key, revision).ok()
     }
 

@@ -1,4 +1,4 @@
-//! The store as a replicated state machine: commands go in, in log order, and responses come out.
+//! The store's replicated state machine, which applies commands in log order and returns their responses.
 //!
 //! ```text
 //! committed commands --> decode --> WriteTxn (all effects, in memory) --> one engine batch, with Raft's position
@@ -6,30 +6,30 @@
 //!                              responses <-- watches <-- lease deadlines <-- revisions, users, alarms, level
 //! ```
 //!
-//! Effects and position are written as one batch, so after a crash the log is applied again from exactly where the
-//! effects end.
+//! The effects of commands are written atomically with the log position, so replay after a crash resumes at
+//! the first command whose effects were not persisted.
 //!
 //! | file | |
 //! |---|---|
-//! | [`command`], [`response`] | what goes in and comes out, and how it is encoded |
+//! | [`command`], [`response`] | input and output types, and their encoding |
 //! | `apply`, `execute` | a batch of commands; one command |
-//! | `cost` | which commands are quick, and which may change very much |
+//! | `cost` | command cost estimates |
 //! | `storage` | the engine, and consistent reads of it |
-//! | `reads`, `history`, `hash` | reads of the newest state, of the past, and of everything |
-//! | `access_control`, `authorization` | which reads a caller may do, and which commands |
-//! | [`gc`] | removing versions that nobody can read |
+//! | `reads`, `history`, `hash` | current reads, historical reads, state hashes |
+//! | `access_control`, `authorization` | authorization of reads and of commands |
+//! | [`gc`] | garbage collection of compacted versions |
 //! | `snapshot` | images of the whole state |
 //! | `fatal` | stopping the member when the state cannot be read |
 //!
 //! # Invariants
 //!
-//! - S1, a revision is assigned once, in log order, one for each transaction that changes keys. [`mvcc::WriteTxn`]
-//!   assigns it; asserted here are the order of commands, and that no revision is left out.
+//! - S1: each transaction that changes keys gets one new revision, in log order. [`mvcc::WriteTxn`] assigns
+//!   it; this module asserts the command order and that no revision is skipped.
 //! - S5, a response and its effects depend on the commands alone.
-//! - S7, an error of the engine, or a command that cannot be decoded, stops the member.
+//! - S7, an engine error or an undecodable command stops the member.
 //!
-//! This module knows commands and their effects. It must not know who proposed them, how they were agreed on, or what a
-//! client is sent.
+//! This module deals with commands and their effects. It must not depend on the proposer, the consensus
+//! protocol or the client protocol.
 
 mod access_control;
 mod apply;
@@ -67,24 +67,24 @@ use crate::mvcc::alarms::{self, Alarm};
 use crate::mvcc::response_memory::ResponseMemory;
 use crate::mvcc::{self, Revisions, meta};
 use crate::watch::Hub;
-use apply::{ApplyError, Applying};
+use apply::{ApplyError, ApplyState};
 use fatal::FatalError;
 pub use gc::{GarbageCollector, GcStep};
 use storage::Storage;
 
-/// The state of one member, and everything that follows it.
+/// A member's state machine, including the in-memory data derived from the state.
 pub struct Machine {
     storage: Arc<Storage>,
     gc: GarbageCollector,
-    /// What only the thread that applies commands uses.
-    applying: Mutex<Applying>,
+    /// State used only by the apply thread.
+    applying: Mutex<ApplyState>,
     hub: Hub,
     lease_deadlines: lease::Deadlines,
     auth: Current,
     token_deadlines: auth::token::Deadlines,
     alarms: Mutex<Arc<BTreeSet<Alarm>>>,
     level: AtomicU32,
-    /// The highest level that this program knows.
+    /// The highest level that this binary supports.
     known_level: Level,
     work: Work,
     response_memory: ResponseMemory,
@@ -93,12 +93,12 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// The state that an engine holds.
+    /// Opens the state stored in an engine.
     pub fn open(engine: Arc<dyn Engine>) -> Result<Self, mvcc::Error> {
         Self::open_on(engine, Work::default(), Level::KNOWN)
     }
 
-    /// The same, with the place where blocking work runs, and as a program that knows levels up to `known_level`.
+    /// Like [`open`](Self::open), with an executor for blocking work and the highest supported level.
     pub fn open_on(engine: Arc<dyn Engine>, work: Work, known_level: Level) -> Result<Self, mvcc::Error> {
         let storage = Arc::new(Storage::open(engine)?);
         let reader = storage.reader();
@@ -133,17 +133,17 @@ impl Machine {
         self.storage.revisions()
     }
 
-    /// The oldest revision that is complete here, whether or not clients have compacted it.
+    /// Returns the oldest fully retained revision, which clients may already have compacted.
     pub fn oldest(&self) -> i64 {
         self.storage.oldest()
     }
 
-    /// The engine, for whoever copies the whole state. Only this module writes to it.
+    /// Returns the engine, for exporting the state. Only this module may write to it.
     pub(crate) fn engine(&self) -> &Arc<dyn Engine> {
         self.storage.engine()
     }
 
-    /// Whether Raft has stored its position in the state: it has unless the member is new.
+    /// Whether the state contains a Raft position. False only for a new member.
     pub(crate) fn has_position(&self) -> Result<bool, mvcc::Error> {
         Ok(meta::read_position(self.storage.reader().as_ref())?.is_some())
     }
@@ -153,7 +153,7 @@ impl Machine {
         &self.gc
     }
 
-    /// The level of the cluster, as far as this member has applied. Nothing of a higher one may be used.
+    /// Returns the cluster level as applied by this member. Features of higher levels must not be used.
     pub fn level(&self) -> Level {
         Level(self.level.load(Ordering::Acquire))
     }
@@ -162,12 +162,12 @@ impl Machine {
         self.level.store(level.0, Ordering::Release);
     }
 
-    /// The highest level that this program knows.
+    /// Returns the highest level that this binary supports.
     pub fn known_level(&self) -> Level {
         self.known_level
     }
 
-    /// The alarms that the cluster has agreed on.
+    /// Returns the replicated alarms.
     pub fn alarms(&self) -> Arc<BTreeSet<Alarm>> {
         self.alarms.lock().clone()
     }
@@ -181,42 +181,42 @@ impl Machine {
         &self.auth
     }
 
-    /// When leases end, by this member's clock.
+    /// Returns the local lease deadlines.
     pub fn deadlines(&self) -> &lease::Deadlines {
         &self.lease_deadlines
     }
 
-    /// When tokens end, by this member's clock.
+    /// Returns the local token deadlines.
     pub fn tokens(&self) -> &auth::token::Deadlines {
         &self.token_deadlines
     }
 
-    /// The memory for answers to reads.
+    /// Returns the memory budget for read responses.
     pub fn response_memory(&self) -> &ResponseMemory {
         &self.response_memory
     }
 
-    /// What is counted and timed.
+    /// Returns the member's metrics.
     pub fn metrics(&self) -> &Metrics {
         &self.metrics
     }
 
-    /// Where blocking work runs.
+    /// Returns the executor for blocking work.
     pub fn work(&self) -> Work {
         self.work
     }
 
-    /// The error that this member cannot go on with, if there is one.
+    /// Returns the slot for reporting a fatal error.
     pub(crate) fn fatal(&self) -> &FatalError {
         &self.fatal
     }
 
-    /// The member ends. Work that takes long ends, too, because the process waits for it.
+    /// Signals shutdown, which cancels long-running work that would delay process exit.
     pub fn end(&self) {
         self.storage.stop();
     }
 
-    /// Whether the member [ends](Self::end).
+    /// Whether [shutdown](Self::end) has been signaled.
     pub(crate) fn is_ending(&self) -> bool {
         self.storage.is_stopping()
     }
@@ -234,7 +234,7 @@ impl StateMachine for Machine {
         }
         match self.apply_batch(batch, Blocking::Never) {
             Err(ApplyError::Mvcc(error)) if error.is_would_block() => None,
-            Err(ApplyError::TooMuch) => None,
+            Err(ApplyError::BatchTooLarge) => None,
             applied => Some(applied.map_err(StateMachineError::from)),
         }
     }
@@ -260,12 +260,12 @@ impl StateMachine for Machine {
     }
 }
 
-/// The tokens of a state, each with its last renewal.
+/// Returns each auth token's ID and the log index of its last renewal.
 fn token_renewals(auth: &State) -> impl Iterator<Item = (auth::token::TokenId, u64)> {
     auth.tokens.iter().map(|(id, token)| (*id, token.renewed))
 }
 
-/// Refuses a level that only later versions of this program know.
+/// Fails if the level is higher than this binary supports.
 fn check_level(found: Level, known: Level) -> Result<Level, mvcc::Error> {
     if found > known {
         return Err(mvcc::Error::Level { found, known });

@@ -1,14 +1,14 @@
-//! Reads of this member's state: ranges, transactions that only read, and leases.
+//! Local reads: ranges, read-only transactions and leases.
 //!
-//! Each is done on behalf of a caller and refuses what the caller may not see. Nothing here waits for other members:
-//! whether this one has applied enough is decided by the [member](crate::member).
+//! Every read is authorized for its caller. Nothing here waits for other members: the [member](crate::member)
+//! ensures that enough of the log has been applied.
 
 use bytes::Bytes;
 use store_client::{LeaseId, Range, RangeResult, Revision, Txn, TxnResult};
 
 use super::Machine;
 use super::storage::Reach;
-use crate::auth::{Caller, authorization::Rights};
+use crate::auth::{Caller, authorization::Permissions};
 use crate::engine::Blocking;
 use crate::lease;
 use crate::limits::RANGE_STREAM_BYTES;
@@ -30,7 +30,7 @@ impl Machine {
         self.range_since(caller, range, blocking, reservation, Reach::Uncompacted)
     }
 
-    /// Reads a range at a revision that is within reach.
+    /// Reads a range at a revision that `reach` allows.
     pub(super) fn range_since(
         &self,
         caller: &Caller,
@@ -49,7 +49,7 @@ impl Machine {
         };
         self.read_as(
             caller,
-            |rights| Ok(rights.read(&range.keys)?),
+            |permissions| Ok(permissions.read(&range.keys)?),
             || {
                 let (revisions, result) = self.storage.read_within(reach, blocking, run)?;
                 self.metrics.ranges.one();
@@ -63,7 +63,7 @@ impl Machine {
         self.page_since(caller, range, Reach::Uncompacted)
     }
 
-    /// The same at a revision that is within reach.
+    /// Reads the first page of a range at a revision that `reach` allows.
     pub(super) fn page_since(
         &self,
         caller: &Caller,
@@ -80,10 +80,10 @@ impl Machine {
             self.metrics.ranges.one();
             Ok(RangeResult { revision: Revision(revisions.current), ..result })
         };
-        self.read_as(caller, |rights| Ok(rights.read(&range.keys)?), read)
+        self.read_as(caller, |permissions| Ok(permissions.read(&range.keys)?), read)
     }
 
-    /// Runs a transaction that writes nothing.
+    /// Runs a read-only transaction.
     pub fn read_only_txn(
         &self,
         caller: &Caller,
@@ -91,8 +91,9 @@ impl Machine {
         blocking: Blocking,
         reservation: &Reservation,
     ) -> Result<TxnResult, Failure> {
-        let check =
-            |rights: &Rights<'_>| rights.txn(txn, &mut |lease, check| self.check_lease_keys(lease, check));
+        let check = |permissions: &Permissions<'_>| {
+            permissions.txn(txn, &mut |lease, check| self.check_lease_keys(lease, check))
+        };
         let read = || {
             let (_, result) = self.storage.read(blocking, |reader, revisions| {
                 let mut read_txn = WriteTxn::new(reader, revisions).read_only(reservation);
@@ -106,16 +107,16 @@ impl Machine {
         self.read_as(caller, check, read)
     }
 
-    /// What is recorded of a lease, with the keys attached to it if they are wanted. To see the keys, a caller must be
-    /// allowed to read them.
+    /// Returns a lease's record and, if `keys` is set, its attached keys, which requires read permission on
+    /// them.
     pub fn lease(
         &self,
         caller: &Caller,
         id: LeaseId,
         keys: bool,
     ) -> Result<Option<(LeaseRecord, Vec<Bytes>)>, Failure> {
-        let check = |rights: &Rights<'_>| match keys {
-            true => rights.read_lease(id, &mut |lease, check| self.check_lease_keys(lease, check)),
+        let check = |permissions: &Permissions<'_>| match keys {
+            true => permissions.read_lease(id, &mut |lease, check| self.check_lease_keys(lease, check)),
             false => Ok(()),
         };
         let read = || {
@@ -123,14 +124,15 @@ impl Machine {
             let read_txn = WriteTxn::new(reader.as_ref(), self.revisions());
             let Some(record) = read_txn.lease(id)? else { return Ok(None) };
             let attached = if keys { read_txn.attached(id)? } else { Vec::new() };
-            // A reader is no snapshot: the lease may have ended before all its keys were read.
+            // A reader is not a snapshot: the lease may have been removed while its keys were read.
             let is_complete = !keys || read_txn.lease(id)?.is_some();
             Ok(is_complete.then_some((record, attached)))
         };
         self.read_as(caller, check, read)
     }
 
-    /// Ids of all leases, in the order in which they end. As in etcd, a caller must be allowed to read all their keys.
+    /// Returns all lease IDs in expiration order. As in etcd, this requires read permission on all attached
+    /// keys.
     pub fn leases(&self, caller: &Caller) -> Result<Vec<LeaseId>, Failure> {
         let all = || -> Result<Vec<LeaseId>, Failure> {
             let leases = lease::read_all(self.storage.reader().as_ref())?;
@@ -138,12 +140,12 @@ impl Machine {
             self.lease_deadlines.sort(&mut ids);
             Ok(ids)
         };
-        let check = |rights: &Rights<'_>| {
-            let leases = if let Rights::All = rights { Vec::new() } else { all()? };
+        let check = |permissions: &Permissions<'_>| {
+            let leases = if let Permissions::All = permissions { Vec::new() } else { all()? };
             let mut keys = |lease, check: &mut dyn FnMut(Bytes) -> Result<(), store_client::Denial>| {
                 self.check_lease_keys(lease, check)
             };
-            leases.into_iter().try_for_each(|lease| rights.read_lease(lease, &mut keys))
+            leases.into_iter().try_for_each(|lease| permissions.read_lease(lease, &mut keys))
         };
         self.read_as(caller, check, all)
     }

@@ -1,5 +1,5 @@
-//! Responses: what the state machine answers to commands, and how it is encoded. Like those of
-//! [`command`](super::command), the records may only grow at the end.
+//! State machine responses and their encoding. As in [`command`](super::command), new variants and fields
+//! must be appended.
 
 use bincode::{BorrowDecode, Encode};
 use bytes::Bytes;
@@ -12,18 +12,18 @@ use crate::codec::{self, Nested, Nesting};
 /// The response to a command.
 #[derive(Clone, Debug)]
 pub enum Response {
-    /// The command was refused.
+    /// The command was rejected.
     Refused(Refusal),
     /// The result of a transaction.
     Txn(TxnResult),
-    /// The command was applied, and has no result but the revision after it.
+    /// The command was applied. Holds the resulting revision.
     Done(Revision),
-    /// The result of renewals: the granted time to live of each lease in seconds, `None` for one that does not exist.
+    /// The granted TTL of each renewed lease in seconds, or `None` if the lease does not exist.
     Renewed(Vec<Option<i64>>),
 }
 
 impl Response {
-    /// The bytes of the response.
+    /// Encodes the response.
     pub fn encode(&self) -> Result<Bytes, codec::Error> {
         codec::encode(&match self {
             Self::Refused(refusal) => ResponseRecord::Refused(refusal_record(refusal)),
@@ -113,7 +113,7 @@ fn refusal_record(refusal: &Refusal) -> RefusalRecord<'_> {
             RefusalRecord::Internal(text)
         }
         Refusal::Outage(Outage::Busy) => RefusalRecord::Busy,
-        // Applying a command causes none of these.
+        // Applying a command never produces these errors.
         Refusal::Outage(Outage::NoLeader | Outage::Learner | Outage::Stopped) => {
             RefusalRecord::Internal("outage")
         }
@@ -215,9 +215,9 @@ mod tests {
     use super::*;
     use crate::limits::RECORD_BYTES_MAX;
 
-    /// Each takes many times its bytes in memory.
+    /// Small keys take many times their encoded size in memory.
     #[test]
-    fn an_answer_with_many_small_keys_is_read() {
+    fn a_response_with_many_small_keys_decodes() {
         let kv = |number: u32| KeyValue {
             key: Bytes::copy_from_slice(&number.to_be_bytes()),
             value: Bytes::new(),
@@ -228,8 +228,8 @@ mod tests {
         };
         let prev_kvs: Vec<_> = (0..500_000).map(kv).collect();
         let results = vec![OpResult::Delete { deleted: 500_000, prev_kvs }];
-        let answer = Response::Txn(TxnResult { revision: Revision(3), succeeded: true, results });
-        let Response::Txn(read) = Response::decode(&answer.encode().unwrap()).unwrap() else {
+        let response = Response::Txn(TxnResult { revision: Revision(3), succeeded: true, results });
+        let Response::Txn(read) = Response::decode(&response.encode().unwrap()).unwrap() else {
             panic!("no txn")
         };
         assert!(

@@ -1,17 +1,17 @@
-//! The engine of a member and which revisions it has. Reads are consistent although versions are removed, and the whole
-//! state may be replaced, beside them.
+//! A member's engine and revision range. Keeps reads consistent during concurrent garbage collection and
+//! state replacement.
 //!
-//! | what happens | how a read notices |
+//! | concurrent event | effect on a read |
 //! |---|---|
-//! | a batch is applied | it does not matter: a read at a revision ignores newer versions |
-//! | versions are [removed](super::gc) | the revision that was read is below the floor of its keys: the read is repeated |
-//! | the state is [replaced](super::snapshot) | the number of replacements has changed: the read is repeated |
+//! | a batch is applied | none: a read at a revision ignores newer versions |
+//! | versions are [removed](super::gc) | retried if its revision is now below the floor of its keys |
+//! | the state is [replaced](super::snapshot) | retried, because the replacement counter has changed |
 //!
 //! # Invariants
 //!
-//! - S4, a linearizable read is never older than a write that was acknowledged before it began. The part that is kept
-//!   here: what readers see never goes back, and it includes a batch before its responses are returned. That a read
-//!   waits until this member has applied what others acknowledged is kept by [`member`](crate::member).
+//! - S4: a linearizable read is never older than a write acknowledged before it started. This module ensures
+//!   that the visible revision never decreases and includes a batch before its responses are returned.
+//!   [`member`](crate::member) makes reads wait for writes acknowledged by other members.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -28,39 +28,39 @@ use crate::mvcc::{self, Failure, Revisions, diff, meta};
 pub(super) struct Storage {
     engine: Arc<dyn Engine>,
     revisions: RwLock<Revisions>,
-    /// The oldest revision that is complete here of each group of keys, whether or not clients have compacted it.
+    /// The oldest retained revision of each key group, which clients may already have compacted.
     floors: RwLock<Floors>,
-    /// From this revision on nothing was removed or purged, of any key.
+    /// No version of any key has been removed or purged from this revision onward.
     untouched: AtomicI64,
-    /// Counted up when a replacement of the state begins, and again when it ends: odd in between.
+    /// Incremented at the start and at the end of a state replacement, so odd while one is in progress.
     replacements: AtomicU64,
     /// Held while versions are removed and while the state is replaced.
     removal: Mutex<()>,
-    /// The member stops, and nothing that takes long may begin.
+    /// Set at shutdown to prevent long-running work from starting.
     stopping: AtomicBool,
 }
 
 /// How far back a read may go.
 #[derive(Clone, Copy)]
 pub(super) enum Reach<'a> {
-    /// To the last compaction, as in etcd.
+    /// Back to the compacted revision, as in etcd.
     Uncompacted,
-    /// To the floor of these keys.
+    /// Back to the oldest revision retained for these keys.
     Past(&'a KeyRange),
 }
 
-/// A long scan of a range. The cursor sees all versions of every revision that is readable now, whatever is removed
-/// later.
+/// A long-running range scan. The cursor sees all revisions that were readable when the scan started, even if
+/// garbage collection removes them later.
 pub(super) struct Scan<'a> {
     pub reader: &'a dyn Reader,
     pub cursor: Box<dyn Cursor + 'a>,
     pub revisions: Revisions,
-    /// The floor of the range when the scan began.
+    /// The range's oldest retained revision when the scan started.
     pub oldest: i64,
 }
 
 impl Storage {
-    /// The state that an engine holds.
+    /// Opens the state stored in an engine.
     pub(super) fn open(engine: Arc<dyn Engine>) -> Result<Self, mvcc::Error> {
         let reader = engine.reader();
         let revisions = meta::read(reader.as_ref())?;
@@ -85,7 +85,7 @@ impl Storage {
         &self.engine
     }
 
-    /// A reader that may wait for the disk.
+    /// Returns a reader that may block on disk I/O.
     pub(super) fn reader(&self) -> Arc<dyn Reader> {
         self.engine.reader()
     }
@@ -95,38 +95,38 @@ impl Storage {
         *self.revisions.read()
     }
 
-    /// Has readers see the revisions that the engine has now.
+    /// Publishes the engine's new revisions to readers.
     pub(super) fn set_revisions(&self, after: Revisions) {
         let mut revisions = self.revisions.write();
         assert!(
             after.current >= revisions.current && after.compacted >= revisions.compacted,
-            "S4: what readers see does not go back from {revisions:?} to {after:?}"
+            "S4: visible revisions must not regress from {revisions:?} to {after:?}"
         );
         *revisions = after;
     }
 
-    /// The oldest revision that is complete here, whether or not clients have compacted it.
+    /// Returns the oldest fully retained revision, which clients may already have compacted.
     pub(super) fn oldest(&self) -> i64 {
         self.floors.read().highest()
     }
 
-    /// The same of a range of keys.
+    /// Returns the oldest retained revisions of a key range.
     pub(super) fn oldest_of(&self, keys: &KeyRange) -> Oldest {
         self.floors.read().of_range(keys)
     }
 
-    /// The same of each group of keys.
+    /// Returns the oldest retained revision of each key group.
     pub(super) fn floors(&self) -> Floors {
         self.floors.read().clone()
     }
 
-    /// Excludes that versions are removed or the state is replaced.
+    /// Blocks garbage collection and state replacement while the guard is held.
     pub(super) fn lock_removal(&self) -> MutexGuard<'_, ()> {
         self.removal.lock()
     }
 
-    /// Runs a read that needs all versions since the revision that it returns. If some were removed meanwhile, it runs
-    /// again on the newer state, where it is answered or refused.
+    /// Runs a read. `run` returns the oldest revision that it relied on, and is retried on the newer state if
+    /// that revision was garbage collected concurrently.
     pub(super) fn read<T>(
         &self,
         blocking: Blocking,
@@ -135,7 +135,7 @@ impl Storage {
         self.read_within(Reach::Uncompacted, blocking, run)
     }
 
-    /// The oldest revision that a read may ask for.
+    /// Returns the range of revisions that `reach` allows.
     pub(super) fn readable(&self, reach: Reach<'_>, revisions: Revisions) -> Revisions {
         match reach {
             Reach::Uncompacted => revisions,
@@ -143,7 +143,7 @@ impl Storage {
         }
     }
 
-    /// As [`Self::read`], for a read that may be of the past.
+    /// Like [`Self::read`], but `reach` may allow compacted revisions.
     pub(super) fn read_within<T>(
         &self,
         reach: Reach<'_>,
@@ -164,8 +164,7 @@ impl Storage {
                 return Ok((revisions, result));
             }
             if blocking == Blocking::Allowed {
-                // Versions may be removed faster than this reads, again and again. So this time none are removed
-                // meanwhile.
+                // Garbage collection could starve the read, so block it during the retry.
                 let _no_removal = self.lock_removal();
                 if !self.is_being_replaced() {
                     let reader = self.engine.reader_at(blocking);
@@ -177,7 +176,7 @@ impl Storage {
         }
     }
 
-    /// Runs a read, and again if the state was replaced meanwhile.
+    /// Runs a read, retrying if the state is replaced concurrently.
     pub(super) fn read_one_state<T, E: From<mvcc::Error>>(
         &self,
         blocking: Blocking,
@@ -195,15 +194,17 @@ impl Storage {
             if blocking == Blocking::Never {
                 return Err(mvcc::Error::from(engine::Error::would_block()).into());
             }
-            // Waits until the replacement is over.
+            // Wait for the state replacement to finish.
             drop(self.lock_removal());
             if self.is_stopping() {
-                return Err(mvcc::Error::from(engine::Error::new("read", "the member ends")).into());
+                return Err(
+                    mvcc::Error::from(engine::Error::new("read", "the member is shutting down")).into()
+                );
             }
         }
     }
 
-    /// Begins a long scan of a range; `None` if it cannot hold a key.
+    /// Runs a long scan of a range. Returns `None` if the range cannot contain any key.
     pub(super) fn scan<T, E: From<mvcc::Error>>(
         &self,
         keys: &KeyRange,
@@ -221,14 +222,14 @@ impl Storage {
         !self.replacements.load(Ordering::Acquire).is_multiple_of(2)
     }
 
-    /// Begins to replace the state.
+    /// Starts a state replacement.
     pub(super) fn begin_replacement(&self) -> Replacement<'_> {
         let no_removal = self.lock_removal();
         self.replacements.fetch_add(1, Ordering::AcqRel);
         Replacement { storage: self, _no_removal: no_removal }
     }
 
-    /// Ends what takes long, because the process waits for it.
+    /// Cancels long-running work that would delay process exit.
     pub(super) fn stop(&self) {
         self.stopping.store(true, Ordering::Relaxed);
     }
@@ -238,12 +239,13 @@ impl Storage {
     }
 }
 
-/// Told first, so a read that afterwards finds its revision complete has seen all versions.
+/// The garbage collector notifies the storage before it removes any version. If a read's revision is still
+/// retained when the read finishes, the read therefore cannot have missed a version.
 impl Readers for Storage {
     fn begin_removal(&self, collected: &Floors) {
         self.untouched.fetch_max(collected.highest(), Ordering::AcqRel);
         let mut floors = self.floors.write();
-        // They may be higher than what was collected, after a restore.
+        // After a restore, the floors may be higher than the collected revisions.
         collected.groups().for_each(|(group, _)| floors.split(group));
         floors.raise(|group| collected.group_of(group).1);
         floors.merge();
@@ -254,36 +256,35 @@ impl Readers for Storage {
     }
 }
 
-/// The state is being replaced. If this is dropped without [`end`](Self::end), readers never get a result: the member
-/// stops.
+/// A guard for a state replacement. If it is dropped without [`end`](Self::end), reads never complete and the
+/// member stops.
 pub(super) struct Replacement<'a> {
     storage: &'a Storage,
     _no_removal: MutexGuard<'a, ()>,
 }
 
 impl Replacement<'_> {
-    /// Replaces the content of the engine by an image; returns the revisions that it has, and the oldest ones that are
-    /// complete.
+    /// Replaces the engine's content with an image, and returns the new revisions and floors.
     pub(super) fn replace_content(&self, image: &Path) -> Result<(Revisions, Floors), mvcc::Error> {
         self.storage.engine.restore(image)?;
         let reader = self.storage.reader();
         Ok((meta::read(reader.as_ref())?, meta::read_oldest(reader.as_ref())?))
     }
 
-    /// Has readers see the revisions of the new state once the replacement ends.
+    /// Sets the revisions that readers see once the replacement ends.
     pub(super) fn set_revisions(&self, revisions: Revisions, floors: Floors) {
         self.storage.set_revisions(revisions);
         self.storage.untouched.store(floors.highest(), Ordering::Release);
         *self.storage.floors.write() = floors;
     }
 
-    /// The new state is complete.
+    /// Completes the replacement and unblocks readers.
     pub(super) fn end(self) {
         self.storage.replacements.fetch_add(1, Ordering::AcqRel);
     }
 }
 
-/// Bug M12: the newest revision that a key was written at.
+/// Bug M12: returns the highest revision at which any key was written.
 #[cfg(feature = "known-bugs")]
 fn newest_of_keys(reader: &dyn Reader) -> Result<i64, mvcc::Error> {
     let (mut newest, keys) = (0, KeyRange::From(bytes::Bytes::new()));

@@ -1,8 +1,7 @@
-//! Authentication, and users and roles: who sends a request, and what that user may do.
+//! Authentication, authorization, and management of users and roles.
 //!
-//! What users and roles are, and the rules by which they are checked, is in [`auth`](crate::auth). Here is what needs a
-//! running member: to hash passwords, to issue tokens, and to wait until this member has applied a change that others
-//! know already.
+//! The data model and rules are in [`auth`](crate::auth). This module contains the parts that need a running
+//! member: hashing passwords, issuing tokens, and waiting for auth changes to be applied locally.
 
 use std::sync::Arc;
 
@@ -12,22 +11,22 @@ use super::Handle;
 use super::auth_retry::{retry_if_auth_changes, wait_for_change};
 use crate::auth::authorization::Access;
 use crate::auth::jwt::Signer;
-use crate::auth::password::{Hashed, Hasher};
+use crate::auth::password::{Hasher, PasswordHash};
 use crate::auth::{Caller, Change, Credentials, Identity, token};
 use crate::limits::{AUTH_ATTEMPTS, NAME_BYTES_MAX};
 use crate::machine::command::Command;
 
-/// What etcd says if a member is to sign a token, but has only the public key.
+/// etcd's error message for signing a token without a private key.
 const VERIFY_ONLY: &str = "token signing attempted with verify-only key";
 
-/// What a member has for this part.
+/// The member's password hasher and token signer.
 pub(super) struct State {
     pub hasher: Hasher,
-    /// Signs tokens; `None` if they are simple ones.
+    /// The JWT signer, or `None` with simple tokens.
     pub signer: Option<Signer>,
 }
 
-/// Logging in, users and roles, and what a caller may do.
+/// The API for login, users, roles and permission checks.
 #[derive(Clone, Copy)]
 pub struct Auth<'a> {
     member: &'a Handle,
@@ -38,25 +37,25 @@ impl<'a> Auth<'a> {
         Self { member }
     }
 
-    /// Number of valid tokens, as far as this member knows.
+    /// Returns the number of valid tokens in this member's local state.
     pub fn token_count(self) -> usize {
         self.member.machine().auth().state().tokens.len()
     }
 
-    /// Whether requests must say who sends them: auth is enabled, and this handle does not act for the process that
-    /// embeds the store.
+    /// Whether requests must be authenticated: auth is enabled and the handle's caller is not the embedding
+    /// process.
     pub(crate) fn is_required(self) -> bool {
         !matches!(self.member.caller(), Caller::Trusted) && self.member.machine().auth().enabled()
     }
 
-    /// Finds the user that credentials belong to.
+    /// Resolves credentials to a caller.
     pub(crate) async fn identify(self, credentials: Credentials) -> Result<Caller, Error> {
         let machine = self.member.machine();
         let (name, revision, signed) = match &credentials {
-            Credentials::None => return Ok(Caller::Nobody),
+            Credentials::None => return Ok(Caller::Anonymous),
             Credentials::Token(secret) => match &self.member.shared.auth.signer {
                 Some(signer) => {
-                    let verified = signer.recognize(&secret.0, self.member.unix_ms() / 1000);
+                    let verified = signer.verify(&secret.0, self.member.unix_ms() / 1000);
                     let (name, revision) = verified.ok_or(Denial::InvalidToken)?;
                     (name, revision, true)
                 }
@@ -72,8 +71,8 @@ impl<'a> Auth<'a> {
         Ok(Caller::User(Arc::new(Identity { name, revision, credentials, signed })))
     }
 
-    /// The user of a simple token, and the revision of users and roles. Before this member says that it does not know a
-    /// token, it makes sure that it has applied the log entry that issued it.
+    /// Returns a simple token's user and the auth revision. Before rejecting an unknown token, ensures that
+    /// the log entry that issued it has been applied.
     async fn user_of_token(self, id: token::TokenId, issued: u64) -> Result<(String, u64), Error> {
         if let Some(known) = self.known_token(id, issued) {
             return Ok(known);
@@ -116,7 +115,7 @@ impl<'a> Auth<'a> {
             let issue = Command::Auth(Change::TokenIssue { user, revision, token: token::id(&random) });
             match self.member.acting_for(Caller::Trusted).propose_once(&issue).await {
                 Ok((_, issued)) => return Ok(token::text(&random, issued)),
-                // Users changed while the password was compared, so it may not be the password any more.
+                // The auth state changed during verification, so the password may be stale.
                 Err(Error::Denied(Denial::OldRevision)) => wait_for_change(self.member, before).await,
                 Err(error) => return Err(error),
             }
@@ -124,18 +123,17 @@ impl<'a> Auth<'a> {
         Err(Error::Outage(Outage::Busy))
     }
 
-    /// Hashes a password. This is slow on purpose, so only root may ask for it.
-    pub(crate) async fn hash_password(self, password: String) -> Result<Hashed, Error> {
+    /// Hashes a password. Deliberately slow, so only root may request it.
+    pub(crate) async fn hash_password(self, password: String) -> Result<PasswordHash, Error> {
         self.member.shared.auth.hasher.hash(password).await
     }
 
-    /// Changes users or roles. Whether the caller may is decided when the change is applied.
+    /// Changes users or roles. The caller is authorized when the change is applied.
     pub(crate) async fn change(self, change: Change) -> Result<(), Error> {
         self.member.propose(&Command::Auth(change)).await.map(drop)
     }
 
-    /// Reads users and roles, once this member has applied everything that was acknowledged. `read` refuses callers who
-    /// may not see them.
+    /// Performs a linearizable read of users and roles. `read` must authorize the caller.
     pub(crate) async fn read<T>(
         self,
         read: impl Fn(&crate::auth::State, &Caller) -> Result<T, Denial>,
@@ -144,12 +142,12 @@ impl<'a> Auth<'a> {
         Ok(read(&self.member.machine().auth().state(), self.member.caller())?)
     }
 
-    /// Is notified after each change of users and roles.
+    /// Subscribes to changes of users and roles.
     pub(crate) fn changes(self) -> tokio::sync::watch::Receiver<u64> {
         self.member.machine().auth().changes()
     }
 
-    /// Whether the owner of a watch still may read its keys.
+    /// Checks that the owner of a watch may still read its keys.
     pub(crate) fn check_watch(self, owner: &Caller, keys: &KeyRange) -> Result<(), Denial> {
         let auth = self.member.machine().auth();
         if !auth.enabled() {
@@ -157,33 +155,35 @@ impl<'a> Auth<'a> {
         }
         let state = auth.state();
         let Some(identity) = state.require_user(owner)? else { return Ok(()) };
-        // The user has another password since, or was deleted and added again.
+        // The password has changed, or the user was deleted and recreated.
         if state.users.get(&identity.name).is_some_and(|user| identity.revision < user.since) {
             return Err(Denial::InvalidToken);
         }
-        state.rights_now(&identity.name)?.read(keys)
+        state.current_permissions(&identity.name)?.read(keys)
     }
 
-    /// Refuses a caller who may not read or write a range; for work that takes more than one request to Raft or the
-    /// state.
+    /// Checks the caller's access to a range, for operations that span several proposals or reads.
     pub(crate) async fn check_keys(self, keys: &KeyRange, access: Access) -> Result<(), Error> {
         retry_if_auth_changes!(self.member, |member| member.auth().check_keys_once(keys, access))
     }
 
-    /// The same, but refuses a caller also if users or roles are changing just now.
+    /// Like `check_keys`, but fails instead of retrying if users or roles are changing.
     pub(crate) fn check_keys_once(self, keys: &KeyRange, access: Access) -> Result<(), Error> {
         let machine = self.member.machine();
-        let checked =
-            machine.read_as(self.member.caller(), |rights| Ok(rights.access(keys, access)?), || Ok(()));
+        let checked = machine.read_as(
+            self.member.caller(),
+            |permissions| Ok(permissions.access(keys, access)?),
+            || Ok(()),
+        );
         checked.map_err(|failure| self.member.read_error(failure))
     }
 
-    /// Refuses callers without the role root.
+    /// Requires the root role.
     pub(crate) fn require_root(self) -> Result<(), Error> {
         Ok(self.member.machine().auth().state().root(self.member.caller())?)
     }
 
-    /// Refuses callers who did not say which user they are.
+    /// Rejects anonymous callers.
     pub(crate) fn require_user(self) -> Result<(), Error> {
         Ok(self.member.machine().auth().state().require_user(self.member.caller()).map(drop)?)
     }

@@ -1,17 +1,17 @@
-//! Repeats what was refused only because users or roles changed while it ran.
+//! Retries requests that failed only because users or roles changed concurrently.
 //!
-//! A request of a user is checked against the users and roles of one revision. When those change before the request is
-//! done, it is refused with [`Denial::OldRevision`]. Then the member finds out anew who the user is, and tries again;
-//! if that is refused too, there is a reason.
+//! A request is authorized against one auth revision. If that changes before the request finishes, it fails
+//! with [`Denial::OldRevision`]. The member then reauthenticates the user and retries. Any other denial is
+//! final.
 
 use store_client::{Denial, Error};
 
 use super::Handle;
 use crate::auth::Caller;
-use crate::limits::{AUTH_ATTEMPTS, AUTH_PATIENCE};
+use crate::limits::{AUTH_ATTEMPTS, AUTH_CHANGE_TIMEOUT};
 
-/// Evaluates a block that returns a result for the caller of a handle, and evaluates it again if users or roles changed
-/// meanwhile. The block is given the handle to use.
+/// Evaluates a fallible block and retries it if users or roles changed concurrently. The block receives the
+/// handle to use for each attempt.
 macro_rules! retry_if_auth_changes {
     ($handle:expr, |$member:ident| $run:expr) => {{
         let mut retry = $crate::member::AuthRetry::new($handle);
@@ -29,7 +29,7 @@ pub(crate) use retry_if_auth_changes;
 /// The state of [`retry_if_auth_changes`].
 pub(crate) struct AuthRetry {
     member: Handle,
-    /// The last change of users and roles before this attempt.
+    /// The auth sequence number before this attempt.
     before: u64,
     attempts_left: u32,
 }
@@ -40,12 +40,12 @@ impl AuthRetry {
         Self { member: member.clone(), before, attempts_left: AUTH_ATTEMPTS }
     }
 
-    /// The handle for this attempt. It acts for the user as known now.
+    /// Returns the handle for this attempt, with the caller's refreshed identity.
     pub(crate) fn member(&self) -> &Handle {
         &self.member
     }
 
-    /// Returns the outcome if it is final; `None` if there is to be another attempt.
+    /// Returns the outcome if it is final, or `None` to retry.
     pub(crate) async fn finish<T>(&mut self, outcome: Result<T, Error>) -> Option<Result<T, Error>> {
         self.attempts_left -= 1;
         match (&outcome, self.member.caller()) {
@@ -63,10 +63,10 @@ impl AuthRetry {
     }
 }
 
-/// Waits for the change of users or roles, and finds out anew who the caller is.
+/// Waits for the pending auth change and reauthenticates the caller.
 async fn identify_again(member: &Handle, before: u64) -> Result<Handle, Error> {
     let Caller::User(identity) = member.caller() else { return Ok(member.clone()) };
-    // A signed token names the revision at which it was signed, and the user has to log in again.
+    // A JWT is bound to its auth revision, so the user must log in again.
     let is_outdated = || identity.signed && identity.revision < member.machine().auth().state().revision;
     if is_outdated() {
         return Err(Denial::OldRevision.into());
@@ -78,9 +78,13 @@ async fn identify_again(member: &Handle, before: u64) -> Result<Handle, Error> {
     Ok(member.acting_for(member.auth().identify(identity.credentials.clone()).await?))
 }
 
-/// Waits until this member has applied a change of users and roles after the one given, but at most [`AUTH_PATIENCE`].
+/// Waits up to [`AUTH_CHANGE_TIMEOUT`] for the auth sequence number to exceed `before`.
 pub(super) async fn wait_for_change(member: &Handle, before: u64) {
     let mut changes = member.auth().changes();
-    // The caller looks again in either case.
-    let _in_time = tokio::time::timeout(AUTH_PATIENCE, changes.wait_for(|told| *told > before)).await;
+    // The caller rechecks even after a timeout.
+    let _in_time = tokio::time::timeout(
+        AUTH_CHANGE_TIMEOUT,
+        changes.wait_for(|sequence_number| *sequence_number > before),
+    )
+    .await;
 }

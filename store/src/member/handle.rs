@@ -1,4 +1,4 @@
-//! What all users of a member share: its ids, who leads, and how far it is.
+//! The member handle and its shared state: IDs, leadership and revisions.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,21 +22,23 @@ use crate::limits::DIFFS_MAX;
 use crate::machine::Machine;
 use crate::options::Options;
 
-/// Reads, writes and watches the store through this member, whether or not it leads. Cheap to clone.
+/// Reads, writes and watches the store through this member, which need not be the leader. Cheap to clone.
 ///
-/// Start with [`get`](Self::get), [`put`](Self::put), [`delete`](Self::delete) and [`watch_prefix`](Self::watch_prefix).
-/// [`Kv`](store_client::Kv) adds transactions and leases, and a [`session`](Self::session) adds locks and elections.
-/// For administration, see [`auth`](Self::auth), [`members`](Self::members) and [`maintenance`](Self::maintenance).
+/// Start with [`get`](Self::get), [`put`](Self::put), [`delete`](Self::delete) and
+/// [`watch_prefix`](Self::watch_prefix). [`Kv`](store_client::Kv) adds transactions and leases, and a
+/// [`session`](Self::session) adds locks and elections. For administration, see [`auth`](Self::auth),
+/// [`members`](Self::members) and [`maintenance`](Self::maintenance).
 ///
-/// A handle does not keep its server running. After the server has stopped, requests fail with [`Outage::Stopped`].
+/// A handle does not keep its server running. After the server has stopped, requests fail with
+/// [`Outage::Stopped`].
 #[derive(Clone)]
 pub struct Handle {
     pub(super) shared: Arc<Shared>,
-    /// On whose behalf the handle acts. A process that embeds the store is trusted.
+    /// The caller on whose behalf the handle acts. The embedding process is trusted.
     caller: Caller,
 }
 
-/// What a member consists of.
+/// The state shared by all handles of a member.
 pub(super) struct Shared {
     identity: Identity,
     options: Options,
@@ -56,7 +58,7 @@ pub(super) struct Shared {
     pub(super) stop: CancellationToken,
 }
 
-/// What a handle is made of.
+/// The arguments for creating a handle.
 pub(crate) struct Parts {
     /// The options that the member was started with.
     pub options: Options,
@@ -64,25 +66,26 @@ pub(crate) struct Parts {
     pub identity: Identity,
     /// The Raft member.
     pub raft: raft::Handle,
-    /// The state.
+    /// The state machine.
     pub machine: Arc<Machine>,
-    /// How connections to other members are made.
+    /// Opens connections to peers.
     pub dial: Dial,
-    /// Tells the time of day.
+    /// The wall clock.
     pub clock: Clock,
-    /// Signs tokens, where those are JSON Web Tokens.
+    /// The token signer, if JWTs are configured.
     pub signer: Option<Signer>,
-    /// Cancelled when the member begins to stop.
+    /// Canceled when the member starts shutting down.
     pub stop: CancellationToken,
 }
 
 impl Handle {
-    /// A handle, and the queue of renewals that is to be [run](lease_renewals::Receiver::run).
+    /// Creates a handle and the lease renewal queue, which the caller must
+    /// [run](lease_renewals::Receiver::run).
     pub(crate) fn new(parts: Parts) -> (Self, lease_renewals::Receiver) {
         let Parts { options, identity, raft, machine, dial, clock, signer, stop } = parts;
         let (lease_renewals, renewals) = lease_renewals::channel();
         let warn_apply = Duration::from_millis(options.warning_apply_duration_ms);
-        machine.metrics().warn_apply_over(warn_apply);
+        machine.metrics().set_slow_apply_threshold(warn_apply);
         let shared = Shared {
             identity,
             clock,
@@ -104,17 +107,17 @@ impl Handle {
         (Self { shared: Arc::new(shared), caller: Caller::Trusted }, renewals)
     }
 
-    /// This member.
+    /// Returns this member's ID.
     pub fn member_id(&self) -> MemberId {
         self.shared.identity.id
     }
 
-    /// The cluster.
+    /// Returns the cluster ID.
     pub fn cluster_id(&self) -> u64 {
         self.shared.identity.cluster_id
     }
 
-    /// Who leads, now and from now on.
+    /// Subscribes to leadership changes.
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.shared.leadership.clone()
     }
@@ -143,7 +146,7 @@ impl Handle {
         self.shared.stop.run_until_cancelled(work).await.ok_or(Error::Outage(Outage::Stopped))
     }
 
-    /// The newest revision this member has applied; it may be behind.
+    /// Returns the latest revision that this member has applied, which may lag behind the cluster.
     pub fn revision(&self) -> Revision {
         Revision(self.shared.machine.revisions().current)
     }
@@ -153,47 +156,47 @@ impl Handle {
         Revision(self.machine().revisions().compacted)
     }
 
-    /// At which [level](crate::level) the cluster is, as far as this member has applied.
+    /// Returns the cluster [level](crate::level) as applied by this member.
     pub fn level(&self) -> Level {
         self.shared.machine.level()
     }
 
-    /// The Raft member: its log, and who the members are.
+    /// Returns the Raft handle, for the log and the membership.
     pub fn raft(&self) -> &raft::Handle {
         &self.shared.raft
     }
 
-    /// Logging in, users and roles, and what a caller may do.
+    /// Returns the API for login, users, roles and permission checks.
     pub fn auth(&self) -> Auth<'_> {
         Auth::of(self)
     }
 
-    /// Leases.
+    /// Returns the lease API.
     pub fn leases(&self) -> Leases<'_> {
         Leases::of(self)
     }
 
-    /// Changes of the members.
+    /// Returns the membership API.
     pub fn members(&self) -> Members<'_> {
         Members::of(self)
     }
 
-    /// Snapshots, hashes and alarms.
+    /// Returns the API for snapshots, hashes and alarms.
     pub fn maintenance(&self) -> Maintenance<'_> {
         Maintenance::of(self)
     }
 
-    /// How other members are called.
+    /// Returns the factory for peer connections.
     pub(crate) fn peers(&self) -> Peers<'_> {
         Peers { options: &self.shared.options, dial: self.shared.dial }
     }
 
-    /// The same member, on behalf of somebody else.
+    /// Returns a handle that acts on behalf of `caller`.
     pub(crate) fn acting_for(&self, caller: Caller) -> Self {
         Self { shared: self.shared.clone(), caller }
     }
 
-    /// On whose behalf this handle acts.
+    /// Returns the caller on whose behalf this handle acts.
     pub(crate) fn caller(&self) -> &Caller {
         &self.caller
     }
@@ -210,7 +213,7 @@ impl Handle {
         &self.shared.machine
     }
 
-    /// Milliseconds since 1970 UTC, by the clock of this member.
+    /// Returns this member's wall-clock time in milliseconds since the Unix epoch.
     pub(crate) fn unix_ms(&self) -> u64 {
         (self.shared.clock)()
     }
@@ -220,7 +223,7 @@ impl Handle {
         Duration::from_millis(3 * self.shared.options.election_timeout_ms)
     }
 
-    /// The right to compare two moments; `None` while [`DIFFS_MAX`] others do.
+    /// Acquires a permit for a diff. Returns `None` if [`DIFFS_MAX`] diffs are running.
     pub(crate) fn permit_diff(&self) -> Option<OwnedSemaphorePermit> {
         self.shared.diffs.clone().try_acquire_owned().ok()
     }

@@ -1,7 +1,7 @@
 //! Reading, writing and watching keys.
 //!
-//! S4: a linearizable read first [waits](Handle::read_index) until this member has everything that was acknowledged
-//! before. S2: a write is answered after a quorum has it on disk.
+//! S4: a linearizable read first [waits](Handle::read_index) until this member has applied all previously
+//! acknowledged writes. S2: a write is acknowledged only after a quorum has it on disk.
 
 use async_trait::async_trait;
 use futures::{StreamExt as _, stream};
@@ -15,7 +15,7 @@ use super::Handle;
 use super::auth_retry::retry_if_auth_changes;
 use super::proposals::unexpected;
 use crate::auth::Caller;
-use crate::auth::authorization::Rights;
+use crate::auth::authorization::Permissions;
 use crate::engine::Blocking;
 use crate::machine::{command::Command, response::Response};
 use crate::metrics::request_context::hold;
@@ -26,7 +26,7 @@ impl Kv for Handle {
     async fn range(&self, range: Range) -> Result<RangeResult, Error> {
         validate::range(&range)?;
         match self.caller() {
-            Caller::Trusted | Caller::Nobody => self.range_once(range).await,
+            Caller::Trusted | Caller::Anonymous => self.range_once(range).await,
             Caller::User(_) => retry_if_auth_changes!(self, |member| member.range_once(range.clone()).await),
         }
     }
@@ -38,7 +38,7 @@ impl Kv for Handle {
         if range.limit == 0 {
             range.limit = usize::MAX;
         }
-        // A revision that this member has applied is the same at all members, so there is nothing to ask the quorum.
+        // An applied revision is identical on all members, so no quorum read is needed.
         range.serializable |= (1..=self.revision().0).contains(&range.revision.0);
         self.range_page(range).await
     }
@@ -106,7 +106,7 @@ impl Kv for Handle {
 impl Handle {
     /// Ends a watch with an error when the member stops.
     fn end_on_stop(&self, messages: WatchStream) -> WatchStream {
-        // A child token, so that watches do not contend for one lock.
+        // Use a child token so that watches do not contend for one lock.
         Box::pin(stream::unfold(Some((messages, self.shared.stop.child_token())), |state| async move {
             let (mut messages, stop) = state?;
             let next = stop.run_until_cancelled(messages.next()).await;
@@ -119,7 +119,7 @@ impl Handle {
     async fn run_txn(&self, txn: Txn, author: Option<Author>) -> Result<TxnResult, Error> {
         validate::txn(&txn)?;
         if txn.is_read_only() {
-            // Boxed, because the future is large, and would make that of each write as large.
+            // Boxed so that this large future does not inflate the future of every write.
             return Box::pin(self.read_only_txn(txn)).await;
         }
         self.check_disk_space(has_put(&txn))?;
@@ -144,7 +144,7 @@ impl Handle {
         }
         let (machine, caller) = (self.machine().clone(), self.caller().clone());
         if let KeyRange::Key(_) = range.keys {
-            // A single key is most often in memory: then there is no need for another thread.
+            // A single key is usually cached, which avoids a switch to a blocking thread.
             let taken = machine.response_memory().reserve();
             if let Some(result) = self.immediate(machine.range(&caller, &range, Blocking::Never, &taken)) {
                 hold(taken.into_permit());
@@ -154,12 +154,12 @@ impl Handle {
         self.run_large_read(move |taken| machine.range(&caller, &range, Blocking::Allowed, taken)).await
     }
 
-    /// Reads the first keys of a range, as many as fit into one message of a stream. See
+    /// Reads as many keys from the start of a range as fit in one stream message. See
     /// [`Machine::page`](crate::machine::Machine::page).
     pub(crate) async fn range_page(&self, range: Range) -> Result<RangeResult, Error> {
         validate::range(&range)?;
         match self.caller() {
-            Caller::Trusted | Caller::Nobody => self.range_page_once(range).await,
+            Caller::Trusted | Caller::Anonymous => self.range_page_once(range).await,
             Caller::User(_) => {
                 retry_if_auth_changes!(self, |member| member.range_page_once(range.clone()).await)
             }
@@ -176,7 +176,7 @@ impl Handle {
 
     async fn read_only_txn(&self, txn: Txn) -> Result<TxnResult, Error> {
         match self.caller() {
-            Caller::Trusted | Caller::Nobody => self.read_only_txn_once(txn).await,
+            Caller::Trusted | Caller::Anonymous => self.read_only_txn_once(txn).await,
             Caller::User(_) => {
                 retry_if_auth_changes!(self, |member| member.read_only_txn_once(txn.clone()).await)
             }
@@ -184,7 +184,7 @@ impl Handle {
     }
 
     async fn read_only_txn_once(&self, txn: Txn) -> Result<TxnResult, Error> {
-        // A transaction is serializable only if every read in it says so.
+        // A transaction is serializable only if all of its operations are serializable reads.
         let serializable =
             !txn.success.is_empty() && txn.success.iter().chain(&txn.failure).all(is_serializable);
         if !serializable {
@@ -202,15 +202,15 @@ impl Handle {
         self.run_large_read(move |taken| machine.read_only_txn(&caller, &txn, Blocking::Allowed, taken)).await
     }
 
-    /// Watches keys. Unlike [`Kv::watch`], the gRPC API decides itself when it takes the next changes, and does not
-    /// copy them.
+    /// Creates a watch subscription. Unlike [`Kv::watch`], it lets the gRPC API pull changes at its own pace
+    /// without copying them.
     pub(crate) async fn subscribe(&self, watch: Watch) -> Result<Subscription, Error> {
         self.check_running()?;
         validate::keys(&watch.keys)?;
         retry_if_auth_changes!(self, |member| {
             let machine = member.machine();
             let subscribe = || Ok(Subscription::new(machine.clone(), &watch)?);
-            let check = |rights: &Rights<'_>| Ok(rights.read(&watch.keys)?);
+            let check = |permissions: &Permissions<'_>| Ok(permissions.read(&watch.keys)?);
             machine.read_as(member.caller(), check, subscribe).map_err(|failure| member.read_error(failure))
         })
     }
@@ -224,7 +224,7 @@ fn has_put(txn: &Txn) -> bool {
     })
 }
 
-/// A nested transaction is always linearizable, as in etcd. The guard of a lock relies on this.
+/// A nested transaction is always linearizable, as in etcd. Lock-guarded transactions rely on this.
 fn is_serializable(op: &Op) -> bool {
     matches!(op, Op::Range(range) if range.serializable)
 }

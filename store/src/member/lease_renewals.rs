@@ -1,7 +1,7 @@
-//! Batches the renewals of leases, so that many take one log entry.
+//! Batches lease renewals into shared log entries.
 //!
-//! While one command is under way, renewals wait for the next. So a thousand clients that keep their leases alive cost
-//! about as many log entries as one client.
+//! Renewals queue up while a command is in flight, so a thousand keep-alive clients cost about as many log
+//! entries as one.
 
 use async_recursion::async_recursion as boxed;
 use store_client::{Error, LeaseId, Outage};
@@ -12,16 +12,16 @@ use super::Handle;
 use crate::limits::{LEASE_RENEWALS_PER_COMMAND_MAX, LEASE_RENEWALS_WAITING_MAX};
 use crate::machine::{command::Command, response::Response};
 
-type Answer = Result<i64, Error>;
-type Waiting = (LeaseId, oneshot::Sender<Answer>);
+type RenewalResult = Result<i64, Error>;
+type Waiting = (LeaseId, oneshot::Sender<RenewalResult>);
 
-/// Takes renewals.
+/// Enqueues renewals.
 pub struct Sender(mpsc::Sender<Waiting>);
 
-/// Proposes the renewals; see [`run`](Self::run).
+/// The receiving half of the renewal queue. [`run`](Self::run) proposes the queued renewals.
 pub struct Receiver(mpsc::Receiver<Waiting>);
 
-/// Both ends of the queue.
+/// Creates the renewal queue.
 pub fn channel() -> (Sender, Receiver) {
     let (sender, receiver) = mpsc::channel(LEASE_RENEWALS_WAITING_MAX);
     (Sender(sender), Receiver(receiver))
@@ -29,18 +29,18 @@ pub fn channel() -> (Sender, Receiver) {
 
 impl Sender {
     /// Renews a lease; returns its time to live in seconds.
-    pub async fn renew(&self, id: LeaseId) -> Answer {
-        let (answer, answered) = oneshot::channel();
-        self.0.try_send((id, answer)).map_err(|error| match error {
+    pub async fn renew(&self, id: LeaseId) -> RenewalResult {
+        let (result_sender, result_receiver) = oneshot::channel();
+        self.0.try_send((id, result_sender)).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => Error::Outage(Outage::Busy),
             mpsc::error::TrySendError::Closed(_) => Error::Outage(Outage::Stopped),
         })?;
-        answered.await.unwrap_or(Err(Error::Outage(Outage::Stopped)))
+        result_receiver.await.unwrap_or(Err(Error::Outage(Outage::Stopped)))
     }
 }
 
 impl Receiver {
-    /// Proposes the renewals that wait, one command at a time, until `stop`.
+    /// Proposes queued renewals, one command at a time, until `stop` is canceled.
     #[boxed]
     pub async fn run(self, member: Handle, stop: CancellationToken) -> Result<(), crate::Error> {
         let Self(mut receiver) = self;
@@ -57,26 +57,26 @@ impl Receiver {
             ids.sort_unstable();
             ids.dedup();
             let command = Command::LeaseRenew(ids.clone());
-            let answer = tokio::select! {
+            let outcome = tokio::select! {
                 () = stop.cancelled() => return Ok(()),
-                answer = member.propose(&command) => answer,
+                outcome = member.propose(&command) => outcome,
             };
             for (id, sender) in waiting.drain(..) {
-                // It does not matter if the caller no longer waits.
-                let _gone = sender.send(answer_for(&answer, &ids, id));
+                // The caller may have stopped waiting.
+                let _gone = sender.send(result_for(&outcome, &ids, id));
             }
         }
     }
 }
 
-/// The answer for one lease out of that for the command.
-fn answer_for(answer: &Result<Response, Error>, ids: &[LeaseId], id: LeaseId) -> Answer {
-    match answer {
+/// Extracts the result for one lease from the batch response.
+fn result_for(outcome: &Result<Response, Error>, ids: &[LeaseId], id: LeaseId) -> RenewalResult {
+    match outcome {
         Ok(Response::Renewed(granted)) => {
             let at = ids.binary_search(&id).ok();
             at.and_then(|at| granted.get(at).copied().flatten()).ok_or(Error::LeaseNotFound)
         }
-        Ok(other) => Err(Error::Internal(format!("renewals were answered with {other:?}"))),
+        Ok(other) => Err(Error::Internal(format!("unexpected response to lease renewals: {other:?}"))),
         Err(error) => Err(error.clone()),
     }
 }

@@ -1,6 +1,6 @@
-//! Leases: granting, renewing and ending them.
+//! Granting, renewing and revoking leases.
 //!
-//! When a lease expires is decided by the leader, see [`background`](super::background).
+//! The leader decides when a lease expires; see [`background`](super::background).
 
 use store_client::{Error, Lease, LeaseId, Revision, validate};
 use tokio::time::Instant;
@@ -10,7 +10,7 @@ use super::auth_retry::retry_if_auth_changes;
 use crate::limits::{LEASE_TTL_ELECTIONS_MIN, LEASES_MAX};
 use crate::machine::command::Command;
 
-/// Leases.
+/// The lease API of a member.
 #[derive(Clone, Copy)]
 pub struct Leases<'a> {
     member: &'a Handle,
@@ -34,11 +34,11 @@ impl<'a> Leases<'a> {
         validate::lease_grant(ttl_s)?;
         self.member.check_disk_space(true)?;
         if self.member.machine().deadlines().count() >= LEASES_MAX {
-            return Err(Error::Unavailable(format!("there are {LEASES_MAX} leases already")));
+            return Err(Error::Unavailable(format!("limit of {LEASES_MAX} leases reached")));
         }
         let ttl_s_min = self.member.options().election_timeout_ms as f64 * LEASE_TTL_ELECTIONS_MIN / 1000.0;
         let ttl_s = ttl_s.max(ttl_s_min.ceil() as i64);
-        // The id is chosen here, because all members must apply the same one.
+        // Choose the ID before proposing, because all members must apply the same ID.
         let id = if id.0 == 0 { LeaseId(rand::random_range(1..i64::MAX)) } else { id };
         self.member.propose_for_revision(&Command::LeaseGrant { id, ttl_s }).await?;
         Ok(Lease { id, granted_ttl_s: ttl_s, ttl_s, keys: Vec::new() })
@@ -63,8 +63,8 @@ impl<'a> Leases<'a> {
         Ok(Lease { id, granted_ttl_s: ttl_s, ttl_s, keys: Vec::new() })
     }
 
-    /// Renews a lease without a command, if this member is the whole cluster. No other member has to know of the
-    /// renewal, and after a restart each lease has its full time again in any case.
+    /// Renews a lease without a log entry in a single-member cluster. No peer needs the renewal, and a
+    /// restart resets all TTLs anyway.
     fn renew_in_memory(self, id: LeaseId) -> Option<i64> {
         let machine = self.member.machine();
         let is_alone = self.member.raft().is_whole_group();

@@ -1,5 +1,4 @@
-//! Snapshots and hashes of the state, and removing compacted revisions at once. Alarms are in
-//! [`alarms`](super::alarms).
+//! Snapshots, state hashes and physical compaction. Alarms are in [`alarms`](super::alarms).
 
 use std::sync::Arc;
 
@@ -13,9 +12,9 @@ use crate::data_dir::Identity;
 use crate::engine::Reader;
 use crate::limits::{IMAGE_PIECES_IN_FLIGHT, IMAGES_MAX};
 
-/// What a member has for this part.
+/// The member's maintenance state.
 pub(super) struct State {
-    /// The right to make a snapshot. Each keeps deleted files on the disk until it is done.
+    /// Limits concurrent snapshots, each of which pins deleted files until it finishes.
     snapshots: Arc<Semaphore>,
 }
 
@@ -25,10 +24,10 @@ impl Default for State {
     }
 }
 
-/// Some bytes of a snapshot, and how many follow; or why there are no more.
+/// A snapshot chunk with the number of bytes remaining, or the error that ended the stream.
 pub type SnapshotPiece = Result<(Bytes, u64), Error>;
 
-/// Snapshots, hashes and alarms.
+/// Maintenance operations: snapshots, hashes and alarms.
 #[derive(Clone, Copy)]
 pub struct Maintenance<'a> {
     pub(super) member: &'a Handle,
@@ -39,23 +38,23 @@ impl<'a> Maintenance<'a> {
         Self { member }
     }
 
-    /// Hash of everything that can be read at a revision (0 for the newest); equal on all members (S5). Returns the
-    /// hash, the compacted revision and the revision that was hashed.
+    /// Hashes all data readable at `revision` (0 for the latest). The hash is the same on all members (S5).
+    /// Returns the hash, the compacted revision and the hashed revision.
     pub async fn hash(self, revision: Revision) -> Result<(u32, Revision, Revision), Error> {
         let machine = self.member.machine().clone();
         let (hash, revisions) = self.member.run_read(move || machine.hash(revision)).await?;
         Ok((hash, Revision(revisions.compacted), Revision(revisions.current)))
     }
 
-    /// A snapshot of this member's state as an [image](crate::backup::image). It is made while it is read; dropping the
-    /// receiver ends it.
+    /// Streams this member's state as an [image](crate::backup::image). Dropping the receiver cancels the
+    /// export.
     pub fn image(self) -> Result<mpsc::Receiver<SnapshotPiece>, Error> {
         let origin = self.origin();
         self.snapshot(move |reader, sink| export::export(reader, origin, sink).map(drop))
     }
 
-    /// A snapshot in the format of etcd, which etcdutl restores. It has no times of revisions, and etcd accepts only
-    /// those passwords that were set in etcd.
+    /// Streams a snapshot in etcd's format, which etcdutl can restore. It has no revision timestamps, and
+    /// etcd accepts only passwords that were originally set in etcd.
     pub fn etcd_snapshot(self) -> Result<mpsc::Receiver<SnapshotPiece>, Error> {
         self.snapshot(etcd::write::write)
     }
@@ -68,34 +67,34 @@ impl<'a> Maintenance<'a> {
         let member = self.member.clone();
         let permit = member.shared.maintenance.snapshots.clone().try_acquire_owned().map_err(|_| {
             Error::Unavailable(format!(
-                "{IMAGES_MAX} images of {} are being made already",
+                "{IMAGES_MAX} snapshots of {} are already in progress",
                 member.member_id()
             ))
         })?;
         let (pieces, receiver) = mpsc::channel(IMAGE_PIECES_IN_FLIGHT);
         tokio::task::spawn_blocking(move || {
-            let _until_it_ends = permit;
+            let _permit = permit;
             let mut sink = |bytes, left| member.send_or_give_up(&pieces, Ok((bytes, left)));
             if let Err(error) = write(member.machine().engine().reader().as_ref(), &mut sink) {
-                let told = match error {
+                let client_error = match error {
                     backup::Error::State(error) => member.stop_unreadable(error),
                     other => Error::Internal(other.to_string()),
                 };
-                // It does not matter if nobody reads any more.
-                let _nobody_reads = member.send_or_give_up(&pieces, Err(told));
+                // Ignore a closed receiver.
+                let _receiver_closed = member.send_or_give_up(&pieces, Err(client_error));
             }
         });
         Ok(receiver)
     }
 
-    /// What a snapshot or backup says about where it comes from.
+    /// Returns the source metadata for a snapshot or backup.
     pub(crate) fn origin(self) -> export::Origin {
         let Identity { id, cluster_id } = self.member.identity();
         export::Origin { cluster_id, member_id: id.0, made_unix_ms: self.member.unix_ms() }
     }
 
-    /// Removes the revisions that are compacted up to this one from the disk of this member, although they are still
-    /// within the window of [history](crate::history). Returns once they are gone.
+    /// Removes compacted revisions up to `revision` from this member's disk, even within the
+    /// [history](crate::history) window, and waits for completion.
     pub async fn remove_compacted(self, revision: Revision) -> Result<(), Error> {
         self.member.until_stopped(self.member.machine().gc().collect(revision.0)).await
     }

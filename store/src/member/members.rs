@@ -1,7 +1,7 @@
-//! Changes of the cluster's members: adding, removing, moving, promoting and replacing them.
+//! Membership changes: adding, removing, updating, promoting and replacing members.
 //!
-//! A new member is always added as a learner first, also if it is to vote. It gets a vote as soon as it has caught up:
-//! a voter that has not even started would make the quorum larger and the cluster weaker.
+//! A new voter is always added as a learner first and promoted once it has caught up. A voter that has not
+//! started would enlarge the quorum and reduce fault tolerance.
 
 use raft::{Member, MemberId};
 use store_client::Error;
@@ -10,17 +10,17 @@ use tokio_util::sync::CancellationToken;
 
 use super::Handle;
 use crate::auth::Caller;
-use crate::limits::{ANNOUNCE_PATIENCE, PROMOTION_REQUEST_ATTEMPTS, RETRY_INTERVAL};
+use crate::limits::{ANNOUNCE_TIMEOUT, PROMOTION_REQUEST_ATTEMPTS, RETRY_INTERVAL};
 use crate::machine::command::Command;
-use crate::mvcc::alarms::{Alarm, TO_VOTE};
+use crate::mvcc::alarms::{Alarm, PROMOTION_REQUEST};
 
-/// Why the members could not be changed.
+/// An error from a membership change.
 #[derive(Debug, thiserror::Error)]
 pub enum MembershipError {
-    /// The store refused or failed.
+    /// The store rejected the request or failed.
     #[error(transparent)]
     Store(#[from] Error),
-    /// Raft refused or failed.
+    /// Raft rejected the change or failed.
     #[error(transparent)]
     Raft(#[from] raft::Error),
     /// No member has this id.
@@ -32,17 +32,17 @@ pub enum MembershipError {
     /// Another member has this peer URL.
     #[error("Peer URLs already exists")]
     UrlExists,
-    /// The member to be promoted votes already.
+    /// The member to promote is already a voter.
     #[error("can only promote a learner member")]
     NotLearner,
-    /// A member can only be replaced by the leader, and only while it does not answer.
-    #[error("{0} answers, or this member does not lead")]
+    /// Only the leader can replace a member, and only while that member is unresponsive.
+    #[error("{0} is still responding, or this member is not the leader")]
     NotReplaceable(MemberId),
-    /// Another member serves where the damaged one is to be replaced.
+    /// Another member uses the peer URL of the damaged member.
     #[error("another member serves at {0}")]
     UrlInUse(String),
     /// The damaged member was removed before it could be replaced.
-    #[error("{0} at {1} is no member")]
+    #[error("{0} at {1} is not a member")]
     NoMemberAt(MemberId, String),
 }
 
@@ -54,22 +54,22 @@ pub struct MemberStatus {
     pub id: MemberId,
     /// The member's name. Empty until an added member has started.
     pub name: String,
-    /// The URL at which other members reach it.
+    /// The URL at which peers reach the member.
     pub peer_url: String,
-    /// The URLs at which it serves the etcd API.
+    /// The URLs at which the member serves the etcd API.
     pub client_urls: Vec<String>,
-    /// Whether it counts towards the quorum. Learners do not.
+    /// Whether the member counts toward the quorum. Learners do not.
     pub is_voter: bool,
 }
 
-/// What a member has for this part.
+/// The member's local membership state.
 #[derive(Default)]
 pub(super) struct State {
-    /// Cancelled once the cluster knows the name and the client URLs of this member.
+    /// Canceled once this member's name and client URLs have been published.
     announced: CancellationToken,
 }
 
-/// Changes of the members.
+/// The membership API of a member.
 #[derive(Clone, Copy)]
 pub struct Members<'a> {
     member: &'a Handle,
@@ -95,7 +95,8 @@ impl<'a> Members<'a> {
             .collect())
     }
 
-    /// Adds a member that serves at a peer URL. Unless it `is_learner` for good, it gets a vote once it has caught up.
+    /// Adds a member with a peer URL. Unless `is_learner` is set, it is promoted to voter once it has caught
+    /// up.
     pub async fn add(
         self,
         peer_url: String,
@@ -113,7 +114,7 @@ impl<'a> Members<'a> {
             }
             Ok(())
         };
-        // In a task, because the client may give up in between: that would leave a learner that never gets a vote.
+        // Run in a task, because canceling between the steps would leave a learner that is never promoted.
         in_task(adding).await?;
         Ok((id, added))
     }
@@ -136,7 +137,7 @@ impl<'a> Members<'a> {
         Ok(self.member.raft().update(id, Member { peer_url, ..member }).await?)
     }
 
-    /// Gives a learner a vote.
+    /// Promotes a learner to voter.
     pub async fn promote(self, id: MemberId) -> Result<(), MembershipError> {
         self.member.read_index().await?;
         match self.find(id)? {
@@ -145,14 +146,14 @@ impl<'a> Members<'a> {
         }
     }
 
-    /// Replaces a damaged member by a new one at the same peer URL, and returns the id of the new one.
+    /// Replaces a damaged member with a new member at the same peer URL. Returns the new member's ID.
     pub(crate) async fn replace(
         self,
         damaged: MemberId,
         peer_url: String,
     ) -> Result<MemberId, MembershipError> {
         let handle = self.member.clone();
-        // In a task, because the member that asks may give up in between.
+        // Run in a task, because the requesting member may cancel between the steps.
         in_task(async move { replace(&handle, damaged, peer_url).await }).await
     }
 
@@ -168,14 +169,15 @@ impl<'a> Members<'a> {
         }
     }
 
-    /// Records in the replicated state that a learner is to get a vote once it has caught up, or that this is done. The
-    /// leader acts on it.
+    /// Sets or clears a replicated request to promote a learner once it has caught up. The leader acts on it.
     pub(crate) async fn request_promotion(self, id: MemberId, requested: bool) -> Result<(), Error> {
-        // Whether the caller may change members was checked before.
+        // The caller has already been authorized.
         let trusted = self.member.acting_for(Caller::Trusted);
-        let request =
-            Command::Alarm { alarm: Alarm { member: id.0, kind: TO_VOTE, by_hand: true }, on: requested };
-        // Nobody else would record it, and to record it twice changes nothing.
+        let request = Command::Alarm {
+            alarm: Alarm { member: id.0, kind: PROMOTION_REQUEST, by_hand: true },
+            on: requested,
+        };
+        // Retry here: no other member would record the request, and it is idempotent.
         for _ in 1..PROMOTION_REQUEST_ATTEMPTS {
             match trusted.propose(&request).await {
                 Err(error) if error.is_retryable() => tokio::time::sleep(RETRY_INTERVAL).await,
@@ -190,27 +192,27 @@ impl<'a> Members<'a> {
         let requests = self.member.machine().alarms();
         requests
             .iter()
-            .filter(|raised| raised.kind == TO_VOTE)
+            .filter(|raised| raised.kind == PROMOTION_REQUEST)
             .map(|raised| MemberId(raised.member))
             .collect()
     }
 
-    /// The cluster knows the name and the client URLs of this member.
+    /// Records that this member's name and client URLs have been published.
     pub(super) fn set_announced(self) {
         self.member.shared.members.announced.cancel();
     }
 
-    /// Waits until the cluster knows the client URLs of this member, but at most [`ANNOUNCE_PATIENCE`].
+    /// Waits up to [`ANNOUNCE_TIMEOUT`] for this member's client URLs to be published.
     pub(crate) async fn announced(self) {
         let announced = &self.member.shared.members.announced;
         if !announced.is_cancelled() {
-            drop(timeout(ANNOUNCE_PATIENCE, announced.cancelled()).await);
+            drop(timeout(ANNOUNCE_TIMEOUT, announced.cancelled()).await);
         }
     }
 }
 
-/// Checks that a URL has a scheme, a host and a port, and nothing else. The member itself must write its URL in the same
-/// way.
+/// Checks that a URL consists of only a scheme, a host and a port. The member's own configuration must use
+/// the same form.
 fn check_peer_url(url: &str) -> Result<(), MembershipError> {
     let Ok(uri) = url.parse::<http::Uri>() else { return Err(MembershipError::InvalidUrl) };
     let is_http = matches!(uri.scheme_str(), Some("http" | "https"));
@@ -222,34 +224,34 @@ fn check_peer_url(url: &str) -> Result<(), MembershipError> {
     if is_valid { Ok(()) } else { Err(MembershipError::InvalidUrl) }
 }
 
-/// A member with an id that was never used before. A member that lost its disk and comes back at the same URL is a new
-/// one, too: the old one has voted, and Raft relies on it.
+/// Creates a member with a new ID. A member that lost its disk needs a new ID even at the same URL, because
+/// Raft relies on members remembering their votes.
 fn new_member(peer_url: String) -> (MemberId, Member) {
     let id = MemberId(rand::random_range(1..u64::MAX));
     (id, Member { name: String::new(), peer_url, client_urls: Vec::new() })
 }
 
-/// Runs a change to its end, even if nobody waits for it any more.
+/// Runs a change to completion, even if the caller is canceled.
 async fn in_task<T: Send + 'static>(
     change: impl Future<Output = Result<T, MembershipError>> + Send + 'static,
 ) -> Result<T, MembershipError> {
     tokio::spawn(change).await.map_err(|error| Error::Internal(error.to_string()))?
 }
 
-/// Adds a member in the place of a damaged one, and removes the damaged one. If this is interrupted, it can be done
-/// again from the beginning.
+/// Adds a replacement for a damaged member, then removes the damaged one. Safe to retry after an
+/// interruption.
 async fn replace(handle: &Handle, damaged: MemberId, peer_url: String) -> Result<MemberId, MembershipError> {
     handle.read_index().await?;
     let status = handle.raft().status();
-    let is_alive = damaged == handle.member_id() || status.answering.contains(&damaged);
-    // Only the leader knows who answers. The damaged member goes on to ask the others.
+    let is_alive = damaged == handle.member_id() || status.responsive.contains(&damaged);
+    // Only the leader knows which members respond. The damaged member will try the next peer.
     if !handle.leadership_now().is_self || is_alive {
         return Err(MembershipError::NotReplaceable(damaged));
     }
     let mut members = status.members;
     let old = members.remove(&damaged);
     let there = members.iter().find(|(_, (member, _))| member.peer_url == peer_url);
-    // A member that votes or has told its name has been started. So it is not one that was added here before.
+    // A voter or a member with a name has been started, so it is not a replacement from an earlier attempt.
     if there.is_some_and(|(_, (member, votes))| *votes || !member.name.is_empty()) {
         return Err(MembershipError::UrlInUse(peer_url));
     }
@@ -261,16 +263,16 @@ async fn replace(handle: &Handle, damaged: MemberId, peer_url: String) -> Result
             handle.raft().add_learner(id, member).await?;
             id
         }
-        // An operator has removed the damaged member, perhaps for good.
+        // An operator has removed the damaged member, possibly permanently.
         _ => return Err(MembershipError::NoMemberAt(damaged, peer_url)),
     };
     if let Some((_, votes)) = old {
-        // The damaged member may have been a learner that was about to get a vote.
+        // The damaged member may have been a learner with a pending promotion.
         if votes || handle.members().requested_promotions().contains(&damaged) {
             handle.members().request_promotion(new, true).await?;
         }
         handle.raft().remove(damaged).await?;
     }
-    tracing::info!(%damaged, %new, "a damaged member is replaced");
+    tracing::info!(%damaged, %new, "replaced a damaged member");
     Ok(new)
 }

@@ -1,23 +1,22 @@
-//! A running member: its part of the cluster's state, and what it does with it. The listeners and the gRPC API are
+//! A running member: its replica of the state and the operations on it. The listeners and the gRPC API are
 //! built on top.
 //!
-//! Everybody reaches a member through its [`Handle`]: the gRPC API, and processes that embed the store. A handle reads,
-//! writes and watches keys ([`Kv`](store_client::Kv)). Whatever else a member can do is in one of the parts that a
-//! handle gives:
+//! Both the gRPC API and embedding processes access a member through its [`Handle`]. A handle reads, writes
+//! and watches keys ([`Kv`](store_client::Kv)), and provides these additional APIs:
 //!
-//! | part | like etcd's API | for |
+//! | API | etcd equivalent | purpose |
 //! |---|---|---|
-//! | [`Handle::auth`] | Auth | logging in, users and roles, and what a caller may do |
-//! | [`Handle::leases`] | Lease | granting, renewing and ending leases |
+//! | [`Handle::auth`] | Auth | login, users, roles and permission checks |
+//! | [`Handle::leases`] | Lease | granting, renewing and revoking leases |
 //! | [`Handle::session`] | Lock, Election | locks and elections with fencing tokens |
 //! | [`Handle::members`] | Cluster | adding, removing, promoting and replacing members |
 //! | [`Handle::maintenance`] | Maintenance | snapshots, hashes and alarms |
-//! | [`Handle::history`](crate::history) | | reading the past, and bringing back deleted keys |
+//! | [`Handle::history`](crate::history) | | historical reads and undelete |
 //!
-//! `bootstrap` finds out at the start who the member is. `background` is what a member does without being asked: it
-//! ends leases, compacts history, watches its disk, and so on.
+//! `bootstrap` determines the member's identity at startup. `background` runs periodic tasks such as lease
+//! expiration, compaction and disk monitoring.
 //!
-//! This module must not know gRPC services and listeners: see [`service`](crate::service) and
+//! This module must not depend on the gRPC services or listeners; see [`service`](crate::service) and
 //! [`Server`](crate::Server).
 
 pub(crate) mod alarms;
@@ -25,6 +24,7 @@ mod auth;
 mod auth_retry;
 pub(crate) mod background;
 pub(crate) mod bootstrap;
+mod dependencies;
 mod handle;
 mod keys;
 mod kv;
@@ -36,7 +36,6 @@ mod members;
 mod peers;
 mod proposals;
 mod reads;
-mod seams;
 mod session;
 mod time_record;
 pub(crate) mod wait_queue;
@@ -47,6 +46,7 @@ use crate::Error;
 pub use auth::Auth;
 pub(crate) use auth_retry::{AuthRetry, retry_if_auth_changes};
 pub(crate) use background::corruption_check::Verdict;
+pub use dependencies::{Dependencies, Sizes};
 pub use handle::Handle;
 pub(crate) use handle::Parts;
 pub use keys::ChangeStream;
@@ -56,11 +56,10 @@ pub use maintenance::{Maintenance, SnapshotPiece};
 pub use members::{MemberStatus, Members, MembershipError};
 pub(crate) use peers::Peers;
 pub(crate) use proposals::{LEADER_CHANGED, LEADER_LOST, raft_error};
-pub use seams::{Seams, Sizes};
 pub use session::Session;
 pub use wait_queue::LockError;
 
-/// Runs something that waits for the disk on a thread for such work, so that it does not hold up other tasks.
+/// Runs a closure that may block on disk I/O without stalling the async runtime.
 pub(crate) async fn run_blocking<T, E>(
     work: Work,
     run: impl FnOnce() -> Result<T, E> + Send + 'static,

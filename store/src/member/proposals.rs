@@ -1,5 +1,5 @@
-//! Changes: a command is proposed to Raft, and answered once a quorum has it in its log and this member has applied it
-//! (S2).
+//! The write path: a command is proposed to Raft and completes once a quorum has logged it and this member
+//! has applied it (S2).
 
 use std::pin::pin;
 
@@ -12,33 +12,33 @@ use crate::limits::RECORD_BYTES_MAX;
 use crate::machine::{command::Command, response::Response};
 use crate::metrics::request_context::{Stage, timed};
 
-/// What etcd says if a command was not answered and there is no leader any more.
+/// etcd's error message for a proposal that timed out with no current leader.
 pub(crate) const LEADER_LOST: &str = "request timed out, possibly due to connection lost";
 
-/// What etcd says if a command was not answered and another member leads now.
+/// etcd's error message for a proposal that timed out during a leader change.
 pub(crate) const LEADER_CHANGED: &str = "request timed out, possibly due to previous leader failure";
 
 impl Handle {
-    /// Proposes a command and returns the answer to it.
+    /// Proposes a command and returns its response.
     pub(crate) async fn propose(&self, command: &Command) -> Result<Response, Error> {
-        let answer = match self.caller() {
-            Caller::Trusted | Caller::Nobody => self.propose_once(command).await,
-            // Boxed, because the future is large, and would make that of all other callers as large.
+        let outcome = match self.caller() {
+            Caller::Trusted | Caller::Anonymous => self.propose_once(command).await,
+            // Boxed so that this large future does not inflate the future for other callers.
             Caller::User(_) => Box::pin(self.propose_as_user(command)).await,
         };
-        answer.map(|(response, _)| response)
+        outcome.map(|(response, _)| response)
     }
 
     async fn propose_as_user(&self, command: &Command) -> Result<(Response, u64), Error> {
         retry_if_auth_changes!(self, |member| member.propose_once(command).await)
     }
 
-    /// Proposes a command. Returns the answer, and the index of the command in the log.
+    /// Proposes a command without retrying. Returns its response and log index.
     pub(super) async fn propose_once(&self, command: &Command) -> Result<(Response, u64), Error> {
         self.check_running()?;
         let bytes = command.encode_for(self.caller()).map_err(|error| Error::TooLarge(error.to_string()))?;
         if bytes.len() > RECORD_BYTES_MAX {
-            return Err(Error::TooLarge(format!("a command has at most {RECORD_BYTES_MAX} bytes")));
+            return Err(Error::TooLarge(format!("command exceeds {RECORD_BYTES_MAX} bytes")));
         }
         let before = self.leadership_now().leader;
         let proposing = pin!(self.shared.raft.propose(bytes));
@@ -61,7 +61,7 @@ impl Handle {
         }
     }
 
-    /// Proposes a command that is answered with a revision and nothing else.
+    /// Proposes a command whose response is only a revision.
     pub(super) async fn propose_for_revision(&self, command: &Command) -> Result<Revision, Error> {
         match self.propose(command).await? {
             Response::Done(revision) => Ok(revision),
@@ -70,17 +70,17 @@ impl Handle {
     }
 }
 
-/// The error for an answer that belongs to another kind of command.
+/// Creates the error for a response that does not match its command.
 pub(super) fn unexpected(response: &Response) -> Error {
-    Error::Internal(format!("the command was answered with {response:?}"))
+    Error::Internal(format!("unexpected response: {response:?}"))
 }
 
-/// What an error of Raft means to a client of the store.
+/// Converts a Raft error to a client error.
 pub(crate) fn raft_error(error: raft::Error) -> Error {
     let text = error.to_string();
     match error {
         raft::Error::Unknown { .. } | raft::Error::ReadNotConfirmed { .. } => Error::Timeout(text),
-        // To a client it is the same whether the leader is not known or not reached.
+        // Clients do not distinguish an unknown leader from an unreachable one.
         raft::Error::NotSent { .. } | raft::Error::NoLeader => Error::Outage(Outage::NoLeader),
         raft::Error::Overloaded { .. } => Error::Outage(Outage::Busy),
         raft::Error::Stopped => Error::Outage(Outage::Stopped),

@@ -1,4 +1,4 @@
-//! How reads run: on a state that is new enough, and without holding up other tasks while they wait for the disk.
+//! The read path: linearizability, and running disk reads without stalling the async runtime.
 
 use std::ops::ControlFlow;
 use std::pin::pin;
@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
 use super::{Handle, raft_error};
-use crate::limits::READER_PATIENCE;
+use crate::limits::STREAM_SEND_TIMEOUT;
 use crate::metrics::request_context::{Stage, hold, timed};
 use crate::mvcc;
 use crate::mvcc::Failure;
@@ -17,18 +17,18 @@ use crate::mvcc::response_memory::Reservation;
 use crate::watch::History;
 
 impl Handle {
-    /// Waits until this member has applied everything that was acknowledged before the call. What is read afterwards is
-    /// linearizable (S4).
+    /// Waits until this member has applied all writes acknowledged before the call, which makes subsequent
+    /// reads linearizable (S4).
     ///
-    /// As in etcd, the leader is asked for its commit index, and confirms with a quorum that it still leads. Reads that
-    /// arrive at the same time share one such round.
+    /// As in etcd, this requests the leader's commit index, and the leader confirms its leadership with a
+    /// quorum. Concurrent reads share one round.
     pub(crate) async fn read_index(&self) -> Result<(), Error> {
         self.check_running()?;
         timed(Stage::ReadIndex, pin!(self.shared.raft.read_index())).await.map_err(raft_error)?;
         Ok(())
     }
 
-    /// Runs a read on a thread where it may wait for the disk.
+    /// Runs a read on a thread that may block on disk I/O.
     pub(crate) async fn run_read<T: Send + 'static>(
         &self,
         run: impl FnOnce() -> Result<T, Failure> + Send + 'static,
@@ -40,18 +40,18 @@ impl Handle {
         }
     }
 
-    /// The same for a read whose answer may be large. The memory for the answer is reserved until the answer is sent.
+    /// Like `run_read`, but reserves memory for a large response until it has been sent.
     pub(crate) async fn run_large_read<T: Send + 'static>(
         &self,
         read: impl FnOnce(&Reservation) -> Result<T, Failure> + Send + 'static,
     ) -> Result<T, Error> {
         let taken = self.machine().response_memory().reserve();
-        let (answer, permit) = self.run_read(move || Ok((read(&taken)?, taken.into_permit()))).await?;
+        let (response, permit) = self.run_read(move || Ok((read(&taken)?, taken.into_permit()))).await?;
         hold(permit);
-        Ok(answer)
+        Ok(response)
     }
 
-    /// The result of a read that was tried without waiting for the disk; `None` if it would have had to wait.
+    /// Converts the result of a non-blocking read. Returns `None` if it would have blocked.
     pub(super) fn immediate<T>(&self, result: Result<T, Failure>) -> Option<Result<T, Error>> {
         match result {
             Err(failure) if failure.is_would_block() => None,
@@ -67,7 +67,7 @@ impl Handle {
         result.map_err(|_| Error::Outage(Outage::Stopped))?.map_err(|failure| self.read_error(failure))
     }
 
-    /// What to tell a client whose read failed. If the state could not be read, this member stops.
+    /// Converts a read failure to a client error. A fatal failure also stops this member.
     pub(crate) fn read_error(&self, failure: Failure) -> Error {
         match failure {
             Failure::Refused(refusal) => refusal,
@@ -75,27 +75,29 @@ impl Handle {
         }
     }
 
-    /// Reports that the state cannot be read, which stops this member (S7). Returns what to tell the client.
+    /// Reports that the state is unreadable, which stops this member (S7). Returns the error for the client.
     pub(crate) fn stop_unreadable(&self, error: mvcc::Error) -> Error {
         History::failed(&**self.machine(), error)
     }
 
-    /// Sends a piece of a long response. Blocks until the client has room for it, [`READER_PATIENCE`] has passed or the
-    /// member stops: an unread snapshot or comparison holds a permit and keeps the database open.
+    /// Sends a chunk of a streamed response. Blocks until the channel has capacity, [`STREAM_SEND_TIMEOUT`]
+    /// elapses or the member stops. The wait is bounded because a snapshot or diff that the client does not
+    /// read holds a concurrency permit and keeps the database open.
     pub(crate) fn send_or_give_up<T: Send + 'static>(
         &self,
         sender: &mpsc::Sender<Result<T, Error>>,
         piece: Result<T, Error>,
     ) -> ControlFlow<()> {
         let runtime = tokio::runtime::Handle::current();
-        match runtime.block_on(self.until_stopped(sender.send_timeout(piece, READER_PATIENCE))) {
+        match runtime.block_on(self.until_stopped(sender.send_timeout(piece, STREAM_SEND_TIMEOUT))) {
             Ok(Ok(())) => ControlFlow::Continue(()),
             Ok(Err(_unread)) => ControlFlow::Break(()),
             Err(stopped) => {
                 // The client must not mistake the partial response for a complete one.
                 let sender = sender.clone();
-                runtime
-                    .spawn(async move { sender.send_timeout(Err(stopped), READER_PATIENCE).await.is_ok() });
+                runtime.spawn(
+                    async move { sender.send_timeout(Err(stopped), STREAM_SEND_TIMEOUT).await.is_ok() },
+                );
                 ControlFlow::Break(())
             }
         }

@@ -1,7 +1,7 @@
 //! Sessions: leases that are renewed in the background, and the queue keys attached to them.
 //!
-//! An abandoned key would block its queue for as long as the lease is renewed. Each key therefore belongs to a task
-//! that outlives a cancelled caller, and that either deletes the key or ends the session.
+//! An abandoned key would block its queue for as long as the lease is renewed. Each key therefore belongs to
+//! a task that outlives a canceled caller, and that either deletes the key or ends the session.
 
 use std::fmt;
 use std::sync::Arc;
@@ -44,8 +44,9 @@ pub struct Session {
 }
 
 impl Handle {
-    /// Starts a session. If this process dies, its locks are released after `ttl`, which is rounded up to whole seconds.
-    /// Choose several election timeouts, so that the session survives the loss of the Raft leader.
+    /// Starts a session. If this process dies, its locks are released after `ttl`, rounded up to whole
+    /// seconds. Set `ttl` to several election timeouts so that the session survives the loss of the Raft
+    /// leader.
     #[boxed]
     pub async fn session(&self, ttl: Duration) -> Result<Session, Error> {
         let requested = Instant::now();
@@ -63,7 +64,7 @@ impl Handle {
             ended.run_until_cancelled(keep_alive(&member, lease, ttl, requested)).await;
             ended.cancel();
             if let Err(error) = revoke(&member, lease).await {
-                tracing::debug!(%error, "the lease of a session is left to expire");
+                tracing::debug!(%error, "failed to revoke a session lease; it will expire");
             }
         });
         Ok(session)
@@ -81,16 +82,18 @@ impl Session {
         self.ended.is_cancelled()
     }
 
-    /// Waits until the session is closed, its member stops, a renewal finds the lease revoked, or no renewal is confirmed
-    /// within the time to live. A lost session never recovers. Cancel-safe.
+    /// Waits until the session is closed, its member stops, a renewal finds the lease revoked, or no renewal
+    /// is confirmed within the time to live. A lost session never recovers. Cancel-safe.
     pub async fn lost(&self) {
         self.ended.cancelled().await;
     }
 
-    /// Waits for a lock, in order of arrival. The lock is not reentrant. It owns all keys under `NAME/`.
+    /// Acquires a lock. Waiters are served in FIFO order. The lock is not reentrant and reserves all keys
+    /// under `NAME/`.
     ///
-    /// Cancel-safe: dropping the future leaves the queue. If the request to enter the queue has an unknown outcome, this
-    /// returns the error and ends the session, because the key could still appear later.
+    /// Cancel-safe: dropping the future removes the caller from the queue. If the outcome of the enqueue
+    /// request is unknown, this method returns the error and ends the session, because the key could still be
+    /// created later.
     pub async fn lock(&self, name: impl AsRef<[u8]>) -> Result<Lock, LockError> {
         self.campaign(name, Bytes::new()).await
     }
@@ -100,7 +103,8 @@ impl Session {
         self.acquire(to_bytes(name), value.into()).await
     }
 
-    /// Ends the session, including its clones, and releases its locks. After an error, the lease expires instead.
+    /// Ends the session, including its clones, and releases its locks. If revoking the lease fails, the lease
+    /// is left to expire.
     pub async fn close(self) -> Result<(), Error> {
         self.ended.cancel();
         revoke(&self.member, self.lease).await
@@ -119,7 +123,8 @@ impl Session {
         Ok(Lock { key, ended, _release: release, session: self.clone() })
     }
 
-    /// Keeps a key in a queue until `ended` is cancelled, and reports when the key is first.
+    /// Adds a key to a lock's wait queue and keeps it there until `ended` is canceled. Notifies `acquired`
+    /// when the key reaches the front of the queue.
     async fn hold(
         self,
         name: Bytes,
@@ -171,8 +176,8 @@ impl fmt::Debug for Session {
     }
 }
 
-/// Renews a lease until it may have expired. Time counts from when a request was sent, so this returns no later than the
-/// leader expires the lease.
+/// Keeps renewing a lease, and returns once the lease may have expired. The TTL is measured from when each
+/// request was sent, so this returns by the time the leader expires the lease.
 async fn keep_alive(member: &Handle, lease: LeaseId, ttl: Duration, mut renewed: Instant) {
     loop {
         sleep_until(renewed + ttl / 3).await;
@@ -191,7 +196,7 @@ async fn revoke(member: &Handle, lease: LeaseId) -> Result<(), Error> {
     }
 }
 
-/// Repeats an idempotent request after transient errors. Callers bound it by the lifetime of the session.
+/// Retries an idempotent request on transient errors. Callers cancel the retries when the session ends.
 async fn retry<T, E, F>(mut request: impl FnMut() -> F) -> Result<T, LockError>
 where
     E: Into<LockError>,

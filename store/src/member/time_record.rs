@@ -1,7 +1,7 @@
-//! Lets a write on a quiet, lone member share its sync with the [record of its time](crate::mvcc::times).
+//! Lets a write in an idle single-member cluster share its fsync with its [time record](crate::mvcc::times).
 //!
-//! The periodic task would propose that record up to a second later, which doubles the syncs of an idle store. It still does
-//! so if the record that accompanies a write is lost or is ordered before the write.
+//! Otherwise the periodic task would propose the time record up to a second later, doubling the fsyncs of an
+//! idle store. The task remains the fallback if a write's time record is lost or is ordered before the write.
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
@@ -21,7 +21,8 @@ pub(super) struct Permit {
 impl Permit {
     /// Grants the permit. The caller has verified that `unix_ms` is not behind the recorded times.
     ///
-    /// Each revision gets one permit. Otherwise writes that change nothing would keep adding records that compaction cannot remove.
+    /// Allows a write to propose a time record. At most one permit is granted per revision. Otherwise, no-op
+    /// writes would keep adding time records that compaction cannot remove.
     pub(super) fn grant(&self, revision: i64, unix_ms: u64) {
         if self.revision.swap(revision, Ordering::Relaxed) != revision {
             self.unix_ms.store(unix_ms, Ordering::Relaxed);
@@ -29,26 +30,26 @@ impl Permit {
     }
 
     fn take(&self) -> Option<u64> {
-        // The load keeps a busy store from writing to a shared cache line.
+        // Load before swapping, so that a busy store does not keep writing to a shared cache line.
         let is_granted = self.unix_ms.load(Ordering::Relaxed) != 0;
         is_granted.then(|| self.unix_ms.swap(0, Ordering::Relaxed)).filter(|unix_ms| *unix_ms != 0)
     }
 }
 
 impl Handle {
-    /// The time to record together with a write that begins now, if any.
+    /// Returns the timestamp to record for a write that starts now, if any.
     pub(super) fn time_for_write(&self) -> Option<u64> {
         let verified = self.shared.time_permit.take()?;
         let now = self.unix_ms();
         let applies = matches!(self.caller(), Caller::Trusted) && self.raft().is_whole_group();
-        // Rounded up, so that a read at an earlier instant of this millisecond does not see the write.
+        // Round up so that a read as of an earlier instant in this millisecond does not see the write.
         (applies && now >= verified).then_some(now.saturating_add(1))
     }
 
-    /// Records that the newest revision is the newest at this time.
+    /// Proposes a record that associates the current revision with `unix_ms`.
     pub(super) async fn record_time(&self, unix_ms: u64) {
         if let Err(error) = self.propose(&Command::RecordTime { unix_ms }).await {
-            tracing::debug!(%error, "the time could not be recorded yet");
+            tracing::debug!(%error, "failed to record the revision time; will retry");
         }
     }
 }

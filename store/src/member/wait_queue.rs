@@ -1,11 +1,11 @@
-//! The queue of keys that locks and elections are made of, as in etcd's package `concurrency`.
+//! The key queue behind locks and elections, as in etcd's `concurrency` package.
 //!
-//! A caller puts the key `NAME/LEASE`, with the id of its lease in hexadecimal. The oldest key holds the lock, or
-//! leads. Each caller waits only for the deletion of the key right before its own, so that one deletion wakes one
-//! caller. If a caller dies, its lease deletes the key.
+//! Each caller creates the key `NAME/LEASE`, where `LEASE` is its lease ID in hexadecimal. The owner of the
+//! oldest key is the lock holder or leader. Each caller watches only the key immediately before its own, so
+//! one deletion wakes one caller. If a caller dies, its key is deleted when the lease expires.
 //!
-//! etcd's Go client does the same with the same keys, so it can wait in the same queue. So does a
-//! [`Session`](super::Session), which appends a sequence number to the key.
+//! etcd's Go client uses the same protocol and keys, so it can share the queue. A [`Session`](super::Session)
+//! also uses this protocol, but appends a sequence number to the key.
 
 use std::sync::Arc;
 
@@ -22,30 +22,30 @@ use super::Handle;
 use crate::limits::SESSION_TTL_S;
 use crate::metrics::request_context::in_context;
 
-/// Why a lock or an election could not be acquired or used.
+/// An error from a lock or election operation.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LockError {
     /// The session has ended, or the lock's key was deleted. A guarded write had no effect.
     #[error("the lock or its session was lost")]
     Lost,
-    /// The store refused or failed the request.
+    /// The store rejected the request or failed to execute it.
     #[error(transparent)]
     Store(#[from] Error),
 }
 
-/// The key of a caller in a queue.
+/// A caller's key in a wait queue.
 #[derive(Clone, Debug)]
 pub struct QueueKey {
     /// The key.
     pub key: Bytes,
-    /// The revision that created it. It serves as a fencing token.
+    /// The key's create revision, which serves as a fencing token.
     pub created: Revision,
     /// The lease that the key is attached to.
     pub lease: LeaseId,
 }
 
-/// The prefix of all keys of a queue.
+/// Returns a queue's key prefix.
 fn prefix(name: &[u8]) -> Bytes {
     [name, b"/"].concat().into()
 }
@@ -57,7 +57,8 @@ pub async fn first(handle: &Handle, name: &[u8]) -> Result<(Revision, Option<Key
     Ok((result.revision, first))
 }
 
-/// Streams the oldest key of a queue whenever it or its value changes, with the revision at which it was read.
+/// Streams a queue's oldest key and the revision at which it was read. Yields an item whenever the oldest key
+/// or its value changes.
 pub fn observe(handle: Handle, name: Bytes) -> BoxStream<'static, Result<(Revision, KeyValue), Error>> {
     Box::pin(stream::try_unfold(None, move |last: Option<KeyValue>| {
         let (handle, name) = (handle.clone(), name.clone());
@@ -74,35 +75,35 @@ pub fn observe(handle: Handle, name: Bytes) -> BoxStream<'static, Result<(Revisi
 }
 
 impl QueueKey {
-    /// Puts the key of a caller, or finds the one that it put with the same lease before. Without a lease, a new one is
-    /// granted, which nobody renews. Dropping the guard deletes a new key again, unless the [wait](Self::wait) is over:
-    /// then the caller is gone.
+    /// Creates the caller's key, or reuses an existing one with the same lease. Without a lease, a new one is
+    /// granted and never renewed. Dropping the guard before [`wait`](Self::wait) completes deletes a newly
+    /// created key.
     pub async fn put(
         handle: &Handle,
         name: &[u8],
         lease: LeaseId,
         value: Bytes,
     ) -> Result<(Self, DeleteOnDrop), Error> {
-        let (tell, told) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         let (handle, name) = (handle.clone(), Bytes::copy_from_slice(name));
-        // In a task, because the caller may go away while the key is put. Then nobody would know that it has to be
-        // deleted.
+        // Run in a task, so that the key is still cleaned up if the caller is canceled during the put.
         tokio::spawn(async move {
             let put = Self::try_put(&handle, &name, lease, "", value).await;
             let put = put.map(|(key, is_new, written)| {
                 let guard = DeleteOnDrop { handle, key: is_new.then(|| key.clone()), written };
                 (key, guard)
             });
-            // If nobody receives it, the guard is dropped here.
-            drop(tell.send(put));
+            // If the receiver is gone, the guard is dropped here.
+            drop(sender.send(put));
         });
         let stopped = |_| Error::Outage(Outage::Stopped);
-        told.await.map_err(stopped)?
+        receiver.await.map_err(stopped)?
     }
 
-    /// Puts the key; returns whether it is new, and the revision at which it was written. A key that was there is
-    /// written again, with the new value: the same caller may have put it through a member that hangs since, and that
-    /// member must not delete it any more.
+    /// Puts the queue key. Returns the key, whether it was newly created, and the revision of the write.
+    ///
+    /// An existing key is rewritten with the new value, which changes its mod revision. If an earlier attempt
+    /// is stuck on another member, that attempt's cleanup can then no longer delete the key.
     pub(super) async fn try_put(
         handle: &Handle,
         name: &[u8],
@@ -138,25 +139,25 @@ impl QueueKey {
         Ok((Self { key, created, lease }, result.succeeded, result.revision))
     }
 
-    /// A condition for transactions: the key is still the one that was created.
+    /// Returns a transaction condition that holds if the key still exists with its original create revision.
     fn exists(&self) -> Compare {
         created_at(&self.key, self.created)
     }
 
-    /// Waits until there is no older key in the queue. On an error, or if the caller goes away, the key is deleted.
+    /// Waits until there is no older key in the queue. The key is deleted on error or cancellation.
     pub async fn wait(
         &self,
         handle: &Handle,
         name: &[u8],
         mut guard: DeleteOnDrop,
     ) -> Result<Revision, LockError> {
-        // An existing key may hold the lock, so it is only deleted once it is known to be waiting.
+        // A pre-existing key may hold the lock, so arm its deletion only once the key is known to be waiting.
         let revision = self.wait_first(handle, name, Some(&mut guard)).await?;
         guard.key = None;
         Ok(revision)
     }
 
-    /// Waits until this key is the oldest. Arms `guard` if it has to wait.
+    /// Waits until this key is the oldest in the queue. Arms `guard` if an older key exists.
     pub(super) async fn wait_first(
         &self,
         handle: &Handle,
@@ -165,7 +166,7 @@ impl QueueKey {
     ) -> Result<Revision, LockError> {
         loop {
             let read = Range { keys_only: true, ..Range::new(KeyRange::prefix(prefix(name))) };
-            // In a context of its own: the memory for this answer is free again before the wait, which may be long.
+            // Use a separate context to release the response memory before the potentially long wait.
             let queue = in_context(Arc::default(), handle.range(read)).await?;
             if !queue.kvs.iter().any(|kv| kv.key == self.key && kv.create_revision == self.created) {
                 return Err(LockError::Lost);
@@ -203,7 +204,7 @@ impl QueueKey {
         Ok(self.guarded(handle, Op::put_leased(self.key.clone(), value, self.lease)).await?.revision)
     }
 
-    /// Deletes the key, if it is still the one that was created.
+    /// Deletes the key if it still has its original create revision.
     pub async fn delete(&self, handle: &Handle) -> Result<Revision, Error> {
         let txn = Txn {
             compare: vec![self.exists()],
@@ -219,8 +220,8 @@ fn created_at(key: &Bytes, created: Revision) -> Compare {
     Compare { keys: KeyRange::Key(key.clone()), target, order: Order::Equal }
 }
 
-/// Waits for a change after a revision, optionally of one kind only. Also returns if changes were missed, so the caller
-/// must read again.
+/// Waits for a change after a revision, optionally of one kind only. Also returns if changes were missed, so
+/// the caller must read again.
 async fn changed(
     handle: &Handle,
     keys: KeyRange,
@@ -248,11 +249,11 @@ async fn changed(
     Ok(())
 }
 
-/// Deletes a key when it is dropped, because the wait has failed or the caller has gone away.
+/// Deletes a queue key on drop, after the wait has failed or been canceled.
 pub struct DeleteOnDrop {
     handle: Handle,
     key: Option<QueueKey>,
-    /// The revision at which we wrote the key last. If somebody has written it since, it stays.
+    /// The revision of this caller's last write. The key is not deleted if it has been modified since.
     written: Revision,
 }
 
@@ -261,11 +262,11 @@ impl Drop for DeleteOnDrop {
         let Some(QueueKey { key, .. }) = self.key.take() else { return };
         let (handle, target) = (self.handle.clone(), Target::ModRevision(self.written));
         let untouched = Compare { keys: KeyRange::Key(key.clone()), target, order: Order::Equal };
-        // If this fails, the lease deletes the key later.
+        // If this fails, the key is deleted when its lease ends.
         tokio::spawn(async move {
             let delete = Txn { compare: vec![untouched], success: vec![Op::delete(key)], failure: vec![] };
             if let Err(error) = handle.txn(delete).await {
-                tracing::debug!(%error, "a key in a queue is left to its lease");
+                tracing::debug!(%error, "failed to delete a queue key; it will expire with its lease");
             }
         });
     }

@@ -1,8 +1,8 @@
 //! Counters and histograms of a member.
 //!
-//! To count something is one atomic addition. Whatever can be read elsewhere, like revisions and indexes, is not
-//! counted, but read when Prometheus asks: see `http_endpoints::metrics` in [`service`](crate::service). No label has a
-//! value that a client can choose, so the number of series is bounded.
+//! An increment costs one atomic addition. Values that are available elsewhere, such as revisions and
+//! indexes, are read at scrape time; see `http_endpoints::metrics` in [`service`](crate::service). Clients
+//! control no label values, so cardinality is bounded.
 
 pub mod calls;
 pub(crate) mod process;
@@ -19,75 +19,75 @@ use crate::mvcc::ChangeSet;
 use crate::mvcc::gc::Step;
 use crate::process::log_throttle::LogThrottle;
 
-/// A number that only grows.
+/// A monotonic counter.
 #[derive(Debug, Default)]
 pub struct Counter(AtomicU64);
 
 impl Counter {
-    /// Counts one.
+    /// Increments the counter by one.
     pub fn one(&self) {
         self.more(1);
     }
 
-    /// Counts several.
+    /// Increments the counter by `count`.
     pub fn more(&self, count: u64) {
         self.0.fetch_add(count, Ordering::Relaxed);
     }
 
-    /// The number.
+    /// Returns the current value.
     pub fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
 }
 
-/// The commands that have a histogram of their own, by their names in etcd.
+/// The etcd names of the commands that have their own histograms.
 pub const OPS: [&str; 7] = ["Put", "DeleteRange", "Txn", "Compaction", "LeaseGrant", "LeaseRevoke", "Alarm"];
 
-/// What is counted of the state of a member.
+/// The metrics of a member's state machine.
 #[derive(Debug)]
 pub struct Metrics {
     /// How long it takes to write a batch to the database.
     pub commits: Timed,
     /// How long it takes to apply a batch of commands, until the last watcher is notified.
     pub applies: Timed,
-    /// Batches that took longer than [`warn_apply`](Self::warn_apply_over) says.
+    /// Batches that exceeded the [warning threshold](Self::set_slow_apply_threshold).
     pub slow_applies: Counter,
-    /// How long commands take, by [name](OPS): first those that were refused, then the others.
+    /// Command durations by [name](OPS), as (rejected, successful).
     pub ops: [[Histogram; 2]; OPS.len()],
     /// Ranges read.
     pub ranges: Counter,
-    /// Changes that are puts.
+    /// Keys written.
     pub puts: Counter,
-    /// Bytes of their keys and values.
+    /// Bytes of keys and values written.
     pub put_bytes: Counter,
-    /// Changes that are deletes.
+    /// Keys deleted.
     pub deletes: Counter,
-    /// Transactions of several operations.
+    /// Transactions with more than one operation.
     pub txns: Counter,
     /// Leases granted.
     pub leases_granted: Counter,
     /// Leases revoked by clients.
     pub leases_revoked: Counter,
-    /// Renewals of leases.
+    /// Leases renewed.
     pub leases_renewed: Counter,
-    /// Leases whose time was up.
+    /// Leases expired.
     pub leases_expired: Counter,
     /// Changes sent to watchers.
     pub events: Counter,
-    /// Removals of what was compacted, each from its first step to its last.
+    /// Duration of garbage collection runs, summed over their steps.
     pub scrubs: Histogram,
-    /// Versions removed by them.
+    /// Versions removed by garbage collection.
     pub scrubbed_versions: Counter,
     scrubbed_unix_ms: AtomicU64,
-    /// How long the steps of the present removal have taken so far.
+    /// Time spent so far in the current garbage collection run.
     scrubbing_ns: AtomicU64,
     warn_apply_ns: AtomicU64,
-    slow_apply_said: LogThrottle,
+    slow_apply_log: LogThrottle,
 }
 
 impl Default for Metrics {
     fn default() -> Self {
-        // As etcd has it.
+        // The first bucket matches etcd's.
         let first = Duration::from_millis(1);
         Self {
             commits: Timed::new(first),
@@ -109,12 +109,12 @@ impl Default for Metrics {
             scrubbed_unix_ms: AtomicU64::new(0),
             scrubbing_ns: AtomicU64::new(0),
             warn_apply_ns: AtomicU64::new(u64::MAX),
-            slow_apply_said: LogThrottle::default(),
+            slow_apply_log: LogThrottle::default(),
         }
     }
 }
 
-/// How many ranges a transaction has read.
+/// Counts the range reads in a transaction result.
 pub(crate) fn ranges(result: &TxnResult) -> u64 {
     let count = |result: &OpResult| match result {
         OpResult::Range(_) => 1,
@@ -125,19 +125,19 @@ pub(crate) fn ranges(result: &TxnResult) -> u64 {
 }
 
 impl Metrics {
-    /// Has batches that take longer logged.
-    pub fn warn_apply_over(&self, limit: Duration) {
+    /// Sets the duration above which applying a batch logs a warning.
+    pub fn set_slow_apply_threshold(&self, limit: Duration) {
         let limit = u64::try_from(limit.as_nanos()).unwrap_or(u64::MAX);
         self.warn_apply_ns.store(limit, Ordering::Relaxed);
     }
 
-    /// A transaction that only reads was answered.
+    /// Records a read-only transaction.
     pub fn read(&self, result: &TxnResult) {
         self.ranges.more(ranges(result));
         self.txns.more(u64::from(result.results.len() > 1));
     }
 
-    /// A step of removing what was compacted is done.
+    /// Records a garbage collection step.
     pub fn scrubbed(&self, step: &Step, took: Duration) {
         self.scrubbed_versions.more(step.versions);
         if step.written > 0 {
@@ -146,7 +146,7 @@ impl Metrics {
         }
         if !step.more {
             let took_ns = self.scrubbing_ns.swap(0, Ordering::Relaxed);
-            // Nothing was to be done.
+            // Skip runs that removed nothing.
             if took_ns > 0 {
                 self.scrubs.observe(Duration::from_nanos(took_ns));
                 self.scrubbed_unix_ms.store(now_unix_ms(), Ordering::Relaxed);
@@ -154,12 +154,12 @@ impl Metrics {
         }
     }
 
-    /// When such a removal ended last, in milliseconds since 1970; 0 if none did.
+    /// Returns the end time of the last garbage collection run in Unix milliseconds, or 0 if there was none.
     pub fn scrubbed_unix_ms(&self) -> u64 {
         self.scrubbed_unix_ms.load(Ordering::Relaxed)
     }
 
-    /// Revisions were made.
+    /// Counts the puts and deletes of new revisions.
     pub fn revised(&self, revised: &[std::sync::Arc<ChangeSet>]) {
         let (mut puts, mut put_bytes, mut deletes) = (0, 0, 0);
         for change in revised.iter().flat_map(|revised| &revised.changes) {
@@ -176,17 +176,25 @@ impl Metrics {
         self.deletes.more(deletes);
     }
 
-    /// A batch that began then is applied.
+    /// Records an applied batch that started at `begin`, and logs a warning if it was slow.
     pub fn applied(&self, begin: Instant, commands: usize, bytes: usize, revision: i64) {
         let took = self.applies.ends(begin);
         if took.as_nanos() < u128::from(self.warn_apply_ns.load(Ordering::Relaxed)) {
             return;
         }
         self.slow_applies.one();
-        if let Some(left_out) = self.slow_apply_said.pass() {
+        if let Some(left_out) = self.slow_apply_log.pass() {
             let commit_ms = self.commits.recent.within(begin, begin + took).as_millis();
             let took_ms = took.as_millis();
-            tracing::warn!(took_ms, commit_ms, commands, bytes, revision, left_out, "applying took long");
+            tracing::warn!(
+                took_ms,
+                commit_ms,
+                commands,
+                bytes,
+                revision,
+                left_out,
+                "applying a batch took too long"
+            );
         }
     }
 }

@@ -1,15 +1,14 @@
-//! What the kernel knows of this process: memory, processor time and open files. Every Prometheus client has these
-//! metrics.
+//! The standard Prometheus process metrics: memory, CPU time and open files.
 
 use std::fs;
 
-/// Ticks in a second in what the kernel tells of times; a promise of Linux to programs on every machine.
+/// Clock ticks per second in `/proc` (`USER_HZ`), fixed by the Linux ABI.
 const TICKS_PER_S: f64 = 100.0;
 
-/// Bytes of a page where `/proc` counts pages.
+/// The page size for page counts in `/proc`.
 const PAGE_BYTES: f64 = 4096.0;
 
-/// Values that the kernel does not tell are 0.
+/// Process resource usage. Unavailable values are 0.
 #[derive(Debug, Default)]
 pub struct Process {
     pub cpu_s: f64,
@@ -24,12 +23,12 @@ pub struct Process {
 impl Process {
     pub fn now() -> Self {
         let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
-        // The name of the program comes second, in parentheses, and may contain anything.
+        // The second field is the executable name in parentheses, which may contain any character.
         let fields: Vec<f64> = stat
             .rsplit_once(')')
             .map(|(_, rest)| rest.split_whitespace().map(|field| field.parse().unwrap_or(0.0)).collect())
             .unwrap_or_default();
-        // Counted from the third field on, as proc(5) numbers them.
+        // Field numbers follow proc(5); `fields` starts at the third.
         let field = |number: usize| fields.get(number - 3).copied().unwrap_or_default();
         let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
         let memory = rustix::process::getrlimit(rustix::process::Resource::As).current;
@@ -63,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_kernel_is_understood() {
+    fn proc_files_are_parsed() {
         let process = Process::now();
         assert!(
             process.resident_bytes > 1e5 && process.virtual_bytes >= process.resident_bytes,

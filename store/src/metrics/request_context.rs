@@ -1,7 +1,7 @@
-//! What a request collects while it is answered: how long it waited for what, and the memory that its answer needs.
+//! Per-request context: wait times and response memory reservations.
 //!
-//! The context belongs to the task that answers the request (a task-local). Code deep below adds to it without knowing
-//! the request. Outside of a request, for example in background tasks, there is no context, and nothing is collected.
+//! The context is a task-local of the request's task, so lower layers can update it without access to the
+//! request. Outside a request, such as in background tasks, nothing is recorded.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -10,33 +10,33 @@ use parking_lot::Mutex;
 use tokio::sync::OwnedSemaphorePermit;
 use tracing::Instrument;
 
-/// What a request waits for.
+/// A stage in which a request waits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
-    /// For the read index, and until this member has applied it. A linearizable read waits for that.
+    /// Waiting for the read index to be obtained and applied, for a linearizable read.
     ReadIndex,
-    /// Until a command is committed and applied.
+    /// Waiting for a command to be committed and applied.
     Propose,
-    /// For a read of the database.
+    /// Waiting for a database read.
     Read,
 }
 
-/// What a request has collected.
+/// The wait times and memory reservations of one request.
 #[derive(Debug, Default)]
 pub struct RequestContext {
-    waited: Mutex<Waited>,
-    /// The memory that is reserved for the answer. It is free again once the request is over.
+    waited: Mutex<WaitTimes>,
+    /// Memory reserved for the response, released when the request completes.
     memory: Mutex<Vec<OwnedSemaphorePermit>>,
 }
 
 /// How long a request has waited.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Waited {
+pub struct WaitTimes {
     /// Time in [`Stage::ReadIndex`].
     pub read_index: Duration,
     /// Time in [`Stage::Propose`].
     pub propose: Duration,
-    /// When the last command was proposed, and when it was answered.
+    /// The start and end time of the last proposal.
     pub proposed: Option<(Instant, Instant)>,
     /// Time in [`Stage::Read`].
     pub read: Duration,
@@ -44,7 +44,7 @@ pub struct Waited {
 
 impl RequestContext {
     /// How long the request has waited so far.
-    pub fn waited(&self) -> Waited {
+    pub fn waited(&self) -> WaitTimes {
         *self.waited.lock()
     }
 
@@ -67,23 +67,23 @@ tokio::task_local! {
     static CONTEXT: Arc<RequestContext>;
 }
 
-/// Answers a request with this context.
+/// Runs a request with the given context.
 pub async fn in_context<T>(context: Arc<RequestContext>, request: impl Future<Output = T>) -> T {
     CONTEXT.scope(context, request).await
 }
 
-/// Waits for something, and adds the time to the context. The caller pins a large future, so that it is not moved into
-/// this one.
+/// Awaits a future and records its duration in the context. Callers should pin large futures to avoid moving
+/// them into this one.
 pub async fn timed<T>(stage: Stage, wait: impl Future<Output = T>) -> T {
     let begin = Instant::now();
     let span = tracing::debug_span!("wait", ?stage);
-    // A disabled span would cost some time with each poll all the same.
+    // Even a disabled span adds overhead to each poll.
     let done = if span.is_disabled() { wait.await } else { wait.instrument(span).await };
     let _outside_of_a_request = CONTEXT.try_with(|context| context.add(stage, begin));
     done
 }
 
-/// Keeps memory reserved until the request is over. Outside of a request it is free at once.
+/// Keeps memory reserved until the request completes. Outside a request, it is released immediately.
 pub fn hold(permit: Option<OwnedSemaphorePermit>) {
     if let Some(permit) = permit {
         let _outside_of_a_request = CONTEXT.try_with(|context| context.memory.lock().push(permit));
@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_an_answer_holds_is_free_when_the_request_is_over() {
+    async fn response_memory_is_released_with_the_request() {
         let free = Arc::new(tokio::sync::Semaphore::new(1));
         let permit = || free.clone().try_acquire_owned().ok();
         let context = Arc::new(RequestContext::default());
@@ -103,11 +103,11 @@ mod tests {
         assert!(permit().is_none());
         drop(context);
         hold(permit());
-        assert!(permit().is_some(), "without a request nobody holds it");
+        assert!(permit().is_some(), "released immediately outside a request");
     }
 
     #[tokio::test]
-    async fn what_a_request_waits_for_is_noted() {
+    async fn wait_times_are_recorded() {
         let context = Arc::new(RequestContext::default());
         assert_eq!(timed(Stage::Read, async { 1 }).await, 1, "outside of a request, too");
         let request = async {

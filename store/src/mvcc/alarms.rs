@@ -1,12 +1,12 @@
-//! Alarms, as etcd has them: the cluster agrees that a member is out of space, or that its data is corrupt.
+//! etcd-style alarms: replicated flags that a member is out of space or has corrupt data.
 //!
-//! The same table has the wish that a learner becomes a voter ([`TO_VOTE`]).
+//! The same table stores learner promotion requests ([`PROMOTION_REQUEST`]).
 //!
 //! | entry | |
 //! |---|---|
 //! | tag | `w` |
-//! | member u64 BE | whom it concerns |
-//! | kind u8 | as etcd numbers them, or [`TO_VOTE`] |
+//! | member u64 BE | the affected member |
+//! | kind u8 | etcd's alarm type, or [`PROMOTION_REQUEST`] |
 //! | by u8 | 0 the member itself, 1 a client |
 
 use std::collections::BTreeSet;
@@ -16,22 +16,22 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::{Error, layout};
 use crate::engine::Reader;
 
-/// Not an alarm: a learner is to become a voter once it has caught up. Clients do not see it.
-pub const TO_VOTE: u8 = u8::MAX;
+/// A pseudo-alarm that requests the promotion of a learner once it has caught up. Hidden from clients.
+pub const PROMOTION_REQUEST: u8 = u8::MAX;
 
-/// An alarm of a member.
+/// An alarm raised for a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Alarm {
-    /// The member it concerns.
+    /// The ID of the affected member.
     pub member: u64,
-    /// What it is, as etcd numbers them.
+    /// The alarm type, using etcd's numbering.
     pub kind: u8,
-    /// Whether a client raised it. Then only a client ends it.
+    /// Whether a client raised the alarm, in which case only a client can clear it.
     pub by_hand: bool,
 }
 
 impl Alarm {
-    /// The key of the entry that exists while it is raised.
+    /// Returns the engine key that exists while the alarm is active.
     pub fn key(&self) -> Bytes {
         let mut key = BytesMut::with_capacity(11);
         key.put_u8(layout::ALARMS);
@@ -49,7 +49,7 @@ impl Alarm {
     }
 }
 
-/// All alarms of the state.
+/// Reads all active alarms.
 pub fn read_all(reader: &dyn Reader) -> Result<BTreeSet<Alarm>, Error> {
     let (lower, upper) = layout::table(layout::ALARMS);
     let mut cursor = reader.cursor(&lower, &upper);
@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_entry_is_read_as_it_was_written() {
+    fn an_entry_round_trips() {
         for raised in
             [Alarm { member: 0, kind: 1, by_hand: false }, Alarm { member: u64::MAX, kind: 2, by_hand: true }]
         {

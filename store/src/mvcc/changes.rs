@@ -1,11 +1,11 @@
-//! Who changed which key, and when: the change log read from the newest change back.
+//! Reads the change log in reverse order, with the author and time of each change.
 
 use bytes::Bytes;
 use store_client::past::{Author, ChangePage, Record};
 use store_client::{ChangeKind, KeyRange, Revision};
 
 use super::entry::Entry;
-use super::layout::{self, Done, Logged};
+use super::layout::{self, ChangeLogRecord, Done};
 use super::{Error, times};
 use crate::engine::Reader;
 use crate::limits::{
@@ -13,9 +13,10 @@ use crate::limits::{
     CHANGES_WORK_PER_SEEK,
 };
 
-/// About `limit` changes of a range in the revisions `after < revision <= until`, the newest first.
+/// Returns roughly `limit` changes to a key range with `after < revision <= until`, newest first.
 ///
-/// Records may be removed meanwhile. So the caller must drop afterwards what is not above the floor of its key.
+/// Garbage collection may run concurrently, so the caller must afterward drop each record at or below the
+/// oldest retained revision of its key.
 pub fn page(
     reader: &dyn Reader,
     keys: &KeyRange,
@@ -24,8 +25,8 @@ pub fn page(
     limit: usize,
 ) -> Result<ChangePage, Error> {
     let mut page = ChangePage::default();
-    // A cursor only moves forwards, so the log is read in chunks from the end. They are as many revisions wide as suits
-    // the log, which is sparse where most keys are kept no longer.
+    // Cursors only move forward, so read the log in chunks from the end. The chunk width adapts, because the
+    // log is sparse where most keys are no longer retained.
     let (mut high, mut width, mut work) = (until, 1_i64, 0);
     while high > after {
         if page.records.len() >= limit || work >= CHANGES_WORK_PER_PAGE {
@@ -53,8 +54,8 @@ pub fn page(
     Ok(page)
 }
 
-/// The changes of a range from one revision to another, and the work it took. `None` if that is too much for one chunk;
-/// a single revision never is.
+/// Reads a range's changes from `low` to `high` and returns them with the work spent. Returns `None` for the
+/// changes if a multi-revision chunk exceeds the work limit.
 fn chunk(
     reader: &dyn Reader,
     keys: &KeyRange,
@@ -70,7 +71,7 @@ fn chunk(
         if work > CHANGES_WORK_PER_CHUNK && low < high {
             return Ok((None, work));
         }
-        let Logged { done, before, key } = Logged::decode(record)?;
+        let ChangeLogRecord { done, before, key } = ChangeLogRecord::decode(record)?;
         if keys.contains(key) {
             records.push(Record {
                 key: Bytes::copy_from_slice(key),
@@ -94,14 +95,14 @@ fn last_change(reader: &dyn Reader, key: &[u8], at: i64) -> Result<Option<i64>, 
     Ok(Entry::at(versions.as_ref())?.map(|entry| entry.revision))
 }
 
-/// The newest revision at a time, up to `newest`. The table of [`times`] says it to a second, and the authors of the
-/// changes around that say it exactly.
+/// Returns the revision that was current at a time, capped at `newest`. The [`times`] index is accurate to a
+/// second, and the author timestamps of nearby changes refine it.
 pub fn revision_at(reader: &dyn Reader, unix_us: u64, newest: i64) -> Result<Option<i64>, Error> {
     let noted = |unix_ms| Ok::<_, Error>(times::at(reader, unix_ms)?.map(|time| time.revision.max(0)));
     let unix_ms = unix_us / 1000;
     let start = times::at(reader, unix_ms.saturating_sub(AUTHOR_TIME_SLACK_MS))?;
     let after = start.map_or(0, |time| time.revision.max(0));
-    // A later revision with an earlier time than this has an author whose clock was behind.
+    // If a revision after `start` has a timestamp before `plausible_ms`, its author's clock was lagging.
     let plausible_ms = start.map_or(0, |time| time.unix_ms.saturating_sub(AUTHOR_TIME_SLACK_MS));
     let around = noted(unix_ms + AUTHOR_TIME_SLACK_MS)?.unwrap_or(0);
     let until = times::oldest(reader, around + 1)?.map_or(newest, |time| time.revision.min(newest));
@@ -124,7 +125,8 @@ pub fn revision_at(reader: &dyn Reader, unix_us: u64, newest: i64) -> Result<Opt
     Ok(noted.max(last_before).map(|revision| revision.min(newest)))
 }
 
-/// When a revision was made, in microseconds since 1970 UTC; `None` if it has no author and was not noted yet.
+/// Returns the time of a revision in Unix microseconds, or `None` if it has neither an author nor a time
+/// record yet.
 pub fn time_of(reader: &dyn Reader, revision: i64) -> Result<Option<u64>, Error> {
     let (lower, upper) = (layout::log_start(revision), layout::log_start(revision + 1));
     let mut change_log = reader.cursor(&lower, &upper);

@@ -1,16 +1,16 @@
-//! The CRC-32C of two pieces in a row, computed from the CRC of each.
+//! Computes the CRC-32C of a concatenation from the CRCs of its two parts.
 //!
-//! A CRC is a polynomial over GF(2), modulo that of the code. Each byte that follows multiplies it by x^8. The crate
-//! `crc32c` can combine as well, but builds matrices for each call, which takes several microseconds: too much for a
-//! hash of the whole state.
+//! A CRC is a polynomial over GF(2) modulo the generator, and each appended byte multiplies it by x^8. The
+//! `crc32c` crate can also combine CRCs, but spends several microseconds per call building matrices, which is
+//! too slow for hashing the whole state.
 
-/// The polynomial of the code; bit 31 is the coefficient of x^0, as in every CRC.
+/// The generator polynomial, bit-reflected: bit 31 is the coefficient of x^0.
 const POLYNOMIAL: u32 = 0x82f6_3b78;
 const ONE: u32 = 1 << 31;
-/// x^8: what one byte that follows multiplies a CRC by.
+/// x^8, the multiplier for one appended byte.
 const BYTE: u32 = ONE >> 8;
 
-/// What 1, 2, 4, 8... bytes that follow multiply a CRC by.
+/// The multipliers for 1, 2, 4, 8, ... appended bytes.
 const SHIFTS: [u32; usize::BITS as usize] = {
     let mut shifts = [BYTE; usize::BITS as usize];
     let mut power = 1;
@@ -34,7 +34,7 @@ const fn times(left: u32, mut right: u32) -> u32 {
     product
 }
 
-/// The CRC of two pieces, given that of each and the length of the second.
+/// Returns the CRC of a concatenation, given the CRC of each part and the length of the second.
 pub(super) fn combine(first: u32, second: u32, second_bytes: usize) -> u32 {
     let mut shifted = first;
     let mut bytes = second_bytes;
@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn combined_it_is_the_crc_of_both_pieces_together() {
+    fn the_combined_crc_matches_the_concatenation() {
         let bytes: Vec<u8> =
             (0..70_000_u32).map(|number| (number.wrapping_mul(2_654_435_761) >> 24) as u8).collect();
         for length in [0, 1, 2, 3, 31, 32, 33, 512, 1024, 1057, 65_535, 69_000] {

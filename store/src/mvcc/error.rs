@@ -1,4 +1,4 @@
-//! Why a command or a read has no result: either it is refused, or this member must stop.
+//! Failures of commands and reads: either a rejection or an error that stops the member.
 
 use store_client::{Error as Refusal, Revision, validate};
 
@@ -7,46 +7,46 @@ use crate::engine;
 use crate::level::Level;
 use crate::limits::KEYS_EXAMINED_PER_TXN_MAX;
 
-/// Why the data could not be read or written. All mean that this member must stop (invariant S7), except
-/// [`would_block`](Self::is_would_block).
+/// A storage error. All except [would-block](Self::is_would_block) errors stop the member (invariant S7).
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The engine failed.
     #[error(transparent)]
     Engine(#[from] engine::Error),
-    /// A record is not what this version writes.
+    /// A record is malformed.
     #[error("corrupt {what}: {detail}")]
     Corrupt {
-        /// Which record.
+        /// The kind of record.
         what: &'static str,
-        /// What is wrong.
+        /// A description of the corruption.
         detail: String,
     },
-    /// The records are those of another version, and whole as far as we can tell.
+    /// The state uses another format version. This does not indicate corruption.
     #[error(
-        "the state is in format {found}, this version reads and writes format {}: go on with the version that wrote it, \
-         or copy its keys to a new cluster, with both versions running (kontiki make-mirror)",
+        "the state is in format {found}, this version reads and writes format {}: keep using the \
+         version that wrote it, or copy its keys to a new cluster with both versions running (kontiki \
+         make-mirror)",
         meta::FORMAT
     )]
     Format {
         /// The format found.
         found: u8,
     },
-    /// The cluster uses what this program does not know.
+    /// The cluster level is higher than this binary supports.
     #[error(
-        "the cluster is at level {found}, this version knows up to {known}: run the version that the other members run"
+        "the cluster is at level {found}, this version supports up to {known}: run the version that \
+         the other members run"
     )]
     Level {
-        /// Where the cluster is.
+        /// The cluster's level.
         found: Level,
-        /// The highest level that this program knows.
+        /// The highest level that this binary supports.
         known: Level,
     },
 }
 
 impl Error {
-    /// Whether it only says that the disk would have to be waited for, which the caller did not allow. Nothing was
-    /// changed.
+    /// Whether a non-blocking call would have had to wait for the disk. It had no effect.
     pub fn is_would_block(&self) -> bool {
         matches!(self, Self::Engine(error) if error.is_would_block())
     }
@@ -56,17 +56,17 @@ impl Error {
     }
 }
 
-/// Why a command has no effect, or a read no result.
+/// The failure of a command or read.
 #[derive(Debug)]
 pub enum Failure {
-    /// It is refused, on every member alike; this is the answer.
+    /// The request was rejected, identically on every member. The error is returned to the client.
     Refused(Refusal),
-    /// This member cannot go on.
+    /// The member must stop.
     Fatal(Error),
 }
 
 impl Failure {
-    /// Whether it only says that the disk would have to be waited for. See [`Error::is_would_block`].
+    /// Whether the call would have blocked. See [`Error::is_would_block`].
     pub fn is_would_block(&self) -> bool {
         matches!(self, Self::Fatal(error) if error.is_would_block())
     }
@@ -84,7 +84,7 @@ impl From<Error> for Failure {
     }
 }
 
-/// Refuses to read at a revision that is compacted or does not exist yet. Revision 0 stands for the newest.
+/// Fails if a revision is compacted or in the future. Revision 0 means the newest.
 pub fn check_readable(revision: Revision, revisions: Revisions) -> Result<(), Refusal> {
     if revision.0 > revisions.current {
         return Err(Refusal::FutureRevision { newest: Revision(revisions.current) });
@@ -95,32 +95,32 @@ pub fn check_readable(revision: Revision, revisions: Revisions) -> Result<(), Re
     Ok(())
 }
 
-/// The refusal of a read that exceeds one of its limits.
+/// Creates the error for a read that exceeds a limit.
 pub fn limit_exceeded(exceeded: scan::Exceeded, bytes_max: usize) -> Refusal {
     match exceeded {
-        scan::Exceeded::Bytes => answer_too_large(bytes_max),
+        scan::Exceeded::Bytes => response_too_large(bytes_max),
         scan::Exceeded::Keys => too_many_keys_examined(),
         scan::Exceeded::Memory => {
-            let text =
-                "other answers take all memory there is for them; try again, or ask for parts with a limit";
+            let text = "response memory is exhausted; try again, or paginate with a limit";
             Refusal::Unavailable(text.to_owned())
         }
     }
 }
 
-/// The refusal of an answer that has too many bytes.
-pub fn answer_too_large(bytes_max: usize) -> Refusal {
-    Refusal::TooLarge(format!("the answer exceeds {bytes_max} bytes; ask for a part with a limit"))
+/// Creates the error for an oversized response.
+pub fn response_too_large(bytes_max: usize) -> Refusal {
+    Refusal::TooLarge(format!("the response exceeds {bytes_max} bytes; paginate with a limit"))
 }
 
-/// The refusal of a transaction that examines too many keys.
+/// Creates the error for a transaction that scans too many keys.
 pub fn too_many_keys_examined() -> Refusal {
     Refusal::TooLarge(format!(
-        "a transaction that writes may look at {KEYS_EXAMINED_PER_TXN_MAX} keys of ranges; read before"
+        "a mutating transaction may scan at most {KEYS_EXAMINED_PER_TXN_MAX} keys; read them in a \
+         separate request"
     ))
 }
 
-/// The refusal of a put that is to keep the value or the lease of a key that does not exist.
+/// Creates the error for a put with `ignore_value` or `ignore_lease` on a missing key.
 pub fn key_not_found() -> Refusal {
     Refusal::Invalid(validate::KEY_NOT_FOUND.to_owned())
 }

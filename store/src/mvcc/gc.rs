@@ -1,15 +1,16 @@
-//! Garbage collection: removing the versions that compaction has made unreadable. In etcd this is the second half of a
-//! compaction.
+//! Garbage collection: removing the versions that compaction has made unreadable. In etcd this is the second
+//! half of a compaction.
 //!
-//! Compaction is replicated and takes effect at once. Each member removes versions by itself, later, and may keep them
-//! on purpose: what clients have compacted can still be read as [history](crate::history) until its window is over.
+//! Compaction is replicated and takes effect immediately. Each member removes the versions later on its own,
+//! and may deliberately retain them: compacted revisions stay readable as [history](crate::history) until the
+//! window expires.
 //!
-//! The collector walks the change log. Each change names the version before it, which nobody can read any more; and a
-//! deletion is itself not needed any more. Changes of the compacted revision itself stay, because a watch may start
-//! there. No command reads what is removed, so the collector runs beside them. It never searches for versions: most of
-//! them are only on disk, and the disk is for commands.
+//! The collector walks the change log. Each change points to the version that it replaced, which is removed,
+//! as are tombstones. Changes at the compacted revision itself are kept, because a watch may start there. No
+//! command reads the removed data, so the collector runs concurrently with commands. It never searches for
+//! versions, which would compete with commands for disk I/O.
 //!
-//! It goes to another revision for each group of keys, which [`retention`](super::retention) decides.
+//! The target revision differs per key group and is chosen by [`retention`](super::retention).
 
 use std::collections::BTreeMap;
 
@@ -18,68 +19,68 @@ use store_client::past::{Floors, Retention};
 
 use super::Error;
 use super::budget::{self, Usage};
-use super::layout::{self, Done, Logged};
+use super::layout::{self, ChangeLogRecord, Done};
 use super::retention::{Collector, Plan};
 use crate::engine::{Batch, Engine, Reader};
 use crate::limits::{GC_REVISIONS_PER_BATCH, GC_WRITES_PER_BATCH, RETENTION_CHANGE_BYTES};
 
-/// What one step removed.
+/// The result of one garbage collection step.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Step {
-    /// Whether there is more.
+    /// Whether more work remains.
     pub more: bool,
-    /// Versions that were removed.
+    /// The number of versions removed.
     pub versions: u64,
-    /// Bytes of those versions, about.
+    /// The approximate size of the removed versions in bytes.
     pub bytes: u64,
-    /// Bytes written to remove them.
+    /// Bytes written for the deletions.
     pub written: u64,
 }
 
-/// Removes one batch of what nobody can read since the store was compacted at `compacted`, of all keys alike. With the
-/// last batch it also removes the times of revisions before that.
+/// Removes one batch of the versions made unreadable by a compaction at `compacted`, without retention rules.
+/// The last batch also removes older time records.
 pub fn step(engine: &dyn Engine, compacted: i64) -> Result<Step, Error> {
     Collector::open(engine.reader().as_ref())?.step(engine, &Plan::uniform(compacted), compacted, &())
 }
 
-/// What is to be removed, for each group that has a floor.
+/// The collection target for each group that has a floor.
 pub(super) type Sweep = BTreeMap<Bytes, Target>;
 
-/// How far the floor of a group is to rise.
+/// The target for raising a group's floor.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Target {
-    /// A compacted revision above the floor.
+    /// The revision to collect up to. It is already compacted and lies above the group's floor.
     pub revision: i64,
-    /// The floor stops earlier, at the revision that frees this many [bytes](kept_bytes).
+    /// Collection stops before `revision` once this many [bytes](kept_bytes) have been freed.
     pub bytes: u64,
 }
 
 /// One batch of a [`Sweep`], not written yet.
 #[derive(Debug, Default)]
-pub(super) struct Swept {
+pub(super) struct SweepBatch {
     pub batch: Batch,
-    /// With the batch, each group of the sweep is collected up to here or to its target, whichever is less.
+    /// After this batch, each group is collected up to this revision or its target, whichever is lower.
     pub reached: i64,
-    /// As in [`Step`].
+    /// The number of versions removed, as in [`Step`].
     pub versions: u64,
     pub bytes: u64,
-    /// The [bytes](kept_bytes) that it frees, by group.
+    /// The [bytes](kept_bytes) freed, by group.
     pub freed: Usage,
 }
 
-/// Walks the change log for the group that is furthest behind, and for the others that it meets on the way.
-/// Lowers the target revision of each group that has freed its bytes.
+/// Walks the change log for the group that is furthest behind, collecting other groups along the way. Lowers
+/// the target revision of each group that has freed enough bytes.
 pub(super) fn sweep(
     reader: &dyn Reader,
     floors: &Floors,
     retention: &Retention,
     sweep: &mut Sweep,
-) -> Result<Swept, Error> {
+) -> Result<SweepBatch, Error> {
     let spans = sweep.iter().map(|(group, target)| (floors.group_of(group).1, target.revision));
-    let Some((from, until)) = spans.min() else { return Ok(Swept::default()) };
+    let Some((from, until)) = spans.min() else { return Ok(SweepBatch::default()) };
     let (lower, upper) = (layout::log_start(from), layout::log_start(until + 1));
     let mut change_log = reader.scan_cursor(&lower, &upper);
-    let mut swept = Swept { reached: from, ..Swept::default() };
+    let mut swept = SweepBatch { reached: from, ..SweepBatch::default() };
     let mut revisions = 0;
     change_log.seek(&lower)?;
     while let Some((entry, record)) = change_log.entry() {
@@ -89,17 +90,17 @@ pub(super) fn sweep(
             let is_full =
                 revisions > GC_REVISIONS_PER_BATCH || swept.batch.writes().len() >= GC_WRITES_PER_BATCH;
             if is_full {
-                // The next batch begins with `reached` once more, which is harmless.
+                // The next batch processes revision `reached` again, which is harmless.
                 return Ok(swept);
             }
             swept.reached = revision;
         }
-        let logged = Logged::decode(record)?;
+        let logged = ChangeLogRecord::decode(record)?;
         let (group, floor) = floors.group_of(logged.key);
         if let Some(target) =
             sweep.get_mut(group).filter(|target| (floor..=target.revision).contains(&revision))
         {
-            // The versions before the changes of the floor were removed by the batch that ended there.
+            // The batch that ended at the floor already removed the versions replaced at that revision.
             if revision > floor {
                 swept.remove_replaced(&logged, revision)?;
                 let bytes = kept_bytes(record, &logged);
@@ -115,12 +116,12 @@ pub(super) fn sweep(
         }
         change_log.next()?;
     }
-    Ok(Swept { reached: until, ..swept })
+    Ok(SweepBatch { reached: until, ..swept })
 }
 
-impl Swept {
+impl SweepBatch {
     /// Removes the version that a change replaced.
-    fn remove_replaced(&mut self, logged: &Logged<'_>, revision: i64) -> Result<(), Error> {
+    fn remove_replaced(&mut self, logged: &ChangeLogRecord<'_>, revision: i64) -> Result<(), Error> {
         let Some(before) = logged.before else { return Ok(()) };
         let older = revision.checked_sub(before.ago).filter(|older| *older > 0);
         let older = older.ok_or_else(|| Error::corrupt("log record", format!("{} before", before.ago)))?;
@@ -131,8 +132,8 @@ impl Swept {
         Ok(())
     }
 
-    /// Removes a change from the log, and its version if that is a deletion.
-    fn remove_change(&mut self, entry: &[u8], logged: &Logged<'_>, revision: i64) {
+    /// Removes a change from the change log. For a deletion, also removes the tombstone.
+    fn remove_change(&mut self, entry: &[u8], logged: &ChangeLogRecord<'_>, revision: i64) {
         self.batch.delete(Bytes::copy_from_slice(entry));
         if logged.done == Done::Deleted {
             self.versions += 1;
@@ -144,16 +145,16 @@ impl Swept {
     }
 }
 
-/// Bug M11, where it is switched on.
-fn removes_last_deletion(_logged: &Logged<'_>) -> bool {
+/// Injects known bug M11 if it is enabled.
+fn removes_last_deletion(_logged: &ChangeLogRecord<'_>) -> bool {
     #[cfg(feature = "known-bugs")]
     return _logged.done == Done::Deleted && raft::bugs::is_on(raft::bugs::Bug::M11);
     #[cfg(not(feature = "known-bugs"))]
     false
 }
 
-/// Bytes that it takes to keep a change and the version that it replaced.
-pub(super) fn kept_bytes(record: &[u8], logged: &Logged<'_>) -> u64 {
+/// Returns the storage cost in bytes of retaining a change and the version that it replaced.
+pub(super) fn kept_bytes(record: &[u8], logged: &ChangeLogRecord<'_>) -> u64 {
     let replaced = logged.before.map_or(0, |before| before.value_bytes);
     replaced.saturating_add((record.len() + logged.key.len()) as u64 + RETENTION_CHANGE_BYTES)
 }
@@ -170,7 +171,7 @@ mod tests {
 
     const VALUE: [u8; 100] = [7; 100];
 
-    /// Two keys, of which one is written at all revisions but the first.
+    /// Creates an engine with two keys: one written at the first revision, the other at every later revision.
     fn written(revisions: i64) -> MemoryEngine {
         let engine = MemoryEngine::new();
         let mut batch = Batch::default();
@@ -182,7 +183,7 @@ mod tests {
             let before = Some(before).filter(|_| revision > 2);
             batch.put(
                 layout::log_key(revision, 0).freeze(),
-                Logged { done: Done::Written, before, key }.encode(),
+                ChangeLogRecord { done: Done::Written, before, key }.encode(),
             );
         }
         engine.write(&batch).unwrap();

@@ -1,4 +1,5 @@
-//! Reading the changes of past revisions from the change log, for watches that start in the past or fell behind.
+//! Reading the changes of past revisions from the change log, for watches that start in the past or fell
+//! behind.
 
 use std::sync::Arc;
 
@@ -6,31 +7,31 @@ use bytes::Bytes;
 use store_client::{Change, ChangeKind, KeyRange, KeyValue, Revision};
 
 use super::entry::Entry;
-use super::layout::{self, Done, Head, Logged, Version};
+use super::layout::{self, ChangeLogRecord, Done, Head, Version};
 use super::{ChangeSet, Error, overlay::Overlay, scan};
 use crate::engine::{Cursor, Reader};
 use crate::limits::{WATCH_HISTORY_BYTES, WATCH_HISTORY_REVISIONS};
 
-/// The changes of some revisions in a row.
+/// The changes of consecutive revisions.
 #[derive(Debug)]
-pub struct Piece {
-    /// The revisions that changed a key of the range, with only the changes of such keys.
+pub struct HistoryChunk {
+    /// One change set per revision that modified the key range, filtered to keys in that range.
     pub change_sets: Vec<Arc<ChangeSet>>,
     /// The first revision that was not read.
     pub next: i64,
 }
 
-/// Reads the changes of a range of keys from revision `start` to `end`, both included, or fewer where they are many.
+/// Reads a key range's changes from `start` to `end` inclusive, stopping early at the batch limits.
 ///
-/// Versions may be removed meanwhile. So the caller must check afterwards that `start` is not compacted; if it is, some
-/// changes may be missing in the result.
-pub fn read(reader: &dyn Reader, keys: &KeyRange, start: i64, end: i64) -> Result<Piece, Error> {
+/// Garbage collection may run concurrently, so the caller must check afterward that `start` is not compacted.
+/// Otherwise changes may be missing.
+pub fn read(reader: &dyn Reader, keys: &KeyRange, start: i64, end: i64) -> Result<HistoryChunk, Error> {
     let (lower, upper) = (layout::log_start(start), layout::log_start(end + 1));
     let mut change_log = reader.cursor(&lower, &upper);
     let (first, last) = layout::table(layout::VERSIONS);
     let mut versions = reader.cursor(&first, &last);
     change_log.seek(&lower)?;
-    let mut piece = Piece { change_sets: Vec::new(), next: end + 1 };
+    let mut piece = HistoryChunk { change_sets: Vec::new(), next: end + 1 };
     let mut gathered: Vec<Change> = Vec::new();
     let (mut current, mut bytes, mut revisions) = (start, 0, 0);
     while let Some((entry, record)) = change_log.entry() {
@@ -44,7 +45,7 @@ pub fn read(reader: &dyn Reader, keys: &KeyRange, start: i64, end: i64) -> Resul
                 return Ok(piece);
             }
         }
-        let logged = Logged::decode(record)?;
+        let logged = ChangeLogRecord::decode(record)?;
         if keys.contains(logged.key) {
             let key = Bytes::copy_from_slice(logged.key);
             let change = match logged.done {
@@ -70,7 +71,7 @@ pub fn read(reader: &dyn Reader, keys: &KeyRange, start: i64, end: i64) -> Resul
     Ok(piece)
 }
 
-fn close(piece: &mut Piece, gathered: &mut Vec<Change>, revision: i64) {
+fn close(piece: &mut HistoryChunk, gathered: &mut Vec<Change>, revision: i64) {
     if !gathered.is_empty() {
         let changes = std::mem::take(gathered);
         piece.change_sets.push(Arc::new(ChangeSet::new(Revision(revision), changes)));
@@ -86,7 +87,8 @@ fn written(kv: KeyValue) -> Change {
     Change { kind: ChangeKind::Put, kv, prev_kv: None }
 }
 
-/// The version at the cursor, if it is the one that was sought. It may have been removed meanwhile.
+/// Returns the version at the cursor if it matches `key` and `revision`. Returns `None` otherwise, for
+/// example if the requested version was garbage collected.
 fn found(versions: &dyn Cursor, key: Bytes, revision: i64) -> Result<Option<KeyValue>, Error> {
     let Some(entry) = Entry::at(versions)? else { return Ok(None) };
     if entry.revision != revision || entry.group != layout::key_start(&key) {

@@ -1,17 +1,16 @@
-//! A cache of what recently written keys are now, without their values.
+//! Caches the current metadata of recently written keys, without their values.
 //!
-//! Every write needs the current version of its key. Reading that from the engine takes a tenth of the CPU of a put,
-//! and several times as much as the rest of the put where tables on disk hold versions of the key. Most keys that are
-//! written were written not long ago.
+//! Every write needs the current version of its key. Reading that version from the engine takes a tenth of a
+//! put's CPU time, or most of the time if on-disk tables hold versions of the key. Most writes are to
+//! recently written keys.
 //!
-//! The cache has two generations and is bounded by bytes (invariant S8). A key that is used moves into the young
-//! generation. When that is full it becomes the old one, and the old one is dropped. This costs less than a list in
-//! order of use.
+//! The cache has two generations and a size limit (invariant S8). An accessed key moves to the young
+//! generation. When that is full, it replaces the old one. This is cheaper than an LRU list.
 //!
-//! The cache is this member's own and must never change what a command does (invariant S5): it holds what the engine
-//! holds.
+//! The cache is local and must always match the engine, so that it never affects a command's result
+//! (invariant S5).
 //!
-//! An entry is one allocation, so that many fit:
+//! Each entry is a single allocation, to save memory:
 //!
 //! | bytes | |
 //! |---|---|
@@ -28,12 +27,12 @@ use store_client::{Change, ChangeKind, KeyValue, LeaseId, Revision};
 use super::layout::{put_varint, take_varint};
 use super::write_txn::{Current, value_length};
 
-/// Bytes that an entry takes besides its allocation: a slot of a map that is not full, and the allocator's own.
+/// Per-entry overhead in bytes: a slot in a partly filled hash table, plus allocator metadata.
 const ENTRY_BYTES: usize = 36;
-/// Bytes of a head, at most: five varints.
+/// Maximum encoded size of a [`Head`]: five varints.
 const HEAD_BYTES_MAX: usize = 5 * 10;
 
-/// What is cached of a key that exists.
+/// The cached metadata of an existing key.
 #[derive(Clone, Copy, Debug)]
 struct Head {
     create_revision: Revision,
@@ -74,12 +73,12 @@ impl Head {
             mod_revision: Revision(mod_revision),
             version,
             lease: LeaseId(lease),
-            value_bytes: u32::try_from(value_bytes).expect("it was one"),
+            value_bytes: u32::try_from(value_bytes).expect("it was encoded from a u32"),
         }
     }
 }
 
-/// A key and its head, or that there is no such key.
+/// A key with its metadata, or a negative entry for a missing key.
 #[derive(Debug)]
 struct CacheEntry(Box<[u8]>);
 
@@ -89,11 +88,11 @@ impl CacheEntry {
         Self([&room[..length], key].concat().into())
     }
 
-    /// What is before the key, and how many bytes that is.
+    /// Encodes the bytes that precede the key, and returns the buffer and its used length.
     fn front(head: Option<Head>) -> ([u8; 1 + HEAD_BYTES_MAX], usize) {
         let mut room = [0; 1 + HEAD_BYTES_MAX];
         let length = head.map_or(0, |head| head.encode(&mut room[1..]));
-        room[0] = u8::try_from(length).expect("HEAD_BYTES_MAX is less");
+        room[0] = u8::try_from(length).expect("HEAD_BYTES_MAX fits in a u8");
         (room, 1 + length)
     }
 
@@ -119,24 +118,24 @@ impl CacheEntry {
     }
 }
 
-/// The cache. It holds what the engine holds: whoever writes to the engine must [update](Self::update) it.
+/// A cache of key metadata. Every write to the engine must [update](Self::update) it.
 #[derive(Debug, Default)]
 pub struct KeyCache {
     young: HashTable<CacheEntry>,
     old: HashTable<CacheEntry>,
     young_bytes: usize,
     generation_bytes_max: usize,
-    /// Random, because clients choose the keys: they could choose some that collide.
+    /// Randomly seeded, because clients could otherwise choose colliding keys.
     hashes: RandomState,
 }
 
 impl KeyCache {
-    /// An empty cache, which never takes more than so many bytes.
+    /// Creates an empty cache limited to `bytes_max`.
     pub fn new(bytes_max: usize) -> Self {
         Self { generation_bytes_max: bytes_max / 2, ..Self::default() }
     }
 
-    /// What a key is now; `None` if the key is not in the cache, `Some(None)` if there is no such key.
+    /// Returns a key's current metadata: `None` on a cache miss, `Some(None)` if the key does not exist.
     pub fn get(&mut self, key: &Bytes) -> Option<Option<Current>> {
         let hash = self.hashes.hash_one(&key[..]);
         let head = match self.young.find(hash, |known| known.key() == key) {
@@ -151,7 +150,7 @@ impl KeyCache {
         Some(head.map(|head| head.current(key)))
     }
 
-    /// Adds what the engine says of a key.
+    /// Caches the result of an engine lookup.
     pub fn insert(&mut self, key: &Bytes, now: Option<&Current>) {
         let head = now.map(|now| Head::of(&now.kv, now.value_bytes));
         let hash = self.hashes.hash_one(&key[..]);
@@ -164,7 +163,7 @@ impl KeyCache {
         self.insert_entry(hash, CacheEntry::new(key, head));
     }
 
-    /// Updates a key if it is in the young generation; returns whether it is.
+    /// Updates a key in the young generation. Returns `false` if the key is not in that generation.
     fn set_young(&mut self, hash: u64, key: &[u8], head: Option<Head>) -> bool {
         let Some(known) = self.young.find_mut(hash, |known| known.key() == key) else { return false };
         self.young_bytes -= known.bytes();
@@ -183,7 +182,7 @@ impl KeyCache {
         self.young.insert_unique(hash, known, |known| self.hashes.hash_one(known.key()));
     }
 
-    /// Updates a key, if it is in the cache, after the engine has written a change of it.
+    /// Updates a cached key after a change has been written to the engine.
     pub fn update(&mut self, change: &Change) {
         let key = &change.kv.key[..];
         let hash = self.hashes.hash_one(key);
@@ -199,7 +198,7 @@ impl KeyCache {
         }
     }
 
-    /// Removes everything, because the state was replaced.
+    /// Clears the cache after the state has been replaced.
     pub fn clear(&mut self) {
         *self = Self::new(2 * self.generation_bytes_max);
     }
@@ -225,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn the_cache_follows_what_is_written() {
+    fn the_cache_tracks_writes() {
         let mut key_cache = KeyCache::new(1 << 20);
         assert_eq!(key_cache.get(&key(1)), None);
         key_cache.insert(&key(1), None);
@@ -254,7 +253,7 @@ mod tests {
         key_cache.insert(&key(0), Some(&written(0, 1)));
         for number in 1..1000 {
             key_cache.insert(&key(number), None);
-            // An update of the old generation is not lost when the key moves.
+            // An update to a key in the old generation survives the key's promotion.
             let now = written(0, i64::from(number));
             key_cache.update(&change(ChangeKind::Put, now.clone()));
             assert_eq!(key_cache.get(&key(0)), Some(Some(now)), "{number}");

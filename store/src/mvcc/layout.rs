@@ -1,7 +1,7 @@
-//! How keys, versions and the other tables are laid out in bytes.
+//! The byte layout of keys, versions and the other tables.
 //!
-//! A key may hold any byte, and versions of one key must sort together and before those of any longer key. So
-//! `00` inside a key is written `00 ff`, and the key ends with `00 01`.
+//! A key may contain any byte, and its versions must sort together, before those of any longer key. Therefore
+//! `00` inside a key is escaped as `00 ff`, and the key is terminated by `00 01`.
 //!
 //! | version record | |
 //! |---|---|
@@ -14,14 +14,14 @@
 //! | record of the change log | |
 //! |---|---|
 //! | with an author: u8 | 6 |
-//! | with an author: varint | microseconds since 1970 UTC |
-//! | with an author: varint, as long | bytes of the name, name |
+//! | with an author: varint | microseconds since the Unix epoch |
+//! | with an author: varint, bytes | name length, name |
 //! | kind u8 | 3 put, 4 deleted, 5 put and then deleted by the same transaction |
-//! | varint | how many revisions before the key had been written, 0 when it did not exist |
-//! | unless 0: varint | bytes of the value it had |
-//! | 5: varint | bytes of the key |
-//! | 3, 4: rest; 5: as long | key |
-//! | 5: rest | version record of what was written |
+//! | varint | distance in revisions to the previous version, 0 if there is none |
+//! | unless 0: varint | length of the previous value |
+//! | 5: varint | key length |
+//! | 3, 4: rest; 5: bytes | key |
+//! | 5: rest | version record of the put |
 
 use bytes::{BufMut, Bytes, BytesMut};
 use store_client::past::Author;
@@ -38,40 +38,41 @@ pub const LOG: u8 = b'r';
 pub const LEASES: u8 = b'l';
 /// Tag of the attachment table.
 pub const ATTACHMENTS: u8 = b'a';
-/// Tag of the table of times.
+/// Tag of the time index.
 pub const TIMES: u8 = b't';
 /// Tag of the table of users, roles and tokens; see [`auth::record`](crate::auth::record).
 pub const AUTH: u8 = b'u';
 /// Tag of the table of alarms.
 pub const ALARMS: u8 = b'w';
-/// Tag of the single records; see [`meta`](super::meta).
+/// Tag of the metadata table; see [`meta`](super::meta).
 pub const META: u8 = b'm';
 
 const ESCAPED_ZERO: [u8; 2] = [0x00, 0xff];
-/// All versions of a key are one group for the engine.
+/// The key terminator. The engine treats all versions of a key as one group.
 const END: [u8; 2] = GROUP_END;
-/// Follows every entry of a key and precedes those of the next: one more than [`END`].
+/// [`END`] plus one. Sorts after all entries of a key and before those of the next key.
 const AFTER_END: [u8; 2] = [0x00, 0x02];
 const REVISION_BYTES: usize = SEQUENCE_BYTES;
-/// Bytes of a version record before the value, at most. A cursor has all of them at hand without a read of the value.
+/// Maximum size of a version record's header. It fits in the prefix that a cursor provides without reading
+/// the value.
 const HEAD_BYTES_MAX: usize = 1 + 3 * 10;
 const _: () = assert!(HEAD_BYTES_MAX <= FRONT_BYTES);
 
 const WRITTEN: u8 = 1;
 const DELETED: u8 = 0;
-/// Other numbers than those of version records and of change records in layout version 1, so that neither is taken for
-/// one of these.
+/// Kind tags for change log records. The values differ from the tags of version records and of change records
+/// in storage layout 1, so that one record type cannot be mistaken for another.
 const LOGGED_WRITTEN: u8 = 3;
 const LOGGED_DELETED: u8 = 4;
 const LOGGED_PUT_THEN_DELETED: u8 = 5;
 const LOGGED_AUTHOR: u8 = 6;
 
-/// Both ends of a table: `tag <= key < tag + 1`.
+/// Returns the bounds of a table: `tag <= key < tag + 1`.
 pub fn table(tag: u8) -> ([u8; 1], [u8; 1]) {
     ([tag], [tag + 1])
 }
 
-/// Start of the entries of a key.
+/// Returns the inclusive lower bound of a key's entries.
 pub fn key_start(key: &[u8]) -> BytesMut {
     let mut out = BytesMut::with_capacity(1 + key.len() + END.len() + REVISION_BYTES + 2);
     out.put_u8(VERSIONS);
@@ -80,7 +81,7 @@ pub fn key_start(key: &[u8]) -> BytesMut {
     out
 }
 
-/// First entry after those of a key.
+/// Returns the exclusive upper bound of a key's entries.
 pub fn key_end(key: &[u8]) -> BytesMut {
     let mut out = key_start(key);
     let length = out.len();
@@ -89,14 +90,14 @@ pub fn key_end(key: &[u8]) -> BytesMut {
     out
 }
 
-/// The entry of a key at a revision. Newer ones sort before older ones.
+/// Returns the engine key of a version. Newer versions sort first.
 pub fn version_key(key: &[u8], revision: i64) -> BytesMut {
     let mut out = key_start(key);
     out.put_u64(!unsigned(revision));
     out
 }
 
-/// The interval of entries of a range of keys.
+/// Returns the engine key bounds of a key range.
 pub fn range_bounds(keys: &KeyRange) -> (BytesMut, BytesMut) {
     match keys {
         KeyRange::Key(key) => (key_start(key), key_end(key)),
@@ -105,7 +106,7 @@ pub fn range_bounds(keys: &KeyRange) -> (BytesMut, BytesMut) {
     }
 }
 
-/// Splits an entry's key into the group (tag and escaped key with its end) and the revision.
+/// Splits an entry's key into the group (tag, escaped key and terminator) and the revision.
 pub fn split_version_key(entry: &[u8]) -> Result<(&[u8], i64), Error> {
     let corrupt = || Error::corrupt("version key", format!("{} bytes", entry.len()));
     let group = entry.len().checked_sub(REVISION_BYTES).filter(|at| *at > END.len()).ok_or_else(corrupt)?;
@@ -114,7 +115,7 @@ pub fn split_version_key(entry: &[u8]) -> Result<(&[u8], i64), Error> {
     Ok((group, i64::try_from(!revision).map_err(|_| corrupt())?))
 }
 
-/// The key of a group.
+/// Decodes the user key from a group prefix.
 pub fn group_key(group: &[u8]) -> Bytes {
     let escaped = &group[1..group.len() - END.len()];
     if !escaped.contains(&0) {
@@ -145,7 +146,7 @@ fn escape(key: &[u8], out: &mut BytesMut) {
 pub enum Version<'a> {
     /// The key was written.
     Written {
-        /// How many revisions ago the key had been created.
+        /// The mod revision minus the create revision.
         age: i64,
         /// Number of changes since creation.
         version: i64,
@@ -159,7 +160,7 @@ pub enum Version<'a> {
 }
 
 impl<'a> Version<'a> {
-    /// The record's bytes.
+    /// Encodes the record.
     pub fn encode(&self) -> Bytes {
         match *self {
             Self::Deleted => Bytes::from_static(&[DELETED]),
@@ -175,7 +176,7 @@ impl<'a> Version<'a> {
         }
     }
 
-    /// Reads a record.
+    /// Decodes a record.
     pub fn decode(record: &'a [u8]) -> Result<Self, Error> {
         Ok(match Head::decode(record)? {
             None => Self::Deleted,
@@ -186,21 +187,21 @@ impl<'a> Version<'a> {
     }
 }
 
-/// The part of a version record that is before the value.
+/// The header of a version record, which precedes the value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Head {
-    /// How many revisions ago the key had been created.
+    /// The mod revision minus the create revision.
     pub age: i64,
     /// Number of changes since creation.
     pub version: i64,
     /// The lease, 0 for none.
     pub lease: i64,
-    /// Bytes of the record before the value.
+    /// The encoded size of the header in bytes.
     pub bytes: usize,
 }
 
 impl Head {
-    /// Reads the front of a record; `None` for a deletion.
+    /// Decodes the header from a record's prefix. Returns `None` for a deletion.
     pub fn decode(front: &[u8]) -> Result<Option<Self>, Error> {
         let corrupt = || Error::corrupt("version record", format!("{} bytes", front.len()));
         let (kind, mut rest) = front.split_first().ok_or_else(corrupt)?;
@@ -221,7 +222,7 @@ impl Head {
         }
     }
 
-    /// The version as callers see it.
+    /// Builds the key-value pair for this version.
     pub fn key_value(self, key: Bytes, revision: i64, value: Bytes) -> KeyValue {
         let Self { age, version, lease, bytes: _ } = self;
         KeyValue {
@@ -235,7 +236,7 @@ impl Head {
     }
 }
 
-/// Bytes of the record of a version whose value has so many, at most.
+/// Returns the maximum size of a version record for a value of the given size.
 pub fn record_bytes_max(value_bytes: u64) -> usize {
     usize::try_from(value_bytes).map_or(usize::MAX, |bytes| bytes.saturating_add(HEAD_BYTES_MAX))
 }
@@ -254,7 +255,7 @@ pub fn log_start(revision: i64) -> BytesMut {
     log_key(revision, 0)
 }
 
-/// The revision of a key of the change log.
+/// Extracts the revision from a change log key.
 pub fn log_revision(entry: &[u8]) -> Result<i64, Error> {
     let field = entry.get(1..9).and_then(|field| field.try_into().ok());
     let revision = field.and_then(|field| i64::try_from(u64::from_be_bytes(field)).ok().filter(|at| *at > 0));
@@ -263,8 +264,8 @@ pub fn log_revision(entry: &[u8]) -> Result<i64, Error> {
 
 /// A record of the change log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Logged<'a> {
-    /// What was done.
+pub struct ChangeLogRecord<'a> {
+    /// The operation.
     pub done: Done<'a>,
     /// The version that this change replaced, if the key existed.
     pub before: Option<Before>,
@@ -272,33 +273,33 @@ pub struct Logged<'a> {
     pub key: &'a [u8],
 }
 
-/// What was done to a key.
+/// The operation recorded in a change log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Done<'a> {
-    /// It was put. The versions table has the value.
+    /// A put. The value is in the versions table.
     Written,
-    /// It was deleted.
+    /// A deletion.
     Deleted,
-    /// It was put by a transaction that deleted it afterwards. The versions table has only the deletion.
+    /// A put followed by a deletion in the same transaction. The versions table has only the deletion.
     PutThenDeleted(Version<'a>),
 }
 
-/// The version that a change replaced. It is named here so that garbage collection need not search for it.
+/// A reference to the version that a change replaced, so that garbage collection need not search for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Before {
-    /// How many revisions ago it was written; at least one.
+    /// The distance in revisions to the replaced version. At least 1.
     pub ago: i64,
-    /// Bytes of its value.
+    /// The size of the replaced value in bytes.
     pub value_bytes: u64,
 }
 
-impl<'a> Logged<'a> {
-    /// The record's bytes.
+impl<'a> ChangeLogRecord<'a> {
+    /// Encodes the record without an author.
     pub fn encode(&self) -> Bytes {
         self.encode_by(None)
     }
 
-    /// The same with the author of the change.
+    /// Encodes the record with an optional author.
     pub fn encode_by(&self, author: Option<&Author>) -> Bytes {
         let author_bytes = author.map_or(0, |author| 1 + 2 * 10 + author.name.len());
         let mut out = BytesMut::with_capacity(author_bytes + 1 + 3 * 10 + self.key.len());
@@ -330,7 +331,7 @@ impl<'a> Logged<'a> {
         out.freeze()
     }
 
-    /// Reads a record.
+    /// Decodes a record.
     pub fn decode(record: &'a [u8]) -> Result<Self, Error> {
         let corrupt = || Error::corrupt("log record", format!("{} bytes", record.len()));
         let (kind, mut rest) = split_author(record)?.1.split_first().ok_or_else(corrupt)?;
@@ -355,10 +356,10 @@ impl<'a> Logged<'a> {
     }
 }
 
-/// The time and the name of an author, borrowed from a record.
+/// The timestamp and author name, borrowed from a change log record.
 pub type LoggedAuthor<'a> = (u64, &'a [u8]);
 
-/// The author that a record of the change log names.
+/// Returns the author of a change log record, if any.
 pub fn author_of(record: &[u8]) -> Result<Option<LoggedAuthor<'_>>, Error> {
     Ok(split_author(record)?.0)
 }
@@ -381,24 +382,24 @@ pub fn lease_key(lease: i64) -> BytesMut {
     out
 }
 
-/// The lease of a key of the lease table.
+/// Extracts the lease ID from a lease table key.
 pub fn lease_of(entry: &[u8]) -> Result<i64, Error> {
     let field = entry.get(1..9).and_then(|field| field.try_into().ok());
     field.map(i64::from_be_bytes).ok_or_else(|| Error::corrupt("lease key", format!("{} bytes", entry.len())))
 }
 
-/// What is stored about a lease.
+/// The stored state of a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseRecord {
-    /// The time to live it was granted, in seconds.
+    /// The granted TTL in seconds.
     pub granted_ttl_s: i64,
-    /// Raft index of the grant or of the last renewal. A leader that wants to end the lease names the renewal that it
-    /// knows, and has no effect if there was a later one.
+    /// The Raft index of the grant or last renewal. An expiration command carries this index and has no
+    /// effect after a later renewal.
     pub renewed: u64,
 }
 
 impl LeaseRecord {
-    /// The record's bytes.
+    /// Encodes the record.
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::with_capacity(20);
         put_varint(unsigned(self.granted_ttl_s), &mut out);
@@ -406,7 +407,7 @@ impl LeaseRecord {
         out.freeze()
     }
 
-    /// Reads a record.
+    /// Decodes a record.
     pub fn decode(mut record: &[u8]) -> Result<Self, Error> {
         let corrupt = || Error::corrupt("lease record", "too short");
         let granted_ttl_s =
@@ -416,7 +417,7 @@ impl LeaseRecord {
     }
 }
 
-/// Start of the attachments of a lease; the key follows.
+/// Returns the engine key that attaches `key` to a lease.
 pub fn attachment_key(lease: i64, key: &[u8]) -> BytesMut {
     let mut out = BytesMut::with_capacity(9 + key.len());
     out.put_u8(ATTACHMENTS);
@@ -425,16 +426,16 @@ pub fn attachment_key(lease: i64, key: &[u8]) -> BytesMut {
     out
 }
 
-/// First entry after the attachments of a lease.
+/// Returns the exclusive upper bound of a lease's attachments.
 pub fn attachments_end(lease: i64) -> BytesMut {
-    // The table is ordered by the bytes of the id, so after ff..ff comes the next table.
+    // The table is sorted by the ID's bytes, so the upper bound for ID `ff..ff` is the end of the table.
     match lease.cast_unsigned().checked_add(1) {
         Some(next) => attachment_key(next.cast_signed(), b""),
         None => BytesMut::from(&table(ATTACHMENTS).1[..]),
     }
 }
 
-/// The key of an entry of the attachment table.
+/// Extracts the user key from an attachment table key.
 pub fn attached_key(entry: &[u8]) -> &[u8] {
     entry.get(9..).unwrap_or_default()
 }
@@ -443,7 +444,7 @@ fn unsigned(number: i64) -> u64 {
     u64::try_from(number).expect("revisions, versions and times to live are not negative")
 }
 
-/// A number in as few bytes as it takes, seven bits in each.
+/// Appends a varint with seven bits per byte.
 pub(super) fn put_varint(mut number: u64, out: &mut impl BufMut) {
     while number >= 0x80 {
         out.put_u8((number & 0x7f) as u8 | 0x80);
@@ -452,7 +453,7 @@ pub(super) fn put_varint(mut number: u64, out: &mut impl BufMut) {
     out.put_u8(number as u8);
 }
 
-/// The same number, taken from the front; `None` if there is none.
+/// Consumes a varint from the front of `bytes`. Returns `None` if it is malformed.
 pub(super) fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
     let mut number = 0_u64;
     for shift in (0..64).step_by(7) {
@@ -499,23 +500,23 @@ mod tests {
             assert!(Version::decode(broken).is_err());
         }
         let before = Some(Before { ago: 300, value_bytes: 5 });
-        let passed = Logged { done: Done::PutThenDeleted(version), before, key: b"key" };
+        let passed = ChangeLogRecord { done: Done::PutThenDeleted(version), before, key: b"key" };
         let written = b"\x05\xac\x02\x05\x03key\x01\xac\x02\x02\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01v";
         assert_eq!(passed.encode().as_ref(), written);
-        let written = Logged { done: Done::Written, before: None, key: b"key" };
+        let written = ChangeLogRecord { done: Done::Written, before: None, key: b"key" };
         assert_eq!(written.encode().as_ref(), b"\x03\x00key");
         let by_ann = written.encode_by(Some(&Author { unix_us: 300, name: "ann".into() }));
         assert_eq!(by_ann.as_ref(), b"\x06\xac\x02\x03ann\x03\x00key");
-        assert_eq!(Logged::decode(&by_ann).unwrap(), written);
+        assert_eq!(ChangeLogRecord::decode(&by_ann).unwrap(), written);
         assert_eq!(author_of(&by_ann).unwrap(), Some((300, &b"ann"[..])));
-        assert!((1..9).all(|length| Logged::decode(&by_ann[..length]).is_err()));
-        for logged in [passed, written, Logged { done: Done::Deleted, before, key: b"" }] {
-            assert_eq!(Logged::decode(&logged.encode()).unwrap(), logged);
+        assert!((1..9).all(|length| ChangeLogRecord::decode(&by_ann[..length]).is_err()));
+        for logged in [passed, written, ChangeLogRecord { done: Done::Deleted, before, key: b"" }] {
+            assert_eq!(ChangeLogRecord::decode(&logged.encode()).unwrap(), logged);
         }
         for broken in
             [&b""[..], b"\x01key", b"\x03", b"\x03\x01", b"\x05\x00", b"\x05\x00\x04key", b"\x05\x00\x03key"]
         {
-            assert!(Logged::decode(broken).is_err());
+            assert!(ChangeLogRecord::decode(broken).is_err());
         }
         let lease = LeaseRecord { granted_ttl_s: 60, renewed: 1000 };
         assert_eq!(LeaseRecord::decode(&lease.encode()).unwrap(), lease);

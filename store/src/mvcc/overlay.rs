@@ -1,5 +1,5 @@
-//! Writes that are not in the engine yet, and a cursor that sees the engine's entries as they will be with them.
-//! RocksDB calls this a write batch with index.
+//! Pending writes, and a cursor that merges them with the engine's entries. RocksDB calls this a write batch
+//! with index.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map;
@@ -9,13 +9,14 @@ use bytes::Bytes;
 
 use crate::engine::{Batch, Cursor, Error};
 
-/// Pending writes in key order. Those since the last [`mark`](Overlay::mark) can be undone.
+/// Pending writes in key order. Writes since the last [`mark`](Overlay::mark) can be rolled back.
 #[derive(Debug, Default)]
 pub struct Overlay {
     writes: BTreeMap<Bytes, Option<Bytes>>,
-    /// Bytes of all writes so far, undone or not.
+    /// Total bytes written so far, including writes that were rolled back.
     bytes: usize,
-    /// The pending write that each write since the mark replaced; the outer `None` means that there was none.
+    /// The undo log: the previous pending value for each write since the savepoint. The outer `None` means
+    /// that the key had no pending write.
     undo: Vec<(Bytes, Option<Option<Bytes>>)>,
 }
 
@@ -36,7 +37,7 @@ impl Overlay {
         self.undo.push((key, before));
     }
 
-    /// The pending write of a key: `Some(None)` when it is removed.
+    /// Returns the pending write for a key. `Some(None)` is a pending deletion.
     pub fn get(&self, key: &[u8]) -> Option<&Option<Bytes>> {
         self.writes.get(key)
     }
@@ -53,7 +54,7 @@ impl Overlay {
         self.writes.range::<[u8], _>((Bound::Included(start), Bound::Excluded(end)))
     }
 
-    /// Bytes of all writes so far: at least as many as are pending.
+    /// Returns the total size of all writes so far, an upper bound on the pending bytes.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
@@ -63,12 +64,12 @@ impl Overlay {
         self.writes.is_empty()
     }
 
-    /// Sets the point to which [`rollback`](Self::rollback) goes back.
+    /// Sets the savepoint for [`rollback`](Self::rollback).
     pub fn mark(&mut self) {
         self.undo.clear();
     }
 
-    /// Undoes every write since the mark.
+    /// Undoes every write since the last savepoint.
     pub fn rollback(&mut self) {
         while let Some((key, before)) = self.undo.pop() {
             match before {
@@ -88,7 +89,7 @@ impl Overlay {
         }
     }
 
-    /// A cursor over the engine's entries below `upper` as they will be.
+    /// Wraps an engine cursor so that it includes the pending writes below `upper`.
     pub fn over<'a>(&'a self, below: Box<dyn Cursor + 'a>, upper: &[u8]) -> Box<dyn Cursor + 'a> {
         if self.is_empty() {
             return below;
@@ -105,7 +106,7 @@ struct Merged<'a> {
     pending: std::iter::Peekable<btree_map::Range<'a, Bytes, Option<Bytes>>>,
 }
 
-/// Which side has the next key.
+/// Which input of the merge holds the next key.
 enum Side {
     Below,
     Pending,
@@ -127,7 +128,7 @@ impl Merged<'_> {
         }
     }
 
-    /// Moves past the entry at the position.
+    /// Advances past the current entry.
     fn step(&mut self) -> Result<(), Error> {
         match self.side() {
             Side::Neither => {}
@@ -143,7 +144,7 @@ impl Merged<'_> {
         Ok(())
     }
 
-    /// The entry at the position, if it is a pending one.
+    /// Returns the current entry if it is a pending write.
     fn pending_entry(&self) -> Option<(&Bytes, &Bytes)> {
         let (key, value) = self.pending.clone().next()?;
         let value = value.as_ref()?;
@@ -160,8 +161,8 @@ impl Merged<'_> {
         {
             self.step()?;
         }
-        // A pending entry replaces that of the engine with the same key. It is passed here, because `entry` cannot
-        // move.
+        // A pending entry shadows the engine's entry with the same key. Skip the latter here, because `entry`
+        // cannot advance the cursor.
         if matches!(self.side(), Side::Both) {
             self.below.next()?;
         }
@@ -229,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn pending_writes_are_seen_and_can_be_taken_back() {
+    fn pending_writes_are_visible_and_can_be_rolled_back() {
         let engine = MemoryEngine::new();
         let mut batch = Batch::default();
         for key in ["b", "d", "f"] {

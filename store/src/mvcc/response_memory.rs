@@ -1,7 +1,7 @@
-//! The memory that answers to reads may take together.
+//! The shared memory budget for read responses.
 //!
-//! An answer reserves memory in steps while it is read, and gives it back once it is sent. Without this, clients that
-//! ask for much and read slowly could take all memory of a member (invariant S8). Small answers are not counted.
+//! A response reserves memory in steps as it is built and releases it once sent. Otherwise, slow clients with
+//! large requests could exhaust a member's memory (invariant S8). Small responses are not counted.
 
 use std::cell::{Cell, RefCell};
 use std::fmt;
@@ -9,64 +9,66 @@ use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::limits::{ANSWER_STEP_BYTES, ANSWERS_BYTES_MIN, ANSWERS_PART_OF_MEMORY, RANGE_BYTES_MAX};
+use crate::limits::{
+    RANGE_BYTES_MAX, RESPONSE_MEMORY_BYTES_MIN, RESPONSE_MEMORY_DIVISOR, RESPONSE_STEP_BYTES,
+};
 use crate::process::memory;
 
-/// The memory for all answers of a member.
+/// The memory budget for all responses of a member.
 #[derive(Clone, Debug)]
 pub struct ResponseMemory {
-    /// A permit for each step of [`ANSWER_STEP_BYTES`].
+    /// A permit for each step of [`RESPONSE_STEP_BYTES`].
     free: Arc<Semaphore>,
     bytes: usize,
 }
 
 impl Default for ResponseMemory {
-    /// A part of the memory that this process may have.
+    /// Uses a fraction of the process's memory limit.
     fn default() -> Self {
-        Self::with_bytes((memory::bytes_max() / ANSWERS_PART_OF_MEMORY).max(ANSWERS_BYTES_MIN))
+        Self::with_bytes((memory::bytes_max() / RESPONSE_MEMORY_DIVISOR).max(RESPONSE_MEMORY_BYTES_MIN))
     }
 }
 
 impl ResponseMemory {
-    /// So many bytes for all answers.
+    /// Creates a budget of `bytes` bytes.
     pub fn with_bytes(bytes: usize) -> Self {
-        Self { free: Arc::new(Semaphore::new(bytes / ANSWER_STEP_BYTES)), bytes }
+        Self { free: Arc::new(Semaphore::new(bytes / RESPONSE_STEP_BYTES)), bytes }
     }
 
-    /// A reservation for one answer, which holds nothing yet.
+    /// Starts an empty reservation for one response.
     pub fn reserve(&self) -> Reservation {
         Reservation {
             free: Some(self.free.clone()),
             bytes_max: self.bytes.min(RANGE_BYTES_MAX),
-            bytes: Cell::new(ANSWER_STEP_BYTES),
+            bytes: Cell::new(RESPONSE_STEP_BYTES),
             permit: RefCell::default(),
         }
     }
 }
 
-/// The memory for one answer. It is given back when this is dropped.
+/// The memory reserved for one response. Released on drop.
 pub struct Reservation {
-    /// Nothing where the answer is not counted.
+    /// The shared budget, or `None` for an unlimited reservation.
     free: Option<Arc<Semaphore>>,
     bytes_max: usize,
-    /// How large the answer may become without reserving more. The first step is free.
+    /// The response size covered so far. The first step is free.
     bytes: Cell<usize>,
     permit: RefCell<Option<OwnedSemaphorePermit>>,
 }
 
 impl Reservation {
-    /// For an answer that is not counted.
+    /// Creates a reservation that does not count against any budget.
     pub fn unlimited() -> Self {
         let bytes = Cell::new(usize::MAX);
         Self { free: None, bytes_max: RANGE_BYTES_MAX, bytes, permit: RefCell::default() }
     }
 
-    /// The largest answer that fits while there are no others.
+    /// Returns the maximum response size, assuming no concurrent responses.
     pub fn bytes_max(&self) -> usize {
         self.bytes_max
     }
 
-    /// Reserves memory for an answer of so many bytes in all; returns false if there is not enough.
+    /// Grows the reservation to a total of `bytes`. Returns `false` if the budget is exhausted.
     pub fn grow_to(&self, bytes: usize) -> bool {
         while self.bytes.get() < bytes {
             let more = self.free.clone().and_then(|free| free.try_acquire_owned().ok());
@@ -75,12 +77,13 @@ impl Reservation {
                 Some(permit) => permit.merge(more),
                 none => *none = Some(more),
             }
-            self.bytes.set(self.bytes.get() + ANSWER_STEP_BYTES);
+            self.bytes.set(self.bytes.get() + RESPONSE_STEP_BYTES);
         }
         true
     }
 
-    /// What is reserved, to be kept until the answer is sent; `None` if it is too small to count.
+    /// Returns the permit to hold until the response is sent, or `None` if the response is too small to
+    /// count.
     pub fn into_permit(self) -> Option<OwnedSemaphorePermit> {
         self.permit.into_inner()
     }
@@ -97,22 +100,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_share_their_memory_until_they_are_sent() {
-        let memory = ResponseMemory::with_bytes(3 * ANSWER_STEP_BYTES);
+    fn responses_share_the_budget_until_they_are_sent() {
+        let memory = ResponseMemory::with_bytes(3 * RESPONSE_STEP_BYTES);
         let (first, second) = (memory.reserve(), memory.reserve());
-        assert!(first.grow_to(3 * ANSWER_STEP_BYTES));
-        assert!(second.grow_to(2 * ANSWER_STEP_BYTES));
+        assert!(first.grow_to(3 * RESPONSE_STEP_BYTES));
+        assert!(second.grow_to(2 * RESPONSE_STEP_BYTES));
         assert!(
-            !second.grow_to(2 * ANSWER_STEP_BYTES + 1),
+            !second.grow_to(2 * RESPONSE_STEP_BYTES + 1),
             "there were three steps besides the first of each"
         );
-        assert!(memory.reserve().grow_to(ANSWER_STEP_BYTES), "small ones always fit");
+        assert!(memory.reserve().grow_to(RESPONSE_STEP_BYTES), "small ones always fit");
         drop(first.into_permit());
-        assert!(second.grow_to(4 * ANSWER_STEP_BYTES));
+        assert!(second.grow_to(4 * RESPONSE_STEP_BYTES));
         assert!(Reservation::unlimited().grow_to(usize::MAX));
         assert_eq!(
             (memory.reserve().bytes_max(), Reservation::unlimited().bytes_max()),
-            (3 * ANSWER_STEP_BYTES, RANGE_BYTES_MAX)
+            (3 * RESPONSE_STEP_BYTES, RANGE_BYTES_MAX)
         );
     }
 }

@@ -1,14 +1,15 @@
-//! What a member keeps of compacted revisions: which group of keys is [collected](super::gc) next, and how far.
+//! Retention of compacted revisions: decides which key group is [collected](super::gc) next, and how far.
 //!
 //! ```text
 //! change log   ----+-------------+--------------------+---------+---------> newest
 //!                floor of A    floor of B           counted   compacted
 //! ```
 //!
-//! Each group of keys has a floor. It rises when the rule of the group says that changes are too old, or when all groups
-//! together exceed the budget and this one uses more than its fair share. To know their sizes, the collector counts each
-//! change once it is compacted, and commands pay nothing for it. Only the floors are stored: a member that starts counts
-//! again. A group shares the floor of its rule until the budget shortens its history, so quiet tenants need no floor.
+//! Each key group has a floor, its oldest retained revision. The floor rises when changes exceed the age
+//! limit of the group's rule, or when the total exceeds the budget and the group uses more than its fair
+//! share. The collector measures each change after it is compacted, so commands incur no cost. Only the
+//! floors are persisted; sizes are recounted at startup. A group shares its rule's floor until the budget
+//! shortens its history, so idle tenants need no floor.
 
 use std::collections::BTreeMap;
 
@@ -17,34 +18,36 @@ use store_client::past::{Floors, Retention};
 
 use super::budget::{self, Usage};
 use super::gc::{self, Step, Sweep, Target};
-use super::layout::{self, Logged, Version};
+use super::layout::{self, ChangeLogRecord, Version};
 use super::{Error, entry::Entry, meta, times};
 use crate::engine::{Batch, Engine, Reader};
 use crate::limits::{GC_WRITES_PER_BATCH, RETENTION_FLOOD_DIVISOR, RETENTION_GROUPS_MAX};
 
-/// What may be removed now.
+/// The bounds for a garbage collection step.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// The floor of keys without a rule, and the highest that a rule gives.
+    /// The revision up to which keys without a retention rule are collected. A rule can only lower this
+    /// revision for its keys.
     pub until: i64,
-    /// The floor that all keys have at least.
+    /// The minimum floor for all keys.
     pub least: i64,
-    /// The rules, with the budget that the disk allows.
+    /// The retention rules, with the byte budget limited by disk space.
     pub retention: Retention,
-    /// For the seconds of each rule, the newest revision so long ago.
+    /// Maps each rule's duration in seconds to the newest revision of at least that age.
     pub revisions_ago: BTreeMap<u64, i64>,
-    /// When the longest rule begins, in milliseconds since 1970 UTC. Later times are not searched for ones to remove.
+    /// The start of the longest retention period, in Unix milliseconds. Later time records are not considered
+    /// for removal.
     pub kept_since_ms: u64,
 }
 
 impl Plan {
-    /// One floor for all keys.
+    /// Creates a plan that collects all keys up to the same revision.
     pub fn uniform(until: i64) -> Self {
         let retention = Retention::default();
         Self { until, least: 0, retention, revisions_ago: BTreeMap::new(), kept_since_ms: u64::MAX }
     }
 
-    /// The floor that the keys of a group are to have, whatever their size.
+    /// Returns a group's target floor, ignoring the byte budget.
     fn floor_of(&self, group: &[u8]) -> i64 {
         let rule = self.retention.rule_of(group).filter(|rule| rule.seconds > 0);
         let by_rule = rule.map(|rule| self.revisions_ago.get(&rule.seconds).copied().unwrap_or(0));
@@ -52,36 +55,36 @@ impl Plan {
     }
 }
 
-/// Is told what readers must know before the engine is changed.
+/// Notifies readers before the collector modifies the engine.
 pub trait Readers {
-    /// Keys are about to lose what is below these floors.
+    /// Called before versions below these floors are removed.
     fn begin_removal(&self, floors: &Floors);
 
-    /// Values that were replaced before a compacted revision are about to be erased.
+    /// Called before values that were replaced before `revision` are purged.
     fn begin_purge(&self, revision: i64);
 }
 
-/// Where nobody reads.
+/// A no-op implementation for when there are no concurrent readers.
 impl Readers for () {
     fn begin_removal(&self, _: &Floors) {}
 
     fn begin_purge(&self, _: i64) {}
 }
 
-/// How far the collector is. Nobody else may remove versions while it is in use.
+/// The garbage collector's progress. While in use, it must be the only remover of versions.
 #[derive(Debug)]
 pub struct Collector {
-    /// Up to where each group was collected.
+    /// The revision up to which each group has been collected.
     floors: Floors,
-    /// Everything before this revision is left over from before a restore.
+    /// Revisions below this one predate a restore.
     history_start: i64,
-    /// Bytes of the changes of each group above its floor, up to `counted`.
+    /// The size in bytes of each group's changes between its floor and revision `counted`.
     usage: Usage,
     counted: i64,
 }
 
 impl Collector {
-    /// Goes on where the state says.
+    /// Resumes from the progress stored in the state.
     pub fn open(reader: &dyn Reader) -> Result<Self, Error> {
         let (floors, history_start) = (meta::read_floors(reader)?, meta::read_history_start(reader)?);
         Ok(Self { floors, history_start, usage: Usage::default(), counted: 0 })
@@ -92,7 +95,7 @@ impl Collector {
         self.floors.lowest()
     }
 
-    /// Counts or removes one batch, and nothing beyond the revision `compacted`.
+    /// Runs one batch of size accounting or removal, without going past revision `compacted`.
     pub fn step(
         &mut self,
         engine: &dyn Engine,
@@ -107,7 +110,7 @@ impl Collector {
         self.floors.merge();
         plan.retention.rules.iter().for_each(|rule| self.floors.split(rule.prefix.as_bytes()));
         self.counted = self.counted.max(self.floors.lowest());
-        // Counting comes first, so that nothing is removed that was not counted, and no purge is missed.
+        // Count first, so that nothing is removed uncounted and no purge is missed.
         if has_rules && self.counted < compacted {
             let written = self.count(engine, &plan.retention, compacted, readers)?;
             if self.counted < compacted || written > 0 {
@@ -115,7 +118,7 @@ impl Collector {
             }
         }
         let Some(mut sweep) = self.next_sweep(plan, compacted) else { return Ok(Step::default()) };
-        let gc::Swept { mut batch, reached, versions, bytes, freed } =
+        let gc::SweepBatch { mut batch, reached, versions, bytes, freed } =
             gc::sweep(reader.as_ref(), &self.floors, &plan.retention, &mut sweep)?;
         self.floors.raise(|group| sweep.get(group).map_or(0, |target| reached.min(target.revision)));
         self.usage.subtract(&freed);
@@ -131,7 +134,7 @@ impl Collector {
         Ok(Step { more, versions, bytes, written: gc::bytes_of(&batch) })
     }
 
-    /// The changes that are too old, or else those that exceed the budget.
+    /// Selects the expired changes or, if there are none, those over the budget.
     fn next_sweep(&mut self, plan: &Plan, compacted: i64) -> Option<Sweep> {
         let due = self.floors.groups().filter_map(|(group, floor)| {
             let revision = plan.floor_of(group).max(self.history_start).min(compacted);
@@ -142,13 +145,14 @@ impl Collector {
         (!sweep.is_empty()).then_some(sweep)
     }
 
-    /// The oldest changes of the groups that exceed their share. Gives those groups floors of their own.
+    /// Plans a sweep of the oldest changes in groups that exceed their share of the budget. Assigns those
+    /// groups separate floors.
     fn over_budget(&mut self, retention: &Retention) -> Sweep {
         let mut excess: BTreeMap<Bytes, u64> = BTreeMap::new();
         for (group, bytes) in self.usage.excess(retention) {
             let is_flood = bytes > retention.bytes_max / RETENTION_FLOOD_DIVISOR;
             let groups_max = if is_flood { RETENTION_GROUPS_MAX } else { RETENTION_GROUPS_MAX / 2 };
-            // Nested groups are split off too, so that their floors do not rise with this one.
+            // Split off nested groups too, so that raising this group's floor does not raise theirs.
             for nested in self.usage.groups_within(&group) {
                 if self.floors.groups().len() < groups_max {
                     self.floors.split(nested);
@@ -158,14 +162,14 @@ impl Collector {
         }
         let movable = self.floors.groups().filter(|(_, floor)| *floor < self.counted);
         let targets = movable.filter_map(|(prefix, _)| {
-            // Earlier rules may have left floors inside a group.
+            // Previous retention rules may have left separate floors for prefixes within a group.
             let bytes = *excess.get(prefix).or_else(|| excess.get(budget::group_of(retention, prefix)))?;
             Some((prefix.clone(), Target { revision: self.counted, bytes }))
         });
         targets.collect()
     }
 
-    /// Counts one batch of changes, and carries out the purges among them. Returns the bytes written for that.
+    /// Counts one batch of changes and executes the purge requests among them. Returns the bytes written.
     fn count(
         &mut self,
         engine: &dyn Engine,
@@ -184,7 +188,7 @@ impl Collector {
                 return Ok(written);
             }
             (self.counted, records) = (revision, records + 1);
-            let logged = Logged::decode(record)?;
+            let logged = ChangeLogRecord::decode(record)?;
             if revision > self.floors.group_of(logged.key).1 {
                 self.usage.add(budget::group_of(retention, logged.key), gc::kept_bytes(record, &logged));
             }
@@ -200,8 +204,8 @@ impl Collector {
     }
 }
 
-/// Erases the values of a key that were replaced before a compacted revision. No command, watch or hash reads those.
-/// Returns the bytes written.
+/// Erases a key's values that were overwritten before a compacted revision. No command, watch or hash reads
+/// these values. Returns the number of bytes written.
 fn purge(engine: &dyn Engine, key: &[u8], revision: i64) -> Result<u64, Error> {
     let reader = engine.reader();
     let (lower, upper) = (layout::version_key(key, revision - 1), layout::key_end(key));
@@ -209,7 +213,7 @@ fn purge(engine: &dyn Engine, key: &[u8], revision: i64) -> Result<u64, Error> {
     versions.seek(&lower)?;
     let (mut batch, mut written) = (Batch::default(), 0);
     while versions.entry().is_some() {
-        // This passes the first version, which the key still had.
+        // The first iteration skips the version that was still current.
         versions.next()?;
         if let Some(entry) = Entry::at(versions.as_ref())?
             && let Some(old) = entry.written()?
@@ -218,7 +222,7 @@ fn purge(engine: &dyn Engine, key: &[u8], revision: i64) -> Result<u64, Error> {
         {
             let age = entry.revision - kv.create_revision.0;
             let place = layout::version_key(key, entry.revision).freeze();
-            // A put alone would leave the part of a long value that the engine stores elsewhere.
+            // A put alone would leave the blob of a large value behind.
             batch.delete(place.clone());
             batch.put(place, Version::Written { age, version: 0, lease: 0, value: b"" }.encode());
         }

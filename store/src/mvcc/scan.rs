@@ -1,7 +1,8 @@
 //! Reading a range of keys as they were at a revision.
 //!
-//! The versions of a key stand together, the newest first. A scan steps over versions that are too new, takes the first
-//! that is not, and goes on to the next key: by steps as long as there are few versions, then by a seek.
+//! The versions of a key are adjacent, newest first. A scan skips versions that are too new, takes the next
+//! one, and moves on to the next key. To skip versions, it advances the cursor a few times and then falls
+//! back to a seek.
 
 use std::ops::ControlFlow;
 
@@ -14,7 +15,7 @@ use super::{Error, overlay::Overlay};
 use crate::engine::{Cursor, Reader};
 use crate::limits::SCAN_STEPS_BEFORE_SEEK;
 
-/// Is called with the version that a key has; may end the scan.
+/// Receives each key's visible version. Can abort the scan.
 pub type Visitor<'v> = dyn FnMut(&Written<'_>) -> Result<ControlFlow<()>, Error> + 'v;
 
 /// Calls `visit` with each key of the range that existed at the revision, in key order.
@@ -36,7 +37,8 @@ pub fn visit(
     visit_with(cursor.as_mut(), &lower, at, visit)
 }
 
-/// The same with a cursor in the versions table, from an entry on.
+/// Visits the keys that existed at revision `at`, using a cursor over the versions table and starting at
+/// `lower`.
 pub fn visit_with(
     cursor: &mut dyn Cursor,
     lower: &[u8],
@@ -62,7 +64,7 @@ pub fn visit_with(
     Ok(())
 }
 
-/// The same for one key: one seek to the version that it had.
+/// Visits a single key at revision `at` with one seek.
 fn visit_one(
     reader: &dyn Reader,
     overlay: &Overlay,
@@ -76,7 +78,7 @@ fn visit_one(
     if let Some(entry) = Entry::at(cursor.as_ref())?
         && let Some(written) = entry.written()?
     {
-        // There is no other key, whether or not the visitor ends the scan.
+        // There is only one key, so it does not matter whether the visitor stops the scan.
         let _ended = visit(&written)?;
     }
     Ok(())
@@ -106,18 +108,18 @@ pub(super) fn skip_group(cursor: &mut dyn Cursor, group: &mut [u8]) -> Result<()
             Some(_) | None => return Ok(()),
         }
     }
-    *group.last_mut().expect("a group ends with its end mark") += 1;
+    *group.last_mut().expect("a group ends with a terminator") += 1;
     Ok(cursor.seek(group)?)
 }
 
 /// The limits of one read.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits<'a> {
-    /// Bytes of keys and values in the answer.
+    /// Maximum bytes of keys and values in the response.
     pub bytes_max: usize,
-    /// The memory for the answer, and how many bytes of it earlier reads of the same answer use.
+    /// The response's memory reservation, and the bytes already used by its earlier reads.
     pub memory: (&'a Reservation, usize),
-    /// Keys that are found, answered or only counted.
+    /// Maximum number of matching keys, whether returned or only counted.
     pub keys_max: i64,
 }
 
@@ -132,7 +134,7 @@ pub enum Exceeded {
     Keys,
 }
 
-/// Answers a read at a revision that is known to be readable.
+/// Reads a range at a revision that is known to be readable.
 pub fn range(
     reader: &dyn Reader,
     overlay: &Overlay,
@@ -168,8 +170,8 @@ pub fn range(
     })
 }
 
-/// Reads the first keys of a range at a revision that is known to be readable: as many as the range's limit, and until
-/// they have `bytes_max`. It stops there, so the count is that of the keys in the answer.
+/// Reads the first page of a range at a revision that is known to be readable. Stops at the range's limit or
+/// at `bytes_max`, so `count` covers only the returned keys.
 pub fn page(reader: &dyn Reader, range: &Range, at: i64, bytes_max: usize) -> Result<RangeResult, Error> {
     let mut result = RangeResult { revision: Revision(at), ..RangeResult::default() };
     let (lower, upper) = layout::range_bounds(&range.keys);

@@ -1,8 +1,7 @@
-//! How one transaction of etcd's kind runs: conditions, then the operations of one of its two branches.
+//! Executes an etcd transaction: the comparisons, then the operations of one branch.
 //!
-//! As in etcd, the branch of every transaction, nested ones included, is chosen before anything is written, and
-//! everything that can be refused is checked on the chosen branches. What runs then cannot fail, except for an answer
-//! that is too large: that takes back the whole command.
+//! As in etcd, all branches, including nested ones, are chosen and validated before anything is written.
+//! Execution can then fail only on an oversized response, which rolls back the whole command.
 
 use store_client::{Error as Refusal, Op, OpResult, Revision, Txn, TxnResult};
 
@@ -22,8 +21,8 @@ enum Step<'a> {
 }
 
 impl WriteTxn<'_> {
-    /// Runs a transaction. Must be called inside of [`WriteTxn::command`], which takes back the writes before a late
-    /// refusal.
+    /// Runs a transaction. Must be called inside [`WriteTxn::command`], which rolls back partial writes on
+    /// failure.
     pub fn txn(&mut self, txn: &Txn) -> Result<TxnResult, Failure> {
         let plan = self.plan(txn)?;
         self.check(&plan)?;
@@ -49,7 +48,7 @@ impl WriteTxn<'_> {
         Ok(Plan { succeeded, steps })
     }
 
-    /// Refuses what cannot run, in the order in which it would: of two mistakes etcd 3.6 reports the first.
+    /// Validates the operations in execution order, because etcd 3.6 reports the first error.
     fn check(&mut self, plan: &Plan<'_>) -> Result<(), Failure> {
         for step in &plan.steps {
             match step {
@@ -93,7 +92,7 @@ impl WriteTxn<'_> {
                 }
                 self.put(key, value, lease, before.as_ref());
                 let prev_kv = before.filter(|_| *prev_kv).map(|current| current.kv);
-                prev_kv.iter().try_for_each(|kv| self.count_answered(kv))?;
+                prev_kv.iter().try_for_each(|kv| self.count_returned(kv))?;
                 Ok(OpResult::Put { prev_kv })
             }
             Op::Delete { keys, prev_kv } => {
@@ -101,7 +100,7 @@ impl WriteTxn<'_> {
                 for before in &found {
                     self.delete(before);
                 }
-                let deleted = i64::try_from(found.len()).expect("fewer keys than i64 counts");
+                let deleted = i64::try_from(found.len()).expect("the key count fits in an i64");
                 let prev_kvs = found.into_iter().filter(|_| *prev_kv).map(|current| current.kv).collect();
                 Ok(OpResult::Delete { deleted, prev_kvs })
             }
@@ -110,7 +109,7 @@ impl WriteTxn<'_> {
     }
 }
 
-/// The oldest revision that a transaction asked for by number, in the branches that ran.
+/// Returns the oldest revision explicitly requested by the executed branches of a transaction.
 pub fn oldest_read(txn: &Txn, result: &TxnResult) -> Option<Revision> {
     let ran = if result.succeeded { &txn.success } else { &txn.failure };
     let of = |(op, result): (&Op, &OpResult)| match (op, result) {

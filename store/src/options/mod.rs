@@ -1,6 +1,6 @@
-//! The options of a member: what `kontiki store` takes as flags, and a service that embeds the store as a struct.
+//! Member options, set by the flags of `kontiki store` or directly by an embedding service.
 //!
-//! Where etcd has the same option, the default is that of etcd, or the documentation of the field says why it is not.
+//! Defaults match etcd's equivalent options, unless a field's documentation explains the difference.
 
 mod tls;
 mod tls_versions;
@@ -19,14 +19,14 @@ use crate::limits::FILES_RESERVED;
 pub use tls::{AllowedClients, Tls, TlsFiles};
 pub use tls_versions::{TlsVersion, TlsVersions};
 
-/// Whether a member founds a new cluster or joins one that runs; etcd's `--initial-cluster-state`.
+/// Whether a member bootstraps a new cluster or joins a running one, like etcd's `--initial-cluster-state`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ClusterState {
-    /// All members of `members` start together for the first time.
+    /// Bootstraps a new cluster from the members listed in `members`.
     #[default]
     New,
-    /// The cluster runs, and this member was added to it.
+    /// This member has been added to a running cluster.
     Existing,
 }
 
@@ -34,15 +34,15 @@ pub enum ClusterState {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum TokenKind {
-    /// A random text. All members know which user it stands for.
+    /// A random string whose mapping to a user is replicated to all members.
     #[default]
     Simple,
-    /// A JSON Web Token. Its signature proves which user it stands for, so that no member has to remember it.
+    /// A signed JSON Web Token, which members do not need to store.
     Jwt(jwt::Settings),
 }
 
 impl TokenKind {
-    /// What signs and verifies JSON Web Tokens, if that is the kind.
+    /// Creates the JWT signer. Returns `None` for simple tokens.
     pub(crate) fn signer(&self) -> Result<Option<jwt::Signer>, Error> {
         match self {
             Self::Simple => Ok(None),
@@ -51,116 +51,120 @@ impl TokenKind {
     }
 }
 
-/// Options of a [`Server`](crate::Server). [`Options::single`] and [`Options::member`] fill in what most need.
+/// Options for a [`Server`](crate::Server). [`Options::single`] and [`Options::member`] cover the common
+/// cases.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Options {
-    /// The name of this member; `default`.
+    /// The name of this member. Default: `default`.
     pub name: String,
-    /// The data directory, which holds everything of this member. It is created if it is missing. Each member needs its
-    /// own.
+    /// The directory for all of this member's data, created if missing. Must not be shared between members.
     pub data_dir: PathBuf,
-    /// Whether the log and the state are kept in memory, and lost when the member ends; false. `data_dir` is ignored.
-    /// Such a member cannot come back: it has to be removed from its cluster, and another one added.
+    /// Keep the log and state in memory and ignore `data_dir`. The data is lost on exit, so the member cannot
+    /// restart and must be replaced in its cluster. Default: false.
     pub in_memory: bool,
-    /// The founding members, this one included: name and peer URL. After the first start the members are part of the
-    /// data, and this option has no effect.
+    /// The initial members, including this one, as a map from name to peer URL. After the first start, the
+    /// stored membership is used instead.
     pub members: BTreeMap<String, String>,
-    /// Whether the cluster is new or runs already.
+    /// Whether to bootstrap a new cluster or join an existing one.
     pub cluster_state: ClusterState,
-    /// Distinguishes clusters whose members have the same URLs; `kontiki`.
+    /// Distinguishes clusters whose members have the same URLs. Default: `kontiki`.
     pub cluster_token: String,
-    /// Where the other members reach this one: `https://host:port`, or `http://host:port` without TLS.
+    /// The URL advertised to peers: `https://host:port`, or `http://host:port` without TLS.
     pub peer_url: String,
-    /// Where clients reach this member. Clients that list the members are told these URLs.
+    /// The URLs advertised to clients in the member list.
     pub client_urls: Vec<String>,
-    /// Addresses to listen on for the other members. None if the caller serves
-    /// [`peer_routes`](crate::Server::peer_routes) itself.
+    /// Listen addresses for peers. Leave empty to serve [`peer_routes`](crate::Server::peer_routes) yourself.
     pub listen_peer: Vec<SocketAddr>,
-    /// Addresses to listen on for etcd clients. None if there are none, or if the caller serves
-    /// [`client_routes`](crate::Server::client_routes) itself.
+    /// Listen addresses for etcd clients. Leave empty to serve no clients, or to serve
+    /// [`client_routes`](crate::Server::client_routes) yourself.
     pub listen_client: Vec<SocketAddr>,
-    /// Addresses to listen on for clients without TLS, although `client_tls` is set.
+    /// Client listen addresses that use plaintext even if `client_tls` is set.
     pub listen_client_plain: Vec<SocketAddr>,
     /// The certificate and key for connections between members, in both directions.
     pub peer_tls: Option<Tls>,
-    /// The certificate and key of the listeners for clients.
+    /// The certificate and key for the client listeners.
     pub client_tls: Option<Tls>,
-    /// The versions of TLS and the cipher suites of all listeners.
+    /// The TLS versions and cipher suites for all listeners.
     pub tls_versions: TlsVersions,
-    /// Milliseconds between two heartbeats of the leader; 100, as etcd. Should be about one round trip between members,
-    /// or more.
+    /// The leader's heartbeat interval in milliseconds. Should be at least the round-trip time between
+    /// members. Default: 100, as in etcd.
     pub heartbeat_interval_ms: u64,
-    /// Milliseconds without a heartbeat after which a member starts an election; 1000, as etcd. Each member adds up to
-    /// a quarter at random.
+    /// Milliseconds without a heartbeat before a member starts an election, plus up to 25% jitter. Default:
+    /// 1000, as in etcd.
     pub election_timeout_ms: u64,
-    /// Log entries after which the state is flushed to disk, so that a restart need not replay them; 100 000. 24 MiB of
-    /// commands have the same effect.
+    /// The number of log entries after which the state is flushed, which bounds replay at restart. 24 MiB of
+    /// commands also trigger a flush. Default: 100,000.
     pub snapshot_entries: u64,
-    /// Whether a member that finds its data corrupt is replaced by a new member in the same directory when it starts,
-    /// if the others agree; true. The corrupt data is set aside while there is room.
+    /// Whether a member with corrupt data has its peers replace it at startup, reusing the directory. The
+    /// corrupt data is kept while space allows. Default: true.
     pub replace_damaged: bool,
-    /// Seconds for which every revision can be read; 14 400. Revisions that clients compact sooner stay readable
-    /// through [`history`](crate::history). 0 keeps everything until a client compacts.
+    /// How long every revision stays readable, in seconds. Revisions that clients compact earlier remain
+    /// available through [`history`](crate::history). 0 keeps everything until a client compacts. Default:
+    /// 14,400.
     pub history_window_s: u64,
-    /// How many revisions before the newest can be read, however old they are; 0 for no such limit.
+    /// The number of past revisions to keep when compacting by count, regardless of age. 0 disables this
+    /// limit.
     pub history_revisions: i64,
-    /// Which keys can be read as they were for longer than the window; none. Give the same to all members: each keeps
-    /// what its own options say.
+    /// Rules that retain the history of some keys beyond the window. Each member applies its own rules, so
+    /// configure all members alike. Default: none.
     pub history_retention: store_client::past::Retention,
-    /// Operations that one transaction of an etcd client may have; 128, as etcd.
+    /// Maximum operations per transaction from an etcd client. Default: 128, as in etcd.
     pub txn_ops_max: usize,
-    /// The kind of token that a client gets when it logs in; simple tokens.
+    /// The kind of token issued at login. Default: simple tokens.
     pub auth_token: TokenKind,
-    /// Whether a client is the user that the common name of its certificate names. Has an effect only if clients must
-    /// show certificates.
+    /// Whether to use the common name of a client certificate as the user name. Applies only if client
+    /// certificates are required.
     pub client_cert_names: bool,
-    /// Seconds after its last use for which a simple token is valid; 300, as etcd.
+    /// How long a simple token stays valid after its last use, in seconds. Default: 300, as in etcd.
     pub auth_token_ttl_s: u64,
-    /// How much work it is to hash a password, from 4 to 24; 10, as etcd. One more doubles the work.
+    /// The password hashing cost, from 4 to 24. Each increment doubles the work. Default: 10, as in etcd.
     pub bcrypt_cost: u8,
-    /// Bytes that one request of an etcd client may have; 1.5 MiB, as etcd.
+    /// Maximum size of an etcd client request in bytes. Default: 1.5 MiB, as in etcd.
     pub request_bytes_max: usize,
-    /// Whether clients may also send JSON over HTTP, as to etcd's gRPC gateway; true.
+    /// Whether to accept JSON over HTTP, like etcd's gRPC gateway. Default: true.
     pub gateway: bool,
-    /// Addresses to listen on for requests of metrics and health, and nothing else.
+    /// Listen addresses that serve only the metrics and health endpoints.
     pub listen_metrics: Vec<SocketAddr>,
-    /// The same with TLS, using `client_tls`.
+    /// Like `listen_metrics`, but with TLS using `client_tls`.
     pub listen_metrics_tls: Vec<SocketAddr>,
-    /// Milliseconds between two progress notifications of a watch without events, if the client asked for them; 600
-    /// 000, as etcd.
+    /// The interval in milliseconds between progress notifications to idle watches that request them.
+    /// Default: 600,000, as in etcd.
     pub progress_notify_interval_ms: u64,
-    /// Milliseconds that applying a batch of commands may take before a warning is logged; 100, as etcd.
+    /// Log a warning if applying a batch of commands takes longer than this many milliseconds. Default: 100,
+    /// as in etcd.
     pub warning_apply_duration_ms: u64,
-    /// Milliseconds that a unary request may take before a warning is logged; 300, as etcd.
+    /// Log a warning if a unary request takes longer than this many milliseconds. Default: 300, as in etcd.
     pub warning_unary_request_duration_ms: u64,
-    /// How many clients may be connected; 0 for as many as the limit of open files allows, but at least 16.
+    /// Maximum number of client connections. 0 derives it from the open file limit, with a minimum of 16.
     pub connections_max: usize,
-    /// Milliseconds within which a new connection must send its first request, the TLS handshake included; 10 000.
+    /// The timeout in milliseconds for a connection's first request, including the TLS handshake. Default:
+    /// 10,000.
     pub first_request_timeout_ms: u64,
-    /// Requests that may be under way on one connection; 100 000. Some clients open one for each watch.
+    /// Maximum concurrent streams per connection. Some clients open one per watch. Default: 100,000.
     pub streams_max: u32,
-    /// Milliseconds of silence after which a client is sent an HTTP/2 ping; 10 000. 0 never pings.
+    /// Idle time in milliseconds before a client is sent an HTTP/2 ping. 0 disables pings. Default: 10,000.
     pub keepalive_interval_ms: u64,
-    /// Milliseconds that a client has to answer the ping; 20 000, as etcd.
+    /// The timeout in milliseconds for a ping response. Default: 20,000, as in etcd.
     pub keepalive_timeout_ms: u64,
-    /// Free bytes of the disk below which puts are refused, while deletes and compactions go on; 256 MiB. The database
-    /// needs this space to free the space of what was deleted.
+    /// Free disk space in bytes below which puts are rejected. Deletes and compactions continue, and the
+    /// database needs this space to reclaim deleted data. Default: 256 MiB.
     pub free_bytes_min: u64,
-    /// Seconds between two checks that all members have the same data; 600. 0 never checks.
+    /// The interval in seconds between checks that all members have the same data. 0 disables them.
+    /// Default: 600.
     pub hash_check_interval_s: u64,
-    /// Seconds for which all members must have run a new version before the cluster uses formats that the old version
-    /// does not know; 86 400. Until then each member can go back to the old version. A cluster that was just founded
-    /// does not wait.
+    /// How long all members must run a new version before the cluster enables its formats, in seconds. Until
+    /// then, members can be rolled back. A newly bootstrapped cluster does not wait. Default: 86,400.
     pub upgrade_delay_s: u64,
-    /// While this file exists, this member does not raise the cluster's level. When it is removed there is no delay. Give it to all
-    /// members: the leader decides. `None` by default.
+    /// While this file exists, this member does not raise the cluster level. Removing the file skips the
+    /// upgrade delay. Set this option on all members, because only the current leader's file has an effect.
+    /// Default: `None`.
     pub upgrade_hold_file: Option<PathBuf>,
-    /// A directory into which this member writes backups of itself; `None` for no backups.
+    /// The directory for this member's scheduled backups. `None` disables them.
     pub backup_dir: Option<PathBuf>,
-    /// Seconds between two backups; 3600.
+    /// The interval between backups in seconds. Default: 3600.
     pub backup_interval_s: u64,
-    /// Which backups are kept; the newest 24.
+    /// The backup retention policy. Default: keep the newest 24.
     pub backup_retention: Retention,
 }
 
@@ -217,7 +221,7 @@ impl Default for Options {
 }
 
 impl Options {
-    /// A cluster of one in this directory, without listeners.
+    /// Options for a single-member cluster in `data_dir`, without listeners.
     pub fn single(data_dir: impl Into<PathBuf>) -> Self {
         let peer_url = "http://127.0.0.1:0".to_owned();
         Self {
@@ -228,18 +232,18 @@ impl Options {
         }
     }
 
-    /// A cluster of one that keeps everything in memory, without listeners.
+    /// Options for an in-memory single-member cluster, without listeners.
     pub fn in_memory() -> Self {
         Self { in_memory: true, ..Self::single("") }
     }
 
-    /// A founding member of a new cluster.
+    /// Options for an initial member of a new cluster.
     pub fn member(name: &str, data_dir: impl Into<PathBuf>, members: BTreeMap<String, String>) -> Self {
         let peer_url = members.get(name).cloned().unwrap_or_default();
         Self { name: name.to_owned(), data_dir: data_dir.into(), members, peer_url, ..Self::default() }
     }
 
-    /// How many clients may be connected.
+    /// Returns the effective client connection limit.
     pub(crate) fn connections_max(&self) -> usize {
         let files = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
         let left = files.unwrap_or(u64::MAX).saturating_sub(FILES_RESERVED).max(16);
@@ -249,23 +253,23 @@ impl Options {
         }
     }
 
-    /// When to ping a silent client; `None` for never.
+    /// Returns the idle time before a ping, or `None` if pings are disabled.
     pub(crate) fn keepalive_interval(&self) -> Option<Duration> {
         let asks = self.keepalive_interval_ms > 0 && self.keepalive_timeout_ms > 0;
         asks.then(|| Duration::from_millis(self.keepalive_interval_ms))
     }
 
-    /// How long a client has to answer a ping.
+    /// Returns the timeout for a ping response.
     pub(crate) fn keepalive_timeout(&self) -> Duration {
         Duration::from_millis(self.keepalive_timeout_ms)
     }
 
-    /// Whether clients must show certificates whose common names are names of users.
+    /// Whether client certificates are required and their common names are used as user names.
     pub(crate) fn certificates_name_users(&self) -> bool {
         self.client_cert_names && self.client_tls.as_ref().is_some_and(|tls| tls.ca_pem.is_some())
     }
 
-    /// Refuses options that contradict each other.
+    /// Checks that the options are valid and consistent.
     pub fn validate(&self) -> Result<(), Error> {
         let refuse = |option, detail: String| Err(Error::Options { option, detail });
         if self.data_dir.as_os_str().is_empty() && !self.in_memory {
@@ -275,14 +279,14 @@ impl Options {
             return refuse("name", "must not be empty".to_owned());
         }
         if self.peer_url.is_empty() {
-            return refuse("peer_url", format!("{} is not among the founding members", self.name));
+            return refuse("peer_url", format!("{} is not among the initial members", self.name));
         }
         if !(password::COST_MIN..=password::COST_MAX).contains(&self.bcrypt_cost) {
             let (min, max) = (password::COST_MIN, password::COST_MAX);
             return refuse("bcrypt_cost", format!("must be {min} to {max}, is {}", self.bcrypt_cost));
         }
         if self.auth_token_ttl_s == 0 {
-            return refuse("auth_token_ttl_s", "a token must live for a second at least".to_owned());
+            return refuse("auth_token_ttl_s", "must be at least 1 second".to_owned());
         }
         let urls = self.members.values().chain(&self.client_urls).chain([&self.peer_url]);
         for url in urls {
@@ -295,13 +299,12 @@ impl Options {
             return refuse("peer_tls", format!("{} needs a certificate", self.peer_url));
         }
         if self.peer_tls.as_ref().is_some_and(|tls| tls.ca_pem.is_none()) {
-            return refuse("peer_tls", "peers must be verified: the authority is missing".to_owned());
+            return refuse("peer_tls", "a CA certificate is required to verify peers".to_owned());
         }
         Ok(())
     }
 
-    /// Refuses options that contradict each other and matter only when a member starts for the first time. As in etcd,
-    /// they have no effect later.
+    /// Validates the options that, as in etcd, apply only to a member's first start.
     pub(crate) fn validate_founding(&self) -> Result<(), Error> {
         if self.cluster_state == ClusterState::New && self.members.get(&self.name) != Some(&self.peer_url) {
             let detail = format!("must list {} at {}, has {:?}", self.name, self.peer_url, self.members);

@@ -15,17 +15,16 @@ use crate::Error;
 pub struct Tls {
     /// This side's certificate chain.
     pub cert_pem: String,
-    /// Its private key.
+    /// The private key for the certificate.
     pub key_pem: String,
-    /// The certificate authorities that the other side's certificate may come from. On a listener for clients, `Some`
-    /// means that a client must show a certificate. Peers always must.
+    /// The CA certificates for verifying the other side. On a client listener, setting this requires client
+    /// certificates. Peers always need a certificate.
     pub ca_pem: Option<String>,
-    /// Certificates of clients that were revoked before they expired.
+    /// Certificate revocation lists for client certificates.
     pub crl_pem: Option<String>,
-    /// Which clients a listener accepts, of all that have a certificate of the authorities.
+    /// Further restricts which clients with a valid certificate may connect.
     pub allowed_clients: AllowedClients,
-    /// The files that all this was read from. They are read again when they change. `None` if the certificates were
-    /// given as text.
+    /// The source files, which are reloaded when they change. `None` if the PEM data was provided directly.
     pub files: Option<TlsFiles>,
 }
 
@@ -35,30 +34,29 @@ pub struct Tls {
 pub struct TlsFiles {
     /// This side's certificate chain.
     pub cert: PathBuf,
-    /// Its private key.
+    /// The private key for the certificate.
     pub key: PathBuf,
-    /// Certificate authorities of the other side.
+    /// The CA certificates for verifying the other side.
     pub ca: Option<PathBuf>,
-    /// Revoked certificates of the other side, as PEM or, like in etcd, as DER.
+    /// The certificate revocation list, in PEM or, as in etcd, DER format.
     pub crl: Option<PathBuf>,
 }
 
-/// Which clients may connect, by what their certificates say. If both lists are empty, all clients with a valid
-/// certificate may.
+/// An allowlist of client certificate names. If both lists are empty, any valid certificate is accepted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct AllowedClients {
-    /// Clients whose certificate has one of these common names.
+    /// Allows clients whose certificate has one of these common names.
     pub common_names: Vec<String>,
-    /// Clients whose certificate is valid for one of these host names or addresses.
+    /// Allows clients whose certificate is valid for one of these host names or addresses.
     pub hosts: Vec<String>,
 }
 
 impl std::fmt::Debug for Tls {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let mut shown = f.debug_struct("Tls");
-        shown.field("client_certificates", &self.ca_pem.is_some()).field("files", &self.files);
-        shown.finish_non_exhaustive()
+        let mut debug = f.debug_struct("Tls");
+        debug.field("client_certificates", &self.ca_pem.is_some()).field("files", &self.files);
+        debug.finish_non_exhaustive()
     }
 }
 
@@ -68,7 +66,7 @@ impl Tls {
         Self { files: Some(files), ..Self::default() }.read().map_err(|detail| Error::Tls { detail })
     }
 
-    /// What the files hold now. If they cannot be read, what they held before.
+    /// Reloads the files, falling back to the current values on error.
     pub(crate) fn newest(&self) -> Self {
         self.read().unwrap_or_else(|_| self.clone())
     }
@@ -89,7 +87,7 @@ impl Tls {
         })
     }
 
-    /// The same for connections to peers.
+    /// Converts this to Raft's peer TLS configuration.
     pub(crate) fn for_peers(&self) -> PeerTls {
         PeerTls {
             ca_pem: self.ca_pem.clone().unwrap_or_default().into_bytes(),
@@ -99,7 +97,7 @@ impl Tls {
     }
 }
 
-/// Reads a list of revoked certificates as PEM. The file may hold DER, which is all that etcd reads.
+/// Reads a CRL file and returns it as PEM. Also accepts DER, the only format that etcd reads.
 fn revoked(path: &PathBuf) -> Result<String, String> {
     let bytes = std::fs::read(path).map_err(|error| format!("{}: {error}", path.display()))?;
     Ok(String::from_utf8(bytes).unwrap_or_else(|der| {

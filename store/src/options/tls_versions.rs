@@ -1,4 +1,4 @@
-//! The versions of TLS and the cipher suites that listeners accept.
+//! The TLS versions and cipher suites that listeners accept.
 
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::{SupportedCipherSuite, SupportedProtocolVersion, version};
@@ -6,27 +6,27 @@ use serde::{Deserialize, Serialize};
 
 use crate::Error;
 
-/// A version of TLS. Older versions are never accepted.
+/// A supported TLS version. Versions before 1.2 are never accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum TlsVersion {
-    /// 1.2
+    /// TLS 1.2.
     #[serde(rename = "TLS1.2")]
     V12,
-    /// 1.3
+    /// TLS 1.3.
     #[serde(rename = "TLS1.3")]
     V13,
 }
 
-/// The versions of TLS and the cipher suites that listeners accept.
+/// The TLS versions and cipher suites that listeners accept.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct TlsVersions {
-    /// The oldest version; 1.2.
+    /// The minimum version. Default: 1.2.
     pub min: TlsVersion,
-    /// The newest version; 1.3.
+    /// The maximum version. Default: 1.3.
     pub max: TlsVersion,
-    /// Cipher suites of TLS 1.2 by their names in the RFCs, for example `TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256`. An
-    /// empty list means all that this program has. Those of TLS 1.3 are always accepted.
+    /// TLS 1.2 cipher suites by RFC name, such as `TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256`. An empty list
+    /// enables all supported suites. TLS 1.3 suites are always enabled.
     pub cipher_suites: Vec<String>,
 }
 
@@ -37,47 +37,47 @@ impl Default for TlsVersions {
 }
 
 impl TlsVersions {
-    /// Refuses versions and cipher suites with which no handshake could succeed.
+    /// Rejects TLS version and cipher suite settings that would make every handshake fail.
     pub(super) fn validate(&self) -> Result<(), Error> {
         let refuse = |option, detail: String| Err(Error::Options { option, detail });
         if self.min > self.max {
-            return refuse("tls_versions", "is newer than the newest version of TLS".to_owned());
+            return refuse("tls_versions", "the minimum TLS version exceeds the maximum".to_owned());
         }
         if self.cipher_suites.is_empty() {
             return Ok(());
         }
         if self.min == TlsVersion::V13 {
-            let detail = "cipher suites cannot be chosen where only TLS 1.3 is spoken";
+            let detail = "cipher suites cannot be configured when only TLS 1.3 is enabled";
             return refuse("cipher_suites", detail.to_owned());
         }
         match self.unknown_cipher_suites().as_slice() {
             unknown if unknown.len() == self.cipher_suites.len() => {
-                refuse("cipher_suites", format!("none is known here: {}", unknown.join(", ")))
+                refuse("cipher_suites", format!("none is supported: {}", unknown.join(", ")))
             }
             _ => Ok(()),
         }
     }
 
-    /// The cipher suites of the list that this program does not have. It has none with known weaknesses.
+    /// Returns the configured cipher suites that are unsupported, which includes all known-weak suites.
     pub fn unknown_cipher_suites(&self) -> Vec<&str> {
         let known = aws_lc_rs::default_provider().cipher_suites;
         let is_known = |name: &str| known.iter().any(|suite| has_name(suite, name));
         self.cipher_suites.iter().map(String::as_str).filter(|name| !is_known(name)).collect()
     }
 
-    /// The cryptography of rustls, reduced to the accepted cipher suites.
+    /// Returns the rustls crypto provider, restricted to the accepted cipher suites.
     pub(crate) fn provider(&self) -> CryptoProvider {
         let mut provider = aws_lc_rs::default_provider();
         if !self.cipher_suites.is_empty() {
-            let is_asked_for = |suite: &SupportedCipherSuite| {
+            let is_enabled = |suite: &SupportedCipherSuite| {
                 suite.tls13().is_some() || self.cipher_suites.iter().any(|name| has_name(suite, name))
             };
-            provider.cipher_suites.retain(is_asked_for);
+            provider.cipher_suites.retain(is_enabled);
         }
         provider
     }
 
-    /// The versions, as rustls takes them.
+    /// Returns the accepted protocol versions for rustls.
     pub(crate) fn versions(&self) -> Vec<&'static SupportedProtocolVersion> {
         let all = [(TlsVersion::V13, &version::TLS13), (TlsVersion::V12, &version::TLS12)];
         let accepted = all.into_iter().filter(|(version, _)| (self.min..=self.max).contains(version));
@@ -85,7 +85,8 @@ impl TlsVersions {
     }
 }
 
-/// Compares names of cipher suites. Go omits the end of some of them, and rustls adds the version to those of TLS 1.3.
+/// Compares cipher suite names. Go omits the `_SHA256` suffix of some, and rustls prefixes TLS 1.3 suites
+/// with `TLS13_`.
 fn has_name(suite: &SupportedCipherSuite, name: &str) -> bool {
     let own = suite.suite().as_str().unwrap_or_default().replace("TLS13_", "TLS_");
     own == name || name.ends_with("POLY1305") && own.strip_suffix("_SHA256") == Some(name)
@@ -104,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn suites_are_known_by_their_names_in_go() {
+    fn cipher_suites_use_go_names() {
         let names = [KNOWN, "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305", "TLS_AES_128_GCM_SHA256", WEAK];
         let some = versions(&names);
         assert_eq!(some.unknown_cipher_suites(), [WEAK]);
@@ -114,12 +115,12 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_could_accept_is_refused_by_name() {
+    fn unusable_tls_settings_are_rejected() {
         versions(&[KNOWN, WEAK]).validate().unwrap();
         let refused = |versions: TlsVersions| versions.validate().unwrap_err().to_string();
         assert!(refused(versions(&[WEAK])).ends_with(WEAK));
         assert!(refused(TlsVersions { min: TlsVersion::V13, ..versions(&[KNOWN]) }).contains("only TLS 1.3"));
         let nothing = TlsVersions { min: TlsVersion::V13, max: TlsVersion::V12, ..TlsVersions::default() };
-        assert!(refused(nothing).contains("newer than the newest"));
+        assert!(refused(nothing).contains("exceeds the maximum"));
     }
 }

@@ -1,4 +1,4 @@
-//! Keeps the log from filling with the same message, when something goes wrong many times each second.
+//! Rate limiting for repeated log messages.
 
 use std::time::Instant;
 
@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 
 use crate::limits::REPORT_INTERVAL;
 
-/// Lets one message through in each [`REPORT_INTERVAL`], and counts the others.
+/// Allows one log message per [`REPORT_INTERVAL`] and counts the suppressed messages.
 #[derive(Debug, Default)]
 pub struct LogThrottle {
     state: Mutex<State>,
@@ -19,12 +19,13 @@ struct State {
 }
 
 impl LogThrottle {
-    /// A throttle that has let nothing through yet.
+    /// Creates a throttle that allows the next message.
     pub const fn new() -> Self {
         Self { state: Mutex::new(State { last: None, left_out: 0 }) }
     }
 
-    /// `None` if this message is to be left out; otherwise how many were left out since the last one that was logged.
+    /// Returns `None` if this message should be suppressed, or else the number suppressed since the last one
+    /// logged.
     pub fn pass(&self) -> Option<u64> {
         self.pass_at(Instant::now())
     }
@@ -45,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_of_many_is_said() {
+    fn one_message_is_logged_per_interval() {
         let (throttle, begin) = (LogThrottle::default(), Instant::now());
         assert_eq!(throttle.pass_at(begin), Some(0));
         assert_eq!(throttle.pass_at(begin), None);

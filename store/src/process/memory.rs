@@ -1,13 +1,12 @@
-//! How much memory this process may use. Queues and answers are bounded by a part of it.
+//! The process's memory limit. Queues and responses are bounded by fractions of it.
 
 use std::fs;
 use std::path::Path;
 
-/// The control groups of the machine.
+/// The cgroup mount point.
 const GROUPS: &str = "/sys/fs/cgroup";
 
-/// Bytes of memory that this process may use: those of the machine, or fewer if its control group has a limit, as that
-/// of a container.
+/// Returns the process's memory limit in bytes: physical memory or the cgroup limit, whichever is lower.
 pub fn bytes_max() -> usize {
     let machine = machine_bytes();
     let own = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
@@ -25,8 +24,8 @@ fn machine_bytes() -> usize {
     crate::limits::MACHINE_MEMORY_BYTES
 }
 
-/// The lowest limit of the groups that `/proc/PID/cgroup` names, and of all groups above them; see cgroups(7). In a
-/// container the paths may be those of the host: a group that is not found has no limit.
+/// Returns the lowest limit of the cgroups in `/proc/PID/cgroup` and their ancestors; see cgroups(7). In a
+/// container the paths may refer to the host, so missing cgroups are ignored.
 fn limit(groups: &Path, own: &str) -> Option<usize> {
     let limits = own.lines().filter_map(|line| {
         let (_, rest) = line.split_once(':')?;
@@ -50,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_lowest_limit_of_all_groups_above_counts() {
+    fn the_lowest_ancestor_cgroup_limit_applies() {
         let groups = tempfile::tempdir().unwrap();
         let write = |file: &str, text: &str| {
             let file = groups.path().join(file);
@@ -71,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn a_process_may_have_something() {
+    fn the_memory_limit_is_plausible() {
         assert!(bytes_max() > 16 << 20);
     }
 }

@@ -1,11 +1,11 @@
-//! The process that a member runs in: its runtime, its memory and its log.
+//! Process-level support: the runtime, the memory limit and logging.
 //!
-//! Nothing here knows what a member is. A service that embeds the store has its own runtime and log, and needs none of
-//! this.
+//! This module does not depend on the member. An embedding service with its own runtime and logging does not
+//! need this module.
 
 pub(crate) mod log_throttle;
 pub(crate) mod memory;
 mod runtime;
 pub mod stderr;
 
-pub use runtime::{run_to_end, runtime, until_asked_to_stop};
+pub use runtime::{run_to_completion, runtime, shutdown_token};

@@ -1,4 +1,4 @@
-//! The tokio runtime for a process that runs a member and little else.
+//! The tokio runtime for a process that mainly runs a store member.
 
 use std::io;
 use std::num::NonZero;
@@ -9,38 +9,38 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
-use crate::limits::{THREADS_END_MAX, TURNS_BETWEEN_LOOKS};
+use crate::limits::{RUNTIME_EVENT_INTERVAL, RUNTIME_SHUTDOWN_TIMEOUT};
 
-/// Builds a runtime with one thread for each core. On a single core it runs tasks on the calling thread, where waking a
-/// task costs less.
+/// Builds a runtime with one thread for each core. On a single core it runs tasks on the calling thread,
+/// where waking a task costs less.
 ///
-/// A member works on any runtime. Under load this one is faster, because it looks at its sockets less often: then more
-/// proposals share one append to the log and one fsync.
+/// A member works on any runtime. This one is faster under load because it polls sockets less often, so more
+/// proposals share a log append and an fsync.
 ///
-/// This also raises the limit of open files to what the system allows, as the runtime of Go does. Each client needs
-/// one.
+/// Also raises the open file limit to the hard limit, as the Go runtime does, because each client needs a
+/// descriptor.
 pub fn runtime() -> io::Result<Runtime> {
     let files = getrlimit(Resource::Nofile);
-    // If this fails, the member still works, for fewer clients.
+    // If the file descriptor limit cannot be raised, the member still works but supports fewer clients.
     let _as_it_was = setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files });
     let mut builder = match available_parallelism().map(NonZero::get) {
         Ok(1) => Builder::new_current_thread(),
         _ => Builder::new_multi_thread(),
     };
-    builder.enable_all().event_interval(TURNS_BETWEEN_LOOKS).build()
+    builder.enable_all().event_interval(RUNTIME_EVENT_INTERVAL).build()
 }
 
-/// Runs a program until it ends, and then ends the runtime.
-pub fn run_to_end<T>(runtime: Runtime, program: impl Future<Output = T>) -> T {
+/// Runs a future to completion, then shuts down the runtime.
+pub fn run_to_completion<T>(runtime: Runtime, program: impl Future<Output = T>) -> T {
     let ended = runtime.block_on(program);
-    // A thread may wait for a disk that never answers, for example that of a backup: it must not keep the process
-    // alive.
-    runtime.shutdown_timeout(THREADS_END_MAX);
+    // A thread stuck on a hung disk, such as the backup disk, must not keep the process alive.
+    runtime.shutdown_timeout(RUNTIME_SHUTDOWN_TIMEOUT);
     ended
 }
 
-/// A token that ends at SIGINT or SIGTERM. A closed terminal (SIGHUP) ends nothing: clusters outlive it.
-pub fn until_asked_to_stop() -> io::Result<CancellationToken> {
+/// Returns a token that is canceled on SIGINT or SIGTERM. SIGHUP is ignored, so that a cluster keeps running
+/// after its terminal is closed.
+pub fn shutdown_token() -> io::Result<CancellationToken> {
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     let mut hangup = signal(SignalKind::hangup())?;
     let token = CancellationToken::new();

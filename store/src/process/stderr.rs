@@ -1,8 +1,8 @@
 //! Writes the log to standard error without ever blocking the threads that log.
 //!
-//! If standard error is a pipe that nobody reads, a write to it blocks, and with it the member. So lines go into a
-//! bounded queue, and a thread of its own writes them. When the queue is full, lines are left out, and their number is
-//! written in their place. Before the process ends, the queue is written, as far as that does not take long.
+//! Writing to an unread stderr pipe would block the member. Lines therefore go into a bounded queue that a
+//! dedicated thread drains. When the queue is full, lines are dropped and replaced by a count. The queue is
+//! flushed with a timeout before the process exits.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::fs::File;
@@ -13,21 +13,20 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 
-use crate::limits::{STDERR_PATIENCE, STDERR_QUEUE_BYTES_MAX};
+use crate::limits::{STDERR_FLUSH_TIMEOUT, STDERR_QUEUE_BYTES_MAX};
 
 static QUEUE: Queue = Queue::new();
 
-/// Starts the thread that writes. From then on the messages of panics go through the queue, too. Call it once, before
-/// the first line.
+/// Starts the writer thread and routes panic messages through the queue. Call once, before logging.
 pub fn start() -> io::Result<()> {
     let stderr = File::from(io::stderr().as_fd().try_clone_to_owned()?);
     std::thread::Builder::new().name("stderr".into()).spawn(move || QUEUE.write_to(stderr))?;
     QUEUE.state.lock().is_served = true;
-    std::panic::set_hook(Box::new(tell_panic));
+    std::panic::set_hook(Box::new(log_panic));
     Ok(())
 }
 
-/// A writer that queues each write as one line. A line is queued as a whole or left out as a whole.
+/// A writer that queues each write as one line. Lines are never partially dropped.
 #[derive(Clone, Copy, Debug)]
 pub struct Lines;
 
@@ -42,47 +41,46 @@ impl Write for Lines {
     }
 }
 
-/// Makes a writer for the log, for libraries that take a function for that.
+/// Creates a log writer, for libraries that take a writer factory.
 pub fn lines() -> Lines {
     Lines
 }
 
-/// Whether to write in colours: only to a terminal, and not if `NO_COLOR` is set.
-pub fn is_coloured() -> bool {
+/// Whether to use color: stderr is a terminal and `NO_COLOR` is not set.
+pub fn use_color() -> bool {
     io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
 }
 
-/// Writes a text that must not be lost although the process may end now. Returns when it and everything before it is
-/// written, or when that takes too long.
-pub fn say(text: &str) {
+/// Writes text and flushes the queue with a timeout, so that the text survives an imminent process exit.
+pub fn write_message(text: &str) {
     if QUEUE.state.lock().is_served {
-        // This makes room first: while lines are being left out, nothing is queued.
-        QUEUE.flush(STDERR_PATIENCE);
+        // Flush first, because nothing is queued while lines are being dropped.
+        QUEUE.flush(STDERR_FLUSH_TIMEOUT);
         QUEUE.push(text.as_bytes());
-        QUEUE.flush(STDERR_PATIENCE);
+        QUEUE.flush(STDERR_FLUSH_TIMEOUT);
     } else {
         write_all(&mut io::stderr(), text.as_bytes());
     }
 }
 
-/// Lines that were left out since the start.
+/// Returns the number of lines dropped since startup.
 pub fn left_out() -> u64 {
     QUEUE.state.lock().left_out_ever
 }
 
-/// Returns when all that is queued is written, or that took too long.
+/// Waits for the queue to drain, with a timeout.
 pub fn flush() {
-    QUEUE.flush(STDERR_PATIENCE);
+    QUEUE.flush(STDERR_FLUSH_TIMEOUT);
 }
 
-fn tell_panic(panic: &PanicHookInfo<'_>) {
+fn log_panic(panic: &PanicHookInfo<'_>) {
     let thread = std::thread::current();
     let mut text = format!("thread '{}' {panic}\n", thread.name().unwrap_or("<unnamed>"));
     let trace = Backtrace::capture();
     if trace.status() == BacktraceStatus::Captured {
         text += &format!("{trace}\n");
     }
-    say(&text);
+    write_message(&text);
 }
 
 struct Queue {
@@ -92,7 +90,7 @@ struct Queue {
 
 struct State {
     text: Vec<u8>,
-    /// Lines that were left out after this text.
+    /// The number of lines dropped after `text`.
     left_out: u64,
     left_out_ever: u64,
     /// Whether the thread is writing.
@@ -115,7 +113,7 @@ impl Queue {
 
     fn push(&self, line: &[u8]) {
         let mut state = self.state.lock();
-        // Once a line is left out, so are all after it, until the gap is written: else lines would be out of order.
+        // Keep dropping lines until the gap has been reported, so that the output stays in order.
         if state.left_out > 0 || state.text.len() + line.len() > STDERR_QUEUE_BYTES_MAX {
             state.left_out += 1;
             state.left_out_ever += 1;
@@ -140,7 +138,7 @@ impl Queue {
         let left_out = std::mem::take(&mut state.left_out);
         drop(state);
         if left_out > 0 {
-            let gap = format!("{left_out} lines are left out here: those before were not read in time\n");
+            let gap = format!("{left_out} lines were dropped because stderr was not read in time\n");
             text.extend_from_slice(gap.as_bytes());
         }
     }
@@ -153,8 +151,8 @@ impl Queue {
         }
     }
 
-    fn flush(&self, patience: Duration) {
-        let until = Instant::now() + patience;
+    fn flush(&self, timeout: Duration) {
+        let until = Instant::now() + timeout;
         let mut state = self.state.lock();
         while state.is_writing || !state.is_empty() {
             if self.changed.wait_until(&mut state, until).timed_out() {
@@ -164,7 +162,7 @@ impl Queue {
     }
 }
 
-/// Writes all of a text, unless the other end is closed.
+/// Writes the entire buffer, unless the reader has closed the stream.
 fn write_all(out: &mut impl Write, mut text: &[u8]) {
     while !text.is_empty() {
         match out.write(text) {
@@ -185,7 +183,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_does_not_fit_is_left_out_and_counted_in_its_place() {
+    fn overflowing_lines_are_replaced_by_a_count() {
         let (queue, mut text) = (Queue::new(), Vec::new());
         let line = [[b'x'; 1023].as_slice(), b"\n"].concat();
         let fit = STDERR_QUEUE_BYTES_MAX / line.len();
@@ -195,14 +193,14 @@ mod tests {
         queue.push(b"short\n");
         queue.take(&mut text);
         let rest = &text[fit * line.len()..];
-        assert!(rest.starts_with(b"4 lines are left out"), "{}", String::from_utf8_lossy(rest));
+        assert!(rest.starts_with(b"4 lines were dropped"), "{}", String::from_utf8_lossy(rest));
         queue.push(b"next\n");
         queue.take(&mut text);
         assert_eq!(text, b"next\n");
     }
 
     #[test]
-    fn the_end_waits_for_what_is_queued_but_not_for_ever() {
+    fn flush_waits_for_the_queue_with_a_timeout() {
         let queue: &'static Queue = Box::leak(Box::new(Queue::new()));
         queue.push(b"last words\n");
         queue.flush(Duration::from_millis(1));

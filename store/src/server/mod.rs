@@ -1,4 +1,4 @@
-//! A member that serves: opens the data directory, starts the member, and listens for other members and for clients.
+//! The server: opens the data directory, starts the member, and listens for peers and clients.
 //!
 //! ```text
 //!  Options ──► data directory, database ──► ids of the member ──► Raft ──► Handle ──► background tasks
@@ -6,8 +6,8 @@
 //!               listeners (TLS, limits, HTTP) ──► gRPC services ──────────────┘
 //! ```
 //!
-//! What the member does is in [`member`](crate::member), and the gRPC API in [`service`](crate::service). This module
-//! puts them together, and stops them in the right order.
+//! This module connects the [`member`](crate::member) to the gRPC [`service`](crate::service) and shuts them
+//! down in the right order.
 
 mod listeners;
 
@@ -24,20 +24,20 @@ use crate::data_dir::{self, Identity, damage};
 use crate::engine;
 use crate::in_memory::{self, Scratch};
 use crate::level::Level;
-use crate::limits::KEYS_WATCH_INTERVAL;
+use crate::limits::CERTIFICATE_RELOAD_INTERVAL;
 use crate::machine::Machine;
 use crate::member::background::{self, Tasks};
 use crate::member::bootstrap::{self, replace_damaged};
-use crate::member::{Handle, Parts, Seams, run_blocking};
+use crate::member::{Dependencies, Handle, Parts, run_blocking};
 use crate::options::{Options, Tls};
 use crate::service::Services;
 pub use listeners::Listeners;
 use listeners::certificates::Certificates;
 
-/// A member that is up. Dropping it stops it at once, as a crash would; [`Server::run`] stops it in order.
+/// A running member. Dropping it stops it abruptly, like a crash; [`Server::run`] shuts it down gracefully.
 pub struct Server {
     handle: Handle,
-    has_founded: bool,
+    has_bootstrapped: bool,
     peer_routes: Routes,
     client_routes: Routes,
     tasks: Tasks,
@@ -48,12 +48,13 @@ pub struct Server {
 }
 
 impl Server {
-    /// Opens the data directory, joins the cluster it belongs to, and listens as the options say. Returns when the
-    /// member is up. Requests may wait a little then, until there is a leader.
+    /// Opens the data directory, joins its cluster, and listens on the configured addresses. Returns once the
+    /// member is running. Early requests may wait for a leader to be elected.
     #[boxed]
     pub async fn start(options: Options) -> Result<Self, Error> {
         if options.members.len() > 1 && options.listen_peer.is_empty() {
-            let detail = "the other members could not reach this one; or see `start_on`".to_owned();
+            let detail =
+                "must be set so that peers can reach this member, unless `start_on` is used".to_owned();
             return Err(Error::Options { option: "listen_peer", detail });
         }
         let listeners = Listeners::bind(&options)?;
@@ -61,7 +62,7 @@ impl Server {
             Err(error)
                 if options.replace_damaged && !options.in_memory && damage::of_error(&error).is_some() =>
             {
-                replace_damaged::replace(&options, Seams::default().raft.dial, error).await?;
+                replace_damaged::replace(&options, Dependencies::default().raft.dial, error).await?;
                 let listeners = Listeners::bind(&options)?;
                 Self::start_on(options, listeners).await
             }
@@ -69,23 +70,25 @@ impl Server {
         }
     }
 
-    /// Like [`start`](Self::start), on sockets that are bound already. Without any sockets, the caller serves
-    /// [`peer_routes`](Self::peer_routes) and [`client_routes`](Self::client_routes) itself.
+    /// Like [`start`](Self::start), but uses already bound sockets. If `listeners` is empty, the caller must
+    /// serve [`peer_routes`](Self::peer_routes) and [`client_routes`](Self::client_routes) itself.
     #[boxed]
     pub async fn start_on(options: Options, listeners: Listeners) -> Result<Self, Error> {
-        Self::start_with(options, listeners, Seams::default()).await
+        Self::start_with(options, listeners, Dependencies::default()).await
     }
 
-    /// Like [`start_on`](Self::start_on), for simulations: on another database, disk, network or clock.
+    /// Like [`start_on`](Self::start_on), but lets simulations substitute the database, disk, network or
+    /// clock.
     #[boxed]
     pub async fn start_with(
         mut options: Options,
         listeners: Listeners,
-        mut seams: Seams,
+        mut dependencies: Dependencies,
     ) -> Result<Self, Error> {
         options.validate()?;
-        let scratch = options.in_memory.then(|| in_memory::prepare(&mut options, &mut seams)).transpose()?;
-        if seams.engine.is_none() && !cfg!(feature = "rocksdb") {
+        let scratch =
+            options.in_memory.then(|| in_memory::prepare(&mut options, &mut dependencies)).transpose()?;
+        if dependencies.engine.is_none() && !cfg!(feature = "rocksdb") {
             return Err(Error::Options { option: "data_dir", detail: engine::NO_ROCKSDB.to_owned() });
         }
         let signer = options.auth_token.signer()?;
@@ -93,20 +96,21 @@ impl Server {
             tls.as_ref().map(|tls| Certificates::new(tls, &options.tls_versions)).transpose()
         };
         let (client_certificates, peer_certificates) = (load(&options.client_tls)?, load(&options.peer_tls)?);
-        let clock = seams.clock.clone().unwrap_or_else(|| Arc::new(now_unix_ms));
-        let dial = seams.raft.dial;
+        let clock = dependencies.clock.clone().unwrap_or_else(|| Arc::new(now_unix_ms));
+        let dial = dependencies.raft.dial;
         let lock = (!options.in_memory).then(|| data_dir::open(&options.data_dir)).transpose()?;
         damage::check(&options.data_dir)?;
         background::remove_unfinished_backup(&options.data_dir);
-        let machine = open_state(&options, &seams).await?;
+        let machine = open_state(&options, &dependencies).await?;
         let is_new = !machine.has_position()?;
-        let may_found = bootstrap::is_first_start_of_founder(&options) && is_new;
+        let may_found = bootstrap::is_bootstrap_start(&options) && is_new;
         let identity = bootstrap::identify(&options, dial, is_new).await?;
-        // A member that was given other ids than those of a founder belongs to a cluster that was founded before.
-        let has_founded = may_found && bootstrap::is_founder(&options, &identity);
+        // If the member was assigned a different identity, the cluster already existed.
+        let has_bootstrapped = may_found && bootstrap::is_founder(&options, &identity);
         let peer_tls = peer_certificates.as_ref().map(|certificates| certificates.for_peers());
-        let node = bootstrap::start_raft(&options, &identity, machine.clone(), peer_tls, seams).await?;
-        // A member that nobody can reach sends no snapshots.
+        let node =
+            bootstrap::start_raft(&options, &identity, machine.clone(), peer_tls, dependencies).await?;
+        // An unreachable member never transfers snapshots.
         let scratch = scratch.filter(|_| !options.peer_url.ends_with(":0"));
         let (raft, peer_service) = (node.handle(), node.service());
 
@@ -122,8 +126,8 @@ impl Server {
             stop: stop.clone(),
         };
         let (handle, lease_renewals) = Handle::new(parts);
-        // Connections of other members stay open until Raft has ended: before that it hands over the leadership, and
-        // answers what is under way.
+        // Keep peer connections open until Raft has stopped, so that it can transfer leadership and finish
+        // in-flight requests.
         let (raft_stop, peers_stop) = (stop.clone(), CancellationToken::new());
         let raft_has_ended = peers_stop.clone().drop_guard();
         tasks.spawn(async move {
@@ -135,7 +139,7 @@ impl Server {
         background::start(&mut tasks, &handle, &stop);
         for certificates in [&client_certificates, &peer_certificates].into_iter().flatten() {
             let certificates = certificates.clone();
-            background::spawn(&mut tasks, &stop, Box::pin(certificates.watch(KEYS_WATCH_INTERVAL)));
+            background::spawn(&mut tasks, &stop, Box::pin(certificates.watch(CERTIFICATE_RELOAD_INTERVAL)));
         }
 
         let services = Services::new(&handle);
@@ -152,11 +156,11 @@ impl Server {
             stop: stop.clone(),
         }
         .listen(&mut tasks, listeners)?;
-        bootstrap::found_cluster(&handle).await?;
-        background::start_upgrades(&mut tasks, &handle, has_founded, &stop);
+        bootstrap::bootstrap_cluster(&handle).await?;
+        background::start_upgrades(&mut tasks, &handle, has_bootstrapped, &stop);
         Ok(Self {
             handle,
-            has_founded,
+            has_bootstrapped,
             peer_routes,
             client_routes,
             tasks,
@@ -166,17 +170,17 @@ impl Server {
         })
     }
 
-    /// The way to read, write and watch the store through this member.
+    /// Returns a handle for reading, writing and watching through this member.
     pub fn handle(&self) -> Handle {
         self.handle.clone()
     }
 
-    /// Whether this member has founded its cluster at this start, alone or with others.
-    pub fn has_founded(&self) -> bool {
-        self.has_founded
+    /// Whether this member took part in bootstrapping its cluster during this start.
+    pub fn has_bootstrapped(&self) -> bool {
+        self.has_bootstrapped
     }
 
-    /// The services that other members call, for a caller that has its own listener.
+    /// Returns the peer services, for callers that run their own listener.
     pub fn peer_routes(&self) -> Routes {
         self.peer_routes.clone()
     }
@@ -186,8 +190,8 @@ impl Server {
         self.client_routes.clone()
     }
 
-    /// Serves until `shutdown` is cancelled, and then stops in order. Returns an error if the member had to stop by
-    /// itself (S7).
+    /// Serves until `shutdown` is canceled, then stops gracefully. Returns an error if a fatal failure
+    /// stopped the member (S7).
     #[boxed]
     pub async fn run(mut self, shutdown: CancellationToken) -> Result<(), Error> {
         let first = tokio::select! {
@@ -219,7 +223,7 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // First, or Raft would begin to stop in order and hand over the leadership.
+        // Abort first, or Raft would start a graceful shutdown and transfer leadership.
         self.tasks.abort_all();
         self.handle.machine().end();
         self.stop.cancel();
@@ -231,13 +235,13 @@ fn joined(ended: Result<Result<(), Error>, tokio::task::JoinError>) -> Result<()
 }
 
 /// Opens the database of the member.
-async fn open_state(options: &Options, seams: &Seams) -> Result<Arc<Machine>, Error> {
-    let (work, state_dir) = (seams.raft.work, options.data_dir.join(data_dir::STATE));
-    let engine = match seams.engine.clone() {
+async fn open_state(options: &Options, dependencies: &Dependencies) -> Result<Arc<Machine>, Error> {
+    let (work, state_dir) = (dependencies.raft.work, options.data_dir.join(data_dir::STATE));
+    let engine = match dependencies.engine.clone() {
         Some(engine) => engine,
         None => run_blocking(work, move || engine::open(&state_dir, true)).await?,
     };
-    Ok(Arc::new(Machine::open_on(engine, work, seams.level.unwrap_or(Level::KNOWN))?))
+    Ok(Arc::new(Machine::open_on(engine, work, dependencies.level.unwrap_or(Level::KNOWN))?))
 }
 
 impl std::fmt::Debug for Server {

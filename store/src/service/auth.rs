@@ -6,8 +6,8 @@ use store_client::{Denial, Error};
 use tonic::{Request, Response, Status};
 
 use super::authentication::Allow;
-use super::{Answer, Api, error};
-use crate::auth::password::Hashed;
+use super::{Api, GrpcResult, error};
+use crate::auth::password::PasswordHash;
 use crate::auth::{Change, Permission, PermissionKind, ROOT, State};
 use crate::limits::NAME_BYTES_MAX;
 use crate::process::log_throttle::LogThrottle;
@@ -15,14 +15,15 @@ use crate::process::log_throttle::LogThrottle;
 static FAILED_LOGINS: LogThrottle = LogThrottle::new();
 
 impl Api {
-    /// Makes a change for the sender of a request. Whether the sender may is decided when the change is applied.
+    /// Proposes an auth change on behalf of the request's caller. The caller's permissions are checked when
+    /// the change is applied.
     async fn change<T>(&self, request: &Request<T>, change: Change) -> Result<(), Status> {
         let api = self.authorize(request, Allow::ByKeys).await?;
         api.handle.auth().change(change).await.map_err(error::status)
     }
 
-    /// Hashes a password. This is slow on purpose, so it must come after the check that the sender is root.
-    async fn hash(&self, password: String) -> Result<Hashed, Status> {
+    /// Hashes a password. Deliberately slow, so call it only after checking that the caller is root.
+    async fn hash(&self, password: String) -> Result<PasswordHash, Status> {
         if password.len() > NAME_BYTES_MAX {
             return Err(error::request_too_large());
         }
@@ -42,7 +43,7 @@ fn permission_message(permission: Permission) -> authpb::Permission {
     authpb::Permission { perm_type: i32::from(kind.number()), key, range_end }
 }
 
-/// The permissions of a role. Those of root are not stored anywhere: root may do everything.
+/// Returns a role's permissions. The root role's full access is implicit rather than stored.
 fn permissions(state: &State, role: &str) -> Result<Vec<Permission>, Denial> {
     let found = state.roles.get(role).ok_or(Denial::RoleNotFound)?;
     if role == ROOT {
@@ -54,7 +55,10 @@ fn permissions(state: &State, role: &str) -> Result<Vec<Permission>, Denial> {
 
 #[tonic::async_trait]
 impl pb::auth_server::Auth for Api {
-    async fn auth_enable(&self, request: Request<pb::AuthEnableRequest>) -> Answer<pb::AuthEnableResponse> {
+    async fn auth_enable(
+        &self,
+        request: Request<pb::AuthEnableRequest>,
+    ) -> GrpcResult<pb::AuthEnableResponse> {
         self.change(&request, Change::Enable).await?;
         Ok(Response::new(pb::AuthEnableResponse { header: self.header_now() }))
     }
@@ -62,28 +66,31 @@ impl pb::auth_server::Auth for Api {
     async fn auth_disable(
         &self,
         request: Request<pb::AuthDisableRequest>,
-    ) -> Answer<pb::AuthDisableResponse> {
+    ) -> GrpcResult<pb::AuthDisableResponse> {
         self.change(&request, Change::Disable).await?;
         Ok(Response::new(pb::AuthDisableResponse { header: self.header_now() }))
     }
 
-    async fn auth_status(&self, request: Request<pb::AuthStatusRequest>) -> Answer<pb::AuthStatusResponse> {
+    async fn auth_status(
+        &self,
+        request: Request<pb::AuthStatusRequest>,
+    ) -> GrpcResult<pb::AuthStatusResponse> {
         let api = self.authorize(&request, Allow::Root).await?;
         let read = |state: &State, _: &_| Ok((state.enabled, state.revision));
         let (enabled, auth_revision) = api.handle.auth().read(read).await.map_err(error::status)?;
         Ok(Response::new(pb::AuthStatusResponse { header: api.header_now(), enabled, auth_revision }))
     }
 
-    /// Logs a user in. This call does not check the token of the request, because clients use it to replace a token
-    /// that has expired.
+    /// Authenticates a user. Ignores the request's token, because clients use this call to replace an expired
+    /// token.
     async fn authenticate(
         &self,
         request: Request<pb::AuthenticateRequest>,
-    ) -> Answer<pb::AuthenticateResponse> {
+    ) -> GrpcResult<pb::AuthenticateResponse> {
         let pb::AuthenticateRequest { name, password } = request.into_inner();
         let token = self.handle.auth().authenticate(&name, &password).await.map_err(|error| {
             if let Error::Denied(Denial::Failed) = error {
-                // The name may hold any characters, and an attacker may try many.
+                // The name is attacker-controlled, so escape it and rate-limit the log.
                 if let Some(left_out) = FAILED_LOGINS.pass() {
                     let user: String = name.chars().take(64).flat_map(char::escape_debug).collect();
                     tracing::warn!(user, left_out, "a login failed");
@@ -97,7 +104,7 @@ impl pb::auth_server::Auth for Api {
     async fn user_add(
         &self,
         mut request: Request<pb::AuthUserAddRequest>,
-    ) -> Answer<pb::AuthUserAddResponse> {
+    ) -> GrpcResult<pb::AuthUserAddResponse> {
         let pb::AuthUserAddRequest { name, password, options, .. } = std::mem::take(request.get_mut());
         let api = self.authorize(&request, Allow::Root).await?;
         let password = match options.is_some_and(|options| options.no_password) {
@@ -108,18 +115,24 @@ impl pb::auth_server::Auth for Api {
         Ok(Response::new(pb::AuthUserAddResponse { header: self.header_now() }))
     }
 
-    async fn user_get(&self, request: Request<pb::AuthUserGetRequest>) -> Answer<pb::AuthUserGetResponse> {
+    async fn user_get(
+        &self,
+        request: Request<pb::AuthUserGetRequest>,
+    ) -> GrpcResult<pb::AuthUserGetResponse> {
         let api = self.authorize(&request, Allow::AnyUser).await?;
         let name = request.into_inner().name;
         let roles = api.handle.auth().read(|state, caller| {
-            state.see_user(caller, &name)?;
+            state.check_read_user(caller, &name)?;
             Ok(state.users.get(&name).ok_or(Denial::UserNotFound)?.roles.clone())
         });
         let roles = roles.await.map_err(error::status)?;
         Ok(Response::new(pb::AuthUserGetResponse { header: api.header_now(), roles }))
     }
 
-    async fn user_list(&self, request: Request<pb::AuthUserListRequest>) -> Answer<pb::AuthUserListResponse> {
+    async fn user_list(
+        &self,
+        request: Request<pb::AuthUserListRequest>,
+    ) -> GrpcResult<pb::AuthUserListResponse> {
         let api = self.authorize(&request, Allow::Root).await?;
         let users = api.handle.auth().read(|state, caller| {
             state.root(caller)?;
@@ -132,7 +145,7 @@ impl pb::auth_server::Auth for Api {
     async fn user_delete(
         &self,
         mut request: Request<pb::AuthUserDeleteRequest>,
-    ) -> Answer<pb::AuthUserDeleteResponse> {
+    ) -> GrpcResult<pb::AuthUserDeleteResponse> {
         let name = std::mem::take(&mut request.get_mut().name);
         self.change(&request, Change::UserDelete(name)).await?;
         Ok(Response::new(pb::AuthUserDeleteResponse { header: self.header_now() }))
@@ -141,10 +154,10 @@ impl pb::auth_server::Auth for Api {
     async fn user_change_password(
         &self,
         mut request: Request<pb::AuthUserChangePasswordRequest>,
-    ) -> Answer<pb::AuthUserChangePasswordResponse> {
+    ) -> GrpcResult<pb::AuthUserChangePasswordResponse> {
         let pb::AuthUserChangePasswordRequest { name, password, .. } = std::mem::take(request.get_mut());
         let api = self.authorize(&request, Allow::Root).await?;
-        // An empty password means that nobody can log in as this user, also not with an empty password.
+        // An empty password disables password login for this user.
         let password =
             if password.is_empty() { format!("{:032x}", rand::random::<u128>()) } else { password };
         let password = api.hash(password).await?;
@@ -156,7 +169,7 @@ impl pb::auth_server::Auth for Api {
     async fn user_grant_role(
         &self,
         mut request: Request<pb::AuthUserGrantRoleRequest>,
-    ) -> Answer<pb::AuthUserGrantRoleResponse> {
+    ) -> GrpcResult<pb::AuthUserGrantRoleResponse> {
         let pb::AuthUserGrantRoleRequest { user, role } = std::mem::take(request.get_mut());
         self.change(&request, Change::UserGrant { name: user, role }).await?;
         Ok(Response::new(pb::AuthUserGrantRoleResponse { header: self.header_now() }))
@@ -165,7 +178,7 @@ impl pb::auth_server::Auth for Api {
     async fn user_revoke_role(
         &self,
         mut request: Request<pb::AuthUserRevokeRoleRequest>,
-    ) -> Answer<pb::AuthUserRevokeRoleResponse> {
+    ) -> GrpcResult<pb::AuthUserRevokeRoleResponse> {
         let pb::AuthUserRevokeRoleRequest { name, role } = std::mem::take(request.get_mut());
         self.change(&request, Change::UserRevoke { name, role }).await?;
         Ok(Response::new(pb::AuthUserRevokeRoleResponse { header: self.header_now() }))
@@ -174,24 +187,30 @@ impl pb::auth_server::Auth for Api {
     async fn role_add(
         &self,
         mut request: Request<pb::AuthRoleAddRequest>,
-    ) -> Answer<pb::AuthRoleAddResponse> {
+    ) -> GrpcResult<pb::AuthRoleAddResponse> {
         let name = std::mem::take(&mut request.get_mut().name);
         self.change(&request, Change::RoleAdd(name)).await?;
         Ok(Response::new(pb::AuthRoleAddResponse { header: self.header_now() }))
     }
 
-    async fn role_get(&self, request: Request<pb::AuthRoleGetRequest>) -> Answer<pb::AuthRoleGetResponse> {
+    async fn role_get(
+        &self,
+        request: Request<pb::AuthRoleGetRequest>,
+    ) -> GrpcResult<pb::AuthRoleGetResponse> {
         let api = self.authorize(&request, Allow::AnyUser).await?;
         let role = request.into_inner().role;
         let found = api.handle.auth().read(|state, caller| {
-            state.see_role(caller, &role)?;
+            state.check_read_role(caller, &role)?;
             permissions(state, &role)
         });
         let perm = found.await.map_err(error::status)?.into_iter().map(permission_message).collect();
         Ok(Response::new(pb::AuthRoleGetResponse { header: api.header_now(), perm }))
     }
 
-    async fn role_list(&self, request: Request<pb::AuthRoleListRequest>) -> Answer<pb::AuthRoleListResponse> {
+    async fn role_list(
+        &self,
+        request: Request<pb::AuthRoleListRequest>,
+    ) -> GrpcResult<pb::AuthRoleListResponse> {
         let api = self.authorize(&request, Allow::Root).await?;
         let roles = api.handle.auth().read(|state, caller| {
             state.root(caller)?;
@@ -204,7 +223,7 @@ impl pb::auth_server::Auth for Api {
     async fn role_delete(
         &self,
         mut request: Request<pb::AuthRoleDeleteRequest>,
-    ) -> Answer<pb::AuthRoleDeleteResponse> {
+    ) -> GrpcResult<pb::AuthRoleDeleteResponse> {
         let name = std::mem::take(&mut request.get_mut().role);
         self.change(&request, Change::RoleDelete(name)).await?;
         Ok(Response::new(pb::AuthRoleDeleteResponse { header: self.header_now() }))
@@ -213,7 +232,7 @@ impl pb::auth_server::Auth for Api {
     async fn role_grant_permission(
         &self,
         mut request: Request<pb::AuthRoleGrantPermissionRequest>,
-    ) -> Answer<pb::AuthRoleGrantPermissionResponse> {
+    ) -> GrpcResult<pb::AuthRoleGrantPermissionResponse> {
         let pb::AuthRoleGrantPermissionRequest { name, perm } = std::mem::take(request.get_mut());
         let api = self.authorize(&request, Allow::Root).await?;
         let grant = Change::RoleGrant { name, permission: permission(perm)? };
@@ -224,7 +243,7 @@ impl pb::auth_server::Auth for Api {
     async fn role_revoke_permission(
         &self,
         mut request: Request<pb::AuthRoleRevokePermissionRequest>,
-    ) -> Answer<pb::AuthRoleRevokePermissionResponse> {
+    ) -> GrpcResult<pb::AuthRoleRevokePermissionResponse> {
         let pb::AuthRoleRevokePermissionRequest { role, key, range_end } = std::mem::take(request.get_mut());
         self.change(&request, Change::RoleRevoke { name: role, key, range_end }).await?;
         Ok(Response::new(pb::AuthRoleRevokePermissionResponse { header: self.header_now() }))

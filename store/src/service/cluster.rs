@@ -5,7 +5,7 @@ use raft::{Member, MemberId};
 use tonic::{Request, Response, Status};
 
 use super::authentication::Allow;
-use super::{Answer, Api, error};
+use super::{Api, GrpcResult, error};
 
 fn member_response(id: MemberId, member: &Member, voter: bool) -> pb::Member {
     pb::Member {
@@ -17,11 +17,11 @@ fn member_response(id: MemberId, member: &Member, voter: bool) -> pb::Member {
     }
 }
 
-/// The peer URL in a request. etcd allows several for one member; here there is exactly one.
+/// Extracts the peer URL from a request. etcd allows several per member, but Kontiki requires exactly one.
 fn peer_url(mut urls: Vec<String>) -> Result<String, Status> {
     match (urls.pop(), urls.is_empty()) {
         (Some(url), true) => Ok(url),
-        _ => Err(error::invalid("a member has exactly one peer URL")),
+        _ => Err(error::invalid("a member must have exactly one peer URL")),
     }
 }
 
@@ -34,7 +34,7 @@ impl Api {
 
 #[tonic::async_trait]
 impl pb::cluster_server::Cluster for Api {
-    async fn member_add(&self, request: Request<pb::MemberAddRequest>) -> Answer<pb::MemberAddResponse> {
+    async fn member_add(&self, request: Request<pb::MemberAddRequest>) -> GrpcResult<pb::MemberAddResponse> {
         self.authorize(&request, Allow::Root).await?;
         let pb::MemberAddRequest { peer_ur_ls, is_learner, .. } = request.into_inner();
         let added = self.handle.members().add(peer_url(peer_ur_ls)?, is_learner).await;
@@ -49,7 +49,7 @@ impl pb::cluster_server::Cluster for Api {
     async fn member_remove(
         &self,
         request: Request<pb::MemberRemoveRequest>,
-    ) -> Answer<pb::MemberRemoveResponse> {
+    ) -> GrpcResult<pb::MemberRemoveResponse> {
         self.authorize(&request, Allow::Root).await?;
         let id = MemberId(request.into_inner().id);
         self.handle.members().remove(id).await.map_err(error::membership)?;
@@ -59,7 +59,7 @@ impl pb::cluster_server::Cluster for Api {
     async fn member_update(
         &self,
         request: Request<pb::MemberUpdateRequest>,
-    ) -> Answer<pb::MemberUpdateResponse> {
+    ) -> GrpcResult<pb::MemberUpdateResponse> {
         self.authorize(&request, Allow::Root).await?;
         let pb::MemberUpdateRequest { id, peer_ur_ls } = request.into_inner();
         let updated = self.handle.members().update(MemberId(id), peer_url(peer_ur_ls)?).await;
@@ -67,10 +67,13 @@ impl pb::cluster_server::Cluster for Api {
         Ok(Response::new(pb::MemberUpdateResponse { header: self.header_now(), members: self.members() }))
     }
 
-    async fn member_list(&self, request: Request<pb::MemberListRequest>) -> Answer<pb::MemberListResponse> {
+    async fn member_list(
+        &self,
+        request: Request<pb::MemberListRequest>,
+    ) -> GrpcResult<pb::MemberListResponse> {
         self.authorize(&request, Allow::AnyUser).await?;
         if request.into_inner().linearizable {
-            // Clients connect to the URLs in this list, so those of the member that answers should not be missing.
+            // Clients connect to the URLs in this list, so it should include the responding member's.
             self.handle.members().announced().await;
             self.handle.read_index().await.map_err(error::status)?;
         }
@@ -80,7 +83,7 @@ impl pb::cluster_server::Cluster for Api {
     async fn member_promote(
         &self,
         request: Request<pb::MemberPromoteRequest>,
-    ) -> Answer<pb::MemberPromoteResponse> {
+    ) -> GrpcResult<pb::MemberPromoteResponse> {
         self.authorize(&request, Allow::Root).await?;
         let id = MemberId(request.into_inner().id);
         self.handle.members().promote(id).await.map_err(error::membership)?;
@@ -88,34 +91,43 @@ impl pb::cluster_server::Cluster for Api {
     }
 }
 
-/// The list of members for other members, which need it before they take part. Other members cannot change the members:
-/// at the peer URL nobody is asked for a password, only for a certificate.
+/// A read-only Cluster service for peers, which need the member list before they join. It rejects changes
+/// because the peer URL requires only a certificate, not a password.
 pub struct ReadOnly(pub(super) Api);
 
-const NOT_HERE: &str = "kontiki: members are changed at the client URLs of a member";
+const NOT_HERE: &str = "kontiki: membership changes must be sent to one of the client URLs";
 
 #[tonic::async_trait]
 impl pb::cluster_server::Cluster for ReadOnly {
-    async fn member_list(&self, request: Request<pb::MemberListRequest>) -> Answer<pb::MemberListResponse> {
+    async fn member_list(
+        &self,
+        request: Request<pb::MemberListRequest>,
+    ) -> GrpcResult<pb::MemberListResponse> {
         self.0.member_list(request).await
     }
 
-    async fn member_add(&self, _: Request<pb::MemberAddRequest>) -> Answer<pb::MemberAddResponse> {
+    async fn member_add(&self, _: Request<pb::MemberAddRequest>) -> GrpcResult<pb::MemberAddResponse> {
         Err(Status::permission_denied(NOT_HERE))
     }
 
-    async fn member_remove(&self, _: Request<pb::MemberRemoveRequest>) -> Answer<pb::MemberRemoveResponse> {
+    async fn member_remove(
+        &self,
+        _: Request<pb::MemberRemoveRequest>,
+    ) -> GrpcResult<pb::MemberRemoveResponse> {
         Err(Status::permission_denied(NOT_HERE))
     }
 
-    async fn member_update(&self, _: Request<pb::MemberUpdateRequest>) -> Answer<pb::MemberUpdateResponse> {
+    async fn member_update(
+        &self,
+        _: Request<pb::MemberUpdateRequest>,
+    ) -> GrpcResult<pb::MemberUpdateResponse> {
         Err(Status::permission_denied(NOT_HERE))
     }
 
     async fn member_promote(
         &self,
         _: Request<pb::MemberPromoteRequest>,
-    ) -> Answer<pb::MemberPromoteResponse> {
+    ) -> GrpcResult<pb::MemberPromoteResponse> {
         Err(Status::permission_denied(NOT_HERE))
     }
 }

@@ -1,5 +1,4 @@
-//! etcd's Election service: clients elect a leader among themselves. This has nothing to do with the leader of the
-//! members.
+//! etcd's Election service: leader election among clients. Unrelated to Raft leadership.
 
 use std::pin::Pin;
 
@@ -9,7 +8,7 @@ use store_client::{LeaseId, Revision};
 use tonic::{Request, Response, Status};
 
 use super::authentication::Allow;
-use super::{Answer, Api, error};
+use super::{Api, GrpcResult, error};
 use crate::member::wait_queue::{self, QueueKey};
 
 fn queue_key(leader: Option<pb::LeaderKey>) -> Result<QueueKey, Status> {
@@ -19,9 +18,9 @@ fn queue_key(leader: Option<pb::LeaderKey>) -> Result<QueueKey, Status> {
 
 #[tonic::async_trait]
 impl pb::election_server::Election for Api {
-    /// Answers when the caller leads. If the caller is a candidate already, with the same lease, this changes its
-    /// value.
-    async fn campaign(&self, request: Request<pb::CampaignRequest>) -> Answer<pb::CampaignResponse> {
+    /// Returns once the caller is the leader. If the caller is already a candidate with the same lease,
+    /// updates its value.
+    async fn campaign(&self, request: Request<pb::CampaignRequest>) -> GrpcResult<pb::CampaignResponse> {
         let api = self.authorize(&request, Allow::ByKeys).await?;
         let pb::CampaignRequest { name, lease, value } = request.into_inner();
         let (key, guard) =
@@ -31,7 +30,7 @@ impl pb::election_server::Election for Api {
         Ok(Response::new(pb::CampaignResponse { header: self.header(revision), leader: Some(leader) }))
     }
 
-    async fn proclaim(&self, request: Request<pb::ProclaimRequest>) -> Answer<pb::ProclaimResponse> {
+    async fn proclaim(&self, request: Request<pb::ProclaimRequest>) -> GrpcResult<pb::ProclaimResponse> {
         let api = self.authorize(&request, Allow::ByKeys).await?;
         let request = request.into_inner();
         let key = queue_key(request.leader)?;
@@ -39,7 +38,7 @@ impl pb::election_server::Election for Api {
         Ok(Response::new(pb::ProclaimResponse { header: self.header(revision) }))
     }
 
-    async fn leader(&self, request: Request<pb::LeaderRequest>) -> Answer<pb::LeaderResponse> {
+    async fn leader(&self, request: Request<pb::LeaderRequest>) -> GrpcResult<pb::LeaderResponse> {
         let api = self.authorize(&request, Allow::ByKeys).await?;
         let name = request.into_inner().name;
         let (revision, first) = wait_queue::first(&api.handle, &name).await.map_err(error::status)?;
@@ -50,9 +49,9 @@ impl pb::election_server::Election for Api {
 
     type ObserveStream = Pin<Box<dyn Stream<Item = Result<pb::LeaderResponse, Status>> + Send>>;
 
-    /// Sends each leader and each value, from the present one on. As in etcd, a value that is replaced at once may be
-    /// left out.
-    async fn observe(&self, request: Request<pb::LeaderRequest>) -> Answer<Self::ObserveStream> {
+    /// Streams the current leader and later leaders and values. As in etcd, short-lived values may be
+    /// skipped.
+    async fn observe(&self, request: Request<pb::LeaderRequest>) -> GrpcResult<Self::ObserveStream> {
         let api = self.authorize(&request, Allow::ByKeys).await?.into_owned();
         let name = request.into_inner().name;
         let news = wait_queue::observe(api.handle.clone(), name).map(move |leader| {
@@ -62,7 +61,7 @@ impl pb::election_server::Election for Api {
         Ok(Response::new(Box::pin(news)))
     }
 
-    async fn resign(&self, request: Request<pb::ResignRequest>) -> Answer<pb::ResignResponse> {
+    async fn resign(&self, request: Request<pb::ResignRequest>) -> GrpcResult<pb::ResignResponse> {
         let api = self.authorize(&request, Allow::ByKeys).await?;
         let key = queue_key(request.into_inner().leader)?;
         let revision = key.delete(&api.handle).await.map_err(error::status)?;

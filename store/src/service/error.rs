@@ -1,5 +1,4 @@
-//! Translates errors of the store to gRPC statuses, with the codes and texts of etcd. No other file chooses a code for
-//! them.
+//! The only mapping from store errors to gRPC statuses. Codes and messages match etcd's.
 
 use store_client::remote::{NEWEST_REVISION, OLDEST_REVISION};
 use store_client::{Denial, Error, Outage, Revision, validate};
@@ -8,7 +7,7 @@ use tonic::{Code, Status};
 use crate::history;
 use crate::member::{LEADER_CHANGED, LEADER_LOST, LockError, MembershipError, raft_error};
 
-/// The status that etcd has for an error.
+/// Converts an error to etcd's status for it.
 pub fn status(error: Error) -> Status {
     match error {
         Error::Compacted { oldest } => with_revision(
@@ -45,7 +44,7 @@ pub fn status(error: Error) -> Status {
     }
 }
 
-/// The status for a caller who may not do something, or for a wrong change of users and roles.
+/// Returns the status for an auth failure or an invalid change to users or roles.
 pub fn denied(denial: Denial) -> Status {
     let code = match denial {
         Denial::RootUserMissing
@@ -69,15 +68,15 @@ pub fn denied(denial: Denial) -> Status {
     Status::new(code, format!("etcdserver: {denial}"))
 }
 
-/// The reason that a client is told when its watch ends. For denials etcd sends the error as Go prints it, and its
-/// clients compare that text to find out whether they should log in again.
+/// Returns the cancel reason for a watch. etcd formats auth failures as Go errors, and its clients match that
+/// text to decide whether to log in again.
 pub fn watch_reason(error: Error) -> String {
     let is_denial = matches!(error, Error::Denied(_));
     let status = status(error);
     if is_denial { go_error(&status) } else { status.message().to_owned() }
 }
 
-/// An error as Go prints it.
+/// Formats a status like a Go gRPC error.
 pub fn go_error(status: &Status) -> String {
     let code = match status.code() {
         Code::InvalidArgument => "InvalidArgument",
@@ -88,7 +87,7 @@ pub fn go_error(status: &Status) -> String {
     format!("rpc error: code = {code} desc = {}", status.message())
 }
 
-/// The status for an error of [`history`](crate::history).
+/// Converts a [`history`](crate::history) error to a gRPC status.
 pub fn history(error: history::Error) -> Status {
     let text = format!("kontiki: {error}");
     match error {
@@ -100,33 +99,34 @@ pub fn history(error: history::Error) -> Status {
     }
 }
 
-/// Adds a revision as metadata, for our own client: the protocol of etcd has no field for it.
+/// Attaches a revision as metadata for Kontiki's client, because etcd's protocol has no field for it.
 fn with_revision(mut status: Status, name: &'static str, revision: Revision) -> Status {
     status.metadata_mut().insert(name, revision.0.into());
     status
 }
 
-/// This member knows no leader.
+/// The status for a member that has no leader.
 pub fn no_leader() -> Status {
     Status::unavailable("etcdserver: no leader")
 }
 
-/// This member is a learner, and has to refuse the request.
+/// The status for a request that a learner cannot serve.
 pub fn learner() -> Status {
     Status::failed_precondition("etcdserver: rpc not supported for learner")
 }
 
-/// The request exceeds the limit.
+/// The status for an oversized request.
 pub fn request_too_large() -> Status {
     Status::invalid_argument("etcdserver: request is too large")
 }
 
-/// The request contradicts itself.
+/// The status for an invalid request.
 pub fn invalid(text: &str) -> Status {
     Status::invalid_argument(format!("etcdserver: {text}"))
 }
 
-/// The status for a failed wait for a lock or an election. etcd has no specific code for this and the following errors.
+/// Converts a `Lock` or `Campaign` error to a gRPC status. As in etcd, errors specific to locks and elections
+/// have the code `Unknown`.
 pub fn waiting(error: LockError) -> Status {
     match error {
         LockError::Lost => Status::unknown("mutex: session is expired"),
@@ -134,7 +134,7 @@ pub fn waiting(error: LockError) -> Status {
     }
 }
 
-/// The status for a failed proclamation.
+/// Converts a `Proclaim` error to a gRPC status.
 pub fn proclaiming(error: LockError) -> Status {
     match error {
         LockError::Lost => Status::unknown("election: not leader"),
@@ -142,17 +142,17 @@ pub fn proclaiming(error: LockError) -> Status {
     }
 }
 
-/// Nobody was elected.
+/// The status for an election without a leader.
 pub fn no_elected_leader() -> Status {
     Status::unknown("election: no leader")
 }
 
-/// A proclamation or resignation that does not say whose.
+/// The status for a proclaim or resign request without a leader key.
 pub fn missing_leader_key() -> Status {
     Status::unknown("\"leader\" field must be provided")
 }
 
-/// The status for a change of the members that failed.
+/// The status for a failed membership change.
 pub fn membership(error: MembershipError) -> Status {
     let text = error.to_string();
     match error {
@@ -178,7 +178,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn codes_and_texts_are_etcds() {
+    fn codes_and_messages_match_etcd() {
         let table = [
             (
                 Error::Compacted { oldest: Revision(1) },
@@ -247,7 +247,7 @@ mod tests {
         }
     }
     #[test]
-    fn a_watch_that_is_denied_ends_with_what_go_prints() {
+    fn a_denied_watch_is_canceled_with_a_go_style_error() {
         let reason = watch_reason(Denial::InvalidToken.into());
         assert_eq!(reason, "rpc error: code = Unauthenticated desc = etcdserver: invalid auth token");
         let compacted = watch_reason(Error::Compacted { oldest: Revision(3) });

@@ -1,8 +1,8 @@
-//! Finds the service for a request; without axum's router for the services that are called most: KV, Watch and Lease.
+//! Request routing, with a fast path that bypasses axum for the hottest services: KV, Watch and Lease.
 //!
-//! The router of axum holds services of different types in boxes, and copies several of them for each call. Each layer
-//! and each service also puts the bodies of requests and responses into boxes of its own. That is a twentieth of all
-//! that a put costs. Here a call of KV, Watch or Lease is recognized by its path, and goes to the service directly.
+//! axum's router clones several boxed services per call, and each layer and service boxes the request and
+//! response bodies again. That accounts for 5% of the cost of a put. The fast path matches on the request
+//! path and calls the service directly.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -24,14 +24,14 @@ use super::Api;
 use super::instrumentation::{CountedBody, Instrumented};
 use super::watch::Watches;
 
-/// Finds the service for a request.
+/// Routes requests to services.
 #[derive(Clone)]
 pub struct Router {
     routes: Routes,
     fast_path: Option<FastPath>,
 }
 
-/// The services that are called most, with the same instrumentation as in the routes.
+/// The hottest services, instrumented like their regular routes.
 #[derive(Clone)]
 pub(super) struct FastPath {
     pub kv: Instrumented<KvServer<Api>>,
@@ -45,13 +45,13 @@ impl Router {
         Self { routes: routes.prepare(), fast_path: None }
     }
 
-    /// Serves the requests for these services directly.
+    /// Dispatches requests for the services in `fast_path` directly.
     pub(super) fn with_fast_path(self, fast_path: FastPath) -> Self {
         Self { fast_path: Some(fast_path), ..self }
     }
 
-    /// Answers a request. There is no need to ask the services whether they are ready (`poll_ready`): they always are,
-    /// and queues and their limits come later.
+    /// Dispatches a request. Skips `poll_ready`, because the services are always ready and apply backpressure
+    /// later.
     pub fn call<B>(&self, request: Request<B>) -> ResponseFuture
     where
         B: http_body::Body<Data = Bytes> + Unpin + Send + 'static,
@@ -70,7 +70,7 @@ impl Router {
     }
 }
 
-/// A response to come.
+/// The future returned by the router.
 pub enum ResponseFuture {
     Fast(BoxFuture<'static, Result<Response<CountedBody<Body>>, Infallible>>),
     Routed(BoxFuture<'static, Result<Response<Body>, Infallible>>),
@@ -81,11 +81,11 @@ impl Future for ResponseFuture {
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         match self.get_mut() {
-            Self::Fast(answer) => {
-                answer.as_mut().poll(context).map_ok(|answer| answer.map(ResponseBody::Counted))
+            Self::Fast(response) => {
+                response.as_mut().poll(context).map_ok(|response| response.map(ResponseBody::Counted))
             }
-            Self::Routed(answer) => {
-                answer.as_mut().poll(context).map_ok(|answer| answer.map(ResponseBody::Other))
+            Self::Routed(response) => {
+                response.as_mut().poll(context).map_ok(|response| response.map(ResponseBody::Other))
             }
         }
     }
@@ -132,7 +132,7 @@ impl http_body::Body for ResponseBody {
     }
 }
 
-/// The service in the path of a gRPC call; empty if the path is not one.
+/// Extracts the service name from a gRPC path. Returns an empty string for any other path.
 fn service(path: &str) -> &str {
     let method = path.strip_prefix('/').and_then(|path| path.split_once('/'));
     method.map_or("", |(service, _)| service)

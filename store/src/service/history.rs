@@ -1,5 +1,4 @@
-//! The service `kontiki.store.v1.History`: reads the store as it was, compares two moments, and brings back deleted
-//! keys. etcd has nothing like it.
+//! The `kontiki.store.v1.History` service: historical reads, diffs and undelete. It has no etcd equivalent.
 
 use std::pin::Pin;
 
@@ -12,19 +11,19 @@ use tonic::{Request, Response, Status};
 
 use super::authentication::Allow;
 use super::{Api, convert, error};
-use crate::history::{Diff, Moment, Undelete};
+use crate::history::{Diff, PointInTime, Undelete};
 use crate::mvcc::diff::Difference;
 
-fn moment(moment: Option<pb::Moment>) -> Moment {
-    use pb::moment::Moment as Asked;
+fn moment(moment: Option<pb::Moment>) -> PointInTime {
+    use pb::moment::Moment as ProtoMoment;
     match moment.and_then(|moment| moment.moment) {
-        None => Moment::Revision(0),
-        Some(Asked::Revision(revision)) => Moment::Revision(revision.max(0)),
-        Some(Asked::UnixMs(time)) => Moment::UnixMs(time),
+        None => PointInTime::Revision(0),
+        Some(ProtoMoment::Revision(revision)) => PointInTime::Revision(revision.max(0)),
+        Some(ProtoMoment::UnixMs(time)) => PointInTime::UnixMs(time),
     }
 }
 
-/// As in etcd's ranges, except that a range from the empty key on is everything.
+/// Converts a key range like etcd does, but allows a range to start at the empty key.
 fn keys(key: bytes::Bytes, range_end: bytes::Bytes) -> Result<KeyRange, Status> {
     if key.is_empty() && range_end.is_empty() {
         return Err(error::invalid(store_client::validate::EMPTY_KEY));
@@ -67,9 +66,9 @@ impl pb::history_server::History for Api {
 
     async fn diff(&self, request: Request<pb::DiffRequest>) -> Result<Response<Self::DiffStream>, Status> {
         let api = self.authorize(&request, Allow::ByKeys).await?;
-        let asked = request.into_inner();
-        let keys = keys(asked.key, asked.range_end)?;
-        let diff = api.handle.history().diff(keys, moment(asked.from), moment(asked.to)).await;
+        let requested = request.into_inner();
+        let keys = keys(requested.key, requested.range_end)?;
+        let diff = api.handle.history().diff(keys, moment(requested.from), moment(requested.to)).await;
         let Diff { from, to, pieces } = diff.map_err(error::history)?;
         let first = pb::DiffResponse { from_revision: from.0, to_revision: to.0, differences: Vec::new() };
         let pieces = ReceiverStream::new(pieces).map(move |piece| {
@@ -84,11 +83,11 @@ impl pb::history_server::History for Api {
         request: Request<pb::UndeleteRequest>,
     ) -> Result<Response<pb::UndeleteResponse>, Status> {
         let api = self.authorize(&request, Allow::ByKeys).await?;
-        let asked = request.into_inner();
+        let requested = request.into_inner();
         let ask = Undelete {
-            keys: keys(asked.key, asked.range_end)?,
-            at: asked.at.map(|at| moment(Some(at))),
-            force: asked.force,
+            keys: keys(requested.key, requested.range_end)?,
+            at: requested.at.map(|at| moment(Some(at))),
+            force: requested.force,
         };
         let done = api.handle.history().undelete(ask).await.map_err(error::history)?;
         Ok(Response::new(pb::UndeleteResponse {

@@ -1,9 +1,11 @@
 //! A layer around the services that counts and times calls, and logs slow ones with the reason.
 //!
-//! It also enforces two limits that tonic does not have: a request must arrive within some time, and a large response
-//! is handed over in pieces, so that its memory counts until the client has taken it.
+//! The layer also adds two safeguards that tonic lacks. It enforces a timeout for receiving a request. It
+//! also sends large responses in chunks, so that their memory stays accounted for until the client has read
+//! them.
 //!
-//! It sees the sizes of messages, but not what is in them: keys and values must not get into the log.
+//! The layer sees only the sizes of messages, never their content, because keys and values must not be
+//! logged.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -20,31 +22,31 @@ use tonic::{Code, Status};
 use tower::{Layer, Service};
 use tracing::Instrument;
 
-use crate::limits::{ANSWER_PIECE_BYTES, ANSWER_STEP_BYTES, REQUEST_BODY_TIMEOUT};
+use crate::limits::{REQUEST_BODY_TIMEOUT, RESPONSE_CHUNK_BYTES, RESPONSE_STEP_BYTES};
 use crate::member::Handle;
 use crate::metrics::calls::{Calls, Method};
 use crate::metrics::request_context::{RequestContext, in_context};
 use crate::process::log_throttle::LogThrottle;
 
-/// The layer.
+/// A tower layer that instruments gRPC calls.
 #[derive(Clone)]
 pub struct Instrumentation {
     shared: Arc<Shared>,
 }
 
-/// What all calls share.
+/// State shared by all calls.
 struct Shared {
     handle: Handle,
     calls: Arc<Calls>,
-    /// Bytes that one message of a client may have.
+    /// Maximum size of a client message.
     message_bytes_max: usize,
-    /// Calls that take longer are logged.
+    /// The threshold for logging a slow call.
     slow: Duration,
     slow_log: LogThrottle,
 }
 
 impl Instrumentation {
-    /// A layer for the services of a member, which adds to these counters.
+    /// Creates a layer that records into `calls`.
     pub fn new(handle: &Handle, calls: &Arc<Calls>) -> Self {
         let shared = Shared {
             handle: handle.clone(),
@@ -65,7 +67,7 @@ impl<S> Layer<S> for Instrumentation {
     }
 }
 
-/// A service within the layer.
+/// A service wrapped by the instrumentation layer.
 #[derive(Clone)]
 pub struct Instrumented<S> {
     inner: S,
@@ -88,10 +90,10 @@ where
 
     fn call(&mut self, request: Request<In>) -> Self::Future {
         let Some(method) = self.shared.calls.method(request.uri().path()) else {
-            // Not a method of etcd's protocol: there are no counters for it.
-            let answer = self.inner.call(request.map(|body| CountedBody::new(body, Side::Uncounted(None))));
+            // Methods outside the etcd API have no counters.
+            let response = self.inner.call(request.map(|body| CountedBody::new(body, Side::Uncounted(None))));
             return Box::pin(
-                async move { Ok(answer.await?.map(|body| CountedBody::new(body, Side::Unknown))) },
+                async move { Ok(response.await?.map(|body| CountedBody::new(body, Side::Unknown))) },
             );
         };
         let call = Arc::new(Call {
@@ -104,22 +106,22 @@ where
         });
         method.started.one();
         let span = tracing::debug_span!("call", service = method.service, method = method.name);
-        let end = End { call: call.clone(), code: None };
-        let answer =
+        let end = CompletionGuard { call: call.clone(), code: None };
+        let response =
             self.inner.call(request.map(|body| CountedBody::new(body, Side::Request(call.clone(), None))));
-        let answer = async move {
+        let response = async move {
             let mut end = end;
-            let answer = in_context(call.context.clone(), answer).await?;
-            // An error without a body has its code in the headers.
-            end.read(answer.headers());
-            Ok(answer.map(|body| CountedBody::new(body, Side::Answer(end))))
+            let response = in_context(call.context.clone(), response).await?;
+            // An error response without a body carries its status code in the headers.
+            end.read(response.headers());
+            Ok(response.map(|body| CountedBody::new(body, Side::Response(end))))
         };
-        // A disabled span would cost some time with each poll all the same.
-        if span.is_disabled() { Box::pin(answer) } else { Box::pin(answer.instrument(span)) }
+        // Even a disabled span adds overhead to each poll.
+        if span.is_disabled() { Box::pin(response) } else { Box::pin(response.instrument(span)) }
     }
 }
 
-/// One call.
+/// The state of an in-flight call.
 struct Call {
     method: Arc<Method>,
     begun: Instant,
@@ -138,7 +140,7 @@ impl Call {
         }
     }
 
-    /// Logs what a slow call has waited for.
+    /// Logs a slow call with a breakdown of its wait times.
     fn log_slow(&self, took: Duration, code: Code) {
         let Some(left_out) = self.shared.slow_log.pass() else { return };
         let handle = &self.shared.handle;
@@ -148,7 +150,7 @@ impl Call {
             timed.recent.within(begin, end)
         };
         let (sync, apply) = (of(handle.raft().metrics().syncs()), of(&handle.machine().metrics().applies));
-        // The rest of the time the command was in queues, on the network, or with other members.
+        // The remainder was spent in queues, on the network or on other members.
         let elsewhere = waited.propose.saturating_sub(sync + apply);
         tracing::warn!(
             service = self.method.service,
@@ -156,7 +158,7 @@ impl Call {
             ?code,
             took_ms = took.as_millis(),
             request_bytes = self.received_bytes.load(Ordering::Relaxed),
-            answer_bytes = self.sent_bytes.load(Ordering::Relaxed),
+            response_bytes = self.sent_bytes.load(Ordering::Relaxed),
             revision = handle.revision().0,
             confirm_ms = waited.read_index.as_millis(),
             propose_ms = waited.propose.as_millis(),
@@ -165,18 +167,18 @@ impl Call {
             apply_ms = apply.as_millis(),
             read_ms = waited.read.as_millis(),
             left_out,
-            "a request took long"
+            "request took too long"
         );
     }
 }
 
-/// Counts the end of a call when it is dropped. Without a code the client went away before.
-struct End {
+/// Records a call's completion on drop. A missing code means that the client canceled.
+struct CompletionGuard {
     call: Arc<Call>,
     code: Option<Code>,
 }
 
-impl End {
+impl CompletionGuard {
     fn read(&mut self, headers: &HeaderMap) {
         if let Some(code) = headers.get("grpc-status") {
             self.code = Some(Code::from_bytes(code.as_bytes()));
@@ -184,23 +186,23 @@ impl End {
     }
 }
 
-impl Drop for End {
+impl Drop for CompletionGuard {
     fn drop(&mut self) {
         self.call.ended(self.code.unwrap_or(Code::Cancelled));
     }
 }
 
-/// What a body belongs to.
+/// The role of a body in a call.
 enum Side {
     Request(Arc<Call>, Option<Pin<Box<Sleep>>>),
-    /// A request to a service that is not etcd's. All those take one message.
+    /// A request to a non-etcd service. All of these take a single message.
     Uncounted(Option<Pin<Box<Sleep>>>),
-    Answer(End),
+    Response(CompletionGuard),
     Unknown,
 }
 
-/// Bytes of a large response. Their memory counts as reserved until the last of them is sent, which may be long after
-/// the body has ended.
+/// Data from a large response. Keeps the memory reservation alive until the last byte is sent, which may be
+/// long after the body stream ends.
 struct ReservedBytes(
     Bytes,
     #[expect(dead_code, reason = "it keeps the memory reserved")] Arc<RequestContext>,
@@ -217,8 +219,8 @@ pub struct CountedBody<B> {
     inner: B,
     side: Side,
     messages: Messages,
-    /// What is left of a large frame of a response. It is given to the connection in pieces, because that holds
-    /// everything it was given until the client takes it.
+    /// The remainder of a large response frame. It is passed on in chunks, because the connection buffers
+    /// everything until the client reads it.
     rest: Bytes,
 }
 
@@ -227,15 +229,15 @@ impl<B> CountedBody<B> {
         Self { inner, side, messages: Messages::default(), rest: Bytes::new() }
     }
 
-    /// The next piece of a large frame.
+    /// Takes the next chunk of a large frame.
     fn piece(&mut self) -> Frame<Bytes> {
-        Frame::data(self.rest.split_to(self.rest.len().min(ANSWER_PIECE_BYTES)))
+        Frame::data(self.rest.split_to(self.rest.len().min(RESPONSE_CHUNK_BYTES)))
     }
 
-    /// Counts the messages in a piece of a body. Fails if a message of a client is too long: tonic would say so in
-    /// other words than etcd.
+    /// Counts the messages in a body chunk. Rejects oversized client messages here, because tonic's error
+    /// text differs from etcd's.
     fn count(&mut self, data: &Bytes) -> Result<(), Status> {
-        let (Begun { count, longest }, bytes) = (self.messages.feed(data), data.len() as u64);
+        let (MessageStarts { count, longest }, bytes) = (self.messages.feed(data), data.len() as u64);
         match &self.side {
             Side::Request(call, _) => {
                 call.method.received.more(count);
@@ -247,7 +249,7 @@ impl<B> CountedBody<B> {
                     return Err(Status::resource_exhausted(words));
                 }
             }
-            Side::Answer(End { call, .. }) => {
+            Side::Response(CompletionGuard { call, .. }) => {
                 call.method.sent.more(count);
                 call.sent_bytes.fetch_add(bytes, Ordering::Relaxed);
                 call.shared.calls.sent_bytes.more(bytes);
@@ -257,14 +259,14 @@ impl<B> CountedBody<B> {
         Ok(())
     }
 
-    /// Fails if a request does not arrive in time, or a message of a stream that has begun: what has arrived is held in
-    /// memory.
+    /// Fails if a request, or the rest of a partially received stream message, does not arrive in time.
+    /// Without a timeout, the partial data could stay in memory indefinitely.
     fn check_timeout(&mut self, context: &mut Context<'_>) -> Result<(), Status> {
         let has_begun = self.messages.has_begun();
         let (timeout, is_awaited) = match &mut self.side {
             Side::Request(call, timeout) => (timeout, has_begun || call.method.takes_one_message()),
             Side::Uncounted(timeout) => (timeout, true),
-            Side::Answer(_) | Side::Unknown => return Ok(()),
+            Side::Response(_) | Side::Unknown => return Ok(()),
         };
         if !is_awaited {
             *timeout = None;
@@ -272,7 +274,7 @@ impl<B> CountedBody<B> {
         }
         let timeout = timeout.get_or_insert_with(|| Box::pin(tokio::time::sleep(REQUEST_BODY_TIMEOUT)));
         match timeout.as_mut().poll(context) {
-            Poll::Ready(()) => Err(Status::deadline_exceeded("the request takes too long to arrive")),
+            Poll::Ready(()) => Err(Status::deadline_exceeded("timed out receiving the request")),
             Poll::Pending => Ok(()),
         }
     }
@@ -303,11 +305,13 @@ where
                     if let Err(refusal) = self.count(data) {
                         return Poll::Ready(Some(Err(refusal)));
                     }
-                } else if let (Some(trailers), Side::Answer(end)) = (frame.trailers_ref(), &mut self.side) {
+                } else if let (Some(trailers), Side::Response(end)) = (frame.trailers_ref(), &mut self.side) {
                     end.read(trailers);
                 }
                 match (frame.into_data(), &self.side) {
-                    (Ok(data), Side::Answer(End { call, .. })) if data.len() > ANSWER_STEP_BYTES => {
+                    (Ok(data), Side::Response(CompletionGuard { call, .. }))
+                        if data.len() > RESPONSE_STEP_BYTES =>
+                    {
                         self.rest = Bytes::from_owner(ReservedBytes(data, call.context.clone()));
                         Poll::Ready(Some(Ok(self.piece())))
                     }
@@ -329,35 +333,35 @@ where
     }
 }
 
-/// Finds where messages begin. Each gRPC message has a head of five bytes: a flag and the length.
+/// Tracks message boundaries. Each gRPC message has a five-byte header: a flag and the length.
 #[derive(Default)]
 struct Messages {
-    /// Bytes of the head that have arrived.
+    /// The number of header bytes received.
     head: usize,
     length: u32,
-    /// Bytes of the message that are still to come.
+    /// The remaining bytes of the current message.
     left: usize,
 }
 
 const HEAD_BYTES: usize = 5;
 
-/// The messages that begin in a piece of a body.
+/// The messages that start in a body chunk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Begun {
+struct MessageStarts {
     count: u64,
-    /// Bytes of the longest.
+    /// The length of the largest message.
     longest: usize,
 }
 
 impl Messages {
-    /// Whether a part of a message has arrived, but not all of it.
+    /// Whether a message is partially received.
     fn has_begun(&self) -> bool {
         self.head > 0 || self.left > 0
     }
 
-    /// Reads a piece of the body, and returns the messages that begin in it.
-    fn feed(&mut self, data: &Bytes) -> Begun {
-        let (mut rest, mut begun) = (&data[..], Begun::default());
+    /// Scans a body chunk and returns the messages that start in it.
+    fn feed(&mut self, data: &Bytes) -> MessageStarts {
+        let (mut rest, mut begun) = (&data[..], MessageStarts::default());
         while !rest.is_empty() {
             if self.left > 0 {
                 let some = self.left.min(rest.len());
@@ -372,7 +376,7 @@ impl Messages {
             self.head += 1;
             if self.head == HEAD_BYTES {
                 let length = self.length as usize;
-                begun = Begun { count: begun.count + 1, longest: begun.longest.max(length) };
+                begun = MessageStarts { count: begun.count + 1, longest: begun.longest.max(length) };
                 *self = Self { left: length, ..Self::default() };
             }
         }
@@ -385,7 +389,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_are_counted_in_whatever_pieces_they_come() {
+    fn messages_are_counted_regardless_of_chunking() {
         let mut stream = Vec::new();
         for length in [0_u32, 1, 300, 70_000] {
             stream.push(0);
@@ -395,11 +399,11 @@ mod tests {
         for size in [1, 2, 3, 5, 7, 1000, stream.len()] {
             let mut messages = Messages::default();
             let begun = stream.chunks(size).map(|piece| messages.feed(&Bytes::copy_from_slice(piece)));
-            let begun = begun.reduce(|all, some| Begun {
+            let begun = begun.reduce(|all, some| MessageStarts {
                 count: all.count + some.count,
                 longest: all.longest.max(some.longest),
             });
-            assert_eq!(begun, Some(Begun { count: 4, longest: 70_000 }), "in pieces of {size}");
+            assert_eq!(begun, Some(MessageStarts { count: 4, longest: 70_000 }), "in pieces of {size}");
         }
     }
 }

@@ -10,7 +10,7 @@ use store_client::{Error, KeyRange, Kv, Op, OpResult, Range, Revision, Txn, TxnR
 use tonic::{Request, Response, Status};
 
 use super::authentication::Allow;
-use super::{Answer, Api, convert, error};
+use super::{Api, GrpcResult, convert, error};
 use crate::limits::RANGE_STREAM_KEYS;
 
 impl Api {
@@ -32,12 +32,12 @@ fn only(result: TxnResult) -> (Revision, Option<OpResult>) {
 }
 
 fn mismatch() -> Status {
-    error::status(Error::Internal("a transaction was answered with the result of another".to_owned()))
+    error::status(Error::Internal("the transaction result does not match the request".to_owned()))
 }
 
 #[tonic::async_trait]
 impl pb::kv_server::Kv for Api {
-    async fn range(&self, request: Request<pb::RangeRequest>) -> Answer<pb::RangeResponse> {
+    async fn range(&self, request: Request<pb::RangeRequest>) -> GrpcResult<pb::RangeResponse> {
         let api = self.authorize_if_local(&request, Allow::ByKeys, request.get_ref().serializable).await?;
         let (range, shaping) = convert::range(request.into_inner())?;
         let mut result = api.handle.range(range).await.map_err(error::status)?;
@@ -49,7 +49,7 @@ impl pb::kv_server::Kv for Api {
 
     type RangeStreamStream = Pin<Box<dyn Stream<Item = Result<pb::RangeStreamResponse, Status>> + Send>>;
 
-    async fn range_stream(&self, request: Request<pb::RangeRequest>) -> Answer<Self::RangeStreamStream> {
+    async fn range_stream(&self, request: Request<pb::RangeRequest>) -> GrpcResult<Self::RangeStreamStream> {
         let local = request.get_ref().serializable;
         let api = self.authorize_if_local(&request, Allow::ByKeys, local).await?.into_owned();
         let (range, shaping) = convert::range(request.into_inner())?;
@@ -64,7 +64,7 @@ impl pb::kv_server::Kv for Api {
         Ok(Response::new(Box::pin(pages)))
     }
 
-    async fn put(&self, request: Request<pb::PutRequest>) -> Answer<pb::PutResponse> {
+    async fn put(&self, request: Request<pb::PutRequest>) -> GrpcResult<pb::PutResponse> {
         let api = self.authorize(&request, Allow::ByKeys).await?;
         let request = request.into_inner();
         api.check_size(&request)?;
@@ -80,7 +80,7 @@ impl pb::kv_server::Kv for Api {
     async fn delete_range(
         &self,
         request: Request<pb::DeleteRangeRequest>,
-    ) -> Answer<pb::DeleteRangeResponse> {
+    ) -> GrpcResult<pb::DeleteRangeResponse> {
         let api = self.authorize(&request, Allow::ByKeys).await?;
         match only(api.run_one(convert::delete(request.into_inner())?).await?) {
             (revision, Some(OpResult::Delete { deleted, prev_kvs })) => {
@@ -94,7 +94,7 @@ impl pb::kv_server::Kv for Api {
         }
     }
 
-    async fn txn(&self, request: Request<pb::TxnRequest>) -> Answer<pb::TxnResponse> {
+    async fn txn(&self, request: Request<pb::TxnRequest>) -> GrpcResult<pb::TxnResponse> {
         let api = self.authorize(&request, Allow::ByKeys).await?;
         let request = request.into_inner();
         self.check_size(&request)?;
@@ -103,7 +103,7 @@ impl pb::kv_server::Kv for Api {
         Ok(Response::new(convert::txn_response(self.header(result.revision), result, &shaping)))
     }
 
-    async fn compact(&self, request: Request<pb::CompactionRequest>) -> Answer<pb::CompactionResponse> {
+    async fn compact(&self, request: Request<pb::CompactionRequest>) -> GrpcResult<pb::CompactionResponse> {
         let api = self.authorize(&request, Allow::Root).await?;
         let pb::CompactionRequest { revision, physical } = request.into_inner();
         api.handle.compact(Revision(revision)).await.map_err(error::status)?;
@@ -114,12 +114,13 @@ impl pb::kv_server::Kv for Api {
     }
 }
 
-/// The part of a range that is still to be streamed. All messages merged are the answer to the request, so only the
-/// last one has a header and the count.
+/// The remainder of a streamed range. The messages merge into one response, so only the last has the header
+/// and the count.
 struct StreamedRange {
     api: Api,
     range: Range,
-    /// The revision at which all pages are read, and the revision for the header. `None` before the first page.
+    /// The revision at which all pages are read, and the revision for the header. `None` before the first
+    /// page.
     pinned: Option<(Revision, Revision)>,
     count: i64,
 }
@@ -127,18 +128,19 @@ struct StreamedRange {
 impl StreamedRange {
     async fn page(mut self) -> Result<(pb::RangeStreamResponse, Option<Self>), Status> {
         let left = if self.range.limit == 0 { usize::MAX } else { self.range.limit };
-        let asked = Range {
+        let requested = Range {
             limit: left.min(RANGE_STREAM_KEYS),
-            // The first page has made sure that this member is not behind.
+            // The first page already ensured that this member is up to date.
             serializable: self.range.serializable || self.pinned.is_some(),
             revision: self.pinned.map_or(self.range.revision, |(at, _)| at),
             ..self.range.clone()
         };
         if self.range.count_only {
-            let result = self.api.handle.range(Range { limit: 0, ..asked }).await.map_err(error::status)?;
+            let result =
+                self.api.handle.range(Range { limit: 0, ..requested }).await.map_err(error::status)?;
             return Ok((streamed(convert::range_response(self.api.header(result.revision), result)), None));
         }
-        let mut result = self.api.handle.range_page(asked.clone()).await.map_err(error::status)?;
+        let mut result = self.api.handle.range_page(requested.clone()).await.map_err(error::status)?;
         let named = Some(self.range.revision).filter(|named| named.0 > 0);
         let (at, now) = *self.pinned.get_or_insert((named.unwrap_or(result.revision), result.revision));
         self.count += result.count;
@@ -160,7 +162,7 @@ impl StreamedRange {
                 count_only: true,
                 limit: 0,
                 serializable: true,
-                ..asked
+                ..requested
             };
             self.count += self.api.handle.range(uncounted).await.map_err(error::status)?.count;
         }
@@ -173,7 +175,7 @@ fn streamed(page: pb::RangeResponse) -> pb::RangeStreamResponse {
     pb::RangeStreamResponse { range_response: Some(page) }
 }
 
-/// The part of a range that comes after a key in it.
+/// Returns the remainder of the range `keys` after `key`.
 fn after(keys: &KeyRange, key: &[u8]) -> KeyRange {
     let mut start = BytesMut::with_capacity(key.len() + 1);
     start.put_slice(key);

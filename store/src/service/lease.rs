@@ -9,17 +9,17 @@ use store_client::{Error, Kv, LeaseId};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::authentication::{Allow, leader_lost, needs_leader};
-use super::{Answer, Api, error};
+use super::{Api, GrpcResult, error};
 use crate::limits::KEEP_ALIVES_PER_STREAM;
 
 impl Api {
     async fn renew(&self, id: i64) -> Result<pb::LeaseKeepAliveResponse, Status> {
-        // The header is made before the renewal. If the lease has ended, its revision must not be newer than the one
-        // that deleted the keys.
+        // Build the header before the renewal. If the lease is then revoked, the header must not be newer
+        // than the revision that deleted its keys.
         let header = self.header_now();
         let ttl = match self.handle.lease_keep_alive(LeaseId(id)).await {
             Ok(lease) => lease.ttl_s,
-            // This is how etcd says that a lease does not exist.
+            // etcd reports a missing lease as a TTL of 0.
             Err(Error::LeaseNotFound) => 0,
             Err(error) => return Err(error::status(error)),
         };
@@ -29,7 +29,10 @@ impl Api {
 
 #[tonic::async_trait]
 impl pb::lease_server::Lease for Api {
-    async fn lease_grant(&self, request: Request<pb::LeaseGrantRequest>) -> Answer<pb::LeaseGrantResponse> {
+    async fn lease_grant(
+        &self,
+        request: Request<pb::LeaseGrantRequest>,
+    ) -> GrpcResult<pb::LeaseGrantResponse> {
         let api = self.authorize(&request, Allow::AnyUser).await?;
         let request = request.into_inner();
         let lease = api.handle.lease_grant(LeaseId(request.id), request.ttl).await.map_err(error::status)?;
@@ -44,7 +47,7 @@ impl pb::lease_server::Lease for Api {
     async fn lease_revoke(
         &self,
         request: Request<pb::LeaseRevokeRequest>,
-    ) -> Answer<pb::LeaseRevokeResponse> {
+    ) -> GrpcResult<pb::LeaseRevokeResponse> {
         let api = self.authorize(&request, Allow::ByKeys).await?;
         let id = LeaseId(request.into_inner().id);
         let revision = api.handle.lease_revoke(id).await.map_err(error::status)?;
@@ -57,7 +60,7 @@ impl pb::lease_server::Lease for Api {
     async fn lease_keep_alive(
         &self,
         request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
-    ) -> Answer<Self::LeaseKeepAliveStream> {
+    ) -> GrpcResult<Self::LeaseKeepAliveStream> {
         if self.handle.raft().is_learner() {
             return Err(error::learner());
         }
@@ -66,7 +69,7 @@ impl pb::lease_server::Lease for Api {
             return Err(error::no_leader());
         }
         let caller = Arc::new((self.clone(), self.credentials(&request)));
-        let answers = request
+        let responses = request
             .into_inner()
             .map(move |request| {
                 let caller = caller.clone();
@@ -74,25 +77,25 @@ impl pb::lease_server::Lease for Api {
             })
             .buffered(KEEP_ALIVES_PER_STREAM);
         if !needs_leader {
-            return Ok(Response::new(Box::pin(answers)));
+            return Ok(Response::new(Box::pin(responses)));
         }
         // The client has to renew its lease in time, and should use another member if this one has no leader.
         let lost = Box::pin(leader_lost(self.handle.clone()));
-        let answers = stream::unfold(Some((Box::pin(answers), lost)), |state| async move {
-            let (mut answers, mut lost) = state?;
+        let responses = stream::unfold(Some((Box::pin(responses), lost)), |state| async move {
+            let (mut responses, mut lost) = state?;
             tokio::select! {
                 biased;
-                answer = answers.next() => Some((answer?, Some((answers, lost)))),
+                response = responses.next() => Some((response?, Some((responses, lost)))),
                 ended = &mut lost => ended.is_ok().then(|| (Err(error::no_leader()), None)),
             }
         });
-        Ok(Response::new(Box::pin(answers)))
+        Ok(Response::new(Box::pin(responses)))
     }
 
     async fn lease_time_to_live(
         &self,
         request: Request<pb::LeaseTimeToLiveRequest>,
-    ) -> Answer<pb::LeaseTimeToLiveResponse> {
+    ) -> GrpcResult<pb::LeaseTimeToLiveResponse> {
         let api = self.authorize(&request, Allow::AnyUser).await?;
         let request = request.into_inner();
         let lease =
@@ -109,7 +112,7 @@ impl pb::lease_server::Lease for Api {
     async fn lease_leases(
         &self,
         request: Request<pb::LeaseLeasesRequest>,
-    ) -> Answer<pb::LeaseLeasesResponse> {
+    ) -> GrpcResult<pb::LeaseLeasesResponse> {
         let api = self.authorize(&request, Allow::ByKeys).await?;
         let leases = api.handle.leases().list().await.map_err(error::status)?;
         Ok(Response::new(pb::LeaseLeasesResponse {

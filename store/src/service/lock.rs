@@ -1,4 +1,4 @@
-//! etcd's Lock service: locks that a client holds until it unlocks them or its lease ends.
+//! etcd's Lock service: locks that a client holds until it unlocks them or its lease expires.
 
 use bytes::Bytes;
 use proto::etcd::v3lockpb as pb;
@@ -6,13 +6,14 @@ use store_client::{Kv, LeaseId, Op, Txn};
 use tonic::{Request, Response};
 
 use super::authentication::Allow;
-use super::{Answer, Api, error};
+use super::{Api, GrpcResult, error};
 use crate::member::wait_queue::QueueKey;
 
 #[tonic::async_trait]
 impl pb::lock_server::Lock for Api {
-    /// Answers when the lock is held. It is held until the key is deleted, by an unlock or by the end of its lease.
-    async fn lock(&self, request: Request<pb::LockRequest>) -> Answer<pb::LockResponse> {
+    /// Returns once the lock is acquired. The lock is held until its key is deleted, either by `Unlock` or
+    /// because its lease ends.
+    async fn lock(&self, request: Request<pb::LockRequest>) -> GrpcResult<pb::LockResponse> {
         let api = self.authorize(&request, Allow::ByKeys).await?;
         let request = request.into_inner();
         let lease = LeaseId(request.lease);
@@ -22,7 +23,7 @@ impl pb::lock_server::Lock for Api {
         Ok(Response::new(pb::LockResponse { header: self.header(revision), key: key.key }))
     }
 
-    async fn unlock(&self, request: Request<pb::UnlockRequest>) -> Answer<pb::UnlockResponse> {
+    async fn unlock(&self, request: Request<pb::UnlockRequest>) -> GrpcResult<pb::UnlockResponse> {
         let api = self.authorize(&request, Allow::ByKeys).await?;
         let delete = Op::delete(request.into_inner().key);
         let txn = Txn { success: vec![delete], ..Txn::default() };

@@ -21,11 +21,12 @@ fn alarm_member((member_id, alarm): (u64, u8)) -> pb::AlarmMember {
 
 #[tonic::async_trait]
 impl pb::maintenance_server::Maintenance for Api {
-    /// Unlike in etcd, alarms end by themselves once their cause is gone, and come back if it is not.
+    /// Lists, raises or clears alarms. Unlike in etcd, an automatic alarm clears itself once its cause is
+    /// gone. If it is cleared manually while the cause persists, it is raised again.
     async fn alarm(&self, request: Request<pb::AlarmRequest>) -> Result<Response<pb::AlarmResponse>, Status> {
         use pb::alarm_request::AlarmAction;
-        let only_asks = request.get_ref().action == i32::from(AlarmAction::Get);
-        let api = self.authorize(&request, if only_asks { Allow::AnyUser } else { Allow::Root }).await?;
+        let is_get = request.get_ref().action == i32::from(AlarmAction::Get);
+        let api = self.authorize(&request, if is_get { Allow::AnyUser } else { Allow::Root }).await?;
         let pb::AlarmRequest { action, member_id, alarm } = request.into_inner();
         let kind = u8::try_from(alarm).unwrap_or(u8::MAX);
         let known = [alarms::NO_SPACE, alarms::CORRUPT].contains(&kind);
@@ -46,7 +47,7 @@ impl pb::maintenance_server::Maintenance for Api {
                     api.handle.maintenance().end_alarm(member_id, kind).await.map_err(error::status)?;
                 if ended { vec![(member_id, kind)] } else { Vec::new() }
             }
-            // etcd ignores kinds and actions that it does not know.
+            // etcd ignores unknown alarm types and actions.
             Ok(AlarmAction::Activate | AlarmAction::Deactivate) | Err(_) => Vec::new(),
         };
         let alarms = concerned.into_iter().map(alarm_member).collect();
@@ -81,13 +82,12 @@ impl pb::maintenance_server::Maintenance for Api {
             is_learner: status.members.get(&status.id).is_some_and(|(_, voter)| !voter),
             storage_version: ETCD_VERSION.to_owned(),
             db_size_quota: i64::try_from(self.handle.maintenance().quota_bytes()).unwrap_or(i64::MAX),
-            // Clients in Go read it without checking whether it is there.
+            // Go clients dereference this field without a nil check.
             downgrade_info: Some(pb::DowngradeInfo::default()),
         }))
     }
 
-    /// There is nothing to do: compacted revisions free their space by themselves. As in etcd, the answer has no
-    /// header.
+    /// A no-op, because compaction reclaims space automatically. As in etcd, the response has no header.
     async fn defragment(
         &self,
         request: Request<pb::DefragmentRequest>,
@@ -107,9 +107,9 @@ impl pb::maintenance_server::Maintenance for Api {
         request: Request<pb::HashKvRequest>,
     ) -> Result<Response<pb::HashKvResponse>, Status> {
         self.authorize(&request, Allow::Root).await?;
-        let asked = Revision(request.into_inner().revision);
+        let requested = Revision(request.into_inner().revision);
         let (hash, compacted, revision) =
-            self.handle.maintenance().hash(asked).await.map_err(error::status)?;
+            self.handle.maintenance().hash(requested).await.map_err(error::status)?;
         Ok(Response::new(pb::HashKvResponse {
             header: self.header_now(),
             hash,
@@ -121,7 +121,7 @@ impl pb::maintenance_server::Maintenance for Api {
 
     type SnapshotStream = Pin<Box<dyn Stream<Item = Result<pb::SnapshotResponse, Status>> + Send>>;
 
-    /// Sends a snapshot in the format of etcd; or an [image](crate::backup::image), if the client asks for that.
+    /// Streams a snapshot in etcd's format, or an [image](crate::backup::image) if the client requests one.
     async fn snapshot(
         &self,
         request: Request<pb::SnapshotRequest>,
@@ -135,7 +135,7 @@ impl pb::maintenance_server::Maintenance for Api {
         let responses = pieces.map(|piece| {
             let (blob, remaining_bytes) = piece.map_err(error::status)?;
             let version = ETCD_VERSION.to_owned();
-            // As in etcd, without a header.
+            // As in etcd, the responses have no header.
             Ok(pb::SnapshotResponse { header: None, remaining_bytes, blob, version })
         });
         Ok(Response::new(Box::pin(responses)))
@@ -155,8 +155,8 @@ impl pb::maintenance_server::Maintenance for Api {
         Ok(Response::new(pb::MoveLeaderResponse { header: self.header_now() }))
     }
 
-    /// There is no older version of the API to go back to. See [`level`](crate::level) for how members of different
-    /// versions work together.
+    /// Unsupported, because there is no older API version. See [`level`](crate::level) for mixed-version
+    /// clusters.
     async fn downgrade(
         &self,
         request: Request<pb::DowngradeRequest>,
@@ -164,7 +164,7 @@ impl pb::maintenance_server::Maintenance for Api {
         self.authorize(&request, Allow::Root).await?;
         let request = request.into_inner();
         match request.action() {
-            // In etcd, too, this succeeds if there is nothing to cancel.
+            // As in etcd, this succeeds even if there is nothing to cancel.
             DowngradeAction::Cancel => Ok(Response::new(pb::DowngradeResponse {
                 header: self.header_now(),
                 version: ETCD_CLUSTER_VERSION.to_owned(),
@@ -177,7 +177,7 @@ impl pb::maintenance_server::Maintenance for Api {
     }
 }
 
-/// Whether a text is a version: two or three numbers.
+/// Whether a string consists of two or three dot-separated numbers.
 fn is_version(text: &str) -> bool {
     let parts: Vec<_> = text.split('.').collect();
     (2..=3).contains(&parts.len()) && parts.iter().all(|part| part.parse::<u32>().is_ok())

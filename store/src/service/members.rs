@@ -1,17 +1,16 @@
-//! The service `kontiki.store.v1.Members`: what members ask each other, apart from Raft's own messages. Clients cannot
-//! reach it.
+//! The `kontiki.store.v1.Members` service: peer RPCs other than Raft messages. Not exposed to clients.
 
 use proto::store as pb;
 use raft::MemberId;
 use tonic::{Request, Response, Status};
 
-use super::{Answer, Api, error};
+use super::{Api, GrpcResult, error};
 use crate::member::Verdict;
 use crate::member::background::reverted_logs::LAST_INDEX;
 use crate::mvcc::Revisions;
 
 impl Api {
-    /// Refuses members of other clusters, which may have used the same address before.
+    /// Rejects requests from another cluster, which may previously have had a member at this address.
     fn check_cluster(&self, cluster_id: u64) -> Result<(), Status> {
         if cluster_id == self.handle.cluster_id() {
             return Ok(());
@@ -22,33 +21,33 @@ impl Api {
 
 #[tonic::async_trait]
 impl pb::members_server::Members for Api {
-    async fn level(&self, request: Request<pb::LevelRequest>) -> Answer<pb::LevelResponse> {
+    async fn level(&self, request: Request<pb::LevelRequest>) -> GrpcResult<pb::LevelResponse> {
         self.check_cluster(request.into_inner().cluster_id)?;
         let mut response = Response::new(pb::LevelResponse { known: self.handle.machine().known_level().0 });
         response.metadata_mut().insert(LAST_INDEX, self.handle.raft().status().last_index.0.into());
         Ok(response)
     }
 
-    async fn state_hash(&self, request: Request<pb::StateHashRequest>) -> Answer<pb::StateHashResponse> {
+    async fn state_hash(&self, request: Request<pb::StateHashRequest>) -> GrpcResult<pb::StateHashResponse> {
         let pb::StateHashRequest { cluster_id, compacted, revision } = request.into_inner();
         self.check_cluster(cluster_id)?;
         let hash = self.handle.maintenance().hash_for_check(Revisions { current: revision, compacted }).await;
         Ok(Response::new(pb::StateHashResponse { hash: hash.map_err(error::status)? }))
     }
 
-    async fn verdict(&self, request: Request<pb::VerdictRequest>) -> Answer<pb::VerdictResponse> {
-        let told = request.into_inner();
-        self.check_cluster(told.cluster_id)?;
+    async fn verdict(&self, request: Request<pb::VerdictRequest>) -> GrpcResult<pb::VerdictResponse> {
+        let message = request.into_inner();
+        self.check_cluster(message.cluster_id)?;
         let verdict = Verdict {
-            hash: told.agreed.then_some(told.hash),
-            corrupt: told.corrupt.into_iter().map(MemberId).collect(),
+            hash: message.agreed.then_some(message.hash),
+            corrupt: message.corrupt.into_iter().map(MemberId).collect(),
         };
-        let revisions = Revisions { current: told.revision, compacted: told.compacted };
+        let revisions = Revisions { current: message.revision, compacted: message.compacted };
         self.handle.maintenance().accept_verdict(revisions, &verdict);
         Ok(Response::new(pb::VerdictResponse {}))
     }
 
-    async fn replace(&self, request: Request<pb::ReplaceRequest>) -> Answer<pb::ReplaceResponse> {
+    async fn replace(&self, request: Request<pb::ReplaceRequest>) -> GrpcResult<pb::ReplaceResponse> {
         let pb::ReplaceRequest { cluster_id, member, peer_url } = request.into_inner();
         self.check_cluster(cluster_id)?;
         let new = self.handle.members().replace(MemberId(member), peer_url).await;

@@ -1,17 +1,17 @@
-//! The etcd v3 gRPC API of a member, and what it answers over plain HTTP.
+//! A member's etcd v3 gRPC API and plain HTTP endpoints.
 //!
 //! | files | serve |
 //! |---|---|
 //! | `kv`, `watch`, `lease`, `cluster`, `maintenance`, `auth`, `lock`, `election` | the services of etcd |
-//! | `history` | our own service for the past |
-//! | `members` | what the other members ask |
+//! | `history` | Kontiki's History service |
+//! | `members` | peer RPCs |
 //! | `http_endpoints` | health, metrics, version, and the same API as JSON |
 //!
-//! Each of these files translates the requests of one service to calls of the [`Handle`], and the results back. They
-//! decide nothing about data. `authentication` finds out who sends a request, and `error` chooses the texts and
-//! codes of errors, which etcd's clients compare word by word.
+//! Each file translates one service's requests to [`Handle`] calls and converts the results, with no logic of
+//! its own. `authentication` identifies the caller, and `error` chooses the error codes and messages, which
+//! etcd clients match verbatim.
 //!
-//! Downgrades are not served, because members can go back to an older version without them: see
+//! The downgrade API is unsupported, because members can be rolled back without it; see
 //! [`level`](crate::level).
 
 mod auth;
@@ -49,14 +49,14 @@ pub use http_endpoints::json_paths;
 use instrumentation::Instrumentation;
 use watch::Watches;
 
-/// The version of etcd whose API this is. Clients decide by it which calls they may use.
+/// The etcd version whose API is implemented. Clients use it for feature detection.
 pub const ETCD_VERSION: &str = "3.6.0";
 
-/// The same without the patch number, as etcd tells the version of a cluster.
+/// The reported cluster version: [`ETCD_VERSION`] without the patch number, as in etcd.
 pub const ETCD_CLUSTER_VERSION: &str = "3.6";
 
 /// The result of a gRPC call.
-type Answer<T> = Result<tonic::Response<T>, tonic::Status>;
+type GrpcResult<T> = Result<tonic::Response<T>, tonic::Status>;
 
 /// The services of a member.
 pub struct Services {
@@ -67,22 +67,22 @@ pub struct Services {
 }
 
 impl Services {
-    /// Makes the services of a member.
+    /// Creates the services of a member.
     pub fn new(handle: &Handle) -> Self {
         Self {
             handle: handle.clone(),
             calls: Arc::new(Calls::new(&protocol())),
-            // Clients are nobody until they say who they are.
+            // Clients are anonymous until they authenticate.
             clients: Api {
-                handle: handle.acting_for(Caller::Nobody),
+                handle: handle.acting_for(Caller::Anonymous),
                 certificates_name_users: handle.options().certificates_name_users(),
             },
-            // Other members are trusted: they have proved by their certificates who they are.
+            // Peers are trusted, because their certificates authenticate them.
             peers: Api { handle: handle.clone(), certificates_name_users: false },
         }
     }
 
-    /// Adds to `routes` what other members ask.
+    /// Adds the peer services to `routes`.
     pub fn for_peers(&self, routes: Routes) -> Routes {
         let cluster = cluster::ReadOnly(self.peers.clone());
         routes
@@ -90,7 +90,7 @@ impl Services {
             .add_service(MembersServer::new(self.peers.clone()))
     }
 
-    /// Everything for clients.
+    /// Returns all client-facing routes.
     pub fn for_clients(&self) -> Routes {
         let api = &self.clients;
         let services = Routes::new(kv_server(api))
@@ -101,7 +101,7 @@ impl Services {
             .add_service(HistoryServer::new(api.clone()))
             .add_service(v3lockpb::lock_server::LockServer::new(api.clone()))
             .add_service(v3electionpb::election_server::ElectionServer::new(api.clone()))
-            // A member that answers at all is up. Whether it is ready, /readyz says.
+            // Always reports serving, as a liveness check. Use /readyz for readiness.
             .add_service(tonic_health::server::health_reporter().1)
             .add_service(pb::cluster_server::ClusterServer::new(api.clone()));
         let options = self.handle.options();
@@ -112,18 +112,18 @@ impl Services {
         Routes::from(http_endpoints::add(router, &self.handle, &self.calls))
     }
 
-    /// Health, version and metrics alone.
+    /// Returns only the health, version and metrics routes.
     pub fn http_endpoints(&self) -> Routes {
         let nothing = Routes::default().into_axum_router();
         Routes::from(http_endpoints::add(nothing, &self.handle, &self.calls))
     }
 
-    /// Serves routes as they are.
+    /// Creates a router without a fast path.
     pub fn router(&self, routes: Routes) -> Router {
         Router::new(routes)
     }
 
-    /// Serves the routes for clients, with a shorter way to the services that are called most.
+    /// Creates the client router, with a fast path for the hottest services.
     pub fn client_router(&self, routes: Routes) -> Router {
         let (api, instrumentation) = (&self.clients, self.instrumentation());
         Router::new(routes).with_fast_path(fast_path::FastPath {
@@ -143,7 +143,7 @@ fn kv_server(api: &Api) -> pb::kv_server::KvServer<Api> {
 }
 
 fn watch_server(api: &Api) -> Watches {
-    // Every key that was put can be watched, so the same limit holds.
+    // Any key that can be written must be watchable, so watches use the same message size limit as puts.
     Watches::new(api, message_bytes_max(&api.handle))
 }
 
@@ -151,26 +151,27 @@ fn lease_server(api: &Api) -> pb::lease_server::LeaseServer<Api> {
     pb::lease_server::LeaseServer::new(api.clone()).max_decoding_message_size(LEASE_REQUEST_BYTES_MAX)
 }
 
-/// Bytes of the longest message with keys.
+/// Returns the maximum size of a KV or Watch request message.
 fn message_bytes_max(handle: &Handle) -> usize {
     handle.options().request_bytes_max.saturating_add(GRPC_OVERHEAD_BYTES)
 }
 
-/// Descriptions of all messages and services of etcd's protocol.
+/// Returns the descriptors of all messages and services in etcd's protocol.
 pub(crate) fn protocol() -> DescriptorPool {
-    DescriptorPool::decode(proto::etcd::DESCRIPTORS).expect("the build has made them")
+    DescriptorPool::decode(proto::etcd::DESCRIPTORS).expect("the generated descriptors are valid")
 }
 
-/// Implements the gRPC services. For each request there is one that acts for the sender: see `authentication`.
+/// Implements the gRPC services. Each request uses an instance that acts for its caller; see
+/// `authentication`.
 #[derive(Clone)]
 pub struct Api {
     handle: Handle,
-    /// Clients must show certificates, and the common name is the name of a user.
+    /// Whether client certificates are required and their common names are used as user names.
     certificates_name_users: bool,
 }
 
 impl Api {
-    /// The header of an answer at a revision.
+    /// Builds a response header for a revision.
     fn header(&self, revision: Revision) -> Option<pb::ResponseHeader> {
         Some(pb::ResponseHeader {
             cluster_id: self.handle.cluster_id(),
@@ -180,7 +181,7 @@ impl Api {
         })
     }
 
-    /// The header of an answer that has no revision of its own.
+    /// Builds a response header with the current revision.
     fn header_now(&self) -> Option<pb::ResponseHeader> {
         self.header(self.handle.revision())
     }

@@ -1,10 +1,11 @@
 //! Finds the watchers of a key.
 //!
-//! Nearly all watchers watch a single key or a prefix. Those are found by hashing: one look-up for the key, and one for
-//! each length of prefix in use. Other ranges are compared one by one, as far as they begin before the key.
+//! Nearly all watchers watch a single key or a prefix. Finding those that match a changed key takes one hash
+//! lookup for the key and one per prefix length in use. Other ranges that start at or before the key are
+//! checked linearly.
 //!
-//! A member may have a hundred thousand watchers, so keys are not stored twice: the watchers of one key are a group,
-//! and are found by the key that the first of them has.
+//! A member may have 100,000 watchers, so keys are not stored twice: watchers of the same key form a group
+//! that is indexed by its first watcher's key.
 
 #![expect(clippy::mutable_key_type, reason = "the keys of a watcher never change")]
 
@@ -25,7 +26,7 @@ pub(super) struct Index {
     ranges: BTreeSet<Group>,
 }
 
-/// Watchers whose ranges have the same shape and the same first key. Mostly there is one, which takes no allocation.
+/// Watchers with the same range shape and start key. The common case of one watcher needs no allocation.
 #[derive(Debug)]
 enum Group {
     One(Arc<Watcher>),
@@ -56,7 +57,7 @@ impl Group {
         }
     }
 
-    /// The group without a watcher; `None` if nobody is left.
+    /// Removes a watcher from the group. Returns `None` if the group becomes empty.
     fn without(self, watcher: &Arc<Watcher>) -> Option<Self> {
         match self {
             Self::One(only) => (!Arc::ptr_eq(&only, watcher)).then_some(Self::One(only)),
@@ -136,7 +137,7 @@ impl Index {
         }
     }
 
-    /// Calls `notify` with each watcher of a key, once.
+    /// Calls `notify` once for each watcher of `key`.
     pub(super) fn for_each_watcher_of<'a>(&'a self, key: &[u8], mut notify: impl FnMut(&'a Arc<Watcher>)) {
         self.keys.get(key).into_iter().flat_map(Group::watchers).for_each(&mut notify);
         for (length, same_length) in &self.prefixes {
@@ -175,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_watchers_of_a_key_are_those_whose_range_has_it() {
+    fn a_key_matches_watchers_whose_range_contains_it() {
         let ranges = [
             KeyRange::Key("a/b".into()),
             KeyRange::prefix("a/"),
@@ -184,11 +185,11 @@ mod tests {
             KeyRange::From("b".into()),
             KeyRange::Interval { start: "a/a".into(), end: "a/c".into() },
             KeyRange::prefix(vec![0xff]),
-            // Watched by several.
+            // Ranges with several watchers.
             KeyRange::Key("a/b".into()),
             KeyRange::prefix("a/"),
             KeyRange::Key("a/b".into()),
-            // From the same key on.
+            // Ranges with the same start key.
             KeyRange::Interval { start: "a/a".into(), end: "a/b".into() },
             KeyRange::From("a/a".into()),
         ];

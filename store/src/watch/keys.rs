@@ -1,10 +1,10 @@
-//! The range of keys that a watcher watches, in little memory: a member may have a hundred thousand watchers.
+//! A compact representation of a watched key range, because a member may have 100,000 watchers.
 
 use bytes::Bytes;
 use store_client::KeyRange;
 
-/// A range of keys in memory of its own. The range that a client sent is a slice of its message, and would keep all of
-/// that in memory.
+/// An owned copy of a key range. The original range points into the client's request buffer, so keeping it
+/// would keep the whole request in memory.
 #[derive(Debug)]
 pub(super) struct Keys {
     /// The first key, followed by the end of the range if it has one.
@@ -14,11 +14,11 @@ pub(super) struct Keys {
     shape: Shape,
 }
 
-/// The kind of a range, by which the index finds it.
+/// The kind of range, which determines how it is indexed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Shape {
     Key,
-    /// All keys that begin with the first one.
+    /// All keys that have the start key as a prefix.
     Prefix,
     Interval,
     From,
@@ -36,7 +36,7 @@ impl Keys {
             KeyRange::Interval { start, end } => (start, &end[..], Shape::Interval),
         };
         let (start, bytes) = (start.len(), [start, end].concat());
-        let start = u32::try_from(start).expect("no request is so large");
+        let start = u32::try_from(start).expect("requests are smaller than 4 GiB");
         Self { bytes: bytes.into(), start, shape }
     }
 
@@ -62,7 +62,7 @@ impl Keys {
         }
     }
 
-    /// The same as a range of the API.
+    /// Converts this to a [`KeyRange`].
     pub fn range(&self) -> KeyRange {
         let start = Bytes::copy_from_slice(self.start());
         match self.shape {
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_do_not_hold_on_to_the_message_they_came_in() {
+    fn keys_do_not_retain_their_source_message() {
         let message = Bytes::from(vec![b'k'; 1 << 20]);
         let keys = Keys::new(&KeyRange::Key(message.slice(..3)));
         assert!(message.is_unique() && keys.start() == &message[..3]);

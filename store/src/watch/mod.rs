@@ -1,4 +1,4 @@
-//! Watches: who watches which keys, and how changes reach them.
+//! Watch registration and the delivery of changes.
 //!
 //! ```text
 //! apply -> Hub::publish(change sets) -> Index finds the watchers of each key -> a bounded queue per watcher
@@ -8,21 +8,21 @@
 //!                                           Subscription::step  <---  the queue, or the history of the store
 //! ```
 //!
-//! A slow watcher is not cancelled. When its queue is full, the hub only notes the first revision that did not fit. The
-//! subscription delivers what is in the queue, reads what it missed from the [history](History) of the store, and
-//! returns to its queue. In etcd such a watcher is called unsynced. It fails only if what it missed has been compacted.
+//! A slow watcher is not canceled. When its queue is full, the hub records the first revision that did not
+//! fit. The subscription drains the queue, catches up from the store's [history](History), and then returns
+//! to the queue. etcd calls such a watcher unsynced. It fails only if the missed revisions have been
+//! compacted.
 //!
-//! The changes of a revision are one shared allocation, however many watch them. All queues together may take a part of
-//! the memory. Beyond that, the queue of a watcher that has not read it is dropped, and the watcher reads history
-//! (invariant S8).
+//! All watchers share one allocation for a revision's changes. The queues have a combined memory budget. When
+//! it is exceeded, unread queues are dropped and their watchers read from history (invariant S8).
 //!
 //! # Invariants
 //!
-//! - S3, a watcher sees every change from its start revision exactly once and in order, or is told what was compacted.
-//!   [`Hub::publish`] asserts that no revision is left out, and a [`Subscription`] that each one it delivers is newer
-//!   than the last.
+//! - S3: a watcher sees every change from its start revision exactly once and in order, or gets a compaction
+//!   error. [`Hub::publish`] asserts that no revision is skipped, and a [`Subscription`] asserts that
+//!   delivered revisions increase.
 //!
-//! This module knows revisions and key ranges. It must not know engines, gRPC or Raft.
+//! This module deals with revisions and key ranges. It must not depend on engines, gRPC or Raft.
 
 mod index;
 mod keys;
@@ -38,47 +38,47 @@ use parking_lot::Mutex;
 use raft::Work;
 use store_client::{Error as Refusal, KeyRange, KeyValue, Watch};
 
-use crate::limits::{WATCH_QUEUE_BYTES_MAX, WATCH_QUEUES_PART_OF_MEMORY, WATCHES_MAX};
-use crate::mvcc::{ChangeSet, Error, history::Piece};
+use crate::limits::{WATCH_QUEUE_BYTES_MAX, WATCH_QUEUES_MEMORY_DIVISOR, WATCHES_MAX};
+use crate::mvcc::{ChangeSet, Error, history::HistoryChunk};
 use crate::process::memory;
 use index::Index;
 pub use subscription::{Delivery, Step, Subscription, SubscriptionHandle};
 pub use wakeups::Wakeups;
 use watcher::{Popped, Pushed, Watcher};
 
-/// The store as watches see it: its hub, and the changes of the past.
+/// The store interface for watches: live changes and history.
 pub trait History: Send + Sync + 'static {
-    /// The hub, which tells of changes from now on.
+    /// Returns the hub that publishes new changes.
     fn hub(&self) -> &Hub;
 
-    /// The changes of a range of keys from revision `start` to `end`, or the first part of them.
-    fn changes(&self, keys: &KeyRange, start: i64, end: i64) -> Result<Piece, Error>;
+    /// Reads a key range's changes from revision `start` to `end`. May return only a prefix of them.
+    fn changes(&self, keys: &KeyRange, start: i64, end: i64) -> Result<HistoryChunk, Error>;
 
-    /// A key as it was just before a revision.
+    /// Returns a key's state immediately before `revision`.
     fn before(&self, key: &Bytes, revision: i64) -> Result<Option<KeyValue>, Error>;
 
-    /// The same, or `None` if the disk would have to be waited for.
+    /// A non-blocking [`before`](Self::before). Returns `None` if it would wait for the disk.
     fn before_without_waiting(&self, key: &Bytes, revision: i64) -> Option<Option<KeyValue>>;
 
     /// The revision of the last compaction.
     fn compacted(&self) -> i64;
 
-    /// Reports that history could not be read, which ends the member. Returns what the watch is told.
+    /// Reports that history is unreadable, which stops the member. Returns the error for the watch.
     fn failed(&self, error: Error) -> Refusal;
 
-    /// Where blocking reads run.
+    /// Returns the executor for blocking reads.
     fn work(&self) -> Work {
         Work::default()
     }
 }
 
-/// Hands changes to the watchers of their keys.
+/// Dispatches changes to the watchers of their keys.
 #[derive(Debug)]
 pub struct Hub {
     registry: Mutex<Registry>,
-    /// Everything up to this revision is in the queues of its watchers, or noted there as missed.
+    /// All changes up to this revision have been queued or marked as missed.
     published: AtomicI64,
-    /// Watchers that missed something and read it from history.
+    /// The number of watchers that must catch up from history.
     slow: AtomicUsize,
     /// Bytes of published changes that are still in some queue.
     queued_bytes: Arc<AtomicUsize>,
@@ -89,40 +89,40 @@ pub struct Hub {
 struct Registry {
     index: Index,
     watchers: usize,
-    /// Watchers that are notified of every revision, even of those that do not change their keys. There are few, all
-    /// within this process.
+    /// Watchers that are notified of every revision, even if their keys did not change. There are only a few,
+    /// and all are in-process.
     progress: Vec<Arc<Watcher>>,
 }
 
 impl Hub {
-    /// A hub that has published everything up to a revision.
+    /// Creates a hub that treats all revisions up to `revision` as published.
     pub fn new(revision: i64) -> Self {
         Self {
             registry: Mutex::default(),
             published: AtomicI64::new(revision),
             slow: AtomicUsize::new(0),
             queued_bytes: Arc::default(),
-            queued_bytes_max: (memory::bytes_max() / WATCH_QUEUES_PART_OF_MEMORY).max(WATCH_QUEUE_BYTES_MAX),
+            queued_bytes_max: (memory::bytes_max() / WATCH_QUEUES_MEMORY_DIVISOR).max(WATCH_QUEUE_BYTES_MAX),
         }
     }
 
-    /// The newest published revision. A later one may be under way, and already in some queues.
+    /// Returns the newest published revision. A later one may be in progress and already in some queues.
     pub fn published(&self) -> i64 {
         self.published.load(Ordering::Acquire)
     }
 
-    /// The newest published revision, at a moment when no other is under way.
+    /// Returns the newest published revision, after waiting for any publish in progress.
     pub fn settled(&self) -> i64 {
         let _not_while_publishing = self.registry.lock();
         self.published()
     }
 
-    /// How many watchers there are.
+    /// Returns the number of watchers.
     pub fn watchers(&self) -> usize {
         self.registry.lock().watchers
     }
 
-    /// How many of them missed something and read it from history.
+    /// Returns the number of watchers that must catch up from history.
     pub fn slow(&self) -> usize {
         self.slow.load(Ordering::Relaxed)
     }
@@ -159,7 +159,8 @@ impl Hub {
         notified.into_iter().chain(&registry.progress).for_each(|watcher| watcher.wake());
     }
 
-    /// The state was replaced by a newer one: every watcher reads the revisions in between from history.
+    /// Advances to `revision` after a state replacement. Every watcher reads the skipped revisions from
+    /// history.
     pub fn skip_to(&self, revision: i64) {
         let registry = self.registry.lock();
         let from = self.published() + 1;
@@ -171,11 +172,11 @@ impl Hub {
         self.published.store(revision, Ordering::Release);
     }
 
-    /// Registers a watcher. Everything after the returned revision will be in its queue.
+    /// Registers a watcher. Its queue receives all changes after the returned revision.
     fn register(&self, watch: &Watch) -> Result<(Arc<Watcher>, i64), Refusal> {
         let mut registry = self.registry.lock();
         if registry.watchers >= WATCHES_MAX {
-            return Err(Refusal::Unavailable(format!("this member has {WATCHES_MAX} watches already")));
+            return Err(Refusal::Unavailable(format!("limit of {WATCHES_MAX} watches per member reached")));
         }
         let published = self.published();
         let watcher = Arc::new(Watcher::new(watch, published));
@@ -187,8 +188,7 @@ impl Hub {
         Ok((watcher, published))
     }
 
-    /// A watcher will read what it missed from history, up to the returned revision. Everything after it will be in its
-    /// queue again.
+    /// Resumes queuing for a lagging watcher. Returns the last revision that it must read from history.
     fn resume(&self, watcher: &Watcher) -> i64 {
         let _not_while_publishing = self.registry.lock();
         self.clear_missed(watcher);

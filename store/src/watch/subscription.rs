@@ -1,7 +1,7 @@
-//! One watch, from its start revision on.
+//! The delivery state machine of one watch.
 //!
-//! It first reads history up to the revision at which it was registered, then takes changes from its queue. When it
-//! missed something there, it reads history again.
+//! A subscription reads history up to the revision at which it was registered, then takes changes from its
+//! queue. If the queue overflows, it reads history again.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -10,9 +10,9 @@ use store_client::{Change, Error as Refusal, KeyRange, KeyValue, Revision, Watch
 
 use super::{History, Popped, Wakeups, Watcher};
 use crate::limits::{INLINE_KEYS_MAX, WATCH_HISTORY_BYTES};
-use crate::mvcc::{ChangeSet, Error, history::Piece};
+use crate::mvcc::{ChangeSet, Error, history::HistoryChunk};
 
-/// A watch under way. Dropping it ends it.
+/// An active watch. Dropping it cancels the watch.
 pub struct Subscription {
     history: Arc<dyn History>,
     watcher: Arc<Watcher>,
@@ -21,19 +21,19 @@ pub struct Subscription {
     delivered: i64,
 }
 
-/// What there is to deliver from the queue.
+/// The result of polling the queue.
 enum Live {
     Deliver(Delivery),
-    /// Nothing from this look; look again.
+    /// This poll produced no delivery; poll again.
     Again,
     Nothing,
 }
 
 #[derive(Debug)]
 enum Phase {
-    /// Nothing was delivered yet. History ends at this revision.
+    /// Nothing has been delivered yet. Changes up to `registered` must come from history.
     New { registered: i64 },
-    /// Reading history. Boxed, because most subscriptions never do.
+    /// Catching up from history. Boxed because most subscriptions never enter this phase.
     History(Box<Reading>),
     /// Taking changes from the queue.
     Live,
@@ -43,7 +43,7 @@ enum Phase {
 
 #[derive(Debug)]
 struct Reading {
-    /// Read and not yet delivered.
+    /// Change sets that have been read but not yet delivered.
     ready: VecDeque<Arc<ChangeSet>>,
     /// The first revision that was not read.
     next: i64,
@@ -57,50 +57,50 @@ impl Phase {
     }
 }
 
-/// Requests progress from a subscription while somebody else waits for its next delivery.
+/// Inspects a subscription or requests progress while another future holds the subscription.
 pub struct SubscriptionHandle(Arc<Watcher>);
 
 impl SubscriptionHandle {
-    /// Requests one [`Delivery::Progress`], as soon as everything published by now has been delivered.
+    /// Requests one [`Delivery::Progress`], sent once all changes published so far have been delivered.
     pub fn request_progress(&self) {
         self.0.request_progress();
     }
 
-    /// Which keys the subscription watches.
+    /// Returns the watched key range.
     pub fn keys(&self) -> KeyRange {
         self.0.keys.range()
     }
 
-    /// Whether the subscription watches the key of a change.
+    /// Whether the changed key is in the watched range.
     pub fn concerns(&self, change: &Change) -> bool {
         self.0.keys.contains(&change.kv.key)
     }
 
-    /// Whether this is the handle of a subscription.
+    /// Whether this handle belongs to `subscription`.
     pub fn is_of(&self, subscription: &Subscription) -> bool {
         Arc::ptr_eq(&self.0, &subscription.watcher)
     }
 }
 
-/// The next step of a subscription, as far as it need not wait.
+/// The result of a non-blocking step of a subscription.
 #[derive(Debug)]
 pub enum Step {
-    /// There is something to deliver.
+    /// A delivery is ready.
     Deliver(Delivery),
-    /// History must be read, by [`Subscription::read_history`].
+    /// The caller must call [`Subscription::read_history`].
     ReadHistory,
-    /// There is nothing until its task is woken.
+    /// Nothing is ready until the task is woken.
     Wait,
-    /// An error was delivered, and nothing follows.
+    /// The subscription ended after delivering an error.
     Ended,
 }
 
-/// What a subscription delivers.
+/// A message produced by a subscription.
 #[derive(Debug)]
 pub enum Delivery {
-    /// The watch is registered, at this revision.
+    /// The watch was registered at this revision.
     Created(Revision),
-    /// Changes of one revision. They may include some of keys that the watch did not ask for.
+    /// The changes of one revision. May include keys outside the watched range.
     Changes(Arc<ChangeSet>),
     /// Everything up to this revision has been delivered.
     Progress(Revision),
@@ -112,31 +112,31 @@ impl Subscription {
         let (watcher, registered) = history.hub().register(watch)?;
         let (start, phase) = (watcher.start, Phase::New { registered });
         let subscription = Self { history, watcher, phase, delivered: start - 1 };
-        // A watch without a start revision cannot ask for what is compacted: the revisions between its start and the
-        // compacted one are about to be published.
+        // A watch without a start revision must not be rejected as compacted: any revisions between its start
+        // and the compacted revision are about to be published.
         if watch.start.0 > 0 && start < subscription.history.compacted() {
             return Err(subscription.compacted());
         }
         Ok(subscription)
     }
 
-    /// Which keys it watches.
+    /// Returns the watched key range.
     pub fn keys(&self) -> KeyRange {
         self.watcher.keys.range()
     }
 
-    /// Whether it watches the key of a change.
+    /// Whether a change's key is in the watched range.
     pub fn concerns(&self, change: &Change) -> bool {
         self.watcher.keys.contains(&change.kv.key)
     }
 
-    /// A handle for whoever does not wait for deliveries.
+    /// Returns a handle for use while the subscription is held elsewhere.
     pub fn handle(&self) -> SubscriptionHandle {
         SubscriptionHandle(self.watcher.clone())
     }
 
-    /// Wakes a task for all changes from now on, under an id, in place of the one that waits in [`next`](Self::next).
-    /// Changes that came before do not wake it.
+    /// Routes future wakeups to `wakeups` under `id`, instead of to the task waiting in [`next`](Self::next).
+    /// Earlier changes cause no wakeup.
     pub fn set_wakeups(&self, wakeups: Arc<Wakeups>, id: i64) {
         self.watcher.set_wakeups(wakeups, id);
     }
@@ -158,7 +158,7 @@ impl Subscription {
                 }
                 Step::Wait => match self.watcher.wakeups() {
                     Some(wakeups) => wakeups.any().await,
-                    // Then look again: changes that came before now do not wake anybody.
+                    // Poll again afterward, because earlier changes cause no wakeup.
                     None => self.set_wakeups(Arc::default(), 0),
                 },
                 Step::Ended => return None,
@@ -171,7 +171,7 @@ impl Subscription {
     pub fn has_delivered(&self, revision: i64) -> bool {
         let is_live = match &self.phase {
             Phase::Live => true,
-            // All of history is delivered; what follows is in the queue.
+            // All historical changes have been delivered. Later changes are in the queue.
             Phase::History(reading) => reading.ready.is_empty() && reading.next > reading.end,
             Phase::New { .. } | Phase::Ended => false,
         };
@@ -183,12 +183,12 @@ impl Subscription {
         is_live && self.watcher.start <= revision + 1 && self.watcher.is_past(revision)
     }
 
-    /// Whether another [step](Self::step) may have something, for which no task is woken.
+    /// Whether another [step](Self::step) may yield a delivery without a wakeup.
     pub fn may_have_more(&self) -> bool {
         !matches!(self.phase, Phase::Live) || self.watcher.may_have_more()
     }
 
-    /// The next step. Never waits.
+    /// Returns the next step without blocking.
     pub fn step(&mut self) -> Step {
         loop {
             #[cfg(feature = "known-bugs")]
@@ -227,7 +227,7 @@ impl Subscription {
         }
     }
 
-    /// Reads the next part of history, if that is the next step. After an error the subscription has ended.
+    /// Reads the next batch of history if the subscription is catching up. An error ends the subscription.
     pub async fn read_history(&mut self) -> Result<(), Refusal> {
         let Phase::History(reading) = &self.phase else { return Ok(()) };
         match self.piece(reading.next, reading.end).await {
@@ -245,22 +245,22 @@ impl Subscription {
         }
     }
 
-    async fn piece(&self, next: i64, end: i64) -> Result<Piece, Refusal> {
+    async fn piece(&self, next: i64, end: i64) -> Result<HistoryChunk, Refusal> {
         let (history, keys) = (self.history.clone(), self.keys());
         let piece = self.outcome(self.history.work().run(move || history.changes(&keys, next, end)).await)?;
-        // S3: what was compacted during the read may be missing in it.
+        // S3: revisions compacted during the read may be missing from the result.
         if next < self.history.compacted() {
             return Err(self.compacted());
         }
-        assert!(piece.next > next, "S3: each read of history comes to later revisions");
+        assert!(piece.next > next, "S3: each history read makes progress");
         Ok(piece)
     }
 
     /// Takes the next revision from the queue.
     fn live(&mut self) -> Live {
-        // In this order: changes that are published after the look begins wake the task, and those that are published
-        // by now are in the queue.
-        self.watcher.begin_look();
+        // Order matters: changes published after the poll starts wake the task, and those published by now
+        // are in the queue.
+        self.watcher.begin_poll();
         let published = self.history.hub().published();
         match self.watcher.pop() {
             #[cfg(feature = "known-bugs")]
@@ -290,11 +290,11 @@ impl Subscription {
                 Live::Again
             }
             Popped::Nothing => {
-                // A watch that starts in the future has no progress before its start.
+                // A watch with a future start revision reports no progress until that revision is next.
                 let started = published >= self.watcher.start - 1;
                 let due = self.watcher.progress && published > self.delivered;
                 if started && (due || self.watcher.take_progress_request()) {
-                    // A revision is in the queue, and may be delivered, before the hub has published it.
+                    // A revision can be queued and delivered before the hub marks it as published.
                     self.delivered = self.delivered.max(published);
                     return Live::Deliver(Delivery::Progress(Revision(self.delivered)));
                 }
@@ -313,11 +313,11 @@ impl Subscription {
         self.delivered = revision;
     }
 
-    /// Turns a delivery into what a client is sent, with previous values if it asked for them.
+    /// Converts a delivery to a client message, with previous values if requested.
     ///
-    /// While the subscription reads history, everything that was read becomes one message, so that it catches up with
-    /// few of them. Such a message has the last revision that is to be read; each change has its own. If previous
-    /// values must be read from disk, the error has the delivery as it was, for [`with_prev_kvs`](Self::with_prev_kvs).
+    /// During catch-up, all buffered history is merged into one message. That message carries the last
+    /// revision to be read, while each change keeps its own. If previous values must be read from disk,
+    /// returns the unchanged delivery as the error, to be passed to [`with_prev_kvs`](Self::with_prev_kvs).
     pub fn try_message(&mut self, change_set: Arc<ChangeSet>) -> Result<Arc<ChangeSet>, Arc<ChangeSet>> {
         match &mut self.phase {
             Phase::History(_) if self.watcher.prev_kv => Err(change_set),
@@ -347,8 +347,8 @@ impl Subscription {
         Some(Arc::new(ChangeSet::new(change_set.revision, changes)))
     }
 
-    /// Reads the previous values of a delivery, as [`try_message`](Self::try_message) could not. While the subscription
-    /// reads history, the following revisions join the message until their previous values have many bytes.
+    /// Reads a delivery's previous values when [`try_message`](Self::try_message) could not. During catch-up,
+    /// later revisions are merged into the message until the previous values reach a size limit.
     pub async fn with_prev_kvs(&mut self, change_set: Arc<ChangeSet>) -> Result<ChangeSet, Refusal> {
         let delivered = change_set.revision;
         let mut all = VecDeque::from([change_set]);
@@ -393,12 +393,12 @@ impl Subscription {
         Refusal::Compacted { oldest: Revision(self.history.compacted()) }
     }
 
-    /// The changes of a revision whose keys this subscription watches, without previous values.
+    /// Returns the changes to watched keys in `change_set`, without previous values.
     fn watched_changes(&self, change_set: &ChangeSet) -> Vec<Change> {
         change_set.changes.iter().filter(|change| self.concerns(change)).cloned().collect()
     }
 
-    /// The changes of a revision whose keys this subscription watches, with previous values if it asked for them.
+    /// Returns a revision's changes in the watched range, with previous values if requested.
     pub async fn changes(&self, change_set: &ChangeSet) -> Result<Vec<Change>, Refusal> {
         let mut changes = self.watched_changes(change_set);
         if !self.wants_prev_kv() || changes.is_empty() {
@@ -414,8 +414,8 @@ impl Subscription {
         self.outcome(reading.await)
     }
 
-    /// The next messages of a subscription with previous values. While it reads history, those of many revisions are read together:
-    /// on a busy machine, the change of threads takes longer than a read.
+    /// Returns the next messages with previous values. During catch-up, many revisions are read together,
+    /// because on a busy machine a thread switch costs more than a read.
     pub(crate) async fn messages_with_prev_kvs(&mut self) -> Option<Vec<Result<WatchMessage, Refusal>>> {
         let read = match self.next().await? {
             Ok(Delivery::Created(revision)) => return Some(vec![Ok(WatchMessage::Created { revision })]),
@@ -439,7 +439,7 @@ impl Subscription {
         })
     }
 
-    /// The next message as callers of [`Kv`](store_client::Kv) see it.
+    /// Returns the next message in the form that [`Kv`](store_client::Kv) exposes.
     pub async fn message(&mut self) -> Option<Result<WatchMessage, Refusal>> {
         loop {
             let delivery = match self.next().await? {
@@ -461,8 +461,8 @@ impl Subscription {
     }
 }
 
-/// The key of a change as it was before. `None` if that is compacted, because then it may be missing or not the last
-/// one.
+/// Returns the previous value of a changed key. Returns `None` if the change is at or below the compacted
+/// revision, because the stored previous version may then be missing or stale.
 fn prev_kv(history: &dyn History, change: &Change) -> Result<Option<KeyValue>, Error> {
     let revision = change.kv.mod_revision.0;
     let before = history.before(&change.kv.key, revision)?;
@@ -488,7 +488,7 @@ mod tests {
     use crate::limits::WATCH_QUEUE_REVISIONS_MAX;
     use crate::watch::Hub;
 
-    /// There may be a hundred thousand, each in the table of its stream.
+    /// A member may have 100,000 subscriptions, each stored in its stream's table.
     #[test]
     fn a_subscription_takes_48_bytes() {
         assert!(size_of::<Option<Subscription>>() <= 48, "{}", size_of::<Option<Subscription>>());
@@ -523,10 +523,10 @@ mod tests {
             &self.hub
         }
 
-        /// In parts of ten revisions.
-        fn changes(&self, _keys: &KeyRange, start: i64, end: i64) -> Result<Piece, Error> {
+        /// Returns at most ten revisions per call.
+        fn changes(&self, _keys: &KeyRange, start: i64, end: i64) -> Result<HistoryChunk, Error> {
             let next = (start + 10).min(end + 1);
-            Ok(Piece { change_sets: (start..next).map(Self::change_set).collect(), next })
+            Ok(HistoryChunk { change_sets: (start..next).map(Self::change_set).collect(), next })
         }
 
         fn before(&self, _key: &Bytes, _revision: i64) -> Result<Option<KeyValue>, Error> {
@@ -556,7 +556,7 @@ mod tests {
         Subscription::new(store.clone(), &watch).unwrap()
     }
 
-    /// Everything that there is to deliver now.
+    /// Drains the subscription and returns the delivered revisions.
     async fn read(subscription: &mut Subscription) -> Result<Vec<i64>, Refusal> {
         let seen = Mutex::new(Vec::new());
         loop {

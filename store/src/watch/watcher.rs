@@ -1,4 +1,4 @@
-//! What one watch asked for, and the queue of changes that it has not delivered yet.
+//! A watch's parameters and its queue of undelivered changes.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -12,31 +12,31 @@ use super::keys::Keys;
 use crate::limits::{WATCH_QUEUE_BYTES_MAX, WATCH_QUEUE_REVISIONS_KEPT, WATCH_QUEUE_REVISIONS_MAX};
 use crate::mvcc::ChangeSet;
 
-/// A watch, shared by the hub, which pushes changes, and the subscription, which delivers them.
+/// Watch state shared between the hub, which pushes changes, and the subscription, which delivers them.
 #[derive(Debug)]
 pub(super) struct Watcher {
     pub keys: Keys,
-    /// The first revision that it asked for.
+    /// The start revision.
     pub start: i64,
     inbox: Mutex<Inbox>,
     /// Progress was requested.
     progress_requested: AtomicBool,
-    /// The task was woken, and the subscription has not looked since.
+    /// Whether the task has been woken since the subscription last polled.
     woken: AtomicBool,
-    /// Something was left in the queue at the last pop. True at first, because what came before there was a task to
-    /// wake did not wake it.
+    /// Whether work remained after the last pop. Initially true, because changes queued before a task was
+    /// registered caused no wakeup.
     has_left: AtomicBool,
     /// Changes are delivered with the previous values.
     pub prev_kv: bool,
-    /// It is notified of every revision, even of those that do not change its keys.
+    /// Whether the watcher is woken for every revision, even those outside its range.
     pub progress: bool,
 }
 
 #[derive(Debug, Default)]
 struct Inbox {
-    /// Made for the first change: most watchers never have any.
+    /// Allocated on the first change, because most watchers never receive one.
     queue: Option<Box<Queue>>,
-    /// Whom to wake, and the id of this watcher there.
+    /// The wakeup target and this watcher's ID in it.
     wakeups: Option<(Arc<Wakeups>, i64)>,
 }
 
@@ -46,13 +46,12 @@ struct Queue {
     bytes: usize,
     /// The newest revision that was pushed.
     newest: i64,
-    /// The first revision that did not fit. Nothing is queued until the watcher reads it, and what followed, from
-    /// history.
+    /// The first revision that did not fit. Queuing stops until the watcher starts catching up from history.
     missed_from: Option<i64>,
 }
 
 impl Queue {
-    /// Drops what is queued: the watcher will read it from history.
+    /// Drops the queued changes, which the watcher will read from history instead.
     fn drop_queued(&mut self) {
         if let Some((oldest, _)) = self.change_sets.front() {
             self.missed_from = Some(oldest.revision.0);
@@ -61,25 +60,25 @@ impl Queue {
     }
 }
 
-/// What became of a pushed revision.
+/// The result of pushing a revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Pushed {
     Queued,
-    /// It is the first one that did not fit.
+    /// This is the first revision that did not fit.
     Missed,
-    /// It was pushed already, or an earlier one was missed.
+    /// The revision was already pushed, or an earlier one was missed.
     Nothing,
 }
 
 pub(super) enum Popped {
     Changes(Arc<ChangeSet>),
-    /// The queue is empty, and this is the first revision that is missing in it.
+    /// The queue is drained, and changes from this revision onward were missed.
     Missed(i64),
     Nothing,
 }
 
 impl Watcher {
-    /// A watch that begins after a revision, unless it asks for an earlier or later one.
+    /// Creates a watcher that starts after `revision`, unless the watch has an explicit start revision.
     pub fn new(watch: &Watch, revision: i64) -> Self {
         let start = if watch.start.0 > 0 { watch.start.0 } else { revision + 1 };
         Self {
@@ -94,17 +93,17 @@ impl Watcher {
         }
     }
 
-    /// Sets whom to wake from now on. Changes that came before do not wake anybody.
+    /// Sets the wakeup target. Earlier changes cause no wakeup.
     pub fn set_wakeups(&self, wakeups: Arc<Wakeups>, id: i64) {
         self.inbox.lock().wakeups = Some((wakeups, id));
     }
 
-    /// Whom it wakes.
+    /// Returns the wakeup target.
     pub fn wakeups(&self) -> Option<Arc<Wakeups>> {
         self.inbox.lock().wakeups.as_ref().map(|(wakeups, _)| wakeups.clone())
     }
 
-    /// There is news.
+    /// Wakes the task, unless a wakeup is already pending.
     pub fn wake(&self) {
         if self.woken.swap(true, Ordering::AcqRel) {
             return;
@@ -114,21 +113,21 @@ impl Watcher {
         }
     }
 
-    /// To be called before the subscription looks for news: what comes from now on wakes again, and what came before is
-    /// seen.
-    pub fn begin_look(&self) {
-        // A swap, not a store: a store could become visible only after the queue was read. A change that came in
-        // between would neither wake nor be seen.
+    /// Rearms the wakeup. Call before polling the queue, so that each change is either seen or causes a
+    /// wakeup.
+    pub fn begin_poll(&self) {
+        // A plain store could be reordered after the queue read, and a change in between would be neither
+        // seen nor signaled.
         self.woken.swap(false, Ordering::AcqRel);
     }
 
-    /// Progress is to be delivered once.
+    /// Requests a single progress notification.
     pub fn request_progress(&self) {
         self.progress_requested.store(true, Ordering::Release);
         self.wake();
     }
 
-    /// Whether there may be more to deliver after the last pop, for which nobody is woken.
+    /// Whether more may be deliverable after the last pop without a new wakeup.
     pub fn may_have_more(&self) -> bool {
         self.progress
             || self.has_left.load(Ordering::Relaxed)
@@ -140,8 +139,8 @@ impl Watcher {
         self.progress_requested.swap(false, Ordering::AcqRel)
     }
 
-    /// Queues the changes of a revision, once however often they are pushed. While memory is `scarce`, only an empty
-    /// queue takes them, and others are dropped.
+    /// Queues a revision's changes, ignoring duplicates. While memory is `scarce`, only an empty queue
+    /// accepts them, and a non-empty queue is dropped.
     pub fn push(&self, change_set: &Arc<ChangeSet>, bytes: usize, scarce: bool) -> Pushed {
         let mut inbox = self.inbox.lock();
         let queue = inbox.queue.get_or_insert_default();
@@ -154,7 +153,7 @@ impl Watcher {
             }
             return Pushed::Nothing;
         }
-        // A short queue, so that few changes fill it; that alone is no bug.
+        // The short queue only makes bug M10 easier to trigger; it is not the bug itself.
         #[cfg(feature = "known-bugs")]
         if queue.change_sets.len() >= 8 && raft::bugs::is_on(raft::bugs::Bug::M10) {
             return Pushed::Missed;
@@ -174,7 +173,7 @@ impl Watcher {
         Pushed::Queued
     }
 
-    /// Everything from a revision on is to be read from history. Returns whether nothing was missed before.
+    /// Marks all changes from `revision` onward as missed. Returns whether the watcher was in sync before.
     pub fn miss_from(&self, revision: i64) -> bool {
         let mut inbox = self.inbox.lock();
         let queue = inbox.queue.get_or_insert_default();
@@ -185,12 +184,12 @@ impl Watcher {
         is_first
     }
 
-    /// What was missed is being read from history, or not wanted any more. Returns whether something was.
+    /// Clears the missed marker when catch-up starts or the watch is removed. Returns whether it was set.
     pub fn clear_missed(&self) -> bool {
         self.inbox.lock().queue.as_mut().is_some_and(|queue| queue.missed_from.take().is_some())
     }
 
-    /// Whether nothing up to a revision is left, neither in the queue nor in history.
+    /// Whether no change up to `revision` is still queued or missed.
     pub fn is_past(&self, revision: i64) -> bool {
         let inbox = self.inbox.lock();
         let Some(queue) = &inbox.queue else { return true };
@@ -247,7 +246,8 @@ mod tests {
         assert!(matches!(watcher.pop(), Popped::Missed(5)));
     }
 
-    /// A member may have a hundred thousand watches. Allocators round up: 8 bytes more would take 16.
+    /// The size matters because a member may have 100,000 watches. The allocator rounds sizes up, so adding 8
+    /// bytes would cost 16 per watcher.
     #[test]
     fn a_watcher_takes_96_bytes() {
         let counts = 2 * size_of::<usize>();

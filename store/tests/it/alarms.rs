@@ -1,4 +1,4 @@
-//! Alarms: raised by members and by people, ended by their cause or by hand.
+//! Tests alarms that are raised and cleared automatically or manually.
 
 use proto::etcd::etcdserverpb as pb;
 use proto::etcd::etcdserverpb::alarm_request::AlarmAction;
@@ -7,7 +7,7 @@ use store_client::{Kv, Op, Txn};
 use tonic::Code;
 use tonic::transport::Channel;
 
-use crate::cluster::{Cluster, put_surely, wait_for};
+use crate::cluster::{Cluster, put_with_retries, wait_for};
 use crate::single::{listen, quick, restart};
 
 const NO_SPACE: i32 = pb::AlarmType::Nospace as i32;
@@ -16,12 +16,12 @@ async fn connect(url: &str) -> Channel {
     Channel::from_shared(url.to_owned()).unwrap().connect().await.unwrap()
 }
 
-/// Asks, and returns whom which alarms concern.
+/// Sends an alarm request and returns the (member ID, alarm type) pairs.
 async fn alarm(channel: &Channel, action: AlarmAction, member_id: u64, alarm: i32) -> Vec<(u64, i32)> {
     let mut client = pb::maintenance_client::MaintenanceClient::new(channel.clone());
     let request = pb::AlarmRequest { action: action.into(), member_id, alarm };
-    let answer = client.alarm(request).await.unwrap().into_inner();
-    answer.alarms.iter().map(|one| (one.member_id, one.alarm)).collect()
+    let response = client.alarm(request).await.unwrap().into_inner();
+    response.alarms.iter().map(|one| (one.member_id, one.alarm)).collect()
 }
 
 async fn put(channel: &Channel) -> Result<(), (Code, String)> {
@@ -32,7 +32,7 @@ async fn put(channel: &Channel) -> Result<(), (Code, String)> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_alarm_raised_by_hand_refuses_writes_until_it_is_ended_by_hand() {
+async fn a_manual_alarm_rejects_writes_until_manually_disarmed() {
     let scratch = tempfile::tempdir().unwrap();
     let start = || listen(quick(Options::single(scratch.path())));
     let (server, address) = start().await;
@@ -65,14 +65,14 @@ async fn an_alarm_raised_by_hand_refuses_writes_until_it_is_ended_by_hand() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_disk_is_known_everywhere_until_there_is_space() {
+async fn a_full_disk_alarm_is_cluster_wide_until_space_is_freed() {
     let scratch = tempfile::tempdir().unwrap();
     let needy = |options: Options| match options.name.as_str() {
         "c" => Options { free_bytes_min: u64::MAX, ..options },
         _ => options,
     };
     let mut cluster = Cluster::start_with(scratch.path(), needy).await;
-    put_surely(&cluster.handle("a"), "k", "1").await;
+    put_with_retries(&cluster.handle("a"), "k", "1").await;
     let full = cluster.handle("c").member_id().0;
     let channel = connect(&cluster.client_urls[0]).await;
     let until = tokio::time::Instant::now() + store_client::testing::DEADLINE;

@@ -1,4 +1,4 @@
-//! Images of a running member, and clusters that begin with one.
+//! Tests saving snapshots of a member and restoring clusters from them.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -7,7 +7,7 @@ use std::sync::Arc;
 use futures::StreamExt;
 use proto::etcd::etcdserverpb::{SnapshotRequest, maintenance_client::MaintenanceClient};
 use store::backup::directory::{Directory, Retention};
-use store::backup::restore::{BUMP_DEFAULT, Moment, Plan, Restored, run};
+use store::backup::restore::{BUMP_DEFAULT, Plan, PointInTime, Restored, run};
 use store::backup::{Error, Header, WANTS_IMAGE, etcd, file, stopped};
 use store::engine::{Batch, Engine, rocks::RocksEngine};
 use store::machine::command::Command;
@@ -16,11 +16,11 @@ use store::{Handle, Listeners, Options, Server};
 use store_client::testing::{delete, list, put, watch_prefix};
 use store_client::{Error as Refusal, Kv, LeaseId, Op, Revision, Txn};
 
-use crate::cluster::{Cluster, assert_same_hash, bind, put_leased, put_surely, surely, wait_for};
+use crate::cluster::{Cluster, assert_same_hash, bind, put_leased, put_with_retries, retry, wait_for};
 use crate::local::Local;
 use crate::single::{listen, quick};
 
-/// Saves an image of a member.
+/// Saves a member's snapshot image to `path`.
 pub async fn save(handle: &Handle, path: &Path) -> Header {
     let mut pieces = handle.maintenance().image().unwrap();
     let mut draft = file::Draft::create(path).unwrap();
@@ -46,7 +46,7 @@ pub fn plan(image: &Path, data_dir: PathBuf) -> Plan {
         name: "default".into(),
         members: BTreeMap::from([("default".into(), "http://127.0.0.1:0".into())]),
         cluster_token: "kontiki".into(),
-        moment: Moment::Newest,
+        moment: PointInTime::Newest,
         bump: BUMP_DEFAULT,
         mark_compacted: false,
     }
@@ -71,7 +71,7 @@ async fn grown(directory: &Path) -> Server {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restored_member_has_the_content_under_revisions_never_shown() {
+async fn a_restored_member_serves_the_data_at_unused_revisions() {
     let scratch = tempfile::tempdir().unwrap();
     let server = grown(&scratch.path().join("old")).await;
     let old = server.handle();
@@ -114,7 +114,7 @@ async fn a_restored_member_has_the_content_under_revisions_never_shown() {
     assert!(list(&new, "l7", 0).await.is_empty(), "keys still hang on their leases");
     assert_eq!(put(&new, "next", "1").await, Revision(restored.revision + 2));
     server.stop().await.unwrap();
-    // The scrubbed member reads the same after a restart.
+    // The garbage-collected member returns the same data after a restart.
     drop(new);
     let server = crate::single::restart(quick(Options::single(&target))).await;
     assert_eq!(list(&server.handle(), "next", 0).await, ["next=1"]);
@@ -127,22 +127,22 @@ async fn any_revision_of_the_image_can_be_restored() {
     let old = server.handle();
     let image = scratch.path().join("image");
     let newest = save(&old, &image).await.revision;
-    // What clients have compacted, too.
+    // Revisions that clients have compacted can be restored too.
     for revision in [6, 10, 15, 23, newest - 1] {
         let target = scratch.path().join(revision.to_string());
         let restored =
-            run(&Plan { moment: Moment::Revision(revision), ..plan(&image, target.clone()) }).unwrap();
+            run(&Plan { moment: PointInTime::Revision(revision), ..plan(&image, target.clone()) }).unwrap();
         assert_eq!((restored.restored, restored.revision), (revision, newest + BUMP_DEFAULT));
         let server = Server::start(quick(Options::single(&target))).await.unwrap();
         let new = server.handle();
         let all = store_client::Range::new(store_client::KeyRange::prefix(String::new()));
-        let then = old.history().range(all, store::history::Moment::Revision(revision)).await.unwrap();
+        let then = old.history().range(all, store::history::PointInTime::Revision(revision)).await.unwrap();
         let show = |kv: &store_client::KeyValue| String::from_utf8([&kv.key[..], b"=", &kv.value].concat());
         let then: Vec<_> = then.kvs.iter().map(|kv| show(kv).unwrap()).collect();
         assert_eq!(list(&new, "", 0).await, then, "at {revision}");
         let leased = list(&new, "l8", 0).await;
         if !leased.is_empty() {
-            // Its lease has ended since: the key is kept, and nothing will delete it.
+            // The key's lease no longer exists, so it is restored without one.
             let found = new.range(store_client::Range::new(store_client::KeyRange::Key("l8".into()))).await;
             assert_eq!(found.unwrap().kvs[0].lease, LeaseId(0));
         }
@@ -150,9 +150,9 @@ async fn any_revision_of_the_image_can_be_restored() {
     old.maintenance().remove_compacted(Revision(10)).await.unwrap();
     save(&old, &image).await;
     for (moment, expect) in [
-        (Moment::Revision(9), "10 to"),
-        (Moment::Revision(newest + 1), "not"),
-        (Moment::UnixMs(5), "does not reach back"),
+        (PointInTime::Revision(9), "10 to"),
+        (PointInTime::Revision(newest + 1), "not"),
+        (PointInTime::UnixMs(5), "does not reach back"),
     ] {
         let target = scratch.path().join("refused");
         let refused = run(&Plan { moment, ..plan(&image, target.clone()) });
@@ -162,14 +162,14 @@ async fn any_revision_of_the_image_can_be_restored() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_damaged_is_refused_and_leaves_nothing() {
+async fn a_corrupt_image_is_rejected_without_leftovers() {
     let scratch = tempfile::tempdir().unwrap();
     let server = grown(&scratch.path().join("old")).await;
     let image = scratch.path().join("image");
     save(&server.handle(), &image).await;
     let good = std::fs::read(&image).unwrap();
     let target = scratch.path().join("new");
-    // What a restore that was killed leaves is in nobody's way.
+    // Leftovers from an interrupted restore must not interfere.
     std::fs::create_dir_all(scratch.path().join(".new.restoring/state/db-0")).unwrap();
     std::fs::write(scratch.path().join(".new.restoring/member.json"), "{").unwrap();
     for at in [3, 90, good.len() / 2, good.len() - 1] {
@@ -219,13 +219,14 @@ async fn three_members_restored_from_one_image_are_one_cluster_and_others_are_no
         servers.insert(name, Server::start_on(options, listeners).await.unwrap());
     }
     let kv = servers["b"].handle();
-    assert_eq!(put_surely(&kv, "k9", "new").await.0, restored[0].revision + 1);
+    assert_eq!(put_with_retries(&kv, "k9", "new").await.0, restored[0].revision + 1);
     assert_eq!(list(&kv, "k9", 0).await, ["k9=new"]);
     let mut expected = before;
     expected.push("k9=new".to_owned());
     expected.sort();
 
-    // One that joins is sent the state, although the log is short: no log leads to an image.
+    // A joining member needs a snapshot even though the log is short, because the restored state is not in
+    // the log.
     let id = raft::MemberId(99);
     let member = raft::Member { name: "d".into(), peer_url: sockets["d"].1.clone(), client_urls: Vec::new() };
     let leader =
@@ -252,7 +253,7 @@ async fn three_members_restored_from_one_image_are_one_cluster_and_others_are_no
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn etcd_clients_are_sent_what_etcd_would_send_unless_they_want_an_image() {
+async fn etcd_clients_get_the_etcd_format_unless_they_request_an_image() {
     let scratch = tempfile::tempdir().unwrap();
     let (server, address) = listen(quick(Options::single(scratch.path().join("old")))).await;
     let kv = server.handle();
@@ -285,15 +286,15 @@ async fn etcd_clients_are_sent_what_etcd_would_send_unless_they_want_an_image() 
     assert_eq!(file::verify(&image, |_, _| Ok(())).unwrap().keys, 300);
 }
 
-/// Of three members two are lost for good: everything acknowledged is in the log of the third, if not in its state.
+/// Two of three members are permanently lost. The third has every acknowledged write in its state or its log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_member_had_that_has_stopped_can_be_saved() {
+async fn a_stopped_member_can_be_backed_up() {
     let scratch = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(scratch.path()).await;
     let leader = cluster.leader().await;
     let kv = cluster.handle(&leader);
     for number in 0..50 {
-        put_surely(&kv, &format!("k{number}"), &"v".repeat(number * 40)).await;
+        put_with_retries(&kv, &format!("k{number}"), &"v".repeat(number * 40)).await;
     }
     let (newest, before) = (kv.revision(), list(&kv, "", 0).await);
     drop(kv);
@@ -302,9 +303,9 @@ async fn what_a_member_had_that_has_stopped_can_be_saved() {
     let scratched = scratch.path().join("scratch");
     let running = stopped::image(&directory, &path, &scratched).await.unwrap_err();
     assert!(running.to_string().contains("another process uses it"), "{running}");
-    // Killed, as far as the files can tell.
+    // Dropping the servers leaves their files as a crash would.
     cluster.servers.clear();
-    let saved = surely(|| stopped::image(&directory, &path, &scratched)).await;
+    let saved = retry(|| stopped::image(&directory, &path, &scratched)).await;
     assert!(saved.revision >= newest.0 && saved.keys == 50, "{saved:?}");
     assert!(!scratched.exists());
     let target = scratch.path().join("new");
@@ -312,7 +313,7 @@ async fn what_a_member_had_that_has_stopped_can_be_saved() {
     let server = Server::start(quick(Options::single(&target))).await.unwrap();
     assert_eq!(list(&server.handle(), "", 0).await, before);
     let elsewhere = stopped::image(scratch.path(), &path, &scratched).await.unwrap_err();
-    assert!(elsewhere.to_string().contains("is no member's"), "{elsewhere}");
+    assert!(elsewhere.to_string().contains("is not a member's data directory"), "{elsewhere}");
 }
 
 fn origin(made_unix_ms: u64) -> store::backup::export::Origin {
@@ -321,7 +322,7 @@ fn origin(made_unix_ms: u64) -> store::backup::export::Origin {
 
 fn put_bulk(local: &Local, prefix: &str) {
     for number in 0..200 {
-        // Not to be compressed to nothing: the files are to have some size.
+        // Use values that do not compress away, so that the files have a meaningful size.
         let value: String =
             (0..50).map(|at| format!("{:x}", (number * 7919 + at * 104_729) % 65_536)).collect();
         let put = Op::put(format!("{prefix}{number}"), value);
@@ -330,7 +331,7 @@ fn put_bulk(local: &Local, prefix: &str) {
 }
 
 #[test]
-fn a_directory_of_backups_copies_only_what_is_new_and_restores_each() {
+fn directory_backups_are_incremental_and_each_restores() {
     let scratch = tempfile::tempdir().unwrap();
     let engine = Arc::new(RocksEngine::open(&scratch.path().join("state")).unwrap());
     let local = Local::new(engine);
@@ -364,7 +365,7 @@ fn a_directory_of_backups_copies_only_what_is_new_and_restores_each() {
     assert_eq!(directory.names().unwrap().len(), 2, "a backup is there or not");
     assert!(!checkpoint.exists());
 
-    // Retention removes the backup, and of its files those that the other has not.
+    // Retention removes the old backup and the files that only it uses.
     let count = || std::fs::read_dir(root.join("files")).unwrap().count();
     let before = count();
     assert_eq!(directory.retain(Retention::Seconds(500), 2_000_000).unwrap(), 1);
@@ -384,13 +385,13 @@ fn a_directory_of_backups_copies_only_what_is_new_and_restores_each() {
     let mut wrong = Vec::new();
     assert_eq!(directory.verify(|_, detail| wrong.push(detail)).unwrap(), 0);
     assert!(wrong.len() == 1 && wrong[0].contains(&table.name), "{wrong:?}");
-    // The member still has the table: with the next backup this one is whole again.
+    // The member still has the table file, so the next backup repairs the corrupted one.
     assert!(add(3_000_000).bytes_new >= table.size);
     assert_eq!(directory.verify(|name, detail| panic!("{name}: {detail}")).unwrap(), 2);
 }
 
 #[test]
-fn a_backup_that_another_version_made_is_not_taken_for_ours() {
+fn a_backup_from_another_version_is_not_mistaken_for_ours() {
     let scratch = tempfile::tempdir().unwrap();
     let engine = Arc::new(RocksEngine::open(&scratch.path().join("state")).unwrap());
     let local = Local::new(engine.clone());

@@ -1,4 +1,4 @@
-//! An authority for tests, and the files it writes.
+//! A test CA and helpers for writing certificate files.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -9,19 +9,19 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use store::{Tls, TlsFiles};
 use tonic::transport::{Certificate, ClientTlsConfig, Identity};
 
-/// Signs certificates.
-pub struct Authority {
+/// A test CA.
+pub struct TestCa {
     issuer: CertifiedIssuer<'static, KeyPair>,
 }
 
-/// A certificate and its key, PEM.
+/// A PEM-encoded certificate and private key.
 #[derive(Clone)]
 pub struct Issued {
     pub cert: String,
     pub key: String,
 }
 
-impl Authority {
+impl TestCa {
     pub fn new(name: &str) -> Self {
         let mut params = CertificateParams::new(Vec::new()).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -33,7 +33,7 @@ impl Authority {
         self.issuer.pem()
     }
 
-    /// A certificate for this machine, for either side.
+    /// Issues a localhost certificate for either client or server use.
     pub fn issue(&self, name: &str) -> Issued {
         let names = vec!["localhost".to_owned(), "127.0.0.1".to_owned()];
         let mut params = CertificateParams::new(names).unwrap();
@@ -44,7 +44,7 @@ impl Authority {
     }
 }
 
-/// The files of one side.
+/// The certificate files of one client or server.
 pub struct Files {
     directory: PathBuf,
 }
@@ -60,7 +60,7 @@ impl Files {
     }
 
     pub fn write(&self, name: &str, content: &str) {
-        // As careful people do it: never half a file.
+        // Replace the file atomically so that readers never see partial contents.
         let draft = self.path("draft");
         std::fs::write(&draft, content).unwrap();
         std::fs::rename(draft, self.path(name)).unwrap();
@@ -71,7 +71,7 @@ impl Files {
         self.write("cert.pem", &issued.cert);
     }
 
-    pub fn trust(&self, authorities: &[&Authority]) {
+    pub fn trust(&self, authorities: &[&TestCa]) {
         self.write("ca.pem", &authorities.iter().map(|authority| authority.pem()).collect::<String>());
     }
 
@@ -81,16 +81,16 @@ impl Files {
     }
 }
 
-/// How a gRPC client connects.
-pub fn client_config(authority: &Authority, own: &Issued) -> ClientTlsConfig {
+/// Builds a gRPC client's TLS configuration.
+pub fn client_config(authority: &TestCa, own: &Issued) -> ClientTlsConfig {
     let identity = Identity::from_pem(&own.cert, &own.key);
     ClientTlsConfig::new().ca_certificate(Certificate::from_pem(authority.pem())).identity(identity)
 }
 
-/// What a new connection is shown.
+/// Returns the certificate that the server presents to a new connection.
 pub async fn shown(
     address: std::net::SocketAddr,
-    authority: &Authority,
+    authority: &TestCa,
     own: &Issued,
 ) -> CertificateDer<'static> {
     let mut roots = rustls::RootCertStore::empty();

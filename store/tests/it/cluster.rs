@@ -1,4 +1,4 @@
-//! Three members in one process.
+//! Tests a three-member cluster in one process.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use proto::etcd::etcdserverpb as pb;
-use store::{Handle, Listeners, Options, Seams, Server};
+use store::{Dependencies, Handle, Listeners, Options, Server};
 use store_client::remote::{self, RemoteKv};
 use store_client::testing::{DEADLINE, list, next_changes, watch_prefix};
 use store_client::{Kv, LeaseId, Op, Revision, Txn};
@@ -18,11 +18,12 @@ use tokio_util::sync::CancellationToken;
 
 use crate::single::quick;
 
-/// Logs on a simulated disk: where a real one stalls for longer than an election, members pass for lost.
-pub fn undisturbed() -> Seams {
+/// Stores logs on a simulated disk, because a real one can stall beyond the election timeout and make members
+/// appear failed.
+pub fn simulated_disk() -> Dependencies {
     let raft =
         raft::Environment { disk: Arc::new(raft::disk::SimDisk::default()), ..raft::Environment::default() };
-    Seams { raft, ..Seams::default() }
+    Dependencies { raft, ..Dependencies::default() }
 }
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
@@ -39,7 +40,8 @@ pub fn bind() -> (TcpListener, String) {
     (listener, url)
 }
 
-/// [`quick`] with the production election timeout, so that a short stall of the machine does not depose the leader.
+/// [`quick`] with the production election timeout, so that a short stall of the machine does not depose the
+/// leader.
 fn clustered(options: Options) -> Options {
     let Options { heartbeat_interval_ms, election_timeout_ms, .. } = options;
     Options { heartbeat_interval_ms, election_timeout_ms, ..quick(options) }
@@ -51,10 +53,14 @@ impl Cluster {
     }
 
     pub async fn start_with(directory: &Path, adjust: impl Fn(Options) -> Options) -> Self {
-        Self::start_on(directory, adjust, Seams::default()).await
+        Self::start_on(directory, adjust, Dependencies::default()).await
     }
 
-    pub async fn start_on(directory: &Path, adjust: impl Fn(Options) -> Options, seams: Seams) -> Self {
+    pub async fn start_on(
+        directory: &Path,
+        adjust: impl Fn(Options) -> Options,
+        dependencies: Dependencies,
+    ) -> Self {
         let mut members = BTreeMap::new();
         let mut sockets = Vec::new();
         for name in NAMES {
@@ -72,7 +78,7 @@ impl Cluster {
                 ..adjust(clustered(Options::member(name, directory.join(name), members.clone())))
             };
             let listeners = Listeners { peer: vec![peer], client: vec![client] };
-            let server = Server::start_with(options.clone(), listeners, seams.clone()).await.unwrap();
+            let server = Server::start_with(options.clone(), listeners, dependencies.clone()).await.unwrap();
             cluster.options.insert(name.to_owned(), options);
             cluster.servers.insert(name.to_owned(), server);
             cluster.client_urls.push(client_url);
@@ -103,7 +109,7 @@ impl Cluster {
     }
 }
 
-/// Waits until all members have reached a revision, and compares their hashes at it.
+/// Waits until all members reach revision `newest`, then asserts that their hashes at that revision match.
 pub async fn assert_same_hash<K>(servers: &BTreeMap<K, Server>, newest: Revision) {
     let mut hashes = Vec::new();
     for server in servers.values() {
@@ -125,8 +131,9 @@ pub async fn wait_for<T>(what: &str, mut condition: impl FnMut() -> Option<T>) -
     }
 }
 
-/// Retries an idempotent operation until it succeeds: an election may lose a response, and a dropped server stops in the background.
-pub async fn surely<T, E: Display, F: Future<Output = Result<T, E>>>(mut attempt: impl FnMut() -> F) -> T {
+/// Retries an idempotent operation until it succeeds. Retries are needed because a response can be lost
+/// during an election, and a dropped server stops asynchronously.
+pub async fn retry<T, E: Display, F: Future<Output = Result<T, E>>>(mut attempt: impl FnMut() -> F) -> T {
     let until = Instant::now() + DEADLINE;
     loop {
         match attempt().await {
@@ -137,8 +144,8 @@ pub async fn surely<T, E: Display, F: Future<Output = Result<T, E>>>(mut attempt
     }
 }
 
-/// Writes until it is acknowledged; a write whose answer was lost may have happened, so it is idempotent.
-pub async fn put_surely(kv: &impl Kv, key: &str, value: &str) -> Revision {
+/// Retries a put until it is acknowledged. An attempt whose response was lost may also have been applied.
+pub async fn put_with_retries(kv: &impl Kv, key: &str, value: &str) -> Revision {
     let until = Instant::now() + DEADLINE;
     loop {
         match kv.txn(Txn { success: vec![Op::put(key.to_owned(), value.to_owned())], ..Txn::default() }).await
@@ -168,7 +175,7 @@ async fn every_member_reads_and_writes() {
     let cluster = Cluster::start(scratch.path()).await;
     for round in 0..5 {
         for name in NAMES {
-            put_surely(&cluster.handle(name), &format!("k/{name}"), &round.to_string()).await;
+            put_with_retries(&cluster.handle(name), &format!("k/{name}"), &round.to_string()).await;
             for reader in NAMES {
                 let seen = list(&cluster.handle(reader), &format!("k/{name}"), 0).await;
                 assert_eq!(seen, [format!("k/{name}={round}")], "S4: {reader} after a write by {name}");
@@ -199,7 +206,7 @@ async fn a_watch_on_a_follower_outlives_the_leader_without_a_gap() {
             drop(cluster.servers.remove(&leader));
         }
         let value = number.to_string();
-        let revision = put_surely(&follower, "k", &value).await;
+        let revision = put_with_retries(&follower, "k", &value).await;
         acknowledged.push(format!("{}:k={value}", revision.0));
     }
     let mut seen = Vec::new();
@@ -218,22 +225,23 @@ async fn a_watch_on_a_follower_outlives_the_leader_without_a_gap() {
     // The lost member comes back and catches up.
     let options = cluster.options[&leader].clone();
     cluster.servers.insert(leader.clone(), crate::single::restart(options).await);
-    put_surely(&cluster.handle(&leader), "back", "1").await;
+    put_with_retries(&cluster.handle(&leader), "back", "1").await;
     cluster.agree().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_moved_does_not_put_its_old_address_back() {
     let scratch = tempfile::tempdir().unwrap();
-    let seams = undisturbed();
-    let mut cluster = Cluster::start_on(scratch.path(), |options| options, seams.clone()).await;
-    put_surely(&cluster.handle("a"), "k", "1").await;
+    let dependencies = simulated_disk();
+    let mut cluster = Cluster::start_on(scratch.path(), |options| options, dependencies.clone()).await;
+    put_with_retries(&cluster.handle("a"), "k", "1").await;
     wait_for("all members to announce their client URLs", || {
         let members = cluster.handle("a").raft().status().members;
         members.values().all(|(member, _)| !member.client_urls.is_empty()).then_some(())
     })
     .await;
-    // As etcd's users do it: stop it, say where it will be, start it there. What it knows of itself is of before.
+    // Follow etcd's procedure: stop the member, update its peer URL, and restart it there. Its stored
+    // membership still has the old URL.
     let id = cluster.handle("c").member_id();
     cluster.servers.remove("c").unwrap().stop().await.unwrap();
     let ((peer, peer_url), (client, client_url)) = (bind(), bind());
@@ -244,7 +252,7 @@ async fn a_member_that_moved_does_not_put_its_old_address_back() {
     })
     .await;
     let a = cluster.handle("a");
-    surely(|| a.raft().update(id, moved.clone())).await;
+    retry(|| a.raft().update(id, moved.clone())).await;
     let options = Options {
         listen_peer: vec![peer.local_addr().unwrap()],
         listen_client: vec![client.local_addr().unwrap()],
@@ -252,7 +260,7 @@ async fn a_member_that_moved_does_not_put_its_old_address_back() {
         ..cluster.options["c"].clone()
     };
     let listeners = Listeners { peer: vec![peer], client: vec![client] };
-    let server = Server::start_with(options, listeners, seams).await.unwrap();
+    let server = Server::start_with(options, listeners, dependencies).await.unwrap();
     cluster.servers.insert("c".to_owned(), server);
     let found = wait_for("it to say where it serves clients now", || {
         let (member, _) = cluster.handle("a").raft().status().members[&id].clone();
@@ -263,10 +271,10 @@ async fn a_member_that_moved_does_not_put_its_old_address_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_without_which_nothing_could_be_agreed_on_is_not_removed() {
+async fn a_member_required_for_quorum_is_not_removed() {
     let scratch = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start_on(scratch.path(), |options| options, undisturbed()).await;
-    put_surely(&cluster.handle("a"), "k", "1").await;
+    let mut cluster = Cluster::start_on(scratch.path(), |options| options, simulated_disk()).await;
+    put_with_retries(&cluster.handle("a"), "k", "1").await;
     let leader = cluster.leader().await;
     let gone = cluster.follower(&leader);
     let dead = cluster.handle(&gone).member_id();
@@ -275,43 +283,43 @@ async fn a_member_without_which_nothing_could_be_agreed_on_is_not_removed() {
     let handle = cluster.handle(&leader);
     wait_for("the leader to miss it", || {
         let leader = cluster.servers.values().find(|server| server.handle().leadership_now().is_self)?;
-        let answering = leader.handle().raft().status().answering;
-        (answering.contains(&live) && !answering.contains(&dead)).then_some(())
+        let responsive = leader.handle().raft().status().responsive;
+        (responsive.contains(&live) && !responsive.contains(&dead)).then_some(())
     })
     .await;
     let refused = handle.raft().remove(live).await.unwrap_err().to_string();
     assert!(refused.contains("unhealthy cluster"), "{refused}");
-    put_surely(&handle, "k", "2").await;
+    put_with_retries(&handle, "k", "2").await;
     handle.raft().remove(dead).await.unwrap();
-    put_surely(&handle, "k", "3").await;
+    put_with_retries(&handle, "k", "3").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_was_removed_ends() {
+async fn a_removed_member_stops() {
     let scratch = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start_on(scratch.path(), |options| options, undisturbed()).await;
-    put_surely(&cluster.handle("a"), "k", "1").await;
+    let mut cluster = Cluster::start_on(scratch.path(), |options| options, simulated_disk()).await;
+    put_with_retries(&cluster.handle("a"), "k", "1").await;
     let removed = cluster.servers.remove("c").unwrap();
     let id = removed.handle().member_id();
     let running = tokio::spawn(removed.run(CancellationToken::new()));
     let a = cluster.handle("a");
-    surely(|| a.raft().remove(id)).await;
+    retry(|| a.raft().remove(id)).await;
     let ended = tokio::time::timeout(DEADLINE, running).await.unwrap().unwrap().unwrap_err();
     assert!(matches!(ended, store::Error::Removed), "{ended}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_hears_of_no_leader_says_so() {
+async fn a_member_without_a_quorum_reports_no_leader() {
     let scratch = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(scratch.path()).await;
     let leader = cluster.leader().await;
     let followers: Vec<String> = cluster.servers.keys().filter(|name| **name != leader).cloned().collect();
-    // A leader that nobody answers, too: it cannot know whether another was elected.
+    // A leader without a quorum also reports no leader, because another one may have been elected.
     followers.iter().for_each(|name| drop(cluster.servers.remove(name)));
     let left = cluster.handle(&leader);
     wait_for("it to say so", || left.leadership_now().leader.is_none().then_some(())).await;
     assert_eq!(left.raft().status().leader, None);
-    // Who asks for a leader is not kept waiting for one.
+    // A request that requires a leader fails immediately.
     let url = cluster.options[&leader].client_urls[0].clone();
     let mut kv = pb::kv_client::KvClient::connect(url).await.unwrap();
     let mut range = tonic::Request::new(pb::RangeRequest { key: "k".into(), ..Default::default() });
@@ -321,9 +329,9 @@ async fn who_hears_of_no_leader_says_so() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_member_votes_although_another_never_came_and_whoever_was_asked_has_gone() {
+async fn promotion_survives_an_unstarted_member_and_loss_of_the_adding_member() {
     let scratch = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start_on(scratch.path(), |options| options, undisturbed()).await;
+    let mut cluster = Cluster::start_on(scratch.path(), |options| options, simulated_disk()).await;
     let mut members =
         pb::cluster_client::ClusterClient::connect(cluster.client_urls[0].clone()).await.unwrap();
     let mut add = async |url: &str| {
@@ -331,7 +339,7 @@ async fn a_new_member_votes_although_another_never_came_and_whoever_was_asked_ha
         loop {
             match members.member_add(request.clone()).await {
                 Ok(added) => return added.into_inner().member.unwrap().id,
-                // The answer was lost, and with it the wish that it votes.
+                // An earlier attempt added the member, but its response and its pending promotion were lost.
                 Err(status) if status.message().ends_with("already exists") => {
                     let listed = members.member_list(pb::MemberListRequest { linearizable: true }).await;
                     let listed = listed.map(|listed| listed.into_inner().members).unwrap_or_default();
@@ -366,7 +374,7 @@ async fn a_new_member_votes_although_another_never_came_and_whoever_was_asked_ha
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_learner_sends_clients_elsewhere() {
     let scratch = tempfile::tempdir().unwrap();
-    let cluster = Cluster::start_on(scratch.path(), |options| options, undisturbed()).await;
+    let cluster = Cluster::start_on(scratch.path(), |options| options, simulated_disk()).await;
     let ((peer, peer_url), (client, client_url)) = (bind(), bind());
     let url = cluster.client_urls[0].clone();
     let mut members = pb::cluster_client::ClusterClient::connect(url).await.unwrap();
@@ -391,9 +399,9 @@ async fn a_learner_sends_clients_elsewhere() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leases_outlive_the_leader_and_then_end() {
+async fn leases_outlive_the_leader_and_then_expire() {
     let scratch = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start_on(scratch.path(), |options| options, undisturbed()).await;
+    let mut cluster = Cluster::start_on(scratch.path(), |options| options, simulated_disk()).await;
     let leader = cluster.leader().await;
     let kv = cluster.handle(&cluster.follower(&leader));
     kv.lease_grant(LeaseId(3), 2).await.unwrap();
@@ -412,7 +420,7 @@ async fn a_remote_watch_resumes_on_another_member() {
     let leader = cluster.leader().await;
     let kv = RemoteKv::new(remote::Options { endpoints: cluster.client_urls.clone(), ..Default::default() })
         .unwrap();
-    put_surely(&kv, "k", "first").await;
+    put_with_retries(&kv, "k", "first").await;
     let mut streams: Vec<_> = futures::stream::iter(0..3)
         .then(|_| async { kv.watch(watch_prefix("k", 1)).await.unwrap() })
         .collect()
@@ -421,10 +429,10 @@ async fn a_remote_watch_resumes_on_another_member() {
         assert_eq!(next_changes(stream).await, ["2:k=first"]);
     }
     drop(cluster.servers.remove(&leader));
-    let revision = put_surely(&kv, "k", "second").await;
+    let revision = put_with_retries(&kv, "k", "second").await;
     for stream in &mut streams {
         let mut seen = next_changes(stream).await;
-        // An attempt whose answer was lost may have happened as well; it is seen before.
+        // An earlier attempt whose response was lost may also have been applied, and appears first.
         while !seen.last().unwrap().starts_with(&format!("{}:", revision.0)) {
             seen.extend(next_changes(stream).await);
         }

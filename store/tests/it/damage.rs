@@ -1,4 +1,4 @@
-//! A member whose state is not what was written is found and does not serve.
+//! Tests that a corrupted member is detected and does not serve.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -12,7 +12,7 @@ use store_client::testing::{DEADLINE, put};
 use store_client::{Error as Refusal, KeyRange, Kv, Op, Range, Txn};
 use tokio_util::sync::CancellationToken;
 
-use crate::cluster::{Cluster, put_surely, surely, wait_for};
+use crate::cluster::{Cluster, put_with_retries, retry, wait_for};
 use crate::single::{quick, restart};
 
 fn files(directory: &Path, extension: &str) -> Vec<PathBuf> {
@@ -37,7 +37,7 @@ async fn refuses_to_start(options: Options) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_does_not_know_who_it_is_does_not_start_and_finds_out_when_it_can() {
+async fn a_corrupt_identity_blocks_startup_and_a_missing_one_is_rebuilt() {
     let scratch = tempfile::tempdir().unwrap();
     let options = quick(Options::single(scratch.path()));
     let server = Server::start(options.clone()).await.unwrap();
@@ -57,7 +57,7 @@ async fn a_member_that_does_not_know_who_it_is_does_not_start_and_finds_out_when
         assert!(refused.to_string().contains(named), "{damaged:?}: {refused}");
     }
 
-    // Who it is follows from the cluster; that it is the owner of the log shows that it is right.
+    // The member ID is derived from the cluster configuration and confirmed by the log's owner.
     std::fs::remove_file(&file).unwrap();
     let server = restart(options).await;
     let kv = server.handle();
@@ -70,7 +70,7 @@ async fn a_member_that_does_not_know_who_it_is_does_not_start_and_finds_out_when
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_flipped_bit_is_never_answered_and_stops_the_member_for_good() {
+async fn a_flipped_bit_is_never_served_and_stops_the_member_permanently() {
     let scratch = tempfile::tempdir().unwrap();
     let options = quick(Options::single(scratch.path()));
     let server = Server::start(options.clone()).await.unwrap();
@@ -86,7 +86,7 @@ async fn a_flipped_bit_is_never_answered_and_stops_the_member_for_good() {
     bytes[2000] ^= 1;
     std::fs::write(table, bytes).unwrap();
 
-    // What is read at the start may meet the damage already; then nobody is served either.
+    // Startup may already hit the corruption, in which case the member does not serve either.
     let server = match Server::start(options.clone()).await {
         Ok(server) => server,
         Err(Error::State(_)) => return,
@@ -135,14 +135,14 @@ async fn a_member_with_another_state_is_found_by_its_hash_and_stops() {
     let check = |options| Options { hash_check_interval_s: 1, ..options };
     let mut cluster = Cluster::start_with(scratch.path(), check).await;
     let leader = cluster.leader().await;
-    put_surely(&cluster.handle(&leader), "k", "right").await;
+    put_with_retries(&cluster.handle(&leader), "k", "right").await;
     cluster.agree().await;
     let victim = cluster.follower(&leader);
     let revision = cluster.handle(&victim).revision().0;
     cluster.servers.remove(&victim).unwrap().stop().await.unwrap();
     let options = cluster.options[&victim].clone();
     {
-        // What it did in the background when it was stopped may still have the state open.
+        // Background work of the stopped member may still have the database open.
         let engine = wait_for("the state to be given back", || {
             RocksEngine::open(&options.data_dir.join("state")).ok()
         })
@@ -160,7 +160,7 @@ async fn a_member_with_another_state_is_found_by_its_hash_and_stops() {
     assert!(ended.to_string().contains("a majority has"), "{ended}");
     refuses_to_start(options).await;
     let leader = cluster.leader().await;
-    put_surely(&cluster.handle(&leader), "k", "goes on").await;
+    put_with_retries(&cluster.handle(&leader), "k", "goes on").await;
     let alarmed = cluster.servers.values().map(Server::handle).collect::<Vec<_>>();
     wait_for("the alarm on a member", || {
         alarmed.iter().any(|handle| handle.maintenance().corrupt_members() == [id]).then_some(())
@@ -169,12 +169,12 @@ async fn a_member_with_another_state_is_found_by_its_hash_and_stops() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn with_two_of_three_damaged_nothing_is_acknowledged_and_nothing_wrong_is_told() {
+async fn two_of_three_corrupt_members_cause_no_acks_or_wrong_responses() {
     let scratch = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(scratch.path()).await;
     let leader = cluster.leader().await;
     for number in 0..50 {
-        put_surely(&cluster.handle(&leader), &format!("k{number:02}"), "right").await;
+        put_with_retries(&cluster.handle(&leader), &format!("k{number:02}"), "right").await;
     }
     cluster.agree().await;
     let victims: Vec<_> = cluster.servers.keys().filter(|name| **name != leader).cloned().collect();
@@ -209,11 +209,11 @@ async fn with_two_of_three_damaged_nothing_is_acknowledged_and_nothing_wrong_is_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_damaged_member_begins_anew_as_another_one_if_it_may() {
+async fn a_corrupt_member_rejoins_under_a_new_id_if_allowed() {
     let scratch = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(scratch.path()).await;
     let leader = cluster.leader().await;
-    put_surely(&cluster.handle(&leader), "k", "right").await;
+    put_with_retries(&cluster.handle(&leader), "k", "right").await;
     let victim = cluster.follower(&leader);
     let old = cluster.handle(&victim).member_id();
     let options = cluster.options[&victim].clone();
@@ -227,14 +227,16 @@ async fn a_damaged_member_begins_anew_as_another_one_if_it_may() {
     let refused = refusal(&options).await;
     assert!(matches!(refused, Error::Raft(raft::Error::Damaged { .. })), "{refused}");
 
-    // Whoever founded a cluster alone names nobody else.
+    // A member that bootstrapped the cluster alone lists only itself as an initial member.
     let founders = options.members.clone();
     let alone = founders.clone().into_iter().filter(|(name, _)| *name == victim).collect();
     let options = Options { replace_damaged: true, members: alone, ..options };
     let new = begins_anew(&mut cluster, &victim, &options, old).await;
     assert!(options.data_dir.join("set-aside/raft/log").exists(), "what was damaged can be looked at");
 
-    // A disk that was emptied: the flags are those of a founder, which is no member any more. Where the others did not answer at the first start, it took itself for that.
+    // Restart the member with a wiped disk and the flags of an initial member that has since been removed. In
+    // the second case, it has also adopted the removed member's identity, as happens if no peer responds
+    // during its first start.
     let options = Options { members: founders, ..options };
     let mut last = new;
     for takes_itself_for_the_founder in [false, true] {
@@ -258,9 +260,9 @@ async fn a_damaged_member_begins_anew_as_another_one_if_it_may() {
     cluster.agree().await;
 }
 
-/// Starts a member that is damaged, and waits until the one in its place votes.
+/// Starts a corrupted member and waits until its replacement is a voter.
 async fn begins_anew(cluster: &mut Cluster, name: &str, options: &Options, old: MemberId) -> MemberId {
-    let server = surely(|| Server::start(options.clone())).await;
+    let server = retry(|| Server::start(options.clone())).await;
     let new = server.handle().member_id();
     assert_ne!(new, old);
     cluster.servers.insert(name.to_owned(), server);
@@ -295,7 +297,7 @@ async fn a_member_whose_disk_was_reverted_catches_up() {
         }
         cluster.servers.insert(victim.clone(), restart(options.clone()).await);
         for value in ["a", "b"] {
-            put_surely(&cluster.handle(&leader), "k", value).await;
+            put_with_retries(&cluster.handle(&leader), "k", value).await;
             let written = cluster.handle(&leader).revision();
             wait_for("it to catch up", || (cluster.handle(&victim).revision() >= written).then_some(()))
                 .await;

@@ -10,7 +10,7 @@ use store_client::testing::DEADLINE;
 use store_client::{Compare, Error, KeyRange, Kv, Op, Outage, Range, Revision, Txn};
 use tokio::time::{sleep, timeout};
 
-use crate::cluster::{Cluster, surely, undisturbed};
+use crate::cluster::{Cluster, retry, simulated_disk};
 use crate::single::{quick, serve};
 
 /// Longer than [`DEADLINE`], so that expiry cannot hide a missing release.
@@ -119,10 +119,10 @@ async fn sessions_and_etcd_clients_share_a_lock() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_session_without_a_quorum_reports_its_loss() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start_on(directory.path(), |options| options, undisturbed()).await;
+    let mut cluster = Cluster::start_on(directory.path(), |options| options, simulated_disk()).await;
     let leader = cluster.leader().await;
     let store = cluster.handle(&leader);
-    let session = surely(|| store.session(Duration::from_secs(2))).await;
+    let session = retry(|| store.session(Duration::from_secs(2))).await;
     let lock = store.session(TTL).await.unwrap().lock("lock").await.unwrap();
     cluster.servers.retain(|name, _| *name == leader);
     soon(session.lost()).await;
@@ -138,9 +138,9 @@ async fn members_are_added_listed_and_removed() {
     let members = store.members();
     assert!(matches!(members.add("no-scheme:1".into(), true).await, Err(MembershipError::InvalidUrl)));
     // The new server's own announcement is a concurrent membership change.
-    let (id, _) = surely(|| members.add("http://127.0.0.1:1".into(), true)).await;
+    let (id, _) = retry(|| members.add("http://127.0.0.1:1".into(), true)).await;
     assert!(members.list().await.unwrap().iter().any(|member| member.id == id && !member.is_voter));
-    surely(|| members.remove(id)).await;
+    retry(|| members.remove(id)).await;
     assert_eq!(members.list().await.unwrap().len(), 1);
 }
 
@@ -149,7 +149,7 @@ async fn stop_releases_the_directory_while_it_is_in_use() {
     let directory = tempfile::tempdir().unwrap();
     let (server, url) = serve(directory.path()).await;
     let store = server.handle();
-    // More than an unread snapshot can buffer.
+    // Write more data than an unread snapshot stream can buffer.
     for key in 0..12 {
         store.put(key.to_string(), vec![7_u8; 1 << 20]).await.unwrap();
     }

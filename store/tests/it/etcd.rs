@@ -11,7 +11,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
 use tonic::transport::Channel;
 
-use crate::cluster::{Cluster, undisturbed};
+use crate::cluster::{Cluster, simulated_disk};
 use crate::single::serve;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -104,7 +104,7 @@ async fn ranges_sort_filter_and_cut_as_etcd_does() {
     assert!(header.cluster_id != 0 && header.member_id != 0 && header.raft_term > 0 && header.revision == 5);
 }
 
-/// What a stream says, put together as the protocol says: messages merged.
+/// Merges the messages of a range stream as the protocol specifies, and counts them.
 async fn merged(client: &mut Client, request: pb::RangeRequest) -> (pb::RangeResponse, usize) {
     let mut pages = client.kv.range_stream(request).await.unwrap().into_inner();
     let (mut whole, mut last, mut count) = (pb::RangeResponse::default(), pb::RangeResponse::default(), 0);
@@ -119,7 +119,7 @@ async fn merged(client: &mut Client, request: pb::RangeRequest) -> (pb::RangeRes
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_streamed_range_is_the_range() {
+async fn a_streamed_range_matches_a_unary_range() {
     let mut client = client().await;
     for number in 0..1100 {
         client.put(&format!("k/{number:04}"), "v").await;
@@ -155,7 +155,7 @@ async fn a_streamed_range_is_the_range() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn refusals_have_etcds_codes() {
+async fn error_codes_match_etcd() {
     let mut client = client().await;
     client.put("a", "1").await;
     let refused = |status: tonic::Status| (status.code(), status.message().to_owned());
@@ -194,9 +194,9 @@ async fn many_watches_share_a_stream() {
         })
     };
     send(create("a", 2, 0)).await;
-    let mut answers = client.watch.watch(ReceiverStream::new(outgoing)).await.unwrap().into_inner();
+    let mut responses = client.watch.watch(ReceiverStream::new(outgoing)).await.unwrap().into_inner();
     let mut next = async || {
-        tokio::time::timeout(store_client::testing::DEADLINE, answers.message())
+        tokio::time::timeout(store_client::testing::DEADLINE, responses.message())
             .await
             .unwrap()
             .unwrap()
@@ -246,7 +246,7 @@ async fn many_watches_share_a_stream() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_past_comes_together_and_nobody_asks_for_what_was_before_it() {
+async fn past_events_are_batched_and_a_negative_start_revision_is_rejected() {
     use pb::watch_request::RequestUnion;
     let mut client = client().await;
     for (key, value) in [("a", "1"), ("a", "2"), ("a", "3"), ("b", "1")] {
@@ -258,14 +258,14 @@ async fn the_past_comes_together_and_nobody_asks_for_what_was_before_it() {
         let request_union = Some(RequestUnion::CreateRequest(create));
         requests.send(pb::WatchRequest { request_union }).await.unwrap();
     }
-    let mut answers = client.watch.watch(ReceiverStream::new(outgoing)).await.unwrap().into_inner();
+    let mut responses = client.watch.watch(ReceiverStream::new(outgoing)).await.unwrap().into_inner();
     let (mut past, mut refused) = (None, None);
     while past.is_none() || refused.is_none() {
-        let answer = answers.message().await.unwrap().unwrap();
-        match (answer.canceled, answer.events.len()) {
-            (true, _) => refused = Some(answer),
-            (false, 0) => assert!(answer.created),
-            (false, _) => past = Some(answer),
+        let response = responses.message().await.unwrap().unwrap();
+        match (response.canceled, response.events.len()) {
+            (true, _) => refused = Some(response),
+            (false, 0) => assert!(response.created),
+            (false, _) => past = Some(response),
         }
     }
     let (past, refused) = (past.unwrap(), refused.unwrap());
@@ -274,7 +274,7 @@ async fn the_past_comes_together_and_nobody_asks_for_what_was_before_it() {
     assert_eq!(refused.cancel_reason, "etcdserver: mvcc: required revision has been compacted");
 }
 
-/// Of a member, as one answers that has only just started.
+/// Lists the members through a member that has just started.
 async fn listed_by(url: &str) -> Vec<pb::Member> {
     let channel = tonic::transport::Endpoint::from_shared(url.to_owned()).unwrap().connect_lazy();
     let mut cluster = pb::cluster_client::ClusterClient::new(channel);
@@ -282,14 +282,14 @@ async fn listed_by(url: &str) -> Vec<pb::Member> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_first_list_of_members_says_where_the_one_who_answers_serves() {
+async fn the_first_member_list_includes_the_local_client_urls() {
     for _ in 0..5 {
         let directory = tempfile::tempdir().unwrap();
         let (_server, url) = serve(directory.path()).await;
         assert_eq!(listed_by(&url).await[0].client_ur_ls, [url]);
     }
     let directory = tempfile::tempdir().unwrap();
-    let cluster = Cluster::start_on(directory.path(), crate::single::quick, undisturbed()).await;
+    let cluster = Cluster::start_on(directory.path(), crate::single::quick, simulated_disk()).await;
     for url in &cluster.client_urls {
         let listed = listed_by(url).await;
         assert!(listed.iter().any(|member| member.client_ur_ls.contains(url)), "{url} is not in {listed:?}");
@@ -297,7 +297,7 @@ async fn the_first_list_of_members_says_where_the_one_who_answers_serves() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_and_status_are_told() {
+async fn members_and_status_are_reported() {
     let mut client = client().await;
     client.put("a", "1").await;
     let listed =

@@ -1,4 +1,4 @@
-//! Those who only take up room do not keep out those who work.
+//! Tests that idle and abusive connections do not starve active clients.
 
 use std::time::Duration;
 
@@ -11,8 +11,8 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tonic::transport::Channel;
 
-use crate::certificates::{Authority, Files, client_config};
-use crate::cluster::undisturbed;
+use crate::certificates::{Files, TestCa, client_config};
+use crate::cluster::simulated_disk;
 use crate::single::{listen_with, quick};
 
 const SILENT: usize = 2000;
@@ -22,7 +22,7 @@ async fn start(
 ) -> (Server, std::net::SocketAddr, tempfile::TempDir) {
     let scratch = tempfile::tempdir().unwrap();
     let options = options(quick(Options::single(scratch.path())));
-    let (server, address) = listen_with(|_| options, undisturbed()).await;
+    let (server, address) = listen_with(|_| options, simulated_disk()).await;
     (server, address, scratch)
 }
 
@@ -33,7 +33,7 @@ fn files_for(connections: u64) {
     setrlimit(Resource::Nofile, Rlimit { current: Some(current), maximum: limit.maximum }).unwrap();
 }
 
-/// Returns how long the slowest of some puts took.
+/// Returns the maximum latency of 20 puts.
 async fn slowest_put(channel: &Channel) -> Duration {
     let mut kv = pb::kv_client::KvClient::new(channel.clone());
     let mut slowest = Duration::ZERO;
@@ -45,19 +45,19 @@ async fn slowest_put(channel: &Channel) -> Duration {
     slowest
 }
 
-/// Waits for the other side to hang up.
+/// Waits until the server closes the connection.
 async fn hung_up(mut stream: TcpStream) {
     let mut rest = Vec::new();
-    // However it ends: closed or reset.
+    // Both a clean close and a reset are acceptable.
     drop(stream.read_to_end(&mut rest).await);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn connections_that_say_nothing_are_closed_in_time() {
+async fn silent_connections_time_out() {
     flood_with_silence().await;
 }
 
-/// Returns how long the slowest put took meanwhile, of an old client and of a new one.
+/// Opens many idle connections, and returns the maximum put latency of an existing client and a new one.
 async fn flood_with_silence() -> Duration {
     files_for(8192);
     let (_server, address, _scratch) =
@@ -68,7 +68,7 @@ async fn flood_with_silence() -> Duration {
     let mut silent = JoinSet::new();
     for number in 0..SILENT {
         let mut stream = TcpStream::connect(address).await.unwrap();
-        // Some begin, and never finish their header.
+        // Some connections send an incomplete request header.
         if number % 3 == 0 {
             stream.write_all(b"GET /health HTTP/1.1\r\nhost: ").await.unwrap();
         }
@@ -85,8 +85,8 @@ async fn flood_with_silence() -> Duration {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn when_all_places_are_taken_the_silent_leave_first() {
-    let authority = Authority::new("ours");
+async fn silent_connections_are_evicted_first_at_the_limit() {
+    let authority = TestCa::new("ours");
     let scratch = tempfile::tempdir().unwrap();
     let files = Files::new(scratch.path());
     files.trust(&[&authority]);
@@ -104,7 +104,7 @@ async fn when_all_places_are_taken_the_silent_leave_first() {
     slowest_put(&first).await;
     let mut silent = JoinSet::new();
     for _ in 0..30 {
-        // Not even a handshake.
+        // These connections do not even send a handshake.
         silent.spawn(hung_up(TcpStream::connect(address).await.unwrap()));
     }
     let mut speaking = vec![first];
@@ -125,7 +125,7 @@ async fn when_all_places_are_taken_the_silent_leave_first() {
     }
 }
 
-/// Frames of HTTP/2, as RFC 9113 lays them out: length, kind, flags, stream, payload.
+/// Encodes an HTTP/2 frame (RFC 9113): length, type, flags, stream ID and payload.
 fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     let mut frame = u32::try_from(payload.len()).unwrap().to_be_bytes()[1..].to_vec();
     frame.extend_from_slice(&[kind, flags]);
@@ -141,18 +141,19 @@ const PING: u8 = 6;
 const CONTINUATION: u8 = 9;
 const END_HEADERS: u8 = 4;
 
-/// POST http://a/ in HPACK, by the static table.
+/// `POST http://a/`, encoded with the HPACK static table.
 const REQUEST: &[u8] = &[0x83, 0x86, 0x84, 0x41, 0x01, b'a'];
 
-/// Sends what a flood consists of until the other side has enough of it, or all is sent. Returns whether it hung up.
+/// Sends `flood` until it is complete or the server closes the connection. Returns whether the server closed
+/// it.
 async fn flooded(address: std::net::SocketAddr, flood: Vec<u8>) -> bool {
     let mut stream = TcpStream::connect(address).await.unwrap();
     let mut hello = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
     hello.extend(frame(SETTINGS, 0, 0, &[]));
     stream.write_all(&hello).await.unwrap();
     let (mut read, mut write) = stream.split();
-    let mut answers = Vec::new();
-    let reading = async { drop(read.read_to_end(&mut answers).await) };
+    let mut responses = Vec::new();
+    let reading = async { drop(read.read_to_end(&mut responses).await) };
     let writing = async {
         if write.write_all(&flood).await.is_ok() {
             std::future::pending::<()>().await;
@@ -168,23 +169,23 @@ async fn flooded(address: std::net::SocketAddr, flood: Vec<u8>) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whoever_abuses_http2_is_hung_up_on() {
+async fn abusive_http2_connections_are_closed() {
     flood_with_frames().await;
 }
 
-/// Returns how long the slowest put of another client took meanwhile.
+/// Floods the server with HTTP/2 frames, and returns another client's maximum put latency.
 async fn flood_with_frames() -> Duration {
     let (_server, address, _scratch) = start(|options| options).await;
     let channel = Channel::from_shared(format!("http://{address}")).unwrap().connect().await.unwrap();
     slowest_put(&channel).await;
-    // Requests that are taken back at once, of which each has cost us something.
+    // Rapid reset: each request is canceled immediately but still costs the server work.
     let resets = (0..20_000_u32).flat_map(|number| {
         let stream = 2 * number + 1;
         let mut pair = frame(HEADERS, END_HEADERS, stream, REQUEST);
         pair.extend(frame(RST_STREAM, 0, stream, &8_u32.to_be_bytes()));
         pair
     });
-    // A header that never ends.
+    // CONTINUATION flood: a header block that never ends.
     let mut endless = frame(HEADERS, 0, 1, REQUEST);
     let piece = [&[0x40, 0x01, b'x', 0x7f, 0x81, 0x0f][..], &[b'y'; 2048]].concat();
     (0..2000).for_each(|_| endless.extend(frame(CONTINUATION, 0, 1, &piece)));
@@ -195,7 +196,7 @@ async fn flood_with_frames() -> Duration {
         assert!(hung_up, "{name}");
         worst = worst.max(slowest);
     }
-    // Pings are answered one by one, and cost no memory.
+    // Ping flood: pings are acknowledged one at a time and use no memory.
     let pings = (0..100_000).flat_map(|_| frame(PING, 0, 0, &[7; 8])).collect();
     let slowest = tokio::select! {
         _ = flooded(address, pings) => Duration::ZERO,

@@ -1,4 +1,4 @@
-//! The API as JSON over HTTP, asked as with curl, and compared with etcd where it is installed.
+//! Tests the JSON gateway with plain HTTP requests, comparing with etcd if it is installed.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -6,42 +6,43 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use store::{Options, Seams, Server};
+use store::{Dependencies, Options, Server};
 
 use crate::single::{advertise, quick};
 
 async fn start() -> (Server, SocketAddr, tempfile::TempDir) {
     let scratch = tempfile::tempdir().unwrap();
-    let (server, address) = advertise(quick(Options::single(scratch.path())), Seams::default()).await;
+    let (server, address) = advertise(quick(Options::single(scratch.path())), Dependencies::default()).await;
     server.handle().raft().read_index().await.unwrap();
     (server, address, scratch)
 }
 
-/// Sends a request; HTTP/1.0, so that the answer ends with the connection.
+/// Sends an HTTP/1.0 request, so that the response ends when the connection closes.
 fn open(address: SocketAddr, method: &str, path: &str, body: &str) -> BufReader<TcpStream> {
     let mut stream = TcpStream::connect(address).unwrap();
     stream.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
     let length = body.len();
-    // At once: etcd resets a connection when a body comes after it has answered.
+    // Send the request in one write, because etcd resets the connection if the body arrives after etcd has
+    // responded.
     let request =
         format!("{method} {path} HTTP/1.0\r\nhost: store\r\ncontent-length: {length}\r\n\r\n{body}");
     stream.write_all(request.as_bytes()).unwrap();
     BufReader::new(stream)
 }
 
-/// Reads up to the body; returns the status.
-fn head(answer: &mut impl BufRead) -> u16 {
-    let mut lines = answer.lines().map(Result::unwrap);
+/// Reads the response headers and returns the status code.
+fn head(response: &mut impl BufRead) -> u16 {
+    let mut lines = response.lines().map(Result::unwrap);
     let status = lines.next().unwrap().split(' ').nth(1).unwrap().parse().unwrap();
     assert!(lines.any(|line| line.is_empty()));
     status
 }
 
 fn ask(address: SocketAddr, path: &str, body: &str) -> (u16, Value) {
-    let mut answer = open(address, "POST", path, body);
-    let status = head(&mut answer);
+    let mut response = open(address, "POST", path, body);
+    let status = head(&mut response);
     let mut text = String::new();
-    answer.read_to_string(&mut text).unwrap();
+    response.read_to_string(&mut text).unwrap();
     (status, serde_json::from_str(text.trim()).unwrap_or_else(|_| json!(text)))
 }
 
@@ -72,29 +73,29 @@ async fn keys_are_written_and_read_as_json() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_body_has_a_bound() {
+async fn body_size_is_limited() {
     let (server, address, _scratch) = start().await;
     let asked = tokio::task::spawn_blocking(move || {
         let value = "A".repeat(4 << 20);
         let mut stream = TcpStream::connect(address).unwrap();
         let body = format!(r#"{{"key":"Zm9v","value":"{value}"}}"#);
         let head = format!("POST /v3/kv/put HTTP/1.0\r\ncontent-length: {}\r\n\r\n", body.len());
-        // It may be refused before it is all sent.
+        // The server may reject the request before it is fully sent.
         drop(stream.write_all(head.as_bytes()).and_then(|()| stream.write_all(body.as_bytes())));
-        let mut answer = vec![0; 12];
-        stream.read_exact(&mut answer).map(|()| String::from_utf8(answer).unwrap())
+        let mut response = vec![0; 12];
+        stream.read_exact(&mut response).map(|()| String::from_utf8(response).unwrap())
     });
     assert_eq!(asked.await.unwrap().unwrap(), "HTTP/1.0 400");
     server.stop().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_watch_is_a_line_for_each_message() {
+async fn a_watch_streams_one_line_per_message() {
     let (server, address, _scratch) = start().await;
     let watching = tokio::task::spawn_blocking(move || {
-        let mut answer = open(address, "POST", "/v3/watch", r#"{"create_request":{"key":"Zm9v"}}"#);
-        assert_eq!(head(&mut answer), 200);
-        let mut lines = answer.lines().map(|line| serde_json::from_str::<Value>(&line.unwrap()).unwrap());
+        let mut response = open(address, "POST", "/v3/watch", r#"{"create_request":{"key":"Zm9v"}}"#);
+        assert_eq!(head(&mut response), 200);
+        let mut lines = response.lines().map(|line| serde_json::from_str::<Value>(&line.unwrap()).unwrap());
         assert_eq!(lines.next().unwrap()["result"]["created"], json!(true));
         ask(address, "/v3/kv/put", r#"{"key":"Zm9v","value":"YmFy"}"#);
         ask(address, "/v3/kv/deleterange", r#"{"key":"Zm9v"}"#);
@@ -108,22 +109,22 @@ async fn a_watch_is_a_line_for_each_message() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn curl_is_answered() {
+async fn curl_requests_are_served() {
     let (server, address, _scratch) = start().await;
     let url = format!("http://{address}/v3/kv/put");
     let mut curl = Command::new("curl");
     curl.args(["-sS", "-L", &url, "-X", "POST", "-d", r#"{"key": "Zm9v", "value": "YmFy"}"#]);
     match tokio::task::spawn_blocking(move || curl.output()).await.unwrap() {
         Ok(output) => {
-            let answer: Value = serde_json::from_slice(&output.stdout).unwrap();
-            assert_eq!(answer["header"]["revision"], json!("2"));
+            let response: Value = serde_json::from_slice(&output.stdout).unwrap();
+            assert_eq!(response["header"]["revision"], json!("2"));
         }
         Err(_) => test_support::skip("curl"),
     }
     server.stop().await.unwrap();
 }
 
-/// A member of etcd, which ends with the test.
+/// An etcd process that is killed on drop.
 struct Etcd {
     process: Child,
     address: SocketAddr,
@@ -161,18 +162,19 @@ impl Drop for Etcd {
     }
 }
 
-/// The first things that a watch tells: that it began or ended, and events, in however many messages.
-fn told(answer: &mut impl BufRead, count: usize) -> Vec<Value> {
-    assert_eq!(head(answer), 200);
+/// Reads a watch's first `count` items (events, creations and cancellations), regardless of how they are
+/// batched.
+fn told(response: &mut impl BufRead, count: usize) -> Vec<Value> {
+    assert_eq!(head(response), 200);
     let mut facts = Vec::new();
-    for line in answer.lines() {
+    for line in response.lines() {
         let message: Value = serde_json::from_str(&line.unwrap()).unwrap();
         let mut result = message["result"].clone();
         let events = result["events"].take();
         match events.as_array() {
             Some(events) => facts.extend_from_slice(events),
             None => {
-                // Which revision a message without events names depends on when it was made.
+                // The revision of a message without events depends on timing.
                 result["header"].take();
                 facts.push(result);
             }
@@ -185,7 +187,7 @@ fn told(answer: &mut impl BufRead, count: usize) -> Vec<Value> {
     facts
 }
 
-/// What must be equal: everything but who answers and how the process is built.
+/// Removes the fields that legitimately differ between servers.
 fn comparable(mut value: Value) -> Value {
     match &mut value {
         Value::Object(fields) => {
@@ -201,7 +203,7 @@ fn comparable(mut value: Value) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn etcds_gateway_answers_the_same() {
+async fn responses_match_the_etcd_gateway() {
     let Some(etcd) = tokio::task::spawn_blocking(Etcd::start).await.unwrap() else {
         test_support::skip("etcd");
         return;
@@ -210,10 +212,10 @@ async fn etcds_gateway_answers_the_same() {
     let theirs = etcd.address;
     let story = tokio::task::spawn_blocking(move || {
         for (path, body) in STORY {
-            let ((status, answer), (expected_status, expected)) =
+            let ((status, response), (expected_status, expected)) =
                 (ask(ours, path, body), ask(theirs, path, body));
-            assert_eq!(comparable(answer), comparable(expected), "{path} {body}");
-            // etcd 3.4 has 412 where 3.6 and we have 400.
+            assert_eq!(comparable(response), comparable(expected), "{path} {body}");
+            // etcd 3.4 returns 412 where etcd 3.6 and Kontiki return 400.
             let expected_status = if expected_status == 412 { 400 } else { expected_status };
             assert_eq!(status, expected_status, "{path} {body}");
         }
@@ -281,7 +283,7 @@ const STORY: &[(&str, &str)] = &[
     ("/v3/kv/nothing", "{}"),
 ];
 
-/// What is asked of a watch, and how much it tells.
+/// Watch request bodies and the number of items that each yields.
 const STREAMS: &[(&str, usize)] = &[
     (r#"{"create_request":{"key":"Zm9v","start_revision":"4"}}"#, 3),
     (

@@ -1,4 +1,4 @@
-//! The store as it was: comparing moments, taking back deletions, times.
+//! Tests the history API: diffs, undelete and lookups by time.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -12,13 +12,13 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 use store::engine::{Engine, memory::MemoryEngine, rocks::RocksEngine};
-use store::history::{Error, Moment, Undelete};
+use store::history::{Error, PointInTime, Undelete};
 use store::machine::{GcStep, command::Command};
-use store::{Handle, Options, Seams, Server};
+use store::{Dependencies, Handle, Options, Server};
 use store_client::testing::{DEADLINE, list, put};
 use store_client::{KeyRange, Kv, Op, Range, Revision, Txn};
 
-use crate::cluster::{Cluster, put_surely, wait_for};
+use crate::cluster::{Cluster, put_with_retries, wait_for};
 use crate::local::Local;
 use crate::single::{listen, quick, restart_with};
 
@@ -26,7 +26,7 @@ type Content = BTreeMap<Bytes, Bytes>;
 
 const KEYS: [&str; 6] = ["a", "a/1", "a\0", "b", "b/1", "\u{7f}"];
 
-/// A machine and what its content was at each revision.
+/// A state machine and its expected contents at each revision.
 struct Grown {
     local: Local,
     at: Vec<Content>,
@@ -104,7 +104,7 @@ fn compare_with_model(engine: Arc<dyn Engine>, seed: u64) {
             })
             .unwrap();
         let mut expected = Content::new();
-        // What clients compacted is there until it is removed.
+        // Compacted revisions stay available until they are garbage collected.
         for content in &at[local.machine.oldest().max(1) as usize..] {
             expected.extend(content.clone());
         }
@@ -133,12 +133,12 @@ async fn single(directory: &Path) -> Server {
     Server::start(quick(Options::single(directory))).await.unwrap()
 }
 
-fn undelete(keys: KeyRange, at: Option<Moment>, force: bool) -> Undelete {
+fn undelete(keys: KeyRange, at: Option<PointInTime>, force: bool) -> Undelete {
     Undelete { keys, at, force }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_deleted_comes_back_and_what_is_newer_stays() {
+async fn undelete_restores_keys_without_overwriting_newer_ones() {
     let scratch = tempfile::tempdir().unwrap();
     let server = single(scratch.path()).await;
     let kv = server.handle();
@@ -156,8 +156,8 @@ async fn what_was_deleted_comes_back_and_what_is_newer_stays() {
     let again = kv.history().undelete(undelete(prefix.clone(), None, false)).await;
     assert!(matches!(again, Err(Error::NothingDeleted { .. })), "{again:?}");
 
-    // At a moment: what has been written since is newer.
-    let at = Some(Moment::Revision(before.0));
+    // Restoring to a revision fails for keys that were written after it.
+    let at = Some(PointInTime::Revision(before.0));
     let refused = kv.history().undelete(undelete(prefix.clone(), at, false)).await;
     assert!(
         matches!(&refused, Err(Error::Newer { count: 1, examples }) if examples == &["p/2"]),
@@ -178,7 +178,7 @@ async fn what_was_deleted_comes_back_and_what_is_newer_stays() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn many_keys_come_back_in_several_transactions_and_are_compared_in_pieces() {
+async fn many_keys_are_restored_and_compared_in_batches() {
     let scratch = tempfile::tempdir().unwrap();
     let server = single(scratch.path()).await;
     let kv = server.handle();
@@ -195,7 +195,7 @@ async fn many_keys_come_back_in_several_transactions_and_are_compared_in_pieces(
     let diff = |from: Revision, to: Revision| {
         let kv = kv.clone();
         async move {
-            let (from, to) = (Moment::Revision(from.0), Moment::Revision(to.0));
+            let (from, to) = (PointInTime::Revision(from.0), PointInTime::Revision(to.0));
             let mut diff = kv.history().diff(KeyRange::From(Bytes::new()), from, to).await.unwrap();
             let (mut count, mut pieces) = (0, 0);
             while let Some(piece) = diff.pieces.recv().await {
@@ -212,15 +212,15 @@ async fn many_keys_come_back_in_several_transactions_and_are_compared_in_pieces(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_member_knows_the_revision_at_a_time_whoever_led_then() {
+async fn time_lookups_work_on_every_member_across_leaders() {
     let scratch = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(scratch.path()).await;
     let leader = cluster.leader().await;
-    let first = put_surely(&cluster.handle(&leader), "k", "first").await;
+    let first = put_with_retries(&cluster.handle(&leader), "k", "first").await;
     let noted = noted(&cluster.handle(&leader), first).await;
     drop(cluster.servers.remove(&leader));
     let other = cluster.leader().await;
-    let second = put_surely(&cluster.handle(&other), "k", "second").await;
+    let second = put_with_retries(&cluster.handle(&other), "k", "second").await;
     let later = self::noted(&cluster.handle(&other), second).await;
     assert!(later > noted);
     let options = cluster.options[&leader].clone();
@@ -232,19 +232,19 @@ async fn every_member_knows_the_revision_at_a_time_whoever_led_then() {
             assert!(found.revision == expect.0 && found.unix_ms <= time, "{found:?} at {time}");
         }
         let range = Range::new(KeyRange::Key("k".into()));
-        let then = handle.history().range(range, Moment::UnixMs(noted)).await.unwrap();
+        let then = handle.history().range(range, PointInTime::UnixMs(noted)).await.unwrap();
         assert_eq!(then.kvs[0].value, "first");
         let before = handle.history().revision_at(5).await.unwrap_err();
-        assert!(before.to_string().contains("the oldest readable moment is 20"), "{before}");
+        assert!(before.to_string().contains("the oldest readable time is 20"), "{before}");
     }
 }
 
-/// When it was noted that a revision was the newest.
+/// Waits until a time is recorded for `revision`, and returns it.
 async fn noted(handle: &Handle, revision: Revision) -> u64 {
     let machine = handle.clone();
     let until = tokio::time::Instant::now() + store_client::testing::DEADLINE;
     loop {
-        // A moment before now, because now the newest revision is known without a note.
+        // Query just before now, because a query for now succeeds without a time record.
         let now = store::clock::now_unix_ms() - 1;
         if let Ok(found) = machine.history().revision_at(now).await
             && found.revision == revision.0
@@ -269,13 +269,14 @@ async fn the_window_holds_after_a_restart() {
     let new = put(&kv, "k", "new").await;
     server.stop().await.unwrap();
     drop(kv);
-    // Half an hour later everything is there, an hour later only the newest.
+    // After half an hour all revisions are available. An hour later, only the newest is.
     let server = at(start_unix_ms + 1_800_000).await;
     let kv = server.handle();
     assert_eq!(kv.history().revision_at(start_unix_ms + 600_000).await.unwrap().revision, old.0);
     assert_eq!(list(&kv, "k", old.0).await, ["k=old"]);
     wait_until_noted(&kv, start_unix_ms + 1_800_000, new).await;
-    // Only running time counts. Neither this run nor the next is as long as the window.
+    // History ages only while the member is running. Neither this run nor the next lasts a full history
+    // window on its own.
     skip(2400).await;
     wait_until_noted(&kv, start_unix_ms + 4_200_000, put(&kv, "other", "1").await).await;
     server.stop().await.unwrap();
@@ -301,7 +302,7 @@ async fn the_window_holds_after_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_clients_compact_stays_history_until_the_window_is_over_or_somebody_wants_it_gone() {
+async fn compacted_revisions_remain_until_expired_or_removed() {
     const MINUTE: u64 = 60_000;
     let scratch = tempfile::tempdir().unwrap();
     let options = Options { history_window_s: 3600, ..quick(Options::single(scratch.path())) };
@@ -328,14 +329,14 @@ async fn what_clients_compact_stays_history_until_the_window_is_over_or_somebody
 
     let server = at(20).await;
     let kv = server.handle();
-    for moment in [Moment::Revision(old.0), Moment::UnixMs(start_unix_ms + 5 * MINUTE)] {
+    for moment in [PointInTime::Revision(old.0), PointInTime::UnixMs(start_unix_ms + 5 * MINUTE)] {
         assert_eq!(kv.history().range(one(), moment).await.unwrap().kvs[0].value, "old", "{moment:?}");
     }
     let deleted = undelete(KeyRange::Key("k".into()), None, false);
     assert_eq!(kv.history().undelete(deleted).await.unwrap().keys, 1);
     kv.compact(kv.revision()).await.unwrap();
     kv.maintenance().remove_compacted(kv.revision()).await.unwrap();
-    let gone = kv.history().range(one(), Moment::Revision(old.0)).await;
+    let gone = kv.history().range(one(), PointInTime::Revision(old.0)).await;
     assert!(matches!(gone, Err(Error::Store(store_client::Error::Compacted { .. }))), "{gone:?}");
     server.stop().await.unwrap();
 }
@@ -350,7 +351,7 @@ async fn a_write_to_a_quiet_lone_member_records_its_own_time() {
     let kv = server.handle();
     put(&kv, "k", "first").await;
     for attempt in 1..=20 {
-        // One turn records earlier writes, and the next finds the store quiet.
+        // The first tick records earlier writes, and the second finds the store idle.
         for _ in 0..2 {
             skip(3600).await;
             tokio::time::sleep(std::time::Duration::from_millis(50 * attempt)).await;
@@ -365,25 +366,27 @@ async fn a_write_to_a_quiet_lone_member_records_its_own_time() {
     panic!("no write was accompanied by a record of its time");
 }
 
-/// Skips time on the monotonic clock of a single-threaded runtime.
+/// Advances the monotonic clock of a single-threaded runtime.
 pub async fn skip(seconds: u64) {
     tokio::time::pause();
     tokio::time::advance(std::time::Duration::from_secs(seconds)).await;
     tokio::time::resume();
 }
 
-/// A member whose clock begins at a time.
-fn clock_from(start_unix_ms: u64) -> Seams {
+/// Injects a clock that starts at `start_unix_ms`.
+fn clock_from(start_unix_ms: u64) -> Dependencies {
     let started = tokio::time::Instant::now();
     let clock = move || start_unix_ms + started.elapsed().as_millis() as u64;
-    Seams { clock: Some(Arc::new(clock)), ..Seams::default() }
+    Dependencies { clock: Some(Arc::new(clock)), ..Dependencies::default() }
 }
 
-/// Waits for a note by a member whose clock was started at a time some moments ago.
+/// Waits until a time is recorded for `revision`, on a member whose clock recently started at
+/// `started_unix_ms`.
 async fn wait_until_noted(kv: &Handle, started_unix_ms: u64, revision: Revision) {
     let started = tokio::time::Instant::now();
     loop {
-        // Not later than the member's clock, which has run for longer: of now it knows the revision without a note.
+        // Query a time slightly behind the member's clock, because a query for the current time would succeed
+        // even without a time record.
         let time = started_unix_ms + started.elapsed().as_millis() as u64;
         if kv.history().revision_at(time).await.ok().map(|noted| noted.revision) == Some(revision.0) {
             return;
@@ -394,7 +397,7 @@ async fn wait_until_noted(kv: &Handle, started_unix_ms: u64, revision: Revision)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_of_other_languages_have_the_same() {
+async fn history_is_available_to_clients_in_other_languages() {
     let scratch = tempfile::tempdir().unwrap();
     let (server, address) = listen(quick(Options::single(scratch.path()))).await;
     let kv = server.handle();
@@ -422,9 +425,9 @@ async fn clients_of_other_languages_have_the_same() {
     assert_eq!(now.revision, second.0 + 2);
 }
 
-/// Nobody compacts, and a window of seconds is overwritten many times.
+/// Keys are overwritten continuously with a one-second history window and no client compaction.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_disk_holds_what_there_is_and_the_window_and_no_more() {
+async fn disk_use_is_bounded_by_live_data_and_the_window() {
     const VALUE_BYTES: usize = 1 << 20;
     let scratch = tempfile::tempdir().unwrap();
     let options = Options { history_window_s: 1, ..quick(Options::single(scratch.path())) };
@@ -440,9 +443,10 @@ async fn a_disk_holds_what_there_is_and_the_window_and_no_more() {
         tokio::time::sleep(std::time::Duration::from_millis(20)).await;
         most = most.max(bytes_of(&scratch.path().join("state")));
     }
-    // Some seconds of the window, and of what is removed and not given back yet.
+    // Allow for a few seconds of history, plus deleted data whose space is not yet reclaimed.
     assert!(most < 250 << 20, "{most}");
-    // Not judged by bytes: the last tables mix values and deletions, and wait in level 0 for more of their kind.
+    // Check the oldest retained revision instead of the disk usage. The newest RocksDB tables mix values and
+    // tombstones, and are not compacted out of level 0 until more tables accumulate.
     let (last, until) = (kv.revision().0, tokio::time::Instant::now() + DEADLINE);
     loop {
         match kv.history().revision_at(1).await {
@@ -456,7 +460,7 @@ async fn a_disk_holds_what_there_is_and_the_window_and_no_more() {
 
 fn bytes_of(directory: &Path) -> u64 {
     let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
-    // Files come and go meanwhile.
+    // Files may be deleted during the scan.
     let bytes = |entry: std::fs::DirEntry| match entry.metadata() {
         Ok(found) if found.is_dir() => bytes_of(&entry.path()),
         found => found.map_or(0, |found| found.len()),
@@ -465,7 +469,7 @@ fn bytes_of(directory: &Path) -> u64 {
 }
 
 #[tokio::test]
-async fn what_the_past_took_is_free_again_although_nobody_writes() {
+async fn history_space_is_reclaimed_without_writes() {
     let scratch = tempfile::tempdir().unwrap();
     let engine = Arc::new(RocksEngine::open(scratch.path()).unwrap());
     let local = Local::new(engine.clone());

@@ -1,4 +1,4 @@
-//! What a member tells of itself: metrics, and which requests were slow.
+//! Tests a member's metrics and slow request logging.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -11,7 +11,7 @@ use store_client::testing::DEADLINE;
 use tonic::transport::Channel;
 use tracing_subscriber::fmt::format::FmtSpan;
 
-use crate::cluster::{Cluster, put_surely, undisturbed, wait_for};
+use crate::cluster::{Cluster, put_with_retries, simulated_disk, wait_for};
 use crate::single::{listen, quick};
 
 async fn start(adjust: impl FnOnce(Options) -> Options) -> (Server, SocketAddr, tempfile::TempDir) {
@@ -21,21 +21,21 @@ async fn start(adjust: impl FnOnce(Options) -> Options) -> (Server, SocketAddr, 
     (server, address, scratch)
 }
 
-/// Head and body of the answer to who accepts this.
+/// Fetches `/metrics` with the given `Accept` header line, and returns the response head and body.
 async fn fetch(address: SocketAddr, accept: &'static str) -> (String, String) {
     let asked = tokio::task::spawn_blocking(move || {
         let mut stream = TcpStream::connect(address).unwrap();
         write!(stream, "GET /metrics HTTP/1.0\r\n{accept}\r\n").unwrap();
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).unwrap();
-        answer
+        let mut response = String::new();
+        stream.read_to_string(&mut response).unwrap();
+        response
     });
-    let answer = asked.await.unwrap();
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+    let response = asked.await.unwrap();
+    let (head, body) = response.split_once("\r\n\r\n").unwrap();
     (head.to_owned(), body.to_owned())
 }
 
-/// All series with their values. Two of the same name would be a mistake.
+/// Returns all series and their values, asserting that there are no duplicates.
 async fn metrics(address: SocketAddr) -> BTreeMap<String, f64> {
     let (head, body) = fetch(address, "").await;
     assert!(head.contains("content-type: text/plain; version=0.0.4; charset=utf-8"), "{head}");
@@ -53,7 +53,7 @@ async fn a_physical_compaction_is_over_when_versions_are_removed() {
     let (server, address, _scratch) = start(|options| options).await;
     let kv = server.handle();
     for _ in 0..100 {
-        put_surely(&kv, "k", "v").await;
+        put_with_retries(&kv, "k", "v").await;
     }
     let mut client = pb::kv_client::KvClient::connect(format!("http://{address}")).await.unwrap();
     let request = pb::CompactionRequest { revision: kv.revision().0, physical: true };
@@ -89,7 +89,7 @@ async fn etcds_dashboards_find_their_metrics() {
     let codec = tonic_prost::ProstCodec::<pb::PutRequest, pb::PutResponse>::default();
     raw.unary(tonic::Request::new(put()), nonsense, codec).await.unwrap_err();
 
-    // The member proposes things of its own, too.
+    // Wait for the member's internal proposals to complete.
     let found = loop {
         let found = metrics(address).await;
         if found["etcd_server_proposals_pending"] == 0.0 {
@@ -158,7 +158,7 @@ async fn etcds_dashboards_find_their_metrics() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_prefers_openmetrics_gets_it() {
+async fn openmetrics_is_served_on_request() {
     let (server, address, _scratch) = start(|options| options).await;
     let accept = "accept: application/openmetrics-text;version=1.0.0;q=0.5,text/plain;q=0.4\r\n";
     let (head, body) = fetch(address, accept).await;
@@ -169,7 +169,7 @@ async fn who_prefers_openmetrics_gets_it() {
     server.stop().await.unwrap();
 }
 
-/// What the alerts and the dashboard of etcd 3.6 (contrib/mixin) ask for, and the labels they tell series apart by.
+/// The metrics and labels used by etcd 3.6's alerts and dashboard (contrib/mixin).
 const MIXIN: &[(&str, &[&str])] = &[
     ("etcd_disk_backend_commit_duration_seconds_bucket", &["le"]),
     ("etcd_disk_wal_fsync_duration_seconds_bucket", &["le"]),
@@ -195,10 +195,10 @@ const MIXIN: &[(&str, &[&str])] = &[
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_metric_of_etcds_alerts_and_dashboard_is_there_and_tells_of_a_lost_member() {
+async fn etcd_alert_and_dashboard_metrics_exist_and_report_a_lost_member() {
     let scratch = tempfile::tempdir().unwrap();
-    // Silence that would pass for a lost member must be longer than a busy machine's.
-    let mut cluster = Cluster::start_on(scratch.path(), |options| options, undisturbed()).await;
+    // The unreachability timeout must exceed the pauses of a busy machine.
+    let mut cluster = Cluster::start_on(scratch.path(), |options| options, simulated_disk()).await;
     let leader = cluster.leader().await;
     let address = cluster.options[&leader].listen_client[0];
     let mut kv = pb::kv_client::KvClient::connect(format!("http://{address}")).await.unwrap();
@@ -233,17 +233,17 @@ async fn every_metric_of_etcds_alerts_and_dashboard_is_there_and_tells_of_a_lost
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_leader_times_the_way_to_the_others() {
+async fn the_leader_measures_peer_round_trip_time() {
     let scratch = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(scratch.path()).await;
     let leader = cluster.leader().await;
-    put_surely(&cluster.handle(&leader), "k", "1").await;
+    put_with_retries(&cluster.handle(&leader), "k", "1").await;
     let metrics = cluster.handle(&leader).raft().metrics().clone();
     let timed = || metrics.peers().iter().filter(|(_, seen)| seen.round_trips.count > 0).count();
     wait_for("round trips", || (timed() == 2).then_some(())).await;
 }
 
-/// Where a log goes.
+/// An in-memory log sink.
 #[derive(Clone, Default)]
 struct Log(Arc<Mutex<Vec<u8>>>);
 
@@ -258,7 +258,7 @@ impl Write for Log {
 }
 
 #[tokio::test]
-async fn a_slow_request_is_told_of_without_what_it_says() {
+async fn a_slow_request_is_logged_without_its_payload() {
     let log = Log::default();
     let writer = log.clone();
     let subscriber = tracing_subscriber::fmt().with_ansi(false).with_writer(move || writer.clone()).finish();
@@ -273,7 +273,7 @@ async fn a_slow_request_is_told_of_without_what_it_says() {
     }
     server.stop().await.unwrap();
     let log = String::from_utf8(log.0.lock().unwrap().clone()).unwrap();
-    let told: Vec<_> = log.lines().filter(|line| line.contains("a request took long")).collect();
+    let told: Vec<_> = log.lines().filter(|line| line.contains("request took too long")).collect();
     assert_eq!(told.len(), 1, "one for all within the interval: {log}");
     for part in ["method=\"Put\"", "code=Ok", "request_bytes=20", "revision=2", "sync_ms=", "apply_ms="] {
         assert!(told[0].contains(part), "{part} in {}", told[0]);
@@ -282,7 +282,7 @@ async fn a_slow_request_is_told_of_without_what_it_says() {
 }
 
 #[tokio::test]
-async fn spans_say_where_the_time_of_a_call_went() {
+async fn spans_break_down_call_latency() {
     let log = Log::default();
     let writer = log.clone();
     let subscriber = tracing_subscriber::fmt().with_ansi(false).with_max_level(tracing::Level::DEBUG);

@@ -1,5 +1,5 @@
-//! The state machine against the model in memory: the same commands must give the same answers, the same content at
-//! every revision and the same watches, however commands are cut into batches and whatever was removed meanwhile.
+//! Compares the state machine with the in-memory model. The same commands must give the same responses,
+//! contents and watch events, regardless of batching and garbage collection.
 
 use std::sync::Arc;
 
@@ -22,9 +22,9 @@ use crate::local::{Local, TERM};
 
 const KEYS: [&str; 8] = ["a", "a/1", "a/2", "a\0", "b", "b/1", "\0", "\u{7f}"];
 
-struct Chance(StdRng);
+struct Generator(StdRng);
 
-impl Chance {
+impl Generator {
     fn key(&mut self) -> Bytes {
         Bytes::from_static(KEYS.choose(&mut self.0).unwrap().as_bytes())
     }
@@ -111,7 +111,7 @@ impl Chance {
                 3 => Command::LeaseRevoke(LeaseId(self.0.random_range(1..5))),
                 _ => Command::Txn(self.txn(newest, 0)),
             };
-            // What is refused before it is proposed never becomes a command.
+            // Invalid requests are rejected before they become commands.
             if !matches!(&command, Command::Txn(txn) if validate::txn(txn).is_err()) {
                 return command;
             }
@@ -150,7 +150,7 @@ fn on_machine(command: &Command, response: Response) -> String {
     }
 }
 
-/// What a watch of everything from `start` delivers up to a revision; there must be a change after it.
+/// Collects the watch events for all keys from `start` through `until`. A later change must exist.
 async fn watched(kv: &impl Kv, start: i64, until: i64) -> Vec<String> {
     let keys = KeyRange::From(Bytes::new());
     let watch = Watch { keys, start: Revision(start), prev_kv: true, progress: false };
@@ -179,7 +179,7 @@ async fn watched(kv: &impl Kv, start: i64, until: i64) -> Vec<String> {
 
 async fn compare_with_model(seed: u64) {
     let context = format!("replay with seed {seed}");
-    let mut chance = Chance(StdRng::seed_from_u64(seed));
+    let mut chance = Generator(StdRng::seed_from_u64(seed));
     let engine = MemoryEngine::new();
     let mut local = Local::new(Arc::new(SometimesBlocks::new(engine.clone())));
     let model = MemoryKv::new();
@@ -215,7 +215,7 @@ async fn compare_with_model(seed: u64) {
         }
     }
     let until = model.revision().0;
-    // One change more, by which a watch knows that everything before was delivered.
+    // Add a sentinel change that tells each watch that all earlier events were delivered.
     let end = Command::Txn(Txn { success: vec![Op::put("end", "")], ..Txn::default() });
     local.apply(std::slice::from_ref(&end));
     on_model(&model, &end).await;
@@ -232,7 +232,7 @@ async fn the_machine_agrees_with_the_model() {
     }
 }
 
-/// Versions that no read from the compacted revision on can see.
+/// Counts the versions that are invisible at and after the compacted revision.
 fn superfluous(engine: &MemoryEngine, compacted: i64) -> usize {
     let (first, last) = layout::table(layout::VERSIONS);
     let reader = engine.reader();
@@ -253,7 +253,7 @@ fn superfluous(engine: &MemoryEngine, compacted: i64) -> usize {
 
 #[tokio::test]
 async fn members_with_the_same_log_have_the_same_hash() {
-    let mut chance = Chance(StdRng::seed_from_u64(7));
+    let mut chance = Generator(StdRng::seed_from_u64(7));
     let engine = MemoryEngine::new();
     let (one, other) = (Local::new(Arc::new(engine.clone())), Local::in_memory());
     let mut compacted = 0;
@@ -281,9 +281,9 @@ async fn members_with_the_same_log_have_the_same_hash() {
     }
 }
 
-/// A batch is held in memory as a whole, with all that its commands answer: small ones may answer much.
+/// A batch is held in memory with all its responses, and small commands can have large responses.
 #[test]
-fn commands_that_answer_too_much_together_are_applied_in_parts() {
+fn a_batch_with_oversized_responses_is_split() {
     let local = Local::in_memory();
     let txn = |ops| Command::Txn(Txn { success: ops, ..Txn::default() });
     for key in ["a", "b", "c"] {
@@ -299,7 +299,11 @@ fn commands_that_answer_too_much_together_are_applied_in_parts() {
     let batch = |commands| Batch { commands, position: Bytes::from_static(&[9; 8]) };
     let mut commands: Vec<_> = committed.collect();
     let refused = local.machine.apply(&batch(commands.clone()));
-    assert!(matches!(refused, Err(StateMachineError::TooMuch)), "{:?}", refused.map(|answers| answers.len()));
+    assert!(
+        matches!(refused, Err(StateMachineError::BatchTooLarge)),
+        "{:?}",
+        refused.map(|answers| answers.len())
+    );
     assert_eq!(local.machine.revisions(), before);
     assert_ne!(local.machine.position().unwrap().unwrap(), [9; 8].as_slice());
     commands.truncate(5);
@@ -307,11 +311,11 @@ fn commands_that_answer_too_much_together_are_applied_in_parts() {
     assert_eq!(local.machine.revisions().current, before.current + 5);
 }
 
-/// A crash after each write of a scripted run, of an engine that has no log of its own: what it comes back with is what it was after some of the commands, and going on
-/// from there comes to the same end.
+/// Crashes an engine without a write-ahead log after each write. It must recover to a prefix of the commands,
+/// and replaying the rest must give the same final state.
 #[test]
 fn after_a_crash_at_each_write_the_rest_of_the_log_leads_to_the_same_state() {
-    let mut chance = Chance(StdRng::seed_from_u64(7));
+    let mut chance = Generator(StdRng::seed_from_u64(7));
     let commands: Vec<Command> = (0..60).map(|at| chance.command(at + 2)).collect();
     let whole = Local::in_memory();
     for command in &commands {

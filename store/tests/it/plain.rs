@@ -1,4 +1,4 @@
-//! What belongs to HTTP: health, version and metrics as load balancers and Prometheus ask for them, and the time that a call is given.
+//! Tests the plain HTTP endpoints (health, version and metrics) and request deadlines.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -6,26 +6,26 @@ use std::net::TcpStream;
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::TokioExecutor;
 use proto::etcd::etcdserverpb as pb;
-use store::{Options, Seams, Server};
+use store::{Dependencies, Options, Server};
 use store_client::Kv;
 
 use crate::single::{advertise, listen, quick};
 
-/// Asks with HTTP/1.1 and returns status line and body.
+/// Sends an HTTP/1.1 request and returns the status line and body.
 async fn ask(address: std::net::SocketAddr, request: &'static str) -> (String, String) {
     let asked = tokio::task::spawn_blocking(move || {
         let mut stream = TcpStream::connect(address)?;
         write!(stream, "{request} HTTP/1.1\r\nhost: store\r\nconnection: close\r\n\r\n")?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer)?;
-        Ok::<_, std::io::Error>(answer)
+        let mut response = String::new();
+        stream.read_to_string(&mut response)?;
+        Ok::<_, std::io::Error>(response)
     });
-    let answer = asked.await.unwrap().unwrap();
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+    let response = asked.await.unwrap().unwrap();
+    let (head, body) = response.split_once("\r\n\r\n").unwrap();
     (head.lines().next().unwrap().to_owned(), body.to_owned())
 }
 
-/// Starts one of three members; the others never come.
+/// Starts only one member of a three-member cluster.
 async fn without_quorum(directory: &std::path::Path) -> (Server, std::net::SocketAddr) {
     let members = [("a", "http://127.0.0.1:1"), ("b", "http://127.0.0.1:2"), ("c", "http://127.0.0.1:3")];
     let members = members.map(|(name, url)| (name.to_owned(), url.to_owned())).into();
@@ -33,9 +33,9 @@ async fn without_quorum(directory: &std::path::Path) -> (Server, std::net::Socke
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_tells_how_it_is() {
+async fn a_member_reports_its_health() {
     let scratch = tempfile::tempdir().unwrap();
-    let (server, address) = advertise(quick(Options::single(scratch.path())), Seams::default()).await;
+    let (server, address) = advertise(quick(Options::single(scratch.path())), Dependencies::default()).await;
     server.handle().txn(store_client::Txn::default()).await.unwrap();
 
     let ok = "HTTP/1.1 200 OK";
@@ -67,7 +67,7 @@ async fn a_member_tells_how_it_is() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_without_a_quorum_is_not_well() {
+async fn a_member_without_a_quorum_is_unhealthy() {
     let scratch = tempfile::tempdir().unwrap();
     let (server, address) = without_quorum(scratch.path()).await;
 
@@ -84,12 +84,12 @@ async fn a_member_without_a_quorum_is_not_well() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_call_ends_when_the_time_that_its_client_gave_it_is_over() {
+async fn a_call_ends_at_the_client_deadline() {
     let scratch = tempfile::tempdir().unwrap();
     let (server, address) = without_quorum(scratch.path()).await;
     let origin: http::Uri = format!("http://{address}").parse().unwrap();
 
-    // tonic's own client would not wait for the answer.
+    // Use a plain hyper client, because tonic's would time out before the server responds.
     let channel = Client::builder(TokioExecutor::new()).http2_only(true).build_http::<tonic::body::Body>();
     let mut keys = pb::kv_client::KvClient::with_origin(channel.clone(), origin.clone());
     let mut leases = pb::lease_client::LeaseClient::with_origin(channel, origin);
@@ -99,7 +99,7 @@ async fn a_call_ends_when_the_time_that_its_client_gave_it_is_over() {
         leases.lease_grant(within("100000u", pb::LeaseGrantRequest { ttl: 10, id: 0 })).await.unwrap_err();
     for late in [put, grant] {
         assert_eq!(late.code(), tonic::Code::DeadlineExceeded, "{late}");
-        assert!(late.message().contains("the time that the client gave"), "{late}");
+        assert!(late.message().contains("the client's deadline was exceeded"), "{late}");
     }
     server.stop().await.unwrap();
 }

@@ -1,4 +1,4 @@
-//! A client asks once how far all watches of its stream are.
+//! Tests progress requests, which cover all watches on a stream.
 
 use std::collections::BTreeMap;
 
@@ -13,14 +13,14 @@ const PUTS: i64 = 600;
 
 struct Stream {
     requests: mpsc::Sender<pb::WatchRequest>,
-    answers: Streaming<pb::WatchResponse>,
+    responses: Streaming<pb::WatchResponse>,
 }
 
 impl Stream {
     async fn open(client: &mut Client) -> Self {
         let (requests, outgoing) = mpsc::channel(64);
-        let answers = client.watch.watch(ReceiverStream::new(outgoing)).await.unwrap().into_inner();
-        Self { requests, answers }
+        let responses = client.watch.watch(ReceiverStream::new(outgoing)).await.unwrap().into_inner();
+        Self { requests, responses }
     }
 
     async fn ask(&self, union: pb::watch_request::RequestUnion) {
@@ -38,19 +38,19 @@ impl Stream {
     }
 
     async fn next(&mut self) -> pb::WatchResponse {
-        let next = tokio::time::timeout(store_client::testing::DEADLINE, self.answers.message());
+        let next = tokio::time::timeout(store_client::testing::DEADLINE, self.responses.message());
         next.await.unwrap().unwrap().unwrap()
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_cannot_be_answered_now_is_answered_when_asked_again() {
+async fn an_early_progress_request_succeeds_when_repeated() {
     let mut client = client().await;
     let mut stream = Stream::open(&mut client).await;
     stream.create("a", 0, false).await;
     stream.create("b", 4, false).await;
     let ids = [stream.next().await.watch_id, stream.next().await.watch_id];
-    // The second watch begins in the future.
+    // The second watch starts at a future revision.
     stream.ask_progress().await;
     client.put("a", "1").await;
     let event = stream.next().await;
@@ -63,7 +63,7 @@ async fn what_cannot_be_answered_now_is_answered_when_asked_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_too_much_for_one_answer_comes_in_fragments() {
+async fn oversized_responses_are_fragmented() {
     let mut client = client().await;
     let mut stream = Stream::open(&mut client).await;
     for key in ["f1", "f2", "f3", "f4"] {
@@ -85,34 +85,34 @@ async fn what_is_too_much_for_one_answer_comes_in_fragments() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_catches_up_is_told_in_few_answers_with_the_values_before() {
+async fn catch_up_events_are_batched_with_previous_values() {
     let mut client = client().await;
     for number in 1..=PUTS {
         client.put("p", &number.to_string()).await;
     }
     let mut stream = Stream::open(&mut client).await;
     stream.create("p", 2, true).await;
-    let (mut answers, mut told) = (0, 0);
+    let (mut responses, mut told) = (0, 0);
     while told < PUTS + 1 {
         if told == PUTS {
-            // It has caught up: what comes from now on is told with the value before, too.
+            // The watch has caught up. Live events must also carry the previous value.
             client.put("p", "last").await;
         }
-        let answer = stream.next().await;
-        answers += 1;
-        let newest = answer.header.unwrap().revision;
-        for event in answer.events {
+        let response = stream.next().await;
+        responses += 1;
+        let newest = response.header.unwrap().revision;
+        for event in response.events {
             let before = event.prev_kv.map(|kv| String::from_utf8(kv.value.to_vec()).unwrap());
             assert_eq!(before, (told > 0).then(|| told.to_string()));
             told += 1;
             assert!(event.kv.unwrap().mod_revision == told + 1 && newest > told);
         }
     }
-    assert!(answers < 10, "{answers}");
+    assert!(responses < 10, "{responses}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_quiet_watch_is_told_how_far_it_is() {
+async fn an_idle_watch_gets_progress_notifications() {
     let mut client = client().await;
     let mut stream = Stream::open(&mut client).await;
     let create = pb::WatchCreateRequest { key: "quiet".into(), progress_notify: true, ..Default::default() };
@@ -128,9 +128,9 @@ async fn a_quiet_watch_is_told_how_far_it_is() {
     }
 }
 
-/// Puts go to `a` and `b` in turns, so it is known which watch is to be told which revision.
+/// Puts alternate between `a` and `b`, so each watch's expected revisions are known.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_told_of_all_watches_holds_for_each_and_never_goes_back() {
+async fn stream_progress_covers_every_watch_and_is_monotonic() {
     let mut client = client().await;
     let mut stream = Stream::open(&mut client).await;
     let mut writer = client.kv.clone();
@@ -141,26 +141,26 @@ async fn what_is_told_of_all_watches_holds_for_each_and_never_goes_back() {
             writer.put(put).await.unwrap();
         }
     });
-    // Revision 2 was the first put. With values before, a watch is away for a moment with each change.
+    // The first put has revision 2. With `prev_kv`, a watch briefly falls behind on each change.
     stream.create("a", 2, true).await;
     stream.create("b", 2, false).await;
     let mut next = BTreeMap::new();
-    let (mut newest, mut answers, mut created) = (0, 0, 0);
+    let (mut newest, mut responses, mut created) = (0, 0, 0);
     while newest < PUTS + 1 {
         stream.ask_progress().await;
         let told = stream.next().await;
         let revision = told.header.unwrap().revision;
         if told.created {
-            // They are answered in the order in which they were asked for.
+            // Creation responses arrive in request order.
             next.insert(told.watch_id, 2 + created % 2);
             created += 1;
         } else if told.watch_id == -1 {
             assert!(revision >= newest, "{revision} after {newest} was told");
             let behind = next.iter().find(|(_, next)| **next <= revision);
             assert_eq!(behind, None, "not everything up to {revision} was told");
-            (newest, answers) = (revision, answers + 1);
-            if answers % 20 == 0 && created < 8 {
-                stream.create("a", 2, answers % 40 == 0).await;
+            (newest, responses) = (revision, responses + 1);
+            if responses % 20 == 0 && created < 8 {
+                stream.create("a", 2, responses % 40 == 0).await;
                 stream.create("b", 2, false).await;
             }
         } else {
@@ -172,5 +172,5 @@ async fn what_is_told_of_all_watches_holds_for_each_and_never_goes_back() {
         }
     }
     writing.await.unwrap();
-    assert!(answers > 10, "{answers} answers say little");
+    assert!(responses > 10, "{responses} answers say little");
 }

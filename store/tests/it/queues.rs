@@ -1,4 +1,4 @@
-//! Locks and elections: one at a time, in order of arrival, and nobody waits for the dead.
+//! Tests locks and elections: mutual exclusion, FIFO order, and cleanup after dead waiters.
 
 use proto::etcd::v3electionpb::{self as election, election_client::ElectionClient};
 use proto::etcd::v3lockpb::{self as lock, lock_client::LockClient};
@@ -28,7 +28,7 @@ impl Store {
         self.handle.lease_grant(LeaseId(id), 600).await.unwrap().id.0
     }
 
-    /// How many stand in a queue.
+    /// Returns the number of holders and waiters of a lock or election.
     async fn queued(&self, name: &str) -> i64 {
         let keys = KeyRange::prefix(format!("{name}/"));
         self.handle.range(Range { count_only: true, ..Range::new(keys) }).await.unwrap().count
@@ -82,7 +82,7 @@ async fn a_lock_passes_from_one_to_the_next() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lock_that_is_held_stays_so_when_its_holder_asks_again_and_gives_up() {
+async fn a_lock_stays_held_when_its_holder_cancels_a_second_request() {
     let store = start().await;
     let lease = store.lease(1).await;
     let held = store.lock("l", lease).await.unwrap().unwrap();
@@ -91,7 +91,7 @@ async fn a_lock_that_is_held_stays_so_when_its_holder_asks_again_and_gives_up() 
         tokio::time::sleep(std::time::Duration::from_micros(20 * number)).await;
         again.abort();
     }
-    // Whoever gives a place up has done so by now: locks are taken in turn.
+    // Lock requests run in order, so the canceled ones have been cleaned up once this completes.
     let other = store.lock("other", lease).await.unwrap().unwrap();
     assert_eq!(other.key.as_ref(), b"other/1");
     let found = store.handle.range(Range::new(KeyRange::Key(held.key))).await.unwrap();
@@ -99,7 +99,7 @@ async fn a_lock_that_is_held_stays_so_when_its_holder_asks_again_and_gives_up() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whoever_stops_waiting_leaves_the_queue() {
+async fn a_canceled_waiter_leaves_the_queue() {
     let store = start().await;
     let (first, second, third) = (store.lease(1).await, store.lease(2).await, store.lease(3).await);
     let held = store.lock("l", first).await.unwrap().unwrap();

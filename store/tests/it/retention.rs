@@ -1,4 +1,4 @@
-//! Retention by prefix, authors and purges: compared with a store that forgets nothing.
+//! Tests per-prefix retention, authors and purges against a model that retains everything.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 use store::auth::Caller;
-use store::backup::restore::{self, Moment};
+use store::backup::restore::{self, PointInTime};
 use store::engine::{Engine, memory::MemoryEngine, rocks::RocksEngine};
 use store::machine::{GcStep, command::Command};
 use store::mvcc::retention::Plan;
@@ -32,7 +32,7 @@ fn retention(rules: &[(&str, u64)]) -> Retention {
     Retention { rules: rules.collect(), ..Retention::default() }
 }
 
-/// A plan for a store that makes one revision each second, and whose window is over.
+/// Builds a garbage collection plan that assumes one revision per second and an expired history window.
 fn plan(local: &Local, retention: &Retention) -> Plan {
     let newest = local.machine.revisions().current;
     let ago = retention.rules.iter().map(|rule| (rule.seconds, (newest - rule.seconds as i64).max(0)));
@@ -48,7 +48,7 @@ fn write(local: &Local, key: &str, value: impl Into<Bytes>) -> i64 {
     local.machine.revisions().current
 }
 
-/// Compacts everything, and removes what is not to be kept.
+/// Compacts all revisions and runs garbage collection to completion.
 fn collect(local: &Local, retention: &Retention) {
     let revisions = local.machine.revisions();
     if revisions.compacted < revisions.current {
@@ -115,7 +115,7 @@ fn random_txn(chance: &mut StdRng) -> Txn {
     })
 }
 
-/// Every revision of every range is either refused or what the model has, and so are the changes.
+/// Checks that every read and change listing either matches the model or is rejected.
 async fn compare(local: &Local, model: &MemoryKv, context: &str) {
     let ranges = PREFIXES.map(KeyRange::prefix).into_iter().chain(KEYS.map(|key| KeyRange::Key(key.into())));
     for keys in ranges {
@@ -215,14 +215,14 @@ async fn run_against_the_model(seed: u64) {
 }
 
 #[tokio::test]
-async fn what_is_kept_agrees_with_the_model_through_crashes_images_and_changed_rules() {
+async fn retention_agrees_with_the_model_across_crashes_images_and_rule_changes() {
     for seed in store_client::testing::seeds(60) {
         run_against_the_model(seed).await;
     }
 }
 
 #[test]
-fn a_flood_shortens_the_past_of_its_own_group() {
+fn a_flood_shortens_the_history_of_its_own_group() {
     let engine = Arc::new(MemoryEngine::new());
     let mut local = Local::new(engine.clone());
     let retention = Retention { bytes_max: 200_000, group_depth: 2, ..retention(&[("r/", 1_000_000)]) };
@@ -254,12 +254,12 @@ fn a_tenant_that_floods_many_groups_shortens_only_its_own_history() {
     let local = Local::in_memory();
     let retention =
         Retention { bytes_max: 600_000, group_depth: 1, has_tenants: true, ..retention(&[("", 1_000_000)]) };
-    // More tenants than there can be floors.
+    // Create more tenants than the limit on retention groups.
     for batch in 0..50 {
         let puts = (0..100).map(|tenant| Op::put(format!("0/t{batch}-{tenant}/k"), ""));
         local.run(Command::Txn(of(puts.collect()))).unwrap();
     }
-    // This group is larger than any single group of the flood.
+    // The quiet tenant's group is larger than any single group of the flooding tenant.
     for _ in 0..100 {
         write(&local, "0/quiet/k", vec![7; 1000]);
     }
@@ -274,7 +274,7 @@ fn a_tenant_that_floods_many_groups_shortens_only_its_own_history() {
 }
 
 #[test]
-fn a_page_of_changes_ends_where_the_log_has_much_of_other_keys() {
+fn a_page_of_changes_limits_scanning_of_other_keys() {
     let local = Local::in_memory();
     let rare = write(&local, "rare", "");
     let long = "k".repeat(60_000);
@@ -292,7 +292,7 @@ fn a_page_of_changes_ends_where_the_log_has_much_of_other_keys() {
 }
 
 #[test]
-fn a_time_finds_its_revision_between_the_notes_of_the_leader() {
+fn a_time_resolves_to_a_revision_between_leader_timestamps() {
     let local = Local::in_memory();
     let mut times = BTreeMap::new();
     for second in 100..110 {
@@ -301,7 +301,7 @@ fn a_time_finds_its_revision_between_the_notes_of_the_leader() {
             local.run(Command::TxnBy(of(vec![Op::put("k", "")]), author.clone())).unwrap();
             times.insert(author.unix_us, Revision(local.machine.revisions().current));
         }
-        // The leader read its clock before the last of them was applied.
+        // Simulate a leader that read its clock before the last write was applied.
         local.run(Command::RecordTime { unix_ms: second * 1000 + 499 }).unwrap();
     }
     let mut before = None;
@@ -320,9 +320,9 @@ fn a_time_finds_its_revision_between_the_notes_of_the_leader() {
 }
 
 #[test]
-fn a_clock_that_is_behind_is_told_from_one_that_was_corrected() {
+fn a_lagging_clock_is_distinguished_from_a_corrected_one() {
     let local = Local::in_memory();
-    // The last five times come from a clock that is ahead.
+    // The last five timestamps come from a clock that is ahead.
     for second in (100..110).chain(9000..9005) {
         write(&local, "k", "");
         local.run(Command::RecordTime { unix_ms: second * 1000 }).unwrap();
@@ -393,7 +393,8 @@ async fn a_retention_of_zero_ends_at_the_compaction_even_if_the_member_still_has
     let new = put(&kv, "brief/k", "new").await;
     assert_eq!(kv.page_at(at(KeyRange::prefix("brief/"), old.0)).await.unwrap().kvs[0].value, "old");
 
-    // By this member's own ages the window is not over, as on a follower that was down while the leader counted.
+    // According to this member's own revision ages, the history window has not expired yet. The same happens
+    // on a follower that was offline while the leader kept running.
     kv.compact(new).await.unwrap();
     for (prefix, is_expired) in
         [("brief/k/", true), ("brief/", true), ("", true), ("brief/kept/", false), ("c", false)]
@@ -454,7 +455,7 @@ async fn a_member_keeps_a_prefix_beyond_its_window_and_a_restore_goes_to_the_hig
     server.stop().await.unwrap();
     let target = scratch.path().join("new");
     let plan = crate::backup::plan(&image, target.clone());
-    let partial = restore::run(&restore::Plan { moment: Moment::Revision(old.0), ..plan.clone() });
+    let partial = restore::run(&restore::Plan { moment: PointInTime::Revision(old.0), ..plan.clone() });
     assert!(partial.is_err(), "the image has only some of the keys of then");
     restore::run(&restore::Plan { bump: 0, ..plan }).unwrap();
     let options =

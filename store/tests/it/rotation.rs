@@ -1,4 +1,4 @@
-//! Certificates are replaced while everything runs.
+//! Tests certificate rotation on running members.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -8,11 +8,11 @@ use store::Options;
 use store_client::Kv;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::certificates::{Authority, Files, client_config, der, shown};
-use crate::cluster::{Cluster, put_surely, wait_for};
+use crate::certificates::{Files, TestCa, client_config, der, shown};
+use crate::cluster::{Cluster, put_with_retries, wait_for};
 use crate::single::{listen, quick, restart};
 
-/// Puts until told to stop; returns how often.
+/// Sends puts until `stop` is set, counting them in `done`.
 async fn put_on(channel: Channel, done: Arc<AtomicU64>, stop: Arc<AtomicBool>) -> Result<(), tonic::Status> {
     let mut kv = pb::kv_client::KvClient::new(channel);
     while !stop.load(Ordering::Relaxed) {
@@ -23,9 +23,9 @@ async fn put_on(channel: Channel, done: Arc<AtomicU64>, stop: Arc<AtomicBool>) -
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_certificate_is_shown_to_newcomers_and_disturbs_nobody() {
+async fn a_new_certificate_affects_only_new_connections() {
     let scratch = tempfile::tempdir().unwrap();
-    let authority = Authority::new("ours");
+    let authority = TestCa::new("ours");
     let (own, first) = (authority.issue("client"), authority.issue("first"));
     let files = Files::new(&scratch.path().join("tls"));
     files.trust(&[&authority]);
@@ -59,7 +59,7 @@ async fn a_new_certificate_is_shown_to_newcomers_and_disturbs_nobody() {
     assert_eq!(shown(address, &authority, &own).await, der(&second), "what cannot be used changes nothing");
     more().await;
 
-    let other = Authority::new("theirs");
+    let other = TestCa::new("theirs");
     let (third, new_own) = (other.issue("third"), other.issue("client"));
     files.trust(&[&authority, &other]);
     files.issue(&third);
@@ -74,9 +74,9 @@ async fn a_new_certificate_is_shown_to_newcomers_and_disturbs_nobody() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_change_over_to_another_authority() {
+async fn members_rotate_to_a_new_ca() {
     let scratch = tempfile::tempdir().unwrap();
-    let (old, new) = (Authority::new("old"), Authority::new("new"));
+    let (old, new) = (TestCa::new("old"), TestCa::new("new"));
     let files = Files::new(&scratch.path().join("tls"));
     files.trust(&[&old]);
     files.issue(&old.issue("member"));
@@ -86,18 +86,18 @@ async fn members_change_over_to_another_authority() {
         Options { members, peer_url: https(&options.peer_url), peer_tls: Some(files.tls()), ..options }
     };
     let mut cluster = Cluster::start_with(scratch.path(), secure).await;
-    put_surely(&cluster.handle("a"), "k", "1").await;
+    put_with_retries(&cluster.handle("a"), "k", "1").await;
 
     files.trust(&[&old, &new]);
     files.issue(&new.issue("member"));
     let leader = cluster.leader().await;
     let follower = cluster.follower(&leader);
-    // Whoever starts now shows the new certificate, which the others must trust, and meets theirs.
+    // A restarted member presents the new certificate, and it must complete mutual TLS with its peers.
     for name in [&follower, &leader] {
         cluster.servers.remove(name).unwrap().stop().await.unwrap();
         let server = restart(cluster.options[name].clone()).await;
         cluster.servers.insert(name.clone(), server);
-        put_surely(&cluster.handle(name), "k", "2").await;
+        put_with_retries(&cluster.handle(name), "k", "2").await;
     }
     files.trust(&[&new]);
     let last = cluster.follower(&follower);
@@ -105,7 +105,7 @@ async fn members_change_over_to_another_authority() {
         cluster.servers.remove(name).unwrap().stop().await.unwrap();
         let server = restart(cluster.options[name].clone()).await;
         cluster.servers.insert(name.clone(), server);
-        put_surely(&cluster.handle(name), "k", "3").await;
+        put_with_retries(&cluster.handle(name), "k", "3").await;
     }
     cluster.agree().await;
 }

@@ -1,5 +1,5 @@
-//! Runs the golden scripts in `tests/scripts`: lines that begin with `>` are commands, the lines below are what they
-//! must print. `UPDATE_SCRIPTS=1` writes what they print instead.
+//! Runs the golden scripts in `tests/scripts`. Lines that start with `>` are commands, and the following
+//! lines are the expected output. `UPDATE_SCRIPTS=1` rewrites the expected output.
 //!
 //! | command | |
 //! |---|---|
@@ -7,9 +7,9 @@
 //! | `get KEYS [rev=N] [limit=N] [keys] [count]` | KEYS is `key`, `prefix*`, or `from..to` |
 //! | `del KEYS [prev]` | |
 //! | `txn [if COND, COND] [then OP; OP] [else OP; OP]` | COND is `KEY FIELD OP NUMBER`, OP a command above |
-//! | `compact N`, `scrub`, `hash`, `reopen`, `crash` | `crash` forgets what was not flushed, `flush` prevents it |
+//! | `compact N`, `scrub`, `hash`, `reopen`, `crash` | `crash` loses all changes since the last `flush` |
 //! | `grant ID TTL`, `renew ID`, `revoke ID`, `lease ID`, `expire ID INDEX [term=N]` | |
-//! | `watch NAME KEYS [start=N] [prev]`, `read NAME` | `read` prints everything there is |
+//! | `watch NAME KEYS [start=N] [prev]`, `read NAME` | `read` prints all pending events |
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -36,7 +36,7 @@ struct Script {
 }
 
 #[tokio::test]
-async fn golden_scripts_print_what_they_say() {
+async fn golden_scripts_match_expected_output() {
     let directory = Path::new(&std::env::var_os("CARGO_MANIFEST_DIR").unwrap()).join("tests/scripts");
     let mut count = 0;
     for entry in std::fs::read_dir(directory).unwrap() {

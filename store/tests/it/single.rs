@@ -1,4 +1,4 @@
-//! One member with everything: Raft, disk, duties.
+//! Tests a complete single member, including Raft, disk and background tasks.
 
 use std::fs::Permissions;
 use std::net::{SocketAddr, TcpListener};
@@ -7,13 +7,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures::StreamExt as _;
-use store::{Error, Listeners, Options, Seams, Server};
+use store::{Dependencies, Error, Listeners, Options, Server};
 use store_client::testing::{list, put};
 use store_client::{KeyRange, Kv, LeaseId, Range, Revision, Watch, WatchMessage};
 
-use crate::cluster::surely;
+use crate::cluster::retry;
 
-/// Small enough to wait for in tests.
+/// Shortens timeouts and intervals for tests.
 pub fn quick(options: Options) -> Options {
     Options {
         heartbeat_interval_ms: 30,
@@ -25,28 +25,32 @@ pub fn quick(options: Options) -> Options {
     }
 }
 
-/// A member that clients can reach, and where.
+/// Starts a member and returns it with its client URL.
 pub async fn serve(directory: &Path) -> (Server, String) {
-    let (server, address) = advertise(quick(Options::single(directory)), Seams::default()).await;
+    let (server, address) = advertise(quick(Options::single(directory)), Dependencies::default()).await;
     (server, format!("http://{address}"))
 }
 
 /// Starts a member that serves clients on a free port.
 pub async fn listen(options: Options) -> (Server, SocketAddr) {
-    listen_with(|_| options, Seams::default()).await
+    listen_with(|_| options, Dependencies::default()).await
 }
 
 /// Like [`listen`], and advertises the port as the client URL.
-pub async fn advertise(options: Options, seams: Seams) -> (Server, SocketAddr) {
-    listen_with(|address| Options { client_urls: vec![format!("http://{address}")], ..options }, seams).await
+pub async fn advertise(options: Options, dependencies: Dependencies) -> (Server, SocketAddr) {
+    listen_with(|address| Options { client_urls: vec![format!("http://{address}")], ..options }, dependencies)
+        .await
 }
 
 /// Like [`listen`], with options that depend on the address.
-pub async fn listen_with(options: impl FnOnce(SocketAddr) -> Options, seams: Seams) -> (Server, SocketAddr) {
+pub async fn listen_with(
+    options: impl FnOnce(SocketAddr) -> Options,
+    dependencies: Dependencies,
+) -> (Server, SocketAddr) {
     let client = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = client.local_addr().unwrap();
     let listeners = Listeners { peer: Vec::new(), client: vec![client] };
-    (Server::start_with(options(address), listeners, seams).await.unwrap(), address)
+    (Server::start_with(options(address), listeners, dependencies).await.unwrap(), address)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -67,7 +71,7 @@ async fn a_single_member_passes_the_suite() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restart_keeps_everything_although_nothing_was_flushed() {
+async fn a_restart_preserves_unflushed_writes() {
     let scratch = tempfile::tempdir().unwrap();
     let options = quick(Options::single(scratch.path()));
     let server = Server::start(options.clone()).await.unwrap();
@@ -94,7 +98,7 @@ async fn a_restart_keeps_everything_although_nothing_was_flushed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn as_many_revisions_are_kept_as_were_asked_for() {
+async fn the_configured_number_of_revisions_is_retained() {
     let scratch = tempfile::tempdir().unwrap();
     let options = Options { history_revisions: 50, history_window_s: 0, ..Options::single(scratch.path()) };
     let server = Server::start(quick(options)).await.unwrap();
@@ -106,7 +110,7 @@ async fn as_many_revisions_are_kept_as_were_asked_for() {
     let forgotten = async {
         loop {
             let (_, Revision(compacted), _) = kv.maintenance().hash(Revision(0)).await.unwrap();
-            // A tenth more may stay for a while.
+            // Up to 10% more revisions may be retained temporarily.
             if compacted >= newest - 55 {
                 break compacted;
             }
@@ -118,19 +122,21 @@ async fn as_many_revisions_are_kept_as_were_asked_for() {
     server.stop().await.unwrap();
 }
 
-/// A member that was dropped lets go of its directory as its tasks end.
+/// Starts a member, retrying until a dropped instance has released the data directory.
 pub async fn restart(options: Options) -> Server {
-    restart_with(options, Seams::default()).await
+    restart_with(options, Dependencies::default()).await
 }
 
-/// The same, on something else than this machine.
-pub async fn restart_with(options: Options, seams: Seams) -> Server {
-    surely(|| async { Server::start_with(options.clone(), Listeners::bind(&options)?, seams.clone()).await })
-        .await
+/// Like [`restart`], with injected dependencies such as a simulated clock.
+pub async fn restart_with(options: Options, dependencies: Dependencies) -> Server {
+    retry(|| async {
+        Server::start_with(options.clone(), Listeners::bind(&options)?, dependencies.clone()).await
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_cannot_work_is_said_at_the_start() {
+async fn invalid_configurations_fail_at_startup() {
     let scratch = tempfile::tempdir().unwrap();
     let options = quick(Options::single(scratch.path()));
     let server = Server::start(options.clone()).await.unwrap();
@@ -192,7 +198,7 @@ async fn a_directory_in_another_format_is_refused_and_left_untouched() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nobody_else_reads_what_a_member_keeps() {
+async fn the_data_directory_is_private() {
     let scratch = tempfile::tempdir().unwrap();
     let mode = |path: &Path| std::fs::metadata(path).unwrap().permissions().mode() & 0o777;
     let (made, given) = (scratch.path().join("made"), scratch.path().join("given"));
@@ -211,7 +217,7 @@ async fn nobody_else_reads_what_a_member_keeps() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_is_the_whole_cluster_renews_leases_without_writing() {
+async fn a_lone_member_renews_leases_without_writing() {
     let scratch = tempfile::tempdir().unwrap();
     let server = Server::start(quick(Options::single(scratch.path()))).await.unwrap();
     let kv = server.handle();

@@ -1,18 +1,19 @@
-//! Members of different versions: one that knows a level less stands for the program before.
+//! Tests mixed-version clusters. The previous release is simulated by a member that supports one feature
+//! level less.
 
 use std::time::Duration;
 
 use store::level::Level;
-use store::{Listeners, Options, Seams, Server};
+use store::{Dependencies, Listeners, Options, Server};
 use store_client::testing::DEADLINE;
 
-use crate::cluster::{Cluster, put_surely, undisturbed, wait_for};
+use crate::cluster::{Cluster, put_with_retries, simulated_disk, wait_for};
 use crate::single::restart_with;
 
 const BEFORE: Level = Level(Level::KNOWN.0 - 1);
 
-fn knowing(level: Level) -> Seams {
-    Seams { level: Some(level), ..Seams::default() }
+fn knowing(level: Level) -> Dependencies {
+    Dependencies { level: Some(level), ..Dependencies::default() }
 }
 
 impl Cluster {
@@ -20,7 +21,7 @@ impl Cluster {
         self.servers.remove(name).unwrap().stop().await.unwrap();
         let server = restart_with(self.options[name].clone(), knowing(program)).await;
         self.servers.insert(name.to_owned(), server);
-        put_surely(&self.handle(name), name, &program.to_string()).await;
+        put_with_retries(&self.handle(name), name, &program.to_string()).await;
     }
 
     fn levels(&self) -> Vec<Level> {
@@ -29,11 +30,11 @@ impl Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_are_upgraded_one_at_a_time_and_can_go_back_before_the_last() {
+async fn a_rolling_upgrade_can_be_rolled_back_before_the_last_member() {
     let scratch = tempfile::tempdir().unwrap();
     let adjust = |options| Options { upgrade_delay_s: 0, ..options };
     let mut cluster = Cluster::start_on(scratch.path(), adjust, knowing(BEFORE)).await;
-    put_surely(&cluster.handle("a"), "first", "1").await;
+    put_with_retries(&cluster.handle("a"), "first", "1").await;
     wait_for("the level before", || (cluster.levels() == [BEFORE; 3]).then_some(())).await;
     for (name, program) in
         [("a", Level::KNOWN), ("b", Level::KNOWN), ("a", BEFORE), ("a", Level::KNOWN), ("b", BEFORE)]
@@ -51,21 +52,21 @@ async fn members_are_upgraded_one_at_a_time_and_can_go_back_before_the_last() {
     let refused = async {
         let start =
             async || Server::start_with(options.clone(), Listeners::bind(&options)?, knowing(BEFORE)).await;
-        // Until then its directory may still be in use.
+        // Retry, because the data directory may still be locked at first.
         while !start().await.unwrap_err().to_string().contains(&expected) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
     tokio::time::timeout(DEADLINE, refused).await.expect("it is refused for its level");
-    let newest = restart_with(cluster.options["c"].clone(), Seams::default()).await;
+    let newest = restart_with(cluster.options["c"].clone(), Dependencies::default()).await;
     cluster.servers.insert("c".to_owned(), newest);
     cluster.agree().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_cluster_waits_for_nothing_and_an_upgraded_one_for_its_delay() {
+async fn the_delay_applies_to_upgraded_clusters_but_not_new_ones() {
     let scratch = tempfile::tempdir().unwrap();
-    let cluster = Cluster::start_on(&scratch.path().join("new"), |options| options, undisturbed()).await;
+    let cluster = Cluster::start_on(&scratch.path().join("new"), |options| options, simulated_disk()).await;
     wait_for("the cluster to rise", || (cluster.levels() == [Level::KNOWN; 3]).then_some(())).await;
 
     let adjust = |options| Options { upgrade_delay_s: 3, ..options };
@@ -79,7 +80,7 @@ async fn a_new_cluster_waits_for_nothing_and_an_upgraded_one_for_its_delay() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_held_cluster_rises_without_its_delay_when_it_is_released() {
+async fn a_held_upgrade_skips_its_delay_when_released() {
     let scratch = tempfile::tempdir().unwrap();
     let hold = scratch.path().join("pending");
     std::fs::write(&hold, "").unwrap();

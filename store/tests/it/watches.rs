@@ -1,4 +1,4 @@
-//! Watches that do not keep up.
+//! Tests slow watchers.
 
 use store::limits::WATCH_QUEUE_REVISIONS_MAX;
 use store::machine::command::Command;
@@ -29,7 +29,7 @@ async fn read(subscription: &mut Subscription) -> (Vec<i64>, Option<Error>) {
 }
 
 #[tokio::test]
-async fn a_slow_watcher_loses_nothing_but_what_was_compacted() {
+async fn a_slow_watcher_misses_only_compacted_events() {
     let local = Local::in_memory();
     let mut patient = local.subscribe(watch_prefix("k", 0)).unwrap();
     let mut overtaken = local.subscribe(watch_prefix("k", 0)).unwrap();
@@ -65,7 +65,7 @@ async fn a_restored_image_is_read_from_history() {
         assert_eq!(hash(&follower), hash(&leader), "S5");
     };
     agree();
-    // What the follower knew of the key before is not what the next version counts from.
+    // The next version number must not be based on the follower's state from before the restore.
     for local in [&leader, &follower] {
         put(local, 1);
     }
@@ -73,7 +73,7 @@ async fn a_restored_image_is_read_from_history() {
 }
 
 #[tokio::test]
-async fn what_a_transaction_writes_and_deletes_again_is_told_to_those_who_come_later_too() {
+async fn a_put_and_delete_in_one_transaction_reach_late_watchers() {
     let local = Local::in_memory();
     let mut live = local.subscribe(watch_prefix("k", 0)).unwrap();
     let alone = |op| Op::Txn(Txn { success: vec![op], ..Txn::default() });
@@ -83,7 +83,7 @@ async fn what_a_transaction_writes_and_deletes_again_is_told_to_those_who_come_l
         alone(Op::Delete { keys: KeyRange::Key("k".into()), prev_kv: false }),
     ];
     let both = Command::Txn(Txn { success, ..Txn::default() });
-    // The second time is about a key that was there.
+    // The second run of the transaction operates on an existing key.
     for command in [&both, &Command::Txn(Txn { success: vec![Op::put("k", "v")], ..Txn::default() }), &both] {
         local.apply(std::slice::from_ref(command));
     }
@@ -92,7 +92,7 @@ async fn what_a_transaction_writes_and_deletes_again_is_told_to_those_who_come_l
     assert_eq!(told.len(), 7, "{told:?}");
     assert_eq!(changes(&mut late).await, told, "S3");
 
-    // What happened at the compacted revision stays.
+    // Changes at the compacted revision are retained.
     local.compact(Revision(4)).await.unwrap();
     let mut later = local.subscribe(watch_prefix("k", 4)).unwrap();
     assert_eq!(changes(&mut later).await, told[4..], "S3");

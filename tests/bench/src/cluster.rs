@@ -18,44 +18,44 @@ use crate::{
     wire::{Connection, Target, Tls},
 };
 
-/// A cluster; it is taken down and deleted when dropped.
+/// A local cluster that is stopped and deleted on drop.
 pub struct Cluster {
     local: harness::Cluster,
     pinned: bool,
 }
 
-/// One server of it.
+/// A server of the cluster.
 #[derive(Clone)]
 pub struct Server {
-    /// As `kontiki status` names it.
+    /// The name that `kontiki status` reports.
     pub name: String,
-    /// Its process, if it runs.
+    /// The process ID, if the server is running.
     pub pid: Option<u32>,
-    /// Whether it leads the store.
+    /// Whether the server is the Raft leader.
     pub leader: bool,
-    /// Its Kubernetes API.
+    /// The Kubernetes API endpoint.
     pub api: Target,
-    /// Its etcd API.
+    /// The etcd API endpoint.
     pub etcd: Target,
 }
 
-/// What runs, by `kontiki status`.
+/// The parsed output of `kontiki status`.
 pub struct Status {
     /// The servers.
     pub servers: Vec<Server>,
-    /// Name and process of each agent that runs.
+    /// The name and process ID of each running agent.
     pub agents: Vec<(String, u32)>,
 }
 
 impl Cluster {
-    /// An empty directory; nothing runs yet.
+    /// Creates an empty cluster directory without starting any process.
     pub fn new(kontiki: &Path, pinned: bool) -> anyhow::Result<Self> {
         let mut local = harness::Cluster::new(kontiki, &std::env::temp_dir())?;
         local.shows_logs = false;
         Ok(Self { local, pinned })
     }
 
-    /// Where the cluster keeps its state.
+    /// Returns the cluster's data directory.
     pub fn data_dir(&self) -> PathBuf {
         self.local.data_dir()
     }
@@ -69,17 +69,17 @@ impl Cluster {
         command.kill_on_drop(true).spawn().context("running kontiki up")
     }
 
-    /// Starts what does not run, and waits until it is ready.
+    /// Starts any stopped processes and waits until the cluster is ready.
     pub async fn up(&self, more: &[&str]) -> anyhow::Result<()> {
         finish(self.spawn_up(more)?).await
     }
 
-    /// Assembles the image that the pods of the programs run.
+    /// Builds the container image for benchmark pods.
     pub fn build_hello(&self) -> anyhow::Result<PathBuf> {
         harness::build_hello(self.local.binary(), self.local.dir(), 1)
     }
 
-    /// Waits until the cluster has keys, and says where its first server will be.
+    /// Waits until the cluster's credentials exist, and returns the first server's endpoint.
     pub async fn first_server(&self) -> anyhow::Result<Target> {
         let deadline = Instant::now() + CLUSTER_MAX;
         loop {
@@ -91,7 +91,7 @@ impl Cluster {
         }
     }
 
-    /// What runs.
+    /// Runs `kontiki status`.
     pub async fn status(&self) -> anyhow::Result<Status> {
         let mut command = tokio::process::Command::from(self.local.command(&["status", "-o", "json"]));
         command.kill_on_drop(true);
@@ -108,30 +108,30 @@ impl Cluster {
         Ok(Status { servers, agents })
     }
 
-    /// Proof for the store, which believes an authority of its own.
+    /// Returns client TLS settings for the store, which has a separate CA.
     fn store_access(&self) -> anyhow::Result<Tls> {
         let pki = operations::pki::Pki::open(&self.data_dir().join("pki"))?;
         let client = pki.store_client("kontiki-bench")?;
         Tls::new(pki.store_ca().as_bytes(), client.certificate.as_bytes(), client.key.as_bytes())
     }
 
-    /// The API, as the administrator's kubeconfig describes it.
+    /// Returns the API endpoint from the admin kubeconfig.
     fn api(&self) -> anyhow::Result<Target> {
         let Credentials { server, ca, certificate, key } = self.local.credentials()?;
         Ok(Target { address: address(&server)?, tls: Some(Tls::new(&ca, &certificate, &key)?) })
     }
 }
 
-/// Image of the pods.
+/// The container image of benchmark pods.
 pub const HELLO: &str = "docker.io/library/kontiki-hello:1";
 
 /// Waits for `kontiki up`.
 pub async fn finish(child: Child) -> anyhow::Result<()> {
     let output = tokio::time::timeout(CLUSTER_MAX, child.wait_with_output()).await;
-    stdout("kontiki up", &output.context("kontiki up does not end")??).map(drop)
+    stdout("kontiki up", &output.context("kontiki up timed out")??).map(drop)
 }
 
-/// Waits until the service account that pods of the default namespace run as exists.
+/// Waits until the `default` service account exists in the default namespace.
 pub async fn wait_for_default_account(connection: &Connection) -> anyhow::Result<()> {
     let accounts = "/api/v1/namespaces/default/serviceaccounts";
     let mut watch = crate::watch::Watch::open(connection, accounts).await?;
@@ -160,5 +160,5 @@ fn pid(process: &Value) -> Option<u32> {
 
 fn address(url: &str) -> anyhow::Result<SocketAddr> {
     let address = url.strip_prefix("https://").unwrap_or(url);
-    address.parse().with_context(|| format!("{url} is no address"))
+    address.parse().with_context(|| format!("invalid address: {url}"))
 }

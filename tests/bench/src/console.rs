@@ -1,7 +1,8 @@
-//! The console's table of pods in a large cluster, as Chromium shows it.
+//! Benchmarks the console's pod table for a large cluster in Chromium.
 //!
-//! The pods are written directly, each with a node and a status. There are no controllers and no nodes, which would take twenty minutes
-//! to make so many, so nothing changes meanwhile. The browser shares the machine with the server.
+//! Pods are written directly, each with a node name and a status, because controllers and nodes would take
+//! twenty minutes to create them. The data is therefore static. The browser shares the machine with the
+//! server.
 
 use std::{
     path::{Path, PathBuf},
@@ -26,7 +27,7 @@ use crate::{
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
 
-/// The name in the answer of measure.mjs, what it is, and the goal.
+/// The key in the output of measure.mjs, the description, and the goal.
 const ROWS: [(&str, &str, Option<f64>); 7] = [
     ("firstRows", "from a reload to the first rows, ms", Some(1000.0)),
     ("tab", "memory of the tab after sorting, 20 pages and a search, MB", Some(200.0)),
@@ -37,28 +38,28 @@ const ROWS: [(&str, &str, Option<f64>); 7] = [
     ("search", "from typing to the result of a search in all cells, ms", None),
 ];
 
-/// First rows, memory of the tab and first load of the console with 150,000 pods; needs Node.js and Chromium
+/// Measure the console's load time and memory with 150,000 pods; requires Node.js and Chromium
 #[derive(Args)]
 pub struct Options {
     /// Pods in the cluster [default: 150000; 300 with --quick]
     #[arg(long, value_parser = clap::value_parser!(u32).range(2..))]
     pods: Option<u32>,
-    /// The browser's half [default: tests/e2e/console/measure.mjs of the sources]
+    /// The script that drives the browser [default: tests/e2e/console/measure.mjs in the source tree]
     #[arg(long, value_name = "FILE")]
     script: Option<PathBuf>,
-    /// Take seconds, not minutes; the figures mean little
+    /// Run a short smoke test; the results are not meaningful
     #[arg(long)]
     quick: bool,
 }
 
-/// Runs the program.
+/// Runs the benchmark.
 pub async fn run(options: Options) -> anyhow::Result<()> {
     let kontiki = harness::kontiki()?;
-    machine::introduce("console", &kontiki, false)?;
+    machine::print_environment("console", &kontiki, false)?;
     let chromium = harness::program("chromium").context("chromium is not on PATH")?;
     let own =
         std::env::var_os("CARGO_MANIFEST_DIR").map(|own| Path::new(&own).join("../e2e/console/measure.mjs"));
-    let script = options.script.or(own).context("--script says where measure.mjs is")?;
+    let script = options.script.or(own).context("pass the path of measure.mjs with --script")?;
     let pods = options.pods.unwrap_or(if options.quick { 300 } else { 150_000 });
 
     let server =
@@ -68,7 +69,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     std::fs::write(&kubeconfig, Pki::load(&server.pki_dir())?.admin_kubeconfig(&servers)?)?;
     let mut sign_in = Command::new(&kontiki);
     sign_in.args(["console", "--no-browser", "--kubeconfig"]).arg(&kubeconfig);
-    // A program without a console is better found before the pods are made.
+    // Fail early, before creating pods, if the binary has no console.
     output(&mut sign_in).await?;
 
     let connection = Connection::open(&server.target).await?;
@@ -89,7 +90,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A pod of a Deployment, as an agent leaves it. One in a thousand crashes.
+/// Creates a Deployment-style pod with a realistic status. One in a thousand is in `CrashLoopBackOff`.
 async fn create(connection: &Connection, number: u32) -> anyhow::Result<()> {
     let (name, since) = (format!("web-{number:06}"), "2026-01-01T00:00:00Z");
     let (image, is_ready) = ("example.invalid/app:1", number % 1000 != 1);

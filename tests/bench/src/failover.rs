@@ -1,8 +1,8 @@
-//! How long nothing can be written after the leader was killed, and whether anything acknowledged is lost.
+//! Measures write unavailability after the leader is killed, and checks that no acknowledged write is lost.
 //!
-//! Two open-loop writers, one through the Kubernetes API and one through the etcd API of a surviving server, start a
-//! write every few milliseconds. Then the leader gets SIGKILL. The gap is the time from there to the first
-//! acknowledgement of a write that was started after it.
+//! Two open-loop writers start a write every few milliseconds: one through the Kubernetes API, the other
+//! through a surviving server's etcd API. The leader is then killed with SIGKILL. The gap is the time from
+//! the kill until the first acknowledgment of a write started after the kill.
 
 use std::{
     cell::Cell,
@@ -22,47 +22,48 @@ use serde_json::{Value, json};
 use crate::{
     cluster::{Cluster, Server},
     grpc,
-    limits::{ANSWER_MAX, CLUSTER_MAX, WRITE_EVERY, WRITE_MAX, WRITES_IN_FLIGHT_MAX},
+    limits::{CLUSTER_MAX, REQUEST_TIMEOUT, WRITE_EVERY, WRITE_MAX, WRITES_IN_FLIGHT_MAX},
     machine,
     samples::{self, Samples},
     wire::Connection,
 };
 
-/// Write gap after kill -9 of the leader of three servers, and whether anything acknowledged is lost
+/// Measure the write gap after kill -9 of the leader of three servers, and check for lost writes
 #[derive(Args)]
 pub struct Options {
-    /// Leaders to kill [default: 20; 2 with --quick]
+    /// Number of leader kills [default: 20; 2 with --quick]
     #[arg(long)]
     kills: Option<usize>,
-    /// Take seconds, not minutes; the figures mean little
+    /// Run a short smoke test; the results are not meaningful
     #[arg(long)]
     quick: bool,
 }
 
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const PREFIX: &str = "/bench/failover/";
-/// First byte string after all that begin with `PREFIX`.
+/// The exclusive range end for `PREFIX`.
 const PREFIX_END: &str = "/bench/failover0";
-/// How long is written before the kill.
+/// How long to write before killing the leader.
 const BEFORE: Duration = Duration::from_millis(300);
-/// How long is written after the first success.
+/// How long to keep writing after the first write succeeds again.
 const AFTER: Duration = Duration::from_millis(200);
 
-/// What one kind of writer saw over all kills.
+/// The results of one writer across all kills.
 #[derive(Default)]
-struct Seen {
+struct WriterResults {
     gaps: Samples,
     acknowledged: BTreeSet<String>,
 }
 
-/// Runs the program.
+/// Runs the benchmark.
 pub async fn run(options: Options) -> anyhow::Result<()> {
     let kontiki = harness::kontiki()?;
-    machine::introduce("failover", &kontiki, false)?;
+    machine::print_environment("failover", &kontiki, false)?;
     let cluster = Cluster::new(&kontiki, false)?;
     cluster.up(&["--servers", "3", "--agents", "0", "--isolated"]).await?;
     let kills = options.kills.unwrap_or(if options.quick { 2 } else { 20 });
-    let (mut api, mut store, mut back) = (Seen::default(), Seen::default(), Samples::default());
+    let (mut api, mut store, mut back) =
+        (WriterResults::default(), WriterResults::default(), Samples::default());
     for round in 0..kills {
         kill_leader(&cluster, round, &mut api, &mut store).await?;
         let begin = Instant::now();
@@ -72,7 +73,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     let rows = [
         ("kill to next write, Kubernetes API", &api.gaps),
         ("kill to next write, etcd API", &store.gaps),
-        ("kontiki up brings it back", &back),
+        ("restart with kontiki up", &back),
     ];
     println!("{}", samples::table(&format!("3 servers, {kills} kills of the leader"), rows));
     check(&cluster, &api, &store).await
@@ -81,8 +82,8 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
 async fn kill_leader(
     cluster: &Cluster,
     round: usize,
-    api: &mut Seen,
-    store: &mut Seen,
+    api: &mut WriterResults,
+    store: &mut WriterResults,
 ) -> anyhow::Result<()> {
     let servers = settled(cluster).await?;
     let leader = servers.iter().find(|server| server.leader).context("a leader")?;
@@ -94,7 +95,7 @@ async fn kill_leader(
     let kill = async {
         tokio::time::sleep(BEFORE).await;
         killed.set(Some(Instant::now()));
-        signal(leader.pid.context("the leader runs")?, Signal::KILL)
+        signal(leader.pid.context("the leader is not running")?, Signal::KILL)
     };
     let prefix = format!("round-{round}");
     let ((), (), ()) = tokio::try_join!(
@@ -106,7 +107,7 @@ async fn kill_leader(
     Ok(())
 }
 
-/// Waits until all three run and one of them leads.
+/// Waits until all three servers are running and exactly one is the leader.
 async fn settled(cluster: &Cluster) -> anyhow::Result<Vec<Server>> {
     let deadline = Instant::now() + CLUSTER_MAX;
     loop {
@@ -115,13 +116,18 @@ async fn settled(cluster: &Cluster) -> anyhow::Result<Vec<Server>> {
         if complete && servers.iter().filter(|server| server.leader).count() == 1 {
             return Ok(servers);
         }
-        ensure!(Instant::now() < deadline, "the servers never agree on a leader");
+        ensure!(Instant::now() < deadline, "timed out waiting for a leader");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
 
-/// Starts a write every few milliseconds until some time after the first that was started after the kill succeeds.
-async fn write_on<F, O>(killed: &Cell<Option<Instant>>, seen: &mut Seen, write: F) -> anyhow::Result<()>
+/// Starts a write every few milliseconds. Stops shortly after the first success of a write that started after
+/// the kill.
+async fn write_on<F, O>(
+    killed: &Cell<Option<Instant>>,
+    seen: &mut WriterResults,
+    write: F,
+) -> anyhow::Result<()>
 where
     F: Fn(u64) -> O,
     O: Future<Output = anyhow::Result<String>>,
@@ -129,7 +135,7 @@ where
     let mut ticks = tokio::time::interval(WRITE_EVERY);
     let mut under_way = FuturesUnordered::new();
     let (mut number, mut last_error) = (0, None);
-    let mut end = Instant::now() + BEFORE + ANSWER_MAX;
+    let mut end = Instant::now() + BEFORE + REQUEST_TIMEOUT;
     let mut gap = None;
     while Instant::now() < end {
         tokio::select! {
@@ -153,8 +159,10 @@ where
     }
     match (gap, last_error) {
         (Some(gap), _) => seen.gaps.push(gap),
-        (None, Some(error)) => return Err(error.context(format!("no write succeeded within {ANSWER_MAX:?}"))),
-        (None, None) => anyhow::bail!("no write was answered within {ANSWER_MAX:?}"),
+        (None, Some(error)) => {
+            return Err(error.context(format!("no write succeeded within {REQUEST_TIMEOUT:?}")));
+        }
+        (None, None) => anyhow::bail!("no write completed within {REQUEST_TIMEOUT:?}"),
     }
     Ok(())
 }
@@ -176,8 +184,8 @@ async fn put(connection: &Connection, key: String) -> anyhow::Result<String> {
     Ok(key)
 }
 
-/// Reads everything that was acknowledged back, from every server.
-async fn check(cluster: &Cluster, api: &Seen, store: &Seen) -> anyhow::Result<()> {
+/// Checks that every server has all acknowledged writes.
+async fn check(cluster: &Cluster, api: &WriterResults, store: &WriterResults) -> anyhow::Result<()> {
     let mut lost = Vec::new();
     for server in settled(cluster).await? {
         let names = stored_names(&Connection::open(&server.api).await?).await?;
@@ -186,7 +194,7 @@ async fn check(cluster: &Cluster, api: &Seen, store: &Seen) -> anyhow::Result<()
         lost.extend(missing.map(|key| format!("{key} at {}", server.name)));
     }
     let acknowledged = (api.acknowledged.len(), store.acknowledged.len());
-    ensure!(lost.is_empty(), "LOST although acknowledged: {}", lost.join(", "));
+    ensure!(lost.is_empty(), "LOST acknowledged writes: {}", lost.join(", "));
     println!(
         "acknowledged: {} by the Kubernetes API and {} by the etcd API; all of them read back from all servers",
         acknowledged.0, acknowledged.1

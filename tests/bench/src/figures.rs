@@ -1,4 +1,4 @@
-//! Ours beside a peer: how the figures of several rounds become a row with a ratio, and whether its goal is met.
+//! Aggregates measurements across rounds, compares them with a peer implementation, and checks the goals.
 
 use std::collections::BTreeMap;
 
@@ -7,37 +7,37 @@ use crate::{
     table::Table,
 };
 
-/// What a figure is held against.
+/// The goal for a metric.
 #[derive(Clone, Copy, Debug)]
 pub enum Goal {
-    /// Ours by the peer's, at most.
+    /// The maximum ratio of Kontiki to the peer.
     AtMost(f64),
-    /// Ours by the peer's, at least.
+    /// The minimum ratio of Kontiki to the peer.
     AtLeast(f64),
-    /// Ours alone, at most.
+    /// The maximum absolute value.
     OwnAtMost(f64),
-    /// Ours alone, at least.
+    /// The minimum absolute value.
     OwnAtLeast(f64),
 }
 
-/// How a figure is printed.
+/// The description of a metric in the result table.
 pub struct Row<F> {
-    /// Which one.
+    /// The metric.
     pub figure: F,
-    /// The target that it belongs to, such as `S1`.
+    /// The ID of the performance target, such as `S1`.
     pub target: &'static str,
-    /// What is measured.
+    /// The row label.
     pub what: &'static str,
-    /// Its unit.
+    /// The unit of the value.
     pub unit: &'static str,
-    /// What it is held against.
+    /// The goal for the value.
     pub goal: Goal,
-    /// What the machine allows, if that is known.
+    /// The best value that the machine can achieve, if known.
     pub floor: Option<f64>,
 }
 
 impl<F> Row<F> {
-    /// A row without a floor.
+    /// Creates a result table row without a baseline.
     pub const fn new(
         figure: F,
         target: &'static str,
@@ -49,11 +49,11 @@ impl<F> Row<F> {
     }
 }
 
-/// Figures by program (ours first), one for each round.
+/// One value per round for each metric and implementation. Implementation 0 is Kontiki.
 #[derive(Debug)]
 pub struct Figures<F> {
     measured: BTreeMap<(F, usize), Vec<f64>>,
-    /// Why some are missing.
+    /// Maps each skipped target to the reason.
     absent: BTreeMap<&'static str, String>,
 }
 
@@ -64,17 +64,17 @@ impl<F> Default for Figures<F> {
 }
 
 impl<F: Copy + Ord> Figures<F> {
-    /// Notes a figure of a program.
+    /// Records a value for implementation `program`.
     pub fn note(&mut self, figure: F, program: usize, value: f64) {
         self.measured.entry((figure, program)).or_default().push(value);
     }
 
-    /// Notes why the figures of a target are missing.
+    /// Records why a target was skipped.
     pub fn skip(&mut self, target: &'static str, reason: impl Into<String>) {
         self.absent.insert(target, reason.into());
     }
 
-    /// The last figure noted.
+    /// Returns the most recently recorded value.
     pub fn last(&self, figure: F, program: usize) -> Option<f64> {
         self.measured.get(&(figure, program))?.last().copied()
     }
@@ -83,7 +83,7 @@ impl<F: Copy + Ord> Figures<F> {
         self.measured.get(&(figure, program)).map_or(&[], Vec::as_slice)
     }
 
-    /// The table of those of these rows that were measured.
+    /// Builds a table of the rows that have measurements.
     pub fn table_of(&self, peer: Option<&str>, rows: &[Row<F>]) -> Table {
         let over_floor = if rows.iter().any(|row| row.floor.is_some()) { "/floor" } else { "" };
         let mut table = Table::new([
@@ -106,27 +106,28 @@ impl<F: Copy + Ord> Figures<F> {
             };
             let floor = floor.map_or(f64::NAN, |floor| median(ours) / floor);
             let (ratio, ends) = pairs(ours, theirs);
-            let (met, said) = goal.judge(median(ours), ratio);
+            let (met, printed) = goal.evaluate(median(ours), ratio);
             table.row([
                 format!("{target:<4} {what}"),
                 with_unit(ours),
                 with_unit(theirs),
                 if floor.is_nan() { String::new() } else { number(floor) },
                 if ratio.is_nan() { String::new() } else { format!("{ratio:.2} ({ends})") },
-                said,
+                printed,
                 met.map_or("", |met| if met { "yes" } else { "no" }).to_owned(),
             ]);
         }
         table
     }
 
-    /// Targets without figures, and why.
+    /// Returns the skipped targets with their reasons.
     pub fn absent(&self) -> impl Iterator<Item = (&'static str, &str)> {
         self.absent.iter().map(|(target, reason)| (*target, reason.as_str()))
     }
 }
 
-/// Median of the ratios of rounds, and its ends; and how many rounds say something, if not all.
+/// Returns the median of the per-round ratios and their formatted range. If some ratios are NaN, the text
+/// includes the number of valid rounds.
 fn pairs(ours: &[f64], theirs: &[f64]) -> (f64, String) {
     let ratios = ours.iter().zip(theirs).map(|(ours, theirs)| ours / theirs);
     let mut all: Vec<f64> = ratios.clone().filter(|ratio| !ratio.is_nan()).collect();
@@ -140,14 +141,14 @@ fn pairs(ours: &[f64], theirs: &[f64]) -> (f64, String) {
 }
 
 impl Goal {
-    /// Whether it is met, where that can be told, and how it is written.
-    fn judge(self, own: f64, ratio: f64) -> (Option<bool>, String) {
-        let told = |value: f64, met: bool| (!value.is_nan()).then_some(met);
+    /// Returns whether the goal is met (`None` without a value), and its display text.
+    fn evaluate(self, own: f64, ratio: f64) -> (Option<bool>, String) {
+        let reported = |value: f64, met: bool| (!value.is_nan()).then_some(met);
         match self {
-            Self::AtMost(goal) => (told(ratio, ratio <= goal), format!("<= {goal}")),
-            Self::AtLeast(goal) => (told(ratio, ratio >= goal), format!(">= {goal}")),
-            Self::OwnAtMost(goal) => (told(own, own <= goal), format!("own <= {goal}")),
-            Self::OwnAtLeast(goal) => (told(own, own >= goal), format!("own >= {goal}")),
+            Self::AtMost(goal) => (reported(ratio, ratio <= goal), format!("<= {goal}")),
+            Self::AtLeast(goal) => (reported(ratio, ratio >= goal), format!(">= {goal}")),
+            Self::OwnAtMost(goal) => (reported(own, own <= goal), format!("own <= {goal}")),
+            Self::OwnAtLeast(goal) => (reported(own, own >= goal), format!("own >= {goal}")),
         }
     }
 }
@@ -157,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_round_that_says_nothing_is_told_and_not_counted() {
+    fn a_nan_round_is_reported_and_excluded() {
         assert_eq!(pairs(&[1.0, f64::NAN, 3.0], &[2.0, 2.0, 2.0]), (1.0, "0.50-1.50, 2 of 3".to_owned()));
     }
 }

@@ -1,7 +1,8 @@
-//! What a test pays for its cluster: `kontiki up --ephemeral`, and `kontiki::testing` in a process of its own, beside kube-apiserver
-//! with etcd, which is what envtest starts.
+//! Measures the cost of a test cluster. Compares `kontiki up --ephemeral` and `kontiki::testing` (in a
+//! separate process) with kube-apiserver and etcd, which envtest starts.
 //!
-//! Ours also runs the scheduler and the controllers, and makes its keys within the measured time. The peer does neither.
+//! Unlike the peer, Kontiki also runs the scheduler and controllers, and generates its keys within the
+//! measured time.
 
 use std::{
     path::{Path, PathBuf},
@@ -26,25 +27,26 @@ use crate::{
     wire::{Connection, Target, Tls},
 };
 
-/// Start and memory of a cluster for tests: ours, those of kube-apiserver with etcd, and ratios
+/// Compare the startup time and memory of a test cluster with kube-apiserver and etcd
 #[derive(Args)]
 pub struct Options {
-    /// Starts of each, in turns [default: 5; 1 with --quick]
+    /// Number of starts of each implementation, alternating [default: 5; 1 with --quick]
     #[arg(long)]
     rounds: Option<usize>,
-    /// The peer's binary [default: kube-apiserver on PATH]
+    /// Path of the API server to compare with [default: kube-apiserver on PATH]
     #[arg(long, env = "KUBE_APISERVER")]
     peer: Option<PathBuf>,
-    /// The peer's store [default: etcd on PATH]
+    /// Path of the peer's etcd binary [default: etcd on PATH]
     #[arg(long, env = "ETCD")]
     peer_store: Option<PathBuf>,
-    /// Also measure kontiki::testing without RocksDB and the node: the binary `fixture` of tests/embedder
+    /// Path of the `fixture` binary from tests/embedder, to also measure kontiki::testing built without
+    /// RocksDB and the node agent
     #[arg(long, value_name = "BINARY")]
     in_process: Option<PathBuf>,
-    /// Measure ours alone
+    /// Measure only Kontiki
     #[arg(long)]
     no_peer: bool,
-    /// Take seconds, not minutes; the figures mean little
+    /// Run a short smoke test; the results are not meaningful
     #[arg(long)]
     quick: bool,
 }
@@ -61,13 +63,13 @@ const ROWS: [Row<Figure>; 4] = [
     Row::new(Figure::Start, "", "start until an object is created and read", "ms", Goal::AtMost(0.1)),
     Row::new(Figure::Resident, "", "resident memory then", "MB", Goal::AtMost(0.2)),
     Row::new(Figure::Settled, "", "resident memory 2 s later", "MB", Goal::AtMost(0.2)),
-    Row::new(Figure::Anonymous, "", "of that, not pages of files", "MB", Goal::AtMost(0.2)),
+    Row::new(Figure::Anonymous, "", "of which anonymous", "MB", Goal::AtMost(0.2)),
 ];
 
-/// Runs the program.
+/// Runs the benchmark.
 pub async fn run(options: Options) -> anyhow::Result<()> {
     let kontiki = harness::kontiki()?;
-    machine::introduce("fixture", &kontiki, false)?;
+    machine::print_environment("fixture", &kontiki, false)?;
     let path = options.peer.or_else(|| harness::program("kube-apiserver"));
     let peer = match path.zip(options.peer_store.or_else(|| harness::program("etcd"))) {
         Some((path, etcd)) if !options.no_peer => {
@@ -75,7 +77,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
             Some(Program::Upstream { path, etcd: members::Program::etcd(etcd)?, with_plugins: false })
         }
         _ => {
-            println!("peer: absent (it takes kube-apiserver and etcd on PATH), so there are no ratios\n");
+            println!("peer: absent (requires kube-apiserver and etcd on PATH), so there are no ratios\n");
             None
         }
     };
@@ -106,10 +108,12 @@ async fn ours(program: &Path, arguments: &[&str], figures: &mut Figures<Figure>)
     let mut child = command.kill_on_drop(true).spawn()?;
     let mut lines = BufReader::new(child.stdout.take().context("its output is piped")?).lines();
     let kubeconfig = tokio::time::timeout(CLUSTER_MAX, lines.next_line()).await??;
-    let connection =
-        Connection::open(&target_of(&kubeconfig.context("it ended without a kubeconfig")?)?).await?;
+    let connection = Connection::open(&target_of(
+        &kubeconfig.context("the process exited without printing a kubeconfig")?,
+    )?)
+    .await?;
     create_and_read(&connection).await?;
-    note(figures, 0, begin.elapsed(), &[child.id().context("it has ended")?]).await?;
+    note(figures, 0, begin.elapsed(), &[child.id().context("the process has exited")?]).await?;
     Ok(child.kill().await?)
 }
 

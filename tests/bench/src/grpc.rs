@@ -1,4 +1,4 @@
-//! Unary gRPC on top of [`crate::wire`]: the frame, the status, and nothing else.
+//! Minimal unary gRPC on top of [`crate::wire`]: framing and status only.
 
 use anyhow::{Context, bail};
 use bytes::{BufMut as _, Bytes, BytesMut};
@@ -8,21 +8,21 @@ use prost::Message;
 
 use crate::wire::Connection;
 
-/// Bytes before a message: whether it is compressed (1), and its length (4, big-endian).
+/// Size of the message prefix: a compression flag (1 byte) and the length (4 bytes, big-endian).
 const PREFIX_BYTES: usize = 5;
 
-/// Path of etcd's put.
+/// Path of etcd's `Put` RPC.
 pub const PUT: &str = "/etcdserverpb.KV/Put";
-/// Path of etcd's range.
+/// Path of etcd's `Range` RPC.
 pub const RANGE: &str = "/etcdserverpb.KV/Range";
-/// Path of etcd's transaction.
+/// Path of etcd's `Txn` RPC.
 pub const TXN: &str = "/etcdserverpb.KV/Txn";
-/// Path of etcd's compaction.
+/// Path of etcd's `Compact` RPC.
 pub const COMPACT: &str = "/etcdserverpb.KV/Compact";
-/// Path of etcd's grant of a lease.
+/// Path of etcd's `LeaseGrant` RPC.
 pub const LEASE_GRANT: &str = "/etcdserverpb.Lease/LeaseGrant";
 
-/// Encodes a message with its prefix.
+/// Encodes a message with the gRPC length prefix.
 pub fn frame(message: &impl Message) -> Bytes {
     let length = message.encoded_len();
     let mut bytes = BytesMut::with_capacity(PREFIX_BYTES + length);
@@ -32,7 +32,7 @@ pub fn frame(message: &impl Message) -> Bytes {
     bytes.freeze()
 }
 
-/// Sends a framed message; the answer is framed too. A status other than OK is an error.
+/// Sends a framed request and returns the framed response. A status other than OK is an error.
 pub async fn call(connection: &Connection, path: &str, message: Bytes) -> anyhow::Result<Bytes> {
     let request = connection.request(Method::POST, path).header(header::CONTENT_TYPE, "application/grpc");
     let request = request.header(header::TE, "trailers").body(Full::new(message))?;
@@ -40,19 +40,19 @@ pub async fn call(connection: &Connection, path: &str, message: Bytes) -> anyhow
     let (head, body) = response.into_parts();
     anyhow::ensure!(head.status.is_success(), "{path}: {}", head.status);
     let body = body.collect().await.with_context(|| format!("reading {path}"))?;
-    // A call that fails at once has its status among the headers.
+    // A trailers-only response carries its status in the headers.
     check(body.trailers().unwrap_or(&head.headers)).with_context(|| path.to_owned())?;
     Ok(body.to_bytes())
 }
 
-/// Sends a message and decodes the answer.
+/// Sends a request and decodes the response.
 pub async fn unary<T: Message + Default>(
     connection: &Connection,
     path: &str,
     message: &impl Message,
 ) -> anyhow::Result<T> {
-    let answer = call(connection, path, frame(message)).await?;
-    let message = answer.get(PREFIX_BYTES..).context("the answer is shorter than its prefix")?;
+    let reply = call(connection, path, frame(message)).await?;
+    let message = reply.get(PREFIX_BYTES..).context("the response is shorter than the gRPC prefix")?;
     Ok(T::decode(message)?)
 }
 
@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_frame_says_its_length() {
+    fn a_frame_has_a_length_prefix() {
         let message =
             proto::etcd::etcdserverpb::PutRequest { key: Bytes::from_static(b"k"), ..Default::default() };
         assert_eq!(frame(&message).as_ref(), [0, 0, 0, 0, 3, 10, 1, b'k']);

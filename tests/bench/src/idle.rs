@@ -16,19 +16,19 @@ use crate::{
     wire::Connection,
 };
 
-/// Memory, CPU and bytes written of an idle server with one node and three pods
+/// Measure the memory, CPU and disk writes of an idle server with one node and three pods
 #[derive(Args)]
 pub struct Options {
     /// Seconds to measure [default: 300; 2 with --quick]
     #[arg(long)]
     seconds: Option<u64>,
-    /// Take seconds, not minutes; the figures mean little
+    /// Run a short smoke test; the results are not meaningful
     #[arg(long)]
     quick: bool,
 }
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
-/// Seconds before the measurement. The first backup is written after a minute.
+/// Seconds to wait before measuring. This covers the first backup, which is written after a minute.
 const SETTLE_S: u64 = 70;
 
 const ROWS: [Row<usize>; 3] = [
@@ -40,7 +40,7 @@ const ROWS: [Row<usize>; 3] = [
 /// Runs the benchmark.
 pub async fn run(options: Options) -> anyhow::Result<()> {
     let kontiki = harness::kontiki()?;
-    machine::introduce("idle", &kontiki, false)?;
+    machine::print_environment("idle", &kontiki, false)?;
     if !harness::is_root() {
         println!("not root: containers cannot run, so nothing is measured");
         return Ok(());

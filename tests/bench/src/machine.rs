@@ -1,14 +1,14 @@
-//! What a program ran on and against, printed above its table.
+//! Describes the machine and the binary under test above each result table.
 
 use std::{path::Path, process::Command};
 
 use anyhow::Context;
 
-/// Load above which figures are not to be quoted.
+/// The load average above which results are unreliable.
 pub const LOAD_MAX: f64 = 0.3;
 
-/// Prints the machine, its load and the program that is measured.
-pub fn introduce(name: &str, kontiki: &Path, pinned: bool) -> anyhow::Result<()> {
+/// Prints the machine, its load average and the binary under test.
+pub fn print_environment(name: &str, kontiki: &Path, pinned: bool) -> anyhow::Result<()> {
     let only_store = kontiki.file_name().is_some_and(|name| name == crate::process::STORE_PROGRAM);
     let version = first_line(kontiki, if only_store { "--version" } else { "version" })?;
     let size = std::fs::metadata(kontiki).with_context(|| format!("reading {}", kontiki.display()))?.len();
@@ -36,7 +36,7 @@ pub fn first_line(program: &Path, argument: &str) -> anyhow::Result<String> {
     Ok(text.lines().next().unwrap_or_default().to_owned())
 }
 
-/// Processes that wanted to run, on average over the last minute.
+/// Returns the one-minute load average.
 pub fn load() -> f64 {
     let text = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
     text.split(' ').next().and_then(|word| word.parse().ok()).unwrap_or(f64::NAN)

@@ -1,4 +1,4 @@
-//! `kontiki-bench`: the programs of the library, by name.
+//! `kontiki-bench`: runs a benchmark by name.
 
 use bench::{api, failover, limits::PROGRAM_MAX, net, pod, scale, start, store};
 use clap::{Parser, Subcommand};
@@ -7,13 +7,13 @@ use tokio::{
     signal::unix::{SignalKind, signal},
 };
 
-/// The allocator of a real agent, for the simulated nodes.
+/// Simulated nodes use the same allocator as a real agent.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// Measures Kontiki, and prints tables of what it measured
+/// Benchmarks Kontiki and prints result tables
 ///
-/// The program `kontiki` beside this one is measured, or the one that the variable KONTIKI names.
+/// Measures the `kontiki` binary next to this one, or the one in the KONTIKI environment variable.
 #[derive(Parser)]
 #[command(version)]
 struct Arguments {
@@ -35,13 +35,13 @@ enum Program {
     Scale(scale::Options),
     Idle(bench::idle::Options),
     Overhead(bench::overhead::Options),
-    /// Simulated nodes, for `scale`
+    /// Run simulated nodes for the `scale` benchmark
     #[command(hide = true)]
     SimulatedNodes(scale::nodes::Options),
-    /// A gRPC server that does nothing, for the floor of `store`
+    /// A no-op gRPC server, as the baseline for `store`
     #[command(hide = true)]
     NoOpServer,
-    /// Transactions on a store in the same process, for `store`
+    /// Run transactions on an in-process store for the `store` benchmark
     #[command(hide = true)]
     InProcessTxns {
         /// Seconds to run
@@ -51,7 +51,7 @@ enum Program {
 
 fn main() -> anyhow::Result<()> {
     let program = Arguments::parse().program;
-    // Members run on this runtime; what is put beside them does, too.
+    // Use the same runtime as store members, so that the results are comparable.
     if matches!(program, Program::NoOpServer) {
         return ::store::runtime()?.block_on(store::serve_no_op());
     }
@@ -59,20 +59,20 @@ fn main() -> anyhow::Result<()> {
         let limit = std::time::Duration::from_secs_f64(seconds);
         return ::store::runtime()?.block_on(store::serve_in_process(limit));
     }
-    // One thread, so that the generator has one core and needs no locks.
+    // Use a single thread so that the load generator occupies one core and needs no locks.
     Builder::new_current_thread().enable_all().build()?.block_on(bounded(program))
 }
 
-/// Runs a program until its end, its deadline or a signal; what it started is taken down in each case.
+/// Runs a benchmark until it completes, times out or is signaled. Its processes are stopped in every case.
 async fn bounded(program: Program) -> anyhow::Result<()> {
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     tokio::select! {
         result = tokio::time::timeout(PROGRAM_MAX, run(program)) => match result {
             Ok(result) => result,
-            Err(_) => anyhow::bail!("stopped after {PROGRAM_MAX:?}, the longest a program may take"),
+            Err(_) => anyhow::bail!("the benchmark timed out after {PROGRAM_MAX:?}"),
         },
         _ = interrupt.recv() => anyhow::bail!("interrupted"),
-        _ = terminate.recv() => anyhow::bail!("asked to stop"),
+        _ = terminate.recv() => anyhow::bail!("terminated"),
     }
 }
 
@@ -91,6 +91,6 @@ async fn run(program: Program) -> anyhow::Result<()> {
         Program::Idle(options) => bench::idle::run(options).await,
         Program::Overhead(options) => bench::overhead::run(options).await,
         Program::SimulatedNodes(options) => scale::nodes::run(options).await,
-        Program::NoOpServer | Program::InProcessTxns { .. } => unreachable!("they were run above"),
+        Program::NoOpServer | Program::InProcessTxns { .. } => unreachable!("handled in main"),
     }
 }

@@ -1,8 +1,9 @@
-//! What history, monitoring, the console and kept logs cost a cluster of one node that does not use them.
+//! Measures the overhead of history, monitoring, the console and log retention on a single-node cluster that
+//! does not use them.
 //!
-//! The speed of a shared machine drifts by more than the 5 % that are to be told. So both clusters run at once and take short bursts of
-//! writes in turn. A round sums many such pairs up, with the pauses between them: work that is done every few seconds is in every round,
-//! and the median of the rounds does not drop it.
+//! A shared machine's speed drifts by more than the 5% to be detected, so both clusters run concurrently and
+//! receive short write bursts alternately. A round sums many pairs of bursts, including the pauses between
+//! them. Periodic background work therefore appears in every round, and the median does not hide it.
 
 use std::{
     cell::Cell,
@@ -24,47 +25,49 @@ use crate::{
     wire::Connection,
 };
 
-/// Idle memory, idle CPU and CPU per write with history, monitoring, console and kept logs, against the same without them
+/// Measure the memory and CPU overhead of history, monitoring, the console and log retention
 #[derive(Args)]
 pub struct Options {
-    /// Compare with this program, such as an earlier release, and not with the same one and those parts switched off
+    /// Compare with this binary, such as an earlier release [default: the same binary with those components
+    /// disabled]
     #[arg(long, value_name = "BINARY")]
     baseline: Option<PathBuf>,
-    /// Rounds of ten seconds, in which both clusters take bursts of writes in turn [default: 9; 1 with --quick]
+    /// Number of ten-second rounds of alternating write bursts [default: 9; 1 with --quick]
     #[arg(long)]
     rounds: Option<usize>,
-    /// Take seconds, not minutes; the figures mean little
+    /// Run a short smoke test; the results are not meaningful
     #[arg(long)]
     quick: bool,
 }
 
-/// What is switched off for the comparison.
+/// The components that are disabled in the baseline.
 const PARTS: &str = "history,monitoring,console,kept-logs";
-/// The shortest window that the store takes.
+/// The shortest history window that the store accepts.
 const WINDOW: &str = "1m";
-/// The pause after the writes. It is longer than the window, so that their compaction is measured too.
+/// How long to wait after the writes. Exceeds the history window so that the measurement includes their
+/// compaction.
 const AFTERMATH: Duration = Duration::from_secs(75);
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
-/// Clients that write at once.
+/// Number of concurrent writers.
 const CLIENTS: usize = 32;
-/// Writes in one burst of those clients: some hundredths of a second.
+/// Writes per concurrent burst, which takes tens of milliseconds.
 const BURST: u64 = 280;
-/// Writes in one burst of a single client.
+/// Number of writes per single-client burst.
 const BURST_ALONE: u64 = 8;
 /// Time from one pair of bursts to the next.
 const PAIR_INTERVAL: Duration = Duration::from_millis(250);
 
 const ROWS: [Row<usize>; 4] = [
-    Row::new(0, "O1", "more idle memory", "MB", Goal::OwnAtMost(30.0)),
-    Row::new(1, "O2", "more idle CPU", "%", Goal::OwnAtMost(1.0)),
+    Row::new(0, "O1", "additional idle memory", "MB", Goal::OwnAtMost(30.0)),
+    Row::new(1, "O2", "additional idle CPU", "%", Goal::OwnAtMost(1.0)),
     Row::new(2, "O3", "CPU per write", "us", Goal::AtMost(1.05)),
     Row::new(3, "O4", "median write of one client", "us", Goal::AtMost(1.05)),
 ];
 
-/// Runs the program.
+/// Runs the benchmark.
 pub async fn run(options: Options) -> anyhow::Result<()> {
     let kontiki = harness::kontiki()?;
-    machine::introduce("overhead", &kontiki, false)?;
+    machine::print_environment("overhead", &kontiki, false)?;
     if !harness::is_root() {
         println!("not root: no node is started, so only the server is measured\n");
     }
@@ -72,7 +75,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         Some(baseline) => (baseline, &[][..]),
         None => (&kontiki, &["--disable", PARTS][..]),
     };
-    // The idle time has two rounds of the charts in it.
+    // The idle period covers two sampling intervals of the charts.
     let (settle_s, idle_s, rounds, pairs) = if options.quick { (1, 2, 1, 2) } else { (20, 120, 9, 40) };
     let (settle, rounds) = (Duration::from_secs(settle_s), options.rounds.unwrap_or(rounds).max(1));
     let both = [Subject::start(&kontiki, &[]).await?, Subject::start(baseline, off).await?];
@@ -101,7 +104,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         }
         used.push(cpu_s_since(&both, before)?);
     }
-    // What is done about a write after it was answered counts, too.
+    // Include background work that happens after the writes were acknowledged.
     let before = cpu_s(&both)?;
     tokio::time::sleep(if options.quick { settle } else { AFTERMATH }).await;
     let later = cpu_s_since(&both, before)?.map(|used| used / rounds as f64);
@@ -111,7 +114,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         }
     }
     let [with, without] = [0, 1].map(|at| used.iter().map(|round| round[at] + later[at]).sum::<f64>());
-    println!("CPU of all writes together, with by without: {:.3}", with / without);
+    println!("total CPU of all writes, with / without: {:.3}", with / without);
 
     for _ in 0..rounds {
         let mut waits = [Samples::default(), Samples::default()];
@@ -126,7 +129,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Who goes first alternates, because the second meets what the first has left to do.
+/// Alternates which cluster goes first, because the second competes with the first's background work.
 fn order(pair: u64) -> [usize; 2] {
     if pair.is_multiple_of(2) { [0, 1] } else { [1, 0] }
 }
@@ -141,7 +144,7 @@ fn cpu_s_since(both: &[Subject; 2], before: [f64; 2]) -> anyhow::Result<[f64; 2]
     Ok([now[0] - before[0], now[1] - before[1]])
 }
 
-/// One of the two clusters.
+/// One of the two clusters being compared.
 struct Subject {
     connection: Connection,
     pids: Vec<u32>,
@@ -167,7 +170,8 @@ impl Subject {
         self.pids.iter().map(|pid| Ok(process::memory(*pid)?.resident as f64 / 1e6)).sum()
     }
 
-    /// Writes ConfigMaps of a kilobyte. Every second write replaces one of the burst before, so that there are old values to keep.
+    /// Writes 1 KB ConfigMaps. Every second write replaces one from the previous burst, so that there is
+    /// history to retain.
     async fn write(&self, clients: usize, count: u64) -> anyhow::Result<Load> {
         let first = self.written.replace(self.written.get() + count);
         let write = |_, number: u64| async move {

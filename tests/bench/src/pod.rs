@@ -1,4 +1,5 @@
-//! How long a pod takes from its creation until a watcher sees it running, its image being present.
+//! Measures pod startup latency, from creation until a watcher sees `Running`, with the image already
+//! present.
 
 use std::time::Instant;
 
@@ -15,20 +16,20 @@ use crate::{
     wire::Connection,
 };
 
-/// Pod create to Running as a watcher sees it, image present, pods one after another
+/// Measure the startup latency of sequentially created pods, with the image already present
 #[derive(Args)]
 pub struct Options {
     /// Pods to measure [default: 50; 3 with --quick]
     #[arg(long)]
     pods: Option<usize>,
-    /// Take seconds, not minutes; the figures mean little
+    /// Run a short smoke test; the results are not meaningful
     #[arg(long)]
     quick: bool,
 }
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
 
-/// When a watcher saw what, counted from before the request was sent.
+/// The latency of each lifecycle stage, measured from just before the request is sent.
 #[derive(Default)]
 struct Latencies {
     created: Samples,
@@ -37,12 +38,12 @@ struct Latencies {
     gone: Samples,
 }
 
-/// Runs the program.
+/// Runs the benchmark.
 pub async fn run(options: Options) -> anyhow::Result<()> {
     let kontiki = harness::kontiki()?;
-    machine::introduce("pod", &kontiki, false)?;
+    machine::print_environment("pod", &kontiki, false)?;
     if !harness::is_root() {
-        println!("not root: this machine cannot run containers for us, so nothing is measured");
+        println!("not root: containers cannot run, so nothing is measured");
         return Ok(());
     }
     let cluster = Cluster::new(&kontiki, false)?;
@@ -51,7 +52,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     let connection = Connection::open(&cluster.first_server().await?).await?;
     cluster::wait_for_default_account(&connection).await?;
     let mut watch = Watch::open(&connection, PODS).await?;
-    // The first pays for what all later ones find warm.
+    // The first pod warms the caches and is not counted.
     live(&connection, &mut watch, "bench-warm", &mut Latencies::default()).await?;
     let pods = options.pods.unwrap_or(if options.quick { 3 } else { 50 });
     let mut latencies = Latencies::default();

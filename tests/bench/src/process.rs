@@ -1,4 +1,4 @@
-//! What the kernel says of a process: CPU time and memory; and which cores it may use.
+//! Process CPU time, memory usage and CPU affinity.
 
 use std::{path::Path, process::Command, time::Duration};
 
@@ -7,11 +7,11 @@ pub use harness::process::cpu;
 use harness::{kontiki, process::binary};
 use rustix::thread::{CpuSet, sched_setaffinity};
 
-/// CPU time below which a difference is not trusted: servers use some of their own accord.
+/// The smallest CPU time that can be told apart from a server's background activity.
 pub const CPU_MIN: Duration = Duration::from_millis(50);
-/// Core of the servers.
+/// The core that servers are pinned to.
 pub const SERVER_CORE: usize = 0;
-/// Core of the generator.
+/// The core that the load generator is pinned to.
 pub const GENERATOR_CORE: usize = 1;
 
 /// The sum of [`cpu`] over several processes.
@@ -22,11 +22,12 @@ pub fn cpu_of(pids: &[u32]) -> anyhow::Result<Duration> {
 /// Memory of a process, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Memory {
-    /// Resident now.
+    /// The current resident set size.
     pub resident: u64,
-    /// Of that, what is in no file: not the program's code, which comes and goes by itself.
+    /// Anonymous resident memory. Excludes file-backed pages such as code, which the kernel loads and evicts
+    /// on demand.
     pub anonymous: u64,
-    /// Resident at most so far.
+    /// The peak resident set size.
     pub peak: u64,
 }
 
@@ -49,20 +50,20 @@ fn parse_memory(status: &str) -> Option<Memory> {
     })
 }
 
-/// Whether servers and generator can have a core each.
+/// Whether the servers and the load generator can be pinned to separate cores.
 pub fn can_pin() -> bool {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     cores > GENERATOR_CORE && harness::program("taskset").is_some()
 }
 
-/// Ties this thread, and what it starts from now on, to the generator's core.
+/// Pins this thread, and its future threads and children, to the generator's core.
 pub fn pin_generator() -> anyhow::Result<()> {
     let mut cores = CpuSet::new();
     cores.set(GENERATOR_CORE);
-    sched_setaffinity(None, &cores).context("choosing a core for the generator")
+    sched_setaffinity(None, &cores).context("pinning the load generator")
 }
 
-/// A command that runs a program, on the servers' core if asked to.
+/// Returns a command for `program`, pinned to the servers' core if `pinned` is set.
 pub fn command(program: &Path, pinned: bool) -> Command {
     if !pinned {
         return Command::new(program);
@@ -72,11 +73,10 @@ pub fn command(program: &Path, pinned: bool) -> Command {
     command
 }
 
-/// Name of the program that is only the store.
+/// The name of the standalone store binary.
 pub const STORE_PROGRAM: &str = "kontiki-store";
 
-/// The program that is the store: what the variable KONTIKI names, else `kontiki` beside this program, else
-/// `kontiki-store` there.
+/// Locates the store binary: `KONTIKI` if set, otherwise `kontiki` or `kontiki-store` next to this binary.
 pub fn store() -> anyhow::Result<std::path::PathBuf> {
     match kontiki() {
         Err(_) if std::env::var_os("KONTIKI").is_none() => binary(STORE_PROGRAM),
@@ -84,7 +84,7 @@ pub fn store() -> anyhow::Result<std::path::PathBuf> {
     }
 }
 
-/// Bytes that a process has caused to be written to the disk so far.
+/// Returns the total bytes that a process has written to disk.
 pub fn written(pid: u32) -> anyhow::Result<u64> {
     let path = format!("/proc/{pid}/io");
     let text = std::fs::read_to_string(&path).with_context(|| format!("reading {path}"))?;
@@ -95,8 +95,8 @@ fn parse_written(io: &str) -> Option<u64> {
     io.lines().find_map(|line| line.strip_prefix("write_bytes:"))?.trim().parse().ok()
 }
 
-/// Lets the peak of [`memory`] begin anew at what is resident now.
-pub fn forget_peak(pid: u32) -> anyhow::Result<()> {
+/// Resets the peak reported by [`memory`] to the current resident set size.
+pub fn reset_peak(pid: u32) -> anyhow::Result<()> {
     let path = format!("/proc/{pid}/clear_refs");
     std::fs::write(&path, "5").with_context(|| format!("writing {path}"))
 }

@@ -1,4 +1,5 @@
-//! A control plane on loopback: `kontiki server`, or upstream's components on etcd. Both have the same keys and ask for the same rights.
+//! A control plane on loopback: `kontiki server`, or the upstream components on etcd. Both use the same PKI
+//! and authorization.
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
@@ -13,37 +14,39 @@ use operations::pki::Pki;
 use serde_json::json;
 
 use crate::{
-    limits::{ANSWER_MAX, CLUSTER_MAX, READY_POLL},
+    limits::{CLUSTER_MAX, READY_POLL, REQUEST_TIMEOUT},
     process::{self, Memory},
     store::members::{self, Members},
     wire::{Connection, Target, Tls},
 };
 
-/// What is started.
+/// The control plane implementation to start.
 pub(crate) enum Program {
-    /// Ours: store and API server, and if asked for, scheduler and controllers too.
+    /// Kontiki's store and API server. `with_plugins` adds the scheduler and controllers.
     Kontiki { path: PathBuf, with_plugins: bool },
-    /// The peer: kube-apiserver on etcd, and if asked for, the kube-controller-manager and kube-scheduler of its directory.
+    /// kube-apiserver on etcd. `with_plugins` adds kube-controller-manager and kube-scheduler from the same
+    /// directory.
     Upstream { path: PathBuf, etcd: members::Program, with_plugins: bool },
 }
 
-/// The processes; killed when dropped.
+/// The control plane's processes, which are killed on drop.
 pub(crate) struct Server {
-    /// As a user who has all rights by a binding, so that authorization and priority and fairness do their work.
+    /// The API endpoint, as a user bound to `cluster-admin`, so that requests go through authorization and
+    /// API Priority and Fairness.
     pub(crate) target: Target,
-    /// The addresses of all API servers, that of `target` first.
+    /// The addresses of all API servers, starting with `target`.
     pub(crate) addresses: Vec<SocketAddr>,
-    /// From the start of the first process until the API was ready.
+    /// Time from the start of the first process until the API was ready.
     pub(crate) start: Duration,
     child: Process,
     etcd: Option<Members>,
-    /// Upstream's scheduler and controller manager, or our other servers.
+    /// kube-scheduler and kube-controller-manager, or the additional Kontiki servers.
     others: Vec<Process>,
-    // After the processes, so that they are gone before their directory.
+    // Declared last, so that the processes are killed before their directory is deleted.
     dir: tempfile::TempDir,
 }
 
-/// Ready, and with the namespace that everything here is in.
+/// Paths that must be readable before a benchmark starts.
 const READY: [&str; 2] = ["/readyz", "/api/v1/namespaces/default"];
 
 impl Server {
@@ -77,7 +80,7 @@ impl Server {
         let begin = Instant::now();
         let (command, etcd) = match program {
             Program::Kontiki { path, with_plugins } => {
-                // The peer keeps no audit log either.
+                // Disable audit logging to match the upstream configuration.
                 let config = json!({"pkiDir": dir.path().join("pki"), "consoleListen": "127.0.0.1:0", "audit": {"logPath": ""},
                     "clusterCidr": CLUSTER_CIDR, "scheduler": with_plugins, "controllers": with_plugins});
                 let config = write("config.json", &config.to_string())?;
@@ -111,7 +114,8 @@ impl Server {
                     format!("--tls-cert-file={certificate}"),
                     format!("--tls-private-key-file={key}"),
                     format!("--client-ca-file={}", write("ca.crt", pki.ca())?),
-                    // It reads no public key from a private one in PKCS #8. Any pair of certificate and key will do.
+                    // kube-apiserver cannot derive the public key from a PKCS #8 private key. Any matching
+                    // certificate and key will do.
                     format!("--service-account-key-file={certificate}"),
                     format!("--service-account-signing-key-file={key}"),
                 ]);
@@ -130,7 +134,7 @@ impl Server {
         Ok(server)
     }
 
-    /// Starts kube-controller-manager and kube-scheduler, without limits on their requests.
+    /// Starts kube-controller-manager and kube-scheduler without effective client rate limits.
     fn start_upstream_plugins(&mut self, apiserver: &Path, pki: &Pki, pinned: bool) -> anyhow::Result<()> {
         let kubeconfig = self.dir.path().join("kubeconfig");
         let servers = [("bench".to_owned(), format!("https://{}", self.target.address))];
@@ -153,7 +157,7 @@ impl Server {
         self.dir.path().join("pki")
     }
 
-    /// Gives the user its rights, and the pods their account.
+    /// Creates the benchmark user's role binding and the pods' service account.
     async fn prepare(&mut self, admin: &Connection) -> anyhow::Result<()> {
         let binding = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRoleBinding",
             "metadata": {"name": "bench"}, "subjects": [{"kind": "User", "name": "bench"}],
@@ -169,10 +173,10 @@ impl Server {
     /// Waits until all these paths can be read.
     pub(crate) async fn wait_for(&mut self, target: &Target, paths: &[&str]) -> anyhow::Result<Connection> {
         let deadline = Instant::now() + CLUSTER_MAX;
-        // One handshake, so that asking does not slow the start down.
+        // Reuse one connection, so that TLS handshakes do not slow down the startup.
         let mut open = None;
         loop {
-            let asked = async {
+            let attempt = async {
                 let connection = match &open {
                     Some(connection) => Connection::clone(connection),
                     None => open.insert(Connection::open(target).await?).clone(),
@@ -182,38 +186,44 @@ impl Server {
                 }
                 anyhow::Ok(connection)
             };
-            let error =
-                match tokio::time::timeout(ANSWER_MAX, asked).await.map_err(anyhow::Error::from).flatten() {
-                    Ok(connection) => return Ok(connection),
-                    Err(error) => error,
-                };
+            let error = match tokio::time::timeout(REQUEST_TIMEOUT, attempt)
+                .await
+                .map_err(anyhow::Error::from)
+                .flatten()
+            {
+                Ok(connection) => return Ok(connection),
+                Err(error) => error,
+            };
             let ended = self.child.has_exited()?;
             if ended || Instant::now() > deadline {
                 let log = self.child.log_tail();
-                return Err(error.context(format!("the API server does not serve (ended: {ended:?}): {log}")));
+                return Err(
+                    error.context(format!("the API server is not serving (exited: {ended:?}): {log}"))
+                );
             }
             tokio::time::sleep(READY_POLL * 5).await;
         }
     }
 
-    /// Kills the API server as a crash would, and starts it again. Ours has its store in the same process; etcd goes on.
+    /// Kills and restarts the API server. This includes Kontiki's in-process store, whereas etcd keeps
+    /// running.
     pub(crate) fn restart(&mut self) -> anyhow::Result<()> {
         self.child.restart()
     }
 
-    /// All processes, the API server first.
+    /// Returns all process IDs, starting with the API server's.
     pub(crate) fn pids(&self) -> Vec<u32> {
         let children = [&self.child].into_iter().chain(&self.others);
         children.map(Process::id).chain(self.etcd.iter().flat_map(Members::pids)).collect()
     }
 
-    /// Bytes of all of them together.
+    /// Sums a memory metric over all processes, in bytes.
     pub(crate) fn memory(&self, which: fn(Memory) -> u64) -> anyhow::Result<f64> {
         self.pids().into_iter().map(|pid| Ok(which(process::memory(pid)?) as f64)).sum()
     }
 }
 
-/// What kube-apiserver needs to run alone on loopback. Everything else is at its default.
+/// The flags needed to run kube-apiserver standalone on loopback. All other settings use their defaults.
 const UPSTREAM_FLAGS: [&str; 7] = [
     "--enable-admission-plugins=NodeRestriction",
     "--authorization-mode=Node,RBAC",
@@ -221,7 +231,7 @@ const UPSTREAM_FLAGS: [&str; 7] = [
     "--service-cluster-ip-range=10.96.0.0/16",
     "--advertise-address=192.0.2.1",
     "--endpoint-reconciler-type=none",
-    // Deleting all pods takes it longer than the default minute on a slow machine.
+    // On a slow machine, deleting all pods exceeds the default timeout of one minute.
     "--request-timeout=30m",
 ];
 
@@ -231,5 +241,5 @@ pub(crate) const UPSTREAM_PLUGINS: [&str; 2] = ["kube-controller-manager", "kube
 const UPSTREAM_PLUGIN_FLAGS: [&str; 4] =
     ["--secure-port=0", "--leader-elect=false", "--kube-api-qps=5000", "--kube-api-burst=5000"];
 
-/// Has a /24 for each of 8,192 nodes.
+/// The pod CIDR, large enough to give each of 8,192 nodes a /24.
 const CLUSTER_CIDR: &str = "10.128.0.0/11";

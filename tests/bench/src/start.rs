@@ -1,4 +1,4 @@
-//! How long a cluster takes from nothing to ready, and what it needs when nothing happens.
+//! Measures a new cluster's startup time and idle resource usage.
 
 use std::{
     path::Path,
@@ -21,21 +21,22 @@ use crate::{
     wire::{Connection, Target},
 };
 
-/// Start of an empty data directory to /readyz and to Node Ready; idle memory and CPU; size of the program
+/// Measure the time from an empty data directory to /readyz and Node Ready, idle memory and CPU, and binary
+/// size
 #[derive(Args)]
 pub struct Options {
-    /// Starts to measure [default: 7; 1 with --quick]
+    /// Number of starts to measure [default: 7; 1 with --quick]
     #[arg(long)]
     runs: Option<usize>,
-    /// Seconds of rest before memory is read, so that what the start needed is given back [default: 20; 2]
+    /// Seconds to wait before reading memory, so that startup allocations are released [default: 20; 2]
     #[arg(long)]
     settle: Option<u64>,
-    /// Take seconds, not minutes; the figures mean little
+    /// Run a short smoke test; the results are not meaningful
     #[arg(long)]
     quick: bool,
 }
 
-/// How long the CPU of an idle cluster is watched.
+/// Duration of the idle CPU measurement.
 const IDLE: Duration = Duration::from_secs(10);
 const IDLE_QUICK: Duration = Duration::from_secs(2);
 
@@ -46,10 +47,10 @@ struct Figures {
     up: Samples,
 }
 
-/// Runs the program.
+/// Runs the benchmark.
 pub async fn run(options: Options) -> anyhow::Result<()> {
     let kontiki = harness::kontiki()?;
-    machine::introduce("start", &kontiki, false)?;
+    machine::print_environment("start", &kontiki, false)?;
     let agents = match harness::is_root() {
         true => "1",
         false => "0",
@@ -61,7 +62,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     let mut figures = Figures::default();
     let mut last = None;
     for _ in 0..runs {
-        // The one before is gone before the next begins.
+        // Stop the previous cluster before starting the next.
         drop(last.take());
         last = Some(start(&kontiki, agents, &mut figures).await?);
     }
@@ -90,7 +91,7 @@ async fn start(kontiki: &Path, agents: &str, figures: &mut Figures) -> anyhow::R
         nodes.find(|change| is_ready(&change.object).then_some(())).await?;
         Ok((readyz, Some(begin.elapsed())))
     };
-    // Together, so that a start that fails ends the wait for what it would have brought.
+    // Wait concurrently, so that a failed start cancels the wait for readiness.
     let returned = async {
         cluster::finish(up).await?;
         anyhow::Ok(begin.elapsed())
@@ -102,18 +103,20 @@ async fn start(kontiki: &Path, agents: &str, figures: &mut Figures) -> anyhow::R
     Ok(cluster)
 }
 
-/// Asks until the server says that it is ready.
+/// Polls `/readyz` until it succeeds.
 async fn ready(server: &Target) -> anyhow::Result<Connection> {
     let deadline = Instant::now() + CLUSTER_MAX;
     loop {
-        let asked = async {
+        let attempt = async {
             let connection = Connection::open(server).await?;
             connection.json(Method::GET, "/readyz", Bytes::new()).await?;
             anyhow::Ok(connection)
         };
-        match asked.await {
+        match attempt.await {
             Ok(connection) => return Ok(connection),
-            Err(error) if Instant::now() > deadline => return Err(error.context("the server is never ready")),
+            Err(error) if Instant::now() > deadline => {
+                return Err(error.context("timed out waiting for the server to become ready"));
+            }
             Err(_) => tokio::time::sleep(READY_POLL).await,
         }
     }

@@ -1,4 +1,4 @@
-//! Tables on a terminal: the first column to the left, figures to the right.
+//! Text tables with a left-aligned first column and right-aligned values.
 
 use std::fmt;
 
@@ -9,7 +9,7 @@ pub struct Table {
 }
 
 impl Table {
-    /// With these headings.
+    /// Creates a table with the given column headings.
     pub fn new<'a>(headings: impl IntoIterator<Item = &'a str>) -> Self {
         Self { rows: vec![headings.into_iter().map(str::to_owned).collect()] }
     }
@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn figures_stand_under_their_headings() {
+    fn values_align_with_their_headings() {
         let mut table = Table::new(["what", "ms"]);
         table.row(["a longer name".into(), "1.5".into()]);
         table.row(["b".into()]);

@@ -1,4 +1,4 @@
-//! A watch of the Kubernetes API, as a client sees it: one JSON document per line.
+//! A Kubernetes API watch client, which reads one JSON document per line.
 
 use anyhow::{Context, bail, ensure};
 use bytes::{Bytes, BytesMut};
@@ -8,7 +8,7 @@ use hyper::body::Incoming;
 use serde_json::Value;
 
 use crate::{
-    limits::{ANSWER_MAX, CHANGE_BYTES_MAX},
+    limits::{CHANGE_BYTES_MAX, REQUEST_TIMEOUT},
     wire::Connection,
 };
 
@@ -18,7 +18,7 @@ pub struct Watch {
     buffer: BytesMut,
 }
 
-/// One change.
+/// A watch event.
 #[derive(Debug)]
 pub struct Change {
     /// ADDED, MODIFIED or DELETED.
@@ -35,7 +35,7 @@ impl Change {
 }
 
 impl Watch {
-    /// Opens a watch on a collection, which may have a query; it begins with what is there.
+    /// Opens a watch on a collection path, which may include a query. Existing objects are delivered first.
     pub async fn open(connection: &Connection, collection: &str) -> anyhow::Result<Self> {
         let path = format!("{collection}{}watch=true", if collection.contains('?') { '&' } else { '?' });
         let request = connection.request(Method::GET, &path).body(Full::new(Bytes::new()))?;
@@ -44,7 +44,7 @@ impl Watch {
         Ok(Self { body: response.into_body(), buffer: BytesMut::new() })
     }
 
-    /// Waits for the first change that `wanted` says something of.
+    /// Waits for the first event for which `wanted` returns `Some`.
     pub async fn find<T>(&mut self, mut wanted: impl FnMut(&Change) -> Option<T>) -> anyhow::Result<T> {
         let found = async {
             loop {
@@ -54,7 +54,7 @@ impl Watch {
                 }
             }
         };
-        tokio::time::timeout(ANSWER_MAX, found).await.context("the watch never showed what was waited for")?
+        tokio::time::timeout(REQUEST_TIMEOUT, found).await.context("timed out waiting for a watch event")?
     }
 
     async fn next(&mut self) -> anyhow::Result<Change> {

@@ -1,7 +1,7 @@
-//! One lean HTTP/2 client for everything that is measured: requests are bytes that were encoded before.
+//! A low-overhead HTTP/2 client for all benchmarks. Request bodies are pre-encoded bytes.
 //!
-//! A connection is one TCP socket, with TLS where the server wants it; its requests are multiplexed. Nothing is
-//! retried: a failure is part of what is measured.
+//! Each connection multiplexes requests over one TCP socket, optionally with TLS. Requests are never retried,
+//! because failures are part of the measurement.
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -21,16 +21,16 @@ use tokio_rustls::TlsConnector;
 
 use crate::limits::WINDOW_BYTES;
 
-/// Proof of who we are, and whom we trust.
+/// Client TLS settings: the client certificate and the trusted CA.
 #[derive(Clone)]
 pub struct Tls(TlsConnector);
 
 impl Tls {
-    /// From PEM text.
+    /// Creates the settings from PEM data.
     pub fn new(ca: &[u8], certificate: &[u8], key: &[u8]) -> anyhow::Result<Self> {
         let mut roots = RootCertStore::empty();
         for root in CertificateDer::pem_slice_iter(ca) {
-            roots.add(root.context("reading the authority's certificate")?)?;
+            roots.add(root.context("reading the CA certificate")?)?;
         }
         let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(certificate).collect();
         let key = PrivateKeyDer::from_pem_slice(key).context("reading the client's key")?;
@@ -44,12 +44,12 @@ impl Tls {
     }
 }
 
-/// Where a server is.
+/// A server endpoint.
 #[derive(Clone)]
 pub struct Target {
-    /// Its address, on loopback.
+    /// The server's loopback address.
     pub address: SocketAddr,
-    /// How to prove who we are; plain text when not set.
+    /// The TLS settings, or `None` for plaintext.
     pub tls: Option<Tls>,
 }
 
@@ -61,7 +61,7 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Connects.
+    /// Connects to `target`.
     pub async fn open(target: &Target) -> anyhow::Result<Self> {
         let address = target.address;
         let stream = TcpStream::connect(address).await.with_context(|| format!("connecting to {address}"))?;
@@ -85,29 +85,29 @@ impl Connection {
         builder.timer(TokioTimer::new());
         builder.initial_stream_window_size(WINDOW_BYTES).initial_connection_window_size(WINDOW_BYTES);
         let (sender, connection) = builder.handshake(TokioIo::new(stream)).await?;
-        // Ends when the last clone of the sender is gone; a failure reaches whoever has a request under way.
+        // The task exits when the last sender is dropped. Errors are reported to in-flight requests.
         tokio::spawn(async move {
             let _ = connection.await;
         });
         Ok(Self { sender, base: base.into() })
     }
 
-    /// Sends a request and returns once the head of the answer is there.
+    /// Sends a request and returns when the response headers arrive.
     pub async fn send(&self, request: Request<Full<Bytes>>) -> anyhow::Result<Response<Incoming>> {
         Ok(self.sender.clone().send_request(request).await?)
     }
 
-    /// A request to a path of this server.
+    /// Starts building a request for `path` on this server.
     pub fn request(&self, method: Method, path: &str) -> http::request::Builder {
         Request::builder().method(method).uri(format!("{}{path}", self.base))
     }
 
-    /// Sends JSON, or nothing, and reads the whole answer; anything but a success is an error.
+    /// Sends a JSON or empty body and returns the response body. A non-2xx status is an error.
     pub async fn json(&self, method: Method, path: &str, body: Bytes) -> anyhow::Result<Bytes> {
         self.accepting("application/json", method, path, body).await
     }
 
-    /// As [`Self::json`], with the answer in this media type.
+    /// Like [`Self::json`], with a custom `Accept` header.
     pub async fn accepting(
         &self,
         accept: &str,
@@ -126,7 +126,7 @@ impl Connection {
         Ok(body)
     }
 
-    /// Reads a large answer without keeping it, and says how many bytes it had.
+    /// Sends a GET request, discards the response body and returns its size in bytes.
     pub async fn drain(&self, accept: &str, path: &str) -> anyhow::Result<usize> {
         let request = self.request(Method::GET, path).header(header::ACCEPT, accept);
         let response = self.send(request.body(Full::new(Bytes::new()))?).await?;

@@ -1,4 +1,4 @@
-//! The programs run: what they measure is not judged here.
+//! Smoke tests for the benchmarks. The measured values are not checked.
 
 use std::{
     path::Path,
@@ -18,7 +18,7 @@ fn measure(dir: &Path, arguments: &[&str]) -> String {
 }
 
 #[test]
-fn every_program_says_what_it_takes() {
+fn every_benchmark_has_help() {
     for program in [
         "start",
         "fixture",
@@ -40,7 +40,7 @@ fn every_program_says_what_it_takes() {
 }
 
 #[test]
-fn a_store_is_measured_and_gone_afterwards() {
+fn a_store_is_benchmarked_and_cleaned_up() {
     let dir = tempfile::tempdir().unwrap();
     let only = "S1,S5,S6,S7,S8,S9,S15,S16";
     let text = measure(dir.path(), &["store", "--quick", "--seconds", "0.1", "--no-peer", "--only", only]);
@@ -51,7 +51,7 @@ fn a_store_is_measured_and_gone_afterwards() {
 }
 
 #[test]
-fn an_api_server_is_measured_and_gone_afterwards() {
+fn an_api_server_is_benchmarked_and_cleaned_up() {
     let dir = tempfile::tempdir().unwrap();
     let only = "A1,A3,A4,A5,A7,A8,A10,A11,A12";
     let text =

@@ -1,5 +1,5 @@
-// What operators do with client-go, against the cluster that KUBECONFIG names. Fails where something is not as they expect.
-// Typed clients speak protobuf here, as those of Kubernetes' own components do.
+// Tests common client-go operations against the cluster in KUBECONFIG.
+// The typed clients use protobuf, like those of Kubernetes components.
 package main
 
 import (

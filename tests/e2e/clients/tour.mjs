@@ -1,10 +1,10 @@
-// What people do with the JavaScript client, against the cluster that KUBECONFIG names. Fails where something is not as they expect.
+// Exercises common uses of the JavaScript client against the cluster in KUBECONFIG.
 
 import assert from "node:assert/strict";
 import { createRequire } from "node:module";
 import { PassThrough, Readable } from "node:stream";
 
-// Packages beside a module are not looked for in NODE_PATH, but those that are required are.
+// `import` ignores NODE_PATH, but `require` honors it.
 const k8s = createRequire(import.meta.url)("@kubernetes/client-node");
 
 const namespace = "javascript";
@@ -61,7 +61,7 @@ async function aPodIsReadAndEntered() {
   const status = await new Promise((done, failed) => {
     const exec = new k8s.Exec(config);
     exec.exec(namespace, "web", "web", ["cat"], output, output, Readable.from(["typed\n"]), false, done).catch(failed);
-    // Node's stream ends, and with it the input of `cat`.
+    // The end of the stream closes the stdin of `cat`.
   });
   assert.equal(status.status, "Success", JSON.stringify(status));
   assert.equal(String(output.read()), "typed\n");

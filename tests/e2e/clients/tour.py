@@ -1,4 +1,4 @@
-"""What people do with the Python client, against the cluster that KUBECONFIG names. Fails where something is not as they expect."""
+"""Tests common Python client operations against the cluster in KUBECONFIG."""
 
 import sys
 import time
@@ -35,7 +35,7 @@ GADGETS = {
 
 
 def wait_until(what, check):
-    """Answers the first true value, or gives up after two minutes."""
+    """Returns the first truthy value, or times out after two minutes."""
     deadline = time.monotonic() + 120
     while time.monotonic() < deadline:
         found = check()
@@ -46,7 +46,7 @@ def wait_until(what, check):
 
 
 def refused(status, call, *arguments, **named):
-    """Fails unless the call is answered with this status. Answers the message."""
+    """Asserts that the call fails with this status, and returns the message."""
     try:
         call(*arguments, **named)
     except ApiException as error:

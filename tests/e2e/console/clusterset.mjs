@@ -1,4 +1,4 @@
-// A cluster set made by hand: what its controllers would write into the hub `a`, after `c` was lost.
+// A cluster set fixture: the objects that the controllers would write to hub `a` after cluster `c` failed.
 
 const OWN = "multicluster.kontiki.io";
 const KINDS = {
@@ -56,7 +56,7 @@ export const definitions = Object.entries(KINDS).map(([kind, [plural, group, nam
   },
 }));
 
-/** `b` says that its console is at `origin`, and `c` that it is a script. */
+/** Cluster `b` advertises its console at `origin`, and `c` advertises a `javascript:` URL. */
 export const members = (origin) => [
   { apiVersion: "v1", kind: "Namespace", metadata: { name: "kontiki-clusterset" } },
   object("ClusterProperty", { name: "cluster.clusterset.k8s.io" }, { spec: { value: "a" } }),

@@ -1,4 +1,4 @@
-// The cluster and the browser, as the story uses them. Nothing sleeps: all waits are for a condition.
+// Cluster and browser helpers for story.mjs. Every wait polls a condition instead of sleeping.
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
 import { existsSync, writeFileSync } from "node:fs";
@@ -7,13 +7,13 @@ import { delimiter, join } from "node:path";
 import { setTimeout } from "node:timers/promises";
 import { promisify } from "node:util";
 
-// The tools are in the lock file of the pages.
+// The test tools are dependencies of the console's npm package.
 const require = createRequire(new URL("../../../control-plane/console/web/", import.meta.url));
 const { chromium } = require("playwright-core");
 const axe = require("axe-core");
 
-/** The longest wait for anything. Only a failing run takes this long. */
-const PATIENCE_MS = Number(process.env.PATIENCE_S ?? 240) * 1000;
+/** The timeout for all waits. Only a failing run takes this long. */
+const TIMEOUT_MS = Number(process.env.PATIENCE_S ?? 240) * 1000;
 const POLL_MS = 300;
 const DESKTOP = { width: 1280, height: 720 };
 const PHONE = { width: 390, height: 780 };
@@ -22,13 +22,13 @@ const { KONTIKI, WORKDIR, SHOTS } = process.env;
 const DATA_DIR = join(WORKDIR, "data");
 
 async function run(program, words) {
-  const { stdout } = await promisify(execFile)(program, words, { timeout: PATIENCE_MS });
+  const { stdout } = await promisify(execFile)(program, words, { timeout: TIMEOUT_MS });
   return stdout.trim();
 }
 
-/** Tries until `attempt` neither fails nor gives a false value. */
+/** Retries until `attempt` resolves to a truthy value. */
 export async function until(what, attempt) {
-  const deadline = performance.now() + PATIENCE_MS;
+  const deadline = performance.now() + TIMEOUT_MS;
   for (let cause; ; await setTimeout(POLL_MS)) {
     const outcome = await attempt().catch((error) => void (cause = error));
     if (outcome) return outcome;
@@ -38,7 +38,7 @@ export async function until(what, attempt) {
 
 export const kontiki = (...words) => run(KONTIKI, [...words, "--data-dir", DATA_DIR]);
 
-/** kubectl as a user. Only for commands that can be repeated: it tries until one succeeds. */
+/** Returns a kubectl runner that retries until success. Use it only for idempotent commands. */
 function kubectlOf(kubeconfig) {
   const flags = [
     "--kubeconfig",
@@ -57,7 +57,7 @@ function kubectlOf(kubeconfig) {
 
 export const kubectl = kubectlOf(join(DATA_DIR, "kubeconfig"));
 
-/** Applies objects as the administrator. `name` is that of their file. */
+/** Applies objects as the administrator. `name` is the base name of the manifest file. */
 export function apply(name, items) {
   const file = join(WORKDIR, `${name}.json`);
   writeFileSync(file, JSON.stringify({ apiVersion: "v1", kind: "List", items }));
@@ -83,14 +83,14 @@ export async function user(name, role) {
 const executablePath = process.env.PATH.split(delimiter)
   .map((directory) => join(directory, "chromium"))
   .find(existsSync);
-const browser = await chromium.launch({ executablePath, timeout: PATIENCE_MS, handleSIGTERM: false });
-// Playwright ends the browser at exit.
+const browser = await chromium.launch({ executablePath, timeout: TIMEOUT_MS, handleSIGTERM: false });
+// Playwright closes the browser on exit.
 process.on("SIGTERM", () => process.exit(1));
 const tabs = new Map();
-/** Exceptions of the pages, violations of their content security policy, and what axe found. */
+/** Uncaught page exceptions, content security policy violations and axe findings. */
 const faults = [];
 
-/** Opens the link of `kontiki console` in a browser profile of its own. `page.loadedBytes` counts all that it downloads. */
+/** Opens a `kontiki console` link in a new browser context. `page.loadedBytes` counts downloaded bytes. */
 export async function signIn({ name, kubeconfig }) {
   const context = await browser.newContext({
     ignoreHTTPSErrors: true,
@@ -98,7 +98,7 @@ export async function signIn({ name, kubeconfig }) {
     locale: "en-GB",
     reducedMotion: "reduce",
   });
-  context.setDefaultTimeout(PATIENCE_MS);
+  context.setDefaultTimeout(TIMEOUT_MS);
   const page = await context.newPage();
   tabs.set(name, page);
   page.on("pageerror", (error) => faults.push(`${page.url()}: ${error.stack}`));
@@ -146,12 +146,12 @@ export async function examine(page, name) {
   await page.setViewportSize(DESKTOP);
 }
 
-/** Runs the chapters in their order, up to the first that fails. */
-export async function tell(chapters) {
+/** Runs the steps in order and stops at the first failure. */
+export async function runSteps(steps) {
   try {
-    for (const [title, chapter] of Object.entries(chapters)) {
+    for (const [title, step] of Object.entries(steps)) {
       console.log(`[${(performance.now() / 1000).toFixed(0).padStart(4)} s] ${title}`);
-      await chapter();
+      await step();
     }
     assert.equal(faults.length, 0, "the pages have faults");
   } catch (error) {

@@ -1,33 +1,34 @@
-// The browser's half of `cargo xtask bench console`. Usage: measure.mjs LINK CHROMIUM. It prints its figures as JSON.
+// The browser driver for `cargo xtask bench console`. Prints its results as JSON. Usage: measure.mjs LINK
+// CHROMIUM.
 import { readFileSync } from "node:fs";
 import { createRequire } from "node:module";
 
-// The tools are in the lock file of the pages.
+// The test tools are dependencies of the console's npm package.
 const require = createRequire(new URL("../../../control-plane/console/web/", import.meta.url));
 const { chromium } = require("playwright-core");
 
-/** The longest wait for anything. */
-const PATIENCE_MS = 180_000;
-/** How many pages are turned before the memory is read. */
+/** The timeout for all waits. */
+const TIMEOUT_MS = 180_000;
+/** Number of table pages to visit before measuring memory. */
 const PAGES = 20;
 
 const [link, executablePath] = process.argv.slice(2);
-const browser = await chromium.launch({ executablePath, timeout: PATIENCE_MS });
+const browser = await chromium.launch({ executablePath, timeout: TIMEOUT_MS });
 const context = await browser.newContext({
   ignoreHTTPSErrors: true,
   locale: "en-US",
   viewport: { width: 1280, height: 720 },
 });
-context.setDefaultTimeout(PATIENCE_MS);
+context.setDefaultTimeout(TIMEOUT_MS);
 const page = await context.newPage();
 
-/** The next answer for a table that fulfils a condition. */
+/** Waits for the next table response that satisfies a condition. */
 const table = (holds = () => true) =>
   page.waitForResponse(
-    async (answer) =>
-      answer.url().includes("/kontiki/v1/table") &&
-      answer.ok() &&
-      (await answer.json().then(holds, () => false)),
+    async (response) =>
+      response.url().includes("/kontiki/v1/table") &&
+      response.ok() &&
+      (await response.json().then(holds, () => false)),
   );
 
 async function milliseconds(work) {
@@ -43,7 +44,7 @@ const rows = () =>
     .waitFor();
 const visit = (path) => page.goto(new URL(path, link).href).then(rows);
 
-/** What the largest renderer holds that is in no file, as Chromium's task manager counts it. */
+/** Non-file-backed memory of the largest renderer, as in Chromium's task manager. */
 async function tabMegabytes() {
   const { processInfo } = await (await browser.newBrowserCDPSession()).send("SystemInfo.getProcessInfo");
   const kilobytes = ({ id }) =>
@@ -59,7 +60,7 @@ try {
   network.on("Network.loadingFinished", ({ encodedDataLength }) => (bytes += encodedDataLength));
   await network.send("Network.enable");
 
-  // The link leads to the table, so that the first load is that of signing in and of the first rows.
+  // Sign in directly at the table, so that the first load covers the sign-in and the first rows.
   await visit(`/r/core/pods${new URL(link).hash}`);
   const figures = { firstLoad: bytes / 1000 };
   figures.firstRows = await milliseconds(() => page.reload().then(rows));

@@ -1,4 +1,4 @@
-# A web server that ends when it is given the wrong database, and a database whose rows are lines in a volume.
+# A web server that exits if its database host is wrong, and a mock database that stores rows in a volume.
 apiVersion: v1
 kind: Namespace
 metadata: { name: shop }

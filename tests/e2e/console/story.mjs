@@ -1,22 +1,23 @@
-// One night with the console. Bob breaks things, Alice is woken and mends them, and Vera may only look. src/scripts.rs starts this.
+// A browser test of an on-call scenario: Bob breaks things, Alice fixes them, and Vera has read-only access.
+// Started by src/scripts.rs.
 import assert from "node:assert/strict";
 import { fileURLToPath } from "node:url";
 import { definitions, members } from "./clusterset.mjs";
-import { apply, examine, kontiki, kubectl, signIn, tell, until, user } from "./harness.mjs";
+import { apply, examine, kontiki, kubectl, signIn, runSteps, until, user } from "./harness.mjs";
 
 const FIRST_LOAD_BYTES_MAX = 300_000;
 const WEB = "/r/apps/deployments/shop/web";
 const FIELD = /containers\[web\]\.env.*DATABASE_HOST/;
-const LAST_WORDS = "fatal: no such host: db.oders";
+const LAST_LOG_LINE = "fatal: no such host: db.oders";
 const ROWS = "1 anchor\n2 balsa\n3 rope";
 
-/** Bob has kubectl; the others are tabs of the browser. */
+/** Bob uses kubectl. Alice and Vera are browser tabs. */
 let bob, alice, vera;
 let brokenAt, deadPod;
 
 const button = (scope, name) => scope.getByRole("button", { name, exact: true });
 const entry = (page, text) => page.getByRole("listitem").filter({ hasText: text });
-const problem = (page) => entry(page, /The rollout of Deployment shop\/web is stuck: 1 pod crashes/);
+const problem = (page) => entry(page, /The rollout of Deployment shop\/web is stuck: 1 pod is crashing/);
 const host = () =>
   kubectl(
     "-n",
@@ -30,30 +31,30 @@ const rolledOut = (namespace, workload) =>
   kubectl("-n", namespace, "rollout", "status", workload, "--timeout=20s");
 const rows = () => kubectl("-n", "orders", "exec", "db-0", "--", "cat", "/data/rows");
 
-/** A request with the session of a tab, past whatever its buttons offer. */
+/** Sends a request with a tab's session, bypassing the UI. */
 const send = (page, method, path) =>
   page.evaluate(
     async ([method, path]) => {
-      const answer = await fetch(path, {
+      const response = await fetch(path, {
         method,
         headers: { "X-Kontiki-Session": localStorage.getItem("token") },
       });
-      return { code: answer.status, body: await answer.json() };
+      return { code: response.status, body: await response.json() };
     },
     [method, path],
   );
 
-/** Opens a view and waits for the answer to whether the user may write, after which a button would be there. */
-async function visitAndAwaitRights(page, path, verb, resource) {
-  const isReview = (answer) =>
-    answer.ok() &&
-    [`"${verb}"`, `"${resource}"`].every((word) => answer.request().postData()?.includes(word));
-  // The view that is open may be asking the same question.
+/** Opens a view and waits for the access review that decides whether an action button is shown. */
+async function visitAndAwaitAccessReview(page, path, verb, resource) {
+  const isReview = (response) =>
+    response.ok() &&
+    [`"${verb}"`, `"${resource}"`].every((word) => response.request().postData()?.includes(word));
+  // Leave the current view first, because it may be sending the same access review.
   await page.goto("about:blank");
   await Promise.all([page.waitForResponse(isReview), page.visit(path)]);
 }
 
-await tell({
+await runSteps({
   async "a shop runs, and the overview finds nothing"() {
     await kubectl("apply", "-f", fileURLToPath(new URL("shop.yaml", import.meta.url)));
     bob = await user("bob", "cluster-admin");
@@ -61,16 +62,16 @@ await tell({
     await rolledOut("shop", "deployment/web");
     await rolledOut("orders", "statefulset/db");
     alice = await signIn(users[0]);
-    await alice.getByRole("heading", { name: "What is wrong" }).waitFor();
+    await alice.getByRole("heading", { name: "Problems" }).waitFor();
     console.log(`         the first load took ${Math.ceil(alice.loadedBytes / 1000)} kB`);
     assert.ok(alice.loadedBytes > 10_000 && alice.loadedBytes < FIRST_LOAD_BYTES_MAX);
     await alice.getByRole("group", { name: "Servers" }).getByText("Leader").waitFor();
     await alice.getByText("2 of 2 nodes ready").waitFor();
-    // The machine that runs this may have a full disk, so not every problem counts.
+    // Check only workload problems, because the test machine may have a full disk.
     await until("no workload is reported", async () => !(await entry(alice, /shop\/|orders\//).count()));
     await examine(alice, "healthy");
     vera = await signIn(users[1]);
-    await vera.getByRole("heading", { name: "What is wrong" }).waitFor();
+    await vera.getByRole("heading", { name: "Problems" }).waitFor();
     const { body } = await send(vera, "GET", "/kontiki/v1/overview");
     assert.deepEqual([body.nodes, body.servers], [null, null]);
   },
@@ -83,10 +84,10 @@ await tell({
     await until("the rows are written", async () => (await rows()) === ROWS);
     await examine(alice, "shell");
     await vera.visit("/r/core/pods/orders/db-0?tab=shell");
-    await vera.getByText("You may not open a shell").waitFor();
+    await vera.getByText("You do not have permission to open a shell").waitFor();
   },
 
-  async "a rollout breaks, and the overview says who changed what, and what the pod said"() {
+  async "a rollout breaks, and the overview shows the change, its author and the pod's logs"() {
     await alice.visit("/");
     await bob.kubectl("-n", "shop", "set", "env", "deployment/web", "DATABASE_HOST=db.oders");
     await problem(alice).waitFor();
@@ -96,19 +97,19 @@ await tell({
       async () =>
         (await send(alice, "GET", "/kontiki/v1/overview")).body.problems.find(({ pod }) => pod)?.pod,
     );
-    await visitAndAwaitRights(vera, "/", "update", "deployments");
+    await visitAndAwaitAccessReview(vera, "/", "update", "deployments");
     for (const page of [alice, vera]) {
-      for (const text of ["exited with code 1", "bob changed Deployment shop/web", FIELD, LAST_WORDS]) {
+      for (const text of ["exited with code 1", "bob changed Deployment shop/web", FIELD, LAST_LOG_LINE]) {
         await problem(page).getByText(text).waitFor();
       }
     }
-    await button(problem(alice), "Take it back").waitFor();
+    await button(problem(alice), "Revert").waitFor();
     await examine(alice, "overview");
   },
 
-  async "who may only view is offered nothing, and refused"() {
+  async "a read-only user sees no actions, and writes are denied"() {
     await examine(vera, "overview-of-a-viewer");
-    assert.equal(await button(vera, "Take it back").count(), 0);
+    assert.equal(await button(vera, "Revert").count(), 0);
     const { code } = await send(
       vera,
       "POST",
@@ -118,12 +119,12 @@ await tell({
     assert.equal(await host(), "db.oders");
   },
 
-  async "the leader is killed, and the open page says so"() {
+  async "the leader is killed, and the open page reports it"() {
     const leader = await until("a server leads", async () =>
       JSON.parse(await kontiki("status", "-o", "json")).servers.find((server) => server.leader),
     );
     process.kill(leader.pid, "SIGKILL");
-    await alice.getByText(`Server ${leader.name} does not answer.`).waitFor();
+    await alice.getByText(`Server ${leader.name} is not responding.`).waitFor();
     await kubectl("-n", "default", "label", "serviceaccount/default", "survived=yes", "--overwrite");
     await examine(alice, "leader-killed");
   },
@@ -134,38 +135,38 @@ await tell({
       await entry(page, "bob changed").getByText(FIELD).waitFor();
       await entry(page, "bob changed").getByRole("insertion").getByText("db.oders").waitFor();
     }
-    await button(entry(alice, "bob changed"), "Restore before").click();
+    await button(entry(alice, "bob changed"), "Restore previous").click();
     await alice.getByRole("dialog").getByRole("insertion").getByText("db.orders").waitFor();
     await examine(alice, "dry-run");
     await button(alice, "Cancel").click();
     assert.equal(await host(), "db.oders");
   },
 
-  async "one click takes the change back; that can be undone, and the history restores it, too"() {
+  async "a change can be reverted, reapplied with Undo, and restored from history"() {
     await alice.visit("/");
-    await button(problem(alice), "Take it back").click();
+    await button(problem(alice), "Revert").click();
     await button(alice, "Undo").waitFor();
     assert.equal(await host(), "db.orders");
     await button(alice, "Undo").click();
     await until("the change is there again", async () => (await host()) === "db.oders");
     await alice.visit(`${WEB}?tab=history`);
-    await button(entry(alice, "bob changed"), "Restore before").click();
+    await button(entry(alice, "bob changed"), "Restore previous").click();
     await button(alice.getByRole("dialog"), "Restore").click();
     await alice.getByRole("dialog").waitFor({ state: "detached" });
     assert.equal(await host(), "db.orders");
     await alice.visit("/");
-    await alice.getByRole("heading", { name: "What is wrong" }).waitFor();
+    await alice.getByRole("heading", { name: "Problems" }).waitFor();
     await rolledOut("shop", "deployment/web");
     await entry(alice, "shop/web").first().waitFor({ state: "detached" });
   },
 
-  async "the last lines of the deleted pod are found, and are only text"() {
+  async "logs of the deleted pod are searchable and rendered as plain text"() {
     for (const page of [vera, alice]) {
       await until("the pod counts as deleted", async () => {
         await page.visit(`${WEB}?tab=logs`);
         const line = page
           .getByRole("log")
-          .locator("div", { hasText: LAST_WORDS })
+          .locator("div", { hasText: LAST_LOG_LINE })
           .filter({ hasText: deadPod })
           .first();
         return (await line.innerText()).includes("(deleted)");
@@ -177,14 +178,14 @@ await tell({
     await alice.getByRole("searchbox", { name: "Search the logs" }).fill("FATAL");
     await alice.keyboard.press("Enter");
     await alice.getByRole("log").getByText("starting").first().waitFor({ state: "detached" });
-    await alice.getByRole("log").getByText(LAST_WORDS).first().waitFor();
+    await alice.getByRole("log").getByText(LAST_LOG_LINE).first().waitFor();
   },
 
   async "a deleted namespace returns with its database's rows"() {
     await bob.kubectl("delete", "namespace", "orders", "--ignore-not-found", "--timeout=20s");
     await until("it is gone", async () => !(await kubectl("get", "namespace/orders", "--ignore-not-found")));
     const deletion = (page) => entry(page, /deleted Namespace orders/);
-    await visitAndAwaitRights(vera, "/history", "create", "statefulsets");
+    await visitAndAwaitAccessReview(vera, "/history", "create", "statefulsets");
     await entry(vera, "deleted StatefulSet orders/db").waitFor();
     await examine(vera, "history-of-a-viewer");
     assert.equal(await button(vera, "Undelete").count(), 0);
@@ -211,7 +212,7 @@ await tell({
     await entry(alice, "bob changed").waitFor();
     assert.equal(await entry(alice, "alice changed").count(), 0);
     await examine(alice, "past");
-    const slider = alice.getByRole("slider", { name: "Moment" });
+    const slider = alice.getByRole("slider", { name: "Point in time" });
     await slider.press("End");
     await entry(alice, "alice changed").first().waitFor();
     await slider.press("Home");
@@ -219,10 +220,10 @@ await tell({
     await entry(alice, "alice changed").first().waitFor({ state: "detached" });
   },
 
-  async "a cluster set shows only where there is one, and only to who may read it"() {
-    const asked = [];
+  async "a cluster set is shown only if it exists and the user can read it"() {
+    const requested = [];
     const note = (request) =>
-      /\/cluster(profiles|properties)|\/placements/.test(request.url()) && asked.push(request.url());
+      /\/cluster(profiles|properties)|\/placements/.test(request.url()) && requested.push(request.url());
     for (const page of [alice, vera]) page.on("request", note);
     await alice.visit("/clusters");
     await alice.getByText("No clusters to show").waitFor();
@@ -231,11 +232,11 @@ await tell({
     alice.off("request", note);
     await apply("definitions", definitions);
     await apply("members", members(`https://localhost:${port}`));
-    await visitAndAwaitRights(vera, "/", "list", "clusterprofiles");
-    await vera.getByRole("heading", { name: "What is wrong" }).waitFor();
+    await visitAndAwaitAccessReview(vera, "/", "list", "clusterprofiles");
+    await vera.getByRole("heading", { name: "Problems" }).waitFor();
     assert.equal(await vera.getByRole("link", { name: "Clusters" }).count(), 0);
     await vera.goto("about:blank");
-    assert.deepEqual(asked, []);
+    assert.deepEqual(requested, []);
 
     await alice.visit("/");
     await entry(alice, "Placement shop/web has failed over.").getByText("the share of c").waitFor();
@@ -246,13 +247,13 @@ await tell({
     await examine(alice, "clusters");
   },
 
-  // The console of `b` is this one under another name, which for a browser is another origin.
-  async "the switch to another cluster takes the view along, and no credential"() {
+  // The console of `b` is the same server under another host name, and thus a different origin.
+  async "switching clusters preserves the view and sends no credentials"() {
     await alice.visit("/r/core/pods?ns=shop");
     const host = `localhost:${new URL(alice.url()).port}`;
     await button(alice, "Cluster a").click();
     const dialog = alice.getByRole("dialog");
-    await entry(dialog, "Unreachable").getByText("No address of a console").waitFor();
+    await entry(dialog, "Unreachable").getByText("No console address").waitFor();
     await examine(alice, "switcher");
     const [arrival] = await Promise.all([
       alice.waitForRequest((request) => request.isNavigationRequest()),
@@ -266,7 +267,7 @@ await tell({
     );
     await alice.getByText(`kontiki console --context b --address ${host}`).waitFor();
     await examine(alice, "switched");
-    // The command opens a new tab, and the one that waits goes on with its view.
+    // Signing in opens a new tab, and the waiting tab then resumes its view.
     const opened = await alice.context().newPage();
     await opened.goto(await alice.link("--address", host));
     await alice.getByRole("heading", { name: "Pods" }).waitFor();
@@ -277,8 +278,8 @@ await tell({
   async "the other pages are accessible, too"() {
     await until("there are samples", async () => {
       await alice.visit(`${WEB}?tab=charts&range=900`);
-      await alice.getByText("A sample every").waitFor();
-      return alice.getByRole("img", { name: /^Memory, at last: Used [1-9]/ }).count();
+      await alice.getByText("Sampled every").waitFor();
+      return alice.getByRole("img", { name: /^Memory, latest: Used [1-9]/ }).count();
     });
     await examine(alice, "charts");
     const views = {
@@ -286,7 +287,7 @@ await tell({
       object: [WEB, "ReplicaSet"],
       yaml: [`${WEB}?tab=yaml`, "apiVersion"],
       "all-logs": ["/logs", "listening on port"],
-      missing: ["/r/core/pods/shop/none", "There is no Pod of this name"],
+      missing: ["/r/core/pods/shop/none", "There is no Pod with this name"],
     };
     for (const [name, [path, text]] of Object.entries(views)) {
       await alice.visit(path);

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# `node.sh ours|reference COMMAND...` starts a cluster with one node and runs the command beside it. Both sides use our control plane.
-# Everything runs in new namespaces, on tmpfs and in one cgroup, and is removed when the command exits. $LOGS gets the logs.
+# `node.sh ours|reference COMMAND...` starts a single-node cluster and runs COMMAND alongside it. Both
+# variants use Kontiki's control plane. Everything runs in new namespaces, on tmpfs and in one cgroup, and is
+# removed when the command exits. Logs are written to $LOGS.
 set -euo pipefail
 trees=$(findmnt --raw --noheadings --types cgroup,cgroup2 --output TARGET,FSTYPE,FS-OPTIONS | grep '^/sys/fs/cgroup' | sort -u)
 
@@ -18,7 +19,8 @@ if [ $$ != 1 ]; then
 	# A second signal must not interrupt the cleanup.
 	trap 'trap "" INT TERM HUP; exit 1' INT TERM HUP
 	while read -r tree _ options; do
-		# With cgroup v1 the caller's limits continue to apply. With v2 a cgroup that has processes cannot delegate controllers.
+		# With cgroup v1 the caller's limits continue to apply. With v2 a cgroup that has processes cannot delegate
+		# controllers.
 		parent=$tree$(sed -n "s/^[0-9]*:${options#rw,}://p" /proc/self/cgroup)
 		[ -d "$parent" ] || parent=$tree
 		mkdir "$parent/differential-$$"
@@ -36,7 +38,7 @@ fi
 side=$1
 shift
 umask 022
-# The size distinguishes these, which stand for the disk, from the tmpfs of a volume.
+# These mounts stand in for the disk. Their size distinguishes them from tmpfs volumes.
 for directory in /run /var/lib /var/log; do mount -t tmpfs -o mode=755,size=8g tmpfs $directory; done
 umount --lazy /sys
 mount -t sysfs sysfs /sys
@@ -58,7 +60,7 @@ mkdir /dev/net
 mknod -m 666 /dev/ptmx c 5 2
 mknod -m 666 /dev/net/tun c 10 200
 mknod -m 666 /dev/fuse c 10 229
-# A major number for local use, so that no pod reaches a disk.
+# Use a major number reserved for local use, so that no pod can access a real disk.
 mknod -m 660 /dev/disk0 b 60 0
 chgrp 6 /dev/disk0
 
@@ -76,7 +78,7 @@ address add 192.0.2.1/24 dev eth0
 route add default via 192.0.2.254
 END
 
-# The kubelet requires these values, and they have no namespace.
+# The kubelet requires these sysctl values, which are not namespaced.
 for setting in vm/overcommit_memory=1 vm/panic_on_oom=0 kernel/panic=10 kernel/panic_on_oops=1 kernel/keys/root_maxkeys=1000000 kernel/keys/root_maxbytes=25000000; do
 	file=$(mktemp -p /run)
 	echo "${setting#*=}" >"$file"

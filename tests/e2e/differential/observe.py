@@ -99,7 +99,7 @@ def describe(pod):
             proc = first_process(status["containerID"].partition("://")[2])
             pairs += process(proc) if proc else [("process", "missing")]
         yield from ((f"{status['name']}: {key}", value) for key, value in pairs)
-    # The volumes of other pods are being set up or removed.
+    # Inspect volumes only for running pods. In other phases, they are being set up or removed.
     if pod["status"]["phase"] == "Running":
         yield "pods directory", stat.filemode(os.stat("/var/lib/kubelet/pods").st_mode)
         yield from files("kubelet", "/var/lib/kubelet/pods/" + pod["metadata"]["uid"])

@@ -128,7 +128,7 @@ def run(name):
     state, pod = poll(lambda: outcome(path, until)) or ("timeout", request("GET", path))
     pairs = [("outcome", state), *observe.describe(pod)]
     request("DELETE", path + "?gracePeriodSeconds=1")
-    # Until then the pod's resources count against the node.
+    # The pod's resources count against the node until the pod exits.
     if "resources" in str(SHAPES[name]):
         poll(lambda: outcome(path, "exit"))
     request("PATCH", path, dict(metadata=dict(finalizers=None)))

@@ -42,7 +42,8 @@ def load(directory, name):
 
 
 def differences(reference, ours):
-    # Another outcome implies many other differences. A pod that cannot start alternates between retry and back-off.
+    # If the outcomes differ, so does much else. A pod that cannot start alternates between retry and
+    # back-off.
     is_comparable = reference["outcome"] == ours["outcome"] in ("Running", "Succeeded", "Failed", "Pending")
     for key in sorted({*reference, *ours}) if is_comparable else ["outcome"]:
         if reference.get(key) != ours.get(key):
@@ -94,7 +95,8 @@ def main():
         if missing:
             print(f"{side}: running {len(missing)} shapes, logs in {directory}", flush=True)
             command = [HERE / "node.sh", side, sys.executable, "-B", HERE / "pods.py", directory / side, *missing]
-            # Unlike `subprocess.run`, this does not kill node.sh on an interrupt, while it cleans up.
+            # Unlike `subprocess.run`, `Popen` does not kill node.sh while it is cleaning up after an
+            # interrupt.
             if subprocess.Popen(["setpriv", "--pdeathsig", "TERM", *command], env=dict(os.environ, LOGS=directory)).wait():
                 sys.exit(f"{side}: the run failed")
     if not compare(directory, names):

@@ -1,4 +1,4 @@
-"""Every call of the Python client of etcd, against the server at the host and port given; fails at the first surprise."""
+"""Tests every call of the Python etcd client against the given host and port. Stops at the first failure."""
 
 import io
 import queue
@@ -55,7 +55,7 @@ def transactions():
     expect(succeeded, True)
     expect(responses[1][0][0], b"1")
     expect(client.get("t")[0], b"1")
-    # Compared before the transaction changed anything, when "t" did not exist.
+    # The comparison is evaluated before the transaction's writes, when "t" did not exist.
     expect(client.get("b")[0], b"2")
 
 
@@ -116,7 +116,7 @@ def cluster():
 def maintenance(compacted):
     client.compact(compacted + 1, physical=True)
     try:
-        # The client cannot read the past; a watch of it says that it is gone.
+        # The client cannot read old revisions, so detect the compaction with a watch.
         seen, _ = client.watch("w/1", start_revision=compacted)
         next(seen)
     except etcd3.exceptions.RevisionCompactedError as error:
@@ -133,7 +133,7 @@ def maintenance(compacted):
 
 def alarms():
     (member,) = client.members
-    # No number of a member is all of them, in the client; in etcd it is a member without a number.
+    # Pass the member ID: the client treats a missing ID as all members, but etcd treats it as member 0.
     expect(show(client.create_alarm(member.id)), [(1, True)])
     expect(show(client.list_alarms()), [(1, True)])
     refused(etcd3.exceptions.Etcd3Exception, lambda: client.put("full", "1"), "database space exceeded")
@@ -149,7 +149,7 @@ def show(alarms):
 
 
 def refused(kind, call, text):
-    """The client hides some errors behind its own; their cause has the text."""
+    """The client wraps some errors; the original message is in the cause."""
     try:
         call()
     except (kind, grpc.RpcError) as error:
@@ -161,13 +161,13 @@ def refused(kind, call, text):
 
 def logged_in(user, password):
     user = etcd3.client(host=host, port=port, user=user, password=password, timeout=10)
-    # It sends its token twice; the second way, newer versions of grpc refuse without TLS.
+    # The client also sends its token as call credentials, which newer grpc versions reject without TLS.
     user.call_credentials = user.watcher._credentials = None
     return user
 
 
 def users():
-    """The client logs in, and sends its token with everything; users and roles are managed by its bare stubs."""
+    """The client sends its token with every request. Users and roles are managed through raw gRPC stubs."""
     rpc = etcd3.etcdrpc
 
     def manage(method, request, token=None):
@@ -197,7 +197,7 @@ def users():
     refused(nothing, lambda: ann.delete("other"), denied)
     refused(nothing, lambda: ann.get("other"), denied)
     refused(nothing, lambda: list(ann.get_all()), denied)
-    # etcd 3.4 has other codes here, and other words before it.
+    # etcd 3.4 returns different codes and a different message prefix here.
     refused(Exception, lambda: ann.snapshot(io.BytesIO()), denied)
     transaction = lambda key: ann.transaction(
         compare=[ann.transactions.version("app/1") > 0], success=[ann.transactions.put(key, "t")], failure=[]
@@ -223,7 +223,7 @@ def users():
     manage("RoleRevokePermission", revoke, token)
     refused(nothing, lambda: ann.get("app/1"), denied)
     manage("UserChangePassword", rpc.AuthUserChangePasswordRequest(name="ann", password="new"), token)
-    # Who had the old password is not known any more.
+    # Changing the password invalidates existing tokens.
     refused(nothing, lambda: ann.get("app/1"), "invalid auth token")
     manage("UserRevokeRole", rpc.AuthUserRevokeRoleRequest(name="ann", role="app"), token)
     manage("RoleDelete", rpc.AuthRoleDeleteRequest(role="app"), token)
@@ -233,7 +233,7 @@ def users():
 
 
 def membership():
-    """Last: etcd alone with a new member that never comes agrees on nothing any more."""
+    """Must run last: a single-member etcd loses quorum after adding a member that never starts."""
     refused(Exception, lambda: client.remove_member(1), "member not found")
     (member,) = client.members
     client.update_member(member.id, ["http://127.0.0.1:1"])

@@ -1,6 +1,7 @@
-# Sourced by the tests in this directory: a group of machines that ends with the script, the book's commands, and waiting.
-# The script may redefine `on MACHINE COMMAND`, which runs a line of shell there as root, and `machines`, which lists those that run.
-# It may define `describe`, which prints more about a failure.
+# Shared helpers for the tests in this directory: a group of machines that is removed when the script exits,
+# running commands from the book, and polling. A script may redefine `on MACHINE COMMAND`, which runs a shell
+# command there as root, and `machines`, which lists the running machines. It may define `describe` to print
+# diagnostics on failure.
 set -Eeuo pipefail
 shopt -s inherit_errexit nullglob
 here=$(dirname "$(realpath "${BASH_SOURCE[0]}")")
@@ -8,7 +9,7 @@ machine=$here/machine.sh
 KONTIKI=$(realpath -e "${KONTIKI:?name the binary to test}")
 kubectl=$(realpath -e "$(PATH=${KONTIKI_PEERS:-}:$PATH type -P kubectl)")
 export KONTIKI_PEERS=${kubectl%/*}
-# How long a condition may take to come true, in seconds.
+# Timeout for each awaited condition, in seconds.
 patience=${PATIENCE:-120}
 
 on() { "$machine" run "$1" timeout $((4 * patience)) bash -euo pipefail -c "$2"; }
@@ -34,14 +35,14 @@ await() {
 	((SECONDS < began + 10)) || say "it took $((SECONDS - began)) s until $what${last:+; before: $last}"
 }
 
-# WHAT EXPECTED COMMAND...: the command must print that.
+# WHAT EXPECTED COMMAND...: asserts that the command prints EXPECTED.
 expect() {
 	local output
 	output=$("${@:3}") || fail "$1: ${*:3} has failed"
 	[ "$output" = "$2" ] || fail "$1: expected \"$2\", found \"$output\""
 }
 
-# PATTERN COMMAND...: whether the command prints something that matches, whether it succeeds or not.
+# PATTERN COMMAND...: succeeds if the command's output matches, regardless of its exit status.
 prints() {
 	local output
 	output=$("${@:2}" 2>&1) || true
@@ -49,14 +50,15 @@ prints() {
 	grep -qE -- "$1" <<<"$output"
 }
 
-# The commands in the book's blocks of shell, one in each line, without prompts and comments.
+# Prints the commands in the book's shell blocks, one per line, without prompts and comments.
 book_commands() {
 	awk '/^ *```/ { inside = /```(sh|console)/; next } inside' "$here"/../../../docs/*.md |
 		sed -E -e :a -e '/\\$/ { N; s/\\\n//; ba }' -e 's/^ *(\$ )?//; s/ +#.*//; s/ +/ /g'
 }
 
-# MACHINE COMMAND VALUE...: types a command of the book, as a user who is not root. Each % stands for one word that is an example in the book,
-# and is replaced with the next value. If the book has no such command, the script goes on and fails at its end.
+# MACHINE COMMAND VALUE...: runs a command from the book as a non-root user. Each % matches one example word
+# in the book and is replaced with the next value. If the book lacks the command, the script continues and
+# fails at the end.
 book() {
 	local name=$1 template=$2 command
 	shift 2
@@ -73,7 +75,7 @@ as_operator() {
 	on "$name" "cd ~operator && runuser -u operator -- bash -euo pipefail -c $(printf %q "$command")"
 }
 
-# Prints the public key that releases are signed with, and creates it if necessary.
+# Prints the public release signing key, generating the key pair if necessary.
 upgrade_key() {
 	[ -e "$MACHINES/shared/release.key" ] || "$KONTIKI" release keygen "$MACHINES/shared/release.key" >/dev/null
 	tail -n 1 "$MACHINES/shared/release.key.pub"
@@ -82,10 +84,11 @@ upgrade_key() {
 # FILE: signs a binary in /shared.
 sign() { "$KONTIKI" release sign "$MACHINES$1" --key-file "$MACHINES/shared/release.key" >&2; }
 
-# MACHINE [KEY]: replaces its upgrade key. Unlike `install`, this does not restart the service.
+# MACHINE [KEY]: replaces the machine's upgrade key. Unlike `install`, this does not restart the service.
 pin() { on "$1" "sed -i /^upgrade-key:/d /etc/kontiki/config.yaml; echo 'upgrade-key: ${2:-$(upgrade_key)}' >>/etc/kontiki/config.yaml"; }
 
-# VERSION: prints the path of a signed binary that works like the one under test and has another checksum.
+# VERSION: prints the path of a signed copy of the binary under test, with identical behavior but a different
+# checksum.
 release() {
 	cat "$KONTIKI" - <<<"$1" >"$MACHINES/shared/kontiki-$1"
 	chmod 755 "$MACHINES/shared/kontiki-$1"
@@ -101,7 +104,7 @@ give_s3_credentials() {
 
 # MACHINE: starts an S3 server on the LAN, and creates a bucket from that machine.
 start_s3() {
-	# In memory, because it stops taking writes when its disk is nearly full.
+	# Use tmpfs, because the S3 server rejects writes when its disk is nearly full.
 	"$machine" lan mount --mkdir -t tmpfs tmpfs "$MACHINES/s3-data"
 	printf 'aws_access_key_id = kontiki\naws_secret_access_key = secret\n' >"$MACHINES/shared/s3-credentials"
 	echo '{"identities": [{"name": "k", "credentials": [{"accessKey": "kontiki", "secretKey": "secret"}], "actions": ["Admin"]}]}' \
@@ -112,7 +115,7 @@ start_s3() {
 	await "S3 has a bucket" on "$1" "curl -sSf --aws-sigv4 aws:amz:us-east-1:s3 -u kontiki:secret -X PUT $s3_endpoint/backups"
 }
 
-# SECONDS: starts the group.
+# SECONDS: starts the machine group with this time limit.
 begin() {
 	export MACHINES=${MACHINES:-$(mktemp --dry-run /var/tmp/kontiki-machines-XXXXXX)}
 	"$machine" up "$1" $$

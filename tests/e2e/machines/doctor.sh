@@ -1,7 +1,8 @@
-# Sourced by life.sh: `kontiki doctor` finds nothing on a healthy cluster, and names each fault that is planted.
-# The faults are on the first server and on n2, through which no client's request passes.
+# Sourced by life.sh. Checks that `kontiki doctor` reports nothing on a healthy cluster, and reports each
+# injected fault. The faults are on the first server and on n2, which carry no client traffic.
 
-# MACHINE [CHECK PATTERN]...: exactly these checks fail there, each with a finding that matches.
+# MACHINE [CHECK PATTERN]...: succeeds if exactly these checks fail on the machine, each with a matching
+# finding.
 diagnoses() {
 	local report status=0 expected=()
 	report=$(on "$1" 'kontiki doctor' 2>&1) || status=$?
@@ -16,14 +17,14 @@ diagnoses() {
 	[ "$(awk '$1 == "FAIL" { print $2 }' <<<"$report" | sort -u)" = "$(printf '%s\n' "${expected[@]}" | sort -u)" ]
 }
 
-# The same, until it is so: on a busy host a probe may time out, which doctor rightly reports.
+# Retries `diagnoses`, because on a busy host a probe may time out, which doctor correctly reports.
 expect_diagnosis() {
 	await "doctor on $1 finds exactly [${*:2}]" diagnoses "$@"
 	say "doctor on $1: $(grep -c ^ok "$MACHINES/diagnosis") checks pass"
 	grep -A1 --no-group-separator ^FAIL "$MACHINES/diagnosis" >&2 || true
 }
 
-# MACHINE RULE...: a firewall for what the machine itself sends. It replaces the last one.
+# MACHINE RULE...: installs firewall rules for the machine's outgoing traffic, replacing the previous ones.
 obstruct() {
 	on "$1" "nft 'add table inet fault; flush table inet fault
 		add chain inet fault output { type filter hook output priority raw; }
@@ -37,19 +38,19 @@ faults_on_a_server() {
 	obstruct "$name" "ip daddr $pods meta length > 1300 drop" 'udp dport 53 drop' 'tcp dport 5000 reject with tcp reset'
 	expect_diagnosis "$name" \
 		config 'tls-sna.*tls-san' \
-		mtu 'pods of n1, but those of [0-9]+ bytes' \
-		dns 'does not answer' \
-		registry '192.168.50.1:5000 does not work'
+		mtu 'pods of n1, but packets of [0-9]+ bytes' \
+		dns 'does not respond' \
+		registry '192.168.50.1:5000 is unavailable'
 
 	on "$name" 'rm /etc/kontiki/config.yaml.d/fault.yaml; systemctl --quiet disable kontiki'
 	obstruct "$name" "ip daddr $pods drop"
 	expect_diagnosis "$name" \
 		service 'does not start at boot' \
-		pods 'n1 answers, but its pods are not reached'
+		pods 'n1 responds, but its pods are unreachable'
 	on "$name" 'nft delete table inet fault; systemctl --quiet enable kontiki'
 }
 
-# All at once, and without an API to ask.
+# Injects several faults at once, while the API is unreachable.
 faults_on_a_node() {
 	local certificate=/var/lib/kontiki-agent/pki/server.crt size
 	size=$(on n2 'findmnt --noheadings --bytes --output SIZE /var/lib')
@@ -67,7 +68,7 @@ faults_on_a_node() {
 		firewall 'does not forward' \
 		certificates 'server.crt has expired' \
 		service 'is stopped' \
-		servers "$(address "${servers[0]}"):6443 does not answer"
+		servers "$(address "${servers[0]}"):6443 does not respond"
 	on n2 "mv /usr/sbin/nft.away /usr/sbin/nft
 		nft delete table inet fault
 		mount -o remount,size=$size /var/lib
@@ -77,13 +78,13 @@ faults_on_a_node() {
 		systemctl start kontiki"
 }
 
-# A log may quote anything, so real secrets are written into that of the service first.
+# Logs can contain anything, so write real secrets to the service's journal first.
 bundle_has_no_secrets() {
 	local name=${servers[0]} secrets=$MACHINES/shared/secrets text=$MACHINES/bundle.txt
 	on "$name" '{ kontiki token create 2>/dev/null; kontiki backup key; cat /var/lib/kontiki/pki/ca.key; } >/shared/secrets
 		{ echo OBJECT_SYSTEMD_UNIT=kontiki.service; sed "s/^/MESSAGE=/" /shared/secrets; echo MESSAGE=planted; } | logger --journald
 		journalctl --sync'
-	# A finding is no reason to fail here, and a missing archive fails below.
+	# Ignore the exit status, which reflects findings. A missing archive fails below.
 	book "$name" 'sudo kontiki doctor --bundle %' /shared/bundle.tar.gz >/dev/null || true
 	tar --extract --to-stdout --file "$MACHINES/shared/bundle.tar.gz" >"$text"
 	grep -q planted "$text" || fail "the bundle lacks the log"

@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
-# Kontiki with a distribution's kernel, and beside its firewalls, balancer and registry: `make test-machines`. It needs root.
+# Tests Kontiki with a distribution's kernel, firewalls, load balancer and registry: `make test-machines`.
+# Requires root.
 #
 #   KONTIKI=target/quick/kontiki [CHAPTERS="ufw emulated_node sctp"] [KEEP=1] tests/e2e/machines/emulated.sh [BINARY...]
 #
-# The binaries are the node's tests, and those that they start (all that are not in a directory `deps`).
-# Only v1 is emulated: an emulated server misses its time limits on a busy host. The server s1 and the node n1 are always installed.
-# The chapters after `emulated_node` need that one.
+# The arguments are the node's test binaries and the binaries that they start (those outside a `deps`
+# directory). Only machine v1 is emulated, because an emulated server times out on a busy host. Server s1 and
+# node n1 are always installed. The chapters after `emulated_node` depend on it.
 PATIENCE=${PATIENCE:-300}
 . "$(dirname "$0")/common.sh"
 
@@ -34,7 +35,8 @@ join() {
 	on "$1" "kontiki install --join $(address s1) --token $(on s1 'kontiki token create 2>/dev/null') ${2:-}"
 }
 
-# NAME NODE COMMAND [CONTAINER [SPEC]]: runs a pod with one container. The last two are further fields.
+# NAME NODE COMMAND [CONTAINER [SPEC]]: runs a pod with one container. CONTAINER and SPEC are additional YAML
+# fields.
 pod() {
 	k apply --filename - >/dev/null <<-END
 		{apiVersion: v1, kind: Pod, metadata: {name: $1, labels: {app: $1}},
@@ -42,7 +44,8 @@ pod() {
 	END
 }
 
-# NODE: runs the pod and the Service web-NODE. They serve the name of the node, a large file, and who the client is.
+# NODE: creates the pod and Service web-NODE, which serve the node's name, a large file and the client's
+# address.
 web() {
 	k create configmap web --dry-run=client --output yaml \
 		--from-literal client=$'#!/bin/sh\nprintf "\\r\\n%s\\n" "${HTTP_X_FORWARDED_FOR:-$REMOTE_ADDR}"' | k apply --filename - >/dev/null
@@ -52,7 +55,7 @@ web() {
 	is_ready "pod/web-$1"
 }
 
-# NODE NODE: whether the pod of the first reaches that of the second, by name and with packets of full size.
+# FROM TO: succeeds if the pod on node FROM reaches the pod on node TO by DNS name, with full-size packets.
 reaches() { k exec "web-$1" -- sh -c "timeout 10 wget -q -O - http://web-$2/large | wc -c" | grep -qx 300000; }
 
 # NODE...
@@ -75,7 +78,8 @@ chapter_install() {
 	all_reach_each_other s1 n1
 }
 
-# NAME START STOP: a firewall on n1 is in the way until the command in the agent's log has run.
+# NAME START STOP: checks that a firewall on n1 blocks traffic until the command suggested in the agent's log
+# has run.
 firewall() {
 	local advice="journalctl --unit kontiki --output cat | sed -n 's/.*the firewall of $1 .* run: //p' | tail -1"
 	on n1 "$2; systemctl restart kontiki"
@@ -90,7 +94,7 @@ firewall() {
 chapter_ufw() { firewall ufw 'ufw --force enable' 'ufw --force reset >/dev/null'; }
 chapter_firewalld() { firewall firewalld 'systemctl start firewalld' 'systemctl stop firewalld'; }
 
-# HAProxy on s1 is in front of the ingress proxy of n1. The client is the host, and claims to be another.
+# HAProxy on s1 fronts the ingress proxy of n1. The host is the client, and spoofs X-Forwarded-For.
 chapter_balancer() {
 	local ask=("$machine" lan curl -sS -m 5 -H 'X-Forwarded-For: 203.0.113.9') port
 	k create ingress web --rule '/*=web-n1:80'
@@ -128,7 +132,8 @@ configure() {
 		systemctl restart kontiki' <<<"$2"
 }
 
-# The registry of Docker Hub, which checks signed tokens as it does there. A credential provider has the password for its token service.
+# Runs Docker's registry with signed bearer tokens, like Docker Hub. A credential provider supplies the
+# password for the token service.
 chapter_registry() {
 	local registry
 	registry=$(address s1):5000
@@ -154,7 +159,7 @@ chapter_registry() {
 	k delete pod anonymous with-secret with-provider
 }
 
-# A cluster of its own, with IPv6 alone. Its machines use IPv4 only to pull.
+# A separate IPv6-only cluster. Its machines use IPv4 only to pull images.
 chapter_ipv6() {
 	local server=s6
 	new_machine s6 192.168.50.16
@@ -181,14 +186,15 @@ chapter_ipv6() {
 boot() { [ -e "$MACHINES/v1/qemu" ] || "$vm" start v1 192.168.50.41; }
 
 chapter_node_tests() {
-	# One compresses a gigabyte, the other nests directories deeply. Each would take minutes here.
+	# Skip two tests that take minutes under emulation: one compresses a gigabyte, the other nests directories
+	# deeply.
 	local binary failed=() slow=(a_small_archive_cannot_fill_the_disk a_writable_layer_of_any_depth_is_removed)
 	((${#binaries[@]})) || fail "name the binaries of the node's tests"
 	boot
 	on v1 "cd /host && cp --parents ${binaries[*]/#/.} /"
 	for binary in "${binaries[@]}"; do
 		[[ $binary = */deps/* ]] || continue
-		# Debian's /tmp is in memory, and the tests look at what files take on a disk.
+		# Debian's /tmp is a tmpfs, but the tests measure disk usage.
 		on v1 "TMPDIR=/var/tmp $binary --test-threads 1 --nocapture ${slow[*]/#/--skip }" || failed+=("$binary")
 	done
 	((${#failed[@]} == 0)) || fail "tests have failed in ${failed[*]}"
@@ -208,13 +214,13 @@ chapter_limits() {
 	pod limited v1 'exec sleep inf' 'resources: {limits: {cpu: 500m, memory: 32Mi}}'
 	is_ready pod/limited
 	expect "the limits" $'50000 100000\n33554432\n1' k exec limited -- sh -c 'cd /sys/fs/cgroup && cat cpu.max memory.max memory.oom.group'
-	# With memory.oom.group the kernel kills the container, not only the process that is too large.
+	# With memory.oom.group, the kernel kills the whole container rather than only the offending process.
 	k exec limited -- tail /dev/zero || true
 	await "the container is killed" prints OOMKilled field pod/limited .status.containerStatuses
 	k delete pod limited
 }
 
-# One pod of each QoS class wants all of the same CPU.
+# One pod of each QoS class competes for the same CPU.
 chapter_cpu_weights() {
 	local spin="exec taskset 1 sh -c 'while :; do :; done'" name files='' used
 	pod guaranteed v1 "$spin" 'resources: {limits: {cpu: 600m, memory: 32Mi}}'
@@ -290,13 +296,14 @@ chapter_clock() {
 	await "the container restarts" prints '^1$' field pod/crashing '.status.containerStatuses[0].restartCount'
 	is_ready pod/crashing
 	k delete pod crashing
-	# Longer than the servers wait for a Lease.
+	# Wait longer than the node Lease grace period.
 	sleep 45
 	expect "the node is ready since" "$since" field node/v1 '.status.conditions[?(@.type=="Ready")].lastTransitionTime'
 	on v1 'date --set "+30 minutes"'
 }
 
-# The running cluster changes to WireGuard, and then a node behind NAT joins. v1 has it in its kernel; the others may need wireguard-go.
+# Switches the running cluster to WireGuard, then joins a node behind NAT. v1 has kernel support; the other
+# machines may need wireguard-go.
 chapter_wireguard() {
 	local name nodes tun='mkdir -p /dev/net; [ -e /dev/net/tun ] || mknod /dev/net/tun c 10 200'
 	for name in $(machines); do
@@ -328,14 +335,14 @@ chapter_wireguard() {
 		expect "the node port of $name" n1 on n2 "curl -sS -m 10 http://$(address "$name"):$(field service/web-n1 '.spec.ports[0].nodePort')"
 	done
 	expect "the client's address" "[::ffff:$(field pod/web-n2 .status.podIP)]" k exec web-n2 -- wget -q -O - http://web-n1/cgi-bin/client
-	# It fails closed, and the agent makes the device again.
+	# Without the device, traffic fails closed until the agent recreates it.
 	on n1 'ip link delete kontiki-wg'
 	all_reach_each_other n1 s1
 	prints 'packets 0 ' "$machine" lan nft list counter bridge listener plain || fail "packets of pods were not encrypted"
 	prints 'packets [1-9]' "$machine" lan nft list counter bridge listener encrypted || fail "the listener has seen nothing"
 }
 
-# The power goes just after a pod has started, while much of it is only in the page cache.
+# Cuts the power just after a pod has started, while much of its state is only in the page cache.
 chapter_power_cut() {
 	pod survivor v1 'exec redis-server'
 	is_ready pod/survivor
@@ -347,7 +354,7 @@ chapter_power_cut() {
 }
 
 "$vm" image >/dev/null
-# The chapters start these when they need them.
+# Disable these services at boot. The chapters start them on demand.
 rm -f "$("$machine" root $MACHINES_PACKAGES)"/etc/systemd/system/multi-user.target.wants/{haproxy,docker-registry,firewalld}.service
 begin 10800
 for chapter in install $chapters; do

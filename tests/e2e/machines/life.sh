@@ -1,14 +1,15 @@
 #!/usr/bin/env bash
-# The life of a cluster, on machines with systemd and with the commands of the book. It needs root.
+# Tests a cluster's lifecycle on machines with systemd, using the commands from the book. Requires root.
 #
 #   KONTIKI=target/quick/kontiki [PREVIOUS=old/kontiki] [CHAPTERS="upgrade rotation"] [KEEP=1] tests/e2e/machines/life.sh
 #
-# s1, s2 and s3 are servers and nodes, n1 and n2 are nodes, and n2 is behind NAT. workloads.yaml runs on them, with clients that never pause.
-# After each chapter no request has failed, no acknowledged row is lost, no container has restarted, and each server reaches n2.
-# Installation always comes first. KEEP leaves the machines running after a failure.
+# s1, s2 and s3 are both servers and nodes. n1 and n2 are nodes only, and n2 is behind NAT. The cluster runs
+# workloads.yaml under continuous client load. After each chapter, the test checks that no request failed, no
+# acknowledged database row was lost, no container restarted, and every server can reach n2. Installation
+# always runs first. KEEP leaves the machines running after a failure.
 #
-# With PREVIOUS, the cluster is installed with that binary, upgraded to KONTIKI, rolled back, and upgraded again.
-# Without it, upgrades use copies of KONTIKI that differ only in their checksum.
+# With PREVIOUS, the cluster is installed with that binary, upgraded to KONTIKI, rolled back, and upgraded
+# again. Without it, upgrades use copies of KONTIKI that differ only in their checksum.
 . "$(dirname "$0")/common.sh"
 . "$here/doctor.sh"
 
@@ -18,28 +19,30 @@ chapters=${CHAPTERS-$upgrades rotation address_change restore doctor uninstall}
 # The binary that new machines install.
 download=/host$(realpath -e "${PREVIOUS:-$KONTIKI}")
 servers=(s1 s2 s3)
-# The destroyed machine that ran a client. Its pod stays in the API for a minute after its Node, as upstream.
+# The destroyed machine that ran a client. As in Kubernetes, its pod remains in the API for a minute after the
+# Node is deleted.
 lost=none
 
-# kubectl on the first server, or on $server, with the kubeconfig that `install` gave to the user.
+# Runs kubectl on $server (default: the first server) with the kubeconfig that `install` created for the user.
 k() { "$machine" run "${server:-${servers[0]}}" setpriv --reuid operator env HOME=/home/operator kubectl --request-timeout 20s "$@"; }
 
-# NAME ADDRESS: a machine to which the operator has downloaded the binary. Once installed, the copy in /usr/local/bin comes first in PATH.
+# NAME ADDRESS: starts a machine with the binary already downloaded. After installation, the copy in
+# /usr/local/bin takes precedence in PATH.
 new_machine() {
 	"$machine" start "$1" "$2"
 	on "$1" "ln -s $download ~operator/kontiki; ln -s $download /usr/bin/kontiki"
 	footprint "$1" >"$MACHINES/$1/footprint"
 }
 
-# ---- What must hold after every chapter
+# ---- Invariants checked after every chapter
 
-# The workloads' containers, as the API knows them.
+# Lists the workloads' containers according to the API.
 containers() {
 	k get pods --field-selector "spec.nodeName!=$lost" --output 'go-template={{range .items}}{{.spec.nodeName}} {{.metadata.name}}{{range .status.containerStatuses}} {{.containerID}} {{.restartCount}} {{.ready}}{{end}}
 {{end}}' | sort
 }
 
-# The processes that serve, as the machines know them: the API could be wrong.
+# Lists the workloads' processes directly on the machines, because the API could be wrong.
 processes() {
 	local name
 	for name in n1 n2; do
@@ -75,7 +78,7 @@ check_invariants() {
 	local name acknowledged
 	await "all nodes are ready at their addresses" nodes_are_ready
 	for name in "${servers[@]}"; do await "$name reaches n2" reaches_n2 "$name"; done
-	# A request that hangs is only counted when it has timed out, so each client must get through a whole round.
+	# A hung request counts as failed only after it times out, so wait for each client to complete a full round.
 	for name in $(machines | grep -xE 'n1|s3'); do
 		await "the client on $name writes" has_more_rows "$name" $(($(wc -l <"$MACHINES/shared/rows.$name") + 1))
 	done
@@ -88,7 +91,7 @@ check_invariants() {
 	say "$(wc -l <<<"$acknowledged") rows, none lost; no request failed, no container restarted"
 }
 
-# FILE: the server and the agent of every machine run this binary. The path is that on the machines.
+# FILE: asserts that every server and agent runs this binary. FILE is a path on the machines.
 expect_binary() {
 	local name role
 	for name in $(machines); do
@@ -133,7 +136,8 @@ expect_phase() {
 	prints "^Phase: $1\$" book s2 'sudo kontiki upgrade --status' || fail "the upgrade is not $1"
 }
 
-# A machine verifies with its own key before it executes anything, even if the servers accept the binary.
+# Each machine verifies a binary against its own upgrade key before executing it, even if the servers accept
+# the binary.
 refuses_untrusted_binaries() {
 	local file=/shared/kontiki-untrusted
 	printf '#!/bin/sh\ntouch /shared/ran-on-$(uname -n)\nexec /host%s "$@"\n' "$KONTIKI" >"$MACHINES$file"
@@ -188,13 +192,13 @@ chapter_rotation() {
 	book s1 'sudo kontiki rotate ca --dry-run'
 	book s1 'sudo kontiki rotate ca'
 	for name in "${servers[@]}"; do
-		# kubectl may see the closed connection before it sees the reason.
+		# kubectl may report the closed connection instead of the underlying error.
 		await "$name refuses a certificate of the old CA" prints 'logged in|Unauthorized|tls:' on "$name" "! $old || echo accepted >/shared/old-ca"
 		[ ! -e "$MACHINES/shared/old-ca" ] || fail "$name still accepts a certificate of the old CA"
 	done
 }
 
-# A server and the node behind NAT get other addresses, as from DHCP. Nobody types anything.
+# A server and the node behind NAT get new addresses, as with DHCP, and recover without operator action.
 chapter_address_change() {
 	"$machine" address s2 192.168.50.32
 	"$machine" address n2 192.168.60.32
@@ -215,7 +219,8 @@ chapter_restore() {
 	k create configmap before-backup
 	book s1 'sudo kontiki backup now'
 
-	# s3 goes first. Its link goes down before its client ends, and only in that moment may a request of that client fail.
+	# Destroy s3 first. Its link goes down before its client exits, and only in that window may the client's
+	# requests fail.
 	no_request_has_failed
 	"$machine" destroy s3
 	: >"$MACHINES/shared/failed.s3"
@@ -231,7 +236,7 @@ chapter_restore() {
 	book s4 'kubectl delete node % % %' s1 s2 s3
 }
 
-# What Kontiki could leave on a machine. The machine's address may change.
+# Lists everything that Kontiki could leave behind on a machine. The machine's address may change.
 footprint() {
 	on "$1" 'find /etc /opt /root /run /usr/local /var /home /sys/fs/cgroup -ignore_readdir_race \( -ipath "*kontiki*" -o -ipath "*kube*" -o -path "/var/log/pods" -o -path /var/log/containers -o -path "*cni*" \) -prune -print | sort
 		ps -eo comm | grep -vxE "bash|timeout|ps|grep|sort|\(sd-pam\)|systemd.*" | sort
@@ -251,7 +256,7 @@ chapter_uninstall() {
 	on n1 'rmdir /var/lib/kontiki-agent'
 	for name in n2 "${servers[@]:1}"; do book "$name" 'sudo kontiki uninstall'; done
 	await "only the last server's Node is left" expect "the Nodes" "node/${servers[0]}" k get nodes --output name
-	# If there were other servers, this write needs them to have left the store too.
+	# This write succeeds only if any other servers have also been removed from the store's membership.
 	k create configmap after-uninstall
 	book "${servers[0]}" 'sudo kontiki uninstall --delete-cluster'
 	for name in $(machines); do
@@ -260,7 +265,7 @@ chapter_uninstall() {
 	done
 }
 
-# What a failure prints after the journals.
+# Prints diagnostics after the journals when the test fails.
 describe() {
 	local file
 	k get nodes,pods --all-namespaces --output wide && k get events --all-namespaces | tail -n 30

@@ -1,30 +1,32 @@
 #!/usr/bin/env bash
-# Machines for tests: Debian 13 with systemd as process 1, each in its own namespaces and on its own overlay of one cached root.
-# $MACHINES names the directory of a group of machines. Groups do not see each other or the host's network.
+# Manages test machines that run Debian 13 with systemd as PID 1. Each has its own namespaces and its own
+# overlay on a cached root file system. $MACHINES is the directory for a group of machines. Groups are
+# isolated from each other and from the host's network.
 #
-#   machine.sh root [PACKAGE,...]    makes the cached root if it is missing, or one with more packages, and prints its path
-#   machine.sh up [SECONDS [PID]]    starts a group, which ends after that time (1800) or with that process
+#   machine.sh root [PACKAGE,...]    creates the cached root if it is missing, optionally with more packages, and prints its path
+#   machine.sh up [SECONDS [PID]]    starts a group, which stops after SECONDS (1800) or when PID exits
 #   machine.sh start NAME [ADDRESS]  boots a machine: 192.168.50.x is on the LAN, 192.168.60.x behind a masquerading router (x is 2 to 253)
 #   machine.sh run NAME COMMAND...   runs a command on a machine, as root
-#   machine.sh lan COMMAND...        runs a command of the host on the LAN, at 192.168.50.1; it ends with the group
+#   machine.sh lan COMMAND...        runs a host command on the LAN, at 192.168.50.1; it stops with the group
 #   machine.sh address NAME ADDRESS  changes the address of a running machine within its network
 #   machine.sh cut NAME              cuts the power; `start` boots the same disk again. It is in memory, so no write is lost
 #   machine.sh copy FROM TO          copies the disk of a machine to another, which may be new. Both must be off
 #   machine.sh destroy NAME          cuts the power and deletes the disk
-#   machine.sh down                  ends the group and deletes its directory
+#   machine.sh down                  stops the group and deletes its directory
 #
-# A machine sees the host's files read-only in /host, and $MACHINES/shared in /shared. It has the kubectl of $KONTIKI_PEERS, and a user `operator`
-# who may use sudo. A registry on the LAN has the image `tools:1`, with busybox, redis-server, redis-cli, socat and jq.
-# With MACHINES_PACKAGES=PACKAGE,... `up` takes the root that has these too. If PostgreSQL is among them, the image also has it.
-# A disk holds MACHINES_DISK_MB megabytes (4096).
-# `start` waits up to MACHINES_BOOT_S seconds (60) for the machine's services.
-# The kernel is the host's: the clock, modules and sysctls outside net.* cannot be changed.
+# Each machine mounts the host's files read-only at /host, and $MACHINES/shared at /shared. It has kubectl
+# from $KONTIKI_PEERS and a user `operator` with sudo access. A registry on the LAN serves the image
+# `tools:1`, with busybox, redis-server, redis-cli, socat and jq. With MACHINES_PACKAGES=PACKAGE,..., `up`
+# uses a root file system with those extra packages. If they include PostgreSQL, so does the image.
+# MACHINES_DISK_MB sets the disk size (default 4096). `start` waits up to MACHINES_BOOT_S seconds (default 60)
+# for the machine's services. Machines share the host's kernel, so the clock, modules and sysctls outside
+# net.* cannot be changed.
 set -euo pipefail
 self=$(realpath "$0")
-# Not in the target directory, where files that belong to root would make `cargo clean` fail.
+# Keep the cache out of the target directory, where root-owned files would break `cargo clean`.
 cache=${MACHINES_CACHE:-/var/cache/kontiki-machines}
 packages=systemd-sysv,dbus,sudo,procps,kmod,nftables,iproute2,restic,iputils-ping,curl,ca-certificates,openssl,jq,busybox-static,socat,redis-tools
-# Count this up with each change of what `bootstrap` makes.
+# Increment the suffix whenever the output of `bootstrap` changes.
 root=$(realpath -m "$cache/root-2")
 lan=192.168.50 private=192.168.60
 
@@ -66,13 +68,13 @@ cmd_bootstrap() {
 	chroot "$part" systemctl --quiet mask getty.target console-getty.service apt-daily.timer apt-daily-upgrade.timer fstrim.timer
 	echo "nameserver $lan.1" >"$part/etc/resolv.conf"
 	mkdir -p "$part"/{host,shared,etc/rancher/k3s}
-	# Nodes read this file too, and /etc/kontiki stays the installation's own.
+	# Nodes also read k3s's file, which leaves /etc/kontiki to the installation under test.
 	echo "mirrors: {docker.io: {endpoint: ['http://$lan.1:5000']}}" >"$part/etc/rancher/k3s/registries.yaml"
 	chroot "$part" bash -euo pipefail -c "$(declare -f write_registry); write_registry"
 	mv "$part" "$root"
 }
 
-# Writes the files of a registry with one image, made of this root's programs.
+# Writes a static registry with one image, built from this root's binaries.
 write_registry() {
 	local repository=/srv/registry/v2/library/tools layer programs=(/usr/bin/{redis-cli,socat,jq})
 	mkdir -p $repository/{blobs,manifests} /tmp/image/{bin,etc,tmp}
@@ -108,7 +110,7 @@ write_registry() {
 # The mount points of the host's cgroup hierarchies: one for cgroup v2, several for v1.
 hierarchies() { findmnt --raw --noheadings --types cgroup,cgroup2 --output TARGET | grep '^/sys/fs/cgroup' | sort -u; }
 
-# CGROUP: creates it in every hierarchy.
+# CGROUP: creates the cgroup in every hierarchy.
 create_cgroup() {
 	local tree file
 	for tree in $(hierarchies); do
@@ -121,7 +123,8 @@ create_cgroup() {
 	done
 }
 
-# CGROUP: moves this shell there. In cgroup v2 only leaves have processes, so it joins systemd once that runs.
+# CGROUP: moves this shell into the cgroup. cgroup v2 allows processes only in leaves, so the shell joins
+# systemd's init.scope if it exists.
 join_cgroup() {
 	local tree
 	for tree in $(hierarchies); do
@@ -130,7 +133,7 @@ join_cgroup() {
 	done
 }
 
-# CGROUP: fails while a process is left in it.
+# CGROUP: removes the cgroup. Fails if it still contains processes.
 remove_cgroup() {
 	local tree
 	for tree in $(hierarchies); do
@@ -138,7 +141,7 @@ remove_cgroup() {
 	done
 }
 
-# FILE: writes the ID that this shell has on the host, whose /proc is still mounted.
+# FILE: writes this shell's host PID. The host's /proc is still mounted.
 record_pid() {
 	local pid
 	read -r pid _ </proc/self/stat
@@ -156,7 +159,8 @@ cmd_up() {
 	await "the group (see $group/log)" test -e "$group/pid"
 }
 
-# SECONDS PID: everything runs below one PID namespace, so the kernel ends it all when that namespace's first process ends.
+# SECONDS PID: runs the group in one PID namespace, so the kernel kills everything when its init process
+# exits.
 cmd_supervise() {
 	create_cgroup "$cgroup"
 	unshare --pid --net --mount --fork --kill-child "$self" network "$@" || true
@@ -169,7 +173,8 @@ cmd_network() {
 	mkdir -p /run/netns
 	mount -t tmpfs tmpfs /run/netns
 	ip link set lo up
-	# Otherwise a bridge has the lowest MAC address of its ports, which changes when a machine comes or goes.
+	# Set a fixed MAC address. By default, a bridge uses the lowest address of its ports, which changes as
+	# machines are added or removed.
 	ip link add lan up address 02:00:00:00:00:01 type bridge
 	ip address add "$lan.1/24" dev lan
 	sysctl -qw net.ipv4.ip_forward=0
@@ -217,7 +222,8 @@ cmd_start() {
 	"$self" run "$name" timeout "${MACHINES_BOOT_S:-60}" systemctl is-system-running --wait >/dev/null || "$self" run "$name" systemctl --failed >&2
 }
 
-# NAME: a file system of its own, or a node would evict its pods when the host's disk fills up.
+# NAME: gives the machine its own file system. Otherwise, a node would evict its pods when the host's disk
+# fills up.
 cmd_disk() {
 	mountpoint -q "$group/$1/files" || mount --mkdir -t tmpfs -o "size=${MACHINES_DISK_MB:-4096}M,mode=755" tmpfs "$group/$1/files"
 }
@@ -249,7 +255,7 @@ cmd_power() {
 	rm -f "$disk/pid"
 }
 
-# NAME: process 1 of a machine until systemd takes over.
+# NAME: runs as the machine's PID 1 until systemd takes over.
 cmd_boot() {
 	local name=$1 disk=$group/$1 root directory device tree type options
 	root=$(<"$group/root")
@@ -262,7 +268,7 @@ cmd_boot() {
 		touch usr/local/bin/kubectl
 		ln -s /dev/null etc/systemd/system/systemd-sysctl.service
 	fi
-	# The overlays of containers cannot have their upper directories on an overlay.
+	# A container's overlayfs upper directory cannot itself be on overlayfs.
 	mount --bind "$disk/files/lib" var/lib
 	mount --bind "$group/shared" shared
 	[ -z "${KONTIKI_PEERS:-}" ] || mount --bind -o ro "$KONTIKI_PEERS/kubectl" usr/local/bin/kubectl
@@ -270,7 +276,7 @@ cmd_boot() {
 	for directory in /sys /proc /dev /run/netns /run "$disk/root" "$group"/*/files; do
 		while umount --lazy "host$directory" 2>/dev/null; do :; done
 	done
-	# Binaries that `make` built find RocksDB there.
+	# Binaries built by `make` load RocksDB from these directories.
 	for directory in /opt/kontiki-rocksdb-*; do
 		[ ! -d "$directory" ] || mount --mkdir --bind -o ro "$directory" ".$directory"
 	done
@@ -318,7 +324,8 @@ cmd_address() {
 
 cmd_cut() {
 	[ -e "$group/$1/pid" ] || return 0
-	# The link goes first: the kernel closes the sockets of killed processes, and a machine without power tells nobody.
+	# Take the link down first. The kernel closes the sockets of killed processes, whereas a real power loss is
+	# silent.
 	"$self" run "$1" ip link set eth0 down || true
 	kill -KILL "$(<"$group/$1/pid")"
 	await "$1 to stop" test ! -e "$group/$1/pid"
@@ -337,7 +344,7 @@ cmd_destroy() {
 	rm -rf --one-file-system "${group:?}/${1:?}"
 }
 
-declare -F "cmd_${1:-}" >/dev/null || fail "usage:$(sed -n '4,14s/^#//p' "$self")"
+declare -F "cmd_${1:-}" >/dev/null || fail "usage:"$'\n'"$(sed -n 's/^#   /  /p' "$self")"
 if [ "$1" != root ] && [ "$1" != bootstrap ]; then
 	group=$(realpath -m "${MACHINES:?name the directory of the group}")
 	export MACHINES=$group

@@ -1,26 +1,30 @@
 #!/usr/bin/env bash
-# Causes each symptom in docs/disaster-recovery.md on machines with systemd, and recovers with that page's commands. It needs root.
+# Reproduces each symptom in docs/disaster-recovery.md on systemd machines, then recovers using the documented
+# commands. Requires root.
 #
 #   KONTIKI=target/quick/kontiki [KEEP=1] tests/e2e/machines/recovery.sh [SCENARIO...]   all scenarios, or the named ones
 #   KONTIKI=target/quick/kontiki SEED=7 [STEPS=15] tests/e2e/machines/recovery.sh        a random sequence
 #
-# s1 and s2 are servers, n1 is a node, and s3 is both. Each node has a local volume. Every scenario returns the cluster to this shape, so
-# they can run in any order. After each one, all acknowledged Secrets and files must exist, and only one cluster may accept writes.
+# s1 and s2 are servers, n1 is a node, and s3 is both. Each node has a local volume. Every scenario returns
+# the cluster to this shape, so they can run in any order. After each one, all acknowledged Secrets and files
+# must exist, and only one cluster may accept writes.
 . "$(dirname "$0")/common.sh"
 . "$here/scenarios.sh"
 
 servers=(s1 s2 s3) nodes=(n1 s3)
 backup_flags='--backup-location /shared/backups --backup-interval 0'
-# Acknowledged writes. A restore resets the Secrets to those in the last backup, but never the files in volumes.
+# Acknowledged writes. A restore resets the Secrets to those in the last backup, but never the files in
+# volumes.
 secrets=() backed_up_secrets=() files=()
 
-# kubectl on s1 or on $server, against that machine's own API server.
+# Runs kubectl on $server (default: s1) against that machine's own API server.
 k() { "$machine" run "${server:-s1}" kubectl --kubeconfig /etc/kontiki/kubeconfig --server https://127.0.0.1:6443 --request-timeout 20s "$@"; }
 
-# VARIABLE CHOICE...: assigns the first choice, or with SEED a random one. Printing it would need a subshell, which reseeds RANDOM.
+# VARIABLE CHOICE...: assigns the first choice to VARIABLE, or a random choice if SEED is set. Capturing
+# printed output instead would need a subshell, which reseeds RANDOM.
 pick() { printf -v "$1" %s "${@:2 + ${SEED:+RANDOM % ($# - 1) +} 0:1}"; }
 
-# ---- The page
+# ---- Commands from the disaster recovery page
 
 # Prints "SCENARIO" for each heading, and "SCENARIO COMMAND" for each command below it.
 read_page() {
@@ -29,7 +33,8 @@ read_page() {
 		inside { sub(/ +#.*/, ""); print name, $0 }' "$here/../../../docs/disaster-recovery.md"
 }
 
-# MACHINE 'WORDS' [EXAMPLE=VALUE...]: runs the first command that contains WORDS in the current scenario's section, with examples replaced.
+# MACHINE 'WORDS' [EXAMPLE=VALUE...]: runs the first command that contains WORDS in the current scenario's
+# section, with examples replaced.
 page() {
 	local command pair
 	command=$(grep -m1 -- "^$scenario .*$2" <(read_page)) || fail "the section $scenario has no command with \"$2\""
@@ -39,7 +44,7 @@ page() {
 	as_operator "$1" "$command"
 }
 
-# The same for a dry run, which is then repeated for real and must take the steps that it announced.
+# Like `page`, but runs a dry run and then the real command, which must take the announced steps.
 page_as_planned() {
 	local plan outcome steps='jq ".steps[] | del(.note)"'
 	plan=$(page "$@" '--dry-run=--dry-run --json') || fail "the plan is incomplete: $plan"
@@ -49,7 +54,8 @@ page_as_planned() {
 
 # ---- The cluster
 
-# NAME [ADDRESS]: boots a machine with an empty disk, by default in place of the machine with that name.
+# NAME [ADDRESS]: boots a machine with an empty disk, replacing any machine with that name. ADDRESS defaults
+# to the old machine's address.
 new_machine() {
 	local address=${2:-$(address "$1")}
 	[ ! -e "$MACHINES/$1" ] || "$machine" destroy "$1"
@@ -62,7 +68,8 @@ invitation() { echo "--join $(address "$1") --token $(on "$1" "kontiki token cre
 
 # NAME NODE: starts the pod NAME-0, with the claim NAME mounted at /data.
 create_database() {
-	# In a random order, a disk can go missing right after a cluster restore. A backup would then replace the volume.
+	# Disable scheduled backups in random runs. A disk can go missing right after a cluster restore, and the
+	# volume would then be replaced from a backup.
 	local interval=15m
 	[ -z "${SEED:-}" ] || interval=0s
 	k apply --namespace shop --filename - <<-END
@@ -111,7 +118,8 @@ write_data() {
 	files+=("$row")
 }
 
-# SERVER: a write that any machine accepts must be visible through this server. Only `member` is meant to be another cluster.
+# SERVER: checks that a write accepted by any machine is visible through SERVER. Skips the machine `member`,
+# which intentionally runs a separate cluster.
 check_single_cluster() {
 	local name probe
 	for name in $(machines | grep -vx member); do

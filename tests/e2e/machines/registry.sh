@@ -1,5 +1,6 @@
 # Runs on a machine of emulated.sh: docker-registry at ADDRESS:PORT, with TLS, tokens and the image `tools:1`.
-# The token service gives the user `puller` with the password `secret` all that is asked for, and others a token without access.
+# The token service grants all requested scopes to the user `puller` with the password `secret`, and none to
+# other users.
 registry=$1 host=${1%:*}
 mkdir -p /srv/tokens
 cd /srv/tokens

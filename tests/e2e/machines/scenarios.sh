@@ -1,4 +1,5 @@
-# Sourced by recovery.sh. Each section of docs/disaster-recovery.md has a function here that is named after its heading.
+# Sourced by recovery.sh. Each section of docs/disaster-recovery.md has a function here that is named after
+# its heading.
 
 an_object_was_deleted_or_changed_by_mistake() {
 	k delete namespace shop --timeout "${patience}s"
@@ -49,7 +50,7 @@ most_servers_are_lost() {
 	local survivor name
 	pick survivor s2 s1 s3
 	refuses 'has a majority' page "$survivor" '--from-survivor'
-	# A survivor keeps only the writes that have reached it.
+	# The surviving server keeps only the writes that were replicated to it.
 	server=$survivor await "$survivor is current" k get secret "${secrets[-1]}"
 	for name in ${servers[@]/$survivor/}; do "$machine" cut "$name"; done
 	page "$survivor" '--from-survivor'
@@ -58,7 +59,7 @@ most_servers_are_lost() {
 
 all_servers_are_lost() {
 	new_machine spare 192.168.50.40
-	refuses 'still runs' page spare 'restore' LOCATION=/shared/backups
+	refuses 'is still running' page spare 'restore' LOCATION=/shared/backups
 	"$machine" destroy spare
 	replace_servers page s1 'restore' LOCATION=/shared/backups
 }
@@ -103,7 +104,7 @@ a_disk_is_full() {
 	refuses 'trash' page s3 'volume purge' NAME="$volume"
 	delete_database scratch "$volume"
 	await "the volume is in the trash" prints "$volume .*in trash" page s3 'volume list'
-	# The server soon releases its reserve of 384 MiB. That must leave the disk below the node's threshold of 15%.
+	# The server soon releases its 384 MiB reserve. Free space must still stay below the node's 15% threshold.
 	on s3 'mount -o remount,size=3G /var/lib'
 	await "the server reports the full disk" prints '\[-\]store-space' on s3 \
 		'cat /dev/zero >>/var/lib/filler || kubectl --kubeconfig /etc/kontiki/kubeconfig get --raw "/readyz?verbose"'
@@ -111,11 +112,11 @@ a_disk_is_full() {
 	page s3 'volume purge' NAME="$volume"
 	expect "the purged volume" '' on s3 "find /var/lib/kontiki-agent/agent/volumes -name '*$volume*'"
 	on s3 'rm /var/lib/filler; mount -o remount,size=4G /var/lib'
-	# As with a kubelet, the condition outlasts its cause by five minutes.
+	# As with the kubelet, the condition clears five minutes after the disk pressure ends.
 	patience=$((patience + 300)) await "DiskPressure ends" k wait node/s3 --for condition=DiskPressure=false --timeout 0
 }
 
-# The machines share the host's clock, so a preloaded library shifts that of the service.
+# The machines share the host's clock, so a preloaded library shifts the time for the service.
 certificates_appear_expired_after_a_reboot() {
 	local name unit=/etc/systemd/system/kontiki.service.d/clock.conf
 	pick name s1 s2
@@ -136,7 +137,7 @@ an_upgrade_fails() {
 	back_up
 }
 
-# ---- Scenarios without a section
+# ---- Scenarios not covered in docs/disaster-recovery.md
 
 other_scenarios=(back_up rotate_key lose_store revert_disk miss_ca_rotation reset_healthy_server cut_power restore_without_starting)
 
@@ -202,10 +203,11 @@ volume_of() { k get pvc --namespace shop "$1" --output 'jsonpath={.spec.volumeNa
 runs_no_database() { on "$1" '! pgrep -fx "sleep inf"' || fail "$1 runs a database"; }
 reboot_machine() { "$machine" cut "$1" && "$machine" start "$1"; }
 
-# NAME [ADDRESS]: boots a machine whose service never becomes ready, and allows it time to do harm.
+# NAME [ADDRESS]: boots a machine whose service never becomes ready, and waits long enough for any harmful
+# effects to occur.
 start_unready() { MACHINES_BOOT_S=15 "$machine" start "$@"; }
 
-# PATTERN COMMAND...: the command must fail for that reason.
+# PATTERN COMMAND...: asserts that the command fails with an error matching PATTERN.
 refuses() {
 	local output
 	if output=$("${@:2}" 2>&1) || ! grep -E "^kontiki: .*$1" <<<"$output"; then fail "expected a refusal with \"$1\": $output"; fi
@@ -214,14 +216,15 @@ refuses() {
 # NAME VOLUME
 delete_database() { k delete --namespace shop "statefulset/$1" "pvc/$1" "pv/$2" --timeout "${patience}s"; }
 
-# SERVER HEALTHY: boots a server that the cluster has left behind, and resets it.
+# SERVER HEALTHY: boots the stale SERVER and resets it so that it rejoins through HEALTHY.
 rejoin_old_server() {
 	start_unready "$1"
 	check_single_cluster "$2"
 	as_operator "$1" "sudo kontiki reset-server $(invitation "$2" --server)"
 }
 
-# COMMAND...: all servers fail, the command restores the last backup on a new s1, and the others return with their old disks.
+# COMMAND...: powers off all servers, runs COMMAND to restore the last backup on a new s1, and restarts the
+# other servers with their old disks.
 replace_servers() {
 	local name
 	for name in "${servers[@]}"; do "$machine" cut "$name"; done
@@ -231,7 +234,8 @@ replace_servers() {
 	for name in s3 s2; do rejoin_old_server $name s1; done
 }
 
-# SERVER COMMAND...: leaves the server off, with the disk that it had before the command.
+# SERVER COMMAND...: runs COMMAND, then powers off the server and reverts its disk to the state before the
+# command.
 revert_after() {
 	"$machine" cut "$1"
 	"$machine" copy "$1" snapshot

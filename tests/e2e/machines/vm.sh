@@ -1,17 +1,18 @@
 #!/usr/bin/env bash
-# Virtual machines for tests: the root of machine.sh with Debian's kernel, so with cgroup v2, AppArmor, SCTP and WireGuard. qemu emulates them,
-# which needs no KVM and is about ten times slower. They join the LAN of the group in $MACHINES, and end with it.
+# Manages test VMs, which run the root file system from machine.sh on Debian's kernel and therefore support
+# cgroup v2, AppArmor, SCTP and WireGuard. QEMU emulation needs no KVM but is about ten times slower. The VMs
+# join the LAN of the group in $MACHINES and stop when the group stops.
 #
-#   vm.sh image                 makes the cached disk image if it is missing, and prints its path
+#   vm.sh image                 creates the cached disk image if it is missing, and prints its path
 #   vm.sh start NAME [ADDRESS]  boots a machine at 192.168.50.x
 #   vm.sh run NAME COMMAND...   runs a command on it, as root
 #   vm.sh cut NAME              cuts the power: what is only in its page cache is lost. `start` boots the same disk again
 #
-# The host's files are read-only in /host. That file system is slow, so copy what is used often.
+# The host's files are mounted read-only at /host. That mount is slow, so copy frequently used files.
 set -euo pipefail
 self=$(realpath "$0")
 machine=$(dirname "$self")/machine.sh
-# qemu and ssh are taken from this root too, so the host needs neither.
+# This root file system also provides QEMU and ssh, so the host needs neither.
 root=$("$machine" root linux-image-amd64,tiny-initramfs,udev,netbase,apparmor,wireguard-tools,e2fsprogs,dropbear-bin,qemu-system-x86,qemu-utils)
 image=$root.image
 
@@ -20,7 +21,7 @@ fail() {
 	exit 1
 }
 
-# PROGRAM ARGUMENT...: runs a program of the root on the host's files.
+# PROGRAM ARGUMENT...: runs a binary from the cached root on the host's files.
 from_root() {
 	local libraries=$root/usr/lib/x86_64-linux-gnu
 	QEMU_MODULE_DIR=$libraries/qemu exec "$libraries/ld-linux-x86-64.so.2" --library-path "$libraries" "$root/usr/bin/$1" "${@:2}"
@@ -99,9 +100,9 @@ cmd_run() {
 cmd_ssh() { from_root dbclient -q -y -y -i "$root/root/.ssh/key" "root@$1" "$2" 2> >(sed -u "/skipping hostkey check/,+1d" >&2); }
 
 cmd_cut() {
-	# The ID is that in the group's PID namespace.
+	# The PID is relative to the group's PID namespace.
 	"$machine" lan bash -c 'kill -KILL $0; while kill -0 $0 2>/dev/null; do sleep 0.1; done' "$(<"${MACHINES:?}/$1/qemu")"
 }
 
-declare -F "cmd_${1:-}" >/dev/null || fail "usage:$(sed -n '4,8s/^#//p' "$self")"
+declare -F "cmd_${1:-}" >/dev/null || fail "usage:"$'\n'"$(sed -n 's/^#   /  /p' "$self")"
 "cmd_$1" "${@:2}"

@@ -1,11 +1,13 @@
 #!/usr/bin/env bash
-# Moves and recovers the local volume of a busy PostgreSQL, on machines with systemd and with an S3 server. It needs root.
+# Moves and recovers the local volume of a busy PostgreSQL, on machines with systemd and with an S3 server. It
+# needs root.
 #
 #   KONTIKI=target/release/kontiki [DATA_MB=1024] [CHAPTERS="install load move"] [KEEP=1] tests/e2e/machines/volumes.sh
 #
-# s1, s2 and s3 are servers and nodes. The machine `client` is outside the cluster, and sends its requests to s2. Lost data fails the test
-# at once, and a figure above its limit fails it at the end. All disks are in memory, which takes about eight times DATA_MB.
-# KEEP leaves the machines running after a failure. To run further chapters on them, set MACHINES.
+# s1, s2 and s3 are both servers and nodes. The machine `client` is outside the cluster and sends its requests
+# to s2. Data loss fails the test immediately. A measurement above its limit fails the test at the end. All
+# disks are in memory and need about eight times DATA_MB. KEEP leaves the machines running after a failure. To
+# run further chapters on them, set MACHINES.
 . "$(dirname "$0")/common.sh"
 
 chapters=${CHAPTERS-install load benchmark move machine_loss machine_return reboot cluster_loss two_nodes}
@@ -35,13 +37,13 @@ figure() {
 	(($2 <= ${3:-$2})) || missed+=("$1, at load $(cut -d' ' -f1 /proc/loadavg);")
 }
 
-# COMMAND...: prefixes its output with the time, which shows the duration of each step of an operation.
+# COMMAND...: runs the command and timestamps each output line, to show how long each step takes.
 timed() {
 	local line
 	"$@" 2>&1 | while read -r line; do echo "$(date -u +%T.%3N) $line"; done >&2
 }
 
-# NAME: s2 has the address 192.168.50.12, and so on.
+# NAME: starts a machine with an address derived from its name, such as 192.168.50.12 for s2.
 new_machine() {
 	"$machine" start "$1" "192.168.50.1${1#s}"
 	on "$1" "ln -s /host$KONTIKI ~operator/kontiki; ln -s /host$KONTIKI /usr/bin/kontiki"
@@ -50,8 +52,8 @@ new_machine() {
 
 # ---- The database
 
-# Commits 20 transactions a second. Each also updates a random row of the large table, so that every backup must reread its files.
-# /shared/rows gets the ID and the time of each acknowledged one.
+# Commits 20 transactions per second. Each also updates a random row in the large table, so that every backup
+# must reread the table's files. The ID and time of each acknowledged transaction are logged to /shared/rows.
 start_writer() {
 	cat >"$MACHINES/shared/write.sql" <<-END
 		with changed as (update bulk set updates = updates + 1 where id = (select random(1, $((data_mb * 1024)))))
@@ -96,7 +98,8 @@ ready_replicas() {
 # [EXCLUDED_NODE]
 has_all_replicas() { (($(ready_replicas | grep -vc "^${1:-} ") == 3)); }
 
-# NAME CURL_ARGUMENTS: starts five requests a second, and records when each failed one began, and why it failed.
+# NAME CURL_ARGUMENTS: starts five requests a second, and records when each failed one began, and why it
+# failed.
 start_probe() {
 	local request="curl --silent --show-error --fail-with-body --max-time 1 --write-out ' connect=%{time_connect} tls=%{time_appconnect}' $2"
 	await "the $1 responds" on client "$request"
@@ -106,7 +109,7 @@ start_probe() {
 	on client "systemd-run --quiet --unit probe-$1 bash /shared/probe.$1"
 }
 
-# MACHINE LABEL: cuts its power, and measures how long the API and the site take to recover.
+# MACHINE LABEL: cuts the machine's power and measures how long the API and the website take to recover.
 cut_and_measure() {
 	local began probe last token
 	prints "^$1 " ready_replicas >/dev/null || fail "the site has no replica on $1"
@@ -143,7 +146,7 @@ memory_mb() {
 			END { print int(kb / 1024), int(restic / 1024) }'
 }
 
-# COMMAND...: prints its duration in milliseconds, and the peak growth of that memory.
+# COMMAND...: prints the command's duration in milliseconds and the peak growth of `memory_mb`.
 measure() {
 	local base began peak sampler status=0
 	base=$(memory_mb) began=$(now_ms)
@@ -180,7 +183,8 @@ chapter_install() {
 	k create configmap probe
 	k create serviceaccount probe
 	k create rolebinding probe --clusterrole edit --serviceaccount default:probe
-	# The database starts on s3 and later moves to s1. As the founder, s1 is the leader, which makes its loss the worst case.
+	# The database starts on s3 and later moves to s1. As the first server, s1 is the leader, so losing it is the
+	# worst case.
 	k cordon s1 s2
 	sed "s/VOLUME_SIZE/$((1024 + 2 * data_mb))Mi/" "$here/volumes.yaml" | k apply --filename -
 	await "PostgreSQL runs" sql 'select 1'
@@ -203,7 +207,8 @@ chapter_load() {
 	start_writer
 }
 
-# Both tools back up the whole database while it is in use, and restore the same snapshot. PostgreSQL must also start on restic's copy.
+# Both tools back up the whole database while it is in use, and restore the same snapshot. PostgreSQL must
+# also start on restic's copy.
 chapter_benchmark() {
 	local ours stock began time pg_ctl='runuser -u nobody -- /usr/lib/postgresql/*/bin/pg_ctl --silent --pgdata /srv/restored/data/pg'
 	on client "printf volume/$(volume) | openssl dgst -sha256 -hmac \"\$(grep ^AGE-SECRET-KEY /shared/backup.key)\" -r | cut -d' ' -f1 >/shared/password"
@@ -280,7 +285,8 @@ chapter_reboot() {
 	check_database
 }
 
-# The volume moves after the cluster's backup, so the restored cluster must learn its newest backup from the location.
+# The volume moves after the cluster backup, so the restored cluster must discover the newest volume backup
+# from the backup location.
 chapter_cluster_loss() {
 	local name time began
 	book s2 'sudo kontiki backup now'

@@ -20,7 +20,7 @@ spec:
                 initdb --username postgres --auth trust --data-checksums
                 echo 'host all all all trust' >>$PGDATA/pg_hba.conf
               fi
-              postgres -h '*' -k /tmp -c max_wal_size=128MB &
+              postgres -h '*' -k /tmp -c max_wal_size=128MB -c jit=off &
               # The official image's stop signal is also SIGINT.
               trap 'kill -INT $!; wait' TERM
               wait $!

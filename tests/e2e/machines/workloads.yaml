@@ -1,4 +1,4 @@
-# What runs during the life of a cluster (life.sh). The database and the site are on n1, the one machine that is never touched.
+# Workloads for the cluster lifecycle test (life.sh). The database and site run on n1, which is never disrupted.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata: {name: database}
@@ -62,7 +62,8 @@ metadata: {name: site}
 spec:
   defaultBackend: {service: {name: site, port: {number: 80}}}
 ---
-# Runs beside the site, and on a server, from where requests cross the pod network. A client starts to count when everything has answered once.
+# Runs on the site's node and on a server, from which requests cross the pod network. A client starts
+# counting after every target has responded once.
 apiVersion: apps/v1
 kind: DaemonSet
 metadata: {name: client}

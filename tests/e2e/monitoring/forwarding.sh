@@ -1,12 +1,14 @@
 #!/bin/bash
-# Forwards the lines of a pod to a real OTLP collector and a real OpenSearch. Both are restarted meanwhile, the agent is killed, and the pod
-# is deleted while nobody listens. Each receiver must get every line with its labels and owner, and OpenSearch each only once.
+# Forwards a pod's logs to a real OTLP collector and a real OpenSearch. Meanwhile both are restarted, the
+# agent is killed, and the pod is deleted while the receivers are down. Each receiver must get every line with
+# its labels and owner, and OpenSearch exactly once.
 #
 #   tests/e2e/monitoring/forwarding.sh
 #
-# Needs root, kubectl, jq and curl. $ROTEL is the collector (`rotel-agent` of the Python package rotel), $OPENSEARCH is bin/opensearch of an
-# installation that the user nobody can read and that has no security plugin ($JAVA_HOME, if it has no JDK), and $KONTIKI is the binary to
-# test. Takes about three minutes.
+# Needs root, kubectl, jq and curl. $ROTEL is the collector (`rotel-agent` from the Python package rotel).
+# $OPENSEARCH is the path of bin/opensearch. That installation must be readable by the user `nobody` and have
+# no security plugin; set $JAVA_HOME if it has no bundled JDK. $KONTIKI is the binary to test. Takes about
+# three minutes.
 set -euo pipefail
 rotel=${ROTEL:?name the binary rotel-agent}
 opensearch=$(readlink -f "${OPENSEARCH:?name bin/opensearch}")
@@ -59,10 +61,11 @@ start_receivers() {
 	receivers+=($!)
 }
 
-# PID: a process holds its ports and locks until only the zombie of its main thread is left.
+# PID: checks whether a process has fully exited. Its ports and locks are released once only the zombie main
+# thread remains.
 has_exited() { [ ! -e "/proc/$1" ] || [ "$(grep -cE '^(State:\sZ|Threads:\s1$)' "/proc/$1/status")" = 2 ]; }
 
-# Kills the agent, and starts it with the receivers.
+# Kills the agent and restarts it with the receivers configured.
 restart_agent() {
 	local pid
 	pid=$(cat "$agent/pid")
@@ -88,11 +91,11 @@ has() {
 "$kontiki" image build-hello --name "$image" "$work/hello.tar" >/dev/null
 "$kontiki" up --quiet --data-dir "$work/cluster" --isolated --image "$work/hello.tar"
 agent=$(echo "$work"/cluster/agents/*)
-# The address of the machine on the bridge of the cluster.
+# The host's address on the cluster's bridge.
 host=$(jq -r '.servers[0] | ltrimstr("https://") | split(":")[0]' "$agent/config.json")
 mkdir -p "$work/opensearch/logs"
 cp -r "${opensearch%/bin/*}/config" "$work/opensearch/"
-# They would write into the installation.
+# Disable GC logs, which would be written to the installation directory.
 sed -i '/gc\.log/d' "$work/opensearch/config/jvm.options"
 chown -R nobody "$work/opensearch"
 

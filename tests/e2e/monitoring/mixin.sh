@@ -1,11 +1,13 @@
 #!/bin/bash
-# Runs a real Prometheus with the rules of kubernetes-mixin in a cluster of two nodes, installed by `kontiki addon`. Every recording rule
-# must have data, no alert may fire while the cluster is healthy, and the right ones must for a crash loop, a full volume and a dead node.
+# Installs a real Prometheus with `kontiki addon` in a two-node cluster and runs the kubernetes-mixin rules.
+# Every recording rule must have data, and no alert may fire while the cluster is healthy. The expected alerts
+# must fire for a crash loop, a full volume and a dead node.
 #
 #   tests/e2e/monitoring/mixin.sh RULES
 #
-# RULES is kube-prometheus' manifests/kubernetesControlPlane-prometheusRule.yaml. Needs root, kubectl, jq, and static binaries of
-# Prometheus ($PROMETHEUS) and BusyBox ($BUSYBOX). $KONTIKI is the binary to test. Takes about four minutes.
+# RULES is kube-prometheus' manifests/kubernetesControlPlane-prometheusRule.yaml. Needs root, kubectl, jq, and
+# static binaries of Prometheus ($PROMETHEUS) and BusyBox ($BUSYBOX). $KONTIKI is the binary to test. Takes
+# about four minutes.
 set -euo pipefail
 rules=${1:?give the file with the rules of kubernetes-mixin}
 kontiki=${KONTIKI:-kontiki}
@@ -21,9 +23,9 @@ trap finish EXIT
 trap 'exit 1' INT TERM
 
 ask() { kubectl get --raw "/api/v1/namespaces/kube-system/services/kontiki-prometheus:http/proxy/api/v1/$1"; }
-# The values of a label in the answer to a query.
+# QUERY LABEL: prints the distinct values of a label in a query's result.
 values() { ask "query?query=$(jq -rn --arg q "$1" '$q|@uri')" | jq -r ".data.result[].metric.$2" | sort -u; }
-# Waits until a check succeeds and prints nothing. What it prints is what is missing.
+# Waits until a check succeeds with no output. A check prints whatever is still missing.
 await() {
 	local what=$1 end=$((SECONDS + $2)) missing
 	shift 2
@@ -61,7 +63,7 @@ is_ready() { "$kontiki" addon list | grep -q '^prometheus  *ready'; }
 await "Prometheus runs" 90 is_ready
 kubectl uncordon "$victim" >/dev/null
 
-# A pod's specification that runs a script on the node that survives.
+# Prints a pod spec that runs a script on the surviving node.
 pod() {
 	jq -n --arg script "$1" --arg node "$survivor" '{nodeSelector: {"kubernetes.io/hostname": $node}, terminationGracePeriodSeconds: 1, containers: [{
 		name: "main", image: "mixin:1", command: ["/bin/busybox", "sh", "-c", $script],
@@ -87,14 +89,14 @@ kubectl create job --from=cronjob/nightly tonight >/dev/null
 targets_down() { ask targets | jq -r '.data.activeTargets | if length < 17 then "only \(length) targets" else .[] | select(.health != "up") | "\(.scrapeUrl): \(.lastError)" end'; }
 await "all targets are up" 60 targets_down
 
-# Several rules may record one name, so each rule's own query is asked. Left out: the one that joins with the pod of a node exporter, those
-# that count redirects and server errors, and the one for static pods.
+# Several rules may record the same name, so evaluate each rule's own query. Skip the rules that need a node
+# exporter pod, that count redirects and server errors, and that cover static pods.
 recording() {
 	ask rules | jq -r '.data.groups[].rules[] | select(.type == "recording" and .name != "node:node_num_cpu:sum")
 		| select(.name == "code_verb:apiserver_request_total:increase1h" and (.query | test("code=~\"[35]")) | not)
 		| select(.query | contains("owner_kind=\"Node\"") | not) | "\(.name)\(.labels // {} | tojson) \(.query | @uri)"'
 }
-# The rates at which the error budget burns add up server errors, and have no data before the first of them.
+# Error budget burn rates have no data until the first server error.
 recording | grep -v '^apiserver_request:burnrate' >"$work/empty"
 count=$(wc -l <"$work/empty")
 [ "$count" -gt 40 ] || { echo "FAILED: only $count recording rules were loaded"; exit 1; }
@@ -114,7 +116,7 @@ await "no alert fires or is pending on a healthy cluster" 60 values ALERTS alert
 twice() { values 'count by (__name__) (count by (__name__, job) ({job=~"apiserver|kube-scheduler|kube-controller-manager|etcd|kube-state-metrics", __name__!~"up|scrape_.*|rest_client_.*|workqueue_.*|leader_election_.*|.*:.*|ALERTS.*"})) > 1' __name__; }
 await "no series of a server is at two of its endpoints" 1 twice
 charted() { kubectl get --raw "/kontiki/v1/charts/$1?seconds=3600" | jq -e '.source == "prometheus"' >/dev/null; }
-# Points are on multiples of the step, which for an hour is a minute.
+# Data points are aligned to the query step, which is one minute for a one-hour range.
 await "the charts come from Prometheus" 90 charted namespaces/default/deployments/web
 reaches() {
 	local address

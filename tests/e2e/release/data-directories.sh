@@ -49,18 +49,21 @@ create() {
 	k apply --server-side --filename "$fixtures/../objects.yaml"
 	k wait --for condition=Established crd/widgets.example.com
 	"$KONTIKI" backup now --data-dir server
-	# A clean shutdown flushes the objects to RocksDB. The last object is only in the Raft log, which must be replayed.
+	# A clean shutdown flushes the objects to RocksDB. The last object is only in the Raft log, which must be
+	# replayed.
 	stop TERM
 	start
 	await "custom resources are served" k get widgets
 	k create --filename - <<<'{"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": "fixture"}, "data": 7}'
 	contents >expected
 	stop KILL
-	# machine.json binds the directory to this machine, and RocksDB's LOG files describe it. The reserves hold no data.
+	# machine.json binds the directory to this machine, and RocksDB's LOG files describe it. The reserves hold no
+	# data.
 	tar --numeric-owner --exclude machine.json --exclude 'LOG*' --exclude '*-reserve' --exclude socket -czf "$fixture" server expected
 }
 
-# Makes the test independent of the date by extending the CA certificates, with the same keys. The server renews the others.
+# Makes the test independent of the date by extending the CA certificates, with the same keys. The server
+# renews the others.
 renew_authorities() {
 	local ca
 	for ca in server/pki/{ca,store-ca}; do

@@ -1,4 +1,5 @@
-# A log collector as they all are: it follows /var/log/containers, takes pod and namespace from the file's name, and asks the API for the labels.
+# A typical log collector: it tails /var/log/containers, parses the pod and namespace from the file name,
+# and fetches labels from the API.
 {apiVersion: v1, kind: Namespace, metadata: {name: logging}}
 ---
 apiVersion: rbac.authorization.k8s.io/v1

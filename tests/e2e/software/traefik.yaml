@@ -1,4 +1,5 @@
-# Traefik as a second Ingress controller, with the rights that its chart gives it. The image is named without `library/`, as the chart does.
+# Traefik as a second Ingress controller, with the permissions from its Helm chart. As in the chart, the
+# image name omits `library/`.
 {apiVersion: v1, kind: Namespace, metadata: {name: traefik}}
 ---
 {apiVersion: v1, kind: ServiceAccount, metadata: {name: traefik, namespace: traefik}}

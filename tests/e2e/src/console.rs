@@ -1,4 +1,4 @@
-//! What the console's port gives to a browser, and what it refuses to those who want more. The servers run in this process.
+//! Sessions and access control on the console port. The servers run in this process.
 
 use std::{
     sync::Arc,
@@ -19,14 +19,14 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _};
 use serde_json::{Value, json};
 use tokio::{io::AsyncReadExt as _, time::timeout};
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 const PAGES: &[(&str, &[u8])] = &[("index.html", b"<!doctype html>")];
 const SESSION: &str = "/console/v1/session";
 const CODES: &str = "/kontiki/v1/console";
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const TABLE: &str = "/kontiki/v1/table?version=v1&resource=configmaps";
 
-/// Somebody who sends requests to one origin, with the same headers each time.
+/// An HTTP client with a fixed origin and fixed headers.
 #[derive(Clone)]
 struct Sender {
     client: Client,
@@ -34,14 +34,14 @@ struct Sender {
     headers: HeaderMap,
 }
 
-struct Answer {
+struct HttpResponse {
     code: u16,
     headers: HeaderMap,
     json: Value,
 }
 
 impl Sender {
-    /// A user with a certificate, at the port of the API.
+    /// Returns a client for the API port that authenticates with a certificate.
     fn user(server: &ControlPlane, name: &str, groups: &[&str]) -> anyhow::Result<Self> {
         let issued = server.pki().client(name, groups)?;
         let trust = Trust::bundle(server.pki().ca().as_bytes())?;
@@ -53,7 +53,7 @@ impl Sender {
         })
     }
 
-    /// A page of the console of that server that has not signed in.
+    /// Returns a client that acts as the server's console page before sign-in.
     async fn page(server: &ControlPlane) -> anyhow::Result<Self> {
         let user = Self::user(server, "anybody", &[])?;
         let port = until("the console listens", async || {
@@ -77,7 +77,7 @@ impl Sender {
         other
     }
 
-    /// The same session on the page of another server.
+    /// Returns a client that uses this session on another server's console.
     fn on(&self, page: &Self) -> anyhow::Result<Self> {
         Self { origin: page.origin.clone(), ..self.clone() }.with("origin", &page.origin)
     }
@@ -92,45 +92,51 @@ impl Sender {
         let request = Request::builder().method(method).uri(format!("{}{path}", self.origin));
         let mut request = request.header("content-type", "application/json").body(http_client::full(body))?;
         request.headers_mut().extend(self.headers.clone());
-        Ok(timeout(PATIENCE, self.client.request(request)).await??)
+        Ok(timeout(WAIT_TIMEOUT, self.client.request(request)).await??)
     }
 
-    async fn send(&self, method: &str, path: &str, body: Value) -> anyhow::Result<Answer> {
+    async fn send(&self, method: &str, path: &str, body: Value) -> anyhow::Result<HttpResponse> {
         let (head, body) = self.open(method, path, body).await?.into_parts();
-        let body = timeout(PATIENCE, body.collect()).await??.to_bytes();
+        let body = timeout(WAIT_TIMEOUT, body.collect()).await??.to_bytes();
         let json = serde_json::from_slice(&body).unwrap_or_default();
-        Ok(Answer { code: head.status.as_u16(), headers: head.headers, json })
+        Ok(HttpResponse { code: head.status.as_u16(), headers: head.headers, json })
     }
 
-    async fn get(&self, path: &str) -> anyhow::Result<Answer> {
+    async fn get(&self, path: &str) -> anyhow::Result<HttpResponse> {
         self.send("GET", path, Value::Null).await
     }
 
     async fn expect(&self, method: &str, path: &str, code: u16) -> anyhow::Result<()> {
-        let answer = self.send(method, path, Value::Null).await?;
-        ensure!(answer.code == code, "{method} {path}: {} and not {code}: {}", answer.code, answer.json);
+        let response = self.send(method, path, Value::Null).await?;
+        ensure!(
+            response.code == code,
+            "{method} {path}: {} and not {code}: {}",
+            response.code,
+            response.json
+        );
         Ok(())
     }
 
     async fn create(&self, path: &str, object: Value) -> anyhow::Result<Value> {
-        let answer = self.send("POST", path, object).await?;
-        ensure!(answer.code < 300, "POST {path}: {}", answer.json);
-        Ok(answer.json)
+        let response = self.send("POST", path, object).await?;
+        ensure!(response.code < 300, "POST {path}: {}", response.json);
+        Ok(response.json)
     }
 
-    /// Signs this page in as a user, and tries the code a second time.
+    /// Signs in as `user`, and checks that the sign-in code cannot be reused.
     async fn sign_in(&self, user: &Self) -> anyhow::Result<Self> {
         let code = json!({"code": user.create(CODES, Value::Null).await?["code"]});
-        let answer = self.send("POST", SESSION, code.clone()).await?;
-        let token = answer.json["token"].as_str().with_context(|| format!("no session: {}", answer.json))?;
+        let response = self.send("POST", SESSION, code.clone()).await?;
+        let token =
+            response.json["token"].as_str().with_context(|| format!("no session: {}", response.json))?;
         let (cookie, attributes) =
-            answer.headers["set-cookie"].to_str()?.split_once(';').context("a bare cookie")?;
+            response.headers["set-cookie"].to_str()?.split_once(';').context("a bare cookie")?;
         ensure!(["Secure", "HttpOnly", "SameSite=Strict"].iter().all(|one| attributes.contains(one)));
         ensure!(self.send("POST", SESSION, code).await?.code == 401, "a code worked twice");
         self.with("cookie", cookie)?.with("x-kontiki-session", token)
     }
 
-    /// The same session as a WebSocket has it.
+    /// Returns a client that sends this session in a WebSocket handshake.
     fn websocket(&self) -> anyhow::Result<Self> {
         let protocols = format!("watch, session.kontiki.io.{}", self.headers["x-kontiki-session"].to_str()?);
         self.without("x-kontiki-session")
@@ -141,20 +147,21 @@ impl Sender {
             .with("sec-websocket-protocol", &protocols)
     }
 
-    /// The names of the rows of a table or of the results of a search, once all objects were read.
+    /// Returns the names in a table or search result, once no objects are pending.
     async fn names(&self, path: &str) -> anyhow::Result<Vec<String>> {
-        let is_read =
-            |answer: &Answer| answer.code == 200 && answer.json["pending"].as_u64().unwrap_or(0) == 0;
-        let answer = until(path, async || Ok(Some(self.get(path).await?).filter(is_read))).await?.json;
+        let is_read = |response: &HttpResponse| {
+            response.code == 200 && response.json["pending"].as_u64().unwrap_or(0) == 0
+        };
+        let response = until(path, async || Ok(Some(self.get(path).await?).filter(is_read))).await?.json;
         let rows =
-            answer["rows"].as_array().or(answer["items"].as_array()).context("neither rows nor items")?;
+            response["rows"].as_array().or(response["items"].as_array()).context("neither rows nor items")?;
         Ok(rows.iter().filter_map(|row| row["name"].as_str().map(str::to_owned)).collect())
     }
 }
 
 async fn until<T>(what: &str, attempt: impl AsyncFn() -> anyhow::Result<Option<T>>) -> anyhow::Result<T> {
     let begin = Instant::now();
-    while begin.elapsed() < PATIENCE {
+    while begin.elapsed() < WAIT_TIMEOUT {
         if let Some(outcome) = attempt().await? {
             return Ok(outcome);
         }
@@ -189,7 +196,7 @@ async fn grant(admin: &Sender) -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_session_is_its_user_and_nothing_else_opens_the_console() -> anyhow::Result<()> {
+async fn the_console_requires_a_session_and_acts_as_its_user() -> anyhow::Result<()> {
     let server = builder().start().await?;
     let (admin, page) = (Sender::user(&server, "root", &["system:masters"])?, Sender::page(&server).await?);
     let index = page.get("/r/core/pods").await?;
@@ -244,11 +251,11 @@ async fn a_session_is_its_user_and_nothing_else_opens_the_console() -> anyhow::R
     ensure!(stream.status() == 200);
     root.expect("DELETE", SESSION, 200).await?;
     root.expect("GET", MAPS, 401).await?;
-    // Both must end; whether they do so cleanly does not matter.
-    _ = timeout(PATIENCE, socket.read_to_end(&mut Vec::new()))
+    // Both streams must close, cleanly or not.
+    _ = timeout(WAIT_TIMEOUT, socket.read_to_end(&mut Vec::new()))
         .await
         .context("a WebSocket outlived its session")?;
-    _ = timeout(PATIENCE, stream.into_body().collect()).await.context("a watch outlived its session")?;
+    _ = timeout(WAIT_TIMEOUT, stream.into_body().collect()).await.context("a watch outlived its session")?;
     Ok(())
 }
 
@@ -281,7 +288,7 @@ async fn tables_and_the_search_show_only_what_the_user_may_list() -> anyhow::Res
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_session_outlives_the_server_that_made_it() -> anyhow::Result<()> {
+async fn a_session_outlives_the_server_that_created_it() -> anyhow::Result<()> {
     let mut servers = builder().start_cluster(3).await?;
     let other = Sender::page(&servers[1]).await?;
     let admin = Sender::user(&servers[0], "root", &["system:masters"])?;
@@ -295,7 +302,7 @@ async fn a_session_outlives_the_server_that_made_it() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_port_that_is_taken_does_not_stop_the_server_and_is_taken_over() -> anyhow::Result<()> {
+async fn a_port_in_use_does_not_stop_the_server_and_is_bound_later() -> anyhow::Result<()> {
     let taken = std::net::TcpListener::bind("127.0.0.1:0")?;
     let address = taken.local_addr()?;
     let server = builder().configure(|options| options.console_listen = Some(address)).start().await?;
@@ -306,7 +313,8 @@ async fn a_port_that_is_taken_does_not_stop_the_server_and_is_taken_over() -> an
         .map(drop)
 }
 
-/// An OpenID provider that gives an ID token for the code `granted` with the verifier `right`. Answers its URL.
+/// Starts an OpenID provider that issues an ID token for the code `granted` with the verifier `right`.
+/// Returns its URL.
 async fn provider(pki: &Pki, expires: jiff::Timestamp) -> anyhow::Result<String> {
     let shown = pki.server("provider", &[[127, 0, 0, 1].into()], "example")?;
     let tls =
@@ -322,7 +330,7 @@ async fn provider(pki: &Pki, expires: jiff::Timestamp) -> anyhow::Result<String>
     let key = EncodingKey::from_ec_der(key_pair::generate()?.serialized_der());
     let claims = json!({"iss": url, "aud": "console", "sub": "ann", "exp": expires.as_second()});
     let token = json!({"id_token": jsonwebtoken::encode(&Header::new(Algorithm::ES256), &claims, &key)?});
-    // One document is both the discovery and the keys.
+    // One document serves as both the discovery document and the JWKS.
     let about = json!({"issuer": url, "jwks_uri": url, "keys": [Jwk::from_encoding_key(&key, Algorithm::ES256)?],
         "authorization_endpoint": format!("{url}/login"), "token_endpoint": format!("{url}/token")});
     let service = hyper::service::service_fn(move |request: Request<hyper::body::Incoming>| {
@@ -330,12 +338,12 @@ async fn provider(pki: &Pki, expires: jiff::Timestamp) -> anyhow::Result<String>
         async move {
             let form = request.into_body().collect().await?.to_bytes();
             let form = Query::parse(&String::from_utf8_lossy(&form));
-            let answer = match (form.get("code"), form.get("code_verifier")) {
+            let response = match (form.get("code"), form.get("code_verifier")) {
                 (None, _) => about,
                 (Some("granted"), Some("right")) if form.text("redirect_uri").ends_with("/callback") => token,
                 _ => json!({"error": "invalid_grant"}),
             };
-            Ok::<_, hyper::Error>(http::Response::new(Full::new(Bytes::from(answer.to_string()))))
+            Ok::<_, hyper::Error>(http::Response::new(Full::new(Bytes::from(response.to_string()))))
         }
     });
     let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(tls));
@@ -351,7 +359,7 @@ async fn provider(pki: &Pki, expires: jiff::Timestamp) -> anyhow::Result<String>
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_session_by_openid_connect_needs_the_verifier_and_ends_with_its_token() -> anyhow::Result<()> {
+async fn an_oidc_session_needs_the_verifier_and_expires_with_its_token() -> anyhow::Result<()> {
     let (pki, file) = (Pki::create()?, tempfile::NamedTempFile::new()?);
     let expires = jiff::Timestamp::from_second(jiff::Timestamp::now().as_second() + 3600)?;
     let url = provider(&pki, expires).await?;

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fs, net::IpAddr, path::PathBuf, process::Comman
 
 use anyhow::{Context as _, Result, ensure};
 use harness::{
-    Need, PATIENCE, isolate, missing,
+    Need, WAIT_TIMEOUT, isolate, missing,
     process::{Process, binary, free_ports, output, run, signal},
     wait_for,
 };
@@ -72,7 +72,8 @@ fn kill_leader(service: &mut Service, leader: &str, tenant: &str) -> Result<()> 
     service.start(leader, 1)
 }
 
-/// Invariant D2: the first replica must not create a second cluster, whether the others are down, leaderless or healthy.
+/// Invariant D2: the first replica must not create a second cluster, whether the others are down, leaderless
+/// or healthy.
 fn lose_disks(service: &mut Service) -> Result<()> {
     service.running.clear();
     service.wipe("a")?;
@@ -184,7 +185,7 @@ fn servers_join_with_a_token_and_leave() -> Result<()> {
     ensure!(runtime.block_on(admin.remove_member("")).is_err());
     ensure!(runtime.block_on(third.admin()?.leave())? == "s3");
     let running = third.run(CancellationToken::new());
-    let ended = runtime.block_on(async { tokio::time::timeout(PATIENCE, running).await })?;
+    let ended = runtime.block_on(async { tokio::time::timeout(WAIT_TIMEOUT, running).await })?;
     ensure!(matches!(ended, Err(kontiki::Error::Store(store::Error::Removed))), "{ended:?}");
     wait_for_voters(2)
 }

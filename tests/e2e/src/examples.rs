@@ -1,4 +1,4 @@
-//! The examples of embedding do what their comments say. They check that themselves, and fail if it is not so.
+//! Runs the embedding examples, which verify their own behavior.
 
 use std::{
     io::{BufRead as _, BufReader},
@@ -15,8 +15,8 @@ use rustix::process::{Pid, Signal, kill_process};
 
 fn check(name: &str, expect: &str) -> anyhow::Result<()> {
     isolate()?;
-    let said = output(&mut Command::new(binary(&format!("examples/{name}"))?))?;
-    ensure!(said.contains(expect), "{said}");
+    let printed = output(&mut Command::new(binary(&format!("examples/{name}"))?))?;
+    ensure!(printed.contains(expect), "{printed}");
     Ok(())
 }
 
@@ -26,13 +26,13 @@ fn a_store_of_three_members_is_embedded_and_watched() -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_control_plane_is_embedded_and_makes_pods() -> anyhow::Result<()> {
+fn an_embedded_control_plane_creates_pods() -> anyhow::Result<()> {
     check("embedded_control_plane", "one ReplicaSet and three Pods")
 }
 
 #[test]
 fn an_operator_reconciles_its_own_kind() -> anyhow::Result<()> {
-    check("operator", "went with its Greeting")
+    check("operator", "deleted with its Greeting")
 }
 
 #[test]
@@ -47,7 +47,7 @@ fn a_scheduler_plugin_places_pods() -> anyhow::Result<()> {
 
 #[test]
 fn a_plugin_in_python_works_over_grpc() -> anyhow::Result<()> {
-    // Debian's packages are for this Python; another may come first in PATH.
+    // Debian's packages are installed for the system Python, which may not be first in PATH.
     let python = || Command::new("/usr/bin/python3");
     let imports = output(python().args(["-c", "import grpc, google.protobuf"]));
     if imports.is_err() || program("protoc").is_none() {
@@ -55,8 +55,8 @@ fn a_plugin_in_python_works_over_grpc() -> anyhow::Result<()> {
         return Ok(());
     }
     isolate()?;
-    let said = output(python().arg(crate::source("../../examples/python_plugin.py")).arg(kontiki()?))?;
-    ensure!(said.contains("counted 2 keys"), "{said}");
+    let printed = output(python().arg(crate::source("../../examples/python_plugin.py")).arg(kontiki()?))?;
+    ensure!(printed.contains("counted 2 keys"), "{printed}");
     Ok(())
 }
 

@@ -1,4 +1,4 @@
-//! A full disk stops writes with words, not reads, and loses nothing.
+//! On a full disk, writes fail with a clear error, reads still work, and no data is lost.
 
 use std::fs;
 
@@ -8,7 +8,8 @@ use tempfile::TempDir;
 
 use crate::store_faults::space::SmallDisk;
 
-/// The store wants 256 MiB free, and a fresh one needs some dozens. There is no room for a reserve.
+/// Size of the test disk. The store requires 256 MiB of free space and initially uses a few dozen MiB, which
+/// leaves no room for the server's `disk-reserve` file.
 const DISK_MIB: u64 = 512;
 
 /// Starts one server on a disk of this size.
@@ -23,7 +24,7 @@ fn start(size_mib: u64) -> anyhow::Result<(TempDir, SmallDisk, Cluster)> {
 }
 
 #[test]
-fn a_full_disk_refuses_writes_answers_reads_and_recovers() -> anyhow::Result<()> {
+fn a_full_disk_rejects_writes_serves_reads_and_recovers() -> anyhow::Result<()> {
     if missing(&[Need::Root, Need::Kubectl]) {
         return Ok(());
     }

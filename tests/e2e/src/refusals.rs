@@ -1,4 +1,4 @@
-//! What cannot be meant is refused with words a person can act on, and nothing is lost by asking.
+//! Invalid commands and configurations fail with actionable errors and lose no data.
 
 use std::{
     fs,
@@ -10,18 +10,18 @@ use std::{
 use anyhow::{Context, ensure};
 use harness::{Cluster, Need, isolate, kontiki, missing, process::Process, share, wait_for};
 
-/// Runs the program to its end.
-fn ask(arguments: &[&str]) -> anyhow::Result<Output> {
+/// Runs `kontiki` to completion.
+fn execute(arguments: &[&str]) -> anyhow::Result<Output> {
     Ok(Command::new(kontiki()?).args(arguments).env("RUST_LOG", "error").stdin(Stdio::null()).output()?)
 }
 
-/// Runs a command that must fail, and must say each of these words and no panic.
+/// Asserts that a command fails without panicking, and that its stderr contains all of `words`.
 fn refused(arguments: &[&str], words: &[&str]) -> anyhow::Result<()> {
-    let output = ask(arguments)?;
-    let said = String::from_utf8_lossy(&output.stderr);
+    let output = execute(arguments)?;
+    let printed = String::from_utf8_lossy(&output.stderr);
     ensure!(!output.status.success(), "{arguments:?} succeeded");
-    ensure!(words.iter().all(|word| said.contains(word)), "{arguments:?} said {said:?}, not {words:?}");
-    ensure!(!said.contains("panicked"), "{said}");
+    ensure!(words.iter().all(|word| printed.contains(word)), "{arguments:?} said {printed:?}, not {words:?}");
+    ensure!(!printed.contains("panicked"), "{printed}");
     Ok(())
 }
 
@@ -29,11 +29,11 @@ fn text(path: &Path) -> String {
     path.display().to_string()
 }
 
-/// Clusters that have nothing to do with each other.
+/// Two unrelated clusters.
 type Two = (Cluster, Cluster);
 
 #[test]
-fn commands_say_what_they_do_not_understand() -> anyhow::Result<()> {
+fn commands_report_invalid_arguments() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let none = text(&dir.path().join("none"));
     refused(&["up", "--bogus"], &["--bogus", "Usage"])?;
@@ -41,8 +41,8 @@ fn commands_say_what_they_do_not_understand() -> anyhow::Result<()> {
     refused(&["agent"], &["name"])?;
     refused(&["agent", "--join", "192.0.2.1"], &["--token"])?;
     refused(&["server", "--join", "192.0.2.1", "--token", "abc"], &["ID.SECRET.HASH"])?;
-    refused(&["token", "create", "--data-dir", &none], &["holds no keys", &none])?;
-    refused(&["leave", "--data-dir", &none], &["belongs to no server", &none])?;
+    refused(&["token", "create", "--data-dir", &none], &["contains no cluster keys", &none])?;
+    refused(&["leave", "--data-dir", &none], &["not the data directory of a server", &none])?;
     for command in ["status", "down"] {
         refused(&[command, "--data-dir", &none], &["there is no cluster in", &none, "kontiki up"])?;
     }
@@ -52,7 +52,7 @@ fn commands_say_what_they_do_not_understand() -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_taken_port_is_named() -> anyhow::Result<()> {
+fn a_port_in_use_is_reported() -> anyhow::Result<()> {
     isolate()?;
     let dir = tempfile::tempdir()?;
     let taken = TcpListener::bind("127.0.0.1:0")?;
@@ -76,7 +76,7 @@ fn a_data_directory_has_one_process() -> anyhow::Result<()> {
     let mut first = Command::new(kontiki()?);
     first.args(serve);
     let mut first = Process::spawn(first, dir.path().join("log"))?;
-    wait_for("the store is made", || {
+    wait_for("the store is created", || {
         fs::metadata(dir.path().join("a/store/member.json")).context("no store yet").map(drop)
     })?;
     refused(&serve, &["another process uses it"])?;
@@ -85,14 +85,14 @@ fn a_data_directory_has_one_process() -> anyhow::Result<()> {
 }
 
 #[test]
-fn what_belongs_to_another_cluster_or_to_none_is_refused() -> anyhow::Result<()> {
+fn foreign_or_invalid_cluster_data_is_rejected() -> anyhow::Result<()> {
     if missing(&[Need::Kubectl]) {
         return Ok(());
     }
     share(
         &(Cluster::up(1, 0)?, Cluster::up(1, 0)?),
         &[
-            ("a certificate", a_certificate_of_another_cluster_opens_nothing),
+            ("a certificate", a_certificate_of_another_cluster_is_rejected),
             ("a broken description", a_broken_description_of_a_cluster_is_refused_and_kept),
             ("data", the_data_of_another_cluster_is_refused_and_nothing_is_lost),
         ],
@@ -106,7 +106,7 @@ fn a_broken_description_of_a_cluster_is_refused_and_kept((cluster, _): &Two) -> 
     for text in broken {
         fs::write(&file, text)?;
         for command in ["up", "status"] {
-            let refusal = refused(&[command, "--data-dir", &data], &["cluster.json cannot be understood"]);
+            let refusal = refused(&[command, "--data-dir", &data], &["cluster.json cannot be parsed"]);
             let unchanged = fs::read_to_string(&file)? == text;
             if refusal.is_err() || !unchanged {
                 fs::write(&file, &good)?;
@@ -141,14 +141,14 @@ fn the_data_of_another_cluster_is_refused_and_nothing_is_lost((ours, theirs): &T
     Ok(())
 }
 
-fn a_certificate_of_another_cluster_opens_nothing((ours, theirs): &Two) -> anyhow::Result<()> {
+fn a_certificate_of_another_cluster_is_rejected((ours, theirs): &Two) -> anyhow::Result<()> {
     let url = ours.status()?["servers"][0]["urls"]["api"].as_str().context("no URL")?.to_owned();
-    // Even a client that does not mind whom it talks to is not let in.
+    // The server rejects the certificate even if the client skips TLS verification.
     let trusting = ["--server", &url, "--insecure-skip-tls-verify", "get", "namespaces"];
     let careful = ["--server", &url, "get", "namespaces"];
     for arguments in [trusting.as_slice(), careful.as_slice()] {
-        let answer = theirs.kubectl(arguments);
-        ensure!(answer.is_err(), "let in: {answer:?}");
+        let response = theirs.kubectl(arguments);
+        ensure!(response.is_err(), "let in: {response:?}");
     }
     let careful = theirs.kubectl(&careful).expect_err("refused above").to_string();
     ensure!(careful.contains("certificate"), "{careful}");

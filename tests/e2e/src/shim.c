@@ -1,18 +1,19 @@
-/* Preloaded into a member: makes syncing fail, slow, or hang, reads of tables hang, and the clock jump, and kills it, as files say.
+/* An LD_PRELOAD shim that injects disk faults, clock jumps and crashes into a member. Controlled by files:
  *
  * FAULTS_DISK
- *   (empty or absent)  nothing
+ *   (empty or absent)  no fault
  *   eio                every sync fails with EIO
  *   eio once           one sync fails with EIO, and those after it succeed
- *   slow MS            every sync takes so many milliseconds longer
- *   hang               every sync waits until the file says something else
- *   reads hang         every read of a table of the state does; the file beside it that ends with .held has one byte for each
+ *   slow MS            every sync is delayed by MS milliseconds
+ *   hang               every sync blocks until the file changes
+ *   reads hang         every read of a state table blocks and appends one byte to FAULTS_DISK.held
  *
- * FAULTS_DISK.crash, looked at when the process starts
- *   CHANGES            after so many writes, syncs and changes of directories it is killed, and the file is gone; of a write that is the last, half is done
+ * FAULTS_DISK.crash, read at process start
+ *   CHANGES            kills the process and removes the file after this many writes, syncs and directory
+ *                      changes; if the last change is a write, only half of it is written
  *
  * FAULTS_CLOCK
- *   SECONDS            added to the time of day; clocks that measure intervals are left alone
+ *   SECONDS            added to the wall clock; monotonic clocks are unaffected
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -57,7 +58,7 @@ static int disturbed(void) {
     return 0;
 }
 
-/* Changes of the disk that are left. */
+/* Disk changes remaining before the crash. */
 static atomic_long changes_left = LONG_MAX;
 
 static void crash_file(char *path, size_t size) {
@@ -74,7 +75,7 @@ __attribute__((constructor)) static void read_crash(void) {
     close(file);
 }
 
-/* Whether this is the last change. Those of other threads do not happen any more. */
+/* Whether this is the last change before the crash. Later changes by other threads block forever. */
 static int is_last_change(void) {
     if (atomic_load(&changes_left) == LONG_MAX) return 0;
     long before = atomic_fetch_sub(&changes_left, 1);
@@ -94,7 +95,7 @@ static void change(void) {
     if (is_last_change()) crash();
 }
 
-/* What is written to a file: its log and its sockets do not count. */
+/* Only file writes count; log output and sockets do not. */
 static int is_last_write(int file) {
     struct stat kind;
     if (atomic_load(&changes_left) == LONG_MAX || file <= 2 || fstat(file, &kind) || !S_ISREG(kind.st_mode)) return 0;
@@ -179,7 +180,7 @@ ssize_t pread64(int file, void *buffer, size_t size, off64_t offset) {
     return real(file, buffer, size, offset);
 }
 
-/* The file is looked at every 20 ms, not at every call: clocks are read often. */
+/* Clocks are read often, so the file is checked every 20 ms instead of on every call. */
 static long jump(void) {
     static _Atomic long seconds, looked_ms;
     struct timespec now;

@@ -1,9 +1,9 @@
-//! A controller. Every server has it, and it runs on the one that wins its election.
+//! A controller that is registered on every server and runs on the elected leader.
 
 use std::sync::Arc;
 
 use kontiki::{
-    Context, Plugin, PluginError, Rights, async_trait,
+    Context, Permissions, Plugin, PluginError, async_trait,
     client::{Error, driver::After},
     k8s_openapi::api::core::v1::{Container, Pod, PodSpec},
 };
@@ -14,7 +14,7 @@ use crate::backup::{Backup, BackupStatus, DISK};
 
 /// Starts a pod for each Backup.
 pub struct BackupController {
-    /// Gets the context of each term, so that `main` can try what the controller must not do.
+    /// Receives the context of each leadership term, so that `main` can attempt forbidden operations with it.
     pub terms: mpsc::Sender<Context>,
 }
 
@@ -24,12 +24,12 @@ impl Plugin for BackupController {
         "backup"
     }
 
-    /// The plugin gets an identity with these rights and no others.
-    fn rights(&self) -> Rights {
-        Rights::new().read::<Backup>().status::<Backup>().allow(&["create"], "", &["pods"])
+    /// The plugin's identity gets exactly these permissions.
+    fn permissions(&self) -> Permissions {
+        Permissions::new().read::<Backup>().status::<Backup>().allow(&["create"], "", &["pods"])
     }
 
-    /// Called at the start of each term. What it starts ends with the term.
+    /// Called at the start of each leadership term. Its tasks stop when the term ends.
     async fn run(&self, context: Context) -> Result<(), PluginError> {
         context.controller("backup").reconciles(&context.informers.get::<Backup>()).run_fn(reconcile);
         _ = self.terms.try_send(context);
@@ -42,7 +42,7 @@ async fn reconcile(backup: Arc<Backup>, context: Context) -> Result<After, Error
         return Ok(After::Change);
     }
     let client = &context.client;
-    // An earlier pass, or an earlier leader, may have got this far.
+    // An earlier reconcile or an earlier leader may already have created the pod.
     if let Err(error) = client.create(&pod_for(&backup)).await
         && !error.is_already_exists()
     {
@@ -53,7 +53,7 @@ async fn reconcile(backup: Arc<Backup>, context: Context) -> Result<After, Error
     Ok(After::Change)
 }
 
-/// The pod that makes the copy. The Backup owns it, so the garbage collector deletes it with the Backup.
+/// Builds the backup pod. The Backup owns the pod, so deleting the Backup garbage-collects it.
 fn pod_for(backup: &Backup) -> Pod {
     let metadata = ObjectMeta {
         name: backup.metadata.name.clone(),

@@ -1,4 +1,5 @@
-//! An application that embeds Kontiki and makes its own process-wide choices. It reports every check that fails.
+//! An application that embeds Kontiki and configures its own process-wide settings. Reports every failed
+//! check.
 
 mod admission;
 mod backup;
@@ -35,7 +36,7 @@ use crate::{
 
 type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error>>;
 
-/// Each step takes moments. This bound is for an unoptimised build on a busy machine.
+/// Timeout per step, generous enough for an unoptimized build on a busy machine.
 const STEP_MAX: Duration = Duration::from_secs(120);
 
 fn main() -> Result {
@@ -46,7 +47,7 @@ fn main() -> Result {
             Ok(Err(error)) => failed.push(format!("{name}: {error:?}")),
             Err(_) => failed.push(format!("{name}: panicked")),
         };
-    // First, because its child process repeats everything before it.
+    // Run the simulation first, because its child process re-executes all preceding code.
     check("simulation", &simulation::the_controller_survives_one_seed);
     process::record_logs();
     check("failover", &plugins_work_and_fail_over);
@@ -75,8 +76,9 @@ fn main() -> Result {
     if failed.is_empty() { Ok(()) } else { Err(failed.join("; ").into()) }
 }
 
-/// Runs three servers with a kind, a controller, an admission plugin and a scheduler plugin. Then kills the server that leads
-/// the controller, and checks that another takes over and that the former leader can no longer write.
+/// Runs three servers with a CRD, a controller, an admission plugin and a scheduler plugin. Then kills the
+/// server that is the controller's leader, and checks that another server takes over and that the former
+/// leader can no longer write.
 #[tokio::main]
 async fn plugins_work_and_fail_over() -> Result {
     let (sender, mut terms) = mpsc::channel(8);
@@ -93,7 +95,7 @@ async fn plugins_work_and_fail_over() -> Result {
     admission_refuses_a_backup_without_owner(&user).await?;
     the_controller_starts_a_pod(&user, "monday", &first).await?;
     the_scheduler_waits_for_the_disk(&user, "monday").await?;
-    the_controller_has_only_the_rights_it_declared(&first).await?;
+    the_controller_has_only_its_declared_permissions(&first).await?;
 
     cluster.kill(first.instance()).await?;
     println!("killed {}, which led the controller", first.instance());
@@ -140,21 +142,22 @@ async fn the_scheduler_waits_for_the_disk(user: &User, name: &str) -> Result {
     Ok(())
 }
 
-async fn the_controller_has_only_the_rights_it_declared(term: &Context) -> Result {
+async fn the_controller_has_only_its_declared_permissions(term: &Context) -> Result {
     let refusal = term.client.list::<Secret>("default", "").await.expect_err("it did not declare Secrets");
     assert!(refusal.is(Reason::Forbidden), "{refusal:?}");
     println!("the controller may not read Secrets");
     Ok(())
 }
 
-/// A leader that was paused or cut off may still reach a server, and believe that it leads. So this write goes to a running server.
+/// A paused or partitioned leader may still reach a server and believe that it is the leader, so this check
+/// writes to a running server.
 async fn the_old_term_cannot_write(old: &Context, new: &Context) -> Result {
     let mut backup = new.client.get::<Backup>("default", "monday").await?;
     backup.status = Some(BackupStatus { started_by: "somebody else".into() });
     let former_leader = new.client.clone().fenced(old.fence().cloned());
     let refusal = former_leader.update_status(&backup).await.expect_err("its term is over");
     assert!(refusal.is_conflict(), "{refusal:?}");
-    // The same write under the current fence is accepted, so the fence was the reason.
+    // The same write succeeds in the current term, which proves that fencing caused the rejection.
     new.client.update_status(&backup).await?;
     println!("a write under the fence of {} was refused", old.instance());
     Ok(())
@@ -167,7 +170,7 @@ async fn the_pod_goes_with_its_backup(user: &User, name: &str) -> Result {
     Ok(())
 }
 
-/// Somebody who uses the cluster through plain kube-rs.
+/// A cluster user with plain kube-rs clients.
 struct User {
     backups: Api<Backup>,
     pods: Api<Pod>,
@@ -184,7 +187,7 @@ impl User {
     }
 }
 
-/// Calls `check` until it finds something.
+/// Polls `check` until it returns `Some`.
 async fn eventually<T>(what: &str, check: impl AsyncFn() -> Option<T>) -> Result<T> {
     let polling = async {
         loop {

@@ -3,7 +3,8 @@
 use expressions::{Bindings, Budget, Environment, Expression, Type};
 use serde_json::json;
 
-/// An expression that is checked as a bool answers one. Its answer and cost are the same each time, and parentheses change no answer.
+/// Checks that an expression that type-checks as a bool evaluates to a bool, that results and costs are
+/// deterministic, and that adding parentheses does not change the result.
 pub fn run(input: &[u8]) {
     let text = String::from_utf8_lossy(input);
     let object = json!({"name": "web-1", "replicas": 3, "labels": {"a": "b"}, "ports": [80, 443]});
@@ -11,22 +12,22 @@ pub fn run(input: &[u8]) {
     let evaluate = |text: &str| {
         let expression = Expression::compile(text, &environment, &Type::Dyn).ok()?;
         let mut budget = Budget::new(Budget::OBJECT);
-        let answer = expression.evaluate(&Bindings::new().json("object", &object), &mut budget);
-        if let (Type::Bool, Ok(value)) = (expression.answers(), &answer) {
+        let response = expression.evaluate(&Bindings::new().json("object", &object), &mut budget);
+        if let (Type::Bool, Ok(value)) = (expression.result_type(), &response) {
             assert!(value.as_bool().is_some(), "checked as a bool, but answers {value:?}");
         }
-        let answer = answer.and_then(|value| value.to_json());
-        Some((answer, budget.remaining()))
+        let response = response.and_then(|value| value.to_json());
+        Some((response, budget.remaining()))
     };
     let Some(first) = evaluate(&text) else { return };
     assert_eq!(evaluate(&text).as_ref(), Some(&first));
-    // The line break ends a comment. One more level may be too deep.
-    if let Some((answer, _)) = evaluate(&format!("({text}\n)")) {
-        assert_eq!(answer.ok(), first.0.ok());
+    // The newline terminates a trailing comment. The extra nesting may exceed the depth limit.
+    if let Some((response, _)) = evaluate(&format!("({text}\n)")) {
+        assert_eq!(response.ok(), first.0.ok());
     }
 }
 
-/// Each kind of literal and macro, and something of each library.
+/// Seeds that cover each kind of literal and macro, and each library.
 pub fn seeds() -> Vec<Vec<u8>> {
     crate::texts(&[
         "1 + 2 * -3 % 4 < 0x7f ? 9223372036854775807 / 2 : int(1.5e3) - int(7u)",

@@ -1,7 +1,7 @@
-//! Logs of any commands: applying them must not panic, and two machines that apply the same, in other batches, agree
-//! (invariant S5).
+//! Arbitrary command logs. Applying them must not panic, and two state machines must agree regardless of
+//! batching (invariant S5).
 //!
-//! An input is a list of commands, each behind its length as two bytes.
+//! The input is a list of commands, each with a two-byte length prefix.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use store::level::Level;
 use store::machine::{Machine, command::Command};
 use store_client::Revision;
 
-/// Applies commands as one batch from an index on.
+/// Applies commands as one batch, starting at log index `first`.
 pub fn apply(machine: &Machine, commands: &[Bytes], first: u64) -> Result<Vec<Bytes>, StateMachineError> {
     let committed = commands.iter().zip(first..).map(|(command, index)| Committed {
         index: LogIndex(index),
@@ -31,9 +31,9 @@ fn commands(mut bytes: &[u8]) -> Vec<Bytes> {
         };
         bytes = rest;
         let command = Bytes::copy_from_slice(command);
-        // What cannot be decoded stops a member; that it is found is another target's matter.
+        // Skip undecodable commands, which stop a member by design. Another target covers decoding.
         match Command::decode(&command) {
-            // So does a level that this program does not know.
+            // An unknown feature level also stops a member.
             Ok(Command::RaiseLevel(level)) if level > Level::KNOWN => {}
             Ok(_) => commands.push(command),
             Err(_) => {}
@@ -42,28 +42,28 @@ fn commands(mut bytes: &[u8]) -> Vec<Bytes> {
     commands
 }
 
-/// Applies the commands one by one, and all at once.
+/// Applies the commands both individually and as a single batch.
 pub fn run(bytes: &[u8]) {
     let commands = commands(bytes);
     let machine = || Machine::open(Arc::new(MemoryEngine::new())).expect("an empty engine opens");
     let (single, whole) = (machine(), machine());
-    let mut answers = Vec::new();
+    let mut responses = Vec::new();
     for (command, index) in commands.iter().zip(1..) {
         let before = single.revisions();
-        answers.extend(
-            apply(&single, std::slice::from_ref(command), index).expect("every command has an answer"),
+        responses.extend(
+            apply(&single, std::slice::from_ref(command), index).expect("every command has a response"),
         );
         let after = single.revisions();
         assert!(after.current >= before.current && after.current <= before.current + 1, "S1");
     }
-    let together = apply(&whole, &commands, 1).expect("every command has an answer");
-    assert_eq!(answers, together, "S5: the same answers");
+    let together = apply(&whole, &commands, 1).expect("every command has a response");
+    assert_eq!(responses, together, "S5: the same responses");
     assert_eq!(single.revisions(), whole.revisions(), "S5: the same revision");
     let hash = |machine: &Machine| machine.hash(Revision(0)).ok().map(|(hash, _)| hash);
     assert_eq!(hash(&single), hash(&whole), "S5: the same content");
 }
 
-/// Logs that somebody meant.
+/// Returns valid command logs.
 pub fn seeds() -> Vec<Vec<u8>> {
     let commands: Vec<Vec<u8>> = crate::records::commands()
         .into_iter()

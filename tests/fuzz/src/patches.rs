@@ -25,23 +25,23 @@ const PATCHES: &[&str] = &[
         [{"name":"a","args":["y"],"ports":[{"containerPort":53,"protocol":"UDP"}],"resources":{"limits":{"cpu":"0.5"}}}]}}}}"#,
 ];
 
-/// Where RFC 6902 gives a result, ours is the same.
+/// A JSON Patch result matches that of an RFC 6902 reference implementation.
 pub fn json(input: &[u8]) {
     let (mut object, patch) = (deployment(), document(input, JSON_PATCHES));
     let Ok(result) = api::patch::json(&object, &patch) else { return };
     let operations: json_patch::Patch = serde_json::from_value(patch).expect("it was accepted as a patch");
-    // Without the undo after a failure, which can panic when a patch has several operations.
+    // Use the variant without rollback, which can panic when a patch has several operations.
     if json_patch::patch_unsafe(&mut object, &operations).is_ok() {
         assert_eq!(result, object);
     }
 }
 
-/// Each operation.
+/// Seeds that cover each JSON Patch operation.
 pub fn json_seeds() -> Vec<Vec<u8>> {
     crate::texts(JSON_PATCHES)
 }
 
-/// The result is that of the definition in RFC 7396.
+/// A merge patch result matches the definition in RFC 7396.
 pub fn merge(input: &[u8]) {
     let patch = document(input, PATCHES);
     let expected = patch.is_object().then(|| merged(&deployment(), &patch));
@@ -61,7 +61,7 @@ fn merged(target: &Value, patch: &Value) -> Value {
     Value::Object(fields)
 }
 
-/// A field that a patch does not name stays as it is, unless a directive beside it says otherwise.
+/// A strategic merge patch leaves unmentioned fields unchanged, unless a sibling directive applies.
 pub fn strategic(input: &[u8]) {
     let (object, patch) = (deployment(), document(input, PATCHES));
     let Ok(result) = api::patch::strategic::apply(Table::builtin(), ty(), &object, &patch) else { return };
@@ -83,7 +83,8 @@ fn assert_unnamed_fields_stay(object: &Value, patch: &Value, result: &Value) {
     }
 }
 
-/// Force overrides conflicts and changes nothing else, and the `managedFields` of the result can be read again.
+/// Fuzzes server-side apply. Checks that `force` only overrides conflicts and that the resulting
+/// `managedFields` can be parsed.
 pub fn apply(input: &[u8]) {
     let applied = |live: Option<&Value>, configuration: &Value, name: &str, force: bool| {
         let manager = Manager { name, api_version: "apps/v1", subresource: "", time: "2026-01-01T00:00:00Z" };
@@ -91,7 +92,7 @@ pub fn apply(input: &[u8]) {
     };
     let live = applied(None, &deployment(), "owner", false).expect("the Deployment is valid");
     let configuration = document(input, PATCHES);
-    // The API server refuses anything else earlier.
+    // The API server rejects non-objects before this point.
     if !configuration.is_object() {
         return;
     }
@@ -106,7 +107,7 @@ pub fn apply(input: &[u8]) {
     }
 }
 
-/// Each directive of a strategic merge patch, and a configuration to apply.
+/// Seeds that cover each strategic merge directive, and an apply configuration.
 pub fn seeds() -> Vec<Vec<u8>> {
     crate::texts(PATCHES)
 }
@@ -128,22 +129,23 @@ fn deployment() -> Value {
     })
 }
 
-/// The input as JSON. Most mutations of a text are not JSON; each of those stands for a seed with parts of other seeds grafted in.
+/// Parses the input as JSON. Most mutated inputs are invalid JSON. For those, builds a document by randomly
+/// recombining the seed documents, with the input's hash as the random seed.
 fn document(input: &[u8], seeds: &[&str]) -> Value {
     if let Ok(parsed) = api::schema::parse_json(input) {
         return parsed.value;
     }
     let mut hasher = DefaultHasher::new();
     hasher.write(input);
-    let mut chance = StdRng::seed_from_u64(hasher.finish());
-    let seed = |chance: &mut StdRng| -> Value {
-        serde_json::from_str(seeds[chance.random_range(0..seeds.len())]).expect("seeds are JSON")
+    let mut rng = StdRng::seed_from_u64(hasher.finish());
+    let seed = |rng: &mut StdRng| -> Value {
+        serde_json::from_str(seeds[rng.random_range(0..seeds.len())]).expect("seeds are JSON")
     };
-    let mut document = seed(&mut chance);
-    for _ in 0..chance.random_range(1..4_u8) {
-        let mut donor = seed(&mut chance);
-        let graft = part(&mut donor, &mut chance).take();
-        match (part(&mut document, &mut chance), graft) {
+    let mut document = seed(&mut rng);
+    for _ in 0..rng.random_range(1..4_u8) {
+        let mut donor = seed(&mut rng);
+        let graft = part(&mut donor, &mut rng).take();
+        match (part(&mut document, &mut rng), graft) {
             (Value::Object(fields), Value::Object(more)) => fields.extend(more),
             (Value::Array(items), item) => items.push(item),
             (place, other) => *place = other,
@@ -152,16 +154,16 @@ fn document(input: &[u8], seeds: &[&str]) -> Value {
     document
 }
 
-/// The value, or one somewhere below it.
-fn part<'a>(value: &'a mut Value, chance: &mut StdRng) -> &'a mut Value {
+/// Picks the value itself or a random descendant.
+fn part<'a>(value: &'a mut Value, rng: &mut StdRng) -> &'a mut Value {
     let count = value.as_array().map(Vec::len).or(value.as_object().map(|fields| fields.len())).unwrap_or(0);
-    if count == 0 || chance.random_ratio(1, 6) {
+    if count == 0 || rng.random_ratio(1, 6) {
         return value;
     }
-    let at = chance.random_range(0..count);
+    let at = rng.random_range(0..count);
     match value {
-        Value::Array(items) => part(&mut items[at], chance),
-        Value::Object(fields) => part(fields.values_mut().nth(at).expect("it was counted"), chance),
+        Value::Array(items) => part(&mut items[at], rng),
+        Value::Object(fields) => part(fields.values_mut().nth(at).expect("it was counted"), rng),
         scalar => scalar,
     }
 }

@@ -1,14 +1,15 @@
-//! Paths of requests to an Ingress or a Gateway.
+//! Fuzzes Ingress and Gateway request paths.
 
-use routes::path::{normalize, other_readings, unmerged};
+use routes::path::{alternative_interpretations, normalize, unmerged};
 
-/// A normalized path stays as it is, has nothing left to resolve, and is also the normal form of what a backend is sent.
+/// Normalization is idempotent and leaves nothing to resolve, and the path sent to the backend has the same
+/// normal form.
 pub fn run(input: &[u8]) {
     let path = String::from_utf8_lossy(input);
     let Some(normal) = normalize(&path) else { return };
     assert_eq!(normalize(&normal).as_deref(), Some(&*normal));
     assert!(normal.bytes().all(|byte| byte.is_ascii_graphic()), "{normal}");
-    for reading in other_readings(&normal).into_iter().chain([normal.to_string()]) {
+    for reading in alternative_interpretations(&normal).into_iter().chain([normal.to_string()]) {
         assert!(reading.starts_with('/') && !reading.contains("//"), "{reading}");
         assert!(reading.split('/').all(|segment| !matches!(segment, "." | "..")), "{reading}");
     }
@@ -17,7 +18,7 @@ pub fn run(input: &[u8]) {
     }
 }
 
-/// Spellings that have got past other proxies.
+/// Seeds with path encodings that have bypassed other proxies.
 pub fn seeds() -> Vec<Vec<u8>> {
     crate::texts(&[
         "/public/../admin/./x/",

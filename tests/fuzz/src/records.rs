@@ -1,17 +1,17 @@
-//! Records on the disk: the commands in the log, and the tables of the state.
+//! On-disk records: commands in the Raft log, and the state machine's tables.
 
 use bytes::Bytes;
-use store::auth::password::{self, Hashed};
+use store::auth::password::{self, PasswordHash};
 use store::auth::{Caller, Change, Permission, PermissionKind, token};
 use store::machine::{command::Command, response::Response};
-use store::mvcc::layout::{self, Before, Done, LeaseRecord, Logged, Version};
+use store::mvcc::layout::{self, Before, ChangeLogRecord, Done, LeaseRecord, Version};
 use store_client::past::Author;
 use store_client::{
     Compare, KeyRange, KeyValue, LeaseId, Op, OpResult, Order, Range, RangeResult, Revision, Target, Txn,
     TxnResult,
 };
 
-/// A command as it stands in the log, or an answer to one as it crosses the wire.
+/// Decodes the input as a log command and as a command response, and checks that each round-trips.
 pub fn command(bytes: &[u8]) {
     let bytes = Bytes::copy_from_slice(bytes);
     if let Ok(command) = Command::decode(&bytes) {
@@ -24,7 +24,7 @@ pub fn command(bytes: &[u8]) {
     if let Ok((caller, command)) = Command::decode_with_caller(&bytes) {
         let again = command.encode_for(&caller).expect("it was decoded");
         let (same, _) = Command::decode_with_caller(&again).expect("it was encoded");
-        assert_eq!(same, caller, "nobody becomes somebody else on the way");
+        assert_eq!(same, caller, "the caller survives a round trip");
     }
     if let Ok(response) = Response::decode(&bytes) {
         let written = response.encode().expect("it was decoded");
@@ -39,17 +39,17 @@ pub fn command(bytes: &[u8]) {
 pub fn command_seeds() -> Vec<Vec<u8>> {
     let commands = commands().into_iter().map(|command| command.encode());
     let ann = Caller::user("ann", 3);
-    let others = [Caller::Nobody, ann].map(|caller| Command::Txn(txn()).encode_for(&caller));
+    let others = [Caller::Anonymous, ann].map(|caller| Command::Txn(txn()).encode_for(&caller));
     let responses = responses().into_iter().map(|response| response.encode());
     let author = Author { unix_us: 1_700_000_000_000_000, name: "ann".into() };
     let records = commands.chain(others).chain([Command::TxnBy(txn(), author).encode()]).chain(responses);
     records.map(|bytes| bytes.expect("seeds are small").to_vec()).chain([deep()]).collect()
 }
 
-/// Transactions inside of each other, many more than any client may ask for and a stack can hold.
+/// Encodes transactions nested far deeper than clients may send, and than the stack could hold.
 fn deep() -> Vec<u8> {
     const DEPTH: usize = 10_000;
-    // No comparison; one operation, which is a transaction.
+    // Each level encodes zero comparisons and one operation, a nested transaction.
     let level = [0_u8, 1, 3];
     [&b"\x02\0"[..], &level.repeat(DEPTH), &[0; 3], &vec![0; DEPTH]].concat()
 }
@@ -71,14 +71,14 @@ pub fn commands() -> Vec<Command> {
     .collect()
 }
 
-/// Changes of users and roles in an order in which they have an effect.
+/// Returns user and role changes, ordered so that each takes effect.
 fn changes() -> Vec<Change> {
     let text = |text: &str| text.to_owned();
     let permission =
         Permission { kind: PermissionKind::ReadWrite, key: "a".into(), range_end: Bytes::from_static(b"\0") };
     let token = token::id("secret");
     vec![
-        Change::UserAdd { name: text("root"), password: Some(Hashed::of("p", password::steps(4))) },
+        Change::UserAdd { name: text("root"), password: Some(PasswordHash::of("p", password::steps(4))) },
         Change::UserAdd { name: text("ann"), password: None },
         Change::RoleAdd(text("app")),
         Change::RoleGrant { name: text("app"), permission },
@@ -91,7 +91,7 @@ fn changes() -> Vec<Change> {
         Change::RoleRevoke { name: text("app"), key: "a".into(), range_end: Bytes::from_static(b"\0") },
         Change::UserRevoke { name: text("ann"), role: text("app") },
         Change::RoleDelete(text("app")),
-        Change::UserPassword { name: text("ann"), password: Hashed::of("q", password::steps(4)) },
+        Change::UserPassword { name: text("ann"), password: PasswordHash::of("q", password::steps(4)) },
         Change::UserDelete(text("ann")),
         Change::Disable,
     ]
@@ -143,7 +143,7 @@ fn responses() -> Vec<Response> {
     ]
 }
 
-/// Records and keys of the tables in which the state is kept.
+/// Decodes the input as each kind of state record and key.
 pub fn state_record(bytes: &[u8]) {
     if let Ok(version) = Version::decode(bytes) {
         assert_eq!(Version::decode(&version.encode()).expect("we wrote it"), version);
@@ -155,14 +155,14 @@ pub fn state_record(bytes: &[u8]) {
         layout::group_key(group);
     }
     let _revision = layout::log_revision(bytes);
-    if let Ok(logged) = Logged::decode(bytes) {
-        assert_eq!(Logged::decode(&logged.encode()).expect("we wrote it"), logged);
+    if let Ok(logged) = ChangeLogRecord::decode(bytes) {
+        assert_eq!(ChangeLogRecord::decode(&logged.encode()).expect("we wrote it"), logged);
     }
     let _lease = layout::lease_of(bytes);
     layout::attached_key(bytes);
 }
 
-/// One of each.
+/// Seeds that cover each kind of state record.
 pub fn state_record_seeds() -> Vec<Vec<u8>> {
     let version = Version::Written { age: 0, version: 1, lease: 7, value: b"value" };
     let before = Before { ago: 300, value_bytes: 5 };
@@ -172,9 +172,11 @@ pub fn state_record_seeds() -> Vec<Vec<u8>> {
         LeaseRecord { granted_ttl_s: 60, renewed: 1000 }.encode().to_vec(),
         layout::version_key(b"a\0b", 77).to_vec(),
         layout::log_key(5, 1).to_vec(),
-        Logged { done: Done::Written, before: None, key: b"key" }.encode().to_vec(),
-        Logged { done: Done::Deleted, before: Some(before), key: b"key" }.encode().to_vec(),
-        Logged { done: Done::PutThenDeleted(version), before: Some(before), key: b"key" }.encode().to_vec(),
+        ChangeLogRecord { done: Done::Written, before: None, key: b"key" }.encode().to_vec(),
+        ChangeLogRecord { done: Done::Deleted, before: Some(before), key: b"key" }.encode().to_vec(),
+        ChangeLogRecord { done: Done::PutThenDeleted(version), before: Some(before), key: b"key" }
+            .encode()
+            .to_vec(),
         layout::lease_key(-7).to_vec(),
         layout::attachment_key(7, b"key").to_vec(),
     ]

@@ -1,11 +1,11 @@
-//! A member that serves: any bytes as the request of any of its calls, in gRPC and as JSON.
+//! Sends arbitrary bytes to every RPC of a running member, over gRPC and the JSON gateway.
 //!
-//! The first byte of an input picks the call, the second how it is made, and the rest is the request. The member is a real one, alone,
-//! with its state in memory and nobody to connect to. Its clock stands still but when everything waits, so that whoever asks for
-//! a lock that is held, or watches, costs no time.
+//! The first input byte selects the RPC, the second the protocol, and the rest is the request. The member is
+//! a real single-member store with in-memory state and no network. Its clock is paused and auto-advances when
+//! idle, so blocking lock and watch requests take no real time.
 //!
-//! What one input did stays for the next ones, until a new member begins. So an input that fails may need those before it: then run
-//! the same mutations again.
+//! State persists across inputs until the member is replaced. A failure may therefore depend on earlier
+//! inputs; rerun the same mutations to reproduce it.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,21 +20,21 @@ use prost_reflect::{
     SerializeOptions, Value,
 };
 use store::engine::memory::MemoryEngine;
-use store::{Listeners, Options, Seams, Server};
+use store::{Dependencies, Listeners, Options, Server};
 use tonic::codegen::http::{Request, StatusCode, header};
 use tonic::service::Routes;
 use tower::{ServiceExt, service_fn};
 
-/// Inputs for one member.
+/// Number of inputs after which the member is replaced.
 const INPUTS_MAX: u32 = 1000;
-/// How long an answer that streams is listened to, and a call that waits for somebody else; no real time passes.
-const PATIENCE: Duration = Duration::from_secs(30);
-/// Of an answer, in pieces.
+/// Timeout for streaming and blocking calls, in simulated time.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
+/// Maximum number of body frames to read from a response.
 const PIECES_MAX: usize = 100;
-/// How deep messages are filled that contain themselves.
+/// Maximum nesting of recursive messages in seeds.
 const DEPTH_MAX: usize = 3;
 
-/// All calls: those of etcd's protocol, which have a path for JSON, too, and ours, with what members ask each other.
+/// All RPCs: etcd's, with their JSON gateway paths, and Kontiki's, including the peer RPCs.
 static CALLS: LazyLock<Vec<(MethodDescriptor, Option<&'static str>)>> = LazyLock::new(|| {
     let pool = |descriptors| DescriptorPool::decode(descriptors).expect("the build has made them");
     let pools = [pool(proto::etcd::DESCRIPTORS), pool(proto::store::DESCRIPTORS)];
@@ -51,7 +51,7 @@ static CALLS: LazyLock<Vec<(MethodDescriptor, Option<&'static str>)>> = LazyLock
     methods.map(with_path).collect()
 });
 
-/// Whether something panicked, on whatever thread and in whatever task.
+/// Whether any thread or task has panicked.
 static PANICKED: AtomicBool = AtomicBool::new(false);
 static LISTENING: Once = Once::new();
 
@@ -69,30 +69,30 @@ impl Member {
             .start_paused(true)
             .build()
             .expect("a runtime can be built");
-        let scratch = tempfile::tempdir().expect("a directory can be made");
+        let scratch = tempfile::tempdir().expect("the temporary directory is writable");
         let options = Options::single(scratch.path());
-        let seams = Seams {
+        let dependencies = Dependencies {
             engine: Some(Arc::new(MemoryEngine::new())),
             raft: raft::Environment {
                 work: raft::Work::Inline,
-                dial: nobody,
+                dial: refusing_channel,
                 ..raft::Environment::default()
             },
-            ..Seams::default()
+            ..Dependencies::default()
         };
-        let server = runtime.block_on(Server::start_with(options, Listeners::default(), seams));
+        let server = runtime.block_on(Server::start_with(options, Listeners::default(), dependencies));
         Self { runtime, server: server.expect("it starts"), inputs: 0, _scratch: scratch }
     }
 
-    /// Makes a call and listens to the answer for a while.
+    /// Sends a request and reads the response until it completes or times out.
     fn call(&self, request: Request<Full<Bytes>>) -> Option<StatusCode> {
         let is_of_members = request.uri().path().starts_with("/kontiki.store.v1.Members/");
         let routes = if is_of_members { self.server.peer_routes() } else { self.server.client_routes() };
-        self.runtime.block_on(async { tokio::time::timeout(PATIENCE, answer(routes, request)).await.ok() })
+        self.runtime.block_on(async { tokio::time::timeout(WAIT_TIMEOUT, reply(routes, request)).await.ok() })
     }
 }
 
-async fn answer(routes: Routes, request: Request<Full<Bytes>>) -> StatusCode {
+async fn reply(routes: Routes, request: Request<Full<Bytes>>) -> StatusCode {
     let Ok(response) = routes.oneshot(request).await;
     let (status, mut body) = (response.status(), response.into_body());
     for _ in 0..PIECES_MAX {
@@ -103,8 +103,8 @@ async fn answer(routes: Routes, request: Request<Full<Bytes>>) -> StatusCode {
     status
 }
 
-/// Members that clients name do not exist.
-fn nobody(endpoint: tonic::transport::Endpoint) -> tonic::transport::Channel {
+/// Returns a channel that refuses all connections, because members added by fuzzed requests do not exist.
+fn refusing_channel(endpoint: tonic::transport::Endpoint) -> tonic::transport::Channel {
     endpoint.connect_with_connector_lazy(service_fn(|_| async {
         Err::<hyper_util::rt::TokioIo<tokio::io::DuplexStream>, _>(io::Error::from(
             io::ErrorKind::ConnectionRefused,
@@ -112,7 +112,7 @@ fn nobody(endpoint: tonic::transport::Endpoint) -> tonic::transport::Channel {
     }))
 }
 
-/// Any bytes as a request.
+/// Sends the input as a request.
 pub fn run(input: &[u8]) {
     static MEMBER: Mutex<Option<Member>> = Mutex::new(None);
     LISTENING.call_once(|| {
@@ -155,7 +155,7 @@ fn json(path: &str, body: &[u8]) -> Request<Full<Bytes>> {
     Request::post(path).body(Full::from(body.to_vec())).expect("it is a request")
 }
 
-/// Each call in both ways, with something in every field.
+/// Returns a request with every field set for each RPC and protocol.
 pub fn seeds() -> Vec<Vec<u8>> {
     let mut seeds = Vec::new();
     for (number, (method, path)) in (0_u8..).zip(CALLS.iter()) {
@@ -183,12 +183,12 @@ fn filled(kind: &MessageDescriptor, depth: usize) -> DynamicMessage {
     message
 }
 
-/// Something for a field; `None` where it would go too deep.
+/// Returns a sample value for a field, or `None` at the depth limit.
 fn value(field: &FieldDescriptor, depth: usize) -> Option<Value> {
     let one = match field.kind() {
         Kind::Message(_) if depth == 0 => return None,
         Kind::Message(kind) => Value::Message(filled(&kind, depth - 1)),
-        // The last: the first stands for nothing.
+        // Use the last value, because the first is the default.
         Kind::Enum(kind) => Value::EnumNumber(kind.values().last()?.number()),
         Kind::Bytes => Value::Bytes(Bytes::from_static(b"a")),
         Kind::String => Value::String("a".to_owned()),

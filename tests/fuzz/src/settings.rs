@@ -1,9 +1,9 @@
-//! Files that tell a member who it is and what it is to do. The first byte of an input picks the kind.
+//! A member's configuration and identity files. The first input byte selects the file.
 
-/// A file of settings, or of the identity, read as at a start.
+/// Loads the input as a configuration or identity file, as at startup.
 pub fn run(input: &[u8]) {
     let Some((kind, text)) = input.split_first() else { return };
-    let scratch = tempfile::tempdir().expect("a directory can be made");
+    let scratch = tempfile::tempdir().expect("the temporary directory is writable");
     let write = |name: &str| {
         let path = scratch.path().join(name);
         std::fs::write(&path, text).expect("there is space");
@@ -18,7 +18,7 @@ pub fn run(input: &[u8]) {
     runtime.block_on(store::fuzzing::identity(scratch.path()));
 }
 
-/// One of each.
+/// Returns a valid file of each kind.
 pub fn seeds() -> Vec<Vec<u8>> {
     let flags = "\
 name: a

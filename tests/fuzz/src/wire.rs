@@ -1,4 +1,4 @@
-//! What crosses the network: requests of clients and the tokens they show. The first byte of an input picks the kind.
+//! Network input: client requests and auth tokens. The first input byte selects the kind.
 
 use std::sync::LazyLock;
 
@@ -52,23 +52,23 @@ pub fn client_request_seeds() -> Vec<Vec<u8>> {
     (0_u8..).zip(kinds).map(|(kind, request)| [&[kind][..], &request].concat()).collect()
 }
 
-/// Whose signed tokens are good.
+/// Signs and verifies the JWTs of the token target.
 static SIGNER: LazyLock<Signer> = LazyLock::new(|| {
     let secret = Some("secret".to_owned());
     let settings = Settings { method: "HS256".to_owned(), public_pem: None, private_pem: secret, ttl_s: 60 };
     Signer::new(&settings).expect("a secret signs")
 });
 
-/// A token of either kind, as a client shows it.
+/// Parses the input as a simple token and as a JWT.
 pub fn token(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
     let _known_by = token::parse(text);
-    if let Some(who) = SIGNER.recognize(text, 0) {
-        assert_eq!(who, ("ann".to_owned(), 7), "nobody becomes somebody else without the key");
+    if let Some(who) = SIGNER.verify(text, 0) {
+        assert_eq!(who, ("ann".to_owned(), 7), "a token cannot be forged without the key");
     }
 }
 
-/// One of each.
+/// Returns a valid token of each kind.
 pub fn token_seeds() -> Vec<Vec<u8>> {
     let signed = SIGNER.sign("ann", 7, 0).expect("it has the secret");
     [token::text("abcdefghijklmnop", 42), signed].map(String::into_bytes).into()
@@ -79,7 +79,7 @@ pub fn certificate_seeds() -> Vec<Vec<u8>> {
     vec![include_bytes!("certificates/ann.der").into(), include_bytes!("certificates/nobody.der").into()]
 }
 
-/// Lists of the incarnations that a peer has met.
+/// Returns lists of the member incarnations that a peer has seen.
 pub fn acquaintances_seeds() -> Vec<Vec<u8>> {
     vec![b"2 2b,3 ffffffffffffffff,a5 0".to_vec(), Vec::new()]
 }

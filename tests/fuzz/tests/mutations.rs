@@ -1,4 +1,5 @@
-//! Each target takes its seeds, the corpus, and mutations of both; the same each time, and others in a long run.
+//! Runs each target on its seeds, its corpus and mutations of both. The mutations are fixed, except in soak
+//! runs.
 
 #![expect(clippy::unwrap_used, reason = "a test may panic")]
 
@@ -8,8 +9,8 @@ use fuzz_tests::TARGETS;
 
 fn corpus(name: &str) -> Vec<Vec<u8>> {
     let here = std::env::var_os("CARGO_MANIFEST_DIR").unwrap();
-    let folder = Path::new(&here).join("corpus").join(name);
-    let Ok(files) = std::fs::read_dir(folder) else { return Vec::new() };
+    let directory = Path::new(&here).join("corpus").join(name);
+    let Ok(files) = std::fs::read_dir(directory) else { return Vec::new() };
     let mut paths: Vec<_> = files.map(|file| file.unwrap().path()).collect();
     paths.sort();
     paths.iter().map(|path| std::fs::read(path).unwrap()).collect()

@@ -21,7 +21,7 @@ use crate::{
 pub struct Cluster {
     kontiki: PathBuf,
     dir: tempfile::TempDir,
-    /// Whether the end of each log is printed on drop. Test runners show that only for a test that failed.
+    /// Whether to print the tail of each log on drop. Test runners show this output only for failed tests.
     pub shows_logs: bool,
 }
 
@@ -43,7 +43,7 @@ impl Cluster {
         Self::up_with(servers, agents, &[])
     }
 
-    /// The same with more flags of `kontiki up`.
+    /// Like [`Self::up`], with additional flags for `kontiki up`.
     pub fn up_with(servers: u16, agents: u16, flags: &[&str]) -> anyhow::Result<Self> {
         isolate()?;
         let cluster = Self::new(&kontiki()?, &std::env::temp_dir())?;
@@ -69,7 +69,7 @@ impl Cluster {
         output(&mut up).map(drop)
     }
 
-    /// Starts the processes that do not run.
+    /// Restarts any stopped processes.
     pub fn again(&self) -> anyhow::Result<()> {
         output(&mut self.command(&["up"])).map(drop)
     }
@@ -135,12 +135,12 @@ impl Cluster {
         Ok(serde_json::from_slice(&bytes)?)
     }
 
-    /// Runs kubectl against whichever server answers; the output, or an error with what it complained about.
+    /// Runs kubectl against any available server. Returns its stdout, or an error with its stderr.
     pub fn kubectl(&self, arguments: &[&str]) -> anyhow::Result<String> {
         self.kubectl_at("kontiki", arguments, None)
     }
 
-    /// Like [`Self::kubectl`], for a command line whose words contain no spaces.
+    /// Like [`Self::kubectl`], but splits `line` into arguments at spaces.
     pub fn kubectl_line(&self, line: &str) -> anyhow::Result<String> {
         self.kubectl(&line.split(' ').collect::<Vec<_>>())
     }
@@ -155,7 +155,7 @@ impl Cluster {
         self.kubectl_at("kontiki", arguments, Some(input))
     }
 
-    /// Runs kubectl against one server, by the name of its context.
+    /// Runs kubectl against the server selected by the kubeconfig `context`.
     pub fn kubectl_at(
         &self,
         context: &str,
@@ -184,12 +184,12 @@ impl Cluster {
         Ok(serde_json::from_str(&self.kubectl(&all)?)?)
     }
 
-    /// Kills a process of the cluster, by its name in `kontiki status`, and waits until it can be started again.
+    /// Kills the process that `kontiki status` lists as `name`, and waits until it can be restarted.
     pub fn kill(&self, name: &str) -> anyhow::Result<()> {
         kill(&[self.pid(name)?])
     }
 
-    /// Stops processes of the cluster, by their names in `kontiki status`, until the result is dropped.
+    /// Pauses processes, named as in `kontiki status`, until the returned guard is dropped.
     pub fn freeze(&self, names: &[&str]) -> anyhow::Result<Frozen> {
         Frozen::new(names.iter().map(|name| self.pid(name)).collect::<anyhow::Result<_>>()?)
     }
@@ -200,16 +200,16 @@ impl Cluster {
             ["servers", "agents"].iter().flat_map(|kind| status[kind].as_array().into_iter().flatten());
         let mut found = both.filter(|process| process["name"] == name);
         let pid = found.next().and_then(|process| process["pid"].as_u64()?.try_into().ok());
-        pid.with_context(|| format!("{name} does not run: {status}"))
+        pid.with_context(|| format!("{name} is not running: {status}"))
     }
 
-    /// Name of the server that leads the store.
+    /// Returns the name of the server that is the Raft leader.
     pub fn leader(&self) -> anyhow::Result<String> {
         let status = self.status()?;
         let mut servers = status["servers"].as_array().into_iter().flatten();
         let leader =
             servers.find(|server| server["leader"] == true).and_then(|server| server["name"].as_str());
-        leader.map(str::to_owned).with_context(|| format!("nobody leads: {status}"))
+        leader.map(str::to_owned).with_context(|| format!("no leader: {status}"))
     }
 }
 
@@ -224,14 +224,14 @@ impl Drop for Cluster {
         if self.data_dir().join("cluster.json").exists()
             && let Err(error) = self.down()
         {
-            // Volumes may still be mounted in it.
+            // Keep the directory, because volumes may still be mounted in it.
             self.keep_dir(true);
             eprintln!("taking the cluster down: {error:#}");
         }
     }
 }
 
-/// Processes that are stopped until this is dropped.
+/// A guard that resumes paused processes on drop.
 pub struct Frozen(Vec<u32>);
 
 impl Frozen {
@@ -256,7 +256,8 @@ pub fn kubectl(dir: &Path, home: &Path) -> anyhow::Result<Command> {
     Ok(command)
 }
 
-/// Builds the example image `docker.io/library/kontiki-hello:VERSION`, and returns the path of its archive in `dir`.
+/// Builds the example image `docker.io/library/kontiki-hello:VERSION`, and returns the path of its archive in
+/// `dir`.
 pub fn build_hello(kontiki: &Path, dir: &Path, version: u8) -> anyhow::Result<PathBuf> {
     fs::create_dir_all(dir)?;
     let archive = dir.join(format!("hello-{version}.tar"));

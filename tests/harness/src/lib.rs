@@ -8,7 +8,8 @@
 //! | load a store and check its history | [`store_load`], [`check`] |
 //! | load a cluster and check its invariants | [`workloads`] |
 //!
-//! A test that needs root or a tool asks [`missing`] first. Tests wait for conditions, with a deadline: see [`wait_for`].
+//! A test that needs root or a tool calls [`missing`] first. Tests poll for conditions with a deadline; see
+//! [`wait_for`].
 
 pub mod check;
 mod cluster;
@@ -26,5 +27,5 @@ pub use self::{
     needs::{Need, is_root, missing, peer},
     network::{Bridge, isolate},
     process::kontiki,
-    steps::{PATIENCE, Shared, share, wait_for},
+    steps::{Shared, WAIT_TIMEOUT, share, wait_for},
 };

@@ -1,18 +1,19 @@
-//! The steps of a test: waiting for a condition, and sharing a cluster.
+//! Test helpers for waiting on a condition and sharing a cluster.
 
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 
-/// Longest that anything in a test may take to become true.
-pub const PATIENCE: Duration = Duration::from_secs(120);
-/// The longest pause between two checks. Most checks start kubectl, which takes CPU time from concurrent tests.
+/// Timeout for any awaited condition in a test.
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
+/// The longest pause between two checks. Most checks start kubectl, which takes CPU time from concurrent
+/// tests.
 const POLL_MAX: Duration = Duration::from_millis(500);
 
-/// A test of something that others test, too, with its name.
+/// A named subtest that runs on a shared fixture.
 pub type Shared<'a, T> = (&'a str, fn(&T) -> anyhow::Result<()>);
 
-/// Runs tests that do not disturb each other on the same cluster or clusters, all of them, and says which failed.
+/// Runs independent subtests on a shared fixture. Continues after failures and reports them all.
 pub fn share<T>(on: &T, tests: &[Shared<'_, T>]) -> anyhow::Result<()> {
     let mut failed = Vec::new();
     for (name, test) in tests {
@@ -26,15 +27,15 @@ pub fn share<T>(on: &T, tests: &[Shared<'_, T>]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Waits until `check` gives a value; the error of its last try if it never does.
+/// Polls `check` until it succeeds. On timeout, returns its last error.
 pub fn wait_for<T>(what: &str, mut check: impl FnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     let mut pause = POLL_MAX / 8;
     loop {
         match check() {
             Ok(value) => return Ok(value),
             Err(error) if Instant::now() > deadline => {
-                return Err(error.context(format!("gave up after {PATIENCE:?} waiting until {what}")));
+                return Err(error.context(format!("timed out after {WAIT_TIMEOUT:?} waiting until {what}")));
             }
             Err(_) => std::thread::sleep(pause),
         }

@@ -1,4 +1,5 @@
-//! The command line of both simulations. Seeds run in worker processes, so that a seed means the same whatever ran before it.
+//! The command line of both simulations. Seeds run in worker processes, so a seed's result does not depend on
+//! earlier seeds.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -19,14 +20,14 @@ pub struct Report {
     pub seed: u64,
     /// A hash of all events, with their times.
     pub digest: u64,
-    /// What really happened.
+    /// Counters of the events that occurred.
     pub coverage: Coverage,
     /// The violated invariant, if any.
     pub failure: Option<Failure>,
 }
 
 impl Report {
-    /// The report of a seed that could not be run to its end.
+    /// Creates the report of a seed that did not run to completion.
     pub fn failed(seed: u64, failure: Failure) -> Self {
         Self { seed, digest: 0, coverage: Coverage::default(), failure: Some(failure) }
     }
@@ -35,22 +36,23 @@ impl Report {
 /// Simulates clusters, each with its own faults, and checks the invariants.
 #[derive(clap::Parser)]
 pub struct Arguments {
-    /// How many seeds.
+    /// Number of seeds to run.
     #[arg(long, default_value_t = 128)]
     seeds: u64,
-    /// The first of them.
+    /// The first seed.
     #[arg(long, default_value_t = 0)]
     seed: u64,
-    /// Run only the first seed, and print all that happens. RUST_LOG chooses what the hosts log.
+    /// Run only the first seed and print every event. RUST_LOG controls the hosts' logs.
     #[arg(long)]
     loud: bool,
-    /// Seeds that run at the same time.
+    /// Number of parallel worker processes.
     #[arg(long, default_value_t = 2)]
     jobs: usize,
-    /// Switch a known bug on (such as M4 or K4), and stop at the first seed that fails with it and passes without.
+    /// Enable a known bug (such as M4 or K4), and stop at the first seed that fails with it and passes
+    /// without it.
     #[arg(long)]
     bug: Option<String>,
-    /// Switch each known bug on in turn, and list the seeds that find it.
+    /// Enable each known bug in turn, and list the seeds that detect it.
     #[arg(long)]
     census: bool,
     /// Run seeds of one batch in this process, and print their reports as lines of JSON.
@@ -63,20 +65,20 @@ pub type Work<'a, B> = &'a (dyn Fn(Range<u64>, Option<B>) -> anyhow::Result<()> 
 
 /// A simulation whose known bugs are of type `B`.
 pub struct Simulation<'a, B: 'static> {
-    /// The command that runs it, for the hint on how to replay a seed.
+    /// The command that runs this simulation, shown in replay hints.
     pub command: &'static str,
-    /// Further flags, which workers and replays need too.
+    /// Additional flags to pass to workers and replays.
     pub flags: &'a [String],
     /// All known bugs.
     pub bugs: &'static [B],
     /// How many consecutive seeds share a worker process.
     pub batch_seeds: u64,
-    /// What a worker process does.
+    /// The entry point of a worker process.
     pub work: Work<'a, B>,
 }
 
 impl<B: Copy + Debug + Sync> Simulation<'_, B> {
-    /// Does what the arguments ask for. `replay` runs one seed in this process and prints what happens.
+    /// Runs the mode that `arguments` select. `replay` runs one seed in this process with verbose output.
     pub fn run(
         &self,
         arguments: Arguments,
@@ -152,7 +154,7 @@ impl<B: Copy + Debug + Sync> Simulation<'_, B> {
         Ok(())
     }
 
-    /// Runs seeds in `jobs` workers, and hands each report to `take`, until that returns false.
+    /// Runs seeds in `jobs` workers, and passes each report to `take` until it returns `false`.
     fn each(
         &self,
         seeds: Range<u64>,
@@ -169,8 +171,8 @@ impl<B: Copy + Debug + Sync> Simulation<'_, B> {
         };
         let work = || -> anyhow::Result<()> {
             while let Some(batch) = next() {
-                let goes_on = in_worker(batch, bug, self.flags, |report| (take.lock())(report))?;
-                is_done.fetch_or(!goes_on, Ordering::Relaxed);
+                let should_continue = in_worker(batch, bug, self.flags, |report| (take.lock())(report))?;
+                is_done.fetch_or(!should_continue, Ordering::Relaxed);
             }
             Ok(())
         };
@@ -183,14 +185,14 @@ impl<B: Copy + Debug + Sync> Simulation<'_, B> {
     }
 }
 
-/// Says whether `take` wants more.
+/// Runs seeds in one worker process. Returns `false` if `take` stopped the run.
 fn in_worker(
     seeds: Range<u64>,
     bug: Option<impl Debug>,
     flags: &[String],
     mut take: impl FnMut(Report) -> bool,
 ) -> anyhow::Result<bool> {
-    let mut command = Command::new(std::env::current_exe().context("finding this program")?);
+    let mut command = Command::new(std::env::current_exe().context("locating the current executable")?);
     command.args([
         "--worker",
         &format!("--seed={}", seeds.start),
@@ -199,15 +201,15 @@ fn in_worker(
     command.args(flags).args(bug.map(|bug| format!("--bug={bug:?}")));
     let mut worker = command.stdout(Stdio::piped()).spawn().context("starting a worker")?;
     let lines = BufReader::new(worker.stdout.take().context("the output of a worker")?).lines();
-    let mut goes_on = true;
-    // Once the pipe is closed, the worker ends at its next report.
+    let mut should_continue = true;
+    // Once the pipe is closed, the worker exits at its next report.
     for line in lines {
-        goes_on = take(serde_json::from_str(&line?).context("reading a report")?);
-        if !goes_on {
+        should_continue = take(serde_json::from_str(&line?).context("reading a report")?);
+        if !should_continue {
             break;
         }
     }
     let status = worker.wait()?;
-    ensure!(status.success() || !goes_on, "the worker for the seeds {seeds:?} failed: {status}");
-    Ok(goes_on)
+    ensure!(status.success() || !should_continue, "the worker for the seeds {seeds:?} failed: {status}");
+    Ok(should_continue)
 }

@@ -1,8 +1,8 @@
-//! Tests that read the tree itself: direction of dependencies, words, limits.
+//! Checks on the source tree: dependency direction, naming and limits.
 //!
-//! The compiler forbids an edge only where a manifest does not have it, so what a manifest may have is written here
-//! as a table, and so is which module may name a library that is to be replaceable. A change of either table is a
-//! change of the design.
+//! The compiler accepts any dependency that a manifest declares, so tables here list the allowed
+//! dependencies, and the modules that may use each replaceable library. Changing either table is a design
+//! change.
 
 use std::path::{Path, PathBuf};
 
@@ -12,8 +12,8 @@ use tokens::{Token, begins};
 
 pub mod tokens;
 
-/// The workspace's root. As cargo says when it runs us: what it said when it built us may have been another clone that
-/// shares the target directory.
+/// Returns the workspace root. It is resolved at run time, because the tests may have been built in another
+/// clone that shares the target directory.
 pub fn root() -> PathBuf {
     let manifest =
         std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());
@@ -24,20 +24,20 @@ pub fn root() -> PathBuf {
 pub struct Package {
     /// Name without the prefix `kontiki-`.
     pub name: String,
-    /// Folder of its manifest, relative to the root.
-    pub folder: String,
-    /// Names of what it depends on, as the manifest spells them: (name, section).
+    /// The manifest's directory, relative to the workspace root.
+    pub directory: String,
+    /// Each dependency's name, as spelled in the manifest, and its section.
     pub dependencies: Vec<(String, Section)>,
 }
 
 /// Which table of a manifest a dependency is in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Section {
-    /// What the package is built from.
+    /// `[dependencies]`.
     Normal,
-    /// What its build script uses.
+    /// `[build-dependencies]`.
     Build,
-    /// What its tests use.
+    /// `[dev-dependencies]`.
     Dev,
 }
 
@@ -51,20 +51,20 @@ pub fn packages() -> anyhow::Result<Vec<Package>> {
         match member.strip_suffix("/*") {
             Some(parent) => {
                 for entry in std::fs::read_dir(root.join(parent))? {
-                    let folder = format!("{parent}/{}", entry?.file_name().to_string_lossy());
-                    packages.push(package(&root, &folder)?);
+                    let directory = format!("{parent}/{}", entry?.file_name().to_string_lossy());
+                    packages.push(package(&root, &directory)?);
                 }
             }
             None => packages.push(package(&root, member)?),
         }
     }
-    packages.sort_by(|a, b| a.folder.cmp(&b.folder));
+    packages.sort_by(|a, b| a.directory.cmp(&b.directory));
     Ok(packages)
 }
 
-fn package(root: &Path, folder: &str) -> anyhow::Result<Package> {
-    let manifest = read_toml(&root.join(folder).join("Cargo.toml"))?;
-    let name = manifest["package"]["name"].as_str().with_context(|| format!("{folder} has a name"))?;
+fn package(root: &Path, directory: &str) -> anyhow::Result<Package> {
+    let manifest = read_toml(&root.join(directory).join("Cargo.toml"))?;
+    let name = manifest["package"]["name"].as_str().with_context(|| format!("{directory} has a name"))?;
     let sections = [
         ("dependencies", Section::Normal),
         ("build-dependencies", Section::Build),
@@ -79,7 +79,7 @@ fn package(root: &Path, folder: &str) -> anyhow::Result<Package> {
         }
     }
     let name = name.strip_prefix("kontiki-").unwrap_or(name).to_owned();
-    Ok(Package { name, folder: folder.to_owned(), dependencies })
+    Ok(Package { name, directory: directory.to_owned(), dependencies })
 }
 
 /// Reads a manifest.
@@ -90,25 +90,25 @@ pub fn read_toml(path: &Path) -> anyhow::Result<toml::Value> {
 
 /// One Rust file.
 pub struct Source {
-    /// Relative to the root, with `/`.
+    /// The `/`-separated path, relative to the workspace root.
     pub path: String,
-    /// Its text.
+    /// The file's contents.
     pub text: String,
 }
 
 impl Source {
-    /// Lines with their numbers, without those that are comments.
+    /// Returns the non-comment lines with their line numbers.
     pub fn code(&self) -> impl Iterator<Item = (usize, &str)> {
         let lines = self.text.lines().enumerate().map(|(at, line)| (at + 1, line.trim()));
         lines.filter(|(_, line)| !line.starts_with("//"))
     }
 
-    /// Its tokens without what is built for tests only, and where the modules of such tests are that have files of
-    /// their own: `store/src/engine/suite` for `#[cfg(test)] mod suite;` in `store/src/engine/mod.rs`.
+    /// Returns the tokens outside `#[cfg(test)]` items, and the paths of out-of-line test modules. For
+    /// example, `#[cfg(test)] mod suite;` in `store/src/engine/mod.rs` yields `store/src/engine/suite`.
     pub fn tokens(&self) -> (Vec<Token<'_>>, Vec<String>) {
         const TEST: [&str; 7] = ["#", "[", "cfg", "(", "test", ")", "]"];
-        let folder = match self.path.rsplit_once('/') {
-            Some((folder, "mod.rs" | "lib.rs" | "main.rs")) => folder,
+        let directory = match self.path.rsplit_once('/') {
+            Some((directory, "mod.rs" | "lib.rs" | "main.rs")) => directory,
             _ => self.path.trim_end_matches(".rs"),
         };
         let all = tokens::tokens(&self.text);
@@ -124,7 +124,7 @@ impl Source {
             if let [.., keyword, name, end] = item
                 && (keyword.text, end.text) == ("mod", ";")
             {
-                test_modules.push(format!("{folder}/{}", name.text));
+                test_modules.push(format!("{directory}/{}", name.text));
             }
             rest = after;
         }
@@ -138,7 +138,7 @@ pub fn sources() -> anyhow::Result<Vec<Source>> {
     let mut sources = Vec::new();
     for package in packages()? {
         for part in ["src", "tests", "benches", "build.rs"] {
-            collect(&root, &root.join(&package.folder).join(part), &mut sources)?;
+            collect(&root, &root.join(&package.directory).join(part), &mut sources)?;
         }
     }
     anyhow::ensure!(!sources.is_empty(), "no sources found below {}", root.display());

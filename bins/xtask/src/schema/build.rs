@@ -1,4 +1,5 @@
-//! Definitions to lines. The format is documented where it is read: `control-plane/api/src/schema/load.rs`.
+//! Converts OpenAPI definitions to the schema table. `control-plane/api/src/schema/load.rs` documents the
+//! format.
 
 use std::collections::HashMap;
 use std::fmt::Write as _;
@@ -11,15 +12,15 @@ use super::defaults::Defaults;
 use super::facts::Facts;
 use super::source::MINOR;
 
-/// The derived files.
+/// The generated files.
 pub struct Output {
-    /// One line per type and field.
+    /// The schema table, with one line per type and one per field.
     pub table: String,
-    /// Deflated texts, separated by NUL, in order of first use.
+    /// Deflated descriptions, separated by NUL, in order of first use.
     pub docs: Vec<u8>,
 }
 
-/// Derives the files. `previous` are the definitions of the minor version before.
+/// Generates the files. `previous` holds the definitions of the previous minor version.
 pub fn build(
     definitions: &Map<String, Value>,
     previous: &Map<String, Value>,
@@ -38,7 +39,7 @@ pub fn build(
     Ok(Output { table, docs: docs.deflate()? })
 }
 
-/// A default for a field that does not exist is a mistake in the data.
+/// Rejects defaults for fields that do not exist.
 fn check_defaults(definitions: &Map<String, Value>, defaults: &Defaults) -> anyhow::Result<()> {
     for (name, field) in defaults.fields() {
         let there = definitions.get(name).and_then(|d| d.get("properties")).and_then(|p| p.get(field));
@@ -71,7 +72,8 @@ fn write_type(
     fields.sort();
     for field in fields {
         let schema = &properties[field];
-        let fact = facts.field(name, field).with_context(|| format!("no facts about {field}"))?;
+        let fact =
+            facts.field(name, field).with_context(|| format!("no entry for {field} in data/fields.txt"))?;
         let enum_values = match fact.enum_name {
             "" => "",
             of => facts.enum_values(of)?,
@@ -95,7 +97,7 @@ fn write_type(
     Ok(())
 }
 
-/// Trailing empty columns are left out.
+/// Ends the line, omitting trailing empty columns.
 fn end_line(out: &mut String) {
     out.truncate(out.trim_end_matches('\t').len());
     out.push('\n');
@@ -127,7 +129,7 @@ fn patch_flags(schema: &Value) -> String {
         .collect()
 }
 
-/// Named types whose encoding is not that of a struct.
+/// Returns the encoding of a named type that is not encoded as a struct.
 fn special(name: &str) -> Option<&'static str> {
     let (_, short) = name.rsplit_once('.')?;
     Some(match short {
@@ -146,7 +148,7 @@ fn special(name: &str) -> Option<&'static str> {
     })
 }
 
-/// The type expression of a schema.
+/// Converts an OpenAPI schema to a type expression for the schema table.
 fn expression(schema: &Value, enum_values: &str) -> anyhow::Result<String> {
     if let Some(reference) = schema["$ref"].as_str() {
         let name = reference.rsplit('/').next().context("empty reference")?;
@@ -182,7 +184,7 @@ fn list_kind(schema: &Value) -> String {
     }
 }
 
-/// Texts by first use; 0 is the empty one.
+/// Interned descriptions in order of first use. ID 0 is the empty string.
 struct Docs {
     ids: HashMap<String, usize>,
     texts: Vec<String>,

@@ -6,16 +6,16 @@ use serde_json::{Value, json, value::RawValue};
 use super::{Manager, set::Set, walk::Difference};
 use crate::{pointer::Pointer as _, status::Status};
 
-/// How a manager came to own its fields.
+/// The kind of operation through which a manager acquired its fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Operation {
-    /// By server-side apply.
+    /// Server-side apply.
     Apply,
-    /// By create, update or another patch.
+    /// A create, an update or any other patch type.
     Update,
 }
 
-/// The fields are in the order in which they are stored.
+/// One `managedFields` entry. The fields are declared in serialization order.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Entry<F = Set> {
@@ -25,7 +25,8 @@ struct Entry<F = Set> {
     fields_type: FieldsType,
     #[serde(default, rename = "fieldsV1")]
     fields: F,
-    /// The text of `fieldsV1`, if the write does not affect it. `fields` is then empty.
+    /// The raw `fieldsV1` text, kept unparsed if the write does not affect this entry. In that case `fields`
+    /// is empty.
     #[serde(skip)]
     unparsed: Option<String>,
     #[serde(default)]
@@ -51,30 +52,30 @@ impl Entry {
             && self.subresource == manager.subresource
     }
 
-    /// As upstream names the other side of a conflict.
-    fn shown(&self) -> String {
-        let mut shown = format!("{:?}", self.manager);
+    /// Describes this manager in upstream's format for conflict messages.
+    fn description(&self) -> String {
+        let mut description = format!("{:?}", self.manager);
         if !self.subresource.is_empty() {
-            shown = format!("{shown} with subresource {:?}", self.subresource);
+            description = format!("{description} with subresource {:?}", self.subresource);
         }
         if self.operation == Operation::Update {
-            shown = format!("{shown} using {}", self.api_version);
+            description = format!("{description} using {}", self.api_version);
         }
-        shown
+        description
     }
 }
 
-/// Most managers that wrote by update and are kept apart; older ones are folded into one, as upstream does.
+/// Maximum number of `Update` entries. As upstream, the oldest entries are merged beyond this limit.
 const UPDATE_MANAGERS_MAX: usize = 10;
 
-/// Everybody who owns fields of one object.
+/// The field managers of one object.
 #[derive(Clone, Debug, Default)]
 pub struct Managers {
     entries: Vec<Entry>,
 }
 
 impl Managers {
-    /// Reads the record of an object; none is an empty record.
+    /// Parses an object's `managedFields`. A missing field counts as empty.
     pub fn read(object: &Value) -> Result<Self, Status> {
         object.at("/metadata/managedFields").map_or_else(|| Ok(Self::default()), Self::parse)
     }
@@ -111,7 +112,7 @@ impl Managers {
         Ok(Self { entries })
     }
 
-    /// The record of a new object, given the text of its creator's `fieldsV1`.
+    /// Builds the managed fields of a new object from its creator's serialized `fieldsV1`.
     pub(super) fn created_by(manager: &Manager<'_>, fields: Option<String>) -> Self {
         let mut managers = Self::default();
         managers.put(manager, Operation::Update, Set::default());
@@ -119,8 +120,8 @@ impl Managers {
         managers
     }
 
-    /// Reads the JSON text of `metadata.managedFields` in order to record one update. The fields of other managers are parsed only
-    /// if they mention a top-level field of `difference`.
+    /// Parses the JSON text of `metadata.managedFields` to record one update. Other managers' field sets are
+    /// parsed only if they mention a top-level field in `difference`.
     pub(super) fn from_text(
         text: &str,
         manager: &Manager<'_>,
@@ -162,7 +163,7 @@ impl Managers {
         Ok(Self { entries })
     }
 
-    /// The JSON text of `metadata.managedFields`; `None` for an empty record.
+    /// Serializes `metadata.managedFields` as JSON, or returns `None` if there are no entries.
     pub(super) fn into_text(mut self) -> Option<String> {
         self.trim();
         let unparsed_bytes: usize =
@@ -183,7 +184,7 @@ impl Managers {
         (!self.entries.is_empty()).then_some(out)
     }
 
-    /// Writes the record into an object; an empty record removes the field.
+    /// Sets the object's `managedFields`, or removes the field if there are no entries.
     pub fn write(mut self, object: &mut Value) {
         self.trim();
         let Some(object) = object.as_object_mut() else { return };
@@ -197,7 +198,7 @@ impl Managers {
         metadata.insert("managedFields".to_owned(), written);
     }
 
-    /// Drops entries that own nothing, and folds the oldest updates into one.
+    /// Drops empty entries and merges the oldest `Update` entries beyond the limit.
     fn trim(&mut self) {
         self.entries.retain(|entry| entry.unparsed.is_some() || !entry.fields.is_empty());
         let updates = |entries: &[Entry]| entries.iter().filter(|e| e.operation == Operation::Update).count();
@@ -214,7 +215,7 @@ impl Managers {
         }
     }
 
-    /// Takes out what the manager applied before, if it did.
+    /// Removes the manager's `Apply` entry, if any, and returns its fields.
     pub fn take_apply(&mut self, manager: &Manager<'_>) -> Option<Set> {
         let at = self.entries.iter().position(|entry| {
             entry.operation == Operation::Apply
@@ -224,12 +225,12 @@ impl Managers {
         Some(self.entries.remove(at).fields)
     }
 
-    /// Whether there is nobody.
+    /// Whether there are no entries.
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
-    /// Everything that somebody owns.
+    /// Returns the fields owned by any manager.
     pub fn union(&self) -> Set {
         let mut all = Set::default();
         for entry in &self.entries {
@@ -238,17 +239,17 @@ impl Managers {
         all
     }
 
-    /// Who owns fields of `changed`, and which.
+    /// Returns each manager that owns fields in `changed`, together with those fields.
     pub fn conflicts(&self, changed: &Set) -> Vec<(String, Set)> {
         self.entries
             .iter()
-            .map(|entry| (entry.shown(), entry.fields.intersect(changed)))
+            .map(|entry| (entry.description(), entry.fields.intersect(changed)))
             .filter(|(_, fields)| !fields.is_empty())
             .collect()
     }
 
-    /// Takes fields away from everybody.
-    pub fn give_up(&mut self, fields: &Set) {
+    /// Removes `fields` from every entry.
+    pub fn disown(&mut self, fields: &Set) {
         if fields.is_empty() {
             return;
         }
@@ -257,8 +258,8 @@ impl Managers {
         }
     }
 
-    /// Takes fields away from everybody but the manager's own record of updates.
-    pub fn give_up_except(&mut self, fields: &Set, manager: &Manager<'_>) {
+    /// Removes `fields` from every entry except the `Update` entry of `manager`.
+    pub fn disown_except(&mut self, fields: &Set, manager: &Manager<'_>) {
         for entry in self.entries.iter_mut().filter(|entry| !entry.is(manager, Operation::Update)) {
             entry.fields.subtract(fields);
         }
@@ -278,7 +279,7 @@ impl Managers {
         });
     }
 
-    /// Adds fields to the manager's record of updates.
+    /// Adds `fields` to the manager's `Update` entry, creating it if needed.
     pub fn add_update(&mut self, manager: &Manager<'_>, fields: Set) {
         match self.entries.iter_mut().find(|entry| entry.is(manager, Operation::Update)) {
             Some(entry) => {

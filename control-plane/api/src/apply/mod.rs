@@ -1,13 +1,13 @@
-//! Server-side apply: who owns which field, and what an applied configuration changes.
+//! Server-side apply: field ownership and merging of applied configurations.
 //!
 //! ```text
 //!   live object + managedFields        configuration of manager M
 //!            \                                /
-//!             merge by the schema  ->  prune what M owned and no longer names
+//!             merge by the schema  ->  prune fields that M owned and no longer sets
 //!                        |
 //!             compare with live  ->  fields of other managers that changed = conflicts (or taken by force)
 //!                        |
-//!             managedFields: M owns exactly what it named
+//!             managedFields: M owns exactly the fields it set
 //! ```
 //!
 //! The semantics are those of sigs.k8s.io/structured-merge-diff: [`set`] holds sets of field paths, [`walk`]
@@ -31,21 +31,22 @@ pub mod walk;
 use managed::{Managers, Operation};
 use set::Set;
 
-/// Who writes, as recorded in `metadata.managedFields`.
+/// The field manager of a write, as recorded in `metadata.managedFields`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Manager<'a> {
     /// `fieldManager` of the request.
     pub name: &'a str,
-    /// The version the manager speaks, such as `apps/v1`.
+    /// The API version of the request, such as `apps/v1`.
     pub api_version: &'a str,
-    /// `status`, `scale`, ... or empty.
+    /// The subresource, such as `status` or `scale`. Empty for the main resource.
     pub subresource: &'a str,
-    /// Now, as RFC 3339 with seconds.
+    /// The current time in RFC 3339 format, with second precision.
     pub time: &'a str,
 }
 
-/// Merges the configuration `applied` of a manager into `live` (or creates from it). The result carries the
-/// new `managedFields`. Conflicts are a 409 with one cause per field, unless `force` is set.
+/// Merges a manager's `applied` configuration into `live`, or creates the object if `live` is `None`. The
+/// result includes the updated `managedFields`. Unless `force` is set, conflicts return a 409 error with one
+/// cause per field.
 pub fn apply(
     table: &Table,
     ty: TypeId,
@@ -73,7 +74,7 @@ pub fn apply(
     let live = live.unwrap_or(&empty);
     let mut managers = Managers::read(live)?;
     if managers.is_empty() && !live.as_object().is_some_and(serde_json::Map::is_empty) {
-        // Nobody knows who wrote what is there; it is not ours.
+        // Existing fields have no recorded owner, so attribute them to a placeholder manager.
         let mut fields = walk::fields(table, ty, live);
         fields.strip_identity();
         managers.add_update(&Manager { name: BEFORE_FIRST_APPLY, ..manager.clone() }, fields);
@@ -84,13 +85,14 @@ pub fn apply(
     let mut merged = walk::merge(table, ty, live, applied);
     if let Some(before) = &before {
         let stale = before.minus(&named).minus(&managers.union());
-        // With what this configuration names, its identity included: what is above that stays.
+        // Include the applied fields, identity fields too, so that their parents are not pruned.
         let mut kept = managers.union();
         kept.add(walk::fields(table, ty, applied));
         walk::remove(table, ty, &mut merged, &stale, &kept);
     }
     let difference = walk::compare(table, ty, live, &as_stored(table, ty, &merged));
-    // What is named and goes is a zero value: it is applied as any other, and not written down.
+    // If the diff reports an applied field as removed, the field was set to its zero value. Zero values are
+    // omitted in storage, but setting one still counts as a change.
     let mut changed = difference.changed();
     changed.add(difference.removed.clone());
     let changed = changed.intersect(&named);
@@ -105,35 +107,36 @@ pub fn apply(
             return Err(conflict(&conflicts));
         }
     }
-    managers.give_up(&changed);
-    managers.give_up(&difference.removed);
+    managers.disown(&changed);
+    managers.disown(&difference.removed);
     managers.put(manager, Operation::Apply, named);
     managers.write(&mut merged);
     if manager.name == KUBECTL {
-        note_applied(&mut merged, applied);
+        update_last_applied(&mut merged, applied);
     }
     Ok(merged)
 }
 
-/// `live` with what `applied` names, merged by the rules of server-side apply, without a record of who owns it.
+/// Merges `applied` into `live` with server-side apply semantics, without tracking ownership.
 pub fn merge(table: &Table, ty: TypeId, live: &Value, applied: &Value) -> Value {
     walk::merge(table, ty, live, applied)
 }
 
-/// Whose an object is that nobody has recorded, as upstream has it.
+/// Upstream's manager name for the existing fields of an object without `managedFields`.
 const BEFORE_FIRST_APPLY: &str = "before-first-apply";
 
-/// What kubectl calls itself when it applies on the server.
+/// The field manager that kubectl uses for server-side apply.
 const KUBECTL: &str = "kubectl";
 
-/// Where kubectl notes what it applied on the client.
+/// The annotation in which kubectl records a client-side apply.
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
-/// The most that all annotations of an object may have together.
+/// Maximum total size of an object's annotations.
 const ANNOTATION_BYTES_MAX: usize = 256 * 1024;
 
-/// Keeps the note of an object that kubectl applied on the client before, so that it can go back to that. A note that would be too large goes.
-fn note_applied(object: &mut Value, applied: &Value) {
+/// Updates an existing last-applied annotation, so that kubectl can return to client-side apply. Removes the
+/// annotation if it would exceed the size limit.
+fn update_last_applied(object: &mut Value, applied: &Value) {
     let Some(Value::Object(annotations)) = object.pointer_mut("/metadata/annotations") else { return };
     if annotations.get(LAST_APPLIED).and_then(Value::as_str).is_none_or(str::is_empty) {
         return;
@@ -142,7 +145,7 @@ fn note_applied(object: &mut Value, applied: &Value) {
     if let Some(Value::Object(annotations)) = applied.pointer_mut("/metadata/annotations") {
         annotations.remove(LAST_APPLIED);
     }
-    // Written as kubectl writes it, so that applying the same again changes nothing.
+    // Match kubectl's encoding, so that reapplying the same configuration is a no-op.
     let note = format!("{applied}\n").replace('<', "\\u003c").replace('>', "\\u003e").replace('&', "\\u0026");
     annotations.insert(LAST_APPLIED.to_owned(), Value::String(note));
     let bytes: usize =
@@ -152,26 +155,29 @@ fn note_applied(object: &mut Value, applied: &Value) {
     }
 }
 
-/// The fields that kubectl applied on the client before, and nobody has changed since: it takes them along when it goes over to applying on the server.
+/// Returns the fields of kubectl's last client-side apply that have not changed since. kubectl takes them
+/// over without conflict when it migrates to server-side apply.
 fn last_applied(table: &Table, ty: TypeId, live: &Value, manager: &Manager<'_>) -> Set {
     let applied =
         meta::annotation(live, LAST_APPLIED).and_then(|text| serde_json::from_str::<Value>(text).ok());
-    let spoken =
+    let has_same_version =
         |applied: &Value| applied.get("apiVersion").and_then(Value::as_str) == Some(manager.api_version);
-    let Some(applied) = applied.filter(spoken) else { return Set::default() };
+    let Some(applied) = applied.filter(has_same_version) else { return Set::default() };
     let difference = walk::compare(table, ty, &applied, live);
     walk::fields(table, ty, &applied).minus(&difference.changed()).minus(&difference.removed)
 }
 
-/// An object without what is not written down: an applied `false` means more than none, until it is stored.
+/// Returns the object as it would be stored. Zero values such as `false` are significant in an applied
+/// configuration but omitted in storage.
 fn as_stored(table: &Table, ty: TypeId, object: &Value) -> Value {
     let mut stored = object.clone();
-    // Whatever is wrong with it is found when it is written.
+    // Validation errors are reported later, when the object is written.
     let _checked = schema::check(table, ty, &mut stored, false);
     stored
 }
 
-/// Records in `new` that `manager` wrote, by create, update or patch, what differs from `live`.
+/// Updates `managedFields` in `new` after a create, update or patch: `manager` takes ownership of the fields
+/// that differ from `live`.
 pub fn track(
     table: &Table,
     ty: TypeId,
@@ -182,8 +188,8 @@ pub fn track(
     let empty = Value::Object(serde_json::Map::new());
     let given =
         new.get_mut("metadata").and_then(Value::as_object_mut).and_then(|m| m.remove("managedFields"));
-    // Sending an empty list resets the record; sending a changed one replaces it; anything else is ignored, as
-    // a client that never saw the field must not erase it.
+    // Sending `[{}]` resets `managedFields`, and sending a valid list replaces them. Anything else is
+    // ignored, so that a client unaware of the field does not erase it.
     let mut managers = match (&given, live) {
         (Some(Value::Array(entries)), _) if is_reset(entries) => Managers::default(),
         (Some(entries), Some(_)) => {
@@ -197,8 +203,8 @@ pub fn track(
     Ok(())
 }
 
-/// The same as [`track`] for objects whose `managedFields` are kept apart as JSON text, which is far cheaper than a tree.
-/// `record` is that of `live`; the result is that of `new`.
+/// Like [`track`], but takes `managedFields` separately as JSON text, which is much cheaper than a parsed
+/// value. `record` holds the managed fields of `live`. Returns the managed fields of `new`.
 pub fn track_text(
     table: &Table,
     ty: TypeId,
@@ -223,8 +229,8 @@ fn record_update(managers: &mut Managers, mut difference: walk::Difference, mana
     }
     let mut changed = difference.added;
     changed.add(difference.modified);
-    managers.give_up_except(&changed, manager);
-    managers.give_up(&difference.removed);
+    managers.disown_except(&changed, manager);
+    managers.disown(&difference.removed);
     managers.add_update(manager, changed);
 }
 

@@ -1,13 +1,13 @@
-//! Sets of field paths, and their written form `fieldsV1`.
+//! Sets of field paths and their `fieldsV1` encoding.
 //!
-//! | element | written | means |
+//! | element | encoding | meaning |
 //! |---|---|---|
 //! | `Field` | `f:name` | a field of an object or a key of a map |
 //! | `Key` | `k:{"name":"a"}` | an item of a list of type map, by its key fields |
 //! | `Item` | `v:"a"` | an item of a list of type set |
 //! | `Index` | `i:3` | an item by position (only read, never written) |
 //!
-//! A set is a tree; `.` marks that the path itself belongs to it, not only what is below.
+//! A set is a tree. A `.` key means that the path itself is a member, in addition to its children.
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},
@@ -21,16 +21,16 @@ use serde::{
 };
 use serde_json::{Map, Value};
 
-/// One step of a path. Values are held as canonical JSON text, which orders and compares them.
+/// One element of a path. Values are stored as canonical JSON text for ordering and comparison.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Element {
     /// A field or a map key.
     Field(String),
-    /// An item of a keyed list: the key fields as a JSON object.
+    /// An item in a keyed list, identified by its key fields as a JSON object.
     Key(String),
-    /// An item of a list that is a set.
+    /// An item in a set-type list, identified by its value.
     Item(String),
-    /// An item by position.
+    /// A list item identified by its index.
     Index(usize),
 }
 
@@ -48,8 +48,8 @@ impl Element {
         }
     }
 
-    /// As it appears in a path shown to people: `.name`, `[name="a"]`, `[="a"]`.
-    pub fn shown(&self) -> String {
+    /// Formats the element for a human-readable path: `.name`, `[name="a"]`, `[="a"]`.
+    pub fn describe(&self) -> String {
         match self {
             Self::Field(name) => format!(".{name}"),
             Self::Key(key) => {
@@ -63,30 +63,31 @@ impl Element {
     }
 }
 
-/// Deepest `fieldsV1` that is read; objects are bounded by the decoder's depth, this bounds hand-made records.
+/// Maximum nesting depth of `fieldsV1`. The decoder limits the depth of objects; this limit guards against
+/// handcrafted entries.
 const DEPTH_MAX: usize = 128;
 
 /// A set of paths.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Set {
-    /// Whether the path that leads here is itself in the set.
+    /// Whether the path to this node is itself a member.
     pub here: bool,
-    /// What is in the set below.
+    /// The child sets, by path element.
     pub below: BTreeMap<Element, Set>,
 }
 
 impl Set {
-    /// The set of nothing but the path that leads here.
+    /// Returns a set that contains only its own path.
     pub fn leaf() -> Self {
         Self { here: true, below: BTreeMap::new() }
     }
 
-    /// Whether no path is in the set.
+    /// Returns whether the set contains no paths.
     pub fn is_empty(&self) -> bool {
         !self.here && self.below.values().all(Self::is_empty)
     }
 
-    /// Adds what is below one element.
+    /// Adds the paths of `set` under `element`.
     pub fn insert(&mut self, element: Element, set: Set) {
         if !set.is_empty() {
             self.add_below(element, set);
@@ -112,7 +113,7 @@ impl Set {
         }
     }
 
-    /// Takes out every path of another set.
+    /// Removes every path in `other`.
     pub fn subtract(&mut self, other: &Self) {
         self.here &= !other.here;
         for (element, there) in &other.below {
@@ -124,7 +125,7 @@ impl Set {
         }
     }
 
-    /// Paths in both.
+    /// Returns the paths that are in both sets.
     #[must_use]
     pub fn intersect(&self, other: &Self) -> Self {
         let below = self
@@ -138,7 +139,7 @@ impl Set {
         Self { here: self.here && other.here, below }
     }
 
-    /// Paths here but not there.
+    /// Returns the paths that are in `self` but not in `other`.
     #[must_use]
     pub fn minus(&self, other: &Self) -> Self {
         let mut rest = self.clone();
@@ -146,7 +147,7 @@ impl Set {
         rest
     }
 
-    /// Takes out what identifies an object rather than configures it; nobody owns these.
+    /// Removes the fields that identify an object, which no manager owns.
     pub fn strip_identity(&mut self) {
         let field = |name: &str| Element::Field(name.to_owned());
         self.below.remove(&field("apiVersion"));
@@ -163,7 +164,7 @@ impl Set {
         self.here = false;
     }
 
-    /// Every path as people read it, `.spec.replicas`.
+    /// Returns all paths in human-readable form, such as `.spec.replicas`.
     pub fn paths(&self) -> Vec<String> {
         let mut paths = Vec::new();
         self.collect("", &mut paths);
@@ -175,16 +176,16 @@ impl Set {
             paths.push(prefix.to_owned());
         }
         for (element, set) in &self.below {
-            set.collect(&format!("{prefix}{}", element.shown()), paths);
+            set.collect(&format!("{prefix}{}", element.describe()), paths);
         }
     }
 
-    /// The written form.
+    /// Encodes the set as `fieldsV1`.
     pub fn write(&self) -> Value {
         serde_json::to_value(self).expect("a set has strings for keys and no values")
     }
 
-    /// Reads the written form; `None` when it is not one.
+    /// Decodes `fieldsV1`, or returns `None` if it is malformed.
     pub fn read(value: &Value) -> Option<Self> {
         Self::deserialize(value).ok()
     }
@@ -220,7 +221,7 @@ impl<'de> Deserialize<'de> for Set {
     }
 }
 
-/// Reads a set at some depth of the written form.
+/// Deserializes a nested set while tracking its depth.
 struct SetAt {
     depth: usize,
 }
@@ -261,7 +262,7 @@ impl<'de> Visitor<'de> for SetAt {
     }
 }
 
-/// Reads a key of the written form: an element, or `None` for the dot.
+/// Deserializes a `fieldsV1` key into an element, or `None` for `.`.
 struct Key;
 
 impl<'de> DeserializeSeed<'de> for Key {
@@ -276,18 +277,18 @@ impl Visitor<'_> for Key {
     type Value = Option<Element>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an element of a path")
+        f.write_str("a path element")
     }
 
     fn visit_str<E: de::Error>(self, key: &str) -> Result<Self::Value, E> {
         match key {
             "." => Ok(None),
-            _ => Element::parse(key).map(Some).ok_or_else(|| E::custom("not an element of a path")),
+            _ => Element::parse(key).map(Some).ok_or_else(|| E::custom("invalid path element")),
         }
     }
 }
 
-/// Fields of `metadata` that are never owned.
+/// The `metadata` fields that no field manager can own.
 const IDENTITY: [&str; 10] = [
     "name",
     "namespace",

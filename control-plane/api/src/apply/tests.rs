@@ -29,17 +29,17 @@ fn owned(object: &Value, manager: &str) -> Value {
 }
 
 #[test]
-fn an_applier_owns_what_it_names() {
+fn an_applier_owns_the_applied_fields() {
     let object =
         applied(None, config(json!({"replicas": 3, "selector": {"matchLabels": {"a": "b"}}})), "me", false)
             .unwrap();
-    // A selector is atomic: one field.
+    // A selector is atomic, so it is owned as a single field.
     assert_eq!(owned(&object, "me"), json!({"f:spec": {"f:replicas": {}, "f:selector": {}}}));
     assert_eq!(object["metadata"]["managedFields"][0]["operation"], "Apply");
 }
 
 #[test]
-fn what_is_no_longer_named_is_removed_unless_somebody_else_owns_it() {
+fn omitted_fields_are_pruned_unless_another_manager_owns_them() {
     let containers = |names: &[&str]| {
         let list: Vec<Value> = names.iter().map(|n| json!({"name": n, "image": "x"})).collect();
         config(json!({"template": {"spec": {"containers": list}}}))
@@ -51,7 +51,7 @@ fn what_is_no_longer_named_is_removed_unless_somebody_else_owns_it() {
 }
 
 #[test]
-fn changing_anothers_field_is_a_conflict_until_forced() {
+fn changing_a_field_of_another_manager_conflicts_unless_forced() {
     let live = applied(None, config(json!({"replicas": 3})), "me", false).unwrap();
     let status = applied(Some(&live), config(json!({"replicas": 5})), "you", false).unwrap_err();
     assert_eq!((status.code, status.reason), (409, Some(Reason::Conflict)));
@@ -76,7 +76,7 @@ fn the_same_value_is_shared_without_conflict() {
 }
 
 #[test]
-fn an_update_takes_over_what_it_changes() {
+fn an_update_takes_ownership_of_changed_fields() {
     let (table, ty) = deployment();
     let live = applied(None, config(json!({"replicas": 3, "paused": true})), "me", false).unwrap();
     let mut new = live.clone();
@@ -97,7 +97,7 @@ fn an_update_takes_over_what_it_changes() {
 }
 
 #[test]
-fn a_write_that_changes_nothing_changes_no_record() {
+fn a_no_op_write_leaves_managed_fields_unchanged() {
     let (table, ty) = deployment();
     let live = applied(None, config(json!({"replicas": 3})), "me", false).unwrap();
     let mut same = live.clone();
@@ -111,7 +111,7 @@ fn a_write_that_changes_nothing_changes_no_record() {
 }
 
 #[test]
-fn the_record_survives_being_written_and_read() {
+fn managed_fields_round_trip() {
     let live = applied(
         None,
         config(json!({"template": {"spec": {"containers": [{"name": "a", "ports": [{"containerPort": 80, "protocol": "TCP"}]}]}}})),
@@ -126,7 +126,7 @@ fn the_record_survives_being_written_and_read() {
 }
 
 #[test]
-fn a_configuration_may_not_carry_a_record() {
+fn an_applied_configuration_must_not_set_managed_fields() {
     let mut config = config(json!({}));
     config["metadata"]["managedFields"] = json!([{"manager": "x"}]);
     assert_eq!(applied(None, config, "me", false).unwrap_err().code, 400);
@@ -157,7 +157,7 @@ fn a_field_that_no_schema_declares_is_refused_with_the_path_to_it() {
         json!({"template": {"spec": {"containers": [container]}}}),
         ".spec.template.spec.containers[name=\"c\"].imagePolicy",
     );
-    // A list that is one field as a whole is looked into all the same.
+    // Items of atomic lists are validated too.
     check(
         json!({"template": {"spec": {"tolerations": [{}, {"kay": "a"}]}}}),
         ".spec.template.spec.tolerations[1].kay",
@@ -165,7 +165,7 @@ fn a_field_that_no_schema_declares_is_refused_with_the_path_to_it() {
 }
 
 #[test]
-fn the_note_of_what_kubectl_applied_follows_what_it_applies_on_the_server() {
+fn kubectl_server_side_apply_updates_the_last_applied_annotation() {
     let note = "kubectl.kubernetes.io/last-applied-configuration";
     let noted = |object: &Value| meta::annotation(object, note).map(str::to_owned);
     let mut live = config(json!({"replicas": 3}));
@@ -180,7 +180,7 @@ fn the_note_of_what_kubectl_applied_follows_what_it_applies_on_the_server() {
     assert!(text.contains(r"\u003cb\u003e") && text.ends_with("}\n"), "{text}");
     assert_eq!(serde_json::from_str::<Value>(&text).unwrap(), config(spec.clone()));
 
-    // Nobody who began on the server gets a note, and a note that would be too large goes.
+    // The annotation is not added if it was absent, and is removed if it would be too large.
     assert_eq!(noted(&applied(None, config(spec), "kubectl", false).unwrap()), None);
     let large = config(json!({"template": {"metadata": {"labels": {"a": "x".repeat(256 * 1024)}}}}));
     assert_eq!(noted(&applied(Some(&live), large, "kubectl", true).unwrap()), None);
@@ -215,7 +215,7 @@ fn a_tree_without_a_schema_is_owned_key_by_key() {
 }
 
 #[test]
-fn a_record_that_is_kept_as_text_says_what_the_tree_says() {
+fn text_and_tree_tracking_produce_the_same_managed_fields() {
     let (table, ty) = deployment();
     let with = |replicas: u32, containers: Value| {
         config(json!({"replicas": replicas, "template": {"spec": {"containers": containers}}}))
@@ -237,7 +237,8 @@ fn a_record_that_is_kept_as_text_says_what_the_tree_says() {
     assert_eq!(owned(&tree.unwrap(), "you"), Value::Null);
 }
 
-/// Records the writes as text and as a tree, and compares the records after each one.
+/// Asserts that the text-based and tree-based implementations record the same `managedFields` after each
+/// write.
 fn assert_same_records(kind: &str, writes: impl IntoIterator<Item = (String, Value)>) {
     let table = Table::builtin();
     let ty = table.kind(&GroupVersionKind::new("", "v1", kind)).unwrap();

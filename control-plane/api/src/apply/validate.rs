@@ -1,5 +1,5 @@
-//! What an applied configuration may not have: a field that no schema declares and an item that is named twice. Nobody could tell who owns them, so
-//! they are refused whatever the request says about the validation of fields.
+//! Rejects undeclared fields and duplicate list items in an applied configuration. Their ownership cannot be
+//! tracked, so they are rejected regardless of the request's `fieldValidation`.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::{set::Element, walk::identity};
 use crate::schema::{ListKind, Shape, Table, TypeId};
 
-/// Says what is wrong first, after the path to it.
+/// Returns the first error, prefixed with its field path.
 pub(crate) fn validate(table: &Table, ty: TypeId, value: &Value) -> Result<(), String> {
     value_at(table, ty, value, &mut String::new())
 }
@@ -16,7 +16,7 @@ pub(crate) fn validate(table: &Table, ty: TypeId, value: &Value) -> Result<(), S
 fn value_at(table: &Table, ty: TypeId, value: &Value, path: &mut String) -> Result<(), String> {
     match (&table.get(ty).shape, value) {
         (Shape::Object { fields, preserve_unknown, .. }, Value::Object(map)) => {
-            // An object of which nothing is declared may have anything.
+            // An object without declared fields accepts any field.
             let is_closed = !preserve_unknown && !fields.is_empty();
             for (name, value) in map {
                 let below = table.field(ty, name).map(|field| field.ty);
@@ -42,7 +42,7 @@ fn value_at(table: &Table, ty: TypeId, value: &Value, path: &mut String) -> Resu
                 };
                 let Some(element) = element else { continue };
                 if !seen.insert(element.clone()) {
-                    return Err(format!("{path}: duplicate entries for key {}", element.shown()));
+                    return Err(format!("{path}: duplicate entries for key {}", element.describe()));
                 }
                 below_at(path, &element, |path| value_at(table, *item, value, path))?;
             }
@@ -58,7 +58,7 @@ fn below_at(
     check: impl FnOnce(&mut String) -> Result<(), String>,
 ) -> Result<(), String> {
     let length = path.len();
-    path.push_str(&element.shown());
+    path.push_str(&element.describe());
     check(path)?;
     path.truncate(length);
     Ok(())

@@ -1,9 +1,9 @@
-//! What can be asked of a resource, before either version of OpenAPI writes it down.
+//! The operations of a resource, independent of the OpenAPI version.
 
 use super::{ResourceDoc, SubresourceDoc};
 use crate::GroupVersionKind;
 
-/// One method of one path.
+/// An HTTP method on a path.
 #[derive(Clone, Debug)]
 pub(super) struct Operation {
     pub(super) path: String,
@@ -16,33 +16,33 @@ pub(super) struct Operation {
     pub(super) description: String,
     pub(super) parameters: Vec<&'static Parameter>,
     pub(super) body: Body,
-    pub(super) answer: Answer,
+    pub(super) response_body: ResponseBody,
 }
 
-/// What a request carries.
+/// The type of a request body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Body {
     None,
     /// An object of the operation's kind.
     Object,
-    /// A patch; strategic merge is for built-in kinds.
+    /// A patch. Only built-in kinds support strategic merge patch.
     Patch {
         strategic: bool,
     },
     DeleteOptions,
 }
 
-/// What comes back.
+/// The type of a response body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Answer {
+pub(super) enum ResponseBody {
     Object,
     List,
     Status,
-    /// A stream, not an object: logs, exec, proxies.
+    /// A raw stream, as returned by the log, exec and proxy subresources.
     Text,
-    /// Changes.
+    /// A stream of watch events.
     Events,
-    /// Something that the server says about itself, by the name of its type.
+    /// A discovery document, identified by its schema name.
     Discovery(&'static str),
 }
 
@@ -68,38 +68,38 @@ parameters! {
     NAME "path" "name" "string" "name of the object"
     NAMESPACE "path" "namespace" "string" "namespace of the objects"
     PRETTY "query" "pretty" "string" "If 'true', then the output is pretty printed."
-    DRY_RUN "query" "dryRun" "string" "'All': go through every stage but do not store the result."
+    DRY_RUN "query" "dryRun" "string" "If 'All', the request is fully processed but not persisted."
     FIELD_MANAGER "query" "fieldManager" "string" "Name of the actor that is making these changes."
     FIELD_VALIDATION "query" "fieldValidation" "string" "What to do with unknown and duplicate fields: 'Ignore', 'Warn' (the default) or 'Strict'."
     FORCE "query" "force" "boolean" "Apply only: take over fields that other managers own."
     LABELS "query" "labelSelector" "string" "Restrict the list of returned objects to those with these labels. Default: all."
     FIELDS "query" "fieldSelector" "string" "Restrict the list of returned objects to those with these field values. Default: all."
-    LIMIT "query" "limit" "integer" "At most this many objects in one answer."
-    CONTINUE "query" "continue" "string" "Token of the previous page."
-    VERSION "query" "resourceVersion" "string" "Where to read from."
+    LIMIT "query" "limit" "integer" "Maximum number of objects to return."
+    CONTINUE "query" "continue" "string" "Continue token from the previous page."
+    VERSION "query" "resourceVersion" "string" "Constrains the resource version that the request is served from."
     VERSION_MATCH "query" "resourceVersionMatch" "string" "How resourceVersion is applied: 'NotOlderThan' or 'Exact'."
-    WATCH "query" "watch" "boolean" "Watch for changes to the described resources: they come as a stream, as long as the call lasts."
+    WATCH "query" "watch" "boolean" "Watch for changes to the described resources and return them as a stream of events."
     BOOKMARKS "query" "allowWatchBookmarks" "boolean" "Send bookmarks while watching."
-    INITIAL_EVENTS "query" "sendInitialEvents" "boolean" "Begin a watch with the objects that exist."
-    TIMEOUT "query" "timeoutSeconds" "integer" "End the call after this time."
-    GRACE "query" "gracePeriodSeconds" "integer" "Time until the object is removed."
-    PROPAGATION "query" "propagationPolicy" "string" "What happens to dependents: 'Orphan', 'Background' or 'Foreground'."
-    ORPHAN "query" "orphanDependents" "boolean" "Older form of propagationPolicy: true is 'Orphan', false 'Background'."
+    INITIAL_EVENTS "query" "sendInitialEvents" "boolean" "Start the watch with an event for each existing object."
+    TIMEOUT "query" "timeoutSeconds" "integer" "Timeout for the request, in seconds."
+    GRACE "query" "gracePeriodSeconds" "integer" "Seconds to wait before the object is deleted."
+    PROPAGATION "query" "propagationPolicy" "string" "How dependents are garbage collected: 'Orphan', 'Background' or 'Foreground'."
+    ORPHAN "query" "orphanDependents" "boolean" "Legacy alternative to propagationPolicy: true means 'Orphan', and false means 'Background'."
     PATH "path" "path" "string" "path to the resource"
-    COMMAND "query" "command" "string" "The command to run and its arguments, each on its own; no shell reads it."
-    CONTAINER "query" "container" "string" "The container that is meant. Needed when the pod has several and none by default."
+    COMMAND "query" "command" "string" "The command to run, as an argv array. It is not run in a shell."
+    CONTAINER "query" "container" "string" "The container name. Required if the pod has several containers and no default."
     STDIN "query" "stdin" "boolean" "Send input to the container."
-    STDOUT "query" "stdout" "boolean" "Receive its output."
-    STDERR "query" "stderr" "boolean" "Receive its error output."
-    TTY "query" "tty" "boolean" "Give the command a terminal."
+    STDOUT "query" "stdout" "boolean" "Stream the container's standard output."
+    STDERR "query" "stderr" "boolean" "Stream the container's standard error."
+    TTY "query" "tty" "boolean" "Allocate a TTY for the command."
     PORTS "query" "ports" "integer" "Ports to forward; needed over WebSockets."
-    FOLLOW "query" "follow" "boolean" "Go on with what is logged from now on."
-    PREVIOUS "query" "previous" "boolean" "The log of the container before it was restarted."
-    SINCE "query" "sinceSeconds" "integer" "Only lines of the last seconds."
-    TIMESTAMPS "query" "timestamps" "boolean" "Begin each line with its time."
-    TAIL "query" "tailLines" "integer" "Only this many lines from the end."
-    LIMIT_BYTES "query" "limitBytes" "integer" "End after this many bytes."
-    STREAM "query" "stream" "string" "Which output: 'All' (the default), 'Stdout' or 'Stderr'."
+    FOLLOW "query" "follow" "boolean" "Stream new log lines as they are written."
+    PREVIOUS "query" "previous" "boolean" "Return the log of the previous container instance."
+    SINCE "query" "sinceSeconds" "integer" "Only return lines newer than this many seconds."
+    TIMESTAMPS "query" "timestamps" "boolean" "Prefix each line with its timestamp."
+    TAIL "query" "tailLines" "integer" "Number of lines to return from the end of the log."
+    LIMIT_BYTES "query" "limitBytes" "integer" "Maximum number of bytes to return."
+    STREAM "query" "stream" "string" "The log stream to return: 'All' (the default), 'Stdout' or 'Stderr'."
 }
 
 static LIST_PARAMETERS: &[&Parameter] = &[
@@ -139,7 +139,7 @@ static FORWARD_PARAMETERS: &[&Parameter] = &[&PORTS];
 static EXEC_PARAMETERS: &[&Parameter] = &[&COMMAND, &CONTAINER, &STDERR, &STDIN, &STDOUT, &TTY];
 static READ_PARAMETERS: &[&Parameter] = &[&PRETTY];
 
-/// Everything that can be asked of a resource.
+/// Returns all operations of a resource.
 pub(super) fn operations(resource: &ResourceDoc<'_>) -> Vec<Operation> {
     let mut out = Vec::new();
     let root = resource.root();
@@ -179,12 +179,12 @@ pub(super) fn operations(resource: &ResourceDoc<'_>) -> Vec<Operation> {
 const RESOURCES: (&str, &str) =
     ("get available resources", "io.k8s.apimachinery.pkg.apis.meta.v1.APIResourceList");
 
-/// A path that names no resource: what it is for, and the type of the answer.
+/// Builds the operation for a non-resource path from its description and response schema name.
 pub(super) fn discovery(
     path: &str,
     id: &str,
     tag: &str,
-    (description, answer): (&'static str, &'static str),
+    (description, response_body): (&'static str, &'static str),
 ) -> Operation {
     Operation {
         path: path.to_owned(),
@@ -196,18 +196,18 @@ pub(super) fn discovery(
         description: description.to_owned(),
         parameters: Vec::new(),
         body: Body::None,
-        answer: Answer::Discovery(answer),
+        response_body: ResponseBody::Discovery(response_body),
     }
 }
 
-/// The old paths of watches.
+/// Builds the operations for the deprecated `/watch/` paths.
 fn watches(resource: &ResourceDoc<'_>, root: &str, within: &str) -> Vec<Operation> {
     let (plural, kind, group) = (resource.plural, resource.kind, group_id(resource));
     let scope = if resource.namespaced { "Namespaced" } else { "" };
     let below = |path: &str| path.replacen(root, &format!("{root}/watch"), 1);
     let watch = |path: String, action, id: String, description: String| {
-        let answer = Answer::Events;
-        Operation { path, action, id, description, answer, ..operation(resource, "", "list") }
+        let response_body = ResponseBody::Events;
+        Operation { path, action, id, description, response_body, ..operation(resource, "", "list") }
             .with_parameters(LIST_PARAMETERS)
     };
     let many = format!(
@@ -228,7 +228,7 @@ fn watches(resource: &ResourceDoc<'_>, root: &str, within: &str) -> Vec<Operatio
     out
 }
 
-/// Proxies take any method, and a path behind them.
+/// Builds the proxy operations: every HTTP method, with and without a trailing path.
 fn proxy(resource: &ResourceDoc<'_>, subresource: &SubresourceDoc<'_>, path: &str) -> Vec<Operation> {
     let methods = ["delete", "get", "head", "options", "patch", "post", "put"];
     let all = [(path.to_owned(), ""), (format!("{path}/{{path}}"), "WithPath")];
@@ -240,7 +240,7 @@ fn proxy(resource: &ResourceDoc<'_>, subresource: &SubresourceDoc<'_>, path: &st
     all.iter().flat_map(|path| methods.map(|method| one(path, method))).collect()
 }
 
-/// A connection to what is behind an object.
+/// Builds the `connect` operation of a subresource such as `exec` or `proxy`.
 fn connect(
     resource: &ResourceDoc<'_>,
     subresource: &SubresourceDoc<'_>,
@@ -262,14 +262,14 @@ fn connect(
         gvk: GroupVersionKind::from_api_version(subresource.api_version, subresource.kind),
         description: format!("connect {} requests to {name} of {kind}", method.to_uppercase()),
         body: Body::None,
-        answer: Answer::Text,
+        response_body: ResponseBody::Text,
         ..operation(resource, path, "get")
     }
     .with_parameters(parameters)
 }
 
 impl Operation {
-    /// The same with those of its path and these.
+    /// Sets the parameters to the path parameters followed by `parameters`.
     fn with_parameters(mut self, parameters: &'static [&'static Parameter]) -> Self {
         self.parameters = path_parameters(&self.path).chain(parameters.iter().copied()).collect();
         self
@@ -278,9 +278,9 @@ impl Operation {
 
 fn operation(resource: &ResourceDoc<'_>, path: &str, verb: &str) -> Operation {
     let strategic = !resource.table.is_custom();
-    let (method, action, word, parameters, body, answer) = match verb {
-        "list" => ("get", "list", "list", LIST_PARAMETERS, Body::None, Answer::List),
-        "create" => ("post", "post", "create", WRITE_PARAMETERS, Body::Object, Answer::Object),
+    let (method, action, word, parameters, body, response_body) = match verb {
+        "list" => ("get", "list", "list", LIST_PARAMETERS, Body::None, ResponseBody::List),
+        "create" => ("post", "post", "create", WRITE_PARAMETERS, Body::Object, ResponseBody::Object),
         "deletecollection" => {
             let parameters = DELETE_MANY_PARAMETERS;
             (
@@ -289,13 +289,17 @@ fn operation(resource: &ResourceDoc<'_>, path: &str, verb: &str) -> Operation {
                 "deletecollection",
                 parameters,
                 Body::DeleteOptions,
-                Answer::Status,
+                ResponseBody::Status,
             )
         }
-        "update" => ("put", "put", "replace", WRITE_PARAMETERS, Body::Object, Answer::Object),
-        "patch" => ("patch", "patch", "patch", PATCH_PARAMETERS, Body::Patch { strategic }, Answer::Object),
-        "delete" => ("delete", "delete", "delete", DELETE_PARAMETERS, Body::DeleteOptions, Answer::Status),
-        _ => ("get", "get", "read", READ_PARAMETERS, Body::None, Answer::Object),
+        "update" => ("put", "put", "replace", WRITE_PARAMETERS, Body::Object, ResponseBody::Object),
+        "patch" => {
+            ("patch", "patch", "patch", PATCH_PARAMETERS, Body::Patch { strategic }, ResponseBody::Object)
+        }
+        "delete" => {
+            ("delete", "delete", "delete", DELETE_PARAMETERS, Body::DeleteOptions, ResponseBody::Status)
+        }
+        _ => ("get", "get", "read", READ_PARAMETERS, Body::None, ResponseBody::Object),
     };
     let scope = if resource.namespaced { "Namespaced" } else { "" };
     let group = group_id(resource);
@@ -313,7 +317,7 @@ fn operation(resource: &ResourceDoc<'_>, path: &str, verb: &str) -> Operation {
         description: describe(word, resource.kind),
         parameters: path_parameters(path).chain(parameters.iter().copied()).collect(),
         body,
-        answer,
+        response_body,
     }
 }
 
@@ -347,7 +351,7 @@ fn sub_operation(
         operation.gvk = GroupVersionKind::from_api_version(&api_version, subresource.kind);
     }
     if subresource.name == "log" {
-        operation.answer = Answer::Text;
+        operation.response_body = ResponseBody::Text;
         return Some(operation.with_parameters(LOG_PARAMETERS));
     }
     Some(operation)
@@ -363,7 +367,7 @@ fn describe_sub(verb: &str, name: &str, kind: &str) -> String {
     }
 }
 
-/// Codes of success of an operation, and what they mean.
+/// Returns an operation's success status codes and their descriptions.
 pub(super) fn successes(operation: &Operation) -> &'static [(&'static str, &'static str)] {
     const ALL: [(&str, &str); 3] = [("200", "OK"), ("201", "Created"), ("202", "Accepted")];
     const GONE: [(&str, &str); 2] = [ALL[0], ALL[2]];
@@ -382,7 +386,7 @@ fn path_parameters(path: &str) -> impl Iterator<Item = &'static Parameter> {
     name.into_iter().chain(namespace).chain(rest)
 }
 
-/// A kind with its article: `a Pod`, `an Event`, `Endpoints`.
+/// Prefixes a singular kind with its indefinite article: `a Pod`, `an Event`, but `Endpoints`.
 fn with_article(kind: &str) -> String {
     if kind.ends_with('s') && !kind.ends_with("ss") {
         kind.to_owned()
@@ -405,17 +409,17 @@ fn describe(word: &str, kind: &str) -> String {
     }
 }
 
-/// `CoreV1`, `AppsV1`, `RbacAuthorizationV1`.
+/// The group version in operation IDs, such as `CoreV1` or `RbacAuthorizationV1`.
 fn group_id(resource: &ResourceDoc<'_>) -> String {
     format!("{}{}", group_names(resource.group).0, capitalized(resource.version))
 }
 
-/// `core_v1`, `rbacAuthorization_v1`.
+/// The operation tag, such as `core_v1` or `rbacAuthorization_v1`.
 fn tag(resource: &ResourceDoc<'_>) -> String {
     format!("{}_{}", group_names(resource.group).1, resource.version)
 }
 
-/// A group in ids and in tags: `RbacAuthorization` and `rbacAuthorization`.
+/// Returns a group's names for operation IDs and tags, such as `RbacAuthorization` and `rbacAuthorization`.
 pub(super) fn group_names(group: &str) -> (String, String) {
     let group = if group.is_empty() { "core" } else { group.trim_end_matches(".k8s.io") };
     let id: String = group.split(['.', '-']).map(capitalized).collect();

@@ -1,9 +1,11 @@
-//! OpenAPI 2.0 (swagger): one document for everything.
+//! OpenAPI 2.0 (Swagger): a single document that covers all API groups.
 
 use serde_json::{Map, Value, json};
 
 use super::ResourceDoc;
-use super::paths::{ALL, Answer, Body, Operation, Parameter, discovery, group_names, operations, successes};
+use super::paths::{
+    ALL, Body, Operation, Parameter, ResponseBody, discovery, group_names, operations, successes,
+};
 use super::schema::{Dialect, Schemas};
 use super::v3::{WATCH_EVENT, extend, kind_schema, list_schema};
 
@@ -11,7 +13,7 @@ const STATUS: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.Status";
 const DELETE_OPTIONS: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions";
 const PATCH: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.Patch";
 
-/// The document of all resources.
+/// Generates the document for all resources.
 pub fn document(resources: &[ResourceDoc<'_>]) -> Value {
     let mut schemas = Schemas::new(Dialect::V2);
     let mut paths: Map<String, Value> = Map::new();
@@ -35,7 +37,8 @@ pub fn document(resources: &[ResourceDoc<'_>]) -> Value {
     })
 }
 
-/// The paths of the group of a resource, and of the server itself: each comes once into the document.
+/// Returns the discovery operation of a resource's group, or the server-wide operations for the core group.
+/// The caller deduplicates them by path.
 fn about_server(resource: &ResourceDoc<'_>) -> Vec<Operation> {
     const VERSIONS: &str = "get available API versions";
     const META: (&str, &str) = (VERSIONS, "io.k8s.apimachinery.pkg.apis.meta.v1.APIVersions");
@@ -102,12 +105,12 @@ fn produces(operation: &Operation, resource: &ResourceDoc<'_>) -> &'static [&'st
         "application/json;stream=watch",
         "application/vnd.kubernetes.protobuf;stream=watch",
     ];
-    match operation.answer {
-        Answer::Text => &["*/*"],
-        Answer::Discovery("") => &ALL[..1],
+    match operation.response_body {
+        ResponseBody::Text => &["*/*"],
+        ResponseBody::Discovery("") => &ALL[..1],
         _ if resource.table.is_custom() => &ALL[..2],
-        Answer::List | Answer::Events => ALL,
-        Answer::Object | Answer::Status | Answer::Discovery(_) => &ALL[..3],
+        ResponseBody::List | ResponseBody::Events => ALL,
+        ResponseBody::Object | ResponseBody::Status | ResponseBody::Discovery(_) => &ALL[..3],
     }
 }
 
@@ -127,13 +130,13 @@ fn consumes(body: Body) -> &'static [&'static str] {
 }
 
 fn responses(operation: &Operation, resource: &ResourceDoc<'_>, schemas: &mut Schemas) -> Value {
-    let name = match operation.answer {
-        Answer::Text => None,
-        Answer::Status => Some(STATUS.to_owned()),
-        Answer::Object => kind_schema(operation, resource, schemas),
-        Answer::List => list_schema(operation, resource, schemas),
-        Answer::Events => schemas.add_named(WATCH_EVENT),
-        Answer::Discovery(name) => schemas.add_named(name),
+    let name = match operation.response_body {
+        ResponseBody::Text => None,
+        ResponseBody::Status => Some(STATUS.to_owned()),
+        ResponseBody::Object => kind_schema(operation, resource, schemas),
+        ResponseBody::List => list_schema(operation, resource, schemas),
+        ResponseBody::Events => schemas.add_named(WATCH_EVENT),
+        ResponseBody::Discovery(name) => schemas.add_named(name),
     };
     let schema = match name {
         Some(name) => json!({"$ref": Dialect::V2.reference(&name)}),

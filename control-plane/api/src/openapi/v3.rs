@@ -1,11 +1,11 @@
-//! OpenAPI 3.0: one document per group and version, and their index.
+//! OpenAPI 3.0: one document per group version, plus an index.
 
 use std::hash::{DefaultHasher, Hasher as _};
 
 use serde_json::{Map, Value, json};
 
 use super::ResourceDoc;
-use super::paths::{Answer, Body, Operation, Parameter, operations, successes};
+use super::paths::{Body, Operation, Parameter, ResponseBody, operations, successes};
 use super::schema::{Dialect, Schemas, gvk_value};
 use crate::GroupVersionKind;
 use crate::schema::Table;
@@ -13,10 +13,10 @@ use crate::schema::Table;
 const STATUS: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.Status";
 const DELETE_OPTIONS: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions";
 
-/// What a watch answers.
+/// Schema name of watch responses.
 pub(super) const WATCH_EVENT: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.WatchEvent";
 
-/// The document of one group and version; `resources` are all of it.
+/// Generates the document for one group version. `resources` must list all of its resources.
 pub fn group_document(resources: &[ResourceDoc<'_>]) -> Value {
     let mut schemas = Schemas::new(Dialect::V3);
     let mut paths: Map<String, Value> = Map::new();
@@ -37,19 +37,19 @@ pub fn group_document(resources: &[ResourceDoc<'_>]) -> Value {
     })
 }
 
-/// The path of a group and version below `/openapi/v3`: `api/v1` or `apis/apps/v1`.
+/// Returns a group version's path relative to `/openapi/v3`, such as `api/v1` or `apis/apps/v1`.
 pub fn path(group: &str, version: &str) -> String {
     if group.is_empty() { format!("api/{version}") } else { format!("apis/{group}/{version}") }
 }
 
-/// A short name of a document's bytes, for the index: clients cache by it.
+/// Hashes a document for the index. Clients use the hash as a cache key.
 pub fn hash(document: &[u8]) -> String {
     let mut hasher = DefaultHasher::new();
     hasher.write(document);
     format!("{:016X}", hasher.finish())
 }
 
-/// What `/openapi/v3` answers: for each [`path`], where its document with this [`hash`] is.
+/// Builds the `/openapi/v3` index, which maps each [`path`] to a URL with the document's [`hash`].
 pub fn index<'a>(documents: impl IntoIterator<Item = (&'a str, &'a str)>) -> Value {
     let paths: Map<String, Value> = documents
         .into_iter()
@@ -67,7 +67,7 @@ fn write(operation: &Operation, resource: &ResourceDoc<'_>, schemas: &mut Schema
         "operationId": operation.id,
         "responses": responses(operation, resource, schemas),
     });
-    // Go's types do not write an empty list, so a document with one would change when it is read and written again.
+    // Go omits empty lists, so a document that contains one would not round-trip.
     if !operation.parameters.is_empty() {
         out["parameters"] = operation.parameters.iter().map(|p| parameter(p)).collect();
     }
@@ -78,7 +78,7 @@ fn write(operation: &Operation, resource: &ResourceDoc<'_>, schemas: &mut Schema
     out
 }
 
-/// What kubectl reads of an operation; paths that name no resource have nothing of it.
+/// Adds the `x-kubernetes-*` extensions that kubectl reads. Non-resource paths have none.
 pub(super) fn extend(out: &mut Value, operation: &Operation) {
     if !operation.action.is_empty() {
         out["x-kubernetes-action"] = operation.action.into();
@@ -121,13 +121,13 @@ fn request_body(operation: &Operation, resource: &ResourceDoc<'_>, schemas: &mut
 }
 
 fn responses(operation: &Operation, resource: &ResourceDoc<'_>, schemas: &mut Schemas) -> Value {
-    let name = match operation.answer {
-        Answer::Text => None,
-        Answer::Status => Some(STATUS.to_owned()),
-        Answer::Object => kind_schema(operation, resource, schemas),
-        Answer::List => list_schema(operation, resource, schemas),
-        Answer::Events => schemas.add_named(WATCH_EVENT),
-        Answer::Discovery(name) => schemas.add_named(name),
+    let name = match operation.response_body {
+        ResponseBody::Text => None,
+        ResponseBody::Status => Some(STATUS.to_owned()),
+        ResponseBody::Object => kind_schema(operation, resource, schemas),
+        ResponseBody::List => list_schema(operation, resource, schemas),
+        ResponseBody::Events => schemas.add_named(WATCH_EVENT),
+        ResponseBody::Discovery(name) => schemas.add_named(name),
     };
     let content = match name {
         Some(name) => content(&["application/json", "application/yaml"], &name),
@@ -146,7 +146,7 @@ fn content(types: &[&str], name: &str) -> Value {
     Value::Object(types.iter().map(|of| ((*of).to_owned(), reference.clone())).collect())
 }
 
-/// The schema of the operation's kind. That of a subresource may be built in where the resource's is not.
+/// Adds the schema of the operation's kind. A custom resource's subresource may have a built-in kind.
 pub(super) fn kind_schema(
     operation: &Operation,
     resource: &ResourceDoc<'_>,
@@ -157,7 +157,7 @@ pub(super) fn kind_schema(
         .or_else(|| schemas.add_kind(Table::builtin(), &operation.gvk))
 }
 
-/// The schema of a list of the operation's kind.
+/// Returns the list schema for the operation's kind.
 pub(super) fn list_schema(
     operation: &Operation,
     resource: &ResourceDoc<'_>,

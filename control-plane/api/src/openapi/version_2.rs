@@ -1,11 +1,12 @@
-//! Schemas that authors of custom resources wrote for OpenAPI 3.0, in what 2.0 can say. Clients validate by it, so it rather says less than something stricter.
+//! Converts CRD schemas from OpenAPI 3.0 to 2.0. Clients validate against the result, so it may be more
+//! permissive than the original but never stricter.
 
 use serde_json::{Map, Value};
 
-/// Words that 2.0 does not have.
+/// Composition keywords that are dropped for OpenAPI 2.0.
 const UNIONS: [&str; 4] = ["allOf", "anyOf", "oneOf", "not"];
 
-/// Leaves out what 2.0 does not have, here and below.
+/// Recursively removes keywords that OpenAPI 2.0 does not support.
 pub(super) fn simplify(schema: &mut Map<String, Value>) {
     for word in UNIONS {
         schema.remove(word);
@@ -13,13 +14,13 @@ pub(super) fn simplify(schema: &mut Map<String, Value>) {
     let is_open = schema.get("x-kubernetes-preserve-unknown-fields") == Some(&Value::Bool(true));
     let is_nullable = schema.remove("nullable") == Some(Value::Bool(true));
     if is_open || is_nullable {
-        // Whoever is told of some fields takes all others for errors.
+        // If any properties were listed, clients would reject all others.
         schema.remove("items");
         schema.remove("properties");
     }
     let kind = schema.get("type").and_then(Value::as_str).unwrap_or_default();
-    let says_too_much = kind == "array" && !schema.contains_key("items") || kind == "object" && is_open;
-    if says_too_much || is_nullable {
+    let is_too_strict = kind == "array" && !schema.contains_key("items") || kind == "object" && is_open;
+    if is_too_strict || is_nullable {
         schema.remove("type");
     }
     forget_nullable(schema);
@@ -33,7 +34,7 @@ pub(super) fn simplify(schema: &mut Map<String, Value>) {
     }
 }
 
-/// A field that may be null is not required: clients take null for absent.
+/// Removes nullable fields from `required`, because clients treat null as absent.
 fn forget_nullable(schema: &mut Map<String, Value>) {
     let may_be_null = |schema: &Value| schema.get("nullable") == Some(&Value::Bool(true));
     let any_value = schema.get("additionalProperties").is_some_and(may_be_null);
@@ -64,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn what_both_versions_can_say_stays() {
+    fn keywords_supported_by_v2_are_kept() {
         let plain = json!({
             "type": "object", "description": "a boat", "required": ["name"],
             "properties": {"name": {"type": "string", "enum": ["a", "b"], "pattern": "a|b"},
@@ -74,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn unions_and_nulls_go() {
+    fn unions_and_nullable_are_removed() {
         check(
             json!({"type": "object", "required": ["a", "b"], "properties": {
                 "a": {"type": "object", "nullable": true, "properties": {"c": {"type": "string"}}},

@@ -1,7 +1,7 @@
-//! The three patch formats that change an object without owning its fields.
+//! JSON patch, JSON merge patch and strategic merge patch.
 //!
-//! [`json`] and [`merge`] know nothing of Kubernetes; [`strategic`] reads merge keys from the schema table.
-//! Patches are data from users: every failure is a `Status`, never a panic.
+//! [`json`] and [`merge`] are schema-independent; [`strategic`] reads merge keys from the schema table.
+//! Patches are untrusted input, so every failure returns a `Status` instead of panicking.
 
 use serde_json::Value;
 
@@ -9,7 +9,7 @@ use crate::status::{Reason, Status};
 
 pub mod strategic;
 
-/// Most operations in one JSON patch; the bound of k8s.io/apiserver.
+/// Maximum number of operations in a JSON patch, as in k8s.io/apiserver.
 const JSON_OPERATIONS_MAX: usize = 10_000;
 
 /// Applies an RFC 6902 patch to `object` and returns the result.
@@ -40,8 +40,8 @@ pub fn json(object: &Value, patch: &Value) -> Result<Value, Status> {
     Ok(result)
 }
 
-/// Unlike the RFC, Kubernetes takes a field that an object lacks for null: it can be replaced, and tested for. The sidecar that takes
-/// snapshots of CSI volumes relies on that.
+/// Applies one operation. Unlike the RFC, Kubernetes treats a missing field as null in `replace` and `test`.
+/// The CSI snapshotter sidecar relies on this.
 fn apply_one(
     object: &mut Value,
     operation: json_patch::PatchOperation,
@@ -58,11 +58,12 @@ fn apply_one(
     json_patch::patch(object, &[operation])
 }
 
-/// How deep an object may be nested: somewhat less than what is read again.
+/// Maximum nesting depth of a patched object. It is below the parser's limit, so that the result can be read
+/// back.
 const NESTING_MAX: usize = 100;
 
-/// How deep all that is moved or copied may come to lie, counted together: each operation can nest what the one before has made, and a value that is nested ten thousand times takes more of a
-/// stack than there is.
+/// Maximum total depth of all `move` and `copy` destinations. Each operation can further nest the previous
+/// result, which would eventually overflow the stack.
 const MOVED_DEPTH_MAX: usize = 1000;
 
 fn nesting_is_bounded(patch: &json_patch::Patch) -> Result<(), Status> {
@@ -88,7 +89,7 @@ fn too_deep() -> Status {
     Status::bad_request("the patch nests the object too deeply")
 }
 
-/// Most bytes that `copy` operations may add: a few copies of copies would otherwise fill the memory
+/// Maximum bytes that `copy` operations may add. Repeated copies grow exponentially and could exhaust memory
 /// (CVE-2019-1002100).
 const COPIED_BYTES_MAX: usize = 3 * 1024 * 1024;
 
@@ -97,7 +98,7 @@ fn copies_are_bounded(object: &Value, patch: &json_patch::Patch) -> Result<(), S
     if copies == 0 {
         return Ok(());
     }
-    // A copy can at most double what is there, so the worst case is cheap to bound without doing it.
+    // Each copy at most doubles the size, which bounds the worst case without applying the patch.
     let size = object.to_string().len() + serde_json::to_string(patch).map_or(0, |text| text.len());
     let worst =
         u32::try_from(copies).ok().and_then(|n| 1usize.checked_shl(n)).and_then(|f| size.checked_mul(f));
@@ -126,7 +127,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn json_patches_change_what_they_name() {
+    fn json_patches_modify_the_target_paths() {
         let patch = json!([{"op": "test", "path": "/a", "value": 1}, {"op": "replace", "path": "/a", "value": 2},
             {"op": "add", "path": "/b/-", "value": "y"}]);
         assert_eq!(json(&json!({"a": 1, "b": ["x"]}), &patch).unwrap(), json!({"a": 2, "b": ["x", "y"]}));
@@ -143,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_json_patch_says_so() {
+    fn a_failed_json_patch_returns_an_error() {
         let test = json(&json!({"a": 1}), &json!([{"op": "test", "path": "/a", "value": 2}])).unwrap_err();
         assert_eq!((test.reason, test.code), (Some(Reason::Invalid), 422));
         assert_eq!(json(&json!({}), &json!({"op": "add"})).unwrap_err().code, 400);
@@ -152,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn copies_cannot_explode() {
+    fn copy_amplification_is_limited() {
         let bomb = Value::Array(vec![json!({"op": "copy", "from": "/a", "path": "/a/-"}); 40]);
         assert_eq!(json(&json!({"a": ["x"]}), &bomb).unwrap_err().code, 413);
         let one = json!([{"op": "copy", "from": "/a", "path": "/b"}]);
@@ -160,8 +161,8 @@ mod tests {
     }
 
     #[test]
-    fn moves_cannot_nest_without_end() {
-        // Each round puts what there is to the bottom of something new.
+    fn moves_have_a_nesting_limit() {
+        // Each round moves the existing value to the bottom of a new nested object.
         let deep = (0..60).fold(json!(1), |inner, _| json!({"a": inner}));
         let bottom = "/a".repeat(60);
         let round = [

@@ -1,8 +1,8 @@
-//! Strategic merge patch: a merge patch that knows which lists are maps in disguise.
+//! Strategic merge patch: a merge patch that can merge lists by key.
 //!
-//! What merges and by which key comes from the schema table (`x-kubernetes-patch-strategy`,
-//! `x-kubernetes-patch-merge-key`). The directives are upstream's: `$patch` (`replace`, `merge`, `delete`),
-//! `$retainKeys`, `$setElementOrder/<list>` and `$deleteFromPrimitiveList/<list>`; behaviour follows
+//! Strategies and merge keys come from the schema table (`x-kubernetes-patch-strategy`,
+//! `x-kubernetes-patch-merge-key`). The supported directives are `$patch` (`replace`, `merge`, `delete`),
+//! `$retainKeys`, `$setElementOrder/<list>` and `$deleteFromPrimitiveList/<list>`. Behavior follows
 //! k8s.io/apimachinery `pkg/util/strategicpatch`.
 
 use std::{
@@ -22,14 +22,14 @@ const RETAIN_KEYS: &str = "$retainKeys";
 const SET_ORDER: &str = "$setElementOrder/";
 const DELETE_PRIMITIVES: &str = "$deleteFromPrimitiveList/";
 
-/// List items and map entries that one patch may visit. A patch that names the same list item many times merges the
-/// lists inside it each time; any other patch visits what it merges a few times.
+/// Maximum number of list items and map entries that one patch may visit. This stops patches that repeat a
+/// list item and thus re-merge its nested lists each time. Normal patches visit each item only a few times.
 const STEPS_MAX: usize = 1_000_000;
-/// Bytes of a merge key that count as one more step.
+/// Number of merge key bytes that count as one extra step toward a patch's work limit.
 const STEP_BYTES: usize = 64;
 
-/// The first position of each item in a list, by its [`identity`].
-type Places = HashMap<String, usize>;
+/// Maps each list item's [`identity`] to the index of its first occurrence.
+type Positions = HashMap<String, usize>;
 
 /// Applies `patch` to `object`, an object of type `ty`, and returns the result.
 pub fn apply(table: &Table, ty: TypeId, object: &Value, patch: &Value) -> Result<Value, Status> {
@@ -39,24 +39,24 @@ pub fn apply(table: &Table, ty: TypeId, object: &Value, patch: &Value) -> Result
     Merger { table, steps: Cell::new(0) }.object(Some(ty), object.clone(), patch.clone()).map(Value::Object)
 }
 
-/// A patch as errors show it, in Go's notation: `map[metadata:map[labels:x]]`.
-pub fn shown(patch: &Value) -> String {
+/// Formats a patch in Go notation for error messages: `map[metadata:map[labels:x]]`.
+pub fn format_go(patch: &Value) -> String {
     let list = |items: Vec<String>| items.join(" ");
     match patch {
         Value::Null => "<nil>".to_owned(),
         Value::String(text) => text.clone(),
         Value::Bool(_) | Value::Number(_) => patch.to_string(),
-        Value::Array(items) => format!("[{}]", list(items.iter().map(shown).collect())),
+        Value::Array(items) => format!("[{}]", list(items.iter().map(format_go).collect())),
         Value::Object(fields) => {
             let mut fields: Vec<_> = fields.iter().collect();
             fields.sort_by_key(|(name, _)| *name);
-            let fields = fields.iter().map(|(name, value)| format!("{name}:{}", shown(value)));
+            let fields = fields.iter().map(|(name, value)| format!("{name}:{}", format_go(value)));
             format!("map[{}]", list(fields.collect()))
         }
     }
 }
 
-/// What the schema says about a field: its type and how patches treat it.
+/// A field's type and patch strategy.
 #[derive(Default)]
 struct Rule {
     ty: Option<TypeId>,
@@ -118,11 +118,11 @@ impl Merger<'_> {
         }
         for (name, values) in deletions {
             if let Some(Value::Array(list)) = original.get_mut(&name) {
-                let (doomed, mut bytes) = (self.places(None, &values)?, 0);
+                let (deleted, mut bytes) = (self.places(None, &values)?, 0);
                 list.retain(|item| {
                     let id = identity(None, item);
                     bytes += STEP_BYTES + id.len();
-                    !doomed.contains_key(&id)
+                    !deleted.contains_key(&id)
                 });
                 self.spend(bytes / STEP_BYTES)?;
             }
@@ -211,7 +211,7 @@ impl Merger<'_> {
                 ))
             })?;
             if item.get(DIRECTIVE).is_some_and(|d| d == "delete") {
-                // A null keeps the positions of the other items until the end.
+                // Leave a null placeholder, so that the other indexes stay valid during the merge.
                 positions.remove(&id).into_iter().flatten().for_each(|at| merged[at] = Value::Null);
                 continue;
             }
@@ -226,15 +226,15 @@ impl Merger<'_> {
         Ok(merged)
     }
 
-    /// Brings a merged list into the order that the patch asks for by a directive; `before` is the list as it
-    /// was on the server.
+    /// Applies a `$setElementOrder` directive to a merged list. `before` holds the item positions in the
+    /// original list.
     fn reorder(
         &self,
         ty: Option<TypeId>,
         object: &mut Map<String, Value>,
         name: &str,
         order: &[Value],
-        before: &Places,
+        before: &Positions,
     ) -> Result<(), Status> {
         let rule = self.rule(ty, name);
         let key = rule.strategy.merge_key.as_deref();
@@ -248,8 +248,8 @@ impl Merger<'_> {
         &self,
         key: Option<&str>,
         items: impl IntoIterator<Item = &'v Value>,
-    ) -> Result<Places, Status> {
-        let mut places = Places::new();
+    ) -> Result<Positions, Status> {
+        let mut places = Positions::new();
         for (at, item) in items.into_iter().enumerate() {
             let id = identity(key, item);
             self.spend(1 + id.len() / STEP_BYTES)?;
@@ -268,7 +268,7 @@ impl Merger<'_> {
     }
 }
 
-/// What tells an item from the others in its list: its merge key, or else all of it.
+/// Returns a list item's merge key, or its canonical JSON if the list has no merge key.
 fn identity(key: Option<&str>, item: &Value) -> String {
     match key {
         Some(key) if item.is_object() => item.get(key).map(Value::to_string).unwrap_or_default(),
@@ -276,10 +276,11 @@ fn identity(key: Option<&str>, item: &Value) -> String {
     }
 }
 
-/// A merged list in this order. Items that `wanted` does not name stay behind those they followed on the server;
-/// items that the server did not have come before them. So a container added by a patch is the first, as upstream.
-fn ordered(key: Option<&str>, merged: Vec<Value>, wanted: &Places, server: &Places) -> Vec<Value> {
-    // Each with its place on the server, if it has one.
+/// Sorts a merged list into the order given by `wanted`. An item that is absent from `wanted` stays after the
+/// items that preceded it in the server's list. Newly added items are placed before such items, so a
+/// container added by a patch comes first, as in Kubernetes.
+fn ordered(key: Option<&str>, merged: Vec<Value>, wanted: &Positions, server: &Positions) -> Vec<Value> {
+    // Pair each item with its position in the server's list, if any.
     let (mut named, mut kept) = (Vec::new(), Vec::new());
     for item in merged {
         let id = identity(key, &item);
@@ -339,7 +340,7 @@ fn retain(original: &mut Map<String, Value>, patch: &Map<String, Value>, keys: &
     Ok(())
 }
 
-/// A subtree that is taken as it is still must not carry directives or nulls into storage.
+/// Strips directives and nulls from a subtree that is copied without merging.
 fn cleaned(map: Map<String, Value>) -> Map<String, Value> {
     map.into_iter()
         .filter(|(name, value)| !name.starts_with('$') && !value.is_null())
@@ -378,7 +379,7 @@ mod tests {
     #[test]
     fn patches_are_shown_in_the_notation_of_go() {
         let patch = json!({"b": [1, "x", null], "a": {"c": true}});
-        assert_eq!(shown(&patch), "map[a:map[c:true] b:[1 x <nil>]]");
+        assert_eq!(format_go(&patch), "map[a:map[c:true] b:[1 x <nil>]]");
     }
 
     #[test]
@@ -425,7 +426,7 @@ mod tests {
     }
 
     #[test]
-    fn primitive_lists_unite_and_lose_what_is_named() {
+    fn primitive_lists_support_union_and_deletion() {
         let finalizers = |list: Value| json!({"metadata": {"finalizers": list}});
         check(
             finalizers(json!(["a", "b"])),
@@ -472,7 +473,7 @@ mod tests {
     }
 
     #[test]
-    fn long_lists_merge_but_not_again_and_again() {
+    fn repeated_merges_of_long_lists_are_limited() {
         let table = Table::builtin();
         let ty = table.kind(&GroupVersionKind::new("apps", "v1", "Deployment")).unwrap();
         let env: Vec<Value> = (0..20_000).map(|n| json!({"name": format!("v{n}")})).collect();

@@ -8,29 +8,29 @@ use super::wire::{Malformed, Reader, Wire};
 use super::{DEPTH_MAX, MAGIC};
 use crate::GroupVersionKind;
 use crate::schema::DOCUMENT_OBJECTS_MAX;
-use crate::schema::{Field, Format, Shape, Table, TypeId, vanishes};
+use crate::schema::{Field, Format, Shape, Table, TypeId, is_omitted};
 
-/// Why a body does not decode.
+/// An error decoding a protobuf body.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
-    /// Not a protobuf body of Kubernetes.
+    /// The body lacks the Kubernetes protobuf prefix.
     #[error("provided data does not appear to be a protobuf message, expected prefix [107 56 115 0]")]
     NoMagic,
-    /// Not protobuf, or cut short.
+    /// The body is invalid or truncated.
     #[error(transparent)]
     Malformed(#[from] Malformed),
-    /// A kind without field numbers.
+    /// The kind has no protobuf definition.
     #[error("no kind {:?} is registered for version {:?}", .0.kind, .0.api_version())]
     UnknownKind(GroupVersionKind),
-    /// Nested beyond the bound.
+    /// The nesting limit was exceeded.
     #[error("nested too deeply")]
     TooDeep,
-    /// Too large as a tree.
+    /// The decoded tree would contain too many objects.
     #[error("more than {DOCUMENT_OBJECTS_MAX} objects in one document")]
     TooManyObjects,
 }
 
-/// Decodes a whole body. A body that does not say its kind is taken as `expected`.
+/// Decodes a complete body. A missing `apiVersion` or `kind` defaults to that of `expected`.
 pub fn decode(table: &Table, expected: &GroupVersionKind, body: &[u8]) -> Result<Value, DecodeError> {
     let unknown = body.strip_prefix(MAGIC).ok_or(DecodeError::NoMagic)?;
     let (mut api_version, mut kind, mut raw) = (expected.api_version(), expected.kind.clone(), &[][..]);
@@ -67,7 +67,7 @@ fn text(bytes: &[u8]) -> Result<String, Malformed> {
 struct Decoder<'t> {
     table: &'t Table,
     depth: usize,
-    /// How many objects that are not empty there are so far.
+    /// Number of non-empty objects decoded so far.
     objects: usize,
 }
 
@@ -81,13 +81,14 @@ impl Decoder<'_> {
         if let Shape::Object { fields, .. } = &self.table.get(ty).shape {
             self.level(fields, &mut Vec::new(), message, &mut map)?;
             for field in fields {
-                if map.get(&field.name).is_some_and(|value| vanishes(self.table, field, value)) {
+                if map.get(&field.name).is_some_and(|value| is_omitted(self.table, field, value)) {
                     map.remove(&field.name);
                 }
             }
         }
         self.depth -= 1;
-        // Counted by the message, because a map keeps its memory when its zero values are removed.
+        // Count the object if the encoded message is non-empty. The decoded map may be empty after zero
+        // values are removed, but it still holds its allocation.
         self.objects += usize::from(!message.is_empty());
         if self.objects > DOCUMENT_OBJECTS_MAX {
             return Err(DecodeError::TooManyObjects);
@@ -95,7 +96,7 @@ impl Decoder<'_> {
         Ok(map)
     }
 
-    /// Fields at one depth of embedding; embedded messages go into the same object.
+    /// Decodes one level of struct embedding. Embedded messages are flattened into `map`.
     fn level(
         &mut self,
         fields: &[Field],
@@ -109,7 +110,7 @@ impl Decoder<'_> {
             match (fields.iter().find(|field| field.proto.starts_with(above)), wire) {
                 (Some(field), wire) if field.proto.len() == above.len() => self.field(field, wire, map)?,
                 (Some(_), Wire::Bytes(inner)) => self.level(fields, above, inner, map)?,
-                // A number of a newer version: protobuf has no name to report it by.
+                // Skip unknown fields from newer versions. They have no name to report.
                 (_, _) => {}
             }
             above.pop();
@@ -167,7 +168,7 @@ impl Decoder<'_> {
         Ok((key, value))
     }
 
-    /// One value; `None` when it stands for nothing (the zero time, empty raw JSON).
+    /// Decodes one value. Returns `None` for the zero time and for empty raw JSON.
     fn one(&mut self, ty: TypeId, wire: Wire<'_>) -> Result<Option<Value>, DecodeError> {
         let definition = self.table.get(ty);
         Ok(Some(match (&definition.shape, wire) {
@@ -197,7 +198,7 @@ impl Decoder<'_> {
         }))
     }
 
-    /// A list that is a message of its own: 1 items.
+    /// Decodes a list wrapped in its own message, with the items in field 1.
     fn items(&mut self, item: TypeId, message: &[u8]) -> Result<Value, DecodeError> {
         let mut list = Vec::new();
         let mut reader = Reader::new(message);

@@ -1,4 +1,5 @@
-//! JSON text to protobuf, in one pass: objects are kept as text, and a list of thousands must not become as many trees.
+//! Transcodes JSON text to protobuf in one pass. Objects are stored as text, and building a tree for each
+//! item of a large list would be too expensive.
 
 use std::fmt;
 
@@ -17,18 +18,18 @@ use crate::schema::{Field, Format, Shape, Table, TypeId};
 pub(super) const OBJECT_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
 const LIST_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ListMeta";
 
-/// Number of `metadata` in every kind.
+/// Field number of `metadata` in every kind.
 pub(super) const METADATA: u32 = 1;
-/// Number of `items` in every list.
+/// Field number of `items` in every list.
 pub(super) const ITEMS: u32 = 2;
 
-/// Why an object has no protobuf form.
+/// An error encoding an object as protobuf.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EncodeError {
-    /// Custom resources and unknown kinds have no field numbers.
+    /// The kind has no protobuf encoding. Custom resources and unknown kinds lack field numbers.
     #[error("{0} has no protobuf form")]
     NoForm(GroupVersionKind),
-    /// Not JSON, or nested too deeply.
+    /// The input is invalid JSON or is nested too deeply.
     #[error("{0}")]
     Json(String),
 }
@@ -39,38 +40,39 @@ impl From<serde_json::Error> for EncodeError {
     }
 }
 
-/// Writes objects of one kind.
+/// Encodes objects of one kind.
 #[derive(Clone, Debug)]
 pub struct Encoder {
     api_version: String,
     kind: String,
-    of: Of,
+    of: Content,
 }
 
-/// What is written of an object.
+/// The part of an object to encode.
 #[derive(Clone, Copy, Debug)]
-enum Of {
-    /// All of it.
+enum Content {
+    /// The whole object.
     Type(TypeId),
-    /// Its metadata, whatever its kind.
+    /// Only the metadata, for any kind.
     Metadata,
 }
 
 impl Encoder {
-    /// For a built-in kind.
+    /// Creates an encoder for a built-in kind. Fails for other kinds.
     pub fn new(gvk: &GroupVersionKind) -> Result<Self, EncodeError> {
         let ty = Table::builtin().kind(gvk).ok_or_else(|| EncodeError::NoForm(gvk.clone()))?;
-        Ok(Self { api_version: gvk.api_version(), kind: gvk.kind.clone(), of: Of::Type(ty) })
+        Ok(Self { api_version: gvk.api_version(), kind: gvk.kind.clone(), of: Content::Type(ty) })
     }
 
-    /// For the `PartialObjectMetadata` of objects of any kind. `meta_version` is that of `meta.k8s.io`.
+    /// Creates a `PartialObjectMetadata` encoder for any kind. `meta_version` is the `meta.k8s.io` API
+    /// version.
     pub fn partial(meta_version: &str) -> Self {
         let api_version = format!("meta.k8s.io/{meta_version}");
-        Self { api_version, kind: "PartialObjectMetadata".into(), of: Of::Metadata }
+        Self { api_version, kind: "PartialObjectMetadata".into(), of: Content::Metadata }
     }
 
-    /// An object as a whole body. It must have passed [`check`](crate::schema::check): values of the wrong type are
-    /// left out.
+    /// Encodes an object as a complete body. The object must have passed [`check`](crate::schema::check),
+    /// because values of the wrong type are omitted.
     pub fn body(&self, json: &[u8]) -> Result<Vec<u8>, EncodeError> {
         let mut out = Writer::starting_with(MAGIC);
         type_of_body(&mut out, &self.api_version, &self.kind);
@@ -82,7 +84,7 @@ impl Encoder {
         Ok(out.finish())
     }
 
-    /// An object as it stands in a list.
+    /// Encodes an object as a list item.
     pub fn item(&self, out: &mut Writer, json: &[u8]) -> Result<(), EncodeError> {
         let item = out.begin(ITEMS);
         self.fields(out, json)?;
@@ -90,27 +92,27 @@ impl Encoder {
         Ok(())
     }
 
-    /// The type of the objects, if all of each is written.
+    /// The object type, or `None` if only metadata is encoded.
     pub(super) fn whole_type(&self) -> Option<TypeId> {
         match self.of {
-            Of::Type(ty) => Some(ty),
-            Of::Metadata => None,
+            Content::Type(ty) => Some(ty),
+            Content::Metadata => None,
         }
     }
 
     fn fields(&self, out: &mut Writer, json: &[u8]) -> Result<(), EncodeError> {
-        // Checked once, and not again for every text in it.
+        // Validate UTF-8 once instead of for every string.
         let text = std::str::from_utf8(json).map_err(|error| EncodeError::Json(error.to_string()))?;
         let mut text = serde_json::Deserializer::from_str(text);
         match self.of {
-            Of::Type(ty) => Message { out, ty }.deserialize(&mut text)?,
-            Of::Metadata => OnlyMetadata(out).deserialize(&mut text)?,
+            Content::Type(ty) => Message { out, ty }.deserialize(&mut text)?,
+            Content::Metadata => OnlyMetadata(out).deserialize(&mut text)?,
         }
         Ok(())
     }
 }
 
-/// What stands before and behind the items of a list that take `items_bytes` together.
+/// Returns the prefix and suffix of a list body whose encoded items total `items_bytes`.
 pub fn around_items(
     api_version: &str,
     kind: &str,
@@ -118,19 +120,19 @@ pub fn around_items(
     items_bytes: usize,
 ) -> Result<(Vec<u8>, &'static [u8]), EncodeError> {
     let mut head = Writer::default();
-    let ty = Table::builtin().by_name(LIST_META).expect("the committed table has the metadata of lists");
+    let ty = Table::builtin().by_name(LIST_META).expect("the built-in table defines ListMeta");
     value(&mut head, &[METADATA], ty).deserialize(metadata)?;
     let mut out = Writer::starting_with(MAGIC);
     type_of_body(&mut out, api_version, kind);
     out.announce(2, head.len() + items_bytes);
     let mut out = out.finish();
     out.extend_from_slice(&head.finish());
-    // Neither encoding nor content type: fields 3 and 4.
+    // Fields 3 and 4: empty content encoding and content type.
     Ok((out, &[0x1a, 0, 0x22, 0]))
 }
 
-/// One event of a watch, framed: its length in four bytes, then `WatchEvent` (1 type, 2 the body of the object). It does
-/// not begin as bodies do: whoever reads the stream knows what comes.
+/// Encodes a watch frame: a four-byte length, then a `WatchEvent` (field 1: type, field 2: object body).
+/// Frames have no magic prefix, since the stream's format is already known.
 pub fn watch_event(kind: &str, body: &[u8]) -> Vec<u8> {
     let mut event = Writer::starting_with(&[0; 4]);
     event.bytes(1, kind.as_bytes());
@@ -154,7 +156,7 @@ pub(super) fn value<'a>(out: &'a mut Writer, path: &'a [u32], ty: TypeId) -> Val
 }
 
 pub(super) fn field_value<'a>(out: &'a mut Writer, field: &'a Field) -> Value<'a> {
-    // A named list may be a message of its own.
+    // A named Go list type may be wrapped in its own message.
     Value { out, path: &field.proto, ty: field.ty, is_message: field.go.named == "v1.Verbs" }
 }
 
@@ -191,10 +193,11 @@ impl<'de> Visitor<'de> for Message<'_> {
     }
 }
 
-/// Finds the field that a key names.
+/// Resolves a JSON key to its schema field.
 struct FieldOf<'a> {
     ty: TypeId,
-    /// Where the search begins: behind the field before, as objects are stored with their keys in the table's order.
+    /// Index at which to start searching for the next field. Stored objects list their keys in schema order,
+    /// so the search resumes after the previously found field.
     next: &'a mut usize,
 }
 
@@ -246,9 +249,8 @@ impl<'de> Visitor<'de> for OnlyMetadata<'_> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
-        let ty =
-            Table::builtin().by_name(OBJECT_META).expect("the committed table has the metadata of objects");
-        while let Some(is_metadata) = map.next_key_seed(Is("metadata"))? {
+        let ty = Table::builtin().by_name(OBJECT_META).expect("the built-in table defines ObjectMeta");
+        while let Some(is_metadata) = map.next_key_seed(KeyEquals("metadata"))? {
             if is_metadata {
                 map.next_value_seed(value(&mut *self.0, &[METADATA], ty))?;
             } else {
@@ -259,10 +261,10 @@ impl<'de> Visitor<'de> for OnlyMetadata<'_> {
     }
 }
 
-/// Compares a key without keeping it.
-struct Is(&'static str);
+/// Compares a key without allocating.
+struct KeyEquals(&'static str);
 
-impl<'de> DeserializeSeed<'de> for Is {
+impl<'de> DeserializeSeed<'de> for KeyEquals {
     type Value = bool;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<bool, D::Error> {
@@ -270,7 +272,7 @@ impl<'de> DeserializeSeed<'de> for Is {
     }
 }
 
-impl Visitor<'_> for Is {
+impl Visitor<'_> for KeyEquals {
     type Value = bool;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -282,7 +284,7 @@ impl Visitor<'_> for Is {
     }
 }
 
-/// Writes the key of an entry of a map.
+/// Writes the key of a map entry.
 struct Key<'a>(&'a mut Writer);
 
 impl<'de> DeserializeSeed<'de> for Key<'_> {
@@ -306,13 +308,13 @@ impl Visitor<'_> for Key<'_> {
     }
 }
 
-/// Writes one value under its number, or nothing when it is null.
+/// Writes one value as a protobuf field. Nulls are omitted.
 pub(super) struct Value<'a> {
     pub(super) out: &'a mut Writer,
-    /// Its number, behind those of the messages around it that JSON does not show.
+    /// The field number, preceded by the numbers of enclosing messages that JSON inlines.
     pub(super) path: &'a [u32],
     pub(super) ty: TypeId,
-    /// Whether a list is one message with its items inside.
+    /// Whether a list is wrapped in its own message.
     pub(super) is_message: bool,
 }
 
@@ -332,7 +334,7 @@ impl Value<'_> {
         }
     }
 
-    /// Writes an integer, or what stands for one.
+    /// Encodes a JSON integer according to the field's type.
     fn integer(self, value: i64) {
         match self.shape() {
             Shape::Integer { .. } => self.out.integer(self.number(), value as u64),
@@ -359,7 +361,8 @@ impl<'de> DeserializeSeed<'de> for Value<'_> {
         if let [around, path @ ..] = self.path
             && !path.is_empty()
         {
-            // Parts of one embedded struct become several messages under one number: readers merge them.
+            // An embedded struct is written as several messages with the same field number, which decoders
+            // merge.
             let open = self.out.begin(*around);
             let inner = Value { out: &mut *self.out, path, ty: self.ty, is_message: self.is_message };
             inner.deserialize(deserializer)?;
@@ -422,7 +425,8 @@ impl<'de> Visitor<'de> for Value<'_> {
             Shape::String { format: Some(Format::Time | Format::MicroTime), .. } => {
                 self.out.message(number, |out| write_time(out, text));
             }
-            // Where a schema may stand in a list of names, the names are texts.
+            // `Object` covers the names in a `JSONSchemaPropsOrStringArray`, whose items are typed as
+            // schemas.
             Shape::String { .. } | Shape::Object { .. } => self.out.bytes(number, text.as_bytes()),
             Shape::Bytes => {
                 let bytes = base64::engine::general_purpose::STANDARD.decode(text).unwrap_or_default();
@@ -444,13 +448,14 @@ impl<'de> Visitor<'de> for Value<'_> {
         let (item, number, around) = match &Table::builtin().get(self.ty).shape {
             Shape::List { item, .. } if self.is_message => (*item, 1, Some(out.begin(self.path[0]))),
             Shape::List { item, .. } => (*item, self.path[0], None),
-            // Schemas or names, where one schema may stand.
+            // The array form of a schema union: a list of schemas or names.
             Shape::Any => {
                 let schema = Table::builtin().by_name(JSON_SCHEMA);
-                let schema = schema.ok_or_else(|| A::Error::custom("schemas are not described"))?;
+                let schema =
+                    schema.ok_or_else(|| A::Error::custom("JSONSchemaProps is not in the schema table"))?;
                 (schema, 2, Some(out.begin(self.path[0])))
             }
-            _ => return Err(A::Error::custom("a list where none belongs")),
+            _ => return Err(A::Error::custom("unexpected list")),
         };
         while items.next_element_seed(value(&mut *out, &[number], item))?.is_some() {}
         if let Some(around) = around {
@@ -484,7 +489,8 @@ impl<'de> Visitor<'de> for Value<'_> {
             },
             Shape::Any => {
                 let schema = Table::builtin().by_name(JSON_SCHEMA);
-                let schema = schema.ok_or_else(|| A::Error::custom("schemas are not described"))?;
+                let schema =
+                    schema.ok_or_else(|| A::Error::custom("JSONSchemaProps is not in the schema table"))?;
                 let open = out.begin(number);
                 if union == Some(Union::Bool) {
                     out.integer(1, 1);
@@ -494,7 +500,7 @@ impl<'de> Visitor<'de> for Value<'_> {
                 out.end(inner);
                 out.end(open);
             }
-            _ => return Err(A::Error::custom("an object where none belongs")),
+            _ => return Err(A::Error::custom("unexpected object")),
         }
         Ok(())
     }

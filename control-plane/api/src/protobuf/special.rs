@@ -1,22 +1,22 @@
-//! Types whose encoding is not that of a struct.
+//! Types with a custom protobuf encoding.
 
 use serde_json::{Value, json};
 
 use super::wire::{Malformed, Reader, Wire, Writer};
 
-/// Types of JSON that upstream holds as unions; their alternatives are whole schemas.
+/// Upstream's union types for JSON schemas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Union {
-    /// `JSONSchemaPropsOrArray`: 1 schema, 2 schemas.
+    /// `JSONSchemaPropsOrArray`: field 1 is a schema, and field 2 is a list of schemas.
     Array,
-    /// `JSONSchemaPropsOrBool`: 1 allows, 2 schema.
+    /// `JSONSchemaPropsOrBool`: field 1 is the `allows` flag, and field 2 is a schema.
     Bool,
-    /// `JSONSchemaPropsOrStringArray`: 1 schema, 2 names.
+    /// `JSONSchemaPropsOrStringArray`: field 1 is a schema, and field 2 is a list of names.
     StringArray,
 }
 
 impl Union {
-    /// The union of this name.
+    /// Looks up a union by type name.
     pub(super) fn of(name: &str) -> Option<Self> {
         match name.rsplit('.').next()? {
             "JSONSchemaPropsOrArray" => Some(Self::Array),
@@ -31,7 +31,8 @@ impl Union {
 pub(super) const JSON_SCHEMA: &str =
     "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaProps";
 
-/// `Timestamp`: 1 seconds, 2 nanoseconds; nothing for the zero time.
+/// Encodes a `Timestamp`, with seconds in field 1 and nanoseconds in field 2. Writes nothing for the zero
+/// time.
 pub(super) fn write_time(out: &mut Writer, text: &str) {
     if let Some(seconds) = whole_seconds(text.as_bytes()) {
         out.integer(1, seconds as u64);
@@ -47,8 +48,8 @@ pub(super) fn write_time(out: &mut Writer, text: &str) {
     out.integer(2, nanos as u64);
 }
 
-/// Seconds since 1970 of a time as objects are stored with it, `2026-01-02T03:04:05Z`: a pod has a dozen of them. Anything else
-/// is for the parser.
+/// Fast path that converts a stored timestamp such as `2026-01-02T03:04:05Z` to Unix seconds. Speed matters
+/// because each pod has about a dozen timestamps. Returns `None` if the text requires the full parser.
 fn whole_seconds(text: &[u8]) -> Option<i64> {
     let [y0, y1, y2, y3, b'-', m0, m1, b'-', d0, d1, b'T', h0, h1, b':', n0, n1, b':', s0, s1, b'Z'] = *text
     else {
@@ -70,13 +71,13 @@ fn whole_seconds(text: &[u8]) -> Option<i64> {
     {
         return None;
     }
-    // Years begin in March, so that the day that comes every four years is the last one.
+    // Start the year in March, so that the leap day comes last.
     let (year, month) = if month < 3 { (year - 1, month + 9) } else { (year, month - 3) };
     let days = 365 * year + year / 4 - year / 100 + year / 400 + (153 * month + 2) / 5 + day - 1 - 719_468;
     Some(((days * 24 + hour) * 60 + minute) * 60 + second)
 }
 
-/// The text of a `Timestamp`; `None` for the zero time.
+/// Decodes a `Timestamp` into a JSON string. Returns `None` for the zero time.
 pub(super) fn read_time(message: &[u8], micro: bool) -> Result<Option<Value>, Malformed> {
     let (mut seconds, mut nanos, mut any) = (0, 0, false);
     let mut reader = Reader::new(message);
@@ -95,7 +96,7 @@ pub(super) fn read_time(message: &[u8], micro: bool) -> Result<Option<Value>, Ma
     Ok(Some(at.strftime(layout).to_string().into()))
 }
 
-/// `IntOrString`: 1 type, 2 integer, 3 string.
+/// Decodes an `IntOrString`. Field 1 is the type, field 2 the integer and field 3 the string.
 pub(super) fn read_int_or_string(message: &[u8]) -> Result<Value, Malformed> {
     let (mut is_text, mut number_value, mut text) = (false, 0, "");
     let mut reader = Reader::new(message);
@@ -110,7 +111,7 @@ pub(super) fn read_int_or_string(message: &[u8]) -> Result<Value, Malformed> {
     Ok(if is_text { json!(text) } else { json!(number_value) })
 }
 
-/// The bytes in field 1: quantities and raw JSON.
+/// Returns the bytes in field 1, where quantities and raw JSON store their value.
 pub(super) fn read_first_bytes(message: &[u8]) -> Result<Option<&[u8]>, Malformed> {
     let mut found = None;
     let mut reader = Reader::new(message);
@@ -127,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_short_way_to_seconds_is_the_parsers() {
+    fn the_timestamp_fast_path_matches_the_parser() {
         for year in [1970, 1999, 2000, 2024, 2026, 2100, 2400] {
             for month in 1..=12 {
                 for day in [1, 28, 29] {

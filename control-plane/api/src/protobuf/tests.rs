@@ -1,4 +1,4 @@
-//! Bytes against what the reference implementation writes, and back.
+//! Round-trip tests and byte-level comparisons with upstream's encoding.
 
 use serde_json::{Value, json};
 
@@ -15,7 +15,7 @@ fn encode(gvk: &GroupVersionKind, object: &Value) -> Vec<u8> {
     Encoder::new(gvk).expect("a built-in kind").body(object.to_string().as_bytes()).expect("well typed")
 }
 
-/// Encodes, decodes and canonicalizes; gives what came back.
+/// Encodes, decodes and canonicalizes an object.
 fn round_trip(object: &Value) -> Value {
     let table = Table::builtin();
     let text = |key: &str| object[key].as_str().expect("a kind").to_owned();
@@ -85,7 +85,7 @@ fn partial_metadata_is_the_metadata_of_any_kind() {
 }
 
 #[test]
-fn objects_come_back_as_they_went() {
+fn objects_round_trip() {
     let pod = json!({
         "apiVersion": "v1", "kind": "Pod",
         "metadata": {
@@ -109,13 +109,13 @@ fn objects_come_back_as_they_went() {
         "status": {},
     });
     let mut back = round_trip(&pod);
-    // A plain struct that is empty is there in the bytes, and so in what comes back.
+    // Empty non-pointer structs are encoded, so they appear in the decoded object.
     back["spec"]["containers"][0].as_object_mut().expect("an object").retain(|_, v| *v != json!({}));
     assert_eq!(back, pod);
 }
 
 #[test]
-fn bytes_micro_times_and_raw_json_come_back() {
+fn bytes_micro_times_and_raw_json_round_trip() {
     let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "s"}, "data": {"k": "AAEC", "e": ""}});
     assert_eq!(round_trip(&secret), secret);
     let lease = json!({
@@ -131,7 +131,7 @@ fn bytes_micro_times_and_raw_json_come_back() {
 }
 
 #[test]
-fn schemas_with_unions_come_back() {
+fn schemas_with_unions_round_trip() {
     let definition = json!({
         "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition", "metadata": {"name": "b.example.com"},
         "spec": {
@@ -150,7 +150,7 @@ fn schemas_with_unions_come_back() {
 }
 
 #[test]
-fn lists_inside_maps_come_back() {
+fn lists_inside_maps_round_trip() {
     let review = json!({
         "apiVersion": "authorization.k8s.io/v1", "kind": "SubjectAccessReview", "metadata": {},
         "spec": {"user": "u", "extra": {"scopes": ["a", "b"]}}, "status": {"allowed": false},
@@ -159,7 +159,7 @@ fn lists_inside_maps_come_back() {
 }
 
 #[test]
-fn what_is_not_ours_is_refused() {
+fn unrecognized_bodies_are_rejected() {
     let table = Table::builtin();
     let pod = gvk("v1", "Pod");
     assert_eq!(decode(table, &pod, b"{}"), Err(DecodeError::NoMagic));

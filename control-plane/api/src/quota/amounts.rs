@@ -1,4 +1,4 @@
-//! Named amounts, such as `{"cpu": "500m", "pods": "2"}`, and how they are added and compared.
+//! Arithmetic on resource lists such as `{"cpu": "500m", "pods": "2"}`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,24 +6,25 @@ use serde_json::{Map, Value};
 
 use crate::quantity::Quantity;
 
-/// Quantities by name of a resource. A name that is missing is not the same as zero.
+/// Quantities by resource name, like upstream's `ResourceList`. A missing name is distinct from zero.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Amounts(BTreeMap<String, Quantity>);
 
 impl Amounts {
-    /// Reads a map of quantities. What is none is left out: the schema has refused it where it matters.
+    /// Parses a map of quantities. Invalid entries are skipped; schema validation rejects them where it
+    /// matters.
     pub fn read(map: Option<&Value>) -> Self {
         let entries = map.and_then(Value::as_object).into_iter().flatten();
         Self(entries.filter_map(|(name, value)| Some((name.clone(), read(value)?))).collect())
     }
 
-    /// As it is written into an object.
+    /// Converts the amounts to a JSON map.
     pub fn to_value(&self) -> Value {
         let entry = |(name, amount): (&String, &Quantity)| (name.clone(), Value::from(amount.to_string()));
         Value::Object(self.0.iter().map(entry).collect::<Map<_, _>>())
     }
 
-    /// One amount.
+    /// Returns the amount of the resource `name`.
     pub fn get(&self, name: &str) -> Option<Quantity> {
         self.0.get(name).copied()
     }
@@ -33,7 +34,7 @@ impl Amounts {
         self.0.insert(name.into(), amount);
     }
 
-    /// Sets one amount to a whole number.
+    /// Sets the amount for `name` to an integer count.
     pub fn count(&mut self, name: impl Into<String>, count: usize) {
         self.set(name, Quantity::from_units(i64::try_from(count).unwrap_or(i64::MAX)));
     }
@@ -43,17 +44,17 @@ impl Amounts {
         self.0.keys().map(String::as_str)
     }
 
-    /// Names and amounts, by name.
+    /// Iterates over the entries, sorted by name.
     pub fn iter(&self) -> impl Iterator<Item = (&str, Quantity)> {
         self.0.iter().map(|(name, amount)| (name.as_str(), *amount))
     }
 
-    /// Whether there is no name at all.
+    /// Whether there are no entries.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Adds amounts; names that are new come in.
+    /// Adds the amounts in `other`, inserting missing names.
     pub fn add(&mut self, other: &Self) {
         for (name, amount) in &other.0 {
             let sum = self.0.get(name).map_or(*amount, |own| own.plus(*amount));
@@ -61,7 +62,7 @@ impl Amounts {
         }
     }
 
-    /// Raises each amount to that of the other, if that is more.
+    /// Sets each amount to the maximum of its values in `self` and `other`.
     pub fn raise(&mut self, other: &Self) {
         for (name, amount) in &other.0 {
             if self.0.get(name).is_none_or(|own| own < amount) {
@@ -70,9 +71,9 @@ impl Amounts {
         }
     }
 
-    /// How much more this is than the other; only what is more.
+    /// Returns `self - other`, keeping only positive amounts.
     #[must_use]
-    pub fn beyond(&self, other: &Self) -> Self {
+    pub fn saturating_sub(&self, other: &Self) -> Self {
         let more = |(name, amount): (&String, &Quantity)| {
             let rest = other.0.get(name).map_or(*amount, |less| amount.minus(*less));
             (rest > Quantity::default()).then(|| (name.clone(), rest))
@@ -80,19 +81,19 @@ impl Amounts {
         Self(self.0.iter().filter_map(more).collect())
     }
 
-    /// Only the names that the other has too.
+    /// Returns the entries whose names also appear in `other`.
     #[must_use]
     pub fn within(&self, other: &Self) -> Self {
         self.filtered(|name| other.0.contains_key(name))
     }
 
-    /// Only some of the names.
+    /// Returns the entries whose names satisfy `keep`.
     #[must_use]
     pub fn filtered(&self, keep: impl Fn(&str) -> bool) -> Self {
         Self(self.0.iter().filter(|(name, _)| keep(name)).map(|(n, a)| (n.clone(), *a)).collect())
     }
 
-    /// The names in which this is more than the other, among those that both have.
+    /// Returns the names present in both lists whose amount is greater in `self`.
     pub fn exceeding(&self, other: &Self) -> BTreeSet<&str> {
         let more =
             |(name, amount): &(&String, &Quantity)| other.0.get(*name).is_some_and(|max| *amount > max);
@@ -100,7 +101,7 @@ impl Amounts {
     }
 }
 
-/// As messages show it: `cpu=500m,pods=2`.
+/// Formats the amounts for messages: `cpu=500m,pods=2`.
 impl std::fmt::Display for Amounts {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         for (at, (name, amount)) in self.0.iter().enumerate() {

@@ -1,4 +1,4 @@
-//! What one object costs: the amounts that it takes from quotas, and what scopes ask about it.
+//! An object's quota usage and the attributes that quota scopes match on.
 
 use std::collections::BTreeSet;
 
@@ -8,35 +8,35 @@ use serde_json::Value;
 use super::{amounts::Amounts, items, pod, text};
 use crate::{GroupResource, quantity::Quantity};
 
-/// Devices that a request for all of them is taken for: the most that one claim may be given.
+/// Devices charged for allocation mode `All`: the maximum that one claim can be allocated.
 const DEVICES_OF_ALL: i64 = 32;
-/// Between the name of a storage class and what is limited of it.
+/// Separates the storage class from the resource in a quota resource name.
 const STORAGE_CLASS: &str = ".storageclass.storage.k8s.io/";
-/// After the name of a device class.
+/// Follows the device class in a quota resource name.
 const DEVICE_CLASS: &str = ".deviceclass.resource.k8s.io/devices";
 
-/// The amounts and properties of an object that quotas look at.
+/// The quota usage and scope attributes of an object.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Cost {
-    /// Taken as long as the object is stored.
+    /// Usage charged for as long as the object exists.
     pub(super) stored: Amounts,
-    /// Taken until the object has ended, or `until`.
+    /// Usage charged until the object terminates or `until` passes.
     pub(super) running: Amounts,
     pub(super) until: Option<Timestamp>,
-    pub(super) facts: Facts,
+    pub(super) attributes: ScopeAttributes,
 }
 
-/// What scopes ask about.
+/// The object attributes that quota scopes match on.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) enum Facts {
-    /// No scope knows this kind.
+pub(super) enum ScopeAttributes {
+    /// No scope applies to this kind.
     #[default]
     None,
     Pod {
         has_deadline: bool,
         is_best_effort: bool,
         priority_class: String,
-        looks_into_namespaces: bool,
+        has_cross_namespace_affinity: bool,
     },
     Claim {
         attribute_classes: BTreeSet<String>,
@@ -44,7 +44,7 @@ pub(super) enum Facts {
 }
 
 impl Cost {
-    /// The quota usage of an object of this resource.
+    /// Computes the quota usage of `object`.
     pub fn of(resource: &GroupResource, object: &Value) -> Self {
         let mut stored = Amounts::default();
         match (resource.group.as_str(), resource.resource.as_str()) {
@@ -60,7 +60,7 @@ impl Cost {
         Self { stored, ..Self::default() }
     }
 
-    /// What it takes at a moment.
+    /// Returns the usage at time `now`.
     pub fn at(&self, now: Timestamp) -> Amounts {
         let mut all = self.stored.clone();
         if self.until.is_none_or(|until| now <= until) {
@@ -69,13 +69,13 @@ impl Cost {
         all
     }
 
-    /// When it will take less without anybody changing it.
+    /// Returns the time at which the usage drops without any change to the object.
     pub fn ends(&self) -> Option<Timestamp> {
         self.until.filter(|_| !self.running.is_empty())
     }
 }
 
-/// Whether a quota may limit this name by objects of this resource.
+/// Whether objects of `resource` count toward the quota resource `name`.
 pub fn is_limited(resource: &GroupResource, name: &str) -> bool {
     if counts(resource).iter().any(|count| count == name) {
         return true;
@@ -93,12 +93,12 @@ pub fn is_limited(resource: &GroupResource, name: &str) -> bool {
     }
 }
 
-/// Whether objects of this resource are counted at all. Events tell of others; limiting them would hide failures.
+/// Whether a resource is subject to quota. Events are exempt, because limiting them would hide failures.
 pub fn is_counted(resource: &GroupResource) -> bool {
     resource.resource != "events" || !matches!(resource.group.as_str(), "" | "events.k8s.io")
 }
 
-/// The names under which the objects themselves are counted: `count/...`, and older short ones.
+/// Returns the object count quota names: `count/...` and the legacy short name, if any.
 fn counts(resource: &GroupResource) -> Vec<String> {
     let GroupResource { group, resource } = resource;
     if !group.is_empty() {
@@ -144,7 +144,7 @@ fn claim(claim: &Value) -> Cost {
         None => text(claim, "/spec/storageClassName"),
     };
     let requested = Amounts::read(claim.pointer("/spec/resources/requests")).get("storage");
-    // A volume that could not be made as large as it was once asked to be may still have grown.
+    // After a failed expansion, the allocated size can exceed the current request.
     let allocated = Amounts::read(claim.pointer("/status/allocatedResources")).get("storage");
     let storage = requested.map(|requested| allocated.map_or(requested, |a| a.max(requested)).rounded_up());
     if let Some(storage) = storage {
@@ -163,7 +163,7 @@ fn claim(claim: &Value) -> Cost {
     ];
     let attribute_classes =
         places.iter().map(|place| text(claim, place)).filter(|c| !c.is_empty()).map(str::to_owned).collect();
-    Cost { stored, facts: Facts::Claim { attribute_classes }, ..Cost::default() }
+    Cost { stored, attributes: ScopeAttributes::Claim { attribute_classes }, ..Cost::default() }
 }
 
 fn devices(claim: &Value, amounts: &mut Amounts) {
@@ -180,7 +180,7 @@ fn devices(claim: &Value, amounts: &mut Amounts) {
     };
     for request in items(claim, "/spec/devices/requests") {
         let mut most = Amounts::default();
-        // One of the alternatives will be given; which one is not known yet.
+        // Any one alternative may be allocated, so charge the maximum.
         items(request, "/firstAvailable").for_each(|alternative| most.raise(&of(alternative)));
         request.get("exactly").into_iter().for_each(|exactly| most.raise(&of(exactly)));
         amounts.add(&most);

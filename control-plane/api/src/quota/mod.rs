@@ -1,13 +1,13 @@
-//! Resource quotas: what objects cost, what a quota allows, and whether one fits into the other. Pure.
+//! Resource quota evaluation, as pure functions.
 //!
 //! ```text
 //!   object --Cost::of--> Cost --+
-//!                               +--> Quota::charge: the new `status.used`, or why not
+//!                               +--> Quota::charge: the new `status.used`, or an error
 //!   ResourceQuota --Quota::of---+--> Quota::measure: `status.used` from all objects
 //! ```
 //!
-//! Admission charges each write; the controller measures what is there. Rules and messages are those of
-//! `pkg/quota/v1` and of the admission plugin ResourceQuota.
+//! Admission charges each write, and the controller recomputes usage from the existing objects. Rules and
+//! messages follow `pkg/quota/v1` and the ResourceQuota admission plugin.
 
 mod amounts;
 mod cost;
@@ -23,33 +23,33 @@ use self::scope::Scope;
 pub use self::{
     amounts::Amounts,
     cost::{Cost, is_counted, is_limited},
-    pod::{Basis, Half, is_native, is_pod_level, pod_total},
+    pod::{Basis, ResourceField, is_native, is_pod_level, pod_total},
 };
 use crate::{GroupResource, Invalid, meta};
 
-/// A write that may cost something.
+/// A write to charge against quotas.
 pub struct Charge<'a> {
-    /// What is written.
+    /// The resource being written.
     pub resource: &'a GroupResource,
-    /// Empty for the object itself.
+    /// The subresource, or empty for the main resource.
     pub subresource: &'a str,
-    /// Before; `None` if it is new.
+    /// The existing object, or `None` for a create.
     pub old: Option<&'a Value>,
-    /// After.
+    /// The object after the write.
     pub new: &'a Value,
-    /// The present.
+    /// The current time.
     pub now: Timestamp,
 }
 
 impl Charge<'_> {
-    /// Whether writes of this kind can cost anything at all.
+    /// Whether this write can consume quota.
     pub fn is_due(&self) -> bool {
         let updates = match (self.resource.group.as_str(), self.resource.resource.as_str(), self.subresource)
         {
             ("", "pods", "resize") | ("", "services", "") | ("resource.k8s.io", "resourceclaims", "") => true,
             ("", "persistentvolumeclaims", "" | "status") => true,
             ("", "pods", "") => {
-                // The only change of an ordinary update that moves a pod from one scope to another.
+                // In a regular update, only `activeDeadlineSeconds` can move a pod to another scope.
                 let deadline =
                     |pod: &Value| pod.pointer("/spec/activeDeadlineSeconds").is_some_and(|s| !s.is_null());
                 self.old.is_some_and(|old| deadline(old) != deadline(self.new))
@@ -64,12 +64,12 @@ impl Charge<'_> {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Quota {
     name: String,
-    /// What is enforced: `status.hard`.
+    /// The enforced limits, from `status.hard`.
     hard: Amounts,
     /// `status.used`.
     used: Amounts,
-    /// What is wished: `spec.hard`.
-    wished: Amounts,
+    /// The desired limits, from `spec.hard`.
+    spec_hard: Amounts,
     scopes: Vec<Scope>,
 }
 
@@ -80,28 +80,28 @@ impl Quota {
             name: meta::name(object).to_owned(),
             hard: Amounts::read(object.pointer("/status/hard")),
             used: Amounts::read(object.pointer("/status/used")),
-            wished: Amounts::read(object.pointer("/spec/hard")),
+            spec_hard: Amounts::read(object.pointer("/spec/hard")),
             scopes: Scope::all(object.get("spec").unwrap_or(&Value::Null)),
         }
     }
 
-    /// What `status.used` says.
+    /// Returns `status.used`.
     pub fn used(&self) -> &Amounts {
         &self.used
     }
 
-    /// What `spec.hard` says.
-    pub fn wished(&self) -> &Amounts {
-        &self.wished
+    /// Returns `spec.hard`.
+    pub fn spec_hard(&self) -> &Amounts {
+        &self.spec_hard
     }
 
-    /// Whether `status.hard` is what `spec.hard` wishes.
+    /// Whether `status.hard` equals `spec.hard`.
     pub fn is_settled(&self) -> bool {
-        self.hard == self.wished
+        self.hard == self.spec_hard
     }
 
-    /// What `status.used` would be after a write, or `None` if the write costs this quota nothing. The error is why the
-    /// write must be refused.
+    /// Returns `status.used` after the write, or `None` if the write does not consume this quota. Returns an
+    /// error if the write must be rejected.
     pub fn charge(&self, charge: &Charge<'_>) -> Result<Option<Amounts>, Invalid> {
         let limited = self.hard.filtered(|name| is_limited(charge.resource, name));
         let cost = Cost::of(charge.resource, charge.new);
@@ -110,7 +110,7 @@ impl Quota {
         }
         if charge.resource.group.is_empty()
             && charge.resource.resource == "pods"
-            && let Some(why) = pod::unsaid(charge.new, &limited)
+            && let Some(why) = pod::missing_resources(charge.new, &limited)
         {
             return Err(Invalid(format!("failed quota: {}: {why}", self.name)));
         }
@@ -129,14 +129,15 @@ impl Quota {
             return Err(Invalid(format!("quota usage is negative for resource(s): {}", negative.join(","))));
         }
         let before = charge.old.map(|old| Cost::of(charge.resource, old)).filter(|old| self.covers(old));
-        let requested =
-            taken.beyond(&before.map(|old| old.at(charge.now)).unwrap_or_default()).within(&self.hard);
+        let requested = taken
+            .saturating_sub(&before.map(|old| old.at(charge.now)).unwrap_or_default())
+            .within(&self.hard);
         if requested.is_empty() {
             return Ok(None);
         }
         let mut used = self.used.clone();
         used.add(&requested);
-        // A status says what has happened already.
+        // Status updates report existing usage, so they may exceed the quota.
         if charge.subresource != "status" {
             let wanted = used.within(&requested);
             let exceeded = wanted.exceeding(&self.hard);
@@ -154,14 +155,14 @@ impl Quota {
         Ok(Some(used))
     }
 
-    /// What the objects of one resource take, under the names that `spec.hard` has for it.
+    /// Sums the usage of one resource's objects, for the names in `spec.hard`.
     pub fn measure<'a>(
         &self,
         resource: &GroupResource,
         objects: impl Iterator<Item = &'a Cost>,
         now: Timestamp,
     ) -> Amounts {
-        let names = self.wished.filtered(|name| is_limited(resource, name));
+        let names = self.spec_hard.filtered(|name| is_limited(resource, name));
         let mut used = Amounts::default();
         names.names().for_each(|name| used.count(name, 0));
         for cost in objects.filter(|cost| self.covers(cost)) {
@@ -171,7 +172,7 @@ impl Quota {
     }
 
     fn covers(&self, cost: &Cost) -> bool {
-        self.scopes.iter().all(|scope| scope.covers(&cost.facts))
+        self.scopes.iter().all(|scope| scope.covers(&cost.attributes))
     }
 }
 

@@ -1,7 +1,8 @@
-//! What a pod requests, and what scopes ask about it.
+//! A pod's resource totals and quota scope attributes.
 //!
-//! The sums follow k8s.io/component-helpers `resource/helpers.go` and KEP-753 (sidecars): application containers and
-//! sidecars run together, each other init container runs alone with the sidecars that were started before it.
+//! Totals follow k8s.io/component-helpers `resource/helpers.go` and KEP-753 (sidecars). Application
+//! containers and sidecars run concurrently. Each regular init container runs alongside only the sidecars
+//! started before it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,40 +11,41 @@ use serde_json::Value;
 
 use super::{
     amounts::Amounts,
-    cost::{Cost, Facts},
+    cost::{Cost, ScopeAttributes},
     items, text,
 };
 
-/// Names that a container must say itself if a quota limits them. Upstream calls this a mistake that it keeps.
-const MUST_BE_SAID: [&str; 6] =
+/// Resources that every container must specify if a quota limits them. Upstream considers this rule a mistake
+/// but retains it.
+const REQUIRED_RESOURCES: [&str; 6] =
     ["cpu", "memory", "requests.cpu", "requests.memory", "limits.cpu", "limits.memory"];
-/// Names that are counted under their own name and with `requests.` and `limits.`.
+/// Resources that quotas count under both their plain name and the `requests.` and `limits.` prefixes.
 const COMPUTE: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];
 const HUGE_PAGES: &str = "hugepages-";
 const DEVICE_CLASS: &str = "deviceclass.resource.kubernetes.io/";
 
-/// The two halves of `resources`.
+/// Selects the requests or the limits of a `resources` field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Half {
-    /// What is set aside.
+pub enum ResourceField {
+    /// `resources.requests`.
     Requests,
-    /// What may be used at most.
+    /// `resources.limits`.
     Limits,
 }
 
-/// What counts of a pod.
+/// Selects what a pod's resource total includes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Basis {
-    /// What its spec asks for its containers.
+    /// Only the container resources in the spec.
     Containers,
-    /// With what it costs to run a pod of its class.
+    /// Container resources plus the RuntimeClass overhead.
     Overhead,
-    /// With what containers still hold while they are resized.
-    Held,
+    /// Container resources, overhead, and resources still allocated during an in-place resize.
+    Allocated,
 }
 
-impl Half {
-    /// The amounts of this half.
+impl ResourceField {
+    /// Reads the selected list from `resources`.
     pub fn of(self, resources: Option<&Value>) -> Amounts {
         let field = if self == Self::Requests { "requests" } else { "limits" };
         Amounts::read(resources.and_then(|r| r.get(field)))
@@ -55,30 +57,31 @@ pub(super) fn cost(pod: &Value) -> Cost {
     stored.count("count/pods", 1);
     let mut running = Amounts::default();
     if !matches!(text(pod, "/status/phase"), "Failed" | "Succeeded") {
-        let total = |half| pod_total(pod, half, Basis::Held);
-        running = names(&total(Half::Requests), &total(Half::Limits));
+        let total = |resource_field| pod_total(pod, resource_field, Basis::Allocated);
+        running = names(&total(ResourceField::Requests), &total(ResourceField::Limits));
         running.count("pods", 1);
     }
-    let facts = Facts::Pod {
+    let attributes = ScopeAttributes::Pod {
         has_deadline: pod
             .pointer("/spec/activeDeadlineSeconds")
             .and_then(Value::as_i64)
             .is_some_and(|seconds| seconds >= 0),
         is_best_effort: is_best_effort(pod),
         priority_class: text(pod, "/spec/priorityClassName").to_owned(),
-        looks_into_namespaces: looks_into_namespaces(pod),
+        has_cross_namespace_affinity: has_cross_namespace_affinity(pod),
     };
-    Cost { stored, running, until: given_up(pod), facts }
+    Cost { stored, running, until: deletion_deadline(pod), attributes }
 }
 
-/// When a pod that should be gone stops to count: its node is lost, and its owner wants to replace it.
-fn given_up(pod: &Value) -> Option<Timestamp> {
+/// Returns the time at which a terminating pod stops counting toward quota. This deadline allows pods that
+/// are stuck on a lost node to be replaced.
+fn deletion_deadline(pod: &Value) -> Option<Timestamp> {
     let at: Timestamp = text(pod, "/metadata/deletionTimestamp").parse().ok()?;
     let grace = pod.pointer("/metadata/deletionGracePeriodSeconds").and_then(Value::as_i64)?;
     at.checked_add(SignedDuration::from_secs(grace)).ok()
 }
 
-/// Whether a quota may limit this name for pods.
+/// Whether this quota resource name applies to pods.
 pub(super) fn is_limited(name: &str) -> bool {
     let plain = name.strip_prefix("requests.").or_else(|| name.strip_prefix("limits."));
     matches!(name, "pods" | "count/pods")
@@ -94,7 +97,8 @@ pub fn is_native(name: &str) -> bool {
     !name.contains('/') || name.contains("kubernetes.io/")
 }
 
-/// Amounts of a pod or container under all names that a quota may use for them.
+/// Expands a pod's or container's requests and limits to all the resource names that a quota may use for
+/// them.
 fn names(requests: &Amounts, limits: &Amounts) -> Amounts {
     let mut named = Amounts::default();
     for (name, amount) in requests.iter() {
@@ -111,20 +115,23 @@ fn names(requests: &Amounts, limits: &Amounts) -> Amounts {
     named
 }
 
-/// What containers leave unsaid although a quota limits it, in upstream's words. `limited` has the quota's names.
-pub(super) fn unsaid(pod: &Value, limited: &Amounts) -> Option<String> {
+/// Checks that every container specifies the resources that the quota limits. If not, returns the same error
+/// message as Kubernetes. `limited` holds the quota's resource names.
+pub(super) fn missing_resources(pod: &Value, limited: &Amounts) -> Option<String> {
     let of_pod = pod.pointer("/spec/resources");
-    let is_said_for_pod = |half: Half| half.of(of_pod).names().any(is_pod_level);
-    if is_said_for_pod(Half::Requests) || is_said_for_pod(Half::Limits) {
+    let is_set_for_pod = |resource_field: ResourceField| resource_field.of(of_pod).names().any(is_pod_level);
+    if is_set_for_pod(ResourceField::Requests) || is_set_for_pod(ResourceField::Limits) {
         return None;
     }
-    let needed: Vec<&str> = MUST_BE_SAID.into_iter().filter(|name| limited.get(name).is_some()).collect();
+    let needed: Vec<&str> =
+        REQUIRED_RESOURCES.into_iter().filter(|name| limited.get(name).is_some()).collect();
     let mut missing: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for list in ["/spec/containers", "/spec/initContainers"] {
         for container in items(pod, list) {
             let resources = container.get("resources");
-            let said = names(&Half::Requests.of(resources), &Half::Limits.of(resources));
-            for name in needed.iter().filter(|name| said.get(name).is_none()) {
+            let specified =
+                names(&ResourceField::Requests.of(resources), &ResourceField::Limits.of(resources));
+            for name in needed.iter().filter(|name| specified.get(name).is_none()) {
                 missing.entry(*name).or_default().insert(text(container, "/name"));
             }
         }
@@ -143,15 +150,15 @@ pub fn is_pod_level(name: &str) -> bool {
     matches!(name, "cpu" | "memory") || name.starts_with(HUGE_PAGES)
 }
 
-/// The most that a pod takes at one time.
-pub fn pod_total(pod: &Value, half: Half, basis: Basis) -> Amounts {
+/// Returns a pod's peak requests or limits over its lifetime.
+pub fn pod_total(pod: &Value, resource_field: ResourceField, basis: Basis) -> Amounts {
     let statuses = |list: &str| -> BTreeMap<&str, &Value> {
-        let held = items(pod, list).filter(|_| basis == Basis::Held);
+        let held = items(pod, list).filter(|_| basis == Basis::Allocated);
         held.map(|status| (text(status, "/name"), status)).collect()
     };
     let is_infeasible = is_resize_infeasible(pod);
     let effective = |container: &Value, statuses: &BTreeMap<&str, &Value>| {
-        effective(container, statuses.get(text(container, "/name")).copied(), half, is_infeasible)
+        effective(container, statuses.get(text(container, "/name")).copied(), resource_field, is_infeasible)
     };
     let mut sum = Amounts::default();
     let of_containers = statuses("/status/containerStatuses");
@@ -166,9 +173,9 @@ pub fn pod_total(pod: &Value, half: Half, basis: Basis) -> Amounts {
             sum.add(&own);
             sidecars.add(&own);
         } else {
-            // What only sidecars ask for is in the sum already.
+            // Resources specified only by sidecars are already in the sum.
             let mut alone = Amounts::default();
-            for (name, own) in half.of(container.get("resources")).iter() {
+            for (name, own) in resource_field.of(container.get("resources")).iter() {
                 alone.set(name, sidecars.get(name).map_or(own, |beside| own.plus(beside)));
             }
             most.raise(&alone);
@@ -176,7 +183,7 @@ pub fn pod_total(pod: &Value, half: Half, basis: Basis) -> Amounts {
     }
     sum.raise(&most);
     for (name, amount) in
-        half.of(pod.pointer("/spec/resources")).iter().filter(|(name, _)| is_pod_level(name))
+        resource_field.of(pod.pointer("/spec/resources")).iter().filter(|(name, _)| is_pod_level(name))
     {
         sum.set(name, amount);
     }
@@ -184,24 +191,30 @@ pub fn pod_total(pod: &Value, half: Half, basis: Basis) -> Amounts {
         return sum;
     }
     let overhead = Amounts::read(pod.pointer("/spec/overhead"));
-    match half {
-        Half::Requests => sum.add(&overhead),
-        // Where there is no limit, overhead does not make one.
-        Half::Limits => {
+    match resource_field {
+        ResourceField::Requests => sum.add(&overhead),
+        // Overhead is added only to limits that are set.
+        ResourceField::Limits => {
             sum.add(&overhead.filtered(|name| sum.get(name).is_some_and(|amount| !amount.is_zero())));
         }
     }
     sum
 }
 
-/// What a container holds while it is resized in place: the larger of what it has and what it is to have.
-fn effective(container: &Value, status: Option<&Value>, half: Half, is_resize_infeasible: bool) -> Amounts {
-    let wanted = half.of(container.get("resources"));
+/// Returns a container's effective resources. During an in-place resize, this is the maximum of actual and
+/// desired.
+fn effective(
+    container: &Value,
+    status: Option<&Value>,
+    resource_field: ResourceField,
+    is_resize_infeasible: bool,
+) -> Amounts {
+    let wanted = resource_field.of(container.get("resources"));
     let Some(status) = status.filter(|status| status.get("resources").is_some_and(Value::is_object)) else {
         return wanted;
     };
-    let mut held = half.of(status.get("resources"));
-    if half == Half::Requests {
+    let mut held = resource_field.of(status.get("resources"));
+    if resource_field == ResourceField::Requests {
         held.raise(&Amounts::read(status.get("allocatedResources")));
     }
     if !is_resize_infeasible {
@@ -220,22 +233,22 @@ fn is_best_effort(pod: &Value) -> bool {
         "" => {}
         class => return class == "BestEffort",
     }
-    let says_nothing = |resources: Option<&Value>| {
-        [Half::Requests, Half::Limits].into_iter().all(|half| {
-            let amounts = half.of(resources);
+    let is_unset = |resources: Option<&Value>| {
+        [ResourceField::Requests, ResourceField::Limits].into_iter().all(|resource_field| {
+            let amounts = resource_field.of(resources);
             ["cpu", "memory"].iter().all(|name| amounts.get(name).is_none_or(|a| a.is_zero()))
         })
     };
     match pod.pointer("/spec/resources") {
-        Some(resources) if resources.is_object() => says_nothing(Some(resources)),
+        Some(resources) if resources.is_object() => is_unset(Some(resources)),
         _ => ["/spec/containers", "/spec/initContainers"]
             .iter()
-            .all(|list| items(pod, list).all(|container| says_nothing(container.get("resources")))),
+            .all(|list| items(pod, list).all(|container| is_unset(container.get("resources")))),
     }
 }
 
-/// Whether (anti-)affinity names pods of other namespaces.
-fn looks_into_namespaces(pod: &Value) -> bool {
+/// Whether the pod has cross-namespace affinity or anti-affinity terms.
+fn has_cross_namespace_affinity(pod: &Value) -> bool {
     let crosses = |term: &Value| {
         items(term, "/namespaces").next().is_some()
             || term.get("namespaceSelector").is_some_and(Value::is_object)
@@ -255,7 +268,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pod_needs_what_runs_at_once() {
+    fn pod_totals_are_the_peak_of_concurrent_containers() {
         let uses = |cpu: &str| json!({"resources": {"requests": {"cpu": cpu}}});
         let sidecar = |cpu: &str| json!({"restartPolicy": "Always", "resources": {"requests": {"cpu": cpu}}});
         for (init, containers, own, cpu) in [
@@ -267,7 +280,7 @@ mod tests {
             (json!([]), json!([uses("1")]), json!({"requests": {"cpu": "5", "pods": "1"}}), "5"),
         ] {
             let pod = json!({"spec": {"initContainers": init, "containers": containers, "resources": own}});
-            let total = pod_total(&pod, Half::Requests, Basis::Containers);
+            let total = pod_total(&pod, ResourceField::Requests, Basis::Containers);
             assert_eq!(total.to_string(), format!("cpu={cpu}"), "{pod}");
         }
     }
@@ -278,9 +291,9 @@ mod tests {
         let pod = json!({"spec": {"containers": [{"name": "a", "resources": cpu("1")}], "overhead": {"cpu": "100m"}},
             "status": {"containerStatuses": [{"name": "a", "resources": cpu("2")}]}});
         for (basis, expected) in
-            [(Basis::Containers, "cpu=1"), (Basis::Overhead, "cpu=1100m"), (Basis::Held, "cpu=2100m")]
+            [(Basis::Containers, "cpu=1"), (Basis::Overhead, "cpu=1100m"), (Basis::Allocated, "cpu=2100m")]
         {
-            assert_eq!(pod_total(&pod, Half::Requests, basis).to_string(), expected);
+            assert_eq!(pod_total(&pod, ResourceField::Requests, basis).to_string(), expected);
         }
     }
 }

@@ -1,21 +1,22 @@
-//! Scopes: which objects a quota is about.
+//! Quota scopes, which select the objects that a quota applies to.
 
 use serde_json::{Value, json};
 
-use super::{cost::Facts, items, text};
+use super::{cost::ScopeAttributes, items, text};
 use crate::selector::LabelSelector;
 
-/// One condition of a quota's `scopes` or `scopeSelector`.
+/// A single requirement from a quota's `scopes` or `scopeSelector`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Scope {
     name: String,
     operator: String,
-    /// For scopes that compare names; `None` if it cannot be read, which matches nothing.
+    /// The selector for scopes that match class names. `None` if the selector is invalid, in which case the
+    /// scope matches nothing.
     names: Option<LabelSelector>,
 }
 
 impl Scope {
-    /// All conditions of a quota's spec.
+    /// Returns all scope requirements in a quota's spec.
     pub(super) fn all(spec: &Value) -> Vec<Self> {
         let simple = items(spec, "/scopes").filter_map(Value::as_str).map(|name| Self {
             name: name.to_owned(),
@@ -37,29 +38,33 @@ impl Scope {
         }
     }
 
-    /// Whether an object is within it.
-    pub(super) fn covers(&self, facts: &Facts) -> bool {
-        match facts {
-            Facts::None => false,
-            Facts::Pod { has_deadline, is_best_effort, priority_class, looks_into_namespaces } => {
-                match self.name.as_str() {
-                    "Terminating" => *has_deadline,
-                    "NotTerminating" => !has_deadline,
-                    "BestEffort" => *is_best_effort,
-                    "NotBestEffort" => !is_best_effort,
-                    "PriorityClass" => self.names(std::iter::once(priority_class.as_str())),
-                    "CrossNamespacePodAffinity" => *looks_into_namespaces,
-                    _ => false,
-                }
-            }
-            Facts::Claim { attribute_classes } => {
+    /// Whether an object matches this scope.
+    pub(super) fn covers(&self, attributes: &ScopeAttributes) -> bool {
+        match attributes {
+            ScopeAttributes::None => false,
+            ScopeAttributes::Pod {
+                has_deadline,
+                is_best_effort,
+                priority_class,
+                has_cross_namespace_affinity,
+            } => match self.name.as_str() {
+                "Terminating" => *has_deadline,
+                "NotTerminating" => !has_deadline,
+                "BestEffort" => *is_best_effort,
+                "NotBestEffort" => !is_best_effort,
+                "PriorityClass" => self.names(std::iter::once(priority_class.as_str())),
+                "CrossNamespacePodAffinity" => *has_cross_namespace_affinity,
+                _ => false,
+            },
+            ScopeAttributes::Claim { attribute_classes } => {
                 self.name == "VolumeAttributesClass"
                     && self.names(attribute_classes.iter().map(String::as_str))
             }
         }
     }
 
-    /// Whether one of the names, or their absence, is what it asks for. Empty names are absent.
+    /// Whether the scope matches any of the class names in `names`. Empty names are ignored. If no name
+    /// remains, the scope's selector is evaluated as if for a missing label.
     fn names<'a>(&self, names: impl Iterator<Item = &'a str>) -> bool {
         let mut names = names.filter(|name| !name.is_empty()).peekable();
         if self.operator == "Exists" {

@@ -18,7 +18,7 @@ fn container(requests: Value, limits: Value) -> Value {
 }
 
 #[test]
-fn pods_cost_what_they_hold_at_most() {
+fn pods_are_charged_their_peak_resources() {
     let check = |pod: Value, expect: &str| {
         let all = Cost::of(&resource("pods"), &pod).at(NOW);
         let shown =
@@ -33,7 +33,7 @@ fn pods_cost_what_they_hold_at_most() {
     };
     check(json!({"spec": {"containers": [cpu("100m"), cpu("200m")]}}), "cpu=300m");
     check(json!({"spec": {"containers": [cpu("100m")], "initContainers": [cpu("1")]}}), "cpu=1");
-    // The first init container runs before the sidecar, the second with it.
+    // The first init container runs before the sidecar starts. The second runs alongside the sidecar.
     let init = json!([cpu("900m"), sidecar("300m"), cpu("700m")]);
     check(json!({"spec": {"containers": [cpu("100m")], "initContainers": init}}), "cpu=1");
     check(json!({"spec": {"containers": [cpu("100m"), cpu("900m")], "initContainers": init}}), "cpu=1300m");
@@ -47,7 +47,7 @@ fn pods_cost_what_they_hold_at_most() {
 }
 
 #[test]
-fn a_resize_costs_the_larger_side_until_it_is_done() {
+fn a_pending_resize_is_charged_the_larger_size() {
     let check = |spec: &str, status: &str, reason: &str, expect: &str| {
         let pod = json!({
             "spec": {"containers": [container(json!({"cpu": spec}), json!({}))]},
@@ -87,18 +87,18 @@ fn names_of_pod_resources_are_those_of_quotas() {
 }
 
 #[test]
-fn pods_that_have_ended_or_were_given_up_cost_only_their_place() {
+fn terminal_and_overdue_pods_are_charged_only_by_count() {
     let spec = json!({"containers": [container(json!({"cpu": "1"}), json!({}))]});
     let place = "count/pods=1";
     assert_eq!(cost("pods", json!({"spec": spec, "status": {"phase": "Succeeded"}})), place);
     let deleted = |at: &str| json!({"spec": spec, "metadata": {"deletionTimestamp": at, "deletionGracePeriodSeconds": 30}});
-    // The clock of these tests stands at 00:16:40.
+    // The test clock is fixed at 00:16:40.
     assert_eq!(cost("pods", deleted("1970-01-01T00:16:09Z")), place);
     assert_ne!(cost("pods", deleted("1970-01-01T00:16:10Z")), place);
 }
 
 #[test]
-fn other_objects_cost_their_number_and_more() {
+fn other_objects_are_charged_by_count_and_resources() {
     let ports = json!([{"port": 1}, {"port": 2, "nodePort": 30000}]);
     let service = |kind: &str, allocates: bool| json!({"spec": {"type": kind, "ports": ports, "allocateLoadBalancerNodePorts": allocates}});
     for (object, balancers, node_ports) in [
@@ -147,7 +147,7 @@ fn charge(quota: &Quota, of: &str, old: Option<&Value>, new: &Value) -> Result<S
 }
 
 #[test]
-fn a_write_fits_or_is_refused_in_upstreams_words() {
+fn exceeding_a_quota_returns_the_upstream_message() {
     let quota = quota(json!({"hard": {"cpu": "1", "pods": "5"}}), json!({"cpu": "500m", "pods": "1"}));
     let pod = |cpu: Value| json!({"spec": {"containers": [container(cpu, json!({}))]}});
     let check = |cpu: Value, expect: Result<&str, &str>| {
@@ -167,7 +167,7 @@ fn a_write_fits_or_is_refused_in_upstreams_words() {
 }
 
 #[test]
-fn a_change_costs_only_what_it_adds() {
+fn an_update_is_charged_only_for_the_increase() {
     let claim = |storage: &str| json!({"spec": {"resources": {"requests": {"storage": storage}}}});
     let quota = quota(json!({"hard": {"requests.storage": "10Gi"}}), json!({"requests.storage": "8Gi"}));
     let check =
@@ -219,7 +219,7 @@ fn affinity_to_other_namespaces_is_a_scope() {
 }
 
 #[test]
-fn what_is_there_is_measured_under_the_names_of_the_quota() {
+fn usage_is_measured_for_the_resources_in_the_quota() {
     let quota = quota(json!({"hard": {"pods": "5", "cpu": "3", "secrets": "1", "memory": "1Gi"}}), json!({}));
     let pod = json!({"spec": {"containers": [container(json!({"cpu": "1500m"}), json!({}))]}});
     let costs = [Cost::of(&resource("pods"), &pod), Cost::of(&resource("pods"), &pod)];

@@ -1,8 +1,8 @@
-//! Types of a decoded object: errors, unknown fields, nulls and zero values.
+//! Type checking and canonicalization of decoded objects.
 //!
-//! The outcome is what a round trip through the reference implementation's structs would give, so that an object
-//! compares equal whoever stored it: nulls go, zero values go where `omitempty` says so, quantities and times
-//! are written canonically. Messages are its decoder's, because people and tools know them.
+//! The result matches a round trip through upstream's Go structs, so objects compare equal regardless of
+//! their origin: nulls are removed, zero values are removed according to `omitempty`, and quantities and
+//! times are canonicalized. Error messages match Go's decoder, because users and tools recognize them.
 
 use serde_json::{Map, Value};
 
@@ -16,7 +16,7 @@ use crate::{GroupVersionKind, Status};
 /// A field that the schema does not have.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unknown {
-    /// Such as `spec.containers[0].foo`.
+    /// The field path, such as `spec.containers[0].foo`.
     pub path: String,
 }
 
@@ -30,34 +30,37 @@ impl std::fmt::Display for Unknown {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct TypeError {
-    /// What follows `cannot be handled as a <Kind>: `.
+    /// The message that follows `cannot be handled as a <Kind>: `.
     pub message: String,
-    /// The same about an object that a strategic merge patch made, which upstream does not read from text.
+    /// The error message to use if the invalid value results from a strategic merge patch. Kubernetes words
+    /// this error differently, because it converts the patched object without decoding JSON text.
     pub restoring: String,
 }
 
-/// 400 with the sentence around a decoding error: `Pod in version "v1" cannot be handled as a Pod: <why>`.
+/// Wraps a decoding error in a 400 status: `Pod in version "v1" cannot be handled as a Pod: <why>`.
 pub fn cannot_be_handled(gvk: &GroupVersionKind, why: &str) -> Status {
     let GroupVersionKind { version, kind, .. } = gvk;
     Status::bad_request(format!("{kind} in version {version:?} cannot be handled as a {kind}: {why}"))
 }
 
-/// What strict field validation says about unknown and duplicate fields; `None` when there are none.
+/// Returns the strict decoding error for unknown and duplicate fields, or `None` if there are none.
 pub fn strict_error(unknown: &[Unknown], duplicates: &[String]) -> Option<String> {
     let duplicates = duplicates.iter().map(|path| format!("duplicate field {path:?}"));
     let all: Vec<String> = duplicates.chain(unknown.iter().map(Unknown::to_string)).collect();
     if all.is_empty() { None } else { Some(format!("strict decoding error: {}", all.join(", "))) }
 }
 
-/// Checks the types of `value` against `ty` and brings it to its canonical form. Unknown fields are returned
-/// (the first `REPORTED_FIELDS_MAX`), and with `prune` also removed.
+/// Type-checks `value` against `ty` and converts it to canonical form. Returns up to `REPORTED_FIELDS_MAX`
+/// unknown fields. If `prune` is set, unknown fields are also removed.
 ///
-/// For custom resources only metadata is checked and changed; the rest is left to a [`Validator`](super::Validator).
+/// For custom resources only metadata is checked and changed; the rest is left to a
+/// [`Validator`](super::Validator).
 pub fn check(table: &Table, ty: TypeId, value: &mut Value, prune: bool) -> Result<Vec<Unknown>, TypeError> {
     walk(Walk { table, prune, keep_zeros: false, unknown: Vec::new() }, ty, value)
 }
 
-/// The same for a configuration that is applied: zero values stay, as they may be meant to replace others.
+/// Like [`check`], but for an applied configuration. Zero values are kept, because they may override existing
+/// values.
 pub fn check_applied(
     table: &Table,
     ty: TypeId,
@@ -82,13 +85,13 @@ struct Walk<'t> {
     unknown: Vec<Unknown>,
 }
 
-/// Where a value is: its path, and the field of the struct that Go's messages name.
+/// A value's path, and the Go struct and field to name in error messages.
 #[derive(Clone, Copy)]
 struct Place<'a> {
     path: Path<'a>,
     object: &'a str,
     field: Option<&'a Field>,
-    /// Within a type of the reference implementation, where its rules hold.
+    /// Whether the value is inside a built-in type, where Go's decoding rules apply.
     native: bool,
 }
 
@@ -144,7 +147,7 @@ impl Walk<'_> {
             let inner =
                 Place { path, object, field: Some(field), native: native || table.get(field.ty).is_native() };
             self.value(field.ty, value, &inner)?;
-            if native && !self.keep_zeros && vanishes(table, field, value) {
+            if native && !self.keep_zeros && is_omitted(table, field, value) {
                 drop.push(name.clone());
             }
         }
@@ -185,7 +188,7 @@ impl Walk<'_> {
         Ok(())
     }
 
-    /// A null element is the zero value of its type.
+    /// Checks a list item or map value. In built-in types, null is replaced with the type's zero value.
     fn element(&mut self, of: TypeId, value: &mut Value, place: &Place<'_>) -> Result<(), TypeError> {
         if value.is_null() && place.native {
             *value = zero(&self.table.get(of).shape);
@@ -215,7 +218,7 @@ fn message(message: String) -> TypeError {
     TypeError { restoring: message.clone(), message }
 }
 
-/// What upstream says when `value` of a patched object does not fit into a field of the Go type `kind`.
+/// Returns upstream's error for a patched `value` that cannot be converted to the Go type `kind`.
 fn restoring(shape: &Shape, value: &Value, kind: &str) -> String {
     let found = match value {
         Value::Null => "invalid",
@@ -235,8 +238,8 @@ fn restoring(shape: &Shape, value: &Value, kind: &str) -> String {
     }
 }
 
-/// Whether Go would leave the field out.
-pub(crate) fn vanishes(table: &Table, field: &Field, value: &Value) -> bool {
+/// Whether Go's JSON encoder would omit the field.
+pub(crate) fn is_omitted(table: &Table, field: &Field, value: &Value) -> bool {
     let go = &field.go;
     if go.pointer || !(go.omit_empty || go.omit_zero) {
         return false;
@@ -245,7 +248,7 @@ pub(crate) fn vanishes(table: &Table, field: &Field, value: &Value) -> bool {
     if is_object { go.omit_zero && is_zero(value) } else { is_zero(value) }
 }
 
-/// Whether this is the zero value of its type.
+/// Whether `value` is the Go zero value for its type.
 pub(super) fn is_zero(value: &Value) -> bool {
     match value {
         Value::Null => true,
@@ -268,8 +271,8 @@ fn zero(shape: &Shape) -> Value {
     }
 }
 
-/// The type of a value as Go writes it. Named scalars are recorded with their field; within a list or map the
-/// element's name follows from the field's.
+/// Returns a value's Go type name. Named scalar types are recorded on the field, and list and map element
+/// types are derived from it.
 fn go_type(table: &Table, ty: TypeId, place: &Place<'_>) -> String {
     let named = match place.field {
         Some(field) if field.ty == ty => field.go.named.as_str(),

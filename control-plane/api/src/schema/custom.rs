@@ -1,4 +1,4 @@
-//! Compiles a custom resource's OpenAPI schema into a table of its own.
+//! Compiles a custom resource's OpenAPI schema into a separate schema table.
 
 use serde_json::{Map, Value};
 
@@ -8,23 +8,23 @@ use super::shape::{Field, Format, GoField, ListKind, NullElement, PatchStrategy,
 use super::table::{Doc, Docs, Table, TypeId};
 use crate::GroupVersionKind;
 
-/// Why a schema does not compile.
+/// An error compiling a CRD schema.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{path}: {what}")]
 pub struct SchemaError {
-    /// Where in the schema, such as `properties[spec]`.
+    /// The location in the schema, such as `properties[spec]`.
     pub path: String,
-    /// What is wrong there.
+    /// The error message.
     pub what: String,
-    /// What is written there, if the fault is about a value.
+    /// The offending value, if any.
     pub value: String,
 }
 
 const OBJECT_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
 
 impl Table {
-    /// The table of one custom resource: `schema` is the `openAPIV3Schema` of a version of its definition.
-    /// `apiVersion`, `kind` and `metadata` are those of every object.
+    /// Compiles the `openAPIV3Schema` of one CRD version. `apiVersion`, `kind` and `metadata` always get
+    /// their standard definitions.
     pub fn custom(gvk: &GroupVersionKind, schema: &Value) -> Result<Self, SchemaError> {
         let mut compiler = Compiler { builder: Builder::default(), docs: vec![String::new()] };
         let root = compiler.compile(schema, &mut Vec::new())?;
@@ -33,7 +33,7 @@ impl Table {
         let name = format!("{}.{}.{}", domain.join("."), gvk.version, gvk.kind);
         let preserve = preserves_unknown(schema);
         let mut fields = compiler.builder.take_fields(root);
-        fields.retain(|f| !is_of_every_object(&f.name));
+        fields.retain(|f| !is_standard_field(&f.name));
         fields.append(&mut compiler.common_fields());
         let id = compiler.builder.declare(&name, doc, object(preserve, false));
         compiler.builder.set_fields(id, fields);
@@ -105,14 +105,14 @@ impl Compiler {
         }
         let open = preserves_unknown(schema) || schema["additionalProperties"] == true;
         let required = texts(&schema["required"]);
-        // A whole object of the API inside this one: it says what it is, and its metadata are known.
+        // An embedded resource has the standard `apiVersion`, `kind` and `metadata` fields.
         let is_embedded = schema["x-kubernetes-embedded-resource"] == true;
         let mut fields = if is_embedded { self.common_fields() } else { Vec::new() };
         for (name, property) in schema["properties"].as_object().unwrap_or(&Map::new()) {
             path.push(format!("properties[{name}]"));
             let ty = self.compile(property, path)?;
             path.pop();
-            if is_embedded && is_of_every_object(name) {
+            if is_embedded && is_standard_field(name) {
                 continue;
             }
             fields.push(Field {
@@ -130,12 +130,12 @@ impl Compiler {
     fn doc(&mut self, schema: &Value) -> Doc {
         let Some(text) = schema["description"].as_str() else { return Doc::default() };
         self.docs.push(text.to_owned());
-        Doc(u32::try_from(self.docs.len() - 1).expect("there are fewer texts than types, which are bounded"))
+        Doc(u32::try_from(self.docs.len() - 1).expect("descriptions are bounded by the number of types"))
     }
 }
 
 impl SchemaError {
-    /// A fault at a place in the schema.
+    /// Creates an error at `path`.
     pub(super) fn at(path: &[String], what: &str) -> Self {
         Self { path: path.join("."), what: what.to_owned(), value: String::new() }
     }
@@ -145,8 +145,8 @@ fn is_element(path: &[String]) -> bool {
     path.last().is_some_and(|last| last == "items" || last == "additionalProperties")
 }
 
-/// Fields that every object has, whatever a schema says of them.
-fn is_of_every_object(field: &str) -> bool {
+/// Whether this is a standard field that a schema cannot redefine.
+fn is_standard_field(field: &str) -> bool {
     matches!(field, "apiVersion" | "kind" | "metadata")
 }
 

@@ -1,8 +1,8 @@
-//! The schema table: what every kind looks like, as data.
+//! The schema table, which describes the structure of every kind as data.
 //!
-//! One [`Table`] describes all built-in kinds, and a small one describes each custom resource, so decoding,
-//! defaulting, patching, server-side apply and OpenAPI are written once and interpret it. This module knows
-//! shapes; it must not know verbs, storage or what a kind means.
+//! One [`Table`] describes all built-in kinds, and each custom resource has a small table of its own.
+//! Decoding, defaulting, patching, server-side apply and OpenAPI are implemented once on top of it. This
+//! module must not depend on verbs, storage or the semantics of any kind.
 //!
 //! ```text
 //! bytes --parse_json--> Value --check--> Value without nulls --apply_defaults--> Value --Validator--> causes
@@ -24,14 +24,14 @@ mod strict;
 mod table;
 mod values;
 
-pub(crate) use check::vanishes;
+pub(crate) use check::is_omitted;
 pub use check::{TypeError, Unknown, cannot_be_handled, check, check_applied, strict_error};
 pub use custom::SchemaError;
 pub use defaults::apply_defaults;
 pub(crate) use limits::DOCUMENT_OBJECTS_MAX;
 pub use parse::{Decoded, ParseError, Tree, parse_json};
 pub use shape::{DefaultRule, Field, Format, GoField, ListKind, NullElement, PatchStrategy, Shape, Type};
-pub use strict::oddities;
+pub use strict::strict_errors;
 pub use table::{Doc, Table, TypeId};
 pub use values::{Validator, blocks_rules, is_known_format};
 

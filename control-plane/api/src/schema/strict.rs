@@ -1,4 +1,4 @@
-//! What strict decoding finds in a document, in the order of its text: clients compare the whole sentence.
+//! Strict decoding errors in document order, which matters because clients compare the full message.
 
 use std::collections::HashSet;
 use std::fmt;
@@ -10,12 +10,13 @@ use super::path::Path;
 use super::shape::Shape;
 use super::table::{Table, TypeId};
 
-/// Unknown and duplicate fields of a document of a built-in kind, such as `unknown field "spec.foo"`. Each is named once; what
-/// is below an unknown field is not looked at. A document that is no JSON has none.
-pub fn oddities(table: &Table, ty: TypeId, json: &[u8]) -> Vec<String> {
+/// Returns messages such as `unknown field "spec.foo"` for the unknown and duplicate fields of a built-in
+/// object. Each is reported once, and children of unknown fields are skipped. JSON syntax errors are not
+/// reported.
+pub fn strict_errors(table: &Table, ty: TypeId, json: &[u8]) -> Vec<String> {
     let mut found = Vec::new();
     let node = Node { table, ty, path: &Path::Root, found: &mut found };
-    // Whoever decodes it reports what is wrong with the text.
+    // The main decoder reports syntax errors.
     let _outcome = node.deserialize(&mut serde_json::Deserializer::from_slice(json));
     found
 }
@@ -62,7 +63,7 @@ impl<'de> Visitor<'de> for Node<'_> {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<(), A::Error> {
         let Shape::List { item, .. } = self.table.get(self.ty).shape else {
-            return Err(serde::de::Error::custom("a list where none belongs"));
+            return Err(serde::de::Error::custom("unexpected list"));
         };
         let mut at = 0;
         loop {

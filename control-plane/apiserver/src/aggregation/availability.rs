@@ -1,7 +1,7 @@
-//! The availability check of APIServices.
+//! Availability checks for APIServices.
 //!
-//! Whether extension servers answer: the condition `Available` of APIServices, and what they say they serve
-//! (kube-aggregator `pkg/controllers/status`).
+//! Probes extension servers, sets the `Available` condition of their APIServices, and caches their discovery
+//! documents (kube-aggregator `pkg/controllers/status`).
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -13,8 +13,8 @@ use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    Aggregator, Backend, DiscoveryResult, Served, YIELDED, api_services, identity, is_available, openapi,
-    proxy, read,
+    Aggregator, Backend, DiscoveryResult, OVERRIDABLE_GROUP, Served, api_services, identity, is_available,
+    openapi, proxy, read,
 };
 use crate::{
     authn::Identity,
@@ -31,30 +31,33 @@ pub(super) fn own_identity() -> Identity {
     Identity { caller: caller() }
 }
 
-/// Asks every extension server from time to time, until shutdown. `client_ca`: the CAs whose client certificates this server trusts.
+/// Probes every extension server periodically until shutdown. `client_ca` holds the CAs that this server
+/// trusts for client certificates.
 pub async fn follow(aggregator: Arc<Aggregator>, client_ca: crate::Pem, shutdown: CancellationToken) {
     let work = async {
-        let (mut shown_since, mut published) = (jiff::Timestamp::now(), String::new());
+        let (mut issued_at, mut published) = (jiff::Timestamp::now(), String::new());
         loop {
             let trusted = client_ca.read().unwrap_or_else(|_| published.clone());
-            // By the wall clock, as the certificate's dates are: it may have been corrected since.
-            let age = jiff::Timestamp::now().duration_since(shown_since);
+            // Measure the certificate's age with the wall clock, because its validity period is in wall-clock
+            // time and the clock may have been adjusted since the certificate was issued.
+            let age = jiff::Timestamp::now().duration_since(issued_at);
             let is_old = age.is_negative() || age.unsigned_abs() > limits::FRONT_PROXY_AGE_MAX;
             if is_old || trusted != published || aggregator.identity.load().is_none() {
-                match identity::take_up(&aggregator.registry, &caller(), &trusted).await {
+                match identity::load_or_create(&aggregator.registry, &caller(), &trusted).await {
                     Ok(identity) => {
                         aggregator.identity.store(Arc::new(Some(identity)));
                         aggregator.clients.forget();
-                        (shown_since, published) = (jiff::Timestamp::now(), trusted);
+                        (issued_at, published) = (jiff::Timestamp::now(), trusted);
                     }
                     Err(why) => tracing::debug!(%why, "no certificate for extension servers yet"),
                 }
             }
             let mut seen = revisions(&aggregator);
             restore(&aggregator).await;
-            let are_well = look(&aggregator, &mut seen).await;
-            let period = if are_well { limits::AVAILABILITY_PERIOD } else { limits::AVAILABILITY_RETRY };
-            // Who registers an extension server waits for the condition.
+            let all_available = probe_all(&aggregator, &mut seen).await;
+            let period = if all_available { limits::AVAILABILITY_PERIOD } else { limits::AVAILABILITY_RETRY };
+            // Wake up early if an APIService changes, because a client that has just registered an extension
+            // server is waiting for the `Available` condition.
             let changed = changed(&aggregator, &seen);
             let _elapsed = tokio::time::timeout(period, changed).await;
         }
@@ -62,15 +65,16 @@ pub async fn follow(aggregator: Arc<Aggregator>, client_ca: crate::Pem, shutdown
     shutdown.run_until_cancelled(work).await;
 }
 
-/// Who uninstalls an extension server deletes its APIService. If this server serves the same group, it does so again from then on, and says so.
+/// Recreates the local APIService of a built-in group. Uninstalling an extension server that overrode the
+/// group deletes this APIService.
 async fn restore(aggregator: &Aggregator) {
-    let restored = bootstrap::restore_api_services(&aggregator.registry, YIELDED).await;
+    let restored = bootstrap::restore_api_services(&aggregator.registry, OVERRIDABLE_GROUP).await;
     if let Err(why) = restored {
-        tracing::debug!(group = YIELDED, %why, "an APIService was not made anew");
+        tracing::debug!(group = OVERRIDABLE_GROUP, %why, "failed to recreate the APIService");
     }
 }
 
-/// The revision of each APIService, by its name.
+/// The revision of each APIService, by name.
 type Revisions = BTreeMap<String, i64>;
 
 fn revisions(aggregator: &Aggregator) -> Revisions {
@@ -87,11 +91,11 @@ async fn changed(aggregator: &Aggregator, seen: &Revisions) {
         if is_changed {
             return;
         }
-        tokio::time::sleep(limits::AVAILABILITY_LOOK).await;
+        tokio::time::sleep(limits::AVAILABILITY_POLL).await;
     }
 }
 
-/// The times at which an extension server did not answer.
+/// The availability and outage counts of an extension server.
 #[derive(Default)]
 pub(super) struct Outages {
     is_unavailable: bool,
@@ -108,16 +112,16 @@ impl Outages {
 }
 
 impl Aggregator {
-    /// Appends `aggregator_unavailable_apiservice` and its count.
+    /// Appends the `aggregator_unavailable_apiservice` and `aggregator_unavailable_apiservice_total` metrics.
     pub fn write_metrics(&self, text: &mut String) {
         let (all, mut page) = (self.outages.lock(), Page::new(Format::Plain));
-        let help = "Whether an extension server does not answer.";
+        let help = "Whether an extension server is unavailable.";
         let mut family = page.family("aggregator_unavailable_apiservice", Kind::Gauge, help);
         for (name, outages) in all.iter() {
             family.value(&[("name", name)], f64::from(u8::from(outages.is_unavailable)));
         }
-        // As a counter, its family would have the gauge's name in OpenMetrics.
-        let help = "How often an extension server ceased to answer.";
+        // Exposed as a gauge: in OpenMetrics, a counter's family name would collide with the gauge above.
+        let help = "Number of times an extension server became unavailable.";
         let mut family = page.family("aggregator_unavailable_apiservice_total", Kind::Gauge, help);
         for (name, outages) in all.iter() {
             for (reason, count) in &outages.by_reason {
@@ -128,7 +132,7 @@ impl Aggregator {
     }
 }
 
-/// An APIService that names an extension server.
+/// An APIService backed by an extension server.
 struct Registered {
     api_service: Value,
     revision: i64,
@@ -148,58 +152,62 @@ fn registered(aggregator: &Aggregator) -> Option<Vec<Registered>> {
     Some(registered.collect())
 }
 
-/// Asks all, and says in their APIServices what came of it; these writes count as `seen`. Whether all answer.
-async fn look(aggregator: &Aggregator, seen: &mut Revisions) -> bool {
+/// Probes all extension servers, updates their APIServices, and adds the written revisions to `seen`. Returns
+/// whether all are available.
+async fn probe_all(aggregator: &Aggregator, seen: &mut Revisions) -> bool {
     let Some(all) = registered(aggregator) else { return false };
-    aggregator.asked.lock().retain(|key, _| all.iter().any(|one| one.key == *key));
+    aggregator.discovered.lock().retain(|key, _| all.iter().any(|one| one.key == *key));
     let name = |one: &Registered| api::meta::name(&one.api_service).to_owned();
     aggregator.outages.lock().retain(|known, _| all.iter().any(|one| name(one) == *known));
-    let look_at = |one: Registered| async move {
-        // Discovery has the answer before anybody reads the condition.
-        let learned = learn(aggregator, &one).await;
+    let probe = |one: Registered| async move {
+        // Update discovery before clients can observe the condition.
+        let learned = refresh_discovery(aggregator, &one).await;
         let reason = learned.as_ref().err().map(|(reason, _)| *reason);
         aggregator.outages.lock().entry(name(&one)).or_default().note(reason);
         let written = match &learned {
-            Ok(()) => tell(aggregator, one.api_service, "True", "Passed", "all checks passed").await,
-            Err((reason, why)) => tell(aggregator, one.api_service, "False", reason, why).await,
+            Ok(()) => set_condition(aggregator, one.api_service, "True", "Passed", "all checks passed").await,
+            Err((reason, why)) => set_condition(aggregator, one.api_service, "False", reason, why).await,
         };
         (learned.is_ok(), written)
     };
     let outcomes: Vec<_> =
-        stream::iter(all).map(look_at).buffer_unordered(limits::AVAILABILITY_PARALLEL).collect().await;
-    let are_well = outcomes.iter().all(|(is_well, _)| *is_well);
+        stream::iter(all).map(probe).buffer_unordered(limits::AVAILABILITY_PARALLEL).collect().await;
+    let all_available = outcomes.iter().all(|(is_healthy, _)| *is_healthy);
     seen.extend(outcomes.into_iter().filter_map(|(_, written)| written));
-    are_well
+    all_available
 }
 
-/// Asks now those that another server has found available and this one has not asked since: a client that has read the condition expects the
-/// group in discovery, on every server.
+/// Probes the extension servers that another API server has marked available since this server last probed
+/// them. A client that has seen the `Available` condition expects every API server to list the group in
+/// discovery.
 pub async fn catch_up(aggregator: &Aggregator) {
     let mut unknown = registered(aggregator).unwrap_or_default();
     unknown.retain(|one| {
-        let is_known = |asked: &DiscoveryResult| asked.served.is_some() || asked.revision >= one.revision;
-        is_available(&one.api_service) && !aggregator.asked.lock().get(&one.key).is_some_and(is_known)
+        let is_known =
+            |discovered: &DiscoveryResult| discovered.served.is_some() || discovered.revision >= one.revision;
+        is_available(&one.api_service) && !aggregator.discovered.lock().get(&one.key).is_some_and(is_known)
     });
-    let ask = |one: Registered| async move { _ = learn(aggregator, &one).await };
-    stream::iter(unknown).for_each_concurrent(limits::AVAILABILITY_PARALLEL, ask).await;
+    let fetch_discovery = |one: Registered| async move { _ = refresh_discovery(aggregator, &one).await };
+    stream::iter(unknown).for_each_concurrent(limits::AVAILABILITY_PARALLEL, fetch_discovery).await;
 }
 
-/// Asks one what it serves, and keeps the outcome.
-async fn learn(aggregator: &Aggregator, one: &Registered) -> Result<(), (&'static str, String)> {
+/// Fetches and caches the discovery document of one extension server.
+async fn refresh_discovery(aggregator: &Aggregator, one: &Registered) -> Result<(), (&'static str, String)> {
     let (group, version) = &one.key;
-    let (served, outcome) = match ask(aggregator, &one.backend, &format!("/apis/{group}/{version}")).await {
-        Ok(resources) => {
-            let openapi_v3 = openapi::v3_hash(aggregator, &one.backend, group, version).await;
-            (Some(Served { resources: Arc::new(resources), openapi_v3 }), Ok(()))
-        }
-        Err(why) => (None, Err(why)),
-    };
-    aggregator.asked.lock().insert(one.key.clone(), DiscoveryResult { revision: one.revision, served });
+    let (served, outcome) =
+        match fetch_discovery(aggregator, &one.backend, &format!("/apis/{group}/{version}")).await {
+            Ok(resources) => {
+                let openapi_v3 = openapi::v3_hash(aggregator, &one.backend, group, version).await;
+                (Some(Served { resources: Arc::new(resources), openapi_v3 }), Ok(()))
+            }
+            Err(why) => (None, Err(why)),
+        };
+    aggregator.discovered.lock().insert(one.key.clone(), DiscoveryResult { revision: one.revision, served });
     outcome
 }
 
-/// What an extension server says it serves, or why it cannot be asked.
-async fn ask(
+/// Fetches an extension server's discovery document. On failure, returns the condition's reason and message.
+async fn fetch_discovery(
     aggregator: &Aggregator,
     backend: &Backend,
     path: &str,
@@ -209,20 +217,20 @@ async fn ask(
         let url = format!("https://{}.{}.svc:{}{path}", service.name, service.namespace, service.port);
         ("FailedDiscoveryCheck", format!("failing or missing response from {url}: {why}"))
     };
-    let place = format!("service/{} in {:?}", service.name, service.namespace);
+    let permit = format!("service/{} in {:?}", service.name, service.namespace);
     let unresolved = |why| match why {
-        ResolveError::NotFound(_) => ("ServiceNotFound", format!("{place} is not present")),
+        ResolveError::NotFound(_) => ("ServiceNotFound", format!("{permit} is not present")),
         ResolveError::NoPort { port, .. } => {
-            ("ServicePortError", format!("{place} is not listening on port {port}"))
+            ("ServicePortError", format!("{permit} is not listening on port {port}"))
         }
         ResolveError::NoEndpoints(_) => {
-            ("MissingEndpoints", format!("endpointslices for {place} have no addresses"))
+            ("MissingEndpoints", format!("endpointslices for {permit} have no addresses"))
         }
         ResolveError::Read(_) | ResolveError::Decode(_) => failed(why.to_string()),
     };
     let who = own_identity();
     let work = async {
-        // A connection that is still open does not tell that the Service is gone.
+        // Resolve the Service first: a pooled connection would keep working after it is deleted.
         Endpoints::new(aggregator.registry.downgrade()).resolve(service).await.map_err(unresolved)?;
         let response = proxy::read(aggregator, &who, backend, path, limits::DISCOVERY_BYTES_MAX).await;
         let (code, body) = response.map_err(failed)?;
@@ -232,13 +240,13 @@ async fn ask(
         serde_json::from_slice(&body).map_err(|why| failed(why.to_string()))
     };
     match tokio::time::timeout(limits::AVAILABILITY_TIMEOUT, work).await {
-        Ok(answer) => answer,
+        Ok(result) => result,
         Err(_) => Err(failed("context deadline exceeded".into())),
     }
 }
 
-/// Sets the condition. Gives name and revision of the APIService if it has written it.
-async fn tell(
+/// Sets the `Available` condition. Returns the name and new revision of the APIService if it was updated.
+async fn set_condition(
     aggregator: &Aggregator,
     mut api_service: Value,
     status: &str,
@@ -248,9 +256,9 @@ async fn tell(
     let conditions =
         api_service.pointer("/status/conditions").and_then(Value::as_array).cloned().unwrap_or_default();
     let before = conditions.iter().find(|condition| condition["type"] == "Available");
-    let is_told =
+    let is_up_to_date =
         before.is_some_and(|c| c["status"] == status && c["reason"] == reason && c["message"] == message);
-    if is_told {
+    if is_up_to_date {
         return None;
     }
     let since = match before.filter(|condition| condition["status"] == status) {
@@ -266,9 +274,10 @@ async fn tell(
     let options = WriteOptions { field_manager: "kube-apiserver".into(), ..WriteOptions::default() };
     let written: Result<_, Status> =
         aggregator.registry.update(&caller(), &target, api_service, &options).await;
-    // Other servers write the same; who was slower looks again in half a minute.
-    let written = written
-        .inspect_err(|why| tracing::debug!(name, %why, "the availability of an APIService was not written"));
+    // Other servers write the same condition. After a conflict, the next check follows in 30 seconds.
+    let written = written.inspect_err(
+        |why| tracing::debug!(name, %why, "failed to update the availability of the APIService"),
+    );
     let written: Value = serde_json::from_slice(&written.ok()?.json).ok()?;
     Some((name, api::meta::resource_version(&written).parse().ok()?))
 }

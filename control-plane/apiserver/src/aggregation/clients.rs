@@ -1,4 +1,4 @@
-//! One HTTP client for each server behind: its requests share connections, of which some stay open.
+//! One HTTP client, with its own connection pool, per extension server.
 
 use std::sync::Arc;
 
@@ -9,22 +9,22 @@ use super::{Backend, identity::FrontProxy};
 use crate::{
     dialer::Dialer,
     limits,
-    webhook::{ServiceResolver, connect::dial, recent::Recent},
+    webhook::{ServiceResolver, connect::dial, recent::LruCache},
 };
 
-/// The clients of all servers behind.
+/// Cached HTTP clients for extension servers.
 pub(super) struct Clients {
     services: Arc<dyn ServiceResolver>,
     dialer: Arc<Dialer>,
-    known: Recent<Backend, Client>,
+    known: LruCache<Backend, Client>,
 }
 
 impl Clients {
     pub(super) fn new(services: Arc<dyn ServiceResolver>, dialer: Arc<Dialer>) -> Self {
-        Self { services, dialer, known: Recent::new(limits::AGGREGATED_CLIENTS_MAX) }
+        Self { services, dialer, known: LruCache::new(limits::AGGREGATED_CLIENTS_MAX) }
     }
 
-    /// The client for a server, which shows `identity` there.
+    /// Returns the client for `backend`, which authenticates with `identity`.
     pub(super) fn of(&self, backend: &Backend, identity: &FrontProxy) -> Result<Client, String> {
         self.known.get(backend, || {
             Ok(Client::builder(tls(backend, identity)?)
@@ -38,7 +38,7 @@ impl Clients {
         })
     }
 
-    /// Connections from now on show another identity.
+    /// Drops all clients, so that new connections use a new client certificate.
     pub(super) fn forget(&self) {
         self.known.clear();
     }

@@ -1,4 +1,4 @@
-//! What extension servers serve, for discovery.
+//! Discovery information for extension servers.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::{Aggregator, api_services, read};
 
-/// Groups and versions that somebody else serves, whether they answer now or not: the most preferred first.
+/// Returns the group versions served by extension servers, available or not, in order of priority.
 pub fn group_versions(registry: &Registry) -> Vec<(String, String)> {
     let Some(all) = registry.cached(&api_services()) else { return Vec::new() };
     let mut found: Vec<(i64, i64, String, String)> = Vec::new();
@@ -30,8 +30,8 @@ pub fn group_versions(registry: &Registry) -> Vec<(String, String)> {
     found.into_iter().map(|(_, _, group, version)| (group, version)).collect()
 }
 
-/// The `APIResourceList` of an extension server, as it answered last; `None` when it does not answer.
+/// Returns the cached `APIResourceList` of an extension server, or `None` if the server is unavailable.
 pub fn resources(aggregator: &Aggregator, group: &str, version: &str) -> Option<Arc<Value>> {
-    let asked = aggregator.asked.lock();
-    Some(Arc::clone(&asked.get(&(group.to_owned(), version.to_owned()))?.served.as_ref()?.resources))
+    let discovered = aggregator.discovered.lock();
+    Some(Arc::clone(&discovered.get(&(group.to_owned(), version.to_owned()))?.served.as_ref()?.resources))
 }

@@ -1,8 +1,8 @@
 //! The front-proxy CA and its client certificate.
 //!
-//! How extension servers know that a request comes from this server: a CA that signs nothing but the certificates shown to them.
+//! Extension servers authenticate this server by a client certificate from a dedicated CA.
 //!
-//! The cluster CA will not do: whoever got a client certificate could say that they speak for somebody else.
+//! The cluster CA is not suitable: any holder of a client certificate could then impersonate other users.
 
 use std::sync::Arc;
 
@@ -14,15 +14,15 @@ use serde_json::{Value, json};
 
 use crate::pki::Authority;
 
-/// Where the CA is kept, so that all servers share it.
+/// The Secret that stores the CA, shared by all servers.
 const SECRET: &str = "front-proxy-ca";
-/// Where extension servers look.
+/// The ConfigMap from which extension servers read their authentication configuration.
 const CONFIG: &str = "extension-apiserver-authentication";
 const NAMESPACE: &str = "kube-system";
-/// The only name that is believed.
+/// The only common name that extension servers accept from the front proxy.
 const NAME: &str = "front-proxy-client";
 
-/// A certificate to show to extension servers.
+/// The client certificate and key presented to extension servers.
 pub struct FrontProxy {
     pub certificates: Vec<CertificateDer<'static>>,
     pub key: Arc<PrivateKeyDer<'static>>,
@@ -40,22 +40,26 @@ async fn read(registry: &Registry, target: &Target) -> Result<Option<Value>, Sta
     }
 }
 
-/// Loads the front-proxy CA, or creates it, publishes it, and issues a certificate.
-pub async fn take_up(registry: &Registry, caller: &Caller, client_ca: &str) -> Result<FrontProxy, Status> {
+/// Loads or creates the front-proxy CA, publishes it, and issues a client certificate.
+pub async fn load_or_create(
+    registry: &Registry,
+    caller: &Caller,
+    client_ca: &str,
+) -> Result<FrontProxy, Status> {
     let options = WriteOptions { field_manager: "kube-apiserver".into(), ..WriteOptions::default() };
     let secret = target("secrets", SECRET);
     let found = match read(registry, &secret).await? {
         Some(found) => found,
         None => {
-            let made = Authority::create("front-proxy-ca").map_err(Status::internal)?;
-            let data = json!({"tls.crt": STANDARD.encode(made.certificate()), "tls.key": STANDARD.encode(made.key())});
+            let created = Authority::create("front-proxy-ca").map_err(Status::internal)?;
+            let data = json!({"tls.crt": STANDARD.encode(created.certificate()), "tls.key": STANDARD.encode(created.key())});
             let body = json!({"metadata": {"name": SECRET}, "type": "kubernetes.io/tls", "data": data});
             match registry
                 .create(caller, &Target { name: String::new(), ..secret.clone() }, body, &options)
                 .await
             {
                 Err(status) if !status.is(Reason::AlreadyExists) => return Err(status),
-                // Another server may have been faster.
+                // Another server may have created the Secret first.
                 _ => read(registry, &secret)
                     .await?
                     .ok_or_else(|| Status::not_found(&registry_secrets(), SECRET))?,

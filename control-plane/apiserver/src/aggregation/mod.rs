@@ -1,13 +1,15 @@
-//! Aggregated API servers: groups and versions that an APIService gives to a service of the cluster, such as `metrics.k8s.io`.
+//! API aggregation: group versions, such as `metrics.k8s.io`, that an APIService delegates to an in-cluster
+//! Service.
 //!
 //! ```text
 //!   request --authenticate, authorize--> is there an APIService with a service? --yes--> proxy, with the user in headers
 //!                                             |                                             ^
-//!                                             no --> registry            availability ------'  asks each of them twice a minute
+//!                                             no --> registry            availability ------'  probes each one every 30 seconds
 //! ```
 //!
-//! The server behind believes the headers because the connection shows a certificate of a CA that signs nothing else
-//! ([`identity`]). It finds that CA in the ConfigMap `kube-system/extension-apiserver-authentication`, as every extension server does.
+//! The extension server trusts the headers because the connection presents a client certificate from the
+//! dedicated front-proxy CA ([`identity`]). It reads that CA from the standard ConfigMap
+//! `kube-system/extension-apiserver-authentication`.
 
 mod availability;
 mod clients;
@@ -34,101 +36,105 @@ use crate::{
     webhook::{Endpoints, Service},
 };
 
-/// What is known of aggregated API servers.
+/// Clients, discovery cache and availability state for extension servers.
 pub struct Aggregator {
     registry: Registry,
     clients: Clients,
-    /// Read or made when the server starts; without it nobody is asked.
+    /// The front-proxy certificate, loaded or created at startup. No requests are sent until it is set.
     identity: ArcSwap<Option<FrontProxy>>,
-    /// What came of the last question to each server, by group and version.
-    asked: Mutex<BTreeMap<(String, String), DiscoveryResult>>,
-    /// How often each APIService that exists became unavailable, by its name and the reason; and whether it is now.
+    /// The result of the last probe of each server, by group and version.
+    discovered: Mutex<BTreeMap<(String, String), DiscoveryResult>>,
+    /// The availability and outage counts of each existing APIService, by name.
     outages: Mutex<BTreeMap<String, availability::Outages>>,
 }
 
-/// What came of asking an extension server.
+/// The result of probing an extension server.
 struct DiscoveryResult {
-    /// The revision of its APIService at that time.
+    /// The revision of the APIService at the time of the probe.
     revision: i64,
-    /// None if it did not answer.
+    /// `None` if the probe failed.
     served: Option<Served>,
 }
 
-/// What an extension server says that it serves.
+/// The discovery data reported by an extension server.
 struct Served {
-    /// Its `APIResourceList`.
+    /// The `APIResourceList` of the group version.
     resources: Arc<Value>,
-    /// The hash of its OpenAPI v3 document, if it has one.
+    /// The hash of the server's OpenAPI v3 document, if any.
     openapi_v3: Option<String>,
 }
 
-/// One group and version that somebody else serves.
+/// Connection settings for the extension server of one group version.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Backend {
-    /// Who answers.
+    /// The Service that receives the requests.
     pub service: Service,
-    /// CAs of its certificate, in PEM; empty for those of the system.
+    /// PEM CA bundle that verifies the serving certificate. If empty, the system roots are used.
     pub bundle: Vec<u8>,
-    /// Believe every certificate.
+    /// Skips verification of the serving certificate.
     pub insecure: bool,
 }
 
 impl Aggregator {
-    /// Finds services through the registry.
+    /// Creates an aggregator that resolves Services through the registry.
     pub fn new(registry: &Registry, dialer: Arc<Dialer>) -> Self {
         Self {
             registry: registry.clone(),
             clients: Clients::new(Arc::new(Endpoints::new(registry.downgrade())), dialer),
             identity: ArcSwap::from_pointee(None),
-            asked: Mutex::default(),
+            discovered: Mutex::default(),
             outages: Mutex::default(),
         }
     }
 }
 
-/// Group and version of a path below `/apis`.
+/// Extracts the group and version from a path under `/apis`.
 fn group_version(path: &str) -> Option<(&str, &str)> {
     let mut segments = path.strip_prefix("/apis/")?.split('/');
     Some((segments.next()?, segments.next().filter(|version| !version.is_empty())?))
 }
 
-/// The resource of APIServices.
 fn api_services() -> GroupVersionResource {
     GroupVersionResource::new("apiregistration.k8s.io", "v1", "apiservices")
 }
 
-/// The one group of this server that an APIService may give to somebody else: who installs metrics-server wants its figures.
-const YIELDED: &str = "metrics.k8s.io";
+/// The only built-in group that an APIService may override, so that an installed metrics-server takes
+/// precedence.
+const OVERRIDABLE_GROUP: &str = "metrics.k8s.io";
 
-/// A server behind, and whether it answered when it was last asked.
+/// An extension server and its last known availability.
 #[derive(Clone, Debug)]
-pub struct Elsewhere {
-    /// Which one.
+pub struct ExtensionServer {
+    /// The server's connection settings.
     pub backend: Backend,
-    /// Not, until it has answered, and when it no longer does: then nobody waits for it.
+    /// False until a probe succeeds, and after one fails. Requests then fail immediately.
     pub is_available: bool,
 }
 
-/// Who answers requests for a path, when it is not this server.
-pub fn elsewhere(registry: &Registry, path: &str) -> Option<Elsewhere> {
+/// Returns the extension server for a path, or `None` if the path is served locally.
+pub fn extension_server(registry: &Registry, path: &str) -> Option<ExtensionServer> {
     let (group, version) = group_version(path)?;
     server_of(registry, group, version)
 }
 
-/// The aggregated API server of a group version, if it has one.
-pub fn server_of(registry: &Registry, group: &str, version: &str) -> Option<Elsewhere> {
-    let is_ours = group.is_empty() || group != YIELDED && registry.catalog().has_version(group, version);
+/// Returns the aggregated API server that serves a group version, if any.
+pub fn server_of(registry: &Registry, group: &str, version: &str) -> Option<ExtensionServer> {
+    let is_ours =
+        group.is_empty() || group != OVERRIDABLE_GROUP && registry.catalog().has_version(group, version);
     if is_ours {
         return None;
     }
     let found = registry.cached(&api_services())?.get("", &format!("{version}.{group}"))?.clone();
     let api_service = serde_json::from_slice(&found.json.bytes()).ok()?;
-    Some(Elsewhere { backend: read(&api_service)?, is_available: is_available(&api_service) })
+    Some(ExtensionServer { backend: read(&api_service)?, is_available: is_available(&api_service) })
 }
 
 fn is_available(api_service: &Value) -> bool {
     let conditions = api_service.pointer("/status/conditions").and_then(Value::as_array);
-    conditions.into_iter().flatten().any(|told| told["type"] == "Available" && told["status"] == "True")
+    conditions
+        .into_iter()
+        .flatten()
+        .any(|condition| condition["type"] == "Available" && condition["status"] == "True")
 }
 
 fn read(api_service: &Value) -> Option<Backend> {
@@ -152,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_api_service_without_a_service_is_this_servers() {
+    fn an_api_service_without_a_service_is_local() {
         assert_eq!(read(&json!({"spec": {"group": "apps", "version": "v1"}})), None);
         let metrics = json!({"spec": {"service": {"name": "metrics", "namespace": "kube-system"}, "insecureSkipTLSVerify": true}});
         let backend = read(&metrics).unwrap();

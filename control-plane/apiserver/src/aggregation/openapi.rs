@@ -1,4 +1,5 @@
-//! The OpenAPI documents of extension servers. They are read when a client asks, and only what is about the server's own group is taken.
+//! OpenAPI documents of extension servers. They are fetched on demand, and only the parts for the server's
+//! own group are used.
 
 use std::collections::BTreeSet;
 
@@ -7,18 +8,18 @@ use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use serde_json::Value;
 
-use super::{Aggregator, Backend, availability::own_identity, elsewhere, proxy};
+use super::{Aggregator, Backend, availability::own_identity, extension_server, proxy};
 use crate::limits;
 
 async fn fetch(aggregator: &Aggregator, backend: &Backend, path: &str) -> Result<Bytes, String> {
     let who = own_identity();
-    let read = proxy::read(aggregator, &who, backend, path, limits::EXTENSION_ANSWER_BYTES_MAX);
-    let answer = tokio::time::timeout(limits::AVAILABILITY_TIMEOUT, read).await;
-    let (code, body) = answer.map_err(|_| "context deadline exceeded")??;
+    let read = proxy::read(aggregator, &who, backend, path, limits::EXTENSION_RESPONSE_BYTES_MAX);
+    let response = tokio::time::timeout(limits::AVAILABILITY_TIMEOUT, read).await;
+    let (code, body) = response.map_err(|_| "context deadline exceeded")??;
     if code.is_success() { Ok(body) } else { Err(format!("bad status: {}", code.as_u16())) }
 }
 
-/// The hash by which a server's index names its v3 document of a group and version; none if it has no such document.
+/// Returns the hash that a server's OpenAPI v3 index lists for a group version, if any.
 pub(super) async fn v3_hash(
     aggregator: &Aggregator,
     backend: &Backend,
@@ -31,43 +32,45 @@ pub(super) async fn v3_hash(
     Some(hash.chars().take_while(char::is_ascii_alphanumeric).collect())
 }
 
-/// Paths below `/openapi/v3`, and hashes, of the documents of all servers that answer.
+/// Returns the path under `/openapi/v3` and the hash of each available extension server's document.
 pub fn v3_index(aggregator: &Aggregator) -> Vec<(String, String)> {
-    let asked = aggregator.asked.lock();
-    let documents = asked.iter().filter_map(|((group, version), asked)| {
-        Some((format!("apis/{group}/{version}"), asked.served.as_ref()?.openapi_v3.clone()?))
+    let discovered = aggregator.discovered.lock();
+    let documents = discovered.iter().filter_map(|((group, version), discovered)| {
+        Some((format!("apis/{group}/{version}"), discovered.served.as_ref()?.openapi_v3.clone()?))
     });
     documents.collect()
 }
 
-/// The v3 document of a group and version that an extension server serves.
+/// Fetches the OpenAPI v3 document of a group version from its extension server.
 pub async fn v3_document(aggregator: &Aggregator, group: &str, version: &str) -> Result<Bytes, Status> {
     let path = format!("apis/{group}/{version}");
     let is_listed = v3_index(aggregator).iter().any(|(listed, _)| *listed == path);
-    let to = elsewhere(&aggregator.registry, &format!("/{path}")).filter(|_| is_listed);
+    let to = extension_server(&aggregator.registry, &format!("/{path}")).filter(|_| is_listed);
     let to = to.ok_or_else(Status::no_such_resource)?;
     let document = fetch(aggregator, &to.backend, &format!("/openapi/v3/{path}")).await;
     document.map_err(|why| Status::unavailable(format!("error trying to reach service: {why}")))
 }
 
-/// A server's v2 document, and how the paths of the group and version begin for which it was asked.
+/// An extension server's OpenAPI v2 document, with the path prefix of the group version it was fetched for.
 pub struct V2Document {
     prefix: String,
     json: Bytes,
 }
 
-/// The v2 documents of all servers that answer. One that fails is left out.
+/// Fetches the OpenAPI v2 documents of all available extension servers, skipping failures.
 pub async fn v2_documents(aggregator: &Aggregator) -> Vec<V2Document> {
     let prefixes: Vec<String> = {
-        let asked = aggregator.asked.lock();
-        let served = asked.iter().filter(|(_, asked)| asked.served.is_some());
+        let discovered = aggregator.discovered.lock();
+        let served = discovered.iter().filter(|(_, discovered)| discovered.served.is_some());
         served.map(|((group, version), _)| format!("/apis/{group}/{version}/")).collect()
     };
     let one = |prefix: String| async move {
-        let to = elsewhere(&aggregator.registry, &prefix)?;
+        let to = extension_server(&aggregator.registry, &prefix)?;
         let json = fetch(aggregator, &to.backend, "/openapi/v2").await;
         let json = json
-            .inspect_err(|why| tracing::debug!(prefix, why, "an extension server gave no OpenAPI v2"))
+            .inspect_err(|why| {
+                tracing::debug!(prefix, why, "failed to fetch OpenAPI v2 from an extension server")
+            })
             .ok()?;
         Some(V2Document { prefix, json })
     };
@@ -77,8 +80,9 @@ pub async fn v2_documents(aggregator: &Aggregator) -> Vec<V2Document> {
 }
 
 impl V2Document {
-    /// Adds its paths to a document, with what they refer to. It changes nothing that is there. A document with a reference that leads nowhere
-    /// adds nothing, because clients would refuse the whole.
+    /// Adds this document's paths and the definitions they reference to `ours`, without overwriting existing
+    /// entries. If a reference cannot be resolved, nothing is merged, because clients would reject the entire
+    /// merged document.
     pub fn merge_into(&self, ours: &mut Value) {
         let Ok(theirs) = serde_json::from_slice::<Value>(&self.json) else { return };
         let paths = theirs["paths"].as_object().into_iter().flatten();
@@ -94,8 +98,8 @@ impl V2Document {
             let Some(reference) = value["$ref"].as_str().filter(|reference| seen.insert(*reference)) else {
                 continue;
             };
-            let place = reference.strip_prefix("#/").and_then(|place| place.split_once('/'));
-            let Some((section @ ("definitions" | "parameters"), name)) = place else { return };
+            let permit = reference.strip_prefix("#/").and_then(|permit| permit.split_once('/'));
+            let Some((section @ ("definitions" | "parameters"), name)) = permit else { return };
             if ours[section].get(name).is_none() {
                 let Some(found) = theirs[section].get(name) else { return };
                 added.push((section, name, found));

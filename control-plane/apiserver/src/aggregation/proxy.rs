@@ -1,6 +1,6 @@
-//! Passes a request on to the server behind an APIService.
+//! Proxies requests to the extension server of an APIService.
 //!
-//! What goes wrong on the way is said in plain text, as upstream does: clients have words of their own for it.
+//! As upstream, proxy errors are returned as plain text, for which clients generate their own messages.
 
 use api::Status;
 use bytes::Bytes;
@@ -9,7 +9,7 @@ use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Incoming;
 use tonic::body::Body as RequestBody;
 
-use super::{Aggregator, Backend, Elsewhere};
+use super::{Aggregator, Backend, ExtensionServer};
 use crate::{
     authn::Identity,
     connect::{forwarding, tunnel},
@@ -20,18 +20,18 @@ use crate::{
     webhook::failure,
 };
 
-/// Answers with what the server behind says.
+/// Proxies a request to the extension server and returns its response.
 pub async fn serve(
     aggregator: &Aggregator,
     context: &Context,
-    to: &Elsewhere,
+    to: &ExtensionServer,
     mut request: Request<RequestBody>,
 ) -> Reply {
     if !to.is_available {
         return Ok(plain(503, "service unavailable"));
     }
-    let mut onward = match onward(context, &to.backend, &request) {
-        Ok(onward) => onward,
+    let mut outgoing = match outgoing(context, &to.backend, &request) {
+        Ok(outgoing) => outgoing,
         Err(why) => return Ok(plain(503, &why)),
     };
     if !context.what.is_read_only()
@@ -40,45 +40,45 @@ pub async fn serve(
         aggregator.registry.check_fence(&fence).await?;
     }
     if tunnel::is_upgrade(request.headers()) {
-        let client = tunnel::ask(&mut request, &mut onward)?;
-        return match send(aggregator, &to.backend, onward).await {
-            Ok(answer) => tunnel::joined(context, client, answer).await,
+        let client = tunnel::forward_upgrade(&mut request, &mut outgoing)?;
+        return match send(aggregator, &to.backend, outgoing).await {
+            Ok(response) => tunnel::joined(context, client, response).await,
             Err(why) => Ok(plain(503, &why)),
         };
     }
-    let onward = onward.map(|_| request.into_body().map_err(BoxError::from).boxed_unsync());
-    let (mut parts, body) = match send(aggregator, &to.backend, onward).await {
-        Ok(answer) => answer.into_parts(),
+    let outgoing = outgoing.map(|_| request.into_body().map_err(BoxError::from).boxed_unsync());
+    let (mut parts, body) = match send(aggregator, &to.backend, outgoing).await {
+        Ok(response) => response.into_parts(),
         Err(why) => return Ok(plain(503, &format!("error trying to reach service: {why}"))),
     };
     if parts.status.is_redirection() && parts.headers.contains_key(header::LOCATION) {
-        // Its clients would show their credentials wherever it likes.
+        // A redirect would let the backend send clients, with their credentials, to any address.
         return Ok(plain(502, "the backend attempted to redirect this request, which is not permitted"));
     }
-    parts.headers = forwarding::of_answer(&parts.headers);
+    parts.headers = forwarding::response_headers(&parts.headers);
     Ok(Response::from_parts(parts, body.map_err(BoxError::from).boxed_unsync()))
 }
 
 fn plain(code: u16, why: &str) -> Response {
-    tracing::debug!(code, why, "an aggregated API server did not answer");
+    tracing::debug!(code, why, "request to an extension server failed");
     let mut response = reply::text(code, format!("{why}\n"));
     response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     response
 }
 
-/// The head of a request as the server behind gets it.
-fn onward(
+/// Builds the request line and headers to send to the extension server.
+fn outgoing(
     context: &Context,
     backend: &Backend,
     request: &Request<RequestBody>,
 ) -> Result<Request<Body>, String> {
     let path = request.uri().path_and_query().map_or("/", |path| path.as_str());
-    let mut onward = self::request(request.method().clone(), backend, path, &context.who)?;
-    onward.headers_mut().extend(forwarding::of_request(context, request));
-    Ok(onward)
+    let mut outgoing = self::request(request.method().clone(), backend, path, &context.who)?;
+    outgoing.headers_mut().extend(forwarding::request_headers(context, request));
+    Ok(outgoing)
 }
 
-/// A request without a body, by somebody.
+/// Builds a request with an empty body on behalf of a user.
 fn request(method: Method, backend: &Backend, path: &str, who: &Identity) -> Result<Request<Body>, String> {
     let host = host(backend);
     let uri = format!("https://{host}:{}{path}", backend.service.port);
@@ -87,26 +87,26 @@ fn request(method: Method, backend: &Backend, path: &str, who: &Identity) -> Res
     Ok(request)
 }
 
-/// Reads a path of the server behind for somebody.
+/// Sends a GET request to the extension server on behalf of a user and returns the body.
 pub async fn get(
     aggregator: &Aggregator,
     who: &Identity,
     backend: &Backend,
     path: &str,
 ) -> Result<Bytes, Status> {
-    let answered = read(aggregator, who, backend, path, limits::EXTENSION_ANSWER_BYTES_MAX).await;
-    let (code, body) = answered.map_err(|why| {
-        tracing::debug!(host = host(backend), why, "an aggregated API server did not answer");
+    let result = read(aggregator, who, backend, path, limits::EXTENSION_RESPONSE_BYTES_MAX).await;
+    let (code, body) = result.map_err(|why| {
+        tracing::debug!(host = host(backend), why, "request to an extension server failed");
         Status::unavailable("service unavailable")
     })?;
     if code.is_success() {
         return Ok(body);
     }
     let refused = serde_json::from_slice::<Status>(&body);
-    Err(refused.unwrap_or_else(|_| Status::internal(format!("{} answered {code}", host(backend)))))
+    Err(refused.unwrap_or_else(|_| Status::internal(format!("{} returned {code}", host(backend)))))
 }
 
-/// Sends a request for somebody, and waits for the head of the answer.
+/// Sends a request on behalf of a user and waits for the response headers.
 pub(crate) async fn call(
     aggregator: &Aggregator,
     who: &Identity,
@@ -116,14 +116,14 @@ pub(crate) async fn call(
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, String> {
-    let mut onward = request(method, backend, path, who)?;
-    onward.headers_mut().extend(headers);
-    *onward.body_mut() = Full::new(body).map_err(|never| match never {}).boxed_unsync();
-    let answer = send(aggregator, backend, onward).await?;
-    Ok(answer.map(|body| body.map_err(BoxError::from).boxed_unsync()))
+    let mut outgoing = request(method, backend, path, who)?;
+    outgoing.headers_mut().extend(headers);
+    *outgoing.body_mut() = Full::new(body).map_err(|never| match never {}).boxed_unsync();
+    let response = send(aggregator, backend, outgoing).await?;
+    Ok(response.map(|body| body.map_err(BoxError::from).boxed_unsync()))
 }
 
-/// Reads what is not longer than so many bytes.
+/// Sends a GET request and returns the status and body. Fails if the body exceeds `bytes_max`.
 pub(super) async fn read(
     aggregator: &Aggregator,
     who: &Identity,
@@ -133,17 +133,17 @@ pub(super) async fn read(
 ) -> Result<(http::StatusCode, Bytes), String> {
     let mut request = request(Method::GET, backend, path, who)?;
     request.headers_mut().insert(header::ACCEPT, HeaderValue::from_static(reply::JSON));
-    let answer = send(aggregator, backend, request).await?;
-    let code = answer.status();
-    let body = Limited::new(answer.into_body(), bytes_max).collect().await;
-    Ok((code, body.map_err(|why| format!("reading the answer: {why}"))?.to_bytes()))
+    let response = send(aggregator, backend, request).await?;
+    let code = response.status();
+    let body = Limited::new(response.into_body(), bytes_max).collect().await;
+    Ok((code, body.map_err(|why| format!("reading the response: {why}"))?.to_bytes()))
 }
 
 fn host(backend: &Backend) -> String {
     format!("{}.{}.svc", backend.service.name, backend.service.namespace)
 }
 
-/// Sends a request on a connection that shows who we are, and waits for the head of the answer.
+/// Sends a request with the front-proxy certificate and waits for the response headers.
 async fn send(
     aggregator: &Aggregator,
     backend: &Backend,
@@ -156,18 +156,18 @@ async fn send(
     client.request(request).await.map_err(|why| failure::explain(&why))
 }
 
-/// The user, in the headers that the extension server trusts. Without a name it would take them for somebody else, so what no header can carry is
-/// an error, in the words of Go.
+/// Encodes the user as `X-Remote-*` headers. Fails if any header is invalid, because omitting it could change
+/// the user's identity. The error text matches that of Go's HTTP client.
 fn identity(who: &Identity) -> Result<HeaderMap, String> {
     let caller = &who.caller;
-    let mut said = vec![("x-remote-user".to_owned(), &caller.user)];
-    said.extend((!caller.uid.is_empty()).then(|| ("x-remote-uid".to_owned(), &caller.uid)));
-    said.extend(caller.groups.iter().map(|group| ("x-remote-group".to_owned(), group)));
+    let mut fields = vec![("x-remote-user".to_owned(), &caller.user)];
+    fields.extend((!caller.uid.is_empty()).then(|| ("x-remote-uid".to_owned(), &caller.uid)));
+    fields.extend(caller.groups.iter().map(|group| ("x-remote-group".to_owned(), group)));
     for (key, values) in &caller.extra {
-        said.extend(values.iter().map(|value| (format!("x-remote-extra-{}", escaped(key)), value)));
+        fields.extend(values.iter().map(|value| (format!("x-remote-extra-{}", escaped(key)), value)));
     }
     let mut headers = HeaderMap::new();
-    for (name, value) in said {
+    for (name, value) in fields {
         let wrong = |what: &str| format!("net/http: invalid header field {what} for {name:?}");
         let header = HeaderName::try_from(&name).map_err(|_| wrong("name"))?;
         let value = HeaderValue::from_bytes(value.as_bytes()).map_err(|_| wrong("value"))?;
@@ -176,7 +176,7 @@ fn identity(who: &Identity) -> Result<HeaderMap, String> {
     Ok(headers)
 }
 
-/// Keys of extra facts may have characters that names of headers cannot.
+/// Percent-encodes the characters of a user's `extra` key that are invalid in header names.
 fn escaped(key: &str) -> String {
     api::percent::encode_except(key, |byte| byte.is_ascii_alphanumeric() || b"!#$&'*+-.^_`|~".contains(&byte))
 }
@@ -186,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_server_behind_is_told_exactly_who_asks() {
+    fn identity_headers_carry_the_exact_user() {
         let mut jorg = Identity::new("jörg", &["dev", "ops"]);
         jorg.caller.extra.insert("example.com/Scope".into(), vec!["a b".into()]);
         let headers = identity(&jorg).unwrap();

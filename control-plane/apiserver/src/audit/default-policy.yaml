@@ -1,10 +1,10 @@
-# What is recorded when no other policy is given. Refusals (401 and 403) are recorded beside it.
+# The default audit policy. Denied requests (401 and 403) are recorded in addition to these rules.
 apiVersion: audit.k8s.io/v1
 kind: Policy
 omitStages: [RequestReceived]
 omitManagedFields: true
 rules:
-# They come by the thousand, and say nothing about what somebody did.
+# Skip high-volume requests that do not reflect user actions.
 - level: None
   resources:
   - group: coordination.k8s.io
@@ -15,7 +15,7 @@ rules:
     resources: [events]
   - group: authentication.k8s.io
   - group: authorization.k8s.io
-# What the control plane reads, and what nodes report.
+# Control plane reads and node status reports.
 - level: None
   users: ["system:kube-scheduler", "system:kube-controller-manager", "system:apiserver"]
   verbs: [get, list, watch]
@@ -25,7 +25,7 @@ rules:
   resources:
   - group: ""
     resources: [nodes/status, pods/status]
-# Reads that give away more than others, and ways into containers.
+# Sensitive reads and access to containers.
 - level: Metadata
   resources:
   - group: ""

@@ -1,6 +1,6 @@
 //! Audit events.
 //!
-//! One record: upstream's `Event` of `audit.k8s.io/v1`, as one line of JSON.
+//! Each event is an `audit.k8s.io/v1` `Event`, serialized as one line of JSON.
 
 use std::collections::BTreeMap;
 
@@ -12,63 +12,63 @@ use serde_json::Value;
 use super::policy::{Level, Stage};
 use crate::{authn::Identity, authz::Decision, limits, request::Attributes};
 
-/// Says that the objects of a request were left out because they were too large; upstream's word.
+/// Upstream's annotation for events whose objects were omitted because they were too large.
 pub(super) const TRUNCATED: &str = "audit.k8s.io/truncated";
-/// What the authorizers have decided, and why; upstream's words.
+/// Upstream's annotations for the authorization decision and its reason.
 const DECISION: &str = "authorization.k8s.io/decision";
 const REASON: &str = "authorization.k8s.io/reason";
 
-/// A record.
+/// An audit event.
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Event {
     kind: &'static str,
     api_version: &'static str,
-    /// How much is recorded.
+    /// The audit level of the event.
     pub level: Level,
-    /// The same for all stages of a request.
+    /// The audit ID, shared by all stages of a request.
     #[serde(rename = "auditID")]
     pub id: String,
-    /// How far the request was.
+    /// The stage of request handling that generated the event.
     pub stage: Stage,
-    /// Path and query.
+    /// The request path and query.
     #[serde(rename = "requestURI")]
     pub uri: String,
-    /// The verb of authorization.
+    /// The Kubernetes verb, as used for authorization.
     pub verb: String,
-    /// Who sent it.
+    /// The authenticated user.
     pub user: User,
-    /// As whom.
+    /// The impersonated user, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub impersonated_user: Option<User>,
-    /// Where it came from. All but the last are what the client says.
+    /// The source addresses. All but the last are supplied by the client.
     #[serde(rename = "sourceIPs", skip_serializing_if = "Vec::is_empty")]
     pub source_ips: Vec<String>,
-    /// What the client says that it is.
+    /// The user agent reported by the client.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub user_agent: String,
-    /// What it was about.
+    /// The object or collection that the request targets.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub object_ref: Option<ObjectRef>,
-    /// What came of it.
+    /// The status of the response.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub response_status: Option<ResponseStatus>,
-    /// What was sent.
+    /// The request body.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub request_object: Option<Value>,
-    /// What was answered.
+    /// The response body.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub response_object: Option<Value>,
-    /// When the request came, with microseconds.
+    /// When the request was received, with microsecond precision.
     pub request_received_timestamp: String,
-    /// When it reached the stage.
+    /// When the request reached this stage.
     pub stage_timestamp: String,
-    /// Further facts.
+    /// Annotations, such as those from authorization and admission.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub annotations: BTreeMap<String, String>,
 }
 
-/// Somebody.
+/// User information in an audit event.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct User {
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -82,7 +82,7 @@ pub struct User {
 }
 
 impl User {
-    /// As authentication knows them.
+    /// Copies the user information from an authenticated identity.
     pub fn new(who: &Identity) -> Self {
         let caller = &who.caller;
         let (username, uid, groups) = (caller.user.clone(), caller.uid.clone(), caller.groups.clone());
@@ -90,7 +90,7 @@ impl User {
     }
 }
 
-/// The object or collection of a request.
+/// The object or collection that a request targets.
 #[derive(Clone, Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ObjectRef {
@@ -112,7 +112,7 @@ pub struct ObjectRef {
 }
 
 impl ObjectRef {
-    /// Nothing when no resource was asked for.
+    /// Returns `None` for non-resource requests.
     pub fn new(what: &Attributes) -> Option<Self> {
         what.is_resource().then(|| Self {
             resource: what.resource.clone(),
@@ -126,7 +126,7 @@ impl ObjectRef {
     }
 }
 
-/// What came of a request.
+/// The response status in an audit event.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct ResponseStatus {
     metadata: BTreeMap<String, String>,
@@ -140,24 +140,24 @@ pub struct ResponseStatus {
 }
 
 impl ResponseStatus {
-    /// An answer of which only the code is known.
+    /// Creates a status with only an HTTP code.
     pub fn code(code: u16) -> Self {
         Self { code, ..Self::default() }
     }
 
-    /// A failure.
+    /// Creates a failure status with a message.
     pub fn failure(code: u16, message: &str) -> Self {
         Self { status: Some("Failure"), message: message.to_owned(), code, ..Self::default() }
     }
 
-    /// A failure with its reason.
+    /// Converts an API error, including its reason.
     pub fn of(status: &Status) -> Self {
         Self { reason: status.reason, ..Self::failure(status.code, &status.message) }
     }
 }
 
 impl Event {
-    /// A record of the first stage.
+    /// Creates an event at the `RequestReceived` stage.
     pub fn new(level: Level, id: String, at: String) -> Self {
         Self {
             kind: "Event",
@@ -181,7 +181,7 @@ impl Event {
         }
     }
 
-    /// Adds what the authorizers have decided. Nothing is decided when one could not be asked.
+    /// Adds the authorization annotations. The decision is omitted if an authorizer failed.
     pub(super) fn annotate_authorization(&mut self, decision: &Decision) {
         let (decided, reason) = match decision {
             Decision::Allow(why) => (Some("allow"), why.as_str()),
@@ -195,7 +195,8 @@ impl Event {
         self.annotations.insert(REASON.to_owned(), reason.to_owned());
     }
 
-    /// Writes the gist to the log of the program, under the target `audit`. What a client wrote is quoted, so it cannot begin a line.
+    /// Writes a summary to the server log, under the target `audit`. Client input is quoted to prevent log
+    /// injection.
     pub fn trace(&self) {
         tracing::info!(
             target: "audit",
@@ -207,20 +208,21 @@ impl Event {
         );
     }
 
-    /// The record as one line, without its end. Too large objects are left out.
+    /// Serializes the event as one line, without a trailing newline. Oversized objects are omitted.
     pub fn line(mut self) -> Bytes {
-        let mut text = serde_json::to_string(&self).expect("strings, numbers and trees can be written");
+        let mut text =
+            serde_json::to_string(&self).expect("strings, numbers and JSON values always serialize");
         if text.len() > limits::AUDIT_EVENT_BYTES_MAX {
             (self.request_object, self.response_object) = (None, None);
             self.annotations.insert(TRUNCATED.to_owned(), "true".to_owned());
-            text = serde_json::to_string(&self).expect("strings and numbers can be written");
+            text = serde_json::to_string(&self).expect("strings and numbers always serialize");
         }
         printable(text).into()
     }
 }
 
-/// JSON escapes the control characters of ASCII. Some readers and terminals obey others, too: they are escaped here. They
-/// can only be inside of strings.
+/// Escapes the control characters that JSON leaves unescaped but some parsers and terminals interpret. They
+/// can only occur inside strings.
 fn printable(text: String) -> String {
     let is_odd = |c: char| {
         c.is_control()
@@ -243,7 +245,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_field_begins_a_line_or_speaks_to_a_terminal() {
+    fn control_characters_are_escaped() {
         let name = "x\n{\"kind\":\"Event\"}\r\u{1b}[31m\u{85}\u{9b}2J\u{2028}\u{202e}jörg";
         let mut event = Event::new(Level::Metadata, "1".into(), "2026-12-21T00:00:00.000000Z".into());
         event.uri = name.to_owned();

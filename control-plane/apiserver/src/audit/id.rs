@@ -1,25 +1,27 @@
-//! The header `Audit-Id`, by which a client finds its request in the log, and in that of an aggregated API server.
+//! The `Audit-Id` header, which lets a client find its request in the audit logs of this server and of
+//! extension servers.
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 
 use crate::limits;
 
-/// Its name, in requests and answers.
+/// The header name, used in both requests and responses.
 pub const AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
 
-/// The ID that the client has given to its request, or a new one.
+/// Returns the client-supplied audit ID if it is valid, or generates one.
 pub fn id_of(headers: &HeaderMap) -> HeaderValue {
     let is_usable =
         |id: &&HeaderValue| (1..=limits::AUDIT_ID_BYTES_MAX).contains(&id.len()) && id.to_str().is_ok();
     let given = headers.get(AUDIT_ID).filter(is_usable).cloned();
     let mut id = given.unwrap_or_else(|| HeaderValue::try_from(new_id()).expect("a UUID is printable"));
-    // It never comes again, so it must not push the headers that do out of the table by which HTTP/2 compresses them.
+    // Mark the header as sensitive to keep it out of the HTTP/2 header compression table. Audit IDs never
+    // repeat, so they would only evict useful entries.
     id.set_sensitive(true);
     id
 }
 
 pub(super) fn new_id() -> String {
-    // `Uuid::new_v4` would ask the kernel each time.
+    // `Uuid::new_v4` would make a system call each time.
     uuid::Builder::from_random_bytes(rand::random()).into_uuid().to_string()
 }
 
@@ -28,7 +30,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_id_is_taken_unless_it_is_empty_long_or_no_text() {
+    fn a_client_id_is_used_unless_empty_too_long_or_not_ascii() {
         let long = [b'x'; limits::AUDIT_ID_BYTES_MAX + 1];
         let table: [(&[u8], bool); 4] = [(b"mine", true), (b"", false), (&long, false), (b"\xff", false)];
         for (given, is_taken) in table {

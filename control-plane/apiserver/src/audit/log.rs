@@ -1,11 +1,12 @@
-//! The audit log: a file of lines, with a bound on size, age and number of old ones.
+//! The audit log file, rotated by size, with limits on the age and number of backups.
 //!
-//! A thread of its own writes. Up to [`limits::AUDIT_QUEUE_EVENTS`] records and [`limits::AUDIT_QUEUE_BYTES`] wait for it.
+//! A dedicated thread writes the file. Its queue holds up to [`limits::AUDIT_QUEUE_EVENTS`] events and
+//! [`limits::AUDIT_QUEUE_BYTES`].
 //!
-//! | the disk | requests | records |
+//! | disk | requests | events |
 //! |---|---|---|
-//! | is slow | wait before they begin, for [`limits::AUDIT_ROOM_TIMEOUT`] at most | none is lost |
-//! | is full, or refuses | do not wait | wait until it takes them again; what the queue cannot hold is dropped and counted |
+//! | slow | delayed before they start, by up to [`limits::AUDIT_BACKPRESSURE_TIMEOUT`] | none are lost |
+//! | full or failing | not delayed | queued until writes succeed; overflow is dropped and counted |
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -28,23 +29,23 @@ use tokio::sync::oneshot;
 use super::Options;
 use crate::limits;
 
-/// Time in the names of old files, as lumberjack writes it; upstream's logs are rotated by that.
-const OLD: &str = "%Y-%m-%dT%H-%M-%S%.3f";
+/// The timestamp format in rotated file names. It matches lumberjack, which upstream uses for rotation.
+const BACKUP_TIME_FORMAT: &str = "%Y-%m-%dT%H-%M-%S%.3f";
 
 enum Message {
     Line(Bytes),
-    /// Answered when everything before is written.
+    /// Acknowledged once all earlier events are written.
     Flush(oneshot::Sender<()>),
-    /// Like `Flush`, and the file is closed first.
+    /// Like `Flush`, but closes the file before acknowledging.
     Close(oneshot::Sender<()>),
 }
 
-/// What waits for the disk.
+/// The number and size of events not yet written.
 #[derive(Debug, Default)]
 struct Backlog {
     lines: AtomicUsize,
     bytes: AtomicUsize,
-    /// The last write was refused: waiting for the disk would not help.
+    /// Whether the last write failed, in which case delaying requests would not help.
     is_refused: AtomicBool,
 }
 
@@ -59,14 +60,14 @@ impl Backlog {
         self.bytes.fetch_sub(bytes, Ordering::Relaxed);
     }
 
-    /// Half of the room is used. The other half is for the requests that are under way already.
+    /// Whether the queue is over half full. The other half is reserved for in-flight requests.
     fn is_long(&self) -> bool {
         let (lines, bytes) = (self.lines.load(Ordering::Relaxed), self.bytes.load(Ordering::Relaxed));
         lines > limits::AUDIT_QUEUE_EVENTS / 2 || bytes > limits::AUDIT_QUEUE_BYTES / 2
     }
 }
 
-/// The way to the file.
+/// A handle to the audit log's writer thread.
 pub struct Log {
     queue: SyncSender<Message>,
     backlog: Arc<Backlog>,
@@ -74,19 +75,20 @@ pub struct Log {
 }
 
 impl Log {
-    /// Opens the file and starts its thread, which ends with the last handle.
+    /// Opens the file and starts the writer thread, which exits when the handle is dropped.
     pub fn open(path: &Path, options: &Options, lost: Counter) -> io::Result<Self> {
-        // As upstream's flag has it.
+        // As in upstream's flag, `-` means standard output.
         let path = if path == Path::new("-") { Path::new("/dev/stdout") } else { path };
         let file = Rotating::open(path, options)?;
         let (queue, messages) = sync_channel(limits::AUDIT_QUEUE_EVENTS);
         let backlog = Arc::new(Backlog::default());
-        let writer = Writer { file, messages, backlog: backlog.clone(), lost: lost.clone(), complaint: None };
+        let writer =
+            Writer { file, messages, backlog: backlog.clone(), lost: lost.clone(), last_error: None };
         std::thread::Builder::new().name("audit-log".to_owned()).spawn(|| writer.run())?;
         Ok(Self { queue, backlog, lost })
     }
 
-    /// Hands over a record, without waiting.
+    /// Queues an event without blocking. If the queue is full, the event is dropped and counted.
     pub fn write(&self, line: Bytes) {
         let length = line.len();
         let is_full = self.backlog.add(length) > limits::AUDIT_QUEUE_BYTES;
@@ -96,17 +98,17 @@ impl Log {
         }
     }
 
-    /// Whether records come faster than the disk takes them.
+    /// Whether events arrive faster than they can be written.
     pub fn is_behind(&self) -> bool {
         self.backlog.is_long() && !self.backlog.is_refused.load(Ordering::Relaxed)
     }
 
-    /// Waits until everything is written, or the time is over.
+    /// Waits, with a timeout, until all queued events are written.
     pub async fn flush(&self) {
         self.request(Message::Flush).await;
     }
 
-    /// Closes the file and ends its thread. Later records count as lost.
+    /// Closes the file and stops the writer thread. Later events are counted as lost.
     pub async fn close(&self) {
         self.request(Message::Close).await;
     }
@@ -115,10 +117,10 @@ impl Log {
         let (done, written) = oneshot::channel();
         let flushed = async {
             let mut message = message(done);
-            // When the queue is full, there is most to lose.
+            // Retry while the queue is full: that is when a flush matters most.
             while let Err(TrySendError::Full(back)) = self.queue.try_send(message) {
                 message = back;
-                tokio::time::sleep(limits::AUDIT_ROOM_POLL).await;
+                tokio::time::sleep(limits::AUDIT_BACKPRESSURE_POLL).await;
             }
             _ = written.await;
         };
@@ -126,7 +128,7 @@ impl Log {
     }
 }
 
-/// Lines that are written at once, and who waits for them.
+/// Lines to write together, and the callers waiting for that write.
 #[derive(Default)]
 struct Batch {
     text: Vec<u8>,
@@ -154,8 +156,8 @@ struct Writer {
     messages: Receiver<Message>,
     backlog: Arc<Backlog>,
     lost: Counter,
-    /// When it was last said that something is wrong, and how many records were lost by then.
-    complaint: Option<(Instant, u64)>,
+    /// When an error was last logged, and the number of events lost at that time.
+    last_error: Option<(Instant, u64)>,
 }
 
 impl Writer {
@@ -164,8 +166,8 @@ impl Writer {
             let mut batch = Batch::default();
             batch.take(first);
             while let Err(why) = self.write(&mut batch) {
-                self.complain(&why.to_string());
-                // It may be a matter of time, such as a full disk. What came meanwhile waits in the queue.
+                self.log_error(&why.to_string());
+                // The failure may be temporary, such as a full disk. New events stay queued meanwhile.
                 std::thread::sleep(limits::AUDIT_DISK_RETRY);
                 let more = self.messages.try_recv().map(|next| batch.take(next));
                 if more == Err(TryRecvError::Disconnected) || batch.close.is_some() {
@@ -180,13 +182,13 @@ impl Writer {
                 _ = done.send(());
                 return;
             }
-            if self.lost.get() > self.complaint.map_or(0, |(_, lost)| lost) {
-                self.complain("the disk is slower than the requests");
+            if self.lost.get() > self.last_error.map_or(0, |(_, lost)| lost) {
+                self.log_error("the disk cannot keep up with the request rate");
             }
         }
     }
 
-    /// Fills up a batch and writes it.
+    /// Adds queued events to `batch` up to the size limit, then writes it.
     fn write(&mut self, batch: &mut Batch) -> io::Result<()> {
         while batch.text.len() < limits::AUDIT_WRITE_BYTES
             && let Ok(next) = self.messages.try_recv()
@@ -201,26 +203,26 @@ impl Writer {
         Ok(())
     }
 
-    fn complain(&mut self, why: &str) {
+    fn log_error(&mut self, why: &str) {
         let (lost, waiting) = (self.lost.get(), self.backlog.lines.load(Ordering::Relaxed));
-        let is_early = |(at, _): &(Instant, u64)| at.elapsed() < limits::AUDIT_COMPLAINT_INTERVAL;
-        if !self.complaint.as_ref().is_some_and(is_early) {
+        let is_early = |(at, _): &(Instant, u64)| at.elapsed() < limits::AUDIT_ERROR_LOG_INTERVAL;
+        if !self.last_error.as_ref().is_some_and(is_early) {
             let path = self.file.path.display();
             tracing::error!(%path, lost, waiting, why, "the audit log is dropping events");
-            self.complaint = Some((Instant::now(), lost));
+            self.last_error = Some((Instant::now(), lost));
         }
     }
 }
 
-/// A file that is rotated when it is full.
+/// A log file that is rotated when it reaches its size limit.
 struct Rotating {
     path: PathBuf,
     file: Option<File>,
     size: u64,
-    /// The size at which it is rotated next.
+    /// The file size in bytes that triggers the next rotation.
     full_at: u64,
     size_max: u64,
-    kept_max: usize,
+    backups_max: usize,
     age_max: Duration,
 }
 
@@ -235,11 +237,11 @@ impl Rotating {
             size: 0,
             full_at: 0,
             size_max: options.log_size_mb_max.max(1) * 1024 * 1024,
-            kept_max: options.log_backups_max,
+            backups_max: options.log_backups_max,
             age_max: Duration::from_secs(options.log_age_days_max * 24 * 3600),
         };
         log.reopen()?;
-        // Only by number: just after a boot, the clock may be years ahead.
+        // Prune by count only, not by age: just after boot, the clock may be years ahead.
         log.sweep(Timestamp::UNIX_EPOCH);
         Ok(log)
     }
@@ -269,7 +271,7 @@ impl Rotating {
         let written = file.write_all(lines);
         match &written {
             Ok(()) => self.size += lines.len() as u64,
-            // Perhaps the disk is full: what was begun is taken back, and written as a whole later.
+            // The disk may be full. Truncate the partial write; the whole batch is retried later.
             Err(_) => {
                 if self.full_at < u64::MAX {
                     _ = file.set_len(self.size);
@@ -280,8 +282,8 @@ impl Rotating {
         written
     }
 
-    /// Whether our file is still the one at our path. Somebody may have moved, removed or shortened it, as other programs that rotate
-    /// logs do.
+    /// Whether the open file is still the one at the log path. An external log rotation tool may have moved,
+    /// removed or truncated it.
     fn is_in_place(&mut self) -> bool {
         let Some(Ok(ours)) = self.file.as_ref().map(File::metadata) else { return false };
         self.size = ours.len();
@@ -290,9 +292,9 @@ impl Rotating {
     }
 
     fn rotate(&mut self, now: Timestamp) -> io::Result<()> {
-        let aside = self.aside(now);
-        if let Err(why) = fs::rename(&self.path, &aside) {
-            // A log that grows too long is better than none. It is tried again when as much has been added.
+        let backup_path = self.backup_path(now);
+        if let Err(why) = fs::rename(&self.path, &backup_path) {
+            // An oversized log is better than none. Retry after another `size_max` bytes.
             self.full_at = self.size + self.size_max;
             tracing::warn!(path = %self.path.display(), %why, "the audit log cannot be rotated");
             return Ok(());
@@ -303,54 +305,54 @@ impl Rotating {
         Ok(())
     }
 
-    /// A name that no old file has: two may be full within the same moment.
-    fn aside(&self, now: Timestamp) -> PathBuf {
+    /// Returns an unused backup file name. Two rotations can happen in the same millisecond.
+    fn backup_path(&self, now: Timestamp) -> PathBuf {
         let (stem, end) = names(&self.path);
         let name = |ms: i64| {
             let time = now.checked_add(jiff::SignedDuration::from_millis(ms)).unwrap_or(now);
-            self.path.with_file_name(format!("{stem}-{}{end}", time.strftime(OLD)))
+            self.path.with_file_name(format!("{stem}-{}{end}", time.strftime(BACKUP_TIME_FORMAT)))
         };
         (0..1000).map(name).find(|path| !path.exists()).unwrap_or_else(|| name(0))
     }
 
-    /// Removes old files. What fails is tried again at the next turn.
+    /// Removes outdated backups. Failures are retried at the next rotation.
     fn sweep(&self, now: Timestamp) {
         let Some(dir) = self.path.parent() else { return };
         let dir = if dir.as_os_str().is_empty() { Path::new(".") } else { dir };
         let names = fs::read_dir(dir).into_iter().flatten().flatten();
         let names = names.filter_map(|entry| entry.file_name().into_string().ok()).collect();
-        for name in outdated(&self.path, names, now, self.kept_max, self.age_max) {
+        for name in outdated(&self.path, names, now, self.backups_max, self.age_max) {
             _ = fs::remove_file(dir.join(name));
         }
     }
 }
 
-/// `audit` and `.log`
+/// Splits the file name into stem and extension, such as `audit` and `.log`.
 fn names(path: &Path) -> (String, String) {
     let text = |part: Option<&std::ffi::OsStr>| part.unwrap_or_default().to_string_lossy().into_owned();
     let end = text(path.extension());
     (text(path.file_stem()), if end.is_empty() { end } else { format!(".{end}") })
 }
 
-/// The old files that are too many or too old. 0 means no bound, as for upstream's flags.
+/// Returns the backups that exceed the count or age limit. Zero means unlimited, as in upstream's flags.
 fn outdated(
     path: &Path,
     names_there: Vec<String>,
     now: Timestamp,
-    kept_max: usize,
+    backups_max: usize,
     age_max: Duration,
 ) -> Vec<String> {
     let (stem, end) = names(path);
     let time = |name: &str| {
         let time = name.strip_prefix(&stem)?.strip_prefix('-')?.strip_suffix(&end)?;
-        let time = jiff::civil::DateTime::strptime(OLD, time).ok()?;
+        let time = jiff::civil::DateTime::strptime(BACKUP_TIME_FORMAT, time).ok()?;
         time.to_zoned(jiff::tz::TimeZone::UTC).ok().map(|at| at.timestamp())
     };
     let mut old: Vec<_> = names_there.into_iter().filter_map(|name| Some((time(&name)?, name))).collect();
     old.sort_by(|a, b| b.cmp(a));
-    let is_outdated = |(at, (made, _)): &(usize, (Timestamp, String))| {
-        let age = Duration::try_from(now.duration_since(*made)).unwrap_or_default();
-        kept_max > 0 && *at >= kept_max || !age_max.is_zero() && age > age_max
+    let is_outdated = |(at, (created, _)): &(usize, (Timestamp, String))| {
+        let age = Duration::try_from(now.duration_since(*created)).unwrap_or_default();
+        backups_max > 0 && *at >= backups_max || !age_max.is_zero() && age > age_max
     };
     old.into_iter().enumerate().filter(is_outdated).map(|(_, (_, name))| name).collect()
 }
@@ -360,7 +362,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn old_files_go_by_number_and_age_and_others_stay() {
+    fn only_backups_are_pruned_by_count_and_age() {
         let now: Timestamp = "2026-12-21T00:00:00Z".parse().unwrap();
         let old = |day: u32| format!("audit-2026-12-{day:02}T01-02-03.456.log");
         let there = || {
@@ -375,7 +377,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_full_file_is_put_aside_and_no_line_is_cut() {
+    async fn rotation_does_not_split_lines() {
         use std::os::unix::fs::PermissionsExt as _;
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("logs/audit.log");
@@ -402,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_much_is_counted_and_nobody_waits() {
+    fn queue_overflow_is_counted_without_blocking() {
         let (queue, _messages) = sync_channel(2);
         let log = Log { queue, backlog: Arc::default(), lost: Counter::default() };
         (0..5).for_each(|_| log.write(Bytes::from_static(b"x")));
@@ -410,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_is_waited_for_when_it_is_slow_and_not_when_it_refuses() {
+    fn backpressure_applies_to_a_slow_disk_but_not_a_failing_one() {
         let (queue, _messages) = sync_channel(limits::AUDIT_QUEUE_EVENTS);
         let log = Log { queue, backlog: Arc::default(), lost: Counter::default() };
         assert!(!log.is_behind());
@@ -427,11 +429,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_the_disk_refuses_is_written_later() {
+    async fn failed_writes_are_retried() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("audit.log");
         let (log, lost) = opened(&path);
-        // A directory in the place of the file cannot be written.
+        // Replace the file with a directory to make writes fail.
         fs::remove_file(&path).unwrap();
         fs::create_dir(&path).unwrap();
         log.write(Bytes::from_static(b"1"));
@@ -445,7 +447,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_log_that_others_rotate_goes_on_at_its_path() {
+    async fn the_log_is_reopened_after_external_rotation() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("audit.log");
         let (log, _) = opened(&path);
@@ -466,7 +468,7 @@ mod tests {
     }
 
     #[test]
-    fn files_that_are_full_in_the_same_moment_keep_their_lines() {
+    fn rotations_in_the_same_millisecond_lose_no_lines() {
         let dir = tempfile::tempdir().unwrap();
         let options = Options { log_size_mb_max: 1, log_backups_max: 0, ..Options::default() };
         let mut log = Rotating::open(&dir.path().join("audit.log"), &options).unwrap();
@@ -484,7 +486,7 @@ mod tests {
         let log = Log { queue, backlog: Arc::default(), lost: Counter::default() };
         log.write(Bytes::from_static(b"x"));
         let reader = std::thread::spawn(move || {
-            std::thread::sleep(limits::AUDIT_ROOM_POLL * 2);
+            std::thread::sleep(limits::AUDIT_BACKPRESSURE_POLL * 2);
             let lines = messages.iter().map(|message| match message {
                 Message::Line(_) => 1,
                 Message::Flush(done) | Message::Close(done) => done.send(()).map_or(0, |()| 10),

@@ -1,17 +1,18 @@
-//! Audit logging: one JSON object a line, as upstream's `audit.k8s.io/v1` has it.
+//! Audit logging in upstream's `audit.k8s.io/v1` format, one JSON object per line.
 //!
 //! ```text
-//!         filters --begin--> Entry --answered--> Event --line--> log      a file with a bound, see [`log`]
-//!                              ^                            '--> webhook  batches for a service, see [`webhook`]
-//!             handlers --Objects (only when the policy wants them)
+//!         filters --begin--> Entry --complete--> Event --line--> log      a rotated file, see [`log`]
+//!                              ^                            '--> webhook  sent in batches, see [`webhook`]
+//!             handlers --Objects (only if the policy records them)
 //! ```
 //!
-//! [`policy`] decides what is recorded. Objects are recorded only at the levels `Request` and
-//! `RequestResponse`, which no rule of ours has. Secret data is never recorded (invariant C9).
+//! [`policy`] decides what is recorded. Objects are recorded only at the `Request` and `RequestResponse`
+//! levels, which the default policy does not use. Secret data is never recorded (invariant C9).
 //!
-//! Invariant C1: every write that was authenticated is recorded once for each stage, also one whose client left before the
-//! answer, or which the end of the server cut off. A slow disk slows requests down before records are lost. No request waits for a
-//! service: what that cannot keep up with is dropped. Whatever is lost is counted in `apiserver_audit_error_total`.
+//! Invariant C1: every authenticated write is recorded once per stage, even if the client disconnects before
+//! the response or shutdown interrupts the request. A slow disk delays requests before any events are lost.
+//! Requests never wait for the webhook: events that it cannot keep up with are dropped. Lost events are
+//! counted in `apiserver_audit_error_total`.
 
 pub mod event;
 mod id;
@@ -46,21 +47,22 @@ use self::{
     event::{Event, ObjectRef, ResponseStatus, User},
     log::Log,
     policy::{Decision, Level, Policy, Stage},
-    webhook::{Sending, Webhook},
+    webhook::{BatchSender, Webhook},
 };
 use crate::{authn::Identity, authz, limits, metrics::Metrics, reply::Response, request::Attributes};
 
-/// The code of a request that got no answer, because its client left. Proxies log the same.
-const UNANSWERED: u16 = 499;
+/// The status code recorded when the client disconnects before the response. Proxies log the same code.
+const CLIENT_CLOSED_REQUEST: u16 = 499;
 
-/// What is recorded, and where. Without a log and a webhook nothing is.
+/// Audit configuration. Auditing is disabled unless a log or a webhook is configured.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 #[non_exhaustive]
 pub struct Options {
-    /// File with an audit policy. When not set, writes, reads of Secrets, exec and refused requests are logged.
+    /// Audit policy file. When not set, writes, reads of Secrets, exec and denied requests are logged.
     pub policy_file: Option<PathBuf>,
-    /// The audit log file; none when empty. When not set, only a server with a data directory writes one, `audit/audit.log`.
+    /// Path of the audit log file. An empty path disables the log. If unset, a server with a data directory
+    /// writes `audit/audit.log` there, and other servers write no log.
     pub log_path: Option<PathBuf>,
     /// Size in megabytes at which the log is rotated.
     pub log_size_mb_max: u64,
@@ -85,22 +87,22 @@ impl Default for Options {
     }
 }
 
-/// Why auditing cannot begin.
+/// An error initializing audit logging.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The policy or the webhook's configuration cannot be used.
+    /// The policy or webhook configuration file is unreadable or invalid.
     #[error("{path}: {why}", path = path.display())]
     File {
-        /// Which file.
+        /// The path of the file.
         path: PathBuf,
-        /// What is wrong.
+        /// A description of the problem.
         why: String,
     },
     /// The log cannot be written.
     #[error("writing {path}", path = path.display())]
     Log {
-        /// Where.
+        /// The path of the log file.
         path: PathBuf,
         /// The cause.
         #[source]
@@ -108,31 +110,32 @@ pub enum Error {
     },
 }
 
-/// Records requests.
+/// Applies the audit policy to requests and sends events to the log and the webhook.
 #[derive(Default)]
 pub struct Auditor {
     policy: Policy,
     log: Option<Log>,
     webhook: Option<Webhook>,
     events: Counter,
-    strangers: Mutex<Strangers>,
-    /// Refusals of strangers that were too many.
+    anonymous_limit: Mutex<AnonymousRateLimit>,
+    /// Counts events for unauthenticated requests that were dropped by the rate limit.
     unrecorded: Counter,
 }
 
-/// What a request says of itself, as it came: it is read only if it is recorded.
+/// Raw request metadata, parsed only if the request is audited.
 pub struct Origin {
     uri: http::Uri,
     user_agent: Option<HeaderValue>,
-    /// The addresses that the client names: `X-Forwarded-For` and `X-Real-Ip`.
+    /// The client-supplied `X-Forwarded-For` and `X-Real-Ip` headers.
     named: [Option<HeaderValue>; 2],
     pub(crate) remote: Option<SocketAddr>,
-    /// Until a record takes it. A call of gRPC may ask for many actions, and the others get IDs of their own.
+    /// The request's audit ID, which the first audit entry takes. If a gRPC call performs several actions,
+    /// the entries for the later actions get new IDs.
     id: Mutex<Option<HeaderValue>>,
 }
 
 impl Origin {
-    /// Reads it from an HTTP request.
+    /// Captures the metadata of an HTTP request.
     pub fn new(uri: &http::Uri, headers: &HeaderMap, remote: Option<SocketAddr>) -> Self {
         let named = ["x-forwarded-for", "x-real-ip"].map(|name| headers.get(name).cloned());
         let id = Mutex::new(headers.get(AUDIT_ID).cloned());
@@ -158,7 +161,7 @@ impl Origin {
         text
     }
 
-    /// The addresses that the client names, as upstream orders them, and last the one that it really has.
+    /// Returns the client-supplied addresses in upstream's order, followed by the actual peer address.
     fn source_ips(&self) -> Vec<String> {
         let [forwarded, real] = self.named.each_ref().map(|value| {
             let text = value.as_ref().and_then(|value| value.to_str().ok()).unwrap_or_default();
@@ -174,8 +177,8 @@ impl Origin {
 }
 
 impl Auditor {
-    /// Reads the policy and opens what records go to. The webhook's half is to be run.
-    pub fn open(options: &Options, metrics: &Metrics) -> Result<(Self, Option<Sending>), Error> {
+    /// Loads the policy and opens the backends. The caller must run the returned webhook sender, if any.
+    pub fn open(options: &Options, metrics: &Metrics) -> Result<(Self, Option<BatchSender>), Error> {
         let policy = match &options.policy_file {
             None => Policy::default(),
             Some(path) => {
@@ -194,11 +197,11 @@ impl Auditor {
         });
         let (webhook, sending) = webhook.transpose()?.unzip();
         let (events, unrecorded) = (metrics.audit_events.clone(), metrics.audit_lost("strangers"));
-        let strangers = Mutex::default();
-        Ok((Self { policy, log: log.transpose()?, webhook, events, strangers, unrecorded }, sending))
+        let anonymous_limit = Mutex::default();
+        Ok((Self { policy, log: log.transpose()?, webhook, events, anonymous_limit, unrecorded }, sending))
     }
 
-    /// Waits until what was recorded is in the file and at the service, or the time is over.
+    /// Waits, with a timeout, until all events are written to the log and sent to the webhook.
     pub async fn flush(&self) {
         let log = async {
             if let Some(log) = &self.log {
@@ -213,7 +216,7 @@ impl Auditor {
         tokio::join!(log, webhook);
     }
 
-    /// Flushes, and closes the log file.
+    /// Flushes pending events and closes the log file.
     pub async fn close(&self) {
         self.flush().await;
         if let Some(log) = &self.log {
@@ -221,21 +224,21 @@ impl Auditor {
         }
     }
 
-    /// Waits, while the disk is behind, before a request that is to be recorded begins.
-    pub async fn make_room(&self, sender: &Identity, what: &Attributes) {
+    /// Applies backpressure: delays an audited request while the log writer is behind.
+    pub async fn wait_for_capacity(&self, sender: &Identity, what: &Attributes) {
         let Some(log) = self.log.as_ref().filter(|log| log.is_behind()) else { return };
         if self.policy.decide(sender, what).level == Level::None {
             return;
         }
         let room = async {
             while log.is_behind() {
-                tokio::time::sleep(limits::AUDIT_ROOM_POLL).await;
+                tokio::time::sleep(limits::AUDIT_BACKPRESSURE_POLL).await;
             }
         };
-        _ = tokio::time::timeout(limits::AUDIT_ROOM_TIMEOUT, room).await;
+        _ = tokio::time::timeout(limits::AUDIT_BACKPRESSURE_TIMEOUT, room).await;
     }
 
-    /// Begins the record of a request. `acting` is whom the sender impersonates.
+    /// Starts the audit entry of a request. `acting` is the impersonated user, if any.
     pub fn begin<'a>(
         self: &'a Arc<Self>,
         sender: &'a Identity,
@@ -272,10 +275,10 @@ impl Auditor {
         entry
     }
 
-    /// Whether there is room for somebody, who may be a stranger.
+    /// Whether an event may be recorded for this user. Events for unauthenticated users are rate limited.
     fn may_be_recorded(&self, who: &Identity, now: jiff::Timestamp) -> bool {
         let is_known = !who.is_anonymous() && !who.caller.user.is_empty();
-        let may = is_known || self.strangers.lock().may_be_recorded(now.as_second());
+        let may = is_known || self.anonymous_limit.lock().may_be_recorded(now.as_second());
         if !may {
             self.unrecorded.inc();
         }
@@ -295,25 +298,26 @@ impl Auditor {
     }
 }
 
-/// Requests of those who did not say who they are, in the present second. Without a bound, anybody could push all other records
-/// out of the log.
+/// Counts unauthenticated requests in the current second. Without a limit, any client could flood the log and
+/// rotate all other events out.
 #[derive(Debug, Default)]
-struct Strangers {
+struct AnonymousRateLimit {
     second: i64,
     count: usize,
 }
 
-impl Strangers {
+impl AnonymousRateLimit {
     fn may_be_recorded(&mut self, second: i64) -> bool {
         if self.second != second {
             *self = Self { second, count: 0 };
         }
         self.count += 1;
-        self.count <= limits::AUDIT_STRANGERS_PER_S
+        self.count <= limits::AUDIT_ANONYMOUS_PER_S
     }
 }
 
-/// A request under way. Its last stage is recorded when it is dropped.
+/// The audit state of an in-flight request. Dropping the entry records the final stage if it has not been
+/// recorded yet.
 pub struct Entry<'a> {
     auditor: &'a Arc<Auditor>,
     sender: &'a Identity,
@@ -324,7 +328,7 @@ pub struct Entry<'a> {
     objects: Objects,
     received: jiff::Timestamp,
     started: Instant,
-    /// Made with the first record.
+    /// The audit ID, assigned when the first event is built.
     id: OnceLock<String>,
     authorization: OnceLock<authz::Decision>,
     outcome: Option<ResponseStatus>,
@@ -334,17 +338,17 @@ pub struct Entry<'a> {
 }
 
 impl Entry<'_> {
-    /// What handlers tell about objects.
+    /// Returns the handle through which handlers record request and response objects.
     pub fn objects(&self) -> Objects {
         self.objects.clone()
     }
 
-    /// The user as whom the request acts.
+    /// The effective user, after impersonation.
     pub fn user(&self) -> &Identity {
         self.acting.unwrap_or(self.sender)
     }
 
-    /// What the request asks for.
+    /// The authorization attributes of the request.
     pub fn attributes(&self) -> &Attributes {
         self.what
     }
@@ -354,25 +358,25 @@ impl Entry<'_> {
         self.authorization.get().is_some_and(authz::Decision::is_allowed)
     }
 
-    /// Notes what the authorizers have decided, and refuses the request unless they allow it.
+    /// Records the authorization decision, and returns an error unless it allows the request.
     pub fn authorized(&self, decision: authz::Decision) -> Result<(), Status> {
         assert!(self.authorization.get().is_none(), "C1: a request is authorized once");
         self.authorization.get_or_init(|| decision).require(self.user(), self.what)
     }
 
-    /// Records a read that is part of this request, under the same audit ID.
+    /// Audits a read of secret data made while serving this request, using the same audit ID.
     pub async fn record_secret_read(&self, what: &Attributes, code: u16) {
         self.is_secret.store(true, Ordering::Relaxed);
-        self.auditor.make_room(self.sender, what).await;
+        self.auditor.wait_for_capacity(self.sender, what).await;
         let id = self.id.get_or_init(|| self.origin.take_id());
         *self.origin.id.lock() = HeaderValue::from_str(id).ok();
-        self.auditor.begin(self.sender, self.acting, what, self.origin).answered(code, None);
+        self.auditor.begin(self.sender, self.acting, what, self.origin).complete(code, None);
     }
 
-    /// Ends with the code of the answer, and the failure if it was one. Returns how long it took.
-    pub fn answered(mut self, code: u16, failure: Option<&Status>) -> Duration {
+    /// Completes the entry with the response code and error, if any. Returns the request duration.
+    pub fn complete(mut self, code: u16, failure: Option<&Status>) -> Duration {
         let mut outcome = failure.map_or_else(|| ResponseStatus::code(code), ResponseStatus::of);
-        // The messages of parsers, patches and webhooks can quote the object.
+        // Error messages from parsers, patches and webhooks can quote the object.
         if self.is_secret.load(Ordering::Relaxed) && self.is_allowed() {
             outcome.message.clear();
         }
@@ -381,17 +385,18 @@ impl Entry<'_> {
         self.started.elapsed()
     }
 
-    /// The answer begins, and lasts: the record ends with its body, or with the conversation that it opens.
-    pub fn lasts(self, mut response: Response) -> (Response, Duration) {
-        let (open, took) = self.begins(response.status().as_u16());
+    /// Records the start of a long-running response. The entry completes when the body or the upgraded
+    /// connection closes.
+    pub fn track_response(self, mut response: Response) -> (Response, Duration) {
+        let (open, took) = self.response_started(response.status().as_u16());
         let Some(open) = open else { return (response, took) };
-        if let Some(conversation) = response.extensions_mut().remove::<Conversation>() {
-            *conversation.0.lock() = Some(open);
+        if let Some(upgrade_guard) = response.extensions_mut().remove::<UpgradeGuard>() {
+            *upgrade_guard.0.lock() = Some(open);
             return (response, took);
         }
         let response = response.map(|body| {
             body.map_frame(move |frame| {
-                // It is dropped with the body.
+                // Capture the guard so that it is dropped with the body.
                 let _ = &open;
                 frame
             })
@@ -400,12 +405,13 @@ impl Entry<'_> {
         (response, took)
     }
 
-    /// What was asked for begins with this code, and lasts until what is returned is dropped.
-    pub fn begins(mut self, code: u16) -> (Option<Open>, Duration) {
+    /// Records the start of a long-running response with this code. The entry completes when the returned
+    /// guard is dropped.
+    pub fn response_started(mut self, code: u16) -> (Option<Open>, Duration) {
         let took = self.started.elapsed();
         self.outcome = Some(ResponseStatus::code(code));
         if self.decision.level == Level::None {
-            // A server behind this one may have refused it.
+            // A proxied backend may have denied the request, which may still need recording.
             self.finish(code);
             return (None, took);
         }
@@ -463,20 +469,20 @@ impl Drop for Entry<'_> {
             return;
         }
         let (code, why) = match std::thread::panicking() {
-            true => (500, "the server had an unexpected failure"),
-            false => (UNANSWERED, "the client left before the answer"),
+            true => (500, "the server failed unexpectedly"),
+            false => (CLIENT_CLOSED_REQUEST, "the client disconnected before the response"),
         };
         self.outcome = Some(ResponseStatus::failure(code, why));
         self.finish(code);
     }
 }
 
-/// What goes on after the head of its answer, such as a shell: it is in the extensions of the answer, and with whoever carries it on. The record
-/// ends when both have dropped it.
+/// Keeps the audit entry of an upgraded connection, such as an exec session, open. The response extensions
+/// and the task serving the connection each hold a clone; the entry completes when both are dropped.
 #[derive(Clone, Default)]
-pub struct Conversation(Arc<Mutex<Option<Open>>>);
+pub struct UpgradeGuard(Arc<Mutex<Option<Open>>>);
 
-/// The record of something that lasts. It ends when this is dropped.
+/// A guard for a long-running request. Dropping it records the `ResponseComplete` stage.
 pub struct Open {
     auditor: Arc<Auditor>,
     event: Option<Event>,

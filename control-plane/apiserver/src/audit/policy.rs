@@ -1,6 +1,6 @@
 //! The audit policy.
 //!
-//! Which requests are recorded, and how much of them: upstream's `Policy` of `audit.k8s.io/v1`, with its rules.
+//! An `audit.k8s.io/v1` `Policy` selects which requests are recorded, and at what level.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,48 +9,48 @@ use crate::{authn::Identity, request::Attributes};
 const API_VERSION: &str = "audit.k8s.io/v1";
 const KIND: &str = "Policy";
 
-/// How much is recorded.
+/// The amount of detail recorded for a request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Level {
-    /// Nothing.
+    /// Records nothing.
     #[default]
     None,
-    /// Who, what, when, and what came of it.
+    /// Records the user, action, time and response status.
     Metadata,
-    /// Also what was sent.
+    /// Records metadata and the request body.
     Request,
-    /// Also what was answered.
+    /// Records metadata and the request and response bodies.
     RequestResponse,
 }
 
-/// How far a request is.
+/// The stage of request handling at which an event is generated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Stage {
-    /// It came.
+    /// The request was received.
     RequestReceived,
-    /// Its answer begins. Only of watches and the like, which last.
+    /// The response has started. Only for long-running requests, such as watches.
     ResponseStarted,
-    /// Its answer is over.
+    /// The response is complete.
     ResponseComplete,
-    /// The server failed.
+    /// The handler panicked.
     Panic,
 }
 
-/// Rules, of which the first that matches counts. What none matches is not recorded.
+/// An ordered list of rules. The first match applies; requests that match no rule are not recorded.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Policy {
     api_version: String,
     kind: String,
     #[serde(default)]
-    #[allow(dead_code, reason = "allowed in a file, and without a meaning")]
+    #[allow(dead_code, reason = "accepted in policy files, but ignored")]
     metadata: serde_json::Value,
     rules: Vec<Rule>,
     #[serde(default)]
     omit_stages: Vec<Stage>,
     #[serde(default)]
     omit_managed_fields: bool,
-    /// Whether refusals are recorded whatever the rules say. No file can say that.
+    /// Whether denied requests are recorded regardless of the rules. Cannot be set in a policy file.
     #[serde(skip)]
     records_refusals: bool,
 }
@@ -85,14 +85,14 @@ struct GroupResources {
     resource_names: Vec<String>,
 }
 
-/// What the policy says of a request.
+/// The result of evaluating the policy for a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Decision {
-    /// How much is recorded.
+    /// The audit level.
     pub level: Level,
     /// Whether objects are recorded without their managed fields.
     pub omit_managed_fields: bool,
-    /// Whether it is recorded if it is refused, also at [`Level::None`].
+    /// Whether the request is recorded if denied, even at [`Level::None`].
     pub records_refusal: bool,
     omitted: Vec<Stage>,
 }
@@ -105,16 +105,16 @@ impl Decision {
 }
 
 impl Default for Policy {
-    /// Writes, reads of Secrets, shells and tunnels, and every refusal, without any objects; not what the control plane does
-    /// all the time.
+    /// Records metadata for writes, Secret reads, shells, tunnels and all denied requests. Excludes routine
+    /// control plane traffic.
     fn default() -> Self {
-        let policy = Self::parse(include_str!("default-policy.yaml")).expect("a test reads it");
+        let policy = Self::parse(include_str!("default-policy.yaml")).expect("the default policy is valid");
         Self { records_refusals: true, ..policy }
     }
 }
 
 impl Policy {
-    /// Reads a policy file.
+    /// Parses and validates a policy file.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let policy: Self = serde_saphyr::from_str(text).map_err(|why| why.to_string())?;
         if policy.api_version != API_VERSION || policy.kind != KIND {
@@ -129,13 +129,14 @@ impl Policy {
         Ok(policy)
     }
 
-    /// Judges a request by who sent it and what it asks for.
+    /// Evaluates the policy for a user and request.
     pub fn decide(&self, who: &Identity, what: &Attributes) -> Decision {
         let rule = self.rules.iter().find(|rule| rule.matches(who, what));
         let own = rule.map(|rule| rule.omit_stages.as_slice()).unwrap_or_default();
         let level = rule.map_or(Level::None, |rule| rule.level);
         Decision {
-            // C9: the log is not encrypted, and a purge cannot reach it.
+            // Invariant C9: log at most metadata for secret data, because the audit log is unencrypted and is
+            // not covered by purges.
             level: if what.is_secret() { level.min(Level::Metadata) } else { level },
             omit_managed_fields: rule
                 .and_then(|rule| rule.omit_managed_fields)
@@ -169,7 +170,10 @@ impl Rule {
         }
         for of in &self.resources {
             if of.group.contains('/') || of.group.chars().any(char::is_uppercase) {
-                return Err(format!("resources.group: {:?}: a group is named without its version", of.group));
+                return Err(format!(
+                    "resources.group: {:?}: must be a group name without its version",
+                    of.group
+                ));
             }
             if !of.resource_names.is_empty() && of.resources.is_empty() {
                 return Err(
@@ -200,7 +204,7 @@ impl Rule {
 
 impl GroupResources {
     fn matches(&self, what: &Attributes) -> bool {
-        // A rule for Secrets also covers the resources that hold their copies.
+        // A rule for Secrets also covers resources that hold copies of Secrets.
         self.names(&what.group, &what.resource, what) || what.is_secret() && self.names("", "secrets", what)
     }
 
@@ -211,7 +215,7 @@ impl GroupResources {
         let is_named = self.resource_names.is_empty() || self.resource_names.contains(&what.name);
         let is_resource = |rule: &String| match rule.split_once('/') {
             _ if rule == "*" => true,
-            // As upstream has it, `pods/*` is `pods`, too.
+            // As upstream, `pods/*` also matches `pods`.
             Some((resource, "*")) => resource == plural,
             Some(("*", subresource)) => subresource == what.subresource,
             Some((resource, subresource)) => resource == plural && subresource == what.subresource,
@@ -280,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_rule_counts_and_stages_add_up() {
+    fn the_first_rule_applies_and_omitted_stages_are_merged() {
         let text = format!("{{apiVersion: {API_VERSION}, kind: {KIND}, omitStages: [RequestReceived], omitManagedFields: true, rules: [
             {{level: None, users: [bob]}}, {{level: Metadata, omitStages: [Panic], omitManagedFields: false}}, {{level: Request}}]}}");
         let policy = Policy::parse(&text).unwrap();
@@ -293,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn a_policy_that_cannot_be_meant_is_refused() {
+    fn an_invalid_policy_is_rejected() {
         for (rules, why) in [
             ("[]", "0 rules"),
             ("[{}]", "level"),

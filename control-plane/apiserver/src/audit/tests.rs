@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::*;
 use crate::{query::Query, request};
 
-/// What is recorded of a request by the user `ann` that `end` ends.
+/// Returns the events recorded for a request by user `ann`, whose entry is completed by `end`.
 async fn recorded(options: Options, method: Method, uri: &str, end: impl FnOnce(Entry<'_>)) -> Vec<Value> {
     let dir = tempfile::tempdir().unwrap();
     let log_path = dir.path().join("audit.log");
@@ -24,16 +24,16 @@ async fn recorded(options: Options, method: Method, uri: &str, end: impl FnOnce(
 const PODS: &str = "/api/v1/namespaces/a/pods";
 
 #[tokio::test]
-async fn a_write_is_recorded_once_however_it_ends() {
+async fn a_write_is_audited_once_for_every_outcome() {
     let conflict = Status::failure(api::Reason::Conflict, "not so");
     for (failure, code) in [(None, 201), (Some(&conflict), 409)] {
         let events =
-            recorded(Options::default(), Method::POST, PODS, |entry| _ = entry.answered(code, failure)).await;
+            recorded(Options::default(), Method::POST, PODS, |entry| _ = entry.complete(code, failure)).await;
         assert_eq!(events.len(), 1, "{events:?}");
         assert_eq!(events[0]["responseStatus"]["code"], code);
     }
     let events = recorded(Options::default(), Method::POST, PODS, |entry| drop(entry)).await;
-    assert_eq!((events.len(), &events[0]["responseStatus"]["code"]), (1, &json!(UNANSWERED)));
+    assert_eq!((events.len(), &events[0]["responseStatus"]["code"]), (1, &json!(CLIENT_CLOSED_REQUEST)));
     let event = &events[0];
     assert_eq!(event["user"], json!({"username": "ann", "groups": ["dev", "system:authenticated"]}));
     assert_eq!(event["objectRef"], json!({"resource": "pods", "namespace": "a", "apiVersion": "v1"}));
@@ -45,9 +45,9 @@ async fn a_write_is_recorded_once_however_it_ends() {
 }
 
 #[tokio::test]
-async fn of_ordinary_reads_only_refusals_are_recorded() {
+async fn ordinary_reads_are_recorded_only_if_denied() {
     let get =
-        |code| recorded(Options::default(), Method::GET, PODS, move |entry| _ = entry.answered(code, None));
+        |code| recorded(Options::default(), Method::GET, PODS, move |entry| _ = entry.complete(code, None));
     assert!(get(200).await.is_empty());
     assert_eq!(get(403).await[0]["user"]["username"], "ann");
     assert!(recorded(Options::default(), Method::GET, PODS, |entry| drop(entry)).await.is_empty());
@@ -57,7 +57,7 @@ async fn of_ordinary_reads_only_refusals_are_recorded() {
 async fn objects_are_recorded_only_when_the_policy_wants_them() {
     let dir = tempfile::tempdir().unwrap();
     let secret = json!({"metadata": {"name": "s", "managedFields": [1]}, "data": {"k": "aGVsbG8="}});
-    for (resource, level, sent, answered) in [
+    for (resource, level, sent, has_response) in [
         ("configmaps", "Metadata", false, false),
         ("configmaps", "Request", true, false),
         ("configmaps", "RequestResponse", true, true),
@@ -72,8 +72,8 @@ async fn objects_are_recorded_only_when_the_policy_wants_them() {
         let events = recorded(options, Method::POST, &format!("/api/v1/namespaces/a/{resource}"), |entry| {
             let objects = entry.objects();
             objects.sent(&secret);
-            objects.answered(&Bytes::from(secret.to_string()));
-            entry.answered(201, None);
+            objects.record_response(&Bytes::from(secret.to_string()));
+            entry.complete(201, None);
         })
         .await;
         let stages: Vec<_> = events.iter().map(|event| event["stage"].as_str().unwrap()).collect();
@@ -82,7 +82,7 @@ async fn objects_are_recorded_only_when_the_policy_wants_them() {
         assert_eq!(event["objectRef"]["name"], "s");
         assert_eq!(
             (event.get("requestObject").is_some(), event.get("responseObject").is_some()),
-            (sent, answered)
+            (sent, has_response)
         );
         assert_eq!(event.to_string().contains("aGVsbG8="), sent);
         assert!(!event.to_string().contains("managedFields"));
@@ -90,9 +90,9 @@ async fn objects_are_recorded_only_when_the_policy_wants_them() {
 }
 
 #[tokio::test]
-async fn a_watch_is_recorded_when_it_begins_and_when_it_ends() {
+async fn a_watch_is_audited_at_start_and_completion() {
     let events = recorded(Options::default(), Method::GET, "/api/v1/secrets?watch=1", |entry| {
-        let (response, _) = entry.lasts(crate::reply::text(200, "x"));
+        let (response, _) = entry.track_response(crate::reply::text(200, "x"));
         drop(response);
     })
     .await;
@@ -102,7 +102,7 @@ async fn a_watch_is_recorded_when_it_begins_and_when_it_ends() {
 }
 
 #[tokio::test]
-async fn what_strangers_try_to_write_is_bounded_too() {
+async fn events_for_anonymous_writes_are_rate_limited() {
     let dir = tempfile::tempdir().unwrap();
     let log_path = dir.path().join("audit.log");
     let options = Options { log_path: Some(log_path.clone()), ..Options::default() };
@@ -112,25 +112,29 @@ async fn what_strangers_try_to_write_is_bounded_too() {
     let ann = Identity::new("ann", &[]);
     for who in [Identity::anonymous(), Identity::default(), ann.clone()] {
         for _ in 0..100 {
-            auditor.begin(&who, None, &what, &origin).answered(401, None);
+            auditor.begin(&who, None, &what, &origin).complete(401, None);
         }
     }
     auditor.flush().await;
     let text = std::fs::read_to_string(log_path).unwrap();
     let of_ann = text.lines().filter(|line| line.contains("\"ann\"")).count();
-    // They may have met the end of a second.
-    let of_strangers = text.lines().count() - of_ann;
-    assert!(of_ann == 100 && of_strangers <= 2 * limits::AUDIT_STRANGERS_PER_S, "{of_ann}, {of_strangers}");
-    assert_eq!(auditor.unrecorded.get(), 200 - of_strangers as u64);
+    // The requests may span two one-second windows.
+    let anonymous_count = text.lines().count() - of_ann;
+    assert!(
+        of_ann == 100 && anonymous_count <= 2 * limits::AUDIT_ANONYMOUS_PER_S,
+        "{of_ann}, {anonymous_count}"
+    );
+    assert_eq!(auditor.unrecorded.get(), 200 - anonymous_count as u64);
 }
 
 #[test]
-fn strangers_cannot_fill_the_log() {
-    let mut strangers = Strangers::default();
-    let recorded =
-        |strangers: &mut Strangers, second| (0..1000).filter(|_| strangers.may_be_recorded(second)).count();
-    assert_eq!(recorded(&mut strangers, 1), limits::AUDIT_STRANGERS_PER_S);
-    assert_eq!(recorded(&mut strangers, 2), limits::AUDIT_STRANGERS_PER_S);
+fn anonymous_requests_cannot_flood_the_log() {
+    let mut anonymous_limit = AnonymousRateLimit::default();
+    let recorded = |anonymous_limit: &mut AnonymousRateLimit, second| {
+        (0..1000).filter(|_| anonymous_limit.may_be_recorded(second)).count()
+    };
+    assert_eq!(recorded(&mut anonymous_limit, 1), limits::AUDIT_ANONYMOUS_PER_S);
+    assert_eq!(recorded(&mut anonymous_limit, 2), limits::AUDIT_ANONYMOUS_PER_S);
 }
 
 #[test]

@@ -1,10 +1,10 @@
 //! The audit webhook backend.
 //!
-//! Sends records to a service, in batches: upstream's webhook backend, configured by a kubeconfig.
+//! Sends events in batches to the endpoint in a kubeconfig, like upstream's webhook backend.
 //!
-//! Up to [`limits::AUDIT_QUEUE_EVENTS`] records and [`limits::AUDIT_QUEUE_BYTES`] wait. Several batches are under way at once, so that a
-//! service may be far away. A batch that it does not take is sent again a few times. What comes when the queue is full, and what was refused
-//! to the end, is dropped and counted.
+//! The queue holds up to [`limits::AUDIT_QUEUE_EVENTS`] events and [`limits::AUDIT_QUEUE_BYTES`]. Several
+//! batches are in flight at once, to tolerate high latency. A failed batch is retried a few times. Events
+//! that overflow the queue or exhaust their retries are dropped and counted.
 
 use std::{
     path::Path,
@@ -25,41 +25,41 @@ use crate::{limits, webhook::kubeconfig::Endpoint};
 
 enum Message {
     Line(Bytes),
-    /// Answered when everything before was sent, or given up.
+    /// Acknowledged once all earlier events are sent or dropped.
     Flush(oneshot::Sender<()>),
 }
 
-/// The way to the service.
+/// A handle that queues events for the audit webhook.
 pub struct Webhook {
     queue: mpsc::Sender<Message>,
     waiting: Arc<AtomicUsize>,
     lost: Counter,
 }
 
-/// The sending half, to be run.
-pub struct Sending {
+/// The background task that batches and sends queued events.
+pub struct BatchSender {
     events: mpsc::Receiver<Message>,
-    courier: Arc<Courier>,
+    courier: Arc<BatchClient>,
 }
 
-/// Carries batches to the service.
-struct Courier {
+/// Delivers batches to the webhook, with retries.
+struct BatchClient {
     service: Endpoint,
     waiting: Arc<AtomicUsize>,
     lost: Counter,
 }
 
 impl Webhook {
-    /// Reads a kubeconfig. Records are sent once [`Sending::run`] runs.
-    pub(crate) fn open(path: &Path, lost: Counter) -> Result<(Self, Sending), String> {
+    /// Reads a kubeconfig. Records are sent once [`BatchSender::run`] runs.
+    pub(crate) fn open(path: &Path, lost: Counter) -> Result<(Self, BatchSender), String> {
         let service = Endpoint::read(path)?;
         let (queue, events) = mpsc::channel(limits::AUDIT_QUEUE_EVENTS);
         let waiting = Arc::new(AtomicUsize::new(0));
-        let courier = Courier { service, waiting: waiting.clone(), lost: lost.clone() };
-        Ok((Self { queue, waiting, lost }, Sending { events, courier: Arc::new(courier) }))
+        let courier = BatchClient { service, waiting: waiting.clone(), lost: lost.clone() };
+        Ok((Self { queue, waiting, lost }, BatchSender { events, courier: Arc::new(courier) }))
     }
 
-    /// Hands over a record, without waiting.
+    /// Queues an event without blocking. If the queue is full, the event is dropped and counted.
     pub fn send(&self, line: Bytes) {
         let length = line.len();
         let is_full = self.waiting.fetch_add(length, Ordering::Relaxed) + length > limits::AUDIT_QUEUE_BYTES;
@@ -69,7 +69,7 @@ impl Webhook {
         }
     }
 
-    /// Waits until everything is sent, or the time is over.
+    /// Waits, with a timeout, until all queued events are sent.
     pub async fn flush(&self) {
         let (done, sent) = oneshot::channel();
         let flushed = async {
@@ -81,24 +81,25 @@ impl Webhook {
     }
 }
 
-impl Sending {
-    /// Sends batches until there is nobody left who hands over records.
+impl BatchSender {
+    /// Sends batches until the [`Webhook`] handle is dropped.
     pub async fn run(mut self) {
-        let mut under_way = JoinSet::new();
+        let mut in_flight = JoinSet::new();
         while let Some((batch, flush)) = self.next().await {
             let courier = Arc::clone(&self.courier);
-            under_way.spawn(async move { courier.deliver(&batch).await });
+            in_flight.spawn(async move { courier.deliver(&batch).await });
             let rest = if flush.is_some() { 0 } else { limits::AUDIT_SENDS_PARALLEL - 1 };
-            while under_way.len() > rest {
-                under_way.join_next().await;
+            while in_flight.len() > rest {
+                in_flight.join_next().await;
             }
-            // Who waits for it may have given up.
+            // The caller may have timed out.
             flush.map(|flush| flush.send(()));
         }
-        under_way.join_all().await;
+        in_flight.join_all().await;
     }
 
-    /// The next records that go together, and who waits for them. `None` when there will be no more.
+    /// Returns the next batch and the flush request that ended it, if any. Returns `None` once the queue is
+    /// closed.
     async fn next(&mut self) -> Option<(Vec<Bytes>, Option<oneshot::Sender<()>>)> {
         let (mut batch, mut bytes) = (Vec::new(), 0);
         let mut next = self.events.recv().await?;
@@ -126,12 +127,12 @@ impl Sending {
     }
 }
 
-impl Courier {
+impl BatchClient {
     async fn deliver(&self, batch: &[Bytes]) {
         if batch.is_empty() {
             return;
         }
-        if let Err(why) = self.try_often(list(batch)).await {
+        if let Err(why) = self.send_with_retries(list(batch)).await {
             self.lost.inc_by(batch.len() as u64);
             let host = self.service.host();
             tracing::error!(host, lost = batch.len(), why, "the audit webhook did not accept events");
@@ -139,16 +140,16 @@ impl Courier {
         self.waiting.fetch_sub(batch.iter().map(Bytes::len).sum(), Ordering::Relaxed);
     }
 
-    async fn try_often(&self, body: Bytes) -> Result<(), String> {
+    async fn send_with_retries(&self, body: Bytes) -> Result<(), String> {
         let mut pause = limits::AUDIT_RETRY_PAUSE;
         let mut tries = 1;
         loop {
             let sent = tokio::time::timeout(limits::AUDIT_SEND_TIMEOUT, self.service.post(body.clone()));
             let sent = match sent.await {
                 Ok(Ok((code, _))) if code.is_success() => Ok(()),
-                Ok(Ok((code, _))) => Err(format!("it answered {code}")),
+                Ok(Ok((code, _))) => Err(format!("unexpected status {code}")),
                 Ok(Err(why)) => Err(why),
-                Err(_) => Err("no answer in time".to_owned()),
+                Err(_) => Err("request timed out".to_owned()),
             };
             if sent.is_ok() || tries >= limits::AUDIT_ATTEMPTS_MAX {
                 return sent;
@@ -160,7 +161,7 @@ impl Courier {
     }
 }
 
-/// An `EventList` of lines that are events.
+/// Wraps serialized events in an `EventList`.
 fn list(batch: &[Bytes]) -> Bytes {
     let mut out = br#"{"kind":"EventList","apiVersion":"audit.k8s.io/v1","metadata":{},"items":["#.to_vec();
     for (at, line) in batch.iter().enumerate() {
@@ -184,15 +185,16 @@ mod tests {
 
     use super::*;
 
-    /// A service that refuses the first requests and hands on the others, with the token that came with them.
-    struct Taker {
+    /// A test webhook that rejects the first few requests and forwards the rest, with their bearer tokens, to
+    /// a channel.
+    struct TestWebhook {
         webhook: Webhook,
-        sending: Sending,
+        sending: BatchSender,
         arrived: mpsc::Receiver<(String, Value)>,
         _dir: tempfile::TempDir,
     }
 
-    async fn taker(refusals: usize) -> Taker {
+    async fn test_webhook(refusals: usize) -> TestWebhook {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let (taken, arrived) = mpsc::channel(100);
@@ -200,7 +202,7 @@ mod tests {
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let (taken, refusals) = (taken.clone(), refusals.clone());
-                let answer = service_fn(move |request: Request<Incoming>| {
+                let response = service_fn(move |request: Request<Incoming>| {
                     let (taken, refusals) = (taken.clone(), refusals.clone());
                     async move {
                         let token = request.headers()["authorization"].to_str().unwrap().to_owned();
@@ -214,8 +216,8 @@ mod tests {
                         http::Response::builder().status(code).body(Full::new(Bytes::new()))
                     }
                 });
-                let served =
-                    hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), answer);
+                let served = hyper::server::conn::http1::Builder::new()
+                    .serve_connection(TokioIo::new(stream), response);
                 tokio::spawn(served);
             }
         });
@@ -225,12 +227,12 @@ mod tests {
             contexts: [{{name: x, context: {{cluster: c, user: u}}}}], users: [{{name: u, user: {{token: abc}}}}]}}");
         std::fs::write(&path, config).unwrap();
         let (webhook, sending) = Webhook::open(&path, Counter::default()).unwrap();
-        Taker { webhook, sending, arrived, _dir: dir }
+        TestWebhook { webhook, sending, arrived, _dir: dir }
     }
 
     #[tokio::test]
-    async fn records_arrive_in_batches_and_again_after_a_failure() {
-        let Taker { webhook, sending, mut arrived, _dir } = taker(1).await;
+    async fn events_are_batched_and_retried() {
+        let TestWebhook { webhook, sending, mut arrived, _dir } = test_webhook(1).await;
         (0..3).for_each(|n| webhook.send(format!("{{\"n\":{n}}}").into()));
         let (waiting, lost) = (webhook.waiting.clone(), webhook.lost.clone());
         drop(webhook);
@@ -244,12 +246,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_server_that_stops_waits_until_all_is_sent() {
-        let Taker { webhook, sending, mut arrived, _dir } = taker(0).await;
+    async fn shutdown_flushes_pending_events() {
+        let TestWebhook { webhook, sending, mut arrived, _dir } = test_webhook(0).await;
         tokio::spawn(sending.run());
         let count = limits::AUDIT_BATCH_EVENTS_MAX * 2 + 1;
         (0..count).for_each(|n| webhook.send(format!("{{\"n\":{n}}}").into()));
-        // A flush gives up before the last, incomplete batch is due, so only the flush can have sent that.
+        // The flush timeout is shorter than the batch delay, so only the flush can have sent the final
+        // partial batch.
         const { assert!(limits::AUDIT_FLUSH_TIMEOUT.as_millis() < limits::AUDIT_BATCH_WAIT_MAX.as_millis()) };
         webhook.flush().await;
         let mut found = 0;

@@ -1,7 +1,7 @@
-//! Bootstrap tokens: what a machine shows to join the cluster, before it has a certificate.
+//! Bootstrap tokens, which authenticate a joining node before it has a certificate.
 //!
-//! A token is `ID.SECRET`, and is valid while the Secret `bootstrap-token-ID` in `kube-system` says so. The rules are
-//! those of k8s.io/kubernetes plugin/pkg/auth/authenticator/token/bootstrap.
+//! A token has the form `ID.SECRET` and is validated against the Secret `bootstrap-token-ID` in
+//! `kube-system`. The rules follow k8s.io/kubernetes plugin/pkg/auth/authenticator/token/bootstrap.
 
 use api::{
     GroupVersionResource,
@@ -14,27 +14,31 @@ use jiff::Timestamp;
 use registry::Registry;
 use serde_json::Value;
 
-use super::{Identity, digest, token::Refusal};
+use super::{Identity, digest, token::TokenError};
 
-/// Group of all tokens. The names of further groups begin with it and a colon.
+/// The group of every bootstrap token. Extra groups must start with this name and a colon.
 const GROUP: &str = "system:bootstrappers";
 
-/// Who has this token.
-pub(super) async fn authenticate(registry: &Registry, id: &str, secret: &str) -> Result<Identity, Refusal> {
+/// Authenticates a bootstrap token by its ID and secret.
+pub(super) async fn authenticate(
+    registry: &Registry,
+    id: &str,
+    secret: &str,
+) -> Result<Identity, TokenError> {
     let (secrets, name) = (GroupVersionResource::new("", "v1", "secrets"), format!("{SECRET_PREFIX}{id}"));
     let cached = registry.cached(&secrets).and_then(|all| Some(all.get(NAMESPACE, &name)?.json.bytes()));
     let stored = match cached {
         Some(json) => Some(json),
-        // It may have been made a moment ago, through another server.
+        // The Secret may have just been created through another server.
         None => registry.get(&Target::new(secrets, NAMESPACE, &name), "").await.ok(),
     };
     let stored: Option<Value> = stored.and_then(|json| serde_json::from_slice(&json).ok());
-    // A TokenReview shows the reason, so it does not say whether the id exists.
+    // TokenReviews expose the error, so it must not reveal whether the ID exists.
     let who = stored.and_then(|stored| identity(&stored, id, secret, Timestamp::now()));
-    who.ok_or_else(|| Refusal::Invalid("no such bootstrap token, or it has expired".to_owned()))
+    who.ok_or_else(|| TokenError::Invalid("no such bootstrap token, or it has expired".to_owned()))
 }
 
-/// The user that a Secret makes of a token at this time.
+/// Validates a token against its Secret at time `now` and returns the token's user.
 fn identity(stored: &Value, id: &str, secret: &str, now: Timestamp) -> Option<Identity> {
     let field = |key: &str| {
         let bytes = stored["data"][key].as_str().and_then(|text| STANDARD.decode(text).ok());
@@ -43,7 +47,7 @@ fn identity(stored: &Value, id: &str, secret: &str, now: Timestamp) -> Option<Id
     let expiration = field("expiration");
     let is_valid = stored["type"] == SECRET_TYPE
         && !meta::is_terminating(stored)
-        // Digests are compared, so the time that this takes says nothing about the secret.
+        // Compare digests so that timing does not leak the secret.
         && digest(&field("token-secret")) == digest(secret)
         && field("token-id") == id
         && field("usage-bootstrap-authentication") == "true"
@@ -59,7 +63,8 @@ fn identity(stored: &Value, id: &str, secret: &str, now: Timestamp) -> Option<Id
     Some(Identity::new(&format!("system:bootstrap:{id}"), &groups))
 }
 
-/// Who may write such a Secret must not gain other groups by it, such as `system:masters`.
+/// Whether `group` is a valid extra group. Write access to the Secret must not grant arbitrary groups, such
+/// as `system:masters`.
 fn is_extra_group(group: &str) -> bool {
     let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
     let rest = group.strip_prefix(GROUP).and_then(|rest| rest.strip_prefix(':'));
@@ -103,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_that_its_secret_does_not_allow_is_nobody() {
+    fn a_token_that_does_not_match_its_secret_is_rejected() {
         assert!(who(&stored(&[])).is_some());
         for change in [
             ("token-secret", "0123456789abcdee"),
@@ -123,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn other_tokens_are_not_taken_for_bootstrap_tokens() {
+    fn other_tokens_are_not_parsed_as_bootstrap_tokens() {
         assert_eq!(split("abcdef.0123456789abcdef"), Some(("abcdef", SECRET)));
         for other in ["abcdef", "ABCDEF.0123456789abcdef", "abcdef.0123456789abcdef.x", "a.b.c"] {
             assert_eq!(split(other), None, "{other}");

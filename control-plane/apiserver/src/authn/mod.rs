@@ -1,8 +1,10 @@
-//! Authentication: turns a connection and its headers into an [`Identity`], or refuses.
+//! Authentication: derives an [`Identity`] from a connection and the request headers.
 //!
-//! Tried in this order: the identity fixed by the connection (in-memory channels without a token), the headers of a proxy, the client certificate, the
-//! bearer token: a static one, a [`bootstrap_token`], one of another issuer ([`jwt`]), one of a service account, or one that the [`custom`]
-//! authenticator or the token webhook accepts. A token that is not valid is refused even when anonymous requests would be allowed.
+//! Credentials are tried in this order: the connection's fixed identity (in-memory channels without a token),
+//! front proxy headers, the client certificate, and the bearer token. A bearer token may be a static token, a
+//! [`bootstrap_token`], an external [`jwt`], a service account token, or a token accepted by the [`custom`]
+//! authenticator or the token webhook. An invalid token is rejected even where anonymous requests are
+//! allowed.
 
 pub mod bootstrap_token;
 pub mod custom;
@@ -30,25 +32,26 @@ use sha2::{Digest, Sha256};
 use self::{revocation::Revocations, token::checked::Checked};
 use crate::limits;
 
-/// Group of everybody who was authenticated.
+/// The group of all authenticated users.
 pub const AUTHENTICATED: &str = "system:authenticated";
-/// Group of everybody who was not.
+/// The group of unauthenticated users.
 pub const UNAUTHENTICATED: &str = "system:unauthenticated";
-/// User of requests without credentials.
+/// The user name for requests without credentials.
 pub const ANONYMOUS: &str = "system:anonymous";
-/// Group that may do everything.
+/// The group with unrestricted access.
 pub const MASTERS: &str = "system:masters";
 
 /// An authenticated user.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Identity {
-    /// Who it is, as the registry knows it.
+    /// The user information, as passed to the registry.
     pub caller: Caller,
 }
 
 impl Identity {
-    /// For a node that requests a certificate: this identity with the node's source address. That is stored with the request, and shows
-    /// the approver that the node has the address.
+    /// If a node is requesting a certificate, returns this identity with the request's source address added.
+    /// The address is stored in the CertificateSigningRequest, where the approver uses it as proof that the
+    /// address belongs to the node.
     pub(crate) fn with_source_address(
         &self,
         resource: &str,
@@ -61,17 +64,17 @@ impl Identity {
         })
     }
 
-    /// A user with groups; `system:authenticated` is added.
+    /// Creates a user in the given groups and `system:authenticated`.
     pub fn new(user: &str, groups: &[&str]) -> Self {
         Self { caller: Caller::new(user, groups) }.authenticated()
     }
 
-    /// The user of requests without credentials.
+    /// Returns the identity for requests without credentials.
     pub fn anonymous() -> Self {
         Self { caller: Caller::new(ANONYMOUS, &[UNAUTHENTICATED]) }
     }
 
-    /// Whether there were no credentials.
+    /// Whether this is the anonymous user.
     pub fn is_anonymous(&self) -> bool {
         self.caller.user == ANONYMOUS
     }
@@ -81,12 +84,12 @@ impl Identity {
         self.caller.groups.iter().any(|g| g == group)
     }
 
-    /// The node whose agent this is, if it is one.
+    /// Returns the node name if this is a node identity.
     pub fn node(&self) -> Option<&str> {
         api::identity::node_of(&self.caller.user, &self.caller.groups).filter(|name| !name.is_empty())
     }
 
-    /// Adds the group of authenticated users, unless this is the anonymous user.
+    /// Adds the `system:authenticated` group, unless the user is anonymous.
     pub fn authenticated(mut self) -> Self {
         if !self.is_in(AUTHENTICATED) && !self.is_in(UNAUTHENTICATED) {
             self.caller.groups.push(AUTHENTICATED.into());
@@ -95,27 +98,28 @@ impl Identity {
     }
 }
 
-/// What the connection itself says about who is at the other end.
+/// The client identity established by the connection itself.
 #[derive(Clone, Debug)]
 pub enum Peer {
-    /// An in-memory channel, whose identity was fixed when it was made.
+    /// An in-memory channel, whose identity is fixed at creation.
     Fixed(Identity),
     /// A verified client certificate.
     Certificate(Identity),
-    /// The verified certificate of a proxy, which may name the user in headers; and the user, if it is a user's certificate too.
+    /// A verified front proxy certificate; headers may specify the user. Holds the certificate's own identity
+    /// if it is also a valid client certificate.
     FrontProxy(Option<Identity>),
-    /// A verified certificate whose subject cannot be read in one way only, such as one with two common names. It is refused.
+    /// A verified certificate with an ambiguous subject, such as two common names. Its requests are rejected.
     Ambiguous,
-    /// Nothing.
+    /// No connection-level credentials.
     Unknown,
 }
 
-/// Bearer tokens given in the options, kept as digests.
+/// Statically configured bearer tokens, stored as digests.
 #[derive(Clone, Debug, Default)]
 pub struct StaticTokens(HashMap<[u8; 32], Identity>);
 
 impl StaticTokens {
-    /// Takes tokens with their users.
+    /// Builds the set from pairs of token and user.
     pub fn new(tokens: impl IntoIterator<Item = (String, Identity)>) -> Self {
         Self(tokens.into_iter().map(|(token, who)| (digest(&token), who.authenticated())).collect())
     }
@@ -129,9 +133,9 @@ fn digest(token: &str) -> [u8; 32] {
     Sha256::digest(token.as_bytes()).into()
 }
 
-/// Checks credentials.
+/// Authenticates requests with all configured methods.
 pub struct Authenticator {
-    /// Credentials that no longer count.
+    /// Revoked credentials.
     pub revocations: Revocations,
     /// The embedding application's authenticator.
     pub custom: OnceLock<Arc<dyn custom::Authenticator>>,
@@ -145,7 +149,7 @@ pub struct Authenticator {
 }
 
 impl Authenticator {
-    /// Checks static tokens and, with an issuer, service account tokens.
+    /// Creates an authenticator for static tokens and, if `issuer` is set, service account tokens.
     pub fn new(
         registry: Registry,
         tokens: StaticTokens,
@@ -165,19 +169,19 @@ impl Authenticator {
         }
     }
 
-    /// Also believes the token webhook and the proxies of these options.
+    /// Enables the token webhook and front proxy authentication configured in `options`.
     pub(crate) fn with(self, options: &delegated::Options) -> Result<Self, String> {
         let (headers, webhook) =
             (request_header::Names::new(options)?, token_webhook::TokenWebhook::open(options)?);
         Ok(Self { headers, webhook, ..self })
     }
 
-    /// Takes tokens of these issuers from now on, and of no others but our own.
+    /// Replaces the set of trusted external JWT issuers.
     pub fn trust(&self, issuers: jwt::Issuers) {
         self.others.store(Arc::new(issuers));
     }
 
-    /// The first of the other issuers whose tokens may be meant for this audience.
+    /// Returns the first external issuer that accepts `audience`.
     pub fn provider(&self, audience: &str) -> Option<jwt::Provider> {
         self.others.load().provider(audience)
     }
@@ -187,7 +191,8 @@ impl Authenticator {
         self.issuer.as_ref()
     }
 
-    /// Who sent a request. Without credentials this is [`Identity::anonymous`].
+    /// Authenticates a request. Returns [`Identity::anonymous`] without credentials, and 401 for invalid
+    /// ones.
     pub async fn authenticate(
         &self,
         peer: &Peer,
@@ -199,7 +204,7 @@ impl Authenticator {
         }
         match peer {
             Peer::Ambiguous => return Err(unauthorized()),
-            // Its holder means to act as the user of the token.
+            // An explicit token overrides the channel's identity.
             Peer::Fixed(_) if headers.contains_key(header::AUTHORIZATION) => {}
             Peer::Fixed(who) => return Ok(who.clone()),
             Peer::Certificate(who) => return Ok(who.clone()),
@@ -219,15 +224,16 @@ impl Authenticator {
         }
     }
 
-    /// Who a token belongs to, and for which of `audiences` it is valid; none asked for means the API's own.
+    /// Authenticates a token and returns its user and the subset of `audiences` it is valid for. Empty
+    /// `audiences` means the API server's audiences.
     pub async fn token(
         &self,
         token: &str,
         audiences: &[String],
-    ) -> Result<(Identity, Vec<String>), token::Refusal> {
+    ) -> Result<(Identity, Vec<String>), token::TokenError> {
         let mut known = self.known_token(token, audiences).await;
-        // The pod or the service account may have been made a moment ago, through another server.
-        if matches!(known, Err(token::Refusal::Unbound(_))) && self.registry.ready().await.is_ok() {
+        // The pod or service account may have just been created through another server.
+        if matches!(known, Err(token::TokenError::Unbound(_))) && self.registry.ready().await.is_ok() {
             known = Box::pin(self.known_token(token, audiences)).await;
         }
         if known.is_err()
@@ -246,14 +252,14 @@ impl Authenticator {
         }
     }
 
-    /// The same for the tokens that this server can check by itself.
+    /// Authenticates a token with the built-in methods only, without the custom authenticator or webhook.
     async fn known_token(
         &self,
         token: &str,
         audiences: &[String],
-    ) -> Result<(Identity, Vec<String>), token::Refusal> {
+    ) -> Result<(Identity, Vec<String>), token::TokenError> {
         if token.len() > limits::TOKEN_BYTES_MAX {
-            return Err(token::Refusal::Malformed);
+            return Err(token::TokenError::Malformed);
         }
         let digest = digest(token);
         if let Some(who) = self.tokens.find(&digest) {
@@ -264,10 +270,11 @@ impl Authenticator {
             return Ok((who, self.own_audiences(audiences)?));
         }
         if let Some(who) = Box::pin(self.others.load_full().authenticate(token)).await {
-            // Such a token has been checked for the audiences of its issuer, and is good for the API's.
+            // The token has already matched the audiences configured for its issuer, so it also counts as
+            // valid for the API server's audiences.
             return Ok((who?, self.own_audiences(audiences)?));
         }
-        let issuer = self.issuer.as_ref().ok_or(token::Refusal::Malformed)?;
+        let issuer = self.issuer.as_ref().ok_or(token::TokenError::Malformed)?;
         let (who, valid_for) = if audiences.is_empty() {
             let (checked, is_new) = self.check(issuer, token, digest)?;
             if is_new && token::legacy::is_legacy(&checked.claims) {
@@ -280,28 +287,29 @@ impl Authenticator {
             (token::bound::identity(&claims), issuer.audiences_of(&claims, audiences))
         };
         if let Some(node) = self.revocations.departed_node(&who) {
-            return Err(token::Refusal::Unbound(format!("node {node} has left the cluster")));
+            return Err(token::TokenError::Unbound(format!("node {node} has left the cluster")));
         }
         Ok((who, valid_for))
     }
 
-    /// Those of the audiences asked for that mean the API.
-    fn own_audiences(&self, asked: &[String]) -> Result<Vec<String>, token::Refusal> {
+    /// Intersects the requested audiences with the API server's. Fails if some were requested and none match.
+    fn own_audiences(&self, requested: &[String]) -> Result<Vec<String>, token::TokenError> {
         let own = self.issuer.as_ref().map_or(&[][..], |issuer| issuer.audiences());
-        let both: Vec<String> = asked.iter().filter(|audience| own.contains(audience)).cloned().collect();
-        if both.is_empty() && !asked.is_empty() {
-            return Err(token::Refusal::Audience(own.to_vec(), asked.to_vec()));
+        let both: Vec<String> = requested.iter().filter(|audience| own.contains(audience)).cloned().collect();
+        if both.is_empty() && !requested.is_empty() {
+            return Err(token::TokenError::Audience(own.to_vec(), requested.to_vec()));
         }
         Ok(both)
     }
 
-    /// A token for the API itself, which most requests bring along again and again; and whether it is new to this server.
+    /// Validates a service account token for the API server's audiences. Results are cached because clients
+    /// reuse tokens. The returned flag is true on a cache miss.
     fn check(
         &self,
         issuer: &token::Issuer,
         token: &str,
         digest: token::checked::Digest,
-    ) -> Result<(Arc<Checked>, bool), token::Refusal> {
+    ) -> Result<(Arc<Checked>, bool), token::TokenError> {
         let now = jiff::Timestamp::now();
         let generation = issuer.generation();
         let known = self.checked.get(&digest, now).filter(|known| known.generation == generation);
@@ -324,7 +332,7 @@ impl Authenticator {
     }
 }
 
-/// 401 with upstream's body.
+/// Returns a 401 status with upstream's message.
 pub fn unauthorized() -> Status {
     Status::failure(Reason::Unauthorized, "Unauthorized")
 }
@@ -342,7 +350,8 @@ pub fn bearer(headers: &HeaderMap) -> Result<Option<String>, Status> {
     Ok(websocket_bearer(headers))
 }
 
-/// Browsers cannot set headers on a WebSocket: the token comes as a sub-protocol, as upstream defines it.
+/// Extracts the bearer token from the `Sec-WebSocket-Protocol` header. Kubernetes defines this mechanism for
+/// browsers, which cannot set an `Authorization` header on WebSocket requests.
 fn websocket_bearer(headers: &HeaderMap) -> Option<String> {
     use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
     const PREFIX: &str = "base64url.bearer.authorization.k8s.io.";
@@ -372,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn only_bearer_credentials_are_taken() {
+    fn only_bearer_credentials_are_accepted() {
         let mut headers = HeaderMap::new();
         assert_eq!(bearer(&headers).unwrap(), None);
         headers.insert("authorization", "Bearer  abc ".parse().unwrap());

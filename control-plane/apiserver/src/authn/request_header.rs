@@ -1,6 +1,7 @@
 //! Request header (front proxy) authentication.
 //!
-//! Users that an authenticating proxy names in headers. They are read only on connections that have shown the certificate of a proxy.
+//! An authenticating proxy passes the user in headers. They are trusted only on connections that present a
+//! front proxy certificate.
 
 use api::Status;
 use http::{HeaderMap, HeaderName, HeaderValue};
@@ -9,7 +10,7 @@ use registry::Caller;
 use super::{Identity, delegated::Options, unauthorized};
 use crate::query;
 
-/// The headers that are read.
+/// The configured header names.
 #[derive(Debug, Default)]
 pub(super) struct Names {
     user: Vec<HeaderName>,
@@ -22,7 +23,7 @@ impl Names {
     pub(super) fn new(options: &Options) -> Result<Self, String> {
         let names = |all: &[String]| -> Result<Vec<HeaderName>, String> {
             all.iter()
-                .map(|name| name.parse().map_err(|_| format!("{name:?} is no name of a header")))
+                .map(|name| name.parse().map_err(|_| format!("{name:?} is not a valid header name")))
                 .collect()
         };
         Ok(Self {
@@ -33,7 +34,7 @@ impl Names {
         })
     }
 
-    /// Whom the headers name; none if they have no user.
+    /// Returns the user specified by the headers, or `None` if there is no user name header.
     pub(super) fn identity(&self, headers: &HeaderMap) -> Result<Option<Identity>, Status> {
         let text =
             |value: &HeaderValue| String::from_utf8(value.as_bytes().to_vec()).map_err(|_| unauthorized());

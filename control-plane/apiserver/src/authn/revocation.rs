@@ -1,8 +1,9 @@
 //! Revocation of credentials.
 //!
-//! Credentials that were valid and no longer count: revoked certificates, and all credentials of nodes that have left the cluster.
+//! Tracks revoked certificates, and nodes that have left the cluster, whose credentials are all invalid.
 //!
-//! Both are recorded in ConfigMaps, which every server follows. A server that has not read them yet serves nothing but health checks.
+//! Revoked certificates and departed nodes are recorded in ConfigMaps that every server watches. A server
+//! serves only health checks until it has loaded these ConfigMaps.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,14 +26,14 @@ use tokio::sync::watch;
 use super::Identity;
 use crate::limits;
 
-/// The key among a user's extras that names the node on which the pod of a token runs.
+/// The user `extra` key that holds the node name of a pod-bound token.
 const NODE_OF_TOKEN: &str = "authentication.kubernetes.io/node-name";
 
-/// What is revoked now. Cheap to clone.
+/// The current set of revocations. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct Revocations(watch::Sender<State>);
 
-/// Each part is `None` until it was read.
+/// Each field is `None` until its initial load.
 #[derive(Debug, Default)]
 struct State {
     certificates: Option<List>,
@@ -43,12 +44,12 @@ struct State {
 type ConfigMaps = BTreeMap<String, Protected<Value>>;
 
 impl Revocations {
-    /// Whether both records were read once.
+    /// Whether both the revoked certificates and the departed nodes have been loaded.
     pub fn are_known(&self) -> bool {
         is_known(&self.0.borrow())
     }
 
-    /// Waits for that, for a limited time.
+    /// Waits until the revocations are loaded. Returns 503 on timeout.
     pub async fn known(&self) -> Result<(), Status> {
         let mut changes = self.0.subscribe();
         let read = async { changes.wait_for(is_known).await.is_ok() };
@@ -70,13 +71,15 @@ impl Revocations {
         self.0.borrow().departed.as_ref().is_some_and(|all| all.contains(node))
     }
 
-    /// The node that has left, if this is its user or the token of a pod that ran there: the machine has both.
+    /// Returns the node name if the identity belongs to a node that has left the cluster, or to a pod that
+    /// ran on such a node. Pods are included because the machine also has their tokens.
     pub fn departed_node<'a>(&self, who: &'a Identity) -> Option<&'a str> {
         let of_token = || who.caller.extra.get(NODE_OF_TOKEN)?.first().map(String::as_str);
         who.node().or_else(of_token).filter(|node| self.has_left(node))
     }
 
-    /// Ends when a change from now on leaves the certificate revoked, or its node departed.
+    /// Returns a future that resolves when an update shows that the certificate is revoked or that its node
+    /// has left the cluster. Only updates received after this call are checked.
     pub fn withdrawn(&self, certificate: Certificate) -> impl Future<Output = ()> + Send + use<> {
         let (all, mut changes) = (self.clone(), self.0.subscribe());
         async move {
@@ -91,7 +94,8 @@ impl Revocations {
         }
     }
 
-    /// Follows the records, and never ends. `on_departure` is called after the departed nodes have changed.
+    /// Watches the revocation ConfigMaps forever. Calls `on_departure` whenever the set of departed nodes
+    /// changes.
     pub async fn follow(&self, registry: &Registry, on_departure: impl Fn() + Sync) {
         let certificates = |all: &ConfigMaps| {
             let data: Option<BTreeMap<String, String>> =
@@ -115,8 +119,9 @@ fn is_known(state: &State) -> bool {
     state.certificates.is_some() && state.departed.is_some()
 }
 
-/// Tells what the ConfigMaps of a row are: once they are read, and after each change. While the watch is lost, what was told last holds.
-async fn follow(registry: &Registry, row: &Row, fields: &str, tell: &(dyn Fn(&ConfigMaps) + Sync)) {
+/// Watches the ConfigMaps selected by `row` and passes them to the callback after the initial sync and after
+/// each change. While the watch is down, the last state stays in effect.
+async fn follow(registry: &Registry, row: &Row, fields: &str, on_update: &(dyn Fn(&ConfigMaps) + Sync)) {
     let scope = Scope {
         resource: GroupVersionResource::new("", "v1", "configmaps"),
         namespace: row.namespace.to_owned(),
@@ -143,7 +148,7 @@ async fn follow(registry: &Registry, row: &Row, fields: &str, tell: &(dyn Fn(&Co
                     }
                 }
                 if is_complete {
-                    tell(&all);
+                    on_update(&all);
                 }
             }
         }

@@ -1,7 +1,7 @@
-//! Bearer tokens in a file, as kube-apiserver's `--token-auth-file` has them.
+//! Static bearer tokens in the format of kube-apiserver's `--token-auth-file`.
 //!
-//! A line is `token,user,uid` and, optionally, `"group1,group2"`. What has a comma stands in quotation marks, and a
-//! quotation mark within them is doubled. The file is read once, when the server starts.
+//! Each CSV line is `token,user,uid`, optionally followed by `"group1,group2"`. Fields that contain commas
+//! are quoted, and quotes inside them are doubled. The file is read once, at startup.
 
 use std::path::{Path, PathBuf};
 
@@ -9,44 +9,44 @@ use registry::Caller;
 
 use super::Identity;
 
-/// Token, user and uid.
+/// The number of required columns: token, user and UID.
 const COLUMNS_MIN: usize = 3;
 
-/// Why a file of tokens cannot be used.
+/// An error loading a token file.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// It cannot be read.
+    /// The file cannot be read.
     #[error("reading the tokens in {path}")]
     Read {
         /// The file.
         path: PathBuf,
-        /// Why not.
+        /// The underlying I/O error.
         #[source]
         source: std::io::Error,
     },
-    /// A line has less than is needed. The line itself is a secret.
+    /// A line has too few columns. The error omits the line's contents, which are secret.
     #[error(
         "{path}, line {line}: a token needs at least 3 columns (token, user name, user uid), found {found}"
     )]
     Columns {
         /// The file.
         path: PathBuf,
-        /// Which line, from 1.
+        /// The line number, starting at 1.
         line: usize,
-        /// How many columns it has.
+        /// The number of columns found.
         found: usize,
     },
-    /// A quotation mark has no partner.
+    /// A quoted field is not terminated.
     #[error("{path}, line {line}: a quotation mark is not closed")]
     Quotes {
         /// The file.
         path: PathBuf,
-        /// Which line, from 1.
+        /// The line number, starting at 1.
         line: usize,
     },
 }
 
-/// The tokens in a file with their users.
+/// Reads the tokens and their users from a file.
 pub fn read(path: &Path) -> Result<Vec<(String, Identity)>, Error> {
     let text =
         std::fs::read_to_string(path).map_err(|source| Error::Read { path: path.to_owned(), source })?;
@@ -62,7 +62,7 @@ fn parse(text: &str, path: &Path) -> Result<Vec<(String, Identity)>, Error> {
             return Err(Error::Columns { path: path.to_owned(), line, found: fields.len() });
         };
         if token.is_empty() {
-            tracing::warn!(path = %path.display(), line, "a token is empty; the line is ignored");
+            tracing::warn!(path = %path.display(), line, "ignoring a line with an empty token");
             continue;
         }
         let groups = more.first().map_or("", String::as_str).split(',').filter(|group| !group.is_empty());
@@ -77,7 +77,7 @@ fn parse(text: &str, path: &Path) -> Result<Vec<(String, Identity)>, Error> {
     Ok(tokens)
 }
 
-/// The fields of a line of comma-separated values; nothing if a quotation mark is not closed.
+/// Splits a CSV line into fields. Returns `None` for an unterminated quote.
 fn fields(record: &str) -> Option<Vec<String>> {
     let (mut fields, mut field, mut quoted) = (Vec::new(), String::new(), false);
     let mut letters = record.chars().peekable();
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn a_broken_line_is_named_without_its_secret() {
+    fn parse_errors_do_not_leak_the_token() {
         let error = parsed("a,b,c\ns3cret,ann").unwrap_err();
         assert!(
             error.contains("line 2") && error.contains("found 2") && !error.contains("s3cret"),

@@ -1,4 +1,5 @@
-//! Webhook token authentication: the webhook is sent a TokenReview, and its answer is kept for a while, yes or no.
+//! Webhook token authentication. Sends a TokenReview to the webhook and caches both positive and negative
+//! results.
 
 use std::{
     collections::BTreeMap,
@@ -10,24 +11,24 @@ use registry::Caller;
 use serde::Deserialize;
 use serde_json::json;
 
-use super::{Identity, delegated::Options, token::Refusal};
+use super::{Identity, delegated::Options, token::TokenError};
 use crate::{
     limits,
     webhook::{cache::Cache, kubeconfig::Endpoint},
 };
 
-/// The service.
+/// A token webhook client with a result cache.
 pub(super) struct TokenWebhook {
     endpoint: Endpoint,
     api_version: String,
     ttl: Duration,
-    answers: Cache<Answer>,
+    responses: Cache<ReviewStatus>,
 }
 
-/// The `status` of a TokenReview. Go writes `null` for lists that are empty.
+/// The `status` of a TokenReview. Go may encode empty lists as `null`.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-struct Answer {
+struct ReviewStatus {
     authenticated: bool,
     user: Option<User>,
     audiences: Option<Vec<String>>,
@@ -44,62 +45,63 @@ struct User {
 }
 
 impl TokenWebhook {
-    /// None if the options name no service.
+    /// Creates the client, or returns `None` if no webhook is configured.
     pub(super) fn open(options: &Options) -> Result<Option<Self>, String> {
         let Some(path) = &options.token_webhook_config_file else { return Ok(None) };
         let version = &options.token_webhook_version;
         if !matches!(version.as_str(), "v1" | "v1beta1") {
-            return Err(format!(
-                "the version of the token webhook is {version:?}, and must be v1 or v1beta1"
-            ));
+            return Err(format!("the token webhook version must be v1 or v1beta1, got {version:?}"));
         }
         Ok(Some(Self {
             endpoint: Endpoint::read(path)
                 .map_err(|why| format!("token webhook {}: {why}", path.display()))?,
             api_version: format!("authentication.k8s.io/{version}"),
             ttl: Duration::from_secs(options.token_webhook_cache_ttl_s).min(limits::REVIEW_TTL_MAX),
-            answers: Cache::new(limits::REVIEWS_KEPT_MAX),
+            responses: Cache::new(limits::REVIEW_CACHE_ENTRIES_MAX),
         }))
     }
 
-    /// Whose token it is, and for which of the audiences `asked`; none means the API's `own`.
+    /// Returns the token's user and the requested audiences it is valid for. If none are requested, uses
+    /// `own`, the API server's audiences.
     pub(super) async fn review(
         &self,
         token: &str,
-        asked: &[String],
+        requested: &[String],
         own: &[String],
-    ) -> Result<(Identity, Vec<String>), Refusal> {
-        let wanted = if asked.is_empty() { own } else { asked };
+    ) -> Result<(Identity, Vec<String>), TokenError> {
+        let wanted = if requested.is_empty() { own } else { requested };
         let review = json!({"apiVersion": self.api_version, "kind": "TokenReview", "spec": {"token": token, "audiences": wanted}});
         let review = Bytes::from(review.to_string());
-        let ask = async {
-            let answer = self.endpoint.review(review.clone()).await;
-            answer.map(|answer| (answer, self.ttl))
+        let fetch = async {
+            let response = self.endpoint.review(review.clone()).await;
+            response.map(|response| (response, self.ttl))
         };
-        let answer =
-            self.answers.get(&review, Instant::now(), limits::TOKEN_WEBHOOK_TIMEOUT, ask).await.map_err(
+        let response =
+            self.responses.get(&review, Instant::now(), limits::TOKEN_WEBHOOK_TIMEOUT, fetch).await.map_err(
                 |why| {
-                    tracing::warn!(host = self.endpoint.host(), why, "the token webhook gave no answer");
-                    Refusal::Invalid("the token webhook gave no answer".into())
+                    tracing::warn!(host = self.endpoint.host(), why, "the token webhook request failed");
+                    TokenError::Invalid("the token webhook request failed".into())
                 },
             )?;
-        answer.identity(wanted, own)
+        response.identity(wanted, own)
     }
 }
 
-impl Answer {
-    /// A service that names no audiences means those of the API.
-    fn identity(self, wanted: &[String], own: &[String]) -> Result<(Identity, Vec<String>), Refusal> {
+impl ReviewStatus {
+    /// Converts the status to an identity. A status without audiences is valid for the API server's
+    /// audiences.
+    fn identity(self, wanted: &[String], own: &[String]) -> Result<(Identity, Vec<String>), TokenError> {
         let Some(user) = self.user.filter(|user| self.authenticated && !user.username.is_empty()) else {
             return Err(self
                 .error
                 .filter(|why| !why.is_empty())
-                .map_or(Refusal::Malformed, Refusal::Invalid));
+                .map_or(TokenError::Malformed, TokenError::Invalid));
         };
-        let said = self.audiences.filter(|said| !said.is_empty()).unwrap_or_else(|| own.to_vec());
-        let both: Vec<String> = wanted.iter().filter(|audience| said.contains(audience)).cloned().collect();
+        let reported = self.audiences.filter(|reported| !reported.is_empty()).unwrap_or_else(|| own.to_vec());
+        let both: Vec<String> =
+            wanted.iter().filter(|audience| reported.contains(audience)).cloned().collect();
         if both.is_empty() && !wanted.is_empty() {
-            return Err(Refusal::Audience(said, wanted.to_vec()));
+            return Err(TokenError::Audience(reported, wanted.to_vec()));
         }
         let caller = Caller {
             user: user.username,
@@ -111,7 +113,7 @@ impl Answer {
         if let Some(name) =
             caller.groups.iter().chain([&caller.user]).find(|name| api::identity::is_internal(name))
         {
-            return Err(Refusal::Invalid(format!("the name {name:?} is reserved for the cluster")));
+            return Err(TokenError::Invalid(format!("the name {name:?} is reserved for the cluster")));
         }
         Ok((Identity { caller }.authenticated(), both))
     }
@@ -122,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_needs_a_yes_a_user_and_one_of_the_audiences() {
+    fn a_review_must_be_authenticated_with_a_user_and_matching_audience() {
         let ann = json!({"username": "ann", "groups": null});
         for (status, wanted, is_taken) in [
             (json!({"authenticated": true, "user": ann}), "api", true),
@@ -133,7 +135,8 @@ mod tests {
             (json!({"authenticated": true, "user": {"username": "system:kontiki:plugin:a"}}), "api", false),
             (json!({"user": ann}), "api", false),
         ] {
-            let taken = Answer::deserialize(&status).unwrap().identity(&[wanted.into()], &["api".into()]);
+            let taken =
+                ReviewStatus::deserialize(&status).unwrap().identity(&[wanted.into()], &["api".into()]);
             assert_eq!(taken.is_ok(), is_taken, "{status} {wanted}");
         }
     }

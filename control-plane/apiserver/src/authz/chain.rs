@@ -10,11 +10,11 @@ use serde::Deserialize;
 use super::webhook::{Settings, Webhook};
 use crate::{limits, webhook::kubeconfig::Endpoint};
 
-/// Upstream's bounds.
+/// Limits on webhook configuration, as upstream.
 const CONDITIONS_MAX: usize = 64;
 const TIMEOUT_MAX: Duration = Duration::from_secs(30);
 
-/// The authorizers, in the order in which they are asked.
+/// The authorizers, in evaluation order.
 pub struct Chain(pub(super) Vec<Step>);
 
 /// One authorizer.
@@ -33,7 +33,7 @@ impl Default for Chain {
 }
 
 impl Chain {
-    /// Whether the rules for nodes are among them.
+    /// Whether the chain includes the Node authorizer.
     pub(super) fn has_node(&self) -> bool {
         self.0.iter().any(|step| matches!(step, Step::Node))
     }
@@ -86,7 +86,7 @@ struct Condition {
     expression: String,
 }
 
-/// Reads the text of a file, and the kubeconfigs that it names. A failure names the first field that is wrong.
+/// Parses a configuration and loads the kubeconfigs it references. An error names the first invalid field.
 pub(crate) fn read(text: &str) -> Result<Chain, String> {
     let Configuration { api_version, kind, authorizers } =
         serde_saphyr::from_str(text).map_err(|why| why.to_string())?;
@@ -112,7 +112,7 @@ fn step(
         return Err(format!("type: Duplicate value: {kind:?}"));
     }
     if !api::names::is_dns_subdomain(name) || before.iter().any(|other| other.name == *name) {
-        return Err(format!("name: {name:?} must be a DNS subdomain that no other authorizer has"));
+        return Err(format!("name: {name:?} must be a DNS subdomain and unique among the authorizers"));
     }
     Ok(match (kind.as_str(), webhook) {
         ("Webhook", Some(webhook)) => {
@@ -132,9 +132,9 @@ fn webhook(name: &str, of: &WebhookConfiguration) -> Result<Webhook, String> {
     if timeout.is_zero() || timeout > TIMEOUT_MAX {
         return Err("timeout: must be > 0s and <= 30s".into());
     }
-    // Zero means the default, as upstream.
-    let ttl = |field: &str, said: &Option<String>, is_cached: Option<bool>, default_s: u64| {
-        let ttl = Some(duration(field, said.as_deref().unwrap_or("0s"))?).filter(|ttl| !ttl.is_zero());
+    // As in kube-apiserver, a zero TTL selects the default.
+    let ttl = |field: &str, configured: &Option<String>, is_cached: Option<bool>, default_s: u64| {
+        let ttl = Some(duration(field, configured.as_deref().unwrap_or("0s"))?).filter(|ttl| !ttl.is_zero());
         let ttl = ttl.unwrap_or(Duration::from_secs(default_s)).min(limits::REVIEW_TTL_MAX);
         Ok::<_, String>(if is_cached == Some(false) { Duration::ZERO } else { ttl })
     };
@@ -173,7 +173,7 @@ fn conditions(of: &WebhookConfiguration) -> Result<Vec<Expression>, String> {
 }
 
 fn duration(field: &str, text: &str) -> Result<Duration, String> {
-    go_duration::parse(text).map_err(|_| format!("{field}: {text:?} is no duration, such as 30s"))
+    go_duration::parse(text).map_err(|_| format!("{field}: {text:?} is not a valid duration, such as 30s"))
 }
 
 fn one_of(field: &str, value: &str, supported: &[&str]) -> Result<(), String> {

@@ -1,11 +1,11 @@
 //! Privilege escalation prevention in RBAC.
 //!
-//! Nobody grants what they do not hold: checks on writes of roles and bindings.
+//! Checks writes of roles and bindings, so that users cannot grant permissions they do not hold.
 //!
-//! A role may be written by who holds every rule of it, or the verb `escalate` on it; a binding by who holds
-//! every rule of the role it points to, or the verb `bind` on that role. What a patch results in is known only
-//! after it was merged, so a patch is tried as a dry run at a fixed resource version, checked, and performed at
-//! the same resource version.
+//! To write a role, a user must either hold every permission in the role or have the `escalate` verb on it.
+//! To write a binding, a user must either hold every permission in the referenced role or have the `bind`
+//! verb on that role. The result of a patch is known only after merging, so the patch is dry-run at a fixed
+//! resource version, checked, and then applied at that same version.
 
 use api::{Reason, Status, meta, objects::Target};
 use registry::{PatchBody, WriteOptions, Written};
@@ -19,10 +19,10 @@ use crate::{authn::Identity, authn::MASTERS, request::Attributes};
 
 const GROUP: &str = "rbac.authorization.k8s.io";
 
-/// Attempts of a checked patch while others change the same object.
+/// Maximum attempts for a checked patch that conflicts with concurrent writes.
 const PATCH_ATTEMPTS: usize = 5;
 
-/// Whether writes of this target can grant rights.
+/// Whether writes to this target can grant permissions.
 pub fn concerns(target: &Target) -> bool {
     let resource = &target.scope.resource;
     resource.group == GROUP && target.subresource.is_empty() && is_rbac(&resource.resource)
@@ -32,7 +32,7 @@ fn is_rbac(resource: &str) -> bool {
     matches!(resource, "roles" | "clusterroles" | "rolebindings" | "clusterrolebindings")
 }
 
-/// A write by a user, which may grant rights.
+/// The escalation check for one write by one user.
 pub struct Guard<'a> {
     authorizer: &'a Authorizer,
     who: &'a Identity,
@@ -40,17 +40,18 @@ pub struct Guard<'a> {
 }
 
 impl<'a> Guard<'a> {
-    /// Guards a write of `target` by `who`.
+    /// Creates an escalation check for a write to `target` by the user `who`.
     pub fn new(authorizer: &'a Authorizer, who: &'a Identity, target: &'a Target) -> Self {
         Self { authorizer, who, target }
     }
 
-    /// Checks what is about to be created.
+    /// Checks an object before it is created.
     pub async fn check_create(&self, body: &Value) -> Result<(), Status> {
         if concerns(self.target) { self.check(None, body).await } else { Ok(()) }
     }
 
-    /// Checks what is about to replace an object. A checked body is pinned to the state it was compared with.
+    /// Checks an update for privilege escalation and returns the body to write. If the body has no resource
+    /// version, it gets that of the stored object used in the check.
     pub async fn check_update(&self, mut body: Value) -> Result<Value, Status> {
         if !concerns(self.target) || self.who.is_in(MASTERS) {
             return Ok(body);
@@ -111,7 +112,7 @@ impl<'a> Guard<'a> {
 
     async fn check_role(&self, before: Option<&Value>, after: &Value) -> Result<(), Status> {
         let same = |field: &str| before.is_some_and(|b| b[field] == after[field]);
-        // Other roles collect rules by labels.
+        // Labels matter too, because aggregated roles select by label.
         let labels = |object: &Value| object.pointer("/metadata/labels").cloned();
         let same_labels = before.is_some_and(|before| labels(before) == labels(after));
         if same("rules") && same("aggregationRule") && same_labels {
@@ -125,7 +126,7 @@ impl<'a> Guard<'a> {
         }
         let role: Role = serde_json::from_value(after.clone())
             .map_err(|e| Status::bad_request(format!("the role cannot be read: {e}")))?;
-        // A role hands on what it collects by labels, so that counts, too.
+        // Include the rules that the role would gain through aggregation.
         let rules = self.authorizer.read(|policy| policy.rules_with(&role));
         let aggregates = after.get("aggregationRule").is_some_and(|a| !a.is_null());
         if aggregates && !same("aggregationRule") && !self.holds("", &everything()) {
@@ -173,9 +174,9 @@ impl<'a> Guard<'a> {
         if missing.is_empty() {
             return Ok(());
         }
-        let shown: Vec<String> = missing.iter().map(|rule| shown(rule)).collect();
+        let lines: Vec<String> = missing.iter().map(|rule| format_rule(rule)).collect();
         let why =
-            format!("is attempting to grant RBAC permissions not currently held:\n{}", shown.join("\n"));
+            format!("is attempting to grant RBAC permissions not currently held:\n{}", lines.join("\n"));
         Err(self.refused(name, &why))
     }
 
@@ -184,7 +185,7 @@ impl<'a> Guard<'a> {
         Status::forbidden(&self.target.scope.resource.group_resource(), name, &message)
     }
 
-    /// Whether the held rules cover every combination in `wanted`.
+    /// Whether the user's rules cover every permission in `wanted`.
     fn holds(&self, namespace: &str, wanted: &[Rule]) -> bool {
         let owned = self.authorizer.read(|policy| policy.rules_for(&self.who.caller, namespace));
         wanted.iter().all(|rule| covers(&owned, rule))
@@ -200,7 +201,7 @@ fn names_version(patch: &PatchBody) -> bool {
     }
 }
 
-/// The patch, bound to the state that was read.
+/// Adds a precondition on the resource version of `current`, unless the patch has its own.
 fn pin(mut patch: PatchBody, current: Option<&Value>) -> PatchBody {
     let Some(version) = current.map(meta::resource_version) else { return patch };
     if names_version(&patch) {
@@ -229,7 +230,7 @@ fn everything() -> Vec<Rule> {
     vec![Rule { verbs: all(), api_groups: all(), resources: all(), ..Rule::default() }]
 }
 
-fn shown(rule: &Rule) -> String {
+fn format_rule(rule: &Rule) -> String {
     let mut parts = Vec::new();
     let mut add = |name: &str, list: &[String]| {
         if !list.is_empty() {
@@ -245,7 +246,7 @@ fn shown(rule: &Rule) -> String {
     format!("{{{}}}", parts.join(", "))
 }
 
-/// Whether `owned` together allow all that `wanted` allows.
+/// Whether the `owned` rules together allow everything that `wanted` allows.
 pub fn covers(owned: &[Rule], wanted: &Rule) -> bool {
     let any = |list: &[String], item: &String| list.iter().any(|have| have == "*" || have == item);
     let paths = wanted.non_resource_urls.iter().all(|url| {
@@ -323,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn a_patch_is_pinned_to_what_was_read() {
+    fn a_patch_is_pinned_to_the_observed_resource_version() {
         let current = json!({"metadata": {"resourceVersion": "7"}});
         let PatchBody::Merge(merge) = pin(PatchBody::Merge(json!({"rules": []})), Some(&current)) else {
             panic!()

@@ -1,4 +1,4 @@
-//! Impersonation: `Impersonate-*` headers, each of which must be allowed.
+//! Impersonation through `Impersonate-*` headers, each of which must be authorized.
 
 use std::collections::BTreeMap;
 
@@ -19,12 +19,13 @@ const GROUP: &str = "impersonate-group";
 const UID: &str = "impersonate-uid";
 const EXTRA: &str = "impersonate-extra-";
 
-/// Whether a request asks to act as somebody else.
-pub fn is_asked(headers: &HeaderMap) -> bool {
+/// Whether a request has any impersonation header.
+pub fn is_requested(headers: &HeaderMap) -> bool {
     headers.keys().any(|name| name.as_str().starts_with(ANY))
 }
 
-/// The identity a request acts under: that of the headers when the sender may use it, else the sender's own.
+/// Returns the impersonated identity, or the sender's identity if the request has no impersonation headers.
+/// Fails if the impersonation is invalid or not authorized.
 pub async fn apply(
     authorizer: &Authorizer,
     sender: Identity,
@@ -38,8 +39,8 @@ pub async fn apply(
     Ok(with_implied_groups(wanted))
 }
 
-/// Whom the headers ask for. A header that is there and cannot be used is an error: ignored, it would let the request act with the rights of
-/// its sender, who meant to give them up.
+/// Parses the impersonation headers. An invalid header is an error: ignoring it would run the request with
+/// permissions that the sender intended to drop.
 fn wanted(headers: &HeaderMap) -> Result<Option<Identity>, Status> {
     let groups =
         headers.get_all(GROUP).iter().map(|value| text(GROUP, value)).collect::<Result<Vec<_>, _>>()?;
@@ -54,28 +55,28 @@ fn wanted(headers: &HeaderMap) -> Result<Option<Identity>, Status> {
         if groups.is_empty() && uid.is_none() && extra.is_empty() {
             return Ok(None);
         }
-        let mut asked: Vec<&str> =
+        let mut requested: Vec<&str> =
             headers.keys().map(|name| name.as_str()).filter(|name| name.starts_with(ANY)).collect();
-        asked.sort_unstable();
-        let asked = asked.join(", ");
-        return Err(Status::bad_request(format!("requested {asked} without impersonating a user")));
+        requested.sort_unstable();
+        let requested = requested.join(", ");
+        return Err(Status::bad_request(format!("requested {requested} without impersonating a user")));
     };
     Ok(Some(Identity {
         caller: Caller { user, uid: uid.unwrap_or_default(), groups, extra, ..Caller::default() },
     }))
 }
 
-/// The value of a header that may be there once.
+/// Returns the value of a header that must not be repeated.
 fn only(headers: &HeaderMap, name: &'static str) -> Result<Option<String>, Status> {
     let mut values = headers.get_all(name).iter();
     let Some(value) = values.next() else { return Ok(None) };
     if values.next().is_some() {
-        return Err(Status::bad_request(format!("the header {name} is there more than once")));
+        return Err(Status::bad_request(format!("the header {name} is specified more than once")));
     }
     text(name, value).map(Some)
 }
 
-/// Names are UTF-8, as in Go, and not only what HTTP calls visible.
+/// Decodes a non-empty header value. Accepts any UTF-8, as Go does, not just visible ASCII.
 fn text(name: &str, value: &HeaderValue) -> Result<String, Status> {
     match std::str::from_utf8(value.as_bytes()) {
         Ok("") => Err(Status::bad_request(format!("the header {name} is empty"))),
@@ -139,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn groups_alone_are_nobody() {
+    fn impersonating_groups_requires_a_user() {
         let mut headers = HeaderMap::new();
         headers.insert(GROUP, HeaderValue::from_static("x"));
         headers.insert(UID, HeaderValue::from_static("1"));

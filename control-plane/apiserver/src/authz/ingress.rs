@@ -1,7 +1,7 @@
-//! The Secrets and ConfigMaps that every node reads because it serves Ingresses and Gateways.
+//! Determines which Secrets and ConfigMaps every node may read in order to serve Ingresses and Gateways.
 //!
-//! The rules are those by which the crate `routes` reads them: an object of our class names them, and if they are in
-//! another namespace, a ReferenceGrant there allows it.
+//! The rules mirror the `routes` crate: an Ingress or Gateway of the built-in class must reference the
+//! object, and a cross-namespace reference requires a ReferenceGrant in the target namespace.
 
 use api::{GroupVersionResource, meta::annotation, pointer::text, selector::LabelSelector};
 use registry::Registry;
@@ -12,25 +12,25 @@ use crate::request::Attributes;
 const NETWORKING: &str = "networking.k8s.io";
 const GATEWAY_API: &str = "gateway.networking.k8s.io";
 
-/// The annotations by which an Ingress names its users and passwords.
+/// The Ingress annotations that reference a basic authentication Secret.
 const AUTH_SECRET: [&str; 3] = [
     "kontiki.io/auth-secret",
     "nginx.ingress.kubernetes.io/auth-secret",
     "ingress.kubernetes.io/auth-secret",
 ];
 
-/// Answers the objects of a group and a resource: those of one namespace, or all.
+/// Lists the objects of a group and resource, optionally in one namespace.
 type List<'a> = &'a dyn Fn(&str, &str, Option<&str>) -> Vec<Value>;
 
-/// What a node wants to read.
-struct Wanted<'a> {
+/// The Secret or ConfigMap that a node requests.
+struct RequestedObject<'a> {
     kind: &'a str,
     namespace: &'a str,
     name: &'a str,
     list: List<'a>,
 }
 
-/// Whether the nodes need the Secret or ConfigMap that a request names.
+/// Whether nodes need the requested Secret or ConfigMap to serve an Ingress or Gateway.
 pub(super) fn is_served(registry: &Registry, what: &Attributes) -> bool {
     let list = |group: &str, resource: &str, namespace: Option<&str>| {
         let Some(all) = registry.cached(&GroupVersionResource::new(group, "v1", resource)) else {
@@ -41,10 +41,10 @@ pub(super) fn is_served(registry: &Registry, what: &Attributes) -> bool {
         found.iter().filter_map(|object| serde_json::from_slice(&object.json.bytes()).ok()).collect()
     };
     let kind = if what.resource == "secrets" { "Secret" } else { "ConfigMap" };
-    Wanted { kind, namespace: &what.namespace, name: &what.name, list: &list }.is_served()
+    RequestedObject { kind, namespace: &what.namespace, name: &what.name, list: &list }.is_served()
 }
 
-impl Wanted<'_> {
+impl RequestedObject<'_> {
     fn is_served(&self) -> bool {
         if self.kind == "Secret" && self.is_of_ingress() {
             return true;
@@ -83,7 +83,7 @@ impl Wanted<'_> {
             .any(|one| names_it(one) && is_ours(one))
     }
 
-    /// Whether a listener shows it to clients, or a Gateway to pods.
+    /// Whether the object is a listener's serving certificate or a Gateway's client certificate for backends.
     fn is_certificate(&self, gateways: &[Value]) -> bool {
         let of_listeners = |kind: &str, object: &Value| {
             let ends_tls = |listener: &&Value| {
@@ -106,7 +106,7 @@ impl Wanted<'_> {
         gateways.iter().any(of_gateway) || (self.list)(GATEWAY_API, "listenersets", None).iter().any(of_set)
     }
 
-    /// Whether the certificates of clients or of pods are checked against it.
+    /// Whether the object is a CA bundle for verifying client or backend certificates.
     fn is_authority(&self, gateways: &[Value]) -> bool {
         let of_validation = |kind: &str, object: &Value, within: &Value| {
             items(within, "/validation/caCertificateRefs").any(|one| self.is_meant(kind, object, one))
@@ -122,7 +122,8 @@ impl Wanted<'_> {
             || (self.list)(GATEWAY_API, "backendtlspolicies", Some(self.namespace)).iter().any(of_policy)
     }
 
-    /// Whether a reference in an object of some kind means what is wanted, and may.
+    /// Whether `reference`, found in `object` of type `kind`, points to the requested object and is
+    /// permitted.
     fn is_meant(&self, kind: &str, object: &Value, reference: &Value) -> bool {
         let own = text(object, "/metadata/namespace");
         let allows = |grant: &Value| {
@@ -142,7 +143,7 @@ impl Wanted<'_> {
                 || (self.list)(GATEWAY_API, "referencegrants", Some(self.namespace)).iter().any(allows))
     }
 
-    /// Whether a ListenerSet names a Gateway that lets it in.
+    /// Whether `gateway` is the parent of the ListenerSet and allows it to attach.
     fn takes(&self, gateway: &Value, set: &Value) -> bool {
         let (parent, from) = (&set["spec"]["parentRef"], text(set, "/metadata/namespace"));
         let own = text(gateway, "/metadata/namespace");
@@ -177,7 +178,7 @@ fn items<'a>(value: &'a Value, pointer: &str) -> std::slice::Iter<'a, Value> {
     value.pointer(pointer).and_then(Value::as_array).map_or(&[][..], Vec::as_slice).iter()
 }
 
-/// A field, or what it means when it is missing.
+/// Returns a string field, or the given default if it is missing.
 fn or<'a>(value: &'a Value, field: &str, usual: &'a str) -> &'a str {
     value[field].as_str().unwrap_or(usual)
 }
@@ -188,7 +189,7 @@ mod tests {
 
     use super::*;
 
-    /// Objects with their resource.
+    /// Test objects, each with its resource name.
     type Cluster = Vec<(&'static str, Value)>;
 
     fn object(resource: &'static str, namespace: &str, name: &str, spec: Value) -> (&'static str, Value) {
@@ -198,7 +199,7 @@ mod tests {
         )
     }
 
-    /// With the Gateway `infra/gw`.
+    /// Returns a cluster with the Gateway `infra/gw`.
     fn cluster(class: &str, mut spec: Value) -> Cluster {
         spec["gatewayClassName"] = class.into();
         vec![
@@ -220,7 +221,7 @@ mod tests {
                 .collect()
         };
         let (namespace, name) = key.split_once('/').unwrap();
-        Wanted { kind, namespace, name, list: &list }.is_served()
+        RequestedObject { kind, namespace, name, list: &list }.is_served()
     }
 
     fn listeners(certificate: Value) -> Value {
@@ -243,7 +244,10 @@ mod tests {
             assert!(!reads(&granted, kind, key), "{kind} {key}");
         }
         assert!(!reads(&with("theirs", "vault", &grant), "Secret", "vault/cert"));
-        assert!(!reads(&with("ours", "infra", &grant), "Secret", "vault/cert"), "nobody grants himself");
+        assert!(
+            !reads(&with("ours", "infra", &grant), "Secret", "vault/cert"),
+            "the grant must be in the target namespace"
+        );
         for field in
             ["/from/0/group", "/from/0/kind", "/from/0/namespace", "/to/0/group", "/to/0/kind", "/to/0/name"]
         {
@@ -258,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn the_certificate_of_a_listener_set_is_read_if_its_gateway_lets_it_in() {
+    fn a_listener_set_certificate_is_readable_if_its_gateway_allows_the_set() {
         let selector = |of: &str| json!({"from": "Selector", "selector": {"matchLabels": {"of": of}}});
         for (allowed, parent, expect) in [
             (Value::Null, "gw", false),
@@ -276,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn authorities_passwords_and_client_certificates_are_read_where_they_are_named() {
+    fn referenced_cas_auth_secrets_and_client_certificates_are_readable() {
         let validation = |name: &str| json!({"validation": {"caCertificateRefs": [{"group": "", "kind": "ConfigMap", "name": name}]}});
         let frontend =
             json!({"default": validation("all"), "perPort": [{"port": 443, "tls": validation("one")}]});

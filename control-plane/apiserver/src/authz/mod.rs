@@ -1,8 +1,9 @@
-//! Authorization: decides about [`Attributes`] for an [`Identity`].
+//! Authorization: decides whether an [`Identity`] may perform the action described by [`Attributes`].
 //!
-//! A node that has left the cluster may do nothing. Members of `system:masters` may do everything. For all others the authorizers of the [`chain`] are asked in turn, until one allows or
-//! denies. By default there are two: nodes are asked about by [`node`]; everybody else lives by the RBAC rules in [`rbac`], which [`policy`] keeps
-//! in step with the stored roles and bindings. Nothing that is not allowed by one of them is allowed.
+//! A node that has left the cluster is always denied, and members of `system:masters` are always allowed.
+//! Otherwise the authorizers in the [`chain`] run in order until one allows or denies. The default chain is
+//! [`node`], for node identities, and [`rbac`], which [`policy`] keeps in sync with the stored roles and
+//! bindings. A request that no authorizer allows is denied.
 
 pub mod chain;
 pub mod escalation;
@@ -35,23 +36,23 @@ use crate::{
     request::Attributes,
 };
 
-/// The answer of an authorizer.
+/// An authorization decision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decision {
-    /// Yes, because of this.
+    /// Allowed, with the reason.
     Allow(String),
-    /// Nobody said yes; why, if there is more to say.
+    /// Not allowed by any authorizer so far. The reason may be empty.
     NoOpinion(String),
-    /// No, whatever later authorizers would say.
+    /// Denied, without consulting later authorizers.
     Deny(String),
     /// A denial because the caller is a node that has left the cluster.
     Departed(String),
-    /// Nobody said yes, and an authorizer could not be asked.
+    /// No authorizer allowed the request, and one failed.
     Failed(String),
 }
 
 impl Decision {
-    /// Why not, when not.
+    /// Returns the reason if the request is not allowed.
     #[cfg(test)]
     pub fn refusal(self) -> Option<String> {
         match self {
@@ -60,7 +61,8 @@ impl Decision {
         }
     }
 
-    /// As a result with upstream's 403, or its 500 if an authorizer has failed.
+    /// Converts the decision to a result. Returns the standard Kubernetes 403 error if the request is not
+    /// allowed, or a 500 error if an authorizer failed.
     pub fn require(&self, who: &Identity, what: &Attributes) -> Result<(), Status> {
         match self {
             Self::Allow(_) => Ok(()),
@@ -76,7 +78,7 @@ impl Decision {
         }
     }
 
-    /// Whether it is a yes.
+    /// Whether the request is allowed.
     pub fn is_allowed(&self) -> bool {
         matches!(self, Self::Allow(_))
     }
@@ -90,13 +92,14 @@ pub struct Authorizer {
     chain: Arc<ArcSwap<Chain>>,
     graph: Arc<node_graph::Graph>,
     changes: watch::Sender<()>,
-    /// How many sources of rules have lost their watch and are not read again yet.
+    /// The number of RBAC resources whose watch was lost and has not resynced yet.
     behind: watch::Sender<usize>,
     revocations: Revocations,
 }
 
 impl Authorizer {
-    /// An authorizer that allows nothing but to `system:masters` until [`policy::follow`] has filled it.
+    /// Creates an authorizer whose RBAC policy is empty until [`policy::follow`] loads it. `system:masters`
+    /// is allowed from the start.
     pub fn new(registry: Registry, revocations: Revocations) -> Self {
         Self {
             registry,
@@ -109,18 +112,19 @@ impl Authorizer {
         }
     }
 
-    /// Asks these authorizers from now on.
-    pub fn consult(&self, chain: Chain) {
+    /// Replaces the authorizer chain.
+    pub fn set_chain(&self, chain: Chain) {
         self.chain.store(Arc::new(chain));
         self.changes.send_replace(());
     }
 
-    /// The same roles, for the expressions of admission policies.
+    /// Returns an authorizer for admission policy expressions that shares this RBAC policy.
     pub fn for_expressions(&self) -> expressions::ByRoles {
         expressions::ByRoles(Arc::clone(&self.policy))
     }
 
-    /// Decides. It waits only if a webhook has to be asked. A read of the past needs the verb `history` beside its own.
+    /// Authorizes a request. Waits only if a webhook must be called. A historical read also requires the
+    /// `history` verb.
     pub async fn authorize(&self, who: &Identity, what: &Attributes) -> Decision {
         let decision = self.decide(who, what).await;
         if !(decision.is_allowed() && what.moment.is_some() && what.is_resource() && what.is_read_only()) {
@@ -129,7 +133,7 @@ impl Authorizer {
         let history = Box::new(Attributes { verb: past::VERB.to_owned(), ..what.clone() });
         match Box::pin(self.decide(who, &history)).await {
             Decision::NoOpinion(_) => {
-                Decision::NoOpinion(format!("reading the past needs the verb {:?}, too", past::VERB))
+                Decision::NoOpinion(format!("historical reads also require the verb {:?}", past::VERB))
             }
             decision => decision,
         }
@@ -169,44 +173,44 @@ impl Authorizer {
         outcome
     }
 
-    /// As [`Authorizer::authorize`], as a result: see [`Decision::require`].
+    /// Like [`Authorizer::authorize`], but returns a result. See [`Decision::require`].
     pub async fn require(&self, who: &Identity, what: &Attributes) -> Result<(), Status> {
         self.authorize(who, what).await.require(who, what)
     }
 
-    /// Whether roles are all that gives a user who is no node their rights.
-    pub fn is_by_roles_alone(&self) -> bool {
+    /// Whether RBAC alone determines the permissions of users other than nodes.
+    pub fn is_rbac_only(&self) -> bool {
         self.chain.load().0.iter().all(|step| matches!(step, Step::Node | Step::Rbac))
     }
 
-    /// Tells whenever roles, bindings or the authorizers change.
+    /// Subscribes to changes of roles, bindings and the authorizer chain.
     pub fn changes(&self) -> watch::Receiver<()> {
         self.changes.subscribe()
     }
 
-    /// Whether the rules may lack changes, because a watch of them was lost.
+    /// Whether the RBAC policy may be stale because a watch was lost.
     pub(crate) fn is_behind(&self) -> bool {
         *self.behind.borrow() > 0
     }
 
-    /// Acts as if a watch of the rules was lost.
+    /// Simulates a lost RBAC watch.
     #[cfg(test)]
     pub(crate) fn fall_behind(&self) {
         self.behind.send_modify(|lost| *lost += 1);
     }
 
-    /// Waits until [`Authorizer::is_behind`] no longer holds.
+    /// Waits until [`Authorizer::is_behind`] is false.
     pub(crate) async fn caught_up(&self) {
         // The sender lives as long as `self`.
         _ = self.behind.subscribe().wait_for(|behind| *behind == 0).await;
     }
 
-    /// Has all open watches authorized again.
+    /// Triggers reauthorization of all open watches.
     pub fn review_streams(&self) {
         self.changes.send_replace(());
     }
 
-    /// Reads the rules.
+    /// Runs a closure with read access to the RBAC policy.
     pub fn read<T>(&self, look: impl FnOnce(&rbac::Policy) -> T) -> T {
         look(&self.policy.read())
     }
@@ -217,19 +221,19 @@ impl Authorizer {
     }
 }
 
-/// 403 in upstream's words.
+/// Returns a 403 status with upstream's message.
 pub fn forbidden(who: &Identity, what: &Attributes, why: &str) -> Status {
     let user = &who.caller.user;
     let mut message = if !what.is_resource() {
         format!("User {user:?} cannot {} path {:?}", what.verb, what.path)
     } else {
         let resource = what.qualified_resource();
-        let place = match what.namespace.as_str() {
+        let permit = match what.namespace.as_str() {
             "" => "at the cluster scope".to_owned(),
             namespace => format!("in the namespace {namespace:?}"),
         };
         format!(
-            "User {user:?} cannot {} resource {resource:?} in API group {:?} {place}",
+            "User {user:?} cannot {} resource {resource:?} in API group {:?} {permit}",
             what.verb, what.group
         )
     };
@@ -250,7 +254,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_refusal_reads_as_upstream_writes_it() {
+    fn forbidden_messages_match_upstream() {
         let who = Identity::new("x", &[]);
         let mut what = Attributes {
             verb: "list".into(),

@@ -1,4 +1,4 @@
-//! Keeps the RBAC rules in step with the stored roles and bindings.
+//! Keeps the RBAC policy in sync with the stored roles and bindings.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use super::{Authorizer, rbac::Policy};
 
 const GROUP: &str = "rbac.authorization.k8s.io";
 
-/// Pause before a lost watch is opened again.
+/// The delay before reopening a lost watch.
 const RETRY: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Copy, Debug)]
@@ -29,7 +29,8 @@ const SOURCES: [(&str, Source); 4] = [
     ("rolebindings", Source::Binding { namespaced: true }),
 ];
 
-/// Follows all four resources until `shutdown`. `filled` counts those that were complete once.
+/// Watches the four RBAC resources until `shutdown`. `filled` counts those that have completed their initial
+/// sync.
 pub async fn follow(
     registry: Registry,
     authorizer: Authorizer,
@@ -51,7 +52,7 @@ pub async fn follow(
                 };
                 if let Err(error) = once(&registry, &authorizer, resource, source, &mut complete, done).await
                 {
-                    tracing::debug!(resource, %error, "the watch of the access rules ended");
+                    tracing::debug!(resource, %error, "RBAC watch ended");
                 }
                 if complete {
                     was_filled = true;
@@ -67,7 +68,7 @@ pub async fn follow(
     }
 }
 
-/// How many resources [`follow`] counts as filled when all are.
+/// The count that [`follow`] reports once all resources have synced.
 pub const FILLED: usize = SOURCES.len();
 
 async fn once(
@@ -129,10 +130,10 @@ impl Source {
     }
 }
 
-/// An object that cannot be read grants nothing.
+/// Decodes a role or binding. An object that fails to decode grants nothing.
 fn decode<T: DeserializeOwned>(json: &[u8]) -> Option<T> {
     serde_json::from_slice(json)
-        .inspect_err(|error| tracing::warn!(%error, "an RBAC rule cannot be read"))
+        .inspect_err(|error| tracing::warn!(%error, "failed to decode an RBAC object"))
         .ok()
 }
 
@@ -201,7 +202,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_rules_of_a_stale_server_are_behind_until_they_are_read_again() {
+    async fn a_stale_server_has_outdated_rules_until_it_reloads_them() {
         let (is_cut, shutdown) = (Arc::new(AtomicBool::new(false)), CancellationToken::new());
         let link = Arc::new(Link { kv: MemoryKv::new(), is_cut: Arc::clone(&is_cut) });
         let registry = Registry::start(link, registry::Options::default(), shutdown.clone()).await.unwrap();

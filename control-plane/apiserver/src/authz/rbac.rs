@@ -1,4 +1,4 @@
-//! Role-based access control: rules, who is bound to them, and the evaluation; pure.
+//! Role-based access control: roles, bindings and their evaluation, without I/O.
 //!
 //! Semantics are those of k8s.io/kubernetes plugin/pkg/auth/authorizer/rbac.
 
@@ -25,10 +25,10 @@ pub struct Rule {
     /// Resources: `pods`, `pods/log`, `*/scale`, `*`.
     #[serde(default, deserialize_with = "or_none", skip_serializing_if = "Vec::is_empty")]
     pub resources: Vec<String>,
-    /// Names; none means all.
+    /// Resource names. An empty list matches all.
     #[serde(default, deserialize_with = "or_none", skip_serializing_if = "Vec::is_empty")]
     pub resource_names: Vec<String>,
-    /// Paths that are no resources; a trailing `*` matches any rest.
+    /// Non-resource paths. A trailing `*` matches any suffix.
     #[serde(
         default,
         rename = "nonResourceURLs",
@@ -43,7 +43,7 @@ fn or_none<'de, D: Deserializer<'de>, T: Deserialize<'de>>(de: D) -> Result<Vec<
 }
 
 impl Rule {
-    /// Whether the rule allows it.
+    /// Whether the rule allows the request.
     pub fn allows(&self, what: &Attributes) -> bool {
         if what.is_resource() {
             has(&self.verbs, &what.verb)
@@ -75,16 +75,16 @@ fn url_matches(rule: &str, path: &str) -> bool {
     rule == "*" || rule == path || rule.strip_suffix('*').is_some_and(|prefix| path.starts_with(prefix))
 }
 
-/// The metadata that RBAC looks at.
+/// The object metadata that RBAC uses.
 #[derive(Clone, Debug, Default, Deserialize)]
 pub struct Metadata {
-    /// Name.
+    /// The object's name.
     #[serde(default)]
     pub name: String,
-    /// Namespace, or empty.
+    /// The namespace, or empty for cluster-scoped objects.
     #[serde(default)]
     pub namespace: String,
-    /// Labels, by which roles are aggregated.
+    /// The labels, used for role aggregation.
     #[serde(default, deserialize_with = "or_default_map")]
     pub labels: HashMap<String, String>,
 }
@@ -100,7 +100,7 @@ struct AggregationRule {
     cluster_role_selectors: Vec<LabelSelector>,
 }
 
-/// A selector that cannot be read selects nothing.
+/// Deserializes aggregation selectors, skipping invalid ones.
 fn selectors<'de, D: Deserializer<'de>>(de: D) -> Result<Vec<LabelSelector>, D::Error> {
     let selectors: Option<Vec<Value>> = Option::deserialize(de)?;
     Ok(selectors.iter().flatten().filter_map(|selector| LabelSelector::from_object(selector).ok()).collect())
@@ -110,35 +110,35 @@ fn selectors<'de, D: Deserializer<'de>>(de: D) -> Result<Vec<LabelSelector>, D::
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Role {
-    /// Whose.
+    /// The role's metadata.
     #[serde(default)]
     pub metadata: Metadata,
-    /// What it allows.
+    /// The role's own rules.
     #[serde(default, deserialize_with = "or_none")]
     pub rules: Vec<Rule>,
     #[serde(default)]
     aggregation_rule: Option<AggregationRule>,
 }
 
-/// What a binding points to.
+/// The role that a binding references.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub struct RoleRef {
     /// `Role` or `ClusterRole`.
     pub kind: String,
-    /// Its name.
+    /// The name of the role.
     pub name: String,
 }
 
-/// Whom a binding is for.
+/// A user, group or service account that a binding applies to.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct Subject {
     /// `User`, `Group` or `ServiceAccount`.
     pub kind: String,
-    /// Name.
+    /// The subject's name.
     pub name: String,
-    /// Namespace of a service account.
+    /// The subject's namespace, if it is a service account.
     pub namespace: String,
 }
 
@@ -160,13 +160,13 @@ impl Subject {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Binding {
-    /// Whose.
+    /// The binding's metadata.
     #[serde(default)]
     pub metadata: Metadata,
-    /// For whom.
+    /// The subjects that receive the role.
     #[serde(default, deserialize_with = "or_none")]
     pub subjects: Vec<Subject>,
-    /// Which role.
+    /// The granted role.
     #[serde(default)]
     pub role_ref: RoleRef,
 }
@@ -181,7 +181,7 @@ pub struct Policy {
 }
 
 impl Policy {
-    /// Takes in a Role or ClusterRole.
+    /// Inserts or replaces a Role or ClusterRole.
     pub fn put_role(&mut self, role: Role) {
         let (namespace, name) = (role.metadata.namespace.clone(), role.metadata.name.clone());
         if namespace.is_empty() {
@@ -191,7 +191,7 @@ impl Policy {
         }
     }
 
-    /// Forgets a Role, or with an empty namespace a ClusterRole.
+    /// Removes a Role, or a ClusterRole if `namespace` is empty.
     pub fn remove_role(&mut self, namespace: &str, name: &str) {
         if namespace.is_empty() {
             self.cluster_roles.remove(name);
@@ -200,7 +200,7 @@ impl Policy {
         }
     }
 
-    /// Takes in a RoleBinding or ClusterRoleBinding.
+    /// Inserts or replaces a RoleBinding or ClusterRoleBinding.
     pub fn put_binding(&mut self, binding: Binding) {
         let (namespace, name) = (binding.metadata.namespace.clone(), binding.metadata.name.clone());
         if namespace.is_empty() {
@@ -210,7 +210,7 @@ impl Policy {
         }
     }
 
-    /// Forgets a RoleBinding, or with an empty namespace a ClusterRoleBinding.
+    /// Removes a RoleBinding, or a ClusterRoleBinding if `namespace` is empty.
     pub fn remove_binding(&mut self, namespace: &str, name: &str) {
         if namespace.is_empty() {
             self.cluster_bindings.remove(name);
@@ -222,17 +222,17 @@ impl Policy {
         }
     }
 
-    /// Forgets every cluster-wide or every namespaced role.
+    /// Removes all Roles if `namespaced`, otherwise all ClusterRoles.
     pub fn clear_roles(&mut self, namespaced: bool) {
         if namespaced { self.roles.clear() } else { self.cluster_roles.clear() }
     }
 
-    /// Forgets every cluster-wide or every namespaced binding.
+    /// Removes all RoleBindings if `namespaced`, otherwise all ClusterRoleBindings.
     pub fn clear_bindings(&mut self, namespaced: bool) {
         if namespaced { self.bindings.clear() } else { self.cluster_bindings.clear() }
     }
 
-    /// Decides.
+    /// Allows the request if any rule bound to the user matches. Otherwise returns no opinion.
     pub fn authorize(&self, who: &Caller, what: &Attributes) -> Decision {
         let mut missing = Vec::new();
         let bindings = self.bindings_of(who, &what.namespace);
@@ -252,7 +252,7 @@ impl Policy {
         }
     }
 
-    /// Every rule somebody has: cluster-wide, and in `namespace` if it is not empty.
+    /// Returns the user's cluster-wide rules, plus those in `namespace` if it is not empty.
     pub fn rules_for(&self, who: &Caller, namespace: &str) -> Vec<Rule> {
         let mut out = Vec::new();
         for (binding, of) in self.bindings_of(who, namespace) {
@@ -263,7 +263,7 @@ impl Policy {
         out
     }
 
-    /// The rules behind a reference, as seen from `namespace`.
+    /// Returns the rules of the role that `reference` resolves to in `namespace`, if it exists.
     pub fn rules_behind(&self, reference: &RoleRef, namespace: &str) -> Option<Vec<Rule>> {
         Some(self.rules_of(self.resolve(reference, namespace)?).cloned().collect())
     }
@@ -288,7 +288,7 @@ impl Policy {
         }
     }
 
-    /// What a role would allow if it were stored now: its own rules, and those it collects from others.
+    /// Returns the rules that `role` would have if stored now, including aggregated ones.
     pub fn rules_with(&self, role: &Role) -> Vec<Rule> {
         self.rules_of(role).cloned().collect()
     }
@@ -297,7 +297,8 @@ impl Policy {
         role.rules.iter().chain(self.collected_by(role))
     }
 
-    /// Rules of the cluster roles that a role selects, and of those that these select in turn (`edit` is collected by `admin`).
+    /// Returns the rules of the ClusterRoles that `role` aggregates, transitively (`admin` aggregates
+    /// `edit`).
     fn collected_by<'a>(&'a self, role: &'a Role) -> Vec<&'a Rule> {
         let mut seen = vec![role.metadata.name.as_str()];
         let mut open = vec![role];
@@ -401,8 +402,8 @@ mod tests {
             (json!({"verbs": ["get"], "nonResourceURLs": ["*"]}), "post /x", false),
             (json!({"verbs": ["*"], "apiGroups": ["*"], "resources": ["*"]}), "get /x", false),
         ];
-        for (given, asked, expect) in table {
-            assert_eq!(rule(given.clone()).allows(&what(asked)), expect, "{given} {asked}");
+        for (given, requested, expect) in table {
+            assert_eq!(rule(given.clone()).allows(&what(requested)), expect, "{given} {requested}");
         }
     }
 
@@ -441,8 +442,13 @@ mod tests {
             (Caller::new("system:serviceaccount:a:bot", &[]), "create pods a/", true),
             (Caller::new("system:serviceaccount:b:bot", &[]), "create pods a/", false),
         ];
-        for (who, asked, expect) in table {
-            assert_eq!(policy().authorize(&who, &what(asked)).is_allowed(), expect, "{} {asked}", who.user);
+        for (who, requested, expect) in table {
+            assert_eq!(
+                policy().authorize(&who, &what(requested)).is_allowed(),
+                expect,
+                "{} {requested}",
+                who.user
+            );
         }
     }
 
@@ -453,7 +459,7 @@ mod tests {
     }
 
     #[test]
-    fn a_role_collects_only_what_all_of_its_selector_finds() {
+    fn aggregation_requires_the_whole_selector_to_match() {
         let mut policy = Policy::default();
         let part = |name: &str, labels: Value| json!({"metadata": {"name": name, "labels": labels}, "rules": [{"verbs": [name], "apiGroups": [""], "resources": ["pods"]}]});
         let selector = json!({"matchLabels": {"team": "a"}, "matchExpressions": [{"key": "danger", "operator": "DoesNotExist"}]});

@@ -1,4 +1,5 @@
-//! Access reviews: `kubectl auth can-i`, and what webhooks and node agents ask about others.
+//! Access reviews, used by `kubectl auth can-i` and by webhooks and node agents that check other users'
+//! permissions.
 
 use api::{Status, status::Cause};
 use registry::Caller;
@@ -10,12 +11,12 @@ use crate::{
     request::Attributes,
 };
 
-/// Answers a SelfSubjectAccessReview.
+/// Evaluates a SelfSubjectAccessReview.
 pub async fn for_self(authorizer: &Authorizer, who: &Identity, body: Value) -> Result<Value, Status> {
     decide(authorizer, who, body).await
 }
 
-/// Answers a SubjectAccessReview; a local one is about its own namespace only.
+/// Evaluates a SubjectAccessReview, or a LocalSubjectAccessReview restricted to the namespace `local`.
 pub async fn for_subject(authorizer: &Authorizer, body: Value, local: Option<&str>) -> Result<Value, Status> {
     let spec = body.get("spec").cloned().unwrap_or_default();
     let texts = |field: &str| strings(spec.get(field));
@@ -28,12 +29,13 @@ pub async fn for_subject(authorizer: &Authorizer, body: Value, local: Option<&st
         ));
     }
     if let Some(namespace) = local {
-        let asked = spec.pointer("/resourceAttributes/namespace").and_then(Value::as_str).unwrap_or_default();
-        if asked != namespace {
+        let requested =
+            spec.pointer("/resourceAttributes/namespace").and_then(Value::as_str).unwrap_or_default();
+        if requested != namespace {
             let why = "must match metadata.namespace";
             return Err(invalid(
                 &body,
-                Cause::invalid("spec.resourceAttributes.namespace", &asked.into(), why),
+                Cause::invalid("spec.resourceAttributes.namespace", &requested.into(), why),
             ));
         }
     }
@@ -89,7 +91,7 @@ fn invalid(body: &Value, cause: Cause) -> Status {
     Status::invalid("authorization.k8s.io", kind, "", vec![cause])
 }
 
-/// Answers a SelfSubjectRulesReview.
+/// Evaluates a SelfSubjectRulesReview.
 pub fn rules(authorizer: &Authorizer, who: &Identity, mut body: Value) -> Result<Value, Status> {
     let namespace = body.pointer("/spec/namespace").and_then(Value::as_str).unwrap_or_default().to_owned();
     if namespace.is_empty() {
@@ -105,7 +107,7 @@ pub fn rules(authorizer: &Authorizer, who: &Identity, mut body: Value) -> Result
     body["status"] = json!({
         "resourceRules": resources,
         "nonResourceRules": paths,
-        "incomplete": who.node().is_some() || !authorizer.is_by_roles_alone(),
+        "incomplete": who.node().is_some() || !authorizer.is_rbac_only(),
     });
     Ok(body)
 }

@@ -1,4 +1,4 @@
-//! The webhook authorizer: the webhook is sent a SubjectAccessReview, and its answer is kept for a while.
+//! The webhook authorizer. Sends a SubjectAccessReview to the webhook and caches the decision.
 
 use std::time::{Duration, Instant};
 
@@ -16,30 +16,30 @@ use crate::{
     webhook::{cache::Cache, kubeconfig::Endpoint},
 };
 
-/// What the configuration says about a webhook.
+/// The validated configuration of an authorization webhook.
 pub(super) struct Settings {
     pub(super) name: String,
     pub(super) timeout: Duration,
     pub(super) authorized_ttl: Duration,
     pub(super) unauthorized_ttl: Duration,
-    /// Whether it reads `v1beta1`.
+    /// Whether reviews are sent as `v1beta1` instead of `v1`.
     pub(super) is_beta: bool,
     pub(super) denies_on_failure: bool,
-    /// It is asked only about requests for which all are true.
+    /// Match conditions. The webhook is called only if all are true.
     pub(super) conditions: Vec<Expression>,
 }
 
-/// The service.
+/// An authorization webhook client with a decision cache.
 pub(super) struct Webhook {
     settings: Settings,
     endpoint: Endpoint,
-    answers: Cache<Decision>,
+    responses: Cache<Decision>,
 }
 
 /// The `status` of a SubjectAccessReview.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Answer {
+struct ReviewStatus {
     allowed: bool,
     denied: bool,
     reason: Option<String>,
@@ -47,20 +47,20 @@ struct Answer {
 
 impl Webhook {
     pub(super) fn new(settings: Settings, endpoint: Endpoint) -> Self {
-        Self { settings, endpoint, answers: Cache::new(limits::REVIEWS_KEPT_MAX) }
+        Self { settings, endpoint, responses: Cache::new(limits::REVIEW_CACHE_ENTRIES_MAX) }
     }
 
-    /// Whether later authorizers are not asked when this one fails.
+    /// Whether a failure denies the request without consulting later authorizers.
     pub(super) fn denies_on_failure(&self) -> bool {
         self.settings.denies_on_failure
     }
 
-    /// Its decision, or why there is none.
+    /// Returns the webhook's decision. Fails if the call or a match condition fails.
     pub(super) async fn authorize(&self, who: &Identity, what: &Attributes) -> Result<Decision, String> {
         let Settings { name, timeout, authorized_ttl, unauthorized_ttl, is_beta, conditions, .. } =
             &self.settings;
         let failed = |why: String| {
-            tracing::warn!(name, why, "an authorization webhook gave no decision");
+            tracing::warn!(name, why, "authorization webhook failed");
             format!("authorization webhook {name:?}: {why}")
         };
         let mut spec = spec(who, what);
@@ -74,8 +74,8 @@ impl Webhook {
         let review = Bytes::from(
             json!({"apiVersion": version, "kind": "SubjectAccessReview", "spec": spec}).to_string(),
         );
-        let ask = async {
-            let Answer { allowed, denied, reason } = self.endpoint.review(review.clone()).await?;
+        let fetch = async {
+            let ReviewStatus { allowed, denied, reason } = self.endpoint.review(review.clone()).await?;
             let reason = reason.unwrap_or_default();
             Ok(match (denied, allowed) {
                 (true, _) => (Decision::Deny(reason), *unauthorized_ttl),
@@ -83,18 +83,18 @@ impl Webhook {
                 (false, false) => (Decision::NoOpinion(reason), *unauthorized_ttl),
             })
         };
-        self.answers.get(&review, Instant::now(), *timeout, ask).await.map_err(failed)
+        self.responses.get(&review, Instant::now(), *timeout, fetch).await.map_err(failed)
     }
 }
 
-/// Whether all are true. One that is false decides, even if others fail.
+/// Whether all match conditions are true. A false condition takes precedence over errors in others.
 fn matches(conditions: &[Expression], spec: &Value) -> Result<bool, String> {
     let (bindings, mut budget) =
         (Bindings::new().json("request", spec), Budget::new(Budget::MATCH_CONDITIONS));
     let mut outcome = Ok(true);
     for condition in conditions {
         match condition.evaluate(&bindings, &mut budget) {
-            Ok(answer) if answer.as_bool() == Some(true) => {}
+            Ok(result) if result.as_bool() == Some(true) => {}
             Ok(_) => return Ok(false),
             Err(why) => outcome = Err(format!("a match condition resulted in error: {why}")),
         }
@@ -102,8 +102,9 @@ fn matches(conditions: &[Expression], spec: &Value) -> Result<bool, String> {
     outcome
 }
 
-/// The question. Empty fields are written too, so that conditions can name them. A label selector is left out: a service that is not told of
-/// it decides about all objects, which is safe.
+/// Builds the SubjectAccessReview spec. Empty fields are included so that match conditions can reference
+/// them. The label selector is omitted. This is safe because the webhook must then authorize access to all
+/// objects, not just the selected ones.
 fn spec(who: &Identity, what: &Attributes) -> Value {
     let caller = &who.caller;
     let mut spec =

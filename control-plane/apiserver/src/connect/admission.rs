@@ -1,11 +1,11 @@
-//! What admission is told about a connection: the options of the request as an object of their own kind, such as `PodExecOptions`.
+//! Admission for connect requests. The request options are passed as an object, such as `PodExecOptions`.
 
 use api::Status;
 use serde_json::{Value, json};
 
 use crate::{context::Context, query::Query};
 
-/// Asks admission whether the connection may be made.
+/// Runs admission for a connect request.
 pub async fn admit(context: &Context) -> Result<(), Status> {
     let what = &context.what;
     let options = options(&what.resource, &what.subresource, &context.query, &what.rest);
@@ -13,7 +13,7 @@ pub async fn admit(context: &Context) -> Result<(), Status> {
     context.registry.admit_connect(&context.who.caller, &what.target(), options, audit).await
 }
 
-fn options(resource: &str, subresource: &str, asked: &Query, path: &str) -> Value {
+fn options(resource: &str, subresource: &str, params: &Query, path: &str) -> Value {
     let kind = match (resource, subresource) {
         (_, "attach") => "PodAttachOptions",
         (_, "exec") => "PodExecOptions",
@@ -26,7 +26,7 @@ fn options(resource: &str, subresource: &str, asked: &Query, path: &str) -> Valu
     match subresource {
         "proxy" => options["path"] = format!("/{path}").into(),
         "portforward" => {
-            let ports = asked.all("ports").flat_map(|ports| ports.split(','));
+            let ports = params.all("ports").flat_map(|ports| ports.split(','));
             let ports: Vec<u16> = ports.filter_map(|port| port.parse().ok()).collect();
             if !ports.is_empty() {
                 options["ports"] = json!(ports);
@@ -34,15 +34,15 @@ fn options(resource: &str, subresource: &str, asked: &Query, path: &str) -> Valu
         }
         _ => {
             for flag in ["stdin", "stdout", "stderr", "tty"] {
-                if asked.flag(flag) {
+                if params.flag(flag) {
                     options[flag] = true.into();
                 }
             }
-            if let Some(container) = asked.get("container").filter(|container| !container.is_empty()) {
+            if let Some(container) = params.get("container").filter(|container| !container.is_empty()) {
                 options["container"] = container.into();
             }
             if subresource == "exec" {
-                options["command"] = asked.all("command").collect();
+                options["command"] = params.all("command").collect();
             }
         }
     }
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_connection_is_described_by_its_own_kind() {
+    fn connect_options_have_the_kind_of_their_subresource() {
         for (resource, subresource, query, expected) in [
             (
                 "pods",

@@ -1,11 +1,11 @@
 //! Container selection.
 //!
-//! Which container of a pod is meant; pure.
+//! Determines which container of a pod a request targets.
 
 use api::{Status, meta};
 use serde_json::Value;
 
-/// The annotation that names the container meant when none is asked for.
+/// The annotation that names a pod's default container.
 const DEFAULT: &str = "kubectl.kubernetes.io/default-container";
 
 fn names<'a>(pod: &'a Value, list: &str) -> Vec<&'a str> {
@@ -13,14 +13,15 @@ fn names<'a>(pod: &'a Value, list: &str) -> Vec<&'a str> {
     containers.into_iter().flatten().filter_map(|c| c.get("name")?.as_str()).collect()
 }
 
-/// The container `asked` for; with none asked for the only one, or the annotated one.
-pub fn choose(pod: &Value, asked: &str) -> Result<String, Status> {
+/// Validates the requested container name. If it is empty, returns the only container or the annotated
+/// default.
+pub fn choose(pod: &Value, requested: &str) -> Result<String, Status> {
     let (name, main) = (meta::name(pod), names(pod, "containers"));
     let (init, ephemeral) = (names(pod, "initContainers"), names(pod, "ephemeralContainers"));
-    if !asked.is_empty() {
-        return match main.iter().chain(&init).chain(&ephemeral).any(|n| *n == asked) {
-            true => Ok(asked.to_owned()),
-            false => Err(Status::bad_request(format!("container {asked} is not valid for pod {name}"))),
+    if !requested.is_empty() {
+        return match main.iter().chain(&init).chain(&ephemeral).any(|n| *n == requested) {
+            true => Ok(requested.to_owned()),
+            false => Err(Status::bad_request(format!("container {requested} is not valid for pod {name}"))),
         };
     }
     if let [only] = main.as_slice() {

@@ -1,14 +1,15 @@
-//! Headers on their way through this server: which of them go on to a pod, a node or a server behind, and which come back.
+//! Header filtering for requests proxied to pods, nodes and extension servers, and for their responses.
 
 use http::{HeaderMap, HeaderName, HeaderValue, Request, header};
 
 use crate::{context::Context, websocket::BEARER};
 
-/// What ends at this server: credentials, and what the next connection says anew.
-const OURS: [HeaderName; 4] = [header::AUTHORIZATION, header::COOKIE, header::HOST, header::CONTENT_LENGTH];
+/// Headers that are never forwarded: credentials, and those that the outgoing request sets itself.
+const NOT_FORWARDED: [HeaderName; 4] =
+    [header::AUTHORIZATION, header::COOKIE, header::HOST, header::CONTENT_LENGTH];
 
-/// What belongs to one connection (RFC 9110, section 7.6.1).
-const OF_CONNECTION: [HeaderName; 9] = [
+/// Hop-by-hop headers (RFC 9110, section 7.6.1).
+const HOP_BY_HOP: [HeaderName; 9] = [
     header::CONNECTION,
     header::PROXY_AUTHENTICATE,
     header::PROXY_AUTHORIZATION,
@@ -23,7 +24,8 @@ const OF_CONNECTION: [HeaderName; 9] = [
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const FORWARDED_URI: HeaderName = HeaderName::from_static("x-forwarded-uri");
 
-/// How the names of headers begin that say who somebody is. Some servers read an underscore as a hyphen.
+/// Prefixes of headers that assert an identity. Underscores also match, because some servers treat them as
+/// hyphens.
 const IDENTITIES: [&[u8]; 2] = [b"impersonate-", b"x-remote-"];
 
 fn is_identity(name: &HeaderName) -> bool {
@@ -32,19 +34,19 @@ fn is_identity(name: &HeaderName) -> bool {
     IDENTITIES.iter().any(|begin| name.len() >= begin.len() && name.iter().zip(*begin).all(same))
 }
 
-/// Headers but those of one connection, which it may name itself.
+/// Copies the headers without hop-by-hop headers, including those listed in `Connection`.
 fn without_connection(headers: &HeaderMap) -> HeaderMap {
     let named = headers.get_all(header::CONNECTION).iter().filter_map(|value| value.to_str().ok());
     let named: Vec<&str> = named.flat_map(|value| value.split(',')).map(str::trim).collect();
     let goes_on = |name: &HeaderName| {
-        !OF_CONNECTION.contains(name) && !named.iter().any(|named| named.eq_ignore_ascii_case(name.as_str()))
+        !HOP_BY_HOP.contains(name) && !named.iter().any(|named| named.eq_ignore_ascii_case(name.as_str()))
     };
     let kept = headers.iter().filter(|(name, _)| goes_on(name));
     kept.map(|(name, value)| (name.clone(), value.clone())).collect()
 }
 
-/// The headers of a request that go on, and where it came from.
-pub(crate) fn of_request<B>(context: &Context, request: &Request<B>) -> HeaderMap {
+/// Returns the request headers to forward, plus `X-Forwarded-For` and `X-Forwarded-Uri`.
+pub(crate) fn request_headers<B>(context: &Context, request: &Request<B>) -> HeaderMap {
     let mut headers = passed_on(request.headers());
     if let Some(remote) = context.remote {
         let before = headers.get_all(FORWARDED_FOR).iter().filter_map(|value| value.to_str().ok());
@@ -61,7 +63,7 @@ pub(crate) fn of_request<B>(context: &Context, request: &Request<B>) -> HeaderMa
 
 fn passed_on(headers: &HeaderMap) -> HeaderMap {
     let mut headers = without_connection(headers);
-    OURS.iter().for_each(|name| _ = headers.remove(name));
+    NOT_FORWARDED.iter().for_each(|name| _ = headers.remove(name));
     let identities: Vec<HeaderName> = headers.keys().filter(|name| is_identity(name)).cloned().collect();
     identities.iter().for_each(|name| _ = headers.remove(name));
     let offered = headers.get_all(header::SEC_WEBSOCKET_PROTOCOL).iter();
@@ -71,15 +73,16 @@ fn passed_on(headers: &HeaderMap) -> HeaderMap {
     headers
 }
 
-/// The offered sub-protocols but the one that carries a token.
+/// Removes the bearer token from a list of WebSocket subprotocols.
 fn without_bearer(value: &HeaderValue) -> Option<HeaderValue> {
     let offered = value.to_str().ok()?.split(',').map(str::trim);
     let kept: Vec<&str> = offered.filter(|p| !p.starts_with(BEARER)).collect();
     if kept.is_empty() { None } else { HeaderValue::from_str(&kept.join(", ")).ok() }
 }
 
-/// The headers of an answer that go back. Which pages of others may read it is for this server to say.
-pub(crate) fn of_answer(headers: &HeaderMap) -> HeaderMap {
+/// Returns the response headers to forward. CORS headers are removed, because this server sets the CORS
+/// policy.
+pub(crate) fn response_headers(headers: &HeaderMap) -> HeaderMap {
     let mut headers = without_connection(headers);
     for name in [
         header::ACCESS_CONTROL_ALLOW_CREDENTIALS,
@@ -104,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn credentials_and_claims_stay_here() {
+    fn credentials_and_identity_headers_are_not_forwarded() {
         let sent = headers(&[
             ("authorization", "Bearer x"),
             ("cookie", "a=b"),
@@ -130,13 +133,13 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_says_nothing_about_its_connection_or_other_pages() {
+    fn hop_by_hop_and_cors_response_headers_are_removed() {
         let sent = headers(&[
             ("connection", "close"),
             ("transfer-encoding", "chunked"),
             ("access-control-allow-origin", "*"),
             ("content-type", "text/plain"),
         ]);
-        assert_eq!(of_answer(&sent), headers(&[("content-type", "text/plain")]));
+        assert_eq!(response_headers(&sent), headers(&[("content-type", "text/plain")]));
     }
 }

@@ -1,5 +1,5 @@
-//! Links of web pages that are read through a proxy. `<a href="/x">` means the root of the application, which its reader sees
-//! below `/api/v1/namespaces/.../proxy`; so such links are led there.
+//! Link rewriting for proxied HTML pages. `<a href="/x">` is relative to the application's root, which the
+//! client sees under `/api/v1/namespaces/.../proxy`, so that prefix is added.
 
 use std::io::Read;
 
@@ -16,7 +16,7 @@ use crate::{
     reply::{Reply, Response},
 };
 
-/// Elements and their attributes that hold addresses.
+/// HTML elements and their URL attributes.
 const ADDRESSES: [(&str, &[&str]); 24] = [
     ("a", &["href"]),
     ("applet", &["codebase"]),
@@ -44,17 +44,17 @@ const ADDRESSES: [(&str, &[&str]); 24] = [
     ("video", &["poster", "src"]),
 ];
 
-/// Elements whose content is text, whatever it looks like.
+/// Elements whose content is raw text, even if it looks like markup.
 const TEXT: [&str; 4] = ["script", "style", "textarea", "title"];
 
-/// Whether an answer is a web page that can be read here.
+/// Whether a response is HTML with a supported content encoding.
 pub(super) fn is_page(headers: &HeaderMap) -> bool {
     let media = headers.get(header::CONTENT_TYPE).and_then(|v| v.to_str().ok()).unwrap_or_default();
     let encoding = headers.get(header::CONTENT_ENCODING).and_then(|v| v.to_str().ok()).unwrap_or_default();
     media.split(';').next().unwrap_or_default().trim() == "text/html" && matches!(encoding, "" | "gzip")
 }
 
-/// The page with its links below `prefix`. One that is too large passes as it is.
+/// Adds `prefix` to the root-relative links of a page. An oversized page is passed through unchanged.
 pub(super) async fn rewritten(response: Response, prefix: &str) -> Reply {
     let (mut parts, body) = response.into_parts();
     let mut body = body.into_data_stream();
@@ -84,7 +84,7 @@ fn whole(parts: http::response::Parts, page: Bytes) -> Response {
     Response::from_parts(parts, Full::new(page).map_err(|never| match never {}).boxed_unsync())
 }
 
-/// What was compressed, unless it is damaged or too large.
+/// Decompresses a gzip body. Returns `None` if it is corrupt or too large.
 fn unpacked(page: &[u8]) -> Option<Bytes> {
     let mut plain = Vec::new();
     let bound = limits::PAGE_BYTES_MAX as u64;
@@ -92,7 +92,7 @@ fn unpacked(page: &[u8]) -> Option<Bytes> {
     (plain.len() <= limits::PAGE_BYTES_MAX).then(|| plain.into())
 }
 
-/// Puts `prefix` before every address that begins at the root.
+/// Adds `prefix` to every root-relative URL.
 fn rewrite(page: &[u8], prefix: &str) -> Vec<u8> {
     let mut out = Vec::with_capacity(page.len() + 256);
     let mut rest = page;
@@ -124,7 +124,7 @@ fn end_of(text: &[u8], end: &[u8]) -> usize {
     text.windows(end.len()).position(|window| window == end).map_or(text.len(), |at| at + end.len())
 }
 
-/// What begins with the closing tag of an element that holds text.
+/// Skips the content of a raw text element and returns the input from its closing tag on.
 fn after_text<'a>(text: &'a [u8], name: &str) -> &'a [u8] {
     let closes = |at: &usize| {
         let tag = &text[*at..];
@@ -134,7 +134,7 @@ fn after_text<'a>(text: &'a [u8], name: &str) -> &'a [u8] {
     (0..text.len()).find(closes).map_or(&[], |at| &text[at..])
 }
 
-/// Copies an opening tag with its addresses rewritten. Gives its length and the name of the element.
+/// Copies an opening tag to `out`, rewriting its URLs. Returns the tag's input length and the element name.
 fn element<'a>(tag: &'a [u8], prefix: &str, out: &mut Vec<u8>) -> (usize, &'a [u8]) {
     let ends = |byte: &u8| byte.is_ascii_whitespace() || matches!(byte, b'>' | b'/');
     let name_end = tag.iter().skip(1).position(ends).map_or(tag.len(), |at| at + 1);
@@ -153,7 +153,7 @@ fn element<'a>(tag: &'a [u8], prefix: &str, out: &mut Vec<u8>) -> (usize, &'a [u
             at += 1;
         }
         if attribute.is_empty() || tag.get(at) != Some(&b'=') {
-            // A blank, or an attribute without a value. Whatever stands here, we go on behind it.
+            // Whitespace, or an attribute without a value. Always advance by at least one byte.
             at = at.max(start + 1);
             out.extend_from_slice(&tag[start..at]);
             continue;
@@ -188,7 +188,7 @@ fn element<'a>(tag: &'a [u8], prefix: &str, out: &mut Vec<u8>) -> (usize, &'a [u
     (at, name)
 }
 
-/// Whether an address means the root of this application, and not another machine or what has the prefix already.
+/// Whether a URL is root-relative and does not have the prefix yet.
 fn begins_at_root(address: &[u8], prefix: &str) -> bool {
     address.starts_with(b"/") && !address.starts_with(b"//") && !address.starts_with(prefix.as_bytes())
 }
@@ -198,7 +198,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn links_to_the_root_are_led_below_the_proxy() {
+    fn root_relative_links_get_the_proxy_prefix() {
         let table = [
             (r#"<a href="/rewriteme">test</a>"#, r#"<a href="/p/rewriteme">test</a>"#),
             (r#"<A class=x HREF=/x>"#, r#"<A class=x HREF=/p/x>"#),
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn no_page_is_too_strange() {
+    fn truncated_pages_are_preserved() {
         let page = br#"<a href="/x" b = 'c' d><!-- x --><script>1</script></a>"#;
         for end in 0..page.len() {
             assert!(rewrite(&page[..end], "").len() == end, "only prefixes are added");

@@ -1,4 +1,4 @@
-//! The way to a node agent: its address, and a connection that proves both sides.
+//! Address lookup and mutual TLS connections for node agents.
 
 use std::{
     collections::HashMap,
@@ -26,7 +26,8 @@ use crate::{
     reply::Body,
 };
 
-/// TLS towards pods. As upstream, it accepts any certificate: the API knows of no CA for pods.
+/// The TLS configuration for pods. As upstream, it accepts any certificate, because the API defines no CA for
+/// pods.
 static POD_TLS: LazyLock<Arc<ClientConfig>> = LazyLock::new(|| {
     let mut config = Trust::insecure().anonymous();
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
@@ -38,7 +39,7 @@ pub struct NodeClient {
     tls: ArcSwapOption<ClientConfig>,
     dialer: Arc<Dialer>,
     tasks: TaskTracker,
-    /// The streams that users have open, by node.
+    /// The concurrency limit for user streams, per node.
     streams: Mutex<HashMap<String, Budget>>,
 }
 
@@ -54,12 +55,12 @@ pub struct Address {
 }
 
 impl NodeClient {
-    /// Without TLS settings every connection is refused. Connections are driven by `tasks`.
+    /// Creates a client whose connections run on `tasks`. Without `tls`, connecting to a node agent fails.
     pub fn new(tls: Option<Arc<ClientConfig>>, dialer: Arc<Dialer>, tasks: TaskTracker) -> Self {
         Self { tls: ArcSwapOption::new(tls), dialer, tasks, streams: Mutex::default() }
     }
 
-    /// Replaces the TLS settings for connections from now on.
+    /// Replaces the TLS configuration for new connections.
     pub fn renew(&self, tls: Arc<ClientConfig>) {
         self.tls.store(Some(tls));
     }
@@ -74,7 +75,7 @@ impl NodeClient {
         inflight::wait(&budget, caller).await
     }
 
-    /// A connection to a node agent over mutual TLS. Only the server's own, short requests have no permit.
+    /// Connects to a node agent over mutual TLS. `permit` is `None` only for the server's own short requests.
     pub async fn connect(&self, address: &Address, permit: Option<Permit>) -> Result<Sender, Status> {
         let tls = self
             .tls
@@ -89,14 +90,14 @@ impl NodeClient {
             TlsConnector::from(tls).connect(name, stream).await
         };
         let stream = within(open).await.map_err(failed)?;
-        let shown = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
-        if !shown.is_some_and(|shown| may_be_of(shown, &address.node)) {
-            return Err(failed(format!("the certificate there is not that of node {}", address.node)));
+        let presented = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
+        if !presented.is_some_and(|presented| may_be_of(presented, &address.node)) {
+            return Err(failed(format!("the serving certificate does not belong to node {}", address.node)));
         }
         self.handshake(Box::new(stream), permit).await
     }
 
-    /// A connection to a pod that speaks TLS, whoever has signed its certificate: the API knows of no CA for pods.
+    /// Connects to a pod over TLS without verifying its certificate, because the API defines no CA for pods.
     pub async fn connect_unverified(&self, to: &dialer::Target, permit: Permit) -> Result<Sender, Status> {
         let open = async {
             let name = ServerName::try_from(to.host.clone()).map_err(std::io::Error::other)?;
@@ -107,7 +108,7 @@ impl NodeClient {
         self.handshake(Box::new(stream), Some(permit)).await
     }
 
-    /// A plain connection to a pod.
+    /// Connects to a pod without TLS.
     pub async fn connect_plain(&self, to: &dialer::Target, permit: Permit) -> Result<Sender, Status> {
         let stream = self.dialer.dial(to).await.map_err(|why| unreachable(to, &explain(&why)))?;
         self.handshake(stream, Some(permit)).await
@@ -130,8 +131,9 @@ impl NodeClient {
     }
 }
 
-/// Accepts a certificate for the address that was dialled, or one that names a node: [`NodeClient::connect`] compares that name. So a
-/// node behind NAT is still reached after its address has changed, although it cannot prove the new one.
+/// Returns a verifier that accepts a certificate for the dialed address, or any node certificate. For a node
+/// certificate, [`NodeClient::connect`] then checks the node name. This keeps a node behind NAT reachable
+/// after its address changes, even though the node cannot prove that it owns the new address.
 pub fn trust(roots: Arc<RootCertStore>) -> Trust {
     Trust::custom(move |presented| {
         presented.verify_chain(&roots)?;
@@ -141,14 +143,15 @@ pub fn trust(roots: Arc<RootCertStore>) -> Trust {
     })
 }
 
-/// A node reports its address itself. If it names that of another node or of an API server, they must not be sent what is meant for it: they
-/// allow our client certificate everything.
+/// Whether a serving certificate can belong to `node`. Nodes report their own addresses, so without this
+/// check a malicious node could redirect requests to another node or to an API server. This server's client
+/// certificate has full access to both.
 fn may_be_of(certificate: &CertificateDer<'_>, node: &str) -> bool {
     let Ok(read) = Certificate::read(certificate) else { return false };
     if let Some(named) = api::identity::node_in(&read.subject.common_name) {
         return named == node;
     }
-    let of_api = ServerName::try_from("kubernetes").expect("a constant that is a name");
+    let of_api = ServerName::try_from("kubernetes").expect("the constant is a valid DNS name");
     ParsedCertificate::try_from(certificate).is_ok_and(|parsed| verify_server_name(&parsed, &of_api).is_err())
 }
 
@@ -163,19 +166,19 @@ fn unreachable(to: &dialer::Target, why: &str) -> Status {
     Status::internal(format!("error dialing backend: dial tcp {}: {why}", to.authority()))
 }
 
-/// Sends a request and waits for the head of the answer.
+/// Sends a request and waits for the response headers.
 pub async fn send(sender: &mut Sender, request: Request<Body>) -> Result<http::Response<Incoming>, Status> {
     sender.send_request(request).await.map_err(|e| Status::internal(format!("error sending request: {e}")))
 }
 
-/// Where the agent of a node listens.
+/// Looks up the address of a node's agent. Returns 503 if the Node reports none.
 pub async fn locate(registry: &Registry, node: &str) -> Result<Address, Status> {
     let target = Target::new(GroupVersionResource::new("", "v1", "nodes"), "", node);
     let json = registry.get(&target, "0").await?;
     let node: Value = serde_json::from_slice(&json).map_err(Status::internal)?;
     let why = match node.pointer("/metadata/labels/kontiki.io~1simulated") {
         Some(_) => "the node is simulated: no process runs on it, so it has no logs, exec or ports",
-        None => "the node has not told where its agent listens",
+        None => "the node has not reported its agent's address",
     };
     address(&node).ok_or_else(|| Status::unavailable(why))
 }

@@ -1,4 +1,4 @@
-//! Logs, exec, attach and port-forward of a pod.
+//! The pod `log`, `exec`, `attach` and `portforward` subresources.
 
 use api::{Status, meta, objects::Target};
 use http::{Method, Request};
@@ -37,12 +37,12 @@ fn path(kind: &str, pod: &Value, container: Option<&str>) -> String {
     format!("/{kind}/{}", encoded.join("/"))
 }
 
-/// `pods/log`, as text or as messages of a WebSocket.
+/// Serves `pods/log`, as text or as WebSocket messages.
 pub async fn log(nodes: &NodeClient, context: &Context, request: Request<RequestBody>) -> Reply {
     let pod = read(context).await?;
-    let asked = &context.query;
-    let container = container::choose(&pod, asked.get("container").unwrap_or_default())?;
-    let query = log_query(asked)?;
+    let params = &context.query;
+    let container = container::choose(&pod, params.get("container").unwrap_or_default())?;
+    let query = log_query(params)?;
     let is_websocket = websocket::is_wanted(&context.headers);
     if node_of(&pod).is_empty() {
         let nothing = futures::stream::empty::<Result<_, BoxError>>();
@@ -56,29 +56,29 @@ pub async fn log(nodes: &NodeClient, context: &Context, request: Request<Request
     let uri = format!("{}?{}", path("containerLogs", &pod, Some(&container)), query.encode());
     let permit = nodes.admit(&address.node, &context.who.caller).await?;
     let mut sender = nodes.connect(&address, Some(permit)).await?;
-    let onward = tunnel::request(Method::GET, &uri, &address.ip.to_string())?;
-    let answer = node::send(&mut sender, onward).await?;
-    if !answer.status().is_success() {
-        return Err(failure(answer).await);
+    let outgoing = tunnel::request(Method::GET, &uri, &address.ip.to_string())?;
+    let result = node::send(&mut sender, outgoing).await?;
+    if !result.status().is_success() {
+        return Err(failure(result).await);
     }
     if is_websocket {
-        return websocket::send_bytes(context, request, answer.into_body().into_data_stream());
+        return websocket::send_bytes(context, request, result.into_body().into_data_stream());
     }
-    let body = answer.into_body().map_err(BoxError::from).boxed_unsync();
+    let body = result.into_body().map_err(BoxError::from).boxed_unsync();
     let mut response = reply::text(200, "");
     *response.body_mut() = body;
     Ok(response)
 }
 
-fn log_query(asked: &Query) -> Result<Query, Status> {
+fn log_query(params: &Query) -> Result<Query, Status> {
     let mut query = Query::default();
     for flag in ["follow", "previous", "timestamps"] {
-        if asked.flag(flag) {
+        if params.flag(flag) {
             query.push(flag, "true");
         }
     }
     for number in ["tailLines", "limitBytes", "sinceSeconds"] {
-        if let Some(text) = asked.get(number).filter(|t| !t.is_empty()) {
+        if let Some(text) = params.get(number).filter(|t| !t.is_empty()) {
             let value: i64 = text
                 .parse()
                 .ok()
@@ -88,20 +88,20 @@ fn log_query(asked: &Query) -> Result<Query, Status> {
         }
     }
     for text in ["sinceTime", "stream"] {
-        if let Some(value) = asked.get(text).filter(|t| !t.is_empty()) {
+        if let Some(value) = params.get(text).filter(|t| !t.is_empty()) {
             query.push(text, value);
         }
     }
-    if asked.get("sinceTime").is_some() && asked.get("sinceSeconds").is_some() {
+    if params.get("sinceTime").is_some() && params.get("sinceSeconds").is_some() {
         return Err(Status::bad_request("at most one of `sinceTime` or `sinceSeconds` may be specified"));
     }
     Ok(query)
 }
 
-/// The failure of a node agent as a Status of its own kind.
-async fn failure(answer: http::Response<Incoming>) -> Status {
-    let code = answer.status().as_u16();
-    let body = Limited::new(answer.into_body(), limits::NODE_ANSWER_BYTES_MAX).collect().await;
+/// Converts a node agent's error response to the corresponding `Status`.
+async fn failure(response: http::Response<Incoming>) -> Status {
+    let code = response.status().as_u16();
+    let body = Limited::new(response.into_body(), limits::NODE_RESPONSE_BYTES_MAX).collect().await;
     let text = body.map(|b| String::from_utf8_lossy(&b.to_bytes()).trim().to_owned()).unwrap_or_default();
     if let Ok(status) = serde_json::from_str::<Status>(&text) {
         return status;
@@ -109,13 +109,13 @@ async fn failure(answer: http::Response<Incoming>) -> Status {
     match code {
         400 => Status::bad_request(text),
         404 => Status::failure(api::Reason::NotFound, text),
-        401 | 403 => Status::internal(format!("the node refused the server: {text}")),
+        401 | 403 => Status::internal(format!("the node rejected the API server's credentials: {text}")),
         500 => Status::internal(text),
-        _ => Status::internal(format!("the node answered {code}: {text}")),
+        _ => Status::internal(format!("the node returned {code}: {text}")),
     }
 }
 
-/// `pods/exec`, `pods/attach` and `pods/portforward`.
+/// Serves `pods/exec`, `pods/attach` and `pods/portforward`.
 pub async fn stream(nodes: &NodeClient, context: &Context, request: Request<RequestBody>) -> Reply {
     let pod = read(context).await?;
     let subresource = context.what.subresource.as_str();
@@ -136,29 +136,29 @@ pub async fn stream(nodes: &NodeClient, context: &Context, request: Request<Requ
     tunnel::upgrade(context, request, sender, &uri, &address.ip.to_string()).await
 }
 
-fn forward_query(asked: &Query) -> Query {
+fn forward_query(params: &Query) -> Query {
     let mut query = Query::default();
-    for port in asked.all("ports").flat_map(|p| p.split(',')) {
+    for port in params.all("ports").flat_map(|p| p.split(',')) {
         query.push("port", port);
     }
     query
 }
 
-fn exec_query(asked: &Query, exec: bool) -> Result<Query, Status> {
+fn exec_query(params: &Query, exec: bool) -> Result<Query, Status> {
     let mut query = Query::default();
     for (theirs, ours) in [("stdin", "input"), ("stdout", "output"), ("stderr", "error"), ("tty", "tty")] {
-        if asked.flag(theirs) {
+        if params.flag(theirs) {
             query.push(ours, "1");
         }
     }
-    if !["stdin", "stdout", "stderr"].iter().any(|s| asked.flag(s)) {
+    if !["stdin", "stdout", "stderr"].iter().any(|s| params.flag(s)) {
         return Err(Status::bad_request("you must specify at least 1 of stdin, stdout, stderr"));
     }
     if exec {
-        if asked.get("command").is_none() {
+        if params.get("command").is_none() {
             return Err(Status::bad_request("you must specify at least 1 command for the container"));
         }
-        for word in asked.all("command") {
+        for word in params.all("command") {
             query.push("command", word);
         }
     }
@@ -170,10 +170,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn queries_are_put_in_the_agents_words() {
-        let asked = Query::parse("command=sh&command=-c&stdin=true&stdout=true&tty=true&container=c");
+    fn queries_are_translated_for_the_agent() {
+        let params = Query::parse("command=sh&command=-c&stdin=true&stdout=true&tty=true&container=c");
         assert_eq!(
-            exec_query(&asked, true).unwrap().encode(),
+            exec_query(&params, true).unwrap().encode(),
             "input=1&output=1&tty=1&command=sh&command=-c"
         );
         assert!(exec_query(&Query::parse("command=sh"), true).is_err());

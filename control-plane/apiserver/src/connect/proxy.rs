@@ -23,7 +23,7 @@ use crate::{
     reply::{self, BoxError, Reply, Response},
 };
 
-/// `[scheme:]name[:port]`.
+/// A proxy target of the form `[scheme:]name[:port]`.
 struct Named<'a> {
     scheme: &'a str,
     name: &'a str,
@@ -63,7 +63,7 @@ fn first_container_port(pod: &Value) -> Option<u16> {
     u16::try_from(port).ok()
 }
 
-/// Proxies to an endpoint of a service that is ready.
+/// Proxies to a ready endpoint of a Service.
 pub async fn service(nodes: &NodeClient, context: &Context, request: Request<RequestBody>) -> Reply {
     let named = parse(&context.what.name)?;
     let service = get(context, "services", named.name).await?;
@@ -122,10 +122,10 @@ pub async fn node(nodes: &NodeClient, context: &Context, request: Request<Reques
     let named = parse(&context.what.name)?;
     let address = node::locate(&context.registry, named.name).await?;
     if !named.port.is_empty() && named.port != address.port.to_string() {
-        return Err(Status::bad_request("only the agent's own port of a node can be reached"));
+        return Err(Status::bad_request("only the node agent's port can be proxied"));
     }
-    if let Some(elsewhere) = without_slash(context, &request) {
-        return Ok(elsewhere);
+    if let Some(redirect) = without_slash(context, &request) {
+        return Ok(redirect);
     }
     let permit = nodes.admit(&address.node, &context.who.caller).await?;
     let sender = nodes.connect(&address, Some(permit)).await.map_err(unreached)?;
@@ -142,8 +142,8 @@ async fn to_pod(
     if to.host.parse().ok().is_none_or(is_local) {
         return Err(Status::failure(Reason::Forbidden, "address not allowed"));
     }
-    if let Some(elsewhere) = without_slash(context, &request) {
-        return Ok(elsewhere);
+    if let Some(redirect) = without_slash(context, &request) {
+        return Ok(redirect);
     }
     let node = to.placement.as_ref().map_or("", |placement| placement.node.as_str());
     let permit = nodes.admit(node, &context.who.caller).await?;
@@ -155,13 +155,14 @@ async fn to_pod(
     forward(context, request, sender, &to.authority()).await
 }
 
-/// A failure on the way, in the words that upstream has for proxies.
+/// Converts a dial error to upstream's proxy error message.
 fn unreached(why: Status) -> Status {
     let why = why.message.trim_start_matches("error dialing backend: ");
     Status::unavailable(format!("error trying to reach service: {why}"))
 }
 
-/// Addresses that lead back to this machine or to a cloud's metadata, never to a pod.
+/// Whether an address is loopback, link-local (such as a cloud metadata service), unspecified or multicast.
+/// No pod can have such an address.
 fn is_local(ip: IpAddr) -> bool {
     match ip.to_canonical() {
         IpAddr::V4(v4) => v4.is_loopback() || v4.is_link_local() || v4.is_unspecified() || v4.is_multicast(),
@@ -171,7 +172,7 @@ fn is_local(ip: IpAddr) -> bool {
     }
 }
 
-/// Relative links of a page work only if its address ends in a slash: whoever reads the root without one is sent there.
+/// Redirects a read of the proxy root to add a trailing slash, which relative links need.
 fn without_slash(context: &Context, request: &Request<RequestBody>) -> Option<Response> {
     let path = &context.what.path;
     let reads = matches!(*request.method(), Method::GET | Method::HEAD);
@@ -202,12 +203,12 @@ async fn forward(
     if tunnel::is_upgrade(request.headers()) {
         return tunnel::upgrade(context, request, sender, &uri, host).await;
     }
-    let mut onward = tunnel::request(request.method().clone(), &uri, host)?;
-    onward.headers_mut().extend(forwarding::of_request(context, &request));
-    *onward.body_mut() = request.into_body().map_err(BoxError::from).boxed_unsync();
-    let answer = node::send(&mut sender, onward).await.map_err(unreached)?;
-    let (mut parts, body) = answer.into_parts();
-    parts.headers = forwarding::of_answer(&parts.headers);
+    let mut outgoing = tunnel::request(request.method().clone(), &uri, host)?;
+    outgoing.headers_mut().extend(forwarding::request_headers(context, &request));
+    *outgoing.body_mut() = request.into_body().map_err(BoxError::from).boxed_unsync();
+    let backend_response = node::send(&mut sender, outgoing).await.map_err(unreached)?;
+    let (mut parts, body) = backend_response.into_parts();
+    parts.headers = forwarding::response_headers(&parts.headers);
     if let Some(to) = parts.headers.get(header::LOCATION) {
         if let Some(within) = redirected(context, to) {
             parts.headers.insert(header::LOCATION, within);
@@ -221,13 +222,13 @@ async fn forward(
     }
 }
 
-/// The path under which the backend is seen, without a slash at the end.
+/// Returns the path prefix under which clients see the backend, without a trailing slash.
 fn prefix(context: &Context) -> Option<&str> {
-    let asked = &context.what.path;
-    Some(asked.get(..asked.len().checked_sub(context.what.rest.len())?)?.trim_end_matches('/'))
+    let requested = &context.what.path;
+    Some(requested.get(..requested.len().checked_sub(context.what.rest.len())?)?.trim_end_matches('/'))
 }
 
-/// Where a redirect within the backend leads, as its clients see it.
+/// Adds the proxy prefix to a root-relative `Location` header from the backend.
 fn redirected(context: &Context, to: &HeaderValue) -> Option<HeaderValue> {
     let path = to.to_str().ok().filter(|to| to.starts_with('/') && !to.starts_with("//"))?;
     HeaderValue::from_str(&format!("{}{path}", prefix(context)?)).ok()

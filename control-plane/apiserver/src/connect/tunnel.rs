@@ -1,5 +1,5 @@
-//! Passing an upgraded connection through: once both sides have agreed to switch protocols, bytes go both ways until
-//! one side closes.
+//! Proxying of upgraded connections. After both sides switch protocols, bytes are copied in both directions
+//! until one side closes.
 
 use api::{Reason, Status};
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, header};
@@ -10,29 +10,29 @@ use tonic::body::Body as RequestBody;
 
 use super::{forwarding, node};
 use crate::{
-    audit::Conversation,
+    audit::UpgradeGuard,
     context::Context,
     limits,
     reply::{self, Body, BoxError, Reply},
 };
 
-/// A request without a body.
+/// Builds a request with an empty body.
 pub fn request(method: Method, uri: &str, host: &str) -> Result<Request<Body>, Status> {
     Request::builder()
         .method(method)
         .uri(uri)
         .header(header::HOST, host)
         .body(Empty::new().map_err(|never| match never {}).boxed_unsync())
-        .map_err(|e| Status::bad_request(format!("the request cannot be passed on: {e}")))
+        .map_err(|e| Status::bad_request(format!("cannot forward the request: {e}")))
 }
 
-/// Whether a client asks to switch protocols.
+/// Whether the headers request a protocol upgrade.
 pub fn is_upgrade(headers: &HeaderMap) -> bool {
     let wants = |v: &HeaderValue| v.to_str().is_ok_and(|v| v.to_ascii_lowercase().contains("upgrade"));
     headers.contains_key(header::UPGRADE) && headers.get_all(header::CONNECTION).iter().any(wants)
 }
 
-/// Passes an upgrade request on to `uri` and, when it is accepted, joins the two connections.
+/// Forwards an upgrade request to `uri` and, if it is accepted, joins the two connections.
 pub async fn upgrade(
     context: &Context,
     mut request: Request<RequestBody>,
@@ -40,38 +40,47 @@ pub async fn upgrade(
     uri: &str,
     host: &str,
 ) -> Reply {
-    let mut onward = self::request(request.method().clone(), uri, host)?;
-    onward.headers_mut().extend(forwarding::of_request(context, &request));
-    let client = ask(&mut request, &mut onward)?;
-    joined(context, client, node::send(&mut sender, onward).await?).await
+    let mut outgoing = self::request(request.method().clone(), uri, host)?;
+    outgoing.headers_mut().extend(forwarding::request_headers(context, &request));
+    let client = forward_upgrade(&mut request, &mut outgoing)?;
+    joined(context, client, node::send(&mut sender, outgoing).await?).await
 }
 
-/// Puts into the request that goes on what asks for the upgrade. Gives the client's side of the connection, which comes with the answer.
-pub fn ask(request: &mut Request<RequestBody>, onward: &mut Request<Body>) -> Result<OnUpgrade, Status> {
+/// Copies the upgrade headers to the outgoing request. Returns a future that yields the client's connection
+/// after the response is sent.
+pub fn forward_upgrade(
+    request: &mut Request<RequestBody>,
+    outgoing: &mut Request<Body>,
+) -> Result<OnUpgrade, Status> {
     let protocol = request.headers().get(header::UPGRADE).filter(|_| is_upgrade(request.headers()));
     let protocol = protocol.ok_or_else(|| Status::bad_request("Upgrade request required"))?;
-    onward.headers_mut().insert(header::UPGRADE, protocol.clone());
-    onward.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
+    outgoing.headers_mut().insert(header::UPGRADE, protocol.clone());
+    outgoing.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
     Ok(hyper::upgrade::on(request))
 }
 
-/// Joins the client with whoever has accepted the upgrade.
-pub async fn joined(context: &Context, client: OnUpgrade, mut answer: http::Response<Incoming>) -> Reply {
-    if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
-        return refused(answer).await;
+/// Joins the client and backend connections if the backend accepted the upgrade. Otherwise returns the
+/// backend's error.
+pub async fn joined(
+    context: &Context,
+    client: OnUpgrade,
+    mut backend_response: http::Response<Incoming>,
+) -> Reply {
+    if backend_response.status() != StatusCode::SWITCHING_PROTOCOLS {
+        return refused(backend_response).await;
     }
-    let backend = hyper::upgrade::on(&mut answer);
+    let backend = hyper::upgrade::on(&mut backend_response);
     let mut response = reply::empty(101);
-    *response.headers_mut() = answer.headers().clone();
-    let conversation = Conversation::default();
-    response.extensions_mut().insert(conversation.clone());
+    *response.headers_mut() = backend_response.headers().clone();
+    let upgrade_guard = UpgradeGuard::default();
+    response.extensions_mut().insert(upgrade_guard.clone());
     let closed = context.lifecycle.closed.clone();
     context.lifecycle.tasks.spawn(async move {
         tokio::select! {
             () = closed.cancelled() => {}
             () = join(client, backend) => {}
         }
-        drop(conversation);
+        drop(upgrade_guard);
     });
     Ok(response)
 }
@@ -89,21 +98,22 @@ async fn join(client: OnUpgrade, backend: OnUpgrade) {
     }
 }
 
-/// An upgrade that the agent refused: its answer, never its connection. Redirects are not followed.
-async fn refused(answer: http::Response<Incoming>) -> Reply {
-    let code = answer.status().as_u16();
+/// Converts a rejected upgrade to an error. The backend connection is never exposed to the client, and
+/// redirects are not followed.
+async fn refused(response: http::Response<Incoming>) -> Reply {
+    let code = response.status().as_u16();
     if (300..400).contains(&code) {
-        return Err(Status::failure(Reason::InternalError, "the node answered with a redirect"));
+        return Err(Status::failure(Reason::InternalError, "the node returned a redirect"));
     }
     let body =
-        http_body_util::Limited::new(answer.into_body(), limits::NODE_ANSWER_BYTES_MAX).collect().await;
+        http_body_util::Limited::new(response.into_body(), limits::NODE_RESPONSE_BYTES_MAX).collect().await;
     let bytes = body.map(|b| b.to_bytes()).map_err(|e: BoxError| Status::internal(e))?;
     let text = String::from_utf8_lossy(&bytes).trim().to_owned();
     match serde_json::from_slice::<Status>(&bytes) {
         Ok(status) => Err(status),
         Err(_) if code == 400 => Err(Status::bad_request(text)),
         Err(_) if code == 404 => Err(Status::failure(Reason::NotFound, text)),
-        Err(_) => Err(Status::internal(format!("the node answered {code}: {text}"))),
+        Err(_) => Err(Status::internal(format!("the node returned {code}: {text}"))),
     }
 }
 
@@ -112,8 +122,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_upgrade_is_asked_for_in_two_headers() {
-        let asked = |connection: &str, upgrade: &str| {
+    fn an_upgrade_requires_both_headers() {
+        let requested = |connection: &str, upgrade: &str| {
             let mut headers = HeaderMap::new();
             headers.insert(header::CONNECTION, connection.parse().unwrap());
             if !upgrade.is_empty() {
@@ -121,7 +131,7 @@ mod tests {
             }
             is_upgrade(&headers)
         };
-        assert!(asked("keep-alive, Upgrade", "websocket") && asked("upgrade", "SPDY/3.1"));
-        assert!(!asked("keep-alive", "websocket") && !asked("Upgrade", ""));
+        assert!(requested("keep-alive, Upgrade", "websocket") && requested("upgrade", "SPDY/3.1"));
+        assert!(!requested("keep-alive", "websocket") && !requested("Upgrade", ""));
     }
 }

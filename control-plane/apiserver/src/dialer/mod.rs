@@ -1,7 +1,9 @@
-//! Opens every connection from this server into the cluster: to node agents, to pods, and to the endpoints of Services.
+//! Opens every connection from this server into the cluster: to node agents, to pods, and to the endpoints of
+//! Services.
 //!
-//! A node that keeps a tunnel to this server is reached through it, and so are its pods. Everything else is dialled directly. The node
-//! is chosen by name, never by address, because a node reports its addresses itself. Only TCP is opened here: TLS is end to end.
+//! A node with a tunnel to this server is reached through the tunnel, as are its pods. Everything else is
+//! dialed directly. Tunnels are selected by node name, never by address, because nodes report their own
+//! addresses. Only the TCP connection is opened here; TLS is end to end.
 
 mod tunnels;
 
@@ -18,17 +20,17 @@ pub use self::tunnels::{NodeCertificate, PATH};
 use self::tunnels::{Outcome, Tunnels};
 use crate::limits;
 
-/// Where a connection goes.
+/// The destination of a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Target {
-    /// An address or a name.
+    /// An IP address or host name.
     pub host: String,
     pub port: u16,
-    /// `None` for what runs on no node, such as the host of a URL.
+    /// `None` if the target is not on a node, such as the host of a URL.
     pub placement: Option<Placement>,
 }
 
-/// What a target is on its node.
+/// The node, and optionally the pod, that a target runs on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Placement {
     pub node: String,
@@ -37,10 +39,10 @@ pub struct Placement {
 }
 
 impl Placement {
-    /// That of an endpoint of an EndpointSlice in `namespace`.
+    /// Returns the placement of an endpoint of an EndpointSlice in `namespace`.
     ///
-    /// The namespace in `targetRef` is ignored. Network policies let a node reach its pods, so whoever writes a slice must not get
-    /// to the pods of other namespaces this way.
+    /// The namespace in `targetRef` is ignored. Otherwise, the author of an EndpointSlice could reach pods in
+    /// other namespaces, because network policies always allow traffic from a node to its pods.
     pub fn of_endpoint(namespace: &str, endpoint: &serde_json::Value) -> Option<Self> {
         let name = endpoint["targetRef"]["name"].as_str()?;
         Some(Self {
@@ -51,7 +53,7 @@ impl Placement {
 }
 
 impl Target {
-    /// Host and port as in a URL.
+    /// Formats the host and port as a URL authority.
     pub fn authority(&self) -> String {
         match self.host.parse() {
             Ok(IpAddr::V6(ip)) => format!("[{ip}]:{}", self.port),
@@ -60,14 +62,14 @@ impl Target {
     }
 }
 
-/// The dialer of one server.
+/// Opens TCP connections, directly or through node tunnels.
 pub struct Dialer {
     /// The tunnels that nodes have opened.
     pub tunnels: Tunnels,
 }
 
 impl Dialer {
-    /// `open` counts the tunnels.
+    /// Creates a dialer that reports the number of open tunnels in `open`.
     pub fn new(open: Gauge) -> Self {
         Self { tunnels: Tunnels::new(open) }
     }
@@ -81,11 +83,12 @@ impl Dialer {
     async fn open(&self, to: &Target) -> io::Result<Box<dyn Stream>> {
         let Some(placement) = &to.placement else { return direct(to).await };
         match self.tunnels.open(to, placement).await {
-            Outcome::Answered(result) => return result,
+            Outcome::Attempted(result) => return result,
             Outcome::Declined => return direct(to).await,
             Outcome::NoTunnel => {}
         }
-        // The node may have no tunnel at all, or be about to open it, as after a restart of either side.
+        // Dial directly while also waiting for a tunnel. The node may not use a tunnel at all, or it may be
+        // about to reconnect because it or this server restarted.
         let deadline = Instant::now() + limits::TUNNEL_WAIT;
         let mut late = Box::pin(self.tunnels.open_when_connected(to, placement));
         let mut dialled = Box::pin(direct(to));
@@ -110,7 +113,7 @@ async fn direct(to: &Target) -> io::Result<Box<dyn Stream>> {
     Ok(Box::new(stream))
 }
 
-/// Why there is no connection, as Go says it.
+/// Formats a connection error with Go's message.
 pub fn explain(why: &io::Error) -> String {
     match why.kind() {
         io::ErrorKind::ConnectionRefused => "connect: connection refused".into(),

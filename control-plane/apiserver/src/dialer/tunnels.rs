@@ -1,14 +1,14 @@
 //! The server's end of the tunnels that node agents open.
 //!
-//! An agent asks for [`PATH`] with `Upgrade: kontiki-tunnel`. On the upgraded connection the roles are reversed: this server is an
-//! HTTP/2 client, and serves nothing. Each TCP connection is one `CONNECT` stream. The header `kontiki-pod` names the pod; without it
-//! the stream goes to the agent's own port.
+//! An agent requests [`PATH`] with `Upgrade: kontiki-tunnel`. On the upgraded connection the roles are
+//! reversed: this server is only an HTTP/2 client. Each TCP connection is one `CONNECT` stream. The
+//! `kontiki-pod` header names the target pod; without it, the stream goes to the agent's own port.
 //!
-//! | the agent answers | meaning |
+//! | agent's response | meaning |
 //! |---|---|
 //! | 200 | connected |
 //! | 502, 503, 504 | the connection was refused, had no route, timed out |
-//! | anything else | declined: it is not a pod of this node, or there are too many streams |
+//! | anything else | declined: the pod is not on this node, or there are too many streams |
 
 use std::{
     collections::HashMap,
@@ -47,34 +47,34 @@ use crate::{
     reply::{self, Response},
 };
 
-/// Where an agent opens its tunnel.
+/// The path at which agents open tunnels.
 pub const PATH: &str = "/kontiki/tunnel";
 const PROTOCOL: &str = "kontiki-tunnel";
 const POD_HEADER: &str = "kontiki-pod";
 
-/// An extension of a request: the client certificate of its connection is that of a node.
+/// A request extension, present if the connection's client certificate belongs to a node.
 #[derive(Clone, Debug)]
 pub struct NodeCertificate {
     pub node: String,
     pub not_after: Timestamp,
 }
 
-/// What came of asking a node for a connection.
+/// The result of dialing through a node's tunnel.
 pub enum Outcome {
-    /// Its agent has tried.
-    Answered(io::Result<Box<dyn Stream>>),
-    /// Its agent will not try.
+    /// The agent attempted the connection, with this result.
+    Attempted(io::Result<Box<dyn Stream>>),
+    /// The agent declined to attempt the connection.
     Declined,
-    /// It has no tunnel that works.
+    /// The node has no working tunnel.
     NoTunnel,
 }
 
-/// The tunnels of all nodes. Cheap to clone.
+/// The open tunnels from all nodes. Cheap to clone.
 #[derive(Clone)]
 pub struct Tunnels(Arc<Shared>);
 
 struct Shared {
-    /// Oldest first, and never empty.
+    /// The tunnels of each node, oldest first. No list is empty.
     by_node: Mutex<HashMap<String, Vec<Tunnel>>>,
     added: Notify,
     next_id: AtomicU64,
@@ -88,9 +88,10 @@ struct Tunnel {
     close: CancellationToken,
 }
 
-/// Runs the tasks of one tunnel, until it is closed or its certificate expires. A revocation breaks the connection below.
+/// An executor that runs a tunnel's tasks until the tunnel is closed or the node's certificate expires.
+/// Revoking the certificate closes the underlying connection.
 ///
-/// They are not among the tasks that a shutdown waits for: requests that are drained still call webhooks.
+/// Shutdown does not wait for these tasks, because draining requests still need tunnels to call webhooks.
 #[derive(Clone)]
 struct Lifetime {
     close: CancellationToken,
@@ -109,7 +110,8 @@ impl Tunnels {
         Self(Arc::new(Shared { by_node, added, next_id, open }))
     }
 
-    /// Answers an authorized request for [`PATH`]. Only the certificate names the node: a token or impersonation does not.
+    /// Handles an authorized request for [`PATH`]. The node must authenticate with its client certificate,
+    /// not a token or impersonation.
     pub fn accept(&self, context: &Context, mut request: Request<RequestBody>) -> Result<Response, Status> {
         let certificate = request.extensions_mut().remove::<NodeCertificate>();
         let Some(NodeCertificate { node, not_after }) =
@@ -135,7 +137,7 @@ impl Tunnels {
         Ok(response)
     }
 
-    /// Offers a tunnel for as long as it takes new streams.
+    /// Runs a tunnel and keeps it registered while it accepts new streams.
     async fn keep(self, node: String, upgrade: OnUpgrade, lifetime: Lifetime) {
         let (id, close) = (self.0.next_id.fetch_add(1, Ordering::Relaxed), lifetime.close.clone());
         let (ending, expires) = (close.clone(), lifetime.expires);
@@ -157,7 +159,7 @@ impl Tunnels {
             }
         };
         if let Ok(Some(Err(error))) = timeout_at(expires, ending.run_until_cancelled(Box::pin(work))).await {
-            tracing::debug!(node, %error, "the tunnel of a node broke");
+            tracing::debug!(node, %error, "node tunnel failed");
         }
         self.remove(&node, id);
     }
@@ -186,7 +188,7 @@ impl Tunnels {
         }
     }
 
-    /// Asks the node for a connection. Its newest tunnel goes first: an older one may be dead without our knowing.
+    /// Dials through the node's tunnels, newest first, because an older one may have failed undetected.
     pub(super) async fn open(&self, to: &Target, placement: &Placement) -> Outcome {
         let tunnels = self.0.by_node.lock().get(&placement.node).cloned().unwrap_or_default();
         for mut tunnel in tunnels.into_iter().rev() {
@@ -195,10 +197,10 @@ impl Tunnels {
                 request = request.header(POD_HEADER, pod.as_str());
             }
             let Ok(request) = request.body(Empty::new()) else { return Outcome::Declined };
-            let Ok(answer) = tunnel.sender.send_request(request).await else { continue };
-            let failure = match answer.status().as_u16() {
-                200 => match hyper::upgrade::on(answer).await {
-                    Ok(stream) => return Outcome::Answered(Ok(Box::new(TokioIo::new(stream)))),
+            let Ok(response) = tunnel.sender.send_request(request).await else { continue };
+            let failure = match response.status().as_u16() {
+                200 => match hyper::upgrade::on(response).await {
+                    Ok(stream) => return Outcome::Attempted(Ok(Box::new(TokioIo::new(stream)))),
                     Err(_) => continue,
                 },
                 502 => io::ErrorKind::ConnectionRefused,
@@ -206,12 +208,12 @@ impl Tunnels {
                 504 => io::ErrorKind::TimedOut,
                 _ => return Outcome::Declined,
             };
-            return Outcome::Answered(Err(failure.into()));
+            return Outcome::Attempted(Err(failure.into()));
         }
         Outcome::NoTunnel
     }
 
-    /// The same, but waits until the node has a tunnel. `None` if its agent declines.
+    /// Like `open`, but waits until the node has a tunnel. Returns `None` if the agent declines.
     pub(super) async fn open_when_connected(
         &self,
         to: &Target,
@@ -220,7 +222,7 @@ impl Tunnels {
         loop {
             let added = self.0.added.notified();
             match self.open(to, placement).await {
-                Outcome::Answered(result) => return Some(result),
+                Outcome::Attempted(result) => return Some(result),
                 Outcome::Declined => return None,
                 Outcome::NoTunnel => added.await,
             }
@@ -228,8 +230,8 @@ impl Tunnels {
     }
 }
 
-/// Sends a request from time to time, which the agent declines. A tunnel is pinged only while it has a stream, so that of a machine
-/// that is gone would otherwise stay open. Never ends.
+/// Periodically sends a request that the agent declines. Keepalive pings run only while a stream is open, so
+/// an idle tunnel to a dead node would otherwise never close. Never returns.
 async fn probe(mut sender: SendRequest<Empty<Bytes>>) {
     loop {
         sleep(limits::TUNNEL_PROBE_INTERVAL).await;

@@ -1,4 +1,5 @@
-//! Aggregated discovery: everything in one answer (`APIGroupDiscoveryList`), tagged so that clients cache it.
+//! Aggregated discovery: all groups and resources in one `APIGroupDiscoveryList`, with an ETag for client
+//! caching.
 
 use api::GroupVersionKind;
 use registry::{Catalog, Resource};
@@ -13,7 +14,7 @@ use crate::{
     rest::negotiate,
 };
 
-/// The aggregated form when the client prefers it, else `plain`.
+/// Serves aggregated discovery if the client prefers it, and otherwise calls `plain`.
 pub fn or(aggregator: &Aggregator, context: &Context, plain: fn(&Context) -> Response, core: bool) -> Reply {
     for range in negotiate::accepted(&context.headers) {
         let aggregated = range.parameter("as") == "APIGroupDiscoveryList"
@@ -50,7 +51,7 @@ fn document(aggregator: &Aggregator, context: &Context, core: bool, version: &'s
         metadata: Metadata::default(),
         items: items.collect(),
     };
-    let mut body = serde_json::to_vec(&list).expect("a tree of strings can be written");
+    let mut body = serde_json::to_vec(&list).expect("the discovery document always serializes");
     body.push(b'\n');
     let tag = digest(&body);
     let content_type = match version {
@@ -88,12 +89,12 @@ struct Version<'a> {
     freshness: &'a str,
 }
 
-/// Comes from this server, or from the discovery of an extension server.
+/// The resources of a group version, served locally or by an extension server.
 #[derive(Serialize)]
 #[serde(untagged)]
 enum Resources<'a> {
     Own(Vec<Described<'a>>),
-    Elsewhere(Vec<Value>),
+    Aggregated(Vec<Value>),
 }
 
 #[derive(Serialize)]
@@ -137,7 +138,7 @@ fn of_version<'a>(
         let listed = aggregation::resources(aggregator, group, version);
         let freshness = if listed.is_some() { "Current" } else { "Stale" };
         let resources = listed.map(|listed| described(&listed, group, version)).unwrap_or_default();
-        return Version { version, resources: Resources::Elsewhere(resources), freshness };
+        return Version { version, resources: Resources::Aggregated(resources), freshness };
     }
     let rows = catalog.rows().iter().filter(|r| r.group == group && r.version == version);
     let mut resources: Vec<Described<'a>> = rows.map(|row| of_resource(row)).collect();
@@ -145,7 +146,7 @@ fn of_version<'a>(
     Version { version, resources: Resources::Own(resources), freshness: "Current" }
 }
 
-/// An `APIResourceList` as this form of discovery says it.
+/// Converts an `APIResourceList` to aggregated discovery entries.
 fn described(list: &Value, group: &str, version: &str) -> Vec<Value> {
     let all = || list["resources"].as_array().into_iter().flatten();
     let name = |resource: &Value| resource["name"].as_str().unwrap_or_default().to_owned();

@@ -1,4 +1,5 @@
-//! Plain discovery: groups, versions and resources, from the catalog. Fields stand in upstream's order: people read this.
+//! Unaggregated discovery of groups, versions and resources. Fields are in upstream's order, for human
+//! readers.
 
 use api::Status;
 use base64::{Engine, engine::general_purpose::STANDARD};
@@ -86,7 +87,7 @@ struct ApiResource<'a> {
     storage_version_hash: String,
 }
 
-/// All groups, those of other API servers too: they come last.
+/// Returns all groups with their versions. Groups of extension servers come last.
 pub fn all_groups(registry: &Registry) -> Vec<(String, Vec<String>)> {
     let mut all = groups(&registry.catalog());
     for (group, version) in aggregation::group_versions(registry) {
@@ -99,7 +100,7 @@ pub fn all_groups(registry: &Registry) -> Vec<(String, Vec<String>)> {
     all
 }
 
-/// Groups in the catalog's order, each with its versions in order of preference; without the core group.
+/// Returns the non-core groups in catalog order, each with its versions in order of preference.
 pub fn groups(catalog: &Catalog) -> Vec<(String, Vec<String>)> {
     let mut found: Vec<(String, Vec<String>)> = Vec::new();
     for row in catalog.rows().iter().filter(|row| !row.group.is_empty()) {
@@ -126,21 +127,21 @@ fn described<'a>(group: &'a str, versions: &'a [String]) -> ApiGroup<'a> {
     ApiGroup { kind: "", api_version: "", name: group, versions: all, preferred_version }
 }
 
-/// `/api`.
+/// Serves `/api`.
 pub fn core_versions(context: &Context) -> Response {
     let host = context.headers.get(http::header::HOST).and_then(|h| h.to_str().ok()).unwrap_or_default();
     let address = ServerAddress { client_cidr: "0.0.0.0/0", server_address: host };
     reply::json(200, &ApiVersions { kind: "APIVersions", versions: ["v1"], server_addresses: [address] })
 }
 
-/// `/apis`.
+/// Serves `/apis`.
 pub fn group_list(context: &Context) -> Response {
     let all = all_groups(&context.registry);
     let groups = all.iter().map(|(group, versions)| described(group, versions)).collect();
     reply::json(200, &ApiGroupList { kind: "APIGroupList", api_version: "v1", groups })
 }
 
-/// `/apis/<group>`.
+/// Serves `/apis/<group>`.
 pub fn group(context: &Context, wanted: &str) -> Result<Response, Status> {
     let all = all_groups(&context.registry);
     let (group, versions) =
@@ -148,7 +149,7 @@ pub fn group(context: &Context, wanted: &str) -> Result<Response, Status> {
     Ok(reply::json(200, &ApiGroup { kind: "APIGroup", api_version: "v1", ..described(group, versions) }))
 }
 
-/// `/api/v1` and `/apis/<group>/<version>`.
+/// Serves `/api/v1` and `/apis/<group>/<version>`.
 pub fn resources(context: &Context, group: &str, version: &str) -> Result<Response, Status> {
     let catalog = context.registry.catalog();
     let rows: Vec<_> = catalog.rows().iter().filter(|r| r.group == group && r.version == version).collect();
@@ -194,7 +195,7 @@ fn entries(row: &Resource) -> Vec<ApiResource<'_>> {
     out
 }
 
-/// How clients notice that objects are stored in another version: upstream's hash of that version.
+/// Computes upstream's storage version hash, which lets clients detect a change of storage version.
 fn storage_version_hash(kind: &api::GroupVersionKind) -> String {
     let digest = Sha256::digest(format!("{}/{}/{}", kind.group, kind.version, kind.kind));
     STANDARD.encode(&digest[..8])
@@ -214,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_stand_in_upstreams_order() {
+    fn field_order_matches_upstream() {
         let versions = ["v1".to_owned()];
         let group = ApiGroup { kind: "APIGroup", api_version: "v1", ..described("apps", &versions) };
         let expect = r#"{"kind":"APIGroup","apiVersion":"v1","name":"apps","versions":[{"groupVersion":"apps/v1","version":"v1"}],"preferredVersion":{"groupVersion":"apps/v1","version":"v1"}}"#;

@@ -1,4 +1,4 @@
-//! What the server says about itself: health, version, the groups and resources it serves, their schemas.
+//! Non-resource endpoints: health, version, API discovery and OpenAPI schemas.
 
 pub mod aggregated;
 pub mod groups;
@@ -31,26 +31,26 @@ use crate::{
 /// Kubernetes version this server is compatible with.
 pub const KUBERNETES_VERSION: &str = "1.37.0";
 
-/// Where encryption in the store is looked at and renewed.
+/// The path for inspecting encryption at rest and re-encrypting objects.
 const ENCRYPTION: &str = "/kontiki/encryption";
 
-/// What the non-resource URLs need besides the registry.
+/// The state needed to serve non-resource URLs, besides the registry.
 pub struct Handler {
-    /// For the groups and schemas of aggregated API servers.
+    /// Provides the groups and schemas of aggregated API servers.
     pub aggregator: Arc<Aggregator>,
-    /// For the keys of service account tokens.
+    /// Provides the public service account keys.
     pub authenticator: Arc<Authenticator>,
-    /// For health checks.
+    /// The state reported by health checks.
     pub readiness: Arc<Readiness>,
-    /// For `/metrics`.
+    /// The metrics served at `/metrics`.
     pub metrics: Arc<Metrics>,
-    /// Hashes of the OpenAPI documents, made once per catalog.
+    /// The hashes of the OpenAPI documents, computed once per catalog.
     pub documents: openapi::Documents,
-    /// Adds and removes servers, if the embedding program can.
+    /// Adds and removes servers, if the embedding application supports it.
     pub membership: OnceLock<Box<dyn Membership>>,
-    /// Further paths of the embedding program.
+    /// Additional endpoints of the embedding application, by path.
     pub endpoints: RwLock<BTreeMap<&'static str, Arc<dyn Endpoint>>>,
-    /// Metrics and health checks of the embedding program.
+    /// Metrics and health checks of the embedding application.
     pub reports: RwLock<Vec<Arc<dyn Report>>>,
 }
 
@@ -67,7 +67,7 @@ impl Handler {
     }
 }
 
-/// Answers a path that names no resource.
+/// Serves a non-resource path.
 pub async fn serve(handler: &Handler, context: &Context) -> Reply {
     let path = context.what.path.trim_end_matches('/');
     if path == ENCRYPTION {
@@ -89,7 +89,7 @@ pub async fn serve(handler: &Handler, context: &Context) -> Reply {
     if matches!(segments.as_slice(), ["apis"] | ["openapi", "v2" | "v3"]) {
         aggregation::catch_up(&handler.aggregator).await;
     }
-    let answer = match segments.as_slice() {
+    let response = match segments.as_slice() {
         [] | [""] => Ok(reply::json(200, &json!({"paths": paths(context)}))),
         ["healthz", "plugins", name @ ..] => Ok(health::plugins(handler, context, &name.join("/")).await),
         ["healthz" | "livez" | "readyz", ..] => Ok(health::serve(&handler.readiness, context).await),
@@ -113,21 +113,22 @@ pub async fn serve(handler: &Handler, context: &Context) -> Reply {
         _ => Err(Status::no_such_resource()),
     };
     if segments.first() == Some(&"apis") {
-        // A custom resource is served a moment before its definition says so. Whoever finds it here must find it established.
+        // A custom resource is served shortly before its CRD is marked `Established`. Wait, so that a client
+        // that finds the resource in discovery also sees that condition.
         context.registry.definitions_settled().await;
     }
-    answer
+    response
 }
 
-/// What is encrypted with which key, on GET; POST encrypts anew what is not as the configuration says. Only who may use this path
-/// by a rule for it, or everything, gets here.
+/// GET reports which keys the stored objects are encrypted with; POST re-encrypts those that do not match the
+/// configuration. Requires permission for this non-resource URL.
 async fn encryption(context: &Context) -> Reply {
     let registry = &context.registry;
     match context.what.verb.as_str() {
         "get" => Ok(reply::json(200, &registry.encryption_overview().await?)),
         "post" => {
             let from = context.query.get("from").unwrap_or_default();
-            Ok(reply::json(200, &registry.encrypt_anew(from).await?))
+            Ok(reply::json(200, &registry.reencrypt(from).await?))
         }
         _ => {
             let message = "the server does not allow this method on the requested resource";
@@ -159,11 +160,12 @@ fn paths(context: &Context) -> Vec<String> {
     paths
 }
 
-fn issuer(handler: &Handler, answer: impl FnOnce(&crate::authn::token::Issuer) -> Response) -> Reply {
-    handler.authenticator.issuer().map(answer).ok_or_else(Status::no_such_resource)
+fn issuer(handler: &Handler, response: impl FnOnce(&crate::authn::token::Issuer) -> Response) -> Reply {
+    handler.authenticator.issuer().map(response).ok_or_else(Status::no_such_resource)
 }
 
-/// As upstream, the version is the binary's, and what it serves is the emulation version.
+/// Builds the `/version` document. As in Kubernetes, `major` and `minor` report the binary's version, and the
+/// emulation fields report the version being served.
 fn version(served: api::KubernetesVersion) -> serde_json::Value {
     let mut numbers = KUBERNETES_VERSION.split('.');
     json!({
@@ -198,11 +200,11 @@ fn metrics(handler: &Handler) -> Response {
     exposition(text)
 }
 
-/// The page of another component in this process. Collectors know each as a job of its own.
+/// Serves the metrics of another component in this process. Each component is scraped as a separate job.
 async fn component_metrics(handler: &Handler, component: &str) -> Reply {
     let page = handler.reports.read().iter().find_map(|report| report.component_metrics(component));
     let text = page.ok_or_else(Status::no_such_resource)?.await;
-    text.map(exposition).ok_or_else(|| Status::unavailable("the component gave no metrics"))
+    text.map(exposition).ok_or_else(|| Status::unavailable("the component returned no metrics"))
 }
 
 fn exposition(mut text: String) -> Response {
@@ -210,19 +212,19 @@ fn exposition(mut text: String) -> Response {
     reply::bytes(200, "application/openmetrics-text; version=1.0.0; charset=utf-8", text)
 }
 
-/// A tag that changes with the document: its SHA-256 in upper-case hexadecimal.
+/// Returns a document's ETag: its SHA-256 digest in uppercase hexadecimal.
 pub fn digest(document: &[u8]) -> String {
     Sha256::digest(document).iter().map(|byte| format!("{byte:02X}")).collect()
 }
 
-/// Answers with a document, or 304 when the client has it.
+/// Returns a document with its ETag, or 304 if `If-None-Match` matches.
 pub fn tagged(context: &Context, content_type: &'static str, document: bytes::Bytes, tag: &str) -> Response {
     let quoted = format!("\"{tag}\"");
     let sent = context.headers.get(header::IF_NONE_MATCH).and_then(|v| v.to_str().ok()).unwrap_or_default();
     let known = sent.split(',').any(|t| t.trim() == quoted || t.trim() == tag);
     let mut response = if known { reply::empty(304) } else { reply::bytes(200, content_type, document) };
     if known {
-        // A client puts the headers of a 304 over those it has kept.
+        // Clients overwrite their cached headers with those of a 304.
         response.headers_mut().remove(header::CONTENT_TYPE);
     }
     if let Ok(value) = HeaderValue::from_str(&quoted) {

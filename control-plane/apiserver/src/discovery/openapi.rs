@@ -1,7 +1,8 @@
-//! `/openapi/v2` and `/openapi/v3`, made from the schema table and the catalog, with what extension servers add.
+//! `/openapi/v2` and `/openapi/v3`, generated from the schema table and the catalog, and merged with the
+//! documents of extension servers.
 //!
-//! Documents are large and rarely asked for (kubectl keeps them by their hash), so they are made anew for each
-//! request that needs the bytes; only their hashes are kept, for as long as the catalog stays the same.
+//! The documents are large and rarely requested (kubectl caches them by hash), so they are generated on
+//! demand. Only their hashes are cached, until the catalog changes.
 
 use std::sync::Arc;
 
@@ -23,13 +24,13 @@ use crate::{
     rest::negotiate,
 };
 
-/// Hashes of the documents of one catalog.
+/// A cache of the OpenAPI document hashes for the current catalog.
 #[derive(Default)]
 pub struct Documents(Mutex<Option<CachedHashes>>);
 
 struct CachedHashes {
     catalog: Arc<Catalog>,
-    /// Path below `/openapi/v3` and hash.
+    /// Pairs of path under `/openapi/v3` and hash.
     hashes: Arc<Vec<(String, String)>>,
 }
 
@@ -71,7 +72,7 @@ fn describe(row: &Resource) -> ResourceDoc<'_> {
     }
 }
 
-/// `apiVersion` of the few kinds that subresources speak beside their own.
+/// Returns the `apiVersion` of a subresource whose kind differs from its parent's.
 fn api_version(group: &str, version: &str) -> &'static str {
     match (group, version) {
         ("autoscaling", _) => "autoscaling/v1",
@@ -88,7 +89,7 @@ fn is_described(row: &Resource) -> bool {
 fn group_document(catalog: &Catalog, group: &str, version: &str) -> Bytes {
     let rows = catalog.rows().iter().filter(|r| r.group == group && r.version == version && is_described(r));
     let docs: Vec<ResourceDoc<'_>> = rows.map(|row| describe(row)).collect();
-    serde_json::to_vec(&openapi::v3::group_document(&docs)).expect("a tree can be written").into()
+    serde_json::to_vec(&openapi::v3::group_document(&docs)).expect("a JSON value always serializes").into()
 }
 
 fn versions(catalog: &Catalog) -> Vec<(String, String)> {
@@ -103,7 +104,9 @@ fn versions(catalog: &Catalog) -> Vec<(String, String)> {
 }
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Status> {
-    tokio::task::spawn_blocking(work).await.map_err(|_| Status::internal("a document could not be made"))
+    tokio::task::spawn_blocking(work)
+        .await
+        .map_err(|_| Status::internal("failed to generate an OpenAPI document"))
 }
 
 async fn hashes(handler: &Handler, context: &Context) -> Result<Arc<Vec<(String, String)>>, Status> {
@@ -113,7 +116,7 @@ async fn hashes(handler: &Handler, context: &Context) -> Result<Arc<Vec<(String,
         return Ok(known);
     }
     let of = catalog.clone();
-    let made = blocking(move || {
+    let created = blocking(move || {
         let hash = |(group, version): (String, String)| {
             let document = group_document(&of, &group, &version);
             (openapi::v3::path(&group, &version), openapi::v3::hash(&document))
@@ -121,23 +124,24 @@ async fn hashes(handler: &Handler, context: &Context) -> Result<Arc<Vec<(String,
         Arc::new(versions(&of).into_iter().map(hash).collect::<Vec<_>>())
     })
     .await?;
-    documents.keep(&catalog, &made);
-    Ok(made)
+    documents.keep(&catalog, &created);
+    Ok(created)
 }
 
-/// `/openapi/v3`.
+/// Serves the index at `/openapi/v3`.
 pub async fn v3_index(handler: &Handler, context: &Context) -> Reply {
     let hashes = hashes(handler, context).await?;
     aggregation::catch_up(&handler.aggregator).await;
     let others = aggregation::openapi::v3_index(&handler.aggregator);
-    // Of two with the same path the last counts, and ours is the one that is served.
+    // For duplicate paths the last entry wins. Local documents go last, because they are the ones served.
     let index = openapi::v3::index(
         others.iter().chain(hashes.iter()).map(|(path, hash)| (path.as_str(), hash.as_str())),
     );
     Ok(reply::json(200, &index))
 }
 
-/// `/openapi/v3/api/v1` and `/openapi/v3/apis/<group>/<version>`. Asked for with its hash it may be kept forever.
+/// Serves `/openapi/v3/api/v1` and `/openapi/v3/apis/<group>/<version>`. If the request includes the hash,
+/// the response may be cached forever.
 pub async fn v3(handler: &Handler, context: &Context, group: &str, version: &str) -> Reply {
     let path = openapi::v3::path(group, version);
     let hashes = hashes(handler, context).await?;
@@ -147,9 +151,9 @@ pub async fn v3(handler: &Handler, context: &Context, group: &str, version: &str
         let tag = openapi::v3::hash(&document);
         return Ok(tagged(context, reply::JSON, document, &tag));
     };
-    let asked = context.query.get("hash");
-    if let Some(stale) = asked.filter(|h| h != hash && !h.is_empty()) {
-        tracing::debug!(stale, "an older OpenAPI document was asked for");
+    let requested = context.query.get("hash");
+    if let Some(stale) = requested.filter(|h| h != hash && !h.is_empty()) {
+        tracing::debug!(stale, "a stale OpenAPI document was requested");
         let mut response = reply::empty(301);
         if let Ok(location) = HeaderValue::from_str(&format!("/openapi/v3/{path}?hash={hash}")) {
             response.headers_mut().insert(header::LOCATION, location);
@@ -160,14 +164,14 @@ pub async fn v3(handler: &Handler, context: &Context, group: &str, version: &str
     let (group, version) = (group.to_owned(), version.to_owned());
     let document = blocking(move || group_document(&catalog, &group, &version)).await?;
     let mut response = tagged(context, reply::JSON, document, hash);
-    if asked.is_some() {
+    if requested.is_some() {
         let forever = HeaderValue::from_static("public, immutable");
         response.headers_mut().insert(header::CACHE_CONTROL, forever);
     }
     Ok(response)
 }
 
-/// `/openapi/v2`, as JSON or in the protobuf encoding that client-go prefers.
+/// Serves `/openapi/v2`, as JSON or in the protobuf encoding that client-go prefers.
 pub async fn v2(handler: &Handler, context: &Context) -> Reply {
     let protobuf = negotiate::accepted(&context.headers)
         .iter()
@@ -187,7 +191,7 @@ pub async fn v2(handler: &Handler, context: &Context) -> Reply {
         others.iter().for_each(|other| other.merge_into(&mut document));
         let bytes = match protobuf {
             true => openapi::gnostic::encode(&document),
-            false => serde_json::to_vec(&document).expect("a tree can be written"),
+            false => serde_json::to_vec(&document).expect("a JSON value always serializes"),
         };
         let tag = openapi::v3::hash(&bytes);
         (bytes, tag)

@@ -1,4 +1,5 @@
-//! What the stored objects mean for this server: the seats of each priority level, and the FlowSchemas in the order in which they are tried.
+//! The effective priority and fairness configuration: seat limits per priority level, and FlowSchemas in
+//! matching order.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -21,14 +22,14 @@ use super::{
 };
 use crate::request::Attributes;
 
-/// Percent of a level's nominal seats that one request may take; upstream's figure.
+/// Maximum percentage of a level's nominal seats that one request may take, as upstream.
 const REQUEST_PERCENT_MAX: usize = 15;
 
-/// The FlowSchemas whose priority levels exist.
+/// The active flow control configuration: all FlowSchemas that reference an existing priority level.
 pub(super) struct Configuration {
-    /// By precedence, then by name.
+    /// Sorted by matching precedence, then by name.
     routes: Vec<Arc<Route>>,
-    /// For callers that are in neither group of the schema `catch-all`.
+    /// The fallback for callers in neither of the groups that the `catch-all` FlowSchema matches.
     catch_all: Arc<Route>,
 }
 
@@ -37,9 +38,9 @@ pub(super) struct Route {
     pub(super) schema: Schema,
     pub(super) schema_name: String,
     level_name: String,
-    /// None for the level that is exempt.
+    /// `None` for an exempt priority level.
     pub(super) level: Option<LevelId>,
-    /// Seats that one request may take.
+    /// Maximum seats for one request.
     pub(super) seats_max: usize,
     /// The UIDs of the FlowSchema and the priority level, once they are stored.
     pub(super) uids: Option<[HeaderValue; 2]>,
@@ -47,8 +48,9 @@ pub(super) struct Route {
 }
 
 impl Configuration {
-    /// Reads the objects, and gives the dispatcher its levels. A default object that is not among them counts as if it were: it is about to be
-    /// created, and nodes must not fall to `catch-all` until then.
+    /// Builds the configuration and applies its priority levels to the dispatcher. Default objects that have
+    /// not been created yet are treated as present, so that requests from nodes do not fall back to
+    /// `catch-all` in the meantime.
     pub(super) fn new(
         schemas: &[Value],
         levels: &[Value],
@@ -66,7 +68,7 @@ impl Configuration {
         let route = |object: &Value| {
             let name = meta::name(object);
             let schema = Schema::deserialize(&object["spec"])
-                .inspect_err(|why| tracing::warn!(name, %why, "a FlowSchema cannot be read"))
+                .inspect_err(|why| tracing::warn!(name, %why, "failed to decode a FlowSchema"))
                 .ok()?;
             let level_name = schema.priority_level_configuration.name.clone();
             let level = levels.get(level_name.as_str())?;
@@ -90,16 +92,16 @@ impl Configuration {
             .or_else(|| default_schemas.iter().find(|one| meta::name(one) == CATCH_ALL).and_then(route));
         Self {
             routes,
-            catch_all: catch_all.expect("the default objects have a schema and a level catch-all"),
+            catch_all: catch_all.expect("the defaults include the catch-all FlowSchema and priority level"),
         }
     }
 
-    /// The first that matches.
+    /// Returns the first matching route, or the catch-all.
     pub(super) fn route(&self, who: &Caller, what: &Attributes) -> &Arc<Route> {
         self.routes.iter().find(|route| route.schema.matches(who, what)).unwrap_or(&self.catch_all)
     }
 
-    /// Removes the series of schemas that `next` does not have, so that metrics do not grow with every object there ever was.
+    /// Removes the metric series of FlowSchemas that are absent from `next`, so that they do not accumulate.
     pub(super) fn forget_metrics(&self, next: &Self, metrics: &Metrics) {
         for old in &self.routes {
             if !next
@@ -113,7 +115,7 @@ impl Configuration {
     }
 }
 
-/// Divides the server's seats by the shares of the levels.
+/// Divides the server's seats among the levels in proportion to their shares.
 fn limits(levels: &BTreeMap<&str, &Value>, concurrency_limit: usize) -> BTreeMap<String, Limits> {
     fn part(level: &Value) -> &Value {
         &level["spec"][if level["spec"]["type"] == "Exempt" { "exempt" } else { "limited" }]
@@ -137,7 +139,8 @@ fn limits(levels: &BTreeMap<&str, &Value>, concurrency_limit: usize) -> BTreeMap
     levels.iter().map(|(name, level)| ((*name).to_owned(), of_level(level))).collect()
 }
 
-/// So few that the lists of one flow, one from each queue of its hand, do not fill the level.
+/// Returns the maximum number of seats per request. The limit keeps a flow within the priority level's
+/// capacity even if it runs one list request from each of its shuffle-sharded queues.
 fn seats_max(limits: &Limits) -> usize {
     let hand = limits.queuing.map_or(1, |queuing| queuing.hand_size as usize);
     (limits.nominal * REQUEST_PERCENT_MAX).div_ceil(100).min(limits.nominal / hand).max(1)
@@ -161,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn the_default_schemas_give_everybody_the_level_of_kubernetes() {
+    fn default_schemas_assign_upstream_priority_levels() {
         let lease = "PUT /apis/coordination.k8s.io/v1/namespaces/n/leases/l";
         let accounts = "system:serviceaccounts";
         for (user, group, line, expected) in [
@@ -186,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn precedence_and_then_the_name_decide_and_dangling_schemas_are_passed_over() {
+    fn schemas_sort_by_precedence_then_name_and_dangling_ones_are_skipped() {
         let schema = |name: &str, precedence: u32, level: &str| {
             json!({"metadata": {"name": name}, "spec": {"matchingPrecedence": precedence,
                 "priorityLevelConfiguration": {"name": level},

@@ -1,5 +1,5 @@
-//! Follows the stored FlowSchemas and PriorityLevelConfigurations, keeps the default ones as they should be, and says of each FlowSchema whether
-//! its level exists. Every server does this; of two that write the same, the slower one gets a conflict and looks again.
+//! Watches FlowSchemas and PriorityLevelConfigurations, reconciles the default objects, and sets each
+//! FlowSchema's `Dangling` condition. Runs on every server; a server that loses a write conflict retries.
 
 use std::sync::Arc;
 
@@ -15,11 +15,11 @@ use tokio_util::sync::CancellationToken;
 use super::FlowControl;
 use crate::reconcile;
 
-/// The field managers of kube-apiserver: of the default objects, and of the condition.
+/// kube-apiserver's field managers for the default objects and for the condition.
 const PRODUCER: &str = "api-priority-and-fairness-config-producer-v1";
 const CONSUMER: &str = "api-priority-and-fairness-config-consumer-v1";
 
-/// Runs until shutdown.
+/// Runs the controller until shutdown.
 pub async fn follow(flow_control: Arc<FlowControl>, registry: Registry, shutdown: CancellationToken) {
     let resources = ["flowschemas", "prioritylevelconfigurations"]
         .map(|plural| GroupVersionResource::new(GROUP, "v1", plural));
@@ -53,21 +53,21 @@ async fn write(registry: &Registry, resource: &GroupVersionResource, object: Val
     }
 }
 
-/// The default objects that are missing, and those whose `spec` has to be set back.
+/// Returns the default objects that are missing or whose `spec` must be reset.
 fn repairs(wanted: Vec<Value>, stored: &[Value]) -> Vec<Value> {
     let repair = |wanted: Value| {
         let Some(stored) = stored.iter().find(|stored| meta::name(stored) == meta::name(&wanted)) else {
             return Some(wanted);
         };
-        // Without the annotation, an object is the server's until somebody changes it.
+        // Without the annotation, the server manages an object only until it is first modified.
         let is_ours = match stored["metadata"]["annotations"][AUTO_UPDATE]
             .as_str()
-            .and_then(|said| said.parse().ok())
+            .and_then(|configured| configured.parse().ok())
         {
-            Some(said) => said,
+            Some(configured) => configured,
             None => stored["metadata"]["generation"] == 1,
         };
-        // The shares of the exempt level are the administrator's.
+        // Administrators may change the shares of the exempt level.
         let differs = stored["spec"] != wanted["spec"] && wanted["spec"]["type"] != "Exempt";
         (is_ours && differs).then(|| {
             let mut repaired = stored.clone();
@@ -79,7 +79,7 @@ fn repairs(wanted: Vec<Value>, stored: &[Value]) -> Vec<Value> {
     wanted.into_iter().filter_map(repair).collect()
 }
 
-/// The FlowSchema with the condition `Dangling` as it should be; none if it is.
+/// Returns the FlowSchema with an updated `Dangling` condition, or `None` if it is up to date.
 fn with_condition(schema: &Value, levels: &[Value], now: &str) -> Option<Value> {
     let level = schema["spec"]["priorityLevelConfiguration"]["name"].as_str().unwrap_or_default();
     let (status, reason, end) = match levels.iter().any(|stored| meta::name(stored) == level) {
@@ -89,13 +89,12 @@ fn with_condition(schema: &Value, levels: &[Value], now: &str) -> Option<Value> 
     let message =
         format!("This FlowSchema references the PriorityLevelConfiguration object named {level:?} {end}");
     let mut conditions = schema["status"]["conditions"].as_array().cloned().unwrap_or_default();
-    if conditions
-        .iter()
-        .any(|told| told["type"] == "Dangling" && told["status"] == status && told["message"] == message)
-    {
+    if conditions.iter().any(|condition| {
+        condition["type"] == "Dangling" && condition["status"] == status && condition["message"] == message
+    }) {
         return None;
     }
-    conditions.retain(|told| told["type"] != "Dangling");
+    conditions.retain(|condition| condition["type"] != "Dangling");
     conditions.push(json!({"type": "Dangling", "status": status, "reason": reason, "message": message, "lastTransitionTime": now}));
     let mut schema = schema.clone();
     schema["status"] = json!({"conditions": conditions});
@@ -107,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_changed_default_is_set_back_unless_its_annotation_forbids_it() {
+    fn a_modified_default_is_reset_unless_its_annotation_forbids_it() {
         let wanted = || vec![json!({"metadata": {"name": "a"}, "spec": {"x": 1}})];
         assert_eq!(repairs(wanted(), &[]), wanted());
         for (annotation, generation, x, is_repaired) in [

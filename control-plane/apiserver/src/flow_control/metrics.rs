@@ -1,4 +1,5 @@
-//! `apiserver_flowcontrol_*`, under kube-apiserver's names. Requests hold the series that they count in, and look nothing up.
+//! The `apiserver_flowcontrol_*` metrics, with kube-apiserver's names. Requests hold direct handles to their
+//! series, which avoids lookups.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -14,7 +15,7 @@ type Histograms = Family<Labels, Histogram, fn() -> Histogram>;
 
 const REASONS: [&str; 3] = ["concurrency-limit", "queue-full", "time-out"];
 
-/// All series. Clones share them.
+/// The flow control metric families. Clones share their state.
 #[derive(Clone)]
 pub struct Metrics {
     dispatched: Family<Labels, Counter>,
@@ -24,13 +25,13 @@ pub struct Metrics {
     executing_seats: Family<Labels, Gauge>,
     wait: Histograms,
     execution: Histograms,
-    /// Nominal, lower and upper.
+    /// The nominal, lower and upper seat limits.
     limits: [Family<Labels, Gauge>; 3],
-    /// Requests that write, and those that only read.
+    /// In-flight mutating and read-only requests, in that order.
     inflight: [Gauge; 2],
 }
 
-/// The series of one FlowSchema.
+/// The metric series for one FlowSchema.
 pub(super) struct Series {
     dispatched: Counter,
     rejected: [Counter; 3],
@@ -38,7 +39,7 @@ pub(super) struct Series {
     executing: Gauge,
     executing_seats: Gauge,
     waited: Histogram,
-    pub(super) waited_in_vain: Histogram,
+    pub(super) wait_before_rejection: Histogram,
     execution: Histogram,
     inflight: [Gauge; 2],
 }
@@ -60,39 +61,50 @@ fn labels(schema: &str, level: &str, more: Option<(&'static str, &str)>) -> Labe
 }
 
 impl Metrics {
-    /// Adds the families to a registry.
+    /// Creates the metric families and registers them in `registry`.
     pub fn new(registry: &mut Registry) -> Self {
         let inflight = Family::<Labels, Gauge>::default();
         registry.register(
             "apiserver_current_inflight_requests",
-            "Short requests under way",
+            "Number of in-flight requests, excluding long-running ones",
             inflight.clone(),
         );
         let of_kind = |kind: &str| inflight.get_or_create_owned(&vec![("request_kind", kind.to_owned())]);
         let mut gauges =
             |name: &str, help: &str| register(registry, name, help, Family::<Labels, Gauge>::default());
         Self {
-            queued: gauges("current_inqueue_requests", "Requests that wait in queues"),
-            executing: gauges("current_executing_requests", "Requests that execute"),
-            executing_seats: gauges("current_executing_seats", "Seats of the requests that execute"),
+            queued: gauges("current_inqueue_requests", "Number of queued requests"),
+            executing: gauges("current_executing_requests", "Number of executing requests"),
+            executing_seats: gauges(
+                "current_executing_seats",
+                "Number of seats occupied by executing requests",
+            ),
             limits: [
-                gauges("nominal_limit_seats", "Seats that a priority level can always have"),
-                gauges("lower_limit_seats", "Seats that a priority level does not lend"),
-                gauges("upper_limit_seats", "Seats of a priority level with all that it may borrow"),
+                gauges("nominal_limit_seats", "Number of seats guaranteed to a priority level"),
+                gauges("lower_limit_seats", "Number of seats that a priority level never lends"),
+                gauges(
+                    "upper_limit_seats",
+                    "Maximum number of seats of a priority level, including borrowed seats",
+                ),
             ],
             dispatched: register(
                 registry,
                 "dispatched_requests",
-                "Requests that began to execute",
+                "Number of requests dispatched for execution",
                 Family::default(),
             ),
             rejected: register(
                 registry,
                 "rejected_requests",
-                "Requests that were rejected",
+                "Number of rejected requests",
                 Family::default(),
             ),
-            wait: register(registry, "request_wait_duration_seconds", "Time in a queue", histograms()),
+            wait: register(
+                registry,
+                "request_wait_duration_seconds",
+                "Time that requests spent in a queue",
+                histograms(),
+            ),
             execution: register(
                 registry,
                 "request_execution_seconds",
@@ -103,7 +115,7 @@ impl Metrics {
         }
     }
 
-    /// The series of a FlowSchema, made if they are new.
+    /// Returns the series of a FlowSchema, creating them if needed.
     pub(super) fn series(&self, schema: &str, level: &str) -> Series {
         let (plain, with) =
             (labels(schema, level, None), |name, value| labels(schema, level, Some((name, value))));
@@ -114,13 +126,13 @@ impl Metrics {
             executing: self.executing.get_or_create_owned(&plain),
             executing_seats: self.executing_seats.get_or_create_owned(&plain),
             waited: self.wait.get_or_create_owned(&with("execute", "true")),
-            waited_in_vain: self.wait.get_or_create_owned(&with("execute", "false")),
+            wait_before_rejection: self.wait.get_or_create_owned(&with("execute", "false")),
             execution: self.execution.get_or_create_owned(&plain),
             inflight: self.inflight.clone(),
         }
     }
 
-    /// Removes them.
+    /// Removes the series of a FlowSchema.
     pub(super) fn forget(&self, schema: &str, level: &str) {
         let (plain, with) =
             (labels(schema, level, None), |name, value| labels(schema, level, Some((name, value))));
@@ -137,7 +149,7 @@ impl Metrics {
         }
     }
 
-    /// Shows the limits of these levels and of no others.
+    /// Replaces the seat limit gauges with those of `levels`.
     pub(super) fn set_limits(&self, levels: &BTreeMap<String, Limits>, concurrency_limit: usize) {
         self.limits.iter().for_each(Family::clear);
         for (name, Limits { nominal, lendable, borrowable, .. }) in levels {
@@ -150,7 +162,7 @@ impl Metrics {
 }
 
 impl Series {
-    /// A request begins to execute.
+    /// Records that a request started executing.
     pub(super) fn began(&self, seats: usize, is_read_only: bool, waited: Duration) {
         self.dispatched.inc();
         self.executing.inc();
@@ -159,7 +171,7 @@ impl Series {
         self.waited.observe(waited.as_secs_f64());
     }
 
-    /// It has ended.
+    /// Records that a request finished executing.
     pub(super) fn ended(&self, seats: usize, is_read_only: bool, took: Duration) {
         self.executing.dec();
         self.executing_seats.dec_by(seats as i64);
@@ -167,7 +179,7 @@ impl Series {
         self.execution.observe(took.as_secs_f64());
     }
 
-    /// A request gets a 429.
+    /// Records that a request was rejected with 429.
     pub(super) fn rejected(&self, why: Rejection) {
         let [concurrency_limit, queue_full, time_out] = &self.rejected;
         let counter = match why {

@@ -1,4 +1,5 @@
-//! API priority and fairness: when more is asked than the server does at once, this decides who goes first, who waits and who gets a 429.
+//! API Priority and Fairness. Under overload, decides which requests execute, which are queued, and which are
+//! rejected with 429.
 //!
 //! ```text
 //!   request --schema--> FlowSchema, flow --> priority level --dispatcher--> seats --> executed
@@ -6,8 +7,8 @@
 //!   controller: stored FlowSchemas and PriorityLevelConfigurations --> configuration
 //! ```
 //!
-//! The objects, their defaults, headers and metrics are those of Kubernetes (KEP-1040). A request that finds a free seat takes one lock when it
-//! begins and one when it ends, and allocates nothing.
+//! The objects, defaults, headers and metrics follow Kubernetes (KEP-1040). A request that finds a free seat
+//! takes one lock when it starts and one when it finishes, and does not allocate.
 
 mod configuration;
 mod controller;
@@ -45,14 +46,15 @@ const LEVEL_HEADER: HeaderName = HeaderName::from_static("x-kubernetes-pf-priori
 
 type Shared = Arc<Mutex<Dispatcher<oneshot::Sender<()>>>>;
 
-/// The seats of one server.
+/// The priority and fairness state of one server.
 pub struct FlowControl {
     /// Whether the stored configuration has been read.
     pub is_configured: tokio::sync::watch::Sender<bool>,
     concurrency_limit: usize,
     configuration: ArcSwap<Configuration>,
     dispatcher: Shared,
-    /// Its key is secret, so nobody can choose a name that gets the queues of somebody else.
+    /// Hashes flows with a secret key, so that a client cannot choose a name that collides with another
+    /// flow's queues.
     hasher: RandomState,
     metrics: Metrics,
 }
@@ -61,8 +63,8 @@ pub struct FlowControl {
 pub struct Classification(Arc<Route>);
 
 impl Classification {
-    /// Names both in the headers of an answer.
-    pub fn tell(&self, headers: &mut HeaderMap) {
+    /// Adds the UIDs of the FlowSchema and the priority level to the response headers.
+    pub fn add_headers(&self, headers: &mut HeaderMap) {
         if let Some([schema, level]) = &self.0.uids {
             headers.insert(SCHEMA_HEADER, schema.clone());
             headers.insert(LEVEL_HEADER, level.clone());
@@ -71,7 +73,7 @@ impl Classification {
 }
 
 impl FlowControl {
-    /// With the default objects, until [`follow`] has read the stored ones.
+    /// Starts with the default configuration, which applies until [`follow`] loads the stored objects.
     pub fn new(concurrency_limit: usize, metrics: Metrics) -> Self {
         let dispatcher = Shared::default();
         let configuration = Configuration::new(&[], &[], concurrency_limit, &dispatcher, &metrics);
@@ -103,8 +105,8 @@ impl FlowControl {
         Classification(Arc::clone(self.configuration.load().route(&who.caller, what)))
     }
 
-    /// Takes the seats of a request, and waits for them if its level has queues. Logs, shells and proxies take none. Dropping the future gives
-    /// up the place in the queue.
+    /// Acquires seats for a request, queuing if its level allows it. Logs, exec and proxy requests take no
+    /// seats. Dropping the future removes the request from its queue.
     pub async fn enter(
         &self,
         registry: &Registry,
@@ -147,7 +149,7 @@ impl FlowControl {
         match tokio::time::timeout(limits::QUEUE_WAIT_MAX, turn).await {
             Ok(_) => Ok(Some(seats.execute(Some(arrived)))),
             Err(_) => {
-                route.series.waited_in_vain.observe(arrived.elapsed().as_secs_f64());
+                route.series.wait_before_rejection.observe(arrived.elapsed().as_secs_f64());
                 Err(rejected(route, Rejection::TimeOut))
             }
         }
@@ -159,17 +161,17 @@ fn rejected(route: &Route, why: Rejection) -> Status {
     inflight::refused()
 }
 
-/// Tells requests that it is their turn. One that has left meanwhile gives its seats back by itself.
+/// Wakes dispatched requests. A request that was canceled meanwhile releases its seats on drop.
 fn wake(dispatched: Vec<oneshot::Sender<()>>) {
     dispatched.into_iter().for_each(|call| _ = call.send(()));
 }
 
-/// The seats of a request, or its place in a queue; given back when dropped.
+/// A guard for a request's seats or queue slot, released on drop.
 pub struct Seats {
     route: Arc<Route>,
     is_read_only: bool,
     count: usize,
-    /// None for requests that are exempt.
+    /// `None` for exempt requests.
     ticket: Option<(Shared, Ticket)>,
     is_queued: bool,
     executes_since: Option<Instant>,

@@ -1,8 +1,9 @@
 //! The queues of one priority level: shuffle sharding and fair queuing.
 //!
-//! Each flow has a hand of a few queues and joins the shortest, so a flow that fills its hand leaves most others at least one free queue. Queues
-//! take turns by the work that they have had, in seats times time (start-time fair queuing, Goyal and others, 1996). Only queues with requests
-//! exist.
+//! Shuffle sharding assigns each flow a few queues (its hand), and a request joins the shortest of them. Even
+//! if one flow fills all of its queues, most other flows still have a free queue. The queue that has received
+//! the least service, measured in seats times duration, is served first (start-time fair queuing, Goyal et
+//! al., 1996). Only queues with requests are allocated.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -11,10 +12,10 @@ use std::{
 
 use serde::Deserialize;
 
-/// What a request is charged for each seat until it is known how long it took; upstream's guess.
+/// The duration charged per seat until a request's actual duration is known. Matches upstream's estimate.
 const GUESS: Duration = Duration::from_millis(3);
 
-/// A level's `limitResponse.queuing`. The hand has at least one queue, and no more than there are.
+/// A level's `limitResponse.queuing`. `hand_size` must be between 1 and `queues`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Queuing {
@@ -23,7 +24,7 @@ pub(super) struct Queuing {
     pub(super) queue_length_limit: usize,
 }
 
-/// A request in a queue. `W` is how it is told that its turn has come.
+/// A queued request. `W` is the waker that notifies it of its dispatch.
 pub(super) struct Waiting<W> {
     pub(super) id: u64,
     pub(super) flow: u64,
@@ -33,16 +34,16 @@ pub(super) struct Waiting<W> {
 
 struct Queue<W> {
     waiting: VecDeque<Waiting<W>>,
-    /// Requests that came from here and have not ended.
+    /// The number of requests dispatched from this queue that are still executing.
     executing: usize,
-    /// The virtual time at which its next request begins, in nanoseconds of one seat.
+    /// The virtual start time of the next request, in seat-nanoseconds.
     start: u128,
 }
 
-/// The queues.
+/// The queue set of one priority level.
 pub(super) struct Queues<W> {
     queues: BTreeMap<u32, Queue<W>>,
-    /// The latest virtual time at which a request began.
+    /// The latest virtual start time of any dispatched request.
     now: u128,
     waiting: usize,
 }
@@ -54,12 +55,12 @@ impl<W> Default for Queues<W> {
 }
 
 impl<W> Queues<W> {
-    /// Whether nobody waits.
+    /// Whether no request is queued.
     pub(super) fn is_empty(&self) -> bool {
         self.waiting == 0
     }
 
-    /// The shortest queue in the hand of a flow, and its length.
+    /// Returns the index and length of the shortest queue in the flow's hand.
     pub(super) fn shortest(&self, flow: u64, queuing: Queuing) -> Option<(u32, usize)> {
         let length = |at: u32| self.queues.get(&at).map_or(0, |queue| queue.waiting.len());
         hand(flow, queuing).into_iter().map(|at| (at, length(at))).min_by_key(|(_, length)| *length)
@@ -73,14 +74,15 @@ impl<W> Queues<W> {
             start: 0,
         });
         if queue.waiting.is_empty() {
-            // A queue saves up nothing while it is empty.
+            // An empty queue does not accumulate credit.
             queue.start = queue.start.max(self.now);
         }
         queue.waiting.push_back(request);
         self.waiting += 1;
     }
 
-    /// The queue whose turn it is, of those whose first request is `eligible`, and that request.
+    /// Returns the next queue to serve and its first request, considering only queues whose first request is
+    /// `eligible`.
     pub(super) fn next(&self, eligible: impl Fn(&Waiting<W>) -> bool) -> Option<(u32, &Waiting<W>)> {
         let heads =
             self.queues.iter().filter_map(|(at, queue)| Some((queue.start, *at, queue.waiting.front()?)));
@@ -89,7 +91,7 @@ impl<W> Queues<W> {
         first.map(|(_, at, head)| (at, head))
     }
 
-    /// Takes the first request of a queue, which executes from now on.
+    /// Dequeues the first request of a queue and counts it as executing.
     pub(super) fn pop(&mut self, at: u32) -> Option<Waiting<W>> {
         let queue = self.queues.get_mut(&at)?;
         let request = queue.waiting.pop_front()?;
@@ -100,13 +102,14 @@ impl<W> Queues<W> {
         Some(request)
     }
 
-    /// A request of a queue is over. Says whether it had left the queue to be executed; then the queue is charged what it really took.
+    /// Removes a finished or canceled request. Returns whether it had been dispatched, in which case the
+    /// queue is charged its actual duration.
     pub(super) fn remove(&mut self, at: u32, id: u64, seats: usize, took: Duration) -> bool {
         let Some(queue) = self.queues.get_mut(&at) else { return false };
-        let place = queue.waiting.binary_search_by_key(&id, |request| request.id).ok();
-        match place {
-            Some(place) => {
-                queue.waiting.remove(place);
+        let permit = queue.waiting.binary_search_by_key(&id, |request| request.id).ok();
+        match permit {
+            Some(permit) => {
+                queue.waiting.remove(permit);
                 self.waiting -= 1;
             }
             None => {
@@ -117,7 +120,7 @@ impl<W> Queues<W> {
         if queue.waiting.is_empty() && queue.executing == 0 {
             self.queues.remove(&at);
         }
-        place.is_none()
+        permit.is_none()
     }
 }
 
@@ -125,17 +128,18 @@ fn work(seats: usize, time: Duration) -> u128 {
     seats as u128 * time.as_nanos()
 }
 
-/// Deals different queues from the hash of a flow: each digit of the hash picks one of those that are left.
+/// Selects a flow's queues from its hash (shuffle sharding). The hash is read as a mixed-radix number, and
+/// each digit picks one of the queues not yet selected.
 fn hand(mut hash: u64, Queuing { queues, hand_size, .. }: Queuing) -> Vec<u32> {
     let mut dealt: Vec<u32> = Vec::new();
     for left in (1..=u64::from(queues)).rev().take(hand_size as usize) {
         let mut card = (hash % left) as u32;
         hash /= left;
-        let mut place = 0;
-        while dealt.get(place).is_some_and(|taken| *taken <= card) {
-            (card, place) = (card + 1, place + 1);
+        let mut permit = 0;
+        while dealt.get(permit).is_some_and(|taken| *taken <= card) {
+            (card, permit) = (card + 1, permit + 1);
         }
-        dealt.insert(place, card);
+        dealt.insert(permit, card);
     }
     dealt
 }

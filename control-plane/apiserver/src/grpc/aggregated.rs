@@ -1,4 +1,5 @@
-//! The verbs on resources of aggregated API servers. An action that has been authorized becomes the REST request that says the same.
+//! gRPC verbs for resources of aggregated API servers. Each authorized action is translated into the
+//! equivalent REST request.
 
 use api::{GroupResource, Reason, Status};
 use async_recursion::async_recursion as boxed;
@@ -14,7 +15,7 @@ use tokio::time::{Instant, Interval, MissedTickBehavior};
 
 use super::{Call, convert};
 use crate::{
-    aggregation::{self, Elsewhere},
+    aggregation::{self, ExtensionServer},
     limits,
     query::{self, Query},
     reply::{Body, JSON},
@@ -25,16 +26,16 @@ const METADATA: &str = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;
 const METADATA_LIST: &str =
     "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json";
 
-/// What the attributes of a request do not say.
-struct Onward {
+/// The parts of the outgoing request that are not derived from its attributes.
+struct OutgoingRequest {
     query: Query,
     accept: &'static str,
     content_type: &'static str,
     body: Bytes,
 }
 
-impl Onward {
-    /// Parameters without a value are left out.
+impl OutgoingRequest {
+    /// Creates a JSON request, omitting parameters with empty values.
     fn new(parameters: &[(&str, &str)]) -> Self {
         let mut query = Query::default();
         for (key, value) in parameters.iter().filter(|(_, value)| !value.is_empty()) {
@@ -46,89 +47,97 @@ impl Onward {
 
 /// Reads one object or subresource.
 #[boxed]
-pub async fn get(call: &Call, server: Elsewhere, what: &Attributes, version: &str) -> Result<Bytes, Status> {
-    let onward = Onward::new(&[("resourceVersion", version)]);
-    read(what, send(call, &server, what, onward).await?).await
+pub async fn get(
+    call: &Call,
+    server: ExtensionServer,
+    what: &Attributes,
+    version: &str,
+) -> Result<Bytes, Status> {
+    let outgoing = OutgoingRequest::new(&[("resourceVersion", version)]);
+    read(what, send(call, &server, what, outgoing).await?).await
 }
 
-/// Reads one page: the head of the list, and its items.
+/// Fetches one page and returns its list metadata and items.
 #[boxed]
 pub async fn list(
     call: &Call,
-    server: Elsewhere,
+    server: ExtensionServer,
     what: &Attributes,
     options: &ListOptions,
     metadata_only: bool,
 ) -> Result<(wire::ListChunk, Vec<Bytes>), Status> {
     let limit = options.limit.to_string();
-    let mut onward = Onward::new(&[
+    let mut outgoing = OutgoingRequest::new(&[
         ("limit", when(options.limit > 0, &limit)),
         ("continue", &options.continue_token),
         ("resourceVersion", &options.resource_version),
         ("resourceVersionMatch", &options.resource_version_match),
     ]);
-    onward.accept = if metadata_only { METADATA_LIST } else { JSON };
-    let body = read(what, send(call, &server, what, onward).await?).await?;
+    outgoing.accept = if metadata_only { METADATA_LIST } else { JSON };
+    let body = read(what, send(call, &server, what, outgoing).await?).await?;
     page(&body)
 }
 
-/// Creates, updates, patches or deletes. `patch` is the type of a patch, and whether it is forced.
+/// Sends a create, update, patch or delete to the aggregated API server. `patch` holds the patch type and the
+/// force flag.
 ///
-/// The fence is checked before the write is sent. The other server cannot make it a condition of its transaction, so a write
-/// that is under way when leadership ends may still happen.
+/// The fence is checked before the write is sent. The extension server cannot enforce it transactionally, so
+/// a write in flight when leadership is lost may still succeed.
 #[boxed]
 pub async fn write(
     call: &Call,
-    server: Elsewhere,
+    server: ExtensionServer,
     what: &Attributes,
     patch: Option<(Patch, bool)>,
     body: &Bytes,
     options: &WriteOptions,
 ) -> Result<Bytes, Status> {
-    let mut onward = Onward::new(&[
+    let mut outgoing = OutgoingRequest::new(&[
         ("dryRun", when(options.dry_run, "All")),
         ("fieldManager", when(!what.verb.starts_with("delete"), &options.field_manager)),
         ("force", when(patch == Some((Patch::Apply, true)), "true")),
     ]);
-    onward.body = body.clone();
-    onward.content_type = match patch.map(|(kind, _)| kind) {
+    outgoing.body = body.clone();
+    outgoing.content_type = match patch.map(|(kind, _)| kind) {
         None => JSON,
         Some(Patch::Json) => "application/json-patch+json",
         Some(Patch::Merge) => "application/merge-patch+json",
         Some(Patch::Strategic) => "application/strategic-merge-patch+json",
         Some(Patch::Apply) => "application/apply-patch+yaml",
-        Some(Patch::Unspecified) => return Err(Status::bad_request("the message names no type of patch")),
+        Some(Patch::Unspecified) => {
+            return Err(Status::bad_request("the request does not specify a patch type"));
+        }
     };
     if let Some(fence) = &options.fence {
         call.handler.registry.check_fence(fence).await?;
     }
-    let answer = send(call, &server, what, onward).await?;
+    let response = send(call, &server, what, outgoing).await?;
     if what.verb == "deletecollection" {
-        // The answer lists all that was deleted, however much that is.
+        // Discard the response, an unbounded list of all deleted objects.
         return Ok(convert::json(&Status::success(&resource(what), "", "")).into());
     }
-    read(what, answer).await
+    read(what, response).await
 }
 
-/// Begins a watch.
+/// Starts a watch.
 #[boxed]
 pub async fn watch(
     call: &Call,
-    server: Elsewhere,
+    server: ExtensionServer,
     what: &Attributes,
     options: &WatchOptions,
     metadata_only: bool,
 ) -> Result<BoxStream<'static, Result<wire::WatchEvent, Status>>, Status> {
     let initial = options.send_initial_events;
-    let mut onward = Onward::new(&[
+    let mut outgoing = OutgoingRequest::new(&[
         ("watch", "true"),
         ("resourceVersion", &options.resource_version),
         ("allowWatchBookmarks", when(options.bookmarks || initial, "true")),
         ("sendInitialEvents", when(initial, "true")),
         ("resourceVersionMatch", when(initial, "NotOlderThan")),
     ]);
-    onward.accept = if metadata_only { METADATA } else { JSON };
-    let body = send(call, &server, what, onward).await?;
+    outgoing.accept = if metadata_only { METADATA } else { JSON };
+    let body = send(call, &server, what, outgoing).await?;
     Ok(Events::new(body, options).into_stream())
 }
 
@@ -140,29 +149,36 @@ fn resource(what: &Attributes) -> GroupResource {
     GroupResource { group: what.group.clone(), resource: what.resource.clone() }
 }
 
-/// Sends the request, and returns the body of its answer if that is a success.
-async fn send(call: &Call, server: &Elsewhere, what: &Attributes, onward: Onward) -> Result<Body, Status> {
-    let (method, uri) = request_line(what, onward.query)?;
+/// Sends the request and returns the response body on success.
+async fn send(
+    call: &Call,
+    server: &ExtensionServer,
+    what: &Attributes,
+    outgoing: OutgoingRequest,
+) -> Result<Body, Status> {
+    let (method, uri) = request_line(what, outgoing.query)?;
     if !server.is_available {
         return Err(unavailable(what, "service unavailable"));
     }
     let mut headers = HeaderMap::new();
-    headers.insert(header::ACCEPT, HeaderValue::from_static(onward.accept));
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(onward.content_type));
+    headers.insert(header::ACCEPT, HeaderValue::from_static(outgoing.accept));
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(outgoing.content_type));
     let aggregator = &call.handler.aggregator;
-    let sent = aggregation::call(aggregator, &call.who, &server.backend, method, &uri, headers, onward.body);
-    let answer = tokio::time::timeout(limits::AGGREGATED_TIMEOUT, sent).await.map_err(|_| too_slow())?;
-    let answer = answer.map_err(|why| unavailable(what, &format!("error trying to reach service: {why}")))?;
-    let code = answer.status();
+    let sent =
+        aggregation::call(aggregator, &call.who, &server.backend, method, &uri, headers, outgoing.body);
+    let response = tokio::time::timeout(limits::AGGREGATED_TIMEOUT, sent).await.map_err(|_| too_slow())?;
+    let response =
+        response.map_err(|why| unavailable(what, &format!("error trying to reach service: {why}")))?;
+    let code = response.status();
     if code.is_success() {
-        return Ok(answer.into_body());
+        return Ok(response.into_body());
     }
-    let body = read(what, answer.into_body()).await?;
+    let body = read(what, response.into_body()).await?;
     Err(match serde_json::from_slice::<Status>(&body) {
         Ok(status) if status.is(Reason::ServiceUnavailable) => unavailable(what, &status.message),
         Ok(status) => status,
-        // Not NotFound, even for a 404: only a Status proves that an object is absent.
-        Err(_) => Status::internal(format!("the aggregated API server answered {code}")),
+        // Do not map a bare 404 to NotFound: only a `Status` body proves that the object does not exist.
+        Err(_) => Status::internal(format!("the aggregated API server returned {code}")),
     })
 }
 
@@ -170,20 +186,20 @@ async fn read(what: &Attributes, mut body: Body) -> Result<Bytes, Status> {
     let deadline = Instant::now() + limits::AGGREGATED_TIMEOUT;
     let mut whole = BytesMut::new();
     while let Some(frame) = tokio::time::timeout_at(deadline, body.frame()).await.map_err(|_| too_slow())? {
-        let frame = frame.map_err(|why| unavailable(what, &format!("reading the answer: {why}")))?;
+        let frame = frame.map_err(|why| unavailable(what, &format!("reading the response: {why}")))?;
         whole.extend_from_slice(&frame.into_data().unwrap_or_default());
         if whole.len() > limits::AGGREGATED_BODY_BYTES_MAX {
-            return Err(Status::internal("the answer of the aggregated API server is too large"));
+            return Err(Status::internal("the response from the aggregated API server is too large"));
         }
     }
     Ok(whole.freeze())
 }
 
 fn too_slow() -> Status {
-    Status::timeout("the aggregated API server did not answer in time")
+    Status::timeout("the request to the aggregated API server timed out")
 }
 
-/// A 503 that names the API group, by which a client knows that this server is not at fault.
+/// Returns a 503 whose details name the API group, so that clients know this server is not at fault.
 fn unavailable(what: &Attributes, why: &str) -> Status {
     let mut status = Status::unavailable(why);
     let details = status.details.get_or_insert_default();
@@ -191,10 +207,10 @@ fn unavailable(what: &Attributes, why: &str) -> Status {
     status
 }
 
-/// The method and the URI that mean these attributes.
+/// Builds the HTTP method and URI for these attributes.
 ///
-/// Invariant C2: the other server parses the URI, so it must parse into just what was authorized. A name such as `../x` or a
-/// resource called `watch` does not.
+/// Invariant C2: when the extension server parses the URI, it must get exactly the attributes that were
+/// authorized. An object name such as `../x` or a resource named `watch` would violate this.
 fn request_line(what: &Attributes, mut query: Query) -> Result<(Method, String), Status> {
     let (method, is_collection) = match what.verb.as_str() {
         "list" | "watch" => (Method::GET, true),
@@ -240,10 +256,9 @@ fn page(body: &Bytes) -> Result<(wire::ListChunk, Vec<Bytes>), Status> {
         #[serde(borrow)]
         items: Option<Vec<&'a RawValue>>,
     }
-    // What is no list must not pass for an empty one.
+    // Check the kind, so that another object is not mistaken for an empty list.
     let page = serde_json::from_slice::<Page<'_>>(body).ok().filter(|page| page.kind.ends_with("List"));
-    let page =
-        page.ok_or_else(|| Status::internal("the aggregated API server did not answer with a list"))?;
+    let page = page.ok_or_else(|| Status::internal("the aggregated API server did not return a list"))?;
     let text = |field: &str| page.metadata[field].as_str().unwrap_or_default().to_owned();
     let head = wire::ListChunk {
         resource_version: text("resourceVersion"),
@@ -254,15 +269,16 @@ fn page(body: &Bytes) -> Result<(wire::ListChunk, Vec<Bytes>), Status> {
     Ok((head, page.items.iter().flatten().map(|item| body.slice_ref(item.get().as_bytes())).collect()))
 }
 
-/// The events of a watch, which arrive as lines of JSON.
+/// A stream of watch events, decoded from newline-delimited JSON.
 struct Events {
     body: Body,
     buffer: BytesMut,
-    /// Bytes of the buffer that are known to hold no line break.
+    /// The length of the buffer prefix already searched for a newline.
     searched: usize,
-    /// The resource version to resume from. Empty during the initial events, which come in no order.
+    /// The resource version to resume from. Empty during the initial events, which are unordered.
     position: String,
-    /// Clients take a watch without bookmarks for a sign of a stuck server, and not every API server sends any.
+    /// The timer for synthetic bookmarks. Clients treat a watch without bookmarks as stuck, and not every
+    /// extension server sends them.
     bookmarks: Option<Interval>,
 }
 
@@ -283,7 +299,7 @@ impl Events {
             let event = events.receive().await?;
             Some((event, events))
         });
-        // Our own bookmarks would hide a dead connection for ever.
+        // Limit the watch's lifetime, because synthetic bookmarks would hide a dead connection forever.
         events.take_until(tokio::time::sleep(limits::AGGREGATED_WATCH_LIFETIME)).boxed()
     }
 
@@ -297,7 +313,7 @@ impl Events {
                 return Some(self.decode(&line));
             }
             self.searched = self.buffer.len();
-            if self.searched > limits::EXTENSION_ANSWER_BYTES_MAX {
+            if self.searched > limits::EXTENSION_RESPONSE_BYTES_MAX {
                 return Some(Err(Status::internal("an event of the aggregated API server is too large")));
             }
             let tick = futures::future::OptionFuture::from(self.bookmarks.as_mut().map(|ticks| ticks.tick()));

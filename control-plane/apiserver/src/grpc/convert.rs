@@ -1,4 +1,4 @@
-//! Between the messages of the wire and the words of the API.
+//! Conversions between gRPC messages and API types.
 
 use api::{
     GroupVersionResource, Reason, Status,
@@ -16,10 +16,10 @@ use tonic::{
 /// Name of the metadata entry that holds the Kubernetes Status.
 const STATUS: &str = "kontiki-status-bin";
 
-/// Bytes of a Status that travel in metadata; larger ones lose their details.
+/// Maximum size of a Status in gRPC metadata. A larger one is sent without its details.
 const STATUS_BYTES_MAX: usize = 6 * 1024;
 
-/// The one translation of a [`Status`] to gRPC.
+/// Converts a [`Status`] to a gRPC status. This is the only such mapping.
 pub fn failure(status: &Status) -> tonic::Status {
     let code = match status.reason {
         Some(Reason::NotFound) => Code::NotFound,
@@ -54,24 +54,24 @@ fn encode(status: &Status) -> Vec<u8> {
     json(&short)
 }
 
-/// A Status as JSON.
+/// Serializes a Status as JSON.
 pub fn json(status: &Status) -> Vec<u8> {
     serde_json::to_vec(status).expect("a Status is made of strings and numbers")
 }
 
-/// The resource of a message.
+/// Converts a message's resource. Fails if the resource or version is missing.
 pub fn resource(resource: Option<wire::Resource>) -> Result<GroupVersionResource, Status> {
     let resource = resource.filter(|r| !r.resource.is_empty() && !r.version.is_empty());
-    let resource = resource.ok_or_else(|| Status::bad_request("the message names no resource"))?;
+    let resource = resource.ok_or_else(|| Status::bad_request("the request does not specify a resource"))?;
     Ok(GroupVersionResource { group: resource.group, version: resource.version, resource: resource.resource })
 }
 
-/// The collection of a message.
+/// Builds the collection scope from a message's fields.
 pub fn scope(of: Option<wire::Resource>, namespace: String) -> Result<Scope, Status> {
     Ok(Scope { resource: resource(of)?, namespace })
 }
 
-/// The object of a message.
+/// Builds the target object from a message's fields.
 pub fn target(
     of: Option<wire::Resource>,
     namespace: String,
@@ -81,7 +81,7 @@ pub fn target(
     Ok(Target { scope: scope(of, namespace)?, name, subresource })
 }
 
-/// The options of a write.
+/// Builds write options. The field manager defaults to the user name.
 pub fn options(dry_run: bool, field_manager: String, fence: Option<wire::Fence>, user: &str) -> WriteOptions {
     let field_manager = if field_manager.is_empty() { user.to_owned() } else { field_manager };
     WriteOptions {
@@ -102,7 +102,7 @@ fn fence(fence: wire::Fence) -> Fence {
     }
 }
 
-/// A body, which must be an object.
+/// Parses a request body, which must be a JSON object within the size limit.
 pub fn body(bytes: &Bytes) -> Result<Value, Status> {
     if bytes.len() > crate::limits::BODY_BYTES_MAX {
         let limit = crate::limits::BODY_BYTES_MAX;
@@ -115,13 +115,13 @@ pub fn body(bytes: &Bytes) -> Result<Value, Status> {
     if value.is_object() { Ok(value) } else { Err(Status::bad_request("the body is not an object")) }
 }
 
-/// Any JSON from outside.
+/// Parses any untrusted JSON value.
 pub fn tree(bytes: &[u8]) -> Result<Value, Status> {
     let parsed = api::schema::parse_json(bytes);
     parsed.map(|parsed| parsed.value).map_err(|e| Status::bad_request(format!("json parse error: {e}")))
 }
 
-/// `DeleteOptions`, or null.
+/// Parses `DeleteOptions`. An empty body yields null.
 pub fn delete_options(bytes: &Bytes) -> Result<Value, Status> {
     if bytes.is_empty() { Ok(Value::Null) } else { body(bytes) }
 }
@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_status_travels_in_the_metadata() {
+    fn the_status_is_sent_in_metadata() {
         let pods = GroupResource { group: String::new(), resource: "pods".into() };
         let sent = failure(&Status::not_found(&pods, "p"));
         assert_eq!(sent.code(), Code::NotFound);

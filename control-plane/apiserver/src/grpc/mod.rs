@@ -1,7 +1,9 @@
-//! `kontiki.objects.v1`: the verbs for plugins, on the same port, with the same identities and rules as REST.
+//! `kontiki.objects.v1`: the gRPC API for plugins. It shares its port, authentication and authorization with
+//! REST.
 //!
-//! Every call is authorized by itself; a batch is authorized write by write, and each watch of a multiplexed stream
-//! when it starts, where its token is checked again too. Failures carry the Kubernetes `Status` as JSON in the binary metadata `kontiki-status-bin`.
+//! Each call and each write of a batch is authorized separately. Each watch on a multiplexed stream is
+//! reauthenticated and authorized when it starts. Errors carry the Kubernetes `Status` as JSON in the binary
+//! metadata `kontiki-status-bin`.
 
 mod aggregated;
 mod convert;
@@ -27,7 +29,7 @@ use tower::ServiceExt;
 use tracing::Instrument as _;
 
 use crate::{
-    aggregation::{self, Aggregator, Elsewhere},
+    aggregation::{self, Aggregator, ExtensionServer},
     audit,
     authn::{Authenticator, Identity},
     authz::Authorizer,
@@ -45,109 +47,110 @@ use crate::{
     watch_pacing::WatchPacing,
 };
 
-/// What gRPC calls need.
+/// The state shared by all gRPC calls.
 pub struct Handler {
-    /// The objects.
+    /// The registry of API objects.
     pub registry: Registry,
     /// Ends the watches at shutdown.
     pub lifecycle: Arc<Lifecycle>,
-    /// A call may hold many actions, and each passes these by itself.
+    /// The filter chain, applied separately to each action of a call.
     pub filters: Arc<Filters>,
-    /// For TokenReviews and TokenRequests.
+    /// Serves TokenReviews and TokenRequests.
     pub authenticator: Arc<Authenticator>,
-    /// For access reviews, escalation checks and open watches.
+    /// Serves access reviews, checks for escalation, and reauthorizes open watches.
     pub authorizer: Authorizer,
-    /// Reaches aggregated API servers.
+    /// Proxies to aggregated API servers.
     pub aggregator: Arc<Aggregator>,
     /// Serves `metrics.k8s.io`.
     pub resource_metrics: Arc<ResourceMetrics>,
-    /// Bounds the messages that are being read, and the open watches.
+    /// Limits the number of open watches and of messages being read concurrently.
     pub inflight: Arc<Inflight>,
     /// Counts the open watches.
     pub watches: Gauge,
-    /// Where the watches of nodes wait that resume after a start.
+    /// Paces node watches that resume after a server start.
     pub watch_pacing: WatchPacing,
 }
 
-/// Where calls come from, for their records.
-pub struct Sent {
-    /// Who acts as somebody else, if so.
+/// The origin and credentials of a call, for auditing and reauthentication.
+pub struct CallOrigin {
+    /// The impersonating user, if the call uses impersonation.
     pub sender: Option<Identity>,
-    /// What the request says of itself.
+    /// Request metadata for audit events.
     pub origin: audit::Origin,
-    /// Set for a stream that may outlast its token or its right to impersonate.
+    /// Set for a stream that may outlive its token or its permission to impersonate.
     pub credentials: Option<Arc<Credentials>>,
 }
 
-/// Whether a call opens a stream of watches.
+/// Whether the request calls the `Watch` RPC.
 pub fn is_watch(request: &Request<RequestBody>) -> bool {
     request.uri().path().ends_with("/Watch")
 }
 
-/// Answers one gRPC request of an authenticated sender.
+/// Handles one authenticated gRPC request.
 pub async fn serve(
     handler: &Arc<Handler>,
     who: Identity,
-    sent: Sent,
+    sent: CallOrigin,
     request: Request<RequestBody>,
 ) -> Response {
     let call = Call { handler: handler.clone(), who: who.clone(), sent: Arc::new(sent) };
     let bytes_max = match inflight::is_trusted(&who) {
         true => limits::GRPC_MESSAGE_BYTES_MAX,
-        false => limits::GRPC_MESSAGE_BYTES_MAX_OF_OTHERS,
+        false => limits::GRPC_UNTRUSTED_MESSAGE_BYTES_MAX,
     };
     let objects = |call| {
         ObjectsServer::new(service::Objects { call })
             .max_decoding_message_size(bytes_max)
             .max_encoding_message_size(limits::GRPC_MESSAGE_BYTES_MAX)
     };
-    // Watches are asked for as long as their stream is open.
+    // No body deadline here: watch requests keep arriving for as long as the stream is open.
     if is_watch(&request) {
-        return answer(objects(call).oneshot(request).await);
+        return into_response(objects(call).oneshot(request).await);
     }
     let deadline = tokio::time::Instant::now() + limits::REQUEST_TIMEOUT;
     let request = match handler.inflight.enter_message(&who) {
-        Ok(place) => request.map(|body| Timed::new(deadline, place, body)),
+        Ok(permit) => request.map(|body| Timed::new(deadline, permit, body)),
         Err(status) => return refusal(&status),
     };
     if reflection::handles(request.uri().path()) {
         let reflected = Box::pin(reflection::serve(&call, request.map(tonic::body::Body::new))).await;
         return reflected.unwrap_or_else(|status| refusal(&status));
     }
-    answer(objects(call).oneshot(request).await)
+    into_response(objects(call).oneshot(request).await)
 }
 
-fn answer(outcome: Result<http::Response<tonic::body::Body>, Infallible>) -> Response {
+fn into_response(outcome: Result<http::Response<tonic::body::Body>, Infallible>) -> Response {
     match outcome {
         Ok(response) => response.map(|body| body.map_err(BoxError::from).boxed_unsync()),
         Err(never) => match never {},
     }
 }
 
-/// The answer to a call that nobody looks into.
+/// Builds the gRPC error response for a call rejected before it is decoded.
 pub fn refusal(status: &Status) -> Response {
     let (parts, body) = convert::failure(status).into_http::<tonic::body::Body>().into_parts();
     Response::from_parts(parts, body.map_err(BoxError::from).boxed_unsync())
 }
 
-/// What every call needs: the server, and who calls.
+/// The context of one gRPC call: the shared handler and the caller.
 #[derive(Clone)]
 pub(crate) struct Call {
     handler: Arc<Handler>,
     who: Identity,
-    sent: Arc<Sent>,
+    sent: Arc<CallOrigin>,
 }
 
 impl Call {
-    /// Finds the aggregated API server of an action, or makes sure that this one serves it.
-    async fn route(&self, what: &Attributes) -> Result<Option<Elsewhere>, Status> {
-        if pod_addresses::is_asked(what) {
+    /// Returns the aggregated API server that serves an action, or `None` if this server serves it. Fails if
+    /// the action is not served at all.
+    async fn route(&self, what: &Attributes) -> Result<Option<ExtensionServer>, Status> {
+        if pod_addresses::is_requested(what) {
             return Ok(None);
         }
         let registry = &self.handler.registry;
         let find = || match what.is_resource() {
             true => aggregation::server_of(registry, &what.group, &what.version),
-            false => aggregation::elsewhere(registry, &what.path),
+            false => aggregation::extension_server(registry, &what.path),
         };
         let mut server = find();
         if server.is_none() && served::depends_on_definitions(registry, what) {
@@ -160,28 +163,30 @@ impl Call {
         let row = served::find(registry, what).await?;
         if connect::handles(what) {
             let mut status = Status::method_not_allowed(&row.group_resource(), &what.verb);
-            status.message = format!("{} is spoken over HTTP only", what.qualified_resource());
+            status.message = format!("{} is only available over HTTP", what.qualified_resource());
             return Err(status);
         }
         Ok(None)
     }
 
-    /// Passes a short action through the filters. It is told which aggregated API server is to serve it, if any.
+    /// Runs a short action through the filters. `action` receives the aggregated API server that serves it,
+    /// if any.
     async fn perform<T, F: Future<Output = Result<T, Status>>>(
         &self,
         what: &Attributes,
-        action: impl FnOnce(Option<Elsewhere>) -> F,
+        action: impl FnOnce(Option<ExtensionServer>) -> F,
     ) -> Result<T, Status> {
         let entry = self.begin(what).await;
         let outcome = self.filtered(&entry, what, action).await;
         self.ended(entry, what, outcome)
     }
 
-    /// Begins what lasts, such as a watch. Its record ends when that of the outcome is dropped.
-    async fn begin_lasting<T, F: Future<Output = Result<T, Status>>>(
+    /// Starts a long-running action, such as a watch. Its audit entry completes when the returned guard is
+    /// dropped.
+    async fn start_long_running<T, F: Future<Output = Result<T, Status>>>(
         &self,
         what: &Attributes,
-        action: impl FnOnce(Option<Elsewhere>) -> F,
+        action: impl FnOnce(Option<ExtensionServer>) -> F,
     ) -> Result<(T, Option<audit::Open>), Status> {
         let entry = self.begin(what).await;
         if let Some(credentials) = &self.sent.credentials
@@ -194,35 +199,35 @@ impl Call {
         match outcome {
             Err(status) => self.ended(entry, what, Err(status)),
             Ok(begun) => {
-                let (record, took) = entry.begins(200);
+                let (record, took) = entry.response_started(200);
                 self.handler.filters.count(what, 200, took);
                 Ok((begun, record))
             }
         }
     }
 
-    /// The same for one object, which may be recorded: what was sent, if anything, what admission says, and what is answered.
+    /// Like `perform`, but also audits the request object, the admission annotations and the response object.
     async fn exchange<F: Future<Output = Result<Bytes, Status>>>(
         &self,
         what: &Attributes,
         sent: &Bytes,
-        action: impl FnOnce(AuditAnnotations, Option<Elsewhere>) -> F,
+        action: impl FnOnce(AuditAnnotations, Option<ExtensionServer>) -> F,
     ) -> Result<Bytes, Status> {
         let entry = self.begin(what).await;
         let objects = &entry.objects();
         objects.sent_bytes(sent);
-        let action = move |server: Option<Elsewhere>| async move {
+        let action = move |server: Option<ExtensionServer>| async move {
             registry::offload::weigh(sent.len()).await;
-            let answer = action(objects.annotations(), server).await?;
-            objects.answered(&answer);
-            Ok::<_, Status>(answer)
+            let response = action(objects.annotations(), server).await?;
+            objects.record_response(&response);
+            Ok::<_, Status>(response)
         };
         let outcome = self.filtered(&entry, what, action).await;
         self.ended(entry, what, outcome)
     }
 
     async fn begin<'a>(&'a self, what: &'a Attributes) -> audit::Entry<'a> {
-        let Sent { sender, origin, .. } = &*self.sent;
+        let CallOrigin { sender, origin, .. } = &*self.sent;
         let (sender, acting) = match sender {
             Some(sender) => (sender, Some(&self.who)),
             None => (&self.who, None),
@@ -234,7 +239,7 @@ impl Call {
         &self,
         entry: &audit::Entry<'_>,
         what: &Attributes,
-        action: impl FnOnce(Option<Elsewhere>) -> F,
+        action: impl FnOnce(Option<ExtensionServer>) -> F,
     ) -> Result<T, Status> {
         let filters = &self.handler.filters;
         let class = filters.classify(&self.who, what);
@@ -247,7 +252,8 @@ impl Call {
             .inspect_err(failed)?;
         filters.with_authorization(entry).instrument(span.clone()).await.inspect_err(failed)?;
         let server = self.route(what).await.inspect_err(failed)?;
-        // A watch has its seat until it begins. Nobody knows when another server lets it begin.
+        // A watch holds its seat until it is established. Release it early for an aggregated API server,
+        // whose latency is unpredictable.
         let _seats = seats.filter(|_| !(what.is_long_running() && server.is_some()));
         filters::assert_authorized(entry, &self.who, what);
         let deadline = tokio::time::Instant::now() + limits::REQUEST_TIMEOUT;
@@ -264,7 +270,7 @@ impl Call {
         outcome: Result<T, Status>,
     ) -> Result<T, Status> {
         let code = outcome.as_ref().err().map_or(200, |status| status.code);
-        let took = entry.answered(code, outcome.as_ref().err());
+        let took = entry.complete(code, outcome.as_ref().err());
         self.handler.filters.count(what, code, took);
         outcome
     }

@@ -1,8 +1,8 @@
-//! `podaddresses.networking.kontiki.io`: pods, reduced to what network policies ask of them.
+//! `podaddresses.networking.kontiki.io`: a view of pods with only the fields that network policies need.
 //!
-//! Every node must know the addresses, labels and named ports of all pods, and must not see the rest of the pods of
-//! other nodes: environment and annotations often hold secrets. So this is a resource of its own to the authorizer. It
-//! is not stored, and can only be listed and watched.
+//! Every node needs the addresses, labels and named ports of all pods, but must not see other fields of pods
+//! on other nodes: environment variables and annotations often contain secrets. The view is therefore
+//! authorized as a separate resource. It is not stored, and supports only list and watch.
 
 use std::collections::BTreeMap;
 
@@ -12,17 +12,17 @@ use serde::{Deserialize, Serialize};
 
 use crate::request::Attributes;
 
-/// Whether this resource is listed or watched. The catalog has no row for it.
-pub fn is_asked(what: &Attributes) -> bool {
+/// Whether the request lists or watches `podaddresses`, which has no catalog entry.
+pub fn is_requested(what: &Attributes) -> bool {
     let resource = (what.group.as_str(), what.version.as_str(), what.resource.as_str());
     resource == ("networking.kontiki.io", "v1", "podaddresses")
         && matches!(what.verb.as_str(), "list" | "watch")
 }
 
-/// What a list or a watch shows of the objects that it finds.
+/// The projection that a list or watch applies to each object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum View {
-    /// Everything.
+    /// The full object.
     Whole,
     /// `PartialObjectMetadata`.
     Metadata,
@@ -31,13 +31,13 @@ pub enum View {
 }
 
 impl View {
-    /// How a request is answered, and which stored objects it is answered from.
+    /// Returns the view for a request and the stored collection to read from.
     pub fn of(what: &Attributes, metadata_only: bool) -> Result<(Self, Scope), Status> {
-        if !is_asked(what) {
+        if !is_requested(what) {
             return Ok((if metadata_only { Self::Metadata } else { Self::Whole }, what.scope()));
         }
         if !what.field_selector.is_empty() {
-            // Which pods a selector finds would tell the values of fields that are not shown.
+            // Field selector matches would leak the values of hidden fields.
             return Err(Status::bad_request("podaddresses cannot be selected by fields"));
         }
         Ok((
@@ -46,7 +46,7 @@ impl View {
         ))
     }
 
-    /// A stored object as it is sent.
+    /// Applies the projection to a stored object.
     pub fn show(self, json: &Bytes) -> Bytes {
         match self {
             Self::Whole => json.clone(),
@@ -55,7 +55,7 @@ impl View {
                 format!(r#"{{"kind":"PartialObjectMetadata","apiVersion":"meta.k8s.io/v1","metadata":{metadata}}}"#).into()
             }
             Self::PodAddresses => {
-                // A stored pod fits its schema. If one did not, nothing of it would be shown.
+                // Stored pods always match their schema. If decoding fails anyway, expose nothing.
                 let mut pod: Pod = serde_json::from_slice(json).unwrap_or_default();
                 let containers =
                     pod.spec.containers.iter_mut().chain(&mut pod.spec.init_containers).flatten();
@@ -74,7 +74,7 @@ struct Head<'a> {
     metadata: &'a serde_json::value::RawValue,
 }
 
-/// The fields that are shown, at the places where a Pod has them.
+/// The exposed fields, at the same paths as in a Pod.
 #[derive(Default, Deserialize, Serialize)]
 #[serde(default)]
 struct Pod {

@@ -1,4 +1,4 @@
-//! get and list.
+//! The gRPC get and list verbs.
 
 use api::Status;
 use bytes::Bytes;
@@ -9,14 +9,14 @@ use registry::{AuditAnnotations, ListOptions, Listed};
 
 use super::{Call, aggregated, convert, pod_addresses::View};
 use crate::{
-    aggregation::{self, Elsewhere},
+    aggregation::{self, ExtensionServer},
     limits,
     query::Query,
     request::{self, Attributes},
     resource_metrics,
 };
 
-/// The messages of a list.
+/// The response stream of a list.
 type Chunks = BoxStream<'static, Result<wire::ListChunk, tonic::Status>>;
 
 /// Reads one object or subresource.
@@ -37,19 +37,23 @@ pub async fn get(call: &Call, request: wire::GetRequest) -> Result<Bytes, Status
     .await
 }
 
-/// Reads what is not stored: metrics, and whatever extension servers serve.
+/// Reads a path that is not backed by the store: resource metrics, or an extension server's API.
 pub async fn path(call: &Call, sent: &str) -> Result<Bytes, Status> {
-    // Invariant C2. A fragment would be authorized but not sent on: `boats/#a` is one boat here, and all of them there.
+    // Invariant C2: reject fragments, which would be included in authorization but not forwarded. For
+    // example, `boats/#a` would be authorized as one object, but the extension server would return the whole
+    // collection.
     if sent.contains('#') || !sent.starts_with('/') {
-        return Err(Status::bad_request("a path begins with a slash and has no fragment"));
+        return Err(Status::bad_request("the path must start with a slash and must not contain a fragment"));
     }
     let (path, query) = sent.split_once('?').unwrap_or((sent, ""));
     let what =
         request::parse(&Method::GET, path, &Query::parse(query)).map_err(|_| Status::no_such_resource())?;
     let (what, handler) = (&what, &call.handler);
-    let action = move |_: AuditAnnotations, server: Option<Elsewhere>| async move {
+    let action = move |_: AuditAnnotations, server: Option<ExtensionServer>| async move {
         match server {
-            _ if what.is_long_running() => Err(Status::bad_request("only what ends can be read")),
+            _ if what.is_long_running() => {
+                Err(Status::bad_request("long-running requests are not supported by Read"))
+            }
             Some(to) => aggregation::get(&handler.aggregator, &call.who, &to.backend, sent).await,
             None if what.group == resource_metrics::GROUP => {
                 resource_metrics::read(&handler.resource_metrics, what).await
@@ -60,10 +64,10 @@ pub async fn path(call: &Call, sent: &str) -> Result<Bytes, Status> {
     Box::pin(call.exchange(what, &Bytes::new(), action)).await
 }
 
-/// Reads many. The chunks are made as the client takes them; the objects themselves are shared with the cache.
+/// Lists objects. Chunks are built lazily as the client reads them, and share their objects with the cache.
 pub async fn list(call: &Call, request: wire::ListRequest) -> Result<Chunks, Status> {
-    let asked = convert::scope(request.resource, request.namespace)?;
-    let what = Attributes::of_many("list", &asked, &request.field_selector, &request.label_selector);
+    let requested = convert::scope(request.resource, request.namespace)?;
+    let what = Attributes::of_many("list", &requested, &request.field_selector, &request.label_selector);
     let options = ListOptions {
         label_selector: request.label_selector,
         field_selector: request.field_selector,
@@ -117,7 +121,7 @@ fn chunks(head: wire::ListChunk, items: impl Iterator<Item = Bytes> + Send + 'st
     futures::stream::iter(chunks).boxed()
 }
 
-/// Takes items up to the size of a chunk, but at least one.
+/// Fills a chunk up to its size limit, with at least one item.
 fn fill(chunk: &mut Vec<Bytes>, items: &mut std::iter::Peekable<impl Iterator<Item = Bytes>>) {
     let mut size = 0;
     while let Some(item) = items.next_if(|i| size == 0 || size + i.len() <= limits::GRPC_CHUNK_BYTES) {

@@ -1,4 +1,4 @@
-//! gRPC server reflection, v1 and v1alpha, so that tools such as grpcurl need no protocol file.
+//! gRPC server reflection (v1 and v1alpha), which lets tools such as grpcurl work without `.proto` files.
 
 use api::Status;
 use http::{Method, Request};
@@ -7,15 +7,15 @@ use tonic::body::Body;
 use tonic_reflection::server::Builder;
 use tower::ServiceExt as _;
 
-use super::{Call, answer, discover};
+use super::{Call, discover, into_response};
 use crate::{limits, reply::Response, request::Attributes};
 
-/// Whether a path belongs to reflection.
+/// Whether `path` belongs to the gRPC reflection service.
 pub fn handles(path: &str) -> bool {
     path.starts_with("/grpc.reflection.")
 }
 
-/// Answers a stream of reflection requests. It is authorized and audited as discovery is.
+/// Serves a stream of reflection requests, authorized and audited like discovery.
 pub async fn serve(call: &Call, request: Request<Body>) -> Result<Response, Status> {
     let what = Attributes::of_path(&Method::GET, discover::PATH);
     call.perform(&what, |_| std::future::ready(Ok(()))).await?;
@@ -28,5 +28,5 @@ pub async fn serve(call: &Call, request: Request<Body>) -> Result<Response, Stat
         let service = builder.build_v1().map_err(Status::internal)?;
         service.max_decoding_message_size(bytes_max).oneshot(request).await
     };
-    Ok(answer(outcome))
+    Ok(into_response(outcome))
 }

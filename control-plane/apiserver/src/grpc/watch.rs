@@ -1,8 +1,8 @@
-//! Many watches on one stream.
+//! Multiplexes many watches on one gRPC stream.
 //!
-//! A large cluster has hundreds of thousands of watches, most of them quiet. So a watch has no task and no queue here: the body of
-//! the response takes events from the registry when the client has room for them. The watch cache cuts off whoever falls behind its
-//! bound. Dropping the stream ends all of its watches.
+//! A large cluster has hundreds of thousands of mostly idle watches, so a watch has no task or queue here:
+//! the response body pulls events from the registry when the client can accept them. The watch cache
+//! terminates watchers that fall too far behind. Dropping the stream ends all of its watches.
 
 use std::{
     collections::HashMap,
@@ -27,13 +27,13 @@ use tonic::Streaming;
 
 use super::{Call, aggregated, convert, pod_addresses::View};
 use crate::{
-    aggregation::Elsewhere,
+    aggregation::ExtensionServer,
     limits,
     request::Attributes,
-    rest::{Counted, Review},
+    rest::{GaugeGuard, Review},
 };
 
-/// Serves the requests of one client.
+/// Serves one client's watches, multiplexed over a single gRPC stream.
 pub fn multiplex(
     call: Call,
     requests: Streaming<wire::WatchRequest>,
@@ -45,15 +45,16 @@ pub fn multiplex(
 
 struct Multiplexer {
     call: Arc<Call>,
-    /// `None` once the client sends no more. Its watches go on until it drops the stream.
+    /// `None` once the client has closed its request stream. Its watches continue until it drops the response
+    /// stream.
     requests: Option<BoxStream<'static, Result<wire::WatchRequest, tonic::Status>>>,
     stops: HashMap<u64, CancellationToken>,
     watches: SelectAll<Watch>,
 }
 
 impl Multiplexer {
-    /// Starts or stops a watch. Answers the refusal, if there is one.
-    fn obey(&mut self, request: wire::WatchRequest) -> Option<wire::WatchResponse> {
+    /// Starts or stops a watch. Returns an error message to send if the request is rejected.
+    fn handle_request(&mut self, request: wire::WatchRequest) -> Option<wire::WatchResponse> {
         let id = request.watch_id;
         match request.action? {
             wire::watch_request::Action::Start(start) => {
@@ -63,7 +64,8 @@ impl Multiplexer {
                 }
                 let stop = self.call.handler.lifecycle.closing.child_token();
                 self.stops.insert(id, stop.clone());
-                // In a task, or a client that does not read would keep the seat of a watch that is opening.
+                // Open the watch in a task. Otherwise a client that stops reading would keep holding its
+                // seat.
                 let opening =
                     self.call.handler.lifecycle.tasks.spawn(open(Arc::clone(&self.call), start, stop));
                 self.watches.push(Watch { id, state: State::Opening(AbortOnDropHandle::new(opening)) });
@@ -81,7 +83,7 @@ impl Stream for Multiplexer {
         while let Some(requests) = &mut self.requests {
             match requests.poll_next_unpin(context) {
                 Poll::Ready(Some(Ok(request))) => {
-                    if let Some(refusal) = self.obey(request) {
+                    if let Some(refusal) = self.handle_request(request) {
                         return Poll::Ready(Some(refusal));
                     }
                 }
@@ -102,7 +104,7 @@ impl Stream for Multiplexer {
     }
 }
 
-/// The messages of one watch. The last one says that it has ended.
+/// The message stream of one watch. The last message has `ended` set.
 struct Watch {
     id: u64,
     state: State,
@@ -122,7 +124,8 @@ enum Source {
 
 struct Open {
     source: Source,
-    /// Completes when the watch is stopped or no longer allowed. The watch's audit record ends when this is dropped.
+    /// Resolves when the watch is stopped or no longer authorized. Dropping it completes the watch's audit
+    /// entry.
     end: BoxFuture<'static, Option<Status>>,
 }
 
@@ -165,7 +168,7 @@ impl Stream for Watch {
 }
 
 impl Open {
-    /// Takes the events that are ready together and fit into one message. `Ready`: the watch ends after them.
+    /// Collects the ready events that fit in one message. Returns `Ready` if the watch ends after them.
     fn take_ready(
         &mut self,
         events: &mut Vec<wire::WatchEvent>,
@@ -199,15 +202,15 @@ fn ended(id: u64, status: Option<&Status>) -> wire::WatchResponse {
 }
 
 async fn open(call: Arc<Call>, start: wire::WatchStart, stop: CancellationToken) -> Result<Open, Status> {
-    let asked = convert::scope(start.resource, start.namespace)?;
-    let what = Attributes::of_many("watch", &asked, &start.field_selector, &start.label_selector);
+    let requested = convert::scope(start.resource, start.namespace)?;
+    let what = Attributes::of_many("watch", &requested, &start.field_selector, &start.label_selector);
     let options = WatchOptions {
         label_selector: start.label_selector,
         field_selector: start.field_selector,
         resource_version: start.resource_version,
         bookmarks: start.bookmarks,
         send_initial_events: start.send_initial_events,
-        // A new leader learns by it that its informers are current.
+        // The initial bookmark tells a new leader that its informers are up to date.
         starts_with_bookmark: true,
         bookmark_phase: Some(BuildHasherDefault::<DefaultHasher>::default().hash_one(&call.who.caller.user)),
     };
@@ -216,7 +219,7 @@ async fn open(call: Arc<Call>, start: wire::WatchStart, stop: CancellationToken)
     let review = Review::new(call.handler.authorizer.clone(), call.who.clone(), what.clone());
     let watch = {
         let (call, what, scope, options) = (&*call, &what, &scope, &options);
-        move |server: Option<Elsewhere>| async move {
+        move |server: Option<ExtensionServer>| async move {
             let slot = call.handler.inflight.enter_watch(&call.who)?;
             let source = match server {
                 Some(server) => {
@@ -229,13 +232,14 @@ async fn open(call: Arc<Call>, start: wire::WatchStart, stop: CancellationToken)
     };
     let turn =
         stop.run_until_cancelled(wait_for_turn(&call, &what.resource, &options.resource_version)).await;
-    // C7. The stream was let in when it was opened, and the watch may have waited since. Its client now opens a new stream.
+    // Invariant C7: the server was up to date when the stream opened, but may have become stale while this
+    // watch waited. Returning an error makes the client open a new stream.
     if call.handler.authorizer.is_behind() || call.handler.registry.readiness().is_stale {
-        return Err(Status::unavailable("this server is not current"));
+        return Err(Status::unavailable("this server is not up to date"));
     }
-    let ((source, slot), record) = call.begin_lasting(&what, watch).await?;
+    let ((source, slot), record) = call.start_long_running(&what, watch).await?;
     drop(turn);
-    let held = (record.map(Box::new), Counted::new(call.handler.watches.clone()), slot);
+    let held = (record.map(Box::new), GaugeGuard::new(call.handler.watches.clone()), slot);
     let lapsed = match call.sent.credentials.clone() {
         Some(credentials) => {
             credentials.lapsed(call.handler.authenticator.clone(), call.handler.authorizer.clone()).boxed()
@@ -246,7 +250,7 @@ async fn open(call: Arc<Call>, start: wire::WatchStart, stop: CancellationToken)
         let status = tokio::select! {
             () = stop.cancelled() => None,
             status = lapsed => Some(status),
-            () = review.refused() => Some(Status::failure(Reason::Forbidden, "the right to watch was taken away")),
+            () = review.refused() => Some(Status::failure(Reason::Forbidden, "permission to watch was revoked")),
         };
         drop(held);
         status
@@ -254,12 +258,13 @@ async fn open(call: Arc<Call>, start: wire::WatchStart, stop: CancellationToken)
     Ok(Open { source, end: end.boxed() })
 }
 
-/// Paces a watch of a node that resumes from before this server's start. Others do not wait.
+/// Paces a node's watch if it resumes from a resource version older than this server's start. Other watches
+/// do not wait.
 async fn wait_for_turn<'a>(call: &'a Call, resource: &str, version: &str) -> Option<SemaphorePermit<'a>> {
     if call.who.node().is_none() || !call.handler.registry.is_from_before_start(version) {
         return None;
     }
-    // It counts as an open watch meanwhile, so that one node cannot fill a queue.
+    // Count a waiting watch as open, so that one node cannot fill the queue.
     let _slot = call.handler.inflight.enter_watch(&call.who).ok()?;
     call.handler.watch_pacing.turn(resource).await
 }
@@ -287,7 +292,7 @@ mod tests {
     use store_client::memory::MemoryKv;
 
     use super::*;
-    use crate::{Options, audit::Origin, authn::Identity, grpc::Sent, server::HandlerChain};
+    use crate::{Options, audit::Origin, authn::Identity, grpc::CallOrigin, server::HandlerChain};
 
     #[tokio::test]
     async fn c7_a_watch_is_refused_if_the_rules_fell_behind_while_it_waited() {
@@ -300,7 +305,7 @@ mod tests {
         let call = Call {
             handler,
             who: Identity::new("system:node:n1", &["system:nodes"]),
-            sent: Arc::new(Sent { sender: None, origin, credentials: None }),
+            sent: Arc::new(CallOrigin { sender: None, origin, credentials: None }),
         };
         let secrets =
             wire::Resource { group: String::new(), version: "v1".into(), resource: "secrets".into() };

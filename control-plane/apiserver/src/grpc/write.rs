@@ -1,4 +1,4 @@
-//! create, update, patch, delete, deletecollection, and batches of the first four.
+//! The gRPC write verbs: create, update, patch, delete, deletecollection, and batches of the first four.
 
 use api::{Status, objects::Target};
 use bytes::Bytes;
@@ -18,11 +18,11 @@ use crate::{
     token_request,
 };
 
-/// Creates an object, posts to a subresource, answers a review, or asks for a token.
+/// Creates an object, posts to a subresource, evaluates a review, or issues a token.
 pub async fn create(call: &Call, request: wire::CreateRequest) -> Result<Bytes, Status> {
     let wire::CreateRequest { resource, namespace, name, subresource, body, dry_run, field_manager, fence } =
         request;
-    // What is created is named in its body.
+    // A new object takes its name from the body.
     let name = if subresource.is_empty() { String::new() } else { name };
     let what = Attributes::of("create", &convert::target(resource, namespace, name, subresource)?);
     let target = what.target();
@@ -39,7 +39,7 @@ pub async fn create(call: &Call, request: wire::CreateRequest) -> Result<Bytes, 
         }
         let row = handler.registry.catalog().get(&target.scope.resource).cloned();
         if let Some(row) = row.filter(|row| row.location.is_none() && target.subresource.is_empty()) {
-            let answer = review::answer(
+            let response = review::evaluate(
                 &handler.authenticator,
                 &handler.authorizer,
                 &call.who,
@@ -48,7 +48,7 @@ pub async fn create(call: &Call, request: wire::CreateRequest) -> Result<Bytes, 
                 body,
             )
             .await?;
-            return serde_json::to_vec(&answer).map(Bytes::from).map_err(Status::internal);
+            return serde_json::to_vec(&response).map(Bytes::from).map_err(Status::internal);
         }
         Guard::new(&handler.authorizer, &call.who, &target).check_create(&body).await?;
         let remote = call.sent.origin.remote.map(|remote| remote.ip());
@@ -61,7 +61,7 @@ pub async fn create(call: &Call, request: wire::CreateRequest) -> Result<Bytes, 
 
 async fn token(call: &Call, target: &Target, body: serde_json::Value) -> Result<Bytes, Status> {
     let issuer = call.handler.authenticator.issuer().ok_or_else(Status::no_such_resource)?;
-    let answer = token_request::answer(
+    let response = token_request::issue(
         &call.handler.registry,
         &call.handler.authorizer,
         issuer,
@@ -70,7 +70,7 @@ async fn token(call: &Call, target: &Target, body: serde_json::Value) -> Result<
         body,
     )
     .await?;
-    serde_json::to_vec(&answer).map(Bytes::from).map_err(Status::internal)
+    serde_json::to_vec(&response).map(Bytes::from).map_err(Status::internal)
 }
 
 /// Replaces an object or a subresource.
@@ -144,7 +144,7 @@ fn read_patch(kind: wire::patch_request::Type, force: bool, body: &Bytes) -> Res
         Type::Merge => PatchBody::Merge(value()?),
         Type::Strategic => PatchBody::Strategic(value()?),
         Type::Apply => PatchBody::Apply { object: value()?, force },
-        Type::Unspecified => return Err(Status::bad_request("the message names no type of patch")),
+        Type::Unspecified => return Err(Status::bad_request("the request does not specify a patch type")),
     })
 }
 
@@ -169,11 +169,11 @@ pub async fn delete(call: &Call, request: wire::DeleteRequest) -> Result<Bytes, 
     .await
 }
 
-/// Deletes everything that matches.
+/// Deletes all objects that match the selectors.
 pub async fn delete_collection(call: &Call, request: wire::DeleteCollectionRequest) -> Result<Bytes, Status> {
-    let asked = convert::scope(request.resource, request.namespace)?;
+    let requested = convert::scope(request.resource, request.namespace)?;
     let what =
-        Attributes::of_many("deletecollection", &asked, &request.field_selector, &request.label_selector);
+        Attributes::of_many("deletecollection", &requested, &request.field_selector, &request.label_selector);
     let scope = what.scope();
     let options = convert::options(false, String::new(), request.fence, &call.who.caller.user);
     let selection = ListOptions {
@@ -195,11 +195,11 @@ pub async fn delete_collection(call: &Call, request: wire::DeleteCollectionReque
     .await
 }
 
-/// Performs writes side by side, so that they share commits; outcomes keep the order of the requests.
+/// Runs the writes concurrently, so that they share commits. Results are in request order.
 pub async fn batch(call: &Call, request: wire::BatchRequest) -> Result<wire::BatchResponse, Status> {
     if request.writes.len() > limits::GRPC_BATCH_WRITES_MAX {
         return Err(Status::bad_request(format!(
-            "a batch has at most {} writes",
+            "a batch must have at most {} writes",
             limits::GRPC_BATCH_WRITES_MAX
         )));
     }
@@ -215,7 +215,7 @@ async fn one(call: &Call, write: wire::Write) -> wire::Outcome {
         Some(Request::Update(request)) => update(call, request).await,
         Some(Request::Patch(request)) => patch(call, request).await,
         Some(Request::Delete(request)) => delete(call, request).await,
-        None => Err(Status::bad_request("an empty write")),
+        None => Err(Status::bad_request("the write has no request")),
     };
     let result = match outcome {
         Ok(json) => Outcome::Object(json),

@@ -1,15 +1,17 @@
 //! The resource metrics API.
 //!
-//! What nodes and pods use at the moment: the API `metrics.k8s.io`, which `kubectl top` and autoscalers read.
+//! Serves the current CPU and memory usage of nodes and pods as `metrics.k8s.io`, for `kubectl top` and
+//! autoscalers.
 //!
 //! ```text
-//!   GET pods --> on which nodes are they? --> two looks at each node --> CPU time between them, memory at the last one
+//!   GET pods --> find the nodes of pods --> two scrapes of each node --> CPU rate between them, memory from the last
 //!                                                     ^
 //!                                                     '-- /metrics/resource of the node's agent
 //! ```
 //!
-//! Nodes are looked at only while somebody asks, and never more often than [`limits::USAGE_AGE_MAX`] says. Objects are those of
-//! metrics-server. Whoever installs that, or an adapter with an APIService of its own, gets its figures instead: see [`crate::aggregation`].
+//! Nodes are scraped only on demand, and results are cached for [`limits::USAGE_AGE_MAX`]. The objects match
+//! those of metrics-server. An installed metrics-server, or an adapter with its own APIService, takes
+//! precedence: see [`crate::aggregation`].
 
 mod exposition;
 mod samples;
@@ -40,13 +42,13 @@ pub struct ResourceMetrics {
 }
 
 impl ResourceMetrics {
-    /// Finds nodes and pods in the registry.
+    /// Creates the API with an empty sample cache.
     pub fn new(registry: Registry, nodes: Arc<NodeClient>) -> Self {
         Self { registry, nodes, samples: Samples::default() }
     }
 }
 
-/// What one node or pod uses.
+/// Returns the metrics of one node or pod, or 404 if there are none.
 pub async fn one(metrics: &ResourceMetrics, what: &Attributes) -> Result<Arc<Encoded>, Status> {
     let not_found = |group: &str, resource: &str, name: &str| {
         Status::not_found(&GroupResource { group: group.into(), resource: resource.into() }, name)
@@ -67,13 +69,13 @@ pub async fn one(metrics: &ResourceMetrics, what: &Attributes) -> Result<Arc<Enc
     })
 }
 
-/// What all selected nodes or pods use, as far as that is known.
+/// Returns the metrics of the selected nodes or pods, omitting those without data.
 pub async fn many(metrics: &ResourceMetrics, what: &Attributes) -> Result<Vec<Arc<Encoded>>, Status> {
     let found = selected(metrics, what, &what.field_selector, &what.label_selector).await?;
     Ok(measured(metrics, what, &found).await)
 }
 
-/// The same for callers that do not speak HTTP: an object or a list.
+/// Serves a get or list as JSON, for non-REST callers.
 pub async fn read(metrics: &ResourceMetrics, what: &Attributes) -> Result<Bytes, Status> {
     if what.verb == "get" {
         return Ok(one(metrics, what).await?.json.bytes());
@@ -84,11 +86,11 @@ pub async fn read(metrics: &ResourceMetrics, what: &Attributes) -> Result<Bytes,
     let kind = if what.resource == "nodes" { "NodeMetricsList" } else { "PodMetricsList" };
     let head = json!({"kind": kind, "apiVersion": api_version(what), "metadata": {}}).to_string();
     let items = serde_json::to_string(&texts.map_err(Status::internal)?).map_err(Status::internal)?;
-    // The list takes the place of the brace that ends the head.
+    // Insert `items` before the closing brace of `head`.
     Ok(format!("{},\"items\":{items}}}", &head[..head.len() - 1]).into())
 }
 
-/// The nodes or pods that a request is about.
+/// Lists the nodes or pods that a request selects.
 async fn selected(
     metrics: &ResourceMetrics,
     what: &Attributes,
@@ -106,12 +108,12 @@ async fn selected(
     Ok(metrics.registry.list(&scope, &options).await?.items)
 }
 
-/// The node that knows what an object uses.
+/// Returns the node to scrape for an object.
 fn node_of<'a>(resource: &str, object: &'a Encoded) -> &'a str {
     if resource == "nodes" { &object.name } else { object.fields.get("spec.nodeName").unwrap_or_default() }
 }
 
-/// The versions `v1` and `v1beta1` differ in nothing else.
+/// Returns the response's `apiVersion`, the only difference between `v1` and `v1beta1`.
 fn api_version(what: &Attributes) -> String {
     format!("{GROUP}/{}", what.version)
 }
@@ -125,9 +127,9 @@ async fn measured(
     metrics.samples.forget_old();
     let nodes: BTreeSet<&str> =
         selected.iter().map(|object| node_of(resource, object)).filter(|node| !node.is_empty()).collect();
-    let looks =
+    let scrapes =
         nodes.into_iter().map(|node| async move { Some((node, metrics.samples.of(metrics, node).await?)) });
-    let windows: HashMap<&str, Window> = join_all(looks).await.into_iter().flatten().collect();
+    let windows: HashMap<&str, Window> = join_all(scrapes).await.into_iter().flatten().collect();
     let object = |of: &Arc<Encoded>| {
         let window = windows.get(node_of(resource, of))?;
         let mut usage = match resource {
@@ -140,7 +142,7 @@ async fn measured(
     selected.iter().filter_map(object).collect()
 }
 
-/// The metrics of an object, which have its name and labels.
+/// Builds a metrics object with the name and labels of the measured object.
 fn encoded(of: &Encoded, mut usage: Value) -> Arc<Encoded> {
     let labels: serde_json::Map<String, Value> =
         of.labels.iter().map(|(key, value)| (key.clone(), value.as_str().into())).collect();

@@ -1,4 +1,4 @@
-//! The last two looks at each node that somebody asks about.
+//! A cache of the last two scrapes of each requested node.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -18,51 +18,51 @@ use crate::{
     limits,
 };
 
-/// What is known of the nodes. Whoever asks first looks, and others wait for what is seen.
+/// Cached samples by node. Concurrent callers share one scrape.
 pub struct Samples {
     nodes: Mutex<HashMap<String, Arc<tokio::sync::Mutex<NodeSamples>>>>,
-    looks: Semaphore,
+    scrapes: Semaphore,
 }
 
-/// What is known of one node.
+/// The last two samples of one node.
 #[derive(Default)]
 struct NodeSamples {
     before: Option<Arc<Sample>>,
     last: Option<Arc<Sample>>,
-    looked_at: Option<Instant>,
+    scraped_at: Option<Instant>,
 }
 
 impl Default for Samples {
     fn default() -> Self {
-        Self { nodes: Mutex::default(), looks: Semaphore::new(limits::USAGE_NODES_PARALLEL) }
+        Self { nodes: Mutex::default(), scrapes: Semaphore::new(limits::USAGE_NODES_PARALLEL) }
     }
 }
 
 impl Samples {
-    /// Two looks at a node, the last of them recent; `None` when its agent does not answer.
+    /// Returns the last two samples of a node, refreshing them if stale. Returns `None` if a scrape failed.
     pub(super) async fn of(&self, metrics: &ResourceMetrics, node: &str) -> Option<Window> {
         let known = Arc::clone(self.nodes.lock().entry(node.to_owned()).or_default());
         let mut known = known.lock().await;
-        let age = known.looked_at.map(|at| at.elapsed());
+        let age = known.scraped_at.map(|at| at.elapsed());
         if age.is_none_or(|age| age >= limits::USAGE_AGE_MAX) {
             let recent = known.last.take().filter(|_| age.is_some_and(|age| age <= limits::USAGE_WINDOW_MAX));
-            let (before, last) = self.look_again(metrics, node, recent).await;
-            *known = NodeSamples { before, last, looked_at: Some(Instant::now()) };
+            let (before, last) = self.refresh(metrics, node, recent).await;
+            *known = NodeSamples { before, last, scraped_at: Some(Instant::now()) };
         }
         Some(Window { before: known.before.clone()?, last: known.last.clone()? })
     }
 
-    /// Drops what is too old to measure from.
+    /// Evicts samples that are too old to compute a rate from.
     pub(super) fn forget_old(&self) {
         let is_recent =
-            |known: &NodeSamples| known.looked_at.is_some_and(|at| at.elapsed() <= limits::USAGE_WINDOW_MAX);
+            |known: &NodeSamples| known.scraped_at.is_some_and(|at| at.elapsed() <= limits::USAGE_WINDOW_MAX);
         self.nodes.lock().retain(|_, known| {
             Arc::strong_count(known) > 1 || known.try_lock().is_ok_and(|known| is_recent(&known))
         });
     }
 
-    /// Looks once, or twice when there is nothing recent to compare with.
-    async fn look_again(
+    /// Scrapes a node once, or twice if there is no recent sample to compare with.
+    async fn refresh(
         &self,
         metrics: &ResourceMetrics,
         node: &str,
@@ -71,36 +71,36 @@ impl Samples {
         let before = match recent {
             Some(recent) => recent,
             None => {
-                let Some(first) = self.look(metrics, node).await else { return (None, None) };
+                let Some(first) = self.scrape(metrics, node).await else { return (None, None) };
                 tokio::time::sleep(limits::USAGE_FIRST_WINDOW).await;
                 first
             }
         };
-        (Some(before), self.look(metrics, node).await)
+        (Some(before), self.scrape(metrics, node).await)
     }
 
-    async fn look(&self, metrics: &ResourceMetrics, node: &str) -> Option<Arc<Sample>> {
-        let _slot = self.looks.acquire().await.expect("the semaphore is never closed");
-        let answer = tokio::time::timeout(limits::USAGE_TIMEOUT, ask(metrics, node)).await;
-        match answer.unwrap_or_else(|_| Err(Status::timeout("its agent does not answer"))) {
+    async fn scrape(&self, metrics: &ResourceMetrics, node: &str) -> Option<Arc<Sample>> {
+        let _slot = self.scrapes.acquire().await.expect("the semaphore is never closed");
+        let response = tokio::time::timeout(limits::USAGE_TIMEOUT, fetch(metrics, node)).await;
+        match response.unwrap_or_else(|_| Err(Status::timeout("the request to the node agent timed out"))) {
             Ok(text) => Some(Arc::new(exposition::parse(&text))),
             Err(why) => {
-                tracing::debug!(node, %why, "what a node uses is not known");
+                tracing::debug!(node, %why, "failed to scrape the node's resource metrics");
                 None
             }
         }
     }
 }
 
-async fn ask(metrics: &ResourceMetrics, name: &str) -> Result<String, Status> {
+async fn fetch(metrics: &ResourceMetrics, name: &str) -> Result<String, Status> {
     let address = node::locate(&metrics.registry, name).await?;
     let mut sender = metrics.nodes.connect(&address, None).await?;
     let request = tunnel::request(Method::GET, "/metrics/resource", &address.ip.to_string())?;
-    let answer = node::send(&mut sender, request).await?;
-    if !answer.status().is_success() {
-        return Err(Status::internal(format!("the agent answered {}", answer.status())));
+    let response = node::send(&mut sender, request).await?;
+    if !response.status().is_success() {
+        return Err(Status::internal(format!("the node agent returned {}", response.status())));
     }
-    let body = Limited::new(answer.into_body(), limits::USAGE_BYTES_MAX).collect().await;
-    let body = body.map_err(|why| Status::internal(format!("reading its metrics: {why}")))?.to_bytes();
+    let body = Limited::new(response.into_body(), limits::USAGE_BYTES_MAX).collect().await;
+    let body = body.map_err(|why| Status::internal(format!("reading the node's metrics: {why}")))?.to_bytes();
     Ok(String::from_utf8_lossy(&body).into_owned())
 }

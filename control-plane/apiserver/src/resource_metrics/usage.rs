@@ -1,4 +1,4 @@
-//! From two looks at a node to what it and its pods use; pure.
+//! Computes node and pod usage from two samples, without I/O.
 
 use std::{sync::Arc, time::Duration};
 
@@ -8,19 +8,20 @@ use serde_json::{Value, json};
 
 use super::exposition::{Point, Sample};
 
-/// A container must have run this long to be measured from its start, as in metrics-server: the first seconds are not like the others.
+/// Minimum container age for computing usage since the container's start time, as in metrics-server. Usage in
+/// the first few seconds is not representative.
 const FRESH_MS_MIN: i64 = 10_000;
 
-/// Two looks at a node.
+/// Two consecutive samples of a node.
 #[derive(Clone, Debug)]
 pub(super) struct Window {
     pub(super) before: Arc<Sample>,
     pub(super) last: Arc<Sample>,
 }
 
-/// What something used in the time between two looks.
+/// Resource usage between two samples.
 #[derive(Clone, Copy, Debug, PartialEq)]
-struct Used {
+struct Usage {
     cpu_nanos: i64,
     memory_bytes: i64,
     from_ms: i64,
@@ -28,17 +29,18 @@ struct Used {
 }
 
 impl Window {
-    /// `NodeMetrics` without metadata.
+    /// Returns `NodeMetrics` without metadata.
     pub(super) fn of_node(&self) -> Option<Value> {
         let used = between(Some(&self.before.node), &self.last.node)?;
         Some(object("NodeMetrics", used, "usage", used.usage()))
     }
 
-    /// `PodMetrics` without metadata; `None` unless all its containers are known.
+    /// Returns `PodMetrics` without metadata, or `None` unless all of the pod's containers have usable
+    /// samples.
     pub(super) fn of_pod(&self, namespace: &str, name: &str) -> Option<Value> {
         let pod = (namespace.to_owned(), name.to_owned());
         let (before, last) = (self.before.pods.get(&pod), self.last.pods.get(&pod)?);
-        let mut earliest: Option<Used> = None;
+        let mut earliest: Option<Usage> = None;
         let mut containers = Vec::with_capacity(last.len());
         for (container, point) in last {
             let used = between(before.and_then(|before| before.get(container)), point)?;
@@ -49,23 +51,23 @@ impl Window {
     }
 }
 
-impl Used {
+impl Usage {
     fn usage(self) -> Value {
         let (cpu, memory) = (Quantity::from_nanos(self.cpu_nanos), Quantity::from_bytes(self.memory_bytes));
         json!({"cpu": cpu.to_string(), "memory": memory.to_string()})
     }
 }
 
-fn object(kind: &str, used: Used, field: &str, value: Value) -> Value {
+fn object(kind: &str, used: Usage, field: &str, value: Value) -> Value {
     json!({"kind": kind, "timestamp": time(used.until_ms),
         "window": go_duration::format(Duration::from_millis(used.until_ms.abs_diff(used.from_ms))), field: value})
 }
 
-fn between(before: Option<&Point>, last: &Point) -> Option<Used> {
+fn between(before: Option<&Point>, last: &Point) -> Option<Usage> {
     let (from_ms, cpu_before) = match before.filter(|before| before.started_ms == last.started_ms) {
         Some(before) if before.cpu_seconds <= last.cpu_seconds => (before.at_ms, before.cpu_seconds),
         Some(_) => return None,
-        // It started since, so all that it ever used counts.
+        // The container started after the previous sample, so measure from its start.
         None if last.at_ms - last.started_ms >= FRESH_MS_MIN => (last.started_ms, 0.0),
         None => return None,
     };
@@ -73,7 +75,7 @@ fn between(before: Option<&Point>, last: &Point) -> Option<Used> {
         return None;
     }
     let seconds = (last.at_ms - from_ms) as f64 / 1000.0;
-    Some(Used {
+    Some(Usage {
         cpu_nanos: ((last.cpu_seconds - cpu_before) / seconds * 1e9).round() as i64,
         memory_bytes: last.memory_bytes as i64,
         from_ms,
@@ -81,7 +83,7 @@ fn between(before: Option<&Point>, last: &Point) -> Option<Used> {
     })
 }
 
-/// A moment as the API writes it.
+/// Formats Unix milliseconds as an API timestamp.
 pub(super) fn time(ms: i64) -> String {
     Timestamp::from_millisecond(ms).unwrap_or_default().strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }
@@ -95,10 +97,10 @@ mod tests {
     }
 
     #[test]
-    fn cpu_is_a_rate_between_two_looks() {
+    fn cpu_is_a_rate_between_two_samples() {
         let old = point(1, 20_000, 5.0);
         let used =
-            |cpu_nanos, from_ms, until_ms| Some(Used { cpu_nanos, memory_bytes: 2048, from_ms, until_ms });
+            |cpu_nanos, from_ms, until_ms| Some(Usage { cpu_nanos, memory_bytes: 2048, from_ms, until_ms });
         let table = [
             ("steady", Some(&old), point(1, 30_000, 7.5), used(250_000_000, 20_000, 30_000)),
             ("no time has passed", Some(&old), point(1, 20_000, 5.0), None),
@@ -118,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_is_known_when_all_its_containers_are() {
+    fn pod_metrics_require_samples_for_all_containers() {
         let sample = |at_ms: i64, containers: &[(&str, f64)]| {
             let points = containers.iter().map(|(name, cpu)| ((*name).to_owned(), point(1, at_ms, *cpu)));
             let pods = [(("ns".to_owned(), "p".to_owned()), points.collect())].into();

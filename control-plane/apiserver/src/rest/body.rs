@@ -1,4 +1,4 @@
-//! Bodies of requests: bounded reading, and decoding of JSON, YAML, protobuf and CBOR to a tree.
+//! Request bodies: size-limited reading, and decoding of JSON, YAML, protobuf and CBOR into JSON values.
 
 use api::{GroupVersionKind, Reason, Status, protobuf, schema};
 use bytes::Bytes;
@@ -12,10 +12,10 @@ use tonic::body::Body as RequestBody;
 use super::cbor;
 use crate::limits;
 
-/// Bytes of an unrecognized body that its error shows, as upstream's does.
+/// The number of leading bytes of an unrecognized body quoted in the error, as upstream.
 const SUMMARY_BYTES: usize = 30;
 
-/// Reads a whole body, at most [`limits::BODY_BYTES_MAX`].
+/// Reads a whole body. Fails with 413 if it exceeds [`limits::BODY_BYTES_MAX`].
 pub async fn read(body: RequestBody) -> Result<Bytes, Status> {
     match Limited::new(body, limits::BODY_BYTES_MAX).collect().await {
         Ok(collected) => {
@@ -33,20 +33,20 @@ fn too_large() -> Status {
     Status::failure(Reason::RequestEntityTooLarge, format!("Request entity too large: limit is {limit}"))
 }
 
-/// The media type of a body, without parameters; empty when the client did not say.
+/// Returns the `Content-Type` without parameters, or an empty string if it is absent.
 pub fn media(headers: &HeaderMap) -> String {
     let value = headers.get(header::CONTENT_TYPE).and_then(|v| v.to_str().ok()).unwrap_or_default();
     value.split(';').next().unwrap_or_default().trim().to_ascii_lowercase()
 }
 
-/// A decoded body and what was odd about it.
+/// A decoded body and its field validation warnings.
 #[derive(Debug, Default)]
 pub struct Decoded {
-    /// The tree.
+    /// The decoded value.
     pub value: Value,
-    /// For `Warning` headers.
+    /// Messages for `Warning` headers.
     pub warnings: Vec<String>,
-    /// Whether unknown fields are among the warnings already: they are told once.
+    /// Whether `warnings` already covers unknown fields, so that they are not reported twice.
     pub is_checked: bool,
 }
 
@@ -56,7 +56,7 @@ impl From<Value> for Decoded {
     }
 }
 
-/// Decodes by media type. A protobuf body that does not say its kind is taken as `expected`.
+/// Decodes a body according to its media type. A protobuf body without a kind is decoded as `expected`.
 pub fn decode(
     headers: &HeaderMap,
     expected: &GroupVersionKind,
@@ -81,7 +81,8 @@ pub fn decode(
     }
 }
 
-/// A patch in CBOR as the same patch in JSON, with the media type that it has then. Any other stays as it is.
+/// Transcodes a CBOR patch to JSON and returns it with the corresponding media type. Other patches are
+/// returned unchanged.
 pub fn without_cbor(media: &str, patch: Bytes) -> Result<(&str, Bytes), Status> {
     let media = match media {
         "application/apply-patch+cbor" => "application/apply-patch+yaml",
@@ -97,8 +98,8 @@ fn from_cbor(body: &[u8], invalid: impl Fn(&str) -> Status) -> Result<Vec<u8>, S
         .map_err(|why| if why == cbor::Error::TooLarge { too_large() } else { invalid(&why.to_string()) })
 }
 
-/// Refuses an object that says it is of another kind, in the words of upstream's converter. That the version is another one is
-/// for the registry to say.
+/// Rejects an object of the wrong kind. The message matches kube-apiserver's conversion error. The API
+/// version is checked separately, by the registry.
 pub fn is_kind(expected: &GroupVersionKind, object: &Value) -> Result<(), Status> {
     let text = |key: &str| object.get(key).and_then(Value::as_str).unwrap_or_default();
     let (api_version, kind) = (text("apiVersion"), text("kind"));
@@ -122,7 +123,8 @@ pub fn is_kind(expected: &GroupVersionKind, object: &Value) -> Result<(), Status
     Err(Status::bad_request(message))
 }
 
-/// An object in JSON. The tree cannot show duplicate fields, so these are met here, together with the unknown ones.
+/// Decodes a JSON object. Duplicate fields are lost after parsing, so they are reported here, together with
+/// unknown fields.
 fn object(expected: &GroupVersionKind, body: &[u8], validation: FieldValidation) -> Result<Decoded, Status> {
     let decoded = schema::parse_json(body).map_err(|why| {
         unrecognized(expected, &format!("couldn't get version/kind; json parse error: {why}"), body)
@@ -130,9 +132,9 @@ fn object(expected: &GroupVersionKind, body: &[u8], validation: FieldValidation)
     let table = schema::Table::builtin();
     let ty = table.kind(expected);
     if decoded.duplicates.is_empty() || validation == FieldValidation::Ignore || ty.is_none() {
-        return judged(decoded, validation);
+        return check_duplicates(decoded, validation);
     }
-    let odd = ty.map(|ty| schema::oddities(table, ty, body)).unwrap_or_default();
+    let odd = ty.map(|ty| schema::strict_errors(table, ty, body)).unwrap_or_default();
     match validation {
         FieldValidation::Strict => {
             let why = format!("strict decoding error: {}", odd.join(", "));
@@ -144,7 +146,7 @@ fn object(expected: &GroupVersionKind, body: &[u8], validation: FieldValidation)
     }
 }
 
-/// 415 in upstream's words.
+/// Returns a 415 status with upstream's message.
 pub fn unsupported() -> Status {
     Status::failure(
         Reason::UnsupportedMediaType,
@@ -152,14 +154,14 @@ pub fn unsupported() -> Status {
     )
 }
 
-/// Decodes a patch in JSON; duplicate keys are met as `validation` says.
+/// Decodes a JSON-encoded patch, handling duplicate keys according to `validation`.
 pub fn json_patch(body: &[u8], validation: FieldValidation) -> Result<Decoded, Status> {
     let decoded = schema::parse_json(body)
         .map_err(|why| Status::bad_request(format!("error decoding patch: {why}")))?;
-    judged(decoded, validation)
+    check_duplicates(decoded, validation)
 }
 
-fn judged(decoded: schema::Decoded, validation: FieldValidation) -> Result<Decoded, Status> {
+fn check_duplicates(decoded: schema::Decoded, validation: FieldValidation) -> Result<Decoded, Status> {
     let duplicates = decoded.duplicates.iter().map(|path| format!("duplicate field {path:?}"));
     match validation {
         FieldValidation::Warn => {
@@ -173,20 +175,21 @@ fn judged(decoded: schema::Decoded, validation: FieldValidation) -> Result<Decod
     }
 }
 
-/// Decodes what is applied, which is YAML. Most clients send JSON, which is read faster; but a brace may also begin YAML
-/// with comments, bare words or a comma at the end.
+/// Decodes a YAML apply patch. Tries the faster JSON parser first, since most clients send JSON. Falls back
+/// to YAML if that fails, because a body that starts with a brace may still contain comments, unquoted
+/// strings or trailing commas.
 pub fn apply_patch(body: &[u8], validation: FieldValidation) -> Result<Decoded, Status> {
     if body.trim_ascii_start().starts_with(b"{")
         && let Ok(decoded) = schema::parse_json(body)
     {
-        return judged(decoded, validation);
+        return check_duplicates(decoded, validation);
     }
     let refused = "error strict decoding YAML: error converting YAML to JSON: ";
     yaml(body, validation, refused, |why| Status::bad_request(format!("error decoding YAML: {why}")))
 }
 
-/// Decodes YAML with the scalar rules of kubectl's parser. Duplicate keys are met as `validation` says; `refused` is what the
-/// sentence about them begins with.
+/// Decodes YAML with kubectl's scalar rules. Duplicate keys are handled according to `validation`; `refused`
+/// is the prefix of the strict mode error.
 fn yaml(
     body: &[u8],
     validation: FieldValidation,
@@ -214,7 +217,7 @@ fn parse_yaml(body: &[u8], duplicate_keys: DuplicateKeyPolicy) -> Result<Value, 
     serde_saphyr::from_slice_with_options(body, options).map(|schema::Tree(value)| value)
 }
 
-/// What is said about a duplicate key, in the words of Go's parser.
+/// Formats a duplicate key error like Go's YAML parser. Returns `None` for other errors.
 fn duplicate_key(why: &serde_saphyr::Error) -> Option<String> {
     match why.without_snippet() {
         serde_saphyr::Error::DuplicateMappingKey { key, location } => {
@@ -229,7 +232,8 @@ fn first_line(text: &str) -> &str {
     text.lines().next().unwrap_or_default()
 }
 
-/// 400 for a body that does not even say what it is, with its first bytes: as text if it could be JSON, else in hexadecimal.
+/// Returns a 400 status for an undecodable body. Quotes its first bytes, as text if it looks like JSON and in
+/// hexadecimal otherwise.
 pub fn unrecognized(expected: &GroupVersionKind, why: &str, body: &[u8]) -> Status {
     let begin = &body[..body.len().min(SUMMARY_BYTES)];
     let mut summary = match begin.first() {
@@ -267,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_applied_may_be_yaml_that_looks_like_json() {
+    fn an_apply_patch_may_be_flow_style_yaml() {
         let applied = |body: &str| apply_patch(body.as_bytes(), FieldValidation::Strict).map(|d| d.value);
         for body in
             [r#"{"a": [{"b": 1}]}"#, "{\n\t\t\"a\": [{\n\t\t\t\"b\": 1,\n\t\t}],\n\t}", "{a: [{b: 1}]} # why"]
@@ -282,21 +286,21 @@ mod tests {
     #[test]
     fn another_kind_is_refused_by_name() {
         let deployment = GroupVersionKind::new("apps", "v1", "Deployment");
-        let told = |object: Value| is_kind(&deployment, &object).map_err(|status| status.message);
-        assert_eq!(told(json!({"kind": "Deployment", "apiVersion": "apps/v1"})), Ok(()));
-        assert_eq!(told(json!({})), Ok(()));
+        let condition = |object: Value| is_kind(&deployment, &object).map_err(|status| status.message);
+        assert_eq!(condition(json!({"kind": "Deployment", "apiVersion": "apps/v1"})), Ok(()));
+        assert_eq!(condition(json!({})), Ok(()));
         assert_eq!(
-            told(json!({"kind": "Pod", "apiVersion": "v1"})).unwrap_err(),
+            condition(json!({"kind": "Pod", "apiVersion": "v1"})).unwrap_err(),
             r#"Pod in version "v1" cannot be handled as a Deployment: converting (v1.Pod) to (apps.Deployment): unknown conversion"#
         );
         assert_eq!(
-            told(json!({"kind": "Boat", "apiVersion": "sea/v1"})).unwrap_err(),
+            condition(json!({"kind": "Boat", "apiVersion": "sea/v1"})).unwrap_err(),
             r#"Boat in version "v1" cannot be handled as a Deployment: no kind "Boat" is registered for version "sea/v1""#
         );
     }
 
     #[test]
-    fn duplicate_and_unknown_fields_are_told_together() {
+    fn duplicate_and_unknown_fields_are_reported_together() {
         let kind = GroupVersionKind::new("", "v1", "ConfigMap");
         let body = br#"{"odd": 1, "data": {"a": "1", "a": "2"}}"#;
         let refused = decode(&HeaderMap::new(), &kind, body, FieldValidation::Strict).unwrap_err();
@@ -329,14 +333,14 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_decoded_is_a_bad_request() {
-        let told = |body: &str| with("application/json", body).unwrap_err().message;
+    fn an_undecodable_body_is_a_bad_request() {
+        let condition = |body: &str| with("application/json", body).unwrap_err().message;
         let begin = "the object provided is unrecognized (must be of type ConfigMap): couldn't get version/kind; json parse error: ";
-        assert!(told("{").starts_with(begin) && told("{").ends_with(" ({)"), "{}", told("{"));
-        assert!(told("").ends_with(" (<empty>)"), "{}", told(""));
+        assert!(condition("{").starts_with(begin) && condition("{").ends_with(" ({)"), "{}", condition("{"));
+        assert!(condition("").ends_with(" (<empty>)"), "{}", condition(""));
         let yaml = "apiVersion: v1\nkind: ConfigMap\n";
         let start = "61706956657273696f6e3a2076310a6b696e643a20436f6e6669674d6170";
-        assert!(told(yaml).ends_with(&format!(" ({start} ...)")), "{}", told(yaml));
+        assert!(condition(yaml).ends_with(&format!(" ({start} ...)")), "{}", condition(yaml));
         assert_eq!(with("application/yaml", "a: [").unwrap_err().code, 400);
         assert_eq!(with("text/html", "x").unwrap_err().code, 415);
         let deep = "[".repeat(100_000);

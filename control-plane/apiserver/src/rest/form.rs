@@ -1,4 +1,4 @@
-//! One object in the shape that a client asked for: whole, its metadata alone, or a row of a table.
+//! Renders an object in the requested shape: complete, metadata only, or as a table row.
 
 use std::collections::BTreeMap;
 
@@ -8,25 +8,26 @@ use registry::{Json, Resource};
 use serde::Deserialize;
 use serde_json::{Value, json, value::RawValue};
 
-use super::negotiate::{Shape, Wanted};
+use super::negotiate::{Representation, Shape};
 use crate::{
     context::Context,
     tables::{self, IncludeObject, Printer},
 };
 
-/// How objects of one resource are shown to one client, as JSON.
+/// The JSON representation of a resource's objects for one request.
 pub(super) enum Form {
-    /// As they are.
+    /// The unmodified object.
     Object,
-    /// Without `apiVersion` and `kind`: the items of a list of a built-in kind. Holds what the stored text begins with.
+    /// A list item of a built-in kind, which omits `apiVersion` and `kind`. Holds the prefix to strip from
+    /// the stored JSON.
     Item(String),
-    /// `PartialObjectMetadata` of this version of `meta.k8s.io`.
+    /// `PartialObjectMetadata` in the given `meta.k8s.io` version.
     Metadata(&'static str),
-    /// Rows.
+    /// A table row.
     Table(Rows),
 }
 
-/// How rows are made.
+/// Settings for rendering table rows.
 pub(super) struct Rows {
     pub(super) printer: Printer,
     pub(super) include: IncludeObject,
@@ -40,7 +41,7 @@ struct OnlyMetadata<'a> {
 }
 
 impl Form {
-    pub(super) fn new(context: &Context, row: &Resource, wanted: Wanted) -> Result<Self, Status> {
+    pub(super) fn new(context: &Context, row: &Resource, wanted: Representation) -> Result<Self, Status> {
         Ok(match wanted.shape {
             Shape::Object => Self::Object,
             Shape::PartialMetadata => Self::Metadata(wanted.meta_version),
@@ -52,8 +53,12 @@ impl Form {
         })
     }
 
-    /// The form of the items of a list. Those of custom resources name their kind, as upstream has it.
-    pub(super) fn of_items(context: &Context, row: &Resource, wanted: Wanted) -> Result<Self, Status> {
+    /// Returns the form for list items. As upstream, custom resource items keep `apiVersion` and `kind`.
+    pub(super) fn of_items(
+        context: &Context,
+        row: &Resource,
+        wanted: Representation,
+    ) -> Result<Self, Status> {
         Ok(match Self::new(context, row, wanted)? {
             Self::Object if !row.is_custom() => {
                 Self::Item(format!(r#"{{"apiVersion":"{}","kind":"{}","#, row.api_version(), row.kind))
@@ -88,7 +93,7 @@ impl Form {
         if is_written { Ok(()) } else { self.put(out, &object.bytes(), now) }
     }
 
-    /// Appends an object as it stands in a list of this form.
+    /// Appends an object as a list item in this form.
     pub(super) fn put(&self, out: &mut Vec<u8>, object: &[u8], now: Timestamp) -> Result<(), Status> {
         match self {
             Self::Object => out.extend_from_slice(object),
@@ -97,7 +102,7 @@ impl Form {
                     out.push(b'{');
                     out.extend_from_slice(rest);
                 }
-                // What was converted from another version has its fields in another order.
+                // Objects converted from another version have a different field order.
                 None => {
                     let mut fields: BTreeMap<&str, &RawValue> =
                         serde_json::from_slice(object).map_err(Status::internal)?;
@@ -131,7 +136,7 @@ fn metadata_text(object: &[u8]) -> Result<&str, Status> {
 }
 
 impl Rows {
-    /// A table of one object.
+    /// Builds a table with a single row.
     pub(super) fn table(&self, object: &[u8], with_columns: bool) -> Result<Value, Status> {
         let object: Value = serde_json::from_slice(object).map_err(Status::internal)?;
         let row = self.printer.row(&object, self.include, self.meta_version, Timestamp::now());
@@ -146,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_item_does_not_name_its_kind_wherever_that_stands() {
+    fn list_items_omit_type_fields_in_any_position() {
         let form = Form::Item(r#"{"apiVersion":"v1","kind":"Pod","#.into());
         for object in [
             r#"{"apiVersion":"v1","kind":"Pod","a":{"kind":1}}"#,

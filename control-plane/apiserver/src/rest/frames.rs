@@ -1,7 +1,7 @@
-//! Events of watches in the forms that are costly to make: each is made once for all who watch in that form.
+//! A cache of encoded watch events, shared by all watchers that use the same expensive representation.
 //!
-//! A thousand agents that watch in protobuf hear of a change at the same time. The first one encodes it; the others take the
-//! bytes. What was made is kept only for a moment, in a queue of bounded length.
+//! When a thousand agents watch in protobuf, they all receive a change at once. The first encodes it, and the
+//! others reuse the bytes. Entries are short-lived and evicted in FIFO order.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -15,9 +15,9 @@ use registry::Encoded;
 use super::negotiate::{Encoding, Shape};
 use crate::{limits, tables::IncludeObject};
 
-/// A form in which an event is written.
+/// The representation of a watch event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Look {
+pub(super) struct FrameFormat {
     pub(super) encoding: Encoding,
     pub(super) shape: Shape,
     pub(super) meta_version: &'static str,
@@ -25,8 +25,9 @@ pub(super) struct Look {
     pub(super) with_columns: bool,
 }
 
-/// An object is known by its place in memory: it stays there as long as a frame of it is kept.
-type Key = (usize, &'static str, Look);
+/// A cache key that identifies an object by its memory address. The address cannot be reused while the cached
+/// frame holds a reference to the object.
+type Key = (usize, &'static str, FrameFormat);
 
 struct Frame {
     object: Arc<Encoded>,
@@ -34,32 +35,32 @@ struct Frame {
 }
 
 #[derive(Default)]
-struct Recent {
+struct FrameCache {
     frames: HashMap<Key, Arc<Frame>>,
     order: VecDeque<Key>,
     object_bytes: usize,
 }
 
-/// The frames of the last changes.
+/// The encoded frames of recent watch events.
 #[derive(Default)]
-pub struct Frames(Mutex<Recent>);
+pub struct Frames(Mutex<FrameCache>);
 
 impl Frames {
-    /// The event of `object` in a form; `make` is called when nobody has made it yet.
+    /// Returns the encoded event for `object`, calling `make` on a cache miss.
     pub(super) fn get(
         &self,
         object: &Arc<Encoded>,
         kind: &'static str,
-        look: Look,
+        frame_format: FrameFormat,
         make: impl FnOnce() -> Bytes,
     ) -> Bytes {
-        let key = (Arc::as_ptr(object) as usize, kind, look);
+        let key = (Arc::as_ptr(object) as usize, kind, frame_format);
         let frame = self.0.lock().frame(key, object);
         frame.bytes.get_or_init(make).clone()
     }
 }
 
-impl Recent {
+impl FrameCache {
     fn frame(&mut self, key: Key, object: &Arc<Encoded>) -> Arc<Frame> {
         if let Some(frame) = self.frames.get(&key) {
             return Arc::clone(frame);
@@ -86,7 +87,7 @@ mod tests {
         Arc::new(Encoded { revision: 1, ..Encoded::unstored(json) })
     }
 
-    const LOOK: Look = Look {
+    const FORMAT: FrameFormat = FrameFormat {
         encoding: Encoding::Protobuf,
         shape: Shape::Object,
         meta_version: "v1",
@@ -95,25 +96,25 @@ mod tests {
     };
 
     #[test]
-    fn one_change_is_made_once_in_each_form() {
+    fn an_event_is_encoded_once_per_format() {
         let frames = Frames::default();
-        let (pod, mut made) = (object("{}"), 0);
-        for look in [LOOK, LOOK, Look { shape: Shape::Table, ..LOOK }] {
-            frames.get(&pod, "ADDED", look, || {
-                made += 1;
+        let (pod, mut created) = (object("{}"), 0);
+        for frame_format in [FORMAT, FORMAT, FrameFormat { shape: Shape::Table, ..FORMAT }] {
+            frames.get(&pod, "ADDED", frame_format, || {
+                created += 1;
                 Bytes::new()
             });
         }
-        assert_eq!(made, 2);
+        assert_eq!(created, 2);
     }
 
     #[test]
-    fn the_past_is_forgotten() {
+    fn old_frames_are_evicted() {
         let frames = Frames::default();
         let first = object("{}");
-        frames.get(&first, "ADDED", LOOK, Bytes::new);
+        frames.get(&first, "ADDED", FORMAT, Bytes::new);
         for _ in 0..limits::WATCH_FRAMES_MAX {
-            frames.get(&object("{}"), "ADDED", LOOK, Bytes::new);
+            frames.get(&object("{}"), "ADDED", FORMAT, Bytes::new);
         }
         assert_eq!(frames.0.lock().order.len(), limits::WATCH_FRAMES_MAX);
         assert_eq!(Arc::strong_count(&first), 1);

@@ -1,4 +1,4 @@
-//! Lists as answers. They are made in frames while the client reads, so that a list of everything is never in memory as a whole.
+//! List responses. They are encoded in frames as the client reads, so a large list is never fully buffered.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use serde_json::{Map, Value, json};
 use super::{
     cbor,
     form::Form,
-    negotiate::{Encoding, Shape, Wanted},
+    negotiate::{Encoding, Representation, Shape},
     object,
     protobuf_items::Items,
 };
@@ -21,9 +21,14 @@ use crate::{
     reply::{self, BoxError, Reply, Response},
 };
 
-/// Answers a list.
-pub(super) async fn answer(context: &Context, row: &Resource, wanted: Wanted, listed: Listed) -> Reply {
-    if context.audit.wants_answer() {
+/// Builds a list response in the negotiated representation.
+pub(super) async fn respond(
+    context: &Context,
+    row: &Resource,
+    wanted: Representation,
+    listed: Listed,
+) -> Reply {
+    if context.audit.records_response() {
         record(context, row, &listed);
     }
     if wanted.encoding == Encoding::Protobuf {
@@ -36,7 +41,7 @@ pub(super) async fn answer(context: &Context, row: &Resource, wanted: Wanted, li
         Encoding::Cbor => return in_cbor(&head, form, listed.items),
         Encoding::Json | Encoding::Protobuf => {}
     }
-    let mut pieces = Pieces { head, form, items: listed.items, next: 0, state: State::Head };
+    let mut pieces = JsonFrames { head, form, items: listed.items, next: 0, state: State::Head };
     let first = pieces.next_frame().unwrap_or_default();
     if pieces.state == State::Done {
         return Ok(reply::bytes(200, reply::JSON, first));
@@ -45,17 +50,17 @@ pub(super) async fn answer(context: &Context, row: &Resource, wanted: Wanted, li
     Ok(reply::stream(reply::JSON, stream::iter(rest.map(Ok::<_, BoxError>))))
 }
 
-/// Records a list, if it is not too long.
+/// Adds the list to the audit event, unless it is too large.
 fn record(context: &Context, row: &Resource, listed: &Listed) {
     if listed.items.iter().map(|item| item.json.len()).sum::<usize>() > limits::AUDIT_EVENT_BYTES_MAX {
-        return context.audit.answer_left_out();
+        return context.audit.omit_response();
     }
     let decode = |item: &Arc<Encoded>| -> Option<Value> { serde_json::from_slice(&item.json.bytes()).ok() };
     let items: Vec<Value> = listed.items.iter().filter_map(decode).collect();
     let metadata = json!({"resourceVersion": listed.revision.to_string()});
     let head =
         json!({"kind": row.list_kind, "apiVersion": row.api_version(), "metadata": metadata, "items": items});
-    context.audit.answered_value(head);
+    context.audit.record_response_value(head);
 }
 
 fn metadata(listed: &Listed) -> Value {
@@ -69,7 +74,7 @@ fn metadata(listed: &Listed) -> Value {
     metadata
 }
 
-/// Everything before the first item.
+/// Returns the JSON that precedes the first item.
 fn head(row: &Resource, form: &Form, metadata: Value) -> Vec<u8> {
     let around = |kind: &str, api_version: &str| {
         format!(r#"{{"kind":"{kind}","apiVersion":"{api_version}","metadata":{metadata},"items":["#)
@@ -82,7 +87,7 @@ fn head(row: &Resource, form: &Form, metadata: Value) -> Vec<u8> {
             let mut table = rows.printer.table(Vec::new(), metadata.clone(), rows.meta_version, true);
             table.as_object_mut().map(|table| table.remove("rows"));
             let mut text = table.to_string();
-            // The brace that closes the table comes behind the rows.
+            // Remove the closing brace, which is written after the rows.
             text.pop();
             text.push_str(",\"rows\":[");
             text.into_bytes()
@@ -97,8 +102,8 @@ enum State {
     Done,
 }
 
-/// Cuts a list in JSON into frames of bounded size.
-struct Pieces {
+/// Encodes a JSON list in frames of bounded size.
+struct JsonFrames {
     head: Vec<u8>,
     form: Form,
     items: Vec<Arc<Encoded>>,
@@ -106,7 +111,8 @@ struct Pieces {
     state: State,
 }
 
-/// The capacity for a frame that starts with `items`, so that it is rarely copied while it grows.
+/// Estimates the buffer capacity for a frame that starts with `items`, so that the buffer rarely needs
+/// reallocating.
 fn frame_bytes(items: &[Arc<Encoded>]) -> usize {
     let mut bytes = 0;
     for item in items {
@@ -118,7 +124,7 @@ fn frame_bytes(items: &[Arc<Encoded>]) -> usize {
     bytes
 }
 
-impl Pieces {
+impl JsonFrames {
     fn next_frame(&mut self) -> Option<Bytes> {
         if self.state == State::Done {
             return None;
@@ -145,7 +151,8 @@ impl Pieces {
     }
 }
 
-/// The fields of a list but its items, and the name of those. The head is JSON that ends where the items begin.
+/// Parses `head`, the JSON before the first item. Returns the list's other fields and the name of its items
+/// field.
 fn around_items(head: &[u8], form: &Form) -> Result<(Map<String, Value>, &'static str), Status> {
     let mut around: Map<String, Value> =
         serde_json::from_slice(&[head, b"]}"].concat()).map_err(Status::internal)?;
@@ -171,7 +178,7 @@ fn in_yaml(head: &[u8], form: Form, items: Vec<Arc<Encoded>>) -> Reply {
     Ok(transcoded(reply::YAML, text.into_bytes(), form, items, put_yaml))
 }
 
-/// A list whose items `put` makes from their JSON, in frames of bounded size.
+/// Streams a list in frames of bounded size, using `put` to transcode each item from JSON.
 fn transcoded(
     media: &'static str,
     mut begin: Vec<u8>,
@@ -195,7 +202,7 @@ fn transcoded(
     reply::stream(media, stream::iter(std::iter::from_fn(move || next_frame().transpose())))
 }
 
-/// Appends an object as an item of a block sequence: a hyphen before its first line, and blanks before the others.
+/// Appends an object as an indented YAML block sequence item.
 fn put_yaml(out: &mut Vec<u8>, json: &[u8]) -> Result<(), BoxError> {
     let item = serde_saphyr::to_string(&api::json::Canonical(&serde_json::from_slice(json)?))?;
     for (at, line) in item.lines().enumerate() {
@@ -210,7 +217,7 @@ fn put_yaml(out: &mut Vec<u8>, json: &[u8]) -> Result<(), BoxError> {
     Ok(())
 }
 
-async fn in_protobuf(row: &Resource, wanted: Wanted, listed: Listed) -> Reply {
+async fn in_protobuf(row: &Resource, wanted: Representation, listed: Listed) -> Reply {
     let metadata = metadata(&listed);
     let (encoder, encoding, api_version, kind) = match wanted.shape {
         Shape::PartialMetadata => {
@@ -249,7 +256,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_list_in_yaml_is_made_piece_by_piece_and_says_the_same() {
+    async fn a_streamed_yaml_list_preserves_its_items() {
         let text = "first\n\n  second: [x]\n- third # no comment\n";
         let data = json!({"a": text, "b": "", "c": "yes", "d": {"e": [1, {"f": null}]}, "g": " x\n y"});
         let object = json!({"kind": "ConfigMap", "metadata": {"name": "a"}, "data": data});
@@ -257,8 +264,8 @@ mod tests {
         let head =
             br#"{"kind":"ConfigMapList","apiVersion":"v1","metadata":{"resourceVersion":"7"},"items":["#;
         for count in [0, 1, 5000] {
-            let answer = in_yaml(head, Form::Object, vec![Arc::clone(&item); count]).unwrap();
-            let mut frames = answer.into_body().into_data_stream();
+            let response = in_yaml(head, Form::Object, vec![Arc::clone(&item); count]).unwrap();
+            let mut frames = response.into_body().into_data_stream();
             let mut whole = Vec::new();
             while let Some(frame) = futures::StreamExt::next(&mut frames).await {
                 let frame = frame.unwrap();

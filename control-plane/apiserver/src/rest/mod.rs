@@ -1,5 +1,4 @@
-//! The verbs over HTTP. Each function turns an authorized request into one call of the registry, and its outcome
-//! into an answer.
+//! REST handlers. Each converts an authorized request into one registry call, and its result into a response.
 
 pub mod body;
 pub mod cbor;
@@ -18,7 +17,7 @@ mod watch;
 mod write;
 
 pub use object::refusal;
-pub use watch::{Counted, Review};
+pub use watch::{GaugeGuard, Review};
 
 use std::sync::Arc;
 
@@ -40,21 +39,21 @@ use crate::{
     served,
 };
 
-/// What the verbs need besides the registry.
+/// The state that REST handlers need, besides the registry.
 pub struct Handler {
-    /// For TokenReviews and TokenRequests.
+    /// Serves TokenReviews and TokenRequests.
     pub authenticator: Arc<Authenticator>,
-    /// For access reviews, escalation checks and open watches.
+    /// Serves access reviews, checks for escalation, and reauthorizes open watches.
     pub authorizer: Authorizer,
-    /// For logs, exec and proxies.
+    /// Connects to nodes for logs, exec and proxy requests.
     pub nodes: Arc<NodeClient>,
     /// Serves `metrics.k8s.io`.
     pub resource_metrics: Arc<ResourceMetrics>,
-    /// Bounds the open watches.
+    /// Limits the number of open watches.
     pub inflight: Arc<Inflight>,
-    /// Counts them.
+    /// Counts the open watches.
     pub watches: Gauge,
-    /// Encoded watch events that are the same for many.
+    /// Encoded watch events shared among watchers.
     pub frames: Arc<Frames>,
 }
 
@@ -65,20 +64,20 @@ pub async fn dispatch(handler: &Handler, context: &Context, request: Request<Req
     if connect::handles(what) {
         return connect::dispatch(&handler.nodes, &handler.authorizer, context, request).await;
     }
-    let mut answer = execute(handler, context, &row, request).await?;
+    let mut response = execute(handler, context, &row, request).await?;
     if let Some(why) = deprecation(&row) {
-        reply::warn(&mut answer, &[why.to_owned()]);
+        reply::warn(&mut response, &[why.to_owned()]);
     }
-    Ok(answer)
+    Ok(response)
 }
 
-/// What everybody is told who uses a resource that has had its day.
+/// Returns the deprecation warning of a resource, if any.
 fn deprecation(row: &Resource) -> Option<&str> {
     let builtin = DEPRECATED.iter().find(|(kind, _)| row.group.is_empty() && *kind == row.kind);
     row.deprecation.as_deref().or(builtin.map(|(_, why)| *why))
 }
 
-/// Kinds of the core group that have had their day.
+/// Deprecated kinds in the core group, with their warnings.
 const DEPRECATED: [(&str, &str); 2] = [
     ("ComponentStatus", "v1 ComponentStatus is deprecated in v1.19+"),
     ("Endpoints", "v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice"),
@@ -91,7 +90,7 @@ async fn execute(
     request: Request<RequestBody>,
 ) -> Reply {
     if request.method() == Method::HEAD {
-        // As upstream. Whoever may read is told what they would read by GET.
+        // As upstream, HEAD is not supported on resources. Clients use GET.
         return Err(Status::method_not_allowed(&row.group_resource(), "head"));
     }
     match context.what.verb.as_str() {

@@ -1,13 +1,14 @@
 //! Content negotiation.
 //!
-//! Which representation of an answer a client wants. The rules are those of k8s.io/apiserver pkg/endpoints/handlers/negotiation.
+//! Selects the response representation from the `Accept` header, following k8s.io/apiserver
+//! pkg/endpoints/handlers/negotiation.
 
 use api::{Reason, Status, protobuf};
 use http::{HeaderMap, header};
 
 use super::cbor;
 
-/// How an answer is written down.
+/// The serialization format of a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Encoding {
     /// JSON.
@@ -20,10 +21,10 @@ pub enum Encoding {
     Cbor,
 }
 
-/// What of the objects is answered.
+/// The shape in which objects are returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Shape {
-    /// All of it.
+    /// The full object.
     Object,
     /// A `meta.k8s.io` Table.
     Table,
@@ -31,47 +32,46 @@ pub enum Shape {
     PartialMetadata,
 }
 
-/// The outcome of the negotiation.
+/// The result of content negotiation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Wanted {
-    /// How.
+pub struct Representation {
+    /// The serialization format.
     pub encoding: Encoding,
-    /// What.
+    /// The shape of the objects.
     pub shape: Shape,
     /// Version of `meta.k8s.io` for tables and partial metadata.
     pub meta_version: &'static str,
 }
 
-/// What can be answered besides whole objects in JSON, YAML and CBOR.
+/// The representations that an endpoint supports, besides full objects in JSON, YAML and CBOR.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Offer {
-    /// Whole objects in protobuf: built-in kinds have field numbers, custom resources have none.
+    /// Full objects in protobuf. Only built-in kinds have field numbers.
     pub protobuf: bool,
-    /// Tables, of what is stored.
+    /// Tables of stored objects.
     pub tables: bool,
-    /// Metadata alone, in any encoding.
+    /// `PartialObjectMetadata`, in any encoding.
     pub metadata: bool,
 }
 
 /// One media range of an `Accept` header.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Range {
-    /// Such as `application/json`.
+    /// The media type, such as `application/json`.
     pub media: String,
-    /// Parameters but `q`.
+    /// All parameters except `q`.
     pub parameters: Vec<(String, String)>,
     quality: u32,
 }
 
 impl Range {
-    /// A parameter, or empty.
+    /// Returns a parameter's value, or an empty string if it is absent.
     pub fn parameter(&self, key: &str) -> &str {
         self.parameters.iter().find(|(k, _)| k == key).map_or("", |(_, v)| v)
     }
 }
 
-/// The media ranges of the `Accept` headers, most wanted first, and of those that are wanted alike the one that says more. None sent means
-/// anything.
+/// Parses the `Accept` headers into media ranges, sorted by quality and then specificity. Defaults to `*/*`.
 pub fn accepted(headers: &HeaderMap) -> Vec<Range> {
     let mut ranges: Vec<Range> = headers
         .get_all(header::ACCEPT)
@@ -105,8 +105,8 @@ fn range(text: &str) -> Range {
     found
 }
 
-/// Picks the first acceptable range that can be served.
-pub fn negotiate(headers: &HeaderMap, offer: Offer) -> Result<Wanted, Status> {
+/// Selects the first acceptable media range in the `Accept` header that the endpoint supports.
+pub fn negotiate(headers: &HeaderMap, offer: Offer) -> Result<Representation, Status> {
     let ranges = accepted(headers);
     ranges
         .iter()
@@ -115,7 +115,7 @@ pub fn negotiate(headers: &HeaderMap, offer: Offer) -> Result<Wanted, Status> {
         .ok_or_else(|| not_acceptable(offer, ""))
 }
 
-fn serve(range: &Range, offer: Offer) -> Option<Wanted> {
+fn serve(range: &Range, offer: Offer) -> Option<Representation> {
     let encoding = match range.media.as_str() {
         "*/*" | "application/*" | "application/json" => Encoding::Json,
         "application/yaml" => Encoding::Yaml,
@@ -123,14 +123,14 @@ fn serve(range: &Range, offer: Offer) -> Option<Wanted> {
         cbor::MEDIA_TYPE => Encoding::Cbor,
         _ => return None,
     };
-    // YAML has no form of a stream, and there is only one kind of stream.
+    // `watch` is the only stream type, and YAML cannot be streamed.
     if !matches!(
         (range.parameter("stream"), encoding),
         ("", _) | ("watch", Encoding::Json | Encoding::Protobuf | Encoding::Cbor)
     ) {
         return None;
     }
-    // Whoever asks for another form names its kind, group and version.
+    // A request for another shape must specify its kind, group and version.
     let is_whole = ["as", "g", "v"].iter().all(|key| range.parameter(key).is_empty());
     let shape = match (range.parameter("as"), range.parameter("g")) {
         _ if is_whole && (encoding != Encoding::Protobuf || offer.protobuf) => Shape::Object,
@@ -146,12 +146,13 @@ fn serve(range: &Range, offer: Offer) -> Option<Wanted> {
         _ if is_whole => "v1",
         _ => return None,
     };
-    Some(Wanted { encoding, shape, meta_version })
+    Some(Representation { encoding, shape, meta_version })
 }
 
-/// 406. `parameter` stands behind each media type: streams have one. CBOR is not named, since upstream's words lack it by default.
+/// 406. Returns a 406 status that lists the supported media types. For streams, `parameter` is appended to
+///      each type. CBOR is not listed, to match kube-apiserver's default message.
 pub fn not_acceptable(offer: Offer, parameter: &str) -> Status {
-    // YAML has no form of a stream.
+    // YAML cannot be streamed.
     let all = [
         ("application/json", true),
         ("application/yaml", parameter.is_empty()),
@@ -221,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_endpoint_does_not_have_is_passed_over() {
+    fn unsupported_representations_are_skipped() {
         let custom = Offer { protobuf: false, ..ALL };
         check(PROTOBUF_OR_JSON, custom, Some((Encoding::Json, Shape::Object)));
         check("application/vnd.kubernetes.protobuf", custom, None);

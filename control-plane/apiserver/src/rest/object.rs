@@ -1,4 +1,4 @@
-//! Single objects as answers, in the representation the client wants.
+//! Single-object responses in the negotiated representation.
 
 use api::{GroupVersionKind, Status, protobuf, schema};
 use bytes::Bytes;
@@ -9,31 +9,32 @@ use serde_json::Value;
 use super::{
     cbor,
     form::Form,
-    negotiate::{self, Encoding, Offer, Shape, Wanted},
+    negotiate::{self, Encoding, Offer, Representation, Shape},
 };
 use crate::{
     context::Context,
     reply::{self, Reply, Response},
 };
 
-/// Subresources that show the object itself or a Scale, and so have tables.
-const SHOWN: [&str; 7] = ["", "status", "scale", "approval", "ephemeralcontainers", "finalize", "resize"];
+/// Subresources that return the object itself or a Scale, and therefore support tables.
+const TABLE_SUBRESOURCES: [&str; 7] =
+    ["", "status", "scale", "approval", "ephemeralcontainers", "finalize", "resize"];
 
-/// What can be answered about a resource.
+/// Returns the representations that a resource supports.
 pub(super) fn offer(context: &Context, row: &Resource) -> Offer {
     Offer {
         protobuf: schema::Table::builtin().kind(&row.gvk()).is_some(),
-        tables: row.serves("get") && SHOWN.contains(&context.what.subresource.as_str()),
+        tables: row.serves("get") && TABLE_SUBRESOURCES.contains(&context.what.subresource.as_str()),
         metadata: true,
     }
 }
 
-/// What the client wants of objects.
-pub(super) fn wanted(context: &Context, row: &Resource) -> Result<Wanted, Status> {
+/// Negotiates the response representation. Fails with 406 if none is acceptable.
+pub(super) fn wanted(context: &Context, row: &Resource) -> Result<Representation, Status> {
     negotiate::negotiate(&context.headers, offer(context, row))
 }
 
-/// What an object says it is.
+/// The `apiVersion` and `kind` of an object.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct Named {
@@ -46,7 +47,7 @@ impl Named {
         Self::leading(json).map_or_else(|| serde_json::from_slice(json).map_err(Status::internal), Ok)
     }
 
-    /// Reads only the first two fields, which is where a stored object has them.
+    /// Fast path for stored objects, whose first two fields are `apiVersion` and `kind`.
     fn leading(json: &[u8]) -> Option<Self> {
         fn field<'a>(json: &'a [u8], prefix: &[u8]) -> Option<(String, &'a [u8])> {
             let mut values =
@@ -58,9 +59,15 @@ impl Named {
     }
 }
 
-/// Answers an object as stored; only representations other than JSON read it.
-pub(super) fn answer(context: &Context, row: &Resource, wanted: Wanted, code: u16, object: Bytes) -> Reply {
-    context.audit.answered(&object);
+/// Builds the response for one object. Plain JSON is passed through without parsing.
+pub(super) fn respond(
+    context: &Context,
+    row: &Resource,
+    wanted: Representation,
+    code: u16,
+    object: Bytes,
+) -> Reply {
+    context.audit.record_response(&object);
     if wanted.shape == Shape::Object {
         return write(code, wanted.encoding, &object);
     }
@@ -82,7 +89,7 @@ pub(super) fn answer(context: &Context, row: &Resource, wanted: Wanted, code: u1
     write(code, wanted.encoding, &text)
 }
 
-/// Writes an object down that is JSON.
+/// Builds a response from JSON bytes in the given encoding.
 pub(super) fn write(code: u16, encoding: Encoding, json: &[u8]) -> Reply {
     Ok(match encoding {
         Encoding::Json => reply::bytes(code, reply::JSON, [json, b"\n"].concat()),
@@ -106,25 +113,25 @@ pub(super) fn write(code: u16, encoding: Encoding, json: &[u8]) -> Reply {
     })
 }
 
-/// Writes a tree down.
+/// Builds a response from a JSON value in the given encoding.
 pub(super) fn encode(code: u16, encoding: Encoding, value: &Value) -> Reply {
     write(code, encoding, &serde_json::to_vec(value).map_err(Status::internal)?)
 }
 
-/// A failure in the encoding that its client reads; in JSON when it reads none of ours.
+/// Builds an error response in the client's preferred encoding, falling back to JSON.
 pub fn refusal(headers: &http::HeaderMap, status: &Status) -> Response {
     let offer = Offer { protobuf: true, ..Offer::default() };
-    let mut answer = reply::status(status);
+    let mut response = reply::status(status);
     let encoding = negotiate::negotiate(headers, offer).map_or(Encoding::Json, |wanted| wanted.encoding);
     if encoding != Encoding::Json
         && let Ok(text) = serde_json::to_vec(status)
         && let Ok(encoded) = write(status.code, encoding, &text)
     {
         let (parts, body) = encoded.into_parts();
-        *answer.body_mut() = body;
-        answer.headers_mut().extend(parts.headers);
+        *response.body_mut() = body;
+        response.headers_mut().extend(parts.headers);
     }
-    answer
+    response
 }
 
 #[cfg(test)]
@@ -135,18 +142,18 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_failure_speaks_the_clients_encoding() {
+    async fn errors_use_the_negotiated_encoding() {
         let status = Status::too_many_requests("slow down", 7);
         let accept = |media: &str| HeaderMap::from_iter([(header::ACCEPT, media.parse().unwrap())]);
-        let answer = refusal(&accept("application/vnd.kubernetes.protobuf,application/json"), &status);
-        assert_eq!(answer.status(), 429);
-        assert_eq!(answer.headers()[header::RETRY_AFTER], "7");
-        assert_eq!(answer.headers()[header::CONTENT_TYPE], protobuf::MEDIA_TYPE);
-        let body = answer.into_body().collect().await.unwrap().to_bytes();
+        let response = refusal(&accept("application/vnd.kubernetes.protobuf,application/json"), &status);
+        assert_eq!(response.status(), 429);
+        assert_eq!(response.headers()[header::RETRY_AFTER], "7");
+        assert_eq!(response.headers()[header::CONTENT_TYPE], protobuf::MEDIA_TYPE);
+        let body = response.into_body().collect().await.unwrap().to_bytes();
         let kind = GroupVersionKind::new("", "v1", "Status");
         let read = protobuf::decode(schema::Table::builtin(), &kind, &body).unwrap();
         assert_eq!((read["message"].as_str(), read["code"].as_i64()), (Some("slow down"), Some(429)));
-        let answer = refusal(&accept("text/html"), &status);
-        assert_eq!(answer.headers()[header::CONTENT_TYPE], reply::JSON);
+        let response = refusal(&accept("text/html"), &status);
+        assert_eq!(response.headers()[header::CONTENT_TYPE], reply::JSON);
     }
 }

@@ -1,4 +1,4 @@
-//! Options of the verbs, from query parameters.
+//! Parses request options from query parameters.
 
 use api::{Status, objects::Fence, status::Cause};
 use http::{HeaderMap, header};
@@ -7,10 +7,10 @@ use serde_json::{Value, json};
 
 use crate::query::Query;
 
-/// Bytes of a field manager that are kept, as upstream.
+/// Maximum length of a field manager name, as upstream.
 const FIELD_MANAGER_BYTES_MAX: usize = 128;
 
-/// Options of a list.
+/// Parses and validates list options.
 pub fn list(query: &Query) -> Result<ListOptions, Status> {
     let limit = match query.get("limit").unwrap_or_default() {
         "" => 0,
@@ -63,33 +63,34 @@ fn check_match(query: &Query, options: &ListOptions) -> Result<(), Status> {
     if query.get(INITIAL_EVENTS).is_some() {
         causes.push(Cause::forbidden(INITIAL_EVENTS, "sendInitialEvents is forbidden for list"));
     }
-    judge(causes)
+    into_result(causes)
 }
 
-fn judge(causes: Vec<Cause>) -> Result<(), Status> {
+fn into_result(causes: Vec<Cause>) -> Result<(), Status> {
     if causes.is_empty() { Ok(()) } else { Err(Status::invalid("meta.k8s.io", "ListOptions", "", causes)) }
 }
 
-/// Where a watch begins.
+/// Parsed watch options.
 #[derive(Debug)]
 pub struct Watch {
-    /// For the registry.
+    /// The options passed to the registry.
     pub options: WatchOptions,
-    /// Begin now, without the objects that exist. The resource version says only how old "now" may be.
+    /// Start at the current state, without initial events. The resource version then only bounds how stale
+    /// that state may be.
     pub from_now: bool,
 }
 
-/// Options of a watch.
+/// Parses and validates watch options.
 pub fn watch(query: &Query) -> Result<Watch, Status> {
     let mut causes = Vec::new();
     let matching = query.get(MATCH).unwrap_or_default();
-    let asked = query.get(INITIAL_EVENTS).map(|_| query.flag(INITIAL_EVENTS));
-    if asked.is_some() && matching != "NotOlderThan" {
+    let requested = query.get(INITIAL_EVENTS).map(|_| query.flag(INITIAL_EVENTS));
+    if requested.is_some() && matching != "NotOlderThan" {
         let why = "sendInitialEvents requires setting resourceVersionMatch to NotOlderThan";
         causes.push(Cause::forbidden(MATCH, why));
     }
     if !matching.is_empty() {
-        if asked.is_none() {
+        if requested.is_none() {
             let why = "resourceVersionMatch is forbidden for watch unless sendInitialEvents is provided";
             causes.push(Cause::forbidden(MATCH, why));
         }
@@ -101,7 +102,7 @@ pub fn watch(query: &Query) -> Result<Watch, Status> {
                 .push(Cause::forbidden(MATCH, "resourceVersionMatch is forbidden when continue is provided"));
         }
     }
-    judge(causes)?;
+    into_result(causes)?;
     let resource_version = query.text("resourceVersion");
     let names_no_moment = matches!(resource_version.as_str(), "" | "0");
     let options = WatchOptions {
@@ -109,19 +110,19 @@ pub fn watch(query: &Query) -> Result<Watch, Status> {
         field_selector: query.text("fieldSelector"),
         resource_version,
         bookmarks: query.flag("allowWatchBookmarks"),
-        // Who names no moment gets what exists first, and so has always been.
-        send_initial_events: asked.unwrap_or(names_no_moment),
+        // Legacy behavior: a watch without a specific resource version starts with the existing objects.
+        send_initial_events: requested.unwrap_or(names_no_moment),
         starts_with_bookmark: false,
         bookmark_phase: None,
     };
-    Ok(Watch { options, from_now: names_no_moment && asked == Some(false) })
+    Ok(Watch { options, from_now: names_no_moment && requested == Some(false) })
 }
 
 fn invalid(kind: &str, cause: Cause) -> Status {
     Status::invalid("meta.k8s.io", kind, "", vec![cause])
 }
 
-/// Options of a write. The field manager falls back to the first word of the user agent.
+/// Parses and validates write options. The field manager defaults to the user agent up to the first slash.
 pub fn write(query: &Query, headers: &HeaderMap, kind: &str) -> Result<WriteOptions, Status> {
     let dry_run = match query.all("dryRun").collect::<Vec<_>>().as_slice() {
         [] | [""] => false,
@@ -154,7 +155,8 @@ pub fn write(query: &Query, headers: &HeaderMap, kind: &str) -> Result<WriteOpti
     Ok(WriteOptions { dry_run, field_manager, field_validation, fence, ..WriteOptions::default() })
 }
 
-/// A fence that cannot be read refuses the write: to ignore it would let a former leader write (invariant C4).
+/// Parses the fence header. An invalid fence fails the write: ignoring it would let a former leader write
+/// (invariant C4).
 pub fn fence(headers: &HeaderMap) -> Result<Option<Fence>, Status> {
     let mut values = headers.get_all(Fence::HEADER).iter();
     let Some(value) = values.next() else { return Ok(None) };
@@ -171,7 +173,7 @@ fn manager_of_agent(headers: &HeaderMap) -> String {
     agent.split('/').next().unwrap_or_default().chars().take(FIELD_MANAGER_BYTES_MAX).collect()
 }
 
-/// `DeleteOptions`: the body if there is one, else made from query parameters.
+/// Returns the `DeleteOptions` from the body, or from the query parameters if the body is empty.
 pub fn delete(query: &Query, body: Option<Value>) -> Result<Value, Status> {
     if let Some(body) = body.filter(|b| b.as_object().is_some_and(|o| !o.is_empty())) {
         return Ok(body);
@@ -249,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn where_a_watch_begins_is_said_in_three_parameters() {
+    fn three_parameters_determine_where_a_watch_starts() {
         let table = [
             ("", true, false),
             ("resourceVersion=0", true, false),

@@ -1,7 +1,8 @@
 //! The items of a protobuf list.
 //!
-//! Their total length precedes the first item, so a list takes two passes. The first encodes each object and caches the result
-//! with it, unless an earlier list has done so. The second copies the encodings into frames as the client reads.
+//! The total length must be written before the first item, so encoding takes two passes. The first pass
+//! encodes each object and caches the result alongside it, unless it is already cached. The second copies the
+//! encoded items into frames as the client reads.
 
 use std::{collections::VecDeque, ops::Range, sync::Arc};
 
@@ -14,10 +15,10 @@ use registry::{CachedEncoding, Encoded, Json, Packed};
 
 use crate::limits;
 
-/// The wire keys of `metadata` in an object and of `items` in a list.
+/// The protobuf field keys for an object's `metadata` and a list's `items`.
 const METADATA_KEY: u64 = 0x0a;
 const ITEMS_KEY: u8 = 0x12;
-/// Bytes of two keys and two lengths, at most.
+/// Maximum encoded size of two field keys and two lengths.
 const HEADERS_BYTES: usize = 12;
 
 /// The items that remain to be sent.
@@ -28,20 +29,21 @@ pub(super) struct Items {
     bytes: usize,
 }
 
-/// Where the second pass finds an item.
+/// Where an item's encoded bytes come from when it is copied into a frame.
 enum Source {
     /// The cached encoding.
     Cached,
     /// The metadata field within the cached encoding of the whole object.
     Metadata(Range<usize>),
     /// An encoding that cannot be cached.
-    Kept(Box<[u8]>),
-    /// The list keeps too many bytes already, so the item is encoded again.
+    Retained(Box<[u8]>),
+    /// Not retained, because the list reached its memory limit. The item is encoded again.
     Dropped,
 }
 
 impl Items {
-    /// Runs the first pass. `encoding` must be the one that `encoder` produces.
+    /// Runs the first pass, which encodes and caches the items. `encoding` must match the output of
+    /// `encoder`.
     pub(super) async fn encode(
         encoder: Encoder,
         encoding: CachedEncoding,
@@ -65,9 +67,9 @@ impl Items {
                 unyielded_bytes += json.len();
                 let source = if json.cache_encoding(encoding, &item) {
                     Source::Cached
-                } else if kept_bytes + item.len() <= limits::LIST_KEPT_BYTES_MAX {
+                } else if kept_bytes + item.len() <= limits::LIST_RETAINED_BYTES_MAX {
                     kept_bytes += item.len();
-                    Source::Kept(item.as_slice().into())
+                    Source::Retained(item.as_slice().into())
                 } else {
                     Source::Dropped
                 };
@@ -110,7 +112,7 @@ impl Items {
                     frame.extend_from_slice(&header.finish());
                     json.encoding(CachedEncoding::Protobuf).expect(CACHED).append_to(&mut frame, range);
                 }
-                Source::Kept(item) => frame.extend_from_slice(&item),
+                Source::Retained(item) => frame.extend_from_slice(&item),
                 Source::Dropped => frame.extend_from_slice(&writers.item(json)?),
             }
         }
@@ -129,12 +131,13 @@ fn metadata_range(item: &Packed, scratch: &mut Vec<u8>) -> Option<Range<usize>> 
     (key == METADATA_KEY).then(|| start..start + field_bytes(length))
 }
 
-/// Bytes of a field with a one-byte key, a varint length, and `length` bytes of content.
+/// Returns the encoded size of a field with a one-byte key, a varint length and `length` bytes of content.
 fn field_bytes(length: usize) -> usize {
     2 + length.max(1).ilog2() as usize / 7 + length
 }
 
-/// One writer for each recent family of objects, because a writer copies the values that its previous item also had.
+/// Holds one writer for each recently seen family of similar objects. A writer reuses the encoded values that
+/// an item shares with the writer's previous item, so it is fastest when its items are similar.
 struct Writers<'a> {
     encoder: &'a Encoder,
     /// The most recently used writer is first.
@@ -160,13 +163,14 @@ mod tests {
 
     #[tokio::test]
     async fn items_beyond_the_memory_bound_are_encoded_again() {
-        let text = format!(r#"{{"metadata":{{"name":"{}"}}}}"#, "a".repeat(limits::LIST_KEPT_BYTES_MAX / 8));
+        let text =
+            format!(r#"{{"metadata":{{"name":"{}"}}}}"#, "a".repeat(limits::LIST_RETAINED_BYTES_MAX / 8));
         let (encoder, mut expected) = (Encoder::partial("v1"), Writer::default());
         encoder.item(&mut expected, text.as_bytes()).unwrap();
         let (expected, object) = (expected.finish(), Arc::new(Encoded::unstored(text)));
         let mut items =
             Items::encode(encoder, CachedEncoding::ProtobufMetadata, vec![object; 8]).await.unwrap();
-        assert!(matches!((&items.items[6].1, &items.items[7].1), (Source::Kept(_), Source::Dropped)));
+        assert!(matches!((&items.items[6].1, &items.items[7].1), (Source::Retained(_), Source::Dropped)));
         assert_eq!(items.bytes(), 8 * expected.len());
         for _ in 0..8 {
             assert!(items.next_frame().unwrap().unwrap() == expected);

@@ -1,4 +1,4 @@
-//! get and list.
+//! The REST get and list verbs.
 
 use registry::{Resource, past::Unreadable};
 
@@ -20,10 +20,10 @@ pub async fn get(handler: &Handler, context: &Context, row: &Resource) -> Reply 
     }
     let version = context.query.get("resourceVersion").unwrap_or_default();
     let json = context.registry.get(&context.what.target(), version).await?;
-    object::answer(context, row, wanted, 200, json)
+    object::respond(context, row, wanted, 200, json)
 }
 
-/// Reads many.
+/// Lists a collection. Unreadable objects are skipped with a warning.
 pub async fn list(handler: &Handler, context: &Context, row: &Resource) -> Reply {
     let wanted = object::wanted(context, row)?;
     let options = options::list(&context.query)?;
@@ -34,8 +34,8 @@ pub async fn list(handler: &Handler, context: &Context, row: &Resource) -> Reply
         };
     }
     let (listed, left_out) = context.registry.list_past(&context.what.scope(), &options).await?;
-    let mut answer = list::answer(context, row, wanted, listed).await?;
+    let mut response = list::respond(context, row, wanted, listed).await?;
     let warning = |one: &Unreadable| format!("{} {:?} is left out: {}", row.kind, one.name, one.why);
-    reply::warn(&mut answer, &left_out.iter().map(warning).collect::<Vec<_>>());
-    Ok(answer)
+    reply::warn(&mut response, &left_out.iter().map(warning).collect::<Vec<_>>());
+    Ok(response)
 }

@@ -1,4 +1,4 @@
-//! Requests that are answered and not stored: reviews of identities and permissions, and tokens.
+//! Create requests that store nothing: authentication reviews, access reviews and token requests.
 
 use api::Status;
 use registry::Resource;
@@ -12,8 +12,8 @@ use crate::{
     token_request,
 };
 
-/// Answers a review. `namespace` is that of the request.
-pub async fn answer(
+/// Evaluates a review. `namespace` is the request's namespace.
+pub async fn evaluate(
     authenticator: &Authenticator,
     authorizer: &Authorizer,
     who: &Identity,
@@ -41,10 +41,10 @@ pub async fn answer(
     }
 }
 
-/// Answers a TokenRequest.
+/// Handles a TokenRequest.
 pub async fn token(handler: &Handler, context: &Context, body: Value) -> Result<Value, Status> {
     let issuer = handler.authenticator.issuer().ok_or_else(Status::no_such_resource)?;
-    token_request::answer(
+    token_request::issue(
         &context.registry,
         &handler.authorizer,
         issuer,

@@ -1,4 +1,4 @@
-//! watch: a stream of events, over HTTP or as messages of a WebSocket.
+//! The REST watch verb: a stream of events over HTTP or WebSocket.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,8 +15,8 @@ use tonic::body::Body as RequestBody;
 use super::{
     Handler, cbor,
     form::Form,
-    frames::{Frames, Look},
-    negotiate::{self, Encoding, Wanted},
+    frames::{FrameFormat, Frames},
+    negotiate::{self, Encoding, Representation},
     object, options,
 };
 use crate::{
@@ -31,7 +31,7 @@ use crate::{
     websocket,
 };
 
-/// Begins a watch.
+/// Starts a watch.
 pub async fn watch(
     handler: &Handler,
     context: &Context,
@@ -55,15 +55,16 @@ pub async fn watch(
         options.resource_version = listed.revision.to_string();
     }
     let events = context.registry.watch(&context.what.scope(), &options).await?;
-    let gauge = Counted::new(handler.watches.clone());
+    let gauge = GaugeGuard::new(handler.watches.clone());
     let closing = context.lifecycle.closing.clone();
     let lapsed = request.extensions().get::<Arc<Credentials>>().cloned().map(|credentials| {
-        // In a task of its own, since the stream is polled only while the client reads: one that had stopped reading
-        // would get all that was queued since it lost its token, while the check is under way.
+        // Run the check in its own task, because the stream is polled only while the client reads. Otherwise
+        // a paused client could drain the events queued after its token expired while the check is pending.
         let lapsed = credentials.lapsed(handler.authenticator.clone(), handler.authorizer.clone());
         AbortOnDropHandle::new(tokio::spawn(lapsed))
     });
-    // Every end is plain, without an error event: client-go then resumes with its newest token, and does not list again.
+    // Always end without an error event, so that client-go resumes with its latest token instead of
+    // relisting.
     let end = only_when_woken(async move {
         tokio::select! {
             () = tokio::time::sleep(lifetime) => {}
@@ -91,16 +92,17 @@ pub async fn watch(
     Ok(reply::stream(media, frames(writer, events).take_until(end)))
 }
 
-/// Polls a future only when it was woken itself, and not with every event of its task.
+/// Wraps a future so that it is polled only on its own wakeups, not on every wakeup of its task.
 fn only_when_woken(future: impl Future<Output = ()> + Send) -> impl Future<Output = ()> + Send + Unpin {
     stream::FuturesUnordered::from_iter([future]).into_future().map(drop)
 }
 
 fn lifetime(context: &Context) -> Result<Duration, Status> {
-    let asked = context.query.get("timeoutSeconds").unwrap_or_default();
-    if !asked.is_empty() {
-        let wrong = || Status::bad_request(format!("strconv.ParseInt: parsing {asked:?}: invalid syntax"));
-        let seconds: i64 = asked.parse().map_err(|_| wrong())?;
+    let requested = context.query.get("timeoutSeconds").unwrap_or_default();
+    if !requested.is_empty() {
+        let wrong =
+            || Status::bad_request(format!("strconv.ParseInt: parsing {requested:?}: invalid syntax"));
+        let seconds: i64 = requested.parse().map_err(|_| wrong())?;
         if let Some(seconds) = u64::try_from(seconds).ok().filter(|s| *s > 0) {
             return Ok(Duration::from_secs(seconds));
         }
@@ -109,24 +111,24 @@ fn lifetime(context: &Context) -> Result<Duration, Status> {
     Ok(Duration::from_secs(limits::WATCH_TIMEOUT_S + u64::try_from(spread).unwrap_or(0)))
 }
 
-/// Counts an open watch.
-pub struct Counted(prometheus_client::metrics::gauge::Gauge);
+/// A guard that counts an open watch in a gauge.
+pub struct GaugeGuard(prometheus_client::metrics::gauge::Gauge);
 
-impl Counted {
-    /// Counts until it is dropped.
+impl GaugeGuard {
+    /// Increments the gauge until the guard is dropped.
     pub fn new(gauge: prometheus_client::metrics::gauge::Gauge) -> Self {
         gauge.inc();
         Self(gauge)
     }
 }
 
-impl Drop for Counted {
+impl Drop for GaugeGuard {
     fn drop(&mut self) {
         self.0.dec();
     }
 }
 
-/// Asks again, while a stream is open, whether its user may still have it.
+/// Reauthorizes an open stream when the authorization rules change.
 pub struct Review {
     authorizer: Authorizer,
     changes: watch::Receiver<()>,
@@ -135,27 +137,29 @@ pub struct Review {
 }
 
 impl Review {
-    /// For one stream. Make it before the stream is opened: that can take seconds, and the rules may change meanwhile.
+    /// Subscribes to rule changes. Call this before opening the stream, which can take seconds, so that no
+    /// change is missed.
     pub fn new(authorizer: Authorizer, who: Identity, what: Attributes) -> Self {
         Self { changes: authorizer.changes(), authorizer, who, what }
     }
 
-    /// Returns once the rules have changed and no longer allow it.
+    /// Resolves once a rule change revokes the user's access.
     pub async fn refused(&self) {
         let mut changes = self.changes.clone();
-        // The authorizer, which sends, lives as long as this does.
+        // `self` holds the authorizer, so the sender is never dropped.
         while changes.changed().await.is_ok() {
             if !Box::pin(self.authorizer.authorize(&self.who, &self.what)).await.is_allowed() {
                 return;
             }
-            // The pause comes last. This is polled only while the client reads, so one that had stopped reading would
-            // otherwise get all that was queued since it lost the right.
+            // Sleep after the check, not before. This future is polled only while the client reads, so a
+            // paused client could otherwise drain the events queued after it lost access.
             tokio::time::sleep(limits::WATCH_REVIEW_INTERVAL).await;
         }
     }
 }
 
-/// As many events as are ready together and fit, in one piece: a client that does not read has one piece of each of its watches waiting.
+/// Batches ready events into frames of bounded size. A client that stops reading pins only one frame per
+/// watch.
 fn frames(writer: Writer, events: WatchStream) -> impl Stream<Item = Result<Bytes, BoxError>> + Send {
     let events = Box::pin(events.ready_chunks(limits::WATCH_BATCH_EVENTS));
     let begin = (writer, events, Vec::new().into_iter());
@@ -178,12 +182,13 @@ struct Writer {
     frames: Arc<Frames>,
     kind: String,
     api_version: String,
-    wanted: Wanted,
+    wanted: Representation,
     form: Form,
-    /// For protobuf: of the objects.
+    /// The object encoder, if the watch uses protobuf.
     encoder: Option<protobuf::Encoder>,
     columns_sent: bool,
-    /// While the objects that exist are sent: nobody else is just now at the same one.
+    /// Whether initial events are being sent. They bypass the frame cache, because no other watcher is at the
+    /// same position.
     is_initial: bool,
 }
 
@@ -192,7 +197,7 @@ impl Writer {
         frames: Arc<Frames>,
         context: &Context,
         row: &Resource,
-        wanted: Wanted,
+        wanted: Representation,
         is_initial: bool,
     ) -> Result<Self, Status> {
         let form = Form::new(context, row, wanted)?;
@@ -219,7 +224,7 @@ impl Writer {
         self.is_initial &= event.kind == EventKind::Added;
         let with_columns = !std::mem::replace(&mut self.columns_sent, true);
         match &event.object {
-            // Nothing is to be made but a line around shared bytes.
+            // Plain JSON only wraps the stored bytes, so it needs no caching.
             Some(object) if self.wanted.encoding == Encoding::Json && matches!(self.form, Form::Object) => {
                 put_line(out, kind, &object.json.bytes());
             }
@@ -228,19 +233,19 @@ impl Writer {
             }
             Some(object) => {
                 let make = || self.frame(kind, &object.json.bytes(), with_columns);
-                out.put_slice(&self.frames.get(object, kind, self.look(with_columns), make));
+                out.put_slice(&self.frames.get(object, kind, self.frame_format(with_columns), make));
             }
             None => out.put_slice(&self.frame(kind, self.bookmark(&event).as_bytes(), with_columns)),
         }
     }
 
-    fn look(&self, with_columns: bool) -> Look {
-        let Wanted { encoding, shape, meta_version } = self.wanted;
+    fn frame_format(&self, with_columns: bool) -> FrameFormat {
+        let Representation { encoding, shape, meta_version } = self.wanted;
         let (include, with_columns) = match &self.form {
             Form::Table(rows) => (rows.include, with_columns),
             Form::Object | Form::Item(_) | Form::Metadata(_) => (IncludeObject::Metadata, false),
         };
-        Look { encoding, shape, meta_version, include, with_columns }
+        FrameFormat { encoding, shape, meta_version, include, with_columns }
     }
 
     fn frame(&self, kind: &str, object: &[u8], with_columns: bool) -> Bytes {
@@ -248,26 +253,26 @@ impl Writer {
         if let Some(encoder) = &self.encoder {
             return protobuf::watch_event(kind, &encoder.body(object).expect(JSON)).into();
         }
-        let mut shown = Vec::with_capacity(object.len());
+        let mut rendered = Vec::with_capacity(object.len());
         match &self.form {
             Form::Table(rows) => {
                 let table = rows.table(object, with_columns).expect(JSON);
-                shown.extend_from_slice(table.to_string().as_bytes());
+                rendered.extend_from_slice(table.to_string().as_bytes());
             }
-            form => form.put(&mut shown, object, jiff::Timestamp::now()).expect(JSON),
+            form => form.put(&mut rendered, object, jiff::Timestamp::now()).expect(JSON),
         }
-        self.around(kind, &shown)
+        self.around(kind, &rendered)
     }
 
-    /// The event of an object that is JSON, in JSON or in CBOR.
-    fn around(&self, kind: &str, shown: &[u8]) -> Bytes {
+    /// Wraps a JSON object in a JSON or CBOR watch event.
+    fn around(&self, kind: &str, rendered: &[u8]) -> Bytes {
         if self.wanted.encoding == Encoding::Cbor {
-            // A table around an object may be nested deeper than can be read.
+            // Wrapping an object in a table can exceed the parser's depth limit.
             let failed = |why| self.around("ERROR", &json_of(&Status::internal(why)));
-            return cbor::watch_event(kind, shown).map_or_else(failed, Bytes::from);
+            return cbor::watch_event(kind, rendered).map_or_else(failed, Bytes::from);
         }
-        let mut line = BytesMut::with_capacity(shown.len() + 40);
-        put_line(&mut line, kind, shown);
+        let mut line = BytesMut::with_capacity(rendered.len() + 40);
+        put_line(&mut line, kind, rendered);
         line.freeze()
     }
 

@@ -1,4 +1,4 @@
-//! create, update, patch, delete and deletecollection.
+//! The REST write verbs: create, update, patch, delete and deletecollection.
 
 use api::{GroupVersionKind, Status, meta, status::Cause};
 use registry::{Deleted, FieldValidation, PatchBody, Resource, WriteOptions, Written};
@@ -15,13 +15,13 @@ use crate::{
     reply::{self, Reply},
 };
 
-/// Creates an object, posts to a subresource, or answers a review.
+/// Creates an object, posts to a subresource, or evaluates a review.
 pub async fn create(handler: &Handler, context: &Context, row: &Resource, incoming: RequestBody) -> Reply {
     let wanted = object::wanted(context, row)?;
     let mut options = write_options(context, "CreateOptions")?;
     let decoded = decode(context, row, incoming, &mut options).await?;
     if row.location.is_none() {
-        let answer = review::answer(
+        let response = review::evaluate(
             &handler.authenticator,
             &handler.authorizer,
             &context.who,
@@ -30,13 +30,13 @@ pub async fn create(handler: &Handler, context: &Context, row: &Resource, incomi
             decoded.value,
         )
         .await?;
-        record(context, &answer);
-        return object::encode(201, wanted.encoding, &answer);
+        record(context, &response);
+        return object::encode(201, wanted.encoding, &response);
     }
     if context.what.is_token_request() {
-        let answer = review::token(handler, context, decoded.value).await?;
-        record(context, &answer);
-        return object::encode(201, wanted.encoding, &answer);
+        let response = review::token(handler, context, decoded.value).await?;
+        record(context, &response);
+        return object::encode(201, wanted.encoding, &response);
     }
     let target = context.what.target();
     let authorizer = &handler.authorizer;
@@ -90,8 +90,8 @@ pub async fn patch(handler: &Handler, context: &Context, row: &Resource, incomin
 }
 
 fn write_options(context: &Context, kind: &str) -> Result<WriteOptions, Status> {
-    let asked = options::write(&context.query, &context.headers, kind)?;
-    Ok(WriteOptions { audit: context.audit.annotations(), ..asked })
+    let requested = options::write(&context.query, &context.headers, kind)?;
+    Ok(WriteOptions { audit: context.audit.annotations(), ..requested })
 }
 
 fn read_patch(
@@ -121,7 +121,7 @@ fn read_patch(
             (PatchBody::Apply { object: decoded.value, force: force.unwrap_or(false) }, decoded.warnings)
         }
         _ => {
-            // Only built-in kinds say how their lists merge.
+            // Only built-in kinds define list merge strategies.
             let strategic = match api::schema::Table::builtin().kind(&row.gvk()) {
                 Some(_) => " application/strategic-merge-patch+json,",
                 None => "",
@@ -143,7 +143,7 @@ fn invalid_options(cause: Cause) -> Status {
 pub async fn delete(context: &Context, row: &Resource, incoming: RequestBody) -> Reply {
     let wanted = object::wanted(context, row)?;
     let (delete_options, options) = delete_options(context, incoming).await?;
-    // Upstream says "accepted" only to those who wait for dependents, lest it surprise old clients.
+    // For compatibility with old clients, upstream returns 202 only if the deletion waits for dependents.
     let waits = delete_options.get("propagationPolicy").is_some_and(|policy| policy == "Foreground")
         || delete_options.get("orphanDependents") == Some(&Value::Bool(false));
     let registry = &context.registry;
@@ -153,16 +153,16 @@ pub async fn delete(context: &Context, row: &Resource, incoming: RequestBody) ->
         Deleted::Gone(status) => {
             object::write(200, wanted.encoding, &serde_json::to_vec(&status).map_err(Status::internal)?)
         }
-        Deleted::Removed(json) => object::answer(context, row, wanted, 200, json),
+        Deleted::Removed(json) => object::respond(context, row, wanted, 200, json),
         Deleted::Terminating(json) => {
-            object::answer(context, row, wanted, if waits { 202 } else { 200 }, json)
+            object::respond(context, row, wanted, if waits { 202 } else { 200 }, json)
         }
     }?;
     reply::warn(&mut response, &deletion.warnings);
     Ok(response)
 }
 
-/// Deletes everything that matches.
+/// Deletes all objects that match the selectors.
 pub async fn delete_collection(context: &Context, row: &Resource, incoming: RequestBody) -> Reply {
     let wanted = object::wanted(context, row)?;
     let (delete_options, options) = delete_options(context, incoming).await?;
@@ -170,7 +170,7 @@ pub async fn delete_collection(context: &Context, row: &Resource, incoming: Requ
     let (registry, scope) = (&context.registry, context.what.scope());
     let caller = &context.who.caller;
     let deleted = registry.delete_collection(caller, &scope, &selection, delete_options, &options).await?;
-    list::answer(context, row, wanted, deleted).await
+    list::respond(context, row, wanted, deleted).await
 }
 
 async fn delete_options(context: &Context, incoming: RequestBody) -> Result<(Value, WriteOptions), Status> {
@@ -222,22 +222,22 @@ async fn decode(
     Ok(decoded)
 }
 
-/// Records what is answered and not stored.
-fn record(context: &Context, answer: &Value) {
-    if context.audit.wants_answer() {
-        context.audit.answered_value(answer.clone());
+/// Adds a review or token response to the audit event.
+fn record(context: &Context, response: &Value) {
+    if context.audit.records_response() {
+        context.audit.record_response_value(response.clone());
     }
 }
 
 fn finish(
     context: &Context,
     row: &Resource,
-    wanted: super::negotiate::Wanted,
+    wanted: super::negotiate::Representation,
     code: u16,
     written: Written,
     mut warnings: Vec<String>,
 ) -> Reply {
-    let mut response = object::answer(context, row, wanted, code, written.json)?;
+    let mut response = object::respond(context, row, wanted, code, written.json)?;
     warnings.extend(written.warnings);
     reply::warn(&mut response, &warnings);
     Ok(response)

@@ -1,4 +1,4 @@
-//! What a service or a task of the embedding program can ask of the server that it runs in.
+//! In-process access to the API server for services and tasks of the embedding application.
 
 use std::{
     net::SocketAddr,
@@ -30,18 +30,19 @@ use crate::{
     rest::Review,
 };
 
-/// A verb on a resource, in the words of RBAC. An empty namespace or name means all.
+/// A verb on a resource, in RBAC terms. An empty namespace or name means all.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Action<'a> {
-    /// `get`, `list`, `create`, ...
+    /// The verb, such as `get`, `list` or `create`.
     pub verb: &'a str,
     /// API group; empty for the core group.
     pub group: &'a str,
-    /// Plural name.
+    /// The plural resource name.
     pub resource: &'a str,
     /// Subresource, or empty.
     pub subresource: &'a str,
-    /// Namespace. Rules for a Namespace object are looked up in that namespace, so name it here too.
+    /// The namespace in which the action is authorized. For a Namespace object, set this to the object's
+    /// name.
     pub namespace: &'a str,
     /// Name of the object.
     pub name: &'a str,
@@ -61,7 +62,8 @@ impl Action<'_> {
     }
 }
 
-/// A way into the server for a [`Service`]. Cheap to clone. It does not keep the server alive: once that is gone, calls fail with 503.
+/// A weak handle to the API server for a [`Service`]. Cheap to clone. Calls fail with 503 after the server
+/// has stopped.
 #[derive(Clone)]
 pub struct Access {
     chain: Weak<HandlerChain>,
@@ -73,26 +75,26 @@ impl Access {
         Self { chain: Arc::downgrade(chain), registry: chain.registry.clone() }
     }
 
-    /// Has `service` answer `/kontiki/v1/NAME` and all paths below it. A name that begins with a slash is one whole path, which
-    /// needs a rule for that non-resource URL.
+    /// Registers `service` for `/kontiki/v1/NAME` and its subpaths. A name that starts with a slash is
+    /// instead an exact path, which requires permission for that non-resource URL.
     pub fn serve(&self, name: &'static str, service: Arc<dyn Service>) {
         if let Ok(chain) = self.chain() {
             chain.services.insert(name, service);
         }
     }
 
-    /// The catalog, the watch cache and the objects. Nothing that is read there is authorized.
+    /// Returns the registry: the catalog, watch cache and objects. Access through it bypasses authorization.
     pub fn registry(&self) -> &Registry {
         &self.registry
     }
 
-    /// Whether the caller may do this.
+    /// Whether the caller is authorized for the action.
     pub async fn may(&self, caller: &Caller, action: Action<'_>) -> bool {
         self.require(caller, action).await.is_ok()
     }
 
-    /// Fails as a request for this would if the caller may not do it. A permitted read of secret data is audited, provided that
-    /// this is awaited within [`Service::serve`].
+    /// Authorizes the action, failing with the same status as a direct request would. An allowed read of
+    /// secret data is audited if this future is awaited within [`Service::serve`].
     pub fn require(&self, caller: &Caller, action: Action<'_>) -> BoxFuture<'static, Result<(), Status>> {
         let (chain, who, what) = (self.chain(), identity(caller), action.attributes());
         async move {
@@ -104,15 +106,17 @@ impl Access {
         .boxed()
     }
 
-    /// Ends when the rules have changed and no longer allow the action. Make it before [`Access::require`], so that no change is missed.
+    /// Resolves once a rule change forbids the action. Call this before [`Access::require`], so that no
+    /// change is missed.
     pub fn until_forbidden(&self, caller: &Caller, action: Action<'_>) -> BoxFuture<'static, ()> {
         let Ok(chain) = self.chain() else { return std::future::ready(()).boxed() };
         let review = Review::new(chain.readiness.authorizer.clone(), identity(caller), action.attributes());
         async move { review.refused().await }.boxed()
     }
 
-    /// Executes a request as the caller, through authorization, admission and audit. It takes no seat: the request on whose behalf it
-    /// is made has one, and must not wait for itself.
+    /// Executes a nested request as the caller, through authorization, admission and audit. The nested
+    /// request takes no flow control seat: the outer request already holds one, and waiting for a second seat
+    /// could deadlock.
     #[boxed]
     pub async fn request(
         &self,
@@ -129,11 +133,12 @@ impl Access {
         tasks.spawn(connection::serve(chain, theirs, from));
         let (mut sender, driving) = http_client::handshake(Box::new(ours)).await.map_err(|_| stopping())?;
         tasks.spawn(driving);
-        let answer = sender.send_request(request.map(http_client::full)).await.map_err(|_| stopping())?;
-        Ok(answer.map(boxed_body))
+        let response = sender.send_request(request.map(http_client::full)).await.map_err(|_| stopping())?;
+        Ok(response.map(boxed_body))
     }
 
-    /// [`Access::request`] with JSON in both directions; a PATCH is a merge patch. Any answer but a success is an error.
+    /// Like [`Access::request`], with JSON request and response bodies. PATCH sends a merge patch. A non-2xx
+    /// response is an error.
     #[boxed]
     pub async fn json(
         &self,
@@ -147,17 +152,17 @@ impl Access {
         let request =
             Request::builder().method(method).uri(uri).header(header::CONTENT_TYPE, media).body(body);
         let request = request.map_err(|why| Status::bad_request(format!("{uri}: {why}")))?;
-        let answer = self.request(caller, request).await?;
-        let code = answer.status();
-        let body = read(answer.into_body()).await?;
+        let response = self.request(caller, request).await?;
+        let code = response.status();
+        let body = read(response.into_body()).await?;
         if code.is_success() {
             return serde_json::from_slice(&body).map_err(Status::internal);
         }
         Err(serde_json::from_slice(&body).unwrap_or_else(|_| Status::internal(format!("{uri}: {code}"))))
     }
 
-    /// Sends a request to the agent of a node, with the server's certificate, which the agent allows everything. The caller bounds
-    /// the time and the bytes of the answer.
+    /// Sends a request to a node agent with the server's client certificate, which has full access. The
+    /// caller must limit the duration and size of the response.
     #[boxed]
     pub async fn node(
         &self,
@@ -189,8 +194,9 @@ fn boxed_body(body: Incoming) -> Body {
     body.map_err(BoxError::from).boxed_unsync()
 }
 
-/// Boxed, because the compiler cannot prove that a future which holds this body is `Send` for every lifetime.
+/// Reads a response body. Boxed, because the compiler cannot prove that a future holding this body is `Send`
+/// for every lifetime.
 fn read(body: Body) -> BoxFuture<'static, Result<Bytes, Status>> {
-    let collecting = Limited::new(body, limits::NESTED_ANSWER_BYTES_MAX).collect();
+    let collecting = Limited::new(body, limits::NESTED_RESPONSE_BYTES_MAX).collect();
     collecting.map(|read| read.map(|body| body.to_bytes()).map_err(Status::internal)).boxed()
 }

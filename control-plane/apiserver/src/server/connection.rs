@@ -1,4 +1,4 @@
-//! One connection: handshake, identity, then HTTP/1.1 or HTTP/2 requests.
+//! Serves one connection: TLS handshake, peer identification, then HTTP/1.1 or HTTP/2 requests.
 
 use std::{convert::Infallible, net::SocketAddr, sync::Arc};
 
@@ -27,31 +27,31 @@ use crate::{
     limits,
 };
 
-/// What is known of a connection.
+/// Per-connection state.
 #[derive(Debug)]
 pub struct Connection {
-    /// What it says about who is at the other end.
+    /// The client identity established by the connection.
     pub peer: Peer,
-    /// The client certificate, if one was shown.
+    /// The client certificate, if one was presented.
     pub certificate: Option<Certificate>,
-    /// When that certificate expires.
+    /// When the client certificate expires.
     pub not_after: Option<jiff::Timestamp>,
-    /// Set if the certificate is a node's and the connection can be upgraded.
+    /// Set if the client presented a node certificate and the connection can be upgraded.
     pub node: Option<NodeCertificate>,
-    /// The other end, if it came by network.
+    /// The peer address, or `None` for in-memory connections.
     pub remote: Option<SocketAddr>,
-    /// Whether its requests are made on behalf of another, which has passed priority and fairness.
+    /// Whether requests are nested in an outer request that has already passed priority and fairness.
     pub is_nested: bool,
-    /// The client certificate with its intermediates, if one was shown.
+    /// The client certificate chain, if one was presented.
     pub chain: Option<Arc<[CertificateDer<'static>]>>,
-    /// Whether it came through a [`frontend`](super::frontend).
+    /// Whether the connection came through a [`frontend`](super::frontend).
     pub is_browser: bool,
     permit: Option<ConnectionPermit>,
     close: Notify,
 }
 
 impl Connection {
-    /// One in memory, with an identity of its own.
+    /// Creates an in-memory connection with a fixed identity.
     pub fn local(who: Identity) -> Self {
         Self {
             peer: Peer::Fixed(who),
@@ -67,19 +67,19 @@ impl Connection {
         }
     }
 
-    /// A request was authenticated.
+    /// Attributes the connection to an authenticated user, for connection limits.
     pub fn belongs_to(&self, who: &Identity) {
         if let Some(permit) = self.permit.as_ref().filter(|_| !who.is_anonymous()) {
             permit.belongs_to(&who.caller);
         }
     }
 
-    /// Lets the requests under way finish, and takes no new ones.
+    /// Stops accepting new requests and lets in-flight ones finish.
     pub fn close_gracefully(&self) {
         self.close.notify_one();
     }
 
-    /// Waits until the place is needed for another connection.
+    /// Resolves when the connection is evicted to make room for another.
     async fn lost(&self) {
         match &self.permit {
             Some(permit) => permit.lost().await,
@@ -88,7 +88,7 @@ impl Connection {
     }
 }
 
-/// Performs the handshake and serves until either side closes, or the place is lost.
+/// Performs the TLS handshake and serves until the connection is closed or evicted.
 pub async fn serve_tls(
     chain: Arc<HandlerChain>,
     tls: Arc<Settings>,
@@ -113,14 +113,14 @@ pub async fn serve_tls(
     let stream = match shaken {
         Ok(Ok(stream)) => stream,
         Ok(Err(error)) => return tracing::debug!(%remote, %error, "the TLS handshake failed"),
-        Err(_) => return tracing::debug!(%remote, "the TLS handshake took too long"),
+        Err(_) => return tracing::debug!(%remote, "the TLS handshake timed out"),
     };
     let (peer, certificate) = tls.peer(stream.get_ref().1.peer_certificates().unwrap_or_default());
     let revoked = match &certificate {
         Some(certificate) => {
             let withdrawn = chain.authenticator.revocations.withdrawn(certificate.clone()).boxed();
-            let shown = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
-            futures::future::select(withdrawn, tls.distrusted(shown).boxed()).map(drop).boxed()
+            let presented = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
+            futures::future::select(withdrawn, tls.distrusted(presented).boxed()).map(drop).boxed()
         }
         None => std::future::pending().boxed(),
     };
@@ -144,7 +144,8 @@ pub async fn serve_tls(
     }
     let stream = Revocable::new(stream, revoked);
     if !is_http2 {
-        // An upgrade takes the stream to another task, where nothing would flush a buffer.
+        // No write coalescing for HTTP/1.1: an upgrade moves the stream to another task, where nothing would
+        // flush the buffer.
         return Box::pin(serve(chain, stream, connection)).await;
     }
     let (stream, flusher) = gather(stream);
@@ -163,8 +164,9 @@ fn expiry(chain: Option<&[CertificateDer<'_>]>) -> Option<jiff::Timestamp> {
     Some(not_after.unwrap_or(jiff::Timestamp::MAX))
 }
 
-/// Waits for the client's first bytes, and says whether it has closed the connection since. A busy server that signed handshakes for
-/// such clients would be too late for the next ones as well.
+/// Waits for the client's first bytes and returns whether the client has already disconnected. If an
+/// overloaded server spent time on TLS handshakes for such clients, the clients queued behind them would time
+/// out too.
 async fn has_given_up(stream: &TcpStream) -> bool {
     stream.ready(Interest::READABLE).await.is_ok_and(|ready| ready.is_read_closed())
 }
@@ -180,7 +182,8 @@ pub async fn serve(
         let mut request = request.map(tonic::body::Body::new);
         let drain = Drain::new(&mut request);
         let (chain, from) = (chain.clone(), from.clone());
-        // Boxed, or the task of a watch would keep the room of this future for as long as the watch lasts.
+        // Box the future so that its memory is freed when it completes. Otherwise, a watch's task would
+        // retain that memory for the lifetime of the watch.
         Box::pin(async move {
             let response = chain.handle(&from, request).await;
             let status = response.status();
@@ -212,7 +215,8 @@ pub async fn serve(
     }
 }
 
-/// Runs the requests of HTTP/2 connections, and knows which are under way: also those that are cut off have something to record.
+/// An executor that tracks HTTP/2 request tasks, so that shutdown waits for even canceled requests to write
+/// their audit events.
 #[derive(Clone)]
 struct Tracked(TaskTracker);
 
@@ -228,7 +232,7 @@ fn builder(tasks: &TaskTracker) -> Builder<Tracked> {
     builder
         .http2()
         .timer(TokioTimer::new())
-        // An adaptive window would be measured with a ping at each heartbeat of each node.
+        // Fixed windows: an adaptive window would send a ping for every node heartbeat.
         .initial_connection_window_size(limits::HTTP2_CONNECTION_WINDOW_BYTES)
         .initial_stream_window_size(limits::HTTP2_STREAM_WINDOW_BYTES)
         .max_concurrent_streams(limits::HTTP2_STREAMS_MAX)
@@ -245,7 +249,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_client_that_closed_behind_its_hello_has_given_up() {
+    async fn a_disconnect_after_the_client_hello_is_detected() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         client.write_all(b"hello").unwrap();

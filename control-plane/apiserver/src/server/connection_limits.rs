@@ -1,14 +1,14 @@
 //! Connection limits.
 //!
-//! How many connections are open, and who loses one when there are too many.
+//! Counts open connections and selects one to evict when there are too many.
 //!
-//! A connection begins as that of a stranger. It is known as soon as its client has shown a certificate, or has sent a request
-//! that was authenticated. Strangers have a budget of their own: when it is used up, a new one takes the place of another, of the
-//! address that has most of them, and there of the oldest. So whoever opens thousands of connections closes their own, and nobody
-//! with a name is affected.
+//! A connection counts as unauthenticated until its client presents a certificate or sends an authenticated
+//! request. Unauthenticated connections have their own budget. When that budget is exhausted, a new
+//! connection evicts the oldest connection from the IP address with the most unauthenticated connections. A
+//! client that floods the server thus evicts only its own connections, never authenticated ones.
 //!
-//! One tenant may hold only a share of the places of the known. Further connections of that tenant stay with the strangers: they are
-//! served as long as there is room.
+//! Each tenant may hold only a share of the authenticated budget. Its further connections stay in the
+//! unauthenticated budget and are served until evicted.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -23,67 +23,71 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{inflight, limits};
 
-/// All places.
+/// Tracks open connections and enforces their limits.
 #[derive(Debug)]
 pub struct Connections {
-    strangers_max: usize,
+    unauthenticated_max: usize,
     known: Budget,
     state: Mutex<State>,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    /// Strangers by address, oldest first, with what closes them.
-    strangers: HashMap<IpAddr, BTreeMap<u64, CancellationToken>>,
-    strangers_count: usize,
+    /// The eviction tokens of unauthenticated connections, by address, oldest first.
+    unauthenticated: HashMap<IpAddr, BTreeMap<u64, CancellationToken>>,
+    unauthenticated_count: usize,
     next: u64,
 }
 
 impl State {
-    fn forget_stranger(&mut self, address: IpAddr, id: u64) -> Option<CancellationToken> {
-        let ours = self.strangers.get_mut(&address)?;
+    fn remove_unauthenticated(&mut self, address: IpAddr, id: u64) -> Option<CancellationToken> {
+        let ours = self.unauthenticated.get_mut(&address)?;
         let found = ours.remove(&id);
         if ours.is_empty() {
-            self.strangers.remove(&address);
+            self.unauthenticated.remove(&address);
         }
-        self.strangers_count -= usize::from(found.is_some());
+        self.unauthenticated_count -= usize::from(found.is_some());
         found
     }
 
-    /// Whose turn it is to go.
-    fn next_to_go(&self) -> Option<(IpAddr, u64)> {
+    /// Returns the oldest connection of the address with the most unauthenticated connections.
+    fn eviction_candidate(&self) -> Option<(IpAddr, u64)> {
         let oldest = |ids: &BTreeMap<u64, CancellationToken>| ids.keys().next().copied().unwrap_or(u64::MAX);
         let (address, ids) =
-            self.strangers.iter().max_by_key(|(_, ids)| (ids.len(), std::cmp::Reverse(oldest(ids))))?;
+            self.unauthenticated.iter().max_by_key(|(_, ids)| (ids.len(), std::cmp::Reverse(oldest(ids))))?;
         Some((*address, oldest(ids)))
     }
 }
 
 impl Connections {
-    /// Places for so many strangers, and for the known what is left of [`limits::CONNECTIONS_MAX`].
-    pub(crate) fn new(strangers_max: usize) -> Arc<Self> {
-        Self::with_limits(strangers_max, limits::CONNECTIONS_MAX.saturating_sub(strangers_max).max(1))
+    /// Allows `unauthenticated_max` unauthenticated connections, and the rest of [`limits::CONNECTIONS_MAX`]
+    /// for authenticated ones.
+    pub(crate) fn new(unauthenticated_max: usize) -> Arc<Self> {
+        Self::with_limits(
+            unauthenticated_max,
+            limits::CONNECTIONS_MAX.saturating_sub(unauthenticated_max).max(1),
+        )
     }
 
-    /// Places for so many connections of strangers, and so many of users. A new stranger takes the place of the oldest one of the
-    /// address that has most.
-    pub fn with_limits(strangers_max: usize, known_max: usize) -> Arc<Self> {
+    /// Creates a tracker with separate limits for unauthenticated and authenticated connections.
+    pub fn with_limits(unauthenticated_max: usize, known_max: usize) -> Arc<Self> {
         let reserve = known_max / limits::CONNECTIONS_RESERVE_DIVISOR;
         let known = Budget::new(Limits { reserve, ..Limits::fair(known_max - reserve) });
-        Arc::new(Self { strangers_max, known, state: Mutex::default() })
+        Arc::new(Self { unauthenticated_max, known, state: Mutex::default() })
     }
 
-    /// A place for a new connection. Another stranger may lose theirs.
+    /// Admits a new connection as unauthenticated. If the limit is exceeded, finds the IP address with the
+    /// most unauthenticated connections and evicts the oldest of them.
     pub fn enter(self: &Arc<Self>, remote: IpAddr) -> ConnectionPermit {
         let (address, closed) = (subscriber(remote), CancellationToken::new());
         let mut state = self.state.lock();
         let id = state.next;
         state.next += 1;
-        state.strangers.entry(address).or_default().insert(id, closed.clone());
-        state.strangers_count += 1;
-        if state.strangers_count > self.strangers_max
-            && let Some((address, id)) = state.next_to_go()
-            && let Some(closed) = state.forget_stranger(address, id)
+        state.unauthenticated.entry(address).or_default().insert(id, closed.clone());
+        state.unauthenticated_count += 1;
+        if state.unauthenticated_count > self.unauthenticated_max
+            && let Some((address, id)) = state.eviction_candidate()
+            && let Some(closed) = state.remove_unauthenticated(address, id)
         {
             closed.cancel();
         }
@@ -91,27 +95,28 @@ impl Connections {
     }
 }
 
-/// The place of an open connection, given back when dropped.
+/// The permit of an open connection, released on drop.
 #[derive(Debug)]
 pub struct ConnectionPermit {
     connections: Arc<Connections>,
     address: IpAddr,
     id: u64,
     closed: CancellationToken,
-    /// Set once the client is authenticated; `None` if its tenant had no room.
+    /// Set once the client authenticates. Holds `None` if its tenant's share was exhausted.
     known: OnceLock<Option<Permit>>,
 }
 
 impl ConnectionPermit {
-    /// The client has said who it is. What it says later changes nothing.
+    /// Moves the connection to the budget of the caller's tenant, if there is room. Only the first call has
+    /// an effect.
     pub fn belongs_to(&self, caller: &Caller) {
         self.known.get_or_init(|| {
             let permit = self.connections.known.try_acquire(&inflight::tenant(caller))?;
-            self.connections.state.lock().forget_stranger(self.address, self.id).map(|_| permit)
+            self.connections.state.lock().remove_unauthenticated(self.address, self.id).map(|_| permit)
         });
     }
 
-    /// Waits until somebody else needs the place.
+    /// Resolves when the connection is evicted.
     pub async fn lost(&self) {
         self.closed.cancelled().await;
     }
@@ -119,7 +124,7 @@ impl ConnectionPermit {
 
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        self.connections.state.lock().forget_stranger(self.address, self.id);
+        self.connections.state.lock().remove_unauthenticated(self.address, self.id);
     }
 }
 
@@ -136,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn who_opens_most_connections_closes_their_own() {
+    fn a_flooding_address_evicts_its_own_connections() {
         let connections = Connections::new(4);
         let quiet = connections.enter(address(1));
         let node = connections.enter(address(2));
@@ -145,7 +150,7 @@ mod tests {
         assert!(!is_lost(&quiet) && !is_lost(&node));
         let open: Vec<_> = (0..100).filter(|n| !is_lost(&flood[*n])).collect();
         assert_eq!(open, [97, 98, 99], "the oldest go first");
-        // One who comes now has time to say who they are.
+        // A new connection survives long enough to authenticate.
         let late = connections.enter(address(2));
         late.belongs_to(&Caller::new("ann", &[]));
         let more: Vec<_> = (0..100).map(|_| connections.enter(address(2))).collect();
@@ -153,24 +158,24 @@ mod tests {
     }
 
     #[test]
-    fn places_are_given_back() {
+    fn permits_are_released() {
         let connections = Connections::new(2);
         for n in 0..10 {
-            let (stranger, known) = (connections.enter(address(n)), connections.enter(address(n)));
+            let (anonymous, known) = (connections.enter(address(n)), connections.enter(address(n)));
             known.belongs_to(&Caller::new("ann", &[]));
             known.belongs_to(&Caller::new("bob", &[]));
             let _also_evicted = (connections.enter(address(n)), connections.enter(address(n)));
-            assert!(is_lost(&stranger));
-            // Too late: it is being closed.
-            stranger.belongs_to(&Caller::new("eve", &[]));
+            assert!(is_lost(&anonymous));
+            // Authenticating after eviction has no effect.
+            anonymous.belongs_to(&Caller::new("eve", &[]));
         }
         let state = connections.state.lock();
-        assert_eq!((state.strangers_count, state.strangers.len()), (0, 0));
+        assert_eq!((state.unauthenticated_count, state.unauthenticated.len()), (0, 0));
         assert!(!connections.known.is_in_use());
     }
 
     #[test]
-    fn one_tenant_cannot_take_the_places_of_all() {
+    fn one_tenant_cannot_take_all_connections() {
         let connections = Connections::new(limits::CONNECTIONS_MAX - 4);
         let places = ["a:one", "a:two", "a:three", "a:four", "b:one"].map(|account| {
             let permit = connections.enter(address(1));

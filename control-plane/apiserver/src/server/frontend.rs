@@ -1,9 +1,12 @@
-//! What a second listener needs to serve the API to browsers, which can show neither a client certificate nor a token of their own.
+//! Support for a second listener that serves the API to browsers, which present neither a client certificate
+//! nor a bearer token.
 //!
-//! A service gets the [`Credential`] of its caller among the extensions of a call, and keeps it. [`Frontend::serve`] later presents it
-//! again with each request of the browser, and it is checked again each time: the listener decides nothing about who somebody is.
+//! A service takes its caller's [`Credential`] from the call's extensions and stores it. [`Frontend::serve`]
+//! then presents that credential with each browser request, and the API server verifies it every time. The
+//! listener makes no authentication decisions.
 //!
-//! Such requests reach the API and the services, but no proxy: a page from a pod would run with the rights of the listener's origin.
+//! Browser requests can reach the API and services, but not proxies: a page served by a pod would run with
+//! the privileges of the listener's origin.
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -33,10 +36,11 @@ use crate::{
     request::Attributes,
 };
 
-/// The first segments of the paths that a browser reaches besides resources and `/kontiki/v1/`.
+/// The first segments of the non-resource paths that browsers may access, besides `/kontiki/v1/`.
 const DISCOVERY: [&str; 4] = ["api", "apis", "openapi", "version"];
 
-/// What a user has authenticated with. Whoever has it can act as that user through a [`Frontend`], so keep it as secret as a token.
+/// The certificate or token that a user authenticated with. Its holder can act as that user through a
+/// [`Frontend`], so treat it as a secret.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Credential(Form);
 
@@ -49,12 +53,12 @@ enum Form {
 }
 
 impl Credential {
-    /// A bearer token that nobody has checked yet.
+    /// Wraps an unverified bearer token.
     pub fn token(token: String) -> Self {
         Self(Form::Token(token))
     }
 
-    /// When it ends, if it says so. It may be revoked earlier.
+    /// Returns the expiry time, if the credential has one. It may be revoked earlier.
     pub fn expires(&self) -> Option<Timestamp> {
         let second = match &self.0 {
             Form::Certificates(chain) => {
@@ -68,17 +72,18 @@ impl Credential {
     }
 }
 
-/// The API server as a listener for browsers sees it. Cheap to clone; it keeps the server alive.
+/// A handle to the API server for a browser-facing listener. Cheap to clone; keeps the server alive.
 #[derive(Clone)]
 pub struct Frontend(Handle);
 
 impl Frontend {
-    /// For this server.
+    /// Creates a frontend for `server`.
     pub fn new(server: Handle) -> Self {
         Self(server)
     }
 
-    /// Performs handshakes with the server's present certificate, and asks for none: a browser would ask its user.
+    /// Returns a TLS acceptor with the current serving certificate. The acceptor does not request a client
+    /// certificate, because browsers would prompt the user for one.
     pub fn acceptor(&self) -> TlsAcceptor {
         self.0.tls.current().anonymous_acceptor.clone()
     }
@@ -88,22 +93,23 @@ impl Frontend {
         self.0.tls.current().has_name(host)
     }
 
-    /// The first trusted JWT issuer whose tokens may be meant for this audience.
+    /// Returns the first trusted JWT issuer that accepts `audience`.
     pub fn provider(&self, audience: &str) -> Option<Provider> {
         self.0.chain.authenticator.provider(audience)
     }
 
-    /// Whose credential it is; 401 if it no longer counts, and 503 if the server cannot know.
+    /// Returns the credential's user. Fails with 401 if it is no longer valid, and with 503 if the server is
+    /// not ready.
     #[boxed]
     pub async fn authenticate(&self, credential: &Credential) -> Result<Caller, Status> {
         let (chain, mut headers) = (&self.0.chain, HeaderMap::new());
         let from = self.present(credential, &mut headers)?;
-        chain.readiness.let_in(true, &Attributes::default()).await.map_err(Status::unavailable)?;
+        chain.readiness.admit_request(true, &Attributes::default()).await.map_err(Status::unavailable)?;
         let who = chain.authenticator.authenticate(&from.peer, from.certificate.as_ref(), &headers).await?;
         if who.is_anonymous() { Err(unauthorized()) } else { Ok(who.caller) }
     }
 
-    /// Answers a request as if it had come to the server's own port with this credential, upgrades included.
+    /// Serves a request, including upgrades, as if it had arrived at the API port with this credential.
     #[boxed]
     pub async fn serve(
         &self,
@@ -122,7 +128,7 @@ impl Frontend {
         self.0.chain.handle(&from, request.map(tonic::body::Body::new)).await
     }
 
-    /// The connection and the headers with which the credential was first shown.
+    /// Reconstructs the connection state and headers that originally carried the credential.
     fn present(&self, credential: &Credential, headers: &mut HeaderMap) -> Result<Connection, Status> {
         let mut from = Connection::local(Identity::anonymous());
         headers.remove(header::AUTHORIZATION);
@@ -147,8 +153,9 @@ impl Frontend {
     }
 }
 
-/// What a request was authenticated with. There is none if a proxy or the embedding program vouches for the user, and none for a
-/// browser: a session must not beget sessions.
+/// Extracts the credential of a request. Returns `None` if the identity was asserted by a proxy or by the
+/// embedding application. Also returns `None` for browser requests, so that a browser session cannot create
+/// more sessions.
 pub(super) fn credential(from: &Connection, headers: &HeaderMap) -> Option<Credential> {
     let encode =
         |chain: &Arc<[CertificateDer<'static>]>| chain.iter().map(|der| STANDARD.encode(der)).collect();
@@ -162,7 +169,8 @@ pub(super) fn credential(from: &Connection, headers: &HeaderMap) -> Option<Crede
     }
 }
 
-/// Refuses what a browser must not reach. It judges the value that is authorized and executed (invariant C2).
+/// Rejects requests that browsers must not make. Checks the same attributes that are authorized and executed
+/// (invariant C2).
 pub(super) fn confine(what: &Attributes) -> Result<(), Status> {
     let is_allowed = match what.is_resource() {
         true => !matches!(what.subresource.as_str(), "proxy" | "portforward") && what.resource != "proxy",
@@ -175,7 +183,7 @@ pub(super) fn confine(what: &Attributes) -> Result<(), Status> {
 }
 
 fn not_for_browsers() -> Status {
-    Status::failure(Reason::Forbidden, "this is served only on the port of the API server")
+    Status::failure(Reason::Forbidden, "this endpoint is only available on the API server port")
 }
 
 #[cfg(test)]
@@ -184,7 +192,7 @@ mod tests {
     use crate::{query::Query, request::parse};
 
     #[test]
-    fn a_browser_reaches_no_proxy_however_it_is_spelt() {
+    fn browsers_cannot_reach_a_proxy_by_any_path_encoding() {
         for (path, is_allowed) in [
             ("/api/v1/namespaces/a/pods/proxy", true),
             ("/api/v1/namespaces/proxy/pods/b/exec", true),
@@ -203,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_ends_when_it_says() {
+    fn token_expiry_comes_from_the_exp_claim() {
         let claims = base64::engine::general_purpose::URL_SAFE_NO_PAD.encode(r#"{"exp":1000}"#);
         assert_eq!(Credential::token(format!("a.{claims}.c")).expires(), Timestamp::from_second(1000).ok());
         assert_eq!(Credential::token("static".into()).expires(), None);

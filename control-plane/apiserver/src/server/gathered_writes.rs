@@ -1,10 +1,11 @@
 //! Write coalescing.
 //!
-//! Joins the frames of an HTTP/2 connection into few TLS records and few writes to the socket.
+//! Combines the frames of an HTTP/2 connection into fewer TLS records and socket writes.
 //!
-//! HTTP/2 flushes after nearly every frame, and a system call costs more than all the rest of a watch event. Here a flush does
-//! nothing. The buffer is written when it is full, and by [`Flusher::drive`] when the connection has nothing more to do. A busy
-//! connection first lets the other ready tasks run, because they may add frames. No timer is involved.
+//! HTTP/2 flushes after nearly every frame, and the system call dominates the cost of a watch event. Here,
+//! flush is a no-op. The buffer is written when it is full, and by [`Flusher::drive`] when the connection
+//! goes idle. A busy connection first yields to other ready tasks, which may add frames. No timer is
+//! involved.
 
 use std::{
     future::poll_fn,
@@ -25,22 +26,22 @@ use crate::limits::{BUSY_CONNECTION_PAUSE_MAX, GATHERED_BYTES_MAX};
 /// A stream whose writes are buffered. It must be used only by the future that its [`Flusher`] drives.
 pub(super) struct Gathered<S>(Arc<Mutex<Buffered<S>>>);
 
-/// Writes what a [`Gathered`] stream has buffered.
+/// Flushes the buffer of a [`Gathered`] stream.
 pub(super) struct Flusher<S>(Arc<Mutex<Buffered<S>>>);
 
 struct Buffered<S> {
     stream: S,
     buffer: Vec<u8>,
-    /// Bytes of the buffer that the stream has taken.
+    /// The number of buffered bytes already written to the stream.
     sent: usize,
-    /// Whether anything was written since the stream was last flushed.
+    /// Whether data has been written since the last flush.
     is_dirty: bool,
-    /// Whether other tasks have had their turn since then.
+    /// Whether this task has yielded since the last flush.
     has_yielded: bool,
     flushed_at: Option<Instant>,
 }
 
-/// Buffers what is written to a stream.
+/// Wraps a stream in a write buffer and returns it with its flusher.
 pub(super) fn gather<S>(stream: S) -> (Gathered<S>, Flusher<S>) {
     let buffered = Buffered {
         stream,
@@ -55,7 +56,7 @@ pub(super) fn gather<S>(stream: S) -> (Gathered<S>, Flusher<S>) {
 }
 
 impl<S: AsyncWrite + Unpin> Flusher<S> {
-    /// Runs the future that uses the stream until it ends or a write fails.
+    /// Polls the future that uses the stream until it completes or a write fails.
     pub(super) async fn drive(&self, mut connection: Pin<&mut impl Future<Output = ()>>) {
         poll_fn(|context| {
             if connection.as_mut().poll(context).is_ready() {
@@ -80,14 +81,14 @@ impl<S: AsyncWrite + Unpin> Buffered<S> {
             return Poll::Ready(Ok(()));
         }
         let now = Instant::now();
-        // A quiet connection does not yield: that wakes another thread, and nothing would be added.
+        // An idle connection does not yield: that would wake another thread without gaining any frames.
         let is_busy = self.flushed_at.is_some_and(|at| now.duration_since(at) < BUSY_CONNECTION_PAUSE_MAX);
         if is_busy && !std::mem::replace(&mut self.has_yielded, true) {
             context.waker().wake_by_ref();
             return Poll::Pending;
         }
         ready!(self.poll_send(context))?;
-        // Thousands of connections are quiet most of the time, and need no buffer then.
+        // Free the buffer, because thousands of connections are idle most of the time.
         self.buffer = Vec::new();
         ready!(Pin::new(&mut self.stream).poll_flush(context))?;
         (self.is_dirty, self.has_yielded, self.flushed_at) = (false, false, Some(now));
@@ -176,7 +177,7 @@ mod tests {
         };
         stream.write_all(b"a").await.unwrap();
         assert_eq!(turn(), "a");
-        // It counts as busy however long this test takes.
+        // Keep the connection busy regardless of how long the test takes.
         flusher.0.lock().flushed_at = Some(Instant::now() + std::time::Duration::from_secs(3_600));
         stream.write_all(b"b").await.unwrap();
         stream.flush().await.unwrap();
@@ -203,7 +204,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_failed_write_ends_the_connection() {
+    async fn a_failed_write_closes_the_connection() {
         let (mut stream, flusher) = gather(duplex(8).0);
         stream.write_all(b"a").await.unwrap();
         assert!(flusher.drive(pin!(std::future::pending::<()>())).now_or_never().is_some());

@@ -1,4 +1,5 @@
-//! The order of the stages that a request passes, whatever it asks for and wherever it came from (invariants C1 and C2).
+//! The handler chain: the ordered stages that every request passes, whatever its target or transport
+//! (invariants C1 and C2).
 //!
 //! ```text
 //! panic recovery ─ audit ID ─ request info ─ readiness ─ authentication ─ impersonation ─┬─ filters ─┬─ aggregator
@@ -7,7 +8,8 @@
 //!                                                                                        └─ grpc: filters for each action
 //! ```
 //!
-//! Only this module knows all stages. Each of them is given what it needs, and none knows the chain.
+//! Only this module depends on all stages. Each stage receives its own dependencies and has no reference to
+//! the chain.
 
 use std::{
     panic::AssertUnwindSafe,
@@ -35,7 +37,7 @@ use crate::{
     credentials::Credentials,
     dialer::{self, Dialer},
     discovery,
-    endpoint::{Lasting, Services},
+    endpoint::{LongRunning, Services},
     filters::{self, Filters},
     flow_control::{Classification, FlowControl},
     grpc,
@@ -53,7 +55,7 @@ use crate::{
     rest, served, traces, webhook,
 };
 
-/// The stages of a request, and the handlers at their end.
+/// The request processing stages and the final handlers.
 pub(crate) struct HandlerChain {
     pub(super) registry: Registry,
     pub(super) lifecycle: Arc<Lifecycle>,
@@ -70,12 +72,12 @@ pub(crate) struct HandlerChain {
     pub(crate) grpc: Arc<grpc::Handler>,
 }
 
-/// Marks a request that takes no seat, because the one on whose behalf it is made has one.
+/// Marks a nested request, which takes no seat because its outer request holds one.
 #[derive(Clone, Copy)]
 struct Nested;
 
 impl HandlerChain {
-    /// Reads the files that the options name, and puts the stages together.
+    /// Loads the configured files and builds the chain.
     pub(crate) fn new(
         registry: Registry,
         node_tls: Option<Arc<rustls::ClientConfig>>,
@@ -84,14 +86,14 @@ impl HandlerChain {
         let revocations = Revocations::default();
         let authenticator = Arc::new(authenticator(&registry, &revocations, options)?);
         let authorizer = authorizer(&registry, &revocations, options)?;
-        registry.lend_authorization(Arc::new(authorizer.for_expressions()));
+        registry.set_authorization(Arc::new(authorizer.for_expressions()));
         let (lifecycle, metrics) = (Arc::new(Lifecycle::default()), Arc::new(Metrics::new()));
         let dialer = Arc::new(Dialer::new(metrics.tunnels.clone()));
         let services = Arc::new(webhook::Endpoints::new(registry.downgrade()));
-        registry.lend(Arc::new(webhook::Caller::new(services, dialer.clone())));
+        registry.set_webhooks(Arc::new(webhook::Caller::new(services, dialer.clone())));
         let (auditor, audit_webhook) = Auditor::open(&options.audit, &metrics)?;
         if let Some(audit_webhook) = audit_webhook {
-            // It ends with the last record, which is after the last task.
+            // Not tracked: the sender must outlive all other tasks to deliver their final events.
             tokio::spawn(audit_webhook.run());
         }
         let auditor = Arc::new(auditor);
@@ -163,10 +165,10 @@ impl HandlerChain {
         })
     }
 
-    /// Answers one request. Never fails: every failure is an answer, a panic included.
+    /// Handles one request. Errors and panics are converted to responses.
     pub(super) async fn handle(&self, from: &Connection, mut request: Request<RequestBody>) -> Response {
         let is_head = request.method() == Method::HEAD;
-        // In the request, it reaches the record and the servers behind this one.
+        // Set the ID on the request, so that the audit entry and proxied backends see it.
         let id = audit::id_of(request.headers());
         request.headers_mut().insert(audit::AUDIT_ID, id.clone());
         if let Some(node) = &from.node {
@@ -179,13 +181,13 @@ impl HandlerChain {
         let mut response = work.await.unwrap_or_else(|_| {
             tracing::error!("a request handler panicked");
             self.discovery.metrics.panics.inc();
-            reply::status(&Status::internal("the server had an unexpected failure"))
+            reply::status(&Status::internal("the server failed unexpectedly"))
         });
         response.headers_mut().insert(audit::AUDIT_ID, id);
         if is_head { reply::only_head(response) } else { response }
     }
 
-    /// Reads the request line once, waits until the server is ready, and finds the user.
+    /// Parses the request attributes, waits for readiness, and authenticates the user.
     async fn with_authentication(&self, from: &Connection, mut request: Request<RequestBody>) -> Response {
         let headers = request.headers().clone();
         let origin = Origin::new(request.uri(), &headers, from.remote);
@@ -203,7 +205,7 @@ impl HandlerChain {
             return not_ready(from, &request, &what, is_grpc, STOPPED);
         }
         if (is_grpc || !request::is_open_to_all(&what))
-            && let Err(why) = self.readiness.let_in(from.remote.is_some(), &what).await
+            && let Err(why) = self.readiness.admit_request(from.remote.is_some(), &what).await
         {
             return not_ready(from, &request, &what, is_grpc, why);
         }
@@ -216,7 +218,7 @@ impl HandlerChain {
         if let Some(not_after) = from.not_after {
             self.discovery.metrics.client_certificate(not_after);
         }
-        let is_acting = !sender.is_anonymous() && impersonate::is_asked(&headers);
+        let is_acting = !sender.is_anonymous() && impersonate::is_requested(&headers);
         let acting = match is_acting {
             false => None,
             true => match Box::pin(impersonate::apply(&self.authorizer, sender.clone(), &headers)).await {
@@ -233,7 +235,8 @@ impl HandlerChain {
             }
             let who = who.clone();
             let sender = acting.is_some().then_some(sender);
-            return grpc::serve(&self.grpc, who, grpc::Sent { sender, origin, credentials }, request).await;
+            return grpc::serve(&self.grpc, who, grpc::CallOrigin { sender, origin, credentials }, request)
+                .await;
         }
         if !is_path {
             return refused(&sender, &past::bad_path(&what.path).unwrap_or_else(Status::no_such_resource));
@@ -262,34 +265,34 @@ impl HandlerChain {
         context.audit = entry.objects();
         let class = self.filters.classify(&context.who, what);
         let span = traces::request(&context.who, what, Some(&context.headers));
-        let answer = self.with_filters(&context, &class, &entry, request).instrument(span.clone()).await;
-        let (mut response, code, took) = match answer {
+        let result = self.with_filters(&context, &class, &entry, request).instrument(span.clone()).await;
+        let (mut response, code, took) = match result {
             Ok(response)
                 if what.is_long_running()
-                    || is_lasting(&response)
+                    || is_streaming(&response)
                     || response.status() == StatusCode::SWITCHING_PROTOCOLS =>
             {
                 let code = response.status().as_u16();
-                let (response, took) = entry.lasts(response);
+                let (response, took) = entry.track_response(response);
                 (response, code, took)
             }
             Ok(response) => {
                 let code = response.status().as_u16();
-                (response, code, entry.answered(code, None))
+                (response, code, entry.complete(code, None))
             }
             Err(status) => {
                 let response = present(&context, rest::refusal(&context.headers, &status));
                 let code = response.status().as_u16();
-                (response, code, entry.answered(code, Some(&status)))
+                (response, code, entry.complete(code, Some(&status)))
             }
         };
         span.record("code", code);
         self.filters.count(what, code, took);
-        class.tell(response.headers_mut());
+        class.add_headers(response.headers_mut());
         response
     }
 
-    /// Passes the filters, and then the handler of the path.
+    /// Runs the filters and then the handler for the path.
     async fn with_filters(
         &self,
         context: &Context,
@@ -314,23 +317,25 @@ impl HandlerChain {
         }
         self.filters.with_authorization(entry).await?;
         let is_present = what.moment.is_none();
-        let mut elsewhere = aggregation::elsewhere(&self.registry, &what.path).filter(|_| is_present);
-        if is_present && elsewhere.is_none() && served::depends_on_definitions(&self.registry, what) {
+        let mut extension_server =
+            aggregation::extension_server(&self.registry, &what.path).filter(|_| is_present);
+        if is_present && extension_server.is_none() && served::depends_on_definitions(&self.registry, what) {
             self.registry.definitions_current().await?;
-            elsewhere = aggregation::elsewhere(&self.registry, &what.path);
+            extension_server = aggregation::extension_server(&self.registry, &what.path);
         }
-        // A watch has its seat until it begins. Nobody knows when another server lets it begin.
-        let seats = seats.filter(|_| !(long && elsewhere.is_some()));
+        // A watch holds its seat until it is established. Release it early for an aggregated API server,
+        // whose latency is unpredictable.
+        let seats = seats.filter(|_| !(long && extension_server.is_some()));
         filters::assert_authorized(entry, &context.who, what);
         if what.path == dialer::PATH {
             return self.dialer.tunnels.accept(context, request);
         }
         let work = async {
-            if let Some(backend) = elsewhere {
-                // The server behind has seen what the client likes to read.
+            if let Some(backend) = extension_server {
+                // No post-processing: the extension server has already applied the client's preferences.
                 return Box::pin(aggregation::serve(&self.aggregator, context, &backend, request)).await;
             }
-            let answer = match what.is_resource() {
+            let response = match what.is_resource() {
                 _ if !is_present => {
                     let authorizer = &self.readiness.authorizer;
                     Box::pin(past::serve(&self.rest, &self.discovery, authorizer, context, request)).await?
@@ -341,17 +346,17 @@ impl HandlerChain {
                 }
                 false => Box::pin(discovery::serve(&self.discovery, context)).await?,
             };
-            Ok(if long || is_lasting(&answer) { answer } else { present(context, answer) })
+            Ok(if long || is_streaming(&response) { response } else { present(context, response) })
         };
         if long {
             return work.await;
         }
         let deadline = tokio::time::Instant::now() + allotted;
-        let answer = self.filters.with_timeout(deadline, &what.namespace, std::pin::pin!(work)).await?;
-        Ok(if is_lasting(&answer) { answer } else { reply::until(deadline, seats, answer) })
+        let response = self.filters.with_timeout(deadline, &what.namespace, std::pin::pin!(work)).await?;
+        Ok(if is_streaming(&response) { response } else { reply::until(deadline, seats, response) })
     }
 
-    /// Calls a service, and audits its reads of secret data before the response leaves.
+    /// Calls a service and audits its reads of secret data before the response is sent.
     async fn with_secret_reads(
         &self,
         context: &Context,
@@ -359,24 +364,24 @@ impl HandlerChain {
         request: Request<RequestBody>,
     ) -> Result<Response, Status> {
         let service = Box::pin(self.services.serve(context, request));
-        let (answer, reads) = audit::secret_reads::collect(service).await;
-        let code = answer.as_ref().map_or_else(|status| status.code, |_| 200);
+        let (response, reads) = audit::secret_reads::collect(service).await;
+        let code = response.as_ref().map_or_else(|status| status.code, |_| 200);
         for what in &reads {
             entry.record_secret_read(what, code).await;
         }
-        answer
+        response
     }
 }
 
-fn is_lasting(response: &Response) -> bool {
-    response.extensions().get::<Lasting>().is_some()
+fn is_streaming(response: &Response) -> bool {
+    response.extensions().get::<LongRunning>().is_some()
 }
 
 pub(super) fn is_grpc(headers: &HeaderMap) -> bool {
     headers.get(header::CONTENT_TYPE).is_some_and(|v| v.as_bytes().starts_with(b"application/grpc"))
 }
 
-/// The answer to a request that was not let in.
+/// Builds the response for a request rejected because the server is not ready.
 fn not_ready<B>(
     from: &Connection,
     request: &Request<B>,
@@ -388,20 +393,21 @@ fn not_ready<B>(
     let mut unavailable = Status::unavailable(why);
     unavailable.details.clone_from(&retry.details);
     if is_grpc {
-        let mut answer = grpc::refusal(&unavailable);
-        // It tells our client that nothing was done, so that even a write may go to the next server.
-        answer.headers_mut().insert("kontiki-not-ready", HeaderValue::from_static("true"));
-        return answer;
+        let mut response = grpc::refusal(&unavailable);
+        // Tells our client that the request was not executed, so it can retry even a write on another server.
+        response.headers_mut().insert("kontiki-not-ready", HeaderValue::from_static("true"));
+        return response;
     }
-    // client-go resumes a watch after a 429. After a 503 it lists again, and all clients would at once.
-    let mut answer = reply::status(if what.verb == "watch" { &retry } else { &unavailable });
-    // A client behind a Service, a load balancer or the shared port finds another server only by a new connection.
+    // client-go resumes a watch after a 429. After a 503, all clients would relist at once.
+    let mut response = reply::status(if what.verb == "watch" { &retry } else { &unavailable });
+    // Close the connection: behind a Service, load balancer or shared port, a client must reconnect to reach
+    // another server.
     if request.version() == Version::HTTP_2 {
         from.close_gracefully();
     } else {
-        answer.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+        response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     }
-    answer
+    response
 }
 
 fn authenticator(
@@ -428,7 +434,7 @@ fn authorizer(
     if let Some(path) = &options.authorization_config {
         let text = std::fs::read_to_string(path).map_err(|why| why.to_string());
         let read = text.and_then(|text| chain::read(&text));
-        authorizer.consult(read.map_err(|why| Error::Authorization { path: path.clone(), why })?);
+        authorizer.set_chain(read.map_err(|why| Error::Authorization { path: path.clone(), why })?);
     }
     Ok(authorizer)
 }

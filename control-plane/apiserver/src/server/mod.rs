@@ -1,4 +1,4 @@
-//! The listening server: accepts connections, learns who is at the other end, and hands requests to the handler chain.
+//! The listener: accepts connections, identifies peers, and passes requests to the handler chain.
 
 pub(crate) mod access;
 mod connection;
@@ -44,11 +44,11 @@ use crate::{
     type_checking,
 };
 
-/// Why the server cannot start or stopped.
+/// An error starting or running the server.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The options contradict themselves.
+    /// The options are invalid.
     #[error("options: {0}")]
     Options(String),
     /// A certificate, key or CA cannot be read.
@@ -60,36 +60,36 @@ pub enum Error {
     /// A service account key cannot be used.
     #[error(transparent)]
     Key(#[from] token::KeyError),
-    /// The file of tokens cannot be used.
+    /// The token file is unreadable or invalid.
     #[error(transparent)]
     Tokens(#[from] token_file::Error),
-    /// The address is taken or not ours.
+    /// Binding failed, for example because the address is in use or not local.
     #[error("listening on {address}")]
     Listen {
-        /// Where.
+        /// The listen address.
         address: SocketAddr,
-        /// Why not.
+        /// The underlying I/O error.
         #[source]
         source: std::io::Error,
     },
-    /// The configuration of authentication cannot be used.
+    /// The authentication configuration is unreadable or invalid.
     #[error("authentication configuration {path}", path = .path.display())]
     Authentication {
         /// The file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The underlying error.
         #[source]
-        source: jwt::Fault,
+        source: jwt::ConfigError,
     },
-    /// The configuration of authorization cannot be used.
+    /// The authorization configuration is unreadable or invalid.
     #[error("authorization configuration {path}: {why}", path = .path.display())]
     Authorization {
         /// The file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// A description of the problem.
         why: String,
     },
-    /// What is done cannot be recorded.
+    /// Audit logging failed to initialize.
     #[error("audit: {0}")]
     Audit(#[from] crate::audit::Error),
     /// The registry did not become ready.
@@ -97,22 +97,22 @@ pub enum Error {
     Registry(#[from] Status),
 }
 
-/// An API server that is bound to its address but does not answer yet.
+/// An API server that is bound to its address but not yet serving.
 pub struct Server {
     listener: Option<TcpListener>,
     shared: Option<SharedPort>,
     address: SocketAddr,
     handle: Handle,
-    /// Cuts off all connections if the server is dropped, or the future of [`Server::run`].
+    /// Closes all connections when the server or the future of [`Server::run`] is dropped.
     _cut_off: tokio_util::sync::DropGuard,
 }
 
-/// The bytes of a connection, in both directions.
+/// A bidirectional byte stream.
 pub trait Transport: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Transport for T {}
 
-/// A way into a running server. Cheap to clone.
+/// A handle to an API server. Cheap to clone.
 #[derive(Clone)]
 pub struct Handle {
     chain: Arc<HandlerChain>,
@@ -121,7 +121,7 @@ pub struct Handle {
 }
 
 impl Server {
-    /// Reads certificates and keys, and listens.
+    /// Loads certificates and keys, and binds the listeners.
     #[boxed]
     pub async fn bind(options: Options, registry: Registry) -> Result<Self, Error> {
         let mut server = Self::without_listener(options, registry)?;
@@ -135,7 +135,8 @@ impl Server {
         Ok(server)
     }
 
-    /// Like [`Server::bind`], but opens no socket: the caller brings connections to [`Handle::serve_connection`].
+    /// Like [`Server::bind`], but opens no socket. The caller passes connections to
+    /// [`Handle::serve_connection`].
     pub fn without_listener(options: Options, registry: Registry) -> Result<Self, Error> {
         options.validate()?;
         let tls = Arc::new(tls::Reloadable::load(&options)?);
@@ -147,7 +148,8 @@ impl Server {
         Ok(Self { listener: None, shared: None, address, handle, _cut_off: cut_off })
     }
 
-    /// Lets servers join and leave through this one. The first call counts.
+    /// Enables the membership endpoint, through which servers join and leave. Only the first call has an
+    /// effect.
     pub fn serve_membership(&self, membership: Box<dyn Membership>) {
         self.handle.chain.discovery.membership.get_or_init(|| membership);
     }
@@ -157,17 +159,17 @@ impl Server {
         self.handle.chain.authenticator.custom.get_or_init(|| authenticator);
     }
 
-    /// Has `endpoint` answer the requests for exactly this path.
+    /// Registers `endpoint` for exactly this path.
     pub fn serve_endpoint(&self, path: &'static str, endpoint: Box<dyn Endpoint>) {
         self.handle.chain.discovery.endpoints.write().insert(path, endpoint.into());
     }
 
-    /// Where the server listens; the port is known even if 0 was asked for.
+    /// Returns the listen address, with the actual port if port 0 was configured.
     pub fn local_addr(&self) -> SocketAddr {
         self.address
     }
 
-    /// A way in, also before [`Server::run`].
+    /// Returns a handle to the server, usable before [`Server::run`].
     pub fn handle(&self) -> Handle {
         self.handle.clone()
     }
@@ -177,11 +179,11 @@ impl Server {
         self.handle.local_channel(caller)
     }
 
-    /// Serves until `shutdown`, then lets open requests finish for a limited time.
+    /// Serves until `shutdown`, then drains in-flight requests for a limited time.
     #[boxed]
     pub async fn run(self, shutdown: CancellationToken) -> Result<(), Error> {
         let Self { listener, shared, address, handle, _cut_off } = self;
-        tracing::info!(%address, "the API server listens");
+        tracing::info!(%address, "the API server is listening");
         let chain = handle.chain.clone();
         let (readiness, lifecycle) = (&chain.readiness, &chain.lifecycle);
         let rules = policy::follow(
@@ -215,7 +217,7 @@ impl Server {
         }
         if let Some(path) = handle.options.authorization_config.clone() {
             let authorizer = readiness.authorizer.clone();
-            let apply = move |text: &str| authorizers::read(text).map(|steps| authorizer.consult(steps));
+            let apply = move |text: &str| authorizers::read(text).map(|steps| authorizer.set_chain(steps));
             lifecycle.tasks.spawn(reload::follow(path, shutdown.clone(), apply));
         }
         let admission = Admission {
@@ -241,9 +243,9 @@ impl Server {
             tracing::warn!("requests were still open at the drain timeout");
         }
         lifecycle.closed.cancel();
-        // What is cut off ends at once, and leaves a record.
+        // Canceled requests finish promptly. Wait for their audit events.
         if tokio::time::timeout(limits::CUT_OFF_TIMEOUT, lifecycle.tasks.wait()).await.is_err() {
-            tracing::warn!("requests did not end when they were cut off");
+            tracing::warn!("requests did not finish after cancellation");
         }
         chain.auditor.close().await;
         Ok(())
@@ -251,14 +253,15 @@ impl Server {
 }
 
 impl Handle {
-    /// A channel that speaks `kontiki.objects.v1` to this server in memory, as `caller`. Every call is authorized
-    /// as if it had come by network.
+    /// Returns an in-memory `kontiki.objects.v1` channel authenticated as `caller`. Calls are authorized like
+    /// network requests.
     pub fn local_channel(&self, caller: Caller) -> tonic::transport::Channel {
         let who = Identity { caller }.authenticated();
         local::channel(Arc::downgrade(&self.chain), who)
     }
 
-    /// Serves HTTP on a connection from `remote` that the embedding program has accepted, and has authenticated as `caller`.
+    /// Serves HTTP on a connection from `remote` that the embedding application has accepted, and has
+    /// authenticated as `caller`.
     pub fn serve_connection(&self, stream: Box<dyn Transport>, remote: SocketAddr, caller: Caller) {
         let mut from = Connection::local(Identity { caller }.authenticated());
         from.remote = Some(remote);
@@ -270,13 +273,14 @@ impl Handle {
         ApiService::new(&self.chain)
     }
 
-    /// Sets or renews an additional serving certificate. New connections receive it if they request a DNS name that it covers and
-    /// [`Options::certificate`] does not. After an error, the previous certificate stays in use.
+    /// Sets or renews an additional serving certificate. It is presented to new connections whose SNI name
+    /// matches this certificate but not [`Options::certificate`]. On error, the previous certificate stays in
+    /// use.
     pub fn set_serving_certificate(&self, certificate: &Pem, key: &Pem) -> Result<(), Error> {
         self.tls.set_custom(certificate, key)
     }
 
-    /// The way in for what serves paths of its own; see [`endpoint`](crate::endpoint).
+    /// Returns the handle used to register and implement custom services. See [`endpoint`](crate::endpoint).
     pub fn access(&self) -> access::Access {
         access::Access::new(&self.chain)
     }
@@ -291,8 +295,8 @@ impl Handle {
         self.chain.discovery.reports.write().push(report);
     }
 
-    /// Reads certificates, keys and CAs again; connections made from now on use them. Connections whose client certificate is no
-    /// longer trusted are closed.
+    /// Reloads certificates, keys and CAs for new connections. Closes existing connections whose client
+    /// certificate is no longer trusted.
     pub fn reload_certificates(&self) -> Result<(), Error> {
         if let Some(nodes) = tls::node_client(&self.options)? {
             self.chain.rest.nodes.renew(nodes);
@@ -300,12 +304,13 @@ impl Handle {
         self.tls.reload(&self.options)
     }
 
-    /// Replaces the keys of service account tokens, given as PEM. The first one signs, and all verify.
+    /// Replaces the service account keys (PEM). The first signs, and all verify.
     pub fn replace_service_account_keys(&self, keys: &[String]) -> Result<(), Error> {
         Ok(self.chain.authenticator.issuer().ok_or(token::KeyError::None)?.replace_keys(keys)?)
     }
 
-    /// Whether a service account token names the key that signs now. Its signature is not checked.
+    /// Whether a service account token's key ID matches the current signing key. Does not verify the
+    /// signature.
     pub fn names_signing_key(&self, token: &str) -> bool {
         self.chain.authenticator.issuer().is_some_and(|issuer| issuer.names_signing_key(token))
     }
@@ -318,7 +323,7 @@ impl Handle {
     }
 }
 
-/// The bounds on connections, which hold for all listeners together.
+/// Connection limits shared by all listeners.
 struct Admission {
     connections: Arc<Connections>,
     sockets: Arc<Semaphore>,
@@ -344,14 +349,14 @@ async fn accept(
             Ok((stream, remote)) => {
                 let chain = handle.chain.clone();
                 let tls = handle.tls.current();
-                let place = connections.enter(remote.ip());
+                let permit = connections.enter(remote.ip());
                 handle.chain.lifecycle.tasks.spawn(async move {
-                    connection::serve_tls(chain, tls, stream, remote, place).await;
+                    connection::serve_tls(chain, tls, stream, remote, permit).await;
                     drop(slot);
                 });
             }
             Err(error) => {
-                tracing::warn!(%error, "a connection was not accepted");
+                tracing::warn!(%error, "failed to accept a connection");
                 tokio::time::sleep(std::time::Duration::from_millis(50)).await;
             }
         }

@@ -1,6 +1,6 @@
 //! Configuration reloading.
 //!
-//! Files of configuration that are read again while the server runs.
+//! Polls configuration files for changes while the server runs.
 
 use std::path::PathBuf;
 
@@ -8,7 +8,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::limits;
 
-/// Gives `apply` the text of a file whenever it has changed, until shutdown. One that cannot be used changes nothing.
+/// Calls `apply` with the file's contents after each change, until shutdown. An invalid file leaves the
+/// previous configuration in effect.
 pub(crate) async fn follow(
     path: PathBuf,
     shutdown: CancellationToken,
@@ -21,9 +22,9 @@ pub(crate) async fn follow(
             continue;
         }
         match apply(text.as_deref().unwrap_or_default()) {
-            Ok(()) => tracing::info!(path = %path.display(), "a configuration has changed"),
+            Ok(()) => tracing::info!(path = %path.display(), "reloaded the configuration"),
             Err(why) => {
-                tracing::error!(path = %path.display(), why, "a configuration has changed and cannot be used")
+                tracing::error!(path = %path.display(), why, "failed to reload the configuration")
             }
         }
         known = text;

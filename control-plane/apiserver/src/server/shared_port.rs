@@ -1,5 +1,5 @@
-//! A port that all servers of one machine listen on (`SO_REUSEPORT`). The kernel gives each new connection to one of
-//! those that listen, so clients need no balancer. A server listens there only while it is ready.
+//! A port shared by all servers on one machine (`SO_REUSEPORT`). The kernel distributes new connections among
+//! the listeners, so clients need no load balancer. A server listens only while it is ready.
 
 use std::{
     io,
@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use super::{Admission, Handle, accept};
 use crate::{limits, readiness::Readiness};
 
-/// The port, which stays bound while this server does not listen, so that no other program is given it.
+/// The shared port. It stays bound while the server is not listening, so that no other process takes it.
 pub(super) struct SharedPort {
     address: SocketAddr,
     _reservation: TcpSocket,
@@ -24,35 +24,35 @@ impl SharedPort {
         Ok(Self { address, _reservation: socket(address, true)? })
     }
 
-    /// Takes connections whenever the server is ready, until `shutdown`.
+    /// Accepts connections whenever the server is ready, until `shutdown`.
     pub(super) async fn serve(&self, handle: &Handle, admission: &Admission, shutdown: &CancellationToken) {
         let (readiness, address) = (&*handle.chain.readiness, self.address);
-        let say = |is_open| {
+        let report_open = |is_open| {
             readiness.shared_port.iter().for_each(|open: &AtomicBool| open.store(is_open, Ordering::Relaxed))
         };
         while shutdown.run_until_cancelled(until_ready(readiness)).await.is_some() {
             match listen(address, true) {
                 Ok(listener) => {
-                    tracing::info!(%address, "the API server listens on the shared port");
-                    say(true);
+                    tracing::info!(%address, "the API server is listening on the shared port");
+                    report_open(true);
                     tokio::select! {
                         () = accept(&listener, handle, admission, shutdown) => {}
                         () = readiness.registry.wait_until(|now| now.is_stale || !now.is_complete) => {
-                            tracing::warn!(%address, "the API server is not ready, and leaves the shared port to the others");
+                            tracing::warn!(%address, "the API server is not ready and stopped listening on the shared port");
                         }
                     }
-                    say(false);
+                    report_open(false);
                 }
                 Err(error) => {
                     tracing::error!(%address, %error, "cannot listen on the shared port");
-                    shutdown.run_until_cancelled(tokio::time::sleep(limits::SHARED_PORT_PATIENCE)).await;
+                    shutdown.run_until_cancelled(tokio::time::sleep(limits::SHARED_PORT_LISTEN_RETRY)).await;
                 }
             }
         }
     }
 }
 
-/// Listens with a backlog for a large cluster.
+/// Binds a TCP listener with an accept backlog sized for a large cluster.
 pub(super) fn listen(address: SocketAddr, is_shared: bool) -> io::Result<tokio::net::TcpListener> {
     socket(address, is_shared)?.listen(limits::LISTEN_BACKLOG)
 }

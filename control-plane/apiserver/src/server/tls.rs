@@ -1,4 +1,4 @@
-//! TLS of both sides: the server's own, with optional client certificates, and the client's towards node agents.
+//! TLS configuration for serving, with optional client certificates, and for connecting to node agents.
 
 use std::sync::{Arc, OnceLock};
 
@@ -20,47 +20,48 @@ use crate::{
     options::{Options, Pem},
 };
 
-/// Why TLS cannot be set up.
+/// An error loading the TLS configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The PEM text holds nothing usable.
+    /// The PEM data is invalid.
     #[error("the {what} is not valid PEM: {source}")]
     Pem {
-        /// Which one.
+        /// The certificate or key being parsed.
         what: &'static str,
-        /// What is wrong.
+        /// The parser's error.
         source: rustls_pki_types::pem::Error,
     },
-    /// There is no certificate in the text.
+    /// The PEM data contains no certificate.
     #[error("the {0} holds no certificate")]
     Empty(&'static str),
-    /// Certificate and key do not fit, or are of an unknown kind.
+    /// The certificate and key do not match, or use an unsupported algorithm.
     #[error("the certificate cannot be used: {0}")]
     Certificate(#[from] rustls::Error),
     /// The CAs cannot be used.
     #[error("the client CAs cannot be used: {0}")]
     Authorities(#[from] rustls::server::VerifierBuilderError),
-    /// Every user could speak for every other.
-    #[error("the request header CA also signs the certificates of users: name the proxies that are allowed")]
+    /// The request header CA is also a client CA and no allowed names are set, so any user could impersonate
+    /// any other.
+    #[error("the request header CA also signs user certificates: set the allowed proxy names")]
     EverybodyIsProxy,
-    /// No client could select the additional serving certificate.
+    /// The additional serving certificate has no distinct DNS name, so SNI would never select it.
     #[error(
         "the serving certificate needs a DNS name that is not in the certificate issued by the cluster CA"
     )]
     NoDistinctName,
 }
 
-/// The server's TLS settings; replaced as a whole, so that new connections see certificate and CAs
-/// that belong together.
+/// The server's TLS settings, replaced atomically so that each connection sees a consistent certificate and
+/// CA set.
 pub struct Reloadable(ArcSwap<Settings>);
 
 impl Reloadable {
-    /// Reads the settings.
+    /// Loads the configured certificates, keys and CAs.
     pub fn load(options: &Options) -> Result<Self, super::Error> {
         Ok(Self(ArcSwap::new(settings(options, Arc::default())?)))
     }
 
-    /// Reads them again; on failure the old ones stay.
+    /// Reloads the settings. On failure, the previous ones stay in effect.
     pub fn reload(&self, options: &Options) -> Result<(), super::Error> {
         let new = settings(options, self.current().serving.custom.clone())?;
         let old = self.0.swap(new.clone());
@@ -79,36 +80,36 @@ impl Reloadable {
         Ok(())
     }
 
-    /// For the next connection.
+    /// Returns the settings for new connections.
     pub fn current(&self) -> Arc<Settings> {
         self.0.load_full()
     }
 }
 
-/// What a connection is accepted with.
+/// A snapshot of the server's TLS settings.
 pub struct Settings {
-    /// Performs handshakes.
+    /// An acceptor that requests an optional client certificate.
     pub acceptor: TlsAcceptor,
-    /// The same without client certificates.
+    /// An acceptor that requests no client certificate.
     pub anonymous_acceptor: TlsAcceptor,
     serving: Arc<Certificates>,
     front_proxy: Option<FrontProxy>,
     verifier: Arc<dyn ClientCertVerifier>,
-    /// The settings that have replaced these.
+    /// The newer settings, set when a reload replaces this instance.
     next: OnceLock<Arc<Settings>>,
     is_replaced: CancellationToken,
 }
 
-/// The handshake takes certificates of users and of proxies. This tells them apart afterwards.
+/// Distinguishes user certificates from front proxy certificates after the handshake, which accepts both.
 struct FrontProxy {
     of_users: Arc<dyn ClientCertVerifier>,
     of_proxies: Arc<dyn ClientCertVerifier>,
-    /// Common names of proxies; empty for all.
+    /// The allowed common names of proxies. If empty, any name is allowed.
     allowed_names: Vec<String>,
 }
 
 impl Settings {
-    /// Who has shown these certificates in a handshake, and the first of them.
+    /// Identifies the peer from its certificate chain, and returns the parsed leaf certificate.
     pub fn peer(&self, chain: &[CertificateDer<'_>]) -> (Peer, Option<Certificate>) {
         let Some((leaf, intermediates)) = chain.split_first() else { return (Peer::Unknown, None) };
         match Certificate::read(leaf) {
@@ -129,7 +130,7 @@ impl Settings {
         self.serving.find(host).is_some()
     }
 
-    /// Ends when later settings would not have accepted these certificates in their handshake: their CA was removed.
+    /// Resolves when a reload removes the CA that issued this certificate chain.
     pub async fn distrusted(self: Arc<Self>, chain: Vec<CertificateDer<'static>>) {
         let (mut settings, shown_at) = (self, UnixTime::now());
         while let Some((leaf, intermediates)) = chain.split_first() {
@@ -221,7 +222,8 @@ fn verifier(authorities: &str) -> Result<Arc<dyn ClientCertVerifier>, Error> {
         .build()?)
 }
 
-/// TLS towards node agents, whose certificates the cluster CA has issued; none without a certificate to show them.
+/// Builds the TLS configuration for node agents, whose certificates come from the cluster CA. Returns `None`
+/// if no client certificate is configured.
 pub fn node_client(options: &Options) -> Result<Option<Arc<ClientConfig>>, super::Error> {
     let Some(client) = &options.node_client else { return Ok(None) };
     let certificates = certificates("node client certificate", &client.certificate.read()?)?;

@@ -1,6 +1,6 @@
-//! Durations as people read them: two units at most, the coarser the longer.
+//! Human-readable durations: at most two units, with less precision for longer durations.
 
-/// As k8s.io/apimachinery `duration.HumanDuration`.
+/// Formats a duration like `duration.HumanDuration` in k8s.io/apimachinery.
 pub fn human_duration(seconds: i64) -> String {
     let (minutes, hours) = (seconds / 60, seconds / 3600);
     let days = hours / 24;
@@ -28,7 +28,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_read_as_kubectl_users_know_them() {
+    fn durations_use_the_kubectl_format() {
         const DAY: i64 = 86_400;
         let table = [
             (-5, "<invalid>"),

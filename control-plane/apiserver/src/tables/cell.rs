@@ -1,4 +1,4 @@
-//! Parts that cells of several kinds are made of.
+//! Cell formatting functions shared by the tables of several kinds.
 
 use api::pointer::Pointer as _;
 pub use api::pointer::text;
@@ -7,35 +7,35 @@ use serde_json::Value;
 
 use super::{Row, age::human_duration};
 
-/// Stands where there is nothing.
+/// The placeholder for an empty value.
 pub const NONE: &str = "<none>";
-/// Stands where a time is not known.
+/// The placeholder for an unknown time.
 pub const UNKNOWN: &str = "<unknown>";
 
-/// How many items of a list are written out.
+/// Maximum list items shown in one cell.
 const SHOWN_MAX: usize = 3;
 
-/// A whole number, or 0.
+/// The integer at a JSON pointer, or 0.
 pub fn number(value: &Value, pointer: &str) -> i64 {
     value.at(pointer).and_then(Value::as_i64).unwrap_or(0)
 }
 
-/// The boolean at a pointer, or false.
+/// Returns the boolean at a JSON pointer, or `false` if there is none.
 pub fn flag(value: &Value, pointer: &str) -> bool {
     value.at(pointer).and_then(Value::as_bool).unwrap_or(false)
 }
 
-/// How many items there are.
+/// Counts the items as an `i64`.
 pub fn count<T>(items: impl Iterator<Item = T>) -> i64 {
     i64::try_from(items.count()).unwrap_or(i64::MAX)
 }
 
-/// The items of a list, or none.
+/// Iterates over the array at a JSON pointer, if any.
 pub fn items<'a>(value: &'a Value, pointer: &str) -> impl DoubleEndedIterator<Item = &'a Value> + use<'a> {
     value.at(pointer).and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default().iter()
 }
 
-/// Entries of a map, or none.
+/// Iterates over the object at a JSON pointer, if any.
 pub fn entries<'a>(
     value: &'a Value,
     pointer: &str,
@@ -43,17 +43,17 @@ pub fn entries<'a>(
     value.at(pointer).and_then(Value::as_object).into_iter().flatten()
 }
 
-/// Whether a list or map has anything in it, or a value is set at all.
+/// Whether the value at a JSON pointer exists and is not null.
 pub fn has(value: &Value, pointer: &str) -> bool {
     value.at(pointer).is_some_and(|v| !v.is_null())
 }
 
-/// `text`, or `<none>`.
+/// Returns `text`, or `<none>` if it is empty.
 pub fn or_none(text: &str) -> String {
     if text.is_empty() { NONE.into() } else { text.into() }
 }
 
-/// `metadata.name`.
+/// The object's `metadata.name`.
 pub fn name(row: Row<'_>) -> Value {
     text(row.object, "/metadata/name").into()
 }
@@ -78,7 +78,7 @@ pub fn elapsed(then: Option<Timestamp>, now: Timestamp) -> String {
     then.map_or_else(|| UNKNOWN.into(), |then| human_duration(now.as_second() - then.as_second()))
 }
 
-/// A number or a string, as text.
+/// Formats a value as unquoted text. Null and missing values are empty.
 pub fn plain(value: Option<&Value>) -> String {
     match value {
         None | Some(Value::Null) => String::new(),
@@ -87,7 +87,7 @@ pub fn plain(value: Option<&Value>) -> String {
     }
 }
 
-/// `a,b,c + 2 more...`
+/// Joins and truncates a list, as in `a,b,c + 2 more...`.
 pub fn shortened(list: &[String]) -> String {
     match list.len() {
         0 => NONE.into(),
@@ -96,12 +96,12 @@ pub fn shortened(list: &[String]) -> String {
     }
 }
 
-/// Names of the containers of a pod template.
+/// Returns a pod template's container names, separated by commas.
 pub fn containers(spec: &Value) -> String {
     items(spec, "/containers").map(|c| text(c, "/name")).collect::<Vec<_>>().join(",")
 }
 
-/// Images of the containers of a pod template.
+/// Returns a pod template's container images, separated by commas.
 pub fn images(spec: &Value) -> String {
     items(spec, "/containers").map(|c| text(c, "/image")).collect::<Vec<_>>().join(",")
 }
@@ -129,12 +129,12 @@ pub fn condition(object: &Value, kind: &str) -> bool {
     items(object, "/status/conditions").any(|c| text(c, "/type") == kind && text(c, "/status") == "True")
 }
 
-/// Whether deletion has begun.
+/// Whether the object has a deletion timestamp.
 pub fn is_deleted(object: &Value) -> bool {
     has(object, "/metadata/deletionTimestamp")
 }
 
-/// Access modes in their short form.
+/// Formats access modes as abbreviations, such as `RWO`.
 pub fn access_modes(list: Option<&Value>) -> String {
     const SHORT: [(&str, &str); 4] = [
         ("ReadWriteOnce", "RWO"),
@@ -144,6 +144,6 @@ pub fn access_modes(list: Option<&Value>) -> String {
     ];
     let given: Vec<&str> =
         list.and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_str).collect();
-    let shown = SHORT.iter().filter(|(long, _)| given.contains(long)).map(|(_, short)| *short);
-    shown.collect::<Vec<_>>().join(",")
+    let presented = SHORT.iter().filter(|(long, _)| given.contains(long)).map(|(_, short)| *short);
+    presented.collect::<Vec<_>>().join(",")
 }

@@ -1,4 +1,4 @@
-//! Tables of the cluster itself: nodes, namespaces, events, leases, definitions.
+//! Tables for cluster resources: nodes, namespaces, events, leases, CRDs and others.
 
 use api::quantity::Quantity;
 use serde_json::Value;
@@ -32,7 +32,7 @@ const TAINT_RULES: &[Column] = &[
     column("Key", "The key of the taint.", |row| text(row.object, "/spec/taint/key").into()),
     column("Value", "The value of the taint.", |row| text(row.object, "/spec/taint/value").into()),
     column("Effect", "The effect of the taint.", |row| text(row.object, "/spec/taint/effect").into()),
-    column("TimeAdded", "How long the taint has had its effect.", |row| {
+    column("TimeAdded", "Time since the taint was added.", |row| {
         cell::since(row, text(row.object, "/spec/taint/timeAdded")).into()
     }),
     AGE,
@@ -40,27 +40,27 @@ const TAINT_RULES: &[Column] = &[
 
 const MIGRATIONS: &[Column] = &[
     NAME,
-    column("Resource", "The resource that is migrated.", |row| {
+    column("Resource", "The resource being migrated.", |row| {
         let (resource, group) =
             (text(row.object, "/spec/resource/resource"), text(row.object, "/spec/resource/group"));
         format!("{resource}.{group}").trim_end_matches('.').into()
     }),
-    column("Status", "How far the migration is.", |row| {
+    column("Status", "The status of the migration.", |row| {
         let state =
             ["Succeeded", "Failed", "Running"].into_iter().find(|kind| cell::condition(row.object, kind));
         state.unwrap_or("Pending").into()
     }),
 ];
 
-/// As metrics-server shows them.
+/// Resource usage columns, matching metrics-server.
 const USAGE: &[Column] = &[
     NAME,
     column("cpu", "CPUs in use.", |row| used(row.object, "/usage/cpu").into()),
     column("memory", "Memory in use.", |row| used(row.object, "/usage/memory").into()),
-    column("Window", "The time in which it was measured.", |row| text(row.object, "/window").into()),
+    column("Window", "The measurement window.", |row| text(row.object, "/window").into()),
 ];
 
-/// What a node uses, or all containers of a pod together.
+/// Returns the usage of a node, or the sum over a pod's containers.
 fn used(object: &Value, pointer: &str) -> String {
     let parts = std::iter::once(object).chain(items(object, "/containers"));
     let amounts = parts.filter_map(|part| text(part, pointer).parse::<Quantity>().ok());
@@ -75,11 +75,11 @@ const NODES: &[Column] = &[
     column("Version", "Kubelet Version reported by the node.", |row| {
         text(row.object, "/status/nodeInfo/kubeletVersion").into()
     }),
-    wide("Internal-IP", "Its address inside the cluster.", |row| address(row, "InternalIP").into()),
-    wide("External-IP", "Its address from outside.", |row| address(row, "ExternalIP").into()),
-    wide("OS-Image", "Its operating system.", |row| node_fact(row, "osImage").into()),
-    wide("Kernel-Version", "Its kernel.", |row| node_fact(row, "kernelVersion").into()),
-    wide("Container-Runtime", "Its container runtime.", |row| {
+    wide("Internal-IP", "The internal IP address of the node.", |row| address(row, "InternalIP").into()),
+    wide("External-IP", "The external IP address of the node.", |row| address(row, "ExternalIP").into()),
+    wide("OS-Image", "The operating system image of the node.", |row| node_fact(row, "osImage").into()),
+    wide("Kernel-Version", "The kernel version of the node.", |row| node_fact(row, "kernelVersion").into()),
+    wide("Container-Runtime", "The container runtime version of the node.", |row| {
         node_fact(row, "containerRuntimeVersion").into()
     }),
 ];
@@ -148,7 +148,7 @@ const EVENTS: &[Column] = &[
     wide("Subobject", "The part of the object that this event is about", |row| {
         text(regarding(row.object), "/fieldPath").into()
     }),
-    wide("Source", "Who reported it", |row| source(row.object).into()),
+    wide("Source", "The component that reported this event", |row| source(row.object).into()),
     column("Message", "A human-readable description of the status of this operation", |row| {
         let message = text(row.object, "/message");
         if message.is_empty() { text(row.object, "/note").trim().into() } else { message.trim().into() }
@@ -156,7 +156,9 @@ const EVENTS: &[Column] = &[
     wide("First Seen", "Time this event was first seen", |row| {
         cell::since(row, first_seen(row.object)).into()
     }),
-    wide("Count", "How often it was seen", |row| occurrences(row.object).to_string().into()),
+    wide("Count", "The number of times this event has occurred", |row| {
+        occurrences(row.object).to_string().into()
+    }),
     wide("Name", "Name of the event", cell::name),
 ];
 
@@ -225,7 +227,7 @@ const API_SERVICES: &[Column] = &[
     AGE,
 ];
 
-/// What is said about the health of a component.
+/// Returns a field of a component's `Healthy` condition.
 fn health<'a>(row: Row<'a>, field: &str) -> &'a str {
     let mut conditions = cell::items(row.object, "/conditions");
     conditions.find(|c| cell::text(c, "/type") == "Healthy").map_or("", |c| cell::text(c, field))
@@ -244,7 +246,7 @@ const COMPONENTS: &[Column] = &[
 
 const CLAIMS: &[Column] = &[
     NAME,
-    column("State", "How far it is.", |row| {
+    column("State", "The allocation state of the claim.", |row| {
         let mut states = Vec::new();
         if cell::is_deleted(row.object) {
             states.push("deleted");
@@ -268,7 +270,7 @@ const SLICES: &[Column] = &[
         "" => "<unset>".into(),
         node => node.into(),
     }),
-    column("Driver", "Its driver.", |row| text(row.object, "/spec/driver").into()),
-    column("Pool", "Its pool.", |row| text(row.object, "/spec/pool/name").into()),
+    column("Driver", "The driver that provides the devices.", |row| text(row.object, "/spec/driver").into()),
+    column("Pool", "The resource pool of the slice.", |row| text(row.object, "/spec/pool/name").into()),
     AGE,
 ];

@@ -1,4 +1,4 @@
-//! Tables of configuration: config maps, secrets, accounts, quotas.
+//! Tables for ConfigMaps, Secrets, service accounts and quotas.
 
 use serde_json::Value;
 
@@ -55,8 +55,8 @@ fn quota(row: Row<'_>, limits: bool) -> String {
     };
     let mut all: Vec<(&String, &Value)> = entries(row.object, "/status/hard").collect();
     all.sort_by_key(|(name, _)| name.as_str());
-    let shown = all.into_iter().filter(|(name, _)| name.starts_with("limits.") == limits);
-    shown
+    let presented = all.into_iter().filter(|(name, _)| name.starts_with("limits.") == limits);
+    presented
         .map(|(name, hard)| format!("{name}: {}/{}", used(name), cell::plain(Some(hard))))
         .collect::<Vec<_>>()
         .join(", ")

@@ -1,11 +1,11 @@
-//! Columns of custom resources: the `additionalPrinterColumns` of their definition.
+//! Table columns for custom resources, from the CRD's `additionalPrinterColumns`.
 
 use registry::Resource;
 use serde_json::{Value, json};
 
 use super::{Row, cell};
 
-/// Steps of a path that narrow what is parsed. Bounds the recursion over a path from a CustomResourceDefinition.
+/// Maximum path steps used to select the fields to parse. Bounds recursion on a CRD-supplied path.
 const SELECTION_DEPTH_MAX: usize = 8;
 
 /// One declared column.
@@ -19,7 +19,7 @@ pub struct Column {
     path: Vec<Step>,
 }
 
-/// One step of a path through an object.
+/// One step of a JSONPath.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Step {
     Field(String),
@@ -28,7 +28,7 @@ enum Step {
     Where(String, String),
 }
 
-/// The columns of a custom resource; `None` when its definition declares none.
+/// Returns a custom resource's printer columns, or `None` if its CRD declares none.
 pub fn columns(row: &Resource) -> Option<Vec<Column>> {
     let declared: Vec<Column> = row.columns.iter().filter_map(declared).collect();
     if declared.is_empty() {
@@ -57,7 +57,7 @@ fn declared(column: &Value) -> Option<Column> {
     })
 }
 
-/// Reads `.a.b[0].c`, `.a['b']`, `.a[*].b` and `.a[?(@.type=="x")].b`.
+/// Parses a JSONPath subset: `.a.b[0].c`, `.a['b']`, `.a[*].b` and `.a[?(@.type=="x")].b`.
 fn parse(path: &str) -> Option<Vec<Step>> {
     let mut steps = Vec::new();
     let mut rest = path.trim();
@@ -119,7 +119,7 @@ impl Column {
         })
     }
 
-    /// What stands in the column.
+    /// Computes this column's cell for a row.
     pub fn cell(&self, row: Row<'_>) -> Value {
         let found = follow(row.object, &self.path);
         let Some(first) = found.first().filter(|v| !v.is_null()) else { return Value::Null };
@@ -135,7 +135,7 @@ impl Column {
         }
     }
 
-    /// The column in a table's head.
+    /// Returns the column's entry in `columnDefinitions`.
     pub fn definition(&self) -> Value {
         json!({
             "name": self.name,
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_reach_what_they_name() {
+    fn json_paths_select_the_expected_values() {
         let object = json!({"spec": {"a.b": 1, "list": [{"type": "X", "v": "1"}, {"type": "Y", "v": "2"}]}});
         let reach = |path: &str| -> Vec<String> {
             follow(&object, &parse(path).unwrap()).into_iter().map(|v| cell::plain(Some(v))).collect()

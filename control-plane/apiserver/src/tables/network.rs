@@ -1,4 +1,4 @@
-//! Tables of services and what surrounds them.
+//! Tables for Services and other networking resources.
 
 use serde_json::Value;
 
@@ -26,7 +26,7 @@ const SERVICES: &[Column] = &[
         let first = text(row.object, "/spec/clusterIPs/0");
         cell::or_none(if first.is_empty() { text(row.object, "/spec/clusterIP") } else { first }).into()
     }),
-    column("External-IP", "Addresses from outside.", |row| external_ip(row.object).into()),
+    column("External-IP", "The external addresses.", |row| external_ip(row.object).into()),
     column("Port(s)", "Ports, with their node ports.", |row| ports(row.object).into()),
     AGE,
     wide("Selector", "Labels of the pods behind the service.", |row| {
@@ -105,7 +105,7 @@ const ENDPOINT_SLICES: &[Column] = &[
 
 const INGRESSES: &[Column] = &[
     NAME,
-    column("Class", "The class that serves it.", |row| match text(row.object, "/spec/ingressClassName") {
+    column("Class", "The IngressClass.", |row| match text(row.object, "/spec/ingressClassName") {
         "" => match row.object.pointer("/metadata/annotations/kubernetes.io~1ingress.class") {
             Some(Value::String(class)) => class.clone().into(),
             _ => cell::NONE.into(),
@@ -117,14 +117,14 @@ const INGRESSES: &[Column] = &[
         let hosts: Vec<String> = hosts.map(str::to_owned).collect();
         if hosts.is_empty() { "*".into() } else { cell::shortened(&hosts).into() }
     }),
-    column("Address", "Where it is served.", |row| {
+    column("Address", "The load balancer addresses.", |row| {
         let address = |entry: &Value| match text(entry, "/ip") {
             "" => text(entry, "/hostname").to_owned(),
             ip => ip.to_owned(),
         };
         items(row.object, "/status/loadBalancer/ingress").map(address).collect::<Vec<_>>().join(",").into()
     }),
-    column("Ports", "Ports it is served on.", |row| match items(row.object, "/spec/tls").next() {
+    column("Ports", "The ports of the Ingress.", |row| match items(row.object, "/spec/tls").next() {
         Some(_) => "80, 443".into(),
         None => "80".into(),
     }),
@@ -133,8 +133,10 @@ const INGRESSES: &[Column] = &[
 
 const INGRESS_CLASSES: &[Column] = &[
     NAME,
-    column("Controller", "Who serves this class.", |row| text(row.object, "/spec/controller").into()),
-    column("Parameters", "Further configuration.", |row| {
+    column("Controller", "The controller that implements this class.", |row| {
+        text(row.object, "/spec/controller").into()
+    }),
+    column("Parameters", "A reference to additional controller configuration.", |row| {
         let of = |field: &str| text(row.object, &format!("/spec/parameters/{field}")).to_owned();
         let (group, kind, name) = (of("apiGroup"), of("kind"), of("name"));
         match (name.is_empty(), group.is_empty()) {
@@ -148,7 +150,7 @@ const INGRESS_CLASSES: &[Column] = &[
 
 const NETWORK_POLICIES: &[Column] = &[
     NAME,
-    column("Pod-Selector", "The pods it is for.", |row| {
+    column("Pod-Selector", "The pods that the policy applies to.", |row| {
         cell::selector(row.object.pointer("/spec/podSelector")).into()
     }),
     AGE,
@@ -156,7 +158,7 @@ const NETWORK_POLICIES: &[Column] = &[
 
 const IP_ADDRESSES: &[Column] = &[
     NAME,
-    column("ParentRef", "Who holds the address.", |row: Row<'_>| {
+    column("ParentRef", "The object that owns the address.", |row: Row<'_>| {
         let of = |field: &str| text(row.object, &format!("/spec/parentRef/{field}")).to_owned();
         let (group, resource, namespace, name) = (of("group"), of("resource"), of("namespace"), of("name"));
         let resource = if group.is_empty() { resource } else { format!("{resource}.{group}") };
@@ -167,7 +169,7 @@ const IP_ADDRESSES: &[Column] = &[
 
 const SERVICE_CIDRS: &[Column] = &[
     NAME,
-    column("CIDRs", "The ranges.", |row| {
+    column("CIDRs", "The IP ranges for Services.", |row| {
         items(row.object, "/spec/cidrs").filter_map(Value::as_str).collect::<Vec<_>>().join(",").into()
     }),
     AGE,

@@ -1,4 +1,4 @@
-//! The table of pods, with upstream's way to sum up a pod in one word.
+//! The pod table, including upstream's logic for the Status column.
 
 use std::ops::Range;
 
@@ -17,7 +17,8 @@ use super::{
 
 pub(super) const TABLES: Tables = &[("", "pods", PODS)];
 
-/// Every field that the columns read. In a list, other fields are not parsed and appear absent.
+/// The fields that the pod columns read. When a list is rendered, only these fields are parsed, so any other
+/// field appears to be absent.
 pub(super) const FIELDS: &[&str] = &[
     "metadata.name",
     "metadata.creationTimestamp",
@@ -63,17 +64,17 @@ const PODS: &[Column] = &[
     wide("Node", "The node the pod is bound to.", |row| {
         cell::or_none(text(row.object, "/spec/nodeName")).into()
     }),
-    wide("Nominated Node", "The node that pods of lower priority make room on.", |row| {
+    wide("Nominated Node", "The node on which lower-priority pods are preempted for this pod.", |row| {
         cell::or_none(text(row.object, "/status/nominatedNodeName")).into()
     }),
-    wide("Readiness Gates", "Conditions beside the containers that readiness depends on.", readiness_gates),
+    wide("Readiness Gates", "Additional conditions that readiness depends on.", readiness_gates),
 ];
 
 /// The parts of a pod's row that do not depend on the current time.
 pub(super) struct CachedRow {
     /// The position of the metadata in the pod's JSON.
     pub(super) metadata: Range<usize>,
-    /// The JSON array of the cells, without Restarts and Age, which belong at `gap`.
+    /// The cells as a JSON array, excluding Restarts and Age, which are inserted at offset `gap`.
     cells: Box<[u8]>,
     gap: usize,
     restarts: i64,
@@ -169,8 +170,8 @@ fn summary(row: Row<'_>) -> Summary {
     sum
 }
 
-/// Follows the init containers up to the first that is not done. Answers whether there is one, and the restarts of
-/// sidecars so far.
+/// Processes init containers up to the first unfinished one. Returns whether an unfinished init container was
+/// found, and the sidecar restarts counted up to that point.
 fn initialization(pod: &Value, sidecars: &[&str], sum: &mut Summary) -> (bool, (i64, Option<Timestamp>)) {
     let mut of_sidecars = Summary::default();
     for (i, container) in items(pod, "/status/initContainerStatuses").enumerate() {

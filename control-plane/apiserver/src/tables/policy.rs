@@ -1,4 +1,5 @@
-//! Tables of rules: roles and bindings, disruption budgets, priorities, admission, flow control.
+//! Tables for policy resources: roles and bindings, disruption budgets, priority classes, admission and flow
+//! control.
 
 use serde_json::Value;
 
@@ -46,20 +47,20 @@ const POD_CERTIFICATE_REQUESTS: &[Column] = &[
             ["Issued", "Denied", "Failed"].into_iter().find(|kind| cell::condition(row.object, kind));
         outcome.unwrap_or("Pending").into()
     }),
-    wide("UnverifiedUserAnnotations", "What the pod's author tells the signer.", |row| {
+    wide("UnverifiedUserAnnotations", "Annotations that the pod's author passes to the signer.", |row| {
         cell::labels(row.object.pointer("/spec/unverifiedUserAnnotations")).into()
     }),
 ];
 
 const BINDINGS: &[Column] = &[
     NAME,
-    column("Role", "The role it gives.", |row| {
+    column("Role", "The granted role.", |row| {
         format!("{}/{}", text(row.object, "/roleRef/kind"), text(row.object, "/roleRef/name")).into()
     }),
     AGE,
-    wide("Users", "Users who have it.", |row| subjects(row, "User").into()),
-    wide("Groups", "Groups that have it.", |row| subjects(row, "Group").into()),
-    wide("ServiceAccounts", "Service accounts that have it.", |row| subjects(row, "ServiceAccount").into()),
+    wide("Users", "Users in the binding.", |row| subjects(row, "User").into()),
+    wide("Groups", "Groups in the binding.", |row| subjects(row, "Group").into()),
+    wide("ServiceAccounts", "Service accounts in the binding.", |row| subjects(row, "ServiceAccount").into()),
 ];
 
 fn subjects(row: Row<'_>, kind: &str) -> String {
@@ -83,9 +84,13 @@ fn or_not_applicable(row: Row<'_>, pointer: &str) -> Value {
 
 const BUDGETS: &[Column] = &[
     NAME,
-    column("Min Available", "Pods that must stay.", |row| or_not_applicable(row, "/spec/minAvailable")),
-    column("Max Unavailable", "Pods that may go.", |row| or_not_applicable(row, "/spec/maxUnavailable")),
-    numeric("Allowed Disruptions", "Pods that may go now.", |row| {
+    column("Min Available", "The minimum number of available pods.", |row| {
+        or_not_applicable(row, "/spec/minAvailable")
+    }),
+    column("Max Unavailable", "The maximum number of unavailable pods.", |row| {
+        or_not_applicable(row, "/spec/maxUnavailable")
+    }),
+    numeric("Allowed Disruptions", "The number of disruptions currently allowed.", |row| {
         number(row.object, "/status/disruptionsAllowed").into()
     }),
     AGE,
@@ -93,12 +98,14 @@ const BUDGETS: &[Column] = &[
 
 const PRIORITIES: &[Column] = &[
     NAME,
-    numeric("Value", "The higher, the more important.", |row| number(row.object, "/value").into()),
-    boolean("Global-Default", "Whether pods without a class get it.", |row| {
+    numeric("Value", "The priority value; higher takes precedence.", |row| {
+        number(row.object, "/value").into()
+    }),
+    boolean("Global-Default", "Whether this is the default for pods without a priority class.", |row| {
         row.object.get("globalDefault").and_then(Value::as_bool).unwrap_or(false).into()
     }),
     AGE,
-    column("PreemptionPolicy", "Whether others make room.", |row| {
+    column("PreemptionPolicy", "Whether lower-priority pods are preempted.", |row| {
         match text(row.object, "/preemptionPolicy") {
             "" => "PreemptLowerPriority".into(),
             policy => policy.into(),
@@ -109,13 +116,17 @@ const PRIORITIES: &[Column] = &[
 const SIGNING_REQUESTS: &[Column] = &[
     NAME,
     AGE,
-    column("SignerName", "Who is to sign.", |row| text(row.object, "/spec/signerName").into()),
-    column("Requestor", "Who asked.", |row| text(row.object, "/spec/username").into()),
-    column("RequestedDuration", "For how long.", |row| match number(row.object, "/spec/expirationSeconds") {
-        0 => cell::NONE.into(),
-        seconds => super::human_duration(seconds).into(),
+    column("SignerName", "The requested signer.", |row| text(row.object, "/spec/signerName").into()),
+    column("Requestor", "The user that created the request.", |row| {
+        text(row.object, "/spec/username").into()
     }),
-    column("Condition", "How far it is.", |row| {
+    column("RequestedDuration", "The requested certificate lifetime.", |row| {
+        match number(row.object, "/spec/expirationSeconds") {
+            0 => cell::NONE.into(),
+            seconds => super::human_duration(seconds).into(),
+        }
+    }),
+    column("Condition", "The status of the request.", |row| {
         let has = |kind: &str| items(row.object, "/status/conditions").any(|c| text(c, "/type") == kind);
         let mut all = Vec::new();
         for kind in ["Approved", "Denied", "Failed"] {
@@ -143,7 +154,7 @@ const WEBHOOKS: &[Column] =
 const POLICIES: &[Column] = &[
     NAME,
     numeric("Validations", "Number of rules.", |row| count(row, "/spec/validations")),
-    column("ParamKind", "Kind of its parameters.", |row| {
+    column("ParamKind", "The kind of the policy's parameters.", |row| {
         let (version, kind) =
             (text(row.object, "/spec/paramKind/apiVersion"), text(row.object, "/spec/paramKind/kind"));
         if kind.is_empty() { "<unset>".into() } else { format!("{version}/{kind}").into() }
@@ -154,7 +165,7 @@ const POLICIES: &[Column] = &[
 const POLICY_BINDINGS: &[Column] = &[
     NAME,
     column("PolicyName", "The policy.", |row| text(row.object, "/spec/policyName").into()),
-    column("ParamRef", "Its parameters.", |row| {
+    column("ParamRef", "The parameter object.", |row| {
         let (namespace, name) =
             (text(row.object, "/spec/paramRef/namespace"), text(row.object, "/spec/paramRef/name"));
         match (namespace, name) {
@@ -168,13 +179,13 @@ const POLICY_BINDINGS: &[Column] = &[
 
 const FLOW_SCHEMAS: &[Column] = &[
     NAME,
-    column("PriorityLevel", "Where requests go.", |row| {
+    column("PriorityLevel", "The priority level of matching requests.", |row| {
         text(row.object, "/spec/priorityLevelConfiguration/name").into()
     }),
     numeric("MatchingPrecedence", "Order of matching.", |row| {
         number(row.object, "/spec/matchingPrecedence").into()
     }),
-    column("DistinguisherMethod", "How flows are told apart.", |row| {
+    column("DistinguisherMethod", "How flows are distinguished.", |row| {
         cell::or_none(text(row.object, "/spec/distinguisherMethod/type")).into()
     }),
     AGE,
@@ -187,12 +198,14 @@ const FLOW_SCHEMAS: &[Column] = &[
 const PRIORITY_LEVELS: &[Column] = &[
     NAME,
     column("Type", "Limited or exempt.", |row| text(row.object, "/spec/type").into()),
-    column("NominalConcurrencyShares", "Share of the server.", |row| {
+    column("NominalConcurrencyShares", "The level's share of the server's concurrency limit.", |row| {
         limited(row, "/nominalConcurrencyShares")
     }),
     column("Queues", "Number of queues.", |row| limited(row, "/limitResponse/queuing/queues")),
-    column("HandSize", "Queues of a flow.", |row| limited(row, "/limitResponse/queuing/handSize")),
-    column("QueueLengthLimit", "Requests in a queue.", |row| {
+    column("HandSize", "The number of queues per flow.", |row| {
+        limited(row, "/limitResponse/queuing/handSize")
+    }),
+    column("QueueLengthLimit", "The maximum number of requests per queue.", |row| {
         limited(row, "/limitResponse/queuing/queueLengthLimit")
     }),
     AGE,

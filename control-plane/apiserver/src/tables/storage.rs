@@ -1,4 +1,4 @@
-//! Tables of volumes, claims and classes.
+//! Table columns for storage resources.
 
 use serde_json::Value;
 
@@ -49,17 +49,17 @@ const VOLUMES: &[Column] = &[
     column("Access Modes", "Ways it can be mounted.", |row| {
         cell::access_modes(row.object.pointer("/spec/accessModes")).into()
     }),
-    column("Reclaim Policy", "What happens when its claim goes.", |row| {
+    column("Reclaim Policy", "What happens to the volume when it is released.", |row| {
         text(row.object, "/spec/persistentVolumeReclaimPolicy").into()
     }),
-    column("Status", "Its phase.", |row| phase(row.object)),
+    column("Status", "The phase of the volume.", |row| phase(row.object)),
     column("Claim", "The claim it is bound to.", |row| {
         let of = |field: &str| text(row.object, &format!("/spec/claimRef/{field}")).to_owned();
         if of("name").is_empty() { "".into() } else { format!("{}/{}", of("namespace"), of("name")).into() }
     }),
-    column("StorageClass", "Its class.", |row| class(row.object).into()),
+    column("StorageClass", "The StorageClass of the volume.", |row| class(row.object).into()),
     ATTRIBUTES_CLASS,
-    column("Reason", "Why it is in its phase.", |row| text(row.object, "/status/reason").into()),
+    column("Reason", "The reason for the current phase.", |row| text(row.object, "/status/reason").into()),
     AGE,
     MODE,
 ];
@@ -70,7 +70,7 @@ fn when_bound(row: Row<'_>, of: impl FnOnce(&Value) -> String) -> Value {
 
 const CLAIMS: &[Column] = &[
     NAME,
-    column("Status", "Its phase.", |row| phase(row.object)),
+    column("Status", "The phase of the claim.", |row| phase(row.object)),
     column("Volume", "The volume it is bound to.", |row| text(row.object, "/spec/volumeName").into()),
     column("Capacity", "Size of the volume.", |row| {
         when_bound(row, |o| cell::plain(o.pointer("/status/capacity/storage")))
@@ -78,7 +78,7 @@ const CLAIMS: &[Column] = &[
     column("Access Modes", "Ways the volume can be mounted.", |row| {
         when_bound(row, |o| cell::access_modes(o.pointer("/status/accessModes")))
     }),
-    column("StorageClass", "Its class.", |row| class(row.object).into()),
+    column("StorageClass", "The StorageClass of the claim.", |row| class(row.object).into()),
     ATTRIBUTES_CLASS,
     AGE,
     MODE,
@@ -95,7 +95,7 @@ const CLASSES: &[Column] = &[
         },
         ..NAME
     },
-    column("Provisioner", "Who makes volumes.", |row| text(row.object, "/provisioner").into()),
+    column("Provisioner", "The volume provisioner.", |row| text(row.object, "/provisioner").into()),
     column("ReclaimPolicy", "What happens to released volumes.", |row| {
         match text(row.object, "/reclaimPolicy") {
             "" => "Delete".into(),
@@ -127,21 +127,21 @@ const CSI_DRIVERS: &[Column] = &[
     boolean("AttachRequired", "Whether volumes are attached.", |row| {
         row.object.pointer("/spec/attachRequired").and_then(Value::as_bool).unwrap_or(true).into()
     }),
-    boolean("PodInfoOnMount", "Whether mounts are told about the pod.", |row| {
+    boolean("PodInfoOnMount", "Whether pod information is passed to the driver on mount.", |row| {
         flag(row.object, "/spec/podInfoOnMount").into()
     }),
     boolean("StorageCapacity", "Whether capacity is tracked.", |row| {
         flag(row.object, "/spec/storageCapacity").into()
     }),
-    column("TokenRequests", "Audiences of tokens it gets.", |row| {
+    column("TokenRequests", "The audiences of the tokens passed to the driver.", |row| {
         let all = items(row.object, "/spec/tokenRequests").map(|t| text(t, "/audience"));
         let all = all.collect::<Vec<_>>().join(",");
         if all.is_empty() { "<unset>".into() } else { all.into() }
     }),
-    boolean("RequiresRepublish", "Whether it is called again and again.", |row| {
+    boolean("RequiresRepublish", "Whether volumes are republished periodically.", |row| {
         flag(row.object, "/spec/requiresRepublish").into()
     }),
-    column("Modes", "Life cycles of its volumes.", |row| {
+    column("Modes", "The supported volume lifecycle modes.", |row| {
         let all =
             items(row.object, "/spec/volumeLifecycleModes").filter_map(Value::as_str).collect::<Vec<_>>();
         if all.is_empty() { cell::NONE.into() } else { all.join(",").into() }

@@ -1,4 +1,4 @@
-//! Tables of workloads: deployments, sets, jobs.
+//! Tables for workloads, such as Deployments, StatefulSets and Jobs.
 
 use serde_json::Value;
 
@@ -131,7 +131,7 @@ const CONTROLLER_REVISIONS: &[Column] = &[
 const JOBS: &[Column] = &[
     NAME,
     column("Status", "Status of the job.", job_status),
-    column("Completions", "Finished of wanted pods.", job_completions),
+    column("Completions", "Succeeded pods out of the desired completions.", job_completions),
     column("Duration", "Time required to complete the job.", job_duration),
     AGE,
     CONTAINERS,
@@ -187,7 +187,7 @@ const CRON_JOBS: &[Column] = &[
         let suspended = row.object.pointer("/spec/suspend").and_then(Value::as_bool).unwrap_or(false);
         if suspended { "True".into() } else { "False".into() }
     }),
-    numeric("Active", "Number of jobs that run.", |row| {
+    numeric("Active", "The number of running jobs.", |row| {
         i64::try_from(cell::items(row.object, "/status/active").count()).unwrap_or(i64::MAX).into()
     }),
     column("Last Schedule", "When a job was last started.", |row| {
@@ -227,11 +227,11 @@ const POD_TEMPLATES: &[Column] = &[
 
 const AUTOSCALERS: &[Column] = &[
     NAME,
-    column("Reference", "What is scaled.", |row| {
+    column("Reference", "The scale target.", |row| {
         let target = |field: &str| text(row.object, &format!("/spec/scaleTargetRef/{field}")).to_owned();
         format!("{}/{}", target("kind"), target("name")).into()
     }),
-    column("Targets", "Current and wanted metrics.", autoscaler_targets),
+    column("Targets", "Current and target metric values.", autoscaler_targets),
     column("MinPods", "The lower limit of replicas.", |row| match has(row.object, "/spec/minReplicas") {
         true => number(row.object, "/spec/minReplicas").to_string().into(),
         false => "<unset>".into(),
@@ -243,7 +243,7 @@ const AUTOSCALERS: &[Column] = &[
 
 fn autoscaler_targets(row: Row<'_>) -> Value {
     let current: Vec<&Value> = cell::items(row.object, "/status/currentMetrics").collect();
-    let mut shown: Vec<String> = Vec::new();
+    let mut presented: Vec<String> = Vec::new();
     for (i, metric) in cell::items(row.object, "/spec/metrics").enumerate() {
         let source = match text(metric, "/type") {
             "ContainerResource" => "containerResource",
@@ -265,12 +265,16 @@ fn autoscaler_targets(row: Row<'_>) -> Value {
                 (None, None) => cell::UNKNOWN.into(),
             }
         };
-        shown.push(format!("{name}{}/{}", value(current.get(i), "current"), value(Some(&metric), "target")));
+        presented.push(format!(
+            "{name}{}/{}",
+            value(current.get(i), "current"),
+            value(Some(&metric), "target")
+        ));
     }
-    if shown.is_empty() { cell::NONE.into() } else { shown.join(", ").into() }
+    if presented.is_empty() { cell::NONE.into() } else { presented.join(", ").into() }
 }
 
-/// The table of a `scale` subresource.
+/// Table columns for the `scale` subresource.
 pub(super) const SCALE: &[Column] = &[
     NAME,
     DESIRED,

@@ -1,6 +1,6 @@
 //! The cache of webhook responses.
 //!
-//! Answers of a webhook, kept for a while: clients bring the same token, and ask for the same things, again and again.
+//! Responses are cached with a TTL, because clients repeatedly send the same tokens and requests.
 
 use std::{
     collections::HashMap,
@@ -12,34 +12,35 @@ use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 use tokio::sync::OnceCell;
 
-/// An answer and when it expires; empty while the webhook is being asked.
+/// A response and its expiry time. Empty while the webhook call is in flight.
 type Entry<V> = Arc<OnceCell<(V, Instant)>>;
 
-/// Answers by the digest of their question, which may hold a token and is not kept.
+/// Responses keyed by the digest of the request. The request may contain a token, so it is not stored.
 pub(crate) struct Cache<V> {
     count_max: usize,
     entries: Mutex<HashMap<[u8; 32], Entry<V>>>,
 }
 
 impl<V: Clone> Cache<V> {
-    /// For at most so many answers.
+    /// Creates a cache with at most `count_max` entries.
     pub(crate) fn new(count_max: usize) -> Self {
         Self { count_max, entries: Mutex::default() }
     }
 
-    /// The answer that is known at `now`, or else that of `ask`, which also says how long it holds. Of callers with the same question, one asks
-    /// at a time. `timeout` covers the wait for the others too. Failures are not kept.
+    /// Returns the cached response if it is valid at `now`. Otherwise awaits `fetch`, which yields a response
+    /// and its TTL. Only one call per key runs at a time, and `timeout` includes waiting for other callers.
+    /// Errors are not cached.
     pub(crate) async fn get(
         &self,
         question: &[u8],
         now: Instant,
         timeout: Duration,
-        ask: impl Future<Output = Result<(V, Duration), String>>,
+        fetch: impl Future<Output = Result<(V, Duration), String>>,
     ) -> Result<V, String> {
         let entry = self.entry(Sha256::digest(question).into(), now);
-        let ask = || async { ask.await.map(|(answer, ttl)| (answer, now + ttl)) };
-        let answered = tokio::time::timeout(timeout, entry.get_or_try_init(ask)).await;
-        answered.map_err(|_| "context deadline exceeded")?.map(|(answer, _)| answer.clone())
+        let fetch = || async { fetch.await.map(|(response, ttl)| (response, now + ttl)) };
+        let result = tokio::time::timeout(timeout, entry.get_or_try_init(fetch)).await;
+        result.map_err(|_| "context deadline exceeded")?.map(|(response, _)| response.clone())
     }
 
     fn entry(&self, key: [u8; 32], now: Instant) -> Entry<V> {
@@ -49,7 +50,8 @@ impl<V: Clone> Cache<V> {
             return Arc::clone(entry);
         }
         if entries.len() >= self.count_max {
-            // A quarter goes at least, so that this is rare. What is still needed is asked for again.
+            // Evict at least a quarter of the entries, so that eviction is rare. An evicted response that is
+            // still needed is fetched again.
             let mut kept = 0;
             entries.retain(|_, entry| {
                 let stays = !is_expired(entry) && kept < self.count_max * 3 / 4;
@@ -69,13 +71,13 @@ mod tests {
 
     const TTL: Duration = Duration::from_secs(10);
 
-    async fn says(answer: u32) -> Result<(u32, Duration), String> {
+    async fn says(response: u32) -> Result<(u32, Duration), String> {
         tokio::task::yield_now().await;
-        Ok((answer, TTL))
+        Ok((response, TTL))
     }
 
     #[tokio::test]
-    async fn an_answer_is_shared_until_it_expires_and_a_failure_is_not() {
+    async fn responses_are_cached_until_expiry_and_errors_are_not() {
         let (cache, now) = (Cache::new(8), Instant::now());
         assert_eq!(cache.get(b"a", now, TTL, async { Err("down".into()) }).await, Err("down".into()));
         assert!(cache.get(b"a", now, Duration::ZERO, std::future::pending()).await.is_err());
@@ -88,7 +90,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn there_is_a_bound() {
+    async fn the_cache_is_bounded() {
         let cache = Cache::new(8);
         for number in 0..100_u32 {
             cache.get(&number.to_le_bytes(), Instant::now(), TTL, says(number)).await.unwrap();

@@ -1,4 +1,4 @@
-//! One HTTP client for each place that is called, and no more of them than [`limits::WEBHOOK_CLIENTS_MAX`].
+//! A cache of HTTP clients, one per webhook endpoint, up to [`limits::WEBHOOK_CLIENTS_MAX`].
 
 use std::sync::{Arc, OnceLock};
 
@@ -9,19 +9,19 @@ use tokio::sync::Semaphore;
 use super::{
     connect::dial,
     destination::{Destination, Service},
-    recent::Recent,
+    recent::LruCache,
     service::ServiceResolver,
 };
 use crate::{dialer::Dialer, limits};
 
-/// A client with its pool of connections.
+/// An HTTP client with its connection pool.
 pub struct Client {
     pub http: http_client::Client,
-    /// Calls that may be under way at once.
-    pub places: Semaphore,
+    /// Limits concurrent calls.
+    pub permits: Semaphore,
 }
 
-/// What clients are told apart by.
+/// The cache key of a client.
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Key {
     authority: String,
@@ -29,21 +29,21 @@ struct Key {
     bundle: Vec<u8>,
 }
 
-/// All clients.
+/// Cached webhook clients.
 pub struct Clients {
     services: Arc<dyn ServiceResolver>,
     dialer: Arc<Dialer>,
-    known: Recent<Key, Arc<Client>>,
-    /// Trusts the CAs of the system, which are read when somebody first needs them.
+    known: LruCache<Key, Arc<Client>>,
+    /// The TLS configuration with the system roots, loaded on first use.
     system: OnceLock<Arc<ClientConfig>>,
 }
 
 impl Clients {
     pub fn new(services: Arc<dyn ServiceResolver>, dialer: Arc<Dialer>) -> Self {
-        Self { services, dialer, known: Recent::new(limits::WEBHOOK_CLIENTS_MAX), system: OnceLock::new() }
+        Self { services, dialer, known: LruCache::new(limits::WEBHOOK_CLIENTS_MAX), system: OnceLock::new() }
     }
 
-    /// The client for a destination, made when there is none.
+    /// Returns the client for a destination, creating it if needed.
     pub(crate) fn of(&self, to: &Destination) -> Result<Arc<Client>, String> {
         let key =
             Key { authority: to.authority.clone(), service: to.service.clone(), bundle: to.bundle.clone() };
@@ -58,6 +58,6 @@ impl Clients {
         let http = http_client::Client::builder(tls)
             .dial(dial(to.service.clone(), Arc::clone(&self.services), Arc::clone(&self.dialer)))
             .build();
-        Ok(Client { http, places: Semaphore::new(limits::WEBHOOK_CALLS_MAX) })
+        Ok(Client { http, permits: Semaphore::new(limits::WEBHOOK_CALLS_MAX) })
     }
 }

@@ -1,10 +1,11 @@
-//! Failed calls in the words of Go's HTTP client and of client-go: people and tools search for them.
+//! Formats webhook errors like Go's HTTP client and client-go, because users and tools search for those
+//! messages.
 
 use std::{error::Error, io};
 
 use rustls::CertificateError;
 
-/// What follows `Post "<url>": `.
+/// Returns the part of a transport error message that follows `Post "<url>": `.
 pub fn explain(why: &(dyn Error + 'static)) -> String {
     if let Some(tls) = tls(why) {
         return match tls {
@@ -21,7 +22,7 @@ pub fn explain(why: &(dyn Error + 'static)) -> String {
     last.to_string()
 }
 
-/// An I/O error carries another one, but does not name it as its source.
+/// Finds a TLS error in an error chain. `io::Error` needs unwrapping, because `source` skips its inner error.
 fn tls<'a>(why: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> {
     if let Some(found) = why.downcast_ref::<rustls::Error>() {
         return Some(found);
@@ -48,17 +49,17 @@ fn x509(why: &CertificateError) -> String {
     }
 }
 
-/// Characters of an answer that go into the message.
+/// Maximum characters of a response body quoted in an error message.
 const SHOWN_MAX: usize = 2048;
 
-/// What an answer with another status than success means.
+/// Returns client-go's error message for an unsuccessful response.
 pub fn of_status(code: u16, body: &[u8]) -> String {
-    let said: String = String::from_utf8_lossy(body).trim().chars().take(SHOWN_MAX).collect();
-    let said = if said.is_empty() { "unknown".to_owned() } else { said };
+    let reported: String = String::from_utf8_lossy(body).trim().chars().take(SHOWN_MAX).collect();
+    let reported = if reported.is_empty() { "unknown".to_owned() } else { reported };
     match code {
         400 => "the server rejected our request for an unknown reason".into(),
         401 => "the server has asked for the client to provide credentials".into(),
-        403 | 415 => said,
+        403 | 415 => reported,
         404 => "the server could not find the requested resource".into(),
         405 => "the server does not allow this method on the requested resource".into(),
         409 => "the server reported a conflict".into(),
@@ -69,7 +70,7 @@ pub fn of_status(code: u16, body: &[u8]) -> String {
             "the server was unable to return a response in the time allotted, but may still be processing the request"
                 .into()
         }
-        500.. => format!("an error on the server ({said:?}) has prevented the request from succeeding"),
+        500.. => format!("an error on the server ({reported:?}) has prevented the request from succeeding"),
         _ => format!("the server responded with the status code {code} but did not return more information"),
     }
 }

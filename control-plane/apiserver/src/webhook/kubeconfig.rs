@@ -1,4 +1,4 @@
-//! A webhook that the administrator names in a kubeconfig file: for audit records, tokens and authorization.
+//! A webhook configured by a kubeconfig file, as used for audit, token authentication and authorization.
 
 use std::{path::Path, sync::Arc};
 
@@ -14,17 +14,17 @@ use tokio::sync::Semaphore;
 use super::failure;
 use crate::{limits, reply::JSON};
 
-/// One URL, with the connections to it.
+/// A webhook URL and its HTTP client.
 pub(crate) struct Endpoint {
     uri: Uri,
     token: Option<String>,
     client: Client,
-    /// Calls that may be under way at once.
-    places: Semaphore,
+    /// Limits concurrent calls.
+    permits: Semaphore,
 }
 
 impl Endpoint {
-    /// Reads a kubeconfig, and the files that it names.
+    /// Loads a kubeconfig and the files it references.
     pub(crate) fn read(path: &Path) -> Result<Self, String> {
         let text = std::fs::read_to_string(path).map_err(|why| why.to_string())?;
         let dir = path.parent().unwrap_or(Path::new("."));
@@ -38,11 +38,11 @@ impl Endpoint {
 
     fn new(context: &Context, dir: &Path) -> Result<Self, String> {
         let uri: Uri = context.server.parse().map_err(|why| format!("server: {why}"))?;
-        uri.host().ok_or("server: it names no host")?;
+        uri.host().ok_or("server: the URL has no host")?;
         let tls = match uri.scheme_str() {
             Some("https") => tls(context)?,
-            Some("http") => Trust::nobody().anonymous(),
-            _ => return Err("server: it must begin with https:// or http://".to_owned()),
+            Some("http") => Trust::none().anonymous(),
+            _ => return Err("server: the URL must start with https:// or http://".to_owned()),
         };
         let token = match (&context.token, &context.token_file) {
             (Some(token), _) => Some(token.clone()),
@@ -54,43 +54,43 @@ impl Endpoint {
             (None, None) => None,
         };
         let client = Client::builder(Arc::new(tls)).build();
-        Ok(Self { uri, token, client, places: Semaphore::new(limits::WEBHOOK_CALLS_MAX) })
+        Ok(Self { uri, token, client, permits: Semaphore::new(limits::WEBHOOK_CALLS_MAX) })
     }
 
-    /// For logs.
+    /// Returns the host name, for logging.
     pub(crate) fn host(&self) -> &str {
         self.uri.host().unwrap_or_default()
     }
 
-    /// Posts JSON once, and reads the answer. The caller sets the time limit.
+    /// Posts JSON without retries and returns the status and body. The caller applies the timeout.
     pub(crate) async fn post(&self, body: Bytes) -> Result<(StatusCode, Bytes), String> {
-        let _place = self.places.acquire().await.expect("the semaphore is never closed");
+        let _permit = self.permits.acquire().await.expect("the semaphore is never closed");
         let mut request =
             Request::post(&self.uri).header(header::CONTENT_TYPE, JSON).header(header::ACCEPT, JSON);
         if let Some(token) = &self.token {
             request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));
         }
         let request = request.body(http_client::full(body)).map_err(|why| why.to_string())?;
-        let answer = self.client.request(request).await.map_err(|why| failure::explain(&why))?;
-        let code = answer.status();
-        let body = Limited::new(answer.into_body(), limits::REVIEW_ANSWER_BYTES_MAX).collect().await;
-        Ok((code, body.map_err(|why| format!("reading the answer: {why}"))?.to_bytes()))
+        let response = self.client.request(request).await.map_err(|why| failure::explain(&why))?;
+        let code = response.status();
+        let body = Limited::new(response.into_body(), limits::REVIEW_RESPONSE_BYTES_MAX).collect().await;
+        Ok((code, body.map_err(|why| format!("reading the response: {why}"))?.to_bytes()))
     }
 
-    /// Posts a review and reads its `status`. Tries again after failures that may pass. The caller sets the time limit.
+    /// Posts a review and returns its `status`, retrying transient failures. The caller applies the timeout.
     pub(crate) async fn review<S: DeserializeOwned>(&self, review: Bytes) -> Result<S, String> {
         #[derive(Deserialize)]
-        struct Answer<S> {
+        struct ReviewResponse<S> {
             status: S,
         }
         let mut attempt = 1;
         loop {
             let (why, may_pass) = match self.post(review.clone()).await {
                 Ok((code, body)) if code.is_success() => {
-                    let answer = serde_json::from_slice::<Answer<S>>(&body);
-                    return answer
-                        .map(|answer| answer.status)
-                        .map_err(|why| format!("the answer is no review: {why}"));
+                    let response = serde_json::from_slice::<ReviewResponse<S>>(&body);
+                    return response
+                        .map(|response| response.status)
+                        .map_err(|why| format!("the response is not a valid review: {why}"));
                 }
                 Ok((code, body)) => {
                     let may_pass = code.is_server_error() || code == StatusCode::TOO_MANY_REQUESTS;
@@ -110,7 +110,8 @@ impl Endpoint {
 fn tls(context: &Context) -> Result<ClientConfig, String> {
     if context.insecure_skip_tls_verify {
         return Err(
-            "insecure-skip-tls-verify: whoever is in between could read what is sent, and answer".to_owned()
+            "insecure-skip-tls-verify is not supported: an attacker could read requests and forge responses"
+                .to_owned(),
         );
     }
     let ca = context.certificate_authority.as_deref().ok_or("https needs a certificate-authority")?;

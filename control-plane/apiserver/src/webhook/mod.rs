@@ -1,11 +1,12 @@
-//! Calls webhooks for the registry: HTTPS, with connections that are used again.
+//! The HTTPS client that calls webhooks for the registry, with connection pooling.
 //!
 //! ```text
 //!   clientConfig --destination--> URL --client (one per authority and address)--> service | host --TLS, trust--> POST
 //! ```
 //!
-//! Connections speak HTTP/1.1, as upstream's do: a service with several endpoints would get all calls on one if they shared a connection.
-//! Redirects are not followed. What is asked and what an answer means is the registry's affair.
+//! As in kube-apiserver, connections use HTTP/1.1, because HTTP/2 multiplexing would send all calls to a
+//! single endpoint of a Service. Redirects are not followed. The registry builds the requests and interprets
+//! the responses.
 
 pub(crate) mod cache;
 mod clients;
@@ -37,7 +38,7 @@ pub struct Caller {
 }
 
 impl Caller {
-    /// Services are looked up by `services`.
+    /// Creates a caller that resolves Services through `services`.
     pub fn new(services: Arc<dyn ServiceResolver>, dialer: Arc<Dialer>) -> Self {
         Self { clients: Clients::new(services, dialer) }
     }
@@ -45,16 +46,17 @@ impl Caller {
     async fn post(&self, destination: &Destination, url: &str, body: Bytes) -> Result<Bytes, CallError> {
         let unreachable = |why: String| CallError::Unreachable { url: url.to_owned(), why };
         let client = self.clients.of(destination).map_err(unreachable)?;
-        let _place = client.places.acquire().await.expect("the semaphore is never closed");
+        let _permit = client.permits.acquire().await.expect("the semaphore is never closed");
         let request = Request::post(url)
             .header(header::CONTENT_TYPE, JSON)
             .header(header::ACCEPT, JSON)
             .header(header::USER_AGENT, "kube-apiserver-admission")
             .body(http_client::full(body))
             .map_err(|why| unreachable(why.to_string()))?;
-        let answer = client.http.request(request).await.map_err(|why| unreachable(failure::explain(&why)))?;
-        let code = answer.status().as_u16();
-        let body = Limited::new(answer.into_body(), limits::WEBHOOK_ANSWER_BYTES_MAX).collect().await;
+        let response =
+            client.http.request(request).await.map_err(|why| unreachable(failure::explain(&why)))?;
+        let code = response.status().as_u16();
+        let body = Limited::new(response.into_body(), limits::WEBHOOK_RESPONSE_BYTES_MAX).collect().await;
         let body = body.map_err(|why| {
             unreachable(format!(
                 "unexpected error when reading response body. Please retry. Original error: {why}"
@@ -76,7 +78,7 @@ impl Webhooks for Caller {
             Destination::read(config).map_err(|why| CallError::Unreachable { url: String::new(), why })?;
         let url = destination.url(timeout);
         match tokio::time::timeout(timeout, self.post(&destination, &url, body)).await {
-            Ok(answer) => answer,
+            Ok(response) => response,
             Err(_) => Err(CallError::Timeout { url }),
         }
     }

@@ -1,30 +1,30 @@
 //! An LRU cache.
 //!
-//! What was used lately, such as clients with their connections, and no more of it than a bound says.
+//! Holds a bounded number of recently used values, such as HTTP clients.
 
 use std::{collections::HashMap, hash::Hash};
 
 use parking_lot::Mutex;
 
-/// Values by key. Whoever was used longest ago makes room.
-pub(crate) struct Recent<K, V> {
+/// A bounded map that evicts the least recently used entry.
+pub(crate) struct LruCache<K, V> {
     count_max: usize,
     known: Mutex<Lru<K, V>>,
 }
 
 struct Lru<K, V> {
     values: HashMap<K, (u64, V)>,
-    /// Counts uses.
+    /// A logical clock, incremented on each access.
     uses: u64,
 }
 
-impl<K: Eq + Hash + Clone, V: Clone> Recent<K, V> {
-    /// For at most so many values.
+impl<K: Eq + Hash + Clone, V: Clone> LruCache<K, V> {
+    /// Creates a cache with at most `count_max` entries.
     pub(crate) fn new(count_max: usize) -> Self {
         Self { count_max, known: Mutex::new(Lru { values: HashMap::new(), uses: 0 }) }
     }
 
-    /// The value of a key, made when there is none.
+    /// Returns the value for `key`, calling `make` on a miss.
     pub(crate) fn get<E>(&self, key: &K, make: impl FnOnce() -> Result<V, E>) -> Result<V, E> {
         let mut known = self.known.lock();
         known.uses += 1;
@@ -33,7 +33,7 @@ impl<K: Eq + Hash + Clone, V: Clone> Recent<K, V> {
             *used = now;
             return Ok(value.clone());
         }
-        // Others do not wait while it is made.
+        // Release the lock while creating the value.
         drop(known);
         let value = make()?;
         let mut known = self.known.lock();
@@ -45,7 +45,7 @@ impl<K: Eq + Hash + Clone, V: Clone> Recent<K, V> {
         Ok(value)
     }
 
-    /// Forgets all.
+    /// Removes all entries.
     pub(crate) fn clear(&self) {
         self.known.lock().values.clear();
     }
@@ -56,14 +56,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_used_longest_ago_makes_room() {
-        let recent = Recent::new(2);
-        let made = |key: u32| recent.get(&key, || Ok::<_, ()>(std::sync::Arc::new(()))).unwrap();
-        let (first, second) = (made(1), made(2));
-        assert!(std::sync::Arc::ptr_eq(&first, &made(1)));
-        made(3);
-        assert!(std::sync::Arc::ptr_eq(&first, &made(1)));
-        assert!(!std::sync::Arc::ptr_eq(&second, &made(2)));
+    fn the_least_recently_used_entry_is_evicted() {
+        let recent = LruCache::new(2);
+        let created = |key: u32| recent.get(&key, || Ok::<_, ()>(std::sync::Arc::new(()))).unwrap();
+        let (first, second) = (created(1), created(2));
+        assert!(std::sync::Arc::ptr_eq(&first, &created(1)));
+        created(3);
+        assert!(std::sync::Arc::ptr_eq(&first, &created(1)));
+        assert!(!std::sync::Arc::ptr_eq(&second, &created(2)));
         assert_eq!(recent.known.lock().values.len(), 2);
     }
 }

@@ -1,6 +1,6 @@
 //! Service resolution.
 //!
-//! From a service of the cluster to an address that answers for it.
+//! Resolves an in-cluster Service to the address of one of its endpoints.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -15,7 +15,7 @@ use serde_json::Value;
 use super::destination::Service;
 use crate::dialer::{self, Placement};
 
-/// Why a Service has no address.
+/// An error resolving a Service.
 #[derive(Debug, thiserror::Error)]
 pub enum ResolveError {
     #[error("service {0:?} not found")]
@@ -33,13 +33,14 @@ pub enum ResolveError {
 /// Finds an address for a service.
 #[async_trait]
 pub trait ServiceResolver: Send + Sync {
-    /// One that can be connected to now, or why there is none.
+    /// Returns the address of a ready endpoint of the Service.
     async fn resolve(&self, service: &Service) -> Result<dialer::Target, ResolveError>;
 }
 
-/// Takes the endpoints of services that are ready, one after the other. They can be reached from every server, which the addresses of services cannot.
+/// Selects ready endpoints in round-robin order. Unlike cluster IPs, endpoints are reachable from every
+/// server.
 pub struct Endpoints {
-    /// The registry holds its callers, so they do not hold it.
+    /// Weak, because the registry owns the webhook caller.
     registry: WeakRegistry,
     turn: AtomicUsize,
 }
@@ -54,7 +55,8 @@ impl Endpoints {
 #[async_trait]
 impl ServiceResolver for Endpoints {
     async fn resolve(&self, service: &Service) -> Result<dialer::Target, ResolveError> {
-        let registry = self.registry.upgrade().ok_or_else(|| Status::unavailable("the server stops"))?;
+        let registry =
+            self.registry.upgrade().ok_or_else(|| Status::unavailable("the server is stopping"))?;
         let Service { namespace, name, .. } = service;
         let target = Target::new(GroupVersionResource::new("", "v1", "services"), namespace, name);
         let found = registry.get(&target, "0").await.map_err(|why| match why.is(Reason::NotFound) {
@@ -80,7 +82,7 @@ impl ServiceResolver for Endpoints {
     }
 }
 
-/// Every address that answers for a port of a service: at least one.
+/// Returns all ready addresses for a Service port. Fails if there are none.
 fn addresses(
     wanted: &Service,
     service: &Value,
@@ -129,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn endpoints_that_are_ready_answer_for_the_port_of_a_service() {
+    fn a_service_port_resolves_to_ready_endpoints() {
         let service = json!({"spec": {"ports": [{"name": "a", "port": 80}, {"name": "tls", "port": 443}]}});
         let slice = json!({"ports": [{"name": "tls", "port": 8443}], "endpoints": [
             {"addresses": ["10.0.0.1"], "conditions": {"ready": false}},

@@ -1,4 +1,4 @@
-//! A server behind this one: what it is told, and what of it comes back.
+//! API aggregation: the requests that an extension server receives, and the responses passed back.
 
 use api::{
     GroupVersionResource, Reason,
@@ -19,8 +19,8 @@ use crate::harness::{Cluster, DEADLINE, https, wait_for};
 const THINGS: &str = "/apis/behind.io/v1/things";
 const SERVICES: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
 
-/// Tells, as JSON, what it was asked, and by which connection.
-async fn tell(mut request: Request<Incoming>, connection: usize) -> https::Reply {
+/// Echoes the request and its connection number as JSON.
+async fn echo_request(mut request: Request<Incoming>, connection: usize) -> https::Reply {
     let headers: Value = request
         .headers()
         .iter()
@@ -36,14 +36,14 @@ async fn tell(mut request: Request<Incoming>, connection: usize) -> https::Reply
             let mut stream = TokioIo::new(upgrade.await.unwrap());
             stream.write_all(headers["x-remote-user"].as_str().unwrap().as_bytes()).await.unwrap();
         });
-        let answer =
+        let response =
             Response::builder().status(101).header("connection", "upgrade").header("upgrade", "chat");
-        return Ok(answer.body(Full::default()).unwrap());
+        return Ok(response.body(Full::default()).unwrap());
     }
     let line = format!("{} {}", request.method(), request.uri());
     let body = request.into_body().collect().await?.to_bytes();
-    let told = json!({"kind": "Told", "line": line, "metadata": {}, "headers": headers, "connection": connection, "length": body.len()});
-    let answer = Response::builder().header("content-type", "application/json");
+    let echoed = json!({"kind": "Told", "line": line, "metadata": {}, "headers": headers, "connection": connection, "length": body.len()});
+    let response = Response::builder().header("content-type", "application/json");
     let thing = json!({"properties": {"size": {"type": "integer"}}});
     let published = match path.as_str() {
         "/apis/behind.io/v1" => json!({"resources": [{"name": "things", "kind": "Thing", "verbs": ["get"]}]}),
@@ -57,26 +57,26 @@ async fn tell(mut request: Request<Incoming>, connection: usize) -> https::Reply
         _ => Value::Null,
     };
     Ok(match path.rsplit('/').next().unwrap_or_default() {
-        _ if !published.is_null() => answer.body(Full::from(published.to_string())),
+        _ if !published.is_null() => response.body(Full::from(published.to_string())),
         "boats" if line.contains("watch=true") => {
-            answer.body(Full::from(format!("{}\n", json!({"type": "ADDED", "object": told}))))
+            response.body(Full::from(format!("{}\n", json!({"type": "ADDED", "object": echoed}))))
         }
         "boats" => {
-            let list = json!({"kind": "BoatList", "metadata": {"resourceVersion": "9"}, "items": [told]});
-            answer.body(Full::from(list.to_string()))
+            let list = json!({"kind": "BoatList", "metadata": {"resourceVersion": "9"}, "items": [echoed]});
+            response.body(Full::from(list.to_string()))
         }
-        "elsewhere" => answer.status(302).header("location", "https://example.com/").body(Full::default()),
-        // It is not what it says, and must come back as it is.
-        "packed" => answer.header("content-encoding", "gzip").body(Full::from("{ not gzip }")),
-        _ => answer.body(Full::from(told.to_string())),
+        "elsewhere" => response.status(302).header("location", "https://example.com/").body(Full::default()),
+        // The body is not valid gzip, and must be passed through unchanged.
+        "packed" => response.header("content-encoding", "gzip").body(Full::from("{ not gzip }")),
+        _ => response.body(Full::from(echoed.to_string())),
     }
     .unwrap())
 }
 
-/// Registers the server behind, by a name that leads to this machine.
+/// Starts an extension server and registers it through a Service that resolves to localhost.
 async fn behind(cluster: &Cluster) {
     let issued = cluster.authority.issue_server("behind", &[], &["behind.default.svc".into()], &[]).unwrap();
-    let address = https::serve(&issued, None, tell).await;
+    let address = https::serve(&issued, None, echo_request).await;
     let mut admin = cluster.admin().await;
     let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "behind"},
         "spec": {"type": "ExternalName", "externalName": "localhost"}});
@@ -89,15 +89,15 @@ async fn behind(cluster: &Cluster) {
             "caBundle": bundle, "groupPriorityMinimum": 1000, "versionPriority": 15}});
     let made = admin.post(SERVICES, &api_service).await;
     assert_eq!(made.code, 201, "{:?}", made.body);
-    wait_for("the server behind to be available", async || {
-        let told = admin.get(&format!("{SERVICES}/v1.behind.io")).await.json();
-        told["status"]["conditions"][0]["status"] == "True"
+    wait_for("the extension server to be available", async || {
+        let echoed = admin.get(&format!("{SERVICES}/v1.behind.io")).await.json();
+        echoed["status"]["conditions"][0]["status"] == "True"
     })
     .await;
 }
 
 #[tokio::test]
-async fn the_server_behind_hears_who_asks_and_nothing_that_they_claim() {
+async fn extension_servers_receive_the_user_without_spoofed_headers() {
     let cluster = Cluster::start().await;
     behind(&cluster).await;
     let mut admin = cluster
@@ -108,29 +108,32 @@ async fn the_server_behind_hears_who_asks_and_nothing_that_they_claim() {
         .with("x-remote-extra-scope", "all")
         .with("connection", "keep-alive, x-remote-user")
         .with("x-forwarded-for", "1.1.1.1");
-    let told = admin.send(Method::POST, THINGS, "application/json", "x".repeat(100_000)).await.json();
+    let echoed = admin.send(Method::POST, THINGS, "application/json", "x".repeat(100_000)).await.json();
     assert_eq!(
-        (&told["length"], &told["headers"]["x-remote-user"]),
+        (&echoed["length"], &echoed["headers"]["x-remote-user"]),
         (&json!(100_000), &json!("admin")),
-        "{told}"
+        "{echoed}"
     );
-    assert_eq!(told["headers"]["x-forwarded-for"], "1.1.1.1, 127.0.0.1");
-    assert!(!told.to_string().contains("somebody else") && !told.to_string().contains("scope"), "{told}");
-    let first = told["connection"].clone();
+    assert_eq!(echoed["headers"]["x-forwarded-for"], "1.1.1.1, 127.0.0.1");
+    assert!(
+        !echoed.to_string().contains("somebody else") && !echoed.to_string().contains("scope"),
+        "{echoed}"
+    );
+    let first = echoed["connection"].clone();
     for _ in 0..5 {
         assert_eq!(admin.get(THINGS).await.json()["connection"], first, "connections are used again");
     }
     let mut talking = cluster.admin().await.with("connection", "upgrade").with("upgrade", "chat");
     let opened = talking.open(Method::GET, &format!("{THINGS}/one"), "", "").await;
     assert_eq!(opened.status(), 101);
-    let mut said = [0; 5];
+    let mut received = [0; 5];
     let mut stream = TokioIo::new(hyper::upgrade::on(opened).await.unwrap());
-    tokio::time::timeout(DEADLINE, stream.read_exact(&mut said)).await.expect("in time").unwrap();
-    assert_eq!(&said, b"admin");
+    tokio::time::timeout(DEADLINE, stream.read_exact(&mut received)).await.expect("in time").unwrap();
+    assert_eq!(&received, b"admin");
 }
 
 #[tokio::test]
-async fn what_comes_back_is_what_the_server_behind_has_sent() {
+async fn extension_server_responses_are_passed_through() {
     let cluster = Cluster::start().await;
     behind(&cluster).await;
     let mut person = cluster.admin().await.with("user-agent", "curl/8").with("accept-encoding", "gzip");
@@ -139,11 +142,11 @@ async fn what_comes_back_is_what_the_server_behind_has_sent() {
     let led_away = person.get(&format!("{THINGS}/elsewhere")).await;
     let expected = "the backend attempted to redirect this request, which is not permitted\n";
     assert_eq!((led_away.code.as_u16(), &led_away.body[..]), (502, expected.as_bytes()));
-    // Its service goes: from then on nobody waits for it.
+    // Once the Service is deleted, requests fail immediately.
     assert_eq!(person.delete("/api/v1/namespaces/default/services/behind").await.code, 200);
     let touched = json!({"metadata": {"labels": {"a": "b"}}}).to_string();
     person.merge(&format!("{SERVICES}/v1.behind.io"), touched).await;
-    wait_for("the server behind to be missed", async || {
+    wait_for("the extension server to be unavailable", async || {
         let gone = person.get(THINGS).await;
         gone.code == 503 && gone.body == "service unavailable\n"
     })
@@ -151,7 +154,7 @@ async fn what_comes_back_is_what_the_server_behind_has_sent() {
 }
 
 #[tokio::test]
-async fn who_uninstalls_a_metrics_server_gets_ours_back() {
+async fn uninstalling_metrics_server_restores_the_built_in_api() {
     let cluster = Cluster::start().await;
     let mut admin = cluster.admin().await;
     let path = format!("{SERVICES}/v1beta1.metrics.k8s.io");
@@ -199,9 +202,9 @@ async fn grpc_reaches_aggregated_resources_as_its_authorized_user() {
     assert!(remote.discover().await.unwrap().find_kind("behind.io", "Thing").unwrap().aggregated);
     let (target, options) = (Target::new(boats, "n", "a"), WriteOptions::default());
     let line = |body: &Bytes| {
-        let told: Value = serde_json::from_slice(body).unwrap();
-        assert_eq!(told["headers"]["x-remote-user"], "admin");
-        told["line"].as_str().unwrap().replace("/apis/behind.io/v1/namespaces/n/", "")
+        let echoed: Value = serde_json::from_slice(body).unwrap();
+        assert_eq!(echoed["headers"]["x-remote-user"], "admin");
+        echoed["line"].as_str().unwrap().replace("/apis/behind.io/v1/namespaces/n/", "")
     };
     assert!(line(&remote.get(&target).await.unwrap()).starts_with("GET boats/a"));
     let cut = remote.read("/apis/behind.io/v1/namespaces/n/boats/#a").await;

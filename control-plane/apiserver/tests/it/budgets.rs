@@ -1,10 +1,10 @@
-//! Every service is divided among tenants without doing anything for it.
+//! Every service gets per-tenant limits without implementing them itself.
 
 use std::sync::Arc;
 
 use api::Status;
 use http::Method;
-use kontiki_apiserver::endpoint::{Answer, Call, Service};
+use kontiki_apiserver::endpoint::{Call, Service, ServiceResponse};
 
 use crate::harness::Cluster;
 
@@ -16,8 +16,8 @@ impl Service for Endless {
         4
     }
 
-    async fn serve(&self, _: Call) -> Result<Answer, Status> {
-        Ok(Answer::stream("text/plain", futures::stream::pending()))
+    async fn serve(&self, _: Call) -> Result<ServiceResponse, Status> {
+        Ok(ServiceResponse::stream("text/plain", futures::stream::pending()))
     }
 }
 

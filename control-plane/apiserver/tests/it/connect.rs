@@ -1,4 +1,4 @@
-//! Logs and tunnels, through the API server to a node agent.
+//! Tests logs and tunnels proxied through the API server to a node agent.
 
 use http::Method;
 use hyper_util::rt::TokioIo;
@@ -7,7 +7,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::harness::{ANN, Client, Cluster, DEADLINE, named, node, wait_for};
 
-/// A pod `p` with two containers, bound to a node whose agent answers.
+/// Creates a pod `p` with two containers, bound to a node with a running fake agent.
 pub async fn pod(cluster: &Cluster) -> Client {
     let port = node::start(&cluster.authority).await;
     let mut admin = cluster.admin().await;
@@ -58,7 +58,7 @@ async fn an_upgrade_becomes_an_opaque_tunnel() {
 }
 
 #[tokio::test]
-async fn running_a_command_needs_the_right_to_create_even_by_get() {
+async fn exec_requires_create_permission_even_with_get() {
     let cluster = Cluster::start().await;
     let mut admin = pod(&cluster).await;
     let rbac = "/apis/rbac.authorization.k8s.io/v1/namespaces/default";

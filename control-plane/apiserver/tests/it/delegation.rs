@@ -1,4 +1,5 @@
-//! Others say who somebody is and what they may do: a token webhook, an authenticating proxy, an authorization webhook.
+//! Delegated authentication and authorization: token webhooks, authenticating proxies and authorization
+//! webhooks.
 
 use std::{
     path::{Path, PathBuf},
@@ -17,17 +18,18 @@ use tokio::net::TcpListener;
 
 use crate::harness::{Client, Cluster};
 
-type Asked = Arc<Mutex<Vec<Value>>>;
+type RequestLog = Arc<Mutex<Vec<Value>>>;
 
-/// Starts a webhook that answers reviews with the status that `judge` gives their spec, or with a 500 for null. Gives its kubeconfig.
-async fn webhook(dir: &Path, judge: fn(&Value) -> Value) -> (PathBuf, Asked) {
+/// Starts a review webhook. `judge` computes each review's status from its spec; if it returns null, the
+/// webhook responds with 500. Returns the webhook's kubeconfig path and a log of its requests.
+async fn webhook(dir: &Path, judge: fn(&Value) -> Value) -> (PathBuf, RequestLog) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let config = json!({"current-context": "x", "contexts": [{"name": "x", "context": {"cluster": "c"}}],
         "clusters": [{"name": "c", "cluster": {"server": format!("http://{}/review", listener.local_addr().unwrap())}}]});
-    let (path, asked) = (dir.join("kubeconfig"), Asked::default());
+    let (path, requests) = (dir.join("kubeconfig"), RequestLog::default());
     std::fs::write(&path, config.to_string()).unwrap();
-    let seen = asked.clone();
-    let answer = service_fn(move |request: Request<Incoming>| {
+    let seen = requests.clone();
+    let response = service_fn(move |request: Request<Incoming>| {
         let seen = seen.clone();
         async move {
             let review: Value = serde_json::from_slice(&request.collect().await.unwrap().to_bytes()).unwrap();
@@ -41,26 +43,26 @@ async fn webhook(dir: &Path, judge: fn(&Value) -> Value) -> (PathBuf, Asked) {
         while let Ok((stream, _)) = listener.accept().await {
             tokio::spawn(
                 hyper::server::conn::http1::Builder::new()
-                    .serve_connection(TokioIo::new(stream), answer.clone()),
+                    .serve_connection(TokioIo::new(stream), response.clone()),
             );
         }
     });
-    (path, asked)
+    (path, requests)
 }
 
-/// Whom the server takes a client for, as a refusal says it; empty for nobody.
+/// Returns the client's user name, taken from a 403 message. Empty if it is not authenticated.
 async fn who(client: &mut Client) -> String {
-    let answer = client.get("/api/v1/secrets").await;
-    match answer.code.as_u16() {
+    let response = client.get("/api/v1/secrets").await;
+    match response.code.as_u16() {
         401 => String::new(),
-        _ => answer.message().split('"').nth(1).unwrap_or("somebody with rights").to_owned(),
+        _ => response.message().split('"').nth(1).unwrap_or("somebody with rights").to_owned(),
     }
 }
 
 #[tokio::test]
-async fn a_token_webhook_is_asked_once_about_each_token_that_the_server_does_not_know() {
+async fn the_token_webhook_is_called_once_per_unknown_token() {
     let dir = tempfile::tempdir().unwrap();
-    let (config, asked) = webhook(dir.path(), |spec| match spec["token"].as_str().unwrap() {
+    let (config, requests) = webhook(dir.path(), |spec| match spec["token"].as_str().unwrap() {
         "good" => json!({"authenticated": true, "user": {"username": "kim", "groups": ["ops"]}}),
         "breaks" => Value::Null,
         _ => json!({"authenticated": false}),
@@ -74,9 +76,9 @@ async fn a_token_webhook_is_asked_once_about_each_token_that_the_server_does_not
     {
         let mut client = cluster.with_token(token).await;
         assert_eq!([who(&mut client).await, who(&mut client).await], [user, user]);
-        let asked = std::mem::take(&mut *asked.lock());
-        assert_eq!(asked.len(), calls, "{token}");
-        assert!(asked.iter().all(|review| review["apiVersion"] == "authentication.k8s.io/v1beta1"));
+        let requests = std::mem::take(&mut *requests.lock());
+        assert_eq!(requests.len(), calls, "{token}");
+        assert!(requests.iter().all(|review| review["apiVersion"] == "authentication.k8s.io/v1beta1"));
     }
 }
 
@@ -106,9 +108,9 @@ async fn only_a_proxy_with_the_right_certificate_names_users_in_headers() {
     assert_eq!(root.get("/api/v1/secrets").await.code, 200);
 }
 
-/// A server that asks a webhook about resources before its own rules.
-async fn authorized_by_webhook(dir: &Path, failure_policy: &str) -> (Cluster, Asked) {
-    let (config, asked) = webhook(dir, |spec| match spec["user"].as_str().unwrap() {
+/// Starts a server whose chain calls an authorization webhook first for resource requests.
+async fn authorized_by_webhook(dir: &Path, failure_policy: &str) -> (Cluster, RequestLog) {
+    let (config, requests) = webhook(dir, |spec| match spec["user"].as_str().unwrap() {
         "kim" => json!({"allowed": true}),
         "system:node:denied" => json!({"allowed": false, "denied": true, "reason": "not today"}),
         "system:node:breaks" | "breaks" => Value::Null,
@@ -124,7 +126,7 @@ async fn authorized_by_webhook(dir: &Path, failure_policy: &str) -> (Cluster, As
     std::fs::write(dir.join("authorization"), file.to_string()).unwrap();
     let mut options = Options::default();
     options.authorization_config = Some(dir.join("authorization"));
-    (Cluster::start_with(options, Default::default()).await, asked)
+    (Cluster::start_with(options, Default::default()).await, requests)
 }
 
 async fn lists_services(cluster: &Cluster, user: &str) -> u16 {
@@ -134,7 +136,7 @@ async fn lists_services(cluster: &Cluster, user: &str) -> u16 {
 #[tokio::test]
 async fn an_authorization_webhook_allows_denies_or_leaves_it_to_the_next() {
     let dir = tempfile::tempdir().unwrap();
-    let (cluster, asked) = authorized_by_webhook(dir.path(), "NoOpinion").await;
+    let (cluster, requests) = authorized_by_webhook(dir.path(), "NoOpinion").await;
     for (user, code) in [("kim", 200), ("ann", 403), ("system:node:n", 200), ("system:node:denied", 403)] {
         assert_eq!(
             [lists_services(&cluster, user).await, lists_services(&cluster, user).await],
@@ -148,21 +150,21 @@ async fn an_authorization_webhook_allows_denies_or_leaves_it_to_the_next() {
         "its condition leaves paths out"
     );
     assert_eq!(cluster.admin().await.get("/api/v1/services").await.code, 200);
-    assert_eq!(asked.lock().len(), 4, "each answer is kept");
-    assert_eq!(asked.lock()[0]["spec"]["resourceAttributes"]["verb"], "list");
+    assert_eq!(requests.lock().len(), 4, "each response is cached");
+    assert_eq!(requests.lock()[0]["spec"]["resourceAttributes"]["verb"], "list");
     assert_eq!(
         [lists_services(&cluster, "system:node:breaks").await, lists_services(&cluster, "breaks").await],
         [200, 500]
     );
 
     let review = json!({"spec": {"user": "system:node:denied", "resourceAttributes": {"verb": "get", "resource": "pods"}}});
-    let answer =
+    let response =
         cluster.admin().await.post("/apis/authorization.k8s.io/v1/subjectaccessreviews", &review).await;
-    assert_eq!(answer.json()["status"], json!({"allowed": false, "denied": true, "reason": "not today"}));
+    assert_eq!(response.json()["status"], json!({"allowed": false, "denied": true, "reason": "not today"}));
 }
 
 #[tokio::test]
-async fn a_webhook_that_fails_denies_if_its_policy_says_so() {
+async fn a_webhook_error_denies_according_to_the_failure_policy() {
     let dir = tempfile::tempdir().unwrap();
     let (cluster, _) = authorized_by_webhook(dir.path(), "Deny").await;
     assert_eq!(lists_services(&cluster, "system:node:breaks").await, 500);

@@ -1,4 +1,5 @@
-//! Priority and fairness in a whole server: the default objects, and who waits or is refused when a level is full.
+//! Priority and fairness integration tests: the default objects, and queuing and rejection at a full priority
+//! level.
 
 use http::Method;
 use serde_json::{Value, json};
@@ -33,7 +34,7 @@ async fn wait_for_metric(cluster: &Cluster, name: &str, more: &str, value: u32) 
     .await;
 }
 
-/// A request of `ann` that has its seat for as long as the connection is open: its body never comes.
+/// Starts a request as `ann` that never sends its body, so it holds a seat until the connection closes.
 async fn stall(cluster: &Cluster) -> TlsStream<TcpStream> {
     let mut stream = cluster.admin_stream().await;
     let head = "POST /apis/authentication.k8s.io/v1/selfsubjectreviews HTTP/1.1\r\nhost: localhost\r\n\
@@ -44,16 +45,16 @@ async fn stall(cluster: &Cluster) -> TlsStream<TcpStream> {
 }
 
 #[tokio::test]
-async fn the_default_objects_are_there_and_stay() {
+async fn default_objects_are_created_and_restored() {
     let cluster = Cluster::start().await;
     wait_for_dangling(&cluster, "catch-all", "False").await;
     wait_for_dangling(&cluster, "system-nodes", "False").await;
     let mut node = cluster.as_user("system:node:n", &["system:nodes"]).await;
-    let answer = node.open(Method::GET, "/api/v1/services", "", "").await;
+    let response = node.open(Method::GET, "/api/v1/services", "", "").await;
     for (header, collection, name) in
         [("flowschema", SCHEMAS, "system-nodes"), ("prioritylevel", LEVELS, "system")]
     {
-        let uid = answer.headers()[format!("x-kubernetes-pf-{header}-uid")].to_str().unwrap();
+        let uid = response.headers()[format!("x-kubernetes-pf-{header}-uid")].to_str().unwrap();
         assert_eq!(read(&cluster, collection, name).await["metadata"]["uid"], uid);
     }
 
@@ -84,7 +85,7 @@ async fn a_full_level_queues_then_refuses_and_leaves_the_others_alone() {
     let schema = json!({"metadata": {"name": "slow"}, "spec": {"priorityLevelConfiguration": {"name": "small"}, "rules": [rule]}});
     assert_eq!(admin.post(SCHEMAS, &schema).await.code, 201);
     wait_for_dangling(&cluster, "slow", "True").await;
-    // Without shares, a level executes one request at a time.
+    // A priority level with no concurrency shares executes one request at a time.
     let response = json!({"type": "Queue", "queuing": {"queues": 1, "handSize": 1, "queueLengthLimit": 1}});
     let level = json!({"metadata": {"name": "small"}, "spec": {"type": "Limited",
         "limited": {"nominalConcurrencyShares": 0, "borrowingLimitPercent": 0, "limitResponse": response}}});
@@ -128,7 +129,7 @@ async fn open_watches_hold_no_seats() {
     options.concurrency_limit = 1;
     let cluster = Cluster::start_with(options, Default::default()).await;
     let mut open = Vec::new();
-    // More than the level has with all that it can borrow.
+    // Open more watches than the level has seats, including borrowed ones.
     for _ in 0..10 {
         let mut node = cluster.as_user("system:node:n", &["system:nodes"]).await;
         let watch = node.open(Method::GET, "/api/v1/services?watch=1", "", "").await;

@@ -1,4 +1,4 @@
-//! `kontiki.objects.v1`, in memory and over TLS.
+//! Tests the `kontiki.objects.v1` gRPC API, in memory and over TLS.
 
 use api::Status;
 use proto::objects::{
@@ -70,13 +70,13 @@ async fn the_verbs_work_in_memory() {
 }
 
 #[tokio::test]
-async fn a_batch_answers_each_write_in_order() {
+async fn batch_results_are_in_request_order() {
     let cluster = Cluster::start().await;
     let mut client = ObjectsClient::new(cluster.channel());
     let writes = ["a", "b", "a"].map(|name| wire::Write { request: Some(OneWrite::Create(create(name))) });
-    let answer = client.batch(wire::BatchRequest { writes: writes.to_vec() }).await.unwrap().into_inner();
+    let response = client.batch(wire::BatchRequest { writes: writes.to_vec() }).await.unwrap().into_inner();
     let outcomes: Vec<bool> =
-        answer.outcomes.iter().map(|o| matches!(o.result, Some(outcome::Result::Object(_)))).collect();
+        response.outcomes.iter().map(|o| matches!(o.result, Some(outcome::Result::Object(_)))).collect();
     assert_eq!(outcomes.len(), 3);
     assert!(outcomes[1]);
     assert_eq!(outcomes.iter().filter(|ok| **ok).count(), 2, "one of the two equal names is refused");
@@ -101,13 +101,13 @@ async fn many_watches_share_one_stream() {
     };
     requests.send(start(1, "metadata.name=old")).await.unwrap();
     requests.send(start(2, "metadata.name=new")).await.unwrap();
-    let mut answers = client.watch(ReceiverStream::new(stream)).await.unwrap().into_inner();
+    let mut responses = client.watch(ReceiverStream::new(stream)).await.unwrap().into_inner();
     let mut seen: Vec<(u64, Type, bool)> = Vec::new();
     let mut created = false;
     while !seen.contains(&(2, Type::Added, false)) {
-        let answer =
-            tokio::time::timeout(DEADLINE, answers.message()).await.expect("in time").unwrap().unwrap();
-        seen.extend(answer.events.iter().map(|e| (answer.watch_id, e.r#type(), e.initial_events_end)));
+        let response =
+            tokio::time::timeout(DEADLINE, responses.message()).await.expect("in time").unwrap().unwrap();
+        seen.extend(response.events.iter().map(|e| (response.watch_id, e.r#type(), e.initial_events_end)));
         let both = [1, 2].iter().all(|id| seen.contains(&(*id, Type::Bookmark, true)));
         if both && !std::mem::replace(&mut created, true) {
             client.create(create("new")).await.unwrap();
@@ -119,15 +119,16 @@ async fn many_watches_share_one_stream() {
         .await
         .unwrap();
     loop {
-        let answer =
-            tokio::time::timeout(DEADLINE, answers.message()).await.expect("in time").unwrap().unwrap();
-        if answer.ended {
-            assert_eq!((answer.watch_id, answer.status.len()), (1, 0));
+        let response =
+            tokio::time::timeout(DEADLINE, responses.message()).await.expect("in time").unwrap().unwrap();
+        if response.ended {
+            assert_eq!((response.watch_id, response.status.len()), (1, 0));
             break;
         }
     }
     requests.send(start(2, "")).await.unwrap();
-    let refused = tokio::time::timeout(DEADLINE, answers.message()).await.expect("in time").unwrap().unwrap();
+    let refused =
+        tokio::time::timeout(DEADLINE, responses.message()).await.expect("in time").unwrap().unwrap();
     assert!(refused.ended && !refused.status.is_empty(), "an id is used once at a time");
 }
 
@@ -169,7 +170,7 @@ async fn a_client_certificate_is_the_identity_over_tls() {
 }
 
 #[tokio::test]
-async fn without_credentials_there_is_no_answer() {
+async fn unauthenticated_calls_are_rejected() {
     let cluster = Cluster::start().await;
     let tls = ClientTlsConfig::new()
         .ca_certificate(Certificate::from_pem(cluster.authority.certificate()))
@@ -181,7 +182,7 @@ async fn without_credentials_there_is_no_answer() {
 }
 
 #[tokio::test]
-async fn a_node_sees_of_the_pods_of_others_only_what_network_policies_need() {
+async fn pod_addresses_expose_only_network_policy_fields() {
     let cluster = Cluster::start().await;
     let mut admin = cluster.admin().await;
     admin.post("/api/v1/namespaces/default/serviceaccounts", &named("ServiceAccount", "default")).await;
@@ -190,8 +191,8 @@ async fn a_node_sees_of_the_pods_of_others_only_what_network_policies_need() {
         let container = json!({"name": "hidden", "image": "hidden", "env": [{"name": "A", "value": "hidden"}], "ports": ports});
         let pod = json!({"apiVersion": "v1", "kind": "Pod", "spec": {"nodeName": "n2", "containers": [container]},
             "metadata": {"name": name, "labels": {"app": "shop"}, "annotations": {"a": "hidden"}}});
-        let answer = admin.post("/api/v1/namespaces/default/pods", &pod).await;
-        assert_eq!(answer.code, 201, "{}", answer.message());
+        let response = admin.post("/api/v1/namespaces/default/pods", &pod).await;
+        assert_eq!(response.code, 201, "{}", response.message());
     };
     let check = |shown: &[u8], name: &str| {
         let pod: Value = serde_json::from_slice(shown).unwrap();
@@ -233,7 +234,7 @@ async fn a_node_sees_of_the_pods_of_others_only_what_network_policies_need() {
 }
 
 #[tokio::test]
-async fn a_watch_of_the_addresses_of_nodes_hears_of_no_heartbeat() {
+async fn a_node_address_watch_skips_heartbeats() {
     let cluster = Cluster::start().await;
     let mut admin = cluster.admin().await;
     let created = admin.post("/api/v1/nodes", &named("Node", "n2")).await;
@@ -254,8 +255,8 @@ async fn a_watch_of_the_addresses_of_nodes_hears_of_no_heartbeat() {
     for status in [ready(1), ready(2), json!({"addresses": [{"type": "InternalIP", "address": "192.0.2.2"}]})]
     {
         let patch = json!({"status": status}).to_string();
-        let answer = admin.merge("/api/v1/nodes/n2/status", patch).await;
-        assert_eq!(answer.code, 200, "{}", answer.message());
+        let response = admin.merge("/api/v1/nodes/n2/status", patch).await;
+        assert_eq!(response.code, 200, "{}", response.message());
     }
     for (mut watch, expect) in watches.into_iter().zip([1, 2]) {
         let mut seen: Vec<Value> = Vec::new();
@@ -277,7 +278,7 @@ async fn a_call_waits_until_a_starting_server_knows_its_access_rules() {
     let caller = Caller { user: "system:kube-controller-manager".into(), ..Caller::default() };
     let mut client = ObjectsClient::new(server.local_channel(caller));
     let mut call = Box::pin(client.get(get("a")));
-    assert!(tokio::time::timeout(DEADLINE / 100, &mut call).await.is_err(), "it was answered too early");
+    assert!(tokio::time::timeout(DEADLINE / 100, &mut call).await.is_err(), "the call returned too early");
     tokio::spawn(server.run(shutdown.clone()));
     assert_eq!(status(&call.await.unwrap_err()).code, 404);
     shutdown.cancel();

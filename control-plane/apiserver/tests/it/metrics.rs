@@ -1,4 +1,4 @@
-//! `metrics.k8s.io`, measured at a node agent.
+//! Tests the `metrics.k8s.io` API with samples scraped from a node agent.
 
 use proto::objects::{ReadRequest, objects_client::ObjectsClient};
 use serde_json::{Value, json};
@@ -11,7 +11,7 @@ use crate::{
 const METRICS: &str = "/apis/metrics.k8s.io/v1beta1";
 
 #[tokio::test]
-async fn what_pods_and_nodes_use_is_measured_when_somebody_asks() {
+async fn pod_and_node_usage_is_scraped_on_demand() {
     let cluster = Cluster::start().await;
     let mut admin = pod(&cluster).await;
     let pods = admin.get(&format!("{METRICS}/namespaces/default/pods?labelSelector=!x")).await.json();
@@ -55,6 +55,6 @@ async fn an_extension_server_takes_the_metrics_over() {
     let theirs = json!({"spec": {"service": {"name": "metrics-server", "namespace": "kube-system"}}});
     assert_eq!(admin.merge(service, theirs.to_string()).await.code, 200);
     let nodes = format!("{METRICS}/nodes");
-    // Nobody is behind it here.
-    wait_for("its server to be asked", async || admin.get(&nodes).await.code == 503).await;
+    // The APIService has no backend, so a 503 shows that requests are routed to it.
+    wait_for("routing to the extension server", async || admin.get(&nodes).await.code == 503).await;
 }

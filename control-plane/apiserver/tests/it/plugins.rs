@@ -1,4 +1,4 @@
-//! The identities and rights that a supervisor gives to plugins, as the authorizer sees them.
+//! Tests that the authorizer enforces the identities and permissions that a supervisor gives to plugins.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use api::{
 };
 use async_trait::async_trait;
 use client::{
-    Connection, Context, Identity, Leadership, Plugin, PluginError, Rights, Supervisor, grpc::Remote,
+    Connection, Context, Identity, Leadership, Permissions, Plugin, PluginError, Supervisor, grpc::Remote,
 };
 use registry::Caller;
 use tokio::sync::mpsc;
@@ -16,16 +16,16 @@ use tokio_util::sync::CancellationToken;
 
 use crate::harness::{Cluster, DEADLINE};
 
-/// What it asks to list, as namespace and resource.
+/// The list requests that the test plugin makes, as namespace and resource.
 const LISTS: [(&str, &str); 4] = [("", "configmaps"), ("default", "secrets"), ("", "secrets"), ("", "pods")];
-/// The status of each of these.
-const ANSWERS: [u16; 4] = [200, 200, 403, 403];
+/// The expected status code for each entry of [`LISTS`].
+const STATUS_CODES: [u16; 4] = [200, 200, 403, 403];
 
-/// Reports the answers to its very first requests.
+/// A plugin that reports the status codes of its first requests.
 struct Lister {
     identity: Identity,
     leadership: Leadership,
-    answers: mpsc::Sender<Vec<u16>>,
+    status_codes: mpsc::Sender<Vec<u16>>,
 }
 
 #[async_trait]
@@ -34,8 +34,8 @@ impl Plugin for Lister {
         "lister"
     }
 
-    fn rights(&self) -> Rights {
-        let list = |resource: &str| Rights::new().allow(&["list"], "", &[resource]);
+    fn permissions(&self) -> Permissions {
+        let list = |resource: &str| Permissions::new().allow(&["list"], "", &[resource]);
         list("configmaps").in_namespace("default", list("secrets"))
     }
 
@@ -48,35 +48,36 @@ impl Plugin for Lister {
     }
 
     async fn run(&self, context: Context) -> Result<(), PluginError> {
-        let mut answers = Vec::new();
+        let mut status_codes = Vec::new();
         for (namespace, resource) in LISTS {
             let resource = GroupVersionResource::new("", "v1", resource);
             let scope = Scope { resource, namespace: namespace.to_owned() };
             let listed = context.client.objects().list(&scope, &ListOptions::default()).await;
-            answers.push(listed.map_or_else(|status| status.code, |_| 200));
+            status_codes.push(listed.map_or_else(|status| status.code, |_| 200));
         }
-        Ok(self.answers.send(answers).await?)
+        Ok(self.status_codes.send(status_codes).await?)
     }
 }
 
-async fn answers(supervisor: Supervisor, identity: Identity, leadership: Leadership) -> Vec<u16> {
-    let (answers, mut received) = mpsc::channel(1);
-    let running = supervisor.plugin(Lister { identity, leadership, answers }).run(CancellationToken::new());
+async fn status_codes(supervisor: Supervisor, identity: Identity, leadership: Leadership) -> Vec<u16> {
+    let (status_codes, mut received) = mpsc::channel(1);
+    let running =
+        supervisor.plugin(Lister { identity, leadership, status_codes }).run(CancellationToken::new());
     tokio::select! {
         ended = running => panic!("the supervisor ended: {ended:?}"),
-        answers = tokio::time::timeout(DEADLINE, received.recv()) => answers.unwrap().unwrap(),
+        status_codes = tokio::time::timeout(DEADLINE, received.recv()) => status_codes.unwrap().unwrap(),
     }
 }
 
 #[tokio::test]
-async fn a_plugin_has_just_its_declared_rights_from_its_first_request() {
+async fn a_plugin_has_only_its_declared_permissions_from_its_first_request() {
     let cluster = Cluster::start().await;
     let api = cluster.handle.clone();
     let supervisor = Supervisor::new("test", Arc::new(cluster.remote())).identities(move |who: &Identity| {
         let caller = Caller { user: who.name().to_owned(), groups: who.groups(), ..Caller::default() };
         Ok(Connection::in_memory(api.local_channel(caller)))
     });
-    assert_eq!(answers(supervisor, Identity::plugin("lister"), Leadership::Elected).await, ANSWERS);
+    assert_eq!(status_codes(supervisor, Identity::plugin("lister"), Leadership::Elected).await, STATUS_CODES);
 }
 
 #[tokio::test]
@@ -92,5 +93,8 @@ async fn the_controller_manager_can_give_controllers_their_identities_by_imperso
         Ok(Connection::new(Arc::new(remote)))
     });
     let group = Leadership::Group("kube-controller-manager".to_owned());
-    assert_eq!(answers(supervisor, Identity::service_account("kube-system", "lister"), group).await, ANSWERS);
+    assert_eq!(
+        status_codes(supervisor, Identity::service_account("kube-system", "lister"), group).await,
+        STATUS_CODES
+    );
 }

@@ -1,4 +1,4 @@
-//! What protects the server and its data: encryption, and places for connections.
+//! Security tests: credential revocation, encryption at rest and connection limits.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::harness::{ANN, Cluster, DEADLINE, named, wait_for};
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 
 #[tokio::test]
-async fn the_removal_of_a_node_ends_the_tokens_of_its_pods_and_is_for_administrators() {
+async fn node_removal_revokes_pod_tokens_and_requires_an_administrator() {
     let cluster = Cluster::start().await;
     let mut admin = cluster.admin().await;
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"},
@@ -42,7 +42,7 @@ async fn the_removal_of_a_node_ends_the_tokens_of_its_pods_and_is_for_administra
     let records = "/api/v1/namespaces/kube-node-lease/configmaps";
     let mut bundle = named("ConfigMap", "bundle");
     bundle["data"] = json!({"ca.crt": "x"});
-    wait_for("ann's rights", async || {
+    wait_for("ann's permissions", async || {
         cluster.as_user("ann", &[]).await.post(records, &bundle).await.code == 201
     })
     .await;
@@ -58,11 +58,11 @@ async fn the_removal_of_a_node_ends_the_tokens_of_its_pods_and_is_for_administra
 }
 
 #[tokio::test]
-async fn a_watch_ends_plainly_when_its_token_no_longer_counts_and_others_go_on() {
+async fn revoking_a_token_ends_only_its_watches_without_an_error() {
     const ACCOUNTS: &str = "/api/v1/namespaces/default/serviceaccounts";
     let cluster = Cluster::start().await;
     let mut admin = cluster.admin().await;
-    // The right is the group's, so it outlasts the account.
+    // Bind the role to the group, so that the permission outlives the service account.
     let binding = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRoleBinding", "metadata": {"name": "bots"},
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "cluster-admin"},
         "subjects": [{"kind": "Group", "name": "system:serviceaccounts"}]});
@@ -78,7 +78,7 @@ async fn a_watch_ends_plainly_when_its_token_no_longer_counts_and_others_go_on()
         let request = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {}});
         let issued = admin.post(&format!("{ACCOUNTS}/{name}/token"), &request).await.json();
         let bearer = format!("Bearer {}", issued["status"]["token"].as_str().unwrap());
-        wait_for("the right to watch", async || code(&bearer).await == 200).await;
+        wait_for("permission to watch", async || code(&bearer).await == 200).await;
         let mut client = cluster.without_certificate().await.with("authorization", &bearer);
         let path = format!("{SECRETS}?watch=true&timeoutSeconds=3600");
         let response = client.open(Method::GET, &path, "", "").await;
@@ -116,7 +116,7 @@ async fn a_node_leaves_room_for_its_removal() {
         let refused = node.merge(path, full.to_string()).await;
         assert!(refused.message().contains("this large"), "{path}: {}", refused.code);
     }
-    // What others have written does not lock the node out.
+    // A large write by another user must not block the node's own updates.
     let written = cluster.admin().await.merge("/api/v1/nodes/n1", with(200_000, 1).to_string()).await;
     assert_eq!(written.code, 200);
     let status = json!({"status": {"images": [{"names": ["x".repeat(2_000)]}]}});
@@ -124,7 +124,7 @@ async fn a_node_leaves_room_for_its_removal() {
 }
 
 #[tokio::test]
-async fn an_operator_sees_what_is_encrypted_and_encrypts_it_anew() {
+async fn an_operator_can_inspect_encryption_and_reencrypt() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("encryption.yaml");
     std::fs::write(&file, new_configuration()).unwrap();
@@ -134,7 +134,7 @@ async fn an_operator_sees_what_is_encrypted_and_encrypts_it_anew() {
     assert_eq!(admin.post(SECRETS, &named("Secret", "s")).await.code, 201);
     let seen = admin.get("/kontiki/encryption").await.json();
     assert_eq!((&seen["keys"][0]["writes"], &seen["outdated"]), (&json!(["secrets"]), &json!(0)), "{seen}");
-    // The server may have stored the Secret of its front proxy by now.
+    // The server may already have created its front-proxy CA Secret.
     let encrypted = seen["resources"][0]["objects"].as_object().unwrap().values().next().unwrap().as_u64();
     assert!(matches!(encrypted, Some(1 | 2)), "{seen}");
     let done = admin.send(Method::POST, "/kontiki/encryption", "", "").await.json();
@@ -145,7 +145,7 @@ async fn an_operator_sees_what_is_encrypted_and_encrypts_it_anew() {
 }
 
 #[tokio::test]
-async fn silent_connections_keep_nobody_out() {
+async fn idle_connections_do_not_block_other_clients() {
     let mut options = Options::default();
     options.strangers_max = 8;
     let cluster = Cluster::start_with(options, Encryption::default()).await;
@@ -156,7 +156,8 @@ async fn silent_connections_keep_nobody_out() {
     for _ in 0..100 {
         silent.push(TcpStream::connect(cluster.address).await.unwrap());
     }
-    // The oldest are closed, the connections of those who are known are not, and new ones are served.
+    // The oldest unauthenticated connections are evicted. Authenticated ones stay open, and new ones are
+    // served.
     let closed = tokio::time::timeout(DEADLINE, silent[0].read(&mut [0; 1])).await.expect("closed in time");
     assert!(matches!(closed, Ok(0) | Err(_)));
     assert_eq!(node.get("/version").await.code, 200);

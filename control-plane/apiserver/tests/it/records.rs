@@ -1,4 +1,4 @@
-//! The audit log of a whole server: nothing is missing in it, however a request ends.
+//! Tests that the audit log is complete, regardless of how a request ends.
 
 use std::path::PathBuf;
 
@@ -29,14 +29,14 @@ impl Log {
         text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
     }
 
-    /// Stage and code of the records about a path.
+    /// Returns the stage and status code of each event for a path.
     fn about(&self, path: &str) -> Vec<(String, u64)> {
         let mut records = self.read();
         records.retain(|record| record["requestURI"].as_str().unwrap().starts_with(path));
-        let told = |record: &Value| {
+        let summary = |record: &Value| {
             (record["stage"].as_str().unwrap().to_owned(), record["responseStatus"]["code"].as_u64().unwrap())
         };
-        records.iter().map(told).collect()
+        records.iter().map(summary).collect()
     }
 
     async fn wait_for(&self, path: &str, expected: &[(&str, u64)]) {
@@ -85,25 +85,25 @@ async fn every_write_refusal_and_read_of_a_secret_leaves_one_record() {
 }
 
 #[tokio::test]
-async fn a_record_has_the_id_of_its_answer_and_says_what_authorization_decided() {
+async fn an_event_has_the_audit_id_and_authorization_decision() {
     let (cluster, log) = recorded().await;
     let clients = [
         (cluster.admin().await, SECRETS, json!("allow")),
         (cluster.admin().await.with("audit-id", "mine"), SECRETS, json!("allow")),
-        // This is recorded only because it is refused.
+        // This request is audited only because it is denied.
         (cluster.admin().await.with("impersonate-user", "bob"), "/api/v1/pods", json!("forbid")),
         (cluster.without_certificate().await, SECRETS, Value::Null),
     ];
     let mut expected = Vec::new();
     for (mut client, path, decision) in clients {
-        let answer = client.open(Method::GET, path, "", "").await;
-        expected.push(json!([answer.headers()["audit-id"].to_str().unwrap(), decision]));
+        let response = client.open(Method::GET, path, "", "").await;
+        expected.push(json!([response.headers()["audit-id"].to_str().unwrap(), decision]));
     }
     assert_eq!(expected[1][0], "mine");
     wait_for("the records", async || log.read().len() >= expected.len()).await;
-    let told =
+    let summary =
         |record: &Value| json!([record["auditID"], record["annotations"]["authorization.k8s.io/decision"]]);
-    assert_eq!(log.read().iter().map(told).collect::<Vec<_>>(), expected);
+    assert_eq!(log.read().iter().map(summary).collect::<Vec<_>>(), expected);
 }
 
 const STARTED: &str = "ResponseStarted";
@@ -156,14 +156,14 @@ async fn a_shell_leaves_a_record_when_it_ends() {
 #[tokio::test]
 async fn a_call_without_credentials_leaves_a_record() {
     let (cluster, log) = recorded().await;
-    let mut stranger = cluster.without_certificate().await;
+    let mut anonymous = cluster.without_certificate().await;
     let path = "/kontiki.objects.v1.Objects/Create";
-    let answer = stranger.open(Method::POST, path, "application/grpc", "").await;
-    assert_eq!(answer.headers()["grpc-status"], "16");
+    let response = anonymous.open(Method::POST, path, "application/grpc", "").await;
+    assert_eq!(response.headers()["grpc-status"], "16");
     log.wait_for(path, &[(COMPLETE, 401)]).await;
 }
 
-/// Sends the head of a write, and half of its body.
+/// Sends the headers and part of the body of a write request.
 async fn begin(cluster: &Cluster, name: &str) -> tokio_rustls::client::TlsStream<tokio::net::TcpStream> {
     let mut stream = cluster.admin_stream().await;
     let head = format!("POST {SECRETS}?{name} HTTP/1.1\r\nhost: x\r\ncontent-length: 100\r\n\r\n{{\"kind\"");
@@ -179,7 +179,7 @@ async fn a_write_that_is_cut_off_leaves_a_record() {
     wait_for("the record", async || log.about(SECRETS).len() == 1).await;
     assert!(log.about(SECRETS)[0].1 >= 400, "{:?}", log.read());
 
-    // The server stops while a client takes its time, and while another watches.
+    // Stop the server during a slow upload and an open watch.
     let _slow = begin(&cluster, "slow").await;
     let mut admin = cluster.admin().await;
     let watch = format!("{SECRETS}?watch=1");
@@ -192,7 +192,7 @@ async fn a_write_that_is_cut_off_leaves_a_record() {
 }
 
 #[tokio::test]
-async fn what_a_policy_says_is_in_the_record() {
+async fn admission_policy_annotations_are_audited() {
     let (cluster, log) = recorded().await;
     let mut admin = cluster.admin().await;
     let group = "/apis/admissionregistration.k8s.io/v1";

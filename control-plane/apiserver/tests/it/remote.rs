@@ -28,13 +28,14 @@ fn config_maps() -> Scope {
 
 async fn user(remote: &Remote) -> Option<String> {
     let reviews = GroupVersionResource::new("authentication.k8s.io", "v1", "selfsubjectreviews");
-    let answer = remote.create(&Target::new(reviews, "", ""), "{}".into(), &Default::default()).await.ok()?;
-    let review: Value = serde_json::from_slice(&answer).unwrap();
+    let response =
+        remote.create(&Target::new(reviews, "", ""), "{}".into(), &Default::default()).await.ok()?;
+    let review: Value = serde_json::from_slice(&response).unwrap();
     review["status"]["userInfo"]["username"].as_str().map(str::to_owned)
 }
 
 #[tokio::test]
-async fn discovery_is_sent_again_only_when_it_has_changed() {
+async fn discovery_is_resent_only_when_changed() {
     let cluster = Cluster::start().await;
     let remote = cluster.remote();
     let before = remote.discover().await.unwrap();
@@ -86,7 +87,7 @@ async fn a_revoked_token_opens_no_further_watch_on_its_stream() {
     let robot = with_token(&cluster, Token::fixed(issued["status"]["token"].as_str().unwrap()));
     let (scope, all) = (config_maps(), ListOptions::default());
     wait_for("the binding", async || robot.list(&scope, &all).await.is_ok()).await;
-    // Watches of one object share a stream.
+    // Single-object watches share a stream.
     let narrow = WatchOptions {
         field_selector: "metadata.name=a".into(),
         resource_version: robot.list(&scope, &all).await.unwrap().resource_version,
@@ -123,14 +124,14 @@ macro_rules! services {
         let request = $version::ServerReflectionRequest { host: String::new(), message_request };
         let mut client = $version::server_reflection_client::ServerReflectionClient::new($channel);
         match client.server_reflection_info(tokio_stream::once(request)).await {
-            Ok(answers) => format!("{:?}", answers.into_inner().message().await),
+            Ok(responses) => format!("{:?}", responses.into_inner().message().await),
             Err(refusal) => format!("{:?}", refusal.code()),
         }
     }};
 }
 
 #[tokio::test]
-async fn reflection_answers_in_both_versions_and_only_to_the_authenticated() {
+async fn reflection_serves_both_versions_and_requires_authentication() {
     let cluster = Cluster::start().await;
     assert!(services!(v1, cluster.channel()).contains("kontiki.objects.v1.Objects"));
     assert!(services!(v1alpha, cluster.channel()).contains("kontiki.objects.v1.Objects"));

@@ -1,4 +1,4 @@
-//! One object in everything that clients ask for: protobuf, CBOR, tables, indented text, WebSockets.
+//! Response representations: protobuf, CBOR, tables, pretty-printed JSON and WebSockets.
 
 use api::{GroupVersionKind, protobuf, schema::Table};
 use futures::StreamExt;
@@ -14,7 +14,7 @@ use tokio_tungstenite::{
 
 use crate::{
     connect,
-    harness::{Answer, Client, Cluster, DEADLINE, named, wait_for},
+    harness::{BufferedResponse, Client, Cluster, DEADLINE, named, wait_for},
 };
 
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
@@ -23,9 +23,9 @@ fn config_map(name: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": {"k": "v"}})
 }
 
-fn decoded(answer: &Answer, kind: &str) -> Value {
+fn decoded(response: &BufferedResponse, kind: &str) -> Value {
     let kind = GroupVersionKind::new("", "v1", kind);
-    protobuf::decode(Table::builtin(), &kind, &answer.body).unwrap()
+    protobuf::decode(Table::builtin(), &kind, &response.body).unwrap()
 }
 
 #[tokio::test]
@@ -105,7 +105,7 @@ fn from_cbor(body: &[u8]) -> Value {
 }
 
 #[tokio::test]
-async fn cbor_says_the_same_as_json() {
+async fn cbor_responses_match_json() {
     let cluster = Cluster::start().await;
     let (mut plain, mut client) =
         (cluster.admin().await, cluster.admin().await.with("accept", cbor::MEDIA_TYPE));
@@ -118,9 +118,9 @@ async fn cbor_says_the_same_as_json() {
     for (patch, key) in [("apply-patch", "x"), ("strategic-merge-patch", "y")] {
         let body =
             json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a"}, "data": {key: patch}});
-        let answer =
+        let result =
             client.send(Method::PATCH, &applied, &format!("application/{patch}+cbor"), in_cbor(body)).await;
-        assert_eq!(from_cbor(&answer.body)["data"][key], patch);
+        assert_eq!(from_cbor(&result.body)["data"][key], patch);
     }
     let (object, only) =
         (plain.get(&path).await.json(), format!("{CONFIG_MAPS}?fieldSelector=metadata.name%3Da"));
@@ -143,7 +143,7 @@ async fn cbor_says_the_same_as_json() {
 }
 
 #[tokio::test]
-async fn what_is_never_stored_has_no_table() {
+async fn virtual_resources_have_no_table() {
     let cluster = Cluster::start().await;
     let mut client = cluster.admin().await.with("accept", "application/json;as=Table;v=v1;g=meta.k8s.io");
     let review = json!({"apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectAccessReview",
@@ -160,7 +160,7 @@ async fn what_is_never_stored_has_no_table() {
 }
 
 #[tokio::test]
-async fn people_get_indented_json_and_programs_one_line() {
+async fn json_is_pretty_printed_only_for_interactive_clients() {
     let cluster = Cluster::start().await;
     let mut program = cluster.admin().await;
     let line = program.get("/apis/apps").await;
@@ -203,7 +203,7 @@ async fn the_served_versions_have_api_services() {
     assert_eq!(service["status"]["conditions"][0]["status"], "True");
 }
 
-/// Upgrades a connection and gives the socket.
+/// Upgrades a connection and returns the WebSocket.
 async fn socket(mut client: Client, path: &str) -> WebSocketStream<TokioIo<hyper::upgrade::Upgraded>> {
     let response = client.open(Method::GET, path, "", "").await;
     assert_eq!(response.status(), 101, "{path}");
@@ -217,7 +217,7 @@ async fn next(socket: &mut WebSocketStream<TokioIo<hyper::upgrade::Upgraded>>) -
 }
 
 #[tokio::test]
-async fn a_watch_speaks_through_a_websocket() {
+async fn a_watch_streams_over_a_websocket() {
     let cluster = Cluster::start().await;
     let mut admin = cluster.admin().await;
     let path = format!("{CONFIG_MAPS}?watch=true&fieldSelector=metadata.name%3Da");
@@ -229,7 +229,7 @@ async fn a_watch_speaks_through_a_websocket() {
 }
 
 #[tokio::test]
-async fn a_log_speaks_through_a_websocket() {
+async fn a_log_streams_over_a_websocket() {
     let cluster = Cluster::start().await;
     let admin = connect::pod(&cluster).await;
     let path = format!("{}/log?container=c", connect::POD);
@@ -244,7 +244,7 @@ async fn a_log_speaks_through_a_websocket() {
 }
 
 #[tokio::test]
-async fn a_proxy_without_its_slash_sends_its_reader_there() {
+async fn a_proxy_root_redirects_to_a_trailing_slash() {
     let cluster = Cluster::start().await;
     let mut admin = connect::pod(&cluster).await;
     let response = admin.open(Method::GET, "/api/v1/nodes/n1/proxy?a=b", "", "").await;
@@ -252,12 +252,12 @@ async fn a_proxy_without_its_slash_sends_its_reader_there() {
         (response.status().as_u16(), &response.headers()["location"]),
         (301, &"/api/v1/nodes/n1/proxy/?a=b".parse().unwrap())
     );
-    let asked = admin.open(Method::OPTIONS, "/api/v1/nodes/n1/proxy/", "", "").await;
-    assert_ne!(asked.status().as_u16(), 405, "whoever is behind the proxy answers it");
+    let options_response = admin.open(Method::OPTIONS, "/api/v1/nodes/n1/proxy/", "", "").await;
+    assert_ne!(options_response.status().as_u16(), 405, "the proxied backend handles OPTIONS");
 }
 
 #[tokio::test]
-async fn a_token_is_good_until_its_account_goes() {
+async fn a_token_is_valid_until_its_service_account_is_deleted() {
     let cluster = Cluster::start().await;
     let mut admin = cluster.admin().await;
     let accounts = "/api/v1/namespaces/default/serviceaccounts";

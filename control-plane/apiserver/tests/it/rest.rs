@@ -13,7 +13,7 @@ fn config_map(name: &str, value: &str) -> Value {
 }
 
 #[tokio::test]
-async fn an_object_lives_through_all_verbs() {
+async fn an_object_supports_all_verbs() {
     let cluster = Cluster::start().await;
     let mut admin = cluster.admin().await;
     let created = admin.post(CONFIG_MAPS, &config_map("a", "1")).await;
@@ -55,7 +55,7 @@ async fn an_object_lives_through_all_verbs() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_understood_is_refused_with_upstreams_codes() {
+async fn malformed_requests_get_upstream_status_codes() {
     let cluster = Cluster::start().await;
     let mut admin = cluster.admin().await;
     let table: [(Method, &str, &str, Vec<u8>, u16); 12] = [
@@ -74,15 +74,15 @@ async fn what_cannot_be_understood_is_refused_with_upstreams_codes() {
     ];
     for (method, path, media, body, code) in table {
         let mut client = cluster.admin().await;
-        let answer = client.send(method.clone(), path, media, body).await;
-        assert_eq!(answer.code, code, "{method} {path} {media}: {:?}", answer.body);
-        assert_eq!(answer.json()["kind"], "Status");
+        let response = client.send(method.clone(), path, media, body).await;
+        assert_eq!(response.code, code, "{method} {path} {media}: {:?}", response.body);
+        assert_eq!(response.json()["kind"], "Status");
     }
     let mut picky = cluster.admin().await.with("accept", "text/html");
     assert_eq!(picky.get(CONFIG_MAPS).await.code, 406);
     let force = format!("{CONFIG_MAPS}/x?force=true");
-    let answer = admin.merge(&force, "{}").await;
-    assert_eq!(answer.code, 422);
+    let response = admin.merge(&force, "{}").await;
+    assert_eq!(response.code, 422);
     let nameless =
         admin.send(Method::PATCH, &format!("{CONFIG_MAPS}/x"), "application/apply-patch+yaml", "{}").await;
     assert!(nameless.message().contains("fieldManager: Required value"), "{}", nameless.message());
@@ -91,8 +91,8 @@ async fn what_cannot_be_understood_is_refused_with_upstreams_codes() {
 #[tokio::test]
 async fn health_checks_are_metrics_too() {
     let cluster = Cluster::start().await;
-    let answer = cluster.admin().await.get("/metrics/slis").await;
-    let text = String::from_utf8_lossy(&answer.body);
+    let response = cluster.admin().await.get("/metrics/slis").await;
+    let text = String::from_utf8_lossy(&response.body);
     assert!(text.contains("kubernetes_healthcheck{name=\"etcd\",type=\"readyz\"} 1\n"), "{text}");
     assert!(!text.contains("name=\"shutdown\",type=\"livez\""), "{text}");
 }
@@ -113,17 +113,17 @@ async fn a_full_store_fails_readiness_while_requests_are_still_served() {
 }
 
 #[tokio::test]
-async fn who_has_no_credentials_gets_health_only() {
+async fn anonymous_requests_reach_only_health_endpoints() {
     let cluster = Cluster::start().await;
-    let mut nobody = cluster.without_certificate().await;
+    let mut anonymous = cluster.without_certificate().await;
     for open in ["/healthz", "/livez", "/readyz", "/version", "/readyz?verbose", "/readyz/etcd"] {
-        assert_eq!(nobody.get(open).await.code, 200, "{open}");
+        assert_eq!(anonymous.get(open).await.code, 200, "{open}");
     }
     for closed in
         ["/api", "/apis", "/metrics", "/metrics/slis", "/openapi/v2", "/api/v1/pods", "/", "/healthzx"]
     {
-        let answer = nobody.get(closed).await;
-        assert_eq!((answer.code.as_u16(), answer.message().as_str()), (401, "Unauthorized"), "{closed}");
+        let response = anonymous.get(closed).await;
+        assert_eq!((response.code.as_u16(), response.message().as_str()), (401, "Unauthorized"), "{closed}");
     }
     let mut wrong = cluster.without_certificate().await.with("authorization", "Bearer nonsense");
     assert_eq!(wrong.get("/version").await.code, 401);
@@ -155,9 +155,9 @@ async fn an_unhealthy_plugin_shows_its_reason_only_to_monitoring_and_leaves_the_
     }
 }
 
-/// Invariant C1: what is wrong in every way is refused for the first reason in the order of the checks.
+/// Invariant C1: a request that would fail several checks is rejected by the first one in order.
 #[tokio::test]
-async fn a_write_is_judged_in_one_order() {
+async fn write_checks_run_in_a_fixed_order() {
     let cluster = Cluster::start().await;
     let nameless = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "No Name"}});
     let nowhere = "/api/v1/namespaces/none/configmaps";
@@ -174,7 +174,7 @@ async fn a_write_is_judged_in_one_order() {
 }
 
 #[tokio::test]
-async fn rights_come_from_roles_and_refusals_read_as_upstreams() {
+async fn roles_grant_permissions_and_denials_match_upstream() {
     let cluster = Cluster::start().await;
     let (mut admin, mut ann) = (cluster.admin().await, cluster.without_certificate().await);
     ann = ann.with("authorization", &format!("Bearer {ANN}"));
@@ -212,14 +212,14 @@ async fn rights_come_from_roles_and_refusals_read_as_upstreams() {
 }
 
 #[tokio::test]
-async fn impersonation_needs_the_right_to_it() {
+async fn impersonation_requires_permission() {
     let cluster = Cluster::start().await;
     let who = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
     let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});
     let mut admin = cluster.admin().await.with("impersonate-user", "bob").with("impersonate-group", "ops");
-    let answer = admin.post(who, &review).await;
-    assert_eq!(answer.code, 201, "{:?}", answer.body);
-    let user = answer.json()["status"]["userInfo"].clone();
+    let response = admin.post(who, &review).await;
+    assert_eq!(response.code, 201, "{:?}", response.body);
+    let user = response.json()["status"]["userInfo"].clone();
     assert_eq!((&user["username"], &user["groups"][0]), (&json!("bob"), &json!("ops")));
     let ann = cluster.with_token(ANN).await;
     let mut ann = ann.with("impersonate-user", "bob");
@@ -230,7 +230,7 @@ async fn impersonation_needs_the_right_to_it() {
 }
 
 #[tokio::test]
-async fn a_watch_delivers_what_happens() {
+async fn a_watch_delivers_events() {
     let cluster = Cluster::start().await;
     let (mut admin, mut watcher) = (cluster.admin().await, cluster.admin().await);
     assert_eq!(admin.post(CONFIG_MAPS, &config_map("old", "1")).await.code, 201);
@@ -336,7 +336,7 @@ async fn a_node_reaches_only_what_its_pods_refer_to() {
     assert_eq!(n1.merge(&format!("{requests}/r/status"), "{}").await.code, 403);
     assert_eq!(n1.get("/apis/certificates.k8s.io/v1/clustertrustbundles").await.code, 200);
 
-    // What a storage driver needs to know of a volume goes to the nodes whose pods have it.
+    // A node can read a volume's CSI Secrets only if one of its pods uses the volume.
     let volume = json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "disk"}, "spec": {
         "capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOnce"],
         "claimRef": {"namespace": "default", "name": "data"},
@@ -351,7 +351,7 @@ async fn a_node_reaches_only_what_its_pods_refer_to() {
     assert_eq!(n1.get(&secret("other")).await.code, 200);
     assert_eq!(n2.get(&secret("other")).await.code, 403);
 
-    // A node verifies and marks its own local volumes, and changes nothing else.
+    // A node may read and mark its own local volumes, but may make no other changes.
     let (local, disk) = ("/api/v1/persistentvolumes/local", "/api/v1/persistentvolumes/disk");
     assert_eq!(n1.get(local).await.code, 404);
     let on_n1 = json!({"key": "kubernetes.io/hostname", "operator": "In", "values": ["n1"]});
@@ -371,7 +371,8 @@ async fn a_node_reaches_only_what_its_pods_refer_to() {
     }
     assert_eq!(n2.merge(local, mark(Some("n2")).to_string()).await.code, 403);
 
-    // A role opens other kinds to nodes, and nothing of what is decided by the node's name.
+    // RBAC can grant nodes other resources, but cannot widen access to those that the Node authorizer
+    // governs.
     let rbac = "rbac.authorization.k8s.io";
     let role = json!({"apiVersion": format!("{rbac}/v1"), "kind": "ClusterRole", "metadata": {"name": "wide"},
         "rules": [{"apiGroups": ["", "apps"], "resources": ["deployments", "pods", "secrets"], "verbs": ["*"]}]});

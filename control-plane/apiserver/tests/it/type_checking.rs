@@ -1,11 +1,11 @@
-//! What the status of an admission policy says about its expressions.
+//! Type checking warnings in the status of a ValidatingAdmissionPolicy.
 
 use serde_json::json;
 
 use crate::harness::{Cluster, wait_for};
 
 #[tokio::test]
-async fn a_policy_is_told_of_fields_that_its_kind_does_not_have() {
+async fn policy_status_warns_about_undefined_fields() {
     let cluster = Cluster::start().await;
     let mut admin = cluster.admin().await;
     let policies = "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicies";

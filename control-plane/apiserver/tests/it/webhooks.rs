@@ -1,4 +1,4 @@
-//! Webhooks called by a whole server: over TLS, with its own trust, and with a bound on their time.
+//! Admission webhook integration tests: TLS, CA bundles and timeouts.
 
 use std::net::SocketAddr;
 
@@ -13,16 +13,17 @@ use tokio::{net::TcpListener, sync::mpsc};
 
 use crate::harness::{Cluster, https, named, wait_for};
 
-/// A webhook that refuses config maps named `bad`, and never answers about those named `slow`. Says which connection a call came by.
+/// Starts a webhook that denies ConfigMaps named `bad` and hangs on those named `slow`. Reports the
+/// connection number of each call.
 async fn serve(authority: &pki::Authority) -> (SocketAddr, mpsc::UnboundedReceiver<usize>) {
     let issued =
         authority.issue_server("webhook", &[], &["localhost".into()], &[[127, 0, 0, 1].into()]).unwrap();
     let (calls, seen) = mpsc::unbounded_channel();
-    let answer = move |request: Request<Incoming>, connection: usize| {
+    let response = move |request: Request<Incoming>, connection: usize| {
         _ = calls.send(connection);
         judge(request)
     };
-    (https::serve(&issued, None, answer).await, seen)
+    (https::serve(&issued, None, response).await, seen)
 }
 
 async fn judge(request: Request<Incoming>) -> https::Reply {
@@ -34,9 +35,9 @@ async fn judge(request: Request<Incoming>) -> https::Reply {
     }
     let response = json!({"uid": review["request"]["uid"], "allowed": name != "bad", "warnings": ["seen"],
         "status": {"message": "not this one"}});
-    let answer =
+    let result =
         json!({"kind": "AdmissionReview", "apiVersion": "admission.k8s.io/v1", "response": response});
-    Ok(Response::new(Full::new(Bytes::from(answer.to_string()))))
+    Ok(Response::new(Full::new(Bytes::from(result.to_string()))))
 }
 
 fn configuration(name: &str, address: SocketAddr, bundle: Option<&str>) -> Value {
@@ -51,7 +52,7 @@ const CONFIGURATIONS: &str = "/apis/admissionregistration.k8s.io/v1/validatingwe
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
 #[tokio::test]
-async fn a_webhook_is_called_over_tls_and_has_its_time() {
+async fn a_webhook_is_called_over_tls_with_a_timeout() {
     let cluster = Cluster::start().await;
     let (address, mut calls) = serve(&cluster.authority).await;
     let mut admin = cluster.admin().await;
@@ -79,12 +80,12 @@ async fn a_webhook_is_called_over_tls_and_has_its_time() {
 }
 
 #[tokio::test]
-async fn a_webhook_must_show_a_certificate_that_is_trusted() {
+async fn a_webhook_must_present_a_trusted_certificate() {
     let cluster = Cluster::start().await;
     let (address, _calls) = serve(&cluster.authority).await;
     let mut admin = cluster.admin().await;
     admin.post(CONFIGURATIONS, &configuration("a", address, None)).await;
-    wait_for("the webhook to be asked", async || {
+    wait_for("the webhook to be called", async || {
         admin.post(MAPS, &named("ConfigMap", "a")).await.code == 500
     })
     .await;
@@ -98,7 +99,7 @@ async fn discovery_names_a_custom_resource_only_once_it_is_established() {
     const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
     let cluster = Cluster::start().await;
     let mut admin = cluster.admin().await;
-    // A webhook that never answers holds back the conditions for a second.
+    // An unresponsive webhook delays the CRD's status conditions by one second.
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let mut slow = configuration("a", silent.local_addr().unwrap(), None);
     slow["webhooks"][0]["failurePolicy"] = json!("Ignore");

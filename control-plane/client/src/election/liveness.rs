@@ -1,7 +1,8 @@
-//! Tells a leader whose process has ended from one that is only silent.
+//! Distinguishes a leader whose process has exited from one that is only unresponsive.
 //!
-//! The leader writes into the Lease an address at which its process listens. The kernel takes connections there for a process that is
-//! slow or paused, and refuses them once it has ended. A wrong verdict costs a needless takeover and never makes two writers.
+//! The leader publishes a listening address in the Lease. The kernel accepts connections to that address even
+//! if the process is slow or paused, and refuses them once the process has exited. Mistaking a live leader
+//! for a dead one causes an unnecessary failover, but never two concurrent writers.
 
 use std::{
     io,
@@ -17,29 +18,30 @@ use k8s_openapi::api::coordination::v1::Lease;
 
 use crate::limits;
 
-/// `IDENTITY@ADDRESS`. It names the holder, because other candidates, such as kube-scheduler, leave annotations as they find them.
+/// Lease annotation with the value `IDENTITY@ADDRESS`. The identity is included to detect a stale annotation:
+/// other candidates, such as kube-scheduler, do not remove the annotation when they acquire the Lease.
 const HOLDER_ADDRESS: &str = "kontiki.io/holder-address";
 
 /// Opens a TCP connection and closes it again.
 pub type Connect = Arc<dyn Fn(SocketAddr) -> BoxFuture<'static, io::Result<()>> + Send + Sync>;
 
-/// Connections in a row that a holder's machine has left unanswered after it had taken one.
+/// Counts consecutive failed probes of a holder that was previously reachable.
 #[derive(Clone, Default)]
-pub(super) struct Unanswered(Arc<AtomicU32>);
+pub(super) struct FailedProbes(Arc<AtomicU32>);
 
-impl Unanswered {
-    /// Whether the machine is off or cut off. A process that is only paused or slow still takes connections.
+impl FailedProbes {
+    /// Whether the machine is down or partitioned. A paused or slow process still accepts connections.
     pub(super) fn is_unreachable(&self) -> bool {
-        self.0.load(Ordering::Relaxed) >= limits::LIVENESS_UNANSWERED
+        self.0.load(Ordering::Relaxed) >= limits::LIVENESS_FAILURE_THRESHOLD
     }
 }
 
-/// How this process shows that it runs, and finds out whether another does.
+/// Configuration of liveness probes between election candidates.
 #[derive(Clone)]
 pub struct Liveness {
-    /// Where this process, and no other, listens for as long as it runs.
+    /// An address on which only this process listens, for its whole lifetime.
     pub address: SocketAddr,
-    /// Tries the address of another.
+    /// Probes another candidate's address.
     pub connect: Connect,
 }
 
@@ -49,36 +51,39 @@ impl Liveness {
         annotations.insert(HOLDER_ADDRESS.to_owned(), format!("{identity}@{}", self.address));
     }
 
-    /// Completes when the process of the holder has ended; `None` if it has published no address.
+    /// Returns a future that completes when the holder's process has exited, or `None` if the holder
+    /// published no address.
     ///
-    /// A firewall may refuse connections too, and candidates on both sides of it would depose each other forever. So a refusal counts
-    /// only after the holder has taken a connection, or if it is the first holder that we see: it may have ended before we started.
+    /// A firewall can also refuse connections, which would make candidates on opposite sides of it take the
+    /// Lease from each other forever. A refused connection therefore counts as an exit only if an earlier
+    /// probe succeeded. The exception is the first holder observed, which may have exited before this process
+    /// started.
     pub(super) fn ended(
         &self,
         lease: &Lease,
         holder: &str,
         is_first: bool,
-        unanswered: Unanswered,
+        failed_probes: FailedProbes,
     ) -> Option<BoxFuture<'static, ()>> {
         let published = lease.metadata.annotations.as_ref()?.get(HOLDER_ADDRESS)?;
         let address: SocketAddr = published.strip_prefix(holder)?.strip_prefix('@')?.parse().ok()?;
-        // We could not listen there if our predecessor still did.
+        // This process could not have bound the address if its predecessor were still running.
         let is_predecessor = is_first && address == self.address;
         let (connect, mut was_alive) = (self.connect.clone(), is_first);
         Some(Box::pin(async move {
             if is_predecessor {
                 return;
             }
-            let mut has_answered = false;
+            let mut was_reachable = false;
             loop {
                 match tokio::time::timeout(limits::LIVENESS_TIMEOUT, connect(address)).await {
                     Ok(Ok(())) => {
-                        (was_alive, has_answered) = (true, true);
-                        unanswered.0.store(0, Ordering::Relaxed);
+                        (was_alive, was_reachable) = (true, true);
+                        failed_probes.0.store(0, Ordering::Relaxed);
                     }
                     Ok(Err(error)) if was_alive && error.kind() == io::ErrorKind::ConnectionRefused => return,
                     Ok(Err(_)) | Err(_) => {
-                        unanswered.0.fetch_add(u32::from(has_answered), Ordering::Relaxed);
+                        failed_probes.0.fetch_add(u32::from(was_reachable), Ordering::Relaxed);
                     }
                 }
                 tokio::time::sleep(limits::LIVENESS_INTERVAL).await;

@@ -1,18 +1,21 @@
 //! Leader election.
 //!
-//! Leadership on a `coordination.k8s.io/v1` Lease, with a fence for every write of the leader.
+//! Uses a `coordination.k8s.io/v1` Lease and fences all of the leader's writes.
 //!
-//! Knows the Lease; must not know what leaders do. Each term increments `leaseTransitions`, also when the holder follows itself, so
-//! a fence (holder, transitions) names exactly one term (invariant C4): a former leader's writes are refused whatever its clock says.
+//! This module is independent of the work that leaders do. Each term increments `leaseTransitions`, even when
+//! the same holder is re-elected, so a fence (holder, transitions) identifies exactly one term (invariant
+//! C4). A former leader's writes are rejected regardless of its clock.
 //!
-//! Slow is not dead. Because its writes are fenced, a leader keeps its term until it reads that the Lease is no longer its own; so
-//! a candidate without rivals never loses one. A standby takes over
+//! Because its writes are fenced, a slow leader keeps its term until it observes that it no longer holds the
+//! Lease. A sole candidate therefore never loses leadership. A standby takes over:
 //!
-//! - at once, when the holder has released the Lease or its process has ended (see [`Liveness`]);
-//! - when the holder has missed a renewal and its machine takes no connections any more;
-//! - when the Lease has not changed for its duration. Only time in which the standby could read the Lease counts, on its own clock.
+//! - immediately, when the holder has released the Lease or its process has exited (see [`Liveness`]);
+//! - when the holder has missed a renewal and its machine is unreachable;
+//! - when the Lease has not changed for its duration, measured on the standby's clock and only while the
+//!   standby can read the Lease.
 //!
-//! Informers outlive terms and are warm on standbys. Everything else that a leader builds is dropped when its term ends.
+//! Informers outlive leadership terms and stay synced on standbys. All other leader state is dropped when the
+//! term ends.
 
 mod liveness;
 #[cfg(test)]
@@ -36,27 +39,27 @@ use k8s_openapi::{
 use tokio::{runtime::Handle, sync::Notify, task::JoinSet, time::Instant};
 use tracing::{debug, info, warn};
 
-use self::liveness::Unanswered;
+use self::liveness::FailedProbes;
 pub use self::liveness::{Connect, Liveness};
 use crate::{Client, Context, Error, backoff::Backoff, clock, error::chain, limits, refs};
 
-/// Which Lease, who we are, and how patient everybody is.
+/// The Lease, candidate identity and timing of an election.
 #[derive(Clone, Debug)]
 pub(crate) struct Options {
     /// Namespace of the Lease.
     pub namespace: String,
     /// Name of the Lease.
     pub name: String,
-    /// Who we are; must be unique among candidates that live at the same time.
+    /// This candidate's identity. Must be unique among running candidates.
     pub identity: String,
-    /// How long others wait for us when we lead and are silent. Default 15 s.
+    /// How long standbys wait for a renewal before taking over. Defaults to 15 s.
     pub lease: Duration,
-    /// Time between two renewals, and between two reads of a standby. Default 2 s.
+    /// Interval at which the leader renews and standbys poll. Defaults to 2 s.
     pub retry: Duration,
 }
 
 impl Options {
-    /// With the usual times, and an identity made unique per process.
+    /// Uses the default timing and appends a random suffix to `identity`.
     pub fn new(namespace: &str, name: &str, identity: &str) -> Self {
         Self {
             namespace: namespace.to_owned(),
@@ -68,23 +71,26 @@ impl Options {
     }
 }
 
-/// What a process can offer to the elections of its plugins. All of it is optional.
+/// Optional resources that the host process provides to its plugins' elections.
 #[derive(Clone, Default)]
 pub(crate) struct Resources {
-    /// A connection for the Lease alone, so that renewals do not queue behind the plugin's lists and writes.
+    /// A dedicated connection for the Lease, so that renewals do not queue behind the plugin's lists and
+    /// writes.
     pub objects: Option<Arc<dyn Objects>>,
-    /// Where renewals run, so that they do not wait for one of the plugin's threads.
+    /// A separate runtime for renewals, so that busy plugin threads cannot delay them.
     pub runtime: Option<Handle>,
-    /// Without it, a process that was killed is replaced only when its Lease has expired.
+    /// Liveness probing. If `None`, a killed leader is replaced only after its Lease expires.
     pub liveness: Option<Liveness>,
-    /// Called during a campaign with the server's message if access to the Lease is forbidden, and with `None` if it is allowed.
+    /// Called while trying to acquire the Lease. Receives the server's error message if access is forbidden,
+    /// or `None` if it is allowed.
     pub on_access: Option<Arc<OnAccess>>,
-    /// Without it, every renewal is written.
+    /// Allows skipping renewals. If `None`, every renewal is written.
     pub may_skip_renewal: Option<MaySkipRenewal>,
 }
 
-/// Decides whether a leader may skip a renewal, given the name of its Lease and the revision at which it last wrote it. It must
-/// return false if the Lease has changed since, or if there may be another candidate.
+/// Decides whether a leader may skip a renewal, given the Lease name and the revision of the leader's last
+/// write to the Lease. Must return `false` if the Lease has changed since then, or if another candidate may
+/// exist.
 pub type MaySkipRenewal = Arc<dyn Fn(&str, u64) -> bool + Send + Sync>;
 
 type OnAccess = dyn Fn(Option<String>) + Send + Sync;
@@ -94,15 +100,15 @@ pub(crate) struct Elector {
     context: Context,
     resources: Resources,
     lock: Lock,
-    /// The Lease as last read while somebody else held it.
+    /// The last observation of the Lease while another candidate held it.
     observed: Option<Observed>,
-    /// Completes when the process of that holder has ended.
+    /// Completes when the observed holder's process has exited.
     holder_ended: Fuse<BoxFuture<'static, ()>>,
-    /// Counted while `holder_ended` is polled.
-    unanswered: Unanswered,
-    /// The highest count of terms seen. It keeps fences unique when the Lease is deleted.
+    /// Failed probes of the holder, updated while `holder_ended` is polled.
+    failed_probes: FailedProbes,
+    /// The highest `leaseTransitions` observed. Keeps fences unique if the Lease is deleted.
     transitions: i32,
-    /// Whether no holder has been seen yet, ourselves included.
+    /// Whether no holder, including this candidate, has been observed yet.
     is_new: bool,
 }
 
@@ -110,7 +116,7 @@ struct Observed {
     holder: String,
     revision: u64,
     read_at: Instant,
-    /// For how long the Lease was seen not to change.
+    /// How long the Lease has been observed unchanged.
     silence: Duration,
 }
 
@@ -123,7 +129,7 @@ enum Ended {
 }
 
 impl Elector {
-    /// A candidate for the plugin that has this context.
+    /// Creates a candidate for the plugin that owns `context`.
     pub fn new(mut context: Context, options: Options, resources: Resources) -> Self {
         context.connect = resources.liveness.as_ref().map(|liveness| liveness.connect.clone());
         let objects = resources.objects.clone().unwrap_or_else(|| context.client.objects().clone());
@@ -138,20 +144,22 @@ impl Elector {
             lock,
             observed: None,
             holder_ended: Fuse::terminated(),
-            unanswered: Unanswered::default(),
+            failed_probes: FailedProbes::default(),
             transitions: 0,
             is_new: true,
         }
     }
 
-    /// Campaigns, and runs `lead` once per term until shutdown. Its context is fenced, and its `shutdown` ends with the term; `lead`
-    /// then has [`limits::STEP_DOWN_TIMEOUT`] to return. If `lead` returns on its own, the Lease is released and this returns too. It
-    /// is also released at shutdown, so that another candidate need not wait.
+    /// Campaigns and runs `lead` once per term until shutdown. `lead` gets a fenced context whose `shutdown`
+    /// is canceled when the term ends, and then has [`limits::STEP_DOWN_TIMEOUT`] to return. If `lead`
+    /// returns on its own, the Lease is released and this method returns. The Lease is also released at
+    /// shutdown for a fast handover.
     ///
-    /// `lead` resigns by cancelling its `shutdown`: the Lease is released, and this candidate lets the standbys go first.
+    /// `lead` can resign by canceling its `shutdown`. The candidate then releases the Lease and pauses so
+    /// that a standby can acquire it.
     ///
-    /// A candidate that begins as a standby calls `lead` once for a term that is already over, and can write nothing. The informers
-    /// that `lead` asks for then are warm when a real term begins.
+    /// A candidate that starts as a standby calls `lead` once with an already expired term in which writes
+    /// fail. This starts the informers, so that their caches are warm when a real term begins.
     pub async fn run<F, Fut>(mut self, mut lead: F)
     where
         F: FnMut(Context) -> Fut,
@@ -180,12 +188,12 @@ impl Elector {
                 () = shutdown.cancelled() => Ended::Shutdown,
                 _ = renewals.join_next() => Ended::Lost,
                 () = term.cancelled() => Ended::Resigned,
-                // Work on another thread may resign and end between these two polls.
+                // Work on another thread may resign and return between these two polls.
                 () = &mut work => if term.is_cancelled() { Ended::Resigned } else { Ended::Finished },
             };
             term.cancel();
             if !work.is_terminated() && tokio::time::timeout(limits::STEP_DOWN_TIMEOUT, work).await.is_err() {
-                warn!(lease = name, "the leader's work did not end in time and was stopped");
+                warn!(lease = name, "leader task did not stop in time and was aborted");
             }
             renewals.shutdown().await;
             self.context.informers.drop_ended_handlers();
@@ -194,14 +202,16 @@ impl Elector {
                 Ended::Lost => warn!(lease = name, term = fence.transitions, "leadership lost"),
                 Ended::Resigned => {
                     self.lock.release(&fence).boxed().await;
-                    // Each standby reads the Lease twice in this time.
+                    // Wait long enough for each standby to read the Lease twice.
                     shutdown.run_until_cancelled(tokio::time::sleep(self.lock.options.retry * 2)).await;
                 }
             }
         }
     }
 
-    /// Tries until the Lease is won. Answers `None` once, if it is somebody else's at the first look.
+    /// Retries until the Lease is acquired, and returns it. If this candidate's very first read shows that
+    /// another candidate holds the Lease, returns `None` instead, so that the caller can warm up as a
+    /// standby.
     fn campaign(&mut self) -> BoxFuture<'_, Option<Lease>> {
         Box::pin(async move {
             let (retry, mut failures) = (self.lock.options.retry, 0u32);
@@ -225,14 +235,19 @@ impl Elector {
                     Ok(Ok(None)) => {
                         failures = 0;
                         // An unreachable holder is replaced as soon as it misses a renewal.
-                        let pause = if self.unanswered.is_unreachable() { retry / 8 } else { retry };
+                        let pause = if self.failed_probes.is_unreachable() { retry / 8 } else { retry };
                         pause.mul_f64(rand::random_range(0.8..1.0))
                     }
                     failed => {
                         if let Ok(Err(error)) = failed {
-                            debug!(lease = self.lock.options.name, error = chain(&error), "cannot campaign");
+                            debug!(
+                                lease = self.lock.options.name,
+                                error = chain(&error),
+                                "failed to acquire the lease"
+                            );
                         }
-                        // While the Lease cannot be read, its holder may not be able to renew it either.
+                        // Reset the expiry timer: if this candidate cannot read the Lease, the holder may be
+                        // unable to renew it too.
                         self.observed.iter_mut().for_each(|observed| observed.silence = Duration::ZERO);
                         failures = failures.saturating_add(1);
                         CAMPAIGN_BACKOFF.jittered(failures)
@@ -275,7 +290,7 @@ impl Elector {
         if exists { client.update(&lease).await } else { client.create(&lease).await }.map(Some)
     }
 
-    /// Takes note of the Lease, and says whether it may be taken.
+    /// Records an observation of the Lease and returns whether it can be acquired.
     fn is_free(&mut self, lease: &Lease) -> bool {
         let (options, spec) = (&self.lock.options, lease.spec.as_ref());
         let holder = spec.and_then(|spec| spec.holder_identity.as_deref()).unwrap_or("");
@@ -286,17 +301,18 @@ impl Elector {
         let (revision, read_at) = (refs::revision(&lease.metadata), Instant::now());
         let mut silence = Duration::ZERO;
         match self.observed.as_ref().filter(|observed| observed.holder == holder) {
-            // If the reads were further apart than planned, we or the API stood still, which says nothing about the holder.
+            // Count at most one retry interval toward the Lease's expiry. A longer gap between reads means
+            // that this process or the API server stalled, not the holder.
             Some(observed) if observed.revision == revision => {
                 silence = observed.silence + read_at.duration_since(observed.read_at).min(options.retry);
             }
             Some(_) => {}
             None => {
                 let liveness = self.resources.liveness.as_ref();
-                self.unanswered = Unanswered::default();
-                let unanswered = self.unanswered.clone();
+                self.failed_probes = FailedProbes::default();
+                let failed_probes = self.failed_probes.clone();
                 let ended =
-                    liveness.and_then(|liveness| liveness.ended(lease, holder, self.is_new, unanswered));
+                    liveness.and_then(|liveness| liveness.ended(lease, holder, self.is_new, failed_probes));
                 self.holder_ended = ended.unwrap_or_else(|| futures::future::pending().boxed()).fuse();
             }
         }
@@ -304,8 +320,8 @@ impl Elector {
         self.is_new = false;
         let _ = (&mut self.holder_ended).now_or_never();
         let seconds = spec.and_then(|spec| u64::try_from(spec.lease_duration_seconds?).ok());
-        // A holder that renews is alive, whoever cannot reach it.
-        let is_cut_off = self.unanswered.is_unreachable() && silence >= options.retry * 3 / 2;
+        // A holder that keeps renewing is alive, even if it is unreachable from here.
+        let is_cut_off = self.failed_probes.is_unreachable() && silence >= options.retry * 3 / 2;
         self.holder_ended.is_terminated()
             || is_cut_off
             || silence >= seconds.map_or(options.lease, Duration::from_secs)
@@ -315,7 +331,7 @@ impl Elector {
 const CAMPAIGN_BACKOFF: Backoff =
     Backoff { first: limits::CAMPAIGN_RETRY_FIRST, max: limits::CAMPAIGN_RETRY_MAX };
 
-/// Access to the Lease.
+/// Reads and writes the election's Lease.
 #[derive(Clone)]
 struct Lock {
     client: Client,
@@ -329,7 +345,7 @@ impl Lock {
         Fence { namespace, name, holder: identity, transitions: i64::from(transitions) }
     }
 
-    /// A call that hangs is given up in time for another one before the Lease expires.
+    /// The request timeout, short enough to allow a retry before the Lease expires.
     fn call_timeout(&self) -> Duration {
         (self.options.lease / 2).max(limits::CAMPAIGN_CALL_TIMEOUT_MIN)
     }
@@ -338,7 +354,7 @@ impl Lock {
         self.client.find(&self.options.namespace, &self.options.name).await
     }
 
-    /// Renews until the Lease is known to be no longer ours.
+    /// Renews the Lease until it is known to be lost.
     async fn hold(self, mut lease: Lease, fence: Fence, recovered: Arc<Notify>) {
         let (mut renewed, mut has_failed) = (Instant::now(), false);
         loop {
@@ -360,20 +376,22 @@ impl Lock {
                     }
                 }
                 Ok(Ok(None)) => return,
-                Ok(Err(error)) => debug!(lease = fence.name, error = chain(&error), "cannot renew"),
-                Err(_) => debug!(lease = fence.name, "a renewal took too long"),
+                Ok(Err(error)) => {
+                    debug!(lease = fence.name, error = chain(&error), "failed to renew the lease")
+                }
+                Err(_) => debug!(lease = fence.name, "lease renewal timed out"),
             }
         }
     }
 
-    /// Writes a new renew time; `None` if the Lease is no longer ours.
+    /// Updates `renewTime`. Returns `None` if the Lease has been lost.
     async fn renew(&self, lease: &Lease, fence: &Fence) -> Result<Option<Lease>, Error> {
         let write = |mut lease: Lease| async move {
             lease.spec.get_or_insert_default().renew_time = Some(clock::micro_time());
             self.client.update(&lease).await.map(Some)
         };
         match write(lease.clone()).await {
-            // Perhaps an earlier renewal was written although its answer was lost.
+            // An earlier renewal may have succeeded although its response was lost.
             Err(error) if error.is_conflict() || error.is_not_found() => match self.read().await? {
                 Some(lease) if is_term(&lease, fence) => write(lease).await,
                 _ => Ok(None),
@@ -396,7 +414,7 @@ impl Lock {
         match tokio::time::timeout(limits::RELEASE_TIMEOUT, release).await {
             Ok(Ok(())) => info!(lease = fence.name, "leadership released"),
             Ok(Err(error)) => debug!(lease = fence.name, error = chain(&error), "cannot release the lease"),
-            Err(_) => debug!(lease = fence.name, "releasing the lease took too long"),
+            Err(_) => debug!(lease = fence.name, "lease release timed out"),
         }
     }
 }

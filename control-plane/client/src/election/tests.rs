@@ -14,22 +14,22 @@ use crate::{fake, typed::Deletion};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// What a leader reports once its informer has synced.
+/// The state that a leader reports once its informer has synced.
 struct Term {
     port: u16,
     fence: Fence,
     config_maps: usize,
 }
 
-/// Candidates are named by their ports.
+/// An election fixture. Candidates are identified by port.
 struct Rig {
     objects: fake::Objects,
     client: Client,
     /// Ports that refuse connections.
     closed: Arc<Mutex<BTreeSet<u16>>>,
-    /// Ports whose machines do not answer.
+    /// Ports whose machines are unreachable.
     unreachable: Arc<Mutex<BTreeSet<u16>>>,
-    /// Each handler of each term holds a clone.
+    /// Counts live handlers across all leadership terms: each handler holds a clone.
     handlers: Arc<()>,
     sender: mpsc::UnboundedSender<Term>,
     terms: mpsc::UnboundedReceiver<Term>,
@@ -89,7 +89,7 @@ impl Rig {
         timeout(time, self.terms.recv()).await.ok().flatten()
     }
 
-    /// Port 1 leads, and port 2 has been a standby for a minute.
+    /// Sets up a leader on port 1 and a candidate on port 2 that has been on standby for a minute.
     async fn with_standby() -> (Self, Term, (Context, JoinHandle<()>)) {
         let mut rig = Self::new();
         let leader = rig.candidate(1);
@@ -113,7 +113,7 @@ fn named(name: &str) -> ConfigMap {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_graceful_end_hands_over_and_fences_the_former_leader() {
+async fn graceful_shutdown_hands_over_and_fences_the_former_leader() {
     let (mut rig, first, (leader, _)) = Rig::with_standby().await;
     let client = rig.client.clone().fenced(Some(first.fence.clone()));
     client.create(&named("one")).await.unwrap();
@@ -136,7 +136,7 @@ async fn a_lone_leader_keeps_its_term_however_long_it_cannot_renew() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pause_of_everybody_deposes_nobody() {
+async fn pausing_all_candidates_causes_no_failover() {
     let (mut rig, ..) = Rig::with_standby().await;
     for _ in 0..10 {
         // The first renewal after the pause fails, so the standby finds the Lease unchanged.
@@ -163,7 +163,7 @@ async fn a_killed_leader_is_replaced_at_once_and_a_silent_one_when_its_lease_exp
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_whose_machine_does_not_answer_is_replaced_once_it_misses_a_renewal() {
+async fn an_unreachable_leader_is_replaced_after_one_missed_renewal() {
     let (mut rig, _, (_, leader)) = Rig::with_standby().await;
     rig.unreachable.lock().insert(1);
     assert!(rig.term_within(MINUTE).await.is_none());
@@ -218,7 +218,7 @@ async fn an_ended_term_leaves_no_handler_and_neither_does_a_shutdown() {
 #[tokio::test(start_paused = true)]
 async fn a_new_leader_sees_the_last_writes_of_the_former_one() {
     let (mut rig, _, (_, leader)) = Rig::with_standby().await;
-    // The standby's watch is down, so its cache lacks the write when it wins.
+    // Break the standby's watch, so that its cache is missing this write when it wins the election.
     let objects = rig.objects.clone();
     objects.refuse_watches(true);
     objects.break_watches();

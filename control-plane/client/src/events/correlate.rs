@@ -1,11 +1,13 @@
 //! Event correlation.
 //!
-//! Which reports become a new event, a higher count, or nothing. Pure: time is passed in.
+//! Decides whether a report creates an event, increments an existing event's count, or is dropped. The caller
+//! supplies the time.
 //!
-//! The numbers are client-go's: events that differ only in their message are combined after ten within ten
-//! minutes; one object may cause 25 events in a burst and one more every five minutes.
+//! The thresholds match client-go. Events that differ only in their message are aggregated after ten
+//! occurrences in ten minutes. Each object is limited to a burst of 25 events, then one every five minutes.
 //!
-//! Only hashes and counts are remembered: a node reports three events for every pod that it starts.
+//! To save memory, only hashes and counts are stored: a node reports three events for every pod that it
+//! starts.
 
 use std::{
     collections::HashMap,
@@ -21,16 +23,16 @@ use k8s_openapi::{
 use super::Report;
 use crate::{clock, limits};
 
-/// Similar events before they are combined, and seconds after which that count begins anew.
+/// Similar events are combined after `SIMILAR_MAX` distinct messages within `SIMILAR_SECONDS`.
 const SIMILAR_MAX: usize = 10;
 const SIMILAR_SECONDS: i64 = 600;
 
 pub(super) enum Outcome {
-    /// The object had its share.
+    /// The object exceeded its event rate limit.
     Suppressed,
     /// A new event.
     Create(Event),
-    /// A known event with a raised count.
+    /// An existing event with an incremented count.
     Repeat(Event),
 }
 
@@ -38,17 +40,17 @@ pub(super) enum Outcome {
 pub(super) struct Correlator {
     component: String,
     host: String,
-    /// Has a random key, so nobody can make two reports look the same.
+    /// Randomly keyed to prevent crafted collisions between reports.
     hasher: RandomState,
     series: Bounded<Series>,
     similar: Bounded<Messages>,
     buckets: Bounded<Bucket>,
 }
 
-/// What the later events of a series have of its first one.
+/// State shared by all occurrences of an event.
 #[derive(Clone, Copy)]
 struct Series {
-    /// The end of the event's name.
+    /// The suffix of the event's name.
     suffix: u64,
     first_at: Timestamp,
     count: i32,
@@ -85,7 +87,7 @@ impl Correlator {
         }
         let key =
             self.hasher.hash_one((similar, if message == report.message { message.as_str() } else { "" }));
-        // The random part keeps apart events of one nanosecond.
+        // The random part distinguishes events created in the same nanosecond.
         let suffix = || now.as_nanosecond() as u64 ^ u64::from(rand::random::<u16>());
         let series = self.series.get_or(key, || Series { suffix: suffix(), first_at: now, count: 0 });
         series.count = series.count.saturating_add(1);
@@ -94,7 +96,7 @@ impl Correlator {
         if series.count == 1 { Outcome::Create(event) } else { Outcome::Repeat(event) }
     }
 
-    /// The message as it will be shown; combined once there were too many similar ones.
+    /// Returns the message to record, marked as combined after too many similar events.
     fn message(&mut self, key: u64, message: &str, now: Timestamp) -> String {
         let shown = message[..message.floor_char_boundary(limits::EVENT_MESSAGE_BYTES_MAX)].to_owned();
         let hash = self.hasher.hash_one(&shown);
@@ -154,7 +156,7 @@ impl Correlator {
     }
 }
 
-/// A map by hash that forgets the less recently used half of its entries at [`limits::EVENT_SERIES_MAX`].
+/// A cache keyed by hash. At [`limits::EVENT_SERIES_MAX`] entries, it evicts the least recently used half.
 struct Bounded<V> {
     entries: HashMap<u64, (u64, V)>,
     clock: u64,
@@ -187,7 +189,7 @@ mod tests {
     use super::{super::EventType, *};
 
     #[test]
-    fn what_is_in_use_outlives_a_flood_of_other_entries() {
+    fn recently_used_entries_survive_eviction() {
         let mut map = Bounded::default();
         for key in 1..=3 * limits::EVENT_SERIES_MAX as u64 {
             map.get_or(key, || 0);

@@ -1,8 +1,8 @@
-//! Events for people: what `kubectl describe` shows below an object.
+//! Records Kubernetes Events, as shown by `kubectl describe`.
 //!
-//! Knows aggregation and rates; must not know who reports. Reporting never waits and never fails: what does
-//! not fit the queue is dropped and counted. The same event again raises a count; many similar ones are
-//! combined; one object cannot flood the cluster.
+//! Recording never blocks or fails: if the queue is full, the event is dropped and counted. Repeated events
+//! increment a count, similar events are combined, and each object is rate limited. This module must not
+//! depend on any reporting component.
 
 mod correlate;
 
@@ -32,17 +32,17 @@ use crate::{
     typed::{Object, encode, target_of},
 };
 
-/// Whether an event is bad news.
+/// The `type` of an Event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum EventType {
-    /// Something went as it should.
+    /// An informational event.
     Normal,
-    /// Somebody may have to look.
+    /// A problem that may need attention.
     Warning,
 }
 
 impl EventType {
-    /// As the API spells it.
+    /// Returns the value of the Event's `type` field.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Normal => "Normal",
@@ -59,14 +59,14 @@ struct Report {
     message: String,
 }
 
-/// Where events are reported. Cheap to clone.
+/// A handle for recording events. Cheap to clone.
 #[derive(Clone)]
 pub struct Recorder {
     sender: mpsc::Sender<Box<Report>>,
     dropped: Arc<AtomicU64>,
 }
 
-/// Writes what recorders report.
+/// Sends recorded events to the API server.
 pub struct Writer {
     reports: mpsc::Receiver<Box<Report>>,
     client: Client,
@@ -75,8 +75,8 @@ pub struct Writer {
 }
 
 impl Recorder {
-    /// A recorder for a component (such as `deployment-controller`) on a host (empty if it has none), and the
-    /// writer that must be run for it.
+    /// Creates a recorder for a component, such as `deployment-controller`. `host` may be empty. The caller
+    /// must run the returned writer.
     pub fn new(client: Client, component: &str, host: &str) -> (Self, Writer) {
         let (sender, reports) = mpsc::channel(limits::EVENTS_PENDING_MAX);
         let writer =
@@ -84,44 +84,45 @@ impl Recorder {
         (Self { sender, dropped: Arc::default() }, writer)
     }
 
-    /// Reports an event about whatever the reference names.
+    /// Records an event about the referenced object.
     pub fn event(&self, about: &ObjectReference, kind: EventType, reason: &str, message: impl Into<String>) {
         let report =
             Report { about: about.clone(), kind, reason: reason.to_owned(), message: message.into() };
-        // Boxed, because an empty channel has room for 32 messages, and a node has dozens of recorders.
+        // Boxed because each channel preallocates 32 slots, and a node has dozens of recorders.
         if self.sender.try_send(Box::new(report)).is_err() {
             self.dropped.fetch_add(1, Ordering::Relaxed);
         }
     }
 
-    /// Something went as it should.
+    /// Records an event of type `Normal`.
     pub fn normal<K: Object>(&self, about: &K, reason: &str, message: impl Into<String>) {
         self.event(&refs::object_reference(about), EventType::Normal, reason, message);
     }
 
-    /// Somebody may have to look.
+    /// Records an event of type `Warning`.
     pub fn warning<K: Object>(&self, about: &K, reason: &str, message: impl Into<String>) {
         self.event(&refs::object_reference(about), EventType::Warning, reason, message);
     }
 
-    /// How many events did not fit the queue.
+    /// Returns the number of events dropped because the queue was full.
     pub fn dropped(&self) -> u64 {
         self.dropped.load(Ordering::Relaxed)
     }
 }
 
-/// Tries per event before it is given up.
+/// Maximum number of write attempts per event.
 const TRIES_MAX: u32 = 4;
 const BACKOFF: Backoff = Backoff { first: Duration::from_millis(200), max: Duration::from_secs(5) };
 
 impl Writer {
-    /// Waits this long after a report, so that those that follow it are written in the same call.
+    /// Sets how long to wait for more events before sending a batch.
     #[must_use]
     pub fn lingering(self, linger: Duration) -> Self {
         Self { linger, ..self }
     }
 
-    /// Writes until shutdown, or until the last recorder is gone. What is pending at shutdown gets [`limits::EVENT_FLUSH_TIMEOUT`].
+    /// Writes events until shutdown or until all recorders are dropped. At shutdown, flushes pending events
+    /// for up to [`limits::EVENT_FLUSH_TIMEOUT`].
     #[boxed]
     pub async fn run(mut self, shutdown: CancellationToken) {
         let work = async {
@@ -155,7 +156,7 @@ impl Writer {
         }
     }
 
-    /// Adds a report to a batch. The repeat of an event that is already in it only raises its count.
+    /// Adds a report to a batch. If the event is already in the batch, only its count is updated.
     fn observe(&mut self, report: &Report, batch: &mut Vec<Outcome>) {
         let outcome = self.correlator.observe(report, clock::now());
         if let Outcome::Repeat(newer) = &outcome {
@@ -170,7 +171,7 @@ impl Writer {
         batch.push(outcome);
     }
 
-    /// Creates the new events in one call. Repeats, and what that call did not create, are written one by one.
+    /// Creates new events in one batch call. Repeats and retries are written individually.
     async fn write_batch(&self, batch: Vec<Outcome>) {
         let (mut writes, mut batched, mut rest) = (Vec::new(), Vec::new(), Vec::new());
         for outcome in batch {
@@ -184,12 +185,12 @@ impl Writer {
             }
         }
         if !writes.is_empty() {
-            let answers = self.client.objects().batch(writes, self.client.write_options()).await;
-            let mut answers = answers.unwrap_or_default().into_iter();
-            batched.retain(|_| match answers.next() {
+            let results = self.client.objects().batch(writes, self.client.write_options()).await;
+            let mut results = results.unwrap_or_default().into_iter();
+            batched.retain(|_| match results.next() {
                 Some(Ok(_)) => false,
                 Some(Err(status)) if is_refusal(status.code) => {
-                    debug!(error = %status, "an event was refused");
+                    debug!(error = %status, "event rejected");
                     false
                 }
                 Some(Err(_)) | None => true,
@@ -213,10 +214,12 @@ impl Writer {
             match result {
                 Ok(()) => return,
                 Err(error) if error.status().is_some_and(|s| is_refusal(s.code)) => {
-                    debug!(error = chain(&error), "an event was refused");
+                    debug!(error = chain(&error), "event rejected");
                     return;
                 }
-                Err(error) if attempt == TRIES_MAX => debug!(error = chain(&error), "an event was given up"),
+                Err(error) if attempt == TRIES_MAX => {
+                    debug!(error = chain(&error), "event dropped after repeated failures")
+                }
                 Err(_) => tokio::time::sleep(BACKOFF.jittered(attempt)).await,
             }
         }
@@ -228,14 +231,14 @@ impl Writer {
         let meta = &event.metadata;
         let (namespace, name) = (meta.namespace.as_deref().unwrap_or(""), meta.name.as_deref().unwrap_or(""));
         match self.client.merge::<Event>(namespace, name, &patch).await {
-            // It expired; begin anew.
+            // The event expired, so recreate it.
             Err(error) if error.is_not_found() => self.client.create(event).await.map(|_| ()),
             other => other.map(|_| ()),
         }
     }
 }
 
-/// Whether an event is refused for good: its namespace ends, or it was rejected.
+/// Whether the failure is permanent, as for an invalid event or a terminating namespace.
 fn is_refusal(code: u16) -> bool {
     (400..429).contains(&code)
 }
@@ -272,7 +275,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn reports_of_a_moment_are_written_together_and_a_failed_one_again() {
+    async fn events_are_batched_and_failures_retried() {
         let objects = fake::Objects::new();
         let client = Client::new(Arc::new(objects.clone()));
         let (recorder, writer) = Recorder::new(client.clone(), "tester", "");
@@ -294,7 +297,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_lingers_at_shutdown_is_written_but_not_waited_for_long() {
+    async fn shutdown_flushes_pending_events_with_a_timeout() {
         for (failures, written) in [(0, 2), (100, 0)] {
             let objects = fake::Objects::new();
             let client = Client::new(Arc::new(objects.clone()));

@@ -1,10 +1,11 @@
-//! The verbs in memory, for tests of plugins.
+//! An in-memory fake API server for plugin tests.
 //!
-//! Behaves like the API server where control loops can tell: resource versions, conflicts, preconditions,
-//! fences, generation, the subresources status and scale, finalizers, graceful deletion of bound pods, binding,
-//! eviction, namespace finalization, watches with history and bookmarks. It does not default, validate or
-//! authorize; strategic merge and apply are treated as merge patch, and JSON patch is refused. Owned objects
-//! are left alone: that is the garbage collector's work.
+//! It implements the behavior that controllers observe: resource versions, conflicts, preconditions, fences,
+//! generations, the status and scale subresources, finalizers, graceful deletion of bound pods, binding,
+//! eviction, namespace finalization, and watches with history and bookmarks.
+//!
+//! There is no defaulting, validation, authorization or garbage collection. Strategic merge and apply patches
+//! are treated as merge patches, and JSON patches are rejected.
 
 mod discovery;
 mod select;
@@ -32,7 +33,7 @@ use tokio::sync::watch;
 
 use self::{select::Selectors, state::State};
 
-/// An API server in memory. Clones share it.
+/// An in-memory API server. Clones share its state.
 #[derive(Clone)]
 pub struct Objects {
     shared: Arc<Shared>,
@@ -40,8 +41,8 @@ pub struct Objects {
 
 struct Shared {
     state: Mutex<State>,
-    /// What is answered to reads of paths.
-    answers: Mutex<BTreeMap<String, Value>>,
+    /// Canned responses for raw reads, by path.
+    responses: Mutex<BTreeMap<String, Value>>,
     revision: watch::Sender<u64>,
 }
 
@@ -52,73 +53,74 @@ impl Default for Objects {
 }
 
 impl Objects {
-    /// Empty.
+    /// Creates an empty server.
     pub fn new() -> Self {
-        let (state, answers) = (Mutex::default(), Mutex::default());
-        Self { shared: Arc::new(Shared { state, answers, revision: watch::Sender::new(0) }) }
+        let (state, responses) = (Mutex::default(), Mutex::default());
+        Self { shared: Arc::new(Shared { state, responses, revision: watch::Sender::new(0) }) }
     }
 
-    /// From now on reads of this path, whatever its query, are answered with this.
-    pub fn answer(&self, path: &str, answer: Value) {
-        self.shared.answers.lock().insert(path.to_owned(), answer);
+    /// Sets the response for raw reads of `path`. The query string is ignored.
+    pub fn set_response(&self, path: &str, response: Value) {
+        self.shared.responses.lock().insert(path.to_owned(), response);
     }
 
-    /// Adds a resource to discovery, which otherwise has common built-in kinds and the stored CustomResourceDefinitions.
+    /// Adds a resource to discovery. By default, discovery lists common built-in kinds and the stored
+    /// CustomResourceDefinitions.
     pub fn serve(&self, resource: ApiResource) {
         self.shared.state.lock().served.push(resource);
     }
 
-    /// Whether discovery of a group version fails, as it does while its aggregated API server is down.
+    /// Sets whether discovery of a group version fails, as if its aggregated API server were down.
     pub fn fail_discovery(&self, group: &str, version: &str, fail: bool) {
         let failed = &mut self.shared.state.lock().failed;
         failed.retain(|one| one.group != group || one.version != version);
         failed.extend(fail.then(|| FailedGroup::new(group, version, "the server does not answer")));
     }
 
-    /// The next writes, this many, fail with this status instead of happening.
+    /// Makes the next `count` writes fail with `status`.
     pub fn fail_writes(&self, count: u32, status: Status) {
         self.shared.state.lock().failing = Some((count, status));
     }
 
-    /// Forgets the history, so that watches that resume are answered with 410.
+    /// Discards the history, so that watches resuming from an older revision get a 410.
     pub fn compact(&self) {
         self.shared.state.lock().compact();
     }
 
-    /// Ends all running watches as a dying server would.
+    /// Terminates all open watches, as if the server had crashed.
     pub fn break_watches(&self) {
         self.shared.state.lock().epoch += 1;
         self.shared.revision.send_modify(|_| {});
     }
 
-    /// Whether new watches are refused, as by a server that is not available.
+    /// Sets whether new watches fail with 503.
     pub fn refuse_watches(&self, refuse: bool) {
         self.shared.state.lock().refuses_watches = refuse;
     }
 
-    /// Whether new watches are forbidden, as they are for a user who lacks the permission.
+    /// Sets whether new watches fail with 403.
     pub fn forbid_watches(&self, forbid: bool) {
         self.shared.state.lock().forbids_watches = forbid;
     }
 
-    /// Whether lists of a resource fail unless they are empty, as they do while its conversion webhook is down.
+    /// Sets whether non-empty lists of a resource fail, as if its conversion webhook were down.
     pub fn fail_conversion(&self, resource: &GroupVersionResource, fail: bool) {
         let unconvertible = &mut self.shared.state.lock().unconvertible;
         unconvertible.remove(resource);
         unconvertible.extend(fail.then(|| resource.clone()));
     }
 
-    /// How many writes have succeeded.
+    /// Returns the current revision, which counts successful writes.
     pub fn revision(&self) -> u64 {
         *self.shared.revision.borrow()
     }
 
-    /// Follows the revision, which changes with each write.
+    /// Subscribes to revision changes.
     pub fn revisions(&self) -> watch::Receiver<u64> {
         self.shared.revision.subscribe()
     }
 
-    /// Waits until something holds of this server, trying again after each write.
+    /// Runs `check` now and after each write until it returns `Some`.
     pub async fn wait_for<T>(&self, mut check: impl AsyncFnMut(&Self) -> Option<T>) -> T {
         let mut revisions = self.shared.revision.subscribe();
         loop {
@@ -165,7 +167,7 @@ impl api::objects::Objects for Objects {
 
     async fn read(&self, path: &str) -> Result<Bytes, Status> {
         let path = path.split('?').next().unwrap_or_default();
-        self.shared.answers.lock().get(path).map(encode).ok_or_else(Status::no_such_resource)
+        self.shared.responses.lock().get(path).map(encode).ok_or_else(Status::no_such_resource)
     }
 
     async fn list(&self, scope: &Scope, options: &ListOptions) -> Result<List, Status> {
@@ -247,13 +249,13 @@ impl api::objects::Objects for Objects {
         options: &WriteOptions,
     ) -> Result<(), Status> {
         let selectors = Selectors::parse(&selectors.label_selector, &selectors.field_selector)?;
-        let doomed: Vec<Target> = {
+        let to_delete: Vec<Target> = {
             let state = self.shared.state.lock();
             let target =
                 |o: &Value| Target::new(scope.resource.clone(), api::meta::namespace(o), api::meta::name(o));
             state.list(scope).filter(|o| selectors.select(o)).map(target).collect()
         };
-        for target in doomed {
+        for target in to_delete {
             match self.perform(Write::Delete(target, body.clone()), options) {
                 Err(status) if !status.is(Reason::NotFound) => return Err(status),
                 _ => {}

@@ -1,4 +1,4 @@
-//! Label and field selectors as text, as far as plugins use them: equality, inequality and existence.
+//! The subset of label and field selectors that plugins use: equality, inequality and existence.
 
 use api::{Status, meta};
 use serde_json::Value;
@@ -46,7 +46,7 @@ fn terms(text: &str) -> Result<Vec<Term>, Status> {
 
 fn term(text: &str) -> Result<Term, Status> {
     if text.contains(['(', ' ']) {
-        return Err(Status::bad_request(format!("the fake does not know the selector {text:?}")));
+        return Err(Status::bad_request(format!("the fake does not support the selector {text:?}")));
     }
     let owned = |a: &str, b: &str| (a.to_owned(), b.to_owned());
     let parsed = if let Some((key, value)) = text.split_once("!=") {
@@ -63,7 +63,8 @@ fn term(text: &str) -> Result<Term, Status> {
     Ok(parsed)
 }
 
-/// A missing field selects as the empty string, as on the server.
+/// Returns a field's value for selector matching. As on the server, a missing field is treated as an empty
+/// string.
 fn field(object: &Value, path: &str) -> Option<String> {
     let value = path.split('.').try_fold(object, |value, part| value.get(part));
     Some(value.and_then(Value::as_str).unwrap_or("").to_owned())

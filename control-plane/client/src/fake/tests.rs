@@ -33,7 +33,7 @@ async fn a_stale_resource_version_and_a_foreign_uid_are_conflicts() {
 }
 
 #[tokio::test]
-async fn status_and_spec_are_written_apart_and_generation_counts_specs() {
+async fn status_and_spec_update_separately_and_generation_tracks_the_spec() {
     let (_, client) = client();
     let made =
         client.create(&pod(json!({"metadata": {"generateName": "a-", "namespace": "ns"}}))).await.unwrap();
@@ -74,7 +74,7 @@ async fn deletion_waits_for_finalizers_and_for_bound_pods() {
 }
 
 #[tokio::test]
-async fn a_namespace_ends_when_it_is_finalized_and_takes_nothing_new_meanwhile() {
+async fn a_terminating_namespace_rejects_creates_and_is_deleted_once_finalized() {
     let (_, client) = client();
     let namespace: Namespace = serde_json::from_value(json!({"metadata": {"name": "ns"}})).unwrap();
     client.create(&namespace).await.unwrap();
@@ -90,7 +90,7 @@ async fn a_namespace_ends_when_it_is_finalized_and_takes_nothing_new_meanwhile()
 }
 
 #[tokio::test]
-async fn a_watch_resumes_and_selectors_turn_changes_into_arrivals_and_departures() {
+async fn a_watch_resumes_and_selectors_turn_updates_into_adds_and_deletes() {
     let (objects, client) = client();
     let first = json!({"metadata": {"name": "first", "namespace": "ns"}});
     client.create(&serde_json::from_value::<Pod>(first).unwrap()).await.unwrap();

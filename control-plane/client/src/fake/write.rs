@@ -1,4 +1,4 @@
-//! The writing verbs: what the API server does to an object between the request and the store.
+//! The fake server's write operations.
 
 use api::{
     Status, meta,
@@ -10,9 +10,9 @@ use serde_json::{Map, Value, json};
 use super::state::{State, key};
 use crate::clock;
 
-/// Characters of a generated name's suffix, without vowels, as upstream.
+/// The alphabet for `generateName` suffixes. As in Kubernetes, it has no vowels.
 const SUFFIX: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
-/// Seconds a bound pod has to end unless it says otherwise.
+/// Default termination grace period of a bound pod.
 const GRACE_SECONDS: i64 = 30;
 
 impl State {
@@ -53,7 +53,7 @@ impl State {
 
     fn create(&mut self, mut target: Target, mut object: Value) -> Result<Value, Status> {
         match target.subresource.as_str() {
-            // Everybody may do everything, and nobody stores a question.
+            // Access reviews are always allowed and never stored.
             "" if target.scope.resource.resource.ends_with("accessreviews") => {
                 object["status"] = json!({"allowed": true});
                 return Ok(object);
@@ -175,7 +175,7 @@ impl State {
         if new == old { Ok(old) } else { self.store(target, new) }
     }
 
-    /// Stores an updated object, or removes it if this was the last thing that kept it.
+    /// Stores an updated object, or removes a terminating one that has no finalizers or grace period left.
     fn finish(&mut self, target: &Target, old: &Value, new: Value) -> Result<Value, Status> {
         let held =
             meta::finalizers(&new).next().is_some() || is_namespace(target) && has_spec_finalizers(&new);
@@ -190,7 +190,7 @@ impl State {
 
     fn store(&mut self, target: &Target, object: Value) -> Result<Value, Status> {
         let stored = self.commit(key(target), Some(object))?;
-        Ok(stored.expect("a stored object is answered"))
+        Ok(stored.expect("commit returns the stored object"))
     }
 
     fn remove(&mut self, target: &Target) -> Result<(), Status> {
@@ -210,9 +210,10 @@ fn parse_slice(body: &[u8]) -> Result<Value, Status> {
 }
 
 fn metadata_mut(object: &mut Value) -> Result<&mut Map<String, Value>, Status> {
-    let object = object.as_object_mut().ok_or_else(|| Status::bad_request("an object is a map"))?;
+    let object =
+        object.as_object_mut().ok_or_else(|| Status::bad_request("the body must be a JSON object"))?;
     let metadata = object.entry("metadata").or_insert_with(|| json!({}));
-    metadata.as_object_mut().ok_or_else(|| Status::bad_request("metadata is a map"))
+    metadata.as_object_mut().ok_or_else(|| Status::bad_request("metadata must be a JSON object"))
 }
 
 fn name_object(target: &mut Target, object: &mut Value) -> Result<(), Status> {
@@ -250,7 +251,7 @@ fn check_preconditions(target: &Target, object: &Value, uid: &str, version: &str
     Ok(())
 }
 
-/// The new object with the status and the server's metadata of the old one.
+/// Applies an update to the main resource, preserving the status and server-managed metadata.
 fn updated_main(old: &Value, mut new: Value) -> Value {
     for field in
         ["uid", "creationTimestamp", "deletionTimestamp", "deletionGracePeriodSeconds", "resourceVersion"]
@@ -299,7 +300,7 @@ fn has_spec_finalizers(object: &Value) -> bool {
     object.pointer("/spec/finalizers").and_then(Value::as_array).is_some_and(|f| !f.is_empty())
 }
 
-/// RFC 7396.
+/// Applies a JSON merge patch (RFC 7396).
 fn merge(target: &mut Value, patch: &Value) {
     let Value::Object(patch) = patch else {
         *target = patch.clone();

@@ -1,4 +1,4 @@
-//! From the contract's words to the wire's, and back.
+//! Conversions between API types and gRPC messages.
 
 use api::{
     GroupVersionResource, Status,
@@ -171,7 +171,7 @@ pub(super) fn outcome(outcome: wire::Outcome) -> Result<Bytes, Status> {
     match outcome.result {
         Some(Wire::Object(body)) => Ok(body),
         Some(Wire::Status(body)) => Err(status::decode(&body)),
-        None => Err(Status::internal("an outcome of a batch is empty")),
+        None => Err(Status::internal("empty result in batch response")),
     }
 }
 
@@ -185,6 +185,6 @@ pub(super) fn event(event: wire::WatchEvent) -> Result<WatchEvent, Status> {
             resource_version: event.resource_version,
             initial_events_end: event.initial_events_end,
         }),
-        Type::Unspecified => Err(Status::internal("a watch event of unknown type")),
+        Type::Unspecified => Err(Status::internal("unknown watch event type")),
     }
 }

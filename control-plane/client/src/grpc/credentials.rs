@@ -1,4 +1,4 @@
-//! What a call says about its user: a bearer token, and whom it impersonates.
+//! Per-request credentials: bearer tokens and impersonation.
 
 use std::{
     path::PathBuf,
@@ -34,7 +34,7 @@ pub struct Token(Arc<Source>);
 
 enum Source {
     Fixed(String),
-    /// With the last token that was read, and when.
+    /// A token file, with the cached token and the time it was read.
     File(PathBuf, Mutex<Option<(String, Instant)>>),
     Callback(Box<dyn Fn() -> BoxFuture<'static, Result<String, Status>> + Send + Sync>),
 }
@@ -46,17 +46,19 @@ impl std::fmt::Debug for Token {
 }
 
 impl Token {
-    /// Always this token.
+    /// Uses a static token.
     pub fn fixed(token: &str) -> Self {
         Self(Arc::new(Source::Fixed(token.to_owned())))
     }
 
-    /// The token in a file that may be rotated. While the file is missing or empty, the last token is used.
+    /// Reads the token from a file that may be rotated. While the file is missing or empty, the last token
+    /// read is used.
     pub fn file(path: impl Into<PathBuf>) -> Self {
         Self(Arc::new(Source::File(path.into(), Mutex::default())))
     }
 
-    /// Asks before every call, so the callback should cache. Its error is the error of the call.
+    /// Obtains the token by invoking `callback` before every request, so the callback should cache the token.
+    /// If the callback fails, the request fails with the same error.
     pub fn callback<F>(callback: impl Fn() -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = Result<String, Status>> + Send + 'static,
@@ -85,7 +87,7 @@ impl Token {
     }
 }
 
-/// What a [`Remote`](super::Remote) adds to each call.
+/// The credentials that a [`Remote`](super::Remote) adds to each request.
 #[derive(Clone, Default)]
 pub(super) struct Credentials {
     pub(super) token: Option<Token>,
@@ -94,17 +96,21 @@ pub(super) struct Credentials {
 }
 
 impl Credentials {
-    /// A value that no header can carry fails the call: without it the call would act as somebody else.
+    /// Builds the request headers. An invalid value is an error, because omitting it would change the
+    /// request's identity.
     pub(super) async fn headers(&self) -> Result<HeaderMap, Status> {
         let value = |text: &str| {
-            let wrong =
-                |_| Status::bad_request("a token, user or group has characters that no header can carry");
+            let wrong = |_| {
+                Status::bad_request(
+                    "a token, user or group contains characters that are invalid in an HTTP header",
+                )
+            };
             HeaderValue::from_bytes(text.as_bytes()).map_err(wrong)
         };
         let mut headers = HeaderMap::new();
         if let Some(token) = &self.token {
             let token = tokio::time::timeout(limits::CALL_TIMEOUT, token.get()).await;
-            let token = token.map_err(|_| Status::timeout("the bearer token did not come in time"))??;
+            let token = token.map_err(|_| Status::timeout("timed out waiting for the bearer token"))??;
             let mut bearer = value(&format!("Bearer {token}"))?;
             bearer.set_sensitive(true);
             headers.insert(header::AUTHORIZATION, bearer);

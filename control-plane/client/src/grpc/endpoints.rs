@@ -1,7 +1,7 @@
-//! The API servers we may talk to, and which one we talk to now.
+//! API server endpoints and failover between them.
 //!
-//! All calls and watches of a client use one server and leave it together (invariant C7). So a node whose Lease is renewed also
-//! hears of its pods.
+//! All calls and watches of a client use the same server and fail over together (invariant C7). A node that
+//! renews its Lease therefore also receives its pod updates.
 
 use std::{net::IpAddr, path::PathBuf, time::Duration};
 
@@ -15,14 +15,14 @@ use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity
 
 use crate::limits;
 
-/// Who we are and whom we trust, as PEM.
+/// The client's TLS identity and trusted CA, in PEM format.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ClientTls {
     /// Certificates of the cluster CA.
     pub ca: Vec<u8>,
     /// The client certificate chain; empty if calls carry a bearer token instead.
     pub cert: Vec<u8>,
-    /// Its private key.
+    /// The client certificate's private key.
     pub key: Vec<u8>,
 }
 
@@ -44,7 +44,7 @@ pub enum ConnectError {
     File {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The I/O error.
         #[source]
         source: std::io::Error,
     },
@@ -53,46 +53,46 @@ pub enum ConnectError {
     Kubeconfig {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The parse error.
         #[source]
         source: api::kubeconfig::Error,
     },
-    /// The configuration asks for something that this client does not do.
+    /// The configuration uses an unsupported feature.
     #[error("{0} is not supported")]
     Unsupported(&'static str),
-    /// There is no address at all.
+    /// No server address was given.
     #[error("no API server address given")]
     NoEndpoint,
-    /// One of them is unusable.
+    /// A server's address or TLS configuration is invalid.
     #[error("use API server {endpoint}")]
     Endpoint {
         /// The address.
         endpoint: String,
-        /// Why.
+        /// The transport error.
         #[source]
         source: tonic::transport::Error,
     },
 }
 
-/// Makes a channel that connects when it is first used.
+/// Creates a channel that connects on first use.
 pub(super) type Dial = fn(Endpoint) -> Channel;
 
-/// What a failed call or watch says about its server.
+/// The server problem that a failed call or watch indicates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fault {
     /// The connection failed or could not be made.
     Unreachable,
-    /// The server says that it is not current, or has left a watch silent.
+    /// The server reported that it is stale, or stopped sending watch bookmarks.
     NotCurrent,
-    /// The call timed out or got a 503. Other servers may do no better, for example when the store is full.
+    /// The call timed out or returned 503. Failing over may not help, for example when the store is full.
     Degraded,
 }
 
-/// The server in use, as one call or watch sees it.
+/// The server selected for one call or watch.
 #[derive(Clone)]
 pub(super) struct Route {
     pub(super) channel: Channel,
-    /// Cancelled when the client leaves this server.
+    /// Canceled when the client fails over from this server.
     pub(super) left: CancellationToken,
     attempt: u64,
 }
@@ -100,7 +100,7 @@ pub(super) struct Route {
 pub(super) struct Endpoints {
     state: RwLock<State>,
     dial: Dial,
-    /// When a watch was last tried while no server answered.
+    /// Time of the last watch attempt during an outage.
     watch_tried: Mutex<Instant>,
 }
 
@@ -110,19 +110,19 @@ struct State {
     tls: Option<ClientTls>,
     current: usize,
     left: CancellationToken,
-    /// Grows with each failure that counts, so that calls which fail together count once.
+    /// Incremented on each counted failure, so that concurrent failures count only once.
     attempt: u64,
     moved_at: Option<Instant>,
-    /// Failures since a server last answered.
+    /// Failures since the last response from any server.
     failures: usize,
-    /// Since when all servers have failed.
+    /// When the current outage of all servers started.
     outage: Option<Instant>,
 }
 
 #[derive(Clone)]
 struct Server {
     address: String,
-    /// None for a channel that the caller has made.
+    /// `None` for a channel supplied by the caller.
     endpoint: Option<Endpoint>,
     channel: Channel,
 }
@@ -139,7 +139,7 @@ impl Endpoints {
         Ok(Self::new(servers, current, tls.cloned(), dial))
     }
 
-    /// Over these channels, of which there must be at least one. The first is used first.
+    /// Uses the given channels, starting with the first. There must be at least one.
     pub(super) fn of_channels(channels: Vec<Channel>) -> Self {
         let server = |channel| Server { address: String::new(), endpoint: None, channel };
         Self::new(channels.into_iter().map(server).collect(), 0, None, |endpoint| endpoint.connect_lazy())
@@ -152,8 +152,10 @@ impl Endpoints {
         Self { state: RwLock::new(state), dial, watch_tried: Mutex::new(Instant::now()) }
     }
 
-    /// Takes a new list of servers. All nodes get it at the same moment, so the connection in use is kept, even to a server that is
-    /// no longer listed. It is replaced only for a new certificate, or because it has the long timeouts of a lone server.
+    /// Replaces the server list. The current connection is kept even if its server is no longer listed,
+    /// because all nodes receive a new list at the same time and would otherwise reconnect at once. The
+    /// connection is replaced only if the certificate has changed, or if it uses the long timeouts meant for
+    /// a single server and that server is no longer the only one.
     pub(super) fn replace(&self, addresses: &[String], tls: &ClientTls) -> Result<(), ConnectError> {
         let mut servers = open(addresses, Some(tls), self.dial)?;
         let mut state = self.state.write();
@@ -190,22 +192,22 @@ impl Endpoints {
         others.map(|(_, server)| server.channel.clone()).collect()
     }
 
-    /// The server to talk to.
+    /// Returns the route to the current server.
     pub(super) fn current(&self) -> Route {
         let state = self.state.read();
         let channel = state.servers[state.current].channel.clone();
         Route { channel, left: state.left.clone(), attempt: state.attempt }
     }
 
-    /// Notes that a server has answered.
-    pub(super) fn answered(&self) {
+    /// Records a response, which resets the failure count.
+    pub(super) fn record_response(&self) {
         if self.state.read().failures > 0 {
             let mut state = self.state.write();
             (state.failures, state.outage) = (0, None);
         }
     }
 
-    /// Moves on to the next server if the fault calls for it, unless somebody already did.
+    /// Records a failure and fails over if needed, unless another call already has.
     pub(super) fn failed(&self, route: &Route, fault: Fault) {
         let mut state = self.state.write();
         if state.attempt != route.attempt {
@@ -223,14 +225,14 @@ impl Endpoints {
             return;
         }
         if let [Server { endpoint: Some(endpoint), channel, .. }] = state.servers.as_mut_slice() {
-            // The one address may be that of a load balancer, where a new connection finds another server.
+            // A single address may be a load balancer, so reconnecting can reach another server.
             *channel = (self.dial)(endpoint.clone());
         }
         let next = (state.current + 1) % count;
         state.leave(next);
     }
 
-    /// Moves to the next server if the current one has this IP address.
+    /// Fails over to the next server if the current server has this IP address.
     pub(super) fn avoid(&self, ip: IpAddr) {
         let mut state = self.state.write();
         let host = state.servers[state.current].endpoint.as_ref().and_then(|endpoint| endpoint.uri().host());
@@ -241,8 +243,8 @@ impl Endpoints {
         }
     }
 
-    /// While no server answers, the watches of a client take turns to try, with pauses that grow with the outage. The pauses are
-    /// random, which also spreads the return of many clients. The turn lasts until the guard is dropped.
+    /// During an outage, serializes a client's watch attempts, with delays that grow with the outage. Jitter
+    /// spreads out the reconnects of many clients. Other attempts wait until the guard is dropped.
     pub(super) async fn turn_to_watch(&self) -> Option<MutexGuard<'_, Instant>> {
         self.outage()?;
         let mut tried = self.watch_tried.lock().await;
@@ -259,7 +261,7 @@ impl Endpoints {
 }
 
 impl State {
-    /// Ends the watches and reads at the current server; they begin again at `next`.
+    /// Cancels watches and reads on the current server, so that they restart on `next`.
     fn leave(&mut self, next: usize) {
         std::mem::take(&mut self.left).cancel();
         self.current = next;
@@ -268,7 +270,8 @@ impl State {
     }
 }
 
-/// Whether a client of `servers` addresses, which last moved `stayed` ago, leaves its connection. Every move restarts all its watches.
+/// Whether to fail over, given the number of servers and the time since the last failover. Each failover
+/// restarts all watches.
 fn moves(fault: Fault, servers: usize, stayed: Duration) -> bool {
     match (fault, servers) {
         (Fault::Unreachable | Fault::Degraded, 1) => false,
@@ -285,7 +288,8 @@ fn open(addresses: &[String], tls: Option<&ClientTls>, dial: Dial) -> Result<Vec
         _ => (limits::KEEP_ALIVE_INTERVAL, limits::KEEP_ALIVE_TIMEOUT),
     };
     let config = tls.map(|tls| {
-        // The kernel accepts connections for a frozen server, and only the handshake hangs.
+        // Set a TLS handshake timeout. If a server is frozen, its kernel still accepts TCP connections, but
+        // the handshake hangs.
         let config = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(&tls.ca)).timeout(timeout);
         if tls.cert.is_empty() { config } else { config.identity(Identity::from_pem(&tls.cert, &tls.key)) }
     });
@@ -321,7 +325,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_server_on_a_lost_machine_is_left_if_there_is_another() {
+    async fn an_unreachable_server_triggers_failover_if_another_exists() {
         for (count, ip, is_left) in [(3, "127.0.0.1", true), (3, "127.0.0.2", false), (1, "127.0.0.1", false)]
         {
             let endpoints = endpoints(count);
@@ -332,7 +336,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_slow_lone_server_is_not_left_and_a_stale_one_is_dialed_again_now_and_then() {
+    async fn a_slow_sole_server_is_kept_and_a_stale_one_is_redialed_periodically() {
         let lone = endpoints(1);
         assert!(!leaves(&lone, Fault::Degraded) && !leaves(&lone, Fault::Unreachable));
         assert!(leaves(&lone, Fault::NotCurrent) && !leaves(&lone, Fault::NotCurrent));
@@ -341,7 +345,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn calls_that_fail_together_move_once_and_a_full_store_does_not_chase_a_client_around() {
+    async fn concurrent_failures_fail_over_once_and_degraded_failover_is_rate_limited() {
         let three = endpoints(3);
         let first = three.current();
         assert!(leaves(&three, Fault::Degraded) && !leaves(&three, Fault::Degraded));
@@ -362,7 +366,7 @@ mod tests {
         let begin = Instant::now();
         futures::future::join_all((0..10).map(|_| async { drop(three.turn_to_watch().await) })).await;
         assert!(begin.elapsed() >= limits::WATCH_RETRY_MAX / 2 * 9);
-        three.answered();
+        three.record_response();
         assert!(three.turn_to_watch().await.is_none());
     }
 }

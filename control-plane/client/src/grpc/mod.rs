@@ -1,11 +1,12 @@
-//! The verbs over gRPC (`kontiki.objects.v1`).
+//! The gRPC client for `kontiki.objects.v1`.
 //!
-//! Knows endpoints, failover and how statuses travel; must not know what the objects mean. One connection per
-//! API server is kept open lazily; calls and watches stick to one server until it fails, then all move to the next
-//! (invariant C7). Reads are tried once on every server; a write is tried elsewhere only if no server has acted on it.
+//! Handles endpoints, failover and status encoding, and treats objects as opaque. It keeps one lazily opened
+//! connection per API server. Calls and watches use one server until it fails, then all move to the next
+//! (invariant C7). Reads are tried once on every server. A write is retried elsewhere only if no server has
+//! processed it.
 //!
-//! A server that is cut off from the store says so. A frozen server or a dead connection is found by one HTTP/2 ping for
-//! the whole connection, and a single watch that is stuck by its missing bookmarks. Watches of one object or one node share a stream.
+//! A server reports when it is partitioned from the store. HTTP/2 pings detect a frozen server or a dead
+//! connection, and missing bookmarks reveal a stuck watch. Watches of a single object or node share a stream.
 
 mod config;
 mod convert;
@@ -53,7 +54,7 @@ use self::{
 };
 use crate::{limits, metrics::Requests};
 
-/// The verbs on a remote API server. Cheap to clone.
+/// A gRPC client for remote API servers. Cheap to clone.
 ///
 /// ```no_run
 /// use api::objects::Objects as _;
@@ -71,20 +72,21 @@ use crate::{limits, metrics::Requests};
 pub struct Remote {
     credentials: Option<Arc<Credentials>>,
     endpoints: Arc<Endpoints>,
-    /// Where the next narrow watch starts. Locked while a stream is opened, so that watches which start together share it.
+    /// The shared stream for new watches of a single object or node. Locked while a stream is being opened,
+    /// so that concurrent watches use the same stream.
     shared_stream: Arc<Mutex<Weak<SharedStream>>>,
-    /// The last answer of discovery, so that an unchanged one is not sent again.
+    /// The cached discovery response, so that the server need not resend an unchanged one.
     discovered: Arc<parking_lot::Mutex<Option<Arc<Discovery>>>>,
     requests: Requests,
 }
 
 impl Remote {
-    /// Connects as [`Config::infer`] says: by the kubeconfig, or as the pod's service account.
+    /// Connects using [`Config::infer`]: a kubeconfig or the pod's service account.
     pub fn infer() -> Result<Self, ConnectError> {
         Self::from_config(&Config::infer()?)
     }
 
-    /// Connects as the configuration says. Connections open on first use.
+    /// Creates a client from `config`. Connections open on first use.
     pub fn from_config(config: &Config) -> Result<Self, ConnectError> {
         if config.servers.iter().any(|server| !server.starts_with("https://")) {
             return Err(ConnectError::Unsupported("a server without https://"));
@@ -96,15 +98,16 @@ impl Remote {
         }))
     }
 
-    /// A client that shares these connections and authenticates with a bearer token.
+    /// Returns a client that shares these connections and authenticates with a bearer token.
     ///
-    /// Servers prefer a client certificate to a token, so all its calls fail if the connections have one. Use
-    /// [`impersonating`](Self::impersonating) there.
+    /// Servers prefer a client certificate over a token, so all calls from the returned client fail if the
+    /// connections use a certificate. In that case, use [`impersonating`](Self::impersonating).
     pub fn with_token(&self, token: Token) -> Self {
         self.with_credentials(|credentials| credentials.token = Some(token))
     }
 
-    /// A client that shares these connections and acts as `user` in `groups`, which needs the right to `impersonate` each of them.
+    /// Returns a client that shares these connections and impersonates `user` and `groups`. Requires the
+    /// `impersonate` permission for each.
     pub fn impersonating(&self, user: &str, groups: &[String]) -> Self {
         self.with_credentials(|credentials| {
             credentials.impersonate_user = Some(user.to_owned());
@@ -112,40 +115,41 @@ impl Remote {
         })
     }
 
-    /// Talks to the API servers at these `https://host:port` addresses. Connections open on first use, so an
+    /// Creates a client for these `https://host:port` addresses. Connections open on first use, so an
     /// unreachable server is not an error here.
     pub fn connect(endpoints: &[String], tls: &ClientTls) -> Result<Self, ConnectError> {
         let endpoints = Endpoints::connect(endpoints, Some(tls), |endpoint| endpoint.connect_lazy())?;
         Ok(Self::of(endpoints))
     }
 
-    /// The same without TLS, over channels that `dial` makes: for a network of the caller's own, such as a simulated one.
+    /// Like [`Self::connect`], but without TLS and with channels created by `dial`, such as for a simulated
+    /// network.
     pub fn connect_with(endpoints: &[String], dial: fn(Endpoint) -> Channel) -> Result<Self, ConnectError> {
         Ok(Self::of(Endpoints::connect(endpoints, None, dial)?))
     }
 
-    /// Talks over one channel, such as the in-memory one of a single process.
+    /// Creates a client on an existing channel, such as an in-process one.
     pub fn from_channel(channel: Channel) -> Self {
         Self::of(Endpoints::of_channels(vec![channel]))
     }
 
-    /// Takes a new list of servers, or a renewed certificate. Only the latter interrupts a connection that works.
+    /// Updates the server list and the TLS credentials. A changed certificate closes the current connection.
     pub fn replace(&self, endpoints: &[String], tls: &ClientTls) -> Result<(), ConnectError> {
         self.endpoints.replace(endpoints, tls)
     }
 
-    /// Reports that the machine at `ip` is unreachable. If it runs the server in use, reads and watches move to another
-    /// server without waiting for the keepalive timeout.
+    /// Reports that the machine at `ip` is unreachable. If it hosts the current server, reads and watches
+    /// fail over without waiting for the keepalive timeout.
     pub fn avoid(&self, ip: std::net::IpAddr) {
         self.endpoints.avoid(ip);
     }
 
-    /// The counts of its calls, and of those of the clients that share its connections.
+    /// Returns the request metrics of all clients that share these connections.
     pub fn metrics(&self) -> Requests {
         self.requests.clone()
     }
 
-    /// The same client, which counts its calls together with others.
+    /// Records this client's request metrics in `requests`, which may be shared.
     pub fn counted_in(self, requests: Requests) -> Self {
         Self { requests, ..self }
     }
@@ -163,7 +167,7 @@ impl Remote {
     fn with_credentials(&self, change: impl FnOnce(&mut Credentials)) -> Self {
         let mut credentials = self.credentials.as_deref().cloned().unwrap_or_default();
         change(&mut credentials);
-        // A stream has one user.
+        // A stream is authenticated as one user, so it cannot be shared across credentials.
         Self { credentials: Some(Arc::new(credentials)), shared_stream: Arc::default(), ..self.clone() }
     }
 
@@ -188,15 +192,15 @@ impl Remote {
         };
         let _turn = self.endpoints.turn_to_watch().await;
         let ((requests, incoming), mut route) = self.call_routed(Repeatable::Always, send).await?;
-        let mut silence_max = if start.bookmarks { limits::WATCH_SILENCE_MAX } else { Duration::MAX };
+        let mut idle_timeout = if start.bookmarks { limits::WATCH_IDLE_TIMEOUT } else { Duration::MAX };
         if known_bugs::is_on(Bug::K3) {
-            (route.left, silence_max) = (CancellationToken::new(), Duration::MAX);
+            (route.left, idle_timeout) = (CancellationToken::new(), Duration::MAX);
         }
         let endpoints = Arc::clone(&self.endpoints);
-        Ok(stream::Watch { requests, incoming, endpoints, route, silence_max })
+        Ok(stream::Watch { requests, incoming, endpoints, route, idle_timeout })
     }
 
-    /// Makes a call, and counts it as the HTTP `method` that would do the same.
+    /// Sends a request and records it in the metrics under the equivalent HTTP `method`.
     async fn call<R, T, F, Fut>(
         &self,
         method: &'static str,
@@ -211,13 +215,13 @@ impl Remote {
         T: Send,
     {
         let begun = tokio::time::Instant::now();
-        let answer = self.call_routed(repeatable, |client| send(client, request.clone())).await;
-        let code = answer.as_ref().err().map_or(200, |status| status.code);
+        let result = self.call_routed(repeatable, |client| send(client, request.clone())).await;
+        let code = result.as_ref().err().map_or(200, |status| status.code);
         self.requests.count(method, code, begun.elapsed());
-        Ok(answer?.0)
+        Ok(result?.0)
     }
 
-    /// Makes a call; also says which server answered it.
+    /// Sends a request with failover. Returns the response and the route that served it.
     async fn call_routed<T, F, Fut>(&self, repeatable: Repeatable, call: F) -> Result<(T, Route), Status>
     where
         F: Fn(Stub) -> Fut + Send + Sync,
@@ -228,26 +232,26 @@ impl Remote {
         let mut last = status::moved();
         for _ in 0..self.endpoints.len().max(2) {
             let route = self.endpoints.current();
-            let answer = tokio::select! {
+            let result = tokio::select! {
                 biased;
-                answer = tokio::time::timeout(limits::CALL_TIMEOUT, call(client(route.channel.clone(), headers.clone()))) => answer,
-                // A write stays where it is: abandoning it would leave its outcome unknown.
+                result = tokio::time::timeout(limits::CALL_TIMEOUT, call(client(route.channel.clone(), headers.clone()))) => result,
+                // Do not cancel writes on failover, because their outcome would be unknown.
                 () = route.left.cancelled(), if repeatable != Repeatable::IfNeverSent => continue,
             };
-            let mut verdict = match answer {
+            let mut verdict = match result {
                 Ok(Ok(response)) => {
-                    self.endpoints.answered();
+                    self.endpoints.record_response();
                     return Ok((response.into_inner(), route));
                 }
-                Ok(Err(failure)) => status::judge(&failure),
+                Ok(Err(failure)) => status::classify(&failure),
                 Err(_) => {
                     self.endpoints.failed(&route, Fault::Degraded);
-                    return Err(Status::timeout("the API server did not answer in time"));
+                    return Err(Status::timeout("the API server did not respond in time"));
                 }
             };
             verdict.fault.take_if(|fault| *fault == Fault::Degraded && repeatable == Repeatable::Proxied);
             let Some(fault) = verdict.fault else {
-                self.endpoints.answered();
+                self.endpoints.record_response();
                 return Err(verdict.status);
             };
             self.endpoints.failed(&route, fault);
@@ -260,14 +264,15 @@ impl Remote {
     }
 }
 
-/// The generated client, on the connection to one server.
+/// The generated gRPC client, connected to one server.
 type Stub = ObjectsClient<Transport>;
 
-/// Whether a call that failed in transport may be made again.
+/// Whether a call can be retried after a transport failure.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Repeatable {
     Always,
-    /// Always, but a 503 comes from an extension server and says nothing about ours.
+    /// A call that is proxied to an aggregated API server. It can always be retried. A 503 does not trigger
+    /// failover, because it comes from the aggregated API server.
     Proxied,
     IfNeverSent,
 }
@@ -287,12 +292,12 @@ impl Objects for Remote {
         let send = |mut client: Stub, request| async move { client.discover(request).await };
         let mut response = self.call("GET", Repeatable::Always, request.clone(), send).await;
         if response.as_ref().is_err_and(|status| status.is(Reason::MethodNotAllowed)) {
-            // During an upgrade another server may have this call already.
+            // During an upgrade, another server may already support this RPC.
             let headers = self.headers().await?;
             for channel in self.endpoints.others() {
-                let asked = Box::pin(send(client(channel, headers.clone()), request.clone()));
-                if let Ok(Ok(answer)) = tokio::time::timeout(limits::CALL_TIMEOUT, asked).await {
-                    response = Ok(answer.into_inner());
+                let attempt = Box::pin(send(client(channel, headers.clone()), request.clone()));
+                if let Ok(Ok(result)) = tokio::time::timeout(limits::CALL_TIMEOUT, attempt).await {
+                    response = Ok(result.into_inner());
                     break;
                 }
             }

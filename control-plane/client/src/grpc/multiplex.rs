@@ -1,8 +1,9 @@
-//! Many narrow watches on one stream.
+//! Multiplexes narrow watches (of one object or one node) onto a single stream.
 //!
-//! A node watches dozens of single objects that hardly ever change, and an HTTP/2 stream costs both sides more than such a watch.
-//! One task reads the stream and never waits for a consumer, so no watch blocks another. A watch whose consumer falls behind ends
-//! after the events that it has been given, and can resume from the last of them.
+//! A node watches dozens of individual objects that rarely change, and a dedicated HTTP/2 stream would cost
+//! client and server more than the watch itself. A single task reads the shared stream and never waits for a
+//! consumer, so watches cannot block each other. If a consumer falls behind, its watch ends after the
+//! buffered events and can be resumed from the last one.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -25,8 +26,9 @@ use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use super::{convert, status, stream};
 use crate::limits;
 
-/// Whether a watch belongs on a shared stream. It must be about one object or one node, because wider ones need the flow control of
-/// a stream of their own. And it must resume with bookmarks, because then the server confirms its start with one.
+/// Whether a watch can use a shared stream. It must select one object or one node, because wider watches need
+/// their own flow control. It must also resume with bookmarks, so that the server acknowledges its start with
+/// a bookmark.
 pub(super) fn is_suitable(options: &WatchOptions) -> bool {
     let is_narrow = |term: &str| match term.split_once('=') {
         Some(("metadata.name" | "spec.nodeName", value)) => !value.trim_start_matches('=').is_empty(),
@@ -38,14 +40,14 @@ pub(super) fn is_suitable(options: &WatchOptions) -> bool {
         && options.field_selector.split(',').any(is_narrow)
 }
 
-/// A stream that watches share. It is closed when the last of them is dropped.
+/// A gRPC stream shared by multiple watches. It closes when the last watch is dropped.
 pub(super) struct SharedStream {
     table: Arc<Table>,
     left: CancellationToken,
     _reader: AbortOnDropHandle<()>,
 }
 
-/// One watch of a shared stream. Dropping it stops the watch.
+/// A handle to one watch on a shared stream. Dropping the handle stops the watch.
 pub(super) struct Watch {
     id: u64,
     stream: Arc<SharedStream>,
@@ -61,27 +63,27 @@ struct Table {
 struct State {
     inboxes: HashMap<u64, Inbox>,
     last_id: u64,
-    /// Watches that the server has not ended yet, including those that are stopping.
+    /// Number of watches still open on the server, including those being stopped.
     open: usize,
-    /// Watches whose stop has not been sent yet.
+    /// IDs of watches whose stop request is pending.
     to_stop: Vec<u64>,
-    /// No further watch starts on this stream.
+    /// Whether the stream no longer accepts new watches.
     is_retired: bool,
 }
 
-/// What has arrived for one watch.
+/// The buffered events of one watch.
 struct Inbox {
-    /// An error is the last item.
+    /// Buffered events. An error, if present, is always the last item.
     events: VecDeque<Result<WatchEvent, Box<Status>>>,
     /// Bytes that have arrived since `events` was last empty.
     bytes: usize,
     has_ended: bool,
-    heard: Instant,
+    last_received: Instant,
     consumer: Option<Waker>,
 }
 
 impl SharedStream {
-    /// Shares a stream that was just opened, and returns the watch with which it was opened.
+    /// Turns a newly opened stream into a shared stream and returns its first watch.
     pub(super) fn adopt(opened: stream::Watch) -> Watch {
         let state = State {
             inboxes: HashMap::from([(stream::FIRST_WATCH_ID, Inbox::new())]),
@@ -97,7 +99,7 @@ impl SharedStream {
         Watch { id: stream::FIRST_WATCH_ID, stream: Arc::new(Self { table, left, _reader: reader }) }
     }
 
-    /// Starts one more watch, unless that takes a new stream.
+    /// Starts another watch, or returns `None` if a new stream is needed.
     pub(super) fn start(self: Arc<Self>, start: &wire::WatchStart) -> Option<Watch> {
         let mut state = self.table.state.lock();
         if state.is_retired || self.left.is_cancelled() || state.open >= limits::STREAM_WATCHES_MAX {
@@ -119,11 +121,12 @@ impl Watch {
         &self.stream
     }
 
-    /// The events, once the server has answered. So a caller that limits its concurrent calls also limits the server's work.
+    /// Waits for the server's first response and returns the event stream. Because of this wait, a caller
+    /// that limits how many watches it opens concurrently also limits the load on the server.
     pub(super) async fn opened(self) -> WatchStream {
-        let answered = std::future::poll_fn(|context| self.poll_inbox(context, |_| ()).map(drop));
-        // An overloaded server may still answer; if it does not, the watch is found to be silent.
-        let _ = tokio::time::timeout(limits::WATCH_OPEN_WAIT, answered).await;
+        let first_response = std::future::poll_fn(|context| self.poll_inbox(context, |_| ()).map(drop));
+        // An overloaded server may respond later. If it never does, the idle timeout ends the watch.
+        let _ = tokio::time::timeout(limits::WATCH_OPEN_WAIT, first_response).await;
         self.boxed()
     }
 
@@ -161,9 +164,9 @@ impl Drop for Watch {
 
 /// Reads the stream until it fails, and then ends all its watches.
 async fn read(table: Arc<Table>, opened: stream::Watch) {
-    let stream::Watch { mut incoming, endpoints, route, silence_max, .. } = opened;
-    // The one timer of the stream: it sends the stops and finds silent watches.
-    let mut timer = pin!(tokio::time::sleep(limits::WATCH_SILENCE_MAX));
+    let stream::Watch { mut incoming, endpoints, route, idle_timeout, .. } = opened;
+    // A single timer flushes stop requests and detects stalled watches.
+    let mut timer = pin!(tokio::time::sleep(limits::WATCH_IDLE_TIMEOUT));
     let mut left = pin!(route.left.cancelled());
     let (status, fault) = loop {
         tokio::select! {
@@ -177,17 +180,17 @@ async fn read(table: Arc<Table>, opened: stream::Watch) {
                 Ok(Some(message)) => table.deliver(message),
                 Ok(None) => break (stream::ended_by_server(), None),
                 Err(failure) => {
-                    let verdict = status::judge(&failure);
+                    let verdict = status::classify(&failure);
                     break (verdict.status, verdict.fault);
                 }
             },
             () = &mut timer => {
                 table.send_stops();
-                let remaining = silence_max.saturating_sub(table.longest_silence());
+                let remaining = idle_timeout.saturating_sub(table.longest_silence());
                 if remaining.is_zero() {
                     break stream::silent();
                 }
-                timer.as_mut().reset(Instant::now() + remaining.min(limits::WATCH_SILENCE_MAX));
+                timer.as_mut().reset(Instant::now() + remaining.min(limits::WATCH_IDLE_TIMEOUT));
             }
         }
     };
@@ -196,7 +199,7 @@ async fn read(table: Arc<Table>, opened: stream::Watch) {
     }
     let mut state = table.state.lock();
     state.is_retired = true;
-    // In the order of their starts, so that a simulation replays.
+    // Notify in start order to keep simulations deterministic.
     let mut inboxes: Vec<_> = state.inboxes.iter_mut().collect();
     inboxes.sort_unstable_by_key(|(id, _)| **id);
     for (_, inbox) in inboxes {
@@ -214,13 +217,14 @@ impl Table {
         };
         if message.ended {
             let status = stream::end_status(&message);
-            // The server may be stale or shutting down. It says so when a new stream is opened, and the client then leaves it.
-            // And only a new stream carries a new token.
+            // After a 503 or 401, make later watches open a new stream. A stale or terminating server rejects
+            // the new stream, which triggers failover. A refreshed token can also be sent only on a new
+            // stream.
             state.is_retired |= status.is(Reason::ServiceUnavailable) || status.is(Reason::Unauthorized);
             inbox.put(Err(status));
             return;
         }
-        inbox.heard = Instant::now();
+        inbox.last_received = Instant::now();
         if inbox.bytes >= limits::WATCH_INBOX_BYTES_MAX {
             inbox.put(Err(Status::unavailable("the consumer of the watch has fallen behind")));
         }
@@ -238,7 +242,7 @@ impl Table {
         let mut state = self.state.lock();
         for watch_id in std::mem::take(&mut state.to_stop) {
             let action = Some(Action::Stop(wire::WatchStop {}));
-            // If the server reads no requests, the watch ends with the stream.
+            // If the server is not reading requests, retire the stream; closing it ends the watch.
             state.is_retired |= self.requests.try_send(wire::WatchRequest { watch_id, action }).is_err();
         }
     }
@@ -246,16 +250,24 @@ impl Table {
     fn longest_silence(&self) -> Duration {
         let state = self.state.lock();
         let open = state.inboxes.values().filter(|inbox| !inbox.has_ended);
-        open.map(|inbox| inbox.heard).min().map_or(Duration::ZERO, |heard| heard.elapsed())
+        open.map(|inbox| inbox.last_received)
+            .min()
+            .map_or(Duration::ZERO, |last_received| last_received.elapsed())
     }
 }
 
 impl Inbox {
     fn new() -> Self {
-        Self { events: VecDeque::new(), bytes: 0, has_ended: false, heard: Instant::now(), consumer: None }
+        Self {
+            events: VecDeque::new(),
+            bytes: 0,
+            has_ended: false,
+            last_received: Instant::now(),
+            consumer: None,
+        }
     }
 
-    /// Nothing is taken after the first error, so the consumer sees no gap.
+    /// Buffers an event. Events after the first error are discarded, so the consumer never sees a gap.
     fn put(&mut self, event: Result<WatchEvent, Status>) {
         if self.has_ended {
             return;

@@ -1,4 +1,4 @@
-//! How a Kubernetes `Status` travels in a gRPC status, and what a failure says about the server.
+//! Converts gRPC errors to Kubernetes `Status` values and classifies them for failover.
 
 use std::error::Error;
 
@@ -9,25 +9,26 @@ use super::endpoints::Fault;
 
 /// Binary metadata entry that holds the Kubernetes Status as JSON.
 const METADATA_KEY: &str = "kontiki-status-bin";
-/// Metadata entry of a server that refuses a call without looking at it, because it is starting or stale.
+/// Metadata key set by a starting or stale server that rejected a call without processing it.
 pub(super) const NOT_READY_KEY: &str = "kontiki-not-ready";
 
-/// What to make of a failed call.
+/// The classification of a failed call.
 pub(super) struct Verdict {
-    /// For the caller.
+    /// The status to return to the caller.
     pub(super) status: Status,
-    /// Set if the server or the way to it is at fault; another may do better.
+    /// Set if the server or the network path failed, so that another server might succeed.
     pub(super) fault: Option<Fault>,
-    /// No server has acted on the call.
+    /// Whether the call is known not to have been processed.
     pub(super) never_sent: bool,
 }
 
-pub(super) fn judge(failure: &tonic::Status) -> Verdict {
+pub(super) fn classify(failure: &tonic::Status) -> Verdict {
     if let Some(status) = embedded(failure) {
         if failure.metadata().contains_key(NOT_READY_KEY) {
             return Verdict { status, fault: Some(Fault::NotCurrent), never_sent: true };
         }
-        // A 503 that names an API group is about its aggregated API server, which no other server would reach either.
+        // A 503 that names an API group means that its aggregated API server is unavailable, so failing over
+        // would not help.
         let names_group = status.details.as_ref().is_some_and(|details| !details.group.is_empty());
         let fault = (status.is(Reason::ServiceUnavailable) && !names_group).then_some(Fault::Degraded);
         return Verdict { status, fault, never_sent: false };
@@ -38,12 +39,12 @@ pub(super) fn judge(failure: &tonic::Status) -> Verdict {
     Verdict { status: from_code(failure), fault, never_sent: is_connect_failure(failure) }
 }
 
-/// How a read or a watch ends when the client leaves its server.
+/// The error that ends reads and watches on failover.
 pub(super) fn moved() -> Status {
     Status::unavailable("the client has moved to another API server")
 }
 
-/// Decodes a Status; a body that is none becomes an internal error.
+/// Decodes a `Status`. A malformed body becomes an internal error.
 pub(super) fn decode(body: &[u8]) -> Status {
     serde_json::from_slice(body).unwrap_or_else(|e| Status::internal(format!("undecodable status: {e}")))
 }
@@ -89,19 +90,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_status_in_the_metadata_is_the_answer() {
+    fn a_status_in_the_metadata_is_returned() {
         let resource = GroupResource { group: String::new(), resource: "pods".into() };
         let sent = Status::not_found(&resource, "a");
         let mut metadata = MetadataMap::new();
         metadata.insert_bin(METADATA_KEY, MetadataValue::from_bytes(&serde_json::to_vec(&sent).unwrap()));
-        let verdict = judge(&tonic::Status::with_metadata(Code::NotFound, "x", metadata));
+        let verdict = classify(&tonic::Status::with_metadata(Code::NotFound, "x", metadata));
         assert_eq!(verdict.status, sent);
         assert!(verdict.fault.is_none() && !verdict.never_sent);
     }
 
     #[test]
-    fn a_bare_unavailable_moves_on_without_repeating_writes() {
-        let verdict = judge(&tonic::Status::unavailable("gone"));
+    fn a_bare_unavailable_fails_over_without_retrying_writes() {
+        let verdict = classify(&tonic::Status::unavailable("gone"));
         assert!(verdict.status.is(Reason::ServiceUnavailable));
         assert!(verdict.fault == Some(Fault::Unreachable) && !verdict.never_sent);
     }

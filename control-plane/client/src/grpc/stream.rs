@@ -1,4 +1,4 @@
-//! The streamed verbs: list chunks gathered into one page, and watches.
+//! Streaming RPCs: chunked lists and watches.
 
 use std::{sync::Arc, time::Duration};
 
@@ -19,15 +19,16 @@ use super::{
 };
 use crate::limits;
 
-/// The watch with which a stream is opened.
+/// The ID of the watch that opens a stream.
 pub(super) const FIRST_WATCH_ID: u64 = 1;
-/// Requests in flight on one stream: the start and the stop of each watch.
+/// Maximum queued requests per stream: one start and one stop for each watch.
 const REQUESTS_MAX: usize = 2 * limits::STREAM_WATCHES_MAX;
 
-/// The open request side of a watch. Dropping it ends the watch.
+/// The sending half of a watch stream. Dropping it ends the watch.
 pub(super) type Requests = mpsc::Sender<wire::WatchRequest>;
 
-/// Gathers the chunks of one page; the first carries the resource version, the last the continue token.
+/// Assembles a list page from its chunks. The first chunk carries the resource version, and the last carries
+/// the continue token.
 pub(super) async fn gather(mut chunks: Streaming<wire::ListChunk>) -> Result<List, tonic::Status> {
     let mut list = List::default();
     while let Some(chunk) = chunks.message().await? {
@@ -52,18 +53,18 @@ pub(super) fn requests(start: wire::WatchStart) -> (Requests, ReceiverStream<wir
     (sender, ReceiverStream::new(receiver))
 }
 
-/// A watch that is open at a server.
+/// An open watch stream to one server.
 pub(super) struct Watch {
     pub(super) requests: Requests,
     pub(super) incoming: Streaming<wire::WatchResponse>,
     pub(super) endpoints: Arc<Endpoints>,
     pub(super) route: Route,
-    /// How long it may deliver nothing.
-    pub(super) silence_max: Duration,
+    /// The idle timeout.
+    pub(super) idle_timeout: Duration,
 }
 
 impl Watch {
-    /// The events, until the watch ends or fails, or the client leaves its server.
+    /// Streams events until the watch ends or fails, or the client fails over.
     pub(super) fn events(self) -> WatchStream {
         let batches = futures::stream::unfold(Some(self), |watch| async move {
             let mut watch = watch?;
@@ -79,11 +80,11 @@ impl Watch {
     }
 
     async fn message(&mut self) -> Result<Option<wire::WatchResponse>, Status> {
-        let message = tokio::time::timeout(self.silence_max, self.incoming.message());
+        let message = tokio::time::timeout(self.idle_timeout, self.incoming.message());
         let (status, fault) = match self.route.left.run_until_cancelled(message).await {
             Some(Ok(Ok(message))) => return Ok(message),
             Some(Ok(Err(failure))) => {
-                let verdict = status::judge(&failure);
+                let verdict = status::classify(&failure);
                 (verdict.status, verdict.fault)
             }
             Some(Err(_)) => silent(),
@@ -96,7 +97,7 @@ impl Watch {
     }
 }
 
-/// How a watch ends whose bookmarks are missing, and what that says about its server.
+/// The error and server fault for a watch that stopped receiving bookmarks.
 pub(super) fn silent() -> (Status, Option<Fault>) {
     (Status::unavailable("the watch has fallen silent"), Some(Fault::NotCurrent))
 }

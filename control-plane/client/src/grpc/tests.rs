@@ -1,4 +1,4 @@
-//! The remote verbs against the in-memory ones, with a real gRPC connection between them.
+//! Tests the gRPC client against the in-memory fake over a real connection.
 
 use std::{
     pin::Pin,
@@ -30,7 +30,7 @@ struct ServerState {
     stopped: tokio::sync::Notify,
 }
 
-type Answer<T> = Result<Response<T>, tonic::Status>;
+type RpcResult<T> = Result<Response<T>, tonic::Status>;
 
 fn refused(status: Status) -> tonic::Status {
     let mut metadata = tonic::metadata::MetadataMap::new();
@@ -49,11 +49,12 @@ fn options(manager: String) -> WriteOptions {
     WriteOptions { field_manager: manager, ..WriteOptions::default() }
 }
 
-fn object(outcome: Result<Bytes, Status>) -> Answer<wire::Object> {
+fn object(outcome: Result<Bytes, Status>) -> RpcResult<wire::Object> {
     outcome.map(|body| Response::new(wire::Object { body })).map_err(refused)
 }
 
-/// The messages of one watch. As with the real server, one that resumes with bookmarks begins with one.
+/// Streams the responses of one watch. As on the real server, a watch that resumes with bookmarks starts with
+/// a bookmark.
 async fn responses(
     objects: fake::Objects,
     watch_id: u64,
@@ -94,20 +95,20 @@ impl Service for Server {
     type ListStream = Pin<Box<dyn Stream<Item = Result<wire::ListChunk, tonic::Status>> + Send>>;
     type WatchStream = Pin<Box<dyn Stream<Item = Result<wire::WatchResponse, tonic::Status>> + Send>>;
 
-    async fn discover(&self, _: Request<wire::DiscoverRequest>) -> Answer<wire::DiscoverResponse> {
+    async fn discover(&self, _: Request<wire::DiscoverRequest>) -> RpcResult<wire::DiscoverResponse> {
         Err(tonic::Status::unimplemented("as a server that predates discovery"))
     }
 
-    async fn get(&self, request: Request<wire::GetRequest>) -> Answer<wire::Object> {
+    async fn get(&self, request: Request<wire::GetRequest>) -> RpcResult<wire::Object> {
         let r = request.into_inner();
         object(self.0.get(&target(r.resource, r.namespace, r.name, r.subresource)).await)
     }
 
-    async fn read(&self, request: Request<wire::ReadRequest>) -> Answer<wire::Object> {
+    async fn read(&self, request: Request<wire::ReadRequest>) -> RpcResult<wire::Object> {
         object(self.0.read(&request.into_inner().path).await)
     }
 
-    async fn list(&self, request: Request<wire::ListRequest>) -> Answer<Self::ListStream> {
+    async fn list(&self, request: Request<wire::ListRequest>) -> RpcResult<Self::ListStream> {
         let r = request.into_inner();
         let scope = target(r.resource, r.namespace, String::new(), String::new()).scope;
         let options = ListOptions { label_selector: r.label_selector, ..ListOptions::default() };
@@ -118,7 +119,7 @@ impl Service for Server {
         Ok(Response::new(futures::stream::iter(chunks.collect::<Vec<_>>()).boxed()))
     }
 
-    async fn watch(&self, request: Request<Streaming<wire::WatchRequest>>) -> Answer<Self::WatchStream> {
+    async fn watch(&self, request: Request<Streaming<wire::WatchRequest>>) -> RpcResult<Self::WatchStream> {
         self.1.streams.fetch_add(1, Ordering::SeqCst);
         let (objects, state) = (self.0.clone(), self.1.clone());
         let watches = request.into_inner().filter_map(move |request| {
@@ -139,26 +140,26 @@ impl Service for Server {
         Ok(Response::new(watches.boxed().flatten_unordered(None).boxed()))
     }
 
-    async fn create(&self, request: Request<wire::CreateRequest>) -> Answer<wire::Object> {
+    async fn create(&self, request: Request<wire::CreateRequest>) -> RpcResult<wire::Object> {
         let r = request.into_inner();
         let target = target(r.resource, r.namespace, r.name, r.subresource);
         object(self.0.create(&target, r.body, &options(r.field_manager)).await)
     }
 
-    async fn update(&self, request: Request<wire::UpdateRequest>) -> Answer<wire::Object> {
+    async fn update(&self, request: Request<wire::UpdateRequest>) -> RpcResult<wire::Object> {
         let r = request.into_inner();
         let target = target(r.resource, r.namespace, r.name, r.subresource);
         object(self.0.update(&target, r.body, &options(r.field_manager)).await)
     }
 
-    async fn patch(&self, request: Request<wire::PatchRequest>) -> Answer<wire::Object> {
+    async fn patch(&self, request: Request<wire::PatchRequest>) -> RpcResult<wire::Object> {
         let r = request.into_inner();
         assert_eq!(r.r#type(), wire::patch_request::Type::Merge);
         let target = target(r.resource, r.namespace, r.name, r.subresource);
         object(self.0.patch(&target, PatchType::Merge, r.body, &options(r.field_manager)).await)
     }
 
-    async fn delete(&self, request: Request<wire::DeleteRequest>) -> Answer<wire::Object> {
+    async fn delete(&self, request: Request<wire::DeleteRequest>) -> RpcResult<wire::Object> {
         let r = request.into_inner();
         let target = target(r.resource, r.namespace, r.name, String::new());
         object(self.0.delete(&target, r.options, &WriteOptions::default()).await)
@@ -167,7 +168,7 @@ impl Service for Server {
     async fn delete_collection(
         &self,
         request: Request<wire::DeleteCollectionRequest>,
-    ) -> Answer<wire::Object> {
+    ) -> RpcResult<wire::Object> {
         let r = request.into_inner();
         let scope = target(r.resource, r.namespace, String::new(), String::new()).scope;
         let all = ListOptions::default();
@@ -175,7 +176,7 @@ impl Service for Server {
         object(outcome.map(|()| Bytes::new()))
     }
 
-    async fn batch(&self, request: Request<wire::BatchRequest>) -> Answer<wire::BatchResponse> {
+    async fn batch(&self, request: Request<wire::BatchRequest>) -> RpcResult<wire::BatchResponse> {
         let mut outcomes = Vec::new();
         for write in request.into_inner().writes {
             let Some(wire::write::Request::Create(r)) = write.request else { panic!("only creations here") };
@@ -190,7 +191,7 @@ impl Service for Server {
     }
 }
 
-/// A server on a free port, which refuses calls once it is stale. The watches that are open stay open and silent.
+/// Starts a server on a free port. Once marked stale, it rejects new calls and leaves open watches idle.
 async fn serve(objects: &fake::Objects, state: Arc<ServerState>) -> Channel {
     let server = Server(objects.clone(), state.clone());
     let gate = move |request: Request<()>| {
@@ -214,7 +215,7 @@ fn config(name: &str) -> ConfigMap {
 }
 
 #[tokio::test]
-async fn every_verb_arrives_and_every_answer_comes_back() {
+async fn every_verb_round_trips() {
     let objects = fake::Objects::new();
     let channel = serve(&objects, Arc::default()).await;
     let client = Client::new(Arc::new(Remote::from_channel(channel)));
@@ -251,7 +252,7 @@ async fn every_verb_arrives_and_every_answer_comes_back() {
 }
 
 #[tokio::test]
-async fn calls_move_on_from_a_dead_server_and_unsent_writes_too() {
+async fn calls_and_unsent_writes_fail_over_from_a_dead_server() {
     let objects = fake::Objects::new();
     let dead = {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
@@ -265,7 +266,7 @@ async fn calls_move_on_from_a_dead_server_and_unsent_writes_too() {
 }
 
 #[tokio::test]
-async fn c7_a_write_that_leaves_a_stale_server_takes_the_watches_along() {
+async fn c7_write_failover_from_a_stale_server_also_moves_watches() {
     let (cut_off, current, state) =
         (fake::Objects::new(), fake::Objects::new(), Arc::<ServerState>::default());
     let channels = vec![serve(&cut_off, state.clone()).await, serve(&current, Arc::default()).await];
@@ -281,13 +282,13 @@ async fn c7_a_write_that_leaves_a_stale_server_takes_the_watches_along() {
 }
 
 #[tokio::test]
-async fn c7_a_watch_without_its_bookmarks_is_given_up() {
+async fn c7_a_watch_without_bookmarks_times_out() {
     let remote = Remote::from_channel(serve(&fake::Objects::new(), Arc::default()).await);
     let scope = Scope { resource: resource_of::<ConfigMap>(), namespace: String::new() };
     let options = WatchOptions { bookmarks: true, ..WatchOptions::default() };
     let mut silent = remote.watch(&scope, &options).await.unwrap();
     tokio::time::pause();
-    let end = tokio::time::timeout(limits::WATCH_SILENCE_MAX * 2, silent.next()).await.unwrap();
+    let end = tokio::time::timeout(limits::WATCH_IDLE_TIMEOUT * 2, silent.next()).await.unwrap();
     assert!(end.unwrap().unwrap_err().message.contains("silent"));
 }
 
@@ -306,7 +307,7 @@ impl Narrow {
         Self { objects, state, remote }
     }
 
-    /// A watch of one object from now on, after its first bookmark.
+    /// Watches one object from the current revision and consumes the first bookmark.
     async fn watch(&self, name: &str) -> WatchStream {
         let scope = Scope { resource: resource_of::<ConfigMap>(), namespace: "ns".into() };
         let options = WatchOptions {
@@ -370,7 +371,7 @@ async fn c7_a_shared_stream_ends_with_all_its_watches_when_silent_or_left() {
     assert_eq!(rig.state.streams.load(Ordering::SeqCst), 2);
     tokio::time::pause();
     for silent in [&mut a, &mut b] {
-        let end = tokio::time::timeout(limits::WATCH_SILENCE_MAX * 2, silent.next()).await.unwrap();
+        let end = tokio::time::timeout(limits::WATCH_IDLE_TIMEOUT * 2, silent.next()).await.unwrap();
         assert!(end.unwrap().unwrap_err().message.contains("silent"));
     }
 }

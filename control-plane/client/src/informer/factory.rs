@@ -1,4 +1,4 @@
-//! Informers shared by everyone in a plugin: one per resource and selection.
+//! A plugin's shared informer factory, with one informer per resource and selection.
 
 use std::{
     any::TypeId,
@@ -28,7 +28,7 @@ use crate::{
     typed::{Object, resource_of},
 };
 
-/// Which part of a resource to follow; empty means all.
+/// Restricts the objects that an informer watches. Empty fields match everything.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Selection {
     /// Namespace.
@@ -40,32 +40,33 @@ pub struct Selection {
 }
 
 impl Selection {
-    /// The objects whose fields match, such as `spec.nodeName=n1`.
+    /// Selects objects by a field selector, such as `spec.nodeName=n1`.
     pub fn of_fields(fields: &str) -> Self {
         Self { fields: fields.to_owned(), ..Self::default() }
     }
 }
 
-/// Hands out informers and starts each on first use. Cheap to clone.
+/// A shared informer factory that starts each informer on first use. Cheap to clone.
 #[derive(Clone)]
 pub struct Informers {
     shared: Arc<Factory>,
     term: Option<Term>,
-    /// What [`Self::wait_synced`] waits for.
+    /// The informers that [`Self::wait_synced`] waits for.
     handed_out: Arc<Mutex<Vec<Arc<Shared>>>>,
 }
 
 struct Factory {
     objects: Arc<dyn Objects>,
     shutdown: CancellationToken,
-    /// Time between two lists, for informers that do not watch.
+    /// The relist interval for informers that poll instead of watching.
     poll_period: Option<Duration>,
     tasks: TaskTracker,
     recorder: Arc<LazyRecorder>,
-    running: Mutex<HashMap<Followed, Arc<Shared>>>,
+    running: Mutex<HashMap<InformerKey, Arc<Shared>>>,
 }
 
-/// Reports objects that cannot be decoded. Its task starts with the first report: a node has a factory for each ConfigMap and Secret.
+/// Records events for undecodable objects. The writer task starts on first use, because a node creates a
+/// separate informer factory for each ConfigMap and Secret.
 pub(super) struct LazyRecorder {
     objects: Arc<dyn Objects>,
     shutdown: CancellationToken,
@@ -83,7 +84,7 @@ impl LazyRecorder {
     }
 }
 
-type Followed = (TypeId, GroupVersionResource, Selection);
+type InformerKey = (TypeId, GroupVersionResource, Selection);
 
 /// Drops the handlers of an informer when its task ends.
 struct HandlersGuard(Arc<Shared>);
@@ -97,13 +98,13 @@ impl Drop for HandlersGuard {
 }
 
 impl Informers {
-    /// Over these verbs, until shutdown.
+    /// Creates a factory whose informers run until `shutdown`.
     pub fn new(objects: Arc<dyn Objects>, shutdown: CancellationToken) -> Self {
         Self::with(objects, shutdown, None)
     }
 
-    /// Informers that list again after each period and do not watch. A watch takes one of the limited streams of a
-    /// connection for as long as it lasts.
+    /// Creates a factory whose informers relist every `period` instead of watching. This avoids occupying one
+    /// of the connection's limited streams.
     pub fn polling(objects: Arc<dyn Objects>, shutdown: CancellationToken, period: Duration) -> Self {
         Self::with(objects, shutdown, Some(period))
     }
@@ -127,58 +128,60 @@ impl Informers {
         Self { shared: Arc::new(shared), term: None, handed_out: Arc::default() }
     }
 
-    /// The same informers for a term of leadership that was won at `revision`. They count as synced once they have reached it, and
-    /// their handlers end with the term.
+    /// Returns a view of this factory for a leadership term that was won at `revision`. Informers obtained
+    /// from the view count as synced once they reach that revision. Handlers registered through it are
+    /// removed when the term ends.
     pub(crate) fn for_term(&self, revision: u64, ended: CancellationToken) -> Self {
         Self { term: Some(Term { revision, ended }), ..self.separate() }
     }
 
-    /// The same informers for one run of a plugin within the term. Their handlers end with the run.
+    /// Returns a view for one run of a plugin within the term. Its handlers are removed when the run ends.
     pub(crate) fn for_run(&self, ended: CancellationToken) -> Self {
         self.for_term(self.term.as_ref().map_or(0, |term| term.revision), ended)
     }
 
-    /// The same informers, but [`Self::wait_synced`] of the one does not wait for what the other hands out. For resources that may
-    /// never be listed, such as custom resources whose conversion webhook is down.
+    /// Returns a view that shares the informers but has an independent [`Self::wait_synced`] set. Use it for
+    /// resources that may never sync, such as custom resources whose conversion webhook is down.
     pub fn separate(&self) -> Self {
         Self { handed_out: Arc::default(), ..self.clone() }
     }
 
-    /// As [`Self::separate`], for the resources of aggregated API servers. Their resource versions are not the cluster's, so a new
-    /// leader does not wait for them to reach the revision of its election.
+    /// Like [`Self::separate`], but for resources served by aggregated API servers. Their resource versions
+    /// are unrelated to the cluster's, so a new leader does not wait for these informers to reach the
+    /// revision at which it was elected.
     pub fn aggregated(&self) -> Self {
         Self { term: self.term.clone().map(|term| Term { revision: 0, ..term }), ..self.separate() }
     }
 
-    /// Ends the informer that holds all objects of a resource as `K`, because the resource is not served any more. This ends it for
-    /// everyone who shares it: see [`Informer::is_stopped`]. Asking for it again starts a new one.
+    /// Stops the unfiltered `K` informer of a resource that is no longer served. This affects all of its
+    /// users; see [`Informer::is_stopped`]. Requesting it again starts a new informer.
     pub fn stop<K: Cached>(&self, resource: &GroupVersionResource) {
-        let followed = (TypeId::of::<K>(), resource.clone(), Selection::default());
-        let Some(informer) = self.shared.running.lock().remove(&followed) else { return };
+        let informer_key = (TypeId::of::<K>(), resource.clone(), Selection::default());
+        let Some(informer) = self.shared.running.lock().remove(&informer_key) else { return };
         informer.stop.cancel();
     }
 
-    /// Frees the handlers of terms that have ended, and all that they hold.
+    /// Drops handlers from ended leadership terms, freeing the state they captured.
     pub(crate) fn drop_ended_handlers(&self) {
-        // Handlers may ask for informers, so this lock must not be held while theirs is taken.
+        // Handlers may request informers, so release this lock before taking the handlers' lock.
         let all: Vec<_> = self.shared.running.lock().values().cloned().collect();
         all.iter().for_each(|informer| informer.drop_handlers(false));
     }
 
-    /// Makes those that were handed out count as synced again only when they show all that is written by now.
+    /// Marks this view's informers as unsynced until they reflect all writes made so far.
     pub(crate) async fn catch_up(&self) -> Result<(), Status> {
         let handed_out = self.handed_out.lock().clone();
         let mut running = self.shared.running.lock().clone();
         running.retain(|_, informer| handed_out.iter().any(|one| Arc::ptr_eq(one, informer)));
         let mut running: Vec<_> = running.into_iter().collect();
-        // In an order that a seeded simulation can repeat.
+        // Sort to keep seeded simulations deterministic.
         running.sort_by_key(|(_, informer)| handed_out.iter().position(|one| Arc::ptr_eq(one, informer)));
         for ((_, resource, selection), informer) in running {
             let Selection { namespace, labels: label_selector, fields: field_selector } = selection;
             let options = ListOptions { label_selector, field_selector, limit: 1, ..ListOptions::default() };
             match self.shared.objects.list(&Scope { resource, namespace }, &options).await {
                 Ok(page) => informer.await_revision(page.resource_version.parse().unwrap_or(0)),
-                // What is absent or forbidden stays so, and must not keep a plugin from running.
+                // Errors such as not found or forbidden are persistent and must not block the plugin.
                 Err(status) if status.code < 429 => {}
                 Err(status) => return Err(status),
             }
@@ -186,33 +189,34 @@ impl Informers {
         Ok(())
     }
 
-    /// The server's message for the first informer handed out that is forbidden to list or watch.
+    /// Returns the server's message for the first informer in this view whose list or watch is forbidden.
     pub(crate) fn denial(&self) -> Option<String> {
         let handed_out = self.handed_out.lock();
         handed_out.iter().filter(|one| !one.stop.is_cancelled()).find_map(|one| one.denial.lock().clone())
     }
 
-    /// All objects of a type.
+    /// Returns the informer for all objects of type `K`.
     pub fn get<K: Object>(&self) -> Informer<K> {
         self.select(Selection::default())
     }
 
-    /// Part of the objects of a type.
+    /// Returns the informer for the objects of type `K` that match `selection`.
     pub fn select<K: Object>(&self, selection: Selection) -> Informer<K> {
         self.start(resource_of::<K>(), selection)
     }
 
-    /// The metadata of all objects of a resource.
+    /// Returns a metadata-only informer for a resource.
     pub fn partial(&self, resource: &GroupVersionResource) -> Informer<PartialObject> {
         self.custom(resource, Selection::default())
     }
 
-    /// Part of a resource, decoded as the caller likes.
+    /// Returns an informer that decodes the selected objects of `resource` as `K`.
     pub fn custom<K: Cached>(&self, resource: &GroupVersionResource, selection: Selection) -> Informer<K> {
         self.start(resource.clone(), selection)
     }
 
-    /// Waits until every informer handed out before this call has synced; forever in a term that has ended.
+    /// Waits until all informers requested so far have synced. Never completes if the leadership term has
+    /// ended.
     pub fn wait_synced(&self) -> impl Future<Output = ()> + Send + 'static {
         let all: Vec<Progress> = self.handed_out.lock().iter().map(|informer| informer.progress()).collect();
         let has_ended = self.term.as_ref().is_some_and(|term| term.ended.is_cancelled());
@@ -226,7 +230,7 @@ impl Informers {
         }
     }
 
-    /// Waits until the tasks have ended after shutdown.
+    /// Waits for the informer tasks to exit after shutdown.
     #[boxed]
     pub async fn stopped(&self) {
         self.shared.tasks.close();
@@ -238,8 +242,8 @@ impl Informers {
         Informer { shared, term: self.term.as_ref().map(|term| term.ended.clone()), kind: PhantomData }
     }
 
-    fn hand_out(&self, followed: Followed, decoder: Decode) -> Arc<Shared> {
-        let informer = self.find_or_start(followed, decoder);
+    fn hand_out(&self, informer_key: InformerKey, decoder: Decode) -> Arc<Shared> {
+        let informer = self.find_or_start(informer_key, decoder);
         let mut handed_out = self.handed_out.lock();
         handed_out.retain(|known| !known.stop.is_cancelled() && !Arc::ptr_eq(known, &informer));
         handed_out.push(informer.clone());
@@ -249,13 +253,13 @@ impl Informers {
         informer
     }
 
-    fn find_or_start(&self, followed: Followed, decoder: Decode) -> Arc<Shared> {
+    fn find_or_start(&self, informer_key: InformerKey, decoder: Decode) -> Arc<Shared> {
         let mut running = self.shared.running.lock();
-        if let Some(known) = running.get(&followed) {
+        if let Some(known) = running.get(&informer_key) {
             return known.clone();
         }
         let informer = Arc::new(Shared::default());
-        let (_, resource, selection) = followed.clone();
+        let (_, resource, selection) = informer_key.clone();
         let scope = Scope { resource, namespace: selection.namespace.clone() };
         let objects = self.shared.objects.clone();
         let reflector = Reflector {
@@ -272,7 +276,7 @@ impl Informers {
             let _guard = guard;
             reflector.run(shutdown).await;
         });
-        running.insert(followed, informer.clone());
+        running.insert(informer_key, informer.clone());
         informer
     }
 }

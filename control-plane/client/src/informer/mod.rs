@@ -1,15 +1,16 @@
 //! Informers.
 //!
-//! A local copy of one resource, kept current by list and watch.
+//! Informers: local caches of a resource, kept up to date by list and watch.
 //!
-//! Knows how to follow a resource and index it; must not know who listens. A watch that breaks resumes after
-//! the last resource version seen; only an expired one lists again. Handlers run on the informer's task in
-//! the order of the changes, after the store has them, and must not block: they put keys into queues.
-//! Memory is one `Arc` per object, without managed fields. [`Informer`] is a typed shell: what is behind it holds trait objects and is
-//! compiled once for all kinds.
+//! This module watches and indexes a resource, independent of its consumers. A broken watch resumes from the
+//! last resource version, and only an expired watch relists. Handlers run on the informer's task, in order,
+//! after the store is updated. They must not block, and typically enqueue keys.
 //!
-//! Invariant C5: an object that cannot be decoded is treated as deleted until it can, with a log line and an event. A
-//! handler or an index that panics over one object goes on with the next.
+//! Each object is stored once in an `Arc`, without managed fields. [`Informer`] is a typed wrapper around a
+//! type-erased core that is compiled once for all kinds.
+//!
+//! Invariant C5: an undecodable object is logged, reported in an event, and treated as deleted until it can
+//! be decoded. If a handler or an index function panics on one object, processing continues with the next.
 
 mod factory;
 mod interner;
@@ -47,22 +48,22 @@ use self::{
 };
 use crate::{isolation::isolated, refs, typed::Object};
 
-/// Names an object of a known resource.
+/// The namespace and name of an object.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ObjectKey {
     /// Empty for cluster-scoped resources.
     pub namespace: String,
-    /// Its name.
+    /// The object's name.
     pub name: String,
 }
 
 impl ObjectKey {
-    /// Names an object.
+    /// Creates a key.
     pub fn new(namespace: &str, name: &str) -> Self {
         Self { namespace: namespace.to_owned(), name: name.to_owned() }
     }
 
-    /// The name an object's metadata gives it.
+    /// Returns the key of the object with this metadata.
     pub fn of(meta: &ObjectMeta) -> Self {
         Self::new(meta.namespace.as_deref().unwrap_or(""), meta.name.as_deref().unwrap_or(""))
     }
@@ -84,13 +85,13 @@ impl fmt::Debug for ObjectKey {
     }
 }
 
-/// What an informer can hold: anything with metadata.
+/// A type that an informer can cache.
 pub trait Cached: DeserializeOwned + Send + Sync + 'static {
-    /// Its metadata.
+    /// Returns the object's metadata.
     fn meta(&self) -> &ObjectMeta;
-    /// Its metadata, to strip what is not needed.
+    /// Returns mutable metadata, so that the informer can strip unneeded fields.
     fn meta_mut(&mut self) -> &mut ObjectMeta;
-    /// The same in no more memory than it needs.
+    /// Releases spare capacity before the object is cached.
     fn compacted(self) -> Self {
         self
     }
@@ -105,13 +106,14 @@ impl<K: Object> Cached for K {
         self.metadata_mut()
     }
 
-    /// A list that was decoded has room for at least four items, and a volume or a container takes kilobytes. Those of a clone have no spare room.
+    /// Clones the object to release spare capacity. A decoded `Vec` has room for at least four items, which
+    /// wastes kilobytes for each unused volume or container slot.
     fn compacted(self) -> Self {
         self.clone()
     }
 }
 
-/// Only the metadata, of any kind.
+/// The metadata of an object of any kind.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct PartialObject {
@@ -133,28 +135,28 @@ impl Cached for PartialObject {
     }
 }
 
-/// What happened to one object.
+/// A change to one cached object.
 #[derive(Debug)]
 pub struct Change<K> {
-    /// Before; `None` if it is new.
+    /// The previous state, or `None` if the object was added.
     pub old: Option<Arc<K>>,
-    /// After; `None` if it is gone.
+    /// The new state, or `None` if the object was deleted.
     pub new: Option<Arc<K>>,
 }
 
 impl<K: Cached> Change<K> {
-    /// The newest state known: after, or else before.
+    /// Returns the new state, or the last known state of a deleted object.
     pub fn object(&self) -> &Arc<K> {
-        self.new.as_ref().or(self.old.as_ref()).expect("a change has a before or an after")
+        self.new.as_ref().or(self.old.as_ref()).expect("a change has an old or a new state")
     }
 
-    /// Which object.
+    /// Returns the object's key.
     pub fn key(&self) -> ObjectKey {
         ObjectKey::of(self.object().meta())
     }
 
-    /// The keys of the object's controlling owner before and after the change, if it is of kind `O`. Other owner references are
-    /// ignored, so one object cannot fill a queue (invariant C5).
+    /// Returns the keys of the object's controller before and after the change, if the controller has kind
+    /// `O`. Other owner references are ignored, so that one object cannot flood a queue (invariant C5).
     pub fn owners<O: Object>(&self) -> Vec<ObjectKey> {
         let is_cluster_scoped = TypeId::of::<O::Scope>() == TypeId::of::<ClusterResourceScope>();
         let namespace = self.object().meta().namespace.as_deref().filter(|_| !is_cluster_scoped);
@@ -173,9 +175,9 @@ type Handler<C> = Box<dyn Fn(&C) + Send + Sync>;
 
 struct Listener {
     handler: Handler<AnyChange>,
-    /// Dead once its subscriber is dropped; `None` lives as long as the informer.
+    /// The listener expires when this subscriber is dropped. `None` if it is not tied to one.
     alive: Option<Weak<Pending>>,
-    /// Dead once this term of leadership has ended.
+    /// The listener expires when this leadership term ends.
     term: Option<CancellationToken>,
 }
 
@@ -197,18 +199,18 @@ struct Shared {
     synced: watch::Sender<bool>,
     barrier: Barrier,
     is_usually_absent: AtomicBool,
-    /// Ends the backoff for a resource that is not installed.
+    /// Interrupts the retry backoff when a missing resource may have been installed.
     maybe_installed: tokio::sync::Notify,
-    /// The server's message while it forbids the list or the watch.
+    /// The server's error message, set while list or watch requests are forbidden.
     denial: Mutex<Option<String>>,
-    /// Ends this informer alone.
+    /// Stops only this informer.
     stop: CancellationToken,
 }
 
-/// A local copy of one resource. Cheap to clone; clones share it.
+/// A local cache of one resource. Clones are cheap and share the cache.
 pub struct Informer<K> {
     shared: Arc<Shared>,
-    /// The term of leadership with which the handlers registered through this copy end.
+    /// Handlers registered through this handle are removed when this leadership term ends.
     term: Option<CancellationToken>,
     kind: PhantomData<fn() -> K>,
 }
@@ -220,54 +222,55 @@ impl<K> Clone for Informer<K> {
 }
 
 impl<K: Cached> Informer<K> {
-    /// One object.
+    /// Looks up an object by key.
     pub fn get(&self, key: &ObjectKey) -> Option<Arc<K>> {
         self.shared.store.read().get(key).map(typed)
     }
 
-    /// One object.
+    /// Looks up an object by namespace and name.
     pub fn find(&self, namespace: &str, name: &str) -> Option<Arc<K>> {
         self.shared.store.read().find(namespace, name).map(typed)
     }
 
-    /// All objects, by namespace and name.
+    /// Returns all objects, sorted by namespace and name.
     pub fn list(&self) -> Vec<Arc<K>> {
         all_typed(self.shared.store.read().all())
     }
 
-    /// All objects of a namespace, by name.
+    /// Returns the objects in a namespace, sorted by name.
     pub fn in_namespace(&self, namespace: &str) -> Vec<Arc<K>> {
         all_typed(self.shared.store.read().in_namespace(namespace))
     }
 
-    /// All objects that name this UID among their owners.
+    /// Returns the objects with an owner reference to `uid`.
     pub fn owned_by(&self, uid: &str) -> Vec<Arc<K>> {
         all_typed(self.shared.store.read().owned_by(uid))
     }
 
-    /// Keeps an index under a name: `values` says which entries an object has in it. Idempotent.
+    /// Adds a named index. `values` returns an object's index values. Idempotent.
     pub fn add_index(&self, index: &'static str, values: fn(&K) -> Vec<String>) {
         let values = move |object: &dyn Stored| values(typed_ref(object));
         self.shared.store.write().add_index(index, Box::new(values));
     }
 
-    /// All objects with this value in the index; none if there is no such index.
+    /// Returns all objects indexed under `value`, or an empty list if the index does not exist.
     pub fn by_index(&self, index: &'static str, value: &str) -> Vec<Arc<K>> {
         all_typed(self.shared.store.read().by_index(index, value))
     }
 
-    /// How many objects have this value in the index.
+    /// Returns the number of objects indexed under `value`.
     pub fn index_len(&self, index: &'static str, value: &str) -> usize {
         self.shared.store.read().index_len(index, value)
     }
 
-    /// All values that some object has in the index.
+    /// Returns all values in the index.
     pub fn index_values(&self, index: &'static str) -> BTreeSet<String> {
         self.shared.store.read().index_values(index)
     }
 
-    /// From now on, each object that arrives is passed to `share` together with its earlier state and its neighbours by
-    /// name, one at a time. `share` saves memory by letting the first use the second's copy of equal parts.
+    /// Sets a deduplication hook. `share` is called for each incoming object with its previous state and with
+    /// each neighbor in name order. It saves memory by making the first argument reuse equal parts of the
+    /// second.
     pub fn share_with(&self, share: impl Fn(&mut K, &K) + Send + Sync + 'static) {
         let share = move |object: &mut dyn Stored, other: &dyn Stored| {
             let object: &mut dyn Any = object;
@@ -276,8 +279,9 @@ impl<K: Cached> Informer<K> {
         self.shared.store.write().share = Some(Arc::new(share));
     }
 
-    /// Sets a faster decoder, which receives the JSON of an object and the cached object of the same name. It must return the same
-    /// result as deserialization, or `None` to fall back to it.
+    /// Sets a fast-path decoder, which receives an object's JSON and the cached object with the same name.
+    /// The decoder must return the same result as regular deserialization, or `None` to fall back to regular
+    /// deserialization.
     pub fn decode_with(&self, decode: impl Fn(&str, Option<&K>) -> Option<K> + Send + Sync + 'static) {
         let decode = move |json: &str, previous: Option<Arc<dyn Stored>>| -> Option<Arc<dyn Stored>> {
             let object = decode(json, previous.as_ref().map(|previous| typed_ref::<K>(&**previous)))?;
@@ -286,61 +290,64 @@ impl<K: Cached> Informer<K> {
         self.shared.store.write().fast_decode = Some(Arc::new(decode));
     }
 
-    /// For a custom resource that most clusters lack and every node follows: while it is not installed, it is asked for less often.
+    /// Uses a longer retry backoff while the resource is not installed. Intended for custom resources that
+    /// every node watches but most clusters lack.
     pub fn usually_absent(self) -> Self {
         self.shared.is_usually_absent.store(true, Ordering::Relaxed);
         self
     }
 
-    /// If the resource was not installed, asks for it again now and resets the backoff. Call it when definitions change.
+    /// If the resource was not installed, retries immediately and resets the backoff. Call this when CRDs
+    /// change.
     pub fn retry_if_absent(&self) {
         self.shared.maybe_installed.notify_one();
     }
 
-    /// How many objects there are.
+    /// Returns the number of cached objects.
     pub fn len(&self) -> usize {
         self.shared.store.read().len()
     }
 
-    /// Whether there are none.
+    /// Whether the cache is empty.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Whether [`Informers::stop`] has ended it. It keeps what it has, and learns nothing new.
+    /// Whether [`Informers::stop`] has stopped this informer. Its cache remains readable but is no longer
+    /// updated.
     pub fn is_stopped(&self) -> bool {
         self.shared.stop.is_cancelled()
     }
 
-    /// Everything up to this resource version is in the store.
+    /// Returns the revision up to which the cache is current.
     pub fn revision(&self) -> u64 {
         self.shared.store.read().revision()
     }
 
-    /// Calls the handler for every object present (as new) and then for every change, in order, as long as the
-    /// informer runs and the term of leadership lasts, if there is one. The handler must not block, nor register handlers itself.
+    /// Calls `handler` for every existing object, as an addition, and then for every change in order, until
+    /// the informer stops or the leadership term ends. The handler must not block or register other handlers.
     pub fn on_change(&self, handler: impl Fn(&Change<K>) + Send + Sync + 'static) {
         self.listen(Box::new(handler), true);
     }
 
-    /// The same without the objects present.
+    /// Like [`Self::on_change`], but skips the existing objects.
     pub fn on_later_change(&self, handler: impl Fn(&Change<K>) + Send + Sync + 'static) {
         self.listen(Box::new(handler), false);
     }
 
-    /// The keys that change from now on, beginning with those present. Changes of one key that are not
-    /// collected in time count once, so what waits is bounded by the number of objects.
+    /// Subscribes to changed keys, starting with all existing ones. Pending changes to the same key are
+    /// coalesced, so the backlog is bounded by the number of objects.
     pub fn changes(&self) -> Changes {
         self.shared.collect_changes(self.term.clone(), true)
     }
 
-    /// The same without the keys present, for a subscriber that reads all objects next.
+    /// Like [`Self::changes`], but skips the existing keys. For subscribers that list all objects afterward.
     pub fn later_changes(&self) -> Changes {
         self.shared.collect_changes(self.term.clone(), false)
     }
 
-    /// Waits until the first list is in the store and its handlers have been called; in a term of leadership also until the store has
-    /// reached the revision of the election.
+    /// Waits until the initial list is cached and the handlers have been called. During a leadership term,
+    /// also waits until the cache reaches the revision at which the leader was elected.
     pub async fn wait_synced(&self) {
         self.shared.progress().wait().await;
     }
@@ -397,7 +404,8 @@ impl Shared {
         listeners.push(listener);
     }
 
-    /// Changes the store and tells everyone. The listeners' lock orders changes and registrations.
+    /// Updates the store and notifies the listeners. The listeners' lock serializes changes and
+    /// registrations.
     fn apply(&self, change: impl FnOnce(&mut Store) -> Vec<AnyChange>) {
         let listeners = self.listeners.lock();
         let changes = change(&mut self.store.write());
@@ -417,13 +425,13 @@ struct Pending {
     changed: Notify,
 }
 
-/// The keys of one resource that changed. Dropping it ends the subscription.
+/// A subscription to the keys of changed objects in one resource. Drop it to unsubscribe.
 pub struct Changes {
     pending: Arc<Pending>,
 }
 
 impl Changes {
-    /// The next changed key. Cancel-safe.
+    /// Waits for the next changed key. Cancel-safe.
     pub async fn next(&mut self) -> ObjectKey {
         loop {
             let changed = self.pending.changed.notified();
@@ -434,7 +442,7 @@ impl Changes {
         }
     }
 
-    /// All keys changed so far; at least one.
+    /// Waits for at least one change and returns all pending keys.
     pub async fn next_batch(&mut self) -> BTreeSet<ObjectKey> {
         let first = self.next().await;
         let mut keys = std::mem::take(&mut *self.pending.keys.lock());

@@ -1,6 +1,7 @@
 //! The reflector.
 //!
-//! The loop that keeps a store current: list, watch, resume, back off.
+//! The reflector, which keeps an informer's store up to date by listing and watching, and resumes with
+//! backoff after failures.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -34,7 +35,7 @@ use crate::{
     limits, typed,
 };
 
-/// Decodes an object as the type of its informer.
+/// Decodes an object into the informer's object type.
 pub(super) type Decode = fn(&[u8]) -> Result<Arc<dyn Stored>, Error>;
 
 pub(super) fn decode_as<K: Cached>(body: &[u8]) -> Result<Arc<dyn Stored>, Error> {
@@ -56,11 +57,11 @@ pub(super) struct Reflector {
 const BACKOFF: Backoff = Backoff { first: limits::WATCH_RETRY_FIRST, max: limits::WATCH_RETRY_MAX };
 
 impl Reflector {
-    /// Follows the resource until shutdown, or until the informer is stopped.
+    /// Lists and watches the resource until shutdown or until the informer is stopped.
     pub(super) async fn run(self, shutdown: CancellationToken) {
         let follow = Box::pin(self.follow());
         if shutdown.run_until_cancelled(self.informer.stop.run_until_cancelled(follow)).await.is_some() {
-            // Nobody shall wait for a list that will not come.
+            // Unblock callers that are waiting for the initial sync.
             self.informer.mark_absent();
         }
     }
@@ -85,11 +86,11 @@ impl Reflector {
                 position = None;
             }
             failures += 1;
-            // The first failure is usual: servers restart, watches end. Many in a row are worth a line.
+            // Single failures are normal when servers restart, so log only repeated ones.
             if failures == 5 && status.is(Reason::Forbidden) {
                 warn!(%resource, error = %status, "an informer lacks a permission; still trying");
             } else if failures == 5 {
-                info!(%resource, error = %status, "cannot follow the resource; still trying");
+                info!(%resource, error = %status, "cannot follow changes to the resource; still trying");
             }
             let is_usually_absent = self.informer.is_usually_absent.load(Ordering::Relaxed);
             let delay = retry_delay(&status, failures, is_usually_absent);
@@ -101,7 +102,7 @@ impl Reflector {
         }
     }
 
-    /// Lists if there is no position to resume from, then watches until the watch ends.
+    /// Lists if there is no resource version to resume from, then watches until the stream ends.
     async fn step(&self, position: &mut Option<String>, failures: &mut u32) -> Result<(), Status> {
         let from = match position {
             Some(from) => from.clone(),
@@ -128,7 +129,9 @@ impl Reflector {
         let mut events = self.informer.until_behind(self.objects.watch(&self.scope, &options).await?);
         while let Some(event) = events.next().await {
             let event = event?;
-            // Over gRPC a forbidden watch opens too, and then fails. An allowed one begins with a bookmark.
+            // Clear the authorization error only when an event arrives, because over gRPC even a forbidden
+            // watch opens successfully before it fails. An authorized watch always starts with a bookmark
+            // event.
             *self.informer.denial.lock() = None;
             if let Some(seen) = self.take(event) {
                 *position = Some(seen);
@@ -145,12 +148,12 @@ impl Reflector {
             limit: limits::LIST_PAGE,
             ..ListOptions::default()
         };
-        // Page by page: the encoded objects of a large cluster take several times the memory of the decoded ones.
+        // Decode page by page, because encoded objects take several times the memory of decoded ones.
         let mut objects = Vec::new();
         let mut page = self.objects.list(&self.scope, &options).await?;
         while !page.continue_token.is_empty() {
             options.continue_token = std::mem::take(&mut page.continue_token);
-            // The server prepares the next page meanwhile. The request goes out while decoding yields.
+            // Prefetch the next page. Decoding yields so that the request can be sent.
             let decode = async {
                 for bodies in page.items.chunks(limits::DECODE_OBJECTS) {
                     tokio::task::yield_now().await;
@@ -172,18 +175,18 @@ impl Reflector {
     fn decode_into(&self, objects: &mut Vec<Arc<dyn Stored>>, bodies: &[Bytes]) {
         let share = self.informer.store.read().share.clone();
         for mut object in bodies.iter().filter_map(|body| self.decode(body)) {
-            if let Some((share, neighbour)) = share.as_ref().zip(objects.last()) {
-                share_unique(share, &mut object, &**neighbour);
+            if let Some((share, neighbor)) = share.as_ref().zip(objects.last()) {
+                share_unique(share, &mut object, &**neighbor);
             }
             objects.push(object);
         }
     }
 
-    /// Takes one event; answers the resource version to resume from.
+    /// Applies one event and returns the resource version to resume from.
     fn take(&self, event: WatchEvent) -> Option<String> {
         match event {
             WatchEvent::Added(body) | WatchEvent::Modified(body) => {
-                // An earlier copy must not stand in for what cannot be decoded.
+                // If the object cannot be decoded, do not keep its stale copy.
                 let Some(object) = self.decode(&body) else { return self.remove(&body) };
                 let seen = object.stored_meta().resource_version.clone();
                 self.informer.apply(|store| store.put(object).into_iter().collect());
@@ -209,7 +212,8 @@ impl Reflector {
         resource_version
     }
 
-    /// An object that is not of its type is left out: it must not blind us to all others.
+    /// Decodes an object. Failures are reported and skipped, so that one bad object cannot block the
+    /// informer.
     fn decode(&self, body: &[u8]) -> Option<Arc<dyn Stored>> {
         let decode = || {
             let body = managed_fields::cut(body);
@@ -242,21 +246,23 @@ fn is_absent(status: &Status) -> bool {
     status.is(Reason::NotFound) || status.is(Reason::MethodNotAllowed)
 }
 
-/// The wait after this many failures in a row, of which `status` is the last.
+/// Returns the retry delay after `failures` consecutive failures, the last of which was `status`.
 pub(super) fn retry_delay(status: &Status, failures: u32, is_usually_absent: bool) -> Duration {
     if is_usually_absent && is_absent(status) {
         return Backoff { max: limits::ABSENT_RETRY_MAX, ..BACKOFF }.jittered(failures);
     }
-    // A 503 has this field too, but the next server may be ready, and during an outage the transport paces the attempts.
+    // Ignore `retryAfterSeconds` on a 503: the next server may be ready, and the transport paces attempts
+    // during an outage.
     let details = status.details.as_ref().filter(|_| status.is(Reason::TooManyRequests));
-    let asked_s = details.and_then(|details| details.retry_after_seconds).unwrap_or(0);
-    let asked = Duration::from_secs(asked_s.into()).min(limits::RETRY_AFTER_MAX);
-    // All who were refused together were told the same time.
-    asked.mul_f64(rand::random_range(1.0..2.0)).max(BACKOFF.jittered(failures))
+    let retry_after_s = details.and_then(|details| details.retry_after_seconds).unwrap_or(0);
+    let retry_after = Duration::from_secs(retry_after_s.into()).min(limits::RETRY_AFTER_MAX);
+    // Add jitter, because clients throttled together receive the same delay.
+    retry_after.mul_f64(rand::random_range(1.0..2.0)).max(BACKOFF.jittered(failures))
 }
 
-/// Whether a watch cannot resume: its position is compacted, or lies in the future because the cluster was restored from a backup.
-/// A server that is only behind says neither. The list that follows is linearizable, so it never leads back in time (kubernetes#59848).
+/// Whether the informer must relist: its resource version is compacted, or is in the future after a restore
+/// from backup. A merely lagging server returns neither error. The relist is linearizable, so it never goes
+/// back in time (kubernetes#59848).
 fn needs_list(status: &Status) -> bool {
     let mut causes = status.details.iter().flat_map(|details| &details.causes);
     status.is(Reason::Expired)
@@ -264,7 +270,7 @@ fn needs_list(status: &Status) -> bool {
         || causes.any(|cause| cause.kind == CauseType::ResourceVersionTooLarge)
 }
 
-/// What names an object. It can be read whatever the rest of the object looks like.
+/// An object's identifying fields, which can be decoded even if the rest is invalid.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct Head {
@@ -291,7 +297,7 @@ impl Head {
 fn report(recorder: &Recorder, body: &[u8], why: &str) {
     let Head { api_version, kind, metadata: Identity { namespace, name, uid, resource_version } } =
         Head::of(body);
-    // The reason quotes the value that does not fit, which can be large.
+    // The error quotes the invalid value, which can be large.
     let why = &why[..why.floor_char_boundary(limits::EVENT_MESSAGE_BYTES_MAX / 2)];
     warn!(kind, namespace, name, why, "an object cannot be decoded and is ignored");
     let about =

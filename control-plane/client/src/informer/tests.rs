@@ -67,7 +67,7 @@ async fn the_store_follows_and_handlers_see_every_change_in_order() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_broken_watch_resumes_and_an_expired_one_lists_again() {
+async fn a_broken_watch_resumes_and_an_expired_one_relists() {
     let rig = rig().await;
     let mut changes = rig.informer.changes();
     rig.objects.break_watches();
@@ -94,7 +94,7 @@ async fn informers_of_a_resource_are_shared_and_indexed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stopped_informer_learns_nothing_and_its_successor_does() {
+async fn a_stopped_informer_gets_no_updates_but_its_successor_does() {
     let rig = rig().await;
     rig.informers.stop::<ConfigMap>(&crate::typed::resource_of::<ConfigMap>());
     tokio::time::sleep(std::time::Duration::from_secs(1)).await;
@@ -174,7 +174,7 @@ async fn a_polling_informer_sees_a_change_with_its_next_list() {
 }
 
 #[test]
-fn a_retry_waits_as_long_as_the_server_asks_and_longest_for_an_absent_resource() {
+fn retries_honor_the_server_delay_and_wait_longest_for_a_missing_resource() {
     let seconds = |status: api::Status, failures| reflect::retry_delay(&status, failures, true).as_secs_f64();
     assert!((4.0..=8.0).contains(&seconds(api::Status::too_many_requests("busy", 4), 1)));
     assert!(seconds(api::Status::too_many_requests("busy", u32::MAX), 1) <= 30.0);
@@ -185,7 +185,7 @@ fn a_retry_waits_as_long_as_the_server_asks_and_longest_for_an_absent_resource()
 }
 
 #[tokio::test(start_paused = true)]
-async fn later_changes_leave_out_what_is_present() {
+async fn later_changes_omits_existing_objects() {
     let rig = rig().await;
     let mut changes = rig.informer.later_changes();
     rig.client.create(&config("b")).await.unwrap();

@@ -1,10 +1,13 @@
-//! Stores the rights of plugins as roles and bindings, and finds out when they are in force.
+//! Stores plugin permissions as RBAC roles and bindings, and waits for them to take effect.
 //!
-//! Processes of two versions may declare different rights for one plugin. So only a leader removes anything, under its fence; everybody
-//! else only adds. A leader writes its own rights at the start of its term.
+//! Different versions of a plugin may declare different permissions. Therefore only the leader removes rules,
+//! under its fence, and other processes only add them. A leader writes its own permissions at the start of
+//! its term.
 //!
-//! Rights in one namespace are a ClusterRole too, bound by a RoleBinding. A Role would belong to the administrators of that namespace, who
-//! could empty it, bind it to themselves, and wait until it is filled again. Nothing that they can create is listed here.
+//! Namespaced permissions also use a ClusterRole, bound by a RoleBinding. If they used a Role, a namespace
+//! administrator could escalate privileges by removing the Role's rules, binding it to their own user, and
+//! waiting for the rules to be restored. This module never lists resources that namespace administrators can
+//! create.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -19,29 +22,29 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
-use super::{Identity, Rights, rights::Rule};
+use super::{Identity, Permissions, permissions::Rule};
 use crate::{Client, backoff::Backoff, limits, typed::list_all};
 
 const RBAC: &str = "rbac.authorization.k8s.io";
-/// Label of the roles and bindings. Its value names the plugin, or its group.
+/// Label on roles and bindings that names the owning plugin or plugin group.
 const OWNER: &str = "kontiki.io/plugin";
-/// Label of a ClusterRole that is bound in one namespace only. Its value is that namespace.
+/// Label on a ClusterRole that is bound in only one namespace. The value is that namespace.
 const BOUND_IN: &str = "kontiki.io/bound-in";
 
-/// Rights for one identity.
+/// The permissions granted to one identity.
 pub(super) struct Grant {
     /// Name of the roles and bindings.
     pub(super) name: String,
     pub(super) identity: Identity,
-    pub(super) rights: Rights,
+    pub(super) permissions: Permissions,
 }
 
 /// Kind, namespace and name.
 type Key = (&'static str, String, String);
 
-/// Writes the grants of one plugin or group.
+/// Writes the RBAC roles and bindings for one plugin or plugin group.
 pub(super) struct Granter {
-    /// With a fence, it also removes what is not wanted.
+    /// If the client is fenced, stale rules and objects are removed too.
     client: Client,
     owner: String,
     wanted: BTreeMap<Key, Value>,
@@ -53,7 +56,8 @@ impl Granter {
         Self { client, owner: owner.to_owned(), wanted }
     }
 
-    /// Tries until the grants are stored. Cancels `tried` after the first attempt, whatever its outcome.
+    /// Retries until the roles and bindings are stored. Cancels `tried` after the first attempt, even if it
+    /// fails.
     async fn store(&self, tried: &CancellationToken) {
         let backoff = Backoff { first: limits::GRANT_RETRY_FIRST, max: limits::GRANT_RETRY_MAX };
         let (mut failures, mut has_warned) = (0u32, false);
@@ -62,7 +66,8 @@ impl Granter {
             tried.cancel();
             let Err(error) = outcome else { return };
             failures = failures.saturating_add(1);
-            // The first failures are races with other servers, and with the creation of kube-system.
+            // Do not warn about early failures, which come from races with other servers or with the creation
+            // of `kube-system`.
             if !has_warned && is_refusal(&error) && backoff.after(failures) == limits::GRANT_RETRY_MAX {
                 warn!(plugin = self.owner, %error, "cannot store the roles of a plugin; will keep trying");
                 has_warned = true;
@@ -72,7 +77,7 @@ impl Granter {
         }
     }
 
-    /// The same again and again, since somebody may delete a role or its namespace. Never returns.
+    /// Periodically restores the grants in case a role or its namespace is deleted. Never returns.
     pub(super) async fn maintain(&self, tried: &CancellationToken) {
         loop {
             self.store(tried).await;
@@ -80,7 +85,7 @@ impl Granter {
         }
     }
 
-    /// One batch, or no write if nothing has changed.
+    /// Reconciles the roles and bindings once. Writes nothing if they are up to date.
     pub(super) async fn attempt(&self) -> Result<(), Status> {
         let (roles, bindings, in_namespaces) = tokio::try_join!(
             self.list("ClusterRole"),
@@ -90,7 +95,7 @@ impl Granter {
         let mut stored: BTreeMap<Key, Value> =
             [roles, bindings, in_namespaces].into_iter().flatten().collect();
         for (key, wanted) in &self.wanted {
-            // The role of a binding cannot be changed.
+            // A binding's `roleRef` is immutable, so delete and recreate the binding to change it.
             if stored.get(key).is_some_and(|old| old["roleRef"] != wanted["roleRef"]) {
                 self.write(&[Write::Delete(target(key), Bytes::new())]).await?;
                 stored.remove(key);
@@ -112,7 +117,7 @@ impl Granter {
         Ok(())
     }
 
-    /// The wanted RoleBindings that exist.
+    /// Reads those of the desired RoleBindings that exist.
     async fn role_bindings(&self) -> Result<Vec<(Key, Value)>, Status> {
         let mut reads = Vec::new();
         for key in self.wanted.keys().filter(|key| key.0 == "RoleBinding") {
@@ -130,7 +135,7 @@ impl Granter {
         }
     }
 
-    /// Includes those of other owners, because a plugin may have changed its group.
+    /// Lists the objects of all plugins, because a plugin may have moved to another group.
     async fn list(&self, kind: &'static str) -> Result<Vec<(Key, Value)>, Status> {
         let scope = Scope { resource: resource(kind), namespace: String::new() };
         let options = ListOptions { label_selector: OWNER.to_owned(), ..ListOptions::default() };
@@ -153,7 +158,7 @@ impl Granter {
             };
             let is_binding = key.0.ends_with("Binding");
             let field = if is_binding { "subjects" } else { "rules" };
-            // The server adds defaults to subjects.
+            // Compare subjects only by kind, namespace and name, because the server defaults other fields.
             let is_same = |one: &Value, other: &Value| match is_binding {
                 true => ["kind", "namespace", "name"].into_iter().all(|part| one[part] == other[part]),
                 false => one == other,
@@ -198,14 +203,14 @@ fn resource(kind: &str) -> GroupVersionResource {
     GroupVersionResource::new(RBAC, "v1", &format!("{}s", kind.to_ascii_lowercase()))
 }
 
-/// A role and a binding for the cluster, and for each namespace.
+/// Builds a role and a binding for the cluster-wide rules, and another pair for each namespace.
 fn objects(owner: &str, grant: &Grant) -> Vec<(Key, Value)> {
     let subject = match grant.identity.account() {
         Some((namespace, name)) => json!({"kind": "ServiceAccount", "namespace": namespace, "name": name}),
         None => json!({"apiGroup": RBAC, "kind": "User", "name": grant.identity.name()}),
     };
     let (version, mut all) = (format!("{RBAC}/v1"), Vec::new());
-    for (namespace, rules) in &grant.rights.rules {
+    for (namespace, rules) in &grant.permissions.rules {
         let name =
             if namespace.is_empty() { grant.name.clone() } else { format!("{}:{namespace}", grant.name) };
         let mut of_role = json!({"name": name, "labels": {OWNER: owner}});
@@ -228,20 +233,25 @@ fn objects(owner: &str, grant: &Grant) -> Vec<(Key, Value)> {
     all
 }
 
-/// Waits until the authorizer knows the rules of the grant. `objects` acts as its identity.
+/// Waits until the authorizer applies the grant's rules. `objects` must authenticate as the grant's identity.
 ///
-/// A webhook may refuse our roles until pods run, and pods need plugins. So a plugin whose rules stay missing goes on with the rights that it has.
-pub(super) async fn wait_in_force(objects: &Arc<dyn Objects>, grant: &Grant) {
+/// After a timeout, the plugin starts even if some permissions are missing. This avoids a deadlock: an
+/// admission webhook may block role writes until its own pods run, and those pods need the plugins in order
+/// to start.
+pub(super) async fn wait_until_effective(objects: &Arc<dyn Objects>, grant: &Grant) {
     let backoff = Backoff { first: limits::GRANT_RETRY_FIRST, max: limits::CAMPAIGN_RETRY_MAX };
     let (mut missing_since, mut failures) = (None, 0u32);
-    for (namespace, rules) in &grant.rights.rules {
+    for (namespace, rules) in &grant.permissions.rules {
         loop {
             match review(&**objects, namespace).await {
                 Ok(known) if rules.iter().all(|rule| known.contains(rule)) => break,
                 Err(error) if !is_refusal(&error) => missing_since = None,
                 Ok(_) | Err(_) => {
                     if missing_since.get_or_insert_with(Instant::now).elapsed() >= limits::GRANT_WAIT_MAX {
-                        warn!(role = grant.name, namespace, "a plugin starts without all of its rights");
+                        warn!(
+                            role = grant.name,
+                            namespace, "starting a plugin without all of its permissions"
+                        );
                         return;
                     }
                 }
@@ -252,21 +262,21 @@ pub(super) async fn wait_in_force(objects: &Arc<dyn Objects>, grant: &Grant) {
     }
 }
 
-/// The rules that the caller has in a namespace.
+/// Returns the caller's permissions in a namespace, using a SelfSubjectRulesReview.
 async fn review(objects: &dyn Objects, namespace: &str) -> Result<Vec<Rule>, Status> {
     let reviews = GroupVersionResource::new("authorization.k8s.io", "v1", "selfsubjectrulesreviews");
-    // A review needs a namespace. The rules of the whole cluster hold in each.
+    // A review requires a namespace. Cluster-wide rules apply in any of them.
     let namespace = if namespace.is_empty() { "default" } else { namespace };
-    let question = json!({"apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectRulesReview",
+    let request = json!({"apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectRulesReview",
         "spec": {"namespace": namespace}});
     let target = Target::new(reviews, "", "");
-    let answer = objects.create(&target, question.to_string().into(), &WriteOptions::default()).await?;
-    let answer: Value = serde_json::from_slice(&answer).map_err(Status::internal)?;
-    let lists = ["resourceRules", "nonResourceRules"].map(|field| answer["status"][field].as_array());
+    let response = objects.create(&target, request.to_string().into(), &WriteOptions::default()).await?;
+    let response: Value = serde_json::from_slice(&response).map_err(Status::internal)?;
+    let lists = ["resourceRules", "nonResourceRules"].map(|field| response["status"][field].as_array());
     Ok(lists.into_iter().flatten().flatten().filter_map(|rule| Rule::deserialize(rule).ok()).collect())
 }
 
-/// Whether the API has answered and said no.
+/// Whether the API server rejected the request, as opposed to being unavailable.
 fn is_refusal(status: &Status) -> bool {
     (400..429).contains(&status.code) || status.is_from_webhook()
 }

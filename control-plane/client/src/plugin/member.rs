@@ -1,4 +1,5 @@
-//! Supervises one plugin during a term: restarts it when it fails, and ends the term when it keeps failing.
+//! Supervises one plugin during a leadership term. Restarts the plugin on failure, and gives up leadership
+//! after repeated failures.
 
 use std::sync::Arc;
 
@@ -15,26 +16,26 @@ use super::{
 };
 use crate::{backoff::Backoff, limits};
 
-/// One plugin.
+/// A supervised plugin.
 pub(super) struct Member {
     pub(super) plugin: Arc<dyn Plugin>,
     pub(super) grant: Arc<Grant>,
     pub(super) connection: Connection,
-    /// The field manager of its writes.
+    /// The field manager for the plugin's writes.
     pub(super) manager: String,
     pub(super) leadership: Leadership,
-    /// When it last gave up its Lease.
+    /// When the plugin last gave up its Lease.
     pub(super) resigned_at: Mutex<Option<Instant>>,
     pub(super) state: Arc<State>,
 }
 
 impl Member {
-    /// Runs the plugin until the term ends. `tried` is cancelled when its rights have been written, or could not be.
+    /// Runs the plugin until the term ends. `tried` is canceled after the first attempt to write its roles.
     pub(super) async fn supervise(self: Arc<Self>, term: Context, tried: Option<CancellationToken>) {
         if let Some(tried) = tried {
             let in_force = async {
                 tried.cancelled().await;
-                grant::wait_in_force(&self.connection.objects, &self.grant).await;
+                grant::wait_until_effective(&self.connection.objects, &self.grant).await;
             };
             term.shutdown.run_until_cancelled(in_force).await;
         }
@@ -68,10 +69,11 @@ impl Member {
             );
             term.informers.drop_ended_handlers();
             term.shutdown.run_until_cancelled(tokio::time::sleep(pause)).await;
-            // The next run knows nothing of this one's writes. On a cache that lacks them it would create the same pods again.
+            // Wait for the caches to reflect the failed run's writes, or the next run could create duplicate
+            // pods.
             let catch_up = async {
                 while let Err(error) = informers.catch_up().await {
-                    warn!(plugin = self.plugin.name(), %error, "cannot restart a plugin until the API answers");
+                    warn!(plugin = self.plugin.name(), %error, "waiting for the API server before restarting a plugin");
                     tokio::time::sleep(pause).await;
                 }
             };
@@ -96,7 +98,7 @@ impl Member {
         }
     }
 
-    /// Returns why the run failed, or nothing if the term has ended.
+    /// Runs the plugin once. Returns its failure, or `None` if the term has ended.
     async fn run_once(&self, term: &Context, context: Context) -> Option<String> {
         assert_eq!(
             context.fence().is_some(),
@@ -117,14 +119,14 @@ impl Member {
         };
         shutdown.run_until_cancelled(failed).await;
         let failure = run.failure.borrow().clone();
-        // A plugin that cancels its own token would otherwise be gone for the rest of the term.
+        // Treat self-cancellation as a failure, or the plugin would stay stopped for the rest of the term.
         let failure = failure.unwrap_or_else(|| "cancelled its own shutdown token".to_owned());
         let failure = (!term.shutdown.is_cancelled()).then_some(failure);
         self.state.failure.lock().clone_from(&failure);
         shutdown.cancel();
         run.tasks.close();
         if tokio::time::timeout(limits::STEP_DOWN_TIMEOUT, run.tasks.wait()).await.is_err() {
-            warn!(plugin = self.plugin.name(), "a plugin did not end in time and was stopped");
+            warn!(plugin = self.plugin.name(), "a plugin did not stop in time and was aborted");
         }
         failure
     }
@@ -134,7 +136,7 @@ impl Member {
     }
 }
 
-/// Removes the health and the metrics of a run, however it ends.
+/// A drop guard that clears a plugin's health report and metrics when its run ends.
 struct Running<'a>(&'a State);
 
 impl Drop for Running<'_> {

@@ -1,7 +1,7 @@
-//! Plugins: what they declare, what they are given, and the supervisor that runs them.
+//! The plugin trait, its context, and the supervisor that runs plugins.
 //!
-//! The scheduler, each controller and the node agent are plugins like any other. A plugin cannot tell whether it runs in a server or in
-//! a process of its own.
+//! The scheduler, the controllers and the node agent are all ordinary plugins. A plugin cannot tell whether
+//! it runs inside a server or in a separate process.
 //!
 //! ```text
 //!   Supervisor --+-- election "kube-controller-manager": one Lease, one set of informers
@@ -16,7 +16,7 @@ mod controller;
 mod grant;
 mod member;
 mod monitor;
-mod rights;
+mod permissions;
 mod supervisor;
 #[cfg(test)]
 mod tests;
@@ -30,29 +30,29 @@ pub use self::{
     context::Context,
     controller::Controller,
     monitor::Monitor,
-    rights::Rights,
+    permissions::Permissions,
     supervisor::{Connection, Supervisor, SupervisorError},
 };
 
-/// Why a run of a plugin failed. `?` converts any error into it.
+/// The error returned by a failed plugin run. Any error converts into this type with `?`.
 pub type PluginError = Box<dyn std::error::Error + Send + Sync>;
 
 /// A consumer of the API that a [`Supervisor`] runs.
 ///
 /// ```
 /// use k8s_openapi::api::core::v1::ConfigMap;
-/// use kontiki_client::{Context, Plugin, PluginError, Rights};
+/// use kontiki_client::{Context, Plugin, PluginError, Permissions};
 ///
-/// struct Census;
+/// struct Counter;
 ///
 /// #[async_trait::async_trait]
-/// impl Plugin for Census {
+/// impl Plugin for Counter {
 ///     fn name(&self) -> &str {
-///         "census"
+///         "counter"
 ///     }
 ///
-///     fn rights(&self) -> Rights {
-///         Rights::new().read::<ConfigMap>()
+///     fn permissions(&self) -> Permissions {
+///         Permissions::new().read::<ConfigMap>()
 ///     }
 ///
 ///     async fn run(&self, context: Context) -> Result<(), PluginError> {
@@ -67,46 +67,54 @@ pub type PluginError = Box<dyn std::error::Error + Send + Sync>;
 /// ```
 #[async_trait]
 pub trait Plugin: Send + Sync + 'static {
-    /// Its name in logs, metrics, health checks and roles: a DNS label that no other plugin of the supervisor has.
+    /// The name used in logs, metrics, health checks and roles. Must be a DNS label that is unique within the
+    /// supervisor.
     fn name(&self) -> &str;
 
-    /// What it may do. The rights to record events and to hold its Lease are added.
-    fn rights(&self) -> Rights;
+    /// The plugin's RBAC permissions. Permissions to record events and hold its Lease are added
+    /// automatically.
+    fn permissions(&self) -> Permissions;
 
-    /// The user that it acts as.
+    /// The user that the plugin acts as.
     fn identity(&self) -> Identity {
         Identity::plugin(self.name())
     }
 
-    /// Where it runs when several processes have it.
+    /// The plugin's leader election mode.
     fn leadership(&self) -> Leadership {
         Leadership::Elected
     }
 
-    /// Called once in a process that begins as a standby. The informers that are asked for here are warm when a term begins.
+    /// Called once in a process that starts as a standby. Informers requested here are warm when a term
+    /// begins.
     ///
-    /// The context has ended already: it starts no task, keeps no handler, and its writes are refused.
+    /// The context is already canceled: it starts no tasks, registers no handlers, and its writes are
+    /// rejected.
     fn warm_up(&self, _context: &Context) {}
 
-    /// Called once per term of leadership, and again after a back-off if it fails, panics, or one of its tasks panics. An elected
-    /// plugin that [keeps failing](crate::limits::RESIGN_FAILURES) gives up its Lease.
+    /// Runs the plugin. Called once per leadership term, and again with backoff if the call fails or panics,
+    /// or if a spawned task panics. A leader-elected plugin that [keeps
+    /// failing](crate::limits::RESIGN_FAILURES) gives up its Lease.
     ///
-    /// It may return `Ok` at once: the tasks that it has spawned go on until `context.shutdown` is cancelled. After that it has
-    /// [`STEP_DOWN_TIMEOUT`](crate::limits::STEP_DOWN_TIMEOUT) to return, and it must be safe to drop at any await.
+    /// This method may return `Ok` immediately; spawned tasks keep running until `context.shutdown` is
+    /// canceled. If the method is still running at that point, it must return within
+    /// [`STEP_DOWN_TIMEOUT`](crate::limits::STEP_DOWN_TIMEOUT). It must be cancel-safe.
     async fn run(&self, context: Context) -> Result<(), PluginError>;
 }
 
-/// Where a plugin runs when several processes have it.
+/// Determines which replicas of a plugin are active.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Leadership {
-    /// In the process that holds the Lease `kube-system/NAME`. Its writes are fenced (invariant C4).
+    /// Runs in the process that holds the Lease `kube-system/NAME`. Writes are fenced (invariant C4).
     Elected,
-    /// In the process that holds the Lease `kube-system/GROUP`, beside the other members of the group. Its writes are fenced too.
+    /// Runs with the other members of the group in the process that holds the Lease `kube-system/GROUP`.
+    /// Writes are fenced.
     ///
-    /// The members share informers, which read as the user `system:GROUP`. All processes should have the same members.
+    /// Plugins in a group share informers, which authenticate as `system:GROUP`. The group should contain the
+    /// same plugins in every process.
     Group(String),
-    /// In every process, without a fence.
+    /// Runs in every process, without a fence.
     None,
 }
 
@@ -122,7 +130,7 @@ impl Identity {
         Self { user: format!("system:kontiki:plugin:{name}") }
     }
 
-    /// Any user. It also has the rights that others have bound to it.
+    /// An arbitrary user. The plugin also gets any other permissions bound to that user.
     pub fn user(name: &str) -> Self {
         Self { user: name.to_owned() }
     }
@@ -132,17 +140,17 @@ impl Identity {
         Self { user: service_account_user(namespace, name) }
     }
 
-    /// A node, which has its rights from the node authorizer.
+    /// A node, whose permissions come from the node authorizer.
     pub fn node(name: &str) -> Self {
         Self { user: node_user(name) }
     }
 
-    /// The user name, as `kubectl auth can-i --as` takes it.
+    /// Returns the user name, as accepted by `kubectl auth can-i --as`.
     pub fn name(&self) -> &str {
         &self.user
     }
 
-    /// The groups of the user, apart from `system:authenticated`.
+    /// Returns the user's groups, excluding `system:authenticated`.
     pub fn groups(&self) -> Vec<String> {
         let mut groups = vec![PLUGINS.to_owned()];
         groups.extend(node_in(&self.user).map(|_| NODES.to_owned()));
@@ -152,7 +160,7 @@ impl Identity {
         groups
     }
 
-    /// Namespace and name, if it is a service account.
+    /// Returns the namespace and name if this identity is a service account.
     fn account(&self) -> Option<(&str, &str)> {
         service_account_of(&self.user)
     }

@@ -1,4 +1,4 @@
-//! Runs plugins: gives each its identity and rights, holds their elections, and restarts the one that fails.
+//! Runs plugins: manages their identities, permissions and leader elections, and restarts them on failure.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,7 +16,7 @@ use tonic::transport::Channel;
 use tracing::{error, warn};
 
 use super::{
-    Context, Identity, Leadership, Monitor, Plugin, PluginError, Rights,
+    Context, Identity, Leadership, Monitor, Permissions, Plugin, PluginError,
     grant::{self, Grant, Granter},
     member::Member,
 };
@@ -28,10 +28,10 @@ use crate::{
     limits,
 };
 
-/// Where the Leases are.
+/// Namespace of the election Leases.
 const NAMESPACE: &str = "kube-system";
 
-/// Runs plugins, in a server or in a process of its own.
+/// Runs plugins, either inside a server or in a standalone process.
 ///
 /// ```no_run
 /// # use std::sync::Arc;
@@ -58,7 +58,7 @@ pub struct Supervisor {
 
 type Connect = dyn Fn(&Identity) -> Result<Connection, PluginError> + Send + Sync;
 
-/// A way to the API that is authenticated as one identity.
+/// An API connection authenticated as one identity.
 #[derive(Clone)]
 pub struct Connection {
     pub(super) objects: Arc<dyn Objects>,
@@ -66,34 +66,34 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Over any implementation of the verbs.
+    /// Wraps any `Objects` implementation.
     pub fn new(objects: Arc<dyn Objects>) -> Self {
         Self { objects, channel: None }
     }
 
-    /// Over the in-memory channel of a server, which the plugin finds in [`Context::channel`].
+    /// Uses a server's in-memory channel, which the plugin can access through [`Context::channel`].
     pub fn in_memory(channel: Channel) -> Self {
         Self { objects: Arc::new(Remote::from_channel(channel.clone())), channel: Some(channel) }
     }
 
-    /// The same, with its calls counted in `requests`.
+    /// Like [`Self::in_memory`], but records request metrics in `requests`.
     pub fn in_memory_counted(channel: Channel, requests: crate::metrics::Requests) -> Self {
         let remote = Remote::from_channel(channel.clone()).counted_in(requests);
         Self { objects: Arc::new(remote), channel: Some(channel) }
     }
 }
 
-/// Why a supervisor cannot start.
+/// An error that prevents a supervisor from starting.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SupervisorError {
-    /// The name of a plugin or group cannot be that of a Lease.
+    /// A plugin or group name is not a DNS label, so it cannot name a Lease.
     #[error("the name {0:?} of a plugin or group is not a DNS label")]
     InvalidName(String),
     /// Two plugins, or a plugin and a group, have the same name.
     #[error("the name {0:?} is used by two plugins, or by a plugin and a group")]
     DuplicateName(String),
-    /// A leader could not renew its Lease in time.
+    /// The Lease duration is too short for a leader to renew in time.
     #[error("the duration of a Lease must be at least {:?}", limits::LEASE_DURATION_MIN)]
     LeaseTooShort,
     /// The function given to [`Supervisor::identities`] failed.
@@ -108,9 +108,10 @@ pub enum SupervisorError {
 }
 
 impl Supervisor {
-    /// A supervisor without plugins. `instance` names this process among those that have the same plugins.
+    /// Creates a supervisor without plugins. `instance` identifies this process among its replicas.
     ///
-    /// Unless [`Supervisor::identities`] is called, all plugins act as the user of `objects`, which must have their rights already.
+    /// Unless [`Supervisor::identities`] is called, all plugins act as the user of `objects`, which must
+    /// already have their permissions.
     pub fn new(instance: &str, objects: Arc<dyn Objects>) -> Self {
         Self {
             instance: instance.to_owned(),
@@ -139,10 +140,12 @@ impl Supervisor {
         self
     }
 
-    /// Gives each plugin its own identity. `connect` is called for each plugin, and for the informers and the Lease of each election.
+    /// Gives each plugin its own identity. `connect` is called for each plugin, and for each leader
+    /// election's informers and Lease.
     ///
-    /// The supervisor then stores the rights as ClusterRoles and bindings named `kontiki:plugin:NAME` and
-    /// `kontiki:plugin:NAME:NAMESPACE`, so its own user must be allowed to read, write, escalate and bind them.
+    /// The supervisor then stores the permissions as ClusterRoles and bindings named `kontiki:plugin:NAME`
+    /// and `kontiki:plugin:NAME:NAMESPACE`, so its own user must be allowed to read, write, escalate and bind
+    /// them.
     pub fn identities(
         mut self,
         connect: impl Fn(&Identity) -> Result<Connection, PluginError> + Send + Sync + 'static,
@@ -151,37 +154,42 @@ impl Supervisor {
         self
     }
 
-    /// A connection for the Leases alone, so that renewals do not queue behind the lists and writes of plugins.
+    /// Sets a dedicated connection for Leases, so that renewals do not queue behind the plugins' lists and
+    /// writes.
     pub fn election_objects(mut self, objects: Arc<dyn Objects>) -> Self {
         self.election_objects = Some(objects);
         self
     }
 
-    /// Informers that the process has already. The plugins that are not elected share them, and so read as the user of the process.
+    /// Shares the process's existing informers with plugins that do not use leader election. These informers
+    /// read as the process's user.
     pub fn informers(mut self, informers: Informers) -> Self {
         self.informers = Some(informers);
         self
     }
 
-    /// How long others wait for a silent leader; [`limits::LEASE_DURATION`] by default.
+    /// Sets how long standbys wait for an unresponsive leader. Defaults to [`limits::LEASE_DURATION`].
     pub fn lease_duration(mut self, duration: Duration) -> Self {
         self.lease = duration;
         self
     }
 
-    /// Lets standbys replace a leader at once when its process has ended. Without it they wait until the Lease expires.
+    /// Lets standbys take over as soon as the leader's process exits, instead of waiting for the Lease to
+    /// expire.
     pub fn liveness(mut self, liveness: Liveness) -> Self {
         self.liveness = Some(liveness);
         self
     }
 
-    /// Lets leaders skip renewals while they have no rival. Only a process that sees all reads of the Leases can know that.
+    /// Lets leaders skip renewals while there is no other candidate. Only a process that sees all Lease reads
+    /// can determine that.
     pub fn may_skip_renewal(mut self, decide: MaySkipRenewal) -> Self {
         self.may_skip_renewal = Some(decide);
         self
     }
 
-    /// Runs the group with this name, or the plugin if it is in none, on another runtime. Its Lease is renewed on the supervisor's.
+    /// Runs the named group or standalone plugin on `runtime`. Its Lease is still renewed on the supervisor's
+    /// runtime.
     pub fn runtime(mut self, name: &str, runtime: Handle) -> Self {
         self.runtimes.insert(name.to_owned(), runtime);
         self
@@ -192,14 +200,15 @@ impl Supervisor {
         self.monitor.clone()
     }
 
-    /// Runs the plugins until `shutdown`, then lets them finish and releases their Leases. Dropping the future ends all at once.
+    /// Runs the plugins until `shutdown`, then waits for them and releases their Leases. Dropping the future
+    /// aborts all plugins.
     #[boxed]
     pub async fn run(self, shutdown: CancellationToken) -> Result<(), SupervisorError> {
         self.prepare(shutdown)?.await;
         Ok(())
     }
 
-    /// The same in two steps: checks the plugins now, and returns the future that runs them.
+    /// Like [`Self::run`], but validates the plugins immediately and returns the future that runs them.
     pub fn prepare(self, shutdown: CancellationToken) -> Result<BoxFuture<'static, ()>, SupervisorError> {
         if self.lease < limits::LEASE_DURATION_MIN {
             return Err(SupervisorError::LeaseTooShort);
@@ -226,8 +235,8 @@ impl Supervisor {
         }))
     }
 
-    fn by_unit(&self) -> Result<BTreeMap<String, Sorted>, SupervisorError> {
-        let (mut units, mut names) = (BTreeMap::<String, Sorted>::new(), BTreeSet::new());
+    fn by_unit(&self) -> Result<BTreeMap<String, UnitPlugins>, SupervisorError> {
+        let (mut units, mut names) = (BTreeMap::<String, UnitPlugins>::new(), BTreeSet::new());
         for plugin in &self.plugins {
             let (name, leadership) = (plugin.name(), plugin.leadership());
             let unit = match &leadership {
@@ -254,16 +263,16 @@ impl Supervisor {
     ) -> Result<Unit, SupervisorError> {
         let mut members = Vec::new();
         for plugin in plugins {
-            let (identity, mut rights) = (plugin.identity(), plugin.rights().with_events());
+            let (identity, mut permissions) = (plugin.identity(), plugin.permissions().with_events());
             if *leadership == Leadership::Elected {
-                rights = rights.with_lease(NAMESPACE, &name);
+                permissions = permissions.with_lease(NAMESPACE, &name);
             }
             members.push(Arc::new(Member {
                 connection: self.connect(&identity)?,
                 grant: Arc::new(Grant {
                     name: format!("kontiki:plugin:{}", plugin.name()),
                     identity,
-                    rights,
+                    permissions,
                 }),
                 state: self.monitor.state(plugin.name()),
                 manager: name.clone(),
@@ -277,12 +286,17 @@ impl Supervisor {
                 (only.grant.clone(), only.connection.clone())
             }
             (Leadership::Group(_), _) | (_, None) => {
-                let reads = members.iter().map(|member| member.grant.rights.for_informers());
-                let rights =
-                    reads.fold(Rights::new(), Rights::and).with_events().with_lease(NAMESPACE, &name);
+                let reads = members.iter().map(|member| member.grant.permissions.for_informers());
+                let permissions = reads
+                    .fold(Permissions::new(), Permissions::and)
+                    .with_events()
+                    .with_lease(NAMESPACE, &name);
                 let identity = Identity::user(&format!("system:{name}"));
                 let reader = self.connect(&identity)?;
-                (Arc::new(Grant { name: format!("kontiki:plugin-group:{name}"), identity, rights }), reader)
+                (
+                    Arc::new(Grant { name: format!("kontiki:plugin-group:{name}"), identity, permissions }),
+                    reader,
+                )
             }
         };
         let mut election = None;
@@ -322,16 +336,16 @@ impl Supervisor {
     }
 }
 
-/// The plugins of one unit, with the leadership that they all declare.
-type Sorted = (Leadership, Vec<Arc<dyn Plugin>>);
+/// The plugins in one [`Unit`], and their shared leader election mode.
+type UnitPlugins = (Leadership, Vec<Arc<dyn Plugin>>);
 
-/// A group, or a plugin that is in none: what has one set of informers and at most one Lease.
+/// A plugin group or standalone plugin, with one set of informers and at most one Lease.
 struct Unit {
     name: String,
     instance: String,
-    /// Stores rights; none if the plugins act as the user of the process.
+    /// The client that writes roles, or `None` if the plugins act as the process's user.
     administrator: Option<Client>,
-    /// Rights of the informers and the election, which standbys need too.
+    /// Permissions for the informers and the election, which standbys need too.
     grant: Arc<Grant>,
     reader: Arc<dyn Objects>,
     informers: Option<Informers>,
@@ -353,11 +367,12 @@ impl Unit {
             let (granter, tried) =
                 (Granter::new(administrator, &self.name, &[&*self.grant]), CancellationToken::new());
             let is_tried = tried.clone().cancelled_owned();
-            // Not only once: without the right to its Lease nobody leads, so no leader could restore that right.
+            // Standbys also maintain these permissions. If access to the Lease were lost, no candidate could
+            // become the leader and restore that access.
             granting.spawn(async move { granter.maintain(&tried).await });
             let in_force = async {
                 is_tried.await;
-                grant::wait_in_force(&objects, &self.grant).await;
+                grant::wait_until_effective(&objects, &self.grant).await;
             };
             shutdown.run_until_cancelled(in_force).await;
         }
@@ -372,7 +387,8 @@ impl Unit {
         Elector::new(context, options, resources).run(move |term| self.clone().lead(term)).await;
     }
 
-    /// Sets the health of the members between terms.
+    /// Updates each plugin's health with the result of accessing the Lease, while this process is not the
+    /// leader.
     fn report_lease_access(&self, denial: Option<String>) {
         let mut has_changed = false;
         for member in &self.members {
@@ -383,7 +399,7 @@ impl Unit {
         }
     }
 
-    /// Runs the members until the term ends.
+    /// Runs this unit's plugins until the leadership term ends.
     fn lead(self: Arc<Self>, term: Context) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             if term.shutdown.is_cancelled() {

@@ -17,7 +17,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    Connection, Context, Identity, Leadership, Monitor, Plugin, PluginError, Rights, Supervisor,
+    Connection, Context, Identity, Leadership, Monitor, Permissions, Plugin, PluginError, Supervisor,
     SupervisorError,
     grant::{Grant, Granter},
 };
@@ -32,7 +32,7 @@ use crate::{
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// Its first three runs fail in different ways if it is flaky.
+/// A test plugin. If it is flaky, its first three runs fail in different ways.
 #[derive(Clone)]
 struct Probe {
     name: &'static str,
@@ -41,12 +41,12 @@ struct Probe {
     /// Every run fails.
     is_broken: bool,
     runs: Arc<Mutex<Vec<Context>>>,
-    /// The task and the handler of each run hold a clone.
-    held: Arc<Held>,
+    /// Counts live tasks and handlers: each run's task and handler hold a clone.
+    held: Arc<RefCounter>,
 }
 
 #[derive(Default)]
-struct Held(Arc<()>);
+struct RefCounter(Arc<()>);
 
 impl Probe {
     fn new(name: &'static str, leadership: Leadership) -> Self {
@@ -75,8 +75,8 @@ impl Plugin for Probe {
         self.name
     }
 
-    fn rights(&self) -> Rights {
-        Rights::new().read::<ConfigMap>()
+    fn permissions(&self) -> Permissions {
+        Permissions::new().read::<ConfigMap>()
     }
 
     fn leadership(&self) -> Leadership {
@@ -221,7 +221,8 @@ async fn a_failing_member_rarely_interrupts_its_group() {
     assert_eq!((steady.runs(), steady.holders()), (2, 2));
 }
 
-/// Asserts that the only plugin is unhealthy for this reason, or healthy, after all retries have had their turn.
+/// Waits for retries to settle, then asserts that the only plugin is unhealthy for `reason`, or healthy if it
+/// is `None`.
 async fn assert_problem(monitor: &Monitor, reason: Option<&str>) {
     sleep(2 * MINUTE).await;
     match (monitor.health().remove(0).1, reason) {
@@ -283,7 +284,7 @@ async fn a_child_triggers_its_namespaced_or_cluster_scoped_owner() {
         sleep(MINUTE).await;
         context.client.delete::<ConfigMap>("ns", "child", &Deletion::default()).await.unwrap();
         sleep(MINUTE).await;
-        // An owner that is not the controller is not triggered.
+        // A non-controller owner reference does not trigger a reconcile.
         child.metadata.owner_references.as_mut().unwrap()[0].controller = None;
         context.client.create(&child).await.unwrap();
         sleep(MINUTE).await;
@@ -328,8 +329,9 @@ fn names_that_clash_or_cannot_name_a_lease_are_refused() {
 
 #[test]
 fn informers_get_only_the_reads() {
-    let rights = Rights::new().write::<Pod>().read::<Pod>().allow(&["get"], "", &["secrets"]);
-    let reads = rights.in_namespace("ns", Rights::new().allow(&["*"], "", &["configmaps"])).for_informers();
+    let permissions = Permissions::new().write::<Pod>().read::<Pod>().allow(&["get"], "", &["secrets"]);
+    let reads =
+        permissions.in_namespace("ns", Permissions::new().allow(&["*"], "", &["configmaps"])).for_informers();
     let allows = |verb, resource, namespace| reads.allows(verb, "", resource, namespace, "");
     assert!(allows("watch", "pods", "") && allows("list", "configmaps", "ns"));
     assert!(!allows("delete", "pods", "") && !allows("list", "secrets", ""));
@@ -337,14 +339,15 @@ fn informers_get_only_the_reads() {
 }
 
 #[tokio::test]
-async fn only_a_leader_takes_rights_away_and_unchanged_ones_are_not_written() {
+async fn only_a_leader_revokes_permissions_and_unchanged_ones_are_not_written() {
     let objects = fake::Objects::new();
     let client = Client::new(Arc::new(objects.clone()));
     let lease = json!({"metadata": {"name": "p", "namespace": "kube-system"},
         "spec": {"holderIdentity": "me", "leaseTransitions": 1}});
     client.create(&serde_json::from_value::<Lease>(lease).unwrap()).await.unwrap();
-    let granter = |rights: &Rights, transitions: Option<i64>| {
-        let grant = Grant { name: "r".into(), identity: Identity::plugin("p"), rights: rights.clone() };
+    let granter = |permissions: &Permissions, transitions: Option<i64>| {
+        let grant =
+            Grant { name: "r".into(), identity: Identity::plugin("p"), permissions: permissions.clone() };
         let fence = transitions.map(|transitions| Fence {
             namespace: "kube-system".into(),
             name: "p".into(),
@@ -353,14 +356,14 @@ async fn only_a_leader_takes_rights_away_and_unchanged_ones_are_not_written() {
         });
         Granter::new(client.clone().fenced(fence), "p", &[&grant])
     };
-    let old = Rights::new().read::<Pod>().in_namespace("ns", Rights::new().read::<Secret>());
-    let new = Rights::new().read::<ConfigMap>();
-    for rights in [&old, &new] {
-        granter(rights, None).attempt().await.unwrap();
+    let old = Permissions::new().read::<Pod>().in_namespace("ns", Permissions::new().read::<Secret>());
+    let new = Permissions::new().read::<ConfigMap>();
+    for permissions in [&old, &new] {
+        granter(permissions, None).attempt().await.unwrap();
     }
     let revision = objects.revision();
-    for rights in [&old, &new] {
-        granter(rights, None).attempt().await.unwrap();
+    for permissions in [&old, &new] {
+        granter(permissions, None).attempt().await.unwrap();
     }
     assert_eq!(objects.revision(), revision);
     granter(&new, Some(0)).attempt().await.unwrap_err();
@@ -379,8 +382,8 @@ async fn the_administrator_of_a_namespace_gains_nothing_by_taking_the_name_of_a_
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "Role", "name": "r:ns"}});
     client.create(&serde_json::from_value::<Role>(json!({"metadata": metadata})).unwrap()).await.unwrap();
     client.create(&serde_json::from_value::<RoleBinding>(binding).unwrap()).await.unwrap();
-    let rights = Rights::new().in_namespace("ns", Rights::new().read::<Secret>());
-    let grant = Grant { name: "r".into(), identity: Identity::plugin("p"), rights };
+    let permissions = Permissions::new().in_namespace("ns", Permissions::new().read::<Secret>());
+    let grant = Grant { name: "r".into(), identity: Identity::plugin("p"), permissions };
     Granter::new(client.clone(), "p", &[&grant]).attempt().await.unwrap();
     assert_eq!(client.get::<Role>("ns", "r:ns").await.unwrap().rules, None);
     let binding = client.get::<RoleBinding>("ns", "r:ns").await.unwrap();

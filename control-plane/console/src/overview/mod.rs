@@ -1,13 +1,15 @@
-//! `GET /kontiki/v1/overview[?namespace=NAME]`: what is wrong, in a sentence each, and how servers and nodes are doing.
+//! `GET /kontiki/v1/overview[?namespace=NAME]`: one-sentence summaries of cluster problems, plus server and
+//! node status.
 //!
 //! ```text
 //!   watch cache --.                                    .-- what this caller may list
-//!   Source -------+--> rules --> survey (shared) --> filter --> answer
+//!   Source -------+--> rules --> survey (shared) --> filter --> response
 //! ```
 //!
-//! The rules are pure functions of objects and the time. A survey applies them to the whole cluster, only on request,
-//! and all callers share it for a moment. Each problem names the kinds that it was read from, and is shown only to those who may
-//! list these in its namespace. Servers, certificates and backups are shown to those who may list nodes.
+//! Rules are pure functions of the objects and the current time. A survey applies them to the whole cluster
+//! on demand, and its result is cached briefly for all callers. Each problem records the kinds that it was
+//! derived from and is visible only to callers who can list those kinds in its namespace. Servers,
+//! certificates and backups are visible to callers who can list nodes.
 
 mod cache;
 mod limits;
@@ -26,7 +28,7 @@ use std::{
 };
 
 use api::{Reason, Status, objects::Scope};
-use apiserver::endpoint::{Access, Action, Answer, Call, Service};
+use apiserver::endpoint::{Access, Action, Call, Service, ServiceResponse};
 use async_trait::async_trait;
 use jiff::Timestamp;
 use registry::{Caller, ListOptions};
@@ -43,39 +45,39 @@ pub use self::{
     servers::{Backup, ControlPlane, Server},
 };
 
-/// Tells the overview what is in no object. Both calls may block for a moment.
+/// Provides overview data that is not available from API objects. Both methods may block briefly.
 pub trait Source: Send + Sync {
-    /// The members of the store, certificates and backups.
+    /// Returns the status of store members, certificates and backups.
     fn control_plane(&self) -> ControlPlane;
 
-    /// The last measurements.
+    /// Returns the latest resource usage.
     fn usage(&self) -> Usage;
 }
 
-/// What nodes and volumes use.
+/// Resource usage of nodes and volumes.
 #[derive(Clone, Debug, Default)]
 pub struct Usage {
-    /// By the name of the node.
+    /// Usage by node name.
     pub nodes: HashMap<String, NodeUsage>,
-    /// Namespace, name and bytes of the claims that may be nearly full.
+    /// Namespace, name and usage in bytes of each claim that may be nearly full.
     pub claims: Vec<(String, String, Gauge)>,
 }
 
-/// What one node uses.
+/// Resource usage of one node.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NodeUsage {
     /// CPU, in cores.
     pub cores: Option<f64>,
-    /// The working set.
+    /// Memory working set, in bytes.
     pub memory_bytes: Option<f64>,
-    /// Its disk, in bytes.
+    /// Disk usage, in bytes.
     pub disk: Gauge,
 }
 
-/// The last survey, and until when it is reused.
+/// The cached survey and its expiry time.
 type LastSurvey = Option<(Instant, Arc<Survey>)>;
 
-/// The service `overview`.
+/// Serves `/kontiki/v1/overview`.
 pub struct Overview {
     access: Access,
     source: Arc<dyn Source>,
@@ -83,7 +85,7 @@ pub struct Overview {
 }
 
 impl Overview {
-    /// Does nothing until it is asked.
+    /// Creates the service. It does no work until the first request.
     pub fn new(access: Access, source: Arc<dyn Source>) -> Self {
         Self { access, source, last: Arc::default() }
     }
@@ -95,18 +97,20 @@ impl Overview {
         }
         let (registry, source) = (self.access.registry().clone(), Arc::clone(&self.source));
         for resource in survey::needed().into_iter().map(Kind::resource) {
-            // An empty cache would look like a healthy cluster. A list waits until it is filled.
+            // An empty cache would look like a healthy cluster, so issue a list request, which waits for the
+            // cache to sync.
             if registry.catalog().get(&resource).is_some() && registry.cached(&resource).is_none() {
                 let options = ListOptions { limit: 1, ..ListOptions::default() };
                 registry.list(&Scope { resource, namespace: String::new() }, &options).await?;
             }
         }
-        // The lock goes with the work, so that a caller who leaves does not let a second survey begin beside it.
+        // The blocking task owns the lock, so that a canceled request does not let a second survey run
+        // concurrently.
         let taken = tokio::task::spawn_blocking(move || {
-            let began = Instant::now();
+            let started = Instant::now();
             let survey =
                 Arc::new(Survey::take(&registry, source.control_plane(), &source.usage(), Timestamp::now()));
-            let reuse = (began.elapsed() * limits::SURVEY_REUSE_FACTOR).max(limits::SURVEY_REUSE_MIN);
+            let reuse = (started.elapsed() * limits::SURVEY_REUSE_FACTOR).max(limits::SURVEY_REUSE_MIN);
             *last = Some((Instant::now() + reuse, Arc::clone(&survey)));
             survey
         });
@@ -116,36 +120,37 @@ impl Overview {
 
 #[async_trait]
 impl Service for Overview {
-    async fn serve(&self, call: Call) -> Result<Answer, Status> {
+    async fn serve(&self, call: Call) -> Result<ServiceResponse, Status> {
         if call.method != "GET" || !call.path.is_empty() {
             return Err(Status::failure(
                 Reason::MethodNotAllowed,
-                "the overview is read with GET /kontiki/v1/overview",
+                "only GET /kontiki/v1/overview is supported",
             ));
         }
         let (survey, namespace) = (self.survey().await?, call.query.get("namespace").unwrap_or_default());
-        let mut rights = Rights { access: &self.access, caller: &call.caller, answers: HashMap::new() };
+        let mut permissions =
+            Permissions { access: &self.access, caller: &call.caller, decisions: HashMap::new() };
         let (sees_pods, sees_nodes) = (
-            rights.may_list(&Kind::POD.any(), namespace).await,
-            rights.may_list(&Kind::NODE.any(), "").await,
+            permissions.may_list(&Kind::POD.any(), namespace).await,
+            permissions.may_list(&Kind::NODE.any(), "").await,
         );
         let is_in_scope = |of: &str| namespace.is_empty() || of.is_empty() || of == namespace;
         let mut visible = Vec::new();
         for problem in &survey.problems {
-            if is_in_scope(problem.namespace()) && rights.may_see(problem).await {
+            if is_in_scope(problem.namespace()) && permissions.may_see(problem).await {
                 visible.push(problem);
             }
         }
         let overflows = |problem: &&Problem| {
             survey.problem_counts.get(problem.namespace()) > Some(&PROBLEMS_PER_NAMESPACE_MAX)
         };
-        let is_cut = visible.iter().any(overflows) || rights.answers.len() >= AUTHORIZATIONS_MAX;
+        let is_cut = visible.iter().any(overflows) || permissions.decisions.len() >= AUTHORIZATIONS_MAX;
         let problems = one_per_object(visible);
         let has_more = is_cut || problems.len() > PROBLEMS_SHOWN_MAX;
         let mut problems: Vec<Problem> = shown(problems).into_iter().cloned().collect();
         for problem in &mut problems {
             if let Some(event) = problem.event.take()
-                && rights.may_list(&Kind::EVENT.any(), problem.namespace()).await
+                && permissions.may_list(&Kind::EVENT.any(), problem.namespace()).await
             {
                 problem.cause = format!("{} Last warning: {event}", problem.cause);
             }
@@ -153,7 +158,7 @@ impl Service for Overview {
         let pods = survey.pods.iter().filter(|(of, _)| is_in_scope(of));
         let (all, failing) = pods.fold((0, 0), |sum, (_, counts)| (sum.0 + counts.0, sum.1 + counts.1));
         let plane = &survey.control_plane;
-        Answer::json(&json!({
+        ServiceResponse::json(&json!({
             "problems": problems,
             "more": has_more,
             "pods": sees_pods.then(|| json!({"total": all, "failing": failing})),
@@ -163,14 +168,14 @@ impl Service for Overview {
     }
 }
 
-/// What one caller may list, asked once for each kind and namespace.
-struct Rights<'a> {
+/// A caller's `list` permissions, cached by kind and namespace.
+struct Permissions<'a> {
     access: &'a Access,
     caller: &'a Caller,
-    answers: HashMap<(AnyKind, String), bool>,
+    decisions: HashMap<(AnyKind, String), bool>,
 }
 
-impl Rights<'_> {
+impl Permissions<'_> {
     async fn may_see(&mut self, problem: &Problem) -> bool {
         for kind in &problem.sources {
             // A RoleBinding grants nothing on cluster-scoped objects.
@@ -184,15 +189,15 @@ impl Rights<'_> {
     }
 
     async fn may_list(&mut self, kind: &AnyKind, namespace: &str) -> bool {
-        self.ask(kind, "").await || self.ask(kind, namespace).await
+        self.authorize(kind, "").await || self.authorize(kind, namespace).await
     }
 
-    async fn ask(&mut self, kind: &AnyKind, namespace: &str) -> bool {
+    async fn authorize(&mut self, kind: &AnyKind, namespace: &str) -> bool {
         let key = (kind.clone(), namespace.to_owned());
-        if let Some(answer) = self.answers.get(&key) {
-            return *answer;
+        if let Some(allowed) = self.decisions.get(&key) {
+            return *allowed;
         }
-        if self.answers.len() >= AUTHORIZATIONS_MAX {
+        if self.decisions.len() >= AUTHORIZATIONS_MAX {
             return false;
         }
         let action = Action {
@@ -202,20 +207,22 @@ impl Rights<'_> {
             namespace,
             ..Action::default()
         };
-        let answer = self.access.may(self.caller, action).await;
-        self.answers.insert(key, answer);
-        answer
+        let allowed = self.access.may(self.caller, action).await;
+        self.decisions.insert(key, allowed);
+        allowed
     }
 }
 
-/// A stuck rollout already says that its pods fail. This comes after authorization: who may see only the pods is told of those.
+/// Keeps only the first problem of each object. For example, a stuck rollout already reports its failing
+/// pods, so the separate pod problem is redundant. This runs after authorization, so that a caller who can
+/// only list pods still sees the pod problem.
 fn one_per_object(mut problems: Vec<&Problem>) -> Vec<&Problem> {
     let mut named = HashSet::new();
     problems.retain(|&problem| problem.object.as_ref().is_none_or(|object| named.insert(object)));
     problems
 }
 
-/// Those that fit into an answer, the most urgent first. One namespace does not push out the others.
+/// Selects the problems that fit in a response, most severe first. One namespace cannot crowd out the others.
 fn shown(problems: Vec<&Problem>) -> Vec<&Problem> {
     let mut counts = HashMap::<&str, usize>::new();
     let (mut shown, further): (Vec<&Problem>, Vec<&Problem>) = problems.into_iter().partition(|&problem| {
@@ -234,7 +241,7 @@ mod tests {
     use super::{problem::Severity, *};
 
     #[test]
-    fn one_namespace_does_not_fill_the_answer() {
+    fn one_namespace_does_not_fill_the_response() {
         let of =
             |namespace, severity| Problem::of(Kind::POD.named(namespace, "p"), severity, "", String::new());
         let mut all = vec![of("loud", Severity::Critical); PROBLEMS_SHOWN_MAX];
@@ -244,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn an_object_has_one_sentence_and_the_servers_any_number() {
+    fn only_object_problems_are_deduplicated() {
         let of =
             |reason| Problem::of(Kind::DEPLOYMENT.named("n", "w"), Severity::Critical, reason, String::new());
         let server = |reason| Problem::of_server(Severity::Critical, reason, String::new());

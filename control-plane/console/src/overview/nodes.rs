@@ -1,4 +1,4 @@
-//! Nodes with their use, and disks and volumes that fill up.
+//! Node status and usage, and rules for nearly full disks and volumes.
 
 use api::quantity::Quantity;
 use serde::Serialize;
@@ -9,12 +9,12 @@ use super::{
     problem::{Kind, Problem, Reference, Severity},
 };
 
-/// How much of something is in use: cores, bytes or pods.
+/// Usage and capacity of a resource, in cores, bytes or pods.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub struct Gauge {
-    /// `None` if it was not measured.
+    /// The amount in use, or `None` if it was not measured.
     pub used: Option<f64>,
-    /// How much there is; 0 if that is not known.
+    /// The total amount, or 0 if unknown.
     pub capacity: f64,
 }
 
@@ -24,7 +24,7 @@ impl Gauge {
     }
 }
 
-/// A row of the table of nodes.
+/// A row in the node table.
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Node {
@@ -38,7 +38,7 @@ pub(super) struct Node {
 }
 
 impl Node {
-    /// The row without measurements.
+    /// Builds a row without usage metrics.
     pub(super) fn of(node: &Object, pods: usize) -> Self {
         let gauge = |resource: &str| {
             let capacity = text(&node.status["capacity"][resource]).parse::<Quantity>();
@@ -56,15 +56,15 @@ impl Node {
     }
 }
 
-/// The rule for a node.
+/// Returns a node's most severe problem, if any.
 pub(super) fn problem(node: &Object, disk: Gauge) -> Option<Problem> {
     let object = node.reference(Kind::NODE);
     let conditions = [
         ("Ready", "False", "NodeNotReady", "is not ready"),
-        ("Ready", "Unknown", "NodeNotReady", "does not answer"),
-        ("DiskPressure", "True", "DiskFull", "has a full disk and evicts pods"),
-        ("MemoryPressure", "True", "NodePressure", "is short of memory and evicts pods"),
-        ("PIDPressure", "True", "NodePressure", "is short of process IDs and evicts pods"),
+        ("Ready", "Unknown", "NodeNotReady", "is not responding"),
+        ("DiskPressure", "True", "DiskFull", "has a full disk and is evicting pods"),
+        ("MemoryPressure", "True", "NodePressure", "is low on memory and is evicting pods"),
+        ("PIDPressure", "True", "NodePressure", "is low on process IDs and is evicting pods"),
     ];
     let found = conditions.into_iter().find_map(|(kind, status, reason, verb)| {
         let condition = node.condition(kind, status)?;
@@ -74,7 +74,7 @@ pub(super) fn problem(node: &Object, disk: Gauge) -> Option<Problem> {
     found.or_else(|| fullness(object, disk))
 }
 
-/// The rule for the disk of a node and for the volume of a claim.
+/// Reports a node's disk or a claim's volume if it is nearly full.
 pub(super) fn fullness(object: Reference, space: Gauge) -> Option<Problem> {
     let percent = space.percent();
     if percent < FULL_PERCENT.0 {
@@ -85,7 +85,7 @@ pub(super) fn fullness(object: Reference, space: Gauge) -> Option<Problem> {
         if object.kind == Kind::NODE.any() { ("DiskFull", "disk") } else { ("VolumeFull", "volume") };
     let summary = format!("The {what} of {object} is {:.0} % full.", percent.floor());
     let size_mib = space.capacity / f64::from(1 << 20);
-    let cause = format!("It has {size_mib:.0} MiB, and runs out of space or inodes.");
+    let cause = format!("It has a capacity of {size_mib:.0} MiB and is running out of space or inodes.");
     Some(Problem::of(object, severity, reason, summary).because(&cause))
 }
 
@@ -96,13 +96,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_is_reported_for_the_worst_that_ails_it() {
+    fn a_node_reports_its_most_severe_problem() {
         for (ready, pressure, used, expected) in [
             ("True", "False", None, ""),
             ("True", "False", Some(89.0), ""),
             ("True", "False", Some(91.5), "The disk of Node a is 91 % full."),
-            ("True", "True", Some(99.0), "Node a has a full disk and evicts pods."),
-            ("Unknown", "True", None, "Node a does not answer."),
+            ("True", "True", Some(99.0), "Node a has a full disk and is evicting pods."),
+            ("Unknown", "True", None, "Node a is not responding."),
         ] {
             let conditions =
                 json!([{"type": "DiskPressure", "status": pressure}, {"type": "Ready", "status": ready}]);

@@ -1,4 +1,4 @@
-//! What is wrong with a pod, and the sentence for all pods of a workload.
+//! Diagnoses pod failures and summarizes them per workload.
 
 use std::{collections::BTreeSet, sync::LazyLock};
 
@@ -13,7 +13,7 @@ use super::{
     problem::{Kind, Problem, Reference, Severity, Topic, shortened},
 };
 
-/// The ways in which a pod fails. Of those in one workload the first is reported.
+/// Pod failure modes in priority order. Only the first that occurs in a workload is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Symptom {
     Crashes,
@@ -24,7 +24,7 @@ pub(super) enum Symptom {
     NotReady,
 }
 
-/// How one pod fails, and how many of its workload fail in the same way.
+/// A pod failure and the number of pods in the workload with the same symptom.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Fault {
     pub(super) symptom: Symptom,
@@ -35,7 +35,7 @@ pub(super) struct Fault {
     pub(super) topic: Option<Topic>,
 }
 
-/// Whether a pod is worth parsing. Nearly all are not, and this is what makes a survey quick.
+/// Whether a pod may be unhealthy and must be parsed. Skipping the rest keeps surveys fast.
 pub(super) fn is_suspect(phase: &str, json: &[u8]) -> bool {
     // Stored JSON has no white space, and quotes inside of strings are escaped.
     static SIGNS: LazyLock<[Regex; 2]> = LazyLock::new(|| {
@@ -49,7 +49,7 @@ pub(super) fn is_suspect(phase: &str, json: &[u8]) -> bool {
     }
 }
 
-/// The rule for a pod that has not ended and is not being deleted.
+/// Diagnoses a pod that has not terminated and is not being deleted.
 pub(super) fn fault(pod: &Object, now: Timestamp) -> Option<Fault> {
     let created = pod.metadata.creation_timestamp;
     let unready = pod.condition("Ready", "False");
@@ -84,8 +84,8 @@ pub(super) fn fault(pod: &Object, now: Timestamp) -> Option<Fault> {
         let waiting = containers().map(|container| &container["state"]["waiting"]).find(|it| it.is_object());
         let cause = match waiting {
             Some(waiting) => format!("{} {}", text(&waiting["reason"]), text(&waiting["message"])),
-            None if pod.spec.node_name.is_empty() => "No scheduler has taken it.".to_owned(),
-            None => format!("The node {} has not begun to start it.", pod.spec.node_name),
+            None if pod.spec.node_name.is_empty() => "No scheduler has processed the pod.".to_owned(),
+            None => format!("Node {} has not started the pod.", pod.spec.node_name),
         };
         return Some(found((Symptom::Waits, cause)));
     }
@@ -121,9 +121,10 @@ fn of_container(container: &Value, probe: Option<&str>, now: Timestamp) -> Optio
     let (code, restarts) = (end["exitCode"].as_i64()?, container["restartCount"].as_u64().unwrap_or(0));
     let is_killed = end["reason"] == "OOMKilled";
     let is_recent = has_ended || age_s(time(&end["finishedAt"]), now) < CRASH_MEMORY_S;
-    // One that runs again after its first failure has probably recovered.
+    // A container that is running again after its first failure has probably recovered.
     let repeats = restarts >= if has_ended { 1 } else { 2 };
-    // The status does not say who stopped a container. These are the codes of a graceful exit, SIGKILL and SIGTERM.
+    // The container status does not record whether a failed probe stopped the container. Attribute the exit
+    // to the probe only if the exit code indicates a graceful exit, SIGKILL or SIGTERM.
     let probe = probe.filter(|_| !is_killed && matches!(code, 0 | 137 | 143));
     let has_failed = code != 0 || (probe.is_some() && !has_ended);
     if reason != "CrashLoopBackOff" && !(has_failed && is_recent && (repeats || is_killed)) {
@@ -139,9 +140,9 @@ fn of_container(container: &Value, probe: Option<&str>, now: Timestamp) -> Optio
     Some((Symptom::Crashes, cause.trim_end().to_owned()))
 }
 
-/// What a person would call the pod's workload; the pod itself if no built-in controller owns it.
+/// Returns the pod's top-level workload, or the pod itself if no built-in controller owns it.
 pub(super) fn workload(pod: &Object) -> Reference {
-    // The names in a pod's references are not validated, and may be megabytes long.
+    // Names in owner references are not validated and may be megabytes long.
     let controller = pod.metadata.owner_references.iter().find(|owner| owner.controller);
     let owned = controller.filter(|owner| is_dns_subdomain(&owner.name)).and_then(|owner| {
         let kinds = [Kind::REPLICA_SET, Kind::STATEFUL_SET, Kind::DAEMON_SET, Kind::JOB];
@@ -156,7 +157,7 @@ pub(super) fn workload(pod: &Object) -> Reference {
     owned.unwrap_or_else(|| pod.reference(Kind::POD))
 }
 
-/// The ConfigMaps and Secrets that the spec of a pod names.
+/// Returns the ConfigMaps and Secrets that a pod spec references.
 pub(super) fn uses(pod: &Value) -> Vec<Reference> {
     let spec = &pod["spec"];
     let mut names = Vec::new();
@@ -182,7 +183,7 @@ pub(super) fn uses(pod: &Value) -> Vec<Reference> {
 }
 
 impl Fault {
-    /// Adds the fault of another pod of the same workload.
+    /// Merges in a fault from another pod in the same workload.
     pub(super) fn merge(&mut self, other: Self) {
         if other.symptom < self.symptom {
             *self = other;
@@ -192,13 +193,13 @@ impl Fault {
         }
     }
 
-    /// Such as `crashes` or `crash`.
+    /// Returns the verb phrase for the summary, such as `is crashing` or `are crashing`.
     fn verb(&self) -> &'static str {
         let (one, many) = match self.symptom {
-            Symptom::Crashes => ("crashes", "crash"),
+            Symptom::Crashes => ("is crashing", "are crashing"),
             Symptom::CannotPull => ("cannot pull its image", "cannot pull their image"),
             Symptom::CannotStart => ("cannot start", "cannot start"),
-            Symptom::Unschedulable => ("fits on no node", "fit on no node"),
+            Symptom::Unschedulable => ("cannot be scheduled", "cannot be scheduled"),
             Symptom::Waits => ("is still waiting to start", "are still waiting to start"),
             Symptom::NotReady => ("is not ready", "are not ready"),
         };
@@ -209,7 +210,7 @@ impl Fault {
         format!("{} {}", self.count, if self.count == 1 { "pod" } else { "pods" })
     }
 
-    /// Such as `2 pods crash`.
+    /// Returns a clause such as `2 pods are crashing`.
     pub(super) fn clause(&self) -> String {
         format!("{} {}", self.pods(), self.verb())
     }
@@ -303,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_belongs_to_the_workload_that_people_wrote() {
+    fn a_pod_is_attributed_to_its_top_level_workload() {
         for (api_version, kind, owner, hash, expected) in [
             ("apps/v1", "ReplicaSet", "web-5d4", "5d4", "Deployment shop/web"),
             ("apps/v1", "ReplicaSet", "web-5d4", "", "ReplicaSet shop/web-5d4"),
@@ -332,12 +333,12 @@ mod tests {
             all.merge(one(symptom));
         }
         let problem = all.problem(Kind::DEPLOYMENT.named("shop", "web"));
-        assert_eq!(problem.summary, "2 pods of Deployment shop/web crash.");
+        assert_eq!(problem.summary, "2 pods of Deployment shop/web are crashing.");
         assert!(problem.cause.len() < 500 && problem.cause.ends_with('…'));
     }
 
     #[test]
-    fn configuration_is_named_once() {
+    fn config_references_are_deduplicated() {
         let container = json!({"envFrom": [{"configMapRef": {"name": "a"}}], "env": [{"valueFrom": {"secretKeyRef": {"name": "b"}}}]});
         let pod = json!({"metadata": {"namespace": "n"}, "spec": {"volumes": [{"configMap": {"name": "a"}}], "containers": [container]}});
         assert_eq!(uses(&pod), [Kind::CONFIG_MAP.named("n", "a"), Kind::SECRET.named("n", "b")]);

@@ -1,4 +1,4 @@
-//! What the objects do not say: the members of the store, certificates and backups.
+//! Control plane state that is not in API objects: store members, certificates and backups.
 
 use apiserver::pki::Validity;
 use jiff::Timestamp;
@@ -9,68 +9,69 @@ use super::{
     problem::{Problem, Reference, Severity},
 };
 
-/// The state of the control plane, as one server knows it.
+/// The control plane state as seen by one server.
 #[derive(Clone, Debug, Default)]
 pub struct ControlPlane {
     /// The name of this server.
     pub server: String,
-    /// The members of the store; none if the store is elsewhere.
+    /// The store members. Empty with an external store.
     pub servers: Vec<Server>,
-    /// Whether the store refuses writes for want of space.
+    /// Whether the store is rejecting writes because it is out of space.
     pub is_store_full: bool,
-    /// The certificates that this server uses, each with the name of its file.
+    /// File name and validity period of each certificate that this server uses.
     pub certificates: Vec<(String, Validity)>,
-    /// The backups of this server, if it makes any.
+    /// This server's backup status, if it takes backups.
     pub backup: Option<Backup>,
 }
 
 /// A member of the store.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Server {
-    /// Its name.
+    /// The member name.
     pub name: String,
-    /// Whether it leads.
+    /// Whether this member is the leader.
     pub leads: bool,
-    /// Whether it votes.
+    /// Whether this member is a voter.
     pub votes: bool,
-    /// Whether it answers the leader; `None` while the leader has not said so.
+    /// Whether this member is responding to the leader, or `None` until the leader has reported it.
     pub answers: Option<bool>,
-    /// Log entries that the leader has and it has not, if it answers.
+    /// The number of log entries by which this member lags the leader, if it is responding.
     pub lag: Option<u64>,
 }
 
-/// How the backups of a server are doing.
+/// A server's backup status.
 #[derive(Clone, Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Backup {
-    /// When the last good one was made.
+    /// The time of the last successful backup.
     pub last: Option<Timestamp>,
     /// Why the last attempt failed, if it did.
     pub failure: Option<String>,
-    /// Whether one that was scheduled is missing.
+    /// Whether a scheduled backup was missed.
     pub is_overdue: bool,
 }
 
-/// The rules for the control plane.
+/// Returns the problems of the control plane.
 pub(super) fn problems(plane: &ControlPlane, now: Timestamp) -> Vec<Problem> {
     let critical = |reason, summary: &str| Problem::of_server(Severity::Critical, reason, summary.to_owned());
     let warning = |reason, summary| Problem::of_server(Severity::Warning, reason, summary);
     let (own, mut problems) = (&plane.server, Vec::new());
     if !plane.servers.is_empty() && !plane.servers.iter().any(|server| server.leads) {
-        let cause =
-            format!("{own} reaches no majority: nothing can be written, and this page may be out of date.");
+        let cause = format!("{own} cannot reach a quorum. Writes fail, and this page may be out of date.");
         problems.push(critical("NoLeader", "The servers have no leader.").because(&cause));
     }
     if plane.is_store_full {
-        let cause = format!("The disk of {own} is full. Writes go on by themselves when there is space.");
-        problems.push(critical("DiskFull", "The store refuses writes.").because(&cause));
+        let cause =
+            format!("The disk on {own} is full. Writes resume automatically when space is available.");
+        problems.push(critical("DiskFull", "The store is rejecting writes.").because(&cause));
     }
     let voters = plane.servers.iter().filter(|server| server.votes);
     let (all, left) = (voters.clone().count(), voters.filter(|server| server.answers != Some(false)).count());
     for Server { name, answers, lag, .. } in &plane.servers {
         if *answers == Some(false) {
-            let cause = format!("{left} of {all} servers are left; the cluster needs {}.", all / 2 + 1);
-            problems.push(critical("ServerDown", &format!("Server {name} does not answer.")).because(&cause));
+            let cause = format!("{left} of {all} servers are available; a quorum requires {}.", all / 2 + 1);
+            problems
+                .push(critical("ServerDown", &format!("Server {name} is not responding.")).because(&cause));
         } else if let Some(lag) = lag.filter(|lag| *lag > LAG_ENTRIES_MAX) {
             problems.push(warning(
                 "ServerLags",
@@ -83,13 +84,13 @@ pub(super) fn problems(plane: &ControlPlane, now: Timestamp) -> Vec<Problem> {
     }
     if let Some(backup) = plane.backup.as_ref().filter(|it| it.is_overdue || it.failure.is_some()) {
         let state = if backup.last.is_some() { "has missed a backup" } else { "has no backup" };
-        let cause = backup.failure.as_deref().unwrap_or("`kontiki backup now` makes one.");
+        let cause = backup.failure.as_deref().unwrap_or("Run `kontiki backup now` to create one.");
         problems.push(warning("BackupMissing", format!("Server {own} {state}.")).because(cause));
     }
     problems
 }
 
-/// The rule for the certificate in a Secret.
+/// Reports the certificate in a Secret if it is invalid or expires soon.
 pub(super) fn secret(object: Reference, validity: Validity, now: Timestamp) -> Option<Problem> {
     let problem = certificate(&format!("in {object}"), validity, now)?;
     Some(Problem { sources: vec![object.kind.clone()], object: Some(object), ..problem })
@@ -107,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_fault_of_the_control_plane_has_its_sentence() {
+    fn each_control_plane_fault_has_a_summary() {
         let server =
             |name: &str| Server { name: name.into(), leads: name == "a", votes: true, ..Server::default() };
         let healthy = ControlPlane {
@@ -126,9 +127,9 @@ mod tests {
         check(|_| {}, "");
         check(|it| it.servers.clear(), "");
         check(|it| it.servers[0].leads = false, "The servers have no leader.");
-        check(|it| it.servers[1].answers = Some(false), "Server b does not answer.");
+        check(|it| it.servers[1].answers = Some(false), "Server b is not responding.");
         check(|it| it.servers[2].lag = Some(9000), "Server c is 9000 log entries behind the leader.");
-        check(|it| it.is_store_full = true, "The store refuses writes.");
+        check(|it| it.is_store_full = true, "The store is rejecting writes.");
         check(
             |it| it.certificates[0].1.until_s = 1_007_200,
             "The certificate ca.crt of a expires in 2 hours.",

@@ -1,4 +1,4 @@
-//! Rollouts that do not advance, Jobs that failed, and deletions that do not end.
+//! Rules for stuck rollouts, failed Jobs and stuck deletions.
 
 use jiff::Timestamp;
 
@@ -9,7 +9,7 @@ use super::{
     problem::{Kind, Problem, Severity},
 };
 
-/// Whether a StatefulSet or DaemonSet has fewer pods than it should. Only Events say why.
+/// Whether a StatefulSet or DaemonSet has fewer pods than desired. The reason is available only from Events.
 pub(super) fn lacks_pods(kind: Kind, set: &Object) -> bool {
     match kind {
         Kind::STATEFUL_SET => set.count("replicas") < set.spec.replicas,
@@ -18,7 +18,8 @@ pub(super) fn lacks_pods(kind: Kind, set: &Object) -> bool {
     }
 }
 
-/// The rule for a workload. `fault` is what ails its pods, and `refusal` the message of its last `FailedCreate` Event.
+/// Returns a workload's problem, if any. `fault` is the failure of its pods, and `refusal` is the message of
+/// its latest `FailedCreate` Event.
 pub(super) fn problem(
     kind: Kind,
     workload: &Object,
@@ -41,7 +42,7 @@ pub(super) fn problem(
             cannot_create().because(text(&failure["message"])).since(time(&failure["lastTransitionTime"])),
         );
     }
-    // A StatefulSet also lacks pods while it waits for one that fails, and its Event may be an old one.
+    // A StatefulSet also lacks pods while it waits for a failing pod, in which case the Event may be stale.
     if let Some(refusal) = refusal.filter(|_| fault.is_none() && lacks_pods(kind, workload)) {
         return Some(Problem {
             sources: vec![kind.any(), Kind::EVENT.any()],
@@ -72,7 +73,7 @@ pub(super) fn problem(
     Some(problem.because(text(&late["message"])).since(time(&late["lastTransitionTime"])))
 }
 
-/// The rule for an object of any kind that is being deleted.
+/// Reports an object of any kind that has been terminating for too long.
 pub(super) fn deletion(kind: Kind, object: &Object, now: Timestamp) -> Option<Problem> {
     let since = object.metadata.deletion_timestamp;
     if age_s(since, now) < DELETION_GRACE_S {
@@ -84,11 +85,11 @@ pub(super) fn deletion(kind: Kind, object: &Object, now: Timestamp) -> Option<Pr
     let cause = match object.metadata.finalizers.as_slice() {
         _ if !remaining.is_empty() => remaining.join(". "),
         [] if kind == Kind::POD => {
-            format!("The node {} has not confirmed that it has stopped.", object.spec.node_name)
+            format!("Node {} has not confirmed that the pod has stopped.", object.spec.node_name)
         }
         [] => String::new(),
         [only] if only == "kubernetes.io/pvc-protection" => "A pod still uses it.".to_owned(),
-        finalizers => format!("It waits for the finalizers {}.", finalizers.join(", ")),
+        finalizers => format!("It is waiting for the finalizers {}.", finalizers.join(", ")),
     };
     let reference = object.reference(kind);
     let summary = format!("The deletion of {reference} is stuck.");
@@ -127,7 +128,7 @@ mod tests {
                 rolling,
                 Some(&crash),
                 None,
-                "The rollout of Deployment n/w is stuck: 1 pod crashes. exit",
+                "The rollout of Deployment n/w is stuck: 1 pod is crashing. exit",
             ),
             (Kind::DEPLOYMENT, rolled.clone(), Some(&crash), None, ""),
             (
@@ -173,13 +174,13 @@ mod tests {
     }
 
     #[test]
-    fn a_deletion_that_takes_long_names_what_it_waits_for() {
+    fn a_slow_deletion_reports_its_blockers() {
         let object = Object::of(
             json!({"metadata": {"name": "v", "deletionTimestamp": THEN, "finalizers": ["a.io/b"]}}),
         );
         assert_eq!(deletion(Kind::VOLUME, &object, at(DELETION_GRACE_S - 1)), None);
         let problem = deletion(Kind::VOLUME, &object, at(DELETION_GRACE_S)).unwrap();
-        assert_eq!(problem.cause, "It waits for the finalizers a.io/b.");
+        assert_eq!(problem.cause, "It is waiting for the finalizers a.io/b.");
         assert_eq!(deletion(Kind::VOLUME, &Object::default(), at(9999)), None);
     }
 }

@@ -1,4 +1,5 @@
-//! The columns of a resource: prints an object as a row, and as the few bytes that sorting and searching need. Pure.
+//! Table columns of a resource. Pure functions render an object as a row, or as compact cells for sorting and
+//! searching.
 
 use api::Status;
 use apiserver::frontend::{IncludeObject, Printer, printer};
@@ -8,15 +9,15 @@ use serde_json::{Value, json};
 
 use crate::limits;
 
-/// Between two cells of [`Cells::text`]. No word of a search has it.
+/// Separates the cells in [`Cells::text`]. Search words never contain it.
 const SEPARATOR: char = '\n';
-/// Built-in columns besides `Age` that say how long ago something was.
+/// Built-in columns other than `Age` that show an elapsed time.
 const AGES: [&str; 3] = ["Last Seen", "First Seen", "Last Schedule"];
 
-/// The API server's columns of one resource.
+/// The table columns that the API server defines for a resource.
 pub(super) struct Columns {
     printer: Printer,
-    /// As a `Table` has them.
+    /// The `columnDefinitions` of a `Table`.
     pub(super) definitions: Value,
     roles: Vec<Role>,
 }
@@ -25,28 +26,28 @@ pub(super) struct Columns {
 enum Role {
     Name,
     Created,
-    /// Its cell changes while its object does not, so it is kept as a time.
+    /// An elapsed time. Stored as a timestamp, because the text changes even if the object does not.
     Age,
     Text,
 }
 
-/// What a table is sorted by.
+/// The sort key of a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Sort {
-    /// Namespace and name: the order of lists.
+    /// By namespace and name, like list responses.
     Key,
     Name,
-    /// This one of [`Cells::times`].
+    /// By the value at this index in [`Cells::times`].
     Time(usize),
-    /// This cell of [`Cells::text`].
+    /// By the cell at this index in [`Cells::text`].
     Text(usize),
 }
 
-/// The cells of one object, in a form that stays true as time passes.
+/// The cells of one object, in a form that does not depend on the current time.
 #[derive(Debug, Default)]
 pub(super) struct Cells {
     pub(super) text: Box<str>,
-    /// Seconds since 1970, or 0 where there is no time.
+    /// Unix timestamps in seconds, or 0 if unset.
     pub(super) times: Box<[i64]>,
 }
 
@@ -55,7 +56,7 @@ impl Cells {
         self.text.split(SEPARATOR).nth(at).unwrap_or_default()
     }
 
-    /// The memory that they take in an index.
+    /// Returns the memory used by these cells in an index.
     pub(super) fn bytes(&self) -> usize {
         limits::ENTRY_BYTES + self.text.len() + size_of_val(&*self.times)
     }
@@ -78,7 +79,7 @@ impl Columns {
         Self { printer, definitions, roles }
     }
 
-    /// Reads the parameter `sort`.
+    /// Parses the `sort` query parameter.
     pub(super) fn sort(&self, name: &str) -> Result<Sort, Status> {
         let Some(at) =
             self.definitions.as_array().and_then(|all| all.iter().position(|one| one["name"] == name))
@@ -97,7 +98,7 @@ impl Columns {
         })
     }
 
-    /// The row that the browser gets.
+    /// Renders an object as a response row.
     pub(super) fn row(&self, object: &Value, now: Timestamp) -> Value {
         let mut cells = self.print(object, now);
         for cell in &mut cells {
@@ -118,7 +119,7 @@ impl Columns {
         })
     }
 
-    /// What an index keeps.
+    /// Renders an object as index cells.
     pub(super) fn cells(&self, object: &Value, now: Timestamp) -> Cells {
         let (mut text, mut times) = (String::new(), Vec::new());
         for (cell, role) in self.print(object, now).into_iter().zip(&self.roles) {
@@ -155,7 +156,7 @@ fn cut(text: &str, bytes_max: usize) -> &str {
     &text[..text.floor_char_boundary(bytes_max)]
 }
 
-/// The seconds of an age such as `2d3h`, or `5m (x3 over 1h)`.
+/// Parses an age such as `2d3h` or `5m (x3 over 1h)` into seconds.
 fn seconds(cell: &str) -> Option<i64> {
     let age = cell.split(' ').next().filter(|age| !age.is_empty())?;
     let part = |part: &str| {
@@ -194,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn ages_are_read_back() {
+    fn ages_are_parsed() {
         let read = ["45s", "2m5s", "1d2h", "5m (x3 over 1h)", "<unknown>", ""].map(seconds);
         assert_eq!(read, [Some(45), Some(125), Some(93_600), Some(300), None, None]);
     }

@@ -1,7 +1,8 @@
-//! The cells of present objects, for as long as somebody sorts or searches them.
+//! A cache of the table cells of live objects, kept while clients sort or search them.
 //!
-//! An object at a revision never changes, so an entry is never wrong and follows nothing: a changed object has another key, and the
-//! old entry goes because nobody asks for it. All users share the index; what a user sees is decided by the list that is looked up.
+//! An object is immutable at a given revision, so entries need no invalidation: an updated object has a new
+//! key, and the unused old entry is evicted. All users share the index. Each request looks up only the
+//! objects in its own authorized list.
 
 use std::{
     collections::HashMap,
@@ -10,21 +11,21 @@ use std::{
 
 use super::columns::Cells;
 
-/// See the module.
+/// Table cells, keyed by a hash of the object's identity and revision.
 pub(super) struct Index {
-    /// With whether each was asked for since the last sweep.
+    /// The flag records whether the entry was used since the last sweep.
     entries: HashMap<u64, (Cells, bool)>,
     hasher: RandomState,
     bytes: usize,
     bytes_max: usize,
 }
 
-/// How many objects have no cells yet.
+/// Counts of objects that are not indexed yet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Unread {
-    /// For lack of time.
+    /// Deferred because the request ran out of time.
     pub(super) pending: usize,
-    /// For lack of room.
+    /// Skipped because the index is full.
     pub(super) skipped: usize,
 }
 
@@ -33,12 +34,13 @@ impl Index {
         Self { entries: HashMap::new(), hasher: RandomState::new(), bytes: 0, bytes_max }
     }
 
-    /// The hash has a secret key, so nobody can aim for the entry of another object.
+    /// Computes an entry key. The hash is randomly keyed, so an attacker cannot force a collision with
+    /// another object.
     pub(super) fn key(&self, identity: impl std::hash::Hash) -> u64 {
         self.hasher.hash_one(identity)
     }
 
-    /// Has `read` make the cells that are missing, by their position in `keys`, while there is time and room.
+    /// Indexes missing entries while time and space remain. `read` receives a position in `keys`.
     pub(super) fn fill(
         &mut self,
         keys: &[u64],
@@ -66,7 +68,7 @@ impl Index {
         self.entries.get(&key).map(|(cells, _)| cells)
     }
 
-    /// Forgets what nobody has asked for since the last call, and says whether anything is left.
+    /// Evicts entries unused since the last sweep. Returns whether any remain.
     pub(super) fn sweep(&mut self) -> bool {
         self.entries.retain(|_, (_, is_used)| std::mem::take(is_used));
         self.entries.shrink_to_fit();
@@ -79,7 +81,8 @@ impl Index {
 mod tests {
     use super::*;
 
-    /// Has time for two objects; answers the positions that were read.
+    /// Fills the index with a time budget that allows reading two objects. Returns the positions of the
+    /// objects read, and the numbers of pending and skipped objects.
     fn fill(index: &mut Index, keys: &[u64]) -> (Vec<usize>, usize, usize) {
         let (mut read, mut time) = (Vec::new(), 0..2);
         let record = |at| {
@@ -91,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_changed_is_read_again_within_time_and_room() {
+    fn only_changed_objects_are_reindexed_within_limits() {
         let mut index = Index::new(4 * Cells::default().bytes());
         assert_eq!(fill(&mut index, &[1, 2, 3]), (vec![0, 1], 1, 0));
         assert_eq!(fill(&mut index, &[1, 2, 3]), (vec![2], 0, 0));

@@ -1,7 +1,8 @@
 //! `GET /kontiki/v1/table`: one page of any resource with the API server's columns, searched and sorted.
 //!
-//! A page in the order of names parses only its own objects. To sort by a cell or to search takes the cells of all objects. Each
-//! request reads a part of those that are missing and says how many are left, so its answer comes in bounded time.
+//! When a table is sorted by name, only the objects on the requested page are parsed. Sorting by another
+//! column or searching requires the cells of all objects. To bound latency, each request indexes some of the
+//! missing objects and reports how many remain.
 
 mod columns;
 mod index;
@@ -14,7 +15,7 @@ use api::{
     GroupVersionResource, Status,
     objects::{Scope, Target},
 };
-use apiserver::endpoint::{Access, Answer, Call, Service};
+use apiserver::endpoint::{Access, Call, Service, ServiceResponse};
 use async_trait::async_trait;
 use registry::{Encoded, ListOptions, Resource};
 use serde_json::{Value, json};
@@ -23,7 +24,7 @@ use tokio::sync::{Mutex, Notify};
 use self::{
     columns::Columns,
     index::{Index, Unread},
-    page::{Page, Wanted},
+    page::{Page, PageQuery},
     past::Listings,
 };
 use crate::{
@@ -33,33 +34,33 @@ use crate::{
     words::{Subject, Words},
 };
 
-/// Answers requests for tables.
+/// Serves table requests.
 pub(crate) struct Tables {
     access: Access,
     threads: Threads,
     index: Arc<Mutex<Index>>,
     listings: Arc<Mutex<Listings>>,
-    /// Told when one of the two may hold something.
+    /// Notified when `index` or `listings` may be non-empty.
     used: Notify,
 }
 
-/// One request, authorized.
+/// An authorized table request.
 struct Request {
     view: View,
     scope: Scope,
     selectors: ListOptions,
     resource: Arc<Resource>,
     columns: Arc<Columns>,
-    wanted: Wanted,
+    page_query: PageQuery,
 }
 
-/// What was found for it.
+/// The result of a table query.
 struct Selected {
     revision: i64,
     total: usize,
     page: Page,
     unread: Unread,
-    /// The objects of the page.
+    /// The objects on this page.
     objects: Vec<registry::Json>,
 }
 
@@ -69,11 +70,11 @@ impl Service for Tables {
         limits::CALLS_MAX
     }
 
-    async fn serve(&self, call: Call) -> Result<Answer, Status> {
+    async fn serve(&self, call: Call) -> Result<ServiceResponse, Status> {
         let request = Request::read(&self.access, &call).await?;
         let Selected { revision, total, page, unread, objects } = match request.view.past {
-            Some(revision) => self.of_past(&request, revision).await?,
-            None => self.of_present(&request).await?,
+            Some(revision) => self.select_historical(&request, revision).await?,
+            None => self.select_live(&request).await?,
         };
         let (columns, now) = (request.columns.clone(), request.view.now);
         let print = move || -> Vec<Value> {
@@ -82,7 +83,7 @@ impl Service for Tables {
             parsed.map(|object| columns.row(&object, now)).collect()
         };
         let rows = self.threads.run(print).await?;
-        Answer::json(&json!({
+        ServiceResponse::json(&json!({
             "kind": request.resource.kind,
             "namespaced": request.resource.namespaced,
             "revision": revision,
@@ -104,15 +105,15 @@ impl Request {
             GroupVersionResource::new(&query.text("group"), &query.text("version"), &query.text("resource"));
         let scope = Scope { resource: name, namespace: query.text("namespace") };
         view.require_list(&scope.resource.group, &scope.resource.resource, &scope.namespace).await?;
-        // A right in one namespace must not open a resource that has none.
+        // A namespaced permission must not grant access to a cluster-scoped resource.
         let resource = view.registry.resource(&scope.resource).await;
         let resource = resource.filter(|row| row.namespaced || scope.namespace.is_empty());
         let resource = resource.ok_or_else(Status::no_such_resource)?;
         if !scope.namespace.is_empty() && !api::names::is_dns_label(&scope.namespace) {
-            return Err(Status::bad_request("namespace: this is no name of a namespace"));
+            return Err(Status::bad_request("namespace: invalid namespace name"));
         }
         let columns = Arc::new(Columns::of(&resource));
-        let wanted = Wanted {
+        let page_query = PageQuery {
             words: Words::parse(&query.text("search"))?,
             sort: columns.sort(&query.text("sort"))?,
             is_descending: query.get("order") == Some("desc"),
@@ -121,7 +122,7 @@ impl Request {
         };
         let (label_selector, field_selector) = (query.text("labelSelector"), query.text("fieldSelector"));
         let selectors = ListOptions { label_selector, field_selector, ..ListOptions::default() };
-        Ok(Self { view, scope, selectors, resource, columns, wanted })
+        Ok(Self { view, scope, selectors, resource, columns, page_query })
     }
 }
 
@@ -131,7 +132,7 @@ impl Tables {
         Self { access, threads, index, listings: Arc::default(), used: Notify::new() }
     }
 
-    /// Gives back the memory of tables that nobody looks at, and never ends. It sleeps while there are none.
+    /// Periodically frees unused tables. Never returns, and stays idle while nothing is cached.
     pub(crate) async fn sweep(&self) {
         loop {
             self.used.notified().await;
@@ -144,16 +145,16 @@ impl Tables {
         }
     }
 
-    async fn of_present(&self, request: &Request) -> Result<Selected, Status> {
-        // Before the index is locked: a list may wait for a conversion webhook.
+    async fn select_live(&self, request: &Request) -> Result<Selected, Status> {
+        // List before locking the index, because a list may wait for a conversion webhook.
         let listed = request.view.registry.list(&request.scope, &request.selectors).await?;
         let mut index = None;
-        if request.wanted.needs_cells() {
+        if request.page_query.needs_cells() {
             index = Some(self.index.clone().lock_owned().await);
             self.used.notify_one();
         }
         let (resource, columns) = (request.resource.clone(), request.columns.clone());
-        let (mut wanted, now) = (request.wanted.clone(), request.view.now);
+        let (mut page_query, now) = (request.page_query.clone(), request.view.now);
         let select = move || {
             let (all, mut keys, mut unread) = (&listed.items, Vec::new(), Unread::default());
             if let Some(index) = &mut index {
@@ -166,33 +167,34 @@ impl Tables {
                     .iter()
                     .map(|one| index.key((table, &one.namespace, &one.name, one.revision)))
                     .collect();
-                let began = Instant::now();
+                let started = Instant::now();
                 let read = |at: usize| columns.cells(&all[at].tree().unwrap_or_default(), now);
-                unread = index.fill(&keys, || began.elapsed() < limits::READ_TIME_MAX, read);
+                unread = index.fill(&keys, || started.elapsed() < limits::READ_TIME_MAX, read);
             }
             let cells = |at: usize| index.as_ref().and_then(|index| index.get(keys[at]));
-            let page = wanted.select(all.iter().enumerate().map(|(at, one)| (subject(one), cells(at))));
+            let page = page_query.select(all.iter().enumerate().map(|(at, one)| (subject(one), cells(at))));
             let objects = page.rows.iter().map(|at| all[*at].json.clone()).collect();
             Selected { revision: listed.revision, total: all.len(), page, unread, objects }
         };
         self.threads.run(select).await
     }
 
-    async fn of_past(&self, request: &Request, revision: i64) -> Result<Selected, Status> {
+    async fn select_historical(&self, request: &Request, revision: i64) -> Result<Selected, Status> {
         let Request { view, scope, selectors, .. } = request;
         let mut listings = self.listings.clone().lock_owned().await;
         self.used.notify_one();
-        let (listing, began) = (listings.open(revision, scope, selectors), Instant::now());
-        while listing.unread().pending > 0 && began.elapsed() < limits::READ_TIME_MAX {
+        let (listing, started) = (listings.open(revision, scope, selectors), Instant::now());
+        while listing.unread().pending > 0 && started.elapsed() < limits::READ_TIME_MAX {
             let listed = view.registry.list(scope, &listing.options).await?;
             let (columns, objects, now) = (request.columns.clone(), listed.items, view.now);
             let rows = self.threads.run(move || past::rows(&columns, &objects, now)).await?;
             listing.extend(rows, listed.continue_token, listed.remaining);
         }
-        let (mut wanted, scope, selectors) = (request.wanted.clone(), scope.clone(), selectors.clone());
+        let (mut page_query, scope, selectors) =
+            (request.page_query.clone(), scope.clone(), selectors.clone());
         let select = move || {
             let listing = listings.open(revision, &scope, &selectors);
-            let page = wanted.select(listing.candidates());
+            let page = page_query.select(listing.candidates());
             let target = |row: &past::Row| Target::new(scope.resource.clone(), &row.namespace, &row.name);
             let targets: Vec<Target> = page.rows.iter().map(|at| target(&listing.rows[*at])).collect();
             let (total, unread) = (listing.rows.len(), listing.unread());
@@ -202,7 +204,7 @@ impl Tables {
         for target in targets {
             match view.registry.get(&target, "").await {
                 Ok(json) => selected.objects.push(json.into()),
-                // It was purged after it was listed.
+                // The object was purged after it was listed.
                 Err(status)
                     if status.code == 410
                         && api::protected::is_secret(&request.resource.group, &request.resource.plural) => {}

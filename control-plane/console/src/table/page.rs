@@ -1,4 +1,4 @@
-//! Which rows are on a page: searches, and sorts no more than the page needs. Pure.
+//! Pure row selection for a table page: filters rows and sorts only as much as the page needs.
 
 use std::cmp::Ordering;
 
@@ -7,21 +7,21 @@ use api::quantity::Quantity;
 use super::columns::{Cells, Sort};
 use crate::words::{Subject, Words};
 
-/// What a request asks of a table.
+/// The search, sort and pagination parameters of a table request.
 #[derive(Clone)]
-pub(super) struct Wanted {
+pub(super) struct PageQuery {
     pub(super) words: Words,
     pub(super) sort: Sort,
     pub(super) is_descending: bool,
     pub(super) offset: usize,
-    /// At least 1.
+    /// The page size, at least 1.
     pub(super) limit: usize,
 }
 
-/// The answer.
+/// The rows selected for a page.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Page {
-    /// The positions of its rows among all.
+    /// Indexes of the page's rows among all candidates.
     pub(super) rows: Vec<usize>,
     pub(super) matched: usize,
     pub(super) offset: usize,
@@ -30,15 +30,15 @@ pub(super) struct Page {
 /// An object, with its cells if they were read.
 pub(super) type Candidate<'a> = (Subject<'a>, Option<&'a Cells>);
 
-/// What rows are compared by: first a number, then a text. A row whose cells were not read has none, and comes last.
+/// A sort key, compared by number and then by text. Unindexed rows have `None` and sort last.
 type Key<'a> = Option<(i64, &'a str)>;
 
-impl Wanted {
+impl PageQuery {
     pub(super) fn needs_cells(&self) -> bool {
         !self.words.is_empty() || matches!(self.sort, Sort::Time(_) | Sort::Text(_))
     }
 
-    /// `all` are in the order of namespace and name, which also decides between equal cells. The time is linear in their number.
+    /// Selects a page in linear time. `all` must be ordered by namespace and name, which also breaks ties.
     pub(super) fn select<'a>(&mut self, all: impl Iterator<Item = Candidate<'a>>) -> Page {
         let mut found: Vec<(Key<'a>, usize)> = Vec::new();
         for (at, (subject, cells)) in all.enumerate() {
@@ -73,7 +73,7 @@ fn key<'a>(sort: Sort, position: usize, name: &'a str, cells: Option<&'a Cells>)
     match sort {
         Sort::Key => Some((i64::try_from(position).ok()?, "")),
         Sort::Name => Some((0, name)),
-        // The column shows an age, so the youngest is the smallest.
+        // The column shows an age, so negate the timestamp to sort the newest object first.
         Sort::Time(at) => Some((-*cells?.times.get(at)?, "")),
         Sort::Text(at) => {
             let cell = cells?.cell(at);
@@ -102,7 +102,7 @@ fn naturally(a: &str, b: &str) -> Ordering {
     a.len().cmp(&b.len())
 }
 
-/// The digits that a text begins with, without leading zeros, and the rest.
+/// Splits `text` into its leading digits, without leading zeros, and the remainder.
 fn number(text: &[u8]) -> (&[u8], &[u8]) {
     let (digits, rest) = text.split_at(text.iter().take_while(|byte| byte.is_ascii_digit()).count());
     (&digits[digits.iter().take_while(|byte| **byte == b'0').count()..], rest)
@@ -112,7 +112,7 @@ fn number(text: &[u8]) -> (&[u8], &[u8]) {
 mod tests {
     use super::*;
 
-    /// Name and only cell; an empty one was not read.
+    /// Pairs of name and cell. An empty cell marks an unindexed row.
     const ALL: [(&str, &str); 5] =
         [("web-10", "2Gi"), ("web-9", "500Mi"), ("db", ""), ("web-2", "10Gi"), ("x", "2Gi")];
 
@@ -121,7 +121,7 @@ mod tests {
         let all = ALL.iter().zip(&cells).map(|((name, cell), cells)| {
             (Subject { name, ..Subject::default() }, Some(cells).filter(|_| !cell.is_empty()))
         });
-        Wanted { words: Words::parse(search).unwrap(), sort, is_descending, offset, limit }.select(all)
+        PageQuery { words: Words::parse(search).unwrap(), sort, is_descending, offset, limit }.select(all)
     }
 
     #[test]

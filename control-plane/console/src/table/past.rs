@@ -1,4 +1,5 @@
-//! Tables of a past moment. No cache has their objects, so they are read from the store page by page, and only their cells are kept.
+//! Historical tables. Their objects are not cached, so they are read from the store page by page, and only
+//! their cells are kept.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -13,24 +14,24 @@ use super::{
 };
 use crate::{limits, words::Subject};
 
-/// The tables that were asked for lately, the latest last.
+/// An LRU cache of historical tables, most recently used last.
 #[derive(Default)]
 pub(super) struct Listings(VecDeque<Listing>);
 
-/// One list at one revision, as far as it was read.
+/// A list at one revision, possibly only partly read.
 pub(super) struct Listing {
     revision: i64,
     scope: Scope,
-    /// Of its next page.
+    /// List options for the next page.
     pub(super) options: ListOptions,
     pub(super) rows: Vec<Row>,
-    /// How many objects follow, as far as that is known; 0 when all were read.
+    /// Estimated number of unread objects, or 0 when the list is complete.
     remaining: usize,
     bytes: usize,
     is_used: bool,
 }
 
-/// One object. Its labels follow the cells in their text.
+/// The row of one object. Labels are appended to the cell text.
 pub(super) struct Row {
     pub(super) namespace: Box<str>,
     pub(super) name: Box<str>,
@@ -38,15 +39,15 @@ pub(super) struct Row {
 }
 
 impl Listings {
-    /// The listing of these parameters, which may be a new one.
+    /// Gets or creates the listing for these parameters.
     pub(super) fn open(&mut self, revision: i64, scope: &Scope, selectors: &ListOptions) -> &mut Listing {
         let is_same = |listing: &Listing| {
             (listing.revision, &listing.scope) == (revision, scope)
                 && listing.options.label_selector == selectors.label_selector
                 && listing.options.field_selector == selectors.field_selector
         };
-        let known = self.0.iter().position(is_same).and_then(|at| self.0.remove(at));
-        let listing = known.unwrap_or_else(|| Listing {
+        let cached = self.0.iter().position(is_same).and_then(|at| self.0.remove(at));
+        let listing = cached.unwrap_or_else(|| Listing {
             revision,
             scope: scope.clone(),
             options: ListOptions { limit: limits::PAST_PAGE, ..selectors.clone() },
@@ -67,7 +68,7 @@ impl Listings {
         self.0.back_mut().expect("one was just added")
     }
 
-    /// Forgets what nobody has asked for since the last call, and says whether anything is left.
+    /// Evicts listings unused since the last sweep. Returns whether any remain.
     pub(super) fn sweep(&mut self) -> bool {
         self.0.retain_mut(|listing| std::mem::take(&mut listing.is_used));
         !self.0.is_empty()
@@ -82,7 +83,7 @@ impl Listing {
         }
     }
 
-    /// Adds a page, after which the list goes on at `next`, or ends if that is empty.
+    /// Appends a page. `next` is the continue token, which is empty after the last page.
     pub(super) fn extend(&mut self, rows: Vec<Row>, next: String, remaining: Option<usize>) {
         let bytes = |row: &Row| row.namespace.len() + row.name.len() + row.cells.bytes();
         self.bytes += rows.iter().map(bytes).sum::<usize>();
@@ -98,7 +99,7 @@ impl Listing {
     }
 }
 
-/// What is kept of these objects.
+/// Converts objects to cached rows.
 pub(super) fn rows(columns: &Columns, objects: &[Arc<Encoded>], now: Timestamp) -> Vec<Row> {
     let row = |object: &Arc<Encoded>| {
         let Cells { text, times } = columns.cells(&object.tree().unwrap_or_default(), now);
@@ -119,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_listing_goes_on_where_it_was_until_others_replace_it() {
+    fn a_listing_resumes_until_it_is_evicted() {
         let scope = Scope { resource: GroupVersionResource::new("", "v1", "pods"), namespace: "a".into() };
         let (mut listings, all) = (Listings::default(), ListOptions::default());
         listings.open(1, &scope, &all).extend(Vec::new(), String::new(), None);

@@ -1,4 +1,4 @@
-// Numbers and times as people read them.
+// Human-readable formatting of numbers and times.
 
 const SPANS = [
   ["d", 86_400],
@@ -7,7 +7,7 @@ const SPANS = [
   ["s", 1],
 ] as const;
 
-/** `45s`, `3m20s`, `14h`: a second unit only while the first is below ten. */
+/** Formats as `45s`, `3m20s` or `14h`. A second unit appears only if the first value is below ten. */
 export function duration(seconds: number): string {
   const whole = Math.max(0, Math.floor(seconds));
   const at = SPANS.findIndex(([, size]) => whole >= size);

@@ -1,19 +1,19 @@
-// The address is the state: every view is a link. Two parameters outlive a page: `at` (the moment) and `ns`.
+// View state lives in the URL. Two parameters persist across pages: `at` (the selected time) and `ns`.
 import { computed, signal } from "@preact/signals";
 
-/** Parameters of an address; those without a value are left out. */
+/** URL query parameters. Empty values are omitted. */
 export type Query = Record<string, string | number | boolean | undefined>;
 
 const address = signal(new URL(location.href));
 
-/** With one slash in front: a link to `//name` would lead to another host. */
+/** The current path with exactly one leading slash, because `//name` would link to another host. */
 export const path = computed(() => address.value.pathname.replace(/^\/+/, "/"));
 
-/** A parameter of the address, or "". A component that reads it follows it. */
+/** Returns a query parameter, or "". Components that call this re-render when the URL changes. */
 export const param = (name: string) => address.value.searchParams.get(name) ?? "";
 
-/** The past moment that the whole console shows, in RFC 3339, or "" for now. */
-export const moment = computed(() => {
+/** The selected point in time, in RFC 3339 format, or "" for the live view. */
+export const selectedTime = computed(() => {
   const at = Date.parse(param("at"));
   return Number.isNaN(at) ? "" : new Date(at).toISOString();
 });
@@ -29,9 +29,9 @@ export function withQuery(base: string, query: Query): string {
   return text ? `${base}?${text}` : base;
 }
 
-/** A link to another page that keeps the moment and the namespace. */
+/** Links to another page, preserving the selected time and namespace. */
 export const href = (to: string, query: Query = {}) =>
-  withQuery(to, { ns: namespace.value, at: moment.value, ...query });
+  withQuery(to, { ns: namespace.value, at: selectedTime.value, ...query });
 
 /** A link to this view with some parameters changed. */
 export const here = (query: Query) =>
@@ -45,7 +45,7 @@ export function go(to: string, { replace = false } = {}) {
 /** Changes parameters of this view without adding to the browser's history. */
 export const setParams = (query: Query) => go(here(query), { replace: true });
 
-/** Lets plain `<a href>` and the back button change the view without loading the page again. */
+/** Enables client-side navigation for plain `<a href>` links and the back button. */
 export function followLinks() {
   addEventListener("popstate", () => (address.value = new URL(location.href)));
   addEventListener("click", (event) => {

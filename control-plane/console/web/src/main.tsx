@@ -5,15 +5,15 @@ import "./styles/object.css";
 import { render } from "preact";
 import { token } from "./api/client";
 import { Frame } from "./frame/frame";
-import { arrive, isArriving, SignIn } from "./frame/sign-in";
+import { signInFromUrl, isSigningIn, SignIn } from "./frame/sign-in";
 import { followLinks } from "./location";
 import { adoptStyles } from "./ui/adopted";
 
-// Nothing that one session has loaded is shown to the next.
-const Console = () => (isArriving.value ? null : token.value ? <Frame key={token.value} /> : <SignIn />);
+// Keyed by the token, so that data loaded in one session is never shown in the next.
+const Console = () => (isSigningIn.value ? null : token.value ? <Frame key={token.value} /> : <SignIn />);
 
 adoptStyles();
 followLinks();
-addEventListener("hashchange", () => location.hash.includes("code=") && arrive());
-void arrive();
+addEventListener("hashchange", () => location.hash.includes("code=") && signInFromUrl());
+void signInFromUrl();
 render(<Console />, document.getElementById("console")!);

@@ -1,6 +1,6 @@
 import { deepEqual, equal } from "node:assert/strict";
 import { test } from "node:test";
-import { clustersOf, consoleHost, sharesOf, signInCommand, troublesOf } from "../src/clusters/set";
+import { clustersOf, consoleHost, sharesOf, signInCommand, clusterSetProblems } from "../src/clusters/set";
 
 const conditions = (all: Record<string, string>) =>
   Object.entries(all).map(([type, status]) => ({ type, status, lastTransitionTime: "2026-01-01T00:00:00Z" }));
@@ -17,7 +17,7 @@ const placement = (FailedOver: string, state: string) =>
     workloads: [{ shares: { a: 3, constructor: 2 } }, { shares: { a: 1 } }, {}],
   });
 
-test("of the address that a member claims, only the host of an HTTPS one is used", () => {
+test("only the host of a member's HTTPS console address is used", () => {
   for (const [claim, host] of [
     ["https://10.0.0.2:7443", "10.0.0.2:7443"],
     ["https://[2001:db8::1]:7443", "[2001:db8::1]:7443"],
@@ -37,11 +37,14 @@ test("of the address that a member claims, only the host of an HTTPS one is used
   equal(signInCommand("b", "[::1]:7443"), "kontiki console --context b --address '[::1]:7443'");
 });
 
-test("a member that has lost the hub does not call the others healthy", () => {
+test("a member that cannot reach the hub reports cluster health as unknown", () => {
   const seen = (own: string, link: string) => {
     const all = [profile("a", "True"), profile("b", "True", { HubReachable: link }), profile("c", "False")];
     const clusters = clustersOf([...all, object("d"), object("no.member")], own);
-    return [clusters.map(({ state }) => state).join(" "), ...troublesOf(clusters, []).map((t) => t.summary)];
+    return [
+      clusters.map(({ state }) => state).join(" "),
+      ...clusterSetProblems(clusters, []).map((t) => t.summary),
+    ];
   };
   const usual = ["Healthy Healthy Unreachable Unknown", "Cluster c is unreachable."];
   deepEqual(seen("b", "True"), usual);
@@ -60,8 +63,8 @@ test("the shares of a Placement are summed by cluster, and a failover is a probl
   );
   deepEqual(sharesOf(object("new")), []);
   const causes = (status: string, state: string) =>
-    troublesOf([], [placement(status, state)]).map(({ cause }) => cause.slice(0, 30));
+    clusterSetProblems([], [placement(status, state)]).map(({ cause }) => cause.slice(0, 30));
   deepEqual(causes("False", "Unreachable"), []);
-  deepEqual(causes("True", "FailedOver"), ["Other clusters run the share o"]);
+  deepEqual(causes("True", "FailedOver"), ["Other clusters have taken over"]);
   deepEqual(causes("True", "Returning"), ["Cluster constructor is back; t"]);
 });

@@ -1,4 +1,4 @@
-// The decisions of the pages that need no browser.
+// Unit tests for UI logic that needs no browser.
 import { deepEqual, equal } from "node:assert/strict";
 import { test } from "node:test";
 import type { KubeObject } from "../src/api/kinds";
@@ -17,12 +17,12 @@ test("an edit patches only what it changed", () => {
   deepEqual(mergePatch(base, edited), { spec: { replicas: 2, paused: null, args: ["a", "b"] } });
 });
 
-test("keys that JavaScript objects inherit are keys like any other", () => {
+test("Object.prototype property names are ordinary keys", () => {
   const edited = JSON.parse('{"__proto__": "a"}');
   equal(JSON.stringify(mergePatch({ constructor: "b" }, edited)), '{"constructor":null,"__proto__":"a"}');
 });
 
-test("only another value in the same field is a conflict", () => {
+test("only a different value in the same field is a conflict", () => {
   const base = { spec: { replicas: 1, paused: false } };
   const patch = { spec: { replicas: 2 } };
   deepEqual(conflicts(patch, base, { spec: { replicas: 1, paused: true } }), []);
@@ -31,7 +31,7 @@ test("only another value in the same field is a conflict", () => {
   deepEqual(conflicts({ spec: null }, base, { spec: { replicas: 3 } }), ["spec"]);
 });
 
-test("the place of the cursor is found through lists", () => {
+test("the cursor's key path is resolved through lists", () => {
   const above = ["spec:", "  volumes: []", "  containers:", "  - env:", "    - name: a"];
   deepEqual(keysAbove([...above, "      val"]), ["spec", "containers", "env"]);
   deepEqual(keysAbove([...above, "    ima"]), ["spec", "containers"]);
@@ -45,7 +45,7 @@ test("a schema is followed through references and lists", () => {
   equal(schemaAt(schemas, root, ["ports", "name"])?.type, "string");
 });
 
-test("health names the worst that is known", () => {
+test("health reports the most severe state", () => {
   const crashing = { state: { waiting: { reason: "CrashLoopBackOff" } } };
   const cases: [KubeObject, string?, string?][] = [
     [
@@ -74,7 +74,7 @@ test("health names the worst that is known", () => {
   for (const [each, tone, text] of cases) deepEqual([health(each)?.tone, health(each)?.text], [tone, text]);
 });
 
-test("what is both optional and required is required, and named once", () => {
+test("duplicate references are merged, and required overrides optional", () => {
   const volumes = [{ secret: { secretName: "key", optional: true } }];
   const containers = [
     { envFrom: [{ secretRef: { name: "key" } }, { secretRef: { name: "key", optional: true } }] },
@@ -83,7 +83,7 @@ test("what is both optional and required is required, and named once", () => {
   deepEqual(found, [{ group: "", kind: "Secret", name: "key", optional: undefined }]);
 });
 
-test("a selector is written as the API takes it", () => {
+test("a selector is formatted in query syntax", () => {
   const matchExpressions = [
     { key: "b", operator: "NotIn", values: ["1", "2"] },
     { key: "c", operator: "DoesNotExist" },

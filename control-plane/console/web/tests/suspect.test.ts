@@ -16,7 +16,7 @@ const change = (name: string, second: number, action = "updated", user = "bob") 
     user,
   }) as Revision;
 
-test("the last change before a problem is blamed, and taken back only if no later one would be lost", () => {
+test("the last change before a problem is blamed, and is reversible only if no later one would be lost", () => {
   const blamed = (...revisions: Revision[]) => {
     const found = suspect(revisions, at(10));
     return found && [found.revision.revision, found.isReversible];

@@ -1,4 +1,4 @@
-//! Writes what the plans say. Everything here may happen twice.
+//! Applies attach/detach plans. Every operation is idempotent.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -20,12 +20,12 @@ use super::{
 };
 use crate::{limits, pods::Pod, writes::if_found};
 
-/// Whom the nodes' pods are, by nodes.
-type Wanted = BTreeMap<String, Vec<Arc<Pod>>>;
+/// The pods that need a volume, by node name.
+type PodsByNode = BTreeMap<String, Vec<Arc<Pod>>>;
 
-/// A volume under all its names.
+/// The volume being reconciled.
 struct Subject<'a> {
-    /// What nodes call it.
+    /// The unique volume name used in Node status.
     name: &'a str,
     volume: &'a PersistentVolume,
     source: &'a CSIPersistentVolumeSource,
@@ -43,7 +43,7 @@ impl Controller {
         name: &str,
         volume: &PersistentVolume,
         source: &CSIPersistentVolumeSource,
-        wanted: &Wanted,
+        wanted: &PodsByNode,
     ) -> Result<After, Error> {
         let subject = Subject { name, volume, source };
         let present = self.present(&subject);
@@ -53,14 +53,14 @@ impl Controller {
         self.refused.lock().retain(|(of, node)| of != name || wanted.contains_key(node));
         let host = |node: &str| self.nodes.find("", node).map(|node| Host::of(&node, name));
         let world = World { wanted, present: &present, is_shared: plan::is_shared(volume) };
-        let patience = limits::UNMOUNT_PATIENCE;
+        let unmount_timeout = limits::UNMOUNT_TIMEOUT;
         let mut after = After::Change;
-        for (node, step) in plan::plan(&world, host, |node| self.unwanted_for(name, node), patience) {
+        for (node, step) in plan::plan(&world, host, |node| self.unwanted_for(name, node), unmount_timeout) {
             let pods = wanted.get(&node).map_or(&[][..], Vec::as_slice);
             match step {
                 Step::Attach => self.attach(&subject, &node).await?,
-                Step::Tell => {
-                    if self.tell(&subject, &node, true).await? {
+                Step::ReportAttached => {
+                    if self.report_attached(&subject, &node, true).await? {
                         let text =
                             format!("AttachVolume.Attach succeeded for volume {:?}", refs::name(volume));
                         pods.iter().for_each(|pod| {
@@ -69,8 +69,8 @@ impl Controller {
                     }
                 }
                 Step::Detach => self.detach(&subject, &node).await?,
-                Step::Wait => after = After::Delay(patience),
-                Step::Taken(holders) => self.refuse(&subject, &node, pods, &holders, wanted),
+                Step::Wait => after = After::Delay(unmount_timeout),
+                Step::MultiAttach(holders) => self.refuse(&subject, &node, pods, &holders, wanted),
                 Step::Failed(why) => {
                     let text =
                         format!("AttachVolume.Attach failed for volume {:?} : {why}", refs::name(volume));
@@ -82,7 +82,7 @@ impl Controller {
         Ok(after)
     }
 
-    /// The attachments that are ours: others may make some of their own.
+    /// Returns this controller's VolumeAttachments by node, ignoring those created by other clients.
     fn present(&self, subject: &Subject<'_>) -> BTreeMap<String, State> {
         let volumes = self.volumes.by_index(super::BY_NAME, subject.name);
         let all =
@@ -92,7 +92,7 @@ impl Controller {
         all.filter(is_ours).map(|each| (each.spec.node_name.clone(), State::of(&each))).collect()
     }
 
-    /// For how long a node has kept a volume that no pod wants.
+    /// Returns how long the volume has been attached to the node without a pod that needs it.
     fn unwanted_for(&self, name: &str, node: &str) -> Duration {
         let now = clock::now();
         let since = *self.unwanted.lock().entry((name.to_owned(), node.to_owned())).or_insert(now);
@@ -115,11 +115,11 @@ impl Controller {
         };
         match self.client.create(&attachment).await {
             Ok(made) => {
-                // Until the cache shows it, the volume would seem to be free for another node.
+                // Until the cache has the attachment, the volume would appear free for another node.
                 self.written.note(&ObjectKey::new("", subject.name), refs::revision(&made.metadata));
-                info!(volume, node, "a volume is to be attached");
+                info!(volume, node, "requested volume attachment");
             }
-            // By an earlier pass.
+            // An earlier reconcile created it.
             Err(error) if error.is_already_exists() => {}
             Err(error) => return Err(error),
         }
@@ -127,20 +127,26 @@ impl Controller {
     }
 
     async fn detach(&self, subject: &Subject<'_>, node: &str) -> Result<(), Error> {
-        self.tell(subject, node, false).await?;
+        self.report_attached(subject, node, false).await?;
         let name = subject.attachment(node);
         if if_found(self.client.delete::<VolumeAttachment>("", &name, &Deletion::default()).await)?.is_some()
         {
-            info!(volume = refs::name(subject.volume), node, "a volume is to be detached");
+            info!(volume = refs::name(subject.volume), node, "requested volume detachment");
         }
         Ok(())
     }
 
-    /// Tells a node whether it has a volume. The write is refused if the node has said something meanwhile, such as that it uses the volume
-    /// again; then we look again. Answers whether that was news.
-    async fn tell(&self, subject: &Subject<'_>, node: &str, is_attached: bool) -> Result<bool, Error> {
+    /// Adds the volume to or removes it from the node's `status.volumesAttached`, and returns whether that
+    /// changed anything. If the node updated its status meanwhile, for example to mark the volume in use
+    /// again, the write conflicts and the check is repeated.
+    async fn report_attached(
+        &self,
+        subject: &Subject<'_>,
+        node: &str,
+        is_attached: bool,
+    ) -> Result<bool, Error> {
         let turn = {
-            let mut turns = self.telling.lock();
+            let mut turns = self.node_locks.lock();
             turns.retain(|_, turn| Arc::strong_count(turn) > 1);
             Arc::clone(turns.entry(node.to_owned()).or_default())
         };
@@ -148,12 +154,13 @@ impl Controller {
         for attempt in 1.. {
             let Some(found) = self.client.find::<Node>("", node).await? else { return Ok(false) };
             let host = Host::of(&found, subject.name);
-            if host.is_told == is_attached {
+            if host.is_reported_attached == is_attached {
                 return Ok(false);
             }
-            if !is_attached && !host.lets_go(self.unwanted_for(subject.name, node), limits::UNMOUNT_PATIENCE)
+            if !is_attached
+                && !host.can_detach(self.unwanted_for(subject.name, node), limits::UNMOUNT_TIMEOUT)
             {
-                let why = "the node uses the volume again";
+                let why = "the volume is in use on the node again";
                 return Err(Error::internal("detach a volume from", node, why));
             }
             let status = found.status.unwrap_or_default();
@@ -173,14 +180,14 @@ impl Controller {
         Ok(false)
     }
 
-    /// Says once to each pod why it waits.
+    /// Records a Multi-Attach event once for each waiting pod.
     fn refuse(
         &self,
         subject: &Subject<'_>,
         node: &str,
         pods: &[Arc<Pod>],
         holders: &[String],
-        wanted: &Wanted,
+        wanted: &PodsByNode,
     ) {
         if !self.refused.lock().insert((subject.name.to_owned(), node.to_owned())) {
             return;
@@ -188,7 +195,7 @@ impl Controller {
         let others: Vec<Arc<Pod>> =
             holders.iter().filter_map(|node| wanted.get(node)).flatten().cloned().collect();
         for pod in pods {
-            let text = plan::taken(refs::name(subject.volume), pod, &others);
+            let text = plan::multi_attach_message(refs::name(subject.volume), pod, &others);
             self.recorder.warning(&**pod, "FailedAttachVolume", text);
         }
     }

@@ -1,9 +1,10 @@
 //! The attach/detach controller.
 //!
-//! Brings volumes of CSI drivers to the nodes whose pods want them, and takes them away afterwards.
+//! Attaches CSI volumes to the nodes whose pods need them, and detaches them afterward.
 //!
-//! Owns VolumeAttachments, which the driver's own `external-attacher` acts on, and `status.volumesAttached` of Nodes. It looks at one volume at a
-//! time, from all nodes: PersistentVolumes with the same handle are one.
+//! Owns VolumeAttachments, which the driver's `external-attacher` acts on, and the `status.volumesAttached`
+//! of Nodes. Reconciles one volume at a time across all nodes. PersistentVolumes with the same handle count
+//! as one volume.
 
 mod apply;
 mod plan;
@@ -15,7 +16,7 @@ use std::{
 
 use async_trait::async_trait;
 use client::{
-    Client, Context, Error, Informer, ObjectKey, Queue, Rights, Written, attachments,
+    Client, Context, Error, Informer, ObjectKey, Permissions, Queue, Written, attachments,
     driver::{After, Reconcile},
     events::Recorder,
     refs,
@@ -35,14 +36,14 @@ use crate::{
     storage::{claim_key, volume_of},
 };
 
-/// A volume and a node.
+/// A volume name and a node name.
 type AttachmentKey = (String, String);
 
-/// PersistentVolumes by what nodes call them.
+/// Index of PersistentVolumes by the unique volume name used in Node status.
 const BY_NAME: &str = "attached name";
-/// VolumeAttachments by their PersistentVolumes.
+/// Index of VolumeAttachments by PersistentVolume.
 const BY_VOLUME: &str = "volume";
-/// VolumeAttachments by their nodes.
+/// Index of VolumeAttachments by node.
 const BY_NODE: &str = "node";
 
 struct Controller {
@@ -55,16 +56,16 @@ struct Controller {
     nodes: Informer<Node>,
     drivers: Informer<CSIDriver>,
     written: Written,
-    /// Since when nodes have kept what no pod wants.
+    /// When each attachment stopped being needed by any pod.
     unwanted: Mutex<HashMap<AttachmentKey, Timestamp>>,
-    /// Nodes whose pods have heard that others have the volume.
+    /// Attachments whose pods have already received a Multi-Attach event.
     refused: Mutex<HashSet<AttachmentKey>>,
-    /// One writes to a Node at a time.
-    telling: Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>,
+    /// Per-node locks that serialize Node status writes.
+    node_locks: Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>,
 }
 
-pub(crate) fn rights() -> Rights {
-    Rights::new()
+pub(crate) fn permissions() -> Permissions {
+    Permissions::new()
         .allow(READ, "", &["pods", "persistentvolumeclaims", "persistentvolumes", "nodes"])
         .allow(READ, "storage.k8s.io", &["volumeattachments", "csidrivers"])
         .allow(&["create", "delete"], "storage.k8s.io", &["volumeattachments"])
@@ -85,7 +86,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
         written: Written::default(),
         unwanted: Mutex::default(),
         refused: Mutex::default(),
-        telling: Mutex::default(),
+        node_locks: Mutex::default(),
     };
     controller.pods.add_index(pods::BY_CLAIM, pods::claims);
     controller
@@ -99,7 +100,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
     context.controller_with_queue("attachdetach", queue).run(controller);
 }
 
-/// Puts the volumes that a change concerns into the queue.
+/// Registers handlers that enqueue the volumes affected by a change.
 fn listen(controller: &Controller, queue: &Queue<String>) {
     let by_volume = {
         let (volumes, queue) = (controller.volumes.clone(), queue.clone());
@@ -150,7 +151,7 @@ fn listen(controller: &Controller, queue: &Queue<String>) {
     controller.nodes.on_change({
         let (queue, present) = (queue.clone(), controller.attachments.clone());
         move |change| {
-            let states = [&change.old, &change.new].map(|node| node.as_deref().map(judged));
+            let states = [&change.old, &change.new].map(|node| node.as_deref().map(relevant_state));
             if states[0] == states[1] {
                 return;
             }
@@ -163,12 +164,12 @@ fn listen(controller: &Controller, queue: &Queue<String>) {
     });
 }
 
-/// What of a node matters here: its volumes, and whether it is well.
-fn judged(node: &Node) -> (Vec<String>, plan::Host) {
+/// Returns the node state that this controller depends on: volumes and health.
+fn relevant_state(node: &Node) -> (Vec<String>, plan::Host) {
     let status = node.status.as_ref();
     let used = status.iter().flat_map(|status| status.volumes_in_use.iter().flatten().cloned());
-    let told = status.iter().flat_map(|status| status.volumes_attached.iter().flatten());
-    let all = used.chain(told.map(|each| each.name.clone()));
+    let reported = status.iter().flat_map(|status| status.volumes_attached.iter().flatten());
+    let all = used.chain(reported.map(|each| each.name.clone()));
     (all.collect(), plan::Host::of(node, ""))
 }
 
@@ -188,7 +189,7 @@ impl Reconcile for Controller {
         let Some(first) = volumes.first() else { return Ok(After::Change) };
         let Some(source) = source(first) else { return Ok(After::Change) };
         let mut wanted = BTreeMap::new();
-        if attachments::are_attached(self.drivers.find("", &source.driver).as_deref()) {
+        if attachments::requires_attach(self.drivers.find("", &source.driver).as_deref()) {
             volumes.iter().for_each(|volume| self.add_wanted(volume, &mut wanted));
         }
         self.apply(name, first, source, &wanted).await
@@ -196,7 +197,7 @@ impl Reconcile for Controller {
 }
 
 impl Controller {
-    /// The pods that want a volume, by their nodes.
+    /// Adds the pods that need the volume to `wanted`, by node.
     fn add_wanted(&self, volume: &PersistentVolume, wanted: &mut BTreeMap<String, Vec<Arc<Pod>>>) {
         let Some(key) = claim_key(volume) else { return };
         let claim = self.claims.get(&key);
@@ -204,7 +205,7 @@ impl Controller {
             return;
         }
         for pod in self.pods.by_index(pods::BY_CLAIM, &key.to_string()) {
-            if plan::wants(&pod) {
+            if plan::needs_volumes(&pod) {
                 wanted.entry(pods::node_name(&pod).to_owned()).or_default().push(pod);
             }
         }

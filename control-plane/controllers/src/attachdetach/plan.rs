@@ -1,7 +1,8 @@
-//! What happens next to a volume that nodes want, have, or no longer want. Pure.
+//! Decides where to attach and detach a volume. Performs no I/O.
 //!
-//! The rules are those of `pkg/controller/volume/attachdetach`. A node says which volumes it uses, and is told which are attached to it. A
-//! volume is taken away only from a node that does not use it: first the node is told so, and then the attachment goes.
+//! Follows `pkg/controller/volume/attachdetach`. A node reports `volumesInUse`, and the controller reports
+//! `volumesAttached`. A volume is detached only from a node that does not use it: first it is removed from
+//! the Node status, then the VolumeAttachment is deleted.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -16,17 +17,17 @@ use crate::{
     pods::{self, Pod},
 };
 
-/// What is known of a node.
+/// A node's state with respect to one volume.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct Host {
-    /// It leaves attaching to us.
+    /// The node has controller-managed attach/detach enabled.
     pub(super) is_managed: bool,
-    /// It says that it uses the volume.
+    /// The volume is listed in `status.volumesInUse`.
     pub(super) is_using: bool,
-    /// It was told that it has the volume.
-    pub(super) is_told: bool,
+    /// The volume is listed in `status.volumesAttached`.
+    pub(super) is_reported_attached: bool,
     pub(super) is_ready: bool,
-    /// Somebody vouches for it that nothing runs there.
+    /// The node has the out-of-service taint, which asserts that nothing runs on it.
     pub(super) is_out_of_service: bool,
 }
 
@@ -35,33 +36,33 @@ impl Host {
         Self {
             is_managed: annotation(&node.metadata, attachments::MANAGED).is_some(),
             is_using: attachments::is_in_use(node, volume),
-            is_told: attachments::is_announced(node, volume),
+            is_reported_attached: attachments::is_announced(node, volume),
             is_ready: nodes::has_condition(node, "Ready"),
             is_out_of_service: nodes::has_out_of_service_taint(node),
         }
     }
 
-    /// Whether the volume may go, `unwanted` after the last pod that wanted it.
-    pub(super) fn lets_go(self, unwanted: Duration, patience: Duration) -> bool {
-        !self.is_using || self.is_out_of_service || !self.is_ready && unwanted >= patience
+    /// Returns whether the volume can be detached. `unwanted` is the time since a pod last needed it.
+    pub(super) fn can_detach(self, unwanted: Duration, unmount_timeout: Duration) -> bool {
+        !self.is_using || self.is_out_of_service || !self.is_ready && unwanted >= unmount_timeout
     }
 }
 
-/// What an attachment has come to.
+/// The state of a VolumeAttachment.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum State {
     Attached,
-    /// Its driver is at it, or has failed and tries again.
+    /// The driver is attaching the volume, or is retrying after the given error.
     Pending(Option<String>),
-    /// It goes.
-    Ending,
+    /// The attachment is being deleted.
+    Detaching,
 }
 
 impl State {
     pub(super) fn of(attachment: &VolumeAttachment) -> Self {
         let status = attachment.status.as_ref();
         if refs::is_terminating(attachment) {
-            return Self::Ending;
+            return Self::Detaching;
         }
         if status.is_some_and(|status| status.attached) {
             return Self::Attached;
@@ -71,50 +72,52 @@ impl State {
     }
 }
 
-/// What to do for one node.
+/// The action for one node.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Step {
-    /// Make an attachment.
+    /// Create a VolumeAttachment.
     Attach,
-    /// Tell the node that it has the volume.
-    Tell,
-    /// Tell the node that the volume goes, then end the attachment.
+    /// Report the volume as attached in the Node status.
+    ReportAttached,
+    /// Remove the volume from the Node status, then delete the VolumeAttachment.
     Detach,
-    /// The node still uses what no pod wants. Look again when it says otherwise, or when its time is over.
+    /// The node still uses a volume that no pod needs. Recheck when its status changes or the timeout
+    /// expires.
     Wait,
-    /// Only one node can have it, and these have it.
-    Taken(Vec<String>),
-    /// The driver cannot do it. It tries again.
+    /// The volume is exclusive and already attached to these nodes.
+    MultiAttach(Vec<String>),
+    /// The driver failed to attach the volume and will retry.
     Failed(String),
 }
 
-/// A volume, seen from all nodes.
+/// The desired and actual state of a volume across all nodes.
 pub(super) struct World<'a> {
-    /// Nodes with pods that want it.
+    /// The pods that need the volume, by node.
     pub(super) wanted: &'a BTreeMap<String, Vec<Arc<Pod>>>,
-    /// Attachments by their nodes.
+    /// Existing attachments by node.
     pub(super) present: &'a BTreeMap<String, State>,
-    /// Several nodes may have it.
+    /// The volume can be attached to several nodes.
     pub(super) is_shared: bool,
 }
 
-/// `host` knows the nodes that exist; `unwanted` says for how long a node has kept what no pod wants.
+/// Returns the step for each node. `host` looks up an existing node, and `unwanted` returns the time since a
+/// pod on a node last needed the volume.
 pub(super) fn plan(
     world: &World<'_>,
     host: impl Fn(&str) -> Option<Host>,
     unwanted: impl Fn(&str) -> Duration,
-    patience: Duration,
+    unmount_timeout: Duration,
 ) -> Vec<(String, Step)> {
     let mut steps = Vec::new();
     for (node, state) in world.present {
         let found = host(node);
         let step = match state {
-            State::Ending => None,
+            State::Detaching => None,
             _ if !world.wanted.contains_key(node) => {
-                let goes = found.is_none_or(|host| host.lets_go(unwanted(node), patience));
+                let goes = found.is_none_or(|host| host.can_detach(unwanted(node), unmount_timeout));
                 Some(if goes { Step::Detach } else { Step::Wait })
             }
-            State::Attached => found.filter(|host| !host.is_told).map(|_| Step::Tell),
+            State::Attached => found.filter(|host| !host.is_reported_attached).map(|_| Step::ReportAttached),
             State::Pending(error) => error.clone().map(Step::Failed),
         };
         steps.extend(step.map(|step| (node.clone(), step)));
@@ -128,20 +131,20 @@ pub(super) fn plan(
             holders.push(node.clone());
             steps.push((node.clone(), Step::Attach));
         } else {
-            steps.push((node.clone(), Step::Taken(holders.clone())));
+            steps.push((node.clone(), Step::MultiAttach(holders.clone())));
         }
     }
     steps
 }
 
-/// Whether several nodes may have a volume at once. One that does not say is its driver's business.
+/// Returns whether the volume allows multi-attach. Without access modes, the decision is left to the driver.
 pub(super) fn is_shared(volume: &PersistentVolume) -> bool {
     let modes = volume.spec.as_ref().and_then(|spec| spec.access_modes.as_deref()).unwrap_or_default();
     modes.is_empty() || modes.iter().any(|mode| mode == "ReadWriteMany" || mode == "ReadOnlyMany")
 }
 
-/// Whether a pod wants its volumes: it has a node and has not ended there.
-pub(super) fn wants(pod: &Pod) -> bool {
+/// Returns whether a pod needs its volumes: it is scheduled and has not terminated.
+pub(super) fn needs_volumes(pod: &Pod) -> bool {
     let statuses = pod.status.iter().flat_map(|status| status.container_statuses.iter().flatten());
     let runs = |state: &pods::ContainerState| state.terminated.is_none() && state.waiting.is_none();
     let mut states = statuses.filter_map(|status| status.state.as_ref());
@@ -149,8 +152,8 @@ pub(super) fn wants(pod: &Pod) -> bool {
     !pods::node_name(pod).is_empty() && !is_over
 }
 
-/// Why a pod does not get a volume that others have, without the names of pods in other namespaces.
-pub(super) fn taken(volume: &str, pod: &Pod, holders: &[Arc<Pod>]) -> String {
+/// Builds the Multi-Attach error message, without naming pods in other namespaces.
+pub(super) fn multi_attach_message(volume: &str, pod: &Pod, holders: &[Arc<Pod>]) -> String {
     let is_near = |other: &&Arc<Pod>| refs::namespace(&***other) == refs::namespace(pod);
     let near: Vec<&str> = holders.iter().filter(is_near).map(|other| refs::name(&**other)).collect();
     let far = holders.len() - near.len();
@@ -174,14 +177,14 @@ mod tests {
 
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(360);
+    const TIMEOUT: Duration = Duration::from_secs(360);
 
     fn pod(name: &str, more: Value) -> Arc<Pod> {
         let pod = json!({"metadata": {"name": name, "namespace": "ns"}, "spec": {"nodeName": "n", "containers": []}});
         Arc::new(serde_json::from_value(api::patch::merge(&pod, &more).unwrap()).unwrap())
     }
 
-    /// What happens to the nodes `a` and `b`, of which some are wanted.
+    /// Asserts the steps planned for nodes `a` and `b`.
     fn check(
         wanted: &[&str],
         present: &[(&str, State)],
@@ -192,7 +195,7 @@ mod tests {
         let wanted = wanted.iter().map(|node| ((*node).to_owned(), vec![pod("p", json!({}))])).collect();
         let present = present.iter().map(|(node, state)| ((*node).to_owned(), state.clone())).collect();
         let world = World { wanted: &wanted, present: &present, is_shared };
-        let steps = plan(&world, |_| Some(host), |_| Duration::ZERO, PATIENCE);
+        let steps = plan(&world, |_| Some(host), |_| Duration::ZERO, TIMEOUT);
         let expect: Vec<_> = expect.iter().map(|(node, step)| ((*node).to_owned(), step.clone())).collect();
         assert_eq!(steps, expect);
     }
@@ -200,8 +203,8 @@ mod tests {
     #[test]
     fn volumes_follow_pods() {
         let host = Host { is_managed: true, is_ready: true, ..Host::default() };
-        let told = Host { is_told: true, ..host };
-        let using = Host { is_using: true, ..told };
+        let reported = Host { is_reported_attached: true, ..host };
+        let using = Host { is_using: true, ..reported };
         check(&["a"], &[], false, host, &[("a", Step::Attach)]);
         check(&["a"], &[], false, Host::default(), &[]);
         check(&["a"], &[("a", State::Pending(None))], false, host, &[]);
@@ -212,41 +215,46 @@ mod tests {
             host,
             &[("a", Step::Failed("no".into()))],
         );
-        check(&["a"], &[("a", State::Attached)], false, host, &[("a", Step::Tell)]);
-        check(&["a"], &[("a", State::Attached)], false, told, &[]);
-        check(&[], &[("a", State::Attached)], false, told, &[("a", Step::Detach)]);
+        check(&["a"], &[("a", State::Attached)], false, host, &[("a", Step::ReportAttached)]);
+        check(&["a"], &[("a", State::Attached)], false, reported, &[]);
+        check(&[], &[("a", State::Attached)], false, reported, &[("a", Step::Detach)]);
         check(&[], &[("a", State::Attached)], false, using, &[("a", Step::Wait)]);
-        // The next attachment has the same name.
-        check(&["a"], &[("a", State::Ending)], false, host, &[]);
+        // A new attachment would have the same name, so it waits for the deletion.
+        check(&["a"], &[("a", State::Detaching)], false, host, &[]);
     }
 
     #[test]
-    fn one_node_at_a_time_has_what_is_not_shared() {
-        let host =
-            Host { is_managed: true, is_ready: true, is_told: true, is_using: true, ..Host::default() };
+    fn exclusive_volume_attaches_to_one_node_at_a_time() {
+        let host = Host {
+            is_managed: true,
+            is_ready: true,
+            is_reported_attached: true,
+            is_using: true,
+            ..Host::default()
+        };
         let held = [("a", State::Attached)];
-        check(&["a", "b"], &held, false, host, &[("b", Step::Taken(vec!["a".into()]))]);
+        check(&["a", "b"], &held, false, host, &[("b", Step::MultiAttach(vec!["a".into()]))]);
         check(&["a", "b"], &held, true, host, &[("b", Step::Attach)]);
-        check(&["b"], &[("a", State::Ending)], false, host, &[("b", Step::Taken(vec!["a".into()]))]);
-        let first = [("a", Step::Attach), ("b", Step::Taken(vec!["a".into()]))];
+        check(&["b"], &[("a", State::Detaching)], false, host, &[("b", Step::MultiAttach(vec!["a".into()]))]);
+        let first = [("a", Step::Attach), ("b", Step::MultiAttach(vec!["a".into()]))];
         check(&["a", "b"], &[], false, host, &first);
     }
 
     #[test]
-    fn a_node_that_is_gone_keeps_nothing() {
+    fn volumes_are_detached_from_lost_nodes() {
         let using = Host { is_using: true, is_ready: true, ..Host::default() };
-        assert!(!using.lets_go(PATIENCE, PATIENCE), "it is well, and has its reasons");
+        assert!(!using.can_detach(TIMEOUT, TIMEOUT), "a ready node is never force-detached");
         let silent = Host { is_ready: false, ..using };
-        assert!(!silent.lets_go(PATIENCE / 2, PATIENCE) && silent.lets_go(PATIENCE, PATIENCE));
-        assert!(Host { is_out_of_service: true, ..using }.lets_go(Duration::ZERO, PATIENCE));
+        assert!(!silent.can_detach(TIMEOUT / 2, TIMEOUT) && silent.can_detach(TIMEOUT, TIMEOUT));
+        assert!(Host { is_out_of_service: true, ..using }.can_detach(Duration::ZERO, TIMEOUT));
         let present = BTreeMap::from([("a".to_owned(), State::Attached)]);
         let world = World { wanted: &BTreeMap::new(), present: &present, is_shared: false };
-        let steps = plan(&world, |_| None, |_| Duration::ZERO, PATIENCE);
+        let steps = plan(&world, |_| None, |_| Duration::ZERO, TIMEOUT);
         assert_eq!(steps, [("a".to_owned(), Step::Detach)]);
     }
 
     #[test]
-    fn pods_want_volumes_until_they_have_ended() {
+    fn pods_need_volumes_until_they_terminate() {
         let ending = json!({"deletionTimestamp": "2026-01-01T00:00:00Z"});
         let status = |state: Value| {
             json!({"containerStatuses": [{"name": "c", "image": "i", "imageID": "", "ready": false,
@@ -254,11 +262,11 @@ mod tests {
         };
         let running = status(json!({"running": {}}));
         let ended = status(json!({"terminated": {"exitCode": 0}}));
-        assert!(wants(&pod("p", json!({}))));
-        assert!(!wants(&pod("p", json!({"spec": {"nodeName": ""}}))));
-        assert!(!wants(&pod("p", json!({"status": {"phase": "Succeeded"}}))));
-        assert!(wants(&pod("p", json!({"metadata": ending, "status": running}))));
-        assert!(!wants(&pod("p", json!({"metadata": ending, "status": ended}))));
+        assert!(needs_volumes(&pod("p", json!({}))));
+        assert!(!needs_volumes(&pod("p", json!({"spec": {"nodeName": ""}}))));
+        assert!(!needs_volumes(&pod("p", json!({"status": {"phase": "Succeeded"}}))));
+        assert!(needs_volumes(&pod("p", json!({"metadata": ending, "status": running}))));
+        assert!(!needs_volumes(&pod("p", json!({"metadata": ending, "status": ended}))));
     }
 
     #[test]
@@ -266,13 +274,13 @@ mod tests {
         let mine = pod("mine", json!({}));
         let far = pod("secret", json!({"metadata": {"namespace": "other"}}));
         let near = pod("near", json!({}));
-        let both = taken("v", &mine, &[near.clone(), far.clone()]);
+        let both = multi_attach_message("v", &mine, &[near.clone(), far.clone()]);
         assert_eq!(
             both,
             "Multi-Attach error for volume \"v\" Volume is already used by pod(s) near and 1 pod(s) in different namespaces"
         );
-        assert!(!taken("v", &mine, &[far]).contains("secret"));
-        assert!(taken("v", &mine, &[near]).ends_with("used by pod(s) near"));
-        assert!(taken("v", &mine, &[]).contains("exclusively attached"));
+        assert!(!multi_attach_message("v", &mine, &[far]).contains("secret"));
+        assert!(multi_attach_message("v", &mine, &[near]).ends_with("used by pod(s) near"));
+        assert!(multi_attach_message("v", &mine, &[]).contains("exclusively attached"));
     }
 }

@@ -1,13 +1,15 @@
-//! Bootstrap tokens: signs `kube-public/cluster-info` with those that are for signing, and deletes those that have expired.
+//! The bootstrap signer and token cleaner. They sign `kube-public/cluster-info` with the tokens enabled for
+//! signing, and delete expired tokens.
 //!
-//! A machine that has only a token can tell by the signature that the ConfigMap is from a cluster that knows the token.
+//! The signature lets a machine that has only a token verify that the ConfigMap comes from a cluster with the
+//! same token.
 
 mod plan;
 
 use api::bootstrap_token::{NAMESPACE, SECRET_TYPE};
 use async_trait::async_trait;
 use client::{
-    Client, Context, Error, Informer, ObjectKey, Rights, clock,
+    Client, Context, Error, Informer, ObjectKey, Permissions, clock,
     driver::{After, Reconcile, after},
     informer::Selection,
 };
@@ -30,10 +32,10 @@ struct Signer {
     published: Informer<ConfigMap>,
 }
 
-pub(crate) fn signer_rights() -> Rights {
-    Rights::new().in_namespace(NAMESPACE, Rights::new().allow(READ, "", &["secrets"])).in_namespace(
+pub(crate) fn signer_permissions() -> Permissions {
+    Permissions::new().in_namespace(NAMESPACE, Permissions::new().allow(READ, "", &["secrets"])).in_namespace(
         PUBLIC_NAMESPACE,
-        Rights::new().allow(READ, "", &["configmaps"]).allow_named(
+        Permissions::new().allow(READ, "", &["configmaps"]).allow_named(
             &["patch"],
             "",
             &["configmaps"],
@@ -57,10 +59,10 @@ pub(crate) fn start_signer(context: &Context, _: &Options) {
         .run(signer);
 }
 
-pub(crate) fn cleaner_rights() -> Rights {
-    Rights::new().in_namespace(
+pub(crate) fn cleaner_permissions() -> Permissions {
+    Permissions::new().in_namespace(
         NAMESPACE,
-        Rights::new().allow(READ, "", &["secrets"]).allow(&["delete"], "", &["secrets"]),
+        Permissions::new().allow(READ, "", &["secrets"]).allow(&["delete"], "", &["secrets"]),
     )
 }
 
@@ -91,7 +93,7 @@ impl Reconcile for Signer {
         let (tokens, published) = (self.tokens.list(), self.published.get(key));
         let plan = Plan::new(&tokens, published.as_ref().and_then(|map| map.data.as_ref()), clock::now());
         if let Some(published) = published.filter(|_| !plan.signatures.is_empty()) {
-            self.client.merge_seen(&*published, json!({"data": plan.signatures})).await?;
+            self.client.merge_if_unchanged(&*published, json!({"data": plan.signatures})).await?;
         }
         Ok(plan.next_expiration.map_or(After::Change, after))
     }

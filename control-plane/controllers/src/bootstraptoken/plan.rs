@@ -1,4 +1,4 @@
-//! Which signatures `cluster-info` lacks or has too many, and which tokens have expired.
+//! Computes the signatures to add to or remove from `cluster-info`, and finds expired tokens.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -10,20 +10,20 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Secret;
 use serde_json::json;
 
-/// Before the id of a token in the key of its signature.
+/// The prefix of a signature's ConfigMap key. The token ID follows it.
 const SIGNATURE_PREFIX: &str = "jws-kubeconfig-";
 
-/// What is to be done.
+/// The signatures to update and the tokens to delete.
 #[derive(Default)]
 pub(super) struct Plan<'a> {
-    /// Keys of the ConfigMap that change; those without a value go.
+    /// The ConfigMap keys to change. `None` removes the key.
     pub(super) signatures: BTreeMap<String, Option<String>>,
     pub(super) expired: Vec<&'a Secret>,
     pub(super) next_expiration: Option<Timestamp>,
 }
 
 impl<'a> Plan<'a> {
-    /// `published` is the data of the ConfigMap.
+    /// Builds the plan for `tokens`. `published` is the current data of the `cluster-info` ConfigMap.
     pub(super) fn new(
         tokens: &'a [Arc<Secret>],
         published: Option<&BTreeMap<String, String>>,
@@ -34,7 +34,7 @@ impl<'a> Plan<'a> {
         plan.signatures.extend(signed.map(|(key, _)| (key.clone(), None)));
         let content = published.and_then(|data| data.get("kubeconfig"));
         for token in tokens.iter().map(Arc::as_ref).filter(|token| !refs::is_terminating(*token)) {
-            // A token with a time that cannot be read is valid at no time.
+            // A token with an unparsable expiration counts as expired.
             let end = field(token, "expiration").map(|text| text.parse().unwrap_or(Timestamp::MIN));
             if end.is_some_and(|end| end < now) {
                 if !token
@@ -62,7 +62,7 @@ fn field<'a>(token: &'a Secret, key: &str) -> Option<&'a str> {
     str::from_utf8(&token.data.as_ref()?.get(key)?.0).ok().filter(|text| !text.is_empty())
 }
 
-/// The id and the secret of a token that is for signing.
+/// Returns the token's ID and secret if it is enabled for signing.
 fn signing_key(token: &Secret) -> Option<(&str, &str)> {
     let id = refs::name(token).strip_prefix(SECRET_PREFIX)?;
     let signs =
@@ -70,8 +70,8 @@ fn signing_key(token: &Secret) -> Option<(&str, &str)> {
     signs.then_some(id).zip(field(token, "token-secret"))
 }
 
-/// A JSON Web Signature without its content (RFC 7515, appendix F). Clients compare the text, so the header has no spaces and its
-/// fields are in this order.
+/// Computes a detached JSON Web Signature (RFC 7515, appendix F). Clients compare the encoded text, so the
+/// header must have no spaces and keep this field order.
 fn signature(content: &str, id: &str, secret: &str) -> String {
     let header = URL_SAFE_NO_PAD.encode(json!({"alg": "HS256", "kid": id}).to_string());
     let signed = format!("{header}.{}", URL_SAFE_NO_PAD.encode(content));
@@ -87,7 +87,7 @@ mod tests {
 
     const NOW: &str = "2026-01-01T00:00:00Z";
     const KEY: &str = "jws-kubeconfig-abcdef";
-    /// Of the content `here`, computed with Python's hmac.
+    /// The signature of the content `here`, computed with Python's hmac.
     const SIGNATURE: &str =
         "eyJhbGciOiJIUzI1NiIsImtpZCI6ImFiY2RlZiJ9..MJWjsSO6Z8upPYVe0Z2Yd_gDAfgKt5hMYhL7k0OHq4E";
 
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn a_signature_goes_with_the_right_to_sign() {
+    fn signature_is_removed_when_the_token_cannot_sign() {
         assert_eq!(json!(plan(&[], SIGNATURE).signatures), json!({KEY: null}));
         for change in [
             ("usage-bootstrap-signing", "false"),
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_deleted_after_its_time() {
+    fn an_expired_token_is_deleted() {
         for (end, is_expired) in
             [("2025-12-31T23:59:59Z", true), ("soon", true), ("2026-01-01T00:00:01Z", false), ("", false)]
         {

@@ -1,7 +1,10 @@
-//! The addresses for which a node gets a serving certificate without asking people. Upstream leaves all such requests to them.
+//! Decides which addresses are automatically approved in a node's serving certificate. Upstream requires
+//! manual approval for all such requests.
 //!
-//! With a certificate for another address a node could pass for whoever has that address, now or later. So the addresses of its first certificate,
-//! one of each family, are recorded in its Node, where it cannot change them. It gets another only by sending the request from there.
+//! A certificate for another machine's address would let a node impersonate the current or a future owner of
+//! that address. The addresses in a node's first certificate, one per IP family, are therefore recorded in a
+//! Node annotation that the node cannot modify. Any other address is approved only if the request was sent
+//! from that address.
 
 use std::net::IpAddr;
 
@@ -24,7 +27,7 @@ use serde_json::json;
 use super::nodes::no_node;
 use crate::joining::{CONTROL_PLANE, SERVER_LEASE};
 
-/// Who has which addresses.
+/// The owners of the cluster's addresses.
 struct Owners {
     servers: Vec<IpAddr>,
     nodes: Vec<Node>,
@@ -32,7 +35,8 @@ struct Owners {
     ranges: Vec<IpNet>,
 }
 
-/// Records the addresses of a request as the node's, or says why it is denied. Calls must not overlap.
+/// Records the requested addresses on the Node, or returns the reason for denial. Must not be called
+/// concurrently.
 pub(super) async fn claim(
     client: &Client,
     object: &CertificateSigningRequest,
@@ -42,8 +46,8 @@ pub(super) async fn claim(
     let name = identity::node_in(&request.subject.common_name).unwrap_or_default();
     let address =
         |name: &Name| if let Name::Address(address) = name { Some(address.to_canonical()) } else { None };
-    let Some(asked) = request.names.iter().map(address).collect::<Option<Vec<IpAddr>>>() else {
-        return Ok(Some("only addresses are certified".to_owned()));
+    let Some(requested) = request.names.iter().map(address).collect::<Option<Vec<IpAddr>>>() else {
+        return Ok(Some("only IP addresses are allowed".to_owned()));
     };
     let source = object.spec.extra.as_ref().and_then(|extra| parse(extra.get(SOURCE_ADDRESS)?.first()?));
     let leases = client.list_protected::<Lease>(&SERVERS, &format!("{SERVER_LEASE}=true")).await?;
@@ -57,12 +61,12 @@ pub(super) async fn claim(
     let Some(own) = owners.nodes.iter().find(|node| refs::name(*node) == name) else {
         return Ok(Some(no_node(name)));
     };
-    if let Some(why) = owners.objection(own, &asked, source) {
+    if let Some(why) = owners.denial_reason(own, &requested, source) {
         return Ok(Some(why));
     }
     let known = certified(&own.metadata);
-    if asked.iter().any(|address| !known.contains(address)) {
-        let all = asked.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
+    if requested.iter().any(|address| !known.contains(address)) {
+        let all = requested.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
         let patch = json!({"metadata": {"uid": refs::uid(own), "annotations": {CERTIFIED_ADDRESSES: all}}});
         client.merge::<Node>("", name, &patch).await?;
     }
@@ -70,18 +74,20 @@ pub(super) async fn claim(
 }
 
 impl Owners {
-    /// Why `own` does not get a certificate for these addresses, when it asks from `source`.
-    fn objection(&self, own: &Node, asked: &[IpAddr], source: Option<IpAddr>) -> Option<String> {
+    /// Returns the reason to deny node `own` a certificate for these addresses. `source` is the source
+    /// address of the request.
+    fn denial_reason(&self, own: &Node, requested: &[IpAddr], source: Option<IpAddr>) -> Option<String> {
         let (name, known, own_reports) = (refs::name(own), certified(&own.metadata), reported(own));
         let is_trusted =
             own.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(CONTROL_PLANE));
         let allow = |address: &IpAddr| {
             format!(
-                "if it is this node's, say so with `kubectl annotate --overwrite node {name} {CERTIFIED_ADDRESSES}={address}`"
+                "if it belongs to this node, run `kubectl annotate --overwrite node {name} \
+                 {CERTIFIED_ADDRESSES}={address}`"
             )
         };
         let mut new: Vec<IpAddr> = Vec::new();
-        asked.iter().find_map(|address| {
+        requested.iter().find_map(|address| {
             if !is_trusted && (address.is_loopback() || self.servers.contains(address)) {
                 return Some(format!(
                     "{address} is an address of a server: allow that with `kubectl label node {name} {CONTROL_PLANE}=`"
@@ -93,7 +99,8 @@ impl Owners {
             if address.is_unspecified() || address.is_multicast() || self.ranges.iter().any(|range| range.contains(address)) {
                 return Some(format!("{address} cannot be the address of a node; {}", allow(address)));
             }
-            // Any node can report any address, so that does not count against one that asks from there.
+            // Any node can list any address in its status. If this request was sent from the address, ignore
+            // other nodes that merely list it.
             let is_proven = source == Some(*address);
             let has_it = |node: &&Node| certified(&node.metadata).contains(address) || !is_proven && reported(node).contains(address);
             if let Some(other) = self.nodes.iter().filter(|node| refs::name(*node) != name).find(has_it) {
@@ -149,7 +156,7 @@ mod tests {
             nodes,
             ranges: vec!["10.96.0.0/16".parse().unwrap()],
         };
-        for (name, asked, source, expect) in [
+        for (name, requested, source, expect) in [
             ("new", "10.0.0.50,fd00::50", "", ""),
             ("new", "10.0.0.50,10.0.0.51", "", "not known as"),
             ("new", "::ffff:10.0.0.1", "", "address of a server"),
@@ -167,9 +174,9 @@ mod tests {
             ("liar", "10.0.0.14", "10.0.0.13", "not known as"),
         ] {
             let own = owners.nodes.iter().find(|node| refs::name(*node) == name).unwrap();
-            let addresses: Vec<IpAddr> = asked.split(',').filter_map(parse).collect();
-            let why = owners.objection(own, &addresses, parse(source)).unwrap_or_default();
-            assert!(why.contains(expect) && why.is_empty() == expect.is_empty(), "{name} {asked}: {why}");
+            let addresses: Vec<IpAddr> = requested.split(',').filter_map(parse).collect();
+            let why = owners.denial_reason(own, &addresses, parse(source)).unwrap_or_default();
+            assert!(why.contains(expect) && why.is_empty() == expect.is_empty(), "{name} {requested}: {why}");
         }
     }
 }

@@ -1,7 +1,9 @@
-//! CertificateSigningRequests: approves those of nodes, signs those for the cluster's own signers, removes old ones.
+//! The CertificateSigningRequest controllers. They approve node CSRs, sign CSRs for the built-in signers, and
+//! delete old CSRs.
 //!
-//! Owns the conditions and certificates that it writes. Requests for signers of others are theirs. Approver, signer and cleaner
-//! are three plugins, so that an external signer or approver can take the place of one.
+//! They own the conditions and certificates that they write, and leave requests for other signers to those
+//! signers. The approver, signer and cleaner are separate plugins, so that an external signer or approver can
+//! replace one.
 
 mod addresses;
 mod nodes;
@@ -13,7 +15,7 @@ pub(crate) mod trust_bundle;
 use api::certificates::SigningRequest;
 use async_trait::async_trait;
 use client::{
-    Client, Context, Error, Informer, ObjectKey, Rights, clock,
+    Client, Context, Error, Informer, ObjectKey, Permissions, clock,
     driver::{After, Reconcile, after},
     refs,
 };
@@ -34,7 +36,7 @@ pub use self::sign::Error as AuthorityError;
 pub(crate) use self::sign::tests;
 use crate::{Options, catalog::READ, writes::delete_seen};
 
-/// Which of the three a controller is.
+/// The role of a CSR controller.
 #[derive(Clone, Copy, PartialEq)]
 enum Role {
     Approver,
@@ -46,15 +48,15 @@ struct Controller {
     role: Role,
     client: Client,
     requests: Informer<CertificateSigningRequest>,
-    /// Without its key nothing is signed.
+    /// The cluster CA. Signing is disabled if it has no key.
     ca: tokio::sync::watch::Receiver<crate::ClusterCa>,
     pod_ranges: Vec<ipnet::IpNet>,
-    /// Held while addresses are claimed, so that two nodes cannot both get the same.
+    /// Serializes address claims, so that two nodes cannot claim the same address.
     claiming: tokio::sync::Semaphore,
 }
 
-pub(crate) fn approver_rights() -> Rights {
-    Rights::new()
+pub(crate) fn approver_permissions() -> Permissions {
+    Permissions::new()
         .allow(READ, "certificates.k8s.io", &["certificatesigningrequests"])
         .allow(&["update"], "certificates.k8s.io", &["certificatesigningrequests/approval"])
         .allow_named(
@@ -66,10 +68,10 @@ pub(crate) fn approver_rights() -> Rights {
         .allow(&["create"], "authorization.k8s.io", &["subjectaccessreviews"])
         .allow(&["get", "list", "create", "patch"], "", &["nodes"])
         .allow(&["list"], "networking.k8s.io", &["servicecidrs"])
-        .in_namespace("kube-system", Rights::new().allow(&["list"], "coordination.k8s.io", &["leases"]))
+        .in_namespace("kube-system", Permissions::new().allow(&["list"], "coordination.k8s.io", &["leases"]))
         .in_namespace(
             api::identity::LEFT_NAMESPACE,
-            Rights::new().allow(&["get", "delete"], "", &["configmaps"]),
+            Permissions::new().allow(&["get", "delete"], "", &["configmaps"]),
         )
 }
 
@@ -77,8 +79,8 @@ pub(crate) fn start_approver(context: &Context, options: &Options) {
     start_as(Role::Approver, "csrapproving", context, options);
 }
 
-pub(crate) fn signer_rights() -> Rights {
-    Rights::new()
+pub(crate) fn signer_permissions() -> Permissions {
+    Permissions::new()
         .allow(READ, "certificates.k8s.io", &["certificatesigningrequests"])
         .allow(&["update"], "certificates.k8s.io", &["certificatesigningrequests/status"])
         .allow_named(
@@ -93,8 +95,8 @@ pub(crate) fn start_signer(context: &Context, options: &Options) {
     start_as(Role::Signer, "csrsigning", context, options);
 }
 
-pub(crate) fn cleaner_rights() -> Rights {
-    Rights::new().allow(READ, "certificates.k8s.io", &["certificatesigningrequests"]).allow(
+pub(crate) fn cleaner_permissions() -> Permissions {
+    Permissions::new().allow(READ, "certificates.k8s.io", &["certificatesigningrequests"]).allow(
         &["delete"],
         "certificates.k8s.io",
         &["certificatesigningrequests"],
@@ -141,10 +143,12 @@ impl Controller {
     async fn decide(&self, object: &CertificateSigningRequest) -> Result<(), Error> {
         let Ok(request) = SigningRequest::read(&object.spec.request.0) else { return Ok(()) };
         match (rules::next(object, Some(&request)), self.role) {
-            (Step::Approve(rights), Role::Approver) => self.approve(object, &request, &rights).await,
+            (Step::Approve(permissions), Role::Approver) => {
+                self.approve(object, &request, &permissions).await
+            }
             (Step::Fail(why), Role::Signer) => self.fail(object, why).await,
             (Step::Sign, Role::Signer) => {
-                // The CA was checked when the controllers were made.
+                // The CA was validated when the controllers were created.
                 let authority = self.ca.borrow().authority().ok().flatten();
                 let Some(authority) = authority else { return Ok(()) };
                 self.sign(object, &request, &authority).await
@@ -157,20 +161,20 @@ impl Controller {
         &self,
         object: &CertificateSigningRequest,
         request: &SigningRequest,
-        rights: &[(&'static str, &'static str)],
+        permissions: &[(&'static str, &'static str)],
     ) -> Result<(), Error> {
-        for (right, reason) in rights {
+        for (right, reason) in permissions {
             let review =
                 SubjectAccessReview { spec: may_create(object, right), ..SubjectAccessReview::default() };
-            let answer = self.client.create(&review).await?;
-            if answer.status.is_some_and(|status| status.allowed) {
-                let objection = if object.spec.signer_name == rules::NODE_SERVER {
+            let response = self.client.create(&review).await?;
+            if response.status.is_some_and(|status| status.allowed) {
+                let denial_reason = if object.spec.signer_name == rules::NODE_SERVER {
                     let _turn = self.claiming.acquire().await;
                     addresses::claim(&self.client, object, request, &self.pod_ranges).await?
                 } else {
-                    nodes::objection(&self.client, object, request).await?
+                    nodes::denial_reason(&self.client, object, request).await?
                 };
-                let decided = match objection {
+                let decided = match denial_reason {
                     None => with_condition(object, "Approved", "AutoApproved", (*reason).to_owned()),
                     Some(why) => with_condition(object, "Denied", "AutoDenied", why),
                 };
@@ -203,7 +207,7 @@ impl Controller {
     }
 }
 
-/// Whether the author of a request may make such requests.
+/// Builds the SubjectAccessReview that checks whether the requester can create the given CSR subresource.
 fn may_create(object: &CertificateSigningRequest, right: &str) -> SubjectAccessReviewSpec {
     let word = |text: &str| Some(text.to_owned());
     SubjectAccessReviewSpec {
@@ -242,7 +246,7 @@ fn with_condition(
     object
 }
 
-/// When the certificate that was issued ends.
+/// Returns the expiration time of the issued certificate.
 fn expires(object: &CertificateSigningRequest) -> Option<Timestamp> {
     let certificate = object.status.as_ref()?.certificate.as_ref()?;
     let der = api::pem::certificates(&certificate.0).next()?;

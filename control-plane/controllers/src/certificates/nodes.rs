@@ -1,8 +1,8 @@
 //! Automatic approval of nodes' CSRs.
 //!
-//! What nodes may have certified without asking people: a name that is free, or that they still have.
+//! A request is approved only for an unused node name, or for a name that the requester still holds.
 //!
-//! Upstream's approver gives the holder of a bootstrap token any name.
+//! In contrast, upstream's approver lets a bootstrap token holder request any node name.
 
 use std::sync::Arc;
 
@@ -26,8 +26,8 @@ use crate::{
     writes::{delete_seen, if_found},
 };
 
-/// Why a request for a client certificate is denied although its author may make such requests; `None` if it is to be approved.
-pub(super) async fn objection(
+/// Returns the reason to deny an authorized request for a client certificate, or `None` to approve it.
+pub(super) async fn denial_reason(
     client: &Client,
     object: &CertificateSigningRequest,
     request: &SigningRequest,
@@ -37,7 +37,8 @@ pub(super) async fn objection(
     if is_in(NODE_TOKENS) {
         reserve(client, &joining(name, request, is_in(SERVER_TOKENS))).await
     } else if object.spec.username.as_ref() == Some(&request.subject.common_name) {
-        // A node renews its own. An agent whose Node was deleted registers again, unless its departure is recorded.
+        // The node is renewing its own certificate. An agent whose Node was deleted registers again, unless
+        // its departure is recorded.
         let node = client.find::<Node>("", name).await?;
         Ok(node.is_none().then(|| no_node(name)))
     } else {
@@ -45,7 +46,8 @@ pub(super) async fn objection(
     }
 }
 
-/// The Node of a machine that joins. Who has the token of a server may run a node at the address of a server.
+/// Builds the Node for a joining machine. If the machine joined with a server token, the Node gets the
+/// control plane label, which allows it to use a server's address.
 fn joining(name: &str, request: &SigningRequest, is_server: bool) -> Node {
     let metadata = ObjectMeta {
         name: Some(name.to_owned()),
@@ -62,14 +64,15 @@ fn joining(name: &str, request: &SigningRequest, is_server: bool) -> Node {
     Node { metadata, ..Node::default() }
 }
 
-/// Makes the Node, which only one of all who ask for a name can do. The same key may ask again.
+/// Reserves the name by creating the Node, which succeeds for only one requester. A retry with the same key
+/// also succeeds.
 async fn reserve(client: &Client, node: &Node) -> Result<Option<String>, Error> {
     let name = refs::name(node);
     if !api::names::is_dns_subdomain(name) {
-        return Ok(Some(format!("{name:?} cannot be the name of a node")));
+        return Ok(Some(format!("{name:?} is not a valid node name")));
     }
     let key = |node: &Node| annotation(&node.metadata, JOIN_KEY).map(str::to_owned);
-    // A machine that has left may have kept its certificate, and could pass for the next one of its name.
+    // A departed machine may still have its certificate, and could impersonate a new node with the same name.
     let left = client.find::<ConfigMap>(LEFT_NAMESPACE, name).await?;
     let left = left.and_then(|map| client::protected::accept(&DEPARTED_NODES, Arc::new(map)));
     if left.as_ref().is_some_and(|left| annotation(&left.metadata, JOIN_KEY) != key(node).as_deref()) {

@@ -1,8 +1,9 @@
-//! The cleaner of PodCertificateRequests. A node takes its certificate within seconds, and makes a new request for each refresh.
+//! Deletes old PodCertificateRequests. A node fetches its certificate within seconds, and creates a new
+//! request for each refresh.
 
 use async_trait::async_trait;
 use client::{
-    Client, Context, Error, Informer, ObjectKey, Rights, clock,
+    Client, Context, Error, Informer, ObjectKey, Permissions, clock,
     driver::{After, Reconcile, after},
     informer::PartialObject,
     typed::{Deletion, resource_of},
@@ -17,8 +18,8 @@ struct Cleaner {
     requests: Informer<PartialObject>,
 }
 
-pub(crate) fn rights() -> Rights {
-    Rights::new().allow(
+pub(crate) fn permissions() -> Permissions {
+    Permissions::new().allow(
         &["get", "list", "watch", "delete"],
         "certificates.k8s.io",
         &["podcertificaterequests"],
@@ -50,7 +51,7 @@ impl Reconcile for Cleaner {
     }
 }
 
-/// `None` if the request is old enough to be deleted now.
+/// Returns when to delete the request, or `None` if it can be deleted now.
 fn kept_until(request: &PartialObject, now: Timestamp) -> Option<Timestamp> {
     let created = request.metadata.creation_timestamp.as_ref()?.0;
     created.checked_add(limits::POD_CERTIFICATE_REQUEST_AGE_MAX).ok().filter(|at| *at > now)

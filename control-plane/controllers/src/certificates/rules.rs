@@ -1,6 +1,7 @@
-//! What happens to a signing request next. Pure.
+//! Decides the next step for a CSR. Performs no I/O.
 //!
-//! The rules are those of kube-controller-manager: `pkg/controller/certificates` and `pkg/apis/certificates/helpers.go`.
+//! The rules match kube-controller-manager's `pkg/controller/certificates` and
+//! `pkg/apis/certificates/helpers.go`.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -18,32 +19,33 @@ pub(super) const NODE_CLIENT: &str = "kubernetes.io/kube-apiserver-client-kubele
 pub(super) const NODE_SERVER: &str = "kubernetes.io/kubelet-serving";
 pub(super) const UNKNOWN: &str = "kubernetes.io/legacy-unknown";
 
-/// How long requests are kept after their end, and without an answer. As upstream.
-const KEPT_ANSWERED: Duration = Duration::from_secs(3600);
-const KEPT_WAITING: Duration = Duration::from_secs(24 * 3600);
-/// Longest and shortest life of a certificate. As upstream: a year, ten minutes.
+/// Retention of finished and of pending requests. Matches upstream.
+const FINISHED_RETENTION: Duration = Duration::from_secs(3600);
+const PENDING_RETENTION: Duration = Duration::from_secs(24 * 3600);
+/// Maximum and minimum certificate lifetime: one year and ten minutes, as upstream.
 const LIFETIME_MAX: Duration = Duration::from_secs(365 * 86_400);
 const LIFETIME_MIN: Duration = Duration::from_secs(600);
 
-/// What to do with a request.
+/// The next action for a CSR.
 #[derive(Debug, PartialEq)]
 pub(super) enum Step {
-    /// Nobody has decided, and it is none that we decide about.
+    /// The request needs no action from these controllers.
     Nothing,
-    /// Approve it if its author may create one of these subresources. Each with the reason to give.
+    /// Approve the request if the requester can create one of these subresources. Each is paired with its
+    /// approval message.
     Approve(Vec<(&'static str, &'static str)>),
-    /// Sign it.
+    /// Issue the certificate.
     Sign,
-    /// It will never be signed, and this is why.
+    /// Mark the request as permanently failed, with this message.
     Fail(String),
 }
 
-/// Decides. `request` is what the object asks for, `None` if that cannot be read.
+/// Returns the next step. `request` is the parsed `spec.request`, or `None` if it is malformed.
 pub(super) fn next(object: &CertificateSigningRequest, request: Option<&SigningRequest>) -> Step {
     let status = object.status.clone().unwrap_or_default();
     let is = |kind: &str| has(&status, kind);
-    let is_answered = status.certificate.as_ref().is_some_and(|certificate| !certificate.0.is_empty());
-    let Some(request) = request.filter(|_| !is_answered && !is("Denied") && !is("Failed")) else {
+    let has_certificate = status.certificate.as_ref().is_some_and(|certificate| !certificate.0.is_empty());
+    let Some(request) = request.filter(|_| !has_certificate && !is("Denied") && !is("Failed")) else {
         return Step::Nothing;
     };
     let spec = &object.spec;
@@ -59,7 +61,8 @@ pub(super) fn next(object: &CertificateSigningRequest, request: Option<&SigningR
         return checked.map_or_else(Step::Fail, |()| Step::Sign);
     }
     let is_own = spec.username.as_deref() == Some(request.subject.common_name.as_str());
-    // Whose a host name is cannot be seen here, so requests with one are left to people or to another approver.
+    // Ownership of a DNS name cannot be verified here, so such requests need manual approval or another
+    // approver.
     let has_addresses_only = request.names.iter().all(|name| matches!(name, Name::Address(_)));
     if spec.signer_name == NODE_SERVER
         && is_own
@@ -81,13 +84,14 @@ fn has(status: &CertificateSigningRequestStatus, kind: &str) -> bool {
     status.conditions.iter().flatten().any(|condition| condition.type_ == kind)
 }
 
-/// How long the certificate is to live.
+/// Returns the lifetime of the certificate to issue.
 pub(super) fn lifetime(object: &CertificateSigningRequest) -> Duration {
-    let wished = object.spec.expiration_seconds.map(|s| Duration::from_secs(u64::try_from(s).unwrap_or(0)));
-    wished.map_or(LIFETIME_MAX, |wished| wished.clamp(LIFETIME_MIN, LIFETIME_MAX))
+    let requested =
+        object.spec.expiration_seconds.map(|s| Duration::from_secs(u64::try_from(s).unwrap_or(0)));
+    requested.map_or(LIFETIME_MAX, |requested| requested.clamp(LIFETIME_MIN, LIFETIME_MAX))
 }
 
-/// When the object has served its purpose. `expires` is the end of its certificate.
+/// Returns when the CSR can be deleted. `expires` is the expiration time of its certificate.
 pub(super) fn obsolete_at(
     object: &CertificateSigningRequest,
     expires: Option<Timestamp>,
@@ -96,13 +100,13 @@ pub(super) fn obsolete_at(
     let conditions: Vec<&CertificateSigningRequestCondition> =
         object.status.iter().flat_map(|status| status.conditions.iter().flatten()).collect();
     if conditions.is_empty() {
-        return after(object.metadata.creation_timestamp.as_ref()?.0, KEPT_WAITING);
+        return after(object.metadata.creation_timestamp.as_ref()?.0, PENDING_RETENTION);
     }
     let is_issued = object.status.as_ref().is_some_and(|status| status.certificate.is_some());
     let of = |condition: &CertificateSigningRequestCondition| {
         let kept = match condition.type_.as_str() {
-            "Approved" if !is_issued => KEPT_WAITING,
-            "Approved" | "Denied" | "Failed" => KEPT_ANSWERED,
+            "Approved" if !is_issued => PENDING_RETENTION,
+            "Approved" | "Denied" | "Failed" => FINISHED_RETENTION,
             _ => return None,
         };
         after(condition.last_update_time.as_ref()?.0, kept)
@@ -166,7 +170,7 @@ fn named_as_node(request: &SigningRequest) -> Result<(), String> {
     }
 }
 
-/// Keys that are not RSA encipher nothing, so that usage may be missing.
+/// Validates the usages. Key encipherment is optional, because it applies only to RSA keys.
 fn used_for(usages: &BTreeSet<&str>, what: &str) -> Result<(), String> {
     let needed = BTreeSet::from(["digital signature", what]);
     let all = BTreeSet::from(["digital signature", "key encipherment", what]);
@@ -209,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_node_itself_gets_a_serving_certificate_without_people_and_only_for_addresses() {
+    fn serving_csr_is_auto_approved_only_for_own_name_and_ips() {
         let asked = object(NODE_SERVER, &["digital signature", "server auth"], json!([]));
         let is_approved = |user: &str, names: &[Name]| {
             matches!(next(&asked, Some(&request(user, "system:nodes", names))), Step::Approve(_))
@@ -221,13 +225,13 @@ mod tests {
     }
 
     #[test]
-    fn nodes_get_their_certificates_without_asking_people() {
+    fn node_client_csrs_are_auto_approved() {
         let usages = ["digital signature", "client auth"];
         let approved = |signer: &str, asked: &SigningRequest| match next(
             &object(signer, &usages, json!([])),
             Some(asked),
         ) {
-            Step::Approve(rights) => rights.into_iter().map(|(right, _)| right).collect(),
+            Step::Approve(permissions) => permissions.into_iter().map(|(right, _)| right).collect(),
             _ => Vec::new(),
         };
         let of = |user: &str| request(user, "system:nodes", &[]);
@@ -270,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_go_when_they_have_served() {
+    fn old_requests_expire() {
         let at = |text: &str| Some(text.parse::<Timestamp>().unwrap());
         let mut object = object(CLIENT, &[], json!([]));
         assert_eq!(obsolete_at(&object, None), at("2026-01-02T00:00:00Z"));
@@ -288,12 +292,12 @@ mod tests {
     }
 
     #[test]
-    fn a_life_has_bounds() {
-        for (wished, expect) in
+    fn certificate_lifetime_is_clamped() {
+        for (requested, expect) in
             [(None, LIFETIME_MAX), (Some(1), LIFETIME_MIN), (Some(7200), Duration::from_secs(7200))]
         {
             let mut object = object(CLIENT, &[], json!([]));
-            object.spec.expiration_seconds = wished;
+            object.spec.expiration_seconds = requested;
             assert_eq!(lifetime(&object), expect);
         }
     }

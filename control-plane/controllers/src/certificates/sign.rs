@@ -2,8 +2,9 @@
 //!
 //! Signs requests with the cluster CA.
 //!
-//! The certificate is written here byte by byte and not through a library's description of one, because a subject may have any number
-//! of groups. The subject is written anew from the values that the approver has checked; none of the request's own bytes for it are copied.
+//! The certificate is DER-encoded directly instead of with a library's builder, because a subject may have
+//! any number of groups. The subject is re-encoded from the values that the approver checked, never copied
+//! from the request's raw bytes.
 
 use std::{net::IpAddr, time::Duration};
 
@@ -13,14 +14,14 @@ use rcgen::{KeyPair, PublicKeyData, SigningKey};
 use x509_parser::{certificate::X509Certificate, extensions::ParsedExtension, prelude::FromDer};
 use yasna::{DERWriter, Tag, models::ObjectIdentifier, tags};
 
-/// Certificates begin to be valid this long before they are made, for clocks that are behind. As upstream.
+/// How far certificates are backdated to tolerate clock skew. Matches upstream.
 const BACKDATE: Duration = Duration::from_secs(300);
-/// Certificates shorter than this keep their full length at the end. As upstream.
+/// For lifetimes shorter than this, the expiration time is not backdated. Matches upstream.
 const SHORT: Duration = Duration::from_secs(8 * 3600);
-/// Start of the year from which on certificates write years with four digits, in seconds.
+/// The Unix time, in seconds, from which certificates encode years with four digits.
 const YEAR_2050: i64 = 2_524_608_000;
 
-/// Names of usages and their bits in the extension "key usage".
+/// Usage names and their bits in the Key Usage extension.
 const KEY_USAGES: [(&str, u16); 10] = [
     ("signing", 0),
     ("digital signature", 0),
@@ -34,7 +35,7 @@ const KEY_USAGES: [(&str, u16); 10] = [
     ("decipher only", 8),
 ];
 
-/// Names of usages and their identifiers in the extension "extended key usage".
+/// Usage names and their OIDs in the Extended Key Usage extension.
 const EXTENDED_USAGES: [(&str, &[u64]); 13] = [
     ("any", &[2, 5, 29, 37, 0]),
     ("server auth", &[1, 3, 6, 1, 5, 5, 7, 3, 1]),
@@ -57,25 +58,25 @@ const BASIC_CONSTRAINTS: &[u64] = &[2, 5, 29, 19];
 const AUTHORITY_KEY: &[u64] = &[2, 5, 29, 35];
 const EXTENDED_KEY_USAGE: &[u64] = &[2, 5, 29, 37];
 
-/// Why nothing can be signed.
+/// An error loading the CA or signing a certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The CA key cannot be parsed.
     #[error("the CA key cannot be read")]
     Key(#[source] rcgen::Error),
-    /// A kind of key that nobody here signs with.
+    /// The CA key type is not supported.
     #[error("the CA's signature algorithm is not supported")]
     Algorithm,
-    /// None of the certificates belongs to the key.
+    /// No certificate matches the key.
     #[error("no CA certificate matches the CA key")]
     Certificate,
     /// The CA has expired.
     #[error("the signer has expired: NotAfter={0}")]
     Expired(Timestamp),
-    /// A word that is no usage.
+    /// The request contains an unknown usage.
     #[error("unrecognized usage values: [{0:?}]")]
     Usage(String),
-    /// The key refused.
+    /// The signing operation failed.
     #[error("failed to sign certificate")]
     Sign(#[source] rcgen::Error),
 }
@@ -83,7 +84,7 @@ pub enum Error {
 /// The cluster CA, ready to sign.
 pub(crate) struct Authority {
     key: KeyPair,
-    /// How it signs, in DER.
+    /// The DER-encoded signature algorithm.
     algorithm: Vec<u8>,
     subject: Vec<u8>,
     key_id: Option<Vec<u8>>,
@@ -91,7 +92,7 @@ pub(crate) struct Authority {
 }
 
 impl Authority {
-    /// From a key and certificates, one of which is of that key; all in PEM.
+    /// Loads the CA from PEM certificates and a PEM key. One certificate must match the key.
     pub(crate) fn read(certificates: &str, key: &str) -> Result<Self, Error> {
         let key = key_pair::from_pem(key).map_err(Error::Key)?;
         let public = key.subject_public_key_info();
@@ -117,7 +118,7 @@ impl Authority {
         Err(Error::Certificate)
     }
 
-    /// A certificate in PEM for what was asked, as long as the CA itself lives.
+    /// Issues a PEM certificate for the request. It expires no later than the CA.
     pub(super) fn sign(
         &self,
         request: &SigningRequest,
@@ -144,7 +145,7 @@ impl Authority {
         Ok(api::pem::encode("CERTIFICATE", &certificate))
     }
 
-    /// `TBSCertificate` of RFC 5280, section 4.1.
+    /// Writes the `TBSCertificate` (RFC 5280, section 4.1).
     fn body(
         &self,
         writer: DERWriter<'_>,
@@ -152,7 +153,7 @@ impl Authority {
         usages: &Usages,
         valid: (Timestamp, Timestamp),
     ) {
-        // Version 3 is written as 2.
+        // X.509 version 3 is encoded as 2.
         const VERSION: u8 = 2;
         writer.write_sequence(|writer| {
             writer.next().write_tagged(Tag::context(0), |writer| writer.write_u8(VERSION));
@@ -182,7 +183,7 @@ impl Authority {
                     if let Some(value) = usages.extended() {
                         add(EXTENDED_KEY_USAGE, false, value);
                     }
-                    // An empty sequence says that the subject is no CA.
+                    // An empty sequence means that the subject is not a CA.
                     add(
                         BASIC_CONSTRAINTS,
                         true,
@@ -206,10 +207,10 @@ impl Authority {
     }
 }
 
-/// What a certificate may be used for.
+/// The key usages and extended key usages of a certificate.
 #[derive(Debug, Default, PartialEq)]
 struct Usages {
-    /// Bit `n` is the bit `n` of the extension.
+    /// Bit `n` corresponds to bit `n` of the Key Usage extension.
     key: u16,
     extended: Vec<&'static [u64]>,
 }
@@ -232,7 +233,7 @@ impl Usages {
     }
 
     fn of_key(&self) -> Option<Vec<u8>> {
-        // The first bit of the extension is the highest of its first byte; zeros at the end are left out.
+        // Bit 0 is the most significant bit of the first byte. Trailing zeros are omitted.
         let bits = self.key.reverse_bits().to_be_bytes();
         let length = (u16::BITS - self.key.leading_zeros()) as usize;
         (length > 0).then(|| {
@@ -253,9 +254,9 @@ impl Usages {
     }
 }
 
-/// `AlgorithmIdentifier` of the signatures of a key.
+/// Encodes the signature `AlgorithmIdentifier` for a key.
 fn algorithm(key: &KeyPair) -> Result<Vec<u8>, Error> {
-    // With RSA the parameters are null, with the others absent.
+    // The parameters are NULL for RSA and absent otherwise.
     let known: [(&rcgen::SignatureAlgorithm, &[u64], bool); 4] = [
         (&rcgen::PKCS_ECDSA_P256_SHA256, &[1, 2, 840, 10_045, 4, 3, 2], false),
         (&rcgen::PKCS_ECDSA_P384_SHA384, &[1, 2, 840, 10_045, 4, 3, 3], false),
@@ -274,14 +275,14 @@ fn algorithm(key: &KeyPair) -> Result<Vec<u8>, Error> {
     }))
 }
 
-/// `Name` of RFC 5280, with one attribute in each of its parts.
+/// Encodes an RFC 5280 `Name` with one attribute per RDN.
 fn subject(writer: DERWriter<'_>, subject: &Subject) {
     let descriptions = subject.descriptions.iter().map(|(kind, text)| (*kind, text));
     let groups = subject.organizations.iter().map(|group| (ORGANIZATION, group));
     let user = Some((COMMON_NAME, &subject.common_name)).filter(|(_, user)| !user.is_empty());
     writer.write_sequence(|writer| {
         for (kind, text) in descriptions.chain(groups).chain(user) {
-            // A country must be a PrintableString, and Go writes everything so that can be one.
+            // A country must be a PrintableString, and Go uses that type for every value that allows it.
             let is_printable =
                 text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b" '()+,-./:=?".contains(&byte));
             let tag = if is_printable { tags::TAG_PRINTABLESTRING } else { tags::TAG_UTF8STRING };
@@ -322,7 +323,7 @@ fn time(writer: DERWriter<'_>, at: Timestamp) {
     writer.write_tagged_implicit(tag, |writer| writer.write_bytes(text.as_bytes()));
 }
 
-/// A number that no other certificate has; it must be positive.
+/// Generates a unique, positive serial number.
 fn serial() -> [u8; 16] {
     let mut bytes = *uuid::Uuid::new_v4().as_bytes();
     bytes[0] = bytes[0] & 0x7f | 0x40;
@@ -344,7 +345,7 @@ pub(crate) mod tests {
         (params.self_signed(&key).unwrap().pem(), key.serialize_pem())
     }
 
-    /// A request in PEM for a user in one group.
+    /// Returns a PEM CSR for a user in one group.
     pub(crate) fn request(user: &str, group: &str, names: &[&str]) -> String {
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
         let mut params = CertificateParams::new(names).unwrap();
@@ -359,7 +360,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_certificate_says_what_was_asked_and_is_signed_by_the_authority() {
+    fn certificate_matches_the_request_and_is_signed_by_the_ca() {
         let (certificate, key) = authority();
         let authority = Authority::read(&certificate, &key).unwrap();
         let request = request("ann", "dev", &["web.example.com", "10.0.0.1"]);

@@ -1,9 +1,10 @@
-//! Publishes the CAs that verify the API server as the one ClusterTrustBundle of the signer `kubernetes.io/kube-apiserver-serving`.
+//! Publishes the API server's serving CAs as a single ClusterTrustBundle for the signer
+//! `kubernetes.io/kube-apiserver-serving`.
 
 use async_trait::async_trait;
 use aws_lc_rs::digest::{SHA256, digest};
 use client::{
-    Client, Context, Error, Informer, ObjectKey, Queue, Rights,
+    Client, Context, Error, Informer, ObjectKey, Permissions, Queue,
     driver::{After, Reconcile},
     informer::Selection,
     refs,
@@ -21,8 +22,8 @@ struct Publisher {
     ca: watch::Receiver<ClusterCa>,
 }
 
-pub(crate) fn rights() -> Rights {
-    Rights::new()
+pub(crate) fn permissions() -> Permissions {
+    Permissions::new()
         .allow(
             &["list", "watch", "create", "update", "delete"],
             "certificates.k8s.io",
@@ -52,7 +53,7 @@ pub(crate) fn start(context: &Context, options: &Options) {
     });
 }
 
-/// The name follows from the content, as upstream's.
+/// Derives the bundle name from its content, as upstream does.
 fn name(certificates: &str) -> String {
     let hash = digest(&SHA256, certificates.as_bytes());
     let prefix = format!("{}:", SIGNER.replace('/', ":"));
@@ -63,7 +64,7 @@ fn name(certificates: &str) -> String {
 impl Reconcile for Publisher {
     type Key = ObjectKey;
 
-    /// The new bundle is there before the old one goes, so pods never find none.
+    /// Creates the new bundle before deleting the old one, so that pods always find a bundle.
     async fn reconcile(&self, _: &ObjectKey) -> Result<After, Error> {
         let certificates = self.ca.borrow().certificates.clone();
         let name = name(&certificates);

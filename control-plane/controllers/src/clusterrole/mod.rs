@@ -1,16 +1,16 @@
 //! ClusterRole aggregation.
 //!
-//! ClusterRoles that collect the rules of others by labels: writes down what they collect, for people and tools that
-//! read them.
+//! Writes the rules of the selected ClusterRoles into each aggregated ClusterRole, for users and tools that
+//! read it.
 //!
-//! Owns `rules` of ClusterRoles with an aggregation rule.
-//! What somebody may do never waits for this; the authorizer follows the labels itself.
+//! Owns the `rules` of ClusterRoles with an aggregation rule. Authorization never waits for this controller,
+//! because the authorizer evaluates the selectors itself.
 
 use std::sync::Arc;
 
 use async_trait::async_trait;
 use client::{
-    Client, Context, Error, Informer, ObjectKey, Rights,
+    Client, Context, Error, Informer, ObjectKey, Permissions,
     driver::{After, Reconcile},
     labels, refs,
 };
@@ -24,10 +24,10 @@ struct Controller {
     roles: Informer<ClusterRole>,
 }
 
-pub(crate) fn rights() -> Rights {
-    Rights::new()
+pub(crate) fn permissions() -> Permissions {
+    Permissions::new()
         .allow(READ, "rbac.authorization.k8s.io", &["clusterroles"])
-        // It writes rules that it does not hold itself.
+        // The controller writes rules that it does not hold itself.
         .allow(&["patch", "escalate"], "rbac.authorization.k8s.io", &["clusterroles"])
 }
 
@@ -37,7 +37,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
         .controller("clusterrole")
         .watches(&roles, {
             let roles = roles.clone();
-            // Any role may be collected by any other one, and there are few that collect.
+            // Any role can be aggregated into any other, and aggregated roles are few, so enqueue them all.
             move |change| {
                 let all = roles.list();
                 let others =
@@ -52,7 +52,7 @@ fn collects(role: &ClusterRole) -> bool {
     role.aggregation_rule.is_some()
 }
 
-/// The rules of all others that the role selects, each once, in the order of their names.
+/// Returns the deduplicated rules of the other roles that `role` selects, ordered by role name.
 fn collected(role: &ClusterRole, all: &[Arc<ClusterRole>]) -> Vec<PolicyRule> {
     let selectors = role.aggregation_rule.iter().flat_map(|a| a.cluster_role_selectors.iter().flatten());
     let mut rules: Vec<PolicyRule> = Vec::new();
@@ -80,7 +80,7 @@ impl Reconcile for Controller {
         };
         let rules = collected(&role, &self.roles.list());
         if role.rules.as_deref().unwrap_or(&[]) != rules {
-            self.client.merge_seen(&*role, json!({"rules": rules})).await?;
+            self.client.merge_if_unchanged(&*role, json!({"rules": rules})).await?;
         }
         Ok(After::Change)
     }

@@ -1,14 +1,14 @@
-//! CronJobs: a Job at each time of a schedule.
+//! The CronJob controller. Creates a Job at each scheduled time.
 //!
-//! Owns the Jobs whose controller is the CronJob, and its status. A Job's name follows from its time, so a crash
-//! between creating it and noting it creates nothing twice.
+//! Owns the CronJob's Jobs and status. A Job's name is derived from its scheduled time, so a crash between
+//! creating and recording it cannot cause a duplicate.
 
 mod apply;
 mod plan;
 
 use async_trait::async_trait;
 use client::{
-    Client, Context, Error, Informer, ObjectKey, Rights, Written, clock,
+    Client, Context, Error, Informer, ObjectKey, Permissions, Written, clock,
     driver::{After, Reconcile},
     events::Recorder,
     refs,
@@ -22,13 +22,13 @@ struct Controller {
     recorder: Recorder,
     crons: Informer<CronJob>,
     jobs: Informer<Job>,
-    /// Statuses written and Jobs created, which the caches must show before the next decision.
+    /// Status updates and Job creations that the caches must reflect before the next reconcile.
     written: Written,
     created: Written,
 }
 
-pub(crate) fn rights() -> Rights {
-    Rights::new()
+pub(crate) fn permissions() -> Permissions {
+    Permissions::new()
         .allow(READ, "batch", &["cronjobs", "jobs"])
         .allow(&["create", "delete"], "batch", &["jobs"])
         .allow(&["update"], "batch", &["cronjobs/status", "cronjobs/finalizers"])

@@ -1,4 +1,4 @@
-//! Which Job to start, which to remove, and when to look again. Pure.
+//! Decides which Job to start, which Jobs to delete, and when to requeue. Performs no I/O.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,22 +18,22 @@ use k8s_openapi::{
 };
 
 const SCHEDULED_AT: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
-/// Missed times after which somebody should look, as upstream.
+/// The number of missed start times above which a warning is recorded. Matches upstream.
 const MISSED_MAX: i64 = 100;
 
-/// What to do.
+/// The actions for one reconcile of a CronJob.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
     pub(super) create: Option<Box<Job>>,
-    /// Jobs to remove: replaced ones, and history beyond its limits.
+    /// Jobs to delete because they were replaced or exceed the history limits.
     pub(super) delete: Vec<Arc<Job>>,
     pub(super) status: CronJobStatus,
-    /// Type, reason and message.
+    /// Events to record, as (type, reason, message).
     pub(super) events: Vec<(EventType, &'static str, String)>,
     pub(super) recheck: Option<Duration>,
 }
 
-/// `Complete` or `Failed`, if the Job has ended.
+/// Returns a finished Job's condition (`Complete` or `Failed`) and completion time.
 fn ended(job: &Job) -> Option<(&str, Option<&Time>)> {
     let conditions = job.status.as_ref()?.conditions.as_ref()?;
     let end = conditions
@@ -42,7 +42,6 @@ fn ended(job: &Job) -> Option<(&str, Option<&Time>)> {
     Some((end.type_.as_str(), job.status.as_ref()?.completion_time.as_ref()))
 }
 
-/// Decides.
 pub(super) fn plan(cron: &CronJob, jobs: &[Arc<Job>], now: Timestamp) -> Plan {
     let mut plan = Plan { status: cron.status.clone().unwrap_or_default(), ..Plan::default() };
     let spec = &cron.spec;
@@ -66,7 +65,7 @@ pub(super) fn plan(cron: &CronJob, jobs: &[Arc<Job>], now: Timestamp) -> Plan {
             plan.events.push((Warning, "UnparseableSchedule", message));
         }
         Ok(schedule) => {
-            // Schedules from before time zones had a field may name one themselves.
+            // Schedules that predate `spec.timeZone` may embed a time zone.
             let named = spec.schedule.contains("TZ=");
             let schedule = if named { schedule } else { schedule.in_zone(zone.clone()) };
             start(cron, jobs, &schedule, &zone, now, &mut plan);
@@ -86,7 +85,7 @@ fn follow(jobs: &[Arc<Job>], plan: &mut Plan) {
         let name = refs::name(&**job);
         match ended(job) {
             None if listed(job) => active.push(reference(job)),
-            // It was replaced and is on its way out.
+            // The Job was replaced and is being deleted.
             None if refs::is_terminating(&**job) => {}
             None => {
                 let message = format!("Saw a job that the controller did not create or forgot: {name}");
@@ -114,11 +113,11 @@ fn follow(jobs: &[Arc<Job>], plan: &mut Plan) {
 }
 
 pub(super) fn reference(job: &Job) -> ObjectReference {
-    // Without the resource version, which would change with every change of the Job.
+    // Omit the resource version, which changes with every update of the Job.
     ObjectReference { resource_version: None, ..object_reference(job) }
 }
 
-/// Marks the oldest Jobs that ended so, beyond the limit.
+/// Marks the oldest Jobs with this condition for deletion, down to the history limit.
 fn trim(jobs: &[Arc<Job>], condition: &str, limit: i32, plan: &mut Plan) {
     let ended_so =
         |j: &&Arc<Job>| ended(j).is_some_and(|(c, _)| c == condition) && !refs::is_terminating(&***j);
@@ -179,7 +178,7 @@ fn start(
     plan.create = Some(Box::new(job));
 }
 
-/// About how many times have passed since then; `None` if the schedule never comes.
+/// Estimates the number of scheduled times after `since`. Returns `None` if the schedule never fires.
 fn missed(schedule: &Schedule, since: Timestamp, now: Timestamp) -> Option<i64> {
     let first = schedule.next(since)?;
     if now < first {
@@ -256,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn policies_say_what_happens_to_a_running_job() {
+    fn concurrency_policy_is_applied() {
         let running = [job("r", None, "2026-01-01T00:10:00Z")];
         let with = |policy: &str| {
             let cron = cron(json!({"concurrencyPolicy": policy}), json!({"active": [{"uid": "r"}]}));
@@ -280,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn the_clocks_of_the_time_zone_count() {
+    fn schedule_uses_the_time_zone() {
         let tokyo = cron(json!({"schedule": "10 9 * * *", "timeZone": "Asia/Tokyo"}), json!({}));
         assert_eq!(check(&tokyo, &[], "2026-01-01T00:25:00Z"), "+2026-01-01T09:10:00+09:00");
         let utc = cron(json!({"schedule": "10 9 * * *", "timeZone": "Etc/UTC"}), json!({}));
@@ -290,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_odd_is_reported() {
+    fn anomalies_are_reported_as_events() {
         let never = cron(json!({"schedule": "59 23 31 2 *"}), json!({}));
         assert_eq!(check(&never, &[], "2026-01-01T00:25:00Z"), "InvalidSchedule");
         let late = cron(json!({"schedule": "* * * * *"}), json!({}));

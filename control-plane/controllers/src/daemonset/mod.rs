@@ -1,7 +1,7 @@
-//! DaemonSets: one pod on every node that fits.
+//! The DaemonSet controller. Runs one pod on every eligible node.
 //!
-//! Owns the pods and ControllerRevisions whose controller is the DaemonSet, and its status. Pods are created
-//! for a node by affinity; binding them is the scheduler's work.
+//! Owns the DaemonSet's pods, ControllerRevisions and status. Pods target their node through node affinity,
+//! and the scheduler binds them.
 
 mod apply;
 mod plan;
@@ -11,7 +11,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use async_trait::async_trait;
 use client::{
-    Client, Context, Error, Informer, ObjectKey, Queue, Rights,
+    Client, Context, Error, Informer, ObjectKey, Permissions, Queue,
     driver::{After, Reconcile},
     labels, refs,
 };
@@ -33,7 +33,7 @@ use crate::{
     pods::{self, Pod},
 };
 
-/// Index of the pods of DaemonSets by [`daemon_node`].
+/// Index of DaemonSet pods, keyed by [`daemon_node`].
 const BY_DAEMON_NODE: &str = "daemon-node";
 
 struct Controller {
@@ -46,8 +46,8 @@ struct Controller {
     surveys: Arc<Mutex<BTreeMap<ObjectKey, Survey>>>,
 }
 
-pub(crate) fn rights() -> Rights {
-    Rights::new()
+pub(crate) fn permissions() -> Permissions {
+    Permissions::new()
         .allow(READ, "apps", &["daemonsets", "controllerrevisions"])
         .allow(READ, "", &["pods", "nodes"])
         .allow(&["create", "patch", "delete"], "apps", &["controllerrevisions"])
@@ -92,7 +92,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
         .watches(&controller.nodes, {
             let surveys = controller.surveys.clone();
             move |change| {
-                // Heartbeats change nothing that a DaemonSet looks at.
+                // Ignore heartbeats: only labels and taints affect DaemonSets.
                 let [old, new] = [&change.old, &change.new].map(|node| {
                     let node = node.as_deref()?;
                     Some((&node.metadata.labels, node.spec.as_ref().and_then(|s| s.taints.as_ref())))
@@ -100,7 +100,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
                 if old == new {
                     return Vec::new();
                 }
-                // A DaemonSet without a survey has yet to look at all nodes.
+                // A DaemonSet without a survey will examine all nodes anyway.
                 let mut surveys = surveys.lock();
                 surveys.values_mut().for_each(|survey| survey.reopen(refs::name(&**change.object())));
                 surveys.keys().cloned().collect()
@@ -114,7 +114,7 @@ fn owner(pod: &Pod) -> Option<&OwnerReference> {
     refs::controller_of(&pod.metadata).filter(|owner| owner.kind == "DaemonSet")
 }
 
-/// Names the pods of one DaemonSet on one node.
+/// Returns the index key for the pods of one DaemonSet on one node.
 fn daemon_node(namespace: &str, uid: &str, node: &str) -> String {
     [namespace, uid, node].join("/")
 }
@@ -136,7 +136,7 @@ impl Reconcile for Controller {
         let orphans = pods::orphans(&self.pods, &key.namespace, spec.selector.match_labels.as_ref());
         let claim = claim(refs::uid(&*set), false, &spec.selector, orphans);
         if !settle(&self.client, &*set, claim).await?.is_empty() {
-            // The cache does not show the adopted pods yet. Their change brings the next pass.
+            // The cache does not reflect the adoptions yet. The watch will trigger the next reconcile.
             return Ok(After::Change);
         }
         if !self.control.expectations.satisfied(key, &self.pods) {

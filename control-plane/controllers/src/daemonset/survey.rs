@@ -1,7 +1,7 @@
-//! Which nodes a pass of a DaemonSet has to look at. Pure.
+//! Tracks which nodes a DaemonSet reconcile must examine. Performs no I/O.
 //!
-//! Most nodes are *settled*: they have their one pod, and it is available. They are only counted, until the node or one
-//! of its pods changes. So a step of an update costs the same in a cluster of any size.
+//! Most nodes are *settled*: they have exactly one pod, which is available. They are only counted until the
+//! node or one of its pods changes, so the cost of an update step is independent of cluster size.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,44 +18,44 @@ use crate::{
     pods::{self, Pod},
 };
 
-/// The nodes of one DaemonSet, for one generation of it.
+/// The node states for one generation of a DaemonSet.
 pub(super) struct Survey {
-    /// UID and generation of the DaemonSet, and the hash of its revision.
+    /// The DaemonSet's UID, generation and revision hash.
     basis: (String, Option<i64>, String),
-    /// Settled nodes by the hash of their pod's revision.
+    /// Nodes that need no planning, grouped by their pod's revision hash.
     settled: BTreeMap<String, BTreeSet<String>>,
-    /// Nodes that are looked at in the next pass.
+    /// Nodes to examine in the next reconcile.
     open: BTreeSet<String>,
 }
 
-/// What a pass plans with.
+/// The input to a plan.
 #[derive(Default)]
 pub(super) struct Examined {
-    /// By name.
+    /// The examined nodes, sorted by name.
     pub(super) nodes: Vec<Arc<Node>>,
-    /// The pods of these nodes, and those of nodes that are gone.
+    /// The pods on the examined nodes and on deleted nodes.
     pub(super) pods: Vec<Arc<Pod>>,
     /// All other nodes.
     pub(super) rest: Settled,
-    /// The revisions that some pod has.
+    /// The hashes of the revisions that still have pods.
     pub(super) live: BTreeSet<String>,
 }
 
-/// A node, if it exists, and the DaemonSet's pods there.
+/// A node, if it exists, and the DaemonSet's pods on that node.
 pub(super) type Observed = (Option<Arc<Node>>, Vec<Arc<Pod>>);
 
 impl Survey {
-    /// Knows nothing yet of these nodes.
+    /// Creates a survey in which all `nodes` are open.
     pub(super) fn new(set: &DaemonSet, hash: &str, nodes: BTreeSet<String>) -> Self {
         Self { basis: basis(set, hash), settled: BTreeMap::new(), open: nodes }
     }
 
-    /// Whether it was made for the DaemonSet as it is now.
+    /// Returns whether the survey matches the DaemonSet's current UID, generation and revision.
     pub(super) fn is_of(&self, set: &DaemonSet, hash: &str) -> bool {
         self.basis == basis(set, hash)
     }
 
-    /// The node or one of its pods has changed.
+    /// Marks a node for examination after it or one of its pods changed.
     pub(super) fn reopen(&mut self, node: &str) {
         self.settled.retain(|_, nodes| {
             nodes.remove(node);
@@ -64,8 +64,9 @@ impl Survey {
         self.open.insert(node.to_owned());
     }
 
-    /// Looks at the open nodes, and at as many of the outdated ones as an update may take next. Whatever a plan may act on
-    /// stays open, so it is read again after the writes.
+    /// Examines the nodes that are marked for examination (`open`), and as many nodes with outdated pods as
+    /// the next update step allows. Nodes that the plan may act on stay marked, so that they are examined
+    /// again after the writes.
     pub(super) fn examine(
         &mut self,
         set: &DaemonSet,
@@ -113,7 +114,7 @@ fn basis(set: &DaemonSet, hash: &str) -> (String, Option<i64>, String) {
     (refs::uid(set).to_owned(), set.metadata.generation, hash.to_owned())
 }
 
-/// Whether the pod is available and will stay with the DaemonSet.
+/// Returns whether the pod is available and will remain owned by the DaemonSet.
 fn serves(set: &DaemonSet, pod: &Pod, now: Timestamp) -> bool {
     pods::is_active(pod)
         && pods::is_available(pod, set.spec.min_ready_seconds.unwrap_or(0), now)
@@ -138,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn an_update_is_planned_as_from_all_nodes_but_looks_at_a_few() {
+    fn incremental_plan_matches_a_full_scan() {
         for (unavailable, surge) in [(1, 0), (3, 0), (0, 2)] {
             let set: DaemonSet = serde_json::from_value(json!({"spec": {"selector": {}, "template": {},
                 "updateStrategy": {"rollingUpdate": {"maxUnavailable": unavailable, "maxSurge": surge}}}}))

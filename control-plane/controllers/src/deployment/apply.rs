@@ -1,4 +1,4 @@
-//! Makes a plan true: writes ReplicaSets, the revision and the status, and says so in events.
+//! Applies a Deployment plan: writes ReplicaSets, the revision and the status, and records events.
 
 use client::{Error, clock, driver::After, refs};
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentStatus, ReplicaSet};
@@ -50,7 +50,7 @@ impl Controller {
         Err(error)
     }
 
-    /// The name is taken: by our own earlier attempt, or by another template with the same hash.
+    /// Handles a name collision, caused by an earlier attempt or by another template with the same hash.
     async fn settle_collision(
         &self,
         deployment: &Deployment,
@@ -60,7 +60,7 @@ impl Controller {
         let found = self.client.get::<ReplicaSet>(refs::namespace(set), refs::name(set)).await?;
         let ours = refs::is_controlled_by(&found.metadata, refs::uid(deployment));
         if ours && revision::has_template(&found, &deployment.spec.template) {
-            // The cache will show it; the next pass goes on from there.
+            // The next reconcile continues once the cache has the ReplicaSet.
             return Ok(());
         }
         let mut status = deployment.status.clone().unwrap_or_default();
@@ -74,7 +74,7 @@ impl Controller {
             "metadata": {"annotations": set.metadata.annotations},
             "spec": {"replicas": rolling::size(set), "minReadySeconds": set.spec.min_ready_seconds},
         });
-        self.client.merge_seen(set, patch).await?;
+        self.client.merge_if_unchanged(set, patch).await?;
         if rolling::size(set) != from {
             self.report_scaling(deployment, set, from);
         }
@@ -96,13 +96,14 @@ impl Controller {
         self.client.send_merge(deployment, "", &patch).await
     }
 
-    /// A merge patch: the revision annotation may just have changed the resource version, and nobody else
-    /// writes this status.
+    /// Writes the status with a merge patch. An update could conflict, because writing the revision
+    /// annotation may just have changed the resource version. Patching is safe because the status has no
+    /// other writer.
     async fn write_status(&self, deployment: &Deployment, status: DeploymentStatus) -> Result<(), Error> {
         if deployment.status.as_ref() == Some(&status) {
             return Ok(());
         }
-        // The hub of the cluster set writes the sum of all clusters.
+        // The cluster set's hub writes the status, aggregated across all clusters.
         if client::placement::local_replicas(deployment).is_some() {
             if deployment.status.as_ref().and_then(|old| old.collision_count) != status.collision_count {
                 let patch = json!({"metadata": {"uid": refs::uid(deployment)}, "status": {"collisionCount": status.collision_count}});
@@ -110,7 +111,7 @@ impl Controller {
             }
             return Ok(());
         }
-        // Absent fields are removed by name, since a merge keeps what it does not mention.
+        // Unset fields are sent as null, because a merge patch keeps omitted fields.
         let patch = json!({"metadata": {"uid": refs::uid(deployment)}, "status": {
             "observedGeneration": status.observed_generation,
             "replicas": status.replicas,

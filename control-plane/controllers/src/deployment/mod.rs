@@ -1,13 +1,13 @@
-//! Deployments: one ReplicaSet per revision of the template, and the way from one to the next.
+//! The Deployment controller. Maintains one ReplicaSet per template revision and performs rollouts.
 //!
-//! Owns the ReplicaSets whose controller is the Deployment, their size and annotations, and the Deployment's
-//! status and revision annotation. What `kubectl rollout` reads is written as upstream writes it.
+//! Owns the Deployment's ReplicaSets, including their size and annotations, and the Deployment's status and
+//! revision annotation. The fields that `kubectl rollout` reads match upstream.
 //!
-//! | file | knows |
+//! | Module | Responsibility |
 //! |---|---|
 //! | `plan` | the order of decisions, working on copies |
-//! | `rolling` | how far a rolling update may go now |
-//! | `scaling` | how a change of size is shared between revisions |
+//! | `rolling` | the limits of a rolling update step |
+//! | `scaling` | proportional scaling across revisions |
 //! | `revision` | annotations, history, template hash and equality |
 //! | `status` | counts and conditions |
 //! | `apply` | the writes and events |
@@ -23,7 +23,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use client::{
-    Client, Context, Error, Informer, ObjectKey, Queue, Rights, clock,
+    Client, Context, Error, Informer, ObjectKey, Permissions, Queue, clock,
     driver::{After, Reconcile},
     events::Recorder,
     informer::Change,
@@ -41,7 +41,7 @@ use crate::{
     pods::{self, Pod},
 };
 
-/// Index of ReplicaSets without a controller by their labels.
+/// Label index of the ReplicaSets that have no controller.
 const ORPHANS: &str = "orphans";
 
 struct Controller {
@@ -52,8 +52,8 @@ struct Controller {
     pods: Informer<Pod>,
 }
 
-pub(crate) fn rights() -> Rights {
-    Rights::new()
+pub(crate) fn permissions() -> Permissions {
+    Permissions::new()
         .allow(READ, "apps", &["deployments", "replicasets"])
         .allow(READ, "", &["pods"])
         .allow(&["create", "patch", "delete"], "apps", &["replicasets"])
@@ -89,7 +89,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
         .run(controller);
 }
 
-/// Owners of the ReplicaSet, or the Deployments that might adopt it.
+/// Returns the Deployments that own the ReplicaSet or might adopt it.
 fn concerned(
     deployments: &Informer<Packed<Deployment>>,
     change: &Change<Packed<ReplicaSet>>,
@@ -108,7 +108,7 @@ fn orphan(set: &Packed<ReplicaSet>) -> Option<ReplicaSet> {
     refs::controller_of(&set.metadata).is_none().then(|| set.unpack().ok())?
 }
 
-/// The Deployment of a pod that ended: a Recreate rollout may be waiting for it.
+/// Returns the Deployment of a terminated or deleted pod. A Recreate rollout may be waiting for that pod.
 fn ended_pod(sets: &Informer<Packed<ReplicaSet>>, change: &Change<Pod>) -> Vec<ObjectKey> {
     if change.new.as_ref().is_some_and(|pod| !pods::is_terminal(pod)) {
         return Vec::new();
@@ -141,7 +141,7 @@ impl Reconcile for Controller {
         }
         let (uid, ends) = (refs::uid(&deployment), refs::is_terminating(&deployment));
         let required = spec.selector.match_labels.as_ref();
-        // Orphans first, so that one that is adopted meanwhile is not missed.
+        // Read orphans first, so that a concurrently adopted ReplicaSet is not missed.
         let mut candidates = label_index::labeled(&self.sets, ORPHANS, &key.namespace, required);
         let owned = self.sets.owned_by(uid);
         candidates.retain(|orphan| owned.iter().all(|set| set.metadata.name != orphan.metadata.name));

@@ -1,7 +1,7 @@
-//! What a Deployment needs now, decided on copies of its ReplicaSets. Pure.
+//! Plans a Deployment's next step on copies of its ReplicaSets. Performs no I/O.
 //!
-//! One pass takes one kind of step (find or create the ReplicaSet of the template, grow it, shrink the old ones,
-//! clean up) and looks again when the cluster has followed, as upstream does.
+//! As upstream, each reconcile takes one kind of step (find or create the new ReplicaSet, scale it up, scale
+//! the old ones down, or clean up) and then waits for the cluster to catch up.
 
 use std::time::Duration;
 
@@ -11,12 +11,12 @@ use k8s_openapi::api::apps::v1::{Deployment, DeploymentStatus, ReplicaSet};
 
 use super::{revision, rolling, scaling, status};
 
-/// All a plan is made from.
+/// The input to a plan.
 pub(super) struct Observed<'a> {
     pub(super) deployment: &'a Deployment,
-    /// The ReplicaSets it controls.
+    /// The ReplicaSets that the Deployment controls.
     pub(super) sets: Vec<ReplicaSet>,
-    /// UIDs of those that still have pods which have not ended. Only the strategy Recreate needs them.
+    /// The UIDs of the ReplicaSets that still have non-terminal pods. Used only by the Recreate strategy.
     pub(super) running: Vec<String>,
     pub(super) now: Timestamp,
 }
@@ -24,22 +24,22 @@ pub(super) struct Observed<'a> {
 /// One write.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Action {
-    /// Create the ReplicaSet of the present template.
+    /// Create the ReplicaSet for the current template.
     Create(Box<ReplicaSet>),
-    /// Write size, minReadySeconds and annotations of a ReplicaSet.
+    /// Update a ReplicaSet's replica count, `minReadySeconds` and annotations.
     Change {
-        /// As it should be; its resource version is the one seen.
+        /// The desired ReplicaSet, with the observed resource version.
         set: Box<ReplicaSet>,
-        /// Its size before.
+        /// The previous replica count.
         from: i32,
     },
-    /// Delete one that is too old.
+    /// Delete a ReplicaSet beyond the revision history limit.
     Delete(Box<ReplicaSet>),
-    /// Note the newest revision on the Deployment.
+    /// Set the Deployment's revision annotation.
     Revise(i64),
 }
 
-/// What to do, in order, and what to report.
+/// The writes to perform, in order, and the status to report.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
     pub(super) actions: Vec<Action>,
@@ -47,15 +47,17 @@ pub(super) struct Plan {
     pub(super) recheck: Option<Duration>,
 }
 
-/// Decides the next step. A Deployment that is placed in a cluster set is planned as if it asked for this cluster's share only.
+/// Plans the next step. A Deployment placed in a cluster set is planned with only this cluster's share of the
+/// replicas.
 pub(super) fn plan(observed: Observed<'_>) -> Plan {
     let Some(share) = client::placement::local_replicas(observed.deployment) else {
         return plan_whole(observed);
     };
     let mut local = observed.deployment.clone();
-    // Anybody who edits the Deployment can write the annotation, so it must not get around a policy on `spec.replicas`.
+    // Cap the share at `spec.replicas`. Any user who can edit the Deployment can set the annotation, and
+    // could otherwise use it to bypass a policy that limits `spec.replicas`.
     local.spec.replicas = Some(share.min(local.spec.replicas.unwrap_or(1)));
-    // Its status counts the pods of all clusters.
+    // The stored status counts the pods of all clusters, so compute a local one.
     let collision_count = local.status.as_ref().and_then(|status| status.collision_count);
     let blank = DeploymentStatus { collision_count, ..DeploymentStatus::default() };
     let new = observed.sets.iter().position(|set| revision::has_template(set, &local.spec.template));
@@ -96,11 +98,11 @@ struct Draft<'a> {
     now: Timestamp,
     bounds: rolling::Bounds,
     running: Vec<String>,
-    /// As they will be.
+    /// The desired ReplicaSets.
     sets: Vec<ReplicaSet>,
-    /// As they are.
+    /// The ReplicaSets as observed.
     seen: Vec<ReplicaSet>,
-    /// The one of the present template.
+    /// The index of the ReplicaSet with the current template.
     new: Option<usize>,
     status: DeploymentStatus,
     created: bool,
@@ -128,7 +130,7 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// Brings annotations and revision of the newest ReplicaSet up to date, if there is one.
+    /// Updates the annotations and revision of the new ReplicaSet, if it exists.
     fn revise(&mut self) {
         let Some(new) = self.new else { return };
         let newest =
@@ -143,7 +145,7 @@ impl<'a> Draft<'a> {
         status::note_new_set(self.deployment, &mut self.status, refs::name(set), self.created, self.now);
     }
 
-    /// The same, and creates it first if it is missing.
+    /// Like `revise`, but first creates the new ReplicaSet if it is missing.
     fn revise_or_create(&mut self) {
         if self.new.is_none() {
             let mut set = revision::new_set(self.deployment);
@@ -213,7 +215,7 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// Marks the oldest superfluous revisions for deletion, those that are empty and settled.
+    /// Marks the oldest revisions beyond the history limit for deletion, if they are fully scaled down.
     fn clean_up(&mut self) {
         let limit = self.deployment.spec.revision_history_limit;
         let Some(limit) = limit.filter(|l| *l != i32::MAX).and_then(|l| usize::try_from(l).ok()) else {
@@ -263,8 +265,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_share_of_the_hub_is_at_most_what_the_spec_asks_for() {
-        // The annotation, `spec.replicas`, and the size of the new ReplicaSet.
+    fn the_hub_share_is_capped_by_the_spec() {
+        // Each case is (local replicas annotation, `spec.replicas`, expected size of the new ReplicaSet).
         let rows = [("2", 6, 2), ("0", 6, 0), ("7", 6, 6), ("1000", 0, 0), ("-1", 6, 6), ("many", 6, 6)];
         for (share, replicas, expected) in rows {
             let labels = json!({"app": "web"});

@@ -1,6 +1,6 @@
 //! Rolling updates.
 //!
-//! How far a rollout may go now: surge, unavailability, and which old ReplicaSets shrink. Pure.
+//! Computes the surge and unavailability limits, and which old ReplicaSets to scale down. Performs no I/O.
 
 use jiff::Timestamp;
 use k8s_openapi::{
@@ -8,24 +8,25 @@ use k8s_openapi::{
     apimachinery::pkg::util::intstr::IntOrString,
 };
 
-/// What the strategy allows, in pods.
+/// The limits of the rollout strategy, in pods.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Bounds {
-    /// Pods wanted.
+    /// The desired number of replicas.
     pub(super) desired: i32,
-    /// Pods allowed above that.
+    /// The resolved `maxSurge`.
     pub(super) surge: i32,
-    /// Pods that may be missing.
+    /// The resolved `maxUnavailable`.
     pub(super) unavailable: i32,
 }
 
-/// Whether old pods go before new ones come.
+/// Returns whether the strategy is Recreate, which deletes old pods before creating new ones.
 pub(super) fn is_recreate(deployment: &Deployment) -> bool {
     let strategy = deployment.spec.strategy.as_ref();
     strategy.and_then(|s| s.type_.as_deref()) == Some("Recreate")
 }
 
-/// Surge is rounded up and unavailability down; if both come to nothing, one pod may be missing.
+/// Resolves the rollout limits, rounding surge up and unavailability down. If both are zero, one pod may be
+/// unavailable.
 pub(super) fn bounds(deployment: &Deployment) -> Bounds {
     let spec = &deployment.spec;
     let desired = spec.replicas.unwrap_or(1);
@@ -38,7 +39,7 @@ pub(super) fn bounds(deployment: &Deployment) -> Bounds {
     let surge = scaled(&max_surge.unwrap_or_else(quarter), desired, f64::ceil);
     let unavailable = scaled(&max_unavailable.unwrap_or_else(quarter), desired, f64::floor);
     let unavailable = if surge == 0 && unavailable == 0 { 1 } else { unavailable };
-    // The sum of desired and surge is a number of replicas, too.
+    // `desired + surge` is also a replica count and must fit in an `i32`.
     Bounds {
         desired,
         surge: surge.min(i32::MAX.saturating_sub(desired)),
@@ -56,7 +57,7 @@ fn scaled(value: &IntOrString, total: i32, round: fn(f64) -> f64) -> i32 {
     }
 }
 
-/// The size a ReplicaSet is asked to have.
+/// Returns a ReplicaSet's `spec.replicas`.
 pub(super) fn size(set: &ReplicaSet) -> i32 {
     set.spec.replicas.unwrap_or(1)
 }
@@ -69,13 +70,14 @@ pub(super) fn total_size<'a>(sets: impl IntoIterator<Item = &'a ReplicaSet>) -> 
     sets.into_iter().map(size).fold(0, i32::saturating_add)
 }
 
-/// Oldest first, by name among equals.
+/// A sort key that orders by creation time, then by name.
 pub(super) fn by_age(set: &ReplicaSet) -> (Timestamp, String) {
     let created = set.metadata.creation_timestamp.as_ref().map_or(Timestamp::MAX, |t| t.0);
     (created, set.metadata.name.clone().unwrap_or_default())
 }
 
-/// The size the newest ReplicaSet may have now; `total` is the size of all of them.
+/// Returns the replica count currently allowed for the new ReplicaSet. `total` is the sum over all
+/// ReplicaSets.
 pub(super) fn size_of_new(bounds: Bounds, recreate: bool, new: i32, total: i32) -> i32 {
     let Bounds { desired, surge, .. } = bounds;
     if recreate || new >= desired {
@@ -85,8 +87,8 @@ pub(super) fn size_of_new(bounds: Bounds, recreate: bool, new: i32, total: i32) 
     if room <= 0 { new } else { new + room.min(desired - new) }
 }
 
-/// New sizes of the old ReplicaSets, oldest first: broken pods go first, then as many as availability allows.
-/// Only those that change are answered, by index.
+/// Scales down old ReplicaSets, oldest first: unavailable pods first, then as many as availability allows.
+/// Returns the index and new size of each ReplicaSet that changes.
 pub(super) fn shrink_old(bounds: Bounds, new: &ReplicaSet, old: &[ReplicaSet]) -> Vec<(usize, i32)> {
     let mut sizes: Vec<i32> = old.iter().map(size).collect();
     let of_old = total_size(old);
@@ -153,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn the_new_set_grows_into_the_room_there_is() {
+    fn new_set_scales_up_within_max_surge() {
         let bounds = Bounds { desired: 10, surge: 3, unavailable: 2 };
         let cases = [(0, 10, 3), (3, 13, 3), (3, 11, 5), (8, 9, 10), (12, 12, 10)];
         for (new, total, expect) in cases {

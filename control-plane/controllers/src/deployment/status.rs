@@ -1,4 +1,5 @@
-//! What a Deployment's status says: counts and the conditions Progressing, Available and ReplicaFailure. Pure.
+//! Computes a Deployment's status: replica counts and the Progressing, Available and ReplicaFailure
+//! conditions. Performs no I/O.
 
 use std::time::Duration;
 
@@ -13,15 +14,15 @@ use super::rolling::{available, bounds, total_size};
 const AVAILABLE: &str = "Available";
 const PROGRESSING: &str = "Progressing";
 const REPLICA_FAILURE: &str = "ReplicaFailure";
-/// Reason of a rollout that is complete.
+/// The condition reason for a completed rollout.
 const COMPLETE: &str = "NewReplicaSetAvailable";
 const TIMED_OUT: &str = "ProgressDeadlineExceeded";
 const PAUSED: &str = "DeploymentPaused";
 const RESUMED: &str = "DeploymentResumed";
-/// Seconds that stand for "no deadline".
+/// The `progressDeadlineSeconds` value that disables the deadline.
 const NO_DEADLINE: i32 = i32::MAX;
 
-/// Seconds a rollout may take without progress.
+/// Returns the rollout's progress deadline in seconds, if any.
 pub(super) fn deadline(deployment: &Deployment) -> Option<i64> {
     let seconds = deployment.spec.progress_deadline_seconds;
     seconds.filter(|s| *s != NO_DEADLINE).map(i64::from)
@@ -31,8 +32,8 @@ fn condition<'a>(status: &'a DeploymentStatus, kind: &str) -> Option<&'a Deploym
     status.conditions.iter().flatten().find(|c| c.type_.as_deref() == Some(kind))
 }
 
-/// A condition that begins now.
-pub(super) fn begun(
+/// Builds a condition whose update and transition times are `now`.
+pub(super) fn new_condition(
     kind: &str,
     value: &str,
     reason: &str,
@@ -71,7 +72,7 @@ fn remove(status: &mut DeploymentStatus, kind: &str) {
     }
 }
 
-/// Notes that a rollout was paused or resumed, so that its deadline does not run meanwhile.
+/// Records a pause or resume, so that paused time does not count toward the progress deadline.
 pub(super) fn note_pause(deployment: &Deployment, status: &mut DeploymentStatus, now: Timestamp) {
     let progressing = condition(status, PROGRESSING).and_then(|c| c.reason.clone());
     if deadline(deployment).is_none() || progressing.as_deref() == Some(TIMED_OUT) {
@@ -80,13 +81,13 @@ pub(super) fn note_pause(deployment: &Deployment, status: &mut DeploymentStatus,
     let paused = deployment.spec.paused == Some(true);
     let noted = progressing.as_deref() == Some(PAUSED);
     if paused && !noted {
-        set(status, begun(PROGRESSING, "Unknown", PAUSED, "Deployment is paused".to_owned(), now));
+        set(status, new_condition(PROGRESSING, "Unknown", PAUSED, "Deployment is paused".to_owned(), now));
     } else if !paused && noted {
-        set(status, begun(PROGRESSING, "Unknown", RESUMED, "Deployment is resumed".to_owned(), now));
+        set(status, new_condition(PROGRESSING, "Unknown", RESUMED, "Deployment is resumed".to_owned(), now));
     }
 }
 
-/// Notes that the ReplicaSet of the present template was found or created.
+/// Records that the ReplicaSet for the current template was found or created.
 pub(super) fn note_new_set(
     deployment: &Deployment,
     status: &mut DeploymentStatus,
@@ -99,14 +100,14 @@ pub(super) fn note_new_set(
     }
     if created {
         let message = format!("Created new replica set {name:?}");
-        set(status, begun(PROGRESSING, "True", "NewReplicaSetCreated", message, now));
+        set(status, new_condition(PROGRESSING, "True", "NewReplicaSetCreated", message, now));
     } else if condition(status, PROGRESSING).is_none() {
         let message = format!("Found new replica set {name:?}");
-        set(status, begun(PROGRESSING, "True", "FoundNewReplicaSet", message, now));
+        set(status, new_condition(PROGRESSING, "True", "FoundNewReplicaSet", message, now));
     }
 }
 
-/// Counts and availability, from the ReplicaSets' statuses.
+/// Computes replica counts and availability from the ReplicaSet statuses.
 pub(super) fn count(
     deployment: &Deployment,
     from: &DeploymentStatus,
@@ -120,33 +121,33 @@ pub(super) fn count(
     let available: i32 = sets.iter().map(available).sum();
     let mut status = DeploymentStatus {
         observed_generation: deployment.metadata.generation,
-        replicas: shown(sum(&|s| s.replicas)),
-        updated_replicas: shown(new.and_then(|i| sets[i].status.as_ref()).map_or(0, |s| s.replicas)),
-        ready_replicas: shown(sum(&|s| s.ready_replicas.unwrap_or(0))),
-        available_replicas: shown(available),
-        unavailable_replicas: shown((total_size(sets) - available).max(0)),
-        terminating_replicas: shown(sum(&|s| s.terminating_replicas.unwrap_or(0))),
+        replicas: nonzero(sum(&|s| s.replicas)),
+        updated_replicas: nonzero(new.and_then(|i| sets[i].status.as_ref()).map_or(0, |s| s.replicas)),
+        ready_replicas: nonzero(sum(&|s| s.ready_replicas.unwrap_or(0))),
+        available_replicas: nonzero(available),
+        unavailable_replicas: nonzero((total_size(sets) - available).max(0)),
+        terminating_replicas: nonzero(sum(&|s| s.terminating_replicas.unwrap_or(0))),
         collision_count: from.collision_count,
         conditions: from.conditions.clone(),
     };
     let bounds = bounds(deployment);
     let condition = if available >= bounds.desired - bounds.unavailable {
         let message = "Deployment has minimum availability.".to_owned();
-        begun(AVAILABLE, "True", "MinimumReplicasAvailable", message, now)
+        new_condition(AVAILABLE, "True", "MinimumReplicasAvailable", message, now)
     } else {
         let message = "Deployment does not have minimum availability.".to_owned();
-        begun(AVAILABLE, "False", "MinimumReplicasUnavailable", message, now)
+        new_condition(AVAILABLE, "False", "MinimumReplicasUnavailable", message, now)
     };
     set(&mut status, condition);
     status
 }
 
-/// Counts of zero are left out, as upstream does.
-fn shown(count: i32) -> Option<i32> {
+/// Returns `None` for zero, because upstream omits zero counts.
+fn nonzero(count: i32) -> Option<i32> {
     Some(count).filter(|c| *c != 0)
 }
 
-/// Whether nothing is left to roll out.
+/// Returns whether the rollout is complete.
 pub(super) fn is_complete(deployment: &Deployment, status: &DeploymentStatus) -> bool {
     let desired = Some(bounds(deployment).desired);
     status.updated_replicas.or(Some(0)) == desired
@@ -155,7 +156,7 @@ pub(super) fn is_complete(deployment: &Deployment, status: &DeploymentStatus) ->
         && status.observed_generation.unwrap_or(0) >= deployment.metadata.generation.unwrap_or(0)
 }
 
-/// Counts, and how the rollout fares.
+/// Computes the status, including the rollout's progress conditions.
 pub(super) fn of_rollout(
     deployment: &Deployment,
     from: &DeploymentStatus,
@@ -193,19 +194,19 @@ fn progress(
 ) {
     if is_complete(deployment, status) {
         let message = format!("{subject} has successfully progressed.");
-        set(status, begun(PROGRESSING, "True", COMPLETE, message, now));
+        set(status, new_condition(PROGRESSING, "True", COMPLETE, message, now));
     } else if has_progressed(deployment.status.as_ref(), status) {
         let message = format!("{subject} is progressing.");
-        let mut condition = begun(PROGRESSING, "True", "ReplicaSetUpdated", message, now);
+        let mut condition = new_condition(PROGRESSING, "True", "ReplicaSetUpdated", message, now);
         if let Some(before) = before.filter(|b| b.status.as_deref() == Some("True")) {
             condition.last_transition_time = before.last_transition_time;
         }
-        // Replaced even if nothing but its time changes: the deadline starts again.
+        // Replace the condition even if only its time changes, to restart the deadline.
         remove(status, PROGRESSING);
         set(status, condition);
     } else if is_overdue(deployment, status, now) {
         let message = format!("{subject} has timed out progressing.");
-        set(status, begun(PROGRESSING, "False", TIMED_OUT, message, now));
+        set(status, new_condition(PROGRESSING, "False", TIMED_OUT, message, now));
     }
 }
 
@@ -233,7 +234,7 @@ fn is_overdue(deployment: &Deployment, status: &DeploymentStatus, now: Timestamp
     }
 }
 
-/// When a rollout without progress must be looked at again.
+/// Returns the delay until the progress deadline must be checked.
 pub(super) fn recheck(
     deployment: &Deployment,
     status: &DeploymentStatus,
@@ -261,7 +262,7 @@ fn failure(set: &ReplicaSet) -> Option<DeploymentCondition> {
     })
 }
 
-/// The status after the ReplicaSet of the present template could not be created.
+/// Returns the status to report after a failure to create the new ReplicaSet.
 pub(super) fn of_failed_creation(
     deployment: &Deployment,
     message: String,
@@ -269,7 +270,7 @@ pub(super) fn of_failed_creation(
 ) -> DeploymentStatus {
     let mut status = deployment.status.clone().unwrap_or_default();
     if deadline(deployment).is_some() {
-        set(&mut status, begun(PROGRESSING, "False", "ReplicaSetCreateError", message, now));
+        set(&mut status, new_condition(PROGRESSING, "False", "ReplicaSetCreateError", message, now));
     }
     status
 }

@@ -1,6 +1,7 @@
 //! Device taint eviction.
 //!
-//! Evicts the pods whose devices their driver or a DeviceTaintRule has tainted with NoExecute, as soon as their claims tolerate that no longer.
+//! Evicts pods whose devices have a `NoExecute` taint from their driver or a DeviceTaintRule, as soon as
+//! their claims no longer tolerate it.
 
 mod plan;
 mod status;
@@ -9,7 +10,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use client::{
-    Client, Context, Error, Informer, ObjectKey, Rights, clock,
+    Client, Context, Error, Informer, ObjectKey, Permissions, clock,
     driver::{After, Reconcile, after},
     events::Recorder,
     refs,
@@ -23,7 +24,7 @@ use crate::{
     writes::delete_seen,
 };
 
-/// Name of the indexes of slices and of claims by `driver/pool`.
+/// Index of ResourceSlices and ResourceClaims, keyed by `driver/pool`.
 const BY_POOL: &str = "pool";
 
 struct Controller {
@@ -35,8 +36,8 @@ struct Controller {
     evictions: Arc<status::Evictions>,
 }
 
-pub(crate) fn rights() -> Rights {
-    Rights::new()
+pub(crate) fn permissions() -> Permissions {
+    Permissions::new()
         .allow(READ, "resource.k8s.io", &["devicetaintrules", "resourceclaims", "resourceslices"])
         .allow(&["update"], "resource.k8s.io", &["devicetaintrules/status"])
         .allow(&["get", "list", "watch", "delete"], "", &["pods"])
@@ -49,7 +50,8 @@ pub(crate) fn start(context: &Context, _: &Options) {
         recorder: context.recorder("device-taint-eviction-controller"),
         claims: context.informers.get(),
         slices: context.informers.get(),
-        // Nobody waits for them: there are none while 1.36 is emulated, and one that is known late only evicts late.
+        // Do not wait for this cache to sync. The resource is absent when emulating 1.36, and a late rule
+        // only delays eviction.
         rules: context.informers.separate().get::<DeviceTaintRule>().usually_absent(),
         evictions: Arc::default(),
     };
@@ -103,7 +105,8 @@ impl Reconcile for Controller {
         }
         let consumers = claim.status.iter().flat_map(|status| status.reserved_for.iter().flatten());
         for consumer in consumers.filter(|consumer| consumer.resource == "pods") {
-            // It is rare, and the cache of pods could lack one that the claim names already.
+            // Read from the API: evictions are rare, and the cache may lack a pod that the claim already
+            // references.
             let pod = self.client.find::<Pod>(&key.namespace, &consumer.name).await?;
             if let Some(pod) = pod.filter(|pod| refs::uid(pod) == consumer.uid && pods::is_active(pod)) {
                 self.evict(&pod).await?;
@@ -118,7 +121,7 @@ impl Reconcile for Controller {
 
 impl Controller {
     async fn evict(&self, pod: &Pod) -> Result<(), Error> {
-        // Whoever owns the pod can tell this from a failure of its own.
+        // The condition lets the pod's owner distinguish eviction from pod failure.
         let message = "Device Taint manager: deleting due to NoExecute taint";
         let marked = pods::disrupted(pod, "DeletionByDeviceTaintManager", message, clock::now());
         pods::write_state(&self.client, &marked).await?;

@@ -1,4 +1,4 @@
-//! When the pods of a claim must leave its devices. Pure.
+//! Computes when a claim's pods must be evicted. Performs no I/O.
 
 use std::sync::Arc;
 
@@ -10,13 +10,15 @@ use k8s_openapi::api::resource::v1::{
 
 const NO_EXECUTE: &str = "NoExecute";
 
-/// The devices that a claim has.
+/// Returns the devices allocated to a claim.
 pub(super) fn devices(claim: &ResourceClaim) -> &[DeviceRequestAllocationResult] {
     let allocation = claim.status.as_ref().and_then(|status| status.allocation.as_ref());
     allocation.and_then(|allocation| allocation.devices.as_ref()?.results.as_deref()).unwrap_or_default()
 }
 
-/// `None` if they may stay. `slices` are those of the claim's pools; only the newest generation of each counts.
+/// Returns the time at which the claim's pods must be evicted, or `None` if no taint requires eviction.
+/// `slices` are the ResourceSlices of the claim's pools. Only the newest generation of each pool is
+/// considered.
 pub(super) fn deadline(claim: &ResourceClaim, slices: &[Arc<ResourceSlice>]) -> Option<Timestamp> {
     let of_device = |allocated: &DeviceRequestAllocationResult| {
         let specs = slices.iter().map(|slice| &slice.spec);
@@ -34,7 +36,7 @@ pub(super) fn deadline(claim: &ResourceClaim, slices: &[Arc<ResourceSlice>]) -> 
     devices(claim).iter().filter_map(of_device).min()
 }
 
-/// The devices of a claim that a rule selects.
+/// Returns the claim's devices that match the rule.
 pub(super) fn selected<'a>(
     claim: &'a ResourceClaim,
     rule: &'a DeviceTaintRule,
@@ -44,13 +46,14 @@ pub(super) fn selected<'a>(
         .filter(|one| client::taints::selects_device(rule, &one.driver, &one.pool, &one.device))
 }
 
-/// Whether the effect of a rule makes pods leave.
+/// Returns whether the rule's effect is `NoExecute`.
 pub(super) fn evicts(rule: &DeviceTaintRule) -> bool {
     rule.spec.taint.effect == NO_EXECUTE
 }
 
-/// As [`deadline`], for the taint of a rule. A device need not be published any more to have it. Its effect is taken for `NoExecute`,
-/// so that a rule can be tried out.
+/// Like [`deadline`], but for the taint of a DeviceTaintRule, which also applies to devices that are no
+/// longer published. The taint's effect is always treated as `NoExecute`, so that a dry run can report which
+/// pods would be evicted.
 pub(super) fn rule_deadline(claim: &ResourceClaim, rule: &DeviceTaintRule) -> Option<Timestamp> {
     let until = |one: &DeviceRequestAllocationResult| {
         let taint = DeviceTaint { effect: NO_EXECUTE.to_owned(), ..rule.spec.taint.clone() };
@@ -59,7 +62,7 @@ pub(super) fn rule_deadline(claim: &ResourceClaim, rule: &DeviceTaintRule) -> Op
     selected(claim, rule).filter_map(until).min()
 }
 
-/// `None` means for ever. Of several tolerations the longest holds.
+/// Returns the time at which the longest matching toleration expires, or `None` if it never does.
 fn tolerated_until(taint: &DeviceTaint, tolerations: &[DeviceToleration]) -> Option<Timestamp> {
     let mut longest = 0;
     for toleration in
@@ -84,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_leave_when_their_toleration_is_over() {
+    fn pods_are_evicted_when_their_toleration_expires() {
         let tainted = json!([slice(1, "d", NO_EXECUTE)]);
         for (slices, tolerations, expect) in [
             (tainted.clone(), json!([]), Some(100)),

@@ -1,6 +1,6 @@
-//! PodDisruptionBudgets: how many pods may be taken away on purpose right now.
+//! The disruption controller. Computes how many voluntary disruptions each PodDisruptionBudget allows.
 //!
-//! Owns the status of budgets, which the eviction subresource spends from.
+//! Owns the PodDisruptionBudget status, whose allowance the eviction subresource decrements.
 
 mod ages;
 mod plan;
@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use async_trait::async_trait;
 use client::{
-    Client, Context, Error, Informer, ObjectKey, Queue, Rights, clock,
+    Client, Context, Error, Informer, ObjectKey, Permissions, Queue, clock,
     driver::{After, Reconcile},
     informer::{Cached, Change},
     labels, refs,
@@ -39,8 +39,8 @@ struct Controller {
     ages: Ages,
 }
 
-pub(crate) fn rights() -> Rights {
-    Rights::new()
+pub(crate) fn permissions() -> Permissions {
+    Permissions::new()
         .allow(READ, "policy", &["poddisruptionbudgets"])
         .allow(READ, "", &["pods"])
         .allow(READ, "apps", &["deployments", "replicasets", "statefulsets"])
@@ -68,7 +68,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
     context
         .controller_with_queue("disruption", queue)
         .reconciles(&controller.budgets)
-        // A change of size changes what a percentage means.
+        // Percentages depend on the workload's replica count.
         .watches(&controller.deployments, {
             let budgets = controller.budgets.clone();
             move |change| resized(&budgets, change, |d: &Packed<Deployment>| d.replicas)
@@ -107,7 +107,8 @@ fn required_labels(budget: &PodDisruptionBudget) -> Option<&labels::Labels> {
     budget.spec.as_ref()?.selector.as_ref()?.match_labels.as_ref()
 }
 
-/// A budget without a selector selects nothing, one with an empty selector everything.
+/// Returns whether the budget selects the pod. A missing selector matches no pods; an empty selector matches
+/// all.
 fn selects(budget: &PodDisruptionBudget, pod: &Pod) -> bool {
     let selector = budget.spec.as_ref().and_then(|s| s.selector.as_ref());
     selector.is_some_and(|s| labels::matches(s, pod.labels()))
@@ -135,7 +136,8 @@ impl Reconcile for Controller {
 }
 
 impl Controller {
-    /// The pods that the owners of these pods want to have; `None` if one of them has no size. Pods that nobody owns do not count.
+    /// Returns the total desired replicas of the pods' controllers, or `None` if any is unknown. Ignores pods
+    /// without a controller.
     fn wanted(&self, pods: &[Arc<Pod>]) -> Option<i32> {
         let mut sizes = BTreeMap::new();
         for pod in pods {

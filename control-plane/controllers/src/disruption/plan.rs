@@ -1,4 +1,4 @@
-//! How many disruptions a budget allows. Pure.
+//! Computes the number of disruptions that a budget allows. Performs no I/O.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -14,11 +14,11 @@ use k8s_openapi::{
 
 use crate::pods::{self, Pod, number};
 
-/// How long an eviction that was allowed may take to show on the pod, as upstream.
+/// How long to wait for a pod's deletion after its eviction was granted. Matches upstream.
 const DISRUPTION_MAX: Duration = Duration::from_secs(120);
 
-/// The status, and when an announced disruption is given up. `wanted` is the number of pods the owners want,
-/// if all of them say so. `ages` says for how long each entry of `disruptedPods` has been there.
+/// Returns the status and the delay until the next pending disruption expires. `wanted` is the controllers'
+/// total desired replicas, if known. `ages` has the age of each `disruptedPods` entry.
 pub(super) fn plan(
     budget: &PodDisruptionBudget,
     selected: &[Arc<Pod>],
@@ -65,11 +65,11 @@ fn announced(
     (left, recheck)
 }
 
-/// How many pods there should be, and how many of them must be healthy.
+/// Returns the expected pod count and the desired healthy count.
 fn goal(budget: &PodDisruptionBudget, present: i32, wanted: Option<i32>) -> (i32, i32) {
     let spec = budget.spec.as_ref();
     if let Some(most) = spec.and_then(|s| s.max_unavailable.as_ref()) {
-        // Without a size to compare with, nothing may be taken away.
+        // Allow no disruptions if the expected count is unknown.
         let Some(expected) = wanted else { return (present, present) };
         return (expected, (expected - scaled(most, expected)).max(0));
     }
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_be_taken_away_is_what_is_healthy_beyond_the_goal() {
+    fn allowed_disruptions_equal_surplus_healthy_pods() {
         let cases = [
             (json!({"minAvailable": 2}), 3, 3, Some(3), (3, 2, 1)),
             (json!({"minAvailable": 2}), 2, 3, Some(3), (3, 2, 0)),
@@ -163,7 +163,7 @@ mod tests {
         let pod =
             json!({"metadata": {"name": "p"}, "status": {"phase": "Running", "conditions": conditions}});
         let pods = [Arc::new(serde_json::from_value(pod).unwrap())];
-        // The clock of this machine is an hour ahead of the one that wrote the entries.
+        // The local clock is an hour ahead of the clock that timestamped the entries.
         let now = Timestamp::from_second(3600).unwrap();
         let at =
             |age_s| plan(&budget, &pods, None, &[("p".to_owned(), Duration::from_secs(age_s))].into(), now);

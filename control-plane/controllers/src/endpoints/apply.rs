@@ -1,4 +1,4 @@
-//! Writes what the plans say.
+//! Writes the planned EndpointSlices and Endpoints.
 
 use std::sync::Arc;
 
@@ -31,8 +31,10 @@ impl Controller {
         let topology = Topology::of(&nodes);
         let plan = slices::plan(service, pods, &self.managed_slices(service), &topology);
         if plan.left_out > 0 {
-            let message =
-                format!("{} pods are left out: too many different numbers for named ports", plan.left_out);
+            let message = format!(
+                "{} pods were omitted: named ports resolve to too many different port numbers",
+                plan.left_out
+            );
             self.recorder.warning(service, "TooManyPortSets", message);
         }
         let result = self.write_slices(key, plan).await;
@@ -82,7 +84,7 @@ impl Controller {
         let wanted = legacy::wanted(service, pods, known.as_deref());
         match known {
             None => match self.client.create(&wanted).await {
-                // The cache is behind; its change brings us back.
+                // The cache is stale. The watch will trigger another reconcile.
                 Err(error) if error.is_already_exists() => Ok(()),
                 other => other.map(|_| ()),
             },
@@ -91,7 +93,7 @@ impl Controller {
         }
     }
 
-    /// The Service is gone: so is what was written for it.
+    /// Deletes the managed Endpoints of a deleted Service.
     pub(super) async fn remove_endpoints(&self, key: &ObjectKey) -> Result<(), Error> {
         let Some(endpoints) = self.endpoints.get(key).filter(|e| legacy::is_managed(e)) else {
             return Ok(());
@@ -103,7 +105,7 @@ impl Controller {
     }
 }
 
-/// Deletes slices of a Service, in its own namespace only.
+/// Deletes a Service's EndpointSlices, only within the Service's namespace.
 pub(crate) async fn delete_slices(
     client: &Client,
     service: &ObjectKey,

@@ -1,7 +1,8 @@
-//! Topology hints: for which zone or node an endpoint is meant. The service proxies follow them. Pure.
+//! Computes topology hints, which tell service proxies the zone or node that an endpoint should serve.
+//! Performs no I/O.
 //!
-//! A Service asks for them with `spec.trafficDistribution`, or with the older annotation for topology-aware routing,
-//! which wins. Follows k8s.io/endpointslice `trafficdist` and `topologycache`.
+//! A Service enables hints with `spec.trafficDistribution` or with the older topology-aware routing
+//! annotation, which takes precedence. Follows `trafficdist` and `topologycache` in k8s.io/endpointslice.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -19,24 +20,25 @@ use crate::nodes::has_condition;
 
 /// Node label that names the zone.
 const ZONE: &str = "topology.kubernetes.io/zone";
-/// The annotations that ask for topology-aware routing; the first that is there counts.
+/// The annotations that enable topology-aware routing, in order of precedence.
 const MODES: [&str; 2] =
     ["service.kubernetes.io/topology-aware-hints", "service.kubernetes.io/topology-mode"];
 /// Nodes with one of these labels are not expected to send traffic.
 const CONTROL_PLANE: [&str; 2] = ["node-role.kubernetes.io/control-plane", "node-role.kubernetes.io/master"];
-/// Most traffic that an endpoint may get by hints, in percent of what it would get without them; as upstream.
+/// The maximum load of an endpoint with hints, as a percentage of its load without hints. Matches upstream.
 const LOAD_PERCENT_MAX: u128 = 120;
 
-/// Where the nodes are.
+/// The distribution of nodes across zones.
 #[derive(Debug, Default)]
 pub(super) struct Topology {
-    /// The zone of each node that has one.
+    /// Maps node names to zones. Nodes without a zone are omitted.
     pub(super) zones: HashMap<String, String>,
-    /// Thousandths of CPUs in each zone, which stand for its share of the traffic. Empty if a node does not say.
+    /// Allocatable millicores per zone, as an estimate of its traffic share. Empty if a node lacks a zone or
+    /// CPU value.
     cpu_millis: BTreeMap<String, u128>,
 }
 
-/// What hints ask of a node: its zone and, if it sends traffic, its CPUs.
+/// Returns a node's zone and, if it is expected to send traffic, its allocatable millicores.
 pub(super) fn facts(node: &Node) -> (Option<&String>, Option<u128>) {
     let label = |name: &str| node.metadata.labels.as_ref()?.get(name);
     let is_ready = has_condition(node, "Ready");
@@ -66,7 +68,7 @@ impl Topology {
         topology
     }
 
-    /// How many of so many endpoints each zone gets. `None` when some would get much more traffic than others.
+    /// Allocates `endpoints` endpoints to the zones. Returns `None` if some endpoints would be overloaded.
     fn shares(&self, endpoints: usize) -> Option<BTreeMap<&str, u128>> {
         let (count, total) = (endpoints as u128, self.cpu_millis.values().sum::<u128>());
         if self.cpu_millis.len() < 2 {
@@ -84,13 +86,14 @@ impl Topology {
     }
 }
 
-/// Whether the hints of a Service depend on nodes where it has no pods.
+/// Returns whether the Service uses automatic topology hints, which also depend on nodes that run none of its
+/// pods.
 pub(super) fn is_automatic(service: &Service) -> bool {
     let mode = MODES.iter().find_map(|name| service.metadata.annotations.as_ref()?.get(*name));
     mode.is_some_and(|mode| mode == "Auto" || mode == "auto")
 }
 
-/// Gives the ready ones of the endpoints of one family their hints.
+/// Sets the hints on the ready endpoints of one address family.
 pub(super) fn add<'a>(
     service: &Service,
     topology: &Topology,
@@ -113,11 +116,12 @@ pub(super) fn add<'a>(
     }
 }
 
-/// Endpoints stay in their zone as far as its share goes, and the rest is lent to zones that have too few.
+/// Assigns each endpoint to its own zone until that zone has its proportional share of endpoints. The
+/// remaining endpoints are assigned to zones that are below their share.
 fn in_proportion(topology: &Topology, mut ready: Vec<&mut Endpoint>) {
     let all_in_zones = ready.iter().all(|endpoint| endpoint.zone.is_some());
     let Some(mut shares) = topology.shares(ready.len()).filter(|_| all_in_zones) else { return };
-    // The same endpoints must get the same hints in every pass.
+    // Sort, so that hints are stable across reconciles.
     ready.sort_by(|a, b| a.addresses.cmp(&b.addresses));
     for endpoint in &mut ready {
         if let Some(share @ 1..) = endpoint.zone.as_deref().and_then(|zone| shares.get_mut(zone)) {
@@ -144,7 +148,8 @@ mod tests {
 
     use super::*;
 
-    /// `nodes` are zones with their CPUs. Each letter of `endpoints` is one in that zone; a capital one is not ready.
+    /// `nodes` lists zones and their CPUs. Each letter in `endpoints` is an endpoint in that zone. Uppercase
+    /// means not ready.
     fn check(service: &Value, nodes: &[(&str, u32)], endpoints: &str, expect: &str) {
         let node = |(zone, cpu): &(&str, u32)| {
             let status = json!({"allocatable": {"cpu": cpu.to_string()}, "conditions": [{"type": "Ready", "status": "True"}]});
@@ -177,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn topology_aware_routing_divides_endpoints_as_the_zones_have_cpus() {
+    fn topology_aware_routing_distributes_endpoints_by_zone_cpu() {
         let auto = json!({"metadata": {"annotations": {MODES[1]: "Auto"}}, "spec": {"trafficDistribution": "PreferSameNode"}});
         check(&auto, &[("a", 4), ("b", 4)], "abA", "a b -");
         check(&auto, &[("a", 4), ("b", 4)], "aaab", "a a b b");

@@ -1,4 +1,4 @@
-//! EndpointSlices and Endpoints: which pods answer for a Service.
+//! The EndpointSlice and Endpoints controller. Publishes the pods that back each Service.
 //!
 //! Owns the slices labeled as managed by this controller, and the Endpoints object of each Service with a
 //! selector.
@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use client::{
-    Client, Context, Error, Informer, ObjectKey, Queue, Rights, Written,
+    Client, Context, Error, Informer, ObjectKey, Permissions, Queue, Written,
     driver::{After, Reconcile},
     events::Recorder,
     informer::Change,
@@ -37,7 +37,7 @@ use crate::{
     pods::{self, Pod},
 };
 
-/// Index of the Services whose hints depend on all nodes, under the empty value.
+/// Index of the Services whose hints depend on all nodes. The key is the empty string.
 const AUTOMATIC: &str = "automatic-hints";
 
 struct Controller {
@@ -51,8 +51,8 @@ struct Controller {
     written: Arc<Written>,
 }
 
-pub(crate) fn rights() -> Rights {
-    Rights::new()
+pub(crate) fn permissions() -> Permissions {
+    Permissions::new()
         .allow(READ, "", &["services", "pods", "nodes", "endpoints"])
         .allow(READ, "discovery.k8s.io", &["endpointslices"])
         .allow(&["create", "update", "delete"], "", &["endpoints"])
@@ -79,7 +79,8 @@ pub(crate) fn start(context: &Context, _: &Options) {
         .services
         .add_index(AUTOMATIC, |service| hints::is_automatic(service).then(String::new).into_iter().collect());
     let queue = Queue::default();
-    // What is written is nearly always our own, and needs a pass at once only if one was waiting to see it.
+    // Nearly all slice changes are our own writes. Reconcile immediately only if a reconcile is waiting to
+    // observe one.
     controller.slices.on_change({
         let (queue, written) = (queue.clone(), controller.written.clone());
         move |change| {
@@ -118,9 +119,10 @@ fn selecting(services: &Informer<Service>, pod: &Pod) -> Vec<ObjectKey> {
     found.iter().map(|service| ObjectKey::of(&service.metadata)).collect()
 }
 
-/// Services that select the pod before or after the change, if it matters to them.
+/// Returns the Services that select the pod before or after the change, if the change affects their
+/// endpoints.
 fn concerned(services: &Informer<Service>, change: &Change<Pod>) -> Vec<ObjectKey> {
-    // A pod without an address is nobody's endpoint.
+    // A pod without an address is not an endpoint.
     let has_address =
         |pod: &&Pod| ["IPv4", "IPv6"].iter().any(|family| backends::address(pod, family).is_some());
     let [old, new] = [&change.old, &change.new].map(|pod| pod.as_deref().filter(has_address));
@@ -130,7 +132,7 @@ fn concerned(services: &Informer<Service>, change: &Change<Pod>) -> Vec<ObjectKe
     [old, new].into_iter().flatten().flat_map(|pod| selecting(services, pod)).collect()
 }
 
-/// Services whose endpoints get another zone or other hints by the change of a node.
+/// Returns the Services whose endpoint zones or hints are affected by a node change.
 fn moved(services: &Informer<Service>, pods: &Informer<Pod>, change: &Change<Node>) -> Vec<ObjectKey> {
     let [old, new] =
         [&change.old, &change.new].map(|node| node.as_deref().map(hints::facts).unwrap_or_default());
@@ -139,7 +141,7 @@ fn moved(services: &Informer<Service>, pods: &Informer<Pod>, change: &Change<Nod
     }
     let automatic = services.by_index(AUTOMATIC, "");
     let mut keys: Vec<ObjectKey> = automatic.iter().map(|service| ObjectKey::of(&service.metadata)).collect();
-    // A node that comes or goes has no pods, or they change too.
+    // An added or deleted node either has no pods, or its pods change too.
     if change.old.is_some() && change.new.is_some() && old.0 != new.0 {
         let there = pods.by_index(pods::BY_NODE, refs::name(&**change.object()));
         keys.extend(there.iter().flat_map(|pod| selecting(services, pod)));
@@ -147,7 +149,7 @@ fn moved(services: &Informer<Service>, pods: &Informer<Pod>, change: &Change<Nod
     keys
 }
 
-/// What a Service sees of a pod.
+/// Returns the pod fields that affect endpoints.
 fn facts(pod: &Pod) -> impl PartialEq + '_ {
     let status = pod.status.as_ref();
     (

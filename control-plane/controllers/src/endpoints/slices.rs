@@ -1,6 +1,6 @@
-//! Which EndpointSlices a Service needs, given those it has. Pure.
+//! Plans the changes to a Service's EndpointSlices. Performs no I/O.
 //!
-//! Addresses stay in the slice they are in, so that a change of one pod is a change of one slice.
+//! Endpoints stay in their current slice, so that a pod change updates only one slice.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -30,19 +30,19 @@ pub(crate) const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
 pub(super) const MANAGER: &str = "endpointslice-controller.k8s.io";
 const HEADLESS: &str = "service.kubernetes.io/headless";
 
-/// What to write.
+/// The EndpointSlice writes for one Service.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Plan {
     pub(super) create: Vec<EndpointSlice>,
     pub(super) update: Vec<EndpointSlice>,
     pub(super) delete: Vec<Arc<EndpointSlice>>,
-    /// Pods that are in no slice, because the Service has too many sets of ports.
+    /// The number of pods omitted because the Service has too many distinct port sets.
     pub(super) left_out: usize,
 }
 
 type Group = (&'static str, Vec<Port>);
 
-/// Compares slices wanted with slices there are.
+/// Compares the desired slices with the existing ones.
 pub(super) fn plan(
     service: &Service,
     selected: &[Arc<Pod>],
@@ -62,7 +62,7 @@ pub(super) fn plan(
         }
         let of_family = wanted.iter_mut().filter(|((of, _), _)| *of == family);
         hints::add(service, topology, of_family.flat_map(|(_, endpoints)| endpoints));
-        // A Service without pods has one empty slice, which says so.
+        // A Service without pods gets one empty placeholder slice.
         if !wanted.keys().any(|(f, _)| *f == family) {
             wanted.insert((family, Vec::new()), Vec::new());
         }
@@ -80,7 +80,8 @@ pub(super) fn plan(
     plan
 }
 
-/// Distributes the endpoints of one group: known ones stay, new ones fill gaps, the rest gets new slices.
+/// Distributes one group's endpoints. Existing endpoints stay in place. New ones fill free space first, then
+/// go into new slices.
 fn pack(
     service: &Service,
     group: &Group,
@@ -125,7 +126,7 @@ fn pack(
     }
 }
 
-/// An empty group exists only as the placeholder of a Service without pods.
+/// Returns whether the group is empty, which occurs only as the placeholder for a Service without pods.
 fn plan_is_placeholder(group: &Group) -> bool {
     group.1.is_empty()
 }
@@ -155,7 +156,7 @@ fn endpoint(service: &Service, pod: &Pod, address: String, zones: &HashMap<Strin
     }
 }
 
-/// The slice as it should be, keeping the metadata the server gave it.
+/// Builds the desired slice, preserving server-assigned metadata.
 fn new_slice(
     service: &Service,
     group: &Group,
@@ -184,7 +185,7 @@ fn new_slice(
     }
 }
 
-/// A port as a slice has it.
+/// Converts a port to its EndpointSlice form.
 pub(crate) fn slice_port(port: &Port) -> EndpointPort {
     EndpointPort {
         name: Some(port.name.clone()),
@@ -267,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_as_it_should_be_is_not_written() {
+    fn unchanged_slices_are_not_written() {
         let pods: Vec<_> = (1..=150).map(|i| pod(i, true)).collect();
         let first = plan(&service(), &pods, &[], &Topology::default());
         let sizes: Vec<usize> = first.create.iter().map(|s| s.endpoints.as_ref().unwrap().len()).collect();
@@ -291,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn ports_times_pods_have_a_bound() {
+    fn the_product_of_ports_and_pods_is_bounded() {
         let mut service = service();
         let ports = service.spec.as_mut().unwrap().ports.as_mut().unwrap();
         *ports = vec![ports[0].clone(); limits::SERVICE_PORTS / 4];

@@ -1,8 +1,9 @@
 //! EndpointSlice mirroring.
 //!
-//! EndpointSlices for Endpoints that people write themselves, so that everybody can read slices only.
+//! Mirrors user-managed Endpoints to EndpointSlices, so that consumers need to read only slices.
 //!
-//! Owns the slices labeled as managed by this controller. It mirrors the Endpoints of Services without a selector.
+//! Owns the slices labeled as managed by this controller. It mirrors the Endpoints of Services without a
+//! selector.
 
 mod plan;
 
@@ -10,7 +11,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use client::{
-    Client, Context, Error, Informer, ObjectKey, Rights, Written,
+    Client, Context, Error, Informer, ObjectKey, Permissions, Written,
     driver::{After, Reconcile},
     events::Recorder,
     refs,
@@ -29,11 +30,11 @@ use crate::{
 };
 
 const MANAGER: &str = "endpointslicemirroring-controller.k8s.io";
-/// Says on Endpoints that somebody else writes the slices.
+/// The Endpoints label that disables mirroring.
 const SKIP: &str = "endpointslice.kubernetes.io/skip-mirror";
-/// Endpoints that were once used to elect a leader change every few seconds and have no addresses.
+/// Marks Endpoints used for legacy leader election. They change every few seconds and have no addresses.
 const ELECTION: &str = "control-plane.alpha.kubernetes.io/leader";
-/// Name of the index of our slices by namespace and Service.
+/// Index of mirrored EndpointSlices, keyed by namespace and Service.
 const MIRRORED: &str = "mirrored";
 
 struct Controller {
@@ -45,8 +46,8 @@ struct Controller {
     written: Written,
 }
 
-pub(crate) fn rights() -> Rights {
-    Rights::new()
+pub(crate) fn permissions() -> Permissions {
+    Permissions::new()
         .allow(READ, "", &["services", "endpoints"])
         .allow(READ, "discovery.k8s.io", &["endpointslices"])
         .allow(&["create", "update", "delete"], "discovery.k8s.io", &["endpointslices"])
@@ -77,7 +78,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
         .run(controller);
 }
 
-/// The Endpoints that one of our slices mirrors.
+/// Returns the key of the source Endpoints, if this controller manages the slice.
 fn mirrored(slice: &EndpointSlice) -> Option<ObjectKey> {
     let labels = slice.metadata.labels.as_ref()?;
     let service = labels.get(SERVICE_NAME)?;
@@ -123,7 +124,7 @@ impl Reconcile for Controller {
             );
             self.recorder.warning(&*endpoints, "TooManyAddressesToMirror", message);
         }
-        // What ends gets nothing new.
+        // Create no slices for Endpoints that are being deleted.
         for slice in plan.create.iter().filter(|_| !refs::is_terminating(&*endpoints)) {
             let made = self.client.create(slice).await?;
             self.written.note(key, refs::revision(&made.metadata));

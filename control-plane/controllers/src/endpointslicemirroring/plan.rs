@@ -1,7 +1,7 @@
-//! Which slices say the same as an Endpoints object. Pure.
+//! Plans the EndpointSlices that mirror an Endpoints object. Performs no I/O.
 //!
-//! One slice for each set of ports and each address family. Ports that are offered by the same addresses are one set, in
-//! whatever way the subsets say it.
+//! There is one slice per port set and address family. Ports served by the same addresses form one set,
+//! regardless of how the subsets group them.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -24,28 +24,28 @@ use crate::{
     limits,
 };
 
-/// Annotations that are about the Endpoints object itself.
+/// Annotations that describe the Endpoints object itself and are not mirrored.
 const OWN_ANNOTATIONS: [&str; 2] =
     ["endpoints.kubernetes.io/last-change-trigger-time", "kubectl.kubernetes.io/last-applied-configuration"];
 
-/// What to write, and what could not be mirrored.
+/// The slices to write, and counts of the skipped addresses.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Plan {
     pub(super) create: Vec<EndpointSlice>,
     pub(super) update: Vec<EndpointSlice>,
     pub(super) delete: Vec<Arc<EndpointSlice>>,
-    /// Addresses that are none.
+    /// The number of invalid addresses.
     pub(super) invalid: usize,
-    /// Addresses beyond what one subset, or the whole object, may have.
+    /// The number of addresses over the per-subset or per-object limit.
     pub(super) beyond: usize,
 }
 
-/// An address of one pod, or of nobody we know.
+/// An IP address and the UID of its target, if any.
 type Backend = (String, Option<String>);
-/// Backends, and whether they are ready.
+/// Maps each backend to its readiness.
 type Backends = BTreeMap<Backend, bool>;
 
-/// Compares the slices wanted with those there are.
+/// Compares the desired slices with the existing ones.
 pub(super) fn plan(endpoints: &Endpoints, existing: &[Arc<EndpointSlice>]) -> Plan {
     let mut plan = Plan { delete: existing.to_vec(), ..Plan::default() };
     let mut new = Vec::new();
@@ -87,7 +87,7 @@ pub(super) fn plan(endpoints: &Endpoints, existing: &[Arc<EndpointSlice>]) -> Pl
             }
         }
     }
-    // A slice that is not needed any more becomes a new one, so that there is no moment without.
+    // Reuse obsolete slices for new ones, so that the Service is never left without a slice.
     for slice in new {
         match plan.delete.iter().position(|old| old.address_type == slice.address_type) {
             Some(at) => {
@@ -100,21 +100,23 @@ pub(super) fn plan(endpoints: &Endpoints, existing: &[Arc<EndpointSlice>]) -> Pl
     plan
 }
 
-/// How many slices may carry a copy of the object's labels and annotations.
+/// Returns the maximum number of slices, given that each carries a copy of the Endpoints' labels and
+/// annotations.
 fn slices_max(endpoints: &Endpoints) -> usize {
     let entries = endpoints.metadata.labels.iter().chain(&endpoints.metadata.annotations).flatten();
     let bytes: usize = entries.map(|(key, value)| key.len() + value.len() + 2 * size_of::<String>()).sum();
     (limits::MIRRORED_METADATA_BYTES / bytes.max(1)).clamp(2, limits::MIRRORED_SLICES)
 }
 
-/// The subsets with each port in one of them only, and the addresses by backend. Addresses that are left out count as `beyond`.
+/// Repacks the subsets so that each port appears in exactly one subset, and indexes the addresses by backend.
+/// Adds the number of skipped addresses to `beyond`.
 fn repacked<'a>(
     endpoints: &'a Endpoints,
     beyond: &mut usize,
 ) -> (BTreeMap<Backends, Vec<Port>>, HashMap<Backend, &'a EndpointAddress>) {
     let mut pairs_left = limits::MIRRORED_PAIRS;
     let mut addresses: HashMap<Backend, &EndpointAddress> = HashMap::new();
-    // No port at all counts as one, of headless Services.
+    // `None` represents a subset without ports, as used by headless Services.
     let mut by_port: BTreeMap<Option<Port>, Backends> = BTreeMap::new();
     for subset in endpoints.subsets.iter().flatten() {
         let mut ports: Vec<Option<Port>> = subset
@@ -136,7 +138,7 @@ fn repacked<'a>(
         let ready = subset.addresses.iter().flatten().map(|address| (address, true));
         let not_ready = subset.not_ready_addresses.iter().flatten().map(|address| (address, false));
         for (address, ready) in ready.chain(not_ready) {
-            // Every pair holds a copy of the address's UID, which can be long.
+            // Every address-port pair holds a copy of the target UID, which can be long.
             let uid_bytes =
                 address.target_ref.as_ref().and_then(|target| target.uid.as_ref()).map_or(0, String::len);
             let Some(left) = pairs_left.checked_sub(ports.len() * (1 + uid_bytes / 64)) else {
@@ -186,7 +188,7 @@ fn slice(
     }
 }
 
-/// The metadata as it should be, keeping what the server gave it.
+/// Builds the desired metadata, preserving server-assigned fields.
 fn metadata(endpoints: &Endpoints, known: ObjectMeta) -> ObjectMeta {
     let mut labels = endpoints.metadata.labels.clone().unwrap_or_default();
     labels.insert(SERVICE_NAME.to_owned(), refs::name(endpoints).to_owned());
@@ -225,7 +227,7 @@ mod tests {
         plan.create.iter().enumerate().map(name).collect()
     }
 
-    /// `IPv4 80,81: 10.0.0.1 !10.0.0.2`
+    /// Formats each slice like `IPv4 80,81: 10.0.0.1 !10.0.0.2`.
     fn shown(slices: &[EndpointSlice]) -> Vec<String> {
         let ports = |slice: &EndpointSlice| {
             slice_ports(slice).iter().map(|port| port.number.to_string()).collect::<Vec<_>>().join(",")
@@ -242,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn slices_say_what_endpoints_say() {
+    fn slices_mirror_endpoints() {
         let check = |subsets: Value, expect: &[&str]| {
             assert_eq!(shown(&plan(&endpoints(subsets.clone()), &[]).create), expect, "{subsets}");
         };
@@ -253,7 +255,7 @@ mod tests {
                     "notReadyAddresses": [{"ip": "10.0.0.2"}]}]),
             &["IPv4 80: 10.0.0.1 !10.0.0.2", "IPv6 80: fd00::1"],
         );
-        // Two ports of one address are one slice, however they are written.
+        // Two ports with the same address share a slice, even if they are in separate subsets.
         check(
             json!([{"ports": [{"name": "a", "port": 80}], "addresses": [{"ip": "10.0.0.1"}]},
                    {"ports": [{"name": "b", "port": 81}], "addresses": [{"ip": "10.0.0.1"}]}]),
@@ -272,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_differs_is_written() {
+    fn only_differences_are_written() {
         let of =
             |port: u16, ip: &str| endpoints(json!([{"ports": [{"port": port}], "addresses": [{"ip": ip}]}]));
         let slices = stored(&plan(&of(80, "10.0.0.1"), &[]));
@@ -295,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn ports_times_addresses_have_a_bound() {
+    fn the_product_of_ports_and_addresses_is_bounded() {
         let ports: Vec<Value> = (1..=10_000).map(|n| json!({"name": format!("p{n}"), "port": n})).collect();
         let addresses: Vec<Value> =
             (0..10_000).map(|n| json!({"ip": format!("10.0.{}.{}", n / 250, n % 250)})).collect();

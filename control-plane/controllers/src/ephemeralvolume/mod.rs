@@ -1,8 +1,9 @@
-//! Generic ephemeral volumes: a claim for each, made from the template in the pod, which owns it and takes it along when it goes.
+//! The generic ephemeral volume controller. Creates a PVC from each volume's template. The pod owns the PVC,
+//! so they are deleted together.
 
 use async_trait::async_trait;
 use client::{
-    Client, Context, Error, Informer, ObjectKey, Rights,
+    Client, Context, Error, Informer, ObjectKey, Permissions,
     driver::{After, Reconcile},
     events::Recorder,
     refs, volumes,
@@ -25,8 +26,8 @@ struct Controller {
     claims: Informer<PersistentVolumeClaim>,
 }
 
-pub(crate) fn rights() -> Rights {
-    Rights::new()
+pub(crate) fn permissions() -> Permissions {
+    Permissions::new()
         .allow(READ, "", &["pods", "persistentvolumeclaims"])
         .allow(&["create"], "", &["persistentvolumeclaims"])
         .allow(&["update"], "", &["pods/finalizers"])
@@ -42,7 +43,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
     context
         .controller("ephemeral-volume")
         .watches(&controller.pods, |change| {
-            // Volumes of pods never change, so only new pods matter.
+            // A pod's volumes are immutable, so only new pods matter.
             let pod = change.new.iter().filter(|_| change.old.is_none());
             pod.filter(|pod| templates(pod).next().is_some())
                 .map(|pod| ObjectKey::of(&pod.metadata))
@@ -59,7 +60,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
         .run(controller);
 }
 
-/// Name of each ephemeral volume, the name of its claim, and what that is made from.
+/// Returns the volume name, claim name and claim template of each ephemeral volume.
 fn templates(pod: &Pod) -> impl Iterator<Item = (&str, String, &PersistentVolumeClaimTemplate)> {
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
     volumes.filter_map(|volume| {

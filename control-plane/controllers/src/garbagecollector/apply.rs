@@ -1,4 +1,4 @@
-//! Finds out about owners, deletes, and clears finalizers.
+//! Looks up owners, deletes dependents, and removes finalizers.
 
 use api::{
     Reason, Status,
@@ -41,7 +41,7 @@ impl Controller {
             }
             match state {
                 Some(state) => owners.push((owner, state)),
-                // A kind nobody knows (yet): its owner counts as there, and is looked for again.
+                // The kind is unknown, possibly only for now. Assume that the owner exists and recheck later.
                 None => {
                     unresolved = true;
                     owners.push((owner, plan::Owner::Solid));
@@ -55,7 +55,8 @@ impl Controller {
             plan::Verdict::Unlink(uids) => self.unlink(item, meta, &uids).await?,
             plan::Verdict::Delete(propagation) => {
                 let uid = meta.uid.as_deref().unwrap_or("");
-                // As it was judged: it may have been given up by its owner since.
+                // Use a resource version precondition, because the object may have been orphaned since it was
+                // read.
                 let resource_version = meta.resource_version.clone();
                 let deletion =
                     Deletion { propagation: Some(propagation), resource_version, ..Deletion::of_uid(uid) };
@@ -71,8 +72,8 @@ impl Controller {
         Ok(if unresolved { After::Delay(limits::OWNER_RECHECK) } else { After::Change })
     }
 
-    /// `None` if the owner's kind is unknown. The cache may say that an owner is there; that it is not, only
-    /// the API may say.
+    /// Returns the owner's state, or `None` if its kind is unknown. The cache can confirm that an owner
+    /// exists, but only the API can confirm its absence.
     async fn state_of(
         &self,
         meta: &ObjectMeta,
@@ -81,7 +82,7 @@ impl Controller {
         let Some(kind) = self.graph.kind_of(owner) else { return Ok(None) };
         let namespace = if kind.namespaced { meta.namespace.as_deref().unwrap_or("") } else { "" };
         if kind.namespaced && namespace.is_empty() {
-            // Nothing outside of namespaces can be owned by something in one: the reference means nothing.
+            // A cluster-scoped object cannot have a namespaced owner, so the reference is ignored.
             return Ok(Some(plan::Owner::Solid));
         }
         let item =
@@ -96,7 +97,7 @@ impl Controller {
                 let same = found.metadata.uid.as_ref() == Some(&owner.uid);
                 Ok(Some(if same { present(&found.metadata) } else { plan::Owner::Absent }))
             }
-            // An aggregated API server that is being removed or replaced answers 404 for its whole resource.
+            // An aggregated API server that is being removed or replaced returns 404 for the whole resource.
             Err(status) if kind.aggregated && !discovery::names_object(&status) => {
                 Err(failed(&item, "get owner", status))
             }
@@ -109,7 +110,7 @@ impl Controller {
         }
     }
 
-    /// Tells people why an object goes although its owner is there: in another namespace it does not count.
+    /// Records a warning event if the owner is considered absent because it is in another namespace.
     fn report_elsewhere(&self, item: &Item, meta: &ObjectMeta, owner: &OwnerReference) {
         let kind = self.graph.kind_of(owner);
         if !kind.is_some_and(|kind| self.graph.is_elsewhere(&kind, &owner.name, &owner.uid)) {
@@ -124,7 +125,7 @@ impl Controller {
         self.recorder.event(&about, EventType::Warning, "OwnerRefInvalidNamespace", message);
     }
 
-    /// What an event about the object refers to.
+    /// Builds the object reference for an event.
     pub(super) fn reference(&self, item: &Item, meta: &ObjectMeta) -> Option<ObjectReference> {
         let kind = self.graph.kinds.read().iter().find(|kind| kind.resource == item.resource).cloned()?;
         Some(ObjectReference {
@@ -137,8 +138,9 @@ impl Controller {
         })
     }
 
-    /// The collector starts before custom resources are listed, and a foreground deletion should wait for them too. It does not wait
-    /// for ever: a dependent that is missed is only deleted later than its owner.
+    /// Waits for the custom resource caches to sync. The garbage collector starts without them, but
+    /// foreground deletion needs them to find dependents. Timing out is safe: a missed dependent is deleted
+    /// after its owner instead of before it.
     async fn wait_for_caches(&self) {
         let wait = || async move {
             let caches: Vec<_> = self.graph.followed.read().values().cloned().collect();
@@ -148,13 +150,14 @@ impl Controller {
                 }
             };
             if tokio::time::timeout(limits::DEPENDENTS_SYNC_TIMEOUT, synced).await.is_err() {
-                tracing::warn!("a resource cannot be listed; its objects are not known as dependents");
+                tracing::warn!("timed out listing a resource; its objects are not tracked as dependents");
             }
         };
         self.synced.get_or_init(wait).await;
     }
 
-    /// The object waits for its dependents: sends those that block it away, and lets it go after the last.
+    /// Performs foreground deletion: deletes the dependents, and removes the finalizer once none blocks the
+    /// owner.
     async fn finish_foreground(&self, item: &Item, meta: &ObjectMeta) -> Result<After, Error> {
         let uid = meta.uid.as_deref().unwrap_or("");
         let mut blocked = false;
@@ -188,7 +191,7 @@ impl Controller {
         self.patch(item, meta, json!({"finalizers": left})).await
     }
 
-    /// Patches metadata of exactly the state we saw.
+    /// Patches the metadata, with the observed UID and resource version as preconditions.
     async fn patch(&self, item: &Item, meta: &ObjectMeta, mut metadata: Value) -> Result<(), Error> {
         metadata["uid"] = json!(meta.uid);
         metadata["resourceVersion"] = json!(meta.resource_version);
@@ -198,7 +201,8 @@ impl Controller {
         let Err(status) = objects.patch(&target(item), PatchType::Merge, body, options).await else {
             return Ok(());
         };
-        // A server that does not serve the resource yet answers 404 for a dependent that still names its owner.
+        // A server that does not serve the resource yet returns 404, even though the dependent still
+        // references its owner.
         let is_gone = discovery::proves_absence(&**objects, &item.resource, &status).await;
         if is_gone { Ok(()) } else { Err(failed(item, "patch", status)) }
     }

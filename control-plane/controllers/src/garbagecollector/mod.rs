@@ -1,13 +1,14 @@
 //! The garbage collector.
 //!
-//! Objects whose owners are gone, and owners that wait for what they own.
+//! Handles objects whose owners are gone, and owners that wait for their dependents.
 //!
-//! Owns nothing; deletes dependents whose owners are all absent (by UID), removes references to absent owners
-//! where others remain, and carries out foreground and orphan deletion through the finalizers
-//! `foregroundDeletion` and `orphan`. An owner is absent only if the API says so, never because a cache does
-//! not have it. Owners that wait for each other in a circle all go.
+//! Deletes dependents whose owners are all absent (by UID), removes dangling owner references if other owners
+//! remain, and implements foreground and orphan deletion through the `foregroundDeletion` and `orphan`
+//! finalizers. It owns no objects. An owner counts as absent only if the API confirms it, never because of a
+//! cache miss. Owners that wait for each other in a cycle are all deleted.
 //!
-//! It learns the resources from discovery. An aggregated API server that is down holds up only the objects that own or are owned by its own.
+//! Resources come from discovery. An unavailable aggregated API server blocks only the owners and dependents
+//! of its own objects.
 
 mod apply;
 mod orphan;
@@ -21,7 +22,7 @@ use std::{
 use api::{GroupVersionResource, discovery::ApiResource};
 use async_trait::async_trait;
 use client::{
-    Client, Context, Error, Informers, ObjectKey, Queue, Rights,
+    Client, Context, Error, Informers, ObjectKey, Permissions, Queue,
     driver::{After, Reconcile},
     events::Recorder,
 };
@@ -46,10 +47,10 @@ struct Item {
     key: ObjectKey,
 }
 
-/// Everything that is followed, by resource.
+/// The caches of all watched resources.
 #[derive(Clone, Default)]
 struct Graph {
-    /// All that are served. An owner may be of a kind that is not followed.
+    /// All served resources. An owner's resource is not necessarily watched.
     kinds: Arc<RwLock<Vec<Arc<ApiResource>>>>,
     followed: Arc<RwLock<BTreeMap<GroupVersionResource, Arc<dyn BareCache>>>>,
 }
@@ -58,13 +59,13 @@ struct Controller {
     client: Client,
     recorder: Recorder,
     graph: Graph,
-    /// Set once the caches of custom resources have been waited for.
+    /// Set once the wait for custom resource caches has finished.
     synced: OnceCell<()>,
     timed_out: orphan::TimedOut,
 }
 
-pub(crate) fn rights() -> Rights {
-    Rights::new().allow(READ, "*", &["*"]).allow(&["patch", "delete"], "*", &["*"])
+pub(crate) fn permissions() -> Permissions {
+    Permissions::new().allow(READ, "*", &["*"]).allow(&["patch", "delete"], "*", &["*"])
 }
 
 pub(crate) fn start(context: &Context, _: &Options) {
@@ -82,7 +83,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
     let own = context.clone();
     context.spawn(discovery::follow(context.client.clone(), context.informers.clone(), move |kinds| {
         graph.update(kinds, &own.informers, &queue);
-        // After the first discovery, so that the workers wait for the caches of the built-in resources.
+        // Start after the first discovery, so that the workers wait for the caches of the built-in resources.
         if let Some(controller) = controller.take() {
             own.controller_with_queue("garbagecollector", queue.clone()).run(controller);
         }
@@ -90,7 +91,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
 }
 
 impl Graph {
-    /// Follows these resources and no others.
+    /// Replaces the set of watched resources.
     fn update(&self, kinds: &[Arc<ApiResource>], informers: &Informers, queue: &Queue<Item>) {
         *self.kinds.write() = kinds.to_vec();
         let before = self.followed.read().clone();
@@ -109,16 +110,17 @@ impl Graph {
             .filter(|&(resource, cache)| !followed.get(resource).is_some_and(|now| Arc::ptr_eq(now, cache)));
         let owners: Vec<String> = ended.flat_map(|(_, cache)| cache.uids()).collect();
         *self.followed.write() = followed;
-        // No cache reports an owner that was deleted between the end of one and the first list of the next.
+        // An owner deleted between stopping one cache and its replacement's first list produces no
+        // notification.
         owners.iter().flat_map(|uid| self.dependents(uid)).for_each(|dependent| queue.add(dependent));
-        // Only now, or every object that is cached already would seem to lack its owner.
+        // Subscribe last, or every cached object would appear to have no owner.
         for (resource, cache) in added {
             let (graph, queue) = (self.clone(), queue.clone());
             cache.subscribe(Box::new(move |old, new| graph.note(&resource, old, new, &queue)));
         }
     }
 
-    /// The resource of an owner's kind; any version of a group will do.
+    /// Looks up the API resource for an owner reference by group and kind, ignoring the version.
     fn kind_of(&self, owner: &OwnerReference) -> Option<Arc<ApiResource>> {
         let group = discovery::group_of(&owner.api_version);
         let kinds = self.kinds.read();
@@ -128,8 +130,8 @@ impl Graph {
         found.cloned()
     }
 
-    /// Puts what a change concerns into the queue: the object itself if it has owners or ends, its dependents
-    /// if it is gone or ends, and its owners that may wait for it.
+    /// Enqueues the objects affected by a change: the object itself if it has owners or is terminating, its
+    /// dependents if it is deleted or terminating, and owners that may be waiting for it.
     fn note(
         &self,
         resource: &GroupVersionResource,
@@ -137,7 +139,7 @@ impl Graph {
         new: Option<&ObjectMeta>,
         queue: &Queue<Item>,
     ) {
-        // Most changes are statuses of pods and renewals of Leases.
+        // Most changes are pod status updates and Lease renewals.
         if old.map(plan::ownership) == new.map(plan::ownership) {
             return;
         }
@@ -160,7 +162,8 @@ impl Graph {
         }
     }
 
-    /// Whether all its owners are known to exist and to stay. Then it needs no pass until one of them changes.
+    /// Returns whether all owners are cached and not terminating. If so, the object needs no reconcile until
+    /// an owner changes.
     fn has_all_owners(&self, meta: &ObjectMeta) -> bool {
         meta.owner_references.iter().flatten().all(|owner| {
             let found = self.kind_of(owner).and_then(|kind| {
@@ -173,8 +176,8 @@ impl Graph {
         })
     }
 
-    /// Whether an object that is being deleted waits, over its dependents and theirs, for the owner with this
-    /// UID. If that owner waits for it in turn, nobody would ever go.
+    /// Returns whether a terminating dependent transitively waits for the owner with this UID. Such a cycle
+    /// would deadlock foreground deletion.
     fn waits_for(&self, dependent: &Item, owner_uid: &str) -> bool {
         let (mut open, mut seen) = (vec![dependent.clone()], BTreeSet::new());
         while let Some(item) = open.pop() {
@@ -184,7 +187,7 @@ impl Graph {
             if uid == owner_uid {
                 return true;
             }
-            if seen.len() < limits::CIRCLE_OBJECTS && seen.insert(item) {
+            if seen.len() < limits::CYCLE_OBJECTS_MAX && seen.insert(item) {
                 let blocks = |i: &Item| self.get(i).is_some_and(|o| plan::blocks(o.bare(), uid));
                 open.extend(self.dependents(uid).into_iter().filter(blocks));
             }
@@ -192,7 +195,7 @@ impl Graph {
         false
     }
 
-    /// Whether an owner that a reference does not find in its own namespace is in another one.
+    /// Returns whether a missing owner exists in another namespace.
     fn is_elsewhere(&self, kind: &ApiResource, name: &str, uid: &str) -> bool {
         let followed = self.followed.read();
         let namespaces = followed.get(&client::typed::resource_of::<Namespace>()).map(|all| all.keys_in(""));
@@ -202,7 +205,7 @@ impl Graph {
         })
     }
 
-    /// Whether the cache of a resource has every write up to this revision.
+    /// Returns whether the resource's cache has caught up to `revision`.
     fn has_reached(&self, resource: &GroupVersionResource, revision: u64) -> bool {
         self.followed.read().get(resource).is_some_and(|cache| cache.seen_revision() >= revision.max(1))
     }
@@ -211,7 +214,7 @@ impl Graph {
         self.followed.read().get(&item.resource)?.object(&item.key.namespace, &item.key.name)
     }
 
-    /// Everything that names this UID among its owners.
+    /// Returns all objects with an owner reference to this UID.
     fn dependents(&self, uid: &str) -> Vec<Item> {
         if uid.is_empty() {
             return Vec::new();
@@ -223,7 +226,7 @@ impl Graph {
         items.collect()
     }
 
-    /// The object a reference means, if it is in the cache under that UID.
+    /// Finds the referenced owner in the caches. The UID must match.
     fn find_uid(&self, owner: plan::OwnerKey<'_>) -> Option<Item> {
         let followed = self.followed.read();
         let group = discovery::group_of(owner.api_version);

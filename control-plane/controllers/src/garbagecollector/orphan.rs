@@ -1,11 +1,13 @@
-//! Orphan deletion: the dependents forget their owner, and only then may it go.
+//! Orphan deletion. Removes the owner reference from all dependents before the owner is deleted.
 //!
-//! A dependent that is missed here is deleted later, because its owner is gone. So the cache of a custom resource counts only if it
-//! has reached the owner's revision. Otherwise the resource is listed, and the finalizer stays until that succeeds. Only the owner's
-//! namespace is listed: a conversion webhook that is down holds up no namespace that has nothing to convert.
+//! A missed dependent would later be garbage collected. A custom resource's cache is therefore trusted only
+//! if it has reached the owner's revision. Otherwise the resource is listed, and the finalizer stays until
+//! that succeeds. Only the owner's namespace is listed, so an unavailable conversion webhook does not block
+//! namespaces with nothing to convert.
 //!
-//! The resource versions of an aggregated API server say nothing about ours, so its resources are always listed. If that fails, their
-//! caches have to do, as upstream's: such a server would otherwise hold up every orphan deletion in the cluster.
+//! Resources of an aggregated API server are always listed, because their resource versions cannot be
+//! compared with the cluster's. If the list fails, the cache is used, as in Kubernetes. Otherwise, one
+//! unavailable aggregated API server would block every orphan deletion in the cluster.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -26,7 +28,7 @@ use crate::{
     limits,
 };
 
-/// When lists last timed out. They are not tried again at once, or they would occupy all workers.
+/// The time of the last list timeout per scope. Retries are delayed so that they do not occupy all workers.
 #[derive(Default)]
 pub(super) struct TimedOut(Mutex<HashMap<Scope, Instant>>);
 
@@ -47,7 +49,10 @@ impl Controller {
                     listed.push(kind.resource.group_resource());
                 }
                 Err(error) if kind.aggregated => {
-                    tracing::warn!(error = chain(&error), "only cached dependents are orphaned");
+                    tracing::warn!(
+                        error = chain(&error),
+                        "failed to list an aggregated resource; orphaning only cached dependents"
+                    );
                 }
                 Err(error) => {
                     self.report_blocked(item, meta, &error);
@@ -68,7 +73,7 @@ impl Controller {
         Ok(After::Change)
     }
 
-    /// Whether the owner can have dependents of this resource that are not in its cache.
+    /// Returns whether this resource's cache may be missing some of the owner's dependents.
     fn may_lack_dependents(&self, kind: &ApiResource, owner: &Item, meta: &ObjectMeta) -> bool {
         discovery::is_followed(kind)
             && !discovery::is_built_in(kind)
@@ -76,9 +81,10 @@ impl Controller {
             && (kind.aggregated || !self.graph.has_reached(&kind.resource, refs::revision(meta)))
     }
 
-    /// Asks the API for the objects that name this UID among their owners.
+    /// Lists the objects with an owner reference to this UID from the API.
     async fn list_dependents(&self, scope: &Scope, uid: &str) -> Result<Vec<Dependent>, Error> {
-        // Always an internal error, since the driver takes a 404 for a cache that lags and would not log it.
+        // Report every failure as an internal error. The reconcile loop would attribute a 404 to a stale
+        // cache and log it only at debug level.
         let failed = |why: &str| Error::internal("list", scope.resource.group_resource().to_string(), why);
         if self.timed_out.is_recent(scope) {
             return Err(failed("the last list timed out"));
@@ -100,7 +106,7 @@ impl Controller {
                 Err(status) => return Err(failed(&status.message)),
             };
             for body in &page.items {
-                // The collector does not see what it cannot decode, and so never deletes it.
+                // Skipping is safe: the collector never sees undecodable objects, so it never deletes them.
                 let Ok(object) = decode::<BareObject>(body) else { continue };
                 if object.metadata.owner_references.iter().flatten().any(|owner| owner.uid == uid) {
                     let item =

@@ -1,4 +1,4 @@
-//! What to do with an object, given the state of its owners and dependents. Pure.
+//! Decides whether to collect an object, given its owners and dependents. Performs no I/O.
 
 use client::typed::Propagation;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
@@ -9,26 +9,26 @@ pub(super) const ORPHAN: &str = "orphan";
 /// The state of one owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Owner {
-    /// It is there.
+    /// The owner exists.
     Solid,
-    /// There is no object with that UID.
+    /// No object has the referenced UID.
     Absent,
-    /// It is being deleted and waits for its dependents.
+    /// The owner is being deleted and waits for its dependents.
     Waiting,
 }
 
-/// What to do.
+/// The action for an object.
 #[derive(Debug, PartialEq)]
 pub(super) enum Verdict {
-    /// Nothing.
+    /// Leave the object unchanged.
     Keep,
-    /// Remove the references to these owners' UIDs.
+    /// Remove the owner references with these UIDs.
     Unlink(Vec<String>),
-    /// Delete it.
+    /// Delete the object with this propagation policy.
     Delete(Propagation),
 }
 
-/// Names an owner of an object.
+/// Identifies an owner.
 #[derive(Clone, Copy)]
 pub(super) struct OwnerKey<'a> {
     pub(super) api_version: &'a str,
@@ -41,17 +41,17 @@ pub(super) fn has_finalizer(meta: &ObjectMeta, finalizer: &str) -> bool {
     meta.finalizers.iter().flatten().any(|f| f == finalizer)
 }
 
-/// Whether it is being deleted and waits for its dependents.
+/// Returns whether the object is being deleted with the Foreground policy.
 pub(super) fn waits_for_dependents(meta: &ObjectMeta) -> bool {
     meta.deletion_timestamp.is_some() && has_finalizer(meta, FOREGROUND)
 }
 
-/// Whether it is being deleted and wants its dependents to be left alone.
+/// Returns whether the object is being deleted with the Orphan policy.
 pub(super) fn orphans_dependents(meta: &ObjectMeta) -> bool {
     meta.deletion_timestamp.is_some() && has_finalizer(meta, ORPHAN)
 }
 
-/// All that the collector reads of an object.
+/// Returns the metadata fields that affect garbage collection.
 pub(super) fn ownership(meta: &ObjectMeta) -> impl PartialEq + '_ {
     (&meta.uid, &meta.owner_references, &meta.finalizers, meta.deletion_timestamp.is_some())
 }
@@ -62,19 +62,20 @@ pub(super) fn needs_attention(meta: &ObjectMeta) -> bool {
         || orphans_dependents(meta)
 }
 
-/// Owners that cannot go before the object does.
+/// Returns the owners whose deletion the object blocks.
 pub(super) fn owners_that_may_wait(meta: &ObjectMeta) -> impl Iterator<Item = OwnerKey<'_>> {
     let namespace = meta.namespace.as_deref().unwrap_or("");
     let owners = meta.owner_references.iter().flatten().filter(|o| o.block_owner_deletion == Some(true));
     owners.map(move |o| OwnerKey { api_version: &o.api_version, namespace, name: &o.name, uid: &o.uid })
 }
 
-/// Whether the owner with this UID cannot go before the object does.
+/// Returns whether the object blocks the deletion of the owner with this UID.
 pub(super) fn blocks(meta: &ObjectMeta, owner_uid: &str) -> bool {
     owners_that_may_wait(meta).any(|owner| owner.uid == owner_uid)
 }
 
-/// Owners that may go on after a change: the object is gone, ends, or does not block them any more.
+/// Returns the owners that a change may unblock: the object was deleted, is terminating, or no longer blocks
+/// them.
 pub(super) fn freed_owners<'a>(old: Option<&'a ObjectMeta>, new: Option<&ObjectMeta>) -> Vec<OwnerKey<'a>> {
     let still = |owner: &OwnerKey<'_>| {
         new.is_some_and(|new| new.deletion_timestamp.is_none() && blocks(new, owner.uid))
@@ -82,7 +83,7 @@ pub(super) fn freed_owners<'a>(old: Option<&'a ObjectMeta>, new: Option<&ObjectM
     old.into_iter().flat_map(owners_that_may_wait).filter(|owner| !still(owner)).collect()
 }
 
-/// Judges an object that is not being deleted by its owners.
+/// Decides the action for a non-terminating object from the state of its owners.
 pub(super) fn judge(meta: &ObjectMeta, owners: &[(&OwnerReference, Owner)], has_dependents: bool) -> Verdict {
     if owners.is_empty() {
         return Verdict::Keep;
@@ -96,7 +97,7 @@ pub(super) fn judge(meta: &ObjectMeta, owners: &[(&OwnerReference, Owner)], has_
     if of(Owner::Waiting).next().is_some() && has_dependents {
         return Verdict::Delete(Propagation::Foreground);
     }
-    // The wish of whoever began to delete it goes before our own.
+    // A policy already requested through a finalizer takes precedence.
     Verdict::Delete(if has_finalizer(meta, ORPHAN) {
         Propagation::Orphan
     } else if has_finalizer(meta, FOREGROUND) {
@@ -111,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_object_goes_when_all_its_owners_are_gone() {
+    fn an_object_is_deleted_when_all_owners_are_gone() {
         use Owner::{Absent, Solid, Waiting};
         let reference = |uid: &str| OwnerReference { uid: uid.to_owned(), ..OwnerReference::default() };
         let cases: [(&[Owner], bool, Verdict); 7] = [
@@ -131,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn an_owner_is_told_when_nothing_of_the_object_holds_it_any_more() {
+    fn owner_is_requeued_when_unblocked() {
         let meta = |owners: &[(&str, bool)], ends: bool| ObjectMeta {
             owner_references: Some(
                 owners

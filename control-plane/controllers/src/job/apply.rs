@@ -1,4 +1,4 @@
-//! Makes a plan true: pods, status, finalizers, events.
+//! Applies a Job plan: pods, status, finalizers and events.
 
 use std::{borrow::Cow, sync::Arc};
 
@@ -22,10 +22,10 @@ use super::{
 };
 use crate::{limits, podcontrol::from_template, pods::Pod};
 
-/// Labels that tie a pod to its Job, old and new spelling.
+/// The legacy and current labels that link a pod to its Job.
 const UID_LABELS: [&str; 2] = ["controller-uid", "batch.kubernetes.io/controller-uid"];
 const NAME_LABELS: [&str; 2] = ["job-name", "batch.kubernetes.io/job-name"];
-/// Characters that the server keeps of what a generated name begins with.
+/// The length to which the API server truncates `generateName`.
 const GENERATED_PREFIX_MAX: usize = 58;
 
 impl Controller {
@@ -42,7 +42,7 @@ impl Controller {
             plan.status.active =
                 Some(plan.status.active.unwrap_or(0) + crate::pods::number(made)).filter(|n| *n > 0);
         }
-        // The status first: a pod may be released only after it is noted there.
+        // Write the status first: a pod's finalizer may be removed only after the pod is recorded there.
         if job.status.as_ref() != Some(&plan.status) {
             let changed = Job { status: Some(plan.status.clone()), ..job.clone() };
             let written = self.client.update_status(&changed).await?;
@@ -57,7 +57,7 @@ impl Controller {
         Ok(plan.recheck.map_or(After::Change, After::Delay))
     }
 
-    /// Removes what is too much or creates what is missing. Answers how many pods it created.
+    /// Deletes surplus pods or creates missing ones. Returns the number created.
     async fn scale(&self, key: &ObjectKey, job: &Job, plan: &Plan) -> Result<usize, Error> {
         self.release(key, &plan.surplus).await?;
         self.control.delete(job, &plan.surplus).await?;
@@ -65,7 +65,7 @@ impl Controller {
         self.control.create(job, plan.create.len(), &|at| new_pod(job, spec, &plan.create[at])).await
     }
 
-    /// Removes our finalizer from pods; answers the first failure after all have been tried.
+    /// Removes the tracking finalizer from the pods. Tries all of them, then returns the first error.
     async fn release(&self, key: &ObjectKey, pods: &[Arc<Pod>]) -> Result<(), Error> {
         let mut outcome = Ok(());
         for some in pods.chunks(limits::CONCURRENT_WRITES) {
@@ -82,13 +82,13 @@ impl Controller {
             let finalizers = pod.metadata.finalizers.iter().flatten();
             let left: Vec<&String> = finalizers.filter(|f| *f != tracking::FINALIZER).collect();
             tries += 1;
-            match self.client.merge_seen(&*pod, json!({"metadata": {"finalizers": left}})).await {
+            match self.client.merge_if_unchanged(&*pod, json!({"metadata": {"finalizers": left}})).await {
                 Ok(released) => {
                     self.released.note(key, refs::revision(&released.metadata));
                     break;
                 }
                 Err(error) if error.is_not_found() => break,
-                // Its node has just written its status.
+                // The node has just updated the pod's status.
                 Err(error) if error.is_conflict() && tries < limits::CONFLICT_TRIES => {
                     let fresh = self.client.find::<Pod>(refs::namespace(&*pod), refs::name(&*pod)).await?;
                     match fresh.filter(|fresh| refs::uid(fresh) == refs::uid(&*pod)) {
@@ -102,8 +102,8 @@ impl Controller {
         Ok(())
     }
 
-    /// A Job of this name is gone, perhaps with another one in its place: nobody will count its pods any more,
-    /// be they still its own or left alone by it.
+    /// Removes the tracking finalizer from the owned and orphaned pods of a deleted Job, because these pods
+    /// will never be counted. `present` is the UID of a new Job with the same name, if any.
     pub(super) async fn release_abandoned(
         &self,
         key: &ObjectKey,
@@ -121,17 +121,17 @@ impl Controller {
     }
 }
 
-/// Index of the pods that a Job holds by its finalizer, by the Job's namespace and name.
+/// Index of the pods with the tracking finalizer, by Job namespace and name.
 pub(super) const TRACKED: &str = "tracked";
 
-/// The Job that holds a pod by its finalizer.
+/// Returns the Job whose tracking finalizer is on the pod.
 pub(super) fn holder(pod: &Pod) -> Option<ObjectKey> {
     let owner = refs::controller_of(&pod.metadata).filter(|o| o.kind == "Job" && tracking::is_tracked(pod));
     let job = owner.map(|owner| ObjectKey::new(refs::namespace(pod), &owner.name));
     job.or_else(|| job_of_orphan(pod))
 }
 
-/// The Job that a pod without an owner was made for, if that Job still holds it.
+/// Returns the original Job of an orphaned pod that still has the tracking finalizer.
 pub(super) fn job_of_orphan(pod: &Pod) -> Option<ObjectKey> {
     let name = pod.labels().and_then(|l| NAME_LABELS.iter().find_map(|key| l.get(*key)))?;
     let orphan = refs::controller_of(&pod.metadata).is_none() && tracking::is_tracked(pod);
@@ -161,7 +161,7 @@ fn new_pod(job: &Job, spec: &JobSpec, new: &New) -> KubePod {
     pod
 }
 
-/// Name, annotation, host name and environment of one index.
+/// Sets the pod's name, annotation, hostname and environment for a completion index.
 fn number(pod: &mut KubePod, job: &Job, index: i32) {
     pod.metadata.generate_name = Some(prefix(refs::name(job), index));
     pod.metadata.annotations.get_or_insert_default().insert(indexes::INDEX.to_owned(), index.to_string());
@@ -179,7 +179,8 @@ fn number(pod: &mut KubePod, job: &Job, index: i32) {
     }
 }
 
-/// What the names of an index's pods begin with. The server cuts long ones at their end, which would lose the index.
+/// Returns the `generateName` for an index. Shortens the Job name, because the server's truncation would cut
+/// off the index.
 fn prefix(job: &str, index: i32) -> String {
     let end = format!("-{index}-");
     let job = job.get(..GENERATED_PREFIX_MAX - end.len()).unwrap_or(job);

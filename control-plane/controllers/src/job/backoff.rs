@@ -1,21 +1,21 @@
-//! How long a Job waits after failures before it tries again. Pure.
+//! Computes a Job's backoff after pod failures. Performs no I/O.
 
 use jiff::Timestamp;
 
 use crate::pods::{self, ContainerStatus, Pod};
 
-/// Wait after the first failure of a pod, in seconds; it doubles up to the maximum, as upstream.
+/// The initial backoff in seconds. It doubles up to the maximum, as upstream.
 const FIRST: i64 = 10;
 const MAX: i64 = 600;
 
-/// Seconds left of the wait after this many failures, the last of them at `last`.
+/// Returns the remaining backoff in seconds. `last` is the Unix time of the latest failure.
 pub(super) fn left(failures: i32, last: i64, now: Timestamp) -> i64 {
     let Some(doublings) = u32::try_from(failures).ok().and_then(|n| n.checked_sub(1)) else { return 0 };
     let wait = (FIRST << doublings.min(16)).min(MAX);
     last.saturating_add(wait).saturating_sub(now.as_second()).max(0)
 }
 
-/// Seconds left of the wait after the pods that failed since the last one that succeeded.
+/// Returns the remaining backoff in seconds, counting the failures since the last success.
 pub(super) fn left_after<'a>(
     succeeded: impl Iterator<Item = &'a Pod>,
     failed: impl Iterator<Item = &'a Pod>,
@@ -27,8 +27,8 @@ pub(super) fn left_after<'a>(
     left(i32::try_from(since.len()).unwrap_or(i32::MAX), *last, now)
 }
 
-/// When a pod ended, in seconds: with its last container; else as it stopped being ready; else as its deletion
-/// was asked for.
+/// Returns a pod's finish time in Unix seconds: when its last container exited, or else when it became
+/// unready, or else when its deletion was requested.
 pub(super) fn end_of(pod: &Pod) -> i64 {
     let unready = pods::condition(pod, "Ready").filter(|c| c.status == "False");
     let unready = unready.and_then(|c| c.last_transition_time.as_ref()).map(|t| t.0.as_second());
@@ -40,7 +40,8 @@ pub(super) fn end_of(pod: &Pod) -> i64 {
     last_container(pod).or(unready).or(deleted).unwrap_or(created)
 }
 
-/// The end of the last container; `None` if one has not ended. Init containers end before, except sidecars.
+/// Returns the time at which the pod's last container exited, in Unix seconds, or `None` if a container has
+/// not exited yet. Init containers other than sidecars are ignored, because they exit earlier.
 fn last_container(pod: &Pod) -> Option<i64> {
     let init = pod.spec.iter().flat_map(|s| s.init_containers.iter().flatten());
     let sidecars: Vec<&str> =
@@ -88,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_ends_with_its_last_container() {
+    fn pod_finish_time_is_that_of_its_last_container() {
         let container = |name: &str, end: Option<&str>| {
             let state = end.map_or(
                 json!({"running": {}}),

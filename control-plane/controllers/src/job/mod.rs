@@ -1,18 +1,18 @@
-//! Jobs: pods that run until enough of them have succeeded.
+//! The Job controller. Runs pods until enough of them have succeeded.
 //!
-//! Owns the pods whose controller is the Job, their finalizer `batch.kubernetes.io/job-tracking`, and the Job's
-//! status. A finished pod is counted exactly once: it is noted in the status first, then its finalizer is
-//! removed, then a number replaces the note; whatever crash happens in between, the next pass goes on from
-//! there. Deletes finished Jobs whose time to live is over.
+//! Owns the Job's pods, their `batch.kubernetes.io/job-tracking` finalizer, and the Job's status. A finished
+//! pod is counted exactly once: its UID is recorded in the status, then its finalizer is removed, then the
+//! UID is replaced by a counter increment. After a crash, the next reconcile resumes this sequence. Also
+//! deletes finished Jobs whose TTL has expired.
 //!
-//! | file | knows |
+//! | Module | Responsibility |
 //! |---|---|
-//! | `plan` | how a Job ends, and what the status says |
-//! | `scale` | how many pods it needs, and for which indexes |
+//! | `plan` | Job completion, failure and status |
+//! | `scale` | how many pods to run, and for which indexes |
 //! | `tracking` | which pods are counted |
-//! | `policy` | what the author says about failures and success |
+//! | `policy` | pod failure policy and success policy |
 //! | `backoff` | how long to wait after failures |
-//! | `indexes` | sets of completion indexes and their written form |
+//! | `indexes` | sets of completion indexes and their text format |
 //! | `apply` | the writes and events |
 
 mod apply;
@@ -27,7 +27,7 @@ mod tracking;
 
 use async_trait::async_trait;
 use client::{
-    Client, Context, Error, Informer, ObjectKey, Queue, Rights, Written, clock,
+    Client, Context, Error, Informer, ObjectKey, Permissions, Queue, Written, clock,
     driver::{After, Reconcile},
     events::Recorder,
     labels, refs,
@@ -50,13 +50,13 @@ struct Controller {
     jobs: Informer<Job>,
     pods: Informer<Pod>,
     control: PodControl,
-    /// Statuses written and pods released, which the caches must show before the next decision.
+    /// Status updates and finalizer removals that the caches must reflect before the next reconcile.
     written: Written,
     released: Written,
 }
 
-pub(crate) fn rights() -> Rights {
-    Rights::new()
+pub(crate) fn permissions() -> Permissions {
+    Permissions::new()
         .allow(READ, "batch", &["jobs"])
         .allow(READ, "", &["pods"])
         .allow(&["create", "patch", "delete"], "", &["pods"])
@@ -98,7 +98,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
     context
         .controller_with_queue("job", queue)
         .reconciles(&controller.jobs)
-        // Pods whose Job went while no controller ran.
+        // Catches pods whose Job was deleted while no controller was running.
         .watches(&controller.pods, {
             let jobs = controller.jobs.clone();
             move |change| {
@@ -125,7 +125,7 @@ impl Reconcile for Controller {
             self.released.forget(key);
             return Ok(After::Change);
         };
-        // A new one may have taken the name of one that is gone.
+        // This Job may have replaced a deleted Job with the same name.
         if job.status.as_ref().is_none_or(|status| status.start_time.is_none()) {
             self.release_abandoned(key, Some(refs::uid(&*job))).await?;
         }

@@ -1,4 +1,4 @@
-//! What a Job needs now. Pure.
+//! Plans a Job's next step. Performs no I/O.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -17,43 +17,43 @@ use super::{
 };
 use crate::pods::{Pod, is_ready, number, phase};
 
-/// Who works on a Job that names nobody else.
+/// The default `spec.managedBy`, which selects this controller.
 const MANAGER: &str = "kubernetes.io/job-controller";
-/// Failures allowed unless the Job says otherwise, as upstream.
+/// The default `spec.backoffLimit`. Matches upstream.
 const BACKOFF_LIMIT: i32 = 6;
 const SUCCESS_TARGET: &str = "SuccessCriteriaMet";
 const FAILURE_TARGET: &str = "FailureTarget";
 
-/// What to do.
+/// The actions for one reconcile of a Job.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
     pub(super) status: JobStatus,
     pub(super) create: Vec<New>,
-    /// Pods that are too many for now. They are let go uncounted: how they end says nothing about the Job.
+    /// Excess pods. They are deleted without counting toward the Job's outcome.
     pub(super) surplus: Vec<Arc<Pod>>,
-    /// Pods that still run though the Job has ended.
+    /// Active pods to delete because the Job's outcome is decided.
     pub(super) stop: Vec<Arc<Pod>>,
-    /// Pods whose finalizer may go once the status is written.
+    /// Pods whose finalizer can be removed once the status is written.
     pub(super) release: Vec<Arc<Pod>>,
-    /// The Job's time to live is over.
+    /// The Job's TTL has expired.
     pub(super) expire: bool,
     pub(super) recheck: Option<Duration>,
-    /// Type, reason and message.
+    /// Events to record, as (type, reason, message).
     pub(super) events: Vec<(EventType, String, String)>,
 }
 
 /// A pod to create.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct New {
-    /// Its completion index, if the Job has such.
+    /// The completion index, for an Indexed Job.
     pub(super) index: Option<i32>,
-    /// Counted and ignored failures of its index so far, if the Job limits them.
+    /// The index's counted and ignored failures so far, if `backoffLimitPerIndex` is set.
     pub(super) failures: Option<(i32, i32)>,
 }
 
 impl Plan {
-    /// Looks again after this many seconds, or before.
-    pub(super) fn look_again(&mut self, seconds: i64) {
+    /// Requeues the Job after at most `seconds`.
+    pub(super) fn requeue_after(&mut self, seconds: i64) {
         let wait = Duration::from_secs(u64::try_from(seconds).unwrap_or(0).max(1));
         self.recheck = Some(self.recheck.map_or(wait, |other| other.min(wait)));
     }
@@ -63,7 +63,7 @@ impl Plan {
     }
 }
 
-/// How a Job ends, and why.
+/// A Job's outcome and its reason.
 struct Verdict {
     success: bool,
     reason: String,
@@ -76,12 +76,12 @@ impl Verdict {
     }
 }
 
-/// Whether another controller works on the Job.
+/// Returns whether another controller manages the Job.
 fn is_foreign(job: &Job) -> bool {
     job.spec.as_ref().and_then(|s| s.managed_by.as_deref()).is_some_and(|manager| manager != MANAGER)
 }
 
-/// Whether there is still something to do for its pods, and we are to do it.
+/// Returns whether the Job is unfinished and managed by this controller.
 pub(super) fn is_ours(job: &Job) -> bool {
     !is_foreign(job) && finished_at(job).is_none()
 }
@@ -91,7 +91,7 @@ pub(super) fn plan(job: &Job, pods: &[Arc<Pod>], now: Timestamp) -> Plan {
     let mut plan = Plan { status: job.status.clone().unwrap_or_default(), ..Plan::default() };
     let Some(spec) = &job.spec else { return plan };
     if is_foreign(job) || finished_at(job).is_some() {
-        // Nobody counts the pods of a finished Job any more.
+        // The pods of a finished Job are no longer counted.
         let held = pods.iter().filter(|p| !is_foreign(job) && tracking::is_tracked(p));
         plan.release = held.cloned().collect();
         expire(job, spec, now, &mut plan);
@@ -120,7 +120,8 @@ pub(super) fn plan(job: &Job, pods: &[Arc<Pod>], now: Timestamp) -> Plan {
     plan
 }
 
-/// Writes the numbers of pods, as they will be once the plan is carried out, and what is released.
+/// Sets the pod counts that will result from the plan, and selects the pods whose tracking finalizer can be
+/// removed.
 fn count(
     job: &Job,
     seen: &JobSnapshot<'_>,
@@ -153,11 +154,11 @@ fn expire(job: &Job, spec: &JobSpec, now: Timestamp, plan: &mut Plan) {
     let left = end.as_second() + i64::from(ttl) - now.as_second();
     plan.expire = left <= 0 && !refs::is_terminating(job);
     if left > 0 {
-        plan.look_again(left);
+        plan.requeue_after(left);
     }
 }
 
-/// Whether the Job has failed, or fulfils its success policy. What was decided before stays.
+/// Returns the outcome if the Job has failed or meets its success policy. An earlier outcome is final.
 fn verdict(spec: &JobSpec, seen: &JobSnapshot<'_>, now: Timestamp, plan: &mut Plan) -> Option<Verdict> {
     for (target, success) in [(SUCCESS_TARGET, true), (FAILURE_TARGET, false)] {
         let earlier =
@@ -174,7 +175,7 @@ fn verdict(spec: &JobSpec, seen: &JobSnapshot<'_>, now: Timestamp, plan: &mut Pl
     if let Some(Failure::FailsJob(why)) = judged.find(|f| matches!(f, Failure::FailsJob(_))) {
         return failed("PodFailurePolicy", &why);
     }
-    // Failures of indexes are limited by themselves.
+    // With a per-index limit, the overall limit defaults to unlimited.
     let default = if spec.backoff_limit_per_index.is_some() { i32::MAX } else { BACKOFF_LIMIT };
     let limit = spec.backoff_limit.unwrap_or(default);
     if seen.failed > limit || restarts_exceed(spec, seen.pods, limit) {
@@ -186,7 +187,7 @@ fn verdict(spec: &JobSpec, seen: &JobSnapshot<'_>, now: Timestamp, plan: &mut Pl
         if left <= 0 {
             return failed("DeadlineExceeded", "Job was active longer than specified deadline");
         }
-        plan.look_again(left);
+        plan.requeue_after(left);
     }
     if !tracking::is_indexed(spec) {
         return None;
@@ -203,7 +204,8 @@ fn verdict(spec: &JobSpec, seen: &JobSnapshot<'_>, now: Timestamp, plan: &mut Pl
     Some(Verdict::new(true, "SuccessPolicy", &message))
 }
 
-/// Pods that restart their containers fail without ending.
+/// Returns whether container restarts have reached the limit. With `OnFailure`, containers fail without
+/// terminating the pod.
 fn restarts_exceed(spec: &JobSpec, pods: &[Arc<Pod>], limit: i32) -> bool {
     let policy = spec.template.spec.as_ref().and_then(|s| s.restart_policy.as_deref());
     if policy != Some("OnFailure") {
@@ -217,7 +219,7 @@ fn restarts_exceed(spec: &JobSpec, pods: &[Arc<Pod>], limit: i32) -> bool {
     restarts > 0 && restarts >= limit
 }
 
-/// Whether enough pods have succeeded and none is left.
+/// Returns success if enough pods have succeeded and none is active.
 fn completed(seen: &JobSnapshot<'_>, plan: &Plan) -> Option<Verdict> {
     let enough = match seen.spec.completions {
         Some(completions) => seen.succeeded >= completions,
@@ -228,18 +230,18 @@ fn completed(seen: &JobSnapshot<'_>, plan: &Plan) -> Option<Verdict> {
     (enough && idle).then(|| Verdict::new(true, "CompletionsReached", message))
 }
 
-/// Sets the condition that says what will become of the Job, and the final one after the last pod.
+/// Sets the interim condition for the outcome, and the terminal condition once the last pod has finished.
 fn conclude(spec: &JobSpec, verdict: &Verdict, now: Timestamp, plan: &mut Plan) {
     let (target, end) =
         if verdict.success { (SUCCESS_TARGET, "Complete") } else { (FAILURE_TARGET, "Failed") };
     let (reason, message) = (verdict.reason.as_str(), verdict.message.as_str());
     set(&mut plan.status, target, "True", reason, message, now);
     let idle = plan.status.terminating.unwrap_or(0) == 0 && plan.status.active.is_none();
-    // Pods to release now are counted by the next pass.
+    // Pods released in this reconcile are not counted until the next one.
     if !idle || !plan.release.is_empty() || !tracking::is_settled(&plan.status) {
         return;
     }
-    // A finished Job has begun; one that was suspended until now begins and ends at once.
+    // A finished Job needs a start time, even if it was suspended until now.
     plan.status.start_time.get_or_insert_with(|| whole_seconds(now));
     set(&mut plan.status, end, "True", reason, message, now);
     if !verdict.success {
@@ -258,7 +260,7 @@ fn note_suspension(suspended: bool, now: Timestamp, plan: &mut Plan) {
     let conditions = plan.status.conditions.iter().flatten();
     let before = conditions.filter(|c| c.type_ == "Suspended").any(|c| c.status == "True");
     if suspended {
-        // The deadline counts from when the Job goes on.
+        // The active deadline restarts when the Job resumes.
         plan.status.start_time = None;
     }
     let (value, reason, message, event) = match (before, suspended) {

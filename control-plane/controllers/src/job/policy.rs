@@ -1,6 +1,6 @@
 //! Pod failure policy and success policy.
 //!
-//! What the author of a Job says about failures of pods and about success. Pure.
+//! Evaluates `spec.podFailurePolicy` and `spec.successPolicy`. Performs no I/O.
 
 use client::refs;
 use k8s_openapi::api::batch::v1::{
@@ -11,20 +11,20 @@ use k8s_openapi::api::batch::v1::{
 use super::indexes::Indexes;
 use crate::pods::Pod;
 
-/// What the failure of a pod means for its Job.
+/// The effect of a pod failure on its Job.
 #[derive(Debug, PartialEq)]
 pub(super) enum Failure {
-    /// It counts against the limits.
+    /// The failure counts toward the backoff limits.
     Counts,
-    /// It does not.
+    /// The failure does not count toward the backoff limits.
     Ignored,
-    /// Its index has failed for good.
+    /// The pod's index fails permanently.
     FailsIndex,
     /// The whole Job has failed, with this message.
     FailsJob(String),
 }
 
-/// Judges a failed pod by the first rule that matches.
+/// Classifies a failed pod by the first matching rule.
 pub(super) fn judge(policy: Option<&PodFailurePolicy>, pod: &Pod) -> Failure {
     for (at, rule) in policy.iter().flat_map(|p| &p.rules).enumerate() {
         let Some(what) = matched(rule, pod) else { continue };
@@ -38,7 +38,7 @@ pub(super) fn judge(policy: Option<&PodFailurePolicy>, pod: &Pod) -> Failure {
     Failure::Counts
 }
 
-/// Which fact about the pod matches the rule.
+/// Describes the exit code or condition that matches the rule, if any.
 fn matched(rule: &PodFailurePolicyRule, pod: &Pod) -> Option<String> {
     let status = pod.status.as_ref()?;
     let (namespace, name) = (refs::namespace(pod), refs::name(pod));
@@ -70,7 +70,7 @@ fn exit_matches(wanted: &PodFailurePolicyOnExitCodesRequirement, container: &str
         }
 }
 
-/// The message about the first rule that the succeeded indexes fulfil.
+/// Returns the message for the first rule that the succeeded indexes satisfy.
 pub(super) fn succeeds(
     policy: Option<&SuccessPolicy>,
     completions: i32,
@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_matching_rule_says_what_a_failure_means() {
+    fn the_first_matching_rule_determines_the_failure_action() {
         let policy: PodFailurePolicy = serde_json::from_value(json!({"rules": [
             {"action": "Ignore", "onPodConditions": [{"type": "DisruptionTarget", "status": "True"}]},
             {"action": "FailIndex", "onExitCodes": {"operator": "In", "values": [5]}},

@@ -1,4 +1,4 @@
-//! How many pods a Job needs now, and for which indexes. Pure.
+//! Decides how many pods a Job needs, and for which indexes. Performs no I/O.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,8 +19,8 @@ use crate::{
     pods::{self, Pod, number, phase},
 };
 
-/// Plans what is missing, after a back-off if pods failed, or what is too much; never both at once. `replaceable`
-/// has the last failed pod of each index that waits for its next one.
+/// Plans either pod creations, subject to failure backoff, or deletions, but never both. `replaceable` has
+/// the last failed pod of each index that awaits a replacement.
 pub(super) fn scale(
     seen: &JobSnapshot<'_>,
     replaceable: &BTreeMap<i32, Arc<Pod>>,
@@ -39,7 +39,7 @@ pub(super) fn scale(
     if spec.backoff_limit_per_index.is_none() {
         let wait = wait_for_all(seen, now);
         if wait > 0 {
-            plan.look_again(wait);
+            plan.requeue_after(wait);
             return;
         }
     }
@@ -53,7 +53,7 @@ pub(super) fn scale(
         let wait = replaced
             .map_or(0, |p| backoff::left(failures.0.saturating_add(failures.1), backoff::end_of(p), now));
         if wait > 0 {
-            plan.look_again(wait);
+            plan.requeue_after(wait);
         } else {
             let failures = spec.backoff_limit_per_index.map(|_| failures);
             plan.create.push(New { index: Some(index), failures });
@@ -65,20 +65,20 @@ fn wanted(seen: &JobSnapshot<'_>, active: i32) -> i32 {
     let parallelism = seen.spec.parallelism.unwrap_or(1);
     match seen.spec.completions {
         _ if seen.spec.suspend == Some(true) => 0,
-        // One success is enough; those that run may finish.
+        // One success is enough, but running pods are allowed to finish.
         None if seen.succeeded > 0 => active,
         None => parallelism,
         Some(completions) => parallelism.min(completions - seen.succeeded).max(0),
     }
 }
 
-/// Pods to remove, at least so many: those that have got least far, and all with an index that is not the Job's
-/// or that another one has.
+/// Selects the pods to delete. Pods with an invalid or duplicate completion index are always selected. If
+/// that gives fewer than `at_least` pods, adds the pods that have made the least progress.
 fn surplus(spec: &JobSpec, active: &[Arc<Pod>], at_least: i32) -> Vec<Arc<Pod>> {
     let mut sorted = active.to_vec();
     sorted.sort_by_key(|p| {
         let bound = !pods::node_name(p).is_empty();
-        // Those that are not counted any more go before all others.
+        // Untracked pods are deleted first.
         (!tracking::is_tracked(p), !bound, phase(p) != "Running", !pods::is_ready(p))
     });
     let (completions, mut taken) = (spec.completions.unwrap_or(0), BTreeSet::new());
@@ -94,7 +94,7 @@ fn surplus(spec: &JobSpec, active: &[Arc<Pod>], at_least: i32) -> Vec<Arc<Pod>> 
 fn wait_for_all(seen: &JobSnapshot<'_>, now: Timestamp) -> i64 {
     let all = || seen.pods.iter().map(|p| &**p);
     let succeeded = all().filter(|p| phase(p) == "Succeeded");
-    // Pods that were only too many are let go before they are deleted. They did not fail.
+    // Surplus pods lose their finalizer before deletion, and do not count as failures.
     let failed = all().filter(|p| {
         tracking::has_failed(seen.spec, p)
             && (tracking::is_tracked(p) || p.metadata.deletion_timestamp.is_none())
@@ -102,7 +102,7 @@ fn wait_for_all(seen: &JobSnapshot<'_>, now: Timestamp) -> i64 {
     backoff::left_after(succeeded, failed, now)
 }
 
-/// The first indexes that are neither done nor worked on.
+/// Returns the first `count` indexes that are neither finished nor in progress.
 fn pending(seen: &JobSnapshot<'_>, count: usize) -> Vec<i32> {
     let mut taken = seen.completed.clone();
     taken.extend(&seen.failed_indexes);
@@ -112,7 +112,7 @@ fn pending(seen: &JobSnapshot<'_>, count: usize) -> Vec<i32> {
     taken.free(seen.spec.completions.unwrap_or(0), count)
 }
 
-/// Counted and ignored failures of an index, its last pod included.
+/// Returns the counted and ignored failures for a completion index, including its last pod.
 fn failures_so_far(spec: &JobSpec, last: Option<&Pod>) -> (i32, i32) {
     let Some(pod) = last else { return (0, 0) };
     let ignored = policy::judge(spec.pod_failure_policy.as_ref(), pod) == Failure::Ignored;

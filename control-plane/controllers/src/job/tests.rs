@@ -1,4 +1,4 @@
-//! Plans of Jobs, as data.
+//! Table-driven tests of Job planning.
 
 use std::{sync::Arc, time::Duration};
 
@@ -20,8 +20,8 @@ fn job(spec: Value, status: Value) -> Job {
         .unwrap()
 }
 
-/// Written as phase, then index, exit code and failures before it, where they matter: `F 2 x5 f1`. A small letter
-/// is a phase of a pod that is not held any more; `D` is one that is being deleted.
+/// Builds a pod from shorthand such as `F 2 x5 f1`: phase, then optional index, exit code and prior failures.
+/// A lowercase phase means no tracking finalizer. `D` is a terminating pod.
 fn pod(name: usize, text: &str) -> Arc<Pod> {
     let mut words = text.split_whitespace();
     let state = words.next().unwrap();
@@ -70,7 +70,7 @@ fn conditions(plan: &Plan) -> Vec<String> {
     conditions.map(|c| format!("{} {}", c.type_, c.reason.as_deref().unwrap_or(""))).collect()
 }
 
-/// The Job with the status that a plan gave it.
+/// Returns the Job with the plan's status applied.
 fn after(spec: &Value, plan: &Plan) -> Job {
     job(spec.clone(), serde_json::to_value(&plan.status).unwrap())
 }
@@ -92,7 +92,7 @@ fn as_many_pods_run_as_are_still_needed() {
 }
 
 #[test]
-fn indexed_jobs_fill_gaps_and_remove_what_is_there_twice() {
+fn indexed_jobs_fill_gaps_and_remove_duplicates() {
     let indexed = json!({"parallelism": 3, "completions": 5, "completionMode": "Indexed"});
     assert_eq!(
         indexes_of(&run(&job(indexed.clone(), json!({"completedIndexes": "0,2"})), &[], 0)),
@@ -117,7 +117,7 @@ fn a_pod_is_counted_once_and_the_job_ends_after_the_last_is_released() {
 }
 
 #[test]
-fn failures_wait_and_too_many_of_them_end_the_job() {
+fn failures_back_off_and_too_many_fail_the_job() {
     let spec = json!({"completions": 1, "backoffLimit": 1});
     let one = run(&job(spec.clone(), json!({})), &["F"], 4);
     assert_eq!((one.create.len(), one.recheck), (0, Some(Duration::from_secs(6))));
@@ -133,7 +133,7 @@ fn failures_wait_and_too_many_of_them_end_the_job() {
 }
 
 #[test]
-fn a_deleted_pod_is_replaced_at_once_or_after_its_end() {
+fn a_deleted_pod_is_replaced_immediately_or_after_termination() {
     let early = run(&job(json!({"completions": 1}), json!({})), &["D"], 60);
     assert_eq!((early.create.len(), early.release.len()), (1, 1));
     let late = run(&job(json!({"completions": 1, "podReplacementPolicy": "Failed"}), json!({})), &["D"], 60);
@@ -141,7 +141,7 @@ fn a_deleted_pod_is_replaced_at_once_or_after_its_end() {
 }
 
 #[test]
-fn a_failure_policy_ignores_failures_or_ends_the_job() {
+fn a_failure_policy_ignores_failures_or_fails_the_job() {
     let spec = json!({"completions": 2, "backoffLimit": 0, "podFailurePolicy": {"rules": [
         {"action": "Ignore", "onExitCodes": {"operator": "In", "values": [42]}},
         {"action": "FailJob", "onExitCodes": {"operator": "In", "values": [7]}}]}});
@@ -155,10 +155,11 @@ fn a_failure_policy_ignores_failures_or_ends_the_job() {
 }
 
 #[test]
-fn each_index_may_fail_a_few_times_of_its_own() {
+fn backoff_limit_applies_per_index() {
     let spec =
         json!({"completions": 3, "parallelism": 3, "completionMode": "Indexed", "backoffLimitPerIndex": 1});
-    // Index 0 fails for the first time: its pod is held until the next one knows the count.
+    // Index 0 fails for the first time. Its pod keeps the finalizer until a replacement carries the failure
+    // count.
     let first = run(&job(spec.clone(), json!({})), &["F 0", "R 1", "S 2"], 60);
     assert_eq!(first.create, [New { index: Some(0), failures: Some((1, 0)) }]);
     assert_eq!((first.release.len(), first.status.failed_indexes.as_deref()), (1, Some("")));
@@ -210,7 +211,7 @@ fn suspension_removes_the_pods_and_resets_the_clock() {
 }
 
 #[test]
-fn a_finished_job_lives_for_its_time_and_a_foreign_one_is_left_alone() {
+fn finished_job_expires_and_externally_managed_job_is_ignored() {
     let end = json!([{"type": "Complete", "status": "True", "lastTransitionTime": "2026-01-01T00:00:00Z"}]);
     let finished = job(json!({"ttlSecondsAfterFinished": 30}), json!({"conditions": end}));
     let early = run(&finished, &["S"], 10);
@@ -222,7 +223,7 @@ fn a_finished_job_lives_for_its_time_and_a_foreign_one_is_left_alone() {
 }
 
 #[test]
-fn a_deleted_job_lets_all_its_pods_go() {
+fn a_deleted_job_releases_all_its_pods() {
     let mut ending = job(json!({"parallelism": 2}), json!({}));
     ending.metadata.deletion_timestamp = Some(client::clock::time());
     let plan = run(&ending, &["R"], 0);

@@ -1,11 +1,12 @@
-//! Says on Ingresses where they are reached: every node serves those of our class.
+//! Publishes the node addresses in the status of Ingresses. Every node serves the Ingresses of the built-in
+//! class.
 
 use std::{collections::BTreeSet, sync::Arc};
 
 use api::{objects::PatchType, traffic_claims};
 use async_trait::async_trait;
 use client::{
-    Client, Context, Error, Informer, ObjectKey, Rights,
+    Client, Context, Error, Informer, ObjectKey, Permissions,
     driver::{After, Reconcile},
     events::Recorder,
     informer::Selection,
@@ -29,17 +30,17 @@ struct Controller {
     classes: Informer<IngressClass>,
     nodes: Informer<Node>,
     claims: Informer<ConfigMap>,
-    /// The parsed claims, with their resource version.
+    /// The parsed traffic claims, cached with their resource version.
     access: Mutex<(Option<String>, HostAccess)>,
     recorder: Recorder,
 }
 
-pub(crate) fn rights() -> Rights {
-    Rights::new()
+pub(crate) fn permissions() -> Permissions {
+    Permissions::new()
         .allow(READ, "networking.k8s.io", &["ingresses", "ingressclasses"])
         .allow(READ, "", &["nodes"])
         .allow(&["patch"], "networking.k8s.io", &["ingresses/status"])
-        .in_namespace(traffic_claims::NAMESPACE, Rights::new().allow(READ, "", &["configmaps"]))
+        .in_namespace(traffic_claims::NAMESPACE, Permissions::new().allow(READ, "", &["configmaps"]))
 }
 
 pub(crate) fn start(context: &Context, _: &Options) {
@@ -67,7 +68,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
         .run(controller);
 }
 
-/// The addresses at which all nodes are reached.
+/// Returns the addresses of all eligible nodes.
 pub(super) fn addresses(nodes: &[Arc<Node>]) -> BTreeSet<String> {
     nodes.iter().filter_map(|node| offered(node)).flat_map(|(_, addresses)| addresses).collect()
 }
@@ -109,7 +110,7 @@ impl Reconcile for Controller {
         let balancer = ingress.status.as_ref().and_then(|status| status.load_balancer.as_ref());
         let given = balancer.into_iter().flat_map(|balancer| balancer.ingress.iter().flatten());
         if !is_ours(&ingress, &self.classes.list()) {
-            // An address shows that another controller serves it without an IngressClass.
+            // If the Ingress has an address, another controller is serving it without an IngressClass.
             if given.count() == 0 {
                 self.report_missing_class(&ingress);
             }

@@ -1,8 +1,10 @@
-//! Addresses for Services of type `LoadBalancer` where no cloud gives them: from a pool, or else those of the nodes.
+//! Assigns addresses to `LoadBalancer` Services without a cloud provider: from an address pool, or else the
+//! node addresses.
 //!
-//! Owns `status.loadBalancer` of such Services, unless they name another `loadBalancerClass`, are left to a cloud, or
-//! somebody else has written an address there. The service proxies of all nodes lead what comes for these addresses to the pods.
-//! A Service gets the addresses of the nodes only when [`claims`] has given it all its ports there.
+//! Owns the `status.loadBalancer` of these Services, unless they have another `loadBalancerClass`, are
+//! handled by a cloud provider, or have an address from another controller. The service proxy on every node
+//! forwards traffic for these addresses to the pods. A Service gets the node addresses only after [`claims`]
+//! has granted all of its ports.
 
 pub(crate) mod claims;
 pub(crate) mod gateway;
@@ -18,7 +20,7 @@ use api::{
 };
 use async_trait::async_trait;
 use client::{
-    Client, Context, Error, Informer, ObjectKey, Rights,
+    Client, Context, Error, Informer, ObjectKey, Permissions,
     driver::{After, Reconcile},
     events::Recorder,
     informer::Selection,
@@ -32,12 +34,12 @@ use k8s_openapi::api::{
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
 
-use self::{plan::Answer, pools::Pools};
+use self::{plan::Assignment, pools::Pools};
 use crate::{Options, catalog::READ, endpoints::SERVICE_NAME, limits};
 
-/// Name of the index of slices by namespace and Service.
+/// Index of EndpointSlices, keyed by namespace and Service.
 const OF_SERVICE: &str = "service";
-/// Name of the index of Services that are reached from outside, under the empty value.
+/// Index of externally exposed Services. The key is the empty string.
 const EXPOSED: &str = "exposed";
 
 struct Controller {
@@ -48,20 +50,20 @@ struct Controller {
     slices: Informer<EndpointSlice>,
     pools: Informer<ConfigMap>,
     claims: Informer<ConfigMap>,
-    /// The table as it was read last, with its resource version.
+    /// The cached claims table and its resource version.
     table: parking_lot::Mutex<(Option<String>, Arc<Table>)>,
     has_cloud: bool,
-    /// The revision at which an address of a pool was given last. It is held while one is chosen, and none is chosen
-    /// before the informer shows that revision, so no address is given twice.
+    /// The revision of the last pool allocation. Allocation holds this lock and waits for the informer to
+    /// reach that revision, so no address is allocated twice.
     given_at: Mutex<u64>,
 }
 
-pub(crate) fn rights() -> Rights {
-    Rights::new()
+pub(crate) fn permissions() -> Permissions {
+    Permissions::new()
         .allow(READ, "", &["services", "nodes"])
         .allow(READ, "discovery.k8s.io", &["endpointslices"])
         .allow(&["patch"], "", &["services", "services/status"])
-        .in_namespace(pools::NAMESPACE, Rights::new().allow(READ, "", &["configmaps"]))
+        .in_namespace(pools::NAMESPACE, Permissions::new().allow(READ, "", &["configmaps"]))
 }
 
 pub(crate) fn start(context: &Context, options: &Options) {
@@ -92,7 +94,7 @@ pub(crate) fn start(context: &Context, options: &Options) {
     let services = controller.services.clone();
     context
         .controller("loadbalancer")
-        // An address that one Service gives back is there for another.
+        // An address released by one Service becomes available to the others.
         .watches(&controller.services, move |change| {
             let concerns = [&change.old, &change.new]
                 .into_iter()
@@ -114,7 +116,7 @@ pub(crate) fn start(context: &Context, options: &Options) {
         .run(controller);
 }
 
-/// The Services that are reached from outside.
+/// Returns the externally exposed Services.
 fn exposed(services: &Informer<Service>) -> Vec<Arc<Service>> {
     services.by_index(EXPOSED, "")
 }
@@ -126,7 +128,7 @@ fn is_exposed(service: &Service) -> bool {
     })
 }
 
-/// All Services, with the index that [`exposed`] reads.
+/// Returns the Service informer, with the index that [`exposed`] uses.
 fn follow_services(context: &Context) -> Informer<Service> {
     let services = context.informers.get::<Service>();
     services.add_index(EXPOSED, |service| is_exposed(service).then(String::new).into_iter().collect());
@@ -174,12 +176,12 @@ impl Reconcile for Controller {
         let slices = || self.slices.by_index(OF_SERVICE, &key.to_string());
         let addresses =
             match of_pool.unwrap_or_else(|| plan::plan(&service, &nodes, &self.table(), &slices())) {
-                Answer::Leave => return Ok(After::Change),
-                Answer::Refuse(why) => {
+                Assignment::Leave => return Ok(After::Change),
+                Assignment::Refuse(why) => {
                     self.recorder.warning(&*service, "SyncLoadBalancerFailed", why);
                     Vec::new()
                 }
-                Answer::Addresses(addresses) => addresses,
+                Assignment::Addresses(addresses) => addresses,
             };
         let is_announced = is_of_pool && !addresses.is_empty();
         if addresses == plan::given(&service) && is_announced == plan::is_announced(&service) {
@@ -205,7 +207,7 @@ impl Reconcile for Controller {
     }
 }
 
-/// The patch that gives a Service its addresses, unless it has changed meanwhile.
+/// Builds the status patch that assigns the addresses, with a resource version precondition.
 fn status(service: &Service, addresses: &[String], is_announced: bool) -> Value {
     let ingress: Vec<_> = addresses.iter().map(|ip| json!({"ip": ip, "ipMode": "VIP"})).collect();
     let known = service.status.iter().flat_map(|status| status.conditions.iter().flatten());
@@ -213,11 +215,7 @@ fn status(service: &Service, addresses: &[String], is_announced: bool) -> Value 
     let mut conditions: Vec<Value> =
         known.filter(|one| is_of_others(&one.type_)).map(|one| json!(one)).collect();
     let (kind, reason, message) = match is_announced {
-        true => (
-            plan::ANNOUNCED,
-            "AddressPool",
-            "one of the nodes answers for the address on the local network".into(),
-        ),
+        true => (plan::ANNOUNCED, "AddressPool", "a node announces the address on the local network".into()),
         false => (plan::AT_NODES, "NodeAddresses", plan::at_nodes_message(addresses)),
     };
     if !addresses.is_empty() {

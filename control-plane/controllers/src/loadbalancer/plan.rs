@@ -1,4 +1,4 @@
-//! Which addresses of the nodes a Service gets. Pure.
+//! Decides which node addresses a Service gets. Performs no I/O.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -9,35 +9,36 @@ use k8s_openapi::api::{
     core::v1::{Node, Service},
     discovery::v1::EndpointSlice,
 };
-use routes::gateway::is_of_gateway;
+use routes::gateway::belongs_to_gateway;
 
 use crate::nodes::has_condition;
 
-/// The `loadBalancerClass` that means us. A Service without one means us, too, unless there is a cloud.
+/// This controller's `loadBalancerClass`. Without a cloud provider, it also handles Services with no class.
 const CLASS: &str = "kontiki.io/load-balancer";
 
-/// Keeps a node's addresses from being given away; upstream's label.
+/// The upstream label that excludes a node from load balancers.
 const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 
-/// The condition of a Service that has the addresses of the nodes from us.
+/// The condition that marks a Service as having node addresses from this controller.
 pub(super) const AT_NODES: &str = "kontiki.io/NodeAddresses";
 
-/// The condition that tells the nodes to announce the addresses of a Service. It is in the status, which the Service's
-/// owner cannot write: otherwise anybody could have an address of the network taken over.
+/// The condition that makes nodes announce a Service's addresses. It is stored in the status because the
+/// Service's owner cannot write there. If owners could enable announcements, any user could hijack an address
+/// on the network.
 pub(super) const ANNOUNCED: &str = "kontiki.io/Announced";
 
-/// What is to be done about a Service.
+/// The address decision for a Service.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Answer {
-    /// Somebody else cares for it.
+pub(super) enum Assignment {
+    /// Leave the status unchanged, for example because another controller manages it.
     Leave,
-    /// It gets none, and why.
+    /// Assign no addresses, for the given reason.
     Refuse(String),
-    /// Exactly these, sorted.
+    /// Assign exactly these addresses, in sorted order.
     Addresses(Vec<String>),
 }
 
-/// Whether a Service asks whoever is there for addresses.
+/// Returns whether this controller is responsible for the Service's addresses.
 pub(super) fn is_ours(service: &Service, has_cloud: bool) -> bool {
     let Some(spec) = &service.spec else { return false };
     spec.type_.as_deref() == Some("LoadBalancer")
@@ -45,12 +46,13 @@ pub(super) fn is_ours(service: &Service, has_cloud: bool) -> bool {
         && !refs::is_terminating(service)
 }
 
-/// Whether a node is simulated: nothing answers at its address.
+/// Returns whether a node is simulated, so that nothing listens on its address.
 pub(super) fn is_simulated(node: &Node) -> bool {
     node.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(client::nodes::SIMULATED))
 }
 
-/// The addresses a node offers: its external ones or, without any, its internal ones. With its name.
+/// Returns an eligible node's name and its external addresses, or its internal addresses if it has no
+/// external ones.
 pub(super) fn offered(node: &Node) -> Option<(String, BTreeSet<String>)> {
     let is_excluded = node.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(EXCLUDED));
     let status = node.status.as_ref()?;
@@ -65,28 +67,29 @@ pub(super) fn offered(node: &Node) -> Option<(String, BTreeSet<String>)> {
     Some((refs::name(node).to_owned(), if external.is_empty() { of("InternalIP") } else { external }))
 }
 
-/// The addresses that a Service has, as they are written.
+/// Returns the IPs and hostnames in `status.loadBalancer.ingress`.
 pub(super) fn given(service: &Service) -> Vec<String> {
     let balancer = service.status.as_ref().and_then(|status| status.load_balancer.as_ref());
     let ingress = balancer.into_iter().flat_map(|balancer| balancer.ingress.iter().flatten());
     ingress.map(|one| one.ip.clone().or_else(|| one.hostname.clone()).unwrap_or_default()).collect()
 }
 
-/// Decides about a Service that [`is_ours`] and gets no address of a pool.
+/// Decides the addresses of a Service that passes [`is_ours`] and uses no address pool.
 pub(super) fn plan(
     service: &Service,
     nodes: &[Arc<Node>],
     claims: &Table,
     slices: &[Arc<EndpointSlice>],
-) -> Answer {
-    if is_of_another(service) {
-        return Answer::Leave;
+) -> Assignment {
+    if has_foreign_address(service) {
+        return Assignment::Leave;
     }
-    let spec = service.spec.as_ref().expect("it is ours");
-    // At the nodes' addresses it would take the port from the Gateways and Ingresses that are there.
-    if is_of_gateway(service) {
-        let refusal = |wanted| Answer::Refuse(format!("no address pool has {wanted}"));
-        return spec.load_balancer_ip.as_ref().map_or(Answer::Addresses(Vec::new()), refusal);
+    let spec = service.spec.as_ref().expect("`is_ours` checked the spec");
+    // Never assign node addresses to a Gateway's Service. It would take over the ports of the Gateways and
+    // Ingresses that are served on those addresses.
+    if belongs_to_gateway(service) {
+        let refusal = |wanted| Assignment::Refuse(format!("no address pool has {wanted}"));
+        return spec.load_balancer_ip.as_ref().map_or(Assignment::Addresses(Vec::new()), refusal);
     }
     let own = Holder::service(refs::namespace(service), refs::name(service));
     let holder = |(protocol, port)| claims.get(&traffic_claims::node_port(protocol, port));
@@ -97,8 +100,13 @@ pub(super) fn plan(
                 || traffic_claims::reserved(protocol, port).is_some()
                 || traffic_claims::is_ingress_port(protocol, port)
         };
-        // A free port is about to be entered. For the others, the controller of claims has made an event.
-        return if missing.iter().any(is_used) { Answer::Addresses(Vec::new()) } else { Answer::Leave };
+        // If a port is in use, assign no addresses; the claims controller has recorded an event about the
+        // conflict. If all ports are free, wait for the claims controller to claim them.
+        return if missing.iter().any(is_used) {
+            Assignment::Addresses(Vec::new())
+        } else {
+            Assignment::Leave
+        };
     }
     let mut offers: Vec<(String, BTreeSet<String>)> = nodes.iter().filter_map(|node| offered(node)).collect();
     if spec.external_traffic_policy.as_deref() == Some("Local") {
@@ -108,28 +116,30 @@ pub(super) fn plan(
     let mut addresses: BTreeSet<String> = offers.into_iter().flat_map(|(_, addresses)| addresses).collect();
     if let Some(wanted) = spec.load_balancer_ip.as_ref().filter(|wanted| !wanted.is_empty()) {
         if !addresses.contains(wanted) {
-            return Answer::Refuse(format!("no node offers the address {wanted}"));
+            return Assignment::Refuse(format!("no node offers the address {wanted}"));
         }
         addresses.retain(|address| address == wanted);
     }
-    Answer::Addresses(addresses.into_iter().collect())
+    Assignment::Addresses(addresses.into_iter().collect())
 }
 
-/// Whether its addresses are from a pool.
+/// Returns whether the Service's addresses come from a pool.
 pub(super) fn is_announced(service: &Service) -> bool {
     let mut conditions = service.status.iter().flat_map(|status| status.conditions.iter().flatten());
     conditions.any(|condition| condition.type_ == ANNOUNCED && condition.status == "True")
 }
 
-/// Whether another load balancer has given it an address.
-pub(super) fn is_of_another(service: &Service) -> bool {
+/// Returns whether another load balancer has assigned the Service an address.
+pub(super) fn has_foreign_address(service: &Service) -> bool {
     let given = given(service);
     let mut conditions = service.status.iter().flat_map(|status| status.conditions.iter().flatten());
     let is_ours = conditions.any(|one| one.type_ == AT_NODES && one.message == at_nodes_message(&given));
     !given.is_empty() && !is_announced(service) && !is_ours
 }
 
-/// How long to wait before restoring addresses that another controller removed. It leaves our condition, which dates our last write.
+/// Returns how long to wait before restoring addresses that another controller removed. The delay is measured
+/// from this controller's last write, whose time is recorded in a condition that the other controller leaves
+/// in place.
 pub(super) fn conflict_backoff(service: &Service, now: jiff::Timestamp) -> Option<std::time::Duration> {
     let conditions = service.status.as_ref()?.conditions.as_ref().filter(|_| given(service).is_empty())?;
     let ours = conditions.iter().find(|one| one.type_ == AT_NODES || one.type_ == ANNOUNCED)?;
@@ -137,19 +147,21 @@ pub(super) fn conflict_backoff(service: &Service, now: jiff::Timestamp) -> Optio
     crate::limits::ADDRESS_CONFLICT_BACKOFF.checked_sub(elapsed)
 }
 
-/// The message of [`AT_NODES`]. Another balancer leaves the condition in place, so a checksum tells whose the addresses are.
+/// Returns the message of the [`AT_NODES`] condition. Other load balancers may replace the addresses without
+/// removing the condition, so the message includes a checksum of the addresses that this controller assigned.
+/// The text is compared with stored conditions and must not change.
 pub(super) fn at_nodes_message(addresses: &[String]) -> String {
     let sum = digest(&SHA256, addresses.join(",").as_bytes());
     let sum: String = sum.as_ref().iter().take(4).map(|byte| format!("{byte:02x}")).collect();
     format!("the nodes answer at their own addresses (checksum {sum})")
 }
 
-/// Sorts the oldest first.
+/// A sort key that orders the oldest Service first.
 pub(super) fn age(service: &Service) -> (Option<jiff::Timestamp>, ObjectKey) {
     (service.metadata.creation_timestamp.as_ref().map(|time| time.0), ObjectKey::of(&service.metadata))
 }
 
-/// Nodes with a pod of the Service that is ready.
+/// Returns the nodes that have a ready endpoint.
 fn hosts(slices: &[Arc<EndpointSlice>]) -> BTreeSet<&str> {
     let endpoints = slices.iter().flat_map(|slice| slice.endpoints.iter().flatten());
     let ready =
@@ -193,18 +205,18 @@ mod tests {
         traffic_claims::parse("TCP/80 ns/Service/web\nTCP/81 ns/Service/other")
     }
 
-    fn addresses(of: &[&str]) -> Answer {
-        Answer::Addresses(of.iter().map(|&one| one.to_owned()).collect())
+    fn addresses(of: &[&str]) -> Assignment {
+        Assignment::Addresses(of.iter().map(|&one| one.to_owned()).collect())
     }
 
     #[test]
-    fn nodes_lend_their_addresses() {
+    fn service_gets_node_addresses() {
         let web = service("web", 80, json!({}));
         assert_eq!(plan(&web, &nodes(), &claims(), &[]), addresses(&["10.0.0.1", "198.51.100.2"]));
         let one = service("web", 80, json!({"loadBalancerIP": "10.0.0.1"}));
         assert_eq!(plan(&one, &nodes(), &claims(), &[]), addresses(&["10.0.0.1"]));
         let none = service("web", 80, json!({"loadBalancerIP": "10.9.9.9"}));
-        assert!(matches!(plan(&none, &nodes(), &claims(), &[]), Answer::Refuse(_)));
+        assert!(matches!(plan(&none, &nodes(), &claims(), &[]), Assignment::Refuse(_)));
     }
 
     #[test]
@@ -231,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn local_traffic_goes_where_pods_are() {
+    fn local_traffic_is_routed_to_nodes_with_pods() {
         let web = service("web", 80, json!({"externalTrafficPolicy": "Local"}));
         let slice = json!({"addressType": "IPv4", "endpoints": [
             {"addresses": ["10.1.0.1"], "nodeName": "a"},
@@ -244,7 +256,7 @@ mod tests {
     #[test]
     fn addresses_are_given_only_with_all_ports() {
         for (port, expect) in
-            [(81, addresses(&[])), (22, addresses(&[])), (443, addresses(&[])), (82, Answer::Leave)]
+            [(81, addresses(&[])), (22, addresses(&[])), (443, addresses(&[])), (82, Assignment::Leave)]
         {
             let web = service("web", 80, json!({"ports": [{"port": 80}, {"port": port}]}));
             assert_eq!(plan(&web, &nodes(), &claims(), &[]), expect, "{port}");
@@ -252,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn what_another_balancer_gave_stays() {
+    fn addresses_of_another_load_balancer_are_preserved() {
         let mut web = service("web", 80, json!({}));
         let status = |ours: &str| {
             let condition = json!({"type": AT_NODES, "status": "True", "reason": "", "message": at_nodes_message(&[ours.into()]),
@@ -263,8 +275,8 @@ mod tests {
             .unwrap()
         };
         web.status = status("10.0.0.1");
-        assert_eq!(plan(&web, &nodes(), &claims(), &[]), Answer::Leave);
-        // The same from a node of ours that is gone.
+        assert_eq!(plan(&web, &nodes(), &claims(), &[]), Assignment::Leave);
+        // An address that we assigned from a since deleted node is replaced.
         web.status = status("203.0.113.9");
         assert_eq!(plan(&web, &nodes(), &claims(), &[]), addresses(&["10.0.0.1", "198.51.100.2"]));
     }

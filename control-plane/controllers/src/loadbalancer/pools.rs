@@ -1,7 +1,7 @@
-//! Address pools: which Service gets which of their addresses. Pure.
+//! Allocates Service addresses from address pools. Performs no I/O.
 //!
-//! An administrator writes the pools into one ConfigMap. Each key is a pool, and its value lists addresses, ranges
-//! (`FIRST-LAST`) and networks. What is given is remembered only in the statuses of the Services.
+//! An administrator defines the pools in one ConfigMap. Each key is a pool, and its value lists addresses,
+//! ranges (`FIRST-LAST`) and CIDRs. Allocations are stored only in Service statuses.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,18 +18,18 @@ use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{ConfigMap, Node, Service};
 use routes::gateway::ADDRESS_POOL;
 
-use super::plan::{Answer, age, given, is_announced, is_of_another};
+use super::plan::{Assignment, age, given, has_foreign_address, is_announced};
 
-/// Where the ConfigMap is.
+/// The namespace and name of the ConfigMap.
 pub(super) const NAMESPACE: &str = ADDRESS_POOLS.namespace;
 const NAME: &str = ADDRESS_POOLS.name;
 
-/// The pool of Services that name none, if it exists.
+/// The pool used, if it exists, for Services that specify none.
 const DEFAULT: &str = "default";
 
 type Ranges = Vec<RangeInclusive<IpAddr>>;
 
-/// By name: the ranges, or the word that could not be read.
+/// Each pool's ranges, or its invalid entry, by pool name.
 pub(super) struct Pools(BTreeMap<String, Result<Ranges, String>>);
 
 impl Pools {
@@ -41,36 +41,41 @@ impl Pools {
         Self(pools.collect())
     }
 
-    /// The pool of a Service; nothing if it is to get the addresses of the nodes.
+    /// Returns the Service's pool, or `None` if it should use node addresses.
     pub fn name_for<'a>(&'a self, service: &'a Service) -> Option<&'a str> {
         let own = of_pool(service);
         match (service.metadata.annotations.as_ref().and_then(|all| all.get(ADDRESS_POOL)), wanted(service)) {
             (Some(name), _) => Some(name),
             (None, Some(wanted)) => self.pool_of(wanted, own.contains(&wanted)),
-            // Clients know the addresses that it has, so a new default pool does not move it.
+            // Clients use the existing addresses, so a new default pool does not replace them.
             (None, None) if own.is_empty() && !given(service).is_empty() => None,
             (None, None) => self.0.contains_key(DEFAULT).then_some(DEFAULT),
         }
     }
 
-    /// Decides about a Service; nothing if it is to get the addresses of the nodes.
-    pub fn plan(&self, service: &Service, nodes: &[Arc<Node>], others: &[Arc<Service>]) -> Option<Answer> {
+    /// Decides a Service's pool addresses. Returns `None` if it should use node addresses.
+    pub fn plan(
+        &self,
+        service: &Service,
+        nodes: &[Arc<Node>],
+        others: &[Arc<Service>],
+    ) -> Option<Assignment> {
         let spec = service.spec.as_ref()?;
         let (name, own, wanted) = (self.name_for(service)?, of_pool(service), wanted(service));
-        if is_of_another(service) {
-            return Some(Answer::Leave);
+        if has_foreign_address(service) {
+            return Some(Assignment::Leave);
         }
         let ranges = match self.0.get(name) {
             Some(Ok(ranges)) => ranges,
-            // A slip in the ConfigMap takes no address away.
-            Some(Err(_)) if !own.is_empty() => return Some(Answer::Leave),
+            // A typo in the ConfigMap must not revoke an address.
+            Some(Err(_)) if !own.is_empty() => return Some(Assignment::Leave),
             Some(Err(word)) => {
-                return Some(Answer::Refuse(format!(
-                    "the address pool {name:?} has {word:?}, which is no range"
+                return Some(Assignment::Refuse(format!(
+                    "the address pool {name:?} has an invalid range {word:?}"
                 )));
             }
             None => {
-                return Some(Answer::Refuse(format!(
+                return Some(Assignment::Refuse(format!(
                     "the ConfigMap {NAMESPACE}/{NAME} has no pool {name:?}"
                 )));
             }
@@ -79,7 +84,7 @@ impl Pools {
         let is_free =
             |address: &IpAddr| !taken.contains(address) && ranges.iter().any(|range| range.contains(address));
         if let Some(wanted) = wanted.filter(|wanted| !is_free(wanted)) {
-            return Some(Answer::Refuse(format!(
+            return Some(Assignment::Refuse(format!(
                 "the address {wanted} is taken, or not in the pool {name:?}"
             )));
         }
@@ -91,13 +96,14 @@ impl Pools {
         });
         let found: Vec<String> = found.map(|address| address.to_string()).collect();
         Some(if found.is_empty() {
-            Answer::Refuse(format!("the pool {name:?} has no free address"))
+            Assignment::Refuse(format!("the pool {name:?} has no free address"))
         } else {
-            Answer::Addresses(found)
+            Assignment::Addresses(found)
         })
     }
 
-    /// The pool that has an address. One that was given before may be from a pool that cannot be read now.
+    /// Returns the pool that contains the address. If no valid pool contains it but it is already allocated
+    /// (`was_given`), it is attributed to a pool whose definition fails to parse, if there is one.
     fn pool_of(&self, address: IpAddr, was_given: bool) -> Option<&str> {
         let has = |ranges: &Ranges| ranges.iter().any(|range| range.contains(&address));
         let found = self.0.iter().find(|(_, pool)| pool.as_ref().is_ok_and(has));
@@ -111,7 +117,7 @@ fn wanted(service: &Service) -> Option<IpAddr> {
     service.spec.as_ref()?.load_balancer_ip.as_ref()?.parse().ok()
 }
 
-/// The addresses that it has from a pool.
+/// Returns the Service's current pool addresses.
 fn of_pool(service: &Service) -> Vec<IpAddr> {
     if is_announced(service) { addresses(service) } else { Vec::new() }
 }
@@ -120,7 +126,8 @@ fn addresses(service: &Service) -> Vec<IpAddr> {
     given(service).iter().filter_map(|address| address.parse().ok()).collect()
 }
 
-/// The addresses of nodes and of other Services. If two have the same, as after a restore, the older keeps it.
+/// Returns the addresses used by nodes and other Services. If two Services share one, for example after a
+/// restore, the older Service keeps it.
 fn taken(
     service: &Service,
     own: &[IpAddr],
@@ -138,7 +145,8 @@ fn taken(
     of_nodes.filter_map(|one| one.address.parse().ok()).chain(of_others).collect()
 }
 
-/// A network of IPv4 is without its first and last address, which clients may take for those of the subnet.
+/// Parses an address, range or CIDR. An IPv4 CIDR excludes its first and last address, which clients may
+/// treat as network and broadcast addresses.
 fn range(text: &str) -> Option<RangeInclusive<IpAddr>> {
     if let Ok(network) = text.parse::<IpNet>() {
         let first = network.hosts().next()?;
@@ -171,7 +179,7 @@ mod tests {
         )
     }
 
-    /// With the address of a pool, unless that is empty.
+    /// Builds a Service that has the pool address `has`, unless it is empty.
     fn service(name: &str, spec: Value, has: &str) -> Service {
         let announced = json!({"type": ANNOUNCED, "status": "True", "reason": "", "message": "", "lastTransitionTime": "2026-01-01T00:00:00Z"});
         let status = json!({"loadBalancer": {"ingress": [{"ip": has}]}, "conditions": [announced]});
@@ -185,9 +193,9 @@ mod tests {
         let others: Vec<_> = others.iter().chain([service]).cloned().map(Arc::new).collect();
         match pools.plan(service, &[Arc::new(serde_json::from_value(node).unwrap())], &others) {
             None => "nodes".into(),
-            Some(Answer::Addresses(addresses)) => addresses.join(" "),
-            Some(Answer::Leave) => "as it is".into(),
-            Some(Answer::Refuse(_)) => "refused".into(),
+            Some(Assignment::Addresses(addresses)) => addresses.join(" "),
+            Some(Assignment::Leave) => "as it is".into(),
+            Some(Assignment::Refuse(_)) => "refused".into(),
         }
     }
 
@@ -216,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn other_pools_than_the_default_are_asked_for_by_name() {
+    fn non_default_pools_are_selected_by_name() {
         let pools = pools(json!({"public": "10.0.1.1", "broken": "10.0.2.9-10.0.2.1"}));
         let of = |pool: &str, has: &str| {
             let mut service = service("m", json!({}), has);

@@ -1,4 +1,4 @@
-//! Makes and removes volumes. Everything here may happen twice.
+//! Provisions and deletes local volumes. Every operation is idempotent.
 
 use api::known_bugs::{self, Bug};
 use client::{
@@ -14,13 +14,13 @@ use serde_json::json;
 
 use super::{
     Controller,
-    plan::{self, FINALIZER, Provision, Reprieve, Retire},
+    plan::{self, FINALIZER, Provision, RetainReason, Retire},
 };
 use crate::{limits, storage::is_on, writes::if_found};
 
 impl Controller {
     pub(super) async fn provision(&self, claim: &PersistentVolumeClaim) -> Result<After, Error> {
-        if !plan::is_asked(claim) {
+        if !plan::needs_provisioning(claim) {
             return Ok(After::Change);
         }
         let class_name = volumes::class_of_claim(claim).unwrap_or("");
@@ -30,10 +30,10 @@ impl Controller {
             |why: &str| format!("failed to provision volume with StorageClass {class_name:?}: {why}");
         match plan::provision(claim, class.as_deref(), node.as_deref()) {
             Provision::Nothing => {}
-            Provision::Make(volume) => {
+            Provision::Create(volume) => {
                 match self.client.create(&*volume).await {
                     Ok(_) => {}
-                    // By an earlier pass, whose volume the binder has not seen yet.
+                    // An earlier reconcile created it, and the binder has not seen it yet.
                     Err(error) if error.is_already_exists() => return Ok(After::Change),
                     Err(error) => return Err(error),
                 }
@@ -41,10 +41,10 @@ impl Controller {
                 self.recorder.normal(claim, "ProvisioningSucceeded", message);
             }
             Provision::Refuse(why) => self.recorder.warning(claim, "ProvisioningFailed", refused(&why)),
-            Provision::Elsewhere(why) => {
+            Provision::Reschedule(why) => {
                 self.recorder.warning(claim, "ProvisioningFailed", refused(&why));
                 let patch = json!({"metadata": {"annotations": {SELECTED_NODE: null}}});
-                self.client.merge_seen(claim, patch).await?;
+                self.client.merge_if_unchanged(claim, patch).await?;
             }
         }
         Ok(After::Change)
@@ -54,7 +54,7 @@ impl Controller {
         if plan::retire(known) == Retire::Nothing {
             return Ok(After::Change);
         }
-        // Before data is given up, the server must say so: somebody may have just decided to keep it.
+        // Reread the volume before deleting data, because a user may have just chosen to retain it.
         let found = self.client.find::<PersistentVolume>("", refs::name(known)).await?;
         let Some(volume) = found.filter(|found| refs::uid(found) == refs::uid(known)) else {
             return Ok(After::Change);
@@ -64,7 +64,7 @@ impl Controller {
         match plan::retire(&volume) {
             Retire::Nothing => return Ok(After::Change),
             Retire::Adopt => {
-                // A node that is down still has the order from the earlier deletion.
+                // A node that is down still has the removal request from the earlier deletion.
                 if let Some(node) = node.filter(|_| !known_bugs::is_on(Bug::R3)) {
                     if_found(
                         local_volumes::annotate(&self.client, refs::name(&*node), REMOVED, name, None).await,
@@ -82,11 +82,11 @@ impl Controller {
                     ..Deletion::of_uid(refs::uid(&volume))
                 };
                 self.client.delete::<PersistentVolume>("", refs::name(&volume), &deletion).await?;
-                // The deletion comes back as a change, and then data and finalizer go.
+                // The deletion triggers another reconcile, which removes the data and the finalizer.
                 return Ok(After::Change);
             }
             Retire::Remove => {
-                // Of a node that is gone there is nobody who could remove the data.
+                // A deleted node has no agent to remove the data.
                 if let Some(node) = node {
                     if local_volumes::removed(&node).count() >= limits::REMOVED_VOLUMES {
                         return Ok(After::Delay(limits::REMOVED_VOLUMES_RECHECK));
@@ -105,7 +105,7 @@ impl Controller {
         Ok(After::Change)
     }
 
-    /// When to look again at a released volume that is not to go yet.
+    /// Returns when to recheck a released volume, or `None` if it can be deleted now.
     async fn reprieve(&self, volume: &PersistentVolume) -> Result<Option<After>, Error> {
         let reference = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
         let key =
@@ -114,7 +114,7 @@ impl Controller {
             Some((namespace, name)) => self.client.find::<PersistentVolumeClaim>(namespace, name).await?,
             None => None,
         };
-        // A claim that the volume names by UID was given it by somebody who may.
+        // If the volume references the claim by UID, an authorized client has already bound them.
         let remembered = reference.and_then(|reference| reference.uid.as_deref());
         if let Some(new) = claim.as_ref().filter(|claim| remembered != Some(refs::uid(*claim))) {
             let namespace = self.client.find::<Namespace>("", refs::namespace(new)).await?;
@@ -124,14 +124,14 @@ impl Controller {
         }
         let node = self.nodes.list().into_iter().find(|node| is_on(volume, node));
         Ok(match plan::reprieve(volume, claim.as_ref(), node.as_deref(), self.grace, clock::now()) {
-            Reprieve::None => None,
-            Reprieve::Wait(left) => Some(After::Delay(left)),
-            Reprieve::Rebind(uid) => {
+            RetainReason::None => None,
+            RetainReason::Wait(left) => Some(After::Delay(left)),
+            RetainReason::Rebind(uid) => {
                 let patch = json!({"spec": {"claimRef": {"uid": uid, "resourceVersion": null}}});
-                self.client.merge_seen(volume, patch).await?;
+                self.client.merge_if_unchanged(volume, patch).await?;
                 Some(After::Change)
             }
-            Reprieve::Rebound => Some(After::Change),
+            RetainReason::Rebound => Some(After::Change),
         })
     }
 }
@@ -147,7 +147,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn data_that_somebody_just_decided_to_keep_stays() {
+    async fn stale_cache_does_not_delete_retained_data() {
         let objects = Arc::new(fake::Objects::new());
         let (client, shutdown) = (Client::new(objects.clone()), CancellationToken::new());
         let node = json!({"metadata": {"name": "n", "labels": {"kubernetes.io/hostname": "n"}}});
@@ -170,7 +170,7 @@ mod tests {
                          "annotations": {volumes::PROVISIONED_BY: local_volumes::PROVISIONER}},
             "spec": {"persistentVolumeReclaimPolicy": "Delete", "nodeAffinity": {"required": {"nodeSelectorTerms": terms}}},
             "status": {"phase": "Released"}});
-        // What the cache still shows when the policy is another already.
+        // The stale cached copy, from before the reclaim policy changes.
         let known: PersistentVolume = client.create(&serde_json::from_value(volume).unwrap()).await.unwrap();
         let policy = |policy: &str| json!({"spec": {"persistentVolumeReclaimPolicy": policy}});
         client.merge::<PersistentVolume>("", "v", &policy("Retain")).await.unwrap();

@@ -1,17 +1,20 @@
 //! The provisioner of local persistent volumes.
 //!
-//! Volumes that are directories of a node: made for claims of StorageClasses with the provisioner `kontiki.io/local`, and
-//! removed when they are released.
+//! A local volume is a directory on a node. It is created for a claim whose StorageClass has the provisioner
+//! `kontiki.io/local`, and deleted when released.
 //!
-//! Owns the PersistentVolumes named `pvc-UID` that it makes, and their finalizer. The scheduler chooses the node. Data is the
-//! node agent's, and [`client::local_volumes`] says how it learns what to remove. A volume is gone as soon as its Node
-//! says that the data must go, so nothing waits for an agent that is down.
+//! Owns the `pvc-UID` PersistentVolumes that it creates, and their finalizer. The scheduler selects the node.
+//! The node agent manages the data, and [`client::local_volumes`] describes how it receives removal requests.
+//! A volume is deleted as soon as the request is recorded on its Node, so an unavailable agent blocks
+//! nothing.
 //!
-//! A released volume first waits for [`Options::local_volume_grace_seconds`], so that its claim can be undeleted: a claim of the same
-//! namespace and name that asks for the volume gets it back, unless the namespace was made anew: then somebody who may patch the volume
-//! has to free it for the claim. It does not wait on a node with `DiskPressure`, nor if it is deleted itself.
+//! A released volume is first retained for [`Options::local_volume_grace_seconds`], so that its claim can be
+//! undeleted. A claim with the same namespace and name that requests the volume is bound to it again. If the
+//! namespace was recreated, a user with permission to patch the volume must first free it for the claim. The
+//! grace period is skipped if the node has `DiskPressure` or the volume itself is deleted.
 //!
-//! All access modes are served: the volume can only be reached from its node, so the scheduler puts all pods there that use it.
+//! All access modes are supported. The volume is accessible only from its node, so the scheduler places all
+//! of its pods there.
 
 mod apply;
 mod plan;
@@ -20,7 +23,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use client::{
-    Client, Context, Error, Informer, ObjectKey, Queue, Rights,
+    Client, Context, Error, Informer, ObjectKey, Permissions, Queue,
     driver::{After, Reconcile},
     events::Recorder,
 };
@@ -45,8 +48,8 @@ struct Controller {
     grace: Duration,
 }
 
-pub(crate) fn rights() -> Rights {
-    Rights::new()
+pub(crate) fn permissions() -> Permissions {
+    Permissions::new()
         .allow(READ, "", &["persistentvolumeclaims", "persistentvolumes", "nodes"])
         .allow(&["get"], "", &["namespaces"])
         .allow(READ, "storage.k8s.io", &["storageclasses"])
@@ -90,7 +93,7 @@ pub(crate) fn start(context: &Context, options: &Options) {
         let queue = queue.clone();
         move |change| {
             queue.add(Item::Volume(change.key()));
-            // Its claim may have waited for the name of the volume.
+            // The claim may have been waiting for the volume's name to become free.
             if let (None, Some(key)) = (&change.new, claim_key(change.object())) {
                 queue.add(Item::Claim(key));
             }
@@ -99,7 +102,7 @@ pub(crate) fn start(context: &Context, options: &Options) {
     controller.classes.on_change({
         let (queue, claims) = (queue.clone(), controller.claims.clone());
         move |_| {
-            let waiting = claims.list().into_iter().filter(|claim| plan::is_asked(claim));
+            let waiting = claims.list().into_iter().filter(|claim| plan::needs_provisioning(claim));
             waiting.for_each(|claim| queue.add(Item::Claim(ObjectKey::of(&claim.metadata))));
         }
     });

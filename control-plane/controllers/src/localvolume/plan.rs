@@ -1,4 +1,4 @@
-//! Which volume a claim gets, and when one is to go. Pure.
+//! Decides when to provision and delete local volumes. Performs no I/O.
 
 use std::time::Duration;
 
@@ -16,46 +16,49 @@ use serde_json::json;
 
 use crate::{nodes::has_condition, storage::volume_of};
 
-/// Keeps a volume until its node knows that the data must go.
+/// Blocks a volume's deletion until the data removal request is recorded on its Node.
 pub(super) const FINALIZER: &str = "kontiki.io/local-volume";
-/// Marks the volume of a claim that lives and dies with a pod. Nobody undeletes that, so its data does not wait.
+/// Marks a volume whose claim is owned by a pod. Such claims are never restored after deletion, so the volume
+/// is deleted without a grace period.
 const EPHEMERAL: &str = "kontiki.io/ephemeral";
 const HOSTNAME: &str = "kubernetes.io/hostname";
 
-/// What to do for a claim.
+/// The provisioning action for a claim.
 #[derive(Debug, PartialEq)]
 pub(super) enum Provision {
-    /// It is not for us, or has a volume.
+    /// The claim belongs to another provisioner or already has a volume.
     Nothing,
-    /// This volume.
-    Make(Box<PersistentVolume>),
-    /// It cannot have one, for this reason.
+    /// Create this volume.
+    Create(Box<PersistentVolume>),
+    /// Provisioning is impossible, for the given reason.
     Refuse(String),
-    /// It cannot have one on the node that was chosen: the scheduler must choose again.
-    Elsewhere(String),
+    /// Provisioning is impossible on the selected node, so the scheduler must select another.
+    Reschedule(String),
 }
 
-/// Whether we are asked for a volume.
-pub(super) fn is_asked(claim: &PersistentVolumeClaim) -> bool {
+/// Returns whether the claim is waiting for this provisioner.
+pub(super) fn needs_provisioning(claim: &PersistentVolumeClaim) -> bool {
     annotation(&claim.metadata, volumes::PROVISIONER) == Some(PROVISIONER)
         && volume_of(claim).is_none()
         && !refs::is_terminating(claim)
 }
 
-/// `node` is the one that was selected, if it exists.
+/// Decides how to provision a claim. `node` is the selected node, if it exists.
 pub(super) fn provision(
     claim: &PersistentVolumeClaim,
     class: Option<&StorageClass>,
     node: Option<&Node>,
 ) -> Provision {
-    let Some(class) = class.filter(|class| class.provisioner == PROVISIONER && is_asked(claim)) else {
+    let Some(class) = class.filter(|class| class.provisioner == PROVISIONER && needs_provisioning(claim))
+    else {
         return Provision::Nothing;
     };
     let spec = claim.spec.clone().unwrap_or_default();
     if spec.volume_mode.as_deref() == Some("Block") {
         return Provision::Refuse("volumes of this class are directories, not block devices".into());
     }
-    // A populator fills a claim of its own, which we serve, and then hands that volume over to this claim.
+    // A volume populator fills its own temporary claim, which we provision, and then rebinds that volume to
+    // this claim.
     let group = spec.data_source_ref.as_ref().and_then(|source| source.api_group.as_deref());
     if group.is_some_and(|group| !matches!(group, "" | "snapshot.storage.k8s.io")) {
         return Provision::Nothing;
@@ -68,13 +71,14 @@ pub(super) fn provision(
         return Provision::Refuse("the data source must be a VolumeSnapshot in the claim's namespace".into());
     }
     let Some(selected) = annotation(&claim.metadata, SELECTED_NODE) else {
-        let why = "its volumes are directories of nodes, so volumeBindingMode must be WaitForFirstConsumer";
+        let why = "volumes of this class are node-local directories, so volumeBindingMode must be \
+         WaitForFirstConsumer";
         return Provision::Refuse(why.into());
     };
-    let Some(node) = node else { return Provision::Elsewhere(format!("node {selected:?} not found")) };
+    let Some(node) = node else { return Provision::Reschedule(format!("node {selected:?} not found")) };
     let hostname = node.metadata.labels.as_ref().and_then(|labels| labels.get(HOSTNAME));
     let (Some(directory), Some(hostname)) = (local_volumes::directory(node), hostname) else {
-        return Provision::Elsewhere(format!("node {selected:?} keeps no volumes"));
+        return Provision::Reschedule(format!("node {selected:?} does not support local volumes"));
     };
     let name = format!("pvc-{}", refs::uid(claim));
     let mut reference = refs::object_reference(claim);
@@ -94,9 +98,10 @@ pub(super) fn provision(
         },
     });
     if let Some(snapshot) = snapshot {
-        // An older agent would ignore the hold, and start the pod on an empty directory.
+        // An older agent would ignore the annotation that blocks mounts, and start the pod on an empty
+        // directory.
         if annotation(&node.metadata, volume_tasks::SUPPORTED).is_none() {
-            return Provision::Elsewhere(format!("node {selected:?} cannot restore snapshots"));
+            return Provision::Reschedule(format!("node {selected:?} cannot restore snapshots"));
         }
         let annotations = &mut volume["metadata"]["annotations"];
         annotations[volume_backups::SOURCE] = snapshot.name.as_str().into();
@@ -105,19 +110,21 @@ pub(super) fn provision(
     if refs::controller_of(&claim.metadata).is_some_and(|owner| owner.kind == "Pod") {
         volume["metadata"]["annotations"][EPHEMERAL] = "true".into();
     }
-    Provision::Make(Box::new(serde_json::from_value(volume).expect("a volume made of constants and strings")))
+    Provision::Create(Box::new(
+        serde_json::from_value(volume).expect("a volume made of constants and strings"),
+    ))
 }
 
-/// What to do with a volume.
+/// The reclaim action for a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Retire {
-    /// It stays.
+    /// Keep the volume.
     Nothing,
-    /// It was undeleted or recovered, and lacks the finalizer.
+    /// Add the missing finalizer to an undeleted or recovered volume.
     Adopt,
-    /// Somebody deletes it and wants its data to stay.
+    /// Let the volume's deletion complete, but retain its data.
     Forget,
-    /// It goes, with its data.
+    /// Delete the volume and its data.
     Remove,
 }
 
@@ -139,41 +146,44 @@ pub(super) fn retire(volume: &PersistentVolume) -> Retire {
     }
 }
 
-/// What keeps a released volume that is to be removed.
+/// The reason to postpone or cancel the deletion of a released volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Reprieve {
-    /// Nothing.
+pub(super) enum RetainReason {
+    /// The volume can be deleted now.
     None,
-    /// Its claim may still be undeleted, for so long.
+    /// The claim can still be undeleted for this duration.
     Wait(Duration),
-    /// Its claim is back, with this UID.
+    /// The claim was recreated with this UID.
     Rebind(String),
-    /// It names the claim that is back, or somebody has freed it for one, and the binder does the rest.
+    /// The volume already references the recreated claim, or a user has freed it for one. The binder
+    /// completes the binding.
     Rebound,
 }
 
-/// Whether the namespace is the one in which the volume was made. A later one of that name may be another tenant's.
+/// Returns whether the namespace existed when the volume was created. A recreated namespace may belong to
+/// another tenant.
 pub(super) fn is_made_in(volume: &PersistentVolume, namespace: &Namespace) -> bool {
     let times =
         namespace.metadata.creation_timestamp.as_ref().zip(volume.metadata.creation_timestamp.as_ref());
     times.is_some_and(|(namespace, volume)| namespace.0 <= volume.0)
 }
 
-/// `claim` has the name that the volume remembers, in the namespace that it [`is_made_in`]. `node` holds the data.
+/// Decides whether to keep a released volume. `claim` is the claim named by its `claimRef`, if the namespace
+/// passes [`is_made_in`]. `node` holds the data.
 pub(super) fn reprieve(
     volume: &PersistentVolume,
     claim: Option<&PersistentVolumeClaim>,
     node: Option<&Node>,
     grace: Duration,
     now: Timestamp,
-) -> Reprieve {
+) -> RetainReason {
     if refs::is_terminating(volume) {
-        return Reprieve::None;
+        return RetainReason::None;
     }
     let remembered =
         volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()).map(|to| to.uid.as_deref());
     if remembered == Some(None) {
-        return Reprieve::Rebound;
+        return RetainReason::Rebound;
     }
     let names_volume = |claim: &&PersistentVolumeClaim| {
         volume_of(claim) == Some(refs::name(volume)) && !refs::is_terminating(*claim)
@@ -181,21 +191,21 @@ pub(super) fn reprieve(
     if let Some(claim) = claim.filter(names_volume) {
         let uid = refs::uid(claim);
         return if remembered == Some(Some(uid)) {
-            Reprieve::Rebound
+            RetainReason::Rebound
         } else {
-            Reprieve::Rebind(uid.to_owned())
+            RetainReason::Rebind(uid.to_owned())
         };
     }
     if node.is_some_and(lacks_disk) || annotation(&volume.metadata, EPHEMERAL).is_some() {
-        return Reprieve::None;
+        return RetainReason::None;
     }
     let Some(released) = volume.status.as_ref().and_then(|status| status.last_phase_transition_time.as_ref())
     else {
-        return Reprieve::None;
+        return RetainReason::None;
     };
     let waited = Duration::try_from(now.duration_since(released.0)).unwrap_or_default();
     let left = grace.saturating_sub(waited);
-    if left.is_zero() { Reprieve::None } else { Reprieve::Wait(left) }
+    if left.is_zero() { RetainReason::None } else { RetainReason::Wait(left) }
 }
 
 /// Whether the node has the condition `DiskPressure`.
@@ -241,7 +251,7 @@ mod tests {
                 .unwrap();
         let of = |more: Value, node: Option<&Node>| provision(&claim(more), Some(&class), node);
         let n1 = node(Some("/data/volumes"));
-        let Provision::Make(volume) = of(json!({}), Some(&n1)) else { panic!("no volume") };
+        let Provision::Create(volume) = of(json!({}), Some(&n1)) else { panic!("no volume") };
         let spec = volume.spec.clone().unwrap();
         assert_eq!(volume.metadata.name.as_deref(), Some("pvc-u"));
         assert_eq!(spec.local.unwrap().path, "/data/volumes/pvc-u");
@@ -252,22 +262,22 @@ mod tests {
 
         let selected = "/metadata/annotations|volume.kubernetes.io/selected-node";
         let asked = "/metadata/annotations|volume.kubernetes.io/storage-provisioner";
-        assert!(matches!(of(json!({}), None), Provision::Elsewhere(_)));
-        assert!(matches!(of(json!({}), Some(&node(None))), Provision::Elsewhere(_)));
+        assert!(matches!(of(json!({}), None), Provision::Reschedule(_)));
+        assert!(matches!(of(json!({}), Some(&node(None))), Provision::Reschedule(_)));
         assert!(matches!(of(json!({selected: null}), Some(&n1)), Provision::Refuse(_)));
         assert!(matches!(of(json!({"/spec|volumeMode": "Block"}), Some(&n1)), Provision::Refuse(_)));
         let from =
             |group: &str| json!({"/spec|dataSourceRef": {"apiGroup": group, "kind": "K", "name": "n"}});
         assert!(matches!(of(from("snapshot.storage.k8s.io"), Some(&n1)), Provision::Refuse(_)));
         let restored = json!({"/spec|dataSourceRef": {"apiGroup": "snapshot.storage.k8s.io", "kind": "VolumeSnapshot", "name": "s"}});
-        assert!(matches!(of(restored.clone(), Some(&n1)), Provision::Elsewhere(_)));
+        assert!(matches!(of(restored.clone(), Some(&n1)), Provision::Reschedule(_)));
         let mut capable = n1.clone();
         capable
             .metadata
             .annotations
             .get_or_insert_default()
             .insert(volume_tasks::SUPPORTED.into(), "true".into());
-        let Provision::Make(held) = of(restored, Some(&capable)) else { panic!("no volume") };
+        let Provision::Create(held) = of(restored, Some(&capable)) else { panic!("no volume") };
         assert!(volume_tasks::hold(&held).is_some());
         assert_eq!(annotation(&held.metadata, volume_backups::SOURCE), Some("s"));
         assert_eq!(of(from("populators.example.com"), Some(&n1)), Provision::Nothing);
@@ -287,19 +297,19 @@ mod tests {
         let of = |claim: Option<&PersistentVolumeClaim>, node: Option<&Node>, second: i64| {
             reprieve(&released, claim, node, Duration::from_secs(60), Timestamp::from_second(second).unwrap())
         };
-        assert_eq!(of(None, None, 20), Reprieve::Wait(Duration::from_secs(40)));
-        assert_eq!(of(None, None, 60), Reprieve::None);
-        assert_eq!(of(None, Some(&full), 20), Reprieve::None);
-        // A claim of the same name that does not ask for the volume is a new one.
-        assert_eq!(of(Some(&claim(json!({}))), None, 60), Reprieve::None);
+        assert_eq!(of(None, None, 20), RetainReason::Wait(Duration::from_secs(40)));
+        assert_eq!(of(None, None, 60), RetainReason::None);
+        assert_eq!(of(None, Some(&full), 20), RetainReason::None);
+        // A claim with the same name that does not request the volume is unrelated.
+        assert_eq!(of(Some(&claim(json!({}))), None, 60), RetainReason::None);
         let back = claim(json!({"/spec|volumeName": "v"}));
-        assert_eq!(of(Some(&back), Some(&full), 90), Reprieve::Rebind("u".into()));
+        assert_eq!(of(Some(&back), Some(&full), 90), RetainReason::Rebind("u".into()));
         let rebound = claim(json!({"/spec|volumeName": "v", "/metadata|uid": "old"}));
-        assert_eq!(of(Some(&rebound), None, 90), Reprieve::Rebound);
+        assert_eq!(of(Some(&rebound), None, 90), RetainReason::Rebound);
     }
 
     #[test]
-    fn a_later_namespace_of_the_same_name_is_another() {
+    fn recreated_namespace_is_distinct() {
         let made = |year: u16| json!({"metadata": {"creationTimestamp": format!("{year}-01-01T00:00:00Z")}});
         let volume: PersistentVolume = serde_json::from_value(made(2026)).unwrap();
         let of = |year: u16| is_made_in(&volume, &serde_json::from_value(made(year)).unwrap());
@@ -307,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn data_goes_with_released_volumes_unless_it_is_retained() {
+    fn released_volume_data_is_deleted_unless_retained() {
         let of = |phase: &str, policy: &str, is_ending: bool| {
             let deleted = if is_ending { json!("2026-01-01T00:00:00Z") } else { Value::Null };
             let volume = json!({

@@ -1,4 +1,4 @@
-//! Deletes the content of an ending namespace and lets it go.
+//! Deletes the content of a terminating namespace and removes its finalizer.
 
 use api::{
     Reason, Status,
@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use super::{
     Controller,
-    plan::{self, Remains},
+    plan::{self, RemainingContent},
 };
 use crate::{
     discovery::{self, proves_absence},
@@ -22,14 +22,14 @@ use crate::{
     writes::if_found,
 };
 
-/// Resources worked on at the same time.
+/// The number of resources deleted concurrently.
 const CONCURRENCY: usize = 8;
 
 impl Controller {
     pub(super) async fn apply(&self, namespace: &Namespace) -> Result<After, Error> {
         let remains = self.delete_content(refs::name(namespace)).await;
         if remains.is_nothing() {
-            if_found(self.client.replace(&plan::let_go(namespace), "finalize").await)?;
+            if_found(self.client.replace(&plan::without_finalizer(namespace), "finalize").await)?;
             return Ok(After::Change);
         }
         let changed = plan::with_status(namespace, &remains, clock::now());
@@ -39,12 +39,14 @@ impl Controller {
         Ok(After::Delay(limits::NAMESPACE_RECHECK))
     }
 
-    async fn delete_content(&self, namespace: &str) -> Remains {
+    async fn delete_content(&self, namespace: &str) -> RemainingContent {
         let served = match discovery::discover(&self.client).await {
             Ok(served) => served,
-            Err(error) => return Remains { undiscovered: vec![chain(&error)], ..Remains::default() },
+            Err(error) => {
+                return RemainingContent { undiscovered: vec![chain(&error)], ..RemainingContent::default() };
+            }
         };
-        // Pods go first: what they were given (policies, secrets, volumes) must outlive them.
+        // Delete pods first, because their policies, Secrets and volumes must outlive them.
         let (pods, others) = content(&served).into_iter().partition(is_pods);
         let mut remains = self.delete_kinds(pods, namespace).await;
         if remains.is_nothing() {
@@ -56,7 +58,7 @@ impl Controller {
         remains
     }
 
-    async fn delete_kinds(&self, kinds: Vec<ApiResource>, namespace: &str) -> Remains {
+    async fn delete_kinds(&self, kinds: Vec<ApiResource>, namespace: &str) -> RemainingContent {
         let outcomes: Vec<(ApiResource, Result<Vec<Bytes>, Status>)> = futures::stream::iter(kinds)
             .map(|kind| async move {
                 let left = self.delete_all(&kind, namespace).await;
@@ -65,13 +67,13 @@ impl Controller {
             .buffered(CONCURRENCY)
             .collect()
             .await;
-        let mut remains = Remains::default();
+        let mut remains = RemainingContent::default();
         for (kind, outcome) in outcomes {
             let name = format!("{}.{}", kind.resource.resource, kind.resource.group);
             match outcome {
                 Ok(left) if left.is_empty() => {}
                 Ok(left) => note(&mut remains, name, &left),
-                // A resource that the cluster does not have holds nothing.
+                // A resource that is not served has no objects.
                 Err(status) if status.is(Reason::MethodNotAllowed) => {}
                 Err(status) if proves_absence(&**self.client.objects(), &kind.resource, &status).await => {}
                 Err(status) => remains.failures.push(format!("{name}: {status}")),
@@ -80,7 +82,7 @@ impl Controller {
         remains
     }
 
-    /// Deletes all objects of a kind; answers those that are still there.
+    /// Deletes all objects of a kind, and returns those that remain.
     async fn delete_all(&self, kind: &ApiResource, namespace: &str) -> Result<Vec<Bytes>, Status> {
         let objects = self.client.objects();
         let scope = Scope { resource: kind.resource.clone(), namespace: namespace.to_owned() };
@@ -109,9 +111,10 @@ impl Controller {
     }
 }
 
-/// The resources whose objects are deleted with their namespace. Events are last: they tell what happened to the others.
+/// Returns the resources to delete with a namespace. Events come last, because they record what happened to
+/// other objects.
 fn content(served: &Discovery) -> Vec<ApiResource> {
-    // That group serves the core group's events a second time.
+    // `events.k8s.io` serves the same objects as core Events.
     let is_content = |kind: &&ApiResource| {
         kind.namespaced
             && kind.supports("list")
@@ -127,7 +130,7 @@ fn is_pods(kind: &ApiResource) -> bool {
     kind.resource.group.is_empty() && kind.resource.resource == "pods"
 }
 
-fn note(remains: &mut Remains, resource: String, left: &[Bytes]) {
+fn note(remains: &mut RemainingContent, resource: String, left: &[Bytes]) {
     remains.objects.insert(resource, left.len());
     for body in left {
         let Ok(object) = serde_json::from_slice::<Value>(body) else { continue };

@@ -1,16 +1,17 @@
 //! The namespace controller.
 //!
-//! Namespaces that end: their pods are deleted, then everything else in them, then they are let go.
+//! Deletes a terminating namespace's pods, then its other content, and finally removes its finalizer.
 //!
-//! Owns the `kubernetes` finalizer in `spec.finalizers` and the conditions of ending namespaces. A namespace stays while some API
-//! group cannot be discovered, because that group may have objects in it.
+//! Owns the `kubernetes` finalizer in `spec.finalizers` and the conditions of terminating namespaces.
+//! Deletion is blocked while discovery fails for any API group, because that group may have objects in the
+//! namespace.
 
 mod apply;
 mod plan;
 
 use async_trait::async_trait;
 use client::{
-    Client, Context, Error, Informer, ObjectKey, Queue, Rights,
+    Client, Context, Error, Informer, ObjectKey, Permissions, Queue,
     driver::{After, Reconcile},
     refs,
 };
@@ -23,8 +24,8 @@ struct Controller {
     namespaces: Informer<Namespace>,
 }
 
-pub(crate) fn rights() -> Rights {
-    Rights::new()
+pub(crate) fn permissions() -> Permissions {
+    Permissions::new()
         .allow(READ, "", &["namespaces"])
         .allow(&["update"], "", &["namespaces/status", "namespaces/finalize"])
         .allow(&["list", "delete", "deletecollection"], "*", &["*"])
@@ -53,7 +54,7 @@ impl Reconcile for Controller {
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
         match self.namespaces.get(key) {
-            Some(namespace) if refs::is_terminating(&*namespace) && plan::is_held(&namespace) => {
+            Some(namespace) if refs::is_terminating(&*namespace) && plan::has_finalizer(&namespace) => {
                 self.apply(&namespace).await
             }
             _ => Ok(After::Change),

@@ -1,4 +1,4 @@
-//! What remains in an ending namespace, and how its status says so. Pure.
+//! Computes a terminating namespace's status from its remaining content. Performs no I/O.
 
 use std::collections::BTreeMap;
 
@@ -9,33 +9,33 @@ use k8s_openapi::api::core::v1::{Namespace, NamespaceCondition};
 /// The finalizer this controller clears.
 const FINALIZER: &str = "kubernetes";
 
-/// What was found after deleting.
+/// The content that remains after a deletion attempt.
 #[derive(Debug, Default, PartialEq)]
-pub(super) struct Remains {
-    /// Objects left, by resource.
+pub(super) struct RemainingContent {
+    /// The number of remaining objects per resource.
     pub(super) objects: BTreeMap<String, usize>,
-    /// Objects left that wait for a finalizer, by finalizer.
+    /// The number of remaining objects blocked by each finalizer.
     pub(super) finalizers: BTreeMap<String, usize>,
-    /// What could not be deleted, and why.
+    /// The deletion errors, one per resource.
     pub(super) failures: Vec<String>,
     /// The group versions that could not be discovered, and why.
     pub(super) undiscovered: Vec<String>,
 }
 
-impl Remains {
+impl RemainingContent {
     pub(super) fn is_nothing(&self) -> bool {
         self.objects.is_empty() && self.failures.is_empty() && self.undiscovered.is_empty()
     }
 }
 
-/// Whether the namespace still waits for us.
-pub(super) fn is_held(namespace: &Namespace) -> bool {
+/// Returns whether the namespace still has the `kubernetes` finalizer.
+pub(super) fn has_finalizer(namespace: &Namespace) -> bool {
     let finalizers = namespace.spec.as_ref().and_then(|s| s.finalizers.as_ref());
     finalizers.is_some_and(|f| f.iter().any(|f| f == FINALIZER))
 }
 
 /// The namespace without our finalizer.
-pub(super) fn let_go(namespace: &Namespace) -> Namespace {
+pub(super) fn without_finalizer(namespace: &Namespace) -> Namespace {
     let mut namespace = namespace.clone();
     if let Some(finalizers) = namespace.spec.as_mut().and_then(|s| s.finalizers.as_mut()) {
         finalizers.retain(|f| f != FINALIZER);
@@ -43,8 +43,8 @@ pub(super) fn let_go(namespace: &Namespace) -> Namespace {
     namespace
 }
 
-/// The namespace with a status that tells what is left.
-pub(super) fn with_status(namespace: &Namespace, remains: &Remains, now: Timestamp) -> Namespace {
+/// Returns the namespace with conditions that describe its remaining content.
+pub(super) fn with_status(namespace: &Namespace, remains: &RemainingContent, now: Timestamp) -> Namespace {
     let mut namespace = namespace.clone();
     let status = namespace.status.get_or_insert_default();
     status.phase = Some("Terminating".to_owned());
@@ -70,7 +70,7 @@ pub(super) fn with_status(namespace: &Namespace, remains: &Remains, now: Timesta
     namespace
 }
 
-fn conditions_of(remains: &Remains) -> [(&'static str, &'static str, &'static str, String); 5] {
+fn conditions_of(remains: &RemainingContent) -> [(&'static str, &'static str, &'static str, String); 5] {
     let discovered = if remains.undiscovered.is_empty() {
         ("False", "ResourcesDiscovered", "All resources successfully discovered".to_owned())
     } else {
@@ -131,11 +131,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_status_tells_what_is_left() {
-        let remains = Remains {
+    fn status_reports_remaining_content() {
+        let remains = RemainingContent {
             objects: [("pods.".to_owned(), 2)].into(),
             finalizers: [("example.com/hold".to_owned(), 1)].into(),
-            ..Remains::default()
+            ..RemainingContent::default()
         };
         let now = Timestamp::from_second(1000).unwrap();
         let namespace = with_status(&Namespace::default(), &remains, now);

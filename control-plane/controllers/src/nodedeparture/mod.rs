@@ -1,13 +1,13 @@
 //! Deletes the Nodes of machines that leave the cluster (`kontiki leave`).
 //!
-//! A node may not delete its Node, because it could come back without its taints. So it asks by an annotation, and
-//! its departure is recorded first: a node that has such a record has no rights at all. The record is removed
-//! when the same machine joins again with a token, or by people.
+//! A node cannot delete its own Node, because it could then register again without its taints. It requests
+//! deletion with an annotation instead. The departure is recorded first, which revokes all of the node's
+//! permissions. The record is removed manually, or when the same machine rejoins with a token.
 
 use std::sync::Arc;
 
 use api::{identity::LEFT_LABEL, objects::PatchType};
-use client::{Client, Context, Error, Rights, driver::After, refs};
+use client::{Client, Context, Error, Permissions, driver::After, refs};
 use k8s_openapi::{
     api::core::v1::{ConfigMap, Node},
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
@@ -22,11 +22,11 @@ use crate::{
     writes::{delete_seen, if_found},
 };
 
-pub(crate) fn rights() -> Rights {
-    Rights::new()
+pub(crate) fn permissions() -> Permissions {
+    Permissions::new()
         .allow(READ, "", &["nodes"])
         .allow(&["delete"], "", &["nodes"])
-        .in_namespace(LEFT_NAMESPACE, Rights::new().allow(&["create", "patch"], "", &["configmaps"]))
+        .in_namespace(LEFT_NAMESPACE, Permissions::new().allow(&["create", "patch"], "", &["configmaps"]))
 }
 
 pub(crate) fn start(context: &Context, _: &Options) {
@@ -55,14 +55,15 @@ async fn reconcile(node: Arc<Node>, context: Context) -> Result<After, Error> {
     Ok(After::Change)
 }
 
-/// Writes the record of a departure. Returns false if a ConfigMap that was being deleted had its name.
+/// Records a node's departure in a ConfigMap. Returns false if the name was taken by a terminating ConfigMap.
 async fn record(client: &Client, name: &str, metadata: ObjectMeta) -> Result<bool, Error> {
     let record = ConfigMap { metadata, ..ConfigMap::default() };
     match client.create(&record).await {
         Err(error) if error.is_already_exists() => {}
         created => return created.map(|_| true),
     }
-    // Any add-on can create a ConfigMap with this name and immutable data. That must not keep the node in the cluster.
+    // Any add-on could have created an immutable ConfigMap with this name, which must not prevent the node
+    // from leaving.
     let patch = json!([
         {"op": "add", "path": "/metadata/labels", "value": {LEFT_LABEL: "true"}},
         {"op": "add", "path": "/metadata/annotations", "value": record.metadata.annotations},

@@ -1,7 +1,7 @@
 //! Node IPAM: each node gets a pod CIDR from the cluster CIDR, in each address family.
 //!
-//! Owns `spec.podCIDR` and `spec.podCIDRs` of nodes that have none. A Node that no agent speaks for gets no part: there are not many, and nobody
-//! could run pods there.
+//! Sets `spec.podCIDR` and `spec.podCIDRs` on nodes that have none. A Node without a registered agent gets no
+//! CIDR, because CIDRs are scarce and it cannot run pods.
 
 mod plan;
 
@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use async_trait::async_trait;
 use client::{
-    Client, Context, Error, Informer, ObjectKey, Rights,
+    Client, Context, Error, Informer, ObjectKey, Permissions,
     driver::{After, Reconcile},
     events::Recorder,
     refs,
@@ -19,7 +19,7 @@ use k8s_openapi::api::core::v1::Node;
 use parking_lot::Mutex;
 use serde_json::json;
 
-use self::plan::Parts;
+use self::plan::Subnets;
 use crate::{Options, catalog::READ};
 
 struct Controller {
@@ -27,16 +27,16 @@ struct Controller {
     recorder: Recorder,
     nodes: Informer<Node>,
     /// One entry for each address family.
-    parts: Vec<Parts>,
-    taken: Arc<Taken>,
+    parts: Vec<Subnets>,
+    taken: Arc<Allocations>,
 }
 
-/// By node: the networks that it has, or those promised to it while the cache does not show them yet.
+/// Pod CIDRs by node, including reservations that the cache does not reflect yet.
 #[derive(Default)]
-struct Taken(Mutex<BTreeMap<String, Vec<IpNet>>>);
+struct Allocations(Mutex<BTreeMap<String, Vec<IpNet>>>);
 
-impl Taken {
-    /// Notes what the cache shows of a node, and answers the node if it needs networks.
+impl Allocations {
+    /// Records a node's cached CIDRs. Returns the node if it still needs an allocation.
     fn observe(&self, nodes: &Informer<Node>, name: &str) -> Option<Arc<Node>> {
         let mut taken = self.0.lock();
         match nodes.find("", name) {
@@ -56,8 +56,8 @@ impl Taken {
     }
 }
 
-pub(crate) fn rights() -> Rights {
-    Rights::new().allow(READ, "", &["nodes"]).allow(&["patch"], "", &["nodes"])
+pub(crate) fn permissions() -> Permissions {
+    Permissions::new().allow(READ, "", &["nodes"]).allow(&["patch"], "", &["nodes"])
 }
 
 pub(crate) fn start(context: &Context, options: &Options) {
@@ -65,7 +65,11 @@ pub(crate) fn start(context: &Context, options: &Options) {
         client: context.client.clone(),
         recorder: context.recorder("cidrAllocator"),
         nodes: context.informers.get(),
-        parts: options.cluster_cidrs.iter().map(|all| Parts::new(*all, options.node_prefix(*all))).collect(),
+        parts: options
+            .cluster_cidrs
+            .iter()
+            .map(|all| Subnets::new(*all, options.node_prefix(*all)))
+            .collect(),
         taken: Arc::default(),
     };
     let (nodes, taken) = (controller.nodes.clone(), controller.taken.clone());
@@ -74,7 +78,7 @@ pub(crate) fn start(context: &Context, options: &Options) {
         .watches(&controller.nodes, move |change| {
             let key = change.key();
             if change.old.as_ref().is_some_and(|old| old.metadata.uid != change.object().metadata.uid) {
-                // Another node of the same name.
+                // The node was recreated with the same name.
                 taken.0.lock().remove(&key.name);
             }
             taken.observe(&nodes, &key.name).map(|_| key).into_iter().collect()
@@ -88,15 +92,19 @@ impl Reconcile for Controller {
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
         let Some(node) = self.taken.observe(&self.nodes, &key.name) else { return Ok(After::Change) };
-        let Some(cidrs) = self.promise(&key.name) else {
+        let Some(cidrs) = self.reserve(&key.name) else {
             let message = format!("Node {} status is now: CIDRNotAvailable", key.name);
             self.recorder.normal(&*node, "CIDRNotAvailable", message);
-            return Err(Error::internal("allocate a pod network for node", &key.name, "none is left"));
+            return Err(Error::internal(
+                "allocate a pod CIDR for node",
+                &key.name,
+                "the cluster CIDR is exhausted",
+            ));
         };
         let patch = json!({"spec": {"podCIDR": cidrs.first(), "podCIDRs": cidrs}});
-        match self.client.merge_seen(&*node, patch).await {
+        match self.client.merge_if_unchanged(&*node, patch).await {
             Ok(_) => tracing::info!(node = refs::name(&*node), ?cidrs, "pod CIDR allocated"),
-            // The next pass makes the same promise again.
+            // The retry reuses the same reservation.
             Err(error) => return Err(error),
         }
         Ok(After::Change)
@@ -104,11 +112,11 @@ impl Reconcile for Controller {
 }
 
 impl Controller {
-    /// The parts for a node: those promised before, or the first of each family that is free.
-    fn promise(&self, node: &str) -> Option<Vec<String>> {
+    /// Returns the node's reserved CIDRs, reserving the first free one of each family if needed.
+    fn reserve(&self, node: &str) -> Option<Vec<String>> {
         let mut taken = self.taken.0.lock();
         if taken.get(node).is_none_or(Vec::is_empty) {
-            let free = |parts: &Parts| parts.first_free(taken.values().flatten().copied());
+            let free = |parts: &Subnets| parts.first_free(taken.values().flatten().copied());
             let cidrs = self.parts.iter().map(free).collect::<Option<_>>()?;
             taken.insert(node.to_owned(), cidrs);
         }
@@ -116,7 +124,7 @@ impl Controller {
     }
 }
 
-/// Agents say what they are when they register.
+/// Returns whether an agent has registered the node, which sets `kubeletVersion`.
 fn has_agent(node: &Node) -> bool {
     let info = node.status.as_ref().and_then(|status| status.node_info.as_ref());
     info.is_some_and(|info| !info.kubelet_version.is_empty())

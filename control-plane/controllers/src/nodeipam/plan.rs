@@ -1,4 +1,4 @@
-//! The parts of the cluster's network, numbered. Pure.
+//! Divides the cluster CIDR into numbered node subnets.
 
 use std::{
     collections::BTreeSet,
@@ -9,21 +9,22 @@ use ipnet::IpNet;
 
 use crate::limits;
 
-pub(super) struct Parts {
+pub(super) struct Subnets {
     cluster: IpNet,
     prefix: u8,
     count: u64,
 }
 
-impl Parts {
-    /// `prefix` is at least the cluster's and at most the family's longest, as the options ensure.
+impl Subnets {
+    /// `prefix` must be between the cluster's prefix length and the family's maximum. Option validation
+    /// ensures this.
     pub(super) fn new(cluster: IpNet, prefix: u8) -> Self {
         let bits = u32::from(prefix.saturating_sub(cluster.prefix_len()));
         let count = 1u128.checked_shl(bits).unwrap_or(u128::MAX).min(limits::NODE_CIDRS_MAX);
         Self { cluster: cluster.trunc(), prefix, count: u64::try_from(count).unwrap_or(u64::MAX) }
     }
 
-    /// The first part that overlaps none of these networks, which an administrator may have given any size.
+    /// Returns the first subnet that overlaps none of `taken`. Manually assigned CIDRs can have any size.
     pub(super) fn first_free(&self, taken: impl Iterator<Item = IpNet>) -> Option<IpNet> {
         let taken: BTreeSet<(u64, u64)> = taken.filter_map(|network| self.overlapped(network)).collect();
         let free =
@@ -34,7 +35,7 @@ impl Parts {
         (free < self.count).then(|| self.cidr(free))
     }
 
-    /// The network of a part.
+    /// Returns the subnet with this index.
     fn cidr(&self, part: u64) -> IpNet {
         let host_bits = u32::from(self.cluster.max_prefix_len() - self.prefix);
         let offset = u128::from(part) << host_bits;
@@ -45,7 +46,7 @@ impl Parts {
         IpNet::new(address, self.prefix).expect("the prefix was validated against the family")
     }
 
-    /// The first and the last part that a network overlaps, if any.
+    /// Returns the indexes of the first and last subnet that a network overlaps, if any.
     fn overlapped(&self, network: IpNet) -> Option<(u64, u64)> {
         if network.contains(&self.cluster) {
             return Some((0, u64::MAX));
@@ -53,7 +54,7 @@ impl Parts {
         self.index(network.network()).zip(self.index(network.broadcast()))
     }
 
-    /// The part of an address, if it is one of ours.
+    /// Returns the index of an address's subnet, or `None` if it is outside the cluster CIDR.
     fn index(&self, address: IpAddr) -> Option<u64> {
         if !self.cluster.contains(&address) {
             return None;
@@ -72,8 +73,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parts_are_numbered_and_the_first_free_one_is_found() {
-        let parts = Parts::new("10.244.0.0/16".parse().unwrap(), 24);
+    fn subnets_are_indexed_and_the_first_free_one_is_found() {
+        let parts = Subnets::new("10.244.0.0/16".parse().unwrap(), 24);
         assert_eq!(parts.cidr(0).to_string(), "10.244.0.0/24");
         assert_eq!(parts.cidr(255).to_string(), "10.244.255.0/24");
         let free = |taken: &[&str]| {
@@ -82,7 +83,7 @@ mod tests {
         assert_eq!(free(&["10.244.0.0/24", "10.244.2.0/24", "192.168.1.0/24"]).unwrap(), "10.244.1.0/24");
         assert_eq!(free(&["10.244.0.0/22", "10.244.1.0/24", "10.244.4.128/25"]).unwrap(), "10.244.5.0/24");
         assert_eq!((free(&["10.0.0.0/8"]), free(&["10.244.0.0/17", "10.244.128.0/17"])), (None, None));
-        let six = Parts::new("fd00::/48".parse().unwrap(), 64);
+        let six = Subnets::new("fd00::/48".parse().unwrap(), 64);
         assert_eq!(six.cidr(258).to_string(), "fd00:0:0:102::/64");
         assert_eq!(six.index("fd00:0:0:102::".parse().unwrap()), Some(258));
     }

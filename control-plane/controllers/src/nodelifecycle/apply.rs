@@ -1,4 +1,4 @@
-//! Writes conditions and taints, and takes pods off lost nodes.
+//! Writes node conditions and taints, and evicts pods from lost nodes.
 
 use std::{sync::Arc, time::Duration};
 
@@ -13,7 +13,7 @@ use crate::{
 };
 
 impl Controller {
-    /// Answers when the next pod must leave.
+    /// Reconciles a node, and returns the delay until its next eviction.
     pub(super) async fn apply(
         &self,
         node: &Node,
@@ -30,11 +30,11 @@ impl Controller {
                 "NodeNotReady",
                 format!("Node {} status is now: NodeNotReady", refs::name(&node)),
             );
-            // The change brings the next pass, after those of the other nodes that wait to be marked.
+            // The update requeues this node behind the other nodes that are waiting to be marked.
             return Ok(None);
         }
         if let Some(taints) = taints::wanted(&node, eviction, now) {
-            node = self.client.merge_seen(&node, json!({"spec": {"taints": taints}})).await?;
+            node = self.client.merge_if_unchanged(&node, json!({"spec": {"taints": taints}})).await?;
         }
         if node.spec.iter().flat_map(|s| s.taints.iter().flatten()).all(|t| t.effect != taints::NO_EXECUTE) {
             return Ok(None);
@@ -56,7 +56,7 @@ impl Controller {
 
     async fn evict(&self, pod: &Arc<Pod>) -> Result<(), Error> {
         let (namespace, name) = (refs::namespace(&**pod), refs::name(&**pod));
-        // Whoever owns the pod can tell this from a failure of its own.
+        // The condition lets the pod's owner distinguish eviction from pod failure.
         if pods::condition(pod, "DisruptionTarget").is_none_or(|c| c.status != "True") {
             let message = "Taint manager: deleting due to NoExecute taint";
             let marked = pods::disrupted(pod, "DeletionByTaintManager", message, clock::now());
@@ -75,8 +75,8 @@ impl Controller {
         }
     }
 
-    /// Events about nodes refer to them by name in place of the UID, as kubelets' do, so that `describe` finds
-    /// both.
+    /// Records a node event. Like the kubelet, this uses the node name as the UID, so that `kubectl describe`
+    /// finds the events of both the kubelet and this controller.
     fn report(&self, node: &Node, reason: &str, message: String) {
         let about =
             ObjectReference { uid: Some(refs::name(node).to_owned()), ..refs::object_reference(node) };

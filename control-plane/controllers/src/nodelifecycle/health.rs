@@ -1,6 +1,6 @@
 //! Node heartbeats.
 //!
-//! Whether a node still gives signs of life, and what its conditions say if it does not.
+//! Detects heartbeats, and computes the conditions of a node that has stopped sending them.
 
 use client::clock::whole_seconds;
 use jiff::Timestamp;
@@ -10,40 +10,40 @@ use k8s_openapi::api::{
 };
 
 pub(super) const READY: &str = "Ready";
-/// The reason in the conditions of a node that is [`Liveness::Unreachable`].
+/// The condition reason set on a node that is [`Liveness::Unreachable`].
 const UNREACHABLE: &str = "NodeUnreachable";
 /// Conditions that a node is expected to report.
 const REPORTED: [&str; 4] = [READY, "MemoryPressure", "DiskPressure", "PIDPressure"];
 
-/// What changes when a node is heard from. The controller's own writes change none of it.
+/// The timestamps that change with a node's heartbeat. The controller's own writes never change them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Signs {
+pub(super) struct Heartbeat {
     created: Option<Timestamp>,
     renewed: Option<Timestamp>,
     heartbeat: Option<Timestamp>,
 }
 
-impl Signs {
+impl Heartbeat {
     pub(super) fn of(node: &Node, lease: Option<&Lease>) -> Self {
         let created = node.metadata.creation_timestamp.as_ref().map(|t| t.0);
         let heartbeat = condition(node, READY).and_then(|c| c.last_heartbeat_time.as_ref()).map(|t| t.0);
         let renewed = lease.and_then(|l| l.spec.as_ref()?.renew_time.as_ref()).map(|t| t.0);
-        // A node that never reported is marked with the time of its creation.
+        // Marking a node that never reported sets its heartbeat time to its creation time.
         Self { created, renewed, heartbeat: heartbeat.or(created) }
     }
 }
 
-/// What the controller believes of a node.
+/// The controller's assessment of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Liveness {
     Alive,
-    /// Its neighbors do not reach it, and it does not answer a request for a heartbeat.
+    /// The node's neighbors cannot reach it, and it did not respond to a heartbeat request.
     Unreachable,
-    /// It has given no sign of life for the grace period.
+    /// The node has sent no heartbeat for the grace period.
     Silent,
 }
 
-/// One of the node's conditions.
+/// Returns the node condition of the given type.
 pub(super) fn condition<'a>(node: &'a Node, kind: &str) -> Option<&'a NodeCondition> {
     node.status.as_ref()?.conditions.iter().flatten().find(|c| c.type_ == kind)
 }
@@ -53,14 +53,16 @@ pub(super) fn readiness(node: &Node) -> &str {
     condition(node, READY).map_or("Unknown", |c| c.status.as_str())
 }
 
-/// Whether the control plane and the node's neighbors agreed that it is down. The condition survives a change of leader.
+/// Whether the control plane and the node's neighbors agreed that it is down. The condition survives a change
+/// of leader.
 ///
-/// A node gains nothing by writing this reason itself: it may already delete its own pods (invariant C8).
+/// A node gains no privilege by forging this condition reason, because it can already delete its own pods
+/// (invariant C8).
 pub(super) fn is_confirmed_down(node: &Node) -> bool {
     condition(node, READY).is_some_and(|c| c.status == "Unknown" && c.reason.as_deref() == Some(UNREACHABLE))
 }
 
-/// The node with conditions that say that nothing is known; `None` if they say so already, or if it is alive.
+/// Returns the node with its conditions set to `Unknown`, or `None` if it is alive or already marked.
 pub(super) fn marked_unknown(node: &Node, liveness: Liveness, now: Timestamp) -> Option<Node> {
     let (reason, message) = match liveness {
         Liveness::Alive => return None,
@@ -122,6 +124,10 @@ mod tests {
             Some("NodeStatusNeverUpdated")
         );
         assert!(marked_unknown(&marked, Liveness::Silent, now).is_none());
-        assert_eq!(Signs::of(&marked, None), Signs::of(&node("True"), None), "the mark is no sign of life");
+        assert_eq!(
+            Heartbeat::of(&marked, None),
+            Heartbeat::of(&node("True"), None),
+            "marking a node is not a heartbeat"
+        );
     }
 }

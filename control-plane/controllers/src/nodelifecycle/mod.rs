@@ -1,20 +1,21 @@
 //! The node lifecycle controller.
 //!
-//! Nodes that fall silent: their conditions, taints, and the pods on them.
+//! Manages the conditions, taints and pods of unresponsive nodes.
 //!
-//! Owns the Unknown state of node conditions, the taints that follow from conditions, readiness of pods on lost
-//! nodes, and the eviction of pods that do not tolerate a NoExecute taint.
+//! Sets node conditions to `Unknown`, maintains condition-based taints, updates pod readiness on lost nodes,
+//! and evicts pods that do not tolerate a NoExecute taint.
 //!
 //! ```text
 //!   Nodes, Leases --> watch: every few seconds --> monitor (pure) --> verdicts --> workers: conditions, taints, evictions
-//!                                                   |-- ring: who probes whom, and whom they miss
-//!                                                   `-- zones: how fast nodes may be emptied
+//!                                                   |-- ring: probe assignments and failure reports
+//!                                                   `-- zones: eviction rate limits
 //! ```
 //!
-//! A node is lost when it has not renewed its Lease for the grace period. It is lost sooner when most of the nodes that probe it
-//! miss it, and it does not answer a request for a heartbeat. Such a node is tainted sooner, and its stateless pods are
-//! then evicted without waiting for their default toleration.
-//! A renewal causes no work here: it is seen at the next look.
+//! A node is lost when it has not renewed its Lease for the grace period. A failure is detected sooner if
+//! most of the node's probing neighbors report it as unreachable and the node does not respond to a heartbeat
+//! request. Such a node is also tainted sooner, and its stateless pods are then evicted without waiting for
+//! their default toleration. Lease renewals do not trigger a reconcile; the next periodic health check reads
+//! them.
 
 mod apply;
 mod evict;
@@ -33,7 +34,7 @@ use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use client::{
-    Client, Context, Error, Informer, ObjectKey, Queue, Rights,
+    Client, Context, Error, Informer, ObjectKey, Permissions, Queue,
     driver::{After, Reconcile},
     events::Recorder,
     informer::Change,
@@ -43,7 +44,7 @@ use k8s_openapi::api::{apps::v1::ReplicaSet, coordination::v1::Lease, core::v1::
 use tokio::sync::Notify;
 
 use self::{
-    health::{Liveness, Signs},
+    health::{Heartbeat, Liveness},
     monitor::Monitor,
     taints::Eviction,
     watch::{Verdicts, Watch},
@@ -56,7 +57,7 @@ use crate::{
     pods::{self, Pod},
 };
 
-/// Where nodes renew their Leases.
+/// The namespace of node Leases.
 const LEASES: &str = "kube-node-lease";
 
 struct Controller {
@@ -69,15 +70,18 @@ struct Controller {
     verdicts: Verdicts,
 }
 
-pub(crate) fn rights() -> Rights {
-    Rights::new()
+pub(crate) fn permissions() -> Permissions {
+    Permissions::new()
         .allow(READ, "", &["nodes", "pods"])
         .allow(READ, "apps", &["replicasets"])
         .allow(READ, "coordination.k8s.io", &["leases"])
         .allow(&["patch"], "", &["nodes", "pods/status"])
         .allow(&["update"], "", &["nodes/status"])
         .allow(&["delete"], "", &["pods"])
-        .in_namespace(LEASES, Rights::new().allow(&["create", "patch"], "coordination.k8s.io", &["leases"]))
+        .in_namespace(
+            LEASES,
+            Permissions::new().allow(&["create", "patch"], "coordination.k8s.io", &["leases"]),
+        )
 }
 
 pub(crate) fn start(context: &Context, options: &Options) {
@@ -90,17 +94,17 @@ pub(crate) fn start(context: &Context, options: &Options) {
         replica_sets: packed::follow(&context.informers),
         verdicts: Verdicts::default(),
     };
-    let (queue, news) = (Queue::default(), Arc::new(Notify::new()));
+    let (queue, wakeup) = (Queue::default(), Arc::new(Notify::new()));
     controller.pods.on_later_change({
         let queue = queue.clone();
         move |change| concerned(change).into_iter().for_each(|node| queue.add(node))
     });
-    let told = news.clone();
+    let notifier = wakeup.clone();
     controller.leases.on_change(move |change| {
         let [old, new] = [&change.old, &change.new]
             .map(|lease| neighbors::annotation(&lease.as_ref()?.metadata, neighbors::UNREACHABLE));
         if old != new && refs::namespace(&**change.object()) == LEASES {
-            told.notify_one();
+            notifier.notify_one();
         }
     });
     let watch = Arc::new(Watch {
@@ -110,11 +114,11 @@ pub(crate) fn start(context: &Context, options: &Options) {
         leases: controller.leases.clone(),
         verdicts: controller.verdicts.clone(),
         queue: queue.clone(),
-        news,
+        wakeup,
         period: Duration::from_secs(options.node_period_seconds),
     });
     let options = options.clone();
-    // It runs a second time only after a panic.
+    // `run` never returns, so this repeats only after a panic.
     context.every(watch.period, move || {
         let (watch, monitor) = (watch.clone(), Monitor::new(&options));
         async move { watch.run(monitor).await }
@@ -127,7 +131,7 @@ pub(crate) fn start(context: &Context, options: &Options) {
     readiness::start(context);
 }
 
-/// The node of a pod that has come to it, or whose tolerations have changed.
+/// Returns the node of a pod that was just bound or whose tolerations changed.
 fn concerned(change: &Change<Pod>) -> Option<ObjectKey> {
     let [old, new] = [&change.old, &change.new].map(|pod| {
         let pod = pod.as_deref()?;
@@ -143,8 +147,13 @@ impl Reconcile for Controller {
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
         let Some(node) = self.nodes.get(key) else { return Ok(After::Change) };
-        let signs = Signs::of(&node, self.leases.find(LEASES, &key.name).as_deref());
-        let verdict = self.verdicts.lock().get(&key.name).copied().filter(|verdict| verdict.signs == signs);
+        let last_heartbeat = Heartbeat::of(&node, self.leases.find(LEASES, &key.name).as_deref());
+        let verdict = self
+            .verdicts
+            .lock()
+            .get(&key.name)
+            .copied()
+            .filter(|verdict| verdict.last_heartbeat == last_heartbeat);
         let (liveness, eviction) =
             verdict.map_or((Liveness::Alive, Eviction::NoMore), |v| (v.liveness, v.eviction));
         Ok(self.apply(&node, liveness, eviction).await?.map_or(After::Change, After::Delay))

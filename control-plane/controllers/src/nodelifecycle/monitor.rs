@@ -1,7 +1,7 @@
-//! Decides which nodes are lost, and whose turn it is to be emptied. Pure.
+//! Decides which nodes are lost, and in which order their pods are evicted. Performs no I/O.
 //!
-//! Silence is measured on the monitor's own clock. It advances only while the controller is able to hear the nodes, so neither
-//! the clocks of nodes nor a pause of the controller matter.
+//! The time since a heartbeat is measured on the monitor's own clock, which advances only while the
+//! controller can receive heartbeats. Node clocks and controller stalls therefore have no effect.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,41 +13,41 @@ use client::{neighbors::Neighbor, refs};
 use k8s_openapi::api::{coordination::v1::Lease, core::v1::Node};
 
 use super::{
-    health::{self, Liveness, Signs},
+    health::{self, Heartbeat, Liveness},
     ring::{Member, Ring},
     taints::{self, Eviction},
-    zones::{self, Census, Disruption, Limiter},
+    zones::{self, Disruption, Limiter, NodeCounts},
 };
 use crate::{NodeEviction, Options, limits};
 
 /// A node and its Lease.
 pub(super) type Observed<'a> = (&'a Node, Option<&'a Lease>);
 
-/// What is to be done to one node.
+/// The monitor's decision for one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Verdict {
-    /// What it rests on. It is void once the node shows other signs.
-    pub(super) signs: Signs,
+    /// The heartbeat that the verdict is based on. A newer heartbeat invalidates it.
+    pub(super) last_heartbeat: Heartbeat,
     pub(super) liveness: Liveness,
     pub(super) eviction: Eviction,
 }
 
-/// The outcome of one look at all nodes.
+/// The result of one health check of all nodes.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
-    /// Only of the nodes that are lost or not ready.
+    /// The verdicts for lost and unready nodes.
     pub(super) verdicts: BTreeMap<String, Verdict>,
-    /// Nodes to ask for a heartbeat. [`Monitor::asked`] is told of each that was.
+    /// Nodes to request a heartbeat from. Report each sent request to [`Monitor::heartbeat_requested`].
     pub(super) requests: Vec<String>,
     /// Nodes that the controller probes itself, at most two. The results go to [`Monitor::probed`].
     pub(super) probes: Vec<Neighbor>,
-    /// Nodes whose Leases get these neighbors.
+    /// Node names and the neighbor lists to write to their Leases.
     pub(super) assignments: Vec<(String, String)>,
-    /// Whether a node is about to be judged, so that the next look is soon.
+    /// Whether a decision about a node is pending, so that the next check should run soon.
     pub(super) is_in_doubt: bool,
 }
 
-/// Remembers what each node last showed. One record for each node, one limiter for each zone.
+/// Tracks node health, with one record per node and one rate limiter per zone.
 pub(super) struct Monitor {
     grace: Duration,
     startup_grace: Duration,
@@ -61,21 +61,21 @@ pub(super) struct Monitor {
 }
 
 struct Record {
-    signs: Signs,
-    heard: Duration,
+    last_heartbeat: Heartbeat,
+    heartbeat_at: Duration,
     liveness: Liveness,
-    /// When it was asked for a heartbeat, as long as it is a suspect.
-    asked: Option<Duration>,
+    /// When a heartbeat was requested. Cleared once the node is no longer suspect.
+    heartbeat_requested: Option<Duration>,
     turn: Turn,
-    /// When it was last heard after it had been overdue.
+    /// When the last overdue heartbeat arrived.
     late_at: Option<Duration>,
-    /// Whether a probe of the controller has ever succeeded. Otherwise a firewall may be in the way.
+    /// Whether a controller probe has ever succeeded. If not, a firewall may be blocking probes.
     was_reached: bool,
-    /// Whether such a probe has failed since the last heartbeat.
+    /// Whether a controller probe has failed since the last heartbeat.
     has_failed_probe: bool,
 }
 
-/// Where a node is in the queue for the NoExecute taint.
+/// A node's state in the queue for the NoExecute taint.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Turn {
     None,
@@ -83,11 +83,11 @@ enum Turn {
     Granted,
 }
 
-/// Counts of nodes, by some measure of being lost.
+/// Counts of total and lost nodes, for the cluster and per zone.
 #[derive(Default)]
-struct Censuses<'a> {
-    cluster: Census,
-    zones: BTreeMap<(&'a str, &'a str), Census>,
+struct ClusterCounts<'a> {
+    cluster: NodeCounts,
+    zones: BTreeMap<(&'a str, &'a str), NodeCounts>,
 }
 
 impl Monitor {
@@ -106,24 +106,24 @@ impl Monitor {
         }
     }
 
-    /// Counts the time since the last look, of which `planned` was meant to pass.
+    /// Advances the clock by the time since the last check. `planned` is the intended interval.
     pub(super) fn advance(&mut self, planned: Duration, elapsed: Duration) {
-        self.clock += elapsed.min(planned + limits::NODE_LOOK_LATE);
-        if elapsed >= planned + limits::NODE_LOOK_OUTAGE {
+        self.clock += elapsed.min(planned + limits::NODE_CHECK_DELAY_MAX);
+        if elapsed >= planned + limits::NODE_CHECK_OUTAGE {
             for record in self.records.values_mut().filter(|record| record.liveness != Liveness::Silent) {
-                (record.heard, record.asked) = (self.clock, None);
+                (record.heartbeat_at, record.heartbeat_requested) = (self.clock, None);
             }
         }
     }
 
-    /// Starts the time in which a node has to answer.
-    pub(super) fn asked(&mut self, node: &str) {
+    /// Records a heartbeat request, which starts the node's response timeout.
+    pub(super) fn heartbeat_requested(&mut self, node: &str) {
         if let Some(record) = self.records.get_mut(node) {
-            record.asked = Some(self.clock);
+            record.heartbeat_requested = Some(self.clock);
         }
     }
 
-    /// Records the result of a probe. Returns whether the node has become a suspect.
+    /// Records a probe result. Returns whether the node is newly suspected of being down.
     pub(super) fn probed(&mut self, node: &str, is_reached: bool) -> bool {
         let Some(record) = self.records.get_mut(node) else { return false };
         record.was_reached |= is_reached;
@@ -131,10 +131,10 @@ impl Monitor {
         record.has_failed_probe
     }
 
-    /// Looks at all nodes, which come in the order of their names. `is_current` says that a renewal made just before would be among
-    /// them. Without that, there is no plan while a node is in doubt.
+    /// Checks all nodes, which must be sorted by name. `is_current` means that the cache is known to include
+    /// the latest renewals. If it is false and any node is suspect, returns `None`.
     pub(super) fn step(&mut self, nodes: &[Observed<'_>], is_current: bool) -> Option<Plan> {
-        self.listen(nodes);
+        self.record_heartbeats(nodes);
         let members = nodes.iter().zip(self.records.values()).filter_map(|((node, lease), record)| {
             let is_member = record.liveness == Liveness::Alive && health::readiness(node) != "Unknown";
             Member::of(node, lease.filter(|_| is_member)?)
@@ -150,7 +150,7 @@ impl Monitor {
             if record.was_reached {
                 report.is_some() && !record.has_failed_probe
             } else {
-                record.heard == self.clock
+                record.heartbeat_at == self.clock
             }
         });
         if !suspects.is_empty() {
@@ -164,43 +164,46 @@ impl Monitor {
             }
         }
         let is_in_doubt = self.records.iter().any(|(name, record)| {
-            let is_awaited =
-                suspects.contains(name.as_str()) && record.asked.is_none_or(|at| record.heard <= at);
-            is_awaited || record.liveness != Liveness::Silent && self.clock - record.heard > self.overdue
+            let is_awaited = suspects.contains(name.as_str())
+                && record.heartbeat_requested.is_none_or(|at| record.heartbeat_at <= at);
+            is_awaited
+                || record.liveness != Liveness::Silent && self.clock - record.heartbeat_at > self.overdue
         });
         if is_in_doubt && !is_current {
             return None;
         }
         let requests = self.judge(nodes, &suspects);
-        self.take_turns(nodes);
+        self.schedule_evictions(nodes);
         let assignments = ring.assignments().take(limits::NEIGHBOR_ASSIGNMENTS).collect();
         Some(Plan { verdicts: self.verdicts(nodes), requests, probes, assignments, is_in_doubt })
     }
 
-    /// Notes signs of life. Afterwards the records are those of `nodes`, in the same order.
-    fn listen(&mut self, nodes: &[Observed<'_>]) {
-        let (mut known, heard, overdue) = (std::mem::take(&mut self.records), self.clock, self.overdue);
+    /// Records new heartbeats. Afterward, the records correspond to `nodes`, in the same order.
+    fn record_heartbeats(&mut self, nodes: &[Observed<'_>]) {
+        let (mut known, heartbeat_at, overdue) =
+            (std::mem::take(&mut self.records), self.clock, self.overdue);
         let listened = nodes.iter().map(|(node, lease)| {
-            let (name, signs) = (refs::name(*node), Signs::of(node, *lease));
+            let (name, last_heartbeat) = (refs::name(*node), Heartbeat::of(node, *lease));
             let new = Record {
-                signs,
-                heard,
+                last_heartbeat,
+                heartbeat_at,
                 liveness: Liveness::Alive,
-                asked: None,
+                heartbeat_requested: None,
                 turn: Turn::None,
                 late_at: None,
                 was_reached: false,
                 has_failed_probe: false,
             };
             match known.remove_entry(name) {
-                Some((name, old)) if old.signs == signs => (name, old),
+                Some((name, old)) if old.last_heartbeat == last_heartbeat => (name, old),
                 Some((name, old)) => {
-                    let is_late = old.liveness == Liveness::Alive && heard - old.heard > overdue;
-                    let late_at = if is_late { Some(heard) } else { old.late_at };
+                    let is_late =
+                        old.liveness == Liveness::Alive && heartbeat_at - old.heartbeat_at > overdue;
+                    let late_at = if is_late { Some(heartbeat_at) } else { old.late_at };
                     (
                         name,
                         Record {
-                            asked: old.asked,
+                            heartbeat_requested: old.heartbeat_requested,
                             turn: old.turn,
                             late_at,
                             was_reached: old.was_reached,
@@ -214,60 +217,64 @@ impl Monitor {
         self.records = listened.collect();
     }
 
-    /// Finds the nodes that are lost. Returns those that must first be asked for a heartbeat.
+    /// Marks lost nodes, and returns the suspects that need a heartbeat request first.
     fn judge(&mut self, nodes: &[Observed<'_>], suspects: &BTreeSet<&str>) -> Vec<String> {
         let mut requests = Vec::new();
         let factor = if self.are_many_late() { limits::NODE_GRACE_FACTOR_WHEN_LATE } else { 1 };
         for ((node, _), (name, record)) in nodes.iter().zip(&mut self.records) {
-            let silence = self.clock - record.heard;
+            let silence = self.clock - record.heartbeat_at;
             let has_reported = health::condition(node, health::READY).is_some();
             let grace = if has_reported { self.grace } else { self.startup_grace };
             if record.liveness == Liveness::Silent || silence > grace * factor {
                 record.liveness = Liveness::Silent;
             } else if suspects.contains(name.as_str()) {
-                match record.asked {
-                    Some(at) if record.heard <= at && self.clock - at >= limits::NODE_ANSWER_TIMEOUT => {
+                match record.heartbeat_requested {
+                    Some(at)
+                        if record.heartbeat_at <= at && self.clock - at >= limits::NODE_RESPONSE_TIMEOUT =>
+                    {
                         record.liveness = Liveness::Unreachable;
                     }
-                    // One that has answered is left alone while it renews its Lease, however long the reports last.
-                    Some(at) if record.heard <= at || silence <= self.overdue => {}
+                    // A node that responded gets no further requests while it renews its Lease, even if
+                    // failure reports continue.
+                    Some(at) if record.heartbeat_at <= at || silence <= self.overdue => {}
                     Some(_) | None => requests.push(name.clone()),
                 }
             } else {
-                record.asked = None;
+                record.heartbeat_requested = None;
             }
         }
         requests
     }
 
-    /// Whether many nodes renewed late within the last grace period. Then the servers or the network are slow, as after a restart, and
-    /// the nodes that are still silent are probably on their way.
+    /// Returns whether many nodes renewed late within the last grace period. That indicates slow servers or a
+    /// slow network, for example after a restart, so the missing heartbeats are probably just delayed.
     fn are_many_late(&self) -> bool {
         let is_late = |record: &&Record| record.late_at.is_some_and(|at| self.clock - at <= self.grace);
         let late = self.records.values().filter(is_late).count();
         late >= limits::NODES_LATE_MIN.max(self.records.len() * limits::NODES_LATE_PERCENT / 100)
     }
 
-    /// Lets the nodes that have waited longest have the NoExecute taint, as fast as their zones allow.
-    fn take_turns(&mut self, nodes: &[Observed<'_>]) {
+    /// Selects the nodes that get the NoExecute taint, longest waiting first, within their zone's rate limit.
+    fn schedule_evictions(&mut self, nodes: &[Observed<'_>]) {
         let is_halted = self.count(nodes, |node, _| health::readiness(node) != "True").cluster.is_all_lost();
         if std::mem::replace(&mut self.is_halted, is_halted) && !is_halted {
-            // The first node is back, and the others may be on their way.
+            // The first node has recovered from a full outage. Give the others a new grace period.
             for record in self.records.values_mut() {
-                (record.heard, record.liveness, record.asked) = (self.clock, Liveness::Alive, None);
+                (record.heartbeat_at, record.liveness, record.heartbeat_requested) =
+                    (self.clock, Liveness::Alive, None);
             }
         }
         let lost = self.count(nodes, |node, record| self.is_failing(node, record));
         let step = self.clock - std::mem::replace(&mut self.refilled, self.clock);
         self.limiters.retain(|(region, zone), _| lost.zones.contains_key(&(region.as_str(), zone.as_str())));
-        for (&(region, zone), census) in &lost.zones {
+        for (&(region, zone), zone_counts) in &lost.zones {
             let limiter = self.limiters.entry((region.to_owned(), zone.to_owned())).or_default();
-            limiter.refill(census.rate(lost.cluster, &self.options), step);
+            limiter.refill(zone_counts.rate(lost.cluster, &self.options), step);
         }
         let mut waiting = Vec::new();
         let down_grace = (self.grace * limits::NODE_DOWN_GRACE_PERCENT / 100).max(self.overdue);
         for ((node, _), record) in nodes.iter().zip(self.records.values_mut()) {
-            let is_down = health::is_confirmed_down(node) && self.clock - record.heard > down_grace;
+            let is_down = health::is_confirmed_down(node) && self.clock - record.heartbeat_at > down_grace;
             let is_due = match health::readiness(node) {
                 "True" => false,
                 "False" => true,
@@ -298,21 +305,26 @@ impl Monitor {
                 Turn::Granted => Eviction::On,
                 Turn::None | Turn::WaitingSince(_) => Eviction::NoMore,
             };
-            let verdict = Verdict { signs: record.signs, liveness: record.liveness, eviction };
+            let verdict =
+                Verdict { last_heartbeat: record.last_heartbeat, liveness: record.liveness, eviction };
             let is_well = record.liveness == Liveness::Alive && health::readiness(node) == "True";
             (!is_well).then(|| (name.clone(), verdict))
         });
         verdicts.collect()
     }
 
-    /// Nodes that fail together pass the grace period one after the other. Counting those that are overdue shows a mass failure
-    /// before the first of them is emptied.
+    /// Returns whether a node is unready or overdue. Nodes that fail together exceed the grace period at
+    /// different times, so counting overdue nodes reveals a mass failure before the first eviction.
     fn is_failing(&self, node: &Node, record: &Record) -> bool {
-        health::readiness(node) != "True" || self.clock - record.heard > self.overdue
+        health::readiness(node) != "True" || self.clock - record.heartbeat_at > self.overdue
     }
 
-    fn count<'a>(&self, nodes: &[Observed<'a>], is_lost: impl Fn(&Node, &Record) -> bool) -> Censuses<'a> {
-        let mut censuses = Censuses::default();
+    fn count<'a>(
+        &self,
+        nodes: &[Observed<'a>],
+        is_lost: impl Fn(&Node, &Record) -> bool,
+    ) -> ClusterCounts<'a> {
+        let mut censuses = ClusterCounts::default();
         for (&(node, _), record) in nodes.iter().zip(self.records.values()) {
             let zone = censuses.zones.entry(zones::of(node)).or_default();
             if zones::is_counted(node) {
@@ -325,8 +337,8 @@ impl Monitor {
     }
 }
 
-impl Censuses<'_> {
-    fn of(&self, node: &Node) -> Census {
+impl ClusterCounts<'_> {
+    fn of(&self, node: &Node) -> NodeCounts {
         self.zones.get(&zones::of(node)).copied().unwrap_or_default()
     }
 }

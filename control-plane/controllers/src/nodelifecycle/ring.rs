@@ -1,7 +1,8 @@
-//! Which nodes probe each other, and what their reports add up to. Pure.
+//! Assigns nodes to probe each other, and aggregates their failure reports. Performs no I/O.
 //!
-//! The nodes that take part are ordered by a hash of their names, so the observers of a node rarely share its rack. Each probes the
-//! next few. A report counts only if its author was assigned that node.
+//! Participating nodes form a ring, and each node probes the next few nodes in it. The nodes that probe a
+//! node are its observers, and only their failure reports count. The ring is ordered by a hash of the node
+//! name, so that a node's observers are rarely in the same rack as the node.
 
 use std::{
     collections::BTreeSet,
@@ -17,15 +18,15 @@ use k8s_openapi::api::{coordination::v1::Lease, core::v1::Node};
 
 use crate::joining::CONTROL_PLANE;
 
-/// A node that takes part.
+/// A node in the probe ring.
 pub(super) struct Member<'a> {
     name: &'a str,
     address: SocketAddr,
-    /// How it is written in the assignments of others.
+    /// This node's entry in other nodes' assignment annotations.
     entry: String,
     assigned: &'a str,
     unreachable: &'a str,
-    /// Whether it has the label of servers, which no node can give itself.
+    /// Whether the node has the control plane label, which a node cannot set on itself.
     is_server: bool,
 }
 
@@ -54,7 +55,7 @@ impl<'a> Member<'a> {
 
 pub(super) struct Ring<'a> {
     members: Vec<Member<'a>>,
-    /// How many each member probes.
+    /// The number of neighbors that each member probes.
     width: usize,
 }
 
@@ -68,7 +69,7 @@ impl<'a> Ring<'a> {
         Self { width: members.len().saturating_sub(1).min(neighbors::COUNT), members }
     }
 
-    /// The nodes whose Leases name other neighbors than they should, each with the right ones.
+    /// Returns each node whose Lease has an outdated neighbor list, along with the correct list.
     pub(super) fn assignments(&self) -> impl Iterator<Item = (String, String)> {
         self.members.iter().enumerate().filter_map(|(at, member)| {
             let wanted = self.targets(at).map(|target| target.entry.as_str()).collect::<Vec<_>>().join(",");
@@ -76,7 +77,7 @@ impl<'a> Ring<'a> {
         })
     }
 
-    /// The nodes that at least one of their observers does not reach.
+    /// Returns the nodes that at least one observer reports as unreachable.
     pub(super) fn reported(&self) -> BTreeSet<&'a str> {
         let mut reported = BTreeSet::new();
         for (at, member) in self.members.iter().enumerate().filter(|(_, m)| !m.unreachable.is_empty()) {
@@ -86,7 +87,8 @@ impl<'a> Ring<'a> {
         reported
     }
 
-    /// The nodes that most of their observers do not reach, and at least two of them. An only observer must be a server.
+    /// Returns the nodes reported as unreachable by a majority of their observers, and by at least two. A
+    /// sole observer suffices only if it is a server.
     pub(super) fn suspects(&self, reported: &BTreeSet<&str>) -> BTreeSet<&'a str> {
         let mut suspects = BTreeSet::new();
         for (at, member) in self.members.iter().enumerate().filter(|(_, m)| reported.contains(m.name)) {
@@ -94,11 +96,13 @@ impl<'a> Ring<'a> {
             for observer_at in (1..=self.width).map(|back| at + self.members.len() - back) {
                 let observer = self.member(observer_at);
                 if observer.reports(member) {
-                    // An observer that reaches nobody is more likely cut off itself.
+                    // An observer that reaches no neighbor is probably partitioned itself.
                     let is_cut_off = self.width > 1 && self.targets(observer_at).all(|t| observer.reports(t));
                     missing += usize::from(!is_cut_off);
                 } else if !reported.contains(observer.name) {
-                    // One that others miss may be dead, and then its silence says nothing.
+                    // Count an observer as reaching the node only if the observer is not itself reported as
+                    // unreachable. Otherwise it may be dead, and the absence of a report from it proves
+                    // nothing.
                     reaching += 1;
                 }
             }
@@ -110,7 +114,8 @@ impl<'a> Ring<'a> {
         suspects
     }
 
-    /// The nodes whose only observer is not a server. The controller acts as their second observer.
+    /// Returns the nodes that are probed by a single neighbor that is not a server. The controller acts as
+    /// their second observer.
     pub(super) fn lacking_observers(&self) -> Vec<Neighbor> {
         let members = self.members.iter().enumerate();
         members
@@ -132,7 +137,8 @@ impl<'a> Ring<'a> {
 mod tests {
     use super::*;
 
-    /// Of a ring `a`, `b`, `c` and so on, in which each member makes this report. Only `a` is a server.
+    /// Returns the suspects in a ring of `a`, `b`, `c` and so on, given each member's report. Only `a` is a
+    /// server.
     fn suspects(reports: &[&'static str]) -> String {
         let member = |(name, unreachable): (&'static str, &&'static str)| Member {
             name,
@@ -148,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn a_suspect_is_missed_by_most_of_its_own_observers() {
+    fn a_node_is_suspect_when_most_of_its_observers_cannot_reach_it() {
         let cases: [(&[&str], &str, &str); 11] = [
             (&["e", "e", "e", "e", "", "", ""], "e", "all agree"),
             (&["", "e", "e", "e", "", "", ""], "e", "one agent is down"),

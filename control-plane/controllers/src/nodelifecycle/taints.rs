@@ -1,4 +1,4 @@
-//! Which taints a node's conditions call for. Pure.
+//! Derives a node's taints from its conditions. Performs no I/O.
 
 use client::clock::whole_seconds;
 use jiff::Timestamp;
@@ -12,7 +12,7 @@ const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
 pub(super) const NO_SCHEDULE: &str = "NoSchedule";
 pub(super) const NO_EXECUTE: &str = "NoExecute";
 
-/// Condition, its value, and the taint that goes with it.
+/// Each row has a condition type, its status, and the resulting taint key.
 const BY_CONDITION: [(&str, &str, &str); 6] = [
     (health::READY, "False", NOT_READY),
     (health::READY, "Unknown", UNREACHABLE),
@@ -22,14 +22,15 @@ const BY_CONDITION: [(&str, &str, &str); 6] = [
     ("NetworkUnavailable", "True", "node.kubernetes.io/network-unavailable"),
 ];
 
-/// Whether a node that is not ready has a NoExecute taint.
+/// How to treat the NoExecute taint of an unready node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Eviction {
-    /// It is its turn.
+    /// Add the taint.
     On,
-    /// It keeps the one that it has, and gets none.
+    /// Keep an existing taint, but do not add one.
     NoMore,
-    /// It loses it: if no node at all is ready, the fault is more likely ours than theirs.
+    /// Remove the taint. If no node is ready, a control plane failure is more likely than a failure of all
+    /// nodes.
     Off,
 }
 
@@ -38,7 +39,7 @@ pub(super) fn is_evicting(node: &Node) -> bool {
     node.spec.iter().flat_map(|s| s.taints.iter().flatten()).any(|t| t.effect == NO_EXECUTE && is_ours(t))
 }
 
-/// The taints the node should have; `None` if it has them.
+/// Returns the node's desired taints, or `None` if they are unchanged.
 pub(super) fn wanted(node: &Node, eviction: Eviction, now: Timestamp) -> Option<Vec<Taint>> {
     let current = node.spec.as_ref().and_then(|s| s.taints.clone()).unwrap_or_default();
     let mut wanted: Vec<(&str, &str)> = Vec::new();
@@ -62,7 +63,7 @@ pub(super) fn wanted(node: &Node, eviction: Eviction, now: Timestamp) -> Option<
             taints.push(Taint { key: key.to_owned(), effect: effect.to_owned(), value: None, time_added });
         }
     }
-    // Tolerations with a time count from then; who taints by hand does not say when.
+    // `tolerationSeconds` counts from `timeAdded`, which manually added taints lack.
     for taint in taints.iter_mut().filter(|t| t.effect == NO_EXECUTE && t.time_added.is_none()) {
         taint.time_added = Some(whole_seconds(now));
     }
@@ -100,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn where_most_are_lost_no_more_are_emptied() {
+    fn mass_failure_adds_no_eviction_taints() {
         let lost = json!([{"key": NOT_READY, "effect": "NoSchedule"},
             {"key": NOT_READY, "effect": "NoExecute", "timeAdded": "1970-01-01T00:00:00Z"}]);
         assert_eq!(check_with("False", false, lost.clone(), Eviction::NoMore), None, "it was lost before");

@@ -1,4 +1,5 @@
-//! The controller on an API server in memory, with nodes that only renew their Leases and probe their neighbors.
+//! Tests the controller against an in-memory API server, with simulated nodes that only renew Leases and
+//! probe neighbors.
 
 use std::{collections::BTreeSet, io, net::SocketAddr, ops::Range, sync::Arc, time::Duration};
 
@@ -22,12 +23,12 @@ use crate::{joining::CONTROL_PLANE, tests::restricted::Running};
 
 #[derive(Clone, Copy, PartialEq)]
 enum State {
-    Well,
-    /// Its neighbors reach it, but it does not reach the API.
+    Healthy,
+    /// The node is reachable by its neighbors, but cannot reach the API server.
     Mute,
-    /// It reaches the API, but no other node.
+    /// The node reaches the API server, but no other node.
     Isolated,
-    /// It reports all its neighbors.
+    /// The node falsely reports all its neighbors as unreachable.
     Lying,
     Dead,
 }
@@ -36,8 +37,8 @@ struct Cluster {
     objects: fake::Objects,
     client: Client,
     states: Vec<State>,
-    /// The request for a heartbeat that each node has answered.
-    answered: Vec<Option<String>>,
+    /// The last heartbeat request that each node responded to.
+    acknowledged: Vec<Option<String>>,
     second: usize,
     /// The IP addresses that the controller's probes do not reach.
     unreachable: Arc<Mutex<BTreeSet<String>>>,
@@ -83,8 +84,8 @@ impl Cluster {
         }
         let unreachable = Arc::new(Mutex::new(BTreeSet::new()));
         let controller = start_controller(&objects, unreachable.clone());
-        let (states, answered) = (vec![State::Well; nodes], vec![None; nodes]);
-        let mut cluster = Self { objects, client, states, answered, second: 0, unreachable, controller };
+        let (states, acknowledged) = (vec![State::Healthy; nodes], vec![None; nodes]);
+        let mut cluster = Self { objects, client, states, acknowledged, second: 0, unreachable, controller };
         cluster.run(12).await;
         cluster
     }
@@ -125,7 +126,7 @@ impl Cluster {
         for _ in 0..seconds {
             self.second += 1;
             for at in 0..self.states.len() {
-                if matches!(self.states[at], State::Well | State::Isolated | State::Lying) {
+                if matches!(self.states[at], State::Healthy | State::Isolated | State::Lying) {
                     self.act(at).await;
                 }
             }
@@ -133,7 +134,7 @@ impl Cluster {
         }
     }
 
-    /// What an agent does in one second.
+    /// Simulates one second of a node agent.
     async fn act(&mut self, at: usize) {
         let name = at.to_string();
         let node = self.client.get::<Node>("", &name).await.unwrap();
@@ -149,14 +150,14 @@ impl Cluster {
             neighbors::annotation(&node.metadata, neighbors::HEARTBEAT_REQUESTED).map(str::to_owned);
         let now = Timestamp::from_second(i64::try_from(self.second).unwrap()).unwrap();
         if (self.second + at).is_multiple_of(10)
-            || request != self.answered[at]
+            || request != self.acknowledged[at]
             || neighbors::annotation(&lease.metadata, neighbors::UNREACHABLE) != Some(report.as_str())
         {
             let annotations = json!({neighbors::UNREACHABLE: report});
             let patch =
                 json!({"metadata": {"annotations": annotations}, "spec": {"renewTime": MicroTime(now)}});
             self.client.merge::<Lease>(LEASES, &name, &patch).await.unwrap();
-            self.answered[at] = request;
+            self.acknowledged[at] = request;
         }
         if health::readiness(&node) != "True" {
             let ready = json!({"type": "Ready", "status": "True", "lastHeartbeatTime": now.to_string()});
@@ -170,7 +171,7 @@ impl Cluster {
         nodes.iter().filter(|node| test(node)).map(|node| refs::name(node).parse().unwrap()).collect()
     }
 
-    /// How many nodes are not ready, and how many are being emptied.
+    /// Returns the number of unready nodes and the number with a NoExecute taint.
     async fn lost(&self) -> (usize, usize) {
         let not_ready = self.nodes(|node| health::readiness(node) != "True").await;
         (not_ready.len(), self.nodes(taints::is_evicting).await.len())
@@ -187,7 +188,7 @@ impl Cluster {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_node_in_ten_seconds_is_emptied() {
+async fn eviction_rate_is_one_node_per_ten_seconds() {
     let mut cluster = Cluster::start(20).await;
     cluster.set(0..8, State::Mute);
     cluster.run(29).await;
@@ -199,7 +200,7 @@ async fn one_node_in_ten_seconds_is_emptied() {
     assert!(cluster.was_any_marked().await);
     cluster.run(30).await;
     assert!((2..=3).contains(&(cluster.lost().await.1 - before)));
-    cluster.set(0..8, State::Well);
+    cluster.set(0..8, State::Healthy);
     cluster.run(2).await;
     assert_eq!(cluster.lost().await, (0, 0));
 }
@@ -227,7 +228,7 @@ async fn a_lost_zone_is_emptied_until_all_zones_are_lost() {
     cluster.set(4..8, State::Mute);
     cluster.run(60).await;
     assert_eq!(cluster.lost().await, (8, 0), "the excluded node does not count as a healthy one");
-    cluster.set(4..8, State::Well);
+    cluster.set(4..8, State::Healthy);
     cluster.run(35).await;
     assert_eq!(cluster.lost().await, (4, 0), "the others get a new grace period");
     cluster.run(20).await;
@@ -235,7 +236,7 @@ async fn a_lost_zone_is_emptied_until_all_zones_are_lost() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pause_or_an_outage_is_no_silence_of_the_nodes() {
+async fn control_plane_outage_does_not_count_against_nodes() {
     for is_paused in [true, false] {
         let mut cluster = Cluster::start(3).await;
         cluster.set(0..3, State::Mute);
@@ -248,10 +249,10 @@ async fn a_pause_or_an_outage_is_no_silence_of_the_nodes() {
             cluster.run(120).await;
             cluster.objects.fail_writes(0, refusal);
         }
-        // They take a while to connect again.
+        // The nodes take a while to reconnect.
         cluster.run(20).await;
         assert_eq!(cluster.lost().await, (0, 0));
-        cluster.set(0..2, State::Well);
+        cluster.set(0..2, State::Healthy);
         cluster.run(30).await;
         assert_eq!(cluster.lost().await.0, 1, "the one that stays away is found");
     }
@@ -263,7 +264,7 @@ async fn nodes_that_come_back_slowly_are_waited_for() {
     cluster.set(0..10, State::Mute);
     for group in [0..3, 3..6, 6..9] {
         cluster.run(20).await;
-        cluster.set(group, State::Well);
+        cluster.set(group, State::Healthy);
     }
     cluster.run(20).await;
     assert!(!cluster.was_any_marked().await);
@@ -282,19 +283,19 @@ async fn a_dead_node_is_not_ready_within_seconds_and_tainted_before_its_grace_pe
         assert_eq!(cluster.lost().await, (dead, 0));
         cluster.run(19).await;
         assert!(cluster.lost().await.1 > 0);
-        cluster.set(0..dead, State::Well);
+        cluster.set(0..dead, State::Healthy);
         cluster.run(2).await;
         assert_eq!(cluster.lost().await, (0, 0));
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_answers_the_control_plane_stays_whatever_its_neighbors_say() {
+async fn responsive_node_stays_ready_despite_neighbor_reports() {
     for (nodes, odd, state) in [(2, 1..2, State::Lying), (20, 0..1, State::Isolated)] {
         let mut cluster = Cluster::start(nodes).await;
         cluster.set(odd, state);
         cluster.run(60).await;
-        assert!(cluster.answered[0].is_some() && !cluster.was_any_marked().await, "of {nodes}");
+        assert!(cluster.acknowledged[0].is_some() && !cluster.was_any_marked().await, "of {nodes}");
     }
 }
 
@@ -349,7 +350,8 @@ async fn only_stateless_replicas_with_the_default_toleration_are_replaced_early(
 
 #[tokio::test(start_paused = true)]
 async fn early_replacement_needs_the_neighbors_and_obeys_the_rate_and_the_halt() {
-    // Dead nodes, nodes that only stop renewing, seconds, and evicted pods.
+    // Each case is (dead nodes, nodes that only stop renewing their Lease, elapsed seconds, expected
+    // evictions).
     for (dead, mute, seconds, evicted) in [(0, 1, 90, 0..=0), (4, 0, 36, 1..=2), (1, 11, 90, 0..=0)] {
         let mut cluster = Cluster::start(20).await;
         for node in 0..4 {

@@ -1,4 +1,4 @@
-//! Looks at all nodes again and again, and hands the monitor's verdicts to the workers.
+//! Runs the periodic node health check, and passes the monitor's verdicts to the workers.
 
 use std::{collections::BTreeMap, io::ErrorKind, sync::Arc, time::Duration};
 
@@ -26,10 +26,10 @@ use super::{
 };
 use crate::limits;
 
-/// The Lease that the controller renews among those of the nodes, to learn whether they could.
+/// A canary Lease that the controller renews to verify that nodes are able to renew theirs.
 const CANARY: &str = "node-lifecycle-controller.kontiki.io";
 
-/// The newest verdicts, by node.
+/// The monitor's latest decision for each node.
 pub(super) type Verdicts = Arc<Mutex<BTreeMap<String, Verdict>>>;
 
 pub(super) struct Watch {
@@ -39,13 +39,13 @@ pub(super) struct Watch {
     pub(super) leases: Informer<Lease>,
     pub(super) verdicts: Verdicts,
     pub(super) queue: Queue<ObjectKey>,
-    /// Told of what cannot wait for the period to end.
-    pub(super) news: Arc<Notify>,
+    /// Triggers a health check before the period elapses.
+    pub(super) wakeup: Arc<Notify>,
     pub(super) period: Duration,
 }
 
 impl Watch {
-    /// Never ends.
+    /// Runs the health check loop. Never returns.
     pub(super) async fn run(&self, mut monitor: Monitor) {
         let (mut is_in_doubt, mut planned, mut since) = (false, Duration::ZERO, Instant::now());
         loop {
@@ -53,7 +53,7 @@ impl Watch {
                 self.wait_until_current().await;
             }
             monitor.advance(planned, since.elapsed());
-            let Some(plan) = self.look(&mut monitor, is_in_doubt) else {
+            let Some(plan) = self.check_nodes(&mut monitor, is_in_doubt) else {
                 (is_in_doubt, planned, since) = (true, Duration::ZERO, Instant::now());
                 continue;
             };
@@ -62,22 +62,24 @@ impl Watch {
             let began = Instant::now();
             self.publish(plan.verdicts);
             for node in self.request_heartbeats(plan.requests).await {
-                monitor.asked(&node);
+                monitor.heartbeat_requested(&node);
             }
-            // A node cannot answer before it is asked, so the time of these writes is no silence. But it may have been an outage.
-            since = if began.elapsed() < limits::NODE_LOOK_OUTAGE { Instant::now() } else { began };
+            // The time spent sending requests does not count against the nodes, unless it was long enough to
+            // be treated as an outage.
+            since = if began.elapsed() < limits::NODE_CHECK_OUTAGE { Instant::now() } else { began };
             self.assign(plan.assignments).await;
             is_busy |= self.probe(&mut monitor, &plan.probes).await;
-            planned = if is_busy { limits::NODE_LOOK_MIN } else { self.period };
-            sleep(limits::NODE_LOOK_MIN).await;
+            planned = if is_busy { limits::NODE_CHECK_INTERVAL_MIN } else { self.period };
+            sleep(limits::NODE_CHECK_INTERVAL_MIN).await;
             if !is_busy {
-                _ = timeout(planned.saturating_sub(limits::NODE_LOOK_MIN), self.news.notified()).await;
+                _ = timeout(planned.saturating_sub(limits::NODE_CHECK_INTERVAL_MIN), self.wakeup.notified())
+                    .await;
             }
         }
     }
 
-    fn look(&self, monitor: &mut Monitor, is_current: bool) -> Option<Plan> {
-        // Both are sorted by name, so one walk pairs them.
+    fn check_nodes(&self, monitor: &mut Monitor, is_current: bool) -> Option<Plan> {
+        // Nodes and Leases are both sorted by name, so a single pass pairs them.
         let (nodes, leases) = (self.nodes.list(), self.leases.in_namespace(LEASES));
         let leases: Vec<_> =
             leases.into_iter().filter_map(|lease| protected::accept(&HEARTBEATS, lease)).collect();
@@ -91,7 +93,8 @@ impl Watch {
         monitor.step(&observed, is_current)
     }
 
-    /// Returns whether a node has become a suspect. A refused connection shows that the machine is up.
+    /// Probes the nodes, and returns whether any is newly suspected of being down. A refused connection
+    /// proves that the machine is up.
     async fn probe(&self, monitor: &mut Monitor, nodes: &[Neighbor]) -> bool {
         let Some(connect) = &self.connect else { return false };
         let mut has_suspect = false;
@@ -104,17 +107,18 @@ impl Watch {
         has_suspect
     }
 
-    /// Returns when a Lease could be written and has come back through the cache. A read would not show a store that refuses writes.
+    /// Waits until a canary Lease write succeeds and appears in the cache. A read would not detect a store
+    /// that rejects writes.
     async fn wait_until_current(&self) {
         loop {
-            match timeout(limits::NODE_LOOK_OUTAGE, self.round_trip()).await {
+            match timeout(limits::NODE_CHECK_OUTAGE, self.round_trip()).await {
                 Ok(Ok(())) => return,
                 Ok(Err(error)) => {
-                    debug!(error = chain(&error), "nodes are not judged while Leases cannot be written")
+                    debug!(error = chain(&error), "node health checks are paused: cannot write Leases")
                 }
-                Err(_) => debug!("nodes are not judged while their Leases may be stale"),
+                Err(_) => debug!("node health checks are paused: the Lease cache may be stale"),
             }
-            sleep(limits::NODE_LOOK_MIN).await;
+            sleep(limits::NODE_CHECK_INTERVAL_MIN).await;
         }
     }
 
@@ -147,7 +151,7 @@ impl Watch {
         *verdicts = new;
     }
 
-    /// Returns the nodes that were asked. The others are in the next plan again.
+    /// Returns the nodes whose request was written. The next plan retries the others.
     async fn request_heartbeats(&self, nodes: Vec<String>) -> Vec<String> {
         let now = clock::now().to_string();
         let requests = nodes.into_iter().map(|node| (node, now.clone())).collect();
@@ -158,7 +162,7 @@ impl Watch {
         self.annotate::<Lease>(LEASES, neighbors::ASSIGNED, assignments).await;
     }
 
-    /// Gives each named object its value. Returns the names of those that have it now.
+    /// Sets the annotation on each named object, and returns the names that succeeded.
     async fn annotate<K: client::Object>(
         &self,
         namespace: &'static str,
@@ -170,7 +174,12 @@ impl Watch {
             match self.client.merge::<K>(namespace, &name, &patch).await {
                 Ok(_) => Some(name),
                 Err(error) => {
-                    debug!(node = name, annotation, error = chain(&error), "will try again");
+                    debug!(
+                        node = name,
+                        annotation,
+                        error = chain(&error),
+                        "failed to set annotation; retrying"
+                    );
                     None
                 }
             }

@@ -1,6 +1,6 @@
 //! Eviction rate limits by zone.
 //!
-//! How fast the nodes of a zone may be emptied, given how many are lost. Pure; the rules are upstream's.
+//! Derives a zone's eviction rate from its share of lost nodes, following upstream. Performs no I/O.
 
 use std::time::Duration;
 
@@ -8,10 +8,10 @@ use k8s_openapi::api::core::v1::Node;
 
 use crate::NodeEviction;
 
-/// A node with this label does not count for the health of its zone.
+/// Label that excludes a node from its zone's health calculation.
 const EXCLUDE_DISRUPTION: &str = "node.kubernetes.io/exclude-disruption";
 
-/// Region and zone. Nodes without these labels form one zone.
+/// Returns the node's region and zone. Nodes without these labels form one zone.
 pub(super) fn of(node: &Node) -> (&str, &str) {
     let label = |beta: &str, stable: &str| {
         let labels = node.metadata.labels.as_ref()?;
@@ -28,25 +28,26 @@ pub(super) fn is_counted(node: &Node) -> bool {
     node.metadata.labels.as_ref().is_none_or(|labels| !labels.contains_key(EXCLUDE_DISRUPTION))
 }
 
-/// The nodes of a zone, or of the cluster.
+/// The total and lost node counts of a zone or the cluster.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Census {
+pub(super) struct NodeCounts {
     pub(super) nodes: usize,
     pub(super) lost: usize,
 }
 
-/// What the losses of a zone suggest.
+/// A zone's disruption state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Disruption {
-    /// Single nodes have failed, or one whole zone while others work: pods are better off elsewhere.
+    /// Individual nodes have failed, or one whole zone while others are healthy. Pods are evicted at the
+    /// normal rate.
     None,
-    /// So many are lost that the fault is more likely the network's.
+    /// Most nodes are lost, which suggests a network failure.
     Partial,
-    /// No node of any zone works: the fault is more likely the control plane's.
+    /// All nodes in all zones are lost, which suggests a control plane failure.
     Full,
 }
 
-impl Census {
+impl NodeCounts {
     pub(super) fn add(&mut self, is_lost: bool) {
         self.nodes += 1;
         self.lost += usize::from(is_lost);
@@ -66,7 +67,7 @@ impl Census {
         }
     }
 
-    /// Nodes per second.
+    /// Returns the zone's eviction rate in nodes per second.
     pub(super) fn rate(self, cluster: Self, options: &NodeEviction) -> f64 {
         match self.disruption(cluster, options) {
             Disruption::None => options.rate,
@@ -78,14 +79,14 @@ impl Census {
     }
 }
 
-/// A token bucket. It starts empty, so that changes of leader do not add to the rate.
+/// A token bucket. It starts empty, so that leader changes do not increase the eviction rate.
 #[derive(Default)]
 pub(super) struct Limiter {
     tokens: f64,
 }
 
 impl Limiter {
-    /// Holds one token, or what one step earns if that is more.
+    /// Adds the tokens for `step`. The capacity is one token or one step's worth, whichever is larger.
     pub(super) fn refill(&mut self, rate: f64, step: Duration) {
         let earned = rate * step.as_secs_f64();
         self.tokens = if rate > 0.0 { (self.tokens + earned).min(earned.max(1.0)) } else { 0.0 };
@@ -106,7 +107,8 @@ mod tests {
 
     #[test]
     fn the_rate_follows_the_share_of_lost_nodes_and_the_size_of_the_zone() {
-        // Lost and all nodes of the zone, healthy nodes elsewhere, and the rate.
+        // Each case is (lost nodes in the zone, total nodes in the zone, healthy nodes elsewhere, expected
+        // rate).
         let cases = [
             (1, 60, 0, 0.1),
             (32, 60, 0, 0.1),
@@ -121,9 +123,9 @@ mod tests {
             (0, 0, 0, 0.1),
         ];
         for (lost, nodes, elsewhere, expect) in cases {
-            let cluster = Census { nodes: nodes + elsewhere, lost };
+            let cluster = NodeCounts { nodes: nodes + elsewhere, lost };
             assert_eq!(
-                Census { nodes, lost }.rate(cluster, &NodeEviction::default()),
+                NodeCounts { nodes, lost }.rate(cluster, &NodeEviction::default()),
                 expect,
                 "{lost} of {nodes}"
             );

@@ -1,7 +1,7 @@
 //! The TTL controller.
 //!
-//! How long kubelets may use Secrets and ConfigMaps before they ask for them again: longer in larger clusters, so
-//! that thousands of them do not ask all the time.
+//! Sets how long kubelets may cache Secrets and ConfigMaps. The TTL grows with the cluster to limit API
+//! server load.
 //!
 //! Owns the annotation `node.alpha.kubernetes.io/ttl` of Nodes.
 
@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use async_trait::async_trait;
 use client::{
-    Client, Context, Error, Informer, ObjectKey, Rights,
+    Client, Context, Error, Informer, ObjectKey, Permissions,
     driver::{After, Reconcile},
 };
 use k8s_openapi::api::core::v1::Node;
@@ -18,8 +18,7 @@ use serde_json::json;
 use crate::{Options, catalog::READ};
 
 const TTL: &str = "node.alpha.kubernetes.io/ttl";
-/// Fewest and most nodes, and seconds. The sizes overlap, so that a node that comes and goes changes nothing.
-/// Upstream's.
+/// Minimum nodes, maximum nodes and TTL in seconds, as upstream. The ranges overlap to prevent flapping.
 const STEPS: [(usize, usize, u32); 5] =
     [(0, 100, 0), (90, 500, 15), (450, 1_000, 30), (900, 2_000, 60), (1_800, usize::MAX, 300)];
 
@@ -29,8 +28,8 @@ struct Controller {
     step: AtomicUsize,
 }
 
-pub(crate) fn rights() -> Rights {
-    Rights::new().allow(READ, "", &["nodes"]).allow(&["patch"], "", &["nodes"])
+pub(crate) fn permissions() -> Permissions {
+    Permissions::new().allow(READ, "", &["nodes"]).allow(&["patch"], "", &["nodes"])
 }
 
 pub(crate) fn start(context: &Context, _: &Options) {
@@ -39,7 +38,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
     context.controller("nodettl").reconciles(&controller.nodes).run(controller);
 }
 
-/// The step for this many nodes, coming from another one.
+/// Returns the index into `STEPS` for this node count, starting from the current `step`.
 fn step(mut step: usize, nodes: usize) -> usize {
     while nodes > STEPS[step].1 {
         step += 1;
@@ -56,7 +55,7 @@ impl Reconcile for Controller {
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
         let Some(node) = self.nodes.get(key) else { return Ok(After::Change) };
-        // Two workers at once come to the same step, or to one that the next change of a node mends.
+        // The race between workers is benign: the next node change corrects a wrong step.
         let step = step(self.step.load(Ordering::Relaxed), self.nodes.len());
         self.step.store(step, Ordering::Relaxed);
         let wanted = STEPS[step].2.to_string();
@@ -73,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_time_grows_with_the_cluster_and_does_not_flap() {
+    fn ttl_grows_with_the_cluster_and_does_not_flap() {
         let mut at = 0;
         for (nodes, seconds) in
             [(1, 0), (100, 0), (101, 15), (95, 15), (89, 0), (5_000, 300), (1_800, 300), (1_799, 60), (3, 0)]

@@ -1,4 +1,4 @@
-//! Writes what the plans say. Every write is refused if its object is not the one that was seen.
+//! Applies PV and PVC plans. Every write is conditional on the observed version of its object.
 
 use client::{
     Error, Object, ObjectKey, refs,
@@ -11,15 +11,15 @@ use serde_json::{Value, json};
 
 use super::{
     Controller, Item,
-    plan::{self, ClaimStep, News, Reclaim, VolumeStep, World},
+    plan::{self, ClaimStep, PlannedEvent, Reclaim, VolumeStep, World},
 };
 use crate::{
     storage::{claim_key, volume_of},
     writes::merge_status,
 };
 
-/// Where provisioners read that they are asked; the second name is that of old ones.
-const ASKED: [&str; 2] = [PROVISIONER, "volume.beta.kubernetes.io/storage-provisioner"];
+/// The annotations that request dynamic provisioning. The second is for older provisioners.
+const PROVISIONER_ANNOTATIONS: [&str; 2] = [PROVISIONER, "volume.beta.kubernetes.io/storage-provisioner"];
 
 impl Controller {
     pub(super) async fn apply_claim(
@@ -32,29 +32,32 @@ impl Controller {
         match plan::next(claim, &world) {
             ClaimStep::Bind(volume) => self.bind(&volume, claim).await,
             ClaimStep::Classify(class) => {
-                let changed =
-                    self.client.merge_seen(claim, json!({"spec": {"storageClassName": class}})).await?;
+                let changed = self
+                    .client
+                    .merge_if_unchanged(claim, json!({"spec": {"storageClassName": class}}))
+                    .await?;
                 self.note_claim(&changed);
                 Ok(())
             }
-            ClaimStep::Provision(provisioner) => self.ask(claim, &provisioner).await,
-            ClaimStep::Pending(news) => {
-                if let Some(news) = news {
-                    self.report(claim, &news);
+            ClaimStep::Provision(provisioner) => self.request_provisioning(claim, &provisioner).await,
+            ClaimStep::Pending(planned_event) => {
+                if let Some(planned_event) = planned_event {
+                    self.report(claim, &planned_event);
                 }
                 self.put_claim_status(claim, "Pending", None).await.map(|_| ())
             }
-            ClaimStep::Lost(news) => {
+            ClaimStep::Lost(planned_event) => {
                 if phase_of_claim(claim) != "Lost" {
                     self.put_claim_status(claim, "Lost", None).await?;
-                    self.report(claim, &news);
+                    self.report(claim, &planned_event);
                 }
                 Ok(())
             }
         }
     }
 
-    /// The volume names the claim first: whoever writes that has won.
+    /// Binds the volume and the claim. The volume's `claimRef` is written first, which decides between
+    /// competing claims.
     async fn bind(&self, volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Result<(), Error> {
         let reference = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
         let is_named = reference.is_some_and(|reference| reference.uid.as_deref() == Some(refs::uid(claim)));
@@ -64,7 +67,7 @@ impl Controller {
             if !is_bound_to(&volume, claim) {
                 patch["metadata"] = json!({"annotations": {BOUND_BY_CONTROLLER: "yes"}});
             }
-            volume = self.client.merge_seen(&volume, patch).await?;
+            volume = self.client.merge_if_unchanged(&volume, patch).await?;
             self.note_volume(&volume);
         }
         let volume = self.put_phase(&volume, "Bound", "").await?;
@@ -76,17 +79,24 @@ impl Controller {
                 patch["spec"] = json!({"volumeName": refs::name(&volume)});
                 patch["metadata"]["annotations"][BOUND_BY_CONTROLLER] = json!("yes");
             }
-            claim = self.client.merge_seen(&claim, patch).await?;
+            claim = self.client.merge_if_unchanged(&claim, patch).await?;
             self.note_claim(&claim);
         }
         self.put_claim_status(&claim, "Bound", Some(&volume)).await.map(|_| ())
     }
 
-    async fn ask(&self, claim: &PersistentVolumeClaim, provisioner: &str) -> Result<(), Error> {
-        if ASKED.iter().any(|key| annotation(&claim.metadata, key) != Some(provisioner)) {
-            let annotations = json!({ASKED[0]: provisioner, ASKED[1]: provisioner});
-            let changed =
-                self.client.merge_seen(claim, json!({"metadata": {"annotations": annotations}})).await?;
+    async fn request_provisioning(
+        &self,
+        claim: &PersistentVolumeClaim,
+        provisioner: &str,
+    ) -> Result<(), Error> {
+        if PROVISIONER_ANNOTATIONS.iter().any(|key| annotation(&claim.metadata, key) != Some(provisioner)) {
+            let annotations =
+                json!({PROVISIONER_ANNOTATIONS[0]: provisioner, PROVISIONER_ANNOTATIONS[1]: provisioner});
+            let changed = self
+                .client
+                .merge_if_unchanged(claim, json!({"metadata": {"annotations": annotations}}))
+                .await?;
             self.note_claim(&changed);
         }
         let message = format!(
@@ -98,7 +108,7 @@ impl Controller {
         Ok(())
     }
 
-    /// What a claim has, as far as that differs from what it says.
+    /// Updates the claim's status if it has changed.
     async fn put_claim_status(
         &self,
         claim: &PersistentVolumeClaim,
@@ -110,10 +120,11 @@ impl Controller {
             "phase": phase,
             "accessModes": spec.and_then(|spec| spec.access_modes.as_ref()),
         });
-        // A volume that grows says its size when the node is done with it.
+        // Set the capacity only on a phase change. During expansion, it is updated after the node finishes
+        // resizing.
         if volume.is_none() || phase_of_claim(claim) != phase {
             wanted["capacity"] = json!(spec.and_then(|spec| spec.capacity.as_ref()));
-            // Its node has not made it larger yet.
+            // The node has not expanded the volume yet.
             let before = volume.and_then(|volume| annotation(&volume.metadata, PRE_RESIZE_CAPACITY));
             if let Some(before) = before {
                 wanted["capacity"] = json!({"storage": before});
@@ -139,7 +150,7 @@ impl Controller {
         if let (Some(key), Some(uid)) = (&claim_key, uid.filter(|uid| !uid.is_empty()))
             && claim.as_ref().is_none_or(|claim| refs::uid(claim) != uid)
         {
-            // Before data is given up, the server must say that the claim is gone.
+            // Confirm with the server that the claim is gone before releasing data.
             claim = self.client.find::<PersistentVolumeClaim>(&key.namespace, &key.name).await?;
         }
         match plan::next_of_volume(volume, claim.as_ref()) {
@@ -175,10 +186,10 @@ impl Controller {
         }
         match reclaim {
             Reclaim::Wait => self.put_phase(volume, "Released", "").await.map(|_| ()),
-            Reclaim::Fail(news) => {
+            Reclaim::Fail(planned_event) => {
                 if phase_of_volume(volume) != "Failed" {
-                    self.put_phase(volume, "Failed", &news.message).await?;
-                    self.report(volume, &news);
+                    self.put_phase(volume, "Failed", &planned_event.message).await?;
+                    self.report(volume, &planned_event);
                 }
                 Ok(())
             }
@@ -186,14 +197,14 @@ impl Controller {
     }
 
     async fn unbind(&self, volume: &PersistentVolume) -> Result<(), Error> {
-        // What a person reserved stays reserved.
+        // A volume pre-bound by a user stays reserved.
         let patch = match annotation(&volume.metadata, BOUND_BY_CONTROLLER) {
             Some(_) => {
                 json!({"spec": {"claimRef": null}, "metadata": {"annotations": {BOUND_BY_CONTROLLER: null}}})
             }
             None => json!({"spec": {"claimRef": {"uid": null}}}),
         };
-        let volume = self.client.merge_seen(volume, patch).await?;
+        let volume = self.client.merge_if_unchanged(volume, patch).await?;
         self.note_volume(&volume);
         self.put_phase(&volume, "Available", "").await.map(|_| ())
     }
@@ -213,8 +224,13 @@ impl Controller {
         Ok(changed)
     }
 
-    fn report<K: Object>(&self, about: &K, news: &News) {
-        self.recorder.event(&refs::object_reference(about), news.kind, news.reason, &news.message);
+    fn report<K: Object>(&self, about: &K, planned_event: &PlannedEvent) {
+        self.recorder.event(
+            &refs::object_reference(about),
+            planned_event.kind,
+            planned_event.reason,
+            &planned_event.message,
+        );
     }
 
     fn note_claim(&self, claim: &PersistentVolumeClaim) {

@@ -1,9 +1,9 @@
 //! The PersistentVolume controller.
 //!
-//! Persistent volumes and the claims to them: brings them together, and says what became of them.
+//! Binds PersistentVolumes to claims and maintains their phases.
 //!
-//! Owns the binding (`spec.claimRef` of volumes, `spec.volumeName` of claims), the phases of both, and the default class
-//! of claims that name none. Volumes are made and deleted by provisioners, which are asked through annotations.
+//! Owns the binding (`spec.claimRef` of volumes, `spec.volumeName` of claims), the phases of both, and
+//! default StorageClass assignment. Provisioners create and delete the volumes, triggered by annotations.
 
 mod apply;
 mod plan;
@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use client::{
-    Client, Context, Error, Informer, ObjectKey, Queue, Rights, Written,
+    Client, Context, Error, Informer, ObjectKey, Permissions, Queue, Written,
     driver::{After, Reconcile},
     events::Recorder,
     informer::Change,
@@ -43,8 +43,8 @@ struct Controller {
     written_volumes: Written,
 }
 
-pub(crate) fn rights() -> Rights {
-    Rights::new()
+pub(crate) fn permissions() -> Permissions {
+    Permissions::new()
         .allow(READ, "", &["persistentvolumeclaims", "persistentvolumes", "pods"])
         .allow(READ, "storage.k8s.io", &["storageclasses"])
         .allow(&["patch"], "", &["persistentvolumeclaims", "persistentvolumeclaims/status"])
@@ -100,7 +100,7 @@ fn pending(claims: &Informer<PersistentVolumeClaim>) -> impl Iterator<Item = Arc
     claims.list().into_iter().filter(is_pending)
 }
 
-/// The claims that a volume names or, if it became free, could serve.
+/// Returns the claim that a volume references or, if it is unbound, the pending claims of its class.
 fn concerned(change: &Change<PersistentVolume>, claims: &Informer<PersistentVolumeClaim>) -> Vec<ObjectKey> {
     if let Some(key) = claim_key(change.object()) {
         return vec![key];
@@ -117,7 +117,8 @@ impl Reconcile for Controller {
 
     async fn reconcile(&self, item: &Item) -> Result<After, Error> {
         let (Item::Claim(key) | Item::Volume(key)) = item;
-        // A binding is several writes to both sides; half of what we wrote would look like somebody else's work.
+        // Wait until the cache reflects this controller's writes. Binding takes several writes to both
+        // objects, and a partially observed binding would look like another client's change.
         let are_seen = match item {
             Item::Claim(_) => self.written_claims.is_seen(key, self.claims.revision()),
             Item::Volume(_) => self.written_volumes.is_seen(key, self.volumes.revision()),
@@ -142,7 +143,7 @@ impl Reconcile for Controller {
 }
 
 impl Controller {
-    /// Pods that want a claim and have no node yet.
+    /// Returns the names of the unscheduled pods that use the claim.
     fn waiting_for(&self, key: &ObjectKey) -> Vec<String> {
         let pods = self.pods.by_index(pods::BY_CLAIM, &key.to_string());
         let waits = |pod: &&Arc<Pod>| !pods::is_terminal(pod) && pods::node_name(pod).is_empty();

@@ -1,7 +1,8 @@
-//! What happens next to a claim, and to a volume. Pure.
+//! Decides the next step for a claim or a volume. Performs no I/O.
 //!
-//! The rules are those of `pkg/controller/volume/persistentvolume`. A binding is two references: the volume names the
-//! claim first, which only one claim can win, and then the claim names the volume.
+//! Follows `pkg/controller/volume/persistentvolume`. A binding consists of two references. The volume's
+//! `claimRef` is set first, and only one of several competing claims can succeed in that write. The claim's
+//! `volumeName` is set afterward.
 
 use std::sync::Arc;
 
@@ -20,41 +21,41 @@ use k8s_openapi::api::{
 
 use crate::storage::volume_of;
 
-/// Provisioners that were part of Kubernetes; there are none here.
+/// The name prefix of in-tree provisioners, none of which are implemented.
 const BUILT_IN: &str = "kubernetes.io/";
 
 /// An event to report.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct News {
+pub(super) struct PlannedEvent {
     pub(super) kind: EventType,
     pub(super) reason: &'static str,
     pub(super) message: String,
 }
 
-fn news(kind: EventType, reason: &'static str, message: impl Into<String>) -> News {
-    News { kind, reason, message: message.into() }
+fn planned_event(kind: EventType, reason: &'static str, message: impl Into<String>) -> PlannedEvent {
+    PlannedEvent { kind, reason, message: message.into() }
 }
 
-/// What to do with a claim.
+/// The next action for a claim.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum ClaimStep {
-    /// Bind it to this volume, or finish that.
+    /// Start or complete binding to this volume.
     Bind(Arc<PersistentVolume>),
-    /// It names no class and there is no volume for it: it gets the default class.
+    /// Assign this default class to a claim that has no class and no matching volume.
     Classify(String),
-    /// Ask this provisioner for a volume.
+    /// Request a volume from this provisioner.
     Provision(String),
-    /// It waits.
-    Pending(Option<News>),
-    /// Its volume is gone, or somebody else's.
-    Lost(News),
+    /// Leave the claim pending, optionally recording an event.
+    Pending(Option<PlannedEvent>),
+    /// The claim's volume was deleted or is bound to another claim.
+    Lost(PlannedEvent),
 }
 
-/// What there is besides the claim.
+/// The cluster state needed to plan for a claim.
 pub(super) struct World<'a> {
     pub(super) volumes: &'a [Arc<PersistentVolume>],
     pub(super) classes: &'a [Arc<StorageClass>],
-    /// Pods that want the claim and have no node yet.
+    /// The names of the unscheduled pods that use the claim.
     pub(super) waiting: Vec<String>,
 }
 
@@ -73,11 +74,11 @@ pub(super) fn next(claim: &PersistentVolumeClaim, world: &World<'_>) -> ClaimSte
     if annotation(&claim.metadata, BIND_COMPLETED).is_some() {
         return bound(claim, name, world);
     }
-    if name.is_empty() { unbound(claim, world) } else { wishing(claim, name, world) }
+    if name.is_empty() { unbound(claim, world) } else { prebound(claim, name, world) }
 }
 
 fn bound(claim: &PersistentVolumeClaim, name: &str, world: &World<'_>) -> ClaimStep {
-    let lost = |reason, message: &str| ClaimStep::Lost(news(EventType::Warning, reason, message));
+    let lost = |reason, message: &str| ClaimStep::Lost(planned_event(EventType::Warning, reason, message));
     if name.is_empty() {
         let why = "Bound claim has lost reference to PersistentVolume. Data on the volume is lost!";
         return lost("ClaimLost", why);
@@ -93,21 +94,21 @@ fn bound(claim: &PersistentVolumeClaim, name: &str, world: &World<'_>) -> ClaimS
     }
 }
 
-/// A claim that asks for one volume by name.
-fn wishing(claim: &PersistentVolumeClaim, name: &str, world: &World<'_>) -> ClaimStep {
+/// Plans for an unbound claim that requests a specific volume.
+fn prebound(claim: &PersistentVolumeClaim, name: &str, world: &World<'_>) -> ClaimStep {
     let Some(volume) = world.volume(name) else { return ClaimStep::Pending(None) };
     if is_bound_to(volume, claim) {
         return ClaimStep::Bind(volume.clone());
     }
     if volume.spec.as_ref().is_some_and(|spec| spec.claim_ref.is_some()) {
         let message = format!("volume {name:?} already bound to a different claim.");
-        return ClaimStep::Pending(Some(news(EventType::Warning, "FailedBinding", message)));
+        return ClaimStep::Pending(Some(planned_event(EventType::Warning, "FailedBinding", message)));
     }
     match matching::mismatch(volume, claim) {
         None => ClaimStep::Bind(volume.clone()),
         Some(why) => {
             let message = format!("Cannot bind to requested volume {name:?}: {why}");
-            ClaimStep::Pending(Some(news(EventType::Warning, "VolumeMismatch", message)))
+            ClaimStep::Pending(Some(planned_event(EventType::Warning, "VolumeMismatch", message)))
         }
     }
 }
@@ -123,7 +124,8 @@ fn unbound(claim: &PersistentVolumeClaim, world: &World<'_>) -> ClaimStep {
     if let (None, Some(default)) = (named, matching::default_class(world.classes)) {
         return ClaimStep::Classify(refs::name(&**default).to_owned());
     }
-    let pending = |kind, reason, message: String| ClaimStep::Pending(Some(news(kind, reason, message)));
+    let pending =
+        |kind, reason, message: String| ClaimStep::Pending(Some(planned_event(kind, reason, message)));
     if is_delayed && annotation(&claim.metadata, SELECTED_NODE).is_none() {
         let (reason, message) = match world.waiting.as_slice() {
             [] => {
@@ -152,31 +154,31 @@ fn unbound(claim: &PersistentVolumeClaim, world: &World<'_>) -> ClaimStep {
     }
 }
 
-/// What to do with a volume.
+/// The next action for a volume.
 #[derive(Debug, PartialEq)]
 pub(super) enum VolumeStep {
-    /// It is in this phase.
+    /// Set this phase.
     Phase(&'static str),
-    /// Its claim must look again.
+    /// Requeue the volume's claim.
     Wake,
-    /// It cannot serve the claim that it names.
+    /// The volume mode does not match the referenced claim.
     Mismatched,
-    /// It forgets a claim that has another volume.
+    /// Remove the reference to a claim that is bound to another volume.
     Unbind,
-    /// Its claim is gone, and this is what its policy says.
+    /// Release the volume and apply its reclaim policy.
     Release(Reclaim),
 }
 
-/// What becomes of a volume without its claim.
+/// The outcome of a released volume's reclaim policy.
 #[derive(Debug, PartialEq)]
 pub(super) enum Reclaim {
-    /// It stays, or somebody outside deletes it.
+    /// The volume is retained, or an external provisioner deletes it.
     Wait,
-    /// Nobody can do what the policy says.
-    Fail(News),
+    /// No plugin supports the reclaim policy.
+    Fail(PlannedEvent),
 }
 
-/// `claim` is the claim that the volume names, if it exists.
+/// Returns the next step for a volume. `claim` is the claim named by its `claimRef`, if it exists.
 pub(super) fn next_of_volume(volume: &PersistentVolume, claim: Option<&PersistentVolumeClaim>) -> VolumeStep {
     let reference = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
     let uid = reference.and_then(|reference| reference.uid.as_deref()).unwrap_or("");
@@ -205,7 +207,7 @@ fn policy(volume: &PersistentVolume) -> &str {
 fn reclaim(volume: &PersistentVolume) -> Reclaim {
     let is_foreign = volume.spec.as_ref().is_some_and(|spec| spec.csi.is_some())
         || annotation(&volume.metadata, PROVISIONED_BY).is_some_and(|by| !by.starts_with(BUILT_IN));
-    let fail = |reason, message: String| Reclaim::Fail(news(EventType::Warning, reason, message));
+    let fail = |reason, message: String| Reclaim::Fail(planned_event(EventType::Warning, reason, message));
     match policy(volume) {
         "Retain" => Reclaim::Wait,
         "Delete" if is_foreign => Reclaim::Wait,

@@ -32,7 +32,9 @@ fn shown(step: ClaimStep) -> String {
         ClaimStep::Classify(class) => format!("class {class}"),
         ClaimStep::Provision(provisioner) => format!("ask {provisioner}"),
         ClaimStep::Pending(None) => "wait".to_owned(),
-        ClaimStep::Pending(Some(news)) | ClaimStep::Lost(news) => news.reason.to_owned(),
+        ClaimStep::Pending(Some(planned_event)) | ClaimStep::Lost(planned_event) => {
+            planned_event.reason.to_owned()
+        }
     }
 }
 
@@ -69,7 +71,7 @@ fn a_claim_gets_the_smallest_volume_that_fits() {
 }
 
 #[test]
-fn a_claim_without_a_volume_waits_or_asks_for_one() {
+fn an_unbound_claim_waits_or_requests_provisioning() {
     let late = json!({"volumeBindingMode": "WaitForFirstConsumer"});
     let default =
         json!({"metadata": {"annotations": {"storageclass.kubernetes.io/is-default-class": "true"}}});
@@ -125,7 +127,7 @@ fn a_volume_follows_its_claim() {
     assert_eq!(next_of_volume(&mine, Some(&bound(""))), VolumeStep::Wake);
     assert_eq!(next_of_volume(&mine, Some(&bound("w"))), VolumeStep::Unbind);
     assert_eq!(next_of_volume(&mine, None), VolumeStep::Release(Reclaim::Wait));
-    // A claim of the same name is not the same claim.
+    // A claim with the same name but a different UID is a different claim.
     assert_eq!(next_of_volume(&of("old", json!({})), Some(&bound("v"))), VolumeStep::Release(Reclaim::Wait));
     let delete = json!({"spec": {"persistentVolumeReclaimPolicy": "Delete"}});
     assert!(matches!(next_of_volume(&of("c", delete.clone()), None), VolumeStep::Release(Reclaim::Fail(_))));

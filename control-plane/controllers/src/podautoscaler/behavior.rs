@@ -1,14 +1,14 @@
 //! Scaling behavior.
 //!
-//! How far and how fast an autoscaler may go: stabilization windows, policies and bounds. Pure.
+//! Applies stabilization windows, scaling policies and replica bounds. Performs no I/O.
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::autoscaling::v2::{HPAScalingPolicy, HPAScalingRules, HorizontalPodAutoscalerBehavior};
 
-/// How long anything is remembered: the longest window that the API accepts.
-const REMEMBERED: SignedDuration = SignedDuration::from_secs(3600);
+/// History retention, equal to the longest window that the API accepts.
+const HISTORY_RETENTION: SignedDuration = SignedDuration::from_secs(3600);
 
-/// What was recommended and done lately.
+/// Recent recommendations and scaling events.
 #[derive(Debug, Default)]
 pub(super) struct History {
     recommended: Vec<(Timestamp, i32)>,
@@ -16,7 +16,7 @@ pub(super) struct History {
     removed: Vec<(Timestamp, i32)>,
 }
 
-/// Where the target stands, and where it may go.
+/// The target's current, minimum and maximum replicas.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Bounds {
     pub(super) current: i32,
@@ -24,44 +24,47 @@ pub(super) struct Bounds {
     pub(super) max: i32,
 }
 
-/// A reason and a message.
-type Why = (&'static str, &'static str);
+/// A status condition's reason and message.
+type ConditionReason = (&'static str, &'static str);
 
-/// The size that a target gets, and what held it back.
+/// The final replica count, with the reasons for any stabilization or limiting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Settled {
     pub(super) replicas: i32,
-    pub(super) stable: Why,
+    pub(super) stable: ConditionReason,
     pub(super) is_limited: bool,
-    pub(super) limit: Why,
+    pub(super) limit: ConditionReason,
 }
 
-const READY: Why = ("ReadyForNewScale", "recommended size matches current size");
-const UP_STABILIZED: Why = (
+const READY: ConditionReason = ("ReadyForNewScale", "recommended size matches current size");
+const UP_STABILIZED: ConditionReason = (
     "ScaleUpStabilized",
     "recent recommendations were lower than current one, applying the lowest recent recommendation",
 );
-const DOWN_STABILIZED: Why = (
+const DOWN_STABILIZED: ConditionReason = (
     "ScaleDownStabilized",
     "recent recommendations were higher than current one, applying the highest recent recommendation",
 );
-const IN_RANGE: Why = ("DesiredWithinRange", "the desired count is within the acceptable range");
-const TOO_MANY: Why = ("TooManyReplicas", "the desired replica count is more than the maximum replica count");
-const TOO_FEW: Why = ("TooFewReplicas", "the desired replica count is less than the minimum replica count");
-const TOO_FAST_UP: Why =
+const IN_RANGE: ConditionReason = ("DesiredWithinRange", "the desired count is within the acceptable range");
+const TOO_MANY: ConditionReason =
+    ("TooManyReplicas", "the desired replica count is more than the maximum replica count");
+const TOO_FEW: ConditionReason =
+    ("TooFewReplicas", "the desired replica count is less than the minimum replica count");
+const TOO_FAST_UP: ConditionReason =
     ("ScaleUpLimit", "the desired replica count is increasing faster than the maximum scale rate");
-const TOO_FAST_DOWN: Why =
+const TOO_FAST_DOWN: ConditionReason =
     ("ScaleDownLimit", "the desired replica count is decreasing faster than the maximum scale rate");
 
 impl History {
-    /// The size at the first look counts as a recommendation: a controller that has just started must not shrink anything at once.
+    /// Records the initial replica count as a recommendation, so that a newly started controller does not
+    /// scale down immediately.
     pub(super) fn begin(&mut self, current: i32, now: Timestamp) {
         if self.recommended.is_empty() {
             self.recommended.push((now, current));
         }
     }
 
-    /// The target has another size.
+    /// Records a scaling event.
     pub(super) fn scaled(&mut self, from: i32, to: i32, now: Timestamp) {
         let changes = if to > from { &mut self.added } else { &mut self.removed };
         remember(changes, now, (to - from).abs());
@@ -72,7 +75,7 @@ impl History {
         self.recommended.iter().filter(is_recent).map(|(_, replicas)| *replicas)
     }
 
-    /// The size at the beginning of a period.
+    /// Returns the replica count `seconds` ago.
     fn size_before(&self, seconds: i32, current: i32, now: Timestamp) -> i32 {
         let period = SignedDuration::from_secs(i64::from(seconds));
         let sum = |changes: &[(Timestamp, i32)]| -> i32 {
@@ -83,11 +86,11 @@ impl History {
 }
 
 fn remember(list: &mut Vec<(Timestamp, i32)>, now: Timestamp, number: i32) {
-    list.retain(|(at, _)| now.duration_since(*at) <= REMEMBERED);
+    list.retain(|(at, _)| now.duration_since(*at) <= HISTORY_RETENTION);
     list.push((now, number));
 }
 
-/// The rules for one direction, complete.
+/// The scaling rules for one direction, with defaults applied.
 struct Rules {
     window: SignedDuration,
     select: String,
@@ -95,7 +98,7 @@ struct Rules {
 }
 
 impl Rules {
-    /// What is not said is as the API defaults it. `policies`: type and value.
+    /// Fills unset fields with the API defaults. `policies` lists the type and value of each default policy.
     fn new(rules: Option<&HPAScalingRules>, window: SignedDuration, policies: &[(&str, i32)]) -> Self {
         let seconds = rules.and_then(|rules| rules.stabilization_window_seconds);
         let select = rules.and_then(|rules| rules.select_policy.clone());
@@ -112,7 +115,8 @@ impl Rules {
         }
     }
 
-    /// The size up to which the policies let the target go. `sign`: 1 to grow, -1 to shrink.
+    /// Returns the replica limit that the policies impose. `sign` is 1 for scaling up and -1 for scaling
+    /// down.
     fn limit(&self, sign: i32, current: i32, history: &History, now: Timestamp) -> i32 {
         let limits = self.policies.iter().map(|policy| {
             let before = history.size_before(policy.period_seconds, current, now);
@@ -120,7 +124,7 @@ impl Rules {
                 return before.saturating_add(sign * policy.value);
             }
             let scaled = f64::from(before) * (1.0 + f64::from(sign * policy.value) / 100.0);
-            // Rounded so that something changes in either direction.
+            // Round in the direction of scaling, so that the count can always change.
             if sign > 0 { scaled.ceil() as i32 } else { scaled as i32 }
         });
         let farthest = match self.select.as_str() {
@@ -128,13 +132,14 @@ impl Rules {
             "Min" => limits.min_by_key(|limit| sign * limit),
             _ => limits.max_by_key(|limit| sign * limit),
         };
-        // What was done lately may already be more than the policies allow.
+        // Recent scaling may already exceed the policy limit.
         let limit = farthest.unwrap_or(current);
         if sign > 0 { limit.max(current) } else { limit.min(current) }
     }
 }
 
-/// What becomes of a recommendation, which is remembered. `downscale`: how long the highest one counts where the autoscaler does not say.
+/// Stabilizes and limits a recommendation, and adds it to the history. `downscale` is the default scale-down
+/// stabilization window.
 pub(super) fn settle(
     behavior: Option<&HorizontalPodAutoscalerBehavior>,
     bounds: Bounds,
@@ -151,14 +156,21 @@ pub(super) fn settle(
     settled
 }
 
-fn settled(stable: i32, wanted: i32, held: Why, replicas: i32, limit: Why) -> Settled {
+fn settled(
+    stable: i32,
+    wanted: i32,
+    held: ConditionReason,
+    replicas: i32,
+    limit: ConditionReason,
+) -> Settled {
     let is_limited = replicas != stable;
     let (stable, limit) =
         (if stable == wanted { READY } else { held }, if is_limited { limit } else { IN_RANGE });
     Settled { replicas, stable, is_limited, limit }
 }
 
-/// Without rules a target at most doubles, or grows to 4.
+/// Applies the rules for an autoscaler without `behavior`: scale up to at most double the replicas or 4,
+/// whichever is larger.
 fn simple(
     bounds: Bounds,
     wanted: i32,
@@ -212,7 +224,7 @@ mod tests {
         Timestamp::from_second(1_000_000 + seconds).unwrap()
     }
 
-    /// Recommendations with their times, one after the other, and the size and reasons after the last one.
+    /// Applies the timed recommendations in order, and asserts the final replica count and reasons.
     fn check(behavior: Value, from: i32, steps: &[(i64, i32)], expect: (i32, &str, &str)) {
         let behavior: Option<HorizontalPodAutoscalerBehavior> = serde_json::from_value(behavior).unwrap();
         let (mut history, mut current, mut reasons) = (History::default(), from, ("", ""));
@@ -240,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn policies_limit_the_speed() {
+    fn policies_limit_the_scaling_rate() {
         let pods = |period: i32| json!({"type": "Pods", "value": 2, "periodSeconds": period});
         let percent = json!({"type": "Percent", "value": 50, "periodSeconds": 60});
         let up = |select: &str| json!({"scaleUp": {"selectPolicy": select, "policies": [pods(60), percent]}});
@@ -260,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn windows_hold_changes_back() {
+    fn stabilization_windows_delay_scaling() {
         let up = json!({"scaleUp": {"stabilizationWindowSeconds": 60}});
         check(up.clone(), 5, &[(1, 8)], (5, "ScaleUpStabilized", "DesiredWithinRange"));
         check(up, 5, &[(1, 8), (60, 9)], (8, "ScaleUpStabilized", "DesiredWithinRange"));

@@ -1,4 +1,5 @@
-//! One metric of an autoscaler: what it is now, and how many replicas it asks for. Messages are upstream's.
+//! Evaluates one autoscaler metric into a current value and a proposed replica count. Messages match
+//! upstream.
 
 use std::fmt::Display;
 
@@ -17,44 +18,44 @@ use super::{
     sources::Sources,
 };
 
-/// What a metric asks for.
+/// The replica count proposed by a metric.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Judged {
+pub(super) struct Evaluation {
     pub(super) replicas: i32,
-    /// For people.
+    /// A description of the metric for events and conditions.
     pub(super) name: String,
     pub(super) status: MetricStatus,
 }
 
-/// Why a metric asks for nothing.
+/// A failure to evaluate a metric.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Refused {
+pub(super) struct MetricError {
     /// The reason in the condition and the event.
     pub(super) reason: &'static str,
-    /// What was tried.
+    /// The operation that failed.
     pub(super) doing: String,
-    /// What went wrong.
+    /// The cause.
     pub(super) message: String,
 }
 
-/// Looks at metrics.
-pub(super) struct Judge<'a> {
+/// Fetches and evaluates metrics.
+pub(super) struct Evaluator<'a> {
     pub(super) sources: Sources<'a>,
     pub(super) calculator: Calculator<'a>,
 }
 
-type Outcome = Result<Judged, String>;
+type Outcome = Result<Evaluation, String>;
 
-impl Judge<'_> {
-    pub(super) async fn judge(&self, metric: &MetricSpec) -> Result<Judged, Refused> {
-        let refused = |reason, doing: String| move |message| Refused { reason, doing, message };
+impl Evaluator<'_> {
+    pub(super) async fn judge(&self, metric: &MetricSpec) -> Result<Evaluation, MetricError> {
+        let refused = |reason, doing: String| move |message| MetricError { reason, doing, message };
         let type_ = metric.type_.clone();
         if let Some(source) = &metric.resource {
             let doing = format!("failed to get {} resource metric value", source.name);
             let found = self.resource(&source.name, "", &source.target).await;
             let (replicas, name, current) = found.map_err(refused("FailedGetResourceMetric", doing))?;
             let resource = Some(ResourceMetricStatus { name: source.name.clone(), current });
-            return Ok(Judged {
+            return Ok(Evaluation {
                 replicas,
                 name,
                 status: MetricStatus { type_, resource, ..Default::default() },
@@ -68,7 +69,7 @@ impl Judge<'_> {
             let (container, resource) = (source.container.clone(), source.name.clone());
             let status = Some(ContainerResourceMetricStatus { container, name: resource, current });
             let status = MetricStatus { type_, container_resource: status, ..Default::default() };
-            return Ok(Judged { replicas, name, status });
+            return Ok(Evaluation { replicas, name, status });
         }
         if let Some(source) = &metric.pods {
             let doing = "failed to get pods metric value".to_owned();
@@ -86,7 +87,7 @@ impl Judge<'_> {
         Err(refused("InvalidMetricSourceType", "failed to read the metric".to_owned())(message))
     }
 
-    /// CPU or memory of all containers, or of one.
+    /// Evaluates a Resource or ContainerResource metric.
     async fn resource(
         &self,
         name: &str,
@@ -124,7 +125,7 @@ impl Judge<'_> {
         Ok((proposal.replicas, name, current))
     }
 
-    /// Something that each pod reports.
+    /// Evaluates a Pods metric.
     async fn pods(&self, source: &PodsMetricSource) -> Outcome {
         let metric = &source.metric;
         let readings = self.sources.pods(metric).await;
@@ -134,14 +135,14 @@ impl Judge<'_> {
         let current =
             MetricValueStatus { average_value: Some(amount(proposal.average)), ..Default::default() };
         let pods = Some(PodsMetricStatus { metric: metric.clone(), current });
-        Ok(Judged {
+        Ok(Evaluation {
             replicas: proposal.replicas,
             name: format!("pods metric {}", metric.name),
             status: MetricStatus { type_: "Pods".into(), pods, ..Default::default() },
         })
     }
 
-    /// Something that one object reports.
+    /// Evaluates an Object metric.
     async fn object(&self, source: &ObjectMetricSource) -> Outcome {
         let (object, metric) = (&source.described_object, &source.metric);
         let value = self.sources.object(object, metric).await.map_err(|why| {
@@ -152,14 +153,14 @@ impl Judge<'_> {
         let (metric, described_object) = (metric.clone(), object.clone());
         let name = format!("{} metric {}", object.kind, metric.name);
         let object = Some(ObjectMetricStatus { current, described_object, metric });
-        Ok(Judged {
+        Ok(Evaluation {
             replicas,
             name,
             status: MetricStatus { type_: "Object".into(), object, ..Default::default() },
         })
     }
 
-    /// Something from outside of the cluster.
+    /// Evaluates an External metric.
     async fn external(&self, source: &ExternalMetricSource) -> Outcome {
         let metric = &source.metric;
         let selector = api::selector::selector_text(&metric.selector);
@@ -171,10 +172,10 @@ impl Judge<'_> {
         let name = format!("external metric {}({selector})", metric.name);
         let external = Some(ExternalMetricStatus { current, metric: metric.clone() });
         let status = MetricStatus { type_: "External".into(), external, ..Default::default() };
-        Ok(Judged { replicas, name, status })
+        Ok(Evaluation { replicas, name, status })
     }
 
-    /// For an amount that does not belong to single pods.
+    /// Computes the replica count for an aggregate value, as opposed to per-pod values.
     fn total(
         &self,
         value: i64,
@@ -209,7 +210,7 @@ fn amount(millis: i64) -> resource::Quantity {
     resource::Quantity(Quantity::from_millis(millis).to_string())
 }
 
-/// Memory is written in bytes.
+/// Converts milli-units to a quantity, formatting memory in bytes.
 fn amount_of(name: &str, millis: i64) -> resource::Quantity {
     match name {
         "memory" if millis % 1000 == 0 => resource::Quantity(Quantity::from_bytes(millis / 1000).to_string()),

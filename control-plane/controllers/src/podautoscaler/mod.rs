@@ -1,13 +1,15 @@
-//! HorizontalPodAutoscalers: as many replicas as the metrics ask for.
+//! The HorizontalPodAutoscaler controller. Scales workloads based on metrics.
 //!
-//! Owns the status of autoscalers and, through the subresource `scale`, the size of whatever they name. Every pass goes
+//! Owns the autoscaler's status and, through the `scale` subresource, its target's replica count. Each
+//! reconcile runs these stages:
 //!
 //! ```text
 //!   scale of the target --> metrics, unless the bounds decide --> replicas --> behavior: how far, how fast --> scale, status
 //!        `target`              `sources`, `metric`                `replicas`       `behavior`                     `report`
 //! ```
 //!
-//! What was recommended and done is remembered in memory only, as upstream has it: a new leader begins with the present size.
+//! As upstream, recommendations and scaling events are kept only in memory. A new leader starts from the
+//! current replica count.
 
 mod behavior;
 mod metric;
@@ -28,7 +30,7 @@ use std::{
 use api::{discovery::Discovery, selector::LabelSelector};
 use async_trait::async_trait;
 use client::{
-    Client, Context, Error, Informer, ObjectKey, Rights, clock,
+    Client, Context, Error, Informer, ObjectKey, Permissions, clock,
     driver::{After, Reconcile},
     events::Recorder,
 };
@@ -37,7 +39,7 @@ use parking_lot::Mutex;
 
 use self::{
     behavior::History,
-    metric::Judge,
+    metric::Evaluator,
     plan::{Decision, Settings, Step},
     replicas::Calculator,
     report::Report,
@@ -55,19 +57,19 @@ use crate::{
 struct Controller {
     client: Client,
     recorder: Recorder,
-    kinds: discovery::Recent,
+    kinds: discovery::DiscoveryCache,
     autoscalers: Informer<HorizontalPodAutoscaler>,
     pods: Informer<Pod>,
     deployments: Informer<Packed<Deployment>>,
     settings: Settings,
     period: Duration,
     histories: Mutex<HashMap<ObjectKey, History>>,
-    /// Which pods each autoscaler looks after. Two for the same pods would work against each other.
+    /// Each autoscaler's pod selector, used to detect autoscalers that would compete over the same pods.
     selectors: Mutex<BTreeMap<ObjectKey, LabelSelector>>,
 }
 
-pub(crate) fn rights() -> Rights {
-    Rights::new()
+pub(crate) fn permissions() -> Permissions {
+    Permissions::new()
         .allow(READ, "autoscaling", &["horizontalpodautoscalers"])
         .allow(READ, "", &["pods"])
         .allow(READ, "apps", &["deployments"])
@@ -82,7 +84,7 @@ pub(crate) fn start(context: &Context, options: &Options) {
     let controller = Controller {
         client: context.client.clone(),
         recorder: context.recorder("horizontal-pod-autoscaler"),
-        kinds: discovery::Recent::default(),
+        kinds: discovery::DiscoveryCache::default(),
         autoscalers: context.informers.get(),
         pods: context.informers.get(),
         deployments: packed::follow(&context.informers),
@@ -93,7 +95,7 @@ pub(crate) fn start(context: &Context, options: &Options) {
     };
     context
         .controller("podautoscaler")
-        // Not for changes of the status, which come from here.
+        // Ignore status updates, which this controller writes itself.
         .watches(&controller.autoscalers, |change| {
             let spec =
                 |object: &Option<Arc<HorizontalPodAutoscaler>>| object.as_ref().map(|o| o.spec.clone());
@@ -161,8 +163,8 @@ impl Controller {
             Step::Measure => match self.select(key, &size, report) {
                 None => Decision::Unknown,
                 Some(pods) => {
-                    let judged = self.judge(&kinds, key, autoscaler, &size, &pods, report).await;
-                    plan::decide(&autoscaler.spec, size.wanted, judged, history, &self.settings, report)
+                    let evaluated = self.judge(&kinds, key, autoscaler, &size, &pods, report).await;
+                    plan::decide(&autoscaler.spec, size.wanted, evaluated, history, &self.settings, report)
                 }
             },
         };
@@ -176,7 +178,8 @@ impl Controller {
         report.settle(size.wanted, &decision, outcome);
     }
 
-    /// The pods of the target, if this autoscaler is the only one that looks after them.
+    /// Returns the target's pods, or `None` if the selector is invalid or another autoscaler also selects
+    /// them.
     fn select(&self, key: &ObjectKey, size: &Size, report: &mut Report) -> Option<Vec<Arc<Pod>>> {
         if size.selector.is_empty() {
             let why = "the HPA target's scale is missing a selector";
@@ -214,7 +217,8 @@ impl Controller {
         Some(pods)
     }
 
-    /// Of a Deployment that is placed in a cluster set, only this cluster's pods are measured. They stand for all.
+    /// Returns how many replicas each local pod represents. For a Deployment placed in a cluster set, only
+    /// this cluster's pods are measured.
     fn weight(&self, key: &ObjectKey, autoscaler: &HorizontalPodAutoscaler, size: &Size) -> f64 {
         let target = &autoscaler.spec.scale_target_ref;
         let deployment =
@@ -223,7 +227,7 @@ impl Controller {
         share.filter(|share| *share > 0).map_or(1.0, |share| f64::from(size.wanted) / f64::from(share))
     }
 
-    /// What each metric asks for.
+    /// Evaluates all of the autoscaler's metrics.
     async fn judge(
         &self,
         kinds: &Discovery,
@@ -232,8 +236,8 @@ impl Controller {
         size: &Size,
         pods: &[Arc<Pod>],
         report: &Report,
-    ) -> Vec<Result<metric::Judged, metric::Refused>> {
-        let judge = Judge {
+    ) -> Vec<Result<metric::Evaluation, metric::MetricError>> {
+        let judge = Evaluator {
             sources: Sources {
                 objects: &**self.client.objects(),
                 kinds,
@@ -251,10 +255,10 @@ impl Controller {
                 now: report.now,
             },
         };
-        let mut judged = Vec::new();
+        let mut evaluated = Vec::new();
         for metric in autoscaler.spec.metrics.iter().flatten() {
-            judged.push(judge.judge(metric).await);
+            evaluated.push(judge.judge(metric).await);
         }
-        judged
+        evaluated
     }
 }

@@ -1,4 +1,4 @@
-//! How the metrics of an autoscaler together become a decision. Pure.
+//! Combines an autoscaler's metrics into a scaling decision. Performs no I/O.
 
 use api::quantity::Quantity;
 use jiff::SignedDuration;
@@ -6,13 +6,13 @@ use k8s_openapi::api::autoscaling::v2::{HPAScalingRules, HorizontalPodAutoscaler
 
 use super::{
     behavior::{self, Bounds, History},
-    metric::{Judged, Refused},
+    metric::{Evaluation, MetricError},
     replicas::Tolerances,
     report::Report,
 };
 use crate::Options;
 
-/// What an operator has chosen for all autoscalers.
+/// The cluster-wide autoscaler settings.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Settings {
     pub(super) cpu_initialization: SignedDuration,
@@ -21,25 +21,25 @@ pub(super) struct Settings {
     pub(super) tolerance: f64,
 }
 
-/// What the bounds say before anything is measured.
+/// The result of checking the replica bounds, before any metric is read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    /// The target has no replicas, which somebody else wanted.
+    /// The target was scaled to zero, which disables autoscaling.
     Disabled,
-    /// It is out of bounds.
+    /// The replica count is out of bounds. Scale to this count, for the given reason.
     Scale(i32, String),
-    /// The metrics decide.
+    /// Evaluate the metrics.
     Measure,
 }
 
-/// What to do with the target.
+/// The scaling decision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Decision {
-    /// Nothing, because too little is known.
+    /// Do not scale, because metrics are missing.
     Unknown,
-    /// Nothing, because its size is right.
+    /// Keep the current replica count.
     Stay,
-    /// This size, and why.
+    /// Scale to this count, for the given reason.
     Scale(i32, String),
 }
 
@@ -54,7 +54,7 @@ impl Settings {
         }
     }
 
-    /// How far usage may be from its target, which an autoscaler may say for each direction.
+    /// Returns the tolerance for each direction, which the autoscaler can override.
     pub(super) fn tolerances(&self, spec: &HorizontalPodAutoscalerSpec) -> Tolerances {
         let own = |rules: Option<&HPAScalingRules>| {
             let tolerance = rules.and_then(|rules| rules.tolerance.as_ref());
@@ -73,7 +73,7 @@ fn replicas_min(spec: &HorizontalPodAutoscalerSpec) -> i32 {
     spec.min_replicas.unwrap_or(1)
 }
 
-/// Whether there is anything to measure.
+/// Checks the current replica count against the bounds.
 pub(super) fn step(spec: &HorizontalPodAutoscalerSpec, current: i32) -> Step {
     if current == 0 {
         Step::Disabled
@@ -86,22 +86,23 @@ pub(super) fn step(spec: &HorizontalPodAutoscalerSpec, current: i32) -> Step {
     }
 }
 
-/// The highest that any metric asks for, as far and as fast as the rules allow. While a metric is not known, nothing shrinks.
+/// Takes the highest proposal of all metrics and applies the scaling behavior. Never scales down while a
+/// metric is unavailable.
 pub(super) fn decide(
     spec: &HorizontalPodAutoscalerSpec,
     current: i32,
-    judged: Vec<Result<Judged, Refused>>,
+    evaluated: Vec<Result<Evaluation, MetricError>>,
     history: &mut History,
     settings: &Settings,
     report: &mut Report,
 ) -> Decision {
-    let (all, mut refused, mut highest) = (judged.len(), Vec::new(), None::<(i32, String)>);
-    for one in judged {
+    let (all, mut refused, mut highest) = (evaluated.len(), Vec::new(), None::<(i32, String)>);
+    for one in evaluated {
         match one {
-            Ok(judged) => {
-                report.metrics.push(judged.status);
-                if highest.as_ref().is_none_or(|(replicas, _)| judged.replicas > *replicas) {
-                    highest = Some((judged.replicas, judged.name));
+            Ok(evaluated) => {
+                report.metrics.push(evaluated.status);
+                if highest.as_ref().is_none_or(|(replicas, _)| evaluated.replicas > *replicas) {
+                    highest = Some((evaluated.replicas, evaluated.name));
                 }
             }
             Err(why) => {

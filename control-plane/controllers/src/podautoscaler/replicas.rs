@@ -1,4 +1,5 @@
-//! How many replicas one metric asks for. Pure. What is not known of a pod counts against a change, as in upstream's replica calculator.
+//! Computes the replica count for one metric. Performs no I/O. Missing pod metrics dampen scaling, as in
+//! upstream's replica calculator.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,40 +12,40 @@ use jiff::{SignedDuration, Timestamp};
 
 use crate::pods::{self, Container, Pod, Requests};
 
-/// What one pod uses.
+/// A metric sample for one pod.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Reading {
-    /// In thousandths.
+    /// The value in milli-units.
     pub(super) value: i64,
-    /// When it was measured.
+    /// The time of the sample.
     pub(super) at: Timestamp,
-    /// For how long.
+    /// The sampling window.
     pub(super) window: SignedDuration,
 }
 
-/// What pods use, by their names.
+/// Metric samples by pod name.
 pub(super) type Readings = BTreeMap<String, Reading>;
 
-/// What each pod shall use on average.
+/// The target average per pod.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Goal<'a> {
-    /// A percentage of what it requests of a resource, for one container or, without a name, for all.
+    /// A percentage of the resource request of one container, or of all if `container` is empty.
     Utilization { percent: i32, resource: &'a str, container: &'a str },
-    /// An amount in thousandths.
+    /// An absolute value in milli-units.
     Amount(i64),
 }
 
-/// What a metric asks for.
+/// The replica count proposed for a per-pod metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Proposal {
     pub(super) replicas: i32,
-    /// What a pod uses on average, in thousandths.
+    /// The average usage per pod, in milli-units.
     pub(super) average: i64,
-    /// The same as a percentage of requests, when the goal is one.
+    /// The usage as a percentage of requests, for a utilization target.
     pub(super) utilization: Option<i32>,
 }
 
-/// How far usage may be from its goal, as a share of it, before anything happens.
+/// The relative deviation from the target that is tolerated without scaling.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Tolerances {
     pub(super) up: f64,
@@ -57,25 +58,26 @@ impl Tolerances {
     }
 }
 
-/// Everything that a number of replicas follows from, but the metric.
+/// The inputs to the replica calculation, other than the metric.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Calculator<'a> {
     pub(super) pods: &'a [Arc<Pod>],
-    /// Replicas that the target shall have.
+    /// The target's `spec.replicas`.
     pub(super) wanted: i32,
-    /// Replicas that it has.
+    /// The target's `status.replicas`.
     pub(super) running: i32,
-    /// How many replicas each pod stands for: more than one if the others run in other clusters of a set.
+    /// The number of replicas that each local pod represents. Greater than one if replicas also run in other
+    /// clusters of a set.
     pub(super) weight: f64,
     pub(super) tolerances: Tolerances,
-    /// How long after its start the CPU time of a pod may be that of its start.
+    /// The period after pod start in which CPU usage may reflect initialization.
     pub(super) cpu_initialization: SignedDuration,
-    /// How long after its start a pod that becomes unready has never been ready.
+    /// A pod that became unready within this period after starting is treated as never having been ready.
     pub(super) readiness_delay: SignedDuration,
     pub(super) now: Timestamp,
 }
 
-/// Usage in relation to its goal.
+/// The ratio of usage to its target.
 struct Ratio {
     ratio: f64,
     average: i64,
@@ -91,7 +93,7 @@ struct Groups<'a> {
 }
 
 impl Calculator<'_> {
-    /// For a metric that each pod has.
+    /// Computes the replica count for a per-pod metric.
     pub(super) fn by_pods(
         &self,
         readings: &Readings,
@@ -149,7 +151,7 @@ impl Calculator<'_> {
         proposal(if turns || self.tolerances.allow(careful) { self.wanted } else { replicas })
     }
 
-    /// For an amount that all pods together shall bring to `goal`.
+    /// Computes the replica count for a `Value` target.
     pub(super) fn by_value(&self, value: i64, goal: i64) -> Result<i32, String> {
         let ratio = value as f64 / goal as f64;
         if self.tolerances.allow(ratio) {
@@ -163,7 +165,7 @@ impl Calculator<'_> {
         Ok(ceil(ratio * self.pods.iter().filter(is_ready).count() as f64 * self.weight))
     }
 
-    /// For an amount that is divided among the pods: the replicas, and what each has now.
+    /// Computes the replica count for an `AverageValue` target. Also returns the current value per pod.
     pub(super) fn by_share(&self, value: i64, goal: i64) -> (i32, i64) {
         let (value, goal) = (value as f64, goal as f64);
         let is_right = self.tolerances.allow(value / (goal * f64::from(self.running)));
@@ -192,7 +194,7 @@ impl Calculator<'_> {
         groups
     }
 
-    /// Whether the CPU time of a pod may say more about its start than about its work.
+    /// Returns whether the pod's CPU sample may reflect startup instead of load.
     fn is_starting(&self, pod: &Pod, reading: &Reading) -> bool {
         let started = pod.status.as_ref().and_then(|status| status.start_time.as_ref());
         let (Some(ready), Some(started)) = (pods::condition(pod, "Ready"), started) else { return true };
@@ -217,7 +219,7 @@ fn relate(
             Ok(Ratio { ratio: average as f64 / amount as f64, average, utilization: None })
         }
         Goal::Utilization { percent, .. } => {
-            // Pods that are gone have metrics for a while.
+            // Deleted pods still have metrics for a while.
             let known = used.iter().filter_map(|(name, value)| Some((*value, *requests.get(name)?)));
             let (mut total, mut requested, mut count) = (0_i64, 0_i64, 0);
             for (value, request) in known {
@@ -235,7 +237,8 @@ fn relate(
     }
 }
 
-/// What each pod requests of a resource, in thousandths: what it says for all its containers together, or else their sum.
+/// Returns each pod's request for a resource in milli-units: the pod-level request, or else the sum over its
+/// containers.
 fn requests<'a>(
     pods: &'a [Arc<Pod>],
     resource: &str,
@@ -271,7 +274,7 @@ fn requests<'a>(
     pods.iter().map(|pod| Ok((refs::name(&**pod), request(pod)?))).collect()
 }
 
-/// Rounded up. What no target can have becomes the most that it can.
+/// Rounds up, saturating at `i32::MAX`.
 fn ceil(replicas: f64) -> i32 {
     replicas.ceil() as i32
 }
@@ -284,7 +287,8 @@ mod tests {
 
     const NOW: &str = "2026-01-01T01:00:00Z";
 
-    /// A pod that requests one CPU. `since`: minutes since it started and became ready or not.
+    /// Builds a pod that requests one CPU. `since` is the minutes since its start and last readiness
+    /// transition.
     fn pod(name: &str, phase: &str, ready: &str, since: i64) -> Arc<Pod> {
         let then = (NOW.parse::<Timestamp>().unwrap() - SignedDuration::from_mins(since)).to_string();
         let resources = json!({"requests": {"cpu": "1"}});
@@ -366,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_said_cannot_be_calculated_with() {
+    fn missing_inputs_are_errors() {
         let pods = [running("a")];
         let used = readings(&[("a", 100)]);
         let why = |pods: &[Arc<Pod>], used: &Readings, resource, container| {
@@ -384,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn amounts_are_for_all_or_for_each() {
+    fn value_and_average_value_targets() {
         let pods = ["a", "b"].map(running);
         let calculator = calculator(&pods, 2);
         assert_eq!((calculator.by_value(100, 100), calculator.by_value(250, 100)), (Ok(2), Ok(5)));

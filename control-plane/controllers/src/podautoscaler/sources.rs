@@ -1,4 +1,5 @@
-//! Where metrics come from: `metrics.k8s.io`, which every cluster has, and the APIs that adapters add.
+//! Clients for the built-in `metrics.k8s.io` API and for the custom and external metrics APIs that adapters
+//! serve.
 
 use api::{
     Status, discovery::Discovery, objects::Objects, percent::encode, quantity::Quantity,
@@ -11,22 +12,22 @@ use serde_json::Value;
 use super::replicas::{Reading, Readings};
 use crate::discovery::group_of;
 
-/// Versions of the API for custom metrics, the newest first: adapters have one of them or both.
+/// Custom metrics API versions, newest first. An adapter may serve either or both.
 const CUSTOM_VERSIONS: [&str; 2] = ["v1beta2", "v1beta1"];
-/// How long something was measured by who does not say so, as upstream.
+/// The default window for samples that specify none. Matches upstream.
 const WINDOW: SignedDuration = SignedDuration::from_secs(60);
 
-/// The metrics about one target.
+/// Fetches the metrics for one target.
 pub(super) struct Sources<'a> {
     pub(super) objects: &'a dyn Objects,
     pub(super) kinds: &'a Discovery,
     pub(super) namespace: &'a str,
-    /// The pods of the target.
+    /// The label selector for the target's pods.
     pub(super) selector: &'a str,
 }
 
 impl Sources<'_> {
-    /// What each pod uses of a resource, in one container or, without a name, in all.
+    /// Fetches each pod's resource usage for one container, or for all if `container` is empty.
     pub(super) async fn resource(&self, resource: &str, container: &str) -> Result<Readings, String> {
         let pods = format!("/apis/metrics.k8s.io/v1beta1/namespaces/{}/pods", self.namespace);
         let path = format!("{pods}?labelSelector={}", encode(self.selector));
@@ -40,7 +41,7 @@ impl Sources<'_> {
         Ok(items.iter().filter_map(|pod| used(pod, resource, container)).collect())
     }
 
-    /// What each pod reports.
+    /// Fetches a custom metric for each pod.
     pub(super) async fn pods(&self, metric: &MetricIdentifier) -> Result<Readings, String> {
         let selector = encode(self.selector);
         let rest =
@@ -53,7 +54,7 @@ impl Sources<'_> {
         Ok(items.iter().filter_map(reported).collect())
     }
 
-    /// What one object reports, in thousandths.
+    /// Fetches a custom metric for one object, in milli-units.
     pub(super) async fn object(
         &self,
         object: &CrossVersionObjectReference,
@@ -62,7 +63,7 @@ impl Sources<'_> {
         let api_version = object.api_version.as_deref().unwrap_or_default();
         let (name, selector) = (encode(&metric.name), metric_selector(metric));
         let path = if object.kind == "Namespace" && !api_version.contains('/') {
-            // Its own one, whatever name is said.
+            // Always use the autoscaler's own namespace, regardless of the referenced name.
             format!("metrics/{name}?{selector}")
         } else {
             let kind = self.kinds.find_kind(group_of(api_version), &object.kind);
@@ -80,7 +81,7 @@ impl Sources<'_> {
         }
     }
 
-    /// The sum of all series of something outside of the cluster, in thousandths.
+    /// Fetches the sum of all series of an external metric, in milli-units.
     pub(super) async fn external(&self, metric: &MetricIdentifier) -> Result<i64, String> {
         let (name, selector) = (encode(&metric.name), encode(&selector_text(&metric.selector)));
         let metrics = format!("/apis/external.metrics.k8s.io/v1beta1/namespaces/{}/{name}", self.namespace);
@@ -133,7 +134,7 @@ fn value(item: &Value) -> Option<i64> {
     millis(&item["value"])
 }
 
-/// An item of `PodMetricsList`; `None` unless all its containers that count are known.
+/// Parses a `PodMetricsList` item. Returns `None` if any selected container lacks the metric.
 fn used(pod: &Value, resource: &str, container: &str) -> Option<(String, Reading)> {
     let is_meant = |c: &&Value| container.is_empty() || text(c, "name") == container;
     let mut values = items(pod, "containers").iter().filter(is_meant).map(|c| millis(&c["usage"][resource]));
@@ -144,7 +145,7 @@ fn used(pod: &Value, resource: &str, container: &str) -> Option<(String, Reading
     Some((text(&pod["metadata"], "name").to_owned(), Reading { value, at, window }))
 }
 
-/// An item of `MetricValueList`.
+/// Parses a `MetricValueList` item.
 fn reported(item: &Value) -> Option<(String, Reading)> {
     let seconds = item["windowSeconds"].as_i64().or_else(|| item["window"].as_i64());
     let window = seconds.map_or(WINDOW, SignedDuration::from_secs);
@@ -163,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pod_uses_what_its_containers_use() {
+    fn pod_usage_is_the_sum_of_container_usage() {
         let pod = json!({"metadata": {"name": "p"}, "timestamp": "2026-01-01T00:00:00Z", "window": "1m5.5s",
             "containers": [{"name": "a", "usage": {"cpu": "250m", "memory": "1Ki"}}, {"name": "b", "usage": {"cpu": "1500000n"}}]});
         let of = |resource, container| used(&pod, resource, container).map(|(_, reading)| reading.value);
@@ -173,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn selectors_travel_in_urls() {
+    fn selectors_are_encoded_in_urls() {
         let selector = json!({"matchLabels": {"a": "b"}, "matchExpressions": [{"key": "c", "operator": "In", "values": ["d", "e"]}]});
         let text = selector_text(&selector);
         assert_eq!(

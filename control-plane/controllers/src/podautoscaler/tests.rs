@@ -1,4 +1,4 @@
-//! A whole autoscaler on an API server in memory, with paused time.
+//! Tests the autoscaler against an in-memory API server, with paused time.
 
 use std::{sync::Arc, time::Duration};
 
@@ -19,7 +19,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// A Deployment of two pods that are ready and request one CPU each, and an autoscaler for it.
+    /// Sets up an autoscaler and its target Deployment, which has two ready pods that request one CPU each.
     async fn start(spec: Value) -> Self {
         let objects = fake::Objects::new();
         let client = Client::new(Arc::new(objects.clone()));
@@ -48,17 +48,17 @@ impl Cluster {
         self.client.create(&serde_json::from_value::<K>(object).unwrap()).await.unwrap();
     }
 
-    /// From now on each pod uses so much of a CPU.
+    /// Sets the CPU usage reported for each pod.
     fn uses(&self, cpu: &str) {
         let pod = |name: &str| {
             json!({"metadata": {"name": name}, "timestamp": client::clock::now().to_string(), "window": "15s",
             "containers": [{"name": "c", "usage": {"cpu": cpu, "memory": "1Mi"}}]})
         };
         let list = json!({"items": [pod("a"), pod("b")]});
-        self.objects.answer("/apis/metrics.k8s.io/v1beta1/namespaces/ns/pods", list);
+        self.objects.set_response("/apis/metrics.k8s.io/v1beta1/namespaces/ns/pods", list);
     }
 
-    /// Waits until the status says this of a condition, and gives the whole of it.
+    /// Waits until the condition has this reason, and returns the full status.
     async fn status(&self, condition: &str, reason: &str) -> Value {
         let found = self.objects.wait_for(async |_| {
             let autoscaler = self.client.get::<HorizontalPodAutoscaler>("ns", "web").await.unwrap();
@@ -91,7 +91,7 @@ fn cpu(percent: i32) -> Value {
 #[tokio::test(start_paused = true)]
 async fn a_busy_deployment_grows_up_to_its_bound() {
     let cluster = Cluster::start(json!({"maxReplicas": 3, "metrics": [cpu(50)]})).await;
-    // Nobody has measured anything yet.
+    // No metrics are available yet.
     let why = cluster.status("ScalingActive", "FailedGetResourceMetric").await;
     assert_eq!((why["currentReplicas"].as_i64(), cluster.replicas().await), (Some(2), Some(2)));
     cluster.uses("1");
@@ -124,8 +124,8 @@ async fn metrics_of_adapters_count_too() {
         "target": {"type": "AverageValue", "averageValue": "10"}}});
     let cluster = Cluster::start(json!({"maxReplicas": 9, "metrics": [cpu(50), queue]})).await;
     cluster.uses("500m");
-    let answer = json!({"items": [{"value": "30"}, {"value": "5"}]});
-    cluster.objects.answer("/apis/external.metrics.k8s.io/v1beta1/namespaces/ns/queue", answer);
+    let response = json!({"items": [{"value": "30"}, {"value": "5"}]});
+    cluster.objects.set_response("/apis/external.metrics.k8s.io/v1beta1/namespaces/ns/queue", response);
     let status = cluster.status("AbleToScale", "SucceededRescale").await;
     assert_eq!((status["desiredReplicas"].as_i64(), cluster.replicas().await), (Some(4), Some(4)));
     assert_eq!(status["currentMetrics"][1]["external"]["current"], json!({"averageValue": "17500m"}));

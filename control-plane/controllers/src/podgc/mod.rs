@@ -1,14 +1,14 @@
 //! The pod garbage collector.
 //!
-//! Pods that nobody else will remove: of nodes that are gone or out of service, unbound ones that end, and too many
-//! ended ones.
+//! Deletes pods on deleted or out-of-service nodes, terminating pods that were never scheduled, and excess
+//! terminated pods.
 
 mod plan;
 
 use std::{collections::HashMap, sync::Arc};
 
 use client::{
-    Client, Context, Error, Informer, Rights, error::chain, events::Recorder, refs, typed::Deletion,
+    Client, Context, Error, Informer, Permissions, error::chain, events::Recorder, refs, typed::Deletion,
 };
 use k8s_openapi::api::core::v1::Node;
 use parking_lot::Mutex;
@@ -23,7 +23,7 @@ use crate::{
     writes::if_found,
 };
 
-/// Index of the pods that have ended or are being deleted, under the empty value.
+/// Index of terminated and terminating pods. The key is the empty string.
 const INACTIVE: &str = "inactive";
 
 struct Controller {
@@ -32,12 +32,12 @@ struct Controller {
     nodes: Informer<Node>,
     pods: Informer<Pod>,
     terminated_max: usize,
-    /// Nodes that pods name but that do not exist, and since when.
+    /// When each node that pods still reference was first found missing.
     missing: Mutex<HashMap<String, Instant>>,
 }
 
-pub(crate) fn rights() -> Rights {
-    Rights::new().allow(READ, "", &["nodes", "pods"]).allow(&["delete"], "", &["pods"]).allow(
+pub(crate) fn permissions() -> Permissions {
+    Permissions::new().allow(READ, "", &["nodes", "pods"]).allow(&["delete"], "", &["pods"]).allow(
         &["patch"],
         "",
         &["pods/status"],
@@ -68,7 +68,7 @@ impl Controller {
         let state = |node: &str| match self.nodes.find("", node) {
             _ if gone.iter().any(|name| name == node) => plan::Host::Gone,
             Some(found) if plan::is_out_of_service(&found) => plan::Host::OutOfService,
-            _ => plan::Host::There,
+            _ => plan::Host::Present,
         };
         let mut candidates = self.pods.by_index(INACTIVE, "");
         let stranded = gone.iter().flat_map(|node| self.pods.by_index(pods::BY_NODE, node));
@@ -85,7 +85,7 @@ impl Controller {
         }
     }
 
-    /// Nodes that have been missing for long enough, asked for once more.
+    /// Returns the nodes that have been missing for the quarantine period, after confirming with the API.
     async fn gone_nodes(&self) -> Vec<String> {
         let suspects: Vec<String> = {
             let mut missing = self.missing.lock();
@@ -108,13 +108,13 @@ impl Controller {
         gone
     }
 
-    async fn remove(&self, pod: &Pod, why: plan::Why) -> Result<(), Error> {
+    async fn remove(&self, pod: &Pod, why: plan::DeletionReason) -> Result<(), Error> {
         let (namespace, name) = (refs::namespace(pod), refs::name(pod));
         if !pods::is_terminal(pod) {
-            // There is no node that would say so, and its owner may wait for it.
+            // No node will report a terminal phase, and the pod's owner may be waiting for one.
             if_found(pods::write_state(&self.client, &failed(pod, why)).await)?;
         }
-        if why == plan::Why::NodeGone {
+        if why == plan::DeletionReason::NodeGone {
             let message = format!("PodGC: node {} no longer exists", pods::node_name(pod));
             self.recorder.normal(pod, "DeletionByPodGC", message);
         }
@@ -126,13 +126,15 @@ impl Controller {
     }
 }
 
-/// The pod as its owner should see it.
-fn failed(pod: &Pod, why: plan::Why) -> Pod {
+/// Returns the pod with phase `Failed`, and with a disruption condition if its node is gone.
+fn failed(pod: &Pod, why: plan::DeletionReason) -> Pod {
     let mut pod = match why {
-        plan::Why::NodeGone => {
+        plan::DeletionReason::NodeGone => {
             pods::disrupted(pod, "DeletionByPodGC", "PodGC: node no longer exists", client::clock::now())
         }
-        plan::Why::OutOfService | plan::Why::EndsUnbound | plan::Why::Surplus => pod.clone(),
+        plan::DeletionReason::OutOfService
+        | plan::DeletionReason::TerminatingUnscheduled
+        | plan::DeletionReason::Surplus => pod.clone(),
     };
     pod.status.get_or_insert_default().phase = Some("Failed".to_owned());
     pod

@@ -1,4 +1,4 @@
-//! Which pods to remove, and why. Pure.
+//! Selects the pods to garbage collect. Performs no I/O.
 
 use std::sync::Arc;
 
@@ -11,26 +11,27 @@ use crate::{
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Why {
-    /// Its node does not exist.
+pub(super) enum DeletionReason {
+    /// The pod's node does not exist.
     NodeGone,
-    /// It ends on a node of which somebody has said that it is out of service.
+    /// The pod is terminating on a node marked as out of service.
     OutOfService,
-    /// It ends and was never bound, so no node will finish it.
-    EndsUnbound,
-    /// There are too many ended pods.
+    /// The pod is terminating and was never scheduled, so no node will complete its deletion.
+    TerminatingUnscheduled,
+    /// The number of terminated pods exceeds the limit.
     Surplus,
 }
 
-/// What is known about a node.
+/// The state of a pod's node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Host {
-    There,
+    Present,
     OutOfService,
     Gone,
 }
 
-/// Whether an operator vouches for it that nothing runs on the node any more.
+/// Returns whether the node is unready and has the out-of-service taint, which asserts that nothing runs on
+/// it.
 pub(super) fn is_out_of_service(node: &Node) -> bool {
     !nodes::has_condition(node, "Ready") && nodes::has_out_of_service_taint(node)
 }
@@ -39,27 +40,31 @@ fn is_evicted(pod: &Pod) -> bool {
     pods::phase(pod) == "Failed" && pod.status.as_ref().and_then(|s| s.reason.as_deref()) == Some("Evicted")
 }
 
-pub(super) fn plan(all: &[Arc<Pod>], host: impl Fn(&str) -> Host, ended_max: usize) -> Vec<(Arc<Pod>, Why)> {
+pub(super) fn plan(
+    all: &[Arc<Pod>],
+    host: impl Fn(&str) -> Host,
+    ended_max: usize,
+) -> Vec<(Arc<Pod>, DeletionReason)> {
     let mut doomed = Vec::new();
     let mut ended = Vec::new();
     for pod in all {
         let node = pods::node_name(pod);
-        let host = if node.is_empty() { Host::There } else { host(node) };
+        let host = if node.is_empty() { Host::Present } else { host(node) };
         if host == Host::Gone {
-            doomed.push((pod.clone(), Why::NodeGone));
+            doomed.push((pod.clone(), DeletionReason::NodeGone));
         } else if host == Host::OutOfService && pods::is_terminating(pod) {
-            doomed.push((pod.clone(), Why::OutOfService));
+            doomed.push((pod.clone(), DeletionReason::OutOfService));
         } else if node.is_empty() && refs::is_terminating(&**pod) {
-            doomed.push((pod.clone(), Why::EndsUnbound));
+            doomed.push((pod.clone(), DeletionReason::TerminatingUnscheduled));
         } else if pods::is_terminal(pod) && !refs::is_terminating(&**pod) {
             ended.push(pod.clone());
         }
     }
     if ended_max > 0 {
-        // Evicted ones first: owners may still look at those that ended by themselves.
+        // Delete evicted pods first. Owners may still need to inspect pods that exited on their own.
         ended.sort_by_key(|p| (!is_evicted(p), p.metadata.creation_timestamp.clone()));
         let surplus = ended.len().saturating_sub(ended_max);
-        doomed.extend(ended.into_iter().take(surplus).map(|pod| (pod, Why::Surplus)));
+        doomed.extend(ended.into_iter().take(surplus).map(|pod| (pod, DeletionReason::Surplus)));
     }
     doomed
 }
@@ -71,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_nobody_else_removes_is_removed() {
+    fn only_orphaned_stuck_and_excess_pods_are_collected() {
         let pod = |name: &str, node: &str, phase: &str, ends: bool, created: &str| {
             let deleted = ends.then_some("2026-01-01T00:00:00Z");
             let pod = json!({
@@ -93,9 +98,9 @@ mod tests {
             pod("young", "n", "Succeeded", false, late),
             pod("old", "n", "Failed", false, early),
         ];
-        let names = |max| -> Vec<(String, Why)> {
+        let names = |max| -> Vec<(String, DeletionReason)> {
             let host = |node: &str| match node {
-                "n" => Host::There,
+                "n" => Host::Present,
                 "broken" => Host::OutOfService,
                 _ => Host::Gone,
             };
@@ -105,16 +110,16 @@ mod tests {
                 .collect()
         };
         let basic = vec![
-            ("orphan".to_owned(), Why::NodeGone),
-            ("stuck".to_owned(), Why::OutOfService),
-            ("unbound-ending".to_owned(), Why::EndsUnbound),
+            ("orphan".to_owned(), DeletionReason::NodeGone),
+            ("stuck".to_owned(), DeletionReason::OutOfService),
+            ("unbound-ending".to_owned(), DeletionReason::TerminatingUnscheduled),
         ];
         assert_eq!(names(0), basic);
-        assert_eq!(names(1), [basic, vec![("old".to_owned(), Why::Surplus)]].concat());
+        assert_eq!(names(1), [basic, vec![("old".to_owned(), DeletionReason::Surplus)]].concat());
     }
 
     #[test]
-    fn evicted_pods_go_before_those_that_ended_by_themselves() {
+    fn evicted_pods_are_deleted_before_other_terminated_pods() {
         let pod = |name: &str, reason: &str, created: &str| {
             let metadata = json!({"name": name, "creationTimestamp": created});
             let status = json!({"phase": "Failed", "reason": reason});
@@ -122,6 +127,6 @@ mod tests {
         };
         let all =
             [pod("old", "Error", "2026-01-01T00:00:00Z"), pod("evicted", "Evicted", "2026-01-02T00:00:00Z")];
-        assert_eq!(plan(&all, |_| Host::There, 1), [(all[1].clone(), Why::Surplus)]);
+        assert_eq!(plan(&all, |_| Host::Present, 1), [(all[1].clone(), DeletionReason::Surplus)]);
     }
 }

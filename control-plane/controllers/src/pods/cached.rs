@@ -1,7 +1,8 @@
-//! A pod as the controllers keep it: the fields that one of them reads, under the names that the API has.
+//! The compact pod type in the controllers' cache. It has only the fields that some controller reads, under
+//! their API names.
 //!
-//! A whole pod of k8s-openapi takes some 12 KB, because each container and each volume has room for all that it could be. Who needs
-//! another field adds it here. What the pods of one workload have in common, they hold once.
+//! A full k8s-openapi pod takes about 12 KB, because each container and volume reserves space for all
+//! optional fields. Add fields here as controllers need them. Pods of the same workload share identical data.
 
 use std::{
     hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, RandomState},
@@ -25,20 +26,20 @@ use k8s_openapi::{
 };
 use serde::{Deserialize, Serialize, Serializer, ser::Error as _};
 
-/// Conditions that every pod has and that only the failure policy of a Job can ask for.
+/// Conditions that every pod has, and that only a Job's pod failure policy reads.
 const ROUTINE_CONDITIONS: [&str; 4] =
     ["PodScheduled", "PodReadyToStartContainers", "Initialized", "ContainersReady"];
 
-/// A pod that exists. It can be read, patched and deleted; a new one is a [`v1::Pod`].
+/// An existing pod, which can be read, patched and deleted. Use [`v1::Pod`] to create one.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(from = "Written")]
 pub(crate) struct Pod {
-    /// Without labels and annotations: see [`Pod::labels`] and [`Pod::annotation`].
+    /// Metadata without labels and annotations. Use [`Pod::labels`] and [`Pod::annotation`] for those.
     pub(crate) metadata: ObjectMeta,
     labels: Option<Arc<Labels>>,
     annotations: Option<List<(String, String)>>,
     pub(crate) spec: Option<PodSpec>,
-    /// The digest of the text from which [`decoder`] read `spec`.
+    /// A hash of the JSON text from which [`decoder`] parsed `spec`.
     spec_digest: Option<u64>,
     pub(crate) status: Option<PodStatus>,
 }
@@ -62,14 +63,14 @@ pub(crate) struct PodSpec {
     pub(crate) node_name: Option<String>,
     pub(crate) hostname: Option<String>,
     pub(crate) subdomain: Option<String>,
-    /// Only while the pod has no node.
+    /// Retained only while the pod is unscheduled.
     pub(crate) affinity: Option<Affinity>,
     pub(crate) tolerations: Option<List<Toleration>>,
     pub(crate) containers: List<Container>,
     pub(crate) init_containers: Option<List<Container>>,
     pub(crate) resources: Option<Requests>,
     pub(crate) resource_claims: Option<Vec<PodResourceClaim>>,
-    /// Only those that have a claim.
+    /// Only the volumes backed by a claim.
     pub(crate) volumes: Option<Vec<Volume>>,
 }
 
@@ -88,7 +89,7 @@ pub(crate) struct Container {
     pub(crate) resources: Option<Requests>,
 }
 
-/// The `requests` of `resources`. They are a list, since the smallest tree has room for eleven entries.
+/// `resources.requests`, stored as a list because the smallest `BTreeMap` allocates eleven entries.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(from = "ResourceRequirements")]
 pub(crate) struct Requests(Box<[(String, Quantity)]>);
@@ -107,7 +108,7 @@ pub(crate) struct PodStatus {
     pub(crate) phase: Option<String>,
     pub(crate) reason: Option<String>,
     pub(crate) start_time: Option<Time>,
-    /// Each is whole, because they are written back. Only pods of Jobs have [`ROUTINE_CONDITIONS`].
+    /// Stored with all fields, because they are written back. Only Job pods retain [`ROUTINE_CONDITIONS`].
     pub(crate) conditions: Option<Vec<PodCondition>>,
     #[serde(rename = "podIP")]
     pub(crate) pod_ip: Option<String>,
@@ -155,7 +156,7 @@ impl Pod {
         self.annotations.iter().flatten().find(|(name, _)| name == key).map(|(_, value)| value)
     }
 
-    /// Reuses equal parts of the other pod, and equal labels of a recent one.
+    /// Saves memory by sharing identical fields with `other`, and identical labels with recently seen pods.
     pub(super) fn share(&mut self, other: &Self, recent: &Interner<Labels>) {
         share(&mut self.labels, &other.labels);
         if let Some(labels) = &mut self.labels {
@@ -174,7 +175,8 @@ impl Pod {
     }
 }
 
-/// Returns a decoder that skips large fields that [`Pod`] lacks, and reuses the previous spec if its text is unchanged.
+/// Returns a decoder that skips large fields that [`Pod`] lacks, and reuses the previous spec if its text is
+/// unchanged.
 pub(super) fn decoder() -> impl Fn(&str, Option<&Pod>) -> Option<Pod> + Send + Sync + 'static {
     let used = Selection::without(&[
         (&["spec.containers", "spec.initContainers"], &["args", "command", "env", "envFrom", "volumeMounts"]),
@@ -243,7 +245,7 @@ impl<'a, T> IntoIterator for &'a List<T> {
 }
 
 impl Requests {
-    /// How much of a resource is asked for.
+    /// Returns the requested quantity of a resource.
     pub(crate) fn get(&self, resource: &str) -> Option<&Quantity> {
         self.0.iter().find(|(name, _)| name == resource).map(|(_, quantity)| quantity)
     }
@@ -276,10 +278,10 @@ impl Metadata for Pod {
     }
 }
 
-/// Always fails: an update with this would erase all fields that are not kept.
+/// Always fails, because updating a pod from this type would erase the uncached fields.
 impl Serialize for Pod {
     fn serialize<S: Serializer>(&self, _: S) -> Result<S::Ok, S::Error> {
-        Err(S::Error::custom("only a part of the pod is known, so it must be patched"))
+        Err(S::Error::custom("a partially cached pod cannot be serialized; use a patch"))
     }
 }
 

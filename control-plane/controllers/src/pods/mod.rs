@@ -1,4 +1,4 @@
-//! What a pod's state means to the controllers.
+//! Pod state predicates and status writes shared by the controllers.
 
 mod cached;
 mod indexes;
@@ -26,17 +26,17 @@ pub(crate) fn phase(pod: &Pod) -> &str {
     pod.status.as_ref().and_then(|s| s.phase.as_deref()).unwrap_or("")
 }
 
-/// Has ended for good.
+/// Returns whether the pod has succeeded or failed.
 pub(crate) fn is_terminal(pod: &Pod) -> bool {
     matches!(phase(pod), "Succeeded" | "Failed")
 }
 
-/// Counts as a replica: neither ended nor being deleted.
+/// Returns whether the pod counts as a replica: it is neither terminal nor being deleted.
 pub(crate) fn is_active(pod: &Pod) -> bool {
     !is_terminal(pod) && pod.metadata.deletion_timestamp.is_none()
 }
 
-/// Is being deleted and has not ended yet.
+/// Returns whether the pod is being deleted and has not reached a terminal phase.
 pub(crate) fn is_terminating(pod: &Pod) -> bool {
     !is_terminal(pod) && pod.metadata.deletion_timestamp.is_some()
 }
@@ -49,13 +49,13 @@ pub(crate) fn is_ready(pod: &Pod) -> bool {
     condition(pod, "Ready").is_some_and(|c| c.status == "True")
 }
 
-/// When the pod became ready, if it is.
+/// Returns the time at which the pod became ready, or `None` if it is not ready.
 pub(crate) fn ready_since(pod: &Pod) -> Option<Timestamp> {
     let ready = condition(pod, "Ready").filter(|c| c.status == "True")?;
     ready.last_transition_time.as_ref().map(|t| t.0)
 }
 
-/// Ready for long enough.
+/// Returns whether the pod has been ready for `min_ready_seconds`.
 pub(crate) fn is_available(pod: &Pod, min_ready_seconds: i32, now: Timestamp) -> bool {
     is_ready(pod) && (min_ready_seconds <= 0 || available_in_seconds(pod, min_ready_seconds, now) == Some(0))
 }
@@ -66,14 +66,14 @@ pub(crate) fn available_in_seconds(pod: &Pod, min_ready_seconds: i32, now: Times
     Some((since.as_second() + i64::from(min_ready_seconds) - now.as_second()).max(0))
 }
 
-/// When the next ready pod becomes available, which no watch reports.
+/// Schedules a requeue for when the next ready pod becomes available, which no watch reports.
 pub(crate) fn recheck(all: &[Arc<Pod>], min_ready_seconds: i32) -> After {
     let waits = all.iter().filter_map(|p| available_in_seconds(p, min_ready_seconds, clock::now()));
     let next = waits.filter(|s| *s > 0 && min_ready_seconds > 0).min().and_then(|s| u64::try_from(s).ok());
     next.map_or(After::Change, |s| After::Delay(Duration::from_secs(s)))
 }
 
-/// A count of pods as a status field holds it.
+/// Converts a pod count to a status field's `i32`, saturating on overflow.
 pub(crate) fn number(count: usize) -> i32 {
     i32::try_from(count).unwrap_or(i32::MAX)
 }
@@ -89,23 +89,23 @@ pub(crate) fn restarts_max(pod: &Pod) -> i32 {
     counts.max().unwrap_or(0)
 }
 
-/// Name of the index of pods by the claims that they mount.
+/// Index of pods by the PVCs that they mount.
 pub(crate) const BY_CLAIM: &str = "claim";
 
-/// `namespace/name` of the claims that a pod mounts, for the index.
+/// Returns the index key (`namespace/name`) of each PVC that the pod mounts.
 pub(crate) fn claims(pod: &Pod) -> Vec<String> {
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
     let claims = volumes.filter_map(|volume| claim_of(pod, volume));
     claims.map(|name| ObjectKey::new(refs::namespace(pod), &name).to_string()).collect()
 }
 
-/// The claim behind a pod's volume.
+/// Returns the name of the PVC that backs a pod's volume.
 pub(crate) fn claim_of(pod: &Pod, volume: &Volume) -> Option<String> {
     let named = volume.persistent_volume_claim.as_ref().map(|source| source.claim_name.clone());
     named.or_else(|| volume.ephemeral.as_ref().map(|_| ephemeral_claim(refs::name(pod), &volume.name)))
 }
 
-/// The pod with the condition that says that it goes for reasons that are not its own.
+/// Returns the pod with a `DisruptionTarget` condition.
 pub(crate) fn disrupted(pod: &Pod, reason: &str, message: &str, now: Timestamp) -> Pod {
     let mut pod = pod.clone();
     let conditions = pod.status.get_or_insert_default().conditions.get_or_insert_default();
@@ -121,19 +121,19 @@ pub(crate) fn disrupted(pod: &Pod, reason: &str, message: &str, now: Timestamp) 
     pod
 }
 
-/// Writes the phase and the conditions of a pod; refused with a conflict if it has changed since it was read.
+/// Writes a pod's phase and conditions. Fails with a conflict if the pod has changed since it was read.
 pub(crate) async fn write_state(client: &Client, pod: &Pod) -> Result<(), Error> {
     let (namespace, name) = (refs::namespace(pod), refs::name(pod));
     client.patch::<Pod>(namespace, name, "status", PatchType::Strategic, &state_patch(pod)).await.map(drop)
 }
 
-/// The same for many pods in one call; each has its own outcome, in order.
+/// Batch version of [`write_state`]. Returns one result per pod, in order.
 pub(crate) async fn write_states(client: &Client, pods: &[Pod]) -> Result<Vec<Result<(), Error>>, Error> {
     let patches: Vec<(&Pod, Value)> = pods.iter().map(|pod| (pod, state_patch(pod))).collect();
     client.patch_many("status", PatchType::Strategic, &patches).await
 }
 
-/// Conditions are merged by their type, so those that are not cached stay.
+/// Builds the status patch. Conditions merge by type, so uncached ones are preserved.
 fn state_patch(pod: &Pod) -> Value {
     let status = pod.status.as_ref();
     json!({
@@ -152,7 +152,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_is_not_kept_of_a_pod_outlasts_our_writes() {
+    async fn writes_preserve_uncached_fields() {
         let client = Client::new(Arc::new(client::fake::Objects::new()));
         let whole = json!({"metadata": {"namespace": "ns", "name": "p"},
             "spec": {"containers": [{"name": "c", "image": "i"}]}});
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn siblings_hold_what_they_have_in_common_once() {
+    async fn sibling_pods_share_identical_data() {
         let objects = Arc::new(client::fake::Objects::new());
         let client = Client::new(objects.clone());
         let create = async |name: &str, app: &str| {

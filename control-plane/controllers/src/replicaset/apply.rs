@@ -1,4 +1,4 @@
-//! Makes a plan true: creates and deletes pods, writes the status.
+//! Applies a ReplicaSet plan: creates and deletes pods, and writes the status.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -15,14 +15,14 @@ use crate::{
     pods::{self, Pod},
 };
 
-/// Condition that says pods could not be created or deleted.
+/// The condition type that reports a failure to create or delete pods.
 const REPLICA_FAILURE: &str = "ReplicaFailure";
 
 impl<S: Replicated> Controller<S> {
-    /// `view` is `set` as a ReplicaSet.
+    /// Scales the set and updates its status. `view` is `set` converted to a ReplicaSet.
     pub(super) async fn apply(&self, set: &S, view: &ReplicaSet, pods: &[Arc<Pod>]) -> Result<After, Error> {
         let now = clock::now();
-        let managed = match plan(view, pods, || self.neighbours(set), now) {
+        let managed = match plan(view, pods, || self.neighbors(set), now) {
             Action::Keep => Ok(()),
             Action::Create(count) => self.create(set, view, count).await.map_err(|e| ("FailedCreate", e)),
             Action::Delete(doomed) => {
@@ -43,8 +43,8 @@ impl<S: Replicated> Controller<S> {
         self.control.create(set, count, &|_| from_template(set, template)).await.map(|_| ())
     }
 
-    /// How many pods of all sets with the same owner are on each node.
-    fn neighbours(&self, set: &S) -> HashMap<String, usize> {
+    /// Counts pods per node across all sets that have the same owner as `set`.
+    fn neighbors(&self, set: &S) -> HashMap<String, usize> {
         let mut nodes = HashMap::new();
         let related = match refs::controller_of(set.metadata()) {
             Some(owner) => self.sets.owned_by(&owner.uid),
@@ -67,7 +67,7 @@ fn set_failure(status: &mut ReplicaSetStatus, failure: Option<(&str, String)>) {
         (None, Some(index)) => {
             conditions.remove(index);
         }
-        // An old failure stays as it was first seen, as upstream does.
+        // An existing failure condition is not updated, matching upstream.
         (Some(_), Some(_)) | (None, None) => {}
         (Some((reason, message)), None) => conditions.push(ReplicaSetCondition {
             type_: Some(REPLICA_FAILURE.to_owned()),

@@ -1,7 +1,8 @@
-//! ReplicaSets and ReplicationControllers: as many pods as asked for, from one template.
+//! The ReplicaSet and ReplicationController controllers. They maintain the desired number of pods from a
+//! template.
 //!
-//! Owns the pods whose controller is the object, and the object's status. One controller runs for each of the
-//! two kinds; `kind` knows how they differ.
+//! Each controller manages the pods and status of its objects. The `kind` module handles the differences
+//! between ReplicaSets and ReplicationControllers.
 
 mod apply;
 mod kind;
@@ -10,7 +11,7 @@ mod rank;
 
 use async_trait::async_trait;
 use client::{
-    Client, Context, Error, Informer, ObjectKey, Queue, Rights,
+    Client, Context, Error, Informer, ObjectKey, Permissions, Queue,
     driver::{After, Reconcile},
     labels, refs,
 };
@@ -35,8 +36,8 @@ struct Controller<S> {
     control: PodControl,
 }
 
-pub(crate) fn rights() -> Rights {
-    Rights::new()
+pub(crate) fn permissions() -> Permissions {
+    Permissions::new()
         .allow(READ, "apps", &["replicasets"])
         .allow(READ, "", &["pods"])
         .allow(&["create", "patch", "delete"], "", &["pods"])
@@ -47,8 +48,8 @@ pub(crate) fn start(context: &Context, _: &Options) {
     start_for::<ReplicaSet>(context);
 }
 
-pub(crate) fn legacy_rights() -> Rights {
-    Rights::new()
+pub(crate) fn legacy_permissions() -> Permissions {
+    Permissions::new()
         .allow(READ, "", &["replicationcontrollers", "pods"])
         .allow(&["create", "patch", "delete"], "", &["pods"])
         .allow(&["update"], "", &["replicationcontrollers/status", "replicationcontrollers/finalizers"])
@@ -95,7 +96,8 @@ impl<S: Replicated> Reconcile for Controller<S> {
         if labels::is_empty(&spec.selector) {
             return Ok(After::Change);
         }
-        // Before the pods are read: they must be at least as new as the cache that satisfies.
+        // Check expectations before reading the pods from the cache. If the expectations are satisfied, the
+        // pods read afterward are then guaranteed to reflect this controller's earlier writes.
         let is_current = self.control.expectations.satisfied(key, &self.pods);
         let mut candidates = self.pods.owned_by(refs::uid(&set));
         let orphans = pods::orphans(&self.pods, &key.namespace, spec.selector.match_labels.as_ref());

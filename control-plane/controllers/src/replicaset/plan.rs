@@ -1,4 +1,4 @@
-//! How many pods to create or which to delete, and what the status says. Pure.
+//! Decides which pods to create or delete, and computes the status. Performs no I/O.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -12,23 +12,23 @@ use crate::{
     pods::{self, Pod, number},
 };
 
-/// What to do about the number of pods.
+/// The scaling action for a ReplicaSet.
 #[derive(Debug, PartialEq)]
 pub(super) enum Action {
-    /// There are as many as there should be.
+    /// The pod count is correct.
     Keep,
-    /// Create this many.
+    /// Create this many pods.
     Create(usize),
-    /// Delete these.
+    /// Delete these pods.
     Delete(Vec<Arc<Pod>>),
 }
 
-/// Compares the pods that count with the number wanted. `neighbours` says how many related pods are on each
-/// node, so that pods are taken from where there are many.
+/// Compares the active pods with the desired count. `neighbors` returns the number of related pods per node,
+/// so that deletion prefers nodes with more of them.
 pub(super) fn plan(
     set: &ReplicaSet,
     pods: &[Arc<Pod>],
-    neighbours: impl FnOnce() -> HashMap<String, usize>,
+    neighbors: impl FnOnce() -> HashMap<String, usize>,
     now: Timestamp,
 ) -> Action {
     if set.metadata.deletion_timestamp.is_some() {
@@ -43,17 +43,17 @@ pub(super) fn plan(
     if surplus == 0 {
         Action::Keep
     } else {
-        Action::Delete(rank::first_to_go(active, &neighbours(), surplus, now))
+        Action::Delete(rank::pods_to_delete(active, &neighbors(), surplus, now))
     }
 }
 
-/// The number of pods asked for.
+/// Returns the desired replica count.
 pub(super) fn wanted(set: &ReplicaSet) -> usize {
     let replicas = set.spec.replicas.unwrap_or(1);
     usize::try_from(replicas).unwrap_or(0)
 }
 
-/// The status that these pods justify; conditions are left as they are.
+/// Computes the status from the pods, preserving the conditions.
 pub(super) fn status(set: &ReplicaSet, pods: &[Arc<Pod>], now: Timestamp) -> ReplicaSetStatus {
     let min_ready = min_ready_seconds(set);
     let template = set.spec.template.as_ref();
@@ -71,7 +71,7 @@ pub(super) fn status(set: &ReplicaSet, pods: &[Arc<Pod>], now: Timestamp) -> Rep
     }
 }
 
-/// When the next ready pod becomes available.
+/// Returns the time until the next ready pod becomes available.
 pub(super) fn recheck(set: &ReplicaSet, pods: &[Arc<Pod>], now: Timestamp) -> Option<Duration> {
     let min_ready = min_ready_seconds(set);
     let waits = pods.iter().filter(|p| pods::is_active(p) && !pods::is_available(p, min_ready, now));
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn the_status_counts_what_is_active_ready_and_ready_for_long() {
+    fn status_counts_active_ready_and_available_pods() {
         let pods = [
             pod("a", Some("2026-01-01T00:00:00Z"), json!({})),
             pod("b", Some("2026-01-01T00:00:55Z"), json!({})),

@@ -1,6 +1,6 @@
 //! Scale-down order.
 //!
-//! Which pods go first when there are too many: those whose loss costs least. Upstream's order.
+//! Ranks pods so that the least valuable are deleted first. Matches upstream.
 
 use std::{cmp::Ordering, cmp::Reverse, collections::HashMap, sync::Arc};
 
@@ -10,20 +10,20 @@ use crate::pods::{self, Pod};
 
 const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 
-/// The first `count` to go.
-pub(super) fn first_to_go(
+/// Returns the `count` pods to delete first.
+pub(super) fn pods_to_delete(
     mut candidates: Vec<Arc<Pod>>,
-    neighbours: &HashMap<String, usize>,
+    neighbors: &HashMap<String, usize>,
     count: usize,
     now: Timestamp,
 ) -> Vec<Arc<Pod>> {
-    candidates.sort_by(|a, b| compare(a, b, neighbours, now));
+    candidates.sort_by(|a, b| compare(a, b, neighbors, now));
     candidates.truncate(count);
     candidates
 }
 
-fn compare(a: &Pod, b: &Pod, neighbours: &HashMap<String, usize>, now: Timestamp) -> Ordering {
-    let crowd = |pod: &Pod| neighbours.get(pods::node_name(pod)).copied().unwrap_or(0);
+fn compare(a: &Pod, b: &Pod, neighbors: &HashMap<String, usize>, now: Timestamp) -> Ordering {
+    let crowd = |pod: &Pod| neighbors.get(pods::node_name(pod)).copied().unwrap_or(0);
     let standing = |pod: &Pod| {
         (
             !pods::node_name(pod).is_empty(),
@@ -33,7 +33,7 @@ fn compare(a: &Pod, b: &Pod, neighbours: &HashMap<String, usize>, now: Timestamp
             Reverse(crowd(pod)),
         )
     };
-    // Those ready for a shorter time, restarted more often, or younger go first.
+    // Prefer deleting pods that became ready more recently, restarted more often, or are newer.
     let record = |pod: &Pod| {
         let ready_since = if pods::is_ready(pod) { pods::ready_since(pod).unwrap_or(now) } else { now };
         let created = pod.metadata.creation_timestamp.as_ref().map_or(now, |t| t.0);
@@ -70,9 +70,9 @@ mod tests {
                 Arc::new(serde_json::from_value(pod).unwrap())
             })
             .collect();
-        let neighbours = HashMap::from([("crowded".to_owned(), 3), ("lonely".to_owned(), 1)]);
+        let neighbors = HashMap::from([("crowded".to_owned(), 3), ("lonely".to_owned(), 1)]);
         let count = pods.len();
-        let sorted = first_to_go(pods, &neighbours, count, "2026-01-02T00:00:00Z".parse().unwrap());
+        let sorted = pods_to_delete(pods, &neighbors, count, "2026-01-02T00:00:00Z".parse().unwrap());
         sorted.iter().map(|p| p.metadata.name.clone().unwrap()).collect()
     }
 
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn the_least_useful_goes_first() {
+    fn the_least_useful_pod_is_deleted_first() {
         let (early, late) = ("2026-01-01T00:00:00Z", "2026-01-01T10:00:00Z");
         let pods = [
             ("7 old", running("lonely", Some(early), "0", early)),

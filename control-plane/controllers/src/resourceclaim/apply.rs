@@ -1,4 +1,4 @@
-//! Reads pods and claims, and writes what the plans say.
+//! Reconciles pods and their ResourceClaims.
 
 use std::{sync::Arc, time::Duration};
 
@@ -23,17 +23,19 @@ use crate::{
     writes::{delete_seen, merge_status},
 };
 
-/// When to look again whether the cache shows a claim that was just made. Its arrival usually comes first.
+/// Requeue delay while waiting for a new claim to appear in the cache. The watch notification usually comes
+/// first.
 const CACHE_RECHECK: Duration = Duration::from_secs(1);
 
-/// Gives pods their claims.
+/// Creates and reserves the claims of pods.
 pub(super) struct ForPods {
     pub(super) client: Client,
     pub(super) recorder: Recorder,
     pub(super) pods: Informer<Pod>,
     pub(super) claims: Informer<ResourceClaim>,
     pub(super) templates: Informer<ResourceClaimTemplate>,
-    /// Names are generated, so a pass that does not see the claims of the one before would make them again.
+    /// Creations that the cache must reflect. Names are generated, so a stale cache would cause duplicate
+    /// claims.
     pub(super) created: Written,
 }
 
@@ -90,11 +92,11 @@ impl ForPods {
         Ok(())
     }
 
-    /// Answers the name of the new claim.
+    /// Creates a claim from the template and returns its name.
     async fn create(&self, key: &ObjectKey, pod: &Pod, name: &str, template: &str) -> Result<String, Error> {
         let template = match self.templates.find(&key.namespace, template) {
             Some(template) => template,
-            // It may have been applied together with the pod.
+            // The template may have been applied with the pod and not be cached yet.
             None => Arc::new(self.client.get(&key.namespace, template).await?),
         };
         let claim = self.client.create(&plan::from_template(pod, name, &template)).await?;
@@ -102,7 +104,8 @@ impl ForPods {
         Ok(refs::name(&claim).to_owned())
     }
 
-    /// A pod that named its node itself was never scheduled, so nobody has reserved its claims.
+    /// Reserves a pod's claims. A pod created with `nodeName` bypasses the scheduler, which normally does
+    /// this.
     async fn reserve(&self, pod: &Pod) -> Result<(), Error> {
         for wanted in plan::wanted(pod) {
             let claim =
@@ -127,7 +130,7 @@ impl ForPods {
     }
 }
 
-/// Frees claims.
+/// Releases claims that pods no longer need.
 pub(super) struct Release {
     pub(super) client: Client,
     pub(super) pods: Informer<Pod>,
@@ -159,9 +162,10 @@ impl Reconcile for Release {
         if release.removes_finalizer {
             let others: Vec<&String> =
                 claim.metadata.finalizers.iter().flatten().filter(|name| *name != plan::FINALIZER).collect();
-            self.client.merge_seen(&*claim, json!({"metadata": {"finalizers": others}})).await?;
+            self.client.merge_if_unchanged(&*claim, json!({"metadata": {"finalizers": others}})).await?;
         }
-        // The pods of finished Jobs stay for long. The claims of pods that are gone are left to the garbage collector.
+        // Delete the claims of finished pods, which Jobs can retain for a long time. The garbage collector
+        // handles the claims of deleted pods.
         let owner = refs::controller_of(&claim.metadata)
             .filter(|owner| owner.kind == "Pod" && owner.api_version == "v1");
         let has_ended = owner.is_some_and(|owner| {
@@ -176,7 +180,8 @@ impl Reconcile for Release {
 }
 
 impl Release {
-    /// The cache is not believed when it lacks the pod: it may be behind that of claims, and the devices would be given to another.
+    /// Returns whether the consumer still needs the claim. Confirms a cache miss with the API, because a
+    /// lagging pod cache would otherwise release devices in use.
     async fn is_needed_by(
         &self,
         namespace: &str,
@@ -191,7 +196,7 @@ impl Release {
         let pod = self.client.find::<Pod>(namespace, &consumer.name).await?;
         let is_needed = pod.is_some_and(|pod| refs::uid(&pod) == consumer.uid && !plan::is_done(&pod));
         if is_needed {
-            // A cache that lists anew may never tell of this pod.
+            // After a relist, the cache may never report this pod.
             *after = After::Delay(CACHE_RECHECK);
         }
         Ok(is_needed)

@@ -1,25 +1,26 @@
-//! ResourceClaims: made from templates for the pods that name one, and freed when their pods have ended.
+//! The ResourceClaim controller. Creates claims from the templates that pods reference, and releases claims
+//! when their pods terminate.
 //!
-//! The scheduler allocates devices and says in `status.reservedFor` which pods use them. This controller takes pods out of that list,
-//! and gives the devices back when the last one is gone.
+//! The scheduler allocates a claim's devices and lists the pods that use the claim in `status.reservedFor`.
+//! This controller removes pods from that list, and deallocates the devices once the list is empty.
 
 mod apply;
 mod plan;
 
-use client::{Context, Informer, ObjectKey, Rights, Written, refs};
+use client::{Context, Informer, ObjectKey, Permissions, Written, refs};
 use k8s_openapi::api::resource::v1::ResourceClaim;
 
 use crate::{Options, catalog::READ, pods::Pod};
 
-/// Name of the index of pods by the ResourceClaims that they use.
+/// Index of pods by the ResourceClaims that they use.
 const BY_RESOURCE_CLAIM: &str = "resource-claim";
 
-pub(crate) fn rights() -> Rights {
-    Rights::new()
+pub(crate) fn permissions() -> Permissions {
+    Permissions::new()
         .allow(READ, "", &["pods"])
         .allow(READ, "resource.k8s.io", &["resourceclaims", "resourceclaimtemplates"])
         .allow(&["create", "patch", "delete"], "resource.k8s.io", &["resourceclaims"])
-        // Admission asks for `binding` when the allocation or the consumers change.
+        // Admission requires the `binding` permission to change the allocation or the consumers.
         .allow(&["patch"], "resource.k8s.io", &["resourceclaims/status", "resourceclaims/binding"])
         .allow(&["patch"], "", &["pods/status"])
 }
@@ -53,7 +54,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
         .controller("resource-claim-release")
         .reconciles(&claims)
         .watches(&pods, |change| {
-            // A pod whose name another has taken is gone, too.
+            // A pod replaced by another with the same name also counts as deleted.
             let remains =
                 |old: &Pod| change.new.as_ref().is_some_and(|new| refs::uid(&**new) == refs::uid(old));
             let gone = change.old.iter().filter(|old| !remains(old));

@@ -1,4 +1,4 @@
-//! What a pod lacks of its claims, and what becomes of a claim whose pods end. Pure.
+//! Decides which claims a pod still needs, and when to release a claim. Performs no I/O.
 
 use std::sync::Arc;
 
@@ -13,45 +13,46 @@ use k8s_openapi::{
 
 use crate::pods::{self, Pod};
 
-/// On claims that the scheduler has allocated.
+/// The finalizer on claims allocated by the scheduler.
 pub(super) const FINALIZER: &str = "resource.kubernetes.io/delete-protection";
-/// On claims made from a template: what their pod calls them.
+/// The annotation on a generated claim that holds its name in the pod spec.
 const POD_CLAIM_NAME: &str = "resource.kubernetes.io/pod-claim-name";
-/// Bytes of a generated name without its random end, so that the whole fits into a label.
+/// The maximum `generateName` length in bytes, so that the full name fits in a label.
 const PREFIX_BYTES_MAX: usize = 57;
 
-/// The claims that a pod's spec names.
+/// Returns the resource claims listed in the pod's spec.
 pub(super) fn wanted(pod: &Pod) -> &[PodResourceClaim] {
     pod.spec.as_ref().and_then(|spec| spec.resource_claims.as_deref()).unwrap_or_default()
 }
 
-/// The name of the ResourceClaim, unless it has yet to be made or the pod needs none.
+/// Returns the ResourceClaim's name, or `None` if it is not created yet or not needed.
 pub(super) fn claim_name<'a>(pod: &'a Pod, wanted: &'a PodResourceClaim) -> Option<&'a str> {
     wanted.resource_claim_name.as_deref().or_else(|| recorded(pod, wanted)?)
 }
 
-/// What the status says of a claim from a template: its name, or that none is needed.
+/// Returns the generated claim's name from the pod status. `Some(None)` means that no claim is needed.
 fn recorded<'a>(pod: &'a Pod, wanted: &PodResourceClaim) -> Option<Option<&'a str>> {
     let statuses = pod.status.as_ref()?.resource_claim_statuses.as_ref()?;
     Some(statuses.iter().find(|status| status.name == wanted.name)?.resource_claim_name.as_deref())
 }
 
-/// Whether a pod will never use its devices again. One that is being deleted does until its node says otherwise.
+/// Returns whether a pod will never use its devices again. A terminating pod uses them until its node reports
+/// otherwise.
 pub(super) fn is_done(pod: &Pod) -> bool {
     pods::is_terminal(pod) || refs::is_terminating(pod) && pods::node_name(pod).is_empty()
 }
 
-/// What has to happen for one claim of a pod.
+/// The action for one of a pod's claims.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Need<'a> {
     Nothing,
-    /// The claim with this name was made for it, but the pod's status does not say so.
+    /// Record this existing claim in the pod's status.
     Record(&'a str),
-    /// A claim must be made from this template.
+    /// Create a claim from this template.
     Create(&'a str),
 }
 
-/// `owned` are the claims that the pod controls.
+/// Returns the action for one claim. `owned` lists the claims that the pod controls.
 pub(super) fn need<'a>(pod: &Pod, wanted: &'a PodResourceClaim, owned: &'a [Arc<ResourceClaim>]) -> Need<'a> {
     let Some(template) = &wanted.resource_claim_template_name else { return Need::Nothing };
     let exists = |name: &str| owned.iter().any(|claim| refs::name(&**claim) == name);
@@ -64,7 +65,7 @@ pub(super) fn need<'a>(pod: &Pod, wanted: &'a PodResourceClaim, owned: &'a [Arc<
     owned.iter().find(is_for_it).map_or(Need::Create(template), |claim| Need::Record(refs::name(&**claim)))
 }
 
-/// The claim that a pod gets from a template.
+/// Builds a ResourceClaim for the pod from a template.
 pub(super) fn from_template(pod: &Pod, name: &str, template: &ResourceClaimTemplate) -> ResourceClaim {
     let template = template.spec.clone().unwrap_or_default();
     let written = template.metadata.unwrap_or_default();
@@ -76,7 +77,8 @@ pub(super) fn from_template(pod: &Pod, name: &str, template: &ResourceClaimTempl
             namespace: pod.metadata.namespace.clone(),
             labels: written.labels,
             annotations: Some(annotations),
-            // A pod that is deleted in the foreground must not wait for a claim that waits for the pod.
+            // Leave `blockOwnerDeletion` unset. Otherwise, in foreground deletion, the pod and the claim
+            // would wait for each other.
             owner_references: Some(vec![OwnerReference {
                 block_owner_deletion: None,
                 ..refs::controller_reference(pod)
@@ -88,7 +90,7 @@ pub(super) fn from_template(pod: &Pod, name: &str, template: &ResourceClaimTempl
     }
 }
 
-/// Both names, each shortened by the same share if they are too long together.
+/// Joins the pod and claim names, truncating both proportionally if needed.
 fn prefix(pod: &str, claim: &str) -> String {
     let whole = (pod.len() + claim.len() + 2).max(PREFIX_BYTES_MAX);
     let part = |name: &str| {
@@ -98,7 +100,7 @@ fn prefix(pod: &str, claim: &str) -> String {
     format!("{}-{}-", part(pod), part(claim))
 }
 
-/// Who may use a claim.
+/// Returns the claim's `status.reservedFor`.
 pub(super) fn consumers(claim: &ResourceClaim) -> &[ResourceClaimConsumerReference] {
     claim.status.as_ref().and_then(|status| status.reserved_for.as_deref()).unwrap_or_default()
 }
@@ -107,7 +109,7 @@ pub(super) fn is_allocated(claim: &ResourceClaim) -> bool {
     claim.status.as_ref().is_some_and(|status| status.allocation.is_some())
 }
 
-/// What is written to a claim, in this order.
+/// The writes that release a claim, in order.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Release {
     pub(super) writes_status: bool,
@@ -115,11 +117,13 @@ pub(super) struct Release {
     pub(super) removes_finalizer: bool,
 }
 
-/// `remaining` is how many of its consumers still need the claim. An allocation without the finalizer is somebody else's, and stays.
+/// Plans a claim's release. `remaining` is the number of consumers that still need it. An allocation without
+/// the finalizer belongs to another allocator and is kept.
 pub(super) fn release(claim: &ResourceClaim, remaining: usize) -> Release {
     let some_left = remaining < consumers(claim).len();
     let is_ours = claim.metadata.finalizers.iter().flatten().any(|name| name == FINALIZER);
-    // The scheduler adds the finalizer before it allocates, so a claim that never had consumers keeps it until it is deleted.
+    // The scheduler adds the finalizer before allocating, so a claim that never had consumers keeps the
+    // finalizer until deletion.
     let is_over = is_ours && remaining == 0 && (some_left || refs::is_terminating(claim));
     let deallocates = is_over && is_allocated(claim);
     Release { writes_status: some_left || deallocates, deallocates, removes_finalizer: is_over }
@@ -136,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claim_is_made_once_and_found_again_after_a_crash() {
+    fn a_claim_is_created_once_and_reused_after_a_crash() {
         let made =
             [Arc::new(claim(json!({"name": "p-gpu-x", "annotations": {POD_CLAIM_NAME: "gpu"}}), json!({})))];
         let recorded = json!([{"name": "gpu", "resourceClaimName": "p-gpu-x"}]);
@@ -162,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn devices_go_back_with_the_last_consumer() {
+    fn devices_are_deallocated_after_the_last_consumer() {
         let used = |count: usize| json!({"allocation": {}, "reservedFor": vec![json!({"resource": "pods", "name": "p", "uid": "u"}); count]});
         let ours = json!({"finalizers": [FINALIZER]});
         let deleted = json!({"finalizers": [FINALIZER], "deletionTimestamp": "2026-01-01T00:00:00Z"});

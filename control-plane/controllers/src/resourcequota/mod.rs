@@ -1,9 +1,9 @@
-//! ResourceQuotas: what is enforced, and how much of it is used.
+//! The ResourceQuota controller. Maintains `status.hard` and `status.used`.
 //!
-//! Owns the status of quotas together with admission. Admission adds what a write costs, in the transaction of that
-//! write. This controller takes over what a quota's spec wishes, and measures anew what became less: when objects go,
-//! end or shrink, and from time to time. A measurement counts only if it is at least as new as the quota that it is
-//! written to, so it never takes back what admission has just added.
+//! Shares the quota status with admission, which charges each write in that write's transaction. This
+//! controller copies the limits from the spec and recalculates usage, both periodically and when objects are
+//! deleted, terminate or shrink. A measurement is used only if it is at least as new as the quota, so it
+//! never reverts a recent admission charge.
 
 mod sources;
 
@@ -14,7 +14,7 @@ use api::{
 };
 use async_trait::async_trait;
 use client::{
-    Client, Context, Error, Informer, ObjectKey, Queue, Rights, clock,
+    Client, Context, Error, Informer, ObjectKey, Permissions, Queue, clock,
     driver::{After, Reconcile, after},
     informer::Change,
     refs, typed,
@@ -28,11 +28,11 @@ use serde_json::Value;
 use self::sources::{Measured, Source, Sources};
 use crate::{Options, catalog::READ, limits};
 
-/// What to measure anew.
+/// A quota recalculation to perform.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 struct Item {
     quota: ObjectKey,
-    /// `None` for everything that the quota limits.
+    /// The resource to recalculate, or `None` for all that the quota limits.
     resource: Option<GroupVersionResource>,
 }
 
@@ -42,8 +42,8 @@ struct Controller {
     sources: Sources,
 }
 
-pub(crate) fn rights() -> Rights {
-    Rights::new().allow(&["list", "watch"], "*", &["*"]).allow(READ, "", &["resourcequotas"]).allow(
+pub(crate) fn permissions() -> Permissions {
+    Permissions::new().allow(&["list", "watch"], "*", &["*"]).allow(READ, "", &["resourcequotas"]).allow(
         &["update"],
         "",
         &["resourcequotas/status"],
@@ -58,15 +58,15 @@ pub(crate) fn start(context: &Context, _: &Options) {
         let (sources, queue) = (sources.clone(), queue.clone());
         move |change| {
             if change.new.is_some() {
-                // A cluster without quotas does not follow what they would limit.
+                // Start watching resources only once a quota exists.
                 sources.start();
             }
-            if is_wished_anew(change) {
+            if limits_changed(change) {
                 queue.add(Item { quota: change.key(), resource: None });
             }
         }
     });
-    context.every(limits::QUOTA_ROUND, {
+    context.every(limits::QUOTA_RESYNC_PERIOD, {
         let (quotas, queue) = (quotas.clone(), queue.clone());
         move || {
             for quota in quotas.list() {
@@ -82,9 +82,9 @@ pub(crate) fn start(context: &Context, _: &Options) {
     });
 }
 
-/// Whether somebody changed what is limited. Our own first status counts too: what was created while it was measured
-/// was not yet charged, so it must be measured once more.
-fn is_wished_anew(change: &Change<ResourceQuota>) -> bool {
+/// Returns whether the quota's limits changed. The controller's first status write counts as a change:
+/// admission did not charge objects created before that write, so the usage must be calculated again.
+fn limits_changed(change: &Change<ResourceQuota>) -> bool {
     let facts = |quota: &ResourceQuota| {
         let status = quota.status.clone().unwrap_or_default();
         let used: Vec<String> = status.used.into_iter().flatten().map(|(name, _)| name).collect();
@@ -107,7 +107,9 @@ impl Reconcile for Controller {
         if has_written || item.resource.is_none() {
             return Ok(next);
         }
-        // Something went, and the quota did not count it. Perhaps the cache lacks the charge, whose arrival will start no measurement.
+        // Usage was released, but the cached quota needed no update. The cached quota may be too old to
+        // include the original charge, and a later cache update would not trigger a recalculation. Check the
+        // stored quota instead.
         match self.client.find::<ResourceQuota>(refs::namespace(&*cached), refs::name(&*cached)).await? {
             Some(stored) if stored.status != cached.status => Ok(self.update(item, &stored).await?.1),
             Some(_) | None => Ok(next),
@@ -116,7 +118,7 @@ impl Reconcile for Controller {
 }
 
 impl Controller {
-    /// Measures, and writes the status if it differs. Says whether it did.
+    /// Recalculates usage and writes the status if it differs. Returns whether it wrote, and when to requeue.
     async fn update(&self, item: &Item, object: &ResourceQuota) -> Result<(bool, After), Error> {
         let tree = serde_json::to_value(object).map_err(|source| Error::Shape {
             doing: "encode",
@@ -125,7 +127,7 @@ impl Controller {
         })?;
         let quota = Quota::of(&tree);
         self.sources.wait_discovered().await;
-        let mut used = quota.used().within(quota.wished());
+        let mut used = quota.used().within(quota.spec_hard());
         let mut ends = None;
         for (resource, source) in self.sources.limited_by(&quota, item.resource.as_ref()) {
             let measured = self.measure(object, &quota, &resource, &*source).await?;
@@ -139,7 +141,7 @@ impl Controller {
         Ok((differs, ends.map_or(After::Change, after)))
     }
 
-    /// What the objects of a resource take, not older than the quota unless it confirms what the quota says.
+    /// Measures a resource's usage. The result is at least as new as the quota, or equals its recorded usage.
     async fn measure(
         &self,
         object: &ResourceQuota,
@@ -152,7 +154,7 @@ impl Controller {
             return Err(Error::internal(
                 "count",
                 resource.group_resource().to_string(),
-                "they cannot be listed",
+                "timed out waiting for the cache to sync",
             ));
         }
         for pause in [limits::QUOTA_CATCH_UP, std::time::Duration::ZERO] {
@@ -165,7 +167,8 @@ impl Controller {
             }
             tokio::time::sleep(pause).await;
         }
-        // Nothing has happened to this resource for a while, or we are told late. Only the server knows.
+        // The cache is older than the quota, either because it lags or because the resource has not changed
+        // recently. List the objects from the server.
         let scope = Scope { resource: resource.clone(), namespace: namespace.to_owned() };
         let listed = typed::list_all(&**self.client.objects(), &scope, &ListOptions::default()).await;
         let (bodies, _) = listed.map_err(|source| Error::Api {
@@ -198,7 +201,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_charge_that_the_cache_has_not_seen_is_given_back() {
+    async fn a_charge_not_observed_in_the_cache_is_released() {
         let objects = Arc::new(fake::Objects::new());
         let client = Client::new(objects.clone());
         let quota = json!({"metadata": {"name": "q", "namespace": "ns"}, "spec": {"hard": {"secrets": "5"}}});

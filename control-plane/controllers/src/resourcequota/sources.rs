@@ -1,7 +1,7 @@
-//! What quotas limit, followed as soon as there is a quota.
+//! Caches of the resources that quotas limit, started when the first quota appears.
 //!
-//! Of pods, services and claims only their cost is kept. Of everything else the number is enough, so the metadata is
-//! shared with the garbage collector.
+//! For pods, Services and claims, only the quota cost is cached. Other resources are just counted, using the
+//! garbage collector's metadata caches.
 
 use std::{collections::BTreeMap, marker::PhantomData, sync::Arc};
 
@@ -32,28 +32,28 @@ use tokio::sync::{Notify, watch};
 use super::Item;
 use crate::{bare::BareCache, discovery};
 
-/// What objects take, and when some of it will be given back by itself.
+/// Measured usage, and the next time at which part of it expires.
 pub(super) struct Measured {
     pub(super) amounts: Amounts,
     pub(super) ends: Option<Timestamp>,
 }
 
-/// The objects of one resource, as a quota sees them.
+/// A cache that measures the quota usage of one resource.
 #[async_trait]
 pub(super) trait Source: Send + Sync {
-    /// Everything up to this revision is known.
+    /// Returns the revision that the cache has reached.
     fn revision(&self) -> u64;
-    /// What the objects of a namespace take from a quota.
+    /// Measures a namespace's usage of a quota.
     fn measure(&self, quota: &Quota, namespace: &str, now: Timestamp) -> Measured;
-    /// Waits until everything that was there is known.
+    /// Waits for the initial list.
     async fn wait_synced(&self);
-    /// Whether its informer was stopped.
+    /// Returns whether this source's informer has stopped.
     fn has_stopped(&self) -> bool {
         false
     }
 }
 
-/// The same from objects that were just read.
+/// Like [`Source::measure`], for freshly listed objects.
 pub(super) fn measure(
     quota: &Quota,
     resource: &GroupResource,
@@ -74,7 +74,7 @@ fn of_costs<'a>(
     Measured { amounts: quota.measure(resource, costs, now), ends }
 }
 
-/// An object of which only the cost is kept.
+/// An object reduced to its identity and quota cost.
 struct Priced<K> {
     metadata: ObjectMeta,
     cost: Cost,
@@ -125,7 +125,7 @@ impl<K: client::Object> Source for Informer<Priced<K>> {
     }
 }
 
-/// Objects that cost no more than their number.
+/// A source for resources that are limited only by object count.
 struct Counted {
     resource: GroupResource,
     informer: Arc<dyn BareCache>,
@@ -135,7 +135,7 @@ struct Counted {
 #[async_trait]
 impl Source for Counted {
     fn revision(&self) -> u64 {
-        // The resource versions of another server cannot be compared with that of a quota.
+        // An aggregated API server's resource versions are not comparable with the quota's.
         if self.is_aggregated { 0 } else { self.informer.seen_revision() }
     }
 
@@ -154,7 +154,7 @@ impl Source for Counted {
     }
 }
 
-/// Everything that is followed, by resource. Cheap to clone.
+/// The sources for all watched resources. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Sources {
     shared: Arc<Shared>,
@@ -172,7 +172,7 @@ struct Shared {
 impl Sources {
     pub(super) fn new(context: &Context, quotas: Informer<ResourceQuota>, queue: Queue<Item>) -> Self {
         let shared = Shared {
-            // Each measurement waits for its own source.
+            // Use separate informers, so that each usage calculation waits only for its own source to sync.
             informers: context.informers.separate(),
             quotas,
             queue,
@@ -190,18 +190,18 @@ impl Sources {
         sources
     }
 
-    /// Begins to follow everything, unless that has begun.
+    /// Starts watching all resources. Idempotent.
     pub(super) fn start(&self) {
         self.shared.wanted.notify_one();
     }
 
-    /// Waits until it is known what there is to measure.
+    /// Waits for the first discovery.
     pub(super) async fn wait_discovered(&self) {
         let mut discovered = self.shared.discovered.subscribe();
         let _ = discovered.wait_for(|discovered| *discovered).await;
     }
 
-    /// Follows these resources and no others.
+    /// Replaces the set of watched resources.
     fn update(&self, kinds: &[Arc<ApiResource>]) {
         self.shared.followed.write().retain(|resource, source| {
             !source.has_stopped() && kinds.iter().any(|kind| kind.resource == *resource)
@@ -222,19 +222,19 @@ impl Sources {
         self.shared.discovered.send_replace(true);
     }
 
-    /// The followed resources that a quota limits: all, or this one.
+    /// Returns the watched resources that a quota limits, optionally restricted to `only`.
     pub(super) fn limited_by(
         &self,
         quota: &Quota,
         only: Option<&GroupVersionResource>,
     ) -> Vec<(GroupVersionResource, Arc<dyn Source>)> {
-        // What is wished anew is measured as a whole.
+        // A quota with changed limits is recalculated in full.
         let only = only.filter(|_| quota.is_settled());
         let followed = self.shared.followed.read();
         let chosen = followed.iter().filter(|(resource, _)| {
             let group_resource = resource.group_resource();
             only.is_none_or(|only| only == *resource)
-                && quota.wished().names().any(|name| quota::is_limited(&group_resource, name))
+                && quota.spec_hard().names().any(|name| quota::is_limited(&group_resource, name))
         });
         chosen.map(|(resource, source)| (resource.clone(), Arc::clone(source))).collect()
     }
@@ -244,7 +244,7 @@ impl Sources {
         self.shared.followed.write().insert(resource.clone(), Arc::new(informer.clone()));
         let sources = self.clone();
         informer.on_change(move |change| {
-            // What is new was charged when it was created.
+            // New objects were already charged by admission.
             if let Some(old) = &change.old
                 && change.new.as_ref().is_none_or(|new| new.cost != old.cost)
             {
@@ -270,14 +270,14 @@ impl Sources {
         }));
     }
 
-    /// Something became less.
+    /// Enqueues the namespace's quotas after the usage of a resource dropped.
     fn replenish(&self, resource: &GroupVersionResource, namespace: &str) {
         for quota in self.shared.quotas.in_namespace(namespace) {
             self.enqueue(&quota, resource, |_| true);
         }
     }
 
-    /// Quotas may have been waiting for a custom resource to be defined.
+    /// Enqueues quotas with no recorded usage for a resource. They may have been waiting for its CRD.
     fn measure_first(&self, resource: &GroupVersionResource) {
         for quota in self.shared.quotas.list() {
             let used = quota.status.as_ref().and_then(|status| status.used.as_ref());

@@ -1,10 +1,10 @@
 //! The service account controller.
 //!
-//! What every namespace has: the ServiceAccount `default` and the ConfigMap `kube-root-ca.crt`.
+//! Ensures that every namespace has the `default` ServiceAccount and the `kube-root-ca.crt` ConfigMap.
 
 use async_trait::async_trait;
 use client::{
-    Client, Context, Error, Informer, ObjectKey, Queue, Rights,
+    Client, Context, Error, Informer, ObjectKey, Permissions, Queue,
     driver::{After, Reconcile},
     informer::{Cached, Change, Selection},
     refs,
@@ -38,8 +38,8 @@ struct Publisher {
     ca: watch::Receiver<ClusterCa>,
 }
 
-pub(crate) fn rights() -> Rights {
-    Rights::new().allow(READ, "", &["namespaces", "serviceaccounts"]).allow(
+pub(crate) fn permissions() -> Permissions {
+    Permissions::new().allow(READ, "", &["namespaces", "serviceaccounts"]).allow(
         &["create"],
         "",
         &["serviceaccounts"],
@@ -59,8 +59,8 @@ pub(crate) fn start(context: &Context, _: &Options) {
         .run(controller);
 }
 
-pub(crate) fn publisher_rights() -> Rights {
-    Rights::new()
+pub(crate) fn publisher_permissions() -> Permissions {
+    Permissions::new()
         .allow(READ, "", &["namespaces", "configmaps"])
         .allow(&["create"], "", &["configmaps"])
         .allow_named(&["update"], "", &["configmaps"], &[ROOT_CA])
@@ -148,7 +148,7 @@ fn named(namespace: &str, name: &str) -> ObjectMeta {
     ObjectMeta { namespace: Some(namespace.to_owned()), name: Some(name.to_owned()), ..ObjectMeta::default() }
 }
 
-/// Somebody else made it, or the namespace ends: both are fine.
+/// Ignores errors caused by an existing object or a terminating namespace.
 fn tolerant<K>(outcome: Result<K, Error>) -> Result<(), Error> {
     match outcome {
         Err(error) if !error.is_already_exists() && !error.is_namespace_terminating() => Err(error),

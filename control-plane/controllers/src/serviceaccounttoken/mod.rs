@@ -1,6 +1,8 @@
-//! Secrets of the type `kubernetes.io/service-account-token`: fills them, and deletes those whose account is gone.
+//! Populates `kubernetes.io/service-account-token` Secrets, and deletes those whose service account no longer
+//! exists.
 //!
-//! Owns their keys `token`, `ca.crt` and `namespace`, and the annotation with the account's UID. The API server signs the token.
+//! Maintains each token Secret's `token`, `ca.crt` and `namespace` keys, and its service account UID
+//! annotation. The API server signs the token.
 
 use api::{
     identity::{ACCOUNT_NAME, ACCOUNT_UID, LEGACY_TOKEN, TOKEN_SECRET_TYPE},
@@ -8,7 +10,7 @@ use api::{
 };
 use async_trait::async_trait;
 use client::{
-    Client, Context, Error, Informer, ObjectKey, Queue, Rights,
+    Client, Context, Error, Informer, ObjectKey, Permissions, Queue,
     driver::{After, Reconcile},
     informer::Selection,
     refs, typed,
@@ -29,10 +31,10 @@ struct Controller {
     ca: watch::Receiver<ClusterCa>,
 }
 
-pub(crate) fn rights() -> Rights {
-    Rights::new()
+pub(crate) fn permissions() -> Permissions {
+    Permissions::new()
         .allow(READ, "", &["secrets", "serviceaccounts"])
-        // The API server issues the token of a Secret only to those who may update that Secret.
+        // The API server issues a Secret's token only to callers that can update that Secret.
         .allow(&["update", "patch", "delete"], "", &["secrets"])
         .allow(&["create"], "", &["serviceaccounts/token"])
 }
@@ -83,7 +85,7 @@ impl Reconcile for Controller {
 }
 
 impl Controller {
-    /// The UID of the Secret's account; `None` if that is gone, or another has taken its name.
+    /// Returns the UID of the Secret's service account, or `None` if it was deleted or recreated.
     async fn account_uid(&self, secret: &Secret) -> Result<Option<String>, Error> {
         let (namespace, name, wanted) =
             (refs::namespace(secret), annotation(secret, ACCOUNT_NAME), annotation(secret, ACCOUNT_UID));
@@ -95,7 +97,7 @@ impl Controller {
         }
         match self.accounts.find(namespace, name).and_then(|account| fitting(&account)) {
             Some(uid) => Ok(Some(uid)),
-            // It may have been made a moment before the Secret.
+            // The account may have been created just before the Secret and not be cached yet.
             None => Ok(self.client.find::<ServiceAccount>(namespace, name).await?.as_ref().and_then(fitting)),
         }
     }
@@ -123,7 +125,7 @@ impl Controller {
             return Ok(());
         }
         let patch = json!({"metadata": {"annotations": {ACCOUNT_UID: account_uid}}, "data": data});
-        self.client.merge_seen(secret, patch).await.map(drop)
+        self.client.merge_if_unchanged(secret, patch).await.map(drop)
     }
 
     async fn token(&self, secret: &Secret) -> Result<String, Error> {
@@ -137,16 +139,19 @@ impl Controller {
         );
         let failed = |why: String| Error::internal("request a token for secret", refs::name(secret), why);
         let target = account.subresource("token");
-        let answer = self
+        let response = self
             .client
             .objects()
             .create(&target, typed::encode(&request)?, self.client.write_options())
             .await;
-        let answer: Value = typed::decode(&answer.map_err(|why| failed(why.message))?)?;
+        let response: Value = typed::decode(&response.map_err(|why| failed(why.message))?)?;
         // An API server that does not know the annotation issues a token that expires.
-        let token =
-            answer["status"]["token"].as_str().filter(|_| answer["status"]["expirationTimestamp"].is_null());
-        token.map(str::to_owned).ok_or_else(|| failed("the server issues no tokens for Secrets".to_owned()))
+        let token = response["status"]["token"]
+            .as_str()
+            .filter(|_| response["status"]["expirationTimestamp"].is_null());
+        token
+            .map(str::to_owned)
+            .ok_or_else(|| failed("the server does not support tokens for Secrets".to_owned()))
     }
 }
 

@@ -1,7 +1,9 @@
-//! A ServiceCIDR is ready until it is deleted, and then stays until no Service depends on it.
+//! The ServiceCIDR controller. Marks ServiceCIDRs as ready, and blocks their deletion while Services depend
+//! on them.
 //!
-//! Owns the condition `Ready` of ServiceCIDRs and the finalizer `networking.k8s.io/service-cidr-finalizer`. IPAddresses
-//! are not cached: the Services say the same and are cached anyway. They are read once, before a range is let go.
+//! Owns the `Ready` condition and the `networking.k8s.io/service-cidr-finalizer` finalizer. IPAddresses are
+//! not cached, because the cached Services have the same information. The controller lists IPAddresses only
+//! once, before it removes the finalizer.
 
 mod plan;
 
@@ -9,7 +11,7 @@ use std::{net::IpAddr, time::Duration};
 
 use async_trait::async_trait;
 use client::{
-    Client, Context, Error, Informer, ObjectKey, Queue, Rights, clock,
+    Client, Context, Error, Informer, ObjectKey, Permissions, Queue, clock,
     driver::{After, Reconcile, after},
     finalizer::{self, Cleanup},
     refs,
@@ -22,7 +24,7 @@ use k8s_openapi::api::{
 use crate::{Options, catalog::READ, limits};
 
 const FINALIZER: &str = "networking.k8s.io/service-cidr-finalizer";
-/// Selects the IPAddresses of Services.
+/// Label selector for IPAddresses allocated to Services.
 const OF_SERVICES: &str = "ipaddress.kubernetes.io/managed-by=ipallocator.k8s.io";
 
 struct Controller {
@@ -33,8 +35,8 @@ struct Controller {
     grace: Duration,
 }
 
-pub(crate) fn rights() -> Rights {
-    Rights::new()
+pub(crate) fn permissions() -> Permissions {
+    Permissions::new()
         .allow(READ, "networking.k8s.io", &["servicecidrs"])
         .allow(READ, "", &["services"])
         .allow(&["list"], "networking.k8s.io", &["ipaddresses"])
@@ -82,7 +84,7 @@ impl Reconcile for Controller {
     async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
         let Some(cidr) = self.cidrs.get(key) else { return Ok(After::Change) };
         let apply = async {
-            // It may cover the addresses of one that waits.
+            // This range may cover the addresses of a terminating one.
             terminating(&self.cidrs).into_iter().for_each(|key| self.queue.add(key));
             self.report(&cidr).await.map(|()| After::Change)
         };
@@ -91,7 +93,7 @@ impl Reconcile for Controller {
 }
 
 impl Controller {
-    /// Lets a deleted range go, unless an address would be in no range then.
+    /// Allows a range's deletion to complete, unless that would leave an address outside all ranges.
     async fn release(&self, cidr: &ServiceCIDR) -> Result<Cleanup, Error> {
         let (all, services) = (self.cidrs.list(), self.services.list());
         if plan::is_needed(cidr, &all, services.iter().flat_map(|service| addresses(service))) {

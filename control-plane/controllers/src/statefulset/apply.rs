@@ -1,4 +1,4 @@
-//! Makes a plan true: revisions, claims, pods, status, events.
+//! Applies a StatefulSet plan: revisions, claims, pods, status and events.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -31,7 +31,7 @@ impl Controller {
                 .update_status(&StatefulSet { status: Some(plan.status.clone()), ..set.clone() })
                 .await?;
         }
-        // Before a pod goes: its claims may have to go with it.
+        // Update claim owners first, because a pod's claims may have to be deleted with it.
         for pod in all {
             self.claim_owners(set, pod).await?;
         }
@@ -78,7 +78,7 @@ impl Controller {
         }
     }
 
-    /// Creates the claims of a pod that are missing. Those that are about to go must be gone before.
+    /// Creates a pod's missing claims. Fails while an old claim is awaiting deletion.
     async fn create_claims(&self, set: &StatefulSet, ordinal: i32, pod: &str) -> Result<(), Error> {
         for template in pod::templates(set) {
             let claim = pod::claim(set, ordinal, template);
@@ -108,10 +108,12 @@ impl Controller {
         Ok(())
     }
 
-    /// Makes the owners of a pod's claims what the retention policy wants, and creates claims that a pod waits for.
+    /// Sets the owners of a pod's claims according to the retention policy, and creates missing claims for a
+    /// pending pod.
     async fn claim_owners(&self, set: &StatefulSet, pod: &Pod) -> Result<(), Error> {
         let Some(ordinal) = plan::ordinal(refs::name(set), refs::name(pod)) else { return Ok(()) };
-        // Not for one that is scaled away: it must go before a claim of it that is being deleted can.
+        // Do not create claims for pods that a scale-down is removing. Such a pod's claim may be terminating,
+        // and its deletion cannot complete until the pod is gone.
         let is_wanted = plan::is_wanted(set, refs::name(pod)) && !refs::is_terminating(pod);
         if is_wanted && pods::phase(pod) == "Pending" {
             self.create_claims(set, ordinal, refs::name(pod)).await?;
@@ -131,7 +133,7 @@ impl Controller {
             };
             if let Some(owners) = owners {
                 let patch = json!({"metadata": {"ownerReferences": owners}});
-                if_found(self.client.merge_seen(&*claim, patch).await)?;
+                if_found(self.client.merge_if_unchanged(&*claim, patch).await)?;
             }
         }
         Ok(())

@@ -1,8 +1,9 @@
 //! The PVC retention policy.
 //!
-//! Who owns the claims of a pod: nobody, unless the set's retention policy wants them deleted. Pure.
+//! Computes the owner references of a pod's claims. They have none unless the policy is `Delete`. Performs no
+//! I/O.
 //!
-//! The garbage collector deletes a claim with its owner: the set, or a pod that is scaled away.
+//! The garbage collector deletes a claim with its owner: the StatefulSet, or a pod removed by a scale-down.
 
 use client::{Object, refs};
 use k8s_openapi::{
@@ -13,18 +14,19 @@ use k8s_openapi::{
 use super::plan;
 use crate::pods::Pod;
 
-/// What to do about the owners of a claim.
+/// The change to a claim's owner references.
 #[derive(Debug, PartialEq)]
 pub(super) enum Owners {
-    /// They are right, or not ours to change.
+    /// The references are correct, or must not be changed.
     Keep,
-    /// These are right.
+    /// Replace the references with these.
     Change(Vec<OwnerReference>),
-    /// Somebody else manages the claim. References to the set and its pod must go, if there are any.
+    /// Another controller manages the claim. If the claim also has owner references to the StatefulSet or the
+    /// pod, the value is its list of owner references with those removed.
     Foreign(Option<Vec<OwnerReference>>),
 }
 
-/// The parts of the retention policy: whether claims go with a pod that is scaled away, and with the set.
+/// Returns whether `whenScaled` and `whenDeleted`, respectively, are `Delete`.
 fn policy(set: &StatefulSet) -> (bool, bool) {
     let policy = set.spec.persistent_volume_claim_retention_policy.as_ref();
     let deletes = |word: Option<&String>| word.is_some_and(|w| w == "Delete");
@@ -38,17 +40,17 @@ fn means<K: Object>(owner: &OwnerReference, object: &K) -> bool {
     owner.api_version == K::api_version(&()) && owner.kind == K::kind(&()) && owner.name == refs::name(object)
 }
 
-/// Whether the claim belonged to an earlier pod of the same name and will go with it.
+/// Returns whether the claim is owned by an earlier pod with the same name and awaits garbage collection.
 pub(super) fn is_stale(set: &StatefulSet, pod: &str, claim: &PersistentVolumeClaim) -> bool {
     let owners = claim.metadata.owner_references.iter().flatten();
     policy(set).0 && owners.filter(|o| o.kind == "Pod").any(|o| o.name == pod)
 }
 
-/// Compares the owners of a pod's claim with the policy.
+/// Checks a PVC's owner references against the retention policy.
 pub(super) fn owners(set: &StatefulSet, pod: &Pod, claim: &PersistentVolumeClaim) -> Owners {
     let all = claim.metadata.owner_references.as_deref().unwrap_or(&[]);
     let is_ours = |o: &&OwnerReference| means(o, set) || means(o, pod);
-    // What an earlier set or pod of the same name owns goes with it.
+    // A claim owned by an earlier set or pod with the same name is left to the garbage collector.
     if all.iter().filter(is_ours).any(|o| o.uid != refs::uid(set) && o.uid != refs::uid(pod)) {
         return Owners::Keep;
     }
@@ -83,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn claims_belong_to_whom_they_shall_go_with() {
+    fn claim_owners_follow_the_retention_policy() {
         let set = |scaled: &str, deleted: &str| -> StatefulSet {
             serde_json::from_value(json!({"metadata": {"name": "db", "uid": "set"}, "spec": {
                 "replicas": 1, "selector": {}, "serviceName": "s", "template": {},
@@ -97,7 +99,7 @@ mod tests {
         let by_set = owner("StatefulSet", "db", "set");
         let (first, second) = (owner("Pod", "db-0", "pod"), owner("Pod", "db-1", "pod"));
         let foreign = owner("Backup", "b", "x");
-        // Policy for scaling and deletion, pod, owners now, and those that are wanted.
+        // `whenScaled`, `whenDeleted`, pod, current owners and expected owners.
         let cases: [(&str, &str, &str, Value, Option<Value>); 10] = [
             ("Retain", "Retain", "db-0", json!([]), None),
             ("Retain", "Retain", "db-0", json!([by_set]), Some(json!([]))),

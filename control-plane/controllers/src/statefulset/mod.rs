@@ -1,7 +1,7 @@
-//! StatefulSets: numbered pods with names and volumes that outlive them.
+//! The StatefulSet controller. Manages ordered pods with stable names and volumes.
 //!
-//! Owns the pods and ControllerRevisions whose controller is the StatefulSet, the claims made from its
-//! templates with their owners, and its status.
+//! Owns the StatefulSet's pods, ControllerRevisions and status, and the claims created from its templates,
+//! including their owner references.
 
 mod apply;
 mod claims;
@@ -10,7 +10,7 @@ mod pod;
 
 use async_trait::async_trait;
 use client::{
-    Client, Context, Error, Expectations, Informer, ObjectKey, Queue, Rights,
+    Client, Context, Error, Expectations, Informer, ObjectKey, Permissions, Queue,
     driver::{After, Reconcile},
     events::Recorder,
     labels, refs,
@@ -39,8 +39,8 @@ struct Controller {
     expectations: Expectations,
 }
 
-pub(crate) fn rights() -> Rights {
-    Rights::new()
+pub(crate) fn permissions() -> Permissions {
+    Permissions::new()
         .allow(READ, "apps", &["statefulsets", "controllerrevisions"])
         .allow(READ, "", &["pods", "persistentvolumeclaims"])
         .allow(&["create", "patch", "delete"], "apps", &["controllerrevisions"])
@@ -91,10 +91,11 @@ impl Reconcile for Controller {
         if labels::is_empty(&spec.selector) {
             return Ok(After::Change);
         }
-        // Before the pods are read: they must be at least as new as the cache that satisfies.
+        // Check expectations before reading the pods from the cache. If the expectations are satisfied, the
+        // pods read afterward are then guaranteed to reflect this controller's earlier writes.
         let is_current = self.expectations.satisfied(key, &self.pods);
         let mut candidates = self.pods.owned_by(refs::uid(&*set));
-        // Only pods with a name of ours can be adopted.
+        // Only pods named `<set>-<ordinal>` can be adopted.
         let orphans = pods::orphans(&self.pods, &key.namespace, spec.selector.match_labels.as_ref());
         candidates
             .extend(orphans.into_iter().filter(|p| plan::ordinal(&key.name, refs::name(&**p)).is_some()));

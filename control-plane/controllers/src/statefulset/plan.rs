@@ -1,7 +1,8 @@
-//! Which pod comes or goes next. Pure.
+//! Decides which pods to create or delete next. Performs no I/O.
 //!
-//! In order, one at a time, unless the policy is Parallel: a pod is created only when all before it are
-//! available, and removed or updated only from the highest ordinal down when all others are healthy.
+//! Unless the pod management policy is `Parallel`, pods are handled in order, one at a time. A pod is created
+//! only when all lower ordinals are available. Pods are deleted or updated from the highest ordinal down, and
+//! only when all other pods are healthy.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,16 +21,16 @@ use crate::{
     pods::{self, Pod, number},
 };
 
-/// What to do.
+/// The actions for one reconcile of a StatefulSet.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
-    /// Ordinals to create, with the name of the revision each gets.
+    /// The pods to create, as (ordinal, revision name).
     pub(super) create: Vec<(i32, String)>,
     pub(super) delete: Vec<Arc<Pod>>,
     pub(super) status: StatefulSetStatus,
 }
 
-/// The ordinal in a pod's name, if the name is one of the set's.
+/// Parses the ordinal from a pod name. Returns `None` if the name does not belong to the StatefulSet.
 pub(super) fn ordinal(set: &str, pod: &str) -> Option<i32> {
     let digits = pod.strip_prefix(set)?.strip_prefix('-')?;
     let canonical = digits == "0" || !digits.starts_with('0') && digits.bytes().all(|b| b.is_ascii_digit());
@@ -56,7 +57,7 @@ fn is_running_and_ready(pod: &Pod) -> bool {
     pods::phase(pod) == "Running" && pods::is_ready(pod)
 }
 
-/// Decides; `update` is the name of the present revision.
+/// Plans one reconcile. `update` is the name of the update revision.
 pub(super) fn plan(set: &StatefulSet, all: &[Arc<Pod>], update: &str, now: Timestamp) -> Plan {
     let before = set.status.clone().unwrap_or_default();
     let current =
@@ -103,7 +104,7 @@ impl<'a> Draft<'a> {
         is_running_and_ready(pod) && pods::is_available(pod, self.min_ready, self.now)
     }
 
-    /// Creates what is missing. `false` if the rest must wait.
+    /// Plans the creation of missing pods. Returns `false` if later steps must wait.
     fn sizes(&mut self) -> bool {
         let mut complete = true;
         for ordinal in self.ordinals() {
@@ -113,7 +114,7 @@ impl<'a> Draft<'a> {
                     self.plan.create.push((ordinal, revision));
                     false
                 }
-                // It has ended: a new one takes its place once it is gone.
+                // A terminated pod is deleted, and replaced once it is gone.
                 Some(pod) if pods::is_terminal(&pod) => {
                     if !refs::is_terminating(&*pod) {
                         self.plan.delete.push(pod);
@@ -130,7 +131,8 @@ impl<'a> Draft<'a> {
         complete || !self.in_order
     }
 
-    /// The wanted ordinals that have a pod, and as many of the others as one pass creates. There may be billions of those.
+    /// Returns the desired ordinals that have a pod, plus as many missing ordinals as one reconcile can
+    /// create. The result is limited because the desired range can contain billions of ordinals.
     fn ordinals(&self) -> BTreeSet<i32> {
         let range = range(self.set);
         let claims = self.set.spec.volume_claim_templates.as_ref().map_or(0, Vec::len);
@@ -139,13 +141,14 @@ impl<'a> Draft<'a> {
         present.chain(missing.take((limits::BURST_PODS / (1 + claims)).max(1))).collect()
     }
 
-    /// Removes what is too much, from the highest ordinal. `false` if the rest must wait.
+    /// Plans the deletion of excess pods, highest ordinal first. Returns `false` if later steps must wait.
     fn condemned(&mut self) -> bool {
         let range = range(self.set);
         let is_well = |pod: &Arc<Pod>| !refs::is_terminating(&**pod) && self.is_available(pod);
         let beyond = self.by_ordinal.iter().filter(|(ordinal, _)| !range.contains(ordinal));
         let condemned: Vec<(Arc<Pod>, bool)> = beyond.map(|(_, pod)| (pod.clone(), is_well(pod))).collect();
-        // In order, an unhealthy pod may go only if all before it are well: nobody loses two members at once.
+        // With ordered management, delete an unhealthy pod only if all its predecessors are healthy, so that
+        // two replicas are never lost at once.
         let first_unwell = condemned.iter().position(|(_, well)| !well);
         for (at, (pod, well)) in condemned.iter().enumerate().rev() {
             let may_go = *well || first_unwell == Some(at) || !self.in_order;
@@ -169,7 +172,7 @@ impl<'a> Draft<'a> {
         let updated = from..range(self.set).end;
         let mut above = updated.end;
         for (ordinal, pod) in self.by_ordinal.iter().rev().filter(|(ordinal, _)| updated.contains(ordinal)) {
-            // The ordinals in between have no pod, and are unavailable too.
+            // Skipped ordinals have no pod, so they also count as unavailable.
             allowed -= above - ordinal - 1;
             above = *ordinal;
             if allowed <= 0 {
@@ -209,7 +212,8 @@ impl<'a> Draft<'a> {
         count.max(1)
     }
 
-    /// A pod below the partition, or one that the update has not reached, gets the old revision.
+    /// Returns the revision for a new pod with this ordinal. In a rolling update, ordinals below the
+    /// partition get the current revision. All other pods get the update revision.
     fn revision_for(&self, ordinal: i32) -> String {
         let below = ordinal < range(self.set).start.saturating_add(self.partition());
         if below && !self.is_on_delete() { self.current.clone() } else { self.update.to_owned() }
@@ -223,16 +227,16 @@ impl<'a> Draft<'a> {
         let ready = count(&|p| is_running_and_ready(p));
         let replicas = count(&|_| true);
         let wanted = number(range(self.set).len());
-        // The update is complete: its revision is what new pods get from now on.
+        // Once the update is complete, the update revision becomes the current revision.
         let complete = !self.is_on_delete() && updated == wanted && ready == wanted && replicas == wanted;
         let current = if complete { self.update.to_owned() } else { self.current.clone() };
-        let shown = |n: i32| Some(n).filter(|n| *n > 0);
+        let nonzero = |n: i32| Some(n).filter(|n| *n > 0);
         StatefulSetStatus {
             replicas,
-            ready_replicas: shown(ready),
+            ready_replicas: nonzero(ready),
             available_replicas: Some(count(&|p| self.is_available(p))),
-            current_replicas: shown(count(&|p| here(p) && revision(p) == current)),
-            updated_replicas: shown(updated),
+            current_replicas: nonzero(count(&|p| here(p) && revision(p) == current)),
+            updated_replicas: nonzero(updated),
             current_revision: Some(current.clone()),
             update_revision: Some(self.update.to_owned()),
             observed_generation: self.set.metadata.generation,
@@ -255,7 +259,8 @@ mod tests {
         serde_json::from_value(json!({"metadata": {"name": "db"}, "spec": spec, "status": status})).unwrap()
     }
 
-    /// Written as ordinal, revision (o or n) and state: r ready, p pending, f failed, t terminating.
+    /// Parses pods from shorthand: ordinal, revision (`o` old, `n` new) and state (`r` ready, `p` pending,
+    /// `f` failed, `t` terminating).
     fn pods(text: &str) -> Vec<Arc<Pod>> {
         let pod = |word: &str| {
             let (ordinal, revision, state) = (&word[..1], &word[1..2], &word[2..]);
@@ -284,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_come_and_go_in_order() {
+    fn pods_are_created_and_deleted_in_order() {
         let three = set(3, json!({}));
         let cases = [
             ("", "+0n"),
@@ -355,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plan_costs_what_the_pods_cost_and_not_what_the_replicas_say() {
+    fn planning_cost_is_independent_of_desired_replicas() {
         let parallel = |unavailable: i32| {
             let strategy = json!({"rollingUpdate": {"maxUnavailable": unavailable}});
             set(i32::MAX, json!({"podManagementPolicy": "Parallel", "updateStrategy": strategy}))

@@ -1,8 +1,9 @@
 //! The storage version migrator.
 //!
-//! Sends an empty patch to every object of a resource. The server writes an object anew if it is stored in an old version or under an
-//! old encryption key, and else writes nothing. `status.resourceVersion` is the revision at which the migration began: after a
-//! restart, objects that were written since are skipped. At the end a CustomResourceDefinition has one stored version.
+//! Sends an empty patch to every object of a resource. The server rewrites an object only if it is stored in
+//! an old version or with an old encryption key. `status.resourceVersion` is the revision at which the
+//! migration started, so that objects written since then are skipped after a restart. On completion, a CRD
+//! has a single stored version.
 
 mod plan;
 
@@ -14,7 +15,7 @@ use api::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use client::{
-    Client, Context, Error, Informer, ObjectKey, Rights, clock,
+    Client, Context, Error, Informer, ObjectKey, Permissions, clock,
     driver::{After, Reconcile},
     informer::PartialObject,
     refs,
@@ -32,8 +33,8 @@ struct Migrator {
     migrations: Informer<Migration>,
 }
 
-pub(crate) fn rights() -> Rights {
-    Rights::new()
+pub(crate) fn permissions() -> Permissions {
+    Permissions::new()
         .allow(&["list", "patch"], "*", &["*"])
         .allow(&["get"], "apiextensions.k8s.io", &["customresourcedefinitions"])
         .allow(&["get", "watch"], "storagemigration.k8s.io", &["storageversionmigrations"])
@@ -56,7 +57,7 @@ impl Reconcile for Migrator {
     type Key = ObjectKey;
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
-        // The cache may not show yet that the last pass has finished it.
+        // The cache may not yet show that the last reconcile finished the migration.
         let Some(migration) = self.unfinished(&key.name, None).await? else { return Ok(After::Change) };
         let wanted = migration.spec.clone().unwrap_or_default().resource;
         let served = discovery::discover(&self.client).await?;
@@ -94,7 +95,8 @@ impl Migrator {
         Ok(latest.filter(|one| !plan::is_finished(one) && uid.is_none_or(|uid| uid == refs::uid(one))))
     }
 
-    /// `Running` means that the migration was deleted meanwhile. After an error it goes on with the next pass.
+    /// Migrates all objects. Returns `Running` if the migration was deleted meanwhile. After an error, the
+    /// next reconcile resumes it.
     async fn migrate(&self, migration: &Migration, resource: &ApiResource) -> Result<State, Error> {
         let definition = self.definition(resource).await?;
         tokio::time::sleep(limits::MIGRATION_SETTLE).await;
@@ -157,7 +159,8 @@ impl Migrator {
             ..ListOptions::default()
         };
         let mut page = self.client.objects().list(&scope, &options).await;
-        // A large resource outlasts the revision of its list. Objects that have come since need no migration.
+        // The list revision can be compacted during a long migration. Continuing is safe, because newer
+        // objects need no migration.
         if let Some(token) = page.as_ref().err().and_then(plan::token_after_expiry) {
             options.continue_token = token;
             page = self.client.objects().list(&scope, &options).await;
@@ -169,7 +172,8 @@ impl Migrator {
         let (objects, options) = (self.client.objects(), self.client.write_options());
         let patch = || objects.patch(&target, PatchType::Merge, Bytes::from_static(b"{}"), options);
         let mut outcome = patch().await;
-        // An error ends the pass, and among very many writes some fail by chance.
+        // Retry here: an error aborts the reconcile, and some transient failures are expected among many
+        // writes.
         for wait in limits::MIGRATION_RETRY_WAITS {
             if outcome.as_ref().is_err_and(|status| !status.is(Reason::NotFound) && !plan::is_final(status)) {
                 tokio::time::sleep(wait).await;
@@ -178,7 +182,8 @@ impl Migrator {
         }
         match outcome {
             Ok(_) => Ok(()),
-            // A resource that is not served any more says the same as an object that is gone, but names none.
+            // Ignore deleted objects. A resource that is no longer served also returns 404, but without an
+            // object name.
             Err(status)
                 if status.is(Reason::NotFound)
                     && status.details.as_ref().is_some_and(|details| details.name == target.name) =>
@@ -192,7 +197,8 @@ impl Migrator {
         }
     }
 
-    /// It is refused with a conflict if the definition is no longer the one that the objects were written by.
+    /// Sets `storedVersions` to the storage version. Fails with a conflict if the CRD changed during the
+    /// migration.
     async fn trim_stored_versions(&self, definition: &Value) -> Result<(), Error> {
         let Some(version) = plan::storage_version(definition) else { return Ok(()) };
         let name = api::meta::name(definition);

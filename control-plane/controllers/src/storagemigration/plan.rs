@@ -1,4 +1,4 @@
-//! What a migration writes, and what its status says. Pure.
+//! Decides which objects to migrate, and computes the migration's status. Performs no I/O.
 
 use api::Status;
 use k8s_openapi::{
@@ -7,12 +7,12 @@ use k8s_openapi::{
 };
 use serde_json::Value;
 
-/// How far a migration is.
+/// The state of a migration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum State {
     Running,
     Succeeded,
-    /// With the reason.
+    /// The migration failed with this message.
     Failed(String),
 }
 
@@ -21,34 +21,35 @@ pub(super) fn is_finished(migration: &Migration) -> bool {
     conditions.any(|one| one.status == "True" && matches!(one.type_.as_str(), "Succeeded" | "Failed"))
 }
 
-/// The revision at which the migration began, if it has.
+/// Returns the revision at which the migration started, if it has.
 pub(super) fn began_at(migration: &Migration) -> Option<u64> {
     migration.status.as_ref()?.resource_version.as_deref()?.parse().ok()
 }
 
-/// The revision after which a written object needs no migration. None counts if the definition has changed since the beginning,
-/// because its storage version may have.
+/// Returns the revision above which objects need no migration. If the CRD has changed since the migration
+/// started, its storage version may have changed too, so this returns `u64::MAX` to migrate all objects.
 pub(super) fn done_after(began_at: u64, definition: Option<&Value>) -> u64 {
     let changed_at = definition.map_or(0, |one| api::meta::resource_version(one).parse().unwrap_or(u64::MAX));
     if changed_at > began_at { u64::MAX } else { began_at }
 }
 
-/// The version in which a CustomResourceDefinition has its objects stored.
+/// Returns a CRD's storage version.
 pub(super) fn storage_version(definition: &Value) -> Option<&str> {
     definition["spec"]["versions"].as_array()?.iter().find(|one| one["storage"] == true)?["name"].as_str()
 }
 
-/// Whether a write was refused for a reason that another attempt would meet again, such as a policy.
+/// Returns whether a write error is permanent, such as a policy denial.
 pub(super) fn is_final(refusal: &Status) -> bool {
     matches!(refusal.code, 400 | 403 | 405 | 413 | 415 | 422)
 }
 
-/// The token with which a list goes on at the newest revision, if it was refused because its own is compacted.
+/// Extracts the continue token from the error that is returned when a list's revision has been compacted. The
+/// token resumes the list at the latest revision.
 pub(super) fn token_after_expiry(refusal: &Status) -> Option<String> {
     Some(serde_json::to_value(refusal).ok()?["metadata"]["continue"].as_str()?.to_owned())
 }
 
-/// The migration with the conditions of a state. Those of others stay.
+/// Returns the migration with the conditions for `state`, preserving unrelated conditions.
 pub(super) fn in_state(migration: &Migration, state: &State, now: &Time) -> Migration {
     let (kind, reason, message) = match state {
         State::Running => ("Running", "StorageVersionMigrationInProgress", ""),
@@ -92,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn an_expired_list_goes_on_with_the_token_of_its_refusal() {
+    fn expired_list_resumes_with_the_continue_token() {
         assert_eq!(token_after_expiry(&Status::expired("old").with_continue("t")).as_deref(), Some("t"));
         assert_eq!(token_after_expiry(&Status::internal("down")), None);
     }

@@ -1,4 +1,4 @@
-//! Volumes of storage drivers on their way to nodes and back.
+//! Tests of CSI volume attachment and detachment.
 
 use client::attachments;
 use k8s_openapi::api::{
@@ -12,7 +12,7 @@ use super::{Cluster, Deletion};
 const VOLUME: &str = "kubernetes.io/csi/d^disk";
 
 impl Cluster {
-    /// Two nodes, and a volume that only one of them can have.
+    /// Starts a cluster with two nodes and a volume that can be attached to only one.
     async fn with_disk() -> Self {
         let cluster = Self::start().await;
         for name in ["n1", "n2"] {
@@ -42,7 +42,7 @@ impl Cluster {
         self.client.find("", &attachments::attachment_name("d", "disk", node)).await.unwrap()
     }
 
-    /// What the driver's own controller does.
+    /// Simulates the driver's external-attacher.
     async fn attach(&self, node: &str) {
         let made = self.wait("the attachment", async |c| c.attachment(node).await).await;
         assert_eq!((made.spec.attacher.as_str(), made.spec.node_name.as_str()), ("d", node));
@@ -50,7 +50,7 @@ impl Cluster {
         self.merge_status::<VolumeAttachment>("", &name, json!({"attached": true})).await;
     }
 
-    async fn is_told(&self, node: &str) -> bool {
+    async fn is_reported_attached(&self, node: &str) -> bool {
         attachments::is_announced(&self.client.get::<Node>("", node).await.unwrap(), VOLUME)
     }
 
@@ -61,11 +61,13 @@ impl Cluster {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_volume_goes_where_its_pod_is_when_the_last_node_lets_go() {
+async fn volume_moves_after_the_previous_node_unmounts_it() {
     let cluster = Cluster::with_disk().await;
     cluster.create_user("one", "n1").await;
     cluster.attach("n1").await;
-    cluster.wait("the node to be told", async |c| c.is_told("n1").await.then_some(())).await;
+    cluster
+        .wait("the node to list the volume", async |c| c.is_reported_attached("n1").await.then_some(()))
+        .await;
     cluster.merge_status::<Node>("", "n1", json!({"volumesInUse": [VOLUME]})).await;
 
     cluster.create_user("two", "n2").await;
@@ -75,13 +77,15 @@ async fn a_volume_goes_where_its_pod_is_when_the_last_node_lets_go() {
     assert_eq!(cluster.messages("SuccessfulAttachVolume").await.len(), 1);
 
     cluster.end_pod("one").await;
-    // Much longer, and the node would count as gone: it has no heartbeat here.
+    // Keep this short: the node sends no heartbeats, and would be considered lost.
     tokio::time::sleep(std::time::Duration::from_secs(5)).await;
     assert!(cluster.attachment("n1").await.is_some(), "the node still uses it");
     cluster.merge_status::<Node>("", "n1", json!({"volumesInUse": []})).await;
     cluster.attach("n2").await;
-    assert!(cluster.attachment("n1").await.is_none() && !cluster.is_told("n1").await);
-    cluster.wait("the other node to be told", async |c| c.is_told("n2").await.then_some(())).await;
+    assert!(cluster.attachment("n1").await.is_none() && !cluster.is_reported_attached("n1").await);
+    cluster
+        .wait("the other node to list the volume", async |c| c.is_reported_attached("n2").await.then_some(()))
+        .await;
 }
 
 #[tokio::test(start_paused = true)]

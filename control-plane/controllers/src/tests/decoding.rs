@@ -1,5 +1,5 @@
-//! Whatever the API accepts, the typed structs decode (invariant C5). The objects are made from the schema table, so a
-//! field that a new version adds is tried without anybody thinking of it.
+//! Checks that the typed structs decode everything that the API accepts (invariant C5). Samples are generated
+//! from the schema table, so new fields are covered automatically.
 
 use std::collections::BTreeSet;
 
@@ -15,18 +15,18 @@ use k8s_openapi::{
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 
-/// What the scalars of a sample are. Every object, list and map of the kind is there in each.
+/// The scalar values used in a sample. Every sample contains all of the kind's objects, lists and maps.
 #[derive(Clone, Copy, Debug)]
 enum Scalars {
     Absent,
-    /// Also the items of lists and the values of maps.
+    /// Null scalars, list items and map values.
     Null,
     Least,
     Greatest,
 }
 
 fn sample(table: &Table, ty: TypeId, scalars: Scalars, above: &mut Vec<TypeId>) -> Option<Value> {
-    // A schema of a custom resource contains itself.
+    // The CRD schema type is recursive.
     if above.contains(&ty) {
         return None;
     }
@@ -62,7 +62,7 @@ fn sample(table: &Table, ty: TypeId, scalars: Scalars, above: &mut Vec<TypeId>) 
         Shape::Boolean => pick(json!(false), json!(true)),
         Shape::Quantity => pick(json!(-1.5), json!("9e30")),
         Shape::Bytes => pick(json!(""), json!("//\n8=")),
-        // The table takes anything for these unions, and the validation of a definition checks them.
+        // The table accepts any value for these unions. CRD validation checks them instead.
         Shape::Any if table.get(ty).name.contains("JSONSchemaProps") => None,
         Shape::Any => pick(json!(false), json!({"a": [null, 1.5]})),
     };
@@ -92,7 +92,7 @@ macro_rules! each_decodes {
 }
 
 #[test]
-fn what_the_schema_accepts_decodes_for_every_kind() {
+fn schema_valid_objects_of_every_kind_decode() {
     let mut tried = each_decodes! {
         admissionregistration::v1: MutatingAdmissionPolicy MutatingAdmissionPolicyBinding
             MutatingWebhookConfiguration ValidatingAdmissionPolicy ValidatingAdmissionPolicyBinding

@@ -1,4 +1,4 @@
-//! Deployments, and the sets of equal pods that they are made of.
+//! Tests of Deployments, ReplicaSets and ReplicationControllers.
 
 use client::typed::Deletion;
 use k8s_openapi::api::{
@@ -11,7 +11,7 @@ use super::{Cluster, all_run, cached, image, web};
 use crate::pods;
 
 #[tokio::test(start_paused = true)]
-async fn a_deployment_becomes_ready_pods_and_says_so() {
+async fn a_deployment_creates_ready_pods_and_reports_status() {
     let cluster = Cluster::start().await.with_kubelet();
     cluster.create::<Deployment>(web(3)).await;
     let deployment = cluster.rolled_out(3, "one").await;
@@ -85,7 +85,7 @@ async fn an_update_rolls_within_its_bounds_and_can_be_undone() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_recreate_update_ends_the_old_pods_first() {
+async fn a_recreate_update_terminates_old_pods_first() {
     let cluster = Cluster::start().await.with_kubelet();
     let mut recreate = web(2);
     recreate["spec"]["strategy"] = json!({"type": "Recreate"});
@@ -101,7 +101,7 @@ async fn a_recreate_update_ends_the_old_pods_first() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn scaling_pausing_and_resuming_do_what_they_say() {
+async fn scale_pause_and_resume() {
     let cluster = Cluster::with_web(1).await;
     cluster.patch(json!({"spec": {"replicas": 5}})).await;
     cluster.rolled_out(5, "one").await;
@@ -168,7 +168,7 @@ async fn a_deleted_pod_is_replaced_and_a_relabeled_one_released() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_failing_creation_is_reported_and_overcome() {
+async fn a_failed_create_is_reported_and_retried() {
     let cluster = Cluster::start().await;
     cluster
         .create::<ReplicaSet>(json!({

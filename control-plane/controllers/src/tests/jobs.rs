@@ -1,4 +1,4 @@
-//! Pods that end, and the Jobs that count them.
+//! Tests of the Job controller.
 
 use client::typed::{Deletion, Propagation};
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
@@ -53,7 +53,7 @@ async fn a_job_counts_its_pods_and_completes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_job_adopts_its_orphans_and_lets_pods_with_other_labels_go() {
+async fn a_job_adopts_orphans_and_releases_nonmatching_pods() {
     let cluster = Cluster::start().await.with_kubelet();
     cluster
         .create::<Job>(json!({
@@ -75,7 +75,7 @@ async fn a_job_adopts_its_orphans_and_lets_pods_with_other_labels_go() {
         cluster.client.merge::<Pod>("ns", name, &json!({"metadata": patch})).await.unwrap();
         cluster.wait("the pod to change hands", async |c| owned(c, wanted).await).await;
     }
-    // Pods that outlive their Job are not held by it any more.
+    // Pods that outlive their Job lose the tracking finalizer.
     let orphan = Deletion { propagation: Some(Propagation::Orphan), ..Deletion::default() };
     cluster.wait("a second pod", async |c| (c.pods().await.len() == 2).then_some(())).await;
     cluster.client.delete::<Job>("ns", "work", &orphan).await.unwrap();
@@ -93,7 +93,7 @@ async fn a_job_adopts_its_orphans_and_lets_pods_with_other_labels_go() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pod_is_released_whose_job_went_before_the_controllers_started() {
+async fn a_pod_is_released_if_its_job_was_deleted_before_startup() {
     let cluster = Cluster::start().await;
     let metadata = json!({"name": "left", "namespace": "ns", "finalizers": ["batch.kubernetes.io/job-tracking"],
         "labels": {"batch.kubernetes.io/job-name": "gone"}});

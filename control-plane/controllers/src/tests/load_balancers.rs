@@ -1,4 +1,4 @@
-//! Addresses of Services from pools, and the statuses of the Gateway API.
+//! Tests of Service address pools and Gateway API statuses.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -14,7 +14,7 @@ use routes::gateway::{
 use super::*;
 
 #[tokio::test(start_paused = true)]
-async fn no_address_of_a_pool_is_given_twice_and_a_free_one_goes_to_who_waits() {
+async fn pool_addresses_are_unique_and_reused() {
     let cluster = Cluster::start().await;
     let pools = json!({"metadata": {"namespace": "kube-system", "name": "address-pools"}, "data": {"default": "192.0.2.1-192.0.2.4"}});
     cluster.create::<ConfigMap>(pools).await;
@@ -39,7 +39,7 @@ async fn no_address_of_a_pool_is_given_twice_and_a_free_one_goes_to_who_waits() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_older_service_gets_a_port_only_when_the_first_lets_it_go() {
+async fn an_older_service_gets_a_port_only_after_its_release() {
     let cluster = Cluster::start().await;
     cluster.create::<Node>(json!({"metadata": {"name": "n"}})).await;
     let status = json!({"addresses": [{"type": "InternalIP", "address": "10.0.0.1"}], "conditions": [{"type": "Ready", "status": "True"}]});
@@ -64,7 +64,7 @@ async fn an_older_service_gets_a_port_only_when_the_first_lets_it_go() {
     served(&["a"]).await;
 }
 
-/// Waits until a part of a status has a value.
+/// Waits until the status field at `pointer` has the expected value.
 async fn says<K: client::Object + WithStatus>(
     cluster: &Cluster,
     namespace: &str,
@@ -79,7 +79,7 @@ async fn says<K: client::Object + WithStatus>(
 }
 
 #[tokio::test(start_paused = true)]
-async fn statuses_follow_what_is_named_and_then_rest() {
+async fn statuses_track_referenced_objects_and_converge() {
     let cluster = Cluster::start().await;
     let object = |spec: Value| json!({"metadata": {"namespace": "ns", "name": "x"}, "spec": spec});
     let listeners =
@@ -118,11 +118,11 @@ async fn statuses_follow_what_is_named_and_then_rest() {
     cluster.client.merge::<ConfigMap>("ns", "x", &json!({"data": {"ca.crt": "?"}})).await.unwrap();
     says::<BackendTLSPolicy>(&cluster, "ns", ACCEPTED, json!("NoValidCACertificate")).await;
 
-    // Paused time moves on only when nothing is being written any more.
+    // Paused time advances only when the controllers have stopped writing.
     tokio::time::sleep(Duration::from_secs(1)).await;
 }
 
-/// The `observedGeneration` of all conditions in a status, however deep.
+/// Recursively collects the `observedGeneration` of every condition in a status.
 fn observed(status: &Value) -> Vec<Value> {
     match status {
         Value::Object(fields) if fields.contains_key("reason") => vec![status["observedGeneration"].clone()],
@@ -132,7 +132,7 @@ fn observed(status: &Value) -> Vec<Value> {
     }
 }
 
-/// Changes the spec of `ns/x`, and waits until it has so many conditions, all about its new generation.
+/// Patches the spec of `ns/x`, and waits for `conditions` conditions that all report the new generation.
 async fn change<K: client::Object + WithStatus>(cluster: &Cluster, spec: Value, conditions: usize) {
     let before = cluster.client.get::<K>("ns", "x").await.unwrap().metadata().generation.unwrap();
     cluster.client.merge::<K>("ns", "x", &json!({"spec": spec})).await.unwrap();
@@ -163,11 +163,11 @@ async fn every_condition_follows_the_generation_of_its_object() {
     cluster.create::<BackendTLSPolicy>(object(policy)).await;
     says::<BackendTLSPolicy>(&cluster, "ns", "/ancestors/0/conditions/0/observedGeneration", json!(1)).await;
 
-    // Only the generation differs in what is said about these three.
+    // For these three changes, only `observedGeneration` differs in the status.
     change::<HTTPRoute>(&cluster, json!({"hostnames": ["a.io"]}), 2).await;
     change::<BackendTLSPolicy>(&cluster, json!({"validation": validation("b.io")}), 2).await;
     change::<Gateway>(&cluster, json!({"allowedListeners": {"namespaces": {"from": "All"}}}), 3 + 4).await;
-    // A listener has four conditions, which come and go with it.
+    // Each listener adds four conditions.
     change::<ListenerSet>(&cluster, json!({"listeners": [listener(90), listener(91)]}), 2 + 2 * 4).await;
     change::<Gateway>(&cluster, json!({"listeners": [listener(80), listener(81)]}), 3 + 2 * 4).await;
     change::<Gateway>(&cluster, json!({"listeners": [listener(81)]}), 3 + 4).await;
@@ -195,7 +195,7 @@ async fn the_second_gateway_on_a_port_gets_a_service_and_then_an_address_of_a_po
     cluster
         .wait("its Service", async |c: &Cluster| c.client.find::<Service>("ns", "x-ours").await.unwrap())
         .await;
-    // The API in memory allocates nothing.
+    // The in-memory API server does not allocate IPs or ports.
     let port = json!({"name": "tcp-80", "protocol": "TCP", "port": 80, "targetPort": 80, "nodePort": 30_080});
     let allocated = json!({"spec": {"clusterIPs": ["10.96.0.9"], "ipFamilies": ["IPv4"], "ports": [port]}});
     cluster.client.merge::<Service>("ns", "x-ours", &allocated).await.unwrap();

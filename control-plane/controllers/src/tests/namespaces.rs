@@ -1,4 +1,4 @@
-//! What each namespace has, may use and leaves behind.
+//! Tests of namespace defaults, quotas and deletion.
 
 use client::typed::Deletion;
 use k8s_openapi::api::{
@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::{Cluster, web};
 
 #[tokio::test(start_paused = true)]
-async fn a_namespace_gets_its_account_and_ends_with_all_its_content() {
+async fn a_namespace_gets_a_service_account_and_is_deleted_with_its_content() {
     let cluster = Cluster::start().await.with_kubelet();
     cluster
         .wait("account and certificate", async |c| {
@@ -27,9 +27,9 @@ async fn a_namespace_gets_its_account_and_ends_with_all_its_content() {
     assert!(cluster.client.list::<Deployment>("ns", "").await.unwrap().is_empty());
 }
 
-/// As `kubectl delete -f` does with an install file.
+/// `kubectl delete -f` deletes a typical manifest in this order.
 #[tokio::test(start_paused = true)]
-async fn who_deletes_a_namespace_and_then_its_content_still_finds_it() {
+async fn namespace_content_is_deleted_after_a_delay() {
     let cluster = Cluster::start().await;
     cluster.create::<ConfigMap>(json!({"metadata": {"name": "settings", "namespace": "ns"}})).await;
     cluster.client.delete::<Namespace>("", "ns", &Deletion::default()).await.unwrap();
@@ -38,7 +38,7 @@ async fn who_deletes_a_namespace_and_then_its_content_still_finds_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_namespace_that_ends_keeps_all_else_until_its_pods_are_gone() {
+async fn terminating_namespace_deletes_pods_first() {
     let cluster = Cluster::start().await;
     cluster
         .create::<Pod>(json!({
@@ -60,7 +60,7 @@ async fn a_namespace_that_ends_keeps_all_else_until_its_pods_are_gone() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_quota_says_what_is_used_of_it() {
+async fn quota_status_reports_usage() {
     let cluster = Cluster::start().await;
     let secret = |name: &str| json!({"metadata": {"name": name, "namespace": "ns"}});
     let pod = |name: &str| {
@@ -89,7 +89,7 @@ async fn a_quota_says_what_is_used_of_it() {
     used(json!({"secrets": "1", "cpu": "1", "resourcequotas": "1"})).await;
     cluster.merge_status::<Pod>("ns", "a", json!({"phase": "Succeeded"})).await;
     used(json!({"secrets": "1", "cpu": "500m", "resourcequotas": "1"})).await;
-    // Whoever writes a status by hand is corrected.
+    // A manual status edit is reverted.
     cluster.merge_status::<ResourceQuota>("ns", "q", json!({"hard": {"cpu": "9"}})).await;
     used(json!({"secrets": "1", "cpu": "500m", "resourcequotas": "1"})).await;
 }

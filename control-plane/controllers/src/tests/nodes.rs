@@ -1,4 +1,4 @@
-//! Nodes that come, ask for certificates and fall silent.
+//! Tests of node registration, certificates and failure.
 
 use client::typed::Deletion;
 use k8s_openapi::{
@@ -16,7 +16,7 @@ use super::{Cluster, cached};
 use crate::{Options, pods};
 
 #[tokio::test(start_paused = true)]
-async fn a_silent_node_is_tainted_and_its_pods_leave() {
+async fn an_unresponsive_node_is_tainted_and_its_pods_are_evicted() {
     let cluster = Cluster::start().await;
     let ready = json!([{"type": "Ready", "status": "True", "lastHeartbeatTime": "2026-01-01T00:00:00Z"}]);
     for name in ["lost", "well"] {
@@ -66,7 +66,7 @@ async fn a_silent_node_is_tainted_and_its_pods_leave() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_daemon_set_covers_nodes_as_they_come_and_go() {
+async fn a_daemon_set_tracks_added_and_removed_nodes() {
     let cluster = Cluster::start().await;
     cluster.create::<DaemonSet>(json!({
         "metadata": {"name": "agent", "namespace": "ns"},
@@ -94,7 +94,7 @@ async fn a_daemon_set_covers_nodes_as_they_come_and_go() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_gets_the_certificate_it_asks_for() {
+async fn a_node_gets_its_requested_certificate() {
     let (root_ca, key) = crate::certificates::tests::authority();
     let signing_key = crate::Secret(key);
     let cluster = Cluster::start_with(Options { root_ca, signing_key, ..Options::default() }).await;

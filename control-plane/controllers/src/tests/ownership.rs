@@ -1,4 +1,4 @@
-//! What becomes of objects with their owners.
+//! Tests of ownership and garbage collection.
 
 use std::time::Duration;
 
@@ -74,7 +74,7 @@ async fn an_owner_stays_until_its_custom_resources_can_be_orphaned() {
     assert!(cluster.client.find::<ConfigMap>("ns", "owner").await.unwrap().is_some());
     assert!(cluster.messages("FailedOrphan").await[0].contains("boats.example.com"));
 
-    // A namespace without such objects is not held up.
+    // A namespace without such objects is not blocked.
     cluster.create::<ConfigMap>(json!({"metadata": {"name": "owner", "namespace": "other"}})).await;
     cluster.delete_owner("other", Propagation::Orphan).await;
     cluster.gone::<ConfigMap>("other", "owner").await;
@@ -88,7 +88,7 @@ async fn an_owner_stays_until_its_custom_resources_can_be_orphaned() {
 #[tokio::test(start_paused = true)]
 async fn a_dependent_that_a_stale_cache_lacks_is_orphaned_too() {
     let cluster = Cluster::with_unlisted_dependent().await;
-    // The informer lists the boat but gets no watch, while those of the other resources keep theirs.
+    // The Boat informer can list but not watch. The other informers keep their existing watches.
     sleep(Duration::from_secs(10)).await;
     cluster.objects.refuse_watches(true);
     cluster.objects.fail_conversion(&boats(), false);
@@ -114,10 +114,10 @@ async fn a_foreground_deletion_waits_only_a_while_for_custom_resources() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pod_of_another_namespace_is_no_replica() {
+async fn a_pod_in_another_namespace_is_not_a_replica() {
     let cluster = Cluster::with_web(2).await;
     let mut stranger = cluster.pods().await.remove(0).metadata;
-    // Its reference names a kind that nobody knows, so the collector leaves it alone.
+    // The owner reference has an unknown kind, so the collector ignores the pod.
     stranger.owner_references.as_mut().unwrap()[0].api_version = "example.com/v1".into();
     let metadata = json!({"name": "stranger", "namespace": "other", "labels": stranger.labels,
         "ownerReferences": stranger.owner_references});
@@ -128,7 +128,7 @@ async fn a_pod_of_another_namespace_is_no_replica() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn deleting_an_owner_deletes_what_it_owns() {
+async fn deleting_an_owner_deletes_its_dependents() {
     for propagation in [Propagation::Background, Propagation::Foreground] {
         let cluster = Cluster::with_web(2).await;
         let deletion = Deletion { propagation: Some(propagation), ..Deletion::default() };
@@ -159,7 +159,7 @@ async fn orphaned_children_stay_and_are_adopted_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn owners_that_wait_for_each_other_in_a_circle_all_go() {
+async fn ownership_cycle_is_deleted() {
     let cluster = Cluster::start().await.with_kubelet();
     let mut uids = Vec::new();
     for name in ["a", "b", "c"] {
@@ -195,7 +195,7 @@ async fn an_owner_in_another_namespace_does_not_count() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_webhook_goes_with_the_role_it_belongs_to() {
+async fn a_webhook_is_deleted_with_its_owning_role() {
     let cluster = Cluster::without_leader().await;
     let webhooks = client::typed::resource_of::<ValidatingWebhookConfiguration>();
     let verbs = ["get", "list", "watch", "delete"];
@@ -222,7 +222,8 @@ async fn the_informer_of_a_deleted_definition_stops() {
 }
 
 impl Cluster {
-    /// The ConfigMap `ns/owner` owns `ns/boat` of an aggregated API server, which has no `deletecollection`.
+    /// The ConfigMap `ns/owner` owns `ns/boat`, which is served by an aggregated API server without
+    /// `deletecollection`.
     async fn with_aggregated_dependent() -> Self {
         let cluster = Self::without_leader().await;
         let mut served =
@@ -235,7 +236,7 @@ impl Cluster {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_aggregated_api_that_is_down_holds_up_only_its_own_objects() {
+async fn an_unavailable_aggregated_api_blocks_only_its_own_objects() {
     let cluster = Cluster::with_aggregated_dependent().await;
     cluster.objects.fail_discovery("example.com", "v1", true);
     cluster.lead(Options::default());
@@ -250,7 +251,7 @@ async fn an_aggregated_api_that_is_down_holds_up_only_its_own_objects() {
 async fn a_namespace_stays_until_all_groups_are_discovered() {
     let cluster = Cluster::with_aggregated_dependent().await;
     cluster.objects.fail_discovery("example.com", "v1", true);
-    // Without the garbage collector, which would delete the boat after its owner.
+    // Do not run the garbage collector, which would delete the Boat once its owner is deleted.
     let _namespaces = super::restricted::Running::only(&cluster.objects, "namespace");
     cluster.client.delete::<Namespace>("", "ns", &Deletion::default()).await.unwrap();
     cluster.gone::<ConfigMap>("ns", "owner").await;
@@ -266,7 +267,7 @@ async fn a_namespace_stays_until_all_groups_are_discovered() {
 }
 
 impl Cluster {
-    /// Defines the kind Boat under this plural, and waits until the collector follows it.
+    /// Creates the Boat CRD with this plural, and waits until the collector watches it.
     async fn define_boats(&self, plural: &str) {
         self.create_untyped(definitions(), "", boat_definition(plural)).await;
         sleep(Duration::from_secs(1)).await;
@@ -301,11 +302,11 @@ async fn an_owner_is_found_after_its_kind_got_another_plural() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_owner_that_went_while_its_informer_was_stopped_is_noticed() {
+async fn owner_deletion_is_detected_while_its_informer_is_stopped() {
     let cluster = Cluster::start().await;
     cluster.define_boats("boats").await;
     cluster.create_boat_with_cargo("boats").await;
-    // As the quota controller does when it is restarted.
+    // Stop the informer, as a restart of the quota controller does.
     cluster.controllers.informers.as_ref().unwrap().stop::<crate::bare::BareObject>(&boats());
     sleep(Duration::from_secs(1)).await;
     let boat = Target::new(boats(), "ns", "boat");

@@ -1,4 +1,4 @@
-//! Claims for devices come and go with their pods.
+//! Tests of the ResourceClaim lifecycle.
 
 use api::objects::PatchType;
 use k8s_openapi::api::{
@@ -15,7 +15,7 @@ async fn pod(cluster: &Cluster, name: &str, claim: Value) -> Pod {
     cluster.create(json!({"metadata": {"name": name, "namespace": "ns"}, "spec": spec})).await
 }
 
-/// As the scheduler does.
+/// Simulates allocation by the scheduler.
 async fn allocate(cluster: &Cluster, name: &str) {
     let finalizer = json!({"metadata": {"finalizers": ["resource.kubernetes.io/delete-protection"]}});
     cluster.client.merge::<ResourceClaim>("ns", name, &finalizer).await.unwrap();
@@ -38,7 +38,7 @@ async fn reserved_for(cluster: &Cluster, name: &str, count: usize) -> ResourceCl
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pod_gets_one_claim_from_its_template_which_goes_when_the_pod_ends() {
+async fn a_pod_gets_one_templated_claim_that_is_deleted_on_termination() {
     let cluster = Cluster::start().await;
     pod(&cluster, "p", json!({"name": "gpu", "resourceClaimTemplateName": "t"})).await;
     cluster.wait("the complaint", async |c| c.messages("FailedResourceClaimCreation").await.pop()).await;
@@ -87,7 +87,7 @@ async fn a_shared_claim_keeps_its_devices_until_its_last_pod_is_gone() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pod_leaves_a_device_that_gets_a_taint() {
+async fn tainting_a_device_evicts_its_pod() {
     let cluster = Cluster::start().await;
     cluster.create::<ResourceClaim>(json!({"metadata": {"name": "c", "namespace": "ns"}, "spec": {}})).await;
     allocate(&cluster, "c").await;
@@ -104,7 +104,7 @@ async fn a_pod_leaves_a_device_that_gets_a_taint() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_rule_says_whom_it_would_evict_and_does_so_once_it_has_the_effect() {
+async fn taint_rule_reports_a_dry_run_and_then_evicts() {
     let cluster = Cluster::start().await;
     cluster.create::<ResourceClaim>(json!({"metadata": {"name": "c", "namespace": "ns"}, "spec": {}})).await;
     allocate(&cluster, "c").await;

@@ -1,4 +1,5 @@
-//! Runs controllers against an API server that refuses what their rights do not allow, and fails the test if it had to.
+//! Runs controllers against an API server that enforces their declared permissions. Any denial fails the
+//! test.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -11,16 +12,17 @@ use api::{
 };
 use async_trait::async_trait;
 use bytes::Bytes;
-use client::{Context, Informers, Plugin, Rights, election::Connect, fake};
+use client::{Context, Informers, Permissions, Plugin, election::Connect, fake};
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use crate::Options;
 
-/// The controllers of a test. Dropping it stops them, and panics if one was refused something.
+/// A test's running controllers. Dropping it stops them, and panics if any request was denied.
 pub(crate) struct Running {
     objects: fake::Objects,
-    /// Shared by all controllers, as in a server, and not restricted. With `None` each lists under its own rights.
+    /// Unrestricted informers shared by all controllers, as in a server. If `None`, each controller lists
+    /// with its own permissions.
     pub(crate) informers: Option<Informers>,
     pub(crate) connect: Option<Connect>,
     shutdown: CancellationToken,
@@ -46,8 +48,8 @@ impl Running {
         let objects = Restricted {
             objects: self.objects.clone(),
             plugin: plugin.name().to_owned(),
-            // The supervisor adds these.
-            rights: plugin.rights().allow(&["create", "patch"], "", &["events"]),
+            // The supervisor grants every plugin these event permissions.
+            permissions: plugin.permissions().allow(&["create", "patch"], "", &["events"]),
             refused: self.refused.clone(),
         };
         let mut context = Context::new(Arc::new(objects), "test", self.shutdown.clone());
@@ -64,9 +66,9 @@ impl Drop for Running {
         self.shutdown.cancel();
         let refused = self.refused.lock();
         if std::thread::panicking() {
-            eprintln!("refused for lack of rights: {refused:#?}");
+            eprintln!("refused for lack of permissions: {refused:#?}");
         } else {
-            assert!(refused.is_empty(), "refused for lack of rights: {refused:#?}");
+            assert!(refused.is_empty(), "refused for lack of permissions: {refused:#?}");
         }
     }
 }
@@ -74,7 +76,7 @@ impl Drop for Running {
 struct Restricted {
     objects: fake::Objects,
     plugin: String,
-    rights: Rights,
+    permissions: Permissions,
     refused: Arc<Mutex<BTreeSet<String>>>,
 }
 
@@ -87,7 +89,7 @@ impl Restricted {
         namespace: &str,
         name: &str,
     ) -> Result<(), Status> {
-        if self.rights.allows(verb, group, resource, namespace, name) {
+        if self.permissions.allows(verb, group, resource, namespace, name) {
             return Ok(());
         }
         let why = format!("{} may not {verb} {resource}.{group} {namespace}/{name}", self.plugin);
@@ -101,7 +103,7 @@ impl Restricted {
 
     fn on_one(&self, verb: &str, target: &Target) -> Result<(), Status> {
         let Target { scope, name, subresource } = target;
-        // RBAC does not know the name of what is being created.
+        // RBAC cannot restrict `create` by object name.
         if verb == "create" && subresource.is_empty() {
             return self.on_all(verb, scope);
         }
@@ -202,7 +204,7 @@ impl Objects for Restricted {
 #[tokio::test(start_paused = true)]
 async fn every_controller_may_list_and_watch_what_it_follows() {
     let objects = fake::Objects::new();
-    // Without a quota, its controller follows nothing else.
+    // The quota controller watches other resources only once a quota exists.
     let quota =
         serde_json::json!({"metadata": {"name": "q", "namespace": "ns"}, "spec": {"hard": {"pods": "1"}}});
     let target = Target::new(api::GroupVersionResource::new("", "v1", "resourcequotas"), "ns", "");
@@ -220,7 +222,8 @@ async fn every_controller_may_list_and_watch_what_it_follows() {
 async fn a_refusal_fails_the_test() {
     let running = Running::new(&fake::Objects::new());
     let (objects, refused) = (running.objects.clone(), running.refused.clone());
-    let cronjob = Restricted { objects, plugin: "cronjob".into(), rights: crate::cronjob::rights(), refused };
+    let cronjob =
+        Restricted { objects, plugin: "cronjob".into(), permissions: crate::cronjob::permissions(), refused };
     let secrets =
         Scope { resource: api::GroupVersionResource::new("", "v1", "secrets"), namespace: String::new() };
     assert!(cronjob.list(&secrets, &ListOptions::default()).await.is_err());

@@ -1,4 +1,4 @@
-//! ServiceCIDRs, from ready to gone.
+//! Tests of the ServiceCIDR lifecycle.
 
 use std::time::Duration;
 
@@ -13,7 +13,8 @@ use super::Cluster;
 use crate::Options;
 
 impl Cluster {
-    /// The grace is measured by the wall clock, which paused time does not move.
+    /// Starts a cluster with this ServiceCIDR grace period. The grace period is measured on the wall clock,
+    /// so Tokio's paused time does not affect it.
     async fn with_grace(service_cidr_grace_seconds: u64) -> Self {
         Self::start_with(Options { service_cidr_grace_seconds, ..Options::default() }).await
     }
@@ -31,7 +32,7 @@ impl Cluster {
         .await;
     }
 
-    /// Deletes a range, and sees that it stays.
+    /// Deletes a range, and asserts that its deletion is blocked.
     async fn range_is_kept(&self, name: &str) {
         self.client.delete::<ServiceCIDR>("", name, &Deletion::default()).await.unwrap();
         tokio::time::sleep(Duration::from_secs(100)).await;
@@ -69,7 +70,7 @@ async fn an_address_keeps_its_range_before_its_service_is_known() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_range_that_nobody_uses_stays_for_its_grace() {
+async fn unused_range_is_retained_for_the_grace_period() {
     let cluster = Cluster::with_grace(3600).await;
     cluster.add_range("more", "10.8.0.0/24").await;
     cluster.client.delete::<ServiceCIDR>("", "more", &Deletion::default()).await.unwrap();

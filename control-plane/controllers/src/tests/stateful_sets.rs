@@ -1,4 +1,4 @@
-//! Numbered pods and their claims.
+//! Tests of StatefulSet pods and claims.
 
 use client::typed::Deletion;
 use k8s_openapi::api::{
@@ -43,7 +43,7 @@ async fn a_stateful_set_rolls_its_numbered_pods_and_keeps_its_claims() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn claims_go_with_pods_and_sets_that_say_so() {
+async fn retention_policy_deletes_claims() {
     let cluster = Cluster::start().await.with_kubelet();
     cluster.create::<StatefulSet>(json!({
         "metadata": {"name": "db", "namespace": "ns"},

@@ -1,4 +1,4 @@
-//! Volumes and claims, from the binding to the removal of the data.
+//! Tests of volumes and claims, from binding to data removal.
 
 use k8s_openapi::api::{
     core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod},
@@ -26,7 +26,7 @@ impl Cluster {
         cluster
     }
 
-    /// What the scheduler does when a pod wants the claim.
+    /// Simulates the scheduler selecting a node for the claim.
     async fn select_node(&self, claim: &str) {
         let selected = json!({"metadata": {"annotations": {"volume.kubernetes.io/selected-node": "n1"}}});
         self.client.merge::<PersistentVolumeClaim>("ns", claim, &selected).await.unwrap();
@@ -87,7 +87,7 @@ async fn a_claim_is_bound_and_kept_until_it_is_free() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_claim_gets_a_directory_and_its_data_goes_with_it() {
+async fn a_claim_gets_a_directory_that_is_deleted_with_it() {
     let cluster = Cluster::with_local_volumes().await;
     let claim: PersistentVolumeClaim = cluster
         .create(json!({"metadata": {"name": "data", "namespace": "ns"}, "spec": {
@@ -129,7 +129,7 @@ async fn an_ephemeral_volume_has_a_claim_of_its_pod() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_volume_grows_when_its_node_has_done_its_part() {
+async fn expansion_completes_after_the_node_resize() {
     let cluster = Cluster::with_local_volumes().await;
     let claim = json!({"metadata": {"name": "data", "namespace": "ns"}, "spec": {
         "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}});
@@ -157,7 +157,7 @@ async fn a_volume_grows_when_its_node_has_done_its_part() {
     tokio::time::sleep(std::time::Duration::from_secs(60)).await;
     assert_eq!(status(&cluster).await["capacity"]["storage"], "1Gi", "the node has not done its part");
 
-    // As its agent does.
+    // Simulate the node agent finishing the resize.
     let key = format!("{}{volume}", client::local_volumes::GROWN);
     cluster.client.merge::<Node>("", "n1", &json!({"metadata": {"annotations": {key: null}}})).await.unwrap();
     let has_grown = async |c: &Cluster| {

@@ -1,4 +1,4 @@
-//! Does what the plan says. Everything here may happen twice.
+//! Applies volume expansion plans. Every operation is idempotent.
 
 use std::sync::Arc;
 
@@ -35,7 +35,7 @@ impl Controller {
             Step::Finish => self.finish(claim, volume).await,
             Step::Forget => {
                 let patch = json!({"metadata": {"annotations": {PRE_RESIZE_CAPACITY: null}}});
-                self.client.merge_seen(volume, patch).await.map(|_| After::Change)
+                self.client.merge_if_unchanged(volume, patch).await.map(|_| After::Change)
             }
         }
     }
@@ -44,7 +44,7 @@ impl Controller {
         self.nodes.list().into_iter().find(|node| is_on(volume, node))
     }
 
-    /// The claim comes last: after a crash in between it is as before, and all is done again.
+    /// Starts an expansion. The claim is updated last, so that all steps are repeated after a crash.
     async fn grow(
         &self,
         claim: &PersistentVolumeClaim,
@@ -60,7 +60,7 @@ impl Controller {
             "metadata": {"annotations": {PRE_RESIZE_CAPACITY: had.unwrap_or_else(|| plan::size_text(claim))}},
             "spec": {"capacity": {"storage": size}},
         });
-        self.client.merge_seen(volume, patch).await?;
+        self.client.merge_if_unchanged(volume, patch).await?;
         if let Some(node) = node {
             let key = format!("{GROWN}{}", refs::name(volume));
             let patch = json!({"metadata": {"annotations": {key: size}}});
@@ -76,7 +76,7 @@ impl Controller {
 
     async fn finish(&self, claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Result<After, Error> {
         if let Some(node) = self.node(volume) {
-            // The cache may be older than what this controller told the node.
+            // The cached Node may predate this controller's resize request.
             let node = self.client.find::<Node>("", refs::name(&*node)).await?;
             let is_named =
                 |node: &Node| local_volumes::grown(node).any(|(name, _)| name == refs::name(volume));

@@ -1,16 +1,17 @@
 //! Volume expansion.
 //!
-//! Claims that ask for more than they have.
+//! Handles claims that request more than their current capacity.
 //!
-//! Volumes that are directories of nodes grow in the steps and words of upstream's: the volume gets larger, its node is told
-//! ([`client::local_volumes`]), and when that has done its part the claim has its new size. All other volumes wait for whoever made them.
+//! Local volumes are expanded with upstream's steps and statuses: the PV's capacity is raised, its node is
+//! notified ([`client::local_volumes`]), and the claim's capacity is updated once the node has finished.
+//! Other volumes are left to an external resizer.
 
 mod apply;
 mod plan;
 
 use async_trait::async_trait;
 use client::{
-    Client, Context, Error, Informer, ObjectKey, Rights,
+    Client, Context, Error, Informer, ObjectKey, Permissions,
     driver::{After, Reconcile},
     events::Recorder,
     informer::Change,
@@ -28,8 +29,8 @@ struct Controller {
     nodes: Informer<Node>,
 }
 
-pub(crate) fn rights() -> Rights {
-    Rights::new().allow(READ, "", &["persistentvolumeclaims", "persistentvolumes", "nodes"]).allow(
+pub(crate) fn permissions() -> Permissions {
+    Permissions::new().allow(READ, "", &["persistentvolumeclaims", "persistentvolumes", "nodes"]).allow(
         &["patch"],
         "",
         &["persistentvolumes", "persistentvolumeclaims/status", "nodes"],
@@ -52,7 +53,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
         .run(controller);
 }
 
-/// The claims of volumes with which a node has just done its part.
+/// Returns the claims whose volumes the node has just finished resizing.
 fn done(change: &Change<Node>, volumes: &Informer<PersistentVolume>) -> Vec<ObjectKey> {
     let names = |node: &Node| local_volumes::grown(node).map(|(name, _)| name.to_owned()).collect::<Vec<_>>();
     let before = change.old.as_deref().map(names).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! What a claim needs to have what it asks for. Pure.
+//! Decides the next step in expanding a claim. Performs no I/O.
 
 use api::quantity::Quantity;
 use client::{
@@ -11,26 +11,26 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::Time,
 };
 
-/// The volume has grown, and its node must do its part.
+/// The PV has been expanded, and the resize on the node is pending.
 pub(super) const NODE_PENDING: &str = "NodeResizePending";
 const PENDING: &str = "FileSystemResizePending";
-/// Conditions that are over when a claim has its new size.
+/// The conditions to remove when an expansion completes.
 const OF_GROWTH: [&str; 4] = [PENDING, "Resizing", "ControllerResizeError", "NodeResizeError"];
 
 #[derive(Debug, PartialEq)]
 pub(super) enum Step {
     Nothing,
-    /// Whoever made the volume must do it.
+    /// Wait for an external resizer, and record an event of this type.
     Wait(EventType),
-    /// The volume gets this size.
+    /// Expand the volume to this size.
     Grow(String),
-    /// If its node has done its part, the claim has its new size.
+    /// Update the claim's capacity if the node has finished resizing.
     Finish,
-    /// All is done, so the volume need not remember its size of before.
+    /// Remove the volume's pre-resize capacity annotation, because the expansion is complete.
     Forget,
 }
 
-/// `volume` is the one that the claim names.
+/// Returns the next step for a claim and the volume that it references.
 pub(super) fn next(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Step {
     let reference = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
     let status = claim.status.clone().unwrap_or_default();
@@ -51,13 +51,13 @@ pub(super) fn next(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> 
         (true, true) => Step::Forget,
         (true, false) => Step::Nothing,
         (false, _) if offers >= asks && pending.is_some() => Step::Finish,
-        // A volume never shrinks, although its claim may ask for less again before it has it.
+        // A volume never shrinks, even if the request is lowered during expansion.
         (false, _) if offers > asks => Step::Grow(offers.to_string()),
         (false, _) => Step::Grow(volumes::requested_text(claim).to_owned()),
     }
 }
 
-/// The size that a claim has.
+/// Returns the claim's `status.capacity`.
 fn size(claim: &PersistentVolumeClaim) -> Quantity {
     size_text(claim).parse().unwrap_or_default()
 }
@@ -67,13 +67,13 @@ pub(super) fn size_text(claim: &PersistentVolumeClaim) -> String {
     capacity.and_then(|all| all.get("storage")).map_or_else(|| "0".to_owned(), |size| size.0.clone())
 }
 
-/// The conditions of a claim that has its new size.
+/// Returns the claim's conditions after a completed expansion.
 pub(super) fn settled(claim: &PersistentVolumeClaim) -> Vec<PersistentVolumeClaimCondition> {
     let all = claim.status.iter().flat_map(|status| status.conditions.iter().flatten());
     all.filter(|condition| !OF_GROWTH.contains(&condition.type_.as_str())).cloned().collect()
 }
 
-/// The conditions of a claim whose volume has grown, but whose node has not done its part yet.
+/// Returns the claim's conditions while the resize on the node is pending.
 pub(super) fn pending(claim: &PersistentVolumeClaim, now: Time) -> Vec<PersistentVolumeClaimCondition> {
     let mut all = claim.status.as_ref().and_then(|status| status.conditions.clone()).unwrap_or_default();
     if !all.iter().any(|condition| condition.type_ == PENDING && condition.status == "True") {
@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_claim_gets_what_it_asks_for_step_by_step() {
+    fn expansion_proceeds_step_by_step() {
         let local = json!({PROVISIONED_BY: local_volumes::PROVISIONER});
         let remembered = json!({PROVISIONED_BY: local_volumes::PROVISIONER, PRE_RESIZE_CAPACITY: "1Gi"});
         let check = |asks: &str, has: &str, offers: &str, annotations: &Value, status: &str, expect: Step| {

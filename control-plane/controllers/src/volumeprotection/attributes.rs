@@ -1,10 +1,10 @@
-//! Classes of attributes that volumes have or are to get.
+//! Protects VolumeAttributesClasses that volumes or claims reference.
 
 use std::collections::BTreeSet;
 
 use async_trait::async_trait;
 use client::{
-    Client, Context, Error, Informer, ObjectKey, Rights,
+    Client, Context, Error, Informer, ObjectKey, Permissions,
     driver::{After, Reconcile},
     informer::{Cached, Change},
 };
@@ -24,8 +24,8 @@ struct Controller {
     volumes: Informer<PersistentVolume>,
 }
 
-pub(crate) fn rights() -> Rights {
-    Rights::new()
+pub(crate) fn permissions() -> Permissions {
+    Permissions::new()
         .allow(READ, "storage.k8s.io", &["volumeattributesclasses"])
         .allow(READ, "", &["persistentvolumeclaims", "persistentvolumes"])
         .allow(&["patch"], "storage.k8s.io", &["volumeattributesclasses"])
@@ -46,7 +46,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
         .run(controller);
 }
 
-/// The classes that an object named until this change.
+/// Returns the classes that the object no longer references after this change.
 fn freed<K: Cached>(change: &Change<K>, named: fn(&K) -> BTreeSet<String>) -> Vec<ObjectKey> {
     let of =
         |object: &Option<std::sync::Arc<K>>| object.as_ref().map(|object| named(object)).unwrap_or_default();

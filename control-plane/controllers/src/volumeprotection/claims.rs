@@ -1,8 +1,8 @@
-//! Claims that pods use.
+//! Protects PVCs that pods use.
 
 use async_trait::async_trait;
 use client::{
-    Client, Context, Error, Informer, ObjectKey, Rights,
+    Client, Context, Error, Informer, ObjectKey, Permissions,
     driver::{After, Reconcile},
     informer::Change,
     refs,
@@ -23,8 +23,8 @@ struct Controller {
     pods: Informer<Pod>,
 }
 
-pub(crate) fn rights() -> Rights {
-    Rights::new().allow(READ, "", &["persistentvolumeclaims", "pods"]).allow(
+pub(crate) fn permissions() -> Permissions {
+    Permissions::new().allow(READ, "", &["persistentvolumeclaims", "pods"]).allow(
         &["patch"],
         "",
         &["persistentvolumeclaims"],
@@ -45,7 +45,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
         .run(controller);
 }
 
-/// The claims that a pod may have used until this change.
+/// Returns the PVCs that the pod may have stopped using with this change.
 fn freed(change: &Change<Pod>) -> Vec<ObjectKey> {
     let Some(old) = &change.old else { return Vec::new() };
     let is_over = |new: &Pod| refs::uid(new) != refs::uid(&**old) || is_shut_down(new);
@@ -57,12 +57,13 @@ fn freed(change: &Change<Pod>) -> Vec<ObjectKey> {
     names.map(|name| ObjectKey::new(refs::namespace(&**old), &name)).collect()
 }
 
-/// The node is done with the pod, or will never be asked. It only waits for its own finalizers.
+/// Returns whether the pod was stopped by its node or force-deleted, so that only finalizers remain.
 fn is_shut_down(pod: &Pod) -> bool {
     refs::is_terminating(pod) && pod.metadata.deletion_grace_period_seconds == Some(0)
 }
 
-/// Nodes do not start pods whose claims end, so only a pod that has a node counts.
+/// Returns whether the pod uses the claim. Unscheduled pods do not count, because nodes do not start pods
+/// with terminating claims.
 fn uses(pod: &Pod, claim: &PersistentVolumeClaim) -> bool {
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
     !pods::node_name(pod).is_empty()
@@ -85,7 +86,8 @@ impl Reconcile for Controller {
 }
 
 impl Controller {
-    /// The cache may not know yet that a pod was bound, so a no is confirmed by the server.
+    /// Returns whether any pod uses the claim. Confirms a negative result with the server, because the cache
+    /// may lack a recent binding.
     async fn is_used(&self, claim: &PersistentVolumeClaim) -> Result<bool, Error> {
         let known = self.pods.by_index(pods::BY_CLAIM, &ObjectKey::of(&claim.metadata).to_string());
         if known.iter().any(|pod| uses(pod, claim)) {

@@ -1,16 +1,16 @@
-//! Volumes that are bound to claims.
+//! Protects PersistentVolumes that are bound to claims.
 
 use std::sync::Arc;
 
-use client::{Context, Error, Rights, driver::After};
+use client::{Context, Error, Permissions, driver::After};
 use k8s_openapi::api::core::v1::PersistentVolume;
 
 use crate::{Options, catalog::READ};
 
 const FINALIZER: &str = "kubernetes.io/pv-protection";
 
-pub(crate) fn rights() -> Rights {
-    Rights::new().allow(READ, "", &["persistentvolumes"]).allow(&["patch"], "", &["persistentvolumes"])
+pub(crate) fn permissions() -> Permissions {
+    Permissions::new().allow(READ, "", &["persistentvolumes"]).allow(&["patch"], "", &["persistentvolumes"])
 }
 
 pub(crate) fn start(context: &Context, _: &Options) {

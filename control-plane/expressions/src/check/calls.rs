@@ -1,6 +1,6 @@
 //! Overload resolution.
 //!
-//! Finds out which function a call means.
+//! Determines which overloads a function call can refer to.
 
 use super::Checker;
 use crate::library::{self, Overload};
@@ -29,7 +29,8 @@ impl Checker<'_> {
         }
     }
 
-    /// `a.b.c()` is a function of this name if there is one; otherwise `c` is called on `a.b`.
+    /// Resolves `a.b.c()` to a function with that qualified name, if one exists. Otherwise it is the method
+    /// `c` on `a.b`.
     fn qualify(&self, call: &mut Call) {
         let Some(prefix) = call.target.as_deref().and_then(qualified) else { return };
         let name = format!("{prefix}.{}", call.function);
@@ -59,15 +60,15 @@ impl Checker<'_> {
         let member = call.target.is_some();
         let mut result: Option<Type> = None;
         for overload in overloads.iter().filter(|overload| overload.member == member) {
-            let (arguments, answer) = self.inference.instantiate(&overload.arguments, &overload.result);
+            let (arguments, evaluated) = self.inference.instantiate(&overload.arguments, &overload.result);
             if !self.inference.all_assignable(&found, &arguments) {
                 continue;
             }
             self.overloads[id].push(overload);
-            let answer = self.inference.resolve(&answer, false);
+            let evaluated = self.inference.resolve(&evaluated, false);
             result = Some(match result {
-                None => answer,
-                Some(before) if before == answer => before,
+                None => evaluated,
+                Some(before) if before == evaluated => before,
                 Some(_) => Type::Dyn,
             });
         }

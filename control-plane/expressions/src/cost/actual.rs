@@ -1,12 +1,12 @@
 //! Runtime cost.
 //!
-//! What a call has really cost.
+//! Computes the actual cost of a function call from its arguments and result.
 
 use super::range::scale;
 use super::{AUTHORIZE, Cost, LIST, PATTERN, RECORD, TRAVERSAL};
 use crate::value::{Failure, List, Opaque, Value};
 
-/// The part that is known before the call.
+/// Returns the part of a call's cost that depends only on its arguments.
 pub(crate) fn before(cost: Cost, args: &[Value<'_>]) -> Result<u64, Failure> {
     let size = |at: usize| args.get(at).map_or(1, Value::size);
     let read = |at: usize| scale(size(at), TRAVERSAL);
@@ -54,21 +54,21 @@ pub(crate) fn before(cost: Cost, args: &[Value<'_>]) -> Result<u64, Failure> {
         }
         Cost::Sort | Cost::Distinct => compared(args.first())?,
         Cost::SortBy => compared(args.get(1))?,
-        // These depend on the answer, or are nothing by themselves.
+        // These are charged by result size, or have no cost of their own.
         Cost::Join | Cost::Slice | Cost::Range | Cost::Reverse | Cost::Logic | Cost::Choice => 0,
     })
 }
 
-/// The part that depends on the answer.
-pub(crate) fn after(cost: Cost, answer: &Value<'_>) -> u64 {
+/// Returns the part of a call's cost that depends on its result.
+pub(crate) fn after(cost: Cost, result: &Value<'_>) -> u64 {
     match cost {
-        Cost::Join => scale(answer.size(), 2.0 * TRAVERSAL),
-        Cost::Slice | Cost::Range | Cost::Reverse => 1 + LIST + answer.size(),
+        Cost::Join => scale(result.size(), 2.0 * TRAVERSAL),
+        Cost::Slice | Cost::Range | Cost::Reverse => 1 + LIST + result.size(),
         _ => 0,
     }
 }
 
-/// A selector may have one requirement for every two characters.
+/// The cost of parsing a selector, which may have one requirement per two characters.
 pub(super) fn selector(length: u64) -> u64 {
     LIST + scale(length, TRAVERSAL) + scale(scale(length, 0.5), (LIST + RECORD) as f64)
 }
@@ -77,7 +77,7 @@ fn floor(size: usize) -> u64 {
     size as u64 / 10
 }
 
-/// The cost of reading a value with everything in it.
+/// The cost of traversing a value recursively.
 fn traversal(value: &Value<'_>) -> Result<u64, Failure> {
     Ok(match value {
         Value::String(text) => floor(text.len()),

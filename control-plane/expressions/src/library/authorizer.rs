@@ -1,4 +1,4 @@
-//! Asks whether somebody may do something: `authorizer.group('apps').resource('deployments').check('create')`.
+//! The authorizer library: `authorizer.group('apps').resource('deployments').check('create')`.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use api::names::{is_dns_label, is_dns_subdomain};
 use super::{Row, row};
 use crate::authorizer::{Check, Decision, Stage};
 use crate::cost::Cost;
-use crate::value::{Answer, Failure, Meter, Opaque, Value};
+use crate::value::{EvalResult, Failure, Meter, Opaque, Value};
 
 const RESOURCE: &[&str] =
     &["kubernetes.authorization.ResourceCheck.(string) kubernetes.authorization.ResourceCheck"];
@@ -90,7 +90,7 @@ pub(super) const ROWS: &[Row] = &[
     }),
 ];
 
-/// Changes a check by a text; answers what is wrong with the text.
+/// Sets one field of a check. Returns an error message if the value is invalid.
 type Change = fn(&mut Check<'_>, String) -> Option<&'static str>;
 
 fn set(field: &mut String, text: String) -> Option<&'static str> {
@@ -98,7 +98,7 @@ fn set(field: &mut String, text: String) -> Option<&'static str> {
     None
 }
 
-fn next<'a>(args: &[Value<'a>], from: Stage, to: Stage, change: Change) -> Answer<'a> {
+fn next<'a>(args: &[Value<'a>], from: Stage, to: Stage, change: Change) -> EvalResult<'a> {
     let [Value::Opaque(Opaque::Check(check)), Value::String(text)] = args else {
         return Err(Failure::Overload);
     };
@@ -107,29 +107,29 @@ fn next<'a>(args: &[Value<'a>], from: Stage, to: Stage, change: Change) -> Answe
     }
     let mut check = Check { stage: to, ..(**check).clone() };
     match change(&mut check, text.to_string()) {
-        Some(fault) => Err(Failure::said(fault)),
+        Some(fault) => Err(Failure::message(fault)),
         None => Ok(Opaque::check(check)),
     }
 }
 
-fn refine<'a>(args: &[Value<'a>], change: Change) -> Answer<'a> {
+fn refine<'a>(args: &[Value<'a>], change: Change) -> EvalResult<'a> {
     next(args, Stage::Resource, Stage::Resource, change)
 }
 
-fn decided<'a>(args: &[Value<'a>], of: fn(&Decision) -> Value<'static>) -> Answer<'a> {
+fn decided<'a>(args: &[Value<'a>], of: fn(&Decision) -> Value<'static>) -> EvalResult<'a> {
     let [Value::Opaque(Opaque::Decision(decision))] = args else { return Err(Failure::Overload) };
     Ok(of(decision))
 }
 
-fn service_account<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
+fn service_account<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     let [Value::Opaque(Opaque::Check(check)), Value::String(namespace), Value::String(name)] = args else {
         return Err(Failure::Overload);
     };
     if !is_dns_subdomain(name) {
-        return Err(Failure::said("Invalid service account name"));
+        return Err(Failure::message("Invalid service account name"));
     }
     if !is_dns_label(namespace) {
-        return Err(Failure::said("Invalid service account namespace"));
+        return Err(Failure::message("Invalid service account namespace"));
     }
     let account = Some((namespace.to_string(), name.to_string()));
     Ok(Opaque::check(Check { service_account: account, ..(**check).clone() }))

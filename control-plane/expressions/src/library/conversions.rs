@@ -1,9 +1,9 @@
-//! `int("5")`, `string(5)`, `type(5)` and so on.
+//! Type conversion functions, such as `int("5")`, `string(5)` and `type(5)`.
 
 use super::{Row, row};
 use crate::cost::Cost;
-use crate::notation::{Timestamp, duration_shown};
-use crate::value::{Answer, Failure, Meter, Text, Value};
+use crate::notation::{Timestamp, format_duration};
+use crate::value::{EvalResult, Failure, Meter, Text, Value};
 
 pub(super) const ROWS: &[Row] = &[
     row("type", &["(A) type(A)"], Cost::One, kind),
@@ -54,19 +54,19 @@ pub(crate) const CONSTANT: [&str; 10] =
     ["bool", "bytes", "double", "duration", "dyn", "int", "string", "timestamp", "type", "uint"];
 
 fn wrong(value: &Value<'_>, to: &str) -> Failure {
-    Failure::said(format!("type conversion error from '{}' to '{to}'", value.type_name()))
+    Failure::message(format!("type conversion error from '{}' to '{to}'", value.type_name()))
 }
 
-fn kind<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
+fn kind<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     let name = args.first().ok_or(Failure::Overload)?.type_name();
     Ok(Value::Type(Text::Borrowed(name)))
 }
 
-fn as_is<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
+fn as_is<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     args.first().cloned().ok_or(Failure::Overload)
 }
 
-fn to_bool<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
+fn to_bool<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     match args {
         [Value::Bool(value)] => Ok(Value::Bool(*value)),
         [value @ Value::String(_)] => match value.as_str().unwrap_or_default() {
@@ -78,7 +78,7 @@ fn to_bool<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
     }
 }
 
-fn to_bytes<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
+fn to_bytes<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     match args {
         [Value::Bytes(bytes)] => Ok(Value::Bytes(bytes.clone())),
         [Value::String(text)] => {
@@ -89,7 +89,7 @@ fn to_bytes<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
     }
 }
 
-fn to_double<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
+fn to_double<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     match args {
         [Value::Double(value)] => Ok(Value::Double(*value)),
         [Value::Int(value)] => Ok(Value::Double(*value as f64)),
@@ -102,7 +102,7 @@ fn to_double<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
     }
 }
 
-fn to_duration<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
+fn to_duration<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     match args {
         [Value::Duration(nanos) | Value::Int(nanos)] => Ok(Value::Duration(*nanos)),
         [value @ Value::String(_)] => {
@@ -113,9 +113,9 @@ fn to_duration<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
     }
 }
 
-fn to_int<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
+fn to_int<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     const LIMIT: f64 = 9_223_372_036_854_775_808.0;
-    let overflow = || Failure::said("integer overflow");
+    let overflow = || Failure::message("integer overflow");
     match args {
         [Value::Int(value) | Value::Duration(value)] => Ok(Value::Int(*value)),
         [Value::Uint(value)] => i64::try_from(*value).map(Value::Int).map_err(|_| overflow()),
@@ -129,9 +129,9 @@ fn to_int<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
     }
 }
 
-fn to_uint<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
+fn to_uint<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     const LIMIT: f64 = 18_446_744_073_709_551_616.0;
-    let overflow = || Failure::said("unsigned integer overflow");
+    let overflow = || Failure::message("unsigned integer overflow");
     match args {
         [Value::Uint(value)] => Ok(Value::Uint(*value)),
         [Value::Int(value)] => u64::try_from(*value).map(Value::Uint).map_err(|_| overflow()),
@@ -144,12 +144,12 @@ fn to_uint<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
     }
 }
 
-fn to_timestamp<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
+fn to_timestamp<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     match args {
         [Value::Timestamp(moment)] => Ok(Value::Timestamp(*moment)),
         [Value::Int(seconds)] => Timestamp::from_seconds(*seconds)
             .map(Value::Timestamp)
-            .ok_or_else(|| Failure::said("timestamp overflow")),
+            .ok_or_else(|| Failure::message("timestamp overflow")),
         [value @ Value::String(_)] => {
             let moment = Timestamp::rfc3339(value.as_str().unwrap_or_default());
             moment.map(Value::Timestamp).ok_or_else(|| wrong(value, "google.protobuf.Timestamp"))
@@ -158,14 +158,14 @@ fn to_timestamp<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
     }
 }
 
-fn to_string<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
+fn to_string<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     let [value] = args else { return Err(Failure::Overload) };
     if let Value::Bytes(bytes) = value {
         meter.work(bytes.len())?;
         let text = std::str::from_utf8(bytes);
         return text
             .map(Value::text)
-            .map_err(|_| Failure::said("invalid UTF-8 in bytes, cannot convert to string"));
+            .map_err(|_| Failure::message("invalid UTF-8 in bytes, cannot convert to string"));
     }
     if let Value::String(text) = value {
         return Ok(Value::String(text.clone()));
@@ -173,14 +173,14 @@ fn to_string<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
     scalar(value).map(Value::text).ok_or(Failure::Overload)
 }
 
-/// The text of a value that is neither a text nor bytes, if it has one.
+/// Converts a scalar other than a string or bytes to a string, if it supports that.
 pub(super) fn scalar(value: &Value<'_>) -> Option<String> {
     Some(match value {
         Value::Bool(value) => value.to_string(),
         Value::Int(value) => value.to_string(),
         Value::Uint(value) => value.to_string(),
         Value::Double(value) => double(*value),
-        Value::Duration(nanos) => duration_shown(*nanos),
+        Value::Duration(nanos) => format_duration(*nanos),
         Value::Timestamp(moment) => moment.to_string(),
         Value::Type(name) => name.to_string(),
         Value::Opaque(opaque) => opaque.to_text()?,
@@ -188,7 +188,8 @@ pub(super) fn scalar(value: &Value<'_>) -> Option<String> {
     })
 }
 
-/// As Go's `%g`: the shortest digits, with an exponent below 1e-4 and from 1e6.
+/// Formats a double like Go's `%g`, using the fewest digits that round-trip. Uses exponent notation if the
+/// magnitude is below 1e-4 or at least 1e6.
 pub(super) fn double(value: f64) -> String {
     if value.is_nan() {
         return "NaN".to_owned();
@@ -211,7 +212,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn doubles_are_written_as_go_writes_them() {
+    fn double_formatting_matches_go() {
         let cases = [
             (10.5, "10.5"),
             (3.0, "3"),

@@ -3,7 +3,7 @@
 use super::{Row, row};
 use crate::cost::Cost;
 use crate::notation::formats::find;
-use crate::value::{Answer, Failure, List, Meter, Opaque, Value};
+use crate::value::{EvalResult, Failure, List, Meter, Opaque, Value};
 
 pub(super) const ROWS: &[Row] = &[
     row("format.dns1123Label", FORMAT, Cost::One, |_, _| constant("dns1123Label")),
@@ -28,11 +28,11 @@ pub(super) const ROWS: &[Row] = &[
 ];
 const FORMAT: &[&str] = &["() kubernetes.NamedFormat"];
 
-fn constant(name: &str) -> Answer<'static> {
+fn constant(name: &str) -> EvalResult<'static> {
     find(name).map(|format| Value::Opaque(Opaque::Format(format))).ok_or(Failure::Overload)
 }
 
-fn validate<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
+fn validate<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     let [Value::Opaque(Opaque::Format(format)), Value::String(text)] = args else {
         return Err(Failure::Overload);
     };

@@ -1,11 +1,11 @@
-//! Lists: Kubernetes' functions, and the extended ones of CEL.
+//! The Kubernetes list library and the CEL list extensions.
 
 use std::cmp::Ordering;
 
 use super::operators::{add, contains};
 use super::{Row, row};
 use crate::cost::Cost;
-use crate::value::{Answer, Failure, List, Meter, Value, compare, equal};
+use crate::value::{EvalResult, Failure, List, Meter, Value, compare, equal};
 
 pub(super) const ROWS: &[Row] = &[
     row("isSorted", &["list(@comparable).() bool"], Cost::Traverse, is_sorted),
@@ -43,7 +43,7 @@ pub(super) const EXTENDED: &[Row] = &[
     row("distinct", &["list(T).() list(T)"], Cost::Distinct, distinct),
 ];
 
-fn is_sorted<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
+fn is_sorted<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     let [Value::List(list)] = args else { return Err(Failure::Overload) };
     let mut last: Option<Value<'a>> = None;
     for element in list.iter() {
@@ -58,13 +58,14 @@ fn is_sorted<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
     Ok(Value::Bool(true))
 }
 
-fn sum<'a>(meter: &mut Meter, args: &[Value<'a>], zero: Value<'a>) -> Answer<'a> {
+fn sum<'a>(meter: &mut Meter, args: &[Value<'a>], zero: Value<'a>) -> EvalResult<'a> {
     let [Value::List(list)] = args else { return Err(Failure::Overload) };
     list.iter().try_fold(zero, |total, element| add(meter, &mut [total, element?]))
 }
 
-/// The largest or smallest element: one replaces another that compares as `worse` with it.
-fn best<'a>(args: &[Value<'a>], name: &str, worse: Ordering) -> Answer<'a> {
+/// Returns the maximum or minimum element. An element replaces the current result if comparing the result
+/// with that element yields `worse`.
+fn best<'a>(args: &[Value<'a>], name: &str, worse: Ordering) -> EvalResult<'a> {
     let [Value::List(list)] = args else { return Err(Failure::Overload) };
     let mut best: Option<Value<'a>> = None;
     for element in list.iter() {
@@ -73,25 +74,25 @@ fn best<'a>(args: &[Value<'a>], name: &str, worse: Ordering) -> Answer<'a> {
             best = Some(element);
         }
     }
-    best.ok_or_else(|| Failure::said(format!("{name} called on empty list")))
+    best.ok_or_else(|| Failure::message(format!("{name} called on empty list")))
 }
 
-fn position<'a>(meter: &mut Meter, args: &[Value<'a>], last: bool) -> Answer<'a> {
+fn position<'a>(meter: &mut Meter, args: &[Value<'a>], last: bool) -> EvalResult<'a> {
     let [Value::List(list), wanted] = args else { return Err(Failure::Overload) };
     for step in 0..list.len() {
         let at = if last { list.len() - 1 - step } else { step };
         if let Some(element) = list.get(at)
             && equal(&element?, wanted, meter)?
         {
-            return i64::try_from(at).map(Value::Int).map_err(|_| Failure::said("integer overflow"));
+            return i64::try_from(at).map(Value::Int).map_err(|_| Failure::message("integer overflow"));
         }
     }
     Ok(Value::Int(-1))
 }
 
-fn slice<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
+fn slice<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     let [Value::List(list), Value::Int(start), Value::Int(end)] = args else { return Err(Failure::Overload) };
-    let fault = |what: &str| Err(Failure::said(format!("cannot slice({start}, {end}), {what}")));
+    let fault = |what: &str| Err(Failure::message(format!("cannot slice({start}, {end}), {what}")));
     let (Ok(from), Ok(to)) = (usize::try_from(*start), usize::try_from(*end)) else {
         return fault("negative indexes not supported");
     };
@@ -105,14 +106,14 @@ fn slice<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
     List::built((from..to).filter_map(|at| list.get(at)).collect::<Result<_, _>>()?)
 }
 
-fn flatten<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
+fn flatten<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     let (list, depth) = match args {
         [Value::List(list)] => (list, 1),
         [Value::List(list), Value::Int(depth)] => (list, *depth),
         _ => return Err(Failure::Overload),
     };
     if depth < 0 {
-        return Err(Failure::said("level must be non-negative"));
+        return Err(Failure::message("level must be non-negative"));
     }
     let mut flat = Vec::new();
     flatten_into(meter, list, depth, &mut flat)?;
@@ -135,8 +136,8 @@ fn flatten_into<'a>(
     Ok(())
 }
 
-/// The elements in the order of their keys. Equal ones stay in their order.
-fn sorted<'a>(meter: &mut Meter, list: &List<'a>, keys: &List<'a>) -> Answer<'a> {
+/// Sorts `list` by the corresponding `keys`. The sort is stable.
+fn sorted<'a>(meter: &mut Meter, list: &List<'a>, keys: &List<'a>) -> EvalResult<'a> {
     if list.len() != keys.len() {
         let message = format!(
             "@sortByAssociatedKeys() expected a list of the same size as the associated keys list, but got {} and {} \
@@ -144,33 +145,33 @@ fn sorted<'a>(meter: &mut Meter, list: &List<'a>, keys: &List<'a>) -> Answer<'a>
             list.len(),
             keys.len()
         );
-        return Err(Failure::said(message));
+        return Err(Failure::message(message));
     }
     meter.work(list.len() * 8 * size_of::<Value<'_>>())?;
     let pairs = keys.iter().zip(list.iter()).map(|(key, value)| Ok((key?, value?)));
     let mut pairs = pairs.collect::<Result<Vec<_>, Failure>>()?;
     if pairs.windows(2).any(|pair| pair[0].0.type_name() != pair[1].0.type_name()) {
-        return Err(Failure::said("list elements must have the same type"));
+        return Err(Failure::message("list elements must have the same type"));
     }
     if let [(first, _), ..] = &pairs[..]
         && compare(first, first) == Err(Failure::Overload)
     {
-        return Err(Failure::said("list elements must be comparable"));
+        return Err(Failure::message("list elements must be comparable"));
     }
-    // Only NaN has no order. It comes last: sorting panics if it equals everything.
+    // Only NaN is unordered. Sort it last: treating it as equal to everything would make the sort panic.
     let is_nan = |key: &Value<'a>| compare(key, key).is_err();
     pairs.sort_by(|(a, _), (b, _)| compare(a, b).unwrap_or_else(|_| is_nan(a).cmp(&is_nan(b))));
     List::built(pairs.into_iter().map(|(_, value)| value).collect())
 }
 
-fn range<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
+fn range<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     let [Value::Int(end)] = args else { return Err(Failure::Overload) };
     let length = usize::try_from(*end).unwrap_or(0);
     meter.work(length.saturating_mul(size_of::<Value<'_>>()))?;
     List::built((0..*end).map(Value::Int).collect())
 }
 
-fn reverse<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
+fn reverse<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     let [Value::List(list)] = args else { return Err(Failure::Overload) };
     meter.work(list.len() * size_of::<Value<'_>>())?;
     let mut values = list.iter().collect::<Result<Vec<_>, _>>()?;
@@ -178,7 +179,7 @@ fn reverse<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
     List::built(values)
 }
 
-fn distinct<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
+fn distinct<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     let [Value::List(list)] = args else { return Err(Failure::Overload) };
     let Value::List(mut kept) = List::built(Vec::new())? else { return Err(Failure::Overload) };
     for element in list.iter() {

@@ -1,5 +1,5 @@
-//! All functions, as tables: a name, signatures, what a call costs, and what it does. Adding a function is adding a
-//! row. The language's own operators are rows, too.
+//! The function library, declared as tables. Each table entry has a name, signatures, a cost model and an
+//! implementation. Built-in operators are declared in the same way.
 
 mod authorizer;
 mod conversions;
@@ -29,16 +29,16 @@ pub(crate) use templates::arguments as template_arguments;
 
 use crate::cost::Cost;
 use crate::types::Type;
-use crate::value::{Answer, Meter, Value};
+use crate::value::{EvalResult, Meter, Value};
 
-/// What a function does. It leaves its arguments alone if it answers that it does not take them.
-pub(crate) type Run = for<'a> fn(&mut Meter, &mut [Value<'a>]) -> Answer<'a>;
+/// A function implementation. It must leave its arguments unchanged when it returns `Failure::Overload`.
+pub(crate) type Run = for<'a> fn(&mut Meter, &mut [Value<'a>]) -> EvalResult<'a>;
 
-/// One function, or the overloads of it that cost and do the same.
+/// The overloads of a function that share a cost model and an implementation.
 pub(crate) struct Row {
     pub name: &'static str,
-    /// `(string, int) bool` is called as `f(a, b)`, and `string.(int) bool` as `a.f(b)`. Capital letters are types to
-    /// be inferred; `@comparable` stands for several types.
+    /// `(string, int) bool` is called as `f(a, b)`, and `string.(int) bool` as `a.f(b)`. Capital letters are
+    /// type parameters; `@comparable` expands to each comparable type.
     signatures: &'static [&'static str],
     pub cost: Cost,
     pub run: Run,
@@ -52,7 +52,7 @@ const fn row(name: &'static str, signatures: &'static [&'static str], cost: Cost
 pub(crate) struct Overload {
     pub row: &'static Row,
     pub member: bool,
-    /// With the value on which it is called, if it is.
+    /// The argument types, starting with the receiver for a method.
     pub arguments: Vec<Type>,
     pub result: Type,
 }
@@ -88,7 +88,7 @@ static FUNCTIONS: LazyLock<HashMap<&'static str, Vec<Overload>>> = LazyLock::new
     functions
 });
 
-/// All overloads of a function; `None` if there is none of this name.
+/// Returns all overloads of a function, or `None` if the name is unknown.
 pub(crate) fn find(name: &str) -> Option<&'static [Overload]> {
     FUNCTIONS.get(name).map(Vec::as_slice)
 }

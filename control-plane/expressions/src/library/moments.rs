@@ -1,12 +1,12 @@
 //! Timestamp and duration functions.
 //!
-//! Parts of moments and durations.
+//! Accessors for components, such as `getFullYear` and `getHours`.
 
 use jiff::civil::DateTime;
 
 use super::{Row, row};
 use crate::cost::Cost;
-use crate::value::{Answer, Failure, Value};
+use crate::value::{EvalResult, Failure, Value};
 
 const MOMENT: &[&str] = &["timestamp.() int", "timestamp.(string) int"];
 const BOTH: &[&str] = &["timestamp.() int", "timestamp.(string) int", "duration.() int"];
@@ -34,8 +34,8 @@ pub(super) const ROWS: &[Row] = &[
     }),
 ];
 
-/// `of` a moment, or the whole units of a duration.
-fn part<'a>(args: &[Value<'a>], of: fn(DateTime) -> i64, unit: Option<i64>) -> Answer<'a> {
+/// Extracts a timestamp component with `of`, or converts a duration to whole units of `unit` nanoseconds.
+fn part<'a>(args: &[Value<'a>], of: fn(DateTime) -> i64, unit: Option<i64>) -> EvalResult<'a> {
     match (args, unit) {
         ([Value::Timestamp(moment)], _) => Ok(Value::Int(of(moment.local(None)?))),
         ([Value::Timestamp(moment), Value::String(zone)], _) => Ok(Value::Int(of(moment.local(Some(zone))?))),

@@ -1,4 +1,4 @@
-//! Functions of addresses and networks.
+//! The IP address and CIDR libraries.
 
 use std::net::IpAddr;
 
@@ -7,7 +7,7 @@ use crate::cost::Cost;
 use crate::notation::network::{
     Cidr, is_global_unicast, is_link_local_multicast, is_link_local_unicast, parse_cidr, parse_ip,
 };
-use crate::value::{Answer, Failure, Meter, Opaque, Value};
+use crate::value::{EvalResult, Failure, Meter, Opaque, Value};
 
 pub(super) const ROWS: &[Row] = &[
     row("ip", &["(string) net.IP"], Cost::Parse, |_, args| {
@@ -59,17 +59,17 @@ fn text<'v>(args: &'v [Value<'_>]) -> Result<&'v str, Failure> {
     }
 }
 
-fn of_ip<'a>(args: &[Value<'a>], holds: fn(&IpAddr) -> bool) -> Answer<'a> {
+fn of_ip<'a>(args: &[Value<'a>], holds: fn(&IpAddr) -> bool) -> EvalResult<'a> {
     let [Value::Opaque(Opaque::Ip(address))] = args else { return Err(Failure::Overload) };
     Ok(Value::Bool(holds(address)))
 }
 
-fn of_cidr<'a>(args: &[Value<'a>], of: fn(&Cidr) -> Value<'static>) -> Answer<'a> {
+fn of_cidr<'a>(args: &[Value<'a>], of: fn(&Cidr) -> Value<'static>) -> EvalResult<'a> {
     let [Value::Opaque(Opaque::Cidr(cidr))] = args else { return Err(Failure::Overload) };
     Ok(of(cidr))
 }
 
-fn contains_ip<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
+fn contains_ip<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     let [Value::Opaque(Opaque::Cidr(cidr)), other] = args else { return Err(Failure::Overload) };
     let address = match other {
         Value::String(text) => parse_ip(text)?,
@@ -79,7 +79,7 @@ fn contains_ip<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
     Ok(Value::Bool(cidr.contains(address)))
 }
 
-fn contains_cidr<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
+fn contains_cidr<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     let [Value::Opaque(Opaque::Cidr(cidr)), other] = args else { return Err(Failure::Overload) };
     let other = match other {
         Value::String(text) => parse_cidr(text)?,

@@ -1,12 +1,12 @@
-//! The language's operators. `&&`, `||` and `?:` are evaluated elsewhere, because they skip arguments; they stand here
-//! for the checker.
+//! The built-in operators. `&&`, `||` and `?:` short-circuit, so the interpreter evaluates them; they are
+//! listed here for type checking.
 
 use std::cmp::Ordering;
 
 use super::{Row, row};
 use crate::cost::Cost;
 use crate::types::ListKind;
-use crate::value::{Answer, Entries, Failure, List, Map, Meter, Value, compare, equal, shown};
+use crate::value::{Entries, EvalResult, Failure, List, Map, Meter, Value, compare, display, equal};
 
 const ORDERED: &[&str] = &[
     "(bool, bool) bool",
@@ -114,36 +114,36 @@ pub(super) const ROWS: &[Row] = &[
     ),
 ];
 
-fn special<'a>(_: &mut Meter, _: &mut [Value<'a>]) -> Answer<'a> {
+fn special<'a>(_: &mut Meter, _: &mut [Value<'a>]) -> EvalResult<'a> {
     Err(Failure::Overload)
 }
 
-fn not<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
+fn not<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     let [Value::Bool(value)] = args else { return Err(Failure::Overload) };
     Ok(Value::Bool(!*value))
 }
 
-fn same<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
+fn same<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     equal(&args[0], &args[1], meter).map(Value::Bool)
 }
 
-fn different<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
+fn different<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     equal(&args[0], &args[1], meter).map(|same| Value::Bool(!same))
 }
 
 fn overflow() -> Failure {
-    Failure::said("integer overflow")
+    Failure::message("integer overflow")
 }
 
 fn unsigned_overflow() -> Failure {
-    Failure::said("unsigned integer overflow")
+    Failure::message("unsigned integer overflow")
 }
 
-fn duration(nanos: Option<i64>) -> Answer<'static> {
-    nanos.map(Value::Duration).ok_or_else(|| Failure::said("duration overflow"))
+fn duration(nanos: Option<i64>) -> EvalResult<'static> {
+    nanos.map(Value::Duration).ok_or_else(|| Failure::message("duration overflow"))
 }
 
-pub(super) fn add<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
+pub(super) fn add<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     let [left, right] = args else { return Err(Failure::Overload) };
     match (left, right) {
         (Value::Int(a), Value::Int(b)) => a.checked_add(*b).map(Value::Int).ok_or_else(overflow),
@@ -166,14 +166,14 @@ pub(super) fn add<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
     }
 }
 
-/// Lists: one after the other. Sets: what either has. Lists that are maps: the right one's elements replace the left
-/// one's.
-fn join<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
+/// `+` on lists: concatenation for atomic lists, union for sets, and merge by key for map lists, where the
+/// right operand wins.
+fn join<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     let [first, second] = args else { return Err(Failure::Overload) };
     if !matches!((&*first, &*second), (Value::List(_), Value::List(_))) {
         return Err(Failure::Overload);
     }
-    // Taken, so that a fold appends in place.
+    // Take ownership, so that a comprehension appends in place.
     let (Value::List(left), Value::List(right)) = (std::mem::replace(first, Value::Null), second) else {
         return Err(Failure::Overload);
     };
@@ -184,7 +184,7 @@ fn join<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
     }
 }
 
-fn subtract<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
+fn subtract<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     let [left, right] = args else { return Err(Failure::Overload) };
     match (left, right) {
         (Value::Int(a), Value::Int(b)) => a.checked_sub(*b).map(Value::Int).ok_or_else(overflow),
@@ -199,7 +199,7 @@ fn subtract<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
     }
 }
 
-fn multiply<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
+fn multiply<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     match args {
         [Value::Int(a), Value::Int(b)] => a.checked_mul(*b).map(Value::Int).ok_or_else(overflow),
         [Value::Uint(a), Value::Uint(b)] => a.checked_mul(*b).map(Value::Uint).ok_or_else(unsigned_overflow),
@@ -208,10 +208,10 @@ fn multiply<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
     }
 }
 
-fn divide<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
+fn divide<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     match args {
         [Value::Int(_), Value::Int(0)] | [Value::Uint(_), Value::Uint(0)] => {
-            Err(Failure::said("division by zero"))
+            Err(Failure::message("division by zero"))
         }
         [Value::Int(a), Value::Int(b)] => a.checked_div(*b).map(Value::Int).ok_or_else(overflow),
         [Value::Uint(a), Value::Uint(b)] => Ok(Value::Uint(*a / *b)),
@@ -220,10 +220,10 @@ fn divide<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
     }
 }
 
-fn modulo<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
+fn modulo<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     match args {
         [Value::Int(_), Value::Int(0)] | [Value::Uint(_), Value::Uint(0)] => {
-            Err(Failure::said("modulus by zero"))
+            Err(Failure::message("modulus by zero"))
         }
         [Value::Int(a), Value::Int(b)] => a.checked_rem(*b).map(Value::Int).ok_or_else(overflow),
         [Value::Uint(a), Value::Uint(b)] => Ok(Value::Uint(*a % *b)),
@@ -231,7 +231,7 @@ fn modulo<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
     }
 }
 
-fn negate<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
+fn negate<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     match args {
         [Value::Int(value)] => value.checked_neg().map(Value::Int).ok_or_else(overflow),
         [Value::Double(value)] => Ok(Value::Double(-*value)),
@@ -239,7 +239,7 @@ fn negate<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
     }
 }
 
-fn ordered<'a>(meter: &mut Meter, args: &[Value<'a>], holds: fn(Ordering) -> bool) -> Answer<'a> {
+fn ordered<'a>(meter: &mut Meter, args: &[Value<'a>], holds: fn(Ordering) -> bool) -> EvalResult<'a> {
     let [left, right] = args else { return Err(Failure::Overload) };
     if let (Value::String(a), Value::String(b)) = (left, right) {
         meter.work(a.len().min(b.len()))?;
@@ -247,23 +247,23 @@ fn ordered<'a>(meter: &mut Meter, args: &[Value<'a>], holds: fn(Ordering) -> boo
     compare(left, right).map(|order| Value::Bool(holds(order)))
 }
 
-fn less<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
+fn less<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     ordered(meter, args, Ordering::is_lt)
 }
 
-fn at_most<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
+fn at_most<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     ordered(meter, args, Ordering::is_le)
 }
 
-fn more<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
+fn more<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     ordered(meter, args, Ordering::is_gt)
 }
 
-fn at_least<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
+fn at_least<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     ordered(meter, args, Ordering::is_ge)
 }
 
-fn size<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
+fn size<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     match args {
         [value @ (Value::String(_) | Value::Bytes(_) | Value::List(_) | Value::Map(_))] => {
             i64::try_from(value.size()).map(Value::Int).map_err(|_| overflow())
@@ -272,7 +272,7 @@ fn size<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
     }
 }
 
-fn within<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
+fn within<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     match args {
         [value, Value::List(list)] => contains(list, value, meter).map(Value::Bool),
         [key, Value::Map(map)] => map.contains(key).map(Value::Bool),
@@ -280,7 +280,7 @@ fn within<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
     }
 }
 
-/// Whether an element equals the value.
+/// Returns whether the list contains `value`.
 pub(crate) fn contains<'a>(list: &List<'a>, value: &Value<'a>, meter: &mut Meter) -> Result<bool, Failure> {
     for element in list.iter() {
         if equal(&element?, value, meter)? {
@@ -290,7 +290,7 @@ pub(crate) fn contains<'a>(list: &List<'a>, value: &Value<'a>, meter: &mut Meter
     Ok(false)
 }
 
-fn insert<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
+fn insert<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     let target = args.first_mut().map(|first| std::mem::replace(first, Value::Null));
     let Some(Value::Map(Map::Built(mut entries))) = target else { return Err(Failure::Overload) };
     match &mut args[1..] {
@@ -320,7 +320,7 @@ pub(crate) fn index_optional<'a>(value: &Value<'a>, key: &Value<'a>) -> Result<O
                 Value::Double(position) if position.fract() == 0.0 => *position as i64,
                 other => {
                     let message = format!("unsupported index type '{}' in list", other.type_name());
-                    return Err(Failure::said(message));
+                    return Err(Failure::message(message));
                 }
             };
             usize::try_from(position).ok().and_then(|position| list.get(position)).transpose()
@@ -331,15 +331,15 @@ pub(crate) fn index_optional<'a>(value: &Value<'a>, key: &Value<'a>) -> Result<O
 }
 
 /// `value[key]`.
-pub(crate) fn index<'a>(value: &Value<'a>, key: &Value<'a>) -> Answer<'a> {
+pub(crate) fn index<'a>(value: &Value<'a>, key: &Value<'a>) -> EvalResult<'a> {
     let found = index_optional(value, key)?;
     found.ok_or_else(|| {
         let what = if matches!(value, Value::List(_)) { "index out of bounds" } else { "no such key" };
-        Failure::said(format!("{what}: {}", shown(key)))
+        Failure::message(format!("{what}: {}", display(key)))
     })
 }
 
-/// An empty map to build.
+/// Returns an empty map builder.
 pub(super) fn empty<'a>() -> Entries<'a> {
     Entries::new(None)
 }

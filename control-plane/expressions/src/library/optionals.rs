@@ -1,10 +1,10 @@
 //! Optional types.
 //!
-//! Values that may be absent. `or` and `orValue` are evaluated elsewhere, because they skip arguments.
+//! `or` and `orValue` short-circuit, so the interpreter evaluates them.
 
 use super::{Row, row};
 use crate::cost::Cost;
-use crate::value::{Answer, Failure, List, Meter, Value};
+use crate::value::{EvalResult, Failure, List, Meter, Value};
 
 pub(super) const ROWS: &[Row] = &[
     row("optional.of", &["(A) optional(A)"], Cost::One, of),
@@ -20,12 +20,12 @@ pub(super) const ROWS: &[Row] = &[
     row("unwrapOpt", &["list(optional(A)).() list(A)"], Cost::One, unwrap),
 ];
 
-fn of<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
+fn of<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     let [value] = args else { return Err(Failure::Overload) };
     Value::some(value.clone())
 }
 
-fn of_non_zero<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
+fn of_non_zero<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     let [value] = args else { return Err(Failure::Overload) };
     let zero = match value {
         Value::Null | Value::Optional(None) | Value::Bool(false) | Value::Int(0) | Value::Uint(0) => true,
@@ -38,34 +38,34 @@ fn of_non_zero<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
     if zero { Ok(Value::Optional(None)) } else { Value::some(value.clone()) }
 }
 
-fn value<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
+fn value<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     match args {
         [Value::Optional(Some(nested))] => Ok(nested.value.clone()),
-        [Value::Optional(None)] => Err(Failure::said("optional.none() dereference")),
+        [Value::Optional(None)] => Err(Failure::message("optional.none() dereference")),
         _ => Err(Failure::Overload),
     }
 }
 
-fn has_value<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
+fn has_value<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     let [Value::Optional(value)] = args else { return Err(Failure::Overload) };
     Ok(Value::Bool(value.is_some()))
 }
 
-fn at<'a>(list: &List<'a>, position: usize) -> Answer<'a> {
+fn at<'a>(list: &List<'a>, position: usize) -> EvalResult<'a> {
     list.get(position).map_or(Ok(Value::Optional(None)), |found| found.and_then(Value::some))
 }
 
-fn first<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
+fn first<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     let [Value::List(list)] = args else { return Err(Failure::Overload) };
     at(list, 0)
 }
 
-fn last<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
+fn last<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     let [Value::List(list)] = args else { return Err(Failure::Overload) };
     at(list, list.len().wrapping_sub(1))
 }
 
-fn unwrap<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
+fn unwrap<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     let [Value::List(list)] = args else { return Err(Failure::Overload) };
     meter.work(list.len() * size_of::<Value<'_>>())?;
     let mut values = Vec::new();

@@ -6,7 +6,7 @@ use api::quantity::Quantity;
 
 use super::{Row, row};
 use crate::cost::Cost;
-use crate::value::{Answer, Failure, Meter, Opaque, Value};
+use crate::value::{EvalResult, Failure, Meter, Opaque, Value};
 
 const TWO: &[&str] = &["kubernetes.Quantity.(kubernetes.Quantity) kubernetes.Quantity"];
 const WITH_INT: &[&str] = &["kubernetes.Quantity.(int) kubernetes.Quantity"];
@@ -15,7 +15,7 @@ pub(super) const ROWS: &[Row] = &[
     row("quantity", &["(string) kubernetes.Quantity"], Cost::Parse, |_, args| {
         let [Value::String(text)] = args else { return Err(Failure::Overload) };
         let parsed =
-            text.parse().map_err(|error: api::quantity::Invalid| Failure::said(error.to_string()))?;
+            text.parse().map_err(|error: api::quantity::Invalid| Failure::message(error.to_string()))?;
         Ok(Value::Opaque(Opaque::Quantity(parsed)))
     }),
     row("isQuantity", &["(string) bool"], Cost::Parse, |_, args| {
@@ -41,7 +41,7 @@ pub(super) const ROWS: &[Row] = &[
         Ok(Value::Bool(whole(one(args)?).is_some()))
     }),
     row("asInteger", &["kubernetes.Quantity.() int"], Cost::One, |_, args| {
-        whole(one(args)?).map(Value::Int).ok_or_else(|| Failure::said("cannot convert value to integer"))
+        whole(one(args)?).map(Value::Int).ok_or_else(|| Failure::message("cannot convert value to integer"))
     }),
     row("add", TWO, Cost::One, add),
     row("add", WITH_INT, Cost::One, add),
@@ -60,7 +60,7 @@ fn one(args: &[Value<'_>]) -> Result<Quantity, Failure> {
     }
 }
 
-/// A quantity, and another one or an int.
+/// Extracts two operands: a quantity, and a quantity or an int.
 fn two(args: &[Value<'_>]) -> Result<(Quantity, Quantity), Failure> {
     match args {
         [Value::Opaque(Opaque::Quantity(a)), Value::Opaque(Opaque::Quantity(b))] => Ok((*a, *b)),
@@ -69,17 +69,18 @@ fn two(args: &[Value<'_>]) -> Result<(Quantity, Quantity), Failure> {
     }
 }
 
-/// The units, if there is no fraction and they fit. The largest quantity stands for all that do not fit.
+/// Converts a quantity to an integer if that is exact. The maximum quantity represents overflow, so it is
+/// excluded.
 fn whole(quantity: Quantity) -> Option<i64> {
     let units = quantity.units();
     (units.unsigned_abs() < i64::MAX.unsigned_abs() && Quantity::from_units(units) == quantity)
         .then_some(units)
 }
 
-fn add<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
+fn add<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     two(args).map(|(a, b)| Value::Opaque(Opaque::Quantity(a.plus(b))))
 }
 
-fn subtract<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
+fn subtract<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     two(args).map(|(a, b)| Value::Opaque(Opaque::Quantity(a.minus(b))))
 }

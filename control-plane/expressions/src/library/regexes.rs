@@ -6,7 +6,7 @@ use regex::Regex;
 
 use super::{Row, row};
 use crate::cost::Cost;
-use crate::value::{Answer, Failure, List, Meter, Value};
+use crate::value::{EvalResult, Failure, List, Meter, Value};
 
 pub(super) const ROWS: &[Row] = &[
     row("matches", &["(string, string) bool"], Cost::One, matches),
@@ -20,7 +20,7 @@ pub(super) const ROWS: &[Row] = &[
     ),
 ];
 
-/// The pattern is the second argument of all functions here.
+/// Returns the compiled pattern, which is the second argument of every regex function.
 fn pattern(meter: &mut Meter, args: &[Value<'_>]) -> Result<Arc<Regex>, Failure> {
     match args.get(1) {
         Some(Value::String(pattern)) => meter.pattern(pattern),
@@ -28,20 +28,20 @@ fn pattern(meter: &mut Meter, args: &[Value<'_>]) -> Result<Arc<Regex>, Failure>
     }
 }
 
-fn matches<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
+fn matches<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     let [Value::String(text), Value::String(_)] = args else { return Err(Failure::Overload) };
     let text = text.clone();
     Ok(Value::Bool(pattern(meter, args)?.is_match(&text)))
 }
 
-fn find<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
+fn find<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     let [Value::String(text), Value::String(_)] = args else { return Err(Failure::Overload) };
     let text = text.clone();
     let found = pattern(meter, args)?.find(&text).map_or("", |found| found.as_str()).to_owned();
     Ok(Value::text(found))
 }
 
-fn find_all<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
+fn find_all<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     let (text, count) = match args {
         [Value::String(text), Value::String(_)] => (text.clone(), -1),
         [Value::String(text), Value::String(_), Value::Int(count)] => (text.clone(), *count),

@@ -1,4 +1,4 @@
-//! Functions of semantic versions.
+//! The semantic version library.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -7,13 +7,15 @@ use super::quantities::order;
 use super::{Row, row};
 use crate::cost::Cost;
 use crate::notation::semver::{Version, normalized, parse};
-use crate::value::{Answer, Failure, Opaque, Value};
+use crate::value::{EvalResult, Failure, Opaque, Value};
 
 const PARSED: &[&str] = &["(string) kubernetes.Semver", "(string, bool) kubernetes.Semver"];
 
 pub(super) const ROWS: &[Row] = &[
     row("semver", PARSED, Cost::Parse, |_, args| {
-        parsed(args)?.map(|version| Value::Opaque(Opaque::Semver(Arc::new(version)))).map_err(Failure::said)
+        parsed(args)?
+            .map(|version| Value::Opaque(Opaque::Semver(Arc::new(version))))
+            .map_err(Failure::message)
     }),
     row("isSemver", &["(string) bool", "(string, bool) bool"], Cost::Parse, |_, args| {
         Ok(Value::Bool(parsed(args)?.is_ok()))
@@ -40,14 +42,14 @@ fn parsed(args: &[Value<'_>]) -> Result<Result<Version, String>, Failure> {
     }
 }
 
-fn compared<'a>(args: &[Value<'a>], of: fn(Ordering) -> Value<'static>) -> Answer<'a> {
+fn compared<'a>(args: &[Value<'a>], of: fn(Ordering) -> Value<'static>) -> EvalResult<'a> {
     let [Value::Opaque(Opaque::Semver(a)), Value::Opaque(Opaque::Semver(b))] = args else {
         return Err(Failure::Overload);
     };
     Ok(of(a.precedence(b)))
 }
 
-fn number<'a>(args: &[Value<'a>], at: usize) -> Answer<'a> {
+fn number<'a>(args: &[Value<'a>], at: usize) -> EvalResult<'a> {
     let [Value::Opaque(Opaque::Semver(version))] = args else { return Err(Failure::Overload) };
-    i64::try_from(version.numbers[at]).map(Value::Int).map_err(|_| Failure::said("integer overflow"))
+    i64::try_from(version.numbers[at]).map(Value::Int).map_err(|_| Failure::message("integer overflow"))
 }

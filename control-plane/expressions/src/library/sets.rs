@@ -1,9 +1,9 @@
-//! Lists as sets.
+//! Set operations on lists.
 
 use super::operators::contains;
 use super::{Row, row};
 use crate::cost::Cost;
-use crate::value::{Answer, Failure, List, Meter, Value};
+use crate::value::{EvalResult, Failure, List, Meter, Value};
 
 pub(super) const ROWS: &[Row] = &[
     row("sets.contains", &["(list(T), list(T)) bool"], Cost::Sets(1), |meter, args| {
@@ -26,7 +26,7 @@ fn includes<'a>(meter: &mut Meter, all: &List<'a>, some: &List<'a>) -> Result<bo
     Ok(true)
 }
 
-fn intersects<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
+fn intersects<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     let [Value::List(a), Value::List(b)] = args else { return Err(Failure::Overload) };
     for element in a.iter() {
         if contains(b, &element?, meter)? {

@@ -1,10 +1,10 @@
-//! Reads the signatures of the tables.
+//! Parses the signature strings in the function tables.
 
 use crate::types::Type;
 
 const COMPARABLE: [&str; 8] = ["int", "uint", "double", "bool", "duration", "timestamp", "string", "bytes"];
 
-/// Types of libraries.
+/// The opaque types defined by libraries.
 const NAMED: [&str; 11] = [
     "kubernetes.URL",
     "kubernetes.Quantity",
@@ -19,8 +19,8 @@ const NAMED: [&str; 11] = [
     "net.CIDR",
 ];
 
-/// Whether it is called on a value, the types of its arguments, and of its answer; several if the text has
-/// the placeholder.
+/// Parses a signature into whether it is a method, its argument types and its result type. `@comparable`
+/// expands to several overloads.
 pub(super) fn parse(text: &str) -> Vec<(bool, Vec<Type>, Type)> {
     if text.contains("@comparable") {
         return COMPARABLE.iter().map(|of| one(&text.replace("@comparable", of))).collect();
@@ -39,15 +39,17 @@ fn one(text: &str) -> (bool, Vec<Type>, Type) {
     arguments.extend(parameters(&mut rest));
     rest = rest.trim_start();
     let result = of(&mut rest);
-    assert!(rest.is_empty(), "the table has a wrong signature: {text}");
+    assert!(rest.is_empty(), "invalid signature: {text}");
     (member, arguments, result)
 }
 
 fn skip(rest: &mut &str, text: &str) {
-    *rest = rest.strip_prefix(text).unwrap_or_else(|| panic!("the table needs {text:?} before {rest:?}"));
+    *rest = rest
+        .strip_prefix(text)
+        .unwrap_or_else(|| panic!("invalid signature: expected {text:?} before {rest:?}"));
 }
 
-/// `(int, list(A))`.
+/// Parses a parameter list, such as `(int, list(A))`.
 fn parameters(rest: &mut &str) -> Vec<Type> {
     skip(rest, "(");
     let mut types = Vec::new();
@@ -60,7 +62,7 @@ fn parameters(rest: &mut &str) -> Vec<Type> {
 }
 
 fn of(rest: &mut &str) -> Type {
-    // Names of libraries have dots, so they are looked for first.
+    // Library type names contain dots, so match them first.
     if let Some(name) = NAMED.iter().find(|name| rest.starts_with(**name)) {
         *rest = &rest[name.len()..];
         return Type::Named(name);
@@ -80,7 +82,7 @@ fn of(rest: &mut &str) -> Type {
         "dyn" => Type::Dyn,
         "list" | "optional" | "type" | "map" => {
             let mut parameters = parameters(rest).into_iter();
-            let mut next = || parameters.next().expect("the table gives each type its parameters");
+            let mut next = || parameters.next().expect("signatures specify all type parameters");
             match name {
                 "list" => Type::list(next()),
                 "optional" => Type::optional(next()),
@@ -89,6 +91,6 @@ fn of(rest: &mut &str) -> Type {
             }
         }
         letter if letter.len() == 1 => Type::Variable(u32::from(letter.as_bytes()[0] - b'A')),
-        other => panic!("the table has an unknown type: {other:?}"),
+        other => panic!("invalid signature: unknown type {other:?}"),
     }
 }

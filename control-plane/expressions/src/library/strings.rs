@@ -1,10 +1,10 @@
 //! String functions.
 //!
-//! Texts. Positions count code points.
+//! Indexes count Unicode code points.
 
 use super::{Row, row};
 use crate::cost::Cost;
-use crate::value::{Answer, Failure, List, Meter, Value};
+use crate::value::{EvalResult, Failure, List, Meter, Value};
 
 pub(super) const ROWS: &[Row] = &[
     row("contains", &["string.(string) bool"], Cost::Contains, |_, args| {
@@ -40,22 +40,22 @@ pub(super) const ROWS: &[Row] = &[
     row("strings.quote", &["(string) string"], Cost::Quote, quote),
 ];
 
-fn tested<'a>(args: &[Value<'a>], holds: fn(&str, &str) -> bool) -> Answer<'a> {
+fn tested<'a>(args: &[Value<'a>], holds: fn(&str, &str) -> bool) -> EvalResult<'a> {
     let [Value::String(text), Value::String(part)] = args else { return Err(Failure::Overload) };
     Ok(Value::Bool(holds(text, part)))
 }
 
-fn rewritten<'a>(meter: &mut Meter, args: &[Value<'a>], rewrite: fn(&str) -> String) -> Answer<'a> {
+fn rewritten<'a>(meter: &mut Meter, args: &[Value<'a>], rewrite: fn(&str) -> String) -> EvalResult<'a> {
     let [Value::String(text)] = args else { return Err(Failure::Overload) };
     meter.work(text.len())?;
     Ok(Value::text(rewrite(text)))
 }
 
 fn out_of_range(index: i64) -> Failure {
-    Failure::said(format!("index out of range: {index}"))
+    Failure::message(format!("index out of range: {index}"))
 }
 
-/// The byte at which the code point `position` begins; the end of the text is a position, too.
+/// Converts a code point index to a byte offset. The end of the string is a valid index.
 fn byte(text: &str, position: i64) -> Result<usize, Failure> {
     let wanted = usize::try_from(position).map_err(|_| out_of_range(position))?;
     if text.is_ascii() {
@@ -65,18 +65,18 @@ fn byte(text: &str, position: i64) -> Result<usize, Failure> {
     starts.nth(wanted).ok_or_else(|| out_of_range(position))
 }
 
-fn int(value: usize) -> Answer<'static> {
-    i64::try_from(value).map(Value::Int).map_err(|_| Failure::said("integer overflow"))
+fn int(value: usize) -> EvalResult<'static> {
+    i64::try_from(value).map(Value::Int).map_err(|_| Failure::message("integer overflow"))
 }
 
-fn char_at<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
+fn char_at<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     let [Value::String(text), Value::Int(position)] = args else { return Err(Failure::Overload) };
     let start = byte(text, *position)?;
     let found: String = text[start..].chars().take(1).collect();
     Ok(Value::text(found))
 }
 
-fn index_of<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
+fn index_of<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     let (text, part, from) = match args {
         [Value::String(text), Value::String(part)] => (text, part, 0),
         [Value::String(text), Value::String(part), Value::Int(from)] => (text, part, *from),
@@ -95,7 +95,7 @@ fn index_of<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
     }
 }
 
-fn last_index_of<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
+fn last_index_of<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     let (text, part, from) = match args {
         [Value::String(text), Value::String(part)] => (text, part, None),
         [Value::String(text), Value::String(part), Value::Int(from)] => (text, part, Some(*from)),
@@ -107,7 +107,7 @@ fn last_index_of<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
     let end = match from {
         None => text.len(),
         Some(from) if from < 0 => return Err(out_of_range(from)),
-        // A match may begin at `from` at the latest. Beyond the end, there is none.
+        // A match must start at or before `from`. If `from` is past the end, there is no match.
         Some(from) => match byte(text, from) {
             Ok(start) if start < text.len() => {
                 let wanted = text[start..].char_indices().nth(part.chars().count());
@@ -122,7 +122,7 @@ fn last_index_of<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
     }
 }
 
-fn replace<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
+fn replace<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     let (text, old, new, count) = match args {
         [Value::String(text), Value::String(old), Value::String(new)] => (text, old, new, -1),
         [Value::String(text), Value::String(old), Value::String(new), Value::Int(count)] => {
@@ -136,7 +136,7 @@ fn replace<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
     Ok(Value::text(text.replacen(&**old, new, count)))
 }
 
-fn split<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
+fn split<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     let (text, separator, count) = match args {
         [Value::String(text), Value::String(separator)] => (text, separator, -1),
         [Value::String(text), Value::String(separator), Value::Int(count)] => (text, separator, *count),
@@ -152,20 +152,20 @@ fn split<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
     if !separator.is_empty() {
         return Ok(List::texts(text.splitn(count, &**separator).map(str::to_owned)));
     }
-    // An empty separator splits after each character, without empty texts around them.
+    // An empty separator splits after each character, without leading or trailing empty strings.
     let last = text.char_indices().nth(count - 1).map_or(text.len(), |(at, _)| at);
     let rest = Some(text[last..].to_owned()).filter(|rest| !rest.is_empty());
     Ok(List::texts(text[..last].chars().map(String::from).chain(rest)))
 }
 
-fn substring<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
+fn substring<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     let (text, start, end) = match args {
         [Value::String(text), Value::Int(start)] => (text, *start, None),
         [Value::String(text), Value::Int(start), Value::Int(end)] => (text, *start, Some(*end)),
         _ => return Err(Failure::Overload),
     };
     if let Some(end) = end.filter(|end| start > *end) {
-        return Err(Failure::said(format!("invalid substring range. start: {start}, end: {end}")));
+        return Err(Failure::message(format!("invalid substring range. start: {start}, end: {end}")));
     }
     let from = byte(text, start)?;
     let to = end.map_or(Ok(text.len()), |end| byte(text, end))?;
@@ -173,7 +173,7 @@ fn substring<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
     Ok(Value::text(&text[from..to]))
 }
 
-fn join<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
+fn join<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     let (list, separator) = match args {
         [Value::List(list)] => (list, ""),
         [Value::List(list), Value::String(separator)] => (list, &**separator),
@@ -183,7 +183,10 @@ fn join<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
     for (position, element) in list.iter().enumerate() {
         let element = element?;
         let Value::String(text) = &element else {
-            return Err(Failure::said(format!("join: invalid input: {}", crate::value::shown(&element))));
+            return Err(Failure::message(format!(
+                "join: invalid input: {}",
+                crate::value::display(&element)
+            )));
         };
         meter.work(text.len() + separator.len() + 1)?;
         if position > 0 {
@@ -194,7 +197,7 @@ fn join<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
     Ok(Value::text(joined))
 }
 
-fn quote<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
+fn quote<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     let [Value::String(text)] = args else { return Err(Failure::Overload) };
     meter.work(text.len() * 2)?;
     let mut quoted = String::from('"');

@@ -1,4 +1,4 @@
-//! `"%s is %d".format([a, b])`.
+//! String formatting: `"%s is %d".format([a, b])`.
 
 use std::fmt::Write;
 
@@ -6,15 +6,16 @@ use super::conversions::scalar;
 use super::{Row, row};
 use crate::cost::Cost;
 use crate::types::Type;
-use crate::value::{Answer, Failure, List, Map, Meter, Value};
+use crate::value::{EvalResult, Failure, List, Map, Meter, Value};
 
 pub(super) const ROWS: &[Row] = &[row("format", &["string.(list(dyn)) string"], Cost::Template, format)];
 
-/// Digits after the point, unless a clause says another number.
+/// The default number of fractional digits.
 const PRECISION: usize = 6;
-/// No double has more digits after the point. Only zeros follow, which Rust refuses to write by the ten thousand.
+/// Maximum fractional digits of a double. Any further digits are zeros, appended separately because Rust
+/// limits the formatting precision.
 const DIGITS_MAX: usize = 1_074;
-/// Verbs, the types that they take, and what a fault says about others.
+/// Each format verb with its accepted types and the error message for other types.
 const VERBS: [(&str, &[&str], &str); 7] = [
     (
         "s",
@@ -52,7 +53,7 @@ struct Clause {
     precision: usize,
 }
 
-/// The clause after a `%`, and what follows it.
+/// Parses the clause after a `%` and returns it with the remaining text.
 fn clause(text: &str) -> Result<(Clause, &str), String> {
     let fault = |what: String| format!("could not parse formatting clause: {what}");
     let (precision, rest) = match text.strip_prefix('.') {
@@ -75,7 +76,7 @@ fn clause(text: &str) -> Result<(Clause, &str), String> {
     Ok((Clause { verb, precision }, &rest[verb.len_utf8()..]))
 }
 
-/// Calls `each` for every clause with the number of its argument, and `plain` for the text between.
+/// Calls `each` for every clause with its argument index, and `plain` for the literal text in between.
 fn walk(
     template: &str,
     mut plain: impl FnMut(&str),
@@ -90,7 +91,7 @@ fn walk(
             rest = after;
             continue;
         }
-        let (found, after) = clause(rest).map_err(Failure::said)?;
+        let (found, after) = clause(rest).map_err(Failure::message)?;
         each(count, found)?;
         count += 1;
         rest = after;
@@ -99,10 +100,10 @@ fn walk(
     Ok(count)
 }
 
-/// Checks a template and the types of its arguments before anything runs.
+/// Validates a format string against its argument types at compile time.
 pub(crate) fn arguments(template: &str, types: &[Type]) -> Result<(), String> {
     let check = |at: usize, clause: Clause| {
-        let of = types.get(at).ok_or_else(|| Failure::said(format!("index {at} out of range")))?;
+        let of = types.get(at).ok_or_else(|| Failure::message(format!("index {at} out of range")))?;
         let name = match of {
             Type::Dyn => return Ok(()),
             Type::Null => "null_type".to_owned(),
@@ -112,9 +113,9 @@ pub(crate) fn arguments(template: &str, types: &[Type]) -> Result<(), String> {
         };
         takes(&clause, &name)
     };
-    let said =
-        |failure| if let Failure::Said(message) = failure { message.into_string() } else { String::new() };
-    let count = walk(template, |_| {}, check).map_err(said)?;
+    let error_message =
+        |failure| if let Failure::Message(message) = failure { message.into_string() } else { String::new() };
+    let count = walk(template, |_| {}, check).map_err(error_message)?;
     if types.len() > count {
         return Err(format!(
             "too many arguments supplied to string.format (expected {count}, got {})",
@@ -130,10 +131,10 @@ fn takes(clause: &Clause, name: &str) -> Result<(), Failure> {
     if types.contains(&name) {
         return Ok(());
     }
-    Err(Failure::said(format!("error during formatting: {fault}, was given {name}")))
+    Err(Failure::message(format!("error during formatting: {fault}, was given {name}")))
 }
 
-fn format<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
+fn format<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     let [Value::String(template), Value::List(values)] = args else { return Err(Failure::Overload) };
     meter.work(template.len())?;
     let built = std::cell::RefCell::new(String::with_capacity(template.len()));
@@ -141,7 +142,8 @@ fn format<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
         template,
         |text| built.borrow_mut().push_str(text),
         |at, clause| {
-            let value = values.get(at).ok_or_else(|| Failure::said(format!("index {at} out of range")))??;
+            let value =
+                values.get(at).ok_or_else(|| Failure::message(format!("index {at} out of range")))??;
             let text = formatted(&clause, &value, meter)?;
             built.borrow_mut().push_str(&text);
             Ok(())
@@ -186,7 +188,7 @@ fn hex(bytes: &[u8], meter: &mut Meter) -> Result<String, Failure> {
     Ok(text)
 }
 
-/// A double, or one of the texts that stand for what is no number.
+/// Accepts a double, or the string `NaN`, `Infinity` or `-Infinity`.
 fn double(value: &Value<'_>) -> Result<f64, Failure> {
     match value {
         Value::Double(value) => Ok(*value),
@@ -194,7 +196,7 @@ fn double(value: &Value<'_>) -> Result<f64, Failure> {
             "NaN" => Ok(f64::NAN),
             "Infinity" => Ok(f64::INFINITY),
             "-Infinity" => Ok(f64::NEG_INFINITY),
-            _ => Err(Failure::said(
+            _ => Err(Failure::message(
                 "error during formatting: fixed-point clause can only be used on doubles, was given string",
             )),
         },
@@ -211,7 +213,7 @@ fn special(value: f64) -> Option<&'static str> {
     }
 }
 
-/// `1,234.50`: upstream formats for the locale `en_US`.
+/// Formats in fixed-point notation for the `en_US` locale, as upstream: `1,234.50`.
 fn fixed(value: f64, precision: usize) -> String {
     if let Some(text) = special(value) {
         return text.to_owned();
@@ -233,12 +235,12 @@ fn fixed(value: f64, precision: usize) -> String {
     grouped
 }
 
-/// The zeros after the last digit that a double can have.
+/// Returns the zero padding for a precision above [`DIGITS_MAX`].
 fn zeros(precision: usize) -> String {
     "0".repeat(precision.saturating_sub(DIGITS_MAX))
 }
 
-/// `1.234500×10⁰³`.
+/// Formats in scientific notation: `1.234500×10⁰³`.
 fn scientific(value: f64, precision: usize) -> String {
     const RAISED: [char; 10] = ['⁰', '¹', '²', '³', '⁴', '⁵', '⁶', '⁷', '⁸', '⁹'];
     if let Some(text) = special(value) {
@@ -252,7 +254,7 @@ fn scientific(value: f64, precision: usize) -> String {
     format!("{digits}{}×10{sign}{}", zeros(precision), raised.collect::<String>())
 }
 
-/// A value by itself.
+/// Formats a top-level value for `%s`, without quotes.
 fn plain(value: &Value<'_>, meter: &mut Meter) -> Result<String, Failure> {
     match value {
         Value::String(text) => {
@@ -262,7 +264,7 @@ fn plain(value: &Value<'_>, meter: &mut Meter) -> Result<String, Failure> {
         Value::Bytes(bytes) => {
             meter.work(bytes.len())?;
             let text = std::str::from_utf8(bytes)
-                .map_err(|_| Failure::said("invalid UTF-8 in bytes, cannot convert to string"))?;
+                .map_err(|_| Failure::message("invalid UTF-8 in bytes, cannot convert to string"))?;
             Ok(text.to_owned())
         }
         Value::Null => Ok("null".to_owned()),
@@ -272,7 +274,7 @@ fn plain(value: &Value<'_>, meter: &mut Meter) -> Result<String, Failure> {
     }
 }
 
-/// A value within a list or a map, as CEL would write it.
+/// Formats a list or map element as a CEL literal.
 fn literal(value: &Value<'_>, meter: &mut Meter) -> Result<String, Failure> {
     meter.work(16)?;
     let text = plain(value, meter)?;
@@ -307,7 +309,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_written_for_english_readers() {
+    fn numbers_use_the_en_us_locale() {
         assert_eq!(fixed(1_234_567.891, 2), "1,234,567.89");
         assert_eq!(fixed(-0.5, 0), "-0");
         assert_eq!(scientific(2.5, 6), "2.500000×10⁰⁰");

@@ -1,16 +1,16 @@
-//! Parts of URLs.
+//! The URL library.
 
 use std::sync::Arc;
 
 use super::{Row, row};
 use crate::cost::Cost;
 use crate::notation::url::{self, Url};
-use crate::value::{Answer, Failure, List, Map, Meter, Opaque, Value};
+use crate::value::{EvalResult, Failure, List, Map, Meter, Opaque, Value};
 
 pub(super) const ROWS: &[Row] = &[
     row("url", &["(string) kubernetes.URL"], Cost::Scan, |_, args| {
         let [Value::String(text)] = args else { return Err(Failure::Overload) };
-        let wrong = |what| Failure::said(format!("URL parse error during conversion from string: {what}"));
+        let wrong = |what| Failure::message(format!("URL parse error during conversion from string: {what}"));
         url::parse(text).map(|url| Value::Opaque(Opaque::Url(Arc::new(url)))).map_err(wrong)
     }),
     row("isURL", &["(string) bool"], Cost::One, |_, args| {
@@ -31,12 +31,12 @@ pub(super) const ROWS: &[Row] = &[
     row("getQuery", &["kubernetes.URL.() map(string, list(string))"], Cost::One, query),
 ];
 
-fn part<'a>(args: &[Value<'a>], of: fn(&Url) -> String) -> Answer<'a> {
+fn part<'a>(args: &[Value<'a>], of: fn(&Url) -> String) -> EvalResult<'a> {
     let [Value::Opaque(Opaque::Url(url))] = args else { return Err(Failure::Overload) };
     Ok(Value::text(of(url)))
 }
 
-fn query<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
+fn query<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     let [Value::Opaque(Opaque::Url(url))] = args else { return Err(Failure::Overload) };
     let mut entries = super::operators::empty();
     for (key, values) in url.query() {

@@ -1,4 +1,4 @@
-//! Named formats, and what is wrong with texts that do not follow them.
+//! Named string formats and their validators.
 
 use std::sync::LazyLock;
 
@@ -8,12 +8,12 @@ use regex::Regex;
 
 use super::{Timestamp, url};
 
-/// A format: its faults for a text, and the size of its pattern, from which upstream estimates costs.
+/// A named format: its validator, and the pattern size that upstream uses for its cost.
 #[derive(Debug)]
 pub struct Named {
     pub name: &'static str,
     pub pattern_size: u64,
-    /// What is wrong with a text.
+    /// Returns the validation errors for a string.
     pub faults: fn(&str) -> Vec<String>,
 }
 
@@ -22,14 +22,14 @@ const fn named(name: &'static str, pattern_size: u64, faults: fn(&str) -> Vec<St
 }
 
 static FORMATS: [Named; 13] = [
-    named("dns1123Label", 30, |text| owned(names::dns_label_faults(text))),
-    named("dns1123Subdomain", 60, |text| owned(names::dns_subdomain_faults(text))),
-    named("dns1035Label", 30, |text| owned(names::dns_1035_label_faults(text))),
-    named("qualifiedName", 60, names::qualified_name_faults),
-    named("dns1123LabelPrefix", 30, |text| owned(names::dns_label_faults(&prefix(text)))),
-    named("dns1123SubdomainPrefix", 60, |text| owned(names::dns_subdomain_faults(&prefix(text)))),
-    named("dns1035LabelPrefix", 30, |text| owned(names::dns_1035_label_faults(&prefix(text)))),
-    named("labelValue", 40, |text| owned(names::label_value_faults(text))),
+    named("dns1123Label", 30, |text| owned(names::dns_label_errors(text))),
+    named("dns1123Subdomain", 60, |text| owned(names::dns_subdomain_errors(text))),
+    named("dns1035Label", 30, |text| owned(names::dns_1035_label_errors(text))),
+    named("qualifiedName", 60, names::qualified_name_errors),
+    named("dns1123LabelPrefix", 30, |text| owned(names::dns_label_errors(&prefix(text)))),
+    named("dns1123SubdomainPrefix", 60, |text| owned(names::dns_subdomain_errors(&prefix(text)))),
+    named("dns1035LabelPrefix", 30, |text| owned(names::dns_1035_label_errors(&prefix(text)))),
+    named("labelValue", 40, |text| owned(names::label_value_errors(text))),
     named("uri", 1103, |text| url::check(text).err().into_iter().collect()),
     named("uuid", 70, |text| unless(UUID.is_match(text), "does not match the UUID format")),
     named("byte", 84, |text| {
@@ -42,7 +42,7 @@ static FORMATS: [Named; 13] = [
     }),
 ];
 
-/// The format of this name.
+/// Looks up a format by name.
 pub fn find(name: &str) -> Option<&'static Named> {
     FORMATS.iter().find(|format| format.name == name)
 }
@@ -62,7 +62,7 @@ fn owned(faults: Vec<&str>) -> Vec<String> {
     faults.into_iter().map(str::to_owned).collect()
 }
 
-/// A prefix may end with a dash, because more will follow.
+/// Masks a trailing dash, which is valid in a prefix because a suffix will be appended.
 fn prefix(text: &str) -> String {
     match text.strip_suffix('-') {
         Some(rest) if !rest.is_empty() => {

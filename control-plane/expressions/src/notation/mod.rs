@@ -1,4 +1,5 @@
-//! How times, addresses, URLs, versions and names are written. This module knows texts; it must not know expressions.
+//! Parsing and formatting of times, IP addresses, URLs, versions and names. This module must not depend on
+//! expressions.
 
 pub(crate) mod formats;
 pub(crate) mod network;
@@ -7,4 +8,4 @@ mod time;
 pub(crate) mod url;
 
 pub use time::Timestamp;
-pub(crate) use time::duration_shown;
+pub(crate) use time::format_duration;

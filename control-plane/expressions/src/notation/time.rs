@@ -1,4 +1,4 @@
-//! Moments and spans of time, read and written as Go does.
+//! Go-compatible parsing and formatting of timestamps and durations.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -8,42 +8,43 @@ use jiff::civil::DateTime;
 use jiff::tz::Offset;
 
 const NANOS: i128 = 1_000_000_000;
-/// The first second of year 1, and the last one of year 9999.
+/// The valid range in Unix seconds: the years 1 to 9999.
 const SECONDS: std::ops::RangeInclusive<i64> = FIRST..=253_402_300_799;
 const FIRST: i64 = -62_135_596_800;
 const EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
 
-/// A moment. It remembers the offset it was written with, because its text shows it.
+/// A point in time. It keeps its original UTC offset for formatting.
 #[derive(Clone, Copy, Debug)]
 pub struct Timestamp {
-    /// Nanoseconds since 1970. The library for calendars ends a day before year 9999 does.
+    /// Nanoseconds since the Unix epoch. `jiff::Timestamp` is not used because its range ends a day before
+    /// the end of year 9999.
     nanos: i128,
     offset: Offset,
 }
 
 impl Timestamp {
-    /// Seconds since 1970; `None` outside of the years 1 to 9999.
+    /// Creates a timestamp from Unix seconds. Returns `None` outside the years 1 to 9999.
     pub(crate) fn from_seconds(seconds: i64) -> Option<Self> {
         let moment = Self { nanos: i128::from(seconds) * NANOS, offset: Offset::UTC };
         SECONDS.contains(&seconds).then_some(moment)
     }
 
     pub(crate) fn seconds(&self) -> i64 {
-        i64::try_from(self.nanos.div_euclid(NANOS)).expect("a timestamp has few seconds")
+        i64::try_from(self.nanos.div_euclid(NANOS)).expect("a timestamp's seconds fit in i64")
     }
 
-    /// Whether it is Go's zero: the first moment of year 1.
+    /// Whether this is Go's zero time, the start of year 1.
     pub(crate) fn is_zero(&self) -> bool {
         self.nanos == i128::from(FIRST) * NANOS
     }
 
-    /// RFC 3339, as `timestamp()` reads it.
+    /// Parses RFC 3339, as `timestamp()` does.
     pub(crate) fn rfc3339(text: &str) -> Option<Self> {
         let (local, zone) = local(text)?;
         Self::new(local, offset(zone)?)
     }
 
-    /// The format `date-time` of OpenAPI. The zone may be missing; an empty text is 1970.
+    /// Parses the OpenAPI `date-time` format. The zone is optional, and an empty string is the Unix epoch.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         if text.is_empty() {
             return Self::from_seconds(0);
@@ -52,7 +53,7 @@ impl Timestamp {
         Self::new(local, if zone.is_empty() { Offset::UTC } else { offset(zone)? })
     }
 
-    /// The format `date` of OpenAPI.
+    /// Parses the OpenAPI `date` format.
     pub(crate) fn date(text: &str) -> Option<Self> {
         if text.len() != 10 {
             return None;
@@ -65,26 +66,27 @@ impl Timestamp {
         Some(Self { nanos, offset }).filter(|moment| SECONDS.contains(&moment.seconds()))
     }
 
-    /// Calendar and clock at an offset.
+    /// Returns the local date and time at a UTC offset.
     fn at(self, offset: Offset) -> DateTime {
         let nanos = self.nanos + i128::from(offset.seconds()) * NANOS;
         let since = SignedDuration::try_from_nanos_i128(nanos);
-        // A day before year 1 or after year 9999 at the most.
+        // The offset can move the result at most one day outside the years 1 to 9999.
         since.and_then(|since| EPOCH.checked_add(since).ok()).unwrap_or(DateTime::MAX)
     }
 
-    /// The moment `nanos` later.
+    /// Adds `nanos` nanoseconds. Fails on overflow.
     pub(crate) fn plus(self, nanos: i128) -> Result<Self, String> {
         let moved = Self { nanos: self.nanos + nanos, ..self };
         if SECONDS.contains(&moved.seconds()) { Ok(moved) } else { Err("timestamp overflow".to_owned()) }
     }
 
-    /// Nanoseconds from `other` to this one.
+    /// Returns `self - other` in nanoseconds. Fails on overflow.
     pub(crate) fn since(self, other: Self) -> Result<i64, String> {
         i64::try_from(self.nanos - other.nanos).map_err(|_| "duration overflow".to_owned())
     }
 
-    /// Calendar and clock in a zone: a name such as `Europe/Oslo`, or an offset such as `-02:00`.
+    /// Returns the local date and time in a zone: a name such as `Europe/Oslo`, or an offset such as
+    /// `-02:00`.
     pub(crate) fn local(self, zone: Option<&str>) -> Result<DateTime, String> {
         let Some(zone) = zone else { return Ok(self.at(Offset::UTC)) };
         let Some((hours, minutes)) = zone.split_once(':') else {
@@ -112,7 +114,7 @@ impl Timestamp {
 }
 
 impl fmt::Display for Timestamp {
-    /// RFC 3339 with as many digits as needed.
+    /// Formats as RFC 3339, without trailing fractional zeros.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let local = self.at(self.offset);
         let (date, time) = (local.date(), local.time());
@@ -132,7 +134,7 @@ impl fmt::Display for Timestamp {
     }
 }
 
-/// `2006-01-02T15:04:05.999`, and what follows it.
+/// Parses a prefix such as `2006-01-02T15:04:05.999` and returns it with the remaining text.
 fn local(text: &str) -> Option<(DateTime, &str)> {
     let number = |from: usize, to: usize| {
         let digits = text.get(from..to).filter(|digits| digits.bytes().all(|b| b.is_ascii_digit()))?;
@@ -157,7 +159,7 @@ fn local(text: &str) -> Option<(DateTime, &str)> {
     Some((local, rest))
 }
 
-/// `Z`, `+01:00`, `-01:00`.
+/// Parses a UTC offset: `Z`, `+01:00` or `-01:00`.
 fn offset(zone: &str) -> Option<Offset> {
     if zone == "Z" {
         return Some(Offset::UTC);
@@ -175,8 +177,8 @@ fn offset(zone: &str) -> Option<Offset> {
     Offset::from_seconds(sign * (number(hours, 23)? * 3600 + number(minutes, 59)? * 60)).ok()
 }
 
-/// `5400s`, which is how CEL writes a duration.
-pub(crate) fn duration_shown(nanos: i64) -> String {
+/// Formats a duration as CEL does, such as `5400s`.
+pub(crate) fn format_duration(nanos: i64) -> String {
     let whole = nanos / 1_000_000_000;
     format!("{}s", whole as f64 + (nanos % 1_000_000_000) as f64 / 1e9)
 }
@@ -187,12 +189,12 @@ mod tests {
 
     #[test]
     fn durations_are_shown_in_seconds() {
-        assert_eq!(duration_shown(5_400_000_000_000), "5400s");
-        assert_eq!(duration_shown(3_723_004_000_000), "3723.004s");
+        assert_eq!(format_duration(5_400_000_000_000), "5400s");
+        assert_eq!(format_duration(3_723_004_000_000), "3723.004s");
     }
 
     #[test]
-    fn moments_keep_their_offset() {
+    fn timestamps_keep_their_offset() {
         let cases =
             ["2011-08-18T19:03:37.01+01:00", "0001-01-01T00:00:00Z", "9999-12-31T23:59:59.999999999Z"];
         for text in cases {

@@ -1,22 +1,22 @@
 //! Comprehensions.
 //!
-//! The loop behind all macros over lists and maps.
+//! The loop that all list and map macros expand to.
 
 use super::{Fold, Machine, Step};
-use crate::value::{Answer, Failure, List, Value};
+use crate::value::{EvalResult, Failure, List, Value};
 
 impl<'a> Machine<'a> {
     #[inline(never)]
-    pub(super) fn fold(&mut self, fold: &'a Fold) -> Answer<'a> {
+    pub(super) fn fold(&mut self, fold: &'a Fold) -> EvalResult<'a> {
         let range = self.evaluate(&fold.range)?;
         let init = self.evaluate(&fold.init)?;
         let accumulator = self.locals.len();
         self.locals.push(Ok(init));
         let ran = self.run(fold, &range, accumulator);
         self.locals.truncate(accumulator + 1);
-        let answer = ran.and_then(|()| self.evaluate(&fold.result));
+        let evaluated = ran.and_then(|()| self.evaluate(&fold.result));
         self.locals.truncate(accumulator);
-        answer
+        evaluated
     }
 
     #[inline(never)]
@@ -52,14 +52,14 @@ impl<'a> Machine<'a> {
         Ok(())
     }
 
-    /// One turn of the loop; false if it ends.
+    /// Runs one iteration. Returns false if the loop should stop.
     #[inline(never)]
     fn turn(
         &mut self,
         fold: &'a Fold,
         accumulator: usize,
-        first: Answer<'a>,
-        second: Option<Answer<'a>>,
+        first: EvalResult<'a>,
+        second: Option<EvalResult<'a>>,
     ) -> Result<bool, Failure> {
         self.locals.truncate(accumulator + 1);
         self.locals.push(first);
@@ -67,13 +67,13 @@ impl<'a> Machine<'a> {
         if let Value::Bool(false) = self.evaluate(&fold.condition)? {
             return Ok(false);
         }
-        let answer = self.evaluate(&fold.step);
-        if matches!(answer, Err(Failure::Cost)) {
+        let result = self.evaluate(&fold.step);
+        if matches!(result, Err(Failure::Cost)) {
             return Err(Failure::Cost);
         }
-        // Without a condition, no later element can mend a failure.
-        let lost = answer.is_err() && matches!(fold.condition, Step::Constant(_));
-        self.locals[accumulator] = answer;
+        // Without a short-circuit condition, no later element can override an error.
+        let lost = result.is_err() && matches!(fold.condition, Step::Constant(_));
+        self.locals[accumulator] = result;
         Ok(!lost)
     }
 }

@@ -1,7 +1,7 @@
 //! The interpreter.
 //!
-//! Runs the steps of an expression. Each kind of step has a small function of its own, which keeps the stack small:
-//! steps call each other as deeply as an expression is nested.
+//! Executes the steps of an expression. Recursion is as deep as the expression's nesting, so each kind of
+//! step has its own small function to keep stack frames small.
 
 use std::sync::Arc;
 
@@ -12,12 +12,12 @@ use crate::cost::{LIST, MAP, RECORD, after, before};
 use crate::library::{index, index_optional};
 use crate::limits::STEP_WORK;
 use crate::types::Schema;
-use crate::value::{Answer, Entries, Failure, Key, List, Map, Meter, Value, read};
+use crate::value::{Entries, EvalResult, Failure, Key, List, Map, Meter, Value, read};
 
 /// The value of a variable.
 #[derive(Clone, Debug)]
 pub(crate) enum Slot<'a> {
-    /// There is none. Only an expression that needs it fails.
+    /// The variable is unbound. Reading it is an error.
     Missing(&'a str),
     Json(&'a Json, Option<&'a Schema>),
     Value(Value<'a>),
@@ -25,30 +25,31 @@ pub(crate) enum Slot<'a> {
 
 pub(crate) struct Machine<'a> {
     pub variables: Vec<Slot<'a>>,
-    /// Variables of macros. A failure is a value to them: `all` and `exists` may still find an answer.
-    pub locals: Vec<Answer<'a>>,
+    /// The stack of macro variables. It can hold errors, because `all` and `exists` may still short-circuit
+    /// to a result.
+    pub locals: Vec<EvalResult<'a>>,
     pub meter: Meter,
 }
 
 impl Call {
-    pub fn run<'a>(&self, meter: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
+    pub fn run<'a>(&self, meter: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
         meter.charge(before(self.cost, args)?)?;
-        let mut answer = Err(Failure::Overload);
+        let mut result = Err(Failure::Overload);
         for run in &self.runs {
-            answer = run(meter, args);
-            if !matches!(answer, Err(Failure::Overload)) {
+            result = run(meter, args);
+            if !matches!(result, Err(Failure::Overload)) {
                 break;
             }
         }
-        if let Ok(value) = &answer {
+        if let Ok(value) = &result {
             meter.charge(after(self.cost, value))?;
         }
-        answer
+        result
     }
 }
 
 impl<'a> Machine<'a> {
-    pub fn evaluate(&mut self, step: &'a Step) -> Answer<'a> {
+    pub fn evaluate(&mut self, step: &'a Step) -> EvalResult<'a> {
         self.meter.work(STEP_WORK)?;
         match step {
             Step::Constant(value) => Ok(value.clone()),
@@ -72,45 +73,45 @@ impl<'a> Machine<'a> {
         }
     }
 
-    /// As [`Self::evaluate`], where upstream does not count the variable at the root.
-    fn resolve(&mut self, step: &'a Step) -> Answer<'a> {
-        let answer = self.evaluate(step);
+    /// Like [`Self::evaluate`], for positions where upstream does not charge for the root variable.
+    fn resolve(&mut self, step: &'a Step) -> EvalResult<'a> {
+        let result = self.evaluate(step);
         if step.pays_for_root() {
             self.meter.refund();
         }
-        answer
+        result
     }
 
     #[inline(never)]
-    fn variable(&mut self, position: usize) -> Answer<'a> {
+    fn variable(&mut self, position: usize) -> EvalResult<'a> {
         self.meter.charge(1)?;
         match &self.variables[position] {
-            Slot::Missing(name) => Err(Failure::said(format!("no such attribute(s): {name}"))),
+            Slot::Missing(name) => Err(Failure::message(format!("no such attribute(s): {name}"))),
             Slot::Json(json, schema) => self.meter.read(read(json, *schema)),
             Slot::Value(value) => Ok(value.clone()),
         }
     }
 
     #[inline(never)]
-    fn local(&mut self, position: usize) -> Answer<'a> {
+    fn local(&mut self, position: usize) -> EvalResult<'a> {
         self.meter.charge(1)?;
         self.locals[position].clone()
     }
 
     #[inline(never)]
-    fn take(&mut self, position: usize) -> Answer<'a> {
+    fn take(&mut self, position: usize) -> EvalResult<'a> {
         self.meter.charge(1)?;
         std::mem::replace(&mut self.locals[position], Ok(Value::Null))
     }
 
     #[inline(never)]
-    fn select(&mut self, select: &'a Select) -> Answer<'a> {
+    fn select(&mut self, select: &'a Select) -> EvalResult<'a> {
         let operand = self.evaluate(&select.operand)?;
         self.selected(select, &operand)
     }
 
     #[inline(never)]
-    fn selected(&mut self, select: &Select, operand: &Value<'a>) -> Answer<'a> {
+    fn selected(&mut self, select: &Select, operand: &Value<'a>) -> EvalResult<'a> {
         self.meter.charge(u64::from(select.fresh))?;
         let (target, optional) = match operand {
             Value::Optional(None) if select.kind == Selection::Present => return Ok(Value::Bool(false)),
@@ -127,32 +128,32 @@ impl<'a> Machine<'a> {
             Selection::Present => Ok(Value::Bool(found.is_some())),
             Selection::Value if !optional => {
                 self.meter.charge(1)?;
-                found.ok_or_else(|| Failure::said(format!("no such key: {}", select.field)))
+                found.ok_or_else(|| Failure::message(format!("no such key: {}", select.field)))
             }
             _ => self.maybe(found),
         }
     }
 
-    fn maybe_at(&mut self, operand: &Value<'a>, key: &Value<'a>) -> Answer<'a> {
+    fn maybe_at(&mut self, operand: &Value<'a>, key: &Value<'a>) -> EvalResult<'a> {
         let found = index_optional(operand, key).transpose().map(|found| self.meter.read(found));
         self.maybe(found.transpose()?)
     }
 
-    fn maybe(&mut self, found: Option<Value<'a>>) -> Answer<'a> {
+    fn maybe(&mut self, found: Option<Value<'a>>) -> EvalResult<'a> {
         let Some(found) = found else { return Ok(Value::Optional(None)) };
         self.meter.charge(1)?;
         Value::some(found)
     }
 
     #[inline(never)]
-    fn index(&mut self, step: &'a Index) -> Answer<'a> {
+    fn index(&mut self, step: &'a Index) -> EvalResult<'a> {
         let operand = self.evaluate(&step.operand)?;
         let key = self.resolve(&step.key)?;
         self.indexed(step, &operand, &key)
     }
 
     #[inline(never)]
-    fn indexed(&mut self, step: &Index, operand: &Value<'a>, key: &Value<'a>) -> Answer<'a> {
+    fn indexed(&mut self, step: &Index, operand: &Value<'a>, key: &Value<'a>) -> EvalResult<'a> {
         self.meter.charge(u64::from(step.fresh))?;
         match operand {
             Value::Optional(None) => Ok(Value::Optional(None)),
@@ -165,9 +166,10 @@ impl<'a> Machine<'a> {
         }
     }
 
-    /// `decisive` ends it: `true` for `||`, `false` for `&&`. A failure counts only if no term is decisive.
+    /// Evaluates `||` (`decisive` is true) or `&&` (false). An error is returned only if no operand equals
+    /// `decisive`.
     #[inline(never)]
-    fn logic(&mut self, terms: &'a [Step; 2], decisive: bool) -> Answer<'a> {
+    fn logic(&mut self, terms: &'a [Step; 2], decisive: bool) -> EvalResult<'a> {
         let mut failure = None;
         for term in terms {
             match self.evaluate(term) {
@@ -182,16 +184,16 @@ impl<'a> Machine<'a> {
     }
 
     #[inline(never)]
-    fn choose(&mut self, parts: &'a [Step; 3]) -> Answer<'a> {
+    fn choose(&mut self, parts: &'a [Step; 3]) -> EvalResult<'a> {
         let Value::Bool(condition) = self.evaluate(&parts[0])? else { return Err(Failure::Overload) };
         self.resolve(if condition { &parts[1] } else { &parts[2] })
     }
 
     #[inline(never)]
-    fn not_false(&mut self, value: &'a Step) -> Answer<'a> {
-        let answer = self.evaluate(value);
+    fn not_false(&mut self, value: &'a Step) -> EvalResult<'a> {
+        let result = self.evaluate(value);
         self.meter.charge(1)?;
-        match answer {
+        match result {
             Err(Failure::Cost) => Err(Failure::Cost),
             Ok(Value::Bool(value)) => Ok(Value::Bool(value)),
             _ => Ok(Value::Bool(true)),
@@ -199,13 +201,13 @@ impl<'a> Machine<'a> {
     }
 
     #[inline(never)]
-    fn among(&mut self, value: &'a Step, keys: &'a std::collections::BTreeSet<Key<'a>>) -> Answer<'a> {
+    fn among(&mut self, value: &'a Step, keys: &'a std::collections::BTreeSet<Key<'a>>) -> EvalResult<'a> {
         let value = self.evaluate(value)?;
         Ok(Value::Bool(Key::of(&value).is_some_and(|key| keys.contains(&key))))
     }
 
     #[inline(never)]
-    fn otherwise(&mut self, steps: &'a [Step; 2], value: bool) -> Answer<'a> {
+    fn otherwise(&mut self, steps: &'a [Step; 2], value: bool) -> EvalResult<'a> {
         match self.evaluate(&steps[0])? {
             Value::Optional(None) => self.evaluate(&steps[1]),
             Value::Optional(Some(nested)) if value => Ok(nested.value.clone()),
@@ -215,13 +217,13 @@ impl<'a> Machine<'a> {
     }
 
     #[inline(never)]
-    fn call(&mut self, call: &'a Call) -> Answer<'a> {
+    fn call(&mut self, call: &'a Call) -> EvalResult<'a> {
         let mut args = Vec::with_capacity(call.args.len());
         let mut failure = None;
         for arg in &call.args {
             match self.evaluate(arg) {
                 Ok(value) => args.push(value),
-                // Upstream evaluates and counts both arguments of an operator before it looks at failures.
+                // Upstream evaluates and charges for both operands before it checks for errors.
                 Err(other) if call.args.len() <= 2 && !matches!(other, Failure::Cost) => {
                     failure = failure.or(Some(other));
                     args.push(Value::Null);
@@ -235,7 +237,7 @@ impl<'a> Machine<'a> {
     }
 
     #[inline(never)]
-    fn list(&mut self, elements: &'a [Step], optional: &[usize]) -> Answer<'a> {
+    fn list(&mut self, elements: &'a [Step], optional: &[usize]) -> EvalResult<'a> {
         self.meter.work((elements.len() + 1) * size_of::<Value<'_>>())?;
         let mut values = Vec::with_capacity(elements.len());
         for (at, element) in elements.iter().enumerate() {
@@ -247,14 +249,14 @@ impl<'a> Machine<'a> {
     }
 
     #[inline(never)]
-    fn map(&mut self, entries: &'a [Entry]) -> Answer<'a> {
+    fn map(&mut self, entries: &'a [Entry]) -> EvalResult<'a> {
         let built = self.entries(entries, None)?;
         self.meter.charge(MAP)?;
         Ok(Value::Map(Map::Built(built)))
     }
 
     #[inline(never)]
-    fn record(&mut self, name: &Arc<str>, fields: &'a [Entry]) -> Answer<'a> {
+    fn record(&mut self, name: &Arc<str>, fields: &'a [Entry]) -> EvalResult<'a> {
         let built = self.entries(fields, Some(name.clone()))?;
         self.meter.charge(RECORD)?;
         Ok(Value::Map(Map::Built(built)))
@@ -272,28 +274,28 @@ impl<'a> Machine<'a> {
     }
 
     #[inline(never)]
-    fn bind(&mut self, parts: &'a [Step; 2]) -> Answer<'a> {
+    fn bind(&mut self, parts: &'a [Step; 2]) -> EvalResult<'a> {
         let value = self.evaluate(&parts[0]);
         if matches!(value, Err(Failure::Cost)) {
             return value;
         }
         self.locals.push(value);
-        let answer = self.evaluate(&parts[1]);
+        let result = self.evaluate(&parts[1]);
         self.locals.pop();
-        answer
+        result
     }
 }
 
-/// What is in an element that is written `?element`.
+/// Unwraps the optional of a `?element`.
 fn present(value: Value<'_>) -> Result<Option<Value<'_>>, Failure> {
     match value {
         Value::Optional(value) => Ok(value.map(|nested| nested.value.clone())),
         other => {
             let message = format!(
                 "cannot initialize optional list element from non-optional value {}",
-                crate::value::shown(&other)
+                crate::value::display(&other)
             );
-            Err(Failure::said(message))
+            Err(Failure::message(message))
         }
     }
 }

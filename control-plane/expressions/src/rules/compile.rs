@@ -1,4 +1,4 @@
-//! Compiles the rules of a schema, and finds all their faults.
+//! Compiles the validation rules of a schema and collects all errors.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ const ROOT: &str = "openAPIV3Schema";
 const REASONS: [&str; 4] =
     ["FieldValueDuplicate", "FieldValueForbidden", "FieldValueInvalid", "FieldValueRequired"];
 
-/// The rules, and all their faults. Of a `stored` schema, rules are compiled in spite of faults.
+/// Returns the compiled rules and all errors. For a `stored` schema, rules are compiled despite errors.
 pub(super) fn compile(schema: &Json, stored: bool) -> (Node, Vec<Cause>) {
     let mut compiler = Compiler { stored, ..Compiler::default() };
     let of = Arc::new(Schema::structural(schema, true));
@@ -37,21 +37,23 @@ pub(super) fn compile(schema: &Json, stored: bool) -> (Node, Vec<Cause>) {
 #[derive(Default)]
 struct Compiler {
     stored: bool,
-    /// Faults that need no compiler. Expressions around them are not compiled: their faults would be misleading.
+    /// Errors found without compiling. Rules at or above the affected node are skipped, because their errors
+    /// would be misleading.
     schema_faults: Vec<Cause>,
     faults: Vec<Cause>,
     total: Total,
 }
 
-/// Where in the schema a node is.
+/// The position of a node in the schema.
 #[derive(Clone)]
 struct SchemaPosition {
     path: String,
-    /// How many values of the node an object can have.
+    /// The maximum occurrences of this node in one object, if bounded.
     cardinality: Option<u64>,
-    /// The list above whose elements cannot be found again in the object before.
+    /// The path of an ancestor list whose elements cannot be correlated with the old object.
     uncorrelatable: Option<String>,
-    /// Whether the rules are compiled for the definition. Those within `allOf` only count when an object is written.
+    /// Whether errors and costs count toward CRD validation. Rules inside `allOf` take effect only when an
+    /// object is written.
     counts: bool,
     depth: usize,
 }
@@ -68,7 +70,8 @@ impl SchemaPosition {
 }
 
 impl Compiler {
-    /// The rules of `validation`, whose values are described by `node`. Both are the same, except within `allOf`.
+    /// Compiles the rules in `validation` for the values that `node` describes. The two differ only inside
+    /// `allOf`.
     fn visit(
         &mut self,
         validation: &Json,
@@ -201,7 +204,8 @@ impl Compiler {
             reason: text("reason"),
             field_path: field_path::normalize(&text("fieldPath"), node).unwrap_or_default(),
             optional_old: json["optionalOldSelf"] == true,
-            compiled: compiled.map_err(|error| said(&error, "cel expression must evaluate to a bool", "")),
+            compiled: compiled
+                .map_err(|error| error_message(&error, "cel expression must evaluate to a bool", "")),
             message_expression: None,
         };
         let mut faults = Vec::new();
@@ -215,7 +219,7 @@ impl Compiler {
             }
         }
         if let Err(message) = &rule.compiled {
-            faults.push(Cause::invalid(format!("{path}.rule"), &shown(json), message));
+            faults.push(Cause::invalid(format!("{path}.rule"), &display(json), message));
         } else if !text("messageExpression").is_empty() {
             let at = format!("{path}.messageExpression");
             match Expression::compile(&text("messageExpression"), environment, &Type::String) {
@@ -227,9 +231,12 @@ impl Compiler {
                     rule.message_expression = Some((text("messageExpression"), expression));
                 }
                 Err(error) => {
-                    let message =
-                        said(&error, "messageExpression must evaluate to a string", "messageExpression ");
-                    faults.push(Cause::invalid(at, &shown(json), &message));
+                    let message = error_message(
+                        &error,
+                        "messageExpression must evaluate to a string",
+                        "messageExpression ",
+                    );
+                    faults.push(Cause::invalid(at, &display(json), &message));
                 }
             }
         }
@@ -241,7 +248,7 @@ impl Compiler {
     }
 }
 
-/// Bytes of the smallest value of `self`.
+/// Returns the minimum serialized size of `self` in bytes.
 fn schema_bytes(environment: &Environment) -> u64 {
     match environment.variables.first() {
         Some((_, Type::Schema(schema))) => schema.bytes_min,
@@ -249,7 +256,7 @@ fn schema_bytes(environment: &Environment) -> u64 {
     }
 }
 
-/// A rule may read `oldSelf` only where the value can be found again in the object before.
+/// Validates the use of `oldSelf`, which requires a value that can be correlated with the old object.
 fn old_fault(rule: &Rule, json: &Json, path: &str, place: &SchemaPosition) -> Option<Cause> {
     if rule.reads_old() {
         let above = place.uncorrelatable.as_ref()?;
@@ -262,19 +269,19 @@ fn old_fault(rule: &Rule, json: &Json, path: &str, place: &SchemaPosition) -> Op
     Some(Cause::invalid(format!("{path}.optionalOldSelf"), optional, message))
 }
 
-/// A fault as upstream says it for a rule; `wrong_type` if the answer has the wrong type.
-fn said(error: &CompileError, wrong_type: &str, prefix: &str) -> String {
+/// Formats a compile error like upstream. `wrong_type` is the message for a wrong result type.
+fn error_message(error: &CompileError, wrong_type: &str, prefix: &str) -> String {
     match error {
-        CompileError::Answer { .. } => wrong_type.to_owned(),
+        CompileError::ResultType { .. } => wrong_type.to_owned(),
         CompileError::Constant(what) if !prefix.is_empty() => format!("{prefix}instantiation failed: {what}"),
         other => format!("{prefix}{other}"),
     }
 }
 
-/// The rule as faults show it: with the names of upstream's struct.
-fn shown(rule: &Json) -> Json {
+/// Renders a rule for error messages, with the field names of upstream's Go struct.
+fn display(rule: &Json) -> Json {
     let text = |name: &str| rule[name].as_str().unwrap_or_default();
-    let shown = [
+    let display = [
         ("Rule", json!(text("rule"))),
         ("Message", json!(text("message"))),
         ("MessageExpression", json!(text("messageExpression"))),
@@ -282,10 +289,10 @@ fn shown(rule: &Json) -> Json {
         ("FieldPath", json!(text("fieldPath"))),
         ("OptionalOldSelf", rule["optionalOldSelf"].clone()),
     ];
-    Json::Object(shown.into_iter().map(|(name, value)| (name.to_owned(), value)).collect())
+    Json::Object(display.into_iter().map(|(name, value)| (name.to_owned(), value)).collect())
 }
 
-/// Faults of a rule that show without compiling it.
+/// Returns the errors in a rule that can be found without compiling it.
 fn schema_faults(rule: &Json, path: &str, node: &Json) -> Vec<Cause> {
     let text = |name: &str| rule[name].as_str().unwrap_or_default();
     let at = |name: &str| format!("{path}.{name}");

@@ -1,4 +1,4 @@
-//! What all rules of a schema may cost together.
+//! Estimated cost limits for the rules of a schema.
 
 use api::status::Cause;
 use serde_json::Value as Json;
@@ -6,7 +6,7 @@ use serde_json::Value as Json;
 use crate::limits::{EXPENSIVE_RULES_MAX, REQUEST_BYTES_MAX, RULE_COST_MAX, SCHEMA_COST_MAX};
 use crate::types::limit;
 
-/// Adds up the estimates of all rules.
+/// Accumulates the estimated cost of all rules.
 #[derive(Debug, Default)]
 pub(super) struct Total {
     cost: u64,
@@ -24,7 +24,7 @@ impl Total {
         }
     }
 
-    /// The faults of a schema whose rules are too expensive together.
+    /// Returns errors if the total cost exceeds the schema limit.
     pub fn faults(self, root: &str) -> Vec<Cause> {
         if self.cost <= SCHEMA_COST_MAX {
             return Vec::new();
@@ -39,7 +39,7 @@ impl Total {
     }
 }
 
-/// The fault of one expression that is too expensive.
+/// Returns an error if one expression exceeds the per-rule cost limit.
 pub(super) fn fault(path: &str, what: &str, cost: u64) -> Option<Cause> {
     (cost > RULE_COST_MAX).then(|| Cause::forbidden(path, &exceeded(what, cost, RULE_COST_MAX)))
 }
@@ -59,7 +59,7 @@ fn exceeded(what: &str, cost: u64, limit: u64) -> String {
     )
 }
 
-/// How many values of a node there can be in one object: `None` if no limit of the schema says it.
+/// Returns the maximum cardinality of a node's children, or `None` if the schema does not bound it.
 pub(super) fn below(cardinality: Option<u64>, schema: &Json) -> Option<u64> {
     let factor = match schema["type"].as_str() {
         Some("object") if !schema["additionalProperties"].is_null() => limit(schema, "maxProperties")?,
@@ -69,7 +69,7 @@ pub(super) fn below(cardinality: Option<u64>, schema: &Json) -> Option<u64> {
     Some(cardinality?.saturating_mul(factor))
 }
 
-/// As many as fit into a request, if nothing else limits them.
+/// Returns the declared cardinality, or else the number of minimal values that fit in a request.
 pub(super) fn cardinality(known: Option<u64>, bytes_min: u64) -> u64 {
     known.unwrap_or(REQUEST_BYTES_MAX / (bytes_min + 1))
 }
@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_factor_is_as_exact_as_it_is_useful() {
+    fn factor_precision_depends_on_its_magnitude() {
         let factor = |cost| exceeded("x", cost, 10).split(' ').nth(6).unwrap_or_default().to_owned();
         assert_eq!(factor(12), "1.200000x");
         assert_eq!(factor(25), "2.5x");

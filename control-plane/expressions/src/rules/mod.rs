@@ -1,13 +1,13 @@
-//! All `x-kubernetes-validations` of a custom resource's schema: checked when the definition is written, applied when an
-//! object is.
+//! The `x-kubernetes-validations` rules of a custom resource schema. They are compiled when the CRD is
+//! written, and evaluated when an object is written.
 //!
 //! ```text
-//! CustomResourceDefinition --Rules::compile--> Rules, or every fault of every rule
-//! object, what it replaces --Rules::validate--> causes
+//! CustomResourceDefinition --Rules::compile--> Rules, or all compile errors
+//! new object, old object   --Rules::validate--> causes
 //! ```
 //!
-//! A rule that reads `oldSelf` compares an object with what it replaces. Elements of a list can be compared only if the
-//! list is a map by some of their fields.
+//! A transition rule reads `oldSelf` to compare an object with its previous version. List elements can be
+//! correlated only in lists of type `map`.
 
 mod compile;
 mod cost;
@@ -30,23 +30,23 @@ pub struct Rules {
     root: Node,
 }
 
-/// What is wrong with an object.
+/// The result of validating an object.
 #[derive(Debug, Default)]
 pub struct Outcome {
-    /// Why it is refused.
+    /// The violations that reject the object.
     pub causes: Vec<Cause>,
-    /// Rules that values break which the update does not change. They are no reason to refuse it.
+    /// Ratcheted violations, on values that the update leaves unchanged. They do not reject the object.
     pub warnings: Vec<String>,
 }
 
-/// The rules of one node of the schema, and of those below.
+/// The compiled rules of a schema node and its descendants.
 #[derive(Debug)]
 struct Node {
     schema: Arc<Schema>,
-    /// `type` of the schema. Some faults show it instead of the value.
+    /// The schema's `type`, which some errors show instead of the value.
     kind: String,
     rules: Vec<Rule>,
-    /// Elements of a list, or values of a map.
+    /// The node for list elements or map values.
     inner: Option<Box<Node>>,
     fields: BTreeMap<String, Node>,
     all_of: Vec<Node>,
@@ -57,10 +57,11 @@ struct Rule {
     text: String,
     message: String,
     reason: String,
-    /// Below the node, to the field that is to blame.
+    /// The path of the field to report, relative to the node.
     field_path: String,
     optional_old: bool,
-    /// A rule within `allOf` is compiled after its definition was accepted, so it may have a fault.
+    /// The expression or its compile error. Rules inside `allOf` are not checked when the CRD is accepted, so
+    /// they may be invalid.
     compiled: Result<Expression, String>,
     message_expression: Option<(String, Expression)>,
 }
@@ -70,8 +71,8 @@ impl Rule {
         self.compiled.as_ref().is_ok_and(|expression| expression.reads("oldSelf"))
     }
 
-    /// What a fault says of the rule.
-    fn shown(&self) -> &str {
+    /// Identifies the rule in errors: its message, or else its expression.
+    fn display(&self) -> &str {
         if self.message.is_empty() { self.text.trim() } else { self.message.trim() }
     }
 }
@@ -83,16 +84,16 @@ impl Node {
 }
 
 impl Rules {
-    /// Compiles all rules of a structural schema. Fails with all faults, in upstream's words; their paths begin with
-    /// `openAPIV3Schema`.
+    /// Compiles all rules of a structural schema. On failure, returns all errors. Their messages match those
+    /// of Kubernetes, and their field paths start with `openAPIV3Schema`.
     pub fn compile(schema: &Json) -> Result<Self, Vec<Cause>> {
         let (root, faults) = compile::compile(schema, false);
         if faults.is_empty() { Ok(Self { root }) } else { Err(faults) }
     }
 
-    /// Compiles the rules of a definition that was accepted before. A rule with a fault refuses all objects that have
-    /// its value, and says why; the limits of costs do not count. Use it when definitions are read from the store, and
-    /// for updates that leave the schema as it is.
+    /// Compiles the rules of an already accepted CRD, ignoring estimated cost limits. If a rule fails to
+    /// compile, every object that it applies to is rejected with the compile error. Use this for CRDs read
+    /// from the store, and for updates that leave the schema unchanged.
     pub fn of_stored(schema: &Json) -> Self {
         Self { root: compile::compile(schema, true).0 }
     }
@@ -102,12 +103,12 @@ impl Rules {
         self.root.is_empty()
     }
 
-    /// Checks an object against the rules; `old` is what it replaces. Paths begin at the root of the object.
+    /// Validates an object; `old` is its previous version. Error paths are relative to the object root.
     pub fn validate(&self, new: &Json, old: Option<&Json>, budget: &mut Budget) -> Vec<Cause> {
         self.check(new, old, budget).causes
     }
 
-    /// As [`Self::validate`], with warnings.
+    /// Like [`Self::validate`], but also returns warnings.
     pub fn check(&self, new: &Json, old: Option<&Json>, budget: &mut Budget) -> Outcome {
         validate::validate(&self.root, new, old, budget)
     }

@@ -19,11 +19,11 @@ struct Run<'b> {
     budget: &'b mut Budget,
     compared: Compared,
     outcome: Outcome,
-    /// Whether the budget is used up; no further rules are applied.
+    /// Whether a cost limit was reached, after which no more rules run.
     stopped: bool,
 }
 
-/// What rules of one node are evaluated with.
+/// The inputs for evaluating the rules of one node.
 struct Values<'v> {
     path: &'v str,
     new: &'v Json,
@@ -40,7 +40,7 @@ impl Run<'_> {
         old: Option<&'v Json>,
         pair: Pair<'v>,
     ) {
-        // A rule of a value that may be null says nothing about null.
+        // Rules do not apply to null values.
         if new.is_null() || self.stopped {
             return;
         }
@@ -101,7 +101,7 @@ impl Run<'_> {
     }
 
     fn rule<'v>(&mut self, node: &'v Node, rule: &'v Rule, values: &Values<'v>) {
-        let path = shown(values.path);
+        let path = display(values.path);
         let invalid = |detail: &str| Cause::invalid(path, &json!(node.kind), detail);
         let expression = match &rule.compiled {
             Ok(expression) => expression,
@@ -113,10 +113,10 @@ impl Run<'_> {
         }
         let bindings = bind(node, rule, values);
         match expression.evaluate(&bindings, self.budget) {
-            Ok(answer) if answer.as_bool() == Some(true) => {}
+            Ok(result) if result.as_bool() == Some(true) => {}
             Ok(_) => self.broken(node, rule, values, &bindings),
             Err(error) => {
-                let rule = rule.shown();
+                let rule = rule.display();
                 self.stopped = !matches!(error, EvaluationError::NoOverload | EvaluationError::Failed(_));
                 self.outcome.causes.push(invalid(&match error {
                     EvaluationError::OutOfBudget => {
@@ -136,10 +136,10 @@ impl Run<'_> {
         }
     }
 
-    /// Reports a rule that does not hold; only as a warning if the value has not changed.
+    /// Reports a failed rule, as a warning if the value is unchanged.
     fn broken<'v>(&mut self, node: &'v Node, rule: &'v Rule, values: &Values<'v>, bindings: &Bindings<'v>) {
         let path = if rule.field_path.is_empty() {
-            shown(values.path).to_owned()
+            display(values.path).to_owned()
         } else {
             child(values.path, &rule.field_path)
         };
@@ -167,7 +167,8 @@ impl Run<'_> {
         }
     }
 
-    /// The message that an expression makes; `None` if it makes none that can be used. Fails if it is too expensive.
+    /// Evaluates a `messageExpression`. Returns `None` if it yields no valid message, and an error if it
+    /// exceeds a cost limit.
     fn message<'v>(
         &mut self,
         text: &str,
@@ -175,8 +176,8 @@ impl Run<'_> {
         bindings: &Bindings<'v>,
     ) -> Result<Option<String>, String> {
         match expression.evaluate(bindings, self.budget) {
-            Ok(answer) => {
-                let message = answer.as_str().unwrap_or_default().trim();
+            Ok(result) => {
+                let message = result.as_str().unwrap_or_default().trim();
                 let usable =
                     !message.is_empty() && message.len() <= MESSAGE_BYTES_MAX && !message.contains('\n');
                 Ok(usable.then(|| message.to_owned()))
@@ -206,8 +207,8 @@ fn bind<'v>(node: &'v Node, rule: &'v Rule, values: &Values<'v>) -> Bindings<'v>
     }
 }
 
-/// The path of the root, as upstream writes it.
-fn shown(path: &str) -> &str {
+/// Formats a path for errors. As upstream, the root is `<nil>`.
+fn display(path: &str) -> &str {
     if path.is_empty() { "<nil>" } else { path }
 }
 

@@ -1,8 +1,8 @@
-//! From text to tokens.
+//! The lexer.
 
 use super::source::Issue;
 
-/// Quoted texts keep their quotes and prefixes; `literal` decodes them.
+/// A token. String tokens keep their quotes and prefixes; `literal` decodes them.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Token<'t> {
     Ident(&'t str),
@@ -16,8 +16,8 @@ pub(super) enum Token<'t> {
 }
 
 impl Token<'_> {
-    /// The token as a fault names it.
-    pub fn shown(&self) -> &str {
+    /// The token's text for error messages.
+    pub fn display(&self) -> &str {
         match self {
             Self::Ident(text)
             | Self::Int(text)
@@ -31,13 +31,13 @@ impl Token<'_> {
     }
 }
 
-/// Longer ones first.
+/// Operators and punctuation, longest first so that matching is greedy.
 const SYMBOLS: [&str; 24] = [
     "==", "!=", "<=", ">=", "&&", "||", "<", ">", "[", "]", "{", "}", "(", ")", ".", ",", "-", "!", "?", ":",
     "+", "*", "/", "%",
 ];
 
-/// All tokens with their positions in code points; the last one is `End`.
+/// Splits `text` into tokens, each with its offset in code points. The last token is `End`.
 pub(super) fn tokens(text: &str) -> Result<Vec<(Token<'_>, u32)>, Issue> {
     let mut found = Vec::new();
     let mut rest = text;
@@ -48,12 +48,12 @@ pub(super) fn tokens(text: &str) -> Result<Vec<(Token<'_>, u32)>, Issue> {
         rest = &rest[skipped..];
         let Some(first) = rest.chars().next() else { break };
         let (token, length) = next(rest, first).ok_or_else(|| {
-            let shown = if matches!(first, '"' | '\'') {
+            let display = if matches!(first, '"' | '\'') {
                 rest.lines().next().unwrap_or("")
             } else {
                 &rest[..first.len_utf8()]
             };
-            Issue::new(at, format!("Syntax error: token recognition error at: '{shown}'"))
+            Issue::new(at, format!("Syntax error: token recognition error at: '{display}'"))
         })?;
         found.push((token, at));
         at += count(&rest[..length]);
@@ -67,7 +67,7 @@ fn count(text: &str) -> u32 {
     u32::try_from(text.chars().count()).expect("an expression has at most 100,000 code points")
 }
 
-/// Bytes of white space and comments at the start.
+/// Returns the length in bytes of leading whitespace and comments.
 fn blank(text: &str) -> usize {
     let mut length = 0;
     loop {
@@ -137,7 +137,7 @@ fn number(rest: &str) -> (Token<'_>, usize) {
     }
 }
 
-/// Length of the quoted text at the start, with an `r` before it for raw text.
+/// Returns the length in bytes of a leading string literal, including any raw prefix.
 fn quoted(rest: &str) -> Option<usize> {
     let prefix = usize::from(rest.starts_with(['r', 'R']));
     let body = &rest[prefix..];

@@ -1,14 +1,15 @@
-//! Macros, as a table. Each becomes a fold over plain expressions, so that the passes after this one need not know them.
+//! Table-driven macro expansion. Macros expand to folds and plain expressions, so later passes need not
+//! handle them.
 
 use super::source::Issue;
 use super::tree::{Call, Fold, Kind, Literal, Node, Tree};
 
-/// The accumulator. An expression cannot name it.
+/// The accumulator's name, which user expressions cannot reference.
 const ACCUMULATOR: &str = "@result";
 const OLD_ACCUMULATOR: &str = "__result__";
 const UNUSED: &str = "#unused";
 
-/// Macros that not every environment has.
+/// The optional macros that are enabled.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Macros {
     /// `cel.bind(name, value, expression)`.
@@ -17,7 +18,7 @@ pub(crate) struct Macros {
 
 type Expand = fn(&mut Tree, u32, Option<Node>, Vec<Node>) -> Result<Node, Issue>;
 
-/// Name, number of arguments, whether it is called on a value, and what it becomes.
+/// Each macro's name, allowed argument counts, whether it has a receiver, and expansion function.
 const MACROS: &[(&str, &[usize], bool, Expand)] = &[
     ("has", &[1], false, has),
     ("all", &[2, 3], true, all),
@@ -34,7 +35,7 @@ const MACROS: &[(&str, &[usize], bool, Expand)] = &[
     ("sortBy", &[2], true, sort_by),
 ];
 
-/// The call, or what it stands for if it is a macro.
+/// Expands a call if it is a macro, and otherwise returns a plain call node.
 pub(super) fn expand(tree: &mut Tree, macros: Macros, at: u32, call: Call) -> Result<Node, Issue> {
     let on_value = call.target.is_some();
     let bind = macros.bind && call.function == "bind" && call.args.len() == 3;
@@ -54,12 +55,12 @@ pub(super) fn expand(tree: &mut Tree, macros: Macros, at: u32, call: Call) -> Re
 }
 
 fn range(target: Option<Node>) -> Node {
-    target.expect("the table says that the macro is called on a value")
+    target.expect("the macro table requires a receiver")
 }
 
-/// The arguments as an array; the table has checked their number.
+/// Converts the arguments to an array. Their count was checked against the macro table.
 fn take<const N: usize>(args: Vec<Node>) -> [Node; N] {
-    <[Node; N]>::try_from(args).unwrap_or_else(|_| unreachable!("the table has the number of arguments"))
+    <[Node; N]>::try_from(args).unwrap_or_else(|_| unreachable!("the argument count was checked"))
 }
 
 fn name(tree: &Tree, node: &Node, fault: &str) -> Result<String, Issue> {
@@ -74,14 +75,14 @@ fn name(tree: &Tree, node: &Node, fault: &str) -> Result<String, Issue> {
 const SIMPLE: &str = "argument must be a simple name";
 const IDENTIFIER: &str = "argument is not an identifier";
 
-/// One or two variables, and the arguments after them.
+/// The one or two iteration variables of a comprehension.
 struct Variables {
     first: String,
     second: Option<String>,
 }
 
 impl Variables {
-    /// The last `rest` arguments are no variables.
+    /// Removes the iteration variables from the front of `args`.
     fn split(tree: &Tree, args: &mut Vec<Node>, two: bool) -> Result<Self, Issue> {
         let first = args.remove(0);
         let first_name = name(tree, &first, SIMPLE)?;
@@ -136,7 +137,7 @@ fn exists(tree: &mut Tree, at: u32, target: Option<Node>, args: Vec<Node>) -> Re
     quantified(tree, at, range(target), args, false)
 }
 
-/// Begins with `all` and joins the predicates, until one is different.
+/// Expands `all`, or `exists` if `all` is false. The fold stops at the first decisive predicate result.
 fn quantified(tree: &mut Tree, at: u32, range: Node, mut args: Vec<Node>, all: bool) -> Result<Node, Issue> {
     let two = args.len() == 3;
     let variables = Variables::split(tree, &mut args, two)?;
@@ -174,7 +175,7 @@ fn exists_one(tree: &mut Tree, at: u32, target: Option<Node>, mut args: Vec<Node
     fold(tree, at, range(target), variables, parts)
 }
 
-/// Folds that build a list or a map: `step` if `filter` holds, otherwise what there is already.
+/// Creates a fold that builds a list or map, applying `step` only to elements that pass `filter`.
 fn build(
     tree: &mut Tree,
     at: u32,
@@ -203,7 +204,7 @@ fn empty_list() -> Kind {
     Kind::List { elements: Vec::new(), optional: Vec::new() }
 }
 
-/// `accumulator + [element]`.
+/// Builds `accumulator + [element]`.
 fn append(tree: &mut Tree, at: u32, element: Node) -> Result<Node, Issue> {
     let so_far = accumulator(tree, at)?;
     let list = tree.node(at, Kind::List { elements: vec![element], optional: Vec::new() })?;
@@ -212,7 +213,7 @@ fn append(tree: &mut Tree, at: u32, element: Node) -> Result<Node, Issue> {
 
 fn map(tree: &mut Tree, at: u32, target: Option<Node>, mut args: Vec<Node>) -> Result<Node, Issue> {
     let first = name(tree, &args.remove(0), IDENTIFIER)?;
-    let transform = args.pop().expect("the table has the number of arguments");
+    let transform = args.pop().expect("the argument count was checked");
     let step = append(tree, at, transform)?;
     let variables = Variables { first, second: None };
     build(tree, at, range(target), variables, empty_list(), (args.pop(), step))
@@ -233,14 +234,14 @@ fn transform_list(
     mut args: Vec<Node>,
 ) -> Result<Node, Issue> {
     let variables = Variables::split(tree, &mut args, true)?;
-    let transform = args.pop().expect("the table has the number of arguments");
+    let transform = args.pop().expect("the argument count was checked");
     let step = append(tree, at, transform)?;
     build(tree, at, range(target), variables, empty_list(), (args.pop(), step))
 }
 
 fn transform_map(tree: &mut Tree, at: u32, target: Option<Node>, mut args: Vec<Node>) -> Result<Node, Issue> {
     let variables = Variables::split(tree, &mut args, true)?;
-    let transform = args.pop().expect("the table has the number of arguments");
+    let transform = args.pop().expect("the argument count was checked");
     let so_far = accumulator(tree, at)?;
     let key = tree.ident(at, &variables.first)?;
     let step = tree.call(at, "cel.@mapInsert", vec![so_far, key, transform])?;
@@ -254,13 +255,13 @@ fn transform_map_entry(
     mut args: Vec<Node>,
 ) -> Result<Node, Issue> {
     let variables = Variables::split(tree, &mut args, true)?;
-    let transform = args.pop().expect("the table has the number of arguments");
+    let transform = args.pop().expect("the argument count was checked");
     let so_far = accumulator(tree, at)?;
     let step = tree.call(at, "cel.@mapInsert", vec![so_far, transform])?;
     build(tree, at, range(target), variables, Kind::Map(Vec::new()), (args.pop(), step))
 }
 
-/// `result`, in which `variable` stands for `value`.
+/// Builds a node that evaluates `result` with `variable` bound to `value`.
 fn with(tree: &mut Tree, at: u32, variable: String, value: Node, result: Node) -> Result<Node, Issue> {
     let fold = Fold {
         range: tree.node(at, empty_list())?,
@@ -292,7 +293,7 @@ fn opt_flat_map(tree: &mut Tree, at: u32, target: Option<Node>, args: Vec<Node>)
     optional(tree, at, range(target), args, "optFlatMap")
 }
 
-/// `target.hasValue() ? <result with the value> : optional.none()`.
+/// Expands to `target.hasValue() ? <result with the value> : optional.none()`.
 fn optional(tree: &mut Tree, at: u32, target: Node, args: Vec<Node>, function: &str) -> Result<Node, Issue> {
     let [variable, result] = take(args);
     let Kind::Ident(variable) = variable.kind else {

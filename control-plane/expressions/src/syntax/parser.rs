@@ -1,5 +1,5 @@
-//! CEL's grammar, by recursive descent. Chains (`a + b + c`, `a.b.c`) are loops, so only brackets, calls and `?:`
-//! recurse.
+//! A recursive descent parser for CEL. Chains (`a + b + c`, `a.b.c`) are parsed iteratively, so only
+//! brackets, calls and `?:` recurse.
 
 use super::lexer::{Token, tokens};
 use super::logic::Chain;
@@ -9,7 +9,7 @@ use super::tree::{Call, Kind, Literal, Node, Tree};
 use super::{literal, macros};
 use crate::limits::{CODE_POINTS_MAX, DEPTH_MAX};
 
-/// What may begin an expression, as upstream's parser says it.
+/// The tokens that can start an expression, as listed in upstream's error message.
 const EXPECTED: &str = "{'[', '{', '(', '.', '-', '!', 'true', 'false', 'null', NUM_FLOAT, NUM_INT, NUM_UINT, \
                         STRING, BYTES, IDENTIFIER}";
 const KEYWORDS: [&str; 4] = ["true", "false", "null", "in"];
@@ -33,12 +33,12 @@ const RESERVED: [&str; 17] = [
     "while",
 ];
 
-/// Whether no variable can have this name.
+/// Whether `name` is a keyword or reserved word.
 pub(crate) fn is_reserved(name: &str) -> bool {
     KEYWORDS.contains(&name) || RESERVED.contains(&name)
 }
 
-/// Operators with two operands: the higher, the tighter they bind.
+/// Binary operators, with their precedence (higher binds tighter) and function name.
 const OPERATORS: [(&str, u8, &str); 12] = [
     ("==", 1, "_==_"),
     ("!=", 1, "_!=_"),
@@ -72,8 +72,8 @@ pub(crate) fn parse(text: &str, macros: Macros) -> Result<(Tree, Node), Issue> {
     Ok((parser.tree, node))
 }
 
-/// Its functions put nodes onto a stack of its own instead of returning them. That keeps their frames small, because
-/// they call each other as deeply as brackets are nested.
+/// The parser. Its methods push nodes onto an explicit stack instead of returning them, which keeps call
+/// frames small during deep recursion.
 pub(super) struct Parser<'t> {
     tokens: Vec<(Token<'t>, u32)>,
     next: usize,
@@ -88,7 +88,7 @@ impl<'t> Parser<'t> {
         self.tokens[self.next]
     }
 
-    /// The last token is never passed.
+    /// Consumes and returns the next token. Never advances past the final `End`.
     pub(super) fn advance(&mut self) -> (Token<'t>, u32) {
         let token = self.tokens[self.next];
         self.next = (self.next + 1).min(self.tokens.len() - 1);
@@ -109,14 +109,14 @@ impl<'t> Parser<'t> {
 
     pub(super) fn unexpected(&self, expected: &str) -> Issue {
         let (token, at) = self.peek();
-        Issue::new(at, format!("Syntax error: mismatched input '{}' expecting {expected}", token.shown()))
+        Issue::new(at, format!("Syntax error: mismatched input '{}' expecting {expected}", token.display()))
     }
 
     fn pop(&mut self) -> Node {
         self.done.pop().expect("each part of an expression leaves a node")
     }
 
-    /// The last `count` nodes.
+    /// Pops the last `count` nodes.
     pub(super) fn pop_all(&mut self, count: usize) -> Vec<Node> {
         self.done.split_off(self.done.len() - count)
     }
@@ -133,7 +133,7 @@ impl<'t> Parser<'t> {
         self.push(at, Kind::Literal(literal))
     }
 
-    /// Makes a call of the last `count` nodes.
+    /// Replaces the last `count` nodes with a call that takes them as arguments.
     #[inline(never)]
     fn push_call(&mut self, at: u32, function: &str, count: usize) -> Result<(), Issue> {
         let args = self.pop_all(count);
@@ -161,7 +161,7 @@ impl<'t> Parser<'t> {
         Issue::new(self.peek().1, format!("expression recursion limit exceeded: {DEPTH_MAX}"))
     }
 
-    /// `a && b || c && d`.
+    /// Parses logical operators: `a && b || c && d`.
     fn logic(&mut self) -> Result<(), Issue> {
         let (mut ors, mut ands) = (Vec::new(), Vec::new());
         loop {
@@ -186,7 +186,7 @@ impl<'t> Parser<'t> {
         Ok(())
     }
 
-    /// `a + b * c == d`.
+    /// Parses arithmetic and relational operators: `a + b * c == d`.
     fn binary(&mut self) -> Result<(), Issue> {
         let mut waiting: Vec<(u8, &'static str, u32)> = Vec::new();
         loop {
@@ -223,7 +223,7 @@ impl<'t> Parser<'t> {
         while self.take(symbol).is_some() {
             count += 1;
         }
-        // The sign belongs to a number: the smallest int has no positive twin.
+        // Parse the sign as part of the literal, because `i64::MIN` has no positive counterpart.
         if symbol == "-" && matches!(self.peek().0, Token::Int(_) | Token::Double(_)) {
             self.next -= 1;
             count -= 1;
@@ -232,7 +232,8 @@ impl<'t> Parser<'t> {
         if count % 2 == 0 { Ok(()) } else { self.push_call(at, function, 1) }
     }
 
-    /// A value with what follows it: `.field`, `.?field`, `.call()`, `[index]`, `[?index]`, `{fields}`.
+    /// Parses a primary expression and its suffixes: `.field`, `.?field`, `.call()`, `[index]`, `[?index]`,
+    /// `{fields}`.
     fn postfix(&mut self) -> Result<(), Issue> {
         self.primary()?;
         loop {
@@ -283,7 +284,8 @@ impl<'t> Parser<'t> {
         self.push(at, Kind::Select { operand, field: name.to_owned(), present: false })
     }
 
-    /// Makes a call of the last `count` nodes, on the one before if it is a `member`; or what it stands for.
+    /// Builds a call from the last `count` nodes and expands it if it is a macro. For a `member` call, the
+    /// preceding node is the receiver.
     #[inline(never)]
     fn push_expanded(&mut self, at: u32, name: &str, count: usize, member: bool) -> Result<(), Issue> {
         let args = self.pop_all(count);
@@ -349,7 +351,7 @@ impl<'t> Parser<'t> {
     }
 }
 
-/// `a.b.c` as a name, if the node is nothing but names.
+/// Returns the qualified name `a.b.c` if the node consists only of an identifier and field selections.
 pub(crate) fn qualified(node: &Node) -> Option<String> {
     let mut parts = Vec::new();
     let mut node = node;
@@ -378,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_are_said_in_upstreams_words() {
+    fn syntax_errors_match_upstream() {
         let cases = [
             ("self.a ==", "Syntax error: mismatched input '<EOF>' expecting {'[', '{', '("),
             ("a b", "Syntax error: mismatched input 'b' expecting <EOF>"),
@@ -396,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_grammar_allows_is_parsed() {
+    fn valid_syntax_is_parsed() {
         let texts = [
             "-9223372036854775808",
             "--5 - -a",

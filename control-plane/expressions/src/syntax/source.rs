@@ -1,10 +1,10 @@
-//! Faults of an expression, shown as upstream shows them: with the line and an arrow.
+//! Formats compile errors like upstream, with the source line and a position marker.
 
 use std::fmt::Write;
 
 use crate::limits::{ISSUES_MAX, QUOTED_LINE_MAX};
 
-/// One fault: where (in code points from the start), and what.
+/// An error message and its source offset in code points.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Issue {
     pub at: u32,
@@ -17,42 +17,42 @@ impl Issue {
     }
 }
 
-/// The text that faults refer to.
+/// The source text of an expression.
 pub(crate) struct Source<'t>(pub &'t str);
 
 impl Source<'_> {
-    /// All faults as one text, in the order of the expression.
+    /// Formats all errors in source order.
     pub fn show(&self, mut issues: Vec<Issue>) -> String {
         issues.sort_by_key(|issue| issue.at);
         let total = issues.len();
-        let mut shown: Vec<String> =
+        let mut display: Vec<String> =
             issues.iter().take(ISSUES_MAX).map(|issue| self.show_one(issue)).collect();
         if total > ISSUES_MAX {
-            shown.push(format!("{} more errors were truncated", total - ISSUES_MAX));
+            display.push(format!("{} more errors were truncated", total - ISSUES_MAX));
         }
-        shown.join("\n")
+        display.join("\n")
     }
 
     fn show_one(&self, issue: &Issue) -> String {
         let (line, column, text) = self.locate(issue.at as usize);
-        let mut shown = format!("ERROR: <input>:{line}:{}: {}", column + 1, issue.message);
+        let mut display = format!("ERROR: <input>:{line}:{}: {}", column + 1, issue.message);
         if text.chars().count() > QUOTED_LINE_MAX {
-            return shown;
+            return display;
         }
         let text = text.replace('\t', " ");
-        let _ = write!(shown, "\n | {text}\n | ");
+        let _ = write!(display, "\n | {text}\n | ");
         let mut characters = text.chars();
         for _ in 0..column {
             match characters.next() {
-                Some(c) => shown.push(if c.is_ascii() { '.' } else { '\u{ff0e}' }),
+                Some(c) => display.push(if c.is_ascii() { '.' } else { '\u{ff0e}' }),
                 None => break,
             }
         }
-        shown.push(if characters.next().is_none_or(|c| c.is_ascii()) { '^' } else { '\u{ff3e}' });
-        shown
+        display.push(if characters.next().is_none_or(|c| c.is_ascii()) { '^' } else { '\u{ff3e}' });
+        display
     }
 
-    /// Line (from 1), column (from 0), and the text of the line.
+    /// Returns the 1-based line, the 0-based column, and the text of the line.
     fn locate(&self, at: usize) -> (usize, usize, &str) {
         let mut before = 0;
         let mut last = (1, 0, "");
@@ -73,15 +73,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_fault_points_at_its_line_and_column() {
+    fn an_error_points_at_its_line_and_column() {
         let source = Source("a &&\n  b");
-        let shown = source.show(vec![Issue::new(7, "what")]);
-        assert_eq!(shown, "ERROR: <input>:2:3: what\n |   b\n | ..^");
+        let display = source.show(vec![Issue::new(7, "what")]);
+        assert_eq!(display, "ERROR: <input>:2:3: what\n |   b\n | ..^");
     }
 
     #[test]
     fn wide_characters_get_wide_dots() {
-        let shown = Source("'é' == x").show(vec![Issue::new(7, "what")]);
-        assert_eq!(shown, "ERROR: <input>:1:8: what\n | 'é' == x\n | .\u{ff0e}.....^");
+        let display = Source("'é' == x").show(vec![Issue::new(7, "what")]);
+        assert_eq!(display, "ERROR: <input>:1:8: what\n | 'é' == x\n | .\u{ff0e}.....^");
     }
 }

@@ -1,10 +1,11 @@
-//! Names of fields that are no identifiers in CEL: `a-b` is written `a__dash__b`, `namespace` also `__namespace__`.
+//! Escaping of field names that are not valid CEL identifiers: `a-b` becomes `a__dash__b`, and `namespace`
+//! becomes `__namespace__`.
 
 use crate::syntax::is_reserved;
 
 const ESCAPES: [(&str, &str); 4] = [("underscores", "__"), ("dot", "."), ("dash", "-"), ("slash", "/")];
 
-/// The name that expressions use for a field; `None` if they cannot name it.
+/// Escapes a field name. Returns `None` if the field is not accessible from CEL.
 pub(crate) fn escape(name: &str) -> Option<String> {
     let allowed = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'-' | b'.' | b'/');
     if name.is_empty() || name.as_bytes()[0].is_ascii_digit() || !name.bytes().all(allowed) {
@@ -32,7 +33,7 @@ pub(crate) fn escape(name: &str) -> Option<String> {
     Some(escaped)
 }
 
-/// The field that an expression names; `None` if no field can have this name.
+/// Recovers the original field name. Returns `None` for an invalid escape sequence.
 pub(crate) fn unescape(escaped: &str) -> Option<String> {
     let mut name = String::with_capacity(escaped.len());
     let mut rest = escaped;
@@ -40,7 +41,7 @@ pub(crate) fn unescape(escaped: &str) -> Option<String> {
         let after = &rest[start + 2..];
         let length = after.find('_').unwrap_or(after.len());
         if length == 0 || !after[length..].starts_with("__") {
-            // Two underscores that open nothing stand for themselves.
+            // Underscores that do not start an escape sequence are literal.
             name.push_str(&rest[..=start]);
             rest = &rest[start + 1..];
             continue;
@@ -63,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_survive_the_way_to_an_expression_and_back() {
+    fn field_names_round_trip_through_escaping() {
         let cases = [
             ("name", "name"),
             ("a-b", "a__dash__b"),

@@ -8,7 +8,7 @@ use serde_json::Value as Json;
 use super::{Field, Form, ListKind, Object, Schema};
 use crate::limits::{REQUEST_BYTES_MAX, SCHEMA_DEPTH_MAX};
 
-/// Bytes of the longest and shortest times and durations as JSON; upstream's.
+/// Upstream's JSON size bounds for dates, times and durations, in bytes.
 const DATE_BYTES: u64 = 12;
 const DATE_TIME_BYTES: (u64, u64) = (21, 32);
 const DURATION_BYTES: (u64, u64) = (3, 32);
@@ -16,7 +16,8 @@ const DURATION_BYTES: (u64, u64) = (3, 32);
 const RESOURCE_FIELDS: [&str; 2] = ["apiVersion", "kind"];
 
 impl Schema {
-    /// The node `schema`. A resource, also an embedded one, has type and name even if its schema does not say so.
+    /// Converts a structural schema node. A resource, including an embedded one, always gets its type and
+    /// name fields.
     pub(crate) fn structural(schema: &Json, is_resource: bool) -> Self {
         read(schema, is_resource, "selfType", 0)
     }
@@ -26,7 +27,7 @@ impl Schema {
     }
 }
 
-/// `path` becomes the name of objects: two fields have different types, even if they look the same.
+/// Converts one node. Object types are named by `path`, so structurally identical fields have distinct types.
 fn read(schema: &Json, is_resource: bool, path: &str, depth: usize) -> Schema {
     let nullable = schema["nullable"] == true;
     let (form, size_max, bytes_min) = if depth > SCHEMA_DEPTH_MAX {
@@ -47,13 +48,13 @@ fn read(schema: &Json, is_resource: bool, path: &str, depth: usize) -> Schema {
     Schema { form, nullable, size_max, bytes_min }
 }
 
-/// JSON numbers such as `1e3` are limits, too; negative ones count as zero.
+/// Reads a numeric limit. Accepts floats such as `1e3`, and treats negative values as zero.
 pub(crate) fn limit(schema: &Json, name: &str) -> Option<u64> {
     let value = &schema[name];
     value.as_u64().or_else(|| value.as_f64().map(|value| value as u64))
 }
 
-/// The limit counts characters, sizes are bytes.
+/// Converts `maxLength` from characters to the maximum size in UTF-8 bytes.
 fn length_max(schema: &Json) -> Option<u64> {
     limit(schema, "maxLength").map(|length| length.saturating_mul(4))
 }
@@ -144,7 +145,7 @@ mod tests {
     use super::super::Type;
     use super::*;
 
-    fn shown(schema: &Json, is_resource: bool) -> String {
+    fn display(schema: &Json, is_resource: bool) -> String {
         Type::of_schema(schema, is_resource).map_or_else(|| "none".to_owned(), |of| of.to_string())
     }
 
@@ -166,7 +167,7 @@ mod tests {
             (json!({"type": "array", "items": {"x-kubernetes-preserve-unknown-fields": true}}), "none"),
         ];
         for (schema, expected) in cases {
-            assert_eq!(shown(&schema, false), expected, "{schema}");
+            assert_eq!(display(&schema, false), expected, "{schema}");
         }
     }
 

@@ -1,10 +1,10 @@
-//! The order of values. Numbers are compared across types.
+//! Value ordering. Numbers are comparable across types.
 
 use std::cmp::Ordering;
 
 use super::{Failure, Value};
 
-/// Fails for values without an order, and for NaN.
+/// Compares two values. Fails for unordered types and for NaN.
 pub(crate) fn compare(left: &Value<'_>, right: &Value<'_>) -> Result<Ordering, Failure> {
     Ok(match (left, right) {
         (Value::Bool(a), Value::Bool(b)) => a.cmp(b),
@@ -16,9 +16,9 @@ pub(crate) fn compare(left: &Value<'_>, right: &Value<'_>) -> Result<Ordering, F
     })
 }
 
-/// `None` if one of them is no number.
+/// Compares two numbers. Returns `None` if either value is not a number.
 pub(super) fn numbers(left: &Value<'_>, right: &Value<'_>) -> Option<Result<Ordering, Failure>> {
-    let nan = || Failure::said("NaN values cannot be ordered");
+    let nan = || Failure::message("NaN values cannot be ordered");
     Some(match (whole(left), whole(right)) {
         (Some(a), Some(b)) => Ok(a.cmp(&b)),
         (a, b) => {

@@ -1,15 +1,15 @@
-//! Values as JSON, and as faults show them.
+//! Converts values to JSON, and to text for error messages.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Map as Object, Number, Value as Json};
 
 use super::{Failure, Map, Value};
-use crate::notation::duration_shown;
+use crate::notation::format_duration;
 
-/// The value as JSON; fails for what JSON cannot say.
+/// Converts a value to JSON. Fails if it has no JSON representation.
 pub(crate) fn to_json(value: &Value<'_>) -> Result<Json, Failure> {
-    let cannot = || Failure::said(format!("type conversion error from '{}' to JSON", value.type_name()));
+    let cannot = || Failure::message(format!("type conversion error from '{}' to JSON", value.type_name()));
     Ok(match value {
         Value::Null | Value::Optional(None) => Json::Null,
         Value::Bool(value) => Json::Bool(*value),
@@ -18,7 +18,7 @@ pub(crate) fn to_json(value: &Value<'_>) -> Result<Json, Failure> {
         Value::Double(value) => Json::Number(Number::from_f64(*value).ok_or_else(cannot)?),
         Value::String(text) => Json::from(&**text),
         Value::Bytes(bytes) => Json::from(STANDARD.encode(bytes)),
-        Value::Duration(nanos) => Json::from(duration_shown(*nanos)),
+        Value::Duration(nanos) => Json::from(format_duration(*nanos)),
         Value::Timestamp(moment) => Json::from(moment.to_string()),
         Value::List(list) => Json::Array(list.iter().map(|item| to_json(&item?)).collect::<Result<_, _>>()?),
         Value::Map(map) => return object(map),
@@ -36,9 +36,9 @@ fn object(map: &Map<'_>) -> Result<Json, Failure> {
     let mut object = Object::new();
     for key in map.keys() {
         let Value::String(name) = &key else {
-            return Err(Failure::said(format!(
+            return Err(Failure::message(format!(
                 "map key {} is of type {}, not string",
-                shown(&key),
+                display(&key),
                 key.type_name()
             )));
         };
@@ -48,8 +48,8 @@ fn object(map: &Map<'_>) -> Result<Json, Failure> {
     Ok(Json::Object(object))
 }
 
-/// The value within a fault, such as `no such key: a`.
-pub(crate) fn shown(value: &Value<'_>) -> String {
+/// Formats a value for an error message, such as `no such key: a`.
+pub(crate) fn display(value: &Value<'_>) -> String {
     match value {
         Value::String(text) => text.to_string(),
         Value::Int(value) => value.to_string(),

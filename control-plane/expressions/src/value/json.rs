@@ -1,4 +1,4 @@
-//! Reads JSON as its schema says.
+//! Schema-guided conversion from JSON to CEL values.
 
 use std::sync::Arc;
 
@@ -6,26 +6,27 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value as Json;
 
-use super::{Answer, Failure, List, Map, Text, Value};
+use super::{EvalResult, Failure, List, Map, Text, Value};
 use crate::limits::TIME_BYTES_MAX;
 use crate::notation::Timestamp;
 use crate::types::{Form, ListKind, Schema};
 
-/// The value behind `json`. Without a schema, JSON's own types count.
-pub(crate) fn read<'a>(json: &'a Json, schema: Option<&'a Schema>) -> Answer<'a> {
+/// Converts JSON according to `schema`, or by its JSON type if there is none.
+pub(crate) fn read<'a>(json: &'a Json, schema: Option<&'a Schema>) -> EvalResult<'a> {
     let Some(schema) = schema else { return Ok(read_plain(json)) };
     if json.is_null() && !matches!(schema.form, Form::Plain(_) | Form::Preserved) {
-        let wrong = || Failure::said("invalid data, got null for schema with nullable=false");
+        let wrong = || Failure::message("invalid data, got null for schema with nullable=false");
         return if schema.nullable { Ok(Value::Null) } else { Err(wrong()) };
     }
-    let wrong =
-        |expected: &str| Failure::said(format!("invalid data, expected {expected}, got {}", go_type(json)));
+    let wrong = |expected: &str| {
+        Failure::message(format!("invalid data, expected {expected}, got {}", go_type(json)))
+    };
     match &schema.form {
         Form::Plain(_) => Ok(read_plain(json)),
         Form::Preserved => Ok(Value::Preserved(json)),
         Form::IntOrString => match read_plain(json) {
             value @ (Value::Int(_) | Value::String(_)) => Ok(value),
-            _ => Err(Failure::said(
+            _ => Err(Failure::message(
                 "invalid data, expected XIntOrString value to be either a string or integer",
             )),
         },
@@ -35,7 +36,7 @@ pub(crate) fn read<'a>(json: &'a Json, schema: Option<&'a Schema>) -> Answer<'a>
         Form::List { items, kind } => {
             let list = json.as_array().map(|list| Value::List(List::json(list, Some(items), kind)));
             list.ok_or_else(|| {
-                Failure::said("invalid data, expected an array for the provided schema with type=array")
+                Failure::message("invalid data, expected an array for the provided schema with type=array")
             })
         }
         Form::Map { values } => object(json).map(|map| Value::Map(Map::Typed(map, values))),
@@ -47,14 +48,15 @@ pub(crate) fn read<'a>(json: &'a Json, schema: Option<&'a Schema>) -> Answer<'a>
 }
 
 fn object(json: &Json) -> Result<&serde_json::Map<String, Json>, Failure> {
-    json.as_object()
-        .ok_or_else(|| Failure::said("invalid data, expected a map for the provided schema with type=object"))
+    json.as_object().ok_or_else(|| {
+        Failure::message("invalid data, expected a map for the provided schema with type=object")
+    })
 }
 
-fn formatted<'a>(text: &'a str, form: &Form) -> Answer<'a> {
-    let wrong = |what: &str| Failure::said(format!("Invalid {what} formatted string {text}"));
+fn formatted<'a>(text: &'a str, form: &Form) -> EvalResult<'a> {
+    let wrong = |what: &str| Failure::message(format!("Invalid {what} formatted string {text}"));
     if !matches!(form, Form::Bytes | Form::Text) && text.len() > TIME_BYTES_MAX {
-        return Err(Failure::said("Invalid formatted string: too long for a time"));
+        return Err(Failure::message("Invalid formatted string: too long for a time"));
     }
     match form {
         Form::Bytes => {
@@ -62,7 +64,7 @@ fn formatted<'a>(text: &'a str, form: &Form) -> Answer<'a> {
             Ok(Value::Bytes(Arc::from(bytes)))
         }
         Form::Duration => go_duration::parse_openapi(text).map(Value::Duration).ok_or_else(|| {
-            Failure::said(format!("Invalid duration {text}: unable to parse {text} as duration"))
+            Failure::message(format!("Invalid duration {text}: unable to parse {text} as duration"))
         }),
         Form::Date => Timestamp::date(text).map(Value::Timestamp).ok_or_else(|| wrong("date")),
         Form::DateTime => Timestamp::parse(text).map(Value::Timestamp).ok_or_else(|| wrong("date-time")),
@@ -70,7 +72,7 @@ fn formatted<'a>(text: &'a str, form: &Form) -> Answer<'a> {
     }
 }
 
-/// The value as JSON says it. Numbers beyond 64 signed bits are doubles, as in Go.
+/// Converts JSON without a schema. As in Go, numbers outside the `i64` range become doubles.
 pub(crate) fn read_plain(json: &Json) -> Value<'_> {
     match json {
         Json::Null => Value::Null,
@@ -85,7 +87,7 @@ pub(crate) fn read_plain(json: &Json) -> Value<'_> {
     }
 }
 
-/// What Go calls the type of a JSON value; faults say it.
+/// Returns the Go type name of a JSON value, for error messages.
 fn go_type(json: &Json) -> &'static str {
     match json {
         Json::Null => "<nil>",

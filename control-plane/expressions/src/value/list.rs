@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use serde_json::Value as Json;
 
-use super::{Answer, Failure, Key, Meter, Value, deeper, equal, json};
+use super::{EvalResult, Failure, Key, Meter, Value, deeper, equal, json};
 use crate::types::{ListKind, Schema};
 
-/// A list. Its kind decides how it is compared and joined.
+/// A list. Its list type determines how equality and concatenation work.
 #[derive(Clone, Debug)]
 pub struct List<'a> {
     items: Items<'a>,
@@ -26,12 +26,12 @@ impl<'a> List<'a> {
         Self { items: Items::Json(items, schema), kind }
     }
 
-    pub(crate) fn built(values: Vec<Value<'a>>) -> Answer<'a> {
+    pub(crate) fn built(values: Vec<Value<'a>>) -> EvalResult<'a> {
         let depth = deeper(values.iter().map(Value::depth).max().unwrap_or(0))?;
         Ok(Value::List(Self { items: Items::Built(Arc::new(values), depth), kind: &ListKind::Atomic }))
     }
 
-    /// Texts nest nothing.
+    /// Builds a list of strings, which cannot exceed the depth limit.
     pub(crate) fn texts(texts: impl Iterator<Item = String>) -> Value<'a> {
         let values = texts.map(Value::text).collect();
         Value::List(Self { items: Items::Built(Arc::new(values), 1), kind: &ListKind::Atomic })
@@ -48,21 +48,21 @@ impl<'a> List<'a> {
         if let Items::Built(_, depth) = &self.items { *depth } else { 0 }
     }
 
-    /// `None` beyond the end.
-    pub(crate) fn get(&self, index: usize) -> Option<Answer<'a>> {
+    /// Returns the element at `index`, or `None` if it is out of bounds.
+    pub(crate) fn get(&self, index: usize) -> Option<EvalResult<'a>> {
         match &self.items {
             Items::Json(items, schema) => items.get(index).map(|item| json::read(item, *schema)),
             Items::Built(values, _) => values.get(index).cloned().map(Ok),
         }
     }
 
-    /// All elements, read one by one.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = Answer<'a>> + '_ {
+    /// Iterates over the elements, converting them lazily.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = EvalResult<'a>> + '_ {
         (0..self.len()).filter_map(move |index| self.get(index))
     }
 
-    /// Adds elements at the end, in place if nobody else holds the list.
-    pub(crate) fn append(mut self, other: &Self, meter: &mut Meter) -> Answer<'a> {
+    /// Appends the elements of `other`, in place if the list is not shared.
+    pub(crate) fn append(mut self, other: &Self, meter: &mut Meter) -> EvalResult<'a> {
         meter.work((other.len() + 1) * size_of::<Value<'_>>())?;
         let added = other.iter().collect::<Result<Vec<_>, Failure>>()?;
         let deepest = added.iter().map(Value::depth).max().map_or(Ok(1), deeper)?;
@@ -84,8 +84,8 @@ impl<'a> List<'a> {
         Ok(Value::List(self))
     }
 
-    /// What either list has; `self` is a set.
-    pub(crate) fn union(self, other: &Self, meter: &mut Meter) -> Answer<'a> {
+    /// Returns the union of this set list and `other`.
+    pub(crate) fn union(self, other: &Self, meter: &mut Meter) -> EvalResult<'a> {
         let mut seen = equal::set(&self, meter)?;
         meter.work((self.len() + other.len()) * size_of::<Value<'_>>())?;
         let mut values = self.iter().collect::<Result<Vec<_>, Failure>>()?;
@@ -98,8 +98,9 @@ impl<'a> List<'a> {
         self.with(values)
     }
 
-    /// The elements of both lists. One of `other` takes the place of one of `self` with the same `names`.
-    pub(crate) fn merge(self, other: &Self, names: &[String], meter: &mut Meter) -> Answer<'a> {
+    /// Merges two map lists. An element of `other` replaces the element of `self` with the same values for
+    /// the key fields `names`.
+    pub(crate) fn merge(self, other: &Self, names: &[String], meter: &mut Meter) -> EvalResult<'a> {
         meter.work((self.len() + other.len()) * 4 * size_of::<Value<'_>>())?;
         let mut values = self.iter().collect::<Result<Vec<_>, Failure>>()?;
         let positions = values.iter().enumerate().map(|(at, value)| (equal::identity(value, names), at));
@@ -114,8 +115,8 @@ impl<'a> List<'a> {
         self.with(values)
     }
 
-    /// The same kind of list with other elements.
-    fn with(&self, values: Vec<Value<'a>>) -> Answer<'a> {
+    /// Builds a list of the same list type from `values`.
+    fn with(&self, values: Vec<Value<'a>>) -> EvalResult<'a> {
         let Value::List(list) = Self::built(values)? else { unreachable!("a list is built") };
         Ok(Value::List(Self { kind: self.kind, ..list }))
     }

@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use serde_json::Value as Json;
 
-use super::{Answer, Failure, Key, Meter, Text, Value, deeper, json};
+use super::{EvalResult, Failure, Key, Meter, Text, Value, deeper, json};
 use crate::types::{Form, Object, Schema, escape, unescape};
 
 /// A map or an object.
 #[derive(Clone, Debug)]
 pub enum Map<'a> {
-    /// As JSON says it.
+    /// A JSON object without a schema.
     Plain(&'a serde_json::Map<String, Json>),
     /// A map whose values have a schema.
     Typed(&'a serde_json::Map<String, Json>, &'a Schema),
@@ -19,13 +19,13 @@ pub enum Map<'a> {
     Object(&'a serde_json::Map<String, Json>, &'a Object),
     /// Built by an expression.
     Built(Entries<'a>),
-    /// Fields that were evaluated before; reading one that failed fails again.
-    Evaluated(Arc<Vec<(String, Answer<'a>)>>),
-    /// The attributes or capacities of a device by domain. A domain that is not there reads as an empty map.
+    /// Precomputed field results. Reading a failed field returns its error.
+    Evaluated(Arc<Vec<(String, EvalResult<'a>)>>),
+    /// The attributes or capacities of a device, by domain. A missing domain reads as an empty map.
     Domains(Arc<Vec<(String, Map<'a>)>>),
 }
 
-/// Entries by key; each has its key as it was written. `name` is that of `Name{..}`.
+/// The entries of a constructed map, each with its original key value. `name` is the type name in `Name{..}`.
 #[derive(Clone, Debug)]
 pub struct Entries<'a> {
     map: Arc<BTreeMap<Key<'a>, (Value<'a>, Value<'a>)>>,
@@ -38,7 +38,7 @@ impl<'a> Entries<'a> {
         Self { map: Arc::default(), depth: 1, name }
     }
 
-    /// Adds an entry, in place if nobody else holds the map.
+    /// Adds an entry, in place if the map is not shared. Fails on a duplicate key.
     pub(crate) fn insert(
         &mut self,
         key: Value<'a>,
@@ -46,13 +46,16 @@ impl<'a> Entries<'a> {
         meter: &mut Meter,
     ) -> Result<(), Failure> {
         if !matches!(key, Value::Bool(_) | Value::Int(_) | Value::Uint(_) | Value::String(_)) {
-            return Err(Failure::said(format!("unsupported key type: {}", key.type_name())));
+            return Err(Failure::message(format!("unsupported key type: {}", key.type_name())));
         }
         let id = Key::of(&key).ok_or(Failure::Overload)?;
         let copied = if Arc::get_mut(&mut self.map).is_some() { 1 } else { self.map.len() + 1 };
         meter.work(copied * 3 * size_of::<Value<'_>>())?;
         if self.map.contains_key(&id) {
-            return Err(Failure::said(format!("insert failed: key {} already exists", super::shown(&key))));
+            return Err(Failure::message(format!(
+                "insert failed: key {} already exists",
+                super::display(&key)
+            )));
         }
         self.depth = self.depth.max(deeper(value.depth())?);
         Arc::make_mut(&mut self.map).insert(id, (key, value));
@@ -74,7 +77,7 @@ impl<'a> Map<'a> {
         if let Self::Built(entries) = self { entries.depth } else { 0 }
     }
 
-    /// The value of a key. Fields of objects that are null count as absent.
+    /// Looks up a key. Null object fields are treated as absent.
     pub(crate) fn find(&self, key: &Value<'a>) -> Result<Option<Value<'a>>, Failure> {
         if let Self::Built(entries) = self {
             let found = Key::of(key).and_then(|key| entries.map.get(&key));
@@ -94,7 +97,7 @@ impl<'a> Map<'a> {
         }
     }
 
-    /// As [`Self::find`], for a name.
+    /// Like [`Self::find`], for a string key.
     pub(crate) fn field(&self, name: &str) -> Result<Option<Value<'a>>, Failure> {
         match self {
             Self::Plain(map) => map.get(name).map(json::read_plain).map(Ok).transpose(),
@@ -115,7 +118,7 @@ impl<'a> Map<'a> {
                 Ok(entries.map.get(&key).map(|(_, value)| value.clone()))
             }
             Self::Evaluated(fields) => {
-                fields.iter().find(|(known, _)| known == name).map(|(_, answer)| answer.clone()).transpose()
+                fields.iter().find(|(known, _)| known == name).map(|(_, result)| result.clone()).transpose()
             }
             Self::Domains(domains) => {
                 let found = domains.iter().find(|(known, _)| known == name).map(|(_, map)| map.clone());
@@ -124,7 +127,7 @@ impl<'a> Map<'a> {
         }
     }
 
-    /// All keys that expressions can see.
+    /// Returns all keys accessible from CEL.
     pub(crate) fn keys(&self) -> Vec<Value<'a>> {
         let text = |name: &'a String| Value::String(Text::Borrowed(name));
         match self {
@@ -139,7 +142,7 @@ impl<'a> Map<'a> {
         }
     }
 
-    /// The JSON behind the map, with the schema of a field, if it was not built.
+    /// Returns the underlying JSON object and its field schemas, if the map is backed by JSON.
     pub(super) fn source(&self) -> Option<(&'a serde_json::Map<String, Json>, Fields<'a>)> {
         match self {
             Self::Plain(map) => Some((*map, Fields::Plain)),
@@ -150,7 +153,7 @@ impl<'a> Map<'a> {
     }
 }
 
-/// Which schema a value of a JSON object has.
+/// The schemas of a JSON object's values.
 #[derive(Clone, Copy)]
 pub(super) enum Fields<'a> {
     Plain,
@@ -159,8 +162,8 @@ pub(super) enum Fields<'a> {
 }
 
 impl<'a> Fields<'a> {
-    /// `None` for fields that the schema does not describe.
-    pub fn read(self, name: &str, value: &'a Json) -> Option<Answer<'a>> {
+    /// Converts a field's value. Returns `None` if the schema does not describe the field.
+    pub fn read(self, name: &str, value: &'a Json) -> Option<EvalResult<'a>> {
         match self {
             Self::Plain => Some(Ok(json::read_plain(value))),
             Self::All(schema) => Some(json::read(value, Some(schema))),

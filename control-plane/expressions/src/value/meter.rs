@@ -1,4 +1,4 @@
-//! What an evaluation has cost, and why it ends without an answer.
+//! Cost tracking and errors during evaluation.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -6,42 +6,42 @@ use std::sync::Arc;
 use regex::Regex;
 
 use crate::limits::{CALL_COST_MAX, REGEX_CACHE_MAX, REGEX_WORK, WORK_MAX};
-use crate::value::{Answer, Value};
+use crate::value::{EvalResult, Value};
 
-/// Compiled patterns by their text.
+/// Compiled regular expressions, by pattern.
 pub(crate) type Patterns = HashMap<Box<str>, Arc<Regex>>;
 
-/// Why there is no value.
+/// An internal evaluation error.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Failure {
-    /// The function does not take such values. Another one of the same name may.
+    /// This overload does not accept the arguments. Another overload may.
     Overload,
-    /// What an operator such as `||` may ignore.
-    Said(Box<str>),
-    /// Too expensive; ends the whole evaluation.
+    /// A runtime error, which a logical operator such as `||` may absorb.
+    Message(Box<str>),
+    /// A cost or work limit was exceeded. Aborts the whole evaluation.
     Cost,
 }
 
 impl Failure {
-    pub fn said(message: impl Into<Box<str>>) -> Self {
-        Self::Said(message.into())
+    pub fn message(message: impl Into<Box<str>>) -> Self {
+        Self::Message(message.into())
     }
 }
 
 impl From<String> for Failure {
     fn from(message: String) -> Self {
-        Self::said(message)
+        Self::message(message)
     }
 }
 
-/// Counts costs as upstream does, and work, which bounds time and memory.
+/// Tracks upstream-compatible cost, and work in bytes, which bounds time and memory.
 #[derive(Debug, Default)]
 pub(crate) struct Meter {
     cost: u64,
     work: u64,
-    /// Patterns that the expression names.
+    /// The expression's constant regular expressions.
     constant: Arc<Patterns>,
-    /// Patterns that are known only while running.
+    /// Regular expressions compiled at runtime.
     computed: Vec<(Box<str>, Arc<Regex>)>,
 }
 
@@ -54,34 +54,35 @@ impl Meter {
         self.cost
     }
 
-    /// Adds costs in upstream's units.
+    /// Adds cost in upstream's units. Fails above the per-evaluation limit.
     pub fn charge(&mut self, cost: u64) -> Result<(), Failure> {
         self.cost = self.cost.saturating_add(cost);
         if self.cost > CALL_COST_MAX { Err(Failure::Cost) } else { Ok(()) }
     }
 
-    /// Takes back what a variable cost, where upstream does not count it.
+    /// Refunds one unit for a variable read that upstream does not charge.
     pub fn refund(&mut self) {
         self.cost = self.cost.saturating_sub(1);
     }
 
-    /// Adds bytes that are about to be built or compared.
+    /// Accounts for bytes about to be built or compared. Fails above the work limit.
     pub fn work(&mut self, bytes: usize) -> Result<(), Failure> {
         self.work = self.work.saturating_add(bytes as u64);
         if self.work > WORK_MAX { Err(Failure::Cost) } else { Ok(()) }
     }
 
-    /// Counts what it took to read a value from JSON: base64 is decoded anew each time, and a fault shows its text.
-    pub fn read<'a>(&mut self, answer: Answer<'a>) -> Answer<'a> {
-        match &answer {
+    /// Charges work for reading a value from JSON. Bytes are charged because base64 is decoded on every read,
+    /// and errors are charged because they quote the input.
+    pub fn read<'a>(&mut self, result: EvalResult<'a>) -> EvalResult<'a> {
+        match &result {
             Ok(Value::Bytes(bytes)) => self.work(bytes.len())?,
-            Err(Failure::Said(message)) => self.work(message.len())?,
+            Err(Failure::Message(message)) => self.work(message.len())?,
             _ => {}
         }
-        answer
+        result
     }
 
-    /// The compiled pattern.
+    /// Returns a compiled regular expression, compiling and caching it if needed.
     pub fn pattern(&mut self, text: &str) -> Result<Arc<Regex>, Failure> {
         let computed = self.computed.iter().find(|(known, _)| **known == *text).map(|(_, found)| found);
         if let Some(found) = self.constant.get(text).or(computed) {
@@ -89,7 +90,7 @@ impl Meter {
         }
         self.work = self.work.saturating_add(REGEX_WORK);
         self.work(0)?;
-        let compiled = Arc::new(api::pattern::compile(text).map_err(|why| Failure::said(why.0))?);
+        let compiled = Arc::new(api::pattern::compile(text).map_err(|why| Failure::message(why.0))?);
         if self.computed.len() >= REGEX_CACHE_MAX {
             self.computed.remove(0);
         }

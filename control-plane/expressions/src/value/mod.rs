@@ -1,5 +1,4 @@
-//! Values while an expression runs. They borrow from the JSON of the bindings; only what an expression builds is
-//! allocated.
+//! Runtime values. They borrow from the bound JSON; only values that an expression constructs are allocated.
 
 mod compare;
 mod convert;
@@ -17,7 +16,7 @@ use std::sync::Arc;
 use serde_json::Value as Json;
 
 pub(crate) use compare::compare;
-pub(crate) use convert::{shown, to_json};
+pub(crate) use convert::{display, to_json};
 pub(crate) use equal::equal;
 pub(crate) use json::{read, read_plain};
 pub(crate) use key::Key;
@@ -30,26 +29,26 @@ pub(crate) use text::Text;
 use crate::limits::VALUE_DEPTH_MAX;
 use crate::notation::Timestamp;
 
-/// What an expression answers, and everything on the way.
+/// A CEL value: the result of an expression or subexpression.
 #[derive(Clone, Debug)]
 pub enum Value<'a> {
     /// `null`.
     Null,
-    /// True or false.
+    /// A boolean.
     Bool(bool),
-    /// A signed number.
+    /// A signed integer.
     Int(i64),
-    /// An unsigned number.
+    /// An unsigned integer.
     Uint(u64),
     /// A floating-point number.
     Double(f64),
-    /// A text.
+    /// A string.
     String(Text<'a>),
-    /// Bytes.
+    /// A byte string.
     Bytes(Arc<[u8]>),
-    /// Nanoseconds.
+    /// A duration in nanoseconds.
     Duration(i64),
-    /// A moment.
+    /// A point in time.
     Timestamp(Timestamp),
     /// A list.
     List(List<'a>),
@@ -59,34 +58,34 @@ pub enum Value<'a> {
     Type(Text<'a>),
     /// A value that may be absent.
     Optional(Option<Arc<Nested<'a>>>),
-    /// A value of a library, such as a quantity.
+    /// A value of an opaque library type, such as a quantity.
     Opaque(Opaque<'a>),
     /// JSON that its schema does not describe. It can only be compared.
     Preserved(&'a Json),
 }
 
-/// A value within an optional one, with its depth.
+/// The contents of an optional, with its nesting depth.
 #[derive(Clone, Debug)]
 pub struct Nested<'a> {
     depth: u16,
     pub(crate) value: Value<'a>,
 }
 
-pub(crate) type Answer<'a> = Result<Value<'a>, Failure>;
+pub(crate) type EvalResult<'a> = Result<Value<'a>, Failure>;
 
 impl<'a> Value<'a> {
-    /// The answer, if it is a bool.
+    /// Returns the value if it is a boolean.
     pub fn as_bool(&self) -> Option<bool> {
         if let Self::Bool(value) = self { Some(*value) } else { None }
     }
 
-    /// The answer, if it is a text.
+    /// Returns the value if it is a string.
     pub fn as_str(&self) -> Option<&str> {
         if let Self::String(text) = self { Some(text) } else { None }
     }
 
-    /// The answer as JSON: bytes as base64, times and durations as texts. Fails for what JSON cannot say, such as a
-    /// URL or a map whose keys are no texts.
+    /// Converts to JSON: bytes become base64, and timestamps and durations become strings. Fails for values
+    /// without a JSON representation, such as a URL or a map with non-string keys.
     pub fn to_json(&self) -> Result<Json, crate::EvaluationError> {
         to_json(self).map_err(crate::EvaluationError::from)
     }
@@ -95,12 +94,12 @@ impl<'a> Value<'a> {
         Self::String(Text::Shared(text.into()))
     }
 
-    pub(crate) fn some(value: Self) -> Answer<'a> {
+    pub(crate) fn some(value: Self) -> EvalResult<'a> {
         let depth = deeper(value.depth())?;
         Ok(Self::Optional(Some(Arc::new(Nested { depth, value }))))
     }
 
-    /// Levels of lists, maps and optionals that an expression has built around the bindings.
+    /// The nesting depth of constructed lists, maps and optionals. Bound JSON counts as zero.
     fn depth(&self) -> u16 {
         match self {
             Self::List(list) => list.depth(),
@@ -110,7 +109,7 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// Length or number of entries, as costs count it: 1 for everything without a size.
+    /// The size used for costs: the length or entry count, or 1 for unsized values.
     pub(crate) fn size(&self) -> u64 {
         let size = match self {
             Self::String(text) => return text.characters(),
@@ -124,7 +123,7 @@ impl<'a> Value<'a> {
         size as u64
     }
 
-    /// The name that `type()` gives.
+    /// The type name that `type()` returns.
     pub(crate) fn type_name(&self) -> &'static str {
         match self {
             Self::Null => "null_type",
@@ -146,7 +145,11 @@ impl<'a> Value<'a> {
     }
 }
 
-/// One level more; values are walked by recursion.
+/// Increments a nesting depth, enforcing the limit that recursive traversals rely on.
 fn deeper(depth: u16) -> Result<u16, Failure> {
-    if depth >= VALUE_DEPTH_MAX { Err(Failure::said("values are nested too deeply")) } else { Ok(depth + 1) }
+    if depth >= VALUE_DEPTH_MAX {
+        Err(Failure::message("values are nested too deeply"))
+    } else {
+        Ok(depth + 1)
+    }
 }

@@ -1,4 +1,4 @@
-//! Costs decide which rules a cluster accepts, so they must be upstream's to the unit.
+//! Costs determine which rules a cluster accepts, so they must match upstream exactly.
 
 use kontiki_expressions::{Bindings, Budget, Expression, Type};
 use serde_json::{Value as Json, json};
@@ -20,10 +20,10 @@ fn schema() -> Json {
 fn estimates_follow_from_the_schema() {
     let environment = object(&schema());
     let cases = [
-        // A variable, its field and the comparison.
+        // One unit each for the variable, the field and the comparison.
         ("self.count > 1", 3),
         ("has(self.name)", 1),
-        // A text without a limit may be as large as a request: a tenth of 3 MiB.
+        // An unbounded string may fill a request, so comparing it costs a tenth of 3 MiB.
         ("self.name == self.name", 314_577),
         ("self.short == self.short", 8),
         ("self.short.matches('^[a-z]+$')", 12),
@@ -40,14 +40,14 @@ fn estimates_follow_from_the_schema() {
 }
 
 #[test]
-fn evaluations_cost_what_they_do() {
+fn runtime_costs_match_upstream() {
     let environment = object(&schema());
     let value = json!({"count": 3, "name": "abcdefghijkl", "numbers": [1, 2, 3], "names": ["a", "b"], "labels": {"a": "b"}});
     let cases = [
         ("self.count > 1", 3),
         ("self.count > 1 || self.count > 2", 3),
         ("self.name == 'abcdefghijkl'", 4),
-        // Constant lists cost nothing, and neither does looking into one.
+        // Constant lists and lookups in them are free.
         ("self.count in [1, 2, 3]", 2),
         ("self.numbers.exists(n, n == 1)", 12),
         ("self.numbers.map(n, n + 1).size() == 3", 47),
@@ -57,8 +57,8 @@ fn evaluations_cost_what_they_do() {
     for (text, expected) in cases {
         let expression = Expression::compile(text, &environment, &Type::Bool).unwrap();
         let mut budget = Budget::new(1_000);
-        let answer = expression.evaluate(&Bindings::new().json("self", &value), &mut budget).unwrap();
-        assert_eq!(answer.as_bool(), Some(true), "{text}");
+        let result = expression.evaluate(&Bindings::new().json("self", &value), &mut budget).unwrap();
+        assert_eq!(result.as_bool(), Some(true), "{text}");
         assert_eq!(1_000 - budget.remaining(), expected, "{text}");
     }
 }

@@ -1,11 +1,11 @@
-//! Expressions that want to be a nuisance. Tests run on stacks of 2 MiB.
+//! Adversarial expressions. The tests run on 2 MiB stacks.
 
 use std::time::{Duration, Instant};
 
 use kontiki_expressions::{Bindings, Budget, Environment, Expression, Type};
 use serde_json::json;
 
-/// Compiles and evaluates; nothing may take long or overflow the stack.
+/// Compiles and evaluates an expression, which must finish promptly without overflowing the stack.
 fn survive(name: &str, text: &str) -> String {
     let long = json!({"list": vec!["abcdefghij"; 20_000], "text": "a".repeat(200_000)});
     let environment = Environment::new().variable("self", Type::Dyn).with_bind();
@@ -15,8 +15,8 @@ fn survive(name: &str, text: &str) -> String {
         Ok(expression) => {
             let mut budget = Budget::new(Budget::OBJECT);
             let bindings = Bindings::new().json("self", &long);
-            let answer = expression.evaluate(&bindings, &mut budget);
-            answer.map_or_else(
+            let result = expression.evaluate(&bindings, &mut budget);
+            result.map_or_else(
                 |error| error.to_string(),
                 |value| format!("a {}", if value.as_bool().is_some() { "bool" } else { "value" }),
             )
@@ -53,7 +53,7 @@ fn deep_nesting_is_refused() {
 }
 
 #[test]
-fn as_deep_as_allowed_fits_the_stack() {
+fn maximum_nesting_fits_the_stack() {
     let cases = [
         ("parentheses", nest("(", "1", ")", 249)),
         ("lists", nest("[", "1", "]", 248)),
@@ -73,7 +73,7 @@ fn as_deep_as_allowed_fits_the_stack() {
 
 #[test]
 fn types_and_values_do_not_grow_without_bound() {
-    // Each level doubles the type, or nests it deeper than the text is.
+    // Each level doubles the type's size, or nests it deeper than the source expression.
     let doubled = nest("cel.bind(x, {'a': x, 'b': x}, ", "x", ")", 100);
     let (deep, inner) = (nest("[", "1", "]", 100), nest("[", "x", "]", 100));
     let nested = nest(&format!("cel.bind(x, {inner}, "), "x == x", ")", 100);
@@ -89,7 +89,7 @@ fn types_and_values_do_not_grow_without_bound() {
 }
 
 #[test]
-fn loops_and_growing_texts_end_at_the_limit() {
+fn loops_and_growing_strings_stop_at_the_limit() {
     let optional = format!(
         "cel.bind(a, optional.none(), lists.range(1000).all(x, [{}].size() == 0))",
         "?a,".repeat(30_000)
@@ -125,7 +125,7 @@ fn many_patterns_are_refused() {
 }
 
 #[test]
-fn reading_a_large_field_again_and_again_is_no_free_ride() {
+fn repeated_reads_of_a_large_field_are_charged() {
     let schema = json!({"type": "object", "properties": {
         "blob": {"type": "string", "format": "byte"}, "wrong": {"type": "string", "format": "date-time"},
         "items": {"type": "array", "items": {"type": "integer"}}}});

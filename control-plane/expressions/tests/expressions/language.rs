@@ -1,7 +1,7 @@
 use kontiki_expressions::{Bindings, Environment};
 use serde_json::json;
 
-use super::{answer, object, refused, table};
+use super::{evaluate, object, refused, table};
 
 #[test]
 fn operators_follow_their_precedence() {
@@ -124,13 +124,13 @@ fn values_are_converted() {
 }
 
 #[test]
-fn a_wrong_type_is_refused_with_its_place() {
+fn a_type_error_reports_its_location() {
     let environment = object(&json!({"type": "object", "properties": {
         "count": {"type": "integer"}, "name": {"type": "string"},
         "spec": {"type": "object", "properties": {"a": {"type": "string"}}},
         "other": {"type": "object", "properties": {"a": {"type": "string"}}},
     }}));
-    let fault = answer("self.count == 'a'", &environment, &Bindings::new());
+    let fault = evaluate("self.count == 'a'", &environment, &Bindings::new());
     let expected = "compilation failed: ERROR: <input>:1:12: found no matching overload for '_==_' applied to \
                     '(int, string)'\n | self.count == 'a'\n | ...........^";
     assert_eq!(fault, expected);
@@ -159,5 +159,5 @@ fn a_wrong_type_is_refused_with_its_place() {
 #[test]
 fn some_environments_have_more_macros() {
     let environment = Environment::new().with_bind();
-    assert_eq!(answer("cel.bind(a, [1, 2], a + a)", &environment, &Bindings::new()), "[1,2,1,2]");
+    assert_eq!(evaluate("cel.bind(a, [1, 2], a + a)", &environment, &Bindings::new()), "[1,2,1,2]");
 }

@@ -1,6 +1,6 @@
 use kontiki_expressions::{Authorizer, Bindings, Check, Decision, Environment, Type};
 
-use super::{answer, table};
+use super::{evaluate, table};
 
 #[test]
 fn texts() {
@@ -149,7 +149,7 @@ impl Authorizer for Readers {
 }
 
 #[test]
-fn an_authorizer_is_asked() {
+fn checks_call_the_authorizer() {
     let environment = Environment::new()
         .variable("authorizer", Type::AUTHORIZER)
         .variable("requested", Type::RESOURCE_CHECK);
@@ -168,6 +168,6 @@ fn an_authorizer_is_asked() {
         ),
     ];
     for (text, expected) in cases {
-        assert_eq!(answer(text, &environment, &bindings), expected, "{text}");
+        assert_eq!(evaluate(text, &environment, &bindings), expected, "{text}");
     }
 }

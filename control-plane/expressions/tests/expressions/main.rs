@@ -1,4 +1,4 @@
-//! Expressions as their users write them: what they answer, what they are refused for, and what they cost.
+//! End-to-end tests of expression results, compile errors and costs.
 
 mod costs;
 mod hostile;
@@ -11,28 +11,28 @@ mod specification;
 use kontiki_expressions::{Bindings, Budget, Environment, Expression, Type};
 use serde_json::Value as Json;
 
-/// The answer as JSON text, or the fault.
-fn answer(text: &str, environment: &Environment, bindings: &Bindings<'_>) -> String {
+/// Evaluates an expression and returns its result as JSON, or the error message.
+fn evaluate(text: &str, environment: &Environment, bindings: &Bindings<'_>) -> String {
     let expression = match Expression::compile(text, environment, &Type::Dyn) {
         Ok(expression) => expression,
         Err(error) => return error.to_string(),
     };
     let mut budget = Budget::new(Budget::OBJECT);
-    let answer = expression.evaluate(bindings, &mut budget).and_then(|value| value.to_json());
-    answer.map_or_else(|error| format!("error: {error}"), |json| json.to_string())
+    let result = expression.evaluate(bindings, &mut budget).and_then(|value| value.to_json());
+    result.map_or_else(|error| format!("error: {error}"), |json| json.to_string())
 }
 
-/// Each expression with its answer as JSON, or with the beginning of its fault.
+/// Asserts that each expression yields the expected JSON or error prefix.
 fn table(cases: &[(&str, &str)]) {
     for (text, expected) in cases {
-        let found = answer(text, &Environment::new(), &Bindings::new());
+        let found = evaluate(text, &Environment::new(), &Bindings::new());
         let same =
             if expected.starts_with("error: ") { found.starts_with(expected) } else { found == *expected };
         assert!(same, "{text}\n  expected {expected}\n  found    {found}");
     }
 }
 
-/// Each expression, which must be refused with a fault that has these words.
+/// Asserts that each expression fails to compile with an error that contains the expected text.
 fn refused(environment: &Environment, cases: &[(&str, &str)]) {
     for (text, expected) in cases {
         let fault = Expression::compile(text, environment, &Type::Dyn).err().map(|error| error.to_string());
@@ -40,7 +40,7 @@ fn refused(environment: &Environment, cases: &[(&str, &str)]) {
     }
 }
 
-/// `self` with a schema.
+/// Returns an environment that declares `self` with this schema.
 fn object(schema: &Json) -> Environment {
     Environment::new()
         .variable("self", Type::of_schema(schema, false).expect("expressions can see the value"))

@@ -1,10 +1,10 @@
-//! What admission policies need besides rules.
+//! Features specific to admission policies.
 
 use api::GroupVersionKind;
 use kontiki_expressions::{Bindings, Budget, Environment, Expression, Type};
 use serde_json::json;
 
-use super::{answer, refused};
+use super::{evaluate, refused};
 
 #[test]
 fn objects_without_a_schema_are_read_as_they_are() {
@@ -21,7 +21,7 @@ fn objects_without_a_schema_are_read_as_they_are() {
         ("object.spec.replicas + 'a'", "error: no such overload"),
     ];
     for (text, expected) in cases {
-        assert_eq!(answer(text, &environment, &bindings), expected, "{text}");
+        assert_eq!(evaluate(text, &environment, &bindings), expected, "{text}");
     }
 }
 
@@ -42,18 +42,18 @@ fn builtin_kinds_have_types() {
 }
 
 #[test]
-fn answers_become_variables_and_failures_only_count_if_they_are_read() {
+fn results_become_variables_whose_errors_surface_only_when_read() {
     let first = Expression::compile("[1, 2]", &Environment::new(), &Type::Dyn).unwrap();
     let second = Expression::compile("1 / 0", &Environment::new(), &Type::Dyn).unwrap();
     let fields = [("good", &first), ("bad", &second)];
-    let of = fields.map(|(name, expression)| (name.to_owned(), expression.answers().clone()));
+    let of = fields.map(|(name, expression)| (name.to_owned(), expression.result_type().clone()));
     let environment = Environment::new().variable("variables", Type::record("Variables", of));
     let mut budget = Budget::new(100);
     let values = fields
         .map(|(name, expression)| (name.to_owned(), expression.evaluate(&Bindings::new(), &mut budget)));
     let bindings = Bindings::new().fields("variables", values);
-    assert_eq!(answer("variables.good.size() == 2 || variables.bad == 1", &environment, &bindings), "true");
-    assert_eq!(answer("variables.bad == 1", &environment, &bindings), "error: division by zero");
+    assert_eq!(evaluate("variables.good.size() == 2 || variables.bad == 1", &environment, &bindings), "true");
+    assert_eq!(evaluate("variables.bad == 1", &environment, &bindings), "error: division by zero");
     refused(&environment, &[("variables.good == 1", "applied to '(list(int), int)'")]);
     let reader = Expression::compile("variables.good.size()", &environment, &Type::Int).unwrap();
     assert!(reader.reads("variables.good") && !reader.reads("variables.bad"));
@@ -66,11 +66,11 @@ fn mutations_build_objects_and_patches() {
     let bindings = Bindings::new().json("object", &object);
     let apply = "Object{metadata: Object.metadata{labels: {'name': object.metadata.name}}}";
     assert!(Expression::compile(apply, &environment, &Type::apply_configuration()).is_ok());
-    assert_eq!(answer(apply, &environment, &bindings), r#"{"metadata":{"labels":{"name":"a"}}}"#);
+    assert_eq!(evaluate(apply, &environment, &bindings), r#"{"metadata":{"labels":{"name":"a"}}}"#);
     let patch = "[JSONPatch{op: 'add', path: '/metadata/labels/' + jsonpatch.escapeKey('a/b~c'), value: 1}]";
     assert!(Expression::compile(patch, &environment, &Type::list(Type::JSON_PATCH)).is_ok());
     assert_eq!(
-        answer(patch, &environment, &bindings),
+        evaluate(patch, &environment, &bindings),
         r#"[{"op":"add","path":"/metadata/labels/a~1b~0c","value":1}]"#
     );
     refused(

@@ -1,4 +1,4 @@
-//! Rules of custom resources.
+//! Custom resource validation rules.
 
 use kontiki_expressions::Budget;
 use kontiki_expressions::rules::{Outcome, Rules};
@@ -12,7 +12,7 @@ fn check(schema: &Json, new: &Json, old: Option<&Json>) -> Outcome {
     compiled(schema).check(new, old, &mut Budget::new(Budget::OBJECT))
 }
 
-/// `path: message` of each cause.
+/// Returns each validation error as `path: message`.
 fn causes(schema: &Json, new: &Json, old: Option<&Json>) -> Vec<String> {
     check(schema, new, old).causes.iter().map(|cause| format!("{}: {}", cause.field, cause.message)).collect()
 }
@@ -28,7 +28,7 @@ fn resource(spec: Json) -> Json {
 }
 
 #[test]
-fn a_broken_rule_says_where_and_why() {
+fn a_failed_rule_reports_its_path_and_message() {
     let schema = json!({
         "type": "object",
         "x-kubernetes-validations": [{"rule": "self.metadata.name != 'root'", "message": "no root"}],
@@ -65,7 +65,7 @@ fn a_broken_rule_says_where_and_why() {
 }
 
 #[test]
-fn a_rule_may_compare_with_the_object_before() {
+fn transition_rules_compare_with_the_old_object() {
     let schema = resource(json!({"type": "object", "properties": {
         "size": {"type": "integer", "x-kubernetes-validations": [{"rule": "self >= oldSelf", "message": "cannot shrink"}]},
         "class": {"type": "string", "maxLength": 10, "x-kubernetes-validations": [
@@ -95,7 +95,7 @@ fn a_rule_may_compare_with_the_object_before() {
 }
 
 #[test]
-fn what_an_update_does_not_change_is_only_warned_about() {
+fn violations_in_unchanged_values_are_warnings() {
     let schema = resource(json!({"type": "object", "properties": {
         "name": {"type": "string", "maxLength": 9, "x-kubernetes-validations": [{"rule": "self != 'bad'", "message": "bad"}]},
         "list": {"type": "array", "maxItems": 9, "items": {
@@ -111,13 +111,13 @@ fn what_an_update_does_not_change_is_only_warned_about() {
         outcome.warnings,
         ["spec.list[0]: Invalid value: 0: positive", "spec.name: Invalid value: \"bad\": bad"]
     );
-    // A list whose elements have no names counts as a whole.
+    // A list without key fields is ratcheted as a whole.
     let longer = json!({"spec": {"name": "bad", "list": [0, 1], "other": 1}});
     assert_eq!(causes(&schema, &longer, Some(&old)), ["spec.list[0]: Invalid value: 0: positive"]);
 }
 
 #[test]
-fn lists_are_compared_as_their_schema_says() {
+fn list_comparison_follows_the_schema() {
     let element = json!({"type": "object", "required": ["k"], "properties": {"k": {"type": "string"}, "v": {"type": "string"}}});
     let schema = |rule: &str| {
         json!({"type": "object", "x-kubernetes-validations": [{"rule": rule}], "properties": {
@@ -198,7 +198,7 @@ fn wrong_rules_are_refused_with_the_definition() {
 }
 
 #[test]
-fn old_self_needs_a_value_that_can_be_found_again() {
+fn old_self_requires_a_correlatable_value() {
     let list = |kind: &str| {
         resource(json!({
             "type": "array", "maxItems": 5, "x-kubernetes-list-type": kind, "x-kubernetes-list-map-keys": ["k"],
@@ -248,7 +248,7 @@ fn expensive_rules_are_refused_with_the_definition() {
 
 #[test]
 fn rules_of_real_operators_work() {
-    // An address of the Gateway API, a pool of MetalLB, and a cluster of CloudNativePG, shortened.
+    // Abridged schemas of a Gateway API address, a MetalLB pool and a CloudNativePG cluster.
     let schema = resource(json!({"type": "object", "properties": {
         "addresses": {
             "type": "array", "maxItems": 16,
@@ -285,7 +285,7 @@ fn rules_of_real_operators_work() {
 }
 
 #[test]
-fn a_rule_that_costs_too_much_ends_the_validation() {
+fn exceeding_the_cost_limit_aborts_validation() {
     let schema = resource(json!({"type": "object", "properties": {
         "list": {"type": "array", "maxItems": 100, "items": {"type": "integer"}},
     }, "x-kubernetes-validations": [{"rule": "self.list.all(a, a >= 0)"}, {"rule": "false"}]}));
@@ -299,7 +299,7 @@ fn a_rule_that_costs_too_much_ends_the_validation() {
 }
 
 #[test]
-fn a_stored_rule_with_a_fault_refuses_objects_and_not_the_definition() {
+fn an_invalid_stored_rule_rejects_objects_but_not_the_crd() {
     let schema = resource(json!({"type": "integer", "x-kubernetes-validations": [{"rule": "self == 'a'"}]}));
     assert_eq!(faults(&schema).len(), 1);
     let rules = Rules::of_stored(&schema);

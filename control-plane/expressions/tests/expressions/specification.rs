@@ -4,36 +4,36 @@
 //! KONTIKI_CEL_SPEC=/path/to/cel-spec cargo test --release -p kontiki-expressions -- --ignored --nocapture cel_spec
 //! ```
 //!
-//! Kubernetes checks types always, and refuses literals of mixed types and protobuf messages. So some cases do not compile; they are
-//! printed. Cases with variables or a container are left out.
+//! Kubernetes always type-checks, and rejects mixed-type literals and protobuf messages, so some cases do not
+//! compile. Those are printed. Cases with variables or a container are skipped.
 
 use std::iter::Peekable;
 use std::path::Path;
 
 use kontiki_expressions::{Bindings, Budget, Environment, Expression, Type};
 
-/// The files about what Kubernetes enables.
+/// The corpus files for the features that Kubernetes enables.
 const FILES: &str = "basic comparisons conversions fields fp_math integer_math lists logic macros macros2 network_ext optionals parse \
     string string_ext timestamps";
 
-/// Where Kubernetes v1.36, with cel-go 0.26, departs from the corpus: the beginnings of the cases' names.
+/// Name prefixes of the cases where Kubernetes v1.36 (cel-go 0.26) differs from the corpus.
 const DIFFERENT_IN_KUBERNETES: &[&str] = &[
-    // It refuses IPv4-mapped IPv6 addresses.
+    // Kubernetes rejects IPv4-mapped IPv6 addresses.
     "network_ext/ipv4/ipv4_equals_ipv6",
     "network_ext/ipv4/ipv4_not_equals_ipv6",
-    // An optional field of what has no fields is absent, not an error.
+    // Optional field selection on a value without fields yields none, not an error.
     "optionals/optionals/map_null_entry_no_such_key",
     "optionals/optionals/map_present_key_invalid_field",
-    // It has version 2 of the strings library, which formats differently.
+    // Kubernetes uses version 2 of the strings library, which formats differently.
     "string_ext/format/",
-    // An offset behind the end finds nothing.
+    // An offset past the end yields no match instead of an error.
     "string_ext/value_errors/indexof_out_of_range",
     "string_ext/value_errors/lastindexof_out_of_range",
 ];
 
 #[test]
 #[ignore = "needs a clone of cel-spec in KONTIKI_CEL_SPEC"]
-fn answers_are_those_of_cel_spec() {
+fn results_match_cel_spec() {
     let clone = std::env::var_os("KONTIKI_CEL_SPEC").expect("KONTIKI_CEL_SPEC names a clone of cel-spec");
     let (mut agreed, mut refused, mut wrong) = (0, 0, Vec::new());
     for file in FILES.split(' ') {
@@ -60,15 +60,15 @@ fn answers_are_those_of_cel_spec() {
     assert!(agreed > 8 * refused, "too few cases compile");
 }
 
-/// An error if it does not compile, `None` if its evaluation fails.
+/// Returns whether the expression is true, `None` if evaluation fails, or an error if it does not compile.
 fn holds(text: &str) -> Result<Option<bool>, String> {
     let expression =
         Expression::compile(text, &Environment::new(), &Type::Dyn).map_err(|error| error.to_string())?;
-    let answer = expression.evaluate(&Bindings::new(), &mut Budget::new(Budget::OBJECT));
-    Ok(answer.ok().map(|value| value.as_bool() == Some(true)))
+    let result = expression.evaluate(&Bindings::new(), &mut Budget::new(Budget::OBJECT));
+    Ok(result.ok().map(|value| value.as_bool() == Some(true)))
 }
 
-/// The expression that is true if the case passes, or the one that must fail.
+/// Builds an expression that is true if the case passes, or that must fail if the case expects an error.
 fn claim(case: &Node) -> Option<String> {
     if ["bindings", "container", "type_env", "check_only", "typed_result"]
         .iter()
@@ -86,7 +86,7 @@ fn claim(case: &Node) -> Option<String> {
     })
 }
 
-/// A `cel.expr.Value` in CEL, unless it is a type or a message.
+/// Renders a `cel.expr.Value` as a CEL literal. Returns `None` for types and messages.
 fn literal(value: &Node) -> Option<String> {
     let (kind, content) = value.fields.first()?;
     let text = String::from_utf8_lossy(&content.bytes);
@@ -110,7 +110,7 @@ fn literal(value: &Node) -> Option<String> {
     })
 }
 
-/// A message or a scalar of protobuf's text format.
+/// A message or scalar in protobuf text format.
 #[derive(Default)]
 struct Node {
     fields: Vec<(String, Node)>,

@@ -1,4 +1,5 @@
-//! Applies the plan of a restore as requests of the caller. A step that fails does not stop the others, unless they need its object.
+//! Applies a restore plan by sending requests as the caller. A failed step does not stop the others unless
+//! they depend on its object.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +8,7 @@ use apiserver::endpoint::{Access, encode};
 use http::Method;
 use registry::{
     Caller, Resource,
-    past::{FIELD_MANAGER, Moment},
+    past::{FIELD_MANAGER, PointInTime},
 };
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -21,7 +22,7 @@ use super::{
 use crate::{
     fields::{self, View},
     limits,
-    rights::Rights,
+    permissions::Permissions,
     selection::{self, is_core, is_namespaces},
     wire::{Fields, Object, Step, Verb},
 };
@@ -29,18 +30,18 @@ use crate::{
 pub struct Writer<'a> {
     access: &'a Access,
     caller: &'a Caller,
-    rights: Rights<'a>,
+    permissions: Permissions<'a>,
     root: &'a Key,
     /// The oldest revision that the restore reads.
     oldest: i64,
     dry_run: bool,
-    /// Whether the root is a namespace or a definition that this restore has created.
+    /// Whether the root is a namespace or CRD that this restore created.
     is_container_new: bool,
-    /// What the report says about the step under way.
+    /// Report notes for the current step.
     notes: Vec<String>,
-    /// What the step under way cannot restore.
+    /// Describes what the current step cannot restore.
     shortfall: Option<String>,
-    /// The objects that were created so far, or would have been.
+    /// The objects created so far, including those that a dry run would have created.
     created: BTreeSet<Key>,
 }
 
@@ -48,7 +49,7 @@ impl<'a> Writer<'a> {
     pub fn new(
         access: &'a Access,
         caller: &'a Caller,
-        rights: Rights<'a>,
+        permissions: Permissions<'a>,
         root: &'a Key,
         oldest: i64,
         dry_run: bool,
@@ -56,7 +57,7 @@ impl<'a> Writer<'a> {
         Self {
             access,
             caller,
-            rights,
+            permissions,
             root,
             oldest,
             dry_run,
@@ -67,9 +68,9 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Fails with `Conflict` if an object that a task would write was changed after a revision.
+    /// Fails with `Conflict` if any object that the tasks would write has changed after revision `since`.
     pub async fn check_unchanged(&mut self, tasks: &[Task<'_>], since: i64) -> Result<(), Status> {
-        let seen = self.access.registry().at(Moment::Revision(since)).await?;
+        let seen = self.access.registry().at(PointInTime::Revision(since)).await?;
         for Task { key, item, verb, collected, .. } in tasks {
             if *verb == Verb::Skip || self.may_read(key).await.is_err() {
                 continue;
@@ -88,7 +89,8 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    /// Fails if nothing could be done: the only step has failed, or the one that all others need.
+    /// Applies the tasks and returns the steps for the report. Returns an error if the restore has a single
+    /// step and it fails, or if a step that all others depend on fails.
     pub async fn apply(
         mut self,
         tasks: Vec<Task<'_>>,
@@ -100,7 +102,7 @@ impl<'a> Writer<'a> {
         for task in tasks {
             let Task { key, item, verb, fields, notes, shortfall, amended, spared, collected } = task;
             if let Err(refusal) = self.may_read(key).await {
-                // Not even the name is the caller's to see.
+                // The caller is not allowed to see even the name.
                 if (verb != Verb::Skip || shortfall.is_some()) && refused.insert(key.resource.clone()) {
                     let kind = Key::new(key.resource.clone(), "", "");
                     steps.push(failed(&kind, &item.row, refusal.message));
@@ -116,7 +118,7 @@ impl<'a> Writer<'a> {
             let outcome = match (verb, &item.then, &item.now) {
                 (Verb::Skip, ..) => Ok(()),
                 _ if Instant::now() >= deadline => {
-                    Err(Status::timeout("the time for one request is over: ask again for the rest"))
+                    Err(Status::timeout("the request timed out: repeat it to restore the remaining objects"))
                 }
                 (Verb::Create, Some(then), _) => {
                     Box::pin(self.create(key, &item.row, amended.as_ref().unwrap_or(then))).await.map(
@@ -157,7 +159,7 @@ impl<'a> Writer<'a> {
         for (at, key, row, then) in ownerless {
             if let Err(status) = Box::pin(self.adopt(key, row, then)).await {
                 steps[at].partial = true;
-                steps[at].error = Some(format!("it is back, but without its owner: {}", status.message));
+                steps[at].error = Some(format!("restored without its owner: {}", status.message));
             }
         }
         for Gap { key, row, why, is_expected } in gaps {
@@ -167,7 +169,7 @@ impl<'a> Writer<'a> {
                     Verb::Skip,
                     &shown,
                     &row,
-                    format!("any that had no controller are not restored: {why}"),
+                    format!("objects without a controller are not restored: {why}"),
                 ));
             } else if shown == key || refused.insert(key.resource) {
                 steps.push(failed(&shown, &row, why));
@@ -176,17 +178,17 @@ impl<'a> Writer<'a> {
         Ok(steps)
     }
 
-    /// The key, or only its resource if the caller may not read the object.
+    /// Returns the key, with the namespace and name removed if the caller may not read the object.
     async fn redact(&mut self, key: &Key) -> Key {
         if self.may_read(key).await.is_ok() { key.clone() } else { Key::new(key.resource.clone(), "", "") }
     }
 
     async fn may_read(&mut self, key: &Key) -> Result<(), Status> {
         let name = if key == self.root { key.name.as_str() } else { "" };
-        self.rights.read_at(&key.resource, &key.namespace, name, self.oldest).await
+        self.permissions.read_at(&key.resource, &key.namespace, name, self.oldest).await
     }
 
-    /// Answers whether the object has all of its owners.
+    /// Creates the object and returns whether all of its owner references were restored.
     async fn create(&mut self, key: &Key, row: &Resource, then: &Value) -> Result<bool, Status> {
         let mut object = content::for_create(&key.resource, then);
         let volume = self.prepare_claim(key, &mut object).await?;
@@ -197,7 +199,7 @@ impl<'a> Writer<'a> {
         ));
         if row.is_custom() && !is_definition_pending && !self.is_served(row).await {
             let why =
-                format!("its definition is gone: undelete customresourcedefinition/{} first", key.resource);
+                format!("its CRD no longer exists: undelete customresourcedefinition/{} first", key.resource);
             return Err(Status::failure(Reason::NotFound, why));
         }
         let namespace = Key::new(selection::resource("", "namespaces"), "", &key.namespace);
@@ -205,8 +207,8 @@ impl<'a> Writer<'a> {
             || self.is_pending(&namespace)
             || prerequisite(key, then).is_some_and(|other| self.is_pending(&other))
         {
-            // Admission would reject the object for the lack of something that the real run creates first.
-            self.rights.require("create", &key.resource, &key.namespace, "").await?;
+            // Admission would reject the object, because a dry run does not create its prerequisites.
+            self.permissions.require("create", &key.resource, &key.namespace, "").await?;
             if row.namespaced && !self.is_pending(&namespace) {
                 let target =
                     Target::new(GroupVersionResource::new("", "v1", "namespaces"), "", &key.namespace);
@@ -221,7 +223,8 @@ impl<'a> Writer<'a> {
         if !owners.is_empty() {
             object["metadata"]["ownerReferences"] = owners.into();
         }
-        // Before the claim is made, so that the data stays if the restore is cut off here.
+        // Patch the volume before creating the claim, so that the data survives if the restore is interrupted
+        // here.
         if let Some(volume) = volume.filter(|_| !self.dry_run) {
             let patch = json!({
                 "metadata": {"resourceVersion": meta::resource_version(&volume)},
@@ -231,7 +234,7 @@ impl<'a> Writer<'a> {
             self.access.json(self.caller, Method::PATCH, &uri, Some(&patch)).await?;
         }
         match self.write(Method::POST, &path(row, &key.namespace, ""), key, object).await {
-            // The cluster is quicker at giving a new namespace its ServiceAccount.
+            // A controller may already have created the ServiceAccount of the new namespace.
             Err(status)
                 if status.is(Reason::AlreadyExists)
                     && self.is_container_new
@@ -244,8 +247,9 @@ impl<'a> Writer<'a> {
         if key == self.root && is_container(&key.resource) {
             self.is_container_new = true;
             if self.dry_run {
-                self.notes
-                    .push("of its contents a dry run checks only your rights, not admission".to_owned());
+                self.notes.push(
+                    "for its contents, a dry run checks only your permissions, not admission".to_owned(),
+                );
             }
         }
         Ok(has_owners)
@@ -256,7 +260,8 @@ impl<'a> Writer<'a> {
         self.dry_run && self.created.contains(key)
     }
 
-    /// Decides about the volume of a claim. Answers the volume if the caller has to free it for the claim.
+    /// Decides how a claim rebinds to its volume. Returns the volume if its `claimRef` must be reset, which
+    /// is done with the requesting user's permissions.
     async fn prepare_claim(&mut self, key: &Key, object: &mut Value) -> Result<Option<Value>, Status> {
         let Some(name) = content::volume(&key.resource, object).map(str::to_owned) else { return Ok(None) };
         let core =
@@ -267,19 +272,23 @@ impl<'a> Writer<'a> {
         if rebinding == Rebinding::Impossible {
             content::forget_volume(object);
             self.shortfall = Some(format!(
-                "its data is NOT back: the volume {name} is gone or another claim's, so it gets a new one. To recover a local \
-                 volume, run `kontiki undelete pv/{name}`, or `kontiki volume recover {name}` on its node, before undeleting the claim"
+                "its data is NOT restored: volume {name} no longer exists or is bound to another \
+                 claim, so it gets a new volume. To recover a local volume, run `kontiki undelete \
+                 pv/{name}`, or `kontiki volume recover {name}` on its node, before undeleting the \
+                 claim"
             ));
             return Ok(None);
         }
         if rebinding == Rebinding::ByCaller {
-            self.rights.require("patch", &selection::resource("", "persistentvolumes"), "", &name).await?;
+            self.permissions
+                .require("patch", &selection::resource("", "persistentvolumes"), "", &name)
+                .await?;
         }
         self.notes.push(format!("with its volume {name}"));
         Ok(volume.filter(|_| rebinding == Rebinding::ByCaller))
     }
 
-    /// Whether a custom resource is served. One whose definition was just restored takes a moment.
+    /// Whether a custom resource is served. Waits if its CRD was just restored.
     async fn is_served(&self, row: &Resource) -> bool {
         let is_coming = !self.dry_run && self.is_container_new && is_definitions(&self.root.resource);
         let deadline = Instant::now() + limits::DEFINITION_WAIT_MAX;
@@ -292,9 +301,11 @@ impl<'a> Writer<'a> {
         true
     }
 
-    /// The references of an old object to those of its owners that exist, with the UIDs of today. With a reference to another
-    /// UID, the garbage collector would delete the object at once. Anybody can write a reference to anything, so a new UID is
-    /// only for who may read the owner.
+    /// Returns the old object's references to owners that still exist, updated to the owners' current UIDs.
+    /// With a stale UID, the garbage collector would delete the object immediately.
+    ///
+    /// A new UID is filled in only if the caller may read the owner, because any client can write a reference
+    /// to any object.
     async fn owners(&mut self, key: &Key, then: &Value) -> Result<Vec<Value>, Status> {
         let catalog = self.access.registry().catalog();
         let (references, mut found): (Vec<Value>, _) = (content::owners(then).cloned().collect(), Vec::new());
@@ -314,7 +325,7 @@ impl<'a> Writer<'a> {
             let Some(owner) = owner.filter(|owner| !meta::is_terminating(owner)) else { continue };
             let resource = row.group_resource();
             if reference["uid"] == meta::uid(&owner)
-                || self.rights.require("get", &resource, namespace, &name).await.is_ok()
+                || self.permissions.require("get", &resource, namespace, &name).await.is_ok()
             {
                 reference["uid"] = meta::uid(&owner).into();
                 found.push(reference);
@@ -323,7 +334,7 @@ impl<'a> Writer<'a> {
         Ok(found)
     }
 
-    /// Gives an object the owners that were created after it.
+    /// Adds references to the owners that were created after the object.
     async fn adopt(&mut self, key: &Key, row: &Resource, then: &Value) -> Result<(), Status> {
         let owners = self.owners(key, then).await?;
         if !owners.is_empty() {
@@ -333,7 +344,7 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    /// The object as it is. Fails if that is not what the step was planned for.
+    /// Reads the current object. Fails with `Conflict` if it changed after the step was planned.
     async fn current(
         &self,
         key: &Key,
@@ -344,7 +355,7 @@ impl<'a> Writer<'a> {
         if planned.is_some() && now.is_some() && !is_same(planned, now.as_ref()) {
             return Err(Status::failure(
                 Reason::Conflict,
-                format!("{key} was changed meanwhile, and is left as it is"),
+                format!("{key} was modified concurrently and was skipped"),
             ));
         }
         Ok(now)
@@ -391,7 +402,7 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    /// Sends an object. A Service is sent again without each address that is taken.
+    /// Writes an object. For a Service, retries without any address or port that is already allocated.
     async fn write(
         &mut self,
         method: Method,
@@ -411,14 +422,14 @@ impl<'a> Writer<'a> {
                 }
                 outcome => return outcome,
             };
-            let note = content::give_up_address(&mut object, &refusal).ok_or(refusal)?;
+            let note = content::clear_rejected_address(&mut object, &refusal).ok_or(refusal)?;
             self.notes.push(note);
             attempts += 1;
         }
     }
 }
 
-/// The object in the same namespace without which admission rejects this one.
+/// Returns the object that must exist in the same namespace before admission accepts `object`.
 fn prerequisite(key: &Key, object: &Value) -> Option<Key> {
     let (plural, name) = match key.resource.to_string().as_str() {
         "pods" => ("serviceaccounts", &object["spec"]["serviceAccountName"]),
@@ -430,7 +441,7 @@ fn prerequisite(key: &Key, object: &Value) -> Option<Key> {
     Some(Key::new(selection::resource(&key.resource.group, plural), &key.namespace, name.as_str()?))
 }
 
-/// Whether two states of an object differ in status at most, which controllers write all the time.
+/// Whether two states of an object are equal apart from status, which controllers update constantly.
 fn is_same(a: Option<&Value>, b: Option<&Value>) -> bool {
     match (a, b) {
         (Some(a), Some(b)) => {

@@ -1,11 +1,11 @@
-//! What of an old object is written again, and what belongs to the cluster of today. Pure.
+//! Decides which fields of an old object are restored and which keep their current values. Performs no I/O.
 
 use api::{GroupResource, Status, meta};
 use serde_json::{Value, json};
 
 use crate::selection::is_core;
 
-/// What the server and controllers keep in every object.
+/// Fields that the API server and controllers maintain on every object.
 const ASSIGNED: [&[&str]; 10] = [
     &["status"],
     &["metadata", "uid"],
@@ -19,8 +19,8 @@ const ASSIGNED: [&[&str]; 10] = [
     &["metadata", "annotations", "deployment.kubernetes.io/revision"],
 ];
 
-/// What a Job derives from its UID.
-const OF_JOB: [&[&str]; 5] = [
+/// Job fields derived from the Job's UID.
+const JOB_FIELDS: [&[&str]; 5] = [
     &["spec", "selector"],
     &["spec", "template", "metadata", "labels", "controller-uid"],
     &["spec", "template", "metadata", "labels", "batch.kubernetes.io/controller-uid"],
@@ -28,17 +28,18 @@ const OF_JOB: [&[&str]; 5] = [
     &["metadata", "labels", "batch.kubernetes.io/controller-uid"],
 ];
 
-const OF_POD: [&[&str]; 2] = [&["spec", "nodeName"], &["spec", "ephemeralContainers"]];
+const POD_FIELDS: [&[&str]; 2] = [&["spec", "nodeName"], &["spec", "ephemeralContainers"]];
 
-/// A token names the UID of its ServiceAccount, so it is issued anew.
-const OF_TOKEN: [&[&str]; 2] = [&["data"], &["metadata", "annotations", "kubernetes.io/service-account.uid"]];
+/// Token fields that must be reissued, because a token contains the UID of its ServiceAccount.
+const TOKEN_FIELDS: [&[&str]; 2] =
+    [&["data"], &["metadata", "annotations", "kubernetes.io/service-account.uid"]];
 
 const BINDING: [&[&str]; 2] = [
     &["metadata", "annotations", "pv.kubernetes.io/bind-completed"],
     &["metadata", "annotations", "pv.kubernetes.io/bound-by-controller"],
 ];
 
-/// What ties a claim to its volume.
+/// Fields that tie a claim to its volume.
 const PROVISIONING: [&[&str]; 4] = [
     &["spec", "volumeName"],
     &["metadata", "annotations", "volume.kubernetes.io/selected-node"],
@@ -59,7 +60,7 @@ pub fn owner_uids(object: &Value) -> impl Iterator<Item = &str> {
     owners(object).filter_map(|owner| owner["uid"].as_str())
 }
 
-/// The reference to the owner that manages an object.
+/// Returns the object's controller reference.
 pub fn controller(object: &Value) -> Option<&Value> {
     owners(object).find(|owner| owner["controller"] == true)
 }
@@ -68,36 +69,37 @@ pub fn is_claims(resource: &GroupResource) -> bool {
     is_core(resource, "persistentvolumeclaims")
 }
 
-/// Whether no controller could make the object again as it was: data, or a password that fits the data.
+/// Whether the object holds state that no controller can recreate: data, or a password for that data.
 pub fn holds_state(resource: &GroupResource, object: &Value) -> bool {
     (is_claims(resource) || is_core(resource, "secrets"))
         && controller(object).is_none_or(|owner| owner["kind"] != "Pod")
 }
 
-/// Whether deleting the object erases data. The claim of an ephemeral volume lasts only as long as its pod anyway.
+/// Returns whether deleting the object erases data. Ephemeral volume claims do not count, because they last
+/// only as long as their pod.
 pub fn holds_data(resource: &GroupResource, object: &Value) -> bool {
     (is_claims(resource) && holds_state(resource, object))
         || is_core(resource, "persistentvolumes")
         || (resource.group.ends_with("snapshot.storage.k8s.io") && !resource.resource.ends_with("classes"))
 }
 
-/// Whether a controller creates and replaces the object routinely, so that a report does not mention it.
+/// Whether a controller routinely creates and replaces the object. Reports omit such objects.
 pub fn is_derived(resource: &GroupResource, object: &Value) -> bool {
     controller(object)
         .is_some_and(|owner| owner["kind"] == "Pod" || DERIVED.contains(&resource.to_string().as_str()))
 }
 
-/// Whether it is a ReplicaSet that is not known to be scaled to zero.
+/// Whether the object is a ReplicaSet that is not known to be scaled to zero.
 pub fn is_active_replica_set(resource: &GroupResource, object: &Value) -> bool {
     resource.to_string() == "replicasets.apps" && object["spec"]["replicas"] != 0
 }
 
-/// The name of the Helm release, if the object is the record of one of its revisions.
+/// Returns the release name if the object is a Helm release record.
 pub fn helm_release(object: &Value) -> Option<&str> {
     meta::label(object, "name").filter(|_| meta::name(object).starts_with("sh.helm.release."))
 }
 
-/// The part of an object that the garbage collector reads.
+/// Extracts the metadata fields that the garbage collector reads.
 pub fn outline(object: &Value) -> Value {
     let mut outline = json!({});
     for field in ["uid", "ownerReferences", "deletionTimestamp"] {
@@ -106,13 +108,13 @@ pub fn outline(object: &Value) -> Value {
     outline
 }
 
-/// Whether it is a Job, or a pod that is not restarted after it succeeds.
+/// Whether the object is a Job, or a pod that is not restarted after it succeeds.
 pub fn runs_once(resource: &GroupResource, object: &Value) -> bool {
     resource.to_string() == "jobs.batch"
         || (is_core(resource, "pods") && object["spec"]["restartPolicy"] != "Always")
 }
 
-/// Whether it is a Job or a pod that has done its work.
+/// Whether the object is a Job or pod that has succeeded or failed.
 pub fn has_finished(resource: &GroupResource, object: &Value) -> bool {
     let status = &object["status"];
     match resource.to_string().as_str() {
@@ -127,24 +129,24 @@ pub fn has_finished(resource: &GroupResource, object: &Value) -> bool {
     }
 }
 
-/// The volume, if the object is a claim that has one.
+/// Returns the volume name if the object is a claim that has one.
 pub fn volume<'a>(resource: &GroupResource, object: &'a Value) -> Option<&'a str> {
     object["spec"]["volumeName"].as_str().filter(|name| is_claims(resource) && !name.is_empty())
 }
 
-/// The fields that the cluster gives an object anew when it is created.
+/// Returns the fields that the cluster assigns when the object is created.
 fn assigned(resource: &GroupResource, object: &Value) -> Vec<&'static [&'static str]> {
     let of_kind: &[&'static [&'static str]] = match resource.to_string().as_str() {
-        "jobs.batch" if object["spec"]["manualSelector"] != true => &OF_JOB,
-        "pods" => &OF_POD,
-        "secrets" if object["type"] == "kubernetes.io/service-account-token" => &OF_TOKEN,
+        "jobs.batch" if object["spec"]["manualSelector"] != true => &JOB_FIELDS,
+        "pods" => &POD_FIELDS,
+        "secrets" if object["type"] == "kubernetes.io/service-account-token" => &TOKEN_FIELDS,
         "persistentvolumeclaims" => &BINDING,
         _ => &[],
     };
     ASSIGNED.iter().chain(of_kind).copied().collect()
 }
 
-/// The old object as a new one, without owners.
+/// Prepares an old object for re-creation by removing its assigned fields and owner references.
 pub fn for_create(resource: &GroupResource, then: &Value) -> Value {
     let mut object = then.clone();
     for path in assigned(resource, then) {
@@ -154,13 +156,13 @@ pub fn for_create(resource: &GroupResource, then: &Value) -> Value {
     object
 }
 
-/// The old content in the object of today.
+/// Combines the old content with the assigned fields of the current object.
 pub fn for_update(resource: &GroupResource, then: &Value, now: &Value) -> Value {
     let mut kept = assigned(resource, then);
     let has_address = |service: &Value| service["spec"]["type"] != "ExternalName";
     match resource.to_string().as_str() {
         "services" if has_address(then) && has_address(now) => kept.extend(ADDRESSES),
-        // A claim can only grow.
+        // A PVC cannot shrink, so keep its current spec.
         "persistentvolumeclaims" => {
             kept.extend(PROVISIONING);
             kept.push(&["spec"]);
@@ -179,8 +181,8 @@ pub fn for_update(resource: &GroupResource, then: &Value, now: &Value) -> Value 
     object
 }
 
-/// Returns the fields to their earlier managers, so that the next server-side apply can change and remove them. The status is not
-/// restored, so it keeps its current managers.
+/// Restores the earlier field managers, so that the next server-side apply can change and remove their
+/// fields. The status is not restored, so it keeps its current managers.
 fn restore_managers(object: &mut Value, then: &Value, now: &Value) {
     let entries = |state: &Value, of_status: bool| -> Vec<Value> {
         let all = state["metadata"]["managedFields"].as_array().into_iter().flatten();
@@ -211,8 +213,9 @@ fn put(object: &mut Value, path: &[&str], value: Option<&Value>) {
     }
 }
 
-/// Lets the server choose the address or port of a Service that it has refused, and says so. `None` if that was not the reason.
-pub fn give_up_address(service: &mut Value, refusal: &Status) -> Option<String> {
+/// Clears the cluster IP or node port that the server rejected, so that it allocates a new one. Returns a
+/// note for the report, or `None` if the Service was rejected for another reason.
+pub fn clear_rejected_address(service: &mut Value, refusal: &Status) -> Option<String> {
     let field = refusal.details.as_ref()?.causes.iter().map(|cause| cause.field.as_str()).find(|field| {
         field.starts_with("spec.clusterIP")
             || field.ends_with(".nodePort")
@@ -223,26 +226,27 @@ pub fn give_up_address(service: &mut Value, refusal: &Status) -> Option<String> 
         for path in ADDRESSES {
             put(service, path, None);
         }
-        return Some(format!("its address {address} is no longer free, so it has another"));
+        return Some(format!("its address {address} is no longer free, so a new one is allocated"));
     }
     let pointer = format!("/{}", field.replace(['.', '['], "/").replace(']', ""));
     let (parent, key) = pointer.rsplit_once('/')?;
     let port = service.pointer_mut(parent)?.as_object_mut()?.remove(key)?;
-    Some(format!("its node port {port} is no longer free, so it has another"))
+    Some(format!("its node port {port} is no longer free, so a new one is allocated"))
 }
 
-/// How a claim that is made again comes by its old volume.
+/// How a recreated claim rebinds to its old volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rebinding {
-    /// The volume is free, or waits for this claim: controllers bind the two.
+    /// The volume is available or reserved for this claim, so controllers bind the two.
     Automatic,
-    /// The volume remembers the UID of the old claim, and who may patch it must make it forget that.
+    /// The volume still references the old claim's UID. The caller needs `patch` permission to clear it.
     ByCaller,
-    /// The volume is gone, or another claim's.
+    /// The volume no longer exists or is bound to another claim.
     Impossible,
 }
 
-/// `namespace` is the claim's, as it is now. One that is younger than the volume may be another tenant's, and gets nothing by itself.
+/// Decides how `claim` can rebind to `volume`. `namespace` is the claim's current Namespace. If it is newer
+/// than the volume, it may belong to another tenant and does not get the volume automatically.
 pub fn rebinding(claim: &Value, volume: Option<&Value>, namespace: Option<&Value>) -> Rebinding {
     let Some(volume) = volume.filter(|volume| !meta::is_terminating(volume)) else {
         return Rebinding::Impossible;
@@ -254,10 +258,10 @@ pub fn rebinding(claim: &Value, volume: Option<&Value>, namespace: Option<&Value
     if reference["namespace"] != meta::namespace(claim) || reference["name"] != meta::name(claim) {
         return Rebinding::Impossible;
     }
-    let made = |object: &Value| object["metadata"]["creationTimestamp"].as_str().map(str::to_owned);
+    let created_at = |object: &Value| object["metadata"]["creationTimestamp"].as_str().map(str::to_owned);
     let waits = is_local_volume(volume)
         && volume["spec"]["persistentVolumeReclaimPolicy"] == "Delete"
-        && namespace.is_some_and(|namespace| made(namespace) <= made(volume));
+        && namespace.is_some_and(|namespace| created_at(namespace) <= created_at(volume));
     if waits || reference["uid"].is_null() { Rebinding::Automatic } else { Rebinding::ByCaller }
 }
 
@@ -266,7 +270,7 @@ pub fn is_local_volume(volume: &Value) -> bool {
     meta::annotation(volume, "pv.kubernetes.io/provisioned-by") == Some("kontiki.io/local")
 }
 
-/// A claim without what controllers write to bind it.
+/// Returns the claim without the fields that controllers set when binding it.
 pub fn unbound(claim: &Value) -> Value {
     let mut claim = claim.clone();
     for path in BINDING.into_iter().chain(PROVISIONING) {
@@ -275,7 +279,7 @@ pub fn unbound(claim: &Value) -> Value {
     claim
 }
 
-/// Makes a claim ask for a new volume.
+/// Clears the claim's volume so that a new one is provisioned.
 pub fn forget_volume(claim: &mut Value) {
     for path in PROVISIONING {
         put(claim, path, None);
@@ -290,7 +294,7 @@ mod tests {
     use crate::selection::resource;
 
     #[test]
-    fn a_new_object_has_nothing_that_named_the_old_one() {
+    fn a_new_object_drops_the_old_identity() {
         let labels = json!({"app": "a", "controller-uid": "u"});
         let job = json!({"metadata": {"name": "j", "uid": "u", "resourceVersion": "7", "finalizers": ["f"]}, "status": {"active": 1},
             "spec": {"selector": {"matchLabels": labels}, "template": {"metadata": {"labels": labels}}}});
@@ -311,20 +315,20 @@ mod tests {
     }
 
     #[test]
-    fn a_service_gives_up_only_what_is_taken() {
+    fn a_service_releases_only_conflicting_addresses() {
         let mut service = json!({"spec": {"clusterIP": "10.0.0.1", "clusterIPs": ["10.0.0.1"], "ports": [{"nodePort": 1}, {"nodePort": 2}]}});
         let refusal = |field: &str| {
             Status::invalid("", "Service", "s", vec![Cause::invalid(field, &Value::Null, "taken")])
         };
-        assert!(give_up_address(&mut service, &refusal("spec.selector")).is_none());
-        assert!(give_up_address(&mut service, &refusal("spec.ports[1].nodePort")).is_some());
-        assert!(give_up_address(&mut service, &refusal("spec.clusterIPs")).is_some());
+        assert!(clear_rejected_address(&mut service, &refusal("spec.selector")).is_none());
+        assert!(clear_rejected_address(&mut service, &refusal("spec.ports[1].nodePort")).is_some());
+        assert!(clear_rejected_address(&mut service, &refusal("spec.clusterIPs")).is_some());
         assert_eq!(service, json!({"spec": {"ports": [{"nodePort": 1}, {}]}}));
-        assert!(give_up_address(&mut service, &refusal("spec.clusterIPs")).is_none());
+        assert!(clear_rejected_address(&mut service, &refusal("spec.clusterIPs")).is_none());
     }
 
     #[test]
-    fn a_claim_takes_no_volume_of_another() {
+    fn a_claim_does_not_take_the_volume_of_another_claim() {
         let claim = json!({"metadata": {"namespace": "a", "name": "data"}});
         let of = |namespace: &str, policy: &str, year: &str| {
             let volume = json!({"metadata": {"creationTimestamp": "2026", "annotations": {"pv.kubernetes.io/provisioned-by": "kontiki.io/local"}},

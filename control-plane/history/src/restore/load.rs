@@ -1,5 +1,5 @@
-//! Reads the objects that a restore is about, as they were and as they are. Nothing here is authorized: what the caller may not
-//! read is left out when the plan is applied.
+//! Loads the past and current states of the objects in a restore. Performs no authorization: objects that the
+//! caller may not read are omitted when the plan is applied.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -28,12 +28,13 @@ use crate::{
     wire::Verb,
 };
 
-/// Records of what happened, which nobody wants back.
+/// Transient records that are never restored.
 const NEVER: [&str; 3] = ["events", "events.events.k8s.io", "leases.coordination.k8s.io"];
-/// Kinds that controllers make in nearly all cases, and whose past is short: it is no failure if that is gone.
+/// Resources that are nearly always created by controllers and have short history retention. Expired history
+/// is not a failure for them.
 const SHORT_LIVED: [&str; 3] = ["pods", "endpoints", "endpointslices.discovery.k8s.io"];
 
-/// Objects whose past cannot be read: one, or without a name all of a kind.
+/// An object whose history cannot be read. An empty name stands for all objects of the kind.
 pub struct Gap {
     pub key: Key,
     pub row: Arc<Resource>,
@@ -46,12 +47,12 @@ pub struct Gap {
 #[derive(Default)]
 struct Listing {
     whole: BTreeMap<Key, Value>,
-    /// The [outlines](content::outline) of the objects that were not asked for in full.
+    /// The [outlines](content::outline) of the objects that were not requested in full.
     outlines: BTreeMap<Key, Value>,
     gaps: Vec<Gap>,
 }
 
-/// Selects the objects that a listing holds in full.
+/// A predicate that selects the objects to load in full.
 type Keep = fn(&GroupResource, &Value) -> bool;
 
 pub struct Loader<'a> {
@@ -77,11 +78,11 @@ impl<'a> Loader<'a> {
         }
     }
 
-    /// Loads an object. If it is gone, or this is an undelete, then also what went with it. `is_namespace` asks for the contents of
-    /// a Namespace in any case.
+    /// Loads an object. If it no longer exists or this is an undelete, also loads the objects deleted with
+    /// it. With `is_namespace`, always loads the contents of the Namespace.
     pub async fn load(&mut self, root: &Key, is_namespace: bool) -> Result<(), Status> {
         let rows = stored_rows(&self.past.catalog());
-        let absent = || Status::failure(Reason::NotFound, format!("{root} did not exist at that moment"));
+        let absent = || Status::failure(Reason::NotFound, format!("{root} did not exist at that time"));
         let row = rows.iter().find(|row| row.group_resource() == root.resource).ok_or_else(absent)?.clone();
         if row.namespaced == root.namespace.is_empty() {
             let has = if row.namespaced { "needs a" } else { "has no" };
@@ -94,7 +95,7 @@ impl<'a> Loader<'a> {
             return Err(Status::failure(Reason::Conflict, why));
         }
         let with_contents = is_namespace || now.is_none() || self.mode == Mode::Undelete;
-        // The rollback of a creation is a deletion, but never that of a whole namespace or kind.
+        // Rolling back a creation deletes the object, but never a whole namespace or CRD.
         if then.is_none() && (with_contents || is_container(&root.resource)) {
             return Err(absent());
         }
@@ -176,7 +177,7 @@ impl<'a> Loader<'a> {
             None => Listing::default(),
         };
         for gap in std::mem::take(&mut then.gaps) {
-            // What may have been there and cannot be read was not made since.
+            // An object with unreadable history may have existed, so do not treat it as newly created.
             if gap.key.name.is_empty() {
                 for objects in [&mut now.whole, &mut now.outlines] {
                     objects
@@ -188,7 +189,8 @@ impl<'a> Loader<'a> {
                 self.gaps.push(gap);
             }
         }
-        // An object that was adopted or orphaned since is an outline on one side only.
+        // An object that was adopted or orphaned in the meantime is fully loaded in only one of the two
+        // listings.
         for (key, then) in then.whole {
             let now = match now.outlines.remove(&key).is_some() {
                 true => find(self.present, row, &key).await?,
@@ -235,9 +237,10 @@ impl<'a> Loader<'a> {
         Box::pin(authorship::find(self.access, row, (&key.namespace, &key.name), owner, after)).await
     }
 
-    /// Loads what the loaded objects owned, if it is missing or about to be deleted.
+    /// Loads the dependents of the loaded objects that are missing or about to be deleted.
     async fn dependents(&mut self, rows: &[Arc<Resource>]) -> Result<(), Status> {
-        // Volumes own nothing, and their recovery must not depend on the history of every namespace.
+        // PersistentVolumes have no dependents, and restoring them must not require the history of every
+        // namespace.
         let mut namespaces: BTreeSet<String> = (self.items.keys())
             .filter(|key| {
                 !is_definitions(&key.resource) && !selection::is_core(&key.resource, "persistentvolumes")
@@ -289,7 +292,7 @@ impl<'a> Loader<'a> {
         Ok(())
     }
 
-    /// Lists a kind at the moment. The parts that cannot be read become gaps.
+    /// Lists a kind at the restore point. Unreadable parts become gaps.
     async fn list_past(
         &mut self,
         row: &Arc<Resource>,
@@ -310,7 +313,7 @@ impl<'a> Loader<'a> {
                 Err(status) => status,
             };
             let is_expired = status.is(Reason::Expired);
-            // Retention is per namespace, and one that has lost its past must not hide the others.
+            // Retention is per namespace. Expired history in one namespace must not hide the others.
             if is_expired && !is_short_lived && row.namespaced && namespace.is_empty() {
                 scopes = self.past_namespaces().await;
                 if !scopes.is_empty() {
@@ -328,7 +331,7 @@ impl<'a> Loader<'a> {
         Ok(all)
     }
 
-    /// The namespaces at the moment; none if they cannot be read.
+    /// Returns the namespaces at the restore point, or none if they cannot be read.
     async fn past_namespaces(&mut self) -> Vec<String> {
         let row = self.past.catalog().rows().iter().find(|row| is_namespaces(&row.group_resource())).cloned();
         let Some(row) = row else { return Vec::new() };
@@ -388,27 +391,28 @@ impl<'a> Loader<'a> {
         if self.bytes <= limits::LOADED_BYTES_MAX {
             return Ok(());
         }
-        let why = format!(
-            "the objects have more than {} MiB: restore them one by one",
-            limits::LOADED_BYTES_MAX >> 20
-        );
+        let why =
+            format!("the objects exceed {} MiB: restore them individually", limits::LOADED_BYTES_MAX >> 20);
         Err(Status::failure(Reason::RequestEntityTooLarge, why))
     }
 }
 
-/// Whether a plan can have a step for the object. A paused Deployment needs its ReplicaSets restored.
+/// Returns whether the object may need a restore step. This includes active ReplicaSets, which must be
+/// restored for a paused Deployment.
 fn is_relevant(resource: &GroupResource, object: &Value) -> bool {
     !content::is_derived(resource, object) || content::is_active_replica_set(resource, object)
 }
 
-/// Whether any Job or pod of this name finished after a revision. A pod that exits because it is being deleted does not count.
+/// Checks whether a Job or pod with this name finished after revision `after`. A pod that exits because it is
+/// being deleted does not count.
 async fn run_after(registry: &Registry, key: &Key, after: i64) -> Result<Run, Status> {
     let Key { resource, namespace, name } = key.clone();
-    let mut asked = Changes { resource: Some(resource), namespace, name, after, ..Changes::default() };
+    let mut changes_query =
+        Changes { resource: Some(resource), namespace, name, after, ..Changes::default() };
     let mut run = Run::Unknown;
     for _ in 0..limits::RUN_PAGES_MAX {
-        let page = match registry.changes(&asked).await {
-            // An external store lists no changes.
+        let page = match registry.changes(&changes_query).await {
+            // An external store does not support listing changes.
             Err(status) if status.is(Reason::NotFound) => break,
             page => page?,
         };
@@ -423,24 +427,25 @@ async fn run_after(registry: &Registry, key: &Key, after: i64) -> Result<Run, St
             }
         }
         match page.next {
-            Some(until) => asked.until = until,
+            Some(until) => changes_query.until = until,
             None => return Ok(run),
         }
     }
     Ok(Run::Unknown)
 }
 
-/// One row for each place in the store. It is of the stored version if that is served: another may need a webhook that is gone too.
+/// Returns one resource per storage prefix. Prefers the storage version if it is served, because other
+/// versions may need a conversion webhook that was also deleted.
 fn stored_rows(catalog: &Catalog) -> Vec<Arc<Resource>> {
-    let mut by_place: BTreeMap<&str, &Arc<Resource>> = BTreeMap::new();
+    let mut by_prefix: BTreeMap<&str, &Arc<Resource>> = BTreeMap::new();
     for row in catalog.rows().iter().filter(|row| row.serves("create") && row.serves("list")) {
         let Some(location) = &row.location else { continue };
-        let chosen = by_place.entry(location.prefix.as_str()).or_insert(row);
+        let chosen = by_prefix.entry(location.prefix.as_str()).or_insert(row);
         if location.kind == row.gvk() {
             *chosen = row;
         }
     }
-    by_place.into_values().cloned().collect()
+    by_prefix.into_values().cloned().collect()
 }
 
 pub async fn find(registry: &Registry, row: &Resource, key: &Key) -> Result<Option<Value>, Status> {

@@ -1,4 +1,5 @@
-//! Undelete and rollback: finds the moment, loads the objects of then and now, plans, and applies the plan as the caller.
+//! Undelete and rollback: resolves the restore point, loads the past and current objects, builds a plan and
+//! applies it as the caller.
 
 mod apply;
 mod content;
@@ -13,7 +14,7 @@ use api::{GroupResource, Reason, Status};
 use apiserver::endpoint::{Access, Call};
 use registry::{
     Registry,
-    past::{Changes, Moment},
+    past::{Changes, PointInTime},
 };
 use tokio::time::Instant;
 
@@ -25,18 +26,18 @@ use self::{
 };
 use crate::{
     limits,
-    rights::Rights,
+    permissions::Permissions,
     selection::{self, Selection, is_namespaces},
     timeline::Write,
     wire::{Action, Report},
 };
 
-/// What a restore may do.
+/// The kind of restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
-    /// Create what is missing.
+    /// Recreate missing objects.
     Undelete,
-    /// Also give what exists its earlier content.
+    /// Recreate missing objects and revert existing ones.
     Rollback,
 }
 
@@ -48,25 +49,25 @@ pub async fn run(access: &Access, call: &Call, mode: Mode) -> Result<Report, Sta
     let root = match resource {
         Some(resource) if !name.is_empty() => Key { resource, namespace, name },
         None if !namespace.is_empty() => Key::new(selection::resource("", "namespaces"), "", &namespace),
-        _ => return Err(Status::bad_request("name one object, or one namespace")),
+        _ => return Err(Status::bad_request("specify one object or one namespace")),
     };
-    let mut rights = Rights::new(access, &call.caller);
-    rights.read(&root.resource, &root.namespace, &root.name).await?;
+    let mut permissions = Permissions::new(access, &call.caller);
+    permissions.read(&root.resource, &root.namespace, &root.name).await?;
     let moment = match (selection::moment(query, "to")?, selection::before(query)?) {
-        (Some(_), Some(_)) => return Err(Status::bad_request("give either to or before")),
+        (Some(_), Some(_)) => return Err(Status::bad_request("specify either to or before, not both")),
         (Some(moment), None) => moment,
-        (None, Some(revision)) => Moment::Revision(revision),
+        (None, Some(revision)) => PointInTime::Revision(revision),
         (None, None) if mode == Mode::Rollback && is_namespace => {
-            return Err(Status::bad_request("the rollback of a namespace needs a moment"));
+            return Err(Status::bad_request("a namespace rollback requires a time or revision"));
         }
-        (None, None) => Box::pin(before_last(registry, &mut rights, &root, mode)).await?,
+        (None, None) => Box::pin(before_last(registry, &mut permissions, &root, mode)).await?,
     };
     let point = registry.resolve(moment).await?;
     let since = selection::revision(query, "unchangedSince")?;
     let oldest = since.map_or(point.revision, |since| since.min(point.revision));
-    rights.read_at(&root.resource, &root.namespace, &root.name, oldest).await?;
-    let past = registry.at(Moment::Revision(point.revision)).await?;
-    let planned_at = registry.resolve(Moment::Revision(0)).await?.revision;
+    permissions.read_at(&root.resource, &root.namespace, &root.name, oldest).await?;
+    let past = registry.at(PointInTime::Revision(point.revision)).await?;
+    let planned_at = registry.resolve(PointInTime::Revision(0)).await?.revision;
     let mut loader = Loader::new(access, &past, mode);
     Box::pin(loader.load(&root, is_namespace)).await?;
     let (items, gaps) = (std::mem::take(&mut loader.items), std::mem::take(&mut loader.gaps));
@@ -74,7 +75,7 @@ pub async fn run(access: &Access, call: &Call, mode: Mode) -> Result<Report, Sta
     let intent = Intent { mode, prune: query.flag("prune"), root: &root };
     let tasks = plan::plan(&items, intent);
     if let Some(key) = plan::obstacle(&items, &tasks) {
-        let may_list = rights.require("list", &key.resource, &key.namespace, "").await.is_ok();
+        let may_list = permissions.require("list", &key.resource, &key.namespace, "").await.is_ok();
         let name = if may_list { key.to_string() } else { "a dependent".to_owned() };
         let why = format!(
             "{name} is still being deleted with its owner: try again when it is gone, or has no ownerReferences"
@@ -84,7 +85,7 @@ pub async fn run(access: &Access, call: &Call, mode: Mode) -> Result<Report, Sta
     let present = Box::pin(loader.affected(&tasks)).await?;
     let tasks = effects::review(tasks, &items, &present);
     let dry_run = query.flag("dryRun");
-    let mut writer = Writer::new(access, &call.caller, rights, &root, oldest, dry_run);
+    let mut writer = Writer::new(access, &call.caller, permissions, &root, oldest, dry_run);
     if let Some(since) = since {
         Box::pin(writer.check_unchanged(&tasks, since)).await?;
     }
@@ -93,29 +94,29 @@ pub async fn run(access: &Access, call: &Call, mode: Mode) -> Result<Report, Sta
     Ok(Report { time: point.time, revision: point.revision, planned_at, dry_run, complete, steps })
 }
 
-/// The moment before the last deletion of an object or, for a rollback, before its last change.
+/// Returns the revision before the object's last deletion or, for a rollback, before its last change.
 async fn before_last(
     registry: &Registry,
-    rights: &mut Rights<'_>,
+    permissions: &mut Permissions<'_>,
     root: &Key,
     mode: Mode,
-) -> Result<Moment, Status> {
+) -> Result<PointInTime, Status> {
     let Key { resource, namespace, name } = root.clone();
-    let mut asked = Changes { resource: Some(resource), namespace, name, ..Changes::default() };
+    let mut changes_query = Changes { resource: Some(resource), namespace, name, ..Changes::default() };
     let deadline = Instant::now() + limits::DIFF_SCAN_MAX;
     'pages: loop {
-        let page = registry.changes(&asked).await?;
+        let page = registry.changes(&changes_query).await?;
         for change in page.changes {
-            if !rights.reaches(&root.resource, &root.namespace, &root.name, change.revision).await? {
+            if !permissions.reaches(&root.resource, &root.namespace, &root.name, change.revision).await? {
                 break 'pages;
             }
             let write = Write::new(change);
             if write.meaning().is_some_and(|action| mode == Mode::Rollback || action == Action::Deleted) {
-                return Ok(Moment::Revision(write.change.revision - 1));
+                return Ok(PointInTime::Revision(write.change.revision - 1));
             }
         }
         match page.next.filter(|_| Instant::now() < deadline) {
-            Some(until) => asked.until = until,
+            Some(until) => changes_query.until = until,
             None => break,
         }
     }
@@ -123,7 +124,7 @@ async fn before_last(
     let oldest = registry.oldest_in(&root.resource, &root.namespace).await?.time;
     Err(Status::failure(
         Reason::NotFound,
-        format!("no {what} of {root} was found; its past is kept since {oldest:.0}"),
+        format!("no {what} of {root} was found; its history goes back to {oldest:.0}"),
     ))
 }
 
@@ -131,7 +132,7 @@ fn is_definitions(resource: &GroupResource) -> bool {
     resource.group == "apiextensions.k8s.io" && resource.resource == "customresourcedefinitions"
 }
 
-/// Whether other objects cannot exist without an object of this resource.
+/// Returns whether the resource is namespaces or CRDs, which other objects need in order to exist.
 fn is_container(resource: &GroupResource) -> bool {
     is_namespaces(resource) || is_definitions(resource)
 }

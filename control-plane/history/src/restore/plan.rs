@@ -1,4 +1,4 @@
-//! What a restore does with each object, and in which order. Pure.
+//! Plans what a restore does with each object, and in which order. Performs no I/O.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -19,8 +19,9 @@ use crate::{
     wire::{Fields, Verb},
 };
 
-/// What pods need comes first, so that they start once and with all of it. What is not listed comes in the place of the empty text.
-/// A new quota refuses everything until its use is counted, so it is last.
+/// The order in which resources are restored. Pod dependencies come first, so that pods start once with
+/// everything in place. The empty string stands for all unlisted resources. Quotas come last, because a new
+/// quota rejects everything until its usage is calculated.
 const ORDER: [&str; 14] = [
     "namespaces",
     "customresourcedefinitions.apiextensions.k8s.io",
@@ -38,7 +39,7 @@ const ORDER: [&str; 14] = [
     "resourcequotas",
 ];
 
-/// Which object.
+/// Identifies an object.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Key {
     pub resource: GroupResource,
@@ -59,13 +60,14 @@ impl fmt::Display for Key {
     }
 }
 
-/// An object at the moment, and now.
+/// An object's state at the restore point and its current state.
 pub struct Item {
     pub row: Arc<Resource>,
     pub then: Option<Value>,
     pub now: Option<Value>,
     pub run: Run,
-    /// Who created or changed it since the moment. It matters only if the object names a controller.
+    /// Who created or changed the object after the restore point. Only relevant if it has a controller
+    /// reference.
     pub author: Author,
 }
 
@@ -75,39 +77,39 @@ impl Item {
     }
 }
 
-/// How far a Job or a pod got between the moment and its deletion.
+/// Whether a Job or pod finished between the restore point and its deletion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Run {
     Unfinished,
     Finished,
-    /// Its changes are not available.
+    /// The object's history is not available.
     Unknown,
 }
 
 pub type Items = BTreeMap<Key, Item>;
 
-/// What was asked for.
+/// The parameters of a restore request.
 #[derive(Clone, Copy)]
 pub struct Intent<'a> {
     pub mode: Mode,
-    /// Whether a rollback deletes what was made since.
+    /// Whether a rollback deletes objects created after the restore point.
     pub prune: bool,
-    /// The object that was named.
+    /// The object named in the request.
     pub root: &'a Key,
 }
 
-/// One thing to do.
+/// The planned action for one object.
 pub struct Task<'a> {
     pub key: &'a Key,
     pub item: &'a Item,
     pub verb: Verb,
     pub fields: Fields,
     pub notes: Vec<String>,
-    /// What the task cannot restore.
+    /// Describes what the task cannot restore.
     pub shortfall: Option<String>,
-    /// The state to restore, if the earlier one would lose data.
+    /// The state to write instead, if restoring the earlier state unchanged would lose data.
     pub amended: Option<Value>,
-    /// The objects for whose sake the task was amended or refused.
+    /// The objects protected by amending or refusing the task.
     pub spared: Vec<&'a Key>,
     /// The dependents that the garbage collector deletes after this task.
     pub collected: Vec<(&'a Key, &'a Item)>,
@@ -128,18 +130,18 @@ impl<'a> Task<'a> {
         }
     }
 
-    /// Leaves the object alone, by design.
+    /// Skips the object without marking the restore incomplete.
     fn skip(&mut self, why: &str) {
         (self.verb, self.fields, self.notes) = (Verb::Skip, Fields::default(), vec![why.to_owned()]);
     }
 
-    /// Leaves the object alone, which makes the restore incomplete.
+    /// Skips the object and marks the restore incomplete.
     pub fn refuse(&mut self, why: &str) {
         self.skip(why);
         self.shortfall = self.notes.pop();
     }
 
-    /// Restores another state than the earlier one, which makes the restore incomplete.
+    /// Restores `state` instead of the earlier state and marks the restore incomplete.
     pub fn amend(&mut self, state: Value, why: &str) {
         if let Some(now) = &self.item.now {
             self.fields = changes(&self.key.resource, &state, now);
@@ -151,7 +153,7 @@ impl<'a> Task<'a> {
     }
 }
 
-/// Creations and updates with owners before their dependents, and then deletions.
+/// Returns the tasks in order: creations and updates, with owners before dependents, then deletions.
 pub fn plan<'a>(items: &'a Items, intent: Intent<'_>) -> Vec<Task<'a>> {
     let by_uid: HashMap<&str, &Value> =
         items.values().filter_map(|item| item.then.as_ref()).map(|then| (meta::uid(then), then)).collect();
@@ -170,7 +172,8 @@ pub fn plan<'a>(items: &'a Items, intent: Intent<'_>) -> Vec<Task<'a>> {
         }
     }
     tasks.sort_by_cached_key(|task| {
-        // A controller that finds no claim or password makes an empty or a new one, so these come before their owners.
+        // A controller replaces a missing claim or password with an empty or new one, so restore these before
+        // their owners.
         let then = task.item.then.as_ref().filter(|then| !content::holds_state(&task.key.resource, then));
         let name = task.key.resource.to_string();
         let rank = |name: &str| ORDER.iter().position(|listed| *listed == name);
@@ -206,7 +209,8 @@ fn decide<'a>(
                 content::volume(resource, now) != Some(*old) && content::holds_state(resource, then)
             }) {
                 task.refuse(&format!(
-                    "a new claim has its name: to get the volume {volume} back, stop its pods, delete the claim and undelete it as of this moment"
+                    "a new claim has the same name: to recover volume {volume}, stop its pods, delete \
+                     the claim and undelete it from this restore point"
                 ));
                 return Some(task);
             }
@@ -223,9 +227,9 @@ fn decide<'a>(
         (None, Some(now)) if intent.mode == Mode::Rollback && !is_controlled(now) => {
             let mut task = Task::new(key, item, Verb::Delete);
             if content::is_claims(resource) || content::holds_data(resource, now) {
-                task.skip("it was made since; a rollback deletes no data");
+                task.skip("it was created later; a rollback deletes no data");
             } else if !intent.prune {
-                task.skip("it was made since, and only pruning deletes it");
+                task.skip("it was created later, and only pruning deletes it");
             }
             Some(task)
         }
@@ -234,18 +238,19 @@ fn decide<'a>(
                 || (item.author == Author::Unknown && !content::is_derived(resource, now)) =>
         {
             let mut task = Task::new(key, item, Verb::Skip);
-            task.skip("it was made since, and is left to its controller: name it to delete it");
+            task.skip("it was created later, and is left to its controller: name it to delete it");
             Some(task)
         }
         (None, _) => None,
     }
 }
 
-/// Decides about an object that is missing.
+/// Plans the task for a missing object.
 fn creation<'a>(mut task: Task<'a>, then: &Value, items: &Items, is_named: bool) -> Option<Task<'a>> {
     let (key, run) = (task.key, task.item.run);
     let resource = &key.resource;
-    // A StatefulSet hands a claim to its pod just before it scales down, so a named claim is restored regardless of its owner.
+    // A StatefulSet transfers a claim's ownership to its pod just before scaling down, so an explicitly
+    // requested claim is restored regardless of its owner.
     let is_irreplaceable = content::holds_state(resource, then) || (is_named && content::is_claims(resource));
     if let Some(owner) = content::controller(then).filter(|_| !is_irreplaceable) {
         let (kind, name) = (owner["kind"].as_str()?, owner["name"].as_str()?);
@@ -265,9 +270,9 @@ fn creation<'a>(mut task: Task<'a>, then: &Value, items: &Items, is_named: bool)
             task.skip(&why);
         }
     } else if !is_named && is_container(resource) {
-        task.refuse("undelete it by name, so that its contents return too");
+        task.refuse("undelete it by name to also restore its contents");
     } else if !is_named && (run == Run::Finished || content::has_finished(resource, then)) {
-        task.skip("it had finished, and would run again: undelete it by name for that");
+        task.skip("it had finished: undelete it by name to run it again");
     } else if !is_named && run == Run::Unknown {
         task.refuse("the history does not show whether it finished: undelete it by name to run it again");
     } else if content::runs_once(resource, then) {
@@ -291,7 +296,7 @@ pub fn changes(resource: &GroupResource, then: &Value, now: &Value) -> Fields {
     fields::compare(now, &content::for_update(resource, then, now), view)
 }
 
-/// A consequence of an update that its changed fields do not show.
+/// Describes a side effect of an update that is not evident from the changed fields.
 fn caveat(resource: &GroupResource, then: &Value, now: &Value) -> Option<&'static str> {
     let differs = |field: &str| then["spec"][field] != now["spec"][field];
     if content::is_claims(resource) && differs("resources") {
@@ -321,7 +326,7 @@ fn guard_credentials(task: &mut Task<'_>, items: &Items, intent: Intent<'_>) {
     }
 }
 
-/// The Helm releases that keep a revision from after the moment.
+/// Returns the Helm releases that will still have a revision newer than the restore point.
 fn newer_releases<'a>(items: &'a Items, intent: Intent<'_>) -> HashSet<&'a str> {
     let release = |item: &'a Item| {
         let now = item.now.as_ref()?;
@@ -334,7 +339,8 @@ fn newer_releases<'a>(items: &'a Items, intent: Intent<'_>) -> HashSet<&'a str> 
     items.values().filter_map(release).collect()
 }
 
-/// The objects that are terminating, or that the garbage collector is about to delete because their owners are gone.
+/// The objects that are terminating, or that the garbage collector is about to delete because their owners
+/// are gone.
 pub fn dying(items: &Items) -> HashSet<&Key> {
     let mut gone: HashSet<&str> =
         items.values().filter_map(|item| item.then.as_ref()).map(meta::uid).collect();
@@ -356,7 +362,8 @@ pub fn dying(items: &Items) -> HashSet<&Key> {
     dying
 }
 
-/// A claim or Secret that is still being deleted, although the plan creates its owner. The owner would replace it with an empty one.
+/// Finds a PVC or Secret that is still being deleted while the plan recreates its owner. Once the deletion
+/// completes, the owner's controller would replace the object with an empty one.
 pub fn obstacle<'a>(items: &'a Items, tasks: &[Task<'_>]) -> Option<&'a Key> {
     let created = tasks.iter().filter(|task| task.verb == Verb::Create);
     let created: HashSet<&str> = created.filter_map(|task| task.item.then.as_ref()).map(meta::uid).collect();
@@ -369,14 +376,14 @@ pub fn obstacle<'a>(items: &'a Items, tasks: &[Task<'_>]) -> Option<&'a Key> {
     dying(items).into_iter().filter(is_needed).min()
 }
 
-/// Whether the cluster makes it without naming an owner.
+/// Whether the cluster creates the object automatically, without an owner reference.
 fn is_automatic(key: &Key, items: &Items) -> bool {
     match (key.resource.to_string().as_str(), key.name.as_str()) {
         ("configmaps", "kube-root-ca.crt") => true,
         ("serviceaccounts", "default") => items[key].then.is_none(),
         ("endpoints", _) => {
             let service = items.get(&Key { resource: selection::resource("", "services"), ..key.clone() });
-            // Without its Service it belongs to one that a controller makes.
+            // If the Service was not loaded, the Endpoints belong to a Service that a controller creates.
             service.is_none_or(|service| {
                 service.then.iter().chain(&service.now).any(|service| service["spec"]["selector"].is_object())
             })
@@ -385,7 +392,7 @@ fn is_automatic(key: &Key, items: &Items) -> bool {
     }
 }
 
-/// How many owners are above an object, among those that are restored.
+/// Returns the length of the object's owner chain among the restored objects.
 fn depth(object: &Value, by_uid: &HashMap<&str, &Value>) -> usize {
     let mut level: HashSet<&str> = HashSet::from([meta::uid(object)]);
     for depth in 0..limits::OWNER_DEPTH_MAX {
@@ -398,7 +405,7 @@ fn depth(object: &Value, by_uid: &HashMap<&str, &Value>) -> usize {
     limits::OWNER_DEPTH_MAX
 }
 
-/// Those of `candidates` that belonged to `owners`, directly or through others.
+/// Returns the `candidates` that were direct or transitive dependents of `owners`.
 pub fn dependents(owners: &Items, mut candidates: Items) -> Items {
     let uid = |item: &Item| item.then.as_ref().map(|then| meta::uid(then).to_owned());
     let mut uids: HashSet<String> = owners.values().filter_map(uid).collect();

@@ -1,4 +1,4 @@
-//! Plans, with the review of their effects.
+//! Tests for restore plans and the review of their effects.
 
 use api::meta;
 use registry::Catalog;
@@ -9,7 +9,7 @@ use super::{
     plan::{Intent, Item, Items, Key, Run, Task, dependents, obstacle, plan},
 };
 
-/// An object whose UID is its name. An owner with `!` in front is its controller.
+/// Builds an object whose UID is its name. A `!` prefix marks the owner as its controller.
 fn object(name: &str, owner: &str, spec: Value) -> Value {
     let uid = owner.trim_start_matches('!');
     let reference = json!({"kind": "Owner", "name": uid, "uid": uid, "controller": owner.starts_with('!')});
@@ -32,7 +32,8 @@ fn tasks<'a>(items: &'a Items, mode: Mode, prune: bool, named: &str) -> Vec<Task
     effects::review(plan(items, Intent { mode, prune, root }), items, items)
 }
 
-/// A step that makes the restore incomplete ends with `!`. The objects that it spares or takes along follow.
+/// Formats each step, with `!` if it makes the restore incomplete, followed by the spared or
+/// garbage-collected objects.
 fn steps(items: &Items, mode: Mode, prune: bool, named: &str) -> Vec<String> {
     let line = |task: &Task<'_>| {
         let mark = if task.shortfall.is_some() { "!" } else { "" };
@@ -46,7 +47,7 @@ fn steps(items: &Items, mode: Mode, prune: bool, named: &str) -> Vec<String> {
 
 type Row<'a> = (&'a str, Option<Value>, Option<Value>);
 
-/// The objects in a namespace `a` that has not changed.
+/// Returns the given objects plus an unchanged namespace `a`.
 fn namespace(mut all: Vec<Row<'_>>) -> Items {
     all.push(changed("namespaces", "a", json!({}), json!({})));
     items(all)
@@ -74,7 +75,7 @@ fn gone<'a>(plural: &'a str, name: &str, owner: &str) -> (&'a str, Option<Value>
 }
 
 #[test]
-fn a_namespace_returns_in_order_and_without_what_controllers_make() {
+fn a_namespace_is_restored_in_order_without_derived_objects() {
     let mut done = object("migration", "", json!({}));
     done["status"] = json!({"conditions": [{"type": "Complete", "status": "True"}]});
     let all = items(vec![
@@ -122,7 +123,7 @@ fn only_a_rollback_changes_what_exists_and_only_pruning_deletes() {
 }
 
 #[test]
-fn dependents_are_found_through_others_and_a_cycle_ends() {
+fn dependents_are_found_transitively_despite_cycles() {
     let candidates = items(vec![
         gone("statefulsets", "set", "!db"),
         gone("persistentvolumeclaims", "data", "!set"),

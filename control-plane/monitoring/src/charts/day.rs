@@ -1,4 +1,4 @@
-//! All series within their budget, and the file in which they outlast a restart.
+//! Stores all series within a memory budget and persists them across restarts.
 
 use std::{
     cmp::Reverse,
@@ -16,19 +16,22 @@ use super::{
     series::{POINT_BYTES, Sample, Series},
 };
 
-/// The file begins so. Then come series: two bytes with the length of the key, little-endian, the key, and [`Series::write`].
+/// The file header. Each series follows as a two-byte little-endian key length, the key, and the output of
+/// [`Series::write`].
 const MAGIC: &[u8; 16] = b"kontiki charts 1";
 
-/// What a series is called. Nodes have no namespace.
+/// Returns the key of a series. The namespace is empty for nodes.
 pub fn key(resource: &str, namespace: &str, name: &str) -> String {
     format!("{resource}/{namespace}/{name}")
 }
 
-/// Two budgets, so that many pods take nothing from nodes and workloads.
+/// All series of the last day. Pods have a separate memory budget from nodes and workloads, so that pod
+/// series cannot crowd out the others.
 #[derive(Debug)]
 pub struct Day([Budget; 2]);
 
-/// Invariant: all series at `points_max` points, those that are newer than the last [`Budget::fit`] at one, and `room` add up to at most `bytes`.
+/// Invariant: `room` plus the cost of all series is at most `bytes`. Each series counts as `points_max`
+/// points, or as one point if it was added after the last [`Budget::fit`].
 #[derive(Debug)]
 struct Budget {
     bytes: usize,
@@ -39,7 +42,7 @@ struct Budget {
 
 impl Default for Day {
     fn default() -> Self {
-        Self::within([limits::LASTING_BYTES, limits::PASSING_BYTES])
+        Self::within([limits::LONG_LIVED_BYTES, limits::SHORT_LIVED_BYTES])
     }
 }
 
@@ -57,12 +60,12 @@ impl Day {
         usize::from(["pods/", "replicasets/", "jobs/"].iter().any(|prefix| key.starts_with(prefix)))
     }
 
-    /// One series.
+    /// Looks up a series by key.
     pub fn get(&self, key: &str) -> Option<&Series> {
         self.0[Self::budget_of(key)].series.get(key)
     }
 
-    /// Adds a sample, unless its series is new and there is no room.
+    /// Records a sample. Drops it if it would start a new series and the memory budget is exhausted.
     pub fn record(&mut self, key: &str, minute: u32, sample: &Sample) {
         let budget = &mut self.0[Self::budget_of(key)];
         match budget.series.get_mut(key) {
@@ -75,12 +78,12 @@ impl Day {
         }
     }
 
-    /// Shares the budget out anew. Call it after each round.
+    /// Redistributes the budget among the series. Call this after each round.
     pub fn fit(&mut self, minute: u32) {
         self.0.iter_mut().for_each(|budget| budget.fit(minute));
     }
 
-    /// Replaces the file. Blocks, but holds the lock only for moments.
+    /// Saves all series, replacing the file. Blocks on I/O, but holds the lock only briefly.
     pub fn save(day: &Mutex<Self>, path: &Path) -> io::Result<()> {
         let mut file = durable_file::Options::new().create(path)?;
         file.write_all(MAGIC)?;
@@ -91,7 +94,7 @@ impl Day {
                 let locked = day.lock();
                 let rest =
                     locked.0[at].series.range::<str, _>((Bound::Excluded(after.as_str()), Bound::Unbounded));
-                for (key, series) in rest.take(limits::SAVE_SERIES_AT_ONCE) {
+                for (key, series) in rest.take(limits::SAVE_BATCH_SERIES) {
                     bytes.extend((key.len() as u16).to_le_bytes());
                     bytes.extend(key.as_bytes());
                     series.write(&mut bytes);
@@ -106,7 +109,7 @@ impl Day {
         file.commit()
     }
 
-    /// Takes in a file. Of one that is damaged, what comes before the damage stays.
+    /// Loads series from a file. If the file is corrupt, keeps the series read before the error.
     pub fn load(&mut self, path: &Path, minute: u32) -> io::Result<()> {
         let mut file = BufReader::new(File::open(path)?);
         let mut magic = [0; MAGIC.len()];
@@ -141,10 +144,10 @@ impl Budget {
     }
 
     fn fit(&mut self, minute: u32) {
-        // An eighth is for what the next round brings.
+        // Reserve an eighth for series added in the next round.
         let planned = self.bytes / 8 * 7;
         self.series.retain(|_, series| series.seen.abs_diff(minute) <= DAY_MINUTES);
-        // After a restart, what was seen last counts as present.
+        // After a restart, treat the most recently sampled series as live.
         let newest = self.series.values().map(|series| series.seen.min(minute)).max().unwrap_or(minute);
         let mut order: Vec<(Reverse<u32>, usize, usize)> = Vec::with_capacity(self.series.len());
         let rows = self.series.iter().enumerate();
@@ -222,9 +225,9 @@ mod tests {
     }
 
     #[test]
-    fn a_restart_keeps_the_day_and_a_cut_file_its_beginning() {
+    fn history_survives_a_restart_and_a_truncated_file_keeps_its_prefix() {
         let (dir, day) = (tempfile::tempdir().unwrap(), Mutex::new(Day::default()));
-        let (path, count) = (dir.path().join("charts"), 2 * limits::SAVE_SERIES_AT_ONCE + 1);
+        let (path, count) = (dir.path().join("charts"), 2 * limits::SAVE_BATCH_SERIES + 1);
         for minute in START..START + 3 {
             (0..count).for_each(|number| day.lock().record(&format!("pods/a/{number}"), minute, &SAMPLE));
         }

@@ -1,48 +1,53 @@
-//! The bounds of the charts.
+//! Limits for charts.
 
 use std::time::Duration;
 
 /// How far back the charts go.
 pub const DAY_MINUTES: u32 = 24 * 60;
-/// Bytes for the series of nodes and of workloads. 20,000 of them keep a point for each half hour or better.
-pub const LASTING_BYTES: usize = 32 << 20;
-/// Bytes for those of pods, ReplicaSets and Jobs, which come and go. 150,000 of them keep a point for each 64 minutes.
-pub const PASSING_BYTES: usize = 96 << 20;
-/// What a series takes besides its key and its points: its share of a half-filled B-tree node, and two allocations.
+/// Memory budget for node and workload series. 20,000 series get a resolution of 30 minutes or better.
+pub const LONG_LIVED_BYTES: usize = 32 << 20;
+/// Memory budget for the short-lived series of pods, ReplicaSets and Jobs. 150,000 series get a resolution of
+/// 64 minutes.
+pub const SHORT_LIVED_BYTES: usize = 96 << 20;
+/// Overhead per series, excluding its key and points: its share of a half-full B-tree node, and two
+/// allocations.
 pub const SERIES_BYTES: usize = 144;
-/// Points of a series at the least: a day in steps of 128 minutes. Where the budget has not even that for all, some get no series.
+/// Minimum points per series: one day in 128-minute steps. If the budget cannot cover this, some objects get
+/// no series.
 pub const POINTS_MIN: usize = 13;
-/// Series of what is gone, in each of the two budgets; the oldest go first. With so few, churn costs a small cluster no detail.
+/// Maximum series of terminated objects per budget; the oldest are evicted first. The low limit keeps churn
+/// from reducing resolution in a small cluster.
 pub const ENDED_MAX: usize = 4_000;
 
-/// Time until the first round, in which the agent on the same machine starts.
+/// Delay before the first sampling round, so that the local agent can start.
 pub const FIRST_ROUND: Duration = Duration::from_secs(10);
-/// Time between two rounds.
+/// Interval between sampling rounds.
 pub const ROUND: Duration = Duration::from_secs(60);
-/// Nodes that were not asked after this time are left out of a round.
-pub const ASKING_MAX: Duration = Duration::from_secs(45);
-/// Nodes that are asked at once.
+/// Time after which a round skips the nodes that it has not yet scraped.
+pub const SCRAPE_TIME_MAX: Duration = Duration::from_secs(45);
+/// Maximum nodes scraped concurrently.
 pub const NODES_PARALLEL: usize = 64;
-/// How long each has to answer.
+/// Timeout for scraping one node.
 pub const NODE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Bytes of its answer; a kubelet with 250 pods sends about a megabyte.
+/// Maximum size of a node's summary. A kubelet with 250 pods sends about a megabyte.
 pub const SUMMARY_BYTES_MAX: usize = 4 << 20;
-/// Objects and lists in it. Each takes up to 400 bytes once it is parsed, however short its text; 250 pods have about 10,000.
+/// Maximum JSON objects and arrays in a summary. Each takes up to 400 bytes when parsed, regardless of its
+/// text length; 250 pods have about 10,000.
 pub const SUMMARY_PARTS_MAX: usize = 50_000;
 
-/// Rounds between two writes of the file. A server that is killed loses so many minutes.
+/// Rounds between saves to disk. A killed server loses up to this many minutes of samples.
 pub const SAVE_ROUNDS: u32 = 15;
-/// Series that are written to it under one lock.
-pub const SAVE_SERIES_AT_ONCE: usize = 256;
+/// Series saved per lock acquisition.
+pub const SAVE_BATCH_SERIES: usize = 256;
 
-/// A volume is reported from this share of its bytes or inodes on.
+/// Fraction of used bytes or inodes at which a volume is reported.
 pub const NEARLY_FULL: f64 = 0.8;
-/// Volumes that are reported; the fullest stay.
+/// Maximum volumes reported. The fullest take priority.
 pub const VOLUMES_MAX: usize = 1_000;
 
-/// The longest range that Prometheus is asked for, in seconds.
+/// Maximum range of a Prometheus query, in seconds.
 pub const RANGE_S_MAX: i64 = 31 * 24 * 3600;
-/// Points that it is asked for at most.
+/// Maximum points requested from Prometheus.
 pub const PROMETHEUS_POINTS_MAX: i64 = 720;
-/// After this time the chart is drawn from what the server has itself.
+/// Timeout for Prometheus queries, after which the chart falls back to the built-in samples.
 pub const PROMETHEUS_TIMEOUT: Duration = Duration::from_secs(5);

@@ -1,17 +1,19 @@
-//! A day of CPU, memory, network, restarts and requests for nodes, workloads and pods.
+//! 24-hour charts of CPU, memory, network traffic, restarts and resource requests for nodes, workloads and
+//! pods.
 //!
 //! ```text
 //!   each minute:  /stats/summary of each node --+
 //!                 pods in the watch cache ------+--> round (pure) --> day (fixed budget) <--> one file
 //!                                                         |              |
-//!                                            /kontiki/v1/usage     /kontiki/v1/charts/... <-- Prometheus, if it answers
+//!                                            /kontiki/v1/usage     /kontiki/v1/charts/... <-- Prometheus, if available
 //! ```
 //!
-//! Every server keeps a day of its own, outside Raft. No leader is involved, so a change of leader loses nothing. A server that was down has a
-//! gap, and a new one begins empty.
+//! Each server stores its own samples outside Raft, so a leader change loses nothing. Downtime leaves a gap,
+//! and a new server starts empty.
 //!
-//! The budget is shared out after each round: the more series there are, the longer their steps, from one minute to two hours. Besides it, a
-//! few hundred bytes are held for each pod that runs. This is no time series database: there are no labels, no queries and no alerts.
+//! The memory budget is redistributed after each round: the more series there are, the coarser their
+//! resolution, from one minute to two hours. Each running pod uses a few hundred bytes outside the budget.
+//! This is not a time series database: it has no labels, queries or alerts.
 
 mod day;
 mod limits;
@@ -43,12 +45,12 @@ use tracing::{debug, warn};
 
 use self::{
     day::Day,
-    round::{NodeMemory, Round},
+    round::{NodeState, Round},
     summary::Summary,
 };
 pub use self::{
     round::{NodeUsage, Usage, VolumeUsage},
-    summary::Fill,
+    summary::FilesystemUsage,
 };
 use crate::Prometheus;
 
@@ -63,19 +65,20 @@ struct Shared {
 }
 
 impl Charts {
-    /// Answers `/kontiki/v1/charts` and `/kontiki/v1/usage`.
+    /// Registers the `/kontiki/v1/charts` and `/kontiki/v1/usage` endpoints.
     pub fn serve(&self, access: &Access, prometheus: Prometheus) {
-        let of_object = service::OfObject { charts: self.clone(), access: access.clone(), prometheus };
+        let of_object = service::ChartService { charts: self.clone(), access: access.clone(), prometheus };
         access.serve("charts", Arc::new(of_object));
-        access.serve("usage", Arc::new(service::OfCluster { charts: self.clone(), access: access.clone() }));
+        access
+            .serve("usage", Arc::new(service::UsageService { charts: self.clone(), access: access.clone() }));
     }
 
-    /// What nodes and volumes used in the last round. Nobody's rights are checked.
+    /// Returns node and volume usage from the last round. Performs no authorization.
     pub fn usage(&self) -> Arc<Usage> {
         self.0.usage.lock().clone()
     }
 
-    /// Samples until `shutdown`. With a `file`, the day outlasts a restart.
+    /// Collects samples until `shutdown`. If `file` is set, they persist across restarts.
     pub fn run(
         self,
         access: Access,
@@ -84,7 +87,7 @@ impl Charts {
     ) -> BoxFuture<'static, ()> {
         async move {
             let minute = minute(Timestamp::now().as_second());
-            // Requests take the lock on async threads, so it is not held while the disk is read.
+            // Do not hold the lock during disk I/O, because request handlers acquire it on async threads.
             let load = move |day: &Mutex<Day>, file: &Path| {
                 let mut loaded = Day::default();
                 let outcome = loaded.load(file, minute);
@@ -101,16 +104,17 @@ impl Charts {
     }
 
     async fn sample(&self, access: &Access, file: Option<&Path>) {
-        let began = Instant::now();
-        let mut ticks = tokio::time::interval_at(began + limits::FIRST_ROUND, limits::ROUND);
+        let started = Instant::now();
+        let mut ticks = tokio::time::interval_at(started + limits::FIRST_ROUND, limits::ROUND);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
         let (mut nodes, mut phase_s) = (HashMap::new(), None);
         for number in 1_u32.. {
             ticks.tick().await;
-            // Rounds count as in the middle of their minute, so that a late one is not taken for the next.
+            // Align rounds to the middle of their minute, so that a late round is not attributed to the next
+            // minute.
             let now_s = Timestamp::now().as_second();
             let round = Round::new(minute(now_s - *phase_s.get_or_insert(now_s % 60) + 30));
-            let round = self.ask_all(access, round, &mut nodes, began).await;
+            let round = self.scrape_all(access, round, &mut nodes, started).await;
             let usage = round.end(&mut self.0.day.lock(), Timestamp::now().as_second());
             *self.0.usage.lock() = Arc::new(usage);
             if number.is_multiple_of(limits::SAVE_ROUNDS) {
@@ -119,31 +123,32 @@ impl Charts {
         }
     }
 
-    async fn ask_all(
+    async fn scrape_all(
         &self,
         access: &Access,
         mut round: Round,
-        memories: &mut HashMap<String, NodeMemory>,
-        began: Instant,
+        memories: &mut HashMap<String, NodeState>,
+        started: Instant,
     ) -> Round {
         let cached =
             |resource: &str| access.registry().cached(&GroupVersionResource::new("", "v1", resource));
-        // Without the pods, the next round would take all that they ever used for that of one minute.
+        // Skip this round if the caches are not ready. Sampling without the pod cache would make the next
+        // round attribute each pod's lifetime usage to one minute.
         let Some(nodes) = cached("pods").and(cached("nodes")) else { return round };
         memories.retain(|name, _| nodes.get("", name).is_some());
         let mut nodes: Vec<Arc<Encoded>> = nodes.iter().cloned().collect();
-        // Nodes that do not answer must not use up the time of the others. They take turns in what is left.
+        // Scrape unresponsive nodes last and in rotation, so that they cannot starve the others.
         nodes.sort_by_cached_key(|node| memories.get(&node.name).and_then(|memory| memory.failed_at));
-        let deadline = Instant::now() + limits::ASKING_MAX;
-        let asks: Vec<_> = nodes.into_iter().map(|node| ask(access, node, deadline)).collect();
-        let mut answers = stream::iter(asks).buffer_unordered(limits::NODES_PARALLEL);
-        while let Some((node, answer)) = answers.next().await {
+        let deadline = Instant::now() + limits::SCRAPE_TIME_MAX;
+        let scrapes: Vec<_> = nodes.into_iter().map(|node| scrape(access, node, deadline)).collect();
+        let mut responses = stream::iter(scrapes).buffer_unordered(limits::NODES_PARALLEL);
+        while let Some((node, response)) = responses.next().await {
             let memory = memories.entry(node.name.clone()).or_default();
-            if let Some(answer) = &answer {
-                memory.failed_at = answer.is_err().then(Instant::now);
+            if let Some(response) = &response {
+                memory.failed_at = response.is_err().then(Instant::now);
             }
             let pods = cached("pods").map(|pods| running(&pods.on_node(&node.name))).unwrap_or_default();
-            let (summary, now_s) = (answer.and_then(Result::ok), began.elapsed().as_secs_f64());
+            let (summary, now_s) = (response.and_then(Result::ok), started.elapsed().as_secs_f64());
             round.add(&mut self.0.day.lock(), (&node.name, memory), &pods, summary.as_ref(), now_s);
             tokio::task::yield_now().await;
         }
@@ -160,7 +165,7 @@ impl Charts {
         let shared = self.0.clone();
         match tokio::task::spawn_blocking(move || work(&shared.day, &file)).await {
             Ok(Err(error)) if error.kind() != io::ErrorKind::NotFound => {
-                warn!(%error, "the file of the charts could not be {done}");
+                warn!(%error, "the charts file could not be {done}");
             }
             _ => {}
         }
@@ -176,8 +181,8 @@ fn running(pods: &registry::Snapshot) -> Vec<Arc<Encoded>> {
     pods.iter().filter(|pod| !has_ended(pod)).cloned().collect()
 }
 
-/// `None` if the node was not asked.
-async fn ask(
+/// Fetches a node's summary. The result is `None` if the node was skipped.
+async fn scrape(
     access: &Access,
     node: Arc<Encoded>,
     deadline: Instant,
@@ -185,25 +190,25 @@ async fn ask(
     if Instant::now() > deadline || node.labels.iter().any(|(key, _)| key == "kontiki.io/simulated") {
         return (node, None);
     }
-    let answer = tokio::time::timeout(limits::NODE_TIMEOUT, summary(access, &node.name).boxed()).await;
-    let answer = answer.unwrap_or_else(|_| Err(Status::timeout("its agent does not answer")));
-    if let Err(why) = &answer {
-        debug!(node = node.name, %why, "what a node uses is not known");
+    let response = tokio::time::timeout(limits::NODE_TIMEOUT, summary(access, &node.name).boxed()).await;
+    let response = response.unwrap_or_else(|_| Err(Status::timeout("the agent did not respond")));
+    if let Err(why) = &response {
+        debug!(node = node.name, %why, "failed to scrape node usage");
     }
-    (node, Some(answer))
+    (node, Some(response))
 }
 
 async fn summary(access: &Access, node: &str) -> Result<Summary, Status> {
     let request = http::Request::get("/stats/summary").body(Bytes::new()).map_err(Status::internal)?;
-    let answer = access.node(node, request).await?;
-    if !answer.status().is_success() {
-        return Err(Status::internal(format!("the agent answered {}", answer.status())));
+    let response = access.node(node, request).await?;
+    if !response.status().is_success() {
+        return Err(Status::internal(format!("the agent returned {}", response.status())));
     }
-    let (mut body, mut bytes) = (answer.into_body(), Vec::new());
+    let (mut body, mut bytes) = (response.into_body(), Vec::new());
     while let Some(frame) = body.frame().await {
         bytes.extend_from_slice(&frame.map_err(Status::internal)?.into_data().unwrap_or_default());
         if bytes.len() > limits::SUMMARY_BYTES_MAX {
-            return Err(Status::internal("the agent's answer is too long"));
+            return Err(Status::internal("the agent's response is too large"));
         }
     }
     Summary::parse(&bytes)

@@ -1,18 +1,18 @@
-//! What the charts need of a pod's object. It is read again only when the pod has changed.
+//! Extracts the pod fields that the charts need. A pod is parsed again only when it changes.
 
 use api::quantity::Quantity;
 use serde::Deserialize;
 
 use super::day::key;
 
-/// Requests, restarts and owners of a pod.
+/// A pod's resource requests, restart count and owners.
 #[derive(Debug, Default, PartialEq)]
 pub struct Facts {
-    /// Cores and bytes.
+    /// Requested CPU in cores and memory in bytes.
     pub requests: [f64; 2],
-    /// Of all its containers.
+    /// Total restart count of all containers.
     pub restarts: u32,
-    /// The keys of its workloads' series.
+    /// The series keys of the workloads that own the pod.
     pub workloads: Vec<String>,
 }
 
@@ -86,7 +86,7 @@ struct ContainerStatus {
 }
 
 impl Facts {
-    /// From the JSON of a pod.
+    /// Parses a pod's JSON. Returns the default if it is invalid.
     pub fn of(json: &[u8]) -> Self {
         let Ok(Pod { metadata, spec, status }) = serde_json::from_slice(json) else { return Self::default() };
         let sidecars =
@@ -113,7 +113,8 @@ impl Resources {
     }
 }
 
-/// A Deployment and a CronJob are known by how they name what they make, so no second object is read.
+/// Returns the series keys of a pod's workloads. A Deployment or CronJob is inferred from the owner's name,
+/// which avoids reading a second object.
 fn workloads(metadata: &Metadata) -> Vec<String> {
     let owner = metadata.owner_references.iter().find(|owner| owner.controller == Some(true));
     let Some(Owner { kind, name, .. }) = owner.filter(|owner| api::names::is_dns_subdomain(&owner.name))
@@ -146,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_counts_for_its_owner_and_for_who_made_that() {
+    fn a_pod_counts_toward_its_direct_and_indirect_owners() {
         for (kind, name, expect) in [
             ("ReplicaSet", "my-web-abc", &["replicasets/a/my-web-abc", "deployments/a/my-web"][..]),
             ("ReplicaSet", "by-hand", &["replicasets/a/by-hand"][..]),
@@ -164,10 +165,10 @@ mod tests {
     }
 
     #[test]
-    fn requests_are_those_of_what_runs_unless_the_pod_has_its_own() {
-        let asks = json!({"requests": {"cpu": "250m", "memory": "1Ki"}});
-        let spec = json!({"containers": [{"resources": asks}, {}], "resources": {"requests": {"memory": "4Ki"}},
-            "initContainers": [{"resources": asks}, {"resources": asks, "restartPolicy": "Always"}]});
+    fn pod_level_requests_override_container_requests() {
+        let requesting = json!({"requests": {"cpu": "250m", "memory": "1Ki"}});
+        let spec = json!({"containers": [{"resources": requesting}, {}], "resources": {"requests": {"memory": "4Ki"}},
+            "initContainers": [{"resources": requesting}, {"resources": requesting, "restartPolicy": "Always"}]});
         assert_eq!(facts(&json!({"spec": spec})).requests, [0.5, 4096.0]);
     }
 }

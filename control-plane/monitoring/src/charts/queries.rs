@@ -1,4 +1,4 @@
-//! The same charts from Prometheus. Queries are made here from checked names; none comes from a caller.
+//! Builds charts from Prometheus. Queries are generated from validated names, never supplied by the caller.
 
 use futures::future::join_all;
 
@@ -9,7 +9,7 @@ use super::{
 };
 use crate::Prometheus;
 
-/// `None` if there is no Prometheus, it does not answer, or it does not know the subject.
+/// Queries a chart. Returns `None` if Prometheus is absent, does not respond or has no data for the subject.
 pub async fn chart(
     prometheus: &Prometheus,
     subject: &Subject<'_>,
@@ -20,15 +20,15 @@ pub async fn chart(
         return None;
     }
     let step_s = ((end_s - start_s) / limits::PROMETHEUS_POINTS_MAX / 60 + 1) * 60;
-    // On multiples of the step, the points stay where they are from one look to the next.
+    // Align to the step, so that the points do not shift between requests.
     let start_s = start_s / step_s * step_s;
     let queries = queries(subject, step_s);
     let asked = join_all(queries.iter().map(|query| prometheus.query_range(query, start_s, end_s, step_s)));
-    let answers = tokio::time::timeout(limits::PROMETHEUS_TIMEOUT, asked).await.ok()?;
+    let responses = tokio::time::timeout(limits::PROMETHEUS_TIMEOUT, asked).await.ok()?;
     let mut rows: Vec<(i64, Sample)> =
         (0..=(end_s - start_s) / step_s).map(|at| (start_s + at * step_s, Sample::default())).collect();
-    for (column, answer) in answers.into_iter().enumerate() {
-        for (time, value) in answer?.ok()?.into_iter().flat_map(|series| series.points) {
+    for (column, response) in responses.into_iter().enumerate() {
+        for (time, value) in response?.ok()?.into_iter().flat_map(|series| series.points) {
             let at = usize::try_from(time.saturating_sub(start_s) / step_s).ok();
             if let Some((_, sample)) = at.and_then(|at| rows.get_mut(at)) {
                 sample[column] = Some(if column == RESTARTS { value.round() } else { value });
@@ -39,7 +39,7 @@ pub async fn chart(
     Some(Chart::new("prometheus", step_s, &rows[first..]))
 }
 
-/// One for each column.
+/// Returns one query per column.
 fn queries(&Subject { resource, namespace, name, .. }: &Subject<'_>, step_s: i64) -> [String; COLUMNS] {
     let window = step_s.max(120);
     let scope = if resource == "nodes" {
@@ -61,7 +61,7 @@ fn queries(&Subject { resource, namespace, name, .. }: &Subject<'_>, step_s: i64
         "jobs" => owned("Job", ""),
         _ => format!(r#"kube_pod_info{{{scope},pod="{name}"}}"#),
     };
-    // `max`, because several servers may show the same series.
+    // Use `max` because several servers may export the same series.
     let sum = |series: String| {
         format!(
             "sum(max by (namespace, pod, container, interface) ({series}) and on (namespace, pod) {pods})"

@@ -1,6 +1,6 @@
-//! From what nodes say and what pods request to the samples of one minute; pure.
+//! Computes one minute's samples from node summaries and pod resource requests. Performs no I/O.
 //!
-//! A node is believed only about the pods that are bound to it, and never about the time.
+//! A node's report is trusted only for the pods bound to it. Its timestamps are ignored.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -13,79 +13,80 @@ use super::{
     limits,
     pod::Facts,
     series::{CPU, CPU_REQUEST, MEMORY, MEMORY_REQUEST, RECEIVE, RESTARTS, Sample, TRANSMIT},
-    summary::{Fill, Stats, Summary},
+    summary::{FilesystemUsage, Stats, Summary},
 };
 
-/// What nodes and volumes use, as of the last round.
+/// Node and volume usage as of the last round.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Usage {
-    /// When that was, in seconds since 1970; `None` before the first.
+    /// The time of the last round in Unix seconds; `None` before the first round.
     pub time: Option<i64>,
-    /// All nodes, by name.
+    /// All nodes, sorted by name.
     pub nodes: Vec<NodeUsage>,
     /// The volumes that are nearly full, the fullest first.
     pub volumes: Vec<VolumeUsage>,
 }
 
-/// What a node uses. What its agent did not say is `None`.
+/// Resource usage of a node. Values that its agent did not report are `None`.
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct NodeUsage {
-    /// Which node.
+    /// The node name.
     pub name: String,
-    /// Cores in use.
+    /// CPU usage in cores.
     pub cpu: Option<f64>,
-    /// Bytes in use.
+    /// Memory usage in bytes.
     pub memory: Option<f64>,
-    /// Cores that its pods request.
+    /// Total CPU requests of the node's pods, in cores.
     pub cpu_request: f64,
-    /// Bytes that they request.
+    /// Total memory requests of the node's pods, in bytes.
     pub memory_request: f64,
-    /// Its pods that have not ended.
+    /// The number of non-terminated pods.
     pub pods: u32,
-    /// The file system of the agent's directory.
-    pub disk: Option<Fill>,
+    /// Usage of the file system that holds the agent's directory.
+    pub disk: Option<FilesystemUsage>,
 }
 
-/// How full the volume of a claim is.
+/// Usage of a claim's volume.
 #[derive(Clone, Debug, Serialize)]
 pub struct VolumeUsage {
     /// The namespace of the claim.
     pub namespace: String,
-    /// Its name.
+    /// The name of the claim.
     pub claim: String,
-    /// The node that says so.
+    /// The reporting node.
     pub node: String,
-    /// How full.
+    /// The file system usage.
     #[serde(flatten)]
-    pub fill: Fill,
+    pub fill: FilesystemUsage,
 }
 
-/// What is remembered of a node from one round to the next. It has a row for each of the node's pods, and no other.
+/// Per-node state carried between rounds. It has entries for exactly the node's current pods.
 #[derive(Debug, Default)]
-pub struct NodeMemory {
-    /// When its agent was last asked, if it did not answer then.
+pub struct NodeState {
+    /// The time of the last scrape, if it failed.
     pub failed_at: Option<Instant>,
-    /// When the last round came to it.
+    /// When the previous round processed this node.
     looked_s: Option<f64>,
     counters: Counters,
-    /// By UID.
-    pods: HashMap<Box<str>, PodMemory>,
+    /// Per-pod state, keyed by UID.
+    pods: HashMap<Box<str>, PodState>,
 }
 
 #[derive(Debug, Default)]
-struct PodMemory {
+struct PodState {
     revision: i64,
     facts: Facts,
     counters: Counters,
 }
 
-/// [`Stats::counters`], and when they were read.
+/// A timestamped reading of [`Stats::counters`].
 #[derive(Clone, Copy, Debug, Default)]
 struct Counters(Option<(f64, [Option<f64>; 3])>);
 
 impl Counters {
-    /// What was used since the last reading. A counter that went back, as after a restart, gives no rate.
+    /// Returns the usage since the previous reading. A counter that decreased, as after a restart, yields no
+    /// rate.
     fn advance(&mut self, stats: Option<&Stats>, now_s: f64) -> Sample {
         let mut sample = Sample::default();
         let Some(stats) = stats else { return sample };
@@ -103,7 +104,7 @@ impl Counters {
     }
 }
 
-/// One round over all nodes.
+/// One sampling round over all nodes.
 #[derive(Debug)]
 pub struct Round {
     minute: u32,
@@ -112,24 +113,24 @@ pub struct Round {
 }
 
 impl Round {
-    /// For a minute since 1970.
+    /// Starts a round for `minute`, counted from the Unix epoch.
     pub fn new(minute: u32) -> Self {
         Self { minute, workloads: HashMap::new(), usage: Usage::default() }
     }
 
-    /// Takes in a node, with the pods on it that have not ended. `now_s` is of a clock that nobody sets.
+    /// Records a node and its non-terminated pods. `now_s` must come from a monotonic clock.
     pub fn add(
         &mut self,
         day: &mut Day,
-        (name, memory): (&str, &mut NodeMemory),
+        (name, memory): (&str, &mut NodeState),
         pods: &[Arc<Encoded>],
         summary: Option<&Summary>,
         now_s: f64,
     ) {
-        let said = summary.iter().flat_map(|summary| &summary.pods);
-        // By name, since a static pod has another UID than its mirror.
-        let said: HashMap<(&str, &str), &Stats> =
-            said.map(|pod| ((pod.pod_ref.namespace.as_str(), pod.pod_ref.name.as_str()), pod)).collect();
+        let reported = summary.iter().flat_map(|summary| &summary.pods);
+        // Match by name, because a static pod and its mirror pod have different UIDs.
+        let reported: HashMap<(&str, &str), &Stats> =
+            reported.map(|pod| ((pod.pod_ref.namespace.as_str(), pod.pod_ref.name.as_str()), pod)).collect();
         let mut before = std::mem::replace(&mut memory.pods, HashMap::with_capacity(pods.len()));
         let looked_s = memory.looked_s.replace(now_s);
         let mut node = memory.counters.advance(summary.map(|summary| &summary.node), now_s);
@@ -137,20 +138,20 @@ impl Round {
         for pod in pods {
             let known = before.remove(pod.uid.as_str());
             let is_comparable = known.is_some() || looked_s.is_some();
-            // A pod that came since the last round began at zero.
+            // The counters of a pod created since the last round start at zero.
             let counters = Counters(looked_s.map(|then_s| (then_s, [Some(0.0); 3])));
-            let mut known = known.unwrap_or(PodMemory { counters, ..PodMemory::default() });
+            let mut known = known.unwrap_or(PodState { counters, ..PodState::default() });
             let restarts = known.facts.restarts;
             if known.revision != pod.revision {
                 (known.revision, known.facts) = (pod.revision, Facts::of(&pod.json.bytes()));
             }
-            let stats = said.get(&(pod.namespace.as_str(), pod.name.as_str())).copied();
+            let stats = reported.get(&(pod.namespace.as_str(), pod.name.as_str())).copied();
             let mut sample = known.counters.advance(stats, now_s);
             let restarts = if is_comparable { known.facts.restarts.saturating_sub(restarts) } else { 0 };
-            let told = [f64::from(restarts), known.facts.requests[0], known.facts.requests[1]];
+            let values = [f64::from(restarts), known.facts.requests[0], known.facts.requests[1]];
             for (at, column) in [RESTARTS, CPU_REQUEST, MEMORY_REQUEST].into_iter().enumerate() {
-                sample[column] = Some(told[at]);
-                sums[at] += told[at];
+                sample[column] = Some(values[at]);
+                sums[at] += values[at];
             }
             day.record(&key("pods", &pod.namespace, &pod.name), self.minute, &sample);
             for workload in &known.facts.workloads {
@@ -174,9 +175,12 @@ impl Round {
         });
     }
 
-    /// A directory without a quota has the figures of the node's `disk`, which is reported once and not for each claim.
-    fn add_volumes(&mut self, node: &str, disk: Option<Fill>, namespace: &str, stats: &Stats) {
-        let is_own = |fill: Fill| disk.is_none_or(|disk| disk.capacity_bytes != fill.capacity_bytes);
+    /// Records nearly full volumes. A volume that is a directory without a quota reports the usage of the
+    /// node's whole `disk`. Such volumes are skipped, so that the disk is listed once instead of once per
+    /// claim.
+    fn add_volumes(&mut self, node: &str, disk: Option<FilesystemUsage>, namespace: &str, stats: &Stats) {
+        let is_own =
+            |fill: FilesystemUsage| disk.is_none_or(|disk| disk.capacity_bytes != fill.capacity_bytes);
         for volume in
             stats.volume.iter().filter(|it| it.fill.used() >= limits::NEARLY_FULL && is_own(it.fill))
         {
@@ -190,7 +194,7 @@ impl Round {
         }
     }
 
-    /// Pods that share a claim say the same.
+    /// Keeps the fullest volumes, removing duplicates reported by pods that share a claim.
     fn keep_fullest_volumes(&mut self) {
         let volumes = &mut self.usage.volumes;
         volumes.sort_by(|a, b| (&a.namespace, &a.claim).cmp(&(&b.namespace, &b.claim)));
@@ -199,7 +203,7 @@ impl Round {
         volumes.truncate(limits::VOLUMES_MAX);
     }
 
-    /// Records the workloads, whose pods are now all known.
+    /// Finishes the round by recording the workload totals.
     pub fn end(mut self, day: &mut Day, unix_s: i64) -> Usage {
         for (key, sample) in &self.workloads {
             day.record(key, self.minute, sample);
@@ -243,7 +247,7 @@ mod tests {
         })
     }
 
-    fn said(name: &str, cpu_s: f64) -> Value {
+    fn reported(name: &str, cpu_s: f64) -> Value {
         let volume = |claim: &str, free: i64| json!({"pvcRef": {"name": claim}, "capacityBytes": 100, "availableBytes": free});
         json!({"podRef": {"namespace": "a", "name": name}, "cpu": {"usageCoreNanoSeconds": cpu_s * 1e9},
             "memory": {"workingSetBytes": 100}, "volume": [volume("full", 5), volume("empty", 95),
@@ -251,19 +255,22 @@ mod tests {
     }
 
     #[test]
-    fn rates_and_restarts_are_what_happened_between_two_rounds() {
+    fn rates_and_restarts_are_deltas_between_rounds() {
         let rounds = [
-            (vec![pod("db-0", 7)], Some(vec![said("db-0", 500.0)])),
+            (vec![pod("db-0", 7)], Some(vec![reported("db-0", 500.0)])),
             (
                 vec![pod("db-0", 9), pod("db-1", 1)],
-                Some(vec![said("db-0", 530.0), said("db-1", 6.0), said("far", 1.0)]),
+                Some(vec![reported("db-0", 530.0), reported("db-1", 6.0), reported("far", 1.0)]),
             ),
             (vec![pod("db-0", 9)], None),
-            (vec![pod("db-0", 9), pod("db-2", 0)], Some(vec![said("db-0", 554.0), said("db-2", 0.0)])),
+            (
+                vec![pod("db-0", 9), pod("db-2", 0)],
+                Some(vec![reported("db-0", 554.0), reported("db-2", 0.0)]),
+            ),
         ];
-        let (mut day, mut memory, mut usage) = (Day::default(), NodeMemory::default(), Usage::default());
-        for (minute, (pods, said)) in (0..).zip(rounds) {
-            let summary: Option<Summary> = said.map(|pods| {
+        let (mut day, mut memory, mut usage) = (Day::default(), NodeState::default(), Usage::default());
+        for (minute, (pods, reported)) in (0..).zip(rounds) {
+            let summary: Option<Summary> = reported.map(|pods| {
                 serde_json::from_value(json!({"node": {"fs": {"capacityBytes": 900}}, "pods": pods})).unwrap()
             });
             let mut round = Round::new(START + minute);

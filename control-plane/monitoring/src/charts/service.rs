@@ -1,9 +1,9 @@
-//! `/kontiki/v1/charts` and `/kontiki/v1/usage`.
+//! Handlers for `/kontiki/v1/charts` and `/kontiki/v1/usage`.
 
 use std::collections::BTreeMap;
 
 use api::{Status, names};
-use apiserver::endpoint::{Access, Action, Answer, Call, Query, Service};
+use apiserver::endpoint::{Access, Action, Call, Query, Service, ServiceResponse};
 use async_trait::async_trait;
 use http::Method;
 use jiff::Timestamp;
@@ -11,7 +11,7 @@ use jiff::Timestamp;
 use super::{Charts, Usage, day::key, limits, queries, series::Chart};
 use crate::Prometheus;
 
-/// The resources with a namespace that have charts, and their groups.
+/// The namespaced resources that have charts, with their API groups.
 const RESOURCES: [(&str, &str); 7] = [
     ("pods", ""),
     ("deployments", "apps"),
@@ -22,7 +22,7 @@ const RESOURCES: [(&str, &str); 7] = [
     ("cronjobs", "batch"),
 ];
 
-/// What a chart is about. Its names have no character with a meaning in PromQL's strings.
+/// The object that a chart describes. Its names are safe to embed in PromQL strings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Subject<'a> {
     pub group: &'a str,
@@ -32,7 +32,7 @@ pub struct Subject<'a> {
 }
 
 impl<'a> Subject<'a> {
-    /// From `nodes/NAME` or `namespaces/NAMESPACE/RESOURCE/NAME`.
+    /// Parses `nodes/NAME` or `namespaces/NAMESPACE/RESOURCE/NAME`.
     pub fn of(path: &'a str) -> Option<Self> {
         let subject = match path.split('/').collect::<Vec<_>>()[..] {
             ["nodes", name] => Self { group: "", resource: "nodes", namespace: "", name },
@@ -46,16 +46,16 @@ impl<'a> Subject<'a> {
     }
 }
 
-/// Answers the chart of an object to who may `get` it.
-pub struct OfObject {
+/// Serves an object's chart to callers that may `get` the object.
+pub struct ChartService {
     pub charts: Charts,
     pub access: Access,
     pub prometheus: Prometheus,
 }
 
 #[async_trait]
-impl Service for OfObject {
-    async fn serve(&self, call: Call) -> Result<Answer, Status> {
+impl Service for ChartService {
+    async fn serve(&self, call: Call) -> Result<ServiceResponse, Status> {
         let subject = Subject::of(&call.path).filter(|_| call.method == Method::GET);
         let subject = subject.ok_or_else(Status::no_such_resource)?;
         let Subject { group, resource, namespace, name } = subject;
@@ -63,15 +63,15 @@ impl Service for OfObject {
         self.access.require(&call.caller, action).await?;
         let (start_s, end_s) = range(&call.query, Timestamp::now().as_second())?;
         if let Some(chart) = queries::chart(&self.prometheus, &subject, start_s, end_s).await {
-            return Answer::json(&chart);
+            return ServiceResponse::json(&chart);
         }
         let series = self.charts.0.day.lock().get(&key(resource, namespace, name)).cloned();
         let chart = series.map(|series| series.chart(start_s, end_s));
-        Answer::json(&chart.unwrap_or_else(|| Chart::new("builtin", 60, &[])))
+        ServiceResponse::json(&chart.unwrap_or_else(|| Chart::new("builtin", 60, &[])))
     }
 }
 
-/// Start and end, in seconds since 1970.
+/// Returns the requested start and end in Unix seconds.
 fn range(query: &Query, now_s: i64) -> Result<(i64, i64), Status> {
     let number = |name: &str, default: i64| match query.get(name).map(str::parse::<i64>) {
         None => Ok(default),
@@ -83,15 +83,15 @@ fn range(query: &Query, now_s: i64) -> Result<(i64, i64), Status> {
     Ok(((end_s - seconds).max(0), end_s))
 }
 
-/// Answers the last round: the nodes and the volumes that the caller may list.
-pub struct OfCluster {
+/// Serves the latest usage of the nodes and volumes that the caller may list.
+pub struct UsageService {
     pub charts: Charts,
     pub access: Access,
 }
 
 #[async_trait]
-impl Service for OfCluster {
-    async fn serve(&self, call: Call) -> Result<Answer, Status> {
+impl Service for UsageService {
+    async fn serve(&self, call: Call) -> Result<ServiceResponse, Status> {
         if !call.path.is_empty() || call.method != Method::GET {
             return Err(Status::no_such_resource());
         }
@@ -114,7 +114,7 @@ impl Service for OfCluster {
             allowed.insert(namespace, may);
             shown.volumes.extend(may.then(|| volume.clone()));
         }
-        Answer::json(&shown)
+        ServiceResponse::json(&shown)
     }
 }
 

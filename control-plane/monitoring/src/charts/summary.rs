@@ -1,4 +1,4 @@
-//! The part of a node's `/stats/summary` that the charts read. Our agent and a kubelet send the same.
+//! The subset of a node's `/stats/summary` used by the charts. The agent and the kubelet use the same format.
 
 use api::Status;
 use serde::{Deserialize, Serialize};
@@ -12,7 +12,7 @@ pub struct Summary {
     pub pods: Vec<Stats>,
 }
 
-/// What a node or a pod has used.
+/// Resource usage of a node or pod.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Stats {
@@ -20,7 +20,7 @@ pub struct Stats {
     cpu: Option<Numbers>,
     memory: Option<Numbers>,
     network: Option<Numbers>,
-    pub fs: Option<Fill>,
+    pub fs: Option<FilesystemUsage>,
     pub volume: Vec<Volume>,
 }
 
@@ -45,35 +45,35 @@ struct Numbers {
 pub struct Volume {
     pub pvc_ref: Option<Reference>,
     #[serde(flatten)]
-    pub fill: Fill,
+    pub fill: FilesystemUsage,
 }
 
-/// How full a file system is.
+/// File system usage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Fill {
-    /// Its size.
+pub struct FilesystemUsage {
+    /// Total size in bytes.
     pub capacity_bytes: i64,
-    /// What can still be written.
+    /// Bytes available for writing.
     pub available_bytes: i64,
-    /// Its inodes; 0 if it has no fixed number.
+    /// Total inodes; 0 if the number is not fixed.
     pub inodes: i64,
-    /// Those that are free.
+    /// Free inodes.
     pub inodes_free: i64,
 }
 
 impl Summary {
-    /// From a node's answer.
+    /// Parses a node's response. Fails if it is invalid or has too many objects and arrays.
     pub fn parse(json: &[u8]) -> Result<Self, Status> {
         if json.iter().filter(|byte| matches!(byte, b'{' | b'[')).count() > limits::SUMMARY_PARTS_MAX {
-            return Err(Status::internal("the agent's answer has too many parts"));
+            return Err(Status::internal("the agent's response has too many objects and arrays"));
         }
         serde_json::from_slice(json).map_err(Status::internal)
     }
 }
 
-impl Fill {
-    /// The share of the bytes or of the inodes that is in use, whichever is larger: from 0 to 1.
+impl FilesystemUsage {
+    /// Returns the used fraction of bytes or inodes, whichever is larger, from 0 to 1.
     pub fn used(&self) -> f64 {
         let share = |free: i64, all: i64| if all > 0 { 1.0 - free as f64 / all as f64 } else { 0.0 };
         share(self.available_bytes, self.capacity_bytes)
@@ -83,7 +83,7 @@ impl Fill {
 }
 
 impl Stats {
-    /// Seconds of CPU, bytes received and bytes sent, since it started.
+    /// Returns cumulative CPU seconds, bytes received and bytes sent.
     pub fn counters(&self) -> [Option<f64>; 3] {
         let cpu = self.cpu.and_then(|cpu| cpu.usage_core_nano_seconds).map(|nanos| nanos / 1e9);
         [
@@ -93,7 +93,7 @@ impl Stats {
         ]
     }
 
-    /// Bytes of its working set.
+    /// Returns the working set size in bytes.
     pub fn memory(&self) -> Option<f64> {
         self.memory?.working_set_bytes
     }
@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_short_answer_cannot_take_much_memory() {
+    fn a_small_response_cannot_exhaust_memory() {
         let of = |pods: usize| {
             Summary::parse(format!(r#"{{"pods":[{}]}}"#, vec!["{}"; pods].join(",")).as_bytes())
         };

@@ -1,8 +1,9 @@
-//! `GET /kontiki/v1/logs`: the lines of many pods, deleted ones included, merged by time.
+//! `GET /kontiki/v1/logs`: log lines from multiple pods, including deleted pods, merged by timestamp.
 //!
-//! The parameters are `namespace`, `workload`, `pod`, `selector`, `container`, `grep`, `since`, `until`, `tail` and `follow`. The answer has
-//! one [`Item`] a line. Only the nodes know which pods they once had, so all are asked. None is trusted: the size and the time of its answer
-//! are bounded, and its name is put on its lines here.
+//! The parameters are `namespace`, `workload`, `pod`, `selector`, `container`, `grep`, `since`, `until`,
+//! `tail` and `follow`. The response has one [`Item`] per line. All nodes are queried, because only they know
+//! which pods they ran in the past. Nodes are not trusted: the server limits the size and duration of each
+//! response and sets the node name on each line.
 
 mod limits;
 mod nodes;
@@ -15,7 +16,7 @@ use api::{
     log_search::{Item, PAGE_LINES_MAX, Position, Search},
     selector::LabelSelector,
 };
-use apiserver::endpoint::{Access, Action, Answer, Call, Query, Service};
+use apiserver::endpoint::{Access, Action, Call, Query, Service, ServiceResponse};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
@@ -23,14 +24,14 @@ use jiff::{SignedDuration, Timestamp};
 
 use self::{nodes::Agents, session::Session};
 
-/// Answers searches of logs.
+/// Serves log searches.
 pub struct Logs {
     access: Access,
     agents: Arc<Agents>,
 }
 
 impl Logs {
-    /// Over the nodes of this server's cluster.
+    /// Creates a service that searches the nodes of this server's cluster.
     pub fn new(access: Access) -> Self {
         Self { agents: Arc::new(Agents::new(access.clone())), access }
     }
@@ -48,7 +49,7 @@ impl Service for Logs {
         limits::SEARCHES_MAX
     }
 
-    async fn serve(&self, call: Call) -> Result<Answer, Status> {
+    async fn serve(&self, call: Call) -> Result<ServiceResponse, Status> {
         if call.method != http::Method::GET || !call.path.is_empty() {
             return Err(Status::no_such_resource());
         }
@@ -59,7 +60,7 @@ impl Service for Logs {
         let action = Action { namespace: &namespace, name: &pod, ..anywhere };
         let forbidden = self.access.until_forbidden(&call.caller, action);
         self.access.require(&call.caller, action).await?;
-        // An earlier namespace of the same name may have been somebody else's.
+        // An earlier namespace of the same name may have belonged to another tenant.
         if !namespace.is_empty() && !self.access.may(&call.caller, anywhere).await {
             let created = self.created(&namespace).unwrap_or(now);
             search.after = search.after.take().max(Some(Position::before(created)));
@@ -69,7 +70,7 @@ impl Service for Logs {
             let items = session.next().await?;
             Some((encode(&items), session))
         });
-        Ok(Answer::stream("application/x-ndjson", rounds.take_until(forbidden)))
+        Ok(ServiceResponse::stream("application/x-ndjson", rounds.take_until(forbidden)))
     }
 }
 
@@ -101,13 +102,13 @@ fn parse(query: &Query, now: Timestamp) -> Result<Search, Status> {
         return refuse("the parameters are too long");
     }
     if !search.namespace.is_empty() && !api::names::is_dns_label(&search.namespace) {
-        return refuse("namespace is not the name of a namespace");
+        return refuse("invalid namespace name");
     }
     if !search.workload.is_empty() && !search.workload.contains('/') {
         return refuse("workload must be KIND/NAME, such as deployment/web");
     }
     if search.follow && search.until.is_some() {
-        return refuse("a search with until cannot be followed");
+        return refuse("until cannot be combined with follow");
     }
     LabelSelector::parse(&search.selector)
         .map_err(|why| Status::bad_request(format!("invalid selector: {why}")))?;
@@ -137,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parameters_are_checked_before_any_node_is_asked() {
+    fn parameters_are_validated_before_querying_nodes() {
         let at = |second| Timestamp::from_second(second).unwrap();
         let parsed = |text: &str| parse(&Query::parse(text), at(100_000));
         let search = parsed("namespace=a&since=1d&until=1970-01-01T00:01:00Z&tail=7").unwrap();

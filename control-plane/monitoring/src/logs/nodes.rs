@@ -1,8 +1,8 @@
-//! Asks the agents of the nodes for pages of lines.
+//! Fetches pages of log lines from node agents.
 
 use api::{
     GroupVersionResource,
-    log_search::{Found, Search},
+    log_search::{Search, SearchResponse},
 };
 use apiserver::endpoint::{self, Access, Body};
 use async_trait::async_trait;
@@ -12,28 +12,28 @@ use tokio::sync::Semaphore;
 
 use super::limits;
 
-/// No process runs on a node with this label.
+/// Label of simulated nodes, which run no processes.
 const SIMULATED: &str = "kontiki.io/simulated";
 
-/// The nodes of a cluster.
+/// Access to the logs on a cluster's nodes.
 #[async_trait]
 pub(super) trait Nodes: Send + Sync {
-    /// Those that may have logs; `None` if that is not known.
+    /// Returns the nodes that may have logs, or `None` if the node list is unavailable.
     fn names(&self) -> Option<Vec<String>>;
 
-    /// What a node says, or why it says nothing. The caller limits the time.
-    async fn ask(&self, node: &str, search: &Search) -> Result<Found, String>;
+    /// Runs the search on one node. The caller enforces the timeout.
+    async fn fetch(&self, node: &str, search: &Search) -> Result<SearchResponse, String>;
 }
 
-/// The real ones.
+/// Implements `Nodes` by calling the node agents.
 pub struct Agents {
     access: Access,
-    answers: Semaphore,
+    responses: Semaphore,
 }
 
 impl Agents {
     pub fn new(access: Access) -> Self {
-        Self { access, answers: Semaphore::new(limits::ANSWERS_AT_ONCE_MAX) }
+        Self { access, responses: Semaphore::new(limits::CONCURRENT_RESPONSES_MAX) }
     }
 }
 
@@ -45,19 +45,20 @@ impl Nodes for Agents {
         Some(real.map(|node| node.name.clone()).collect())
     }
 
-    async fn ask(&self, node: &str, search: &Search) -> Result<Found, String> {
+    async fn fetch(&self, node: &str, search: &Search) -> Result<SearchResponse, String> {
         let search = serde_json::to_string(search).map_err(|why| why.to_string())?;
         let request = http::Request::get(format!("/keptLogs?search={}", endpoint::encode(&search)));
         let request = request.body(Bytes::new()).map_err(|why| why.to_string())?;
-        let answer = self.access.node(node, request).await.map_err(|status| status.to_string())?;
-        let status = answer.status();
-        let _turn = self.answers.acquire().await;
-        let body = tokio::time::timeout(limits::ANSWER_TIMEOUT, read(answer.into_body())).await;
-        let body = body.map_err(|_| "its answer is too slow".to_owned())??;
+        let response = self.access.node(node, request).await.map_err(|status| status.to_string())?;
+        let status = response.status();
+        let _permit = self.responses.acquire().await;
+        let body = tokio::time::timeout(limits::RESPONSE_TIMEOUT, read(response.into_body())).await;
+        let body = body.map_err(|_| "timed out reading the response".to_owned())??;
         match status.as_u16() {
-            200 => serde_json::from_slice(&body).map_err(|why| format!("its answer is invalid: {why}")),
+            200 => serde_json::from_slice(&body).map_err(|why| format!("invalid response: {why}")),
             404 => {
-                Err("it keeps no logs: that is switched off, or its agent is older or a kubelet".to_owned())
+                Err("the node retains no logs: retention is disabled, or it runs an older agent or a kubelet"
+                    .to_owned())
             }
             _ => Err(format!("{status}: {}", String::from_utf8_lossy(&body))),
         }
@@ -67,10 +68,12 @@ impl Nodes for Agents {
 async fn read(mut body: Body) -> Result<Vec<u8>, String> {
     let mut read = Vec::new();
     while let Some(frame) = body.frame().await {
-        let data =
-            frame.map_err(|why| format!("its answer broke off: {why}"))?.into_data().unwrap_or_default();
-        if read.len() + data.len() > limits::ANSWER_BYTES_MAX {
-            return Err("its answer is too large".to_owned());
+        let data = frame
+            .map_err(|why| format!("failed to read the response: {why}"))?
+            .into_data()
+            .unwrap_or_default();
+        if read.len() + data.len() > limits::RESPONSE_BYTES_MAX {
+            return Err("the response is too large".to_owned());
         }
         read.extend_from_slice(&data);
     }
@@ -82,9 +85,9 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_answer_has_a_limit() {
+    async fn response_size_is_limited() {
         let of = |bytes: usize| read(http_client::full(vec![b' '; bytes].into()));
-        assert!(of(limits::ANSWER_BYTES_MAX).await.is_ok());
-        assert!(of(limits::ANSWER_BYTES_MAX + 1).await.is_err());
+        assert!(of(limits::RESPONSE_BYTES_MAX).await.is_ok());
+        assert!(of(limits::RESPONSE_BYTES_MAX + 1).await.is_err());
     }
 }

@@ -1,23 +1,25 @@
-//! One search, as rounds: each asks nodes for a page, merges the pages into one, and notes how far each node's lines were sent.
+//! Runs one log search in rounds. Each round requests a page from the nodes, merges the pages, and records
+//! each node's last sent position.
 //!
-//! Lines that do not fit the merged page are not held: their node is asked for them again. So a search holds one page, however many nodes and
-//! lines there are.
+//! Lines that do not fit in the merged page are dropped and requested again later. A search therefore holds
+//! one page, regardless of the number of nodes and lines.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use api::log_search::{Found, Item, Line, PAGE_LINES_MAX, Page, Position, Search};
+use api::log_search::{Item, Line, PAGE_LINES_MAX, Page, Position, Search, SearchResponse};
 use futures::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
 use jiff::{SignedDuration, Timestamp};
 use tokio::time::Instant;
 
 use super::{limits, nodes::Nodes};
 
-/// A search that is not followed ends at its start, give or take the clocks of the nodes. Otherwise a busy pod would keep it going.
+/// Allowance for node clock skew. A search without `follow` ignores lines later than its start time plus this
+/// allowance. Without that cutoff, a busy pod would keep the search running forever.
 const CLOCK_SKEW: SignedDuration = SignedDuration::from_secs(60);
 
 pub struct Session {
     nodes: Arc<dyn Nodes>,
-    /// What the nodes are asked next. `after` is for nodes that have not answered yet.
+    /// The next request to the nodes. `after` applies to nodes that have not responded yet.
     search: Search,
     started: Timestamp,
     known: BTreeMap<String, Node>,
@@ -26,24 +28,24 @@ pub struct Session {
 }
 
 struct Node {
-    /// Its lines were sent up to here.
+    /// The position up to which this node's lines were sent.
     after: Option<Position>,
     state: State,
-    /// The last round in which it was asked.
-    asked: u64,
+    /// The last round in which the node was queried.
+    last_round: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum State {
-    /// It has lines that were not sent, or was never asked.
+    /// The node has unsent lines or was never queried.
     Behind,
-    /// It has pods that may write more.
+    /// The node has pods that may write more lines.
     Live,
     Idle,
     Failed,
 }
 
-/// What is remembered of an answer once its lines are merged.
+/// The parts of a response that are still needed after its lines are merged.
 struct Summary {
     last: Option<Position>,
     more: bool,
@@ -59,7 +61,7 @@ impl Session {
         Self { nodes, search, started: now, known: BTreeMap::new(), round: 0, has_failed: false }
     }
 
-    /// The items of the next round; `None` when the search is over.
+    /// Returns the next batch of results, or `None` when the search has finished.
     pub async fn next(&mut self) -> Option<Vec<Item>> {
         let is_current = self.round > 0 && self.behind() == 0;
         if self.has_failed || (is_current && !self.search.follow) {
@@ -70,23 +72,23 @@ impl Session {
         }
         if (self.round == 0 || self.search.follow) && self.find_nodes().is_none() {
             self.has_failed = true;
-            return Some(vec![Item::Error { message: "the server does not know the nodes yet".to_owned() }]);
+            return Some(vec![Item::Error { message: "the node list is not available yet".to_owned() }]);
         }
         self.round += 1;
         let mut page = Page::new(self.search.lines, self.search.newest);
-        let answers = self.ask(&mut page).await;
+        let responses = self.fetch(&mut page).await;
         let mut items = Vec::new();
         let has_more =
-            |(_, answer): &(String, Result<Summary, String>)| answer.as_ref().is_ok_and(|of| of.more);
-        if self.search.newest && (page.edge().is_some() || answers.iter().any(has_more)) {
+            |(_, response): &(String, Result<Summary, String>)| response.as_ref().is_ok_and(|of| of.more);
+        if self.search.newest && (page.edge().is_some() || responses.iter().any(has_more)) {
             items.push(Item::Truncated);
         }
         let lines = page.into_lines();
         let sent = lines.last().map(Line::position);
-        for (name, answer) in answers {
+        for (name, response) in responses {
             let Some(node) = self.known.get_mut(&name) else { continue };
-            node.asked = self.round;
-            match answer {
+            node.last_round = self.round;
+            match response {
                 Ok(summary) => node.advance(summary, &sent, self.search.newest),
                 Err(_) if node.state == State::Failed => {}
                 Err(reason) => {
@@ -115,23 +117,25 @@ impl Session {
     fn find_nodes(&mut self) -> Option<()> {
         let mut before = std::mem::take(&mut self.known);
         for name in self.nodes.names()? {
-            let new = || Node { after: self.search.after.clone(), state: State::Behind, asked: 0 };
+            let new = || Node { after: self.search.after.clone(), state: State::Behind, last_round: 0 };
             let node = before.remove(&name).unwrap_or_else(new);
             self.known.insert(name, node);
         }
         Some(())
     }
 
-    /// The nodes to ask in this round.
+    /// Returns the nodes to query in this round.
     fn due(&self) -> Vec<String> {
         let (mut due, mut idle) = (Vec::new(), Vec::new());
         for (name, node) in &self.known {
             match node.state {
                 State::Behind => due.push(name.clone()),
                 State::Live if self.search.follow => due.push(name.clone()),
-                State::Idle if self.search.follow => idle.push((node.asked, name)),
-                State::Failed if self.search.follow && node.asked + limits::RETRY_ROUNDS <= self.round => {
-                    idle.push((node.asked, name));
+                State::Idle if self.search.follow => idle.push((node.last_round, name)),
+                State::Failed
+                    if self.search.follow && node.last_round + limits::RETRY_ROUNDS <= self.round =>
+                {
+                    idle.push((node.last_round, name));
                 }
                 State::Live | State::Idle | State::Failed => {}
             }
@@ -141,15 +145,15 @@ impl Session {
         due
     }
 
-    /// Asks the nodes that are due, and merges their lines into the page.
-    async fn ask(&self, page: &mut Page) -> Vec<(String, Result<Summary, String>)> {
-        // Where many nodes have more, most of a whole page from each would be thrown away.
+    /// Queries the nodes that are due and merges their lines into `page`.
+    async fn fetch(&self, page: &mut Page) -> Vec<(String, Result<Summary, String>)> {
+        // If many nodes are behind, most of a full page from each would be discarded.
         let share = (2 * PAGE_LINES_MAX / self.behind().max(1)).max(limits::LINES_PER_NODE_MIN);
         let lines = if self.round == 1 { self.search.lines } else { share.min(PAGE_LINES_MAX) };
         let (mut due, deadline) = (self.due().into_iter(), Instant::now() + limits::ROUND_TIMEOUT);
-        let (mut asking, mut answers) = (FuturesUnordered::new(), Vec::new());
+        let (mut in_flight, mut responses) = (FuturesUnordered::new(), Vec::new());
         loop {
-            while asking.len() < limits::NODES_AT_ONCE_MAX
+            while in_flight.len() < limits::CONCURRENT_NODES_MAX
                 && let Some(name) = due.next()
             {
                 let node = &self.known[&name];
@@ -160,17 +164,17 @@ impl Session {
                 };
                 let timeout = timeout.min(deadline.saturating_duration_since(Instant::now()));
                 let search = Search { after: node.after.clone(), lines, ..self.search.clone() };
-                asking.push(ask_one(Arc::clone(&self.nodes), name, search, timeout));
+                in_flight.push(fetch_one(Arc::clone(&self.nodes), name, search, timeout));
             }
-            let Some((name, found)) = asking.next().await else { return answers };
+            let Some((name, found)) = in_flight.next().await else { return responses };
             let summary = found.map(|found| merge(page, &name, found, self.search.newest));
-            answers.push((name, summary));
+            responses.push((name, summary));
         }
     }
 }
 
 impl Node {
-    /// `sent` is the last line of the merged page.
+    /// Updates the node's position and state. `sent` is the last line of the merged page.
     fn advance(&mut self, summary: Summary, sent: &Option<Position>, newest: bool) {
         let Summary { last, more, horizon, live } = summary;
         let (reached, state) = if !newest && (more || last > *sent) {
@@ -182,44 +186,44 @@ impl Node {
     }
 }
 
-fn ask_one(
+fn fetch_one(
     nodes: Arc<dyn Nodes>,
     name: String,
     search: Search,
     timeout: Duration,
-) -> BoxFuture<'static, (String, Result<Found, String>)> {
+) -> BoxFuture<'static, (String, Result<SearchResponse, String>)> {
     async move {
         if timeout.is_zero() {
-            return (name, Err("it was not asked: other nodes took too long".to_owned()));
+            return (name, Err("not queried because other nodes took too long".to_owned()));
         }
-        let found = tokio::time::timeout(timeout, nodes.ask(&name, &search)).await;
-        let found = found.unwrap_or_else(|_| Err("no answer in time".to_owned()));
+        let found = tokio::time::timeout(timeout, nodes.fetch(&name, &search)).await;
+        let found = found.unwrap_or_else(|_| Err("the request timed out".to_owned()));
         let found = found.map_err(|why| why.chars().take(limits::REASON_CHARS_MAX).collect::<String>());
         (name, found.and_then(|found| check(found, &search)))
     }
     .boxed()
 }
 
-/// Refuses an answer that would keep the search from advancing, or that shows what was not authorized.
-fn check(found: Found, search: &Search) -> Result<Found, String> {
-    let is_asked_for = |line: &Line| {
+/// Rejects a response that would stall the search or that contains unauthorized lines.
+fn check(found: SearchResponse, search: &Search) -> Result<SearchResponse, String> {
+    let was_requested = |line: &Line| {
         line.id.len() <= limits::ID_BYTES_MAX
             && Some(line.position()) > search.after
             && (search.namespace.is_empty() || line.namespace == search.namespace)
             && (search.pod.is_empty() || line.pod == search.pod)
     };
     let is_stuck = found.more && found.lines.is_empty() && !search.newest;
-    if is_stuck || found.lines.len() > search.lines || !found.lines.iter().all(is_asked_for) {
-        return Err("its answer is not what it was asked for".to_owned());
+    if is_stuck || found.lines.len() > search.lines || !found.lines.iter().all(was_requested) {
+        return Err("the response does not match the request".to_owned());
     }
     Ok(found)
 }
 
-fn merge(page: &mut Page, node: &str, found: Found, newest: bool) -> Summary {
-    let Found { lines, more, horizon, live } = found;
+fn merge(page: &mut Page, node: &str, found: SearchResponse, newest: bool) -> Summary {
+    let SearchResponse { lines, more, horizon, live } = found;
     let last = lines.iter().map(Line::position).max();
     if let Some(last) = last.as_ref().filter(|_| more && !newest) {
-        // The lines of other nodes that come later must wait for the next ones of this node.
+        // Later lines from other nodes must wait for this node's next page.
         page.cut(Position { time: last.time, id: format!("{}\0", last.id) });
     }
     for line in lines {
@@ -235,7 +239,8 @@ mod tests {
 
     use super::*;
 
-    /// Nodes with the seconds of their lines. `mute` never answers, and `liar` always has more of nothing.
+    /// Maps node names to line timestamps in seconds. `mute` never responds, and `liar` always reports more
+    /// lines but sends none.
     struct Fake(Mutex<BTreeMap<String, Vec<i64>>>);
 
     fn at(second: i64) -> Timestamp {
@@ -248,7 +253,7 @@ mod tests {
             Some(self.0.lock().keys().cloned().collect())
         }
 
-        async fn ask(&self, node: &str, search: &Search) -> Result<Found, String> {
+        async fn fetch(&self, node: &str, search: &Search) -> Result<SearchResponse, String> {
             if node == "mute" {
                 std::future::pending::<()>().await;
             }
@@ -263,7 +268,7 @@ mod tests {
             }
             let (more, horizon) =
                 (page.edge().is_some() || node == "liar", at(seconds.last().map_or(0, |last| last + 1)));
-            Ok(Found { lines: page.into_lines(), more, horizon, live: false })
+            Ok(SearchResponse { lines: page.into_lines(), more, horizon, live: false })
         }
     }
 
@@ -272,7 +277,7 @@ mod tests {
         (fake.clone(), Session::new(fake, search, at(10)))
     }
 
-    /// The items up to the next `Current`, in short.
+    /// Summarizes the items up to the next `Current`.
     async fn until_current(session: &mut Session) -> Vec<String> {
         let mut seen = Vec::new();
         loop {

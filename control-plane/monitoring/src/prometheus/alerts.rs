@@ -1,9 +1,9 @@
-//! `GET /kontiki/v1/alerts`: the alerts of Prometheus, as far as the caller may see them.
+//! `GET /kontiki/v1/alerts`: Prometheus alerts, filtered by the caller's permissions.
 
 use std::collections::BTreeMap;
 
 use api::{Reason, Status};
-use apiserver::endpoint::{Action, Answer, Call, Service};
+use apiserver::endpoint::{Action, Call, Service, ServiceResponse};
 use async_trait::async_trait;
 use http::Method;
 use serde::Deserialize;
@@ -11,7 +11,8 @@ use serde_json::{Value, json};
 
 use super::{Prometheus, limits};
 
-/// Shows an alert with the label `namespace` to whoever may list the pods there, and any other to whoever may list nodes.
+/// Serves alerts. An alert with a `namespace` label requires permission to list pods in that namespace; any
+/// other alert requires permission to list nodes.
 pub struct Alerts(pub Prometheus);
 
 #[derive(Deserialize)]
@@ -45,15 +46,15 @@ impl Alert {
 
 #[async_trait]
 impl Service for Alerts {
-    async fn serve(&self, call: Call) -> Result<Answer, Status> {
+    async fn serve(&self, call: Call) -> Result<ServiceResponse, Status> {
         if !call.path.is_empty() {
             return Err(Status::no_such_resource());
         }
         if call.method != Method::GET {
-            return Err(Status::failure(Reason::MethodNotAllowed, "alerts are read by GET"));
+            return Err(Status::failure(Reason::MethodNotAllowed, "only GET is allowed"));
         }
         let Some(all) = self.0.get::<All>("/api/v1/alerts").await else {
-            return Answer::json(&json!({"prometheus": false, "alerts": []}));
+            return ServiceResponse::json(&json!({"prometheus": false, "alerts": []}));
         };
         let mut all = all?.alerts;
         all.sort_by_key(|alert| (alert.state != "firing", alert.label("severity") != "critical"));
@@ -73,6 +74,6 @@ impl Service for Alerts {
                 break;
             }
         }
-        Answer::json(&json!({"prometheus": true, "alerts": shown}))
+        ServiceResponse::json(&json!({"prometheus": true, "alerts": shown}))
     }
 }

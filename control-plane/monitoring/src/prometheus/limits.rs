@@ -1,15 +1,15 @@
-//! The bounds of what is asked of Prometheus.
+//! Limits for requests to Prometheus.
 
 use std::time::Duration;
 
-/// Longest wait for a whole answer. A person waits for it.
+/// Timeout for a complete response. Kept short because a user is waiting.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Largest answer in bytes: some ten thousand alerts.
-pub(super) const ANSWER_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// Maximum response size: enough for tens of thousands of alerts.
+pub(super) const RESPONSE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// Questions at once from one server; further ones wait, within their timeout.
-pub(super) const QUESTIONS_MAX: usize = 8;
+/// Maximum concurrent queries per server. Further queries wait, subject to their timeout.
+pub(super) const QUERIES_MAX: usize = 8;
 
-/// Alerts in one answer to a user. Those that fire come first.
+/// Maximum alerts returned to a user. Firing alerts come first.
 pub(super) const ALERTS_MAX: usize = 500;

@@ -1,7 +1,9 @@
-//! Asks the cluster's Prometheus: the one that the configuration names, or else the one of `kontiki addon enable prometheus`.
+//! Client for the cluster's Prometheus: either the configured instance or the one installed by
+//! `kontiki addon enable prometheus`.
 //!
-//! Prometheus knows no users, so nobody's PromQL is passed on to it. Whoever uses [`Prometheus::query_range`] authorizes the caller and
-//! writes the query; [`Alerts`] shows each caller only a part.
+//! Prometheus has no per-user authorization, so user-supplied PromQL is never forwarded. Code that calls
+//! [`Prometheus::query_range`] must authorize the user and build the query. [`Alerts`] filters its results
+//! for each user.
 
 mod alerts;
 mod limits;
@@ -24,17 +26,18 @@ use tokio::sync::Semaphore;
 
 pub use alerts::Alerts;
 
-/// Namespace and name of the add-on's Service. Only administrators write there.
+/// Namespace and name of the add-on's Service. Only administrators can write to that namespace.
 const ADDON: (&str, &str) = ("kube-system", "kontiki-prometheus");
 
-/// Where a Prometheus is: `https://host/prefix`, or `NAMESPACE/SERVICE:PORT/prefix` for one in the cluster.
+/// The address of a Prometheus server: `https://host/prefix`, or `NAMESPACE/SERVICE:PORT/prefix` inside the
+/// cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Location(Route);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Route {
     Url(String),
-    /// The path of a Service's proxy at the API server.
+    /// The API server's proxy path for a Service.
     Proxy(String),
 }
 
@@ -66,16 +69,16 @@ impl FromStr for Location {
     }
 }
 
-/// One series of an answer.
+/// One series of a query result.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Series {
-    /// Its labels.
+    /// The labels of the series.
     pub labels: BTreeMap<String, String>,
-    /// Seconds since 1970 and values, oldest first. What is not a finite number is left out.
+    /// Pairs of Unix seconds and value, oldest first. Non-finite values are omitted.
     pub points: Vec<(i64, f64)>,
 }
 
-/// The client. Cheap to clone; it holds nothing until it is asked.
+/// A Prometheus client. Cheap to clone, and initialized on first use.
 #[derive(Clone)]
 pub struct Prometheus(Arc<Shared>);
 
@@ -83,7 +86,7 @@ struct Shared {
     access: Access,
     configured: Option<Location>,
     client: OnceLock<Client>,
-    questions: Semaphore,
+    permits: Semaphore,
 }
 
 #[derive(Deserialize)]
@@ -104,18 +107,19 @@ struct Row {
 }
 
 impl Prometheus {
-    /// Without a location, it uses the add-on while that is enabled.
+    /// Creates a client. Without a configured location, it uses the add-on if that is enabled.
     pub fn new(access: Access, configured: Option<Location>) -> Self {
-        let questions = Semaphore::new(limits::QUESTIONS_MAX);
-        Self(Arc::new(Shared { access, configured, client: OnceLock::new(), questions }))
+        let permits = Semaphore::new(limits::QUERIES_MAX);
+        Self(Arc::new(Shared { access, configured, client: OnceLock::new(), permits }))
     }
 
-    /// Whether there is one to ask. It need not answer.
+    /// Whether Prometheus is configured or installed. Does not check that it is reachable.
     pub fn is_present(&self) -> bool {
         self.route().is_some()
     }
 
-    /// Evaluates a query at each step of a range, in seconds since 1970. `None` if there is no Prometheus. It authorizes nothing.
+    /// Runs a range query, with times in Unix seconds. Returns `None` if there is no Prometheus. Performs no
+    /// authorization.
     pub async fn query_range(
         &self,
         promql: &str,
@@ -143,18 +147,18 @@ impl Prometheus {
         let body = tokio::time::timeout(limits::TIMEOUT, Box::pin(self.fetch(self.route()?, path))).await;
         let read = match body {
             Ok(Ok(body)) => serde_json::from_slice::<Envelope<T>>(&body)
-                .map_err(|_| "its answer is not that of Prometheus".to_owned()),
+                .map_err(|_| "not a valid Prometheus response".to_owned()),
             Ok(Err(why)) => Err(why.to_string()),
-            Err(_) => Err("it took too long".to_owned()),
+            Err(_) => Err("the request timed out".to_owned()),
         };
         Some(
             read.map(|read| read.data)
-                .map_err(|why| Status::unavailable(format!("Prometheus does not answer: {why}"))),
+                .map_err(|why| Status::unavailable(format!("Prometheus is unavailable: {why}"))),
         )
     }
 
     async fn fetch(&self, route: Route, path: &str) -> Result<Bytes, BoxError> {
-        let _turn = self.0.questions.acquire().await?;
+        let _permit = self.0.permits.acquire().await?;
         let (code, body) = match route {
             Route::Url(base) => {
                 let client = self
@@ -162,17 +166,17 @@ impl Prometheus {
                     .client
                     .get_or_init(|| Client::builder(Arc::new(Trust::system().anonymous())).build());
                 let request = Request::get(format!("{base}{path}")).body(http_client::full(Bytes::new()))?;
-                let answer = client.request(request).await?;
-                (answer.status(), answer.into_body().map_err(BoxError::from).boxed_unsync())
+                let response = client.request(request).await?;
+                (response.status(), response.into_body().map_err(BoxError::from).boxed_unsync())
             }
             Route::Proxy(base) => {
                 let groups = vec!["system:masters".to_owned()];
                 let caller =
                     Caller { user: "system:kontiki:monitoring".to_owned(), groups, ..Caller::default() };
                 let request = Request::get(format!("{base}{path}")).body(Bytes::new())?;
-                let answer =
+                let response =
                     self.0.access.request(&caller, request).await.map_err(|status| status.message)?;
-                (answer.status(), answer.into_body())
+                (response.status(), response.into_body())
             }
         };
         if !code.is_success() {
@@ -182,9 +186,10 @@ impl Prometheus {
     }
 }
 
-/// Boxed, because the compiler cannot prove this future `Send` inside of another.
+/// Reads a size-limited body. Boxed because the compiler cannot prove that this future is `Send` when nested
+/// in another.
 fn read(body: http_client::Body) -> futures::future::BoxFuture<'static, Result<Bytes, BoxError>> {
-    let collecting = Limited::new(body, limits::ANSWER_BYTES_MAX).collect();
+    let collecting = Limited::new(body, limits::RESPONSE_BYTES_MAX).collect();
     Box::pin(futures::TryFutureExt::map_ok(collecting, http_body_util::Collected::to_bytes))
 }
 
@@ -215,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_number_is_a_gap() {
+    fn non_finite_values_are_omitted() {
         let row: Row = serde_json::from_str(r#"{"metric":{},"values":[[60,"1.5"],[120,"NaN"]]}"#).unwrap();
         assert_eq!(row.into_series().points, [(60, 1.5)]);
     }

@@ -1,4 +1,5 @@
-//! The table of `kube_*`: what kubernetes-mixin reads, and what other dashboards commonly do. Only `kube_pod_info` has the label `uid`.
+//! Defines the `kube_*` metric families used by kubernetes-mixin and other common dashboards. Only
+//! `kube_pod_info` has a `uid` label.
 
 use api::quantity::Quantity;
 use prometheus_text::Labels;
@@ -19,8 +20,8 @@ const OWNER: Row = ("owner", Computed("Always 1; the labels name an owner, or ar
 const CONDITION: Row = ("status_condition", Computed("Whether a condition has this status.", conditions));
 const LABELS: Row = ("labels", Computed("Always 1; has the object's well-known labels.", labels));
 
-/// The labels of objects that are shown. All of them would let any user make series at will.
-const SHOWN_LABELS: [(&str, &str); 5] = [
+/// The object labels that are exported. Exporting all labels would let any user create arbitrary series.
+const EXPORTED_LABELS: [(&str, &str); 5] = [
     ("app", "label_app"),
     ("app.kubernetes.io/name", "label_app_kubernetes_io_name"),
     ("app.kubernetes.io/instance", "label_app_kubernetes_io_instance"),
@@ -48,7 +49,7 @@ pub(super) static TABLES: [Table; 14] = [
     table("apps", "replicasets", "replicaset", REPLICA_SET),
     table("apps", "statefulsets", "statefulset", STATEFUL_SET),
     table("apps", "daemonsets", "daemonset", DAEMON_SET),
-    // The label `job` is the collector's.
+    // The scraper reserves the `job` label.
     Table { label: "job_name", ..table("batch", "jobs", "job", JOB) },
     table("batch", "cronjobs", "cronjob", CRON_JOB),
     Table {
@@ -82,11 +83,11 @@ const POD: &[Row] = &[
     ("container_info", Computed("Always 1; the labels describe a container.", container_info)),
     (
         "container_resource_requests",
-        Computed("What a container requests.", |pod, to| needs(pod, "resources.requests", to)),
+        Computed("The resource requests of a container.", |pod, to| needs(pod, "resources.requests", to)),
     ),
     (
         "container_resource_limits",
-        Computed("What a container may use.", |pod, to| needs(pod, "resources.limits", to)),
+        Computed("The resource limits of a container.", |pod, to| needs(pod, "resources.limits", to)),
     ),
     (
         "container_status_ready",
@@ -98,23 +99,23 @@ const POD: &[Row] = &[
     ),
     (
         "container_status_waiting_reason",
-        Computed("Always 1; why a container waits.", |pod, to| reasons(pod, CONTAINERS, WAITING, to)),
+        Computed("Always 1; why a container is waiting.", |pod, to| reasons(pod, CONTAINERS, WAITING, to)),
     ),
     (
         "container_status_terminated_reason",
-        Computed("Always 1; why a container ended.", |pod, to| {
+        Computed("Always 1; why a container terminated.", |pod, to| {
             reasons(pod, CONTAINERS, "state.terminated.reason", to)
         }),
     ),
     (
         "container_status_last_terminated_reason",
-        Computed("Always 1; why it ended before.", |pod, to| {
+        Computed("Always 1; why a container last terminated.", |pod, to| {
             reasons(pod, CONTAINERS, "lastState.terminated.reason", to)
         }),
     ),
     (
         "init_container_status_waiting_reason",
-        Computed("Always 1; why an init container waits.", |pod, to| {
+        Computed("Always 1; why an init container is waiting.", |pod, to| {
             reasons(pod, "status.initContainerStatuses", WAITING, to)
         }),
     ),
@@ -139,11 +140,15 @@ const NODE: &[Row] = &[
     ("spec_unschedulable", Number("spec.unschedulable")),
     (
         "status_allocatable",
-        Computed("What pods may request.", |node, to| resources(at(node, "status.allocatable"), &[], to)),
+        Computed("The allocatable resources of the node.", |node, to| {
+            resources(at(node, "status.allocatable"), &[], to)
+        }),
     ),
     (
         "status_capacity",
-        Computed("What the node has.", |node, to| resources(at(node, "status.capacity"), &[], to)),
+        Computed("The resource capacity of the node.", |node, to| {
+            resources(at(node, "status.capacity"), &[], to)
+        }),
     ),
 ];
 
@@ -165,12 +170,12 @@ const CLAIM: &[Row] = &[
     ("access_mode", Computed("Always 1; an access mode of the claim.", access_modes)),
     (
         "resource_requests_storage_bytes",
-        Computed("The size asked for.", |one, to| size(one, "spec.resources.requests.storage", to)),
+        Computed("The requested storage size.", |one, to| size(one, "spec.resources.requests.storage", to)),
     ),
     ("status_phase", States("phase", "status.phase", &["Pending", "Bound", "Lost"])),
 ];
 
-const QUOTA: &[Row] = &[("", Computed("The limits of a quota, and what is used of them.", quota))];
+const QUOTA: &[Row] = &[("", Computed("The hard limits and usage of a quota.", quota))];
 
 const DEPLOYMENT: &[Row] = &[
     CREATED,
@@ -239,7 +244,9 @@ const CRON_JOB: &[Row] = &[
     ("spec_suspend", Number("spec.suspend")),
     (
         "status_active",
-        Computed("Jobs that run.", |one, to| to.add(&[], items(one, "status.active").len() as f64)),
+        Computed("The number of active Jobs.", |one, to| {
+            to.add(&[], items(one, "status.active").len() as f64)
+        }),
     ),
     ("status_last_schedule_time", Time("status.lastScheduleTime")),
     ("status_last_successful_time", Time("status.lastSuccessfulTime")),
@@ -288,7 +295,7 @@ fn owners(object: &Value, to: &mut Series<'_, '_>) {
 fn labels(object: &Value, to: &mut Series<'_, '_>) {
     let all = at(object, "metadata.labels");
     let shown: Vec<(&str, &str)> =
-        SHOWN_LABELS.iter().filter_map(|(key, label)| Some((*label, all[*key].as_str()?))).collect();
+        EXPORTED_LABELS.iter().filter_map(|(key, label)| Some((*label, all[*key].as_str()?))).collect();
     to.add(&shown, 1.0);
 }
 

@@ -1,10 +1,11 @@
-//! The state of objects as metrics, under the names of kube-state-metrics.
+//! Exports object state as metrics, using the metric names of kube-state-metrics.
 //!
-//! Nothing is computed or kept between scrapes. The format wants all series of a family together, and parsing an object is what
-//! costs. So each object is parsed once, and each family collects its text compressed.
+//! Nothing is computed or cached between scrapes. The format requires the series of a family to be
+//! contiguous, and parsing dominates the cost. Each object is therefore parsed once, and each family buffers
+//! its text in compressed form.
 //!
-//! Whoever may `get` the non-resource URL [`PATH`] reads it. So a collector needs no right to list workloads, which would show it their
-//! environment variables.
+//! Reading the metrics requires `get` on the non-resource URL [`PATH`]. A collector needs no permission to
+//! list workloads, which would expose their environment variables.
 
 mod families;
 mod gzip;
@@ -14,7 +15,7 @@ mod render;
 use std::sync::Arc;
 
 use api::{GroupVersionResource, Reason, Status, objects::Scope};
-use apiserver::endpoint::{Access, Answer, Call, Service, tenant};
+use apiserver::endpoint::{Access, Call, Service, ServiceResponse, tenant};
 use async_trait::async_trait;
 use fair_share::Budget;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
@@ -22,17 +23,17 @@ use http::{HeaderValue, Method, header};
 use prometheus_text::Format;
 use registry::ListOptions;
 
-/// Where it is served. All servers answer the same, so a collector asks one.
+/// The endpoint path. All servers return the same metrics, so a collector needs to scrape only one.
 pub const PATH: &str = "/metrics/state";
 
-/// Serves `kube_*` at [`PATH`].
+/// Serves the `kube_*` metrics at [`PATH`].
 pub struct State {
     access: Access,
     scrapes: Budget,
 }
 
 impl State {
-    /// Reads the objects of this server.
+    /// Creates a service that exports this server's objects.
     pub fn new(access: Access) -> Self {
         Self { access, scrapes: Budget::fair(limits::SCRAPES_MAX) }
     }
@@ -40,18 +41,18 @@ impl State {
 
 #[async_trait]
 impl Service for State {
-    async fn serve(&self, call: Call) -> Result<Answer, Status> {
+    async fn serve(&self, call: Call) -> Result<ServiceResponse, Status> {
         if call.method != Method::GET {
-            return Err(Status::failure(Reason::MethodNotAllowed, "metrics are read by GET"));
+            return Err(Status::failure(Reason::MethodNotAllowed, "only GET is allowed"));
         }
-        let busy = || Status::too_many_requests("too many scrapes of the state are under way", 1);
+        let busy = || Status::too_many_requests("too many concurrent scrapes of state metrics", 1);
         let permit = Arc::new(self.scrapes.try_acquire(&tenant(&call.caller)).ok_or_else(busy)?);
         let (registry, mut lists) = (self.access.registry(), Vec::new());
         for (index, table) in families::TABLES.iter().enumerate() {
             let resource = GroupVersionResource::new(table.group, table.version, table.resource);
-            // A generic control plane has few of them.
+            // A generic control plane serves only a few of these resources.
             if registry.catalog().get(&resource).is_some() {
-                // A consistent list, so that a server which is cut off fails and does not show old states as new.
+                // Use a consistent list, so that a partitioned server fails instead of reporting stale state.
                 let scope = Scope { resource, namespace: String::new() };
                 lists.push((index, registry.list(&scope, &ListOptions::default()).await?.items));
             }
@@ -60,7 +61,7 @@ impl Service for State {
             let permit = permit.clone();
             async move {
                 let work = tokio::task::spawn_blocking(move || {
-                    let _held = permit;
+                    let _permit = permit;
                     render::compressed(&families::TABLES[index], objects.iter().map(|one| one.json.bytes()))
                 });
                 work.await.map_err(Status::internal)?.map_err(Status::internal)
@@ -69,10 +70,10 @@ impl Service for State {
         let content_type = Format::Plain.content_type();
         let accepted = call.headers.get(header::ACCEPT_ENCODING).and_then(|value| value.to_str().ok());
         if accepted.is_some_and(|accepted| accepted.split(',').any(|coding| coding.trim() == "gzip")) {
-            let answer = Answer::stream(content_type, gzip::joined(rendered));
-            return Ok(answer.with_header(header::CONTENT_ENCODING, HeaderValue::from_static("gzip")));
+            let response = ServiceResponse::stream(content_type, gzip::joined(rendered));
+            return Ok(response.with_header(header::CONTENT_ENCODING, HeaderValue::from_static("gzip")));
         }
-        Ok(Answer::stream(
+        Ok(ServiceResponse::stream(
             content_type,
             rendered.map_ok(|blocks| stream::iter(blocks.inflated())).try_flatten(),
         ))

@@ -1,4 +1,4 @@
-//! Turns the objects of one resource into text, as a table of families says.
+//! Renders the objects of one resource as metrics text, driven by a table of metric families.
 
 use std::io;
 
@@ -12,34 +12,34 @@ use super::{
     limits::BATCH_OBJECTS,
 };
 
-/// The families of one resource.
+/// The metric families of one resource.
 pub(super) struct Table {
     pub(super) group: &'static str,
     pub(super) version: &'static str,
     pub(super) resource: &'static str,
-    /// What follows `kube_` in the names.
+    /// The part of the metric names that follows `kube_`.
     pub(super) kind: &'static str,
-    /// The label that has the object's name.
+    /// The label that holds the object's name.
     pub(super) label: &'static str,
-    /// The end of each name, and where its series come from.
+    /// The name suffix and data source of each family.
     pub(super) families: &'static [(&'static str, Source)],
 }
 
-/// Where the series of a family come from. A path is the names of fields, with dots between them.
+/// The data source of a metric family. Paths are dot-separated field names.
 pub(super) enum Source {
     /// A number or a boolean; 0 if it is absent.
     Number(&'static str),
-    /// A time, in seconds since 1970; no series if it is absent.
+    /// A timestamp in Unix seconds. No series is emitted if it is absent.
     Time(&'static str),
-    /// The value 1, with labels from these paths.
+    /// An info metric with value 1, whose labels are read from these field paths.
     Info(&'static [(&'static str, &'static str)]),
-    /// For each of these states whether the field has it: the label, the path, the states.
+    /// One series per state, set to 1 if the field has that state. Holds the label, the path and the states.
     States(&'static str, &'static str, &'static [&'static str]),
-    /// Anything else, with its help text.
+    /// A help text and a function that computes the series.
     Computed(&'static str, fn(&Value, &mut Series<'_, '_>)),
 }
 
-/// Takes the series of one object.
+/// Collects the series of one object.
 pub(super) struct Series<'a, 'b> {
     family: &'a mut prometheus_text::Family<'b>,
     identity: &'a [(&'a str, &'a str)],
@@ -55,7 +55,7 @@ impl Series<'_, '_> {
     }
 }
 
-/// An object without its managed fields and annotations, which are often most of it.
+/// An object without its managed fields and annotations, which often make up most of its size.
 #[derive(Deserialize)]
 struct Object {
     metadata: Metadata,
@@ -84,7 +84,7 @@ fn parse(json: &[u8]) -> Option<Value> {
     Some(Value::Object(parts.into_iter().map(|(name, part)| (name.to_owned(), part)).collect::<Map<_, _>>()))
 }
 
-/// The text of all families. An object that cannot be read is left out (invariant C5).
+/// Renders and compresses all families. Skips objects that cannot be parsed (invariant C5).
 pub(super) fn compressed(table: &Table, objects: impl Iterator<Item = Bytes>) -> io::Result<Blocks> {
     let mut encoders: Vec<_> = table.families.iter().map(|_| Writer::new()).collect();
     let (mut objects, mut is_first) = (objects.filter_map(|json| parse(&json)), true);
@@ -92,7 +92,7 @@ pub(super) fn compressed(table: &Table, objects: impl Iterator<Item = Bytes>) ->
         let batch: Vec<Value> = objects.by_ref().take(BATCH_OBJECTS).collect();
         for ((ending, source), encoder) in table.families.iter().zip(&mut encoders) {
             let text = family(table, ending, source, &batch);
-            // The first two lines are the help and the type.
+            // The first two lines are `HELP` and `TYPE`.
             let text = if is_first { text.as_str() } else { text.splitn(3, '\n').nth(2).unwrap_or_default() };
             encoder.write(text)?;
         }
@@ -130,7 +130,7 @@ impl Source {
     fn help(&self) -> String {
         match self {
             Self::Number(path) => format!("The field {path}."),
-            Self::Time(path) => format!("The field {path}, in seconds since 1970."),
+            Self::Time(path) => format!("The field {path}, as a Unix timestamp."),
             Self::Info(_) => "Always 1; the labels describe the object.".to_owned(),
             Self::States(label, path, _) => format!("Whether {path} is this {label}."),
             Self::Computed(help, _) => (*help).to_owned(),
@@ -160,7 +160,7 @@ impl Source {
     }
 }
 
-/// Null if there is no such field.
+/// Returns the field at `path`, or null if it is absent.
 pub(super) fn at<'a>(value: &'a Value, path: &str) -> &'a Value {
     path.split('.').fold(value, |value, field| &value[field])
 }

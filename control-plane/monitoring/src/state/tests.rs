@@ -46,7 +46,7 @@ fn objects_become_the_series_of_kube_state_metrics() {
 }
 
 #[test]
-fn the_series_of_a_family_stand_together_below_one_heading() {
+fn series_of_a_family_are_grouped_under_one_header() {
     let pods: Vec<Value> = (0..BATCH_OBJECTS * 2).map(|number| pod(&format!("p{number}"))).collect();
     let (text, mut headings) = (page("pods", &pods), Vec::new());
     for line in text.lines() {

@@ -15,10 +15,11 @@ use tokio::sync::mpsc;
 
 use super::{Options, attribute, limits};
 
-/// Starts the thread that sends. It ends when the answered sender is dropped.
+/// Starts the exporter thread, which exits when the returned sender is dropped.
 pub(super) fn start(options: Options) -> mpsc::Sender<Span> {
     let (sender, spans) = mpsc::channel(limits::QUEUE_SPANS_MAX);
-    // Without a thread the queue is closed, and spans are dropped. Nothing may be logged here: this runs inside the subscriber.
+    // If the thread fails to start, the queue closes and spans are dropped. Do not log here: this runs inside
+    // the subscriber.
     let _ = std::thread::Builder::new().name("traces".to_owned()).spawn(move || {
         match tokio::runtime::Builder::new_current_thread().enable_all().build() {
             Ok(runtime) => runtime.block_on(Box::pin(run(options, spans))),
@@ -29,7 +30,7 @@ pub(super) fn start(options: Options) -> mpsc::Sender<Span> {
 }
 
 async fn run(options: Options, mut spans: mpsc::Receiver<Span>) {
-    let trust = if options.url.scheme_str() == Some("https") { Trust::system() } else { Trust::nobody() };
+    let trust = if options.url.scheme_str() == Some("https") { Trust::system() } else { Trust::none() };
     let client = Client::builder(Arc::new(trust.anonymous())).build();
     let (mut batch, mut is_failing) = (Vec::new(), false);
     while spans.recv_many(&mut batch, limits::BATCH_SPANS_MAX).await > 0 {
@@ -39,7 +40,7 @@ async fn run(options: Options, mut spans: mpsc::Receiver<Span>) {
             .await
             .unwrap_or_else(|late| Err(late.into()));
         if let (Err(why), false) = (&sent, is_failing) {
-            tracing::warn!(%why, "traces are dropped until the collector takes them again");
+            tracing::warn!(%why, "dropping traces until the collector accepts them again");
         }
         is_failing = sent.is_err();
         if !is_full || is_failing {

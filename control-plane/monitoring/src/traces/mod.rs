@@ -1,7 +1,8 @@
-//! Traces of API requests: a layer for `tracing` that exports the API server's spans by OTLP.
+//! API request tracing: a `tracing` layer that exports the API server's spans over OTLP.
 //!
-//! Whether a request is traced is decided once, at its root span, which begins after authentication. The `traceparent` of an
-//! administrator or of `system:monitoring` decides; of anybody else it only gives the identifiers, and chance decides.
+//! Sampling is decided once per request at its root span, which starts after authentication. The sampled flag
+//! in `traceparent` is honored for administrators and `system:monitoring`. For other users, the header only
+//! supplies the IDs and sampling is random.
 
 mod export;
 mod limits;
@@ -22,21 +23,22 @@ use tracing::{
 };
 use tracing_subscriber::{Layer, filter::filter_fn, layer::Context, registry::LookupSpan};
 
-/// The targets whose spans are exported: the API server's, and the waits in a store of the same process.
+/// The targets whose spans are exported: API server spans, and wait spans of the in-process store.
 const TARGETS: [&str; 2] = ["kontiki::trace", "kontiki_store::metrics::request_context"];
 
-/// Where traces go, and how many.
+/// The trace collector and sampling options.
 #[derive(Clone)]
 pub struct Options {
     url: Uri,
     headers: HeaderMap,
     service: String,
-    /// The share of requests that are traced by chance.
+    /// The fraction of requests that are randomly sampled.
     ratio: f64,
 }
 
 impl Options {
-    /// Reads OpenTelemetry's environment variables through `variable`. `None` if they name no collector.
+    /// Reads the OpenTelemetry environment variables through `variable`. Returns `None` if no collector is
+    /// configured.
     ///
     /// ```
     /// let options = kontiki_monitoring::traces::Options::from_variables(&|name| std::env::var(name).ok());
@@ -70,7 +72,7 @@ fn header(pair: &str) -> Option<(HeaderName, HeaderValue)> {
     Some((name.trim().parse().ok()?, apiserver::endpoint::decode(value.trim(), false).parse().ok()?))
 }
 
-/// The layer, with its own filter. Its thread starts with the first span that is exported.
+/// Creates the export layer with its own filter. The exporter thread starts with the first exported span.
 pub fn layer<S: Subscriber + for<'a> LookupSpan<'a>>(options: Options) -> impl Layer<S> {
     filtered(Exporting { options, queue: OnceLock::new() })
 }
@@ -90,7 +92,7 @@ struct Open {
     trace: u128,
     id: u64,
     parent: Option<u64>,
-    begun: jiff::Timestamp,
+    started: jiff::Timestamp,
     fields: Fields,
 }
 
@@ -109,7 +111,7 @@ impl Visit for Fields {
     }
 }
 
-/// The trace, the parent span and the flag `sampled` of a W3C `traceparent`.
+/// Parses a W3C `traceparent` into trace ID, parent span ID and `sampled` flag.
 fn parent_of(header: &str) -> Option<(u128, u64, bool)> {
     let parts: Vec<&str> = header.split('-').collect();
     let ["00", trace, span, flags] = parts[..] else { return None };
@@ -146,7 +148,7 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Exporting {
             trace,
             id: rand::random(),
             parent,
-            begun: jiff::Timestamp::now(),
+            started: jiff::Timestamp::now(),
             fields,
         });
     }
@@ -187,7 +189,7 @@ impl Open {
             kind: kind.into(),
             attributes: self.fields.0.into_iter().map(|(key, value)| attribute(key, value)).collect(),
             status: Some(Status { code: status.into(), ..Status::default() }),
-            start_time_unix_nano: unix_nanos(self.begun),
+            start_time_unix_nano: unix_nanos(self.started),
             end_time_unix_nano: unix_nanos(ended),
             ..Span::default()
         }
@@ -207,7 +209,7 @@ mod tests {
 
     const PARENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 
-    /// The spans of so many requests that a queue of four takes.
+    /// Simulates `requests` requests and returns the spans that fit in a queue of four.
     fn exported(ratio: f64, traceparent: &str, is_trusted: bool, requests: usize) -> Vec<Span> {
         let (sender, mut spans) = mpsc::channel(4);
         let options =
@@ -238,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_queue_drops_spans_and_holds_nobody_up() {
+    fn a_full_queue_drops_spans_without_blocking() {
         assert_eq!(exported(1.0, "", false, 10).len(), 4);
     }
 

@@ -1,4 +1,4 @@
-//! What a member may do at the hub: roles, quota and admission policies.
+//! The roles, quota and admission policies that restrict members on the hub.
 
 use serde_json::{Value, json};
 
@@ -18,10 +18,11 @@ const READ: &[&str] = &["get", "list", "watch"];
 
 /// The ClusterRole that a member has in its own namespace.
 pub(super) const OWN_ROLE: &str = "kontiki:clusterset:member";
-/// The roles that all members have, in the whole cluster and in single namespaces.
+/// The name of the ClusterRole and Roles granted to all members.
 const SHARED_ROLE: &str = "kontiki:clusterset:members";
 
-/// What holds for all members. The policies come first, so that no right is ever in force without them.
+/// Returns the policies and RBAC objects for all members. Policies come first, so that no permission is ever
+/// granted without them.
 pub(crate) fn of_all(resources: &[HubResource]) -> Vec<Value> {
     let rule = |of: &HubResource, subresource: &str, verbs: &[&str]| json!({"apiGroups": [of.resource.group], "resources": [format!("{}{subresource}", of.resource.resource)], "verbs": verbs});
     let named = |group: &str, resource: &str, name: &str, verbs: &[&str]| json!({"apiGroups": [group], "resources": [resource], "resourceNames": [name], "verbs": verbs});
@@ -57,10 +58,11 @@ pub(crate) fn of_all(resources: &[HubResource]) -> Vec<Value> {
     all
 }
 
-/// The namespace of one member and what is in it. The binding comes after the quota.
+/// Returns a member's namespace and its contents. The RoleBinding comes after the quota.
 ///
-/// `token_id` is that of the token that admitted it; the hub has none. The rights are bound to that one credential and not to the name:
-/// a watch that a removed member keeps open must not show the Works of the next member with its name.
+/// `token_id` identifies the member's join token, and is empty for the hub. Permissions are bound to the
+/// credential derived from that token, not to the member's name. This prevents a removed member's open watch
+/// from seeing the Works of a later member with the same name.
 pub(crate) fn of_member(name: &str, token_id: &str, resources: &[HubResource]) -> [Value; 4] {
     let (namespace, [_, group]) = (namespace_of(name), groups_of(name));
     let (kind, subject) = match token_id {
@@ -95,15 +97,16 @@ fn policies() -> Vec<Value> {
             "resourceRules": [{"apiGroups": ["*"], "apiVersions": ["*"], "resources": [resources], "operations": ["CREATE", "UPDATE"], "scope": "Namespaced"}],
         })
     };
-    // No schema bounds them, so a member could fill the hub's store with them. They are the only metadata that a write of a
-    // custom resource's status can set.
+    // Strip `managedFields`: no schema limits their size, so a member could fill the hub's store. They are
+    // the only metadata that a custom resource status write can set.
     let removal = "has(object.metadata.managedFields) ? [JSONPatch{op: 'remove', path: '/metadata/managedFields'}] : []";
     let managed_fields = json!({
         "matchConstraints": in_member_namespaces("*/*"),
         "reinvocationPolicy": "Never",
         "mutations": [{"patchType": "JSONPatch", "jsonPatch": {"expression": removal}}],
     });
-    // A finalizer would keep a removed member's namespace, and an owner reference involves the hub's garbage collector.
+    // A finalizer would block the deletion of a removed member's namespace, and an owner reference would
+    // involve the hub's garbage collector.
     let metadata = json!({
         "matchConstraints": in_member_namespaces("*"),
         "validations": [
@@ -113,14 +116,15 @@ fn policies() -> Vec<Value> {
                 "!has(object.metadata.annotations) || request.resource.resource == 'leases' && size(object.metadata.annotations) <= 8",
                 "a member may set no annotations",
             ),
-            // Nothing bounds their length.
+            // These fields have no length limit.
             check(
                 "request.resource.resource != 'leases' || !has(object.spec) || !has(object.spec.holderIdentity) && !has(object.spec.preferredHolder)",
-                "a member may set no holder of its Lease",
+                "a member may set no holder on its Lease",
             ),
         ],
     });
-    // An export is called NAMESPACE.NAME. A member cannot write its Namespace, and can always withdraw an export.
+    // Restrict exports, which are named `NAMESPACE.NAME`, to the allowlist in an annotation on the member's
+    // Namespace. A member cannot modify that Namespace. Deleting an export is always allowed.
     let annotations = "namespaceObject.metadata.annotations";
     let is_allowed = format!(
         "!has({annotations}) || !('{EXPORT_NAMESPACES}' in {annotations}) || \
@@ -134,14 +138,15 @@ fn policies() -> Vec<Value> {
         },
         "validations": [check(&is_allowed, &refusal)],
     });
-    // Guides to TLS bootstrapping let all of `system:bootstrappers` ask for the certificates of nodes.
+    // TLS bootstrapping guides allow the whole `system:bootstrappers` group to request node certificates.
     let certificates = json!({
         "matchConstraints": {
             "resourceRules": [{"apiGroups": ["certificates.k8s.io"], "apiVersions": ["*"], "resources": ["certificatesigningrequests"], "operations": ["CREATE"]}],
         },
-        "validations": [check("false", "a member of the cluster set may not ask for certificates")],
+        "validations": [check("false", "a cluster set member may not request certificates")],
     });
-    // With a member's label and a finalizer, a request would pass for a credential that cannot be revoked.
+    // Forbid metadata changes to a request Secret. By adding a member label and a finalizer, a requester
+    // could make the Secret look like a credential that cannot be revoked.
     let is_unchanged = ["labels", "annotations", "finalizers", "ownerReferences"].map(|field| {
         let (new, old) = (format!("object.metadata.{field}"), format!("oldObject.metadata.{field}"));
         format!("(has({new}) ? has({old}) && {new} == {old} : !has({old}))")

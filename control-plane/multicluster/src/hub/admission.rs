@@ -1,4 +1,4 @@
-//! Decides whether a cluster may join. A refusal says what to do.
+//! Validates join requests. Each rejection explains how to fix the problem.
 
 use std::net::IpAddr;
 
@@ -11,19 +11,19 @@ use crate::{
     request::Request,
 };
 
-/// Addresses that no pod has. Whoever claimed them would be sent what the other members mean for their own machine or link, such as
-/// requests for a cloud's instance metadata.
+/// Ranges that cannot be pod CIDRs. A member that claimed them would receive other members' host-local or
+/// link-local traffic, such as cloud instance metadata requests.
 const RESERVED: [&str; 7] =
     ["0.0.0.0/8", "127.0.0.0/8", "169.254.0.0/16", "224.0.0.0/4", "::/8", "fe80::/10", "ff00::/8"];
 
-/// Checks a request against the other members and the addresses of the hub's servers.
+/// Validates a join request against the other members and the hub's server addresses.
 pub(super) fn check(request: &Request, others: &[Cluster], hub: &[IpAddr]) -> Result<(), String> {
     let Request { name, pod_cidrs, service_cidrs, secret, .. } = request;
     if !is_member_name(name) {
         return Err(format!("the name must be a DNS label of at most {NAME_LENGTH_MAX} characters"));
     }
     if api::bootstrap_token::split(&format!("000000.{secret}")).is_none() {
-        return Err("the credential does not have the form of a bootstrap token".to_owned());
+        return Err("the credential is not in bootstrap token format".to_owned());
     }
     if others.iter().any(|other| other.name == *name) {
         return Err(format!(
@@ -31,7 +31,7 @@ pub(super) fn check(request: &Request, others: &[Cluster], hub: &[IpAddr]) -> Re
         ));
     }
     if others.len() >= MEMBERS_MAX {
-        return Err(format!("the set has {MEMBERS_MAX} members, which is the most"));
+        return Err(format!("the set already has the maximum of {MEMBERS_MAX} members"));
     }
     let shortest =
         |cidr: &IpNet| if cidr.addr().is_ipv4() { PREFIX_LENGTH_MIN.0 } else { PREFIX_LENGTH_MIN.1 };
@@ -80,7 +80,8 @@ pub(super) fn check(request: &Request, others: &[Cluster], hub: &[IpAddr]) -> Re
     }
 }
 
-/// Checks a request against the addresses of the members' nodes, by member. Third clusters would send what is for those to the new one.
+/// Rejects a pod CIDR that contains the address of a member's node. Other clusters would route that node's
+/// traffic to the new member.
 pub(super) fn check_nodes(request: &Request, nodes: &[(String, IpAddr)]) -> Result<(), String> {
     let is_claimed =
         |address: IpAddr| request.pod_cidrs.iter().any(|cidr| cidr.contains(&address.to_canonical()));
@@ -97,7 +98,7 @@ fn overlap(one: IpNet, other: IpNet) -> bool {
     one.contains(&other) || other.contains(&one)
 }
 
-/// A /16 of 10.128.0.0/9 that overlaps with nothing. Machines are more often in the lower half.
+/// Suggests a free /16 in 10.128.0.0/9. Host networks more often use the lower half of 10.0.0.0/8.
 fn free_cidr(taken: &[IpNet]) -> Option<IpNet> {
     let mut candidates =
         (128..=255).rev().filter_map(|second| IpNet::new([10, second, 0, 0].into(), 16).ok());
@@ -148,11 +149,11 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_says_why_and_what_to_do() {
+    fn a_rejection_includes_the_reason_and_remedy() {
         for (name, pods, services, members, expected) in [
             ("a", "10.2.0.0/16", "10.96.0.0/16", 1, "clusterset remove a"),
             ("B,c", "10.2.0.0/16", "10.96.0.0/16", 1, "DNS label"),
-            ("b", "10.2.0.0/16", "10.96.0.0/16", MEMBERS_MAX, "the most"),
+            ("b", "10.2.0.0/16", "10.96.0.0/16", MEMBERS_MAX, "has the maximum"),
             ("b", "10.255.4.0/24", "10.96.0.0/16", 1, "--cluster-cidr, for IPv4 such as 10.254.0.0/16"),
             ("b", "10.252.0.0/14", "10.96.0.0/16", 1, "such as 10.251.0.0/16"),
             ("b", "10.2.0.0/16,fd00:1::/48", "10.96.0.0/16", 1, "pod CIDR fd00:1::/56 of the member a"),

@@ -1,4 +1,4 @@
-//! The hub's side of renewing a member's credential. Only the secret changes, so the member remains the same user.
+//! Hub-side renewal of member credentials. Only the secret changes, so the member keeps its user identity.
 
 use api::bootstrap_token::{self, NAMESPACE, SECRET_PREFIX};
 use client::{Client, Error, clock, refs};
@@ -45,7 +45,8 @@ pub(super) async fn offer_renewal(client: &Client, profile: &ClusterProfile, id:
     Ok(())
 }
 
-/// Replaces the secret of a credential with the one in the member's request. An unchanged secret gets no more time.
+/// Replaces a credential's secret with the one in the member's request. An unchanged secret does not extend
+/// the expiration.
 pub(super) async fn renew(
     client: &Client,
     id: &str,
@@ -59,12 +60,12 @@ pub(super) async fn renew(
     if next.as_bytes() != bytes_in(credential, "token-secret") {
         let patch =
             json!({"stringData": {"token-secret": next, "expiration": format!("{:.0}", expiration())}});
-        client.merge_seen(credential, patch).await?;
+        client.merge_if_unchanged(credential, patch).await?;
     }
     crate::delete::<Secret>(client, NAMESPACE, refs::name(request)).await
 }
 
-/// A credential that was issued while the clock was far ahead is due too.
+/// Returns whether a credential is due for renewal, including one issued while the clock was far ahead.
 fn is_due(expires: Timestamp, now: Timestamp) -> bool {
     (now + CREDENTIAL_LIFETIME).duration_since(expires).unsigned_abs() >= CREDENTIAL_RENEWAL_AGE
 }

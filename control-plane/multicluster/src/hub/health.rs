@@ -1,7 +1,8 @@
-//! Decides which members are healthy, from when the hub has seen their Leases change. No member's clock is believed.
+//! Derives member health from when the hub observes Lease changes. Member clocks are not trusted.
 //!
-//! Silence may be the hub's own fault. So it declares nobody unhealthy just after its start, while it does not hear itself, or for a
-//! while when most of the set falls silent together.
+//! Missing Lease renewals may be the hub's fault. The hub therefore marks no member as unhealthy in three
+//! cases: just after startup, while its own Lease is stale, and for a limited time after most members stop
+//! renewing together.
 
 use std::collections::BTreeMap;
 
@@ -10,30 +11,32 @@ use tokio::time::Instant;
 
 use crate::limits::{HEALTH_GRACE, HEALTH_HOLD_MAX, HEALTH_QUIET, HEALTH_RECOVERY};
 
-/// One member at one moment.
+/// A snapshot of one member.
 pub(super) struct Observation {
     pub(super) name: String,
-    /// `renewTime` of its Lease.
+    /// The `renewTime` of the member's Lease.
     pub(super) renewed: Option<Timestamp>,
-    /// What its profile says.
+    /// The health currently recorded in the member's profile.
     pub(super) is_healthy: bool,
 }
 
 struct Record {
     renewed: Option<Timestamp>,
-    /// When that was first seen.
+    /// When the value of `renewed` was first observed.
     since: Instant,
-    /// Whether it has changed in this term. The Lease that a new leader finds may be of any age.
+    /// Whether the Lease was renewed during this leadership term. A new leader cannot tell the age of an
+    /// existing Lease.
     has_changed: bool,
 }
 
 pub(super) struct Health {
     hub: String,
     records: BTreeMap<String, Record>,
-    /// The last time at which the hub had a reason to doubt itself.
+    /// The last time that the hub started, stalled or appeared to be isolated.
     doubted: Instant,
-    /// Since when most members are quiet. It ends only when the hub is sure again, or one member that renews now and then could keep a
-    /// lost one healthy for ever.
+    /// The time at which most members stopped renewing their Leases. It is cleared only after the recovery
+    /// period. Otherwise, a member that renews intermittently could keep resetting it, and a failed member
+    /// would never be marked unhealthy.
     isolated: Option<Instant>,
 }
 
@@ -45,7 +48,7 @@ impl Health {
     /// Whether each member is healthy, in the order given.
     pub(super) fn step(&mut self, members: &[Observation], now: Instant) -> Vec<bool> {
         let is_quiet = |record: &Record| now - record.since >= HEALTH_QUIET;
-        // Before the new renewals count: after a pause of this process, its own may be the first to arrive.
+        // Check before recording new renewals: after a process stall, the hub's own renewal may arrive first.
         let has_stalled = self.records.get(&self.hub).is_some_and(is_quiet);
         self.records.retain(|name, _| members.iter().any(|member| member.name == *name));
         for Observation { name, renewed, .. } in members {
@@ -82,7 +85,8 @@ mod tests {
 
     use super::*;
 
-    /// Runs 500 seconds of a set whose hub is `a`, and lists the changes. Each member is silent in its range of seconds.
+    /// Simulates 500 seconds of a set with hub `a`, and returns the health changes. Each member stops
+    /// renewing during its range of seconds.
     fn changes(silences: &[(&str, std::ops::Range<u64>)], is_healthy: bool) -> Vec<String> {
         let start = Instant::now();
         let (mut health, mut changes) = (Health::new("a", start), Vec::new());
@@ -115,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_that_is_only_found_makes_nobody_healthy() {
+    fn unrenewed_lease_does_not_restore_health() {
         assert_eq!(changes(&[("a", 0..0), ("b", 1..500)], false), ["1 a true"]);
     }
 
@@ -127,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hub_that_is_cut_off_suspects_itself_but_not_for_ever() {
+    fn a_partitioned_hub_suspects_itself_for_a_limited_time() {
         assert!(changes(&[("a", 0..0), ("b", 100..300), ("c", 103..315)], true).is_empty());
         let lost = changes(&[("a", 0..0), ("b", 101..500), ("c", 101..500)], true);
         assert_eq!(lost, ["428 b false", "428 c false"]);

@@ -1,4 +1,5 @@
-//! Admits and removes members. It reads no cache: such changes are rare, and must not rest on an old list.
+//! Admits and removes members. Uses no cache, because these changes are rare and must not be based on stale
+//! data.
 
 use api::{
     Cidrs,
@@ -33,14 +34,14 @@ use crate::{
     request::{self, Request},
 };
 
-/// The annotation of a ClusterProfile with the id of the token that admitted it. An admission that was interrupted goes on by it.
+/// The ClusterProfile annotation with the ID of the join token. It allows an interrupted admission to resume.
 const TOKEN_ID: &str = "multicluster.kontiki.io/join-token";
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum Task {
-    /// Answer the request of the token with this id.
+    /// Process the request made with this token ID.
     Request(String),
-    /// Make or delete what belongs to the member with this name.
+    /// Create or delete the resources of the named member.
     Member(String),
 }
 
@@ -51,10 +52,10 @@ pub(super) struct Controller {
     pub(super) resources: Vec<HubResource>,
 }
 
-enum Answer {
+enum Decision {
     Admit,
     Refuse(String),
-    /// The namespace of a former member with this name is still there.
+    /// Retry later, for example because a former member's namespace with this name still exists.
     Wait,
 }
 
@@ -64,7 +65,7 @@ impl Reconcile for Controller {
 
     async fn reconcile(&self, task: &Task) -> Result<After, Error> {
         match task {
-            Task::Request(id) => self.answer(id).await,
+            Task::Request(id) => self.process_request(id).await,
             Task::Member(name) if is_member_name(name) => self.maintain(name).await,
             Task::Member(_) => Ok(After::Change),
         }
@@ -72,13 +73,13 @@ impl Reconcile for Controller {
 }
 
 impl Controller {
-    async fn answer(&self, id: &str) -> Result<After, Error> {
+    async fn process_request(&self, id: &str) -> Result<After, Error> {
         let (namespace, token) = (bootstrap_token::NAMESPACE, format!("{SECRET_PREFIX}{id}"));
         let stored = self.client.find::<Secret>(namespace, &format!("{}{id}", request::PREFIX)).await?;
         let Some(stored) = stored.filter(|one| bytes_in(one, request::REFUSAL).is_empty()) else {
             return Ok(After::Change);
         };
-        // The request outlives its token for a moment, and must not admit a removed member again.
+        // The request briefly outlives its token, and must not readmit a removed member.
         let Some(owner) = self.client.find::<Secret>(namespace, &token).await? else {
             return Ok(After::Change);
         };
@@ -88,17 +89,19 @@ impl Controller {
         }
         let Ok(request) = json_in::<Request>(&stored, request::REQUEST) else { return Ok(After::Change) };
         let member = String::from_utf8_lossy(bytes_in(&owner, request::FOR_MEMBER));
-        let answer = if request.is_member || !member.is_empty() {
+        let decision = if request.is_member || !member.is_empty() {
             self.decide_return(id, &request, &member).await?
         } else {
             self.decide(id, &request).await?
         };
-        match answer {
-            Answer::Wait => return Ok(After::Delay(limits::RETRY_PERIOD)),
-            Answer::Refuse(why) => {
-                self.client.merge_seen(&stored, json!({"stringData": {request::REFUSAL: why}})).await?;
+        match decision {
+            Decision::Wait => return Ok(After::Delay(limits::RETRY_PERIOD)),
+            Decision::Refuse(why) => {
+                self.client
+                    .merge_if_unchanged(&stored, json!({"stringData": {request::REFUSAL: why}}))
+                    .await?;
             }
-            Answer::Admit => {
+            Decision::Admit => {
                 let Request { name, pod_cidrs, service_cidrs, secret, .. } = &request;
                 self.revoke(name, &request::credential_id(id)).await?;
                 self.create_profile(name, id, *pod_cidrs, *service_cidrs).await?;
@@ -123,51 +126,52 @@ impl Controller {
         Ok(After::Change)
     }
 
-    async fn decide(&self, id: &str, request: &Request) -> Result<Answer, Error> {
+    async fn decide(&self, id: &str, request: &Request) -> Result<Decision, Error> {
         let profiles = self.client.list::<ClusterProfile>(NAMESPACE, "").await?;
         let (begun, others): (Vec<_>, Vec<_>) =
             profiles.iter().partition(|profile| token_id(profile) == Some(id));
         if begun.iter().any(|profile| refs::name(*profile) != request.name) {
-            return Ok(Answer::Refuse("the token has admitted another cluster".to_owned()));
+            return Ok(Decision::Refuse("the token has admitted another cluster".to_owned()));
         }
-        // A profile without CIDRs holds its name all the same.
+        // A profile without CIDRs still reserves its name.
         let cluster = |profile: &ClusterProfile| {
             Cluster::of(profile)
                 .unwrap_or_else(|| Cluster { name: refs::name(profile).to_owned(), ..Cluster::default() })
         };
         let others: Vec<Cluster> = others.into_iter().map(cluster).collect();
         if !others.iter().any(|other| other.name == self.hub && !other.pod_cidrs.is_empty()) {
-            return Ok(Answer::Wait);
+            return Ok(Decision::Wait);
         }
         let hub: Vec<_> =
             ClusterInfo::read(&self.client).await?.addresses().map(|address| address.ip()).collect();
         if let Err(why) = admission::check(request, &others, &hub) {
-            return Ok(Answer::Refuse(why));
+            return Ok(Decision::Refuse(why));
         }
         if !begun.is_empty() {
-            return Ok(Answer::Admit);
+            return Ok(Decision::Admit);
         }
         if let Err(why) = admission::check_nodes(request, &nodes::addresses(&self.client, &others).await?) {
-            return Ok(Answer::Refuse(why));
+            return Ok(Decision::Refuse(why));
         }
         let credential = format!("{SECRET_PREFIX}{}", request::credential_id(id));
         if self.client.find::<Secret>(bootstrap_token::NAMESPACE, &credential).await?.is_some() {
-            return Ok(Answer::Refuse("the id of the credential is taken: use another token".to_owned()));
+            return Ok(Decision::Refuse("the credential ID is already in use: use another token".to_owned()));
         }
-        // Whoever has rights in a namespace that exists could write in the member's name.
+        // Users with permissions in a preexisting namespace could impersonate the member.
         let namespace = namespace_of(&request.name);
         Ok(match self.client.find::<Namespace>("", &namespace).await? {
-            None => Answer::Admit,
-            Some(former) if label(&former, MEMBER_LABEL) == Some(&request.name) => Answer::Wait,
-            Some(_) => Answer::Refuse(format!(
+            None => Decision::Admit,
+            Some(former) if label(&former, MEMBER_LABEL) == Some(&request.name) => Decision::Wait,
+            Some(_) => Decision::Refuse(format!(
                 "the hub has a namespace {namespace}: delete it, or choose another --name"
             )),
         })
     }
 
-    /// Decides whether an existing member gets a new credential. `member` is the name that the token was issued for, if any.
-    async fn decide_return(&self, id: &str, request: &Request, member: &str) -> Result<Answer, Error> {
-        let refuse = |why: &str| Ok(Answer::Refuse(why.to_owned()));
+    /// Decides whether an existing member gets a new credential. `member` is the name that the token was
+    /// issued for, if any.
+    async fn decide_return(&self, id: &str, request: &Request, member: &str) -> Result<Decision, Error> {
+        let refuse = |why: &str| Ok(Decision::Refuse(why.to_owned()));
         if member.is_empty() {
             return refuse("it is in a set already: use `kontiki clusterset token --member`, or leave first");
         }
@@ -182,9 +186,9 @@ impl Controller {
         let credential = format!("{SECRET_PREFIX}{}", request::credential_id(id));
         match self.client.find::<Secret>(bootstrap_token::NAMESPACE, &credential).await? {
             Some(other) if label(&other, MEMBER_LABEL) != Some(member) => {
-                refuse("the id of the credential is taken: use another token")
+                refuse("the credential ID is already in use: use another token")
             }
-            Some(_) | None => Ok(Answer::Admit),
+            Some(_) | None => Ok(Decision::Admit),
         }
     }
 
@@ -240,8 +244,8 @@ impl Controller {
         Ok(After::Delay(limits::RESYNC_PERIOD))
     }
 
-    /// Creates a member's namespace and its contents. The profile keeps a copy of the namespace's export limit, so that a
-    /// recreated namespace has the limit before the member has any permissions in it.
+    /// Creates a member's namespace and its contents. The ClusterProfile stores a copy of the namespace's
+    /// export allowlist, so that a recreated namespace gets the allowlist before the member gains access.
     async fn provision(&self, name: &str, token_id: &str) -> Result<(), Error> {
         let [mut namespace, contents @ ..] = access::of_member(name, token_id, &self.resources);
         let profile: ClusterProfile = self.client.get(NAMESPACE, name).await?;

@@ -1,6 +1,8 @@
-//! What the hub does for the membership: it admits clusters, gives each its namespace, judges their health, and cleans up after them.
+//! The hub's membership controllers. They admit clusters, create their namespaces, monitor their health, and
+//! clean up after removal.
 //!
-//! A cluster is a member while it has a ClusterProfile. Deleting that revokes its credential and deletes its namespace.
+//! A cluster is a member as long as it has a ClusterProfile. Deleting the profile revokes the member's
+//! credential and deletes its namespace.
 
 pub(crate) mod access;
 mod admission;
@@ -11,7 +13,9 @@ mod nodes;
 mod status;
 
 use async_trait::async_trait;
-use client::{Context, Informer, Leadership, Plugin, PluginError, Queue, Rights, informer::Selection, refs};
+use client::{
+    Context, Informer, Leadership, Permissions, Plugin, PluginError, Queue, informer::Selection, refs,
+};
 use k8s_openapi::api::{
     coordination::v1::Lease,
     core::v1::{Namespace, Secret},
@@ -28,7 +32,7 @@ use crate::{
 pub(crate) struct Members {
     /// The hub's name in the set.
     pub(crate) name: String,
-    /// Those of all parts.
+    /// The hub resources of all parts.
     pub(crate) resources: Vec<HubResource>,
 }
 
@@ -38,12 +42,12 @@ impl Plugin for Members {
         "clusterset-membership-hub"
     }
 
-    fn rights(&self) -> Rights {
+    fn permissions(&self) -> Permissions {
         let (rbac, apply) = ("rbac.authorization.k8s.io", ["create", "patch"]);
         let profiles =
-            Rights::new().read::<ClusterProfile>().write::<ClusterProfile>().status::<ClusterProfile>();
-        let info = Rights::new().allow_named(&["get"], "", &["configmaps"], &[cluster_info::NAME]);
-        Rights::new()
+            Permissions::new().read::<ClusterProfile>().write::<ClusterProfile>().status::<ClusterProfile>();
+        let info = Permissions::new().allow_named(&["get"], "", &["configmaps"], &[cluster_info::NAME]);
+        Permissions::new()
             .read::<Namespace>()
             .write::<Namespace>()
             .read::<Lease>()
@@ -56,7 +60,7 @@ impl Plugin for Members {
             .in_namespace(cluster_info::NAMESPACE, info)
             .in_namespace(
                 api::bootstrap_token::NAMESPACE,
-                Rights::new().read::<Secret>().write::<Secret>().allow(
+                Permissions::new().read::<Secret>().write::<Secret>().allow(
                     &apply,
                     rbac,
                     &["roles", "rolebindings"],

@@ -1,4 +1,5 @@
-//! Renews the member's Lease at the hub. The hub looks only at whether the time changes, so clocks may differ.
+//! Renews the member's Lease on the hub. The hub checks only whether the timestamp changes, so clock skew is
+//! harmless.
 
 use client::{Client, Context, clock, error::chain};
 use k8s_openapi::api::coordination::v1::Lease;
@@ -12,7 +13,7 @@ use crate::{
     profile::HUB_REACHABLE,
 };
 
-/// `claims` become the annotations of the Lease.
+/// Starts the renewal loop. `claims` are written as Lease annotations.
 pub(super) fn start(context: &Context, member: Member, claims: Value) {
     let local = member.clusters.profiles.clone();
     let client = context.client.clone();
@@ -38,14 +39,18 @@ async fn renew(member: &Member, claims: &Value) -> Result<(), String> {
     let patch = json!({"metadata": {"annotations": claims}, "spec": {"renewTime": clock::micro_time()}});
     let renewal =
         timeout(limits::RENEW_TIMEOUT, member.hub.merge::<Lease>(&member.namespace, MEMBER, &patch));
-    renewal.await.map_err(|_| "the hub does not answer".to_owned())?.map(drop).map_err(|why| chain(&why))
+    renewal
+        .await
+        .map_err(|_| "the request to the hub timed out".to_owned())?
+        .map(drop)
+        .map_err(|why| chain(&why))
 }
 
-/// Says on the member's own profile whether the local copies are current.
+/// Records hub reachability on the member's own profile, to show whether the local copies are current.
 async fn report(client: &Client, own: &ClusterProfile, failure: Option<String>) {
     let (reason, message) = match &failure {
         Some(why) => ("LeaseNotRenewed", why.as_str()),
-        None => ("LeaseRenewed", "The hub answers."),
+        None => ("LeaseRenewed", "The hub is reachable."),
     };
     let mut changed = own.clone();
     changed.status.set_condition(HUB_REACHABLE, failure.is_none(), reason, message, clock::time());
@@ -53,10 +58,10 @@ async fn report(client: &Client, own: &ClusterProfile, failure: Option<String>) 
         return;
     }
     match (client.update_status(&changed).await, failure) {
-        (Err(why), _) => debug!(why = chain(&why), "cannot update the own ClusterProfile"),
+        (Err(why), _) => debug!(why = chain(&why), "cannot update this cluster's ClusterProfile"),
         (Ok(_), Some(why)) => {
-            warn!(why, "the hub of the cluster set is out of reach; this cluster goes on as it is")
+            warn!(why, "the cluster set hub is unreachable; continuing with the last known state")
         }
-        (Ok(_), None) => info!("the hub of the cluster set is in reach"),
+        (Ok(_), None) => info!("the cluster set hub is reachable"),
     }
 }

@@ -1,14 +1,15 @@
-//! Ends a membership. It takes the place of all other plugins in their election, so their writes are fenced off before it begins.
+//! The plugin that removes this cluster from a cluster set. It runs instead of the other plugins, under the
+//! same leader election, so their writes are fenced off before it starts.
 
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use client::{Context, Leadership, Plugin, PluginError, Rights};
+use client::{Context, Leadership, Permissions, Plugin, PluginError};
 use k8s_openapi::api::core::v1::Secret;
 
 use crate::{Part, membership, names::ELECTION};
 
-/// Lets these parts clean up, in order.
+/// Runs the cleanup of these parts, in order.
 pub(crate) struct Leave(pub(crate) Vec<Arc<dyn Part>>);
 
 #[async_trait]
@@ -17,8 +18,8 @@ impl Plugin for Leave {
         "clusterset-leave"
     }
 
-    fn rights(&self) -> Rights {
-        self.0.iter().fold(Rights::new(), |all, part| all.and(part.rights()))
+    fn permissions(&self) -> Permissions {
+        self.0.iter().fold(Permissions::new(), |all, part| all.and(part.permissions()))
     }
 
     fn leadership(&self) -> Leadership {

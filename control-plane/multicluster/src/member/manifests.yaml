@@ -31,10 +31,10 @@ spec:
             type: object
             required: [clusterManager]
             properties:
-              displayName: {type: string, description: A name for people.}
+              displayName: {type: string, description: A human-readable name.}
               clusterManager:
                 type: object
-                description: What manages this profile.
+                description: The cluster manager that owns this profile.
                 required: [name]
                 properties:
                   name: {type: string}
@@ -43,7 +43,7 @@ spec:
             properties:
               conditions:
                 type: array
-                description: Joined, and ControlPlaneHealthy.
+                description: The Joined and ControlPlaneHealthy conditions.
                 x-kubernetes-list-type: map
                 x-kubernetes-list-map-keys: [type]
                 items:
@@ -58,7 +58,7 @@ spec:
                     observedGeneration: {type: integer, format: int64}
               properties:
                 type: array
-                description: Facts about the cluster, such as its pod CIDRs.
+                description: Properties of the cluster, such as its pod CIDRs.
                 items:
                   type: object
                   required: [name, value]
@@ -91,7 +91,7 @@ spec:
     schema: &schema
       openAPIV3Schema:
         type: object
-        description: A fact that a cluster knows about itself (KEP-2149), such as its name in a cluster set.
+        description: A property of the local cluster (KEP-2149), such as its name in a cluster set.
         properties:
           spec:
             type: object

@@ -1,4 +1,4 @@
-//! What every member does for its membership: it renews its Lease, and copies what the hub says of the set.
+//! The membership tasks of every member: renewing its Lease and mirroring the hub's member list.
 
 mod credential;
 mod follow;
@@ -9,7 +9,7 @@ mod mirror;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use client::{Client, Context, PluginError, Rights};
+use client::{Client, Context, Permissions, PluginError};
 use serde_json::json;
 
 pub(crate) use self::leave::Leave;
@@ -20,10 +20,10 @@ use crate::{
     profile::{API_SERVER, CLUSTER_NAME, CONSOLE, SET_NAME, VERSION},
 };
 
-/// The namespace and the kinds that every part relies on.
+/// Manifests for the namespace and kinds that all cluster set features require.
 pub(crate) const MANIFESTS: &str = include_str!("manifests.yaml");
 
-/// The membership itself, in the shape of a part.
+/// The membership tasks, implemented as a part.
 pub(crate) struct Presence {
     pub(crate) membership: Membership,
     pub(crate) server: Arc<dyn Server>,
@@ -35,8 +35,8 @@ impl Part for Presence {
         "membership"
     }
 
-    fn rights(&self) -> Rights {
-        rights()
+    fn permissions(&self) -> Permissions {
+        permissions()
     }
 
     fn hub_resources(&self) -> Vec<HubResource> {
@@ -72,12 +72,12 @@ impl Part for Presence {
     }
 }
 
-fn rights() -> Rights {
+fn permissions() -> Permissions {
     let profiles =
-        Rights::new().read::<ClusterProfile>().write::<ClusterProfile>().status::<ClusterProfile>();
+        Permissions::new().read::<ClusterProfile>().write::<ClusterProfile>().status::<ClusterProfile>();
     let secret =
-        Rights::new().allow_named(&["get", "update", "delete"], "", &["secrets"], &[membership::NAME]);
-    Rights::new()
+        Permissions::new().allow_named(&["get", "update", "delete"], "", &["secrets"], &[membership::NAME]);
+    Permissions::new()
         .write::<ClusterProperty>()
         .in_namespace(NAMESPACE, profiles)
         .in_namespace(membership::NAMESPACE, secret)

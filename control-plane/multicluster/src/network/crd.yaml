@@ -35,7 +35,7 @@ spec:
                         maxItems: 3
                         items: {type: string, maxLength: 58}
                       podCIDRs:
-                        description: The node's pod CIDRs. They count only within those of the member's ClusterProfile.
+                        description: The node's pod CIDRs. They are ignored unless they are within those of the member's ClusterProfile.
                         type: array
                         maxItems: 2
                         items: {type: string, maxLength: 49}

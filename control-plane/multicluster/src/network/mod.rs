@@ -1,11 +1,12 @@
-//! The network between clusters: tells the nodes of every member where the nodes of the others are.
+//! The inter-cluster network. Distributes each member's node endpoints to the nodes of all other members.
 //!
 //! ```text
 //!   Nodes of a ──publish──▶ ClusterNetwork at the hub ──validate──▶ ConfigMap in b ──▶ node agents of b
 //! ```
 //!
-//! The tunnels are the node agents' work. This part knows keys, endpoints and pod CIDRs, and believes a pod CIDR only within the writer's
-//! ClusterProfile. Remote nodes are forgotten when their cluster lists others or is no member any more, never because the hub is gone.
+//! Node agents manage the tunnels. This part distributes keys, endpoints and pod CIDRs, and accepts a pod
+//! CIDR only if it is within the publisher's ClusterProfile. A remote node is removed when its cluster stops
+//! listing it or leaves the set, never because the hub is unavailable.
 
 mod limits;
 mod plan;
@@ -14,7 +15,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use client::{
-    Client, Context, Error, Informer, PluginError, Queue, Rights,
+    Client, Context, Error, Informer, Permissions, PluginError, Queue,
     driver::{After, Reconcile},
     remote_nodes::{self, RemoteNode},
     typed::resource_of,
@@ -27,16 +28,16 @@ use serde::{Deserialize, Serialize};
 
 use crate::{HubResource, Member, Part, kind::kind};
 
-/// The name of a member's one ClusterNetwork.
+/// The name of each member's singleton ClusterNetwork.
 const NAME: &str = "nodes";
 
-/// The nodes of one member, in its namespace at the hub.
+/// A member's node list, stored in the member's namespace on the hub.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ClusterNetwork {
     /// Standard object metadata.
     pub metadata: ObjectMeta,
-    /// What the member says of itself.
+    /// The data published by the member.
     pub spec: ClusterNetworkSpec,
 }
 
@@ -44,13 +45,13 @@ pub struct ClusterNetwork {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ClusterNetworkSpec {
-    /// The nodes that have a key and pod CIDRs.
+    /// The nodes that have a WireGuard key and pod CIDRs.
     pub nodes: Vec<RemoteNode>,
 }
 
 kind!(ClusterNetwork, "multicluster.kontiki.io", "v1alpha1", "clusternetworks", NamespaceResourceScope);
 
-/// The part that connects the pod networks.
+/// The cluster set feature that connects the members' pod networks.
 pub struct Network;
 
 #[async_trait]
@@ -63,11 +64,11 @@ impl Part for Network {
         vec![include_str!("crd.yaml")]
     }
 
-    fn rights(&self) -> Rights {
+    fn permissions(&self) -> Permissions {
         let verbs = ["get", "list", "watch", "update", "delete"];
-        let mirror = Rights::new().allow_named(&verbs, "", &["configmaps"], &[remote_nodes::NAME]);
+        let mirror = Permissions::new().allow_named(&verbs, "", &["configmaps"], &[remote_nodes::NAME]);
         let mirror = mirror.allow(&["create"], "", &["configmaps"]);
-        Rights::new().read::<Node>().in_namespace(remote_nodes::NAMESPACE, mirror)
+        Permissions::new().read::<Node>().in_namespace(remote_nodes::NAMESPACE, mirror)
     }
 
     fn hub_resources(&self) -> Vec<HubResource> {
@@ -95,7 +96,7 @@ impl Part for Network {
         });
         controller.nodes.on_change(move |_| publish());
         controller.mirror.on_change(move |_| mirror());
-        // Nodes should close a new member's pod CIDRs before its endpoints arrive.
+        // Skip batching, so that nodes block a new member's pod CIDRs before its endpoints arrive.
         controller.member.clusters.on_change(move |_| at_once.add(Task::Mirror));
         queue.add(Task::Publish);
         context.controller_with_queue("clusterset-network", queue).run(controller);
@@ -120,7 +121,7 @@ struct Controller {
     member: Member,
     nodes: Informer<Node>,
     mirror: Informer<ConfigMap>,
-    /// At the hub.
+    /// The ClusterNetworks on the hub.
     networks: Informer<ClusterNetwork>,
 }
 
@@ -130,7 +131,8 @@ impl Reconcile for Controller {
 
     async fn reconcile(&self, task: &Task) -> Result<After, Error> {
         match task {
-            // Only a list has a revision. An informer also counts as synced while a hub that starts does not serve its resource.
+            // Wait for a successful list. An informer also counts as synced while a starting hub does not
+            // serve its resource.
             Task::Publish if self.networks.revision() == 0 => return Ok(After::Delay(limits::BATCH_DELAY)),
             Task::Publish => self.publish().await?,
             Task::Mirror => self.mirror().await?,
@@ -158,7 +160,9 @@ impl Controller {
 
     async fn mirror(&self) -> Result<(), Error> {
         let clusters = &self.member.clusters;
-        // Without our own profile the members are not known yet. Keys that are dropped now might not come back while the hub is away.
+        // Wait until this cluster's own profile is cached, because the member list is incomplete without it.
+        // If another cluster's keys were dropped now, they could not be restored while the hub is
+        // unreachable.
         if clusters.get(&self.member.name).is_none() {
             return Ok(());
         }

@@ -1,4 +1,4 @@
-//! Decides what a cluster says of its nodes, and what it believes of the others'. Pure.
+//! Selects the local nodes to publish, and validates those of other clusters. Performs no I/O.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,16 +14,17 @@ use k8s_openapi::api::core::v1::Node;
 use super::limits;
 use crate::Cluster;
 
-/// The nodes that have a key and pod CIDRs, the oldest first.
+/// Returns the nodes that have a WireGuard key and pod CIDRs, oldest first.
 pub fn own_nodes(mut nodes: Vec<Arc<Node>>) -> Vec<RemoteNode> {
     nodes.sort_by_key(|node| node.metadata.creation_timestamp.as_ref().map(|time| time.0));
     nodes.iter().filter_map(|node| own_node(node)).take(limits::CLUSTER_NODES_MAX).collect()
 }
 
-/// The annotation replaces the node's addresses. Of those the external ones come first.
+/// Builds a node's entry. Endpoints come from the annotation if set, and otherwise from its external and then
+/// internal addresses.
 fn own_node(node: &Node) -> Option<RemoteNode> {
     let annotations = node.metadata.annotations.as_ref()?;
-    // A node writes its key itself, and must not make the hub refuse the whole list.
+    // Nodes write their own keys, and an invalid one must not make the hub reject the whole list.
     let public_key = annotations.get(PUBLIC_KEY).filter(|key| is_key(key))?.clone();
     let pod_cidrs = node.spec.as_ref()?.pod_cidrs.as_ref()?.iter().filter_map(|cidr| cidr.parse().ok());
     let addresses = |kind: &'static str| {
@@ -41,7 +42,7 @@ fn own_node(node: &Node) -> Option<RemoteNode> {
     Some(RemoteNode { public_key, endpoints, pod_cidrs: pod_cidrs.collect() })
 }
 
-/// The other members, each with those of the nodes it claims that can be believed. Over the limit, the longest lists are cut.
+/// Returns the other members with their valid nodes. Above the limit, the longest lists are truncated.
 pub fn remote_clusters(others: &[Cluster], claims: &remote_nodes::Clusters) -> remote_nodes::Clusters {
     let nodes = |cluster: &Cluster| claims.get(&cluster.name).map(|claim| valid(cluster, &claim.nodes));
     let mut all: Vec<_> =
@@ -57,16 +58,17 @@ pub fn remote_clusters(others: &[Cluster], claims: &remote_nodes::Clusters) -> r
     clusters
 }
 
-/// A node counts if its pod CIDRs are its cluster's and no earlier node's.
+/// Returns the valid nodes. Their pod CIDRs must be within the cluster's, and must not overlap those of an
+/// earlier node.
 fn valid(cluster: &Cluster, nodes: &[RemoteNode]) -> Vec<RemoteNode> {
     let (mut taken, mut claims) = (BTreeSet::<IpNet>::new(), BTreeMap::<&str, usize>::new());
     let mut valid = Vec::new();
     for node in nodes.iter().take(limits::CLUSTER_NODES_MAX) {
         let is_free = |cidr: &IpNet| {
-            // What is taken does not overlap, so only the neighbours in its order can overlap with this.
-            let mut neighbours =
+            // The taken CIDRs are sorted and disjoint, so only the two adjacent ones can overlap this one.
+            let mut neighbors =
                 taken.range(..*cidr).next_back().into_iter().chain(taken.range(*cidr..).next());
-            let overlaps = neighbours.any(|other| other.contains(cidr) || cidr.contains(other));
+            let overlaps = neighbors.any(|other| other.contains(cidr) || cidr.contains(other));
             *cidr == cidr.trunc() && cluster.owns_cidr(*cidr) && !overlaps
         };
         let has_one_per_family = match node.pod_cidrs[..] {
@@ -113,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_believed_only_within_its_cluster() {
+    fn node_cidrs_must_be_within_the_cluster_cidrs() {
         let b = cluster("b", &["10.2.0.0/16", "fd02::/48"]);
         let first = [node(1, &["10.2.4.0/24"]), node(1, &["10.2.8.0/24"])];
         let free = node(2, &["10.2.1.0/24"]);
@@ -138,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn endless_lists_push_no_small_cluster_out_and_fit_into_a_config_map() {
+    fn oversized_lists_displace_no_small_cluster_and_fit_in_a_config_map() {
         let (mut members, mut claims) = (Vec::new(), remote_nodes::Clusters::new());
         let longest: SocketAddr =
             "[ffff:ffff:ffff:ffff:ffff:ffff:ffff:ffff%4294967295]:65535".parse().unwrap();
@@ -164,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn the_annotation_comes_before_the_external_address_and_that_before_the_internal_one() {
+    fn address_precedence_is_annotation_then_external_then_internal() {
         let endpoints = |annotations| {
             let addresses = json!([
                 {"type": "InternalIP", "address": "192.168.0.1"},

@@ -1,4 +1,4 @@
-//! The verbs on objects of any resource. Reads go to the API server, so that nothing is deleted because a cache is behind.
+//! Untyped API access to any resource. Reads bypass the caches, so that stale data never causes a deletion.
 
 use std::collections::BTreeSet;
 
@@ -18,10 +18,11 @@ use serde_json::Value;
 
 use super::kinds::Resource;
 
-/// Roles and bindings are never placed: the hub cannot check that their author holds the same rights in a member.
+/// Roles and bindings are never placed: the hub cannot verify that their author has the same permissions in a
+/// member.
 const RBAC: &str = "rbac.authorization.k8s.io";
 
-/// One cluster's API.
+/// An untyped client for one cluster.
 pub(super) struct Access(pub(super) Client);
 
 impl Access {
@@ -53,7 +54,7 @@ impl Access {
         items.iter().map(|body| typed::decode(body)).collect()
     }
 
-    /// Fails as soon as more than `max` objects match, without reading the rest.
+    /// Lists matching objects. Fails without reading further if more than `max` match.
     pub(super) async fn list_at_most(
         &self,
         scope: &Scope,
@@ -83,8 +84,8 @@ impl Access {
     }
 
     pub(super) async fn create(&self, target: &Target, object: &Value) -> Result<Value, Error> {
-        let answer = self.0.objects().create(target, typed::encode(object)?, self.0.write_options()).await;
-        typed::decode(&answer.map_err(|status| failed("create", target, status))?)
+        let response = self.0.objects().create(target, typed::encode(object)?, self.0.write_options()).await;
+        typed::decode(&response.map_err(|status| failed("create", target, status))?)
     }
 
     pub(super) async fn patch(
@@ -93,9 +94,9 @@ impl Access {
         kind: PatchType,
         patch: &Value,
     ) -> Result<Value, Error> {
-        let answer =
+        let response =
             self.0.objects().patch(target, kind, typed::encode(patch)?, self.0.write_options()).await;
-        typed::decode(&answer.map_err(|status| failed("patch", target, status))?)
+        typed::decode(&response.map_err(|status| failed("patch", target, status))?)
     }
 
     pub(super) async fn delete(
@@ -116,7 +117,7 @@ impl Access {
     }
 }
 
-/// Watches of metadata that begin when a resource is first placed. They only say when to look.
+/// Metadata watches that start when a resource is first placed. They only trigger reconciles.
 pub(super) struct Triggers {
     informers: Informers,
     labels: String,
@@ -128,7 +129,7 @@ impl Triggers {
         Self { informers: informers.separate(), labels: labels.to_owned(), started: Mutex::default() }
     }
 
-    /// Only the first handler for a resource is kept.
+    /// Starts watching a resource. Later calls for the same resource are ignored.
     pub(super) fn follow(
         &self,
         resource: &GroupVersionResource,
@@ -141,7 +142,7 @@ impl Triggers {
     }
 }
 
-/// The preferred version of a resource, or why it cannot be placed.
+/// Resolves a resource to its preferred version, or returns the reason that it cannot be placed.
 pub(super) fn resolve(discovery: &Discovery, of: &Resource) -> Result<GroupVersionResource, String> {
     let mut all = discovery.resources.iter();
     match all.find(|one| one.resource.group == of.group && one.resource.resource == of.resource) {

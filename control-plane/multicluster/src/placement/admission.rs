@@ -1,20 +1,24 @@
-//! The admission policies that record a Placement's author, and let users place only what they could write and read themselves.
+//! Admission policies that record a Placement's author and restrict users to placing objects that they can
+//! read and write.
 
 use serde_json::{Value, json};
 
 use super::{RESERVED_PREFIXES, kinds, limits};
 use crate::names::GROUP;
 
-/// A Placement creates objects in members, shows their content there, and changes how many replicas the hub runs.
+/// The verbs that a Placement's author must have on the placed objects. A Placement creates the objects in
+/// member clusters (`create`), exposes their content there (`list`), and changes the replica count on the hub
+/// (`patch`).
 pub(super) const VERBS: [&str; 3] = ["create", "list", "patch"];
-/// Whether a write makes its user the author. Any attempt to edit `author` does, so it cannot be forged.
+/// CEL condition under which the requesting user becomes the author. It holds for any attempt to edit
+/// `author`, so the field cannot be forged.
 const TAKES_OVER: &str = "oldObject == null || object.spec != oldObject.spec || \
     (has(object.author) ? !has(oldObject.author) || object.author != oldObject.author : has(oldObject.author))";
 const SET_AUTHOR: &str = "[JSONPatch{op: 'add', path: '/author', value: {'username': request.userInfo.username}}, \
     JSONPatch{op: 'add', path: '/author/groups', value: request.userInfo.groups}]";
 
-/// A policy and its binding for each verb, and a validation for each entry of `spec.objects`: the cost limits of CEL allow
-/// two authorization checks in an expression and 28 in a policy.
+/// Builds one policy and binding per verb, with one validation per `spec.objects` entry. The split is needed
+/// because CEL cost limits allow only two authorization checks per expression and 28 per policy.
 pub(super) fn policies() -> Vec<Value> {
     let version = "admissionregistration.k8s.io/v1";
     let rule = json!({"apiGroups": [GROUP], "apiVersions": [kinds::placements().version], "resources": ["placements"],
@@ -22,8 +26,8 @@ pub(super) fn policies() -> Vec<Value> {
     let changed = json!({"name": "takes-over", "expression": TAKES_OVER});
     let pair = |verb: &str| {
         let name = format!("{verb}.placements.{GROUP}");
-        let rights = (0..limits::SELECTORS_MAX).map(|index| validation(verb, index));
-        let validations: Vec<Value> = [not_reserved()].into_iter().chain(rights).collect();
+        let permissions = (0..limits::SELECTORS_MAX).map(|index| validation(verb, index));
+        let validations: Vec<Value> = [not_reserved()].into_iter().chain(permissions).collect();
         [
             json!({"apiVersion": version, "kind": "ValidatingAdmissionPolicy", "metadata": {"name": name},
                 "spec": {"failurePolicy": "Fail", "matchConstraints": {"resourceRules": [rule]},
@@ -42,11 +46,11 @@ pub(super) fn policies() -> Vec<Value> {
     author.into_iter().chain(VERBS.into_iter().flat_map(pair)).collect()
 }
 
-/// Members refuse these namespaces too, but by then they have been sent the hub's own Secrets.
+/// Rejects reserved namespaces. Members reject them too, but only after receiving the hub's own Secrets.
 fn not_reserved() -> Value {
     json!({
         "expression": format!("!{}.exists(prefix, request.namespace.startsWith(prefix))", json!(RESERVED_PREFIXES)),
-        "message": "this namespace belongs to the cluster, and nothing in it can be placed",
+        "message": "this namespace is reserved, and its objects cannot be placed",
         "reason": "Forbidden",
     })
 }
@@ -58,7 +62,7 @@ fn validation(verb: &str, index: usize) -> Value {
     );
     json!({
         "expression": format!("size(object.spec.objects) <= {index} || {check}"),
-        "messageExpression": format!("'placing ' + {entry}.resource + ' needs the right to {verb} them in this namespace'"),
+        "messageExpression": format!("'placing ' + {entry}.resource + ' requires permission to {verb} them in this namespace'"),
         "reason": "Forbidden",
     })
 }

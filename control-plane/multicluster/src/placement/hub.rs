@@ -1,4 +1,4 @@
-//! The hub's controller: reads a Placement and its objects, and writes what `plan` says.
+//! The hub's placement controller. Reads a Placement and its objects, and applies the result of `plan`.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -31,7 +31,7 @@ use super::{
 };
 use crate::{Hub, names};
 
-/// Keeps a Placement until the hub runs all replicas again.
+/// Blocks a Placement's deletion until the hub runs all replicas again.
 const FINALIZER: &str = "multicluster.kontiki.io/placement";
 
 struct Controller {
@@ -61,12 +61,12 @@ pub(super) fn start(context: &Context, hub: Hub) {
     let not_ready = Gauge::<i64>::default();
     context.register_metric(
         "failovers",
-        "Times that a Placement failed over from a cluster",
+        "Number of times that a Placement failed over from a cluster",
         controller.failovers.clone(),
     );
     context.register_metric(
         "placements_not_ready",
-        "Placements whose condition Ready is not true",
+        "Number of Placements whose Ready condition is not true",
         not_ready.clone(),
     );
     let queue = controller.queue.clone();
@@ -96,7 +96,7 @@ pub(super) fn start(context: &Context, hub: Hub) {
     context.controller_with_queue("placement", queue).run(controller);
 }
 
-/// Lets every Deployment run all its replicas here, and every Placement be deleted without a controller.
+/// Returns all Deployment replicas to this cluster, and removes the finalizer from all Placements.
 pub(super) async fn release_all(api: &Access) -> Result<(), Error> {
     for deployment in api.list::<PartialObject>(&kinds::deployments(), "", "").await? {
         if placed_by(&deployment.metadata).is_some() {
@@ -116,17 +116,18 @@ impl Reconcile for Controller {
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
         let clusters = self.clusters(key);
-        // Without its own profile, the hub does not know the set.
+        // The member list is incomplete until it includes the hub's own profile.
         if key.name.is_empty() || clusters.iter().all(|one| one.name != self.hub.name) {
             return Ok(After::Delay(limits::RESYNC_PERIOD));
         }
         let Some(mut placement) = self.api.find::<Placement>(&target(kinds::placements(), key)).await? else {
-            // Its Works outlive it until their members have emptied them. Somebody may also have removed the finalizer.
+            // A deleted Placement's Works remain until their members have removed the objects. The finalizer
+            // may also have been removed manually.
             if self.placements.get(key).is_none() {
                 for name in self.claimed(key) {
                     release(&self.api, &ObjectKey::new(&key.namespace, &name)).await?;
                 }
-                // One member must not hold up the others.
+                // A failure for one member must not block the others.
                 let mut outcome = Ok(());
                 for cluster in &clusters {
                     outcome = outcome.and(self.write_work(key, cluster, None).await);
@@ -153,12 +154,12 @@ impl Reconcile for Controller {
         let mut failures = Vec::new();
         for source in sources.objects.iter().filter(|one| one.of.is_deployments()) {
             match self.write_deployment(key, &source.object, &plan).await {
-                // Another Placement may have claimed it first.
+                // Another Placement may have claimed the Deployment first.
                 Err(error) if error.is_conflict() => return Err(error),
                 outcome => failures.extend(outcome.err()),
             }
         }
-        // One member must not hold up the others.
+        // A failure for one member must not block the others.
         for cluster in &clusters {
             failures.extend(self.write_work(key, cluster, plan.works.get(&cluster.name)).await.err());
         }
@@ -187,7 +188,7 @@ impl Controller {
         self.hub.clusters.list().into_iter().map(cluster).collect()
     }
 
-    /// Names of the Deployments that carry the name of this Placement.
+    /// Returns the names of the Deployments annotated with this Placement.
     fn claimed(&self, key: &ObjectKey) -> BTreeSet<String> {
         let all = self.deployments.in_namespace(&key.namespace);
         let claimed = all.iter().filter(|one| placed_by(&one.metadata) == Some(&key.name));
@@ -220,7 +221,8 @@ impl Controller {
                 }
             }
         }
-        // Checked after reading, so that nothing written after the author lost a permission is sent.
+        // Check permissions after reading, so that data written after the author lost access is never sent to
+        // members.
         if let Some(why) = review::missing_permission(&self.api.0, placement, &resources).await? {
             let unread = resources.into_iter().cloned().collect();
             sources = Sources { unread, is_unauthorized: true, problems: vec![why], ..Sources::default() };
@@ -232,7 +234,7 @@ impl Controller {
         Ok(sources)
     }
 
-    /// The objects of one resource that the selectors match, each once.
+    /// Lists a resource's objects that match the selectors, without duplicates.
     async fn select(
         &self,
         resource: &GroupVersionResource,
@@ -263,7 +265,7 @@ impl Controller {
         });
         for name in names.iter().filter(|name| objects.iter().all(|one| meta::name(one) != **name)) {
             let of = resource.group_resource();
-            problems.push(format!("{of}/{name} does not exist, or is made by a controller"));
+            problems.push(format!("{of}/{name} does not exist, or is managed by a controller"));
         }
         let (queue, placements, followed) = (self.queue.clone(), self.placements.clone(), resource.clone());
         self.triggers.follow(resource, move |change| {
@@ -280,7 +282,8 @@ impl Controller {
         Ok(objects)
     }
 
-    /// Adds the Deployments that were placed and are not selected now, and the ReplicaSets of all.
+    /// Adds previously placed Deployments that are no longer selected, and the ReplicaSets of all
+    /// Deployments.
     async fn read_deployments(
         &self,
         key: &ObjectKey,
@@ -288,7 +291,7 @@ impl Controller {
         sources: &mut Sources,
     ) -> Result<(), Error> {
         let of = Resource::parse("deployments.apps");
-        // Those that are placed already are read by name then, and keep their shares.
+        // If selecting Deployments failed, already placed ones are read by name and keep their shares.
         let is_unread = sources.unread.remove(&of);
         let mut known = self.claimed(key);
         known.extend(placement.status.workloads.iter().map(|one| one.name.clone()));
@@ -370,7 +373,7 @@ impl Controller {
         Ok(())
     }
 
-    /// Tells the Deployment controller the hub's share, and shows the sum.
+    /// Annotates the Deployment with the hub's share, and writes the aggregated status.
     async fn write_deployment(&self, key: &ObjectKey, deployment: &Value, plan: &Plan) -> Result<(), Error> {
         let own = ObjectKey::new(&key.namespace, meta::name(deployment));
         let is_claimed = meta::annotation(deployment, PLACED_BY).is_some();
@@ -382,7 +385,7 @@ impl Controller {
         if !is_claimed || meta::annotation(deployment, LOCAL_REPLICAS) != Some(&share) {
             let patch = json!({"metadata": {"resourceVersion": meta::resource_version(deployment),
                 "annotations": {PLACED_BY: key.name, LOCAL_REPLICAS: share}}});
-            // The change brings another pass, which writes the status of the new generation.
+            // The patch triggers another reconcile, which writes the status for the new generation.
             return self.api.patch(&target, PatchType::Merge, &patch).await.map(drop);
         }
         if let Some(patch) = report::deployment_status(deployment, placed.sum, placed.wanted, clock::now()) {
@@ -400,16 +403,17 @@ impl Controller {
         let (namespace, name) =
             (names::namespace_of(&cluster.name), kinds::work_name(&key.namespace, &key.name));
         let target = Target::new(kinds::works(), &namespace, &name);
-        // An empty Work is the order to delete, and waits for a member that is out of reach.
+        // An empty Work tells the member to delete the placed objects. The Work is kept until the member
+        // confirms the deletion, even if the member is unreachable.
         let empty = WorkSpec::default();
         match (&cluster.work, wanted) {
             (None, None) => Ok(()),
-            (Some(work), None) if work.spec == empty && report::is_carried_out(work) => {
+            (Some(work), None) if work.spec == empty && report::is_applied(work) => {
                 let ObjectMeta { uid, resource_version, .. } = &work.metadata;
                 self.api.delete(&target, uid.as_deref().unwrap_or(""), resource_version.as_deref()).await
             }
             (Some(work), _) if work.spec == *wanted.unwrap_or(&empty) => Ok(()),
-            // Without a resource version, so that a member cannot keep it from succeeding by writing its status.
+            // Patch without a resource version, so that a member cannot block the update with status writes.
             (Some(_), _) => {
                 let spec = wanted.unwrap_or(&empty);
                 let patch = json!([{"op": "replace", "path": "/spec", "value": spec}]);
@@ -429,7 +433,7 @@ impl Controller {
     }
 }
 
-/// The time until the first timer of fail-over ends, at most that between two passes.
+/// Returns the time until the first failover timer expires, capped at the resync period.
 fn next_pass(placement: &Placement) -> Duration {
     let left = placement.status.clusters.iter().filter_map(|cluster| {
         let (failover, since) = (placement.spec.failover?, cluster.since.as_ref()?);

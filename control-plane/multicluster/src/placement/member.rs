@@ -1,6 +1,6 @@
-//! The member's controller: makes one namespace hold what the Works for it ask for, and reports back.
+//! The member's placement controller. Applies the Works for a namespace and reports their status.
 //!
-//! All Works of a namespace are handled together, so that several Placements can share an object.
+//! All Works for a namespace are reconciled together, so that several Placements can share an object.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -35,15 +35,17 @@ use super::{
 };
 use crate::{ClusterProfile, Member, names};
 
-/// The label of a namespace that sets its Pod Security level.
+/// The namespace label that sets the enforced Pod Security level.
 pub(super) const ENFORCE: &str = "pod-security.kubernetes.io/enforce";
-/// The label of the objects that were made for the hub.
+/// The label that marks placed objects.
 const PLACED: &str = "multicluster.kontiki.io/placed";
-/// Their field manager. A copy of an object has the label too, but not this.
+/// The field manager of placed objects. The placement label alone does not identify them, because a copy of a
+/// placed object also has the label.
 const MANAGER: &str = "kontiki-placement";
-/// With the value `refuse`, this label of a namespace keeps the hub out of it.
+/// A namespace label that blocks placement when set to `refuse`.
 const POLICY: &str = "multicluster.kontiki.io/placement";
-/// The annotation of a namespace that lists the resources to prune, since a Work may be emptied while the member is down.
+/// Namespace annotation that lists the resources to prune. Needed because a Work may be emptied while the
+/// member is down.
 const INVENTORY: &str = "multicluster.kontiki.io/placed-resources";
 
 /// Objects by [`Manifest::id`].
@@ -56,7 +58,8 @@ struct Controller {
     works: Informer<Work>,
     triggers: Triggers,
     queue: Queue<String>,
-    /// By namespace: hashes of a manifest and the resource version that applying it gave. Applying it again would change nothing.
+    /// Hashes of each applied manifest and its resulting resource version, by namespace. Used to skip no-op
+    /// applies.
     applied: Mutex<BTreeMap<String, BTreeSet<u64>>>,
     pruned: Counter,
     failures: Counter,
@@ -77,12 +80,12 @@ pub(super) async fn start(context: Context, member: Member) {
     };
     context.register_metric(
         "pruned_objects",
-        "Objects deleted because the hub took them away",
+        "Number of objects deleted because they are no longer placed",
         controller.pruned.clone(),
     );
     context.register_metric(
         "apply_failures",
-        "Times that a Work could not be applied in full",
+        "Number of times that a Work could not be fully applied",
         controller.failures.clone(),
     );
     if context.shutdown.run_until_cancelled(controller.works.wait_synced()).await.is_none() {
@@ -103,7 +106,7 @@ pub(super) async fn start(context: Context, member: Member) {
     context.controller_with_queue("work", queue).run(controller);
 }
 
-/// Makes all placed objects the member's own, so that no later hub prunes them.
+/// Turns all placed objects into ordinary local objects, so that no future hub prunes them.
 pub(super) async fn release_all(api: &Access) -> Result<(), Error> {
     let discovery = api.discover().await?;
     for namespace in api.list::<Value>(&kinds::namespaces(), "", "").await? {
@@ -149,7 +152,7 @@ impl Reconcile for Controller {
 }
 
 impl Controller {
-    /// Gives the status of each Work. An object that fails, fails alone.
+    /// Applies the Works and returns the status of each. A failing object does not block the others.
     async fn apply_all(&self, name: &str, works: &[Arc<Work>]) -> Result<Vec<Value>, Error> {
         let known = self.applied.lock().remove(name).unwrap_or_default();
         let target = Target::new(kinds::namespaces(), "", name);
@@ -157,7 +160,7 @@ impl Controller {
         let level =
             works.iter().map(|work| work.spec.pod_security.as_str()).max_by_key(|level| strictness(level));
         if let Some(why) = refusal(name, found.as_ref(), level.unwrap_or("")) {
-            // An empty Work is carried out where nothing was placed.
+            // An empty Work succeeds if nothing was placed in the namespace.
             let has_objects = found.as_ref().is_some_and(|one| !inventory(one).is_empty());
             let problem =
                 |work: &Work| (has_objects || !work.spec.manifests.is_empty()).then_some(why.as_str());
@@ -229,7 +232,7 @@ impl Controller {
                 let why = chain(&error);
                 tracing::debug!(namespace = name, error = why.as_str(), "cannot prune yet");
                 self.queue.add_after(name.to_owned(), limits::RETRY_PERIOD);
-                // Without a message the hub would delete an empty Work, and the order with it.
+                // Report the error, or the hub would consider the empty Work complete and delete it.
                 for (work, said) in works.iter().zip(&mut statuses) {
                     if work.spec.manifests.is_empty() {
                         *said = status(work, Some(&why), &objects);
@@ -253,18 +256,18 @@ impl Controller {
         let version = manifest.object["apiVersion"].as_str().and_then(|text| text.rsplit('/').next());
         resource.version = version.unwrap_or("").to_owned();
         let target = Target::new(resource.clone(), namespace, manifest.name());
-        let mut object = manifest::essence(&manifest.object);
+        let mut object = manifest::sanitized(&manifest.object);
         object["metadata"]["labels"][PLACED] = json!("true");
         let found = self.api.find::<Value>(&target).await.map_err(|error| chain(&error))?;
         if let Some(found) = &found {
             if !is_placed(found) {
-                return Err(format!("{} exists and was not made for the hub", manifest.id()));
+                return Err(format!("{} exists and was not created by a Placement", manifest.id()));
             }
             object["metadata"]["uid"] = json!(meta::uid(found));
         }
         let recorded = found.as_ref().map_or("", holders::recorded);
         object["metadata"]["annotations"][HOLDERS] = json!(orders.holders(&manifest.id(), recorded));
-        // Without force at first: somebody may have made an object of this name since it was looked for.
+        // Do not force on creation, because another client may have created the object since the lookup.
         let written = self.api.patch(&target, PatchType::Apply { force: found.is_some() }, &object).await;
         objects.insert(manifest.id(), (resource, written.map_err(|error| chain(&error))?));
         self.triggers.follow(&followed, move |change: &client::informer::Change<PartialObject>| {
@@ -273,9 +276,10 @@ impl Controller {
         Ok(())
     }
 
-    /// Records who holds each object now, and deletes those that the last holder has let go. `objects` keeps the others.
+    /// Updates each object's holders, and deletes objects that have none left, also from `objects`.
     ///
-    /// Asks the hub again first: a cache may be behind, and a member that is being removed keeps its objects.
+    /// Changes are first confirmed with the hub, because the cache may be stale, and because a member that is
+    /// being removed from the set must keep its objects.
     async fn prune(&self, namespace: &str, orders: &Orders, objects: &mut Objects) -> Result<(), Error> {
         let mut changes = Vec::new();
         for (id, (resource, object)) in objects.iter() {
@@ -291,19 +295,19 @@ impl Controller {
         let works: Vec<Work> = in_time(self.hub.list(&kinds::works(), &self.member.namespace, "")).await?;
         let profile = Target::new(resource_of::<ClusterProfile>(), names::NAMESPACE, &self.member.name);
         if in_time(self.hub.find::<Value>(&profile)).await?.is_none_or(|one| meta::is_terminating(&one)) {
-            return Err(Error::internal("prune", namespace, "this cluster is no member"));
+            return Err(Error::internal("prune", namespace, "this cluster is not a member"));
         }
         let works: Vec<Arc<Work>> =
             works.into_iter().filter(|work| work.placement().0 == namespace).map(Arc::new).collect();
         if Orders::of(&works) != *orders {
-            return Err(Error::internal("prune", namespace, "the cache of Works is behind"));
+            return Err(Error::internal("prune", namespace, "the Work cache is stale"));
         }
         for (id, target, uid, next) in changes {
             if next.is_empty() {
                 self.api.delete(&target, &uid, None).await?;
                 objects.remove(&id);
                 self.pruned.inc();
-                tracing::info!(namespace, object = id, "deleted an object that the hub took away");
+                tracing::info!(namespace, object = id, "deleted an object that is no longer placed");
             } else {
                 let patch = json!({"metadata": {"uid": uid, "annotations": {HOLDERS: next}}});
                 self.api.patch(&target, PatchType::Merge, &patch).await?;
@@ -313,12 +317,11 @@ impl Controller {
     }
 }
 
-/// Why nothing may be placed in a namespace, given the Pod Security level that it enforces at the hub.
+/// Returns why placement in a namespace is denied, if it is. `level` is the namespace's Pod Security level on
+/// the hub.
 fn refusal(name: &str, found: Option<&Value>, level: &str) -> Option<String> {
     let why = match found {
-        _ if RESERVED_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) => {
-            "belongs to the cluster".to_owned()
-        }
+        _ if RESERVED_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) => "is reserved".to_owned(),
         Some(found) if meta::is_terminating(found) => "is being deleted".to_owned(),
         Some(found) if meta::label(found, POLICY) == Some("refuse") => {
             format!("has the label {POLICY}=refuse")
@@ -326,7 +329,7 @@ fn refusal(name: &str, found: Option<&Value>, level: &str) -> Option<String> {
         Some(found) if strictness(meta::label(found, ENFORCE).unwrap_or("")) < strictness(level) => {
             format!("must have the label {ENFORCE}={level}, as at the hub")
         }
-        // The member's default may be stricter, and the hub must not be able to loosen it.
+        // The member's default Pod Security level may be stricter, and the hub must not be able to relax it.
         None if level == "baseline" => {
             format!("must be created with the label {ENFORCE}={level}, as at the hub")
         }
@@ -344,7 +347,7 @@ fn is_placed(object: &Value) -> bool {
     meta::label(object, PLACED).is_some() && managers.any(|one| one["manager"] == MANAGER)
 }
 
-/// The objects of these resources that were made for the hub. A resource that is not served or not granted has none.
+/// Lists the placed objects of these resources, skipping resources that are not served or are forbidden.
 async fn placed(
     api: &Access,
     discovery: &Discovery,
@@ -370,7 +373,7 @@ fn inventory(namespace: &Value) -> BTreeSet<Resource> {
     listed.take(limits::RESOURCES_MAX).map(Resource::parse).collect()
 }
 
-/// Gives the namespace as it is afterwards.
+/// Updates the inventory annotation, and returns the updated namespace.
 async fn set_inventory(
     api: &Access,
     namespace: &Value,
@@ -400,7 +403,7 @@ fn fingerprint(manifest: &Manifest, object: &Value) -> u64 {
 
 async fn in_time<T>(call: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
     let outcome = tokio::time::timeout(limits::HUB_TIMEOUT, call).await;
-    outcome.unwrap_or_else(|_| Err(Error::internal("call", "the hub", "it does not answer")))
+    outcome.unwrap_or_else(|_| Err(Error::internal("call", "the hub", "the request timed out")))
 }
 
 #[cfg(test)]
@@ -411,8 +414,8 @@ mod tests {
     use super::*;
     use crate::Clusters;
 
-    /// The objects that a member still has after a while, when the hub has an empty Work for each of these Placements.
-    /// Then the Placements whose Works the hub may delete.
+    /// Runs a member against a hub with an empty Work for each of `emptied`. Returns the remaining objects,
+    /// followed by the Placements whose Works are complete.
     async fn left(emptied: &[&str], is_member: bool, is_in_reach: bool) -> String {
         let (local, remote) = (fake::Objects::new(), fake::Objects::new());
         remote.refuse_watches(!is_in_reach);
@@ -446,7 +449,7 @@ mod tests {
             create(&hub, kinds::works(), "clusterset-b", json!({"name": kinds::work_name("shop", name)}))
                 .await;
         }
-        // The fake then fails to list Works.
+        // Simulate an unreachable hub by making list requests for Works fail.
         remote.fail_conversion(&kinds::works(), !is_in_reach);
         let member = Member {
             name: "b".to_owned(),
@@ -466,13 +469,13 @@ mod tests {
         shutdown.cancel();
         remote.fail_conversion(&kinds::works(), false);
         let works: Vec<Work> = hub.list(&kinds::works(), "clusterset-b", "").await.unwrap();
-        let done = works.iter().filter(|work| report::is_carried_out(work));
+        let done = works.iter().filter(|work| report::is_applied(work));
         left.extend(done.map(|work| format!("({})", work.placement().1)));
         left.join(" ")
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_member_deletes_only_what_it_made_and_only_when_its_hub_says_so() {
+    async fn a_member_deletes_only_its_own_objects_and_only_on_hub_request() {
         let all = "copied kept placed shared claim";
         assert_eq!(left(&["db", "web"], true, true).await, "copied kept claim (db) (web)");
         assert_eq!(left(&["web"], true, true).await, "copied kept shared claim (web)");
@@ -483,7 +486,7 @@ mod tests {
     }
 
     #[test]
-    fn a_namespace_gives_no_more_than_it_does_at_the_hub() {
+    fn member_namespace_must_be_as_strict_as_on_the_hub() {
         let rows = [
             ("shop", None, "", true),
             ("shop", None, "restricted", true),

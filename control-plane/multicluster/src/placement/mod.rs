@@ -1,30 +1,34 @@
-//! Placement: objects of a namespace at the hub are copied to members, and the replicas of Deployments are divided among them.
+//! Workload placement: copies objects from a hub namespace to member clusters, and divides Deployment
+//! replicas among the clusters.
 //!
 //! ```text
 //!   Placement + objects --hub--> a Work for each member --member--> objects, applied server-side
 //!   status: the sum    <--hub--- status of the Work    <--member--- status of Deployments
 //! ```
 //!
-//! The hub has no Work. Its share of a Deployment is run by the original, which [`client::placement`] limits to that share.
+//! No Work is created for the hub cluster itself. The original Deployment runs the hub's share of the
+//! replicas, which is set through the annotations in [`client::placement`].
 //!
-//! 1. A share shrinks only as far as the other clusters have their own shares available.
-//! 2. No share shrinks and no object is removed because a cluster is out of reach, or because something could not be read.
-//! 3. No timer of fail-over runs while more than half of the set is out of reach.
-//! 4. Fail-over never changes the shares of a Deployment with volumes.
-//! 5. The hub remembers nothing but the status of the Placement, and writes that before it acts on it.
-//! 6. A member changes and deletes only objects that it has made, and never a claim or a namespace. A StatefulSet's own policy may delete its claims.
-//! 7. A missing Work orders nothing. The hub empties a Work, and deletes it when the member has carried that out.
+//! 1. A cluster scales down only to the extent that the other clusters' assigned replicas are available.
+//! 2. An unreachable cluster or a failed read never shrinks a share or removes an object.
+//! 3. Failover timers do not run while more than half of the set is unreachable.
+//! 4. Failover never changes the shares of a Deployment with volumes.
+//! 5. The hub's only state is the Placement's status, which it writes before acting on it.
+//! 6. A member modifies and deletes only objects that it created, and never deletes a claim or a namespace. A
+//!    StatefulSet's own policy may delete its claims.
+//! 7. A missing Work has no effect. The hub empties a Work, and deletes it after the member has removed the
+//!    objects.
 //!
-//! | file | knows |
+//! | Module | Responsibility |
 //! |---|---|
-//! | `shares` | division and the timers of fail-over |
-//! | `manifest` | what of an object is sent, and overrides |
+//! | `shares` | replica division and failover timers |
+//! | `manifest` | manifest rendering and overrides |
 //! | `holders` | which Placements keep an object in a member |
-//! | `report` | what members say, and the sum |
+//! | `report` | member status and its aggregation |
 //! | `plan` | the Works and the status of one Placement |
 //! | `hub`, `member` | the reads and writes |
-//! | `admission` | who may place what |
-//! | `review` | whether the author still may, and whether the hub would admit what members are sent |
+//! | `admission` | authorization of Placement writes |
+//! | `review` | rechecks of the author's permissions, and hub admission of rendered manifests |
 
 mod access;
 mod admission;
@@ -42,11 +46,12 @@ mod shares;
 use std::sync::LazyLock;
 
 use async_trait::async_trait;
-use client::{Client, Context, PluginError, Rights};
+use client::{Client, Context, Permissions, PluginError};
 
 use crate::{Hub, HubResource, Member, Part, names::GROUP};
 
-/// What can be placed unless the administrators of the hub and of a member grant more. None of it reaches beyond its namespace.
+/// The resources that can be placed by default. None has effects outside its namespace. Hub and member
+/// administrators can grant more.
 const RESOURCES: [(&str, &[&str]); 7] = [
     ("", &["configmaps", "persistentvolumeclaims", "secrets", "serviceaccounts", "services"]),
     ("apps", &["daemonsets", "deployments", "statefulsets"]),
@@ -56,7 +61,7 @@ const RESOURCES: [(&str, &[&str]); 7] = [
     ("networking.k8s.io", &["ingresses", "networkpolicies"]),
     ("policy", &["poddisruptionbudgets"]),
 ];
-/// Namespaces that begin so hold a cluster's own credentials and privileged pods.
+/// Prefixes of the namespaces that hold a cluster's own credentials and privileged pods.
 const RESERVED_PREFIXES: [&str; 3] = ["kube-", "kontiki-", "clusterset-"];
 const READ: &[&str] = &["get", "list", "watch"];
 
@@ -70,7 +75,7 @@ impl Part for Placements {
         "placement"
     }
 
-    /// The policies come first, so that no Placement is ever admitted without them.
+    /// Returns the hub manifests with the admission policies first, so that no Placement can bypass them.
     fn hub_manifests(&self) -> Vec<&'static str> {
         static POLICIES: LazyLock<Vec<String>> =
             LazyLock::new(|| admission::policies().iter().map(ToString::to_string).collect());
@@ -78,7 +83,7 @@ impl Part for Placements {
         POLICIES.iter().map(String::as_str).chain(kinds).collect()
     }
 
-    fn rights(&self) -> Rights {
+    fn permissions(&self) -> Permissions {
         let verbs = ["get", "list", "watch", "create", "patch", "delete"];
         on_resources(&verbs).allow(&["get", "list", "watch", "create", "patch"], "", &["namespaces"]).allow(
             &["list", "patch"],
@@ -87,8 +92,8 @@ impl Part for Placements {
         )
     }
 
-    fn hub_rights(&self) -> Option<Rights> {
-        let rights = on_resources(READ)
+    fn hub_permissions(&self) -> Option<Permissions> {
+        let permissions = on_resources(READ)
             .allow(&["get"], "", &["namespaces"])
             .allow(&["create"], "authorization.k8s.io", &["subjectaccessreviews"])
             .allow(READ, "apps", &["replicasets"])
@@ -96,7 +101,7 @@ impl Part for Placements {
             .allow(READ, GROUP, &["placements", "works"])
             .allow(&["patch"], GROUP, &["placements", "placements/status"])
             .allow(&["create", "patch", "delete"], GROUP, &["works"]);
-        Some(rights)
+        Some(permissions)
     }
 
     fn hub_resources(&self) -> Vec<HubResource> {
@@ -115,7 +120,7 @@ impl Part for Placements {
         Ok(())
     }
 
-    /// What was placed goes on running, and belongs to this cluster from now on.
+    /// Placed objects keep running and become ordinary local objects.
     async fn leave(&self, client: &Client) -> Result<(), PluginError> {
         let api = access::Access(client.clone());
         hub::release_all(&api).await?;
@@ -123,7 +128,7 @@ impl Part for Placements {
     }
 }
 
-/// Marks the Works of a member as restored, so that they take away nothing that was placed after the backup.
+/// Marks a member's Works as restored, so that they do not prune objects placed after the backup.
 pub(crate) async fn mark_restored(client: &Client, member: &str, revision: u64) -> Result<(), client::Error> {
     let namespace = crate::names::namespace_of(member);
     let patch = serde_json::json!({"metadata": {"annotations": {holders::RESTORED: revision.to_string()}}});
@@ -133,6 +138,8 @@ pub(crate) async fn mark_restored(client: &Client, member: &str, revision: u64) 
     Ok(())
 }
 
-fn on_resources(verbs: &[&str]) -> Rights {
-    RESOURCES.iter().fold(Rights::new(), |rights, (group, resources)| rights.allow(verbs, group, resources))
+fn on_resources(verbs: &[&str]) -> Permissions {
+    RESOURCES.iter().fold(Permissions::new(), |permissions, (group, resources)| {
+        permissions.allow(verbs, group, resources)
+    })
 }

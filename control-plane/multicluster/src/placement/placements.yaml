@@ -43,7 +43,7 @@ spec:
               message: failover and weights need the strategy Divide
             properties:
               objects:
-                description: What is placed. You need the rights to create, list and patch each resource in this namespace.
+                description: The objects to place. You need permission to create, list and patch each resource in this namespace.
                 type: array
                 minItems: 1
                 maxItems: 24
@@ -76,7 +76,7 @@ spec:
                               operator: {type: string, enum: [In, NotIn, Exists, DoesNotExist]}
                               values: {type: array, maxItems: 64, items: {type: string, maxLength: 63}}
               clusters:
-                description: Where it is placed. A cluster must match both fields; without them, all clusters do.
+                description: The target clusters. A cluster must match both fields; without them, all clusters do.
                 type: object
                 properties:
                   names: {type: array, maxItems: 64, items: {type: string, maxLength: 63}}
@@ -128,17 +128,17 @@ spec:
                           path: {type: string, maxLength: 512}
                           value: {x-kubernetes-preserve-unknown-fields: true}
               failover:
-                description: If present, the other clusters run the share of one that is out of reach.
+                description: If present, the other clusters run the share of an unreachable cluster.
                 type: object
                 properties:
                   afterSeconds:
-                    description: How long a cluster must have been unhealthy.
+                    description: How long a cluster must be unhealthy before failover.
                     type: integer
                     default: 10
                     minimum: 5
                     maximum: 86400
                   returnAfterSeconds:
-                    description: How long it must have been healthy again before the others give its share back.
+                    description: How long a cluster must be healthy again before failback.
                     type: integer
                     default: 300
                     minimum: 0
@@ -147,7 +147,7 @@ spec:
             type: object
             properties:
               replicas: {description: Desired replicas of all Deployments in all clusters., type: integer}
-              readyReplicas: {description: Ready replicas in the clusters that are in reach., type: integer}
+              readyReplicas: {description: Ready replicas in all reachable clusters., type: integer}
               clusters:
                 type: array
                 items:
@@ -156,7 +156,7 @@ spec:
                   properties:
                     name: {type: string}
                     state: {type: string, enum: [Healthy, Unreachable, FailedOver, Returning]}
-                    since: {description: When the timer began that ends this state., type: string, format: date-time}
+                    since: {description: When the timer for this state started., type: string, format: date-time}
               workloads:
                 type: array
                 items:

@@ -1,4 +1,4 @@
-//! All that the hub should write for one Placement, given what it has read. Pure.
+//! Plans the Works and status of one Placement. Performs no I/O.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,29 +25,30 @@ pub(super) struct Cluster {
     pub(super) name: String,
     pub(super) labels: Option<Labels>,
     pub(super) is_healthy: bool,
-    /// Its Work for this Placement. The hub has none.
+    /// The cluster's Work for this Placement. The hub has none.
     pub(super) work: Option<Arc<Work>>,
 }
 
 impl Cluster {
-    /// What it has been sent.
+    /// Returns the manifests in the cluster's current Work.
     pub(super) fn manifests(&self) -> &[Manifest] {
         self.work.as_ref().map_or(&[][..], |work| &work.spec.manifests[..])
     }
 }
 
-/// The objects of a Placement as they are at the hub.
+/// A Placement's source objects, as stored on the hub.
 #[derive(Default)]
 pub(super) struct Sources {
-    /// Those that it selects, and the Deployments that it has to give back.
+    /// The selected objects, plus deselected Deployments whose replicas must return to the hub.
     pub(super) objects: Vec<Manifest>,
-    /// Names of the Deployments that it no longer selects.
+    /// The names of the Deployments that are no longer selected.
     pub(super) deselected: BTreeSet<String>,
-    /// Resources that could not be read. Members keep what they have of them.
+    /// Resources that could not be read. Members keep their existing copies.
     pub(super) unread: BTreeSet<Resource>,
-    /// Whether the author lacks a permission. Members keep the objects that they have.
+    /// Whether the author lacks a required permission. If so, members keep their existing objects.
     pub(super) is_unauthorized: bool,
-    /// Why the hub's admission refuses an object, by cluster and [`Manifest::id`]. The member keeps its version.
+    /// Admission errors from the hub, keyed by cluster and [`Manifest::id`]. The member keeps its existing
+    /// version of a rejected object.
     pub(super) refused: BTreeMap<(String, String), String>,
     /// The ReplicaSets of the Deployments.
     pub(super) sets: Vec<Value>,
@@ -58,13 +59,13 @@ pub(super) struct Sources {
 #[derive(Debug, Default)]
 pub(super) struct Plan {
     pub(super) status: Status,
-    /// By cluster. The Works of the other clusters are emptied, and then deleted.
+    /// The desired Works by cluster. The Works of other clusters are emptied and then deleted.
     pub(super) works: BTreeMap<String, WorkSpec>,
-    /// By name. The other Deployments of the sources are given back to the hub.
+    /// The placed Deployments by name. Other source Deployments are released to the hub.
     pub(super) deployments: BTreeMap<String, Placed>,
 }
 
-/// A Deployment that stays placed.
+/// Replica assignments and counts for a Deployment that remains placed.
 #[derive(Debug, Default)]
 pub(super) struct Placed {
     pub(super) shares: Shares,
@@ -73,7 +74,7 @@ pub(super) struct Placed {
     has_volumes: bool,
 }
 
-/// All that a plan is made from.
+/// The input to a plan.
 pub(super) struct Observed<'a> {
     pub(super) placement: &'a Placement,
     pub(super) hub: &'a str,
@@ -100,7 +101,8 @@ impl Observed<'_> {
                 let before = problems.len();
                 let mut work = self.work(cluster, &plan.deployments, &mut problems);
                 work.failed_over = state.is_some_and(shares::is_replaced);
-                // A Work that has vanished cannot say what the member must keep, so it returns only when it can be made whole.
+                // If a Work was deleted, its previous manifests are unknown, so recreate it only if it can be
+                // rendered completely.
                 let Sources { unread, deselected, is_unauthorized, .. } = self.sources;
                 let is_whole = problems.len() == before
                     && unread.is_empty()
@@ -156,7 +158,7 @@ impl Observed<'_> {
         };
         let mut selected: Vec<&Cluster> = self.clusters.iter().filter(matches).collect();
         if selected.is_empty() {
-            // More likely a misspelt label than the wish to remove everything.
+            // This is more likely a misspelled label than an intent to remove everything.
             problems.push("no cluster matches spec.clusters, so the objects stay where they are".to_owned());
             selected = self.clusters.iter().filter(|one| known(one).is_some()).collect();
         }
@@ -168,7 +170,8 @@ impl Observed<'_> {
         selected.into_iter().map(step).collect()
     }
 
-    /// `None` when the hub has taken all replicas back for good.
+    /// Computes a Deployment's shares. Returns `None` once it is no longer placed and all replicas are back
+    /// on the hub.
     fn divide(&self, source: &Manifest, selected: &[ClusterStatus]) -> Option<Placed> {
         let Placement { spec, status, .. } = self.placement;
         let (name, object) = (source.name(), &source.object);
@@ -177,7 +180,7 @@ impl Observed<'_> {
         let local = Counts::local(object, &self.sources.sets);
         let mut overridden =
             self.clusters.iter().filter_map(|one| manifest::render(source, &spec.overrides, &one.name).ok());
-        // A member keeps what it has when its override fails.
+        // Also check the manifests already sent, which a member keeps if its override fails.
         let mut sent = self.clusters.iter().flat_map(Cluster::manifests);
         let has_volumes = manifest::has_volumes(object)
             || overridden.any(|one| manifest::has_volumes(&one.object))
@@ -194,7 +197,8 @@ impl Observed<'_> {
         previous.retain(|name, _| self.clusters.iter().any(|one| one.name == *name));
         let mut available = Shares::from([(self.hub.to_owned(), local.available)]);
         for cluster in self.clusters.iter().filter(|one| one.is_healthy) {
-            // The timer of a return also ends while the hub is down or cut off, so only a report from after its end counts.
+            // The failback timer can expire while the hub is down or isolated. Count a member's replicas as
+            // available only if the member reported them after the timer expired.
             let work =
                 cluster.work.as_ref().filter(|work| report::is_current(work) && !work.spec.failed_over);
             if let Some((work, share)) = work.zip(previous.get(&cluster.name)) {
@@ -210,7 +214,8 @@ impl Observed<'_> {
         (!is_back).then(|| Placed { shares, wanted, sum: Counts::default(), has_volumes })
     }
 
-    /// What cannot be made anew stays as the member has it, so that a mistake at the hub deletes nothing.
+    /// Builds a member's Work. Objects that cannot be rendered keep their previous manifest, so that a
+    /// mistake on the hub deletes nothing.
     fn work(
         &self,
         cluster: &Cluster,
@@ -223,12 +228,13 @@ impl Observed<'_> {
         let size = |one: &Manifest| json!(one).to_string().len();
         let mut bytes: usize = manifests.iter().map(size).sum();
         for source in &self.sources.objects {
-            // One large override can apply to every object, so the rest is not even rendered.
+            // Stop rendering at the size limit, because one large override can apply to every object.
             if bytes > limits::WORK_BYTES_MAX {
                 break;
             }
             let kept = || old.iter().find(|one| one.id() == source.id()).cloned();
-            // Admission has not checked that the author of this spec may write a Deployment that it no longer names.
+            // Keep the previous manifest of a Deployment that the spec no longer selects, because admission
+            // has not checked that the current author may write that Deployment.
             let is_deselected = source.of.is_deployments() && self.sources.deselected.contains(source.name());
             let next = if is_deselected || self.sources.is_unauthorized {
                 kept()
@@ -259,12 +265,13 @@ impl Observed<'_> {
             }
             share.is_some()
         });
-        // Pods start after what they need.
+        // Apply workloads after their dependencies.
         manifests.sort_by_key(|one| (one.of.group == "apps", one.id()));
         WorkSpec { pod_security: self.sources.pod_security.clone(), failed_over: false, manifests }
     }
 
-    /// The replicas of all clusters in reach. They count as updated when the member has applied what is planned now.
+    /// Sums the replicas of all reachable clusters. They count as updated only once the member has applied
+    /// the current plan.
     fn sum(&self, source: &Manifest, shares: &Shares, works: &BTreeMap<String, WorkSpec>) -> Counts {
         let reported = self.clusters.iter().filter(|one| one.is_healthy).filter_map(|cluster| {
             let counts = Counts::reported(cluster.work.as_ref()?, source.name(), *shares.get(&cluster.name)?);
@@ -282,7 +289,7 @@ impl Observed<'_> {
             return not("NotPlaced", problem);
         }
         if let Some(lost) = plan.status.clusters.iter().find(|one| one.state == State::Unreachable) {
-            return not("ClusterUnreachable", &format!("cluster {} is out of reach", lost.name));
+            return not("ClusterUnreachable", &format!("cluster {} is unreachable", lost.name));
         }
         for cluster in self.clusters.iter().filter(|one| one.is_healthy && plan.works.contains_key(&one.name))
         {
@@ -291,7 +298,7 @@ impl Observed<'_> {
             }
             let said = cluster.work.as_ref().and_then(|work| work.status["message"].as_str());
             if let Some(message) = said.filter(|message| !message.is_empty()) {
-                return not("ApplyFailed", &format!("cluster {} says: {message}", cluster.name));
+                return not("ApplyFailed", &format!("cluster {} reports: {message}", cluster.name));
             }
         }
         match plan.deployments.iter().find(|(_, one)| !one.sum.is_complete(one.wanted)) {
@@ -322,7 +329,7 @@ impl Observed<'_> {
                 (
                     false,
                     "MostClustersUnreachable",
-                    "the hub itself may be cut off, so nothing is moved".to_owned(),
+                    "the hub itself may be partitioned, so failover is suspended".to_owned(),
                 )
             } else if let Some(pinned) = pinned {
                 (false, "HasVolumes", pinned)
@@ -366,12 +373,12 @@ mod tests {
         Sources { objects, ..Sources::default() }
     }
 
-    /// The plan after a first one whose Works all members have applied. The hub is a.
+    /// Plans again after all members have applied an initial plan. The hub is `a`.
     fn replan(changes: Value, sources: &Sources, lost: &str) -> Plan {
         replan_after(&json!([]), changes, sources, lost)
     }
 
-    /// The same, when the first plan had these overrides.
+    /// Like `replan`, with these overrides in the initial plan.
     fn replan_after(overrides: &Value, changes: Value, sources: &Sources, lost: &str) -> Plan {
         let mut placement = json!({"metadata": {}, "spec": {"strategy": "Divide", "overrides": overrides,
             "failover": {"afterSeconds": 0, "returnAfterSeconds": 0}}});
@@ -393,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_and_lost_clusters_take_nothing_from_a_member() {
+    fn errors_and_lost_clusters_delete_nothing_from_a_member() {
         let settled = replan(json!({}), &sources(), "").works;
         assert_eq!(settled["c"].manifests.len(), 2);
         let patched = |patch: Value| json!({"spec": {"overrides": [{"cluster": "c", "resource": "deployments", "patch": [patch]}]}});
@@ -426,7 +433,7 @@ mod tests {
 
     #[test]
     fn a_share_returns_only_on_a_report_from_after_the_quiet_time() {
-        // The state of c, whether its Work says that it is failed over, the generation that it has reported, the next share of b.
+        // The state of `c`, its Work's `failed_over`, its observed generation, and the expected share of `b`.
         for (state, failed_over, observed, expected) in [
             ("Returning", true, 2, 4),
             ("Healthy", true, 2, 4),
@@ -455,7 +462,7 @@ mod tests {
     }
 
     #[test]
-    fn a_work_that_has_vanished_returns_only_whole() {
+    fn deleted_work_is_recreated_only_if_complete() {
         let is_written = |status: Value, sources: &Sources| {
             let placement = json!({"metadata": {}, "spec": {}, "status": status});
             let placement = &serde_json::from_value(placement).unwrap();
@@ -498,7 +505,7 @@ mod tests {
         given_back.deselected.insert("web".to_owned());
         assert_eq!(replan(changes, &given_back, "").works["c"], settled["c"]);
 
-        // Whoever may write the status can name any Deployment in it.
+        // A user who can write the status can list any Deployment in it.
         let mut forged = sources();
         forged.objects[0].object["metadata"]["name"] = json!("other");
         forged.deselected.insert("other".to_owned());

@@ -1,11 +1,12 @@
-//! What clusters say of their replicas, and the sum of it. Pure. A member may lie, so what it says is bounded by what it was asked for.
+//! Reads and aggregates replica counts. Performs no I/O. Members are untrusted, so their counts are capped
+//! based on their assigned share.
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::{kinds::Work, limits};
 
-/// The replicas of one Deployment in one cluster, or in all.
+/// A Deployment's replica counts, for one cluster or summed over all clusters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Counts {
     pub(super) replicas: i32,
@@ -15,7 +16,7 @@ pub(super) struct Counts {
 }
 
 impl Counts {
-    /// From the status of a Deployment or ReplicaSet, or from an entry of a Work's status.
+    /// Reads the counts from a Deployment or ReplicaSet status or a Work status entry, capped at `max`.
     pub(super) fn read(status: &Value, max: i32) -> Self {
         let count =
             |field: &str, max: i32| status[field].as_i64().unwrap_or(0).clamp(0, max.max(0).into()) as i32;
@@ -29,14 +30,15 @@ impl Counts {
         }
     }
 
-    /// What a member says of a Deployment of which it was given `share` replicas. A rollout may double them.
+    /// Returns a member's reported counts for a Deployment, capped at twice its `share` to allow for
+    /// rollouts.
     pub(super) fn reported(work: &Work, name: &str, share: i32) -> Self {
         let entry =
             work.status["deployments"].as_array().into_iter().flatten().find(|one| one["name"] == name);
         entry.map(|entry| Self::read(entry, share.saturating_mul(2))).unwrap_or_default()
     }
 
-    /// What the hub runs itself. The status of its Deployment is the sum, so the ReplicaSets are asked.
+    /// Counts the hub's own replicas from the ReplicaSets, because its Deployment status holds the aggregate.
     pub(super) fn local(deployment: &Value, sets: &[Value]) -> Self {
         let is_owned = |set: &&Value| {
             let mut owners = set["metadata"]["ownerReferences"].as_array().into_iter().flatten();
@@ -48,7 +50,7 @@ impl Counts {
                 labels.remove("pod-template-hash");
             }
             let counts = Self::read(&set["status"], i32::MAX);
-            // Decoded, because an empty field and an absent one are the same.
+            // Compare decoded templates, so that empty and absent fields are equal.
             let decoded = |template: &Value| {
                 serde_json::from_value::<k8s_openapi::api::core::v1::PodTemplateSpec>(template.clone()).ok()
             };
@@ -67,13 +69,13 @@ impl Counts {
         }
     }
 
-    /// Whether a rollout to so many replicas is over.
+    /// Returns whether a rollout to `wanted` replicas is complete.
     pub(super) fn is_complete(self, wanted: i32) -> bool {
         self.updated == self.replicas && self.available >= wanted
     }
 }
 
-/// The entry of a Work's status for a Deployment of the member.
+/// Builds the Work status entry for a Deployment in the member cluster.
 pub(super) fn entry(deployment: &Value) -> Value {
     let counts = Counts::read(&deployment["status"], i32::MAX);
     let is_observed = deployment["status"]["observedGeneration"] == api::meta::generation(deployment);
@@ -81,22 +83,23 @@ pub(super) fn entry(deployment: &Value) -> Value {
         "availableReplicas": counts.available, "updatedReplicas": if is_observed { counts.updated } else { 0 }})
 }
 
-/// Whether the status is about the present spec of the Work.
+/// Returns whether the status reflects the Work's current generation.
 pub(super) fn is_current(work: &Work) -> bool {
     work.status["observedGeneration"].as_i64() == work.metadata.generation
 }
 
-/// Whether the member has done all that the present spec of the Work asks for.
-pub(super) fn is_carried_out(work: &Work) -> bool {
+/// Returns whether the member has applied the Work's current generation without errors.
+pub(super) fn is_applied(work: &Work) -> bool {
     is_current(work) && work.status["message"] == ""
 }
 
-/// Text that is safe to store and to print on a terminal.
+/// Strips control characters and truncates the text, so that it is safe to store and to print on a terminal.
 pub(super) fn printable(text: &str) -> String {
     text.chars().filter(|one| !one.is_control()).take(limits::MESSAGE_CHARS_MAX).collect()
 }
 
-/// The merge patch that makes the status of a Deployment at the hub show the sum, unless it does.
+/// Returns the merge patch that writes the aggregated counts to the hub Deployment's status, or `None` if
+/// unchanged.
 pub(super) fn deployment_status(
     deployment: &Value,
     sum: Counts,
@@ -111,7 +114,7 @@ pub(super) fn deployment_status(
             known.find(|one| one["type"] == kind && one["status"] == status && one["reason"] == reason);
         let now = client::clock::whole_seconds(now);
         same.cloned().unwrap_or_else(|| {
-            json!({"type": kind, "status": status, "reason": reason, "message": "The sum of all clusters.",
+            json!({"type": kind, "status": status, "reason": reason, "message": "Aggregated across all clusters.",
                 "lastUpdateTime": now, "lastTransitionTime": now})
         })
     };
@@ -120,14 +123,14 @@ pub(super) fn deployment_status(
         false => condition("Available", false, "MinimumReplicasUnavailable"),
     };
     let progress = if sum.is_complete(wanted) { "NewReplicaSetAvailable" } else { "ReplicaSetUpdated" };
-    let shown = |count: i32| (count > 0).then_some(count);
+    let nonzero = |count: i32| (count > 0).then_some(count);
     let status = json!({
         "observedGeneration": api::meta::generation(deployment),
-        "replicas": shown(sum.replicas),
-        "updatedReplicas": shown(sum.updated),
-        "readyReplicas": shown(sum.ready),
-        "availableReplicas": shown(sum.available),
-        "unavailableReplicas": shown(wanted - sum.available),
+        "replicas": nonzero(sum.replicas),
+        "updatedReplicas": nonzero(sum.updated),
+        "readyReplicas": nonzero(sum.ready),
+        "availableReplicas": nonzero(sum.available),
+        "unavailableReplicas": nonzero(wanted - sum.available),
         "terminatingReplicas": null,
         "conditions": [available, condition("Progressing", true, progress)],
     });

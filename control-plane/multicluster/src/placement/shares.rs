@@ -1,4 +1,4 @@
-//! How many replicas of a Deployment run in which cluster, and when others stand in for a cluster. Pure.
+//! Divides a Deployment's replicas among clusters, and decides when to fail over. Performs no I/O.
 
 use std::collections::BTreeMap;
 
@@ -7,22 +7,23 @@ use jiff::Timestamp;
 
 use super::kinds::{ClusterStatus, Failover, Shares, Spec, State, Strategy};
 
-/// What is known of one Deployment.
+/// The planning input for one Deployment.
 pub(super) struct Workload<'a> {
     pub(super) replicas: i32,
     pub(super) has_volumes: bool,
     /// The result of the last plan.
     pub(super) previous: &'a Shares,
-    /// Available replicas in the clusters that are in reach and have applied the last plan.
+    /// Available replicas in the reachable clusters that have applied the last plan.
     pub(super) available: &'a Shares,
 }
 
-/// Whether so many clusters of the set seem lost that it is more likely the hub that is cut off.
+/// Returns whether more than half of the clusters appear lost, which suggests that the hub itself is
+/// partitioned.
 pub(super) fn most_are_lost(lost: usize, all: usize) -> bool {
     lost * 2 > all
 }
 
-/// The next state of a cluster. While `is_suspended` no timer runs, and afterwards each begins anew.
+/// Returns a cluster's next state. Timers stop while `is_suspended` is set, and restart from zero afterward.
 pub(super) fn step(
     previous: &ClusterStatus,
     is_healthy: bool,
@@ -43,7 +44,7 @@ pub(super) fn step(
     });
     let name = previous.name.clone();
     let Some((seconds, next)) = timer else { return ClusterStatus { name, state, since: None } };
-    // A start in the future means that the clock was set back.
+    // A start time in the future means that the clock was set back.
     let since = previous.since.clone().filter(|since| state == previous.state && since.0 <= now);
     let since = since.unwrap_or_else(|| whole_seconds(now));
     match now.duration_since(since.0).as_secs() >= seconds {
@@ -52,7 +53,7 @@ pub(super) fn step(
     }
 }
 
-/// Whether other clusters run the share of a cluster in this state.
+/// Returns whether a cluster in this state has its replicas running in other clusters.
 pub(super) fn is_replaced(state: State) -> bool {
     match state {
         State::FailedOver | State::Returning => true,
@@ -60,9 +61,10 @@ pub(super) fn is_replaced(state: State) -> bool {
     }
 }
 
-/// The next shares. Without `clusters` everything goes back to the hub.
+/// Computes the next shares. If `clusters` is empty, all replicas return to the hub.
 ///
-/// A share grows at once. It shrinks only as far as the other clusters have their own shares available.
+/// Assigned replica counts increase immediately, but decrease only to the extent that the other clusters'
+/// assigned replicas are available.
 pub(super) fn plan(spec: &Spec, clusters: &[ClusterStatus], hub: &str, workload: &Workload<'_>) -> Shares {
     let replaced = |name: &str| {
         !workload.has_volumes && clusters.iter().any(|one| one.name == name && is_replaced(one.state))
@@ -87,7 +89,8 @@ pub(super) fn plan(spec: &Spec, clusters: &[ClusterStatus], hub: &str, workload:
     shares
 }
 
-/// The shares at rest. A cluster that is replaced keeps its own: it may be serving clients that the hub cannot see.
+/// Returns the steady-state shares. A failed-over cluster keeps its share, because it may still be serving
+/// clients.
 fn targets(
     spec: &Spec,
     clusters: &[ClusterStatus],
@@ -100,7 +103,7 @@ fn targets(
     let weight = |name: &str| spec.weights.get(name).copied().unwrap_or(1);
     let mut weights: BTreeMap<&str, u16> =
         clusters.iter().map(|one| (one.name.as_str(), weight(&one.name))).collect();
-    // Data does not follow a replica, so a cluster that is selected later gets none.
+    // Volume data does not move with a replica, so a cluster that is selected later gets no replicas.
     if workload.has_volumes && weights.keys().any(|name| workload.previous.contains_key(*name)) {
         weights.retain(|name, _| workload.previous.contains_key(*name));
     }
@@ -110,8 +113,8 @@ fn targets(
     shares
 }
 
-/// D'Hondt's method, in which no share falls when the total rises or a cluster drops out. Ties go to the first name.
-/// Clusters of weight 0 get replicas only if there are no others.
+/// Apportions replicas by the D'Hondt method, so that no share shrinks when the total grows or a cluster is
+/// removed. Ties go to the first name. Clusters with weight 0 get replicas only if all weights are 0.
 fn divide(replicas: i32, weights: &BTreeMap<&str, u16>) -> Shares {
     let least = u16::from(weights.values().all(|weight| *weight == 0));
     let weights: Vec<(&str, i64)> =
@@ -137,12 +140,13 @@ mod tests {
 
     const FAILOVER: Failover = Failover { after_seconds: 10, return_after_seconds: 30 };
 
-    /// `a2 b3` gives a two replicas and b three.
+    /// Parses shorthand: `a2 b3` means two replicas in cluster `a` and three in `b`.
     fn shares(text: &str) -> Shares {
         text.split_whitespace().map(|one| (one[..1].to_owned(), one[1..].parse().unwrap())).collect()
     }
 
-    /// `a b? c! d~` are healthy, unreachable, failed over and returning.
+    /// Parses cluster names with state suffixes: `a` is healthy, `b?` unreachable, `c!` failed over and `d~`
+    /// returning.
     fn clusters(text: &str) -> Vec<ClusterStatus> {
         let state = |mark: &str| match mark {
             "?" => State::Unreachable,
@@ -162,7 +166,7 @@ mod tests {
 
     #[test]
     fn shares_grow_at_once_and_shrink_when_the_others_are_available() {
-        // Why, weights, clusters, replicas, volumes, previous, available, expected. The hub is a.
+        // Description, weights, clusters, replicas, volumes, previous, available, expected. The hub is `a`.
         let rows = [
             ("new", "", "a b c", 6, false, "", "", "a2 b2 c2"),
             ("weights", "a3 c0", "a b c", 9, false, "", "", "a7 b2 c0"),
@@ -211,8 +215,8 @@ mod tests {
     }
 
     #[test]
-    fn timers_need_an_unbroken_time() {
-        // Second, healthy, suspended, expected.
+    fn interrupted_timers_restart() {
+        // Each step is (time in seconds, healthy, suspended, expected state).
         let script = [
             (0, false, false, State::Unreachable),
             (9, true, false, State::Healthy),
@@ -237,7 +241,8 @@ mod tests {
         }
     }
 
-    /// Clusters come and go and start pods slowly. The hub keeps nothing between two passes but the stored status.
+    /// Simulates random partitions and slow pod starts. The stored status is the hub's only state between
+    /// reconciles.
     #[test]
     fn invariants_hold_under_random_partitions() {
         for seed in 1..=60_u64 {

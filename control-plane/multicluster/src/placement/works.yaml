@@ -17,7 +17,7 @@ spec:
     - {name: Age, type: date, jsonPath: .metadata.creationTimestamp}
     schema:
       openAPIV3Schema:
-        description: What one Placement asks of one member. The hub writes it and names it NAMESPACE.PLACEMENT.
+        description: The desired state of one Placement in one member. The hub writes it and names it NAMESPACE.PLACEMENT.
         type: object
         required: [spec]
         properties:

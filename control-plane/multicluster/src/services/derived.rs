@@ -1,4 +1,4 @@
-//! The Service and the EndpointSlices that make an import reachable. Pure.
+//! Builds the derived Service and EndpointSlices of an import. Performs no I/O.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,23 +27,24 @@ use super::{
     merge::Export,
 };
 
-/// A valid export of this cluster, as its own API server has it.
+/// A valid local export, read from this cluster's API server.
 pub struct LocalExport {
     pub spec: ImportSpec,
     pub slices: Vec<Arc<EndpointSlice>>,
 }
 
-/// The name of the derived Service. An exporter cannot choose it, so it cannot take a name below `cluster.local` that clients use.
+/// Returns the derived Service's name. It is a hash, so that an exporter cannot hijack a `cluster.local` name
+/// that clients use.
 pub fn service_name(import: &str) -> String {
     format!("derived-{}", digest(import))
 }
 
-/// The labels of all objects of an import.
+/// Returns the labels set on every object that belongs to a ServiceImport.
 pub fn labels(import: &str) -> Labels {
     Labels::from([(IMPORTED.to_owned(), "true".to_owned()), (IMPORT_NAME.to_owned(), import.to_owned())])
 }
 
-/// Whether a derived Service can serve the import. Its addresses cannot be changed.
+/// Returns whether an existing derived Service's immutable address settings match the import.
 pub fn fits(service: &Service, import: &ImportSpec) -> bool {
     service.spec.as_ref().is_some_and(|spec| {
         (spec.cluster_ip.as_deref() == Some("None")) == (import.type_ == ImportType::Headless)
@@ -51,7 +52,8 @@ pub fn fits(service: &Service, import: &ImportSpec) -> bool {
     })
 }
 
-/// The derived Service. It keeps what the server has allocated for, and defaulted in, one that exists and [`fits`].
+/// Builds the derived Service, preserving the allocated and defaulted fields of an existing one that
+/// [`fits`].
 pub fn service(import: &ServiceImport, existing: Option<&Service>) -> Service {
     let spec = &import.spec;
     let mut service = existing.cloned().unwrap_or_else(|| Service {
@@ -89,7 +91,7 @@ pub fn service(import: &ServiceImport, existing: Option<&Service>) -> Service {
     service
 }
 
-/// The slices of an import by name: copies of those of this cluster, and what the others have exported.
+/// Builds an import's slices by name, from the local slices and the other members' exports.
 pub fn slices(
     import: &ServiceImport,
     own_name: &str,
@@ -109,7 +111,8 @@ pub fn slices(
         let slices = if export.cluster.is_healthy { &mut healthy } else { &mut unhealthy };
         slices.extend(remote(import, export));
     }
-    // The hub may be wrong about a cluster, so its endpoints stay ready where nothing would take their place.
+    // The hub's health assessment may be wrong, so an unhealthy cluster's endpoints stay ready if there are
+    // no alternatives.
     let served: BTreeSet<_> = healthy.iter().filter(|slice| has_ready(slice)).flat_map(uses).collect();
     for slice in unhealthy.iter_mut().filter(|slice| uses(slice).is_subset(&served)) {
         for endpoint in slice.endpoints.iter_mut().flatten() {
@@ -123,7 +126,7 @@ pub fn slices(
     all.map(|slice| (refs::name(&slice).to_owned(), slice)).collect()
 }
 
-/// A slice that exists with what is wanted of it, unless it has that. Labels of others stay.
+/// Returns the slice updated to the desired state, or `None` if unchanged. Preserves unrelated labels.
 pub fn updated(existing: &EndpointSlice, wanted: EndpointSlice) -> Option<EndpointSlice> {
     let mut slice = existing.clone();
     let labels = slice.metadata.labels.get_or_insert_default();
@@ -137,12 +140,12 @@ pub fn updated(existing: &EndpointSlice, wanted: EndpointSlice) -> Option<Endpoi
     (slice != *existing).then_some(slice)
 }
 
-/// Keeps the service proxy from reading a slice.
+/// The label that makes the service proxy ignore a slice.
 const HEADLESS: &str = "service.kubernetes.io/headless";
 
 fn remote(import: &ServiceImport, export: &Export) -> Vec<EndpointSlice> {
     let (cluster, spec) = (&export.cluster, &export.object.spec);
-    // Names of nodes and zones mean nothing here, and neither does that of a pod.
+    // Omit node, zone and pod names, which are meaningless in this cluster.
     let endpoint = |one: &ExportedEndpoint| Endpoint {
         addresses: vec![one.address.to_string()],
         hostname: one.hostname.clone(),
@@ -154,11 +157,11 @@ fn remote(import: &ServiceImport, export: &Export) -> Vec<EndpointSlice> {
     for source in &spec.slices {
         let id: String = source.ports.iter().map(|port| format!("{}:{} ", port.name, port.port)).collect();
         let mut slice = slice(import, &cluster.name, &id, &source.address_type);
-        let believed = source.endpoints.iter().filter(|one| {
+        let trusted = source.endpoints.iter().filter(|one| {
             cluster.owns_address(one.address) && api::Family::of(one.address).name() == source.address_type
         });
         slice.ports = ports(&import.spec, &spec.service, &source.ports);
-        slice.endpoints = Some(believed.map(endpoint).collect());
+        slice.endpoints = Some(trusted.map(endpoint).collect());
         if import.spec.traffic_distribution.is_some() {
             slice.metadata.labels.get_or_insert_default().insert(FALLBACK.to_owned(), "true".to_owned());
         }
@@ -167,7 +170,7 @@ fn remote(import: &ServiceImport, export: &Export) -> Vec<EndpointSlice> {
     slices
 }
 
-/// Without ports and endpoints. `id` tells it from the other slices of the cluster.
+/// Builds a slice without ports or endpoints. `id` distinguishes it from the source cluster's other slices.
 fn slice(import: &ServiceImport, cluster: &str, id: &str, address_type: &str) -> EndpointSlice {
     let service = service_name(refs::name(import));
     let name = format!("{service}-{cluster}-{}", digest(&format!("{address_type} {id}")));
@@ -186,10 +189,10 @@ fn slice(import: &ServiceImport, cluster: &str, id: &str, address_type: &str) ->
     }
 }
 
-/// A cluster gets the traffic of those ports of the import that its own Service has.
+/// Returns the target ports for the import's ports that the exporting cluster's Service also has.
 fn ports(import: &ImportSpec, exported: &ImportSpec, targets: &[Port]) -> Option<Vec<EndpointPort>> {
     let ports = import.ports.iter().filter_map(|port| {
-        let own = exported.ports.iter().find(|own| own.has_number_of(port))?;
+        let own = exported.ports.iter().find(|own| own.has_same_port_as(port))?;
         let target =
             targets.iter().find(|target| target.name == own.name && target.protocol == own.protocol)?;
         Some(EndpointPort {
@@ -202,7 +205,7 @@ fn ports(import: &ImportSpec, exported: &ImportSpec, targets: &[Port]) -> Option
     unless_empty(ports.collect())
 }
 
-/// What clients can use a slice for: its address family, and each port in that family.
+/// Returns the traffic that a slice can serve: its address family, and each port in that family.
 fn uses(slice: &EndpointSlice) -> BTreeSet<(String, Option<String>)> {
     let ports = slice.ports.iter().flatten().map(|port| port.name.clone());
     ports.chain([None]).map(|port| (slice.address_type.clone(), port)).collect()
@@ -232,12 +235,12 @@ fn metadata(import: &ServiceImport, name: String, mut more_labels: Labels) -> Ob
     }
 }
 
-/// Cluster DNS and the ingress proxy find the derived Service by this reference.
+/// Builds the owner reference that cluster DNS and the ingress proxy use to find the derived Service.
 fn owner(import: &ServiceImport) -> OwnerReference {
     OwnerReference { block_owner_deletion: None, ..refs::controller_reference(import) }
 }
 
-/// 80 bits, so that a member cannot find a name that collides with that of another import.
+/// Returns an 80-bit hash, long enough that a member cannot craft a collision with another import.
 fn digest(text: &str) -> String {
     Sha256::digest(text)[..10].iter().map(|byte| format!("{byte:02x}")).collect()
 }

@@ -1,4 +1,4 @@
-//! Publishes the exports of this cluster at the hub, and writes their conditions.
+//! Publishes this cluster's ServiceExports to the hub, and updates their conditions.
 
 use async_trait::async_trait;
 use client::{
@@ -26,7 +26,7 @@ struct Exporter {
 pub fn start(context: &Context, cache: Cache) {
     let queue = Queue::default();
     cache.follow(context, &queue, &cache.exports);
-    // An export waits for the profile of this cluster, which says what its pod CIDRs are.
+    // Exports need this cluster's profile for its pod CIDRs.
     let (exports, queued, own) = (cache.exports.clone(), queue.clone(), cache.member.name.clone());
     cache.member.clusters.on_change(move |name| {
         if name == own {
@@ -38,10 +38,10 @@ pub fn start(context: &Context, cache: Cache) {
         .run(Exporter { client: context.client.clone(), cache });
 }
 
-/// After the cluster has left the set, no export is ready or in conflict.
+/// Updates all exports after leaving the set: sets `Ready` to false and removes `Conflict`.
 pub async fn withdraw_conditions(client: &Client) -> Result<(), Error> {
     for export in list::<ServiceExport>(client, "").await? {
-        let left = Verdict::new(false, "Pending", "the cluster is in no cluster set");
+        let left = Verdict::new(false, "Pending", "the cluster is not in a cluster set");
         write_conditions(client, &export, [Change::Keep, Change::Set(left), Change::Remove]).await?;
     }
     Ok(())
@@ -70,7 +70,7 @@ impl Reconcile for Exporter {
         let valid = Change::Set(Verdict::new(true, "Valid", "the Service can be exported"));
         let own = self.cache.member.clusters.get(&self.cache.member.name);
         let Some((own, ranked)) = own.zip(self.cache.ranked(key)) else {
-            // After a restart without the hub, what was exported still is.
+            // Existing exports stay ready after a restart while the hub is unreachable.
             let is_new =
                 export.status.conditions.iter().all(|one| one.type_ != "Ready" || one.status != "True");
             let pending = Verdict::new(false, "Pending", "waiting for the hub");
@@ -96,7 +96,7 @@ impl Reconcile for Exporter {
 }
 
 impl Exporter {
-    /// Makes the hub have this for the Service.
+    /// Creates, updates or deletes the Service's export on the hub.
     async fn publish(&self, key: &ObjectKey, spec: Option<ExportedSpec>) -> Result<(), Error> {
         let (member, name) = (&self.cache.member, ExportedService::name_for(key));
         let existing = self.cache.published.find(&member.namespace, &name);
@@ -117,11 +117,13 @@ impl Exporter {
             }
         });
         let written = tokio::time::timeout(limits::HUB_WRITE_TIMEOUT, write).await;
-        written.unwrap_or_else(|_| Err(Error::internal("export", key.to_string(), "the hub does not answer")))
+        written.unwrap_or_else(|_| {
+            Err(Error::internal("export", key.to_string(), "the request to the hub timed out"))
+        })
     }
 }
 
-/// What to publish, and the condition `Ready` once that is done.
+/// Returns the spec to publish, and the `Ready` condition to set afterward.
 fn plan(export: &ServiceExport, local: LocalExport, own: &Cluster) -> (ExportedSpec, Verdict) {
     let ((slices, left_out), exported) = (export::slices(own, &local.slices), merge::allowed(&export.spec));
     let mut message = "the Service is exported".to_owned();
@@ -134,14 +136,14 @@ fn plan(export: &ServiceExport, local: LocalExport, own: &Cluster) -> (ExportedS
     (ExportedSpec { service: local.spec, exported, slices }, Verdict::new(true, "Exported", message))
 }
 
-/// What becomes of a condition.
+/// An update to one condition.
 enum Change {
     Keep,
     Set(Verdict),
     Remove,
 }
 
-/// Writes `Valid`, `Ready` and `Conflict`.
+/// Writes the `Valid`, `Ready` and `Conflict` conditions.
 async fn write_conditions(client: &Client, seen: &ServiceExport, changes: [Change; 3]) -> Result<(), Error> {
     let mut export = seen.clone();
     let conditions = &mut export.status.conditions;

@@ -16,7 +16,7 @@ spec:
     schema:
       openAPIV3Schema:
         type: object
-        description: The Service NAMESPACE.NAME as one member exports it. Members write it; users write a ServiceExport.
+        description: One member's export of the Service NAMESPACE.NAME. Written by members; users create a ServiceExport instead.
         properties:
           spec:
             type: object

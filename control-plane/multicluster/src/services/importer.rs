@@ -1,4 +1,4 @@
-//! Keeps a ServiceImport, its derived Service and its slices for each Service that a member exports.
+//! Maintains a ServiceImport, a derived Service and EndpointSlices for each exported Service.
 
 use std::sync::Arc;
 
@@ -104,7 +104,7 @@ impl Importer {
                 import = self.write_ips(import, None).await?;
                 (self.delete_slices(key).await, (refused, After::Delay(limits::NAME_CONFLICT_RETRY)))
             }
-            // A Service that cannot be changed must not keep endpoints that are gone.
+            // Remove stale endpoints even if the Service cannot be updated.
             Err(error) => {
                 self.write_slices(key, &import, Some(&exports)).await?;
                 (Err(error), imported)
@@ -121,9 +121,10 @@ impl Importer {
         written.map(|()| after)
     }
 
-    /// Reduces the exports of other members that have too many endpoints in all. Answers the condition `Ready` of the finished import.
+    /// Truncates the exports of other members that exceed their total endpoint limit. Returns the `Ready`
+    /// condition for the completed import.
     ///
-    /// What was imported whole before stays until it changes: that was within the bound.
+    /// Earlier complete imports were within the limit, and are kept until they change.
     fn reduce(&self, exports: &mut [Export]) -> (Verdict, After) {
         let (mut message, mut after) = ("the Service is imported".to_owned(), After::Change);
         for export in exports.iter_mut().filter(|export| export.cluster.name != self.cache.member.name) {
@@ -162,7 +163,7 @@ impl Importer {
         }
     }
 
-    /// The derived Service, or the condition `Ready` if there can be none.
+    /// Writes and returns the derived Service, or returns a false `Ready` condition if it cannot exist.
     #[boxed]
     async fn write_service(
         &self,
@@ -190,7 +191,8 @@ impl Importer {
         }))
     }
 
-    /// Without the hub's word on the `exports`, the slices of other clusters stay as they are.
+    /// Reconciles an import's slices. If `exports` is `None`, the hub's state is unknown and remote slices
+    /// are left unchanged.
     #[boxed]
     async fn write_slices(
         &self,
@@ -205,7 +207,7 @@ impl Importer {
             !wanted.contains_key(refs::name(&**slice))
                 && (exports.is_some() || label(&slice.metadata, SOURCE_CLUSTER) == Some(own))
         });
-        // A slice that cannot be written does not hold up the others. New ones come before old ones go.
+        // A failed write does not block other slices. New slices are created before old ones are deleted.
         let mut outcome = Ok(());
         for (name, slice) in wanted {
             let written = match self.cache.slices.find(&key.namespace, &name) {
@@ -213,7 +215,7 @@ impl Importer {
                 Some(existing) if !is_ours(&*existing, key) => Err(Error::internal(
                     "import",
                     key.to_string(),
-                    format!("the EndpointSlice {name} is not ours"),
+                    format!("the EndpointSlice {name} does not belong to this import"),
                 )),
                 Some(existing) => match derived::updated(&existing, slice) {
                     Some(slice) => self.client.update(&slice).await.map(drop),

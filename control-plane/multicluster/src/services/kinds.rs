@@ -1,4 +1,4 @@
-//! ServiceExport and ServiceImport, the form in which an export travels through the hub, and their labels.
+//! ServiceExport, ServiceImport, the hub's ExportedService, and their labels.
 
 use std::{collections::BTreeMap, net::IpAddr};
 
@@ -13,18 +13,18 @@ use crate::kind::kind;
 
 /// Marks the objects that the importer manages.
 pub const IMPORTED: &str = "multicluster.kontiki.io/imported";
-/// Names the import that an object belongs to.
+/// Label that names the ServiceImport that an object belongs to.
 pub const IMPORT_NAME: &str = "multicluster.kubernetes.io/service-name";
-/// Names the cluster that the endpoints of a slice are in.
+/// Label that names an EndpointSlice's source cluster.
 pub const SOURCE_CLUSTER: &str = "multicluster.kubernetes.io/source-cluster";
-/// Marks a slice that the proxies use only while no other has a ready endpoint.
+/// Marks an EndpointSlice as a fallback, which proxies use only while no other slice has a ready endpoint.
 pub const FALLBACK: &str = "multicluster.kontiki.io/fallback";
-/// Names the Service of a slice.
+/// Label that names an EndpointSlice's Service.
 pub const SERVICE_NAME: &str = "kubernetes.io/service-name";
 
 pub type Labels = BTreeMap<String, String>;
 
-/// Offers the Service of the same name to the cluster set.
+/// Exports the Service with the same name to the cluster set.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub struct ServiceExport {
@@ -35,7 +35,7 @@ pub struct ServiceExport {
 
 kind!(ServiceExport, "multicluster.x-k8s.io", "v1beta1", "serviceexports", NamespaceResourceScope);
 
-/// The labels and annotations that an export gives to the ServiceImport.
+/// The labels and annotations that a ServiceExport propagates to the ServiceImport.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct ExportedMetadata {
@@ -51,7 +51,7 @@ pub struct ExportStatus {
     pub conditions: Vec<Condition>,
 }
 
-/// A Service of the cluster set, as one member has it.
+/// A member's local view of a multi-cluster Service.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub struct ServiceImport {
@@ -62,14 +62,14 @@ pub struct ServiceImport {
 
 kind!(ServiceImport, "multicluster.x-k8s.io", "v1beta1", "serviceimports", NamespaceResourceScope);
 
-/// How clients reach a Service of the cluster set.
+/// Describes how clients reach a multi-cluster Service.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct ImportSpec {
     #[serde(rename = "type")]
     pub type_: ImportType,
     pub ports: Vec<Port>,
-    /// Each member allocates its own.
+    /// The cluster set IPs, which each member allocates independently.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub ips: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -105,13 +105,14 @@ pub struct Port {
 }
 
 impl Port {
-    /// Its name in the derived Service, where only a single port may have none.
+    /// Returns the port's name in the derived Service. It is never empty, because multi-port Services require
+    /// names.
     pub fn derived_name(&self) -> &str {
         if self.name.is_empty() { "unnamed" } else { &self.name }
     }
 
-    /// Whether a client cannot tell the two apart.
-    pub fn has_number_of(&self, other: &Self) -> bool {
+    /// Returns whether both ports have the same number and protocol.
+    pub fn has_same_port_as(&self, other: &Self) -> bool {
         self.port == other.port && self.protocol == other.protocol
     }
 }
@@ -128,7 +129,7 @@ pub struct ClusterStatus {
     pub cluster: String,
 }
 
-/// One member's export at the hub. Its name is `NAMESPACE.NAME` of the Service.
+/// A member's exported Service, stored on the hub and named after the Service as `NAMESPACE.NAME`.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub struct ExportedService {
@@ -143,7 +144,7 @@ impl ExportedService {
         format!("{}.{}", service.namespace, service.name)
     }
 
-    /// The Service that it exports, unless its name is malformed.
+    /// Returns the exported Service's key, or `None` if this object's name is malformed.
     pub fn service(&self) -> Option<ObjectKey> {
         let (namespace, name) = self.metadata.name.as_ref()?.split_once('.')?;
         [namespace, name].into_iter().all(api::names::is_dns_label).then(|| ObjectKey::new(namespace, name))
@@ -175,16 +176,16 @@ pub struct ExportedEndpoint {
     pub state: EndpointState,
 }
 
-/// The conditions of an endpoint that can be of use, the most useful first.
+/// The state of an endpoint, ordered from most to least preferred.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 pub enum EndpointState {
     Ready,
-    /// It still serves.
+    /// Terminating, but still serving.
     Terminating,
     NotReady,
 }
 
-/// What a condition says, without its times.
+/// A condition's status, reason and message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Verdict {
     pub holds: bool,
@@ -197,7 +198,7 @@ impl Verdict {
         Self { holds, reason: reason.to_owned(), message: message.into() }
     }
 
-    /// Sets the condition `type_`. Its time changes only with its status.
+    /// Sets the condition `type_`. The transition time is updated only if the status changes.
     pub fn record(self, conditions: &mut Vec<Condition>, type_: &str, of: &ObjectMeta, now: Time) {
         let mut new = Condition {
             type_: type_.to_owned(),

@@ -19,7 +19,7 @@ spec:
     schema: &serviceexport-schema
       openAPIV3Schema:
         type: object
-        description: Offers the Service of the same name to all clusters of the set.
+        description: Exports the Service of the same name to all clusters in the cluster set.
         properties:
           spec:
             type: object
@@ -78,7 +78,7 @@ spec:
     schema: &serviceimport-schema
       openAPIV3Schema:
         type: object
-        description: A Service that clusters of the set export. It is written by a controller.
+        description: A Service exported by clusters in the cluster set. Managed by a controller.
         properties:
           spec:
             type: object
@@ -158,7 +158,7 @@ rules:
   resources: [serviceexports, serviceimports]
   verbs: [get, list, watch]
 ---
-# Not for `edit`: an export draws traffic from the namespace of the same name in every cluster.
+# Not granted to `edit`: an export receives traffic from the namespace of the same name in every cluster.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:

@@ -1,4 +1,4 @@
-//! Which exports of a Service are believed, and what they make together. Pure.
+//! Validates a Service's exports and merges them into an import. Performs no I/O.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -17,9 +17,10 @@ pub struct Export {
     pub object: Arc<ExportedService>,
 }
 
-/// The exports that count, the oldest first. One that an API server would refuse must not hold up the others.
+/// Returns the valid exports, oldest first. Exports that an API server would reject are dropped, so that they
+/// do not block the others.
 ///
-/// The age is that of the object at the hub, which no member can choose.
+/// Age is based on the creation time on the hub, which members cannot control.
 pub fn ranked(mut exports: Vec<Export>) -> Vec<Export> {
     exports.retain(|export| is_valid(&export.object.spec));
     exports.sort_by_cached_key(|export| {
@@ -28,7 +29,7 @@ pub fn ranked(mut exports: Vec<Export>) -> Vec<Export> {
     exports
 }
 
-/// Keeps only the first endpoints of each slice, and says whether any are lost.
+/// Truncates each slice, and returns whether any endpoints were dropped.
 pub fn reduce(export: &mut Export) -> bool {
     let count_max = limits::REDUCED_SLICE_ENDPOINTS_MAX;
     let is_large = export.object.spec.slices.iter().any(|slice| slice.endpoints.len() > count_max);
@@ -39,25 +40,26 @@ pub fn reduce(export: &mut Export) -> bool {
     is_large
 }
 
-/// The import that ranked exports make in a cluster: the properties of the oldest, and the ports of all.
+/// Merges ranked exports into an import with the properties of the oldest and the union of all ports.
 pub fn import(exports: &[Export], own: &Cluster) -> Option<(ImportSpec, ExportedMetadata)> {
     let oldest = &exports.first()?.object.spec;
     let mut ports: Vec<Port> = Vec::new();
     for port in exports.iter().flat_map(|export| &export.object.spec.service.ports) {
         let collides =
-            |known: &Port| known.derived_name() == port.derived_name() || known.has_number_of(port);
+            |known: &Port| known.derived_name() == port.derived_name() || known.has_same_port_as(port);
         if ports.len() < limits::PORTS_MAX && !ports.iter().any(collides) {
             ports.push(port.clone());
         }
     }
-    // In this cluster's order, so that the cluster set IP stays when another export becomes the oldest.
+    // Use this cluster's family order, so that the cluster set IP is stable when another export becomes the
+    // oldest.
     let families = own.pod_cidrs.iter().map(|cidr| api::Family::of(cidr.addr()).name().to_owned());
     let ip_families = families.filter(|family| oldest.service.ip_families.contains(family)).collect();
     let spec = ImportSpec { ports, ip_families, ips: Vec::new(), ..oldest.service.clone() };
     Some((spec, allowed(&oldest.exported)))
 }
 
-/// The condition `Conflict` of all these ranked exports.
+/// Computes the `Conflict` condition shared by `exports`, which must be in precedence order.
 pub fn conflict(exports: &[Export]) -> Verdict {
     type Agree = fn(&ExportedSpec, &ExportedSpec) -> bool;
     const PROPERTIES: [(&str, Agree); 9] = [
@@ -96,7 +98,7 @@ pub fn conflict(exports: &[Export]) -> Verdict {
     Verdict::new(true, &reasons.join(","), message)
 }
 
-/// The labels and annotations that may cross clusters: well-formed ones that mean nothing to Kubernetes or to us.
+/// Filters labels and annotations to those that are well-formed and not reserved by Kubernetes or Kontiki.
 pub fn allowed(metadata: &ExportedMetadata) -> ExportedMetadata {
     let keep = |all: &Labels, is_value: fn(&str) -> bool| -> Labels {
         let allowed =

@@ -7,17 +7,19 @@
 //!   EndpointSlices -+                in clusterset-a                 +--> EndpointSlices, for each exporting cluster
 //! ```
 //!
-//! | module | decides |
+//! | Module | Responsibility |
 //! |---|---|
-//! | `export` | what a member publishes of a Service |
-//! | `merge` | which exports are believed, and what they make together: the oldest wins a conflict |
+//! | `export` | the exported form of a Service |
+//! | `merge` | validating and merging exports; the oldest wins a conflict |
 //! | `derived` | the local objects of an import |
 //!
-//! Every member merges for itself, with the same result. The endpoints of its own cluster do not pass through the hub, so they stay
-//! current without it. Cluster DNS and the proxies read the derived Service and the slices.
+//! Every member merges the exports independently and gets the same result. A cluster's own endpoints do not
+//! pass through the hub, so they stay current while the hub is unreachable. Cluster DNS and the proxies read
+//! the derived Service and its EndpointSlices.
 //!
-//! Of another member's export nothing is believed but ports, policies, and addresses within that member's pod CIDRs. Its age is the hub's
-//! word. Objects without our label are never changed.
+//! Only these parts of another member's export are trusted: its ports, its policies, and addresses within
+//! that member's pod CIDRs. An export's age comes from its creation time on the hub. Objects without the
+//! importer's label are never modified.
 
 mod cache;
 mod derived;
@@ -32,7 +34,7 @@ mod tests;
 
 use async_trait::async_trait;
 use client::{
-    Client, Context, Object, PluginError, Rights, refs,
+    Client, Context, Object, Permissions, PluginError, refs,
     typed::{Deletion, resource_of},
 };
 use k8s_openapi::api::{
@@ -63,11 +65,11 @@ impl Part for Services {
         vec![include_str!("hub.yaml")]
     }
 
-    fn rights(&self) -> Rights {
-        let exports = Rights::new().read::<ServiceExport>().status::<ServiceExport>();
+    fn permissions(&self) -> Permissions {
+        let exports = Permissions::new().read::<ServiceExport>().status::<ServiceExport>();
         let imports =
-            Rights::new().read::<ServiceImport>().write::<ServiceImport>().status::<ServiceImport>();
-        let derived = Rights::new()
+            Permissions::new().read::<ServiceImport>().write::<ServiceImport>().status::<ServiceImport>();
+        let derived = Permissions::new()
             .read::<Service>()
             .write::<Service>()
             .read::<EndpointSlice>()
@@ -102,12 +104,12 @@ async fn delete_imported<K: Object>(client: &Client) -> Result<(), client::Error
     Ok(())
 }
 
-/// A cluster can leave before its CRDs were installed.
+/// Lists objects, treating a missing CRD as empty. A cluster can leave before its CRDs are installed.
 async fn list<K: Object>(client: &Client, labels: &str) -> Result<Vec<K>, client::Error> {
     crate::ignore_not_found(client.list("", labels).await)
 }
 
-/// Deletes the object that was seen, unless it is gone.
+/// Deletes an object with a UID precondition, ignoring `NotFound`.
 async fn delete<K: Object>(client: &Client, object: &K) -> Result<(), client::Error> {
     let deletion = Deletion::of_uid(refs::uid(object));
     crate::ignore_not_found(client.delete::<K>(refs::namespace(object), refs::name(object), &deletion).await)

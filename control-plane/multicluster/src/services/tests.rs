@@ -1,4 +1,4 @@
-//! The plans as data, and two members with a hub in memory.
+//! Table-driven planning tests, and integration tests with two members and an in-memory hub.
 
 use std::{sync::Arc, time::Duration};
 
@@ -53,7 +53,7 @@ fn import_in(own: &str, exports: &[Export]) -> ServiceImport {
     ServiceImport { metadata: read(json!({"namespace": "shop", "name": "web"})), spec, ..Default::default() }
 }
 
-/// Such as `a http:8080 10.1.0.1 !10.1.0.2`, where the second is not ready.
+/// Formats a slice like `a http:8080 10.1.0.1 !10.1.0.2`, where `!` marks an unready endpoint.
 fn shown(slice: &EndpointSlice) -> String {
     let mut words = vec![label(&slice.metadata, SOURCE_CLUSTER).unwrap().to_owned()];
     words.extend(label(&slice.metadata, FALLBACK).map(|_| "fallback".to_owned()));
@@ -67,7 +67,7 @@ fn shown(slice: &EndpointSlice) -> String {
     words.join(" ")
 }
 
-/// What cluster `z`, which exports nothing, makes of the exports.
+/// Returns the slices that cluster `z`, which exports nothing, derives from the exports.
 fn slices(exports: Vec<Export>) -> Vec<String> {
     let exports = merge::ranked(exports);
     derived::slices(&import_in("z", &exports), "z", None, &exports).values().map(shown).collect()
@@ -122,7 +122,7 @@ fn ports_are_united_and_lead_only_to_the_clusters_that_have_them() {
 }
 
 #[test]
-fn an_unhealthy_cluster_serves_only_what_no_other_does() {
+fn an_unhealthy_cluster_serves_only_as_a_last_resort() {
     let unhealthy = |patch| {
         let mut export = export_of("b", 2, patch);
         export.cluster.is_healthy = false;
@@ -239,7 +239,7 @@ impl Running {
         self.create::<ServiceExport>(json!({"metadata": metadata})).await;
     }
 
-    /// Time is paused, so the controllers are idle when the wait is over.
+    /// Returns the imported slices. Time is paused, so the controllers are idle after the sleep.
     async fn imported(&self) -> Vec<String> {
         tokio::time::sleep(Duration::from_secs(120)).await;
         self.client.list::<EndpointSlice>("shop", IMPORTED).await.unwrap().iter().map(shown).collect()
@@ -297,7 +297,7 @@ async fn without_the_hub_imports_stay_and_own_endpoints_are_current() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_import_takes_no_object_of_somebody_else() {
+async fn import_does_not_overwrite_unrelated_objects() {
     let hub = hub().await;
     let (a, b) = (Running::new("a", &hub).await, Running::new("b", &hub).await);
     let name = derived::service_name("web");

@@ -1,16 +1,18 @@
-//! The layout and the encryption of an archive.
+//! Layout and encryption of a backup archive.
 //!
 //! An archive is an [age](https://age-encryption.org/v1) file, encrypted to the backup key. Its plaintext is:
 //!
-//! | part | what |
+//! | part | content |
 //! |---|---|
 //! | line 1 | `kontiki-backup/v1`, a space, and HMAC-SHA-256(the text of the backup key, `proof`) in hexadecimal |
 //! | line 2 | the [`Manifest`] as JSON |
 //! | the rest | the snapshot of the store |
 //!
-//! age detects changes, reordering and truncation, but does not authenticate the sender: the public key is enough to write a valid file,
-//! and a forged backup would give root on the machine that restores it. The first line prevents that. Computing it or reading it from
-//! another archive takes the private key, and age binds it to the rest of its file.
+//! The `age` format detects modification, reordering and truncation, but does not authenticate the sender:
+//! the public key is enough to write a valid file. A forged backup would grant root on the machine that
+//! restores it. To prevent this, the first line of the plaintext contains a proof derived from the private
+//! key. Computing the proof, or reading it from another archive, requires that key, and `age` binds the line
+//! to the rest of the file.
 
 use std::{
     collections::BTreeMap,
@@ -31,28 +33,29 @@ use super::{Error, Key, Source, objects::Inspector};
 use crate::lineage::Lineage;
 
 const VERSION: &str = "kontiki-backup/v1";
-/// Bounds the header of age, which is parsed before anything is authenticated. Ours has a few hundred bytes.
+/// Maximum size of the `age` encryption header, which is parsed before the archive is authenticated. Headers
+/// written by Kontiki are a few hundred bytes.
 const HEADER_BYTES_MAX: u64 = 4096;
-/// Bounds the manifest: twice the configuration files that it may hold.
+/// Maximum size of the manifest: twice the size limit for its configuration files.
 const LINE_BYTES_MAX: u64 = 32 << 20;
-/// The size of the chunks of age.
+/// Chunk size of the age format.
 const CHUNK_BYTES: u64 = 64 << 10;
 
-/// Everything in an archive but the snapshot. The content of files is in base64.
+/// The contents of an archive other than the snapshot. File contents are base64-encoded.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct Manifest {
-    /// The version of Kontiki that made it.
+    /// Kontiki version that created the backup.
     pub version: String,
-    /// The server that made it.
+    /// Server that created the backup.
     pub source: Source,
-    /// Its cluster.
+    /// Identity of the backed-up cluster.
     pub lineage: Option<Lineage>,
-    /// The peer URLs of all members of its store.
+    /// Peer URLs of all store members.
     #[serde(default)]
     pub(super) peer_urls: Vec<String>,
-    /// The shared keys, by their paths in their directory.
+    /// Shared cluster keys, by path relative to the PKI directory.
     pub(super) keys: BTreeMap<PathBuf, String>,
     /// Configuration files, by their absolute paths.
     pub(super) files: BTreeMap<PathBuf, String>,
@@ -71,18 +74,18 @@ pub(super) fn decode(files: &BTreeMap<PathBuf, String>) -> Result<BTreeMap<PathB
     files.iter().map(file).collect()
 }
 
-/// What an archive holds that was read to its end.
+/// The contents of a fully verified archive.
 #[non_exhaustive]
 pub struct Verified {
     /// Keys and configuration.
     pub manifest: Manifest,
     /// The header of the snapshot.
     pub snapshot: Header,
-    /// The IDs of the join tokens that are valid again after a restore, unless they have expired.
+    /// The IDs of the join tokens that a restore would make valid again, unless they have expired.
     pub join_tokens: Vec<String>,
 }
 
-/// Begins an archive. The caller appends the snapshot, and must finish the writer.
+/// Writes the archive header and manifest. The caller must append the snapshot and finish the writer.
 pub(super) fn begin<W: Write>(output: W, key: &Key, manifest: &[u8]) -> io::Result<StreamWriter<W>> {
     let mut writer = encrypt(output, key)?;
     writeln!(writer, "{VERSION} {}", key.proof())?;
@@ -96,7 +99,7 @@ fn encrypt<W: Write>(output: W, key: &Key) -> io::Result<StreamWriter<W>> {
     Encryptor::with_recipients(iter::once(recipient)).map_err(io::Error::other)?.wrap_output(output)
 }
 
-/// Reads an archive. Nothing is handed out that has not been authenticated.
+/// Reads an archive. Returns only authenticated data.
 pub(super) struct Reader(BufReader<Box<dyn Read>>);
 
 impl Reader {
@@ -114,12 +117,12 @@ impl Reader {
         if head.starts_with(b"KNTKBAK1") {
             return Err(Error::OldFormat);
         }
-        // A shorter file is reported as cut off.
+        // A file shorter than the magic string is reported as truncated below.
         if !iter::zip(&head, b"age-encryption.org/").all(|(found, expected)| found == expected) {
             return Err(Error::NotAnArchive);
         }
         let identity: &dyn age::Identity = &key.0;
-        // age sets no bound, so the header must first parse from `head` alone.
+        // age does not limit the header size, so first check that it parses from `head` alone.
         let bounded = Decryptor::new_buffered(head.as_slice()).map(drop);
         let plaintext = bounded
             .and_then(|()| Decryptor::new_buffered(BufReader::new(Read::chain(io::Cursor::new(head), input))))
@@ -127,7 +130,7 @@ impl Reader {
             .map_err(|why| match why {
                 DecryptError::NoMatchingKeys => Error::WrongKey { given: key.id() },
                 DecryptError::Io(why) => unreadable(why),
-                _ => damaged("its header was changed"),
+                _ => damaged("its header was modified"),
             })?;
         let mut reader = Self(BufReader::new(Box::new(plaintext)));
         let expected = format!("{VERSION} {}\n", key.proof());
@@ -141,7 +144,7 @@ impl Reader {
         Ok(line)
     }
 
-    /// The next piece of the snapshot; `None` at the end of an archive that is whole.
+    /// Returns the next chunk of the snapshot, or `None` at the end of an intact archive.
     pub(super) fn chunk(&mut self) -> Result<Option<Bytes>, Error> {
         let mut chunk = Vec::new();
         self.0.by_ref().take(CHUNK_BYTES).read_to_end(&mut chunk).map_err(unreadable)?;
@@ -149,8 +152,8 @@ impl Reader {
     }
 }
 
-/// Reads an archive to its end, checks its checksums, and decrypts every object with the keys in the archive.
-/// Also returns the first object that could not be decrypted.
+/// Reads the entire archive, verifies its checksums, and decrypts every object with the archived keys. Also
+/// returns the first object that could not be decrypted.
 pub(super) fn inspect(input: Box<dyn Read>, key: &Key) -> Result<(Verified, Option<Undecryptable>), Error> {
     let (reader, manifest) = Reader::open(input, key)?;
     let mut content = Content { reader, rest: Bytes::new(), failure: None };
@@ -163,12 +166,12 @@ pub(super) fn inspect(input: Box<dyn Read>, key: &Key) -> Result<(Verified, Opti
     });
     let snapshot = decoded.map_err(|why| content.failure.take().unwrap_or(why))?;
     if content.reader.chunk()?.is_some() {
-        return Err(damaged("it goes on after its snapshot"));
+        return Err(damaged("it has trailing data after the snapshot"));
     }
     Ok((Verified { manifest, snapshot, join_tokens: inspector.join_tokens }, inspector.undecryptable))
 }
 
-/// Reads only the beginning of an archive, for its manifest and the header of its snapshot.
+/// Reads only the manifest and the snapshot header of an archive.
 pub(super) fn head(input: Box<dyn Read>, key: &Key) -> Result<(Manifest, Header), Error> {
     let (reader, manifest) = Reader::open(input, key)?;
     let mut content = Content { reader, rest: Bytes::new(), failure: None };
@@ -176,7 +179,7 @@ pub(super) fn head(input: Box<dyn Read>, key: &Key) -> Result<(Manifest, Header)
     decoded.map_err(|why| content.failure.take().unwrap_or(why.into()))
 }
 
-/// The snapshot as a stream of bytes. It keeps the cause of a failure, which says more than the decoder's error.
+/// Adapts the snapshot to `Read`. Records the underlying error, which is more specific than the decoder's.
 struct Content {
     reader: Reader,
     rest: Bytes,
@@ -203,8 +206,8 @@ fn damaged(why: impl std::fmt::Display) -> Error {
 
 fn unreadable(why: io::Error) -> Error {
     match why.kind() {
-        io::ErrorKind::UnexpectedEof => damaged("it is cut off"),
-        io::ErrorKind::InvalidData => damaged("it was changed or is cut off"),
+        io::ErrorKind::UnexpectedEof => damaged("it is truncated"),
+        io::ErrorKind::InvalidData => damaged("it was modified or is truncated"),
         _ => Error::Read(why),
     }
 }
@@ -226,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_archive_as_it_was_written_opens() {
+    fn only_an_unmodified_archive_opens() {
         let key = Key::generate();
         let whole = write(&key, b"one\ntwo");
         assert_eq!(read(&whole, &key).unwrap(), b"one\ntwo");
@@ -245,7 +248,7 @@ mod tests {
         let (key, size) = (Key::generate(), CHUNK_BYTES as usize);
         let snapshot = vec![7; 3 * size - format!("{VERSION} {}\n{{}}\n", key.proof()).len()];
         let archives = [write(&key, &snapshot), write(&key, &snapshot)];
-        // Each has a header, and three full chunks with their tags.
+        // Each archive has a header and three full chunks with their tags.
         let parts: Vec<_> = archives.iter().flat_map(|archive| archive.rchunks(size + 16).rev()).collect();
         for order in
             [&[0, 1, 2, 3][..], &[0, 1, 2], &[0, 1, 3], &[0, 1, 3, 2], &[0, 1, 2, 3, 3], &[0, 1, 6, 7]]

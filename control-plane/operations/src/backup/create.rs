@@ -1,4 +1,5 @@
-//! Makes one backup: collects the files, writes the archive, reads it back, and prunes. All of it blocks.
+//! Creates one backup: collects the files, writes the archive, verifies it, and prunes old backups. All
+//! functions block.
 
 use std::{
     collections::BTreeMap,
@@ -13,17 +14,18 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use super::{
-    Entry, Error, Key, Location, Made, Manifest, Source, archive,
+    CompletedBackup, Entry, Error, Key, Location, Manifest, Source, archive,
     location::{Writer, expired},
 };
 use crate::files::{failed, read};
 
-/// Bytes of configuration files in one backup. What does not fit is left out, with a warning.
+/// Maximum total size of the configuration files in a backup. Files that do not fit are omitted with a
+/// warning.
 const FILES_BYTES_MAX: u64 = 16 << 20;
-/// Levels of directories that are searched. This also ends a loop of links.
+/// Maximum directory depth. This also terminates symlink loops.
 const DEPTH_MAX: usize = 8;
 
-/// What a server makes its backups from.
+/// The inputs of a server's backups.
 pub(super) struct Job {
     pub(super) source: Source,
     pub(super) data_dir: PathBuf,
@@ -33,8 +35,8 @@ pub(super) struct Job {
 }
 
 impl Job {
-    /// A backup that cannot be decrypted replaces only the previous such backup, `unverified`.
-    pub(super) fn run(&self, unverified: Option<&str>) -> Result<Made, Error> {
+    /// Creates a backup. One with undecryptable objects replaces only the previous such backup, `unverified`.
+    pub(super) fn run(&self, unverified: Option<&str>) -> Result<CompletedBackup, Error> {
         let key = Key::of_cluster(&self.pki_dir)?;
         let options = &self.source.backups;
         let location = Location::open(&options.location, options)?;
@@ -43,7 +45,7 @@ impl Job {
         let bytes = self.write(&location, &entry, &key)?;
         let delete_old = |name: &str, revision| {
             if let Err(why) = prune(&location, name, &key, revision) {
-                warn!(backup = name, error = chain(&why), "an old backup is not deleted");
+                warn!(backup = name, error = chain(&why), "cannot delete an old backup");
             }
         };
         let decrypted = match location.verify(&entry.name, &key) {
@@ -51,7 +53,7 @@ impl Job {
             Err(Error::Undecryptable(why)) => Err(Error::Unverified(entry.name.clone(), why)),
             Err(why) => {
                 if let Err(why) = location.delete(&entry.name) {
-                    warn!(error = chain(&why), "a backup that could not be verified remains");
+                    warn!(error = chain(&why), "cannot delete a backup that failed verification");
                 }
                 return Err(why);
             }
@@ -64,21 +66,21 @@ impl Job {
         let revision = decrypted?;
         let all = location.list().inspect_err(|why| warn!(error = chain(why), "cannot list old backups"));
         let mut all = all.unwrap_or_default();
-        // The unverified backup may have the only copy of objects that were deleted since, such as the undecryptable one.
-        // It counts toward the retention from the next backup on.
+        // Keep the unverified backup: it may hold the only copy of since-deleted objects, including the
+        // object that failed to decrypt. The retention limit applies to it from the next backup onward.
         all.retain(|old| Some(old.name.as_str()) != unverified);
         for old in expired(all, &entry, options.retention) {
             delete_old(&old.name, revision);
         }
         let location = location.path_of(&entry.name);
-        Ok(Made { location, unix_ms: now.as_millisecond().max(0) as u64, revision, bytes })
+        Ok(CompletedBackup { location, unix_ms: now.as_millisecond().max(0) as u64, revision, bytes })
     }
 
     pub(super) fn peer_urls(&self) -> Vec<String> {
         self.store.raft().status().members.into_values().map(|(member, _)| member.peer_url).collect()
     }
 
-    /// Returns the size of the archive.
+    /// Writes the archive and returns its size in bytes.
     fn write(&self, location: &Location, entry: &Entry, key: &Key) -> Result<u64, Error> {
         let (keys, files) = (self.keys()?, self.files()?);
         let mut pieces = self.store.maintenance().image().map_err(Error::Store)?;
@@ -88,7 +90,8 @@ impl Job {
             None => Err(Error::TooSlow),
         };
         let (mut piece, mut left) = next()?;
-        // The snapshot is fixed now. It may hold Secrets that only a key opens which a rotation has just added.
+        // The snapshot has now been taken. It may contain Secrets encrypted with a key that a rotation added
+        // after the keys were read.
         if self.keys()? != keys {
             return Err(Error::KeysChanged);
         }
@@ -113,7 +116,7 @@ impl Job {
         Ok(bytes)
     }
 
-    /// All files among the shared keys. A backup without one of them is none.
+    /// Reads all files in the PKI directory. Any failure is fatal, because a restore needs all of them.
     fn keys(&self) -> Result<BTreeMap<PathBuf, String>, Error> {
         let mut keys = BTreeMap::new();
         for path in files_below(&self.pki_dir, DEPTH_MAX)? {
@@ -126,7 +129,8 @@ impl Job {
         Ok(keys)
     }
 
-    /// The configuration, as far as it can be read: the data is worth saving without it, unless it has the keys to the data.
+    /// Reads the configuration files, skipping unreadable ones. Only the encryption configuration is
+    /// required, because it contains the keys to the data.
     fn files(&self) -> Result<BTreeMap<PathBuf, String>, Error> {
         let (mut files, mut room) = (BTreeMap::new(), FILES_BYTES_MAX);
         if let Some(path) = self.source.options["encryptionProviderConfig"].as_str() {
@@ -135,14 +139,15 @@ impl Job {
         for root in &self.source.backups.configuration {
             match read_whole(root, &mut room) {
                 Ok(found) => files.extend(found),
-                Err(why) => warn!(path = %root.display(), error = chain(&why), "left out of the backup"),
+                Err(why) => warn!(path = %root.display(), error = chain(&why), "omitted from the backup"),
             }
         }
         Ok(files)
     }
 }
 
-/// All files at or below a path, or none: a server that is restored with some of its manifests would delete the objects of the others.
+/// Reads all files under `root`, and fails if any of them cannot be included. A partial copy is unsafe: a
+/// server restored with only some of its manifests would prune the objects defined by the missing ones.
 fn read_whole(root: &Path, room: &mut u64) -> Result<BTreeMap<PathBuf, String>, Error> {
     let (mut files, mut left) = (BTreeMap::new(), *room);
     for path in files_below(root, DEPTH_MAX)? {
@@ -155,8 +160,8 @@ fn read_whole(root: &Path, room: &mut u64) -> Result<BTreeMap<PathBuf, String>, 
     Ok(files)
 }
 
-/// Deletes a backup, unless it is ahead of the store. The backups of a server whose disk was reverted must not replace those with
-/// newer data.
+/// Deletes a backup unless its revision is higher than the store's. A server whose disk was reverted must not
+/// prune backups that hold newer data.
 fn prune(location: &Location, name: &str, key: &Key, revision: i64) -> Result<(), Error> {
     match archive::head(location.read(name)?, key).map(|(_, snapshot)| snapshot.revision) {
         Ok(theirs) if theirs > revision => Err(Error::AheadOfStore(theirs, revision)),
@@ -165,7 +170,7 @@ fn prune(location: &Location, name: &str, key: &Key, revision: i64) -> Result<()
     }
 }
 
-/// Adapts a [`Writer`] for age, and counts the bytes.
+/// Adapts a [`Writer`] for the `age` crate, and counts the bytes written.
 struct Output {
     writer: Writer,
     bytes: u64,
@@ -183,7 +188,8 @@ impl Write for Output {
     }
 }
 
-/// The regular files at or below a path. One that cannot be looked at counts as a file, so that reading it says why.
+/// Lists the regular files under `path`. A path whose metadata is unreadable is included, so that reading it
+/// reports the error.
 fn files_below(path: &Path, depth: usize) -> Result<Vec<PathBuf>, Error> {
     match fs::metadata(path) {
         Ok(found) if found.is_dir() && depth == 0 => Err(Error::TooDeep(path.to_owned(), DEPTH_MAX)),
@@ -191,7 +197,7 @@ fn files_below(path: &Path, depth: usize) -> Result<Vec<PathBuf>, Error> {
             let mut files = Vec::new();
             for entry in fs::read_dir(path).map_err(failed("list", path))? {
                 let entry = entry.map_err(failed("list", path))?;
-                // Such as `.git` among the manifests.
+                // Skip hidden entries, such as `.git` in the manifests directory.
                 if !entry.file_name().as_encoded_bytes().starts_with(b".") {
                     files.extend(files_below(&entry.path(), depth - 1)?);
                 }

@@ -1,9 +1,12 @@
-//! Keeps the old servers of a restored cluster from coming back.
+//! Fences the old servers of a restored cluster.
 //!
-//! A restored store has a new cluster id, so old members cannot take part in it. But two old servers of three are a majority of their
-//! own, with valid certificates and the virtual IP. So each server asks the other members who they are. One that has a certificate of the
-//! store's CA, another cluster id and the revision of a later restore has replaced this cluster: the server stops, and leaves a file that
-//! keeps it from starting again. A server that reaches no such member cannot know.
+//! A restored store has a new cluster ID, so old members cannot join it. However, two of three old servers
+//! can still form their own quorum, with valid certificates and the virtual IP. Each server therefore probes
+//! the other members.
+//!
+//! This cluster has been superseded if a member presents a certificate from the store CA, reports a different
+//! cluster ID, and has a revision that indicates a later restore. The server then stops and writes a marker
+//! file that prevents it from restarting. A server that cannot reach such a member cannot detect the restore.
 
 use std::{fs, path::Path, time::Duration};
 
@@ -14,15 +17,15 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use super::probe::{Dialer, ask_all, running, tls};
+use super::probe::{Dialer, probe_all, running, tls};
 use crate::{ServerOptions, certificates::CertificateRole, files::write_private, pki::Pki};
 
-/// In the data directory. It has the peer URL of the member that has replaced this cluster.
+/// Marker file in the data directory, containing the peer URL of the member that superseded this cluster.
 const MARKER: &str = "store/superseded";
-/// Time between two rounds of questions.
+/// Interval between probe rounds.
 const INTERVAL: Duration = Duration::from_secs(5);
-/// How long a member has to answer. A member whose machine is off delays the start of the others by this.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+/// Probe timeout. A powered-off member delays the startup of the others by this long.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The cluster was restored without this server.
 #[derive(Debug, thiserror::Error)]
@@ -34,7 +37,7 @@ pub struct Superseded {
     pub by: String,
 }
 
-/// Refuses the data directory of a server whose cluster was replaced.
+/// Fails if the data directory is marked as superseded by a restore.
 pub fn check_marker(data_dir: &Path) -> Result<(), Superseded> {
     match fs::read_to_string(data_dir.join(MARKER)) {
         Ok(by) => Err(Superseded { by }),
@@ -43,7 +46,7 @@ pub fn check_marker(data_dir: &Path) -> Result<(), Superseded> {
     }
 }
 
-/// Asks the other members, again and again until `stop`.
+/// Probes the other members periodically until `stop` is canceled or this cluster is superseded.
 pub async fn watch(
     options: ServerOptions,
     store: store::Handle,
@@ -56,7 +59,7 @@ pub async fn watch(
     Ok(())
 }
 
-/// Asks the other members once. Without a `dialer`, it uses TLS with the server's certificate.
+/// Probes the other members once. Without a `dialer`, uses TLS with the server's certificate.
 pub async fn check(
     options: &ServerOptions,
     store: &store::Handle,
@@ -74,9 +77,10 @@ pub async fn check(
         return Ok(());
     };
     let dialer = dialer.unwrap_or_else(|| tls(&ca, &certificate, &key));
-    let answers = ask_all(&urls, &dialer, false, ANSWER_TIMEOUT).await;
+    let outcomes = probe_all(&urls, &dialer, false, RESPONSE_TIMEOUT).await;
     let (cluster_id, revision) = (store.cluster_id(), store.revision().0);
-    let Some((by, _)) = running(&answers).find(|(_, theirs)| supersedes(theirs, cluster_id, revision)) else {
+    let Some((by, _)) = running(&outcomes).find(|(_, theirs)| supersedes(theirs, cluster_id, revision))
+    else {
         return Ok(());
     };
     if let Err(why) = write_private(&options.data_dir.join(MARKER), by.as_bytes()) {
@@ -85,7 +89,8 @@ pub async fn check(
     Err(Superseded { by: by.clone() })
 }
 
-/// Every restore raises the revision beyond all that were before, so of two clusters at most one supersedes the other.
+/// Returns whether the responding member belongs to a later restore of this cluster. Every restore raises the
+/// revision above all earlier ones, so two clusters never supersede each other.
 fn supersedes(theirs: &ResponseHeader, cluster_id: u64, revision: i64) -> bool {
     theirs.cluster_id != cluster_id && theirs.revision >= BUMP_DEFAULT && theirs.revision > revision
 }

@@ -1,7 +1,8 @@
-//! Where archives are kept, and how they are named.
+//! Storage locations and names of backup archives.
 //!
-//! A name is `kontiki-TIME-SERVER-CLUSTER.backup`. CLUSTER is eight digits of the id of the backup key and eight of the id of the store.
-//! The first differ for a cluster that was installed anew at the same addresses, the second for one that was restored from this one.
+//! Names have the form `kontiki-TIME-SERVER-CLUSTER.backup`. CLUSTER is eight digits of the backup key ID
+//! followed by eight digits of the store's cluster ID. The key ID distinguishes a cluster reinstalled at the
+//! same addresses, and the cluster ID distinguishes a restored copy.
 
 use std::{
     fs::{self, File},
@@ -21,7 +22,7 @@ use crate::files::{failed, free_bytes, make_dir};
 
 const PREFIX: &str = "kontiki-";
 const SUFFIX: &str = ".backup";
-/// A backup leaves this many bytes of a disk free: twice what the store needs to take writes.
+/// Disk space that a backup must leave free: twice the free space that the store requires to accept writes.
 const FREE_BYTES_MIN: u64 = 512 << 20;
 
 /// A directory, or a prefix in an S3 bucket. Its methods block, and must not be called from async code.
@@ -32,21 +33,21 @@ pub struct Location {
 
 enum Kind {
     Directory(PathBuf),
-    /// The prefix is empty or ends with a slash.
+    /// A bucket and a key prefix, which is empty or ends with a slash.
     S3(Rc<Bucket>, String),
 }
 
-/// An archive in a location, as its name describes it. Entries sort by their time.
+/// An archive in a location, parsed from its name. Entries sort by timestamp.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub struct Entry {
     /// The name of the file or object.
     pub name: String,
-    /// The server that made it.
+    /// Server that created the backup.
     pub server: String,
-    /// Tells clusters apart.
+    /// Cluster identifier, derived from the backup key ID and the store's cluster ID.
     pub cluster: String,
-    /// Its size.
+    /// Archive size in bytes.
     pub bytes: u64,
 }
 
@@ -58,14 +59,14 @@ impl Entry {
         Self { name, server, cluster, bytes: 0 }
     }
 
-    /// The archive with this name and size, or `None` if the name has another form.
+    /// Parses an archive name. Returns `None` if it has a different format.
     pub fn parse(name: &str, bytes: u64) -> Option<Self> {
         let (_time, rest) = name.strip_prefix(PREFIX)?.strip_suffix(SUFFIX)?.split_once('-')?;
         let (server, cluster) = rest.rsplit_once('-')?;
         Some(Self { name: name.to_owned(), server: server.to_owned(), cluster: cluster.to_owned(), bytes })
     }
 
-    /// Whether its name says that this key opens it.
+    /// Whether the archive name contains the ID of `key`.
     pub fn is_for(&self, key: &Key) -> bool {
         self.cluster.starts_with(&key.id())
     }
@@ -75,8 +76,9 @@ impl Entry {
     }
 }
 
-/// What may be deleted now that `new` is good: backups of the same server and cluster, and never `new`, whatever the clock says. Those that
-/// are dated after `new` go first: they were made before the clock was set back.
+/// Returns the backups to prune after `new` was verified. Only backups of the same server and cluster
+/// qualify, and never `new` itself. Backups dated after `new` expire first, because they were created before
+/// the clock was set back.
 pub(super) fn expired(sorted: Vec<Entry>, new: &Entry, retention: usize) -> Vec<Entry> {
     let older = sorted.into_iter().rev().filter(|entry| entry.has_same_origin(new) && entry.name != new.name);
     let (past, future): (Vec<Entry>, Vec<Entry>) = older.partition(|entry| entry.name < new.name);
@@ -84,7 +86,7 @@ pub(super) fn expired(sorted: Vec<Entry>, new: &Entry, retention: usize) -> Vec<
 }
 
 impl Location {
-    /// A directory or `s3://BUCKET/PREFIX`, reached as the options say.
+    /// Opens a directory or `s3://BUCKET/PREFIX`, using the S3 settings in `options`.
     pub fn open(text: &str, options: &Options) -> Result<Self, Error> {
         let kind = match text.strip_prefix("s3://") {
             None if text.contains("://") => {
@@ -101,7 +103,7 @@ impl Location {
         Ok(Self { text: text.trim_end_matches('/').to_owned(), kind })
     }
 
-    /// The location of `text`, and the name in it if `text` names one archive.
+    /// Opens the location of `text`. If `text` refers to a single archive, also returns its name.
     pub fn of_archive(text: &str, options: &Options) -> Result<(Self, Option<String>), Error> {
         let is_one = if text.contains("://") { text.ends_with(SUFFIX) } else { !Path::new(text).is_dir() };
         if !is_one {
@@ -116,7 +118,7 @@ impl Location {
         format!("{}/{name}", self.text)
     }
 
-    /// The archives of all clusters, the oldest first.
+    /// Lists the archives of all clusters, oldest first.
     pub fn list(&self) -> Result<Vec<Entry>, Error> {
         let found = match &self.kind {
             Kind::Directory(dir) => files_in(dir)?,
@@ -128,7 +130,7 @@ impl Location {
         Ok(entries)
     }
 
-    /// Reads an archive to its end, and decrypts every object in it.
+    /// Reads an entire archive and decrypts every object in it.
     pub fn verify(&self, name: &str, key: &Key) -> Result<Verified, Error> {
         match self.inspect(name, key)? {
             (verified, None) => Ok(verified),
@@ -136,7 +138,8 @@ impl Location {
         }
     }
 
-    /// Like [`verify`](Self::verify), but returns the first object that cannot be decrypted instead of failing.
+    /// Like [`verify`](Self::verify), but returns the first object that cannot be decrypted instead of
+    /// failing.
     pub fn inspect(&self, name: &str, key: &Key) -> Result<(Verified, Option<Undecryptable>), Error> {
         archive::inspect(self.read(name)?, key)
     }
@@ -151,14 +154,14 @@ impl Location {
         })
     }
 
-    /// Begins an archive of about `bytes`.
+    /// Starts writing an archive with an estimated size of `bytes`.
     pub(super) fn create(&self, entry: &Entry, bytes: u64) -> Result<Writer, Error> {
         match &self.kind {
             Kind::Directory(dir) => {
                 make_dir(dir)?;
-                // This first frees the space of interrupted backups.
+                // Create the draft before checking space: this removes the leftovers of interrupted backups.
                 let draft = Draft::create(&dir.join(&entry.name))?;
-                check_room(dir, bytes)?;
+                check_free_space(dir, bytes)?;
                 Ok(Writer::File(draft, dir.clone()))
             }
             Kind::S3(bucket, prefix) => {
@@ -178,7 +181,7 @@ impl Location {
     }
 }
 
-/// An archive that gets its name when it is complete. Dropping it leaves nothing.
+/// An archive being written. It appears under its name only when finished, and is discarded on drop.
 pub(super) enum Writer {
     File(Draft, PathBuf),
     Object(Upload),
@@ -188,8 +191,8 @@ impl Writer {
     pub(super) fn write(&mut self, bytes: &[u8]) -> Result<(), Error> {
         match self {
             Self::File(draft, dir) => {
-                // Something else may be filling the disk meanwhile.
-                check_room(dir, bytes.len() as u64)?;
+                // Check on every write, because other writers may also be filling the disk.
+                check_free_space(dir, bytes.len() as u64)?;
                 Ok(draft.write(bytes)?)
             }
             Self::Object(upload) => upload.write(bytes),
@@ -204,8 +207,8 @@ impl Writer {
     }
 }
 
-pub(crate) fn check_room(dir: &Path, bytes: u64) -> Result<(), Error> {
-    let free = free_bytes(dir).map_err(failed("look at the disk of", dir))?;
+pub(crate) fn check_free_space(dir: &Path, bytes: u64) -> Result<(), Error> {
+    let free = free_bytes(dir).map_err(failed("check free space in", dir))?;
     let needed = bytes.saturating_add(FREE_BYTES_MIN);
     if free >= needed {
         return Ok(());
@@ -214,7 +217,7 @@ pub(crate) fn check_room(dir: &Path, bytes: u64) -> Result<(), Error> {
     Err(Error::NoSpace(dir, free, needed))
 }
 
-/// Names and sizes. A directory that does not exist has none.
+/// Lists file names and sizes. A missing directory is treated as empty.
 fn files_in(dir: &Path) -> Result<Vec<(String, u64)>, Error> {
     let entries = match fs::read_dir(dir) {
         Err(why) if why.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),

@@ -5,17 +5,17 @@
 //!   restore ◄── archive            restore::from_survivor ◄── the store of a stopped server
 //! ```
 //!
-//! Each server backs up for itself, so any server that survives has backups. It does so only while a majority is behind it: a server
-//! that is cut off must not make old data look new. In its data directory it keeps:
+//! Each server creates its own backups, so any surviving server has some. Backups require a quorum, so that a
+//! partitioned server cannot make stale data look recent. The data directory contains:
 //!
-//! | path | what |
+//! | path | content |
 //! |---|---|
 //! | `backups/` | the archives, unless another location is set |
 //! | `backup-state/status.json` | the [`Status`] |
 //! | `backup-state/server.json` | the [`Source`] |
 //! | `backup-state/socket` | where [`ClusterAdmin::backup`](crate::ClusterAdmin::backup) and [`save_snapshot`] reach the server, also while its API is down |
 //!
-//! An embedded server makes no backups unless `kontiki::Builder::backups` asks for them.
+//! An embedded server creates backups only if they are enabled with `kontiki::Builder::backups`.
 
 mod archive;
 mod choice;
@@ -47,7 +47,7 @@ pub use archive::{Manifest, Verified};
 pub use choice::choose;
 pub use error::Error;
 pub use key::Key;
-pub(crate) use location::check_room;
+pub(crate) use location::check_free_space;
 pub use location::{Entry, Location};
 pub use recovery::{open_source, restore_into};
 pub use s3::S3Error;
@@ -61,28 +61,29 @@ const STATE: &str = "backup-state";
 const STATUS: &str = "status.json";
 const SOURCE: &str = "server.json";
 
-/// When and where a server makes backups.
+/// Backup schedule and location of a server.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct Options {
-    /// A directory, or `s3://BUCKET/PREFIX`. `backups` in the data directory when empty.
+    /// A directory or `s3://BUCKET/PREFIX`. If empty, `backups` in the data directory.
     pub location: String,
-    /// Time between two backups; six hours by default. With zero, backups are made only on request.
+    /// Interval between backups; six hours by default. Zero means on request only.
     pub interval: Duration,
-    /// How many backups this server keeps; eight by default, and at least one.
+    /// The number of backups that this server retains. Default 8, minimum 1.
     pub retention: usize,
-    /// URL of the S3 server. That of AWS for the region when not set.
+    /// URL of the S3 server. Defaults to the AWS endpoint for the region.
     pub s3_endpoint: Option<String>,
     /// Region of the bucket; `AWS_REGION` or `us-east-1` when not set.
     pub s3_region: Option<String>,
-    /// CA certificates of the S3 server. The system's when not set.
+    /// CA certificates of the S3 server. Defaults to the system trust store.
     pub s3_ca_file: Option<PathBuf>,
-    /// File with `aws_access_key_id` and `aws_secret_access_key`. The `AWS_*` variables or the machine's role when not set.
+    /// File with `aws_access_key_id` and `aws_secret_access_key`. Defaults to the `AWS_*` variables or the
+    /// instance role.
     pub s3_credentials_file: Option<PathBuf>,
-    /// The proxy through which an S3 server with HTTPS is reached. A server takes it from its own options.
+    /// Proxy for HTTPS requests to S3. A server sets this from its own options.
     pub http_proxy: apiserver::HttpProxy,
-    /// Further files and directories to put into each backup.
+    /// Additional files and directories to include in each backup.
     pub configuration: Vec<PathBuf>,
 }
 
@@ -102,56 +103,58 @@ impl Default for Options {
     }
 }
 
-/// A server as it was last started: what the commands need to know of it, and what a restored server takes over.
+/// A server's configuration at its last start. CLI commands read it, and a restored server inherits it.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct Source {
-    /// Its name.
+    /// Server name.
     pub name: String,
-    /// Where the other members of the store reach it.
+    /// Peer URL of the server's store member.
     pub peer_url: Option<String>,
-    /// The cluster token of its store.
+    /// Cluster token of the store.
     pub cluster_token: String,
-    /// Its `kontiki::Options`. They are JSON here, so that a version with other options can read the rest.
+    /// The server's `kontiki::Options`, as untyped JSON so that a version with different options can still
+    /// read the other fields.
     pub options: serde_json::Value,
-    /// Its backup options, with the location filled in.
+    /// Backup options, with the location resolved.
     pub backups: Options,
 }
 
 /// A backup that was written, read back and decrypted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Made {
-    /// Its path or URL.
+pub struct CompletedBackup {
+    /// Path or URL of the archive.
     pub location: String,
-    /// When it was begun, in milliseconds since 1970 UTC.
+    /// Start time of the backup, in milliseconds since the Unix epoch.
     pub unix_ms: u64,
-    /// The revision of the store in it.
+    /// Store revision of the snapshot.
     pub revision: i64,
-    /// Its size.
+    /// Archive size in bytes.
     pub bytes: u64,
 }
 
-impl Made {
-    /// Its age in milliseconds, or `None` if it is dated more than a minute in the future, because the clock was set back.
+impl CompletedBackup {
+    /// Returns the age in milliseconds, or `None` if the backup is dated more than a minute in the future
+    /// because the clock was set back.
     pub fn age_ms(&self, now_unix_ms: u64) -> Option<u64> {
         (self.unix_ms <= now_unix_ms.saturating_add(60_000))
             .then_some(now_unix_ms.saturating_sub(self.unix_ms))
     }
 }
 
-/// How the backups of a server are doing.
+/// Backup status of a server.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Status {
-    /// Where they go.
+    /// Backup directory or S3 URL.
     pub location: String,
-    /// Seconds between two of them; 0 if there is no schedule.
+    /// Backup interval in seconds; 0 if there is no schedule.
     pub interval_s: u64,
-    /// The last good one.
-    pub last: Option<Made>,
-    /// The name of a later one that is intact, but has an object that could not be decrypted.
+    /// The last verified backup.
+    pub last: Option<CompletedBackup>,
+    /// Name of a backup newer than `last` that is intact but contains an undecryptable object.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unverified: Option<String>,
     /// Why the last attempt failed, if it did.
@@ -159,19 +162,22 @@ pub struct Status {
 }
 
 impl Status {
-    /// Whether a scheduled backup is missing: the last one is two intervals old or of unknown age, or the first one has failed.
+    /// Returns whether a scheduled backup is overdue: the last backup is at least two intervals old or has an
+    /// unknown age, or the first attempt failed.
     pub fn is_overdue(&self, now_unix_ms: u64) -> bool {
-        let is_old = |last: &Made| last.age_ms(now_unix_ms).is_none_or(|age| age / 2000 >= self.interval_s);
+        let is_old =
+            |last: &CompletedBackup| last.age_ms(now_unix_ms).is_none_or(|age| age / 2000 >= self.interval_s);
         self.interval_s > 0 && self.last.as_ref().map_or(self.failure.is_some(), is_old)
     }
 }
 
-/// The status that the server of this directory wrote last; it need not run. `None` if it has never had backups.
+/// Reads the last recorded backup status, or `None` if backups were never enabled. The server need not be
+/// running.
 pub fn status(data_dir: &Path) -> Result<Option<Status>, Error> {
     read_json(&data_dir.join(STATE).join(STATUS))
 }
 
-/// The server of this directory, as it was last started.
+/// Reads the configuration that the server in `data_dir` recorded at its last start.
 pub fn source(data_dir: &Path) -> Result<Source, Error> {
     read_json(&data_dir.join(STATE).join(SOURCE))?.ok_or_else(|| Error::NoServer(data_dir.to_owned()))
 }

@@ -1,7 +1,8 @@
-//! Finds out whether the members of a store are running.
+//! Probes whether the members of a store are running.
 //!
-//! A member counts as off only if the network says so. A failed TLS handshake does not show that: the CA may have been rotated, or a
-//! clock may be wrong. Neither does silence, which may be a firewall.
+//! A member counts as stopped only if the connection is refused or the host is unreachable. A failed TLS
+//! handshake is inconclusive: the CA may have been rotated, or a clock may be wrong. A timeout is also
+//! inconclusive, because a firewall may be dropping packets.
 
 use std::{io, path::Path, time::Duration};
 
@@ -17,18 +18,18 @@ use crate::{
     presence::Connect,
 };
 
-/// How long a member has to answer. Linux needs three seconds to report an absent neighbor.
-pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Attempts at a silent address. Linux needs up to a minute to report a lost neighbor: 53 s until its
-/// cache entry fails, 3 s for a new lookup, and timer slack.
+/// Probe timeout. Linux takes three seconds to report an unreachable neighbor.
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Number of attempts for an address that times out. Linux takes up to a minute to report a lost neighbor: 53
+/// s until its cache entry fails, 3 s for a new lookup, and timer slack.
 const SILENT_ATTEMPTS: usize = 15;
 
-/// How members are reached.
+/// The transport for connecting to members.
 #[derive(Clone)]
 pub enum Dialer {
-    /// Over this machine's network, with a certificate of the store CA.
+    /// The host network, with a certificate from the store CA.
     Tls(Box<ClientTlsConfig>),
-    /// Over the network of a simulation.
+    /// A simulated network.
     Hosted {
         /// Opens a connection.
         connect: Connect,
@@ -54,34 +55,34 @@ pub(super) enum Outcome {
     Running(ResponseHeader),
     /// The connection was refused, or the host does not exist.
     Off,
-    Unknown(Doubt),
+    Unknown(ProbeError),
 }
 
 /// Why a probe is inconclusive.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-pub enum Doubt {
+pub enum ProbeError {
     /// The connection was neither accepted nor refused.
     #[error("the connection timed out")]
     Silent,
-    /// This machine cannot try the address.
+    /// The connection attempt failed with another network error.
     #[error("{0}")]
     Network(io::Error),
-    /// A process listens, and does not respond in time.
-    #[error("it accepts connections and does not respond")]
+    /// The connection was accepted, but the request timed out.
+    #[error("it accepts connections but does not respond")]
     Stalled,
-    /// A process listens, and the TLS handshake or the request failed.
-    #[error("it accepts connections, but perhaps has another CA: {0}")]
+    /// The connection was accepted, but the TLS handshake or the request failed.
+    #[error("it accepts connections, but may have a different CA: {0}")]
     Rejected(String),
 }
 
-/// Whether some of these members run, and all of those reject the keys in `pki_dir`.
+/// Whether at least one of these members rejects the keys in `pki_dir`, and none accepts them.
 #[boxed]
 pub async fn is_rejected(pki_dir: &Path, urls: &[String]) -> Result<bool, pki::Error> {
     let tls = tls_of(&Pki::load(pki_dir)?)?;
-    let outcomes = ask_all(urls, &tls, false, ANSWER_TIMEOUT).await;
+    let outcomes = probe_all(urls, &tls, false, RESPONSE_TIMEOUT).await;
     let is_rejected =
-        outcomes.iter().any(|(_, outcome)| matches!(outcome, Outcome::Unknown(Doubt::Rejected(_))));
+        outcomes.iter().any(|(_, outcome)| matches!(outcome, Outcome::Unknown(ProbeError::Rejected(_))));
     Ok(is_rejected && running(&outcomes).next().is_none())
 }
 
@@ -95,7 +96,7 @@ pub(super) fn tls_of(pki: &Pki) -> Result<Dialer, pki::Error> {
     Ok(tls(pki.store_ca(), &own.certificate, &own.key))
 }
 
-/// The members that have answered.
+/// Returns the members that responded.
 pub(super) fn running(outcomes: &[(String, Outcome)]) -> impl Iterator<Item = (&String, &ResponseHeader)> {
     outcomes.iter().filter_map(|(url, outcome)| match outcome {
         Outcome::Running(header) => Some((url, header)),
@@ -103,35 +104,35 @@ pub(super) fn running(outcomes: &[(String, Outcome)]) -> impl Iterator<Item = (&
     })
 }
 
-/// Probes all members. With `is_patient`, repeats that while an address is silent.
-pub(super) async fn survey(urls: &[String], dialer: &Dialer, is_patient: bool) -> Vec<(String, Outcome)> {
+/// Probes all members. With `retry_timeouts`, retries while any connection times out.
+pub(super) async fn survey(urls: &[String], dialer: &Dialer, retry_timeouts: bool) -> Vec<(String, Outcome)> {
     let mut retries = 1..SILENT_ATTEMPTS;
     loop {
-        let outcomes = ask_all(urls, dialer, false, ANSWER_TIMEOUT).await;
+        let outcomes = probe_all(urls, dialer, false, RESPONSE_TIMEOUT).await;
         let is_silent =
-            outcomes.iter().any(|(_, outcome)| matches!(outcome, Outcome::Unknown(Doubt::Silent)));
-        if !is_patient || !is_silent || retries.next().is_none() {
+            outcomes.iter().any(|(_, outcome)| matches!(outcome, Outcome::Unknown(ProbeError::Silent)));
+        if !retry_timeouts || !is_silent || retries.next().is_none() {
             return outcomes;
         }
     }
 }
 
-/// Probes all members once. With `needs_quorum`, only those that have a majority answer.
-pub(super) async fn ask_all(
+/// Probes all members once. With `needs_quorum`, only members that have a quorum respond.
+pub(super) async fn probe_all(
     urls: &[String],
     dialer: &Dialer,
     needs_quorum: bool,
     limit: Duration,
 ) -> Vec<(String, Outcome)> {
-    let mut asked = Vec::new();
+    let mut probes = Vec::new();
     for url in urls {
-        asked.push(Box::pin(ask(url, dialer, needs_quorum, limit)));
+        probes.push(Box::pin(probe_member(url, dialer, needs_quorum, limit)));
     }
-    let outcomes = join_all(asked).await;
+    let outcomes = join_all(probes).await;
     urls.iter().cloned().zip(outcomes).collect()
 }
 
-async fn ask(url: &str, dialer: &Dialer, linearizable: bool, limit: Duration) -> Outcome {
+async fn probe_member(url: &str, dialer: &Dialer, linearizable: bool, limit: Duration) -> Outcome {
     let address = url.split_once("://").map_or(url, |(_, address)| address).trim_end_matches('/');
     match timeout(limit, dialer.connect(address)).await {
         Ok(Ok(())) => {}
@@ -140,16 +141,16 @@ async fn ask(url: &str, dialer: &Dialer, linearizable: bool, limit: Duration) ->
         {
             return Outcome::Off;
         }
-        Ok(Err(why)) => return Outcome::Unknown(Doubt::Network(why)),
-        Err(_elapsed) => return Outcome::Unknown(Doubt::Silent),
+        Ok(Err(why)) => return Outcome::Unknown(ProbeError::Network(why)),
+        Err(_elapsed) => return Outcome::Unknown(ProbeError::Silent),
     }
     match timeout(limit, header(url, dialer, linearizable)).await {
-        Ok(answer) => answer.map_or_else(Outcome::Unknown, Outcome::Running),
-        Err(_elapsed) => Outcome::Unknown(Doubt::Stalled),
+        Ok(response) => response.map_or_else(Outcome::Unknown, Outcome::Running),
+        Err(_elapsed) => Outcome::Unknown(ProbeError::Stalled),
     }
 }
 
-async fn header(url: &str, dialer: &Dialer, linearizable: bool) -> Result<ResponseHeader, Doubt> {
+async fn header(url: &str, dialer: &Dialer, linearizable: bool) -> Result<ResponseHeader, ProbeError> {
     let endpoint = Endpoint::from_shared(url.to_owned()).map_err(rejected)?;
     let channel = match dialer {
         Dialer::Tls(tls) => {
@@ -157,12 +158,12 @@ async fn header(url: &str, dialer: &Dialer, linearizable: bool) -> Result<Respon
         }
         Dialer::Hosted { dial, .. } => dial(endpoint),
     };
-    let answer = ClusterClient::new(channel).member_list(MemberListRequest { linearizable }).await;
-    Ok(answer.map_err(rejected)?.into_inner().header.unwrap_or_default())
+    let response = ClusterClient::new(channel).member_list(MemberListRequest { linearizable }).await;
+    Ok(response.map_err(rejected)?.into_inner().header.unwrap_or_default())
 }
 
-fn rejected(why: impl std::error::Error) -> Doubt {
-    Doubt::Rejected(chain(&why))
+fn rejected(why: impl std::error::Error) -> ProbeError {
+    ProbeError::Rejected(chain(&why))
 }
 
 #[cfg(test)]

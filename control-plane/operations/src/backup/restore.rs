@@ -1,8 +1,9 @@
-//! Makes the data directory of a cluster of one server: from a backup, or from the survivor of a lost majority. All of it blocks, and
-//! must not be called from async code.
+//! Creates the data directory of a single-server cluster from a backup, or from a surviving server after
+//! quorum loss. These functions block and must not be called from async code.
 //!
-//! The new store has a new cluster id and one member. Its history is compacted, and its revision is beyond any that a client has seen,
-//! so that every watch lists again. A restore from a backup works in the directory `restoring`, and no server starts while that exists:
+//! The new store has a new cluster ID and one member. Its history is compacted and its revision exceeds any
+//! that a client has seen, which forces every watcher to relist. A restore from a backup is staged in the
+//! `restoring` directory, and no server starts while that exists:
 //!
 //! ```text
 //!   restoring/{snapshot, pki, store} ──► pki ──► store ──► the caller writes the configuration ──► restoring is removed
@@ -27,7 +28,7 @@ use store::{
     backup::{
         Header,
         file::{self, Draft},
-        restore::{self, BUMP_DEFAULT, Moment, Plan},
+        restore::{self, BUMP_DEFAULT, Plan, PointInTime},
         stopped,
     },
     clock::now_unix_ms,
@@ -44,28 +45,30 @@ use crate::{
     presence::{self, delete_object},
 };
 
-/// A backup cannot know what was revoked after it was made.
-pub const CREDENTIALS_WARNING: &str = "certificates, tokens and permissions that were revoked after this backup was made are valid again, \
-    and so are keys that were rotated since. Repeat those revocations and rotations";
+/// Warning that a restore undoes later revocations and rotations.
+pub const CREDENTIALS_WARNING: &str = "certificates, tokens and permissions that were revoked after this backup was created are valid again, \
+ and so are keys that were rotated since. Repeat those revocations and rotations";
 
 const STAGING: &str = "restoring";
-/// In a restored store, until its server has deleted what belongs to the old servers. It holds one of the two words below.
+/// Marker file in a restored store, containing `FROM_BACKUP` or `FROM_SURVIVOR`. It is removed once the old
+/// servers' objects are deleted.
 const MARKER: &str = "restored";
-/// Beside it: the name of a Node that the server deletes too.
+/// Marker file in a restored store, containing the name of a Node to delete at the first start.
 const NODE_MARKER: &str = "replaced-node";
 const FROM_BACKUP: &str = "backup";
 const FROM_SURVIVOR: &str = "survivor";
-/// Revisions for each millisecond since 1970 with which a restored store begins. No cluster averages 10,000 writes a second.
+/// The initial revision of a restored store is the Unix time in milliseconds multiplied by this factor. That
+/// exceeds all earlier revisions, because no cluster averages 10,000 writes per second.
 const REVISIONS_PER_MS: i64 = 10;
-/// How long a member has to show that it has a majority: several elections.
+/// Timeout for a member to confirm a quorum. Long enough for several elections.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// An archive whose manifest has been read.
 pub struct Archive {
-    /// Its keys and configuration.
+    /// The archived keys and configuration.
     pub manifest: Manifest,
     reader: archive::Reader,
-    /// The peer URLs of the servers that may still run.
+    /// The peer URLs of old servers that may still be running.
     pub(super) old_servers: Vec<String>,
     unreadable: Option<Unreadable>,
     are_servers_off: bool,
@@ -79,15 +82,15 @@ pub struct Unreadable {
     cause: Arc<Error>,
 }
 
-/// The one member of the new store.
+/// The sole member of the restored store.
 pub struct Member {
-    /// The name of its server.
+    /// Server name.
     pub name: String,
-    /// Where further members will reach it.
+    /// Peer URL for members that join later.
     pub peer_url: String,
 }
 
-/// A restore whose data is in place. Dropping it takes the data away again.
+/// An uncommitted restore whose data is in place. Dropping it removes the data.
 pub struct Pending {
     data_dir: PathBuf,
     is_finished: bool,
@@ -95,7 +98,7 @@ pub struct Pending {
 }
 
 impl Archive {
-    /// Reads the beginning of an archive.
+    /// Opens an archive and reads its manifest.
     pub fn open(location: &Location, name: &str, key: &Key) -> Result<Self, Error> {
         let (reader, manifest) = archive::Reader::open(location.read(name)?, key)?;
         let (mut servers, unreadable) = later_servers(location, name, key);
@@ -104,12 +107,14 @@ impl Archive {
         Ok(Self { manifest, reader, old_servers, unreadable, are_servers_off: false })
     }
 
-    /// Why some old servers may be unknown. If set, [`check_old_servers`](Self::check_old_servers) requires `force`.
+    /// Returns the reason that the list of old servers may be incomplete. If there is one,
+    /// [`check_old_servers`](Self::check_old_servers) requires `force`.
     pub fn unreadable(&self) -> Option<&Unreadable> {
         self.unreadable.as_ref()
     }
 
-    /// Refuses while an old server runs or may run. `force` overrides only the doubt. A silent address takes a minute.
+    /// Fails if an old server is or may be running. `force` overrides only inconclusive probes. Takes about a
+    /// minute if an address times out.
     #[boxed(?Send)]
     pub async fn check_old_servers(&mut self, force: bool) -> Result<(), Error> {
         let keys = archive::decode(&self.manifest.keys)?;
@@ -123,7 +128,7 @@ impl Archive {
         self.check_old_servers_with(&probe::tls(&ca, &own.certificate, &own.key), force).await
     }
 
-    /// Like [`check_old_servers`](Self::check_old_servers), over another network.
+    /// Like [`check_old_servers`](Self::check_old_servers), with a custom dialer.
     #[boxed(?Send)]
     pub async fn check_old_servers_with(&mut self, dialer: &Dialer, force: bool) -> Result<(), Error> {
         check_all_off(&self.old_servers, dialer, force).await?;
@@ -134,7 +139,7 @@ impl Archive {
         Ok(())
     }
 
-    /// Reads the rest, and puts `pki` and `store` into a data directory that has neither. Calls
+    /// Extracts `pki` and `store` into a data directory that has neither. Calls
     /// [`check_old_servers`](Self::check_old_servers), unless that has already succeeded.
     pub fn restore(mut self, data_dir: &Path, member: Member) -> Result<Pending, Error> {
         make_dir(data_dir)?;
@@ -149,7 +154,7 @@ impl Archive {
         let pending = Pending { data_dir: data_dir.to_owned(), is_finished: false, _lock: lock };
         for (path, content) in archive::decode(&self.manifest.keys)? {
             if !path.components().all(|part| matches!(part, Component::Normal(_))) {
-                return Err(Error::Damaged(format!("{} cannot be among the keys", path.display())));
+                return Err(Error::Damaged(format!("{} is not a valid key path", path.display())));
             }
             write_private(&staging.join("pki").join(path), &content)?;
         }
@@ -171,13 +176,14 @@ impl Archive {
 }
 
 impl Pending {
-    /// Has the server delete the Node with this name at its first start. A new machine that has the name of a lost one cannot join otherwise.
+    /// Schedules the named Node for deletion at the server's first start. Otherwise a new machine with the
+    /// name of a lost one could not join.
     pub fn replace_node(&self, name: &str) -> Result<(), Error> {
         let store = self.data_dir.join("store");
         Ok(write_private(&store.join(NODE_MARKER), name.as_bytes())?)
     }
 
-    /// Keeps the data, and lets a server start on it.
+    /// Commits the restore, allowing a server to start.
     pub fn finish(mut self) -> Result<(), Error> {
         crate::lineage::forget(&self.data_dir)?;
         remove(&self.data_dir.join(STAGING))?;
@@ -191,12 +197,16 @@ impl Drop for Pending {
         if !self.is_finished
             && let Err(why) = undo(&self.data_dir)
         {
-            warn!(error = chain(&why), "files of the restore remain; the next one removes them");
+            warn!(
+                error = chain(&why),
+                "cannot clean up after the restore; the next restore will remove its files"
+            );
         }
     }
 }
 
-/// Refuses a data directory that holds a server. What a restore left that was killed does not count, and neither do backups.
+/// Fails if the directory contains server data. Backups and the leftovers of an interrupted restore are
+/// ignored.
 pub fn check_empty(data_dir: &Path) -> Result<(), Error> {
     let found = ["store", "pki", "joined.json"].into_iter().find(|name| data_dir.join(name).exists());
     match found.filter(|_| !is_unfinished(data_dir)) {
@@ -205,7 +215,8 @@ pub fn check_empty(data_dir: &Path) -> Result<(), Error> {
     }
 }
 
-/// Whether a restore has begun here and has not ended. A store with a Raft log has run, and is never taken for part of one.
+/// Whether the directory contains an unfinished restore. A store with a Raft log has already run, so it never
+/// counts as one.
 pub fn is_unfinished(data_dir: &Path) -> bool {
     data_dir.join(STAGING).exists() && matches!(data_dir.join("store/raft").try_exists(), Ok(false))
 }
@@ -217,8 +228,8 @@ fn undo(data_dir: &Path) -> Result<(), Error> {
     ["store", "pki", STAGING].into_iter().try_for_each(|name| remove(&data_dir.join(name)))
 }
 
-/// Refuses if a member that this server knows has a majority, or has newer data; without `force`, also if that cannot be determined.
-/// The server itself may be running.
+/// Fails if a known member has a quorum or has newer data than this server. Without `force`, also fails if a
+/// member's state cannot be determined. Can be called while this server is running.
 pub fn check_quorum_is_lost(data_dir: &Path, force: bool) -> Result<(), Error> {
     fence::check_marker(data_dir)?;
     let source = super::source(data_dir)?;
@@ -229,7 +240,7 @@ pub fn check_quorum_is_lost(data_dir: &Path, force: bool) -> Result<(), Error> {
     urls.extend(source.peer_url.clone());
     let pki_dir = source.options["pkiDir"].as_str().map_or_else(|| data_dir.join("pki"), PathBuf::from);
     let (tls, own_url) = (probe::tls_of(&Pki::load(&pki_dir)?)?, source.peer_url.unwrap_or_default());
-    let with_quorum = block_on(Box::pin(probe::ask_all(&urls, &tls, true, QUORUM_TIMEOUT)))?;
+    let with_quorum = block_on(Box::pin(probe::probe_all(&urls, &tls, true, QUORUM_TIMEOUT)))?;
     if let Some((url, _)) = probe::running(&with_quorum).next() {
         return Err(Error::HasQuorum(url.clone()));
     }
@@ -243,7 +254,8 @@ pub fn check_quorum_is_lost(data_dir: &Path, force: bool) -> Result<(), Error> {
     check_conclusive(outcomes, force)
 }
 
-/// The peer URLs in the backups of a location that are at least as recent as `name`, and why some may be missing.
+/// Collects the peer URLs from all backups in `location` that are at least as recent as `name`. Also returns
+/// any error that may have left the list incomplete.
 fn later_servers(location: &Location, name: &str, key: &Key) -> (BTreeSet<String>, Option<Unreadable>) {
     let head = |name: &str| archive::head(location.read(name)?, key);
     // If the revision is unknown, every backup counts as later.
@@ -257,7 +269,8 @@ fn later_servers(location: &Location, name: &str, key: &Key) -> (BTreeSet<String
         match head(&entry.name) {
             Ok((manifest, snapshot)) if snapshot.revision >= revision => {
                 servers.extend(manifest.peer_urls);
-                // This membership supersedes the earlier ones, so a damaged old backup does not block a restore.
+                // This backup's member list supersedes those of earlier backups. Clear the error, so that a
+                // damaged older backup does not block a restore.
                 unreadable = None;
             }
             Ok(_) => {}
@@ -269,7 +282,8 @@ fn later_servers(location: &Location, name: &str, key: &Key) -> (BTreeSet<String
     (servers, unreadable)
 }
 
-/// Refuses unless all members are off. A restored server would supersede them, although their data is newer.
+/// Fails unless all members at `urls` are stopped. Otherwise the restored server would supersede running
+/// members that have newer data.
 async fn check_all_off(urls: &[String], dialer: &Dialer, force: bool) -> Result<(), Error> {
     let outcomes = Box::pin(probe::survey(urls, dialer, !force)).await;
     if let Some((url, _)) = probe::running(&outcomes).next() {
@@ -285,15 +299,17 @@ fn check_conclusive(outcomes: Vec<(String, Outcome)>, force: bool) -> Result<(),
     })
 }
 
-/// The survivor with the highest revision, if that is higher than ours. Ours is known only while this server runs.
+/// Returns the surviving server with the highest revision, if it is ahead of this server. The local revision
+/// is known only while this server is running.
 fn ahead_of<'a>(own_url: &str, survivors: &'a [(String, i64)]) -> Option<&'a str> {
     let (_, ours) = survivors.iter().find(|(url, _)| url == own_url)?;
     let (url, theirs) = survivors.iter().max_by_key(|(_, revision)| *revision)?;
     (theirs > ours).then_some(url.as_str())
 }
 
-/// Makes the store of a stopped server a cluster of one, with all that is in its log. Returns the snapshot's header, and where the old
-/// store is kept. The two change places in one step, so the server has one of them whenever this is killed.
+/// Converts a stopped server's store into a single-member cluster, including all entries in its log. Returns
+/// the snapshot header and the path of the old store. The stores are swapped atomically, so a crash leaves
+/// one of them in place.
 pub fn from_survivor(data_dir: &Path) -> Result<(Header, PathBuf), Error> {
     let _lock = lock(data_dir)?;
     let Source { name, peer_url, cluster_token, .. } = super::source(data_dir)?;
@@ -329,7 +345,7 @@ fn make_store(snapshot: &Path, dir: &Path, member: Member, token: &str, from: &s
         name: member.name.clone(),
         members: BTreeMap::from([(member.name, member.peer_url)]),
         cluster_token: token.to_owned(),
-        moment: Moment::Newest,
+        moment: PointInTime::Newest,
         bump: bump(header.revision, header.made_unix_ms, now_unix_ms()),
         mark_compacted: true,
     })?;
@@ -338,8 +354,9 @@ fn make_store(snapshot: &Path, dir: &Path, member: Member, token: &str, from: &s
     Ok(header)
 }
 
-/// By how much the revision grows. It follows the clock: with a fixed amount it would go back when a backup is restored for the second
-/// time, or an older one after a newer. The fixed amount is for a clock that is wrong.
+/// Returns the revision increment for a restore. It is derived from the clock: with a fixed increment, the
+/// revision would go backward when a backup is restored twice, or an older one after a newer one. A fixed
+/// increment is the fallback if the clock is wrong.
 fn bump(revision: i64, made_unix_ms: u64, now_unix_ms: u64) -> i64 {
     let by_clock = (now_unix_ms as i64).saturating_mul(REVISIONS_PER_MS).saturating_sub(revision);
     if now_unix_ms >= made_unix_ms && by_clock > 0 { by_clock } else { BUMP_DEFAULT }
@@ -355,15 +372,15 @@ pub(super) fn is_from_backup(data_dir: &Path) -> Result<bool, crate::files::File
     }
 }
 
-/// At the first start on a restored store, deletes the Leases of the old servers. After a backup, it also deletes the state of an
-/// upgrade, which the machines have long left behind. A failure is logged, and the next start tries again.
+/// Deletes the old servers' Leases at the first start on a restored store. After a restore from a backup,
+/// also deletes the stale upgrade state. Failures are logged and retried at the next start.
 pub async fn clean_up(data_dir: &Path, registry: &Registry) {
     let marker = data_dir.join("store").join(MARKER);
     let Ok(from) = fs::read_to_string(&marker) else { return };
     let delete = async {
         let node_marker = marker.with_file_name(NODE_MARKER);
         if let Ok(name) = fs::read_to_string(&node_marker) {
-            // Only once: at a later start the Node is this machine's.
+            // Try only once: at a later start, the Node belongs to this machine.
             fs::remove_file(&node_marker).map_err(Status::internal)?;
             let nodes = GroupVersionResource::new("", "v1", "nodes");
             delete_object(registry, Target::new(nodes, "", name.as_str())).await?;
@@ -374,7 +391,7 @@ pub async fn clean_up(data_dir: &Path, registry: &Registry) {
             let upgrades = GroupVersionResource::new("kontiki.io", "v1", "upgrades");
             let crds = GroupVersionResource::new("apiextensions.k8s.io", "v1", "customresourcedefinitions");
             delete_object(registry, Target::new(upgrades, "", "cluster")).await?;
-            // The definition too, because its resource may not be served yet. The next upgrade creates it again.
+            // Also delete the CRD, because its resource may not be served yet. The next upgrade recreates it.
             delete_object(registry, Target::new(crds, "", "upgrades.kontiki.io")).await?;
         }
         fs::remove_file(&marker).map_err(Status::internal)

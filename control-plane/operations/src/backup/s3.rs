@@ -1,6 +1,6 @@
 //! Blocking access to one S3 bucket, through `object_store`.
 //!
-//! Objects are written and read in parts. So each request has a bounded body and a timeout, and can be repeated.
+//! Objects are transferred in parts, so each request has a bounded body and a timeout, and can be retried.
 
 use std::{
     fmt,
@@ -27,15 +27,16 @@ use tracing::warn;
 use super::{Error, Options};
 use crate::files::read;
 
-/// Size of a part: the least that S3 takes.
+/// Part size: the minimum that S3 accepts.
 const PART_BYTES: usize = 5 << 20;
-/// Larger objects get larger parts. S3 allows 10,000; the rest is for what an archive adds to its snapshot.
+/// Target maximum number of parts; larger objects use larger parts. S3 allows 10,000, which leaves room for
+/// archive overhead.
 const PARTS_MAX: u64 = 9000;
-/// Pages of a listing that are read, each of up to 1,000 objects.
+/// Maximum number of list pages, each with up to 1,000 objects.
 const PAGES_MAX: usize = 100;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
-/// Two retries of a request that was not answered, or answered with a server error.
+/// Retries a request twice after a transport or server error.
 const RETRY: RetryConfig = RetryConfig {
     backoff: BackoffConfig {
         init_backoff: Duration::from_secs(1),
@@ -46,15 +47,15 @@ const RETRY: RetryConfig = RetryConfig {
     retry_timeout: Duration::from_secs(300),
 };
 
-/// Why a bucket cannot be used.
+/// An error accessing an S3 bucket.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum S3Error {
     /// The location has no bucket name.
-    #[error("{0} names no bucket")]
+    #[error("{0} has no bucket name")]
     NoBucket(String),
-    /// The endpoint is not a URL without a path.
-    #[error("the endpoint {0:?} is not like https://HOST:PORT")]
+    /// The endpoint is not a valid URL, or includes a path.
+    #[error("the endpoint {0:?} must have the form https://HOST:PORT")]
     Endpoint(String),
     /// The credentials file has no access key.
     #[error("no credentials: --backup-s3-credentials-file needs aws_access_key_id and aws_secret_access_key")]
@@ -65,8 +66,8 @@ pub enum S3Error {
     /// The runtime for requests cannot be started.
     #[error("cannot start the client: {0}")]
     Runtime(io::Error),
-    /// A listing of this prefix exceeds its bound.
-    #[error("too many objects begin with {0}")]
+    /// Listing this prefix exceeded the page limit.
+    #[error("too many objects with prefix {0}")]
     TooManyObjects(String),
     /// A request failed. The message includes its causes.
     #[error("{0}")]
@@ -92,7 +93,7 @@ impl Bucket {
         Ok(Self { store, runtime: runtime.map_err(S3Error::Runtime)? })
     }
 
-    /// The last segment of the key, and the size, of each object that begins with `prefix` and has no further slash.
+    /// Lists the file name and size of each object whose key starts with `prefix`, non-recursively.
     pub(super) fn list(&self, prefix: &str) -> Result<Vec<(String, u64)>, Error> {
         let mut objects = Vec::new();
         let mut options =
@@ -118,7 +119,8 @@ impl Bucket {
     }
 }
 
-/// The options override the `AWS_*` variables. Without an access key in either, the machine's role is used.
+/// Creates an S3 client. `options` overrides the `AWS_*` environment variables. If neither provides an access
+/// key, the instance role is used.
 pub(crate) fn connect(name: &str, options: &Options, response_bytes_max: usize) -> Result<AmazonS3, Error> {
     // Not every S3 server has bulk deletion.
     let mut builder =
@@ -146,7 +148,7 @@ pub(crate) fn connect(name: &str, options: &Options, response_bytes_max: usize) 
     Ok(builder.with_http_connector(transport).build().map_err(S3Error::Request)?)
 }
 
-/// Reads lines of `name = value`: those of the profile `default`, or those before any profile.
+/// Parses an AWS credentials file, using the `default` profile or the lines before any profile.
 fn credentials(text: &str) -> Option<AwsCredential> {
     let text = text.split_once("[default]").map_or(text, |(_, profile)| profile);
     let get = |name| {
@@ -158,8 +160,9 @@ fn credentials(text: &str) -> Option<AwsCredential> {
     Some(AwsCredential { key_id, secret_key, token: get("aws_session_token") })
 }
 
-/// Sends requests with the shared HTTP client. The default client of `object_store` would refuse a self-signed CA as a server's
-/// certificate, send requests for instance credentials to the proxy, and read responses of any size.
+/// Sends requests with the shared HTTP client. The default `object_store` client would reject a self-signed
+/// CA used as a server certificate, send instance credential requests through the proxy, and read unbounded
+/// responses.
 #[derive(Clone)]
 struct Transport(Client, usize);
 
@@ -179,14 +182,14 @@ impl HttpConnector for Transport {
 impl HttpService for Transport {
     async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
         if matches!(request.method().as_str(), "PUT" | "POST") {
-            // S3 requires it for an empty body too.
+            // S3 requires `Content-Length` even for an empty body.
             let length = request.body().content_length();
             request.headers_mut().insert(http::header::CONTENT_LENGTH, length.into());
         }
         let response = self.0.request(request.map(|body| body.map_err(BoxError::from).boxed_unsync()));
         let exchange = async {
             let (head, body) = response.await?.into_parts();
-            // `collect` would hold the body twice.
+            // Avoid `collect`, which would keep two copies of the body in memory.
             let length = head.headers.get(http::header::CONTENT_LENGTH);
             let length = length.and_then(|value| value.to_str().ok()?.parse::<usize>().ok()).unwrap_or(0);
             let mut content = Vec::<u8>::with_capacity(length.min(self.1));
@@ -198,12 +201,14 @@ impl HttpService for Transport {
         };
         let result =
             tokio::time::timeout(REQUEST_TIMEOUT, exchange).await.unwrap_or_else(|why| Err(why.into()));
-        // This kind is always retried. `object_store` prints only the outermost cause.
+        // `object_store` always retries this error kind. Flatten the error chain, because only the outermost
+        // cause is printed.
         result.map_err(|why| HttpError::new(HttpErrorKind::Request, io::Error::other(chain(&*why))))
     }
 }
 
-/// A multipart upload. The object appears at [`finish`](Self::finish); dropping it before aborts the upload.
+/// A multipart upload. The object becomes visible on [`finish`](Self::finish). Dropping an unfinished upload
+/// aborts it.
 pub(super) struct Upload {
     bucket: Rc<Bucket>,
     parts: Box<dyn MultipartUpload>,
@@ -213,7 +218,7 @@ pub(super) struct Upload {
 }
 
 impl Upload {
-    /// Begins an object of about `bytes`.
+    /// Starts an upload with an estimated size of `bytes`.
     pub(super) fn begin(bucket: Rc<Bucket>, key: String, bytes: u64) -> Result<Self, Error> {
         let parts = bucket.run(async { bucket.store.put_multipart(&Path::parse(key)?).await })?;
         let part_bytes = PART_BYTES.max((bytes / PARTS_MAX) as usize);
@@ -222,7 +227,7 @@ impl Upload {
 
     pub(super) fn write(&mut self, bytes: &[u8]) -> Result<(), Error> {
         self.pending.extend_from_slice(bytes);
-        // Some servers want all parts but the last to have the same size.
+        // Some servers require all parts except the last to have the same size.
         while self.pending.len() > self.part_bytes {
             self.send_part()?;
         }
@@ -252,7 +257,7 @@ impl Drop for Upload {
     }
 }
 
-/// Reads an object by ranges.
+/// Reads an object with range requests.
 pub(super) struct Download {
     bucket: Rc<Bucket>,
     key: String,

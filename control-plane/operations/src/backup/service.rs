@@ -1,4 +1,4 @@
-//! The part of a running server that makes backups: on the schedule and on request, one at a time.
+//! The backup service: creates scheduled and on-demand backups, one at a time.
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
@@ -11,31 +11,34 @@ use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 
-use super::{Error, Key, Made, Options, SOURCE, STATE, STATUS, Source, Status, create::Job, socket};
+use super::{
+    CompletedBackup, Error, Key, Options, SOURCE, STATE, STATUS, Source, Status, create::Job, socket,
+};
 use crate::files::write_json;
 
-/// No scheduled backup is made sooner after the start: a server that crashes again and again must not replace its good backups.
+/// Minimum delay between startup and the first scheduled backup, so that a crash-looping server does not
+/// replace its good backups.
 const FIRST_WAIT: Duration = Duration::from_secs(60);
-/// Time after which a scheduled backup that failed is tried again, unless the interval is shorter.
+/// Retry delay after a failed scheduled backup, capped at the backup interval.
 const RETRY: Duration = Duration::from_secs(300);
-/// A longer interval counts as this one, a year, so that adding it to a time cannot overflow.
+/// Caps the interval at one year, so that adding it to an instant cannot overflow.
 const INTERVAL_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
-/// How long a backup waits for a majority to confirm that this server is current.
+/// Timeout for a quorum to confirm that this server is up to date.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The backups of one server.
+/// The backup service of one server.
 pub struct Service {
     pub(super) job: Job,
     pub(super) state_dir: PathBuf,
-    /// The status, and the number of failures since the start.
+    /// The backup status, and the number of failures since startup.
     status: Mutex<(Status, u64)>,
-    /// Held while a backup is made.
+    /// Serializes backups.
     turn: tokio::sync::Mutex<()>,
 }
 
 impl Service {
-    /// Cannot fail: a server runs even if its backups do not, and says so in its log and its status. `all_options` becomes
-    /// [`Source::options`].
+    /// Creates the service. Errors are reported in the log and the status, because the server must run even
+    /// if backups fail. `all_options` becomes [`Source::options`].
     pub fn new(
         mut backups: Options,
         server: &crate::ServerOptions,
@@ -105,21 +108,23 @@ impl Service {
         }
     }
 
-    /// Makes a backup, and records how that went.
-    pub(super) async fn back_up(self: &Arc<Self>) -> Result<Made, Error> {
+    /// Creates a backup and records the result.
+    pub(super) async fn back_up(self: &Arc<Self>) -> Result<CompletedBackup, Error> {
         let _turn = self.turn.lock().await;
-        let made = self.make().await;
-        match &made {
-            Ok(Made { location, revision, bytes, .. }) => info!(%location, revision, bytes, "backup made"),
-            Err(why) => error!(error = chain(why), "the backup has failed"),
+        let completed = self.make().await;
+        match &completed {
+            Ok(CompletedBackup { location, revision, bytes, .. }) => {
+                info!(%location, revision, bytes, "backup created")
+            }
+            Err(why) => error!(error = chain(why), "backup failed"),
         }
         let status = {
             let mut guard = self.status.lock();
             let (status, failures) = &mut *guard;
-            *failures += u64::from(made.is_err());
-            status.last = made.as_ref().ok().cloned().or(status.last.take());
-            status.failure = made.as_ref().err().map(|why| chain(why));
-            match &made {
+            *failures += u64::from(completed.is_err());
+            status.last = completed.as_ref().ok().cloned().or(status.last.take());
+            status.failure = completed.as_ref().err().map(|why| chain(why));
+            match &completed {
                 Ok(_) => status.unverified = None,
                 Err(Error::Unverified(name, _)) => status.unverified = Some(name.clone()),
                 Err(_) => {}
@@ -128,12 +133,12 @@ impl Service {
         };
         let path = self.state_dir.join(STATUS);
         if let Ok(Err(why)) = tokio::task::spawn_blocking(move || write_json(&path, &status)).await {
-            warn!(error = chain(&why), "cannot record the status of the backups");
+            warn!(error = chain(&why), "cannot record the backup status");
         }
-        made
+        completed
     }
 
-    async fn make(self: &Arc<Self>) -> Result<Made, Error> {
+    async fn make(self: &Arc<Self>) -> Result<CompletedBackup, Error> {
         let store = &self.job.store;
         let catch_up = async {
             let revision = store.read_revision().await.ok()?;
@@ -149,8 +154,9 @@ impl Service {
         tokio::task::spawn_blocking(move || service.write_archive()).await?
     }
 
-    /// Writes and verifies one archive, and prunes old ones. The caller ensures that the member is current. Blocks.
-    pub fn write_archive(&self) -> Result<Made, Error> {
+    /// Writes and verifies an archive, and prunes old archives. The caller must ensure that the store member
+    /// is up to date. Performs blocking I/O.
+    pub fn write_archive(&self) -> Result<CompletedBackup, Error> {
         let unverified = self.status.lock().0.unverified.clone();
         self.job.run(unverified.as_deref())
     }
@@ -159,7 +165,7 @@ impl Service {
 impl apiserver::Report for Service {
     fn metrics(&self, text: &mut String) {
         let (status, failures) = self.status.lock().clone();
-        // Without a backup the age counts from 1970, so that an alert on it fires.
+        // If there is no backup, measure the age from the Unix epoch so that age-based alerts fire.
         let made_s = status.last.map_or(0, |last| last.unix_ms / 1000);
         let age_s = (now_unix_ms() / 1000).abs_diff(made_s);
         let mut page = Page::new(Format::OpenMetrics);
@@ -168,10 +174,10 @@ impl apiserver::Report for Service {
             (
                 "kontiki_backup_last_success_timestamp_seconds",
                 Kind::Gauge,
-                "When that backup was made.",
+                "Unix time of this server's last verified backup.",
                 made_s,
             ),
-            ("kontiki_backup_failures_total", Kind::Counter, "Backups that have failed.", failures),
+            ("kontiki_backup_failures_total", Kind::Counter, "Number of failed backups.", failures),
         ] {
             page.family(name, kind, help).value(&[], value as f64);
         }
@@ -179,13 +185,15 @@ impl apiserver::Report for Service {
     }
 }
 
-/// A restore can probe only the servers that a backup names, and a clock jump makes the last backup's age meaningless.
-/// After a failure, the retry is already scheduled.
+/// Returns whether to back up ahead of schedule. This is needed when a server has joined, because a restore
+/// can probe only the servers listed in a backup. It is also needed when the last backup appears overdue, for
+/// example after a clock jump. Returns false after a failure, because a retry is already scheduled.
 fn is_due_early(status: &Status, has_new_peer: bool, now_unix_ms: u64) -> bool {
     status.failure.is_none() && (has_new_peer || status.is_overdue(now_unix_ms))
 }
 
-/// Time from the start to the first scheduled backup. A last backup from the future counts as one made now.
+/// Returns the delay before the first scheduled backup. A last backup dated in the future counts as just
+/// created.
 fn first_wait(last_unix_ms: Option<u64>, now_unix_ms: u64, interval: Duration) -> Duration {
     let age = last_unix_ms.map_or(interval, |last| Duration::from_millis(now_unix_ms.saturating_sub(last)));
     interval.saturating_sub(age).max(FIRST_WAIT.min(interval))
@@ -212,7 +220,8 @@ mod tests {
 
     #[test]
     fn a_new_server_or_a_clock_jump_brings_the_next_backup_forward() {
-        let last = Some(Made { location: String::new(), unix_ms: 10_000_000, revision: 1, bytes: 1 });
+        let last =
+            Some(CompletedBackup { location: String::new(), unix_ms: 10_000_000, revision: 1, bytes: 1 });
         let good = Status { interval_s: 3600, last, ..Status::default() };
         let failing = Status { failure: Some(String::new()), ..good.clone() };
         for (has_new_peer, now_s, expected) in [

@@ -1,7 +1,8 @@
-//! The Unix socket at which commands reach the server of their machine.
+//! The Unix socket through which CLI commands reach the local server.
 //!
-//! It is in a directory that only the server's user may enter, who can read the store and the keys anyway. A client sends one byte. The
-//! answer to `b` is the result of a backup as JSON. The answer to `s` is a snapshot of the store, whose checksums show if it breaks off.
+//! The socket's directory is accessible only to the server's user, who can read the store and the keys
+//! anyway. A request is one byte: `b` creates a backup and returns the result as JSON, and `s` returns a
+//! store snapshot. The snapshot's checksums let the client detect truncation.
 
 use std::{
     fs, io,
@@ -24,47 +25,49 @@ use tokio::{
 };
 use tracing::warn;
 
-use super::{Error, Made, STATE, service::Service};
+use super::{CompletedBackup, Error, STATE, service::Service};
 use crate::files::failed;
 
 const FILE: &str = "socket";
 const BACK_UP: u8 = b'b';
 const SNAPSHOT: u8 = b's';
-/// Clients that are served at once. Further ones wait.
+/// Maximum number of concurrent clients. Additional clients wait.
 const CLIENTS_MAX: usize = 4;
-/// How long the server waits for a client to send its request or to take more of the answer.
+/// Server-side timeout for reading the request and for each write of the response.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a client waits for a backup, or for more of a snapshot.
+/// Client timeout for a backup to complete, or for the next chunk of a snapshot.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(3600);
-/// Wait after a connection could not be accepted.
+/// Retry delay after a failed `accept`.
 const ACCEPT_RETRY: Duration = Duration::from_secs(1);
-const ANSWER_BYTES_MAX: u64 = 64 << 10;
+const RESPONSE_BYTES_MAX: u64 = 64 << 10;
 
-/// The answer to [`BACK_UP`].
+/// The response to [`BACK_UP`].
 #[derive(serde::Serialize, serde::Deserialize)]
 enum Response {
-    Made(Made),
+    Made(CompletedBackup),
     Failed(String),
 }
 
-/// Has the running server of this directory make a backup, and returns when that is verified.
+/// Requests a backup from the server running in `data_dir`, and waits until it is verified.
 #[boxed]
-pub(crate) async fn now(data_dir: &Path) -> Result<Made, Error> {
+pub(crate) async fn now(data_dir: &Path) -> Result<CompletedBackup, Error> {
     if data_dir.join("store").exists() && !data_dir.join(STATE).exists() {
         return Err(Error::Disabled);
     }
-    let (mut stream, mut answer) = (ask(data_dir, BACK_UP).await?.take(ANSWER_BYTES_MAX), Vec::new());
-    within(SERVER_TIMEOUT, stream.read_to_end(&mut answer)).await.map_err(unreachable(data_dir))?;
-    match serde_json::from_slice(&answer).map_err(|_| Error::Interrupted)? {
-        Response::Made(made) => Ok(made),
+    let (mut stream, mut response) =
+        (send_request(data_dir, BACK_UP).await?.take(RESPONSE_BYTES_MAX), Vec::new());
+    within(SERVER_TIMEOUT, stream.read_to_end(&mut response)).await.map_err(unreachable(data_dir))?;
+    match serde_json::from_slice(&response).map_err(|_| Error::Interrupted)? {
+        Response::Made(completed) => Ok(completed),
         Response::Failed(message) => Err(Error::Remote(message)),
     }
 }
 
-/// Saves a snapshot of the store of that server, which needs no majority for it. It is not encrypted, and has no keys. Blocks on the disk.
+/// Saves a store snapshot from the server running in `data_dir`. No quorum is required. The snapshot is
+/// unencrypted and does not include the cluster keys. Performs blocking disk I/O.
 #[boxed]
 pub async fn save_snapshot(data_dir: &Path, path: &Path) -> Result<Header, Error> {
-    let mut stream = ask(data_dir, SNAPSHOT).await?;
+    let mut stream = send_request(data_dir, SNAPSHOT).await?;
     let (mut draft, mut buffer) = (Draft::create(path)?, vec![0; 1 << 18]);
     loop {
         match within(SERVER_TIMEOUT, stream.read(&mut buffer)).await.map_err(unreachable(data_dir))? {
@@ -77,14 +80,15 @@ pub async fn save_snapshot(data_dir: &Path, path: &Path) -> Result<Header, Error
     Ok(header)
 }
 
-/// Whether a server runs in this directory that [`save_snapshot`] can ask.
+/// Whether a server in `data_dir` is listening for [`save_snapshot`] requests.
 pub fn is_served(data_dir: &Path) -> bool {
     address(&data_dir.join(STATE))
         .and_then(|(_dir, path)| std::os::unix::net::UnixStream::connect(path))
         .is_ok()
 }
 
-/// A short path to the socket, valid while the directory is open. The address of a Unix socket holds only 107 bytes.
+/// Returns a short path to the socket, because Unix socket addresses are limited to 107 bytes. The path is
+/// valid while the returned directory handle is open.
 fn address(state_dir: &Path) -> io::Result<(fs::File, PathBuf)> {
     let dir = fs::File::open(state_dir)?;
     let link = PathBuf::from(format!("/proc/self/fd/{}", dir.as_raw_fd()));
@@ -92,7 +96,7 @@ fn address(state_dir: &Path) -> io::Result<(fs::File, PathBuf)> {
     Ok((dir, path))
 }
 
-async fn ask(data_dir: &Path, request: u8) -> Result<UnixStream, Error> {
+async fn send_request(data_dir: &Path, request: u8) -> Result<UnixStream, Error> {
     let (_dir, path) = address(&data_dir.join(STATE)).map_err(unreachable(data_dir))?;
     let mut stream = UnixStream::connect(path).await.map_err(unreachable(data_dir))?;
     stream.write_u8(request).await.map_err(unreachable(data_dir))?;
@@ -104,10 +108,10 @@ fn unreachable(data_dir: &Path) -> impl FnOnce(io::Error) -> Error + use<> {
     move |why| Error::Unreachable(dir, why)
 }
 
-/// Answers clients. Returns only if there can be no socket.
+/// Serves clients. Returns only if the socket cannot be bound.
 pub(super) async fn serve(service: &Arc<Service>) {
     let path = service.state_dir.join(FILE);
-    // The store's lock says that no other server uses this directory.
+    // Remove a stale socket. The store lock guarantees that no other server uses this directory.
     drop(fs::remove_file(&path));
     let bound = address(&service.state_dir).and_then(|(_dir, short)| UnixListener::bind(short));
     let listener = match bound.map_err(failed("listen at", &path)) {
@@ -121,21 +125,21 @@ pub(super) async fn serve(service: &Arc<Service>) {
     loop {
         tokio::select! {
             accepted = listener.accept(), if clients.len() < CLIENTS_MAX => match accepted {
-                Ok((stream, _)) => clients.push(answer(service, stream)),
+                Ok((stream, _)) => clients.push(respond(service, stream)),
                 Err(_) => tokio::time::sleep(ACCEPT_RETRY).await,
             },
-            // A client that has gone needs no answer.
+            // Ignore errors from disconnected clients.
             Some(_) = clients.next() => {}
         }
     }
 }
 
-async fn answer(service: &Arc<Service>, mut stream: UnixStream) -> io::Result<()> {
+async fn respond(service: &Arc<Service>, mut stream: UnixStream) -> io::Result<()> {
     match within(CLIENT_TIMEOUT, stream.read_u8()).await? {
         BACK_UP => {
             let failed = |why: Error| Response::Failed(client::error::chain(&why));
-            let made = serde_json::to_vec(&service.back_up().await.map_or_else(failed, Response::Made))?;
-            within(CLIENT_TIMEOUT, stream.write_all(&made)).await
+            let completed = serde_json::to_vec(&service.back_up().await.map_or_else(failed, Response::Made))?;
+            within(CLIENT_TIMEOUT, stream.write_all(&completed)).await
         }
         SNAPSHOT => {
             let mut pieces = service.job.store.maintenance().image().map_err(io::Error::other)?;

@@ -1,4 +1,4 @@
-//! A server is backed up and restored, in one process.
+//! In-process backup and restore tests.
 
 use k8s_openapi::api::{
     admissionregistration::v1::ValidatingWebhookConfiguration,
@@ -47,7 +47,7 @@ async fn has_old_lease(server: &ControlPlane) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_backup_brings_back_secrets_and_keys_and_overwrites_nothing() {
+async fn restore_recovers_secrets_and_keys_without_overwriting() {
     let scratch = tempfile::tempdir().unwrap();
     let (old_dir, new_dir) = (scratch.path().join("old"), scratch.path().join("new"));
     crate::lineage::create(&old_dir).unwrap();
@@ -55,7 +55,7 @@ async fn a_backup_brings_back_secrets_and_keys_and_overwrites_nothing() {
     let secret =
         serde_json::json!({"metadata": {"namespace": "default", "name": "kept"}, "stringData": {"a": "b"}});
     old.client().create(&serde_json::from_value::<Secret>(secret).unwrap()).await.unwrap();
-    // The revision gets well ahead of a new cluster's.
+    // Advance the revision well beyond that of a new cluster.
     for number in 0..50 {
         let more = serde_json::json!({"metadata": {"namespace": "default", "name": format!("s{number}")}});
         old.client().create(&serde_json::from_value::<Secret>(more).unwrap()).await.unwrap();
@@ -63,35 +63,37 @@ async fn a_backup_brings_back_secrets_and_keys_and_overwrites_nothing() {
     while !has_old_lease(&old).await {
         tokio::task::yield_now().await;
     }
-    let (first, _, made) =
+    let (first, _, completed) =
         (now(&old_dir).await.unwrap(), now(&old_dir).await.unwrap(), now(&old_dir).await.unwrap());
     assert!(!Path::new(&first.location).exists());
     assert_eq!(fs::read_dir(old_dir.join("backups")).unwrap().count(), 2);
-    assert_eq!(status(&old_dir).unwrap().unwrap().last.as_ref(), Some(&made));
-    assert!(save_snapshot(&old_dir, &scratch.path().join("snap")).await.unwrap().revision >= made.revision);
+    assert_eq!(status(&old_dir).unwrap().unwrap().last.as_ref(), Some(&completed));
+    assert!(
+        save_snapshot(&old_dir, &scratch.path().join("snap")).await.unwrap().revision >= completed.revision
+    );
     let (key, ca) = (Key::of_cluster(&old_dir.join("pki")).unwrap(), old.pki().ca().to_owned());
     old.stop().await.unwrap();
 
     assert!(
-        restore(&made.location, &key, &old_dir)
+        restore(&completed.location, &key, &old_dir)
             .await
             .err()
             .unwrap()
             .to_string()
             .contains("overwrites nothing")
     );
-    let (whole, cut) = (fs::read(&made.location).unwrap(), scratch.path().join("cut"));
+    let (whole, cut) = (fs::read(&completed.location).unwrap(), scratch.path().join("cut"));
     fs::write(&cut, &whole[..whole.len() - 20]).unwrap();
     assert!(matches!(restore(cut.to_str().unwrap(), &key, &new_dir).await, Err(Error::Damaged(_))));
     assert_eq!(fs::read_dir(&new_dir).unwrap().count(), 0);
 
-    let pending = restore(&made.location, &key, &new_dir).await.unwrap();
-    assert!(start(&new_dir, "new").await.err().unwrap().to_string().contains("has not ended"));
+    let pending = restore(&completed.location, &key, &new_dir).await.unwrap();
+    assert!(start(&new_dir, "new").await.err().unwrap().to_string().contains("is incomplete"));
     pending.finish().unwrap();
     let new = start(&new_dir, "new").await.unwrap();
     assert_eq!(new.pki().ca(), ca);
     assert_eq!(new.client().get::<Secret>("default", "kept").await.unwrap().data.unwrap()["a"].0, b"b");
-    assert!(new.store().unwrap().revision().0 > made.revision + 1_000_000_000);
+    assert!(new.store().unwrap().revision().0 > completed.revision + 1_000_000_000);
     assert!(!has_old_lease(&new).await);
     let [before, after] = [&old_dir, &new_dir].map(|dir| crate::lineage::of(dir).unwrap());
     assert!(after.cluster == before.cluster && after.generation > before.generation);
@@ -102,7 +104,7 @@ async fn a_backup_brings_back_secrets_and_keys_and_overwrites_nothing() {
     assert!(!new_dir.join("pki").exists());
 
     fs::remove_dir_all(old_dir.join("store")).unwrap();
-    // An operator who insists gets an empty cluster with the old keys.
+    // Force the creation of an empty cluster with the old keys.
     fs::remove_dir_all(old_dir.join(STATE)).unwrap();
     crate::lineage::forget(&old_dir).unwrap();
     crate::lineage::create(&old_dir).unwrap();
@@ -110,7 +112,7 @@ async fn a_backup_brings_back_secrets_and_keys_and_overwrites_nothing() {
     for _ in 0..2 {
         now(&old_dir).await.unwrap();
     }
-    assert!(Path::new(&made.location).exists(), "backups of an empty store replace those with data");
+    assert!(Path::new(&completed.location).exists(), "backups of an empty store replace those with data");
     assert!(matches!(chosen(&old_dir).await, Err(Error::SeveralClusters(_))));
     emptied.stop().await.unwrap();
 }
@@ -143,10 +145,10 @@ async fn a_restore_cancels_pending_erasures_even_if_a_webhook_is_down() {
         "admissionReviewVersions": ["v1"], "clientConfig": {"url": "https://127.0.0.1:1"},
         "rules": [{"operations": ["*"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["nodes", "persistentvolumes"]}]}]});
     client.create::<ValidatingWebhookConfiguration>(&from_value(webhook).unwrap()).await.unwrap();
-    let (made, key) = (now(&old_dir).await.unwrap(), Key::of_cluster(&old_dir.join("pki")).unwrap());
+    let (completed, key) = (now(&old_dir).await.unwrap(), Key::of_cluster(&old_dir.join("pki")).unwrap());
     old.stop().await.unwrap();
 
-    restore(&made.location, &key, &new_dir).await.unwrap().finish().unwrap();
+    restore(&completed.location, &key, &new_dir).await.unwrap().finish().unwrap();
     let new = start(&new_dir, "new").await.unwrap();
     for (name, policy) in cases {
         let spec = new.client().get::<PersistentVolume>("", name).await.unwrap().spec.unwrap();
@@ -160,7 +162,7 @@ async fn a_restore_cancels_pending_erasures_even_if_a_webhook_is_down() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_undecryptable_backup_is_kept_but_evicts_no_verified_one_and_is_not_chosen() {
     let scratch = tempfile::tempdir().unwrap();
-    // Too long for the address of a Unix socket.
+    // Use a path that is too long for a Unix socket address.
     let dir = &scratch.path().join("d".repeat(100));
     crate::lineage::create(dir).unwrap();
     let server = start(dir, "old").await.unwrap();

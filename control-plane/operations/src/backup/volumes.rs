@@ -1,8 +1,9 @@
 //! Keeps a restored cluster from erasing volumes.
 //!
-//! A volume that was about to be erased in the restored data may have been put back into use since, and it may have no backup.
-//! So, before a restored server serves its first request, such volumes get the reclaim policy `Retain`, and Nodes lose their orders to
-//! erase. The nodes' trash does not replace this: CSI volumes have none, and it cannot know that a policy was changed after the backup.
+//! A volume that was pending erasure in the restored data may have been put back into use since, and may have
+//! no backup. Before a restored server serves its first request, such volumes therefore get the `Retain`
+//! reclaim policy, and erase requests are removed from Nodes. The node-local trash is not sufficient: it does
+//! not cover CSI volumes, and cannot detect that a policy changed after the backup.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,12 +25,13 @@ use tracing::warn;
 
 use crate::lineage::GENERATION;
 
-/// A file in a restored store, until [`protect`] has succeeded. It holds the new generation.
+/// Marker file in a restored store, containing the new generation. Removed once [`protect`] succeeds.
 pub(super) const MARKER: &str = "unchecked-volumes";
-/// How often a failure is retried, a second apart. The store's only member must first elect itself.
+/// Number of retries, one second apart. The store's only member must first elect itself.
 const RETRIES: usize = 30;
 
-/// Cancels pending erasures and publishes the [`GENERATION`] at the first start after a restore. The server must not serve if this fails.
+/// Cancels pending erasures and publishes the [`GENERATION`] at the first start after a restore. The server
+/// must not serve if this fails.
 pub async fn protect(data_dir: &Path, registry: &Registry) -> Result<(), Status> {
     let marker = data_dir.join("store").join(MARKER);
     if !marker.try_exists().map_err(Status::internal)? {
@@ -73,9 +75,11 @@ async fn edit_objects(registry: &Registry, generation: &str) -> Result<(), Statu
     registry.edit_restored("nodes", &mut cancel_orders).await
 }
 
-/// `claims` maps the UID of each claim that is not being deleted to whether it has an owner.
+/// Protects a volume from pending erasure. `claims` maps each non-terminating PVC's UID to whether the PVC
+/// has an owner.
 fn retain(volume: &mut Value, claims: &BTreeMap<String, bool>) {
-    // Any object in a chain of owners may have been deleted just before the backup, and a CSI volume has no trash.
+    // Any of the claim's transitive owners may have been deleted just before the backup, and a deleted CSI
+    // volume cannot be recovered from the trash.
     let is_csi = volume["spec"]["csi"].is_object();
     let may_be_deleted = |uid: &str| claims.get(uid).is_none_or(|has_owner| *has_owner && is_csi);
     let is_ending = meta::is_terminating(volume)
@@ -90,7 +94,8 @@ fn retain(volume: &mut Value, claims: &BTreeMap<String, bool>) {
     }
 }
 
-/// A local volume may have moved since the backup, and a pending request may have been served already.
+/// Marks a local volume as restored, because it may have moved since the backup. Drops any pending request,
+/// which may already have been executed.
 pub(crate) fn mark_restored(volume: &mut Value) {
     let Some(Value::Object(annotations)) = volume.pointer_mut("/metadata/annotations") else { return };
     annotations.remove(REQUEST);
@@ -108,7 +113,7 @@ fn cancel_orders(node: &mut Value) {
     let Some(Value::Object(annotations)) = node.pointer_mut("/metadata/annotations") else { return };
     annotations.retain(|key, _| {
         let Some(volume) = key.strip_prefix(REMOVED) else { return true };
-        warn!(node = name, volume, "cancelled a restored order to erase a volume; its directory may remain");
+        warn!(node = name, volume, "canceled a restored request to erase a volume; its directory may remain");
         false
     });
 }

@@ -1,8 +1,8 @@
-//! The address of this machine, and what happens when it changes.
+//! Detects this machine's address and handles address changes.
 //!
-//! An address that was detected is kept as long as the machine has it, and is detected again when it is gone. The process then ends
-//! and is started again, because listeners, certificates and routes all derive from the address. An address that was given is never
-//! replaced. `address.json` in the data directory holds the one in use.
+//! A detected address is used as long as the machine has it. When it disappears, a new one is detected and
+//! the process exits to be restarted, because listeners, certificates and routes all depend on the address. A
+//! configured address is never replaced. `address.json` in the data directory records the current address.
 
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket},
@@ -19,20 +19,21 @@ use super::{Error, read_json};
 use crate::files::write_json;
 
 const FILE: &str = "address.json";
-/// Time between two checks of the address. A change counts when two checks in a row find it.
+/// Interval between address checks. A change takes effect after two consecutive checks detect it.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// Addresses for documentation (RFC 5737 and 3849), to which only the default route leads.
-const ELSEWHERE: [IpAddr; 2] = [
+/// Documentation addresses (RFC 5737 and 3849), which match only the default route.
+const DEFAULT_ROUTE_PROBES: [IpAddr; 2] = [
     IpAddr::V4(Ipv4Addr::new(203, 0, 113, 255)),
     IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0xffff, 0xffff, 0, 0, 0, 1)),
 ];
 
 /// The source address of the default route.
 pub fn detect(ipv6: bool) -> Option<IpAddr> {
-    source_towards(ELSEWHERE[usize::from(ipv6)])
+    source_towards(DEFAULT_ROUTE_PROBES[usize::from(ipv6)])
 }
 
-/// The source address that the kernel chooses for a destination. Connecting a datagram socket sends nothing.
+/// Returns the source address that the kernel selects for a destination. Connects a UDP socket, which sends
+/// no packets.
 pub fn source_towards(destination: IpAddr) -> Option<IpAddr> {
     let any: IpAddr =
         if destination.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
@@ -40,28 +41,30 @@ pub fn source_towards(destination: IpAddr) -> Option<IpAddr> {
     socket.connect((destination, 1)).and_then(|()| socket.local_addr()).ok().map(|own| own.ip())
 }
 
-/// Whether an interface has the address. With `ip_nonlocal_bind` any address can be bound, but not connected from.
+/// Returns whether the address is assigned to a local interface. Also tests `connect`, because
+/// `ip_nonlocal_bind` lets `bind` succeed for any address.
 pub(super) fn is_local(address: IpAddr) -> bool {
     use std::io::ErrorKind::{AddrNotAvailable, InvalidInput, NetworkUnreachable};
     match UdpSocket::bind((address, 0)).and_then(|socket| socket.connect((address, 1))) {
         Ok(()) => true,
-        // A process that is out of file descriptors has not lost its address.
+        // Other errors, such as running out of file descriptors, do not mean that the address is gone.
         Err(why) => !matches!(why.kind(), AddrNotAvailable | InvalidInput | NetworkUnreachable),
     }
 }
 
-/// The address with which a data directory was last used, unless this machine has it.
+/// Returns the address last used with `data_dir`, unless it is assigned to this machine.
 pub(crate) fn former(data_dir: &Path) -> Result<Option<IpAddr>, Error> {
     let record = read_json::<Record>(&data_dir.join(FILE))?;
     Ok(record.map(|record| record.address).filter(|address| !is_local(*address)))
 }
 
-/// What detection must know of the cluster.
+/// Cluster network settings needed for address detection.
 #[derive(Clone, Debug)]
 pub(crate) struct Network {
-    /// The route to the first of them that has one decides.
+    /// Server addresses. The first routable one determines the source address.
     servers: Vec<IpAddr>,
-    /// A machine may have addresses of these ranges, but they are not its own.
+    /// Pod CIDRs, service CIDRs and the virtual IP. These may be assigned locally, but are never the
+    /// machine's own address.
     shared: Vec<IpNet>,
 }
 
@@ -72,11 +75,13 @@ impl Network {
         Self { servers, shared }
     }
 
-    /// The address of the family of `last` from which the servers, or else the network of `last`, or else the world is reached.
+    /// Returns the source address of the route to the servers, falling back to the route to `last` and then
+    /// the default route. Considers only the address family of `last`.
     fn detect(&self, last: IpAddr) -> Option<IpAddr> {
-        // The route to an address of this machine says nothing, and would keep it from returning to its former one.
+        // Do not probe the route to `last` if `last` is a local address. The source of that route is `last`
+        // itself, so the machine would never switch back to its previous address.
         let former = Some(last).filter(|last| !is_local(*last));
-        let destinations = self.servers.iter().copied().chain(former).chain(ELSEWHERE);
+        let destinations = self.servers.iter().copied().chain(former).chain(DEFAULT_ROUTE_PROBES);
         let destinations =
             destinations.filter(|one| one.is_ipv4() == last.is_ipv4() && !one.is_unspecified());
         destinations.filter_map(source_towards).find(|own| self.may_be_own(*own))
@@ -92,15 +97,16 @@ impl Network {
     }
 }
 
-/// The content of the file.
+/// Contents of `address.json`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Record {
     address: IpAddr,
     is_given: bool,
-    /// Whether an interface has ever had it. An address that a router translates is on none, and is not gone for that.
+    /// Whether the address was ever assigned to an interface. A NAT address never is, and must not count as
+    /// lost.
     was_local: bool,
-    /// The address whose loss caused the last change.
+    /// The previous address, which was replaced because the machine lost it.
     previous: Option<IpAddr>,
 }
 
@@ -109,22 +115,24 @@ impl Record {
         Self { address, is_given: false, was_local: false, previous: None }
     }
 
-    /// The address to change to, if any. A machine that fell back to its second interface returns to the first when that is back.
+    /// Returns the address to switch to, if any. A machine that fell back to a second interface switches back
+    /// when the first recovers.
     fn successor(&self, is_local: bool, detected: Option<IpAddr>) -> Option<IpAddr> {
         let detected = detected.filter(|detected| !self.is_given && *detected != self.address)?;
         (self.was_local && !is_local || self.previous == Some(detected)).then_some(detected)
     }
 }
 
-/// No interface has the address of this machine any more.
+/// The machine's address is no longer assigned to any interface.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AddressLost {
-    /// The address was given with this flag.
+    /// The address was configured with this flag.
     #[error(
-        "this machine no longer has the address {0} that was given with {1}: give the new one, or leave the setting out to have it detected"
+        "this machine no longer has the address {0} configured with {1}: specify the new one, or \
+         remove the setting to detect it automatically"
     )]
     Given(IpAddr, &'static str),
-    /// The address was detected.
+    /// The lost address was auto-detected.
     #[error("this machine no longer has the address {0}, and no other one was found")]
     Detected(IpAddr),
 }
@@ -135,13 +143,13 @@ pub struct OwnAddress {
     record: Record,
     network: Network,
     path: PathBuf,
-    /// The flag that gives it.
+    /// The flag that configures the address, for error messages.
     flag: &'static str,
 }
 
 impl OwnAddress {
-    /// Decides the address of a process that starts. `last` is the one that it joined with or last had; if that is unspecified, it
-    /// only names the family.
+    /// Determines the address at startup. `last` is the address used at join or in the previous run; an
+    /// unspecified address selects only the family.
     pub(super) fn settle(
         data_dir: &Path,
         given: Option<IpAddr>,
@@ -152,7 +160,8 @@ impl OwnAddress {
         let path = data_dir.join(FILE);
         let (stored, wanted) = (read_json::<Record>(&path)?, given.unwrap_or(last));
         let is_meant = |stored: &Record| {
-            // The process may have ended after it recorded a change here, and before it did so elsewhere.
+            // The process may have exited after recording a change in this file but before recording it
+            // elsewhere.
             let has_left_it = given.is_none() && stored.previous == Some(wanted);
             let is_of_family = wanted.is_unspecified() && stored.address.is_ipv4() == wanted.is_ipv4();
             stored.address == wanted || has_left_it || is_of_family && !stored.is_given
@@ -177,7 +186,7 @@ impl OwnAddress {
         Ok(Self { record, network, path, flag })
     }
 
-    /// What [`settle`](Self::settle) has decided, if it was asked and decided on `address`.
+    /// Loads the result of [`settle`](Self::settle), or `None` if it has not run or did not choose `address`.
     pub(super) fn read(
         data_dir: &Path,
         address: IpAddr,
@@ -193,7 +202,7 @@ impl OwnAddress {
         self.record.address
     }
 
-    /// Says that the machine no longer has the address, and what to do; `None` while all is well.
+    /// Returns an error if the machine has lost its address.
     pub fn fault(&self) -> Option<AddressLost> {
         let Record { address, is_given, was_local, .. } = self.record;
         (was_local && !is_local(address)).then_some(match is_given {
@@ -202,7 +211,7 @@ impl OwnAddress {
         })
     }
 
-    /// Returns when the process has to start again at another address.
+    /// Waits until the address changes, which requires a restart.
     pub async fn changed(mut self) -> Error {
         let (mut last, mut is_reported) = (None, false);
         loop {
@@ -258,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_of_the_cluster_are_not_the_machines() {
+    fn cluster_addresses_are_not_host_addresses() {
         let options = kontiki::Options::default();
         let network = Network::new(Vec::new(), [options.cluster_cidr, options.service_cidr], Some(ip(9)));
         for address in ["127.0.0.1", "10.96.0.10", "10.244.1.1", "198.51.100.9", "169.254.3.4", "fe80::1"] {
@@ -276,7 +285,7 @@ mod tests {
         assert_eq!(settle().fault(), None);
         write_json(&dir.path().join(FILE), &Record { was_local: true, ..Record::new(ip(1)) }).unwrap();
         assert_eq!(settle().get(), ip(1));
-        assert!(settle().fault().unwrap().to_string().contains("198.51.100.1 that was given with --address"));
+        assert!(settle().fault().unwrap().to_string().contains("198.51.100.1 configured with --address"));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! A server of this machine, asked by an administrator: by whoever can read the cluster's keys.
+//! Administrative access to a local server, for any user who can read the cluster keys.
 
 use std::path::Path;
 
@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 use super::{Error, LocalServer};
 use crate::pki::Pki;
 
-/// The way to such a server.
+/// A client for one server, with administrator credentials.
 pub struct Admin {
     http: crate::http::Client,
     address: String,
@@ -17,13 +17,14 @@ pub struct Admin {
 }
 
 impl Admin {
-    /// For the directory of a server, or of a cluster that `up` started. The audit log shows `user`.
+    /// Creates a client from the directory of a server or of a cluster started by `up`. The audit log records
+    /// `user`.
     pub fn of(data_dir: &Path, port: Option<u16>, user: &str) -> Result<Self, Error> {
         let pki = Self::keys_in(data_dir)?;
         Self::with(&pki, LocalServer::address(data_dir, port).to_string(), &Self::tls(&pki, user)?)
     }
 
-    /// For the server at `address`, a host and a port, of the cluster whose keys are in the directory `keys`.
+    /// Creates a client for the server at `address` (`host:port`), using the PKI directory `keys`.
     pub(super) fn at(keys: &Path, address: String, user: &str) -> Result<Self, Error> {
         let pki = Pki::load(keys)?;
         Self::with(&pki, address, &Self::tls(&pki, user)?)
@@ -41,12 +42,12 @@ impl Admin {
         Ok(Pki::load(&keys)?)
     }
 
-    /// A new client certificate with all rights.
+    /// Issues a `system:masters` client certificate.
     pub(super) fn tls(pki: &Pki, user: &str) -> Result<ClientTls, Error> {
         Ok(pki.client_tls(user, &["system:masters"])?)
     }
 
-    /// Its client, which any server of the cluster accepts.
+    /// Returns the HTTP client, whose credentials are valid for every server in the cluster.
     pub(crate) fn into_client(self) -> crate::http::Client {
         self.http
     }
@@ -64,12 +65,12 @@ impl Admin {
         Ok(Box::pin(call(self.objects().await?)).await?)
     }
 
-    /// Sends a request to an endpoint that is not an object.
-    pub async fn ask<T: DeserializeOwned>(
+    /// Sends a request to a non-resource endpoint, and decodes the JSON response.
+    pub async fn request_json<T: DeserializeOwned>(
         &self,
         method: http::Method,
         path: &str,
     ) -> Result<T, crate::http::Error> {
-        self.http.ask(method, &self.address, path).await
+        self.http.request_json(method, &self.address, path).await
     }
 }

@@ -1,4 +1,4 @@
-//! `kontiki clusterset`: whole clusters join a set with the same kind of token as machines join a cluster.
+//! `kontiki clusterset`: clusters join a set with the same token format that machines use to join a cluster.
 
 use std::{net::SocketAddr, path::Path, sync::Arc};
 
@@ -16,19 +16,20 @@ use multicluster::admin;
 use super::{Admin, Invitation, SERVER_PORT, Token, cluster_info, invitation::host_and_port};
 use crate::pki::Pki;
 
-/// The user that the audit log shows.
+/// User name in the audit log.
 const USER: &str = "kontiki-clusterset";
 
-/// Why a command has failed.
+/// An error from a cluster set command.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The keys, the token or the first contact with a server.
+    /// Loading the keys, handling the token or contacting a server failed.
     #[error(transparent)]
     Join(#[from] super::Error),
-    /// The token with this ID did not authenticate at the hub.
+    /// The hub rejected the token with this ID.
     #[error(
-        "the cluster does not take the token {0}: it has expired or was used or deleted. `kontiki clusterset token` makes a new one"
+        "the cluster rejected the token {0}: it has expired or was used or deleted. Create a new one \
+         with `kontiki clusterset token`"
     )]
     TokenRejected(String),
     /// The cluster still serves an earlier version of Kubernetes.
@@ -36,24 +37,25 @@ pub enum Error {
         "cluster sets need Kubernetes 1.37: finish the upgrade first, with `kontiki upgrade --finalize`, or by starting the servers with `--upgrade-delay 0s`"
     )]
     Version,
-    /// The cluster set.
+    /// A cluster set operation failed.
     #[error(transparent)]
     Set(#[from] admin::Error),
 }
 
-/// The administrator of one cluster. [`multicluster::admin`] has what needs only [`Self::client`].
+/// Administers one cluster's set membership. Operations that need only [`Self::client`] are in
+/// [`multicluster::admin`].
 pub struct Administrator {
     admin: Admin,
     client: Client,
 }
 
 impl Administrator {
-    /// Uses the data directory of a server, or of a cluster that `up` started.
+    /// Creates a client from the data directory of a server or of a cluster started by `kontiki up`.
     pub fn of(data_dir: &Path, port: Option<u16>) -> Result<Self, Error> {
         Self::new(&Admin::keys_in(data_dir)?, SocketAddr::from(([127, 0, 0, 1], port.unwrap_or(SERVER_PORT))))
     }
 
-    /// For the server at this address, of the cluster with these keys.
+    /// Connects to the server at `address` with a certificate issued by `pki`.
     pub fn new(pki: &Pki, address: SocketAddr) -> Result<Self, Error> {
         let tls: ClientTls = Admin::tls(pki, USER)?;
         let remote = Remote::connect(&[format!("https://{address}")], &tls).map_err(admin::Error::from)?;
@@ -63,12 +65,12 @@ impl Administrator {
         })
     }
 
-    /// A client with all rights.
+    /// Returns a client with full permissions.
     pub fn client(&self) -> &Client {
         &self.client
     }
 
-    /// Makes the cluster the hub of a new set. Answers the address that others join with.
+    /// Makes the cluster the hub of a new set. Returns the join address.
     #[boxed]
     pub async fn init(&self, name: &str) -> Result<String, Error> {
         self.check_version().await?;
@@ -76,13 +78,14 @@ impl Administrator {
         Ok(cluster_info::Settings::join_address(&self.client).await?)
     }
 
-    /// At the hub: makes a token that admits one cluster, and ends after `lifetime`.
+    /// On the hub: creates a token that admits one cluster and expires after `lifetime`.
     #[boxed]
     pub async fn token(&self, lifetime: SignedDuration) -> Result<Token, Error> {
         self.token_for(None, lifetime).await
     }
 
-    /// Like [`token`](Self::token). If it names a member, only that member can use it, to replace its credential.
+    /// Like [`token`](Self::token). If `member` is set, only that member can use the token, to replace its
+    /// credential.
     #[boxed]
     pub async fn token_for(&self, member: Option<String>, lifetime: SignedDuration) -> Result<Token, Error> {
         let expires = Timestamp::now().checked_add(lifetime);
@@ -109,9 +112,10 @@ impl Administrator {
         Ok(admin::join(&self.client, name, invitation).await?)
     }
 
-    /// The binary that a rollback returns to knows no cluster sets.
+    /// Requires Kubernetes 1.37, because a rollback would return to a binary without cluster set support.
     async fn check_version(&self) -> Result<(), Error> {
-        let version: Info = self.admin.ask(Method::GET, "/version").await.map_err(super::Error::from)?;
+        let version: Info =
+            self.admin.request_json(Method::GET, "/version").await.map_err(super::Error::from)?;
         let minor = version.emulation_minor.and_then(|minor| minor.parse::<u64>().ok());
         if minor.is_some_and(|minor| minor >= u64::from(KubernetesVersion::V1_37.minor())) {
             return Ok(());

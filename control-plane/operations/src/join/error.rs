@@ -1,4 +1,4 @@
-//! The errors of joining and leaving.
+//! Errors from joining and leaving a cluster.
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -8,43 +8,42 @@ use std::{
 use super::address::AddressLost;
 use crate::files::FileError;
 
-/// Why a machine cannot join or leave, or a token cannot be made.
+/// An error joining or leaving a cluster, or creating a token.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// A machine that has not joined was given an address only.
-    #[error("joining needs --token too: `kontiki token create` on a server makes one")]
+    /// A machine that has not joined yet has a join address but no token.
+    #[error("joining requires --token: create one with `kontiki token create` on a server")]
     NoToken,
-    /// The text is not a token.
+    /// The token is malformed.
     #[error("a token has the form ID.SECRET.HASH; `kontiki token create` prints one")]
     MalformedToken,
-    /// The token with this ID did not authenticate.
+    /// The cluster rejected the token with this ID.
     #[error(
-        "the cluster does not take the token {0}: it has expired or was deleted. `kontiki token create` makes a new one"
+        "the cluster rejected the token {0}: it has expired or was deleted. Create a new one with \
+         `kontiki token create`"
     )]
     TokenRejected(String),
     /// A server tried to join with a token for nodes.
-    #[error("this token is for nodes; `kontiki token create --server` makes one for servers")]
+    #[error("this token is for nodes; create a server token with `kontiki token create --server`")]
     NodeToken,
     /// No token has this ID.
-    #[error("there is no token {0}; `kontiki token list` shows those there are")]
+    #[error("there is no token {0}; see `kontiki token list`")]
     UnknownToken(String),
-    /// The member to remove was not named.
+    /// The name of the member to remove is empty.
     #[error("the member name is empty")]
     EmptyName,
     /// The expiry of a token is out of range.
-    #[error("a token cannot live that long: {0}")]
+    #[error("the token lifetime is too long: {0}")]
     Lifetime(jiff::Error),
     /// This is not the data directory of a server.
-    #[error("{0} holds no keys of a cluster: name a server's directory with --data-dir")]
+    #[error("{0} contains no cluster keys: specify a server's directory with --data-dir")]
     NoKeys(PathBuf),
     /// Joining would overwrite the keys in this directory.
-    #[error("{0} holds the keys of another cluster")]
+    #[error("{0} contains the keys of another cluster")]
     ForeignKeys(PathBuf),
-    /// A server has founded a cluster in this directory.
-    #[error(
-        "{0} holds the data of a server that has not joined: leave out --join, or name another directory"
-    )]
+    /// A server has already created a cluster in this directory.
+    #[error("{0} contains the data of a server that has not joined: omit --join, or use another directory")]
     HasData(PathBuf),
     /// A server with another name has joined from this directory.
     #[error("{0} belongs to the server {1} at {2}")]
@@ -65,49 +64,49 @@ pub enum Error {
     #[error(transparent)]
     Lineage(#[from] crate::lineage::Error),
     /// This data directory is locked.
-    #[error("another process uses {0}")]
+    #[error("{0} is in use by another process")]
     InUse(PathBuf),
-    /// All servers must use this port.
-    #[error("the servers of this cluster listen on port {0}: say so with --listen")]
+    /// The configured port differs from this port, which all servers in the cluster must use.
+    #[error("the servers of this cluster listen on port {0}: set it with --listen")]
     Port(u16),
-    /// The server could not decrypt the cluster's Secrets.
+    /// The joining server lacks the encryption configuration needed to decrypt the cluster's Secrets.
     #[error("the servers of this cluster have an --encryption-provider-config: this one needs it too")]
     NoEncryptionConfig,
     /// The settings of the cluster are malformed.
-    #[error("the ConfigMap kube-public/cluster-info cannot be understood: {0}")]
+    #[error("cannot parse the ConfigMap kube-public/cluster-info: {0}")]
     ClusterInfo(serde_json::Error),
-    /// No route leads to the cluster, and this flag was not given.
-    #[error("cannot find the address of this machine: give it with {0}")]
+    /// There is no route to the cluster, and this flag is not set.
+    #[error("cannot detect the address of this machine: specify it with {0}")]
     NoAddress(&'static str),
     /// There is no default route, and this flag was not given.
-    #[error("this machine has no default route: give its address with {0}")]
+    #[error("this machine has no default route: specify its address with {0}")]
     NoDefaultRoute(&'static str),
-    /// No interface has the address of the peer listener.
+    /// The peer listen address is not assigned to any local interface.
     #[error("this machine has no address {0}: correct --advertise or --listen-peer")]
     NotLocal(IpAddr),
-    /// No interface has the machine's address any more.
+    /// The machine's address is no longer assigned to any interface.
     #[error(transparent)]
     AddressLost(#[from] AddressLost),
     /// The CertificateSigningRequest with this name timed out.
-    #[error("the request for a certificate was not answered: see `kubectl describe csr {0}`")]
+    #[error("the certificate signing request timed out: see `kubectl describe csr {0}`")]
     CertificatePending(String),
     /// A CertificateSigningRequest was denied or failed, with this message in its condition.
-    #[error("the node gets no certificate: {0}")]
+    #[error("cannot obtain a node certificate: {0}")]
     CertificateDenied(String),
     /// A rotation announces a CA without a cross certificate.
     #[error("the announced CA is not signed by a CA that this node trusts")]
     UnendorsedCa,
-    /// A certificate that was renewed for a rotation is of another CA.
-    #[error("the node's new certificate is not of the announced CA")]
+    /// A certificate renewed during a rotation was issued by the wrong CA.
+    #[error("the node's new certificate was not issued by the announced CA")]
     WrongIssuer,
-    /// The data directory is not that of a node that has joined.
+    /// The data directory does not belong to a joined node.
     #[error("the node has not joined")]
     NotJoined,
-    /// This file marks a node that has left.
+    /// The node has left the cluster. Contains the path of the marker file.
     #[error("this node has left its cluster; to join again, delete {0}")]
     Left(PathBuf),
     /// The agent of a leaving node did not exit in time.
-    #[error("the agent does not end")]
+    #[error("the agent did not exit")]
     AgentRunning,
     /// The Node with this name could not be deleted.
     #[error("the cluster still has the node ({1}): try again, or run `kubectl delete node {0}`")]
@@ -115,35 +114,36 @@ pub enum Error {
     /// The controllers did not delete the Node in time.
     #[error("it was not deleted in time")]
     DeletionTimeout,
-    /// The addresses of the servers or the node's certificate cannot be used.
+    /// The server addresses or the node's certificate are unusable.
     #[error(transparent)]
     Connect(#[from] client::grpc::ConnectError),
     /// The clock was set to a time at which the node has no valid certificate.
     #[error(
-        "the clock was set, and the node's certificate is not valid at the new time: start again to renew it"
+        "the clock has changed, and the node's certificate is not valid at the new time: restart to \
+         renew it"
     )]
     ClockSet,
-    /// The machine has another address now.
-    #[error("the address of this machine has changed from {old} to {new}: start again to use it")]
+    /// The machine's address has changed.
+    #[error("the address of this machine has changed from {old} to {new}: restart to use it")]
     Moved {
         /// The address that the process was started with.
         old: IpAddr,
-        /// The one that was detected.
+        /// The newly detected address.
         new: IpAddr,
     },
-    /// A server was not reached, or said no.
+    /// A server was unreachable or rejected the request.
     #[error(transparent)]
     Server(#[from] crate::http::Error),
-    /// A file of this machine.
+    /// A local file operation failed.
     #[error(transparent)]
     File(#[from] FileError),
-    /// A key or a certificate.
+    /// A key or certificate operation failed.
     #[error(transparent)]
     Pki(#[from] apiserver::pki::Error),
     /// The cluster CA cannot be read, or cannot issue a certificate.
     #[error(transparent)]
     Keys(#[from] crate::pki::Error),
-    /// What a node has left in the kernel cannot be removed.
+    /// The node's containers and networks cannot be removed.
     #[error("cannot remove the containers and networks of the node")]
     CleanUp(#[source] Box<dyn std::error::Error + Send + Sync>),
     /// The options of the node are not valid in this cluster.

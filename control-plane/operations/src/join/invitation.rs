@@ -1,4 +1,4 @@
-//! What a machine is told to join with, and its first contact with the cluster.
+//! The join address and token, and a machine's first contact with the cluster.
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -17,27 +17,27 @@ use super::{
     pinning,
 };
 
-/// How long a server may be away or not ready while a machine joins or leaves: it may be starting at the same time.
-const PATIENCE: Duration = Duration::from_secs(30);
-/// Wait between two tries.
+/// How long to retry an unreachable or unready server during a join or leave. It may still be starting.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
+/// Delay between retries.
 const RETRY: Duration = Duration::from_millis(250);
 
-/// An address and a token.
+/// The address and token needed to join a cluster.
 #[derive(Clone, Debug)]
 pub struct Invitation {
-    /// Any server of the cluster, or its virtual address: a host, with or without `https://` and a port.
+    /// Any server of the cluster, or its virtual IP: a host, optionally with `https://` and a port.
     pub address: String,
-    /// What `kontiki token create` printed.
+    /// Join token from `kontiki token create`.
     pub token: Token,
 }
 
-/// Decides whether a failed request is repeated.
+/// Decides whether a failed request is retried.
 type Retry = fn(&crate::http::Error) -> bool;
 
-/// A way to ask the cluster, as the holder of a token or of a certificate.
+/// A retrying cluster client, authenticated by token or certificate.
 pub(super) struct Session {
     pub(super) http: crate::http::Client,
-    /// Hosts with ports. One after the other is tried.
+    /// Server addresses as `host:port`, tried in order.
     pub(super) servers: Vec<String>,
 }
 
@@ -47,13 +47,14 @@ impl Invitation {
         host_and_port(&self.address)
     }
 
-    /// Reads what the cluster says about itself. The CAs come from the TLS handshake, never from the ConfigMap.
+    /// Authenticates with the token and reads the cluster settings. The CAs come from the TLS handshake,
+    /// never from the ConfigMap.
     pub(super) async fn accept(&self) -> Result<(Session, Settings), Error> {
         let pinned = self.token.authority.clone();
         let trust = Trust::custom(move |presented| pinning::verify(&pinned, presented));
         let http = crate::http::Client::with_token(self.token.bearer(), trust);
         let session = Session { http, servers: vec![self.server()] };
-        // A server that has just started knows neither the roles nor the ConfigMap yet.
+        // A server that has just started may not have the RBAC roles or the ConfigMap yet.
         let is_early = |why: &crate::http::Error| why.is_transient() || why.is(403) || why.is(404);
         let read = |api: Client| async move { cluster_info::get(&api).await };
         let mut settings = match session.call_while(is_early, read).await {
@@ -69,7 +70,7 @@ impl Invitation {
         Ok((session, settings))
     }
 
-    /// The address from which this machine reaches the cluster. `flag` is how people say it if this does not find it.
+    /// Detects the source address of the route to the cluster. On failure, the error suggests setting `flag`.
     pub(super) async fn own_address(&self, settings: &Settings, flag: &'static str) -> Result<IpAddr, Error> {
         let source = |server: SocketAddr| address::source_towards(server.ip());
         let named = tokio::net::lookup_host(self.server()).await;
@@ -89,14 +90,16 @@ impl Session {
         self.call_while(crate::http::Error::is_transient, call).await
     }
 
-    /// The same for an endpoint that is not an object.
-    pub(super) async fn ask<T: DeserializeOwned>(
+    /// Sends a request to a non-resource endpoint, retrying transient errors.
+    pub(super) async fn request_json<T: DeserializeOwned>(
         &self,
         method: http::Method,
         path: &str,
     ) -> Result<T, crate::http::Error> {
-        self.retry(crate::http::Error::is_transient, |server| self.http.ask(method.clone(), server, path))
-            .await
+        self.retry(crate::http::Error::is_transient, |server| {
+            self.http.request_json(method.clone(), server, path)
+        })
+        .await
     }
 
     async fn call_while<T, F>(
@@ -119,17 +122,17 @@ impl Session {
     where
         F: Future<Output = Result<T, crate::http::Error>>,
     {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + RETRY_TIMEOUT;
         let mut untrusted = 0;
         for (tries, server) in self.servers.iter().cycle().enumerate() {
             let why = match Box::pin(attempt(server)).await {
-                Ok(answer) => return Ok(answer),
+                Ok(response) => return Ok(response),
                 Err(why) => why,
             };
             untrusted = if matches!(why, crate::http::Error::Untrusted { .. }) { untrusted + 1 } else { 0 };
-            // One wrong address must not hide the real servers.
+            // An untrusted server at one address must not prevent trying the other addresses.
             let may_retry = again(&why) || (1..self.servers.len()).contains(&untrusted);
-            // Every server gets one attempt, even if one that hangs has used up the time.
+            // Try every server at least once, even if a hung server has exhausted the deadline.
             let has_time = tries + 1 < self.servers.len() || Instant::now() < deadline;
             if !(may_retry && has_time) {
                 return Err(why);
@@ -143,7 +146,7 @@ impl Session {
     }
 }
 
-/// `HOST:PORT` of an address as people write it.
+/// Normalizes a user-supplied address to `HOST:PORT`.
 pub(super) fn host_and_port(address: &str) -> String {
     let address = address.trim_start_matches("https://").trim_end_matches('/');
     match address.trim_matches(['[', ']']).parse::<IpAddr>() {

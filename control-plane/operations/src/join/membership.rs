@@ -1,4 +1,4 @@
-//! What a server does when another asks to join, or is to be removed: it changes the members of the store.
+//! Changes the store membership in response to join and removal requests.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -15,27 +15,27 @@ use tracing::info;
 
 use super::{
     Error, read,
-    server::{Listed, Servers},
+    server::{ServerSummary, Servers},
 };
 use crate::{Peer, ServerOptions, files::write_private, pki::Pki, presence};
 
-/// How long the former peer URL of a server has to take a connection.
+/// Connect timeout when probing a server's previous peer URL.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What a server that was added is given.
+/// The response to a server that was added to the cluster.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Admitted {
-    /// The members of the store, itself included.
+pub(super) struct JoinResponse {
+    /// Store members, including the new one.
     pub(super) peers: Vec<Peer>,
     pub(super) cluster_token: String,
-    /// The files of [`Pki::FILES`].
+    /// The contents of the files listed in [`Pki::FILES`].
     pub(super) keys: BTreeMap<String, String>,
-    /// Whether the keys that encrypt Secrets are in a file of the operator's, which is not among these.
+    /// Whether the encryption-at-rest keys are in an operator-supplied file, which `keys` does not include.
     pub(super) has_own_encryption: bool,
 }
 
-impl Admitted {
+impl JoinResponse {
     /// Writes the cluster's keys to the key directory of the new server.
     pub(super) fn install_keys(&self, options: &ServerOptions) -> Result<(), Error> {
         if self.has_own_encryption && !options.has_own_encryption {
@@ -48,16 +48,16 @@ impl Admitted {
     }
 }
 
-/// The members of the store, as one server changes them.
+/// Manages the store membership on behalf of one server.
 #[derive(Clone)]
 pub struct Members {
-    /// The server.
+    /// Options of this server.
     pub options: ServerOptions,
-    /// Its registry.
+    /// This server's registry.
     pub registry: Registry,
-    /// The server's own member.
+    /// This server's store member.
     pub member: store::Handle,
-    /// Its etcd API, in memory.
+    /// In-process etcd API of the store member.
     pub store: Routes,
 }
 
@@ -65,13 +65,13 @@ pub struct Members {
 impl apiserver::membership::Membership for Members {
     async fn list(&self) -> Result<Value, Status> {
         let (members, leader) = (self.members().await?, self.member.leadership_now().leader.map(|id| id.0));
-        let listed = members.into_iter().map(|member| Listed {
+        let listed = members.into_iter().map(|member| ServerSummary {
             peer_url: member.peer_ur_ls.concat(),
             name: member.name,
             votes: !member.is_learner,
             leads: leader == Some(member.id),
         });
-        let mut servers: Vec<Listed> = listed.collect();
+        let mut servers: Vec<ServerSummary> = listed.collect();
         servers.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(json!(Servers { servers, virtual_ip: self.options.virtual_ip }))
     }
@@ -80,27 +80,28 @@ impl apiserver::membership::Membership for Members {
         let mut store = ClusterClient::new(self.store.clone());
         let Some(own_url) = self.options.peer_url().filter(|_| !self.has_loopback_peers()) else {
             return Err(conflict(
-                "servers of other machines cannot reach this one: start it with --advertise".to_owned(),
+                "this server is not reachable from other machines: start it with --advertise".to_owned(),
             ));
         };
         let members = self.members().await?;
         if is_new(&members, name, peer_url)? {
-            // A cluster of one may have been founded without an address for other members.
+            // A single-member cluster may have been created without a reachable peer URL.
             if matches!(members.as_slice(), [only] if only.peer_ur_ls != [own_url.as_str()]) {
                 let moved =
                     pb::MemberUpdateRequest { id: self.member.member_id().0, peer_ur_ls: vec![own_url] };
                 store.member_update(moved).await.map_err(of_store)?;
             }
-            // It gets a vote when it has caught up, so one that never starts does no harm.
+            // The member becomes a voter only after catching up, so one that never starts does not affect the
+            // quorum.
             let added = pb::MemberAddRequest { peer_ur_ls: vec![peer_url.to_owned()], ..Default::default() };
             store.member_add(added).await.map_err(of_store)?;
-            info!(server = name, peer_url, "a server joins");
+            info!(server = name, peer_url, "server is joining");
         }
         Ok(json!(self.admission(name, peer_url).await?))
     }
 
     async fn update(&self, member: &str, peer_url: &str) -> Result<(), Status> {
-        let (cluster, _) = self.as_known_here().await?;
+        let (cluster, _) = self.local_members().await?;
         let found = self.members().await?.into_iter().find(|one| identity(cluster, one.id) == member);
         let Some(pb::Member { id, name, peer_ur_ls, .. }) = found else {
             let why = "that server is not a member of this cluster: run `kontiki reset-server` on it";
@@ -111,11 +112,11 @@ impl apiserver::membership::Membership for Members {
             return Ok(());
         }
         let is_own = id == self.member.member_id().0 && self.options.peer_url().as_deref() == Some(peer_url);
-        // A copy of a server's disk must not take the place of the original.
+        // A clone of a server's disk must not replace the running original.
         let probe = timeout(PROBE_TIMEOUT, TcpStream::connect(former.trim_start_matches("https://")));
         if !is_own && probe.await.is_ok_and(|connected| connected.is_ok()) {
             return Err(conflict(format!(
-                "something still answers for the server {name} at {former}: stop it"
+                "a process is still listening for the server {name} at {former}: stop it"
             )));
         }
         let moved = pb::MemberUpdateRequest { id, peer_ur_ls: vec![peer_url.to_owned()] };
@@ -128,7 +129,8 @@ impl apiserver::membership::Membership for Members {
         let members = self.members().await?;
         let name = name.unwrap_or(&self.options.name);
         let id = removable(&members, name)?;
-        // First, because a server that has removed itself cannot write. One that stays makes its Lease again.
+        // Delete the Lease first, because a server cannot write after removing itself. If the removal fails,
+        // the server recreates its Lease.
         presence::forget(&self.registry, name).await?;
         let removal = pb::MemberRemoveRequest { id };
         ClusterClient::new(self.store.clone()).member_remove(removal).await.map_err(of_store)?;
@@ -138,9 +140,10 @@ impl apiserver::membership::Membership for Members {
 }
 
 impl Members {
-    /// Adds a member for a replica without data. Its `previous` member is removed, because that one has forgotten its votes.
+    /// Adds a store member for a replica without data. Removes the replica's `previous` member, whose Raft
+    /// voting state was lost.
     #[boxed]
-    pub(super) async fn replace(&self, previous: Option<u64>, peer: &Peer) -> Result<Admitted, Status> {
+    pub(super) async fn replace(&self, previous: Option<u64>, peer: &Peer) -> Result<JoinResponse, Status> {
         let mut others = self.members().await?;
         others.retain(|member| Some(member.id) != previous);
         is_new(&others, &peer.name, &peer.url)?;
@@ -154,7 +157,7 @@ impl Members {
         self.admission(&peer.name, &peer.url).await
     }
 
-    async fn admission(&self, name: &str, peer_url: &str) -> Result<Admitted, Status> {
+    async fn admission(&self, name: &str, peer_url: &str) -> Result<JoinResponse, Status> {
         let started = self.members().await?.into_iter().filter(|member| !member.name.is_empty());
         let mut peers: Vec<Peer> =
             started.map(|member| Peer { url: member.peer_ur_ls.concat(), name: member.name }).collect();
@@ -165,11 +168,16 @@ impl Members {
             keys.extend(text.map(|text| (file.to_owned(), text)));
         }
         let has_own_encryption = self.options.has_own_encryption;
-        Ok(Admitted { peers, cluster_token: self.options.cluster_token.clone(), keys, has_own_encryption })
+        Ok(JoinResponse {
+            peers,
+            cluster_token: self.options.cluster_token.clone(),
+            keys,
+            has_own_encryption,
+        })
     }
 
-    /// The id of the cluster and its members, as far as this member has heard. That needs no majority.
-    pub(super) async fn as_known_here(&self) -> Result<(u64, Vec<pb::Member>), Status> {
+    /// Returns the cluster ID and members from this member's local state. Requires no quorum.
+    pub(super) async fn local_members(&self) -> Result<(u64, Vec<pb::Member>), Status> {
         let request = pb::MemberListRequest { linearizable: false };
         let listed = ClusterClient::new(self.store.clone()).member_list(request).await.map_err(of_store)?;
         let pb::MemberListResponse { header, members } = listed.into_inner();
@@ -182,21 +190,23 @@ impl Members {
         Ok(listed.into_inner().members)
     }
 
-    /// As those of `kontiki up`.
+    /// Whether the peer listener is on loopback, as with `kontiki up`.
     fn has_loopback_peers(&self) -> bool {
         self.options.listen_peer.is_some_and(|address| address.ip().is_loopback())
     }
 }
 
-/// Tells a member from a later one of the same name, and from the members of a cluster that was restored from a backup.
+/// Returns an identifier that distinguishes a member from a later one with the same name, and from members of
+/// a restored cluster.
 pub(super) fn identity(cluster: u64, member: u64) -> String {
     format!("{cluster:x}-{member:x}")
 }
 
-/// Whether a member has to be added. One that was added and has never started has no name yet, and may ask again.
+/// Whether a member must be added. A member that was added but never started has no name yet, and may repeat
+/// its request.
 fn is_new(members: &[pb::Member], name: &str, peer_url: &str) -> Result<bool, Status> {
     if !api::names::is_dns_subdomain(name) {
-        return Err(Status::bad_request(format!("{name:?} cannot be the name of a server")));
+        return Err(Status::bad_request(format!("{name:?} is not a valid server name")));
     }
     let is_there = |member: &pb::Member| member.peer_ur_ls == [peer_url];
     let mut started = members.iter().filter(|member| !member.name.is_empty());
@@ -209,7 +219,8 @@ fn is_new(members: &[pb::Member], name: &str, peer_url: &str) -> Result<bool, St
     }
 }
 
-/// The id of the member with this name, or with this peer URL: one that has never started has no name.
+/// Returns the ID of the member with this name or peer URL (unstarted members have no name). Fails for the
+/// last voter.
 fn removable(members: &[pb::Member], name: &str) -> Result<u64, Status> {
     let Some(member) = members.iter().find(|member| member.name == name || member.peer_ur_ls == [name])
     else {
@@ -253,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_takes_neither_the_name_nor_the_address_of_one_that_has_started() {
+    fn a_server_cannot_reuse_the_name_or_address_of_a_started_server() {
         let check = |name, url| is_new(&members(), name, url).map_err(|status| status.code);
         assert_eq!(check("s3", "https://c:2380"), Ok(true));
         assert_eq!(check("s2", "https://b:2380"), Ok(false));
@@ -263,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_server_that_votes_stays() {
+    fn the_last_voter_cannot_be_removed() {
         let check = |name| removable(&members(), name).map_err(|status| status.code);
         assert_eq!(check("s1"), Err(409));
         assert_eq!(check("https://b:2380"), Ok(2));

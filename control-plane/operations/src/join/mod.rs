@@ -1,15 +1,15 @@
-//! Machines join a cluster with an address and a token, and leave it again.
+//! Joining a cluster with an address and a token, and leaving a cluster.
 //!
 //! ```text
 //!   kontiki token create     a bootstrap token of Kubernetes, and the hash of the cluster CA              tokens
-//!   every machine            trusts only a server of that CA, shows it the token,                         token, pinning
+//!   every machine            trusts only a server of that CA, sends it the token,                         token, pinning
 //!                            and reads the ConfigMap kube-public/cluster-info                             cluster_info
-//!   kontiki agent --join     makes its keys, and asks for certificates by CertificateSigningRequests      node, signing
+//!   kontiki agent --join     generates keys and requests certificates via CertificateSigningRequests      node, signing
 //!   kontiki server --join    is added to the store and gets the cluster's keys, at /kontiki/servers       server, membership
 //! ```
 //!
-//! What a machine has learned is kept in its data directory. It needs the token once, and the address only as long as
-//! it knows no other. A machine whose own address changes goes on: see [`address`].
+//! A machine persists the cluster settings in its data directory. It needs the token only once, and the join
+//! address only until it knows other servers. For changes of its own address, see [`address`].
 
 pub mod address;
 mod admin;
@@ -48,13 +48,13 @@ pub use token::Token;
 
 use crate::files::FileError;
 
-/// Port of `kontiki server` unless it was given another.
+/// Default API port of `kontiki server`.
 pub const SERVER_PORT: u16 = api::listeners::API_SERVER.port;
 
-/// The file in a data directory that says as what a machine has joined.
+/// File in the data directory that records the result of joining.
 const JOINED: &str = "joined.json";
 
-/// The machine's name as a node name may be: lower case, DNS characters.
+/// Returns the host name as a valid node name: lowercase, with only DNS characters.
 pub fn hostname() -> String {
     let name = rustix::system::uname().nodename().to_string_lossy().trim().to_ascii_lowercase();
     let name: String =
@@ -74,5 +74,5 @@ pub(crate) fn read(path: &Path) -> Result<Option<String>, Error> {
 
 pub(crate) fn read_json<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, Error> {
     let parsed = read(path)?.map(|text| serde_json::from_str(&text)).transpose();
-    Ok(parsed.map_err(|why| FileError { action: "understand", path: path.to_owned(), source: why.into() })?)
+    Ok(parsed.map_err(|why| FileError { action: "parse", path: path.to_owned(), source: why.into() })?)
 }

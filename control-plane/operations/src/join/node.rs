@@ -1,13 +1,13 @@
-//! A node joins and leaves.
+//! Joining and leaving a cluster as a node.
 //!
-//! | in the data directory | what |
+//! | path in the data directory | content |
 //! |---|---|
-//! | `joined.json` | its name and address, and what it knows of the cluster |
-//! | `address.json` | whether that address was given or detected |
-//! | `pki/` | the CA's certificate, and its own two certificates with their keys |
-//! | `options.json` | what the agent was last started with, so that `kontiki leave` needs no flags |
+//! | `joined.json` | the node's name and address, and the cluster settings |
+//! | `address.json` | whether the address was configured or detected |
+//! | `pki/` | the CA certificate, and the node's client and serving certificates with their keys |
+//! | `options.json` | the agent's last options, so that `kontiki leave` needs no flags |
 //! | `agent.lock` | locked while the agent runs |
-//! | `left` | the node has left, or is leaving: the agent ends, and does not start again |
+//! | `left` | the node has left or is leaving: the agent exits and refuses to restart |
 
 use std::{
     fs::{File, TryLockError},
@@ -43,28 +43,28 @@ use crate::{
 const OPTIONS: &str = "options.json";
 const LOCK: &str = "agent.lock";
 const LEFT: &str = "left";
-/// The flag that gives the address of a node.
+/// The flag that sets a node's address.
 const FLAG: &str = "--address";
-/// Longest wait for the agent to end, and for the Node to be deleted.
-const LEAVE_PATIENCE: Duration = Duration::from_secs(60);
-/// How often either is looked at.
+/// Timeout for the agent to exit, and for the Node to be deleted.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Poll interval while leaving.
 const LEAVE_POLL: Duration = Duration::from_millis(100);
 
-/// What a node remembers of joining.
+/// A node's persisted join state.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Joined {
+pub struct JoinState {
     name: String,
     address: IpAddr,
-    /// The settings of its cluster.
+    /// Cluster settings.
     pub cluster: Settings,
-    /// The URL of a server that has answered this node. It stays in use until a server of a newer list has answered, so a wrong list
-    /// cannot cut the node off.
+    /// URL of the last server known to work. It stays in use until a server from a newer list responds, so
+    /// that a wrong list cannot isolate the node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) last_working: Option<String>,
 }
 
-impl Joined {
-    /// Returns `None` unless the directory is that of a node that has joined.
+impl JoinState {
+    /// Reads the join state, or returns `None` if no node has joined from `data_dir`.
     pub fn read(data_dir: &Path) -> Result<Option<Self>, Error> {
         read_json(&data_dir.join(JOINED))
     }
@@ -73,12 +73,12 @@ impl Joined {
         Ok(write_json(&data_dir.join(JOINED), self)?)
     }
 
-    /// The node whose data directory this was read from.
+    /// Returns the options of the joined node in `data_dir`.
     pub fn options(&self, data_dir: &Path) -> NodeOptions {
         NodeOptions { servers: self.urls(), ..NodeOptions::new(&self.name, self.address, data_dir) }
     }
 
-    /// Whether the cluster's list includes the server that is known to work.
+    /// Returns whether the cluster's server list includes the last known working server.
     pub(super) fn is_list_confirmed(&self) -> bool {
         self.last_working.as_ref().is_some_and(|url| self.cluster.urls().contains(url))
     }
@@ -94,20 +94,22 @@ impl Joined {
     }
 }
 
-/// Checks that the agent can start in a cluster, before the cluster learns of the node.
-pub type Validate = dyn Fn(&Joined) -> Result<(), Error> + Sync;
+/// Checks that the agent can start with the cluster's settings, before the node registers.
+pub type Validate = dyn Fn(&JoinState) -> Result<(), Error> + Sync;
 
-/// Joins unless the node has joined before, and obtains missing certificates. Returns `None` for a node that is configured by hand.
+/// Joins unless the node has already joined, and obtains missing certificates. Returns `None` for a manually
+/// configured node.
 ///
-/// A name that is empty stands for the machine's, and a loopback address for the one from which it reaches the cluster.
+/// An empty name defaults to the host name, and a loopback address to the source address of the route to the
+/// cluster.
 #[boxed]
 pub async fn prepare(
     options: &NodeOptions,
     invitation: Option<Invitation>,
     validate: &Validate,
-) -> Result<Option<Joined>, Error> {
+) -> Result<Option<JoinState>, Error> {
     let dir = options.data_dir.clone();
-    let mut joined = match (Joined::read(&dir)?, &invitation) {
+    let mut joined = match (JoinState::read(&dir)?, &invitation) {
         (None, None) if options.join_address.is_some() => return Err(Error::NoToken),
         (None, None) => return Ok(None),
         _ if has_left(&dir) => return Err(left(&dir)),
@@ -122,14 +124,16 @@ pub async fn prepare(
     let address = OwnAddress::settle(&dir, given, joined.address, joined.cluster.network(), FLAG)?.get();
     let has_moved = std::mem::replace(&mut joined.address, address) != address;
     let options = joined.configure(options);
-    // An address that was detected is certified while the agent runs: its pods must not wait for a server.
+    // The certificate for a newly detected address is obtained after the agent starts, so that pods do not
+    // wait for a server.
     let is_missing = !options.server_certificate.exists();
     if is_missing && given.is_none() {
         Box::pin(Usage::Serving.renew(&options)).await?;
     } else if is_missing || has_moved && given.is_some() {
         let mut session = signing::session(&options)?;
         if has_moved && options.join_address.as_deref().is_some_and(|join| join.starts_with("127.")) {
-            // The server on this machine has moved along. It approves a request that comes from the new address, not from loopback.
+            // The server on this machine has also changed its address. It approves the certificate request
+            // only if the request comes from the new address rather than from loopback.
             session.servers.insert(0, std::net::SocketAddr::new(address, joined.cluster.port).to_string());
         }
         Usage::Serving.obtain(&options, &session).await?;
@@ -140,15 +144,17 @@ pub async fn prepare(
     Ok(Some(joined))
 }
 
-/// Makes sure that this machine is the node, and has its client certificate. This comes before a new address is recorded or certified.
+/// Verifies that this machine owns the node identity and has a client certificate. Must run before a new
+/// address is recorded or certified.
 async fn establish_identity(options: NodeOptions, invitation: Option<Invitation>) -> Result<(), Error> {
     let ownership = identity::check(&options.data_dir)?;
     spare::select(&options, Timestamp::now())?;
     if let (true, Some(invitation)) = (Usage::Client.is_due(&options, Timestamp::now())?, &invitation) {
-        // A machine that was switched off for a year cannot renew by itself. Its key still has the right to its name.
+        // After a year offline, the certificate has expired and cannot renew itself, so use the token. The
+        // key is still bound to the node name.
         let renewed = async { Usage::Client.obtain(&options, &invitation.accept().await?.0).await };
         if let Err(why) = renewed.await {
-            info!(%why, "the token does not renew the node's certificate");
+            info!(%why, "cannot renew the node's certificate with the token");
         }
     }
     if ownership != Ownership::Owner {
@@ -157,14 +163,15 @@ async fn establish_identity(options: NodeOptions, invitation: Option<Invitation>
     Ok(())
 }
 
-/// Connects to a server that is ready to answer the node.
+/// Connects to a server that is ready to serve the node.
 async fn connect(options: &NodeOptions) -> Result<client::Client, Error> {
     let (session, name) = (signing::session(options)?, options.name.as_str());
     let attempt = |api: client::Client| async move { api.find::<Node>("", name).await.map(|_| api.clone()) };
     Ok(session.call(attempt).await?)
 }
 
-/// Whether another machine may be this node. If no server answers, only the data directory decides.
+/// Whether another machine may own this node identity. If no server responds, only the data directory is
+/// checked.
 async fn is_copy(options: &NodeOptions) -> bool {
     let verified =
         async { identity::verify(&connect(options).await?, &options.data_dir, &options.name).await };
@@ -172,22 +179,26 @@ async fn is_copy(options: &NodeOptions) -> bool {
         || matches!(Box::pin(verified).await, Err(Error::Identity(_)))
 }
 
-async fn join(options: &NodeOptions, invitation: &Invitation, validate: &Validate) -> Result<Joined, Error> {
+async fn join(
+    options: &NodeOptions,
+    invitation: &Invitation,
+    validate: &Validate,
+) -> Result<JoinState, Error> {
     let name = if options.name.is_empty() { super::hostname() } else { options.name.clone() };
     let (session, cluster) = invitation.accept().await?;
     let address = match options.address {
         given if given.is_loopback() => invitation.own_address(&cluster, FLAG).await?,
         given => given,
     };
-    let mut joined = Joined { name, address, cluster, last_working: None };
+    let mut joined = JoinState { name, address, cluster, last_working: None };
     let options = joined.configure(options);
     validate(&joined)?;
     identity::reset(&options.data_dir)?;
     write_private(&options.ca, joined.cluster.ca.as_bytes())?;
     Usage::Client.obtain(&options, &session).await?;
-    // A certificate from before the join may be for another name.
+    // A certificate left over from before the join may have been issued for another node name.
     remove(&spare::path(&options))?;
-    // A server that was just restored lists the lost ones in its first moments.
+    // Refresh the server list: a newly restored server briefly lists the lost ones.
     if let Ok((_, current)) = Box::pin(invitation.accept()).await {
         joined.cluster.servers = current.servers;
     }
@@ -196,13 +207,15 @@ async fn join(options: &NodeOptions, invitation: &Invitation, validate: &Validat
     Ok(joined)
 }
 
-/// The address that the agent with these prepared options watches; `None` for a node that has not joined.
+/// Returns the address to monitor for changes, or `None` if the node has not joined. `options` must reflect
+/// the result of `prepare`.
 pub fn own_address(options: &NodeOptions) -> Result<Option<OwnAddress>, Error> {
-    let Some(joined) = Joined::read(&options.data_dir)? else { return Ok(None) };
+    let Some(joined) = JoinState::read(&options.data_dir)? else { return Ok(None) };
     OwnAddress::read(&options.data_dir, options.address, joined.cluster.network(), FLAG)
 }
 
-/// Records the options with which the agent starts. On a full disk the previous ones stay, because only a running agent can free space.
+/// Saves the agent's startup options. If the disk is full, keeps the previous options instead of failing,
+/// because only a running agent can free space.
 pub fn save_agent_options(data_dir: &Path, options: &impl Serialize) -> Result<(), Error> {
     match write_json(&data_dir.join(OPTIONS), options) {
         Err(why) if why.is_disk_full() => {
@@ -213,13 +226,14 @@ pub fn save_agent_options(data_dir: &Path, options: &impl Serialize) -> Result<(
     }
 }
 
-/// Reads what [`save_agent_options`] has recorded.
+/// Reads the options recorded by [`save_agent_options`].
 pub fn agent_options<T: DeserializeOwned>(data_dir: &Path) -> Result<Option<T>, Error> {
     read_json(&data_dir.join(OPTIONS))
 }
 
-/// Ends the agent, runs `clean_up` for its containers, has the Node deleted, and removes the node's certificates. Volumes stay,
-/// and so do the keys, by which the cluster knows the machine if it joins again. If this fails it can be done again.
+/// Stops the agent, runs `clean_up` for its containers, requests deletion of the Node, and removes the node's
+/// certificates. Volumes are preserved, as are the keys, which identify the machine if it rejoins. Safe to
+/// retry after a failure.
 #[boxed]
 pub async fn leave(
     options: NodeOptions,
@@ -229,7 +243,7 @@ pub async fn leave(
     let (dir, name) = (&options.data_dir, &options.name);
     write_private(&dir.join(LEFT), b"")?;
     progress("stopping the agent");
-    let deadline = Instant::now() + LEAVE_PATIENCE;
+    let deadline = Instant::now() + LEAVE_TIMEOUT;
     let _lock = loop {
         match lock(dir)? {
             Some(lock) => break lock,
@@ -253,20 +267,21 @@ pub async fn leave(
     Ok(remove(&options.server_certificate)?)
 }
 
-/// A node may not delete its Node, but may ask the controllers to.
+/// Requests deletion of the Node from the controllers and waits for it. A node is not permitted to delete its
+/// own Node.
 pub(super) async fn delete_node(options: &NodeOptions) -> Result<(), Error> {
     let (session, name) = (signing::session(options)?, options.name.as_str());
     let patch = &json!({"metadata": {"annotations": {LEAVING: "true"}}});
-    let mut answer = session.call(|api| async move { api.merge::<Node>("", name, patch).await }).await;
-    let deadline = Instant::now() + LEAVE_PATIENCE;
+    let mut response = session.call(|api| async move { api.merge::<Node>("", name, patch).await }).await;
+    let deadline = Instant::now() + LEAVE_TIMEOUT;
     while Instant::now() < deadline {
-        match answer {
+        match response {
             Ok(_) => tokio::time::sleep(LEAVE_POLL).await,
-            // Once its departure is recorded the node may not even read, and the deletion follows.
+            // Once its departure is recorded, the node loses read access, and the deletion follows.
             Err(why) if why.is(404) || why.has_cause(CauseType::NodeDeparted) => return Ok(()),
             Err(why) => return Err(why.into()),
         }
-        answer = session.call(|api| async move { api.get("", name).await }).await;
+        response = session.call(|api| async move { api.get("", name).await }).await;
     }
     Err(Error::DeletionTimeout)
 }
@@ -276,12 +291,13 @@ pub(super) fn has_left(data_dir: &Path) -> bool {
     data_dir.join(LEFT).exists()
 }
 
-/// Why the agent does not run then. A service manager starts it again and again, perhaps with a token that is still valid.
+/// Returns the error that stops the agent once the node has left the cluster. Without it, an agent restarted
+/// by the service manager could rejoin with a token that is still valid.
 pub(super) fn left(data_dir: &Path) -> Error {
     Error::Left(data_dir.join(LEFT))
 }
 
-/// The lock that the agent holds while it runs; `None` if another process has it.
+/// Acquires the lock that the agent holds while running. Returns `None` if another process holds it.
 pub(super) fn lock(data_dir: &Path) -> Result<Option<File>, Error> {
     let path = data_dir.join(LOCK);
     let failed = |source| FileError { action: "lock", path: path.clone(), source };

@@ -1,6 +1,7 @@
-//! A server whose address has changed corrects its peer URL in the membership of the store.
+//! Updates a server's peer URL in the store membership after its address changes.
 //!
-//! Until then the leader cannot reach it, so it cannot write. It asks another server to make the change.
+//! Until the peer URL is updated, the leader cannot reach this server. The server therefore cannot write, and
+//! must request the update through another server.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -17,12 +18,12 @@ use super::{
     membership::{Members, identity},
 };
 
-/// Time between two looks at the membership, and between two attempts to change it.
+/// Interval between membership checks and update attempts.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
-/// Longest wait for one server. It is more than an election takes.
+/// Request timeout per server. Longer than an election.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// Why the peer URL was not changed.
+/// An error changing the peer URL.
 #[derive(Debug, thiserror::Error)]
 enum Error {
     #[error(transparent)]
@@ -30,37 +31,34 @@ enum Error {
     #[error(transparent)]
     Refused(#[from] api::Status),
     #[error(
-        "a majority of the servers must run at addresses that the cluster knows; name one with --join if it has moved too ({})",
+        "a majority of the servers must be running at their registered addresses; specify one with \
+         --join if it has moved too ({})",
         .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
     )]
     NoMajority(Vec<crate::http::Error>),
 }
 
-/// Keeps the peer URL of this server's member correct. All servers serve the API on `port`. Never ends.
+/// Keeps this member's peer URL up to date. All servers serve the API on `port`. Never returns.
 pub async fn maintain(members: Members, port: u16) {
     let Some(url) = members.options.peer_url() else { return std::future::pending().await };
     let (mut had_leader, mut reported) = (true, None);
     loop {
         let id = members.member.member_id().0;
-        let (cluster, known) = members.as_known_here().await.unwrap_or_default();
+        let (cluster, known) = members.local_members().await.unwrap_or_default();
         let (own, others): (Vec<_>, Vec<_>) = known.iter().partition(|member| member.id == id);
         let is_wrong = own.iter().any(|member| member.peer_ur_ls != [url.as_str()]);
         let has_leader = members.member.leadership_now().leader.is_some();
-        // A member that hears of no leader may have missed a change of its own URL.
+        // A member without a leader may have missed a change of its own URL.
         if is_wrong || !(has_leader || had_leader || own.is_empty()) {
             let others = others.iter().filter_map(|member| api_address(member.peer_ur_ls.first()?, port));
             let joined = members.options.join_address.as_deref().map(host_and_port);
             let servers: Vec<String> = joined.into_iter().chain(others).collect();
             match request(&members, &servers, &identity(cluster, id), &url).await.map_err(|why| chain(&why)) {
                 Ok(()) if is_wrong => {
-                    info!(peer_url = url, "the cluster knows the new address of this server")
+                    info!(peer_url = url, "registered the new address of this server")
                 }
                 Err(why) if is_wrong && reported.as_ref() != Some(&why) => {
-                    warn!(
-                        peer_url = url,
-                        error = why,
-                        "the cluster cannot be told the new address of this server yet"
-                    );
+                    warn!(peer_url = url, error = why, "cannot register the new address of this server yet");
                     reported = Some(why);
                 }
                 Ok(()) | Err(_) => {}
@@ -71,13 +69,14 @@ pub async fn maintain(members: Members, port: u16) {
     }
 }
 
-/// Asks the other servers, and at last this one: it may be alone, or lead.
+/// Sends the update to the other servers, then tries locally in case this server is the leader or the only
+/// member.
 async fn request(members: &Members, servers: &[String], identity: &str, url: &str) -> Result<(), Error> {
     let path = membership::update_path(&members.options.name, identity, url);
     let mut failures = Vec::new();
     for server in servers {
         let admin = Admin::at(&members.options.pki_dir, server.clone(), "kontiki-server")?;
-        match timeout(ATTEMPT_TIMEOUT, admin.ask::<IgnoredAny>(Method::PUT, &path)).await {
+        match timeout(ATTEMPT_TIMEOUT, admin.request_json::<IgnoredAny>(Method::PUT, &path)).await {
             Ok(Ok(_)) => return Ok(()),
             Ok(Err(why)) => failures.push(why),
             Err(_) => failures.push(crate::http::Error::timeout(server)),
@@ -90,12 +89,12 @@ async fn request(members: &Members, servers: &[String], identity: &str, url: &st
     }
 }
 
-/// Where the server with this peer URL serves the API.
+/// Returns the API address of the server with this peer URL.
 fn api_address(peer_url: &str, port: u16) -> Option<String> {
     Some(format!("{}:{port}", peer_url.parse::<http::Uri>().ok()?.host()?))
 }
 
-/// The socket address in a peer URL, unless it has a host name.
+/// Parses the socket address from a peer URL. Returns `None` if the URL uses a host name.
 pub(super) fn socket_address(peer_url: &str) -> Option<SocketAddr> {
     peer_url.strip_prefix("https://")?.parse().ok()
 }

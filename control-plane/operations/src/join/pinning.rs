@@ -1,16 +1,17 @@
 //! CA pinning.
 //!
-//! Knows the servers of a cluster by the hash of its CA, before the CA itself is known.
+//! Authenticates a cluster's servers by the CA hash, before the CA certificate is known.
 //!
-//! A server sends the certificate of the CA after its own. If that has the hash, it is believed, and the
-//! server's certificate is verified as usual. So a token is never sent to anybody else.
+//! A server includes the CA certificate in its chain. If the CA certificate matches the hash in the join
+//! token, the client trusts it and verifies the server certificate as usual. The token is therefore never
+//! sent to an impostor.
 
 use http_client::tls::Presented;
 use rustls::{Error, RootCertStore, pki_types::CertificateDer};
 
 use super::token::hash;
 
-/// Accepts the servers of the CA whose certificate has the hash `pinned`.
+/// Verifies the presented chain against the CA whose certificate hash is `pinned`.
 pub(super) fn verify(pinned: &str, presented: &Presented<'_>) -> Result<(), Error> {
     let authority = presented.intermediates.iter().find(|certificate| hash(certificate) == pinned);
     let authority = authority
@@ -20,11 +21,12 @@ pub(super) fn verify(pinned: &str, presented: &Presented<'_>) -> Result<(), Erro
     presented.verify(&roots)
 }
 
-/// The cluster's CAs as PEM, from the chain of a server that has completed a handshake under [`verify`].
+/// Extracts the cluster CAs as PEM from a server's certificate chain. The server must have completed a
+/// handshake checked by [`verify`].
 ///
-/// The pinned CA has signed the server's key, and that key has authenticated the chain, so no API object is involved (invariant C10).
-/// The chain ends with the CAs that the server trusts, of which there are two during a rotation. The cross certificates before them are
-/// skipped, because they hold the keys of retired CAs.
+/// The pinned CA signed the server's key, and that key authenticated the chain, so trust does not depend on
+/// any API object (invariant C10). The chain ends with the server's trusted CAs (two during a rotation). The
+/// preceding cross certificates are skipped, because they hold the keys of retired CAs.
 pub(super) fn authorities(pinned: &str, chain: &[CertificateDer<'_>]) -> String {
     let blocks = chain.iter().skip(1).map(|der| (hash(der) == pinned, api::pem::encode("CERTIFICATE", der)));
     blocks
@@ -57,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn to_show_the_authority_is_not_enough() {
+    fn presenting_the_ca_is_not_sufficient() {
         let (ours, theirs) = (Pki::create().unwrap(), Pki::create().unwrap());
         let der = |pem: &str| CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
         let pinned = hash(&der(ours.ca()));

@@ -1,4 +1,4 @@
-//! `kontiki certificate`: reads and adds to the list of revoked client certificates, through a server of this machine.
+//! `kontiki certificate`: reads and extends the client certificate revocation list through a local server.
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -11,14 +11,15 @@ use k8s_openapi::api::core::v1::ConfigMap;
 
 use super::Admin;
 
-/// The user of the command. It cannot be revoked by name, for nobody could then change the list.
+/// The user that the revocation commands authenticate as. This user cannot be revoked, because the commands
+/// could then no longer change the revocation list.
 const USER: &str = "kontiki-certificate";
-/// Tries to write the list while others change it too.
+/// Maximum number of write attempts on conflict.
 const ATTEMPTS_MAX: usize = 5;
 
-/// What is to be revoked.
+/// Selects the certificates to revoke.
 #[derive(Clone, Debug)]
-pub enum Revoked {
+pub enum RevocationTarget {
     /// One certificate, in PEM.
     Certificate(Vec<u8>),
     /// The certificate with this serial number, in hexadecimal.
@@ -27,7 +28,7 @@ pub enum Revoked {
     User(String),
 }
 
-/// Why the list cannot be read or changed.
+/// An error reading or updating the revocation list.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The certificate cannot be parsed.
@@ -39,7 +40,7 @@ pub enum Error {
     /// The user name is malformed or reserved.
     #[error("the certificates of the user {0:?} cannot be revoked")]
     User(String),
-    /// The server was not reached, or said no.
+    /// The server was unreachable or rejected the request.
     #[error(transparent)]
     Server(#[from] crate::http::Error),
 }
@@ -48,20 +49,20 @@ pub enum Error {
 pub struct Revocations(Admin);
 
 impl Revocations {
-    /// Uses the data directory of a server, or of a cluster that `up` started.
+    /// Creates a client from the data directory of a server or of a cluster started by `kontiki up`.
     pub fn of(data_dir: &Path, port: Option<u16>) -> Result<Self, super::Error> {
         Ok(Self(Admin::of(data_dir, port, USER)?))
     }
 
-    /// The lines of the list, by their kind: `serials` and `users`.
+    /// Returns the revocation list entries, one per line, under the keys `serials` and `users`.
     #[boxed]
     pub async fn list(&self) -> Result<BTreeMap<String, String>, Error> {
         Ok(stored(&self.0.objects().await?).await?.data.unwrap_or_default())
     }
 
-    /// Adds to the list. Servers and nodes follow within moments.
+    /// Adds an entry to the revocation list. Servers and nodes enforce it shortly afterwards.
     #[boxed]
-    pub async fn revoke(&self, revoked: &Revoked) -> Result<(), Error> {
+    pub async fn revoke(&self, revoked: &RevocationTarget) -> Result<(), Error> {
         let (client, mut attempts) = (self.0.objects().await?, 1);
         loop {
             let mut object = stored(&client).await?;
@@ -81,23 +82,25 @@ impl Revocations {
     }
 }
 
-/// The ConfigMap with the list, or an empty one that is not stored yet.
+/// Returns the revocation list ConfigMap, or a new empty one if it does not exist.
 async fn stored(client: &client::Client) -> Result<ConfigMap, crate::http::Error> {
     let mut object: ConfigMap = client.find(NAMESPACE, NAME).await?.unwrap_or_default();
     (object.metadata.namespace, object.metadata.name) = (Some(NAMESPACE.to_owned()), Some(NAME.to_owned()));
     Ok(object)
 }
 
-fn add(list: &mut List, revoked: &Revoked) -> Result<(), Error> {
+fn add(list: &mut List, revoked: &RevocationTarget) -> Result<(), Error> {
     let serial = match revoked {
-        Revoked::Certificate(pem) => {
+        RevocationTarget::Certificate(pem) => {
             Certificate::read_pem(pem).map_err(|why| Error::Certificate(why.into()))?.serial
         }
-        Revoked::Serial(serial) => serial.clone(),
-        Revoked::User(user) if user.is_empty() || user == USER || user.contains(char::is_control) => {
+        RevocationTarget::Serial(serial) => serial.clone(),
+        RevocationTarget::User(user)
+            if user.is_empty() || user == USER || user.contains(char::is_control) =>
+        {
             return Err(Error::User(user.clone()));
         }
-        Revoked::User(user) => {
+        RevocationTarget::User(user) => {
             list.revoke_user(user, jiff::Timestamp::now());
             return Ok(());
         }

@@ -1,4 +1,4 @@
-//! A server joins and leaves. `membership` is the other end.
+//! Joining and leaving a cluster as a server. The `membership` module handles these requests.
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -15,21 +15,21 @@ use super::{
     Admin, Error, Invitation, JOINED,
     address::{Network, OwnAddress, is_local},
     cluster_info::Settings,
-    membership::Admitted,
+    membership::JoinResponse,
     peer_url::socket_address,
     read, read_json,
 };
 use crate::{Peer, ServerOptions, files::write_json, lineage};
 
-/// Port at which the members of the store reach each other unless they are given another, as etcd's.
+/// Default Raft peer port, the same as etcd's.
 pub const PEER_PORT: u16 = api::listeners::STORE_PEERS.port;
-/// The flag that gives the address of a server.
+/// The flag that sets a server's address.
 const FLAG: &str = "--advertise";
 
-/// What a server remembers of joining.
+/// A server's persisted join state.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Joined {
+struct JoinState {
     name: String,
     advertise: IpAddr,
     listen_peer: Option<SocketAddr>,
@@ -38,8 +38,9 @@ struct Joined {
     cluster: Settings,
 }
 
-impl Joined {
-    /// Takes the addresses of this start, and says whether they are new. Unless it is given, the peer listener moves along.
+impl JoinState {
+    /// Updates the addresses and returns whether they changed. Unless configured, the peer listener follows
+    /// the advertised address.
     fn move_to(&mut self, advertise: IpAddr, listen_peer: Option<SocketAddr>) -> bool {
         let moved = |listen: SocketAddr| match listen.ip() == self.advertise {
             true => SocketAddr::new(advertise, listen.port()),
@@ -62,42 +63,43 @@ impl Joined {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Servers {
-    /// All of them, also those that do not run.
-    pub servers: Vec<Listed>,
-    /// The address at which the one that leads answers.
+    /// All servers, including stopped ones.
+    pub servers: Vec<ServerSummary>,
+    /// Virtual IP of the API, if configured.
     pub virtual_ip: Option<IpAddr>,
 }
 
-/// One of them.
+/// A server in the member list.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Listed {
-    /// Its name; empty until it has started once.
+pub struct ServerSummary {
+    /// Server name; empty until its first start.
     pub name: String,
-    /// Where the others reach its member of the store.
+    /// Peer URL of the server's store member.
     pub peer_url: String,
-    /// Whether it has caught up since it joined, and counts for the majority.
+    /// Whether the member is a voter, which it becomes after catching up.
     pub votes: bool,
-    /// Whether it leads the store.
+    /// Whether the member is the Raft leader.
     pub leads: bool,
 }
 
 /// The response to the removal of a server.
 #[derive(Deserialize)]
-pub(crate) struct Removed {
+pub(crate) struct RemoveResponse {
     pub(crate) name: String,
 }
 
-/// The options with which a server is to start: one that joins, one that has joined, or one that others may join.
+/// Resolves a server's startup options, joining the cluster first if necessary.
 ///
-/// A name that is empty stands for the machine's in a server that joins, and for the default in others. A loopback
-/// address stands for the one from which it reaches the cluster; an unspecified one also for that of the default route.
+/// An empty name defaults to the host name when joining, and to the default server name otherwise. A loopback
+/// address is replaced by the source address of the route to the cluster; an unspecified address can also
+/// resolve through the default route.
 #[boxed]
 pub async fn prepare(
     mut options: ServerOptions,
     invitation: Option<Invitation>,
 ) -> Result<ServerOptions, Error> {
-    let mut joined = match (read_json::<Joined>(&options.data_dir.join(JOINED))?, invitation) {
+    let mut joined = match (read_json::<JoinState>(&options.data_dir.join(JOINED))?, invitation) {
         (Some(joined), _) => joined,
         (None, Some(invitation)) => join(options.clone(), &invitation).await?,
         (None, None)
@@ -119,7 +121,8 @@ pub async fn prepare(
     let has_moved = joined.move_to(own.get(), options.listen_peer);
     check_peer_listener(&own, joined.listen_peer)?;
     if has_moved {
-        // A mistyped address would otherwise stay after the setting is removed.
+        // Reject a non-local address now. Otherwise a mistyped address would persist even after the setting
+        // is removed.
         let listener = joined.listen_peer.map(|listen| listen.ip());
         if let Some(ip) = listener.filter(|ip| !ip.is_unspecified() && !is_local(*ip)) {
             return Err(Error::NotLocal(ip));
@@ -127,7 +130,7 @@ pub async fn prepare(
         write_json(&options.data_dir.join(JOINED), &joined)?;
     }
     if options.listen == SocketAddr::from(([127, 0, 0, 1], 0)) {
-        // No other machine could reach that.
+        // The default loopback address is unreachable from other machines.
         options.listen = SocketAddr::from(([0, 0, 0, 0], joined.cluster.port));
     } else if options.listen.port() == 0 {
         options.listen.set_port(joined.cluster.port);
@@ -143,7 +146,7 @@ pub async fn prepare(
     })
 }
 
-/// The options of a server that has not joined: it has founded its cluster, or is to.
+/// Resolves the options of a server that created its cluster or is about to.
 fn prepare_founder(mut options: ServerOptions) -> Result<ServerOptions, Error> {
     if options.name.is_empty() {
         options.name = crate::DEFAULT_SERVER_NAME.to_owned();
@@ -161,7 +164,8 @@ fn prepare_founder(mut options: ServerOptions) -> Result<ServerOptions, Error> {
     Ok(options)
 }
 
-/// The address that a server with these prepared options watches, if other machines reach it at one.
+/// Returns the address to monitor for changes, if the server advertises one to other machines. `options` must
+/// be the result of `prepare`.
 pub fn own_address(options: &ServerOptions) -> Result<Option<OwnAddress>, Error> {
     OwnAddress::read(&options.data_dir, options.advertise, network(options), FLAG)
 }
@@ -175,13 +179,14 @@ fn network(options: &ServerOptions) -> Network {
     Network::new(peers.collect(), [options.cluster_cidr, options.service_cidr], options.virtual_ip)
 }
 
-/// The store would fail to listen, with an error that does not say what to do.
+/// Fails if the machine no longer has the peer listen address. Without this check, the store would fail with
+/// a bind error that does not explain how to fix the problem.
 fn check_peer_listener(own: &OwnAddress, listen_peer: Option<SocketAddr>) -> Result<(), Error> {
     let fault = own.fault().filter(|_| listen_peer.is_some_and(|listen| listen.ip() == own.get()));
     fault.map_or(Ok(()), |fault| Err(Error::AddressLost(fault)))
 }
 
-async fn join(mut options: ServerOptions, invitation: &Invitation) -> Result<Joined, Error> {
+async fn join(mut options: ServerOptions, invitation: &Invitation) -> Result<JoinState, Error> {
     if options.data_dir.join("store").exists() {
         return Err(Error::HasData(options.data_dir));
     }
@@ -193,7 +198,7 @@ async fn join(mut options: ServerOptions, invitation: &Invitation) -> Result<Joi
         options.advertise = invitation.own_address(&cluster, FLAG).await?;
     }
     options.listen_peer.get_or_insert(SocketAddr::new(options.advertise, PEER_PORT));
-    // The service `kubernetes` has one port for all its addresses.
+    // The `kubernetes` Service uses one port for all its endpoints.
     if ![0, cluster.port].contains(&options.listen.port()) {
         return Err(Error::Port(cluster.port));
     }
@@ -203,48 +208,54 @@ async fn join(mut options: ServerOptions, invitation: &Invitation) -> Result<Joi
     }
     let peer_url = options.peer_url().unwrap_or_default();
     let path = membership::path(&options.name, Some(&peer_url));
-    let admitted: Admitted = match session.ask(Method::POST, &path).await {
+    let admitted: JoinResponse = match session.request_json(Method::POST, &path).await {
         Err(why) if why.is(403) => {
             return Err(Error::NodeToken);
         }
-        answer => answer?,
+        response => response?,
     };
     admitted.install_keys(&options)?;
     let ServerOptions { name, advertise, listen_peer, data_dir, .. } = options;
-    let Admitted { peers, cluster_token, .. } = admitted;
-    let joined = Joined { name, advertise, listen_peer, peers, cluster_token, cluster };
+    let JoinResponse { peers, cluster_token, .. } = admitted;
+    let joined = JoinState { name, advertise, listen_peer, peers, cluster_token, cluster };
     lineage::forget(&data_dir)?;
     write_json(&data_dir.join(JOINED), &joined)?;
     info!(server = joined.name, %advertise, "joined the cluster");
     Ok(joined)
 }
 
-/// Checks that the cluster serves requests, and that the token admits a server. Changes nothing.
+/// Checks that the cluster is serving requests and that the token allows joining as a server. Has no side
+/// effects.
 #[boxed]
 pub async fn check_invitation(invitation: &Invitation) -> Result<(), Error> {
     let (session, _) = invitation.accept().await?;
     // A request without a name is authorized first, and then rejected as invalid.
-    match session.ask::<serde_json::Value>(Method::POST, PATH).await {
+    match session.request_json::<serde_json::Value>(Method::POST, PATH).await {
         Err(why) if why.is(403) => Err(Error::NodeToken),
         Err(why) if !why.is(400) => Err(why.into()),
         Ok(_) | Err(_) => Ok(()),
     }
 }
 
-/// Removes this machine's old member through another server, so that its name is free. Returns whether it did.
+/// Removes this machine's old store member through another server, so that the name can be reused. Returns
+/// whether a member was removed.
 ///
-/// A token cannot remove members. If the keys in `data_dir` are lost or outdated, the join explains how to remove the member by hand.
+/// A join token cannot remove members. If the keys in `data_dir` are missing or outdated, the join error
+/// explains how to remove the member manually.
 #[boxed]
 pub async fn remove_own_member(data_dir: &Path, name: &str, invitation: &Invitation) -> Result<bool, Error> {
     let Ok(admin) = Admin::at(&data_dir.join("pki"), invitation.server(), "kontiki-reset-server") else {
         return Ok(false);
     };
-    let Ok(Servers { servers, .. }) = admin.ask::<Servers>(Method::GET, PATH).await else { return Ok(false) };
+    let Ok(Servers { servers, .. }) = admin.request_json::<Servers>(Method::GET, PATH).await else {
+        return Ok(false);
+    };
     // After a restore or on a cloned disk, the name may belong to another machine.
-    let is_here = |server: &Listed| socket_address(&server.peer_url).is_some_and(|peer| is_local(peer.ip()));
+    let is_here =
+        |server: &ServerSummary| socket_address(&server.peer_url).is_some_and(|peer| is_local(peer.ip()));
     let is_member = servers.iter().any(|server| server.name == name && is_here(server));
     if is_member {
-        admin.ask::<Removed>(Method::DELETE, &membership::path(name, None)).await?;
+        admin.request_json::<RemoveResponse>(Method::DELETE, &membership::path(name, None)).await?;
     }
     Ok(is_member)
 }

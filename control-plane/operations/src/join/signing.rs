@@ -1,6 +1,7 @@
-//! A node's two certificates, asked for by CertificateSigningRequests. Its private keys never leave it.
+//! Obtains a node's client and serving certificates through CertificateSigningRequests. Private keys never
+//! leave the node.
 //!
-//! A renewed certificate is for the same key. So only one file changes, and no crash leaves a pair that does not fit.
+//! Renewal reuses the key, so only one file changes and a crash cannot leave a mismatched pair.
 
 use std::{path::Path, time::Duration};
 
@@ -24,22 +25,22 @@ use super::{
 };
 use crate::{NodeOptions, files::write_private};
 
-/// Longest wait for a certificate. It takes milliseconds, or seconds while the controllers change their server.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// How often the request is looked at meanwhile.
+/// Timeout for a certificate to be issued. This takes milliseconds, or seconds during a controller failover.
+const ISSUE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Poll interval for a pending CertificateSigningRequest.
 const POLL: Duration = Duration::from_millis(100);
 
-/// What a certificate of a node is for.
+/// The purpose of a node certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Usage {
-    /// To ask the API.
+    /// Authenticates the node to the API server.
     Client,
-    /// To serve logs and shells.
+    /// Serves log and exec requests.
     Serving,
 }
 
 impl Usage {
-    /// Where the certificate and its key are.
+    /// Returns the paths of the certificate and its key.
     pub(super) fn files(self, options: &NodeOptions) -> (&Path, &Path) {
         match self {
             Self::Client => (&options.client_certificate, &options.client_key),
@@ -47,13 +48,13 @@ impl Usage {
         }
     }
 
-    /// Whether the certificate is missing, or in the last third of its life at `now`.
+    /// Returns whether the certificate is missing or in the last third of its lifetime at `now`.
     pub(super) fn is_due(self, options: &NodeOptions, now: Timestamp) -> Result<bool, Error> {
         let due = read(self.files(options).0)?.map(|certificate| pki::needs_renewal(&certificate, now));
         Ok(due.transpose()?.unwrap_or(true))
     }
 
-    /// Asks for the certificate, and writes it to its file. The key is made if there is none.
+    /// Requests the certificate and writes it to disk. Generates the key if it is missing.
     pub(super) async fn obtain(self, options: &NodeOptions, session: &Session) -> Result<(), Error> {
         let (certificate_path, key_path) = self.files(options);
         let key = match read(key_path)? {
@@ -65,11 +66,11 @@ impl Usage {
             }
         };
         let request = &self.request(options, &key)?;
-        let made = session.call(|api| async move { api.create(request).await }).await?;
-        let (name, deadline) = (client::refs::name(&made), Instant::now() + PATIENCE);
+        let created = session.call(|api| async move { api.create(request).await }).await?;
+        let (name, deadline) = (client::refs::name(&created), Instant::now() + ISSUE_TIMEOUT);
         while Instant::now() < deadline {
             let request = session.call(|api| async move { api.get("", name).await }).await?;
-            if let Some(certificate) = answer(request)? {
+            if let Some(certificate) = issued_certificate(request)? {
                 if self == Self::Client {
                     super::spare::save(options)?;
                 }
@@ -80,8 +81,9 @@ impl Usage {
         Err(Error::CertificatePending(name.to_owned()))
     }
 
-    /// Replaces the certificate. A node that has moved and is denied its new address, as behind NAT, gets one for the old address
-    /// again: servers know it by its name.
+    /// Renews the certificate. If a certificate for a changed address is denied, for example behind NAT,
+    /// requests one for the old address instead. That certificate still works, because servers identify the
+    /// node by name.
     pub(super) async fn renew(self, options: &NodeOptions) -> Result<(), Error> {
         let session = session(options)?;
         let obtained = Box::pin(self.obtain(options, &session)).await;
@@ -124,14 +126,15 @@ pub(super) fn certifies_address(options: &NodeOptions) -> bool {
         .is_ok_and(|parsed| verify_server_name(&parsed, &ServerName::from(options.address)).is_ok())
 }
 
-/// The way to the servers for a node that has its client certificate.
+/// Creates a session that authenticates with the node's client certificate.
 pub(super) fn session(options: &NodeOptions) -> Result<Session, Error> {
     let servers = options.servers.iter().chain(&options.join_address).map(|url| host_and_port(url)).collect();
     Ok(Session { http: crate::http::Client::new(&options.tls()?)?, servers })
 }
 
-/// The certificate, or `None` while nobody has decided.
-fn answer(request: CertificateSigningRequest) -> Result<Option<Vec<u8>>, Error> {
+/// Returns the issued certificate, `None` while the request is pending, or an error if it was denied or
+/// failed.
+fn issued_certificate(request: CertificateSigningRequest) -> Result<Option<Vec<u8>>, Error> {
     let status = request.status.unwrap_or_default();
     let mut conditions = status.conditions.into_iter().flatten();
     match conditions.find(|condition| matches!(condition.type_.as_str(), "Denied" | "Failed")) {

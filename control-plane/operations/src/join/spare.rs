@@ -1,7 +1,8 @@
 //! The node's previous client certificate.
 //!
-//! A server whose clock is wrong issues certificates that are invalid once the clock is corrected, and a node without a valid one
-//! cannot ask for another. So a renewal keeps the certificate that it replaces. Both are for the same key.
+//! A server with a wrong clock issues certificates that become invalid once the clock is corrected, and a
+//! node without a valid certificate cannot request another. Renewal therefore keeps the previous certificate
+//! as a spare. Both use the same key.
 
 use std::{
     fs,
@@ -29,7 +30,8 @@ pub(super) fn save(options: &NodeOptions) -> Result<(), Error> {
     Ok(write_private(&path(options), current.as_bytes())?)
 }
 
-/// Puts the newer of the certificates that are valid at `now` into use. Returns whether the two were exchanged.
+/// Activates the newest certificate that is valid at `now`. Returns whether the current and spare
+/// certificates were swapped.
 pub(super) fn select(options: &NodeOptions, now: Timestamp) -> Result<bool, Error> {
     let (current, spare) = (options.client_certificate.as_path(), path(options));
     if !current.exists()
@@ -40,11 +42,11 @@ pub(super) fn select(options: &NodeOptions, now: Timestamp) -> Result<bool, Erro
     }
     renameat_with(CWD, &spare, CWD, current, RenameFlags::EXCHANGE)
         .map_err(|why| failed("replace", current)(why.into()))?;
-    info!("the node switched to the client certificate that fits its clock");
+    info!("switched to the client certificate that is valid at the current time");
     Ok(true)
 }
 
-/// When the certificate in a file became valid; `None` if it is not valid at `now`.
+/// Returns the start of a certificate's validity period, or `None` if the certificate is not valid at `now`.
 pub(super) fn valid_since(file: &Path, now: Timestamp) -> Option<i64> {
     Validity::of(&fs::read(file).ok()?)
         .filter(|validity| validity.contains(now))

@@ -1,4 +1,4 @@
-//! Nodes join a real server on loopback. No agent runs, so this needs no root.
+//! Tests nodes joining a real server on loopback. No agent runs, so root privileges are not required.
 
 use std::sync::Arc;
 
@@ -16,11 +16,11 @@ use super::{
     Error, Invitation, Token,
     cluster_ca::Announcement,
     node,
-    revocation::{Revocations, Revoked},
+    revocation::{RevocationTarget, Revocations},
     server,
     signing::Usage,
     tokens::Role,
-    upkeep::Upkeep,
+    upkeep::NodeMaintenance,
 };
 use crate::{NodeOptions, ServerOptions};
 
@@ -46,7 +46,7 @@ impl Cluster {
         Some(Invitation { address: self.server.url(), token: token.clone() })
     }
 
-    /// The options of a node, once the machine with this number has joined under this name.
+    /// Joins machine number `machine` as the node `name`, and returns its options.
     async fn join(&self, machine: u8, name: &str, token: &Token) -> Result<NodeOptions, Error> {
         let options =
             NodeOptions::new(name, [192, 0, 2, machine].into(), &self.dir.path().join(machine.to_string()));
@@ -66,27 +66,30 @@ pub(crate) fn remote(options: &NodeOptions) -> Arc<Remote> {
 }
 
 #[track_caller]
-fn assert_says<T: std::fmt::Debug>(result: Result<T, impl std::error::Error>, words: &str) {
-    let said = client::error::chain(&result.unwrap_err());
-    assert!(said.contains(words), "{said}");
+fn assert_error_contains<T: std::fmt::Debug>(result: Result<T, impl std::error::Error>, words: &str) {
+    let error_text = client::error::chain(&result.unwrap_err());
+    assert!(error_text.contains(words), "{error_text}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_token_lets_nodes_in_and_nothing_else() {
+async fn a_node_token_only_permits_joining() {
     let cluster = Cluster::start().await;
     let token = cluster.token(Role::Node).await;
     let first = cluster.join(1, "n1", &token).await.unwrap();
     Client::new(remote(&first)).get::<Node>("", "n1").await.unwrap();
 
-    assert_says(cluster.join(2, "n1", &token).await, "has a node n1 already");
-    assert_says(cluster.join(2, "N 2", &token).await, "cannot be the name of a node");
+    assert_error_contains(cluster.join(2, "n1", &token).await, "has a node n1 already");
+    assert_error_contains(cluster.join(2, "N 2", &token).await, "is not a valid node name");
     let as_server = ServerOptions {
         listen: cluster.server.address(),
         advertise: [192, 0, 2, 3].into(),
         ..ServerOptions::in_dir(&cluster.dir.path().join("3"))
     };
-    assert_says(server::prepare(as_server, cluster.invitation(&token)).await, "this token is for nodes");
-    assert_says(
+    assert_error_contains(
+        server::prepare(as_server, cluster.invitation(&token)).await,
+        "this token is for nodes",
+    );
+    assert_error_contains(
         server::check_invitation(&cluster.invitation(&token).unwrap()).await,
         "this token is for nodes",
     );
@@ -94,13 +97,16 @@ async fn a_token_lets_nodes_in_and_nothing_else() {
     let secrets = session.call(|api| async move { api.list::<Secret>("", "").await }).await;
     assert!(secrets.unwrap_err().is(403));
     let as_api = NodeOptions { address: [10, 96, 0, 1].into(), ..first.clone() };
-    assert_says(prepare(as_api, None).await, "10.96.0.1 is an address of a server");
+    assert_error_contains(prepare(as_api, None).await, "10.96.0.1 is an address of a server");
 
     let foreign = Token { authority: "0".repeat(64), ..token.clone() };
-    assert_says(cluster.join(4, "n4", &foreign).await, "the token's CA hash does not match the cluster CA");
+    assert_error_contains(
+        cluster.join(4, "n4", &foreign).await,
+        "the token's CA hash does not match the cluster CA",
+    );
     let expired =
         cluster.admin.create_token(Role::Node, Some(SignedDuration::from_secs(-1)), "").await.unwrap();
-    assert_says(cluster.join(4, "n4", &expired).await, "has expired or was deleted");
+    assert_error_contains(cluster.join(4, "n4", &expired).await, "has expired or was deleted");
     let other = cluster.token(Role::Server).await;
     server::check_invitation(&cluster.invitation(&other).unwrap()).await.unwrap();
     cluster.admin.delete_token(token.id()).await.unwrap();
@@ -109,19 +115,19 @@ async fn a_token_lets_nodes_in_and_nothing_else() {
         listed.iter().map(|one| (one.id.as_str(), one.role)).collect::<Vec<_>>(),
         [(other.id(), Some(Role::Server))]
     );
-    assert_says(cluster.join(4, "n4", &token).await, "has expired or was deleted");
-    // Who has joined needs the token no more.
+    assert_error_contains(cluster.join(4, "n4", &token).await, "has expired or was deleted");
+    // A joined node no longer needs a valid token.
     cluster.join(1, "n1", &token).await.unwrap();
     cluster.server.stop().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_renews_its_certificates_and_does_not_come_back_once_it_has_left() {
+async fn a_node_renews_its_certificates_and_cannot_rejoin_after_leaving() {
     let cluster = Cluster::start().await;
     let token = cluster.token(Role::Node).await;
     let options = cluster.join(1, "n1", &token).await.unwrap();
     let remote = remote(&options);
-    let (upkeep, client) = (Upkeep::new(&options, remote.clone()).unwrap(), Client::new(remote));
+    let (upkeep, client) = (NodeMaintenance::new(&options, remote.clone()).unwrap(), Client::new(remote));
     let certificates =
         || [Usage::Client, Usage::Serving].map(|usage| std::fs::read(usage.files(&options).0).unwrap());
     let after = |days: i64| Timestamp::now() + SignedDuration::from_hours(24 * days);
@@ -132,7 +138,7 @@ async fn a_node_renews_its_certificates_and_does_not_come_back_once_it_has_left(
     assert!(certificates().iter().zip(&before).all(|(new, old)| new != old));
     client.get::<Node>("", "n1").await.unwrap();
 
-    // Without a Node there is no renewal, until the agent has registered again.
+    // Without a Node object, certificate renewal fails until the agent registers again.
     let admin = Client::new(Arc::new(cluster.server.objects()));
     let mut again = Node::default();
     again.metadata.name = Some("n1".to_owned());
@@ -141,7 +147,7 @@ async fn a_node_renews_its_certificates_and_does_not_come_back_once_it_has_left(
     again.metadata.annotations = Some(annotations);
     admin.delete::<Node>("", "n1", &Deletion::default()).await.unwrap();
     let before = certificates();
-    assert_says(upkeep.renew(after(250)).await, "the cluster has no node n1");
+    assert_error_contains(upkeep.renew(after(250)).await, "the cluster has no node n1");
     assert_eq!(certificates(), before);
     client.create(&again).await.unwrap();
     upkeep.renew(after(250)).await.unwrap();
@@ -151,15 +157,15 @@ async fn a_node_renews_its_certificates_and_does_not_come_back_once_it_has_left(
     while admin.find::<Node>("", "n1").await.unwrap().is_some() {
         tokio::task::yield_now().await;
     }
-    assert_says(upkeep.renew(after(250)).await, "has left the cluster");
+    assert_error_contains(upkeep.renew(after(250)).await, "has left the cluster");
     assert_eq!(certificates(), before);
-    // Leaving again succeeds, although the node may no longer read its Node.
+    // Leaving a second time succeeds, although the node is no longer allowed to read its Node.
     node::delete_node(&options).await.unwrap();
     // The server has closed the node's connections.
     let client = Client::new(self::remote(&options));
-    assert_says(client.create(&again).await, "has left the cluster");
-    assert_says(client.list::<Node>("", "").await, "has left the cluster");
-    assert_says(cluster.join(2, "n1", &token).await, "another machine was the node n1");
+    assert_error_contains(client.create(&again).await, "has left the cluster");
+    assert_error_contains(client.list::<Node>("", "").await, "has left the cluster");
+    assert_error_contains(cluster.join(2, "n1", &token).await, "another machine was the node n1");
     std::fs::remove_file(options.data_dir.join(super::JOINED)).unwrap();
     cluster.join(1, "n1", &token).await.unwrap();
     client.create(&again).await.unwrap();
@@ -186,7 +192,7 @@ async fn a_node_and_the_membership_follow_a_lone_server_to_its_new_address() {
         join_address: Some(server.url()),
         ..NodeOptions::new("n1", [192, 0, 2, 1].into(), &dir.path().join("n1"))
     };
-    assert_says(prepare(options.clone(), None).await, "needs --token");
+    assert_error_contains(prepare(options.clone(), None).await, "requires --token");
     let options = prepare(options, Some(Invitation { address: server.url(), token })).await.unwrap();
     assert!(super::signing::certifies_address(&options));
     assert!(!super::signing::certifies_address(&NodeOptions {
@@ -196,14 +202,17 @@ async fn a_node_and_the_membership_follow_a_lone_server_to_its_new_address() {
     server.stop().await.unwrap();
 
     let (server, stranger) = (start(2).await.unwrap(), Cluster::start().await);
-    let upkeep = Upkeep::new(&options, remote(&options)).unwrap();
-    assert_says(upkeep.ask_for_servers(&stranger.server.url()).await, "is not a server of this cluster");
+    let upkeep = NodeMaintenance::new(&options, remote(&options)).unwrap();
+    assert_error_contains(
+        upkeep.fetch_servers(&stranger.server.url()).await,
+        "is not a server of this cluster",
+    );
     let port = server.address().port();
     let followed = async {
-        while node::Joined::read(&options.data_dir).unwrap().unwrap().cluster.urls()
+        while node::JoinState::read(&options.data_dir).unwrap().unwrap().cluster.urls()
             != [format!("https://198.51.100.2:{port}")]
         {
-            upkeep.ask_for_servers(&server.url()).await.unwrap();
+            upkeep.fetch_servers(&server.url()).await.unwrap();
         }
         while !admin.members().await.unwrap().servers[0].peer_url.contains("127.0.0.2") {}
     };
@@ -221,7 +230,10 @@ async fn a_node_registers_once_with_its_taints_and_can_be_revoked() {
         let metadata = serde_json::json!({"name": "n1", "labels": {"rack": "7"}});
         serde_json::from_value(serde_json::json!({"metadata": metadata, "spec": spec})).unwrap()
     };
-    assert_says(client.create(&node(serde_json::json!({"podCIDR": "10.244.0.0/25"}))).await, "spec.podCIDR");
+    assert_error_contains(
+        client.create(&node(serde_json::json!({"podCIDR": "10.244.0.0/25"}))).await,
+        "spec.podCIDR",
+    );
     let tainted = |key: &str| node(serde_json::json!({"taints": [{"key": key, "effect": "NoSchedule"}]}));
     client.create(&tainted("gpu")).await.unwrap();
     assert!(client.create(&tainted("later")).await.unwrap_err().is_already_exists());
@@ -233,7 +245,7 @@ async fn a_node_registers_once_with_its_taints_and_can_be_revoked() {
     let moved = NodeOptions { address: [192, 0, 2, 99].into(), ..options.clone() };
     Usage::Serving.renew(&moved).await.unwrap();
     assert!(super::signing::certifies_address(&options), "it is renewed for the old address");
-    assert_says(prepare(moved, None).await, "not known as an address of node n1");
+    assert_error_contains(prepare(moved, None).await, "not known as an address of node n1");
 
     let requests = cluster.server.client().list::<CertificateSigningRequest>("", "").await.unwrap();
     let mut sources =
@@ -242,16 +254,21 @@ async fn a_node_registers_once_with_its_taints_and_can_be_revoked() {
 
     let revocations =
         Revocations::of(&cluster.dir.path().join("server"), Some(cluster.server.address().port())).unwrap();
-    revocations.revoke(&Revoked::User("ann".to_owned())).await.unwrap();
+    revocations.revoke(&RevocationTarget::User("ann".to_owned())).await.unwrap();
     let session = super::signing::session(&options).unwrap();
-    let ask =
-        || session.http.ask::<serde_json::Value>(http::Method::GET, &session.servers[0], "/api/v1/nodes");
-    ask().await.unwrap();
+    let request_json = || {
+        session.http.request_json::<serde_json::Value>(
+            http::Method::GET,
+            &session.servers[0],
+            "/api/v1/nodes",
+        )
+    };
+    request_json().await.unwrap();
     revocations
-        .revoke(&Revoked::Certificate(std::fs::read(&options.client_certificate).unwrap()))
+        .revoke(&RevocationTarget::Certificate(std::fs::read(&options.client_certificate).unwrap()))
         .await
         .unwrap();
-    let refused = async { while !ask().await.is_err_and(|why| why.is(401)) {} };
+    let refused = async { while !request_json().await.is_err_and(|why| why.is(401)) {} };
     tokio::time::timeout(std::time::Duration::from_secs(30), refused).await.unwrap();
     cluster.server.stop().await.unwrap();
 }
@@ -281,11 +298,11 @@ async fn a_forged_cluster_info_adds_no_ca_and_does_not_hide_the_real_server() {
 async fn forged_servers_and_cas_do_not_replace_the_working_ones() {
     let cluster = Cluster::start().await;
     let options = cluster.join(1, "n1", &cluster.token(Role::Node).await).await.unwrap();
-    let upkeep = Upkeep::new(&options, remote(&options)).unwrap();
+    let upkeep = NodeMaintenance::new(&options, remote(&options)).unwrap();
     let confirmed = async { while !upkeep.probe_servers().await {} };
     tokio::time::timeout(std::time::Duration::from_secs(30), confirmed).await.unwrap();
     let after_restart =
-        || node::Joined::read(&options.data_dir).unwrap().unwrap().options(&options.data_dir).servers;
+        || node::JoinState::read(&options.data_dir).unwrap().unwrap().options(&options.data_dir).servers;
     let open_port = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     upkeep.set_servers(&[open_port.local_addr().unwrap()]).await;
     assert!(after_restart().contains(&options.servers[0]));

@@ -1,9 +1,9 @@
 //! Join tokens.
 //!
-//! The text that a machine joins with: `ID.SECRET.HASH`.
+//! A token has the form `ID.SECRET.HASH`.
 //!
-//! `ID.SECRET` is a bootstrap token of Kubernetes, by which the cluster knows the machine. `HASH` is the SHA-256 of the
-//! certificate of the cluster CA, by which the machine knows the cluster.
+//! `ID.SECRET` is a Kubernetes bootstrap token, which authenticates the machine. `HASH` is the SHA-256 of the
+//! cluster CA certificate, which authenticates the cluster.
 
 use std::{fmt, str::FromStr};
 
@@ -13,12 +13,12 @@ use sha2::{Digest, Sha256};
 
 use super::Error;
 
-/// What id and secret are made of.
+/// Characters allowed in the ID and the secret.
 const ALPHABET: &[u8] = b"abcdefghijklmnopqrstuvwxyz0123456789";
-/// Hexadecimal digits of a SHA-256.
+/// Length of a hex-encoded SHA-256 hash.
 const HASH_CHARS: usize = 64;
 
-/// A token. `Display` shows all of it, `Debug` only the id.
+/// A join token. `Display` includes the secret; `Debug` shows only the ID.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Token {
     pub(super) id: String,
@@ -27,7 +27,7 @@ pub struct Token {
 }
 
 impl Token {
-    /// A new one for the cluster whose CA has this certificate, in PEM.
+    /// Generates a token that pins the PEM-encoded CA certificate `ca`.
     pub(super) fn generate(ca: &str) -> Result<Self, Error> {
         let ca = CertificateDer::from_pem_slice(ca.as_bytes());
         let ca = ca.map_err(|why| apiserver::pki::Error::Read(why.to_string()))?;
@@ -37,23 +37,23 @@ impl Token {
         Ok(Self { id: random(ID_CHARS), secret: random(SECRET_CHARS), authority: hash(&ca) })
     }
 
-    /// The public part, by which the token is listed and deleted.
+    /// Returns the public token ID, which is used to list and delete the token.
     pub fn id(&self) -> &str {
         &self.id
     }
 
-    /// Whether it was made for one of these CAs, in PEM.
+    /// Whether the token pins one of these PEM-encoded CAs.
     pub fn is_of(&self, authorities: &str) -> bool {
         CertificateDer::pem_slice_iter(authorities.as_bytes()).flatten().any(|ca| hash(&ca) == self.authority)
     }
 
-    /// What is shown to the API.
+    /// Returns the bearer token for API requests, `ID.SECRET`.
     pub fn bearer(&self) -> String {
         format!("{}.{}", self.id, self.secret)
     }
 }
 
-/// What a token says of a CA.
+/// Returns the hexadecimal SHA-256 of a CA certificate, as used in tokens.
 pub(super) fn hash(certificate: &CertificateDer<'_>) -> String {
     Sha256::digest(certificate).iter().map(|byte| format!("{byte:02x}")).collect()
 }
@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_of_a_bundle_that_has_its_ca() {
+    fn a_token_matches_a_bundle_containing_its_ca() {
         let [own, other] = [(); 2].map(|()| crate::pki::Pki::create().unwrap().ca().to_owned());
         let token = Token::generate(&own).unwrap();
         assert!(token.is_of(&format!("{other}\n{own}")));
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_read_as_it_is_written_and_never_without_its_hash() {
+    fn a_token_round_trips_and_requires_its_hash() {
         let token = Token::generate(crate::pki::Pki::create().unwrap().ca()).unwrap();
         let text = token.to_string();
         assert_eq!(format!("{text}\n").parse::<Token>().unwrap(), token);

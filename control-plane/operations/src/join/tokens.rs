@@ -1,4 +1,4 @@
-//! `kontiki token`: makes, lists and deletes the Secrets of bootstrap tokens, through a server of this machine.
+//! `kontiki token`: creates, lists and deletes bootstrap token Secrets through a local server.
 
 use api::{
     bootstrap_token::{NAMESPACE, SECRET_PREFIX, SECRET_TYPE, is_id},
@@ -13,30 +13,31 @@ use k8s_openapi::api::core::v1::Secret;
 use super::{Error, Token, cluster_info};
 use crate::ClusterAdmin;
 
-/// What a token lets a machine become.
+/// The role in which a token allows a machine to join.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     /// A node.
     Node,
-    /// A server, which gets all keys of the cluster, or a node.
+    /// A node or a server. A server receives all cluster keys.
     Server,
 }
 
-/// A token as it is listed: without its secret.
+/// A token's metadata, without its secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Listed {
-    /// Its public part.
+pub struct TokenSummary {
+    /// Public token ID.
     pub id: String,
-    /// What it is good for; `None` for a bootstrap token that somebody made for another purpose.
+    /// The permitted role; `None` for a bootstrap token created for another purpose.
     pub role: Option<Role>,
-    /// When it ends, if ever.
+    /// Expiration time, if any.
     pub expires: Option<Timestamp>,
-    /// What its maker said about it.
+    /// Description supplied at creation.
     pub description: String,
 }
 
 impl ClusterAdmin {
-    /// Creates a join token that expires after `lifetime`, or never. Also deletes expired tokens.
+    /// Creates a join token that expires after `lifetime`, or never if `lifetime` is `None`. Also deletes
+    /// expired tokens.
     #[boxed]
     pub async fn create_token(
         &self,
@@ -56,7 +57,7 @@ impl ClusterAdmin {
         Ok(token)
     }
 
-    /// The address that other machines join with.
+    /// Returns the address that other machines use to join the cluster.
     #[boxed]
     pub async fn join_address(&self) -> Result<String, Error> {
         cluster_info::Settings::join_address(&self.connect()?.objects().await?).await
@@ -64,13 +65,13 @@ impl ClusterAdmin {
 
     /// All bootstrap tokens.
     #[boxed]
-    pub async fn tokens(&self) -> Result<Vec<Listed>, Error> {
+    pub async fn tokens(&self) -> Result<Vec<TokenSummary>, Error> {
         let options = ListOptions { field_selector: format!("type={SECRET_TYPE}"), ..ListOptions::default() };
         let all: Vec<Secret> = self.connect()?.objects().await?.list_with(NAMESPACE, &options).await?;
         Ok(all.iter().filter_map(listed).collect())
     }
 
-    /// Revokes a token, which is given whole or by its id. Machines that have joined with it stay.
+    /// Revokes a token, specified in full or by ID. Machines that have already joined are not affected.
     #[boxed]
     pub async fn delete_token(&self, token: &str) -> Result<(), Error> {
         let id = token.split('.').next().unwrap_or_default();
@@ -80,7 +81,7 @@ impl ClusterAdmin {
         Err(Error::UnknownToken(id.to_owned()))
     }
 
-    /// Says whether it was there.
+    /// Deletes a token's Secret. Returns whether it existed.
     async fn delete_secret(&self, id: &str) -> Result<bool, Error> {
         let name = format!("{SECRET_PREFIX}{id}");
         match self.connect()?.objects().await?.delete::<Secret>(NAMESPACE, &name, &Deletion::default()).await
@@ -112,11 +113,11 @@ fn secret(token: &Token, role: Role, expires: Option<Timestamp>, description: &s
     secret
 }
 
-fn listed(secret: &Secret) -> Option<Listed> {
+fn listed(secret: &Secret) -> Option<TokenSummary> {
     let field = |key: &str| Some(String::from_utf8_lossy(&secret.data.as_ref()?.get(key)?.0).into_owned());
     let groups = field("auth-extra-groups").unwrap_or_default();
     let roles = [(SERVER_TOKENS, Role::Server), (NODE_TOKENS, Role::Node)];
-    Some(Listed {
+    Some(TokenSummary {
         id: secret.metadata.name.as_deref()?.strip_prefix(SECRET_PREFIX)?.to_owned(),
         role: roles
             .into_iter()

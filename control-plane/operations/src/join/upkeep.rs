@@ -1,4 +1,4 @@
-//! Keeps a running node in touch with its cluster: renews its certificates, and follows which servers there are.
+//! Background maintenance of a node's cluster connection: renews certificates and tracks the server list.
 
 use std::{
     fs::File,
@@ -23,65 +23,67 @@ use super::{
     Error,
     cluster_ca::Announcement,
     invitation::{Session, host_and_port},
-    node::{self, Joined},
+    node::{self, JoinState},
     signing::{self, Usage},
     spare,
 };
 use crate::NodeOptions;
 
-/// How often certificates are looked at. One that is due has four months left.
+/// Interval between renewal checks. A certificate becomes due four months before it expires.
 const RENEWAL_CHECK: Duration = Duration::from_secs(3600);
-/// How often the clock is checked for a step, after which certificates are looked at immediately.
+/// Interval between checks for a clock step, which triggers an immediate renewal check.
 const CLOCK_CHECK: Duration = Duration::from_secs(5);
-/// Wait after a renewal has failed. After a step, the server needs a moment for its own certificates.
+/// Backoff after a failed renewal. After a clock jump, renewals fail until the server has renewed its own
+/// certificates.
 const RENEWAL_RETRY: Backoff = Backoff { first: CLOCK_CHECK, max: RENEWAL_CHECK };
-/// Wait after a new CA could not be taken into use. Each attempt may leave a CertificateSigningRequest for an hour.
+/// Retry delay after failing to adopt a new CA. Each attempt may leave a CertificateSigningRequest behind for
+/// an hour.
 const CA_RETRY: Duration = Duration::from_secs(15);
-/// How often the list of servers in memory, and whether the node is to leave, are looked at.
+/// Poll interval for the cached server list and the `left` marker.
 const FOLLOW_CHECK: Duration = Duration::from_millis(500);
-/// How often a node checks that a server takes connections.
+/// Interval between server connectivity checks.
 const CONTACT_CHECK: Duration = Duration::from_secs(10);
-/// How long each server has for that.
+/// Probe timeout per server.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How many servers of a new list are probed.
+/// Maximum number of servers to probe from a new server list.
 const PROBES_MAX: usize = 8;
-/// Time between two attempts while none does.
+/// Retry interval while no server is reachable.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
-/// Longest time between two requests for a certificate that is denied. Each leaves an object for an hour.
+/// Maximum backoff for a denied certificate request. Each request leaves an object behind for an hour.
 const CERTIFY_RETRY_MAX: Duration = Duration::from_secs(120);
 
-/// The upkeep of one node.
-pub struct Upkeep {
-    /// Its `servers` change.
+/// Maintains one node's certificates and server list.
+pub struct NodeMaintenance {
+    /// Behind a mutex because `servers` changes at runtime.
     options: Mutex<NodeOptions>,
     remote: Arc<Remote>,
-    /// Nodes that have not joined, such as those of `kontiki up`, keep the servers that they were given.
-    joined: Option<Mutex<Joined>>,
-    /// Of the client certificate, and of the serving one.
+    /// `None` for nodes that did not join, such as those of `kontiki up`. Their server list is static.
+    joined: Option<Mutex<JoinState>>,
+    /// Number of failed renewals of the client and serving certificates, in that order.
     pub failed_renewals: Arc<[AtomicU64; 2]>,
 }
 
-/// Keeps a second agent, and `kontiki leave`, out of the directory of a node that has joined.
+/// Locks a joined node's data directory against a second agent and `kontiki leave`.
 pub fn lock(options: &NodeOptions) -> Result<Option<File>, Error> {
-    if Joined::read(&options.data_dir)?.is_none() {
+    if JoinState::read(&options.data_dir)?.is_none() {
         return Ok(None);
     }
     let in_use = || Error::InUse(options.data_dir.clone());
     node::lock(&options.data_dir)?.ok_or_else(in_use).map(Some)
 }
 
-impl Upkeep {
-    /// For a node that asks the API through `remote`.
+impl NodeMaintenance {
+    /// Creates the maintenance task for a node whose API connection is `remote`.
     pub fn new(options: &NodeOptions, remote: Arc<Remote>) -> Result<Self, Error> {
         Ok(Self {
-            joined: Joined::read(&options.data_dir)?.map(Mutex::new),
+            joined: JoinState::read(&options.data_dir)?.map(Mutex::new),
             options: Mutex::new(options.clone()),
             remote,
             failed_renewals: Arc::default(),
         })
     }
 
-    /// Works until `stop`, or fails when the node is to leave.
+    /// Runs until `stop` is canceled. Fails when the node leaves or must restart.
     pub async fn run(self, informers: Informers, stop: CancellationToken) -> Result<(), Error> {
         tokio::select! {
             () = stop.cancelled() => Ok(()),
@@ -94,7 +96,8 @@ impl Upkeep {
         }
     }
 
-    /// Returns only if the node needs a token from the server on its machine, which it gets when it starts.
+    /// Renews certificates periodically. Returns only if the node must restart to get a token from the local
+    /// server.
     async fn maintain_certificates(&self) -> Error {
         let options = self.options.lock().clone();
         let has_own_server = options.join_address.as_deref().is_some_and(|join| join.starts_with("127."));
@@ -111,7 +114,7 @@ impl Upkeep {
                     return Error::ClockSet;
                 }
                 if let Err(why) = renewed {
-                    warn!(error = chain(&why), "a certificate of the node could not be renewed");
+                    warn!(error = chain(&why), "cannot renew a node certificate");
                     failures = failures.saturating_add(1);
                     due = Instant::now() + RENEWAL_RETRY.after(failures);
                 } else {
@@ -122,7 +125,7 @@ impl Upkeep {
         }
     }
 
-    /// Renews the certificates that are due at `now`. The agent's server reads its files again by itself.
+    /// Renews the certificates that are due at `now`. The agent's HTTPS server reloads its own files.
     pub(super) async fn renew(&self, now: Timestamp) -> Result<(), Error> {
         let options = self.options.lock().clone();
         if spare::select(&options, now)? {
@@ -136,15 +139,15 @@ impl Upkeep {
                 // The signer's clock may be wrong.
                 spare::select(&options, Timestamp::now())?;
                 self.reconnect()?;
-                info!(?usage, "a certificate of the node was renewed");
+                info!(?usage, "node certificate renewed");
             }
         }
         Ok(())
     }
 
-    /// Takes each phase of a rotation of the cluster CA into use. Never ends.
+    /// Applies each phase of a cluster CA rotation. Never returns.
     async fn follow_ca(&self, informers: &Informers) {
-        // Separate, so that other informers do not wait for this one to sync.
+        // Use a separate informer set, so that other informers do not wait for this one to sync.
         let config_maps = informers.separate().select::<ConfigMap>(Selection::of_row(&CLUSTER_CA));
         let mut changes = config_maps.changes();
         loop {
@@ -156,13 +159,13 @@ impl Upkeep {
                     info!(generation = announcement.generation, "the node uses the announced cluster CA");
                     break;
                 };
-                warn!(error = chain(&why), "the node cannot take the announced cluster CA into use");
+                warn!(error = chain(&why), "cannot adopt the announced cluster CA");
                 tokio::time::sleep(CA_RETRY).await;
             }
         }
     }
 
-    /// Returns only when the node is to leave.
+    /// Tracks the server list. Returns only when the node leaves.
     async fn follow(&self, informers: &Informers) -> Error {
         if self.joined.is_none() {
             return std::future::pending().await;
@@ -171,7 +174,7 @@ impl Upkeep {
         let mut last = Vec::new();
         while !node::has_left(&dir) {
             let live = slices.protected(&SERVER_ENDPOINTS).map(|slice| servers(&slice)).unwrap_or_default();
-            // Only a change counts: the informer keeps its old list while no server answers.
+            // Apply only changes: the informer keeps its stale list while no server responds.
             if live != last {
                 self.set_servers(&live).await;
                 last = live;
@@ -181,22 +184,23 @@ impl Upkeep {
         node::left(&dir)
     }
 
-    /// Takes the list of servers from the one that `--join` names: at the start, and whenever no known server answers. Never ends.
+    /// Fetches the server list from the `--join` address at startup and whenever no known server responds.
+    /// Never returns.
     async fn rediscover(&self, informers: &Informers) {
         let address = self.options.lock().join_address.clone().filter(|_| self.joined.is_some());
         let Some(address) = address else { return std::future::pending().await };
         let (slices, mut is_first, mut is_reported) = (informers.get::<EndpointSlice>(), true, false);
         loop {
             let is_lost = std::mem::take(&mut is_first) || self.reachable_server().await.is_none();
-            // What takes connections at a server's old address may not be that server.
-            let must_ask = is_lost
+            // Reachability is not enough: another process may be listening at a server's old address.
+            let must_fetch = is_lost
                 || self.unconfirmed_servers().is_some()
                 || slices.find("default", "kubernetes").is_none();
-            let failure = if must_ask { self.ask_for_servers(&address).await.err() } else { None };
+            let failure = if must_fetch { self.fetch_servers(&address).await.err() } else { None };
             if let (Some(why), false) = (&failure, is_reported) {
                 warn!(
                     error = chain(why),
-                    "the server of --join cannot be asked; if it has moved, give its new address"
+                    "cannot query the --join server; if it has moved, specify its new address"
                 );
             }
             is_reported = failure.is_some();
@@ -204,8 +208,8 @@ impl Upkeep {
         }
     }
 
-    /// The server must have a certificate of the CA that the node trusts already.
-    pub(super) async fn ask_for_servers(&self, address: &str) -> Result<(), Error> {
+    /// Fetches the server list from `address`, whose certificate must be signed by an already trusted CA.
+    pub(super) async fn fetch_servers(&self, address: &str) -> Result<(), Error> {
         let options = self.options.lock().clone();
         let (session, address) = (signing::session(&options)?, host_and_port(address));
         let api = session.http.objects(&address).await?;
@@ -215,7 +219,7 @@ impl Upkeep {
         Ok(())
     }
 
-    /// Gets a serving certificate for an address that has changed. Never ends.
+    /// Obtains a serving certificate after an address change. Never returns.
     async fn certify_address(&self) {
         let mut pause = SEARCH_INTERVAL;
         loop {
@@ -223,7 +227,8 @@ impl Upkeep {
             if self.joined.is_none() || signing::certifies_address(&options) {
                 return std::future::pending().await;
             }
-            // The request is approved if it comes from the new address, so neither loopback nor the virtual IP will do.
+            // The request is approved only if it comes from the new address, so it must not go to loopback or
+            // the virtual IP.
             if let Some(server) = self.reachable_server().await {
                 let obtained = async {
                     let session =
@@ -244,7 +249,7 @@ impl Upkeep {
         }
     }
 
-    /// The first known server that takes a connection.
+    /// Returns the first known server that accepts a connection.
     async fn reachable_server(&self) -> Option<SocketAddr> {
         let known = self.joined.as_ref()?.lock().cluster.servers.clone();
         for server in known {
@@ -269,7 +274,7 @@ impl Upkeep {
         self.apply_servers();
     }
 
-    /// Repeats the probe while no listed server has answered. Never ends.
+    /// Probes periodically while no listed server has responded. Never returns.
     async fn confirm_servers(&self) {
         loop {
             if self.probe_servers().await {
@@ -279,13 +284,14 @@ impl Upkeep {
         }
     }
 
-    /// The URLs of the listed servers, unless one of them is known to work.
+    /// Returns the URLs in the server list, or `None` if one of them is already known to work.
     fn unconfirmed_servers(&self) -> Option<Vec<String>> {
         let joined = self.joined.as_ref()?.lock();
         (!joined.is_list_confirmed()).then(|| joined.cluster.urls())
     }
 
-    /// Looks for a working server in an unconfirmed list. Returns whether it found one.
+    /// Probes the server list if no listed server is known to work. Returns whether a working server was
+    /// found.
     pub(super) async fn probe_servers(&self) -> bool {
         let (Some(joined), Some(urls)) = (&self.joined, self.unconfirmed_servers()) else { return false };
         let options = self.options.lock().clone();
@@ -306,7 +312,7 @@ impl Upkeep {
         self.options.lock().servers = joined.urls();
         let dir = self.options.lock().data_dir.clone();
         if let Err(why) = self.reconnect().and_then(|()| joined.write(&dir)) {
-            warn!(error = chain(&why), "the new list of servers could not be kept");
+            warn!(error = chain(&why), "cannot apply the new server list");
         }
     }
 
@@ -316,7 +322,8 @@ impl Upkeep {
     }
 }
 
-/// Makes a request the way the agent does. An open port, or even a valid certificate, does not prove that the API is there.
+/// Probes a server with an API request, using the same client as the agent. An open port, or even a valid
+/// certificate, does not prove that the API is available.
 async fn probe(options: &NodeOptions, url: &str) -> Result<(), Error> {
     let remote = Remote::connect(&[url.to_owned()], &options.tls()?)?;
     client::Client::new(Arc::new(remote)).find::<EndpointSlice>("default", "kubernetes").await?;

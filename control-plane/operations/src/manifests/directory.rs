@@ -1,4 +1,4 @@
-//! Reads the objects in a directory of YAML and JSON files. All of it blocks.
+//! Reads the objects in a directory of YAML and JSON files. All functions block.
 
 use std::{
     fs, io,
@@ -10,33 +10,33 @@ use serde_json::Value;
 
 use super::limits;
 
-/// The files of a directory. Two listings differ if a file has changed between them.
+/// A directory listing. Two listings compare unequal if a file changed between them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Listing {
     /// Device and inode of the directory; `None` if it is missing.
     pub(super) identity: Option<(u64, u64)>,
-    /// Each file with its inode, size and time of the last change.
+    /// Each file with its inode, size and ctime.
     pub(super) files: Vec<(PathBuf, [i128; 4])>,
-    /// Why the listing is incomplete.
+    /// Errors that left the listing incomplete.
     pub(super) problems: Vec<String>,
 }
 
-/// One object, and where it is from.
+/// An object and its source file.
 pub(super) struct Manifest {
     pub(super) file: PathBuf,
     pub(super) object: Value,
 }
 
-/// What the files of a listing hold.
+/// The parsed contents of a listing.
 #[derive(Default)]
 pub(super) struct Content {
-    /// In the order in which they are applied.
+    /// Manifests in apply order.
     pub(super) manifests: Vec<Manifest>,
-    /// A file that has a problem gives no objects.
+    /// Listing and parse errors. A file with an error contributes no objects.
     pub(super) problems: Vec<String>,
 }
 
-/// Why a directory or a file gives no objects.
+/// An error reading a manifest file or directory.
 #[derive(Debug, thiserror::Error)]
 enum Error {
     #[error(transparent)]
@@ -54,7 +54,7 @@ enum Error {
 }
 
 impl Listing {
-    /// The files that end in `.yaml`, `.yml` or `.json`, also in subdirectories. Names that begin with a dot are skipped.
+    /// Recursively lists `.yaml`, `.yml` and `.json` files, skipping hidden entries.
     pub(super) fn of(directory: &Path) -> Self {
         let mut listing = Self::default();
         let listed = match fs::metadata(directory) {
@@ -71,7 +71,8 @@ impl Listing {
         listing
     }
 
-    /// Fails only at a limit. What cannot be looked at is a problem, and the rest is still listed.
+    /// Walks `root`, failing only if a limit is exceeded. Unreadable entries are recorded in `problems` and
+    /// skipped.
     fn walk(&mut self, root: &Path) -> Result<(), Error> {
         let (mut directories, mut entries, mut bytes) = (vec![root.to_owned()], 0, 0u64);
         while let Some(directory) = directories.pop() {
@@ -134,7 +135,7 @@ impl Listing {
     }
 }
 
-/// The documents of a YAML or JSON file, as kubectl reads them: YAML 1.1.
+/// Parses the documents in a YAML or JSON file. Uses YAML 1.1, as kubectl does.
 pub fn documents(file: &Path) -> Result<Vec<Value>, Box<dyn std::error::Error + Send + Sync>> {
     if fs::metadata(file)?.len() > limits::BYTES_MAX {
         return Err(io::Error::from(io::ErrorKind::FileTooLarge).into());
@@ -143,7 +144,7 @@ pub fn documents(file: &Path) -> Result<Vec<Value>, Box<dyn std::error::Error + 
     let options = serde_saphyr::options! {
         strict_booleans: false,
         legacy_octal_numbers: true,
-        // The lines around an error may be those of a Secret.
+        // An error snippet could expose Secret data.
         with_snippet: false,
         budget: serde_saphyr::budget! {
             max_nodes: limits::YAML_NODES_MAX,
@@ -155,7 +156,8 @@ pub fn documents(file: &Path) -> Result<Vec<Value>, Box<dyn std::error::Error + 
 }
 
 fn objects(file: &Path) -> Result<Vec<Value>, Error> {
-    // A power cut or a full disk leaves such a file, and so does a command that fails with its output redirected.
+    // Reject empty files: they can result from power loss, a full disk, or a failed command with redirected
+    // output.
     if fs::metadata(file).is_ok_and(|found| found.len() == 0) {
         return Err(Error::Empty);
     }
@@ -177,7 +179,8 @@ fn objects(file: &Path) -> Result<Vec<Value>, Error> {
     }
 }
 
-/// What others need comes first. Webhooks come last, because they refuse requests until their pods run.
+/// Sort key for the apply order. CRDs and namespaces come first. Webhooks come last, because they reject
+/// requests until their pods run.
 fn rank(object: &Value) -> u8 {
     match object["kind"].as_str().unwrap_or_default() {
         "CustomResourceDefinition" | "Namespace" => 0,
@@ -195,7 +198,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_may_have_lost_its_objects_is_a_problem_and_the_rest_is_read() {
+    fn empty_or_unreadable_entries_are_reported_and_skipped() {
         let dir = tempfile::tempdir().unwrap();
         let path = |name: &str| dir.path().join(name);
         for name in ["apps", "unmounted", "lost+found"] {

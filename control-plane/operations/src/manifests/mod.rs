@@ -1,12 +1,17 @@
-//! Applies a directory of manifests server-side: at the start, when a file changes, and against drift. Deletes what is removed from it.
+//! Applies a directory of manifests with server-side apply: at startup, when a file changes, and periodically
+//! to correct drift. Prunes objects whose manifests are removed from the directory.
 //!
-//! Every server has a directory of its own, and records in an inventory which objects that holds. So the directories need not be equal:
+//! Each server has its own directory and records its objects in an inventory, so the directories may differ:
 //!
-//! - Only an object that a manifest created is deleted. Any other object only loses the fields that the manifest set.
-//! - An object is deleted by the last server that had it. A server that never had it deletes nothing.
-//! - Of two different manifests of one object, the one that changed last is applied.
-//! - Nothing is deleted while a file cannot be read or applied, while a file or a subdirectory is empty, or while the directory is missing.
-//! - An empty directory deletes only if this process saw it become empty: it may be a mount point that is not mounted.
+//! - Pruning deletes only objects that a manifest created. For other objects, it removes only the fields that
+//!   the manifest set.
+//! - The last server to have an object's manifest deletes the object. A server that never had the manifest
+//!   does not delete it.
+//! - If servers have different manifests for an object, the most recently changed one wins.
+//! - Nothing is deleted while a file cannot be read or applied, while a file or a subdirectory is empty, or
+//!   while the directory is missing.
+//! - An empty directory triggers pruning only if this process saw it become empty. A directory that was empty
+//!   from the start may be a mount point whose file system is not mounted.
 
 mod directory;
 mod inventory;
@@ -17,7 +22,7 @@ mod plan;
 use std::path::PathBuf;
 
 use async_trait::async_trait;
-use client::{Context, Leadership, Plugin, PluginError, Rights, error::chain, events::EventType};
+use client::{Context, Leadership, Permissions, Plugin, PluginError, error::chain, events::EventType};
 use tokio::{task::spawn_blocking, time::Instant};
 use tracing::warn;
 
@@ -27,21 +32,22 @@ use self::{
     pass::{Applier, Outcome},
 };
 
-/// The field manager of what is applied.
+/// Field manager for applied manifests.
 const FIELD_MANAGER: &str = "kontiki-manifests";
-/// Marks an object that a manifest created. The value names the object, because annotations get copied to other objects.
+/// Annotation that marks an object as created by a manifest. The value identifies the object, so that the
+/// annotation has no effect if it is copied to another object.
 const CREATED: &str = "kontiki.io/created-by-manifest";
 /// An object with this annotation set to `false` is never deleted.
 const PRUNE: &str = "kontiki.io/prune";
 
-/// The plugin. It runs in every server that has it, with the rights of an administrator.
+/// The manifests plugin. Runs without leader election, with administrator permissions.
 #[derive(Clone, Debug)]
 pub struct Manifests {
     directory: PathBuf,
 }
 
 impl Manifests {
-    /// For this directory, which need not exist yet.
+    /// Creates the plugin for `directory`, which need not exist yet.
     pub fn new(directory: PathBuf) -> Self {
         Self { directory }
     }
@@ -58,7 +64,8 @@ impl Manifests {
         let (mut changed, mut due) = (Instant::now(), Some(Instant::now()));
         let (mut failures, mut reported, mut had_files) = (0u32, Vec::<String>::new(), None);
         loop {
-            // Read before the directory is listed again, so that a file that changes meanwhile is not used.
+            // Read the files before listing the directory again, so that a file modified during the read is
+            // not used.
             let is_due = due.is_some_and(|due| due <= Instant::now());
             if is_due && content.as_ref().is_none_or(|content| !content.problems.is_empty()) {
                 let files = listing.clone();
@@ -101,7 +108,7 @@ impl Manifests {
                             problem.as_str(),
                         );
                         if !reported.contains(problem) {
-                            warn!(error = problem.as_str(), "a manifest has a problem");
+                            warn!(error = problem.as_str(), "cannot apply a manifest");
                         }
                     }
                     reported = problems;
@@ -118,8 +125,8 @@ impl Plugin for Manifests {
         "manifests"
     }
 
-    fn rights(&self) -> Rights {
-        Rights::new().allow(&["*"], "*", &["*"]).allow_paths(&["*"], &["*"])
+    fn permissions(&self) -> Permissions {
+        Permissions::new().allow(&["*"], "*", &["*"]).allow_paths(&["*"], &["*"])
     }
 
     fn leadership(&self) -> Leadership {

@@ -24,8 +24,8 @@ use super::{
     plan::{Key, plan},
 };
 
-/// Kinds that are never deleted, because data or the objects of others would go with them.
-const KEPT: [(&str, &str); 7] = [
+/// Kinds that are never pruned, because that would also delete data or other objects.
+const NEVER_PRUNED: [(&str, &str); 7] = [
     ("", "Namespace"),
     ("", "Node"),
     ("", "PersistentVolume"),
@@ -35,24 +35,24 @@ const KEPT: [(&str, &str); 7] = [
     ("snapshot.storage.k8s.io", "VolumeSnapshotContent"),
 ];
 
-/// The state that lasts from one pass to the next.
+/// Applies manifests, and keeps state between passes.
 pub(super) struct Applier {
     client: Client,
     recorder: Recorder,
     server: String,
-    /// The hash of the manifest that was applied last, and the resource version that it gave.
+    /// Per object, the hash of the last applied manifest and the resulting resource version.
     applied: BTreeMap<Key, (String, String)>,
 }
 
-/// What a pass has found.
+/// The result of one pass.
 #[derive(Default)]
 pub(super) struct Outcome {
     pub(super) problems: Vec<String>,
-    /// How many objects the inventory has that the directory lacks.
+    /// Number of objects that are in the inventory but not in the directory.
     pub(super) missing: usize,
 }
 
-/// A manifest of a kind that is served.
+/// A manifest whose kind the API server serves.
 struct Resolved<'a> {
     manifest: &'a Manifest,
     key: Key,
@@ -66,7 +66,7 @@ impl Applier {
         Self { client, recorder, server: server.to_owned(), applied: BTreeMap::new() }
     }
 
-    /// Applies what can be applied. Deletes only if it `may_prune` and there was no problem at all.
+    /// Applies all valid manifests. Prunes only if `may_prune` is set and no error occurred.
     pub(super) async fn pass(&mut self, content: &Content, may_prune: bool) -> Result<Outcome, PluginError> {
         let discovery = self.client.objects().discover().await?;
         let inventories = inventory::list(&self.client).await?;
@@ -110,9 +110,7 @@ impl Applier {
             inventory::store(&self.client, &self.server, &plan.inventory).await?;
         }
         for (key, other) in &plan.overruled {
-            problems.push(format!(
-                "{key} is not applied: the server {other} has a manifest of it that changed later"
-            ));
+            problems.push(format!("{key} is not applied: the server {other} has a newer manifest for it"));
         }
         Ok(Outcome { problems, missing: plan.inventory.len() - desired.len() })
     }
@@ -142,12 +140,13 @@ impl Applier {
         Ok(())
     }
 
-    /// `holder` is another server whose directory has the object.
+    /// Prunes an object whose manifest was removed. `holder` is another server that still has a manifest for
+    /// it.
     async fn prune(&self, key: &Key, holder: Option<&str>, discovery: &Discovery) -> Result<(), Status> {
         let Key(group, kind, namespace, name) = key;
         let Some(resource) = discovery.find_kind(group, kind) else {
             return if discovery.has_failed(group) {
-                Err(Status::unavailable("its API does not answer"))
+                Err(Status::unavailable("its API is unavailable"))
             } else {
                 Ok(())
             };
@@ -168,7 +167,8 @@ impl Applier {
         Ok(())
     }
 
-    /// Gives up the manifest's fields by applying an empty one. Fields that another manager has too stay.
+    /// Releases the manifest's fields by applying an empty manifest. Fields shared with another manager
+    /// remain.
     async fn release(&self, key: &Key, target: &Target, object: &Value) -> Result<(), Status> {
         let metadata = json!({"name": meta::name(object), "uid": meta::uid(object)});
         let empty = json!({"apiVersion": object["apiVersion"], "kind": object["kind"], "metadata": metadata});
@@ -240,15 +240,15 @@ fn mark(key: &Key, manifest: &mut Value, is_ours: bool) {
     }
 }
 
-/// Why an object is neither deleted nor released.
+/// Returns the reason, if any, to leave an object untouched instead of deleting it or releasing its fields.
 fn reason_to_keep(key: &Key, object: &Value, holder: Option<&str>) -> Option<String> {
     let entries = object["metadata"]["managedFields"].as_array().into_iter().flatten();
     let managers: Vec<&Value> =
         entries.filter(|entry| entry.get("subresource").is_none()).map(|entry| &entry["manager"]).collect();
     if let Some(server) = holder {
         Some(format!("the server {server} has it too"))
-    } else if KEPT.contains(&(key.0.as_str(), key.1.as_str())) {
-        Some("objects of this kind are only deleted by hand".to_owned())
+    } else if NEVER_PRUNED.contains(&(key.0.as_str(), key.1.as_str())) {
+        Some("objects of this kind must be deleted manually".to_owned())
     } else if key.1 == "StatefulSet" && !was_created(key, object) {
         Some("without the manifest's fields it could scale down and delete claims".to_owned())
     } else if object["spec"]["persistentVolumeClaimRetentionPolicy"]["whenDeleted"] == "Delete" {
@@ -267,7 +267,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_a_manifest_made_and_holds_no_data_is_deleted() {
+    fn only_stateless_objects_created_by_a_manifest_are_pruned() {
         let is_kept = |kind: &str, manager: &str, prune: &str, holder| {
             let object = json!({"metadata": {"annotations": {PRUNE: prune, CREATED: format!("{kind} a")}, "managedFields": [{"manager": manager}]}});
             reason_to_keep(&Key(String::new(), kind.into(), String::new(), "a".into()), &object, holder)

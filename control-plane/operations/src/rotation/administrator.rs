@@ -1,4 +1,4 @@
-//! Drives a rotation: requests one step after the other from a server of this machine.
+//! Drives a rotation by requesting one step at a time from a local server.
 
 use std::{path::Path, time::Duration};
 
@@ -12,15 +12,15 @@ use crate::join::Admin;
 
 /// The user in the audit log.
 const USER: &str = "kontiki-rotate";
-/// Time between two steps.
+/// Interval between step requests.
 const POLL: Duration = Duration::from_millis(500);
-/// The same in a phase that has taken long.
+/// Interval between step requests once a phase takes longer than usual.
 const SLOW_POLL: Duration = Duration::from_secs(5);
-/// Time after which the machines that delay a phase are reported. Servers need eleven seconds.
+/// Delay before reporting the machines that are blocking a phase. Servers normally take 11 seconds.
 const PHASE_USUAL: Duration = Duration::from_secs(20);
-/// How long the server may be away or fail before the command gives up.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// Names in one line.
+/// How long to retry an unreachable or failing server.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
+/// Maximum number of names in a progress message.
 const NAMES_MAX: usize = 20;
 
 /// Why a rotation failed.
@@ -31,41 +31,47 @@ pub enum Error {
     Cluster(#[from] crate::join::Error),
     #[error(transparent)]
     Request(#[from] crate::http::Error),
-    #[error("this server cannot rotate keys: it is of an earlier version, or its store is external")]
+    #[error("this server cannot rotate keys: it runs an earlier version, or its store is external")]
     Unsupported,
-    #[error("{0}. The cluster works as it is; run the command again to go on")]
+    #[error("{0}. The cluster remains operational; run the command again to resume")]
     Interrupted(crate::http::Error),
 }
 
-/// Says whom the rotation would involve, or why it cannot begin. Changes nothing.
+/// Returns the participants of the rotation, or the reason it cannot start. Changes nothing.
 #[boxed]
 pub async fn overview(data_dir: &Path, port: Option<u16>, request: &Request) -> Result<Overview, Error> {
-    ask(data_dir, port, Method::GET, request).await
+    call_endpoint(data_dir, port, Method::GET, request).await
 }
 
-/// Begins or resumes the rotation, and returns when it is complete. `before_step` renews credentials that the caller keeps.
+/// Starts or resumes the rotation and waits for it to complete. `before_step` lets the caller renew its
+/// credentials.
 pub async fn run<E: From<Error>>(
     data_dir: &Path,
     port: Option<u16>,
     mut request: Request,
-    say: &(dyn Fn(&str) + Sync),
+    report_progress: &(dyn Fn(&str) + Sync),
     mut before_step: impl FnMut() -> Result<(), E>,
 ) -> Result<(), E> {
     let phases = request.key.phases();
     let (mut shown_phase, mut shown_waiting, mut since) = (None, None, Instant::now());
     loop {
         before_step()?;
-        let Progress { phase, waiting } = ask(data_dir, port, Method::POST, &request).await?;
+        let Progress { phase, waiting } = call_endpoint(data_dir, port, Method::POST, &request).await?;
         request.may_begin = false;
         let Some(phase) = phase else { return Ok(()) };
         if shown_phase != Some(phase) {
-            say(&format!("phase {} of {}: {}", phase + 1, phases.len(), phases.get(phase).unwrap_or(&"")));
+            report_progress(&format!(
+                "phase {} of {}: {}",
+                phase + 1,
+                phases.len(),
+                phases.get(phase).unwrap_or(&"")
+            ));
             (shown_phase, shown_waiting, since) = (Some(phase), None, Instant::now());
         }
         let is_slow = since.elapsed() > PHASE_USUAL;
         if (is_slow || matches!(waiting, Some(Waiting::Tokens(_)))) && waiting != shown_waiting {
             if let Some(waiting) = &waiting {
-                say(&format!("  {}", describe(waiting)));
+                report_progress(&format!("  {}", describe(waiting)));
             }
             shown_waiting.clone_from(&waiting);
         }
@@ -89,7 +95,8 @@ fn describe(waiting: &Waiting) -> String {
             let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
             let minutes = u64::try_from(*at).unwrap_or(0).saturating_sub(now).div_ceil(60);
             format!(
-                "waiting {minutes} minutes for pods to renew their tokens. You can stop this and run it again then; --now does not wait"
+                "waiting {minutes} minutes for pods to renew their tokens. You can interrupt this and \
+                 resume later; --now skips the wait"
             )
         }
     }
@@ -102,20 +109,20 @@ fn listed(names: &[String]) -> String {
     }
 }
 
-async fn ask<T: DeserializeOwned>(
+async fn call_endpoint<T: DeserializeOwned>(
     data_dir: &Path,
     port: Option<u16>,
     method: Method,
     request: &Request,
 ) -> Result<T, Error> {
     use crate::http::Error::{Connection, Refused};
-    let (deadline, is_step) = (Instant::now() + PATIENCE, method == Method::POST);
+    let (deadline, is_step) = (Instant::now() + RETRY_TIMEOUT, method == Method::POST);
     loop {
-        // Anew each time: the CA that issues the command's own certificate changes.
+        // Recreate the client each time, because the CA that issues its certificate changes.
         let admin = Admin::of(data_dir, port, USER)?;
         let has_begun = is_step && !request.may_begin;
-        match admin.ask(method.clone(), &request.path()).await {
-            Ok(answer) => return Ok(answer),
+        match admin.request_json(method.clone(), &request.path()).await {
+            Ok(response) => return Ok(response),
             Err(Refused { code: 429 | 503, .. }) if Instant::now() < deadline => {}
             Err(Connection { .. } | Refused { code: 500.., .. })
                 if has_begun && Instant::now() < deadline => {}

@@ -1,7 +1,9 @@
-//! A server that has missed a rotation, as after its disk was reverted, gets the current keys from the others.
+//! Lets a server that missed a rotation, for example because its disk was reverted, fetch the current keys
+//! from other servers.
 //!
-//! It stores an empty value at [`REQUEST`]. A current server replaces that with its keys, encrypted under the store CA's key, and the
-//! first server installs and deletes them. A server that has missed a rotation of the CA cannot reach the store, and must join again.
+//! The outdated server stores an empty value at [`REQUEST`]. An up-to-date server replaces the value with its
+//! keys, encrypted with the store CA's key. The outdated server installs the keys and deletes the value. A
+//! server that missed a CA rotation cannot reach the store and must rejoin.
 
 use api::Status;
 use store_client::{Compare, Kv as _, Op, Revision, Txn};
@@ -17,12 +19,13 @@ const REQUEST: &str = "/kontiki/rotation/catch-up";
 impl Rotator {
     /// Whether this server lacks keys that the other servers have.
     pub(super) fn is_behind(&self, state: &State) -> Result<bool, Status> {
-        let completed = if state.is_under_way() { state.base } else { state.generation() };
+        let completed = if state.is_in_progress() { state.base } else { state.generation() };
         Ok(plan::generation(&self.options.pki_dir)? < completed
             && self.member.raft().status().members.len() > 1)
     }
 
-    /// Takes the next step of the exchange, on either side. Each step changes [`REQUEST`], which wakes the other side.
+    /// Performs the next step of the key exchange, as requester or responder. Each step modifies the store
+    /// key [`REQUEST`], which wakes the other side.
     pub(super) async fn exchange_keys(&self, state: &State) -> Result<(), Status> {
         let (request, dir) =
             (state::get(&self.member, REQUEST.to_owned()).await?, self.options.pki_dir.clone());
@@ -31,7 +34,8 @@ impl Rotator {
         let step = match (self.is_behind(state)?, request.map(|request| request.value)) {
             (true, None) => {
                 warn!(
-                    "this server has missed a key rotation, and asks the other servers for the current keys"
+                    "this server has missed a key rotation; requesting the current keys from the other \
+                     servers"
                 );
                 Op::put(REQUEST, "")
             }

@@ -1,4 +1,5 @@
-//! The answers to `kontiki rotate`: begins a rotation, and goes on to the next phase when all have confirmed.
+//! Handles `kontiki rotate` requests: starts a rotation, and advances to the next phase once all participants
+//! have confirmed.
 
 use std::{sync::Weak, time::Duration};
 
@@ -28,7 +29,7 @@ use crate::{
     upgrade::cluster::is_ready,
 };
 
-/// How long a server has to take a connection before it is reported as away.
+/// Connect timeout after which a server is reported as unreachable.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) struct Coordinator(pub(super) Weak<Rotator>);
@@ -37,20 +38,20 @@ pub(super) struct Coordinator(pub(super) Weak<Rotator>);
 impl Endpoint for Coordinator {
     async fn serve(&self, request: endpoint::Request<'_>) -> Result<Bytes, Status> {
         let rotator = self.0.upgrade().ok_or_else(|| Status::unavailable("the server is stopping"))?;
-        let asked = Request::of(request.query)?;
-        let answer = match request.verb {
-            "get" => serde_json::to_vec(&Box::pin(rotator.overview(asked.key)).await?),
-            "post" => serde_json::to_vec(&Box::pin(rotator.step(&asked)).await?),
+        let requested = Request::of(request.query)?;
+        let response = match request.verb {
+            "get" => serde_json::to_vec(&Box::pin(rotator.overview(requested.key)).await?),
+            "post" => serde_json::to_vec(&Box::pin(rotator.step(&requested)).await?),
             _ => return Err(Status::failure(Reason::MethodNotAllowed, "only GET and POST are allowed")),
         };
-        Ok(answer.map_err(internal)?.into())
+        Ok(response.map_err(internal)?.into())
     }
 }
 
 impl Rotator {
-    /// Fails as the beginning of a rotation would, and changes nothing.
+    /// Runs the checks for starting a rotation and lists its participants. Changes nothing.
     async fn overview(&self, key: Key) -> Result<Overview, Status> {
-        let (state, is_under_way) = self.state_for(key, State::read(&self.member).await?)?;
+        let (state, is_in_progress) = self.state_for(key, State::read(&self.member).await?)?;
         let nodes = if key == Key::Ca { self.nodes().await? } else { Vec::new() };
         let not_ready = nodes.iter().filter(|node| !is_ready(node));
         let nodes_not_ready = not_ready.map(|node| refs::name(node).to_owned()).collect();
@@ -58,12 +59,12 @@ impl Rotator {
         members.sort_by_key(name);
         let mut servers_away = Vec::new();
         for member in &members {
-            if member.id != self.member.member_id().0 && !takes_connections(member).await {
+            if member.id != self.member.member_id().0 && !accepts_connections(member).await {
                 servers_away.push(name(member));
             }
         }
         Ok(Overview {
-            phase: is_under_way.then_some(state.phase),
+            phase: is_in_progress.then_some(state.phase),
             servers: members.iter().map(name).collect(),
             servers_away,
             nodes: nodes.len(),
@@ -73,7 +74,7 @@ impl Rotator {
 
     async fn step(&self, request: &Request) -> Result<Progress, Status> {
         let stored = State::read(&self.member).await?;
-        let is_ours = |state: &State| state.is_under_way() && state.key == request.key;
+        let is_ours = |state: &State| state.is_in_progress() && state.key == request.key;
         if !request.may_begin && !stored.as_ref().is_some_and(is_ours) {
             return Ok(Progress { phase: None, waiting: None });
         }
@@ -89,22 +90,22 @@ impl Rotator {
             }
         }
         state.write(&self.member).await?;
-        let phase = state.is_under_way().then_some(state.phase);
+        let phase = state.is_in_progress().then_some(state.phase);
         match phase {
-            Some(phase) => info!(key = %state.key, phase = phase + 1, "a phase of a key rotation begins"),
-            None => info!(key = %state.key, "a key rotation is complete"),
+            Some(phase) => info!(key = %state.key, phase = phase + 1, "key rotation phase started"),
+            None => info!(key = %state.key, "key rotation complete"),
         }
         Ok(Progress { phase, waiting: None })
     }
 
-    /// The rotation of `key` that is under way and `true`, or a new one that is not stored yet.
+    /// Returns the in-progress rotation of `key` and `true`, or a new, unsaved one and `false`.
     fn state_for(&self, key: Key, stored: Option<State>) -> Result<(State, bool), Status> {
         let conflict = |message: String| Err(Status::failure(Reason::Conflict, message));
         let (generation, revision) = match stored {
-            Some(state) if state.is_under_way() && state.key == key => return Ok((state, true)),
-            Some(state) if state.is_under_way() => {
+            Some(state) if state.is_in_progress() && state.key == key => return Ok((state, true)),
+            Some(state) if state.is_in_progress() => {
                 return conflict(format!(
-                    "another rotation is under way: complete it with `kontiki rotate {}`",
+                    "another rotation is in progress: complete it with `kontiki rotate {}`",
                     state.key
                 ));
             }
@@ -132,7 +133,8 @@ impl Rotator {
         ))
     }
 
-    /// Does what the phase needs once all servers use it, and says what is still missing.
+    /// Performs the phase's remaining work once all servers have confirmed it. Returns what the phase is
+    /// still waiting for.
     async fn waiting(&self, state: &mut State, request: &Request) -> Result<Option<Waiting>, Status> {
         let mut servers = Vec::new();
         for member in self.members().await? {
@@ -167,13 +169,13 @@ impl Rotator {
                 };
                 Ok((now < at).then_some(Waiting::Tokens(at)))
             }
-            // After `--now`, and for a Secret that was written with an old token meanwhile.
+            // Reissue again, to cover `--now` and Secrets written with an old token in the meantime.
             (Key::ServiceAccountKey, 2) => {
                 let is_done = tokens::reissue_in_secrets(&self.client, &self.api).await?;
                 Ok((!is_done).then_some(Waiting::Objects))
             }
             (Key::EncryptionKey, 1) => {
-                state.cursor = self.registry.encrypt_anew(&state.cursor).await?.next;
+                state.cursor = self.registry.reencrypt(&state.cursor).await?.next;
                 if state.cursor.is_empty() {
                     return Ok(None);
                 }
@@ -184,10 +186,11 @@ impl Rotator {
         }
     }
 
-    /// Tells the nodes of the phase.
+    /// Announces the phase to the nodes through the cluster CA ConfigMap.
     async fn announce(&self, state: &State) -> Result<(), Status> {
         let (client, dir) = (&self.client, self.options.pki_dir.clone());
-        // In this order, a slow request cannot overwrite the announcement of a later phase.
+        // Read the ConfigMap before the keys and state, so that a slow request cannot overwrite a later
+        // phase's announcement.
         let stored = client.find::<ConfigMap>(NAMESPACE, CA_CONFIG_MAP).await.map_err(internal)?;
         let pki = Pki::load(&dir).map_err(internal)?;
         let announcement = Announcement {
@@ -225,7 +228,7 @@ impl Rotator {
     }
 }
 
-/// The names of the nodes that hold up a generation.
+/// Returns the names of the nodes that have not confirmed `generation` and are not skipped.
 fn unconfirmed(nodes: &[Node], generation: u64, skipped: &[String]) -> Vec<String> {
     let generation = generation.to_string();
     let has_confirmed = |node: &Node| {
@@ -235,12 +238,12 @@ fn unconfirmed(nodes: &[Node], generation: u64, skipped: &[String]) -> Vec<Strin
     names.filter(|name| !skipped.contains(name)).collect()
 }
 
-/// A member that has never started has no name yet.
+/// Returns the member's name, or its peer URL if it has never started.
 fn name(member: &Member) -> String {
     if member.name.is_empty() { member.peer_ur_ls.concat() } else { member.name.clone() }
 }
 
-async fn takes_connections(member: &Member) -> bool {
+async fn accepts_connections(member: &Member) -> bool {
     let url = member.peer_ur_ls.concat();
     matches!(timeout(PROBE_TIMEOUT, TcpStream::connect(url.trim_start_matches("https://"))).await, Ok(Ok(_)))
 }

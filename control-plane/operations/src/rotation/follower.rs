@@ -1,4 +1,4 @@
-//! Every server takes the phases of a rotation into use, and confirms them. Until there is one, this is a watch on one prefix.
+//! Applies and confirms rotation phases on each server. Between rotations, this only watches one key prefix.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,20 +14,20 @@ use super::{
 };
 use crate::{certificates::CertificateRole, pki::Pki};
 
-/// Wait after a failure.
+/// Retry delay after a failure.
 const RETRY: Duration = Duration::from_secs(2);
-/// Time after which new files are in use where they are polled: the store looks at its certificates every ten seconds, and the
-/// registry at the encryption configuration every five.
+/// Time until polled files are reloaded: the store checks its certificates every ten seconds, and the
+/// registry checks the encryption configuration every five.
 const SETTLING: Duration = Duration::from_secs(11);
 
 impl Rotator {
-    /// Works until `stop`.
+    /// Applies rotation phases until `stop` is canceled.
     pub async fn follow(self: Arc<Self>, stop: CancellationToken) {
         let work = async {
             let mut last_failure = String::new();
             loop {
                 if let Err(why) = Box::pin(self.watch(&mut last_failure)).await {
-                    debug!(%why, "the state of key rotation cannot be followed");
+                    debug!(%why, "cannot watch the key rotation state");
                 }
                 tokio::time::sleep(RETRY).await;
             }
@@ -35,21 +35,22 @@ impl Rotator {
         stop.run_until_cancelled(work).await;
     }
 
-    /// Returns when the watch or a phase has failed.
+    /// Watches the rotation state and applies each phase. Returns when the watch or a phase fails.
     async fn watch(&self, last_failure: &mut String) -> Result<(), Status> {
         let (store, member): (&dyn Kv, u64) = (&self.member, self.member.member_id().0);
         let keys = KeyRange::prefix(state::PREFIX);
         let watch = Watch { keys, start: Revision(0), prev_kv: false, progress: false };
         let mut messages = store.watch(watch).await.map_err(state::unavailable)?;
-        // The first message says that the watch was created.
+        // The first message confirms the watch, and triggers the initial read.
         while let Some(message) = messages.next().await {
             message.map_err(state::unavailable)?;
             let Some(state) = State::read(store).await? else { continue };
             self.exchange_keys(&state).await?;
-            if !state.is_under_way() || self.is_behind(&state)? {
+            if !state.is_in_progress() || self.is_behind(&state)? {
                 continue;
             }
-            // A restored server may find its confirmation in the store, but older files.
+            // Also check the files: after a restore, they may be older than this server's confirmation in the
+            // store.
             if state::has_confirmed(store, member, state.generation()).await?
                 && plan::generation(&self.options.pki_dir)? >= state.generation()
             {
@@ -57,7 +58,7 @@ impl Rotator {
             }
             if let Err(why) = self.take_phase(&state).await {
                 if *last_failure != why.message {
-                    error!(%why, key = %state.key, "this server cannot take the new keys into use");
+                    error!(%why, key = %state.key, "cannot apply the new keys");
                     last_failure.clone_from(&why.message);
                 }
                 return Err(why);
@@ -66,7 +67,7 @@ impl Rotator {
                 tokio::time::sleep(SETTLING).await;
             }
             state::confirm(store, member, state.generation()).await?;
-            info!(key = %state.key, phase = state.phase + 1, "a phase of a key rotation is in use");
+            info!(key = %state.key, phase = state.phase + 1, "key rotation phase applied");
         }
         Ok(())
     }
@@ -74,7 +75,8 @@ impl Rotator {
     async fn take_phase(&self, state: &State) -> Result<(), Status> {
         if state.key == Key::EncryptionKey && self.options.has_own_encryption {
             return Err(Status::internal(
-                "this server has an --encryption-provider-config, unlike the one that began the rotation: start it without",
+                "this server has an --encryption-provider-config, unlike the one that started the \
+                 rotation: restart it without that flag",
             ));
         }
         let (key, dir, state) = (state.key, self.options.pki_dir.clone(), state.clone());
@@ -86,7 +88,7 @@ impl Rotator {
         self.change_keys(&[key], write).await
     }
 
-    /// Runs `write`, which changes the pki directory and blocks, and then reloads `keys`.
+    /// Runs `write`, a blocking update to the PKI directory, and then reloads `keys`.
     pub(super) async fn change_keys(
         &self,
         keys: &[Key],

@@ -1,7 +1,7 @@
-//! The phases of a rotation, as files of the pki directory.
+//! Rotation phases, each represented as files to write to the PKI directory.
 //!
-//! No phase changes a key together with its certificates. So a directory can be used whichever of a phase's files were written
-//! before a crash.
+//! No phase changes a key together with its certificates, so the directory stays usable if a crash leaves a
+//! phase partially written.
 
 use std::{collections::BTreeMap, fs::File, path::Path};
 
@@ -20,10 +20,10 @@ use crate::{
     pki::{Pki, read_optional},
 };
 
-/// The new text of files, by their names.
+/// New file contents by file name.
 pub(super) type Phase = BTreeMap<String, String>;
 
-/// Makes the new keys. Writes nothing.
+/// Generates the new keys and returns the phases. Writes nothing.
 pub(super) fn phases(key: Key, dir: &Path) -> Result<Vec<Phase>, Status> {
     let read = |name: &str| read_optional(&dir.join(name)).map_err(internal);
     let phase = |files: &[(&str, &str)]| -> Phase {
@@ -67,14 +67,15 @@ pub(super) fn phases(key: Key, dir: &Path) -> Result<Vec<Phase>, Status> {
     })
 }
 
-/// The configuration with a new key that only decrypts, and with that key encrypting.
+/// Returns two encryption configurations: one that adds a new key for decryption, and one that makes it the
+/// write key.
 fn encryption(current: &str) -> Result<(String, String), Status> {
     let refused = |why| Status::bad_request(format!("encryption.yaml cannot be rotated: {why}"));
     let added = with_keys_changed(current, KeyChange::Add).map_err(refused)?;
     let used = with_keys_changed(&added, KeyChange::Use).map_err(refused)?;
     let old = keys_by_rule(current).unwrap_or_default().concat();
     let rules = keys_by_rule(&used).unwrap_or_default();
-    // `Use` does not change which provider is the first.
+    // The `Use` phase does not change which encryption provider comes first.
     let new_key_writes = |keys: &Vec<Value>| keys.first().is_some_and(|writer| !old.contains(writer));
     if !rules.iter().filter(|keys| keys.iter().any(|key| !old.contains(key))).all(new_key_writes) {
         return Err(Status::bad_request(
@@ -84,12 +85,13 @@ fn encryption(current: &str) -> Result<(String, String), Status> {
     Ok((added, used))
 }
 
-/// What identifies each key of each rule: its secret, the name of a key service, or null for `identity`. A rule's first key encrypts.
+/// Returns an identifier for each key of each rule: its secret, the KMS provider name, or null for
+/// `identity`. A rule's first key is its write key.
 fn keys_by_rule(configuration: &str) -> Option<Vec<Vec<Value>>> {
     if configuration.is_empty() {
         return Some(Vec::new());
     }
-    // The parser's error is dropped, because it quotes the file.
+    // Discard the parse error, because it quotes the file, which contains keys.
     let parsed: Value = serde_saphyr::from_str(configuration).ok()?;
     let mut rules = Vec::new();
     for rule in parsed["resources"].as_array()? {
@@ -106,7 +108,8 @@ fn keys_by_rule(configuration: &str) -> Option<Vec<Vec<Value>>> {
     Some(rules)
 }
 
-/// Refuses to overwrite an encryption configuration with one that lacks a key of it: this may be the only copy of that key.
+/// Fails if the configuration `new` lacks a key that is in the encryption configuration at `path`. That file
+/// may hold the only copy of the key.
 fn check_no_key_is_lost(path: &Path, new: &str) -> Result<(), Status> {
     let kept = keys_by_rule(new).unwrap_or_default().concat();
     let current = keys_by_rule(&read_optional(path).map_err(internal)?);
@@ -114,17 +117,19 @@ fn check_no_key_is_lost(path: &Path, new: &str) -> Result<(), Status> {
         return Ok(());
     }
     Err(Status::internal(format!(
-        "{} is invalid, or has a key that the rotation would delete: re-encrypt what needs that key, and remove it",
+        "{} is invalid, or has a key that the rotation would delete: re-encrypt the objects that need \
+         that key, and remove it",
         path.display()
     )))
 }
 
-/// How many phases of all rotations a directory has taken.
+/// Returns the total number of rotation phases applied to `dir`.
 pub(super) fn generation(dir: &Path) -> Result<u64, Status> {
     Ok(read_optional(&dir.join("generation")).map_err(internal)?.trim().parse().unwrap_or(0))
 }
 
-/// Writes the phases that the directory lacks. The first of them is generation `base + 1`. Blocks.
+/// Writes the phases not yet applied to the directory. `phases[0]` is generation `base + 1`. Performs
+/// blocking I/O.
 pub(super) fn write(dir: &Path, base: u64, phases: &[Phase]) -> Result<(), Status> {
     let _lock = lock(dir)?;
     let current = generation(dir)?;
@@ -135,13 +140,13 @@ pub(super) fn write(dir: &Path, base: u64, phases: &[Phase]) -> Result<(), Statu
         for (name, text) in phase.iter().filter(|(name, _)| Pki::FILES.contains(&name.as_str())) {
             write_private(&dir.join(name), text.as_bytes()).map_err(internal)?;
         }
-        // After a power cut the generation must not claim files that were lost, so it is written last.
+        // Write the generation last, so that it never covers files lost in a power failure.
         write_private(&dir.join("generation"), format!("{number}\n").as_bytes()).map_err(internal)?;
     }
     Ok(())
 }
 
-/// The encrypted files of a directory, for a server that has missed a rotation. Blocks.
+/// Exports the PKI files in encrypted form for a server that missed a rotation. Performs blocking I/O.
 pub(super) fn export(dir: &Path) -> Result<String, Status> {
     let (_lock, mut files) = (lock(dir)?, Phase::new());
     for name in Pki::FILES.into_iter().filter(|name| *name != "backup.key" && dir.join(name).exists()) {
@@ -150,7 +155,7 @@ pub(super) fn export(dir: &Path) -> Result<String, Status> {
     seal(Key::EncryptionKey, dir, &[files])
 }
 
-/// Installs the result of [`export`], unless the directory is as new. Blocks.
+/// Installs the result of [`export`], unless the directory is already up to date. Blocking.
 pub(super) fn import(dir: &Path, sealed: &str) -> Result<(), Status> {
     let mut files = open(Key::EncryptionKey, dir, sealed)?.pop().unwrap_or_default();
     let theirs: u64 = files.remove("generation").and_then(|text| text.trim().parse().ok()).unwrap_or(0);
@@ -158,7 +163,8 @@ pub(super) fn import(dir: &Path, sealed: &str) -> Result<(), Status> {
     if theirs <= ours {
         return Ok(());
     }
-    // The operator may have removed a retired key from the other servers. This could be its last copy.
+    // The operator may have removed a retired key from the other servers, so the local file could hold its
+    // last copy.
     if let Some(new) = files.get("encryption.yaml").filter(|new| check_no_key_is_lost(&path, new).is_err()) {
         let old = read_optional(&path).map_err(internal)?;
         write_private(&dir.join(format!("encryption-{ours}.yaml")), old.as_bytes()).map_err(internal)?;
@@ -167,14 +173,15 @@ pub(super) fn import(dir: &Path, sealed: &str) -> Result<(), Status> {
     write(dir, theirs - 1, &[files])
 }
 
-/// The servers of `kontiki up` share one directory.
+/// Locks the PKI directory, which the servers of `kontiki up` share.
 fn lock(dir: &Path) -> Result<File, Status> {
     let directory = File::open(dir).map_err(failed("open", dir)).map_err(internal)?;
     directory.lock().map_err(failed("lock", dir)).map_err(internal)?;
     Ok(directory)
 }
 
-/// Encrypts phases for the store, whose snapshots and history must not reveal keys. Returns nonce and ciphertext in Base64.
+/// Encrypts phases for the store, whose snapshots and history must not reveal keys. Returns nonce and
+/// ciphertext in Base64.
 pub(super) fn seal(key: Key, dir: &Path, phases: &[Phase]) -> Result<String, Status> {
     let (nonce, mut bytes) =
         (rand::random::<[u8; NONCE_LEN]>(), serde_json::to_vec(phases).map_err(internal)?);
@@ -187,7 +194,7 @@ pub(super) fn seal(key: Key, dir: &Path, phases: &[Phase]) -> Result<String, Sta
     Ok(STANDARD.encode([nonce.as_slice(), bytes.as_slice()].concat()))
 }
 
-/// The reverse of [`seal`].
+/// Decrypts phases that were encrypted by [`seal`].
 pub(super) fn open(key: Key, dir: &Path, sealed: &str) -> Result<Vec<Phase>, Status> {
     let foreign =
         || Status::internal(format!("{} differs from the pki directory of the other servers", dir.display()));
@@ -197,7 +204,7 @@ pub(super) fn open(key: Key, dir: &Path, sealed: &str) -> Result<Vec<Phase>, Sta
     serde_json::from_slice(plain.map_err(|_| foreign())?).map_err(|_| foreign())
 }
 
-/// Derived from a key that all servers have and that this rotation leaves as it is.
+/// Derives a cipher from a key that all servers share and that this rotation does not change.
 fn cipher(key: Key, dir: &Path) -> Result<LessSafeKey, Status> {
     let unchanged = match key {
         Key::Ca => "sa.key",
@@ -206,7 +213,7 @@ fn cipher(key: Key, dir: &Path) -> Result<LessSafeKey, Status> {
     let secret = crate::files::read(&dir.join(unchanged)).map_err(internal)?;
     let derived = Sha256::new().chain_update("kontiki rotation\0").chain_update(secret).finalize();
     Ok(LessSafeKey::new(
-        UnboundKey::new(&AES_256_GCM, &derived).expect("a SHA-256 is as long as a key of AES-256"),
+        UnboundKey::new(&AES_256_GCM, &derived).expect("a SHA-256 digest is a valid AES-256 key"),
     ))
 }
 
@@ -221,16 +228,16 @@ mod tests {
         Pki::open(dir).unwrap();
         Pki::open(other).unwrap();
         for key in [Key::Ca, Key::ServiceAccountKey, Key::EncryptionKey, Key::Ca] {
-            let made = phases(key, dir).unwrap();
-            assert_eq!(made.len(), key.phases().len());
-            let sealed = seal(key, dir, &made).unwrap();
+            let planned = phases(key, dir).unwrap();
+            assert_eq!(planned.len(), key.phases().len());
+            let sealed = seal(key, dir, &planned).unwrap();
             assert!(open(key, other, &sealed).is_err());
-            for (name, text) in made.iter().flatten() {
+            for (name, text) in planned.iter().flatten() {
                 write_private(&dir.join(name), text.as_bytes()).unwrap();
                 let pki = Pki::load(dir).unwrap();
                 assert!(pki::is_issued_by(&pki.client("ann", &[]).unwrap().certificate, pki.ca()));
                 assert!(pki::is_issued_by(&pki.store_client("ann").unwrap().certificate, pki.store_ca()));
-                assert_eq!(open(key, dir, &sealed).unwrap(), made);
+                assert_eq!(open(key, dir, &sealed).unwrap(), planned);
             }
         }
     }
@@ -240,13 +247,13 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (dir, path) = (dir.path(), Pki::encryption_path(dir.path()));
         Pki::open(dir).unwrap();
-        let (shared, made) = (read_optional(&path).unwrap(), phases(Key::EncryptionKey, dir).unwrap());
+        let (shared, planned) = (read_optional(&path).unwrap(), phases(Key::EncryptionKey, dir).unwrap());
         let edited = with_keys_changed(&shared, KeyChange::Add).unwrap();
         write_private(&path, edited.as_bytes()).unwrap();
-        write(dir, 0, &made).unwrap_err();
+        write(dir, 0, &planned).unwrap_err();
         assert_eq!((read_optional(&path).unwrap(), generation(dir).unwrap()), (edited, 0));
         write_private(&path, shared.as_bytes()).unwrap();
-        write(dir, 0, &made).unwrap();
+        write(dir, 0, &planned).unwrap();
         assert_eq!(generation(dir).unwrap(), 2);
     }
 

@@ -1,4 +1,4 @@
-//! What the store holds of a rotation. The keys are outside of `/registry/`, which is all that the Kubernetes API reaches.
+//! Rotation state in the store. Its keys are outside `/registry/`, so the Kubernetes API cannot access them.
 
 use api::{Reason, Status};
 use serde::{Deserialize, Serialize};
@@ -6,29 +6,29 @@ use store_client::{Compare, KeyRange, KeyValue, Kv, Op, Range, Revision, Txn};
 
 use super::{Key, internal};
 
-/// The prefix of all keys of rotations.
+/// Store key prefix for all rotation state.
 pub(super) const PREFIX: &str = "/kontiki/rotation/";
-/// The key of the [`State`].
+/// The store key that holds the [`State`].
 const STATE: &str = "/kontiki/rotation/state";
-/// Followed by the id of a member: the generation that its server has confirmed.
+/// Key prefix, followed by a member ID, for the generation that each server has confirmed.
 const CONFIRMED: &str = "/kontiki/rotation/servers/";
 
-/// The rotation under way, or the last one.
+/// The current or most recent rotation.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct State {
     pub(super) key: Key,
     /// The generation of the pki directories before the first phase.
     pub(super) base: u64,
-    /// Counted from 0.
+    /// Zero-based index of the current phase.
     pub(super) phase: usize,
     /// The encrypted phases. They are removed when the rotation is complete.
     pub(super) sealed: Option<String>,
     /// When pods will have renewed their tokens, in Unix seconds.
     pub(super) tokens_renewed_at: Option<i64>,
-    /// Where the re-encryption of objects goes on.
+    /// Position at which re-encryption resumes.
     pub(super) cursor: String,
-    /// The revision at which this was read.
+    /// The store revision at which this state was read.
     #[serde(skip)]
     pub(super) revision: Revision,
 }
@@ -40,7 +40,8 @@ impl State {
         Ok(Some(Self { revision: found.mod_revision, ..state }))
     }
 
-    /// Writes it, unless another command was faster. Then the next request goes on from that one's state.
+    /// Writes the state, and fails if a concurrent `kontiki rotate` command changed it first. The next
+    /// request then continues from the state that the other command wrote.
     pub(super) async fn write(&self, store: &dyn Kv) -> Result<(), Status> {
         let txn = Txn {
             compare: vec![Compare::mod_revision(STATE, self.revision)],
@@ -53,17 +54,17 @@ impl State {
         }
     }
 
-    pub(super) fn is_under_way(&self) -> bool {
+    pub(super) fn is_in_progress(&self) -> bool {
         self.sealed.is_some()
     }
 
-    /// The generation of a pki directory that has taken the current phase.
+    /// Returns the generation of a PKI directory after the current phase is applied.
     pub(super) fn generation(&self) -> u64 {
         self.base + self.phase as u64 + 1
     }
 }
 
-/// Records that the server of a member uses the keys of a generation.
+/// Records that the server with this member ID is using the keys of `generation`.
 pub(super) async fn confirm(store: &dyn Kv, member: u64, generation: u64) -> Result<(), Status> {
     let success = vec![Op::put(format!("{CONFIRMED}{member:x}"), generation.to_string())];
     store.txn(Txn { success, ..Txn::default() }).await.map(drop).map_err(unavailable)

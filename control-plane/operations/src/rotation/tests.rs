@@ -1,4 +1,4 @@
-//! Rotations on a real server on loopback, with a node whose upkeep runs but no agent.
+//! Rotation tests against a real server on loopback, with a node that runs `NodeMaintenance` but no agent.
 
 use std::time::Duration;
 
@@ -17,19 +17,19 @@ use crate::{
         Admin, Invitation,
         tests::{prepare, remote},
         tokens::Role,
-        upkeep::Upkeep,
+        upkeep::NodeMaintenance,
     },
     pki::Pki,
 };
 
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// Takes steps until the rotation is complete, or `is_enough`.
+/// Advances the rotation until it completes or `is_enough` returns true.
 async fn rotate(data: &std::path::Path, server: &ControlPlane, key: Key, is_enough: fn(&Progress) -> bool) {
     let mut request = Request { key, may_begin: true, skipped_nodes: Vec::new(), is_urgent: false };
     loop {
         let admin = Admin::of(data, Some(server.address().port()), "test").unwrap();
-        let progress: Progress = admin.ask(Method::POST, &request.path()).await.unwrap();
+        let progress: Progress = admin.request_json(Method::POST, &request.path()).await.unwrap();
         if is_enough(&progress) {
             return;
         }
@@ -39,8 +39,8 @@ async fn rotate(data: &std::path::Path, server: &ControlPlane, key: Key, is_enou
     }
 }
 
-async fn is_let_in(client: &crate::http::Client, server: &ControlPlane) -> bool {
-    client.ask::<Value>(Method::GET, &server.address().to_string(), "/api").await.is_ok()
+async fn is_accepted(client: &crate::http::Client, server: &ControlPlane) -> bool {
+    client.request_json::<Value>(Method::GET, &server.address().to_string(), "/api").await.is_ok()
 }
 
 async fn token_in_secret(admin: &Client) -> String {
@@ -63,15 +63,16 @@ async fn scenario() {
     let options = prepare(options, Some(Invitation { address: server.url(), token })).await.unwrap();
     let old_node = crate::http::Client::new(&options.tls().unwrap()).unwrap();
 
-    // A node that is away holds up the first phase, and is named.
+    // An offline node blocks the first phase and is reported.
     rotate(&data, &server, Key::Ca, |now| {
         *now == Progress { phase: Some(0), waiting: Some(Waiting::Nodes(vec!["n1".to_owned()])) }
     })
     .await;
-    assert!(is_let_in(&old_node, &server).await);
+    assert!(is_accepted(&old_node, &server).await);
     let (remote, stop) = (remote(&options), CancellationToken::new());
     let informers = Informers::new(remote.clone(), stop.clone());
-    let upkeep = tokio::spawn(Box::pin(Upkeep::new(&options, remote).unwrap().run(informers, stop.clone())));
+    let upkeep =
+        tokio::spawn(Box::pin(NodeMaintenance::new(&options, remote).unwrap().run(informers, stop.clone())));
     rotate(&data, &server, Key::Ca, |now| now.phase.is_none()).await;
     let new = Pki::load(&data.join("pki")).unwrap();
     assert!(new.ca() == new.signer() && new.ca() != old.ca() && new.store_ca() != old.store_ca());
@@ -80,44 +81,44 @@ async fn scenario() {
     let late = NodeOptions::new("n2", [192, 0, 2, 2].into(), &dir.path().join("n2"));
     let late = prepare(late, Some(Invitation { address: server.url(), token })).await.unwrap();
     assert_eq!(std::fs::read_to_string(&late.ca).unwrap(), new.ca(), "a new node trusts a retired CA");
-    assert!(is_let_in(&crate::http::Client::new(&options.tls().unwrap()).unwrap(), &server).await);
-    assert!(!is_let_in(&old_node, &server).await);
+    assert!(is_accepted(&crate::http::Client::new(&options.tls().unwrap()).unwrap(), &server).await);
+    assert!(!is_accepted(&old_node, &server).await);
     while admin.get::<ConfigMap>("default", "kube-root-ca.crt").await.unwrap().data.unwrap()["ca.crt"]
         != new.ca()
     {
         tokio::time::sleep(PAUSE).await;
     }
 
-    // A pod that has read the old CA goes on, and so does one that reads its token again.
+    // A pod that cached the old CA keeps working, as does one that rereads its token.
     let pod =
         |token: String| crate::http::Client::with_token(token, Trust::bundle(old.ca().as_bytes()).unwrap());
     let metadata = json!({"namespace": "default", "name": "token", "annotations": {"kubernetes.io/service-account.name": "default"}});
     let secret = json!({"metadata": metadata, "type": "kubernetes.io/service-account-token"});
     admin.create::<Secret>(&serde_json::from_value(secret).unwrap()).await.unwrap();
-    assert!(is_let_in(&pod(token_in_secret(&admin).await), &server).await);
+    assert!(is_accepted(&pod(token_in_secret(&admin).await), &server).await);
     let accounts = api::GroupVersionResource::new("", "v1", "serviceaccounts");
     let target = api::objects::Target::new(accounts, "default", "default").subresource("token");
     let asking = Admin::of(&data, Some(server.address().port()), "test").unwrap();
     let body = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {}});
-    let answer = admin.objects().create(&target, body.to_string().into(), admin.write_options()).await;
-    let answer: Value = serde_json::from_slice(&answer.unwrap()).unwrap();
-    let bound = pod(answer["status"]["token"].as_str().unwrap().to_owned());
+    let response = admin.objects().create(&target, body.to_string().into(), admin.write_options()).await;
+    let response: Value = serde_json::from_slice(&response.unwrap()).unwrap();
+    let bound = pod(response["status"]["token"].as_str().unwrap().to_owned());
     rotate(&data, &server, Key::ServiceAccountKey, |now| now.waiting == Some(Waiting::Objects)).await;
-    assert!(is_let_in(&bound, &server).await);
+    assert!(is_accepted(&bound, &server).await);
     rotate(&data, &server, Key::ServiceAccountKey, |now| now.phase.is_none()).await;
-    assert!(!is_let_in(&bound, &server).await);
+    assert!(!is_accepted(&bound, &server).await);
     let before = token_in_secret(&admin).await;
-    assert!(is_let_in(&pod(before.clone()), &server).await);
+    assert!(is_accepted(&pod(before.clone()), &server).await);
 
-    // `--now` retires the key first, and the Secret gets its token afterwards.
+    // `--now` retires the key first, and the Secret's token is reissued afterward.
     let key = Key::ServiceAccountKey;
     let mut urgent = Request { key, may_begin: true, skipped_nodes: Vec::new(), is_urgent: true };
-    while asking.ask::<Progress>(Method::POST, &urgent.path()).await.unwrap().phase.is_some() {
+    while asking.request_json::<Progress>(Method::POST, &urgent.path()).await.unwrap().phase.is_some() {
         urgent.may_begin = false;
         tokio::time::sleep(PAUSE).await;
     }
-    assert!(!is_let_in(&pod(before), &server).await);
-    assert!(is_let_in(&pod(token_in_secret(&admin).await), &server).await);
+    assert!(!is_accepted(&pod(before), &server).await);
+    assert!(is_accepted(&pod(token_in_secret(&admin).await), &server).await);
 
     stop.cancel();
     upkeep.await.unwrap().unwrap();
@@ -125,7 +126,7 @@ async fn scenario() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn old_credentials_work_until_the_last_phase_and_pods_go_on() {
+async fn old_credentials_work_until_the_last_phase_and_pods_keep_access() {
     tokio::time::timeout(Duration::from_secs(60), Box::pin(scenario())).await.unwrap();
 }
 
@@ -135,7 +136,7 @@ async fn a_server_with_reverted_keys_gets_the_current_ones_from_its_peer() {
     let [original, first, second] = ["original", "a", "b"].map(|name| scratch.path().join(name));
     Pki::open(&original).unwrap();
     let revert = |dir: &std::path::Path| {
-        // The generation goes last, or the repair could begin before the revert is complete.
+        // Write the generation file last, so that the repair cannot start before the revert is complete.
         for name in Pki::FILES.into_iter().rev() {
             let text = std::fs::read(original.join(name)).unwrap_or_default();
             crate::files::write_private(&dir.join("pki").join(name), &text).unwrap();

@@ -1,4 +1,5 @@
-//! The tokens that the old service account key has signed: those in Secrets are reissued, and those of pods are waited for.
+//! Handles tokens signed by the old service account key: reissues those in Secrets, and waits for pods to
+//! renew theirs.
 
 use api::{
     Status,
@@ -15,16 +16,18 @@ use tracing::warn;
 
 use super::internal;
 
-/// Secrets that one request rewrites.
+/// Maximum number of Secrets rewritten per request.
 const SECRETS_MAX: usize = 100;
-/// Nodes renew a token after four fifths of its life, and after this many seconds at the latest.
+/// Nodes renew a token after 80% of its lifetime, and after this many seconds at the latest.
 const TOKEN_AGE_S_MAX: i64 = 24 * 3600;
-/// Life of a projected token that names none, in seconds.
+/// Default lifetime of a projected token, in seconds.
 const TOKEN_LIFE_S: i64 = 3600;
-/// Seconds for a node to write a renewed token, and for the pod to read it. client-go does that every minute.
+/// Seconds allowed for a node to write a renewed token and for the pod to reload it. client-go reloads tokens
+/// every minute.
 const REREAD_S: i64 = 300;
 
-/// Gives Secrets of the type `kubernetes.io/service-account-token` a token of the key that signs now. Says whether all have one.
+/// Reissues the tokens in `kubernetes.io/service-account-token` Secrets with the current signing key. Returns
+/// whether all are done.
 pub(super) async fn reissue_in_secrets(client: &Client, api: &apiserver::Handle) -> Result<bool, Status> {
     let scope = Scope { resource: typed::resource_of::<Secret>(), namespace: String::new() };
     let options =
@@ -49,7 +52,8 @@ pub(super) async fn reissue_in_secrets(client: &Client, api: &apiserver::Handle)
                     why.message
                 )));
             }
-            // An immutable Secret, or one whose account is gone, must not keep the old key alive.
+            // A Secret that is immutable, or whose service account was deleted, must not block retiring the
+            // old key.
             Err(why) => {
                 warn!(namespace, name, %why, "the token of a Secret cannot be reissued, and will stop working");
             }
@@ -69,17 +73,18 @@ async fn reissue(client: &Client, secret: &Secret) -> Result<(), Status> {
         "apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest",
         "metadata": {"annotations": {LEGACY_TOKEN: ""}}, "spec": {"boundObjectRef": bound},
     });
-    let answer = client.objects().create(&target, request.to_string().into(), client.write_options()).await?;
-    let answer: Value = serde_json::from_slice(&answer).map_err(internal)?;
+    let response =
+        client.objects().create(&target, request.to_string().into(), client.write_options()).await?;
+    let response: Value = serde_json::from_slice(&response).map_err(internal)?;
     let token =
-        answer["status"]["token"].as_str().ok_or_else(|| Status::internal("the answer has no token"))?;
+        response["status"]["token"].as_str().ok_or_else(|| Status::internal("the response has no token"))?;
     let mut secret = secret.clone();
     secret.data.get_or_insert_default().insert("token".to_owned(), ByteString(token.as_bytes().to_vec()));
     let body = typed::encode(&secret).map_err(internal)?;
     client.objects().update(&typed::target_of(&secret), body, client.write_options()).await.map(drop)
 }
 
-/// Seconds until every pod that runs now uses a renewed token.
+/// Returns the seconds until all currently running pods use renewed tokens.
 pub(super) async fn renewal_time_s(client: &Client) -> Result<i64, Status> {
     let pods = client.list::<Pod>("", "").await.map_err(internal)?;
     Ok(pods.iter().filter_map(renewal_time_of).max().unwrap_or(0))

@@ -1,4 +1,5 @@
-//! What `kontiki upgrade` does. It only writes the object: the servers do the rest, whether or not the command still runs.
+//! The client side of `kontiki upgrade`. It only writes the Upgrade object; the servers do the rest, even if
+//! the command exits.
 
 use std::{
     path::{Path, PathBuf},
@@ -12,7 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     Cluster, Goal, Machine, PATH, Phase, Spec, Upgrade,
-    plan::{obstacle_to_finalizing, servers_in_order},
+    plan::{finalize_blocker, servers_in_order},
 };
 use crate::{
     ClusterAdmin,
@@ -20,40 +21,41 @@ use crate::{
     join::Admin,
 };
 
-/// The reports of more machines would not fit into one object.
+/// Maximum number of machines per upgrade, so that their reports fit in one object.
 const MACHINES_MAX: usize = 2000;
-/// Time between two looks at the object.
+/// Poll interval for the Upgrade object.
 const POLL: Duration = Duration::from_millis(500);
-/// How long a write is tried again, while the object changes or its new resource is not served yet.
-const WRITE_PATIENCE: Duration = Duration::from_secs(30);
-/// How long this machine's server may be silent while an upgrade is followed, beyond its trial.
+/// How long to retry a write that conflicts or whose new resource is not served yet.
+const WRITE_RETRY_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long the local server may be unresponsive while following an upgrade, in addition to the health
+/// timeout.
 const SILENCE_MAX: Duration = Duration::from_secs(300);
 
-/// Why an upgrade cannot begin, change its goal or be followed.
+/// An error starting, changing or following an upgrade.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum Error {
     #[error("the last upgrade is in the phase {0:?}: see --status, --finalize and --rollback")]
     Unfinished(Phase),
-    #[error("this server was not set up with `kontiki install`: upgrade its cluster by hand")]
+    #[error("this server was not set up with `kontiki install`: upgrade its cluster manually")]
     NotInstalled,
-    #[error("no backup, so no upgrade")]
+    #[error("the pre-upgrade backup failed")]
     Backup(#[source] Box<crate::backup::Error>),
-    #[error("another upgrade has begun meanwhile")]
+    #[error("another upgrade has started in the meantime")]
     Superseded,
     #[error("there has been no upgrade")]
     NoUpgrade,
-    #[error("the upgrade's object was deleted")]
+    #[error("the Upgrade object was deleted")]
     Deleted,
     #[error("--skip: there is no {0}")]
     UnknownNode(Machine),
     #[error("{0} is down: start it, or remove it with `kontiki leave --server`")]
     ServerDown(Machine),
-    #[error("{0} is not ready: repair it, or leave it out with --skip")]
+    #[error("{0} is not ready: repair it, or exclude it with --skip")]
     NodeNotReady(Machine),
-    #[error("{0} has another architecture than this server: leave it out with --skip")]
+    #[error("{0} has a different architecture than this server: exclude it with --skip")]
     Architecture(Machine),
-    #[error("one upgrade takes at most {MACHINES_MAX} machines")]
+    #[error("an upgrade supports at most {MACHINES_MAX} machines")]
     TooManyMachines,
     #[error("the upgrade was finalized; the only way back is to restore {backup}")]
     Finalized { backup: String },
@@ -67,24 +69,24 @@ pub enum Error {
     Cluster(#[from] crate::join::Error),
 }
 
-/// The cluster of a server of this machine.
+/// Manages cluster upgrades through a local server.
 pub struct Administrator {
     data_dir: PathBuf,
     port: Option<u16>,
     admin: Admin,
 }
 
-/// An upgrade that has passed its checks and has not begun.
+/// An upgrade that has passed its preflight checks but has not started.
 pub struct Proposal {
-    /// The servers in their order, and then the nodes.
+    /// Machines in upgrade order: servers, then nodes.
     pub order: Vec<Machine>,
-    /// Whether the API pauses while a server restarts, because there are fewer than three.
+    /// Whether restarting a server interrupts the API, because the cluster has fewer than three servers.
     pub interrupts_api: bool,
     last: Option<Upgrade>,
 }
 
 impl Administrator {
-    /// For the server that runs from this directory.
+    /// Creates a client for the server running in `data_dir`.
     pub fn new(data_dir: &Path, port: Option<u16>) -> Result<Self, Error> {
         Ok(Self { data_dir: data_dir.to_owned(), port, admin: Admin::of(data_dir, port, "kontiki-upgrade")? })
     }
@@ -95,7 +97,7 @@ impl Administrator {
         Ok(self.admin.call(|api| async move { Upgrade::find(&api).await }).await?)
     }
 
-    /// Checks the cluster for a binary of this architecture. The nodes in `skip` take no part.
+    /// Runs the preflight checks for a binary of this architecture, excluding the nodes in `skip`.
     #[boxed]
     pub async fn propose(&self, architecture: &str, skip: &[String]) -> Result<Proposal, Error> {
         let last = self.status().await?;
@@ -103,7 +105,7 @@ impl Administrator {
             return Err(Error::Unfinished(phase));
         }
         if let Err(Refused { code: 404, .. }) =
-            self.admin.ask::<serde::de::IgnoredAny>(Method::GET, PATH).await
+            self.admin.request_json::<serde::de::IgnoredAny>(Method::GET, PATH).await
         {
             return Err(Error::NotInstalled);
         }
@@ -113,7 +115,8 @@ impl Administrator {
         Ok(Proposal { order, interrupts_api: cluster.voters() < 3, last })
     }
 
-    /// Takes a backup, and begins the upgrade. The binary of `spec` must be in its [`binary_file`](super::binary_file).
+    /// Takes a backup and starts the upgrade. The binary that `spec` refers to must already be at its
+    /// [`binary_file`](super::binary_file) path.
     #[boxed]
     pub async fn begin(&self, proposal: Proposal, mut spec: Spec) -> Result<Spec, Error> {
         let Proposal { order, last, .. } = proposal;
@@ -134,7 +137,7 @@ impl Administrator {
             };
             match self.admin.call(write).await {
                 Ok(_) => return Ok(spec),
-                Err(Refused { code: 404 | 405 | 503, .. }) if started.elapsed() < WRITE_PATIENCE => {
+                Err(Refused { code: 404 | 405 | 503, .. }) if started.elapsed() < WRITE_RETRY_TIMEOUT => {
                     sleep(POLL).await
                 }
                 Err(Refused { code: 409, .. }) => {
@@ -147,7 +150,7 @@ impl Administrator {
         }
     }
 
-    /// Asks for a rollback or for finalizing, from now on without the nodes in `skip`.
+    /// Requests a rollback or finalization, and removes the nodes in `skip` from the upgrade.
     #[boxed]
     pub async fn set_goal(&self, goal: Goal, skip: &[String]) -> Result<Spec, Error> {
         let started = Instant::now();
@@ -160,18 +163,21 @@ impl Administrator {
                 return Err(why);
             }
             let patch = json!({"spec": {"goal": goal, "machines": upgrade.spec.machines}});
-            match self.admin.call(|api| async move { api.merge_seen(&upgrade, patch).await }).await {
-                Err(Refused { code: 409, .. }) if started.elapsed() < WRITE_PATIENCE => sleep(POLL).await,
+            match self.admin.call(|api| async move { api.merge_if_unchanged(&upgrade, patch).await }).await {
+                Err(Refused { code: 409, .. }) if started.elapsed() < WRITE_RETRY_TIMEOUT => {
+                    sleep(POLL).await
+                }
                 patched => return Ok(patched?.spec),
             }
         }
     }
 
-    /// Tells each step until the upgrade has reached its goal or is over, and returns it as it is then.
+    /// Reports each step to `progress` until the upgrade reaches its goal or finishes, and returns its final
+    /// state.
     #[boxed]
     pub async fn follow(&self, spec: &Spec, progress: &(dyn Fn(&str) + Sync)) -> Result<Upgrade, Error> {
         let silence_max = SILENCE_MAX.saturating_add(Duration::from_secs(spec.timeout_seconds));
-        let (mut said, mut answered) = (String::new(), Instant::now());
+        let (mut last_message, mut last_response) = (String::new(), Instant::now());
         loop {
             match self.status().await {
                 Ok(Some(upgrade)) if upgrade.spec.id == spec.id => {
@@ -179,16 +185,16 @@ impl Administrator {
                     if phase.is_over() || phase == Phase::Upgraded && upgrade.spec.goal == Goal::Upgrade {
                         return Ok(upgrade);
                     }
-                    if !message.is_empty() && *message != said {
+                    if !message.is_empty() && *message != last_message {
                         progress(message);
-                        said.clone_from(message);
+                        last_message.clone_from(message);
                     }
-                    answered = Instant::now();
+                    last_response = Instant::now();
                 }
                 Ok(Some(_)) => return Err(Error::Superseded),
-                // This machine's server restarts too.
+                // Tolerate errors while the local server restarts.
                 Ok(None) | Err(Error::Server(Connection { .. } | Refused { code: 429 | 500.., .. }))
-                    if answered.elapsed() < silence_max => {}
+                    if last_response.elapsed() < silence_max => {}
                 Ok(None) => return Err(Error::Deleted),
                 Err(why) => return Err(why),
             }
@@ -202,7 +208,7 @@ impl Administrator {
     }
 }
 
-/// The machines that take part in their order, or why an upgrade cannot begin.
+/// Returns the participating machines in upgrade order, or the reason the upgrade cannot start.
 fn order(cluster: &Cluster, architecture: &str, skip: &[String]) -> Result<Vec<Machine>, Error> {
     let skipped: Vec<Machine> = skip.iter().map(|name| Machine::node(name)).collect();
     if let Some(unknown) = skipped.iter().find(|node| !cluster.has(node)) {
@@ -227,7 +233,7 @@ fn order(cluster: &Cluster, architecture: &str, skip: &[String]) -> Result<Vec<M
     Ok(order)
 }
 
-/// Why an upgrade cannot be given this goal.
+/// Returns an error if the upgrade cannot switch to `goal`.
 fn objection(upgrade: &Upgrade, cluster: &Cluster, goal: Goal) -> Option<Error> {
     match (goal, upgrade.status.phase) {
         (Goal::Rollback, Phase::Finalizing | Phase::Finalized) => {
@@ -235,7 +241,7 @@ fn objection(upgrade: &Upgrade, cluster: &Cluster, goal: Goal) -> Option<Error> 
         }
         (Goal::Rollback, _) | (Goal::Finalize, Phase::Finalizing | Phase::Finalized) => None,
         (Goal::Finalize, Phase::Upgraded) => {
-            obstacle_to_finalizing(upgrade, cluster).map(|obstacle| Error::CannotFinalize { obstacle })
+            finalize_blocker(upgrade, cluster).map(|obstacle| Error::CannotFinalize { obstacle })
         }
         (Goal::Finalize | Goal::Upgrade, phase) => Some(Error::Phase(phase)),
     }
@@ -248,7 +254,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_upgrade_begins_only_when_all_its_machines_work() {
+    fn an_upgrade_starts_only_when_all_machines_are_healthy() {
         let check = |is_live, is_ready, architecture: &str, skip: &[&str]| {
             let server = |leads| Server { votes: true, leads, is_live };
             let cluster = Cluster {

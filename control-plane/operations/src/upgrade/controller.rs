@@ -1,10 +1,11 @@
-//! The elected plugin that moves an upgrade on. All that it needs is in the object, so any server can take over.
+//! The leader-elected plugin that advances an upgrade. All state is in the Upgrade object, so any server can
+//! take over.
 
 use std::time::Duration;
 
 use apiserver::membership::Membership;
 use async_trait::async_trait;
-use client::{Context, Plugin, PluginError, Rights};
+use client::{Context, Permissions, Plugin, PluginError};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 use tracing::{debug, info};
@@ -15,10 +16,10 @@ use super::{
     plan,
 };
 
-/// Time between two looks at the object.
+/// Poll interval for the Upgrade object.
 const POLL: Duration = Duration::from_secs(1);
 
-/// The plugin.
+/// The upgrade controller plugin.
 pub struct Controller {
     /// Lists the servers.
     pub members: Box<dyn Membership>,
@@ -30,9 +31,9 @@ impl Plugin for Controller {
         "upgrade"
     }
 
-    fn rights(&self) -> Rights {
-        let cluster_info = Rights::new().allow_named(&["get"], "", &["configmaps"], &["cluster-info"]);
-        Rights::new()
+    fn permissions(&self) -> Permissions {
+        let cluster_info = Permissions::new().allow_named(&["get"], "", &["configmaps"], &["cluster-info"]);
+        Permissions::new()
             .allow_named(&["get", "patch"], GROUP, &[RESOURCE], &[NAME])
             .allow(&["list"], "", &["nodes"])
             .allow(&["list"], "coordination.k8s.io", &["leases"])
@@ -43,7 +44,7 @@ impl Plugin for Controller {
         let mut turn = None;
         while let Some(stepped) = context.shutdown.run_until_cancelled(self.step(&context, &mut turn)).await {
             if let Err(why) = stepped {
-                debug!(error = client::error::chain(&*why), "the upgrade's next step is tried again");
+                debug!(error = client::error::chain(&*why), "upgrade step failed; retrying");
             }
             context.shutdown.run_until_cancelled(sleep(POLL)).await;
         }
@@ -51,8 +52,8 @@ impl Plugin for Controller {
     }
 }
 
-/// An upgrade's [`plan::position`], and since when this leader has seen it. No clocks are compared: a new leader
-/// waits anew.
+/// An upgrade's [`plan::position`] and when this leader first observed it. No clocks are compared: a new
+/// leader restarts the timer.
 type Turn = Option<(Value, Instant)>;
 
 impl Controller {
@@ -72,7 +73,7 @@ impl Controller {
         }
         let Progress { phase, message, reason, switched, .. } = status;
         let fields = json!({"phase": phase, "message": message, "reason": reason, "switched": switched});
-        client.merge_seen(&upgrade, json!({"status": fields})).await?;
+        client.merge_if_unchanged(&upgrade, json!({"status": fields})).await?;
         info!(?phase, step = message, reason, "upgrade");
         Ok(())
     }

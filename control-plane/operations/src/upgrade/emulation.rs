@@ -1,7 +1,8 @@
-//! Which version of Kubernetes a server serves: the one before its own, until no member can return to the old binary (KEP-4330).
+//! Version emulation (KEP-4330): a server serves the previous Kubernetes version until no member can roll
+//! back to the old binary.
 //!
-//! The store's [level](store::level) decides, so all servers change at the same entry of the log, and the old binary refuses the
-//! data from the moment at which it may hold something new.
+//! The store's [level](store::level) determines the version, so all servers switch at the same log entry, and
+//! the old binary rejects the data as soon as it may contain anything new.
 
 use api::KubernetesVersion;
 use registry::{Registry, VersionSource};
@@ -10,36 +11,38 @@ use tracing::{debug, info};
 
 use crate::limits::VERSION_POLL;
 
-/// The level from which Kubernetes 1.37 is served.
+/// The minimum store level at which Kubernetes 1.37 is served.
 const LEVEL_OF_1_37: Level = Level(3);
 
-/// Follows the level of this server's member.
+/// Returns a version source that tracks the store level of this server's member.
 pub fn source(server: &store::Server) -> VersionSource {
-    let (member, has_founded) = (server.handle(), server.has_founded());
-    VersionSource::new(move || version_at(member.level(), has_founded))
+    let (member, has_bootstrapped) = (server.handle(), server.has_bootstrapped());
+    VersionSource::new(move || version_at(member.level(), has_bootstrapped))
 }
 
-/// A new cluster leaves the first level as soon as all its members are up, and need not wait for that.
-fn version_at(level: Level, has_founded: bool) -> KubernetesVersion {
-    if level >= LEVEL_OF_1_37 || (has_founded && level == Level::FIRST) {
+/// Returns the Kubernetes version to serve at the store level `level`. A newly created cluster skips
+/// emulation, because its store advances past the first level as soon as all members are up.
+fn version_at(level: Level, has_bootstrapped: bool) -> KubernetesVersion {
+    if level >= LEVEL_OF_1_37 || (has_bootstrapped && level == Level::FIRST) {
         KubernetesVersion::V1_37
     } else {
         KubernetesVersion::V1_36
     }
 }
 
-/// Serves the binary's own version as soon as the cluster allows it, and creates that version's default objects. Returns then.
-/// `bootstrapped` is a version whose default objects exist.
+/// Ends emulation: waits until the cluster allows this binary's Kubernetes version, switches to it, and
+/// creates its default objects. `bootstrapped` is the version whose default objects have already been
+/// created.
 pub async fn end(registry: Registry, mut bootstrapped: KubernetesVersion) {
     while bootstrapped < KubernetesVersion::NEWEST {
         let version = registry.follow_version();
         if version > bootstrapped {
             match registry::bootstrap::ensure(&registry).await {
                 Ok(()) => {
-                    info!(%version, "serving the API of this version of Kubernetes");
+                    info!(%version, "serving a new Kubernetes version");
                     bootstrapped = version;
                 }
-                Err(why) => debug!(%why, "creating the default objects is tried again"),
+                Err(why) => debug!(%why, "cannot create the default objects; retrying"),
             }
         }
         tokio::time::sleep(VERSION_POLL).await;
@@ -52,10 +55,14 @@ mod tests {
 
     #[test]
     fn only_a_cluster_that_an_earlier_binary_can_open_emulates() {
-        for (level, has_founded, minor) in
+        for (level, has_bootstrapped, minor) in
             [(1, false, 36), (2, false, 36), (3, false, 37), (1, true, 37), (2, true, 36)]
         {
-            assert_eq!(version_at(Level(level), has_founded).minor(), minor, "{level}, {has_founded}");
+            assert_eq!(
+                version_at(Level(level), has_bootstrapped).minor(),
+                minor,
+                "{level}, {has_bootstrapped}"
+            );
         }
     }
 }

@@ -1,13 +1,13 @@
-//! `/kontiki/upgrade`: a machine's only access to an upgrade.
+//! `/kontiki/upgrade`: the only endpoint through which a machine takes part in an upgrade.
 //!
-//! | request | answer |
+//! | request | response |
 //! |---|---|
 //! | `GET` | the machine's instruction, or `null` if there has been no upgrade |
 //! | `GET ?offset=N&length=N` | a part of the binary |
 //! | `POST ?id=..&state=..&message=..` | `null`, when the machine's report is recorded |
 //!
-//! A node is the machine that its certificate names. A member of `system:masters` is the server that it names with `server=`, or
-//! else the one that it asks.
+//! A node is identified by its certificate. A member of `system:masters` acts as the server named in
+//! `server=`, which defaults to the server handling the request.
 
 use std::{collections::BTreeMap, fs::File, os::unix::fs::FileExt, sync::Arc, time::Duration};
 
@@ -23,17 +23,17 @@ use tokio::time::Instant;
 use super::{Instruction, Machine, Report, Spec, Upgrade, binary_file, cluster};
 use crate::{join::cluster_info, presence};
 
-/// The path.
+/// Path of the upgrade endpoint.
 pub const PATH: &str = "/kontiki/upgrade";
-/// Maximum size of a part of the binary.
+/// Maximum chunk size for binary downloads, in bytes.
 const PART_BYTES_MAX: u64 = 4 << 20;
-/// Characters of a report's message that are kept.
+/// Report messages are truncated to this many characters.
 const MESSAGE_CHARS_MAX: usize = 300;
-/// Least time between two reports of one machine. Every write of the object fails if it has changed since it was read, so a node that
-/// reported without pause would keep out all others, and the administrator's rollback.
+/// Minimum interval between reports from one machine. Writes to the object use optimistic concurrency, so a
+/// node that reported continuously would starve all other machines and the administrator's rollback.
 const REPORT_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
-/// One server's end of the path.
+/// The handler for the upgrade endpoint.
 pub struct Endpoint {
     /// The name of this server.
     server: String,
@@ -75,7 +75,7 @@ impl endpoint::Endpoint for Endpoint {
 }
 
 impl Endpoint {
-    /// For the server with this name.
+    /// Creates the handler for the named server.
     pub fn new(server: String, registry: Registry) -> Self {
         Self { server, registry, reported: Mutex::default() }
     }
@@ -102,11 +102,11 @@ impl Endpoint {
         let report = accept(upgrade, machine, query)?;
         let is_admitted = self.reported.lock().admit(machine, Instant::now());
         if !is_admitted {
-            return Err(Status::too_many_requests(format!("{machine} has just reported"), 1));
+            return Err(Status::too_many_requests(format!("{machine} is reporting too frequently"), 1));
         }
         let patch = upgrade.patch("status", &json!({"reports": {machine.to_string(): report}}));
-        // The machine has no right to the object. The server writes this one entry for it.
-        let (server, options) = (presence::ourselves(), presence::write_options());
+        // The machine has no permissions on the object, so the server writes its entry on its behalf.
+        let (server, options) = (presence::server_identity(), presence::write_options());
         self.registry.patch(&server, &Upgrade::location(), PatchBody::Merge(patch), &options).await.map(drop)
     }
 }
@@ -124,11 +124,14 @@ fn accept(upgrade: &Upgrade, machine: &Machine, query: &Query) -> Result<Report,
         || !upgrade.spec.machines.contains(machine)
         || upgrade.status.phase.is_over()
     {
-        return Err(Status::failure(Reason::Conflict, format!("{machine} takes no part in such an upgrade")));
+        return Err(Status::failure(
+            Reason::Conflict,
+            format!("{machine} is not part of an active upgrade with this ID"),
+        ));
     }
     let state = serde_json::from_value(query.text("state").into());
     let state = state.map_err(|why| Status::bad_request(why.to_string()))?;
-    // An administrator's terminal shows it.
+    // Strip control characters, because the message is printed on an administrator's terminal.
     let message = query.text("message").chars().filter(|c| !c.is_control()).take(MESSAGE_CHARS_MAX).collect();
     Ok(Report { state, message })
 }
@@ -153,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_is_only_itself_and_other_users_are_no_machine() {
+    fn a_node_acts_only_as_itself_and_other_users_are_not_machines() {
         let check = |user: &str, group: &str| {
             let caller =
                 Caller { user: user.to_owned(), groups: vec![group.to_owned()], ..Caller::default() };

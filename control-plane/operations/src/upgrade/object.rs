@@ -1,4 +1,4 @@
-//! The object `upgrades.kontiki.io/cluster`, and what a machine is told of it.
+//! The `upgrades.kontiki.io/cluster` object, and the per-machine instructions derived from it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,65 +22,66 @@ pub(super) const NAME: &str = "cluster";
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct Upgrade {
-    /// Kept for its resource version.
+    /// Object metadata, needed for the resource version.
     pub metadata: ObjectMeta,
-    /// What the administrator asks for.
+    /// Desired state, set by the administrator.
     pub spec: Spec,
-    /// How far it is.
+    /// Observed progress.
     pub status: Progress,
 }
 
-/// What the administrator asks for.
+/// The desired state of an upgrade.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Spec {
-    /// Tells two upgrades to the same binary apart.
+    /// Unique ID that distinguishes two upgrades to the same binary.
     pub id: String,
-    /// Where to go from here.
+    /// Whether to upgrade, roll back or finalize.
     pub goal: Goal,
-    /// What the binary calls its version.
+    /// Version reported by the new binary.
     pub version: String,
-    /// Its SHA-256, in lower-case hexadecimal.
+    /// SHA-256 of the new binary, in lowercase hexadecimal.
     pub sha256: String,
-    /// Its minisign signature, which each machine verifies with its own pinned key.
+    /// Minisign signature of the new binary, which each machine verifies with its own pinned key.
     pub signature: String,
-    /// The SHA-256 of the binary that it replaces. From it, a machine that was away learns how the last upgrade ended.
+    /// SHA-256 of the binary being replaced. A machine that was offline infers the outcome of the previous
+    /// upgrade from it.
     pub previous_sha256: String,
-    /// Its size.
+    /// Size of the new binary in bytes.
     pub size_bytes: u64,
-    /// Seconds that it has on each machine to become healthy.
+    /// Timeout for the new binary to become healthy on each machine.
     pub timeout_seconds: u64,
-    /// Where the backup is that was taken before.
+    /// Path or URL of the pre-upgrade backup.
     pub backup: String,
-    /// The machines that take part.
+    /// Participating machines.
     pub machines: BTreeSet<Machine>,
 }
 
-/// Where an upgrade is to go.
+/// The desired outcome of an upgrade.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Goal {
     /// All machines run the new binary, and keep the old one.
     #[default]
     Upgrade,
-    /// All run the old one.
+    /// All machines run the old binary.
     Rollback,
-    /// All have replaced the old one.
+    /// All machines have permanently replaced the old binary.
     Finalize,
 }
 
-/// How far an upgrade is.
+/// The status of an upgrade.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Progress {
-    /// The phase.
+    /// Current phase.
     pub phase: Phase,
-    /// What it is waiting for.
+    /// Human-readable description of the current step.
     pub message: String,
-    /// Why it is rolled back; empty unless it is.
+    /// Reason for the rollback; empty if there is none.
     pub reason: String,
-    /// The machines that are to run the new binary now.
+    /// Machines that should currently run the new binary.
     pub switched: BTreeSet<Machine>,
-    /// What each machine last said of itself.
+    /// Latest report from each machine.
     pub reports: BTreeMap<Machine, Report>,
 }
 
@@ -90,29 +91,29 @@ pub enum Phase {
     /// The machines fetch and check the binary. Nothing has changed yet.
     #[default]
     Preparing,
-    /// They switch to it in turn.
+    /// Machines are switching to the new binary in order.
     Upgrading,
-    /// All have switched, and can still go back.
+    /// All machines have switched. A rollback is still possible.
     Upgraded,
-    /// They go back in turn.
+    /// Machines are returning to the old binary in order.
     RollingBack,
-    /// They have gone back.
+    /// The rollback is complete.
     RolledBack,
-    /// They replace the old binary. There is no way back from here on.
+    /// Machines are replacing the old binary. A rollback is no longer possible.
     Finalizing,
-    /// All have replaced it, so new formats may be used.
+    /// All machines have replaced the old binary, so new formats may be used.
     Finalized,
 }
 
 impl Phase {
-    /// Whether nothing more will happen, and another upgrade may begin.
+    /// Whether the phase is terminal, so that another upgrade may start.
     pub fn is_over(self) -> bool {
         matches!(self, Self::RolledBack | Self::Finalized)
     }
 }
 
-/// A server or a node, written `server/NAME` or `node/NAME`. A host that is both is upgraded twice, so that no node is ever newer
-/// than a server.
+/// A server or a node, written `server/NAME` or `node/NAME`. On a host that runs both, the server and the
+/// node are upgraded separately, so that no node is ever newer than a server.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Machine(String);
@@ -128,7 +129,7 @@ impl Machine {
         Self(format!("node/{name}"))
     }
 
-    /// Its name, if it is a server.
+    /// Returns the server name, or `None` for a node.
     pub fn server_name(&self) -> Option<&str> {
         self.0.strip_prefix("server/")
     }
@@ -140,61 +141,61 @@ impl fmt::Display for Machine {
     }
 }
 
-/// What a machine says of itself.
+/// A machine's self-reported upgrade status.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
-    /// How far it is.
+    /// The machine's current state.
     pub state: State,
-    /// Why it has failed, or how much it has downloaded; empty otherwise.
+    /// Failure reason or download progress; empty otherwise.
     #[serde(default)]
     pub message: String,
 }
 
-/// How far a machine is.
+/// The upgrade state of one machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum State {
-    /// It downloads and checks the binary.
+    /// Downloading and verifying the new binary.
     Fetching,
-    /// It has the binary, and still runs the old one.
+    /// Has the new binary, but still runs the old one.
     Prepared,
-    /// It runs the new one, which has not proved healthy yet.
+    /// Runs the new binary, which is not confirmed healthy yet.
     Trying,
-    /// The new one is healthy.
+    /// Runs the new binary, which is healthy.
     Upgraded,
-    /// It cannot run the new one, and runs the old one.
+    /// Cannot run the new binary, and runs the old one.
     Failed,
-    /// It has gone back because it was told to.
+    /// Rolled back as instructed.
     Returned,
-    /// It has replaced the old one.
+    /// Has permanently replaced the old binary.
     Committed,
 }
 
-/// What a machine is told.
+/// A server's upgrade instruction for one machine.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Instruction {
-    /// As what the server knows it.
+    /// The machine's identity, as determined by the server.
     pub machine: Machine,
-    /// What it is to do.
+    /// The machine's desired state.
     pub target: Target,
-    /// The upgrade, without its machines.
+    /// The upgrade spec, without the machine list.
     pub spec: Spec,
-    /// Its report, as far as that has arrived.
+    /// The machine's last recorded report.
     pub report: Option<Report>,
     /// The servers that are live, as `HOST:PORT`.
     pub servers: Vec<String>,
 }
 
-/// What a machine is to do.
+/// The desired upgrade state of one machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Target {
-    /// Have the new binary at hand.
+    /// Download and verify the new binary.
     Prepare,
-    /// Run it.
+    /// Run the new binary.
     New,
-    /// Run the old one.
+    /// Run the old binary.
     Old,
-    /// Replace the old one.
+    /// Permanently replace the old binary.
     Commit,
     /// The upgrade is over, and the new binary stays.
     Finalized,
@@ -254,10 +255,11 @@ impl Upgrade {
                 }],
             },
         });
-        serde_json::from_value(definition).expect("a constant that is valid")
+        serde_json::from_value(definition).expect("the constant definition is valid")
     }
 
-    /// The object that begins an upgrade. With the last one, it is a replacement that fails if that has changed since.
+    /// Builds the object that starts an upgrade. If `last` is set, the update is conditional on its resource
+    /// version.
     pub fn manifest(spec: &Spec, last: Option<&Self>) -> Self {
         let resource_version = last.and_then(|last| last.metadata.resource_version.clone());
         let metadata = ObjectMeta { name: Some(NAME.to_owned()), resource_version, ..ObjectMeta::default() };
@@ -269,7 +271,7 @@ impl Upgrade {
         json!({"metadata": {"resourceVersion": self.metadata.resource_version}, part: fields})
     }
 
-    /// What the machine last reported.
+    /// Returns the last state reported by `machine`.
     pub fn state_of(&self, machine: &Machine) -> Option<State> {
         self.status.reports.get(machine).map(|report| report.state)
     }

@@ -1,4 +1,4 @@
-//! The next step of an upgrade, as a function of its object and the cluster.
+//! Computes the next step of an upgrade from the Upgrade object and the cluster state.
 
 use std::time::Duration;
 
@@ -6,25 +6,27 @@ use serde_json::{Value, json};
 
 use super::{Cluster, Goal, Machine, Phase, Progress, State, Upgrade};
 
-/// Time that a machine has to say anything at all. It asks for its instruction every few seconds.
+/// Timeout for a machine's first report. Machines poll for instructions every few seconds.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
-/// Time after which preparation fails if no download has advanced. A machine that still reaches a server reports a stall earlier.
+/// Time after which preparation fails if no download has advanced. A machine that still reaches a server
+/// reports a stall earlier.
 const STALL_MAX: Duration = Duration::from_secs(10 * 60);
-/// What a machine's turn may take beyond its trial and the wait for the old binary: two stops and the polls.
+/// Time allowed per machine in addition to the health timeouts of the new and the old binary. It covers
+/// stopping the process twice, and polling delays.
 const TURN_MARGIN: Duration = Duration::from_secs(120);
-/// One in so many nodes restarts its agent at a time, and at least one.
+/// The node count divided by this is the number of agents that restart at once (at least one).
 const NODE_BATCH_DIVISOR: usize = 10;
-/// Machines that a message names.
+/// Maximum number of machine names in a message.
 const NAMED_MAX: usize = 5;
 
-/// What the status becomes. `waited` is the time since the [`position`] last changed.
+/// Computes the next status. `waited` is the time since the [`position`] last changed.
 pub(super) fn next(upgrade: &Upgrade, cluster: &Cluster, waited: Duration) -> Progress {
     let mut plan = Plan { upgrade, cluster, waited, status: upgrade.status.clone() };
     match (upgrade.status.phase, upgrade.spec.goal) {
         (Phase::RolledBack | Phase::Finalized, _) => {}
         (Phase::Finalizing, _) => plan.finalize(),
         (Phase::RollingBack, _) => plan.roll_back(),
-        (_, Goal::Rollback) => plan.give_up("an administrator asked for it".to_owned()),
+        (_, Goal::Rollback) => plan.give_up("requested by an administrator".to_owned()),
         (Phase::Preparing, _) => plan.prepare(),
         (Phase::Upgrading, _) => plan.switch(),
         (Phase::Upgraded, _) => plan.hold(),
@@ -32,13 +34,14 @@ pub(super) fn next(upgrade: &Upgrade, cluster: &Cluster, waited: Duration) -> Pr
     plan.status
 }
 
-/// Changes whenever the upgrade advances. During preparation, the reports say how much each machine has downloaded.
+/// Returns a value that changes whenever the upgrade advances. During preparation, it includes the download
+/// progress.
 pub(super) fn position(upgrade: &Upgrade) -> Value {
     let Progress { phase, switched, reports, .. } = &upgrade.status;
     json!([upgrade.spec.id, phase, switched, (*phase == Phase::Preparing).then_some(reports)])
 }
 
-/// Whether [`next`] would change nothing, whatever the cluster looks like.
+/// Whether [`next`] would change nothing, regardless of the cluster state.
 pub(super) fn is_at_rest(upgrade: &Upgrade) -> bool {
     let has_failed = |machine| upgrade.state_of(machine) == Some(State::Failed);
     let mut servers = upgrade.spec.machines.iter().filter(|machine| machine.server_name().is_some());
@@ -53,20 +56,21 @@ pub fn servers_in_order(cluster: &Cluster) -> Vec<&Machine> {
     servers.into_iter().map(|(machine, _)| machine).collect()
 }
 
-/// Why an upgrade in the phase `Upgraded` cannot be finalized.
-pub fn obstacle_to_finalizing(upgrade: &Upgrade, cluster: &Cluster) -> Option<String> {
+/// Returns the reason, if any, why an upgrade in the `Upgraded` phase cannot be finalized.
+pub fn finalize_blocker(upgrade: &Upgrade, cluster: &Cluster) -> Option<String> {
     let machines = &upgrade.spec.machines;
     if let Some(late) = cluster.servers.keys().find(|server| !machines.contains(*server)) {
-        return Some(format!("{late} joined after the upgrade began: roll back, and upgrade again"));
+        return Some(format!("{late} joined after the upgrade started: roll back, and upgrade again"));
     }
-    // The report of a machine that is down is old, and the new binary may be why it is down.
+    // Do not count a machine that is down as upgraded: its report is stale, and the new binary may have
+    // caused the outage.
     let runs_new =
         |machine: &Machine| cluster.is_up(machine) && upgrade.state_of(machine) == Some(State::Upgraded);
     let is_behind = |machine: &&Machine| cluster.has(machine) && !runs_new(machine);
     let behind: Vec<&Machine> = machines.iter().filter(is_behind).collect();
     (!behind.is_empty()).then(|| {
         format!(
-            "the new binary does not run on {}: wait, roll back, or leave out nodes with --skip",
+            "the new binary does not run on {}: wait, roll back, or exclude nodes with --skip",
             names(&behind)
         )
     })
@@ -91,7 +95,7 @@ impl<'a> Plan<'a> {
             } else {
                 "down or unreachable"
             };
-            self.give_up(format!("no answer from {}: {cause}; leave out nodes with --skip", names(&silent)));
+            self.give_up(format!("no response from {}: {cause}; exclude nodes with --skip", names(&silent)));
         } else if busy.is_empty() {
             self.enter(Phase::Upgrading);
         } else if self.waited > STALL_MAX {
@@ -127,19 +131,20 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// A node that falls back now stays behind alone: it must not be able to restart the servers at a time of its choice.
+    /// Handles the `Upgraded` phase. Only a server failure triggers a rollback: a node must not be able to
+    /// restart the servers at will.
     fn hold(&mut self) {
         if let Some(failure) = self.failure(|machine| machine.server_name().is_some()) {
             self.give_up(failure);
         } else if self.upgrade.spec.goal == Goal::Finalize {
-            match obstacle_to_finalizing(self.upgrade, self.cluster) {
+            match finalize_blocker(self.upgrade, self.cluster) {
                 Some(obstacle) => self.status.message = obstacle,
                 None => self.enter(Phase::Finalizing),
             }
         }
     }
 
-    /// Nodes go back first, so that none is newer than a server.
+    /// Rolls back nodes first, so that none is newer than a server.
     fn roll_back(&mut self) {
         let switched = &self.upgrade.status.switched;
         let is_down = |machine: &Machine| self.cluster.nodes.get(machine).is_some_and(|node| !node.is_ready);
@@ -156,7 +161,8 @@ impl<'a> Plan<'a> {
             self.status.switched.retain(|machine| !nodes.contains(&machine));
             self.status.message = format!("rolling back {}", names(&nodes));
         } else if let Some(first) = self.first_server(&remaining) {
-            // A server that is down may be so because of the new binary, and the quorum loses nothing by it.
+            // Roll back a server that is down first. The new binary may have caused its failure, and
+            // restarting that server does not affect the quorum.
             let is_dead =
                 |machine: &&Machine| self.cluster.servers.get(*machine).is_some_and(|server| !server.is_live);
             let server = remaining.iter().copied().find(is_dead).unwrap_or(first);
@@ -170,12 +176,13 @@ impl<'a> Plan<'a> {
             self.enter(Phase::RolledBack);
             if !absent.is_empty() {
                 self.status.message =
-                    format!("not reached, and rolled back as soon as they are: {}", names(&absent));
+                    format!("unreachable, and will roll back on reconnecting: {}", names(&absent));
             }
         }
     }
 
-    /// There is no time limit: a machine that could still go back would meet data that it cannot read.
+    /// Waits for all machines to commit to the new binary. There is no timeout, because an uncommitted
+    /// machine could still roll back, and its old binary could not read data written after finalization.
     fn finalize(&mut self) {
         let busy = self.machines(|_, state| state != Some(State::Committed));
         if busy.is_empty() {
@@ -195,7 +202,7 @@ impl<'a> Plan<'a> {
         self.status.reason = reason;
     }
 
-    /// Says in the status why not.
+    /// Whether `server` can restart safely. If not, records the reason in the status.
     fn may_restart(&mut self, server: &Machine) -> bool {
         let may = self.cluster.can_spare(server);
         if !may {
@@ -206,7 +213,7 @@ impl<'a> Plan<'a> {
         may
     }
 
-    /// Of the machines that take part and are still in the cluster, those that match.
+    /// Returns the matching machines that participate and are still in the cluster.
     fn machines(&self, matches: impl Fn(&Machine, Option<State>) -> bool) -> Vec<&'a Machine> {
         let upgrade = self.upgrade;
         let present = upgrade.spec.machines.iter().filter(|machine| self.cluster.has(machine));
@@ -249,8 +256,9 @@ mod tests {
         *,
     };
 
-    /// Machines are words like `a:Upgraded+`. Those from `m` on are nodes. The marks are `+` for switched, `*` for the leader, `!`
-    /// for down, `?` for one that has left the cluster, and `~` for one that takes no part. Answers the phase and who is switched.
+    /// Runs one step and returns the phase and the switched machines. Machines are written like
+    /// `a:Upgraded+`; names from `m` on are nodes. Suffixes: `+` switched, `*` leader, `!` down, `?` left the
+    /// cluster, `~` not participating.
     fn step(phase: Phase, goal: Goal, machines: &str, waited_s: u64) -> String {
         let (mut upgrade, mut cluster) = (Upgrade::default(), Cluster::default());
         (upgrade.status.phase, upgrade.spec.goal, upgrade.spec.timeout_seconds) = (phase, goal, 120);
@@ -301,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn servers_go_one_by_one_while_the_quorum_can_spare_one_and_then_nodes() {
+    fn servers_upgrade_serially_preserving_quorum_and_then_nodes() {
         check(
             Phase::Upgrading,
             Goal::Upgrade,
@@ -360,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn an_upgrade_is_finalized_only_when_no_machine_can_go_back() {
+    fn an_upgrade_is_finalized_only_when_no_machine_can_roll_back() {
         check(
             Phase::Upgraded,
             Goal::Finalize,

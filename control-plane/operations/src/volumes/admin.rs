@@ -1,6 +1,7 @@
-//! Plans, requests and follows operations on behalf of an administrator.
+//! Plans, submits and monitors volume operations on behalf of an administrator.
 //!
-//! A request names the node and the backup of its [`Plan`], so the controller does what a dry run shows (invariant D3).
+//! A request includes the node and backup chosen by its [`Plan`], so the controller performs exactly the
+//! operation that a dry run reports (invariant D3).
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -25,9 +26,9 @@ use super::{
 use crate::{ClusterAdmin, join};
 
 const POLL: Duration = Duration::from_millis(200);
-/// The longest wait without progress. It exceeds the controller's limit for stopping pods.
+/// Maximum time without progress. It exceeds the controller's timeout for stopping pods.
 const STALL_TIMEOUT: Duration = Duration::from_secs(15 * 60);
-/// How often a request is resubmitted after a conflict with the controller.
+/// Maximum number of resubmissions after a conflict with the controller.
 const CONFLICTS_MAX: usize = 5;
 
 /// Receives progress reports.
@@ -70,7 +71,7 @@ pub struct Volumes {
     client: Client,
 }
 
-/// A checked request for one volume. It displays as the output of a dry run.
+/// A validated request for one volume. Its `Display` implementation produces the dry-run output.
 #[derive(Debug)]
 pub struct Plan {
     volume: String,
@@ -103,20 +104,21 @@ impl Volumes {
     #[boxed]
     pub async fn backups(&self, volume: &str) -> Result<Vec<Backup>, Error> {
         let path = format!("{}catalog", volume_tasks::repository_path(volume));
-        Ok(self.server.ask::<Catalog>(http::Method::GET, &path).await?.backups)
+        Ok(self.server.request_json::<Catalog>(http::Method::GET, &path).await?.backups)
     }
 
-    /// Checks a request, and chooses its node and backup. A restore needs `overwrite` if the volume's data is still available.
+    /// Validates a request and selects the target node and the backup. A restore requires `overwrite` if the
+    /// volume's data is still available.
     #[boxed]
     pub async fn plan(&self, volume: &str, request: Request, overwrite: bool) -> Result<Plan, Error> {
-        // For a move, this shows that the location is reachable.
+        // A move lists the backups to verify that the backup location is reachable.
         let needs_location = matches!(request.verb, Verb::Move | Verb::Restore);
         let backups = if needs_location { self.backups(volume).await? } else { Vec::new() };
         Plan::new(&self.client, volume, request, backups, overwrite).await
     }
 
-    /// Submits a plan and returns the message of its outcome. `progress` receives the volume's name and each new activity.
-    /// The operation continues if the future is dropped.
+    /// Submits a plan, waits for the operation and returns its result message. `progress` is called with the
+    /// volume name whenever the current activity changes. The operation continues if the future is dropped.
     #[boxed]
     pub async fn run(&self, plan: &Plan, progress: Reporter) -> Result<String, Error> {
         plan.submit(&self.client).await?;
@@ -195,7 +197,7 @@ impl Plan {
             if volume_tasks::epoch(&volume) != self.epoch {
                 break;
             }
-            match client.merge_seen(&*volume, patch.clone()).await {
+            match client.merge_if_unchanged(&*volume, patch.clone()).await {
                 Ok(_) => return Ok(()),
                 Err(error) if error.is_conflict() => {}
                 Err(error) => return Err(error.into()),
@@ -263,7 +265,8 @@ enum Progress {
     Done(String),
 }
 
-/// A request may queue only behind a backup. A restore that waited for another restore would discard the writes in between.
+/// Checks that the volume's state permits a request with this verb. A request may be queued only behind a
+/// backup. A restore queued behind another restore would discard the data written between the two.
 fn check_state(volume: &PersistentVolume, verb: Verb) -> Result<(), Error> {
     let State { operation, failure, .. } = State::of(volume).unwrap_or_default();
     let has_request = annotation(&volume.metadata, REQUEST).is_some();

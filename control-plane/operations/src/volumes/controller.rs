@@ -1,10 +1,10 @@
-//! The plugin: its permissions, its watches, and one pass over a volume.
+//! The volume controller plugin: permissions, watches and per-volume reconciliation.
 
 use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use client::{
-    Client, Context, Informer, Leadership, ObjectKey, Plugin, PluginError, Rights, clock,
+    Client, Context, Informer, Leadership, ObjectKey, Permissions, Plugin, PluginError, clock,
     driver::{After, Reconcile},
     error::chain,
     events::{EventType, Recorder},
@@ -28,14 +28,15 @@ use super::{
     tasks,
 };
 
-/// How often an idle volume is checked, from caches alone.
+/// Poll interval for idle volumes. The check reads only from caches.
 pub(super) const IDLE_POLL: Duration = Duration::from_secs(10);
-/// How often a running operation is checked. A finished task continues it at once.
+/// Poll interval for running operations. A completed task advances its operation immediately.
 const BUSY_POLL: Duration = Duration::from_secs(2);
 /// How often terminating pods are checked. This adds to the downtime of a move.
 const DRAIN_POLL: Duration = Duration::from_millis(250);
 const SWEEP_PERIOD: Duration = Duration::from_secs(30);
-/// For this many seconds after a switch, a scheduler with a stale cache may still bind pods to the old node.
+/// Seconds after a volume switches nodes during which a scheduler with a stale cache may still bind pods to
+/// the old node.
 const SETTLE_SECONDS: i64 = 60;
 
 /// The plugin that backs up, moves and restores local volumes.
@@ -44,7 +45,7 @@ pub struct Controller {
     default_interval: Duration,
 }
 
-/// The state of one term of leadership.
+/// Controller state shared for the duration of one leadership term.
 pub(super) struct Shared {
     pub(super) context: Context,
     pub(super) client: Client,
@@ -61,7 +62,8 @@ pub(super) struct Shared {
 }
 
 impl Controller {
-    /// Creates the plugin. With a zero `default_interval`, only claims and classes that set an interval get scheduled backups.
+    /// Creates the plugin. With a zero `default_interval`, only claims and classes that set an interval get
+    /// scheduled backups.
     pub fn new(repositories: Arc<dyn Repositories>, default_interval: Duration) -> Self {
         Self { repositories, default_interval }
     }
@@ -73,8 +75,8 @@ impl Plugin for Controller {
         "volume-backups"
     }
 
-    fn rights(&self) -> Rights {
-        Rights::new()
+    fn permissions(&self) -> Permissions {
+        Permissions::new()
             .read::<PersistentVolume>()
             .read::<PersistentVolumeClaim>()
             .read::<StorageClass>()
@@ -100,7 +102,8 @@ impl Plugin for Controller {
 
     async fn run(&self, context: Context) -> Result<(), PluginError> {
         let volumes = context.informers.get::<PersistentVolume>();
-        // A cluster without local volumes does not poll for the optional resources below.
+        // Wait for the first local volume, so that clusters without any do not poll for the optional
+        // resources below.
         let mut changes = volumes.changes();
         loop {
             let Some(key) = context.shutdown.run_until_cancelled(changes.next()).await else { return Ok(()) };
@@ -173,7 +176,7 @@ fn start(shared: &Arc<Shared>) {
     });
 }
 
-/// Starts and advances the operations of the volume with a given key.
+/// The reconciler that starts and advances each volume's operations.
 struct Operator(Arc<Shared>);
 
 #[async_trait]
@@ -188,7 +191,7 @@ impl Reconcile for Operator {
         let mut view = shared.view(cached)?;
         let is_settling = view.epoch() > 0 && view.age(view.state.switched) < SETTLE_SECONDS;
         if is_settling || view.state.operation.is_some() || view.annotation(RESTORED).is_some() {
-            // Deleting pods and backups needs current evidence.
+            // Bypass the cache, because deleting pods and backups must be based on current state.
             let Some(current) = shared.client.find::<PersistentVolume>("", &key.name).await? else {
                 return Ok(After::Change);
             };
@@ -215,7 +218,7 @@ impl Shared {
         let (namespace, claim) = plan::claim_key(&volume);
         let pending = self.contents.by_index("pending", refs::name(&*volume));
         let state = State::of(&volume).map_err(|why| client::Error::internal("decode", STATE, why))?;
-        // Only a running operation needs other nodes than the holder.
+        // Without a running operation, only the volume's own node is needed.
         let nodes = if state.operation.is_some() {
             self.nodes.list()
         } else {
@@ -248,7 +251,7 @@ impl Shared {
                 "The request is invalid, or there is nothing to cancel".to_owned(),
             );
             self.client
-                .merge_seen(&*view.volume, json!({"metadata": {"annotations": {REQUEST: null}}}))
+                .merge_if_unchanged(&*view.volume, json!({"metadata": {"annotations": {REQUEST: null}}}))
                 .await?;
             return Ok(());
         }
@@ -276,7 +279,7 @@ impl Shared {
         self.event(view, EventType::Warning, reason, message);
     }
 
-    /// Records an event on the claim, or on the volume if it has none.
+    /// Records an event on the volume's claim, or on the volume itself if there is no claim.
     pub(super) fn event(&self, view: &View, kind: EventType, reason: &str, message: String) {
         let about = view
             .claim

@@ -1,11 +1,13 @@
-//! Serves the repositories to nodes, with version 2 of [restic's REST protocol](https://restic.readthedocs.io/en/stable/REST_backend.html).
+//! Serves the repositories to nodes, with version 2 of [restic's REST
+//! protocol](https://restic.readthedocs.io/en/stable/REST_backend.html).
 //!
-//! Two paths are additions: `NAME/password` for nodes, and `NAME/catalog` for users who may get the PersistentVolume.
+//! Two paths extend the protocol: `NAME/password` for nodes, and `NAME/catalog` for users with `get`
+//! permission on the PersistentVolume.
 
 use std::{ops::Range, sync::Arc, time::Duration};
 
 use api::{Reason, Status, identity};
-use apiserver::endpoint::{self, Access, Answer, Call, Service};
+use apiserver::endpoint::{self, Access, Call, Service, ServiceResponse};
 use async_trait::async_trait;
 use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
@@ -28,9 +30,10 @@ use crate::backup::hex;
 const BINARY: &str = "application/octet-stream";
 const LISTING: &str = "application/vnd.x.restic.rest.v2";
 const KINDS: [&str; 5] = ["data", "index", "keys", "locks", "snapshots"];
-/// Each call holds one file in memory.
+/// Maximum number of concurrent requests. Each holds one file in memory.
 const CALLS_MAX: usize = 16;
-/// A node can learn of its task before this server's cache does, and restic does not retry a refusal.
+/// Delays before rechecking a node's access. A node can see its task before this server's cache does, and
+/// restic does not retry a denied request.
 const CACHE_WAITS_MS: [u64; 4] = [20, 100, 400, 1500];
 
 pub(super) struct Endpoint {
@@ -47,7 +50,7 @@ pub(super) enum Grant {
 
 #[async_trait]
 impl Service for Endpoint {
-    async fn serve(&self, call: Call) -> Result<Answer, Status> {
+    async fn serve(&self, call: Call) -> Result<ServiceResponse, Status> {
         let (volume, path) = call.path.split_once('/').unwrap_or((call.path.as_str(), ""));
         if !volume.starts_with(|first: char| first.is_ascii_alphanumeric()) {
             return Err(Status::no_such_resource());
@@ -63,7 +66,7 @@ impl Service for Endpoint {
                 ..Default::default()
             };
             self.access.require(&call.caller, get).await?;
-            return Answer::json(&self.storage.catalog(volume).await?.unwrap_or_default());
+            return ServiceResponse::json(&self.storage.catalog(volume).await?.unwrap_or_default());
         };
         let mut waits = CACHE_WAITS_MS.into_iter();
         loop {
@@ -100,7 +103,7 @@ impl Endpoint {
 
 impl From<Error> for Status {
     fn from(error: Error) -> Self {
-        // restic shows only the status code.
+        // Log the error here, because restic reports only the status code.
         tracing::warn!(error = chain(&error), "cannot serve a volume's repository");
         Self::unavailable(chain(&error))
     }
@@ -122,7 +125,7 @@ pub(super) async fn execute(
     volume: &str,
     path: &str,
     call: &Call,
-) -> Result<Answer, Status> {
+) -> Result<ServiceResponse, Status> {
     let (kind, id) = path.split_once('/').unwrap_or((path, ""));
     let file = || match kind {
         "config" if id.is_empty() => Ok(format!("{volume}/config")),
@@ -130,16 +133,17 @@ pub(super) async fn execute(
         _ if KINDS.contains(&kind) && is_id(id) => Ok(format!("{volume}/{kind}/{id}")),
         _ => Err(Status::no_such_resource()),
     };
-    let empty = || Answer::bytes(BINARY, Bytes::new());
+    let empty = || ServiceResponse::bytes(BINARY, Bytes::new());
     match (call.method.as_str(), grant) {
         ("GET", _) if path == "password" => {
-            // The first request of a task detects a server that has another location than the controller's.
+            // On a task's first request, detect that this server's backup location differs from the
+            // controller's.
             storage.size(&format!("{volume}/{CATALOG}")).await?.ok_or(Error::NoCatalog)?;
-            Ok(Answer::bytes("text/plain", storage.password(volume).await?))
+            Ok(ServiceResponse::bytes("text/plain", storage.password(volume).await?))
         }
         ("GET", _) if KINDS.contains(&path) => {
             let entries = storage.list(&format!("{volume}/{kind}")).await?;
-            Ok(Answer::bytes(LISTING, serde_json::to_vec(&entries).map_err(Status::internal)?))
+            Ok(ServiceResponse::bytes(LISTING, serde_json::to_vec(&entries).map_err(Status::internal)?))
         }
         ("GET", _) => download(storage, &file()?, call.headers.get(header::RANGE)).await,
         ("HEAD", _) => {
@@ -148,7 +152,8 @@ pub(super) async fn execute(
         }
         ("POST", Grant::Append) if path.is_empty() => {
             require_uninitialized(storage, volume).await?;
-            // An interrupted `restic init` leaves a key, which would make every later one fail.
+            // An interrupted `restic init` leaves a key file behind, which would make every later
+            // `restic init` fail.
             for key in storage.list(&format!("{volume}/keys")).await? {
                 storage.delete(&format!("{volume}/keys/{}", key.name)).await?;
             }
@@ -159,7 +164,8 @@ pub(super) async fn execute(
             if matches!(kind, "config" | "keys") {
                 require_uninitialized(storage, volume).await?;
             }
-            // A file can thus be replaced only with the same content.
+            // Require the name to match the content hash, so that a file can be overwritten only with
+            // identical content.
             let digest = tokio::task::spawn_blocking(move || hex(digest(&SHA256, &body).as_ref())).await;
             if kind != "config" && digest.map_err(Status::internal)? != id {
                 return Err(Status::bad_request("the name is not the SHA-256 of the content"));
@@ -175,16 +181,21 @@ pub(super) async fn execute(
     }
 }
 
-async fn download(storage: &Storage, file: &str, range: Option<&HeaderValue>) -> Result<Answer, Status> {
+async fn download(
+    storage: &Storage,
+    file: &str,
+    range: Option<&HeaderValue>,
+) -> Result<ServiceResponse, Status> {
     let range = range
         .map(|range| parse_range(range).ok_or_else(|| Status::bad_request("invalid range")))
         .transpose()?;
     let content = storage.read(file, range.clone()).await?.ok_or_else(Status::no_such_resource)?;
-    let Some(Range { start, .. }) = range else { return Ok(Answer::bytes(BINARY, content)) };
+    let Some(Range { start, .. }) = range else { return Ok(ServiceResponse::bytes(BINARY, content)) };
     let last =
         content.len().checked_sub(1).ok_or_else(|| Status::bad_request("the range is outside the file"))?;
     let range = HeaderValue::try_from(format!("bytes {start}-{}/*", start + last as u64));
-    Ok(Answer::bytes(BINARY, content).with_header(header::CONTENT_RANGE, range.map_err(Status::internal)?))
+    Ok(ServiceResponse::bytes(BINARY, content)
+        .with_header(header::CONTENT_RANGE, range.map_err(Status::internal)?))
 }
 
 pub(super) fn parse_range(header: &HeaderValue) -> Option<Range<u64>> {

@@ -1,4 +1,5 @@
-//! The effects of each step. A step ends with a conditional update of the PersistentVolume, so all before that may happen twice.
+//! The effects of each step. A step ends with a conditional update of the PersistentVolume, so everything
+//! before that update may run twice.
 
 use client::{
     error::chain,
@@ -24,7 +25,7 @@ use super::{
 
 /// VolumeSnapshots are refused once a catalog has this many backups.
 const BACKUPS_MAX: usize = 1000;
-/// Longer failure messages are truncated, because nodes supply them.
+/// Maximum length of a failure message. The limit is needed because the messages come from nodes.
 const MESSAGE_CHARS_MAX: usize = 1000;
 
 impl Shared {
@@ -88,7 +89,8 @@ impl Shared {
                 return Ok(false);
             }
             Step::Prepare => self.prepare(view, operation).await?,
-            // Pods that are waiting for missing data can keep waiting.
+            // An in-place recovery does not need to stop the pods, which are already waiting for the missing
+            // data.
             Step::Stop if operation.trigger == Trigger::Recovery && operation.from == operation.to => {}
             Step::Stop => {
                 let bound = self.pods(view).await?.into_iter().filter(|pod| plan::node_of(pod).is_some());
@@ -135,7 +137,7 @@ impl Shared {
             return self.choose_backup(view, operation).await;
         }
         let catalog = self.catalog(view).await?;
-        // Expiring before the backup lets a full location recover (invariant D4).
+        // Expire old backups first, so that a full backup location can recover (invariant D4).
         if self.expire(view, catalog).await? >= BACKUPS_MAX
             && matches!(operation.trigger, Trigger::Snapshot(_))
         {
@@ -200,14 +202,15 @@ impl Shared {
         Ok(())
     }
 
-    /// The only place that deletes backups. It also deletes the inconsistent snapshots of earlier passes, and starts the daily prune.
-    /// Returns the number of remaining backups.
+    /// Deletes expired backups and the inconsistent snapshots of earlier passes, and starts the daily prune.
+    /// No other function deletes backups. Returns the number of remaining backups.
     async fn expire(&self, view: &View, mut catalog: Catalog) -> Result<usize, Error> {
         let (volume, repositories) = (view.name().to_owned(), self.repositories.clone());
         let existing = repositories.snapshots(&volume).await?;
         let pinned = snapshots::pinned(&self.client, &volume).await?;
         plan::expire(&mut catalog.backups, &pinned, view.retention());
-        // The location has no fence. This read stops a former leader that was paused while its successor made backups.
+        // Verify that the volume's state is unchanged, because the backup location has no fencing. Otherwise
+        // a former leader that resumes after a pause could delete backups that its successor created.
         let current = self.client.get::<PersistentVolume>("", &volume).await?;
         if volumes::annotation(&current.metadata, STATE) != view.annotation(STATE) {
             return Err(Error::Canceled);
@@ -259,7 +262,8 @@ impl Shared {
         })
     }
 
-    /// Brings a volume from a cluster backup up to date. An operation that had not switched may have been aborted since, so it is dropped.
+    /// Updates a volume from its catalog after a cluster restore. Drops an operation that had not yet
+    /// switched to the new copy, because it may have been aborted after the cluster backup was taken.
     pub(super) async fn adopt_catalog(&self, view: &View) -> Result<(), Error> {
         let catalog = self.repositories.catalog(view.name()).await?.unwrap_or_default();
         let (mut state, mut patch) = (view.state.clone(), json!({}));
@@ -314,7 +318,8 @@ impl Shared {
         Ok(())
     }
 
-    /// Aborts an operation that has not switched. One that has switched is retried later.
+    /// Handles a failed operation. The operation is aborted if the volume has not yet switched to the new
+    /// copy, and retried later otherwise.
     pub(super) async fn fail(&self, view: &View, error: &Error) -> Result<(), client::Error> {
         let message: String = chain(error).chars().take(MESSAGE_CHARS_MAX).collect();
         let Some(operation) = view.state.operation.as_ref().filter(|_| view.annotation(RESTORED).is_none())
@@ -349,24 +354,25 @@ impl Shared {
         if let Trigger::Snapshot(uid) = &operation.trigger {
             snapshots::report(&self.client, uid, Err(message.as_str())).await?;
         }
-        // Only after the update: until then, the operation could still switch to the staged copy.
+        // Abandon the staged copy only after the update: until then, the operation could still switch to it.
         if state.operation.is_none() {
             self.abandon(view, operation).await?;
         }
         Ok(())
     }
 
-    /// Writes the state, the hold that follows from it, and `patch`. Then deletes the task of the previous state.
+    /// Patches the volume with `state`, the corresponding hold annotation and `patch`, then deletes the
+    /// previous state's task.
     async fn save(&self, view: &View, state: &State, mut patch: Value) -> Result<(), client::Error> {
         let annotations = &mut patch["metadata"]["annotations"];
         let is_unfilled = view.annotation(SOURCE).is_some() && annotations.get(SOURCE).is_none();
-        // Once the new copy is in place, pods do not wait for an unreachable location.
+        // Once the new copy is in place, an unreachable backup location must not block pods.
         let is_held = state.operation.as_ref().is_some_and(|operation| {
             plan::holds(operation) && (operation.step != Step::Publish || state.failure.is_none())
         });
         annotations[HOLD] = json!((is_held || is_unfilled).then_some("it is being moved or restored"));
         annotations[STATE] = json!(state).to_string().into();
-        self.client.merge_seen(&*view.volume, patch).await?;
+        self.client.merge_if_unchanged(&*view.volume, patch).await?;
         match view.state.operation.as_ref().filter(|previous| plan::task(view, previous).is_some()) {
             Some(previous) => tasks::delete(&self.client, &previous.task_name(view.name())).await,
             None => Ok(()),
@@ -384,7 +390,8 @@ impl Shared {
         tasks::clean_up(&self.client, view.name(), &operation.to, operation.id, Action::Abandon).await
     }
 
-    /// Deletes the pods that are bound to a node without the valid copy, so that their controllers replace them.
+    /// Deletes the pods that are bound to a node without the valid copy, so that their controllers replace
+    /// them.
     pub(super) async fn delete_misplaced_pods(&self, view: &View) -> Result<(), client::Error> {
         for pod in self.pods(view).await? {
             if let Some(node) = plan::node_of(&pod).filter(|node| *node != view.holder()) {
@@ -413,7 +420,7 @@ impl Shared {
     }
 }
 
-/// The patch that makes another copy the valid one.
+/// Builds the patch that switches a PersistentVolume to the copy at `path` on `node`.
 pub(super) fn switch(epoch: u64, node: &str, path: &str) -> Value {
     let term = json!({"matchExpressions": [{"key": HOSTNAME, "operator": "In", "values": [node]}]});
     json!({

@@ -19,13 +19,13 @@ use tokio::{process::Command, task::spawn_blocking, time::Instant};
 
 use super::Error;
 use crate::{
-    backup::{self, Key, Options, check_room, s3},
+    backup::{self, Key, Options, check_free_space, s3},
     files::{failed, make_dir},
 };
 
-/// The largest file. restic's packs have about 16 MiB by default.
+/// Maximum file size. restic's packs are about 16 MiB by default.
 pub(super) const FILE_BYTES_MAX: usize = 32 << 20;
-/// The longest listing, which is enough for 4 TB in packs of 8 MiB.
+/// Maximum number of files in a listing: enough for 4 TB in 8 MiB packs.
 const FILES_MAX: usize = 500_000;
 /// How long an S3 client is used before its credentials file is read again.
 const CLIENT_LIFETIME: Duration = Duration::from_secs(60);
@@ -200,7 +200,7 @@ impl Storage {
     }
 }
 
-/// Whether this is a SHA-256 in hexadecimal, by which restic names its files.
+/// Whether `name` is a hex-encoded SHA-256 hash, which restic uses as a file name.
 pub(super) fn is_id(name: &str) -> bool {
     name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
@@ -223,9 +223,10 @@ fn write_file(path: &Path, content: &[u8]) -> Result<(), Error> {
     for parent in directory.ancestors().skip(1).take(missing) {
         durable_file::sync_directory(parent).map_err(failed("sync", parent))?;
     }
-    // Catalogs may use the reserve, because restores and expiry must work on a full location.
+    // Catalogs skip the free space check, because restores and expiry must work when the backup location is
+    // full.
     if path.extension().is_none() {
-        check_room(directory, content.len() as u64)?;
+        check_free_space(directory, content.len() as u64)?;
     }
     Ok(durable_file::write(path, content).map_err(failed("write", path))?)
 }

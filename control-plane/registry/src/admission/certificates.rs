@@ -1,5 +1,5 @@
-//! CertificateApproval, CertificateSigning, ClusterTrustBundleAttest and CertificateSubjectRestriction: who may speak for a signer,
-//! and what nobody may ask for.
+//! CertificateApproval, CertificateSigning, ClusterTrustBundleAttest and CertificateSubjectRestriction:
+//! enforce signer permissions and reject privileged subjects.
 
 use api::{Status, certificates::SigningRequest, status::Cause};
 use base64::{Engine, engine::general_purpose::STANDARD};
@@ -12,7 +12,7 @@ const GROUP: &str = "certificates.k8s.io";
 const CLIENT_SIGNER: &str = "kubernetes.io/kube-apiserver-client";
 const MASTERS: &str = "system:masters";
 
-/// Checks a write of a signing request.
+/// Checks a write to a CertificateSigningRequest or PodCertificateRequest.
 pub(super) fn check(request: &Request<'_>, new: &Value) -> Result<(), Status> {
     if request.is_for(GROUP, "podcertificaterequests") {
         return check_pod_request(request, new);
@@ -34,7 +34,8 @@ pub(super) fn check(request: &Request<'_>, new: &Value) -> Result<(), Status> {
     }
 }
 
-/// Upstream reports this as a validation error.
+/// Requires the `sign` permission to change a PodCertificateRequest's status. Upstream reports a denial as a
+/// validation error.
 fn check_pod_request(request: &Request<'_>, new: &Value) -> Result<(), Status> {
     let Some(old) = request.old_object() else { return Ok(()) };
     let signer = text(old, "/spec/signerName");
@@ -50,7 +51,8 @@ fn check_pod_request(request: &Request<'_>, new: &Value) -> Result<(), Status> {
     ))
 }
 
-/// Checks a write of a ClusterTrustBundle. Pods select bundles by label, so labels count as content; owners and finalizers do not.
+/// Requires the `attest` permission on the signer to create a ClusterTrustBundle or change its content.
+/// Labels count as content, because pods select bundles by label. Owner references and finalizers do not.
 pub(super) fn check_attestation(request: &Request<'_>, new: &Value) -> Result<(), Status> {
     let signer = text(new, "/spec/signerName");
     let is_unchanged = request.old_object().is_some_and(|old| {
@@ -64,26 +66,26 @@ pub(super) fn check_attestation(request: &Request<'_>, new: &Value) -> Result<()
     Err(request.forbid(&format!("user not permitted to attest for signerName {signer:?}")))
 }
 
-/// Refuses subjects that no role limits: `system:masters` and the cluster's own components.
+/// Rejects subjects that bypass RBAC: `system:masters` and the cluster's own components.
 fn restrict_subject(request: &Request<'_>, new: &Value) -> Result<(), Status> {
     if text(new, "/spec/signerName") != CLIENT_SIGNER {
         return Ok(());
     }
     let pem = STANDARD.decode(text(new, "/spec/request")).unwrap_or_default();
-    let asked =
+    let csr =
         SigningRequest::read(&pem).map_err(|why| request.forbid(&format!("failed to parse CSR: {why}")))?;
-    if asked.subject.organizations.iter().any(|group| group == MASTERS) {
+    if csr.subject.organizations.iter().any(|group| group == MASTERS) {
         let why = format!("use of {CLIENT_SIGNER} signer with {MASTERS} group is not allowed");
         return Err(request.forbid(&why));
     }
-    let mut names = asked.subject.organizations.iter().chain([&asked.subject.common_name]);
+    let mut names = csr.subject.organizations.iter().chain([&csr.subject.common_name]);
     if let Some(name) = names.find(|name| api::identity::is_internal(name)) {
         return Err(request.forbid(&format!("the name {name:?} is reserved for the cluster")));
     }
     Ok(())
 }
 
-/// Rights are given for a signer, or for all signers of a domain.
+/// Whether the user may perform `verb` on this signer or on all signers in its domain.
 fn is_permitted(request: &Request<'_>, verb: &str, signer: &str) -> bool {
     let all = format!("{}/*", signer.split('/').next().unwrap_or_default());
     let may = |name: &str| request.is_allowed(verb, GROUP, "signers", "", name);

@@ -1,4 +1,4 @@
-//! DefaultStorageClass and DefaultIngressClass: who names no class gets the one that is marked as default.
+//! DefaultStorageClass and DefaultIngressClass: assign the default class to objects that do not specify one.
 
 use api::{Status, meta};
 use serde_json::Value;
@@ -6,22 +6,22 @@ use serde_json::Value;
 use super::{Operation, Request};
 use crate::{strategy::rules::text, tree::set};
 
-/// A resource whose objects have a class.
-struct Classed {
+/// Describes how to default the class of a resource's objects.
+struct ClassDefaulting {
     group: &'static str,
     plural: &'static str,
     /// The field of `spec` that names the class.
     field: &'static str,
-    /// The annotation that named it before there was a field.
+    /// The legacy annotation that names the class.
     annotation: &'static str,
-    /// Where the classes are.
+    /// The API group and resource of the class objects.
     classes: (&'static str, &'static str),
-    /// Annotations of a class that is the default.
+    /// Annotations that mark a class as the default.
     marks: &'static [&'static str],
 }
 
-const CLASSED: [Classed; 2] = [
-    Classed {
+const CLASSED: [ClassDefaulting; 2] = [
+    ClassDefaulting {
         group: "",
         plural: "persistentvolumeclaims",
         field: "storageClassName",
@@ -32,7 +32,7 @@ const CLASSED: [Classed; 2] = [
             "storageclass.beta.kubernetes.io/is-default-class",
         ],
     },
-    Classed {
+    ClassDefaulting {
         group: "networking.k8s.io",
         plural: "ingresses",
         field: "ingressClassName",
@@ -42,7 +42,7 @@ const CLASSED: [Classed; 2] = [
     },
 ];
 
-/// Names the class of a new object.
+/// Sets the default class on a new object that has none.
 pub(super) fn apply(request: &Request<'_>, object: &mut Value) -> Result<(), Status> {
     if request.operation() != Operation::Create || !request.subresource().is_empty() {
         return Ok(());
@@ -62,14 +62,14 @@ pub(super) fn apply(request: &Request<'_>, object: &mut Value) -> Result<(), Sta
     Ok(())
 }
 
-impl Classed {
-    /// Whether the object has a class. An empty name means that it wants none.
+impl ClassDefaulting {
+    /// Whether the object specifies a class. An empty name explicitly opts out of the default.
     fn is_named(&self, object: &Value) -> bool {
         let field = object.pointer("/spec").and_then(|spec| spec.get(self.field));
         field.is_some_and(|name| !name.is_null()) || meta::annotation(object, self.annotation).is_some()
     }
 
-    /// The newest of the classes that are marked, then the first by name.
+    /// Returns the newest class marked as default. Ties go to the first by name.
     fn default_of<'a>(&self, classes: &'a [Value]) -> Option<&'a str> {
         let is_marked =
             |class: &&Value| self.marks.iter().any(|mark| meta::annotation(class, mark) == Some("true"));
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn who_wants_no_class_gets_none() {
+    fn an_empty_class_opts_out_of_the_default() {
         let [storage, ingress] = &CLASSED;
         assert!(storage.is_named(&json!({"spec": {"storageClassName": ""}})));
         assert!(!storage.is_named(&json!({"spec": {}})));

@@ -1,4 +1,5 @@
-//! DenyServiceExternalIPs: whoever may write Services may otherwise take the traffic to any address (CVE-2020-8554).
+//! DenyServiceExternalIPs: prevents users who can write Services from intercepting traffic to any IP address
+//! (CVE-2020-8554).
 
 use std::collections::BTreeSet;
 
@@ -8,12 +9,10 @@ use serde_json::Value;
 use super::Request;
 use crate::strategy::rules::items;
 
-/// Refuses addresses that the Service did not have before, if the cluster wants that.
+/// Rejects newly added external IPs if `deny_service_external_ips` is set.
 pub(super) fn check(request: &Request<'_>, service: &Value) -> Result<(), Status> {
-    let concerns = request.is_for("", "services") && request.subresource().is_empty();
-    if !concerns
-        || !request.server_options().deny_service_external_ips
-        || !adds(request.old_object(), service)
+    let applies = request.is_for("", "services") && request.subresource().is_empty();
+    if !applies || !request.server_options().deny_service_external_ips || !adds(request.old_object(), service)
     {
         return Ok(());
     }
@@ -34,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_service_has_it_keeps() {
+    fn existing_external_ips_are_allowed() {
         let service = |addresses: &[&str]| json!({"spec": {"externalIPs": addresses}});
         for (old, new, adds_one) in [
             (None, service(&[]), false),

@@ -1,6 +1,7 @@
-//! LimitRanger: a namespace's defaults and bounds for what containers, pods and claims ask for.
+//! LimitRanger: applies a namespace's resource defaults and constraints to containers, pods and claims.
 //!
-//! Each LimitRange is asked by itself. The first that refuses says all that it has against the object, in upstream's order and words.
+//! Each LimitRange is checked separately. The first one that fails reports all its violations, in upstream's
+//! order and wording.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +9,7 @@ use api::{
     Status, meta,
     pointer::Pointer as _,
     quantity::Quantity,
-    quota::{Amounts, Basis, Half, pod_total},
+    quota::{Amounts, Basis, ResourceField, pod_total},
 };
 use serde_json::{Map, Value};
 
@@ -18,20 +19,21 @@ use crate::{
     tree::{items_mut, object_at, set},
 };
 
-/// Says which defaults were set.
+/// The annotation that records which defaults were set.
 const ANNOTATION: &str = "kubernetes.io/limit-ranger";
-/// The lists of containers, and how the annotation calls one of them.
+/// The container lists of a pod, each with the noun used in the annotation.
 const LISTS: [(&str, &str); 2] =
     [("/spec/containers", "container"), ("/spec/initContainers", "init container")];
 
-/// What has limits.
+/// The kinds of object that a LimitRange constrains.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Limited {
     Pod,
     Claim,
 }
 
-/// What the request asks resources for, if anything. A pod's resources change by way of `resize` only.
+/// Returns the constrained kind that the request writes, if any. A pod's resources change only through
+/// `resize`.
 fn limited(request: &Request<'_>) -> Option<Limited> {
     if request.old_object().is_some_and(meta::is_terminating) {
         return None;
@@ -50,7 +52,7 @@ fn ranges(request: &Request<'_>) -> Result<Vec<Value>, Status> {
     request.list_cached("", "limitranges", request.namespace()).iter().map(|range| range.tree()).collect()
 }
 
-/// Sets the defaults.
+/// Sets default requests and limits on a pod's containers.
 pub(super) fn apply(request: &Request<'_>, pod: &mut Value) -> Result<(), Status> {
     if limited(request) == Some(Limited::Pod) {
         ranges(request)?.iter().for_each(|range| set_defaults(range, pod));
@@ -58,7 +60,7 @@ pub(super) fn apply(request: &Request<'_>, pod: &mut Value) -> Result<(), Status
     Ok(())
 }
 
-/// Checks the bounds.
+/// Checks the object against every LimitRange in its namespace.
 pub(super) fn check(request: &Request<'_>, object: &Value) -> Result<(), Status> {
     let Some(limited) = limited(request) else { return Ok(()) };
     for range in ranges(request)? {
@@ -86,25 +88,25 @@ fn set_defaults(range: &Value, pod: &mut Value) {
     };
     let defaults =
         [("requests", "request", collect("defaultRequest")), ("limits", "limit", collect("default"))];
-    let mut told = Vec::new();
+    let mut reported = Vec::new();
     for (list, noun) in LISTS {
         for container in items_mut(pod, list) {
             let name = text(container, "/name").to_owned();
             for (field, word, defaults) in &defaults {
                 let added = add_missing(container, field, defaults);
                 if !added.is_empty() {
-                    told.push(format!("{} {word} for {noun} {name}", added.join(", ")));
+                    reported.push(format!("{} {word} for {noun} {name}", added.join(", ")));
                 }
             }
         }
     }
-    if !told.is_empty() {
-        let text = format!("LimitRanger plugin set: {}", told.join("; "));
+    if !reported.is_empty() {
+        let text = format!("LimitRanger plugin set: {}", reported.join("; "));
         set(pod, &["metadata", "annotations", ANNOTATION], text);
     }
 }
 
-/// Adds what a container does not say; returns the names, sorted.
+/// Adds defaults for the resources that the container omits. Returns their names, sorted.
 fn add_missing(container: &mut Value, field: &str, defaults: &Map<String, Value>) -> Vec<String> {
     if defaults.is_empty() {
         return Vec::new();
@@ -123,13 +125,13 @@ fn pod_faults(range: &Value, pod: &Value) -> Vec<String> {
         match text(limit, "/type") {
             kind @ "Container" => {
                 for container in LISTS.iter().flat_map(|(list, _)| items(pod.at(list))) {
-                    let of = |half: Half| half.of(container.get("resources"));
-                    faults.check(kind, limit, &of(Half::Requests), &of(Half::Limits));
+                    let of = |half: ResourceField| half.of(container.get("resources"));
+                    faults.check(kind, limit, &of(ResourceField::Requests), &of(ResourceField::Limits));
                 }
             }
             kind @ "Pod" => {
                 let of = |half| pod_total(pod, half, Basis::Containers);
-                faults.check(kind, limit, &of(Half::Requests), &of(Half::Limits));
+                faults.check(kind, limit, &of(ResourceField::Requests), &of(ResourceField::Limits));
             }
             _ => {}
         }
@@ -146,14 +148,14 @@ fn claim_faults(range: &Value, claim: &Value) -> Vec<String> {
             faults.add(below(KIND, name, least, requests.get(name), None));
         }
         for (name, most) in Amounts::read(limit.get("max")).iter() {
-            // A claim has no limits: what it requests is what it gets.
+            // A claim has no limits, so the maximum applies to its request.
             faults.add(above(KIND, name, most, "request", requests.get(name), None));
         }
     }
     faults.0
 }
 
-/// What is wrong, each once.
+/// Deduplicated violation messages.
 #[derive(Default)]
 struct Faults(Vec<String>);
 
@@ -190,7 +192,8 @@ fn below(
     limit.filter(|limit| *limit < least).map(|limit| format!("{rule}, but limit is {limit}"))
 }
 
-/// `first` is what must be given, called `word`; `other` is a request that may be.
+/// Returns a violation message if a value exceeds the maximum `most`. `first` must be set, and the message
+/// refers to it as `word`. `other` is a resource request that is checked only if set.
 fn above(
     kind: &str,
     name: &str,
@@ -226,7 +229,7 @@ fn unbalanced(
     (ratio > ratio_of(most)).then(|| format!("{rule}, but provided ratio is {ratio:.6}"))
 }
 
-/// Thousandths where they fit, as upstream counts.
+/// Returns the limit-to-request ratio. Like upstream, uses milli-units unless they would overflow.
 fn ratio(limit: Quantity, request: Quantity) -> f64 {
     let fits = |amount: Quantity| amount.units() <= i64::MAX / 1000;
     if fits(limit) && fits(request) {
@@ -255,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn bounds_are_refused_in_upstreams_words() {
+    fn limit_violations_use_upstream_messages() {
         let both =
             |request: &str, limit: &str| json!({"requests": {"cpu": request}, "limits": {"cpu": limit}});
         let of = |kind: &str, bound: &str, value: &str| json!({"type": kind, bound: {"cpu": value}});
@@ -307,14 +310,14 @@ mod tests {
     }
 
     #[test]
-    fn the_same_fault_is_told_once() {
+    fn duplicate_violations_are_reported_once() {
         let limit = range(json!({"type": "Container", "min": {"cpu": "1", "memory": "1Gi"}}));
         let pod = json!({"spec": {"containers": [{"name": "a"}, {"name": "b"}]}});
         assert_eq!(pod_faults(&limit, &pod).len(), 2);
     }
 
     #[test]
-    fn a_claim_has_bounds_for_what_it_requests() {
+    fn claim_requests_are_limited() {
         let limit = range(
             json!({"type": "PersistentVolumeClaim", "min": {"storage": "2Gi"}, "max": {"storage": "5Gi"}}),
         );
@@ -330,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn defaults_fill_in_what_is_missing_and_say_so() {
+    fn defaults_are_applied_and_recorded() {
         let limit = range(json!({"type": "Container", "default": {"cpu": "2", "memory": "2Gi"},
             "defaultRequest": {"cpu": "1"}}));
         let mut pod = json!({"spec": {"initContainers": [{"name": "i"}],

@@ -1,8 +1,8 @@
-//! Which requests a webhook or an admission policy is about.
+//! Matches requests against the rules and selectors of webhooks and admission policies.
 //!
-//! Rules name resources and what is done to them; the labels of the namespace and of the object narrow that down. Webhooks and policies say
-//! it in the same words, and are read by the same code. The rules are those of k8s.io/apiserver `pkg/admission/plugin/webhook/predicates`
-//! and `pkg/admission/plugin/policy/matching` (v1.36).
+//! Rules select resources and operations; namespace and object selectors narrow the match. Webhooks and
+//! policies use the same fields and share this code. Follows k8s.io/apiserver
+//! `pkg/admission/plugin/webhook/predicates` and `pkg/admission/plugin/policy/matching` (v1.36).
 
 use api::{GroupResource, GroupVersionResource, Status, selector::LabelSelector};
 use serde_json::Value;
@@ -10,25 +10,26 @@ use serde_json::Value;
 use super::{Operation, Request};
 use crate::strategy::rules::{items, text};
 
-/// A request, as rules see it. The resource is given apart, because the same objects may be served under several names.
+/// The request attributes that rules match on. The resource is passed separately, because a rule may also
+/// match an equivalent resource (`matchPolicy: Equivalent`).
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RequestAttributes<'a> {
     pub(crate) operation: Operation,
     pub(crate) subresource: &'a str,
-    /// Empty for objects without one; the namespace of a Namespace is itself.
+    /// Empty for cluster-scoped objects, except for a Namespace, which uses its own name.
     pub(crate) namespace: &'a str,
     pub(crate) name: &'a str,
 }
 
-/// What a configuration is about, compiled.
+/// The compiled match criteria of a webhook, policy or binding.
 #[derive(Debug)]
 pub(crate) struct Constraints {
-    /// `None`: everything, as an empty list means in the binding of a policy.
+    /// `None` matches everything, like an empty list in a policy binding.
     rules: Option<Vec<Rule>>,
     excluded: Vec<Rule>,
-    /// Whether a resource also matches under the other names by which its objects are served.
+    /// Whether equivalent resources also match (`matchPolicy: Equivalent`).
     equivalent: bool,
-    /// A selector that cannot be read refuses the requests that the rules name.
+    /// The namespace selector. If it is invalid, requests that match the rules fail.
     namespaces: Result<LabelSelector, String>,
     objects: Result<LabelSelector, String>,
 }
@@ -63,91 +64,93 @@ impl Constraints {
         }
     }
 
-    /// Under which of its names the request is meant, as an index into `resources`: its own name comes first, then the others of the same
-    /// objects. `None` when it is not meant at all.
+    /// Returns the index of the matching entry in `resources`, or `None` if the request does not match.
+    /// `resources` lists the requested resource first, then its equivalents.
     pub(crate) async fn find(
         &self,
         request: &Request<'_>,
-        asked: RequestAttributes<'_>,
+        attributes: RequestAttributes<'_>,
         resources: &[GroupVersionResource],
         old: Option<&Value>,
         new: Option<&Value>,
     ) -> Result<Option<usize>, Status> {
-        let Some(at) = self.named(asked, resources) else { return Ok(None) };
+        let Some(at) = self.named(attributes, resources) else { return Ok(None) };
         let selector = self.objects.as_ref().map_err(Status::internal)?;
         if !selector.is_empty() && ![new, old].into_iter().flatten().any(|object| selects(selector, object)) {
             return Ok(None);
         }
         let selector = self.namespaces.as_ref().map_err(Status::internal)?;
-        let is_meant =
-            selector.is_empty() || in_namespace(selector, request, asked, &resources[0], new).await?;
-        Ok(is_meant.then_some(at))
+        let is_match =
+            selector.is_empty() || in_namespace(selector, request, attributes, &resources[0], new).await?;
+        Ok(is_match.then_some(at))
     }
 
-    /// What the rules say, without the labels.
+    /// Matches the rules only, ignoring label selectors.
     pub(super) fn named(
         &self,
-        asked: RequestAttributes<'_>,
+        attributes: RequestAttributes<'_>,
         resources: &[GroupVersionResource],
     ) -> Option<usize> {
-        if self.first(&self.excluded, asked, resources).is_some() {
+        if self.first(&self.excluded, attributes, resources).is_some() {
             return None;
         }
         match &self.rules {
             None => Some(0),
-            Some(rules) => self.first(rules, asked, resources),
+            Some(rules) => self.first(rules, attributes, resources),
         }
     }
 
-    /// The resource itself before its equivalents, and earlier rules before later ones.
+    /// Returns the first match, preferring the requested resource to its equivalents and earlier rules to
+    /// later ones.
     fn first(
         &self,
         rules: &[Rule],
-        asked: RequestAttributes<'_>,
+        attributes: RequestAttributes<'_>,
         resources: &[GroupVersionResource],
     ) -> Option<usize> {
         let (own, others) = resources.split_first()?;
-        if rules.iter().any(|rule| rule.matches(asked, own)) {
+        if rules.iter().any(|rule| rule.matches(attributes, own)) {
             return Some(0);
         }
         let others = if self.equivalent { others } else { &[] };
         rules
             .iter()
-            .find_map(|rule| others.iter().position(|other| rule.matches(asked, other)).map(|at| at + 1))
+            .find_map(|rule| others.iter().position(|other| rule.matches(attributes, other)).map(|at| at + 1))
     }
 }
 
-/// What is no object, such as the options of `exec`, has no labels to be selected by.
+/// Matches an object's labels. A body without metadata, such as `PodExecOptions`, never matches.
 fn selects(selector: &LabelSelector, object: &Value) -> bool {
     let metadata = object.get("metadata");
     metadata.is_some_and(|metadata| selector.matches_value(metadata.get("labels").unwrap_or(&Value::Null)))
 }
 
-/// Whether the labels of the request's namespace are selected. What lives in no namespace is.
+/// Whether the request's namespace matches the selector. Cluster-scoped resources other than Namespaces
+/// always match.
 async fn in_namespace(
     selector: &LabelSelector,
     request: &Request<'_>,
-    asked: RequestAttributes<'_>,
+    attributes: RequestAttributes<'_>,
     resource: &GroupVersionResource,
     new: Option<&Value>,
 ) -> Result<bool, Status> {
     let is_namespace = resource.resource == "namespaces";
-    if asked.namespace.is_empty() && !is_namespace {
+    if attributes.namespace.is_empty() && !is_namespace {
         return Ok(true);
     }
-    // What a Namespace is to become counts, not what it was.
+    // When a Namespace is written, match its new labels.
     if is_namespace
-        && asked.subresource.is_empty()
-        && matches!(asked.operation, Operation::Create | Operation::Update)
+        && attributes.subresource.is_empty()
+        && matches!(attributes.operation, Operation::Create | Operation::Update)
         && let Some(new) = new
     {
         return Ok(selects(selector, new));
     }
-    match request.find("", "namespaces", "", asked.namespace).await? {
+    match request.find("", "namespaces", "", attributes.namespace).await? {
         Some(namespace) => Ok(selector.matches(&namespace.labels)),
         None => {
             let namespaces = GroupResource { group: String::new(), resource: "namespaces".into() };
-            Err(Status::not_found(&namespaces, asked.namespace))
+            Err(Status::not_found(&namespaces, attributes.namespace))
         }
     }
 }
@@ -167,7 +170,7 @@ struct Rule {
     /// Resource and subresource.
     resources: Vec<(String, String)>,
     scope: Scope,
-    /// Only policies have names; empty means all.
+    /// The `resourceNames` of a policy rule. Empty matches all names.
     names: Vec<String>,
 }
 
@@ -198,25 +201,25 @@ impl Rule {
         }
     }
 
-    fn matches(&self, asked: RequestAttributes<'_>, resource: &GroupVersionResource) -> bool {
+    fn matches(&self, attributes: RequestAttributes<'_>, resource: &GroupVersionResource) -> bool {
         let any = |known: &[String], wanted: &str| known.iter().any(|one| one == "*" || one == wanted);
         let is_namespace =
             resource.group.is_empty() && resource.version == "v1" && resource.resource == "namespaces";
-        let is_namespaced = !asked.namespace.is_empty() && !is_namespace;
+        let is_namespaced = !attributes.namespace.is_empty() && !is_namespace;
         let in_scope = match self.scope {
             Scope::All => true,
             Scope::Cluster => !is_namespaced,
             Scope::Namespaced => is_namespaced,
         };
         in_scope
-            && any(&self.operations, asked.operation.word())
+            && any(&self.operations, attributes.operation.word())
             && any(&self.groups, &resource.group)
             && any(&self.versions, &resource.version)
             && self.resources.iter().any(|(name, subresource)| {
                 (name == "*" || *name == resource.resource)
-                    && (subresource == "*" || subresource == asked.subresource)
+                    && (subresource == "*" || subresource == attributes.subresource)
             })
-            && (self.names.is_empty() || self.names.iter().any(|name| name == asked.name))
+            && (self.names.is_empty() || self.names.iter().any(|name| name == attributes.name))
     }
 }
 
@@ -226,7 +229,7 @@ mod tests {
 
     use super::*;
 
-    fn asked(
+    fn attributes(
         operation: Operation,
         subresource: &'static str,
         namespace: &'static str,
@@ -253,23 +256,33 @@ mod tests {
         use Operation::{Connect, Create, Delete, Update};
         let pods = ["/v1/pods"];
         for (rule, request, resource, expected) in [
-            (rule(&["CREATE"], "/v1/pods", "*"), asked(Create, "", "d"), pods, true),
-            (rule(&["CREATE", "UPDATE"], "/v1/pods", "*"), asked(Update, "", "d"), pods, true),
-            (rule(&["CREATE"], "/v1/pods", "*"), asked(Delete, "", "d"), pods, false),
-            (rule(&["*"], "*/*/*", "*"), asked(Delete, "", "d"), pods, true),
-            (rule(&["*"], "*/*/*", "*"), asked(Update, "status", "d"), pods, false),
-            (rule(&["*"], "*/*/*/*", "*"), asked(Update, "status", "d"), pods, true),
-            (rule(&["*"], "*/*/*/status", "*"), asked(Update, "status", "d"), pods, true),
-            (rule(&["CONNECT"], "/v1/pods/attach", "*"), asked(Connect, "attach", "d"), pods, true),
-            (rule(&["CONNECT"], "/v1/pods/exec", "*"), asked(Connect, "attach", "d"), pods, false),
-            (rule(&["*"], "apps/v1/pods", "*"), asked(Create, "", "d"), pods, false),
-            (rule(&["*"], "/v1/pods", "Cluster"), asked(Create, "", "d"), pods, false),
-            (rule(&["*"], "/v1/pods", "Namespaced"), asked(Create, "", "d"), pods, true),
-            (rule(&["*"], "/v1/nodes", "Cluster"), asked(Create, "", ""), ["/v1/nodes"], true),
-            (rule(&["*"], "/v1/nodes", "Namespaced"), asked(Create, "", ""), ["/v1/nodes"], false),
-            // A Namespace lives in no namespace, although its requests name one.
-            (rule(&["*"], "/v1/namespaces", "Cluster"), asked(Update, "", "x"), ["/v1/namespaces"], true),
-            (rule(&["*"], "/v1/namespaces", "Namespaced"), asked(Update, "", "x"), ["/v1/namespaces"], false),
+            (rule(&["CREATE"], "/v1/pods", "*"), attributes(Create, "", "d"), pods, true),
+            (rule(&["CREATE", "UPDATE"], "/v1/pods", "*"), attributes(Update, "", "d"), pods, true),
+            (rule(&["CREATE"], "/v1/pods", "*"), attributes(Delete, "", "d"), pods, false),
+            (rule(&["*"], "*/*/*", "*"), attributes(Delete, "", "d"), pods, true),
+            (rule(&["*"], "*/*/*", "*"), attributes(Update, "status", "d"), pods, false),
+            (rule(&["*"], "*/*/*/*", "*"), attributes(Update, "status", "d"), pods, true),
+            (rule(&["*"], "*/*/*/status", "*"), attributes(Update, "status", "d"), pods, true),
+            (rule(&["CONNECT"], "/v1/pods/attach", "*"), attributes(Connect, "attach", "d"), pods, true),
+            (rule(&["CONNECT"], "/v1/pods/exec", "*"), attributes(Connect, "attach", "d"), pods, false),
+            (rule(&["*"], "apps/v1/pods", "*"), attributes(Create, "", "d"), pods, false),
+            (rule(&["*"], "/v1/pods", "Cluster"), attributes(Create, "", "d"), pods, false),
+            (rule(&["*"], "/v1/pods", "Namespaced"), attributes(Create, "", "d"), pods, true),
+            (rule(&["*"], "/v1/nodes", "Cluster"), attributes(Create, "", ""), ["/v1/nodes"], true),
+            (rule(&["*"], "/v1/nodes", "Namespaced"), attributes(Create, "", ""), ["/v1/nodes"], false),
+            // A Namespace is cluster-scoped, although its requests carry a namespace.
+            (
+                rule(&["*"], "/v1/namespaces", "Cluster"),
+                attributes(Update, "", "x"),
+                ["/v1/namespaces"],
+                true,
+            ),
+            (
+                rule(&["*"], "/v1/namespaces", "Namespaced"),
+                attributes(Update, "", "x"),
+                ["/v1/namespaces"],
+                false,
+            ),
         ] {
             let constraints = Constraints::of_webhook(&json!({"rules": [rule]}));
             assert_eq!(
@@ -283,7 +296,7 @@ mod tests {
     #[test]
     fn equivalent_resources_match_unless_the_exact_one_is_wanted() {
         let both = resources(&["events.k8s.io/v1/events", "/v1/events"]);
-        let create = asked(Operation::Create, "", "d");
+        let create = attributes(Operation::Create, "", "d");
         let core = rule(&["*"], "/v1/events", "*");
         let own = rule(&["*"], "events.k8s.io/v1/events", "*");
         for (policy, rules, expected) in [
@@ -300,7 +313,7 @@ mod tests {
     #[test]
     fn policies_may_name_objects_and_exclude_them() {
         let pods = resources(&["/v1/pods"]);
-        let create = asked(Operation::Create, "", "d");
+        let create = attributes(Operation::Create, "", "d");
         let named = |names: &[&str]| {
             let mut rule = rule(&["*"], "/v1/pods", "*");
             rule["resourceNames"] = json!(names);

@@ -1,12 +1,13 @@
-//! Admission: plugins that change or refuse writes after they were authorized.
+//! Admission control: plugins that mutate or reject writes after authorization.
 //!
 //! ```text
 //!   request --> mutate --> defaults, managed fields, validation --> validate --> protected data --> ResourceQuota --> storage
 //! ```
 //!
-//! Both phases run the plugins of a [`Registry`] in order: the built-in ones as kube-apiserver orders them, then those that were
-//! [registered](Registry::register), then admission policies and webhooks. So what a registered plugin changes is defaulted and
-//! validated like the client's own fields, and is seen by PodSecurity, policies, webhooks and quota.
+//! Both phases run the plugins of a [`Registry`] in order: built-in plugins in kube-apiserver's order, then
+//! [registered](Registry::register) plugins, then admission policies and webhooks. A registered plugin's
+//! changes are therefore defaulted and validated like client input, and are visible to PodSecurity, policies,
+//! webhooks and quota.
 //!
 //! ```
 //! # extern crate kontiki_registry as registry;
@@ -37,11 +38,12 @@
 //! Registry::default().register(std::sync::Arc::new(RequireOwner)).unwrap();
 //! ```
 //!
-//! The built-in plugins see a request and the cluster only through the public methods of [`Request`], also those that run
-//! admission policies and webhooks; tests/tidy checks that.
+//! All built-in plugins, including those for admission policies and webhooks, access the request and the
+//! cluster only through the public methods of [`Request`]. tests/tidy enforces this.
 //!
-//! Invariant C1: storage takes only an `Admitted` object. Only `validate` makes one, and it consumes the result of `mutate`, so a
-//! write that skips or repeats a phase does not compile. That validation came between the two is asserted.
+//! Invariant C1: storage accepts only an `Admitted` object. Only `validate` creates one, and it consumes the
+//! result of `mutate`, so a write that skips or repeats a phase does not compile. An assertion checks that
+//! object validation ran between the two.
 
 mod built_in;
 mod certificates;
@@ -82,7 +84,7 @@ use serde_json::Value;
 
 use self::{
     matching::Constraints,
-    webhooks::{Half, Subject},
+    webhooks::{Phase, Subject},
 };
 pub use self::{
     node_restriction::is_node_settable_label,
@@ -90,17 +92,17 @@ pub use self::{
     request::{Operation, Request},
 };
 use crate::{Resource, contract::Encoded, tree::Unparsed};
-// What the signatures of `Request` name.
+// Types that appear in the method signatures of `Request`.
 pub use crate::{AuditAnnotations, Snapshot, WriteOptions, outbound::CallError};
 pub use expressions;
 
 pub(crate) use self::request::States;
 
-/// What plugins can learn of the cluster: other objects, of built-in resources only, and the names and versions of those that they judge.
+/// Cluster access for plugins: object lookups, resource discovery and version conversion.
 #[async_trait]
 pub(crate) trait Lookup: Send + Sync {
-    /// One object; `namespace` is empty for resources without namespaces. It is found even if it was created a moment
-    /// ago through another server.
+    /// Gets an object of a built-in resource, even if it was just created through another server. `namespace`
+    /// is empty for cluster-scoped resources.
     async fn find(
         &self,
         group: &str,
@@ -109,38 +111,39 @@ pub(crate) trait Lookup: Send + Sync {
         name: &str,
     ) -> Result<Option<Arc<Encoded>>, Status>;
 
-    /// One object, as far as this server has heard of it.
+    /// Gets an object from this server's cache, which may be stale.
     fn cached(&self, group: &str, plural: &str, namespace: &str, name: &str) -> Option<Arc<Encoded>>;
 
-    /// The objects of a namespace, or of all when it is empty, as far as this server has heard of them.
+    /// Lists cached objects in a namespace, or in all namespaces if `namespace` is empty.
     fn list(&self, group: &str, plural: &str, namespace: &str) -> Vec<Arc<Encoded>>;
 
-    /// The row of a resource.
+    /// Looks up a resource by group, version and name.
     fn row_named(&self, resource: &GroupVersionResource) -> Option<Arc<Resource>>;
 
-    /// One object of any resource. It is found even if it was created a moment ago through another server.
+    /// Gets an object of any resource, even if it was just created through another server.
     async fn object(&self, target: &Target) -> Result<Option<Value>, Status>;
 
-    /// The row that serves a kind.
+    /// Looks up the resource that serves a kind.
     fn row_of(&self, kind: &GroupVersionKind) -> Option<Arc<Resource>>;
 
-    /// The objects of any resource in a namespace, or everywhere when it is empty, as far as this server has heard of them.
+    /// Lists cached objects of any resource in a namespace, or in all namespaces if `namespace` is empty.
     async fn objects(&self, row: &Resource, namespace: &str) -> Result<Vec<Value>, Status>;
 
-    /// All objects of a resource. While its cache is filled anew there are none, unless that is waited for.
+    /// Returns a snapshot of a resource's cache. Returns `None` while the cache is reloading, unless `wait`
+    /// is set.
     async fn present(&self, group: &str, plural: &str, wait: bool) -> Result<Option<Snapshot>, Status>;
 
-    /// What plugins keep for as long as the server runs.
+    /// Returns plugin state that lasts for the lifetime of the server.
     fn states(&self) -> &States;
 
-    /// Under which other names the objects of a resource are served, this subresource included.
+    /// Returns the other resources that serve the same objects and have this subresource.
     fn equivalents(&self, row: &Resource, subresource: &str) -> Vec<Arc<Resource>>;
 
-    /// An object of a request as it is seen `through` one of its names: in its version, and as the subresource shows it.
+    /// Converts an object to the version of the equivalent resource `through`, and to the subresource's kind.
     async fn view(&self, request: &Request<'_>, through: &Resource, object: &Value) -> Result<Value, Status>;
 
-    /// What becomes of the object `before` when its view is replaced by `viewed`.
-    async fn take_back(
+    /// Reverses `view`: applies the modified view `viewed` to the object `before`.
+    async fn merge_view(
         &self,
         request: &Request<'_>,
         through: &Resource,
@@ -149,47 +152,47 @@ pub(crate) trait Lookup: Send + Sync {
     ) -> Result<Value, Status>;
 }
 
-/// What the caller should know although the write goes through, and whether a webhook refused it.
+/// Collects warnings for the client, and records whether a webhook rejected the request.
 #[derive(Debug, Default)]
 pub(crate) struct Warnings {
-    said: Mutex<Vec<String>>,
+    messages: Mutex<Vec<String>>,
     is_refused: AtomicBool,
 }
 
 impl Warnings {
-    /// Says one thing, once.
-    pub(crate) fn say(&self, what: impl Into<String>) {
-        let (what, mut said) = (what.into(), self.said.lock());
-        if said.len() < crate::limits::WARNINGS_MAX && !said.contains(&what) {
-            said.push(what);
+    /// Adds a warning, unless it is a duplicate or the limit is reached.
+    pub(crate) fn record(&self, what: impl Into<String>) {
+        let (what, mut messages) = (what.into(), self.messages.lock());
+        if messages.len() < crate::limits::WARNINGS_MAX && !messages.contains(&what) {
+            messages.push(what);
         }
     }
 
-    /// Everything that was said.
+    /// Removes and returns all warnings.
     pub(crate) fn take(&self) -> Vec<String> {
-        std::mem::take(&mut self.said.lock())
+        std::mem::take(&mut self.messages.lock())
     }
 
-    /// Remembers that a webhook refuses.
+    /// Records that a webhook rejected the request.
     fn refuse(&self) {
         self.is_refused.store(true, Ordering::Relaxed);
     }
 
-    /// Whether a webhook refused.
+    /// Whether a webhook rejected the request.
     pub(crate) fn is_refused(&self) -> bool {
         self.is_refused.load(Ordering::Relaxed)
     }
 }
 
-/// An object that went through the mutating half.
+/// An object that has passed mutating admission.
 #[derive(Debug)]
 pub(crate) struct Mutated {
     object: Value,
-    /// Whether the other half has nothing more to say.
-    is_judged: bool,
-    /// Whether the kind's validation has accepted it.
+    /// Whether the request was already admitted, so the validating phase is skipped.
+    is_admitted: bool,
+    /// Whether the object has passed its kind's validation.
     pub(crate) is_validated: bool,
-    /// The parts that are missing from the tree; see [`is_inspected`].
+    /// The parts of the object that were left unparsed; see [`is_inspected`].
     pub(crate) unparsed: Unparsed,
 }
 
@@ -199,13 +202,13 @@ impl Mutated {
         &self.object
     }
 
-    /// The object, for what comes between the halves.
+    /// Returns the object for modification between the two phases.
     pub(crate) fn object_mut(&mut self) -> &mut Value {
         &mut self.object
     }
 }
 
-/// An object that went through the whole chain.
+/// An object that has passed both admission phases.
 #[derive(Debug)]
 pub(crate) struct Admitted(Value, Unparsed);
 
@@ -215,12 +218,12 @@ impl Admitted {
         &self.0
     }
 
-    /// The parts that are missing from the tree.
+    /// Returns the parts of the object that were left unparsed.
     pub(crate) fn unparsed(&self) -> &Unparsed {
         &self.1
     }
 
-    /// The same object in the version in which it is stored.
+    /// Converts the object to its storage version.
     pub(crate) async fn in_version<F: Future<Output = Result<Value, Status>>>(
         self,
         convert: impl FnOnce(Value) -> F,
@@ -229,20 +232,20 @@ impl Admitted {
     }
 }
 
-/// Whether the rules of any webhook or policy name the request. These see whole objects, as do plugins that ask for it; nobody else
-/// here looks at `managedFields`.
+/// Whether admission needs the complete object, including `managedFields`. True if a webhook or policy rule
+/// matches the request, or if a plugin opts in.
 pub(crate) async fn is_inspected(request: &Request<'_>) -> Result<bool, Status> {
-    if !request.is_judged && request.options.admission.reads_managed_fields(request)? {
+    if !request.is_admitted && request.options.admission.reads_managed_fields(request)? {
         return Ok(true);
     }
-    if request.is_judged || webhooks::is_exempt(request.row) {
+    if request.is_admitted || webhooks::is_exempt(request.row) {
         return Ok(false);
     }
     let mut subject = None;
     let mut names =
         |constraints: &Constraints| subject.get_or_insert_with(|| Subject::of(request)).is_named(constraints);
-    for half in [Half::Mutating, Half::Validating] {
-        if webhooks::current(request, half).await?.iter().any(|webhook| names(&webhook.constraints)) {
+    for phase in [Phase::Mutating, Phase::Validating] {
+        if webhooks::current(request, phase).await?.iter().any(|webhook| names(&webhook.constraints)) {
             return Ok(true);
         }
     }
@@ -256,16 +259,21 @@ pub(crate) async fn is_inspected(request: &Request<'_>) -> Result<bool, Status> 
 
 /// The mutating phase.
 pub(crate) async fn mutate(request: &Request<'_>, mut object: Value) -> Result<Mutated, Status> {
-    if !request.is_judged {
+    if !request.is_admitted {
         request.options.admission.mutate(request, &mut object).await?;
     }
-    Ok(Mutated { object, is_judged: request.is_judged, is_validated: false, unparsed: Unparsed::default() })
+    Ok(Mutated {
+        object,
+        is_admitted: request.is_admitted,
+        is_validated: false,
+        unparsed: Unparsed::default(),
+    })
 }
 
 /// The validating phase.
 pub(crate) async fn validate(request: &Request<'_>, mutated: Mutated) -> Result<Admitted, Status> {
-    let Mutated { object, is_judged, is_validated, unparsed } = mutated;
-    if !is_judged {
+    let Mutated { object, is_admitted, is_validated, unparsed } = mutated;
+    if !is_admitted {
         assert!(is_validated, "C1: an object is validated between mutating and validating admission");
         request.options.admission.validate(request, &object).await?;
         protected::check(request, Some(&object))?;
@@ -273,7 +281,8 @@ pub(crate) async fn validate(request: &Request<'_>, mutated: Mutated) -> Result<
     Ok(Admitted(object, unparsed))
 }
 
-/// Both phases for a request that stores no object: a deletion, a binding, an eviction, a connection. `body` is null if there is none.
+/// Runs both phases for a request that stores no object: a deletion, binding, eviction or connection. `body`
+/// is null if absent.
 pub(crate) async fn admit(request: &Request<'_>, mut body: Value) -> Result<Value, Status> {
     assert!(!request.stores_object(), "C1: an object that is stored is validated between the phases");
     request.options.admission.mutate(request, &mut body).await?;
@@ -284,7 +293,7 @@ pub(crate) async fn admit(request: &Request<'_>, mut body: Value) -> Result<Valu
     Ok(body)
 }
 
-/// An object that stays for a while after its deletion was admitted.
+/// Wraps an object that remains in a terminating state after its deletion was admitted.
 pub(crate) fn terminating(object: Value) -> Mutated {
-    Mutated { object, is_judged: true, is_validated: false, unparsed: Unparsed::default() }
+    Mutated { object, is_admitted: true, is_validated: false, unparsed: Unparsed::default() }
 }

@@ -1,8 +1,9 @@
-//! NodeRestriction: what a node may write, by what is in the object.
+//! NodeRestriction: limits a node's writes based on the content of the object.
 //!
-//! The node authorizer knows only names, so it lets a node create pods or change its Node; what these may say is decided here, on the object
-//! as it would be stored, whatever verb it came by. The rules are those of k8s.io/kubernetes plugin/pkg/admission/noderestriction
-//! (v1.36). Unlike there, a mirror pod may do without an owner, and a node chooses neither its pod CIDR nor its finalizers.
+//! The node authorizer sees only object names, not content, so it cannot restrict which pods a node creates
+//! or how a node updates its Node. This plugin checks the object as it would be stored, regardless of the
+//! verb. It follows k8s.io/kubernetes plugin/pkg/admission/noderestriction (v1.36), except that a mirror pod
+//! needs no owner, and a node cannot set its own pod CIDR or finalizers.
 
 use std::sync::Arc;
 
@@ -28,7 +29,7 @@ const LEASES: &str = "kube-node-lease";
 /// The annotation by which a node records that it has created the directory of a local volume.
 const DATA_CREATED_ON: &str = "kontiki.io/data-created-on";
 
-/// Labels of Kubernetes' own that a node reports about itself.
+/// Reserved Kubernetes labels that a node may set on itself.
 const OWN_LABELS: &[&str] = &[
     "kubernetes.io/hostname",
     "kubernetes.io/os",
@@ -44,10 +45,10 @@ const OWN_LABELS: &[&str] = &[
 ];
 /// Prefixes of labels that nodes may choose freely.
 const OWN_PREFIXES: [&str; 2] = ["kubelet.kubernetes.io", "node.kubernetes.io"];
-/// Prefix of labels by which operators tell nodes apart that are to be trusted with more.
+/// The label prefix that administrators use to mark trusted nodes. Nodes cannot set it.
 const RESTRICTED: &str = "node-restriction.kubernetes.io";
 
-/// Refuses what a node may not write. Other callers pass.
+/// Rejects writes that a node may not perform. Other users are unaffected.
 pub(super) fn check(request: &Request<'_>, new: Option<&Value>) -> Result<(), Status> {
     let Some(node) = node_of(request) else { return Ok(()) };
     if node.is_empty() {
@@ -72,7 +73,8 @@ pub(super) fn check(request: &Request<'_>, new: Option<&Value>) -> Result<(), St
     refused.map_or(Ok(()), |why| Err(request.forbid(&why)))
 }
 
-/// Refuses a node to evict what others run. It has no rights to post anything else to a pod.
+/// Prevents a node from evicting pods on other nodes. Nodes have no permission to POST to other pod
+/// subresources.
 pub(super) async fn check_posted(request: &Request<'_>) -> Result<(), Status> {
     let Some(node) = node_of(request) else { return Ok(()) };
     if !request.is_for("", "pods") || request.subresource() != "eviction" {
@@ -87,7 +89,7 @@ pub(super) async fn check_posted(request: &Request<'_>) -> Result<(), Status> {
     Err(request.forbid(&format!("node {node} can only evict pods with spec.nodeName set to itself")))
 }
 
-/// Refuses a node that has left the cluster to register again: leaving would otherwise rid it of its taints.
+/// Prevents a node that left the cluster from registering again, which would let it drop its taints.
 pub(super) async fn check_registration(request: &Request<'_>) -> Result<(), Status> {
     let Some(node) = node_of(request) else { return Ok(()) };
     let registers = request.is_for("", "nodes") && request.operation() == Operation::Create;
@@ -103,8 +105,8 @@ pub(super) async fn check_registration(request: &Request<'_>) -> Result<(), Stat
     )))
 }
 
-/// Signers believe what a PodCertificateRequest says of its pod. So a node may ask only for a pod that it runs, and only the signers
-/// that the pod names.
+/// Signers trust the pod identity in a PodCertificateRequest, so a node may request certificates only for its
+/// own pods, and only from the signers that the pod references.
 pub(super) async fn check_pod_certificate(request: &Request<'_>, new: &Value) -> Result<(), Status> {
     let Some(node) = node_of(request) else { return Ok(()) };
     if !request.is_for("certificates.k8s.io", "podcertificaterequests") {
@@ -134,7 +136,7 @@ pub(super) async fn check_pod_certificate(request: &Request<'_>, new: &Value) ->
     Ok(())
 }
 
-/// Why the spec of a PodCertificateRequest does not fit its pod.
+/// Returns the reason why a PodCertificateRequest spec does not match its pod, if any.
 fn foreign_pod(spec: &Value, pod: &Value) -> Option<&'static str> {
     let differs = |field: &str| pod["spec"][field] != spec[field];
     let mut sources =
@@ -144,7 +146,7 @@ fn foreign_pod(spec: &Value, pod: &Value) -> Option<&'static str> {
     } else if references::is_mirror(pod) {
         Some("is a mirror pod")
     } else if differs("serviceAccountName") {
-        Some("has another service account")
+        Some("uses a different service account")
     } else if !sources.any(|source| source["podCertificate"]["signerName"] == spec["signerName"]) {
         Some("has no podCertificate volume for this signer")
     } else {
@@ -152,12 +154,13 @@ fn foreign_pod(spec: &Value, pod: &Value) -> Option<&'static str> {
     }
 }
 
-/// The name of the node that asks, if one does.
+/// Returns the node name if the requesting user is a node.
 fn node_of<'a>(request: &Request<'a>) -> Option<&'a str> {
     identity::node_of(&request.user().user, &request.user().groups)
 }
 
-/// Why not, or `None`; as all functions below.
+/// Checks a node's write to a pod. Like the checks below, returns the reason for denial, or `None` if
+/// allowed.
 fn pod(request: &Request<'_>, node: &str, new: Option<&Value>) -> Option<String> {
     let assigned = |pod: Option<&Value>| pod.is_some_and(|pod| text(pod, "/spec/nodeName") == node);
     match (request.operation(), request.subresource()) {
@@ -172,9 +175,9 @@ fn pod(request: &Request<'_>, node: &str, new: Option<&Value>) -> Option<String>
         (Operation::Update, "status") => Some(format!(
             "node {node:?} can only update pod status for pods with spec.nodeName set to itself"
         )),
-        // What a deletion leaves to be finished by others is an update of the pod.
+        // A deletion that does not remove the pod immediately is stored as an update.
         (Operation::Update, "") if assigned(request.old_object()) && meta::is_terminating(new?) => None,
-        // Nodes have no rights to connect to pods, so nothing is left to restrict.
+        // Nodes have no permission to connect to pods, so there is nothing to restrict.
         (Operation::Connect, _) => None,
         (Operation::Create | Operation::Update, other) => {
             Some(format!("unexpected pod subresource {other:?}, only 'status' and 'eviction' are allowed"))
@@ -195,7 +198,8 @@ fn mirror_pod(request: &Request<'_>, node: &str, pod: &Value) -> Option<String> 
     if let Some(why) = owned_by_node(request, node, &owners) {
         return Some(why);
     }
-    references::first_need(pod).map(|what| format!("node {node:?} can not create pods that reference {what}"))
+    references::first_api_dependency(pod)
+        .map(|what| format!("node {node:?} can not create pods that reference {what}"))
 }
 
 fn owned_by_node(request: &Request<'_>, node: &str, owners: &[&Value]) -> Option<String> {
@@ -218,14 +222,14 @@ fn owned_by_node(request: &Request<'_>, node: &str, owners: &[&Value]) -> Option
     }
     let known = request.find_cached("", "nodes", "", node);
     let known = known.as_ref().map_or("", |known| known.uid.as_str());
-    let told = text(owner, "/uid");
-    (known != told).then(|| format!("node {node} UID mismatch: expected {told} got {known}"))
+    let reported = text(owner, "/uid");
+    (known != reported).then(|| format!("node {node} UID mismatch: expected {reported} got {known}"))
 }
 
 fn pod_status(node: &str, old: &Value, new: &Value) -> Option<String> {
     let differs = |pointer: &str| !same(old.at(pointer), new.at(pointer));
     if differs("/metadata/labels") {
-        // By its labels a pod belongs to services.
+        // Labels determine which Services select the pod.
         return Some(format!("node {node:?} cannot update labels through pod status"));
     }
     if differs("/status/resourceClaimStatuses") {
@@ -253,7 +257,8 @@ fn own_node(request: &Request<'_>, node: &str, new: Option<&Value>) -> Option<St
     {
         return Some(format!("node {node:?} is not allowed to modify taints"));
     }
-    // The other nodes route a pod CIDR to whoever has it. With a finalizer a node could not be deleted.
+    // By setting its pod CIDR, a node could attract traffic meant for other nodes. By setting a finalizer, it
+    // could block its own deletion.
     if let Some(field) =
         ["/spec/podCIDR", "/spec/podCIDRs", "/metadata/finalizers"].into_iter().find(|field| changed(field))
     {
@@ -265,7 +270,8 @@ fn own_node(request: &Request<'_>, node: &str, new: Option<&Value>) -> Option<St
     if let Some(part) = overgrown(request.old_object(), new) {
         return Some(format!("node {node:?} is not allowed to make its {part} this large"));
     }
-    // A node that could name an owner could have itself collected, and come back with other taints and labels.
+    // By setting an owner, a node could get itself garbage collected and re-register with different taints
+    // and labels.
     if changed("/metadata/ownerReferences") {
         return Some(format!("node {node:?} is not allowed to modify ownerReferences"));
     }
@@ -274,14 +280,14 @@ fn own_node(request: &Request<'_>, node: &str, new: Option<&Value>) -> Option<St
         .then(|| format!("node {node:?} is not allowed to modify labels: {}", forbidden.join(", ")))
 }
 
-/// Whether this is the one write by which a node takes over the Node that reserved its name, and all taints of that stay.
+/// Whether this write takes over the placeholder Node that reserved the name, and preserves all its taints.
 fn adds_taints_at_registration(old: &Value, new: &Value) -> bool {
     meta::annotation(old, RESERVED).is_some()
         && meta::annotation(new, RESERVED).is_none()
         && items(old.at("/spec/taints")).all(|taint| items(new.at("/spec/taints")).any(|kept| kept == taint))
 }
 
-/// What the control plane has recorded about a node's identity, and the node has changed.
+/// Returns an identity annotation, managed by the control plane, that the node changed without permission.
 fn forbidden_annotation(old: Option<&Value>, new: &Value) -> Option<&'static str> {
     [CERTIFIED_ADDRESSES, JOIN_KEY, LEAVING, RESERVED].into_iter().find(|key| {
         let (before, after) = (old.and_then(|old| meta::annotation(old, key)), meta::annotation(new, key));
@@ -295,7 +301,8 @@ fn forbidden_annotation(old: Option<&Value>, new: &Value) -> Option<&'static str
     })
 }
 
-/// The part that the node grows beyond its share. A Node that is full could no longer be tainted, or annotated for removal.
+/// Returns the part of the Node that this write grows beyond its size limit. Without these limits, a node
+/// could grow its Node to the maximum object size, leaving no room for a taint or a removal annotation.
 fn overgrown(old: Option<&Value>, new: &Value) -> Option<&'static str> {
     let bytes = |node: &Value, pointer: &str| node.at(pointer).map_or(0, |part| part.to_string().len());
     let shares = [
@@ -308,7 +315,7 @@ fn overgrown(old: Option<&Value>, new: &Value) -> Option<&'static str> {
     })
 }
 
-/// Labels that differ and that a node must not touch, sorted.
+/// Returns the changed labels that a node may not modify, sorted.
 fn forbidden_labels<'a>(old: Option<&'a Value>, new: &'a Value) -> Vec<&'a str> {
     let labels = |object: &'a Value| object.at("/metadata/labels");
     let (old, new) = (old.and_then(labels), labels(new));
@@ -321,7 +328,8 @@ fn forbidden_labels<'a>(old: Option<&'a Value>, new: &'a Value) -> Vec<&'a str> 
     forbidden
 }
 
-/// Whether a node may set this label on itself: everything that is not Kubernetes' own, and of that what it reports about itself.
+/// Whether a node may set this label on itself. Labels under `kubernetes.io` and `k8s.io` are forbidden,
+/// except for the kubelet's well-known labels and prefixes.
 pub fn is_node_settable_label(label: &str) -> bool {
     let prefix = label.split_once('/').map_or("", |(prefix, _)| prefix);
     let within = |domain: &str| {
@@ -334,7 +342,7 @@ pub fn is_node_settable_label(label: &str) -> bool {
     !is_of_kubernetes || OWN_LABELS.contains(&label) || OWN_PREFIXES.into_iter().any(within)
 }
 
-/// A node reports how a volume grew, and nothing else of a claim.
+/// A node may update only the volume expansion fields in a claim's status.
 fn claim(request: &Request<'_>, node: &str, new: Option<&Value>) -> Option<String> {
     if request.subresource() != "status" {
         return Some("may only update PVC status".into());
@@ -391,7 +399,7 @@ fn slice(request: &Request<'_>, node: &str, new: Option<&Value>) -> Option<Strin
         .then(|| "can only access ResourceSlice with the same NodeName as the requesting node".into())
 }
 
-/// A node asks for certificates in its own name.
+/// A node may request kubelet certificates only for its own identity.
 fn signing_request(request: &Request<'_>, node: &str, new: Option<&Value>) -> Option<String> {
     const SIGNERS: [&str; 2] =
         ["kubernetes.io/kube-apiserver-client-kubelet", "kubernetes.io/kubelet-serving"];
@@ -402,7 +410,7 @@ fn signing_request(request: &Request<'_>, node: &str, new: Option<&Value>) -> Op
     let pem = STANDARD.decode(text(new, "/spec/request")).unwrap_or_default();
     match SigningRequest::read(&pem) {
         Err(why) => Some(format!("unable to parse csr: {why}")),
-        Ok(asked) => (identity::node_in(&asked.subject.common_name) != Some(node))
+        Ok(csr) => (identity::node_in(&csr.subject.common_name) != Some(node))
             .then(|| format!("can only create a node CSR with CN={}", identity::node_user(node))),
     }
 }

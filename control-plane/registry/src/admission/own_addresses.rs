@@ -1,9 +1,9 @@
-//! Nobody takes the place of the API server or of a node's agent.
+//! ReservedAddresses: prevents workloads from intercepting traffic to the API server or a node agent.
 //!
-//! A Service with such an address among its `externalIPs`, or a pod with such a port as its `hostPort`, would be sent what is meant for them, the
-//! credentials of everybody included. Upstream leaves both to Pod Security and to DenyServiceExternalIPs, which are off by default. Here
-//! exactly these addresses are refused, with their ports, and everything else is admitted. Whether it is served is decided
-//! by the table of [`api::traffic_claims`].
+//! A Service that lists such an address in `externalIPs`, or a pod that uses such a port as its `hostPort`,
+//! would receive that traffic, including client credentials. Upstream relies on Pod Security and
+//! DenyServiceExternalIPs, which are off by default. This plugin rejects only these address and port
+//! combinations. [`api::traffic_claims`] decides whether an admitted address is actually served.
 
 use std::{collections::BTreeSet, net::IpAddr, sync::Arc};
 
@@ -22,7 +22,7 @@ use crate::strategy::{
     service_cidr,
 };
 
-/// Refuses a Service or a pod that takes what is not its own.
+/// Rejects a Service or pod that claims a reserved address or port.
 pub(super) async fn check(request: &Request<'_>, object: &Value) -> Result<(), Status> {
     let refused = if request.is_for("", "services") && request.subresource().is_empty() {
         service(request, object).await?
@@ -44,7 +44,8 @@ async fn service(request: &Request<'_>, service: &Value) -> Result<Option<String
     }
     if ips.len().saturating_mul(items(service.at("/spec/ports")).count()) > EXTERNAL_PORTS_MAX {
         request.warn(&format!(
-            "spec.externalIPs: none is served, since there are more than {EXTERNAL_PORTS_MAX} pairs of an address and a port"
+            "spec.externalIPs: ignored because there are more than {EXTERNAL_PORTS_MAX} address and \
+             port combinations"
         ));
     }
     let mut ranges = request.server_options().service_cidrs.clone();
@@ -53,15 +54,15 @@ async fn service(request: &Request<'_>, service: &Value) -> Result<Option<String
     }
     let inside = ranges.iter().find_map(|range| ips.range(range.network()..=range.broadcast()).next());
     if let Some(ip) = inside {
-        return Ok(Some(format!("externalIPs: {ip} is in the range of the cluster's own Services")));
+        return Ok(Some(format!("externalIPs: {ip} is in the cluster's Service CIDR")));
     }
     let servers = servers(request).await?;
     if let Some((ip, port)) = servers.iter().find(|(ip, port)| ips.contains(ip) && ports.contains(port)) {
-        return Ok(Some(format!("externalIPs: the API server answers on port {port} of {ip}")));
+        return Ok(Some(format!("externalIPs: the API server listens on port {port} of {ip}")));
     }
     let written: BTreeSet<String> = ips.iter().map(IpAddr::to_string).collect();
     for node in request.list_cached("", "nodes", "") {
-        // Most nodes don't have the address anywhere: these need not be parsed.
+        // Skip parsing nodes whose JSON does not contain any of the addresses.
         let json = node.json.bytes();
         let json = std::str::from_utf8(&json).unwrap_or("");
         if !json.split('"').any(|word| written.contains(word)) {
@@ -70,13 +71,13 @@ async fn service(request: &Request<'_>, service: &Value) -> Result<Option<String
         let tree = node.tree()?;
         let port = agent_port(&tree).filter(|port| ports.contains(port));
         if let Some((ip, port)) = addresses(&tree).find(|own| ips.contains(own)).zip(port) {
-            return Ok(Some(format!("externalIPs: node {:?} answers on port {port} of {ip}", node.name)));
+            return Ok(Some(format!("externalIPs: node {:?} listens on port {port} of {ip}", node.name)));
         }
     }
     Ok(None)
 }
 
-/// The addresses and the TCP ports that a Service wants the traffic of. They are kept apart, since pairs would be millions.
+/// Returns a Service's external IPs and TCP ports as separate sets, because there could be millions of pairs.
 fn taken_by_service(service: &Value) -> (BTreeSet<IpAddr>, BTreeSet<u64>) {
     let ips = items(service.at("/spec/externalIPs")).filter_map(|ip| ip.as_str()?.parse().ok());
     let ports = items(service.at("/spec/ports")).filter(|port| is_tcp(port));
@@ -87,27 +88,27 @@ fn is_tcp(port: &Value) -> bool {
     matches!(text(port, "/protocol"), "" | "TCP")
 }
 
-/// A binding names only the node; the ports are those of the stored pod, and cannot change.
+/// Checks the host ports of the stored pod, which are immutable, against the binding's target node.
 async fn binding(request: &Request<'_>, binding: &Value) -> Result<Option<String>, Status> {
     let resource = || request.resource().group_resource();
     let Some(stored) = request.find("", "pods", request.namespace(), request.name()).await? else {
         return Err(Status::not_found(&resource(), request.name()));
     };
-    // The cache may still show an earlier pod of this name, whose ports say nothing about the one that would be bound.
+    // The cache may still hold an earlier pod with the same name but different ports.
     let uid = api::meta::uid(binding);
     if !uid.is_empty() && uid != stored.uid {
         let why =
             format!("Precondition failed: UID in precondition: {uid}, UID in object meta: {}", stored.uid);
         return Err(Status::conflict(&resource(), request.name(), &why));
     }
-    // Most pods have no host port, and need not be parsed.
+    // Skip parsing in the common case of a pod without host ports.
     if std::str::from_utf8(&stored.json.bytes()).is_ok_and(|json| !json.contains("\"hostPort\"")) {
         return Ok(None);
     }
     pod(request, &stored.tree()?, text(binding, "/target/name")).await
 }
 
-/// Only where the pod's node is known: a port that is taken on one is free on others.
+/// Checks a pod's host ports. Skipped until the node is known, because reserved ports differ between nodes.
 async fn pod(request: &Request<'_>, pod: &Value, node: &str) -> Result<Option<String>, Status> {
     let ports = taken_by_pod(pod, "TCP");
     if (ports.is_empty() && taken_by_pod(pod, "UDP").is_empty()) || node.is_empty() {
@@ -116,12 +117,12 @@ async fn pod(request: &Request<'_>, pod: &Value, node: &str) -> Result<Option<St
     let Some(found) = request.find("", "nodes", "", node).await? else { return Ok(None) };
     let tree = found.tree()?;
     if let Some(port) = agent_port(&tree).filter(|port| ports.contains(port)) {
-        return Ok(Some(format!("hostPort: node {node:?} answers on port {port}")));
+        return Ok(Some(format!("hostPort: node {node:?} listens on port {port}")));
     }
     let servers = servers(request).await?;
     let here: Vec<_> = servers.iter().filter(|(ip, _)| addresses(&tree).any(|own| own == *ip)).collect();
     if let Some((_, port)) = here.iter().find(|(_, port)| ports.contains(port)) {
-        return Ok(Some(format!("hostPort: the API server answers on port {port} of node {node:?}")));
+        return Ok(Some(format!("hostPort: the API server listens on port {port} of node {node:?}")));
     }
     Ok(shadowed_listener(pod, !here.is_empty()).map(|Listener { port, purpose, .. }| {
         format!("hostPort: port {port} of node {node:?} is used for {purpose}")
@@ -140,7 +141,7 @@ fn shadowed_listener(pod: &Value, is_server: bool) -> Option<&'static Listener> 
     })
 }
 
-/// The ports of the node that are forwarded to a pod. A pod in the host network has none.
+/// Returns the host ports that are forwarded to a pod. Empty for a pod that uses the host network.
 fn taken_by_pod(pod: &Value, protocol: &str) -> Vec<u64> {
     if pod.at("/spec/hostNetwork") == Some(&Value::Bool(true)) {
         return Vec::new();
@@ -153,13 +154,13 @@ fn taken_by_pod(pod: &Value, protocol: &str) -> Vec<u64> {
     ports.filter_map(|port| port.get("hostPort")?.as_u64()).filter(|port| *port != 0).collect()
 }
 
-/// Where the API servers answer.
+/// Returns the addresses and ports of the API servers.
 async fn servers(request: &Request<'_>) -> Result<Vec<(IpAddr, u64)>, Status> {
     let found = request.find("discovery.k8s.io", "endpointslices", "default", "kubernetes").await?;
     let Some(slice) = found.map(|slice| slice.tree()).transpose()? else { return Ok(Vec::new()) };
     let ips = items(slice.get("endpoints")).flat_map(|endpoint| items(endpoint.get("addresses")));
     let ips = ips.filter_map(|ip| ip.as_str()?.parse::<IpAddr>().ok());
-    // The Leases of the servers name more of their addresses, such as the virtual one.
+    // The server Leases list additional addresses, such as the virtual IP.
     let leases = request.list_cached("coordination.k8s.io", "leases", "kube-system");
     let leases = leases.iter().map(|lease| lease.tree()).collect::<Result<Vec<_>, _>>()?;
     let leases: Vec<_> = leases.into_iter().filter_map(|lease| SERVERS.accept(Arc::new(lease))).collect();
@@ -170,7 +171,7 @@ async fn servers(request: &Request<'_>) -> Result<Vec<(IpAddr, u64)>, Status> {
     Ok(ips.flat_map(|ip| ports.iter().map(move |port| (ip, *port))).collect())
 }
 
-/// Where a node's agent answers.
+/// Returns the port that the node agent listens on.
 fn agent_port(node: &Value) -> Option<u64> {
     node.at("/status/daemonEndpoints/kubeletEndpoint/Port")?.as_u64()
 }
@@ -186,7 +187,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_tcp_ports_that_are_led_elsewhere_are_taken() {
+    fn only_forwarded_tcp_ports_count_as_claimed() {
         let service = json!({"spec": {"externalIPs": ["10.0.0.1", "fd00::1"], "ports": [
             {"port": 6443}, {"port": 53, "protocol": "UDP"}]}});
         let (v4, v6) = ("10.0.0.1".parse().unwrap(), "fd00::1".parse().unwrap());

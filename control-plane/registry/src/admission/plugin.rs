@@ -1,4 +1,4 @@
-//! The trait of admission plugins, and the registry that runs them in order.
+//! The admission plugin trait, and the registry that runs plugins in order.
 
 use std::{
     fmt,
@@ -20,38 +20,42 @@ use crate::{
     tree::copy,
 };
 
-/// Changes or refuses requests. See the [module](super) for an example.
+/// Mutates or rejects requests. See the [module](super) for an example.
 ///
-/// The object is the whole object as it will be stored, also for the subresources `status` and `scale`, and may lack its
-/// [`managedFields`](Self::reads_managed_fields). For a binding, an eviction or a connection it is the body of the request.
+/// A plugin receives the whole object as it will be stored, even for the `status` and `scale` subresources,
+/// but possibly without its [`managedFields`](Self::reads_managed_fields). For a binding, eviction or connect
+/// request, the plugin receives the request body.
 ///
-/// A write that meets a conflict is admitted again, and a later plugin may still refuse it, so avoid side effects. A plugin that
-/// panics, or waits for longer than its [timeout](Self::timeout), fails that request only. It must not block its thread.
+/// Avoid side effects: admission runs again after a write conflict, and a later plugin may still reject the
+/// request. A panic or [timeout](Self::timeout) fails only the current request. A plugin must not block its
+/// thread.
 #[async_trait]
 pub trait AdmissionPlugin: Send + Sync + 'static {
-    /// The name by which it can be disabled, in upper camel case.
+    /// The plugin's name in upper camel case, used to disable it.
     fn name(&self) -> &str;
 
-    /// Whether it is asked about this request. This is called for every write, including those of controllers and nodes.
+    /// Whether the plugin applies to this request. Called for every write, including those from controllers
+    /// and nodes.
     fn handles(&self, request: &Request<'_>) -> bool;
 
-    /// Changes the object. Name, namespace and what the server sets in the metadata cannot be changed. A field that the kind does not
-    /// have is dropped with a warning. A registered plugin is not called for deletions, which have no object.
+    /// Mutates the object. The name, namespace and server-managed metadata cannot be changed. Unknown fields
+    /// are dropped with a warning. Registered plugins are not called for deletions, which have no object.
     async fn mutate(&self, _request: &Request<'_>, _object: &mut Value) -> Result<(), Status> {
         Ok(())
     }
 
-    /// Accepts or refuses the final object. For a deletion it is null; see [`Request::old_object`].
+    /// Accepts or rejects the final object. For a deletion the object is null; see [`Request::old_object`].
     async fn validate(&self, _request: &Request<'_>, _object: &Value) -> Result<(), Status> {
         Ok(())
     }
 
-    /// Whether the security of the cluster depends on it, so that it cannot be disabled or replaced.
+    /// Whether cluster security depends on this plugin. A required plugin cannot be disabled or replaced.
     fn is_required(&self) -> bool {
         false
     }
 
-    /// Whether it takes the place of the plugin of the same name. In all else it is treated like any registered plugin.
+    /// Whether this plugin replaces an existing one with the same name. It is otherwise treated like any
+    /// registered plugin.
     fn is_replacement(&self) -> bool {
         false
     }
@@ -61,23 +65,23 @@ pub trait AdmissionPlugin: Send + Sync + 'static {
         false
     }
 
-    /// Whether the objects that it handles must have their `managedFields`, which makes those writes slower.
+    /// Whether the plugin needs `managedFields` in the objects it handles. This slows down those writes.
     fn reads_managed_fields(&self) -> bool {
         false
     }
 
-    /// How long one call may take.
+    /// The timeout for one call to the plugin.
     fn timeout(&self) -> Duration {
         limits::ADMISSION_PLUGIN_TIMEOUT
     }
 }
 
-/// A plugin with this name is registered already.
+/// A plugin with this name is already registered.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("there is already an admission plugin named {0:?}")]
 pub struct DuplicatePlugin(pub String);
 
-/// The admission plugins of a server, in the order in which they run. The default has the built-in ones.
+/// A server's admission plugins in execution order. The default contains the built-in plugins.
 #[derive(Clone)]
 pub struct Registry {
     entries: Vec<Entry>,
@@ -86,7 +90,8 @@ pub struct Registry {
 #[derive(Clone)]
 struct Entry {
     plugin: Arc<dyn AdmissionPlugin>,
-    /// A built-in plugin bounds its own waits and leaves a well-formed object, so it is spared the timer and the second decoding.
+    /// Whether the plugin is built in. Built-in plugins enforce their own timeouts and produce well-formed
+    /// objects, so no timeout is applied to them and their output is not decoded again.
     is_built_in: bool,
 }
 
@@ -104,11 +109,12 @@ impl fmt::Debug for Registry {
 }
 
 impl Registry {
-    /// Adds a plugin. It runs after the built-in plugins and those registered earlier, and before policies and webhooks. If it changes
-    /// the object, the built-in plugins run once more: a container that it adds gets its token and its default limits.
+    /// Adds a plugin, which runs after the built-in and previously registered plugins, and before policies
+    /// and webhooks. If the plugin changes the object, the built-in plugins run again, so an injected
+    /// container gets a service account token and default limits.
     ///
-    /// It is not asked about what the server writes as `system:apiserver`, such as the first namespaces and roles, so it cannot keep
-    /// the server from starting.
+    /// The plugin is skipped for the server's own writes as `system:apiserver`, such as bootstrap namespaces
+    /// and roles, so it cannot block startup.
     pub fn register(&mut self, plugin: Arc<dyn AdmissionPlugin>) -> Result<(), DuplicatePlugin> {
         if let Some(known) = self.entries.iter_mut().find(|entry| entry.plugin.name() == plugin.name()) {
             if !plugin.is_replacement() || known.plugin.is_required() {
@@ -136,7 +142,8 @@ impl Registry {
         }
     }
 
-    /// Whether all plugins are built in. A registered plugin may read any field of a spec.
+    /// Returns whether all plugins are built in. If not, callers must assume that admission reads every field
+    /// of an object's spec.
     pub(crate) fn is_built_in_only(&self) -> bool {
         self.entries.iter().all(|entry| entry.is_built_in)
     }
@@ -172,7 +179,7 @@ impl Registry {
         Ok(())
     }
 
-    /// Runs the validating phase. The first refusal counts.
+    /// Runs the validating phase, stopping at the first rejection.
     pub(super) async fn validate(&self, request: &Request<'_>, object: &Value) -> Result<(), Status> {
         for entry in &self.entries {
             if !entry.handles(request)? {
@@ -197,7 +204,7 @@ impl Entry {
         if request.options.disabled_admission_plugins.iter().any(|name| name == self.plugin.name()) {
             return Ok(false);
         }
-        // A webhook or policy that was created during this write applies from the next one.
+        // A webhook or policy created during this write applies only to later writes.
         if request.has_partial_spec
             && BuiltIn::DYNAMIC.iter().any(|plugin| plugin.name() == self.plugin.name())
         {
@@ -219,11 +226,11 @@ impl Entry {
     async fn bounded(&self, request: &Request<'_>, call: Call<'_>) -> Result<(), Status> {
         offload::before_webhook();
         let outcome = tokio::time::timeout(self.plugin.timeout(), self.isolated(call)).await;
-        // The plugin is not asked again about the same state of the object.
+        // Record the rejection so that the plugin is not called again for the same version of the object.
         outcome.unwrap_or_else(|_| Err(self.failed("timed out"))).inspect_err(|_| request.warnings.refuse())
     }
 
-    /// Lets the plugin change the object, and makes the result what it would be if the client had sent it.
+    /// Runs the plugin's mutation, then decodes the result as if the client had sent it.
     async fn mutate_and_decode(&self, request: &Request<'_>, object: &mut Value) -> Result<(), Status> {
         let mut changed = object.clone();
         self.plugin.mutate(request, &mut changed).await?;
@@ -239,7 +246,7 @@ impl Entry {
         for warning in warnings {
             request.warn(&format!("admission plugin {:?}: {warning}", self.plugin.name()));
         }
-        let mut after = request.cluster.take_back(request, row, object, sent).await?;
+        let mut after = request.cluster.merge_view(request, row, object, sent).await?;
         copy(object, &mut after, &["metadata", "managedFields"]);
         *object = after;
         request.reinvoke();

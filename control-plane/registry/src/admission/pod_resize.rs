@@ -1,9 +1,10 @@
-//! PodResizeValidator: a pod that runs cannot grow beyond its node, nor be resized in a way that the node has not declared.
+//! PodResizeValidator: rejects a resize that exceeds the node's allocatable resources or needs a feature that
+//! the node has not declared.
 
 use api::{
     Status, meta,
     quantity::Quantity,
-    quota::{Amounts, Basis, Half, pod_total},
+    quota::{Amounts, Basis, ResourceField, pod_total},
     status::{Cause, CauseType},
 };
 use serde_json::Value;
@@ -11,13 +12,13 @@ use serde_json::Value;
 use super::{Operation, Request};
 use crate::strategy::rules::{items, text};
 
-/// How an amount is written.
+/// Converts a quantity to the integer shown in error messages.
 type Count = fn(Quantity) -> i64;
 
-/// What a node must have enough of.
+/// The resources checked against the node's allocatable.
 const COUNTED: [(&str, Count); 2] = [("cpu", Quantity::millis), ("memory", Quantity::units)];
 
-/// Refuses what the pod's node cannot give.
+/// Rejects a resize that the pod's node cannot satisfy.
 pub(super) async fn check(request: &Request<'_>, pod: &Value) -> Result<(), Status> {
     let is_resize = request.operation() == Operation::Update
         && request.is_for("", "pods")
@@ -45,7 +46,8 @@ pub(super) async fn check(request: &Request<'_>, pod: &Value) -> Result<(), Stat
     Err(status)
 }
 
-/// The features that this change needs and that the node lacks in `status.declaredFeatures` (KEP-5328).
+/// Returns the features that the resize requires but that are missing from the node's
+/// `status.declaredFeatures` (KEP-5328).
 fn undeclared(node: &Value, old: &Value, new: &Value) -> Vec<&'static str> {
     let differ = |old: &Value, new: &Value| old["resources"] != new["resources"];
     let mut init = items(old["spec"].get("initContainers")).zip(items(new["spec"].get("initContainers")));
@@ -71,13 +73,13 @@ fn fault(node: &Value, pod: &Value) -> Option<(CauseType, String)> {
         let why = format!("pod resize is only supported on linux nodes, node {name:?} is {system:?}");
         return Some((CauseType::UnsupportedPlatform, why));
     }
-    let wanted = pod_total(pod, Half::Requests, Basis::Overhead);
+    let wanted = pod_total(pod, ResourceField::Requests, Basis::Overhead);
     let given = Amounts::read(node.pointer("/status/allocatable"));
     let of = |amounts: &Amounts, name: &str| amounts.get(name).unwrap_or_default();
     let lacking = COUNTED.iter().filter_map(|(name, count)| {
         let (wanted, given) = (of(&wanted, name), of(&given, name));
-        let told = || format!("{name}, requested: {}, allocatable: {}", count(wanted), count(given));
-        (wanted > given).then(told)
+        let reported = || format!("{name}, requested: {}, allocatable: {}", count(wanted), count(given));
+        (wanted > given).then(reported)
     });
     let lacking: Vec<String> = lacking.collect();
     let why = || format!("node didn't have enough allocatable resources: {}", lacking.join("; "));

@@ -1,4 +1,4 @@
-//! Priority: the class of a pod becomes a number, and one class at most is everybody's default.
+//! Priority: resolves a pod's PriorityClass to a value, and allows at most one global default class.
 
 use api::{Status, meta, pointer::Pointer as _};
 use serde_json::Value;
@@ -12,10 +12,11 @@ use crate::{
 const GROUP: &str = "scheduling.k8s.io";
 const CLASSES: &str = "priorityclasses";
 const PREEMPTS: &str = "PreemptLowerPriority";
-/// What the class decides of a pod.
+/// The pod spec fields derived from the PriorityClass.
 const DECIDED: [&str; 2] = ["priority", "preemptionPolicy"];
 
-/// Resolves `priorityClassName` of a new pod. An update that leaves out what was resolved keeps it.
+/// Resolves the `priorityClassName` of a new pod. An update that omits the resolved fields keeps their old
+/// values.
 pub(super) async fn apply(request: &Request<'_>, pod: &mut Value) -> Result<(), Status> {
     if request.is("", "pods", Operation::Update)
         && let Some(old) = request.old_object()
@@ -40,11 +41,11 @@ pub(super) async fn apply(request: &Request<'_>, pod: &mut Value) -> Result<(), 
     resolve(class.as_ref(), pod).map_err(|why| request.forbid(&why))
 }
 
-/// The class for pods that name none: the lowest, should there be several.
+/// Returns the global default class. If there are several, the lowest value wins.
 fn default_class(request: &Request<'_>) -> Result<Option<Value>, Status> {
     let mut defaults = Vec::new();
     for class in request.list_cached(GROUP, CLASSES, "") {
-        // Every pod asks, and most classes need not be parsed.
+        // This runs for every pod, so avoid parsing classes that are not the default.
         if !std::str::from_utf8(&class.json.bytes()).is_ok_and(|json| json.contains("\"globalDefault\":true"))
         {
             continue;
@@ -61,7 +62,7 @@ fn value(class: &Value) -> i64 {
     class.get("value").and_then(Value::as_i64).unwrap_or(0)
 }
 
-/// Writes what the class says into the pod, which must not say otherwise.
+/// Copies the class's priority and preemption policy to the pod. Fails if the pod specifies different values.
 fn resolve(class: Option<&Value>, pod: &mut Value) -> Result<(), String> {
     let priority = class.map_or(0, value);
     let policy = class.map_or("", |class| text(class, "/preemptionPolicy"));
@@ -85,12 +86,12 @@ fn resolve(class: Option<&Value>, pod: &mut Value) -> Result<(), String> {
     Ok(())
 }
 
-/// Refuses a second default class.
+/// Rejects a second global default class.
 pub(super) fn check(request: &Request<'_>, class: &Value) -> Result<(), Status> {
-    let concerns = request.resource().group == GROUP
+    let applies = request.resource().group == GROUP
         && request.resource().plural == CLASSES
         && request.subresource().is_empty();
-    if !concerns || class.get("globalDefault") != Some(&Value::Bool(true)) {
+    if !applies || class.get("globalDefault") != Some(&Value::Bool(true)) {
         return Ok(());
     }
     match default_class(request)? {
@@ -113,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pod_gets_what_its_class_says() {
+    fn pod_priority_is_resolved_from_its_class() {
         let class = json!({"metadata": {"name": "high"}, "value": 100, "preemptionPolicy": "Never"});
         let resolved = |class: Option<&Value>, spec: Value| {
             let mut pod = json!({ "spec": spec });

@@ -1,4 +1,4 @@
-//! A request as admission plugins see it, and what they can ask of the cluster.
+//! The admission request, and the cluster access that it gives to plugins.
 
 use std::{
     any::Any,
@@ -23,21 +23,21 @@ use crate::{
     outbound::{Authorization, CallError, Webhooks},
 };
 
-/// What a request does.
+/// The operation being admitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operation {
-    /// It creates an object, or posts to a subresource such as `eviction`.
+    /// Creates an object, or posts to a subresource such as `eviction`.
     Create,
-    /// It replaces or patches an object or one of its subresources.
+    /// Updates or patches an object or one of its subresources.
     Update,
-    /// It deletes an object.
+    /// Deletes an object.
     Delete,
-    /// It opens a connection through an object, such as `exec`.
+    /// Opens a connection through a subresource such as `exec`.
     Connect,
 }
 
 impl Operation {
-    /// As rules of webhooks and policies write it.
+    /// Returns the name used in webhook and policy rules, such as `CREATE`.
     pub fn word(self) -> &'static str {
         match self {
             Self::Create => "CREATE",
@@ -59,25 +59,28 @@ pub struct Request<'a> {
     pub(crate) subresource: &'a str,
     pub(crate) operation: Operation,
     pub(crate) old: Option<&'a Value>,
-    /// What the caller wants of the write: a dry run, a field manager.
+    /// The write options, such as dry run and field manager.
     pub(crate) write: &'a WriteOptions,
     /// The `DeleteOptions` of a deletion.
     pub(crate) deletion: Option<&'a Value>,
-    /// Whether it follows from a request that was admitted already: a pod changes because of a binding.
-    pub(crate) is_judged: bool,
-    /// Whether its body is posted to an object and not stored: a binding, an eviction, the options of a connection.
+    /// Whether this write results from an already admitted request, such as the pod update caused by a
+    /// binding.
+    pub(crate) is_admitted: bool,
+    /// Whether the request body is posted to an object but not stored, as for a binding, an eviction or
+    /// connect options.
     pub(crate) is_posted: bool,
-    /// Whether the objects lack parts of their spec. No webhook or policy matched the request when it started.
+    /// Whether parts of the old and new object's spec were left unparsed. This is done only if no webhook or
+    /// policy matched the request when the request started.
     pub(crate) has_partial_spec: bool,
     pub(crate) rounds: Rounds,
-    /// The means to call webhooks, once a transport has lent them.
+    /// The webhook client, once the transport layer has installed it.
     pub(crate) webhooks: Option<&'a dyn Webhooks>,
     pub(crate) warnings: &'a Warnings,
-    /// The authorizer, once a transport has lent it.
+    /// The authorizer, once the transport layer has installed it.
     pub(crate) authorizer: Option<&'a dyn Authorization>,
 }
 
-/// What the first round of the mutating phase leaves for the second.
+/// State carried from the first round of the mutating phase to the second.
 #[derive(Default)]
 pub(crate) struct Rounds {
     is_second_wanted: AtomicBool,
@@ -90,7 +93,7 @@ impl Rounds {
     }
 }
 
-/// One value of each type that was asked for. The list only grows, so reading takes no lock.
+/// A map with one lazily created value per type. It is append-only, so reads need no lock.
 #[derive(Default)]
 pub(crate) struct States(OnceLock<Box<(Box<dyn Any + Send + Sync>, States)>>);
 
@@ -110,22 +113,23 @@ impl<'a> Request<'a> {
         self.caller
     }
 
-    /// What it does.
+    /// The operation being admitted.
     pub fn operation(&self) -> Operation {
         self.operation
     }
 
-    /// Whether it is for this resource or one of its subresources, in any version. The core group is `""`.
+    /// Whether the request targets this resource or one of its subresources, in any version. The core group
+    /// is `""`.
     pub fn is_for(&self, group: &str, resource: &str) -> bool {
         self.row.group == group && self.row.plural == resource
     }
 
-    /// Whether it is this operation on the resource itself, not on a subresource.
+    /// Whether the request performs this operation on the resource itself, not on a subresource.
     pub fn is(&self, group: &str, resource: &str, operation: Operation) -> bool {
         self.is_for(group, resource) && self.subresource.is_empty() && self.operation == operation
     }
 
-    /// The resource, in the version of the request.
+    /// Returns the resource in the requested API version.
     pub fn resource(&self) -> &'a Resource {
         self.row
     }
@@ -140,7 +144,7 @@ impl<'a> Request<'a> {
         self.namespace
     }
 
-    /// The name of the object. While a name is yet to be generated, this is its prefix.
+    /// The object's name, or its `generateName` prefix if the name has not been generated yet.
     pub fn name(&self) -> &'a str {
         self.name
     }
@@ -150,17 +154,19 @@ impl<'a> Request<'a> {
         self.old
     }
 
-    /// Whether it creates or updates a stored object. Deletions, bindings, evictions and connections do not.
+    /// Whether the request creates or updates a stored object. Deletions, bindings, evictions and connections
+    /// do not.
     pub fn stores_object(&self) -> bool {
         !self.is_posted && matches!(self.operation, Operation::Create | Operation::Update)
     }
 
-    /// Whether its body is posted to an object and not stored: a binding, an eviction, the options of a connection.
+    /// Whether the request body is posted to an object but not stored, as for a binding, an eviction or
+    /// connect options.
     pub fn is_posted(&self) -> bool {
         self.is_posted
     }
 
-    /// Whether nothing will be stored. A plugin must then have no side effects.
+    /// Whether this is a dry run, in which a plugin must have no side effects.
     pub fn is_dry_run(&self) -> bool {
         self.write.dry_run
     }
@@ -170,29 +176,31 @@ impl<'a> Request<'a> {
         self.deletion
     }
 
-    /// The field manager and the other options of the write, and the annotations of its audit event.
+    /// The write options, including the field manager and the audit annotations.
     pub fn write_options(&self) -> &'a WriteOptions {
         self.write
     }
 
-    /// A value that lives as long as this admission of the request, through both rounds of the mutating phase. There is one of each
-    /// type, so use a type of your own.
+    /// Returns state scoped to this admission attempt, shared by both mutating rounds. There is one value per
+    /// type, so use a private type.
     pub fn state<T: Any + Default + Send + Sync>(&self) -> &T {
         self.rounds.states.of_type()
     }
 
-    /// Like [`state`](Self::state), but it lives as long as the server. One plugin may serve several servers and clusters.
+    /// Like [`state`](Self::state), but the value lives as long as the server. Keep per-server state here
+    /// rather than in the plugin, because one plugin instance may be shared by several servers and clusters.
     pub fn server_state<T: Any + Default + Send + Sync>(&self) -> &'a T {
         self.cluster.states().of_type()
     }
 
-    /// Asks for the second round of the mutating phase. A registered plugin that changes the object gets it without asking.
+    /// Requests a second mutating round. This happens automatically when a registered plugin changes the
+    /// object.
     pub fn reinvoke(&self) {
         self.rounds.is_second_wanted.store(true, Ordering::Relaxed);
     }
 
-    /// Keeps the server from admitting the same state of the object again after the error that the plugin is about to return. The
-    /// errors of registered plugins always count so.
+    /// Marks the error that the plugin is about to return as final, so admission is not retried on the same
+    /// version of the object. Errors from registered plugins are always final.
     pub fn mark_refused(&self) {
         self.warnings.refuse();
     }
@@ -202,8 +210,9 @@ impl<'a> Request<'a> {
         self.options
     }
 
-    /// Reads another object, whatever the user's rights; `namespace` is empty for cluster-scoped resources. The object may be a moment
-    /// old, but `None` is certain.
+    /// Gets another object without checking the user's permissions. `namespace` is empty for cluster-scoped
+    /// resources. A returned object may be slightly stale, but `None` always means that the object does not
+    /// exist.
     #[boxed]
     pub async fn get(
         &self,
@@ -214,14 +223,16 @@ impl<'a> Request<'a> {
         self.cluster.object(&Target::new(resource.clone(), namespace, name)).await
     }
 
-    /// Lists the objects of a namespace, or of all if it is empty, whatever the user's rights. The list may be a moment old.
+    /// Lists objects without checking the user's permissions. An empty `namespace` means all namespaces. The
+    /// result may be slightly stale.
     #[boxed]
     pub async fn list(&self, resource: &GroupVersionResource, namespace: &str) -> Result<Vec<Value>, Status> {
         let row = self.cluster.row_named(resource).ok_or_else(Status::no_such_resource)?;
         self.cluster.objects(&row, namespace).await
     }
 
-    /// Like [`get`](Self::get), for a built-in resource of version `v1`, but it neither copies nor parses the object.
+    /// Like [`get`](Self::get), for a built-in resource of version `v1`, but it neither copies nor parses the
+    /// object.
     pub async fn find(
         &self,
         group: &str,
@@ -232,7 +243,8 @@ impl<'a> Request<'a> {
         self.cluster.find(group, resource, namespace, name).await
     }
 
-    /// Like [`find`](Self::find), but it reads only this server's cache, which may lack an object that exists.
+    /// Like [`find`](Self::find), but reads only this server's cache and may therefore miss an existing
+    /// object.
     pub fn find_cached(
         &self,
         group: &str,
@@ -243,14 +255,14 @@ impl<'a> Request<'a> {
         self.cluster.cached(group, resource, namespace, name)
     }
 
-    /// Like [`list`](Self::list), for a built-in resource of version `v1`, but it neither parses the objects nor waits for this
-    /// server's cache to be filled.
+    /// Like [`list`](Self::list), for a built-in resource of version `v1`, but it neither parses the objects
+    /// nor waits for this server's cache to be filled.
     pub fn list_cached(&self, group: &str, resource: &str, namespace: &str) -> Vec<Arc<Encoded>> {
         self.cluster.list(group, resource, namespace)
     }
 
-    /// All objects of a built-in resource of version `v1`, with the revision of their last change, without a copy. `None` if the
-    /// resource is not served, or if this server's cache is being filled and `wait` is false.
+    /// Returns a zero-copy snapshot of a built-in `v1` resource, with the revision of its last change.
+    /// Returns `None` if the resource is not served, or if its cache is still loading and `wait` is false.
     pub async fn snapshot(
         &self,
         group: &str,
@@ -265,33 +277,36 @@ impl<'a> Request<'a> {
         self.cluster.row_of(kind)
     }
 
-    /// The other versions and groups in which the objects of the request are served, with its subresource.
+    /// Returns the other groups and versions that serve the request's resource and subresource.
     pub fn equivalent_resources(&self) -> Vec<Arc<Resource>> {
         self.cluster.equivalents(self.row, self.subresource)
     }
 
-    /// An object as a client of this or an [equivalent](Self::equivalent_resources) resource sees it: in that version, and as the
-    /// subresource shows it.
+    /// Converts an object to the version of `to`, which is the request's resource or an
+    /// [equivalent](Self::equivalent_resources) one. For a subresource request, the result has the
+    /// subresource's kind.
     pub async fn convert(&self, to: &Resource, object: &Value) -> Result<Value, Status> {
         self.cluster.view(self, to, object).await
     }
 
-    /// What becomes of the object `before` when its [converted](Self::convert) form is replaced by `changed`.
+    /// Reverses [`convert`](Self::convert): applies the modified representation `changed` to the object
+    /// `before`.
     pub async fn convert_back(
         &self,
         from: &Resource,
         before: &Value,
         changed: Value,
     ) -> Result<Value, Status> {
-        self.cluster.take_back(self, from, before, changed).await
+        self.cluster.merge_view(self, from, before, changed).await
     }
 
-    /// Whether the server has the means to [call webhooks](Self::call_webhook) yet.
+    /// Whether the server is ready to [call webhooks](Self::call_webhook).
     pub fn can_call_webhooks(&self) -> bool {
         self.webhooks.is_some()
     }
 
-    /// Posts JSON to the URL or Service of a `WebhookClientConfig`, over the server's connections, and returns the response's body.
+    /// Posts JSON to the URL or Service of a `WebhookClientConfig`, over the server's connections, and
+    /// returns the response's body.
     pub async fn call_webhook(
         &self,
         config: &Value,
@@ -299,12 +314,13 @@ impl<'a> Request<'a> {
         timeout: Duration,
     ) -> Result<Bytes, CallError> {
         let webhooks =
-            self.webhooks.ok_or_else(|| CallError::Refused("there is no way to call it".into()))?;
+            self.webhooks.ok_or_else(|| CallError::Refused("no webhook client is available".into()))?;
         offload::before_webhook();
         webhooks.call(config, body, timeout).await
     }
 
-    /// Asks the authorizer whether the user may also do something else. `resource` may name a subresource, as in `pods/exec`.
+    /// Checks whether the user is authorized for another action. `resource` may include a subresource, as in
+    /// `pods/exec`.
     pub fn is_allowed(&self, verb: &str, group: &str, resource: &str, namespace: &str, name: &str) -> bool {
         let authorizer = self.authorizer();
         let (resource, subresource) = resource.split_once('/').unwrap_or((resource, ""));
@@ -316,7 +332,7 @@ impl<'a> Request<'a> {
 
     /// Sends a warning to the client with the response.
     pub fn warn(&self, warning: &str) {
-        self.warnings.say(warning);
+        self.warnings.record(warning);
     }
 
     /// Adds an annotation to the audit event. The key needs a prefix, as in `example.com/reason`.
@@ -324,28 +340,28 @@ impl<'a> Request<'a> {
         self.write.audit.add(key, || value.to_owned());
     }
 
-    /// The error with which a plugin refuses the request: 403 Forbidden, with the reason.
+    /// Builds a 403 Forbidden error with the given reason.
     pub fn forbid(&self, why: &str) -> Status {
         Status::forbidden(&self.row.group_resource(), self.name, why)
     }
 
-    /// The `authorizer` of CEL expressions: it answers what the user may do.
+    /// Returns the CEL `authorizer`, which checks the requesting user's permissions.
     pub fn authorizer(&self) -> impl expressions::Authorizer + Send {
-        CallersRights { caller: self.caller, by: self.authorizer }
+        CelAuthorizer { caller: self.caller, by: self.authorizer }
     }
 }
 
-/// Answers expressions that ask what somebody may do.
-struct CallersRights<'a> {
+/// Performs the authorization checks of CEL expressions.
+struct CelAuthorizer<'a> {
     caller: &'a Caller,
     by: Option<&'a dyn Authorization>,
 }
 
-impl expressions::Authorizer for CallersRights<'_> {
+impl expressions::Authorizer for CelAuthorizer<'_> {
     fn authorize(&self, check: &Check<'_>, verb: &str) -> expressions::Decision {
         match self.by {
             Some(by) => by.decide(self.caller, check, verb),
-            // Without an authorizer only those are allowed who need none.
+            // Without an authorizer, allow only `system:masters`, which bypasses authorization.
             None => expressions::Decision {
                 allowed: self.caller.groups.iter().any(|group| group == "system:masters"),
                 ..expressions::Decision::default()

@@ -1,5 +1,5 @@
-//! Rights that ResourceClaims need besides the right to write them. Upstream checks them in its strategy and answers as it does to
-//! invalid objects; they are here because they need the namespace and the authorizer.
+//! Additional authorization checks for ResourceClaim writes. Upstream runs them in its strategy and reports
+//! validation errors; they are here because they need the namespace and the authorizer.
 
 use std::collections::BTreeSet;
 
@@ -10,12 +10,12 @@ use super::{Operation, Request};
 use crate::strategy::rules::{items, same, text};
 
 const GROUP: &str = "resource.k8s.io";
-/// Label of the namespaces whose pods may reach devices that others use.
+/// The namespace label that permits admin access to devices in use by other pods.
 const ADMIN_ACCESS: &str = "resource.kubernetes.io/admin-access";
-/// What a token that is bound to a pod says of its node.
+/// The user extra key that holds the node name of a pod-bound token.
 const NODE_OF_TOKEN: &str = "authentication.kubernetes.io/node-name";
 
-/// Checks a write of a claim or a template.
+/// Checks a write to a ResourceClaim or ResourceClaimTemplate.
 pub(super) async fn check(request: &Request<'_>, new: &Value) -> Result<(), Status> {
     if request.resource().group != GROUP {
         return Ok(());
@@ -24,9 +24,10 @@ pub(super) async fn check(request: &Request<'_>, new: &Value) -> Result<(), Stat
     let (mut causes, admin) = match (request.resource().plural.as_str(), request.old_object()) {
         ("resourceclaims", _) if is_created => (Vec::new(), admin_request(&new["spec"])),
         ("resourceclaimtemplates", _) if is_created => (Vec::new(), admin_request(&new["spec"]["spec"])),
-        ("resourceclaims", Some(old)) if request.subresource() == "status" => {
-            (status_rights(request, old, new), admin_result(new).filter(|_| admin_result(old).is_none()))
-        }
+        ("resourceclaims", Some(old)) if request.subresource() == "status" => (
+            status_permission_errors(request, old, new),
+            admin_result(new).filter(|_| admin_result(old).is_none()),
+        ),
         _ => return Ok(()),
     };
     if let Some(path) = admin {
@@ -46,7 +47,7 @@ pub(super) async fn check(request: &Request<'_>, new: &Value) -> Result<(), Stat
     }
 }
 
-/// The path of the first request for admin access.
+/// Returns the field path of the first device request that sets `adminAccess`.
 fn admin_request(spec: &Value) -> Option<String> {
     let at = items(spec.at("/devices/requests")).position(|one| one["exactly"]["adminAccess"] == true)?;
     Some(format!("spec.devices.requests[{at}].adminAccess"))
@@ -59,9 +60,10 @@ fn admin_result(claim: &Value) -> Option<String> {
     Some(format!("status.allocation.devices.results[{at}].adminAccess"))
 }
 
-/// Drivers may write the status, but must neither allocate devices nor speak for other drivers.
-fn status_rights(request: &Request<'_>, old: &Value, new: &Value) -> Vec<Cause> {
-    // A patch has become an update by now, so the right to either will do.
+/// Authorizes a status update. Drivers must not allocate devices or change the device status of other
+/// drivers.
+fn status_permission_errors(request: &Request<'_>, old: &Value, new: &Value) -> Vec<Cause> {
+    // Patches are indistinguishable from updates at this point, so accept either permission.
     let may = |subresource: &str, prefix: &str, namespace: &str, name: &str| {
         let resource = format!("resourceclaims/{subresource}");
         request.user().groups.iter().any(|group| group == "system:masters")
@@ -75,7 +77,7 @@ fn status_rights(request: &Request<'_>, old: &Value, new: &Value) -> Vec<Cause> 
         let why = "changing status.allocation or status.reservedFor requires resource=\"resourceclaims/binding\", verb=\"update\" permission";
         causes.push(Cause::forbidden("status", why));
     }
-    // Without an allocation nothing can be said of devices, and what was said goes.
+    // Device status requires an allocation, and is removed along with it.
     if new["status"]["allocation"].is_null() {
         return causes;
     }
@@ -98,7 +100,7 @@ fn status_rights(request: &Request<'_>, old: &Value, new: &Value) -> Vec<Cause> 
     causes
 }
 
-/// The node of a claim whose devices only one node reaches.
+/// Returns the node name if the claim is allocated to exactly one node.
 fn allocated_node(claim: &Value) -> Option<&str> {
     let [term] = claim.at("/status/allocation/nodeSelector/nodeSelectorTerms")?.as_array()?.as_slice() else {
         return None;

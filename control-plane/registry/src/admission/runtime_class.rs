@@ -1,4 +1,4 @@
-//! RuntimeClass: what a way of running costs, and which nodes have it.
+//! RuntimeClass: applies a class's pod overhead and scheduling constraints.
 
 use api::{Status, pointer::Pointer as _, quota::Amounts};
 use serde_json::Value;
@@ -11,9 +11,9 @@ use crate::{
 
 const GROUP: &str = "node.k8s.io";
 const CLASSES: &str = "runtimeclasses";
-const NOT_ITS_OWN: &str = "pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead";
+const OVERHEAD_MISMATCH: &str = "pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead";
 
-/// Gives a new pod the overhead, the node selector and the tolerations of its class.
+/// Applies the overhead, node selector and tolerations of the RuntimeClass to a new pod.
 pub(super) async fn apply(request: &Request<'_>, pod: &mut Value) -> Result<(), Status> {
     if !request.is("", "pods", Operation::Create) {
         return Ok(());
@@ -24,7 +24,7 @@ pub(super) async fn apply(request: &Request<'_>, pod: &mut Value) -> Result<(), 
     }
 }
 
-/// Refuses a new pod with another overhead than that of its class.
+/// Rejects a new pod whose overhead differs from that of its RuntimeClass.
 pub(super) async fn check(request: &Request<'_>, pod: &Value) -> Result<(), Status> {
     if !request.is("", "pods", Operation::Create) {
         return Ok(());
@@ -35,7 +35,7 @@ pub(super) async fn check(request: &Request<'_>, pod: &Value) -> Result<(), Stat
         return Ok(());
     }
     Err(request.forbid(match of_class {
-        Some(_) => NOT_ITS_OWN,
+        Some(_) => OVERHEAD_MISMATCH,
         None => "pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead",
     }))
 }
@@ -59,7 +59,7 @@ fn complete(class: &Value, pod: &mut Value) -> Result<(), String> {
     if let Some(fixed) = fixed(class) {
         let given = Amounts::read(pod.at("/spec/overhead"));
         if !given.is_empty() && given != Amounts::read(Some(fixed)) {
-            return Err(NOT_ITS_OWN.to_owned());
+            return Err(OVERHEAD_MISMATCH.to_owned());
         }
         set(pod, &["spec", "overhead"], fixed.clone());
     }
@@ -83,7 +83,7 @@ fn complete(class: &Value, pod: &mut Value) -> Result<(), String> {
     Ok(())
 }
 
-/// Tolerations without those that another one covers; of equal ones the first stays.
+/// Removes tolerations that are covered by another one. Keeps the first of any duplicates.
 fn merged(all: &[&Value]) -> Vec<Value> {
     let mut kept: Vec<Value> = Vec::new();
     for (at, toleration) in all.iter().enumerate() {
@@ -96,7 +96,7 @@ fn merged(all: &[&Value]) -> Vec<Value> {
     kept
 }
 
-/// Whether `wide` tolerates all that `narrow` tolerates.
+/// Whether `wide` tolerates every taint that `narrow` tolerates.
 fn covers(wide: &Value, narrow: &Value) -> bool {
     let differs = |field: &str| !same(wide.get(field), narrow.get(field));
     if wide == narrow {
@@ -128,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pod_gets_the_costs_and_the_nodes_of_its_class() {
+    fn a_pod_gets_the_overhead_and_scheduling_of_its_class() {
         let class = json!({"overhead": {"podFixed": {"cpu": "10m"}}, "scheduling": {
             "nodeSelector": {"vm": "yes"}, "tolerations": [{"key": "vm", "operator": "Exists"}]}});
         let completed = |spec: Value| {
@@ -146,7 +146,7 @@ mod tests {
             Ok(json!({"overhead": {"cpu": "10m"}, "nodeSelector": {"a": "b", "vm": "yes"},
                 "tolerations": [{"key": "gpu", "operator": "Exists"}, {"key": "vm", "operator": "Exists"}]}))
         );
-        assert_eq!(completed(json!({"overhead": {"cpu": "1"}})), Err(NOT_ITS_OWN.to_owned()));
+        assert_eq!(completed(json!({"overhead": {"cpu": "1"}})), Err(OVERHEAD_MISMATCH.to_owned()));
         assert_eq!(
             completed(json!({"nodeSelector": {"vm": "no"}})).unwrap_err(),
             "conflict: runtimeClass.scheduling.nodeSelector[vm] = yes; pod.spec.nodeSelector[vm] = no"

@@ -1,10 +1,10 @@
-//! One APIService for each group and version that this server serves itself, as kube-aggregator makes them.
+//! One APIService for each locally served group version, as kube-aggregator creates them.
 
 use serde_json::{Value, json};
 
 use crate::Catalog;
 
-/// Groups, and how much they are preferred over others; upstream's numbers.
+/// The `groupPriorityMinimum` of each API group, as upstream.
 const GROUPS: [(&str, i64); 23] = [
     ("", 18_000),
     ("apps", 17_800),
@@ -31,7 +31,7 @@ const GROUPS: [(&str, i64); 23] = [
     ("metrics.k8s.io", 100),
 ];
 
-/// Preference of a version within its group; most have the same.
+/// Returns the priority of a version within its group.
 fn version_priority(group: &str, version: &str) -> i64 {
     match (group, version) {
         ("", _) => 1,
@@ -42,7 +42,8 @@ fn version_priority(group: &str, version: &str) -> i64 {
     }
 }
 
-/// The APIServices of a catalog. `apiregistration.k8s.io` has none: it is what they are made of.
+/// Returns the APIServices for a catalog. `apiregistration.k8s.io`, which defines APIService itself, has
+/// none.
 pub(super) fn all(catalog: &Catalog) -> Vec<Value> {
     let mut versions: Vec<(&str, &str)> =
         catalog.rows().iter().map(|row| (row.group.as_str(), row.version.as_str())).collect();
@@ -70,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_version_has_one() {
+    fn every_group_version_has_an_api_service() {
         let all = all(&Catalog::builtin());
         let names: Vec<&str> = all.iter().map(api::meta::name).collect();
         assert!(names.contains(&"v1.") && names.contains(&"v2.autoscaling") && names.contains(&"v1.apps"));

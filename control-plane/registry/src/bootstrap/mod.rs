@@ -1,8 +1,7 @@
-//! What every cluster has from the first moment: namespaces, roles, priority classes and the service of the
-//! API itself.
+//! Bootstrap objects: the system namespaces, default roles, priority classes and the `kubernetes` Service.
 //!
-//! Everything here goes through the verbs, as the user `system:apiserver`, and is safe to repeat: every server
-//! does it at every start.
+//! All writes use the regular write path as `system:apiserver`. They are idempotent, and every server runs
+//! them on every start.
 
 mod api_services;
 mod joining;
@@ -26,8 +25,8 @@ fn write_options() -> WriteOptions {
     WriteOptions { field_manager: "kontiki".into(), ..WriteOptions::default() }
 }
 
-/// Creates what is missing of the objects every cluster has, and repairs what is held by Services. Safe to
-/// call from every server, at any time.
+/// Creates missing bootstrap objects and repairs Service allocations. Safe to call from any server at any
+/// time.
 #[boxed]
 pub async fn ensure(registry: &Registry) -> Result<(), Status> {
     registry.ready().await?;
@@ -50,7 +49,7 @@ pub async fn ensure(registry: &Registry) -> Result<(), Status> {
     registry.repair_claims().await
 }
 
-/// Creates a default role or binding, or adds to it what this version needs.
+/// Creates a default role or binding, or adds the rules and subjects that this version needs.
 async fn reconcile_rbac(registry: &Registry, wanted: Value) -> Result<(), Status> {
     let target = target_of(registry, &wanted)?;
     let cached = registry.cached(&target.scope.resource);
@@ -65,18 +64,20 @@ async fn reconcile_rbac(registry: &Registry, wanted: Value) -> Result<(), Status
     unless_refused(&target.name, written)
 }
 
-/// What a policy or webhook of an existing cluster refuses must not keep its servers from starting. The next start tries again.
+/// Logs and ignores the rejection of a bootstrap write by a policy or webhook, so that the rejection cannot
+/// block server startup. The write is retried at the next start.
 fn unless_refused(name: &str, written: Result<(), Status>) -> Result<(), Status> {
     match written {
         Err(why) if matches!(why.code, 400 | 403 | 422) || why.is_from_webhook() => {
-            tracing::warn!(name, %why, "a bootstrap object was refused");
+            tracing::warn!(name, %why, "a bootstrap object was rejected");
             Ok(())
         }
         written => written,
     }
 }
 
-/// Only where there is no class at all: who has classes of their own may have deleted ours.
+/// Creates the default classes only if no class exists, because users with their own classes may have deleted
+/// the defaults.
 async fn create_first(
     registry: &Registry,
     group: &str,
@@ -95,12 +96,12 @@ async fn create_first(
 
 async fn publish_versions(registry: &Registry) -> Result<(), Status> {
     let resource = GroupVersionResource::new("apiregistration.k8s.io", "v1", "apiservices");
-    // From then on the cache knows which are there.
+    // Populate the cache so that existing APIServices are skipped.
     registry.list(&Scope { resource, namespace: String::new() }, &ListOptions::default()).await?;
     create_all(registry, api_services::all(&registry.catalog())).await
 }
 
-/// Makes the APIServices of a group anew that this server serves, where they were deleted.
+/// Recreates the deleted APIServices of a locally served group.
 #[boxed]
 pub async fn restore_api_services(registry: &Registry, group: &str) -> Result<(), Status> {
     let mut services = api_services::all(&registry.catalog());
@@ -116,7 +117,7 @@ fn target_of(registry: &Registry, object: &Value) -> Result<Target, Status> {
     Ok(Target::new(row.gvr(), api::meta::namespace(object), api::meta::name(object)))
 }
 
-/// Creates what is missing of these side by side, so that they share commits.
+/// Creates the missing objects concurrently, so that their commits are batched.
 async fn create_all(registry: &Registry, objects: Vec<Value>) -> Result<(), Status> {
     stream::iter(objects)
         .map(|object| create_missing(registry, object))
@@ -127,7 +128,7 @@ async fn create_all(registry: &Registry, objects: Vec<Value>) -> Result<(), Stat
 
 async fn create_missing(registry: &Registry, object: Value) -> Result<(), Status> {
     let target = target_of(registry, &object)?;
-    // The cache spares a server that starts into an old cluster a hundred transactions.
+    // Checking the cache saves about a hundred transactions when a server starts in an existing cluster.
     if let Some(snapshot) = registry.cached(&target.scope.resource)
         && snapshot.get(&target.scope.namespace, &target.name).is_some()
     {

@@ -1,12 +1,12 @@
-//! The default roles and bindings, from the table `roles.txt`, and what a cluster of an earlier version lacks of them.
+//! The default roles and bindings, parsed from `roles.txt`, and their reconciliation after an upgrade.
 //!
 //! | line | means |
 //! |---|---|
 //! | `role NAME`, `role NAMESPACE/NAME` | a ClusterRole or a Role; the lines below belong to it |
 //! | `rule GROUPS \| RESOURCES \| VERBS \| NAMES` | a rule, with or without names. `core` is the group without a name |
-//! | `paths PATHS \| VERBS` | a rule about other paths |
-//! | `aggregates` | it has the rules of the roles that go into it |
-//! | `into ROLES` | its rules go into these |
+//! | `paths PATHS \| VERBS` | a rule for non-resource URLs |
+//! | `aggregates` | the role aggregates the rules of other roles |
+//! | `into ROLES` | the role is aggregated into these roles |
 //! | `since VERSION` | the role's lines below are left out while an earlier version is emulated; as its first line, the whole role is |
 //! | `bind KIND=NAME ...` | a binding with the role's name, or that after `as=`. Service accounts are those of `kube-system` |
 
@@ -21,16 +21,16 @@ use crate::{
 
 const TABLE: &str = include_str!("roles.txt");
 const RBAC: &str = "rbac.authorization.k8s.io";
-/// With the value `false`, an administrator keeps a default role or binding as it is.
+/// Setting this annotation to `false` excludes a default role or binding from reconciliation.
 const AUTOUPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
 
-/// Every role and binding of a version.
+/// Returns all bootstrap roles and bindings for a Kubernetes version.
 pub(super) fn all(apis: Apis, version: KubernetesVersion) -> Vec<Value> {
     let roles = TABLE.split("\nrole ").skip(1).filter_map(|text| at(version, text)).map(|text| read(&text));
     roles.filter(|objects| is_needed(&objects[0], apis)).flatten().collect()
 }
 
-/// The lines of one role that hold at a version; `None` if the role came later.
+/// Returns the lines of one role that apply at `version`, or `None` if the role was introduced later.
 fn at(version: KubernetesVersion, text: &str) -> Option<String> {
     let mut kept = Vec::new();
     for line in text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')) {
@@ -43,7 +43,8 @@ fn at(version: KubernetesVersion, text: &str) -> Option<String> {
     Some(kept.join("\n"))
 }
 
-/// A role that names a resource which is not served belongs to a component that does not run. Those that serve users and all controllers stay.
+/// Whether to create a role. A role that references an unserved resource belongs to a component that does not
+/// run. User-facing roles and the shared controller role are always created.
 fn is_needed(role: &Value, apis: Apis) -> bool {
     let is_served = |rule: &Value| {
         let words = |field: &'static str| {
@@ -58,7 +59,7 @@ fn is_needed(role: &Value, apis: Apis) -> bool {
         || items(role.get("rules")).all(is_served)
 }
 
-/// One role of the table, and its binding.
+/// Parses one role and its bindings from the table.
 fn read(text: &str) -> Vec<Value> {
     let mut lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
     let title = lines.next().expect("a role has a name");
@@ -81,7 +82,7 @@ fn read(text: &str) -> Vec<Value> {
                 let (named, subjects): (Vec<_>, Vec<_>) = pairs.partition(|(kind, _)| *kind == "as");
                 all.push(binding(named.first().map_or(name, |(_, name)| name), name, &subjects));
             }
-            _ => unreachable!("the table has no line such as {line:?}"),
+            _ => unreachable!("unknown directive in roles.txt: {line:?}"),
         }
     }
     all[0]["rules"] = rules.into();
@@ -98,7 +99,7 @@ fn rule(fields: &[&str], columns: &str) -> Value {
     fields.iter().zip(columns.split('|')).map(|(field, column)| (*field, words(column))).collect()
 }
 
-/// Makes a Role of a ClusterRole, and a RoleBinding of its binding.
+/// Converts a ClusterRole to a Role, or a ClusterRoleBinding to a RoleBinding.
 fn move_to(namespace: &str, object: &mut Value) {
     object["metadata"]["namespace"] = namespace.into();
     if object["kind"] == "ClusterRole" {
@@ -109,12 +110,13 @@ fn move_to(namespace: &str, object: &mut Value) {
     }
 }
 
-/// The label of roles whose rules go into `name`.
+/// Returns the label that aggregates a role into the role `name`.
 fn aggregate_to(name: &str) -> String {
     format!("{RBAC}/aggregate-to-{name}")
 }
 
-/// A stored role or binding with the rules, subjects and labels that it lacks; `None` if it lacks none or is to be left alone. Nothing is taken away.
+/// Adds missing rules, subjects and labels to a stored role or binding, never removing any. Returns `None` if
+/// nothing is missing or the object must not be updated.
 pub(super) fn completed(stored: &Value, wanted: &Value) -> Option<Value> {
     if meta::annotation(stored, AUTOUPDATE) == Some("false") || stored["roleRef"] != wanted["roleRef"] {
         return None;
@@ -142,7 +144,7 @@ pub(super) fn completed(stored: &Value, wanted: &Value) -> Option<Value> {
     (new != *stored).then_some(new)
 }
 
-/// Whether one rule allows all that another does.
+/// Whether the first rule grants every permission that the second grants.
 fn covers(had: &Value, rule: &Value) -> bool {
     let lists = |field: &str| {
         items(rule.get(field)).all(|word| items(had.get(field)).any(|own| own == word || own == "*"))
@@ -177,7 +179,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_role_of_an_earlier_version_gets_what_it_lacks_and_keeps_what_it_has() {
+    fn an_older_role_is_reconciled_additively() {
         let wanted = read("r\n rule core | pods | get\n rule apps | deployments | get list").remove(0);
         let mut stored = read("r\n rule core | * | get\n rule apps | deployments | get list | one").remove(0);
         let new = completed(&stored, &wanted).unwrap();

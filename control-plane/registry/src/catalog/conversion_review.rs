@@ -1,10 +1,10 @@
 //! Conversion webhooks.
 //!
-//! Custom resources in another version, by the webhook that their definition names.
+//! Converts custom resources between versions by calling the webhook configured in their CRD.
 //!
-//! Its answer is checked as k8s.io/apiextensions-apiserver `pkg/apiserver/conversion/webhook_converter.go` does (v1.36): as many objects as were
-//! sent, in their order, of the version that was asked for, and the same but for what a version may show differently. Of the metadata only
-//! labels and annotations are taken.
+//! The response is validated as in k8s.io/apiextensions-apiserver
+//! `pkg/apiserver/conversion/webhook_converter.go` (v1.36): it must contain the same objects in the same
+//! order, in the requested version. Metadata changes other than labels and annotations are discarded.
 
 use api::{GroupVersionKind, Reason, Status, meta, status::Cause};
 use bytes::Bytes;
@@ -21,7 +21,8 @@ use crate::{
 const GROUP: &str = "apiextensions.k8s.io";
 const KIND: &str = "ConversionReview";
 
-/// Converts objects to the version `wanted`, such as `example.com/v2`. `webhook` is the `spec.conversion.webhook` of their definition.
+/// Converts objects to the API version `wanted`, such as `example.com/v2`. `webhook` is the CRD's
+/// `spec.conversion.webhook`.
 pub(crate) async fn by_webhook(
     webhooks: &dyn Webhooks,
     webhook: &Value,
@@ -30,7 +31,7 @@ pub(crate) async fn by_webhook(
 ) -> Result<Vec<Value>, Status> {
     let Some(first) = objects.first() else { return Ok(objects) };
     let kind = GroupVersionKind::from_api_version(text(first, "/apiVersion"), text(first, "/kind"));
-    // Upstream passes this on as a plain error, which has no reason.
+    // Upstream returns a plain error here, so the status has no reason.
     let failed = |why: String| {
         let mut status =
             Status::failure(Reason::Unknown, format!("conversion webhook for {} {why}", shown(&kind)));
@@ -47,9 +48,9 @@ pub(crate) async fn by_webhook(
     let body = Bytes::from(review.to_string());
     let objects = review["request"]["objects"].take();
     let client = webhook.get("clientConfig").unwrap_or(&Value::Null);
-    let answered = webhooks.call(client, body, limits::CONVERSION_TIMEOUT).await;
-    let answered = answered.map_err(|why| failed(format!("failed: {why}")))?;
-    let converted = read(version, &uid, &answered).map_err(|why| failed(format!("failed: {why}")))?;
+    let reply = webhooks.call(client, body, limits::CONVERSION_TIMEOUT).await;
+    let reply = reply.map_err(|why| failed(format!("failed: {why}")))?;
+    let converted = read(version, &uid, &reply).map_err(|why| failed(format!("failed: {why}")))?;
     let sent = items(Some(&objects)).count();
     if converted.len() != sent {
         return Err(failed(format!("returned {} objects, expected {sent}", converted.len())));
@@ -67,7 +68,7 @@ fn shown(kind: &GroupVersionKind) -> String {
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct Answered {
+struct ReviewResponse {
     kind: String,
     api_version: String,
     response: Option<Response>,
@@ -81,17 +82,17 @@ struct Response {
     result: Value,
 }
 
-/// The converted objects, or why there are none.
+/// Parses a `ConversionReview` response and returns the converted objects.
 fn read(version: &str, uid: &str, body: &[u8]) -> Result<Vec<Value>, String> {
-    let answered: Answered = serde_json::from_slice(body).map_err(|why| why.to_string())?;
-    let said = GroupVersionKind::from_api_version(&answered.api_version, &answered.kind);
+    let reply: ReviewResponse = serde_json::from_slice(body).map_err(|why| why.to_string())?;
+    let declared = GroupVersionKind::from_api_version(&reply.api_version, &reply.kind);
     let expected = GroupVersionKind::new(GROUP, version, KIND);
-    // The older version was never looked at so closely.
+    // The kind and UID of `v1beta1` responses are not validated.
     let is_strict = version == "v1";
-    if is_strict && said != expected {
-        return Err(format!("expected webhook response of {}, got {}", shown(&expected), shown(&said)));
+    if is_strict && declared != expected {
+        return Err(format!("expected webhook response of {}, got {}", shown(&expected), shown(&declared)));
     }
-    let response = answered.response.ok_or("no response provided")?;
+    let response = reply.response.ok_or("no response provided")?;
     if is_strict && response.uid != uid {
         return Err(format!("expected response.uid={uid:?}, got {:?}", response.uid));
     }
@@ -102,7 +103,7 @@ fn read(version: &str, uid: &str, body: &[u8]) -> Result<Vec<Value>, String> {
     }
 }
 
-/// The converted object with the metadata of the original but for labels and annotations.
+/// Validates a converted object and restores the original metadata, except for labels and annotations.
 pub(super) fn accept(original: &Value, mut converted: Value, wanted: &str) -> Result<Value, String> {
     let version = text(&converted, "/apiVersion");
     if version != wanted {
@@ -118,12 +119,12 @@ pub(super) fn accept(original: &Value, mut converted: Value, wanted: &str) -> Re
             return Err(format!("must have the same {what}: {} != {}", of(original), of(&converted)));
         }
     }
-    let Some(Value::Object(mut answered)) = take(&mut converted, &["metadata"]) else {
+    let Some(Value::Object(mut reply)) = take(&mut converted, &["metadata"]) else {
         return Err("missing metadata in converted object".into());
     };
     let mut metadata = original.get("metadata").and_then(Value::as_object).cloned().unwrap_or_default();
     for field in ["labels", "annotations"] {
-        replace(field, &mut metadata, answered.remove(field))?;
+        replace(field, &mut metadata, reply.remove(field))?;
     }
     converted["metadata"] = Value::Object(metadata);
     Ok(converted)
@@ -164,7 +165,7 @@ mod tests {
     use super::*;
     use crate::outbound::CallError;
 
-    /// Answers with what the function makes of the request.
+    /// A fake webhook that computes its response with the given function.
     struct Fake(fn(&Value) -> Value);
 
     #[async_trait]
@@ -173,8 +174,8 @@ mod tests {
             let review: Value = serde_json::from_slice(&body).unwrap();
             let mut response = (self.0)(&review["request"]);
             response["uid"] = review["request"]["uid"].clone();
-            let answer = json!({"kind": KIND, "apiVersion": review["apiVersion"], "response": response});
-            Ok(Bytes::from(answer.to_string()))
+            let responder = json!({"kind": KIND, "apiVersion": review["apiVersion"], "response": response});
+            Ok(Bytes::from(responder.to_string()))
         }
     }
 
@@ -213,12 +214,12 @@ mod tests {
         );
     }
 
-    /// What a webhook makes of a request.
-    type Answer = fn(&Value) -> Value;
+    /// Maps a conversion request to the webhook's response.
+    type Responder = fn(&Value) -> Value;
 
     #[tokio::test]
-    async fn a_wrong_answer_is_refused() {
-        let cases: [(Answer, &str); 5] = [
+    async fn an_invalid_response_is_rejected() {
+        let cases: [(Responder, &str); 5] = [
             (|_| json!({"result": {"status": "Failed", "message": "cannot"}}), "failed: cannot"),
             (|_| json!({"result": {"status": "Success"}}), "returned 0 objects, expected 2"),
             (

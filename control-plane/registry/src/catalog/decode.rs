@@ -1,7 +1,8 @@
-//! From a caller's tree to an object in its stored version: kind, types, unknown fields, defaults.
+//! Decodes a request body into its storage version: checks the kind, field types and unknown fields, and
+//! applies defaults.
 //!
-//! Invariant C3: a field that the schema does not know is refused or named in a warning, as the caller wishes; it is
-//! dropped without a word only for who asked for that.
+//! Invariant C3: an unknown field causes an error or a warning, depending on `fieldValidation`. It is dropped
+//! silently only with `Ignore`.
 
 use api::{
     GroupVersionKind, Status,
@@ -12,7 +13,7 @@ use serde_json::Value;
 use super::{Resource, Schema, conversion};
 use crate::contract::FieldValidation;
 
-/// Checks that a body is what `kind` says, and cleans it. Answers warnings.
+/// Checks a body against `kind` and its schema, and prunes unknown fields. Returns warnings.
 pub(crate) fn check(
     kind: &GroupVersionKind,
     schema: Option<&Schema>,
@@ -23,7 +24,7 @@ pub(crate) fn check(
     checked(schema, body, validation).map_err(|why| schema::cannot_be_handled(kind, &why.message))
 }
 
-/// The same for what a patch made of an object. An error is about the patch: `refuse` says it, given what is wrong.
+/// Like `check`, for the result of a patch. `refuse` converts a type error into an error about the patch.
 pub(crate) fn check_patched(
     kind: &GroupVersionKind,
     schema: Option<&Schema>,
@@ -56,7 +57,8 @@ fn checked(
     outcome
 }
 
-/// The same for a configuration that is applied. Its unknown fields stay for the apply itself to refuse.
+/// Like `check`, for an apply configuration. Unknown fields are kept so that server-side apply can reject
+/// them.
 pub(crate) fn check_applied(
     kind: &GroupVersionKind,
     schema: Option<&Schema>,
@@ -74,15 +76,15 @@ fn identify(kind: &GroupVersionKind, body: &mut Value) -> Result<(), Status> {
         Status::bad_request("the object provided is unrecognized: a JSON object is expected")
     })?;
     let expected = kind.api_version();
-    let said = |fields: &serde_json::Map<String, Value>, key: &str| {
+    let declared = |fields: &serde_json::Map<String, Value>, key: &str| {
         fields.get(key).and_then(Value::as_str).filter(|s| !s.is_empty()).map(str::to_owned)
     };
-    if let Some(version) = said(fields, "apiVersion").filter(|v| *v != expected) {
+    if let Some(version) = declared(fields, "apiVersion").filter(|v| *v != expected) {
         return Err(Status::bad_request(format!(
             "the API version in the data ({version}) does not match the expected API version ({expected})"
         )));
     }
-    if let Some(other) = said(fields, "kind").filter(|k| *k != kind.kind) {
+    if let Some(other) = declared(fields, "kind").filter(|k| *k != kind.kind) {
         return Err(Status::bad_request(format!(
             "{other} in version {:?} cannot be handled as a {}: the object provided is of another kind",
             kind.version, kind.kind
@@ -93,15 +95,15 @@ fn identify(kind: &GroupVersionKind, body: &mut Value) -> Result<(), Status> {
     Ok(())
 }
 
-/// Makes an object of `row` that admission has changed what it would be if its author had sent it so: checked, without unknown
-/// fields, with defaults.
+/// Decodes an object again after admission mutated it: checks types, prunes unknown fields and applies
+/// defaults.
 pub(crate) fn again(row: &Resource, object: &mut Value) -> Result<(), Status> {
     check(&row.gvk(), row.schema.as_ref(), object, FieldValidation::Ignore)?;
     to_stored(row, object);
     Ok(())
 }
 
-/// Makes a checked object of `row` what the verbs work on, defaults included.
+/// Applies defaults to a checked object and converts it to the version that the verbs process.
 pub(crate) fn to_stored(row: &Resource, object: &mut Value) {
     if let Some(schema) = &row.schema {
         schema::apply_defaults(schema.table(), schema.ty, object);

@@ -1,5 +1,5 @@
-//! The resources that are served: everything the router, discovery, RBAC names, the verbs and the watch cache
-//! need to know of a kind, as data. Adding a kind is adding a row (see [`rows`]).
+//! The catalog of served resources. It describes each kind, as data, for routing, discovery, RBAC, the verbs
+//! and the watch cache. To add a kind, add a row (see [`rows`]).
 
 pub(crate) mod conversion;
 pub(crate) mod conversion_review;
@@ -18,120 +18,124 @@ use serde_json::Value;
 
 use crate::{
     Apis,
-    strategy::{self, Particulars, Selectable},
+    strategy::{self, Selectable, StrategyRef},
 };
 
 /// A subresource of a resource.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Subresource {
-    /// `status`, `scale`, `exec`, ...
+    /// The subresource name, such as `status`, `scale` or `exec`.
     pub name: String,
-    /// The kind it speaks.
+    /// The kind of the subresource's request and response bodies.
     pub kind: GroupVersionKind,
-    /// Verbs as discovery shows them.
+    /// The verbs listed in discovery.
     pub verbs: Vec<String>,
 }
 
-/// Where the objects of a resource are kept. Several versions, and even groups, may share one place.
+/// Where a resource's objects are stored. Several versions, and even groups, may share a location.
 #[derive(Clone, Debug)]
 pub struct StorageLocation {
-    /// What new objects say they are. Custom resources may have older ones beside them, in other versions.
+    /// The storage version for new writes. Existing custom resources may be stored in other versions.
     pub kind: GroupVersionKind,
     /// Key prefix in the store, with a slash at the end: `/registry/apps/deployments/`.
     pub prefix: String,
     /// Fields by which objects can be selected, in any version.
     pub selectable: Arc<[Selectable]>,
-    /// The current schemas of a custom resource by API version, including versions that are not served. Empty for built-in resources.
+    /// The current schemas of a custom resource by API version, including versions that are not served. Empty
+    /// for built-in resources.
     pub declared: HashMap<String, Schema>,
-    /// The revision of that declaration; 0 for built-in resources. What is cached under an older one is read again.
+    /// The revision of the CRD that declared these schemas, or 0 for built-in resources. A cache built from
+    /// an older revision is reloaded.
     pub declared_at: i64,
-    /// The UID and generation of the CustomResourceDefinition at that revision.
+    /// The UID and generation of the CustomResourceDefinition that declared the schemas.
     pub definition: Option<(String, i64)>,
 }
 
 impl StorageLocation {
-    /// The place of a built-in resource.
+    /// Creates the storage location of a built-in resource.
     pub fn new(kind: GroupVersionKind, prefix: String, selectable: Arc<[Selectable]>) -> Self {
         Self { kind, prefix, selectable, declared: HashMap::new(), declared_at: 0, definition: None }
     }
 
-    /// Whether the objects here hold secret data.
+    /// Whether the objects stored at this location contain secret data.
     pub(crate) fn is_secret(&self) -> bool {
         api::protected::is_secret(&self.kind.group, self.prefix.rsplit('/').nth(1).unwrap_or_default())
     }
 }
 
-/// Where the fields of a `Scale` are in a custom resource, key by key.
+/// The paths of the `Scale` fields in a custom resource, as lists of keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScalePaths {
-    /// The number of replicas that is wanted.
+    /// The path of the desired replica count (`specReplicasPath`).
     pub wanted: Vec<String>,
-    /// The number that runs.
+    /// The path of the observed replica count (`statusReplicasPath`).
     pub running: Vec<String>,
-    /// The selector of what runs, as text; empty when it has none.
+    /// The path of the label selector string (`labelSelectorPath`), or empty.
     pub selector: Vec<String>,
 }
 
-/// How objects come from their stored version to the one that is asked for.
+/// How objects are converted between the storage version and the requested version.
 #[derive(Clone, Debug)]
 pub enum Conversion {
-    /// By code of ours, for the few built-in kinds that have two versions.
+    /// Built-in conversion, for the few built-in kinds with two versions.
     Builtin,
-    /// Versions of a custom resource that differ only in their name.
+    /// Only `apiVersion` changes (CRD conversion strategy `None`).
     Rename,
-    /// By a webhook of the definition: its `spec.conversion.webhook`.
+    /// Conversion by the webhook in the CRD's `spec.conversion.webhook`.
     Webhook(Arc<Value>),
-    /// By a function in this process.
+    /// Conversion by an in-process function.
     Function(converter::Converter),
 }
 
-/// One served resource in one version.
+/// A served resource in a specific API version.
 pub struct Resource {
     /// API group; empty for the core group.
     pub group: String,
     /// Version within the group.
     pub version: String,
-    /// Kind of one object.
+    /// The object kind, such as `Pod`.
     pub kind: String,
-    /// Kind of a list.
+    /// The list kind, such as `PodList`.
     pub list_kind: String,
-    /// Name in paths.
+    /// The plural name used in URL paths.
     pub plural: String,
-    /// Name on the command line.
+    /// The singular name used on the command line.
     pub singular: String,
-    /// Whether objects live in namespaces.
+    /// Whether the resource is namespaced.
     pub namespaced: bool,
-    /// Such as `po`.
+    /// Short names, such as `po`.
     pub short_names: Vec<String>,
-    /// Such as `all`.
+    /// Categories, such as `all`.
     pub categories: Vec<String>,
-    /// Verbs as discovery shows them.
+    /// The verbs listed in discovery.
     pub verbs: Vec<String>,
-    /// What else can be asked of an object.
+    /// The subresources, such as `status`.
     pub subresources: Vec<Subresource>,
-    /// Where objects are kept; `None` for reviews, which the transport answers.
+    /// The storage location. `None` for unstored resources such as reviews, which the transport layer
+    /// handles.
     pub location: Option<StorageLocation>,
     /// Fields by which objects can be selected in this version, besides name and namespace.
     pub selectable: Arc<[Selectable]>,
-    /// How objects come here from their stored version.
+    /// How objects are converted from the storage version to this version.
     pub conversion: Conversion,
-    /// Where a custom resource has what its subresource `scale` shows; `None` for built-in ones, which all have it in the same place.
+    /// The field paths behind a custom resource's `scale` subresource. `None` for built-in resources, which
+    /// all use the same paths.
     pub scale: Option<ScalePaths>,
-    /// What `kubectl get` shows of a custom resource beside its name: the `additionalPrinterColumns` of its definition.
+    /// The CRD's `additionalPrinterColumns`, shown by `kubectl get`.
     pub columns: Vec<Value>,
-    /// What who uses this version of a custom resource is told, when its definition says that it has had its day.
+    /// The warning returned to clients if the CRD marks this version as deprecated.
     pub deprecation: Option<String>,
-    /// What is particular about the kind.
-    pub strategy: Particulars,
-    /// What objects look like; `None` when the table does not have the kind.
+    /// Kind-specific defaulting, validation and update behavior.
+    pub strategy: StrategyRef,
+    /// The object schema, or `None` if the kind is not in the schema table.
     pub schema: Option<Schema>,
 }
 
-/// The type of a kind, and the table it is in.
+/// A kind's root type and the schema table that defines it.
 #[derive(Clone, Debug)]
 pub struct Schema {
     table: Tables,
-    /// The type.
+    /// The root type's ID in the table.
     pub ty: TypeId,
 }
 
@@ -142,22 +146,22 @@ enum Tables {
 }
 
 impl Schema {
-    /// The type of a built-in kind.
+    /// Returns the schema of a built-in kind.
     pub fn builtin(kind: &GroupVersionKind) -> Option<Self> {
         Self::builtin_at(kind, KubernetesVersion::NEWEST)
     }
 
-    /// The same, without the fields that came after `version`.
+    /// Returns the schema of a built-in kind without the fields added after `version`.
     fn builtin_at(kind: &GroupVersionKind, version: KubernetesVersion) -> Option<Self> {
         Table::builtin().kind(kind).map(|ty| Self { table: Tables::Builtin(version), ty })
     }
 
-    /// A type of a custom resource.
+    /// Creates the schema of a custom resource.
     pub fn own(table: Arc<Table>, ty: TypeId) -> Self {
         Self { table: Tables::Own(table), ty }
     }
 
-    /// The table of the type.
+    /// Returns the table that defines the type.
     pub fn table(&self) -> &Table {
         match &self.table {
             Tables::Builtin(version) => Table::builtin_at(*version),
@@ -183,32 +187,32 @@ impl Resource {
         GroupVersionResource::new(&self.group, &self.version, &self.plural)
     }
 
-    /// Group and resource, as messages name them.
+    /// The group and resource, as used in error messages.
     pub fn group_resource(&self) -> GroupResource {
         GroupResource { group: self.group.clone(), resource: self.plural.clone() }
     }
 
-    /// `v1` or `apps/v1`.
+    /// The `apiVersion` string, such as `v1` or `apps/v1`.
     pub fn api_version(&self) -> String {
         if self.group.is_empty() { self.version.clone() } else { format!("{}/{}", self.group, self.version) }
     }
 
-    /// One of its subresources.
+    /// Looks up a subresource by name.
     pub fn subresource(&self, name: &str) -> Option<&Subresource> {
         self.subresources.iter().find(|sub| sub.name == name)
     }
 
-    /// Whether `status` is written apart from the rest.
+    /// Whether the resource has a `status` subresource.
     pub fn has_status(&self) -> bool {
         self.subresource("status").is_some()
     }
 
-    /// Whether a CustomResourceDefinition made it.
+    /// Whether the resource is defined by a CustomResourceDefinition.
     pub fn is_custom(&self) -> bool {
-        matches!(self.strategy, Particulars::Custom(_))
+        matches!(self.strategy, StrategyRef::Custom(_))
     }
 
-    /// Whether objects may be stored in another version than this row serves.
+    /// Whether the storage version may differ from this served version.
     pub fn is_converted(&self) -> bool {
         self.is_custom()
             || self.location.as_ref().is_some_and(|location| {
@@ -216,13 +220,13 @@ impl Resource {
             })
     }
 
-    /// Whether a verb of discovery is served.
+    /// Whether the resource supports this verb.
     pub fn serves(&self, verb: &str) -> bool {
         self.verbs.iter().any(|v| v == verb)
     }
 }
 
-/// Every resource that is served at one moment. Grows by building a new one.
+/// An immutable set of served resources. Changes replace the whole catalog.
 #[derive(Clone, Debug, Default)]
 pub struct Catalog {
     version: KubernetesVersion,
@@ -236,14 +240,15 @@ impl Catalog {
         Self::of(Apis::Kubernetes, KubernetesVersion::NEWEST)
     }
 
-    /// The built-in kinds of one kind of control plane, at one version.
+    /// Returns the built-in resources of an API set at a Kubernetes version.
     pub(crate) fn of(apis: Apis, version: KubernetesVersion) -> Self {
         let served =
             rows::ROWS.iter().filter(|row| row.since <= version && apis.serves(row.group, row.plural));
         Self::from_rows(version, served.map(|row| Arc::new(row.resource(version))).collect())
     }
 
-    /// The version of Kubernetes whose resources and fields it has. That is not the binary's own until an upgrade is finalized.
+    /// The Kubernetes version whose resources and fields are served. It lags the binary's version until an
+    /// upgrade is finalized.
     pub fn version(&self) -> KubernetesVersion {
         self.version
     }
@@ -253,8 +258,8 @@ impl Catalog {
         Self { version, rows, by_resource }
     }
 
-    /// This catalog with other custom resources, all of them. Built-in ones stay, and are never hidden. Groups come in the order of their names,
-    /// versions in that of their maturity.
+    /// Returns a copy with all custom resources replaced by `custom`, sorted by group name and version
+    /// priority. They cannot shadow built-in resources.
     pub(crate) fn with_custom(&self, custom: impl IntoIterator<Item = Arc<Resource>>) -> Self {
         let mut rows: Vec<_> = self.rows.iter().filter(|row| !row.is_custom()).cloned().collect();
         let is_taken =
@@ -267,13 +272,14 @@ impl Catalog {
         Self::from_rows(self.version, rows)
     }
 
-    /// This catalog without what is measured when it is read, such as metrics: that has no past.
+    /// Returns a copy without resources that are computed on read, such as metrics, because they have no
+    /// history.
     pub(crate) fn without_live_readings(&self) -> Self {
         let has_past = |row: &&Arc<Resource>| row.location.is_some() || !row.serves("list");
         Self::from_rows(self.version, self.rows.iter().filter(has_past).cloned().collect())
     }
 
-    /// All rows; groups and their versions in upstream's order of preference.
+    /// Returns all resources, with groups and versions in upstream's priority order.
     pub fn rows(&self) -> &[Arc<Resource>] {
         &self.rows
     }
@@ -283,18 +289,19 @@ impl Catalog {
         self.rows.iter().any(|row| row.group == group && row.version == version)
     }
 
-    /// The row of a resource.
+    /// Looks up a resource by group, version and name.
     pub fn get(&self, resource: &GroupVersionResource) -> Option<&Arc<Resource>> {
         self.by_resource.get(resource)
     }
 
-    /// The row that serves objects of a kind.
+    /// Looks up the resource that serves a kind.
     pub fn by_kind(&self, kind: &GroupVersionKind) -> Option<&Arc<Resource>> {
         self.rows.iter().find(|r| r.kind == kind.kind && r.group == kind.group && r.version == kind.version)
     }
 }
 
-/// How clients rank versions: `v2`, `v1`, `v1beta2`, `v1alpha1`, and then others by name (k8s.io/apimachinery pkg/version).
+/// Returns the sort key for version priority: `v2`, `v1`, `v1beta2`, `v1alpha1`, then others by name
+/// (k8s.io/apimachinery pkg/version).
 pub(crate) fn maturity(version: &str) -> (u8, u64, u64, Reverse<String>) {
     let other = (0, 0, 0, Reverse(version.to_owned()));
     let Some(rest) = version.strip_prefix('v') else { return other };
@@ -309,7 +316,6 @@ pub(crate) fn maturity(version: &str) -> (u8, u64, u64, Reverse<String>) {
     minor.parse().map_or(other, |minor| (stage, major, minor, Reverse(String::new())))
 }
 
-/// Words of a row are borrowed; this is how they become owned.
 fn owned(words: &[&str]) -> Vec<String> {
     words.iter().map(|word| (*word).to_owned()).collect()
 }
@@ -350,7 +356,7 @@ impl rows::Row {
             scale: None,
             columns: Vec::new(),
             deprecation: None,
-            strategy: Particulars::Builtin(strategy),
+            strategy: StrategyRef::Builtin(strategy),
             schema: Schema::builtin_at(&GroupVersionKind::new(group, version, self.kind), served),
         }
     }

@@ -1,6 +1,6 @@
 //! Finalization of CustomResourceDefinitions.
 //!
-//! The end of a definition: every object of it is deleted first, finalizers and all, and then the definition goes.
+//! A CRD is removed only after all its custom resources have been deleted and finalized.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use api::{
 use serde_json::{Value, json};
 
 use super::{
-    follow::{GROUP, LOOK_AGAIN, PLURAL},
+    follow::{CLEANUP_POLL_INTERVAL, GROUP, PLURAL},
     names::{condition, is_true},
 };
 use crate::{
@@ -24,12 +24,12 @@ use crate::{
 
 const TERMINATING: &str = "Terminating";
 
-/// Who writes when nobody asked for it.
-fn myself() -> Caller {
+/// The identity used for the server's own writes.
+fn server_identity() -> Caller {
     Caller::new("system:apiserver", &["system:masters"])
 }
 
-/// Changes the status or finalizers of a definition, unless it is gone.
+/// Updates the status or finalizers of a CRD, if it still exists.
 pub(super) async fn change(
     core: &Core,
     name: &str,
@@ -37,13 +37,14 @@ pub(super) async fn change(
 ) -> Result<(), Status> {
     let target = Target::new(GroupVersionResource::new(GROUP, "v1", PLURAL), "", name).subresource("status");
     let options = WriteOptions { field_manager: "kube-apiserver".into(), ..WriteOptions::default() };
-    core.rewrite_status(&myself(), &target, &options, change).await
+    core.rewrite_status(&server_identity(), &target, &options, change).await
 }
 
-/// Deletes all objects, waits until they are gone, and lets the definition go. Failures are written to its conditions and tried again.
+/// Deletes all custom resources, waits for their removal, and removes the CRD's finalizer. Failures are
+/// recorded in its conditions and retried.
 pub(super) async fn run(core: &Arc<Core>, definition: &Value, row: Option<&Arc<Resource>>) {
     let name = meta::name(definition);
-    let say = |status: &'static str, reason: &'static str, message: String, done: bool| {
+    let set_condition = |status: &'static str, reason: &'static str, message: String, done: bool| {
         change(core, name, move |old| {
             let mut new = old.clone();
             condition(&mut new, TERMINATING, status, (reason, &message), &clock::now());
@@ -61,12 +62,17 @@ pub(super) async fn run(core: &Arc<Core>, definition: &Value, row: Option<&Arc<R
         }
     };
     let Some(row) = row.filter(|_| is_true(definition, "Established")) else {
-        log(say("False", "NeverEstablished", "resource was never established".into(), true).await);
+        log(set_condition("False", "NeverEstablished", "resource was never established".into(), true).await);
         return;
     };
-    log(say("True", "InstanceDeletionInProgress", "CustomResource deletion is in progress".into(), false)
-        .await);
-    let mut told = String::new();
+    log(set_condition(
+        "True",
+        "InstanceDeletionInProgress",
+        "CustomResource deletion is in progress".into(),
+        false,
+    )
+    .await);
+    let mut reported = String::new();
     loop {
         match delete_all(core, row).await {
             Ok(0) => break,
@@ -74,21 +80,21 @@ pub(super) async fn run(core: &Arc<Core>, definition: &Value, row: Option<&Arc<R
             Err(why) if why.is(api::Reason::NotFound) => return,
             Err(why) => {
                 let message = format!("could not issue all deletes: {}", why.message);
-                if message != told {
-                    log(say("True", "InstanceDeletionFailed", message.clone(), false).await);
-                    told = message;
+                if message != reported {
+                    log(set_condition("True", "InstanceDeletionFailed", message.clone(), false).await);
+                    reported = message;
                 }
             }
         }
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(CLEANUP_POLL_INTERVAL).await;
     }
-    log(say("False", "InstanceDeletionCompleted", "removed all instances".into(), true).await);
+    log(set_condition("False", "InstanceDeletionCompleted", "removed all instances".into(), true).await);
 }
 
-/// Asks every object to go, and says how many were there.
+/// Issues a delete for every object, and returns how many existed.
 async fn delete_all(core: &Core, row: &Resource) -> Result<usize, Status> {
     let scope = Scope { resource: row.gvr(), namespace: String::new() };
-    let (caller, list, write) = (myself(), ListOptions::default(), WriteOptions::default());
+    let (caller, list, write) = (server_identity(), ListOptions::default(), WriteOptions::default());
     let found =
         verbs::delete_collection::delete_collection(core, &caller, &scope, &list, Value::Null, &write);
     Ok(found.await?.items.len())

@@ -1,4 +1,4 @@
-//! Keeps the catalog in agreement with the definitions in the store.
+//! Keeps the catalog in sync with the stored CustomResourceDefinitions.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,8 +25,8 @@ use crate::{
     verbs::{self, Core},
 };
 
-/// Waits until every definition is served that this server has heard of, and says whether that happened in time. Whoever was told that a
-/// resource is established finds it then.
+/// Waits until every CRD in this server's cache is served, so that a client that saw `Established` finds the
+/// resource. Returns `false` on timeout.
 pub(crate) async fn settled(core: &Core) -> bool {
     let cache = core.cache_of(GROUP, "v1", PLURAL).filter(|_| !known_bugs::is_on(Bug::K5));
     let Some(cache) = cache else { return true };
@@ -35,11 +35,12 @@ pub(crate) async fn settled(core: &Core) -> bool {
     tokio::time::timeout(limits::DEFINITIONS_WAIT_MAX, followed.wait_for(|at| *at >= newest)).await.is_ok()
 }
 
-/// Waits until every definition is served that any server had stored before the call. Only then is "no such resource" true.
+/// Waits until this server serves every CRD that was stored before the call, including through other servers.
+/// Only then is it safe to report that a resource does not exist.
 pub(crate) async fn current(core: &Core) -> Result<(), Status> {
     let cache = core.cache_of(GROUP, "v1", PLURAL).filter(|_| !known_bugs::is_on(Bug::K5));
     let Some(cache) = cache else { return Ok(()) };
-    core.storage.be_current(&cache).await?;
+    core.storage.wait_current(&cache).await?;
     core.follow_version();
     if settled(core).await { Ok(()) } else { Err(storage::behind()) }
 }
@@ -47,10 +48,10 @@ pub(crate) async fn current(core: &Core) -> Result<(), Status> {
 pub(super) const GROUP: &str = "apiextensions.k8s.io";
 pub(super) const PLURAL: &str = "customresourcedefinitions";
 
-/// One definition, without its schemas.
+/// A cached CRD without its schemas.
 struct CachedDefinition {
     brief: Value,
-    /// What the rows were made from: they are made anew when it changes.
+    /// The inputs that `rows` was built from. The rows are rebuilt when these change.
     made_from: (i64, Value, bool, bool),
     rows: Vec<Arc<Resource>>,
 }
@@ -58,12 +59,12 @@ struct CachedDefinition {
 struct Follower {
     core: Arc<Core>,
     known: BTreeMap<String, CachedDefinition>,
-    /// Definitions whose objects are being deleted.
+    /// Names of the CRDs whose custom resources are being deleted.
     cleaning: BTreeSet<String>,
     cleanups: FuturesUnordered<BoxFuture<'static, String>>,
 }
 
-/// Follows the definitions until the server ends.
+/// Spawns a task that watches CRDs until the server shuts down.
 pub(crate) fn follow(core: &Arc<Core>) {
     let mut follower = Follower {
         core: Arc::clone(core),
@@ -74,7 +75,7 @@ pub(crate) fn follow(core: &Arc<Core>) {
     core.storage.spawn(async move {
         loop {
             if let Err(why) = follower.watch().await {
-                tracing::debug!(%why, "the watch of custom resource definitions ended; beginning again");
+                tracing::debug!(%why, "the CustomResourceDefinition watch ended; restarting");
             }
             tokio::time::sleep(limits::DEFINITIONS_RETRY).await;
         }
@@ -85,7 +86,7 @@ impl Follower {
     async fn watch(&mut self) -> Result<(), Status> {
         let scope =
             Scope { resource: GroupVersionResource::new(GROUP, "v1", PLURAL), namespace: String::new() };
-        // The end of the initial events is a bookmark, which is sent only to those who ask for bookmarks.
+        // Bookmarks are required, because one marks the end of the initial events.
         let options = WatchOptions { send_initial_events: true, bookmarks: true, ..WatchOptions::default() };
         let mut events = verbs::watch::watch(&self.core, &scope, &options).await?;
         let mut seen = Some(BTreeSet::new());
@@ -105,7 +106,7 @@ impl Follower {
     async fn take(&mut self, event: Event, seen: &mut Option<BTreeSet<String>>) {
         let revision = event.revision;
         if event.kind == EventKind::InitialEventsEnd {
-            // What went while nobody watched.
+            // Remove CRDs that were deleted while the watch was down.
             let seen = seen.take().unwrap_or_default();
             let gone: Vec<String> = self.known.keys().filter(|name| !seen.contains(*name)).cloned().collect();
             for name in gone {
@@ -116,14 +117,14 @@ impl Follower {
             seen.iter_mut().for_each(|seen| _ = seen.insert(object.name.clone()));
             match (event.kind, object.tree()) {
                 (EventKind::Deleted, _) => self.forget(&object.name).await,
-                (_, Ok(definition)) => self.learn(definition, revision).await,
+                (_, Ok(definition)) => self.sync_definition(definition, revision).await,
                 (_, Err(why)) => {
                     tracing::error!(name = object.name, %why, "a CustomResourceDefinition cannot be read")
                 }
             }
         }
         if seen.is_some() {
-            // The first events come in the order of names, so their revisions say nothing of the definitions that follow.
+            // Initial events are ordered by name, so their revisions do not indicate progress.
             return;
         }
         self.core.followed.send_if_modified(|reached| {
@@ -133,8 +134,8 @@ impl Follower {
         });
     }
 
-    /// Serves a definition as it is now, and tells it what it has.
-    async fn learn(&mut self, definition: Value, revision: i64) {
+    /// Starts serving the current state of a CRD and updates its status.
+    async fn sync_definition(&mut self, definition: Value, revision: i64) {
         let name = meta::name(&definition).to_owned();
         let others = self.known.values().map(|known| &known.brief);
         let settled = names::settle(&definition, others, &clock::now());
@@ -154,7 +155,7 @@ impl Follower {
             Some(known) if known.made_from == made_from => known.rows,
             _ if !is_served => Vec::new(),
             _ if self.core.options.compile_inline => rows(&settled, revision, converter),
-            // Large schemas take a while.
+            // Compiling large schemas is slow, so use a blocking thread.
             _ => tokio::task::spawn_blocking(move || rows(&settled, revision, converter))
                 .await
                 .unwrap_or_default(),
@@ -163,13 +164,14 @@ impl Follower {
             .insert(name.clone(), CachedDefinition { brief: brief.clone(), made_from, rows: rows.clone() });
         self.publish();
         if is_changed {
-            self.tell(&name).await;
+            self.update_status(&name).await;
         }
-        let is_held = meta::finalizers(&brief).any(|finalizer| finalizer == CLEANUP);
-        if meta::is_terminating(&brief) && is_held && self.cleaning.insert(name.clone()) {
+        let has_finalizer = meta::finalizers(&brief).any(|finalizer| finalizer == CLEANUP);
+        if meta::is_terminating(&brief) && has_finalizer && self.cleaning.insert(name.clone()) {
             let core = Arc::clone(&self.core);
             self.cleanups.push(Box::pin(async move {
-                // The stored version needs no conversion webhook, which is often uninstalled first.
+                // Prefer the storage version: it needs no conversion webhook, and the webhook is often
+                // uninstalled before the CRD.
                 let is_stored = |row: &&Arc<Resource>| {
                     row.location.as_ref().is_some_and(|location| location.kind.version == row.version)
                 };
@@ -185,7 +187,7 @@ impl Follower {
         if let Some(location) = known.rows.first().and_then(|row| row.location.as_ref()) {
             self.core.storage.forget(location);
         }
-        // Its names are free for others of its group.
+        // The deleted CRD's names are now available to other CRDs in its group.
         let group = text(&known.brief, "/spec/group").to_owned();
         let waiting = |known: &&CachedDefinition| {
             text(&known.brief, "/spec/group") == group && !names::is_true(&known.brief, "NamesAccepted")
@@ -193,7 +195,7 @@ impl Follower {
         let waiting: Vec<String> =
             self.known.values().filter(waiting).map(|known| meta::name(&known.brief).to_owned()).collect();
         for name in waiting {
-            self.tell(&name).await;
+            self.update_status(&name).await;
         }
     }
 
@@ -202,8 +204,8 @@ impl Follower {
         self.core.catalog.rcu(|catalog| catalog.with_custom(rows.iter().cloned()));
     }
 
-    /// Writes the conditions of a definition. All servers do, and write the same.
-    async fn tell(&mut self, name: &str) {
+    /// Writes a CRD's status conditions. Every server does this, with the same result.
+    async fn update_status(&mut self, name: &str) {
         let others: Vec<&Value> = self.known.values().map(|known| &known.brief).collect();
         let change = |old: &Value| Ok(names::settle(old, others.iter().copied(), &clock::now()));
         if let Err(why) = cleanup::change(&self.core, name, change).await {
@@ -212,5 +214,5 @@ impl Follower {
     }
 }
 
-/// How long to wait before looking again whether all objects are gone.
-pub(super) const LOOK_AGAIN: Duration = Duration::from_millis(200);
+/// The polling interval while waiting for custom resources to be deleted.
+pub(super) const CLEANUP_POLL_INTERVAL: Duration = Duration::from_millis(200);

@@ -1,6 +1,6 @@
-//! Whether a definition gets the names it asks for, and what it is told: the conditions `NamesAccepted` and `Established`.
+//! CRD name conflict detection, and the `NamesAccepted` and `Established` conditions.
 //!
-//! Within a group a name belongs to who had it first (apiextensions-apiserver `pkg/controller/status`).
+//! Within a group, the first CRD to claim a name keeps it (apiextensions-apiserver `pkg/controller/status`).
 
 use std::collections::BTreeSet;
 
@@ -14,23 +14,23 @@ use crate::{
     tree::{copy, set, set_default},
 };
 
-/// Names that other definitions of the group have.
+/// Names used by other CRDs in the group.
 #[derive(Default)]
 struct Taken<'a> {
     resources: BTreeSet<&'a str>,
     kinds: BTreeSet<&'a str>,
 }
 
-/// The definition as it should be told about itself; the same as it was when there is nothing to say.
+/// Returns the CRD with up-to-date accepted names and conditions.
 pub(super) fn settle<'a>(definition: &Value, all: impl Iterator<Item = &'a Value>, now: &str) -> Value {
     let mut settled = definition.clone();
-    let (asked, has) = (&definition["spec"]["names"], &definition["status"]["acceptedNames"]);
-    if asked != has {
+    let (requested, has) = (&definition["spec"]["names"], &definition["status"]["acceptedNames"]);
+    if requested != has {
         let group = &definition["spec"]["group"];
         let others = all.filter(|other| {
             other["spec"]["group"] == *group && api::meta::uid(other) != api::meta::uid(definition)
         });
-        accept(&mut settled, asked, has, &taken(others), now);
+        accept(&mut settled, requested, has, &taken(others), now);
     }
     let is_accepted = is_true(&settled, "NamesAccepted");
     if is_accepted && !is_true(&settled, "Established") {
@@ -49,7 +49,7 @@ pub(super) fn settle<'a>(definition: &Value, all: impl Iterator<Item = &'a Value
     settled
 }
 
-/// Whether a condition holds.
+/// Whether the given condition has status `True`.
 pub(super) fn is_true(definition: &Value, kind: &str) -> bool {
     items(definition.pointer("/status/conditions"))
         .any(|condition| text(condition, "/type") == kind && text(condition, "/status") == "True")
@@ -67,7 +67,7 @@ fn taken<'a>(others: impl Iterator<Item = &'a Value>) -> Taken<'a> {
     taken
 }
 
-fn accept(settled: &mut Value, asked: &Value, has: &Value, taken: &Taken<'_>, now: &str) {
+fn accept(settled: &mut Value, requested: &Value, has: &Value, taken: &Taken<'_>, now: &str) {
     let mut conflict: Option<(&str, String)> = None;
     let in_use = |name: &str| format!("{name:?} is already in use");
     for (field, names, reason) in [
@@ -78,7 +78,7 @@ fn accept(settled: &mut Value, asked: &Value, has: &Value, taken: &Taken<'_>, no
         ("listKind", &taken.kinds, "ListKindConflict"),
     ] {
         let had: Vec<&str> = items(has.get(field)).filter_map(Value::as_str).collect();
-        let wanted: Vec<&str> = match &asked[field] {
+        let wanted: Vec<&str> = match &requested[field] {
             Value::Array(list) => {
                 list.iter().filter_map(Value::as_str).filter(|name| !had.contains(name)).collect()
             }
@@ -88,12 +88,12 @@ fn accept(settled: &mut Value, asked: &Value, has: &Value, taken: &Taken<'_>, no
         let refused: Vec<String> =
             wanted.iter().filter(|name| names.contains(*name)).map(|name| in_use(name)).collect();
         match refused.as_slice() {
-            [] => copy(asked, &mut settled["status"]["acceptedNames"], &[field]),
+            [] => copy(requested, &mut settled["status"]["acceptedNames"], &[field]),
             [one] => conflict = Some((reason, one.clone())),
             many => conflict = Some((reason, format!("[{}]", many.join(", ")))),
         }
     }
-    copy(asked, &mut settled["status"]["acceptedNames"], &["categories"]);
+    copy(requested, &mut settled["status"]["acceptedNames"], &["categories"]);
     match conflict {
         Some((reason, message)) => {
             condition(settled, "NamesAccepted", "False", (reason, &message), now);
@@ -106,7 +106,7 @@ fn accept(settled: &mut Value, asked: &Value, has: &Value, taken: &Taken<'_>, no
     }
 }
 
-/// Sets a condition; its time moves only with its status.
+/// Sets a condition. `lastTransitionTime` changes only when the status does.
 pub(super) fn condition(
     definition: &mut Value,
     kind: &str,
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_kind_belongs_to_who_had_it_first() {
+    fn the_first_crd_to_claim_a_kind_keeps_it() {
         let (boat, other) = (definition("1", "boats", "Boat", false), definition("2", "ships", "Boat", true));
         let settled = settle(&boat, [&boat, &other].into_iter(), "now");
         assert!(!is_true(&settled, "Established"));
@@ -165,7 +165,7 @@ mod tests {
             (condition["reason"].as_str(), condition["message"].as_str()),
             (Some("ListKindConflict"), Some("\"BoatList\" is already in use"))
         );
-        // The other goes, and the names are free.
+        // Deleting the other CRD frees the names.
         let settled = settle(&settled, [&settled].into_iter(), "later");
         assert!(is_true(&settled, "Established"));
     }

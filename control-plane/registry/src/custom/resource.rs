@@ -1,4 +1,4 @@
-//! The strategy of one version of a custom resource: its schema judges.
+//! The strategy for one version of a custom resource, which validates objects against the CRD schema.
 
 use api::{meta, schema::Validator, status::Cause};
 use expressions::{Budget, rules::Rules};
@@ -11,14 +11,14 @@ use crate::{
     tree::copy,
 };
 
-/// See the module.
+/// The strategy for one version of a custom resource.
 pub(super) struct CustomResource {
     pub(super) validator: Validator,
-    /// Its `x-kubernetes-validations`.
+    /// The compiled `x-kubernetes-validations` rules.
     pub(super) rules: Rules,
     pub(super) embedded: Option<Embedded>,
     pub(super) scale: Option<ScalePaths>,
-    /// Whether its definition is being deleted.
+    /// Whether the CRD is being deleted.
     pub(super) terminating: bool,
 }
 
@@ -88,7 +88,7 @@ impl Strategy for CustomResource {
     }
 }
 
-/// Names without a domain may be used by two controllers, each of which removes the other's.
+/// Warns about an unqualified finalizer name, which two controllers might both use and remove.
 fn finalizer_warning(name: &str) -> Option<String> {
     const KNOWN: [&str; 3] = ["orphan", "foregroundDeletion", "kubernetes"];
     if name.contains('/') || KNOWN.contains(&name) {
@@ -100,7 +100,7 @@ fn finalizer_warning(name: &str) -> Option<String> {
     ))
 }
 
-/// What a field of a `Scale` shows of an object, or that something on the way has another type.
+/// Returns the value at a scale path. Fails if an intermediate value is not an object.
 fn scaled<'v>(path: &[String], object: &'v Value) -> Result<Option<&'v Value>, String> {
     let mut at = object;
     for (depth, key) in path.iter().enumerate() {
@@ -116,7 +116,7 @@ fn scaled<'v>(path: &[String], object: &'v Value) -> Result<Option<&'v Value>, S
     Ok(Some(at))
 }
 
-/// As Go's access to unstructured objects says it.
+/// Formats a type error like Go's `unstructured` accessors.
 fn mistyped(path: &[String], value: &Value, expected: &str) -> String {
     let (shown, found) = match value {
         Value::Null => ("<nil>".to_owned(), "<nil>"),
@@ -129,7 +129,7 @@ fn mistyped(path: &[String], value: &Value, expected: &str) -> String {
     format!(".{} accessor error: {shown} is of the type {found}, expected {expected}", path.join("."))
 }
 
-/// A number of replicas that a `Scale` can show.
+/// Validates that the replica count at `path` is a non-negative 32-bit integer.
 fn count(path: &[String], object: &Value, causes: &mut Vec<Cause>) {
     let mut invalid = |shown: i64, why: &str| {
         causes.push(Cause::invalid(format!(".{}", path.join(".")), &shown.into(), why));
@@ -149,7 +149,7 @@ fn count(path: &[String], object: &Value, causes: &mut Vec<Cause>) {
     }
 }
 
-/// The selector is a text.
+/// Validates that the label selector at `path` is a string.
 fn selector(path: &[String], object: &Value, causes: &mut Vec<Cause>) {
     let found = match scaled(path, object) {
         _ if path.is_empty() => return,
@@ -191,14 +191,14 @@ mod tests {
             let warnings = resource.validate_declared(Some(old), new, false, &mut causes);
             (causes.len(), warnings)
         };
-        let told = vec!["spec.a: Invalid value: 1: too small".to_owned()];
-        assert_eq!(check(&object(1, 1), &object(1, 2)), (0, told));
+        let reported = vec!["spec.a: Invalid value: 1: too small".to_owned()];
+        assert_eq!(check(&object(1, 1), &object(1, 2)), (0, reported));
         assert_eq!(check(&object(1, 1), &object(0, 1)), (1, vec![]));
         assert_eq!(check(&object(2, 1), &object(2, 2)), (0, vec![]));
     }
 
     #[test]
-    fn what_a_scale_cannot_show_is_refused_in_gos_words() {
+    fn invalid_scale_fields_get_upstream_errors() {
         let any = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
         let resource = resource(&any);
         for (object, faults) in [
@@ -222,8 +222,9 @@ mod tests {
         ] {
             let mut causes = Vec::new();
             resource.validate_declared(None, &object, false, &mut causes);
-            let told: Vec<String> = causes.iter().map(|c| format!("{}: {}", c.field, c.message)).collect();
-            assert_eq!(told, faults, "{object}");
+            let reported: Vec<String> =
+                causes.iter().map(|c| format!("{}: {}", c.field, c.message)).collect();
+            assert_eq!(reported, faults, "{object}");
         }
     }
 

@@ -1,4 +1,4 @@
-//! From a definition to the rows that serve its versions.
+//! Builds the catalog resources for a CRD's served versions.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::{
     Converter, Resource, Subresource,
     catalog::{Conversion, ScalePaths, Schema, StorageLocation, maturity, prefix},
     strategy::{
-        Particulars, Selectable,
+        Selectable, StrategyRef,
         definition::storage_version,
         rules::{items, text},
     },
@@ -22,7 +22,8 @@ use crate::{
 
 const VERBS: [&str; 8] = ["delete", "deletecollection", "get", "list", "patch", "create", "update", "watch"];
 
-/// The rows of all served versions. `at`: the revision of the definition. What cannot be compiled was stored before it was checked; it is not served.
+/// Returns one resource per served version. `at` is the CRD's revision. A version that fails to compile,
+/// because it was stored before the relevant validation existed, is not served.
 pub(super) fn rows(definition: &Value, at: i64, converter: Converter) -> Vec<Arc<Resource>> {
     let names = definition.pointer("/status/acceptedNames").unwrap_or(&Value::Null);
     let (group, plural) = (text(definition, "/spec/group"), text(names, "/plural"));
@@ -98,7 +99,7 @@ pub(super) fn rows(definition: &Value, at: i64, converter: Converter) -> Vec<Arc
             scale: scale.clone(),
             columns: items(version.get("additionalPrinterColumns")).cloned().collect(),
             deprecation: deprecation(&own, version, definition),
-            strategy: Particulars::Custom(Arc::new(CustomResource {
+            strategy: StrategyRef::Custom(Arc::new(CustomResource {
                 validator,
                 rules,
                 embedded: Embedded::of(declared),
@@ -111,7 +112,8 @@ pub(super) fn rows(definition: &Value, at: i64, converter: Converter) -> Vec<Arc
     served.collect()
 }
 
-/// What a deprecated version says of itself; without words of its own it names the best version that is served.
+/// Returns the warning for a deprecated version. The default warning recommends the highest-priority served
+/// version.
 fn deprecation(own: &GroupVersionKind, version: &Value, definition: &Value) -> Option<String> {
     if version["deprecated"] != true {
         return None;
@@ -119,15 +121,15 @@ fn deprecation(own: &GroupVersionKind, version: &Value, definition: &Value) -> O
     if let Some(warning) = version["deprecationWarning"].as_str() {
         return Some(warning.to_owned());
     }
-    let said = format!("{}/{} {} is deprecated", own.group, own.version, own.kind);
+    let message = format!("{}/{} {} is deprecated", own.group, own.version, own.kind);
     let better = items(definition.pointer("/spec/versions"))
         .filter(|other| other["served"] == true && other["deprecated"] != true)
         .map(|other| text(other, "/name"))
         .filter(|name| maturity(name) > maturity(&own.version))
         .max_by_key(|name| maturity(name));
     Some(match better {
-        Some(better) => format!("{said}; use {}/{better} {}", own.group, own.kind),
-        None => said,
+        Some(better) => format!("{message}; use {}/{better} {}", own.group, own.kind),
+        None => message,
     })
 }
 
@@ -135,7 +137,7 @@ fn keys(json_path: &str) -> Vec<String> {
     json_path.trim_start_matches('.').split('.').map(str::to_owned).collect()
 }
 
-/// `.spec.color` is selected as `spec.color`.
+/// Converts a JSON path such as `.spec.color` to the selectable field `spec.color`.
 fn field(json_path: &str) -> Selectable {
     Selectable::declared(json_path.trim_start_matches('.').to_owned(), keys(json_path))
 }
@@ -175,14 +177,14 @@ mod tests {
             {"name": "v1beta2", "served": true},
             {"name": "v1", "served": true},
             {"name": "v1alpha1", "served": true, "deprecated": true, "deprecationWarning": "Sunk."}]}});
-        let said = |at: usize| {
+        let message = |at: usize| {
             let version = &definition["spec"]["versions"][at];
             let own = GroupVersionKind::new("sea.example.com", text(version, "/name"), "Boat");
             deprecation(&own, version, &definition)
         };
         let expect = "sea.example.com/v1beta1 Boat is deprecated; use sea.example.com/v1 Boat";
-        assert_eq!(said(1).as_deref(), Some(expect));
-        assert_eq!(said(3), None);
-        assert_eq!(said(4).as_deref(), Some("Sunk."));
+        assert_eq!(message(1).as_deref(), Some(expect));
+        assert_eq!(message(3), None);
+        assert_eq!(message(4).as_deref(), Some("Sunk."));
     }
 }

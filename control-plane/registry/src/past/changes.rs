@@ -1,4 +1,4 @@
-//! Who changed what: pages of the store's log of changes, the newest first.
+//! Paginated queries of the store's change log, newest first, including each change's author.
 
 use api::{GroupResource, Reason, Status};
 use bytes::Bytes;
@@ -19,69 +19,70 @@ use crate::{
     verbs::Core,
 };
 
-/// Which changes are asked for. The default is the newest of the whole cluster.
+/// A change log query. The default returns the newest changes in the whole cluster.
 #[derive(Clone, Debug, Default)]
 pub struct Changes {
-    /// Only those of this resource.
+    /// Restricts the query to this resource.
     pub resource: Option<GroupResource>,
-    /// Only those in this namespace, and of the Namespace itself; empty for all.
+    /// Restricts the query to this namespace, including the Namespace object. Empty means all namespaces.
     pub namespace: String,
-    /// Only those of this object. It needs `resource`, and `namespace` if the resource has namespaces.
+    /// Restricts the query to this object. Requires `resource`, and `namespace` for namespaced resources.
     pub name: String,
-    /// Not those of these resources.
+    /// Resources to exclude.
     pub skip: Vec<GroupResource>,
-    /// Only those after this revision; 0 for all that are kept.
+    /// The exclusive lower revision bound, or 0 for all retained changes.
     pub after: i64,
-    /// Only those up to this revision; 0 for the newest.
+    /// The inclusive upper revision bound, or 0 for the latest revision.
     pub until: i64,
-    /// Changes in the page; 0 for the most, which is [`limits::PAST_CHUNK`]. Those of one revision are never parted.
+    /// The page size, or 0 for the maximum, [`limits::PAST_CHUNK`]. A revision's changes are never split
+    /// across pages.
     pub limit: usize,
-    /// Leaves out [`Change::before`] and [`Change::after`], which are most of the cost.
+    /// Omits [`Change::before`] and [`Change::after`], which account for most of the query's cost.
     pub without_objects: bool,
 }
 
-/// Some changes.
+/// One page of changes.
 #[derive(Clone, Debug, Default)]
 pub struct Page {
-    /// The newest first. There may be few or none, although another page follows.
+    /// The changes, newest first. May be short or empty even if another page follows.
     pub changes: Vec<Change>,
-    /// [`Changes::until`] of the next page, if there may be one.
+    /// The [`Changes::until`] value that requests the next page, if more changes may exist.
     pub next: Option<i64>,
 }
 
-/// What a change did to its object.
+/// The type of a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// It did not exist before.
+    /// The object was created.
     Created,
-    /// It existed before and after.
+    /// The object was updated.
     Updated,
-    /// It does not exist after.
+    /// The object was deleted.
     Deleted,
 }
 
-/// One change of one object.
+/// A recorded change to an object.
 #[derive(Clone, Debug)]
 pub struct Change {
     /// The store's revision.
     pub revision: i64,
-    /// By the clock of the server that took the write.
+    /// The time of the write, by the clock of the server that handled it.
     pub time: Timestamp,
     /// The authenticated user, after impersonation; empty if the write did not come through the API.
     pub user: String,
-    /// Who impersonated that user, or empty.
+    /// The impersonating user, or empty.
     pub impersonator: String,
     /// The resource of the object.
     pub resource: GroupResource,
-    /// Its namespace, or empty.
+    /// The object's namespace, or empty.
     pub namespace: String,
-    /// Its name.
+    /// The object's name.
     pub name: String,
-    /// What happened to it.
+    /// The type of change.
     pub action: Action,
-    /// The object before, as JSON in its stored version.
+    /// The object before the change, as JSON in its storage version.
     pub before: Option<Bytes>,
-    /// The object after.
+    /// The object after the change.
     pub after: Option<Bytes>,
     /// Why `before` or `after` is missing although the object existed.
     pub unreadable: Option<String>,
@@ -96,7 +97,7 @@ impl Changes {
             && !self.skip.contains(resource)
     }
 
-    /// The smallest range that has all keys that are asked for.
+    /// Returns the smallest key range that covers the query.
     fn keys(&self) -> KeyRange {
         let Some(resource) = &self.resource else { return KeyRange::prefix(layout::OBJECTS) };
         let mut prefix = catalog::prefix(&resource.group, &resource.resource);
@@ -115,27 +116,27 @@ fn is_namespaces(resource: &GroupResource) -> bool {
 }
 
 /// See [`crate::Registry::changes`].
-pub(super) async fn page(core: &Core, asked: &Changes) -> Result<Page, Status> {
-    // What was authorized as one object must not be read as another (invariant C2).
-    if asked.name.contains(['/', '\0']) || asked.namespace.contains(['/', '\0']) {
+pub(super) async fn page(core: &Core, query: &Changes) -> Result<Page, Status> {
+    // A request authorized for one object must not resolve to another object's key (invariant C2).
+    if query.name.contains(['/', '\0']) || query.namespace.contains(['/', '\0']) {
         return Err(Status::bad_request("a name or a namespace cannot contain a slash"));
     }
     let (source, options) = (timeline::log(core)?, &core.options.history);
-    if asked.resource.as_ref().is_some_and(|resource| !options.lists_changes(resource)) {
+    if query.resource.as_ref().is_some_and(|resource| !options.lists_changes(resource)) {
         return Ok(Page::default());
     }
     let _turn = read::turn(core).await?;
     let Revision(newest) = core.storage.request(core.storage.kv.read_revision()).await?;
-    let limit = if asked.limit == 0 { limits::PAST_CHUNK } else { asked.limit.min(limits::PAST_CHUNK) };
-    let chunk = if asked.resource.is_some() { limit + 1 } else { limits::PAST_LOG_CHUNK };
+    let limit = if query.limit == 0 { limits::PAST_CHUNK } else { query.limit.min(limits::PAST_CHUNK) };
+    let chunk = if query.resource.is_some() { limit + 1 } else { limits::PAST_LOG_CHUNK };
     let (after, until) =
-        (asked.after.max(0), if asked.until <= 0 { newest } else { asked.until.min(newest) });
+        (query.after.max(0), if query.until <= 0 { newest } else { query.until.min(newest) });
     let (mut changes, mut next) = (Vec::<Change>::new(), Some(until).filter(|until| *until > after));
     let mut bytes = 0;
     for _ in 0..limits::PAST_LOG_READS_MAX {
         let Some(until) = next else { break };
         let span =
-            log::Changes { keys: asked.keys(), after: Revision(after), until: Revision(until), limit: chunk };
+            log::Changes { keys: query.keys(), after: Revision(after), until: Revision(until), limit: chunk };
         let found = core.storage.request(source.changes(span)).await?;
         for record in found.records {
             let is_full = changes.len() >= limit || bytes >= limits::PAST_PAGE_BYTES;
@@ -144,18 +145,18 @@ pub(super) async fn page(core: &Core, asked: &Changes) -> Result<Page, Status> {
             }
             let is_wanted = layout::name_of(&record.key).and_then(layout::split).is_some_and(
                 |(resource, namespace, name)| {
-                    asked.wants(&resource, namespace, name) && options.lists_changes(&resource)
+                    query.wants(&resource, namespace, name) && options.lists_changes(&resource)
                 },
             );
             if !is_wanted {
                 continue;
             }
-            match Box::pin(load(core, &record, !asked.without_objects)).await {
+            match Box::pin(load(core, &record, !query.without_objects)).await {
                 Ok(Some(change)) => {
                     bytes += change.before.iter().chain(&change.after).map(Bytes::len).sum::<usize>();
                     changes.push(change);
                 }
-                // Its retention has ended meanwhile.
+                // The change expired after it was listed.
                 Err(status) if status.is(Reason::Expired) => {}
                 Ok(None) => {}
                 Err(status) => return Err(status),

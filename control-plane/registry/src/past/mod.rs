@@ -1,12 +1,15 @@
-//! The past: reading the cluster as it was, and who changed what.
+//! Cluster history: point-in-time reads and the change log.
 //!
-//! The store does the keeping. A write hands it an author and a time with its transaction, and [`Options::store_retention`] tells it for how
-//! long the old values of each resource stay. So nothing is written twice, and nothing runs while nobody asks. This module turns moments
-//! into revisions, and what the store has into objects and changes. Old values are as they were stored: what is encrypted stays encrypted.
+//! The store retains the history. Each write transaction carries an author and a time, and
+//! [`Options::store_retention`] configures how long each resource's old values are kept. History therefore
+//! needs no extra writes or background work. This module resolves points in time to revisions, and decodes
+//! stored values into objects and changes. Encrypted values stay encrypted in the history.
 //!
-//! An external store has only etcd's API. It is read at the revisions that it has not compacted, and has no times and no changes.
+//! An external store offers only the etcd API. It can be read at uncompacted revisions, but has no timestamps
+//! or change log.
 //!
-//! Nothing here authorizes. A transport requires [`VERB`] beside `get`, `list` or `watch`.
+//! This module does not authorize requests. The transport layer requires [`VERB`] in addition to `get`,
+//! `list` or `watch`.
 
 mod changes;
 mod layout;
@@ -25,44 +28,46 @@ use tokio::time::Instant;
 
 pub use self::{
     changes::{Action, Change, Changes, Page},
-    moment::{Moment, Point},
+    moment::{Point, PointInTime},
     options::{Options, parse_duration},
     purge::Purged,
 };
 pub use crate::past_state::FIELD_MANAGER;
 use crate::{ListOptions, Listed, Registry, limits, past_state::View};
 
-/// The API as it was is served below this path and a [`Moment`].
+/// The URL prefix of the historical API, followed by a [`PointInTime`].
 pub const PREFIX: &str = "/kontiki/v1/at/";
 
-/// The verb that a read of the past requires, beside its own.
+/// The additional authorization verb required for historical reads.
 pub const VERB: &str = "history";
 
-/// An object that existed at a moment, and whose value cannot be shown.
+/// An object that existed at the requested revision, but whose value is unavailable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unreadable {
-    /// Its namespace, or empty.
+    /// The object's namespace, or empty.
     pub namespace: String,
-    /// Its name.
+    /// The object's name.
     pub name: String,
-    /// The reason: it was purged, or its encryption key is gone.
+    /// Why the object is unreadable: it was purged, or its encryption key is no longer available.
     pub why: String,
 }
 
 impl Registry {
-    /// The revision and the time of a moment. Fails with `Expired`, which names the oldest moment, if it is no longer kept.
+    /// Resolves a point in time to a revision and timestamp. If it is no longer retained, fails with
+    /// `Expired` and reports the oldest available point.
     #[boxed]
-    pub async fn resolve(&self, moment: Moment) -> Result<Point, Status> {
+    pub async fn resolve(&self, moment: PointInTime) -> Result<Point, Status> {
         timeline::resolve(&self.core, moment).await
     }
 
-    /// The oldest moment at which a resource can be read; without one, at which any can.
+    /// Returns the oldest point in time at which `resource`, or any resource if `None`, can be read.
     #[boxed]
     pub async fn oldest(&self, resource: Option<&GroupResource>) -> Result<Point, Status> {
         timeline::oldest(&self.core, resource, "").await
     }
 
-    /// The oldest moment at which a resource can be read in one namespace. Every later change is retained.
+    /// Returns the oldest point in time at which a resource can be read in a namespace. Every later change is
+    /// retained.
     #[boxed]
     pub async fn oldest_in(&self, resource: &GroupResource, namespace: &str) -> Result<Point, Status> {
         timeline::oldest(&self.core, Some(resource), namespace).await
@@ -73,34 +78,36 @@ impl Registry {
         self.core.options.history.lists_changes(resource)
     }
 
-    /// The revision at which the present namespace of this name was created, if there is one.
+    /// Returns the creation revision of the current namespace with this name, if it exists.
     #[boxed]
     pub async fn namespace_created(&self, name: &str) -> Result<Option<i64>, Status> {
         let key = format!("{}{name}", crate::catalog::prefix("", "namespaces"));
         Ok(read::one(&self.core, &key).await?.0.map(|kv| kv.create_revision.0))
     }
 
-    /// Fails with `Expired` if a revision is from before the present namespace of this name. What was there may have been another
-    /// tenant's, so a transport checks this for every caller whose rights hold only in the namespace.
+    /// Fails with `Expired` if `revision` predates the current namespace with this name. An earlier namespace
+    /// may have belonged to another tenant, so the transport layer checks this for callers with only
+    /// namespace-scoped permissions.
     #[boxed]
     pub async fn check_same_namespace(&self, name: &str, revision: i64) -> Result<(), Status> {
         let why = match self.namespace_created(name).await? {
             Some(created) if created <= revision => return Ok(()),
             Some(created) => {
-                format!("the oldest that can be read is {}", self.resolve(Moment::Revision(created)).await?)
+                format!("the oldest available is {}", self.resolve(PointInTime::Revision(created)).await?)
             }
             None => "it does not exist".to_owned(),
         };
         Err(Status::expired(format!(
-            "that moment is too old for the namespace {name:?}: {why}. The past of an earlier namespace takes cluster-wide rights"
+            "the requested point in time is too old for the namespace {name:?}: {why}. Reading the \
+             history of an earlier namespace requires cluster-wide permissions"
         )))
     }
 
-    /// The registry as it was. Its catalog, `get`, `list` and `watch` answer for that moment, and it refuses writes.
+    /// Returns a read-only registry whose catalog, `get`, `list` and `watch` reflect the given point in time.
     #[boxed]
-    pub async fn at(&self, moment: Moment) -> Result<Self, Status> {
+    pub async fn at(&self, moment: PointInTime) -> Result<Self, Status> {
         let revision = self.resolve(moment).await?.revision;
-        // One catalog is compiled at a time, and once for all who ask for the same moment.
+        // The lock serializes catalog compilation, so callers for the same revision share one catalog.
         let mut views = self.core.past.views.lock().await;
         let view = match views.iter().position(|(view, _)| view.revision == revision) {
             Some(at) => views.remove(at).0,
@@ -113,12 +120,13 @@ impl Registry {
         Ok(Self { core: Arc::clone(&self.core), view: Some(view) })
     }
 
-    /// The revision that a registry from [`Registry::at`] shows; `None` for the present.
+    /// Returns the revision of a historical view created by [`Registry::at`], or `None` for the live
+    /// registry.
     pub fn revision(&self) -> Option<i64> {
         self.view.as_ref().map(|view| view.revision)
     }
 
-    /// As [`Registry::list`], and the objects that a list of the past leaves out.
+    /// Like [`Registry::list`], but also returns the unreadable objects that a historical list omits.
     #[boxed]
     pub async fn list_past(
         &self,
@@ -131,13 +139,14 @@ impl Registry {
         }
     }
 
-    /// One page of changes, the newest first. Some resources have none, see [`Options::resources`].
+    /// Returns one page of changes, newest first. Some resources are excluded; see [`Options::resources`].
     #[boxed]
-    pub async fn changes(&self, asked: &Changes) -> Result<Page, Status> {
-        changes::page(&self.core, asked).await
+    pub async fn changes(&self, query: &Changes) -> Result<Page, Status> {
+        changes::page(&self.core, query).await
     }
 
-    /// Makes all values of a secret object and of its copies unreadable, except the current ones. Authors and times remain.
+    /// Makes all past values of a secret object and its copies unreadable. Current values, authors and
+    /// timestamps are kept.
     #[boxed]
     pub async fn purge(
         &self,
@@ -148,9 +157,9 @@ impl Registry {
         purge::run(&self.core, resource, namespace, name).await
     }
 
-    /// Periodically drops unused catalogs of the past. Never returns.
+    /// Periodically evicts unused historical catalogs. Never returns.
     #[boxed]
-    pub async fn tidy_past(&self) {
+    pub async fn evict_past_views(&self) {
         loop {
             tokio::time::sleep(limits::PAST_UPKEEP_INTERVAL).await;
             if let Ok(mut views) = self.core.past.views.try_lock() {
@@ -159,14 +168,14 @@ impl Registry {
         }
     }
 
-    /// Refuses a write to the past.
+    /// Fails if this registry is a read-only historical view.
     pub(crate) fn check_present(&self) -> Result<(), Status> {
         if self.view.is_some() { Err(read_only()) } else { Ok(()) }
     }
 }
 
-/// The answer to a write or a connection that is addressed to the past.
+/// Returns the error for a write or connect request to a historical view.
 pub fn read_only() -> Status {
-    let message = "the past is read-only: only get, list and watch of stored objects are served at a moment";
+    let message = "history is read-only: only get, list and watch of stored objects are supported";
     Status::failure(Reason::MethodNotAllowed, message)
 }

@@ -1,4 +1,4 @@
-//! Moments, as people and URLs name them. This is their one parser (invariant C6).
+//! The single parser for points in time given by users and in URLs (invariant C6).
 
 use std::{fmt, str::FromStr};
 
@@ -8,25 +8,26 @@ use serde::{Deserialize, Serialize};
 
 use super::parse_duration;
 
-/// A moment that somebody asks for.
+/// A requested point in time, given as a revision or a timestamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Moment {
+pub enum PointInTime {
     /// The state at a revision; 0 for the newest.
     Revision(i64),
     /// The state after the last write at or before a time.
     Time(Timestamp),
 }
 
-/// A revision, and the time of the write that made it or of the last one before.
+/// A revision and the time of the last write at or before it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Point {
     /// The store's revision.
     pub revision: i64,
-    /// By the clock of the server that took the write; 1970 if the store does not tell.
+    /// The time of the write, according to the clock of the server that handled it. This is the Unix epoch if
+    /// the store has no timestamps.
     pub time: Timestamp,
 }
 
-impl Moment {
+impl PointInTime {
     /// Reads a revision, an RFC 3339 time, or an age such as `-10m` or `-2d`.
     pub fn parse(text: &str, now: Timestamp) -> Result<Self, Status> {
         let Some(age) = text.strip_prefix('-') else { return text.parse() };
@@ -35,14 +36,14 @@ impl Moment {
             .ok_or_else(|| Status::bad_request(format!("{text:?} is not an age such as -10m")))
     }
 
-    /// Reads an age against the clock of this machine; see [`Moment::parse`].
+    /// Like [`PointInTime::parse`], with ages relative to the local clock.
     pub fn parse_now(text: &str) -> Result<Self, Status> {
         Self::parse(text, crate::clock::timestamp())
     }
 }
 
-/// Takes no age: that would be another moment for each request of one client.
-impl FromStr for Moment {
+/// Does not accept relative ages, which would resolve differently for each request.
+impl FromStr for PointInTime {
     type Err = Status;
 
     fn from_str(text: &str) -> Result<Self, Status> {
@@ -58,7 +59,7 @@ impl FromStr for Moment {
     }
 }
 
-impl fmt::Display for Moment {
+impl fmt::Display for PointInTime {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Revision(revision) => write!(f, "{revision}"),
@@ -93,9 +94,9 @@ mod tests {
             ("99999999999999999999", None),
             ("2026-11-21T03:00:00", None),
         ] {
-            let read = Moment::parse(text, now).ok().map(|moment| moment.to_string());
+            let read = PointInTime::parse(text, now).ok().map(|moment| moment.to_string());
             assert_eq!(read.as_deref(), expect, "{text}");
         }
-        assert!("-10m".parse::<Moment>().is_err());
+        assert!("-10m".parse::<PointInTime>().is_err());
     }
 }

@@ -1,4 +1,4 @@
-//! Get, list and watch at a past revision, and the catalog of that time.
+//! Get, list, watch and the resource catalog at a past revision.
 
 use std::sync::Arc;
 
@@ -33,7 +33,7 @@ const DEFINITIONS: &str = "apiextensions.k8s.io/customresourcedefinitions/";
 pub(crate) async fn catalog(core: &Core, revision: i64) -> Result<Arc<Catalog>, Status> {
     let today = core.catalog.load_full();
     let custom = match Box::pin(custom_rows(core, &today, revision)).await {
-        // The definitions are kept for a shorter time than other resources.
+        // CRDs may have a shorter retention than other resources. Fall back to the current ones.
         Err(status) if status.is(Reason::Expired) => {
             today.rows().iter().filter(|row| row.is_custom()).cloned().collect()
         }
@@ -50,7 +50,7 @@ async fn custom_rows(core: &Core, today: &Catalog, revision: i64) -> Result<Vec<
             let Ok(stored) = value else { continue };
             let (plural, group) = name[DEFINITIONS.len()..].split_once('.').unwrap_or_default();
             let known = rows.len();
-            // Rows that were compiled from this very version of the definition.
+            // Reuse resources that were compiled from the same CRD revision.
             for row in today.rows() {
                 let is_same = row.location.as_ref().is_some_and(|location| location.declared_at == revision);
                 if is_same && row.plural == plural && row.group == group {
@@ -73,12 +73,12 @@ async fn custom_rows(core: &Core, today: &Catalog, revision: i64) -> Result<Vec<
     Ok(rows)
 }
 
-/// A stored resource of the past.
+/// A stored resource in a historical view.
 struct Source {
     row: Arc<Resource>,
-    /// What the names of its objects begin with.
+    /// The resource's key prefix, without `/registry/`.
     prefix: String,
-    /// It stays empty, and only decodes.
+    /// An empty cache, used only for decoding.
     decoder: Cache,
 }
 
@@ -90,7 +90,7 @@ impl Source {
         Ok(Self { row, prefix, decoder: Cache::new(location) })
     }
 
-    /// What the names in a namespace begin with.
+    /// Returns the key prefix for a namespace.
     fn within(&self, namespace: &str) -> String {
         if namespace.is_empty() { self.prefix.clone() } else { format!("{}{namespace}/", self.prefix) }
     }
@@ -98,7 +98,7 @@ impl Source {
     fn object(&self, found: &Found) -> Result<Arc<Encoded>, String> {
         let (key, value) = (Bytes::from(found.name.clone()), found.value.clone()?);
         let kv = KeyValue { key, value, mod_revision: Revision(found.revision), ..KeyValue::default() };
-        self.decoder.object(&kv).ok_or_else(|| "its stored form is damaged".to_owned())
+        self.decoder.object(&kv).ok_or_else(|| "its stored value is corrupt".to_owned())
     }
 }
 
@@ -114,17 +114,14 @@ pub(crate) async fn get(core: &Core, view: &View, target: &Target) -> Result<Byt
     let found = found.ok_or_else(|| Status::not_found(&row.group_resource(), &target.name))?;
     let object = source.object(&found).map_err(|why| {
         let resource = row.group_resource();
-        Status::failure(
-            Reason::Gone,
-            format!("{resource} {:?} existed at that moment, but {why}", target.name),
-        )
+        Status::failure(Reason::Gone, format!("{resource} {:?} existed at that time, but {why}", target.name))
     })?;
     let objects = if row.is_custom() { core.served(row, vec![object]).await? } else { vec![object] };
     let json = objects.first().map(|object| object.json.bytes()).unwrap_or_default();
     core.show(row, facet, json).await
 }
 
-/// See [`Registry::list_past`]. The resource version of the options means nothing here.
+/// See [`Registry::list_past`]. The resource version in `options` is ignored.
 pub(crate) async fn list(
     core: &Core,
     view: &View,
@@ -150,7 +147,8 @@ pub(crate) async fn list(
     Ok((listed, unreadable))
 }
 
-/// A page in the stored version. `only` is the name that the caller has asked for, and perhaps the only one that they may know.
+/// Reads a page of objects in the storage version. If `only` is set, reads only the object with that name,
+/// because the caller may not be authorized to see any others.
 async fn page(
     core: &Core,
     view: &View,
@@ -171,7 +169,7 @@ async fn page(
     let mut listed =
         Listed { revision: view.revision, continue_token: String::new(), remaining: None, items: Vec::new() };
     let (mut unreadable, mut bytes) = (Vec::new(), 0);
-    // Pages shrink with what is left of the budget, so watches that nobody reads cannot use it up.
+    // Pages shrink with the remaining budget, so stalled watches cannot exhaust it.
     let share = core.past.held_kib.available_permits() * 1024
         / (limits::PAST_HELD_BYTES_MAX / limits::PAST_PAGE_BYTES);
     let page_bytes = share.max(limits::PAST_PAGE_BYTES_MIN);
@@ -192,7 +190,7 @@ async fn page(
                 return Ok((listed, unreadable));
             }
             if bytes >= limits::PAST_LIST_BYTES_MAX {
-                let message = "this list of the past is too long for one answer: ask for pages, with `limit`";
+                let message = "the historical list is too large for one response: paginate with `limit`";
                 return Err(Status::bad_request(message));
             }
             bytes += key.len() + object.as_ref().map_or_else(String::len, |object| object.json.len());
@@ -207,19 +205,20 @@ async fn page(
     Ok((listed, unreadable))
 }
 
-/// The text of the last object of a list, and the share of the budget that the whole list takes.
-struct Held {
+/// The JSON of a list's last object, which holds the memory permit for the whole list.
+struct BudgetedJson {
     json: Bytes,
     _share: OwnedSemaphorePermit,
 }
 
-impl AsRef<[u8]> for Held {
+impl AsRef<[u8]> for BudgetedJson {
     fn as_ref(&self) -> &[u8] {
         &self.json
     }
 }
 
-/// Charges a long list to the budget until its last object is dropped. No cache shares these objects, and clients may read slowly.
+/// Charges a large list to the memory budget until its last object is dropped. These objects are not shared
+/// with a cache, and clients may read them slowly.
 fn hold(core: &Core, items: &mut [Arc<Encoded>]) -> Result<(), Status> {
     let Some((last, others)) = items.split_last_mut() else { return Ok(()) };
     let bytes = others.iter().map(|object| object.json.len()).sum::<usize>();
@@ -229,14 +228,13 @@ fn hold(core: &Core, items: &mut [Arc<Encoded>]) -> Result<(), Status> {
     let kib = (bytes + last.json.len()) / 1024;
     let share =
         Arc::clone(&core.past.held_kib).try_acquire_many_owned(u32::try_from(kib).unwrap_or(u32::MAX));
-    let share =
-        share.map_err(|_| Status::too_many_requests("too many lists of the past are being sent", 1))?;
-    let json = Bytes::from_owner(Held { json: last.json.bytes(), _share: share });
+    let share = share.map_err(|_| Status::too_many_requests("too many historical lists are in flight", 1))?;
+    let json = Bytes::from_owner(BudgetedJson { json: last.json.bytes(), _share: share });
     *last = Arc::new(last.with_json(json.into()));
     Ok(())
 }
 
-/// See [`Registry::watch`]. It sends the objects of the moment if they are asked for, and then nothing.
+/// See [`Registry::watch`]. Sends the initial events if requested, and then stays idle.
 pub(crate) async fn watch(
     registry: &Registry,
     scope: &Scope,
@@ -244,7 +242,7 @@ pub(crate) async fn watch(
 ) -> Result<WatchStream, Status> {
     let version = parse_version(&options.resource_version)?;
     let is_initial = options.send_initial_events || version.unwrap_or(0) == 0;
-    let asked = ListOptions {
+    let query = ListOptions {
         label_selector: options.label_selector.clone(),
         field_selector: options.field_selector.clone(),
         limit: limits::PAST_CHUNK,
@@ -253,11 +251,11 @@ pub(crate) async fn watch(
     if !is_initial {
         return Ok(Box::pin(stream::pending::<Result<Event, Status>>()));
     }
-    let first = registry.list(scope, &asked).await?;
+    let first = registry.list(scope, &query).await?;
     let watcher = Watcher {
         registry: registry.clone(),
         scope: scope.clone(),
-        asked: ListOptions { continue_token: first.continue_token, ..asked },
+        query: ListOptions { continue_token: first.continue_token, ..query },
         items: first.items.into_iter(),
         end: (options.send_initial_events && options.bookmarks).then_some(first.revision),
     };
@@ -269,13 +267,13 @@ pub(crate) async fn watch(
     })))
 }
 
-/// Reads one page at a time, when the client has taken the one before.
+/// A historical watch. It reads the next page only after the client has consumed the previous one.
 struct Watcher {
     registry: Registry,
     scope: Scope,
-    asked: ListOptions,
+    query: ListOptions,
     items: std::vec::IntoIter<Arc<Encoded>>,
-    /// The revision of the bookmark that is still to end the initial events.
+    /// The revision of the pending bookmark that ends the initial events.
     end: Option<i64>,
 }
 
@@ -285,11 +283,11 @@ impl Watcher {
             if let Some(object) = self.items.next() {
                 return Ok(Event { kind: EventKind::Added, revision: object.revision, object: Some(object) });
             }
-            if self.asked.continue_token.is_empty() {
+            if self.query.continue_token.is_empty() {
                 break;
             }
-            let page = self.registry.list(&self.scope, &self.asked).await?;
-            (self.items, self.asked.continue_token) = (page.items.into_iter(), page.continue_token);
+            let page = self.registry.list(&self.scope, &self.query).await?;
+            (self.items, self.query.continue_token) = (page.items.into_iter(), page.continue_token);
         }
         match self.end.take() {
             Some(revision) => Ok(Event { kind: EventKind::InitialEventsEnd, object: None, revision }),

@@ -1,6 +1,7 @@
 //! Purges the old values of a secret object, and those of its copies.
 //!
-//! A mark hides them at once. When the store's window has passed the mark, every member erases them.
+//! A purge writes a marker that hides the purged values immediately. Every store member erases the values
+//! once the marker is older than the store's compaction window.
 
 use std::collections::BTreeSet;
 
@@ -32,7 +33,8 @@ pub(super) const WHY: &str = "its value was purged";
 pub struct Purged {
     /// The number of old values of the object that became unreadable.
     pub values: usize,
-    /// The number of current copies whose data differs from the object's. A purge never removes a current value.
+    /// The number of current copies whose data differs from the object's. A purge never removes a current
+    /// value.
     pub differing_copies: usize,
 }
 
@@ -45,7 +47,7 @@ pub(super) async fn run(
 ) -> Result<Purged, Status> {
     let is_named = api::names::is_dns_subdomain(namespace) && api::names::is_dns_subdomain(name);
     if !is_named || !protected::is_secret(&resource.group, &resource.resource) {
-        return Err(Status::bad_request("only the past of one Secret can be purged"));
+        return Err(Status::bad_request("only the history of a single Secret can be purged"));
     }
     let prefix = catalog::prefix(&resource.group, &resource.resource);
     let values = Box::pin(mark(core, format!("{prefix}{namespace}/{name}"))).await?;
@@ -65,12 +67,13 @@ pub(super) async fn run(
     Ok(Purged { values, differing_copies })
 }
 
-/// Whether an object holds copies from a namespace. A Work is named `NAMESPACE.PLACEMENT`.
+/// Whether the object named `holder` contains copies of objects from `namespace`. Work objects are named
+/// `NAMESPACE.PLACEMENT`.
 fn holds_copies(holder: &str, namespace: &str) -> bool {
     holder.split_once('.').is_some_and(|(source, _)| source == namespace)
 }
 
-/// Whether a tree contains a Secret of this name with other data.
+/// Whether a JSON value contains a Secret with this name but different data.
 fn has_differing_copy(tree: &Value, name: &str, data: &Value) -> bool {
     match tree {
         Value::Object(_) if tree["kind"] == "Secret" => {
@@ -82,7 +85,8 @@ fn has_differing_copy(tree: &Value, name: &str, data: &Value) -> bool {
     }
 }
 
-/// Gives the copies of a Secret time to follow its last change, and returns how many still differ.
+/// Waits for a Secret's last change to propagate to its copies, and returns the number of copies that still
+/// differ.
 async fn wait_for_copies(core: &Core, holders: &Cache, namespace: &str, name: &str) -> Result<usize, Status> {
     let deadline = Instant::now() + limits::PURGE_COPIES_WAIT_MAX;
     loop {
@@ -100,7 +104,8 @@ async fn wait_for_copies(core: &Core, holders: &Cache, namespace: &str, name: &s
     }
 }
 
-/// The keys of the objects that hold copies from a namespace, including deleted ones if the store lists changes.
+/// Returns the store keys of the objects that hold copies of objects from `namespace`. Includes deleted
+/// holders if the store has a change log.
 async fn holder_keys(core: &Core, holders: &Cache, namespace: &str) -> Result<BTreeSet<String>, Status> {
     let (snapshot, prefix) = (core.storage.current(holders).await?, &holders.location.prefix);
     let is_holder = |key: &String| holds_copies(key.rsplit('/').next().unwrap_or_default(), namespace);
@@ -113,8 +118,8 @@ async fn holder_keys(core: &Core, holders: &Cache, namespace: &str) -> Result<BT
     let mut next = Some(Revision(snapshot.revision()));
     while let Some(until) = next.filter(|until| until.0 > 0) {
         let keys = KeyRange::prefix(prefix.clone());
-        let asked = Changes { keys, after: Revision(0), until, limit: limits::PAST_LOG_CHUNK };
-        let page = core.storage.request(log.changes(asked)).await?;
+        let query = Changes { keys, after: Revision(0), until, limit: limits::PAST_LOG_CHUNK };
+        let page = core.storage.request(log.changes(query)).await?;
         found.extend(
             page.records
                 .iter()
@@ -127,11 +132,12 @@ async fn holder_keys(core: &Core, holders: &Cache, namespace: &str) -> Result<BT
     Ok(found)
 }
 
-/// Hides all values of a key but the current one, and returns how many there were.
+/// Hides all past values of a key and returns their count. The current value stays readable.
 async fn mark(core: &Core, key: String) -> Result<usize, Status> {
     let is_counted = timeline::source(core)?.is_some();
     let mark = format!("{PURGED}{key}");
-    // Read first and compared below, so that a slow purge cannot lower the mark of a later one.
+    // Read the marker first and compare it on write, so that a slow purge cannot lower the marker set by a
+    // later purge.
     let (marked, _) = read::one(core, &mark).await?;
     let (present, newest) = read::one(core, &key).await?;
     let kept = present.as_ref().map_or(newest + 1, |kv| kv.mod_revision.0);
@@ -139,7 +145,9 @@ async fn mark(core: &Core, key: String) -> Result<usize, Status> {
     let mut purged = 0;
     if is_counted {
         purged = Box::pin(replaced(core, key, kept_before, kept.min(newest))).await?;
-        // Another member may keep more than this one has counted. But a name that means nothing gets no mark, which would stay for ever.
+        // A count of zero is not enough to skip the marker, because another member may retain more values
+        // than this one. Skip it only if it is already up to date, or if the key does not exist, because
+        // markers are never removed.
         if purged == 0 && (present.is_none() || kept == kept_before) {
             return Ok(0);
         }
@@ -153,21 +161,21 @@ async fn mark(core: &Core, key: String) -> Result<usize, Status> {
     Ok(purged)
 }
 
-/// How many values of a key were replaced or deleted after one revision and up to another.
+/// Counts the values of a key that were replaced or deleted in the revision range `(after, until]`.
 async fn replaced(core: &Core, key: String, after: i64, until: i64) -> Result<usize, Status> {
     let (log, keys) = (timeline::log(core)?, KeyRange::Key(key.into()));
     let (mut next, mut count) = (Some(Revision(until)), 0);
     while let Some(until) = next.filter(|until| until.0 > after) {
-        let asked =
+        let query =
             Changes { keys: keys.clone(), after: Revision(after), until, limit: limits::PAST_LOG_CHUNK };
-        let page = core.storage.request(log.changes(asked)).await?;
+        let page = core.storage.request(log.changes(query)).await?;
         count += page.records.iter().filter(|record| record.existed).count();
         next = page.next;
     }
     Ok(count)
 }
 
-/// Removes the values that were purged. `found` is of one resource.
+/// Replaces purged values with an error. All entries of `found` must belong to one resource.
 pub(super) async fn hide(core: &Core, found: &mut [Found]) -> Result<(), Status> {
     let first = found.first().and_then(|first| layout::split(&first.name));
     if !first.is_some_and(|(resource, ..)| protected::is_secret(&resource.group, &resource.resource)) {

@@ -15,35 +15,35 @@ use crate::{limits, verbs::Core};
 pub(crate) struct Found {
     /// The key without `/registry/`.
     pub(crate) name: String,
-    /// The revision of its last change.
+    /// The revision at which the object was last modified.
     pub(crate) revision: i64,
-    /// Its stored form, or why that cannot be had.
+    /// The stored value, or the reason why it is unavailable.
     pub(crate) value: Result<Bytes, String>,
 }
 
 impl Found {
-    /// `None` if the key is no object's.
+    /// Returns `None` if the key is not an object key.
     pub(super) fn of(kv: KeyValue) -> Option<Self> {
         let name = layout::name_of(&kv.key)?.to_owned();
-        // Some external stores count no versions.
+        // Some external stores always report version 0, so check the value too.
         let is_erased = kv.version == 0 && kv.value.is_empty();
         let value = if is_erased { Err(purge::WHY.to_owned()) } else { Ok(kv.value) };
         Some(Self { name, revision: kv.mod_revision.0, value })
     }
 }
 
-/// The objects of one resource at a revision, in the order of their keys and in chunks.
+/// A chunked scan of one resource's objects at a revision, in key order.
 pub(crate) struct Scan<'a> {
     core: &'a Core,
     revision: i64,
-    /// The name or the prefix that was asked for.
+    /// The requested name or prefix.
     name: String,
     rest: Option<KeyRange>,
     _turn: SemaphorePermit<'a>,
 }
 
 impl<'a> Scan<'a> {
-    /// The objects whose names begin with `prefix`, which ends with a slash, and are not below `start`.
+    /// Scans the names under `prefix`, which must end with a slash, beginning at `start`.
     pub(crate) async fn of_prefix(
         core: &'a Core,
         revision: i64,
@@ -56,13 +56,13 @@ impl<'a> Scan<'a> {
         Ok(Self { core, revision, name: prefix.to_owned(), rest, _turn: turn(core).await? })
     }
 
-    /// One object.
+    /// Scans a single object.
     pub(crate) async fn of_object(core: &'a Core, revision: i64, name: &str) -> Result<Self, Status> {
         let rest = Some(KeyRange::Key(format!("{OBJECTS}{name}").into()));
         Ok(Self { core, revision, name: name.to_owned(), rest, _turn: turn(core).await? })
     }
 
-    /// The next objects, decrypted, and perhaps none; `None` at the end.
+    /// Returns the next chunk of decrypted objects, which may be empty, or `None` at the end.
     pub(crate) async fn next(&mut self) -> Result<Option<Vec<Found>>, Status> {
         let Some(keys) = self.rest.take() else { return Ok(None) };
         let (kvs, rest) = match page(self.core, keys, self.revision, limits::PAST_CHUNK).await {
@@ -74,18 +74,19 @@ impl<'a> Scan<'a> {
                         .await?;
                 return Err(timeline::too_old(resource.as_ref(), oldest));
             }
-            answer => answer?,
+            result => result?,
         };
         self.rest = rest;
         let mut found: Vec<Found> = kvs.into_iter().filter_map(Found::of).collect();
         Box::pin(open(self.core, &mut found)).await?;
-        // A store in this process may answer at once, and requests wait for this thread.
+        // Yield to other requests, because an in-process store may respond without suspending.
         tokio::task::yield_now().await;
         Ok(Some(found))
     }
 }
 
-/// Hides what was purged and decrypts the rest. A value whose key is gone fails alone (invariant C5). `found` is sorted by name.
+/// Hides purged values and decrypts the rest. A missing encryption key affects only its own values (invariant
+/// C5). `found` must be sorted by name.
 pub(super) async fn open(core: &Core, found: &mut [Found]) -> Result<(), Status> {
     purge::hide(core, found).await?;
     for one in found {
@@ -98,21 +99,23 @@ pub(super) async fn open(core: &Core, found: &mut [Found]) -> Result<(), Status>
     Ok(())
 }
 
-/// Waits until there are few enough scans.
+/// Acquires a scan permit. Fails with 429 on timeout.
 pub(super) async fn turn(core: &Core) -> Result<SemaphorePermit<'_>, Status> {
     let turn = tokio::time::timeout(limits::PAST_SCAN_WAIT_MAX, core.past.scans.acquire()).await;
-    turn.ok().and_then(Result::ok).ok_or_else(|| Status::too_many_requests("too many reads of the past", 1))
+    turn.ok()
+        .and_then(Result::ok)
+        .ok_or_else(|| Status::too_many_requests("too many concurrent historical reads", 1))
 }
 
-/// One key as it is stored now, and the store's newest revision.
+/// Returns a key's current raw value and the store's latest revision.
 pub(super) async fn one(core: &Core, key: &str) -> Result<(Option<KeyValue>, i64), Status> {
     let range = Range::new(KeyRange::Key(key.to_owned().into()));
     let found = core.storage.request(core.storage.encrypted.raw().range(range)).await?;
     Ok((found.kvs.into_iter().next(), found.revision.0))
 }
 
-/// The first keys of a range as they were stored at a revision or 0, and the rest of the range if that may have more. A revision that is
-/// no longer kept fails with `Expired`.
+/// Reads up to `limit` raw values at `revision` (0 for the latest), and returns them with the remaining
+/// range, if any. Fails with `Expired` if the revision is no longer retained.
 pub(super) async fn page(
     core: &Core,
     keys: KeyRange,

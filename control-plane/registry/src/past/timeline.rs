@@ -1,43 +1,44 @@
-//! Which revision a moment is, and which is the oldest that can be read.
+//! Resolves points in time to revisions, and finds the oldest readable revision.
 
 use api::{GroupResource, Reason, Status};
 use jiff::Timestamp;
 use store_client::{KeyRange, Revision, past::Past};
 
 use super::{
-    Moment, Point,
+    Point, PointInTime,
     layout::{self, OBJECTS},
     read,
 };
 use crate::verbs::Core;
 
-/// What the store knows of the past beyond etcd's API; `None` for an external store.
+/// Returns the store's history interface, or `None` for an external store. Fails if history is disabled.
 pub(super) fn source(core: &Core) -> Result<Option<&dyn Past>, Status> {
     if !core.options.history.enabled {
-        return Err(Status::failure(Reason::NotFound, "history is switched off in this cluster"));
+        return Err(Status::failure(Reason::NotFound, "history is disabled in this cluster"));
     }
     Ok(core.storage.encrypted.raw().past())
 }
 
-/// The same for what cannot be answered without it.
+/// Like `source`, but fails for an external store.
 pub(super) fn log(core: &Core) -> Result<&dyn Past, Status> {
-    let why = "this cluster has an external store, which tells no times, authors or changes: only revisions can be read";
+    let why = "this cluster has an external store, which does not record times, authors or changes: only \
+     revisions can be read";
     source(core)?.ok_or_else(|| Status::failure(Reason::NotFound, why))
 }
 
 /// See [`crate::Registry::resolve`].
-pub(super) async fn resolve(core: &Core, moment: Moment) -> Result<Point, Status> {
+pub(super) async fn resolve(core: &Core, moment: PointInTime) -> Result<Point, Status> {
     source(core)?;
     let Revision(newest) = core.storage.request(core.storage.kv.read_revision()).await?;
     let revision = match moment {
-        Moment::Revision(0) => newest,
-        Moment::Revision(revision) if revision > newest => {
+        PointInTime::Revision(0) => newest,
+        PointInTime::Revision(revision) if revision > newest => {
             return Err(Status::bad_request(format!(
                 "there is no revision {revision}: the newest is {newest}"
             )));
         }
-        Moment::Revision(revision) => revision,
-        Moment::Time(time) => {
+        PointInTime::Revision(revision) => revision,
+        PointInTime::Time(time) => {
             let unix_us = u64::try_from(time.as_microsecond()).unwrap_or(0);
             core.storage.request(log(core)?.revision_at(unix_us)).await?.map_or(0, |found| found.0)
         }
@@ -58,10 +59,10 @@ pub(super) async fn oldest(
     point(core, floor(core, resource, namespace).await?).await
 }
 
-/// The answer to a moment before `oldest`.
+/// Returns the error for a point in time before `oldest`.
 pub(super) fn too_old(resource: Option<&GroupResource>, oldest: Point) -> Status {
     let of = resource.map(|resource| format!(" for {resource}")).unwrap_or_default();
-    Status::expired(format!("that moment is too old{of}: the oldest that can be read is {oldest}"))
+    Status::expired(format!("the requested point in time is too old{of}: the oldest available is {oldest}"))
 }
 
 pub(super) fn time(unix_us: u64) -> Timestamp {
@@ -76,7 +77,8 @@ pub(super) async fn point(core: &Core, revision: i64) -> Result<Point, Status> {
     Ok(Point { revision, time: time(unix_us) })
 }
 
-/// The oldest revision of a resource; without one, of any. It is never 0, which would mean the newest.
+/// Returns the oldest readable revision of `resource`, or of any resource if `None`. Never returns 0, which
+/// would mean the latest.
 async fn floor(core: &Core, resource: Option<&GroupResource>, namespace: &str) -> Result<i64, Status> {
     let Some(past) = source(core)? else { return Box::pin(uncompacted(core)).await };
     let keys = resource.map_or_else(|| KeyRange::prefix(OBJECTS), |of| layout::keys_in(of, namespace));
@@ -84,7 +86,8 @@ async fn floor(core: &Core, resource: Option<&GroupResource>, namespace: &str) -
     Ok(if resource.is_some() { oldest.all.0 } else { oldest.any.0 }.max(1))
 }
 
-/// The first revision that an external store has not compacted. Not every store names it in its refusal.
+/// Finds an external store's first uncompacted revision by binary search, because not every store reports it
+/// in the error.
 async fn uncompacted(core: &Core) -> Result<i64, Status> {
     let Revision(mut high) = core.storage.request(core.storage.kv.read_revision()).await?;
     let mut low = 1;

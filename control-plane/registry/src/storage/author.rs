@@ -1,13 +1,14 @@
-//! Who made a revision, as the store records it: the user and, after a line feed, who impersonated that user.
+//! The stored author of a revision: the user, optionally followed by a newline and the impersonator.
 
 use store_client::past::Author;
 
 use crate::{Caller, clock};
 
-/// Bytes of each of the two names. Names from tokens can be long, and a write must not fail for that.
+/// Maximum length of a user or impersonator name in bytes. An authentication token can carry a longer name,
+/// which is truncated so that the write does not fail.
 const NAME_BYTES_MAX: usize = (store_client::limits::AUTHOR_BYTES_MAX - 1) / 2;
 
-/// The author of a write that is made now.
+/// Builds the author record for a write, with the current time.
 pub(crate) fn of(caller: &Caller) -> Author {
     let mut name = cut(&caller.user);
     if !caller.impersonator.is_empty() {
@@ -17,7 +18,7 @@ pub(crate) fn of(caller: &Caller) -> Author {
     Author { unix_us: u64::try_from(clock::timestamp().as_microsecond()).unwrap_or(0), name: name.into() }
 }
 
-/// The user and the impersonator, who may be empty.
+/// Returns the user and the impersonator. The latter may be empty.
 pub(crate) fn names(author: &Author) -> (String, String) {
     let text = String::from_utf8_lossy(&author.name);
     let (user, impersonator) = text.split_once('\n').unwrap_or((&text, ""));
@@ -33,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_name_is_too_long_or_names_somebody_else() {
+    fn author_names_are_truncated_and_sanitized() {
         let by = |user: &str, impersonator: &str| {
             of(&Caller { user: user.into(), impersonator: impersonator.into(), ..Caller::default() })
         };

@@ -1,8 +1,7 @@
-//! The watch cache of one resource: every object, the recent past, the watchers.
+//! The watch cache of one resource: its objects, recent changes and watchers.
 //!
-//! State changes only under one short lock: a snapshot, the registration of a watcher and the application of
-//! the changes of a message are atomic with respect to one another, so no watcher misses or doubles a change
-//! (invariant S3).
+//! One short-held lock makes taking a snapshot, registering a watcher and applying a batch of changes
+//! mutually atomic, so no watcher misses a change or sees it twice (invariant S3).
 
 use std::{
     collections::VecDeque,
@@ -35,16 +34,16 @@ use super::{
 };
 use crate::{catalog::StorageLocation, contract::Encoded, limits};
 
-/// The cache of one place.
+/// The watch cache of one storage location.
 pub(crate) struct Cache {
     pub(crate) location: StorageLocation,
     state: Mutex<State>,
     filled: watch::Sender<bool>,
-    /// Another cache has taken its place, or none: it will never be filled again.
+    /// Whether the cache was replaced or removed, and will never be loaded again.
     retired: AtomicBool,
-    /// How far back the history can be extended, and when. Locked while it is being extended.
+    /// The backfill limits. Locked for the duration of a backfill.
     pub(super) backfill_limit: tokio::sync::Mutex<backfill::Limit>,
-    /// Whether anybody has asked for it to be filled.
+    /// Whether loading has been requested.
     pub(super) is_wanted: AtomicBool,
 }
 
@@ -52,57 +51,57 @@ pub(crate) struct Cache {
 struct State {
     objects: Objects,
     compressor: Compressor,
-    /// Revision of the last change applied here, or of the filling.
+    /// The revision of the last applied change, or of the initial load.
     revision: i64,
-    /// Revision of the filling: what comes of before is part of it.
+    /// The revision of the initial load, which includes all earlier changes.
     filled: i64,
     history: History,
     watchers: Watchers,
     pins: VecDeque<Pin>,
-    /// Changes that arrived while the cache is being filled; `None` when it is not.
+    /// Changes received during a load. `None` when not loading.
     buffer: Option<Vec<StoreChange>>,
     overflowed: bool,
     /// Whether `objects` is complete and changes are applied to it.
     ready: bool,
-    /// Which filling is under way.
+    /// Identifies the current load attempt.
     ticket: u64,
 }
 
-/// How a filling ended.
+/// The outcome of loading a cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Filling {
-    /// The cache serves.
+pub(super) enum LoadOutcome {
+    /// The cache is ready to serve.
     Done,
-    /// Too much happened meanwhile: read again.
+    /// The change buffer overflowed, so the load must be retried.
     Overflowed,
-    /// Another filling has taken over.
+    /// A newer load has replaced this one.
     Superseded,
 }
 
-/// A snapshot kept for somebody who reads page by page.
+/// A snapshot retained for a paginated list.
 struct Pin {
     at: Instant,
     snapshot: Snapshot,
 }
 
-/// What a new watcher starts from.
+/// The initial state and change queue of a new watcher.
 pub(crate) struct Subscription {
-    /// The present, when it was asked for.
+    /// The current objects, if requested.
     pub(crate) snapshot: Option<Snapshot>,
     /// Past changes to deliver first.
     pub(crate) past: VecDeque<Arc<Change>>,
-    /// Changes to come.
+    /// Receives future changes.
     pub(crate) queue: mpsc::Receiver<Arc<Change>>,
-    /// The revision of the registration.
+    /// The revision at which the watcher was registered.
     pub(crate) revision: i64,
 }
 
-/// Where a watch begins.
+/// The starting point of a watch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Begin {
-    /// With the present objects.
+    /// Start with the current objects.
     Present,
-    /// After this revision.
+    /// Start after this revision.
     After(i64),
 }
 
@@ -118,24 +117,24 @@ impl Cache {
         }
     }
 
-    /// Whether there is something to read.
+    /// Whether the cache is loaded.
     pub(crate) fn is_filled(&self) -> bool {
         *self.filled.borrow()
     }
 
-    /// Whether it is filled, or being filled.
+    /// Whether the cache is loaded or loading.
     pub(crate) fn is_wanted(&self) -> bool {
         self.is_wanted.load(Ordering::Relaxed)
     }
 
-    /// Waits until there is something to read.
-    pub(crate) async fn wait_filled(&self, patience: Duration) -> Result<(), Status> {
+    /// Waits until the cache is loaded. Fails with 429 on timeout or if the cache was replaced.
+    pub(crate) async fn wait_filled(&self, max_wait: Duration) -> Result<(), Status> {
         if self.is_filled() {
             return Ok(());
         }
         let mut filled = self.filled.subscribe();
         let is_retired = || self.retired.load(Ordering::SeqCst);
-        match tokio::time::timeout(patience, filled.wait_for(|filled| *filled || is_retired())).await {
+        match tokio::time::timeout(max_wait, filled.wait_for(|filled| *filled || is_retired())).await {
             Ok(Ok(filled)) if *filled => Ok(()),
             Ok(Ok(_)) => Err(error::replaced()),
             Ok(Err(_)) => Err(Status::unavailable("shutting down")),
@@ -143,24 +142,25 @@ impl Cache {
         }
     }
 
-    /// Passes on what was just read, unless the cache was emptied meanwhile: then "not found" would be a lie.
+    /// Returns `read`, a value just read from the cache. Fails if the cache has been reset, because the read
+    /// may then have missed existing objects.
     pub(crate) fn checked<T>(&self, read: T) -> Result<T, Status> {
         if self.is_filled() { Ok(read) } else { Err(error::replaced()) }
     }
 
-    /// The present. `reached` is the revision that the feed has delivered to everyone.
+    /// Returns a current snapshot. `reached` is the revision that the feed has delivered to all caches.
     pub(crate) fn snapshot(&self, reached: i64) -> Snapshot {
         let state = self.state.lock();
         state.snapshot(reached)
     }
 
-    /// The present, with the revision of the last change here; `None` while the cache is being filled.
+    /// Returns a snapshot at the revision of this cache's last change, or `None` while loading.
     pub(crate) fn present(&self) -> Option<Snapshot> {
         let state = self.state.lock();
         state.ready.then(|| state.snapshot(0))
     }
 
-    /// The present of one object.
+    /// Returns the current version of an object.
     pub(crate) fn get(&self, namespace: &str, name: &str) -> Option<Arc<Encoded>> {
         self.state.lock().objects.by_key.get(key(namespace, name).as_str()).cloned()
     }
@@ -184,7 +184,7 @@ impl Cache {
         let mut state = self.state.lock();
         state.forget_old_pins(Instant::now());
         let present = state.snapshot(reached);
-        // Nothing changed here since: the present is that moment, too.
+        // The resource has not changed since that revision, so the current snapshot is valid for it.
         if state.revision <= revision && revision <= present.revision {
             return Some(Snapshot { revision, ..present });
         }
@@ -223,17 +223,18 @@ impl Cache {
         self.state.lock().history.has_changes(namespace, after, before)
     }
 
-    /// The revision up to which the history lacks earlier changes, if they would let this watch resume from `revision`.
+    /// Returns the revision up to which a backfill must read, if a backfill would let this watch resume from
+    /// `revision`.
     pub(super) fn extensible_floor(&self, revision: i64, selection: &Selection) -> Option<i64> {
         self.state.lock().history.extensible_floor(revision, selection)
     }
 
-    /// Adds the changes up to `floor` to the history, if it still begins there.
+    /// Prepends older changes to the history, if it still starts at `floor`.
     pub(super) fn extend_history(&self, floor: i64, older: History) {
         self.state.lock().history.prepend(floor, older);
     }
 
-    /// Takes in changes of the store, in order. Refuses them all if one is still encrypted: its key could not be had.
+    /// Applies store changes in order. Applies none and returns `false` if one could not be decrypted.
     pub(super) fn apply(&self, changes: Vec<StoreChange>) -> bool {
         let is_readable = !changes.iter().any(|change| is_sealed(&change.kv.value));
         let mut guard = self.state.lock();
@@ -253,10 +254,11 @@ impl Cache {
         if !is_readable {
             return false;
         }
-        // Only the feed applies, so nothing can slip in between decoding and the lock.
+        // Only the feed applies changes, so decoding outside the lock cannot reorder them.
         let decoded: Vec<_> = changes.into_iter().map(|change| self.decode(change)).collect();
         let mut state = self.state.lock();
-        // A snapshot keeps all that has changed since. Nobody may come for the next page, or list again.
+        // Pinned snapshots keep replaced objects alive. Expire them here, because there may be no further
+        // list request.
         if !state.pins.is_empty() {
             state.forget_old_pins(Instant::now());
         }
@@ -275,8 +277,8 @@ impl Cache {
         }
     }
 
-    /// Decodes a stored object. A value that is not ours is logged and treated as absent: it must not stop the
-    /// others from being served.
+    /// Decodes a stored object. An invalid value is logged and treated as absent, so that other objects can
+    /// still be served.
     pub(crate) fn object(&self, kv: &KeyValue) -> Option<Arc<Encoded>> {
         let decoded = codec::decode(&kv.value, kv.mod_revision.0, &self.location.selectable);
         match decoded.and_then(|object| self.complete(object)) {
@@ -288,8 +290,8 @@ impl Cache {
         }
     }
 
-    /// Applies the current defaults of a custom resource, once for all readers. They are those of the version in which the object is
-    /// stored, because a field may mean something else in another version.
+    /// Applies a custom resource's current defaults once for all readers. Uses the defaults of the version in
+    /// which the object is stored, because a field may have a different meaning in another version.
     fn complete(&self, object: Arc<Encoded>) -> Result<Arc<Encoded>, codec::Error> {
         if self.location.declared.is_empty() {
             return Ok(object);
@@ -302,18 +304,18 @@ impl Cache {
         if tree == stored {
             return Ok(object);
         }
-        // Canonical again: the resource version comes first in the metadata, where a deletion replaces it.
+        // Re-encode canonically, because deletion events expect the resource version first in the metadata.
         let encoded = codec::encode(&tree).map_err(|why| codec::Error::Complete(why.message))?;
         codec::decode(&encoded, object.revision, &self.location.selectable)
     }
 
-    /// The key within the resource.
+    /// Strips the resource prefix from a store key.
     pub(crate) fn name_of(&self, key: &[u8]) -> Arc<str> {
         let rest = key.get(self.location.prefix.len()..).unwrap_or_default();
         String::from_utf8_lossy(rest).into()
     }
 
-    /// Begins to buffer changes, before the store is read.
+    /// Starts buffering changes and returns the load's ticket. Call this before reading the store.
     pub(super) fn begin_filling(&self) -> u64 {
         let mut state = self.state.lock();
         state.buffer = Some(Vec::new());
@@ -322,15 +324,15 @@ impl Cache {
         state.ticket
     }
 
-    /// Ends the filling `ticket` with what was read at `revision`.
-    pub(super) fn fill(&self, ticket: u64, objects: Objects, revision: i64) -> Filling {
+    /// Completes the load `ticket` with the objects read at `revision`.
+    pub(super) fn fill(&self, ticket: u64, objects: Objects, revision: i64) -> LoadOutcome {
         let mut guard = self.state.lock();
         let state = &mut *guard;
         if state.ticket != ticket || self.retired.load(Ordering::SeqCst) {
-            return Filling::Superseded;
+            return LoadOutcome::Superseded;
         }
         if state.overflowed {
-            return Filling::Overflowed;
+            return LoadOutcome::Overflowed;
         }
         state.ready = true;
         state.objects = objects;
@@ -346,16 +348,16 @@ impl Cache {
             }
         }
         self.filled.send_replace(true);
-        Filling::Done
+        LoadOutcome::Done
     }
 
-    /// Forgets everything for good, and sends those who wait to the cache that takes its place.
+    /// Clears the cache permanently, and wakes waiters so that they retry on its replacement.
     pub(super) fn retire(&self) {
         self.retired.store(true, Ordering::SeqCst);
         self.reset();
     }
 
-    /// Forgets everything: the store lost the history between what we have and what comes.
+    /// Clears the cache and closes its watchers, after a gap in the changes from the store.
     pub(super) fn reset(&self) {
         let mut state = self.state.lock();
         let ticket = state.ticket + 1;
@@ -388,7 +390,8 @@ impl State {
 
     fn apply(&mut self, change: Decoded) {
         let Decoded { name, revision, object } = change;
-        // The watch may be behind what was read. An object that was deleted in between would come back for a moment, and stay for whoever lists it then.
+        // The watch may lag behind the initial load. Replaying old changes would briefly resurrect deleted
+        // objects and expose them to lists.
         if revision <= self.filled {
             return;
         }
@@ -410,13 +413,13 @@ impl State {
                 (Change { revision, object, before: Some(before), deleted: true }, compressed)
             }
         };
-        // Current watchers share the whole text, which is freed once they have sent it.
+        // Current watchers share the uncompressed JSON, which is freed once they have sent it.
         self.history.push(Arc::new(Change { object: compressed, before: change.before.clone(), ..change }));
-        self.watchers.tell(&Arc::new(change));
+        self.watchers.notify(&Arc::new(change));
     }
 }
 
-/// Upstream's words when the past asked for is gone.
+/// Returns upstream's error for an expired resource version.
 pub(crate) fn too_old(revision: i64, floor: i64) -> Status {
     Status::expired(format!("too old resource version: {revision} ({floor})"))
 }
@@ -428,7 +431,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_deleted_before_the_filling_does_not_come_back() {
+    fn changes_older_than_the_initial_load_are_ignored() {
         let mut state = State { revision: 10, filled: 10, ..State::default() };
         let mut apply = |revision, is_there: bool| {
             let json = Bytes::from_static(br#"{"metadata":{"name":"a"}}"#);
@@ -436,7 +439,7 @@ mod tests {
             state.apply(Decoded { name: "a".into(), revision, object });
             state.objects.by_key.len()
         };
-        // The watch is behind what was read.
+        // The watch lags behind the initial load.
         assert_eq!(apply(5, true), 0);
         assert_eq!(apply(8, false), 0);
         assert_eq!(apply(11, true), 1);

@@ -6,8 +6,9 @@
 //! | 4 | 4 | splice offset within the text, little endian |
 //! | 8 | rest | the object as canonical JSON, without `metadata.resourceVersion` |
 //!
-//! Canonical: `apiVersion`, `kind` and `metadata` first, everything else sorted, no white space. The splice
-//! offset points behind the brace that opens `metadata`; that is where readers put the resource version.
+//! Canonical JSON has `apiVersion`, `kind` and `metadata` first, all other keys sorted, and no whitespace.
+//! The splice offset points just after the opening brace of `metadata`, where readers insert the resource
+//! version.
 
 use std::sync::Arc;
 
@@ -37,19 +38,19 @@ const RESOURCE_VERSION: &str = "resourceVersion";
 const MANAGED_FIELDS: &str = "managedFields";
 const SPLICE_AFTER: &[u8] = b"\"metadata\":{";
 
-/// A stored value that we did not write.
+/// An error decoding a stored value.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
-    /// The header is not ours.
+    /// The header is not recognized.
     #[error("unknown layout of a stored object")]
     Layout,
-    /// It is encrypted, and was changed or moved here from another name.
-    #[error("an encrypted object that was changed, or belongs to another name")]
+    /// The encrypted value was tampered with or moved from another key.
+    #[error("the encrypted object was modified or moved from another key")]
     Forged,
-    /// The text is not the JSON of an object.
+    /// The value is not a valid JSON object.
     #[error("stored object: {0}")]
     Json(#[from] serde_json::Error),
-    /// With the defaults that are declared today it cannot be written.
+    /// The object cannot be re-encoded after applying the current defaults.
     #[error("defaults of a stored object: {0}")]
     Complete(String),
 }
@@ -59,7 +60,7 @@ pub(crate) fn encode(object: &Value) -> Result<Bytes, Status> {
     encode_with(object, &Unparsed::default())
 }
 
-/// The same for an object with unparsed parts.
+/// Encodes an object together with its unparsed parts.
 pub(crate) fn encode_with(object: &Value, unparsed: &Unparsed) -> Result<Bytes, Status> {
     let fields = object.as_object().ok_or_else(|| Status::internal("an object must be a JSON object"))?;
     let managed_fields = unparsed.managed_fields.as_deref();
@@ -116,7 +117,8 @@ pub(crate) fn encode_with(object: &Value, unparsed: &Unparsed) -> Result<Bytes, 
     Ok(out.into())
 }
 
-/// Writes an object from parsed and unparsed fields, both in key order. An unparsed field replaces a parsed one of the same name.
+/// Writes an object from parsed and unparsed fields, both in key order. An unparsed field replaces a parsed
+/// one of the same name.
 fn write_merged<'a, 'b>(
     out: &mut Vec<u8>,
     parsed: impl Iterator<Item = (&'a String, &'a Value)>,
@@ -155,7 +157,7 @@ fn entry(out: &mut Vec<u8>, key: &str, value: &impl Serialize) -> Result<(), Sta
     serde_json::to_writer(&mut *out, value).map_err(Status::internal)
 }
 
-/// The wire form of a stored value: the text with its resource version.
+/// Converts a stored value to wire JSON by inserting the resource version.
 pub(crate) fn wire(stored: &[u8], revision: i64) -> Result<Bytes, Error> {
     if is_sealed(stored) {
         return Err(Error::Forged);
@@ -168,7 +170,7 @@ pub(crate) fn wire(stored: &[u8], revision: i64) -> Result<Bytes, Error> {
     }
     let completed = with_spec_nulls(&text[..offset], text);
     let text = completed.as_deref().unwrap_or(text);
-    // A dry run that would create: there is no resource version yet.
+    // A dry-run create has no resource version.
     if revision == 0 {
         return Ok(Bytes::copy_from_slice(text));
     }
@@ -193,7 +195,7 @@ fn itoa(revision: i64) -> Vec<u8> {
     revision.to_string().into_bytes()
 }
 
-/// Decodes a stored value: its wire form, and the facts that many readers ask for.
+/// Decodes a stored value into its wire JSON and commonly read fields.
 pub(crate) fn decode(
     stored: &[u8],
     revision: i64,
@@ -202,7 +204,7 @@ pub(crate) fn decode(
     with_facts(wire(stored, revision)?, revision, selectable)
 }
 
-/// As [`decode`], of bytes that already have the wire form.
+/// Like [`decode`], for bytes that are already wire JSON.
 pub(crate) fn with_facts(
     json: Bytes,
     revision: i64,
@@ -220,15 +222,15 @@ pub(crate) fn with_facts(
     }))
 }
 
-/// The same object under another resource version: what a deletion event carries.
+/// Returns a copy with a different resource version, for deletion events.
 pub(crate) fn at_revision(object: &Encoded, revision: i64) -> Arc<Encoded> {
     let json = object.json.bytes();
     let json = respliced(&json, revision).unwrap_or(json);
     Arc::new(Encoded { revision, ..object.with_json(json.into()) })
 }
 
-/// The wire form begins with `apiVersion` and `kind`, so the first `"metadata":{` is the object's own, and the
-/// resource version comes right behind it.
+/// Replaces the resource version. Wire JSON starts with `apiVersion` and `kind`, so the first `"metadata":{`
+/// is the object's own, and the resource version follows it directly.
 fn respliced(json: &[u8], revision: i64) -> Option<Bytes> {
     let start = json.windows(SPLICE_AFTER.len()).position(|w| w == SPLICE_AFTER)? + SPLICE_AFTER.len();
     let rest = json[start..].strip_prefix(b"\"resourceVersion\":\"")?;
@@ -237,14 +239,14 @@ fn respliced(json: &[u8], revision: i64) -> Option<Bytes> {
     Some(splice(&json[..start], rest.strip_prefix(b",").unwrap_or(rest), revision))
 }
 
-/// Whether an object is in this version: its text begins with that.
-pub(crate) fn says_version(json: &[u8], api_version: &str) -> bool {
+/// Whether the JSON starts with the given `apiVersion`.
+pub(crate) fn has_api_version(json: &[u8], api_version: &str) -> bool {
     let rest = json.strip_prefix(b"{\"apiVersion\":\"");
     let rest = rest.and_then(|rest| rest.strip_prefix(api_version.as_bytes()));
     rest.is_some_and(|rest| rest.first() == Some(&b'"'))
 }
 
-/// The wire form of a tree that was never stored: a dry run's, or another version's.
+/// Serializes an object that is not stored, such as a dry-run or conversion result.
 pub(crate) fn unstored(object: &Value) -> Result<Bytes, Status> {
     serde_json::to_vec(&WithNulls::new(object)).map(Bytes::from).map_err(Status::internal)
 }

@@ -1,7 +1,7 @@
-//! The last step of a write: one transaction that compares what was read with what is there.
+//! The last step of a write: a compare-and-swap transaction.
 //!
-//! [`Live`] runs it; [`Dry`] only looks whether it would succeed. Verbs are given one or the other and cannot
-//! tell them apart.
+//! [`Live`] executes the transaction; [`Dry`] only checks whether it would succeed. The verbs use both
+//! through the same trait.
 
 use api::Status;
 use async_trait::async_trait;
@@ -11,15 +11,16 @@ use store_client::{Compare, KeyRange, KeyValue, LeaseId, Op, OpResult, Order, Ra
 use super::{author, codec, store::Storage};
 use crate::{Caller, admission::Admitted};
 
-/// What else must hold and happen in the same transaction: addresses taken and given back, fences.
+/// Additional conditions and operations in a write's transaction, such as address allocations, releases and
+/// fences.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Side {
+pub(crate) struct TxnExtras {
     pub(crate) compare: Vec<Compare>,
     pub(crate) ops: Vec<Op>,
 }
 
-impl Side {
-    /// Adds the parts of another.
+impl TxnExtras {
+    /// Appends the conditions and operations of `other`.
     pub(crate) fn and(mut self, other: Self) -> Self {
         self.compare.extend(other.compare);
         self.ops.extend(other.ops);
@@ -27,19 +28,19 @@ impl Side {
     }
 }
 
-/// What became of a write.
+/// The outcome of a commit.
 #[derive(Debug)]
 pub(crate) enum Outcome {
-    /// It happened, at this revision. `stored` is what was written; empty for a deletion.
+    /// The write was committed. `stored` is empty for a deletion.
     Done {
         /// The revision of the write.
         revision: i64,
         /// The stored form.
         stored: Bytes,
     },
-    /// The key was changed by somebody else; this is what is there.
+    /// The key was modified concurrently. Contains its current value.
     Conflict(Option<KeyValue>),
-    /// The object is unchanged, but something beside it was not as expected.
+    /// The object is unchanged, but an additional condition failed.
     SideConflict,
 }
 
@@ -53,17 +54,17 @@ pub(crate) trait Commit: Send + Sync {
         expected: i64,
         object: &Admitted,
         lease: i64,
-        side: Side,
+        side: TxnExtras,
     ) -> Result<Outcome, Status>;
 
     /// Deletes the key if it is unchanged since `expected`.
-    async fn delete(&self, key: Bytes, expected: i64, side: Side) -> Result<Outcome, Status>;
+    async fn delete(&self, key: Bytes, expected: i64, side: TxnExtras) -> Result<Outcome, Status>;
 }
 
-/// Writes for real, and records the author with the write if there is one.
+/// Commits writes to the store, recording the author if given.
 pub(crate) struct Live<'a>(pub(crate) &'a Storage, pub(crate) Option<&'a Caller>);
 
-/// Answers as if.
+/// Checks a dry-run write's conditions without committing it.
 pub(crate) struct Dry<'a>(pub(crate) &'a Storage);
 
 #[async_trait]
@@ -74,14 +75,14 @@ impl Commit for Live<'_> {
         expected: i64,
         object: &Admitted,
         lease: i64,
-        side: Side,
+        side: TxnExtras,
     ) -> Result<Outcome, Status> {
         let stored = codec::encode_with(object.object(), object.unparsed())?;
         let put = Op::put_leased(key.clone(), stored.clone(), LeaseId(lease));
         self.run(key, expected, put, side, stored).await
     }
 
-    async fn delete(&self, key: Bytes, expected: i64, side: Side) -> Result<Outcome, Status> {
+    async fn delete(&self, key: Bytes, expected: i64, side: TxnExtras) -> Result<Outcome, Status> {
         let delete = Op::delete(key.clone());
         self.run(key, expected, delete, side, Bytes::new()).await
     }
@@ -93,7 +94,7 @@ impl Live<'_> {
         key: Bytes,
         expected: i64,
         op: Op,
-        side: Side,
+        side: TxnExtras,
         stored: Bytes,
     ) -> Result<Outcome, Status> {
         let mut compare = vec![Compare::mod_revision(key.clone(), Revision(expected))];
@@ -105,13 +106,13 @@ impl Live<'_> {
             Some(caller) => self.0.kv.txn_by(txn, author::of(caller)),
             None => self.0.kv.txn(txn),
         };
-        let answer = self.0.request(write).await?;
-        if answer.succeeded {
-            return Ok(Outcome::Done { revision: answer.revision.0, stored });
+        let response = self.0.request(write).await?;
+        if response.succeeded {
+            return Ok(Outcome::Done { revision: response.revision.0, stored });
         }
-        let found = answer.results.into_iter().next();
+        let found = response.results.into_iter().next();
         let Some(OpResult::Range(found)) = found else {
-            return Err(Status::internal("the store did not answer the read of a transaction"));
+            return Err(Status::internal("the store's transaction response has no read result"));
         };
         Ok(conflict(found.kvs.into_iter().next(), expected))
     }
@@ -130,19 +131,25 @@ impl Commit for Dry<'_> {
         expected: i64,
         object: &Admitted,
         _: i64,
-        side: Side,
+        side: TxnExtras,
     ) -> Result<Outcome, Status> {
         let stored = codec::encode_with(object.object(), object.unparsed())?;
         self.look(key, expected, side, stored).await
     }
 
-    async fn delete(&self, key: Bytes, expected: i64, side: Side) -> Result<Outcome, Status> {
+    async fn delete(&self, key: Bytes, expected: i64, side: TxnExtras) -> Result<Outcome, Status> {
         self.look(key, expected, side, Bytes::new()).await
     }
 }
 
 impl Dry<'_> {
-    async fn look(&self, key: Bytes, expected: i64, side: Side, stored: Bytes) -> Result<Outcome, Status> {
+    async fn look(
+        &self,
+        key: Bytes,
+        expected: i64,
+        side: TxnExtras,
+        stored: Bytes,
+    ) -> Result<Outcome, Status> {
         let found = self.0.request(self.0.kv.range(Range::new(KeyRange::Key(key)))).await?;
         let found = found.kvs.into_iter().next();
         if found.as_ref().map_or(0, |kv| kv.mod_revision.0) != expected {
@@ -157,7 +164,7 @@ impl Dry<'_> {
                 return Ok(Outcome::SideConflict);
             }
         }
-        // What was there keeps its resource version; what was not has none yet.
+        // An existing object keeps its resource version, and a new one has none.
         Ok(Outcome::Done { revision: expected, stored })
     }
 }

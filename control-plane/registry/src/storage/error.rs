@@ -1,4 +1,4 @@
-//! The one table that turns failures of the store into a Kubernetes `Status`.
+//! The single mapping from store errors to Kubernetes `Status` errors.
 
 use api::{
     Reason, Status,
@@ -6,7 +6,7 @@ use api::{
 };
 use store_client::Error;
 
-/// What the caller is told.
+/// Converts a store error to the status returned to the client.
 pub(crate) fn status(error: &Error) -> Status {
     match error {
         Error::Compacted { .. } => Status::expired("The resourceVersion for the provided list is too old."),
@@ -18,7 +18,7 @@ pub(crate) fn status(error: &Error) -> Status {
         Error::NoSpace(why) => Status::unavailable(format!("the store is out of space: {why}")),
         Error::Outage(why) => Status::unavailable(format!("the store is unavailable: {why}")),
         Error::Unavailable(why) => Status::unavailable(format!("the store is unavailable: {why}")),
-        Error::Timeout(why) => Status::timeout(format!("the store did not answer in time: {why}")),
+        Error::Timeout(why) => Status::timeout(format!("the store did not respond in time: {why}")),
         Error::LeaseNotFound
         | Error::LeaseExists
         | Error::Denied(_)
@@ -27,7 +27,7 @@ pub(crate) fn status(error: &Error) -> Status {
     }
 }
 
-/// Upstream's words for a resource version from the future. Clients know the cause, and list again.
+/// Returns upstream's error for a future resource version. Clients recognize its cause and relist.
 pub(crate) fn too_large(current: i64) -> Status {
     let message = "Too large resource version";
     let cause =
@@ -37,12 +37,13 @@ pub(crate) fn too_large(current: i64) -> Status {
     status
 }
 
-/// This server lacks what the store has. After a 429 clients try the same again; after other errors they list everything.
+/// Returns the error for a server that lags behind the store. The status is 429, because clients retry on a
+/// 429 but relist on other errors.
 pub(crate) fn behind() -> Status {
     Status::too_many_requests("this server has not caught up with the store yet", 1)
 }
 
-/// The cache was emptied or replaced during a read.
+/// Returns the error for a cache that was cleared or replaced during a read.
 pub(crate) fn replaced() -> Status {
     Status::too_many_requests("storage was reinitialized", 1)
 }

@@ -1,8 +1,8 @@
-//! The one watch of the store that feeds every cache.
+//! The single store watch that feeds every cache.
 //!
-//! It watches all keys, so every revision passes through it, and "the cache has reached revision R" means the
-//! same for every resource: a consistent read needs no polling. It survives the loss of a leader by resuming
-//! after the last revision it saw; when the store has compacted that, every cache is filled anew.
+//! The feed watches all keys and sees every revision, so "the cache has reached revision R" means the same
+//! for every resource, and consistent reads need no polling. After a leader loss, the feed resumes from the
+//! last revision it saw. If that revision was compacted, every cache is reloaded.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -29,19 +29,19 @@ impl Caches {
     }
 }
 
-/// `/registry/<group>/<resource>/` of a longer key.
+/// Returns the `/registry/<group>/<resource>/` prefix of a key.
 fn prefix(key: &[u8]) -> Option<&[u8]> {
     let third = key.iter().enumerate().filter(|(_, byte)| **byte == b'/').nth(3)?.0;
     Some(&key[..=third])
 }
 
-/// The feed's position, shared with readers.
+/// Watches the store and publishes its progress to readers.
 pub(super) struct Feed {
     kv: Arc<dyn Kv>,
     caches: Arc<Caches>,
-    /// Everything up to this revision has been applied; 0 before the first contact.
+    /// The revision up to which all changes have been applied, or 0 before the first response from the store.
     reached: watch::Sender<i64>,
-    /// Told when caches were emptied and must be filled again.
+    /// Signaled when caches were reset and must be reloaded.
     refill: tokio::sync::mpsc::Sender<()>,
     freshness: Arc<Freshness>,
 }
@@ -57,7 +57,7 @@ impl Feed {
         Self { kv, caches, reached, refill, freshness }
     }
 
-    /// Follows the store until shutdown.
+    /// Watches the store until shutdown.
     pub(super) async fn run(self, shutdown: CancellationToken) {
         let mut pause = limits::FEED_BACKOFF_MIN;
         loop {
@@ -65,7 +65,7 @@ impl Feed {
             let error = tokio::select! {
                 () = shutdown.cancelled() => return,
                 error = self.follow() => error,
-                () = self.freshness.feed_stalled.notified() => Error::Timeout("the watch is silent".into()),
+                () = self.freshness.feed_stalled.notified() => Error::Timeout("the watch is stalled".into()),
             };
             match &error {
                 Error::Compacted { .. } => {
@@ -89,21 +89,22 @@ impl Feed {
     }
 
     async fn start_over(&self) {
-        // Admission and authorization would take empty caches for the truth.
+        // Admission and authorization must not treat empty caches as authoritative.
         self.freshness.set_incomplete();
         for cache in self.caches.by_prefix.read().values() {
             cache.reset();
         }
-        // Again, in case they were found filled in between.
+        // Set it again, in case the caches were marked complete during the reset.
         self.freshness.set_incomplete();
         self.reached.send_replace(0);
-        // A full channel means that a refill is due already.
+        // A full channel means that a reload is already pending.
         _ = self.refill.try_send(());
     }
 
     async fn follow(&self) -> Error {
         let reached = *self.reached.borrow();
-        // A member that starts replays its log. A watch from before that would be sent all of it, which the filling reads anyway.
+        // Wait for a starting member to replay its log. An earlier watch would receive all those changes,
+        // which the initial load reads anyway.
         if reached == 0
             && let Err(error) = self.kv.read_revision().await
         {
@@ -138,7 +139,7 @@ impl Feed {
         });
     }
 
-    /// Hands each cache its changes, in order. Most messages concern one cache.
+    /// Dispatches changes to their caches, in order. Most watch responses affect only one cache.
     fn apply(&self, changes: Vec<Change>) {
         let mut batches: Vec<(Arc<Cache>, Vec<Change>)> = Vec::new();
         for change in changes {
@@ -150,7 +151,8 @@ impl Feed {
         }
         for (cache, batch) in batches {
             if !cache.apply(batch) {
-                // It would lack what cannot be decrypted yet. While it is being filled, its readers wait.
+                // The cache would miss a change that cannot be decrypted yet. Reload it, which makes readers
+                // wait.
                 cache.reset();
                 _ = self.refill.try_send(());
             }
@@ -158,7 +160,7 @@ impl Feed {
     }
 }
 
-/// Doubles a pause up to the limit.
+/// Doubles the backoff, up to the maximum.
 pub(super) fn next_pause(pause: Duration) -> Duration {
     (pause * 2).min(limits::FEED_BACKOFF_MAX)
 }

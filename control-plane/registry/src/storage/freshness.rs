@@ -1,8 +1,10 @@
-//! Whether the caches can be believed (invariant C7: a server that cannot be current ends its watches and is not ready).
+//! Stale cache detection (invariant C7: a server that cannot stay current closes its watches and is not
+//! ready).
 //!
-//! The store's watch is as silent when nothing changes as when this server is cut off. So the server asks for the newest revision
-//! twice a second, by a linearizable read, and compares it with what the caches have reached. The cost does not depend on the
-//! number of watches. Time is counted in ticks, and a process that was paused has missed only one: slow is not dead.
+//! A silent store watch can mean either no changes or a network partition. The server therefore reads the
+//! latest revision linearizably twice a second and compares it with the cache revision. The cost is
+//! independent of the number of watches. Time is counted in timer ticks, and a process pause of any length
+//! counts as one tick, so a pause alone does not make the server stale.
 
 use std::sync::Arc;
 
@@ -18,27 +20,28 @@ use tokio_util::sync::CancellationToken;
 
 use crate::limits;
 
-/// Whether a registry may serve clients: only if it is complete and not stale.
+/// The readiness of a registry. It may serve clients only if it is fully loaded and not stale.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Readiness {
-    /// The definitions of custom resources, and what admission and authorization look at, have been read from the store.
+    /// Whether CRDs and the resources needed for admission and authorization have been loaded.
     pub is_complete: bool,
-    /// For several seconds the caches could not be confirmed to be current.
+    /// Whether the caches' freshness has been unconfirmed for several seconds.
     pub is_stale: bool,
 }
 
-/// The verdict, shared by all who depend on it.
+/// The shared readiness state.
 #[derive(Default)]
 pub(crate) struct Freshness {
     pub(crate) readiness: watch::Sender<Readiness>,
-    /// Cancelled while the server is stale.
+    /// Canceled while the server is stale.
     watches: Mutex<CancellationToken>,
-    /// The store answers and its watch does not: that watch should begin again, perhaps at another member.
+    /// Notified when reads succeed but the store watch makes no progress. The watch should restart, possibly
+    /// on another member.
     pub(super) feed_stalled: Notify,
 }
 
 impl Freshness {
-    /// A token that is cancelled when a watch that begins now has to end.
+    /// Returns a token for a new watch, which is canceled when the server becomes stale.
     pub(crate) fn end_of_watch(&self) -> CancellationToken {
         self.watches.lock().child_token()
     }
@@ -57,11 +60,11 @@ impl Freshness {
         if is_stale == watches.is_cancelled() {
             return;
         }
-        // First this, so that a client whose watch ends is refused when it comes back.
+        // Update readiness first, so that a client whose watch is closed is rejected when it reconnects.
         self.readiness.send_modify(|readiness| readiness.is_stale = is_stale);
         if is_stale {
             tracing::warn!(
-                "this server cannot keep up with the store; it ends its watches and refuses requests"
+                "this server cannot keep up with the store; closing watches and rejecting requests"
             );
             watches.cancel();
         } else {
@@ -70,18 +73,19 @@ impl Freshness {
         }
     }
 
-    /// Checks for ever. `reached` is the revision of the caches.
+    /// Monitors freshness forever. `reached` is the revision of the caches.
     pub(super) async fn monitor(self: Arc<Self>, kv: Arc<dyn Kv>, reached: watch::Receiver<i64>) {
         let mut ticks = tokio::time::interval(limits::FRESHNESS_TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        // Reads overlap, so that one which hangs at a lost member of a remote store does not hold up the next.
+        // Reads run concurrently, so that one stuck on an unreachable member of a remote store does not delay
+        // the next.
         let (mut reads, mut detector) = (FuturesUnordered::new(), Detector::default());
         loop {
             tokio::select! {
                 biased;
-                Some((asked, answer)) = reads.next() => {
-                    if let Ok(Ok(store_client::Revision(revision))) = answer {
-                        detector.answered(asked, revision);
+                Some((sent_tick, response)) = reads.next() => {
+                    if let Ok(Ok(store_client::Revision(revision))) = response {
+                        detector.record_response(sent_tick, revision);
                     }
                 }
                 _ = ticks.tick() => {
@@ -90,34 +94,34 @@ impl Freshness {
                     if detector.should_restart_feed() {
                         self.feed_stalled.notify_waiters();
                     }
-                    let (asked, read) = (detector.now, tokio::time::timeout(limits::STORE_REQUEST_MAX, kv.read_revision()));
-                    reads.push(async move { (asked, read.await) });
+                    let (sent_tick, read) = (detector.now, tokio::time::timeout(limits::STORE_REQUEST_MAX, kv.read_revision()));
+                    reads.push(async move { (sent_tick, read.await) });
                 }
             }
         }
     }
 }
 
-/// The decision. Times are in ticks.
+/// The staleness state machine. Times are in ticks.
 #[derive(Debug, Default)]
 struct Detector {
     now: u64,
-    /// When the latest read that was answered had been sent, and its answer.
+    /// When the latest successful read was sent. `newest` is its result.
     confirmed_at: u64,
     newest: i64,
-    /// The revision of the caches, and when they last moved or had nothing to do.
+    /// The cache revision. `moved_at` is when it last advanced or was caught up.
     reached: i64,
     moved_at: u64,
-    /// A revision that the caches have to reach, and since when it is known.
+    /// A revision that the caches must reach. `target_at` is when it was set.
     target: i64,
     target_at: u64,
     is_stale: bool,
 }
 
 impl Detector {
-    fn answered(&mut self, asked_at: u64, revision: i64) {
-        if asked_at >= self.confirmed_at {
-            (self.confirmed_at, self.newest) = (asked_at, revision);
+    fn record_response(&mut self, sent_at: u64, revision: i64) {
+        if sent_at >= self.confirmed_at {
+            (self.confirmed_at, self.newest) = (sent_at, revision);
         }
     }
 
@@ -139,7 +143,8 @@ impl Detector {
         };
     }
 
-    /// Ever more rarely, so that a watch which needs long for its first message gets the time.
+    /// Whether to restart the feed. Backs off exponentially, so that a slow watch has time to deliver its
+    /// first message.
     fn should_restart_feed(&self) -> bool {
         let stalled = self.now - self.moved_at;
         stalled >= limits::FEED_STALL_TICKS && stalled.is_power_of_two()
@@ -150,13 +155,14 @@ impl Detector {
 mod tests {
     use super::*;
 
-    /// The first tick after which the verdict is another. `world` gives the store's answer and the caches' revision at each tick.
+    /// Returns the first tick at which `is_stale` changes. `world` gives the store's response and the cache
+    /// revision at each tick.
     fn turns(detector: &mut Detector, world: impl Fn(i64) -> (Option<i64>, i64)) -> Option<i64> {
         let before = detector.is_stale;
         (1..1_000).find(|tick| {
-            let (answer, reached) = world(*tick);
-            if let Some(revision) = answer {
-                detector.answered(detector.now, revision);
+            let (response, reached) = world(*tick);
+            if let Some(revision) = response {
+                detector.record_response(detector.now, revision);
             }
             detector.tick(reached);
             detector.is_stale != before

@@ -1,7 +1,8 @@
-//! How far back a list can be continued: the newest revision of some minutes ago. Everything before it is past.
+//! Tracks the oldest revision from which a paginated list can continue: the one that was current a few
+//! minutes ago.
 //!
-//! The store may keep history much longer. But who reads page by page for so long works on a picture of the past without
-//! knowing it, so, as upstream, it is told and can go on with what is there now.
+//! The store may retain much more history, but a client paginating for that long would unknowingly read stale
+//! data. As upstream, it gets an error and can continue at the current revision.
 
 use std::collections::VecDeque;
 
@@ -10,12 +11,12 @@ use tokio::time::Instant;
 
 use crate::limits;
 
-/// Newest revisions, and when they were that; the oldest first.
+/// Timestamped samples of the latest revision, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct Horizon(Mutex<VecDeque<(Instant, i64)>>);
 
 impl Horizon {
-    /// Notes that `reached` is the newest revision now. Gives the oldest one that is not past; 0 when nothing is known.
+    /// Records `reached` as the latest revision. Returns the oldest unexpired revision, or 0 if unknown.
     pub(crate) fn note(&self, reached: i64) -> i64 {
         let (mut notes, now) = (self.0.lock(), Instant::now());
         if notes.back().is_none_or(|(at, _)| now.duration_since(*at) >= limits::HORIZON_STEP) {
@@ -36,7 +37,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn what_was_new_some_minutes_ago_is_past() {
+    async fn revisions_expire_after_the_pagination_window() {
         let horizon = Horizon::default();
         assert_eq!(horizon.note(10), 0);
         for revision in 11..1000 {

@@ -6,9 +6,9 @@
 //!     '----------------- get, list: snapshot of the cache, waited for ---------------'      '--> watchers
 //! ```
 //!
-//! Between all of these and the store, [`encryption`] seals the values of chosen resources.
+//! [`encryption`] sits between these components and the store, and encrypts the configured resources.
 //!
-//! Nothing here knows what a kind means, beyond the paths of its selectable fields.
+//! This module is independent of kinds, except for the paths of their selectable fields.
 
 mod aspect;
 pub(crate) mod author;
@@ -35,7 +35,7 @@ pub(crate) mod token;
 mod watchers;
 
 pub(crate) use cache::{Begin, Cache, Subscription, too_old};
-pub(crate) use commit::{Commit, Dry, Live, Outcome, Side};
+pub(crate) use commit::{Commit, Dry, Live, Outcome, TxnExtras};
 pub(crate) use error::{behind, replaced, status as store_status};
 pub use freshness::Readiness;
 pub(crate) use history::Change;

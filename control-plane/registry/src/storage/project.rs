@@ -6,14 +6,14 @@ use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess,
 
 use crate::strategy::Selectable;
 
-/// What every reader asks of an object.
+/// The commonly read fields of an object.
 #[derive(Default)]
-pub(super) struct Facts {
+pub(super) struct IndexedFields {
     pub(super) namespace: String,
     pub(super) name: String,
     pub(super) uid: String,
     pub(super) labels: Vec<(String, String)>,
-    /// Values of the selectable fields, in their order.
+    /// Values of the selectable fields, in declaration order.
     pub(super) fields: Vec<String>,
 }
 
@@ -22,7 +22,7 @@ static METADATA: [Selectable; 3] = [
     Selectable::text("name", &["metadata", "name"]),
     Selectable::text("uid", &["metadata", "uid"]),
 ];
-/// Paths are tracked as bits of a word.
+/// Maximum number of paths, limited by the width of the bitmask that tracks them.
 const PATHS_MAX: usize = 32;
 
 struct Paths<'a> {
@@ -36,7 +36,8 @@ struct Paths<'a> {
 #[serde(transparent)]
 struct Key<'a>(#[serde(borrow)] Cow<'a, str>);
 
-/// One level of the walk: `live` has a bit for each path that agrees with the keys so far.
+/// The state of the JSON traversal at one nesting depth. `live` is a bit mask of the paths that match the
+/// keys traversed so far.
 struct Level<'p, 'a> {
     paths: &'p mut Paths<'a>,
     depth: usize,
@@ -119,9 +120,9 @@ impl<'de> Visitor<'de> for Level<'_, '_> {
     }
 }
 
-/// Reads the facts of an object.
-pub(super) fn facts(json: &[u8], selectable: &[Selectable]) -> Result<Facts, serde_json::Error> {
-    let mut facts = Facts::default();
+/// Extracts an object's identity, labels and selectable fields.
+pub(super) fn facts(json: &[u8], selectable: &[Selectable]) -> Result<IndexedFields, serde_json::Error> {
+    let mut facts = IndexedFields::default();
     let mut values: [String; PATHS_MAX] = Default::default();
     let paths: Vec<_> = METADATA.iter().chain(selectable).take(PATHS_MAX).collect();
     let live = (1u32 << paths.len()) - 1;
@@ -138,8 +139,8 @@ pub(super) fn facts(json: &[u8], selectable: &[Selectable]) -> Result<Facts, ser
             field.push_str(s.default);
         }
     }
-    for (at, s) in selectable.iter().enumerate().filter(|(_, s)| s.stand_in.is_some()) {
-        let other = selectable.iter().position(|other| Some(&*other.name) == s.stand_in);
+    for (at, s) in selectable.iter().enumerate().filter(|(_, s)| s.fallback.is_some()) {
+        let other = selectable.iter().position(|other| Some(&*other.name) == s.fallback);
         if let Some(other) = other.filter(|_| facts.fields[at].is_empty()) {
             facts.fields[at] = facts.fields[other].clone();
         }

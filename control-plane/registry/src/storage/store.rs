@@ -1,4 +1,4 @@
-//! The storage handle: caches, consistent reads, filling.
+//! The storage handle: watch caches, their loading, and consistent reads.
 
 use std::{
     sync::{Arc, OnceLock, atomic::Ordering},
@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{
-    cache::{Cache, Filling},
+    cache::{Cache, LoadOutcome},
     compression::Compressor,
     encryption::{Encrypted, Encryption},
     error,
@@ -26,27 +26,27 @@ use super::{
 };
 use crate::{catalog::StorageLocation, contract::Encoded, limits};
 
-/// Everything below the verbs. Cheap to clone.
+/// The storage layer below the verbs. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Storage {
-    /// The store, with values in plain text.
+    /// The store, with transparent encryption and decryption.
     pub(crate) kv: Arc<dyn Kv>,
-    /// The same store, for questions about encryption.
+    /// The concrete type behind `kv`, for encryption-specific operations.
     pub(crate) encrypted: Arc<Encrypted>,
     caches: Arc<Caches>,
     reached: watch::Receiver<i64>,
-    /// The revision at which the feed first began.
+    /// The revision at which the feed first started.
     pub(crate) first_revision: Arc<OnceLock<i64>>,
     tasks: TaskTracker,
     shutdown: CancellationToken,
-    /// How far back lists can be continued.
+    /// Tracks the oldest revision at which a paginated list can be continued.
     pub(crate) horizon: Arc<Horizon>,
-    /// Whether the caches can be believed.
+    /// Tracks whether the caches are current.
     pub(crate) freshness: Arc<Freshness>,
 }
 
 impl Storage {
-    /// Begins to follow the store.
+    /// Starts watching the store.
     pub(crate) fn start(kv: Arc<dyn Kv>, encryption: Encryption, shutdown: CancellationToken) -> Self {
         let encrypted = Arc::new(Encrypted::new(kv, encryption.clone()));
         let kv: Arc<dyn Kv> = Arc::clone(&encrypted) as _;
@@ -83,17 +83,17 @@ impl Storage {
         storage
     }
 
-    /// The cache of a place; its filling begins on first use, and anew when the place is declared anew.
+    /// Returns the cache for a storage location. It is loaded on first use, and again when its CRD changes.
     pub(crate) fn cache(&self, location: &StorageLocation) -> Arc<Cache> {
-        let cache = self.cache_as_it_is(location);
+        let cache = self.cache_without_loading(location);
         if !cache.is_wanted() && !cache.is_wanted.swap(true, Ordering::Relaxed) {
             self.spawn_filling(Arc::clone(&cache));
         }
         cache
     }
 
-    /// The same without asking for it to be filled.
-    pub(crate) fn cache_as_it_is(&self, location: &StorageLocation) -> Arc<Cache> {
+    /// Returns the cache for a storage location without starting to load it.
+    pub(crate) fn cache_without_loading(&self, location: &StorageLocation) -> Arc<Cache> {
         let fits = |cache: &&Arc<Cache>| cache.location.declared_at >= location.declared_at;
         if let Some(cache) = self.caches.by_prefix.read().get(location.prefix.as_bytes()).filter(fits) {
             return Arc::clone(cache);
@@ -104,7 +104,7 @@ impl Storage {
         }
         let cache = Arc::new(Cache::new(location.clone()));
         let before = caches.insert(location.prefix.as_bytes().into(), Arc::clone(&cache));
-        // Under the lock, so that the feed passes no revision while the old cache still looks alive.
+        // Retire under the lock, so that the feed cannot advance while the old cache still appears live.
         if let Some(before) = before {
             before.retire();
         }
@@ -112,13 +112,13 @@ impl Storage {
         cache
     }
 
-    /// Runs a task for as long as the server does.
+    /// Spawns a task that is canceled when the server shuts down.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         let shutdown = self.shutdown.clone();
         self.tasks.spawn(async move { _ = shutdown.run_until_cancelled(task).await });
     }
 
-    /// Gives back the memory of a place that is served no longer.
+    /// Drops the cache of a resource that is no longer served.
     pub(crate) fn forget(&self, location: &StorageLocation) {
         let mut caches = self.caches.by_prefix.write();
         if let Some(cache) = caches.remove(location.prefix.as_bytes()) {
@@ -126,7 +126,7 @@ impl Storage {
         }
     }
 
-    /// Everything up to this revision has been applied to every cache.
+    /// Returns the revision up to which all changes have been applied to every cache.
     pub(crate) fn reached(&self) -> i64 {
         *self.reached.borrow()
     }
@@ -145,37 +145,40 @@ impl Storage {
     }
 
     /// Waits until the cache holds every write that was acknowledged before the call (invariant S4).
-    pub(crate) async fn be_current(&self, cache: &Cache) -> Result<(), Status> {
+    pub(crate) async fn wait_current(&self, cache: &Cache) -> Result<(), Status> {
         cache.wait_filled(limits::CACHE_FILL_MAX).await?;
         let revision = self.request(self.kv.read_revision()).await?;
-        self.be_at(cache, revision.0).await
+        self.wait_at_revision(cache, revision.0).await
     }
 
     /// Waits until the cache has reached a revision.
-    pub(crate) async fn be_at(&self, cache: &Cache, revision: i64) -> Result<(), Status> {
+    pub(crate) async fn wait_at_revision(&self, cache: &Cache, revision: i64) -> Result<(), Status> {
         loop {
             cache.wait_filled(limits::CACHE_FILL_MAX).await?;
             self.wait_for(revision).await?;
-            // It is emptied when the store has lost what it had not seen, and filled anew.
+            // The cache may have been reset after a compaction. If so, wait for the reload.
             if cache.is_filled() {
                 return Ok(());
             }
         }
     }
 
-    /// Waits until the cache is not older than a resource version that a client names. `"0"` would allow any age, but then a client
-    /// that restarts could see the past (kubernetes#59848), and being current costs little here.
-    pub(crate) async fn be_not_older(&self, cache: &Cache, version: Option<i64>) -> Result<(), Status> {
+    /// Waits until the cache is at least as new as the requested resource version. `"0"` is treated as a
+    /// consistent read: that is cheap here, and prevents a restarted client from seeing stale data
+    /// (kubernetes#59848).
+    pub(crate) async fn wait_not_older(&self, cache: &Cache, version: Option<i64>) -> Result<(), Status> {
         let Some(revision) = version.filter(|revision| *revision > 0) else {
-            return self.be_current(cache).await;
+            return self.wait_current(cache).await;
         };
-        // C9: a value that is current in a lagging cache may have been replaced and purged through another server.
+        // C9: a value that is current in a lagging cache may have been replaced and purged through another
+        // server.
         if cache.location.is_secret() {
             self.catch_up().await.map_err(|_| error::behind())?;
         }
-        match self.be_at(cache, revision).await {
+        match self.wait_at_revision(cache, revision).await {
             Err(status) if status == error::behind() => {
-                // Only the store can tell a server that is behind from a client that is ahead, as after a restore.
+                // Query the store to distinguish a lagging server from a client that requests a future
+                // revision, as happens after a restore.
                 let newest = self.request(self.kv.read_revision()).await.map_err(|_| error::behind())?.0;
                 Err(if revision > newest { error::too_large(newest) } else { status })
             }
@@ -189,13 +192,13 @@ impl Storage {
         self.wait_for(revision.0).await
     }
 
-    /// A consistent present of a resource.
+    /// Returns a snapshot that includes every acknowledged write.
     pub(crate) async fn current(&self, cache: &Cache) -> Result<Snapshot, Status> {
-        self.be_current(cache).await?;
+        self.wait_current(cache).await?;
         cache.checked(cache.snapshot(self.reached()))
     }
 
-    /// One object, not older than any acknowledged write.
+    /// Reads one object linearizably from the store.
     pub(crate) async fn read(
         &self,
         cache: &Cache,
@@ -214,7 +217,8 @@ impl Storage {
         Ok(!self.request(self.kv.range(read)).await?.kvs.is_empty())
     }
 
-    /// Edits the objects below a prefix in place, while there is no other writer. Like the caches, it skips undecodable objects.
+    /// Edits the objects under a prefix in place. There must be no concurrent writer. Undecodable objects are
+    /// skipped, as in the caches.
     pub(crate) async fn edit(
         &self,
         prefix: &str,
@@ -239,26 +243,26 @@ impl Storage {
         self.catch_up().await
     }
 
-    /// The store's key of an object.
+    /// Returns an object's key in the store.
     pub(crate) fn key(&self, location: &StorageLocation, namespace: &str, name: &str) -> Bytes {
         let mut out = location.prefix.clone();
         out.push_str(&key(namespace, name));
         out.into()
     }
 
-    /// A request to the store, with a bound on its time.
+    /// Runs a store request with a timeout.
     pub(crate) async fn request<T>(
         &self,
         request: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Status> {
         match tokio::time::timeout(limits::STORE_REQUEST_MAX, request).await {
-            Ok(Ok(answer)) => Ok(answer),
+            Ok(Ok(response)) => Ok(response),
             Ok(Err(why)) => Err(error::status(&why)),
-            Err(_) => Err(Status::timeout("the store did not answer in time")),
+            Err(_) => Err(Status::timeout("the store did not respond in time")),
         }
     }
 
-    /// Reads everything below a prefix, from `start` on, at one revision, chunk by chunk.
+    /// Reads all keys under a prefix in chunks, starting at `start`, at a single revision.
     pub(crate) async fn scan(
         &self,
         prefix: &str,
@@ -276,16 +280,16 @@ impl Storage {
         let mut found = page(format!("{prefix}{start}").into(), revision).await?;
         let at = if revision.0 == 0 { found.revision } else { revision };
         while let Some(last) = found.kvs.last().filter(|_| found.more) {
-            // The first poll sets the store to work on the next page, while this one is decoded.
+            // Poll once to prefetch the next page while this one is decoded.
             let mut next = page([last.key.as_ref(), b"\0"].concat().into(), at);
             let early = poll_immediate(&mut next).await;
             if !found.kvs.iter().all(&mut each) {
                 return Ok(at);
             }
-            // A store in this process may answer at once, and requests wait for this thread.
+            // Yield to other requests, because an in-process store may respond without suspending.
             tokio::task::yield_now().await;
             found = match early {
-                Some(answer) => answer?,
+                Some(response) => response?,
                 None => next.await?,
             };
         }
@@ -301,11 +305,12 @@ impl Storage {
         });
     }
 
-    /// Fills a cache, however long the store needs to answer.
+    /// Loads a cache, retrying until it succeeds or is superseded.
     async fn fill(&self, cache: &Cache) {
         let mut pause: Duration = limits::FEED_BACKOFF_MIN;
         loop {
-            // The feed must run first: what it delivers from here on is buffered, so nothing falls in between.
+            // Wait until the store watch has started before loading the cache. The cache buffers the watch's
+            // changes during the load, so none are missed.
             let mut reached = self.reached.clone();
             if reached.wait_for(|at| *at > 0).await.is_err() {
                 return;
@@ -322,11 +327,11 @@ impl Storage {
             });
             match read.await {
                 Ok(revision) => match cache.fill(ticket, objects, revision.0) {
-                    Filling::Done | Filling::Superseded => return,
-                    Filling::Overflowed => {
+                    LoadOutcome::Done | LoadOutcome::Superseded => return,
+                    LoadOutcome::Overflowed => {
                         tracing::warn!(
                             prefix = cache.location.prefix,
-                            "too much changed while reading; reading again"
+                            "too many changes while loading the watch cache; retrying"
                         );
                     }
                 },

@@ -1,7 +1,7 @@
-//! The watchers of one resource and who of them must hear of a change.
+//! Dispatches changes to the watchers of one resource.
 //!
-//! A watcher sits in the bucket of the narrowest thing it asked for, so a change of one pod wakes the watchers
-//! of its node, its namespace and its name, and not those of the other thousand nodes.
+//! Watchers are bucketed by their narrowest filter, so a pod change wakes the watchers of its node, namespace
+//! and name, but not those of other nodes.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -16,7 +16,8 @@ enum Bucket {
     /// All objects, but only some of their modifications.
     Aspect(Aspect),
     Namespace(String),
-    /// A namespace, or none for all, and a name. Every namespace has a `kube-root-ca.crt`.
+    /// A namespace (empty for all) and a name. The name alone is too broad, since every namespace has a
+    /// `kube-root-ca.crt`.
     Name(String, String),
     Node(String),
 }
@@ -40,12 +41,12 @@ fn node(object: &Encoded) -> Option<&str> {
     object.fields.get(NODE_NAME)
 }
 
-/// The queues of the watchers of one resource.
+/// The event queues of a resource's watchers.
 #[derive(Debug, Default)]
 pub(super) struct Watchers {
     buckets: HashMap<Bucket, Vec<mpsc::Sender<Arc<Change>>>>,
     count: usize,
-    /// How many may be added before the next sweep, which visits all.
+    /// The number of watchers that can be added before the next full sweep.
     until_sweep: usize,
 }
 
@@ -65,38 +66,39 @@ impl Watchers {
         Some(receiver)
     }
 
-    /// Hands a change to everyone it may concern. A full queue cuts its watcher off: its sender is dropped.
-    pub(super) fn tell(&mut self, change: &Arc<Change>) {
+    /// Sends a change to every watcher that may match. A watcher with a full queue is disconnected by
+    /// dropping its sender.
+    pub(super) fn notify(&mut self, change: &Arc<Change>) {
         if self.count == 0 {
             return;
         }
         let object = &change.object;
-        self.tell_bucket(&Bucket::All, change);
+        self.notify_bucket(&Bucket::All, change);
         for aspect in Aspect::ALL {
             let differs = |before: &Arc<Encoded>| aspect.differs(&before.json.bytes(), &object.json.bytes());
             let bucket = Bucket::Aspect(aspect);
             if self.buckets.contains_key(&bucket)
                 && (change.deleted || change.before.as_ref().is_none_or(differs))
             {
-                self.tell_bucket(&bucket, change);
+                self.notify_bucket(&bucket, change);
             }
         }
         if !object.namespace.is_empty() {
-            self.tell_bucket(&Bucket::Namespace(object.namespace.clone()), change);
-            self.tell_bucket(&Bucket::Name(object.namespace.clone(), object.name.clone()), change);
+            self.notify_bucket(&Bucket::Namespace(object.namespace.clone()), change);
+            self.notify_bucket(&Bucket::Name(object.namespace.clone(), object.name.clone()), change);
         }
-        self.tell_bucket(&Bucket::Name(String::new(), object.name.clone()), change);
+        self.notify_bucket(&Bucket::Name(String::new(), object.name.clone()), change);
         let before = change.before.as_deref().and_then(node);
         let after = node(object);
         if let Some(node) = after {
-            self.tell_bucket(&Bucket::Node(node.to_owned()), change);
+            self.notify_bucket(&Bucket::Node(node.to_owned()), change);
         }
         if let Some(node) = before.filter(|before| after != Some(before)) {
-            self.tell_bucket(&Bucket::Node(node.to_owned()), change);
+            self.notify_bucket(&Bucket::Node(node.to_owned()), change);
         }
     }
 
-    fn tell_bucket(&mut self, bucket: &Bucket, change: &Arc<Change>) {
+    fn notify_bucket(&mut self, bucket: &Bucket, change: &Arc<Change>) {
         let Some(senders) = self.buckets.get_mut(bucket) else { return };
         let before = senders.len();
         senders.retain(|sender| sender.try_send(Arc::clone(change)).is_ok());
@@ -106,7 +108,7 @@ impl Watchers {
         }
     }
 
-    /// Forgets watchers that went away.
+    /// Removes closed watchers.
     fn sweep(&mut self) {
         for senders in self.buckets.values_mut() {
             senders.retain(|sender| !sender.is_closed());
@@ -116,7 +118,7 @@ impl Watchers {
         self.until_sweep = limits::WATCHERS_BETWEEN_SWEEPS_MIN.max(self.count / 16);
     }
 
-    /// Cuts everyone off: the past they rely on is gone.
+    /// Disconnects all watchers, because the history that they depend on was lost.
     pub(super) fn cut_all(&mut self) {
         *self = Self::default();
     }

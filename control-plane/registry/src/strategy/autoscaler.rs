@@ -1,4 +1,4 @@
-//! HorizontalPodAutoscalers: defaults of rules that are partly written, and what makes sense as a goal.
+//! HorizontalPodAutoscaler defaulting and validation.
 
 use api::status::Cause;
 use serde_json::{Value, json};
@@ -11,12 +11,12 @@ use crate::tree::{set, set_default};
 
 pub(super) struct Autoscaler;
 
-/// Longest period of a policy, in seconds; upstream's figure.
+/// Maximum period of a scaling policy in seconds, as upstream.
 const PERIOD_SECONDS_MAX: i64 = 1800;
-/// Longest window of stabilization, in seconds; upstream's figure.
+/// Maximum stabilization window in seconds, as upstream.
 const WINDOW_SECONDS_MAX: i64 = 3600;
 
-/// Types of metrics, and the field of each.
+/// Metric source types and their field names.
 const SOURCES: [(&str, &str); 5] = [
     ("ContainerResource", "containerResource"),
     ("External", "external"),
@@ -45,7 +45,7 @@ impl Strategy for Autoscaler {
             set_default(object, &["spec", "behavior", direction, "selectPolicy"], "Max");
             set_default(object, &["spec", "behavior", direction, "policies"], policies);
         }
-        // The other direction has what the controllers are told at their start.
+        // The scale-down window is left unset, because its default comes from the controller's configuration.
         set_default(object, &["spec", "behavior", "scaleUp", "stabilizationWindowSeconds"], 0);
     }
 
@@ -129,7 +129,7 @@ fn goal(kind: &str, path: &str, target: &Value, causes: &mut Vec<Cause>) {
         causes.push(Cause::invalid(format!("{path}.averageUtilization"), shown, "must be greater than 0"));
     }
     let has = |field: &str| !target[field].is_null();
-    // What each type can be measured by, and what is said when it has none of that or too much.
+    // The valid target fields of each metric type, and the errors for setting neither or both.
     let (other, field, none, both) = match kind {
         "Pods" => ("averageValue", "averageValue", "must specify a positive target averageValue", None),
         "Object" => ("value", "averageValue", "must set either a target value or averageValue", None),
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_that_are_partly_written_are_completed() {
+    fn partial_rules_are_defaulted() {
         let spec = json!({"maxReplicas": 3, "behavior": {"scaleDown": {"stabilizationWindowSeconds": 60}}});
         let object = autoscaler(spec);
         let policy = |kind: &str, value: i64| json!({"type": kind, "value": value, "periodSeconds": 15});
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn goals_that_make_no_sense_are_refused() {
+    fn invalid_targets_are_rejected() {
         let resource = |target: Value| json!({"metrics": [{"type": "Resource", "resource": {"name": "cpu", "target": target}}]});
         let percent = |n: i64| json!({"type": "Utilization", "averageUtilization": n});
         let table = [

@@ -1,6 +1,6 @@
-//! What a claim to storage may say, wherever it is: in a PersistentVolumeClaim, or in the template of one.
+//! Validates the spec of a PersistentVolumeClaim or claim template.
 //!
-//! Rules and words are those of `pkg/apis/core/validation` (v1.36).
+//! Rules and messages follow `pkg/apis/core/validation` (v1.36).
 
 use api::status::Cause;
 use serde_json::Value;
@@ -9,7 +9,7 @@ use super::rules::{self, items, one_of, quantity, text};
 
 const MODES: [&str; 4] = ["ReadOnlyMany", "ReadWriteMany", "ReadWriteOnce", "ReadWriteOncePod"];
 
-/// Checks the spec of a claim.
+/// Validates a PersistentVolumeClaim spec.
 pub(super) fn validate(path: &str, spec: Option<&Value>, causes: &mut Vec<Cause>) {
     let spec = spec.unwrap_or(&Value::Null);
     let at = |field: &str| format!("{path}.{field}");
@@ -25,7 +25,7 @@ pub(super) fn validate(path: &str, spec: Option<&Value>, causes: &mut Vec<Cause>
     class(&at("volumeAttributesClassName"), spec, "volumeAttributesClassName", causes);
 }
 
-/// `accessModes` of a claim or a volume.
+/// Validates the `accessModes` of a claim or volume.
 pub(super) fn access_modes(path: &str, spec: &Value, causes: &mut Vec<Cause>) {
     let modes: Vec<&str> = items(spec.get("accessModes")).filter_map(Value::as_str).collect();
     for mode in modes.iter().filter(|mode| !MODES.contains(mode)) {
@@ -37,18 +37,18 @@ pub(super) fn access_modes(path: &str, spec: &Value, causes: &mut Vec<Cause>) {
     }
 }
 
-fn storage(path: &str, asked: Option<&Value>, causes: &mut Vec<Cause>) {
-    let Some(asked) = asked else { return causes.push(Cause::required(path, "")) };
-    match quantity(asked) {
-        None => causes.push(Cause::invalid(path, asked, &api::quantity::Invalid.to_string())),
+fn storage(path: &str, requested: Option<&Value>, causes: &mut Vec<Cause>) {
+    let Some(requested) = requested else { return causes.push(Cause::required(path, "")) };
+    match quantity(requested) {
+        None => causes.push(Cause::invalid(path, requested, &api::quantity::Invalid.to_string())),
         Some(amount) if amount.is_zero() || amount.is_negative() => {
-            causes.push(Cause::invalid(path, asked, "must be greater than zero"));
+            causes.push(Cause::invalid(path, requested, "must be greater than zero"));
         }
         Some(_) => {}
     }
 }
 
-/// The name of a class, where there is one.
+/// Validates an optional class name.
 pub(super) fn class(path: &str, spec: &Value, field: &str, causes: &mut Vec<Cause>) {
     if let Some(name) = spec.get(field).filter(|name| name.as_str().is_some_and(|name| !name.is_empty())) {
         rules::subdomain(path, name, causes);

@@ -1,7 +1,7 @@
-//! What an object holds exclusively across the cluster: addresses and ports of Services.
+//! Cluster-wide exclusive allocations (claims): the cluster IPs and node ports of Services.
 //!
-//! A claim is a key in the store. It is taken and given back in the very transaction that writes the object,
-//! so two members can never hand out one twice, and a crash leaves neither a leak nor a hole.
+//! A claim is a key in the store. It is allocated and released in the transaction that writes the object, so
+//! servers cannot allocate it twice, and a crash can neither leak nor lose it.
 
 use std::collections::BTreeSet;
 
@@ -11,17 +11,17 @@ use serde_json::Value;
 
 use crate::{Options, Snapshot};
 
-/// One thing that can be held.
+/// An exclusively allocated value.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Claim {
-    /// A cluster IP, held by an `IPAddress` object of that name.
+    /// A cluster IP, reserved by an `IPAddress` object named after the address.
     Address(std::net::IpAddr),
     /// A node port.
     Port(u16),
 }
 
 impl Claim {
-    /// The name under which it is held.
+    /// Returns the name under which the allocation is stored.
     pub fn name(&self) -> String {
         match self {
             Self::Address(ip) => ip.to_string(),
@@ -30,16 +30,16 @@ impl Claim {
     }
 }
 
-/// What is held now, as far as the caches know. Only a hint: the transaction decides.
-pub struct Held {
+/// The current allocations according to the caches. Only a hint: the transaction is authoritative.
+pub struct Allocations {
     pub(crate) addresses: Snapshot,
     pub(crate) ports: Snapshot,
-    /// The ranges that addresses may be taken from, the preferred one first.
+    /// The CIDRs to allocate from, in order of preference.
     pub(crate) ranges: Vec<IpNet>,
 }
 
-impl Held {
-    /// Whether somebody holds it.
+impl Allocations {
+    /// Whether the value is already allocated.
     pub fn has(&self, claim: &Claim) -> bool {
         let holders = match claim {
             Claim::Address(_) => &self.addresses,
@@ -49,21 +49,21 @@ impl Held {
     }
 }
 
-/// How a kind claims.
+/// The allocation behavior of a kind.
 pub trait Claims: Send + Sync {
-    /// What an object holds.
+    /// Returns the values allocated to an object.
     fn of(&self, object: &Value) -> BTreeSet<Claim>;
 
-    /// Fills in what the object asks for but does not name, choosing what `held` says is free. `old` is the
-    /// object before, in an update.
+    /// Picks free values for the allocations that the object needs but does not specify. `old` is the
+    /// previous object in an update.
     fn choose(
         &self,
         options: &Options,
-        held: &Held,
+        allocations: &Allocations,
         old: Option<&Value>,
         object: &mut Value,
     ) -> Result<(), Status>;
 
-    /// The error when a claim that the object names itself is held by another.
+    /// Returns the error for an explicitly requested value that is already allocated.
     fn taken(&self, object: &Value, claim: &Claim) -> Status;
 }

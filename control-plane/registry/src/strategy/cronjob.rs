@@ -1,4 +1,4 @@
-//! Jobs on a schedule: defaults, and what a schedule and a time zone may be.
+//! CronJob defaulting and validation, including the schedule and time zone.
 
 use api::{
     schedule::{Schedule, time_zone},
@@ -13,7 +13,7 @@ use super::{
 };
 use crate::tree::{set, set_default};
 
-/// Characters of a CronJob's name. The name of a Job is at most 63 long, and gets 11 more than the CronJob's.
+/// Maximum length of a CronJob name. Job names are limited to 63 characters and add an 11-character suffix.
 const NAME_MAX: usize = 52;
 
 pub(super) struct CronJob;
@@ -40,9 +40,9 @@ impl Strategy for CronJob {
     }
 
     fn warnings(&self, old: Option<&Value>, new: &Value) -> Vec<String> {
-        let mut said = workload::warnings_of_template(old, new, "spec.jobTemplate.spec.template.");
-        said.extend(workload::warning_of_name(old, new));
-        said
+        let mut messages = workload::warnings_of_template(old, new, "spec.jobTemplate.spec.template.");
+        messages.extend(workload::warning_of_name(old, new));
+        messages
     }
 
     fn validate(&self, object: &Value, causes: &mut Vec<Cause>) {
@@ -96,7 +96,7 @@ fn zone(value: Option<&Value>, causes: &mut Vec<Cause>) {
     let why = if name.is_empty() {
         "timeZone must be nil or non-empty string".to_owned()
     } else if name.eq_ignore_ascii_case("local") {
-        // The clocks of whatever machine runs the controllers.
+        // "Local" would depend on the machine that runs the controller.
         "timeZone must be an explicit time zone as defined in https://www.iana.org/time-zones".to_owned()
     } else {
         match time_zone(name) {
@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn schedules_and_zones_that_mean_nothing_are_refused() {
+    fn invalid_schedules_and_time_zones_are_rejected() {
         let faults = |schedule: &str, zone: Value| {
             let template = json!({"spec": {"template": {"spec": {"restartPolicy": "Never",
                 "containers": [{"name": "a", "image": "b"}]}}}});

@@ -11,13 +11,13 @@ use super::{
 };
 use crate::tree::{items_mut, set_default, take};
 
-/// Addresses of a service, in one object.
+/// The Endpoints strategy.
 pub(super) struct Endpoints;
-/// Addresses of a service, a slice of them.
+/// The EndpointSlice strategy.
 pub(super) struct EndpointSlice;
 
-/// Why an address cannot belong to an endpoint: behind it is whoever connects, or the machine that it runs on. Somebody who may write
-/// endpoints could reach what listens there for the machine alone.
+/// Returns why a special-purpose IP cannot be an endpoint. Such addresses refer to the connecting client or
+/// its host, so users who can write endpoints could reach host-local services.
 fn special(ip: IpAddr) -> Option<&'static str> {
     let (link_local, link_local_multicast) = match ip {
         IpAddr::V4(ip) => (ip.is_link_local(), ip.octets()[..3] == [224, 0, 0]),
@@ -32,7 +32,7 @@ fn special(ip: IpAddr) -> Option<&'static str> {
     reasons.into_iter().find_map(|(applies, why)| applies.then_some(why))
 }
 
-/// What is wrong with an address that traffic is to be led to or taken from.
+/// Returns an error message if the address is not a valid IP or is a special-purpose IP.
 pub(super) fn fault(address: &str) -> Option<&'static str> {
     address.parse().map_or(Some(ADDRESS), |ip: IpAddr| special(ip.to_canonical()))
 }
@@ -136,7 +136,7 @@ impl Strategy for EndpointSlice {
     }
 }
 
-/// Only a version that is no longer served could write it.
+/// Drops `deprecatedTopology`, which only a removed API version could write.
 fn drop_topology(slice: &mut Value) {
     items_mut(slice, "/endpoints").for_each(|endpoint| _ = take(endpoint, &["deprecatedTopology"]));
 }
@@ -158,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_endpoint_is_the_machine_that_connects() {
+    fn special_addresses_are_rejected() {
         let faults = |kind: &str, address: &str| {
             let slice = json!({"addressType": kind, "endpoints": [{"addresses": [address]}]});
             let mut causes = Vec::new();

@@ -11,7 +11,7 @@ use crate::flow_control::{self, CATCH_ALL, EXEMPT};
 
 const PRECEDENCE_MAX: i64 = 10_000;
 const QUEUES_MAX: i64 = 10_000_000;
-/// Bits of a flow's hash from which its hand of queues is dealt.
+/// The number of flow hash bits available for shuffle sharding.
 const HASH_BITS: f64 = 60.0;
 const VERBS: [&str; 9] =
     ["create", "delete", "deletecollection", "get", "list", "patch", "proxy", "update", "watch"];
@@ -101,7 +101,8 @@ fn rule(path: &str, rule: &Value, causes: &mut Vec<Cause>) {
     }
 }
 
-/// The items of a list, or none if it has the wildcard, which must stand alone.
+/// Returns the items of the list `field`, or an empty slice if the list contains `*`. Reports an error if `*`
+/// is not the only item.
 fn named<'a>(path: &str, rule: &'a Value, field: &str, what: &str, causes: &mut Vec<Cause>) -> &'a [Value] {
     let all = rule[field].as_array().map_or(&[][..], Vec::as_slice);
     if !all.iter().any(|item| item == "*") {
@@ -138,13 +139,13 @@ fn url_fault(url: &str) -> Option<&'static str> {
 fn subject(path: &str, subject: &Value, causes: &mut Vec<Cause>) {
     const KINDS: [(&str, &str); 3] =
         [("Group", "group"), ("ServiceAccount", "serviceAccount"), ("User", "user")];
-    let (said, known) = (text(subject, "/kind"), KINDS.map(|(kind, _)| kind));
-    if !known.contains(&said) {
-        return causes.push(Cause::not_supported(format!("{path}.kind"), &said.into(), &known));
+    let (declared, known) = (text(subject, "/kind"), KINDS.map(|(kind, _)| kind));
+    if !known.contains(&declared) {
+        return causes.push(Cause::not_supported(format!("{path}.kind"), &declared.into(), &known));
     }
     for (kind, field) in KINDS {
         let (path, value) = (format!("{path}.{field}"), &subject[field]);
-        match (kind == said, value.is_object()) {
+        match (kind == declared, value.is_object()) {
             (true, false) => {
                 causes.push(Cause::required(
                     path,
@@ -208,7 +209,7 @@ impl Strategy for PriorityLevel {
                 }
             }
         }
-        // Of `exempt`, all that may differ from the fixed value has been checked above.
+        // For `exempt`, the checks above already cover every field that could differ from the fixed spec.
         if name == CATCH_ALL {
             mandatory(object, &flow_control::priority_levels(), causes);
         }
@@ -260,7 +261,7 @@ mod tests {
 
     use super::*;
 
-    /// The fields that are wrong once a part of the object with this name is replaced.
+    /// Replaces one field of the named default object and returns the paths that fail validation.
     fn faults(
         strategy: &dyn Strategy,
         all: &[Value],

@@ -1,6 +1,6 @@
-//! What is special about Jobs: defaults, the selector that the server generates, and the rules of their policies.
+//! Job defaulting, selector generation and validation.
 //!
-//! Upstream's `pkg/apis/batch/validation`, in its words.
+//! Rules and messages follow upstream's `pkg/apis/batch/validation`.
 
 use std::collections::BTreeSet;
 
@@ -25,7 +25,7 @@ pub(super) fn defaults(object: &mut Value) {
         set_default(spec, &["completions"], 1);
     }
     set_default(spec, &["parallelism"], 1);
-    // Failures of indexes are limited by themselves.
+    // With a per-index limit, the overall backoff limit defaults to unlimited.
     let backoff_limit = if spec.get("backoffLimitPerIndex").is_some() { i32::MAX } else { 6 };
     set_default(spec, &["backoffLimit"], backoff_limit);
     set_default(spec, &["suspend"], false);
@@ -36,7 +36,7 @@ pub(super) fn defaults(object: &mut Value) {
     policy_defaults(spec);
 }
 
-/// Defaults that hold for the template of a CronJob, too.
+/// Applies the defaults shared with a CronJob's job template.
 pub(super) fn policy_defaults(spec: &mut Value) {
     for rule in items_mut(spec, "/podFailurePolicy/rules") {
         for pattern in items_mut(rule, "/onPodConditions") {
@@ -45,7 +45,7 @@ pub(super) fn policy_defaults(spec: &mut Value) {
     }
 }
 
-/// A Job finds its pods by its own UID unless its author insists on a selector.
+/// Generates a selector based on the Job's UID, unless `manualSelector` is set.
 pub(super) fn generate_selector(object: &mut Value) {
     if object.pointer("/spec/manualSelector") == Some(&Value::Bool(true)) {
         return;
@@ -62,7 +62,7 @@ fn generated_labels(object: &Value) -> Value {
     json!({UID_LABEL: uid, "controller-uid": uid, "batch.kubernetes.io/job-name": name, "job-name": name})
 }
 
-/// What is wrong with the labels and host names that follow from the name of a Job.
+/// Validates the labels and pod hostnames derived from a Job's name.
 pub(super) fn validate_names(object: &Value, causes: &mut Vec<Cause>) {
     let (spec, name) = (&object["spec"], api::meta::name(object));
     if let Some(last) = spec["completions"].as_i64().filter(|n| *n > 0 && spec["completionMode"] == "Indexed")
@@ -87,7 +87,7 @@ pub(super) fn validate_names(object: &Value, causes: &mut Vec<Cause>) {
     }
 }
 
-/// What is wrong with the spec of a Job at `path`, except its selector and the pod in its template.
+/// Validates the Job spec at `path`, except for its selector and pod template.
 pub(super) fn validate(path: &str, spec: &Value, causes: &mut Vec<Cause>) {
     const COUNTS: [&str; 7] = [
         "parallelism",
@@ -211,7 +211,7 @@ fn success_policy(path: &str, spec: &Value, completions: i64, causes: &mut Vec<C
     }
 }
 
-/// How many indexes `0-2,5` names, which must be below the completions and grow.
+/// Counts the indexes in a list such as `0-2,5`. They must be increasing and less than `completions`.
 fn count_indexes(text: &str, completions: i64) -> Result<i64, String> {
     let (mut total, mut last) = (0, -1);
     for part in text.split(',').filter(|_| !text.is_empty()) {
@@ -351,7 +351,7 @@ fn quoted(words: &[&str]) -> String {
     words.iter().map(|word| format!("{word:?}")).collect::<Vec<_>>().join(" ")
 }
 
-/// What is wrong with a change.
+/// Validates a Job update.
 pub(super) fn validate_change(old: &Value, new: &Value, causes: &mut Vec<Cause>) {
     let number = |field: &str| new.pointer(field).and_then(Value::as_i64);
     if text(new, "/spec/completionMode") != "Indexed" {
@@ -370,7 +370,7 @@ pub(super) fn validate_change(old: &Value, new: &Value, causes: &mut Vec<Cause>)
     template_change(old, new, causes);
 }
 
-/// The template stays, except where and with what the pods of a suspended Job will run.
+/// The template is immutable, except for the scheduling directives and resources of a suspended Job.
 fn template_change(old: &Value, new: &Value, causes: &mut Vec<Cause>) {
     const DIRECTIVES: [&[&str]; 6] = [
         &["metadata", "annotations"],
@@ -401,7 +401,7 @@ fn template_change(old: &Value, new: &Value, causes: &mut Vec<Cause>) {
     }
 }
 
-/// Suspended, and none of its pods is left.
+/// Whether the Job is suspended and has no active pods.
 fn is_idle(job: &Value) -> bool {
     let suspended = items(job.pointer("/status/conditions"))
         .any(|c| text(c, "/type") == "Suspended" && text(c, "/status") == "True");
@@ -414,7 +414,7 @@ fn is_idle(job: &Value) -> bool {
 mod tests {
     use super::*;
 
-    /// The causes that a spec has, with their paths below the spec.
+    /// Returns the validation errors of a Job spec, with paths relative to the spec.
     fn faults(changes: Value) -> Vec<String> {
         let mut spec =
             json!({"template": {"spec": {"restartPolicy": "Never", "containers": [{"name": "main"}]}}});
@@ -485,7 +485,7 @@ mod tests {
     }
 
     #[test]
-    fn the_template_of_a_suspended_job_may_say_where_and_with_what_it_runs() {
+    fn a_suspended_job_allows_scheduling_and_resource_changes() {
         let job = |suspend: bool, template: Value, status: Value| json!({"spec": {"suspend": suspend, "template": {"spec": template}}, "status": status});
         let plain = json!({"containers": [{"name": "a", "image": "x"}]});
         let placed = json!({"containers": [{"name": "a", "image": "x", "resources": {"limits": {"cpu": 1}}}],

@@ -1,4 +1,4 @@
-//! LimitRanges: the bounds and defaults of a namespace, and their order.
+//! LimitRange defaulting and validation.
 
 use std::collections::BTreeSet;
 
@@ -13,8 +13,8 @@ use crate::tree::{items_mut, set, set_default};
 
 const BOUNDS: [&str; 5] = ["max", "min", "default", "defaultRequest", "maxLimitRequestRatio"];
 
-/// What a namespace's containers get and may ask for. What is not said follows from what is: the default limit from the maximum, the default request from the default limit, or else from the
-/// minimum.
+/// The LimitRange strategy. For containers, `default` defaults to `max`, and `defaultRequest` to `default` or
+/// else `min`.
 pub(super) struct LimitRange;
 
 impl Strategy for LimitRange {
@@ -32,7 +32,7 @@ impl Strategy for LimitRange {
         }
     }
 
-    /// Upstream names a LimitRange that has no name.
+    /// Like upstream, generates a name if the LimitRange has none.
     fn prepare_create(&self, _: Context<'_>, object: &mut Value) {
         if api::meta::name(object).is_empty() {
             let uid = api::meta::uid(object).to_owned();
@@ -60,7 +60,7 @@ impl Strategy for LimitRange {
     }
 }
 
-/// The type of a limit, and the resources that it names.
+/// Validates a limit's type and resource names.
 fn names(path: &str, limit: &Value, causes: &mut Vec<Cause>) {
     let (at, kind) = (format!("{path}.type"), text(limit, "/type"));
     if kind.contains('/') {
@@ -93,7 +93,9 @@ fn names(path: &str, limit: &Value, causes: &mut Vec<Cause>) {
     }
 }
 
-/// A bound that must not be above another: both fields with what messages call them, and which of the two is blamed and shown.
+/// Pairs of fields in which the first must not exceed the second. Each entry holds the lower field and its
+/// display name, the upper field and its display name, the field to use in the error path, and the field
+/// whose value the error reports.
 const ORDER: [([&str; 2], [&str; 2], &str, &str); 6] = [
     (["min", "min"], ["max", "max"], "min", "min"),
     (["min", "min"], ["defaultRequest", "default request"], "defaultRequest", "defaultRequest"),
@@ -119,7 +121,7 @@ fn in_order(path: &str, limit: &Value, causes: &mut Vec<Cause>) {
         let widest = min.get(name).zip(max.get(name)).map(|(min, max)| max.approximate() / min.approximate());
         let why = match widest {
             _ if ratio < Quantity::from_units(1) => format!("ratio {ratio} is less than 1"),
-            // The margin is for the rounding of the division.
+            // The margin allows for floating-point rounding.
             Some(widest) if ratio.approximate() > widest + 1e-9 => {
                 format!("ratio {ratio} is greater than max/min = {widest:.6}")
             }
@@ -164,8 +166,9 @@ mod tests {
             LimitRange.defaults(&mut object);
             let mut causes = Vec::new();
             LimitRange.validate(&object, &mut causes);
-            let told: Vec<String> = causes.iter().map(|c| format!("{}: {}", c.field, c.message)).collect();
-            assert_eq!(told.join("; "), fault);
+            let reported: Vec<String> =
+                causes.iter().map(|c| format!("{}: {}", c.field, c.message)).collect();
+            assert_eq!(reported.join("; "), fault);
         }
     }
 }

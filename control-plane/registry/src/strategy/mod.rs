@@ -1,8 +1,7 @@
-//! What is particular about a kind: the only per-kind seam, with defaults for everything.
+//! Strategies: the only extension point for kind-specific behavior. Every method has a default.
 //!
-//! A strategy looks at trees and says what is to be done; it does no I/O. What a kind needs from the store
-//! beyond its own object (addresses, ports) it claims through [`Strategy::claims`], and the verbs put the
-//! claim into the same transaction.
+//! A strategy operates on JSON values and performs no I/O. A kind requests additional allocations (addresses,
+//! ports) through [`Strategy::claims`], and the verbs add them to the write's transaction.
 
 use std::{borrow::Cow, ops::Deref, sync::Arc};
 
@@ -54,19 +53,19 @@ mod workload;
 
 use claims::Claims;
 
-/// A field that field selectors may name.
+/// A field that can be used in field selectors.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Selectable {
-    /// As written in a selector.
+    /// The field's name in a selector.
     pub name: Cow<'static, str>,
     path: Path,
-    /// Its value when it is absent.
+    /// The value used when the field is absent.
     pub default: &'static str,
-    /// Another selectable field whose value it has when it is empty.
-    pub stand_in: Option<&'static str>,
+    /// Another selectable field to fall back to when this one is empty.
+    pub fallback: Option<&'static str>,
 }
 
-/// The keys that lead to a field: of a built-in kind, or declared by a custom resource.
+/// The JSON path of a selectable field in a built-in or custom resource.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Path {
     Builtin(&'static [&'static str]),
@@ -79,23 +78,23 @@ impl Selectable {
         Self::or(name, path, "")
     }
 
-    /// A field with another value when absent.
+    /// A field with a default value when absent.
     pub const fn or(name: &'static str, path: &'static [&'static str], default: &'static str) -> Self {
-        Self { name: Cow::Borrowed(name), path: Path::Builtin(path), default, stand_in: None }
+        Self { name: Cow::Borrowed(name), path: Path::Builtin(path), default, fallback: None }
     }
 
-    /// The field, with another one that stands in for it when it is empty.
-    pub const fn or_field(mut self, stand_in: &'static str) -> Self {
-        self.stand_in = Some(stand_in);
+    /// Sets a fallback field to use when this one is empty.
+    pub const fn or_field(mut self, fallback: &'static str) -> Self {
+        self.fallback = Some(fallback);
         self
     }
 
     /// A field of a custom resource.
     pub fn declared(name: String, path: Vec<String>) -> Self {
-        Self { name: Cow::Owned(name), path: Path::Declared(path), default: "", stand_in: None }
+        Self { name: Cow::Owned(name), path: Path::Declared(path), default: "", fallback: None }
     }
 
-    /// The key at a depth; `None` behind the last.
+    /// Returns the path segment at `depth`, or `None` past the end.
     pub(crate) fn key(&self, depth: usize) -> Option<&str> {
         match &self.path {
             Path::Builtin(path) => path.get(depth).copied(),
@@ -104,7 +103,7 @@ impl Selectable {
     }
 }
 
-/// What names of a kind must look like.
+/// The required format of a kind's object names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NameRule {
     /// RFC 1123 subdomain.
@@ -113,47 +112,47 @@ pub enum NameRule {
     Label,
     /// RFC 1035 label: begins with a letter.
     Label1035,
-    /// Anything that can be one segment of a path.
+    /// Any valid URL path segment.
     Path,
     /// An IP address of either family.
     Address,
 }
 
-/// How long an object stays after its deletion was asked for.
+/// The grace period of a deletion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Grace {
-    /// It goes at once.
+    /// The object is deleted immediately.
     None,
-    /// Something else must confirm, within this many seconds.
+    /// Another component must confirm the deletion within this many seconds.
     Seconds(i64),
 }
 
-/// What strategies may look at besides the object.
+/// The request context available to strategies.
 #[derive(Clone, Copy)]
 pub struct Context<'a> {
     /// The options of the registry.
     pub options: &'a Options,
-    /// Now, as RFC 3339.
+    /// The current time in RFC 3339 format.
     pub now: &'a str,
-    /// Who writes.
+    /// The requesting user.
     pub caller: &'a Caller,
-    /// Empty for the object itself.
+    /// The subresource, or empty for the main resource.
     pub subresource: &'a str,
 }
 
-/// The particularities of a kind. Objects are in their stored version.
+/// Kind-specific defaulting, validation and deletion behavior. Objects are in their storage version.
 pub trait Strategy: Send + Sync {
-    /// What names must look like.
+    /// The required format of object names.
     fn name_rule(&self) -> NameRule {
         NameRule::Subdomain
     }
 
-    /// Fields that selectors may name, besides `metadata.name` and `metadata.namespace`.
+    /// The fields usable in field selectors, besides `metadata.name` and `metadata.namespace`.
     fn selectable(&self) -> &'static [Selectable] {
         &[]
     }
 
-    /// Whether a PUT may create.
+    /// Whether a PUT may create a missing object.
     fn create_on_update(&self) -> bool {
         false
     }
@@ -163,7 +162,8 @@ pub trait Strategy: Send + Sync {
         true
     }
 
-    /// Whether the definition of the kind is being deleted. No object is created then; those that exist can still lose their finalizers.
+    /// Whether the kind's CRD is being deleted. If so, creates are rejected, but finalizers can still be
+    /// removed from existing objects.
     fn is_definition_terminating(&self) -> bool {
         false
     }
@@ -173,43 +173,44 @@ pub trait Strategy: Send + Sync {
         false
     }
 
-    /// Whether a new object may bring its status: a node that registers says at once what it has.
+    /// Whether a create request may set the status, as a registering node does.
     fn creates_with_status(&self) -> bool {
         false
     }
 
-    /// Defaults that depend on other fields, after the static ones of the schema.
+    /// Applies computed defaults, after the schema's static ones.
     fn defaults(&self, _object: &mut Value) {}
 
-    /// Sets what a new object begins with, and drops what its creator may not set. The status is gone already.
+    /// Initializes a new object and drops fields that clients may not set. The status has already been
+    /// removed.
     fn prepare_create(&self, _context: Context<'_>, _object: &mut Value) {}
 
-    /// Restores what an update may not touch. The status of the old object is in place already.
+    /// Restores fields that an update may not change. The old status has already been copied.
     fn prepare_update(&self, _context: Context<'_>, _old: &Value, _new: &mut Value) {}
 
-    /// What a write of the status sets or keeps besides.
+    /// Sets or preserves additional fields during a status update.
     fn prepare_status(&self, _context: Context<'_>, _old: &Value, _new: &mut Value) {}
 
-    /// Large fields of the spec that are left unparsed when the status is written or a pod is bound. Neither the strategy, nor
-    /// built-in admission, nor quota may read them for these requests.
+    /// Returns the large spec fields that status updates and pod bindings leave unparsed. The strategy,
+    /// built-in admission and quota must not read these fields for such requests.
     fn spec_fields_unused_by_status(&self) -> &'static [&'static str] {
         &[]
     }
 
-    /// What is wrong with an object.
+    /// Validates an object on create and update.
     fn validate(&self, _object: &Value, _causes: &mut Vec<Cause>) {}
 
-    /// What is wrong with a new object that would be right in an old one.
+    /// Runs additional validation that applies only on create.
     fn validate_create(&self, _object: &Value, _causes: &mut Vec<Cause>) {}
 
-    /// What is wrong with a change. `validate` has been asked about the new object already.
+    /// Validates an update. `validate` has already run on the new object.
     fn validate_update(&self, _old: &Value, _new: &Value, _causes: &mut Vec<Cause>) {}
 
-    /// What is wrong with a change of the status, or of another part that belongs to it.
+    /// Validates an update of the status or a related subresource.
     fn validate_status(&self, _context: Context<'_>, _old: &Value, _new: &Value, _causes: &mut Vec<Cause>) {}
 
-    /// What is wrong with an object by the schema that its definition declares. `old` is what it was before, whose faults are forgiven where they
-    /// stay as they are; `of_status`: only the status was written. Answers warnings.
+    /// Validates an object against its CRD schema and returns warnings. Invalid values that are unchanged
+    /// from `old` are allowed (ratcheting). `of_status` is set for status updates.
     fn validate_declared(
         &self,
         _old: Option<&Value>,
@@ -220,41 +221,42 @@ pub trait Strategy: Send + Sync {
         Vec::new()
     }
 
-    /// What the writer should know although it was accepted. `old` is the object before an update.
+    /// Returns warnings for an accepted write. `old` is the previous object in an update.
     fn warnings(&self, _old: Option<&Value>, _new: &Value) -> Vec<String> {
         Vec::new()
     }
 
-    /// How a deletion goes. `asked` is the caller's `gracePeriodSeconds`.
-    fn grace(&self, _object: &Value, _asked: Option<i64>) -> Grace {
+    /// Returns the deletion grace period, given the request's `gracePeriodSeconds`.
+    fn grace(&self, _object: &Value, _requested: Option<i64>) -> Grace {
         Grace::None
     }
 
-    /// Sets what shows that deletion has begun.
+    /// Sets the fields that mark an object as terminating.
     fn prepare_terminating(&self, _object: &mut Value) {}
 
-    /// Whether something other than `metadata.finalizers` keeps a terminating object.
-    fn is_held(&self, _object: &Value) -> bool {
+    /// Whether anything other than `metadata.finalizers` blocks the removal of a terminating object.
+    fn blocks_deletion(&self, _object: &Value) -> bool {
         false
     }
 
-    /// Seconds after which an object disappears by itself.
+    /// The object's time to live in seconds, if it expires.
     fn ttl_s(&self, _options: &Options) -> Option<i64> {
         None
     }
 
-    /// What objects of the kind claim exclusively across the cluster.
+    /// The kind's cluster-wide exclusive allocations, if any.
     fn claims(&self) -> Option<&'static dyn Claims> {
         None
     }
 
-    /// Whether dependents are orphaned when a deletion does not say otherwise.
+    /// Whether the default deletion propagation policy is `Orphan`.
     fn orphans_by_default(&self) -> bool {
         false
     }
 }
 
-/// What is wrong with an update. An object that was stored before a default existed gets it with its next write, which is no change.
+/// Validates an update. Applying a default that did not exist when the object was stored does not count as a
+/// change.
 pub(crate) fn validate_change(strategy: &dyn Strategy, old: &Value, new: &Value, causes: &mut Vec<Cause>) {
     let known = causes.len();
     strategy.validate_update(old, new, causes);
@@ -266,16 +268,16 @@ pub(crate) fn validate_change(strategy: &dyn Strategy, old: &Value, new: &Value,
     }
 }
 
-/// The strategy of one resource: one of those below, or one made for a custom resource.
+/// The strategy of a built-in or custom resource.
 #[derive(Clone)]
-pub enum Particulars {
+pub enum StrategyRef {
     /// The strategy of a built-in kind.
     Builtin(&'static dyn Strategy),
     /// The strategy of a custom resource.
     Custom(Arc<dyn Strategy>),
 }
 
-impl Deref for Particulars {
+impl Deref for StrategyRef {
     type Target = dyn Strategy;
 
     fn deref(&self) -> &Self::Target {
@@ -286,7 +288,7 @@ impl Deref for Particulars {
     }
 }
 
-/// A kind without particularities but a count of its changes.
+/// A strategy with default behavior and optional generation tracking.
 struct Plain {
     generation: bool,
 }
@@ -297,7 +299,7 @@ impl Strategy for Plain {
     }
 }
 
-/// A kind whose only particularity is that some fields never change.
+/// A strategy with default behavior and some immutable fields.
 struct Immutable {
     generation: bool,
     fields: &'static [&'static str],

@@ -1,4 +1,4 @@
-//! Namespaces: their own finalizer list, and a phase.
+//! Namespaces, which have `spec.finalizers` and a phase.
 
 use api::status::Cause;
 use serde_json::{Value, json};
@@ -9,12 +9,12 @@ use super::{
 };
 use crate::tree::{copy, set, set_default};
 
-/// See the module.
+/// The Namespace strategy.
 pub(super) struct Namespace;
 
 const FIELDS: &[Selectable] = &[Selectable::text("status.phase", &["status", "phase"])];
 
-/// Namespaces that never go.
+/// Namespaces that cannot be deleted.
 const IMMORTAL: [&str; 3] = ["default", "kube-system", "kube-public"];
 
 impl Strategy for Namespace {
@@ -60,18 +60,18 @@ impl Strategy for Namespace {
         set(object, &["status", "phase"], "Terminating");
     }
 
-    fn is_held(&self, object: &Value) -> bool {
+    fn blocks_deletion(&self, object: &Value) -> bool {
         items(object.pointer("/spec/finalizers")).next().is_some()
     }
 }
 
-/// The label by which selectors find a namespace.
+/// Sets the label that lets selectors match a namespace by name.
 fn label(object: &mut Value) {
     let name = api::meta::name(object).to_owned();
     set(object, &["metadata", "labels", "kubernetes.io/metadata.name"], name);
 }
 
-/// Whether a namespace may not be deleted.
+/// Whether a namespace is protected from deletion.
 pub(crate) fn is_immortal(name: &str) -> bool {
     IMMORTAL.contains(&name)
 }

@@ -1,6 +1,6 @@
 //! Ingresses and NetworkPolicies.
 //!
-//! Rules and words are those of `pkg/apis/networking/validation` (v1.36).
+//! Rules and messages follow `pkg/apis/networking/validation` (v1.36).
 
 use api::status::Cause;
 use ipnet::IpNet;
@@ -12,12 +12,12 @@ use super::{
 };
 use crate::tree::{items_mut, set, set_default};
 
-/// See the module.
+/// The Ingress strategy.
 pub(super) struct Ingress;
-/// See the module.
+/// The NetworkPolicy strategy.
 pub(super) struct NetworkPolicy;
 
-/// The annotation that is older than `ingressClassName`.
+/// The legacy annotation replaced by `ingressClassName`.
 const CLASS: &str = "kubernetes.io/ingress.class";
 
 impl Strategy for Ingress {
@@ -89,7 +89,7 @@ impl Strategy for Ingress {
     }
 }
 
-/// A name, or one for all names below it.
+/// Validates a hostname, which may start with a `*.` wildcard.
 fn host(path: &str, name: &str, causes: &mut Vec<Cause>) {
     if !name.contains('*') {
         return rules::subdomain(path, &name.into(), causes);
@@ -270,7 +270,7 @@ fn peer(path: &str, peer: &Value, causes: &mut Vec<Cause>) {
 mod tests {
     use super::*;
 
-    fn told(strategy: &dyn Strategy, mut object: Value) -> String {
+    fn reported(strategy: &dyn Strategy, mut object: Value) -> String {
         let mut causes = Vec::new();
         strategy.defaults(&mut object);
         strategy.validate(&object, &mut causes);
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn an_ingress_leads_somewhere() {
+    fn ingress_rules_and_backends_are_validated() {
         let rule =
             |host: &str, path: Value| json!({"spec": {"rules": [{"host": host, "http": {"paths": [path]}}]}});
         let path = |path: &str, kind: &str| {
@@ -305,7 +305,7 @@ mod tests {
                 "spec: Invalid value: null: either `defaultBackend` or `rules` must be specified",
             ),
         ] {
-            assert_eq!(told(&Ingress, object), fault);
+            assert_eq!(reported(&Ingress, object), fault);
         }
     }
 
@@ -326,7 +326,7 @@ mod tests {
                 "spec.egress[0].ports[0].endPort: Invalid value: 5: may not be specified when `port` is non-numeric",
             ),
         ] {
-            assert_eq!(told(&NetworkPolicy, object), fault);
+            assert_eq!(reported(&NetworkPolicy, object), fault);
         }
         let mut policy = port(json!({"port": 1}));
         NetworkPolicy.defaults(&mut policy);

@@ -1,4 +1,4 @@
-//! Pods: quality of service, what may change, graceful deletion.
+//! The Pod strategy: QoS classes, update validation and graceful deletion.
 
 use api::{pointer::Pointer as _, status::Cause};
 use serde_json::{Value, json};
@@ -12,7 +12,7 @@ use super::{
 };
 use crate::tree::{copy, items_mut, set, set_default, take};
 
-/// See the module.
+/// The Pod strategy.
 pub(super) struct Pod;
 
 const FIELDS: &[Selectable] = &[
@@ -101,7 +101,7 @@ impl Strategy for Pod {
     }
 
     fn warnings(&self, old: Option<&Value>, object: &Value) -> Vec<String> {
-        // Programs update pods, and often; people create them.
+        // Warn only on create. Updates are frequent and come from controllers, not people.
         if old.is_some() {
             return Vec::new();
         }
@@ -111,11 +111,11 @@ impl Strategy for Pod {
             .collect()
     }
 
-    fn grace(&self, object: &Value, asked: Option<i64>) -> Grace {
+    fn grace(&self, object: &Value, requested: Option<i64>) -> Grace {
         let own = object.at("/spec/terminationGracePeriodSeconds").and_then(Value::as_i64).unwrap_or(30);
-        let period = asked.unwrap_or(own);
+        let period = requested.unwrap_or(own);
         let finished = matches!(text(object, "/status/phase"), "Failed" | "Succeeded");
-        // Nobody runs it, so nobody would confirm.
+        // No node is running the pod, so none would confirm the deletion.
         if text(object, "/spec/nodeName").is_empty() || finished {
             return Grace::None;
         }
@@ -127,7 +127,8 @@ impl Strategy for Pod {
     }
 }
 
-/// A client that is older than these fields drops them when it updates the status. The pod's claims could then never be released.
+/// Preserves the claim status fields, which older clients drop on update. Without them the pod's claims could
+/// never be released.
 fn keep_claim_statuses(old: &Value, new: &mut Value) {
     for field in ["resourceClaimStatuses", "extendedResourceClaimStatus"] {
         if new["status"][field].is_null() {
@@ -136,11 +137,11 @@ fn keep_claim_statuses(old: &Value, new: &mut Value) {
     }
 }
 
-/// The class of quality of service, as upstream computes it from CPU and memory.
+/// Computes the QoS class from CPU and memory, as upstream does.
 pub(crate) fn qos_class(pod: &Value) -> &'static str {
     let mut any = false;
     let mut guaranteed = true;
-    // What the pod says of itself counts instead of what its containers say.
+    // Pod-level resources take precedence over container resources.
     let own = pod.get("spec").filter(|spec| spec.get("resources").is_some());
     let lists = ["/spec/containers", "/spec/initContainers"];
     let containers = lists.iter().filter(|_| own.is_none()).flat_map(|list| items(pod.at(list)));
@@ -199,7 +200,7 @@ fn validate_spec_change(old: &Value, new: &Value, causes: &mut Vec<Cause>) {
         copy(before, &mut allowed, &["terminationGracePeriodSeconds"]);
     }
     let keys = |v: &Value| v.as_object().into_iter().flatten().map(|(k, _)| k.clone()).collect::<Vec<_>>();
-    // Decoding has removed the empty values that mean the same as none, so one that is left is a change.
+    // Decoding removed the empty values that mean unset, so any remaining empty value is a change.
     let is_changed = |key: &String| match (before.get(key), allowed.get(key)) {
         (None, Some(Value::Object(_) | Value::String(_))) => true,
         (before, allowed) => !same(before, allowed),
@@ -209,7 +210,7 @@ fn validate_spec_change(old: &Value, new: &Value, causes: &mut Vec<Cause>) {
     }
 }
 
-/// A pod that nobody schedules yet may ask for less nodes than before, not for others.
+/// Validates that an update to a gated pod only narrows its node selection.
 fn narrowed(before: &Value, after: &Value, causes: &mut Vec<Cause>) {
     let selector = after.get("nodeSelector").unwrap_or(&Value::Null);
     if !entries(before.get("nodeSelector")).all(|(key, value)| selector.get(key) == Some(value)) {
@@ -231,7 +232,7 @@ fn narrowed(before: &Value, after: &Value, causes: &mut Vec<Cause>) {
     for (at, (old, new)) in old.into_iter().zip(new).enumerate() {
         let list = |term, field: &str| items(Value::get(term, field)).collect::<Vec<_>>();
         let keeps = |field: &str| list(new, field).starts_with(&list(old, field));
-        // An empty term matches no node, so whatever is added to it widens it.
+        // An empty term matches no node, so adding to it widens the selection.
         let widens = same(Some(old), None) && !same(Some(new), None);
         if widens || !keeps("matchExpressions") || !keeps("matchFields") {
             let why = "only additions are allowed (no mutations or deletions)";
@@ -240,7 +241,7 @@ fn narrowed(before: &Value, after: &Value, causes: &mut Vec<Cause>) {
     }
 }
 
-/// A resize changes how much CPU and memory there is, not whether that is said.
+/// Validates a resize. It may change CPU and memory amounts, but not remove them or change the QoS class.
 fn validate_resize(old: &Value, new: &Value, causes: &mut Vec<Cause>) {
     if api::meta::annotation(old, "kubernetes.io/config.mirror").is_some() {
         return causes.push(Cause::forbidden("", "static pods cannot be resized"));
@@ -261,7 +262,7 @@ fn validate_resize(old: &Value, new: &Value, causes: &mut Vec<Cause>) {
     }
 }
 
-/// Whether a resize leaves the lists of containers as they are.
+/// Checks that a resize does not add, remove, rename or reorder containers. Returns `true` if valid.
 fn same_containers(old: &Value, new: &Value, causes: &mut Vec<Cause>) -> bool {
     let before = causes.len();
     for list in ["containers", "initContainers"] {
@@ -279,7 +280,7 @@ fn same_containers(old: &Value, new: &Value, causes: &mut Vec<Cause>) -> bool {
     causes.len() == before
 }
 
-/// The same for the `resources` of one container, or of the pod as a whole.
+/// Validates a resize of one container's or the pod-level `resources`.
 fn validate_amounts(path: &str, old: &Value, new: &Value, causes: &mut Vec<Cause>) {
     for half in ["requests", "limits"] {
         let pointer = format!("/resources/{half}");
@@ -328,7 +329,7 @@ fn added_tolerations(before: &Value, after: &Value, causes: &mut Vec<Cause>) {
     }
 }
 
-/// Gates may be removed, never added.
+/// Validates that scheduling gates are only removed, never added.
 fn gates(before: &Value, after: &Value, causes: &mut Vec<Cause>) {
     let old: Vec<&str> = items(before.get("schedulingGates")).map(|gate| text(gate, "/name")).collect();
     for (at, gate) in items(after.get("schedulingGates")).enumerate() {
@@ -340,7 +341,7 @@ fn gates(before: &Value, after: &Value, causes: &mut Vec<Cause>) {
     }
 }
 
-/// Sets a condition, moving its transition time only when the status changes.
+/// Sets a condition. `lastTransitionTime` is updated only if the status changes.
 pub(crate) fn set_condition(object: &mut Value, kind: &str, status: &str, now: &str, more: Value) {
     let mut condition = json!({"type": kind, "status": status, "lastTransitionTime": now});
     if let (Some(into), Value::Object(more)) = (condition.as_object_mut(), more) {
@@ -434,15 +435,15 @@ mod tests {
 
     #[test]
     fn a_negative_grace_period_becomes_one_second() {
-        for (asked, kept) in [(-5, 1), (0, 0)] {
-            let mut pod = json!({"spec": {"terminationGracePeriodSeconds": asked}});
+        for (requested, kept) in [(-5, 1), (0, 0)] {
+            let mut pod = json!({"spec": {"terminationGracePeriodSeconds": requested}});
             Pod.defaults(&mut pod);
             assert_eq!(pod["spec"]["terminationGracePeriodSeconds"], kept);
         }
     }
 
     #[test]
-    fn a_pod_that_nobody_runs_needs_no_grace() {
+    fn unscheduled_and_finished_pods_have_no_grace_period() {
         let pod = |node: &str, phase: &str| json!({"spec": {"nodeName": node}, "status": {"phase": phase}});
         assert_eq!(Pod.grace(&pod("", "Pending"), Some(60)), Grace::None);
         assert_eq!(Pod.grace(&pod("n", "Succeeded"), None), Grace::None);

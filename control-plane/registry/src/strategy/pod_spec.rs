@@ -1,8 +1,8 @@
-//! Defaults of a pod's spec, wherever it is: in a pod or in a template.
+//! Pod spec defaulting, for pods and pod templates.
 
 use api::{
     pointer::Pointer as _,
-    quota::{Basis, Half, pod_total},
+    quota::{Basis, ResourceField, pod_total},
 };
 use serde_json::{Value, json};
 
@@ -12,10 +12,10 @@ use super::{
 };
 use crate::tree::{items_mut, object_at, set, set_default};
 
-/// The lists of containers of a pod.
+/// The pod spec fields that list containers.
 pub(crate) const CONTAINERS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
 
-/// Sets what a pod's spec does not say.
+/// Applies the pod spec defaults shared by pods and templates.
 pub(crate) fn defaults(spec: &mut Value) {
     set_default(spec, &["restartPolicy"], "Always");
     set_default(spec, &["terminationGracePeriodSeconds"], 30);
@@ -25,7 +25,8 @@ pub(crate) fn defaults(spec: &mut Value) {
     if let Some(account) =
         spec.get("serviceAccountName").filter(|a| a.as_str().is_some_and(|a| !a.is_empty())).cloned()
     {
-        // The old name of the field goes along, or it would come back when the new one is removed.
+        // Keep the deprecated alias in sync, or its old value would return when `serviceAccountName` is
+        // removed.
         set(spec, &["serviceAccount"], account);
     } else if let Some(account) = spec.get("serviceAccount").cloned() {
         set_default(spec, &["serviceAccountName"], account);
@@ -39,7 +40,7 @@ pub(crate) fn defaults(spec: &mut Value) {
     items_mut(spec, "/volumes").for_each(volume_defaults);
 }
 
-/// Fields of pods that templates do not have by default.
+/// Applies the defaults that are set on pods but not on templates.
 pub(crate) fn pod_only_defaults(spec: &mut Value) {
     set_default(spec, &["enableServiceLinks"], true);
     if let Some(grace) = spec.get_mut("terminationGracePeriodSeconds")
@@ -56,27 +57,29 @@ pub(crate) fn pod_only_defaults(spec: &mut Value) {
     }
 }
 
-/// What a pod does not say of itself follows from its containers, and then from its own limits.
+/// Defaults pod-level resources from the container totals, and then from the pod-level limits.
 fn pod_level_defaults(spec: &mut Value) {
     const HUGE_PAGES: &str = "hugepages-";
     let containers =
         json!({"spec": {"containers": spec["containers"], "initContainers": spec["initContainers"]}});
     let total = |half| pod_total(&containers, half, Basis::Containers);
-    let own = |spec: &Value, half: Half| half.of(spec.get("resources"));
-    let (requests, limits) = (own(spec, Half::Requests), own(spec, Half::Limits));
+    let own = |spec: &Value, half: ResourceField| half.of(spec.get("resources"));
+    let (requests, limits) = (own(spec, ResourceField::Requests), own(spec, ResourceField::Limits));
     if requests.is_empty() && limits.is_empty() {
         return;
     }
-    for (name, sum) in total(Half::Limits).iter().filter(|(name, _)| name.starts_with(HUGE_PAGES)) {
+    for (name, sum) in total(ResourceField::Limits).iter().filter(|(name, _)| name.starts_with(HUGE_PAGES)) {
         if requests.get(name).is_none() {
             set_default(spec, &["resources", "limits", name], sum.to_string());
         }
     }
-    let limits = own(spec, Half::Limits);
+    let limits = own(spec, ResourceField::Limits);
     if limits.is_empty() {
         return;
     }
-    for (name, sum) in total(Half::Requests).iter().filter(|(name, _)| matches!(*name, "cpu" | "memory")) {
+    for (name, sum) in
+        total(ResourceField::Requests).iter().filter(|(name, _)| matches!(*name, "cpu" | "memory"))
+    {
         set_default(spec, &["resources", "requests", name], sum.to_string());
     }
     for (name, limit) in limits.iter() {
@@ -120,9 +123,10 @@ fn field_default(item: &mut Value) {
     }
 }
 
-/// Defaults of a template.
+/// Applies defaults to a pod template.
 pub(crate) fn template_defaults(template: &mut Value) {
-    // A template shows the empty creation time that upstream's zero value shows; clients compare without it.
+    // Always include `metadata`, because upstream serializes it even when empty. Clients ignore its empty
+    // creation timestamp when comparing templates.
     object_at(template, &["metadata"]);
     if let Some(spec) = template.get_mut("spec").filter(|s| s.is_object()) {
         defaults(spec);

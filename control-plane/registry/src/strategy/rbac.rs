@@ -11,9 +11,9 @@ use crate::tree::{items_mut, set_default};
 
 const GROUP: &str = "rbac.authorization.k8s.io";
 
-/// `Role` and `ClusterRole`.
+/// The strategy for `Role` and `ClusterRole`.
 pub(super) struct Role;
-/// `RoleBinding` and `ClusterRoleBinding`.
+/// The strategy for `RoleBinding` and `ClusterRoleBinding`.
 pub(super) struct Binding;
 
 impl Strategy for Role {
@@ -109,7 +109,8 @@ impl Strategy for Binding {
             if given != group {
                 causes.push(Cause::not_supported(format!("{path}.apiGroup"), &given.into(), &[group]));
             }
-            // An account is of the binding's own namespace, where that has one.
+            // A service account defaults to the binding's namespace, which a ClusterRoleBinding does not
+            // have.
             if group.is_empty() && is_for_all && text(subject, "/namespace").is_empty() {
                 causes.push(Cause::required(format!("{path}.namespace"), ""));
             }
@@ -134,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_service_account_is_of_the_bindings_own_namespace_unless_it_says_otherwise() {
+    fn a_service_account_defaults_to_the_binding_namespace() {
         let faults = |namespace: &str, subject: Value| {
             let mut binding = json!({"metadata": {"name": "b", "namespace": namespace},
                 "roleRef": {"kind": "ClusterRole", "name": "r"}, "subjects": [subject]});

@@ -1,4 +1,4 @@
-//! ResourceQuotas: which names can be limited, and which scopes go with them.
+//! Validates ResourceQuota resource names and scopes.
 
 use std::collections::BTreeSet;
 
@@ -10,10 +10,10 @@ use super::{
     rules::{IMMUTABLE, entries, items, qualified_name, quantities, quantity, round_up, text},
 };
 
-/// A ResourceQuota.
+/// The ResourceQuota strategy.
 pub(super) struct ResourceQuota;
 
-/// Names that are counted in whole numbers.
+/// Object count resources, whose limits must be integers.
 const COUNTS: [&str; 9] = [
     "configmaps",
     "persistentvolumeclaims",
@@ -25,14 +25,14 @@ const COUNTS: [&str; 9] = [
     "services.loadbalancers",
     "services.nodeports",
 ];
-/// Names of what pods request.
+/// Pod compute resources.
 const COMPUTE: [&str; 6] =
     ["cpu", "memory", "limits.cpu", "limits.memory", "requests.cpu", "requests.memory"];
 const STORAGE: [&str; 4] =
     ["ephemeral-storage", "limits.ephemeral-storage", "requests.ephemeral-storage", "requests.storage"];
 const OPPOSITES: [[&str; 2]; 2] = [["BestEffort", "NotBestEffort"], ["Terminating", "NotTerminating"]];
 
-/// Names without a domain that a quota can limit.
+/// Whether `name` is a standard, unprefixed quota resource.
 pub(super) fn is_standard(name: &str) -> bool {
     COUNTS.contains(&name)
         || COMPUTE.contains(&name)
@@ -40,7 +40,7 @@ pub(super) fn is_standard(name: &str) -> bool {
         || name.strip_prefix("requests.").unwrap_or(name).starts_with("hugepages-")
 }
 
-/// Whether a scope says anything about this name; `None` if there is no such scope.
+/// Whether a scope applies to this resource name. Returns `None` for an unknown scope.
 fn scope_fits(scope: &str, name: &str) -> Option<bool> {
     match scope {
         "BestEffort" => Some(name == "pods"),
@@ -170,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn limits_and_scopes_must_go_together() {
+    fn limits_and_scopes_must_be_compatible() {
         let select = |scope: &str, operator: &str, values: Value| json!({"matchExpressions": [{"scopeName": scope, "operator": operator, "values": values}]});
         for (spec, faults) in [
             (json!({"hard": {"pods": "1", "requests.example.com/gpu": "1", "count/x.example.com": "1"}}), 0),

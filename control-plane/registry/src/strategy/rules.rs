@@ -1,4 +1,5 @@
-//! Rules that many kinds share, with upstream's words (k8s.io/apimachinery `pkg/util/validation`).
+//! Validation rules shared by many kinds, with upstream's messages (k8s.io/apimachinery
+//! `pkg/util/validation`).
 
 use std::net::IpAddr;
 
@@ -9,17 +10,17 @@ use serde_json::Value;
 use super::NameRule;
 use crate::limits;
 
-/// What an address looks like.
+/// The error message for an invalid IP address.
 pub(crate) const ADDRESS: &str = "must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)";
-/// Upstream's word for a field that never changes.
+/// Upstream's error message for an immutable field.
 pub(crate) const IMMUTABLE: &str = "field is immutable";
 
-/// What is wrong with a name, if anything.
+/// Returns the validation errors of a name.
 pub(crate) fn name_faults(rule: NameRule, name: &str) -> Vec<&'static str> {
     match rule {
-        NameRule::Subdomain => names::dns_subdomain_faults(name),
-        NameRule::Label => names::dns_label_faults(name),
-        NameRule::Label1035 => names::dns_1035_label_faults(name),
+        NameRule::Subdomain => names::dns_subdomain_errors(name),
+        NameRule::Label => names::dns_label_errors(name),
+        NameRule::Label1035 => names::dns_1035_label_errors(name),
         NameRule::Path => {
             let mut faults = Vec::new();
             match name {
@@ -46,7 +47,7 @@ pub(crate) fn name_faults(rule: NameRule, name: &str) -> Vec<&'static str> {
     }
 }
 
-/// What is wrong with the beginning of a name, to which more is added: it may end with a dash.
+/// Returns the validation errors of a `generateName` prefix, which may end with a dash.
 fn prefix_faults(rule: NameRule, prefix: &str) -> Vec<&'static str> {
     let kept = prefix.strip_suffix('-').filter(|kept| !kept.is_empty() && rule != NameRule::Path);
     match kept {
@@ -59,27 +60,27 @@ fn too_long(name: &str, max: usize, fault: &'static str) -> Vec<&'static str> {
     if name.len() > max { vec![fault] } else { Vec::new() }
 }
 
-/// A text field that must be a DNS label.
+/// Validates a required DNS label.
 pub(crate) fn dns_label(path: &str, value: &Value, causes: &mut Vec<Cause>) {
     match value.as_str().unwrap_or("") {
         "" => causes.push(Cause::required(path, "")),
         text => causes.extend(
-            names::dns_label_faults(text).into_iter().map(|fault| Cause::invalid(path, value, fault)),
+            names::dns_label_errors(text).into_iter().map(|fault| Cause::invalid(path, value, fault)),
         ),
     }
 }
 
-/// A text field that must be a DNS subdomain.
+/// Validates a required DNS subdomain.
 pub(crate) fn dns_subdomain(path: &str, value: &Value, causes: &mut Vec<Cause>) {
     match value.as_str().unwrap_or("") {
         "" => causes.push(Cause::required(path, "")),
         text => causes.extend(
-            names::dns_subdomain_faults(text).into_iter().map(|fault| Cause::invalid(path, value, fault)),
+            names::dns_subdomain_errors(text).into_iter().map(|fault| Cause::invalid(path, value, fault)),
         ),
     }
 }
 
-/// Label keys and values.
+/// Validates label keys and values.
 pub(crate) fn labels(path: &str, labels: Option<&Value>, causes: &mut Vec<Cause>) {
     for (key, value) in entries(labels) {
         qualified_name(path, key, causes);
@@ -87,14 +88,14 @@ pub(crate) fn labels(path: &str, labels: Option<&Value>, causes: &mut Vec<Cause>
     }
 }
 
-/// The value of a label.
+/// Validates a label value.
 pub(crate) fn label_value(path: &str, value: &Value, causes: &mut Vec<Cause>) {
     causes.extend(
-        names::label_value_faults(text(value, "")).into_iter().map(|why| Cause::invalid(path, value, why)),
+        names::label_value_errors(text(value, "")).into_iter().map(|why| Cause::invalid(path, value, why)),
     );
 }
 
-/// `matchLabels` and `matchExpressions`.
+/// Validates a label selector's `matchLabels` and `matchExpressions`.
 pub(crate) fn selector(path: &str, selector: Option<&Value>, causes: &mut Vec<Cause>) {
     let field = |name: &str| selector.and_then(|selector| selector.get(name));
     labels(&format!("{path}.matchLabels"), field("matchLabels"), causes);
@@ -123,14 +124,15 @@ pub(crate) fn selector(path: &str, selector: Option<&Value>, causes: &mut Vec<Ca
     }
 }
 
-/// A key of labels, and what else is named like one.
+/// Validates a qualified name, such as a label key.
 pub(crate) fn qualified_name(path: &str, key: &str, causes: &mut Vec<Cause>) {
-    for why in names::qualified_name_faults(key) {
+    for why in names::qualified_name_errors(key) {
         causes.push(Cause::invalid(path, &key.into(), &why));
     }
 }
 
-/// Everything about metadata that holds for every kind. `is_kube`: finalizers must name their domain, but for a few old ones.
+/// Validates the metadata common to all kinds. With `is_kube`, finalizers other than the standard ones must
+/// be domain-qualified.
 pub(crate) fn metadata(rule: NameRule, is_kube: bool, object: &Value, causes: &mut Vec<Cause>) {
     let at = |field: &str| object["metadata"].get(field);
     let name = text(object, "/metadata/name");
@@ -151,7 +153,7 @@ pub(crate) fn metadata(rule: NameRule, is_kube: bool, object: &Value, causes: &m
     finalizers(at("finalizers"), is_kube, causes);
 }
 
-/// Names without a domain that were there before domains were asked for.
+/// Standard finalizers, which predate the requirement for a domain prefix.
 pub(super) const OLD_FINALIZERS: [&str; 3] = ["foregroundDeletion", "kubernetes", "orphan"];
 
 fn finalizers(list: Option<&Value>, is_kube: bool, causes: &mut Vec<Cause>) {
@@ -170,11 +172,11 @@ fn finalizers(list: Option<&Value>, is_kube: bool, causes: &mut Vec<Cause>) {
     }
 }
 
-/// Keys and size of annotations.
+/// Validates annotation keys and their total size.
 pub(crate) fn annotations(path: &str, annotations: Option<&Value>, causes: &mut Vec<Cause>) {
     let mut bytes = 0;
     for (key, value) in entries(annotations) {
-        for why in names::qualified_name_faults(&key.to_lowercase()) {
+        for why in names::qualified_name_errors(&key.to_lowercase()) {
             causes.push(Cause::invalid(path, &key.as_str().into(), &why));
         }
         bytes += key.len() + value.as_str().map_or(0, str::len);
@@ -198,7 +200,7 @@ fn owners(list: Option<&Value>, causes: &mut Vec<Cause>) {
                 causes.push(Cause::invalid(format!("{PATH}.{field}"), &"".into(), "must not be empty"));
             }
         }
-        // Events end by themselves.
+        // Events cannot be owners because they expire.
         if kind == GroupVersionKind::new("", "v1", "Event") {
             let why = "/v1, Kind=Event is disallowed from being an owner";
             causes.push(Cause::invalid(PATH, owner, why));
@@ -219,7 +221,7 @@ fn owners(list: Option<&Value>, causes: &mut Vec<Cause>) {
     }
 }
 
-/// A change of a field that never changes.
+/// Reports an error if the field at `pointer` changed.
 pub(crate) fn immutable(path: &str, pointer: &str, old: &Value, new: &Value, causes: &mut Vec<Cause>) {
     let (before, after) = (old.at(pointer), new.at(pointer));
     if !same(before, after) {
@@ -227,7 +229,7 @@ pub(crate) fn immutable(path: &str, pointer: &str, old: &Value, new: &Value, cau
     }
 }
 
-/// Equal, where absent, null and empty are one.
+/// Compares two values, treating absent, null and empty as equal.
 pub(crate) fn same(a: Option<&Value>, b: Option<&Value>) -> bool {
     let blank = |v: Option<&Value>| match v {
         None | Some(Value::Null) => true,
@@ -239,7 +241,7 @@ pub(crate) fn same(a: Option<&Value>, b: Option<&Value>) -> bool {
     a == b || blank(a) && blank(b)
 }
 
-/// A number that must not be negative.
+/// Rejects a negative integer.
 pub(crate) fn non_negative(path: &str, value: Option<&Value>, causes: &mut Vec<Cause>) {
     if let Some(value) = value
         && value.as_i64().is_some_and(|n| n < 0)
@@ -248,7 +250,7 @@ pub(crate) fn non_negative(path: &str, value: Option<&Value>, causes: &mut Vec<C
     }
 }
 
-/// A port number.
+/// Validates a port number.
 pub(crate) fn port(path: &str, value: Option<&Value>, causes: &mut Vec<Cause>) {
     let value = value.unwrap_or(&Value::Null);
     if !value.as_i64().is_some_and(|n| (1..=65_535).contains(&n)) {
@@ -257,21 +259,21 @@ pub(crate) fn port(path: &str, value: Option<&Value>, causes: &mut Vec<Cause>) {
     }
 }
 
-/// A number within bounds.
+/// Requires an integer in `min..=max`.
 pub(crate) fn within(path: &str, value: &Value, min: i64, max: i64, causes: &mut Vec<Cause>) {
     if !value.as_i64().is_some_and(|n| (min..=max).contains(&n)) {
         causes.push(Cause::invalid(path, value, &format!("must be between {min} and {max}, inclusive")));
     }
 }
 
-/// A number above zero.
+/// Requires an integer greater than zero.
 pub(crate) fn positive(path: &str, value: &Value, causes: &mut Vec<Cause>) {
     if value.as_i64().is_none_or(|n| n <= 0) {
         causes.push(Cause::invalid(path, value, "must be greater than zero"));
     }
 }
 
-/// An IP address.
+/// Validates an IP address.
 pub(crate) fn address(path: &str, value: &Value, causes: &mut Vec<Cause>) {
     match text(value, "").parse::<IpAddr>() {
         Err(_) => causes.push(Cause::invalid(path, value, ADDRESS)),
@@ -282,7 +284,7 @@ pub(crate) fn address(path: &str, value: &Value, causes: &mut Vec<Cause>) {
     }
 }
 
-/// A range of IP addresses, written so that all programs read it alike.
+/// Validates a CIDR, rejecting forms that parsers interpret differently.
 pub(crate) fn network(path: &str, value: &Value, causes: &mut Vec<Cause>) {
     let (address, length) = text(value, "").split_once('/').unwrap_or_default();
     let why = match text(value, "").parse::<ipnet::IpNet>() {
@@ -299,17 +301,17 @@ pub(crate) fn network(path: &str, value: &Value, causes: &mut Vec<Cause>) {
     causes.push(Cause::invalid(path, value, why));
 }
 
-/// A name that follows a rule.
+/// Validates a name against `rule`.
 pub(crate) fn named(rule: NameRule, path: &str, value: &Value, causes: &mut Vec<Cause>) {
     causes.extend(name_faults(rule, text(value, "")).into_iter().map(|why| Cause::invalid(path, value, why)));
 }
 
-/// A DNS subdomain; an empty one is not.
+/// Validates a DNS subdomain. An empty value is reported as invalid rather than as required.
 pub(crate) fn subdomain(path: &str, value: &Value, causes: &mut Vec<Cause>) {
     named(NameRule::Subdomain, path, value, causes);
 }
 
-/// The name of a kind.
+/// Validates a kind name.
 pub(crate) fn kind_name(path: &str, value: &Value, causes: &mut Vec<Cause>) {
     let faults = name_faults(NameRule::Label1035, &text(value, "").to_lowercase());
     if !faults.is_empty() {
@@ -318,7 +320,7 @@ pub(crate) fn kind_name(path: &str, value: &Value, causes: &mut Vec<Cause>) {
     }
 }
 
-/// The name of a controller, such as `example.com/queue`.
+/// Validates a domain-prefixed path, such as the controller name `example.com/queue`.
 pub(crate) fn domain_prefixed_path(path: &str, value: &Value, causes: &mut Vec<Cause>) {
     let is_allowed = |b: u8| b.is_ascii_alphanumeric() || b"/-._~%!$&'()*+,;=:".contains(&b);
     match text(value, "").split_once('/') {
@@ -333,10 +335,10 @@ pub(crate) fn domain_prefixed_path(path: &str, value: &Value, causes: &mut Vec<C
     }
 }
 
-/// Rounds amounts of resources up to thousandths, the smallest part that is stored.
+/// Rounds resource quantities up to milli-units, the finest precision that is stored.
 pub(crate) fn round_up(amounts: Option<&mut Value>) {
     for value in amounts.and_then(Value::as_object_mut).into_iter().flat_map(|map| map.values_mut()) {
-        // `millis` saturates, and amounts of that size are left alone.
+        // Leave quantities unchanged if they are large enough to saturate `millis`.
         if let Some(amount) =
             quantity(value).filter(|amount| amount.millis().unsigned_abs() < i64::MAX.unsigned_abs())
             && Quantity::from_millis(amount.millis()) != amount
@@ -346,7 +348,7 @@ pub(crate) fn round_up(amounts: Option<&mut Value>) {
     }
 }
 
-/// A DNS subdomain as names of services in use have it.
+/// Validates a DNS subdomain that may contain underscores, as real-world service names do.
 pub(crate) fn subdomain_with_underscores(path: &str, name: &str, causes: &mut Vec<Cause>) {
     const SHAPE: &str = "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '_', '-' or '.', and must start and end with an alphanumeric character (e.g. 'example.com', regex used for validation is '_?[a-z0-9]([-_a-z0-9]*[a-z0-9])?(\\._?[a-z0-9]([-_a-z0-9]*[a-z0-9])?)*')";
     let is_right =
@@ -359,7 +361,7 @@ pub(crate) fn subdomain_with_underscores(path: &str, name: &str, causes: &mut Ve
     }
 }
 
-/// The key of a ConfigMap or a Secret where it is named.
+/// Validates a reference to a ConfigMap or Secret key.
 pub(crate) fn config_key(path: &str, key: &str, causes: &mut Vec<Cause>) {
     if key.is_empty() {
         return causes.push(Cause::required(path, ""));
@@ -367,7 +369,7 @@ pub(crate) fn config_key(path: &str, key: &str, causes: &mut Vec<Cause>) {
     causes.extend(config_key_faults(key).into_iter().map(|why| Cause::invalid(path, &key.into(), why)));
 }
 
-/// What is wrong with such a key.
+/// Returns the validation errors of a ConfigMap or Secret key.
 pub(crate) fn config_key_faults(key: &str) -> Vec<&'static str> {
     const SHAPE: &str = "a valid config key must consist of alphanumeric characters, '-', '_' or '.' (e.g. 'key.name',  or 'KEY_NAME',  or 'key-name', regex used for validation is '[-._a-zA-Z0-9]+')";
     let mut faults = too_long(key, 253, "must be no more than 253 characters");
@@ -383,7 +385,7 @@ pub(crate) fn config_key_faults(key: &str) -> Vec<&'static str> {
     faults
 }
 
-/// One of a few words.
+/// Requires the value, if present, to be one of `words`.
 pub(crate) fn one_of(path: &str, value: Option<&Value>, words: &[&str], causes: &mut Vec<Cause>) {
     let Some(value) = value else { return };
     if !value.as_str().is_some_and(|text| words.contains(&text)) {
@@ -393,7 +395,7 @@ pub(crate) fn one_of(path: &str, value: Option<&Value>, words: &[&str], causes: 
     }
 }
 
-/// A map of resource names to quantities, none of them negative.
+/// Validates a map of resource names to non-negative quantities.
 pub(crate) fn quantities(path: &str, map: Option<&Value>, causes: &mut Vec<Cause>) {
     for (key, value) in entries(map) {
         let at = format!("{path}[{key}]");
@@ -407,7 +409,7 @@ pub(crate) fn quantities(path: &str, map: Option<&Value>, causes: &mut Vec<Cause
     }
 }
 
-/// A quantity written as text or number.
+/// Parses a quantity from a JSON string or number.
 pub(crate) fn quantity(value: &Value) -> Option<Quantity> {
     match value {
         Value::String(text) => text.parse().ok(),
@@ -416,12 +418,12 @@ pub(crate) fn quantity(value: &Value) -> Option<Quantity> {
     }
 }
 
-/// The entries of a map that may be missing.
+/// Iterates over the entries of an optional map.
 pub(crate) fn entries(map: Option<&Value>) -> impl Iterator<Item = (&String, &Value)> {
     map.and_then(Value::as_object).into_iter().flatten()
 }
 
-/// The items of a list that may be missing.
+/// Iterates over the items of an optional list.
 pub(crate) fn items(list: Option<&Value>) -> impl Iterator<Item = &Value> {
     list.and_then(Value::as_array).into_iter().flatten()
 }
@@ -480,7 +482,7 @@ mod tests {
     }
 
     #[test]
-    fn metadata_is_judged_in_upstreams_words() {
+    fn metadata_errors_match_upstream() {
         let faults = |metadata: Value| {
             let mut causes = Vec::new();
             super::metadata(NameRule::Label, true, &json!({ "metadata": metadata }), &mut causes);

@@ -1,6 +1,6 @@
 //! ServiceCIDRs: the ranges that Services get their addresses from.
 //!
-//! Rules and words are those of `pkg/apis/networking/validation` (v1.36).
+//! Rules and messages follow `pkg/apis/networking/validation` (v1.36).
 
 use api::{meta, status::Cause};
 use ipnet::IpNet;
@@ -11,12 +11,12 @@ use super::{
     rules::{self, items, text},
 };
 
-/// The name of the one that the servers make from their options.
+/// The name of the default ServiceCIDR, which servers create from their options.
 pub(crate) const DEFAULT: &str = "kubernetes";
 
 const PATH: &str = "spec.cidrs";
 
-/// See the module.
+/// The ServiceCIDR strategy.
 pub(super) struct ServiceCidr;
 
 impl Strategy for ServiceCidr {
@@ -39,7 +39,7 @@ impl Strategy for ServiceCidr {
         }
     }
 
-    /// A range of the other family may be added; nothing else changes.
+    /// The only allowed change is adding a CIDR of the other IP family.
     fn validate_update(&self, old: &Value, new: &Value, causes: &mut Vec<Cause>) {
         const IMMUTABLE: &str = "field is immutable";
         let (before, after) = (cidrs(old), cidrs(new));
@@ -57,8 +57,9 @@ pub(crate) fn ranges(object: &Value) -> impl Iterator<Item = IpNet> {
     items(object.pointer("/spec/cidrs")).filter_map(|cidr| cidr.as_str()?.parse().ok())
 }
 
-/// The ranges that new addresses come from, in the order in which they are filled: first those of the server's options,
-/// which need no object, and then those of all ServiceCIDRs that are ready.
+/// Returns the CIDRs to allocate from, in order: the configured ones, and then those of all ready
+/// ServiceCIDRs. The configured CIDRs need no ServiceCIDR object, but are omitted if the default ServiceCIDR
+/// exists and is not ready.
 pub(crate) fn allocatable(configured: &[IpNet], all: &[Value]) -> Vec<IpNet> {
     let is_withdrawn = all.iter().any(|object| meta::name(object) == DEFAULT && !is_ready(object));
     let mut usable = if is_withdrawn { Vec::new() } else { configured.to_vec() };
@@ -70,7 +71,8 @@ pub(crate) fn allocatable(configured: &[IpNet], all: &[Value]) -> Vec<IpNet> {
     usable
 }
 
-/// One without the condition is ready, so that Services can be made while no controller runs.
+/// A ServiceCIDR without a `Ready` condition counts as ready, so that Services can be created while no
+/// controller is running.
 fn is_ready(object: &Value) -> bool {
     let mut conditions = items(object.pointer("/status/conditions"));
     !meta::is_terminating(object)
@@ -110,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_are_canonical_one_of_each_family_and_stay() {
+    fn cidrs_are_canonical_immutable_and_one_per_family() {
         let (four, six) = ("10.0.0.0/24", "fd00::/112");
         let cases: [(&[&str], &[&str], &str); 11] = [
             (&[], &[six, four], ""),

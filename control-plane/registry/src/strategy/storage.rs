@@ -1,6 +1,6 @@
 //! PersistentVolumes, PersistentVolumeClaims, StorageClasses and VolumeAttributesClasses.
 //!
-//! Rules and words are those of `pkg/apis/core/validation` and `pkg/apis/storage/validation` (v1.36).
+//! Rules and messages follow `pkg/apis/core/validation` and `pkg/apis/storage/validation` (v1.36).
 
 use api::status::Cause;
 use serde_json::{Value, json};
@@ -12,19 +12,19 @@ use super::{
 };
 use crate::tree::{copy, set, set_default, take};
 
-/// See the module.
+/// The PersistentVolume strategy.
 pub(super) struct PersistentVolume;
-/// See the module.
+/// The PersistentVolumeClaim strategy.
 pub(super) struct PersistentVolumeClaim;
-/// See the module.
+/// The StorageClass strategy.
 pub(super) struct StorageClass;
-/// See the module.
+/// The VolumeAttributesClass strategy.
 pub(super) struct VolumeAttributesClass;
 
 /// The annotation that identifies the valid copy of a local volume.
 const EPOCH: &str = "volumes.kontiki.io/epoch";
 
-/// Fields of a volume that say what it is, and not where.
+/// The PersistentVolume spec fields that are not volume sources.
 const NO_SOURCES: [&str; 9] = [
     "accessModes",
     "capacity",
@@ -124,7 +124,8 @@ impl Strategy for PersistentVolume {
     }
 
     fn validate_update(&self, old: &Value, new: &Value, causes: &mut Vec<Cause>) {
-        // Unlike upstream, a local volume can switch to a newer copy on another node. It can never switch back.
+        // Unlike upstream, a local volume can switch to a newer copy on another node. It can never switch
+        // back.
         let has_moved = local_epoch(new) > local_epoch(old);
         if local_epoch(new) < local_epoch(old) {
             causes.push(Cause::forbidden(format!("metadata.annotations[{EPOCH}]"), "may not decrease"));
@@ -187,9 +188,9 @@ impl Strategy for PersistentVolumeClaim {
     }
 
     fn warnings(&self, _: Option<&Value>, new: &Value) -> Vec<String> {
-        let mut said = warnings::of_annotations("", new, &[warnings::CLASS_ANNOTATION]);
-        warnings::of_claim("spec", &new["spec"], &mut said);
-        said
+        let mut messages = warnings::of_annotations("", new, &[warnings::CLASS_ANNOTATION]);
+        warnings::of_claim("spec", &new["spec"], &mut messages);
+        messages
     }
 
     fn validate(&self, object: &Value, causes: &mut Vec<Cause>) {
@@ -199,7 +200,7 @@ impl Strategy for PersistentVolumeClaim {
     fn validate_update(&self, old: &Value, new: &Value, causes: &mut Vec<Cause>) {
         let (key, _) = warnings::CLASS_ANNOTATION;
         let [before, after] = [old, new].map(|claim| api::meta::annotation(claim, key).unwrap_or(""));
-        // The annotation may give way to a field that says the same.
+        // The legacy annotation may be replaced by `storageClassName` with the same value.
         let is_moved = after.is_empty()
             && old["spec"]["storageClassName"].is_null()
             && new["spec"]["storageClassName"] == before;
@@ -213,11 +214,11 @@ impl Strategy for PersistentVolumeClaim {
                 take(&mut spec, &["resources", "requests", "storage"]);
                 take(&mut spec, &["volumeAttributesClassName"]);
             }
-            // The binder names the volume once.
+            // The binder may set `volumeName` once.
             if text(old, "/spec/volumeName").is_empty() {
                 take(&mut spec, &["volumeName"]);
             }
-            // Somebody gives the default class to a claim that names none.
+            // The default class may be assigned retroactively to a claim without one.
             if old.pointer("/spec/storageClassName").is_none_or(Value::is_null) {
                 take(&mut spec, &["storageClassName"]);
             }
@@ -229,9 +230,9 @@ impl Strategy for PersistentVolumeClaim {
         }
         let storage =
             |object: &Value, pointer: &str| object.pointer(pointer).and_then(quantity).unwrap_or_default();
-        let asked = |object: &Value| storage(object, "/spec/resources/requests/storage");
-        // What is there cannot shrink; a growth that failed may be taken back.
-        if asked(new) < asked(old) && asked(new) <= storage(old, "/status/capacity/storage") {
+        let requested = |object: &Value| storage(object, "/spec/resources/requests/storage");
+        // A volume cannot shrink, but a failed expansion request may be reduced.
+        if requested(new) < requested(old) && requested(new) <= storage(old, "/status/capacity/storage") {
             let why = "field can not be less than status.capacity";
             causes.push(Cause::forbidden("spec.resources.requests.storage", why));
         }
@@ -252,7 +253,7 @@ impl Strategy for PersistentVolumeClaim {
     }
 }
 
-/// The older field is ignored when it names anything but a claim or a snapshot.
+/// Drops `dataSource` if it is neither a claim nor a snapshot, unless `dataSourceRef` is set.
 fn drop_unknown_source(object: &mut Value) {
     let source = &object["spec"]["dataSource"];
     let is_known = matches!(
@@ -264,7 +265,7 @@ fn drop_unknown_source(object: &mut Value) {
     }
 }
 
-/// The older field and the newer one say the same, unless the source is in another namespace.
+/// Keeps `dataSource` and `dataSourceRef` in sync, unless the source is in another namespace.
 fn mirror_sources(object: &mut Value) {
     let source = |field: &str| object.pointer(&format!("/spec/{field}")).cloned();
     match (source("dataSource"), source("dataSourceRef")) {
@@ -310,7 +311,7 @@ impl Strategy for VolumeAttributesClass {
         }
     }
 
-    /// Volumes that have the class would not change with it.
+    /// The class is immutable, because changes would not propagate to existing volumes.
     fn validate_update(&self, old: &Value, new: &Value, causes: &mut Vec<Cause>) {
         for field in ["driverName", "parameters"].into_iter().filter(|field| old[field] != new[field]) {
             causes.push(Cause::forbidden(field, &format!("updates to {field} are forbidden.")));
@@ -318,7 +319,7 @@ impl Strategy for VolumeAttributesClass {
     }
 }
 
-/// The driver that a class names in `field`, and what is passed on to it.
+/// Validates a class's driver name in `field`, and its parameters.
 fn driver_and_parameters(field: &str, object: &Value, causes: &mut Vec<Cause>) {
     const PARAMETERS_MAX: usize = 512;
     const PARAMETER_BYTES_MAX: usize = 256 * 1024;
@@ -343,7 +344,7 @@ fn driver_and_parameters(field: &str, object: &Value, causes: &mut Vec<Cause>) {
 mod tests {
     use super::*;
 
-    fn told(causes: &[Cause]) -> Vec<String> {
+    fn reported(causes: &[Cause]) -> Vec<String> {
         causes.iter().map(|cause| format!("{}: {}", cause.field, cause.message)).collect()
     }
 
@@ -363,10 +364,10 @@ mod tests {
     }
 
     #[test]
-    fn a_claim_may_grow_and_take_back_what_it_did_not_get() {
-        let claim = |asked: &str, phase: &str, more: Value| {
+    fn a_claim_can_expand_and_reduce_a_pending_expansion() {
+        let claim = |requested: &str, phase: &str, more: Value| {
             let mut spec =
-                json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": asked}}});
+                json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": requested}}});
             for (field, value) in entries(Some(&more)) {
                 spec[field] = value.clone();
             }
@@ -388,7 +389,7 @@ mod tests {
         ] {
             let mut causes = Vec::new();
             PersistentVolumeClaim.validate_update(old, &new, &mut causes);
-            let found = told(&causes);
+            let found = reported(&causes);
             assert!(
                 found.len() == usize::from(!fault.is_empty()) && found.concat().starts_with(fault),
                 "{new}: {found:?}"
@@ -419,7 +420,7 @@ mod tests {
         ] {
             let mut causes = Vec::new();
             PersistentVolume.validate(&volume(source), &mut causes);
-            assert_eq!(told(&causes).join("; "), fault);
+            assert_eq!(reported(&causes).join("; "), fault);
         }
         let (a, b) =
             (volume(json!({"hostPath": {"path": "/a"}})), volume(json!({"hostPath": {"path": "/b"}})));

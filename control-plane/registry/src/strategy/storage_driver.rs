@@ -1,4 +1,4 @@
-//! What storage drivers say of themselves, of nodes, and of volumes at nodes. The rules are those of `pkg/apis/storage/validation`.
+//! CSIDrivers, CSINodes and VolumeAttachments. Rules follow `pkg/apis/storage/validation`.
 
 use std::collections::HashSet;
 
@@ -11,7 +11,7 @@ use super::{
 };
 use crate::tree::set_default;
 
-/// Longest name that a driver has for a node, in characters.
+/// Maximum length of a CSI node ID in characters.
 const NODE_ID_MAX: usize = 256;
 
 pub(super) struct CsiDriver;
@@ -64,7 +64,7 @@ impl Strategy for CsiDriver {
     }
 
     fn validate_update(&self, old: &Value, new: &Value, causes: &mut Vec<Cause>) {
-        // Upstream calls the first field so.
+        // The misspelled path `attachedRequired` matches upstream.
         immutable("spec.attachedRequired", "/spec/attachRequired", old, new, causes);
         immutable("spec.volumeLifecycleModes", "/spec/volumeLifecycleModes", old, new, causes);
     }
@@ -99,7 +99,7 @@ impl Strategy for CsiNode {
         }
     }
 
-    /// What a driver says of a node does not change while it is there, but for the number of volumes.
+    /// An existing driver entry is immutable, except for its allocatable volume count.
     fn validate_update(&self, old: &Value, new: &Value, causes: &mut Vec<Cause>) {
         let drivers =
             |object: &'_ Value| -> Vec<Value> { items(object.pointer("/spec/drivers")).cloned().collect() };
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn a_driver_says_how_it_is_used() {
+    fn csi_drivers_are_defaulted_and_validated() {
         let mut driver = json!({"metadata": {"name": "d"}, "spec": {"podInfoOnMount": true}});
         CsiDriver.defaults(&mut driver);
         let spec = &driver["spec"];
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_driver_calls_a_node_stays() {
+    fn csi_node_ids_are_immutable() {
         let node = |id: &str, count: i32| {
             json!({"spec": {"drivers": [{"name": "d", "nodeID": id, "topologyKeys": null,
                 "allocatable": {"count": count}}]}})
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn an_attachment_is_of_one_volume_for_good() {
+    fn an_attachment_has_one_immutable_source() {
         let of = |source: Value| json!({"spec": {"attacher": "d", "nodeName": "n", "source": source}});
         assert!(faults(&VolumeAttachment, of(json!({"persistentVolumeName": "v"}))).is_empty());
         assert_eq!(faults(&VolumeAttachment, of(json!({}))), ["spec.source"]);

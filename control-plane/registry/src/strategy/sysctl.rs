@@ -1,6 +1,6 @@
 //! Sysctls.
 //!
-//! Settings of the kernel that a pod asks for.
+//! Validates the kernel parameters that a pod sets.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use super::rules::{items, text};
 const NAME_BYTES_MAX: usize = 253;
 const SHAPE: &str = "must have at most 253 characters and match regex ^([a-z0-9]([-_a-z0-9]*[a-z0-9])?[\\./])*[a-z0-9]([-_a-z0-9]*[a-z0-9])?$";
 
-/// Settings of the kernel's IPC namespace, besides those below `fs.mqueue`.
+/// Sysctls in the IPC namespace, besides `fs.mqueue.*`.
 const IPC: [&str; 10] = [
     "kernel.msg",
     "kernel.msgmax",
@@ -26,7 +26,7 @@ const IPC: [&str; 10] = [
     "kernel.shmmni",
 ];
 
-/// Names are well-formed, unique, and not of a namespace that the pod shares with its node.
+/// Validates that sysctl names are well-formed, unique and not in a namespace shared with the host.
 pub(super) fn validate(path: &str, spec: &Value, causes: &mut Vec<Cause>) {
     let shares = |field: &str| spec.get(field) == Some(&Value::Bool(true));
     let mut names = BTreeSet::new();
@@ -50,7 +50,8 @@ pub(super) fn validate(path: &str, spec: &Value, causes: &mut Vec<Cause>) {
     }
 }
 
-/// Words of small letters, digits, `-` and `_`, with dots or slashes between them.
+/// Whether `name` consists of segments of lowercase letters, digits, `-` and `_`, separated by dots or
+/// slashes.
 fn is_name(name: &str) -> bool {
     let inner = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || matches!(b, b'-' | b'_');
     let is_word = |word: &str| {
@@ -60,7 +61,7 @@ fn is_name(name: &str) -> bool {
     name.len() <= NAME_BYTES_MAX && name.split(['.', '/']).all(is_word)
 }
 
-/// With dots between the words. Where the first separator is a slash, a dot belongs to a word.
+/// Normalizes a name to dot separators. If the first separator is a slash, dots are part of a segment.
 fn dotted(name: &str) -> String {
     if name.find(['.', '/']).is_none_or(|at| name.as_bytes()[at] == b'.') {
         return name.to_owned();
@@ -80,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_settings_of_the_pod_itself_are_accepted() {
+    fn malformed_and_host_namespace_sysctls_are_rejected() {
         let (network, ipc) = ("when 'hostNetwork' is true", "when 'hostIPC' is true");
         for (spec, names, fault) in [
             (json!({}), &["kernel.shmmax", "net/ipv4/ip_forward", "safe-and-unsafe"][..], ""),
@@ -98,9 +99,10 @@ mod tests {
             spec["securityContext"] = json!({ "sysctls": sysctls });
             let mut causes = Vec::new();
             validate("spec", &spec, &mut causes);
-            let told: Vec<String> = causes.iter().map(|c| format!("{}: {}", c.field, c.message)).collect();
-            assert_eq!(told.len(), usize::from(!fault.is_empty()), "{names:?} {told:?}");
-            assert!(told.concat().contains(fault), "{told:?}");
+            let reported: Vec<String> =
+                causes.iter().map(|c| format!("{}: {}", c.field, c.message)).collect();
+            assert_eq!(reported.len(), usize::from(!fault.is_empty()), "{names:?} {reported:?}");
+            assert!(reported.concat().contains(fault), "{reported:?}");
         }
     }
 }

@@ -1,10 +1,11 @@
 //! API warnings.
 //!
-//! What is accepted in a pod, a template of pods or a volume, and is probably not what its author meant. In upstream's words.
+//! Reports valid but probably unintended settings in pods, pod templates and volumes, with upstream's
+//! messages.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-use api::{names::label_value_faults, pointer::Pointer as _, quantity::Quantity};
+use api::{names::label_value_errors, pointer::Pointer as _, quantity::Quantity};
 use serde_json::Value;
 
 use super::{
@@ -12,7 +13,7 @@ use super::{
     rules::{entries, items, name_faults, text},
 };
 
-/// Labels of nodes that have other names now.
+/// Deprecated node labels.
 const OLD_LABELS: [(&str, &str); 8] = [
     ("beta.kubernetes.io/arch", r#"deprecated since v1.14; use "kubernetes.io/arch" instead"#),
     ("beta.kubernetes.io/os", r#"deprecated since v1.14; use "kubernetes.io/os" instead"#),
@@ -49,7 +50,7 @@ const OLD_ANNOTATIONS: [(&str, &str); 3] = [
     ),
 ];
 
-/// Types of volumes that are gone or going.
+/// Deprecated and removed volume types.
 const OLD_VOLUMES: [(&str, &str); 9] = [
     ("photonPersistentDisk", "deprecated in v1.11, non-functional in v1.16+"),
     ("gitRepo", "deprecated in v1.11, and disabled by default in v1.33+"),
@@ -62,61 +63,62 @@ const OLD_VOLUMES: [(&str, &str); 9] = [
     ("rbd", "deprecated in v1.28, non-functional in v1.31+"),
 ];
 
-/// Warnings about a pod or a template. `at` is where it stands, with a dot at the end: `spec.template.`, or empty for a pod.
+/// Returns warnings for a pod or template. `at` is its path with a trailing dot, such as `spec.template.`, or
+/// empty for a pod.
 pub(super) fn of_pod(at: &str, pod: &Value) -> Vec<String> {
-    let mut said = Vec::new();
-    labels_of_nodes(at, pod, &mut said);
-    said.extend(of_annotations(at, pod, &OLD_ANNOTATIONS));
-    pod_rules::annotations::warnings(at, pod, &mut said);
+    let mut messages = Vec::new();
+    labels_of_nodes(at, pod, &mut messages);
+    messages.extend(of_annotations(at, pod, &OLD_ANNOTATIONS));
+    pod_rules::annotations::warnings(at, pod, &mut messages);
     for (index, volume) in items(pod.at("/spec/volumes")).enumerate() {
         let old = OLD_VOLUMES.iter().filter(|(kind, _)| volume.get(kind).is_some());
-        said.extend(old.map(|(kind, why)| format!("{at}spec.volumes[{index}].{kind}: {why}")));
+        messages.extend(old.map(|(kind, why)| format!("{at}spec.volumes[{index}].{kind}: {why}")));
         if let Some(claim) = volume.at("/ephemeral/volumeClaimTemplate/spec") {
             of_claim(
                 &format!("{at}spec.volumes[{index}].ephemeral.volumeClaimTemplate.spec"),
                 claim,
-                &mut said,
+                &mut messages,
             );
         }
-        overlaps(volume, &mut said);
+        overlaps(volume, &mut messages);
     }
-    duplicates(pod, "hostAliases", "ip", at, &mut said);
-    duplicates(pod, "imagePullSecrets", "name", at, &mut said);
+    duplicates(pod, "hostAliases", "ip", at, &mut messages);
+    duplicates(pod, "imagePullSecrets", "name", at, &mut messages);
     for (index, secret) in items(pod.at("/spec/imagePullSecrets")).enumerate() {
         if text(secret, "/name").is_empty() {
-            said.push(format!(r#"{at}spec.imagePullSecrets[{index}].name: invalid empty name """#));
+            messages.push(format!(r#"{at}spec.imagePullSecrets[{index}].name: invalid empty name """#));
         }
     }
-    fractions(&format!("{at}spec.overhead"), pod.at("/spec/overhead"), &mut said);
+    fractions(&format!("{at}spec.overhead"), pod.at("/spec/overhead"), &mut messages);
     for (path, container) in containers(at, pod) {
         for kind in ["limits", "requests"] {
             let amounts = container["resources"].get(kind);
-            fractions(&format!("{path}.resources.{kind}"), amounts, &mut said);
+            fractions(&format!("{path}.resources.{kind}"), amounts, &mut messages);
         }
-        variables(&path, container, &mut said);
+        variables(&path, container, &mut messages);
     }
-    ports(at, pod, &mut said);
+    ports(at, pod, &mut messages);
     if pod.at("/spec/terminationGracePeriodSeconds").and_then(Value::as_i64).is_some_and(|s| s < 0) {
         let why = "must be >= 0; negative values are invalid and will be treated as 1";
-        said.push(format!("{at}spec.terminationGracePeriodSeconds: {why}"));
+        messages.push(format!("{at}spec.terminationGracePeriodSeconds: {why}"));
     }
-    affinity(at, pod, &mut said);
-    said
+    affinity(at, pod, &mut messages);
+    messages
 }
 
-/// The annotation that is older than `storageClassName`.
+/// The legacy annotation replaced by `storageClassName`, and its warning.
 pub(super) const CLASS_ANNOTATION: (&str, &str) = (
     "volume.beta.kubernetes.io/storage-class",
     r#"deprecated since v1.8; use "storageClassName" attribute instead"#,
 );
 
-/// Warnings about those of some annotations that an object has.
+/// Returns a warning for each of the `deprecated` annotations on the object.
 pub(super) fn of_annotations(at: &str, object: &Value, deprecated: &[(&str, &str)]) -> Vec<String> {
     let present = deprecated.iter().filter(|(name, _)| api::meta::annotation(object, name).is_some());
     present.map(|(name, why)| format!("{at}metadata.annotations[{name}]: {why}")).collect()
 }
 
-/// A warning about a name that is no DNS label, though it is used as one.
+/// Warns if a name that will be used as a DNS label is not a valid one.
 pub(super) fn of_name(used_in: &str, object: &Value) -> Option<String> {
     let faults = name_faults(NameRule::Label, api::meta::name(object)).join(" ");
     (!faults.is_empty()).then(|| {
@@ -125,9 +127,9 @@ pub(super) fn of_name(used_in: &str, object: &Value) -> Option<String> {
 }
 
 /// Warnings about the spec of a claim.
-pub(super) fn of_claim(path: &str, spec: &Value, said: &mut Vec<String>) {
+pub(super) fn of_claim(path: &str, spec: &Value, messages: &mut Vec<String>) {
     for half in ["requests", "limits"] {
-        fractions(&format!("{path}.resources.{half}"), spec["resources"].get(half), said);
+        fractions(&format!("{path}.resources.{half}"), spec["resources"].get(half), messages);
     }
 }
 
@@ -137,31 +139,31 @@ pub(super) fn of_volume(volume: &Value) -> Vec<String> {
         "volume.beta.kubernetes.io/mount-options",
         r#"deprecated since v1.31; use "mountOptions" attribute instead"#,
     );
-    let (spec, mut said) = (&volume["spec"], of_annotations("", volume, &[CLASS_ANNOTATION, OPTIONS]));
+    let (spec, mut messages) = (&volume["spec"], of_annotations("", volume, &[CLASS_ANNOTATION, OPTIONS]));
     if spec["persistentVolumeReclaimPolicy"] == "Recycle" {
-        said.push("spec.persistentVolumeReclaimPolicy: The Recycle reclaim policy is deprecated. Instead, the recommended approach is to use dynamic provisioning.".to_owned());
+        messages.push("spec.persistentVolumeReclaimPolicy: The Recycle reclaim policy is deprecated. Instead, the recommended approach is to use dynamic provisioning.".to_owned());
     }
     for (index, term) in items(spec.at("/nodeAffinity/required/nodeSelectorTerms")).enumerate() {
-        expressions(&format!("spec.nodeAffinity.required.nodeSelectorTerms[{index}]"), term, &mut said);
+        expressions(&format!("spec.nodeAffinity.required.nodeSelectorTerms[{index}]"), term, &mut messages);
     }
     let old = OLD_VOLUMES.iter().filter(|(kind, _)| spec.get(kind).is_some());
-    said.extend(old.map(|(kind, why)| format!("spec.{kind}: {why}")));
-    said
+    messages.extend(old.map(|(kind, why)| format!("spec.{kind}: {why}")));
+    messages
 }
 
-/// Files of a volume that are at or below the path of another. Each is named with one such other at most.
-fn overlaps(volume: &Value, said: &mut Vec<String>) {
+/// Warns about overlapping file paths in a volume. Reports at most one overlap per file.
+fn overlaps(volume: &Value, messages: &mut Vec<String>) {
     let name = text(volume, "/name");
     let is_projected = volume.get("projected").is_some();
     let own = (!is_projected).then_some(volume);
-    // Paths end with a slash here, so those below a path follow it directly.
+    // Keys end with a slash, so a path's descendants sort directly after it.
     let mut seen: BTreeMap<String, (&str, FileSource<'_>)> = BTreeMap::new();
     let show = |(file, origin): (&str, FileSource<'_>)| {
         if is_projected { format!("{file:?} ({origin})") } else { format!("{file:?}") }
     };
     for source in own.into_iter().chain(items(volume.at("/projected/sources"))) {
         if source.as_object().is_some_and(serde_json::Map::is_empty) {
-            said.push(format!("volume {name:?} (Projected) has no sources provided"));
+            messages.push(format!("volume {name:?} (Projected) has no sources provided"));
         }
         for (kind, of) in entries(Some(source)) {
             let origin = match kind.as_str() {
@@ -187,7 +189,8 @@ fn overlaps(volume: &Value, said: &mut Vec<String>) {
                 if let Some((_, other)) = below.or(above) {
                     let kind = if is_projected { "Projected".to_owned() } else { origin.to_string() };
                     let (shown, other) = (show((file, origin)), show(*other));
-                    said.push(format!("volume {name:?} ({kind}): overlapping paths: {shown} with {other}"));
+                    messages
+                        .push(format!("volume {name:?} ({kind}): overlapping paths: {shown} with {other}"));
                 }
                 seen.insert(key, (file, origin));
             }
@@ -195,7 +198,7 @@ fn overlaps(volume: &Value, said: &mut Vec<String>) {
     }
 }
 
-/// The kind and the name of the source of a file in a volume.
+/// The source of a file in a volume, as (kind, name).
 #[derive(Clone, Copy)]
 struct FileSource<'a>(&'static str, Option<&'a str>);
 
@@ -215,9 +218,9 @@ fn old_label(name: &str) -> Option<&'static str> {
     OLD_LABELS.iter().find(|(old, _)| *old == name).map(|(_, why)| *why)
 }
 
-fn labels_of_nodes(at: &str, pod: &Value, said: &mut Vec<String>) {
+fn labels_of_nodes(at: &str, pod: &Value, messages: &mut Vec<String>) {
     for (name, _) in entries(pod.at("/spec/nodeSelector")) {
-        said.extend(old_label(name).map(|why| format!("{at}spec.nodeSelector[{name}]: {why}")));
+        messages.extend(old_label(name).map(|why| format!("{at}spec.nodeSelector[{name}]: {why}")));
     }
     let affinity = format!("{at}spec.affinity.nodeAffinity");
     let pointer =
@@ -225,18 +228,18 @@ fn labels_of_nodes(at: &str, pod: &Value, said: &mut Vec<String>) {
     for (index, term) in items(pod.at(pointer)).enumerate() {
         let path =
             format!("{affinity}.requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms[{index}]");
-        expressions(&path, term, said);
+        expressions(&path, term, messages);
     }
     let pointer = "/spec/affinity/nodeAffinity/preferredDuringSchedulingIgnoredDuringExecution";
     for (index, term) in items(pod.at(pointer)).enumerate() {
         let path = format!("{affinity}.preferredDuringSchedulingIgnoredDuringExecution[{index}].preference");
-        expressions(&path, term.get("preference").unwrap_or(&Value::Null), said);
+        expressions(&path, term.get("preference").unwrap_or(&Value::Null), messages);
         for (index, expression) in items(term.at("/preference/matchExpressions")).enumerate() {
             for (at, value) in items(expression.get("values")).enumerate() {
                 let (path, shown) =
                     (format!("{path}.matchExpressions[{index}].values[{at}]"), text(value, ""));
-                said.extend(
-                    label_value_faults(shown).iter().map(|why| format!("{path}: {shown} is invalid, {why}")),
+                messages.extend(
+                    label_value_errors(shown).iter().map(|why| format!("{path}: {shown} is invalid, {why}")),
                 );
             }
         }
@@ -244,49 +247,49 @@ fn labels_of_nodes(at: &str, pod: &Value, said: &mut Vec<String>) {
     for (index, constraint) in items(pod.at("/spec/topologySpreadConstraints")).enumerate() {
         let path = format!("{at}spec.topologySpreadConstraints[{index}]");
         let key = text(constraint, "/topologyKey");
-        said.extend(old_label(key).map(|why| format!("{path}.topologyKey: {key} is {why}")));
+        messages.extend(old_label(key).map(|why| format!("{path}.topologyKey: {key} is {why}")));
         if constraint.get("labelSelector").is_none() {
-            said.push(format!("{path}.labelSelector: a null labelSelector results in matching no pod"));
+            messages.push(format!("{path}.labelSelector: a null labelSelector results in matching no pod"));
         }
     }
 }
 
-fn expressions(path: &str, term: &Value, said: &mut Vec<String>) {
+fn expressions(path: &str, term: &Value, messages: &mut Vec<String>) {
     for (index, expression) in items(term.get("matchExpressions")).enumerate() {
         let key = text(expression, "/key");
-        said.extend(
+        messages.extend(
             old_label(key).map(|why| format!("{path}.matchExpressions[{index}].key: {key} is {why}")),
         );
     }
 }
 
-/// Items of a list that have the same key: a patch would take them for one.
-fn duplicates(pod: &Value, list: &str, key: &str, at: &str, said: &mut Vec<String>) {
+/// Warns about list items with duplicate merge keys, which a patch would treat as one item.
+fn duplicates(pod: &Value, list: &str, key: &str, at: &str, messages: &mut Vec<String>) {
     let mut seen = HashSet::new();
     for (index, item) in items(pod["spec"].get(list)).enumerate() {
         let value = item.get(key).and_then(Value::as_str).unwrap_or_default();
         if !seen.insert(value) {
-            said.push(format!("{at}spec.{list}[{index}].{key}: duplicate {key} {value:?}"));
+            messages.push(format!("{at}spec.{list}[{index}].{key}: duplicate {key} {value:?}"));
         }
     }
 }
 
-/// Parts of a byte: `100m` of memory is a tenth of one, and was meant to be mebibytes.
-fn fractions(path: &str, amounts: Option<&Value>, said: &mut Vec<String>) {
+/// Warns about fractional byte quantities, such as `100m` of memory where `100Mi` was intended.
+fn fractions(path: &str, amounts: Option<&Value>, messages: &mut Vec<String>) {
     for (name, amount) in entries(amounts)
         .filter(|(name, _)| matches!(name.as_str(), "memory" | "ephemeral-storage" | "storage"))
     {
         let Some(written) = amount.as_str() else { continue };
         if written.parse::<Quantity>().is_ok_and(|quantity| quantity.millis() % 1000 != 0) {
-            said.push(format!(
+            messages.push(format!(
                 "{path}[{name}]: fractional byte value {written:?} is invalid, must be an integer"
             ));
         }
     }
 }
 
-/// A variable that is defined twice, unless the second builds on the first.
-fn variables(path: &str, container: &Value, said: &mut Vec<String>) {
+/// Warns about duplicate environment variables, unless the later one references the earlier one.
+fn variables(path: &str, container: &Value, messages: &mut Vec<String>) {
     let mut seen = HashSet::with_capacity(items(container.get("env")).count());
     for (index, variable) in items(container.get("env")).enumerate() {
         let name = text(variable, "/name");
@@ -297,15 +300,15 @@ fn variables(path: &str, container: &Value, said: &mut Vec<String>) {
         let builds_on =
             value.contains(&reference) && value != reference && variable.get("valueFrom").is_none();
         if !builds_on {
-            said.push(format!(
+            messages.push(format!(
                 "{path}.env[{index}]: hides previous definition of {name:?}, which may be dropped when using apply"
             ));
         }
     }
 }
 
-/// Ports that two containers define, by number and by name.
-fn ports(at: &str, pod: &Value, said: &mut Vec<String>) {
+/// Warns about duplicate container port numbers and names.
+fn ports(at: &str, pod: &Value, messages: &mut Vec<String>) {
     let host = |port: &Value| port.get("hostPort").and_then(Value::as_i64).unwrap_or(0);
     let mut by_number: HashMap<(i64, &str), Vec<(String, &Value)>> = HashMap::new();
     for (path, container) in containers(at, pod) {
@@ -314,7 +317,7 @@ fn ports(at: &str, pod: &Value, said: &mut Vec<String>) {
             let number = port.get("containerPort").and_then(Value::as_i64).unwrap_or(0);
             if !text(port, "/hostIP").is_empty() && host(port) == 0 {
                 let [name, protocol, ip] = ["/name", "/protocol", "/hostIP"].map(|field| text(port, field));
-                said.push(format!(
+                messages.push(format!(
                     "{path}: hostIP set without hostPort: {{Name:{name} HostPort:0 ContainerPort:{number} Protocol:{protocol} HostIP:{ip}}}"
                 ));
             }
@@ -330,7 +333,7 @@ fn ports(at: &str, pod: &Value, said: &mut Vec<String>) {
                 } else {
                     continue;
                 };
-                said.push(format!("{path}: {how} port definition with {other_path}"));
+                messages.push(format!("{path}: {how} port definition with {other_path}"));
             }
             others.push((path, port));
         }
@@ -341,7 +344,7 @@ fn ports(at: &str, pod: &Value, said: &mut Vec<String>) {
             let (path, name) = (format!("{path}.ports[{index}]"), text(port, "/name"));
             match by_name.get(name) {
                 _ if name.is_empty() => {}
-                Some(other) => said.push(format!(
+                Some(other) => messages.push(format!(
                     "{path}: duplicate port name {name:?} with {other}, services and probes that select ports by name will use {other}"
                 )),
                 None => _ = by_name.insert(name, path),
@@ -350,11 +353,11 @@ fn ports(at: &str, pod: &Value, said: &mut Vec<String>) {
     }
 }
 
-/// Terms about other pods that can match none.
-fn affinity(at: &str, pod: &Value, said: &mut Vec<String>) {
-    let mut judge = |path: String, term: &Value| {
+/// Warns about pod affinity terms without a label selector, which match no pods.
+fn affinity(at: &str, pod: &Value, messages: &mut Vec<String>) {
+    let mut check_term = |path: String, term: &Value| {
         if term.get("labelSelector").is_none() {
-            said.push(format!("{path}.labelSelector: a null labelSelector results in matching no pod"));
+            messages.push(format!("{path}.labelSelector: a null labelSelector results in matching no pod"));
         }
     };
     for kind in ["podAffinity", "podAntiAffinity"] {
@@ -366,8 +369,8 @@ fn affinity(at: &str, pod: &Value, said: &mut Vec<String>) {
             for (index, term) in terms.enumerate() {
                 let path = format!("{at}spec.affinity.{kind}.{how}[{index}]");
                 match inner {
-                    "" => judge(path, term),
-                    inner => judge(format!("{path}.{inner}"), term.get(inner).unwrap_or(&Value::Null)),
+                    "" => check_term(path, term),
+                    inner => check_term(format!("{path}.{inner}"), term.get(inner).unwrap_or(&Value::Null)),
                 }
             }
         }
@@ -381,7 +384,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn variables_that_hide_others_are_named() {
+    fn shadowing_variables_are_reported() {
         let env = json!([{"name": "KEEP", "value": "1"}, {"name": "MODE", "value": "old"}, {"name": "MODE", "value": "new"},
             {"name": "PATH", "value": "/a"}, {"name": "PATH", "value": "$(PATH):/b"}, {"name": "KEEP", "value": "$(KEEP)"}]);
         let template = json!({"spec": {"containers": [{"name": "web", "env": env}]}});
@@ -394,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_odd_is_said_once_and_nothing_else() {
+    fn each_suspicious_field_gets_one_warning() {
         let table = [
             (
                 json!({"nodeSelector": {"beta.kubernetes.io/os": "linux"}}),
@@ -443,9 +446,9 @@ mod tests {
         let long = "a/".repeat(200);
         for (name, path, count) in [("a", "a/b", 1), (long.as_str(), "a/b", 0), ("a", long.as_str(), 0)] {
             let volume = json!({"configMap": {"name": name, "items": [{"path": path}, {"path": "a"}]}});
-            let mut said = Vec::new();
-            overlaps(&volume, &mut said);
-            assert_eq!(said.len(), count);
+            let mut messages = Vec::new();
+            overlaps(&volume, &mut messages);
+            assert_eq!(messages.len(), count);
         }
     }
 }

@@ -1,7 +1,8 @@
 //! MutatingWebhookConfigurations and ValidatingWebhookConfigurations.
 //!
-//! Rules and messages are those of `pkg/apis/admissionregistration/validation` (v1.36). An update may keep what was accepted before a rule
-//! existed; nothing here is that old, so updates are checked as new objects are.
+//! Rules and messages follow `pkg/apis/admissionregistration/validation` (v1.36). Upstream lets an update
+//! keep invalid values that were stored before a rule was introduced. No object stored by Kontiki predates
+//! these rules, so updates are validated like creates.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +14,7 @@ use super::{
     rules::{self, items, name_faults, one_of, text},
 };
 
-/// See the module.
+/// The strategy for mutating and validating webhook configurations.
 pub(super) struct WebhookConfiguration;
 
 const REVIEW_VERSIONS: [&str; 2] = ["v1", "v1beta1"];
@@ -72,7 +73,7 @@ fn validate(path: &str, webhook: &Value, causes: &mut Vec<Cause>) {
     review_versions(&at("admissionReviewVersions"), webhook.get("admissionReviewVersions"), causes);
 }
 
-/// Three segments at least, so that names of webhooks do not meet.
+/// Validates a webhook name, which needs at least three segments to avoid collisions.
 fn qualified_name(path: &str, name: &Value, causes: &mut Vec<Cause>) {
     let shown = name.as_str().unwrap_or_default();
     let faults = name_faults(NameRule::Subdomain, shown);
@@ -86,7 +87,7 @@ fn qualified_name(path: &str, name: &Value, causes: &mut Vec<Cause>) {
     }
 }
 
-/// A rule of a webhook or a policy.
+/// Validates a webhook or policy rule.
 pub(crate) fn validate_rule(path: &str, rule: &Value, causes: &mut Vec<Cause>) {
     let operations = ["*", "CONNECT", "CREATE", "DELETE", "UPDATE"];
     for (field, others) in
@@ -119,7 +120,7 @@ fn resources(path: &str, list: &Value, causes: &mut Vec<Cause>) {
     if names.is_empty() {
         causes.push(Cause::required(path, ""));
     }
-    // Resources of which all subresources are named, and subresources that are named of all resources.
+    // Track the wildcards `resource/*` and `*/subresource`.
     let (mut whole, mut everywhere) = (BTreeSet::new(), BTreeSet::new());
     for (at, name) in names.iter().enumerate() {
         let path = format!("{path}[{at}]");
@@ -154,7 +155,7 @@ fn resources(path: &str, list: &Value, causes: &mut Vec<Cause>) {
     }
 }
 
-/// Where a webhook is: also the one that converts custom resources.
+/// Validates the `clientConfig` of an admission or conversion webhook.
 pub(crate) fn client(path: &str, client: &Value, causes: &mut Vec<Cause>) {
     let given = |field: &str| client.get(field).filter(|value| !value.is_null());
     match (given("url"), given("service")) {
@@ -218,7 +219,8 @@ fn service(path: &str, service: &Value, causes: &mut Vec<Cause>) {
     }
 }
 
-/// `matchConditions` of a webhook or a policy. `has_parameters`: they can name those of the policy.
+/// Validates the `matchConditions` of a webhook or policy. With `has_parameters`, they may reference
+/// `params`.
 pub(crate) fn conditions(path: &str, list: Option<&Value>, has_parameters: bool, causes: &mut Vec<Cause>) {
     const MAX: usize = 64;
     let count = items(list).count();
@@ -288,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_are_told_in_upstreams_words() {
+    fn validation_errors_match_upstream() {
         let resources = |names: &[&str]| {
             let mut rule = with("name", json!("a.b.c"))["rules"][0].clone();
             rule["resources"] = json!(names);

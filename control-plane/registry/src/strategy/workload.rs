@@ -1,4 +1,4 @@
-//! The kinds that own a pod template: one strategy, a table of their differences.
+//! Workloads with a pod template. They share one strategy, parameterized by kind.
 
 use api::{pointer::Pointer as _, selector::LabelSelector, status::Cause};
 use serde_json::{Value, json};
@@ -10,10 +10,10 @@ use super::{
 };
 use crate::tree::{set, set_default, take};
 
-/// How the selector of a kind is written.
+/// The selector format of a workload kind.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Selector {
-    /// A plain map, taken from the template when absent.
+    /// A plain label map. Defaults to the pod template's labels.
     Map,
     /// A label selector, required and immutable.
     Object,
@@ -115,7 +115,7 @@ impl Strategy for Workload {
                 }
             }
             Kind::DaemonSet => {
-                // The server's count, whatever the writer says.
+                // The server maintains the template generation and ignores the client's value.
                 let is_changed = old.at("/spec/template") != new.at("/spec/template");
                 set_template_generation(new, template_generation(old).max(1) + i64::from(is_changed));
             }
@@ -134,26 +134,26 @@ impl Strategy for Workload {
     }
 
     fn warnings(&self, old: Option<&Value>, new: &Value) -> Vec<String> {
-        let mut said = warnings_of_template(old, new, "spec.template.");
+        let mut messages = warnings_of_template(old, new, "spec.template.");
         match self.kind {
             Kind::StatefulSet => {
                 for (at, claim) in items(new.at("/spec/volumeClaimTemplates")).enumerate() {
                     warnings::of_claim(
                         &format!("spec.volumeClaimTemplates[{at}]"),
                         &claim["spec"],
-                        &mut said,
+                        &mut messages,
                     );
                 }
                 if new["spec"]["revisionHistoryLimit"].as_i64().is_some_and(|limit| limit < 0) {
-                    said.push("spec.revisionHistoryLimit: a negative value retains all historical revisions; a value >= 0 is recommended".to_owned());
+                    messages.push("spec.revisionHistoryLimit: a negative value retains all historical revisions; a value >= 0 is recommended".to_owned());
                 }
             }
             Kind::DaemonSet => {}
             Kind::ReplicationController | Kind::ReplicaSet | Kind::Deployment | Kind::Job => {
-                said.extend(warning_of_name(old, new));
+                messages.extend(warning_of_name(old, new));
             }
         }
-        said
+        messages
     }
 
     fn validate(&self, object: &Value, causes: &mut Vec<Cause>) {
@@ -164,7 +164,8 @@ impl Strategy for Workload {
         }
         self.validate_selector(object, causes);
         match self.kind {
-            // Its pods get the volumes and the names that the controller makes for them.
+            // Validate the template as the controller will complete it, with claim volumes and generated
+            // hostnames.
             Kind::StatefulSet => template(self.kind, "spec.template", Some(&completed(object)), causes),
             _ => template(self.kind, "spec.template", object.at("/spec/template"), causes),
         }
@@ -181,7 +182,7 @@ impl Strategy for Workload {
     }
 
     fn validate_create(&self, object: &Value, causes: &mut Vec<Cause>) {
-        // They never change, so what is there already is left alone.
+        // These fields are immutable, so they are validated only on create.
         for (at, claim) in items(object.at("/spec/volumeClaimTemplates")).enumerate() {
             let path = format!("spec.volumeClaimTemplates[{at}].spec");
             claim_spec::validate(&path, claim.get("spec"), causes);
@@ -193,7 +194,7 @@ impl Strategy for Workload {
     }
 
     fn validate_update(&self, old: &Value, new: &Value, causes: &mut Vec<Cause>) {
-        // Of a StatefulSet, the whole spec is looked at.
+        // A StatefulSet's selector is covered by the check of its whole spec.
         if self.selector != Selector::Map && self.kind != Kind::StatefulSet {
             immutable("spec.selector", "/spec/selector", old, new, causes);
         }
@@ -225,7 +226,7 @@ impl Workload {
             if self.kind != Kind::DaemonSet {
                 causes.push(Cause::required("spec.selector", ""));
             }
-            // What is not there selects nothing.
+            // An absent selector matches nothing.
             if self.selector == Selector::Object {
                 causes.push(Cause::invalid(LABELS, labels, DIFFERENT));
             }
@@ -263,7 +264,8 @@ impl Workload {
     }
 }
 
-/// The template of a StatefulSet with volumes for its claims, and without what the controller sets.
+/// Returns a StatefulSet's template with a volume for each claim template, and without the controller-set
+/// `hostname` and `subdomain`.
 fn completed(object: &Value) -> Value {
     let mut template = object.at("/spec/template").cloned().unwrap_or_default();
     let claims: std::collections::BTreeSet<&str> =
@@ -275,13 +277,13 @@ fn completed(object: &Value) -> Value {
     take(&mut template, &["spec", "subdomain"]);
     let own = items(template.at("/spec/volumes")).filter(|own| !claims.contains(text(own, "/name")));
     let volume = |name: &&str| json!({"name": name, "persistentVolumeClaim": {"claimName": name}});
-    // Behind its own volumes, whose places faults name.
+    // Append the claim volumes last, to preserve the indexes in error paths.
     let volumes: Vec<Value> = own.cloned().chain(claims.iter().map(volume)).collect();
     set(&mut template, &["spec", "volumes"], volumes);
     template
 }
 
-/// Counts the changes of a DaemonSet's template. Upstream has a field for it in no version that is served.
+/// The annotation that counts changes to a DaemonSet's template. No served API version has a field for it.
 const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";
 
 fn template_generation(object: &Value) -> i64 {
@@ -296,7 +298,7 @@ fn has_labels(object: &Value) -> bool {
     rules::entries(object.at("/metadata/labels")).next().is_some()
 }
 
-/// Gives an object the labels of its template.
+/// Copies the pod template's labels to the object.
 fn copy_labels(object: &mut Value) {
     if let Some(labels) = object.at("/spec/template/metadata/labels").cloned() {
         set(object, &["metadata", "labels"], labels);
@@ -318,7 +320,7 @@ fn stateful_set_defaults(object: &mut Value) {
     set_default(object, &["spec", "replicas"], 1);
     set_default(object, &["spec", "revisionHistoryLimit"], 10);
     set_default(object, &["spec", "podManagementPolicy"], "OrderedReady");
-    // Who names the type gets no parameters that were not asked for.
+    // If the client sets the type without `rollingUpdate`, that block is not defaulted.
     let kind = text(object, "/spec/updateStrategy/type");
     if kind.is_empty() || kind == "RollingUpdate" && object.at("/spec/updateStrategy/rollingUpdate").is_some()
     {
@@ -351,7 +353,7 @@ pub(super) fn template(kind: Kind, path: &str, template: Option<&Value>, causes:
     };
     pod_rules::validate_template(path, template, causes);
     let name = match kind {
-        // They have rules of their own for both.
+        // Jobs have their own rules for `restartPolicy` and `activeDeadlineSeconds`.
         Kind::Job => return,
         Kind::ReplicationController => "ReplicationController",
         Kind::ReplicaSet | Kind::Deployment => "ReplicaSet",
@@ -404,7 +406,7 @@ fn deployment(object: &Value, causes: &mut Vec<Cause>) {
     }
 }
 
-/// A whole number, or a percentage as text.
+/// Validates a non-negative integer or a percentage string.
 pub(super) fn int_or_percent(path: &str, value: Option<&Value>, causes: &mut Vec<Cause>) {
     match value {
         Some(Value::Number(_)) => non_negative(path, value, causes),
@@ -420,7 +422,7 @@ pub(super) fn int_or_percent(path: &str, value: Option<&Value>, causes: &mut Vec
     }
 }
 
-/// A percentage of what there is.
+/// Rejects a percentage above 100%.
 pub(super) fn at_most_all(path: &str, value: Option<&Value>, causes: &mut Vec<Cause>) {
     let percent = value.and_then(Value::as_str).and_then(|text| text.strip_suffix('%'));
     if percent
@@ -525,7 +527,8 @@ fn stateful_set_change(old: &Value, new: &Value, causes: &mut Vec<Cause>) {
     }
 }
 
-/// Said when the spec is new, not with every annotation that a controller sets. `at` is the path of the template.
+/// Returns warnings for the template at path `at`, but only if the spec changed, so that controllers'
+/// annotation updates do not trigger them.
 pub(super) fn warnings_of_template(old: Option<&Value>, new: &Value, at: &str) -> Vec<String> {
     if old.is_some_and(|old| old.get("spec") == new.get("spec")) {
         return Vec::new();
@@ -534,7 +537,7 @@ pub(super) fn warnings_of_template(old: Option<&Value>, new: &Value, at: &str) -
     new.at(&pointer).map(|template| warnings::of_pod(at, template)).unwrap_or_default()
 }
 
-/// The name of a new workload becomes a part of the names of its pods.
+/// Warns if a new workload's name is not a DNS label, because it becomes part of pod names.
 pub(super) fn warning_of_name(old: Option<&Value>, new: &Value) -> Option<String> {
     warnings::of_name("Pod names and hostnames", new).filter(|_| old.is_none())
 }

@@ -1,10 +1,10 @@
 //! Optimistic concurrency.
 //!
-//! The loop behind every write of an object that exists: read, decide, compare and write, or begin again.
+//! The read-modify-write retry loop behind every write to an existing object.
 //!
-//! The first attempt starts from the watch cache, which may be a moment old. That is safe, because the
-//! transaction compares the revision; an error found on such a state is checked on a fresh one before the
-//! caller hears of it.
+//! The first attempt uses the watch cache, which may be slightly stale. That is safe because the transaction
+//! compares the revision. An error based on cached state is confirmed against fresh state before it is
+//! returned.
 
 use std::sync::Arc;
 
@@ -14,36 +14,36 @@ use async_trait::async_trait;
 use super::Core;
 use crate::{Resource, contract::Encoded, limits};
 
-/// What became of one attempt.
+/// The outcome of one write attempt.
 pub(super) enum Attempt<T> {
     Done(T),
-    /// There is nothing to write, if this state is the newest.
+    /// The write is a no-op, provided that the state it saw is current.
     Unchanged(T),
-    /// Somebody was faster; this is what is there now.
-    Beaten(Option<Arc<Encoded>>),
-    /// Something beside the object was in the way.
+    /// A concurrent write won. Contains the current object.
+    LostRace(Option<Arc<Encoded>>),
+    /// A precondition on another key failed, so the write must be retried.
     Again,
 }
 
-/// A write that can be tried on any state of its object.
+/// A write that can be retried against any version of its object.
 #[async_trait]
 pub(super) trait Write: Send {
-    type Answer: Send;
+    type Output: Send;
 
-    /// Whether a webhook refused. It is not asked about the same state again, so that stands if nothing has changed.
+    /// Whether a webhook rejected the write. The rejection is final unless the object has changed.
     fn is_refused(&self) -> bool;
 
-    /// Tries it on `current`. `fresh`: the state is not older than the request.
-    async fn attempt(&mut self, current: &Encoded, fresh: bool) -> Result<Attempt<Self::Answer>, Status>;
+    /// Attempts the write against `current`. `fresh` means that `current` was read after the request arrived.
+    async fn attempt(&mut self, current: &Encoded, fresh: bool) -> Result<Attempt<Self::Output>, Status>;
 }
 
-/// Tries until the write is through. `Ok(None)`: there is no such object.
+/// Retries the write until it completes. Returns `Ok(None)` if the object does not exist.
 pub(super) async fn until_written<W: Write>(
     core: &Core,
     row: &Resource,
     target: &Target,
     write: &mut W,
-) -> Result<Option<W::Answer>, Status> {
+) -> Result<Option<W::Output>, Status> {
     let (namespace, name) = (&target.scope.namespace, &target.name);
     let cache = core.cache_on_demand(row)?;
     let mut fresh = !cache.is_filled();
@@ -51,7 +51,8 @@ pub(super) async fn until_written<W: Write>(
         true => core.storage.read(&cache, namespace, name).await?,
         false => cache.get(namespace, name),
     };
-    // An attempt that ended in a server error may have been committed. Repeating it is safe only on the same revision: any change may be its own.
+    // An attempt that failed with a server error may still have been committed. Retry only if the object's
+    // revision is unchanged, because a new revision could be the result of that attempt.
     let mut unanswered: Option<(Option<i64>, Status)> = None;
     for _ in 0..limits::WRITE_ATTEMPTS_MAX {
         if let Some((_, status)) = unanswered.take_if(|(tried, _)| *tried != revision(&current)) {
@@ -64,15 +65,15 @@ pub(super) async fn until_written<W: Write>(
             None => Ok(Attempt::Again),
         };
         match result {
-            Ok(Attempt::Done(answer)) => return Ok(Some(answer)),
-            Ok(Attempt::Unchanged(answer)) if fresh => return Ok(Some(answer)),
-            Ok(Attempt::Beaten(found)) => current = found,
+            Ok(Attempt::Done(output)) => return Ok(Some(output)),
+            Ok(Attempt::Unchanged(output)) if fresh => return Ok(Some(output)),
+            Ok(Attempt::LostRace(found)) => current = found,
             Err(status) if fresh => return Err(status),
             result => {
                 let newest = core.storage.read(&cache, namespace, name).await?;
                 let is_newest = revision(&newest) == revision(&current);
                 match result {
-                    Ok(Attempt::Unchanged(answer)) if is_newest => return Ok(Some(answer)),
+                    Ok(Attempt::Unchanged(output)) if is_newest => return Ok(Some(output)),
                     Err(status) if is_newest && write.is_refused() => return Err(status),
                     Err(status) if status.code >= 500 => {
                         unanswered = Some((revision(&current), status));

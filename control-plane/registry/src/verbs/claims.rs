@@ -1,4 +1,4 @@
-//! Taking and giving back what objects hold exclusively, in the transaction that writes them.
+//! Allocates and releases an object's claims in the transaction that writes it.
 
 use std::collections::BTreeSet;
 
@@ -9,56 +9,57 @@ use store_client::{Compare, KeyRange, Op, Revision, Txn};
 use super::Core;
 use crate::{
     Resource, clock,
-    storage::{Side, codec},
+    storage::{TxnExtras, codec},
     strategy::{
-        claims::{Claim, Claims, Held},
+        claims::{Allocations, Claim, Claims},
         service_cidr,
     },
 };
 
 impl Core {
-    /// Lets an object choose what it does not name, and says what the transaction must take and give back.
-    /// A claim that the object names itself and another holds is an error.
+    /// Picks values for an object's unspecified claims, and returns the transaction operations that allocate
+    /// and release them. Fails if an explicitly requested value is taken.
     pub(crate) async fn claim(
         &self,
         claims: &dyn Claims,
         old: Option<&Value>,
         object: &mut Value,
         retry: bool,
-    ) -> Result<Side, Status> {
+    ) -> Result<TxnExtras, Status> {
         let named = claims.of(object);
         let own = old.map(|old| claims.of(old)).unwrap_or_default();
         if retry {
-            // What was in the way is in the store, so it will be in the cache: choose with it in sight.
+            // Wait until the cache includes the conflicting allocation, so that it is not picked again.
             self.storage.catch_up().await?;
         }
-        let mut held = self.held().await?;
-        let foreign = |held: &Held| named.difference(&own).find(|claim| held.has(claim)).cloned();
-        if foreign(&held).is_some() {
-            // The cache may not have seen yet that it was given back.
+        let mut allocations = self.allocations().await?;
+        let foreign =
+            |allocations: &Allocations| named.difference(&own).find(|claim| allocations.has(claim)).cloned();
+        if foreign(&allocations).is_some() {
+            // The cache may not have seen the release yet.
             self.storage.catch_up().await?;
-            held = self.held().await?;
-            if let Some(claim) = foreign(&held) {
+            allocations = self.allocations().await?;
+            if let Some(claim) = foreign(&allocations) {
                 return Err(claims.taken(object, &claim));
             }
         }
-        if claims.choose(&self.options, &held, old, object).is_err() {
-            // The cache may not have seen yet that a range was added.
+        if claims.choose(&self.options, &allocations, old, object).is_err() {
+            // The cache may not yet contain a recently added ServiceCIDR.
             self.storage.catch_up().await?;
-            claims.choose(&self.options, &self.held().await?, old, object)?;
+            claims.choose(&self.options, &self.allocations().await?, old, object)?;
         }
         self.exchange(&own, &claims.of(object), object)
     }
 
-    /// What gives back everything that an object holds.
-    pub(crate) fn release(&self, row: &Resource, object: &Value) -> Result<Side, Status> {
+    /// Returns the transaction operations that release all of an object's claims.
+    pub(crate) fn release(&self, row: &Resource, object: &Value) -> Result<TxnExtras, Status> {
         match row.strategy.claims() {
             Some(claims) => self.exchange(&claims.of(object), &BTreeSet::new(), object),
-            None => Ok(Side::default()),
+            None => Ok(TxnExtras::default()),
         }
     }
 
-    async fn held(&self) -> Result<Held, Status> {
+    async fn allocations(&self) -> Result<Allocations, Status> {
         let addresses = self
             .cache_of("networking.k8s.io", "v1", "ipaddresses")
             .ok_or_else(|| Status::internal("IP addresses are not served"))?;
@@ -72,30 +73,30 @@ impl Core {
         let reached = self.storage.reached();
         let cidrs = cidrs.snapshot(reached).iter().map(|cidr| cidr.tree()).collect::<Result<Vec<_>, _>>()?;
         let ranges = service_cidr::allocatable(&self.options.service_cidrs, &cidrs);
-        Ok(Held { addresses: addresses.snapshot(reached), ports: ports.snapshot(reached), ranges })
+        Ok(Allocations { addresses: addresses.snapshot(reached), ports: ports.snapshot(reached), ranges })
     }
 
-    /// Makes what is held agree with what Services say. What a Service holds is written with the Service, so
-    /// this finds work only after somebody wrote addresses by hand.
+    /// Reconciles allocations with Services. Both are written atomically, so they differ only after manual
+    /// edits.
     pub(crate) async fn repair_claims(&self) -> Result<(), Status> {
         let services = api::GroupVersionResource::new("", "v1", "services");
         let Some(row) = self.catalog.load().get(&services).cloned() else { return Ok(()) };
         let Some(claims) = row.strategy.claims() else { return Ok(()) };
-        // Held first: whatever is held here is held by a service that the later look must show.
-        let held = self.held().await?;
+        // Read allocations first, so that the later Service snapshot includes the owner of each.
+        let allocations = self.allocations().await?;
         let cache = self.cache(&row)?;
         let services = self.storage.current(&cache).await?;
         let mut wanted = BTreeSet::new();
         for service in services.iter() {
             let tree = service.tree()?;
             for claim in claims.of(&tree) {
-                if !held.has(&claim) {
+                if !allocations.has(&claim) {
                     self.take_missing(&claim, &tree).await?;
                 }
                 wanted.insert(claim);
             }
         }
-        for (prefix, holders) in self.holders(&held) {
+        for (prefix, holders) in self.holders(&allocations) {
             for holder in holders.iter() {
                 let name = holder.name.as_str();
                 let claim = name.parse().map(Claim::Address).or_else(|_| name.parse().map(Claim::Port));
@@ -112,9 +113,9 @@ impl Core {
         Ok(())
     }
 
-    fn holders<'h>(&self, held: &'h Held) -> [(String, &'h crate::Snapshot); 2] {
+    fn holders<'h>(&self, allocations: &'h Allocations) -> [(String, &'h crate::Snapshot); 2] {
         let addresses = crate::catalog::prefix("networking.k8s.io", "ipaddresses");
-        [(addresses, &held.addresses), (super::core::ports_location().prefix, &held.ports)]
+        [(addresses, &allocations.addresses), (super::core::ports_location().prefix, &allocations.ports)]
     }
 
     async fn take_missing(&self, claim: &Claim, holder: &Value) -> Result<(), Status> {
@@ -131,8 +132,8 @@ impl Core {
         before: &BTreeSet<Claim>,
         after: &BTreeSet<Claim>,
         holder: &Value,
-    ) -> Result<Side, Status> {
-        let mut side = Side::default();
+    ) -> Result<TxnExtras, Status> {
+        let mut side = TxnExtras::default();
         for claim in after.difference(before) {
             let key = self.claim_key(claim);
             side.compare.push(Compare::mod_revision(key.clone(), Revision(0)));
@@ -153,7 +154,8 @@ impl Core {
     }
 }
 
-/// What is stored under a claim: for an address the `IPAddress` object that upstream would make.
+/// Builds the stored record of a claim. For an address, it is the `IPAddress` object that upstream would
+/// create.
 fn record(claim: &Claim, holder: &Value) -> Value {
     let parent = json!({"resource": "services", "namespace": api::meta::namespace(holder),
         "name": api::meta::name(holder)});

@@ -1,4 +1,4 @@
-//! The common end of every write: admission, ownership of fields, validation, claims, one transaction.
+//! The steps shared by every write: admission, field management, validation, allocation and the transaction.
 
 use std::collections::BTreeSet;
 
@@ -13,15 +13,15 @@ use crate::{
     catalog::{Schema, conversion},
     contract::{Caller, Encoded, WriteOptions},
     offload, past_state,
-    storage::{Outcome, Side, codec},
+    storage::{Outcome, TxnExtras, codec},
     strategy::{self, Context, fields, rules},
     tree::{Unparsed, take},
 };
 
-/// Who owns fields when nobody says who writes.
+/// The field manager used when the request specifies none.
 const UNKNOWN_MANAGER: &str = "unknown";
 
-/// Built-in groups whose finalizers need no domain, like those of custom resources.
+/// Built-in API groups that, like custom resources, allow finalizer names without a domain prefix.
 const ANY_FINALIZER: [&str; 6] = [
     "admissionregistration.k8s.io",
     "apiextensions.k8s.io",
@@ -30,7 +30,8 @@ const ANY_FINALIZER: [&str; 6] = [
     "node.k8s.io",
     "policy",
 ];
-/// Built-in groups and resources whose `generateName` upstream checks only in a new object, like that of custom resources.
+/// Built-in groups and resources whose `generateName` upstream validates only on create, as for custom
+/// resources.
 const ANY_LATER_PREFIX: [&str; 9] = [
     "apiextensions.k8s.io",
     "apps",
@@ -43,7 +44,7 @@ const ANY_LATER_PREFIX: [&str; 9] = [
     "services",
 ];
 
-/// One write under way.
+/// The context of one write attempt.
 pub(super) struct Write<'a> {
     pub(super) core: &'a Core,
     pub(super) caller: &'a Caller,
@@ -52,11 +53,11 @@ pub(super) struct Write<'a> {
     pub(super) options: &'a WriteOptions,
     pub(super) facet: Facet,
     pub(super) now: &'a str,
-    /// Whether `managedFields` are written already, by an apply.
+    /// Whether server-side apply has already updated `managedFields`.
     pub(super) applied: bool,
     /// Whether parts of the spec are left unparsed.
     pub(super) has_partial_spec: bool,
-    /// What admission has to say to the caller.
+    /// Collects admission warnings for the client.
     pub(super) warnings: &'a Warnings,
 }
 
@@ -83,8 +84,8 @@ impl Write<'_> {
             old,
             write: self.options,
             deletion: None,
-            // A binding was judged as such before it came to change a pod.
-            is_judged: Facet::of(self.row, &self.target.subresource).is_err(),
+            // The pod update caused by a binding was already admitted as a Binding.
+            is_admitted: Facet::of(self.row, &self.target.subresource).is_err(),
             is_posted: false,
             has_partial_spec: self.has_partial_spec,
             rounds: Default::default(),
@@ -94,7 +95,7 @@ impl Write<'_> {
         }
     }
 
-    /// What is common to the mutable part of the chain.
+    /// Checks list limits, runs mutating admission and removes duplicate owner references.
     pub(super) async fn mutate(
         &self,
         operation: Operation,
@@ -108,7 +109,7 @@ impl Write<'_> {
         offload::checkpoint().await;
         let mut mutated = admission::mutate(&self.request(operation, old), object).await?;
         if let Some(warning) = metadata::drop_repeated_owners(mutated.object_mut()) {
-            self.warnings.say(warning);
+            self.warnings.record(warning);
         }
         offload::checkpoint().await;
         Ok(mutated)
@@ -124,7 +125,7 @@ impl Write<'_> {
         }
     }
 
-    /// Restores what this write may not touch, and sets what follows from the rest.
+    /// Restores the fields that this write may not change, and sets derived fields.
     pub(super) fn prepare(&self, old: &Value, new: &mut Value) {
         match self.facet {
             Facet::Main | Facet::Scale | Facet::EphemeralContainers | Facet::Resize => {
@@ -139,14 +140,16 @@ impl Write<'_> {
         }
     }
 
-    /// Whether this write can keep `managedFields` apart from the object, as text: nobody will look at them.
+    /// Whether `managedFields` can stay unparsed, because nothing in this write reads them.
     pub(super) async fn can_split(&self, operation: Operation) -> Result<bool, Status> {
-        // Webhooks convert whole custom resources, and NodeRestriction weighs whole Nodes.
+        // Conversion webhooks need complete custom resources, and NodeRestriction measures the size of
+        // complete Nodes.
         let is_seen = self.row.is_custom() || self.row.group.is_empty() && self.row.plural == "nodes";
         Ok(!is_seen && !self.is_restore() && !admission::is_inspected(&self.request(operation, None)).await?)
     }
 
-    /// The fields of the spec that may stay unparsed, provided that the write [can be split](Self::can_split).
+    /// The fields of the spec that may stay unparsed, provided that the write [can be
+    /// split](Self::can_split).
     pub(super) fn unused_spec_fields(&self) -> &'static [&'static str] {
         let is_status =
             self.facet == Facet::Status && matches!(self.target.subresource.as_str(), "status" | "binding");
@@ -161,7 +164,7 @@ impl Write<'_> {
         self.options.field_manager == past_state::FIELD_MANAGER
     }
 
-    /// Records who wrote which fields: in `apart`, if `managedFields` are kept there, and else in the object.
+    /// Records field ownership, in `apart` if `managedFields` are unparsed and otherwise in the object.
     pub(super) fn track(
         &self,
         old: Option<&Value>,
@@ -187,7 +190,7 @@ impl Write<'_> {
         Ok(())
     }
 
-    /// Who writes, for the record.
+    /// Returns the field manager entry for this write.
     pub(super) fn manager<'m>(&'m self, api_version: &'m str) -> apply::Manager<'m> {
         let name = match self.options.field_manager.as_str() {
             "" => UNKNOWN_MANAGER,
@@ -196,7 +199,7 @@ impl Write<'_> {
         apply::Manager { name, api_version, subresource: &self.target.subresource, time: self.now }
     }
 
-    /// The schema of the objects that the verbs work on.
+    /// Returns the schema of the object version that request handlers operate on.
     fn stored_schema(&self) -> Option<Schema> {
         match self.row.location.as_ref() {
             Some(location) if self.row.is_converted() && !self.row.is_custom() => {
@@ -210,7 +213,7 @@ impl Write<'_> {
         self.stored_schema().filter(|schema| !schema.table().is_custom())
     }
 
-    /// Asks the kind what is wrong.
+    /// Validates the object's metadata and runs its strategy's validation.
     pub(super) fn validate(&self, old: Option<&Value>, mutated: &mut Mutated) -> Result<(), Status> {
         let object = mutated.object();
         let mut causes: Vec<Cause> = Vec::new();
@@ -224,7 +227,7 @@ impl Write<'_> {
             }
             metadata::validate_finalizers(old, object, &mut causes);
         }
-        // A new status cannot make a spec wrong that was accepted.
+        // A status update cannot invalidate the spec, so it skips spec validation.
         if matches!(self.facet, Facet::Main | Facet::Scale | Facet::EphemeralContainers | Facet::Resize)
             || old.is_none()
         {
@@ -236,7 +239,8 @@ impl Write<'_> {
             };
             check(object, &mut causes);
             if let Some(old) = old.filter(|_| !causes.is_empty()) {
-                // What was accepted before a rule existed can still be changed elsewhere, and go.
+                // Ignore errors that the old object already had, so that objects predating a rule can still
+                // be updated and deleted.
                 let mut before = Vec::new();
                 check(old, &mut before);
                 let before: BTreeSet<_> = before.iter().map(|cause| (&cause.field, &cause.message)).collect();
@@ -252,7 +256,7 @@ impl Write<'_> {
             _ => {}
         }
         let warnings = strategy.validate_declared(old, object, self.facet == Facet::Status, &mut causes);
-        warnings.into_iter().for_each(|warning| self.warnings.say(warning));
+        warnings.into_iter().for_each(|warning| self.warnings.record(warning));
         if causes.is_empty() {
             mutated.is_validated = true;
             return Ok(());
@@ -260,13 +264,17 @@ impl Write<'_> {
         Err(Status::invalid(&self.row.group, &self.row.kind, shown_name(object), causes))
     }
 
-    /// The validating part of admission.
-    pub(super) async fn judge(&self, old: Option<&Value>, mutated: Mutated) -> Result<Admitted, Status> {
+    /// Runs validating admission.
+    pub(super) async fn admit_validating(
+        &self,
+        old: Option<&Value>,
+        mutated: Mutated,
+    ) -> Result<Admitted, Status> {
         let operation = if old.is_some() { Operation::Update } else { Operation::Create };
         admission::validate(&self.request(operation, old), mutated).await
     }
 
-    /// Claims, the validating part of admission, and the transaction.
+    /// Allocates claims, runs validating admission, and commits the write with its quota charge.
     pub(super) async fn put(
         &self,
         old: Option<&Value>,
@@ -279,9 +287,9 @@ impl Write<'_> {
             Some(claims) if self.facet == Facet::Main => {
                 self.core.claim(claims, old, mutated.object_mut(), retry).await?
             }
-            _ => Side::default(),
+            _ => TxnExtras::default(),
         };
-        let admitted = self.judge(old, mutated).await?;
+        let admitted = self.admit_validating(old, mutated).await?;
         let lease = match self.row.strategy.ttl_s(&self.core.options) {
             Some(ttl_s) if !self.options.dry_run => self.core.leases.lease(&self.core.storage, ttl_s).await?,
             _ => 0,
@@ -291,7 +299,8 @@ impl Write<'_> {
             true => admitted.in_version(|object| self.core.to_be_stored(self.row, object)).await?,
             false => admitted,
         };
-        // After the webhooks: one that is slower than the renewals of the Lease would make every attempt fail.
+        // Read the fence after the webhooks. Otherwise a webhook slower than the Lease renewal interval would
+        // fail every attempt.
         let side = side.and(fence::side(self.core, self.options.fence.as_ref(), retry).await?);
         let resource = self.row.group_resource();
         let charge = Charge {
@@ -306,7 +315,7 @@ impl Write<'_> {
         if self.options.dry_run
             && self.caller.groups.iter().any(|group| group == api::identity::ADMISSION_PROBES)
         {
-            return write(Side::default()).await;
+            return write(TxnExtras::default()).await;
         }
         let operation = if old.is_some() { Operation::Update } else { Operation::Create };
         let refuse = |why: &str| self.request(operation, old).forbid(why);
@@ -314,7 +323,7 @@ impl Write<'_> {
             .await
     }
 
-    /// Deletes an object that nothing holds any more.
+    /// Removes an object from the store and releases its claims.
     pub(super) async fn remove(&self, old: &Value, expected: i64, retry: bool) -> Result<Outcome, Status> {
         let side = self.core.release(self.row, old)?;
         let side = side.and(fence::side(self.core, self.options.fence.as_ref(), retry).await?);
@@ -322,13 +331,13 @@ impl Write<'_> {
         self.core.writer(self.caller, self.options.dry_run).delete(key, expected, side).await
     }
 
-    /// Whether an object is stored as it would be written now: in today's version, with today's key. Whoever writes it unchanged may want just that:
-    /// it is how upstream tells people to bring objects up to date.
+    /// Whether an object is stored in the current storage version with the current encryption key. If not,
+    /// even a no-op update must be written, because that is upstream's documented way to migrate objects.
     pub(super) async fn is_up_to_date(&self, current: &Encoded, old: &Value) -> Result<bool, Status> {
         let storage = &self.core.storage;
         let has_version = match &self.row.location {
             Some(location) if self.row.is_custom() => {
-                codec::says_version(&current.json.bytes(), &location.kind.api_version())
+                codec::has_api_version(&current.json.bytes(), &location.kind.api_version())
             }
             _ => true,
         };
@@ -340,20 +349,20 @@ impl Write<'_> {
         Ok(self.core.storage.key(location, meta::namespace(object), meta::name(object)))
     }
 
-    /// What the caller is shown of what was stored.
-    pub(super) async fn answer(&self, stored: &[u8], revision: i64) -> Result<Bytes, Status> {
+    /// Builds the response body from the stored value.
+    pub(super) async fn response_body(&self, stored: &[u8], revision: i64) -> Result<Bytes, Status> {
         let wire = codec::wire(stored, revision).map_err(Status::internal)?;
         self.core.show(self.row, self.facet, wire).await
     }
 }
 
 impl Core {
-    /// A stored object as a facet of a served version.
+    /// Converts a stored object to the requested version and subresource.
     pub(crate) async fn show(&self, row: &Resource, facet: Facet, wire: Bytes) -> Result<Bytes, Status> {
         if !row.is_converted() && facet != Facet::Scale {
             return Ok(wire);
         }
-        if row.is_custom() && facet != Facet::Scale && codec::says_version(&wire, &row.api_version()) {
+        if row.is_custom() && facet != Facet::Scale && codec::has_api_version(&wire, &row.api_version()) {
             return Ok(wire);
         }
         let mut object = serde_json::from_slice(&wire).map_err(Status::internal)?;
@@ -365,7 +374,7 @@ impl Core {
     }
 }
 
-/// The name for an error: what was asked for, when there is no name yet.
+/// Returns the name for error messages, falling back to `generateName`.
 fn shown_name(object: &Value) -> &str {
     match meta::name(object) {
         "" => object.at("/metadata/generateName").and_then(Value::as_str).unwrap_or(""),

@@ -1,8 +1,9 @@
 //! The cache of conversion webhook results.
 //!
-//! What webhooks made of custom resources, kept for whoever asks next: a change is converted once for each served version, however many watch it.
+//! Each change is converted once per served version, regardless of the number of watchers.
 //!
-//! An object is known by its text, so that whatever differs is converted anew. When its definition changes, all are.
+//! Entries are keyed by the object's JSON and the CRD revision, so a change to either causes a new
+//! conversion.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -16,88 +17,93 @@ use tokio::sync::OnceCell;
 
 use crate::{contract::Encoded, limits};
 
-/// An object and the version that is wanted of it.
+/// An object and its target version.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct ConversionKey {
-    /// Such as `example.com/v2`.
+    /// The target API version, such as `example.com/v2`.
     pub(super) version: Arc<str>,
-    /// The revision of the definition.
+    /// The revision of the CRD.
     pub(super) declared_at: i64,
     pub(super) json: Bytes,
 }
 
-type Answer = Result<Arc<Encoded>, Status>;
+type ConversionResult = Result<Arc<Encoded>, Status>;
 
-/// See the module.
+/// Caches and deduplicates webhook conversions.
 #[derive(Default)]
 pub(super) struct Conversions {
-    kept: Mutex<Cache>,
-    /// Conversions under way. Whoever wants the same waits for their answer, right or wrong.
-    running: Mutex<HashMap<ConversionKey, Arc<OnceCell<Answer>>>>,
+    cache: Mutex<Cache>,
+    /// In-flight conversions. Concurrent callers with the same key share the result, including errors.
+    running: Mutex<HashMap<ConversionKey, Arc<OnceCell<ConversionResult>>>>,
 }
 
 #[derive(Default)]
 struct Cache {
     objects: HashMap<ConversionKey, Arc<Encoded>>,
-    /// The oldest first.
+    /// Keys in insertion order, oldest first.
     order: VecDeque<ConversionKey>,
     bytes: usize,
 }
 
 impl Conversions {
-    /// What was converted before.
-    pub(super) fn get(&self, wish: &ConversionKey) -> Option<Arc<Encoded>> {
-        self.kept.lock().objects.get(wish).cloned()
+    /// Returns a cached conversion.
+    pub(super) fn get(&self, key: &ConversionKey) -> Option<Arc<Encoded>> {
+        self.cache.lock().objects.get(key).cloned()
     }
 
-    /// Keeps a converted object; the oldest ones go when there are too many.
-    pub(super) fn keep(&self, wish: ConversionKey, object: Arc<Encoded>) {
-        let size = |wish: &ConversionKey, object: &Encoded| wish.json.len() + object.json.len();
-        let mut kept = self.kept.lock();
-        kept.bytes += size(&wish, &object);
-        if let Some(before) = kept.objects.insert(wish.clone(), object) {
-            kept.bytes -= size(&wish, &before);
+    /// Caches a converted object, evicting the oldest entries if over capacity.
+    pub(super) fn keep(&self, key: ConversionKey, object: Arc<Encoded>) {
+        let size = |key: &ConversionKey, object: &Encoded| key.json.len() + object.json.len();
+        let mut cache = self.cache.lock();
+        cache.bytes += size(&key, &object);
+        if let Some(before) = cache.objects.insert(key.clone(), object) {
+            cache.bytes -= size(&key, &before);
         } else {
-            kept.order.push_back(wish);
+            cache.order.push_back(key);
         }
-        while kept.bytes > limits::CONVERTED_BYTES_MAX {
-            let Some(oldest) = kept.order.pop_front() else { return };
-            if let Some(object) = kept.objects.remove(&oldest) {
-                kept.bytes -= size(&oldest, &object);
+        while cache.bytes > limits::CONVERTED_BYTES_MAX {
+            let Some(oldest) = cache.order.pop_front() else { return };
+            if let Some(object) = cache.objects.remove(&oldest) {
+                cache.bytes -= size(&oldest, &object);
             }
         }
     }
 
-    /// Converts one object, once for all who want it at the same time.
-    pub(super) async fn once(&self, wish: &ConversionKey, convert: impl Future<Output = Answer>) -> Answer {
-        let cell = Arc::clone(self.running.lock().entry(wish.clone()).or_default());
-        let run = Run { of: self, wish, cell };
+    /// Converts one object. Concurrent callers with the same key share one conversion.
+    pub(super) async fn once(
+        &self,
+        key: &ConversionKey,
+        convert: impl Future<Output = ConversionResult>,
+    ) -> ConversionResult {
+        let cell = Arc::clone(self.running.lock().entry(key.clone()).or_default());
+        let run = Run { of: self, key, cell };
         let convert = async {
-            let answer = convert.await;
-            if let Ok(object) = &answer {
-                self.keep(wish.clone(), Arc::clone(object));
+            let result = convert.await;
+            if let Ok(object) = &result {
+                self.keep(key.clone(), Arc::clone(object));
             }
-            answer
+            result
         };
         run.cell.get_or_init(|| convert).await.clone()
     }
 }
 
-/// Somebody who waits for a conversion. The last one to leave tidies up, also when he gives up.
+/// A guard for a caller that waits on a conversion. The last one dropped removes the in-flight entry, even on
+/// cancellation.
 struct Run<'a> {
     of: &'a Conversions,
-    wish: &'a ConversionKey,
-    cell: Arc<OnceCell<Answer>>,
+    key: &'a ConversionKey,
+    cell: Arc<OnceCell<ConversionResult>>,
 }
 
 impl Drop for Run<'_> {
     fn drop(&mut self) {
         let mut running = self.of.running.lock();
-        let is_ours = running.get(self.wish).is_some_and(|cell| Arc::ptr_eq(cell, &self.cell));
-        // One of them is the map's own.
+        let is_ours = running.get(self.key).is_some_and(|cell| Arc::ptr_eq(cell, &self.cell));
+        // The map holds one of the references.
         let is_last = Arc::strong_count(&self.cell) <= 2;
         if is_ours && (is_last || self.cell.initialized()) {
-            running.remove(self.wish);
+            running.remove(self.key);
         }
     }
 }
@@ -114,7 +120,7 @@ mod tests {
         codec::with_facts(json.into(), 1, &[].into()).unwrap()
     }
 
-    fn wish(name: &str) -> ConversionKey {
+    fn key(name: &str) -> ConversionKey {
         ConversionKey {
             version: "x.io/v2".into(),
             declared_at: 1,
@@ -123,31 +129,31 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_go_when_there_are_too_many() {
+    fn a_full_cache_evicts_the_oldest_entries() {
         let (conversions, half) = (Conversions::default(), limits::CONVERTED_BYTES_MAX / 2 - 1000);
         for name in ["a", "b", "a", "c"] {
-            conversions.keep(wish(name), object(name, half));
+            conversions.keep(key(name), object(name, half));
         }
-        let has = |name: &str| conversions.get(&wish(name)).is_some();
+        let has = |name: &str| conversions.get(&key(name)).is_some();
         assert!(!has("a") && has("b") && has("c"));
-        assert!(conversions.kept.lock().bytes <= limits::CONVERTED_BYTES_MAX);
+        assert!(conversions.cache.lock().bytes <= limits::CONVERTED_BYTES_MAX);
     }
 
     #[tokio::test]
-    async fn all_who_wait_for_a_conversion_get_its_answer() {
+    async fn concurrent_callers_share_one_conversion() {
         let (conversions, calls) = (Conversions::default(), AtomicUsize::new(0));
         let fail = || async {
             calls.fetch_add(1, Ordering::Relaxed);
             tokio::task::yield_now().await;
             Err(Status::internal("no"))
         };
-        let wish = wish("a");
-        let (a, b) = tokio::join!(conversions.once(&wish, fail()), conversions.once(&wish, fail()));
+        let key = key("a");
+        let (a, b) = tokio::join!(conversions.once(&key, fail()), conversions.once(&key, fail()));
         assert!(a.is_err() && b.is_err());
         assert_eq!(calls.load(Ordering::Relaxed), 1);
-        // A failure is not kept.
-        conversions.once(&wish, async { Ok(object("a", 1)) }).await.unwrap();
-        assert!(conversions.get(&wish).is_some());
+        // Failures are not cached.
+        conversions.once(&key, async { Ok(object("a", 1)) }).await.unwrap();
+        assert!(conversions.get(&key).is_some());
         assert!(conversions.running.lock().is_empty());
     }
 }

@@ -1,4 +1,5 @@
-//! Objects in the version that somebody wants: between the store, where a custom resource may lie in any of its versions, and the verbs.
+//! Version conversion between the verbs and the store, where a custom resource may be stored in any of its
+//! versions.
 
 use std::{ops::Range, sync::Arc};
 
@@ -15,16 +16,21 @@ use crate::{
     tree::set,
 };
 
-/// Whether the fields of a selection are there only once a conversion has made the version of `row` from what is stored.
+/// Whether the selection's fields can be evaluated only after converting objects to the version of `row`.
 pub(crate) fn is_selected_converted(row: &Resource, selection: &Selection) -> bool {
     matches!(row.conversion, Conversion::Webhook(_) | Conversion::Function(_))
         && selection.names_declared_fields()
 }
 
 impl Core {
-    /// A stored object as the verbs work on it: a built-in one as it is, a custom one in the version of `row`.
-    pub(super) async fn worked_on(&self, row: &Resource, object: &Encoded) -> Result<Value, Status> {
-        let is_other = row.is_custom() && !codec::says_version(&object.json.bytes(), &row.api_version());
+    /// Parses a stored object for the verbs. Custom resources are converted to the version of `row`; built-in
+    /// objects are not converted.
+    pub(super) async fn parse_in_request_version(
+        &self,
+        row: &Resource,
+        object: &Encoded,
+    ) -> Result<Value, Status> {
+        let is_other = row.is_custom() && !codec::has_api_version(&object.json.bytes(), &row.api_version());
         match &row.conversion {
             Conversion::Webhook(_) if is_other => {
                 let served = self.served(row, vec![Arc::new(object.clone())]).await?;
@@ -35,7 +41,7 @@ impl Core {
         }
     }
 
-    /// The reverse: what is written to the store.
+    /// Converts a custom resource to its storage version.
     pub(super) async fn to_be_stored(&self, row: &Resource, object: Value) -> Result<Value, Status> {
         match &row.location {
             Some(location) if row.is_custom() => {
@@ -45,7 +51,7 @@ impl Core {
         }
     }
 
-    /// An object of a custom resource in one of its versions.
+    /// Converts a custom resource to the API version `wanted`.
     pub(super) async fn as_version(
         &self,
         row: &Resource,
@@ -71,7 +77,7 @@ impl Core {
         }
     }
 
-    /// Objects of the cache as `row` serves them, in their order.
+    /// Converts cached objects to the version that `row` serves, preserving their order.
     pub(crate) async fn served(
         &self,
         row: &Resource,
@@ -82,7 +88,7 @@ impl Core {
         }
         let wanted = row.api_version();
         let is_other =
-            |object: &Encoded| !row.is_custom() || !codec::says_version(&object.json.bytes(), &wanted);
+            |object: &Encoded| !row.is_custom() || !codec::has_api_version(&object.json.bytes(), &wanted);
         let others: Vec<usize> = (0..objects.len()).filter(|at| is_other(&objects[*at])).collect();
         if let Conversion::Webhook(webhook) = &row.conversion {
             self.converted(row, webhook, &mut objects, others).await?;
@@ -102,7 +108,7 @@ impl Core {
         Ok(objects)
     }
 
-    /// Replaces the objects at `places` by what the webhook makes of them, or made before.
+    /// Converts the objects at the given indexes in place, using the cache or the webhook.
     async fn converted(
         &self,
         row: &Resource,
@@ -114,35 +120,37 @@ impl Core {
         let declared_at = row.location.as_ref().map_or(0, |location| location.declared_at);
         let mut missing = Vec::new();
         for at in places {
-            let wish =
+            let key =
                 ConversionKey { version: Arc::clone(&version), declared_at, json: objects[at].json.bytes() };
-            match self.conversions.get(&wish) {
+            match self.conversions.get(&key) {
                 Some(known) => objects[at] = known,
-                None => missing.push((at, wish)),
+                None => missing.push((at, key)),
             }
         }
-        if let [(at, wish)] = missing.as_slice() {
-            // A change that all watchers hear of at once.
+        if let [(at, key)] = missing.as_slice() {
+            // A single object is typically a change delivered to all watchers at once, so share the
+            // conversion.
             let convert = async {
-                let mut converted = self.ask(webhook, &version, &[&objects[*at]]).await?;
+                let mut converted = self.call_conversion_webhook(webhook, &version, &[&objects[*at]]).await?;
                 converted.pop().ok_or_else(lost)
             };
-            let converted = self.conversions.once(wish, convert).await?;
+            let converted = self.conversions.once(key, convert).await?;
             objects[*at] = converted;
             return Ok(());
         }
         for part in parts(&missing) {
-            let asked: Vec<&Encoded> = missing[part.clone()].iter().map(|(at, _)| &*objects[*at]).collect();
-            let converted = self.ask(webhook, &version, &asked).await?;
-            for ((at, wish), object) in missing[part].iter().zip(converted) {
-                self.conversions.keep(wish.clone(), Arc::clone(&object));
+            let requested: Vec<&Encoded> =
+                missing[part.clone()].iter().map(|(at, _)| &*objects[*at]).collect();
+            let converted = self.call_conversion_webhook(webhook, &version, &requested).await?;
+            for ((at, key), object) in missing[part].iter().zip(converted) {
+                self.conversions.keep(key.clone(), Arc::clone(&object));
                 objects[*at] = object;
             }
         }
         Ok(())
     }
 
-    async fn ask(
+    async fn call_conversion_webhook(
         &self,
         webhook: &Value,
         wanted: &str,
@@ -153,7 +161,7 @@ impl Core {
         objects.iter().zip(&converted).map(|(object, tree)| encoded(object, tree)).collect()
     }
 
-    /// As [`Self::served`], with the facts that selections ask for read from what is served.
+    /// Like [`Self::served`], but also extracts the selectable fields from the converted objects.
     pub(crate) async fn served_to_select(
         &self,
         row: &Resource,
@@ -166,35 +174,35 @@ impl Core {
         served.iter().map(read).collect()
     }
 
-    /// A change as those see it who watch `row`.
+    /// Converts a change to the version that `row` serves.
     pub(super) async fn served_change(&self, row: &Resource, change: &Change) -> Result<Change, Status> {
-        // Should it cease to match, then the state before is told at the revision of the change.
+        // If the object stops matching, its previous state is sent at the revision of the change.
         let before = change.before.as_ref().map(|before| codec::at_revision(before, change.revision));
         let objects = [Some(Arc::clone(&change.object)), before].into_iter().flatten().collect();
         let mut served = self.served_to_select(row, objects).await?.into_iter();
-        let object = served.next().ok_or_else(|| Status::internal("a conversion lost its object"))?;
+        let object = served.next().ok_or_else(|| Status::internal("conversion returned no object"))?;
         Ok(Change { revision: change.revision, object, before: served.next(), deleted: change.deleted })
     }
 }
 
 fn lost() -> Status {
-    Status::internal("a conversion lost its object")
+    Status::internal("conversion returned no object")
 }
 
-/// The same object with another text.
+/// Returns a copy of `object` with its JSON replaced by `tree`.
 fn encoded(object: &Encoded, tree: &Value) -> Result<Arc<Encoded>, Status> {
     Ok(Arc::new(object.with_json(codec::unstored(tree)?.into())))
 }
 
-/// As few calls as the size of a request allows.
+/// Splits objects into as few batches as the request size limit allows.
 fn parts(missing: &[(usize, ConversionKey)]) -> Vec<Range<usize>> {
     let (mut parts, mut start, mut bytes) = (Vec::new(), 0, 0);
-    for (at, (_, wish)) in missing.iter().enumerate() {
-        if at > start && bytes + wish.json.len() > limits::CONVERSION_BYTES_MAX {
+    for (at, (_, key)) in missing.iter().enumerate() {
+        if at > start && bytes + key.json.len() > limits::CONVERSION_BYTES_MAX {
             parts.push(start..at);
             (start, bytes) = (at, 0);
         }
-        bytes += wish.json.len();
+        bytes += key.json.len();
     }
     if start < missing.len() {
         parts.push(start..missing.len());

@@ -1,4 +1,4 @@
-//! What every verb holds.
+//! The state shared by all verbs.
 
 use std::{
     sync::{Arc, OnceLock},
@@ -27,7 +27,7 @@ use crate::{
     storage::{Cache, Commit, Dry, Live, Snapshot, Storage},
 };
 
-/// Shared by all verbs.
+/// The storage, catalog and options shared by all verbs.
 pub(crate) struct Core {
     pub(crate) storage: Storage,
     pub(crate) options: Options,
@@ -37,17 +37,17 @@ pub(crate) struct Core {
     pub(crate) idle_leases: IdleLeases,
     pub(super) ledgers: Ledgers,
     pub(super) conversions: Conversions,
-    /// Lent by the transport when it starts.
+    /// The webhook client, installed by the transport layer at startup.
     pub(crate) webhooks: OnceLock<Arc<dyn Webhooks>>,
-    /// Lent by the transport, too: what callers may do.
+    /// The authorizer, installed by the transport layer at startup.
     pub(crate) authorization: OnceLock<Arc<dyn Authorization>>,
     plugin_states: States,
     pub(crate) past: past_state::Shared,
-    /// The revision up to which custom resources are served as they are defined; -1 until all definitions have been read once.
+    /// The revision up to which CRD changes are reflected in the catalog, or -1 before the initial sync.
     pub(crate) followed: watch::Sender<i64>,
 }
 
-/// Where node ports are held.
+/// Returns the storage location of node port allocations.
 pub(crate) fn ports_location() -> StorageLocation {
     let kind = api::GroupVersionKind::new("ranges", "v1", "NodePort");
     StorageLocation::new(kind, catalog::prefix("ranges", "nodeports"), Arc::default())
@@ -73,7 +73,7 @@ impl Core {
         }
     }
 
-    /// Brings the built-in rows to the version that is to be served now, and returns it.
+    /// Updates the built-in resources to the currently configured Kubernetes version, and returns it.
     pub(crate) fn follow_version(&self) -> KubernetesVersion {
         if self.catalog.load().version() != self.options.version.now() {
             self.catalog.rcu(|catalog| {
@@ -84,29 +84,29 @@ impl Core {
         self.catalog.load().version()
     }
 
-    /// Who decides what callers may do.
+    /// Returns the authorizer, if installed.
     pub(crate) fn authorizer(&self) -> Option<&dyn Authorization> {
         self.authorization.get().map(|authorization| &**authorization)
     }
 
-    /// The means to call webhooks.
+    /// Returns the webhook client. Fails if none is installed.
     pub(crate) fn webhooks(&self) -> Result<&dyn Webhooks, Status> {
-        let lent = self.webhooks.get().map(|webhooks| &**webhooks);
-        lent.ok_or_else(|| Status::internal("no transport has lent the means to call webhooks"))
+        let installed = self.webhooks.get().map(|webhooks| &**webhooks);
+        installed.ok_or_else(|| Status::internal("no webhook client is available"))
     }
 
-    /// The time until the next tick of a clock with this period that is ahead by `phase_ms`.
+    /// Returns the time until the next tick of a timer with the given period, advanced by `phase_ms`.
     pub(super) fn until_tick(&self, period: Duration, phase_ms: u64) -> Duration {
         let passed = self.started.elapsed().as_nanos() + u128::from(phase_ms) * 1_000_000;
         period - Duration::from_nanos(u64::try_from(passed % period.as_nanos()).unwrap_or(0))
     }
 
-    /// The row of a resource.
+    /// Looks up a resource. Fails if it is not served.
     pub(crate) fn row(&self, scope: &Scope) -> Result<Arc<Resource>, Status> {
         self.catalog.load().get(&scope.resource).cloned().ok_or_else(Status::no_such_resource)
     }
 
-    /// Its place and cache; resources without storage have none.
+    /// Returns a resource's watch cache. Fails for resources without storage.
     pub(crate) fn cache(&self, row: &Resource) -> Result<Arc<Cache>, Status> {
         let location = row
             .location
@@ -115,12 +115,13 @@ impl Core {
         Ok(self.storage.cache(location))
     }
 
-    /// The same for a request that can go to the store instead. Events outnumber pods five to one and are seldom read, so their
-    /// cache stays empty until somebody watches them or lists very many.
+    /// Like `cache`, but does not start loading the Event cache. Use this for requests that can read from the
+    /// store instead. Events outnumber pods five to one and are rarely read, so they are cached only for a
+    /// watch or a very large list.
     pub(super) fn cache_on_demand(&self, row: &Resource) -> Result<Arc<Cache>, Status> {
         match &row.location {
             Some(location) if row.strategy.ttl_s(&self.options).is_some() => {
-                Ok(self.storage.cache_as_it_is(location))
+                Ok(self.storage.cache_without_loading(location))
             }
             _ => self.cache(row),
         }
@@ -132,12 +133,12 @@ impl Core {
         self.cache(&row).ok()
     }
 
-    /// The cache of held node ports.
+    /// Returns the cache of node port allocations.
     pub(crate) fn ports(&self) -> Arc<Cache> {
         self.storage.cache(&ports_location())
     }
 
-    /// How writes end: for real, or as if.
+    /// Returns the committer for a real or dry-run write.
     pub(crate) fn writer<'a>(&'a self, caller: &'a Caller, dry_run: bool) -> Box<dyn Commit + 'a> {
         let author = self.options.history.enabled.then_some(caller);
         if dry_run { Box::new(Dry(&self.storage)) } else { Box::new(Live(&self.storage, author)) }
@@ -231,18 +232,18 @@ impl Lookup for Core {
         self.viewed(request, through, object).await
     }
 
-    async fn take_back(
+    async fn merge_view(
         &self,
         request: &admission::Request<'_>,
         through: &Resource,
         before: &Value,
         viewed: Value,
     ) -> Result<Value, Status> {
-        self.taken_back(request, through, before, viewed).await
+        self.merged_view(request, through, before, viewed).await
     }
 }
 
-/// Namespaces are for namespaced resources only.
+/// Checks that the request's namespace is consistent with the resource's scope.
 pub(crate) fn check_scope(row: &Resource, namespace: &str, needs_namespace: bool) -> Result<(), Status> {
     match (row.namespaced, namespace.is_empty()) {
         (false, false) => Err(Status::no_such_resource()),

@@ -1,4 +1,4 @@
-//! Create: POST of an object, and the creating half of PUT and apply.
+//! Create: POST of an object, and creation through PUT or apply.
 
 use api::{Reason, Status, meta, objects::Target, pointer::Pointer as _};
 use serde_json::Value;
@@ -45,7 +45,7 @@ pub(crate) async fn create(call: Call<'_>, mut body: Value) -> Result<Written, S
     }
 }
 
-/// Creates from an object in its stored version, defaults applied.
+/// Creates an object that is already defaulted and in its storage version.
 pub(super) async fn create_object(
     call: Call<'_>,
     row: &Resource,
@@ -58,7 +58,8 @@ pub(super) async fn create_object(
         let why = "create not allowed while custom resource definition is terminating";
         return Err(Status::forbidden(&row.group_resource(), meta::name(&object), why));
     }
-    // It is the store that refuses a resource version upstream: admission has the first word, and a dry run passes.
+    // A create must not set a resource version, but report that error late. Upstream checks this in the
+    // storage layer, so admission errors take precedence and a dry run succeeds.
     let has_version = !applied && !options.dry_run && !matches!(meta::resource_version(&object), "" | "0");
     let now = clock::now();
     metadata::wipe(&mut object);
@@ -76,7 +77,8 @@ pub(super) async fn create_object(
         1
     };
     let mut collisions = 0;
-    // Retries are rare, and text is much cheaper to keep than a copy of the tree.
+    // Keep the object serialized for retries. They are rare, and serializing is much cheaper than cloning the
+    // parsed value.
     let for_retry =
         if attempts > 1 { serde_json::to_vec(&object).map_err(Status::internal)? } else { Vec::new() };
     for attempt in 0..attempts {
@@ -86,9 +88,10 @@ pub(super) async fn create_object(
         };
         let name = prefix.as_deref().unwrap_or_else(|| meta::name(&draft)).to_owned();
         let target = Target { name, ..target.clone() };
-        let said = Warnings::default();
-        let write = Write { target: &target, applied, ..call.write(row, &now, &said) };
-        // What the cluster adds is not the writer's: an apply that leaves it out would take it away.
+        let admission_warnings = Warnings::default();
+        let write = Write { target: &target, applied, ..call.write(row, &now, &admission_warnings) };
+        // Record ownership before admission. If the client owned fields added by admission, a later apply
+        // that omits them would remove them.
         let mut apart = (!applied && write.can_split(Operation::Create).await?).then(Unparsed::default);
         write.track(None, &mut draft, apart.as_mut())?;
         let mut mutated = write.mutate(Operation::Create, None, draft).await?;
@@ -102,7 +105,7 @@ pub(super) async fn create_object(
         write.prepare_create(mutated.object_mut());
         write.validate(None, &mut mutated)?;
         if has_version {
-            write.judge(None, mutated).await?;
+            write.admit_validating(None, mutated).await?;
             return Err(Status::bad_request("resourceVersion should not be set on objects to be created"));
         }
         if attempt == 0 {
@@ -110,8 +113,8 @@ pub(super) async fn create_object(
         }
         match write.put(None, 0, mutated, attempt > 0).await? {
             Outcome::Done { revision, stored } => {
-                warnings.extend(said.take());
-                let json = write.answer(&stored, revision).await?;
+                warnings.extend(admission_warnings.take());
+                let json = write.response_body(&stored, revision).await?;
                 return Ok(Written { json, warnings, created: true });
             }
             Outcome::Conflict(_) if prefix.is_some() && collisions < limits::GENERATE_NAME_ATTEMPTS => {
@@ -128,7 +131,7 @@ pub(super) async fn create_object(
     Err(Status::modified(&row.group_resource(), &target.name))
 }
 
-/// Upstream keeps names within 63 characters.
+/// Appends a random suffix, truncating the prefix so that the name fits in 63 characters, as upstream.
 fn generated(prefix: &str) -> String {
     const PREFIX_MAX: usize = 58;
     let cut = prefix.char_indices().map(|(at, _)| at).find(|at| *at >= PREFIX_MAX).unwrap_or(prefix.len());

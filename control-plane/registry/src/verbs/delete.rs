@@ -1,4 +1,4 @@
-//! Delete: preconditions, propagation, grace, finalizers, and then the object.
+//! Delete: preconditions, propagation policy, grace period, finalizers and removal.
 
 use api::{Status, meta, pointer::Pointer as _, status::Cause};
 use async_trait::async_trait;
@@ -28,8 +28,8 @@ use crate::{
 const ORPHAN: &str = "orphan";
 const FOREGROUND: &str = "foregroundDeletion";
 
-/// Groups and resources whose deletion answers with the object; others answer with a `Status`. As upstream's stores have it.
-const SHOWN: [(&str, &str); 18] = [
+/// Resources whose deletion returns the object instead of a `Status`, as upstream.
+const RETURNS_DELETED_OBJECT: [(&str, &str); 18] = [
     ("", "namespaces"),
     ("", "persistentvolumeclaims"),
     ("", "persistentvolumes"),
@@ -58,10 +58,10 @@ pub(super) struct ParsedOptions {
     /// The precondition on the resource version, or empty.
     pub(super) resource_version: String,
     propagation: Option<Propagation>,
-    /// As the caller wrote it.
+    /// The original `DeleteOptions` from the client.
     options: Value,
-    /// Whether admission has been asked already, about an eviction.
-    pub(super) is_judged: bool,
+    /// Whether the deletion was already admitted as an eviction.
+    pub(super) is_admitted: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -108,11 +108,11 @@ impl ParsedOptions {
             resource_version: text(options, "/preconditions/resourceVersion").to_owned(),
             propagation,
             options: options.clone(),
-            is_judged: false,
+            is_admitted: false,
         })
     }
 
-    /// Whether the object is the one that is meant.
+    /// Checks the UID and resource version preconditions.
     pub(super) fn check(&self, row: &Resource, object: &Value) -> Result<(), Status> {
         let differs = |what: &str, wanted: &str, is: &str| {
             let why = format!(
@@ -129,7 +129,7 @@ impl ParsedOptions {
         Ok(())
     }
 
-    /// The finalizers after the deletion was asked for, if that changes them.
+    /// Returns the finalizers after applying the propagation policy, or `None` if unchanged.
     fn finalizers(&self, row: &Resource, object: &Value) -> Option<Vec<String>> {
         let before: Vec<String> = meta::finalizers(object).map(str::to_owned).collect();
         let has = |name: &str| before.iter().any(|f| f == name);
@@ -157,54 +157,59 @@ pub(crate) async fn delete(call: Call<'_>, delete_options: Value) -> Result<Dele
         return Err(Status::method_not_allowed(&row.group_resource(), "delete"));
     }
     check_scope(&row, &target.scope.namespace, true)?;
-    let wish = ParsedOptions::parse(&delete_options)?;
+    let parsed_options = ParsedOptions::parse(&delete_options)?;
     let mut options = options.clone();
     options.dry_run |= items(delete_options.get("dryRun")).any(|stage| stage == "All");
-    one(Call { options: &options, ..call }, &row, &wish).await
+    one(Call { options: &options, ..call }, &row, &parsed_options).await
 }
 
 /// Deletes one object.
-pub(super) async fn one(call: Call<'_>, row: &Resource, wish: &ParsedOptions) -> Result<Deletion, Status> {
-    let said = Warnings::default();
-    let mut removal = Removal { call, row, wish, said: &said };
+pub(super) async fn one(
+    call: Call<'_>,
+    row: &Resource,
+    parsed_options: &ParsedOptions,
+) -> Result<Deletion, Status> {
+    let admission_warnings = Warnings::default();
+    let mut removal = Removal { call, row, parsed_options, admission_warnings: &admission_warnings };
     let deleted = until_written(call.core, row, call.target, &mut removal).await?;
     let deleted = deleted.ok_or_else(|| Status::not_found(&row.group_resource(), &call.target.name))?;
-    Ok(Deletion { deleted, warnings: said.take() })
+    Ok(Deletion { deleted, warnings: admission_warnings.take() })
 }
 
 struct Removal<'a> {
     call: Call<'a>,
     row: &'a Resource,
-    wish: &'a ParsedOptions,
-    said: &'a Warnings,
+    parsed_options: &'a ParsedOptions,
+    admission_warnings: &'a Warnings,
 }
 
 #[async_trait]
 impl attempts::Write for Removal<'_> {
-    type Answer = Deleted;
+    type Output = Deleted;
 
     fn is_refused(&self) -> bool {
-        self.said.is_refused()
+        self.admission_warnings.is_refused()
     }
 
     async fn attempt(&mut self, current: &Encoded, fresh: bool) -> Result<Attempt<Deleted>, Status> {
-        let Self { call, row, wish, said } = *self;
+        let Self { call, row, parsed_options, admission_warnings } = *self;
         let core = call.core;
-        let old = core.worked_on(row, current).await?;
-        wish.check(row, &old)?;
+        let old = core.parse_in_request_version(row, current).await?;
+        parsed_options.check(row, &old)?;
         let now = clock::now();
-        let write = Write { applied: true, ..call.write(row, &now, said) };
-        if !wish.is_judged {
+        let write = Write { applied: true, ..call.write(row, &now, admission_warnings) };
+        if !parsed_options.is_admitted {
             let request = write.request(Operation::Delete, Some(&old));
-            admission::admit(&Request { deletion: Some(&wish.options), ..request }, Value::Null).await?;
+            admission::admit(&Request { deletion: Some(&parsed_options.options), ..request }, Value::Null)
+                .await?;
         }
-        let outcome = match marked(row, wish, &old, &now) {
-            Marked::Go => write.remove(&old, current.revision, fresh).await?,
-            Marked::Unchanged => {
+        let outcome = match plan_deletion(row, parsed_options, &old, &now) {
+            DeletionPlan::Remove => write.remove(&old, current.revision, fresh).await?,
+            DeletionPlan::Unchanged => {
                 let json = core.show(row, Facet::Main, current.json.bytes()).await?;
                 return Ok(Attempt::Unchanged(Deleted::Terminating(json)));
             }
-            Marked::Stay(object) => {
+            DeletionPlan::MarkTerminating(object) => {
                 let mutated = admission::terminating(object);
                 write.put(Some(&old), current.revision, mutated, fresh).await?
             }
@@ -214,17 +219,17 @@ impl attempts::Write for Removal<'_> {
                 Attempt::Done(removed(core, row, &old, current, revision).await?)
             }
             Outcome::Done { revision, stored } => {
-                Attempt::Done(Deleted::Terminating(write.answer(&stored, revision).await?))
+                Attempt::Done(Deleted::Terminating(write.response_body(&stored, revision).await?))
             }
             Outcome::Conflict(found) => {
-                Attempt::Beaten(found.and_then(|kv| core.cache_on_demand(row).ok()?.object(&kv)))
+                Attempt::LostRace(found.and_then(|kv| core.cache_on_demand(row).ok()?.object(&kv)))
             }
             Outcome::SideConflict => Attempt::Again,
         })
     }
 }
 
-/// What is answered when an object has gone.
+/// Builds the response for a removed object.
 async fn removed(
     core: &Core,
     row: &Resource,
@@ -232,39 +237,39 @@ async fn removed(
     current: &Encoded,
     revision: i64,
 ) -> Result<Deleted, Status> {
-    if SHOWN.contains(&(row.group.as_str(), row.plural.as_str())) {
+    if RETURNS_DELETED_OBJECT.contains(&(row.group.as_str(), row.plural.as_str())) {
         let last = codec::at_revision(current, revision);
         return Ok(Deleted::Removed(core.show(row, Facet::Main, last.json.bytes()).await?));
     }
     Ok(Deleted::Gone(Status::success(&row.group_resource(), meta::name(old), meta::uid(old))))
 }
 
-/// What a deletion makes of an object.
+/// The effect of a deletion on an object.
 #[derive(Debug, PartialEq)]
-enum Marked {
-    /// Nothing holds it.
-    Go,
-    /// It is terminating already, and this changes nothing.
+enum DeletionPlan {
+    /// The object can be removed immediately.
+    Remove,
+    /// The object is already terminating and does not change.
     Unchanged,
-    /// It stays, so marked.
-    Stay(Value),
+    /// The object remains, updated to this terminating state.
+    MarkTerminating(Value),
 }
 
-/// Decides how a deletion goes.
-fn marked(row: &Resource, wish: &ParsedOptions, old: &Value, now: &str) -> Marked {
+/// Decides whether to remove the object or mark it as terminating.
+fn plan_deletion(row: &Resource, parsed_options: &ParsedOptions, old: &Value, now: &str) -> DeletionPlan {
     let mut object = old.clone();
-    if let Some(finalizers) = wish.finalizers(row, old) {
+    if let Some(finalizers) = parsed_options.finalizers(row, old) {
         match finalizers.is_empty() {
             true => _ = take(&mut object, &["metadata", "finalizers"]),
             false => set(&mut object, &["metadata", "finalizers"], json!(finalizers)),
         }
     }
-    let grace_s = match row.strategy.grace(old, wish.grace_s) {
+    let grace_s = match row.strategy.grace(old, parsed_options.grace_s) {
         Grace::None => 0,
         Grace::Seconds(seconds) => seconds,
     };
     if meta::is_terminating(old) {
-        shorten(&mut object, old, grace_s, wish.grace_s.is_some());
+        shorten(&mut object, old, grace_s, parsed_options.grace_s.is_some());
     } else {
         set(&mut object, &["metadata", "deletionTimestamp"], clock::after(now, grace_s));
         set(&mut object, &["metadata", "deletionGracePeriodSeconds"], grace_s);
@@ -274,18 +279,18 @@ fn marked(row: &Resource, wish: &ParsedOptions, old: &Value, now: &str) -> Marke
         row.strategy.prepare_terminating(&mut object);
     }
     if is_finished(row, &object) {
-        Marked::Go
+        DeletionPlan::Remove
     } else if object == *old {
-        Marked::Unchanged
+        DeletionPlan::Unchanged
     } else {
-        Marked::Stay(object)
+        DeletionPlan::MarkTerminating(object)
     }
 }
 
-/// A second deletion may shorten the grace period of the first, never prolong it.
-fn shorten(object: &mut Value, old: &Value, grace_s: i64, asked: bool) {
+/// A repeated deletion may shorten the grace period, but never extend it.
+fn shorten(object: &mut Value, old: &Value, grace_s: i64, requested: bool) {
     let before_s = old.at("/metadata/deletionGracePeriodSeconds").and_then(Value::as_i64).unwrap_or(0);
-    if !asked || grace_s >= before_s {
+    if !requested || grace_s >= before_s {
         return;
     }
     let due = text(old, "/metadata/deletionTimestamp");

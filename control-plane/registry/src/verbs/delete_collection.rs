@@ -1,4 +1,4 @@
-//! Delete everything that matches.
+//! DeleteCollection: deletes all matching objects.
 
 use api::{
     Reason, Status,
@@ -14,7 +14,8 @@ use crate::{
     strategy::rules::items,
 };
 
-/// See [`crate::Registry::delete_collection`]. Deletions run side by side, so the store commits them together.
+/// See [`crate::Registry::delete_collection`]. Deletions run concurrently, so that the store batches their
+/// commits.
 pub(crate) async fn delete_collection(
     core: &Core,
     caller: &Caller,
@@ -27,17 +28,20 @@ pub(crate) async fn delete_collection(
     if row.location.is_none() || !row.serves("deletecollection") {
         return Err(Status::method_not_allowed(&row.group_resource(), "deletecollection"));
     }
-    let wish = delete::ParsedOptions::parse(&delete_options)?;
+    let parsed_options = delete::ParsedOptions::parse(&delete_options)?;
     let mut write = write.clone();
     write.dry_run |= items(delete_options.get("dryRun")).any(|stage| stage == "All");
     let listed = list::list(core, scope, options).await?;
-    // Waiting for a turn later would suspend the deletions under way, with their locks held and their webhooks timing out.
+    // Acquire the heavy request permit now. Waiting later would suspend in-flight deletions while they hold
+    // locks and their webhooks time out.
     crate::offload::weigh(listed.items.iter().map(|object| object.json.len()).max().unwrap_or(0)).await;
-    let (row, wish, write) = (&row, &wish, &write);
+    let (row, parsed_options, write) = (&row, &parsed_options, &write);
     stream::iter(listed.items.iter().cloned())
         .map(|object| async move {
             let target = Target::new(scope.resource.clone(), &object.namespace, &object.name);
-            match delete::one(Call { core, caller, target: &target, options: write }, row, wish).await {
+            match delete::one(Call { core, caller, target: &target, options: write }, row, parsed_options)
+                .await
+            {
                 Err(status) if !status.is(Reason::NotFound) => Err(status),
                 Ok(_) | Err(_) => Ok(()),
             }

@@ -1,4 +1,4 @@
-//! Eviction: a deletion that asks the disruption budgets first.
+//! Eviction: a pod deletion that respects PodDisruptionBudgets.
 
 use api::{
     Reason, Status, meta,
@@ -39,35 +39,36 @@ pub(super) async fn evict(call: Call<'_>, mut body: Value) -> Result<Written, St
     let call = Call { options: &options, ..call };
     let body = posted::admit(call, &row, Operation::Create, body, &mut warnings).await?;
     let mut wanted = delete::ParsedOptions::parse(body.get("deleteOptions").unwrap_or(&Value::Null))?;
-    wanted.is_judged = true;
-    // Whoever may not delete the pod spends no budget, and leaves no mark on it.
+    wanted.is_admitted = true;
+    // Dry-run the deletion first, so that a rejected eviction neither consumes budget nor modifies the pod.
     let trial = WriteOptions { dry_run: true, ..options.clone() };
     delete::one(Call { target: &pod_target, options: &trial, ..call }, &row, &wanted).await?;
     let cache = core.cache(&row)?;
     for _ in 0..limits::WRITE_ATTEMPTS_MAX {
-        core.storage.be_current(&cache).await?;
+        core.storage.wait_current(&cache).await?;
         let pod = cache.get(&target.scope.namespace, &target.name);
         let pod = pod.ok_or_else(|| Status::not_found(&row.group_resource(), &target.name))?;
         let tree = pod.tree()?;
         let is_pending = is_pending(&tree);
         let costs_nothing =
             is_pending || needs_budget(&tree) && !spend_budget(call, &target.scope.namespace, &tree).await?;
-        let mut wish = wanted.clone();
-        let is_exact = costs_nothing && wish.resource_version.is_empty();
+        let mut parsed_options = wanted.clone();
+        let is_exact = costs_nothing && parsed_options.resource_version.is_empty();
         if is_exact {
-            // It goes as the pod that it is, not as one that has just become ready.
-            wish.resource_version = pod.revision.to_string();
+            // Make the deletion conditional on the resource version, so that a pod that has just become ready
+            // is not deleted without a check of its PodDisruptionBudget.
+            parsed_options.resource_version = pod.revision.to_string();
         }
         let deletion = async {
             if !options.dry_run {
-                mark(call, &row, &mut wish).await?;
+                mark(call, &row, &mut parsed_options).await?;
             }
-            delete::one(Call { target: &pod_target, ..call }, &row, &wish).await
+            delete::one(Call { target: &pod_target, ..call }, &row, &parsed_options).await
         };
         match deletion.await {
-            // It may run by now, and have a budget.
+            // The pod may be running now and subject to a budget, so retry.
             Err(status) if is_exact && is_pending && status.is(Reason::Conflict) => {}
-            // Whoever evicts tries again after this answer, and not after a conflict.
+            // Eviction clients retry after a 429, but not after a conflict.
             Err(status) if is_exact && status.is(Reason::Conflict) => {
                 return Err(Status::too_many_requests(VIOLATED, 10));
             }
@@ -78,10 +79,14 @@ pub(super) async fn evict(call: Call<'_>, mut body: Value) -> Result<Written, St
     Err(Status::modified(&row.group_resource(), &target.name))
 }
 
-/// Notes on the pod that it goes for a reason that is not its own: Jobs do not count that as a failure. What `wish` demands of the pod must hold
-/// now, and hold afterwards for the pod as it is then. The server does that, whoever evicts.
-async fn mark(call: Call<'_>, row: &Resource, wish: &mut delete::ParsedOptions) -> Result<(), Status> {
-    let (server, wanted) = (Caller::server(), &*wish);
+/// Sets the `DisruptionTarget` condition, so that Jobs need not count the eviction as a failure. Checks the
+/// delete preconditions, then updates them to match the modified pod. The write uses the server's identity.
+async fn mark(
+    call: Call<'_>,
+    row: &Resource,
+    parsed_options: &mut delete::ParsedOptions,
+) -> Result<(), Status> {
+    let (server, wanted) = (Caller::server(), &*parsed_options);
     let modify = Call { caller: &server, ..call }.modify(row, Facet::Status);
     let written = modify
         .run(|old| {
@@ -92,9 +97,9 @@ async fn mark(call: Call<'_>, row: &Resource, wish: &mut delete::ParsedOptions) 
             Ok(Proposal { object, warnings: Vec::new(), applied: true })
         })
         .await?;
-    if let Some(written) = written.filter(|_| !wish.resource_version.is_empty()) {
+    if let Some(written) = written.filter(|_| !parsed_options.resource_version.is_empty()) {
         let pod: Value = serde_json::from_slice(&written.json).map_err(Status::internal)?;
-        meta::resource_version(&pod).clone_into(&mut wish.resource_version);
+        meta::resource_version(&pod).clone_into(&mut parsed_options.resource_version);
     }
     Ok(())
 }
@@ -103,12 +108,13 @@ fn is_pending(pod: &Value) -> bool {
     text(pod, "/status/phase") == "Pending" && !meta::is_terminating(pod)
 }
 
-/// A pod that does not run, or is on its way out, disrupts nothing.
+/// Whether evicting the pod counts as a disruption. Pending, finished and terminating pods do not.
 fn needs_budget(pod: &Value) -> bool {
     !matches!(text(pod, "/status/phase"), "Pending" | "Succeeded" | "Failed") && !meta::is_terminating(pod)
 }
 
-/// Whether a pod that is not ready may go without counting: when the budget says so, or has as many others as it wants.
+/// Whether an unready pod can be evicted without consuming budget: the policy is `AlwaysAllow`, or enough
+/// other pods are healthy.
 fn may_go_unhealthy(budget: &Value, pod: &Value) -> bool {
     let mut conditions = items(pod.pointer("/status/conditions"));
     if conditions.any(|c| text(c, "/type") == "Ready" && text(c, "/status") == "True") {
@@ -119,7 +125,8 @@ fn may_go_unhealthy(budget: &Value, pod: &Value) -> bool {
     text(budget, "/spec/unhealthyPodEvictionPolicy") == "AlwaysAllow" || healthy >= wanted && wanted > 0
 }
 
-/// Takes one disruption from the budget that covers the pod, in the budget's own status. Says whether the pod is to be counted: one that is not ready may not have to be.
+/// Consumes one allowed disruption from the pod's PodDisruptionBudget, if it has one. Returns `false` if the
+/// pod is not ready and can be evicted without consuming a disruption.
 async fn spend_budget(call: Call<'_>, namespace: &str, pod: &Value) -> Result<bool, Status> {
     let resource = api::GroupVersionResource::new("policy", "v1", "poddisruptionbudgets");
     let scope = api::objects::Scope { resource: resource.clone(), namespace: namespace.to_owned() };
@@ -150,7 +157,7 @@ async fn spend_budget(call: Call<'_>, namespace: &str, pod: &Value) -> Result<bo
     let spent = modify
         .run(|old| Ok(Proposal { object: spend(old, &pod_name)?, warnings: Vec::new(), applied: true }))
         .await?;
-    // A budget deleted a moment ago forbids nothing.
+    // A concurrently deleted budget does not block the eviction.
     drop(spent);
     Ok(true)
 }
@@ -169,7 +176,8 @@ fn spend(old: &Value, pod: &str) -> Result<Value, Status> {
     if observed < meta::generation(old) {
         return refuse(Some(10), "is still being processed by the server.".to_owned());
     }
-    // Whoever drains a node decides how long to wait: clients would try again by themselves if told when.
+    // Omit Retry-After, which would make client libraries retry on their own. The drain tool should decide
+    // how long to wait.
     if allowed <= 0 {
         let count = |field: &str| old.pointer(field).and_then(Value::as_i64).unwrap_or(0);
         let (wanted, healthy) = (count("/status/desiredHealthy"), count("/status/currentHealthy"));

@@ -1,6 +1,6 @@
 //! Fencing.
 //!
-//! Writers that must still lead (invariant C4).
+//! Rejects writes from a client that is no longer the leader (invariant C4).
 
 use api::{
     Status,
@@ -12,14 +12,14 @@ use store_client::{Compare, Revision};
 
 use super::Core;
 use crate::{
-    storage::{Side, split},
+    storage::{TxnExtras, split},
     strategy::rules::text,
 };
 
-/// What must hold in the transaction of a fenced write: the lease is as it was when the fence was checked. A
-/// renewal in between makes the write try again; a new leader makes it fail.
-pub(super) async fn side(core: &Core, fence: Option<&Fence>, fresh: bool) -> Result<Side, Status> {
-    let Some(fence) = fence.filter(|_| !known_bugs::is_on(Bug::K8)) else { return Ok(Side::default()) };
+/// Checks the fence and returns a transaction condition that its Lease is unchanged. A concurrent renewal
+/// causes a retry; a new leader fails the write.
+pub(super) async fn side(core: &Core, fence: Option<&Fence>, fresh: bool) -> Result<TxnExtras, Status> {
+    let Some(fence) = fence.filter(|_| !known_bugs::is_on(Bug::K8)) else { return Ok(TxnExtras::default()) };
     let lost = || {
         let resource = api::GroupResource { group: "coordination.k8s.io".into(), resource: "leases".into() };
         Status::conflict(&resource, &fence.name, "the writer no longer holds the lease of its election")
@@ -37,10 +37,10 @@ pub(super) async fn side(core: &Core, fence: Option<&Fence>, fresh: bool) -> Res
         return Err(lost());
     }
     let key = core.storage.key(&cache.location, &fence.namespace, &fence.name);
-    Ok(Side { compare: vec![Compare::mod_revision(key, Revision(found.revision))], ops: Vec::new() })
+    Ok(TxnExtras { compare: vec![Compare::mod_revision(key, Revision(found.revision))], ops: Vec::new() })
 }
 
-/// Fails unless the store says now that the writer leads.
+/// Fails unless a fresh read of the Lease shows that the writer is the leader.
 pub(crate) async fn check(core: &Core, fence: &Fence) -> Result<(), Status> {
     side(core, Some(fence), true).await.map(drop)
 }

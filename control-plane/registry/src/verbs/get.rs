@@ -1,4 +1,4 @@
-//! Get.
+//! Get: reads one object or subresource.
 
 use std::sync::Arc;
 
@@ -39,16 +39,16 @@ async fn cached(
     version: Option<i64>,
 ) -> Result<Option<Arc<Encoded>>, Status> {
     match version {
-        None => core.storage.be_current(cache).await?,
+        None => core.storage.wait_current(cache).await?,
         Some(0) if !cache.location.is_secret() => cache.wait_filled(limits::CACHE_FILL_MAX).await?,
-        Some(_) => core.storage.be_not_older(cache, version).await?,
+        Some(_) => core.storage.wait_not_older(cache, version).await?,
     }
     let find = || cache.checked(cache.get(&target.scope.namespace, &target.name));
     let found = find()?;
     if found.is_some() || version.is_none() {
         return Ok(found);
     }
-    // An old copy is allowed, but clients act on "not found".
-    core.storage.be_current(cache).await?;
+    // A stale object is acceptable, but clients act on "not found", so confirm it with a consistent read.
+    core.storage.wait_current(cache).await?;
     find()
 }

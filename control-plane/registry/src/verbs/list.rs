@@ -1,4 +1,4 @@
-//! List: one page of one snapshot.
+//! The list verb, which returns one page from a consistent snapshot.
 
 use std::sync::Arc;
 
@@ -30,7 +30,7 @@ pub(crate) async fn list(core: &Core, scope: &Scope, options: &ListOptions) -> R
     if is_selected_converted(&row, &selection) {
         let mut listed = stored(core, &row, &selection.without_fields(), options).await?;
         listed.items = core.served_to_select(&row, listed.items).await?;
-        // A page may come out shorter than its limit, and nobody knows how many of the rest will match.
+        // Filtering after conversion can shorten the page, and makes the remaining count unknown.
         listed.items.retain(|object| selection.matches(object));
         listed.remaining = None;
         return Ok(listed);
@@ -40,7 +40,7 @@ pub(crate) async fn list(core: &Core, scope: &Scope, options: &ListOptions) -> R
     Ok(listed)
 }
 
-/// A list in the stored version.
+/// Lists objects in their storage version.
 async fn stored(
     core: &Core,
     row: &Resource,
@@ -85,11 +85,11 @@ async fn read(
         }
         At::Newest => core.storage.current(&cache).await?,
         At::NotOlderThan(revision) => {
-            core.storage.be_not_older(&cache, Some(revision)).await?;
+            core.storage.wait_not_older(&cache, Some(revision)).await?;
             cache.checked(cache.snapshot(core.storage.reached()))?
         }
         At::Exactly(revision) => {
-            core.storage.be_not_older(&cache, Some(revision)).await?;
+            core.storage.wait_not_older(&cache, Some(revision)).await?;
             match cache.checked(cache.pinned(revision, core.storage.reached()))? {
                 Some(snapshot) => snapshot,
                 None => {
@@ -107,8 +107,8 @@ async fn read(
     Ok(listed)
 }
 
-/// A page of one namespace from the store, if the resource has no cache yet. Deleting a namespace and `kubectl describe` list
-/// its Events, and must not load those of the whole cluster.
+/// Reads a page of one namespace directly from the store if the resource has no cache yet. Namespace deletion
+/// and `kubectl describe` list a namespace's Events, and must not trigger loading all Events in the cluster.
 async fn uncached(
     core: &Core,
     row: &Resource,
@@ -130,7 +130,7 @@ async fn uncached(
     Box::pin(from_store(core, &cache, selection, position, scan)).await
 }
 
-/// Which moment is listed.
+/// The revision at which to list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum At {
     Newest,
@@ -141,7 +141,7 @@ enum At {
 struct Position {
     at: At,
     start: String,
-    /// Objects from `start` on, as the page before has counted them.
+    /// The number of objects from `start` on, as counted by the previous page.
     remaining: Option<usize>,
 }
 
@@ -165,7 +165,7 @@ impl Position {
         let at = match (options.resource_version_match.as_str(), version) {
             ("", None) => At::Newest,
             ("", Some(0)) => At::NotOlderThan(0),
-            // Upstream: the first page of a limited list is exact, without a limit it is the cache's.
+            // As upstream, a resource version means "exact" with a limit, and "not older than" without one.
             ("", Some(revision)) if options.limit > 0 => At::Exactly(revision),
             ("" | "NotOlderThan", Some(revision)) => At::NotOlderThan(revision),
             ("Exact", Some(0)) => {
@@ -192,7 +192,7 @@ impl Position {
     }
 }
 
-/// A resource version of a request; `None` when it is empty.
+/// Parses a request's resource version. Returns `None` if it is empty.
 pub(crate) fn parse_version(text: &str) -> Result<Option<i64>, Status> {
     if text.is_empty() {
         return Ok(None);
@@ -237,21 +237,22 @@ fn page(snapshot: &Snapshot, selection: &Selection, position: &Position, limit: 
     Listed { revision: snapshot.revision(), continue_token, remaining, items }
 }
 
-/// The moment of a list is past. With the token that is answered it goes on with what is there now.
+/// Returns the error for an expired continue token. It includes a new token that continues at the latest
+/// revision.
 fn expired(start: &str) -> Status {
     let message = "The provided continue parameter is too old to display a consistent list result. You can start a new list without the continue parameter, or use the continue token in this response to retrieve the remainder of the results. Continuing with the provided token results in an inconsistent list - objects that were created, modified, or deleted between the time the first chunk was returned and now may show up in the list.";
     Status::expired(message).with_continue(&Token::new(-1, start).encode())
 }
 
-/// What is read from the store.
+/// The parameters of a store scan.
 struct Scan {
     revision: i64,
-    /// Objects in the page, or 0 for all.
+    /// The page size, or 0 for no limit.
     limit: usize,
     bytes_max: usize,
 }
 
-/// A page that the cache cannot give. `None` if that takes reading more than `bytes_max`.
+/// Reads a page directly from the store. Returns `None` if that would read more than `bytes_max`.
 async fn from_store(
     core: &Core,
     cache: &Cache,
@@ -286,7 +287,7 @@ async fn from_store(
             return Err(expired(&position.start));
         }
         Ok(Err(why)) => return Err(store_status(&why)),
-        Err(_) => return Err(Status::timeout("the store did not answer in time")),
+        Err(_) => return Err(Status::timeout("the store did not respond in time")),
     }
     let continue_token = next.map(|next| Token::new(revision, &next).encode()).unwrap_or_default();
     Ok((bytes <= bytes_max).then_some(Listed { revision, continue_token, remaining: None, items }))

@@ -1,5 +1,5 @@
-//! Refuses an object whose lists would cost its consumers more than its size (invariant C5). The limits are
-//! [`ITEMS_MAX`] and [`NESTED_ITEMS_MAX`], and hold wherever their type appears, also in templates.
+//! Rejects objects with lists that are disproportionately expensive to process (invariant C5). The limits are
+//! [`ITEMS_MAX`] and [`NESTED_ITEMS_MAX`]. They apply wherever their type appears, including in templates.
 
 use api::{
     schema::{Shape, Table, TypeId},
@@ -12,12 +12,13 @@ use crate::{
     limits::{ITEMS_MAX, NESTED_ITEMS_MAX},
 };
 
-/// No limit is lower, so most fields are never looked up.
+/// The smallest limit. Fields with fewer items skip the table lookup.
 const LOWEST: usize = 100;
 const ROWS: usize = ITEMS_MAX.len() + NESTED_ITEMS_MAX.len();
 
-/// The first field with too many items. A list that is stored above its limit may stay as long, but not grow: admission adds
-/// items after this check, so anybody can have such an object stored.
+/// Fails on the first field with too many items. A stored list that already exceeds its limit may keep its
+/// length, but may not grow. Such a list can result from any user's write, because admission may add items
+/// after this check.
 pub(super) fn check(schema: &Schema, old: Option<&Value>, new: &Value) -> Result<(), Cause> {
     let mut counter = Counter { table: schema.table(), tolerated: [0; ROWS], is_stored: false };
     let mut counted = counter.count(schema.ty, new);
@@ -47,14 +48,14 @@ impl Excess {
 
 struct Counter<'a> {
     table: &'a Table,
-    /// For each limit, the most items by which the stored object exceeds it.
+    /// For each limit, the largest over-limit count in the stored object.
     tolerated: [usize; ROWS],
-    /// Whether the stored object is being counted. Nothing of it is refused.
+    /// Whether this pass counts the stored object, which is never rejected.
     is_stored: bool,
 }
 
 impl Counter<'_> {
-    /// The items of all lists and maps in a value.
+    /// Counts the items of all lists and maps in a value, and checks their limits.
     fn count(&mut self, ty: TypeId, value: &Value) -> Result<usize, Excess> {
         let (table, mut total) = (self.table, 0);
         match (&table.get(ty).shape, value) {
@@ -62,8 +63,9 @@ impl Counter<'_> {
                 for (name, value) in fields.iter().filter(|(_, value)| value.is_array() || value.is_object())
                 {
                     let Some(field) = table.field(ty, name) else { continue };
-                    let judged =
-                        self.count(field.ty, value).and_then(|nested| self.judge(ty, name, value, nested));
+                    let judged = self
+                        .count(field.ty, value)
+                        .and_then(|nested| self.check_limits(ty, name, value, nested));
                     total += judged.map_err(|excess| excess.below(&format!(".{name}")))?;
                 }
             }
@@ -79,7 +81,13 @@ impl Counter<'_> {
         Ok(total)
     }
 
-    fn judge(&mut self, ty: TypeId, name: &str, value: &Value, nested: usize) -> Result<usize, Excess> {
+    fn check_limits(
+        &mut self,
+        ty: TypeId,
+        name: &str,
+        value: &Value,
+        nested: usize,
+    ) -> Result<usize, Excess> {
         if nested <= LOWEST {
             return Ok(nested);
         }
@@ -116,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_hold_in_templates_and_spare_what_was_stored_before() {
+    fn limits_apply_to_templates_and_exempt_stored_values() {
         let schema = Schema::builtin(&GroupVersionKind::new("apps", "v1", "Deployment")).unwrap();
         let with = |spec: Value| json!({"spec": {"template": {"spec": spec}}});
         let containers = |count: usize| with(json!({"containers": vec![json!({}); count]}));

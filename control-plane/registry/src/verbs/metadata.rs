@@ -19,13 +19,13 @@ const NAMESPACE_DIFFERS: &str =
 const SERVER_OWNED: [&str; 6] =
     ["uid", "creationTimestamp", "deletionTimestamp", "deletionGracePeriodSeconds", "generation", "selfLink"];
 
-/// Makes name and namespace of a body agree with the request.
+/// Defaults the body's name and namespace from the request. Fails if they conflict.
 pub(super) fn identify(row: &Resource, target: &Target, object: &mut Value) -> Result<(), Status> {
     if object_at(object, &["metadata"]).is_none() {
         return Err(Status::bad_request("metadata must be an object"));
     }
     if !row.namespaced {
-        // Charts give one to everything.
+        // Helm charts often set a namespace on cluster-scoped objects.
         take(object, &["metadata", "namespace"]);
     }
     let wanted = &target.scope.namespace;
@@ -47,14 +47,14 @@ pub(super) fn identify(row: &Resource, target: &Target, object: &mut Value) -> R
     Ok(())
 }
 
-/// Takes from a new object what only the server may say.
+/// Removes server-managed metadata from a new object.
 pub(super) fn wipe(object: &mut Value) {
     for field in SERVER_OWNED.into_iter().chain(["resourceVersion"]) {
         take(object, &["metadata", field]);
     }
 }
 
-/// Restores what admission may not change. It may name a new object that has no name yet.
+/// Restores the metadata that admission may not change. Admission may name a new object that has no name yet.
 pub(super) fn keep_identity(before: &Value, after: &mut Value) {
     for field in SERVER_OWNED.into_iter().chain(["namespace", "resourceVersion"]) {
         copy(before, after, &["metadata", field]);
@@ -64,7 +64,7 @@ pub(super) fn keep_identity(before: &Value, after: &mut Value) {
     }
 }
 
-/// Keeps the first of equal owner references. Answers a warning if there were others.
+/// Removes duplicate owner references. Returns a warning if there were any.
 pub(super) fn drop_repeated_owners(object: &mut Value) -> Option<String> {
     let owners = object.at_mut("/metadata/ownerReferences")?.as_array_mut().filter(|all| all.len() > 1)?;
     let (mut seen, mut repeated) = (std::collections::BTreeSet::new(), Vec::new());
@@ -80,7 +80,7 @@ pub(super) fn drop_repeated_owners(object: &mut Value) -> Option<String> {
     })
 }
 
-/// Gives a new object its identity.
+/// Sets a new object's UID, creation timestamp and generation.
 pub(super) fn begin(row: &Resource, now: &str, object: &mut Value) {
     wipe(object);
     set(object, &["metadata", "uid"], clock::uid());
@@ -90,7 +90,7 @@ pub(super) fn begin(row: &Resource, now: &str, object: &mut Value) {
     }
 }
 
-/// Carries over what an update may not change, and checks what the body claims about the object.
+/// Checks the body's UID and resource version, and copies the immutable metadata from `old`.
 pub(super) fn carry_over(row: &Resource, old: &Value, new: &mut Value) -> Result<(), Status> {
     let resource = row.group_resource();
     let claimed = resource_version(new);
@@ -117,16 +117,16 @@ pub(super) fn carry_over(row: &Resource, old: &Value, new: &mut Value) -> Result
     Ok(())
 }
 
-/// Counts a change of what is desired.
+/// Increments the generation if the desired state changed.
 pub(super) fn count_generation(row: &Resource, old: &Value, new: &mut Value) {
-    if row.strategy.has_generation() && is_desire_changed(row, old, new) {
+    if row.strategy.has_generation() && is_desired_state_changed(row, old, new) {
         set(new, &["metadata", "generation"], generation(old) + 1);
     }
 }
 
-fn is_desire_changed(row: &Resource, old: &Value, new: &Value) -> bool {
+fn is_desired_state_changed(row: &Resource, old: &Value, new: &Value) -> bool {
     let (Some(old), Some(new)) = (old.as_object(), new.as_object()) else { return false };
-    // Where the status is not written apart, nobody can tell it from what is desired.
+    // Without a status subresource, the status counts as desired state.
     let desired = |key: &&String| match key.as_str() {
         "apiVersion" | "kind" | "metadata" => false,
         "status" => !row.has_status(),
@@ -135,7 +135,7 @@ fn is_desire_changed(row: &Resource, old: &Value, new: &Value) -> bool {
     old.keys().chain(new.keys()).filter(desired).any(|key| old.get(key) != new.get(key))
 }
 
-/// A terminating object gets no new finalizers.
+/// Rejects new finalizers on a terminating object.
 pub(super) fn validate_finalizers(old: &Value, new: &Value, causes: &mut Vec<Cause>) {
     if !api::meta::is_terminating(old) {
         return;

@@ -1,7 +1,7 @@
-//! A change of an object that exists: what a body, a patch, a binding or an eviction make of it.
+//! Modifies an existing object for an update, patch, binding or eviction.
 //!
-//! Each attempt goes the way of every write: change, mutating admission, what the kind computes, validation, ownership of fields, validating
-//! admission, and the transaction.
+//! Each attempt runs the full write path: the change, mutating admission, strategy preparation, validation,
+//! field management, validating admission and the transaction.
 
 use api::{Status, meta, objects::Target, pointer::Pointer as _};
 use async_trait::async_trait;
@@ -24,11 +24,11 @@ use crate::{
     tree::{Unparsed, set, take},
 };
 
-/// What a change proposes: the whole object, as the facet's writer wants it.
+/// The complete object that a modification proposes to store.
 pub(super) struct Proposal {
     pub(super) object: Value,
     pub(super) warnings: Vec<String>,
-    /// Whether `managedFields` are written already, by an apply.
+    /// Whether server-side apply has already updated `managedFields`.
     pub(super) applied: bool,
 }
 
@@ -42,7 +42,7 @@ pub(super) enum Reads {
     Everything,
 }
 
-/// A change of one object.
+/// A request to modify an object.
 #[derive(Clone, Copy)]
 pub(super) struct Modify<'a> {
     pub(super) call: Call<'a>,
@@ -51,7 +51,8 @@ pub(super) struct Modify<'a> {
 }
 
 impl Core {
-    /// Changes the status of an object for the server itself, unless it is gone. `change` answers the whole object.
+    /// Updates an object's status on the server's behalf, if the object still exists. `change` returns the
+    /// whole object.
     pub(crate) async fn rewrite_status(
         &self,
         caller: &Caller,
@@ -72,11 +73,12 @@ struct Change<'a, F> {
     of: Modify<'a>,
     propose: F,
     reads: Reads,
-    said: Warnings,
+    admission_warnings: Warnings,
 }
 
 impl Modify<'_> {
-    /// Runs `propose` on the current object, parsed as for [`Reads::Facet`], until the result could be written. `Ok(None)`: there is no object.
+    /// Runs `propose` on the current object, parsed as for [`Reads::Facet`], and retries on conflict. Returns
+    /// `Ok(None)` if the object does not exist.
     pub(super) async fn run(
         &self,
         propose: impl FnMut(&Value) -> Result<Proposal, Status> + Send,
@@ -84,24 +86,24 @@ impl Modify<'_> {
         self.run_reading(Reads::Facet, propose).await
     }
 
-    /// The same for a change that may need more of the object.
+    /// Like `run`, with `reads` selecting how much of the object is parsed.
     pub(super) async fn run_reading(
         &self,
         reads: Reads,
         propose: impl FnMut(&Value) -> Result<Proposal, Status> + Send,
     ) -> Result<Option<Written>, Status> {
         heartbeats::gather(self.call.core, self.call.caller, self.row).await;
-        let mut change = Change { of: *self, propose, reads, said: Warnings::default() };
+        let mut change = Change { of: *self, propose, reads, admission_warnings: Warnings::default() };
         until_written(self.call.core, self.row, self.call.target, &mut change).await
     }
 }
 
 #[async_trait]
 impl<F: FnMut(&Value) -> Result<Proposal, Status> + Send> attempts::Write for Change<'_, F> {
-    type Answer = Written;
+    type Output = Written;
 
     fn is_refused(&self) -> bool {
-        self.said.is_refused()
+        self.admission_warnings.is_refused()
     }
 
     async fn attempt(&mut self, current: &Encoded, fresh: bool) -> Result<Attempt<Written>, Status> {
@@ -109,14 +111,14 @@ impl<F: FnMut(&Value) -> Result<Proposal, Status> + Send> attempts::Write for Ch
         if row.is_custom() {
             Box::pin(core.check_schema_covers(&target.scope, row, current.revision)).await?;
         }
-        let (now, said) = (clock::now(), &self.said);
-        let write = Write { facet, ..self.of.call.write(row, &now, said) };
+        let (now, admission_warnings) = (clock::now(), &self.admission_warnings);
+        let write = Write { facet, ..self.of.call.write(row, &now, admission_warnings) };
         let (mut old, mut apart) =
             if self.reads != Reads::Everything && write.can_split(Operation::Update).await? {
                 let unused = if self.reads == Reads::Facet { write.unused_spec_fields() } else { &[] };
                 split(&current.json.bytes(), unused).map(|(tree, unparsed)| (tree, Some(unparsed)))?
             } else {
-                (core.worked_on(row, current).await?, None)
+                (core.parse_in_request_version(row, current).await?, None)
             };
         let Proposal { object: mut new, mut warnings, applied } =
             propose_on(current, &mut old, &mut apart, &mut self.propose)?;
@@ -131,9 +133,10 @@ impl<F: FnMut(&Value) -> Result<Proposal, Status> + Send> attempts::Write for Ch
             && !is_finished
             && write.is_up_to_date(current, &old).await?
         {
-            // People try a new policy by writing what exists once more.
-            write.judge(Some(&old), mutated).await?;
-            warnings.extend(self.said.take());
+            // Run validating admission even for a no-op, because users test new policies by rewriting
+            // existing objects.
+            write.admit_validating(Some(&old), mutated).await?;
+            warnings.extend(self.admission_warnings.take());
             let json = core.show(row, facet, current.json.bytes()).await?;
             return Ok(Attempt::Unchanged(Written { json, warnings, created: false }));
         }
@@ -143,8 +146,8 @@ impl<F: FnMut(&Value) -> Result<Proposal, Status> + Send> attempts::Write for Ch
             warnings.extend(row.strategy.warnings(Some(&old), mutated.object()));
         }
         let outcome = if is_finished {
-            // The last finalizer went: so does the object, and the writer sees its last state.
-            let last = write.judge(Some(&old), mutated).await?;
+            // The last finalizer was removed, so delete the object and return its final state.
+            let last = write.admit_validating(Some(&old), mutated).await?;
             match write.remove(&old, current.revision, fresh).await? {
                 Outcome::Done { revision, .. } => {
                     Outcome::Done { revision, stored: codec::encode_with(last.object(), last.unparsed())? }
@@ -156,13 +159,13 @@ impl<F: FnMut(&Value) -> Result<Proposal, Status> + Send> attempts::Write for Ch
         };
         Ok(match outcome {
             Outcome::Done { revision, stored } => {
-                warnings.extend(self.said.take());
-                let json = write.answer(&stored, revision).await?;
+                warnings.extend(self.admission_warnings.take());
+                let json = write.response_body(&stored, revision).await?;
                 Attempt::Done(Written { json, warnings, created: false })
             }
             Outcome::Conflict(found) => {
                 let cache = core.cache_on_demand(row)?;
-                Attempt::Beaten(found.and_then(|kv| cache.object(&kv)))
+                Attempt::LostRace(found.and_then(|kv| cache.object(&kv)))
             }
             Outcome::SideConflict => Attempt::Again,
         })
@@ -193,7 +196,7 @@ fn propose_on(
     Ok(proposal)
 }
 
-/// Whether a writer sends other `managedFields` than are stored. If it sends back what it has read, they are taken out.
+/// Whether the client changed `managedFields`. If they equal the stored ones, they are removed from `new`.
 fn rewrites_managed_fields(new: &mut Value, stored: Option<&str>) -> bool {
     let Some(sent) = new.at("/metadata/managedFields") else { return false };
     let is_same = stored.is_some_and(|text| text == api::json::canonical(sent));
@@ -203,15 +206,15 @@ fn rewrites_managed_fields(new: &mut Value, stored: Option<&str>) -> bool {
     !is_same
 }
 
-/// Whether a terminating object has nothing left to wait for.
+/// Whether a terminating object is ready to be removed from the store.
 pub(super) fn is_finished(row: &Resource, object: &Value) -> bool {
     meta::is_terminating(object)
         && meta::finalizers(object).next().is_none()
         && object.at("/metadata/deletionGracePeriodSeconds").and_then(Value::as_i64).unwrap_or(0) == 0
-        && !row.strategy.is_held(object)
+        && !row.strategy.blocks_deletion(object)
 }
 
-/// Whether a write would change nothing but the record of who wrote when.
+/// Whether a write changes nothing except `managedFields` timestamps and order.
 fn is_unchanged(old: &Value, new: &mut Value, applied: bool) -> bool {
     let record = take(new, &["metadata", "managedFields"]);
     let before = old.at("/metadata/managedFields");
@@ -244,7 +247,7 @@ fn is_same_record(a: &Value, b: &Value) -> bool {
     let timeless = |record: &Value| -> Vec<Value> {
         let mut entries: Vec<Value> = items(Some(record)).cloned().collect();
         entries.iter_mut().for_each(|entry| _ = take(entry, &["time"]));
-        // Whoever applies comes last, whether or not that changes anything.
+        // Ignore the order, because an apply moves its entry to the end even if nothing changed.
         entries.sort_by_cached_key(Value::to_string);
         entries
     };

@@ -1,4 +1,5 @@
-//! Patch: the four formats, on an object or on a subresource. An apply may create.
+//! The patch verb: all four patch formats, for objects and subresources. Server-side apply may create the
+//! object.
 
 use std::borrow::Cow;
 
@@ -43,7 +44,8 @@ pub(crate) async fn patch(call: Call<'_>, mut body: PatchBody) -> Result<Written
     if let PatchBody::Apply { object, .. } = &mut body {
         decode::check_applied(&patcher.kind, patcher.schema.as_ref(), object)?;
         metadata::identify(&row, target, object)?;
-        // What is written elsewhere is nobody's here: manifests that were read from a cluster have both.
+        // Drop the part that this facet cannot write, so that the manager does not own it. Manifests exported
+        // from a cluster contain both spec and status.
         match facet {
             Facet::Main if row.has_status() => drop(take(object, &["status"])),
             Facet::Status => drop(take(object, &["spec"])),
@@ -70,7 +72,7 @@ pub(crate) async fn patch(call: Call<'_>, mut body: PatchBody) -> Result<Written
         decode::check(&patcher.kind, patcher.schema.as_ref(), &mut object, FieldValidation::Ignore)?;
         decode::to_stored(&row, &mut object);
         match create_object(call, &row, object, Vec::new(), true).await {
-            // Somebody was faster, so this is an update of their object.
+            // The object was created concurrently, so retry as an update.
             Err(status) if status.is(Reason::AlreadyExists) => {}
             created => return created,
         }
@@ -78,7 +80,8 @@ pub(crate) async fn patch(call: Call<'_>, mut body: PatchBody) -> Result<Written
     Err(Status::modified(&row.group_resource(), &target.name))
 }
 
-/// A patch of the status cannot change the spec, but the result of an attempt to do so is still type-checked.
+/// Returns the parts of the object that a patch needs parsed. A status patch cannot change the spec, but any
+/// spec changes it contains are still type-checked.
 fn reads(body: &PatchBody) -> Reads {
     let (PatchBody::Merge(Value::Object(patch)) | PatchBody::Strategic(Value::Object(patch))) = body else {
         return Reads::Everything;
@@ -88,7 +91,8 @@ fn reads(body: &PatchBody) -> Reads {
     if ignores_spec { Reads::Facet } else { Reads::Spec }
 }
 
-/// 422 for a patch that makes something of another type, or with unknown fields. `shown` is the patch or what it made.
+/// Returns the 422 error for a patch that produces a wrong type or unknown fields. `shown` is the patch or
+/// its result.
 fn invalid_patch(shown: String, why: &str) -> Status {
     Status::invalid("", "", "", vec![Cause::invalid("patch", &Value::String(shown), why)])
 }
@@ -103,7 +107,7 @@ struct Patcher<'a> {
 }
 
 impl Patcher<'_> {
-    /// What the patch makes of the stored object.
+    /// Applies the patch to the stored object.
     fn change(&self, old: &Value, body: &PatchBody) -> Result<Proposal, Status> {
         let mut view = Cow::Borrowed(old);
         if self.row.is_converted() || self.facet == Facet::Scale {
@@ -112,7 +116,8 @@ impl Patcher<'_> {
             view = Cow::Owned(self.facet.view(self.row, served));
         }
         if let (PatchBody::Json(_), Some(schema)) = (body, &self.schema) {
-            // Its operations name fields that must be there, and clients count on those that are never left out, such as an empty `status`.
+            // JSON patch paths must exist, and clients rely on fields that upstream always serializes, such
+            // as an empty `status`.
             schema::apply_defaults(schema.table(), schema.ty, view.to_mut());
             if !self.row.is_custom() {
                 view = Cow::Owned(with_nulls(&view).map_err(Status::internal)?);
@@ -125,7 +130,7 @@ impl Patcher<'_> {
         } else {
             let refuse = |why: TypeError| match (body, self.patched(&view, body)) {
                 (PatchBody::Strategic(patch), _) => {
-                    invalid_patch(patch::strategic::shown(patch), &why.restoring)
+                    invalid_patch(patch::strategic::format_go(patch), &why.restoring)
                 }
                 (_, Ok(patched)) => invalid_patch(patched.to_string(), &why.message),
                 (_, Err(status)) => status,
@@ -155,7 +160,8 @@ impl Patcher<'_> {
                     Status::failure(Reason::UnsupportedMediaType, message)
                 })?;
                 let mut patched = patch::strategic::apply(schema.table(), schema.ty, view, patch)?;
-                // Upstream ignores the kind that such a patch names. Ansible patches `scale` with the kind of the Deployment.
+                // Upstream ignores `apiVersion` and `kind` in this type of patch. For example, Ansible
+                // patches the `scale` subresource with `kind: Deployment`.
                 for field in ["apiVersion", "kind"] {
                     copy(view, &mut patched, &[field]);
                 }

@@ -1,5 +1,5 @@
-//! What is posted to an object and not stored: a binding, an eviction, the wish to connect. Admission judges it as such; the write that may follow
-//! from it is not judged again.
+//! Requests whose body is not stored: bindings, evictions and connect options. Admission runs on the body,
+//! and not again on any resulting write.
 
 use api::Status;
 use serde_json::{Value, json};
@@ -12,7 +12,7 @@ use crate::{
     storage::codec,
 };
 
-/// Asks admission about a body. Answers what it made of it, and adds what it has to say.
+/// Runs admission on a body. Returns the mutated body and appends any warnings.
 pub(super) async fn admit(
     call: Call<'_>,
     row: &Resource,
@@ -21,7 +21,7 @@ pub(super) async fn admit(
     warnings: &mut Vec<String>,
 ) -> Result<Value, Status> {
     let Call { core, caller, target, options } = call;
-    let said = Warnings::default();
+    let admission_warnings = Warnings::default();
     let request = Request {
         cluster: core,
         options: &core.options,
@@ -34,24 +34,24 @@ pub(super) async fn admit(
         old: None,
         write: options,
         deletion: None,
-        is_judged: false,
+        is_admitted: false,
         is_posted: true,
         has_partial_spec: false,
         rounds: Default::default(),
         webhooks: core.webhooks.get().map(|webhooks| &**webhooks),
-        warnings: &said,
+        warnings: &admission_warnings,
         authorizer: core.authorizer(),
     };
     let body = admission::admit(&request, body).await?;
-    warnings.extend(said.take());
+    warnings.extend(admission_warnings.take());
     Ok(body)
 }
 
-/// The answer when what was posted has been done.
+/// Builds the success response.
 pub(super) fn done(warnings: Vec<String>) -> Result<Written, Status> {
-    let answer =
+    let response_body =
         json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": 201});
-    Ok(Written { json: codec::unstored(&answer)?, warnings, created: true })
+    Ok(Written { json: codec::unstored(&response_body)?, warnings, created: true })
 }
 
 /// See [`crate::Registry::admit_connect`].

@@ -1,8 +1,9 @@
-//! Charges resource quotas in the transaction of the write that costs them, so that no two writers overdraw one.
+//! Charges resource quotas in the write's own transaction, so that concurrent writers cannot exceed them.
 //!
-//! On one server the writers of a namespace with quotas take turns, and each begins with what the one before it wrote.
-//! Between servers the transaction decides: it compares the quotas' revisions, and who is beaten reads them again.
-//! Nothing is given back here: the controller measures what became less.
+//! On each server, the writes that consume quota in a namespace are serialized, and each starts from the
+//! usage that the previous write recorded. Across servers, the transaction compares the revisions of the
+//! ResourceQuotas, and the server that loses a race rereads them. Usage is never released here; the quota
+//! controller recalculates it.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -16,11 +17,11 @@ use store_client::{Compare, Op, Revision};
 use super::Core;
 use crate::{
     limits,
-    storage::{Cache, Outcome, Side, codec},
+    storage::{Cache, Outcome, TxnExtras, codec},
     tree::set,
 };
 
-/// Quotas as this server wrote them last: its cache hears of that a moment later.
+/// The quotas most recently written by this server, which its cache may not reflect yet.
 #[derive(Default)]
 pub(crate) struct Ledgers {
     by_namespace: parking_lot::Mutex<HashMap<String, Ledger>>,
@@ -28,7 +29,7 @@ pub(crate) struct Ledgers {
 
 type Ledger = Arc<tokio::sync::Mutex<HashMap<String, CachedQuota>>>;
 
-/// One quota at one revision.
+/// A ResourceQuota cached at a specific revision.
 #[derive(Clone)]
 struct CachedQuota {
     revision: i64,
@@ -39,34 +40,34 @@ impl Ledgers {
     fn of(&self, namespace: &str) -> Ledger {
         let mut all = self.by_namespace.lock();
         if all.len() >= limits::QUOTA_LEDGERS_MAX {
-            // Those that nobody holds are forgotten; the cache knows the same by now.
+            // Evict unused ledgers. The cache has caught up with them by now.
             all.retain(|_, ledger| Arc::strong_count(ledger) > 1);
         }
         Arc::clone(all.entry(namespace.to_owned()).or_default())
     }
 }
 
-/// Performs a write with what it costs beside it. `refuse` says why the write costs too much; `write` is given what else
-/// must hold and happen in its transaction.
+/// Performs a write together with its quota charge. `refuse` builds the error for an exceeded quota. `write`
+/// receives the conditions and operations to add to its transaction.
 pub(super) async fn charged<F>(
     core: &Core,
     namespace: &str,
     charge: &Charge<'_>,
     dry_run: bool,
     refuse: impl Fn(&str) -> Status,
-    write: impl Fn(Side) -> F,
+    write: impl Fn(TxnExtras) -> F,
 ) -> Result<Outcome, Status>
 where
     F: Future<Output = Result<Outcome, Status>> + Send,
 {
     if namespace.is_empty() || !charge.is_due() {
-        return write(Side::default()).await;
+        return write(TxnExtras::default()).await;
     }
     let cache = core.cache_of("", "v1", "resourcequotas").ok_or_else(Status::no_such_resource)?;
-    // While it is filled anew it is empty, as if nothing were limited.
+    // A reloading cache is empty, which would look like having no quotas.
     cache.wait_filled(limits::CACHE_FILL_MAX).await?;
     if cache.snapshot(core.storage.reached()).in_namespace(namespace).next().is_none() {
-        return write(Side::default()).await;
+        return write(TxnExtras::default()).await;
     }
     let ledger = core.ledgers.of(namespace);
     let mut known = ledger.lock().await;
@@ -75,12 +76,12 @@ where
         let quotas = read(core, &cache, namespace, &mut known, attempt > 0).await?;
         let revisions: Vec<i64> = quotas.iter().map(|quota| quota.revision).collect();
         if compared.as_ref() == Some(&revisions) {
-            // The quotas were as expected: something else was not.
+            // The quotas are unchanged, so another condition caused the conflict.
             return Ok(Outcome::SideConflict);
         }
         let costs = match costs(&quotas, charge) {
             Ok(costs) => costs,
-            // What was read from the cache may have been given back since.
+            // Cached usage may be outdated. Retry with a fresh read before rejecting.
             Err(_) if attempt == 0 => continue,
             Err(why) => return Err(refuse(&why.0)),
         };
@@ -100,12 +101,13 @@ where
     Ok(Outcome::SideConflict)
 }
 
-/// What each quota will have used, for those that the write costs something.
+/// Returns each quota's usage after the write, or `None` for quotas that it does not affect.
 fn costs(quotas: &[CachedQuota], charge: &Charge<'_>) -> Result<Vec<Option<Amounts>>, api::Invalid> {
     quotas.iter().map(|quota| Quota::of(&quota.object).charge(charge)).collect()
 }
 
-/// The quotas of a namespace: from the cache and what was written since, or from the store.
+/// Reads a namespace's quotas from the cache and this server's newer writes, or from the store if `fresh` is
+/// set.
 async fn read(
     core: &Core,
     cache: &Cache,
@@ -131,16 +133,17 @@ async fn read(
     Ok(quotas)
 }
 
-/// What puts the quotas that change, and those by name. The others must also be as they were seen: they may have begun to
-/// limit what is written.
+/// Returns the transaction operations that update the charged quotas, and the updated quota objects by name.
+/// The transaction compares the revisions of all quotas in the namespace, because a concurrent change could
+/// make any of them apply to this write.
 fn side(
     core: &Core,
     cache: &Cache,
     namespace: &str,
     quotas: Vec<CachedQuota>,
     costs: Vec<Option<Amounts>>,
-) -> Result<(Side, Vec<(String, Value)>), Status> {
-    let (mut side, mut changed) = (Side::default(), Vec::new());
+) -> Result<(TxnExtras, Vec<(String, Value)>), Status> {
+    let (mut side, mut changed) = (TxnExtras::default(), Vec::new());
     for (CachedQuota { revision, mut object }, used) in quotas.into_iter().zip(costs) {
         let name = api::meta::name(&object).to_owned();
         let key = core.storage.key(&cache.location, namespace, &name);

@@ -1,4 +1,4 @@
-//! Objects as admission shows them to others: in the version that they know, and as the subresource of the request has it.
+//! Converts objects to and from the version and subresource kind that admission plugins and webhooks see.
 
 use api::Status;
 use serde_json::Value;
@@ -21,7 +21,7 @@ impl Core {
         object: &Value,
     ) -> Result<Value, Status> {
         let mut object = object.clone();
-        // What is posted to a subresource is shown as it came.
+        // A body posted to a subresource is not converted.
         let Ok(facet) = Facet::of(request.row, request.subresource) else { return Ok(object) };
         if request.row.is_custom() {
             object = self.as_version(request.row, object, &through.api_version()).await?;
@@ -31,8 +31,8 @@ impl Core {
         Ok(facet.view(through, object))
     }
 
-    /// See [`crate::admission::Lookup::take_back`]. The result is what it would be if the author of the request had sent it so.
-    pub(super) async fn taken_back(
+    /// See [`crate::admission::Lookup::merge_view`]. The result is decoded as if the client had sent it.
+    pub(super) async fn merged_view(
         &self,
         request: &Request<'_>,
         through: &Resource,
@@ -64,7 +64,7 @@ impl Core {
             (Facet::Main, _) | (_, None) => viewed,
             (facet, Some(old)) => facet.merge(row, old, viewed)?,
         };
-        // The status has writers of its own.
+        // The status can be changed only through its subresource.
         if facet == Facet::Main && row.has_status() && !row.strategy.creates_with_status() {
             copy(before, &mut after, &["status"]);
         }

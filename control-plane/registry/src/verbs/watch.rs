@@ -1,4 +1,4 @@
-//! Watch: the present, the past since a revision, and what comes.
+//! Watch: initial objects or replayed history, followed by live changes.
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
@@ -29,11 +29,11 @@ pub(crate) async fn watch(
         Selection::parse(&row, &scope.namespace, &options.label_selector, &options.field_selector)?;
     let version = parse_version(&options.resource_version)?;
     let cache = core.cache(&row)?;
-    // Initial events are a list, and a list is current.
+    // Initial events are equivalent to a list, so they must be up to date.
     if options.send_initial_events && version.is_some_and(|revision| revision > 0) {
-        core.storage.be_current(&cache).await?;
+        core.storage.wait_current(&cache).await?;
     }
-    core.storage.be_not_older(&cache, version).await?;
+    core.storage.wait_not_older(&cache, version).await?;
     let begin = match version {
         Some(revision) if revision > 0 && !options.send_initial_events => Begin::After(revision),
         _ => Begin::Present,
@@ -44,7 +44,8 @@ pub(crate) async fn watch(
     let converted = is_selected_converted(&row, &selection).then(|| selection.clone());
     let selection = if converted.is_some() { selection.without_fields() } else { selection };
     let subscription = match cache.subscribe(&selection, begin, core.storage.reached()) {
-        // The watch begins and says so in its only event, as upstream's does: clients begin anew then, while they give up when it is refused.
+        // As upstream, report expiry as the watch's only event. Clients restart after an error event, but
+        // give up if the request is rejected.
         Err(status) if status.is(Reason::Expired) => {
             return Ok(Box::pin(stream::once(async { Err(status) })));
         }
@@ -69,24 +70,25 @@ pub(crate) async fn watch(
 
 struct Watcher {
     row: Arc<Resource>,
-    /// What is selected of the stored objects.
+    /// The selection applied to stored objects.
     selection: Selection,
-    /// What is selected besides, once they have been converted.
+    /// An additional selection applied after conversion.
     converted: Option<Selection>,
     core: Arc<Core>,
-    /// Events known already.
+    /// The objects still to be sent as initial events.
     present: VecDeque<Arc<Encoded>>,
     end_of_present: Option<i64>,
     past: VecDeque<Arc<Change>>,
     queue: tokio::sync::mpsc::Receiver<Arc<Change>>,
     bookmarks: Option<Interval>,
-    /// A bookmark that is due once everything up to its revision has been delivered.
+    /// The revision of a pending bookmark, which is sent once all events up to that revision have been
+    /// delivered.
     due: Option<i64>,
     /// The newest revision that was delivered or skipped.
     delivered: i64,
-    /// Cancelled when the server is stale.
+    /// Canceled when the server is stale.
     stale: CancellationToken,
-    /// The watch ends once what is queued or due has been delivered.
+    /// Whether the watch ends after delivering the queued events and the pending bookmark.
     is_ending: bool,
     ended: bool,
 }
@@ -141,7 +143,7 @@ impl Watcher {
         }
         while let Some(object) = self.present.pop_front() {
             let change = Change { revision: object.revision, object, before: None, deleted: false };
-            if let Some(event) = self.seen(&change).await.transpose() {
+            if let Some(event) = self.event_for(&change).await.transpose() {
                 return Some(event);
             }
         }
@@ -150,13 +152,14 @@ impl Watcher {
         }
         loop {
             if let Some(change) = self.past.pop_front().or_else(|| self.queue.try_recv().ok()) {
-                if let Some(event) = self.seen(&change).await.transpose() {
+                if let Some(event) = self.event_for(&change).await.transpose() {
                     return Some(event);
                 }
                 continue;
             }
             if let Some(revision) = self.due.take() {
-                // A client that resumed from an older revision would get the changes since then twice.
+                // Never send a bookmark older than the last delivered revision, or a resuming client would
+                // receive duplicate events.
                 let revision = revision.max(self.delivered);
                 return Some(Ok(Event { kind: EventKind::Bookmark, object: None, revision }));
             }
@@ -167,12 +170,14 @@ impl Watcher {
                 biased;
                 change = self.queue.recv() => change,
                 () = tick(&mut self.bookmarks) => {
-                    // Changes up to here are in the queue already; it is drained before the bookmark goes.
+                    // All changes up to this revision are already queued, and the queue is drained before the
+                    // bookmark is sent.
                     self.due = Some(self.core.storage.reached().max(self.delivered));
                     continue;
                 }
                 () = self.stale.cancelled() => {
-                    // C7. With a last bookmark and no error, the client resumes at another server without a list.
+                    // Invariant C7: end with a bookmark and no error, so that the client resumes on another
+                    // server without relisting.
                     self.due = self.bookmarks.is_some().then(|| self.core.storage.reached().max(self.delivered));
                     self.is_ending = true;
                     continue;
@@ -180,22 +185,25 @@ impl Watcher {
             };
             match change {
                 Some(change) => {
-                    if let Some(event) = self.seen(&change).await.transpose() {
+                    if let Some(event) = self.event_for(&change).await.transpose() {
                         return Some(event);
                     }
                 }
-                // It was cut off. Its client resumes, and is told then if the history is gone too: a 410 now would make it list everything.
+                // The cache disconnected this watcher. End the stream without a 410, which would force a
+                // relist. The client resumes the watch, and gets a 410 only if its resource version is no
+                // longer in the history.
                 None => return None,
             }
         }
     }
 
-    /// What of a change shows through the selection.
-    async fn seen(&mut self, change: &Change) -> Result<Option<Event>, Status> {
+    /// Converts a change to an event, or returns `None` if the selection excludes it.
+    async fn event_for(&mut self, change: &Change) -> Result<Option<Event>, Status> {
         self.delivered = self.delivered.max(change.revision);
         let Some(selection) = &self.converted else {
             let Some((kind, object)) = shown(&self.selection, change) else { return Ok(None) };
-            // Conversions are boxed, or each of many thousand watches would have room for a call of a webhook.
+            // Box the conversion, or each of thousands of watch futures would reserve space for a webhook
+            // call.
             let object = match self.row.is_converted() {
                 true => Box::pin(self.core.served(&self.row, vec![object])).await?.pop(),
                 false => Some(object),
@@ -218,11 +226,11 @@ async fn tick(interval: &mut Option<Interval>) {
     }
 }
 
-/// The event that a change is to those who select so.
+/// Returns the event type and object that a change produces for a selection.
 fn shown(selection: &Selection, change: &Change) -> Option<(EventKind, Arc<Encoded>)> {
     let kind = selection.event(change)?;
     let object = match kind {
-        // It ceased to match: the last state that did, at the revision of the change.
+        // The object stopped matching. Send its last matching state at the revision of the change.
         EventKind::Deleted if !change.deleted => {
             change.before.as_ref().map(|before| codec::at_revision(before, change.revision))?
         }

@@ -1,4 +1,4 @@
-//! Namespaces, service accounts, priorities, ranges, nodes.
+//! Admission tests for namespaces, service accounts, priority classes, LimitRanges and nodes.
 
 use api::{Reason, objects::Target};
 use registry::{PatchBody, WriteOptions};
@@ -71,7 +71,7 @@ async fn a_limit_range_gives_defaults_and_bounds() {
 }
 
 #[tokio::test]
-async fn what_a_limit_range_does_not_say_follows_from_what_it_says() {
+async fn limit_range_defaults_derive_from_its_bounds() {
     let world = world().await;
     let range = json!({"metadata": {"name": "r"}, "spec": {"limits": [{"type": "Container",
         "max": {"cpu": "800m"}, "min": {"cpu": "200m", "memory": "1Mi"}}]}});
@@ -84,7 +84,7 @@ async fn what_a_limit_range_does_not_say_follows_from_what_it_says() {
 }
 
 #[tokio::test]
-async fn a_node_writes_only_what_is_its_own() {
+async fn a_node_writes_only_its_own_objects() {
     let world = world().await;
     let node = as_node("n1");
     let create = async |name: &str| {

@@ -1,4 +1,4 @@
-//! Requests for certificates, and trust bundles: who they are from, and who may decide about them.
+//! Requester identity and signer permissions for certificate requests and trust bundles.
 
 use api::{GroupVersionResource, objects::Target};
 use base64::{Engine, engine::general_purpose::STANDARD};
@@ -22,7 +22,7 @@ fn request(signer: &str, group: &str) -> Value {
 }
 
 #[tokio::test]
-async fn the_server_says_who_asks_and_that_stays() {
+async fn the_requester_is_set_by_the_server_and_immutable() {
     let world = world().await;
     let extra = [("authentication.kubernetes.io/pod-name".to_owned(), vec!["p".to_owned()])].into();
     let ann = Caller { user: "ann".into(), extra, ..Caller::default() };
@@ -32,7 +32,7 @@ async fn the_server_says_who_asks_and_that_stays() {
     assert_eq!(made["spec"]["username"], "ann");
     assert!(made["spec"]["groups"].is_null());
     assert_eq!(made["spec"]["extra"], json!({"authentication.kubernetes.io/pod-name": ["p"]}));
-    // A client that does not know a field leaves it out; that changes nothing.
+    // Spec fields omitted by an older client are preserved.
     let mut changed = made.clone();
     changed["spec"] = json!({"request": made["spec"]["request"], "signerName": "example.com/own"});
     changed["metadata"]["annotations"] = json!({"note": "x"});
@@ -41,7 +41,7 @@ async fn the_server_says_who_asks_and_that_stays() {
 }
 
 #[tokio::test]
-async fn deciding_needs_a_right_for_the_signer() {
+async fn approval_requires_permission_for_the_signer() {
     let world = world().await;
     world.create_at(&at(""), request("example.com/own", "dev")).await.unwrap();
     let approve = || {
@@ -62,7 +62,7 @@ async fn deciding_needs_a_right_for_the_signer() {
 }
 
 #[tokio::test]
-async fn nobody_is_certified_as_master() {
+async fn a_csr_for_system_masters_is_rejected() {
     let world = world().await;
     let object = request("kubernetes.io/kube-apiserver-client", "system:masters");
     let refused = world.create_at(&at(""), object).await.unwrap_err();
@@ -107,7 +107,8 @@ async fn a_trust_bundle_has_distinct_cas_and_the_name_of_a_signer_that_its_autho
     }
 }
 
-/// A node with a pod that names the signer `a.io/ca`, and the spec of a request for it.
+/// Creates a node and a pod that uses the signer `a.io/ca`, and returns a matching PodCertificateRequest
+/// spec.
 async fn pod_request(world: &World, key: &KeyPair) -> Value {
     let node = world.create("nodes", json!({"metadata": {"name": "n"}})).await.unwrap();
     let mut pod = support::pod("p");
@@ -123,7 +124,7 @@ async fn pod_request(world: &World, key: &KeyPair) -> Value {
 }
 
 #[tokio::test]
-async fn a_node_asks_only_for_what_its_pods_name() {
+async fn a_node_requests_only_certificates_that_its_pods_reference() {
     let world = world().await;
     let spec = pod_request(&world, &KeyPair::generate_for(&rcgen::PKCS_ECDSA_P521_SHA512).unwrap()).await;
     let other = world.create("nodes", json!({"metadata": {"name": "m"}})).await.unwrap();
@@ -137,7 +138,7 @@ async fn a_node_asks_only_for_what_its_pods_name() {
         (
             "n",
             json!({"serviceAccountName": "root", "serviceAccountUID": account["metadata"]["uid"]}),
-            "another service account",
+            "a different service account",
         ),
         ("n", json!({"signerName": "b.io/ca"}), "no podCertificate volume for this signer"),
         ("n", json!({"maxExpirationSeconds": 60}), "must be in the range"),
@@ -193,7 +194,7 @@ async fn a_pod_certificate_is_issued_once_by_its_signer_to_the_requested_key() {
 }
 
 #[tokio::test]
-async fn a_projection_stays_in_its_volume_and_asks_for_a_lifetime_that_signers_give() {
+async fn projection_path_and_lifetime_are_validated() {
     let world = world().await;
     for (change, expect) in [
         (json!({"keyPath": "../key"}), "must not contain '..'"),

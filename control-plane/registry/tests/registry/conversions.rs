@@ -1,4 +1,4 @@
-//! Custom resources whose versions a webhook converts: how often it is asked.
+//! Batching and caching of conversion webhook calls.
 
 use std::{
     sync::{Arc, Mutex},
@@ -18,7 +18,7 @@ use crate::{
     support::{World, event, world},
 };
 
-/// Gives each object the version that is wanted, and remembers how many it was given at once.
+/// A conversion webhook that sets `apiVersion` and records the size of each batch.
 #[derive(Default)]
 struct Converter(Mutex<Vec<usize>>);
 
@@ -30,7 +30,7 @@ impl Webhooks for Converter {
         let mut objects = request["objects"].as_array().unwrap().clone();
         objects.iter_mut().for_each(|object| object["apiVersion"] = request["desiredAPIVersion"].clone());
         self.0.lock().unwrap().push(objects.len());
-        // Others who want the same come meanwhile.
+        // Give concurrent requests for the same object time to arrive.
         tokio::time::sleep(Duration::from_millis(20)).await;
         review["response"] =
             json!({"uid": request["uid"], "convertedObjects": objects, "result": {"status": "Success"}});
@@ -39,7 +39,7 @@ impl Webhooks for Converter {
 }
 
 impl Converter {
-    /// The sizes of all calls since the last look.
+    /// Returns and clears the recorded batch sizes.
     fn calls(&self) -> Vec<usize> {
         std::mem::take(&mut *self.0.lock().unwrap())
     }
@@ -47,7 +47,7 @@ impl Converter {
 
 async fn fleet() -> (World, Arc<Converter>) {
     let (world, converter) = (world().await, Arc::new(Converter::default()));
-    world.registry.lend(converter.clone());
+    world.registry.set_webhooks(converter.clone());
     let mut defined = definition();
     defined["spec"]["conversion"] = json!({"strategy": "Webhook", "webhook": {
         "clientConfig": {"url": "https://x.io/convert"}, "conversionReviewVersions": ["v1"]}});
@@ -85,7 +85,7 @@ async fn a_list_is_converted_with_one_call_and_then_remembered() {
 }
 
 #[tokio::test]
-async fn a_change_is_converted_once_for_all_who_watch() {
+async fn a_change_is_converted_once_for_all_watchers() {
     let (world, converter) = fleet().await;
     let old = boats("v1beta1", "").scope;
     let (mut one, mut two) = (

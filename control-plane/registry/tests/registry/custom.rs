@@ -1,4 +1,4 @@
-//! Custom resources, from their definition to their end.
+//! The lifecycle of custom resources and their CRDs.
 
 use std::{sync::Arc, time::Duration};
 
@@ -52,7 +52,7 @@ pub fn boat(name: &str, spec: Value) -> Value {
 }
 
 impl World {
-    /// Defines boats, and waits as clients do.
+    /// Creates the `boats` CRD and waits until it is established.
     pub async fn define(&self) -> Value {
         self.define_as(definition()).await
     }
@@ -84,13 +84,13 @@ async fn a_defined_resource_is_served_as_soon_as_it_is_established() {
     assert!(world.registry.resource(&boats("v1", "").scope.resource).await.is_some());
     let made = world.create_at(&boats("v1", ""), boat("kon-tiki", json!({"sail": "square"}))).await.unwrap();
     assert_eq!((&made["spec"]["crew"], &made["metadata"]["generation"]), (&json!(6), &json!(1)));
-    // The same object in the other version.
+    // Read the same object in the other API version.
     let other = world.read(&boats("v1beta1", "kon-tiki")).await.unwrap();
     assert_eq!((&other["apiVersion"], &other["spec"]), (&json!("example.com/v1beta1"), &made["spec"]));
 }
 
 #[tokio::test]
-async fn the_schema_prunes_and_judges() {
+async fn the_schema_prunes_and_validates() {
     let world = world().await;
     world.define().await;
     let unknown =
@@ -134,7 +134,7 @@ async fn status_scale_and_selectable_fields_are_the_definitions() {
 }
 
 #[tokio::test]
-async fn a_default_that_is_declared_later_holds_for_what_is_stored() {
+async fn a_new_default_applies_to_stored_objects() {
     let world = world().await;
     let mut defined = world.define().await;
     world.create_at(&boats("v1", ""), boat("a", json!({"sail": "gaff"}))).await.unwrap();
@@ -148,7 +148,7 @@ async fn a_default_that_is_declared_later_holds_for_what_is_stored() {
 }
 
 #[tokio::test]
-async fn with_the_definition_go_its_objects() {
+async fn deleting_a_crd_deletes_its_objects() {
     let world = world().await;
     world.define().await;
     world.create_at(&boats("v1", ""), boat("a", json!({"sail": "gaff"}))).await.unwrap();
@@ -158,7 +158,7 @@ async fn with_the_definition_go_its_objects() {
         .await;
     let gone = world.registry.list(&boats("v1", "").scope, &ListOptions::default()).await;
     assert_eq!(gone.unwrap_err().code, 404);
-    // Nothing of it is left when it is defined again.
+    // Recreating the CRD does not bring back old objects.
     world.define().await;
     let listed = world.registry.list(&boats("v1", "").scope, &ListOptions::default()).await.unwrap();
     assert!(listed.items.is_empty());
@@ -221,9 +221,9 @@ impl Webhooks for Ports {
 }
 
 #[tokio::test]
-async fn a_selector_finds_fields_that_only_a_webhook_makes() {
+async fn a_selector_matches_webhook_generated_fields() {
     let world = world().await;
-    world.registry.lend(Arc::new(Ports));
+    world.registry.set_webhooks(Arc::new(Ports));
     let version = |name: &str, field: &str| {
         json!({"name": name, "served": true, "storage": name == "v1", "selectableFields": [{"jsonPath": format!(".{field}")}],
             "schema": {"openAPIV3Schema": {"type": "object", "properties": {field: {"type": "string"}}}}})
@@ -263,7 +263,7 @@ async fn a_selector_finds_fields_that_only_a_webhook_makes() {
 }
 
 #[tokio::test]
-async fn objects_of_a_terminating_definition_can_lose_their_finalizers_and_no_new_ones_are_made() {
+async fn a_terminating_crd_allows_finalizer_removal_but_rejects_creates() {
     let world = world().await;
     world.define().await;
     let mut held = boat("held", json!({"sail": "gaff"}));

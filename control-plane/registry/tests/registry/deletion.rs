@@ -1,4 +1,4 @@
-//! Finalizers, propagation, grace, preconditions, collections, namespaces.
+//! Tests of deletion: finalizers, propagation, grace periods, preconditions, collections and namespaces.
 
 use api::{Reason, objects::Target};
 use registry::{Deleted, ListOptions, WriteOptions};
@@ -22,7 +22,7 @@ fn is_gone(deleted: &Deleted) -> bool {
 }
 
 #[tokio::test]
-async fn some_kinds_are_shown_when_they_go() {
+async fn some_kinds_return_the_deleted_object() {
     let world = world().await;
     let spec = json!({"containers": [{"name": "c", "image": "i"}]});
     let template = json!({"metadata": {"name": "t"}, "template": {"spec": spec}});
@@ -36,7 +36,7 @@ async fn some_kinds_are_shown_when_they_go() {
 }
 
 #[tokio::test]
-async fn without_finalizers_an_object_goes_at_once() {
+async fn an_object_without_finalizers_is_deleted_immediately() {
     let world = world().await;
     world.create("configmaps", config_map("a", json!({}))).await.unwrap();
     assert!(is_gone(&world.delete("configmaps", "a", Value::Null).await.unwrap()));
@@ -58,7 +58,7 @@ async fn a_claim_stays_until_the_controller_finds_it_free() {
 }
 
 #[tokio::test]
-async fn finalizers_keep_an_object_until_the_last_one_goes() {
+async fn finalizers_block_deletion_until_all_are_removed() {
     let world = world().await;
     let mut object = config_map("a", json!({}));
     object["metadata"]["finalizers"] = json!(["x.io/one"]);
@@ -96,7 +96,7 @@ async fn propagation_is_written_as_a_finalizer() {
 }
 
 #[tokio::test]
-async fn preconditions_protect_a_namesake() {
+async fn preconditions_protect_a_recreated_object() {
     let world = world().await;
     world.create("configmaps", config_map("a", json!({}))).await.unwrap();
     for preconditions in [json!({"uid": "other"}), json!({"resourceVersion": "1"})] {
@@ -107,7 +107,7 @@ async fn preconditions_protect_a_namesake() {
 }
 
 #[tokio::test]
-async fn a_running_pod_gets_its_grace_period_and_an_unscheduled_one_goes() {
+async fn a_running_pod_gets_a_grace_period_and_an_unscheduled_one_does_not() {
     let world = world().await;
     world.create("pods", pod("waiting")).await.unwrap();
     assert!(is_gone(&world.delete("pods", "waiting", Value::Null).await.unwrap()));
@@ -163,7 +163,7 @@ async fn a_collection_is_deleted_by_selector() {
 }
 
 #[tokio::test]
-async fn system_namespaces_stay() {
+async fn system_namespaces_cannot_be_deleted() {
     let world = world().await;
     let target = Target::new(gvr("namespaces"), "", "default");
     let namespace = json!({"metadata": {"name": "default"}});

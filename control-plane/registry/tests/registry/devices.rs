@@ -1,4 +1,4 @@
-//! The kinds of dynamic resource allocation.
+//! Tests for the dynamic resource allocation kinds.
 
 use api::{GroupVersionResource, Status, objects::Target};
 use registry::{Caller, ListOptions};
@@ -40,7 +40,7 @@ fn refused(outcome: Result<Value, Status>, part: &str) {
 }
 
 #[tokio::test]
-async fn what_no_scheduler_could_allocate_is_refused() {
+async fn unallocatable_specs_are_rejected() {
     let world = world().await;
     let selecting = |text: &str| json!({"selectors": [{"cel": {"expression": text}}]});
     let mut constrained = asking(json!({"deviceClassName": "gpu"}));
@@ -101,7 +101,7 @@ async fn the_slices_of_a_node_can_be_selected_and_stay_with_it() {
 }
 
 #[tokio::test]
-async fn a_claim_keeps_its_allocation_until_it_is_given_back() {
+async fn a_claim_keeps_its_allocation_until_released() {
     let world = world().await;
     create(&world, "resourceclaims", "c", asking(json!({"deviceClassName": "gpu"}))).await.unwrap();
     let pod = json!([{"resource": "pods", "name": "p", "uid": "u"}]);
@@ -124,7 +124,7 @@ async fn a_claim_keeps_its_allocation_until_it_is_given_back() {
 }
 
 #[tokio::test]
-async fn the_right_to_write_the_status_is_no_right_to_allocate() {
+async fn status_write_permission_does_not_permit_allocation() {
     let mut world = world().await;
     create(&world, "resourceclaims", "c", asking(json!({"deviceClassName": "gpu"}))).await.unwrap();
     status(&world, json!({"allocation": allocation("gpu", "a")})).await.unwrap();
@@ -143,13 +143,13 @@ async fn admin_access_needs_a_label_on_the_namespace() {
     refused(create(&world, "resourceclaimtemplates", "c", json!({"spec": spec})).await, part);
     let label = json!({"metadata": {"labels": {"resource.kubernetes.io/admin-access": "true"}}});
     world.merge(&at("namespaces", "d"), label).await.unwrap();
-    // Plugins look into the cache, which a consistent list waits for.
+    // Plugins read the cache. A consistent list waits for it to catch up.
     world.list("namespaces", ListOptions::default()).await.unwrap();
     create(&world, "resourceclaims", "c", spec).await.unwrap();
 }
 
 #[tokio::test]
-async fn the_taint_of_a_rule_is_dated_anew_when_its_effect_changes() {
+async fn a_taint_timestamp_is_reset_when_its_effect_changes() {
     let world = crate::support::world().await;
     let at = |name: &str| target("devicetaintrules", name);
     let long_ago = "2020-01-01T00:00:00Z";

@@ -1,4 +1,4 @@
-//! What is in the store when values are encrypted, and what happens without their keys.
+//! Encryption at rest: stored values, key rotation and missing keys.
 
 use std::{
     path::PathBuf,
@@ -24,7 +24,7 @@ use crate::support::{World, names, scope};
 
 const PREFIX: &str = "/registry/core/secrets/d/";
 
-/// A key service in memory: its keys are numbers, and wrap by addition.
+/// An in-memory KMS plugin whose keys are numbers and wrap by addition.
 #[derive(Default)]
 struct Service {
     is_down: AtomicBool,
@@ -81,7 +81,7 @@ impl Cluster {
         self.dir.path().join("encryption.yaml")
     }
 
-    /// One more server on the same store.
+    /// Starts another server on the same store.
     async fn server(&self) -> World {
         let service = Arc::clone(&self.service);
         let connect = Box::new(move |_: &str| Ok(Arc::clone(&service) as Arc<dyn KeyService>));
@@ -89,7 +89,7 @@ impl Cluster {
         World::start(self.kv.clone(), Options::default(), encryption).await
     }
 
-    /// What the store has of a secret.
+    /// Returns a Secret's raw stored value.
     async fn stored(&self, name: &str) -> bytes::Bytes {
         let key = KeyRange::Key(format!("{PREFIX}{name}").into());
         self.kv.range(Range::new(key)).await.unwrap().kvs[0].value.clone()
@@ -127,7 +127,7 @@ async fn a_secret_is_encrypted_in_the_store_and_nowhere_else() {
         cluster.kv.range(Range::new(KeyRange::Key("/registry/core/configmaps/d/a".into()))).await.unwrap();
     assert!(map.kvs[0].value.starts_with(b"KTJ1"));
 
-    // Written again, read, listed now and at an old revision, by this server and by another one.
+    // Update the Secret, then read it at the current and an old revision through both servers.
     let mut changed = created.clone();
     changed["data"]["k"] = json!("Yg==");
     world.update("secrets", changed).await.unwrap();
@@ -145,7 +145,7 @@ async fn a_secret_is_encrypted_in_the_store_and_nowhere_else() {
 }
 
 #[tokio::test]
-async fn a_value_that_was_moved_to_another_name_is_none() {
+async fn a_value_moved_to_another_key_is_treated_as_absent() {
     let cluster = Cluster::new(&new_configuration());
     let world = cluster.server().await;
     world.populate().await;
@@ -157,7 +157,7 @@ async fn a_value_that_was_moved_to_another_name_is_none() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn keys_are_changed_while_servers_run_and_everything_is_written_anew() {
+async fn keys_rotate_online_and_objects_are_reencrypted() {
     let plain = new_configuration().replace("  - aesgcm:", "  - identity: {}\n  - aesgcm:");
     let cluster = Cluster::new(&plain);
     let (world, other) = (cluster.server().await, cluster.server().await);
@@ -165,7 +165,7 @@ async fn keys_are_changed_while_servers_run_and_everything_is_written_anew() {
     world.create("secrets", secret("old")).await.unwrap();
     assert!(has_plain_text(&cluster.stored("old").await));
 
-    // Encryption is switched on: old values stay readable until they are written anew.
+    // Enable encryption. Existing unencrypted values stay readable.
     let first = new_configuration();
     std::fs::write(cluster.file(), &first).unwrap();
     tokio::time::sleep(Duration::from_secs(6)).await;
@@ -174,19 +174,19 @@ async fn keys_are_changed_while_servers_run_and_everything_is_written_anew() {
     assert_eq!(world.get("secrets", "old").await.unwrap()["metadata"]["name"], "old");
     assert_eq!(world.registry.encryption_overview().await.unwrap().outdated, 1);
 
-    // Another key. The other server has not looked at the file yet, and does when it meets the key.
+    // Rotate the key. The other server reloads the file when it encounters the unknown key.
     std::fs::write(cluster.file(), with_keys_changed(&first, KeyChange::Replace).unwrap()).unwrap();
     let last = cluster.server().await;
     last.create("secrets", secret("newest")).await.unwrap();
     assert_eq!(other.get("secrets", "newest").await.unwrap()["metadata"]["name"], "newest");
     assert_eq!(keys(&last).await.len(), 3);
     let before = last.get("secrets", "old").await.unwrap();
-    let done = last.registry.encrypt_anew("").await.unwrap();
+    let done = last.registry.reencrypt("").await.unwrap();
     assert_eq!((done.rewritten, done.next.as_str()), (2, ""));
     assert_eq!(keys(&last).await.iter().map(|(_, n)| *n).collect::<Vec<_>>(), [3]);
     assert_eq!(last.get("secrets", "old").await.unwrap()["data"], before["data"]);
 
-    // A file that is wrong changes nothing.
+    // An invalid configuration file is ignored.
     std::fs::write(cluster.file(), "nonsense").unwrap();
     tokio::time::sleep(Duration::from_secs(6)).await;
     last.create("secrets", secret("after")).await.unwrap();
@@ -194,7 +194,7 @@ async fn keys_are_changed_while_servers_run_and_everything_is_written_anew() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn whoever_replaces_a_secret_by_itself_encrypts_it() {
+async fn a_no_op_update_encrypts_a_plaintext_secret() {
     let plain = new_configuration().replace("  - aesgcm:", "  - identity: {}\n  - aesgcm:");
     let cluster = Cluster::new(&plain);
     let world = cluster.server().await;
@@ -230,7 +230,7 @@ const WITH_SERVICE: &str = "{apiVersion: apiserver.config.k8s.io/v1, kind: Encry
     providers: [{kms: {apiVersion: v2, name: vault, endpoint: 'unix:///run/kms.sock'}}]}]}";
 
 #[tokio::test(start_paused = true)]
-async fn a_key_service_is_asked_once_per_server_and_its_new_keys_are_used() {
+async fn a_key_service_is_called_once_per_server_and_its_new_keys_are_used() {
     let cluster = Cluster::new(WITH_SERVICE);
     let world = cluster.server().await;
     world.populate().await;
@@ -247,12 +247,12 @@ async fn a_key_service_is_asked_once_per_server_and_its_new_keys_are_used() {
     tokio::time::sleep(Duration::from_secs(70)).await;
     world.create("secrets", secret("d")).await.unwrap();
     assert_eq!(keys(&world).await, [("kms/vault/0".to_owned(), 3), ("kms/vault/1".to_owned(), 1)]);
-    assert_eq!(world.registry.encrypt_anew("").await.unwrap().rewritten, 3);
+    assert_eq!(world.registry.reencrypt("").await.unwrap().rewritten, 3);
     assert_eq!(keys(&world).await, [("kms/vault/1".to_owned(), 4)]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_silent_key_service_hides_no_object_for_good() {
+async fn all_objects_are_readable_after_a_kms_outage() {
     let cluster = Cluster::new(WITH_SERVICE);
     let world = cluster.server().await;
     world.populate().await;
@@ -302,7 +302,7 @@ async fn past_secrets_are_kept_encrypted_and_one_without_its_key_fails_alone() {
     let late = world.now();
     world.create("secrets", secret("newest")).await.unwrap();
     world.outlive_window().await;
-    let registry::past::Moment::Revision(first) = early else { unreachable!() };
+    let registry::past::PointInTime::Revision(first) = early else { unreachable!() };
     let old = Range { revision: Revision(first), ..Range::new(KeyRange::prefix(PREFIX)) };
     let old = cluster.kv.past().unwrap().page_at(old).await.unwrap();
     assert!(old.kvs.len() == 1 && !has_plain_text(&old.kvs[0].value));

@@ -1,4 +1,4 @@
-//! Bad input gets the errors that users of Kubernetes know.
+//! Invalid input produces the same errors as in Kubernetes.
 
 use api::{Status, objects::Target};
 use registry::{FieldValidation, PatchBody, WriteOptions};
@@ -49,7 +49,7 @@ async fn wrong_types_name_the_field() {
 }
 
 #[tokio::test]
-async fn a_patch_that_does_not_fit_is_what_is_invalid() {
+async fn type_errors_are_reported_on_the_patch() {
     let world = world().await;
     world.create("pods", pod("a")).await.unwrap();
     let options = WriteOptions { field_validation: FieldValidation::Strict, ..Default::default() };
@@ -136,7 +136,7 @@ async fn bodies_must_agree_with_the_request() {
 }
 
 #[tokio::test]
-async fn pods_say_what_is_missing() {
+async fn missing_pod_fields_are_reported() {
     let world = world().await;
     let cases: [(Value, &str); 6] = [
         (json!({"containers": []}), "spec.containers: Required value"),

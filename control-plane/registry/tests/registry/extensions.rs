@@ -1,4 +1,4 @@
-//! Admission plugins from outside the crate, and a control plane without Kubernetes' kinds.
+//! External admission plugins, and the generic control plane.
 
 use std::sync::{
     Arc,
@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use crate::support::{World, at, config_map, gvr, pod, with_options};
 
-/// Does to a pod or a ConfigMap what its name says.
+/// A plugin whose behavior is selected by the name of the pod or ConfigMap.
 struct Scripted;
 
 #[async_trait]
@@ -71,7 +71,7 @@ async fn scripted(disabled: &[&str]) -> World {
 }
 
 #[tokio::test]
-async fn what_a_plugin_changes_is_treated_like_the_clients_own_fields() {
+async fn plugin_mutations_are_treated_like_client_fields() {
     let world = scripted(&[]).await;
     let (target, options) = (at("pods", ""), WriteOptions::default());
     let written = world.registry.create(&world.caller, &target, pod("sidecar"), &options).await.unwrap();
@@ -118,7 +118,7 @@ async fn plugins_are_disabled_by_name() {
     }
 }
 
-/// Takes the place of the plugin that it names. It counts its calls in the data of ConfigMaps.
+/// Replaces the plugin with the given name, and records its call counts in ConfigMap data.
 struct Counting(&'static str);
 
 #[derive(Default)]
@@ -158,7 +158,7 @@ async fn a_plugin_replaces_a_built_in_one_and_keeps_state_for_a_request_and_for_
     admission.register(Arc::new(Counting("NodeRestriction"))).unwrap_err();
     admission.register(Arc::new(Counting("MutatingAdmissionWebhook"))).unwrap();
     assert!(admission.names().eq(admission::Registry::default().names()));
-    // Two servers share the plugin and not its state.
+    // Two servers share the plugin instance, but each has its own plugin state.
     for _ in 0..2 {
         let world = with_options(Options { admission: admission.clone(), ..Options::default() }).await;
         world.create("namespaces", json!({"metadata": {"name": "d"}})).await.unwrap();

@@ -1,4 +1,4 @@
-//! Consistent lists, pages, selectors.
+//! Tests of list consistency, pagination and selectors.
 
 use api::Reason;
 use registry::{ListOptions, WatchOptions, limits::UNCACHED_LIST_BYTES_MAX};
@@ -32,7 +32,7 @@ async fn a_list_contains_every_write_acknowledged_before_it() {
 }
 
 #[tokio::test]
-async fn pages_come_from_one_moment() {
+async fn pages_come_from_one_snapshot() {
     let world = filled(5).await;
     let first = world.list("configmaps", ListOptions { limit: 2, ..Default::default() }).await.unwrap();
     assert_eq!((names(&first), first.remaining), (vec!["c0", "c1"], Some(3)));
@@ -56,7 +56,7 @@ async fn a_page_whose_snapshot_is_gone_comes_from_the_store_or_is_expired() {
     use store_client::Kv as _;
     let world = filled(4).await;
     let first = world.list("configmaps", ListOptions { limit: 1, ..Default::default() }).await.unwrap();
-    // More paginated lists than snapshots are kept.
+    // Start enough paginated lists to evict the first pinned snapshot.
     for n in 0..20 {
         world.create("configmaps", config_map(&format!("x{n}"), json!({}))).await.unwrap();
         world.list("configmaps", ListOptions { limit: 1, ..Default::default() }).await.unwrap();
@@ -67,7 +67,7 @@ async fn a_page_whose_snapshot_is_gone_comes_from_the_store_or_is_expired() {
     world.kv.compact(world.kv.revision()).await.unwrap();
     let expired = world.list("configmaps", options).await.unwrap_err();
     assert_eq!((expired.reason, expired.code), (Some(Reason::Expired), 410));
-    // It goes on with what is there now, and from then on consistently.
+    // The new token continues at the current revision, and later pages are consistent with it.
     let status = serde_json::to_value(&expired).unwrap();
     let continue_token = status["metadata"]["continue"].as_str().expect("a token").to_owned();
     let page = world.list("configmaps", ListOptions { limit: 2, continue_token, ..Default::default() });
@@ -79,7 +79,7 @@ async fn a_page_whose_snapshot_is_gone_comes_from_the_store_or_is_expired() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_list_cannot_be_read_page_by_page_for_ever() {
+async fn list_pagination_expires() {
     let world = filled(3).await;
     let first = world.list("configmaps", ListOptions { limit: 1, ..Default::default() }).await.unwrap();
     let next =
@@ -95,7 +95,7 @@ async fn a_list_cannot_be_read_page_by_page_for_ever() {
 }
 
 #[tokio::test]
-async fn selectors_choose() {
+async fn selectors_filter_lists() {
     let world = filled(4).await;
     let odd = ListOptions { label_selector: "n=1".into(), ..Default::default() };
     assert_eq!(names(&world.list("configmaps", odd).await.unwrap()), ["c1", "c3"]);

@@ -1,4 +1,4 @@
-//! Reading the past, within the store's window and beyond it, and who changed what.
+//! Historical reads inside and outside the store's compaction window, and the change log.
 
 use api::{
     GroupResource, GroupVersionResource, Reason, Status,
@@ -7,7 +7,7 @@ use api::{
 use futures::{FutureExt as _, StreamExt as _};
 use registry::{
     EventKind, ListOptions, Registry, WatchOptions,
-    past::{Action, Change, Changes, Moment, Purged},
+    past::{Action, Change, Changes, PointInTime, Purged},
 };
 use serde_json::{Value, json};
 use store_client::{KeyRange, Kv as _, Range};
@@ -18,8 +18,8 @@ use crate::{
 };
 
 impl World {
-    pub fn now(&self) -> Moment {
-        Moment::Revision(self.kv.revision().0)
+    pub fn now(&self) -> PointInTime {
+        PointInTime::Revision(self.kv.revision().0)
     }
 
     /// Sets the key `k` of a ConfigMap or a Secret.
@@ -27,13 +27,13 @@ impl World {
         self.merge(&at(plural, name), json!({"data": {"k": value}})).await.unwrap();
     }
 
-    /// The key `k` at a moment.
-    pub async fn value_at(&self, moment: Moment, plural: &str, name: &str) -> Result<Value, Status> {
+    /// Reads the data key `k` at a point in time.
+    pub async fn value_at(&self, moment: PointInTime, plural: &str, name: &str) -> Result<Value, Status> {
         let json = self.registry.at(moment).await?.get(&at(plural, name), "").await?;
         Ok(serde_json::from_slice::<Value>(&json).unwrap()["data"]["k"].clone())
     }
 
-    /// Leaves the past to the retention by resource.
+    /// Compacts the store, so that only per-resource retention preserves history.
     pub async fn outlive_window(&self) {
         self.kv.compact(self.kv.revision()).await.unwrap();
     }
@@ -43,18 +43,18 @@ impl World {
     }
 
     /// All changes, read in pages of two.
-    async fn changes(&self, mut asked: Changes) -> Vec<Change> {
+    async fn changes(&self, mut query: Changes) -> Vec<Change> {
         let mut all = Vec::new();
-        asked.limit = 2;
+        query.limit = 2;
         loop {
-            let page = self.registry.changes(&asked).await.unwrap();
+            let page = self.registry.changes(&query).await.unwrap();
             all.extend(page.changes);
             let Some(next) = page.next else { return all };
-            asked.until = next;
+            query.until = next;
         }
     }
 
-    /// The keys of the store that are no object's.
+    /// Returns the store keys outside `/registry/`.
     async fn other_keys(&self) -> Vec<String> {
         let all = self.kv.range(Range::new(KeyRange::prefix("/"))).await.unwrap().kvs;
         let keys = all.iter().map(|kv| String::from_utf8_lossy(&kv.key).into_owned());
@@ -83,13 +83,13 @@ async fn paged(then: &Registry, labels: &str) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn the_past_outlives_the_window_for_as_long_as_its_resource_is_kept() {
+async fn history_outlives_the_window_according_to_resource_retention() {
     let mut world = world().await;
     for (name, tier) in [("a", "x"), ("a-b", "y"), ("b", "x"), ("c", "x"), ("gone", "x")] {
         world.create("configmaps", config_map(name, json!({"tier": tier}))).await.unwrap();
     }
     world.delete("configmaps", "gone", Value::Null).await.unwrap();
-    // More versions on each side of the moment than one read takes.
+    // Write more versions before and after the target revision than fit in one read.
     let mut moment = world.now();
     for round in 0..1200 {
         world.caller.user = format!("user-{}", round % 2);
@@ -120,7 +120,7 @@ async fn the_past_outlives_the_window_for_as_long_as_its_resource_is_kept() {
 }
 
 #[tokio::test]
-async fn changes_name_their_author_and_their_time_leads_back_to_them() {
+async fn changes_record_their_author_and_can_be_found_by_time() {
     let mut world = world().await;
     world.create("configmaps", config_map("a", json!({}))).await.unwrap();
     (world.caller.user, world.caller.impersonator) = ("bob".into(), "carol".into());
@@ -132,12 +132,12 @@ async fn changes_name_their_author_and_their_time_leads_back_to_them() {
             .map_or(Value::Null, |json| serde_json::from_slice::<Value>(json).unwrap()["data"]["k"].clone())
     };
     let changes = world.changes(of("configmaps", "a")).await;
-    let told: Vec<_> = changes
+    let reported: Vec<_> = changes
         .iter()
         .map(|one| json!([one.user, one.impersonator, value(&one.before), value(&one.after)]))
         .collect();
     assert_eq!(
-        json!(told),
+        json!(reported),
         json!([["bob", "carol", "new", null], ["bob", "carol", "v", "new"], ["alice", "", null, "v"]])
     );
     let actions: Vec<_> = changes.iter().map(|change| change.action).collect();
@@ -151,7 +151,7 @@ async fn changes_name_their_author_and_their_time_leads_back_to_them() {
         }
         for change in &changes {
             assert_eq!(
-                world.registry.resolve(Moment::Time(change.time)).await.unwrap().revision,
+                world.registry.resolve(PointInTime::Time(change.time)).await.unwrap().revision,
                 change.revision
             );
         }
@@ -162,7 +162,7 @@ async fn changes_name_their_author_and_their_time_leads_back_to_them() {
 }
 
 #[tokio::test]
-async fn a_watch_sends_the_objects_of_the_moment_and_stays_quiet() {
+async fn a_historical_watch_sends_only_initial_objects() {
     let world = world().await;
     world.create("configmaps", config_map("a", json!({}))).await.unwrap();
     let then = world.registry.at(world.now()).await.unwrap();
@@ -194,7 +194,7 @@ async fn custom_resources_are_read_after_their_definition_is_gone() {
 }
 
 #[tokio::test]
-async fn a_resource_whose_past_is_cut_short_loses_its_own_only() {
+async fn short_retention_affects_only_its_own_resource() {
     let world = world().await;
     world.create("secrets", json!({"metadata": {"name": "s"}, "data": {"k": "b2xk"}})).await.unwrap();
     world.create("configmaps", config_map("a", json!({}))).await.unwrap();
@@ -209,7 +209,10 @@ async fn a_resource_whose_past_is_cut_short_loses_its_own_only() {
     let oldest = world.registry.oldest(of("configmaps", "").resource.as_ref()).await.unwrap();
     let refused = world.value_at(moment, "configmaps", "a").await.unwrap_err();
     assert!(refused.code == 410 && refused.message.contains(&oldest.to_string()), "{refused}");
-    assert_eq!(world.value_at(Moment::Revision(oldest.revision), "configmaps", "a").await.unwrap(), "oldest");
+    assert_eq!(
+        world.value_at(PointInTime::Revision(oldest.revision), "configmaps", "a").await.unwrap(),
+        "oldest"
+    );
     let changes = world.changes(of("configmaps", "a")).await;
     assert!(changes.len() == 1 && changes[0].before.is_some());
 }
@@ -231,7 +234,7 @@ async fn every_step_of_a_burst_is_listed_and_written_once() {
 }
 
 #[tokio::test]
-async fn a_namespace_begins_where_it_was_created() {
+async fn namespace_history_starts_at_its_creation() {
     let world = world().await;
     let created = world.registry.namespace_created("d").await.unwrap().unwrap();
     world.registry.check_same_namespace("d", created).await.unwrap();
@@ -265,7 +268,7 @@ async fn a_purge_takes_the_old_values_of_one_secret_and_leaves_their_authors() {
     assert!(changes.iter().all(|change| change.user == "alice" && change.unreadable.is_some()));
     assert!(changes[0].before.is_none() && changes[0].after.is_some() && changes[1].after.is_none());
 
-    // Another member may have old values of a Secret of which this one has none.
+    // Another member may retain old values of a Secret even if this one has none.
     for name in ["b", "never"] {
         assert_eq!(world.purge(name).await.values, 0);
     }
@@ -301,7 +304,7 @@ async fn a_purge_reaches_the_copies_in_works_and_reports_those_that_lag() {
     then.get(&work("other.web"), "").await.unwrap();
 }
 
-/// The first event of a watch that resumes after a revision, or the code of its error.
+/// Resumes a watch after `revision` and returns the first event's type or the error code.
 async fn resume(world: &World, scope: &Scope, revision: i64, labels: &str) -> Result<EventKind, u16> {
     let options = WatchOptions {
         resource_version: revision.to_string(),
@@ -344,7 +347,7 @@ async fn c9_only_reads_that_would_return_a_purged_value_expire_on_any_server() {
         assert_eq!(resume(server, &secrets, empty, "").await, Err(410));
         assert_eq!(resume(server, &secrets, page.revision, "").await, Ok(EventKind::Modified));
     }
-    // The event of a deletion carries the last value.
+    // A deletion event carries the object's last value.
     world.delete("secrets", "b", Value::Null).await.unwrap();
     assert_eq!(resume(&restarted, &secrets, replaced, "").await, Ok(EventKind::Deleted));
     world.purge("b").await;

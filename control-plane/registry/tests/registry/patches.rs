@@ -19,7 +19,7 @@ async fn a_strategic_patch_changes_one_container_and_counts_a_generation() {
 }
 
 #[tokio::test]
-async fn patches_race_and_all_of_them_arrive() {
+async fn concurrent_patches_are_all_applied() {
     let world = world().await;
     world.create("configmaps", config_map("a", json!({}))).await.unwrap();
     let target = at("configmaps", "a");
@@ -89,7 +89,7 @@ async fn an_apply_creates_owns_and_conflicts() {
 }
 
 #[tokio::test]
-async fn managers_that_apply_the_same_again_in_turns_write_nothing() {
+async fn alternating_unchanged_applies_cause_no_writes() {
     let world = world().await;
     let wanted = |key: &str| {
         let data = json!({ (key): "v" });
@@ -106,7 +106,7 @@ async fn managers_that_apply_the_same_again_in_turns_write_nothing() {
 }
 
 #[tokio::test]
-async fn kubectl_takes_along_what_it_applied_on_the_client() {
+async fn kubectl_migrates_client_side_applied_fields() {
     let world = world().await;
     let applied = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a"}, "data": {"k": "1", "l": "1"}});
     let mut first = applied.clone();
@@ -121,14 +121,14 @@ async fn kubectl_takes_along_what_it_applied_on_the_client() {
     let (changed, _) = apply(&world, "kubectl", wanted.clone(), false).await.unwrap();
     assert_eq!(changed["data"]["k"], "2");
 
-    // What somebody else has written since is theirs.
+    // A field since changed by another manager causes a conflict.
     world.merge(&at("configmaps", "a"), json!({"data": {"l": "9"}})).await.unwrap();
     let refused = apply(&world, "kubectl", wanted, false).await.unwrap_err();
     assert_eq!(refused.reason, Some(Reason::Conflict));
 }
 
 #[tokio::test]
-async fn what_was_answered_is_what_is_stored_however_quickly_it_changes_back() {
+async fn responses_match_stored_state_under_rapid_reverts() {
     let world = world().await;
     world.create("configmaps", config_map("a", json!({}))).await.unwrap();
     for value in ["1", "2"].into_iter().cycle().take(200) {
@@ -152,11 +152,12 @@ async fn apply_at(
 }
 
 #[tokio::test]
-async fn what_is_applied_again_stays_whoever_recorded_it_before() {
+async fn reapplied_fields_survive_migrated_ownership() {
     let world = world().await;
     let wanted = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a", "labels": {"x": "y"}}, "data": {"k": "1"}});
     let first = apply(&world, "kubectl", wanted.clone(), false).await.unwrap().0;
-    // As kubectl has it that goes over from client-side apply: updates own the maps themselves, too.
+    // Simulate kubectl's migration from client-side apply, where the former Update entry also owns the maps
+    // themselves.
     let mut owned = first["metadata"]["managedFields"].clone();
     owned[0]["fieldsV1"]["f:data"]["."] = json!({});
     owned[0]["fieldsV1"]["f:metadata"]["f:labels"]["."] = json!({});
@@ -213,7 +214,7 @@ async fn a_zero_value_is_applied_as_any_other() {
     let written = world.registry.patch(&world.caller, &target, patch, &options).await.unwrap();
     let written: Value = serde_json::from_slice(&written.json).unwrap();
     assert!(written["spec"]["paused"].is_null());
-    // And nobody else is in the way of the same.
+    // Another manager can apply the same value without a conflict.
     apply_at(&world, &target, "two", resumed).await.unwrap();
 }
 
@@ -240,7 +241,7 @@ async fn secrets_may_have_line_breaks() {
 }
 
 #[tokio::test]
-async fn what_others_changed_of_an_item_goes_with_it() {
+async fn removing_an_item_removes_fields_of_other_managers() {
     let world = world().await;
     let target = at("deployments", "web");
     apply_at(&world, &target, "one", deployment("web")).await.unwrap();
@@ -255,7 +256,7 @@ async fn what_others_changed_of_an_item_goes_with_it() {
 }
 
 #[tokio::test]
-async fn what_nobody_has_recorded_is_kept() {
+async fn unowned_fields_are_preserved() {
     let world = world().await;
     world.create("configmaps", config_map("a", json!({"a": "1", "b": "1"}))).await.unwrap();
     let reset = json!([{"op": "replace", "path": "/metadata/managedFields", "value": [{}]}]);
@@ -273,7 +274,7 @@ async fn what_nobody_has_recorded_is_kept() {
 }
 
 #[tokio::test]
-async fn what_the_cluster_adds_to_a_new_object_is_not_its_writers() {
+async fn the_creator_does_not_own_server_added_fields() {
     let world = world().await;
     let created = world.create("pods", pod("a")).await.unwrap();
     assert!(created["spec"]["tolerations"].is_array() && created["status"]["phase"] == "Pending");
@@ -283,7 +284,7 @@ async fn what_the_cluster_adds_to_a_new_object_is_not_its_writers() {
         assert_eq!(owned[part].get(field), None, "{field}");
     }
 
-    // So kubectl can take over on the server what it applied on the client.
+    // This lets kubectl migrate the object from client-side to server-side apply.
     let mut record = created["metadata"]["managedFields"].clone();
     record[0]["manager"] = json!("kubectl");
     record[0]["operation"] = json!("Apply");

@@ -1,4 +1,4 @@
-//! What the cluster's plugins add to objects, and what they refuse.
+//! Mutations and rejections by the built-in admission plugins.
 
 use registry::Options;
 use serde_json::json;
@@ -6,7 +6,7 @@ use serde_json::json;
 use crate::support::{at, pod, service, with_options, world};
 
 #[tokio::test]
-async fn a_pod_that_is_replaced_by_what_was_written_once_keeps_what_was_added() {
+async fn replacing_a_pod_with_its_manifest_keeps_admission_defaults() {
     let world = world().await;
     let mut written = pod("p");
     written["spec"]["automountServiceAccountToken"] = json!(false);
@@ -23,7 +23,7 @@ async fn a_pod_that_is_replaced_by_what_was_written_once_keeps_what_was_added() 
 }
 
 #[tokio::test]
-async fn a_runtime_class_must_exist_and_says_what_it_costs() {
+async fn a_runtime_class_must_exist_and_sets_overhead() {
     let world = world().await;
     let mut object = pod("p");
     object["spec"]["runtimeClassName"] = json!("vm");
@@ -67,7 +67,7 @@ async fn a_claim_gets_the_default_class_and_grows_only_where_that_can() {
     world.merge(&at("storageclasses", "fast"), able).await.unwrap();
     world.get("storageclasses", "fast").await.unwrap();
     grow().await.unwrap();
-    // Until it has that, it may ask for less again.
+    // The request can be reduced until the expansion has completed.
     ask("1500Mi").await.unwrap();
     assert!(ask("1Gi").await.unwrap_err().message.contains("field can not be less than status.capacity"));
 }
@@ -84,7 +84,7 @@ async fn a_pod_carries_the_zone_of_its_node() {
 }
 
 #[tokio::test]
-async fn nobody_takes_the_place_of_the_api_server_or_of_an_agent() {
+async fn api_server_and_agent_addresses_are_reserved() {
     let world = world().await;
     registry::bootstrap::ensure(&world.registry).await.unwrap();
     let server = ["192.0.2.1:6443".parse().unwrap()];
@@ -104,29 +104,29 @@ async fn nobody_takes_the_place_of_the_api_server_or_of_an_agent() {
         take("192.0.2.1", 6443)
             .await
             .unwrap_err()
-            .contains("the API server answers on port 6443 of 192.0.2.1")
+            .contains("the API server listens on port 6443 of 192.0.2.1")
     );
-    assert!(take("192.0.2.7", 10250).await.unwrap_err().contains("node \"n\" answers on port 10250"));
-    assert!(take("10.96.0.1", 443).await.unwrap_err().contains("range of the cluster's own Services"));
+    assert!(take("192.0.2.7", 10250).await.unwrap_err().contains("node \"n\" listens on port 10250"));
+    assert!(take("10.96.0.1", 443).await.unwrap_err().contains("cluster's Service CIDR"));
     take("192.0.2.7", 443).await.unwrap();
     let mut object = pod("p");
     object["spec"]["nodeName"] = json!("n");
     object["spec"]["containers"][0]["ports"] = json!([{"containerPort": 80, "hostPort": 10250}]);
     let refused = world.create("pods", object).await.unwrap_err();
-    assert_eq!(refused.message, "pods \"p\" is forbidden: hostPort: node \"n\" answers on port 10250");
+    assert_eq!(refused.message, "pods \"p\" is forbidden: hostPort: node \"n\" listens on port 10250");
     for (name, port, is_bound) in [("agent", 10250, false), ("web", 8080, true)] {
         let mut object = pod(name);
         object["spec"]["containers"][0]["ports"] = json!([{"containerPort": 80, "hostPort": port}]);
         world.create("pods", object).await.unwrap();
         match world.bind(name, "n").await {
             Ok(_) => assert!(is_bound),
-            Err(why) => assert!(!is_bound && why.message.contains("answers on port 10250"), "{why}"),
+            Err(why) => assert!(!is_bound && why.message.contains("listens on port 10250"), "{why}"),
         }
     }
 }
 
 #[tokio::test]
-async fn a_cluster_can_do_without_external_addresses() {
+async fn external_ips_can_be_disabled() {
     let world = with_options(Options { deny_service_external_ips: true, ..Options::default() }).await;
     world.populate().await;
     let taking = service("s", json!({"externalIPs": ["192.0.2.9"], "ports": [{"port": 80}]}));
@@ -138,15 +138,15 @@ async fn a_cluster_can_do_without_external_addresses() {
 }
 
 #[tokio::test]
-async fn a_server_that_stands_alone_leaves_pods_as_they_are() {
+async fn a_standalone_server_does_not_mutate_pods() {
     let disabled_admission_plugins = vec!["ServiceAccount".to_owned(), "DefaultTolerationSeconds".to_owned()];
     let world = with_options(Options { disabled_admission_plugins, ..Options::default() }).await;
     world.create("namespaces", json!({"metadata": {"name": "d"}})).await.unwrap();
-    // There is no ServiceAccount here that could be waited for.
+    // The namespace has no ServiceAccount, so the create must not wait for one.
     let created = world.create("pods", pod("p")).await.unwrap();
     assert_eq!(created.pointer("/spec/serviceAccountName"), None);
     assert_eq!(created.pointer("/spec/tolerations"), None);
-    // So whoever replaces it by its manifest changes nothing.
+    // Nothing was added, so replacing the pod with its manifest leaves the spec unchanged.
     let mut again = pod("p");
     again["metadata"]["labels"]["new"] = json!("label");
     world.update_at(&at("pods", "p"), again).await.unwrap();

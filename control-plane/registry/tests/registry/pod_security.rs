@@ -1,16 +1,16 @@
-//! Pod Security: pods are refused, writers are warned.
+//! Pod Security enforcement and warnings.
 
 use registry::{Options, PatchBody, pod_security::PodSecurityConfiguration};
 use serde_json::{Value, json};
 
 use crate::support::{World, at, deployment, pod, with_options, world};
 
-/// Creates, and returns the warnings.
+/// Creates an object and returns the warnings.
 async fn warned(world: &World, plural: &str, object: Value) -> Vec<String> {
     world.create_with(plural, object, &World::strict()).await.unwrap().warnings
 }
 
-/// Labels the namespace, waits until the cache has heard of it, and returns the warnings.
+/// Labels the namespace, waits for the cache to catch up, and returns the warnings.
 async fn ask_for(world: &World, level: &str) -> Vec<String> {
     let labels =
         PatchBody::Merge(json!({"metadata": {"labels": {"pod-security.kubernetes.io/enforce": level}}}));
@@ -20,7 +20,7 @@ async fn ask_for(world: &World, level: &str) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn pods_keep_to_the_standard_of_their_namespace() {
+async fn the_namespace_standard_is_enforced() {
     let world = world().await;
     let mut open = pod("open");
     open["spec"]["hostPID"] = json!(true);
@@ -42,7 +42,7 @@ async fn pods_keep_to_the_standard_of_their_namespace() {
             "pods \"late\" is forbidden: violates PodSecurity \"baseline:latest\": host namespaces (hostPID=true)"
         )
     );
-    // What runs already may be labelled, but not made to run something else.
+    // An existing violating pod can be relabeled, but its image cannot be changed.
     let target = at("pods", "open");
     let change = |patch: Value| world.patch(&target, PatchBody::Strategic(patch));
     change(json!({"metadata": {"labels": {"a": "b"}}})).await.unwrap();
@@ -58,7 +58,7 @@ async fn pods_keep_to_the_standard_of_their_namespace() {
 }
 
 #[tokio::test]
-async fn of_what_makes_pods_the_writer_is_warned() {
+async fn violating_pod_templates_produce_warnings() {
     let world = world().await;
     ask_for(&world, "restricted").await;
     let warnings = warned(&world, "deployments", deployment("web")).await;

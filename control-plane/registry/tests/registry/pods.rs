@@ -1,4 +1,4 @@
-//! Pods: defaults, what may change, binding, eviction.
+//! Tests of pod defaulting, allowed updates, binding and eviction.
 
 use api::Reason;
 use registry::PatchBody;
@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::support::{World, as_node, at, pod, world};
 
 #[tokio::test]
-async fn a_pod_is_completed_as_users_know_it() {
+async fn a_pod_gets_upstream_defaults() {
     let world = world().await;
     let mut object = pod("p");
     object["spec"]["containers"][0]["resources"] = json!({"limits": {"cpu": "1", "memory": "64Mi"}});
@@ -41,7 +41,7 @@ async fn a_pod_is_completed_as_users_know_it() {
 }
 
 #[tokio::test]
-async fn a_bound_pod_waits_for_no_other_node() {
+async fn binding_clears_the_nominated_node() {
     let world = world().await;
     world.create("pods", pod("p")).await.unwrap();
     let nominated = json!({"status": {"nominatedNodeName": "n2"}});
@@ -127,7 +127,7 @@ async fn an_eviction_spends_the_disruption_budget() {
     );
     assert_eq!(refused.details.unwrap().retry_after_seconds, None, "else clients try again by themselves");
 
-    // It is not ready, and there are as many others as there should be.
+    // The pod is not ready and enough other pods are healthy, so it can be evicted.
     let enough = json!({"status": {"currentHealthy": 1, "desiredHealthy": 1}});
     world.merge(&at("poddisruptionbudgets", "pdb").subresource("status"), enough).await.unwrap();
     evict("b").await.unwrap();

@@ -1,4 +1,4 @@
-//! Admission policies in CEL: what they refuse, say and change, and where.
+//! CEL admission policies: matching, validation, warnings and mutation.
 
 use api::Reason;
 use registry::Caller;
@@ -6,12 +6,12 @@ use serde_json::{Value, json};
 
 use crate::support::{World, at, config_map, pod, world};
 
-/// What every policy of these tests is about.
+/// The default match constraints for these tests.
 fn config_maps() -> Value {
     json!({"resourceRules": [{"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE", "UPDATE"], "resources": ["configmaps"]}]})
 }
 
-/// Creates a policy and a binding of the same name, and waits until this server knows both.
+/// Creates a policy and a binding with the same name, and waits until both are cached.
 async fn bind(world: &World, kind: &str, name: &str, mut spec: Value, mut binding: Value) {
     let (policies, bindings) = (format!("{kind}admissionpolicies"), format!("{kind}admissionpolicybindings"));
     if spec["matchConstraints"].is_null() {
@@ -59,7 +59,7 @@ async fn a_validating_policy_refuses_warns_and_explains() {
 }
 
 #[tokio::test]
-async fn an_update_that_changes_nothing_is_judged_too() {
+async fn policies_apply_to_no_op_updates() {
     let world = world().await;
     world.create("configmaps", config_map("older", json!({}))).await.unwrap();
     let spec = json!({"validations": [{"expression": "false"}]});
@@ -70,7 +70,7 @@ async fn an_update_that_changes_nothing_is_judged_too() {
 }
 
 #[tokio::test]
-async fn parameters_conditions_and_selectors_say_where_a_policy_holds() {
+async fn parameters_conditions_and_selectors_scope_a_policy() {
     let world = world().await;
     world
         .create(
@@ -101,7 +101,7 @@ async fn parameters_conditions_and_selectors_say_where_a_policy_holds() {
 }
 
 #[tokio::test]
-async fn a_policy_that_cannot_be_evaluated_fails_as_it_says() {
+async fn evaluation_errors_follow_the_failure_policy() {
     let world = world().await;
     let spec = |fails: &str| json!({"failurePolicy": fails, "validations": [{"expression": "object.data.missing == 'x'"}]});
     bind(&world, "validating", "open", spec("Ignore"), json!({"validationActions": ["Deny"]})).await;
@@ -136,7 +136,7 @@ async fn expressions_that_do_not_compile_are_refused_when_they_are_written() {
 }
 
 #[tokio::test]
-async fn policies_judge_what_is_posted_to_an_object() {
+async fn policies_apply_to_bindings_evictions_and_connections() {
     let world = world().await;
     let rules = json!([{"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE", "CONNECT"],
         "resources": ["pods/binding", "pods/eviction", "pods/exec"]}]);
@@ -154,15 +154,15 @@ async fn policies_judge_what_is_posted_to_an_object() {
     let bind_to = |node: &str| json!({"metadata": {"name": "p"}, "target": {"kind": "Node", "name": node}});
     let refused = post("binding", bind_to("n2")).await.unwrap_err();
     assert!(refused.ends_with("denied request: only n1"), "{refused}");
-    // The pod that changes because of the binding is not judged again.
+    // The pod update caused by the binding is not admitted again.
     post("binding", bind_to("n1")).await.unwrap();
     let refused = post("eviction", json!({"metadata": {"name": "p"}})).await.unwrap_err();
     assert!(refused.ends_with("denied request: no evictions"), "{refused}");
     let exec = at("pods", "p").subresource("exec");
     for (tty, is_refused) in [(true, true), (false, false)] {
         let options = json!({"kind": "PodExecOptions", "apiVersion": "v1", "tty": tty});
-        let answer = world.registry.admit_connect(&world.caller, &exec, options, Default::default()).await;
-        assert_eq!(answer.is_err(), is_refused, "{answer:?}");
+        let result = world.registry.admit_connect(&world.caller, &exec, options, Default::default()).await;
+        assert_eq!(result.is_err(), is_refused, "{result:?}");
     }
 }
 

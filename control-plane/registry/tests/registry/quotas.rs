@@ -1,4 +1,4 @@
-//! Resource quotas: what is refused, and that no number of writers and servers can overdraw one.
+//! Resource quota enforcement, including with concurrent writers on several servers.
 
 use api::Reason;
 use futures::future::join_all;
@@ -7,13 +7,13 @@ use serde_json::{Value, json};
 
 use crate::support::{World, at, config_map, pod, service, world};
 
-/// A quota as the controller leaves it.
+/// Creates a quota with the status that the controller would set.
 async fn limit(world: &World, hard: Value, used: Value) {
     let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": hard}});
     world.create("resourcequotas", quota).await.unwrap();
     let status = json!({"status": {"hard": hard, "used": used}});
     world.merge(&at("resourcequotas", "q").subresource("status"), status).await.unwrap();
-    // Since then the server knows that there is one.
+    // Wait until the quota is in the cache.
     world.list("resourcequotas", Default::default()).await.unwrap();
 }
 
@@ -22,7 +22,7 @@ async fn used(world: &World) -> Value {
 }
 
 #[tokio::test]
-async fn many_writers_on_two_servers_never_overdraw() {
+async fn concurrent_writers_on_two_servers_never_exceed_the_quota() {
     let world = world().await;
     limit(&world, json!({"configmaps": "7"}), json!({"configmaps": "0"})).await;
     let other = World::start(world.kv.clone(), Options::default(), Default::default()).await;
@@ -41,7 +41,7 @@ async fn many_writers_on_two_servers_never_overdraw() {
 }
 
 #[tokio::test]
-async fn pods_must_fit_and_say_what_they_need() {
+async fn pods_must_fit_the_quota_and_specify_resources() {
     let world = world().await;
     limit(&world, json!({"cpu": "1", "pods": "5"}), json!({"cpu": "600m", "pods": "1"})).await;
     let of = |name: &str, cpu: Option<&str>| {
@@ -64,7 +64,7 @@ async fn pods_must_fit_and_say_what_they_need() {
 }
 
 #[tokio::test]
-async fn a_change_of_a_service_costs_what_it_adds() {
+async fn a_service_update_is_charged_for_the_increase() {
     let world = world().await;
     limit(&world, json!({"services.nodeports": "1"}), json!({"services.nodeports": "0"})).await;
     let spec = |kind: &str| json!({"type": kind, "ports": [{"port": 80}]});
@@ -79,7 +79,7 @@ async fn a_change_of_a_service_costs_what_it_adds() {
 }
 
 #[tokio::test]
-async fn what_is_tried_costs_nothing() {
+async fn dry_runs_consume_no_quota() {
     let world = world().await;
     limit(&world, json!({"configmaps": "1"}), json!({"configmaps": "0"})).await;
     let trial = registry::WriteOptions { dry_run: true, ..World::strict() };

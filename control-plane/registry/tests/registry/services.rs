@@ -1,4 +1,4 @@
-//! Services: addresses and ports are handed out once.
+//! Exclusive allocation of Service IPs and node ports.
 
 use std::collections::HashSet;
 
@@ -16,7 +16,7 @@ async fn create_service(world: &World, name: &str, spec: Value) -> Result<Value,
 }
 
 #[tokio::test]
-async fn a_service_is_given_an_address_and_gives_it_back() {
+async fn a_service_address_is_allocated_and_released() {
     let world = world().await;
     let created =
         create_service(&world, "a", json!({"selector": {"app": "x"}, "ports": ports()})).await.unwrap();
@@ -39,7 +39,7 @@ async fn a_service_is_given_an_address_and_gives_it_back() {
 }
 
 #[tokio::test]
-async fn a_range_that_is_added_gives_addresses_until_it_is_deleted() {
+async fn an_added_range_allocates_addresses_until_deleted() {
     let options = Options { service_cidrs: vec!["10.9.0.0/30".parse().unwrap()], ..Options::default() };
     let world = with_options(options).await;
     world.populate().await;
@@ -55,7 +55,7 @@ async fn a_range_that_is_added_gives_addresses_until_it_is_deleted() {
     assert!(create("c", json!({})).await.unwrap_err().contains("range is full"));
     assert!(create("c", named("10.8.0.3")).await.unwrap_err().contains("does not match the current range"));
 
-    // A range may be too small for any address.
+    // A CIDR may be too small to contain a usable address.
     for (name, range) in [("empty", "10.7.0.0/32"), ("more", "10.8.0.0/24")] {
         let metadata = json!({"name": name, "finalizers": ["example.com/held"]});
         world
@@ -67,7 +67,7 @@ async fn a_range_that_is_added_gives_addresses_until_it_is_deleted() {
     create("d", named("10.8.0.3")).await.unwrap();
     assert_eq!(world.get("ipaddresses", "10.8.0.3").await.unwrap()["spec"]["parentRef"]["name"], "d");
     let thief = create("e", json!({"externalIPs": ["10.8.0.3"]})).await.unwrap_err();
-    assert!(thief.contains("range of the cluster's own Services"), "{thief}");
+    assert!(thief.contains("cluster's Service CIDR"), "{thief}");
 
     world.delete("servicecidrs", "more", Value::Null).await.unwrap();
     world.list("servicecidrs", Default::default()).await.unwrap();
@@ -78,8 +78,9 @@ async fn a_range_that_is_added_gives_addresses_until_it_is_deleted() {
 }
 
 #[tokio::test]
-async fn two_servers_never_hand_out_one_address_twice() {
-    // 13 usable addresses, and two servers whose caches know nothing of each other's latest write.
+async fn two_servers_never_allocate_the_same_address() {
+    // Two servers allocate from 13 usable addresses. Neither server's cache has seen the other's latest
+    // write.
     let options = Options { service_cidrs: vec!["10.9.0.0/28".parse().unwrap()], ..Options::default() };
     let world = with_options(options.clone()).await;
     world.populate().await;
@@ -105,7 +106,7 @@ async fn two_servers_never_hand_out_one_address_twice() {
 }
 
 #[tokio::test]
-async fn types_change_and_keep_what_they_can() {
+async fn type_changes_preserve_compatible_fields() {
     let world = world().await;
     let created = create_service(&world, "a", json!({"ports": ports()})).await.unwrap();
     let target = at("services", "a");
@@ -113,7 +114,7 @@ async fn types_change_and_keep_what_they_can() {
     let number = opened["spec"]["ports"][0]["nodePort"].as_u64().unwrap();
     assert!((30_000..=32_767).contains(&number));
     assert_eq!(opened["spec"]["clusterIP"], created["spec"]["clusterIP"]);
-    // A client that does not know the node port keeps it.
+    // An update that omits the node port keeps it.
     let same = world
         .update(
             "services",
@@ -140,7 +141,7 @@ async fn types_change_and_keep_what_they_can() {
 }
 
 #[tokio::test]
-async fn a_name_takes_the_place_of_an_address() {
+async fn an_external_name_replaces_the_cluster_ip() {
     let world = world().await;
     let spec = json!({"type": "NodePort", "selector": {"a": "b"}, "ports": ports()});
     let mut object = create_service(&world, "a", spec).await.unwrap();
@@ -173,7 +174,7 @@ async fn headless_and_external_services_have_no_address() {
 }
 
 #[tokio::test]
-async fn what_nobody_holds_is_given_back() {
+async fn repair_releases_unused_allocations() {
     let world = world().await;
     let stray = json!({"metadata": {"name": "10.96.0.77", "labels": {"ipaddress.kubernetes.io/managed-by": "ipallocator.k8s.io"}},
         "spec": {"parentRef": {"resource": "services", "namespace": "d", "name": "gone"}}});

@@ -1,4 +1,4 @@
-//! A second server on the same store, which is cut off, behind or slow (invariant C7).
+//! A second server on the same store that is partitioned, lagging or slow (invariant C7).
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,13 +18,13 @@ use crate::{
     support::{World, at, next, scope, world},
 };
 
-/// What of the store does not reach the server.
+/// The faults injected between the server and the store.
 #[derive(Clone, Copy, Default)]
-struct Held {
+struct Faults {
     quorum: bool,
     changes: bool,
     ranges: bool,
-    /// They are refused, as on a full disk.
+    /// Puts are rejected, as on a full disk.
     puts: bool,
     /// Transactions are committed, but time out, as when the leader is lost.
     responses: bool,
@@ -32,34 +32,38 @@ struct Held {
 
 struct Link {
     kv: MemoryKv,
-    held: watch::Receiver<Held>,
+    faults: watch::Receiver<Faults>,
 }
 
-async fn released(mut held: watch::Receiver<Held>, part: fn(&Held) -> bool) {
-    _ = held.wait_for(|held| !part(held)).await;
+async fn released(mut faults: watch::Receiver<Faults>, part: fn(&Faults) -> bool) {
+    _ = faults.wait_for(|faults| !part(faults)).await;
 }
 
 #[async_trait]
 impl Kv for Link {
     async fn range(&self, range: Range) -> Result<RangeResult, Error> {
-        released(self.held.clone(), |held| held.ranges).await;
+        released(self.faults.clone(), |faults| faults.ranges).await;
         self.kv.range(range).await
     }
 
     async fn txn(&self, txn: Txn) -> Result<TxnResult, Error> {
-        if self.held.borrow().puts && txn.success.iter().any(|op| matches!(op, Op::Put { .. })) {
+        if self.faults.borrow().puts && txn.success.iter().any(|op| matches!(op, Op::Put { .. })) {
             return Err(Error::NoSpace("the disk is full".into()));
         }
-        // As over a network, other requests go on meanwhile.
+        // Yield so that other requests can interleave, as they would over a network.
         tokio::task::yield_now().await;
         let result = self.kv.txn(txn).await;
-        if self.held.borrow().responses { Err(Error::Timeout("the leader was lost".into())) } else { result }
+        if self.faults.borrow().responses {
+            Err(Error::Timeout("the leader was lost".into()))
+        } else {
+            result
+        }
     }
 
     async fn watch(&self, watch: Watch) -> Result<WatchStream, Error> {
-        let held = self.held.clone();
+        let faults = self.faults.clone();
         Ok(Box::pin(self.kv.watch(watch).await?.then(move |message| {
-            let wait = released(held.clone(), |held| held.changes);
+            let wait = released(faults.clone(), |faults| faults.changes);
             async move {
                 wait.await;
                 message
@@ -68,7 +72,7 @@ impl Kv for Link {
     }
 
     async fn read_revision(&self) -> Result<Revision, Error> {
-        released(self.held.clone(), |held| held.quorum).await;
+        released(self.faults.clone(), |faults| faults.quorum).await;
         self.kv.read_revision().await
     }
 
@@ -93,9 +97,9 @@ impl Kv for Link {
     }
 }
 
-async fn second(world: &World) -> (Registry, watch::Sender<Held>) {
-    let (hold, held) = watch::channel(Held::default());
-    let link = Arc::new(Link { kv: world.kv.clone(), held });
+async fn second(world: &World) -> (Registry, watch::Sender<Faults>) {
+    let (hold, faults) = watch::channel(Faults::default());
+    let link = Arc::new(Link { kv: world.kv.clone(), faults });
     let registry = Registry::start(link, Options::default(), world.shutdown.clone()).await.unwrap();
     registry.wait_until(|now| now.is_complete).await;
     (registry, hold)
@@ -110,31 +114,31 @@ async fn create(world: &World, name: &str) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn c7_a_server_that_is_cut_off_ends_its_watches_with_a_bookmark_and_an_election_does_not() {
+async fn c7_a_partition_closes_watches_with_a_bookmark_but_an_election_does_not() {
     let world = world().await;
     let (server, hold) = second(&world).await;
     let mut watch = server.watch(&scope("configmaps"), &from(world.kv.revision().0)).await.unwrap();
-    hold.send_replace(Held { quorum: true, changes: true, ranges: true, ..Held::default() });
+    hold.send_replace(Faults { quorum: true, changes: true, ranges: true, ..Faults::default() });
     tokio::time::sleep(Duration::from_secs(3)).await;
-    hold.send_replace(Held::default());
-    // Also a pause of the whole process.
+    hold.send_replace(Faults::default());
+    // Pausing the whole process must not make the server stale either.
     tokio::time::advance(Duration::from_secs(20)).await;
     create(&world, "a").await;
     let (_, name, revision) = next(&mut watch).await;
     assert_eq!(name, "a");
 
-    for held in [
-        Held { quorum: true, changes: true, ranges: true, ..Held::default() },
-        Held { changes: true, ..Held::default() },
+    for faults in [
+        Faults { quorum: true, changes: true, ranges: true, ..Faults::default() },
+        Faults { changes: true, ..Faults::default() },
     ] {
         let began = tokio::time::Instant::now();
-        hold.send_replace(held);
+        hold.send_replace(faults);
         world.create("secrets", json!({"metadata": {"generateName": "unseen-"}})).await.unwrap();
         let (kind, _, last) = next(&mut watch).await;
         assert!(kind == EventKind::Bookmark && last >= revision && last < world.kv.revision().0);
         assert!(watch.next().await.is_none() && server.readiness().is_stale);
         assert!(began.elapsed() < Duration::from_secs(7));
-        hold.send_replace(Held::default());
+        hold.send_replace(Faults::default());
         server.wait_until(|now| !now.is_stale).await;
         watch = server.watch(&scope("configmaps"), &from(last)).await.unwrap();
     }
@@ -166,27 +170,27 @@ async fn a_watch_resumes_without_a_list_at_a_server_that_has_just_started() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn history_is_read_back_again_after_a_timeout() {
+async fn history_backfill_is_retried_after_a_timeout() {
     let world = world().await;
     create(&world, "a").await;
     let position = world.kv.revision().0;
     create(&world, "b").await;
     let (server, hold) = second(&world).await;
     server.list(&scope("configmaps"), &ListOptions::default()).await.unwrap();
-    hold.send_replace(Held { changes: true, ..Held::default() });
+    hold.send_replace(Faults { changes: true, ..Faults::default() });
     let mut watch = server.watch(&scope("configmaps"), &from(position)).await.unwrap();
     assert_eq!(watch.next().await.unwrap().err().unwrap().code, 410);
-    hold.send_replace(Held::default());
+    hold.send_replace(Faults::default());
     tokio::time::sleep(Duration::from_secs(5)).await;
     let mut watch = server.watch(&scope("configmaps"), &from(position)).await.unwrap();
     assert_eq!(next(&mut watch).await.1, "b");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_that_is_behind_shows_no_past_and_denies_nothing_that_exists() {
+async fn a_lagging_server_returns_no_stale_data_or_false_not_found() {
     let world = world().await;
     let (server, hold) = second(&world).await;
-    hold.send_replace(Held { changes: true, ..Held::default() });
+    hold.send_replace(Faults { changes: true, ..Faults::default() });
     create(&world, "a").await;
     world.define().await;
     let (any_age, newest) =
@@ -200,7 +204,7 @@ async fn a_server_that_is_behind_shows_no_past_and_denies_nothing_that_exists() 
         refusal(newest + 100).await.details.unwrap().causes[0].kind,
         CauseType::ResourceVersionTooLarge
     );
-    hold.send_replace(Held::default());
+    hold.send_replace(Faults::default());
     server.definitions_current().await.unwrap();
     assert!(server.catalog().get(&boats("v1", "").scope.resource).is_some());
 }
@@ -211,14 +215,14 @@ async fn a_read_that_waits_for_a_cache_follows_it_through_a_change_of_the_defini
     world.define().await;
     world.create_at(&boats("v1", ""), boat("a", json!({"sail": "gaff"}))).await.unwrap();
     let ((server, hold), target) = (second(&world).await, boats("v1", "a"));
-    hold.send_replace(Held { ranges: true, ..Held::default() });
+    hold.send_replace(Faults { ranges: true, ..Faults::default() });
     let change = async {
         let patch = PatchBody::Json(json!([{"op": "remove", "path": "/spec/versions/1"}]));
         world.patch(&definitions("boats.example.com"), patch).await.unwrap();
         server.definitions_current().await.unwrap();
         // This replaces the cache that the first read waits for.
         assert!(server.cached(&target.scope.resource).is_none());
-        hold.send_replace(Held::default());
+        hold.send_replace(Faults::default());
     };
     let (read, ()) = tokio::join!(server.get(&target, ""), change);
     read.unwrap();
@@ -229,7 +233,7 @@ async fn a_store_without_space_still_deletes() {
     let world = world().await;
     create(&world, "a").await;
     let (server, hold) = second(&world).await;
-    hold.send_modify(|held| held.puts = true);
+    hold.send_modify(|faults| faults.puts = true);
     let (target, strict) = (at("configmaps", "a"), World::strict());
     let patch = PatchBody::Merge(json!({"data": {"k": "v"}}));
     assert!(server.patch(&world.caller, &target, patch, &strict).await.is_err_and(|why| why.code == 503));
@@ -273,7 +277,7 @@ async fn a_committed_write_whose_response_is_lost_is_not_applied_again() {
     create(&world, "b").await;
     let (server, hold) = second(&world).await;
     server.list(&scope("configmaps"), &ListOptions::default()).await.unwrap();
-    hold.send_replace(Held { responses: true, ..Held::default() });
+    hold.send_replace(Faults { responses: true, ..Faults::default() });
     let (a, b, options) = (at("configmaps", "a"), at("configmaps", "b"), World::strict());
 
     let swap = [("x", "t"), ("y", "x"), ("t", "y")].map(

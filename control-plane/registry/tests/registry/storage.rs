@@ -6,7 +6,7 @@ use serde_json::json;
 use crate::support::{at, world};
 
 #[tokio::test]
-async fn a_provisioned_volume_is_taken_with_its_finalizers() {
+async fn a_provisioned_volume_is_accepted_with_its_finalizers() {
     let world = world().await;
     let terms = json!([{"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": ["n1"]}]}]);
     let volume = json!({
@@ -40,7 +40,7 @@ async fn a_claim_may_be_given_a_node_and_lose_it_again() {
 }
 
 #[tokio::test]
-async fn a_class_of_attributes_says_something_and_never_changes() {
+async fn volume_attributes_class_parameters_are_required_and_immutable() {
     let world = world().await;
     let classes = GroupVersionResource::new("storage.k8s.io", "v1", "volumeattributesclasses");
     let (all, fast) = (Target::new(classes.clone(), "", ""), Target::new(classes, "", "fast"));

@@ -1,4 +1,4 @@
-//! Verdicts, defaults and warnings, as the script `validation.txt` lists them.
+//! Runs the validation, defaulting and warning cases in `validation.txt`.
 
 use api::{GroupVersionResource, objects::Target};
 use registry::{WriteOptions, Written};
@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::support::{World, world};
 
-/// Sets the value at a JSON pointer, making the objects on the way. Decoding treats `null` as absent.
+/// Sets the value at a JSON pointer, creating missing parents. Decoding treats `null` as absent.
 fn set(object: &mut Value, pointer: &str, value: Value) {
     let place = pointer.split('/').skip(1).fold(object, |at, step| match step.parse::<usize>() {
         Ok(index) => &mut at[index],
@@ -15,10 +15,10 @@ fn set(object: &mut Value, pointer: &str, value: Value) {
     *place = value;
 }
 
-/// Whether an answer is what a line of the script expects.
-fn is_expected(answer: &Result<Written, api::Status>, expected: &str) -> bool {
+/// Whether a result matches the expectation on a script line.
+fn is_expected(result: &Result<Written, api::Status>, expected: &str) -> bool {
     let (verb, rest) = expected.split_once(' ').unwrap_or((expected, ""));
-    match (verb, answer) {
+    match (verb, result) {
         ("refuses", Err(status)) => status.to_string().contains(&format!("{rest}: ")),
         ("accepts", Ok(written)) => written.warnings.is_empty(),
         ("warns", Ok(written)) => written.warnings.iter().any(|warning| warning.contains(rest)),
@@ -32,7 +32,7 @@ fn is_expected(answer: &Result<Written, api::Status>, expected: &str) -> bool {
 }
 
 #[tokio::test]
-async fn changed_objects_get_upstreams_answers() {
+async fn validation_results_match_upstream() {
     let world = world().await;
     let dry_run = WriteOptions { dry_run: true, ..World::strict() };
     let mut wrong = Vec::new();
@@ -56,13 +56,13 @@ async fn changed_objects_get_upstreams_answers() {
             };
             let mut object = if verb == "create" { seed.clone() } else { stored.clone() };
             set(&mut object, pointer, serde_saphyr::from_str(value).unwrap());
-            let answer = match verb {
+            let result = match verb {
                 "create" => world.registry.create(&world.caller, &target(""), object, &dry_run).await,
                 _ => world.registry.update(&world.caller, &target(&name), object, &dry_run).await,
             };
-            if !is_expected(&answer, expected) {
-                let answer = answer.map(|written| (written.warnings, written.json));
-                wrong.push(format!("{plural}: {line}\n    {answer:?}"));
+            if !is_expected(&result, expected) {
+                let result = result.map(|written| (written.warnings, written.json));
+                wrong.push(format!("{plural}: {line}\n    {result:?}"));
             }
         }
     }

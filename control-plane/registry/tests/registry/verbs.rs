@@ -1,4 +1,4 @@
-//! Create, get, update, dry run, conflicts, status, scale.
+//! Tests of create, get, update, dry run, conflicts, and the status and scale subresources.
 
 use api::{Reason, objects::Fence};
 use registry::{PatchBody, WriteOptions};
@@ -11,7 +11,7 @@ use crate::{
 };
 
 #[tokio::test]
-async fn a_created_object_has_an_identity_and_is_read_back_as_answered() {
+async fn a_created_object_has_an_identity_and_reads_back_unchanged() {
     let world = world().await;
     let created = world.create("configmaps", config_map("a", json!({"x": "y"}))).await.unwrap();
     let metadata = &created["metadata"];
@@ -24,7 +24,7 @@ async fn a_created_object_has_an_identity_and_is_read_back_as_answered() {
 }
 
 #[tokio::test]
-async fn what_is_in_no_namespace_may_say_that_it_is() {
+async fn the_namespace_of_a_cluster_scoped_object_is_ignored() {
     let world = world().await;
     let node = json!({"metadata": {"name": "n", "namespace": "d"}});
     let created = world.create("nodes", node).await.unwrap();
@@ -32,7 +32,7 @@ async fn what_is_in_no_namespace_may_say_that_it_is() {
 }
 
 #[tokio::test]
-async fn a_name_is_taken_once_and_generated_names_are_free() {
+async fn names_are_unique_and_generated_names_do_not_conflict() {
     let world = world().await;
     world.create("configmaps", config_map("a", json!({}))).await.unwrap();
     let again = world.create("configmaps", config_map("a", json!({}))).await.unwrap_err();
@@ -76,7 +76,7 @@ async fn a_write_that_changes_nothing_stores_nothing() {
 }
 
 #[tokio::test]
-async fn a_dry_run_answers_as_if_and_stores_nothing() {
+async fn a_dry_run_responds_normally_and_stores_nothing() {
     let world = world().await;
     world.create("configmaps", config_map("old", json!({}))).await.unwrap();
     let revision = world.kv.revision();
@@ -98,7 +98,7 @@ async fn a_dry_run_answers_as_if_and_stores_nothing() {
 }
 
 #[tokio::test]
-async fn status_and_spec_are_written_apart_and_generation_counts_the_spec() {
+async fn status_and_spec_update_separately_and_generation_tracks_the_spec() {
     let world = world().await;
     let mut object = deployment("web");
     object["status"] = json!({"replicas": 9});
@@ -176,7 +176,7 @@ async fn an_update_without_a_resource_version_is_refused_only_where_there_is_an_
 }
 
 #[tokio::test]
-async fn whoever_replaces_an_object_by_itself_moves_it_to_the_new_stored_version() {
+async fn a_no_op_update_migrates_the_storage_version() {
     let world = world().await;
     let mut definition = world.define().await;
     world.create_at(&boats("v1", ""), boat("a", json!({"sail": "gaff"}))).await.unwrap();
@@ -245,7 +245,7 @@ async fn bootstrap_gives_every_cluster_its_objects_and_can_be_repeated() {
 }
 
 #[tokio::test]
-async fn events_are_one_thing_in_two_vocabularies_and_expire() {
+async fn events_are_shared_by_both_api_groups_and_expire() {
     let world = world().await;
     let event = json!({"metadata": {"name": "e"}, "reason": "Started", "message": "m", "type": "Normal",
         "involvedObject": {"kind": "Pod", "namespace": "d", "name": "p"}});
@@ -262,7 +262,7 @@ async fn events_are_one_thing_in_two_vocabularies_and_expire() {
 }
 
 #[tokio::test]
-async fn events_are_found_by_who_reported_them_in_both_vocabularies() {
+async fn events_are_selectable_by_reporter_in_both_api_groups() {
     let world = world().await;
     let event = json!({"metadata": {"name": "e"}, "reason": "R", "type": "Normal", "reportingComponent": "tester",
         "involvedObject": {"kind": "Pod", "namespace": "d", "name": "p"}});
@@ -273,7 +273,7 @@ async fn events_are_found_by_who_reported_them_in_both_vocabularies() {
         let options = registry::ListOptions { field_selector: selector.into(), ..Default::default() };
         world.registry.list(&scope, &options).await.unwrap().items.len()
     };
-    // Who says no source is its own.
+    // Without a `source`, the selector falls back to the reporting component.
     assert_eq!(found("", "source=tester").await, 1);
     assert_eq!(found("", "source=other").await, 0);
     assert_eq!(found("events.k8s.io", "reportingController=tester,regarding.name=p").await, 1);

@@ -1,4 +1,4 @@
-//! Watches: order, selectors, the past, bookmarks, slow readers.
+//! Watches: ordering, selectors, resumption, bookmarks and slow readers.
 
 use std::time::Duration;
 
@@ -67,9 +67,9 @@ async fn a_watch_resumes_from_the_past_without_a_gap() {
 }
 
 #[tokio::test]
-async fn a_past_that_is_not_kept_is_expired() {
+async fn a_watch_from_a_compacted_revision_expires() {
     let world = world().await;
-    // Its cache is filled only now.
+    // This first list loads the cache, so it has no earlier history.
     world.list("podtemplates", ListOptions::default()).await.unwrap();
     store_client::Kv::compact(&world.kv, world.kv.revision()).await.unwrap();
     let options = WatchOptions { resource_version: "1".into(), ..Default::default() };
@@ -97,7 +97,7 @@ async fn initial_events_end_with_a_bookmark() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn bookmarks_move_on_although_nothing_matches() {
+async fn bookmarks_advance_without_matching_events() {
     let world = world().await;
     let options = WatchOptions { bookmarks: true, ..label("none=such") };
     let mut watch = world.watch("configmaps", options).await.unwrap();
@@ -125,7 +125,7 @@ async fn a_resumed_watch_can_tell_at_once_that_it_has_caught_up() {
 }
 
 #[tokio::test]
-async fn a_watch_by_node_hears_of_pods_that_come_to_the_node_and_only_of_those() {
+async fn a_watch_by_node_sees_only_pods_bound_to_that_node() {
     let world = world().await;
     let options = WatchOptions { field_selector: "spec.nodeName=n1".into(), ..Default::default() };
     let mut watch = world.watch("pods", options).await.unwrap();
@@ -145,7 +145,7 @@ async fn a_watcher_that_does_not_keep_up_is_cut_off_and_resumes() {
         let patch = json!({"data": {"n": n.to_string()}});
         world.merge(&at("configmaps", "a"), patch).await.unwrap();
     }
-    // The cache has seen everything; the reader has read nothing.
+    // Wait until the cache has applied all writes. The watcher has not read any event yet.
     world.get("configmaps", "a").await.unwrap();
     let (mut count, mut last) = (0, 0);
     while let Some(event) =

@@ -1,4 +1,4 @@
-//! Webhooks in the chain: who is asked, with what, and what their answers do.
+//! Admission webhooks: matching, request contents and response handling.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,12 +18,13 @@ use crate::{
     support::{World, at, config_map, pod, service, world},
 };
 
-type Answer = fn(&str, &Value) -> Result<Value, CallError>;
+type Responder = fn(&str, &Value) -> Result<Value, CallError>;
 
-/// Remembers what it was asked, and answers with a function of the webhook's name and the request.
+/// A fake webhook client that records requests and computes each response from the webhook's name and the
+/// request.
 struct Fake {
-    answer: Answer,
-    asked: Mutex<Vec<(String, Value)>>,
+    responder: Responder,
+    received: Mutex<Vec<(String, Value)>>,
 }
 
 #[async_trait]
@@ -31,23 +32,23 @@ impl Webhooks for Fake {
     async fn call(&self, config: &Value, body: Bytes, _: Duration) -> Result<Bytes, CallError> {
         let name = config["url"].as_str().unwrap().rsplit('/').next().unwrap().to_owned();
         let review: Value = serde_json::from_slice(&body).unwrap();
-        let mut response = (self.answer)(&name, &review["request"])?;
+        let mut response = (self.responder)(&name, &review["request"])?;
         response["uid"] = review["request"]["uid"].clone();
-        self.asked.lock().push((name, review["request"].clone()));
-        let answer =
+        self.received.lock().push((name, review["request"].clone()));
+        let responder =
             json!({"kind": "AdmissionReview", "apiVersion": review["apiVersion"], "response": response});
-        Ok(Bytes::from(answer.to_string()))
+        Ok(Bytes::from(responder.to_string()))
     }
 }
 
 impl Fake {
     fn names(&self) -> Vec<String> {
-        self.asked.lock().iter().map(|(name, _)| name.clone()).collect()
+        self.received.lock().iter().map(|(name, _)| name.clone()).collect()
     }
 
-    /// The requests since the last look.
+    /// Returns and clears the recorded requests.
     fn requests(&self) -> Vec<Value> {
-        std::mem::take(&mut *self.asked.lock()).into_iter().map(|(_, request)| request).collect()
+        std::mem::take(&mut *self.received.lock()).into_iter().map(|(_, request)| request).collect()
     }
 }
 
@@ -73,19 +74,19 @@ fn webhook(name: &str, resources: &[&str], fields: Value) -> Value {
 async fn configure(world: &World, kind: &str, name: &str, webhooks: Value) {
     let plural = format!("{kind}webhookconfigurations");
     world.create(&plural, json!({"metadata": {"name": name}, "webhooks": webhooks})).await.unwrap();
-    // Waits until this server knows it.
+    // Wait until the configuration is cached.
     world.get(&plural, name).await.unwrap();
 }
 
-async fn with(answer: Answer) -> (World, Arc<Fake>) {
+async fn with(responder: Responder) -> (World, Arc<Fake>) {
     let world = world().await;
-    let fake = Arc::new(Fake { answer, asked: Mutex::default() });
-    world.registry.lend(fake.clone());
+    let fake = Arc::new(Fake { responder, received: Mutex::default() });
+    world.registry.set_webhooks(fake.clone());
     (world, fake)
 }
 
 #[tokio::test]
-async fn mutating_webhooks_see_what_those_before_them_did() {
+async fn mutating_webhooks_see_earlier_mutations() {
     let (world, fake) = with(|name, request| match (name, &request["object"]["data"]) {
         ("one", _) => patch(&json!([{"op": "add", "path": "/data/one", "value": "1"}])),
         ("two", data) if data["one"] == "1" => {
@@ -94,7 +95,7 @@ async fn mutating_webhooks_see_what_those_before_them_did() {
         _ => allow(),
     })
     .await;
-    // Configurations are asked in the order of their names.
+    // Configurations are called in name order.
     configure(&world, "mutating", "b", json!([webhook("two", &["configmaps"], json!({}))])).await;
     configure(&world, "mutating", "a", json!([webhook("one", &["configmaps"], json!({}))])).await;
     let created = world.create("configmaps", config_map("c", json!({}))).await.unwrap();
@@ -103,7 +104,7 @@ async fn mutating_webhooks_see_what_those_before_them_did() {
 }
 
 #[tokio::test]
-async fn what_a_webhook_adds_to_a_pod_is_completed_like_the_rest() {
+async fn pod_fields_added_by_a_webhook_are_defaulted() {
     let (world, fake) = with(|name, request| match name {
         "add" => patch(&json!([{"op": "add", "path": "/spec/initContainers",
             "value": [{"name": "i", "image": "i", "resources": {}, "unknown": 1}]}])),
@@ -142,10 +143,10 @@ async fn validating_webhooks_refuse_writes_and_deletions() {
     let refused = world.delete("configmaps", "c", json!({"gracePeriodSeconds": 3})).await.unwrap_err();
     assert_eq!(refused.message, "admission webhook \"v.x.io\" denied the request: bad data");
     assert_eq!((refused.code, refused.reason), (403, Some(Reason::Forbidden)));
-    let asked = fake.requests().remove(0);
-    assert_eq!((&asked["operation"], &asked["object"]), (&json!("DELETE"), &Value::Null));
+    let received = fake.requests().remove(0);
+    assert_eq!((&received["operation"], &received["object"]), (&json!("DELETE"), &Value::Null));
     assert_eq!(
-        asked["options"],
+        received["options"],
         json!({"kind": "DeleteOptions", "apiVersion": "meta.k8s.io/v1", "gracePeriodSeconds": 3})
     );
     let target = at("configmaps", "c");
@@ -153,17 +154,17 @@ async fn validating_webhooks_refuse_writes_and_deletions() {
     let written = world.registry.patch(&world.caller, &target, good, &WriteOptions::default()).await.unwrap();
     assert_eq!(written.warnings, ["mind the gap"]);
     fake.requests();
-    // A cache that lacked the patch would make the update judge two states.
+    // Wait for the cache. If it lacked the patch, the update would be admitted twice.
     world.get("configmaps", "c").await.unwrap();
     world.update("configmaps", bad()).await.unwrap_err();
-    assert_eq!(fake.requests().len(), 1, "nobody is asked twice about the same");
+    assert_eq!(fake.requests().len(), 1, "the webhook is called once per object version");
     let target = at("configmaps", "c");
     let deletion = world.registry.delete(&world.caller, &target, json!({}), &WriteOptions::default()).await;
     assert_eq!(deletion.unwrap().warnings, ["mind the gap"]);
 }
 
 #[tokio::test]
-async fn a_webhook_that_cannot_be_asked_refuses_unless_it_says_otherwise() {
+async fn a_failed_call_follows_the_failure_policy() {
     let (world, _) = with(|_, _| Err(CallError::Timeout { url: "https://x.io/v?timeout=10s".into() })).await;
     let open = webhook("open", &["configmaps"], json!({"failurePolicy": "Ignore"}));
     configure(&world, "validating", "a", json!([open])).await;
@@ -176,7 +177,7 @@ async fn a_webhook_that_cannot_be_asked_refuses_unless_it_says_otherwise() {
          Post \"https://x.io/v?timeout=10s\": context deadline exceeded"
     );
     assert_eq!(refused.code, 500);
-    // Whoever locked himself out can still remove the configuration.
+    // A configuration that blocks all writes can still be deleted.
     world.delete("validatingwebhookconfigurations", "b", json!({})).await.unwrap();
 }
 
@@ -194,20 +195,20 @@ async fn labels_of_namespace_and_object_select() {
     world.create("configmaps", config_map("a", json!({}))).await.unwrap();
     assert_eq!(fake.names(), [""; 0]);
     world.create("configmaps", config_map("b", json!({"a": "1"}))).await.unwrap();
-    // The label goes, and it had it.
+    // Removing the label still matches, because the old object had it.
     world.update("configmaps", config_map("b", json!({}))).await.unwrap();
     assert_eq!(fake.names(), ["object", "object"]);
 }
 
 #[tokio::test]
-async fn a_dry_run_asks_nobody_who_may_do_something() {
+async fn a_dry_run_calls_no_webhook_with_side_effects() {
     let (world, fake) = with(|_, _| allow()).await;
     configure(&world, "validating", "a", json!([webhook("v", &["configmaps"], json!({}))])).await;
     let dry = WriteOptions { dry_run: true, ..WriteOptions::default() };
     let object = config_map("a", json!({}));
     world.create_with("configmaps", object, &dry).await.unwrap();
-    let asked = fake.requests().remove(0);
-    assert_eq!((&asked["dryRun"], &asked["options"]["dryRun"]), (&json!(true), &json!(["All"])));
+    let received = fake.requests().remove(0);
+    assert_eq!((&received["dryRun"], &received["options"]["dryRun"]), (&json!(true), &json!(["All"])));
 }
 
 #[tokio::test]
@@ -220,13 +221,16 @@ async fn a_webhook_sees_the_version_that_it_knows() {
     let created = world.create("horizontalpodautoscalers", object).await.unwrap();
     assert_eq!(created["apiVersion"], "autoscaling/v1");
     assert_eq!(created["spec"]["targetCPUUtilizationPercentage"], 7);
-    let asked = fake.requests().remove(0);
-    assert_eq!((&asked["kind"]["version"], &asked["requestKind"]["version"]), (&json!("v2"), &json!("v1")));
-    assert_eq!(asked["object"]["apiVersion"], "autoscaling/v2");
+    let received = fake.requests().remove(0);
+    assert_eq!(
+        (&received["kind"]["version"], &received["requestKind"]["version"]),
+        (&json!("v2"), &json!("v1"))
+    );
+    assert_eq!(received["object"]["apiVersion"], "autoscaling/v2");
 }
 
 #[tokio::test]
-async fn what_is_posted_to_an_object_is_judged_as_such() {
+async fn webhooks_receive_bindings_evictions_and_connections() {
     let (world, fake) = with(|_, request| match request["subResource"].as_str() {
         Some("attach") => Ok(json!({"allowed": false, "status": {"message": "not here"}})),
         _ => allow(),
@@ -243,14 +247,14 @@ async fn what_is_posted_to_an_object_is_judged_as_such() {
     assert_eq!(refused.message, "admission webhook \"v.x.io\" denied the request: not here");
     let eviction = json!({"metadata": {"name": "p"}});
     world.create_at(&at("pods", "p").subresource("eviction"), eviction).await.unwrap();
-    let asked = fake.requests();
-    let asked: Vec<String> = asked
+    let received = fake.requests();
+    let received: Vec<String> = received
         .iter()
         .map(|r| format!("{} {} {}", r["operation"], r["subResource"], r["object"]["kind"]).replace('"', ""))
         .collect();
-    // Neither the pod that a binding changes nor the deletion that an eviction means is judged again.
+    // The pod update caused by a binding and the deletion caused by an eviction are not admitted again.
     assert_eq!(
-        asked,
+        received,
         [
             "CREATE null Pod",
             "CREATE binding Binding",
@@ -261,18 +265,18 @@ async fn what_is_posted_to_an_object_is_judged_as_such() {
 }
 
 #[tokio::test]
-async fn a_write_that_changes_nothing_is_judged_once() {
+async fn a_no_op_update_is_admitted_once() {
     let (world, fake) = with(|_, _| allow()).await;
     configure(&world, "mutating", "a", json!([webhook("m", &["configmaps"], json!({}))])).await;
     let created = world.create("configmaps", config_map("a", json!({}))).await.unwrap();
-    // Since then the server's cache has it.
+    // Wait until the object is cached.
     world.get("configmaps", "a").await.unwrap();
     assert_eq!(world.update("configmaps", created.clone()).await.unwrap(), created);
     assert_eq!(fake.names(), ["m", "m"]);
 }
 
 #[tokio::test]
-async fn a_deletion_that_takes_time_is_judged_once() {
+async fn a_deferred_deletion_is_admitted_once() {
     let (world, fake) = with(|_, _| allow()).await;
     configure(&world, "validating", "a", json!([webhook("v", &["configmaps"], json!({}))])).await;
     let mut held = config_map("a", json!({}));
@@ -286,23 +290,26 @@ async fn a_deletion_that_takes_time_is_judged_once() {
 }
 
 #[tokio::test]
-async fn a_generated_name_comes_after_the_mutating_webhooks() {
+async fn names_are_generated_after_mutating_webhooks() {
     let (world, fake) = with(|_, _| allow()).await;
     configure(&world, "mutating", "a", json!([webhook("m", &["configmaps"], json!({}))])).await;
     configure(&world, "validating", "a", json!([webhook("v", &["configmaps"], json!({}))])).await;
     let object = json!({"metadata": {"generateName": "a-"}});
     let created = world.create("configmaps", object).await.unwrap();
-    let asked = fake.requests();
-    assert_eq!((&asked[0]["name"], &asked[0]["object"]["metadata"]["uid"]), (&Value::Null, &Value::Null));
-    assert_eq!(asked[1]["name"], created["metadata"]["name"]);
-    assert_eq!(asked[1]["object"]["metadata"]["uid"], created["metadata"]["uid"]);
+    let received = fake.requests();
+    assert_eq!(
+        (&received[0]["name"], &received[0]["object"]["metadata"]["uid"]),
+        (&Value::Null, &Value::Null)
+    );
+    assert_eq!(received[1]["name"], created["metadata"]["name"]);
+    assert_eq!(received[1]["object"]["metadata"]["uid"], created["metadata"]["uid"]);
 }
 
 #[tokio::test]
 async fn subresources_are_shown_as_they_are_served() {
     let (world, fake) = with(|_, request| match request["subResource"].as_str() {
         Some("scale") => patch(&json!([{"op": "replace", "path": "/spec/replicas", "value": 5}])),
-        // A writer of the status cannot change the rest through a webhook.
+        // A webhook cannot change the spec during a status update.
         Some("status") => patch(&json!([{"op": "replace", "path": "/spec/type", "value": "NodePort"}])),
         _ => allow(),
     })
@@ -320,7 +327,7 @@ async fn subresources_are_shown_as_they_are_served() {
 }
 
 #[tokio::test]
-async fn conditions_spare_a_webhook_requests_that_it_does_not_want() {
+async fn match_conditions_filter_webhook_requests() {
     let (world, fake) = with(|_, _| allow()).await;
     let conditions = json!([{"name": "skip-me", "expression": "object.metadata.name != 'skip-me'"},
         {"name": "people", "expression": "!request.userInfo.username.startsWith('system:')"},
@@ -331,7 +338,7 @@ async fn conditions_spare_a_webhook_requests_that_it_does_not_want() {
     assert_eq!(fake.names(), [""; 0]);
     world.create("configmaps", config_map("a", json!({}))).await.unwrap();
     assert_eq!(fake.names(), ["m"]);
-    // A condition that cannot be evaluated refuses the request, as the webhook's policy is to fail.
+    // An evaluation error rejects the request, because the failure policy is `Fail`.
     let missing = json!({"matchConditions": [{"name": "x", "expression": "object.data.none == 'a'"}]});
     configure(&world, "validating", "a", json!([webhook("v", &["configmaps"], missing)])).await;
     let refused = world.create("configmaps", config_map("b", json!({}))).await.unwrap_err();
@@ -346,7 +353,7 @@ async fn conditions_spare_a_webhook_requests_that_it_does_not_want() {
 }
 
 #[tokio::test]
-async fn what_a_webhook_adds_to_a_custom_resource_is_pruned() {
+async fn custom_resource_fields_added_by_a_webhook_are_pruned() {
     let (world, fake) = with(|_, _| {
         patch(&json!([{"op": "add", "path": "/spec/motor", "value": 1}, {"op": "add", "path": "/spec/crew", "value": 2}]))
     })
@@ -355,8 +362,8 @@ async fn what_a_webhook_adds_to_a_custom_resource_is_pruned() {
     configure(&world, "mutating", "a", json!([webhook("m", &["boats"], json!({}))])).await;
     let made = world.create_at(&boats("v1", ""), boat("a", json!({"sail": "gaff"}))).await.unwrap();
     assert_eq!(made["spec"], json!({"sail": "gaff", "crew": 2}));
-    let asked = fake.requests().remove(0);
-    assert_eq!((&asked["kind"]["kind"], &asked["object"]["spec"]["crew"]), (&json!("Boat"), &json!(6)));
+    let received = fake.requests().remove(0);
+    assert_eq!((&received["kind"]["kind"], &received["object"]["spec"]["crew"]), (&json!("Boat"), &json!(6)));
 }
 
 #[tokio::test]

@@ -9,8 +9,8 @@ use super::{
 };
 use crate::key;
 
-/// The listeners that a reference means, by their place in `open`, or why it means none that takes the route. Nothing
-/// when it means no Gateway or ListenerSet of ours.
+/// Resolves a parent reference to indexes into `open`, or to a condition if no listener accepts the route.
+/// Returns `None` if the parent is not a Gateway or ListenerSet of this controller.
 pub(super) fn attach(
     open: &[Open<'_>],
     objects: &Objects,
@@ -30,9 +30,14 @@ pub(super) fn attach(
         parent.section_name.as_ref().is_none_or(|name| *name == one.listener.name)
             && parent.port.is_none_or(|port| port == one.listener.port)
     };
-    let lets_in = |one: &Open<'_>| {
+    let allows_attachment = |one: &Open<'_>| {
         one.status.kinds.contains(&route.kind)
-            && objects.lets_in(&one.listener.allowed_routes.namespaces, "Same", &one.parent.key.0, &own)
+            && objects.allows_attachment(
+                &one.listener.allowed_routes.namespaces,
+                "Same",
+                &one.parent.key.0,
+                &own,
+            )
     };
     let has_host =
         |one: &Open<'_>| !common_hosts(one.listener.hostname.as_deref(), &route.spec.hostnames).is_empty();
@@ -46,13 +51,18 @@ pub(super) fn attach(
     };
     let kept = keep(&is_named, "NoMatchingParent", "no such listener")
         .and_then(|()| {
-            keep(&lets_in, "NotAllowedByListeners", "no listener that takes such routes from here")
+            keep(
+                &allows_attachment,
+                "NotAllowedByListeners",
+                "no listener that allows this route kind from this namespace",
+            )
         })
         .and_then(|()| keep(&has_host, "NoMatchingListenerHostname", "no listener for these hosts"));
     Some(kept.map(|()| found))
 }
 
-/// Hosts that a listener and a route have in common, as a table has them. Empty stands for all.
+/// Returns the intersection of a listener's and a route's hostnames as table keys. An empty string matches
+/// all hosts.
 pub(super) fn common_hosts(listener: Option<&str>, route: &[String]) -> Vec<String> {
     let listener = listener.unwrap_or_default();
     if route.is_empty() {

@@ -1,4 +1,4 @@
-//! BackendTLSPolicies: which one counts for a port of a Service, and what is said about each.
+//! Selects the BackendTLSPolicy for a Service port, and computes policy statuses.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,12 +19,13 @@ use crate::{
     tls::{AlternativeName, BackendTls, Trust},
 };
 
-/// Entries that the status of a policy has room for.
+/// The maximum number of ancestors in a policy's status.
 const ANCESTORS_MAX: usize = 16;
 
-/// All policies. One is read when a route first leads to its Service, so that nodes read no other ConfigMaps.
+/// All policies. Each is resolved only when a route references its Service, so that nodes read only the
+/// ConfigMaps that they need.
 pub(super) struct Policies<'a> {
-    /// The oldest first.
+    /// Sorted oldest first.
     all: Vec<Policy<'a>>,
     lookup: Lookup<'a>,
 }
@@ -32,18 +33,18 @@ pub(super) struct Policies<'a> {
 struct Policy<'a> {
     object: &'a BackendTLSPolicy,
     read: Option<Read>,
-    /// Those that lead to its Services.
+    /// The Gateways with routes to the policy's Services.
     gateways: BTreeSet<Key>,
 }
 
 struct Read {
-    /// Or the condition `Accepted` that says why not.
+    /// The TLS settings, or a false `Accepted` condition.
     tls: Result<Arc<BackendTls>, Condition>,
     references: Condition,
 }
 
 impl<'a> Policy<'a> {
-    /// Its Services, each with the name of the port if it is for one only.
+    /// Returns the target Services, each with an optional port name.
     fn targets(&self) -> impl Iterator<Item = (Key, Option<&'a str>)> + use<'a> {
         let (namespace, _) = key(&self.object.metadata);
         self.object.spec.target_refs.iter().filter_map(move |target| {
@@ -57,7 +58,8 @@ impl<'a> Policy<'a> {
     }
 }
 
-/// Stands for a ServiceImport among the keys of Services. A policy for the Service of the same name is not for the import.
+/// Returns the target key for a ServiceImport. It is distinct from that of a Service with the same name,
+/// whose policy does not apply.
 pub(super) fn import_target(namespace: &str, name: &str) -> Key {
     (namespace.to_owned(), format!("ServiceImport/{name}"))
 }
@@ -70,7 +72,8 @@ impl<'a> Policies<'a> {
         Self { all, lookup }
     }
 
-    /// How a port of a Service is spoken to, if a policy says so. One for the port counts before one for the Service.
+    /// Returns the TLS settings for a Service port, if a policy applies. A port-specific policy takes
+    /// precedence.
     pub fn find(
         &mut self,
         objects: &Objects,
@@ -84,8 +87,8 @@ impl<'a> Policies<'a> {
         Some(self.all[at].read.as_ref()?.tls.clone())
     }
 
-    /// Notes that a route of a Gateway leads to a Service.
-    pub fn note_use(&mut self, service: &Key, gateway: &Key) {
+    /// Records that a route on a Gateway references a Service.
+    pub fn record_reference(&mut self, service: &Key, gateway: &Key) {
         for policy in self.all.iter_mut().filter(|policy| policy.targets().any(|(of, _)| of == *service)) {
             policy.gateways.insert(gateway.clone());
         }
@@ -134,7 +137,7 @@ fn read(objects: &Objects, policy: &BackendTLSPolicy, lookup: Lookup<'_>) -> Rea
     };
     let tls = trust.and_then(|trust| {
         let name = ServerName::try_from(validation["hostname"].as_str().unwrap_or_default().to_owned());
-        let server_name = Some(name.map_err(|_| ("Invalid", "the hostname is no name of DNS"))?);
+        let server_name = Some(name.map_err(|_| ("Invalid", "the hostname is not a valid DNS name"))?);
         let alternative_names =
             validation["subjectAltNames"].as_array().into_iter().flatten().map(alternative_name).collect();
         let version = format!("{validation} {}", found.version).into();

@@ -1,4 +1,4 @@
-//! What listeners and routes claim: hosts, and ports of the nodes.
+//! The host and node port claims of listeners and routes.
 
 use api::traffic_claims::{self, Holder};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -15,40 +15,40 @@ use crate::{
     key,
 };
 
-/// Lists the namespaces that may use the hosts of an object, too.
+/// The annotation that lists other namespaces allowed to use an object's hosts.
 const SHARE_HOSTS_WITH: &str = "kontiki.io/share-hosts-with";
 
-/// What is served at the addresses of the nodes.
-pub(super) struct Held<'a> {
-    /// Each with its Gateway.
+/// The listeners and default backends that occupy the node addresses.
+pub(super) struct NodeListeners<'a> {
+    /// Each listener with its Gateway.
     listeners: Vec<(Key, &'a Listener)>,
-    /// Ports on which Ingresses have rules without a host, each with the namespace.
+    /// The ports on which Ingresses have rules without a host, as (port, namespace).
     defaults: Vec<(i32, String)>,
 }
 
-impl<'a> Held<'a> {
-    /// Those that the table has. They were first, whatever the age of their objects.
+impl<'a> NodeListeners<'a> {
+    /// Loads the claims recorded in the table. They take precedence regardless of object age.
     pub fn recorded(objects: &'a Objects, claims: &Claims) -> Self {
         let gateways =
             objects.ours().map(|one| (key(&one.metadata), "Gateway", &one.metadata, &one.spec.listeners));
         let sets = objects.listener_sets.iter();
         let sets = sets
             .filter_map(|set| Some((gateway_of(set)?, "ListenerSet", &set.metadata, &set.spec.listeners)));
-        let mut held = Vec::new();
+        let mut node_listeners = Vec::new();
         for (gateway, kind, metadata, listeners) in gateways.chain(sets) {
             let own = holder(&Owner { kind, key: key(metadata) });
             let recorded = listeners.iter().filter(|one| claims.holder(&claim(one)) == Some(&own));
-            held.extend(recorded.map(|listener| (gateway.clone(), listener)));
+            node_listeners.extend(recorded.map(|listener| (gateway.clone(), listener)));
         }
         let default = |port| Some((port, claims.holder(&default_host(port))?.namespace.clone()));
         Self {
-            listeners: held,
+            listeners: node_listeners,
             defaults: traffic_claims::INGRESS_PORTS.into_iter().filter_map(default).collect(),
         }
     }
 
-    /// Whether a request could be meant for a listener of this Gateway and for one of another, or for an Ingress of another
-    /// namespace that names no host.
+    /// Returns whether `listener` overlaps a listener of another Gateway, or an Ingress rule without a host
+    /// in another namespace.
     pub fn overlaps(&self, gateway: &Key, listener: &Listener) -> bool {
         let is_default = listener.hostname.is_none() && ip_protocol(listener) == "TCP";
         is_default && self.defaults.iter().any(|(port, of)| *port == listener.port && *of != gateway.0)
@@ -60,7 +60,8 @@ impl<'a> Held<'a> {
 }
 
 impl<'a> Parent<'a> {
-    /// A ListenerSet may have the hosts of its Gateway's listeners, and those below them.
+    /// Claims a listener's host. A ListenerSet may use the hosts of its Gateway's listeners, and the hosts
+    /// that they cover.
     pub(super) fn claim_host(&self, claims: &mut Claims, listener: &Listener) -> Result<(), Vec<Condition>> {
         let gateway = key(&self.gateway.metadata);
         let is_admitted = |owner: &str, host: &str| {
@@ -81,7 +82,7 @@ impl<'a> Parent<'a> {
     pub(super) fn may_have_port(
         &self,
         claims: &Claims,
-        held: &Held<'_>,
+        node_listeners: &NodeListeners<'_>,
         listener: &Listener,
     ) -> Result<(), Vec<Condition>> {
         if !self.is_at_nodes {
@@ -94,22 +95,27 @@ impl<'a> Parent<'a> {
             return Err(refused("PortUnavailable", &format!("port {port} of the nodes is used for {user}")));
         }
         if misuses_ingress_port(listener) {
-            return Err(conflict("ProtocolConflict", "Ingresses have this port with another protocol"));
+            return Err(conflict("ProtocolConflict", "Ingresses use this port with a different protocol"));
         }
-        if held.overlaps(&key(&self.gateway.metadata), listener) {
+        if node_listeners.overlaps(&key(&self.gateway.metadata), listener) {
             return Err(conflict(
                 "HostnameConflict",
-                "another Gateway or an Ingress has this port for some of these hosts",
+                "another Gateway or an Ingress uses this port for some of these hosts",
             ));
         }
         Ok(())
     }
 
-    pub(super) fn claim_port(&self, claims: &mut Claims, held: &mut Held<'a>, listener: &'a Listener) {
+    pub(super) fn claim_port(
+        &self,
+        claims: &mut Claims,
+        node_listeners: &mut NodeListeners<'a>,
+        listener: &'a Listener,
+    ) {
         if !self.is_at_nodes {
             return;
         }
-        held.listeners.push((key(&self.gateway.metadata), listener));
+        node_listeners.listeners.push((key(&self.gateway.metadata), listener));
         claims.make(claim(listener), holder(&self.owner));
         let (protocol, port) = (ip_protocol(listener), listener.port);
         if !traffic_claims::is_ingress_port(protocol, port) {
@@ -120,8 +126,9 @@ impl<'a> Parent<'a> {
 }
 
 impl Plan {
-    /// A route may have the host of any listener of the Gateway that takes routes from its namespace, and those below it.
-    /// It shares its hosts with whom it attaches to: they add listeners for them, and routes for ACME challenges.
+    /// Claims a host for a route. The route may use any host covered by one of the Gateway's listeners, if
+    /// that listener allows routes from the route's namespace. The host is shared with the namespaces of the
+    /// route's parents, so that they can add listeners and ACME challenge routes for the host.
     pub(super) fn claim_for_route(
         &mut self,
         host: &str,
@@ -135,7 +142,7 @@ impl Plan {
             all.iter().filter(|one| one.gateway == on.gateway && !one.status.holds("Conflicted")).any(|one| {
                 (owner == one.parent.key.0 || owner == one.gateway.0)
                     && host_of(one.listener) == host
-                    && objects.lets_in(
+                    && objects.allows_attachment(
                         &one.listener.allowed_routes.namespaces,
                         "Same",
                         &one.parent.key.0,

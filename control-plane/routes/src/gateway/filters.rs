@@ -1,4 +1,4 @@
-//! What a rule of an HTTPRoute or GRPCRoute does to requests: filters, timeouts and retries.
+//! Parses the filters, timeouts and retries of HTTPRoute and GRPCRoute rules.
 
 use std::time::Duration;
 
@@ -8,57 +8,59 @@ use serde_json::Value;
 use super::kinds::{ObjectRef, RouteRule};
 use crate::{
     backends::{Fraction, Target},
-    behaviour::{Behaviour, HeaderChanges, Redirect, RedirectTarget, Retry, Rewrite, Timeouts},
+    behavior::{Behavior, HeaderChanges, Redirect, RedirectTarget, Retry, Rewrite, Timeouts},
     cors::Cors,
     limits,
 };
 
-/// Seconds that a browser remembers a preflight, by the specification's default.
+/// The specification's default preflight cache time, in seconds.
 const CORS_MAX_AGE_SECONDS: u64 = 5;
 
-/// Adds filters to a behaviour. `find` answers the backend of a mirror, unless it may not be used.
+/// Adds filters to a behavior. `find` resolves a mirror's backend, or returns `None` if it is unusable.
 pub(super) fn add(
-    behaviour: &mut Behaviour,
+    behavior: &mut Behavior,
     filters: &[Value],
     find: &mut dyn FnMut(&ObjectRef) -> Option<Target>,
 ) -> Result<(), String> {
     for filter in filters {
         match filter["type"].as_str().unwrap_or_default() {
             "RequestHeaderModifier" => {
-                behaviour.request_headers.push(headers(&filter["requestHeaderModifier"])?)
+                behavior.request_headers.push(headers(&filter["requestHeaderModifier"])?)
             }
             "ResponseHeaderModifier" => {
-                behaviour.answer_headers.push(headers(&filter["responseHeaderModifier"])?)
+                behavior.response_headers.push(headers(&filter["responseHeaderModifier"])?)
             }
-            "RequestRedirect" => behaviour.redirect = Some(redirect(&filter["requestRedirect"])?),
+            "RequestRedirect" => behavior.redirect = Some(redirect(&filter["requestRedirect"])?),
             "URLRewrite" => {
                 let rewrite = &filter["urlRewrite"];
                 let host = rewrite["hostname"].as_str().map(HeaderValue::from_str).transpose();
-                behaviour.rewrite_host = host.map_err(|_| "the hostname is no header")?;
-                behaviour.rewrite = new_path(&rewrite["path"])?;
+                behavior.rewrite_host = host.map_err(|_| "the hostname is not a valid header value")?;
+                behavior.rewrite = new_path(&rewrite["path"])?;
             }
             "RequestMirror" => {
                 let mirror = &filter["requestMirror"];
                 let backend = serde_json::from_value(mirror["backendRef"].clone());
-                let target = find(&backend.map_err(|_| "a mirror names no backend")?);
-                behaviour.mirrors.extend(target.map(|target| (fraction(mirror), target)));
+                let target = find(&backend.map_err(|_| "a RequestMirror filter has no valid backendRef")?);
+                behavior.mirrors.extend(target.map(|target| (fraction(mirror), target)));
             }
-            "CORS" => behaviour.cors = Some(cors(&filter["cors"])),
+            "CORS" => behavior.cors = Some(cors(&filter["cors"])),
             other => return Err(format!("the filter {other} is not supported")),
         }
     }
     Ok(())
 }
 
-/// A rule that names a timeout has no other, and zero means none. A call of gRPC brings its own.
+/// Parses a rule's timeouts. A zero duration disables a timeout. The default response timeout does not apply
+/// if the rule sets any timeout. It also does not apply to gRPC routes, because gRPC calls carry their own
+/// deadline.
 pub(super) fn timeouts(rule: &RouteRule, is_grpc: bool) -> Result<Timeouts, String> {
     let read = |name: &str| -> Result<Option<Duration>, String> {
         let limit = rule.timeouts.get(name).map(|text| checked_duration(text)).transpose()?;
         Ok(limit.filter(|limit| !limit.is_zero()))
     };
     let usual = Timeouts::default();
-    let answer = usual.answer.filter(|_| rule.timeouts.is_empty() && !is_grpc);
-    Ok(Timeouts { answer, backend_request: read("backendRequest")?, request: read("request")?, ..usual })
+    let response = usual.response.filter(|_| rule.timeouts.is_empty() && !is_grpc);
+    Ok(Timeouts { response, backend_request: read("backendRequest")?, request: read("request")?, ..usual })
 }
 
 pub(super) fn retry(of: &Value) -> Result<Option<Retry>, String> {
@@ -95,7 +97,7 @@ fn cors(of: &Value) -> Cors {
 }
 
 fn checked_duration(text: &str) -> Result<Duration, String> {
-    let duration = go_duration::parse(text).map_err(|_| format!("{text:?} is no duration"))?;
+    let duration = go_duration::parse(text).map_err(|_| format!("{text:?} is not a valid duration"))?;
     Ok(duration.min(limits::TIMEOUT_MAX))
 }
 
@@ -104,7 +106,7 @@ fn headers(changes: &Value) -> Result<HeaderChanges, String> {
         let (name, value) =
             (one["name"].as_str().unwrap_or_default(), one["value"].as_str().unwrap_or_default());
         let both = name.parse::<HeaderName>().ok().zip(HeaderValue::from_str(value).ok());
-        both.ok_or_else(|| format!("{name:?}: {value:?} is no header"))
+        both.ok_or_else(|| format!("{name:?}: {value:?} is not a valid header"))
     };
     let list = |name: &str| changes[name].as_array().into_iter().flatten();
     let names = list("remove").filter_map(|name| name.as_str()?.parse().ok());
@@ -134,6 +136,6 @@ fn new_path(of: &Value) -> Result<Option<Rewrite>, String> {
         None => Ok(None),
         Some("ReplaceFullPath") => Ok(Some(Rewrite::Whole(text("replaceFullPath")))),
         Some("ReplacePrefixMatch") => Ok(Some(Rewrite::Prefix(text("replacePrefixMatch")))),
-        Some(other) => Err(format!("paths cannot be changed by {other}")),
+        Some(other) => Err(format!("unsupported path modifier type {other}")),
     }
 }

@@ -1,4 +1,4 @@
-//! One listener: whether it gets its port and host, which routes it takes, and its certificates.
+//! Plans a listener: its port and host claims, allowed route kinds and certificates.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use rustls::{crypto::aws_lc_rs::default_provider, server::WebPkiClientVerifier};
 
 use super::{
     Condition, ListenerStatus, Objects,
-    claims::Held,
+    claims::NodeListeners,
     kinds::{GROUP, Gateway, Listener, RouteKind},
 };
 use crate::{
@@ -23,11 +23,11 @@ use crate::{
 pub(super) struct Parent<'a> {
     pub owner: Owner,
     pub metadata: &'a ObjectMeta,
-    /// Itself, or the Gateway of the set.
+    /// The Gateway itself, or the ListenerSet's parent Gateway.
     pub gateway: &'a Gateway,
-    /// What the Gateway shows to pods.
+    /// The client certificate that the Gateway presents to backends.
     pub client_certificate: Option<Identity>,
-    /// Whether the Gateway is at the addresses of the nodes, some of whose ports are reserved.
+    /// Whether the Gateway uses the node addresses, where some ports are reserved.
     pub is_at_nodes: bool,
 }
 
@@ -40,7 +40,7 @@ pub(super) struct Open<'a> {
 }
 
 impl Open<'_> {
-    /// What the nodes do for it, if it is served.
+    /// Returns the listener's proxy configuration, if it is programmed.
     pub fn served<'p>(&self, plan: &'p mut Plan) -> Option<&'p mut port::Listener> {
         let number = u16::try_from(self.listener.port).ok().filter(|_| self.status.holds("Programmed"))?;
         let plan = plan.of(&self.gateway);
@@ -48,22 +48,24 @@ impl Open<'_> {
         ports.get_mut(&number)?.listeners.get_mut(&host_of(self.listener))
     }
 
-    /// The port that the Service of its Gateway has for it, with `TCP` or `UDP`.
+    /// Returns the listener's protocol (`TCP` or `UDP`) and port in the Gateway's Service.
     ///
-    /// At an address of its own a refused listener keeps its port, or its clients would reach the Gateway that has this port
-    /// at the nodes. For a Gateway at the nodes it is the other way round: there the Service would lead to who has the port.
+    /// If the Gateway has a dedicated address, a rejected listener keeps its Service port. Otherwise its
+    /// clients would reach whichever Gateway holds that port on the nodes. If the Gateway uses the node
+    /// addresses, a rejected listener's port is omitted, because the Service would forward traffic to the
+    /// port's actual holder.
     pub fn service_port(&self, is_at_nodes: bool) -> Option<(&'static str, i32)> {
         let name = if protocol(self.listener)?.transport == Transport::Udp { "UDP" } else { "TCP" };
         (!is_at_nodes || self.status.holds("Accepted")).then_some((name, self.listener.port))
     }
 }
 
-/// What a protocol means here.
+/// The properties of a listener protocol.
 #[derive(Clone, Copy)]
 struct Protocol {
     transport: Transport,
     mode: Mode,
-    /// The route kinds.
+    /// The supported route kinds.
     kinds: &'static [&'static str],
 }
 
@@ -88,7 +90,7 @@ impl<'a> Parent<'a> {
         plan: &mut Plan,
         objects: &Objects,
         listeners: &'a [Listener],
-        held: &mut Held<'a>,
+        node_listeners: &mut NodeListeners<'a>,
         lookup: Lookup<'_>,
     ) -> Vec<Open<'a>> {
         let gateway = key(&self.gateway.metadata);
@@ -110,17 +112,17 @@ impl<'a> Parent<'a> {
                     if !is_valid {
                         faults.push(Condition::no("Programmed", "Invalid", "see the other conditions"));
                     }
-                    // A conflict says the most, so it comes first.
+                    // A conflict is the most informative condition, so it takes precedence.
                     let taken = self
                         .claim_host(&mut plan.claims, listener)
-                        .and_then(|()| self.may_have_port(&plan.claims, held, listener))
+                        .and_then(|()| self.may_have_port(&plan.claims, node_listeners, listener))
                         .and_then(|()| take_port(plan.of(&gateway), listener, listeners, protocol, served))
-                        .map(|()| self.claim_port(&mut plan.claims, held, listener));
+                        .map(|()| self.claim_port(&mut plan.claims, node_listeners, listener));
                     faults.splice(..0, taken.err().into_iter().flatten());
                 }
                 None => faults.extend(refused(
                     "UnsupportedProtocol",
-                    "the protocols are HTTP, HTTPS, TLS, TCP and UDP",
+                    "the supported protocols are HTTP, HTTPS, TLS, TCP and UDP",
                 )),
             }
             let usual = ["Accepted", "ResolvedRefs", "Programmed"].map(Condition::yes);
@@ -134,7 +136,8 @@ impl<'a> Parent<'a> {
         open.collect()
     }
 
-    /// What the nodes do for a listener, without routes yet. It is closed if its TLS cannot be as it asks.
+    /// Builds a listener's proxy configuration, without routes. The listener is closed if its TLS settings
+    /// are invalid.
     fn prepare(
         &self,
         objects: &Objects,
@@ -147,7 +150,7 @@ impl<'a> Parent<'a> {
         let mut served = port::Listener {
             mode: protocol.mode,
             client_certificate,
-            is_of_gateway: true,
+            belongs_to_gateway: true,
             ..Default::default()
         };
         if protocol.transport != Transport::Tls || protocol.mode == Mode::Passthrough {
@@ -160,7 +163,7 @@ impl<'a> Parent<'a> {
             .collect::<Result<Vec<_>, _>>()
         {
             Ok(none) if none.is_empty() => {
-                faults.push(Condition::unresolved(INVALID, "it names no certificate"))
+                faults.push(Condition::unresolved(INVALID, "the listener has no certificateRefs"))
             }
             Ok(certificates) => served.certificates = certificates,
             Err(fault) => faults.push(fault),
@@ -178,7 +181,7 @@ impl<'a> Parent<'a> {
         port::Listener { mode: if is_valid { protocol.mode } else { Mode::Closed }, ..served }
     }
 
-    /// What the Gateway asks of the clients of a port of HTTPS.
+    /// Returns the client certificate validation for an HTTPS port.
     fn client_validation(
         &self,
         objects: &Objects,
@@ -207,20 +210,21 @@ impl<'a> Parent<'a> {
     }
 }
 
-/// Which kinds of routes a listener takes.
+/// Returns the route kinds that a listener accepts.
 fn kinds(listener: &Listener, protocol: Protocol, faults: &mut Vec<Condition>) -> Vec<&'static str> {
     let wanted = &listener.allowed_routes.kinds;
     let means =
         |one: &RouteKind, kind: &str| one.kind == kind && one.group.as_deref().unwrap_or(GROUP) == GROUP;
     if let Some(other) = wanted.iter().find(|one| !protocol.kinds.iter().any(|kind| means(one, kind))) {
-        let why = format!("the protocol {} takes no {}", listener.protocol, other.kind);
+        let why = format!("the protocol {} does not support {}", listener.protocol, other.kind);
         faults.push(Condition::unresolved("InvalidRouteKinds", why));
     }
     let is_wanted = |kind: &&str| wanted.is_empty() || wanted.iter().any(|one| means(one, kind));
     protocol.kinds.iter().copied().filter(is_wanted).collect()
 }
 
-/// Gives a listener its port and host, or says who has them. `siblings` are the listeners of the same object.
+/// Assigns a listener its port and host, or returns the conflict. `siblings` are the listeners of the same
+/// object.
 fn take_port(
     plan: &mut Plan,
     listener: &Listener,
@@ -230,25 +234,29 @@ fn take_port(
 ) -> Result<(), Vec<Condition>> {
     let is_udp = transport == Transport::Udp;
     let number =
-        u16::try_from(listener.port).map_err(|_| refused("PortUnavailable", "there is no such port"))?;
-    // The protocol that has the port keeps it. On a free port no listener of one object is the older, so none of them wins.
+        u16::try_from(listener.port).map_err(|_| refused("PortUnavailable", "invalid port number"))?;
+    // A port that is already in use keeps its protocol. If listeners of the same object conflict over a free
+    // port, all of them are rejected, because none is older than the others.
     let mut others = siblings.iter().filter(|other| other.port == listener.port).filter_map(protocol);
     let is_disputed =
         others.any(|other| other.transport != transport && (other.transport == Transport::Udp) == is_udp);
     let ports = if is_udp { &mut plan.udp_ports } else { &mut plan.ports };
     if ports.get(&number).map_or(is_disputed, |port| port.transport != transport) {
-        return Err(conflict("ProtocolConflict", "another listener has this port with another protocol"));
+        return Err(conflict(
+            "ProtocolConflict",
+            "another listener uses this port with a different protocol",
+        ));
     }
     let (listeners, host) =
         (&mut ports.entry(number).or_insert_with(|| Port::new(transport)).listeners, host_of(listener));
     if listeners.get(&host).is_some() {
-        return Err(conflict("HostnameConflict", "another listener has this port and host"));
+        return Err(conflict("HostnameConflict", "another listener uses this port and host"));
     }
     listeners.get_or_insert(&host, || served);
     Ok(())
 }
 
-/// Whether a connection or a request could be meant for both, if they had the same address.
+/// Returns whether two listeners on the same address could match the same connection or request.
 pub(super) fn overlap(one: &Listener, other: &Listener) -> bool {
     let (Some(first), Some(second)) = (protocol(one), protocol(other)) else { return false };
     let [host, other_host] = [one, other].map(|listener| listener.hostname.as_deref().unwrap_or_default());
@@ -257,14 +265,14 @@ pub(super) fn overlap(one: &Listener, other: &Listener) -> bool {
         && (first.transport != second.transport || covers(host, other_host) || covers(other_host, host))
 }
 
-/// Whether all hosts that `narrow` stands for are among those of `wide`. Empty stands for all.
+/// Returns whether `wide` matches every host that `narrow` matches. An empty string matches all hosts.
 pub(super) fn covers(wide: &str, narrow: &str) -> bool {
     wide.is_empty()
         || wide == narrow
         || wide.strip_prefix('*').is_some_and(|end| narrow.ends_with(end) && narrow != end)
 }
 
-/// Whether it wants a port of Ingresses for another protocol than theirs.
+/// Returns whether the listener uses an Ingress port with a different protocol.
 pub(super) fn misuses_ingress_port(listener: &Listener) -> bool {
     let Some(Protocol { transport, .. }) = protocol(listener) else { return false };
     let mut theirs = INGRESS_PORTS.into_iter().zip([Transport::Http, Transport::Tls]);
@@ -285,7 +293,7 @@ pub(super) fn host_of(listener: &Listener) -> String {
     hosts_key(listener.hostname.as_deref().unwrap_or_default())
 }
 
-/// A host as [`crate::hosts::Hosts`] has it: here a wildcard stands for any number of labels.
+/// Converts a hostname to a [`crate::hosts::Hosts`] key. Gateway API wildcards match any number of labels.
 pub(super) fn hosts_key(host: &str) -> String {
     if host.starts_with("*.") { format!("*{host}") } else { host.to_owned() }
 }

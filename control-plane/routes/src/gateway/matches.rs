@@ -1,4 +1,4 @@
-//! Which requests a rule of an HTTPRoute or GRPCRoute is for.
+//! Parses the matches of HTTPRoute and GRPCRoute rules.
 
 use http::{HeaderName, Method};
 use serde_json::Value;
@@ -20,7 +20,8 @@ pub(super) fn read(
         called(&one.method, budget)?
     } else {
         if let Some(method) = one.method.as_str() {
-            conditions.method = Some(method.parse().map_err(|_| format!("{method:?} is no method"))?);
+            conditions.method =
+                Some(method.parse().map_err(|_| format!("{method:?} is not a valid method"))?);
         }
         match &one.path {
             None => Path::prefix("/"),
@@ -28,8 +29,9 @@ pub(super) fn read(
         }
     };
     for header in &one.headers {
-        let name: HeaderName = header.name.parse().map_err(|_| format!("{:?} is no header", header.name))?;
-        // Of two for the same header the first counts.
+        let name: HeaderName =
+            header.name.parse().map_err(|_| format!("{:?} is not a valid header name", header.name))?;
+        // Only the first match for each header name applies.
         if !conditions.headers.iter().any(|(known, _)| *known == name) {
             conditions.headers.push((name, text(header, budget)?));
         }
@@ -48,11 +50,11 @@ fn read_path(path: &ValueMatch, budget: &mut Budget<'_>) -> Result<Path, String>
         "Exact" => Ok(Path::exact(value)),
         "PathPrefix" => Ok(Path::prefix(value)),
         "RegularExpression" => path_pattern(value, budget),
-        other => Err(format!("paths cannot be compared by {other}")),
+        other => Err(format!("unsupported path match type {other}")),
     }
 }
 
-/// The path by which a method of gRPC is called.
+/// Converts a gRPC method match to a path match.
 fn called(method: &Value, budget: &mut Budget<'_>) -> Result<Path, String> {
     let part = |name: &str| method.get(name).and_then(Value::as_str).filter(|part| !part.is_empty());
     let (service, name) = (part("service"), part("method"));
@@ -72,7 +74,7 @@ fn text(of: &ValueMatch, budget: &mut Budget<'_>) -> Result<Text, String> {
     match of.kind.as_deref().unwrap_or("Exact") {
         "Exact" => Ok(Text::Exact(of.value.clone())),
         "RegularExpression" => pattern(&of.value, budget).map(Text::Pattern),
-        other => Err(format!("values cannot be compared by {other}")),
+        other => Err(format!("unsupported match type {other}")),
     }
 }
 

@@ -1,7 +1,7 @@
-//! What Gateways and their routes mean, in the order of the specification: listeners, who may attach, rules.
+//! Plans Gateways and their routes, in the order of the specification: listeners, route attachment, rules.
 //!
-//! Gateways share the addresses of the nodes as long as no request could be meant for two of them. Otherwise the younger one
-//! is served behind a Service of its own: see [`Placement`].
+//! Gateways share the node addresses as long as no request could match two of them. Otherwise the newer one
+//! is served behind a dedicated Service: see [`Placement`].
 
 mod attachment;
 mod backend_tls;
@@ -39,37 +39,37 @@ use self::{
     listeners::Open,
 };
 pub use self::{
-    placement::{ADDRESS_POOL, Placement, SERVICE_LABEL, is_of_gateway},
+    placement::{ADDRESS_POOL, Placement, SERVICE_LABEL, belongs_to_gateway},
     status::{Condition, ListenerStatus, ParentStatus, Statuses, Summary, features},
 };
 use crate::{Owner, Plan, backends::Backends, key, limits, material::Lookup, seniority};
 
-/// All that Gateways are made of.
+/// The input objects for Gateway planning.
 #[derive(Default, serde::Serialize, serde::Deserialize)]
 pub struct Objects {
-    /// All classes.
+    /// All GatewayClasses.
     pub classes: Vec<Arc<GatewayClass>>,
     /// Gateways of all classes.
     pub gateways: Vec<Arc<Gateway>>,
-    /// More listeners for them.
+    /// All ListenerSets.
     pub listener_sets: Vec<Arc<ListenerSet>>,
-    /// Routes.
+    /// All HTTPRoutes.
     pub http_routes: Vec<Arc<HTTPRoute>>,
-    /// Routes.
+    /// All GRPCRoutes.
     pub grpc_routes: Vec<Arc<GRPCRoute>>,
-    /// Routes.
+    /// All TLSRoutes.
     pub tls_routes: Vec<Arc<TLSRoute>>,
-    /// Routes.
+    /// All TCPRoutes.
     pub tcp_routes: Vec<Arc<TCPRoute>>,
-    /// Routes.
+    /// All UDPRoutes.
     pub udp_routes: Vec<Arc<UDPRoute>>,
-    /// Which backends speak TLS.
+    /// All BackendTLSPolicies.
     pub backend_tls_policies: Vec<Arc<BackendTLSPolicy>>,
-    /// Grants.
+    /// All ReferenceGrants.
     pub grants: Vec<Arc<ReferenceGrant>>,
-    /// For their labels.
+    /// All Namespaces, used to evaluate namespace selectors.
     pub namespaces: Vec<Arc<Namespace>>,
-    /// The Services for which [`is_of_gateway`] holds.
+    /// The Services created for Gateways. See [`belongs_to_gateway`].
     pub services: Vec<Arc<Service>>,
 }
 
@@ -82,14 +82,14 @@ struct Route<'a> {
 }
 
 impl Objects {
-    /// The Gateways of our classes.
+    /// Returns the Gateways whose class belongs to this controller.
     pub fn ours(&self) -> impl Iterator<Item = &Arc<Gateway>> {
         let ours = self.classes.iter().filter(|class| class.spec.controller_name == CONTROLLER);
         let ours: BTreeSet<&str> = ours.filter_map(|class| class.metadata.name.as_deref()).collect();
         self.gateways.iter().filter(move |gateway| ours.contains(gateway.spec.gateway_class_name.as_str()))
     }
 
-    /// The oldest first: of rules that are alike, its rule counts.
+    /// Returns all routes, oldest first. The oldest route wins between equivalent rules.
     fn routes(&self) -> Vec<Route<'_>> {
         let route = |kind, metadata, spec| Route { kind, metadata, spec };
         let mut all = Vec::new();
@@ -104,7 +104,8 @@ impl Objects {
 }
 
 impl Plan {
-    /// Adds all Gateways that are ours, and answers what is to be said about them, their routes and policies.
+    /// Adds this controller's Gateways to the plan. Returns the statuses of the Gateways, routes and
+    /// policies.
     pub fn add_gateways(
         &mut self,
         objects: &Objects,
@@ -145,7 +146,7 @@ impl Plan {
             return Vec::new();
         }
         let read = rules::read(route, objects, backends, policies, &mut self.patterns);
-        // Two references may mean the same listener.
+        // Two references may select the same listener.
         let listeners: BTreeSet<usize> =
             parents.iter().flat_map(|(_, found)| found).flatten().copied().collect();
         let (mut attached, mut refusals, mut added) = (BTreeSet::new(), BTreeMap::new(), 0);
@@ -154,9 +155,10 @@ impl Plan {
             hosts.retain(|host| {
                 added += read.rules.len();
                 let taken = match added > limits::RULES_MAX {
-                    true => {
-                        Err(format!("its hosts and listeners make more than {} rules", limits::RULES_MAX))
-                    }
+                    true => Err(format!(
+                        "the route's hosts and listeners expand to more than {} rules",
+                        limits::RULES_MAX
+                    )),
                     false => self.claim_for_route(host, route, &open[at], open, objects),
                 };
                 taken.map_err(|why| refusals.insert(at, why)).is_ok()
@@ -167,7 +169,7 @@ impl Plan {
             attached.insert(at);
             let open = &mut open[at];
             open.status.attached += usize::from(read.accepted.holds);
-            read.services.iter().for_each(|service| policies.note_use(service, &open.gateway));
+            read.services.iter().for_each(|service| policies.record_reference(service, &open.gateway));
             let Some(listener) = open.served(self) else { continue };
             for host in hosts {
                 read.rules.iter().for_each(|rule| listener.table.add(&host, rule.clone()));

@@ -1,8 +1,8 @@
-//! Gateways and ListenerSets: whether they are accepted, and in which order their listeners get ports.
+//! Accepts or rejects Gateways and ListenerSets, and assigns ports to their listeners in order of precedence.
 
 use super::{
     Condition, Objects, Statuses,
-    claims::Held,
+    claims::NodeListeners,
     kinds::{GROUP, Gateway, GatewayClass, ListenerSet, ObjectRef},
     listeners::{Open, Parent},
 };
@@ -11,7 +11,7 @@ use crate::{Key, Owner, Plan, key, material::Lookup, seniority};
 const SEE_LISTENERS: &str = "see the conditions of the listeners";
 
 impl GatewayClass {
-    /// The condition `Accepted` of a class that names our controller.
+    /// Returns the `Accepted` condition for a GatewayClass that names this controller.
     pub fn accepted(&self) -> Condition {
         match self.spec.parameters_ref.is_null() {
             true => Condition::yes("Accepted"),
@@ -20,7 +20,7 @@ impl GatewayClass {
     }
 }
 
-/// Opens the listeners of all Gateways, then those of all ListenerSets, each the oldest first.
+/// Opens the listeners of all Gateways and then of all ListenerSets, oldest first.
 pub(super) fn open<'a>(
     plan: &mut Plan,
     objects: &'a Objects,
@@ -29,7 +29,8 @@ pub(super) fn open<'a>(
 ) -> Vec<Open<'a>> {
     let mut gateways: Vec<&Gateway> = objects.ours().map(|gateway| &**gateway).collect();
     gateways.sort_by_key(|gateway| seniority(&gateway.metadata));
-    let (mut all, mut parents, mut held) = (Vec::new(), Vec::new(), Held::recorded(objects, &plan.claims));
+    let (mut all, mut parents, mut node_listeners) =
+        (Vec::new(), Vec::new(), NodeListeners::recorded(objects, &plan.claims));
     for gateway in gateways {
         let owner = Owner { kind: "Gateway", key: key(&gateway.metadata) };
         let named =
@@ -37,7 +38,7 @@ pub(super) fn open<'a>(
         let certificate =
             named.ok().map(|one| objects.identity(&owner, &one, lookup, "InvalidClientCertificateRef"));
         let client_certificate = certificate.clone().and_then(Result::ok);
-        let placement = objects.place(gateway, &held);
+        let placement = objects.place(gateway, &node_listeners);
         let parent = Parent {
             owner: owner.clone(),
             metadata: &gateway.metadata,
@@ -48,14 +49,16 @@ pub(super) fn open<'a>(
         let refusal = refusal(objects, gateway);
         let conditions = &mut statuses.summaries.entry(owner).or_default().conditions;
         if let Some(refusal) = &refusal {
-            conditions
-                .extend([refusal.clone(), Condition::no("Programmed", "Invalid", "it is not accepted")]);
+            conditions.extend([
+                refusal.clone(),
+                Condition::no("Programmed", "Invalid", "the Gateway is not accepted"),
+            ]);
         } else {
             if !placement.is_at_nodes {
                 plan.apart.insert(parent.owner.key.clone(), Plan::default());
             }
             statuses.placements.insert(parent.owner.key.clone(), placement);
-            let open = parent.open(plan, objects, &gateway.spec.listeners, &mut held, lookup);
+            let open = parent.open(plan, objects, &gateway.spec.listeners, &mut node_listeners, lookup);
             conditions.extend(of_gateway(gateway, &open, certificate.and_then(Result::err)));
             all.extend(open);
         }
@@ -73,15 +76,15 @@ pub(super) fn open<'a>(
         let owner = Owner { kind: "ListenerSet", key: key(&set.metadata) };
         let allowed = &gateway.gateway.spec.allowed_listeners.namespaces;
         let conditions = if !is_accepted {
-            neither("ParentNotAccepted", "its Gateway is not accepted")
-        } else if !objects.lets_in(allowed, "None", &gateway.owner.key.0, &owner.key.0) {
-            neither("NotAllowed", "allowedListeners of its Gateway does not let it in")
+            neither("ParentNotAccepted", "the parent Gateway is not accepted")
+        } else if !objects.allows_attachment(allowed, "None", &gateway.owner.key.0, &owner.key.0) {
+            neither("NotAllowed", "the parent Gateway's allowedListeners does not allow this ListenerSet")
         } else {
             let open = Parent { owner: owner.clone(), metadata: &set.metadata, ..gateway.clone() }.open(
                 plan,
                 objects,
                 &set.spec.listeners,
-                &mut held,
+                &mut node_listeners,
                 lookup,
             );
             let conditions = of_set(&open);
@@ -95,7 +98,7 @@ pub(super) fn open<'a>(
     all
 }
 
-/// The Gateway that a ListenerSet names.
+/// Returns the key of a ListenerSet's parent Gateway.
 pub(super) fn gateway_of(set: &ListenerSet) -> Option<Key> {
     let parent = &set.spec.parent_ref;
     let namespace = parent.namespace.as_ref().or(set.metadata.namespace.as_ref())?;
@@ -104,7 +107,7 @@ pub(super) fn gateway_of(set: &ListenerSet) -> Option<Key> {
     is_gateway.then(|| (namespace.clone(), parent.name.clone()))
 }
 
-/// Why a Gateway is not served at all.
+/// Returns the condition that rejects the whole Gateway, if any.
 fn refusal(objects: &Objects, gateway: &Gateway) -> Option<Condition> {
     let mut classes = objects.classes.iter();
     let class =
@@ -113,11 +116,11 @@ fn refusal(objects: &Objects, gateway: &Gateway) -> Option<Condition> {
         return Some(Condition::no(
             "Accepted",
             "InvalidParameters",
-            "neither it nor its class may have a parametersRef",
+            "parametersRef is not supported on the Gateway or its class",
         ));
     }
-    (!gateway.asks_only_for_ip_addresses())
-        .then(|| Condition::no("Accepted", "UnsupportedAddress", "addresses have to be of type IPAddress"))
+    (!gateway.requests_only_ip_addresses())
+        .then(|| Condition::no("Accepted", "UnsupportedAddress", "addresses must be of type IPAddress"))
 }
 
 fn of_gateway(gateway: &Gateway, open: &[Open<'_>], certificate_fault: Option<Condition>) -> Vec<Condition> {
@@ -135,7 +138,7 @@ fn of_gateway(gateway: &Gateway, open: &[Open<'_>], certificate_fault: Option<Co
     let frontend = &gateway.spec.tls["frontend"];
     let by_port = frontend["perPort"].as_array().into_iter().flatten().map(|one| &one["tls"]);
     if by_port.chain([&frontend["default"]]).any(|tls| tls["validation"]["mode"] == "AllowInsecureFallback") {
-        let why = "clients without a valid certificate are let in";
+        let why = "clients without a valid certificate are allowed";
         conditions.push(Condition::because("InsecureFrontendValidationMode", "ConfigurationChanged", why));
     }
     conditions
@@ -148,7 +151,7 @@ fn of_set(open: &[Open<'_>]) -> [Condition; 2] {
     }
 }
 
-/// One valid listener is enough.
+/// Builds the `Accepted` condition. One valid listener is enough to make it true.
 fn accepted(valid: usize, all: usize) -> Condition {
     match valid == all {
         true => Condition::yes("Accepted"),

@@ -1,4 +1,5 @@
-//! What an object may name, and whom it lets in. The node authorizer follows the same rules for Secrets and ConfigMaps.
+//! Resolves and authorizes object references. The node authorizer applies the same rules to Secrets and
+//! ConfigMaps.
 
 use std::sync::Arc;
 
@@ -18,19 +19,21 @@ use crate::{
 };
 
 impl ObjectRef {
-    /// Whether it means an object of a kind of the core group. One without a kind means what is usual in its place.
+    /// Returns whether this reference points to `kind` in the core API group. A reference without a kind
+    /// defaults to `kind`.
     pub(super) fn is(&self, kind: &str) -> bool {
         self.group.as_deref().unwrap_or_default().is_empty() && self.kind.as_deref().unwrap_or(kind) == kind
     }
 
-    /// Whether it means a ServiceImport.
+    /// Returns whether this references a ServiceImport.
     pub(super) fn is_import(&self) -> bool {
         self.group.as_deref() == Some(MULTICLUSTER) && self.kind.as_deref() == Some("ServiceImport")
     }
 }
 
 impl Objects {
-    /// The object that `from` names, if it is in its own namespace or a ReferenceGrant allows it.
+    /// Returns the referenced object's key if it is in the namespace of `from` or a ReferenceGrant allows the
+    /// reference.
     pub(super) fn permitted(&self, from: &Owner, kind: &str, to: &ObjectRef) -> Result<Key, Condition> {
         let namespace = to.namespace.as_ref().unwrap_or(&from.key.0);
         let mut grants =
@@ -46,14 +49,21 @@ impl Objects {
                     })
             });
         if !is_permitted {
-            let why = format!("no ReferenceGrant lets it name {kind} \"{namespace}/{}\"", to.name);
+            let why = format!("no ReferenceGrant allows the reference to {kind} \"{namespace}/{}\"", to.name);
             return Err(Condition::unresolved("RefNotPermitted", why));
         }
         Ok((namespace.clone(), to.name.clone()))
     }
 
-    /// Whether an object of the namespace `own` lets in those of `other`. `usual` counts when it does not say.
-    pub(super) fn lets_in(&self, allowed: &AllowedNamespaces, usual: &str, own: &str, other: &str) -> bool {
+    /// Returns whether an object in namespace `own` allows attachment from `other`. `usual` is the default
+    /// for `from`.
+    pub(super) fn allows_attachment(
+        &self,
+        allowed: &AllowedNamespaces,
+        usual: &str,
+        own: &str,
+        other: &str,
+    ) -> bool {
         match allowed.from.as_deref().unwrap_or(usual) {
             "All" => true,
             "Same" => own == other,
@@ -73,7 +83,8 @@ impl Objects {
         }
     }
 
-    /// The certificate that a reference means. `invalid` is the reason to give when there is none.
+    /// Loads the referenced certificate. `invalid` is the condition reason to use if it is missing or
+    /// invalid.
     pub(super) fn identity(
         &self,
         from: &Owner,
@@ -88,7 +99,8 @@ impl Objects {
             .map_err(|why| Condition::unresolved(invalid, why))
     }
 
-    /// The CAs in `caCertificateRefs`. `wrong_kind` is the reason to give for what is no ConfigMap.
+    /// Loads the CAs in `caCertificateRefs`. `wrong_kind` is the condition reason for references that are not
+    /// ConfigMaps.
     pub(super) fn authorities(
         &self,
         from: &Owner,
@@ -121,12 +133,12 @@ impl Objects {
     }
 }
 
-/// What some references to CAs led to.
+/// The result of resolving CA references.
 pub(super) struct Authorities {
-    /// Those that could be read, if any.
+    /// The CAs that were loaded, if any.
     pub roots: Option<Arc<RootCertStore>>,
-    /// Changes with them.
+    /// An identifier that changes whenever the CAs change.
     pub version: String,
-    /// What is wrong with the first that could not.
+    /// The condition for the first reference that failed.
     pub fault: Option<Condition>,
 }

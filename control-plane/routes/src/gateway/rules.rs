@@ -12,25 +12,25 @@ use super::{
 use crate::{
     Key, Owner,
     backends::{Backends, PortRef, Shares, Target},
-    behaviour::Behaviour,
+    behavior::Behavior,
     key,
     pattern::{Budget, Patterns},
     table::Rule,
 };
 
-/// Has the requests of a route written to the nodes' logs.
+/// The annotation that enables access logging for a route.
 const ACCESS_LOG: &str = "kontiki.io/enable-access-log";
 
-/// A route that was read.
+/// A parsed route.
 pub(super) struct Read {
     pub rules: Vec<Rule>,
-    /// Whether any of it can be followed.
+    /// The `Accepted` condition. False if every rule is invalid.
     pub accepted: Condition,
-    /// Set if only some of its rules can.
+    /// The `PartiallyInvalid` condition, if only some rules are invalid.
     pub partly_invalid: Option<Condition>,
-    /// Whether all that it names is there.
+    /// The `ResolvedRefs` condition.
     pub references: Condition,
-    /// The Services that it leads to.
+    /// The backend Services.
     pub services: BTreeSet<Key>,
 }
 
@@ -45,8 +45,9 @@ struct Reader<'r, 'b, 'p> {
     services: BTreeSet<Key>,
 }
 
-/// Reads all rules. A filter that cannot be followed is not skipped, since it may be meant to protect: its requests fail.
-/// So does the share of a backend that is missing, as the specification has it.
+/// Parses all rules of a route. If a rule has an invalid filter, its requests fail, because skipping the
+/// filter could bypass a security control. The share of requests that would go to a missing backend also
+/// fails, as the Gateway API specification requires.
 pub(super) fn read(
     route: Route<'_>,
     objects: &Objects,
@@ -88,13 +89,11 @@ impl Reader<'_, '_, '_> {
 
     /// Adds one rule for each match.
     fn rule(&mut self, rule: &RouteRule, to: &mut Vec<Rule>) -> Result<(), String> {
-        let (behaviour, shares, mut result) = match self.action(rule) {
-            Ok((behaviour, shares)) => (behaviour, shares, Ok(())),
-            Err(why) => {
-                (Behaviour { refusal: Some(500), ..Behaviour::default() }, Shares::default(), Err(why))
-            }
+        let (behavior, shares, mut result) = match self.action(rule) {
+            Ok((behavior, shares)) => (behavior, shares, Ok(())),
+            Err(why) => (Behavior { refusal: Some(500), ..Behavior::default() }, Shares::default(), Err(why)),
         };
-        let (behaviour, backends) = (Arc::new(behaviour), Arc::new(shares));
+        let (behavior, backends) = (Arc::new(behavior), Arc::new(shares));
         let everything = [Match::default()];
         for one in if rule.matches.is_empty() { &everything[..] } else { &rule.matches } {
             match matches::read(one, self.is_grpc(), &mut self.budget) {
@@ -104,7 +103,7 @@ impl Reader<'_, '_, '_> {
                     conditions,
                     backends: Arc::clone(&backends),
                     canary: None,
-                    behaviour: Arc::clone(&behaviour),
+                    behavior: Arc::clone(&behavior),
                 }),
                 Err(why) => result = Err(why),
             }
@@ -112,42 +111,42 @@ impl Reader<'_, '_, '_> {
         result
     }
 
-    /// What happens to the requests of a rule, and where they go.
-    fn action(&mut self, rule: &RouteRule) -> Result<(Behaviour, Shares), String> {
-        let mut behaviour = Behaviour {
+    /// Returns a rule's behavior and weighted backends.
+    fn action(&mut self, rule: &RouteRule) -> Result<(Behavior, Shares), String> {
+        let mut behavior = Behavior {
             timeouts: filters::timeouts(rule, self.is_grpc())?,
             retry: filters::retry(&rule.retry)?,
             logs_access: self.logs_access,
-            ..Behaviour::default()
+            ..Behavior::default()
         };
-        filters::add(&mut behaviour, &rule.filters, &mut |mirror| self.target(mirror))?;
+        filters::add(&mut behavior, &rule.filters, &mut |mirror| self.target(mirror))?;
         let mut shares = Shares::default();
         for one in &rule.backend_refs {
             let mut target = self.target(one).unwrap_or_default();
             if !one.filters.is_empty() {
-                let mut own = behaviour.clone();
+                let mut own = behavior.clone();
                 filters::add(&mut own, &one.filters, &mut |mirror| self.target(mirror))?;
-                target.behaviour = Some(Arc::new(own));
+                target.behavior = Some(Arc::new(own));
             }
             shares.0.push((one.weight.unwrap_or(1), target));
         }
-        Ok((behaviour, shares))
+        Ok((behavior, shares))
     }
 
-    /// The backend that a reference means, unless it cannot be used.
+    /// Resolves a backend reference. Returns `None` if it is unusable.
     fn target(&mut self, one: &ObjectRef) -> Option<Target> {
         let (service, mut target) = self.find(one).map_err(|fault| self.references = fault).ok()?;
         target.speaks_http2 |= self.is_grpc();
         if !matches!(self.owner.kind, "TCPRoute" | "UDPRoute") {
             let tls = self.policies.find(self.objects, &service, &target.backend.port_name);
             self.services.insert(service);
-            // A backend whose policy is not valid is not asked in plain text instead.
+            // Never fall back to plaintext if the backend's TLS policy is invalid.
             target.tls = tls.transpose().ok()?;
         }
         Some(target)
     }
 
-    /// The backend, and the key by which policies know it.
+    /// Returns the backend and its policy target key.
     fn find(&mut self, one: &ObjectRef) -> Result<(Key, Target), Condition> {
         let not_found = |why: String| Condition::unresolved("BackendNotFound", why);
         let (named, service) = if one.is("Service") {

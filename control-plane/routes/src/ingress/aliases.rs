@@ -1,7 +1,8 @@
-//! Further names of a host: `server-alias` and `from-to-www-redirect`.
+//! Host aliases: `server-alias` and `from-to-www-redirect`.
 //!
-//! Each name is an entry of its Ingress, so that it is owned like any other host. An alias then gets the rules of all
-//! Ingresses of its host: with those of one alone, it would lead around the guards of the others.
+//! Each alias is added as a host entry of its Ingress, so that it is claimed like any other host. The alias
+//! then inherits the rules of all Ingresses for its primary host. Inheriting from only one Ingress would
+//! bypass the access controls of the others.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -14,22 +15,22 @@ use super::{
 };
 use crate::{
     backends::Shares,
-    behaviour::{Behaviour, Redirect, RedirectTarget},
+    behavior::{Behavior, Redirect, RedirectTarget},
     limits,
     path::ACME_CHALLENGES,
     table::{Path, Rule},
 };
 
-/// What the host of an entry is to another host.
+/// The relation of an alias to its primary host.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) enum Alias {
-    /// It is served like that host.
+    /// The alias serves the same rules as this host.
     Of(String),
-    /// Its requests are redirected to that host.
+    /// The alias redirects to this host.
     RedirectTo(String),
 }
 
-/// Adds an entry for each further name of an Ingress.
+/// Adds an entry for each alias of an Ingress.
 pub(super) fn add(site: &mut Site) {
     let mut seen = HashSet::new();
     let hosts = site.entries.iter().map(|entry| entry.host.clone());
@@ -45,13 +46,14 @@ pub(super) fn add(site: &mut Site) {
     for (host, alias) in names {
         let (Alias::Of(main) | Alias::RedirectTo(main)) = &alias;
         let to = RedirectTarget::Parts { scheme: None, host: Some(main.clone()), port: None, path: None };
-        let behaviour = Behaviour { redirect: Some(Redirect { code: 308, to }), ..Behaviour::default() };
-        let rule = Rule::new(&site.owner, Path::prefix("/"), Shares::default(), &Arc::new(behaviour));
+        let behavior = Behavior { redirect: Some(Redirect { code: 308, to }), ..Behavior::default() };
+        let rule = Rule::new(&site.owner, Path::prefix("/"), Shares::default(), &Arc::new(behavior));
         site.entries.push(Entry { host, path: None, rule, alias: Some(alias) });
     }
 }
 
-/// Gives the names that their Ingresses may have the rules of their hosts. A name with rules of its own keeps those.
+/// Copies each host's rules to its successfully claimed aliases. An alias that has its own rules keeps them
+/// instead.
 pub(super) fn resolve(sites: &mut [Site]) {
     let (mut taken, mut by_host) = (HashSet::new(), HashMap::<String, Vec<String>>::new());
     let mut rule_counts = HashMap::<String, usize>::new();
@@ -94,15 +96,15 @@ pub(super) fn resolve(sites: &mut [Site]) {
 
 fn renamed(entry: &Entry, name: &str) -> Entry {
     let mut copy = Entry { host: name.to_owned(), ..entry.clone() };
-    let server = entry.rule.behaviour.access.external.as_ref();
-    // A client would choose the server that authenticates it.
+    let server = entry.rule.behavior.access.external.as_ref();
+    // With a wildcard host, a client could choose its own authentication server.
     if name.starts_with('*') && server.is_some_and(|server| server.host == "$host") {
-        copy.rule.behaviour = Arc::new(Behaviour { refusal: Some(UNPROTECTED), ..Behaviour::default() });
+        copy.rule.behavior = Arc::new(Behavior { refusal: Some(UNPROTECTED), ..Behavior::default() });
     }
     copy
 }
 
-/// The names in `server-alias`. Regular expressions, which nginx takes, cannot be given an owner.
+/// Parses `server-alias`. Unlike nginx, rejects regular expressions, because they cannot have an owner.
 pub(super) fn parse(value: &str) -> Option<Vec<String>> {
     let is_label = |label: &str| {
         (1..=63).contains(&label.len())

@@ -12,7 +12,7 @@ use crate::{
     variables,
 };
 
-/// How many times its limit a client may ask at once, as in ingress-nginx.
+/// The default burst size as a multiple of the rate limit, as in ingress-nginx.
 const BURST_MULTIPLIER: u32 = 5;
 
 pub(super) fn read(
@@ -63,7 +63,7 @@ fn basic(of: &mut Annotations<'_>, namespace: &str, lookup: Lookup<'_>) -> Optio
         };
         if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte))
         {
-            return Err(format!("auth-secret: {secret:?} is no name of a Secret"));
+            return Err(format!("auth-secret: {secret:?} is not a valid Secret name"));
         }
         let source = Source::Secret((namespace.to_owned(), name.to_owned()));
         let users = users(&material::read(lookup, &source)?.data, is_map == Some(true));
@@ -71,12 +71,15 @@ fn basic(of: &mut Annotations<'_>, namespace: &str, lookup: Lookup<'_>) -> Optio
             return Err(format!("{source} has no users"));
         }
         let challenge = HeaderValue::try_from(format!("Basic realm=\"{realm}\""));
-        Ok(BasicAuthentication { challenge: challenge.map_err(|_| "auth-realm is no header")?, users })
+        Ok(BasicAuthentication {
+            challenge: challenge.map_err(|_| "auth-realm is not a valid header value")?,
+            users,
+        })
     };
     read().map_err(|why| of.broken.push(why)).ok()
 }
 
-/// A file of `htpasswd` in the key `auth`, or a key for each user.
+/// Reads users from an `htpasswd` file in the `auth` key or, if `is_map` is set, from one key per user.
 fn users(data: &BTreeMap<String, Vec<u8>>, is_map: bool) -> BTreeMap<String, String> {
     let text = |bytes: &Vec<u8>| String::from_utf8_lossy(bytes).trim().to_owned();
     if is_map {
@@ -98,7 +101,8 @@ fn external(
 ) -> Option<ExternalAuthentication> {
     let (is_secure, host, port, path) = of.read("auth-url", url)?;
     let method = of.parse("auth-method").unwrap_or(Method::GET);
-    // These headers are removed from each request first. Without `CDN-Loop`, one that leads back to the proxy never ends.
+    // These headers are stripped from each request first. Stripping `CDN-Loop` would allow endless proxy
+    // loops.
     let header = |name: &str| {
         name.parse::<HeaderName>().ok().filter(|name| !matches!(name.as_str(), "cdn-loop" | "cdn_loop"))
     };
@@ -122,13 +126,14 @@ fn external(
     Some(ExternalAuthentication { is_secure, host, port, service, path, method, response_headers, sign_in })
 }
 
-/// Whether it is HTTPS, host, port and path. The host may be `$host`; it has no other variables.
+/// Parses an `auth-url` into an HTTPS flag, host, port and path. The only variable allowed as the host is
+/// `$host`.
 fn url(text: &str) -> Option<(bool, String, u16, String)> {
     if !variables::are_known(text) {
         return None;
     }
     let (scheme, rest) = text.split_once("://")?;
-    // These may have a port, which would be the client's choice.
+    // Treat these as `$host`, because they may include a client-controlled port.
     let mut spellings = ["$http_host", "$best_http_host", "$server_name", "${host}"].into_iter();
     let rest = spellings
         .find_map(|name| rest.strip_prefix(name))

@@ -1,7 +1,8 @@
-//! What Ingresses mean.
+//! Translates Ingresses into routing rules.
 //!
-//! A host belongs to the namespace that named it first: see [`crate::claims`]. Other namespaces can add neither paths nor
-//! certificates to it, unless they are let in. Within a namespace, a Gateway comes before an Ingress.
+//! A host belongs to the namespace that claimed it first: see [`crate::claims`]. Other namespaces cannot add
+//! paths or certificates unless it is shared with them. Within a namespace, a Gateway takes precedence over
+//! an Ingress.
 
 mod aliases;
 mod annotations;
@@ -23,7 +24,7 @@ use self::site::Site;
 use crate::{
     Plan,
     backends::Backends,
-    behaviour::Behaviour,
+    behavior::Behavior,
     claims::{AT_NODES, Claimant, Claims, HostOwners, default_host},
     hosts::Hosts,
     material::Lookup,
@@ -33,15 +34,15 @@ use crate::{
     tls::Identity,
 };
 
-/// The reason of events about something that is not served.
+/// The event reason for an Ingress that is partly or wholly not served.
 pub const NOT_SERVED: &str = "IngressNotServed";
-/// The reason of events about an annotation that does nothing.
+/// The event reason for an annotation that has no effect.
 const IGNORED: &str = "AnnotationIgnored";
 
-/// Names the class of Ingresses of old.
+/// The legacy Ingress class annotation.
 const CLASS: &str = "kubernetes.io/ingress.class";
 
-/// Whether the nodes serve an Ingress.
+/// Whether an Ingress is served by the built-in ingress proxy.
 pub fn is_ours<'a>(ingress: &Ingress, classes: impl IntoIterator<Item = &'a Arc<IngressClass>>) -> bool {
     let Some(name) = class_name(ingress) else { return false };
     let class = classes.into_iter().find(|class| class.metadata.name.as_ref() == Some(name));
@@ -59,12 +60,12 @@ pub fn class_name(ingress: &Ingress) -> Option<&String> {
 pub struct HostAccess(Arc<HostOwners>);
 
 impl HostAccess {
-    /// Reads the owners and guests from the claims.
+    /// Reads each host's owner and guest namespaces from the claims.
     pub fn new(claims: &Claims) -> Self {
         Self(claims.host_owners().remove(AT_NODES).unwrap_or_default())
     }
 
-    /// Whether nothing of an Ingress is served, because all its rules are for hosts of other namespaces.
+    /// Returns whether all of an Ingress's rules are for hosts that its namespace cannot use.
     pub fn refuses_all(&self, ingress: &Ingress) -> bool {
         let namespace = ingress.metadata.namespace.as_deref().unwrap_or_default();
         let is_refused = |host: &str| self.0.of(host).is_some_and(|owner| !owner.allows(namespace));
@@ -76,7 +77,7 @@ impl HostAccess {
 }
 
 impl Plan {
-    /// Adds all Ingresses that are ours, on a port for plain requests and one for TLS. Gateways are to be added before.
+    /// Adds this controller's Ingresses on an HTTP and an HTTPS port. Add Gateways first.
     pub fn add_ingresses(
         &mut self,
         ingresses: &[Arc<Ingress>],
@@ -99,7 +100,7 @@ impl Plan {
         for (number, transport) in [(plain, Transport::Http), (secure, Transport::Tls)] {
             if let Some(holder) = self.claims.service_on("TCP", number.into()) {
                 let why = format!(
-                    "port {number} of the nodes is given to a Service of the namespace {}",
+                    "port {number} of the nodes is used by a Service in the namespace {}",
                     holder.namespace
                 );
                 sites.iter_mut().for_each(|site| site.fault(NOT_SERVED, why.clone()));
@@ -109,15 +110,14 @@ impl Plan {
             for site in &mut sites {
                 match port.transport == transport {
                     true => serve(site, number, port, &certificates),
-                    false => {
-                        site.fault(NOT_SERVED, format!("a Gateway has port {number} for another protocol"))
-                    }
+                    false => site
+                        .fault(NOT_SERVED, format!("a Gateway uses port {number} with a different protocol")),
                 }
             }
-            // A client that asks for a host that nobody has gets an answer that says so.
+            // Add a catch-all listener, so that requests for unknown hosts get an HTTP error response.
             let default =
                 port.listeners.get_or_insert("", || Listener { mode: Mode::Http, ..Listener::default() });
-            if let Some(rule) = default.table.rules().next().filter(|_| !default.is_of_gateway) {
+            if let Some(rule) = default.table.rules().next().filter(|_| !default.belongs_to_gateway) {
                 self.claims.make(default_host(number.into()), Holder::new(&rule.owner.key.0, "Ingress", ""));
             }
         }
@@ -125,7 +125,7 @@ impl Plan {
     }
 }
 
-/// Takes from each Ingress the hosts that another namespace has, also by a wildcard.
+/// Removes from each Ingress the hosts that another namespace owns, directly or through a wildcard.
 fn drop_foreign_hosts(sites: &mut [Site], claims: &mut Claims) {
     for site in sites {
         let owner = Arc::clone(&site.owner);
@@ -145,7 +145,8 @@ fn drop_foreign_hosts(sites: &mut [Site], claims: &mut Claims) {
     }
 }
 
-/// Moves the backends of each canary to the rules of its namespace with the same host and path, whose annotations count.
+/// Attaches each canary's backends to the primary rules with the same namespace, host and path. The primary's
+/// annotations apply.
 fn attach_canaries(sites: &mut [Site]) {
     let (canaries, mains): (Vec<_>, Vec<_>) =
         sites.iter_mut().partition(|site| site.settings.canary.is_some());
@@ -163,7 +164,7 @@ fn attach_canaries(sites: &mut [Site]) {
         for entry in std::mem::take(&mut site.entries) {
             let main = rules.get_mut(&(site.owner.key.0.clone(), entry.host.clone(), entry.path.clone()));
             match main.filter(|main| main.rule.canary.is_none()).zip(entry.rule.backends.pick(0)) {
-                Some(_) if entry.rule.behaviour.refusal.is_some() => {}
+                Some(_) if entry.rule.behavior.refusal.is_some() => {}
                 Some((main, target)) => main.rule.canary = Some(Arc::new((canary.clone(), target.clone()))),
                 None => {
                     let place = format!("{}{}", entry.host, entry.path.unwrap_or_default());
@@ -175,7 +176,7 @@ fn attach_canaries(sites: &mut [Site]) {
     }
 }
 
-/// The certificate of each host: the first that fits among those of a namespace that serves the host.
+/// Selects each host's certificate: the first match from a namespace that serves the host.
 fn certificates(sites: &[Site]) -> HashMap<String, Identity> {
     let mut by_namespace: BTreeMap<&str, Hosts<&Identity>> = BTreeMap::new();
     for site in sites {
@@ -195,13 +196,13 @@ fn certificates(sites: &[Site]) -> HashMap<String, Identity> {
     by_host
 }
 
-/// Adds the rules of an Ingress to a port. Each host is a listener of its own.
+/// Adds an Ingress's rules to a port. Each host gets a separate listener.
 fn serve(site: &mut Site, number: u16, port: &mut Port, certificates: &HashMap<String, Identity>) {
     let passes_through = site.settings.passes_through;
     for entry in site.entries.clone() {
         let host = entry.host.as_str();
-        if is_of_gateway(port, host, &site.owner.key.0) {
-            site.fault(NOT_SERVED, format!("host {host:?}: a Gateway has it on port {number}"));
+        if belongs_to_gateway(port, host, &site.owner.key.0) {
+            site.fault(NOT_SERVED, format!("host {host:?}: a Gateway serves it on port {number}"));
             continue;
         }
         let certificate = certificates.get(host);
@@ -215,33 +216,33 @@ fn serve(site: &mut Site, number: u16, port: &mut Port, certificates: &HashMap<S
         if listener.mode != mode {
             site.fault(
                 NOT_SERVED,
-                format!("host {host:?}: an older Ingress says otherwise about ssl-passthrough"),
+                format!("host {host:?}: an older Ingress has a conflicting ssl-passthrough setting"),
             );
-            if is_passed || entry.rule.behaviour.access.is_open() {
+            if is_passed || entry.rule.behavior.access.is_open() {
                 continue;
             }
-            // The pods behind it would be reached without this Ingress' guards.
+            // Close the listener, because passthrough would bypass this Ingress's access controls.
             listener.mode = Mode::Closed;
         }
         let mut rule = entry.rule;
-        if rule.behaviour.redirects_to_tls && certificate.is_none() && !passes_through {
-            let behaviour = Behaviour { redirects_to_tls: false, ..Behaviour::clone(&rule.behaviour) };
-            rule = Rule { behaviour: Arc::new(behaviour), ..rule };
+        if rule.behavior.redirects_to_tls && certificate.is_none() && !passes_through {
+            let behavior = Behavior { redirects_to_tls: false, ..Behavior::clone(&rule.behavior) };
+            rule = Rule { behavior: Arc::new(behavior), ..rule };
         }
         host.clone_into(&mut listener.table.ingress_host);
         listener.table.add("", rule);
     }
 }
 
-/// Whether a listener of a Gateway has exactly this host, or a route of one names it. The wildcard of another namespace's
-/// route does not count: the Ingress had the host before it.
-fn is_of_gateway(port: &Port, host: &str, namespace: &str) -> bool {
+/// Returns whether a Gateway serves this host through an exact listener or a route. Wildcard routes of other
+/// namespaces do not count, because the Ingress claimed the host first.
+fn belongs_to_gateway(port: &Port, host: &str, namespace: &str) -> bool {
     let as_gateways_write_it = host.replacen("*.", "**.", 1);
     let has_route = |listener: &Listener| {
         let hosts = &listener.table.hosts;
         !host.is_empty() && hosts.get(&as_gateways_write_it).is_some()
             || hosts.named(host).flatten().any(|rule| rule.owner.key.0 == namespace)
     };
-    port.listeners.get(&as_gateways_write_it).is_some_and(|listener| listener.is_of_gateway)
-        || port.listeners.matching(host).any(|listener| listener.is_of_gateway && has_route(listener))
+    port.listeners.get(&as_gateways_write_it).is_some_and(|listener| listener.belongs_to_gateway)
+        || port.listeners.matching(host).any(|listener| listener.belongs_to_gateway && has_route(listener))
 }

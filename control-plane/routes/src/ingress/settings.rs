@@ -1,4 +1,4 @@
-//! What the annotations of an Ingress ask for. docs/networking.md lists them.
+//! The settings parsed from Ingress annotations. docs/networking.md lists them.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::{
     access::Access,
     affinity::Affinity,
     backends::Fraction,
-    behaviour::{Behaviour, HeaderChanges, Redirect, RedirectTarget, Rewrite, Timeouts},
+    behavior::{Behavior, HeaderChanges, Redirect, RedirectTarget, Rewrite, Timeouts},
     canary::Canary,
     cors::Cors,
     pattern::Budget,
@@ -21,34 +21,34 @@ use crate::{
     variables,
 };
 
-/// What ingress-nginx allows when an Ingress says only `enable-cors`.
+/// The ingress-nginx defaults for `enable-cors`.
 const CORS_METHODS: &str = "GET, PUT, POST, DELETE, PATCH, OPTIONS";
 const CORS_HEADERS: &str = "DNT,Keep-Alive,User-Agent,X-Requested-With,If-Modified-Since,Cache-Control,Content-Type,Range,Authorization";
 const CORS_MAX_AGE_SECONDS: u64 = 1_728_000;
 
 pub(super) struct Settings {
-    pub behaviour: Behaviour,
+    pub behavior: Behavior,
     /// Paths are regular expressions.
     pub is_pattern: bool,
     pub speaks_http2: bool,
     pub backend_tls: Option<Arc<BackendTls>>,
-    /// TLS is passed on to the pods as it is.
+    /// Whether TLS is passed through to the backends.
     pub passes_through: bool,
-    /// The Ingress is the canary of another.
+    /// The canary settings, if this Ingress is a canary.
     pub canary: Option<Canary>,
-    /// Further names of its first host.
+    /// Aliases for the first host.
     pub aliases: Vec<String>,
-    /// Each host is also reached with `www.`, or without it, by a redirect.
+    /// Whether each host's `www.` or non-`www.` counterpart redirects to it.
     pub redirects_www: bool,
-    /// Namespaces that may use its hosts, too; `*` for all.
+    /// Other namespaces that may use the hosts. `*` allows all.
     pub shares_hosts_with: Vec<String>,
 }
 
 pub(super) fn read(of: &mut Annotations<'_>, access: Access, budget: &mut Budget<'_>) -> Settings {
-    let behaviour = Behaviour { access, ..behaviour(of) };
-    // As in nginx, who rewrites with groups means regular expressions, also without saying so.
-    let has_groups = matches!(&behaviour.rewrite, Some(Rewrite::Whole(to)) if to.contains('$'))
-        || matches!(&behaviour.redirect, Some(Redirect { to: RedirectTarget::Rewritten(to), .. }) if to.contains('$'));
+    let behavior = Behavior { access, ..behavior(of) };
+    // As in nginx, a rewrite with capture groups implies regex paths.
+    let has_groups = matches!(&behavior.rewrite, Some(Rewrite::Whole(to)) if to.contains('$'))
+        || matches!(&behavior.redirect, Some(Redirect { to: RedirectTarget::Rewritten(to), .. }) if to.contains('$'));
     let protocol = of.read("backend-protocol", |name| match name.to_ascii_uppercase().as_str() {
         "HTTP" | "AUTO_HTTP" => Some((false, false)),
         "HTTPS" => Some((false, true)),
@@ -58,15 +58,15 @@ pub(super) fn read(of: &mut Annotations<'_>, access: Access, budget: &mut Budget
     });
     let (speaks_http2, speaks_tls) = protocol.unwrap_or_default();
     let passes_through = of.flag("ssl-passthrough").unwrap_or_default();
-    if passes_through && (behaviour.access.basic.is_some() || behaviour.access.external.is_some()) {
+    if passes_through && (behavior.access.basic.is_some() || behavior.access.external.is_some()) {
         of.broken
             .push("requests cannot be authenticated with ssl-passthrough, which does not read them".into());
     }
     Settings {
-        behaviour,
+        behavior,
         is_pattern: of.flag("use-regex").unwrap_or_default() || has_groups,
         speaks_http2,
-        backend_tls: speaks_tls.then(|| Arc::new(BackendTls::new(None, Trust::Anybody))),
+        backend_tls: speaks_tls.then(|| Arc::new(BackendTls::new(None, Trust::Insecure))),
         passes_through,
         canary: canary(of, budget),
         aliases: of.read("server-alias", aliases::parse).unwrap_or_default(),
@@ -75,7 +75,7 @@ pub(super) fn read(of: &mut Annotations<'_>, access: Access, budget: &mut Budget
     }
 }
 
-fn behaviour(of: &mut Annotations<'_>) -> Behaviour {
+fn behavior(of: &mut Annotations<'_>) -> Behavior {
     let path = |value: &str| (value.starts_with('/') && is_header(value)).then(|| value.to_owned());
     let usual = Timeouts::default();
     let prefix = of.parse::<HeaderValue>("x-forwarded-prefix").map(|prefix| HeaderChanges {
@@ -83,7 +83,7 @@ fn behaviour(of: &mut Annotations<'_>) -> Behaviour {
         ..HeaderChanges::default()
     });
     let (rewrite, moved) = of.read("rewrite-target", rewrite_target).unwrap_or_default();
-    Behaviour {
+    Behavior {
         redirects_to_tls: of.flag("ssl-redirect").unwrap_or(true),
         always_redirects_to_tls: of.flag("force-ssl-redirect").unwrap_or_default(),
         rewrite,
@@ -98,20 +98,20 @@ fn behaviour(of: &mut Annotations<'_>) -> Behaviour {
         body_max: of.read("proxy-body-size", bytes).filter(|bytes| *bytes > 0),
         timeouts: Timeouts {
             connect: of.read("proxy-connect-timeout", seconds).unwrap_or(usual.connect),
-            answer: of
+            response: of
                 .read("proxy-read-timeout", seconds)
                 .max(of.read("proxy-send-timeout", seconds))
-                .or(usual.answer),
+                .or(usual.response),
             ..usual
         },
         adds_request_id: true,
         adds_hsts: of.flag("hsts").unwrap_or(true),
         logs_access: of.flag("enable-access-log").unwrap_or_default(),
-        ..Behaviour::default()
+        ..Behavior::default()
     }
 }
 
-/// Another path for the pods or, as in nginx, a redirect if it is a URL.
+/// Parses `rewrite-target` as a path rewrite or, as in nginx, as a redirect if it is a URL.
 fn rewrite_target(to: &str) -> Option<(Option<Rewrite>, Option<Redirect>)> {
     if ["http://", "https://", "$scheme"].iter().any(|start| to.starts_with(start)) {
         return is_url(to)
@@ -132,8 +132,8 @@ fn cors(of: &mut Annotations<'_>) -> Option<Cors> {
     let mut words_or =
         |name: &str, usual: &str| of.read(name, words).or_else(|| words(usual)).unwrap_or_default();
     let origins = words_or("cors-allow-origin", "*");
-    // For all origins ingress-nginx answers with a star, to which browsers give no credentials. We answer with the
-    // origin, so it is on us to hold them back.
+    // When all origins are allowed, ingress-nginx responds with `*`, for which browsers disallow credentials.
+    // This proxy echoes the request's origin instead, so it must disallow credentials explicitly.
     let is_for_all = origins.iter().any(|origin| origin == "*");
     Some(Cors {
         origins,
@@ -147,7 +147,7 @@ fn cors(of: &mut Annotations<'_>) -> Option<Cors> {
 
 fn affinity(of: &mut Annotations<'_>) -> Option<Affinity> {
     of.read("affinity", |kind| (kind == "cookie").then_some(()))?;
-    // Sessions are never moved to balance the load, which is the mode `persistent`.
+    // Sessions are never rebalanced, which corresponds to the `persistent` mode.
     of.read("affinity-mode", |mode| (mode == "persistent").then_some(()));
     let plain =
         |value: &str| (is_header(value) && !value.contains([';', '=', ' '])).then(|| value.to_owned());
@@ -165,7 +165,7 @@ fn affinity(of: &mut Annotations<'_>) -> Option<Affinity> {
 }
 
 fn canary(of: &mut Annotations<'_>, budget: &mut Budget<'_>) -> Option<Canary> {
-    // An Ingress that may be meant as a canary must not get all requests.
+    // Treat an invalid value as true, so that an intended canary does not receive all requests.
     if !of.has("canary") || of.flag("canary") == Some(false) {
         return None;
     }

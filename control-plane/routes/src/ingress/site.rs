@@ -1,4 +1,4 @@
-//! One Ingress, read by itself: its rules, its certificates, and what is wrong with it.
+//! Parses one Ingress in isolation into rules, certificates and errors.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -15,7 +15,7 @@ use crate::{
     Fault, Owner,
     access::Access,
     backends::{Backends, PortRef, Shares, Target},
-    behaviour::Behaviour,
+    behavior::Behavior,
     key, limits,
     material::Lookup,
     path::ACME_CHALLENGES,
@@ -24,7 +24,7 @@ use crate::{
     tls::{BackendTls, Identity, Trust},
 };
 
-/// The status of requests that cannot be protected as their Ingress asks, as in ingress-nginx.
+/// The response status when an Ingress's access controls cannot be enforced, as in ingress-nginx.
 pub(super) const UNPROTECTED: u16 = 503;
 
 pub(super) struct Site {
@@ -32,7 +32,7 @@ pub(super) struct Site {
     pub owner: Arc<Owner>,
     pub settings: Settings,
     pub entries: Vec<Entry>,
-    /// With the host that each is for, which may be a wildcard.
+    /// Each certificate with its host, which may be a wildcard.
     pub certificates: Vec<(String, Identity)>,
     pub faults: Vec<Fault>,
 }
@@ -41,10 +41,10 @@ pub(super) struct Site {
 #[derive(Clone)]
 pub(super) struct Entry {
     pub host: String,
-    /// As it is written; nothing for the default backend. By this a canary finds its rule.
+    /// The path as written, or `None` for the default backend. Used to match a canary to its primary rule.
     pub path: Option<String>,
     pub rule: Rule,
-    /// Set if the host is only a further name of another.
+    /// Set if the host is an alias.
     pub alias: Option<Alias>,
 }
 
@@ -61,13 +61,13 @@ impl Site {
         let mut annotations = Annotations::new(ingress.metadata.annotations.as_ref());
         let access = guards::read(&mut annotations, &owner.key.0, backends, lookup);
         if access.external.as_ref().is_some_and(|server| server.host == "$host") && !names_all_hosts(spec) {
-            // A client would choose the server that authenticates it.
+            // A client could choose its own authentication server.
             annotations.broken.push("auth-url may have $host only if all rules name an exact host".into());
         }
         let mut budget = patterns.budget(&owner.key.0);
         let mut settings = settings::read(&mut annotations, access, &mut budget);
         annotations.finish();
-        settings.behaviour.refusal = (!annotations.broken.is_empty()).then_some(UNPROTECTED);
+        settings.behavior.refusal = (!annotations.broken.is_empty()).then_some(UNPROTECTED);
         let (entries, certificates, faults) = Default::default();
         let mut site = Self { ingress: Arc::clone(ingress), owner, settings, entries, certificates, faults };
         for why in annotations.broken {
@@ -94,10 +94,10 @@ impl Site {
         backends: &mut Backends<'_>,
         budget: &mut Budget<'_>,
     ) {
-        let behaviour = Arc::new(self.settings.behaviour.clone());
+        let behavior = Arc::new(self.settings.behavior.clone());
         let default = spec.default_backend.as_ref().map(|backend| {
             let shares = Shares::one(self.target(backend, backends));
-            Rule::new(&self.owner, Path::prefix("/"), shares, &behaviour)
+            Rule::new(&self.owner, Path::prefix("/"), shares, &behavior)
         });
         let mut hosts = Vec::new();
         for one in spec.rules.iter().flatten() {
@@ -106,20 +106,18 @@ impl Site {
                 let text = path.path.as_deref().filter(|text| !text.is_empty()).unwrap_or("/");
                 let shares = Shares::one(self.target(&path.backend, backends));
                 let rule = match read_path(path, text, self.settings.is_pattern, budget) {
-                    Ok(_) if text.starts_with(ACME_CHALLENGES) => Rule::new(
-                        &self.owner,
-                        challenge_path(path, text),
-                        shares,
-                        &for_challenges(&behaviour),
-                    ),
-                    Ok(path) => Rule::new(&self.owner, path, shares, &behaviour),
+                    Ok(_) if text.starts_with(ACME_CHALLENGES) => {
+                        Rule::new(&self.owner, challenge_path(path, text), shares, &for_challenges(&behavior))
+                    }
+                    Ok(path) => Rule::new(&self.owner, path, shares, &behavior),
                     Err(why) => {
                         self.fault(NOT_SERVED, format!("path \"{text:.200}\" {why}"));
                         if !has_guard {
                             continue;
                         }
-                        // Left out, its requests would reach the pods by a wider rule that has no guard.
-                        let refusing = Behaviour { refusal: Some(UNPROTECTED), ..Behaviour::default() };
+                        // Dropping the rule would let its requests fall through to a broader, unprotected
+                        // rule.
+                        let refusing = Behavior { refusal: Some(UNPROTECTED), ..Behavior::default() };
                         Rule::new(&self.owner, plain_start(text), shares, &Arc::new(refusing))
                     }
                 };
@@ -139,8 +137,7 @@ impl Site {
     }
 
     fn target(&mut self, backend: &IngressBackend, backends: &mut Backends<'_>) -> Target {
-        let service =
-            backend.service.as_ref().ok_or("backends that are no Services are not supported".to_owned());
+        let service = backend.service.as_ref().ok_or("only Service backends are supported".to_owned());
         let found = service.and_then(|service| {
             let port = service.port.clone().unwrap_or_default();
             let port = port.name.map_or(PortRef::Number(port.number.unwrap_or_default()), PortRef::Name);
@@ -150,8 +147,8 @@ impl Site {
         target.speaks_http2 |= self.settings.speaks_http2;
         target.tls = self.settings.backend_tls.clone();
         if let (Some((name, _)), Some(tls)) = (&target.backend.name, &mut target.tls) {
-            // Servers outside the cluster mostly want to be told their name.
-            *tls = Arc::new(BackendTls::new(name.clone().try_into().ok(), Trust::Anybody));
+            // Most external servers require SNI.
+            *tls = Arc::new(BackendTls::new(name.clone().try_into().ok(), Trust::Insecure));
         }
         target
     }
@@ -170,7 +167,7 @@ impl Site {
                     format!("spec.tls is too large: it is ignored from entry {number} on"),
                 );
             }
-            // A host that only the certificate names is served by the rules that name none.
+            // A host listed only in `spec.tls` is served by the hostless rules.
             for host in &hosts {
                 if !for_all.is_empty() && served.insert(host.clone()) {
                     self.entries
@@ -220,20 +217,21 @@ fn literal_path(path: &HTTPIngressPath, text: &str) -> Path {
     }
 }
 
-/// Never an expression, which could match other paths too. One such as `.*` in place of the token means all challenges.
+/// Returns the matcher for an ACME challenge path. It is never a regex, which could match other paths. A
+/// pattern such as `.*` in place of the token matches all challenges.
 fn challenge_path(path: &HTTPIngressPath, text: &str) -> Path {
     let is_expression = text[ACME_CHALLENGES.len()..].contains(['*', '+', '(', '[']);
     if is_expression { Path::prefix(ACME_CHALLENGES) } else { literal_path(path, text) }
 }
 
-/// cert-manager can add the path of a challenge to the Ingress of the site. A certificate authority has no password, and
-/// has to find the solver under that very path.
-fn for_challenges(usual: &Behaviour) -> Arc<Behaviour> {
+/// Disables authentication, rewrites and redirects for ACME challenge paths, which cert-manager can add to a
+/// site's Ingress. The CA has no credentials, and must reach the solver at that exact path.
+fn for_challenges(usual: &Behavior) -> Arc<Behavior> {
     let access = Access { basic: None, external: None, ..usual.access.clone() };
-    Arc::new(Behaviour { access, rewrite: None, redirect: None, ..usual.clone() })
+    Arc::new(Behavior { access, rewrite: None, redirect: None, ..usual.clone() })
 }
 
-/// All paths that begin as a regular expression does, up to its first special character.
+/// Matches all paths that start with a regex's literal prefix.
 fn plain_start(text: &str) -> Path {
     let end = text.find(|c: char| !c.is_ascii_alphanumeric() && !"/-_".contains(c)).unwrap_or(text.len());
     Path::Pattern { regex: Pattern::starting_with(text[..end].trim_end_matches('/')), length: text.len() }

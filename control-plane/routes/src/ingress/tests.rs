@@ -1,4 +1,4 @@
-//! Ingresses as data: where requests go, and what is said in events.
+//! Table-driven tests of Ingress routing and events.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::{
-    behaviour::{Redirect, RedirectTarget},
+    behavior::{Redirect, RedirectTarget},
     fixtures::{get, headers, lookup, object, outcome, read, rule, with_backends},
     gateway,
 };
@@ -46,7 +46,7 @@ fn reasons(plan: &Plan) -> Vec<&'static str> {
     plan.faults.iter().map(|fault| fault.reason).collect()
 }
 
-/// The Secret whose certificate a host shows.
+/// Returns the Secret whose certificate a host presents.
 fn certificate(plan: &Plan, host: &str) -> Option<String> {
     let identity = plan.ports[&443].listeners.nearest(host)?.certificates.first()?;
     identity.version.split('"').nth(1).map(str::to_owned)
@@ -70,13 +70,13 @@ fn a_site_leads_to_its_ready_pods() {
         [true, true, false]
     );
     assert_eq!(
-        ["a.io/", "b.io/"].map(|url| rule(&plan, 80, url).unwrap().behaviour.redirects_to_tls),
+        ["a.io/", "b.io/"].map(|url| rule(&plan, 80, url).unwrap().behavior.redirects_to_tls),
         [true, false]
     );
 }
 
 #[test]
-fn what_belongs_to_others_is_left_to_them() {
+fn ingresses_of_other_controllers_are_ignored() {
     for class in [json!("nginx"), json!("gone"), Value::Null] {
         let spec = json!({"ingressClassName": class, "defaultBackend": backend("a", json!({"number": 80}))});
         assert!(plan(&[object("site", spec)]).ports.is_empty());
@@ -84,7 +84,7 @@ fn what_belongs_to_others_is_left_to_them() {
 }
 
 #[test]
-fn annotations_are_followed_or_named() {
+fn annotations_are_applied_or_reported() {
     let annotations = [
         ("ssl-redirect", "False"),
         ("proxy-body-size", "8m"),
@@ -102,9 +102,9 @@ fn annotations_are_followed_or_named() {
         ("enable-modsecurity", "false"),
     ];
     let plan = plan(&[site("site", "a.io/", "a", &annotations)]);
-    let of = &rule(&plan, 80, "a.io/").unwrap().behaviour;
+    let of = &rule(&plan, 80, "a.io/").unwrap().behavior;
     assert_eq!((of.refusal, of.redirects_to_tls, of.body_max), (None, false, Some(8 << 20)));
-    assert_eq!(of.timeouts.answer, Some(Duration::from_secs(3600)));
+    assert_eq!(of.timeouts.response, Some(Duration::from_secs(3600)));
     assert_eq!(
         of.redirect,
         Some(Redirect { code: 308, to: RedirectTarget::Url("https://example.com".into()) })
@@ -119,7 +119,7 @@ fn annotations_are_followed_or_named() {
 }
 
 #[test]
-fn a_guard_that_cannot_be_followed_closes_the_ingress() {
+fn an_unsupported_guard_fails_closed() {
     for annotations in [
         &[("whitelist-source-range", "10.0.0.0/8; 10.1.0.0/16")][..],
         &[("whitelist-source-range", "")],
@@ -183,7 +183,7 @@ fn a_namespace_does_not_take_the_host_of_another() {
         }
         assert_eq!(get(&planned(&[("share-hosts-with", "friend, other")]), 443, theirs), "c");
     }
-    // Naming a host for a certificate only does not help either.
+    // Listing a host only in `spec.tls` does not take it over either.
     let mut plain = Arc::unwrap_or_clone(site("owner", "a.io/", "a", &[]));
     plain.spec.as_mut().unwrap().tls = None;
     let thief = object(
@@ -194,7 +194,7 @@ fn a_namespace_does_not_take_the_host_of_another() {
 }
 
 #[test]
-fn an_ingress_does_not_take_what_a_gateway_serves() {
+fn an_ingress_does_not_override_a_gateway() {
     let objects = gateway::Objects {
         classes: vec![read(
             json!({"metadata": {"name": "k"}, "spec": {"controllerName": gateway::CONTROLLER}}),
@@ -216,7 +216,7 @@ fn an_ingress_does_not_take_what_a_gateway_serves() {
 }
 
 #[test]
-fn a_canary_gets_who_asks_for_it_and_then_its_weight() {
+fn canary_selection_takes_precedence_over_weight() {
     let planned = |weight: &str| {
         let canary = [
             ("canary", "true"),
@@ -242,7 +242,7 @@ fn a_canary_gets_who_asks_for_it_and_then_its_weight() {
     let all = planned("100");
     let found = rule(&all, 80, "a.io/").unwrap();
     let cookie =
-        found.behaviour.affinity.as_ref().unwrap().set_cookie("10.0.0.1:80".parse().unwrap(), false).unwrap();
+        found.behavior.affinity.as_ref().unwrap().set_cookie("10.0.0.1:80".parse().unwrap(), false).unwrap();
     assert_eq!(
         outcome(Some(found), &[(http::header::COOKIE, cookie)].into_iter().collect()),
         "a",
@@ -265,7 +265,7 @@ fn a_sign_in_page_that_cannot_be_used_does_not_close_the_site() {
             "a",
             &[("auth-url", "https://$http_host/auth"), ("auth-signin", url)],
         )]);
-        let of = &rule(&plan, 80, "a.io/").unwrap().behaviour;
+        let of = &rule(&plan, 80, "a.io/").unwrap().behavior;
         let server = of.access.external.as_ref().unwrap();
         assert_eq!((of.refusal, server.host.as_str(), server.sign_in.is_some()), (None, "$host", is_used));
     }
@@ -293,20 +293,20 @@ fn an_alias_has_all_rules_of_its_host_and_is_owned_like_one() {
     ] {
         assert_eq!(get(&plan, 80, url), expect, "{url}");
     }
-    assert!(!rule(&plan, 80, "b.io/admin").unwrap().behaviour.access.is_open());
+    assert!(!rule(&plan, 80, "b.io/admin").unwrap().behavior.access.is_open());
     let to = RedirectTarget::Parts { scheme: None, host: Some("a.io".into()), port: None, path: None };
-    assert_eq!(rule(&plan, 80, "www.a.io/x").unwrap().behaviour.redirect, Some(Redirect { code: 308, to }));
+    assert_eq!(rule(&plan, 80, "www.a.io/x").unwrap().behavior.redirect, Some(Redirect { code: 308, to }));
     assert_eq!(certificate(&plan, "b.io"), Some("ns/cert".into()));
 }
 
 #[test]
-fn the_path_of_a_challenge_is_neither_guarded_nor_moved() {
+fn a_challenge_path_is_neither_guarded_nor_redirected() {
     let annotations = [("auth-url", "https://sso.io/"), ("rewrite-target", "https://b.io/$1")];
     for (url, is_plain) in
         [("a.io/.well-known/acme-challenge/token", true), ("a.io/.well-known/other", false)]
     {
         let plan = plan(&[site("site", url, "a", &annotations)]);
-        let of = &rule(&plan, 80, url).unwrap().behaviour;
+        let of = &rule(&plan, 80, url).unwrap().behavior;
         assert_eq!((of.access.is_open(), of.redirect.is_none()), (is_plain, is_plain), "{url}");
     }
 }
@@ -320,7 +320,7 @@ fn the_header_that_counts_loops_cannot_be_replaced() {
 }
 
 #[test]
-fn an_expression_for_challenges_takes_all_of_them_and_nothing_else() {
+fn a_challenge_regex_matches_all_challenges_and_nothing_else() {
     let solver = site("solver", "a.io/.well-known/acme-challenge/(.*)|/admin", "b", &[("use-regex", "true")]);
     let plan = plan(&[site("site", "a.io/", "a", &[]), solver]);
     assert_eq!(

@@ -1,7 +1,8 @@
-//! Reads kube-scheduler's configuration file, a `KubeSchedulerConfiguration`, as far as it applies.
+//! Parses the supported subset of `KubeSchedulerConfiguration`.
 //!
-//! What would place pods otherwise than its writer means is refused: plugins that are not in the registry, and unknown fields. What only
-//! tunes kube-scheduler's process, such as `leaderElection` or `percentageOfNodesToScore`, is taken and has no effect.
+//! Unregistered plugins and unknown fields are rejected, because ignoring them could change pod placement.
+//! Settings that only tune the kube-scheduler process, such as `leaderElection` or
+//! `percentageOfNodesToScore`, are accepted and ignored.
 
 mod profiles;
 
@@ -21,7 +22,7 @@ use crate::{
 
 const API_VERSION: &str = "kubescheduler.config.k8s.io/v1";
 const KIND: &str = "KubeSchedulerConfiguration";
-/// Fields about the process, its connection and its speed.
+/// Process, connection and performance settings that are accepted but ignored.
 const WITHOUT_EFFECT: [&str; 7] = [
     "clientConnection",
     "delayCacheUntilActive",
@@ -32,38 +33,38 @@ const WITHOUT_EFFECT: [&str; 7] = [
     "percentageOfNodesToScore",
 ];
 
-/// Where an extender is, and whom to believe there.
+/// An extender's URL and TLS settings.
 #[derive(Clone, Copy, Debug)]
 pub struct Endpoint<'a> {
-    /// Its URL, without the verb.
+    /// The URL prefix, without the verb.
     pub url: &'a str,
-    /// For URLs with `https`.
+    /// TLS settings for `https` URLs.
     pub tls: &'a Tls,
 }
 
-/// `tlsConfig` of an extender. Data is PEM in base64, and wins over the file.
+/// An extender's `tlsConfig`. Data fields hold base64-encoded PEM and take precedence over files.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct Tls {
-    /// Whether any certificate is believed.
+    /// Whether to skip verification of the server's certificate.
     pub insecure: bool,
-    /// The name that the certificate must have, if not the host of the URL.
+    /// The name to verify the server certificate against. Defaults to the URL's host.
     pub server_name: Option<String>,
-    /// Our certificate.
+    /// Path of the client certificate.
     pub cert_file: Option<PathBuf>,
-    /// Its key.
+    /// Path of the client's private key.
     pub key_file: Option<PathBuf>,
-    /// The trusted CAs; those of the system if there are none.
+    /// Path of the trusted CAs. Defaults to the system CAs.
     pub ca_file: Option<PathBuf>,
-    /// Our certificate.
+    /// The client certificate.
     pub cert_data: Option<String>,
-    /// Its key.
+    /// The client's private key.
     pub key_data: Option<String>,
     /// The trusted CAs.
     pub ca_data: Option<String>,
 }
 
-/// Makes the way to an extender, or says why it cannot.
+/// Creates the transport for an extender.
 pub type Connect<'a> = &'a dyn Fn(Endpoint<'_>) -> Result<Arc<dyn Transport>, PluginError>;
 
 #[derive(Default, Deserialize)]
@@ -73,20 +74,20 @@ struct File {
     kind: String,
     pod_initial_backoff_seconds: Option<u32>,
     pod_max_backoff_seconds: Option<u32>,
-    profiles: Vec<profiles::Written>,
-    extenders: Vec<WrittenExtender>,
+    profiles: Vec<profiles::ProfileConfig>,
+    extenders: Vec<ExtenderConfig>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
-struct WrittenExtender {
+struct ExtenderConfig {
     url_prefix: String,
     filter_verb: String,
     preempt_verb: String,
     prioritize_verb: String,
     bind_verb: String,
     weight: u16,
-    /// The URL says whether TLS is spoken.
+    /// Ignored: the URL scheme determines whether TLS is used.
     #[serde(rename = "enableHTTPS")]
     _enable_https: Option<IgnoredAny>,
     tls_config: Tls,
@@ -104,7 +105,7 @@ struct ManagedResource {
     ignored_by_scheduler: bool,
 }
 
-/// The options that a file in YAML or JSON means. Its profiles may name the plugins of `registry`.
+/// Parses a YAML or JSON configuration. Its profiles may refer to the plugins in `registry`.
 pub fn read(text: &str, registry: Registry, connect: Connect<'_>) -> Result<Options, Invalid> {
     let mut tree: Value = serde_saphyr::from_str(text).map_err(|why| Invalid(why.to_string()))?;
     if let Some(fields) = tree.as_object_mut() {
@@ -126,7 +127,7 @@ fn options(file: File, registry: Registry, connect: Connect<'_>) -> Result<Optio
     };
     if backoff.first.is_zero() || backoff.max < backoff.first {
         return Err(
-            "podInitialBackoffSeconds must be greater than 0, and podMaxBackoffSeconds no less".to_owned()
+            "podInitialBackoffSeconds must be greater than 0 and at most podMaxBackoffSeconds".to_owned()
         );
     }
     let mut options = Options { backoff, registry, ..Options::default() };
@@ -138,7 +139,7 @@ fn options(file: File, registry: Registry, connect: Connect<'_>) -> Result<Optio
     }
     let mut names = HashSet::new();
     if let Some(Profile { name, .. }) = options.profiles.iter().find(|one| !names.insert(&one.name)) {
-        return Err(format!("profiles: two have the schedulerName {name:?}"));
+        return Err(format!("profiles: duplicate schedulerName {name:?}"));
     }
     for (at, written) in file.extenders.iter().enumerate() {
         let extender = extender(written, connect).map_err(|why| format!("extenders[{at}]: {why}"))?;
@@ -153,10 +154,10 @@ fn options(file: File, registry: Registry, connect: Connect<'_>) -> Result<Optio
     Ok(options)
 }
 
-fn extender(written: &WrittenExtender, connect: Connect<'_>) -> Result<Extender, String> {
+fn extender(written: &ExtenderConfig, connect: Connect<'_>) -> Result<Extender, String> {
     let verb = |verb: &String| Some(verb.clone()).filter(|verb| !verb.is_empty());
     if !written.preempt_verb.is_empty() {
-        return Err("preemptVerb is not supported: extenders are not asked who may be evicted".to_owned());
+        return Err("preemptVerb is not supported: extenders do not take part in preemption".to_owned());
     }
     if !written.prioritize_verb.is_empty() && written.weight == 0 {
         return Err("weight must be greater than 0 with a prioritizeVerb".to_owned());

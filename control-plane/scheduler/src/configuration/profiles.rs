@@ -1,4 +1,4 @@
-//! `profiles[].plugins`: which plugins run where.
+//! Parses `profiles[].plugins`, which enables plugins per extension point.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -10,15 +10,16 @@ use crate::{
     profile::{self, Profile},
 };
 
-/// Extension points that need no settings here: a plugin prepares whatever its filter and its score need.
+/// Extension points that are accepted but need no configuration, because each plugin prepares its own filter
+/// and score state.
 const OTHER_POINTS: [&str; 9] =
     ["preEnqueue", "queueSort", "preFilter", "preScore", "reserve", "permit", "preBind", "bind", "postBind"];
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
-pub(super) struct Written {
+pub(super) struct ProfileConfig {
     scheduler_name: Option<String>,
-    /// All nodes are scored.
+    /// Ignored: all nodes are scored.
     #[serde(rename = "percentageOfNodesToScore")]
     _percentage: Option<IgnoredAny>,
     plugins: BTreeMap<String, PluginSet>,
@@ -58,7 +59,7 @@ impl PluginSet {
     }
 }
 
-pub(super) fn read(written: Written, registry: &Registry) -> Result<Profile, String> {
+pub(super) fn read(written: ProfileConfig, registry: &Registry) -> Result<Profile, String> {
     for (point, set) in &written.plugins {
         let is_known = matches!(point.as_str(), "multiPoint" | "filter" | "postFilter" | "score");
         if !is_known && !OTHER_POINTS.contains(&point.as_str()) {
@@ -69,7 +70,8 @@ pub(super) fn read(written: Written, registry: &Registry) -> Result<Profile, Str
             .try_for_each(|one| known(registry, &one.name).map(drop))
             .map_err(|why| format!("plugins.{point}: {why}"))?;
     }
-    // The weight with which a plugin runs at a point. What the point says wins over `multiPoint`, and that over the default.
+    // Resolves a plugin's weight at an extension point. The specific point overrides `multiPoint`, which
+    // overrides the default.
     let weight = |point: &str, plugin: &str, default: i64| {
         let mut weight = Some(default);
         for set in ["multiPoint", point].into_iter().filter_map(|point| written.plugins.get(point)) {

@@ -1,4 +1,4 @@
-//! `status.allocation` of a claim: how it is made from chosen devices, and what it says.
+//! Builds and inspects a ResourceClaim's `status.allocation`.
 
 use k8s_openapi::{
     api::{
@@ -8,7 +8,7 @@ use k8s_openapi::{
             DeviceRequestAllocationResult, ResourceClaim, ResourceClaimConsumerReference,
         },
     },
-    apimachinery::pkg::api::resource::Quantity as Written,
+    apimachinery::pkg::api::resource::Quantity as KubeQuantity,
 };
 
 use super::{
@@ -17,12 +17,12 @@ use super::{
     request::Requests,
 };
 
-/// On claims that the scheduler has allocated: they stay until their devices are given back.
+/// Finalizer that keeps a claim allocated by the scheduler until its devices are released.
 pub(crate) const FINALIZER: &str = "resource.kubernetes.io/delete-protection";
-/// Alternatives of one request; the API refuses more.
+/// Maximum alternatives per request, as enforced by API validation.
 const ALTERNATIVES_MAX: usize = 8;
 
-/// One allocation for each claim of the requests. `share_id` makes the identity of a share of a device.
+/// Builds one allocation per claim. `share_id` generates the ID for each share of a shared device.
 pub(crate) fn build(
     requests: &Requests<'_>,
     choices: &[Choice<'_>],
@@ -44,7 +44,8 @@ pub(crate) fn build(
     (0..requests.claims.len()).map(of_claim).collect()
 }
 
-/// How much the choices are wanted: the earlier the alternatives, the more. `None` if no request has several.
+/// Scores the choices, favoring earlier `firstAvailable` alternatives. Returns `None` if no request has
+/// alternatives.
 pub(crate) fn score(requests: &Requests<'_>, choices: &[Choice<'_>]) -> Option<i64> {
     let firsts = choices.chunk_by(|a, b| a.request == b.request).map(|of_request| &of_request[0]);
     let ranked = firsts.filter(|choice| requests.requests[choice.request].alternatives.len() > 1);
@@ -65,7 +66,7 @@ fn result(
     let (wanted, offer) =
         (&requests.requests[choice.request].alternatives[choice.alternative], &choice.offer);
     let (device, consumed) = (offer.device(), offer.consumed.iter());
-    let consumed = consumed.map(|(name, amount)| (name.clone(), Written(amount.to_string())));
+    let consumed = consumed.map(|(name, amount)| (name.clone(), KubeQuantity(amount.to_string())));
     DeviceRequestAllocationResult {
         request: wanted.name.clone(),
         driver: offer.pool.id.driver.clone(),
@@ -81,7 +82,8 @@ fn result(
     }
 }
 
-/// Those of the classes, then those of the claim: drivers let later ones win. What is about alternatives that lost is left out.
+/// Collects the class configurations, then the claim's, because drivers let later entries win. Entries for
+/// unselected alternatives are omitted.
 fn configurations(
     requests: &Requests<'_>,
     claim: usize,
@@ -105,8 +107,8 @@ fn configurations(
             opaque: config.opaque.clone(),
         }));
     }
-    let asked = requests.claims[claim].spec.as_ref().and_then(|spec| spec.devices.as_ref());
-    for config in asked.into_iter().flat_map(|asked| asked.config.iter().flatten()) {
+    let requested = requests.claims[claim].spec.as_ref().and_then(|spec| spec.devices.as_ref());
+    for config in requested.into_iter().flat_map(|requested| requested.config.iter().flatten()) {
         if served
             .iter()
             .any(|(request, one)| requests.requests[*request].is_among(*one, config.requests.as_deref()))
@@ -118,7 +120,7 @@ fn configurations(
     all
 }
 
-/// The nodes that reach all of the devices; `None` if every node does.
+/// Builds a selector for the nodes that can access all chosen devices, or `None` if all nodes can.
 fn node_selector(choices: &[&Choice<'_>], node: &str) -> Option<NodeSelector> {
     let (mut fields, mut expressions) = (Vec::new(), Vec::new());
     for Choice { offer, .. } in choices {
@@ -129,7 +131,7 @@ fn node_selector(choices: &[&Choice<'_>], node: &str) -> Option<NodeSelector> {
             expressions.clear();
             break;
         }
-        // The API lets such a selector have one term.
+        // API validation limits this selector to one term.
         if let Reach::Selected(selector) = reach
             && let Some(term) = selector.node_selector_terms.first()
         {
@@ -149,17 +151,18 @@ fn add_new(all: &mut Vec<NodeSelectorRequirement>, more: Option<&[NodeSelectorRe
     }
 }
 
-/// The allocation that a claim shows.
+/// Returns a claim's `status.allocation`.
 pub(crate) fn of(claim: &ResourceClaim) -> Option<&AllocationResult> {
     claim.status.as_ref()?.allocation.as_ref()
 }
 
-/// Who may use a claim.
+/// Returns a claim's `status.reservedFor`.
 pub(crate) fn consumers(claim: &ResourceClaim) -> &[ResourceClaimConsumerReference] {
     claim.status.as_ref().and_then(|status| status.reserved_for.as_deref()).unwrap_or_default()
 }
 
-/// Whether a claim has the finalizer. An allocation without it is somebody else's.
+/// Returns whether a claim has the delete-protection finalizer. If the finalizer is missing, the claim's
+/// allocation was not made by the scheduler.
 pub(crate) fn is_protected(claim: &ResourceClaim) -> bool {
     claim.metadata.finalizers.iter().flatten().any(|name| name == FINALIZER)
 }
@@ -168,7 +171,8 @@ pub(crate) fn results(allocation: &AllocationResult) -> &[DeviceRequestAllocatio
     allocation.devices.as_ref().and_then(|devices| devices.results.as_deref()).unwrap_or_default()
 }
 
-/// Whether both give the same devices to the same nodes. The API may write quantities otherwise than we did.
+/// Whether two allocations have the same devices and node selector. Quantities are ignored, because the API
+/// server may reformat them.
 pub(crate) fn is_same(a: &AllocationResult, b: &AllocationResult) -> bool {
     fn id(one: &DeviceRequestAllocationResult) -> (&str, &str, &str, Option<&str>) {
         (&one.driver, &one.pool, &one.device, one.share_id.as_deref())
@@ -176,7 +180,8 @@ pub(crate) fn is_same(a: &AllocationResult, b: &AllocationResult) -> bool {
     a.node_selector == b.node_selector && results(a).iter().map(id).eq(results(b).iter().map(id))
 }
 
-/// Whether the drivers have reported every condition that the devices wait for; an error if they have reported a failure.
+/// Whether all binding conditions of the claim's devices are true. Returns an error if a binding failure
+/// condition is true.
 pub(crate) fn is_ready(claim: &ResourceClaim) -> Result<bool, String> {
     let mut is_ready = true;
     for result in of(claim).map(results).unwrap_or_default() {

@@ -1,7 +1,7 @@
-//! Finds devices on one node for all requests of a pod: a depth-first search that takes a choice back when it leads nowhere.
+//! Allocates devices on one node for all of a pod's requests, using depth-first search with backtracking.
 //!
-//! Requests are served in their order, alternatives in theirs, and devices in the order of drivers, pools and slices, as
-//! kube-scheduler does. So the first solution is the one that users and drivers expect.
+//! Like kube-scheduler, it tries requests and alternatives in order, and devices by driver, pool and slice.
+//! The first solution is therefore the one that users and drivers expect.
 
 use api::quantity::Quantity;
 use expressions::{Budget, EvaluationError};
@@ -18,39 +18,39 @@ use crate::{
     limits::{CLAIM_DEVICES_MAX, DEVICE_CHECKS_MAX, SEARCH_DEPTH_MAX, SELECTOR_COST_MAX},
 };
 
-/// Why the claims get no devices on a node.
+/// An allocation failure on one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Failure {
-    /// Another node may do.
+    /// This node does not fit, but another may.
     Unfit(&'static str),
-    /// The pod cannot be scheduled as long as this lasts.
+    /// An error that prevents scheduling on any node.
     Error(String),
 }
 
 const TIMED_OUT: Failure = Failure::Unfit("timed out trying to allocate devices");
 
-/// What may be spent on finding the devices that match, for one pod on all nodes together.
-pub(crate) struct Allowance {
+/// A pod's budget for device matching, shared across all nodes.
+pub(crate) struct MatchBudget {
     cost: Budget,
     checks: usize,
 }
 
-impl Default for Allowance {
+impl Default for MatchBudget {
     fn default() -> Self {
         Self { cost: Budget::new(SELECTOR_COST_MAX), checks: DEVICE_CHECKS_MAX }
     }
 }
 
-/// A device that matches an alternative.
+/// A candidate device that matches one alternative of a device request.
 #[derive(Clone)]
 pub(super) struct Offer<'a> {
     pub(super) pool: &'a Pool,
-    /// Its place in the pool.
+    /// The device's index in the pool.
     pub(super) at: usize,
     usage: Option<&'a Usage>,
-    /// Whether the alternative tolerates its taints.
+    /// Whether the alternative tolerates the device's taints.
     is_tolerated: bool,
-    /// What the alternative takes of it, if it is shared.
+    /// The capacity that the alternative consumes, if the device is shared.
     pub(super) consumed: Amounts,
 }
 
@@ -63,20 +63,21 @@ impl<'a> Offer<'a> {
         std::ptr::eq(self.pool, other.pool) && self.at == other.at
     }
 
-    /// Whether other claims leave nothing of the device.
+    /// Whether another claim holds the device exclusively.
     fn is_taken(&self) -> bool {
         self.usage.is_some_and(|usage| usage.whole > 0 || !is_shareable(self.device()))
     }
 }
 
-/// The devices that one alternative may have.
+/// The candidate devices for one alternative.
 struct Offers<'a> {
     all: Vec<Offer<'a>>,
-    /// What kept the list from being complete. It matters only if those before do not suffice.
+    /// The error that stopped the search for matching devices, if any. It is reported only if the devices
+    /// found before it cannot satisfy the request.
     error: Option<Failure>,
 }
 
-/// A device that a request gets.
+/// A device allocated to a request.
 #[derive(Clone)]
 pub(crate) struct Choice<'a> {
     pub(super) request: usize,
@@ -84,13 +85,14 @@ pub(crate) struct Choice<'a> {
     pub(super) offer: Offer<'a>,
 }
 
-/// The devices for all requests. `steps` bounds the search, and `budget` what is done before it.
+/// Allocates devices for all requests. `budget` limits the work of finding the devices that match each
+/// request, and `steps` limits the backtracking search that follows.
 pub(crate) fn allocate<'a>(
     requests: &Requests<'_>,
     node: &Node,
     devices: &'a Devices,
     steps: usize,
-    budget: &mut Allowance,
+    budget: &mut MatchBudget,
 ) -> Result<Vec<Choice<'a>>, Failure> {
     let pools = pools_of(node, devices);
     let mut offers = Vec::with_capacity(requests.requests.len());
@@ -117,7 +119,7 @@ pub(crate) fn allocate<'a>(
     }))
 }
 
-/// The pools that have something for a node. Those whose devices are ready at once come first.
+/// Returns the pools accessible from a node. Pools without binding conditions come first.
 fn pools_of<'a>(node: &Node, devices: &'a Devices) -> Vec<&'a Pool> {
     let listed =
         |name: &str| devices.pools_of.get(name).into_iter().flatten().filter_map(|id| devices.pools.get(id));
@@ -132,7 +134,7 @@ fn offers_for<'a>(
     pools: &[&'a Pool],
     node: &Node,
     devices: &'a Devices,
-    budget: &mut Allowance,
+    budget: &mut MatchBudget,
     origin: &dyn Fn() -> String,
 ) -> Offers<'a> {
     let mut all = Vec::new();
@@ -150,7 +152,7 @@ fn offers_for<'a>(
                 return Offers { all, error: Some(Failure::Error(why)) };
             }
         }
-        // An answer that is known is looked up by the text of its selector, so a long one counts as several.
+        // Cached results are keyed by selector text, so a long selector counts as several checks.
         let checks: usize = wanted.selectors.iter().map(|(_, text, _)| 1 + text.len() / 128).sum();
         let Some(left) = budget.checks.checked_sub(pool.len() * (1 + checks)) else {
             return Offers { all, error: Some(TIMED_OUT) };
@@ -161,7 +163,8 @@ fn offers_for<'a>(
             let usage = usage.and_then(|of_pool| of_pool.get(&device.name));
             let is_tolerated = wanted.tolerates(devices, &pool.id, device);
             let mut offer = Offer { pool, at, usage, is_tolerated, consumed: Amounts::new() };
-            // A request for all devices cannot do without one, so for such a request it stays in the list and fails later.
+            // In allocation mode `All`, keep unavailable devices in the list, so that the request fails
+            // later.
             let is_closed = offer.is_taken() && !wanted.has_admin_access || !is_tolerated;
             if is_closed && wanted.count.is_some() {
                 continue;
@@ -185,7 +188,7 @@ fn is_selected(
     wanted: &Alternative<'_>,
     pool: &Pool,
     at: usize,
-    budget: &mut Allowance,
+    budget: &mut MatchBudget,
 ) -> Result<bool, Failure> {
     for (origin, text, selector) in &wanted.selectors {
         match pool.matches(at, text, selector, &mut budget.cost) {
@@ -200,7 +203,7 @@ fn is_selected(
     Ok(true)
 }
 
-/// A [`Choice`] that may still be taken back.
+/// A tentative [`Choice`].
 #[derive(Clone, Copy)]
 struct Chosen<'s, 'a> {
     request: usize,
@@ -208,10 +211,10 @@ struct Chosen<'s, 'a> {
     offer: &'s Offer<'a>,
 }
 
-/// Everything that a choice rules out is computed from `chosen`, so taking it back is a `pop`.
+/// The search state. All constraints are derived from `chosen`, so backtracking is a `pop`.
 struct Search<'s, 'a> {
     requests: &'s Requests<'s>,
-    /// By request and alternative.
+    /// Indexed by request, then by alternative.
     offers: &'s [Vec<Offers<'a>>],
     devices: &'a Devices,
     chosen: Vec<Chosen<'s, 'a>>,
@@ -220,11 +223,11 @@ struct Search<'s, 'a> {
 
 impl<'s, 'a> Search<'s, 'a> {
     fn count(&self, request: usize, alternative: usize) -> usize {
-        let asked = self.requests.requests[request].alternatives[alternative].count;
-        asked.unwrap_or(self.offers[request][alternative].all.len())
+        let requested = self.requests.requests[request].alternatives[alternative].count;
+        requested.unwrap_or(self.offers[request][alternative].all.len())
     }
 
-    /// Refuses claims that are too large whichever alternatives are chosen.
+    /// Rejects claims that exceed the size limit for every choice of alternatives.
     fn check_sizes(&self) -> Result<(), Failure> {
         let mut sizes = vec![0_usize; self.requests.claims.len()];
         for (at, request) in self.requests.requests.iter().enumerate() {
@@ -240,16 +243,16 @@ impl<'s, 'a> Search<'s, 'a> {
         }
     }
 
-    /// Serves this request and all after it.
+    /// Allocates this request and all following ones.
     fn serve(&mut self, request: usize) -> Result<bool, Failure> {
-        let Some(asked) = self.requests.requests.get(request) else { return Ok(true) };
+        let Some(requested) = self.requests.requests.get(request) else { return Ok(true) };
         if request + self.chosen.len() > SEARCH_DEPTH_MAX {
             return Err(Failure::Error(format!(
-                "the claims of one pod may have {SEARCH_DEPTH_MAX} requests and devices"
+                "the claims of a pod may have at most {SEARCH_DEPTH_MAX} requests and devices"
             )));
         }
-        let in_claim = self.chosen.iter().filter(|chosen| self.claim_of(chosen) == asked.claim).count();
-        for (alternative, wanted) in asked.alternatives.iter().enumerate() {
+        let in_claim = self.chosen.iter().filter(|chosen| self.claim_of(chosen) == requested.claim).count();
+        for (alternative, wanted) in requested.alternatives.iter().enumerate() {
             if let (None, Some(error)) = (wanted.count, &self.offers[request][alternative].error) {
                 return Err(error.clone());
             }
@@ -263,7 +266,8 @@ impl<'s, 'a> Search<'s, 'a> {
         Ok(false)
     }
 
-    /// Chooses `missing` more devices among the offers from `first` on. Their order does not matter, so each set is tried once.
+    /// Selects `missing` more devices from the candidates starting at index `first`. Order is irrelevant, so
+    /// each combination is tried once.
     fn choose(
         &mut self,
         request: usize,
@@ -277,7 +281,8 @@ impl<'s, 'a> Search<'s, 'a> {
         let offers: &'s Offers<'a> = &self.offers[request][alternative];
         let last = (offers.all.len() + 1).saturating_sub(missing);
         for (at, offer) in offers.all.iter().enumerate().take(last).skip(first) {
-            // Counters are summed over the pool, which takes as long as trying each of its devices.
+            // Checking shared counters sums over the whole pool, so charge one search step per device in the
+            // pool.
             let cost = if offer.pool.counters.is_empty() { 1 } else { offer.pool.len() };
             self.steps = self.steps.checked_sub(cost).ok_or(TIMED_OUT)?;
             let next = Chosen { request, alternative, offer };
@@ -300,7 +305,7 @@ impl<'s, 'a> Search<'s, 'a> {
         &self.requests.requests[chosen.request].alternatives[chosen.alternative]
     }
 
-    /// The choices that use up something, which those with admin access do not.
+    /// Returns the choices that consume resources, which excludes those with admin access.
     fn consuming(&self) -> impl Iterator<Item = &'s Offer<'a>> {
         self.chosen.iter().filter(|chosen| !self.wanted(chosen).has_admin_access).map(|chosen| chosen.offer)
     }
@@ -348,7 +353,8 @@ impl<'s, 'a> Search<'s, 'a> {
         })
     }
 
-    /// Devices that are parts of the same hardware take from the same counters. Each does so once, however often it is allocated.
+    /// Checks the counters shared by partitions of the same hardware. A device consumes them once, regardless
+    /// of how often it is allocated.
     fn has_counters(&self, next: &Chosen<'s, 'a>) -> bool {
         let Offer { pool, usage, .. } = *next.offer;
         let is_counted = || usage.is_some() || self.consuming().any(|other| other.is(next.offer));

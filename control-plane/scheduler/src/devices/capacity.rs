@@ -1,52 +1,54 @@
-//! How much a request takes of a device's capacities.
+//! Computes the device capacity that a request consumes.
 
 use std::collections::BTreeMap;
 
 use api::quantity::Quantity;
 use k8s_openapi::{
     api::resource::v1::{Device, DeviceCapacity},
-    apimachinery::pkg::api::resource::Quantity as Written,
+    apimachinery::pkg::api::resource::Quantity as KubeQuantity,
 };
 
-/// Amounts by the name of a capacity.
+/// Quantities keyed by capacity name.
 pub(super) type Amounts = BTreeMap<String, Quantity>;
 
-/// What cannot be parsed counts as zero, since the API has validated it.
-pub(super) fn read(written: &Written) -> Quantity {
+/// Parses a quantity. The API server has validated it, so a parse error simply yields zero.
+pub(super) fn read(written: &KubeQuantity) -> Quantity {
     written.0.parse().unwrap_or_default()
 }
 
-/// What a request would take of each capacity; `None` if the device could not serve it even while nobody else uses it.
-pub(super) fn consumption(device: &Device, asked: &Amounts) -> Option<Amounts> {
+/// Returns the amount of each capacity that a request consumes, or `None` if even an unused device cannot
+/// satisfy it.
+pub(super) fn consumption(device: &Device, requested: &Amounts) -> Option<Amounts> {
     let has = |name: &String| device.capacity.as_ref().is_some_and(|all| all.contains_key(name));
-    if !asked.keys().all(has) {
+    if !requested.keys().all(has) {
         return None;
     }
     let taken = |(name, capacity): (&String, &DeviceCapacity)| {
-        let amount = rounded(asked.get(name).copied(), capacity)?;
+        let amount = rounded(requested.get(name).copied(), capacity)?;
         (amount <= read(&capacity.value)).then(|| (name.clone(), amount))
     };
     device.capacity.iter().flatten().map(taken).collect()
 }
 
-/// The next amount that the device's policy allows. Who does not say how much gets the default, or all.
-fn rounded(asked: Option<Quantity>, capacity: &DeviceCapacity) -> Option<Quantity> {
+/// Rounds a request up according to the device's policy. An unspecified request gets the default, or else the
+/// full capacity.
+fn rounded(requested: Option<Quantity>, capacity: &DeviceCapacity) -> Option<Quantity> {
     let policy = capacity.request_policy.as_ref();
-    let Some(asked) = asked else {
+    let Some(requested) = requested else {
         return Some(read(policy.and_then(|policy| policy.default.as_ref()).unwrap_or(&capacity.value)));
     };
     if let Some(values) = policy.and_then(|policy| policy.valid_values.as_ref()).filter(|all| !all.is_empty())
     {
-        return values.iter().map(read).filter(|value| *value >= asked).min();
+        return values.iter().map(read).filter(|value| *value >= requested).min();
     }
-    let Some(range) = policy.and_then(|policy| policy.valid_range.as_ref()) else { return Some(asked) };
+    let Some(range) = policy.and_then(|policy| policy.valid_range.as_ref()) else { return Some(requested) };
     let min = read(&range.min);
     let amount = match range.step.as_ref().map(|step| read(step).units()) {
-        Some(step @ 1..) if asked > min => {
-            let steps = (asked.minus(min).units() - 1) / step + 1;
+        Some(step @ 1..) if requested > min => {
+            let steps = (requested.minus(min).units() - 1) / step + 1;
             min.plus(Quantity::from_bytes(steps.checked_mul(step)?))
         }
-        Some(_) | None => asked.max(min),
+        Some(_) | None => requested.max(min),
     };
     range.max.as_ref().is_none_or(|max| amount <= read(max)).then_some(amount)
 }
@@ -58,10 +60,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn requests_are_rounded_up_as_the_policy_says() {
+    fn requests_are_rounded_up_per_policy() {
         let range = json!({"default": "2Gi", "validRange": {"min": "2Gi", "step": "2Gi", "max": "6Gi"}});
         let values = json!({"default": "1Gi", "validValues": ["1Gi", "4Gi"]});
-        for (policy, asked, expect) in [
+        for (policy, requested, expect) in [
             (&json!(null), None, Some("8Gi")),
             (&json!(null), Some("3Gi"), Some("3Gi")),
             (&range, None, Some("2Gi")),
@@ -74,7 +76,7 @@ mod tests {
         ] {
             let capacity = serde_json::from_value(json!({"value": "8Gi", "requestPolicy": policy})).unwrap();
             let amount = |text: Option<&str>| text.map(|text| text.parse::<Quantity>().unwrap());
-            assert_eq!(rounded(amount(asked), &capacity), amount(expect), "{policy} {asked:?}");
+            assert_eq!(rounded(amount(requested), &capacity), amount(expect), "{policy} {requested:?}");
         }
     }
 }

@@ -1,7 +1,7 @@
 //! A pool: the devices that one driver publishes together, in one or more ResourceSlices.
 //!
-//! Only slices of the newest generation count, and only when all of them are there. Otherwise a device could be handed out that the
-//! driver has withdrawn.
+//! Only slices of the newest generation are used, and only once all are present. Otherwise, a device that the
+//! driver has withdrawn could be allocated.
 
 use std::{
     cell::RefCell,
@@ -23,7 +23,7 @@ use k8s_openapi::api::{
 use super::capacity;
 use crate::{cluster::Node, limits::SELECTORS_MAX};
 
-/// Names a pool.
+/// Identifies a pool.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(super) struct PoolId {
     pub(super) driver: String,
@@ -36,7 +36,7 @@ impl fmt::Display for PoolId {
     }
 }
 
-/// Whether devices may be taken from a pool.
+/// Whether a pool can be used for allocation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum State {
     Complete,
@@ -46,7 +46,7 @@ pub(super) enum State {
     Invalid,
 }
 
-/// Which nodes reach a device.
+/// The nodes that can access a device.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Reach<'a> {
     Node(&'a str),
@@ -71,23 +71,24 @@ impl<'a> Reach<'a> {
     }
 }
 
-/// What a selector said of a device, once it was asked.
-type Answer = Option<Result<bool, EvaluationError>>;
+/// A selector's cached result for a device, or `None` if it has not been evaluated.
+type CachedMatch = Option<Result<bool, EvaluationError>>;
 
 #[derive(Debug)]
 pub(super) struct Pool {
     pub(super) id: PoolId,
     pub(super) state: State,
-    /// By name, of all generations.
+    /// The slices of all generations, by name.
     slices: BTreeMap<String, Arc<ResourceSlice>>,
-    /// The devices of the newest generation: their slice, and their place in it.
+    /// The devices of the newest generation, as `(slice, index)`.
     devices: Vec<(Arc<ResourceSlice>, usize)>,
-    /// What its devices take from, by set and name.
+    /// Shared counters, by counter set and name.
     pub(super) counters: HashMap<String, HashMap<String, Quantity>>,
-    /// Whether a pod may have to wait for one of its devices.
+    /// Whether any device has binding conditions that a pod must wait for.
     pub(super) has_binding_conditions: bool,
-    /// By expression and device. A pool is made anew whenever a slice changes, so they are never stale.
-    answers: RefCell<HashMap<String, Vec<Answer>>>,
+    /// Selector results by expression and device. The pool is rebuilt whenever a slice changes, so they are
+    /// never stale.
+    match_cache: RefCell<HashMap<String, Vec<CachedMatch>>>,
 }
 
 impl Pool {
@@ -117,7 +118,7 @@ impl Pool {
             devices,
             counters,
             has_binding_conditions: false,
-            answers: RefCell::default(),
+            match_cache: RefCell::default(),
         };
         let has_binding_conditions = pool.devices().any(|device| device.binding_conditions.is_some());
         pool.has_binding_conditions = has_binding_conditions;
@@ -127,7 +128,7 @@ impl Pool {
         pool
     }
 
-    /// Whether names differ, and every counter exists that a device takes from.
+    /// Whether device names are unique and all referenced counters exist.
     fn has_valid_devices(&self) -> bool {
         let mut names = HashSet::new();
         self.devices().all(|device| {
@@ -141,7 +142,7 @@ impl Pool {
         self.slices
     }
 
-    /// The node that all its slices name, or empty.
+    /// Returns the node name shared by all slices, or an empty string.
     pub(super) fn node(&self) -> &str {
         let mut names = self.slices.values().map(|slice| slice.spec.node_name.as_deref().unwrap_or(""));
         let first = names.next().unwrap_or("");
@@ -170,7 +171,7 @@ impl Pool {
         }
     }
 
-    /// Whether a device is one of those that the expression `text`, compiled to `selector`, means.
+    /// Evaluates `selector` for a device, caching the result under its source `text`.
     pub(super) fn matches(
         &self,
         at: usize,
@@ -178,19 +179,19 @@ impl Pool {
         selector: &Selector,
         budget: &mut Budget,
     ) -> Result<bool, EvaluationError> {
-        let mut answers = self.answers.borrow_mut();
-        if let Some(known) = answers.get(text).and_then(|of_devices| of_devices[at].clone()) {
+        let mut match_cache = self.match_cache.borrow_mut();
+        if let Some(known) = match_cache.get(text).and_then(|of_devices| of_devices[at].clone()) {
             return known;
         }
-        let answer = selector.matches(&self.view(at), budget);
-        if answer != Err(EvaluationError::OutOfBudget) {
-            if answers.len() >= SELECTORS_MAX && !answers.contains_key(text) {
-                answers.clear();
+        let result = selector.matches(&self.view(at), budget);
+        if result != Err(EvaluationError::OutOfBudget) {
+            if match_cache.len() >= SELECTORS_MAX && !match_cache.contains_key(text) {
+                match_cache.clear();
             }
-            answers.entry(text.to_owned()).or_insert_with(|| vec![None; self.devices.len()])[at] =
-                Some(answer.clone());
+            match_cache.entry(text.to_owned()).or_insert_with(|| vec![None; self.devices.len()])[at] =
+                Some(result.clone());
         }
-        answer
+        result
     }
 
     fn view(&self, at: usize) -> devices::Device<'_> {
@@ -206,7 +207,7 @@ impl Pool {
         }
     }
 
-    /// The attribute `domain/name` of a device, which may leave out the domain if that is the driver's.
+    /// Looks up the attribute `domain/name`. A device may omit the domain if it is the driver's.
     pub(super) fn attribute(&self, at: usize, name: &str) -> Option<Attribute<'_>> {
         let attributes = self.device(at).attributes.as_ref()?;
         let short = || attributes.get(name.strip_prefix(self.id.driver.as_str())?.strip_prefix('/')?);
@@ -214,12 +215,12 @@ impl Pool {
     }
 }
 
-/// Whether several requests may each have a part of the device.
+/// Whether the device allows multiple allocations.
 pub(super) fn is_shareable(device: &Device) -> bool {
     device.allow_multiple_allocations == Some(true)
 }
 
-/// Set, name and amount of the counters that a device takes from while it is allocated.
+/// Returns the counters that an allocated device consumes, as `(set, name, amount)`.
 pub(super) fn counters_of(device: &Device) -> impl Iterator<Item = (&str, &str, Quantity)> {
     device.consumes_counters.iter().flatten().flat_map(|set| {
         set.counters

@@ -1,4 +1,4 @@
-//! What claims ask for, read once for all nodes: with their classes looked up and their selectors compiled.
+//! Device requests, resolved once per cycle with their classes and compiled selectors.
 
 use std::{cell::RefCell, collections::HashMap, sync::Arc};
 
@@ -13,10 +13,10 @@ use super::{
     Devices,
     capacity::{self, Amounts},
 };
-pub(crate) use crate::framework::Obstacle;
+pub(crate) use crate::framework::CycleError;
 use crate::limits::{POD_SELECTORS_MAX, SELECTORS_MAX};
 
-/// Compiled selectors by their text.
+/// Compiled selectors, keyed by source text.
 #[derive(Debug, Default)]
 pub(super) struct Selectors(RefCell<HashMap<String, Arc<Selector>>>);
 
@@ -35,17 +35,17 @@ impl Selectors {
     }
 }
 
-/// The requests of all claims that one pod needs allocated, in the order in which they are served.
+/// The requests of a pod's unallocated claims, in allocation order.
 pub(crate) struct Requests<'a> {
     pub(super) claims: Vec<&'a ResourceClaim>,
     pub(super) requests: Vec<Request<'a>>,
 }
 
 pub(super) struct Request<'a> {
-    /// Index of its claim.
+    /// The index of the claim that contains this request.
     pub(super) claim: usize,
     pub(super) name: &'a str,
-    /// The most wanted first. A request without `firstAvailable` has one.
+    /// In order of preference. A request without `firstAvailable` has exactly one.
     pub(super) alternatives: Vec<Alternative<'a>>,
 }
 
@@ -53,9 +53,9 @@ pub(super) struct Alternative<'a> {
     /// `request` or `request/subrequest`.
     pub(super) name: String,
     pub(super) class: &'a DeviceClass,
-    /// `None` asks for all devices that match.
+    /// The number of devices, or `None` for all matching devices.
     pub(super) count: Option<usize>,
-    /// Those of the class, then its own: who states it, its text, and what that compiles to.
+    /// The class's selectors followed by the request's, as `(origin, source, compiled)`.
     pub(super) selectors: Vec<(String, &'a str, Arc<Selector>)>,
     pub(super) has_admin_access: bool,
     pub(super) tolerations: &'a [DeviceToleration],
@@ -63,7 +63,7 @@ pub(super) struct Alternative<'a> {
 }
 
 /// The fields that `exactly` and an entry of `firstAvailable` have in common.
-struct Written<'a> {
+struct RequestFields<'a> {
     class: &'a str,
     mode: Option<&'a str>,
     count: Option<i64>,
@@ -74,7 +74,7 @@ struct Written<'a> {
 
 macro_rules! written {
     ($request:expr) => {
-        Written {
+        RequestFields {
             class: &$request.device_class_name,
             mode: $request.allocation_mode.as_deref(),
             count: $request.count,
@@ -86,11 +86,11 @@ macro_rules! written {
 }
 
 impl<'a> Requests<'a> {
-    pub(crate) fn read(claims: Vec<&'a ResourceClaim>, devices: &'a Devices) -> Result<Self, Obstacle> {
+    pub(crate) fn read(claims: Vec<&'a ResourceClaim>, devices: &'a Devices) -> Result<Self, CycleError> {
         let (mut requests, mut size) = (Vec::new(), 0);
         for (at, claim) in claims.iter().copied().enumerate() {
-            let asked = claim.spec.as_ref().and_then(|spec| spec.devices.as_ref());
-            for request in asked.into_iter().flat_map(|asked| asked.requests.iter().flatten()) {
+            let requested = claim.spec.as_ref().and_then(|spec| spec.devices.as_ref());
+            for request in requested.into_iter().flat_map(|requested| requested.requests.iter().flatten()) {
                 let mut alternatives = Vec::new();
                 if let Some(exactly) = &request.exactly {
                     let only = Alternative::read(request.name.clone(), &written!(exactly), claim, devices)?;
@@ -104,9 +104,10 @@ impl<'a> Requests<'a> {
                 size += alternatives.iter().map(|one| 1 + one.selectors.len()).sum::<usize>();
                 if size > POD_SELECTORS_MAX {
                     let why = format!(
-                        "the claims of a pod may have {POD_SELECTORS_MAX} requests and selectors together"
+                        "the claims of a pod may have at most {POD_SELECTORS_MAX} requests and \
+                         selectors in total"
                     );
-                    return Err(Obstacle::Unschedulable(why));
+                    return Err(CycleError::Unschedulable(why));
                 }
                 requests.push(Request { claim: at, name: &request.name, alternatives });
             }
@@ -119,18 +120,19 @@ impl<'a> Requests<'a> {
             .spec
             .as_ref()
             .and_then(|spec| spec.devices.as_ref())
-            .and_then(|asked| asked.constraints.as_deref())
+            .and_then(|requested| requested.constraints.as_deref())
             .unwrap_or_default()
     }
 
-    /// `claim namespace/name`, as messages begin.
+    /// Returns the message prefix `claim namespace/name`.
     pub(super) fn describe(&self, claim: usize) -> String {
         format!("claim {}", ObjectKey::of(&self.claims[claim].metadata))
     }
 }
 
 impl Request<'_> {
-    /// Whether a constraint or a configuration that lists these requests is about this one. An empty list means all.
+    /// Whether a constraint or configuration that lists `names` applies to this request. An empty list
+    /// applies to all.
     pub(super) fn is_among(&self, alternative: usize, names: Option<&[String]>) -> bool {
         let is_meant = |name: &String| name == self.name || *name == self.alternatives[alternative].name;
         names.is_none_or(|names| names.is_empty() || names.iter().any(is_meant))
@@ -140,12 +142,15 @@ impl Request<'_> {
 impl<'a> Alternative<'a> {
     fn read(
         name: String,
-        written: &Written<'a>,
+        written: &RequestFields<'a>,
         claim: &ResourceClaim,
         devices: &'a Devices,
-    ) -> Result<Self, Obstacle> {
+    ) -> Result<Self, CycleError> {
         let class = devices.classes.get(written.class).ok_or_else(|| {
-            Obstacle::Unschedulable(format!("request {name}: device class {} does not exist", written.class))
+            CycleError::Unschedulable(format!(
+                "request {name}: device class {} does not exist",
+                written.class
+            ))
         })?;
         let owners = [
             (
@@ -160,12 +165,12 @@ impl<'a> Alternative<'a> {
                 let origin = format!("{owner}: selector #{at}");
                 let text = selector.cel.as_ref().map_or("", |cel| cel.expression.as_str());
                 let compiled = devices.selectors.compile(text);
-                let compiled =
-                    compiled.map_err(|why| Obstacle::Error(format!("{origin}: CEL compile error: {why}")))?;
+                let compiled = compiled
+                    .map_err(|why| CycleError::Error(format!("{origin}: CEL compile error: {why}")))?;
                 selectors.push((origin, text, compiled));
             }
         }
-        let capacity = written.capacity.into_iter().flat_map(|asked| asked.requests.iter().flatten());
+        let capacity = written.capacity.into_iter().flat_map(|requested| requested.requests.iter().flatten());
         Ok(Self {
             name,
             class,
@@ -178,7 +183,7 @@ impl<'a> Alternative<'a> {
         })
     }
 
-    /// Whether no taint of the device keeps the request away.
+    /// Whether the request tolerates all `NoSchedule` and `NoExecute` taints of the device.
     pub(super) fn tolerates(&self, devices: &super::Devices, pool: &super::PoolId, device: &Device) -> bool {
         let rules = devices.taint_rules.iter();
         let rules =

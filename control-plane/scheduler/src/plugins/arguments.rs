@@ -11,7 +11,7 @@ use crate::{
     profile::Profile,
 };
 
-/// Highest score of a point of a shape, as it is written.
+/// Maximum configurable score of a `RequestedToCapacityRatio` shape point.
 const SHAPE_SCORE_MAX: u8 = 10;
 
 #[derive(Default, Deserialize)]
@@ -77,7 +77,7 @@ struct Spread {
     default_constraints: Vec<Value>,
 }
 
-/// Puts the settings of one plugin into a profile.
+/// Applies one plugin's arguments to a profile.
 pub(crate) fn apply(plugin: &str, args: Value, profile: &mut Profile) -> Result<(), String> {
     match plugin {
         "NodeResourcesFit" => fit(typed(args)?, profile)?,
@@ -96,7 +96,7 @@ pub(crate) fn apply(plugin: &str, args: Value, profile: &mut Profile) -> Result<
             profile.hard_pod_affinity_weight = written.hard_pod_affinity_weight.map_or(1, i64::from);
         }
         "PodTopologySpread" => profile.default_spread = spread(typed(args)?)?,
-        // What is left are timeouts, and how many nodes preemption looks at.
+        // The remaining arguments are only timeouts and preemption candidate counts.
         _ => warn!(plugin, profile = profile.name, "the settings of this scheduler plugin have no effect"),
     }
     Ok(())
@@ -121,8 +121,10 @@ fn fit(written: Fit, profile: &mut Profile) -> Result<(), String> {
             let is_in_range =
                 shape.iter().all(|point| point.utilization <= 100 && point.score <= SHAPE_SCORE_MAX);
             if shape.is_empty() || !is_rising || !is_in_range {
-                return Err("the shape needs points with a rising utilization up to 100 and scores up to 10"
-                    .to_owned());
+                return Err(
+                    "shape must have points with increasing utilization up to 100 and scores up to 10"
+                        .to_owned(),
+                );
             }
             let scale = SCORE_MAX / i64::from(SHAPE_SCORE_MAX);
             let points =
@@ -143,7 +145,7 @@ fn fit(written: Fit, profile: &mut Profile) -> Result<(), String> {
 fn spread(written: Spread) -> Result<Defaults, String> {
     match written.defaulting_type.as_deref() {
         None | Some("System") if written.default_constraints.is_empty() => return Ok(Defaults::System),
-        None | Some("System") => return Err("defaultConstraints need the defaultingType List".to_owned()),
+        None | Some("System") => return Err("defaultConstraints requires defaultingType List".to_owned()),
         Some("List") => {}
         Some(other) => return Err(format!("unknown defaultingType {other:?}")),
     }
@@ -159,7 +161,7 @@ fn constraint(
     earlier: &[TopologySpreadConstraint],
 ) -> Result<TopologySpreadConstraint, String> {
     let one = TopologySpreadConstraint::deserialize(written).map_err(|why| why.to_string())?;
-    // The API's struct drops what it does not know.
+    // The API type silently drops unknown fields, so detect them with a round trip.
     let kept = json!(one);
     let mut fields = written.as_object().into_iter().flatten();
     if let Some((name, _)) = fields.find(|(name, value)| !value.is_null() && kept.get(name).is_none()) {
@@ -175,8 +177,8 @@ fn constraint(
             !matches!(one.when_unsatisfiable.as_str(), "DoNotSchedule" | "ScheduleAnyway"),
             "whenUnsatisfiable must be DoNotSchedule or ScheduleAnyway",
         ),
-        (one.label_selector.is_some(), "a labelSelector is forbidden: each pod gets that of its workload"),
-        (earlier.iter().any(is_same), "another has the same topologyKey and whenUnsatisfiable"),
+        (one.label_selector.is_some(), "labelSelector is forbidden: it is derived from each pod's workload"),
+        (earlier.iter().any(is_same), "another constraint has the same topologyKey and whenUnsatisfiable"),
     ];
     match faults.into_iter().find(|(holds, _)| *holds) {
         Some((_, why)) => Err(why.to_owned()),

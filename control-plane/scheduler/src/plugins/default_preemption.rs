@@ -1,8 +1,9 @@
-//! DefaultPreemption: which pods must go so that one of higher priority can come. Pure.
+//! DefaultPreemption: selects lower-priority pods to evict for an unschedulable pod. No I/O.
 //!
-//! The rules are those of kube-scheduler's DefaultPreemption. On each node that could fit without its pods of lower priority, as many
-//! of them stay as possible: first those whose disruption budgets would be broken, then the others, the more important ones
-//! first. Of the nodes, that is chosen which loses least.
+//! The algorithm follows kube-scheduler. On each node where the pod would fit if all lower-priority pods were
+//! evicted, it spares as many of those pods as possible: first those whose eviction would violate a
+//! PodDisruptionBudget, then the rest, each group in order of importance. It then picks the node with the
+//! least disruption.
 
 use std::{cmp::Reverse, sync::Arc};
 
@@ -13,30 +14,31 @@ use crate::framework::{
     Candidate, Cluster, DryRun, FailedCycle, NoVictims, PodInfo as Pod, Reason, Slot, Unschedulable,
 };
 
-/// Nodes that are tried at least, if there are so many: more would cost time and hardly find better victims. kube-scheduler's default.
+/// Minimum number of candidate nodes to look for, as in kube-scheduler. More would rarely yield better
+/// victims.
 const CANDIDATES_MIN: usize = 100;
-/// Nodes that are tried in a large cluster, in percent. kube-scheduler's default.
+/// Percentage of nodes to collect as candidates in a large cluster, as in kube-scheduler.
 const CANDIDATES_PERCENT: usize = 10;
 
-/// A candidate, and how many of its victims have budgets that do not allow it. The most important victim is the first.
-type Found = (Candidate, usize);
+/// A candidate and its number of PDB violations. Victims are sorted with the most important first.
+type ScoredCandidate = (Candidate, usize);
 
-/// Finds who must go so that the pod can come.
+/// Selects a node and victims for the pod.
 pub(super) fn preempt(cycle: &mut FailedCycle<'_>) -> Result<Candidate, NoVictims> {
     let (pod, refused, budgets) = (cycle.pod(), cycle.unschedulable(), cycle.budgets());
     if let Some(why) = ineligible(pod, refused, cycle.cluster()) {
         return Err(NoVictims { why: why.to_owned(), keeps_waiting: true });
     }
     let (all, mut statuses) =
-        (&refused.curable, Unschedulable { nodes: refused.nodes, ..Unschedulable::default() });
+        (&refused.resolvable_nodes, Unschedulable { nodes: refused.nodes, ..Unschedulable::default() });
     let enough = (all.len() * CANDIDATES_PERCENT / 100).max(CANDIDATES_MIN);
-    // Begins elsewhere each time, lest the same nodes always lose their pods.
+    // Rotate the starting point, so that preemption does not always hit the same nodes.
     let offset = usize::try_from(cycle.number()).unwrap_or(0) % all.len().max(1);
-    let mut found: Vec<Found> = Vec::new();
+    let mut found: Vec<ScoredCandidate> = Vec::new();
     if !cycle.cluster().has_less_than(pod.priority) {
-        // As each node would say; most pods that wait end here.
-        all.iter().for_each(|_| statuses.add(&nobody()));
-        return Err(hopeless(refused, statuses));
+        // Fast path for the common case: no node has a lower-priority pod.
+        all.iter().for_each(|_| statuses.add(&no_victims()));
+        return Err(preemption_failure(refused, statuses));
     }
     for slot in all[offset..].iter().chain(&all[..offset]) {
         match victims(cycle.dry_run(*slot), *slot, pod.priority, budgets) {
@@ -47,22 +49,22 @@ pub(super) fn preempt(cycle: &mut FailedCycle<'_>) -> Result<Candidate, NoVictim
             break;
         }
     }
-    // The first of equal ones.
+    // Ties go to the first candidate.
     let best = found.into_iter().min_by_key(cost);
-    best.map(|(candidate, _)| candidate).ok_or_else(|| hopeless(refused, statuses))
+    best.map(|(candidate, _)| candidate).ok_or_else(|| preemption_failure(refused, statuses))
 }
 
-/// The fewest pods below a priority that must leave a node, or why that does not help.
+/// Finds a minimal set of victims below `priority` on a node, or the reasons why preemption does not help.
 fn victims(
     mut trial: DryRun<'_>,
     slot: Slot,
     priority: i32,
     budgets: &[Arc<PodDisruptionBudget>],
-) -> Result<Found, Vec<Reason>> {
+) -> Result<ScoredCandidate, Vec<Reason>> {
     let pods = trial.node().pods.values();
     let mut lesser: Vec<Arc<Pod>> = pods.filter(|other| other.priority < priority).cloned().collect();
     if lesser.is_empty() {
-        return Err(vec![nobody()]);
+        return Err(vec![no_victims()]);
     }
     lesser.sort_by_key(|other| importance(other));
     lesser.iter().for_each(|other| trial.remove_pod(other));
@@ -86,49 +88,49 @@ fn victims(
     Ok((Candidate { slot, victims }, violations))
 }
 
-fn nobody() -> Reason {
+fn no_victims() -> Reason {
     Reason::unresolvable("No preemption victims found for incoming pod")
 }
 
-/// `statuses` are those of the nodes that were tried.
-fn hopeless(refused: &Unschedulable, mut statuses: Unschedulable) -> NoVictims {
-    let others = refused.nodes - refused.curable.len();
+/// Builds the result for a failed preemption. `statuses` covers the nodes that were tried.
+fn preemption_failure(refused: &Unschedulable, mut statuses: Unschedulable) -> NoVictims {
+    let others = refused.nodes - refused.resolvable_nodes.len();
     if others > 0 {
         statuses.reasons.insert("Preemption is not helpful for scheduling".to_owned(), others);
     }
     NoVictims { why: statuses.to_string(), keeps_waiting: false }
 }
 
-/// Orders pods by how much they matter, the most important first: by priority, then by how long they run.
+/// Sort key that puts the most important pods first: higher priority, then earlier start time.
 fn importance(pod: &Pod) -> (Reverse<i32>, Timestamp, String) {
     (Reverse(pod.priority), pod.started.unwrap_or(Timestamp::MAX), pod.uid.clone())
 }
 
-/// What a candidate costs, by what matters most: broken budgets, the highest priority that is lost, the sum of priorities, the number
-/// of pods, and how long the most important of them have run.
-fn cost((candidate, violations): &Found) -> (usize, i32, i64, usize, Reverse<Timestamp>) {
+/// Ranks a candidate by PDB violations, highest victim priority, sum of priorities, victim count, and finally
+/// the age of the highest-priority victims.
+fn cost((candidate, violations): &ScoredCandidate) -> (usize, i32, i64, usize, Reverse<Timestamp>) {
     let victims = &candidate.victims;
     let highest = victims.first().map_or(i32::MIN, |pod| pod.priority);
-    // Never below 0, so that one pod more never costs less.
+    // Shift priorities to be non-negative, so that an extra victim never lowers the cost.
     let weight = |pod: &Arc<Pod>| i64::from(pod.priority) - i64::from(i32::MIN);
     let top = victims.iter().filter(|pod| pod.priority == highest);
     let since = top.map(|pod| pod.started.unwrap_or(Timestamp::MAX)).min().unwrap_or(Timestamp::MAX);
     (*violations, highest, victims.iter().map(weight).sum(), victims.len(), Reverse(since))
 }
 
-/// Why a pod may not make others go now.
+/// Returns why the pod may not preempt now, if there is a reason.
 fn ineligible(pod: &Pod, refused: &Unschedulable, cluster: &Cluster) -> Option<&'static str> {
     if !pod.may_preempt {
         return Some("not eligible due to preemptionPolicy=Never.");
     }
-    // If pods that leave cannot help there any more, it need not wait for them.
-    let slot = cluster.nomination(&pod.uid).filter(|slot| refused.curable.contains(slot))?;
+    // If preemption can no longer help on the nominated node, do not wait for its victims.
+    let slot = cluster.nomination(&pod.uid).filter(|slot| refused.resolvable_nodes.contains(slot))?;
     let makes_room = |other: &Arc<Pod>| other.priority < pod.priority && cluster.is_leaving(other);
     let waits = cluster.nodes[slot].pods.values().any(makes_room);
     waits.then_some("not eligible due to a terminating pod on the nominated node.")
 }
 
-/// Sorts pods into those whose budgets forbid that they go together with those before them, and the others.
+/// Partitions pods by whether evicting them, in order, would violate a PodDisruptionBudget.
 fn by_budget(pods: Vec<Arc<Pod>>, budgets: &[Arc<PodDisruptionBudget>]) -> (Vec<Arc<Pod>>, Vec<Arc<Pod>>) {
     let allowed = |budget: &Arc<PodDisruptionBudget>| {
         budget.status.as_ref().and_then(|status| status.disruptions_allowed).unwrap_or(0)
@@ -137,7 +139,7 @@ fn by_budget(pods: Vec<Arc<Pod>>, budgets: &[Arc<PodDisruptionBudget>]) -> (Vec<
     pods.into_iter().partition(|pod| {
         let mut is_violated = false;
         for (budget, allowed) in budgets.iter().zip(&mut allowed).filter(|(budget, _)| covers(budget, pod)) {
-            // Whoever the budget already knows to go is counted there.
+            // Pods in `disruptedPods` are already counted in the budget.
             let is_known = budget.status.iter().flat_map(|status| status.disrupted_pods.iter().flatten());
             if !is_known.into_iter().any(|(name, _)| *name == pod.name) {
                 *allowed -= 1;

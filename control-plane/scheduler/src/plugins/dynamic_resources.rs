@@ -1,6 +1,6 @@
-//! DynamicResources: a pod goes where the devices of its ResourceClaims are, or where enough are free.
+//! DynamicResources: selects nodes that can access or allocate the devices of a pod's ResourceClaims.
 //!
-//! It is the most expensive filter, so it runs last, on the nodes that all others have left. Pods are not preempted for devices.
+//! This is the most expensive filter, so it runs last. Pods are not preempted for devices.
 
 use std::sync::Arc;
 
@@ -12,21 +12,21 @@ use crate::{
     cluster::{Cluster, Node},
     devices::{
         Devices, Reservation, allocation,
-        allocator::{self, Allowance, Failure},
+        allocator::{self, Failure, MatchBudget},
         extended::ExtendedClaim,
-        request::{Obstacle, Requests},
+        request::{CycleError, Requests},
     },
     framework::{ClaimReservations, LastFilter, View},
     limits::{SEARCH_STEPS_MAX, SEARCH_STEPS_MIN},
     pod::{DeviceClaim, Pod},
 };
 
-/// Name, as in kube-scheduler's configuration.
+/// The plugin's name in kube-scheduler's configuration.
 pub const NAME: &str = "DynamicResources";
-/// Pods that may use one claim; the API refuses more.
+/// Maximum consumers per claim, as enforced by API validation.
 const CONSUMERS_MAX: usize = 256;
 
-/// Whether the controller has yet to make a claim for the pod. That takes a moment and is not worth a complaint.
+/// Whether the pod is waiting for the controller to create a claim. The wait is brief, so it is not reported.
 pub(crate) fn awaits_claims(pod: &Pod, devices: &Devices) -> bool {
     pod.device_claims.iter().any(|claim| match claim {
         DeviceClaim::Awaited => true,
@@ -38,7 +38,7 @@ pub(crate) fn awaits_claims(pod: &Pod, devices: &Devices) -> bool {
 pub(super) fn prepare_last<'a>(
     pod: &'a Pod,
     cluster: &'a Cluster,
-) -> Result<Option<Box<dyn LastFilter + 'a>>, Obstacle> {
+) -> Result<Option<Box<dyn LastFilter + 'a>>, CycleError> {
     if pod.device_claims.is_empty() && !cluster.provides_to(pod) {
         return Ok(None);
     }
@@ -62,16 +62,16 @@ pub(crate) struct DynamicResources<'a> {
     allocated: Vec<(&'a Arc<ResourceClaim>, &'a Arc<AllocationResult>)>,
     unallocated: Vec<&'a ResourceClaim>,
     requests: Requests<'a>,
-    budget: Allowance,
-    /// A claim that kept the pod from a node, and that the pod could give up.
+    budget: MatchBudget,
+    /// A releasable claim whose allocation ruled out a node.
     stranded: Option<ObjectKey>,
 }
 
 impl<'a> DynamicResources<'a> {
-    pub(crate) fn prepare(pod: &'a Pod, devices: &'a Devices) -> Result<Self, Obstacle> {
+    pub(crate) fn prepare(pod: &'a Pod, devices: &'a Devices) -> Result<Self, CycleError> {
         let (mut allocated, mut unallocated, mut seen) = (Vec::new(), Vec::new(), Vec::new());
         for wanted in pod.device_claims.iter() {
-            let claim = find(pod, wanted, devices).map_err(Obstacle::Unschedulable)?;
+            let claim = find(pod, wanted, devices).map_err(CycleError::Unschedulable)?;
             let key = ObjectKey::of(&claim.metadata);
             // A pod may name one claim twice.
             if seen.contains(&key) {
@@ -90,13 +90,15 @@ impl<'a> DynamicResources<'a> {
             allocated,
             unallocated,
             requests,
-            budget: Allowance::default(),
+            budget: MatchBudget::default(),
             stranded: None,
         })
     }
 
-    /// These claims and that of the extended resources, which an earlier attempt may have created. The budget moves there.
-    fn with<'b>(&mut self, extended: &'b ExtendedClaim) -> Result<DynamicResources<'b>, Obstacle>
+    /// Returns a copy of this state that also includes the pod's extended resource claim, which an earlier
+    /// scheduling attempt may already have created. The remaining device matching budget is transferred to
+    /// the copy.
+    fn with<'b>(&mut self, extended: &'b ExtendedClaim) -> Result<DynamicResources<'b>, CycleError>
     where
         'a: 'b,
     {
@@ -105,7 +107,7 @@ impl<'a> DynamicResources<'a> {
         let (devices, key) = (self.devices, ObjectKey::of(&extended.claim.metadata));
         if devices.claim(&key).is_some() {
             let claim = find(self.pod, &DeviceClaim::Generated(key.name.clone()), devices);
-            let claim = claim.map_err(Obstacle::Unschedulable)?;
+            let claim = claim.map_err(CycleError::Unschedulable)?;
             match devices.allocation(&key) {
                 Some(allocation) => allocated.push((claim, allocation)),
                 None => unallocated.push(&**claim),
@@ -118,7 +120,11 @@ impl<'a> DynamicResources<'a> {
         Ok(DynamicResources { pod: self.pod, devices, allocated, unallocated, requests, budget, stranded })
     }
 
-    fn judge_claims(&mut self, node: &Node, nodes: usize) -> Result<Result<Option<i64>, Reason>, Obstacle> {
+    fn filter_claims(
+        &mut self,
+        node: &Node,
+        nodes: usize,
+    ) -> Result<Result<Option<i64>, Reason>, CycleError> {
         let is_elsewhere = |allocation: &AllocationResult| {
             let nodes = allocation.node_selector.as_ref();
             nodes.is_some_and(|selector| !client::nodes::selects(selector, &node.name, &node.labels))
@@ -126,7 +132,7 @@ impl<'a> DynamicResources<'a> {
         let elsewhere: Vec<_> =
             self.allocated.iter().filter(|(_, allocation)| is_elsewhere(allocation)).collect();
         if !elsewhere.is_empty() {
-            let given_up = elsewhere.iter().find(|(claim, _)| self.can_give_up(claim));
+            let given_up = elsewhere.iter().find(|(claim, _)| self.can_release(claim));
             let given_up = given_up.map(|(claim, _)| ObjectKey::of(&claim.metadata));
             self.stranded = self.stranded.take().or(given_up);
             return Ok(Err(Reason::unresolvable("resourceclaim not available on the node")));
@@ -135,19 +141,20 @@ impl<'a> DynamicResources<'a> {
         match allocator::allocate(&self.requests, node, self.devices, steps, &mut self.budget) {
             Ok(choices) => Ok(Ok(allocation::score(&self.requests, &choices))),
             Err(Failure::Unfit(why)) => Ok(Err(Reason::unresolvable(why))),
-            Err(Failure::Error(why)) => Err(Obstacle::Error(why)),
+            Err(Failure::Error(why)) => Err(CycleError::Error(why)),
         }
     }
 
-    /// Whether giving up changes the claim: the pod leaves it, or nobody is left who needs its devices.
-    fn can_give_up(&self, claim: &ResourceClaim) -> bool {
+    /// Whether releasing would change the claim, by removing the pod's reservation or deallocating unused
+    /// devices.
+    fn can_release(&self, claim: &ResourceClaim) -> bool {
         let consumers = allocation::consumers(claim);
         self.devices.arriving(&ObjectKey::of(&claim.metadata)) == 0
             && (consumers.is_empty() && allocation::is_protected(claim)
                 || consumers.iter().any(|one| one.uid == self.pod.uid))
     }
 
-    /// What has to be written to the claims if the pod goes to this node; `None` if it does not fit there.
+    /// Returns the reservations to write for this node, or `None` if the pod does not fit.
     pub(crate) fn decide(mut self, node: &Node) -> Option<Vec<Reservation>> {
         let Some(extended) = ExtendedClaim::of(self.pod, node) else { return self.decide_claims(node) };
         let mut reservations = self.with(&extended).ok()?.decide_claims(node)?;
@@ -169,18 +176,19 @@ impl<'a> DynamicResources<'a> {
 }
 
 impl LastFilter for DynamicResources<'_> {
-    /// The raw score of one of so many `nodes`, or why it does not fit. An error ends the cycle.
-    fn filter(&mut self, node: &Node, nodes: usize) -> Result<Result<Option<i64>, Reason>, Obstacle> {
+    /// Returns the node's raw score or its rejection reason. `nodes` is the total number of candidate nodes.
+    /// The outer error aborts the scheduling cycle.
+    fn filter(&mut self, node: &Node, nodes: usize) -> Result<Result<Option<i64>, Reason>, CycleError> {
         match ExtendedClaim::of(self.pod, node) {
             None if self.pod.has_extended_claim => {
                 Ok(Err(Reason::unresolvable("resourceclaim not available on the node")))
             }
-            None => self.judge_claims(node, nodes),
+            None => self.filter_claims(node, nodes),
             Some(extended) => {
                 let mut with_it = self.with(&extended)?;
-                let judged = with_it.judge_claims(node, nodes);
+                let result = with_it.filter_claims(node, nodes);
                 (self.budget, self.stranded) = (with_it.budget, with_it.stranded);
-                judged
+                result
             }
         }
     }
@@ -190,7 +198,7 @@ impl LastFilter for DynamicResources<'_> {
     }
 }
 
-/// A claim of the pod, or why the pod cannot use it now.
+/// Looks up one of the pod's claims. Fails if the pod cannot currently use it.
 fn find<'a>(pod: &Pod, wanted: &DeviceClaim, devices: &'a Devices) -> Result<&'a Arc<ResourceClaim>, String> {
     let Some(name) = wanted.name() else {
         return Err(format!("pod {:?}: ResourceClaim not created yet", pod.key()));

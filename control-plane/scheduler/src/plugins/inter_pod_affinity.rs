@@ -1,4 +1,4 @@
-//! InterPodAffinity: pods that want to be near, or far from, other pods.
+//! InterPodAffinity: pod affinity and anti-affinity.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -6,13 +6,14 @@ use k8s_openapi::api::core::v1::PodAffinityTerm;
 
 use super::{Move, Prepared, Reason, SCORE_MAX};
 use crate::{
-    census::Group,
     cluster::{Cluster, Namespaces, Node, Slot},
     pod::Requirements,
+    pod_counts::Group,
     selectors::labels_match,
 };
 
-/// Numbers by topology key and its value. There are few keys and may be a value for each node, so a node is looked up by its labels.
+/// Counts by topology key and value. There are few keys but possibly one value per node, so lookups use the
+/// node's labels.
 #[derive(Default)]
 struct Domains(Vec<Term>);
 
@@ -25,32 +26,33 @@ impl Domains {
         self.0[at].add(node, by);
     }
 
-    /// The numbers of the domains that a node is in.
+    /// Returns the counts of the topology domains that contain `node`.
     fn of<'a>(&'a self, node: &'a Node) -> impl Iterator<Item = i64> {
         self.0.iter().filter_map(|term| term.domains.get(node.labels.get(&term.key)?).copied())
     }
 }
 
-/// What other pods mean for this pod, by domain.
+/// The incoming pod's affinity state, by topology domain.
 pub struct InterPodAffinity {
     near: Vec<Term>,
     far: Vec<Term>,
-    /// Domains that pods already placed refuse to share with this pod.
+    /// Domains excluded by the required anti-affinity of existing pods.
     refused: Domains,
-    /// Preference of domains, from both sides.
+    /// Domain scores from the terms of both the incoming pod and existing pods.
     preferred: Domains,
-    /// The pod is what it wants to be near to. The first of such a group may go anywhere.
-    wants_itself: bool,
+    /// Whether the pod matches its own affinity terms. If so, and no other pod matches them yet, the pod may
+    /// be placed in any topology domain.
+    matches_own_affinity: bool,
 }
 
 struct Term {
     key: String,
-    /// How many of the pods that are meant are in each domain; never 0.
+    /// Number of matching pods per domain. Zero counts are removed.
     domains: HashMap<String, i64>,
 }
 
 impl Term {
-    /// Adds to the count of a node's domain, which is gone when it is 0.
+    /// Adjusts the count of a node's domain, removing the entry when it reaches zero.
     fn add(&mut self, node: &Node, by: i64) {
         let Some(domain) = node.labels.get(&self.key) else { return };
         match self.domains.get_mut(domain) {
@@ -61,7 +63,7 @@ impl Term {
     }
 }
 
-/// Whether the plugin has anything to say about the pod.
+/// Whether the plugin applies to the pod.
 pub fn matters(pod: &Requirements, cluster: &Cluster) -> bool {
     pod.is_affine() || cluster.has_affine() || cluster.awaits_affine()
 }
@@ -100,7 +102,7 @@ fn required_far(pod: &Requirements) -> &[PodAffinityTerm] {
         .unwrap_or_default()
 }
 
-/// Preferred terms with their weight; those of anti-affinity count against.
+/// Returns the preferred terms and their weights, which are negative for anti-affinity.
 fn preferred(pod: &Requirements) -> impl Iterator<Item = (i64, &PodAffinityTerm)> {
     let near = pod.affinity.pod_affinity.iter();
     let near = near.flat_map(|a| a.preferred_during_scheduling_ignored_during_execution.iter().flatten());
@@ -114,35 +116,39 @@ fn terms(pod: &Requirements) -> impl Iterator<Item = &PodAffinityTerm> {
     required_near(pod).iter().chain(required_far(pod)).chain(preferred(pod).map(|(_, term)| term))
 }
 
-/// The placed pods that a term of this pod means, or that have a term which means this pod. By class, so each group once.
+/// Returns the pod groups that match one of this pod's terms or have a term that matches this pod, keyed by
+/// class.
 fn related<'a>(pod: &'a Requirements, cluster: &'a Cluster) -> BTreeMap<u64, &'a Group> {
-    let (census, namespaces) = (&cluster.census, &cluster.namespaces);
-    let means_us = |group: &&Group| {
+    let (pod_counts, namespaces) = (&cluster.pod_counts, &cluster.namespaces);
+    let matches_incoming = |group: &&Group| {
         terms(&group.example).any(|term| term_matches(term, &group.example, pod, namespaces))
     };
-    let mut groups: Vec<&Group> = census.affine().filter(means_us).collect();
+    let mut groups: Vec<&Group> = pod_counts.affine().filter(matches_incoming).collect();
     for term in terms(pod) {
         let Some(selector) = &term.label_selector else { continue };
         match term.namespaces.as_deref().unwrap_or_default() {
             _ if term.namespace_selector.is_some() => {
                 groups.extend(
-                    census.groups().filter(|group| term_matches(term, pod, &group.example, namespaces)),
+                    pod_counts.groups().filter(|group| term_matches(term, pod, &group.example, namespaces)),
                 );
             }
-            [] => groups.extend(census.selected(&pod.namespace, selector)),
-            named => groups.extend(named.iter().flat_map(|namespace| census.selected(namespace, selector))),
+            [] => groups.extend(pod_counts.selected(&pod.namespace, selector)),
+            named => {
+                groups.extend(named.iter().flat_map(|namespace| pod_counts.selected(namespace, selector)))
+            }
         }
     }
     groups.into_iter().map(|group| (group.example.class, group)).collect()
 }
 
-/// Whether a pod is all that was asked for: to be near means to be near such pods.
+/// Whether `other` matches all required affinity terms of `pod`.
 fn is_wanted(pod: &Requirements, other: &Requirements, namespaces: &Namespaces) -> bool {
     required_near(pod).iter().all(|term| term_matches(term, pod, other, namespaces))
 }
 
 impl InterPodAffinity {
-    /// Counts matching pods per domain. `hard_weight` is what required affinity of placed pods counts for in the preference of nodes.
+    /// Counts matching pods per domain. `hard_weight` is the scoring weight of existing pods' required
+    /// affinity terms.
     pub fn prepare(pod: &Requirements, cluster: &Cluster, hard_weight: i64) -> Self {
         let term = |term: &PodAffinityTerm| Term { key: term.topology_key.clone(), domains: HashMap::new() };
         let mut prepared = Self {
@@ -150,7 +156,7 @@ impl InterPodAffinity {
             far: required_far(pod).iter().map(term).collect(),
             refused: Domains::default(),
             preferred: Domains::default(),
-            wants_itself: is_wanted(pod, pod, &cluster.namespaces),
+            matches_own_affinity: is_wanted(pod, pod, &cluster.namespaces),
         };
         for Group { example: other, counts } in related(pod, cluster).into_values() {
             for (slot, count) in counts {
@@ -170,7 +176,7 @@ impl InterPodAffinity {
                 term.add(node, by);
             }
         }
-        // To be far means to be far from pods that are any of what was said.
+        // Unlike affinity terms, anti-affinity terms match independently.
         for (term, written) in self.far.iter_mut().zip(required_far(incoming)) {
             if term_matches(written, incoming, other, namespaces) {
                 term.add(node, by);
@@ -185,7 +191,7 @@ impl InterPodAffinity {
     fn prefer(&mut self, moved: &Move<'_>, hard_weight: i64) {
         let Move { incoming, other, node, namespaces, by } = *moved;
         let ours = preferred(incoming).filter(|(_, term)| term_matches(term, incoming, other, namespaces));
-        // Whoever had to be near such pods is glad of one more.
+        // Required affinity terms of existing pods also attract the incoming pod.
         let theirs = required_near(other).iter().map(|term| (hard_weight, term)).chain(preferred(other));
         let theirs = theirs.filter(|(_, term)| term_matches(term, other, incoming, namespaces));
         for (weight, term) in ours.chain(theirs) {
@@ -203,7 +209,7 @@ impl Prepared for InterPodAffinity {
         let has =
             |term: &Term| node.labels.get(&term.key).is_some_and(|domain| term.domains.contains_key(domain));
         let labelled = |term: &Term| node.labels.contains_key(&term.key);
-        let is_first = || self.wants_itself && self.near.iter().all(|term| term.domains.is_empty());
+        let is_first = || self.matches_own_affinity && self.near.iter().all(|term| term.domains.is_empty());
         let near = self.near.iter().all(has) || self.near.iter().all(labelled) && is_first();
         if !near {
             return Some(Reason::unresolvable("node(s) didn't match pod affinity rules"));

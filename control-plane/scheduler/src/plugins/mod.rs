@@ -1,4 +1,4 @@
-//! The built-in plugins: kube-scheduler's default set, under its names and in its order.
+//! The built-in plugins: kube-scheduler's default set, with the same names and order.
 
 mod arguments;
 pub mod balanced_allocation;
@@ -29,8 +29,8 @@ use serde_json::Value;
 use crate::{
     cluster::{Cluster, Slot},
     framework::{
-        Binder, Candidate, ClaimReservations, FailedCycle, LastFilter, Local, Membership, Move, NoVictims,
-        Normalize, Obstacle, Prepared, Reason, SCORE_MAX, SchedulerPlugin, View,
+        Binder, Candidate, ClaimReservations, CycleError, FailedCycle, LastFilter, Local, Membership, Move,
+        NoVictims, Normalize, Prepared, Reason, SCORE_MAX, SchedulerPlugin, View,
     },
     pod::{Pod, Requirements},
     profile::Profile,
@@ -38,7 +38,7 @@ use crate::{
 
 type Prepare = fn(&Requirements, &Cluster, &Profile) -> Option<Box<dyn Prepared>>;
 type Score = fn(&Requirements, &[Slot], &Cluster, &Profile) -> Option<Vec<i64>>;
-type PrepareLast = for<'a> fn(&'a Pod, &'a Cluster) -> Result<Option<Box<dyn LastFilter + 'a>>, Obstacle>;
+type PrepareLast = for<'a> fn(&'a Pod, &'a Cluster) -> Result<Option<Box<dyn LastFilter + 'a>>, CycleError>;
 type PostFilter = fn(&mut FailedCycle<'_>) -> Option<Result<Candidate, NoVictims>>;
 
 struct BuiltIn {
@@ -75,8 +75,9 @@ const EMPTY: BuiltIn = BuiltIn {
     binder: || None,
 };
 
-/// Every built-in plugin. Those without a hook are names that a configuration may use: a pod with a node or with
-/// gates never enters the queue, because the API would refuse its binding.
+/// Returns the built-in plugins. Plugins without hooks, such as `NodeName` and `SchedulingGates`, exist only
+/// so that configurations can name them. They have nothing to check: bound or gated pods never enter the
+/// queue, because the API server would reject their binding.
 pub(crate) fn built_in() -> Vec<Arc<dyn SchedulerPlugin>> {
     let all = [
         BuiltIn { name: "SchedulingGates", ..EMPTY },
@@ -235,7 +236,7 @@ impl SchedulerPlugin for BuiltIn {
         &self,
         pod: &'a Pod,
         cluster: &'a Cluster,
-    ) -> Result<Option<Box<dyn LastFilter + 'a>>, Obstacle> {
+    ) -> Result<Option<Box<dyn LastFilter + 'a>>, CycleError> {
         (self.prepare_last)(pod, cluster)
     }
 

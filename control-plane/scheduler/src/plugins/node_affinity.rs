@@ -1,19 +1,19 @@
 //! NodeAffinity: node selectors and node affinity.
 
 use client::nodes;
-use k8s_openapi::api::core::v1::NodeAffinity as Written;
+use k8s_openapi::api::core::v1::NodeAffinity as KubeNodeAffinity;
 
 use super::{Local, Normalize, Reason};
 use crate::{cluster::Node, pod::Requirements};
 
-/// Name, as in kube-scheduler's configuration.
+/// The plugin's name in kube-scheduler's configuration.
 pub const NAME: &str = "NodeAffinity";
 
-/// The settings of the plugin NodeAffinity.
+/// The arguments of the NodeAffinity plugin.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct NodeAffinity {
-    /// What holds for all pods of the profile besides their own affinity.
-    pub added: Option<Written>,
+    /// `addedAffinity`: applies to every pod of the profile, in addition to the pod's own affinity.
+    pub added: Option<KubeNodeAffinity>,
 }
 
 /// Whether the node satisfies the pod's selector and required affinity.
@@ -22,7 +22,7 @@ pub fn matches(pod: &Requirements, node: &Node) -> bool {
     selected && satisfies(pod.affinity.node_affinity.as_ref(), node)
 }
 
-fn satisfies(affinity: Option<&Written>, node: &Node) -> bool {
+fn satisfies(affinity: Option<&KubeNodeAffinity>, node: &Node) -> bool {
     let required =
         affinity.and_then(|affinity| affinity.required_during_scheduling_ignored_during_execution.as_ref());
     required.is_none_or(|any| nodes::selects(any, &node.name, &node.labels))

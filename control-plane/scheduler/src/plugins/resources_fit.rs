@@ -1,29 +1,31 @@
-//! NodeResourcesFit: what is asked for must be free. By default nodes with more left are preferred.
+//! NodeResourcesFit: checks that a node has enough free resources. By default, it prefers the least allocated
+//! nodes.
 
 use super::{Local, Reason, SCORE_MAX};
 use crate::{cluster::Node, pod::Requirements};
 
-/// Which nodes are preferred.
+/// The scoring strategy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Strategy {
-    /// The emptier ones.
+    /// Prefers nodes with lower utilization.
     LeastAllocated,
-    /// The fuller ones: bin packing.
+    /// Prefers nodes with higher utilization (bin packing).
     MostAllocated,
-    /// As a line through these points says: percent in use, rising, and the score there from 0 to [`SCORE_MAX`].
+    /// Interpolates between `(utilization in percent, score)` points, sorted by utilization. Scores range
+    /// from 0 to [`SCORE_MAX`].
     RequestedToCapacityRatio(Vec<(i64, i64)>),
 }
 
-/// The settings of the plugin NodeResourcesFit.
+/// The arguments of the NodeResourcesFit plugin.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ResourcesFit {
-    /// Which nodes are preferred.
+    /// The scoring strategy.
     pub strategy: Strategy,
     /// The resources that are scored, with their weights.
     pub resources: Vec<(String, i64)>,
-    /// Extended resources that somebody else accounts for.
+    /// Extended resources that the filter ignores because they are managed elsewhere.
     pub ignored: Vec<String>,
-    /// Domains of such resources.
+    /// Domain prefixes of extended resources that the filter ignores.
     pub ignored_groups: Vec<String>,
 }
 
@@ -58,18 +60,18 @@ impl Local for ResourcesFit {
             reasons.push(Reason::resolvable("Too many pods"));
         }
         let extended = pod.requests.extended.keys().map(String::as_str);
-        // DynamicResources counts what a DeviceClass provides.
+        // DynamicResources handles resources provided by a DeviceClass.
         let extended = extended.filter(|name| !self.is_ignored(name) && node.provider_of(name).is_none());
         for name in ["cpu", "memory", "ephemeral-storage"].into_iter().chain(extended) {
             if reasons.len() >= crate::limits::INSUFFICIENT_REASONS_MAX {
                 return;
             }
-            let (asked, all) = (pod.requests.get(name), node.allocatable.get(name));
-            if asked > 0 && asked > all - node.requested.get(name) {
-                // More than the node ever has: nobody needs to go for that.
+            let (request, all) = (pod.requests.get(name), node.allocatable.get(name));
+            if request > 0 && request > all - node.requested.get(name) {
+                // Preemption cannot help if the request exceeds the node's allocatable amount.
                 reasons.push(Reason {
                     text: format!("Insufficient {name}").into(),
-                    is_resolvable: asked <= all,
+                    is_resolvable: request <= all,
                 });
             }
         }
@@ -87,8 +89,8 @@ impl Local for ResourcesFit {
             let score = match &self.strategy {
                 Strategy::LeastAllocated => percent(all - used),
                 Strategy::MostAllocated => percent(used),
-                Strategy::RequestedToCapacityRatio(shape) => match along(shape, percent(used)) {
-                    // As in kube-scheduler, such a resource does not lower the mean.
+                Strategy::RequestedToCapacityRatio(shape) => match interpolate(shape, percent(used)) {
+                    // As in kube-scheduler, a zero score is excluded from the mean.
                     0 => continue,
                     score => score,
                 },
@@ -100,8 +102,8 @@ impl Local for ResourcesFit {
     }
 }
 
-/// The height of a line through points; it is flat before the first and behind the last.
-fn along(shape: &[(i64, i64)], x: i64) -> i64 {
+/// Interpolates linearly between the points of `shape`, clamping at both ends.
+fn interpolate(shape: &[(i64, i64)], x: i64) -> i64 {
     let next = shape.partition_point(|point| point.0 < x);
     match (shape[..next].last(), shape.get(next)) {
         (Some(a), Some(b)) => a.1 + (b.1 - a.1) * (x - a.0) / (b.0 - a.0),

@@ -1,4 +1,4 @@
-//! PodTopologySpread: the constraints that a pod states itself, or that its profile lists for it.
+//! PodTopologySpread: a pod's own constraints, or the defaults listed in its profile.
 
 use std::{
     cell::OnceCell,
@@ -19,27 +19,27 @@ use crate::{
 
 struct Constraint {
     key: String,
-    /// Keys of all constraints that are judged together: a node counts only if it has them.
+    /// Topology keys of all constraints evaluated together. A node is counted only if it has all of them.
     keys: Vec<String>,
-    /// Nodes count only if the pod's affinity wants them.
+    /// Whether to count only nodes that match the pod's node affinity.
     honors_affinity: bool,
-    /// Nodes count only if the pod tolerates their taints.
+    /// Whether to include only nodes whose taints the pod tolerates.
     honors_taints: bool,
     selector: Option<LabelSelector>,
     max_skew: i64,
     min_domains: usize,
-    /// Matching pods per value of the topology key, over the nodes that count.
+    /// The number of matching pods on eligible nodes, per topology domain.
     domains: HashMap<String, i64>,
-    /// The least of them once it was asked for, until they change.
+    /// The cached minimum of `domains`. Reset when they change.
     fewest: OnceCell<i64>,
     counts_itself: i64,
 }
 
 /// The pod's constraints, with matching pods counted per domain.
 pub struct Spread {
-    /// Those that must hold.
+    /// The `DoNotSchedule` constraints.
     hard: Vec<Constraint>,
-    /// Those that are preferred.
+    /// The `ScheduleAnyway` constraints.
     soft: Vec<Constraint>,
 }
 
@@ -54,7 +54,8 @@ impl Spread {
     }
 }
 
-/// The selector with the pod's own values of `matchLabelKeys`. No selector selects nothing, whatever the keys.
+/// Merges the pod's values for `matchLabelKeys` into the selector. A missing selector matches nothing,
+/// regardless of the keys.
 fn selector(written: &TopologySpreadConstraint, pod: &Requirements) -> Option<LabelSelector> {
     let mut selector = written.label_selector.clone()?;
     let keys = written.match_label_keys.iter().flatten();
@@ -65,7 +66,8 @@ fn selector(written: &TopologySpreadConstraint, pod: &Requirements) -> Option<La
     Some(selector)
 }
 
-/// `all` are the constraints that are judged together.
+/// Counts matching pods per domain for one constraint. `all` holds the constraints evaluated together with
+/// it.
 fn count(
     written: &TopologySpreadConstraint,
     all: &[&TopologySpreadConstraint],
@@ -86,9 +88,10 @@ fn count(
         counts_itself: i64::from(labels_match(selector.as_ref(), &pod.labels)),
         selector,
     };
-    // An empty selector finds no other pods, although it selects everything.
+    // For spreading, an empty selector counts no existing pods.
     let selector = constraint.selector.as_ref().filter(|selector| !client::labels::is_empty(selector));
-    let counts = selector.map(|selector| cluster.census.count(&pod.namespace, selector, cluster.nodes.len()));
+    let counts =
+        selector.map(|selector| cluster.pod_counts.count(&pod.namespace, selector, cluster.nodes.len()));
     for (slot, node) in cluster.nodes.iter().enumerate() {
         let domain = node.labels.get(&constraint.key).filter(|_| constraint.counts(pod, node));
         let Some(domain) = domain else { continue };
@@ -112,9 +115,9 @@ impl Constraint {
                 || node.taints.iter().all(|t| !hard(&t.effect) || tolerates(&pod.tolerations, t)))
     }
 
-    /// Whether a pod is one of those to keep apart.
+    /// Whether `other` counts toward this constraint.
     fn finds(&self, pod: &Requirements, other: &Requirements) -> bool {
-        // An empty selector finds no other pods, although it selects everything.
+        // For spreading, an empty selector counts no existing pods.
         self.selector.as_ref().is_some_and(|selector| !client::labels::is_empty(selector))
             && !other.terminating
             && other.namespace == pod.namespace
@@ -129,17 +132,17 @@ impl Constraint {
         }
     }
 
-    /// How many pods the domain of a node has; `None` if the node is in none.
+    /// Returns the matching pod count in the node's domain, or `None` if the node lacks the topology key.
     fn here(&self, node: &Node) -> Option<i64> {
         node.labels.get(&self.key).map(|domain| self.domains.get(domain).copied().unwrap_or(0))
     }
 
-    /// The more domains there are, the more one pod more in one of them weighs: thousandths of the logarithm, as kube-scheduler weighs.
+    /// Returns kube-scheduler's topology weight, `ln(domains + 2)`, in thousandths.
     fn weight(&self, feasible: &[Slot], cluster: &Cluster) -> i64 {
         let domains: HashSet<&String> =
             feasible.iter().filter_map(|slot| cluster.nodes[*slot].labels.get(&self.key)).collect();
         let size = u32::try_from(domains.len() + 2).unwrap_or(u32::MAX);
-        // At most 22,180, which every integer holds.
+        // The result is at most 22,180, so the cast cannot overflow.
         (f64::from(size).ln() * 1000.0) as i64
     }
 }
@@ -176,21 +179,21 @@ impl Prepared for Spread {
             return None;
         }
         let weights: Vec<i64> = self.soft.iter().map(|c| c.weight(feasible, cluster)).collect();
-        // A node that lacks a key is in no domain, and the last choice.
-        let crowd = |slot: &Slot| -> Option<i64> {
+        // A node that lacks a topology key gets the lowest score.
+        let raw_score = |slot: &Slot| -> Option<i64> {
             let terms = self.soft.iter().zip(&weights);
             terms
                 .map(|(c, weight)| Some(c.here(&cluster.nodes[*slot])? * weight + (c.max_skew - 1) * 1000))
                 .sum()
         };
-        let crowds: Vec<Option<i64>> = feasible.iter().map(crowd).collect();
-        let least = crowds.iter().flatten().copied().min().unwrap_or(0);
-        let most = crowds.iter().flatten().copied().max().unwrap_or(0);
-        let score = |crowd: Option<i64>| match crowd {
+        let raw_scores: Vec<Option<i64>> = feasible.iter().map(raw_score).collect();
+        let least = raw_scores.iter().flatten().copied().min().unwrap_or(0);
+        let most = raw_scores.iter().flatten().copied().max().unwrap_or(0);
+        let score = |raw_score: Option<i64>| match raw_score {
             None => 0,
             Some(_) if most == 0 => SCORE_MAX,
-            Some(crowd) => SCORE_MAX * (most + least - crowd) / most,
+            Some(raw_score) => SCORE_MAX * (most + least - raw_score) / most,
         };
-        Some(crowds.into_iter().map(score).collect())
+        Some(raw_scores.into_iter().map(score).collect())
     }
 }

@@ -1,8 +1,8 @@
-//! VolumeBinding: a pod goes where its volumes are, or where they can be made.
+//! VolumeBinding: selects nodes on which a pod's volumes are accessible or can be provisioned.
 //!
-//! Claims that are bound say by their volumes' affinity which nodes will do. Claims that wait for their first consumer get a free
-//! volume of the node, or one that is made there, as far as its driver does not say that there is no room. All other claims must be
-//! bound before their pod is scheduled.
+//! Bound claims restrict nodes through their volumes' node affinity. `WaitForFirstConsumer` claims get an
+//! available volume on the node or a newly provisioned one, subject to the driver's reported capacity. All
+//! other claims must be bound before the pod is scheduled.
 
 use std::{collections::HashSet, sync::Arc};
 
@@ -25,10 +25,10 @@ use crate::{
 };
 
 const DELAYED: &str = "WaitForFirstConsumer";
-/// Provisioner of classes whose volumes people make.
+/// The provisioner name of statically provisioned classes.
 const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
 
-/// Why a pod cannot go to any node before something happens to its claims.
+/// Returns the reason if the state of the pod's PVCs rules out all nodes.
 pub fn blocker(pod: &Pod, storage: &Storage) -> Option<String> {
     let mut is_unbound = false;
     for wanted in &pod.requirements.claims {
@@ -70,7 +70,7 @@ pub(super) fn reserve(pod: &Pod, view: &View<'_>, claims: &mut ClaimReservations
     true
 }
 
-/// The class of a claim that waits for its first consumer.
+/// Returns a claim's StorageClass if its binding mode is `WaitForFirstConsumer`.
 fn delayed_class<'s>(claim: &PersistentVolumeClaim, storage: &'s Storage) -> Option<&'s Arc<StorageClass>> {
     let class = volumes::class_of_claim(claim).and_then(|name| storage.classes.get(name));
     class.filter(|class| {
@@ -84,22 +84,23 @@ struct Waiting {
     claim: Arc<PersistentVolumeClaim>,
     class: Arc<StorageClass>,
     decision: Option<Decision>,
-    /// Volumes of its class that nobody has, or that are reserved for it.
+    /// Volumes that are available in the claim's class or pre-bound to the claim.
     candidates: Vec<Arc<PersistentVolume>>,
-    /// Where there is enough room to make a volume for it; `None` if its driver does not say.
+    /// The capacity objects with enough space for the claim, or `None` if the driver does not report
+    /// capacity.
     room: Option<Vec<Arc<CSIStorageCapacity>>>,
 }
 
-/// The pod's claims.
+/// The volume binding state for one pod.
 pub struct VolumeBinding {
-    /// The volumes of claims that are bound; `None` if one does not exist.
+    /// The volumes of bound claims. `None` marks a missing volume.
     bound: Vec<Option<Arc<PersistentVolume>>>,
-    /// The smallest first, so that they leave the larger volumes to the others.
+    /// Unbound claims, smallest first, so that larger volumes remain for larger claims.
     waiting: Vec<Waiting>,
 }
 
 impl VolumeBinding {
-    /// Sorts the pod's claims. Those that would block it are none of this plugin's concern.
+    /// Classifies the pod's claims as bound or waiting. Claims that `blocker` rejects are skipped.
     pub fn prepare(pod: &Requirements, storage: &Storage) -> Self {
         let (mut bound, mut waiting) = (Vec::new(), Vec::new());
         for wanted in &pod.claims {
@@ -127,7 +128,7 @@ impl VolumeBinding {
         Self { bound, waiting }
     }
 
-    /// What becomes of the claims that wait if the pod goes to this node, or why it cannot.
+    /// Returns the binding decisions for the waiting claims on `node`, or why the node does not fit.
     pub fn decide(&self, node: &Node) -> Result<Vec<(ObjectKey, Decision)>, Reason> {
         for volume in &self.bound {
             match volume {
@@ -166,12 +167,13 @@ fn candidates(claim: &PersistentVolumeClaim, storage: &Storage) -> Vec<Arc<Persi
     let all = storage.volumes.values();
     let mut found: Vec<_> =
         all.filter(|volume| volumes::is_bound_to(volume, claim) || is_free(volume)).cloned().collect();
-    // In the same order whenever it is asked.
+    // Sort for a deterministic result.
     found.sort_by(|a, b| refs::name(&**a).cmp(refs::name(&**b)));
     found
 }
 
-/// The pools that can take a volume for a claim. One volume may be smaller than the pool.
+/// Returns the capacity objects that can hold the claim. `maximumVolumeSize` takes precedence over the total
+/// capacity.
 fn room(
     claim: &PersistentVolumeClaim,
     class: &StorageClass,
@@ -209,7 +211,7 @@ impl Waiting {
             _ => annotation(&self.claim.metadata, SELECTED_NODE),
         };
         if let Some(selected) = selected {
-            return if selected == node.name { self.make(node) } else { Err(NO_VOLUME) };
+            return if selected == node.name { self.provision(node) } else { Err(NO_VOLUME) };
         }
         let is_near = |volume: &&Arc<PersistentVolume>| volumes::reaches(volume, &node.labels);
         let reserved = self.candidates.iter().find(|volume| volumes::is_bound_to(volume, &self.claim));
@@ -224,18 +226,18 @@ impl Waiting {
             .collect();
         match volumes::best(&self.claim, &near, false) {
             Some(volume) => Ok(Decision::Volume(refs::name(&**volume).to_owned())),
-            None => self.make(node),
+            None => self.provision(node),
         }
     }
 
-    /// A volume that is made for the node, if that is possible.
-    fn make(&self, node: &Node) -> Result<Decision, &'static str> {
-        let is_made = !matches!(self.class.provisioner.as_str(), "" | NO_PROVISIONER);
+    /// Decides to provision a volume for the node, if the class and the capacity allow it.
+    fn provision(&self, node: &Node) -> Result<Decision, &'static str> {
+        let is_dynamic = !matches!(self.class.provisioner.as_str(), "" | NO_PROVISIONER);
         let is_reached = |pool: &Arc<CSIStorageCapacity>| {
             let nodes = pool.node_topology.as_ref();
             nodes.is_some_and(|selector| client::labels::matches(selector, Some(&node.labels)))
         };
-        if !is_made || !allows(&self.class, node) {
+        if !is_dynamic || !allows(&self.class, node) {
             return Err(NO_VOLUME);
         }
         if self.room.as_ref().is_some_and(|pools| !pools.iter().any(is_reached)) {
@@ -245,7 +247,7 @@ impl Waiting {
     }
 }
 
-/// Whether volumes of a class may be made for a node.
+/// Whether the node matches the class's `allowedTopologies`.
 fn allows(class: &StorageClass, node: &Node) -> bool {
     let terms = class.allowed_topologies.as_deref().unwrap_or_default();
     let holds = |term: &k8s_openapi::api::core::v1::TopologySelectorTerm| {

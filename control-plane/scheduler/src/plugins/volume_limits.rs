@@ -1,4 +1,4 @@
-//! NodeVolumeLimits: how many volumes of a CSI driver a node takes, as the driver says in the CSINode.
+//! NodeVolumeLimits: enforces the per-driver volume limits in each CSINode.
 
 use std::collections::{HashMap, HashSet};
 
@@ -11,13 +11,13 @@ use crate::{
     storage::{Storage, volume_name},
 };
 
-/// A driver, and what identifies the volume to it.
+/// A CSI driver name and volume handle.
 type Volume = (String, String);
 
 /// The CSI volumes of the pod.
-struct Wanted(HashSet<Volume>);
+struct PodVolumes(HashSet<Volume>);
 
-/// The CSI volumes of a pod. One that is not made yet goes by the name of its claim.
+/// Returns a pod's CSI volumes. An unprovisioned volume is identified by its claim's name.
 fn of_pod(pod: &Requirements, storage: &Storage) -> HashSet<Volume> {
     let volume = |claim: &crate::pod::Claim| {
         let key = ObjectKey::new(&pod.namespace, &claim.name);
@@ -41,15 +41,15 @@ fn limits(node: &Node, storage: &Storage) -> HashMap<String, usize> {
     drivers.into_iter().flatten().filter_map(limit).collect()
 }
 
-/// Nodes may only have room for some of the pod's volumes.
+/// Prepares the filter, or returns `None` if no volume limit can apply to the pod.
 pub fn prepare(pod: &Requirements, storage: &Storage) -> Option<Box<dyn Prepared>> {
     let wanted = of_pod(pod, storage);
     let has_limits = !wanted.is_empty() && !storage.drivers.is_empty();
-    has_limits.then(|| Box::new(Wanted(wanted)) as Box<dyn Prepared>)
+    has_limits.then(|| Box::new(PodVolumes(wanted)) as Box<dyn Prepared>)
 }
 
-impl Wanted {
-    fn is_too_much(&self, node: &Node, storage: &Storage) -> bool {
+impl PodVolumes {
+    fn exceeds_limit(&self, node: &Node, storage: &Storage) -> bool {
         let limits = limits(node, storage);
         if !self.0.iter().any(|(driver, _)| limits.contains_key(driver)) {
             return false;
@@ -57,16 +57,16 @@ impl Wanted {
         let present: HashSet<Volume> = node.requirements().flat_map(|other| of_pod(other, storage)).collect();
         let count =
             |volumes: &HashSet<Volume>, of: &str| volumes.iter().filter(|(driver, _)| driver == of).count();
-        // What another pod has there already needs no more room.
+        // Volumes already in use on the node do not count twice.
         let new: HashSet<Volume> = self.0.difference(&present).cloned().collect();
         let is_over = |driver: &str, limit: usize| count(&present, driver) + count(&new, driver) > limit;
         new.iter().any(|(driver, _)| limits.get(driver).is_some_and(|limit| is_over(driver, *limit)))
     }
 }
 
-impl Prepared for Wanted {
+impl Prepared for PodVolumes {
     fn filter(&self, node: &Node, cluster: &Cluster) -> Option<Reason> {
-        self.is_too_much(node, &cluster.storage)
+        self.exceeds_limit(node, &cluster.storage)
             .then(|| Reason::resolvable("node(s) exceed max volume count"))
     }
 }

@@ -1,4 +1,5 @@
-//! VolumeZone: volumes whose labels say where they are. Newer ones say it by their affinity, which is VolumeBinding's.
+//! VolumeZone: matches the zone and region labels of volumes against nodes. Newer volumes use node affinity,
+//! which VolumeBinding handles.
 
 use client::ObjectKey;
 
@@ -9,18 +10,18 @@ use crate::{
     storage::Storage,
 };
 
-/// Labels of places: each name, and the one it has had since.
-const PLACES: [(&str, &str); 4] = [
+/// Topology labels, each paired with its GA name.
+const TOPOLOGY_LABELS: [(&str, &str); 4] = [
     ("failure-domain.beta.kubernetes.io/zone", "topology.kubernetes.io/zone"),
     ("failure-domain.beta.kubernetes.io/region", "topology.kubernetes.io/region"),
     ("topology.kubernetes.io/zone", "topology.kubernetes.io/zone"),
     ("topology.kubernetes.io/region", "topology.kubernetes.io/region"),
 ];
-/// Between the zones of a volume that is in several.
+/// Separates the zones in a multi-zone label value.
 const SEPARATOR: &str = "__";
 
-/// For each label of a volume: its name, its newer name, and the places.
-struct Places(Vec<(&'static str, &'static str, Vec<String>)>);
+/// The topology labels of a pod's volumes, as `(label, GA label, allowed values)`.
+struct VolumeZones(Vec<(&'static str, &'static str, Vec<String>)>);
 
 /// Reads the labels of the pod's volumes.
 pub fn prepare(pod: &Requirements, storage: &Storage) -> Option<Box<dyn Prepared>> {
@@ -30,7 +31,7 @@ pub fn prepare(pod: &Requirements, storage: &Storage) -> Option<Box<dyn Prepared
     };
     let mut places = Vec::new();
     for volume in pod.claims.iter().filter_map(volume) {
-        for (name, newer) in PLACES {
+        for (name, newer) in TOPOLOGY_LABELS {
             let label = volume.metadata.labels.as_ref().and_then(|labels| labels.get(name));
             let zones =
                 label.iter().flat_map(|label| label.split(SEPARATOR)).map(|zone| zone.trim().to_owned());
@@ -41,13 +42,13 @@ pub fn prepare(pod: &Requirements, storage: &Storage) -> Option<Box<dyn Prepared
             }
         }
     }
-    (!places.is_empty()).then(|| Box::new(Places(places)) as Box<dyn Prepared>)
+    (!places.is_empty()).then(|| Box::new(VolumeZones(places)) as Box<dyn Prepared>)
 }
 
-impl Prepared for Places {
+impl Prepared for VolumeZones {
     fn filter(&self, node: &Node, _cluster: &Cluster) -> Option<Reason> {
-        // Where there is one zone only, nodes need not say so.
-        if !PLACES.iter().any(|(name, _)| node.labels.contains_key(*name)) {
+        // Nodes in a single-zone cluster may have no topology labels.
+        if !TOPOLOGY_LABELS.iter().any(|(name, _)| node.labels.contains_key(*name)) {
             return None;
         }
         let is_there = |(name, newer, zones): &(&str, &str, Vec<String>)| {

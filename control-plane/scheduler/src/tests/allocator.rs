@@ -1,4 +1,4 @@
-//! Which devices claims get, as tables of slices and requests.
+//! Table-driven tests for device allocation.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use crate::{
 
 const NOT_ALL: &str = "0/2 nodes are available: 2 cannot allocate all claims.";
 
-/// The nodes `a` and `b`, and the class `gpu`.
+/// Creates a cluster with the nodes `a` and `b` and the DeviceClass `gpu`.
 fn two_nodes() -> Cluster {
     let mut cluster = cluster(vec![node("a", json!({})), node("b", json!({}))]);
     let class = json!({"spec": {"selectors": [{"cel": {"expression": "device.driver == 'gpu.io'"}}],
@@ -49,7 +49,7 @@ fn selecting(expression: &str) -> Value {
     json!({"selectors": [{"cel": {"expression": expression}}]})
 }
 
-/// Schedules a pod with a new claim of this name, and assumes what it gets.
+/// Schedules a pod with a new claim called `name` and assumes its allocation.
 fn allocation(
     cluster: &mut Cluster,
     name: &str,
@@ -67,7 +67,7 @@ fn allocation(
     Ok((node.name.clone(), (*reservations[0].allocation).clone()))
 }
 
-/// `node: request=device ...`, or why there is none.
+/// Formats the allocation as `node: request=device ...`, or returns the failure message.
 fn allocate(cluster: &mut Cluster, name: &str, devices: Value) -> String {
     let shown = |(node, found): (String, AllocationResult)| {
         let devices =
@@ -78,7 +78,7 @@ fn allocate(cluster: &mut Cluster, name: &str, devices: Value) -> String {
 }
 
 #[test]
-fn a_device_goes_to_one_claim_and_comes_back() {
+fn a_device_is_allocated_to_one_claim_and_released() {
     let mut cluster = two_nodes();
     publish(&mut cluster, "s", "b", gpus(&[0, 0, 1]));
     publish(&mut cluster, "t", "a", json!({"driver": "nic.io", "devices": [{"name": "eth"}]}));
@@ -97,7 +97,7 @@ fn a_device_goes_to_one_claim_and_comes_back() {
 }
 
 #[test]
-fn requests_get_what_selectors_constraints_and_alternatives_say() {
+fn allocation_honors_selectors_constraints_and_alternatives() {
     let pair = |constraint: Value| {
         json!({"requests": [{"name": "x", "exactly": asking(json!({}))}, {"name": "y", "exactly": asking(json!({}))}],
             "constraints": [constraint]})
@@ -107,7 +107,7 @@ fn requests_get_what_selectors_constraints_and_alternatives_say() {
             asking(json!({"name": "many", "count": first})), asking(json!({"name": "one"}))]}]})
     };
     let on_one = "device.attributes['gpu.io'].numa == 1";
-    // The first choice of `x` is the only device that `y` can have.
+    // The first candidate for `x` is the only device that satisfies `y`.
     let crossed = json!({"requests": [{"name": "x", "exactly": asking(json!({}))},
         {"name": "y", "exactly": asking(selecting("device.attributes['gpu.io'].numa == 0"))}]});
     for (devices, expect) in [
@@ -200,7 +200,7 @@ fn a_shareable_device_is_given_out_until_its_capacity_is_used() {
 }
 
 #[test]
-fn a_tainted_device_goes_only_to_who_tolerates_it() {
+fn a_tainted_device_requires_a_toleration() {
     let mut cluster = two_nodes();
     publish(
         &mut cluster,
@@ -214,7 +214,7 @@ fn a_tainted_device_goes_only_to_who_tolerates_it() {
 }
 
 #[test]
-fn an_allocation_says_where_it_holds_and_carries_the_configuration() {
+fn an_allocation_has_a_node_selector_and_configuration() {
     let mut cluster = two_nodes();
     let rack = json!({"nodeSelectorTerms": [{"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": ["b"]}]}]});
     publish(
@@ -236,11 +236,11 @@ fn an_allocation_says_where_it_holds_and_carries_the_configuration() {
 }
 
 #[test]
-fn a_search_that_would_take_years_ends() {
+fn an_exponential_search_is_bounded() {
     let mut cluster = cluster((0..200).map(|at| node(&format!("n{at}"), json!({}))).collect());
     cluster.devices.put_class("gpu", Some(Arc::default()));
     publish(&mut cluster, "s", "n0", gpus(&[0; 20]));
-    // One more request than devices: every order of them would be tried.
+    // With one more request than devices, an unbounded search would try every permutation.
     let requests: Vec<Value> =
         (0..21).map(|at| json!({"name": format!("r{at}"), "exactly": asking(json!({}))})).collect();
     let why = allocate(&mut cluster, "c", json!({"requests": requests}));
@@ -249,11 +249,11 @@ fn a_search_that_would_take_years_ends() {
     let requests: Vec<Value> =
         (0..32).map(|at| json!({"name": format!("r{at}"), "exactly": wordy})).collect();
     let why = allocate(&mut cluster, "c", json!({"requests": requests}));
-    assert!(why.contains("may have 1024 requests and selectors"), "{why}");
+    assert!(why.contains("may have at most 1024 requests and selectors"), "{why}");
 }
 
 #[test]
-fn nobody_is_preempted_where_the_devices_would_not_do() {
+fn preemption_skips_nodes_without_suitable_devices() {
     let mut cluster = two_nodes();
     publish(&mut cluster, "s", "b", gpus(&[0]));
     let full = json!({"spec": {"containers": [{"name": "c", "resources": {"requests": {"cpu": "4"}}}]}});
@@ -261,5 +261,5 @@ fn nobody_is_preempted_where_the_devices_would_not_do() {
     assert!(allocate(&mut cluster, "c", exactly(json!({}))).contains("2 Insufficient cpu"));
     let incoming = pod("p", json!({"spec": {"resourceClaims": [{"name": "c", "resourceClaimName": "c"}]}}));
     let refused = Scheduler::default().choose(&incoming, &mut cluster).unwrap_err();
-    assert_eq!(refused.curable, [cluster.slot_of("b").unwrap()]);
+    assert_eq!(refused.resolvable_nodes, [cluster.slot_of("b").unwrap()]);
 }

@@ -1,4 +1,4 @@
-//! Claims are written before their pods are bound, on an API in memory.
+//! Tests for ResourceClaim allocation and pod binding against the fake API server.
 
 use api::objects::PatchType;
 use k8s_openapi::api::{
@@ -63,7 +63,7 @@ async fn pods_share_a_claim_and_others_wait_for_its_device() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_claim_whose_node_will_not_do_is_allocated_anew() {
+async fn a_claim_on_an_infeasible_node_is_reallocated() {
     let api = with_device(json!({"name": "d"})).await;
     claim(&api, "c").await;
     let finalizer = json!({"metadata": {"finalizers": [allocation::FINALIZER]}});
@@ -125,7 +125,7 @@ async fn a_class_provides_an_extended_resource_through_a_claim_of_the_pod() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pod_waits_for_a_node_that_declares_what_it_needs() {
+async fn a_pod_waits_for_a_node_with_its_required_features() {
     let api = Api::start().await;
     let rule = json!({"action": "RestartAllContainers", "exitCodes": {"operator": "In", "values": [1]}});
     api.pod("p", json!({"containers": [{"name": "c", "restartPolicyRules": [rule]}]})).await;

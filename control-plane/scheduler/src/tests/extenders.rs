@@ -1,4 +1,4 @@
-//! Extenders, with one in memory in the place of HTTP.
+//! Tests for extenders, using an in-memory transport.
 
 use std::sync::{Arc, Mutex};
 
@@ -10,37 +10,37 @@ use serde_json::{Value, json};
 use super::service::Api;
 use crate::{configuration, extender::Transport};
 
-/// Refuses the node `n`, prefers `best`, and remembers whom it was asked to bind.
+/// An extender that rejects the node `n`, prefers `best`, and records bind requests.
 #[derive(Debug, Default)]
-struct Picky {
+struct FakeExtender {
     bound: Mutex<Vec<Value>>,
 }
 
 #[async_trait]
-impl Transport for Picky {
+impl Transport for FakeExtender {
     async fn post(&self, verb: &str, body: Bytes) -> Result<Bytes, client::PluginError> {
-        let mut asked: Value = serde_json::from_slice(&body).unwrap();
-        let answer = match verb {
+        let mut request: Value = serde_json::from_slice(&body).unwrap();
+        let response = match verb {
             "filter" => {
-                asked["Nodes"]["items"]
+                request["Nodes"]["items"]
                     .as_array_mut()
                     .unwrap()
                     .retain(|node| node["metadata"]["name"] != "n");
-                json!({"nodes": asked["Nodes"], "failedNodes": {"n": "no licence here"}})
+                json!({"nodes": request["Nodes"], "failedNodes": {"n": "no licence here"}})
             }
             "prioritize" => json!([{"Host": "best", "Score": 10}]),
             "bind" => {
-                self.bound.lock().unwrap().push(asked);
+                self.bound.lock().unwrap().push(request);
                 json!({"Error": ""})
             }
             _ => return Err("code 404".into()),
         };
-        Ok(answer.to_string().into())
+        Ok(response.to_string().into())
     }
 }
 
-async fn start(mut extender: Value) -> (Api, Arc<Picky>) {
-    let picky = Arc::new(Picky::default());
+async fn start(mut extender: Value) -> (Api, Arc<FakeExtender>) {
+    let picky = Arc::new(FakeExtender::default());
     extender["urlPrefix"] = json!("http://picky/");
     let file = json!({"apiVersion": "kubescheduler.config.k8s.io/v1", "kind": "KubeSchedulerConfiguration", "extenders": [extender]});
     let options =

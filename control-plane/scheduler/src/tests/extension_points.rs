@@ -1,4 +1,4 @@
-//! The extension points of the built-in plugins, used by another through the public interface. The one node has room for one CPU.
+//! Tests that a custom plugin can use the built-in plugins' extension points. The single node has one CPU.
 
 use std::sync::Arc;
 
@@ -12,8 +12,8 @@ use super::service::Api;
 use crate::{
     Options, Reason, Registry, SchedulerPlugin, View,
     framework::{
-        Binder, Binding, Candidate, ClaimReservations, Cluster, Decision, FailedCycle, LastFilter,
-        Membership, NoVictims, NodeInfo, Obstacle, PodInfo,
+        Binder, Binding, Candidate, ClaimReservations, Cluster, CycleError, Decision, FailedCycle,
+        LastFilter, Membership, NoVictims, NodeInfo, PodInfo,
     },
 };
 
@@ -21,10 +21,10 @@ pub(super) fn default_binder(pod: &Pod) -> Arc<dyn Binder> {
     Registry::default().find("DefaultBinder").unwrap().binder(&PodInfo::read(pod).unwrap()).unwrap()
 }
 
-/// Does what the name of a pod says.
+/// A plugin whose behavior depends on the pod's name.
 struct Scripted(Arc<Recorder>, &'static str);
 
-/// Notes its batches and leaves the rest to DefaultBinder.
+/// A binder that records its batches and delegates to DefaultBinder.
 #[derive(Default)]
 struct Recorder(Mutex<Vec<String>>);
 
@@ -59,12 +59,12 @@ impl SchedulerPlugin for Scripted {
         &self,
         pod: &'a PodInfo,
         _: &'a Cluster,
-    ) -> Result<Option<Box<dyn LastFilter + 'a>>, Obstacle> {
+    ) -> Result<Option<Box<dyn LastFilter + 'a>>, CycleError> {
         Ok(if pod.name == "picky" { Some(Box::new(Refusing)) } else { None })
     }
 
     fn post_filter(&self, cycle: &mut FailedCycle<'_>) -> Option<Result<Candidate, NoVictims>> {
-        let slot = *cycle.unschedulable().curable.first().filter(|_| cycle.pod().name == "rude")?;
+        let slot = *cycle.unschedulable().resolvable_nodes.first().filter(|_| cycle.pod().name == "rude")?;
         let mut dry_run = cycle.dry_run(slot);
         let victims: Vec<_> = dry_run.node().pods.values().cloned().collect();
         assert!(!dry_run.filter().is_empty());
@@ -92,7 +92,7 @@ impl SchedulerPlugin for Scripted {
 }
 
 impl LastFilter for Refusing {
-    fn filter(&mut self, _: &NodeInfo, _: usize) -> Result<Result<Option<i64>, Reason>, Obstacle> {
+    fn filter(&mut self, _: &NodeInfo, _: usize) -> Result<Result<Option<i64>, Reason>, CycleError> {
         Ok(Err(Reason::unresolvable("node(s) were not good enough")))
     }
 }
@@ -120,7 +120,7 @@ async fn start_as(name: &'static str) -> (Api, Arc<Recorder>) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn queue_sort_says_who_gets_the_last_place() {
+async fn queue_sort_determines_the_scheduling_order() {
     let (api, _) = start().await;
     api.together(&["a", "urgent", "z"], "1").await;
     assert_eq!(api.all_bound().await, ["urgent"]);
@@ -159,7 +159,7 @@ async fn a_replacement_of_volume_binding_decides_what_a_claim_gets() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn permit_makes_a_gang() {
+async fn permit_implements_gang_scheduling() {
     let (api, _) = start().await;
     api.together(&["panics-in-permit", "twin-a"], "1m").await;
     api.event("FailedScheduling", "a scheduler plugin panicked").await;

@@ -1,4 +1,4 @@
-//! Gangs on an API in memory, whose one node has room for four of their pods.
+//! Gang scheduling tests against the fake API server. The single node fits four pods.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ async fn member(api: &Api, name: &str, labels: &Value) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn gangs_get_their_nodes_whole_or_not_at_all() {
+async fn gang_scheduling_is_all_or_nothing() {
     let api = Api::start().await;
     for (name, group) in [("a1", "a"), ("b1", "b"), ("a2", "a"), ("b2", "b")] {
         member(&api, name, &gang(group, 3)).await;
@@ -30,7 +30,7 @@ async fn gangs_get_their_nodes_whole_or_not_at_all() {
     assert_eq!(api.all_bound().await, ["a1", "a2", "a3"]);
     member(&api, "b3", &gang("b", 3)).await;
     api.event("FailedScheduling", "of 3 pods together: 0/1 nodes are available: 1 Insufficient cpu.").await;
-    // The place that the second gang tried is free again, and a gang that runs may grow by one.
+    // The second gang's tentative placement was released, and a running gang can add single pods.
     member(&api, "a4", &gang("a", 3)).await;
     assert_eq!(api.all_bound().await, ["a1", "a2", "a3", "a4"]);
     let now = client::typed::Deletion { grace_seconds: Some(0), ..Default::default() };
@@ -65,7 +65,7 @@ async fn an_incomplete_gang_is_reported_although_nothing_else_changes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pod_group_says_how_many_are_enough() {
+async fn a_pod_group_sets_min_member() {
     let api = Api::start().await;
     for at in 0..5 {
         member(&api, &format!("p{at}"), &json!({"scheduling.x-k8s.io/pod-group": "g"})).await;

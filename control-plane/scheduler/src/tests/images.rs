@@ -1,4 +1,4 @@
-//! Nodes that have a pod's images.
+//! Tests for ImageLocality.
 
 use k8s_openapi::api::core::v1::Node;
 use serde_json::{Value, json};
@@ -41,7 +41,7 @@ fn an_image_counts_by_its_size_and_by_how_many_nodes_have_it() {
 }
 
 #[test]
-fn images_come_and_go_with_the_status_of_their_nodes() {
+fn images_track_node_status() {
     let db = [("db:1", 1_000)];
     let mut cluster = cluster(vec![having("a", &db), having("b", &[])]);
     cluster.put_node(&having("a", &db));
@@ -54,7 +54,7 @@ fn images_come_and_go_with_the_status_of_their_nodes() {
 }
 
 #[test]
-fn a_large_image_outweighs_a_pod_unless_the_profile_says_no() {
+fn a_large_image_outweighs_a_pod_unless_disabled_in_the_profile() {
     let nodes = || vec![having("a", &[("db:1", 1_000)]), having("b", &[])];
     let (other, incoming) = (pod("other", json!({})), pod("p", running("db:1")));
     check(nodes(), &[(other.clone(), "a")], &incoming, Ok("a"));

@@ -12,7 +12,8 @@ use crate::{
     framework::{Local, NodeInfo, Requirements},
 };
 
-/// A pod whose hostname names a data set needs a node that has it, by an annotation or a ConfigMap. Prefers the node in its `args`.
+/// Requires the node to have the data set named by the pod's hostname, according to an annotation or a
+/// ConfigMap. Prefers the node named in `args`.
 struct NearData;
 
 impl SchedulerPlugin for NearData {
@@ -53,9 +54,9 @@ fn wanting(data: &str) -> Value {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_rejected_pod_is_tried_again_when_what_the_plugin_reads_changes() {
+async fn a_rejected_pod_is_retried_when_plugin_inputs_change() {
     let api = start(json!([])).await;
-    // The built-in plugins see no difference between these.
+    // These pods are equivalent for the built-in plugins.
     for name in ["a", "b", "panic"] {
         api.pod(name, wanting(name)).await;
     }
@@ -64,7 +65,7 @@ async fn a_rejected_pod_is_tried_again_when_what_the_plugin_reads_changes() {
     for message in ["1 node(s) lacked a", "1 node(s) lacked b", "a scheduler plugin panicked"] {
         api.event("FailedScheduling", message).await;
     }
-    // Any back-off is over, and nothing else is due.
+    // Wait until all backoffs have expired and no other retry is due.
     tokio::time::sleep(std::time::Duration::from_secs(30)).await;
     let begin = tokio::time::Instant::now();
     api.create::<ConfigMap>(json!({"metadata": {"namespace": "ns", "name": "a"}})).await;
@@ -99,7 +100,7 @@ async fn profiles_disable_weigh_and_configure_a_registered_plugin() {
     }
 }
 
-/// Refuses pods with a label, which is no part of their local class.
+/// Rejects pods by a label, which is not part of their local class.
 struct ByLabel;
 
 impl Local for ByLabel {

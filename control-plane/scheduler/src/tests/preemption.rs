@@ -1,4 +1,4 @@
-//! Who must go for whom.
+//! Tests for preemption victim selection.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::{cluster, node, pod};
 use crate::{cluster::Cluster, cycle::Scheduler, pod::Pod, registry::Active, trial::Trial};
 
-/// A pod with a priority, that asks for some of four CPUs.
+/// Creates a pod with a priority and a CPU request. Nodes have four CPUs.
 fn ranked(name: &str, priority: i32, cpu: &str, more: Value) -> Pod {
     let mut extra = json!({
         "spec": {"priority": priority, "containers": [{"name": "c", "resources": {"requests": {"cpu": cpu}}}]},
@@ -24,7 +24,7 @@ fn budget(app: &str, allowed: i32) -> Arc<PodDisruptionBudget> {
     Arc::new(serde_json::from_value(budget).unwrap())
 }
 
-/// Who goes from where, or why nobody does.
+/// Returns the selected node and victims, or the reason why preemption failed.
 fn preempt(cluster: &mut Cluster, incoming: &Pod, budgets: &[Arc<PodDisruptionBudget>]) -> String {
     let mut scheduler = Scheduler::default();
     let refused = scheduler.choose(incoming, cluster).expect_err("it must not fit");
@@ -34,7 +34,7 @@ fn preempt(cluster: &mut Cluster, incoming: &Pod, budgets: &[Arc<PodDisruptionBu
             names.sort_unstable();
             format!("{}: {}", cluster.nodes[candidate.slot].name, names.join(" "))
         }
-        Err(nobody) => nobody.why,
+        Err(no_victims) => no_victims.why,
     }
 }
 
@@ -48,7 +48,7 @@ fn check(
     let mut cluster = cluster(nodes.iter().map(|name| node(name, json!({}))).collect());
     placed.iter().for_each(|(pod, node)| cluster.place(pod, node));
     assert_eq!(preempt(&mut cluster, incoming, budgets), expect);
-    // Trying changes nothing.
+    // The dry run must leave the cluster unchanged.
     assert_eq!(preempt(&mut cluster, incoming, budgets), expect);
 }
 
@@ -57,10 +57,10 @@ fn plain(name: &str, priority: i32, cpu: &str) -> Pod {
 }
 
 #[test]
-fn as_few_and_as_unimportant_pods_go_as_possible() {
+fn preemption_picks_the_fewest_and_least_important_victims() {
     let high = plain("high", 10, "2");
     let placed = [(plain("a", 1, "1"), "n"), (plain("b", 2, "2"), "n"), (plain("c", 3, "1"), "n")];
-    // The place of b is enough.
+    // Evicting `b` frees enough CPU.
     check(&["n"], &placed, &high, &[], "n: b");
     let placed = [(plain("a", 1, "2"), "n"), (plain("b", 2, "2"), "n")];
     check(&["n"], &placed, &high, &[], "n: a");
@@ -69,7 +69,7 @@ fn as_few_and_as_unimportant_pods_go_as_possible() {
 }
 
 #[test]
-fn the_node_that_loses_least_is_chosen() {
+fn the_node_with_the_lowest_preemption_cost_is_chosen() {
     let high = plain("high", 10, "4");
     let placed = [(plain("a", 2, "4"), "x"), (plain("b", 1, "4"), "y")];
     check(&["x", "y"], &placed, &high, &[], "y: b");
@@ -83,7 +83,7 @@ fn the_node_that_loses_least_is_chosen() {
 }
 
 #[test]
-fn budgets_are_broken_only_if_nothing_else_helps() {
+fn budgets_are_violated_only_as_a_last_resort() {
     let protected = ranked("db", 1, "2", json!({"metadata": {"labels": {"app": "db"}}}));
     let placed = [(protected, "n"), (plain("web", 5, "2"), "n")];
     check(&["n"], &placed, &plain("high", 10, "2"), &[budget("db", 0)], "n: web");
@@ -91,25 +91,25 @@ fn budgets_are_broken_only_if_nothing_else_helps() {
 }
 
 #[test]
-fn nobody_goes_in_vain() {
+fn no_pod_is_preempted_needlessly() {
     let placed = [(plain("a", 5, "4"), "n")];
-    let nobody = "0/1 nodes are available: 1 No preemption victims found for incoming pod.";
-    check(&["n"], &placed, &plain("equal", 5, "1"), &[], nobody);
-    let hopeless = "0/1 nodes are available: 1 Preemption is not helpful for scheduling.";
-    check(&["n"], &placed, &plain("huge", 10, "5"), &[], hopeless);
+    let no_victims = "0/1 nodes are available: 1 No preemption victims found for incoming pod.";
+    check(&["n"], &placed, &plain("equal", 5, "1"), &[], no_victims);
+    let preemption_failure = "0/1 nodes are available: 1 Preemption is not helpful for scheduling.";
+    check(&["n"], &placed, &plain("huge", 10, "5"), &[], preemption_failure);
     let selective = ranked("picky", 10, "1", json!({"spec": {"nodeSelector": {"disk": "ssd"}}}));
-    check(&["n"], &placed, &selective, &[], hopeless);
+    check(&["n"], &placed, &selective, &[], preemption_failure);
     let polite = ranked("polite", 10, "1", json!({"spec": {"preemptionPolicy": "Never"}}));
     check(&["n"], &placed, &polite, &[], "not eligible due to preemptionPolicy=Never.");
 }
 
 #[test]
-fn a_place_that_was_made_is_kept_for_whom_it_was_made() {
+fn a_nomination_reserves_resources_for_the_preemptor() {
     let mut cluster = cluster(vec![node("n", json!({}))]);
     let (victim, high) = (plain("victim", 1, "4"), plain("high", 10, "4"));
     cluster.place(&victim, "n");
     assert_eq!(preempt(&mut cluster, &high, &[]), "n: victim");
-    cluster.doom("victim");
+    cluster.mark_victim("victim");
     let slot = cluster.slot_of("n").unwrap();
     cluster.nominate(&high, slot);
     assert_eq!(
@@ -127,7 +127,7 @@ fn a_place_that_was_made_is_kept_for_whom_it_was_made() {
 }
 
 #[test]
-fn a_pod_that_is_moved_in_thought_counts_as_if_it_were_there() {
+fn a_dry_run_matches_a_real_placement() {
     let term = json!([{"topologyKey": "zone", "labelSelector": {"matchLabels": {"app": "x"}}}]);
     let rule =
         |kind: &str| json!({"affinity": {kind: {"requiredDuringSchedulingIgnoredDuringExecution": term}}});
@@ -163,8 +163,8 @@ fn a_pod_that_is_moved_in_thought_counts_as_if_it_were_there() {
 }
 
 #[test]
-fn enough_pods_go_for_a_constraint_to_hold() {
-    // As in the end-to-end tests: one place would be enough, but the pods must be spread, too.
+fn preemption_satisfies_spread_constraints() {
+    // As in the e2e tests: one victim would free enough CPU, but the spread constraint requires two.
     let spread = json!([{"maxSkew": 1, "topologyKey": "kubernetes.io/hostname", "whenUnsatisfiable": "DoNotSchedule",
         "labelSelector": {"matchLabels": {"app": "x"}}}]);
     let of = |name: &str, priority: i32, cpu: &str, more: Value| {

@@ -1,4 +1,4 @@
-//! Profiles, and the file that they come from.
+//! Tests for profiles and the configuration file.
 
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
@@ -17,7 +17,8 @@ pub(super) fn profile(written: Value) -> Profile {
     read(&format!("profiles: [{written}]")).unwrap().profiles.remove(0)
 }
 
-/// Where three pods of one ReplicaSet go, among a node that is half used, an empty one, and a fuller one with a taint.
+/// Schedules three replicas across a half-used node, an empty node and a fuller tainted node, and returns
+/// their nodes.
 fn placements(profile: Profile) -> Vec<String> {
     let tainted = json!({"spec": {"taints": [{"key": "k", "effect": "NoSchedule"}]}});
     let mut cluster =
@@ -60,7 +61,7 @@ fn a_configuration_that_would_be_misunderstood_is_refused() {
     assert_eq!(read(tuned).unwrap().profiles, [Profile::default()]);
     for (rest, part) in [
         ("profile: []", "unknown field `profile`"),
-        ("profiles: [{}, {}]", "two have the schedulerName \"default-scheduler\""),
+        ("profiles: [{}, {}]", "duplicate schedulerName \"default-scheduler\""),
         (
             "profiles: [{plugins: {score: {enabled: [{name: Trimaran}]}}}]",
             "the plugin \"Trimaran\" does not exist",
@@ -74,7 +75,7 @@ fn a_configuration_that_would_be_misunderstood_is_refused() {
             "extenders: [{urlPrefix: 'http://x', prioritizeVerb: p}]",
             "extenders[0]: weight must be greater than 0",
         ),
-        ("podInitialBackoffSeconds: 20", "podMaxBackoffSeconds no less"),
+        ("podInitialBackoffSeconds: 20", "at most podMaxBackoffSeconds"),
     ] {
         let why = read(rest).unwrap_err();
         assert!(why.contains(part), "{rest}: {why}");
@@ -82,7 +83,7 @@ fn a_configuration_that_would_be_misunderstood_is_refused() {
 }
 
 #[test]
-fn default_constraints_that_make_no_sense_are_refused() {
+fn invalid_default_constraints_are_rejected() {
     let good = json!({"maxSkew": 1, "topologyKey": "rack", "whenUnsatisfiable": "DoNotSchedule"});
     let list = |change: Value| {
         let mut second = good.clone();
@@ -90,9 +91,9 @@ fn default_constraints_that_make_no_sense_are_refused() {
         json!({"defaultingType": "List", "defaultConstraints": [good, second]})
     };
     for (args, part) in [
-        (json!({"defaultConstraints": [good]}), "need the defaultingType List"),
+        (json!({"defaultConstraints": [good]}), "requires defaultingType List"),
         (json!({"defaultingType": "None"}), "unknown defaultingType"),
-        (list(json!({})), "defaultConstraints[1]: another has the same"),
+        (list(json!({})), "defaultConstraints[1]: another constraint has the same"),
         (list(json!({"maxSkew": 0})), "maxSkew must"),
         (list(json!({"topologyKey": ""})), "topologyKey is required"),
         (list(json!({"whenUnsatisfiable": "Wait"})), "whenUnsatisfiable must"),

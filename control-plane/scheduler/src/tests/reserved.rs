@@ -1,4 +1,4 @@
-//! The extension points before and after the choice of a node, through the public interface. The one node has room for one CPU.
+//! Tests for the extension points before and after node selection. The single node has one CPU.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,7 +14,8 @@ use crate::{
     limits::PRE_BIND_TIMEOUT,
 };
 
-/// Does what the name of a pod says, and logs its calls. Once it is a reservation, `pod` is that name.
+/// A plugin that logs its calls and behaves according to the pod's name. In a reservation, `pod` holds that
+/// name.
 #[derive(Clone, Default)]
 struct Scripted {
     log: Arc<Mutex<Vec<String>>>,
@@ -112,7 +113,7 @@ async fn a_reservation_ends_with_post_bind_or_unreserve_and_stalls_no_other_pod(
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_failed_pre_bind_gives_the_room_back() {
+async fn a_failed_pre_bind_releases_resources() {
     let (api, _) = Scripted::start().await;
     api.pod("fails", json!({})).await;
     api.event("FailedScheduling", "no luck").await;

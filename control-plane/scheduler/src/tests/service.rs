@@ -1,4 +1,4 @@
-//! The whole plugin on an API in memory.
+//! Tests for the whole scheduler against the fake API server.
 
 use std::{sync::Arc, time::Duration};
 
@@ -70,7 +70,7 @@ impl Api {
         self.wait("a node", async |api| api.get_pod(name).await.spec?.node_name).await
     }
 
-    /// The pods that have a node once the scheduler has had time for all that it would do.
+    /// Waits for the scheduler to settle and returns the names of the bound pods.
     pub(super) async fn all_bound(&self) -> Vec<String> {
         tokio::time::sleep(Duration::from_secs(60)).await;
         let pods = self.client.list::<Pod>("ns", "").await.unwrap().into_iter();
@@ -93,7 +93,7 @@ impl Api {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pod_of_lower_priority_makes_room() {
+async fn a_lower_priority_pod_is_preempted() {
     let api = Api::start().await;
     api.pod("low", json!({"priority": 1})).await;
     assert_eq!(api.bound("low").await, "n");
@@ -114,7 +114,7 @@ async fn a_pod_of_lower_priority_makes_room() {
         api.get_pod("high").await.status?.nominated_node_name.filter(|name| name == "n")
     })
     .await;
-    // As its node does when it has ended.
+    // Delete the pod as its node would after termination.
     let now = client::typed::Deletion { grace_seconds: Some(0), ..Default::default() };
     api.client.delete::<Pod>("ns", "low", &now).await.unwrap();
     assert_eq!(api.bound("high").await, "n");
@@ -143,7 +143,7 @@ async fn a_pod_is_bound_after_its_claim() {
         claim.metadata.annotations?.get("volume.kubernetes.io/selected-node").cloned()
     };
     assert_eq!(api.wait("the node of the claim", selected).await, "n");
-    // A provisioner that cannot takes the node away, and the scheduler chooses again.
+    // A failing provisioner removes the selected-node annotation, and the scheduler retries.
     let refused = json!({"metadata": {"annotations": {"volume.kubernetes.io/selected-node": null}}});
     api.client.merge::<PersistentVolumeClaim>("ns", "data", &refused).await.unwrap();
     api.event("FailedScheduling", "provisioning failed for PVC \"data\"").await;
@@ -156,7 +156,7 @@ async fn a_pod_is_bound_after_its_claim() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_a_resized_pod_gives_back_helps_others_at_once() {
+async fn resizing_a_pod_down_requeues_pending_pods() {
     let api = Api::start().await;
     api.pod("large", json!({})).await;
     assert_eq!(api.bound("large").await, "n");
@@ -170,7 +170,7 @@ async fn what_a_resized_pod_gives_back_helps_others_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_of_many_pods_is_told_at_once_why_it_waits() {
+async fn many_unschedulable_pods_get_their_condition_promptly() {
     let api = Api::start().await;
     let names: Vec<String> = (0..200).map(|at| format!("p{at}")).collect();
     api.together(&names.iter().map(String::as_str).collect::<Vec<_>>(), "2").await;
@@ -179,9 +179,9 @@ async fn each_of_many_pods_is_told_at_once_why_it_waits() {
     assert_eq!(pods.into_iter().filter_map(|pod| pod.status?.conditions).count(), 200);
 }
 
-/// Binds a claim as it was decided, and says what came of it.
+/// Applies a binding decision to a claim and returns the result.
 async fn bind_claim(api: &Api, name: &str, decision: Decision) -> Result<(), String> {
-    // No scheduler looks after it.
+    // The scheduler ignores this pod.
     let pod: Pod = api.pod("user", json!({"schedulerName": "none"})).await;
     let (objects, shutdown) = (Arc::new(api.objects.clone()), CancellationToken::new());
     let context = Context::new(objects, "test", shutdown.clone());
@@ -225,14 +225,14 @@ async fn a_volume_that_another_claim_took_stays_there() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pod_does_not_go_where_its_volume_cannot_be_reached() {
+async fn a_pod_avoids_nodes_that_cannot_reach_its_volume() {
     let api = Api::start().await;
     let elsewhere =
         json!([{"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": ["m"]}]}]);
     api.create::<PersistentVolume>(json!({"metadata": {"name": "v"}, "spec": {
         "nodeAffinity": {"required": {"nodeSelectorTerms": elsewhere}}}}))
         .await;
-    // While a volume was to be made for the node, the claim got one of another node.
+    // While provisioning was pending, the claim was bound to a volume on another node.
     api.create::<PersistentVolumeClaim>(json!({"metadata": {"name": "data", "namespace": "ns",
         "annotations": {"pv.kubernetes.io/bind-completed": "yes"}}, "spec": {"volumeName": "v"}}))
         .await;

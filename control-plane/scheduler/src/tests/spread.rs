@@ -1,4 +1,4 @@
-//! Pods that state no constraints, and keep apart from those of their workload.
+//! Tests for default topology spreading.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ fn add(cluster: &mut Cluster, kind: Kind, name: &str, selector: Value) {
     cluster.workloads.put(kind, &ObjectKey::new("default", name), Some(Arc::new(workload)));
 }
 
-/// The controller of every [`replica`].
+/// Adds the ReplicaSet that owns every [`replica`].
 pub(super) fn add_replica_set(cluster: &mut Cluster) {
     add(cluster, Kind::ReplicaSet, "web", json!({"matchLabels": {"app": "web"}}));
 }
@@ -57,7 +57,7 @@ fn listing(key: &str, when_unsatisfiable: &str) -> Profile {
 }
 
 #[test]
-fn services_and_three_kinds_of_controllers_say_who_belongs_together() {
+fn services_and_controllers_define_the_spread_selector() {
     let mut cluster = Cluster::default();
     let expression = json!([{"key": "app", "operator": "Exists"}]);
     add_replica_set(&mut cluster);
@@ -100,7 +100,7 @@ fn hosts_are_scored_by_the_pods_that_stay_there() {
     ] {
         cluster.place(&pod, node);
     }
-    // Each pod weighs ln 5, and the skew adds 2: the crowds are 5, 4 and 2.
+    // Each pod weighs ln 5 and the skew adds 2, so the raw scores are 5, 4 and 2.
     assert_eq!(scores(&cluster, &replica("p")), Some(vec![40, 60, 100]));
     cluster.place(&replica_with("2", leaving()), "a");
     cluster.displace("3");
@@ -117,12 +117,12 @@ fn zones_are_scored_by_the_nodes_that_they_have_now() {
     let mut cluster = cluster(vec![in_zone("a1", "a"), in_zone("a2", "a"), in_zone("b1", "b")]);
     add_replica_set(&mut cluster);
     cluster.place(&replica("1"), "a1");
-    // In a zone a pod weighs ln 4, and the skews add 6: the crowds are 9, 7 and 6.
+    // A pod weighs ln 4 in its zone and the skews add 6, so the raw scores are 9, 7 and 6.
     assert_eq!(scores(&cluster, &replica("p")), Some(vec![66, 88, 100]));
     let confined = replica_with("p", json!({"spec": {"nodeSelector": {"kubernetes.io/hostname": "a2"}}}));
     assert_eq!(default_spread::score(&confined.requirements, &[1, 2], &cluster), Some(vec![100, 100]));
     cluster.put_node(&in_zone("b1", "c"));
-    assert_eq!(cluster.census.zones(), 2);
+    assert_eq!(cluster.pod_counts.zones(), 2);
     cluster.put_node(&in_zone("a1", "c"));
     assert_eq!(scores(&cluster, &replica("p")), Some(vec![66, 100, 88]));
     cluster.remove_node("a1");
@@ -130,7 +130,7 @@ fn zones_are_scored_by_the_nodes_that_they_have_now() {
 }
 
 #[test]
-fn replicas_go_to_another_zone_and_then_to_another_host() {
+fn replicas_spread_across_zones_then_hosts() {
     let mut cluster = cluster(vec![in_zone("a1", "a"), in_zone("a2", "a"), in_zone("b1", "b")]);
     add_replica_set(&mut cluster);
     cluster.place(&replica("1"), "a1");

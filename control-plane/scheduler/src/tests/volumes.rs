@@ -1,4 +1,4 @@
-//! Pods go where their volumes are.
+//! Tests for the volume plugins.
 
 use std::sync::Arc;
 
@@ -124,7 +124,7 @@ fn claims_that_wait_get_free_volumes_or_new_ones() {
     assert_eq!(decide(&cluster, "a"), Ok(vec![small(free.clone()), made("a")]));
     assert_eq!(decide(&cluster, "b"), Ok(vec![small(Decision::Node("b".to_owned())), made("b")]));
 
-    // What was decided for one pod holds for the next, and nobody else gets the volume.
+    // An assumed binding also applies to the next pod, and no other claim gets the volume.
     cluster.storage.decide(&[(ObjectKey::new("default", "small"), free.clone())]);
     assert_eq!(decide(&cluster, "a"), Ok(vec![small(free), made("a")]));
     assert!(decide(&cluster, "b").is_err());
@@ -145,7 +145,7 @@ fn a_node_that_was_selected_stays() {
 }
 
 #[test]
-fn some_claims_belong_to_one_pod_and_some_nodes_are_full() {
+fn exclusive_claims_and_node_volume_limits_are_enforced() {
     let mut cluster = two_nodes();
     let mut exclusive = bound_to("v");
     exclusive["spec"]["accessModes"] = json!(["ReadWriteOncePod"]);
@@ -179,7 +179,7 @@ fn some_claims_belong_to_one_pod_and_some_nodes_are_full() {
 }
 
 #[test]
-fn volumes_are_made_where_there_is_room() {
+fn volumes_are_provisioned_where_there_is_capacity() {
     let mut cluster = two_nodes();
     class(&mut cluster.storage, "disk", "disk.example.com", "WaitForFirstConsumer");
     claim(&mut cluster.storage, "data", json!({"spec": {"storageClassName": "disk"}}));
@@ -212,7 +212,7 @@ fn volumes_are_made_where_there_is_room() {
 }
 
 #[test]
-fn volumes_with_labels_of_zones_stay_there() {
+fn volume_zone_labels_are_enforced() {
     let zone = |name: &str, label: &str| node(name, json!({"metadata": {"labels": {label: name}}}));
     let (old, new) = ("failure-domain.beta.kubernetes.io/zone", "topology.kubernetes.io/zone");
     let place = |nodes: Vec<k8s_openapi::api::core::v1::Node>, label: &str, value: &str| {

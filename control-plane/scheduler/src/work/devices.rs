@@ -1,4 +1,4 @@
-//! Changes of devices and of the claims on them.
+//! Event handlers for devices and ResourceClaims.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -31,7 +31,8 @@ impl Work {
         for key in keys {
             is_freed |= self.cluster.devices.put_claim(key, self.caches.device_claims.get(key));
         }
-        // Their own pods need not wait for their back-off: most have only waited for the claim to be made.
+        // Pods that use these claims skip their backoff, since most were only waiting for the claim to be
+        // created.
         for pod in self.waiting.values().filter(|pod| uses(pod, keys)) {
             self.queue.add(&pod.uid, pod.rank);
         }
@@ -40,18 +41,18 @@ impl Work {
         }
     }
 
-    /// A pod has given up a claim, which is as `latest` says now, or has failed to.
+    /// Handles the result of releasing a claim. `latest` is the updated claim, or `None` on failure.
     pub(crate) fn released(&mut self, key: &ObjectKey, latest: Option<&Arc<ResourceClaim>>) {
         self.cluster.devices.releasing.remove(key);
         if latest.is_some_and(|claim| self.cluster.devices.refresh(claim)) {
             self.devices_changed();
         }
         let keys = BTreeSet::from([key.clone()]);
-        self.help(|pod| uses(pod, &keys));
+        self.requeue(|pod| uses(pod, &keys));
     }
 
     pub(super) fn devices_changed(&mut self) {
-        self.help(|pod| !pod.device_claims.is_empty() || !pod.shares.is_empty());
+        self.requeue(|pod| !pod.device_claims.is_empty() || !pod.shares.is_empty());
     }
 }
 

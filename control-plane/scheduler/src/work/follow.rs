@@ -1,4 +1,4 @@
-//! Changes of the API.
+//! Informer event handlers.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -14,7 +14,7 @@ use super::Work;
 use crate::{bind::Placed, pod::Pod, storage::Decision};
 
 impl Work {
-    /// Takes in everything that is there.
+    /// Loads the initial state from all informers.
     pub(crate) fn read_all(&mut self) {
         keys_of(&self.caches.nodes).iter().for_each(|key| self.node_changed(key));
         keys_of(&self.caches.namespaces).iter().for_each(|key| self.namespace_changed(key));
@@ -34,14 +34,14 @@ impl Work {
         keys_of(&self.caches.pods).iter().for_each(|key| self.pod_changed(key));
     }
 
-    /// `which` is a position among the caches of workloads.
+    /// Handles workload changes. `which` is an index into the workload informers.
     pub(crate) fn workloads_changed(&mut self, which: usize, keys: &BTreeSet<ObjectKey>) {
         let (kind, informer) = &self.caches.workloads[which];
         keys.iter().for_each(|key| self.cluster.workloads.put(*kind, key, informer.get(key)));
     }
 
     pub(crate) fn node_changed(&mut self, key: &ObjectKey) {
-        let helped = match self.caches.nodes.get(key) {
+        let needs_requeue = match self.caches.nodes.get(key) {
             Some(node) => {
                 let may_fit = self.cluster.put_node(&node);
                 if self.pending_pods.is_some()
@@ -49,7 +49,7 @@ impl Work {
                 {
                     // A plugin may look at any field.
                     self.cluster.nodes[slot].object = Some(node);
-                    self.help(|pod| pod.object.is_some());
+                    self.requeue(|pod| pod.object.is_some());
                 }
                 may_fit
             }
@@ -58,8 +58,8 @@ impl Work {
                 false
             }
         };
-        if helped {
-            self.queue.help(Instant::now());
+        if needs_requeue {
+            self.queue.requeue(Instant::now());
         }
     }
 
@@ -81,7 +81,7 @@ impl Work {
             let mut names = pod.requirements.claims.iter();
             names.any(|claim| keys.contains(&ObjectKey::new(&pod.namespace, &claim.name)))
         };
-        self.help(uses);
+        self.requeue(uses);
     }
 
     pub(crate) fn volumes_changed(&mut self, keys: &BTreeSet<ObjectKey>) {
@@ -112,10 +112,10 @@ impl Work {
     }
 
     fn storage_changed(&mut self) {
-        self.help(|pod| !pod.requirements.claims.is_empty());
+        self.requeue(|pod| !pod.requirements.claims.is_empty());
     }
 
-    /// The volumes that a pod's claims got or were to get.
+    /// Returns the volumes selected or provisioned for a pod's claims.
     pub(super) fn volumes_of(&self, placed: &Placed) -> BTreeSet<ObjectKey> {
         let volume = |(key, decision): &(ObjectKey, Decision)| match decision {
             Decision::Volume(name) => Some(name.clone()),
@@ -125,7 +125,7 @@ impl Work {
     }
 
     pub(crate) fn pod_changed(&mut self, key: &ObjectKey) {
-        isolated("following the change of a pod", || self.follow_pod(key));
+        isolated("handling a pod change", || self.follow_pod(key));
     }
 
     fn follow_pod(&mut self, key: &ObjectKey) {
@@ -139,7 +139,7 @@ impl Work {
             return;
         };
         self.uids.insert(key.clone(), pod.uid.clone());
-        // A pod must count on its node whatever a plugin does.
+        // The pod must be accounted for on its node even if a plugin panics.
         let membership =
             isolated("running a Permit plugin", || self.options.registry.permit(&pod, &self.cluster));
         self.gangs.put(&pod, membership.flatten());
@@ -154,7 +154,8 @@ impl Work {
         }
     }
 
-    /// Adds the whole object if a plugin reads it. `None` while that informer is behind; its change brings the pod here again.
+    /// Attaches the full Pod object if a plugin needs it. Returns `None` if the informer for full Pod objects
+    /// has not caught up yet. That informer's next event triggers a retry.
     fn with_object(&self, key: &ObjectKey, mut pod: Pod) -> Option<Pod> {
         if let Some(pending) = &self.pending_pods
             && self.schedulers[&pod.scheduler].reads_objects()
@@ -179,38 +180,39 @@ impl Work {
         self.cluster.place_shared(pod, &pod.node);
         let (before, now) = (before.as_deref(), &pod.requirements);
         if before.is_some_and(|before| before.requests.exceeds(&now.requests)) {
-            // It was resized, and others may have what it gave back.
-            self.queue.help(Instant::now());
+            // The pod was resized down, which frees resources for others.
+            self.queue.requeue(Instant::now());
         } else if before
             .is_none_or(|before| before.labels != now.labels || before.terminating != now.terminating)
         {
-            // Who wants to be near it, or spreads, may count it now, or does not any more.
-            self.help_those_who_count_others();
+            // This may affect pods with affinity or spread constraints.
+            self.requeue_dependent_pods();
         }
     }
 
     fn waits(&mut self, mut pod: Pod) {
-        // We have bound it, and the cache still shows what was written to it before.
+        // The pod is already bound, and this update predates the binding.
         if self.cluster.is_placed(&pod.uid) && !self.waiting.contains_key(&pod.uid) {
             return;
         }
         let rank =
             isolated("running a QueueSort plugin", || self.schedulers[&pod.scheduler].queue_sort(&pod));
         pod.rank = rank.flatten().unwrap_or(0);
-        // Our own report that a pod fits nowhere changes the pod, but nothing that could make it fit.
-        let judged =
+        // Ignore irrelevant updates, such as the scheduler's own unschedulable condition.
+        let scheduling_inputs =
             |known: &Pod| (known.requirements.class, known.priority, known.rank, known.device_claims.clone());
-        let known = self.waiting.get(&pod.uid).map(judged);
+        let known = self.waiting.get(&pod.uid).map(scheduling_inputs);
         let before = self.waiting.get(&pod.uid).and_then(|known| known.object.as_deref());
         let has_changed =
             before.zip(pod.object.as_deref()).is_some_and(|(before, now)| is_edited(before, now));
-        if known != Some(judged(&pod)) || has_changed {
+        if known != Some(scheduling_inputs(&pod)) || has_changed {
             self.queue.add(&pod.uid, pod.rank);
         }
-        // Later it is we who know best: the API may still show what we changed since.
+        // Use `nominatedNodeName` only when a pod is first seen. After that, the in-memory nomination is more
+        // current.
         let nominated = match known {
             None => self.cluster.slot_of(&pod.nominated),
-            // It may need another place than before.
+            // Nominate it again, because its requirements may have changed.
             Some(_) => self.cluster.nomination(&pod.uid),
         };
         if let Some(slot) = nominated {
@@ -255,7 +257,7 @@ fn mirror<K: Cached, Id: Eq + Hash>(
     }
 }
 
-/// Whether a pod changed in more than its status.
+/// Whether anything other than the pod's status changed.
 fn is_edited(before: &KubePod, now: &KubePod) -> bool {
     let resource_version = now.metadata.resource_version.clone();
     before.spec != now.spec || ObjectMeta { resource_version, ..before.metadata.clone() } != now.metadata

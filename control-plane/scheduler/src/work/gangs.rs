@@ -1,5 +1,6 @@
-//! Places the members of a gang one after another, with no other pod in between, and holds their bindings back until there are enough.
-//! If there cannot be enough, all give their places back at once. So two gangs never hold half of the cluster each.
+//! Schedules a gang's members consecutively and delays their bindings until enough have nodes. If that is
+//! impossible, all placements are released at once, so two gangs cannot deadlock by each holding half of the
+//! cluster.
 
 use std::collections::VecDeque;
 
@@ -17,21 +18,22 @@ use crate::{
 pub(super) struct Attempt {
     group: ObjectKey,
     min_member: usize,
-    /// How many more members must get a node than had one before.
+    /// Number of additional members that must get a node to reach `min_member`.
     missing: usize,
     /// UIDs of all members that had no node.
     members: Vec<String>,
     untried: VecDeque<String>,
     pub(super) held: Vec<Placed>,
-    /// Why the last member that fits nowhere does not.
+    /// The failure message of the last unschedulable member.
     pub(super) refusal: String,
-    /// Whether a cycle ended with an error, which may pass although nothing changes in the cluster.
+    /// Whether a cycle failed with an error, which may resolve without any cluster change.
     pub(super) has_failed: bool,
 }
 
 impl Work {
-    /// Whether a pod from the queue is scheduled by itself. If not, it is parked, or its gang is being placed now.
-    pub(super) fn goes_alone(&mut self, pod: &Pod) -> bool {
+    /// Whether a dequeued pod should be scheduled individually. If not, it has been requeued or its gang's
+    /// attempt has started.
+    pub(super) fn schedules_individually(&mut self, pod: &Pod) -> bool {
         let membership = self.options.registry.permit(pod, &self.cluster);
         let Some(Membership { group, min_member }) = membership else { return true };
         let Some(min_member) = min_member.or_else(|| Some(self.pod_groups().get(&group)?.spec.min_member))
@@ -41,7 +43,8 @@ impl Work {
         };
         let size = self.gangs.size(&group);
         if size < min_member && !self.queue.has_failed(&pod.uid) {
-            // The others are probably being created. A report would cost two writes for each member, just before it is bound.
+            // The other members are probably still being created. Reporting now would cost two needless
+            // writes per member.
             self.queue.retry(&pod.uid, Instant::now());
             return false;
         }
@@ -60,8 +63,10 @@ impl Work {
         let waiting = self.gangs.members(&group).filter(|member| !has_node(member));
         let members: Vec<String> = waiting.map(|(uid, _)| uid.clone()).collect();
         members.iter().for_each(|uid| self.queue.take(uid));
-        let (untried, refusal) =
-            (members.iter().cloned().collect(), "its other pods are not ours to schedule".to_owned());
+        let (untried, refusal) = (
+            members.iter().cloned().collect(),
+            "its other pods are not handled by this scheduler".to_owned(),
+        );
         self.attempt = Some(Attempt {
             group,
             min_member,
@@ -79,15 +84,15 @@ impl Work {
     pub(super) fn next_member(&mut self, round: &mut Round) -> Option<Pod> {
         let mut attempt = self.attempt.take()?;
         if attempt.held.len() >= attempt.missing {
-            // Members may have been deleted while an extender was asked.
+            // Members may have been deleted during an extender call.
             let (held, gone): (Vec<_>, Vec<_>) =
                 attempt.held.into_iter().partition(|placed| self.waiting.contains_key(&placed.pod.uid));
             attempt.held = held;
-            gone.iter().for_each(|placed| self.take_back(placed));
+            gone.iter().for_each(|placed| self.revert_placement(placed));
         }
         if attempt.held.len() >= attempt.missing {
             attempt.held.into_iter().for_each(|placed| self.dispatch(placed, round));
-            // The others need not go together with anybody now.
+            // The minimum is met, so the remaining members are scheduled individually.
             attempt
                 .members
                 .iter()
@@ -109,7 +114,7 @@ impl Work {
 
     fn give_up(&mut self, attempt: Attempt) {
         let Attempt { group, min_member, members, held, refusal, has_failed, .. } = attempt;
-        held.iter().for_each(|placed| self.take_back(placed));
+        held.iter().for_each(|placed| self.revert_placement(placed));
         let why =
             format!("pod group {group} cannot place its minMember of {min_member} pods together: {refusal}");
         for uid in members {
@@ -122,8 +127,9 @@ impl Work {
         }
     }
 
-    /// No other pod has seen this place taken, so none is helped by its return.
-    fn take_back(&mut self, placed: &Placed) {
+    /// Reverts a gang member's placement. No other pod was scheduled while the placement was in effect, so no
+    /// pod needs to be requeued.
+    fn revert_placement(&mut self, placed: &Placed) {
         self.cluster.storage.settle(&placed.claims);
         self.cluster.devices.settle(&placed.devices);
         if !self.is_confirmed(&placed.pod) {
@@ -136,13 +142,13 @@ impl Work {
         self.reporter.unscheduled(pod, "Unschedulable", why, "");
     }
 
-    /// PodGroups are followed only once a pod names one, because most clusters do not have their definition.
+    /// Starts the PodGroup informer on first use, because most clusters do not have the CRD.
     fn pod_groups(&mut self) -> &Informer<PodGroup> {
         self.pod_groups
             .get_or_insert_with(|| self.informers.custom(&PodGroup::resource(), Selection::default()))
     }
 
-    /// PodGroups appeared or changed.
+    /// Requeues the members of added or updated PodGroups.
     pub(crate) fn pod_groups_changed(&mut self, groups: impl IntoIterator<Item = ObjectKey>) {
         for group in groups {
             for pod in self.gangs.members(&group).filter_map(|(uid, _)| self.waiting.get(uid)) {

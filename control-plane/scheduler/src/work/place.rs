@@ -1,4 +1,4 @@
-//! Takes pods from the queue through their cycles, and turns what comes out into work for the API.
+//! Runs scheduling cycles for queued pods and turns the results into API writes.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::{
     cluster::Slot,
     cycle::Unschedulable,
     evict::Eviction,
-    extender::{Consultation, Verdict},
+    extender::{ExtenderCall, Verdict},
     framework::ClaimReservations,
     limits::{PRE_BINDING_MAX, ROUND_MAX},
     metrics::Outcome,
@@ -21,38 +21,39 @@ use crate::{
     reservations::Reservations,
 };
 
-/// What extenders said, or why they did not.
-type Answer = Result<Verdict, String>;
+/// The extenders' combined result, or an error message.
+type ExtenderResult = Result<Verdict, String>;
 
-/// Extenders count on being asked about one pod at a time, so no pod is placed while they think.
-pub(super) enum Consulting {
+/// The state of extender calls. Extenders expect one pod at a time, so scheduling pauses during a call.
+pub(super) enum ExtenderState {
     No,
-    /// They were asked about the pod with this UID.
-    Asked(String),
-    Answered(String, Answer),
+    /// A call is in flight for the pod with this UID.
+    InFlight(String),
+    Completed(String, ExtenderResult),
 }
 
 impl Work {
     /// Whether [`Work::place_some`] would do anything.
     pub(crate) fn is_ready(&self) -> bool {
-        match self.consulting {
-            Consulting::No => {
+        match self.extender_state {
+            ExtenderState::No => {
                 self.attempt.is_some() || self.queue.is_ready() && self.evicting < self.options.evicting_max
             }
-            Consulting::Asked(_) => false,
-            Consulting::Answered(..) => true,
+            ExtenderState::InFlight(_) => false,
+            ExtenderState::Completed(..) => true,
         }
     }
 
-    /// Runs cycles until the queue is empty, so many `pods` are placed, or others have waited long enough for their turn.
+    /// Runs cycles until the queue is empty, `pods` pods are placed, or `ROUND_MAX` has elapsed.
     pub(crate) fn place_some(&mut self, pods: usize) -> Round {
         let (mut round, deadline) = (Round::default(), Instant::now() + ROUND_MAX);
         while round.placed.len() + round.claiming.len() < pods && self.is_ready() && Instant::now() < deadline
         {
-            if let Some((pod, answer)) = self.next(&mut round) {
-                // A panic over one pod would end the server, and again after each restart.
+            if let Some((pod, extender_result)) = self.next(&mut round) {
+                // Without isolation, a pod that causes a panic would crash the server after every restart.
                 let uid = pod.uid.clone();
-                if isolated("scheduling a pod", || self.schedule(pod, answer, &mut round)).is_none() {
+                if isolated("scheduling a pod", || self.schedule(pod, extender_result, &mut round)).is_none()
+                {
                     self.panicked(&uid);
                 }
             }
@@ -61,17 +62,19 @@ impl Work {
         round
     }
 
-    /// The extenders have answered.
-    pub(crate) fn consulted(&mut self, answer: Answer) {
-        if let Consulting::Asked(uid) = std::mem::replace(&mut self.consulting, Consulting::No) {
-            self.consulting = Consulting::Answered(uid, answer);
+    /// Records the extenders' result.
+    pub(crate) fn extenders_finished(&mut self, extender_result: ExtenderResult) {
+        if let ExtenderState::InFlight(uid) = std::mem::replace(&mut self.extender_state, ExtenderState::No) {
+            self.extender_state = ExtenderState::Completed(uid, extender_result);
         }
     }
 
-    /// The pod whose turn it is, unless it turns out to need no cycle.
-    fn next(&mut self, round: &mut Round) -> Option<(Pod, Option<Answer>)> {
-        if let Consulting::Answered(uid, answer) = std::mem::replace(&mut self.consulting, Consulting::No) {
-            return Some((self.waiting.get(&uid)?.clone(), Some(answer)));
+    /// Returns the next pod to schedule, or `None` if the dequeued pod needs no cycle.
+    fn next(&mut self, round: &mut Round) -> Option<(Pod, Option<ExtenderResult>)> {
+        if let ExtenderState::Completed(uid, extender_result) =
+            std::mem::replace(&mut self.extender_state, ExtenderState::No)
+        {
+            return Some((self.waiting.get(&uid)?.clone(), Some(extender_result)));
         }
         if self.attempt.is_some() {
             return Some((self.next_member(round)?, None));
@@ -86,7 +89,7 @@ impl Work {
                 self.queue.park(&uid, Instant::now());
                 return false;
             }
-            self.goes_alone(&pod)
+            self.schedules_individually(&pod)
         });
         if has_turn.is_none() {
             self.panicked(&uid);
@@ -101,8 +104,8 @@ impl Work {
         }
     }
 
-    fn schedule(&mut self, pod: Pod, answer: Option<Answer>, round: &mut Round) {
-        let scheduler = self.schedulers.get_mut(&pod.scheduler).expect("only pods of our profiles wait");
+    fn schedule(&mut self, pod: Pod, extender_result: Option<ExtenderResult>, round: &mut Round) {
+        let scheduler = self.schedulers.get_mut(&pod.scheduler).expect("pending pods have a known profile");
         if let Err(reason) = scheduler.pre_enqueue(&pod, &self.cluster) {
             self.cluster.withdraw(&pod.uid);
             match &mut self.attempt {
@@ -113,9 +116,10 @@ impl Work {
         }
         let begun = Instant::now();
         let first_tried = self.queue.since(&pod.uid, begun);
-        let extenders = self.options.extenders.iter().filter(|one| one.judges() && one.cares_for(&pod));
+        let extenders =
+            self.options.extenders.iter().filter(|one| one.filters_or_scores() && one.is_interested(&pod));
         let extenders: Vec<_> = extenders.cloned().collect();
-        let chosen = match answer {
+        let chosen = match extender_result {
             Some(Ok(verdict)) => scheduler.choose_with(&pod, &mut self.cluster, &verdict),
             Some(Err(why)) => Err(Unschedulable::failed(why)),
             None if extenders.is_empty() => scheduler.choose(&pod, &mut self.cluster),
@@ -124,10 +128,10 @@ impl Work {
                     let nodes = slots
                         .iter()
                         .filter_map(|slot| self.caches.nodes.find("", &self.cluster.nodes[*slot].name));
-                    self.consulting = Consulting::Asked(pod.uid.clone());
+                    self.extender_state = ExtenderState::InFlight(pod.uid.clone());
                     let client = self.client.clone();
-                    round.consultation =
-                        Some(Consultation { client, extenders, pod, nodes: nodes.collect() });
+                    round.extender_call =
+                        Some(ExtenderCall { client, extenders, pod, nodes: nodes.collect() });
                     return;
                 }
                 Err(refused) => Err(refused),
@@ -149,7 +153,7 @@ impl Work {
         let (node, uid) = (&self.cluster.nodes[slot], pod.uid.clone());
         let scheduler = &self.schedulers[&pod.scheduler];
         let extender =
-            self.options.extenders.iter().find(|one| one.bind_verb.is_some() && one.cares_for(&pod));
+            self.options.extenders.iter().find(|one| one.bind_verb.is_some() && one.is_interested(&pod));
         let extender = extender.map(Arc::clone).map(BoundBy::Extender);
         let Some(binder) = extender.or_else(|| scheduler.binder(&pod).map(BoundBy::Plugin)) else {
             return self.refuse(
@@ -170,7 +174,7 @@ impl Work {
             begun,
             first_tried,
         });
-        // A gang may be larger than the bound, and would never be placed if it had to keep it.
+        // Gangs are exempt from the limit, because a larger gang could otherwise never be scheduled.
         let has_room = self.claiming < self.options.claiming_max || self.attempt.is_some();
         let Some(mut placed) = placed.filter(|placed| has_room || !placed.has_claims()) else {
             return self.queue.retry(&uid, Instant::now());
@@ -192,7 +196,7 @@ impl Work {
         }
     }
 
-    /// Sends a pod on its way to its node.
+    /// Queues a placed pod for PreBind or for binding.
     pub(super) fn dispatch(&mut self, placed: Placed, round: &mut Round) {
         self.claiming += usize::from(placed.has_claims());
         self.pre_binding += usize::from(!placed.reserved.is_empty());
@@ -201,10 +205,10 @@ impl Work {
         list.push(placed);
     }
 
-    /// No node fits. Perhaps the pod must give up its devices, or others must go.
+    /// Handles an unschedulable pod: requeues it, and releases a claim or attempts preemption.
     fn refuse(&mut self, pod: &Pod, refused: &Unschedulable, round: &mut Round) {
         let mut why = refused.to_string();
-        debug!(pod = %pod.key(), %why, "pod fits nowhere");
+        debug!(pod = %pod.key(), %why, "pod is unschedulable");
         let releasing = &mut self.cluster.devices.releasing;
         if let Some(key) = &refused.stranded
             && releasing.len() < self.options.claiming_max
@@ -213,7 +217,7 @@ impl Work {
             round.releases.push((pod.clone(), key.clone()));
         }
         if let Some(attempt) = &mut self.attempt {
-            // Nobody is evicted for a gang, since the rest of it may not fit.
+            // Do not preempt for a gang member, since the rest of the gang may not fit.
             attempt.refusal = why;
             attempt.has_failed |= refused.error.is_some();
             return;
@@ -229,9 +233,9 @@ impl Work {
             match scheduler.post_filter(pod, refused, &budgets, &mut self.cluster) {
                 None => {}
                 Some(Ok(candidate)) => self.make_room(pod, candidate, round),
-                Some(Err(nobody)) => {
-                    why = format!("{why} preemption: {}", nobody.why);
-                    if !nobody.keeps_waiting {
+                Some(Err(no_victims)) => {
+                    why = format!("{why} preemption: {}", no_victims.why);
+                    if !no_victims.keeps_waiting {
                         self.cluster.withdraw(&pod.uid);
                     }
                 }
@@ -244,8 +248,8 @@ impl Work {
 
     fn make_room(&mut self, pod: &Pod, candidate: Candidate, round: &mut Round) {
         let Candidate { slot, victims } = candidate;
-        victims.iter().for_each(|victim| self.cluster.doom(&victim.uid));
-        // Who hoped for the same place must look elsewhere.
+        victims.iter().for_each(|victim| self.cluster.mark_victim(&victim.uid));
+        // Clear the nominations of lower-priority pods on this node and requeue them.
         for other in self.cluster.behind(pod, slot) {
             self.cluster.withdraw(&other.uid);
             self.reporter.withdrawn(&other);

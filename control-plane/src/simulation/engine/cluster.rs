@@ -1,4 +1,4 @@
-//! The simulated cluster, as the driver sees it: hosts, time that it lets pass, and what is checked at every step.
+//! The driver's view of the simulated cluster: hosts, virtual time and per-step checks.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,13 +19,14 @@ use super::limits::{CA_BYTES, CALL_MS, CONTAINERS_MS, FLUSH_MS, SAMPLE_MS};
 use super::server::{self, Server};
 use super::{Coverage, Failure, HostId, Node, PANIC, Program, Trace, World, log, record_first_panic, system};
 
-/// Receives facts that the API does not show. Its methods run on the clients' host.
+/// Observes state that is not visible through the API. Its methods run on the clients' host.
 pub trait Observer {
-    /// A fault has started or ended.
+    /// Called when a fault starts or ends.
     fn disturbed(&self, has_started: bool);
-    /// These pods have running containers on a node.
+    /// Reports the pods that have running containers on `node`.
     fn running(&self, node: &str, pods: Vec<PodRef>);
-    /// Polled regularly. A failure ends the run.
+    /// Returns the detected failure, if any. The simulation polls this regularly and stops at the first
+    /// failure.
     fn failure(&self) -> Option<Failure>;
 }
 
@@ -39,22 +40,22 @@ pub struct Cluster {
     pub nodes: Vec<Node>,
     /// Other processes, such as the controllers under test.
     pub programs: Vec<Program>,
-    /// The host of the workloads and of the driver's calls.
+    /// The host that runs the workloads and sends the simulation driver's requests.
     pub clients: HostId,
-    /// A client with all rights for each server.
+    /// One administrator client per server.
     pub admins: Vec<Arc<dyn Objects>>,
     /// Checks invariants while time passes.
     pub observer: Option<Box<dyn Observer>>,
-    /// The ends of the faults that are in force, by time and number.
+    /// Scheduled repairs of active faults, keyed by time and sequence number.
     pub(super) repairs: BTreeMap<(u64, u64), Vec<Repair>>,
     pub(super) strikes: u64,
-    /// The source of the driver's random choices.
+    /// The simulation driver's random number generator.
     pub chance: StdRng,
     /// The events so far.
     pub trace: Trace,
     /// Counts of faults and other events.
     pub coverage: Coverage,
-    loud: bool,
+    verbose: bool,
 }
 
 impl Cluster {
@@ -65,17 +66,17 @@ impl Cluster {
         nodes: usize,
         sizes: Sizes,
         directory: &Path,
-        loud: bool,
+        verbose: bool,
     ) -> Result<Self, Failure> {
         let mut world = World::new(seed);
-        make_keys(&directory.join("pki"))?;
+        generate_cluster_keys(&directory.join("pki"))?;
         let servers: Vec<_> =
             (0..count).map(|index| Server::new(&mut world, index, count, sizes, directory)).collect();
         let nodes = (0..nodes).map(|index| Node::new(&mut world, index, count, None)).collect();
         for server in &servers {
             operations::lineage::create(&server.options.data_dir).map_err(Failure::setup)?;
         }
-        Ok(Self::of(world, servers, nodes, seed, loud))
+        Ok(Self::of(world, servers, nodes, seed, verbose))
     }
 
     /// Starts all servers and nodes.
@@ -95,8 +96,8 @@ impl Cluster {
         self.chance = StdRng::seed_from_u64(!seed);
     }
 
-    /// Adds the host of the clients to these machines.
-    pub fn of(mut world: World, servers: Vec<Server>, nodes: Vec<Node>, seed: u64, loud: bool) -> Self {
+    /// Creates a cluster from existing servers and nodes, and adds the client host.
+    pub fn of(mut world: World, servers: Vec<Server>, nodes: Vec<Node>, seed: u64, verbose: bool) -> Self {
         record_first_panic();
         let clients = world.add(Ipv4Addr::new(10, 0, 2, 1).into());
         world.spawn(clients, || Box::pin(async {}));
@@ -111,9 +112,9 @@ impl Cluster {
             repairs: BTreeMap::new(),
             strikes: 0,
             chance: StdRng::seed_from_u64(seed),
-            trace: Trace::new(loud),
+            trace: Trace::new(verbose),
             coverage: Coverage::default(),
-            loud,
+            verbose,
         }
     }
 
@@ -127,20 +128,22 @@ impl Cluster {
         self.trace.note(self.world.now_ms(), event);
     }
 
-    /// Prints a line in a loud run, without making it part of the trace: sizes in memory differ by what is logged.
+    /// Prints a line in a verbose run without adding it to the trace. Use this for values that are not
+    /// deterministic, such as memory sizes, which vary with logging.
     pub fn remark(&self, remark: fmt::Arguments<'_>) {
-        if self.loud {
+        if self.verbose {
             println!("{:>6} {remark}", self.now_ms());
         }
     }
 
-    pub(super) fn tell(&mut self, tell: impl FnOnce(&dyn Observer)) {
+    pub(super) fn notify(&mut self, notify: impl FnOnce(&dyn Observer)) {
         if let Some(observer) = self.observer.as_deref() {
-            self.world.enter(self.clients, || tell(observer));
+            self.world.enter(self.clients, || notify(observer));
         }
     }
 
-    /// The server that leads the store, as it believes itself; of several the one with the newest term.
+    /// Returns the server that considers itself the store leader. If several do, returns the one with the
+    /// highest term.
     pub fn store_leader(&self) -> Option<usize> {
         let term = |(index, server): (usize, &Server)| {
             let leadership = server.store()?.leadership_now();
@@ -155,26 +158,28 @@ impl Cluster {
         revisions.max().unwrap_or(0)
     }
 
-    /// Flushes the storage engines, as RocksDB does by itself at some time.
+    /// Flushes the storage engines, emulating RocksDB's background flushes.
     pub fn flush(&mut self) {
         for server in &self.servers {
-            self.world.enter(server.host, || server.engine.flush().expect("memory does not fail"));
+            self.world
+                .enter(server.host, || server.engine.flush().expect("the in-memory engine cannot fail"));
         }
     }
 
-    /// Lets time pass.
+    /// Advances virtual time by `ms` milliseconds.
     pub fn pass(&mut self, ms: u64) -> Result<(), Failure> {
         (0..ms).try_for_each(|_| self.step())
     }
 
-    /// Lets time pass until something is so, and says whether it came to that.
+    /// Advances time until `condition` returns true or `within_ms` elapses. Returns whether the condition was
+    /// met.
     pub fn until(
         &mut self,
         within_ms: u64,
-        mut is_so: impl FnMut(&mut Self) -> Result<bool, Failure>,
+        mut condition: impl FnMut(&mut Self) -> Result<bool, Failure>,
     ) -> Result<bool, Failure> {
         let deadline = self.now_ms() + within_ms;
-        while !is_so(self)? {
+        while !condition(self)? {
             if self.now_ms() >= deadline {
                 return Ok(false);
             }
@@ -183,7 +188,7 @@ impl Cluster {
         Ok(true)
     }
 
-    /// Runs work on the host of the clients, and lets time pass until it is done.
+    /// Runs `work` on the clients' host and advances time until it completes. Fails after `within_ms`.
     pub fn wait<T: Send + 'static>(
         &mut self,
         what: &str,
@@ -201,7 +206,7 @@ impl Cluster {
         Err(Failure::new("liveness", format!("{what} took more than {within_ms} ms")))
     }
 
-    /// Calls a server that ought to answer, again and again until it does.
+    /// Calls a server that should be available, retrying until it succeeds or times out.
     pub fn call<T: Send + 'static, F: Future<Output = Result<T, Status>> + Send>(
         &mut self,
         what: &str,
@@ -211,9 +216,9 @@ impl Cluster {
         let objects = self.admins[server].clone();
         self.wait(what, CALL_MS, async move {
             loop {
-                let answer = call(objects.clone());
-                if let Ok(answer) = answer.await {
-                    return answer;
+                let response = call(objects.clone());
+                if let Ok(response) = response.await {
+                    return response;
                 }
                 tokio::time::sleep(std::time::Duration::from_millis(SAMPLE_MS)).await;
             }
@@ -223,22 +228,22 @@ impl Cluster {
     /// Tells the observer which containers really run on a node.
     fn report_containers(&mut self, index: usize) {
         let (name, running) = (self.nodes[index].name.clone(), self.nodes[index].machine.running());
-        self.tell(|observer| observer.running(&name, running));
+        self.notify(|observer| observer.running(&name, running));
     }
 
     fn step(&mut self) -> Result<(), Failure> {
         self.repair_until(self.now_ms());
         self.world.step(log::running);
         for index in 0..self.nodes.len() {
-            let news = self.nodes[index].take_news();
-            if let Some(why) = news.ended {
+            let updates = self.nodes[index].take_updates();
+            if let Some(why) = updates.ended {
                 return Err(Failure::new(
                     "ended",
-                    format!("the agent of node-{index} ended by itself: {why}"),
+                    format!("the agent of node-{index} exited unexpectedly: {why}"),
                 ));
             }
-            if !news.events.is_empty() {
-                news.events.iter().for_each(|event| self.note(format_args!("node-{index}: {event}")));
+            if !updates.events.is_empty() {
+                updates.events.iter().for_each(|event| self.note(format_args!("node-{index}: {event}")));
                 self.report_containers(index);
             }
         }
@@ -255,7 +260,7 @@ impl Cluster {
             .filter(|server| !server.may_end)
             .find_map(|server| Some((&server.name, server.ended()?)))
         {
-            return Err(Failure::new("ended", format!("{name} ended by itself: {why}")));
+            return Err(Failure::new("ended", format!("{name} exited unexpectedly: {why}")));
         }
         if self.now_ms().is_multiple_of(CONTAINERS_MS) {
             (0..self.nodes.len()).for_each(|node| self.report_containers(node));
@@ -265,13 +270,15 @@ impl Cluster {
             self.flush();
         }
         let mut failure = None;
-        self.tell(|observer| failure = observer.failure());
+        self.notify(|observer| failure = observer.failure());
         failure.map_or(Ok(()), Err)
     }
 }
 
-/// The keys come from the cryptography's own source of randomness, and differ between runs of a seed. Their sizes must not.
-pub fn make_keys(directory: &Path) -> Result<(), Failure> {
+/// Generates the cluster keys. They come from the crypto library's own RNG and so differ between runs of the
+/// same seed. The CA certificate is padded to a fixed size, so that its varying length does not affect the
+/// run.
+pub fn generate_cluster_keys(directory: &Path) -> Result<(), Failure> {
     let ca = operations::pki::Pki::open(directory).map_err(Failure::setup)?.ca().to_owned();
     assert!(ca.len() <= CA_BYTES, "the CA certificate has {} bytes", ca.len());
     std::fs::write(directory.join("ca.crt"), format!("{ca:CA_BYTES$}")).map_err(Failure::setup)

@@ -1,4 +1,4 @@
-//! How each fault strikes, and how it ends.
+//! Fault injection and repair.
 
 use std::time::Duration;
 
@@ -9,9 +9,9 @@ use super::HostId;
 use super::cluster::Cluster;
 use super::network::Impairment;
 
-/// A host, chosen when the fault strikes.
+/// The host that a fault affects, resolved at injection time.
 #[derive(Clone, Copy, Debug)]
-pub enum Who {
+pub enum FaultTarget {
     /// The server with this index.
     Server(usize),
     /// The current Raft leader.
@@ -22,34 +22,34 @@ pub enum Who {
     Program(usize),
 }
 
-/// A fault of a host or of its links.
+/// A fault that affects a host or its network links.
 #[derive(Clone, Copy, Debug)]
 pub enum Fault {
-    /// The process ends. A server's disk keeps all that was written, a node's containers run on.
-    Kill(Who),
-    /// The machine vanishes: what was not synced is lost, containers end, nobody is told.
-    PowerOff(Who),
+    /// Kills the process. A server's disk keeps all writes, and a node's containers keep running.
+    Kill(FaultTarget),
+    /// Cuts the power: unsynced writes are lost, containers stop, and peers are not notified.
+    PowerOff(FaultTarget),
     /// All servers lose power.
     Blackout,
     /// The process is stopped, as by SIGSTOP.
-    Pause(Who),
-    /// Its links are cut: to the servers alone or to all hosts, in one direction or both.
-    Cut(Who, Reach, Direction),
+    Pause(FaultTarget),
+    /// Partitions the host from the servers or from all hosts, in one or both directions.
+    Cut(FaultTarget, Reach, Direction),
     /// The link to one server is cut.
-    CutLink(Who, usize, Direction),
-    /// All its packets are late by so many milliseconds.
-    Delay(Who, u64),
-    /// It loses so many percent of its packets.
-    Lose(Who, u32),
-    /// A write to its log takes so many milliseconds.
-    SlowDisk(Who, u64),
-    /// Writes to its log do not complete.
-    HungDisk(Who),
-    /// Its wall clock jumps by so many milliseconds, and back at the end.
-    Clock(Who, i64),
+    CutLink(FaultTarget, usize, Direction),
+    /// Delays all of the host's packets by this many milliseconds.
+    Delay(FaultTarget, u64),
+    /// Drops this percentage of the host's packets.
+    Lose(FaultTarget, u32),
+    /// Each Raft log write takes this many milliseconds.
+    SlowDisk(FaultTarget, u64),
+    /// Raft log writes hang.
+    HungDisk(FaultTarget),
+    /// Shifts the host's wall clock by this many milliseconds until the fault is repaired.
+    Clock(FaultTarget, i64),
 }
 
-/// The hosts from which a host is cut off.
+/// The hosts that a network partition separates the target from.
 #[derive(Clone, Copy, Debug)]
 pub enum Reach {
     /// Only the servers.
@@ -58,7 +58,7 @@ pub enum Reach {
     All,
 }
 
-/// The packets that a cut affects.
+/// The traffic direction that a network partition blocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Direction {
     /// Incoming packets.
@@ -70,7 +70,7 @@ pub enum Direction {
 }
 
 impl Fault {
-    /// Under which name it is counted.
+    /// Returns the name of the fault's coverage counter.
     pub fn name(self) -> String {
         let (what, who) = match self {
             Self::Blackout => return "fault: all servers lose power".to_owned(),
@@ -88,15 +88,15 @@ impl Fault {
             Self::Clock(who, _) => ("has a wrong clock", who),
         };
         let host = match who {
-            Who::Server(_) | Who::StoreLeader => "server",
-            Who::Node(_) => "node",
-            Who::Program(_) => "program",
+            FaultTarget::Server(_) | FaultTarget::StoreLeader => "server",
+            FaultTarget::Node(_) => "node",
+            FaultTarget::Program(_) => "program",
         };
         format!("fault: a {host} {what}")
     }
 }
 
-/// What ends a part of a fault.
+/// An action that undoes part of a fault.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Repair {
     StartServer(usize),
@@ -111,17 +111,18 @@ pub(super) enum Repair {
 const CUT: Impairment = Impairment { cuts: 1, delay_ms: 0, loss_percent: 0 };
 
 impl Cluster {
-    /// Injects a fault and schedules its repair. Returns false if it had no effect, for example on a host that is already down.
-    pub fn strike(&mut self, fault: Fault, for_ms: u64) -> bool {
+    /// Injects a fault and schedules its repair. Returns false if it had no effect, for example on a host
+    /// that is already down.
+    pub fn inject_fault(&mut self, fault: Fault, for_ms: u64) -> bool {
         self.note(format_args!(
             "STRIKE {fault:?} for {for_ms} ms; the store's leader is {:?}",
             self.store_leader()
         ));
-        let repairs = self.struck(fault).unwrap_or_default();
+        let repairs = self.apply_fault(fault).unwrap_or_default();
         let has_effect = !repairs.is_empty();
         if has_effect {
             self.coverage.add(fault.name(), 1);
-            self.tell(|observer| observer.disturbed(true));
+            self.notify(|observer| observer.disturbed(true));
             self.strikes += 1;
             self.repairs.insert((self.now_ms() + for_ms, self.strikes), repairs);
         }
@@ -133,22 +134,22 @@ impl Cluster {
         self.repairs.is_empty()
     }
 
-    /// Ends the faults that are due by a time.
+    /// Repairs the faults that are due by time `ms`.
     pub fn repair_until(&mut self, ms: u64) {
         while let Some(due) = self.repairs.first_entry().filter(|first| first.key().0 <= ms) {
             let ((_, number), repairs) = due.remove_entry();
             self.note(format_args!("REPAIR strike {number}: {:?}", repairs[0]));
             repairs.into_iter().for_each(|repair| self.repair(repair));
-            self.tell(|observer| observer.disturbed(false));
+            self.notify(|observer| observer.disturbed(false));
         }
     }
 
-    fn struck(&mut self, fault: Fault) -> Option<Vec<Repair>> {
+    fn apply_fault(&mut self, fault: Fault) -> Option<Vec<Repair>> {
         Some(match fault {
             Fault::Kill(who) => vec![self.kill(who, false)?],
             Fault::PowerOff(who) => self.power_off(who)?,
             Fault::Blackout => (0..self.servers.len())
-                .filter_map(|index| self.power_off(Who::Server(index)))
+                .filter_map(|index| self.power_off(FaultTarget::Server(index)))
                 .flatten()
                 .collect(),
             Fault::Pause(who) => {
@@ -205,19 +206,19 @@ impl Cluster {
         }
     }
 
-    fn server(&self, who: Who) -> Option<usize> {
+    fn server(&self, who: FaultTarget) -> Option<usize> {
         match who {
-            Who::Server(index) => Some(index),
-            Who::StoreLeader => self.store_leader(),
-            Who::Node(_) | Who::Program(_) => None,
+            FaultTarget::Server(index) => Some(index),
+            FaultTarget::StoreLeader => self.store_leader(),
+            FaultTarget::Node(_) | FaultTarget::Program(_) => None,
         }
     }
 
-    fn host(&self, who: Who) -> Option<HostId> {
+    fn host(&self, who: FaultTarget) -> Option<HostId> {
         match who {
-            Who::Node(index) => Some(self.nodes[index].host),
-            Who::Program(index) => Some(self.programs[index].host),
-            Who::Server(_) | Who::StoreLeader => Some(self.servers[self.server(who)?].host),
+            FaultTarget::Node(index) => Some(self.nodes[index].host),
+            FaultTarget::Program(index) => Some(self.programs[index].host),
+            FaultTarget::Server(_) | FaultTarget::StoreLeader => Some(self.servers[self.server(who)?].host),
         }
     }
 
@@ -236,11 +237,11 @@ impl Cluster {
         }
     }
 
-    fn kill(&mut self, who: Who, loses_power: bool) -> Option<Repair> {
-        if let Who::Program(index) = who {
+    fn kill(&mut self, who: FaultTarget, loses_power: bool) -> Option<Repair> {
+        if let FaultTarget::Program(index) = who {
             return self.programs[index].kill(&mut self.world).then_some(Repair::StartProgram(index));
         }
-        if let Who::Node(index) = who {
+        if let FaultTarget::Node(index) = who {
             let node = Some(&mut self.nodes[index]).filter(|node| node.is_up)?;
             node.kill(&mut self.world);
             if loses_power {
@@ -264,7 +265,7 @@ impl Cluster {
         Some(Repair::StartServer(index))
     }
 
-    fn power_off(&mut self, who: Who) -> Option<Vec<Repair>> {
+    fn power_off(&mut self, who: FaultTarget) -> Option<Vec<Repair>> {
         let host = self.host(who)?;
         let mut repairs = vec![self.kill(who, true)?];
         self.world.network().discard_from(host);

@@ -1,6 +1,7 @@
-//! The layer below [`Simulation`](super::Simulation), for tests that script each fault, replace disks or measure memory.
+//! The layer below [`Simulation`](super::Simulation), for tests that script each fault, replace disks or
+//! measure memory.
 //!
-//! It exposes internals of the store, and may change in any release.
+//! This module exposes store internals and may change in any release.
 //!
 //! ```text
 //!  isolate ──► Cluster boots ──► Checkpoint ──► one forked process for each run
@@ -10,7 +11,8 @@
 //!                                        network: connections in memory, over links that delay or hold packets
 //! ```
 //!
-//! Unlike turmoil, a [`World`] can stop a process including its timers, has a wall clock for each host, and skips idle hosts.
+//! Unlike turmoil, a [`World`] can stop a process including its timers, has a wall clock for each host, and
+//! skips idle hosts.
 
 pub mod ambient;
 mod cluster;
@@ -34,10 +36,10 @@ mod world;
 
 pub(crate) use self::journal::Journal;
 pub use self::{
-    cluster::{Cluster, Observer, make_keys},
+    cluster::{Cluster, Observer, generate_cluster_keys},
     coverage::Coverage,
     failure::{Failure, PANIC, record_first_panic},
-    faults::{Direction, Fault, Reach, Who},
+    faults::{Direction, Fault, FaultTarget, Reach},
     isolation::{Checkpoint, isolate},
     node::Node,
     program::Program,

@@ -1,5 +1,6 @@
-//! TCP in memory. Between two hosts there is one link in each direction, which delivers in order. A link that is cut holds its packets and
-//! delivers them when it is mended, as retransmission would; a host that has no such connection answers with a reset.
+//! In-memory TCP. Each pair of hosts has one ordered link per direction. A cut link holds its packets and
+//! delivers them once it is repaired, as retransmission would. A host responds to packets for an unknown
+//! connection with a reset.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -20,7 +21,7 @@ use super::ambient::measured;
 use super::limits::{LATENCY_MS, RETRANSMISSION_MS};
 
 thread_local! {
-    /// The network, and the host that runs.
+    /// The current network and running host.
     static CURRENT: RefCell<Option<(Network, HostId)>> = const { RefCell::new(None) };
 }
 
@@ -28,14 +29,14 @@ thread_local! {
 #[derive(Clone)]
 pub struct Network(Arc<Mutex<State>>);
 
-/// What is wrong with a link. Faults add up, so that they may overlap.
+/// The faults of a link. They are additive, so that they can overlap.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Impairment {
-    /// It delivers nothing while this is above zero.
+    /// Number of active cuts. The link delivers nothing while this is nonzero.
     pub cuts: u32,
-    /// Added to the latency.
+    /// Additional latency in milliseconds.
     pub delay_ms: u64,
-    /// Share of the packets that have to be sent again.
+    /// Percentage of packets that must be retransmitted.
     pub loss_percent: u32,
 }
 
@@ -43,7 +44,7 @@ struct State {
     now_ms: u64,
     chance: StdRng,
     hosts: Vec<Interface>,
-    /// The two sockets of a connection differ in the lowest bit.
+    /// Sockets by ID. The IDs of a connection's two ends differ in the lowest bit.
     sockets: BTreeMap<u64, Socket>,
     connections: u64,
     digest: u64,
@@ -52,7 +53,7 @@ struct State {
 
 struct Interface {
     address: IpAddr,
-    /// The links that lead here, by the host they come from.
+    /// Inbound links by source host.
     links: BTreeMap<HostId, Link>,
     /// No packet arrives before this time.
     due_ms: u64,
@@ -107,17 +108,17 @@ impl Network {
         })))
     }
 
-    /// Draws latencies and losses from another seed from now on.
+    /// Reseeds the random source for latency and packet loss.
     pub fn reseed(&self, seed: u64) {
         self.0.lock().chance = StdRng::seed_from_u64(seed);
     }
 
-    /// A hash of when each packet was sent from where to where, and the number of packets.
+    /// Returns a hash of the send time and socket of every packet, and the packet count.
     pub fn digest(&self) -> (u64, u64) {
         self.with(|state| (state.digest, state.packets))
     }
 
-    /// Changes what is wrong with the link in one direction.
+    /// Modifies the impairment of the link from `from` to `to`.
     pub fn impair(&self, from: HostId, to: HostId, change: impl FnOnce(&mut Impairment)) {
         self.with(|state| {
             change(&mut state.link(from, to).impairment);
@@ -125,7 +126,7 @@ impl Network {
         });
     }
 
-    /// Loses what a host has sent and what has not arrived. The connections concerned are reset instead.
+    /// Replaces a host's in-flight packets with connection resets.
     pub fn discard_from(&self, from: HostId) {
         self.with(|state| {
             let links = state.hosts.iter_mut().filter_map(|to| to.links.get_mut(&from));
@@ -139,7 +140,7 @@ impl Network {
         self.with(|state| state.hosts.push(interface));
     }
 
-    /// Sets the time, and notes for each host whether packets arrive there.
+    /// Sets the time, and records in `has_input` which hosts have packets due.
     pub(crate) fn advance(&self, now_ms: u64, has_input: &mut Vec<bool>) {
         let mut state = self.0.lock();
         state.now_ms = now_ms;
@@ -147,7 +148,7 @@ impl Network {
         has_input.extend(state.hosts.iter().map(|host| host.due_ms <= now_ms));
     }
 
-    /// Hands the packets that have arrived at a host to its sockets.
+    /// Delivers a host's due packets to its sockets.
     pub(crate) fn deliver(&self, to: HostId) {
         self.with(|state| {
             while let Some((from, packet)) = state.next_arrival(to) {
@@ -156,7 +157,7 @@ impl Network {
         });
     }
 
-    /// Runs work as a host.
+    /// Runs `work` with `host` as the current host.
     pub(crate) fn enter<T>(&self, host: HostId, work: impl FnOnce() -> T) -> T {
         let before = CURRENT.replace(Some((self.clone(), host)));
         let result = work();
@@ -164,7 +165,7 @@ impl Network {
         result
     }
 
-    /// Buffers belong to the network: no host is charged with them.
+    /// Runs `work` on the locked state, without charging its allocations to any host.
     fn with<T>(&self, work: impl FnOnce(&mut State) -> T) -> T {
         measured(|| work(&mut self.0.lock())).0
     }
@@ -241,7 +242,7 @@ fn current() -> (Network, HostId) {
     CURRENT.with_borrow(Clone::clone).expect("the simulated network is used on a simulated host")
 }
 
-/// Whether one datagram from the running host gets to an address, and its answer back.
+/// Whether a datagram from the running host reaches `address` and the reply returns.
 pub fn round_trip(address: IpAddr) -> bool {
     let (network, host) = current();
     network.with(|state| {
@@ -253,7 +254,7 @@ pub fn round_trip(address: IpAddr) -> bool {
     })
 }
 
-/// A port of the running host that takes connections.
+/// A listening socket on the running host.
 pub struct Listener {
     network: Network,
     host: HostId,
@@ -261,14 +262,14 @@ pub struct Listener {
 }
 
 impl Listener {
-    /// Takes a port.
+    /// Listens on `port` of the running host.
     pub fn bind(port: u16) -> Self {
         let (network, host) = current();
         network.with(|state| drop(state.hosts[host.0].ports.insert(port, Backlog::default())));
         Self { network, host, port }
     }
 
-    /// The next connection, and the address it comes from. Cancel-safe.
+    /// Accepts the next connection and returns it with its source address. Cancel-safe.
     pub async fn accept(&self) -> (Stream, IpAddr) {
         let next = poll_fn(|context| {
             self.network.with(|state| {
@@ -295,7 +296,7 @@ impl Drop for Listener {
     }
 }
 
-/// One end of a connection. Writing never waits: HTTP/2 bounds what is under way.
+/// One end of a connection. Writes never block: HTTP/2 flow control bounds the data in flight.
 pub struct Stream {
     network: Network,
     id: u64,
@@ -304,7 +305,7 @@ pub struct Stream {
 }
 
 impl Stream {
-    /// Connects from the running host. Waits for as long as a link is cut.
+    /// Connects from the current host. Waits while the link is partitioned.
     pub async fn connect(address: SocketAddr) -> io::Result<Self> {
         let (network, host) = current();
         let opened = network.with(|state| {
@@ -316,7 +317,7 @@ impl Stream {
         });
         let (peer, id) = opened.ok_or(io::ErrorKind::HostUnreachable)?;
         let stream = Self { network, id, host, peer };
-        let answer = |context: &mut Context<'_>| {
+        let established = |context: &mut Context<'_>| {
             stream.network.with(|state| match state.socket(id) {
                 Socket { is_accepted: true, .. } => Poll::Ready(Ok(())),
                 Socket { is_reset: true, .. } => Poll::Ready(Err(io::ErrorKind::ConnectionRefused)),
@@ -326,7 +327,7 @@ impl Stream {
                 }
             })
         };
-        poll_fn(answer).await?;
+        poll_fn(established).await?;
         Ok(stream)
     }
 

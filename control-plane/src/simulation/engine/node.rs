@@ -1,4 +1,4 @@
-//! A node's machine, and the agent that runs on it in one life after another.
+//! A simulated node machine and its restartable agent.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
@@ -16,27 +16,27 @@ use super::{HostId, World, ambient, network, server};
 
 /// A node's machine.
 pub struct Node {
-    /// Its host in the [`World`].
+    /// The node's host in the [`World`].
     pub host: HostId,
     /// The name of the Node object.
     pub name: String,
-    /// Its containers and its disk.
+    /// The node's containers and disk.
     pub machine: Machine,
-    /// Whether an agent runs.
+    /// Whether the node agent is running.
     pub is_up: bool,
     /// Enables volume backups at the next start. The machine needs a disk.
     pub volume_engine: Option<Arc<dyn Engine>>,
     servers: usize,
     data_dir: Option<PathBuf>,
-    news: Arc<Mutex<News>>,
+    updates: Arc<Mutex<NodeUpdates>>,
 }
 
-/// What happened on a node since the driver last asked.
+/// Node events since the driver's last poll.
 #[derive(Default)]
-pub(super) struct News {
-    /// Starts and ends of sandboxes and containers.
+pub(super) struct NodeUpdates {
+    /// Sandbox and container start and stop events.
     pub events: Vec<String>,
-    /// Why the agent ended by itself.
+    /// The reason if the agent exited unexpectedly.
     pub ended: Option<String>,
 }
 
@@ -48,31 +48,40 @@ fn name(index: usize) -> String {
     format!("node-{index}")
 }
 
-/// The node that has an address.
+/// Returns the name of the node with this address.
 pub fn name_at(at: IpAddr) -> Option<String> {
     (0..NODES_MAX).find(|index| address(*index) == at).map(name)
 }
 
 impl Node {
-    /// Not started yet.
+    /// Adds the node's host to `world` without starting the agent.
     pub fn new(world: &mut World, index: usize, servers: usize, disk: Option<Disk>) -> Self {
-        let (host, news) = (world.add(address(index)), Arc::<Mutex<News>>::default());
+        let (host, updates) = (world.add(address(index)), Arc::<Mutex<NodeUpdates>>::default());
         let data_dir = disk.as_ref().map(|disk| disk.root_dir.clone());
         let machine =
             Machine::new(node_sim::Options { disk, ..node_sim::Options::new(name(index), address(index)) });
-        let ours = news.clone();
+        let ours = updates.clone();
         machine.observe(move |event: &node_sim::Event| {
             let pod = &event.pod;
             let line = || format!("{}/{} {} {:?}", pod.namespace, pod.name, pod.uid, event.kind);
             ambient::measured(|| ours.lock().events.push(line()));
         });
-        Self { host, name: name(index), machine, is_up: false, volume_engine: None, servers, data_dir, news }
+        Self {
+            host,
+            name: name(index),
+            machine,
+            is_up: false,
+            volume_engine: None,
+            servers,
+            data_dir,
+            updates,
+        }
     }
 
     /// Starts the agent.
     pub fn start(&mut self, world: &mut World) {
         self.is_up = true;
-        let (machine, servers, news) = (self.machine.clone(), self.servers, self.news.clone());
+        let (machine, servers, updates) = (self.machine.clone(), self.servers, self.updates.clone());
         let (data_dir, engine) = (self.data_dir.clone(), self.volume_engine.clone());
         world.spawn(self.host, || {
             Box::pin(async move {
@@ -85,19 +94,19 @@ impl Node {
                 });
                 let ended =
                     machine.run_agent_with(objects, Watches::Own, CancellationToken::new(), prepare).await;
-                news.lock().ended = Some(format!("{ended:?}"));
+                updates.lock().ended = Some(format!("{ended:?}"));
             })
         });
     }
 
-    /// Ends the agent. Containers run on.
+    /// Kills the agent. Containers keep running.
     pub fn kill(&mut self, world: &mut World) {
         self.is_up = false;
         world.kill(self.host);
     }
 
-    pub(super) fn take_news(&self) -> News {
-        std::mem::take(&mut self.news.lock())
+    pub(super) fn take_updates(&self) -> NodeUpdates {
+        std::mem::take(&mut self.updates.lock())
     }
 }
 

@@ -1,4 +1,4 @@
-//! One life of the program of a host: a runtime whose time passes only when it is told.
+//! A simulated process: a tokio runtime whose time advances only on request.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,9 +12,9 @@ use super::ambient;
 pub(crate) struct Process {
     runtime: Runtime,
     blocking: Arc<Blocking>,
-    /// When it started, by its own clock and by that of the world.
+    /// Start time on the runtime's clock and in simulation milliseconds.
     started: (Instant, u64),
-    /// The time of the world at which it last ran.
+    /// Simulation time at which the process last ran.
     pub(crate) ran_ms: u64,
 }
 
@@ -32,7 +32,7 @@ impl Process {
             .on_thread_stop(move || stopped.end_turn())
             .on_thread_park(move || idle.give_turn())
             .build()
-            .expect("a runtime without I/O needs nothing of the system");
+            .expect("building a runtime without I/O cannot fail");
         let started = (runtime.block_on(async { Instant::now() }), now_ms);
         Self { runtime, blocking, started, ran_ms: now_ms }
     }
@@ -41,7 +41,7 @@ impl Process {
         self.runtime.handle()
     }
 
-    /// Fires the timers up to now in their order, lets `deliver` bring input, and runs until all tasks wait.
+    /// Fires due timers in order, calls `deliver` to supply input, and runs until all tasks are idle.
     pub(crate) fn run(&mut self, now_ms: u64, deliver: impl FnOnce()) {
         let now = self.instant(now_ms);
         self.ran_ms = now_ms;
@@ -50,12 +50,12 @@ impl Process {
                 tokio::time::sleep_until(now).await;
             }
             deliver();
-            // Paused time moves on only when nothing is left to do.
+            // Paused time auto-advances only when all tasks are idle.
             tokio::time::sleep_until(now + Duration::from_millis(1)).await;
         });
     }
 
-    /// Sets the clock to now before any task runs, as after SIGCONT.
+    /// Advances the process's clock to `now_ms` before any task runs, as happens after SIGCONT.
     pub(crate) fn skip_to(&mut self, now_ms: u64) {
         let now = self.instant(now_ms);
         self.runtime
@@ -77,7 +77,8 @@ impl Process {
     }
 }
 
-/// Makes `spawn_blocking` deterministic: its only thread runs while the runtime is idle, and the runtime waits for it to end.
+/// Makes `spawn_blocking` deterministic. The single blocking thread runs only while the runtime is idle, and
+/// the runtime waits for that thread to exit.
 #[derive(Default)]
 struct Blocking {
     turn: Mutex<Turn>,
@@ -98,7 +99,8 @@ enum Turn {
 }
 
 impl Blocking {
-    /// Tokio asks for the name on the spawning thread, so the runtime knows of the new thread before that has begun.
+    /// Registers a new blocking thread and returns its name. Tokio calls this on the spawning thread, before
+    /// the new one starts.
     fn announce(&self) -> String {
         *self.turn.lock() = Turn::Wanted;
         "blocking".to_owned()

@@ -1,4 +1,4 @@
-//! A server's machine with its disks, and the control plane that runs on it in one life after another.
+//! A simulated server machine with its disks and restartable control plane.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
@@ -23,7 +23,7 @@ use crate::{Builder, ControlPlane, Error, Host, Options, Peer};
 
 /// The port of the Kubernetes API.
 pub const API_PORT: u16 = api::listeners::API_SERVER.port;
-/// The port of Raft.
+/// The Raft peer port.
 pub const PEER_PORT: u16 = api::listeners::STORE_PEERS.port;
 
 /// Customizes a server.
@@ -31,38 +31,39 @@ pub type Configure = Arc<dyn Fn(Builder) -> Builder + Send + Sync>;
 
 /// A server's machine.
 pub struct Server {
-    /// Its host in the [`World`].
+    /// The server's host in the [`World`].
     pub host: HostId,
-    /// Its member name.
+    /// Store member name.
     pub name: String,
-    /// Holds the Raft log, and knows what was synced.
+    /// Disk for the Raft log. Tracks which writes were synced.
     pub disk: SimDisk,
-    /// Holds the state. A crash keeps what was flushed, and a prefix of the rest.
+    /// Storage engine. A crash preserves the flushed writes and a prefix of the rest.
     pub engine: MemoryEngine,
-    /// Whether its process exists.
+    /// Whether the server process exists.
     pub is_up: bool,
-    /// Whether it may stop by itself, as it must on a wrong disk.
+    /// Whether the server is allowed to exit on its own, which is expected when it is started with the wrong
+    /// disk.
     pub may_end: bool,
-    /// The options of the next start.
+    /// The options to use at the next start.
     pub options: Options,
     /// Enables backups at the next start.
     pub backup_options: Option<backup::Options>,
     /// Applied to the builder at each start.
     pub configure: Vec<Configure>,
-    /// Where the server records the changes of its store once it is ready.
+    /// The journal in which the server records store changes once it is ready.
     pub(crate) journal: Option<Journal>,
     sizes: Sizes,
-    life: Arc<Mutex<Life>>,
+    process_state: Arc<Mutex<ProcessState>>,
 }
 
 #[derive(Default)]
-struct Life {
+struct ProcessState {
     store: Option<store::Handle>,
     backups: Option<Arc<backup::service::Service>>,
     /// Whether a node has connected.
     has_nodes: bool,
     is_recording: bool,
-    /// Why the control plane ended by itself.
+    /// The reason if the control plane exited on its own.
     ended: Option<String>,
 }
 
@@ -76,7 +77,8 @@ pub fn address(index: usize) -> IpAddr {
     Ipv4Addr::new(10, 0, 0, 1 + index as u8).into()
 }
 
-/// A client of these servers, with the failover of the product. It is made on the host that uses it.
+/// Creates a client for these servers, with the production failover logic. Call it on the host that uses the
+/// client.
 pub fn client(servers: impl IntoIterator<Item = usize>) -> Arc<dyn Objects> {
     let urls: Vec<_> =
         servers.into_iter().map(|index| format!("http://{}:{API_PORT}", address(index))).collect();
@@ -84,7 +86,7 @@ pub fn client(servers: impl IntoIterator<Item = usize>) -> Arc<dyn Objects> {
 }
 
 impl Server {
-    /// One of `count` founders, not started yet. The keys of the cluster are in `pki` below `directory`.
+    /// Creates one of `count` initial members without starting it. The cluster keys are in `directory/pki`.
     pub fn new(world: &mut World, index: usize, count: usize, sizes: Sizes, directory: &Path) -> Self {
         let name = peer(index).name;
         let mut options = Options {
@@ -96,9 +98,9 @@ impl Server {
             data_dir: directory.join(&name),
             ..Options::default()
         };
-        // The audit log has a thread of its own.
+        // Disable the audit log, which would start a thread.
         options.audit.log_path = Some("".into());
-        let (disk, engine, life) = (SimDisk::default(), MemoryEngine::new(), Arc::default());
+        let (disk, engine, process_state) = (SimDisk::default(), MemoryEngine::new(), Arc::default());
         Self {
             host: world.add(address(index)),
             name,
@@ -111,7 +113,7 @@ impl Server {
             configure: Vec::new(),
             journal: None,
             sizes,
-            life,
+            process_state,
         }
     }
 
@@ -124,13 +126,13 @@ impl Server {
             dial: grpc::dial,
             observer: None,
         };
-        let store = store::Seams {
+        let store = store::Dependencies {
             engine: Some(Arc::new(self.engine.clone())),
             raft,
             sizes: Some(self.sizes),
-            ..store::Seams::default()
+            ..store::Dependencies::default()
         };
-        // The server looks for the directory of its database, which is in memory here.
+        // The server checks that its database directory exists, although the database is in memory here.
         let directory = self.options.data_dir.join("store");
         if directory.exists() {
             std::fs::create_dir_all(directory.join("state")).expect("the simulation's directory is writable");
@@ -138,11 +140,11 @@ impl Server {
         let builder = ControlPlane::builder().options(self.options.clone()).host(Host { store, connect });
         let builder = self.backup_options.clone().into_iter().fold(builder, Builder::backups);
         let builder = self.configure.iter().fold(builder, |builder, configure| configure(builder));
-        let (life, journal) = (self.life.clone(), self.journal.clone());
+        let (process_state, journal) = (self.process_state.clone(), self.journal.clone());
         world.spawn(self.host, || {
             Box::pin(async move {
-                let ended = serve(builder, &life, journal).await;
-                life.lock().ended =
+                let ended = serve(builder, &process_state, journal).await;
+                process_state.lock().ended =
                     Some(ended.map_or_else(|why| client::error::chain(&why), |()| "no error".to_owned()));
             })
         });
@@ -151,41 +153,45 @@ impl Server {
     /// Kills the process.
     pub fn kill(&mut self, world: &mut World) {
         self.is_up = false;
-        world.enter(self.host, || drop(std::mem::take(&mut *self.life.lock())));
+        world.enter(self.host, || drop(std::mem::take(&mut *self.process_state.lock())));
         world.kill(self.host);
     }
 
     /// The store member, while the server runs.
     pub fn store(&self) -> Option<store::Handle> {
-        self.life.lock().store.clone()
+        self.process_state.lock().store.clone()
     }
 
     /// The backup service, while the server runs.
     pub fn backups(&self) -> Option<Arc<backup::service::Service>> {
-        self.life.lock().backups.clone()
+        self.process_state.lock().backups.clone()
     }
 
     pub(crate) fn is_recording(&self) -> bool {
-        self.life.lock().is_recording
+        self.process_state.lock().is_recording
     }
 
     /// Whether a node has connected since the last start.
     pub fn has_nodes(&self) -> bool {
-        self.life.lock().has_nodes
+        self.process_state.lock().has_nodes
     }
 
     /// Why the server exited, unless it was killed.
     pub fn ended(&self) -> Option<String> {
-        self.life.lock().ended.clone()
+        self.process_state.lock().ended.clone()
     }
 }
 
-async fn serve(builder: Builder, life: &Arc<Mutex<Life>>, journal: Option<Journal>) -> Result<(), Error> {
+async fn serve(
+    builder: Builder,
+    process_state: &Arc<Mutex<ProcessState>>,
+    journal: Option<Journal>,
+) -> Result<(), Error> {
     let control_plane = builder.spawn().await?;
-    life.lock().backups = control_plane.backups();
-    life.lock().store = control_plane.store();
+    process_state.lock().backups = control_plane.backups();
+    process_state.lock().store = control_plane.store();
     let (api, routes) = (control_plane.api(), control_plane.peer_routes().unwrap_or_default());
-    let shared = life.clone();
+    let shared = process_state.clone();
     let clients = async move {
         let listener = Listener::bind(API_PORT);
         loop {
@@ -194,20 +200,20 @@ async fn serve(builder: Builder, life: &Arc<Mutex<Life>>, journal: Option<Journa
             api.serve_connection(Box::new(stream), SocketAddr::new(from, 0), caller(from));
         }
     };
-    // Tasks of their own, so that a connection does not poll the whole server.
+    // Use separate tasks, so that a connection does not poll the whole server.
     let mut listeners = JoinSet::new();
     listeners.spawn(clients);
     listeners.spawn(grpc::serve(Listener::bind(PEER_PORT), routes));
     if let Some((journal, store)) = journal.zip(control_plane.store())
         && control_plane.ready().await.is_ok()
     {
-        life.lock().is_recording = true;
+        process_state.lock().is_recording = true;
         listeners.spawn(journal.record(store).map(Ok));
     }
     control_plane.run(CancellationToken::new()).await
 }
 
-/// Stands in for the client certificate.
+/// Derives the caller's identity from its address instead of a client certificate.
 fn caller(from: IpAddr) -> Caller {
     let (user, group) = match node::name_at(from) {
         Some(name) => (api::identity::node_user(&name), "system:nodes"),

@@ -1,4 +1,4 @@
-//! Installs and removes the Prometheus add-on, as the user of a kubeconfig.
+//! Installs and removes the Prometheus add-on, using the credentials of a kubeconfig.
 
 use std::path::{Path, PathBuf};
 
@@ -10,13 +10,13 @@ use serde_json::{Value, json};
 
 use crate::kubeconfig::{self, Api};
 
-/// The name of all objects of the Prometheus add-on. Servers find its Service by it.
+/// The name shared by all objects of the Prometheus add-on. Servers look up its Service by this name.
 pub const NAME: &str = "kontiki-prometheus";
 const CONFIG_MAPS: &str = "/api/v1/namespaces/kube-system/configmaps";
 const CLAIMS: &str = "/api/v1/namespaces/kube-system/persistentvolumeclaims";
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/kube-system/deployments";
 
-/// The collection of each kind, in the order in which they are installed.
+/// The API collection path of each kind, in installation order.
 const COLLECTIONS: [(&str, &str); 10] = [
     ("ClusterRole", "/apis/rbac.authorization.k8s.io/v1/clusterroles"),
     ("ClusterRoleBinding", "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings"),
@@ -30,7 +30,7 @@ const COLLECTIONS: [(&str, &str); 10] = [
     ("Service", "/api/v1/namespaces/kube-system/services"),
 ];
 
-/// Why the add-on cannot be changed.
+/// An error from enabling or disabling the add-on.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum Error {
@@ -44,7 +44,7 @@ pub enum Error {
     File(#[from] kontiki::FileError),
     #[error("cannot use the rules in {0}")]
     Rules(PathBuf, #[source] Box<serde_saphyr::Error>),
-    #[error("cannot use the rules in {0}: it has no list `groups`")]
+    #[error("cannot use the rules in {0}: the file has no `groups` list")]
     NoGroups(PathBuf),
     #[error("the claim kube-system/{NAME} is still being deleted: try again when it is gone")]
     ClaimTerminating,
@@ -82,7 +82,7 @@ impl Prometheus {
             peers.extend(address_blocks(&servers));
         }
         for (kind, collection) in COLLECTIONS {
-            // A volume is not made smaller, and not every one can grow.
+            // Leave an existing claim unchanged: volumes cannot shrink, and not all of them can be expanded.
             if collection == CLAIMS && claim.is_some() {
                 continue;
             }
@@ -90,7 +90,8 @@ impl Prometheus {
             object["kind"] = kind.into();
             object["metadata"] = json!({"name": NAME, "labels": {"app.kubernetes.io/name": NAME}});
             if collection == DEPLOYMENTS {
-                // Prometheus reads its files when it starts, so a change of them replaces the pod.
+                // Prometheus reads its configuration at startup, so a configuration change must replace the
+                // pod.
                 object["spec"]["template"]["metadata"]["annotations"] =
                     json!({"kontiki.io/configuration": configuration});
             }
@@ -105,7 +106,7 @@ impl Prometheus {
         Ok(())
     }
 
-    /// The objects by kind, without their kind and metadata.
+    /// Returns the add-on's objects, keyed by kind. Their `kind` and `metadata` fields are omitted.
     fn objects(&self, volume_mib: i64) -> Result<Value, Error> {
         let mut objects: Value = serde_saphyr::from_str(include_str!("prometheus/objects.yaml"))
             .expect("the embedded YAML is valid");
@@ -133,7 +134,8 @@ impl Prometheus {
     }
 }
 
-/// The size of the claim that exists. Retention follows it: by the flag's default, Prometheus would delete most of a larger volume's data.
+/// Returns the size of the existing claim in MiB. Prometheus retention is based on this size. If it were
+/// based on the default size instead, Prometheus would delete most of the data on a larger volume.
 fn size_mib(claim: &Value) -> Result<i64, Error> {
     if claim["metadata"]["deletionTimestamp"].is_string() {
         return Err(Error::ClaimTerminating);
@@ -143,7 +145,8 @@ fn size_mib(claim: &Value) -> Result<i64, Error> {
     Ok(size.ok_or(Error::ClaimWithoutSize)?.units() >> 20)
 }
 
-/// The addresses of an Endpoints object, as peers of a NetworkPolicy. A server to which the node has no tunnel dials the pod itself.
+/// Converts the addresses of an Endpoints object to NetworkPolicy peers. The policy must allow the API
+/// servers' addresses, because a server that has no tunnel from the pod's node connects to the pod directly.
 fn address_blocks(endpoints: &Value) -> Vec<Value> {
     let subsets = endpoints["subsets"].as_array().into_iter().flatten();
     let addresses = subsets.filter_map(|subset| subset["addresses"].as_array()).flatten();
@@ -187,6 +190,6 @@ pub async fn is_ready(api: &Api) -> Result<Option<bool>, Error> {
 async fn call(api: &Api, method: Method, collection: &str) -> Result<Option<Value>, kubeconfig::Error> {
     match api.json(method, &format!("{collection}/{NAME}"), None).await {
         Err(kubeconfig::Error::Status(status)) if status.code == 404 => Ok(None),
-        answer => answer.map(Some),
+        response => response.map(Some),
     }
 }

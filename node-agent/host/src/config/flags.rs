@@ -1,4 +1,4 @@
-//! The keys of the configuration are the flags of `kontiki server` and `kontiki agent`, as clap knows them.
+//! Maps configuration keys to the clap flags of `kontiki server` and `kontiki agent`.
 
 use std::{
     collections::BTreeMap,
@@ -11,10 +11,10 @@ use serde_json::Value;
 
 use super::{Config, Error, Role, UPGRADE_KEY, items, scalar};
 
-/// Keys that are no flag: they say which roles the machine has.
+/// Keys that select the machine's roles. They have no corresponding flag.
 const ROLE_KEYS: [&str; 2] = ["server", "no-node"];
 
-/// A fault in a configuration.
+/// A configuration validation error.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum Fault {
@@ -22,18 +22,19 @@ pub enum Fault {
     Key { file: Option<PathBuf>, name: String, error: KeyError },
     #[error("{}", sentence(.0))]
     Flags(clap::Error),
-    #[error("no-node: a machine that joins and is no node needs `server: true`")]
+    #[error("no-node: a machine that joins without running a node requires `server: true`")]
     NoRole,
     #[error("data-dir, agent-data-dir: neither directory may contain the other")]
     NestedDirectories,
     #[error(
-        "listen: this machine reaches its server at 127.0.0.1, so write 0.0.0.0:PORT or [::]:PORT; `advertise` chooses the address for other machines"
+        "listen: this machine connects to its server at 127.0.0.1, so use 0.0.0.0:PORT or [::]:PORT; \
+         `advertise` sets the address for other machines"
     )]
     Listen,
 }
 
 impl Fault {
-    /// The file that contains the fault, if it is in a single key.
+    /// Returns the file that contains the error, if a single key caused it.
     pub fn file(&self) -> Option<&Path> {
         if let Self::Key { file, .. } = self { file.as_deref() } else { None }
     }
@@ -43,11 +44,11 @@ impl Fault {
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum KeyError {
-    #[error("unknown key; the nearest is `{nearest}`")]
+    #[error("unknown key; the closest match is `{nearest}`")]
     Unknown { nearest: String },
     #[error("this key is for servers, and this machine is only a node")]
     ForServers,
-    #[error("this key is for servers, and this machine is only a node; the agent's is `agent-{name}`")]
+    #[error("this key is for servers, and this machine is only a node; use `agent-{name}` for the agent")]
     NeedsAgentPrefix { name: String },
     #[error("this key is for nodes, and this machine is only a server")]
     ForNodes,
@@ -63,27 +64,27 @@ pub enum KeyError {
     Value(clap::Error),
 }
 
-/// The flags of both roles.
+/// The command-line flags of `kontiki server` and `kontiki agent`.
 pub struct Flags {
     server: Command,
     agent: Command,
 }
 
-/// One key.
+/// A configuration key.
 pub struct Key<'a> {
-    /// Its flag; the server's, if both roles have it.
+    /// The corresponding flag. If both roles have the flag, this is the server's definition.
     pub flag: &'a Arg,
-    /// The roles that get it.
+    /// The roles to which the key applies.
     pub roles: Vec<Role>,
 }
 
 impl Flags {
-    /// Takes the definitions of the two subcommands.
+    /// Creates the flag set from the definitions of the two subcommands.
     pub fn new(server: Command, agent: Command) -> Self {
         Self { server, agent }
     }
 
-    /// All keys that are flags, by name.
+    /// Returns all keys that correspond to flags, by name.
     pub fn keys(&self) -> BTreeMap<String, Key<'_>> {
         let mut keys = BTreeMap::new();
         for role in Role::ALL {
@@ -94,7 +95,8 @@ impl Flags {
         keys
     }
 
-    /// Finds unknown keys, keys of a role that the machine does not have, and values that their flag refuses.
+    /// Validates a configuration. Rejects unknown keys, keys for a role that the machine does not run, and
+    /// invalid flag values.
     pub fn check(&self, config: &Config) -> Result<(), Error> {
         let keys = self.keys();
         let mut faults = Vec::new();
@@ -115,7 +117,7 @@ impl Flags {
         Ok(())
     }
 
-    /// The flags of one role, for a configuration that has been checked.
+    /// Returns the command-line arguments for a role. The configuration must have been validated.
     pub fn arguments(&self, config: &Config, role: Role) -> Vec<String> {
         self.of(role).filter_map(|(name, flag)| words(flag, config.get(&name)?).ok()).flatten().collect()
     }
@@ -152,7 +154,7 @@ impl Flags {
             return Err(KeyError::RelativePath);
         }
         match self.parse(role, words(key.flag, value)?) {
-            // What one flag needs of others is checked when all are there.
+            // Dependencies between flags are checked later, on the complete command line.
             Err(why) if why.kind() != ErrorKind::MissingRequiredArgument => Err(KeyError::Value(why)),
             Ok(()) | Err(_) => Ok(()),
         }
@@ -174,13 +176,13 @@ impl Flags {
     }
 }
 
-/// What the flags allow, and an installed machine cannot work with.
+/// Finds settings that are valid as flags but do not work on an installed machine.
 fn contradictions(config: &Config) -> Vec<Fault> {
     let mut faults = Vec::new();
     if config.roles().is_empty() {
         faults.push(Fault::NoRole);
     }
-    // The server's user is given all that is in its directory, which would include the volumes of pods.
+    // The server's user gets ownership of everything in its directory, which would include pod volumes.
     let [server, agent] = Role::ALL.map(|role| operations::files::resolve(&config.data_dir(role)));
     if server.starts_with(&agent) || agent.starts_with(&server) {
         faults.push(Fault::NestedDirectories);
@@ -194,7 +196,8 @@ fn contradictions(config: &Config) -> Vec<Fault> {
     faults
 }
 
-/// The key of a flag. Where the two roles cannot share a value, the agent's key has a prefix.
+/// Returns the configuration key for a flag. If the two roles cannot share a value, the agent's key has the
+/// prefix `agent-`.
 fn key(role: Role, flag: &str) -> Option<String> {
     match (role, flag) {
         (_, "help" | "version" | "clean-up") => None,
@@ -203,7 +206,7 @@ fn key(role: Role, flag: &str) -> Option<String> {
     }
 }
 
-/// A flag with a value as words of a command line.
+/// Converts a flag and its value to command-line arguments.
 fn words(flag: &Arg, value: &Value) -> Result<Vec<String>, KeyError> {
     let long = flag.get_long().unwrap_or_default();
     if matches!(flag.get_action(), ArgAction::SetTrue) {
@@ -212,7 +215,7 @@ fn words(flag: &Arg, value: &Value) -> Result<Vec<String>, KeyError> {
     let values: Option<Vec<String>> = items(value).iter().map(scalar).collect();
     let mut values = values.ok_or(KeyError::Nested)?;
     if values.len() > 1 && !matches!(flag.get_action(), ArgAction::Append) {
-        // Such as the CIDRs of two address families.
+        // For example, dual-stack CIDRs.
         values = vec![values.join(",")];
     }
     Ok(values.iter().map(|value| format!("--{long}={value}")).collect())
@@ -222,7 +225,7 @@ fn switch(value: &Value) -> Result<bool, KeyError> {
     value.as_bool().ok_or(KeyError::NotBoolean)
 }
 
-/// The first paragraph of clap's message; the others are about command lines.
+/// Returns the first paragraph of clap's error message. The rest describes command-line usage.
 fn sentence(error: &clap::Error) -> String {
     let text = error.to_string();
     let lines: Vec<&str> = text.lines().map(str::trim).take_while(|line| !line.is_empty()).collect();
@@ -269,23 +272,23 @@ mod tests {
     }
 
     #[test]
-    fn a_fault_names_its_file_and_its_key() {
+    fn errors_include_the_file_and_key() {
         for (yaml, fault) in [
-            ("clusterCidr: x", "c.yaml: clusterCidr: unknown key; the nearest is `cluster-cidr`"),
-            ("node-lables: x", "the nearest is `node-label`"),
+            ("clusterCidr: x", "c.yaml: clusterCidr: unknown key; the closest match is `cluster-cidr`"),
+            ("node-lables: x", "the closest match is `node-label`"),
             ("listen: 6443", "c.yaml: listen: invalid value '6443'"),
             ("quiet: 1", "c.yaml: quiet: expected true or false"),
             ("data-dir: here", "expected an absolute path"),
-            ("join: a\ndata-dir: /d", "only a node; the agent's is `agent-data-dir`"),
-            ("join: a\nno-node: true", "needs `server: true`"),
+            ("join: a\ndata-dir: /d", "only a node; use `agent-data-dir` for the agent"),
+            ("join: a\nno-node: true", "requires `server: true`"),
             ("upgrade-key: release.key.pub", "upgrade-key: expected a minisign public key"),
             ("token: t", "--join"),
             ("data-dir: /data\nagent-data-dir: /data/agent", "neither directory may contain the other"),
             ("data-dir: /var/lib", "neither directory may contain the other"),
-            ("listen: 10.0.0.1:6443", "write 0.0.0.0:PORT"),
+            ("listen: 10.0.0.1:6443", "use 0.0.0.0:PORT"),
         ] {
-            let said = flags().check(&parse(yaml)).unwrap_err().to_string();
-            assert!(said.contains(fault), "{yaml}: {said}");
+            let message = flags().check(&parse(yaml)).unwrap_err().to_string();
+            assert!(message.contains(fault), "{yaml}: {message}");
         }
     }
 }

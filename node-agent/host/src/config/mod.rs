@@ -1,7 +1,8 @@
-//! The configuration of an installed machine: `/etc/kontiki/config.yaml`, and the additions in `config.yaml.d`.
+//! The configuration of an installed machine: `/etc/kontiki/config.yaml` and the drop-in files in
+//! `config.yaml.d`.
 //!
-//! A key is a flag of `kontiki server` or `kontiki agent`. This module reads and merges the files, and knows only the few keys that say
-//! what the machine is; [`Flags`] knows all.
+//! Each key is a flag of `kontiki server` or `kontiki agent`. This module reads and merges the files, and
+//! interprets only the few keys that describe the machine. [`Flags`] handles all keys.
 
 mod flags;
 
@@ -16,11 +17,11 @@ pub use flags::{Fault, Flags, Key, KeyError};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// Directory of the configuration.
+/// The configuration directory.
 pub const DIR: &str = "/etc/kontiki";
-/// The main file. Only root may read it, as it may hold a token.
+/// The main configuration file. Only root can read it, because it may contain a token.
 pub const FILE: &str = "/etc/kontiki/config.yaml";
-/// Directory of the additions, which are read after the main file in the order of their names.
+/// The directory of drop-in files, which are read after the main file in lexical order.
 pub const ADDITIONS: &str = "/etc/kontiki/config.yaml.d";
 /// The administrator's kubeconfig on a server.
 pub const KUBECONFIG: &str = "/etc/kontiki/kubeconfig";
@@ -28,17 +29,19 @@ pub const KUBECONFIG: &str = "/etc/kontiki/kubeconfig";
 pub const SERVER_DIR: &str = "/var/lib/kontiki";
 /// Default data directory of an agent.
 pub const AGENT_DIR: &str = "/var/lib/kontiki-agent";
-/// Default directory of a cluster that `up` starts.
+/// Default data directory for a `kontiki up` cluster.
 pub const LOCAL_DIR: &str = ".kontiki";
-/// User and group of an installed server: the number after those of the ingress proxy and of cluster DNS.
+/// The UID and GID of an installed server. It is the next number after the IDs of the ingress proxy and
+/// cluster DNS.
 pub const SERVER_USER: u32 = 60_582;
-/// The setting that pins the public key for upgrades. The supervisor reads it, so it is not a flag of either role.
+/// The setting that pins the public key for upgrades. The supervisor reads it, so it is not a flag of either
+/// role.
 pub const UPGRADE_KEY: &str = "upgrade-key";
 
-/// Largest file that is read, in bytes.
+/// Maximum size of a configuration file, in bytes.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
-/// Why the configuration cannot be used.
+/// An error from loading or validating the configuration.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum Error {
@@ -71,10 +74,10 @@ pub enum Role {
 }
 
 impl Role {
-    /// Both, in the order in which they start.
+    /// Both roles, in startup order.
     pub const ALL: [Self; 2] = [Self::Server, Self::Agent];
 
-    /// Its subcommand.
+    /// Returns the name of the role's subcommand.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Server => "server",
@@ -89,7 +92,7 @@ impl fmt::Display for Role {
     }
 }
 
-/// Keys with their values.
+/// A set of configuration keys and values.
 #[derive(Clone, Debug, Default)]
 pub struct Config {
     settings: BTreeMap<String, Setting>,
@@ -98,27 +101,27 @@ pub struct Config {
 #[derive(Clone, Debug)]
 struct Setting {
     value: Value,
-    /// The file that set it last, for error messages.
+    /// The file that last set the value, for error messages.
     origin: Option<PathBuf>,
 }
 
 impl Config {
-    /// The main file with its additions; empty if there are none.
+    /// Loads the main file and its drop-ins. Missing files are treated as empty.
     pub fn load() -> Result<Self, Error> {
         Self::load_file(Path::new(FILE))
     }
 
-    /// The same, or `None` on a machine without the main file.
+    /// Loads the configuration, or returns `None` if the main file does not exist.
     pub fn installed() -> Result<Option<Self>, Error> {
         Path::new(FILE).exists().then(Self::load).transpose()
     }
 
-    /// Any main file, with the additions in the directory of its name and `.d`.
+    /// Loads `file` and the drop-ins in `<file>.d`.
     pub fn load_file(file: &Path) -> Result<Self, Error> {
         Self::parse(&read(file)?, file)?.with_additions(file)
     }
 
-    /// Takes this for the contents of the main file `file`, and applies the additions.
+    /// Applies the drop-ins in `<file>.d`, treating `self` as the contents of `file`.
     pub(crate) fn with_additions(mut self, file: &Path) -> Result<Self, Error> {
         let mut dir = file.as_os_str().to_owned();
         dir.push(".d");
@@ -136,20 +139,20 @@ impl Config {
         Ok(self)
     }
 
-    /// The text of one file. Errors name `origin`.
+    /// Parses the contents of one file. `origin` is used in error messages.
     pub fn parse(yaml: &str, origin: &Path) -> Result<Self, Error> {
         let mut config = Self::default();
         config.add(yaml, origin)?;
         Ok(config)
     }
 
-    /// A key replaces what earlier files have, `key+` appends to it, and a key without a value removes it.
+    /// Merges one file: `key` replaces the earlier value, `key+` appends to it, and a null value removes it.
     fn add(&mut self, yaml: &str, origin: &Path) -> Result<(), Error> {
-        // So that `off` and `no` stay words.
+        // Parse `off` and `no` as strings.
         let options = serde_saphyr::options! { strict_booleans: true };
         let parsed: Option<BTreeMap<String, Value>> =
             serde_saphyr::from_slice_with_options(yaml.as_bytes(), options).map_err(|why| {
-                // The further lines quote the file, which may hold a token.
+                // The remaining lines quote the file, which may contain a token.
                 let message = why.to_string().lines().next().unwrap_or_default().to_owned();
                 Error::Syntax { path: origin.to_owned(), message }
             })?;
@@ -167,7 +170,7 @@ impl Config {
         Ok(())
     }
 
-    /// One line for each key.
+    /// Serializes the configuration with one line per key.
     pub fn to_yaml(&self) -> String {
         self.iter().map(|(key, value)| line(key, value)).collect()
     }
@@ -182,7 +185,7 @@ impl Config {
         self.settings.get(key).map(|setting| &setting.value)
     }
 
-    /// The value of a key as its flag gets it: a list is joined with commas.
+    /// Returns the value of a key in flag syntax: a list is joined with commas.
     pub fn text(&self, key: &str) -> Option<String> {
         let values: Option<Vec<String>> = items(self.get(key)?).iter().map(scalar).collect();
         values.filter(|values| !values.is_empty()).map(|values| values.join(","))
@@ -198,17 +201,18 @@ impl Config {
         self.settings.remove(key);
     }
 
-    /// The file that a key is from.
+    /// Returns the file that set a key.
     pub fn origin(&self, key: &str) -> Option<&Path> {
         self.settings.get(key)?.origin.as_deref()
     }
 
-    /// What this machine runs, the server first.
+    /// Returns the roles that this machine runs, server first.
     pub fn roles(&self) -> Vec<Role> {
         Role::ALL.into_iter().filter(|role| self.has(*role)).collect()
     }
 
-    /// Whether this machine runs that role. One that joins no cluster is the first server of its own.
+    /// Whether this machine runs `role`. A machine that does not join a cluster is the first server of a new
+    /// one.
     pub fn has(&self, role: Role) -> bool {
         let is_on = |key: &str| self.get(key) == Some(&Value::Bool(true));
         match role {
@@ -238,24 +242,26 @@ impl Config {
     }
 }
 
-/// Whether a command without `--data-dir` means the cluster that `up` started in the working directory. For root, an installed machine
-/// comes first: that directory may be left from a trial, or be another user's.
-pub fn means_local_cluster() -> bool {
+/// Returns whether a command without `--data-dir` targets the cluster that `kontiki up` started in the
+/// working directory. When run as root, an installed server or node takes precedence, because the local
+/// cluster's directory may be left over from a trial or belong to another user.
+pub fn targets_local_cluster() -> bool {
     Path::new(LOCAL_DIR).exists() && fs::File::open(FILE).is_err()
 }
 
-/// The directory of the cluster from `up` that a command means, or `None` if it means this machine.
+/// Returns the directory of the local (`up`) cluster that a command targets, or `None` if it targets this
+/// machine's installation.
 pub fn find_local_cluster(data_dir: Option<PathBuf>) -> Option<PathBuf> {
     let installed = Config::installed().ok().flatten().map(|config| config.data_dir(Role::Server));
     data_dir
-        .or_else(|| means_local_cluster().then(|| LOCAL_DIR.into()))
+        .or_else(|| targets_local_cluster().then(|| LOCAL_DIR.into()))
         .filter(|dir| Some(dir) != installed.as_ref())
 }
 
-/// The data directory and the API port for a command that talks to a server of this machine: those that are given, else those of the
-/// installed server or of the [local cluster](means_local_cluster).
+/// Returns the data directory and API port for a command that connects to a server on this machine. Unset
+/// arguments default to the values of the installed server or the [local cluster](targets_local_cluster).
 pub fn find_server(data_dir: Option<PathBuf>, port: Option<u16>) -> Result<(PathBuf, Option<u16>), Error> {
-    let Some(dir) = data_dir.or_else(|| means_local_cluster().then(|| LOCAL_DIR.into())) else {
+    let Some(dir) = data_dir.or_else(|| targets_local_cluster().then(|| LOCAL_DIR.into())) else {
         return match Config::installed()? {
             Some(config) if config.has(Role::Server) => {
                 Ok((config.data_dir(Role::Server), port.or(Some(config.api_port()))))
@@ -270,7 +276,7 @@ pub fn find_server(data_dir: Option<PathBuf>, port: Option<u16>) -> Result<(Path
     Ok((dir, port.or(installed.map(|config| config.api_port()))))
 }
 
-/// The text of a file; empty if there is none.
+/// Reads a configuration file. A missing file is treated as empty.
 pub(crate) fn read(path: &Path) -> Result<String, Error> {
     if fs::metadata(path).is_ok_and(|file| file.len() > FILE_BYTES_MAX) {
         return Err(Error::TooLarge(path.to_owned()));
@@ -285,8 +291,8 @@ pub(crate) fn read(path: &Path) -> Result<String, Error> {
     }
 }
 
-/// The text of a file with these keys set, or removed where their value is null. Comments and other keys stay as they are, unless the
-/// file is written in a style that cannot be edited line by line.
+/// Returns `text` with `settings` applied. A null value removes its key. Comments and other keys are
+/// preserved, unless the YAML style does not allow line-by-line editing.
 pub(crate) fn edit(text: &str, settings: &Config, origin: &Path) -> Result<String, Error> {
     let mut wanted = Config::parse(text, origin)?;
     let mut edited: String = text.lines().flat_map(|line| [line, "\n"]).collect();
@@ -311,7 +317,7 @@ pub(crate) fn edit(text: &str, settings: &Config, origin: &Path) -> Result<Strin
     Ok(if is_right { edited } else { wanted.to_yaml() })
 }
 
-/// Without quotes where that means the same; else as JSON, which is YAML.
+/// Formats one YAML line. The value is unquoted if that round-trips, and otherwise JSON, which is valid YAML.
 fn line(key: &str, value: &Value) -> String {
     let plain = value.as_str().map(|text| format!("{key}: {text}\n"));
     let is_same =
@@ -327,7 +333,7 @@ fn scalar(value: &Value) -> Option<String> {
     }
 }
 
-/// A value as a list. The entries of a map become `key=value`.
+/// Converts a value to a list. Map entries become `key=value`.
 fn items(value: &Value) -> Vec<Value> {
     let pair = |(key, value): (&String, &Value)| match value {
         Value::Null => Value::from(format!("{key}=")),
@@ -350,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn additions_replace_append_and_remove_in_the_order_of_their_names() {
+    fn drop_ins_replace_append_and_remove_in_lexical_order() {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir(dir.path().join("config.yaml.d")).unwrap();
         for (name, text) in [
@@ -368,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_that_joins_is_a_node_unless_it_says_otherwise() {
+    fn a_joining_machine_is_a_node_by_default() {
         for (yaml, roles) in [
             ("", &Role::ALL[..]),
             ("no-node: true", &[Role::Server][..]),

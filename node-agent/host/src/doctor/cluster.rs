@@ -1,4 +1,4 @@
-//! The checks of the cluster, as this machine sees it.
+//! Cluster health checks, from this machine's point of view.
 
 use kontiki::store::clock::now_unix_ms;
 use operations::{
@@ -14,7 +14,7 @@ use crate::{
     status::{self, Server, State},
 };
 
-/// Most nodes that get a finding of their own.
+/// Maximum number of nodes that are reported individually.
 const NODE_FINDINGS_MAX: usize = 10;
 
 pub(super) fn servers(subject: &Subject) -> Result<Verdict, Skip> {
@@ -24,11 +24,8 @@ pub(super) fn servers(subject: &Subject) -> Result<Verdict, Skip> {
     }
     let mut findings: Vec<Finding> = status.servers.iter().filter_map(server_finding).collect();
     if let Some(address) = status.virtual_ip.filter(|_| !status.virtual_ip_answers) {
-        let problem = format!("No server answers at the virtual IP {address}");
-        findings.push(Finding::new(
-            problem,
-            format!("{JOURNAL}   # on the leader, which `kontiki status` names"),
-        ));
+        let problem = format!("No server responds at the virtual IP {address}");
+        findings.push(Finding::new(problem, format!("{JOURNAL}   # on the leader, see `kontiki status`")));
     }
     Ok(Verdict::new(format!("{0} of {0} ready", status.servers.len()), findings))
 }
@@ -40,32 +37,32 @@ fn server_finding(Server { member, address, state }: &Server) -> Option<Finding>
     let (problem, remedy) = match state {
         State::Ready => return None,
         State::NoSpace => (
-            "refuses writes: its store is out of space (alarm NOSPACE)".to_owned(),
+            "rejects writes: its store is out of space (alarm NOSPACE)".to_owned(),
             "df -h   # on that server: free or add disk space, and writes resume; do not delete the store's files".to_owned(),
         ),
         State::NotReady => (
-            "is not ready: it needs a majority of the servers, and a disk that works".to_owned(),
-            "kontiki status   # start those that are down; if most are lost for good: kontiki restore --from-survivor"
+            "is not ready: it needs a majority of the servers and a working disk".to_owned(),
+            "kontiki status   # start the stopped servers; if a majority is permanently lost: kontiki restore --from-survivor"
                 .to_owned(),
         ),
-        State::Unreachable(why) if is_own => (format!("does not answer ({why})"), JOURNAL.to_owned()),
+        State::Unreachable(why) if is_own => (format!("does not respond ({why})"), JOURNAL.to_owned()),
         State::PeerPortClosed => {
             let url = member.as_ref().map_or("", |member| member.peer_url.as_str());
             (
-                format!("does not answer other servers at {url}"),
+                format!("does not respond to other servers at {url}"),
                 "nft list ruleset   # on both: open that port".to_owned(),
             )
         }
         State::WrongClock(why) => (
             format!("cannot be used, because a clock is wrong or a certificate has expired ({why})"),
-            "timedatectl set-ntp true   # on both; Kontiki recovers once the clocks are right".to_owned(),
+            "timedatectl set-ntp true   # on both; Kontiki recovers once the clocks are correct".to_owned(),
         ),
         State::Untrusted(why) => (
-            format!("refuses this machine's certificate, or has one of another CA ({why})"),
+            format!("rejects this machine's certificate, or has a certificate from another CA ({why})"),
             "kontiki install --join ADDRESS --token TOKEN   # if the clocks agree".to_owned(),
         ),
         State::Unreachable(why) => (
-            format!("does not answer ({why}): it is down, or a firewall is in the way"),
+            format!("does not respond ({why}): it is down or blocked by a firewall"),
             "kontiki doctor   # on that server; if it has moved, here: kontiki install --join ADDRESS".to_owned(),
         ),
     };
@@ -73,7 +70,7 @@ fn server_finding(Server { member, address, state }: &Server) -> Option<Finding>
     Some(Finding::new(format!("{server} {problem}"), remedy))
 }
 
-/// A server reports on all nodes, a node on itself.
+/// Checks node health. A server reports on all nodes, and a node only on itself.
 pub(super) fn nodes(subject: &Subject) -> Result<Verdict, Skip> {
     subject.api()?;
     let status = subject.status()?;
@@ -86,12 +83,13 @@ pub(super) fn nodes(subject: &Subject) -> Result<Verdict, Skip> {
             let remedy = match subject.local {
                 Some(_) => JOURNAL.to_owned(),
                 None => format!(
-                    "kontiki doctor   # on {name}; if it is gone for good: kubectl delete node {name}"
+                    "kontiki doctor   # on {name}; if it is permanently lost: kubectl delete node {name}"
                 ),
             };
             findings.push(Finding::new(format!("The node {name} is not ready"), remedy));
         } else if !node.pressures.is_empty() {
-            let problem = format!("The node {name} has {}, and evicts pods", node.pressures.join(" and "));
+            let problem =
+                format!("The node {name} has {} and is evicting pods", node.pressures.join(" and "));
             findings.push(Finding::new(problem, format!("kubectl describe node {name}")));
         }
     }
@@ -107,11 +105,11 @@ pub(super) fn backups(subject: &Subject) -> Result<Verdict, Skip> {
     subject.has(Role::Server)?;
     let backup = subject.status()?.backup.as_ref().ok_or(Skip::NoBackup)?;
     let last = backup.last.as_ref().map_or_else(
-        || "none was made yet".to_owned(),
-        |made| format!("the last was made {}", status::age(made)),
+        || "no backup exists yet".to_owned(),
+        |made| format!("the last backup was created {}", status::age(made)),
     );
     let problem = match &backup.failure {
-        Some(why) => Some(format!("Backups to {} fail ({why}), and {last}", backup.location)),
+        Some(why) => Some(format!("Backups to {} are failing ({why}), and {last}", backup.location)),
         None => backup.is_overdue(now_unix_ms()).then(|| format!("A backup is overdue: {last}")),
     };
     let schedule = if backup.interval_s == 0 { "; there is no schedule" } else { "" };
@@ -126,18 +124,18 @@ pub(super) fn upgrade(subject: &Subject) -> Result<Verdict, Skip> {
     subject.api()?;
     let Some((phase, message)) = &subject.status()?.upgrade else { return Ok(Verdict::new("none", None)) };
     Ok(match phase {
-        Phase::Finalized | Phase::RolledBack => Verdict::new(format!("the last one is {phase:?}"), None),
-        Phase::Upgraded => Verdict::new("done; `kontiki upgrade --finalize` ends it", None),
+        Phase::Finalized | Phase::RolledBack => Verdict::new(format!("the last upgrade is {phase:?}"), None),
+        Phase::Upgraded => Verdict::new("done; run `kontiki upgrade --finalize` to finalize it", None),
         Phase::Preparing | Phase::Upgrading | Phase::RollingBack | Phase::Finalizing => {
             let problem = format!("An upgrade has not finished: it is {phase:?} ({message})");
             let can_return = matches!(phase, Phase::Preparing | Phase::Upgrading);
-            let way_back = if can_return { "   # if it stays there: kontiki upgrade --rollback" } else { "" };
+            let way_back = if can_return { "   # if it is stuck: kontiki upgrade --rollback" } else { "" };
             Verdict::new("", [Finding::new(problem, format!("kontiki upgrade --status{way_back}"))])
         }
     })
 }
 
-/// A rotation advances only while its command runs.
+/// Reports an incomplete key rotation. A rotation makes progress only while `kontiki rotate` runs.
 pub(super) fn rotation(subject: &Subject) -> Result<Verdict, Skip> {
     subject.has(Role::Server)?;
     let (api, access) = (subject.api()?, subject.access()?);
@@ -146,15 +144,15 @@ pub(super) fn rotation(subject: &Subject) -> Result<Verdict, Skip> {
         match probe::wait(access.get::<Overview>(api, &path))? {
             Ok(overview) if overview.phase.is_none() => break,
             Ok(_) => {
-                let problem = format!("The rotation of the {key} has begun and is not complete");
+                let problem = format!("The rotation of the {key} is incomplete");
                 return Ok(Verdict::new("", [Finding::new(problem, format!("kontiki rotate {key}"))]));
             }
-            // That of another key is under way.
+            // A different key is being rotated.
             Err(Refused { code: 409, .. }) => {}
             Err(why) => return Err(why.into()),
         }
     }
-    Ok(Verdict::new("none is under way", None))
+    Ok(Verdict::new("none in progress", None))
 }
 
 /// The part of the console's overview that is printed.
@@ -170,7 +168,8 @@ struct Problem {
     cause: String,
 }
 
-/// Reports only warnings: a tenant's mistake is not a fault of this machine.
+/// Reports problems from the cluster overview as warnings only, because a tenant's mistake does not make this
+/// machine unhealthy.
 pub(super) fn overview(subject: &Subject) -> Result<Verdict, Skip> {
     subject.has(Role::Server)?;
     let (api, access) = (subject.api()?, subject.access()?);

@@ -1,4 +1,4 @@
-//! The check that the data directories belong to this machine and to the cluster that answers.
+//! Checks that the data directories belong to this machine and to the cluster that it connects to.
 
 use operations::{
     identity::{self, Mismatch},
@@ -15,21 +15,21 @@ pub(super) fn check(subject: &Subject) -> Result<Verdict, Skip> {
         .roles()
         .into_iter()
         .find_map(|role| identity::diagnose(&subject.config.data_dir(role)));
-    let finding = local.or_else(|| ask_cluster(subject)).map(|mismatch| {
+    let finding = local.or_else(|| verify_with_cluster(subject)).map(|mismatch| {
         let remedy = if matches!(mismatch, Mismatch::OtherCluster(_)) {
             "kontiki restore LOCATION --key-file FILE   # on a server"
         } else if matches!(mismatch, Mismatch::ReplacedCluster(_)) {
             "kontiki reset-server --join ADDRESS --token TOKEN   # on each old server"
         } else {
-            "kontiki adopt   # only if the other machine is switched off for good"
+            "kontiki adopt   # only if the other machine is permanently shut down"
         };
         Finding::new(mismatch.to_string(), remedy)
     });
     Ok(Verdict::new("the data belongs to this machine", finding))
 }
 
-/// Other checks report a server that does not answer.
-fn ask_cluster(subject: &Subject) -> Option<Mismatch> {
+/// Verifies the node's identity against the cluster. An unreachable server is reported by other checks.
+fn verify_with_cluster(subject: &Subject) -> Option<Mismatch> {
     let node = subject.node.as_ref()?;
     let (client, address) = (node_client(node).ok()?, subject.api().ok()?);
     let verified =

@@ -1,4 +1,4 @@
-//! The checks that need nothing but this machine.
+//! Checks of the local machine that do not need a cluster.
 
 use std::{
     fs::{self, File},
@@ -20,15 +20,16 @@ use crate::{
     service::{UNIT, node_client},
 };
 
-/// Twice the free space at which the store refuses writes.
+/// Twice the free space below which the store rejects writes.
 const FREE_BYTES_MIN: u64 = 512 << 20;
-/// A layer of an image may have this many files.
+/// Minimum free inodes. A single image layer can contain this many files.
 const FREE_INODES_MIN: u64 = 5000;
-/// Synced writes whose median is taken.
+/// Number of fsync samples from which the median is computed.
 const SYNCS: usize = 15;
-/// Every write of the API waits for a sync, and the store's heartbeats are 100 ms apart.
+/// Maximum acceptable fsync latency. Every API write waits for an fsync, and the store's heartbeat interval
+/// is 100 ms.
 const SYNC_MAX: Duration = Duration::from_millis(100);
-/// What the rules for pods and Services need of nftables.
+/// Exercises the nftables features that the pod and Service rules require.
 const NFT_PROBE: &str = "add table inet t; add chain inet t c { type nat hook postrouting priority 100; }; \
                          add rule inet t c ct state new fib saddr type local masquerade";
 
@@ -54,7 +55,8 @@ pub(super) fn config(subject: &Subject) -> Result<Verdict, Skip> {
     Ok(Verdict::new(config::FILE, findings))
 }
 
-/// A missing key is not a finding: the machine is healthy, and can still be upgraded by hand.
+/// Reports the pinned upgrade key. A missing key is not a problem: the machine is healthy and can still be
+/// upgraded manually.
 pub(super) fn upgrade_key(subject: &Subject) -> Result<Verdict, Skip> {
     subject.installed()?;
     Ok(Verdict::new(crate::upgrade::signature::UpgradeKey::pinned()?.to_string(), None))
@@ -73,7 +75,7 @@ pub(super) fn kernel(subject: &Subject) -> Result<Verdict, Skip> {
     }
     let finding = |what| {
         Finding::new(
-            format!("The kernel has no {what}: boot one of your distribution's"),
+            format!("The kernel does not support {what}: boot a kernel from your distribution"),
             "ls /boot/vmlinuz*",
         )
     };
@@ -116,12 +118,12 @@ pub(super) fn programs(subject: &Subject) -> Result<Verdict, Skip> {
         } else {
             format!("apt-get install {package}")
         };
-        Finding::new(format!("A node needs the program `{binary}`"), remedy)
+        Finding::new(format!("A node needs the binary `{binary}`"), remedy)
     });
     Ok(Verdict::new(names.join(", "), findings))
 }
 
-/// Devices and rules are made in a network namespace that ends with the command.
+/// Checks for the required kernel modules by creating devices and rules in a temporary network namespace.
 pub(super) fn modules(subject: &Subject) -> Result<Verdict, Skip> {
     subject.has(Role::Agent)?;
     probe::run(&["unshare", "--net", "true"])?;
@@ -145,18 +147,18 @@ pub(super) fn modules(subject: &Subject) -> Result<Verdict, Skip> {
         missing.push("overlay");
     }
     let finding = |modules| {
-        let problem = format!("The kernel cannot use {modules}; after an update of the kernel, reboot");
+        let problem = format!("The kernel cannot use {modules}; reboot if the kernel was updated");
         Finding::new(problem, format!("modprobe --all {modules}"))
     };
     Ok(Verdict::new(tried.join(", "), missing.into_iter().map(finding)))
 }
 
 pub(super) fn disk_space(subject: &Subject) -> Result<Verdict, Skip> {
-    let (mut seen, mut findings) = (Vec::new(), Vec::new());
+    let (mut observed, mut findings) = (Vec::new(), Vec::new());
     for role in subject.config.roles() {
         let wanted = subject.config.data_dir(role);
         let dir = wanted.ancestors().find(|dir| dir.exists()).unwrap_or(&wanted);
-        let disk = statvfs(dir).map_err(|why| failed("look at", dir)(why.into()))?;
+        let disk = statvfs(dir).map_err(|why| failed("inspect", dir)(why.into()))?;
         let (free, dir) = (disk.f_bavail.saturating_mul(disk.f_frsize), dir.display());
         let eviction =
             subject.node.iter().filter(|_| role == Role::Agent).flat_map(|node| &node.eviction_hard);
@@ -165,7 +167,7 @@ pub(super) fn disk_space(subject: &Subject) -> Result<Verdict, Skip> {
             disk.f_blocks.saturating_mul(disk.f_frsize),
             thresholds.map(|(_, text)| text.as_str()),
         );
-        seen.push(format!("{} MiB free in {dir}", free >> 20));
+        observed.push(format!("{} MiB free in {dir}", free >> 20));
         if free < needed {
             let problem = format!(
                 "Only {} MiB are free in {dir}, and the {role} needs {} MiB",
@@ -185,14 +187,15 @@ pub(super) fn disk_space(subject: &Subject) -> Result<Verdict, Skip> {
             ));
         }
     }
-    seen.dedup();
-    Ok(Verdict::new(seen.join(", "), findings))
+    observed.dedup();
+    Ok(Verdict::new(observed.join(", "), findings))
 }
 
-/// Thresholds that are no percentages show as `DiskPressure` in the check of the nodes.
+/// Returns the free space required on a disk of `size` bytes. Absolute eviction thresholds are ignored here:
+/// the node check reports them as `DiskPressure`.
 fn needed_bytes<'a>(size: u64, eviction_thresholds: impl Iterator<Item = &'a str>) -> u64 {
     let percents = eviction_thresholds.filter_map(|text| text.strip_suffix('%')?.parse::<u64>().ok());
-    // 100 % switches a threshold off.
+    // 100% disables a threshold.
     percents
         .filter(|percent| *percent < 100)
         .map(|percent| size / 100 * percent)
@@ -206,33 +209,30 @@ pub(super) fn disk_speed(subject: &Subject) -> Result<Verdict, Skip> {
     let median = match median_sync(&path) {
         Ok(median) => median,
         Err(why) if matches!(why.kind(), io::ErrorKind::Unsupported | io::ErrorKind::NotFound) => {
-            return Err(failed("make a temporary file in", &path)(why).into());
+            return Err(failed("create a temporary file in", &path)(why).into());
         }
         Err(why) => {
             let remedy = format!("findmnt -T {dir}; dmesg --level err,warn | tail");
-            return Ok(Verdict::new(
-                "",
-                [Finding::new(format!("Nothing can be written in {dir}: {why}"), remedy)],
-            ));
+            return Ok(Verdict::new("", [Finding::new(format!("Cannot write to {dir}: {why}"), remedy)]));
         }
     };
-    let seen = format!("a synced write in {dir} takes {median:.1?}");
+    let observed = format!("a synced write in {dir} takes {median:.1?}");
     let slow = (median > SYNC_MAX).then(|| {
-        Finding::new(format!("{seen}: the store needs an SSD that nothing else keeps busy"), "vmstat 1 5")
+        Finding::new(format!("{observed}: the store needs an SSD without other heavy I/O"), "vmstat 1 5")
     });
-    Ok(Verdict::new(seen, slow))
+    Ok(Verdict::new(observed, slow))
 }
 
-/// The file has no name, so nothing is left if this is killed.
+/// Measures the median fsync latency. Uses `O_TMPFILE`, so no file is left if the process is killed.
 fn median_sync(dir: &Path) -> io::Result<Duration> {
     let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
     let mut file = File::from(rustix::fs::open(dir, flags, Mode::RUSR | Mode::WUSR)?);
     let mut times = Vec::new();
     for _ in 0..SYNCS {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         file.write_all(&[1; 4096])?;
         file.sync_data()?;
-        times.push(begun.elapsed());
+        times.push(started_at.elapsed());
     }
     times.sort();
     Ok(times[SYNCS / 2])
@@ -242,11 +242,11 @@ pub(super) fn ports(subject: &Subject) -> Result<Verdict, Skip> {
     subject.installed()?;
     let findings = install::taken_ports(&subject.config).into_iter().map(|(port, what)| {
         Finding::new(
-            format!("Another program has port {port}, for {what}: stop it"),
+            format!("Another process is using port {port}, needed for {what}: stop it"),
             format!("ss -tlnp sport = {port}"),
         )
     });
-    Ok(Verdict::new("no other program has Kontiki's", findings))
+    Ok(Verdict::new("no conflicts", findings))
 }
 
 pub(super) fn certificates(subject: &Subject) -> Result<Verdict, Skip> {
@@ -267,13 +267,13 @@ pub(super) fn certificates(subject: &Subject) -> Result<Verdict, Skip> {
             Err(_) => {}
         }
     }
-    // `up` issues the certificates of its nodes at every start.
+    // `kontiki up` reissues node certificates on every start.
     if let (Some(node), None) = (&subject.node, &subject.local) {
         let (ca, serving) = (node.ca.display(), node.server_certificate.display());
         files.extend([
             (node.ca.clone(), format!("scp SERVER:{}/pki/ca.crt {ca} && {RESTART}", config::SERVER_DIR)),
             (node.client_certificate.clone(), REJOIN.to_owned()),
-            // An agent that starts without one asks for it.
+            // An agent that starts without a serving certificate requests a new one.
             (node.server_certificate.clone(), format!("rm -f {serving} && {RESTART}")),
         ]);
     }
@@ -312,7 +312,7 @@ pub(super) fn service(subject: &Subject) -> Result<Verdict, Skip> {
     }
     subject.installed()?;
     let mut findings = Vec::new();
-    // Another service manager may run it.
+    // The service may run under a service manager other than systemd.
     if let Ok(unit) = probe::run(&["systemctl", "show", "--property=ActiveState,UnitFileState", UNIT]) {
         let has = |wanted: &str| unit.lines().any(|line| line == wanted);
         if has("UnitFileState=disabled") {
@@ -325,8 +325,8 @@ pub(super) fn service(subject: &Subject) -> Result<Verdict, Skip> {
     }
     let roles = &subject.status()?.roles;
     findings.extend(roles.iter().filter_map(|of| Some(Finding::new(of.problem.as_ref()?, JOURNAL))));
-    let seen: Vec<String> = roles.iter().map(|of| format!("the {} is ready", of.role)).collect();
-    Ok(Verdict::new(seen.join(", "), findings))
+    let observed: Vec<String> = roles.iter().map(|of| format!("the {} is ready", of.role)).collect();
+    Ok(Verdict::new(observed.join(", "), findings))
 }
 
 fn has_wireguard(subject: &Subject) -> bool {
@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_is_reported_outside_its_life_and_shortly_before_its_end() {
+    fn a_certificate_is_reported_outside_its_validity_and_near_expiry() {
         const DAY: i64 = 86_400;
         for (days, today, is_fine) in
             [(365, -1, false), (365, 330, true), (365, 340, false), (365, 365, false), (10, 8, true)]

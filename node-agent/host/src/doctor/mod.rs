@@ -1,18 +1,19 @@
-//! `kontiki doctor`: tries what a server or a node needs, and says what is wrong and how to mend it.
+//! `kontiki doctor`: checks the requirements of a server or node, and reports each problem and how to fix it.
 //!
 //! ```text
 //!   machine   kernel, cgroups, programs, ports, disks, certificates, the service
 //!   identity  cloned disks, and a different cluster at the same address
-//!   network   firewall, clock, pods of other nodes, MTU, DNS, registries
+//!   network   firewall, clock, pods on other nodes, MTU, DNS, registries
 //!   cluster   servers, nodes, backups, upgrade, rotation, the problems in the overview
 //!   volumes   missing data, the trash
-//!   local     what differs for a cluster from `kontiki up`
-//!   probe     one command, one request, one ping
-//!   bundle    an archive for whoever helps, without secrets
+//!   local     adaptations for a `kontiki up` cluster
+//!   probe     commands, HTTP requests and pings with timeouts
+//!   bundle    a support bundle with secrets redacted
 //! ```
 //!
-//! No check changes the machine or the cluster. One that needs the API is skipped while it is down. Each runs on a thread of its own,
-//! which is left behind if it does not end in time: a call to a disk that hangs cannot be cancelled.
+//! Checks never modify the machine or the cluster. Checks that need the API are skipped while it is down.
+//! Each check runs on its own thread, which is abandoned on timeout, because I/O on a hung disk cannot be
+//! canceled.
 
 mod bundle;
 mod cluster;
@@ -42,14 +43,14 @@ use crate::{
     status::{self, Access, Status},
 };
 
-/// Longest that a check takes. All run at once.
+/// Timeout for each check. All checks run concurrently.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(45);
 /// The command that shows why a process has failed.
 const JOURNAL: &str = "journalctl --unit kontiki --lines 50";
-/// The command that starts the server and the agent anew. Containers go on.
+/// The command that restarts the server and the agent. Containers keep running.
 const RESTART: &str = "systemctl restart kontiki";
 
-/// Why a check does not apply, or could not be made.
+/// The reason why a check does not apply or could not run.
 #[derive(Debug, thiserror::Error)]
 enum Skip {
     #[error(transparent)]
@@ -76,19 +77,19 @@ enum Skip {
     NotJoined,
     #[error("no server is ready")]
     NoServer,
-    #[error("this server has made none yet")]
+    #[error("this server has not created a backup yet")]
     NoBackup,
-    #[error("no server says its time")]
+    #[error("no server reports its time")]
     NoServerTime,
     #[error("no other node is ready")]
     NoOtherNode,
-    #[error("the pods of no other node are reached")]
+    #[error("no pods on other nodes are reachable")]
     NoPodReached,
     #[error("{summary}")]
     BehindNat { summary: String },
-    #[error("the pod network is that of another container runtime")]
+    #[error("an external container runtime manages the pod network")]
     ExternalNetwork,
-    #[error("another container runtime pulls the images")]
+    #[error("an external container runtime pulls the images")]
     ExternalPulls,
     #[error("the built-in DNS is disabled")]
     DnsDisabled,
@@ -100,13 +101,13 @@ enum Skip {
     Volumes(#[from] Box<crate::volumes::Error>),
     #[error(transparent)]
     UpgradeKey(#[from] crate::upgrade::signature::Error),
-    #[error("no mirror is set, and Docker Hub is not reached")]
+    #[error("no mirror is configured, and Docker Hub is unreachable")]
     Offline(#[source] probe::Error),
 }
 
 type Check = fn(&Subject) -> Result<Verdict, Skip>;
 
-/// Causes come before their effects, so the first finding is the one to begin with.
+/// All checks, ordered with causes before effects, so the first finding is the one to fix first.
 const CHECKS: &[(&str, Check)] = &[
     ("config", machine::config),
     ("identity", identity::check),
@@ -138,21 +139,22 @@ const CHECKS: &[(&str, Check)] = &[
     ("overview", cluster::overview),
 ];
 
-/// What the checks have found. It is displayed with one line for each, and two for each finding.
-/// The alternate form, `{:#}`, omits the warnings, which can quote the output of containers.
+/// The results of all checks, displayed as one line per check and two per finding. The alternate form,
+/// `{:#}`, omits warnings, which can quote container output.
 pub struct Report {
     subject: Arc<Subject>,
     checks: Vec<(&'static str, Result<Verdict, Skip>)>,
 }
 
-/// Runs all checks, as root. `flags` are the keys that the configuration may have. Blocks.
+/// Runs all checks. `flags` defines the valid configuration keys. Requires root, and blocks the calling
+/// thread.
 pub fn examine(flags: &Flags) -> Report {
     let subject = Arc::new(Subject::load(flags));
     let checks = run(&subject, CHECKS, CHECK_TIMEOUT);
     Report { subject, checks }
 }
 
-/// Runs the checks on the cluster that `up` started in a directory. Blocks.
+/// Runs all checks against the `kontiki up` cluster in `data_dir`. Blocks the calling thread.
 pub fn examine_local(data_dir: &Path) -> Result<Report, crate::local::Error> {
     let subject = Arc::new(local::Local::subject(data_dir)?);
     let mut checks = run(&subject, CHECKS, CHECK_TIMEOUT);
@@ -164,7 +166,7 @@ pub fn examine_local(data_dir: &Path) -> Result<Report, crate::local::Error> {
 }
 
 impl Report {
-    /// How many findings there are. Warnings do not count.
+    /// Returns the number of findings, excluding warnings.
     pub fn findings(&self) -> usize {
         self.checks.iter().filter_map(|(_, verdict)| verdict.as_ref().ok()).map(|of| of.findings.len()).sum()
     }
@@ -183,7 +185,7 @@ impl fmt::Display for Report {
                     }
                 }
                 Ok(verdict) if verdict.findings.is_empty() => {
-                    writeln!(f, "ok    {name:<14}{}", verdict.seen)?
+                    writeln!(f, "ok    {name:<14}{}", verdict.observed)?
                 }
                 Ok(verdict) => {
                     for Finding { problem, remedy } in &verdict.findings {
@@ -205,13 +207,13 @@ fn run(
     let mut started = Vec::new();
     for &(name, check) in checks {
         let (subject, (sender, receiver)) = (Arc::clone(subject), mpsc::sync_channel(1));
-        // Without a thread the sender is dropped, and the check is reported as not finished.
+        // If the thread cannot be spawned, the sender is dropped and the check is reported as timed out.
         let _ = thread::Builder::new().spawn(move || sender.send(check(&subject)).is_ok());
         started.push((name, receiver));
     }
     let late = || {
         let problem = format!(
-            "The check has not finished within {bound:?}: a disk may hang, or the machine is overloaded"
+            "The check has not finished within {bound:?}: a disk may be hung, or the machine is overloaded"
         );
         Ok(Verdict::new("", [Finding::new(problem, "uptime; dmesg --level err,warn | tail")]))
     };
@@ -223,31 +225,31 @@ fn run(
     verdicts
 }
 
-/// The result of a check that was made.
+/// The result of a completed check.
 struct Verdict {
-    /// What was seen; shown if there are no findings.
-    seen: String,
+    /// The observed state, shown if there are no findings.
+    observed: String,
     findings: Vec<Finding>,
     /// Problems that do not affect the exit status; shown if there are no findings.
     warnings: Vec<String>,
 }
 
 impl Verdict {
-    fn new(seen: impl Into<String>, findings: impl IntoIterator<Item = Finding>) -> Self {
-        Self { seen: seen.into(), findings: findings.into_iter().collect(), warnings: Vec::new() }
+    fn new(observed: impl Into<String>, findings: impl IntoIterator<Item = Finding>) -> Self {
+        Self { observed: observed.into(), findings: findings.into_iter().collect(), warnings: Vec::new() }
     }
 }
 
 struct Finding {
-    /// One sentence, without its full stop.
+    /// One sentence, without the trailing period.
     problem: String,
-    /// The command that mends it or, where only a person can, the one that shows the cause.
+    /// A command that fixes the problem or, if manual work is needed, shows its cause.
     remedy: String,
 }
 
 impl Finding {
     fn new(problem: impl AsRef<str>, remedy: impl Into<String>) -> Self {
-        // Part of it may be the words of another machine.
+        // Sanitize the text, because part of it may come from another machine.
         let mut problem = problem.as_ref().trim().replace('\n', "; ").replace(char::is_control, " ");
         if let Some(first) = problem.get_mut(..1) {
             first.make_ascii_uppercase();
@@ -256,15 +258,15 @@ impl Finding {
     }
 }
 
-/// The machine that is examined, and what several checks need to know of it.
+/// The machine under examination, and state that the checks share.
 #[derive(Default)]
 struct Subject {
     config: Config,
-    /// What is wrong with the configuration.
+    /// The error from loading or validating the configuration.
     config_error: Option<config::Error>,
     is_installed: bool,
     local: Option<local::Local>,
-    /// The options of its agent, once that has joined.
+    /// The agent's options, available once the node has joined.
     node: Option<agent::Options>,
     status: OnceLock<Result<Status, Arc<Skip>>>,
     paths: OnceLock<Result<Vec<network::PodPath>, Arc<Skip>>>,
@@ -330,7 +332,8 @@ fn cached<T>(
     cell.get_or_init(|| compute().map_err(Arc::new)).as_ref().map_err(|why| Skip::Cached(Arc::clone(why)))
 }
 
-/// Stands in for a configuration that cannot be read, so that the other checks still apply to the right roles.
+/// Infers the roles from the data directories when the configuration is unreadable, so that the other checks
+/// can still run.
 fn roles_on_disk() -> Config {
     let mut config = Config::default();
     config.set("join", "unknown");
@@ -363,7 +366,7 @@ mod tests {
             }),
             ("fine", |_| Ok(Verdict::new("seen", None))),
             ("skipped", |_| Err(Skip::NoServer)),
-            ("broken", |_| Ok(Verdict::new("", [Finding::new("it is\nbroken", "mend")]))),
+            ("broken", |_| Ok(Verdict::new("", [Finding::new("it is\nbroken", "fix")]))),
         ];
         let subject = Arc::new(Subject::default());
         let report = Report { checks: run(&subject, &checks, Duration::from_secs(2)), subject };
@@ -375,7 +378,7 @@ mod tests {
             "ok    fine          seen",
             "skip  skipped       no server is ready",
             "FAIL  broken        It is; broken.",
-            "$ mend",
+            "$ fix",
         ];
         assert_eq!(lines[2..], rest);
     }

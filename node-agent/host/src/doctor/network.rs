@@ -1,4 +1,4 @@
-//! The checks of the network around this machine.
+//! Network connectivity checks.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,13 +24,13 @@ use crate::{
     status::{Node, State},
 };
 
-/// Largest difference to a server's clock, in seconds. The `Date` header has whole seconds.
+/// Maximum clock skew relative to a server, in seconds. The `Date` header has a resolution of one second.
 const SKEW_MAX_S: i64 = 5;
-/// Most nodes, and most registries, that are tried.
+/// Maximum number of nodes, and of registries, to probe.
 const TARGETS_MAX: usize = 16;
-/// Size of a ping that fits through any link.
+/// Size of a ping that is below any link's MTU.
 const SMALL_BYTES: usize = 84;
-/// Where images without a registry in their name come from.
+/// The default registry for unqualified image names.
 const DOCKER_HUB: &str = "registry-1.docker.io";
 
 pub(super) fn firewall(subject: &Subject) -> Result<Verdict, Skip> {
@@ -42,7 +42,7 @@ pub(super) fn firewall(subject: &Subject) -> Result<Verdict, Skip> {
     let mut findings = Vec::new();
     for obstacle in obstacles(&needs) {
         findings.push(Finding::new(
-            format!("The firewall of {} drops the traffic of pods", obstacle.firewall),
+            format!("The firewall of {} drops pod traffic", obstacle.firewall),
             obstacle.command,
         ));
     }
@@ -53,12 +53,12 @@ pub(super) fn firewall(subject: &Subject) -> Result<Verdict, Skip> {
             .is_ok_and(|is| is.trim() == "0")
         {
             findings.push(Finding::new(
-                "This machine does not forward the packets of pods",
+                "This machine does not forward pod traffic",
                 format!("sysctl -w {setting}=1"),
             ));
         }
     }
-    Ok(Verdict::new("forwarding is on; no Docker, ufw or firewalld is in the way", findings))
+    Ok(Verdict::new("forwarding is enabled; not blocked by Docker, ufw or firewalld", findings))
 }
 
 pub(super) fn clock(subject: &Subject) -> Result<Verdict, Skip> {
@@ -67,8 +67,8 @@ pub(super) fn clock(subject: &Subject) -> Result<Verdict, Skip> {
     let addresses: Vec<&str> = servers.map(|server| server.address.as_str()).collect();
     let skews = probe::each(&addresses, |address| {
         let before = Timestamp::now().as_second();
-        let answer = probe::get(&format!("https://{address}").parse::<Uri>().ok()?, "/livez").ok()?;
-        let theirs = DateTimeParser::new().parse_timestamp(answer.headers.get("date")?.as_bytes()).ok()?;
+        let response = probe::get(&format!("https://{address}").parse::<Uri>().ok()?, "/livez").ok()?;
+        let theirs = DateTimeParser::new().parse_timestamp(response.headers.get("date")?.as_bytes()).ok()?;
         Some((skew(before, theirs.as_second(), Timestamp::now().as_second()), address.to_string()))
     });
     let worst = skews.into_iter().flatten().max_by_key(|(skew, _)| skew.abs());
@@ -81,15 +81,16 @@ pub(super) fn clock(subject: &Subject) -> Result<Verdict, Skip> {
     Ok(Verdict::new(format!("within {} s of the servers", skew.abs() + 1), finding))
 }
 
-/// By how much this clock is at least ahead. The other was read between `before` and `after`, so a slow answer is no skew.
+/// Returns a lower bound on the clock skew, positive if the local clock is ahead. The remote clock was read
+/// between `before` and `after`, so response latency does not count as skew.
 fn skew(before: i64, theirs: i64, after: i64) -> i64 {
     theirs.min(after).max(before) - theirs
 }
 
-/// What gets through to the pod CIDR of another node.
+/// The reachability of another node's pod CIDR.
 pub(super) struct PodPath {
     node: String,
-    /// The interface that leads there, and its MTU.
+    /// The outgoing interface and its MTU.
     device: String,
     mtu: usize,
     reach: Reach,
@@ -99,9 +100,9 @@ pub(super) struct PodPath {
 enum Reach {
     Everything,
     OnlySmallPackets,
-    /// The node answers, and its pod CIDR does not.
+    /// The node responds, but its pod CIDR is unreachable.
     Blocked,
-    /// Nothing gets through, as is to be expected across NAT.
+    /// The pod CIDR is unreachable, which is expected across NAT.
     Unknown,
 }
 
@@ -109,11 +110,11 @@ pub(super) fn pods(subject: &Subject) -> Result<Verdict, Skip> {
     let (paths, port) = (paths(subject)?, tunnel_port(subject.node()?));
     let findings =
         paths.iter().filter(|path| path.reach == Reach::Blocked).map(|PodPath { node, device, .. }| {
-            let problem = format!("The node {node} answers, but its pods are not reached through {device}");
+            let problem = format!("The node {node} responds, but its pods are unreachable through {device}");
             let open = if device.starts_with("kontiki-") {
                 format!("open {port}/udp")
             } else {
-                "let the pod CIDR pass".to_owned()
+                "allow the pod CIDR".to_owned()
             };
             Finding::new(
                 problem,
@@ -122,24 +123,24 @@ pub(super) fn pods(subject: &Subject) -> Result<Verdict, Skip> {
         });
     let unknown: Vec<&str> =
         paths.iter().filter(|path| path.reach == Reach::Unknown).map(|path| path.node.as_str()).collect();
-    let mut seen = format!("reached on {} of {} other nodes", paths.len() - unknown.len(), paths.len());
+    let mut observed = format!("reachable on {} of {} other nodes", paths.len() - unknown.len(), paths.len());
     if !unknown.is_empty() {
-        seen += &format!(
+        observed += &format!(
             "; not on {}, as expected across NAT (without NAT, open {port}/udp)",
             unknown.join(", ")
         );
     }
     if unknown.len() == paths.len() {
-        Err(Skip::BehindNat { summary: seen })
+        Err(Skip::BehindNat { summary: observed })
     } else {
-        Ok(Verdict::new(seen, findings))
+        Ok(Verdict::new(observed, findings))
     }
 }
 
 pub(super) fn mtu(subject: &Subject) -> Result<Verdict, Skip> {
     let paths = paths(subject)?;
     let findings = paths.iter().filter(|path| path.reach == Reach::OnlySmallPackets).map(|PodPath { node, device, mtu, .. }| {
-        let problem = format!("Small packets reach the pods of {node}, but those of {mtu} bytes, the MTU of {device}, are lost");
+        let problem = format!("Small packets reach the pods of {node}, but packets of {mtu} bytes, the MTU of {device}, are lost");
         Finding::new(problem, format!("ip link set dev INTERFACE mtu BYTES && {RESTART}   # the smallest MTU between the nodes"))
     });
     let findings: Vec<Finding> = findings.collect();
@@ -174,7 +175,8 @@ fn try_paths(subject: &Subject) -> Result<Vec<PodPath>, Skip> {
     Ok(paths.into_iter().collect::<Result<Vec<_>, _>>()?.into_iter().flatten().collect())
 }
 
-/// The first address of a pod CIDR is the node's end of every pod's link. It takes the same way as a pod's, and no NetworkPolicy covers it.
+/// Pings the first address of a node's pod CIDR, which is the host side of every pod's veth pair. It is
+/// routed like a pod address, and no NetworkPolicy applies to it.
 fn try_path(own: IpAddr, is_beside_server: bool, node: &Node) -> Result<Option<PodPath>, Skip> {
     let Some(cidr) = node.pod_cidr else { return Ok(None) };
     let gateway = cidr.hosts().find(|host| *host != cidr.network());
@@ -189,11 +191,11 @@ fn try_path(own: IpAddr, is_beside_server: bool, node: &Node) -> Result<Option<P
     let mtu = mtu.unwrap_or(SMALL_BYTES);
     let ping =
         |to: IpAddr, bytes: usize| probe::ping(to, address, bytes).map_err(|why| Skip::Send("ICMP", why));
-    let answers = probe::each(&[gateway, address], |to| ping(*to, SMALL_BYTES));
-    let answers = answers.into_iter().collect::<Result<Vec<bool>, Skip>>()?;
-    let reach = if answers[0] {
+    let replies = probe::each(&[gateway, address], |to| ping(*to, SMALL_BYTES));
+    let replies = replies.into_iter().collect::<Result<Vec<bool>, Skip>>()?;
+    let reach = if replies[0] {
         if ping(gateway, mtu)? { Reach::Everything } else { Reach::OnlySmallPackets }
-    } else if answers[1] && (is_on_link(address) || !may_be_behind_nat(own, address, is_beside_server)) {
+    } else if replies[1] && (is_on_link(address) || !may_be_behind_nat(own, address, is_beside_server)) {
         Reach::Blocked
     } else {
         Reach::Unknown
@@ -201,10 +203,11 @@ fn try_path(own: IpAddr, is_beside_server: bool, node: &Node) -> Result<Option<P
     Ok(Some(PodPath { node: node.name.clone(), device, mtu, reach }))
 }
 
-/// Whether a node that reaches another through a router may be unreachable from there. No NAT hides a server's network from a private one.
+/// Whether NAT may make this node unreachable from `other`, which it reaches through a router. A server's
+/// network is assumed to be reachable from private networks without NAT.
 fn may_be_behind_nat(own: IpAddr, other: IpAddr, is_beside_server: bool) -> bool {
     let is_private = |address: IpAddr| match address {
-        // The second is 100.64.0.0/10, of carrier-grade NAT.
+        // 100.64.0.0/10 is the carrier-grade NAT range.
         IpAddr::V4(address) => address.is_private() || matches!(address.octets(), [100, 64..128, ..]),
         IpAddr::V6(address) => address.is_unique_local(),
     };
@@ -215,7 +218,7 @@ fn is_on_link(address: IpAddr) -> bool {
     ip(&["route", "get", &address.to_string()]).is_some_and(|route| route["gateway"].is_null())
 }
 
-/// The first object that `ip` shows.
+/// Runs `ip -json` and returns the first object in its output.
 fn ip(arguments: &[&str]) -> Option<Value> {
     let output = probe::run(&[&["ip", "-json"][..], arguments].concat()).ok()?;
     serde_json::from_str::<Vec<Value>>(&output).ok()?.into_iter().next()
@@ -232,31 +235,31 @@ pub(super) fn dns(subject: &Subject) -> Result<Verdict, Skip> {
     }
     let (server, name) =
         (kontiki::ranges::dns_address(node.service_cidr), format!("kubernetes.default.svc.{}", node.domain));
-    // RFC 1035: an ID, "recursion desired" and one question, for A or AAAA in the class IN.
+    // An RFC 1035 query: an ID, the "recursion desired" flag, and one A or AAAA question of class IN.
     let mut query = vec![b'K', b'T', 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
     for label in name.split('.').filter(|label| !label.is_empty()) {
         query.push(u8::try_from(label.len()).unwrap_or(u8::MAX));
         query.extend_from_slice(label.as_bytes());
     }
     query.extend_from_slice(&[0, 0, if server.is_ipv4() { 1 } else { 28 }, 0, 1]);
-    let answer = UdpSocket::bind(if server.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" })
+    let response = UdpSocket::bind(if server.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" })
         .and_then(|socket| {
-            probe::exchange(&socket, (server, 53), &query, |_, answer| answer.starts_with(b"KT"))
+            probe::exchange(&socket, (server, 53), &query, |_, response| response.starts_with(b"KT"))
         })
         .map_err(|why| Skip::Send("a query", why))?;
-    let finding = match answer.as_deref() {
+    let finding = match response.as_deref() {
         // No error, and at least one record.
         Some([_, _, _, code, _, _, _, 1..=u8::MAX, ..]) if code.trailing_zeros() >= 4 => None,
-        Some(_) => Some(Finding::new(format!("Cluster DNS at {server} does not know {name}"), RESTART)),
+        Some(_) => Some(Finding::new(format!("Cluster DNS at {server} cannot resolve {name}"), RESTART)),
         None => Some(Finding::new(
-            format!("Cluster DNS at {server} does not answer"),
-            format!("{RESTART}   # and let no firewall of this machine drop 53/udp"),
+            format!("Cluster DNS at {server} does not respond"),
+            format!("{RESTART}   # and allow 53/udp in this machine's firewall"),
         )),
     };
     Ok(Verdict::new(format!("{server} resolves {name}"), finding))
 }
 
-/// What is needed of registries.yaml.
+/// The subset of registries.yaml that the registry check reads.
 #[derive(Deserialize)]
 struct Mirrors {
     mirrors: Option<BTreeMap<String, Option<Mirror>>>,
@@ -273,7 +276,8 @@ pub(super) fn registries_file(node: &agent::Options) -> Option<PathBuf> {
     node.private_registry.iter().cloned().chain(usual).find(|file| file.exists())
 }
 
-/// A mirror that was configured must answer. Docker Hub need not: a cluster may have no Internet.
+/// Checks that configured mirrors respond. An unreachable Docker Hub is not a finding, because the cluster
+/// may be air-gapped.
 pub(super) fn registry(subject: &Subject) -> Result<Verdict, Skip> {
     let node = subject.node()?;
     if node.container_runtime_endpoint.is_some() {
@@ -299,26 +303,26 @@ pub(super) fn registry(subject: &Subject) -> Result<Verdict, Skip> {
         let (name, remedy) = (host(proxy), "kontiki install --https-proxy URL --http-proxy URL");
         let silent = probe::get(proxy, "/")
             .err()
-            .map(|why| Finding::new(format!("The proxy {name} does not answer: {}", chain(&why)), remedy));
+            .map(|why| Finding::new(format!("The proxy {name} does not respond: {}", chain(&why)), remedy));
         return Ok(Verdict::new(
-            format!("the proxy {name} answers; registries behind it were not tried"),
+            format!("the proxy {name} responds; registries behind it were not checked"),
             silent,
         ));
     }
-    let ask = |registry: &Uri| match probe::get(registry, "/v2/")?.status {
+    let fetch = |registry: &Uri| match probe::get(registry, "/v2/")?.status {
         status if status.is_server_error() => Err(probe::Error::Status(status)),
         _ => Ok(()),
     };
     let mirrors: Vec<Uri> = mirrors.iter().filter_map(|text| url(text, "https")).take(TARGETS_MAX).collect();
     if mirrors.is_empty() {
-        ask(&Uri::from_static(DOCKER_HUB)).map_err(Skip::Offline)?;
-        return Ok(Verdict::new("Docker Hub answers", None));
+        fetch(&Uri::from_static(DOCKER_HUB)).map_err(Skip::Offline)?;
+        return Ok(Verdict::new("Docker Hub is reachable", None));
     }
-    let findings = mirrors.iter().zip(probe::each(&mirrors, ask)).filter_map(|(mirror, answer)| {
+    let findings = mirrors.iter().zip(probe::each(&mirrors, fetch)).filter_map(|(mirror, response)| {
         let problem = format!(
-            "The registry {} does not work ({}): start it, or name another",
+            "The registry {} is unavailable ({}): start it, or configure another",
             host(mirror),
-            chain(&answer.err()?)
+            chain(&response.err()?)
         );
         Some(Finding::new(problem, remedy.as_str()))
     });
@@ -329,7 +333,7 @@ fn url(text: &str, scheme: &str) -> Option<Uri> {
     if text.contains("://") { text.parse().ok() } else { format!("{scheme}://{text}").parse().ok() }
 }
 
-/// With its port, and without a password.
+/// Returns the host and port of a URL, without credentials.
 fn host(url: &Uri) -> String {
     url.authority().and_then(|authority| authority.as_str().rsplit('@').next()).unwrap_or_default().to_owned()
 }
@@ -339,7 +343,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slow_answer_is_no_skew() {
+    fn response_latency_is_not_clock_skew() {
         assert_eq!([skew(100, 107, 110), skew(100, 40, 110), skew(100, 170, 110)], [0, 60, -60]);
     }
 

@@ -1,4 +1,4 @@
-//! Single attempts, each with a time bound. All of them block.
+//! Blocking probes with timeouts: commands, HTTP requests and datagrams.
 
 use std::{
     io,
@@ -10,7 +10,7 @@ use std::{
 };
 
 use http::Uri;
-use http_client::{Answer, Stream, tls::Trust};
+use http_client::{Response, Stream, tls::Trust};
 use rustix::net::{AddressFamily, SocketType, ipproto, socket};
 use tokio::{net::TcpStream, process::Command, runtime::Builder, time::timeout};
 use tokio_rustls::{
@@ -20,17 +20,17 @@ use tokio_rustls::{
 
 use crate::install::SERVICE_PATH;
 
-/// Longest that a command runs.
+/// Timeout for an external command.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(15);
-/// Longest that a request takes.
+/// Timeout for an HTTP request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(6);
-/// Only the head of an answer is of interest.
+/// Maximum response body size. Only the status and headers are used.
 const BODY_BYTES_MAX: usize = 4096;
-/// How often a datagram is sent before it counts as lost.
+/// Number of times a datagram is sent before it is considered lost.
 const ATTEMPTS: usize = 3;
-/// Wait for the answer to each. Linux sends one ICMP error in a second.
+/// Timeout for each attempt. Linux limits ICMP errors to one per second.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(1100);
-/// Room for any datagram.
+/// Maximum size of an IP datagram.
 const DATAGRAM_BYTES_MAX: usize = 65_535;
 
 /// Why a probe failed.
@@ -46,9 +46,9 @@ pub(super) enum Error {
     Exchange(http_client::BoxError),
     #[error("{0}")]
     Status(http::StatusCode),
-    #[error("no answer in time")]
+    #[error("timed out")]
     Timeout,
-    #[error("`{program}` has not ended in time")]
+    #[error("`{program}` timed out")]
     CommandTimeout { program: String },
     #[error("cannot run `{program}`")]
     Spawn { program: String, source: io::Error },
@@ -59,12 +59,12 @@ pub(super) enum Error {
 pub(super) fn wait<T>(future: impl Future<Output = T>) -> Result<T, Error> {
     let runtime = Builder::new_current_thread().enable_all().build()?;
     let done = runtime.block_on(Box::pin(future));
-    // The lookup of a name may still wait for a DNS server.
+    // A name lookup may still be waiting for a DNS server.
     runtime.shutdown_background();
     Ok(done)
 }
 
-/// Tries all at once, so that one bound holds for all. The results are in the order of the items.
+/// Probes all items concurrently, so that timeouts do not add up. Returns the results in input order.
 pub(super) fn each<T: Sync, R: Send>(items: &[T], attempt: impl Fn(&T) -> R + Sync) -> Vec<R> {
     let attempt = &attempt;
     thread::scope(|scope| {
@@ -73,7 +73,7 @@ pub(super) fn each<T: Sync, R: Send>(items: &[T], attempt: impl Fn(&T) -> R + Sy
     })
 }
 
-/// The output of a program of the service's `PATH`.
+/// Runs a command with the service's `PATH` and returns its standard output.
 pub(super) fn run(command: &[&str]) -> Result<String, Error> {
     let ended = wait(async {
         let mut child = Command::new(command[0]);
@@ -90,12 +90,13 @@ pub(super) fn run(command: &[&str]) -> Result<String, Error> {
     }
 }
 
-/// A GET without credentials. The certificate is not verified, so that this works with a wrong clock too.
-pub(super) fn get(url: &Uri, path: &str) -> Result<Answer, Error> {
+/// Sends an unauthenticated GET request. The server certificate is not verified, so this also works when the
+/// clock is wrong.
+pub(super) fn get(url: &Uri, path: &str) -> Result<Response, Error> {
     let (host, is_plain) = (url.host().unwrap_or_default(), url.scheme_str() == Some("http"));
     let port = url.port_u16().unwrap_or(if is_plain { 80 } else { 443 });
     let address = format!("{host}:{port}");
-    let ask = async {
+    let fetch = async {
         let tcp = TcpStream::connect(address.as_str()).await?;
         let stream: Box<dyn Stream> = if is_plain {
             Box::new(tcp)
@@ -110,47 +111,47 @@ pub(super) fn get(url: &Uri, path: &str) -> Result<Answer, Error> {
             .await
             .map_err(|why| Error::Exchange(why.into()))
     };
-    let ask = Box::pin(ask);
-    wait(async { timeout(REQUEST_TIMEOUT, ask).await })?.map_err(|_| Error::Timeout)?
+    let fetch = Box::pin(fetch);
+    wait(async { timeout(REQUEST_TIMEOUT, fetch).await })?.map_err(|_| Error::Timeout)?
 }
 
-/// Whether an ICMP echo request of this size, with its headers, gets through. An answer of `via` that there is no such host also
-/// proves that. The error says that nothing could be tried.
+/// Whether an ICMP echo request of `bytes` bytes, including headers, arrives. A "destination unreachable"
+/// reply from `via` also counts. An error means that the probe could not be attempted.
 pub(super) fn ping(to: IpAddr, via: IpAddr, bytes: usize) -> io::Result<bool> {
     let (family, protocol, header_bytes) = match to {
         IpAddr::V4(_) => (AddressFamily::INET, ipproto::ICMP, 20),
         IpAddr::V6(_) => (AddressFamily::INET6, ipproto::ICMPV6, 40),
     };
-    // The standard library has no type for raw sockets, but the calls are the same.
+    // The standard library has no raw socket type, but `UdpSocket` uses the same system calls.
     let raw = UdpSocket::from(socket(family, SocketType::RAW, Some(protocol))?);
     let mark = uuid::Uuid::new_v4().into_bytes();
     let request =
         echo_request(to.is_ipv4(), &mark, bytes.min(DATAGRAM_BYTES_MAX).saturating_sub(header_bytes));
-    let is_answer = |from: IpAddr, packet: &[u8]| {
+    let is_response = |from: IpAddr, packet: &[u8]| {
         (from == to || from == via)
             && packet.windows(mark.len()).any(|part| part == mark)
             && has_arrived(to.is_ipv4(), packet)
     };
-    Ok(exchange(&raw, (to, 0), &request, is_answer)?.is_some())
+    Ok(exchange(&raw, (to, 0), &request, is_response)?.is_some())
 }
 
-/// Sends a datagram until an answer comes.
+/// Sends a datagram, with retries, and returns the first matching response.
 pub(super) fn exchange(
     socket: &UdpSocket,
     to: (IpAddr, u16),
     request: &[u8],
-    is_answer: impl Fn(IpAddr, &[u8]) -> bool,
+    is_response: impl Fn(IpAddr, &[u8]) -> bool,
 ) -> io::Result<Option<Vec<u8>>> {
     let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
     socket.set_read_timeout(Some(ATTEMPT_TIMEOUT))?;
     for _ in 0..ATTEMPTS {
-        // Without a route, or against this machine's firewall, it is lost just the same.
+        // A send error, caused by a missing route or the local firewall, counts as packet loss.
         if socket.send_to(request, to).is_err() {
             continue;
         }
         let deadline = Instant::now() + ATTEMPT_TIMEOUT;
         while let Ok((length, from)) = socket.recv_from(&mut buffer) {
-            if is_answer(from.ip(), &buffer[..length]) {
+            if is_response(from.ip(), &buffer[..length]) {
                 return Ok(Some(buffer[..length].to_vec()));
             }
             if Instant::now() > deadline {
@@ -161,7 +162,7 @@ pub(super) fn exchange(
     Ok(None)
 }
 
-/// RFC 792 and 4443. The kernel computes the checksum for IPv6.
+/// Builds an ICMP echo request (RFC 792 and 4443). The kernel computes the checksum for IPv6.
 fn echo_request(is_ipv4: bool, mark: &[u8; 16], bytes: usize) -> Vec<u8> {
     let mut packet = vec![if is_ipv4 { 8 } else { 128 }, 0, 0, 0, mark[0], mark[1], 0, 1];
     packet.extend_from_slice(mark);
@@ -175,7 +176,9 @@ fn echo_request(is_ipv4: bool, mark: &[u8; 16], bytes: usize) -> Vec<u8> {
     packet
 }
 
-/// An echo reply, or "no route" from a node that has no pods. A firewall rejects with other codes.
+/// Returns whether the ICMP `packet` shows that a ping reached the remote node. That is the case for an echo
+/// reply, and for the "no route" error that a node without pods sends. Firewalls reject packets with other
+/// ICMP codes.
 fn has_arrived(is_ipv4: bool, packet: &[u8]) -> bool {
     if !is_ipv4 {
         return matches!(packet, [129, ..] | [1, 0, ..]);

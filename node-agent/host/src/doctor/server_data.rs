@@ -1,4 +1,4 @@
-//! Checks that this machine's servers have their data, and keys that the other servers accept.
+//! Checks that this machine's servers still have their data and that the other servers accept their keys.
 
 use std::path::Path;
 
@@ -34,7 +34,7 @@ pub(super) fn check(subject: &Subject) -> Result<Verdict, Skip> {
     Ok(Verdict::new("nothing is missing", findings))
 }
 
-/// Whether the cluster lists its members, and this machine's server is down and not among them.
+/// Whether this machine's server is down and absent from a non-empty member list.
 fn is_unlisted(subject: &Subject) -> bool {
     let (Ok(status), Some(name)) = (subject.status(), subject.config.text("name")) else { return false };
     let members: Vec<_> = status.servers.iter().filter_map(|server| server.member.as_ref()).collect();
@@ -64,13 +64,14 @@ fn examine(dir: &Path, keys: &Path, has_peers: bool) -> Result<Option<Finding>, 
                 "{} has no store, and needs a majority of the other servers to get the data",
                 dir.display()
             ),
-            format!("{RESET}   # if they run and this persists; if they are lost: kontiki restore"),
+            format!("{RESET}   # if they are running and this persists; if they are lost: kontiki restore"),
         )),
         Ok(Start::Resume(peers)) => {
             let peers: Vec<String> = peers.into_iter().collect();
             probe::wait(is_rejected(keys, &peers))?.unwrap_or(false).then(|| {
                 Finding::new(
-                    "TLS with the other servers fails: this server has missed a rotation of the CA, as after its disk was reverted",
+                    "TLS with the other servers fails: this server has missed a CA rotation, for \
+                     example because its disk was reverted",
                     format!("{RESET}   # if the clocks agree, and the cluster works without this server"),
                 )
             })

@@ -1,7 +1,7 @@
-//! `kontiki up --ephemeral`: the cluster of [`kontiki::testing`] for tests in other languages.
+//! `kontiki up --ephemeral`: runs a [`kontiki::testing`] cluster for tests written in other languages.
 //!
-//! Standard output gets one line, the kubeconfig, when the cluster is ready. The cluster stops at SIGINT, SIGTERM or SIGHUP, or when
-//! the parent process exits.
+//! When the cluster is ready, its kubeconfig is printed to standard output as one line. The cluster stops on
+//! SIGINT, SIGTERM or SIGHUP, or when the parent process exits.
 
 mod commands;
 
@@ -18,18 +18,19 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::program;
 
-/// Interval between checks of the parent process. `PR_SET_PDEATHSIG` is no alternative: it fires when the spawning thread exits.
+/// Interval between checks of the parent process. `PR_SET_PDEATHSIG` is unsuitable, because it fires when the
+/// spawning thread exits.
 const PARENT_POLL: Duration = Duration::from_millis(200);
 
-/// Why the cluster did not start, or ended by itself.
+/// An error from starting or running an ephemeral cluster.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
     /// The cluster failed.
     #[error(transparent)]
     Cluster(#[from] testing::Error),
-    /// The file for the kubeconfig holds something, which would be lost.
-    #[error("{} exists and is not an empty file; an ephemeral cluster deletes its kubeconfig when it ends", .0.display())]
+    /// The kubeconfig path already has contents, which would be lost.
+    #[error("{} exists and is not an empty file; an ephemeral cluster deletes its kubeconfig on exit", .0.display())]
     KubeconfigExists(PathBuf),
     /// The kubeconfig could not be written to its file.
     #[error(transparent)]
@@ -45,7 +46,7 @@ pub enum Error {
 /// The flags of `kontiki up` that require `--ephemeral`.
 #[derive(clap::Args)]
 pub struct Options {
-    /// With --ephemeral: install the CustomResourceDefinitions of this directory or file; may be repeated
+    /// With --ephemeral: install the CustomResourceDefinitions in this directory or file; may be repeated
     #[arg(long, value_name = "PATH", requires = "ephemeral")]
     crds: Vec<PathBuf>,
     /// With --ephemeral: do not run the built-in controllers
@@ -57,13 +58,15 @@ pub struct Options {
     /// With --ephemeral: admission plugins to disable, such as ServiceAccount
     #[arg(long, value_name = "NAMES", value_delimiter = ',', requires = "ephemeral")]
     disable_admission_plugins: Vec<String>,
-    /// With --ephemeral: read leader, kill, restart, pause, partition and heal commands from standard input, and exit when it closes
+    /// With --ephemeral: read leader, kill, restart, pause, partition and heal commands from standard input,
+    /// and exit when it closes
     #[arg(long, requires = "ephemeral")]
     fault_commands: bool,
 }
 
 impl Options {
-    /// Runs a cluster of such servers. While it runs, its kubeconfig is also in the file `kubeconfig`, if one is given.
+    /// Runs a cluster whose servers are configured by `server`. If `kubeconfig` is set, that file holds the
+    /// kubeconfig until the cluster stops.
     pub fn run(
         self,
         cluster: testing::Builder,
@@ -111,14 +114,15 @@ pub(crate) fn run_as_child<E>(
 }
 
 async fn serve(cluster: testing::Builder, path: Option<&Path>, reads_commands: bool) -> Result<(), Error> {
-    // Only an empty file is replaced, such as one from mktemp, and never a device or a link.
+    // Overwrite only an empty regular file, such as one from mktemp, never a device or a symlink.
     if let Some(path) = path
         && fs::symlink_metadata(path).is_ok_and(|file| !file.is_file() || file.len() > 0)
     {
         return Err(Error::KubeconfigExists(path.to_owned()));
     }
     let mut cluster = cluster.start().await?;
-    // JSON has no line breaks inside of strings. On one line, a reader knows when it has all of it.
+    // Joining lines is safe, because JSON strings contain no raw line breaks. A single line tells the reader
+    // when the output is complete.
     let kubeconfig = cluster.kubeconfig().lines().map(str::trim).collect::<String>() + "\n";
     let _file = path.map(|path| TemporaryFile::write(path, &kubeconfig)).transpose()?;
     print(&kubeconfig)?;

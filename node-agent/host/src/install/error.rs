@@ -1,4 +1,4 @@
-//! Why a machine cannot be installed or uninstalled.
+//! Errors from installing and uninstalling.
 
 use std::{io, path::PathBuf};
 
@@ -7,7 +7,7 @@ use crate::{
     service::{self, BINARY, Unhealthy},
 };
 
-/// Why a machine cannot be installed or uninstalled.
+/// An error from installing or uninstalling Kontiki on a machine.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum Error {
@@ -41,9 +41,9 @@ pub enum Error {
         "this machine does not run systemd: write {FILE}, copy the binary to /usr/local/bin, and have your service manager start `kontiki run`"
     )]
     NoSystemd,
-    #[error("this machine is not ready, and nothing was changed:\n  {}", .0.iter().map(Obstacle::to_string).collect::<Vec<_>>().join("\n  "))]
-    Preflight(Vec<Obstacle>),
-    #[error("{file} sets `{key}` too, and would win: change it there")]
+    #[error("this machine is not ready, and nothing was changed:\n  {}", .0.iter().map(PreflightError::to_string).collect::<Vec<_>>().join("\n  "))]
+    Preflight(Vec<PreflightError>),
+    #[error("{file} also sets `{key}` and takes precedence: change it there")]
     Overridden { key: String, file: PathBuf },
     #[error(
         "this machine is the first server of a cluster: to rejoin it, run `kontiki reset-server`; to join another, run `kontiki uninstall` first"
@@ -54,22 +54,27 @@ pub enum Error {
     )]
     ResetByHand,
     #[error(
-        "the cluster does not answer without this server, so its data was left in place: give --join the address of another server"
+        "the cluster does not respond without this server, so its data was left in place: set --join \
+         to the address of another server"
     )]
     ServerNeeded(#[source] Box<operations::join::Error>),
     #[error("--{given} needs --{missing}; `kontiki token create` on a server prints the whole command")]
     MissingFlag { given: &'static str, missing: &'static str },
     #[error(
-        "this machine has joined a cluster with another CA than the token's; to join anew, run `kontiki uninstall` first"
+        "this machine belongs to a cluster whose CA does not match the token; to join a different \
+         cluster, run `kontiki uninstall` first"
     )]
     OtherCluster,
-    #[error("this binary is not the service's: run `{BINARY} install`. `kontiki upgrade` changes the binary")]
+    #[error(
+        "this binary differs from the installed binary: run `{BINARY} install`, or use `kontiki upgrade` \
+     to replace it"
+    )]
     OtherBinary,
     #[error("this machine is a server: add --server, or run `kontiki uninstall` first")]
     IsServer,
-    #[error("this machine is a node: `kontiki leave --node` removes it before --no-node")]
+    #[error("this machine is a node: run `kontiki leave --node` before using --no-node")]
     IsNode,
-    #[error("this machine is a node of a cluster: name one of its servers with --join")]
+    #[error("this machine is a node in a cluster: specify one of its servers with --join")]
     NodeWithoutServer,
     #[error("the {0} has its data in {1}, which would be left behind")]
     DataDirChanged(Role, PathBuf),
@@ -82,7 +87,7 @@ pub enum Error {
 /// A failed preflight check.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
-pub enum Obstacle {
+pub enum PreflightError {
     #[error(
         "the service would load {library} as root, and other users can write to {writable}: use a release binary, or build \
          against a library that only root can change"
@@ -90,6 +95,6 @@ pub enum Obstacle {
     ReplaceableLibrary { library: PathBuf, writable: PathBuf },
     #[error("a node needs `{binary}`: install the package {package}")]
     MissingBinary { binary: &'static str, package: &'static str },
-    #[error("port {port}, for {purpose}, is in use: `ss -tlnp sport = {port}` shows by whom")]
+    #[error("port {port}, for {purpose}, is in use: `ss -tlnp sport = {port}` shows the process")]
     PortInUse { port: u16, purpose: &'static str },
 }

@@ -2,12 +2,14 @@
 
 use std::{collections::BTreeSet, fs, os::unix::fs::MetadataExt as _, path::Path};
 
-use super::Obstacle;
+use super::PreflightError;
 
-/// The shared libraries in `maps`, the text of `/proc/PID/maps`, that a user other than root can replace.
+/// Returns the loaded shared libraries that a non-root user can replace. `maps` is the content of
+/// `/proc/PID/maps`.
 ///
-/// Those in `preload`, the value of `LD_PRELOAD`, do not count: the service does not inherit this process's environment.
-pub(super) fn replaceable(maps: &str, preload: &str) -> Vec<Obstacle> {
+/// Libraries in `preload`, the value of `LD_PRELOAD`, are ignored, because the service does not inherit this
+/// process's environment.
+pub(super) fn replaceable(maps: &str, preload: &str) -> Vec<PreflightError> {
     let preloaded: Vec<_> =
         preload.split([' ', ':']).map(|path| operations::files::resolve(Path::new(path))).collect();
     let paths = maps.lines().filter_map(|line| Some(Path::new(&line[line.find('/')?..])));
@@ -19,12 +21,14 @@ pub(super) fn replaceable(maps: &str, preload: &str) -> Vec<Obstacle> {
     };
     let obstacle = |library: &Path| {
         let writable = library.ancestors().find(is_exposed)?.to_owned();
-        Some(Obstacle::ReplaceableLibrary { library: library.to_owned(), writable })
+        Some(PreflightError::ReplaceableLibrary { library: library.to_owned(), writable })
     };
     paths.filter(is_library).collect::<BTreeSet<_>>().into_iter().filter_map(obstacle).collect()
 }
 
-/// The sticky bit is no protection: systems clean `/var/tmp`, and any user can then create the path.
+/// Returns whether a non-root user can write to a file or directory with this owner, group and mode. The
+/// sticky bit is ignored: directories such as `/var/tmp` are cleaned periodically, and any user can then
+/// recreate the deleted path.
 fn others_can_write(uid: u32, gid: u32, mode: u32) -> bool {
     uid != 0 || mode & 0o002 != 0 || (gid != 0 && mode & 0o020 != 0)
 }
@@ -55,7 +59,7 @@ mod tests {
         let maps = paths.map(|path| format!("7f00-7f10 r-xp 0 fe:00 7   {path}\n")).concat();
         let found = replaceable(&maps, "/tmp/preloaded.so");
         assert!(
-            matches!(&found[..], [Obstacle::ReplaceableLibrary { writable, .. }] if writable == "/tmp"),
+            matches!(&found[..], [PreflightError::ReplaceableLibrary { writable, .. }] if writable == "/tmp"),
             "{found:?}"
         );
     }

@@ -1,24 +1,24 @@
-//! What a machine must have before anything is installed on it.
+//! Preflight checks for installation.
 
 use std::{
     net::{Ipv4Addr, SocketAddr, TcpListener},
     path::Path,
 };
 
-use super::{Error, Obstacle};
+use super::{Error, PreflightError};
 use crate::{
     config::{Config, Role},
     service::{self, STORE_ADDRESS},
 };
 
-/// Where systemd looks for binaries, which is not where the user's shell does.
+/// The `PATH` of systemd services, which can differ from that of the user's shell.
 pub(crate) const SERVICE_PATH: [&str; 6] =
     ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"];
-/// What a node runs, and the packages that have it.
+/// The binaries that a node requires, and the packages that provide them.
 pub(crate) const NODE_BINARIES: [(&str, &str); 2] =
     [("nft", "nftables"), ("ip", "iproute2 (iproute on Fedora and RHEL)")];
 
-/// Refuses anybody but root.
+/// Fails unless the effective user is root.
 pub fn require_root() -> Result<(), Error> {
     if rustix::process::geteuid().is_root() {
         return Ok(());
@@ -26,7 +26,7 @@ pub fn require_root() -> Result<(), Error> {
     Err(Error::NotRoot)
 }
 
-/// Says all that keeps this machine from running with this configuration.
+/// Runs the preflight checks for this configuration and reports all failures.
 pub fn check(config: &Config) -> Result<(), Error> {
     require_root()?;
     if !has_systemd() {
@@ -48,12 +48,12 @@ pub(crate) fn check_without_systemd(config: &Config) -> Result<(), Error> {
     if config.has(Role::Agent) {
         for (binary, package) in NODE_BINARIES {
             if !has_binary(binary) {
-                faults.push(Obstacle::MissingBinary { binary, package });
+                faults.push(PreflightError::MissingBinary { binary, package });
             }
         }
     }
     for (port, purpose) in taken_ports(config) {
-        faults.push(Obstacle::PortInUse { port, purpose });
+        faults.push(PreflightError::PortInUse { port, purpose });
     }
     if faults.is_empty() {
         return Ok(());
@@ -61,12 +61,12 @@ pub(crate) fn check_without_systemd(config: &Config) -> Result<(), Error> {
     Err(Error::Preflight(faults))
 }
 
-/// Whether the service finds a program.
+/// Whether a binary is in the service's `PATH`.
 pub(crate) fn has_binary(binary: &str) -> bool {
     SERVICE_PATH.iter().any(|dir| Path::new(dir).join(binary).exists())
 }
 
-/// The ports of the roles that do not run on which another program listens, and what they are for.
+/// Returns the ports that stopped roles need but other processes are using, each with its purpose.
 pub(crate) fn taken_ports(config: &Config) -> Vec<(u16, &'static str)> {
     let is_taken = |address: &SocketAddr| {
         TcpListener::bind(address).is_err_and(|why| why.kind() == std::io::ErrorKind::AddrInUse)

@@ -1,6 +1,6 @@
-//! `kontiki install` and `uninstall`: the binary, the configuration and the unit of a machine with systemd.
+//! `kontiki install` and `uninstall`: manages the binary, the configuration and the systemd unit.
 //!
-//! Every step can be repeated, so a command that was interrupted is simply run again.
+//! Every step is idempotent, so an interrupted command can be run again.
 
 mod error;
 mod kubeconfig;
@@ -19,7 +19,7 @@ use std::{
 
 use async_recursion::async_recursion as boxed;
 use client::error::chain;
-pub use error::{Error, Obstacle};
+pub use error::{Error, PreflightError};
 use k8s_openapi::api::core::v1::Node;
 pub(crate) use kubeconfig::issue as issue_kubeconfig;
 pub use kubeconfig::{renew_kubeconfig, write_kubeconfig};
@@ -44,18 +44,18 @@ const UNIT_TEXT: &str = include_str!("kontiki.service");
 /// The first lines of a new configuration file.
 const CONFIG_HEADER: &str = "# Each key is a flag of `kontiki server` or `kontiki agent`.\n\
     # After a change: kontiki config check && systemctl restart kontiki\n";
-/// Longest wait for one role. A server that joins has to fetch all data first.
+/// Timeout for a role to become ready. A joining server must first fetch all data.
 const READY_TIMEOUT: Duration = Duration::from_secs(300);
-/// How often it is probed meanwhile: more often than a child that has ended is started again.
+/// Interval between readiness probes. Shorter than the restart delay of an exited child.
 const READY_POLL: Duration = Duration::from_millis(200);
-/// How often the wait is explained.
+/// Interval between progress messages.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(15);
-/// A role that has ended this often is not waited for any longer.
+/// Number of process exits after which waiting for a role fails.
 const EXITS_MAX: u32 = 2;
-/// Lines of the log in an error.
+/// Number of log lines to include in an error.
 const LOG_LINES: &str = "15";
 
-/// The configuration that [`write`](write()) would leave. Changes nothing.
+/// Returns the configuration that [`write`](write()) would produce, without changing anything.
 pub fn preview(settings: &Config) -> Result<Config, Error> {
     let file = Path::new(config::FILE);
     let mut config = Config::parse(&edited(settings)?, file)?.with_additions(file)?;
@@ -66,14 +66,15 @@ pub fn preview(settings: &Config) -> Result<Config, Error> {
         let file = config.origin(key).unwrap_or(file).to_owned();
         return Err(Error::Overridden { key: key.to_owned(), file });
     }
-    // So that a fault in one of these is not blamed on the file.
+    // Clear the origin, so that errors in these settings are not attributed to the file.
     for (key, value) in settings.iter().filter(|(_, value)| !value.is_null()) {
         config.set(key, value.clone());
     }
     Ok(config)
 }
 
-/// Adds what a new machine gets without being told, and refuses flags that would take an installed one out of its cluster.
+/// Adds the defaults for a new machine, and rejects flags that would remove an installed machine from its
+/// cluster.
 pub fn complete(mut settings: Config) -> Result<Config, Error> {
     let (before, after) = (Config::load()?, preview(&settings)?);
     let (server_dir, agent_dir) = (before.data_dir(Role::Server), before.data_dir(Role::Agent));
@@ -95,7 +96,7 @@ pub fn complete(mut settings: Config) -> Result<Config, Error> {
     }
     let has_service = Path::new(UNIT_DIR).join(UNIT).exists() && Path::new(BINARY).exists();
     if (is_server || is_node) && has_service && !is_running() && !is_installed_binary() {
-        // It may be that of an old package, which cannot read the data.
+        // The running binary may come from an old package and be unable to read the data.
         return Err(Error::OtherBinary);
     }
     if is_server && !after.has(Role::Server) {
@@ -125,24 +126,25 @@ pub fn complete(mut settings: Config) -> Result<Config, Error> {
         return Err(Error::Renamed { name: before.name() });
     }
     if is_new && after.get("name").is_none() {
-        // The host name may change.
+        // Pin the name, because the hostname may change.
         settings.set("name", after.name());
     }
     if after.has(Role::Server) && after.get("server").is_none() {
-        // It then stays one when `join` is added.
+        // Keeps the server role if `join` is added later.
         settings.set("server", true);
     }
     Ok(settings)
 }
 
-/// Whether an installation with this configuration creates a cluster. On an installed machine, an empty data directory means lost data.
+/// Returns whether installing with this configuration creates a new cluster. If Kontiki is already installed,
+/// an empty data directory indicates data loss instead.
 pub fn creates_cluster(config: &Config) -> bool {
     let is_first_server = config.has(Role::Server) && config.get("join").is_none();
     let is_installed = Path::new(UNIT_DIR).join(UNIT).exists();
     is_first_server && !is_installed && lineage::is_unused(&config.data_dir(Role::Server), None)
 }
 
-/// Permits this machine's server to found a cluster at its next start.
+/// Allows this machine's server to create a cluster on its next start.
 pub fn create_cluster(config: &Config) -> Result<(), Error> {
     let dir = config.data_dir(Role::Server);
     crate::data_dir::make_public_parents(&dir)?;
@@ -150,10 +152,10 @@ pub fn create_cluster(config: &Config) -> Result<(), Error> {
     Ok(lineage::create(&dir)?)
 }
 
-/// Installs the binary and the unit, and sets these keys in the main file. Other keys stay, and null removes one. Returns the
-/// configuration with its additions.
+/// Installs the binary and the unit, and applies `settings` to the main configuration file. Other keys are
+/// preserved, and a null value removes its key. Returns the configuration including drop-ins.
 ///
-/// The binary of a service that runs is not replaced: that is an upgrade.
+/// The binary of a running service is not replaced. That requires an upgrade.
 pub fn write(settings: &Config) -> Result<Config, Error> {
     let config = preview(settings)?;
     if config.has(Role::Agent) {
@@ -162,7 +164,7 @@ pub fn write(settings: &Config) -> Result<Config, Error> {
     if !is_running() || !Path::new(BINARY).exists() {
         place_binary(Path::new("/proc/self/exe"))?;
     }
-    // The server's user reads the files there that the configuration names.
+    // The server's user must be able to read the files that the configuration refers to.
     for dir in [config::DIR, UNIT_DIR].into_iter().filter(|dir| !Path::new(dir).exists()) {
         make_public_dir(Path::new(dir))?;
     }
@@ -182,7 +184,7 @@ pub fn write(settings: &Config) -> Result<Config, Error> {
     Ok(config)
 }
 
-/// Replaces the installed binary atomically: it may be running.
+/// Replaces the installed binary atomically, because it may be running.
 pub fn place_binary(from: &Path) -> Result<(), Error> {
     let to = Path::new(BINARY);
     if is_same_file(from, to) {
@@ -204,7 +206,7 @@ pub fn is_installed_binary() -> bool {
             .is_ok_and(|status| status.success())
 }
 
-/// Whether the service runs or is starting.
+/// Whether the service is running or starting.
 pub fn is_running() -> bool {
     let state = systemctl(&["show", "--property=ActiveState", "--value", UNIT]).unwrap_or_default();
     matches!(state.trim(), "active" | "activating" | "reloading")
@@ -221,12 +223,13 @@ pub fn is_current() -> bool {
 /// Enables the service, starts or restarts it, and waits until every role is healthy.
 #[boxed]
 pub async fn start(config: &Config, progress: &(dyn Fn(&str) + Sync)) -> Result<(), Error> {
-    // Without waiting, so that the cause of a failure can be shown when it happens.
+    // Do not block, so that a failure can be reported as soon as it happens.
     start_in_background()?;
     wait(config, progress).await
 }
 
-/// The text of the main file, if the machine is healthy with it.
+/// Returns the contents of the main configuration file, if the service is running with that configuration and
+/// is healthy.
 #[boxed]
 pub async fn working_configuration() -> Option<String> {
     let config = Config::installed().ok().flatten().filter(|_| is_current())?;
@@ -236,8 +239,8 @@ pub async fn working_configuration() -> Option<String> {
     config::read(Path::new(config::FILE)).ok()
 }
 
-/// Puts back what [`working_configuration`] returned, after a change with which the machine does not start. A server that the change has
-/// made a member of the store is not taken away again: the cluster may need its vote. Returns whether it was put back.
+/// Restores the result of [`working_configuration`] after a change that prevented startup. Returns `false`
+/// without reverting if the change made this machine a store member, because the cluster may need its vote.
 #[boxed]
 pub async fn revert(text: &str, progress: &(dyn Fn(&str) + Sync)) -> Result<bool, Error> {
     let file = Path::new(config::FILE);
@@ -245,7 +248,7 @@ pub async fn revert(text: &str, progress: &(dyn Fn(&str) + Sync)) -> Result<bool
     if !config.has(Role::Server) && Config::load()?.data_dir(Role::Server).join("joined.json").exists() {
         return Ok(false);
     }
-    progress("going back to the configuration before");
+    progress("reverting to the previous configuration");
     write_private(file, text.as_bytes())?;
     start(&config, progress).await.map(|()| true)
 }
@@ -264,13 +267,13 @@ pub async fn wait(config: &Config, progress: &(dyn Fn(&str) + Sync)) -> Result<(
     for role in config.roles() {
         progress(&format!("waiting for the {role}"));
         let began = Instant::now();
-        let (mut explained, mut exits, mut had_ended) = (began, 0, false);
+        let (mut explained, mut exits, mut had_exited) = (began, 0, false);
         while let Err(why) = service::health(config, role).await {
-            let has_ended = service::last_error(role).is_some();
-            exits += u32::from(has_ended && !had_ended);
-            had_ended = has_ended;
+            let has_exited = service::last_error(role).is_some();
+            exits += u32::from(has_exited && !had_exited);
+            had_exited = has_exited;
             if exits >= EXITS_MAX || began.elapsed() > READY_TIMEOUT {
-                return Err(if has_ended {
+                return Err(if has_exited {
                     why.into()
                 } else {
                     Error::StartTimeout { health: why, log: log_tail() }
@@ -286,8 +289,8 @@ pub async fn wait(config: &Config, progress: &(dyn Fn(&str) + Sync)) -> Result<(
     Ok(())
 }
 
-/// Marks the Node of a server that is ready. One that joined before the machine became a server lacks the label, and without it would be
-/// refused the next certificate for its address.
+/// Adds the control plane label to the Node of a ready server. A Node that joined before its machine became a
+/// server lacks the label, and its next certificate request for its address would be denied.
 #[boxed]
 pub async fn label_node(config: &Config) -> Result<(), Error> {
     let node = kontiki::agent::last_options(&config.data_dir(Role::Agent))?;
@@ -298,12 +301,12 @@ pub async fn label_node(config: &Config) -> Result<(), Error> {
     patched.map(drop).map_err(|why| Error::Cluster(why.into()))
 }
 
-/// Stops the service, if there is one. Containers go on.
+/// Stops the service, if it exists. Containers keep running.
 pub fn stop() -> Result<(), Error> {
     if has_systemd() && Path::new(UNIT_DIR).join(UNIT).exists() {
         systemctl(&["stop", UNIT])?;
     }
-    // A supervisor that was killed has left its children.
+    // A killed supervisor leaves its children running.
     service::kill_children();
     Ok(())
 }
@@ -340,8 +343,8 @@ fn is_same_file(a: &Path, b: &Path) -> bool {
     identity(a).is_some() && identity(a) == identity(b)
 }
 
-/// Whatever the umask is.
+/// Creates a directory with mode 0755, regardless of the umask.
 fn make_public_dir(dir: &Path) -> Result<(), kontiki::FileError> {
-    fs::create_dir_all(dir).map_err(failed("make directory", dir))?;
+    fs::create_dir_all(dir).map_err(failed("create directory", dir))?;
     fs::set_permissions(dir, fs::Permissions::from_mode(0o755)).map_err(failed("change the mode of", dir))
 }

@@ -1,7 +1,8 @@
-//! `kontiki reset-server`: joins this machine's server to its cluster as a new member. The node, its pods and its volumes stay.
+//! `kontiki reset-server`: rejoins this machine's server to its cluster as a new member. The node, its pods
+//! and its volumes are preserved.
 //!
-//! The old state is moved, not deleted. The address and the token are saved first, so an interrupted reset never looks like the
-//! first start of a new cluster (invariant D2), and can be repeated.
+//! The old state is moved, not deleted. The address and the token are saved first, so an interrupted reset
+//! never looks like the first start of a new cluster (invariant D2), and can be repeated.
 
 use std::path::{Path, PathBuf};
 
@@ -23,7 +24,8 @@ use crate::{
     service,
 };
 
-/// Sets the server's state aside and configures it to join. The caller starts the service with the returned configuration.
+/// Sets the server's state aside and configures it to join. The caller starts the service with the returned
+/// configuration.
 #[boxed]
 pub async fn reset_server(
     invitation: &Invitation,
@@ -34,7 +36,7 @@ pub async fn reset_server(
         return Err(config::Error::OnlyNode.into());
     }
     let (dir, node) = (before.data_dir(Role::Server), agent::last_options(&before.data_dir(Role::Agent))?);
-    // A clone would remove the member of the original.
+    // On a cloned machine, a reset would remove the original machine's member.
     operations::identity::check_server(&dir)?;
     let settings =
         settings(invitation, node.as_ref().map_or_else(|| before.name(), |node| node.name.clone()));
@@ -45,9 +47,9 @@ pub async fn reset_server(
         Some(node) if !is_registered(&node, invitation).await? => Some(node),
         Some(_) | None => None,
     };
-    // While it still runs: in a cluster of two, the removal needs its vote.
+    // Remove the member while it is still running: in a two-member cluster, the removal needs its vote.
     if server::remove_own_member(&dir, &before.name(), invitation).await? {
-        // If a later step fails, doctor and uninstall must know that the store is no longer a member's.
+        // If a later step fails, doctor and uninstall must know that this server is no longer a member.
         files::write_private(&dir.join(LEFT), b"")?;
         progress(&format!("removed the old member {}", before.name()));
     }
@@ -60,13 +62,14 @@ pub async fn reset_server(
         let kept = set_aside(&dir)?;
         if kept.exists() {
             progress(&format!(
-                "the old store and keys are in {}; delete it when all is well",
+                "the old store and keys are in {}; delete that directory once the cluster is healthy",
                 kept.display()
             ));
         }
         if let Some(node) = stale_node {
-            // The key stays, so the cluster recognizes the machine when it joins through its own server.
-            progress(&format!("the node {} registers again", node.name));
+            // The node's key is kept, so the cluster recognizes the machine when it rejoins through the local
+            // server.
+            progress(&format!("the node {} will register again", node.name));
             files::remove(&node.server_certificate)?;
             files::remove(&node.data_dir.join("joined.json"))?;
         }
@@ -89,7 +92,8 @@ fn settings(invitation: &Invitation, name: String) -> Config {
     settings
 }
 
-/// Whether the cluster has this node and accepts its certificate. Fails if the node belongs to another cluster.
+/// Whether the cluster has this node and accepts its certificate. Fails if the node belongs to another
+/// cluster.
 async fn is_registered(node: &agent::Options, invitation: &Invitation) -> Result<bool, Error> {
     let Ok(client) = service::node_client(node) else { return Ok(false) };
     let api = client.objects(&invitation.server()).await.map_err(|why| match why {
@@ -99,13 +103,14 @@ async fn is_registered(node: &agent::Options, invitation: &Invitation) -> Result
     Ok(api.get::<Node>("", &node.name).await.is_ok())
 }
 
-/// Moves the membership, the keys and the store to a new directory, which it returns. Backups and the operator's files stay.
+/// Moves the membership files, keys and store to a new directory and returns its path. Backups and the
+/// operator's files are left in place.
 fn set_aside(dir: &Path) -> Result<PathBuf, FileError> {
     let kept = dir.join(format!("store-before-{}", jiff::Timestamp::now().strftime("%Y%m%dT%H%M%S%.3fZ")));
-    // Keys behind a symlink are the operator's.
+    // A symlinked key directory belongs to the operator, so it is left in place.
     let keys =
         Pki::FILES.iter().filter(|_| !dir.join("pki").is_symlink()).map(|name| Path::new("pki").join(name));
-    // Between the first move and the last, the server neither starts nor joins.
+    // This order ensures that the server can neither start nor join while the files are only partly moved.
     for name in ["joined.json", LEFT]
         .map(PathBuf::from)
         .into_iter()

@@ -1,6 +1,7 @@
-//! Takes a machine out of its cluster, and removes all that `install` and the service have made.
+//! Removes a machine from its cluster, and deletes everything that `install` and the service created.
 //!
-//! All refusals come before the first change. The configuration and the binary go last, so that a second run finds what is left.
+//! All safety checks run before the first change. The configuration and the binary are deleted last, so an
+//! interrupted run can be retried.
 
 use std::{
     fs,
@@ -21,12 +22,12 @@ use crate::{
     service::{BINARY, Lock, RUN_DIR, UNIT},
 };
 
-/// In a server's data directory: it is no member any more.
+/// A marker file in a server's data directory, which records that the server has left its cluster.
 pub const LEFT: &str = "left";
-/// Longest wait for this machine's server to list the members, and for a connection to another.
-const ASK_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for listing the members through the local server, and for connecting to another server.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Why `uninstall` does not continue.
+/// The reason why `uninstall` refuses to proceed.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum Refusal {
@@ -47,8 +48,8 @@ pub enum Refusal {
     #[error("{}\nIf the cluster is gone, add --force.", chain(.0))]
     NodeCannotLeave(Box<operations::join::Error>),
     #[error(
-        "this is the last server: all data of the cluster would be lost, with the backups in its data directory. To delete the \
-         cluster, add --delete-cluster"
+        "this is the last server: all cluster data would be lost, including the backups in its data \
+         directory. To delete the cluster, add --delete-cluster"
     )]
     LastServer,
     #[error(
@@ -57,13 +58,15 @@ pub enum Refusal {
     )]
     LastBackups(PathBuf),
     #[error(
-        "only {reachable} of the {others} other servers can be reached, so the cluster has no majority. Start them, or go on \
-         without them by `kontiki restore --from-survivor`. To delete this server's data and backups, which may be the last copy, add --force"
+        "only {reachable} of the {others} other servers can be reached, so the cluster has no \
+         majority. Start them, or recover without them using `kontiki restore --from-survivor`. To \
+         delete this server's data and backups, which may be the last copy, add --force"
     )]
     MajorityLost { others: usize, reachable: usize },
     #[error(
-        "only {reachable} of the {others} other servers can be reached, which is no majority: the cluster would stop. Start the \
-         others, or remove those that are lost with `kontiki leave --server NAME`"
+        "only {reachable} of the {others} other servers can be reached, which is not a majority: the \
+         cluster would stop. Start the others, or remove lost servers with `kontiki leave --server \
+         NAME`"
     )]
     MajorityAtRisk { others: usize, reachable: usize },
     #[error("this machine's server cannot leave the cluster: {}\nStart it with `systemctl start kontiki`. To delete its data and \
@@ -71,11 +74,11 @@ pub enum Refusal {
     ServerCannotLeave(QuorumError),
 }
 
-/// Why the store's members are unknown.
+/// An error from listing the store's members.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum QuorumError {
-    #[error("it does not answer")]
+    #[error("it does not respond")]
     Timeout,
     #[error(transparent)]
     List(#[from] Box<operations::join::Error>),
@@ -83,36 +86,36 @@ pub enum QuorumError {
     NoMember { name: String },
 }
 
-/// The losses that the operator accepts.
+/// The destructive actions that the operator has allowed.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Consent {
-    /// The last server may go, with the store of the cluster.
+    /// Allows removing the last server, which deletes the cluster's store.
     pub delete_cluster: bool,
-    /// The local persistent volumes of this node may go.
+    /// Allows deleting this node's local persistent volumes.
     pub delete_volumes: bool,
-    /// The machine may go without the cluster's knowledge, if that cannot be reached.
+    /// Allows uninstalling without leaving the cluster if the cluster is unreachable.
     pub force: bool,
 }
 
-/// What becomes of this machine's server.
+/// How this machine's server leaves the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Departure {
-    /// There is no member.
+    /// This machine has no store member.
     None,
-    /// It is removed from the store's members.
+    /// The member is removed from the cluster.
     Leave,
-    /// It is the last one.
+    /// This is the last server, so the cluster is deleted.
     DeleteCluster,
-    /// It cannot be asked, and stays a member.
+    /// The member cannot be removed and remains in the member list.
     Abandon,
 }
 
-/// The members of the store, as far as they matter here.
+/// The member counts that determine whether this server can leave.
 #[derive(Clone, Copy, Debug)]
 struct Quorum {
-    /// Voting members besides this one.
+    /// Number of other voting members.
     others: usize,
-    /// Those of them that take connections.
+    /// Number of other voting members that accept connections.
     reachable: usize,
 }
 
@@ -140,7 +143,8 @@ pub async fn uninstall(consent: Consent, progress: &(dyn Fn(&str) + Sync)) -> Re
     if let Some(options) = agent::last_options(&agent_dir)? {
         let name = options.name.clone();
         if matches!(departure, Departure::None | Departure::Leave) {
-            // Leaving ends the containers first, and they may be all that still works.
+            // Refuse to leave if no server is reachable. Leaving stops the containers first, and they may be
+            // the only part of the cluster that still works.
             if !consent.force && count_reachable(&options.servers).await == 0 {
                 return Err(Refusal::NoServer.into());
             }
@@ -148,12 +152,13 @@ pub async fn uninstall(consent: Consent, progress: &(dyn Fn(&str) + Sync)) -> Re
                 Err(why) if !consent.force => {
                     return Err(Refusal::NodeCannotLeave(Box::new(why)).into());
                 }
-                // The advice below would remove the original's Node.
+                // On a cloned machine, the advice below would delete the original machine's Node.
                 _ if identity::is_from_another_machine(&agent_dir) => {}
                 Err(_) => {
                     progress(&format!("the cluster may still have the node: kubectl delete node {name}"))
                 }
-                // Its key is deleted below, so to the cluster it would come back as another machine.
+                // The node's key is deleted below, so if this machine rejoined, the cluster would treat it as
+                // a different machine.
                 Ok(()) => progress(&format!(
                     "before a machine joins as {name} again: kubectl -n kube-node-lease delete configmap {name}"
                 )),
@@ -187,16 +192,18 @@ pub async fn uninstall(consent: Consent, progress: &(dyn Fn(&str) + Sync)) -> Re
     remove_files(&config, &unit, progress)
 }
 
-/// A clone has the name of the original, which must stay a member.
+/// Explains how to remove an abandoned member. A cloned machine shares its name with the original, which must
+/// remain a member.
 fn abandonment_advice(server_dir: &Path, name: &str) -> String {
     if identity::is_from_another_machine(server_dir) {
         format!("the server {name} stays a member: it belongs to another machine")
     } else {
-        format!("if the cluster goes on, run on another server: kontiki leave --server {name}")
+        format!("if the cluster is still in use, run on another server: kontiki leave --server {name}")
     }
 }
 
-/// A server that lost its store cannot tell whether the cluster survives elsewhere.
+/// Requires consent to delete backups. A server that lost its store cannot tell whether the cluster survives
+/// elsewhere.
 fn check_backups(server_dir: &Path, consent: Consent) -> Result<(), Refusal> {
     let may_delete = consent.force || consent.delete_cluster || server_dir.join(LEFT).exists();
     if !may_delete && data_dir::has_backups(server_dir) {
@@ -215,7 +222,7 @@ fn volumes_to_delete(agent_dir: &Path, consent: Consent) -> Result<Vec<PathBuf>,
     }
 }
 
-/// The options of a node that may have left something in the kernel.
+/// Returns the options of a node that may have left kernel state to clean up.
 fn remaining_node(config: &Config) -> Result<Option<agent::Options>, Error> {
     let data_dir = config.data_dir(Role::Agent);
     if config.get("agent-server").is_none()
@@ -224,7 +231,8 @@ fn remaining_node(config: &Config) -> Result<Option<agent::Options>, Error> {
     {
         return Ok(agent::last_options(&data_dir)?);
     }
-    // One that was given certificates has not joined, and has kept no options. Nothing is sent to the server.
+    // A node with operator-supplied certificates never joined, so it has no saved options. The server is not
+    // contacted.
     let servers = vec![format!("https://127.0.0.1:{}", config.api_port())];
     let mut options = agent::Options { name: config.name(), data_dir, servers, ..agent::Options::default() };
     let cidrs = |key| config.text(key).and_then(|text| text.parse().ok());
@@ -236,9 +244,10 @@ fn remaining_node(config: &Config) -> Result<Option<agent::Options>, Error> {
 async fn quorum(config: &Config) -> Result<Quorum, QuorumError> {
     let dir = config.data_dir(Role::Server);
     let admin = ClusterAdmin::new(&dir, Some(config.api_port()));
-    let listed = tokio::time::timeout(ASK_TIMEOUT, admin.members()).await;
+    let listed = tokio::time::timeout(REQUEST_TIMEOUT, admin.members()).await;
     let listed = listed.map_err(|_| QuorumError::Timeout)?.map_err(Box::new)?;
-    // Without a name in the configuration, one that has joined has the host's, and the first has the default.
+    // If no name is configured, a joined server uses the hostname, and the first server uses the default
+    // name.
     let is_founder = config.get("name").is_none() && !dir.join("joined.json").exists();
     let own = if is_founder { kontiki::Options::default().name } else { config.name() };
     if !listed.servers.iter().any(|server| server.name == own) {
@@ -256,7 +265,7 @@ async fn count_reachable(urls: &[String]) -> usize {
 }
 
 async fn takes_connections(address: String) -> bool {
-    matches!(tokio::time::timeout(ASK_TIMEOUT, tokio::net::TcpStream::connect(address)).await, Ok(Ok(_)))
+    matches!(tokio::time::timeout(REQUEST_TIMEOUT, tokio::net::TcpStream::connect(address)).await, Ok(Ok(_)))
 }
 
 fn decide(quorum: Result<Quorum, QuorumError>, consent: Consent) -> Result<Departure, Refusal> {
@@ -264,7 +273,7 @@ fn decide(quorum: Result<Quorum, QuorumError>, consent: Consent) -> Result<Depar
         Ok(Quorum { others: 0, .. }) if consent.delete_cluster => Ok(Departure::DeleteCluster),
         Ok(Quorum { others: 0, .. }) => Err(Refusal::LastServer),
         Ok(Quorum { others, reachable }) if reachable > others / 2 => Ok(Departure::Leave),
-        // With this server there is no majority either, so no member can be removed.
+        // There is no majority even with this server, so no member can be removed.
         Ok(Quorum { others, reachable }) if 2 * reachable < others => {
             if consent.force {
                 return Ok(Departure::Abandon);
@@ -287,7 +296,7 @@ fn remove_files(config: &Config, unit: &Path, progress: &(dyn Fn(&str) + Sync)) 
         data_dir::remove(path)?;
     }
     data_dir::remove(node_agent::node::shutdown::SETTINGS.as_ref())?;
-    // A symlink may lead into the operator's repository, where the file must stay.
+    // A symlink may point into the operator's repository, where the file must be preserved.
     data_dir::remove(if config_dir.is_symlink() { config_dir } else { config::FILE.as_ref() })?;
     for dir in [config_dir.join("manifests"), config::ADDITIONS.into(), config_dir.into()] {
         // Fails unless the directory is empty.
@@ -297,10 +306,10 @@ fn remove_files(config: &Config, unit: &Path, progress: &(dyn Fn(&str) + Sync)) 
     for dir in
         Role::ALL.map(|role| config.data_dir(role)).iter().chain(&settings).filter(|dir| has_entries(dir))
     {
-        progress(&format!("{} holds other files, which are left as they are", dir.display()));
+        progress(&format!("{} contains other files, which were not deleted", dir.display()));
     }
     systemctl(&["daemon-reload"])?;
-    // Fails unless the unit had.
+    // Returns an error unless the unit was in the failed state.
     let _ = systemctl(&["reset-failed", UNIT]);
     Ok(data_dir::remove(BINARY.as_ref())?)
 }
@@ -314,7 +323,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_server_goes_only_if_the_cluster_survives_or_is_given_up() {
+    fn removing_a_server_requires_quorum_or_consent() {
         let none = Consent::default();
         let (delete, force) = (Consent { delete_cluster: true, ..none }, Consent { force: true, ..none });
         for (members, consent, departure) in [

@@ -1,4 +1,5 @@
-//! Takes a local cluster down: processes, containers, namespaces, rules and mounts. The data stays unless asked.
+//! Tears down a local cluster: processes, containers, namespaces, rules and mounts. Data is deleted only on
+//! request.
 
 use std::path::Path;
 
@@ -10,26 +11,28 @@ use operations::{files::failed, lineage, pki::Pki};
 /// The files in the directory of each process.
 const PROCESS_FILES: [&str; 3] = ["config.json", "log", "pid"];
 
-/// Takes the cluster down, and returns how many processes it stopped. That parts of it, or all, do not run is no error.
+/// Stops the cluster and returns the number of processes stopped. Succeeds if some or all of them are not
+/// running.
 #[boxed]
 pub async fn down(data_dir: &Path, delete: bool, progress: &(dyn Fn(&str) + Sync)) -> Result<usize, Error> {
     let layout = Layout::new(data_dir);
     let cluster = layout.read()?;
-    let mut ended = 0;
+    let mut stopped = 0;
     let was_started = |agent: &plan::Agent| layout.agent(&agent.name).join("config.json").exists();
     if let Some(segment) = cluster.segment.as_ref().filter(|_| cluster.agents.iter().any(was_started)) {
-        // What is left of a node is removed from within its namespace, which may be gone, as after a restart of the machine.
+        // Node cleanup runs inside the node's network namespace, which may need to be recreated, for example
+        // after a reboot.
         machine::prepare(segment, &cluster)?;
     }
     if process::running(&layout.simulated()).is_some() {
-        ended += 1;
+        stopped += 1;
         progress("stopping the simulated nodes");
     }
     process::stop(&layout.simulated()).await?;
     for planned in &cluster.agents {
         let dir = layout.agent(&planned.name);
         if process::running(&dir).is_some() {
-            ended += 1;
+            stopped += 1;
         }
         process::stop(&dir).await?;
         clean_up(&dir, &planned.name, progress).await?;
@@ -37,7 +40,7 @@ pub async fn down(data_dir: &Path, delete: bool, progress: &(dyn Fn(&str) + Sync
     for server in &cluster.servers {
         let dir = layout.server(&server.name);
         if process::running(&dir).is_some() {
-            ended += 1;
+            stopped += 1;
             progress(&format!("stopping {}", server.name));
         }
         process::stop(&dir).await?;
@@ -48,10 +51,11 @@ pub async fn down(data_dir: &Path, delete: bool, progress: &(dyn Fn(&str) + Sync
     if delete {
         delete_data(&layout, &cluster, progress)?;
     }
-    Ok(ended)
+    Ok(stopped)
 }
 
-/// Deletes the files that Kontiki created (invariant D1). `cluster.json` goes last, so an interrupted run can be repeated.
+/// Deletes the files that Kontiki created (invariant D1). `cluster.json` is deleted last, so an interrupted
+/// run can be retried.
 fn delete_data(
     layout: &Layout,
     cluster: &plan::Cluster,
@@ -86,13 +90,13 @@ fn delete_data(
         data_dir::remove_named(&dir, &[])?;
     }
     if std::fs::read_dir(root).is_ok_and(|mut entries| entries.next().is_some()) {
-        progress(&format!("{} holds other files, which are left as they are", root.display()));
+        progress(&format!("{} contains other files, which were not deleted", root.display()));
     }
     Ok(())
 }
 
-/// Removes what an agent left in the kernel. It runs in a process of its own, because it must enter the agent's network
-/// namespace, which is a property of a thread.
+/// Removes an agent's kernel state. Uses a subprocess, because cleanup must enter the agent's network
+/// namespace, which is a per-thread property.
 async fn clean_up(dir: &Path, name: &str, progress: &(dyn Fn(&str) + Sync)) -> Result<(), Error> {
     let config = dir.join("config.json");
     if !config.exists() {
@@ -108,9 +112,9 @@ async fn clean_up(dir: &Path, name: &str, progress: &(dyn Fn(&str) + Sync)) -> R
         .await
         .map_err(failed("run", &program))?;
     if output.status.success() {
-        // Once is enough: what is there later belongs to others.
+        // Clean up only once: any state found later belongs to something else.
         return Ok(std::fs::remove_file(&config).map_err(failed("remove", &config))?);
     }
-    let said = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-    Err(Error::Process { name: format!("cleaning up after {name}"), what: "failed".into(), log: said })
+    let output_text = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+    Err(Error::Process { name: format!("cleaning up after {name}"), what: "failed".into(), log: output_text })
 }

@@ -1,7 +1,7 @@
-//! What a local cluster needs of the machine's network: free ports and CIDRs, a bridge, namespaces, cables.
+//! Host networking for a local cluster: free ports and CIDRs, a bridge, network namespaces and veth pairs.
 //!
-//! Set up once and rarely, it uses the `ip` and `nft` binaries, which every Debian machine has or gets by `make up`.
-//! Every step is idempotent, so that `up` mends what a reboot took away.
+//! Setup is infrequent, so it runs the `ip` and `nft` binaries, which Debian includes or `make up` installs.
+//! Every step is idempotent, so `up` can restore the network after a reboot.
 
 use std::{
     collections::BTreeMap,
@@ -17,24 +17,24 @@ use operations::files::failed;
 
 use super::{
     Error,
-    plan::{Agent, Cluster, Offer, Segment, ipv6_beside},
+    plan::{Agent, Cluster, HostResources, Segment, ipv6_for},
 };
 
-/// Port of the API when it is free, as everywhere.
+/// The standard API server port, used if it is free.
 const API_PORT: u16 = api::listeners::API_SERVER.port;
-/// The usual port of the web console.
+/// The default port of the web console.
 const CONSOLE_PORT: u16 = api::listeners::CONSOLE.port;
-/// Port of the first agent when it is free, as everywhere.
+/// The standard agent port, used for the first agent if it is free.
 const AGENT_PORT: u16 = api::listeners::AGENT.port;
 
-/// Whether we may make namespaces and containers.
+/// Whether this process runs as root, which is required to create namespaces and containers.
 pub fn is_root() -> bool {
     rustix::process::geteuid().is_root()
 }
 
-/// What the machine offers a new cluster.
-pub fn offer(servers: u16, agents: u16) -> Result<Offer, Error> {
-    Ok(Offer {
+/// Discovers the host resources that are available to a new cluster.
+pub fn offer(servers: u16, agents: u16) -> Result<HostResources, Error> {
+    Ok(HostResources {
         id: format!("{:04x}", uuid::Uuid::new_v4().as_u128() & 0xffff),
         ports: free_ports(usize::from(servers > 1) + usize::from(servers) * 3, usize::from(agents))?,
         routed: routed(),
@@ -43,7 +43,7 @@ pub fn offer(servers: u16, agents: u16) -> Result<Offer, Error> {
     })
 }
 
-/// The console's usual port if it is free, or else a free one that is not `offered` for something else.
+/// Returns the default console port if it is free, or otherwise a free port that is not in `offered`.
 pub fn console_port(offered: &[u16]) -> Option<u16> {
     let free =
         |port: u16| Some(TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).ok()?.local_addr().ok()?.port());
@@ -51,7 +51,7 @@ pub fn console_port(offered: &[u16]) -> Option<u16> {
 }
 
 fn free_ports(servers: usize, agents: usize) -> Result<Vec<u16>, Error> {
-    // All are held until all are known, so that none is offered twice.
+    // Keep every listener open until all ports are chosen, so that no port is returned twice.
     let mut held = Vec::new();
     for n in 0..servers + agents {
         let preferred = match n {
@@ -68,8 +68,8 @@ fn free_ports(servers: usize, agents: usize) -> Result<Vec<u16>, Error> {
     held.iter().map(port).collect::<Result<_, _>>().map_err(Error::NoFreePort)
 }
 
-/// Enters the network namespace of a node that has one, and takes its name as the host name, which pods on the host network show.
-/// Only the calling thread is affected, so call this before any other thread exists.
+/// Enters the node's network namespace, if it has one, and sets the hostname to the node name, which
+/// host-network pods see. Affects only the calling thread, so call this before spawning other threads.
 pub fn enter(node: &kontiki::agent::Options) -> Result<(), Error> {
     let Some(path) = &node.network_namespace else { return Ok(()) };
     let entered = std::fs::File::open(path).and_then(|namespace| {
@@ -95,7 +95,7 @@ fn routed() -> Vec<Ipv4Net> {
     ranges
 }
 
-/// The address others would reach this machine by; loopback when it has no network.
+/// Returns this machine's outbound address, or the loopback address if it has no network.
 pub fn own_address() -> Ipv4Addr {
     match operations::join::address::source_towards(Ipv4Addr::new(203, 0, 113, 1).into()) {
         Some(IpAddr::V4(address)) if !address.is_unspecified() => address,
@@ -103,7 +103,7 @@ pub fn own_address() -> Ipv4Addr {
     }
 }
 
-/// Makes the bridge, and a namespace with a cable to it for each agent.
+/// Creates the bridge and, for each agent, a network namespace attached to it by a veth pair.
 pub fn prepare(segment: &Segment, cluster: &Cluster) -> Result<(), Error> {
     let Segment { bridge, subnet } = segment;
     let gateway = segment.gateway();
@@ -119,25 +119,25 @@ pub fn prepare(segment: &Segment, cluster: &Cluster) -> Result<(), Error> {
     if cluster.has_ipv6() { add_ipv6(segment, &cluster.agents) } else { Ok(()) }
 }
 
-/// IPv6 joins the nodes and the machine, and leads no further: images are pulled by IPv4.
+/// Configures IPv6 between the nodes and the host only. Images are pulled over IPv4.
 fn add_ipv6(segment: &Segment, agents: &[Agent]) -> Result<(), Error> {
-    let gateway = ipv6_beside(segment.gateway());
+    let gateway = ipv6_for(segment.gateway());
     run(&["ip", "addr", "replace", &gateway.to_string(), "dev", &segment.bridge, "nodad"])?;
     for agent in agents {
         let Some(namespace) = &agent.namespace else { continue };
-        let address = ipv6_beside(agent.address).to_string();
+        let address = ipv6_for(agent.address).to_string();
         run(&["ip", "-n", namespace, "addr", "replace", &address, "dev", "eth0", "nodad"])?;
         run(&["ip", "-n", namespace, "route", "replace", "default", "via", &gateway.addr().to_string()])?;
     }
     Ok(())
 }
 
-/// The firewalls of the machine that would drop the cluster's traffic.
-pub fn firewalls(cluster: &Cluster) -> Vec<firewall::Obstacle> {
+/// Returns the host firewalls that would drop the cluster's traffic.
+pub fn firewalls(cluster: &Cluster) -> Vec<firewall::Blocker> {
     let mut ranges: Vec<IpNet> = cluster.cluster_cidr.iter().collect();
     if let Some(segment) = &cluster.segment {
         ranges.push(segment.subnet.into());
-        ranges.extend(cluster.has_ipv6().then(|| IpNet::V6(ipv6_beside(segment.gateway()).trunc())));
+        ranges.extend(cluster.has_ipv6().then(|| IpNet::V6(ipv6_for(segment.gateway()).trunc())));
     }
     firewall::obstacles(&firewall::Needs { ranges, ports: Vec::new() })
 }
@@ -158,13 +158,13 @@ fn connect(agent: &Agent, bridge: &str, gateway: Ipv4Addr, prefix: u8) -> Result
     run(&["ip", "-n", namespace, "route", "replace", "default", "via", &gateway.to_string()])
 }
 
-/// Leads from the machine to the pods of each node: the servers run here, and call webhooks and the API servers of others in pods. The routes
-/// go with the bridge.
+/// Adds host routes to each node's pod CIDRs, because the servers run on the host and call webhooks and
+/// aggregated API servers in pods. Deleting the bridge deletes the routes.
 pub fn route(agents: &[Agent], pods: &BTreeMap<String, Vec<String>>) -> Result<(), Error> {
     for agent in agents.iter().filter(|agent| agent.namespace.is_some()) {
         for range in pods.get(&agent.name).into_iter().flatten() {
             let node: IpAddr = if range.contains(':') {
-                ipv6_beside(agent.address).addr().into()
+                ipv6_for(agent.address).addr().into()
             } else {
                 agent.address.into()
             };
@@ -174,7 +174,8 @@ pub fn route(agents: &[Agent], pods: &BTreeMap<String, Vec<String>>) -> Result<(
     Ok(())
 }
 
-/// Leads from the machine to Services, through the first node. A Gateway that gets no other address has that of a Service.
+/// Adds host routes for the service CIDRs through the first node. This lets the host reach a Gateway whose
+/// only address is that of its Service.
 pub fn route_services(cluster: &Cluster) -> Result<(), Error> {
     let Some(agent) = cluster.agents.first() else { return Ok(()) };
     for (range, node) in cluster.service_cidr.iter().zip(cluster.addresses(agent.address)) {
@@ -183,7 +184,7 @@ pub fn route_services(cluster: &Cluster) -> Result<(), Error> {
     Ok(())
 }
 
-/// Lets the nodes reach the world through the machine, for pulling images.
+/// Masquerades the nodes' outbound traffic, so that they can pull images.
 fn masquerade(table: &str, subnet: Ipv4Net) -> Result<(), Error> {
     let rules = format!(
         "add table ip {table}\ndelete table ip {table}\n\
@@ -193,7 +194,7 @@ fn masquerade(table: &str, subnet: Ipv4Net) -> Result<(), Error> {
     output(&["nft", "-f", "-"], &rules).map(drop)
 }
 
-/// Takes everything away that [`prepare`] made. That it is not there is success.
+/// Removes everything that [`prepare`] created. Succeeds if it is already gone.
 pub fn remove(segment: &Segment, agents: &[Agent]) -> Result<(), Error> {
     for agent in agents {
         if let Some(cable) = agent.cable.as_deref().filter(|cable| exists(cable)) {
@@ -211,7 +212,8 @@ pub fn remove(segment: &Segment, agents: &[Agent]) -> Result<(), Error> {
     output(&["nft", "-f", "-"], &format!("add table ip {0}\ndelete table ip {0}\n", segment.bridge)).map(drop)
 }
 
-/// Not by `/sys/class/net`: that shows the network namespace of whoever mounted it, which need not be ours.
+/// Whether a link exists. Does not use `/sys/class/net`, which reflects the network namespace of the process
+/// that mounted sysfs.
 fn exists(link: &str) -> bool {
     run(&["ip", "link", "show", "dev", link]).is_ok()
 }
@@ -230,7 +232,7 @@ fn output(command: &[&str], input: &str) -> Result<String, Error> {
         .stderr(Stdio::piped())
         .spawn()
         .map_err(|why| failed(why.to_string()))?;
-    let written = child.stdin.take().expect("stdin was asked to be a pipe").write_all(input.as_bytes());
+    let written = child.stdin.take().expect("stdin is piped").write_all(input.as_bytes());
     let output = child.wait_with_output().map_err(|why| failed(why.to_string()))?;
     if !output.status.success() {
         return Err(failed(String::from_utf8_lossy(&output.stderr).trim().to_owned()));

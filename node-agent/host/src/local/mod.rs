@@ -1,21 +1,21 @@
 //! A whole cluster on one machine: `kontiki up`, `down` and `status`.
 //!
 //! ```text
-//!   DIR/cluster.json        what the cluster consists of (made once, then only read)
+//!   DIR/cluster.json        the cluster definition (written once, then only read)
 //!   DIR/pki/                the CA and the keys every server shares
-//!   DIR/kubeconfig          for people
+//!   DIR/kubeconfig          the administrator's kubeconfig
 //!   DIR/servers/<name>/     one server process: config.json, data/, log, pid
 //!   DIR/agents/<name>/      one agent process: config.json, data/, log, pid
 //!   DIR/simulated/          the process of all simulated nodes: config.json, log, pid
 //!   DIR/images/             archives every agent imports when it starts
 //! ```
 //!
-//! Everything is derived from `cluster.json`, so `up` on a cluster that partly runs starts only what is missing: that
-//! is how a killed server comes back. [`plan`] decides (pure), [`machine`] touches the kernel, [`process`] starts and
-//! stops, [`state`] reads and writes the directory.
+//! Everything is derived from `cluster.json`, so `up` on a partially running cluster starts only the missing
+//! processes, such as a killed server. [`plan`] computes the layout (pure), [`machine`] configures the
+//! kernel, [`process`] starts and stops processes, and [`state`] reads and writes the directory.
 //!
-//! With one agent, the node is the machine itself, so node ports are on `localhost`. With several, or when asked, each
-//! agent has a network namespace of its own, all joined by one bridge.
+//! A single agent uses the host network, so node ports are on `localhost`. With several agents, or on
+//! request, each has its own network namespace, attached to a shared bridge.
 
 use std::{
     path::{Path, PathBuf},
@@ -40,7 +40,7 @@ pub use down::down;
 pub(crate) use up::renew_credentials;
 pub use up::{Request, Started, up};
 
-/// Why a local cluster could not be started, stopped or looked at.
+/// An error from starting, stopping or inspecting a local cluster.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum Error {
@@ -52,7 +52,7 @@ pub enum Error {
     DataDir(#[from] crate::data_dir::Error),
     #[error("{0} exists, and a new cluster would overwrite it: move it, or choose another --data-dir")]
     NameTaken(PathBuf),
-    #[error("{path} cannot be understood: {why}", path = path.display())]
+    #[error("{path} cannot be parsed: {why}", path = path.display())]
     State { path: PathBuf, why: String },
     #[error("there is no cluster in {dir}; `kontiki up --data-dir {dir}` starts one", dir = dir.display())]
     NoCluster { dir: PathBuf },
@@ -60,7 +60,7 @@ pub enum Error {
     Command { command: String, why: String },
     #[error("{name} {what}; its log ends with:\n{log}")]
     Process { name: String, what: String, log: String },
-    #[error("gave up after {after:?} waiting for {what}")]
+    #[error("timed out after {after:?} waiting for {what}")]
     Timeout { what: String, after: Duration },
     #[error(transparent)]
     Plan(#[from] plan::Error),
@@ -82,23 +82,24 @@ pub enum Error {
     FewerSimulatedNodes { dir: PathBuf, nodes: u32 },
     #[error("{0} is not UTF-8")]
     NotUtf8(PathBuf),
-    #[error("{0} is no image archive")]
+    #[error("{0} is not an image archive")]
     NoArchive(PathBuf),
     #[error("{0} cannot be imported")]
     Import(PathBuf, #[source] Box<runtime::Error>),
-    #[error("{0} cannot be imported: it names no image")]
+    #[error("{0} cannot be imported: it contains no tagged image")]
     UnnamedImage(PathBuf),
     #[error("cannot reach the runtime of {node}")]
     Runtime { node: String, source: Box<node_agent::cri::Error> },
 }
 
-/// The port that was asked for, or else that of the cluster that `up` started in this directory, if there is one.
+/// Returns `port` if set, or otherwise the API port of the `kontiki up` cluster in `data_dir`, if any.
 pub fn api_port(data_dir: &Path, port: Option<u16>) -> Result<Option<u16>, Error> {
     let layout = state::Layout::new(data_dir);
     Ok(if port.is_none() && layout.exists() { Some(layout.read()?.api_port()) } else { port })
 }
 
-/// The data directories of a local cluster's servers, the running ones first. Any other directory is that of a single server.
+/// Returns the data directories of a local cluster's servers, running servers first. A directory without a
+/// local cluster is treated as a single server's data directory.
 pub fn server_dirs(data_dir: &Path) -> Result<Vec<PathBuf>, Error> {
     let layout = state::Layout::new(data_dir);
     if !layout.exists() {
@@ -110,77 +111,77 @@ pub fn server_dirs(data_dir: &Path) -> Result<Vec<PathBuf>, Error> {
     Ok(dirs.iter().map(|dir| dir.join("data")).collect())
 }
 
-/// What a local cluster looks like now.
+/// The current status of a local cluster.
 #[derive(Clone, Debug, Serialize)]
 pub struct Status {
-    /// The directory.
+    /// The cluster directory.
     pub data_dir: PathBuf,
-    /// The kubeconfig for people.
+    /// The path of the administrator's kubeconfig.
     pub kubeconfig: PathBuf,
-    /// Where that leads.
+    /// The API URL in the kubeconfig.
     pub url: String,
-    /// The servers that take connections there.
+    /// The names of the servers that accept connections at `url`.
     pub answering: Vec<String>,
-    /// Its servers.
+    /// The status of each server.
     pub servers: Vec<ServerStatus>,
-    /// Its agents.
+    /// The status of each agent.
     pub agents: Vec<AgentStatus>,
-    /// Its simulated nodes, if it has any.
+    /// The status of the simulated nodes, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub simulated: Option<SimulatedStatus>,
 }
 
-/// The process of the simulated nodes.
+/// The status of the process that runs the simulated nodes.
 #[derive(Clone, Debug, Serialize)]
 pub struct SimulatedStatus {
-    /// The process, when it runs.
+    /// The process ID, if running.
     pub pid: Option<u32>,
-    /// How many nodes it has.
+    /// Number of simulated nodes.
     pub nodes: u32,
-    /// How many of them are ready.
+    /// Number of ready simulated nodes.
     pub ready: u32,
 }
 
-/// One server process.
+/// The status of a server process.
 #[derive(Clone, Debug, Serialize)]
 pub struct ServerStatus {
-    /// Its name.
+    /// The server name.
     pub name: String,
-    /// Its process, when it runs.
+    /// The process ID, if running.
     pub pid: Option<u32>,
-    /// Where it is reached.
+    /// The server's endpoints.
     pub urls: Urls,
-    /// Whether it answers and is ready.
+    /// Whether the server responds and is ready.
     pub ready: bool,
-    /// Whether its store refuses writes for lack of space.
+    /// Whether the store rejects writes because it is out of space.
     pub full: bool,
-    /// Whether it leads the store.
+    /// Whether the server is the store's leader.
     pub leader: bool,
 }
 
-/// Where a server is reached.
+/// The endpoints of a server.
 #[derive(Clone, Debug, Serialize)]
 pub struct Urls {
-    /// The Kubernetes API.
+    /// The Kubernetes API URL.
     pub api: String,
-    /// The store's peers.
+    /// The store's peer URL.
     pub peer: String,
 }
 
-/// One agent process.
+/// The status of an agent process.
 #[derive(Clone, Debug, Serialize)]
 pub struct AgentStatus {
-    /// Its name, also the name of its node.
+    /// The name of the agent and its Node.
     pub name: String,
-    /// Its process, when it runs.
+    /// The process ID, if running.
     pub pid: Option<u32>,
     /// The node's address.
     pub address: String,
-    /// Whether its node is ready.
+    /// Whether the Node is ready.
     pub ready: bool,
 }
 
-/// Looks at a cluster without changing anything.
+/// Returns the status of a local cluster.
 #[boxed]
 pub async fn status(data_dir: &Path) -> Result<Status, Error> {
     let layout = state::Layout::new(data_dir);
@@ -189,7 +190,7 @@ pub async fn status(data_dir: &Path) -> Result<Status, Error> {
     let mut servers = Vec::new();
     for server in &cluster.servers {
         let pid = process::running(&layout.server(&server.name));
-        let answer = match pid {
+        let health = match pid {
             Some(_) => probe.server(server).await,
             None => None,
         };
@@ -197,9 +198,9 @@ pub async fn status(data_dir: &Path) -> Result<Status, Error> {
             name: server.name.clone(),
             pid,
             urls: Urls { api: server.api_url(), peer: server.peer_url() },
-            ready: answer.is_some_and(|answer| answer.ready),
-            full: answer.is_some_and(|answer| answer.full),
-            leader: answer.is_some_and(|answer| answer.leader),
+            ready: health.is_some_and(|health| health.ready),
+            full: health.is_some_and(|health| health.full),
+            leader: health.is_some_and(|health| health.leader),
         });
     }
     let ready = probe.ready_nodes(&cluster).await;
@@ -215,7 +216,7 @@ pub async fn status(data_dir: &Path) -> Result<Status, Error> {
         nodes: cluster.simulated_nodes,
         ready: ready::count_simulated(&cluster, &ready),
     });
-    // A server with a shared port says that it is ready only while it listens there.
+    // A server with a shared port reports ready only while it is listening on that port.
     let behind = servers.iter().take(if cluster.shared_port.is_some() { servers.len() } else { 1 });
     let answering = behind.filter(|server| server.ready).map(|server| server.name.clone()).collect();
     let (data_dir, kubeconfig) = (layout.root().to_owned(), layout.kubeconfig());

@@ -1,4 +1,4 @@
-//! What a local cluster consists of. Pure, but for the free ports and CIDRs that are passed in.
+//! Plans the layout of a local cluster. Performs no I/O: free ports and CIDRs are passed in.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -8,43 +8,43 @@ use serde::{Deserialize, Serialize};
 
 use crate::simulated::NODES_MAX;
 
-/// Format of `cluster.json`; raised when old files can no longer be read.
+/// Format version of `cluster.json`. Incremented on incompatible changes.
 pub const FORMAT: u32 = 1;
-/// Most servers of a local cluster: more members only slow the quorum down.
+/// Maximum number of servers in a local cluster. More members only slow down the quorum.
 pub const SERVERS_MAX: u16 = 7;
-/// Most agents of a local cluster.
+/// Maximum number of agents in a local cluster.
 pub const AGENTS_MAX: u16 = 100;
 
 /// A local cluster, as it is written to `cluster.json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Cluster {
-    /// [`FORMAT`].
+    /// The file's format version. See [`FORMAT`].
     pub format: u32,
-    /// Tells the names this cluster gives to things on the machine from those of others: four hex digits.
+    /// Four hex digits that make the names of this cluster's host resources unique.
     pub id: String,
-    /// Addresses of pods; every node gets a /24 of IPv4 and a /64 of IPv6.
+    /// The pod CIDRs. Each node gets an IPv4 /24 and an IPv6 /64.
     pub cluster_cidr: Cidrs,
-    /// Addresses of Services.
+    /// The service CIDRs.
     pub service_cidr: Cidrs,
-    /// DNS suffix.
+    /// The cluster DNS domain.
     pub domain: String,
-    /// Where nodes talk to each other when they have namespaces of their own.
+    /// The bridge network, if the nodes have their own network namespaces.
     pub segment: Option<Segment>,
-    /// Port of the Kubernetes API on which all servers that are ready listen, if there are several.
+    /// The API port that all ready servers share, if there are several servers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shared_port: Option<u16>,
-    /// Port of the web console. One server listens there, and another takes over when it ends.
+    /// The web console port. One server listens on it, and another takes over when that server exits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub console_port: Option<u16>,
     /// The servers.
     pub servers: Vec<Server>,
     /// The agents.
     pub agents: Vec<Agent>,
-    /// How many simulated nodes it has besides.
+    /// Number of simulated nodes, in addition to the agents.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub simulated_nodes: u32,
-    /// Whether the keys existed before the cluster, and so are not deleted with it.
+    /// Whether the keys predate the cluster. If so, they are kept when the cluster is deleted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_supplied_keys: bool,
 }
@@ -54,27 +54,27 @@ fn is_zero(number: &u32) -> bool {
 }
 
 impl Cluster {
-    /// The port that people use: the shared one, or that of the first server.
+    /// Returns the API port for clients: the shared port, or otherwise the first server's.
     pub fn api_port(&self) -> u16 {
         self.shared_port.or(self.servers.first().map(|server| server.api_port)).unwrap_or_default()
     }
 
-    /// The Kubernetes API at that port.
+    /// Returns the API URL for clients.
     pub fn api_url(&self) -> String {
         format!("https://127.0.0.1:{}", self.api_port())
     }
 
-    /// The addresses in the cluster's families, the primary one first, of whoever has this IPv4 address on the machine.
+    /// Maps a local IPv4 address to one address in each of the cluster's IP families, primary family first.
     pub fn addresses(&self, address: Ipv4Addr) -> Vec<IpAddr> {
         let in_family = |family| match family {
             Family::V4 => address.into(),
-            Family::V6 => ipv6_beside(address).addr().into(),
+            Family::V6 => ipv6_for(address).addr().into(),
         };
         self.service_cidr.families().into_iter().map(in_family).collect()
     }
 
-    /// Says why it cannot have so many simulated nodes.
-    pub fn check_room_for(&self, simulated_nodes: u32) -> Result<(), Error> {
+    /// Checks that this number of simulated nodes is within the limit and fits in the cluster CIDR.
+    pub fn check_capacity_for(&self, simulated_nodes: u32) -> Result<(), Error> {
         if simulated_nodes > NODES_MAX {
             return Err(Error::SimulatedNodes(simulated_nodes));
         }
@@ -96,15 +96,15 @@ impl Cluster {
     }
 }
 
-/// The IPv6 address that goes with an IPv4 address of a [`Segment`]: `fd4b:ac1e:1::b/64` with 172.30.1.11. A free
-/// range of IPv4 thus gives a free one of IPv6.
-pub fn ipv6_beside(address: Ipv4Addr) -> Ipv6Net {
+/// Maps an IPv4 address in a [`Segment`] to IPv6, for example 172.30.1.11 to `fd4b:ac1e:1::b/64`. A free IPv4
+/// range therefore yields a free IPv6 range.
+pub fn ipv6_for(address: Ipv4Addr) -> Ipv6Net {
     let [a, b, c, d] = address.octets();
     let address = Ipv6Addr::new(0xfd4b, u16::from_be_bytes([a, b]), c.into(), 0, 0, 0, 0, d.into());
-    Ipv6Net::new(address, 64).expect("64 is a prefix length of IPv6")
+    Ipv6Net::new(address, 64).expect("64 is a valid IPv6 prefix length")
 }
 
-/// Why the requested cluster is not possible.
+/// An error from planning a local cluster.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum Error {
@@ -130,7 +130,7 @@ pub enum Error {
     Ranges(#[from] kontiki::ranges::Error),
 }
 
-/// The CIDRs that were asked for.
+/// The requested CIDRs.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Ranges {
     /// The pod CIDRs.
@@ -139,22 +139,22 @@ pub struct Ranges {
     pub service_cidr: Option<Cidrs>,
 }
 
-/// Bits that tell so many nodes apart.
+/// Returns the number of bits needed to give each node its own subnet.
 fn node_bits(nodes: u64) -> u8 {
     u8::try_from(nodes.next_power_of_two().ilog2()).unwrap_or(u8::MAX)
 }
 
 impl Ranges {
-    /// With what is not given chosen so that so many nodes have room.
+    /// Fills in unset CIDRs, with enough room for `nodes` nodes.
     pub fn for_nodes(self, nodes: u32, routed: &[Ipv4Net]) -> Result<Self, Error> {
-        // Too many are refused later, in better words than that no range is free.
+        // Too many nodes are rejected later, with a clearer error than "no free range".
         let more_bits = node_bits(nodes.min(NODES_MAX).into()).saturating_sub(8);
         let (pods, services) = self.complete(routed, more_bits)?;
         Ok(Self { cluster_cidr: Some(pods), service_cidr: Some(services) })
     }
 
-    /// Those of pods and of Services. One that is not given is chosen in the families of the other. That of pods then has
-    /// room for 256 nodes, doubled with each of `more_bits`.
+    /// Returns the pod and service CIDRs. An unset CIDR uses the IP families of the other. The default pod
+    /// CIDR has room for `256 << more_bits` nodes.
     fn complete(self, routed: &[Ipv4Net], more_bits: u8) -> Result<(Cidrs, Cidrs), Error> {
         let families = self.cluster_cidr.or(self.service_cidr).map_or(vec![Family::V4], Cidrs::families);
         let choose =
@@ -186,13 +186,13 @@ impl Ranges {
     }
 }
 
-/// The bridge that joins the nodes' namespaces.
+/// The bridge that connects the nodes' network namespaces.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Segment {
     /// Name of the bridge.
     pub bridge: String,
-    /// Its range; the machine has the first address.
+    /// The bridge's subnet. The host has the first address.
     pub subnet: Ipv4Net,
 }
 
@@ -207,23 +207,23 @@ impl Segment {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Server {
-    /// Its name.
+    /// The server name.
     pub name: String,
     /// Port of the Kubernetes API.
     pub api_port: u16,
-    /// Port of the store's peers.
+    /// The store's peer port.
     pub peer_port: u16,
     /// Port of the etcd API, on loopback.
     pub etcd_port: u16,
 }
 
 impl Server {
-    /// The Kubernetes API.
+    /// Returns the Kubernetes API URL.
     pub fn api_url(&self) -> String {
         format!("https://127.0.0.1:{}", self.api_port)
     }
 
-    /// The store's peers.
+    /// Returns the store's peer URL.
     pub fn peer_url(&self) -> String {
         format!("https://127.0.0.1:{}", self.peer_port)
     }
@@ -233,30 +233,31 @@ impl Server {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Agent {
-    /// Its name, also the node's.
+    /// The name of the agent and its Node.
     pub name: String,
     /// The node's address.
     pub address: Ipv4Addr,
-    /// Port of its HTTPS server.
+    /// The agent's HTTPS port.
     pub port: u16,
-    /// Network namespace it lives in; none is the machine's own.
+    /// The agent's network namespace, or `None` for the host's.
     pub namespace: Option<String>,
-    /// The machine's end of its cable.
+    /// The name of the host side of the agent's veth pair.
     pub cable: Option<String>,
 }
 
-/// What the machine offers.
+/// The host resources that are available to a new cluster.
 #[derive(Clone, Debug)]
-pub struct Offer {
-    /// Four hex digits nobody uses yet.
+pub struct HostResources {
+    /// A new cluster ID of four hex digits.
     pub id: String,
-    /// Free TCP ports: one that the servers share if there are several, three for each server, then one for each agent.
+    /// Free TCP ports, in order: one shared port if there are multiple servers, three per server, and one per
+    /// agent.
     pub ports: Vec<u16>,
-    /// Ranges that are routed already.
+    /// CIDRs that are already routed on the host.
     pub routed: Vec<Ipv4Net>,
     /// The machine's own address.
     pub address: Ipv4Addr,
-    /// The machine's name.
+    /// The machine's hostname.
     pub hostname: String,
 }
 
@@ -265,14 +266,14 @@ pub fn host(range: Ipv4Net, n: u32) -> Ipv4Addr {
     Ipv4Addr::from(u32::from(range.network()) + n)
 }
 
-/// Puts a cluster together. `isolated` gives every agent a namespace of its own; several agents always have one, and so
-/// do agents with IPv6, which the machine itself may not have.
+/// Plans a cluster. `isolated` gives each agent its own network namespace. It is implied by multiple agents,
+/// and by IPv6, which the host may lack.
 pub fn cluster(
     servers: u16,
     agents: u16,
     isolated: bool,
     ranges: Ranges,
-    offer: &Offer,
+    offer: &HostResources,
 ) -> Result<Cluster, Error> {
     if servers == 0 || servers > SERVERS_MAX {
         return Err(Error::Servers(servers));
@@ -337,8 +338,8 @@ pub fn cluster(
     })
 }
 
-/// The preferred range, or the next one that overlaps nothing: /16 and larger ranges step in the second byte, /24 in the
-/// third.
+/// Returns the preferred range, or the next one that overlaps no routed range. Increments the second octet
+/// for /16 and larger ranges, and the third for /24.
 fn free_range(routed: &[Ipv4Net], first: (u8, u8), prefix: u8) -> Option<Ipv4Net> {
     let candidates = (0..=255u8).map(|step| match prefix {
         24 => [first.0, first.1, step, 0],
@@ -354,8 +355,8 @@ fn free_range(routed: &[Ipv4Net], first: (u8, u8), prefix: u8) -> Option<Ipv4Net
 mod tests {
     use super::*;
 
-    fn offer() -> Offer {
-        Offer {
+    fn offer() -> HostResources {
+        HostResources {
             id: "00ff".into(),
             ports: (7000..7100).collect(),
             routed: vec!["192.0.2.0/24".parse().unwrap()],
@@ -372,16 +373,16 @@ mod tests {
         for (nodes, range) in [(256, "10.244.0.0/16"), (257, "10.128.0.0/15"), (5_000, "10.128.0.0/11")] {
             let cluster = planned(Ranges::default(), nodes);
             assert_eq!(cluster.cluster_cidr.to_string(), range);
-            cluster.check_room_for(nodes).unwrap();
+            cluster.check_capacity_for(nodes).unwrap();
         }
         let given = Ranges { cluster_cidr: Some("10.244.0.0/16".parse().unwrap()), service_cidr: None };
         assert!(
-            planned(given, 257).check_room_for(257).unwrap_err().to_string().ends_with("they need a /15")
+            planned(given, 257).check_capacity_for(257).unwrap_err().to_string().ends_with("they need a /15")
         );
     }
 
     #[test]
-    fn one_agent_is_the_machine_itself() {
+    fn a_single_agent_uses_the_host_network() {
         let cluster = cluster(1, 1, false, Ranges::default(), &offer()).unwrap();
         assert_eq!(cluster.segment, None);
         assert_eq!((cluster.shared_port, cluster.api_port()), (None, cluster.servers[0].api_port));
@@ -421,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn one_range_says_which_families_the_cluster_has() {
+    fn one_range_determines_the_cluster_ip_families() {
         let ranges = Ranges { cluster_cidr: "fd01::/56,10.1.0.0/16".parse().ok(), service_cidr: None };
         let cluster = cluster(1, 1, false, ranges, &offer()).unwrap();
         assert_eq!(cluster.service_cidr.to_string(), "fd00:10:96::/112,10.96.0.0/16");
@@ -432,10 +433,12 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_refused() {
+    fn invalid_cluster_sizes_are_rejected() {
         assert!(cluster(0, 1, false, Ranges::default(), &offer()).is_err());
         assert!(cluster(8, 1, false, Ranges::default(), &offer()).is_err());
         assert!(cluster(1, 101, false, Ranges::default(), &offer()).is_err());
-        assert!(cluster(40, 0, false, Ranges::default(), &Offer { ports: vec![], ..offer() }).is_err());
+        assert!(
+            cluster(40, 0, false, Ranges::default(), &HostResources { ports: vec![], ..offer() }).is_err()
+        );
     }
 }

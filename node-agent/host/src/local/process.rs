@@ -1,5 +1,5 @@
-//! Starts and stops the processes of a local cluster. A process is known by the pid file in its directory, and
-//! by a command line that names that directory: a number alone may long belong to somebody else.
+//! Starts and stops the processes of a local cluster. Because PIDs are reused, a process is identified both
+//! by the PID file in its directory and by a command line that contains that directory.
 
 use std::{
     fs,
@@ -13,32 +13,33 @@ use operations::files::failed;
 
 use super::{Error, state};
 
-/// How much of a log is shown when its process ends too early.
+/// Number of log lines shown when a process exits prematurely.
 const LOG_LINES_SHOWN: usize = 12;
-/// How often a process that should end is looked at.
+/// Polling interval while waiting for a process to exit.
 const POLL: Duration = Duration::from_millis(20);
 
-/// The process that runs from a directory, if it does.
+/// Returns the PID of the process for `dir`, if it is running.
 pub fn running(dir: &Path) -> Option<u32> {
     let pid: u32 = fs::read_to_string(dir.join("pid")).ok()?.trim().parse().ok()?;
     let command = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
-    // Read second, so that it explains a command line that was empty because the process is ending.
+    // Read `stat` second, so that it shows whether the command line was empty because the process is exiting.
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     runs_from(dir.to_str()?, &command, &stat).then_some(pid)
 }
 
-/// Judges by `/proc/PID/cmdline` and `/proc/PID/stat`.
+/// Whether `/proc/PID/cmdline` and `/proc/PID/stat` describe a live process for `dir`.
 fn runs_from(dir: &str, command: &[u8], stat: &str) -> bool {
     const PF_EXITING: u32 = 0x4;
     const PF_KTHREAD: u32 = 0x20_0000;
     let flags =
         stat.rsplit_once(')').and_then(|(_, rest)| rest.split_whitespace().nth(6)?.parse::<u32>().ok());
-    // `spawn` returns before the kernel has loaded the binary, and until then the command line is empty. On a busy machine that takes a while.
+    // The command line is empty until the kernel has loaded the binary, which on a busy machine can be well
+    // after `spawn` returns.
     let is_ours = command.is_empty() || command.windows(dir.len()).any(|part| part == dir.as_bytes());
     is_ours && flags.is_some_and(|flags| flags & (PF_EXITING | PF_KTHREAD) == 0)
 }
 
-/// Starts a process that outlives us, with its output in `DIR/log`.
+/// Starts a background process that outlives the caller and writes its output to `DIR/log`.
 pub fn start(program: &Path, arguments: &[String], dir: &Path) -> Result<u32, Error> {
     state::make_dir(dir)?;
     let log_path = dir.join("log");
@@ -51,7 +52,7 @@ pub fn start(program: &Path, arguments: &[String], dir: &Path) -> Result<u32, Er
     let child = Command::new(program)
         .args(arguments)
         .current_dir(dir)
-        // Every thread would otherwise get an arena of its own, and keep what it once needed.
+        // Otherwise each thread gets its own malloc arena, which retains its peak memory usage.
         .env("MALLOC_ARENA_MAX", "2")
         .stdin(Stdio::null())
         .stdout(log)
@@ -63,17 +64,20 @@ pub fn start(program: &Path, arguments: &[String], dir: &Path) -> Result<u32, Er
     Ok(child.id())
 }
 
-/// How long a process is given to end by itself.
-const PATIENCE: Duration = Duration::from_secs(20);
+/// Time to wait for a process to exit after each signal.
+const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Asks a process to end, and makes it end if it takes too long. That it does not run is success.
+/// Stops a process with SIGTERM, followed by SIGKILL after a timeout. Succeeds if it is not running.
 pub async fn stop(dir: &Path) -> Result<(), Error> {
     if let Some(pid) = running(dir) {
         signal(pid, "TERM");
-        if !ended(dir).await {
+        if !exited(dir).await {
             signal(pid, "KILL");
-            if !ended(dir).await {
-                return Err(Error::Timeout { what: format!("process {pid} to end"), after: PATIENCE * 2 });
+            if !exited(dir).await {
+                return Err(Error::Timeout {
+                    what: format!("process {pid} to exit"),
+                    after: STOP_TIMEOUT * 2,
+                });
             }
         }
     }
@@ -81,8 +85,8 @@ pub async fn stop(dir: &Path) -> Result<(), Error> {
     Ok(())
 }
 
-async fn ended(dir: &Path) -> bool {
-    let deadline = Instant::now() + PATIENCE;
+async fn exited(dir: &Path) -> bool {
+    let deadline = Instant::now() + STOP_TIMEOUT;
     while running(dir).is_some() {
         if Instant::now() > deadline {
             return false;
@@ -93,7 +97,7 @@ async fn ended(dir: &Path) -> bool {
 }
 
 fn signal(pid: u32, name: &str) {
-    // The process may have ended meanwhile; whoever calls looks again.
+    // The process may have exited already. The caller checks again.
     let _ = Command::new("kill").args([format!("-{name}"), pid.to_string()]).stderr(Stdio::null()).status();
 }
 
@@ -110,14 +114,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_that_is_still_being_loaded_runs() {
+    fn a_loading_process_counts_as_running() {
         for (what, command, state, flags, runs) in [
             ("running", "kontiki\0--config\0/d/server-1/config.json", "S", 0x40_0000, true),
             ("being loaded", "", "D", 0x40_0000, true),
             ("ending", "", "R", 0x40_0004, false),
             ("a zombie", "", "Z", 0x40_800c, false),
             ("a kernel thread", "", "S", 0x20_8040, false),
-            ("somebody else", "sleep", "S", 0x40_0000, false),
+            ("another process", "sleep", "S", 0x40_0000, false),
         ] {
             let stat = format!("7 (a) b) {state} 1 7 7 0 -1 {flags} 0 0");
             assert_eq!(runs_from("/d/server-1", command.as_bytes(), &stat), runs, "{what}");

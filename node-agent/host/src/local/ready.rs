@@ -1,4 +1,4 @@
-//! Asks the servers of a local cluster how they are, as an ordinary client.
+//! Probes the health of a local cluster through its client APIs.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -15,23 +15,23 @@ use super::{
 };
 use crate::status::{SERVING_PATH, SPACE_PATH};
 
-/// Longest a server may take to answer a question about itself.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
-/// What it is given more for each node in a list.
+/// Timeout for a health request.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Additional timeout per node when listing nodes.
 const LISTED_NODE_TIMEOUT: Duration = Duration::from_millis(5);
 
-/// What a server says of itself.
+/// The health that a server reports.
 #[derive(Clone, Copy, Debug)]
-pub struct Answer {
-    /// Whether it serves.
+pub struct ServerHealth {
+    /// Whether the server is serving requests.
     pub ready: bool,
-    /// Whether its store refuses writes for lack of space.
+    /// Whether the store rejects writes because it is out of space.
     pub full: bool,
-    /// Whether it leads the store.
+    /// Whether the server is the store's leader.
     pub leader: bool,
 }
 
-/// An administrator's eye on the cluster.
+/// A health check client with administrator credentials.
 pub struct Probe {
     http: operations::http::Client,
     tls: ClientTls,
@@ -39,7 +39,7 @@ pub struct Probe {
 }
 
 impl Probe {
-    /// With a certificate made for the occasion.
+    /// Creates a probe with newly issued client certificates.
     pub fn new(layout: &Layout) -> Result<Self, Error> {
         let pki = Pki::load(&layout.pki())?;
         let tls = pki.client_tls("kontiki-status", &["system:masters"])?;
@@ -52,33 +52,33 @@ impl Probe {
         Ok(Self { http, tls, store })
     }
 
-    /// What a server says of itself; `None` when it does not answer.
-    pub async fn server(&self, server: &Server) -> Option<Answer> {
-        let asked = tokio::time::timeout(ANSWER_TIMEOUT, self.http.get(server.api_port, SERVING_PATH));
-        let ready = asked.await.ok()?.ok()? == 200;
-        let space = tokio::time::timeout(ANSWER_TIMEOUT, self.http.get(server.api_port, SPACE_PATH));
+    /// Returns a server's health, or `None` if it does not respond.
+    pub async fn server(&self, server: &Server) -> Option<ServerHealth> {
+        let readiness = tokio::time::timeout(RESPONSE_TIMEOUT, self.http.get(server.api_port, SERVING_PATH));
+        let ready = readiness.await.ok()?.ok()? == 200;
+        let space = tokio::time::timeout(RESPONSE_TIMEOUT, self.http.get(server.api_port, SPACE_PATH));
         let full = ready && matches!(space.await, Ok(Ok(500)));
-        let leads = tokio::time::timeout(ANSWER_TIMEOUT, self.leads(server));
-        Some(Answer { ready, full, leader: leads.await.is_ok_and(|leads| leads.unwrap_or(false)) })
+        let leads = tokio::time::timeout(RESPONSE_TIMEOUT, self.leads(server));
+        Some(ServerHealth { ready, full, leader: leads.await.is_ok_and(|leads| leads.unwrap_or(false)) })
     }
 
-    /// Whether the server's store member leads, by the etcd API.
+    /// Whether the server's store member is the leader, according to the etcd API.
     async fn leads(&self, server: &Server) -> Result<bool, Box<dyn std::error::Error + Send + Sync>> {
         let endpoint = Endpoint::from_shared(format!("https://127.0.0.1:{}", server.etcd_port))?;
         let channel =
-            endpoint.tls_config(self.store.clone())?.connect_timeout(ANSWER_TIMEOUT).connect().await?;
+            endpoint.tls_config(self.store.clone())?.connect_timeout(RESPONSE_TIMEOUT).connect().await?;
         let status = MaintenanceClient::new(channel).status(StatusRequest {}).await?.into_inner();
         let own = status.header.map(|header| header.member_id);
         Ok(status.leader != 0 && own == Some(status.leader))
     }
 
-    /// The nodes that are ready, as far as any server answers, with their pod CIDRs.
+    /// Returns the ready nodes and their pod CIDRs. The map is empty if no server responds.
     pub async fn ready_nodes(&self, cluster: &Cluster) -> BTreeMap<String, Vec<String>> {
         let urls: Vec<String> = cluster.servers.iter().map(Server::api_url).collect();
         let Ok(remote) = Remote::connect(&urls, &self.tls) else { return BTreeMap::new() };
         let client = client::Client::new(std::sync::Arc::new(remote));
-        let patience = ANSWER_TIMEOUT + LISTED_NODE_TIMEOUT * cluster.simulated_nodes;
-        let nodes = tokio::time::timeout(patience, client.list::<Node>("", "")).await;
+        let time_limit = RESPONSE_TIMEOUT + LISTED_NODE_TIMEOUT * cluster.simulated_nodes;
+        let nodes = tokio::time::timeout(time_limit, client.list::<Node>("", "")).await;
         let nodes = nodes.ok().and_then(Result::ok).unwrap_or_default();
         let ranges = |node: &Node| node.spec.as_ref().and_then(|spec| spec.pod_cidrs.clone());
         let ready = nodes.into_iter().filter(is_ready);
@@ -88,7 +88,7 @@ impl Probe {
     }
 }
 
-/// How many of the cluster's simulated nodes are among those that are ready.
+/// Counts the cluster's simulated nodes that are in `ready`.
 pub fn count_simulated(cluster: &Cluster, ready: &BTreeMap<String, Vec<String>>) -> u32 {
     (1..=cluster.simulated_nodes)
         .map(|number| u32::from(ready.contains_key(&crate::simulated::name(number))))

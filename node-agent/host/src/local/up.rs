@@ -1,4 +1,4 @@
-//! Brings a local cluster up: what is missing is made, what does not run is started, then all of it is waited for.
+//! Starts a local cluster: creates missing resources, starts stopped processes, and waits for readiness.
 
 use std::{
     collections::BTreeMap,
@@ -21,61 +21,61 @@ use super::{
 };
 use crate::{disk_reserve, simulated};
 
-/// How often a starting process is looked at.
+/// Polling interval while waiting for a process to become ready.
 const POLL: Duration = Duration::from_millis(20);
-/// Longest until all servers serve. An election takes a second; a loaded machine is given a minute.
+/// Timeout for all servers to become ready. An election takes a second, but the machine may be under load.
 const SERVERS_TIMEOUT: Duration = Duration::from_secs(60);
-/// Longest until all nodes are ready, the import of images included.
+/// Timeout for all nodes to become ready, including image imports.
 const NODES_TIMEOUT: Duration = Duration::from_secs(120);
-/// For each simulated node: how much longer they are given, and how much longer the pause between two lists of all nodes is.
+/// Added per simulated node to the readiness timeout and to the polling interval, respectively.
 const SIMULATED_TIMEOUT: Duration = Duration::from_millis(100);
 const SIMULATED_POLL: Duration = Duration::from_millis(1);
 
-/// What is asked for. Numbers matter only when the directory holds no cluster yet.
+/// The requested cluster. The server and agent counts apply only when a new cluster is created.
 #[derive(Clone, Debug)]
 pub struct Request {
     /// The cluster's directory.
     pub data_dir: PathBuf,
-    /// A second place for the kubeconfig.
+    /// An additional path to write the kubeconfig to.
     pub kubeconfig: Option<PathBuf>,
-    /// How many servers, if said.
+    /// Number of servers, if specified.
     pub servers: Option<u16>,
-    /// How many agents, if said.
+    /// Number of agents, if specified.
     pub agents: Option<u16>,
-    /// How many simulated nodes, if said. A later `up` may ask for more.
+    /// Number of simulated nodes, if specified. A later `up` can increase it.
     pub simulated_nodes: Option<u32>,
-    /// Give even a single agent a network namespace of its own.
+    /// Whether even a single agent gets its own network namespace.
     pub isolated: bool,
-    /// The pod and service CIDRs, where they are given.
+    /// The pod and service CIDRs, if specified.
     pub ranges: plan::Ranges,
-    /// Image archives that every node gets.
+    /// Image archives to import on every node.
     pub images: Vec<PathBuf>,
-    /// The `registries.yaml` of every node, from now on.
+    /// The `registries.yaml` for all nodes. It also applies to later runs.
     pub private_registry: Option<PathBuf>,
-    /// What is switched off in the processes that are started.
+    /// The components to disable in newly started processes.
     pub disable: Vec<kontiki::Component>,
-    /// The `history_window` of the servers that are started.
+    /// The `history_window` option for newly started servers.
     pub history_window: Option<String>,
-    /// The `upgrade_delay` of the servers that are started.
+    /// The `upgrade_delay` option for newly started servers.
     pub upgrade_delay: Option<String>,
     /// The binary that runs servers and agents: `kontiki` itself.
     pub program: PathBuf,
 }
 
-/// A cluster that is up.
+/// A running cluster.
 #[derive(Clone, Debug)]
 pub struct Started {
     /// The kubeconfig to use.
     pub kubeconfig: PathBuf,
-    /// What the cluster consists of.
+    /// The cluster definition.
     pub cluster: Cluster,
 }
 
-/// Brings the cluster up and tells `progress` about each step.
+/// Starts the cluster, reporting each step to `progress`.
 #[boxed]
 pub async fn up(request: Request, progress: &(dyn Fn(&str) + Sync)) -> Result<Started, Error> {
     let is_new_dir = !request.data_dir.exists();
-    operations::files::make_trusted_dir(&request.data_dir)?;
+    operations::files::create_trusted_dir(&request.data_dir)?;
     let layout = Layout::new(&request.data_dir);
     let cluster = match layout.exists() {
         true => reuse(&layout, &request, progress).await?,
@@ -97,10 +97,8 @@ pub async fn up(request: Request, progress: &(dyn Fn(&str) + Sync)) -> Result<St
         machine::prepare(segment, &cluster)?;
     }
     if !cluster.agents.is_empty() {
-        for network::firewall::Obstacle { firewall, command } in machine::firewalls(&cluster) {
-            progress(&format!(
-                "the firewall of {firewall} drops the traffic of pods; to open it, run: {command}"
-            ));
+        for network::firewall::Blocker { firewall, command } in machine::firewalls(&cluster) {
+            progress(&format!("the firewall of {firewall} drops pod traffic; to allow it, run: {command}"));
         }
     }
     for server in &cluster.servers {
@@ -142,7 +140,7 @@ fn create(layout: &Layout, request: &Request, progress: &dyn Fn(&str)) -> Result
     let offer = machine::offer(servers, agents)?;
     let ranges = request.ranges.for_nodes(simulated_nodes.saturating_add(agents.into()), &offer.routed)?;
     let cluster = plan::cluster(servers, agents, request.isolated, ranges, &offer)?;
-    cluster.check_room_for(simulated_nodes)?;
+    cluster.check_capacity_for(simulated_nodes)?;
     let cluster = Cluster {
         simulated_nodes,
         has_supplied_keys,
@@ -170,7 +168,8 @@ async fn reuse(
         disk_reserve::release_if_full(&layout.agent(&agent.name).join("data"));
     }
     let mut cluster = brought_up_to_date(&before, request, progress)?;
-    let differs = |asked: Option<u16>, has: usize| asked.is_some_and(|asked| usize::from(asked) != has);
+    let differs =
+        |requested: Option<u16>, has: usize| requested.is_some_and(|requested| usize::from(requested) != has);
     if differs(request.servers, cluster.servers.len()) || differs(request.agents, cluster.agents.len()) {
         return Err(Error::SizeChanged {
             dir: layout.root().to_owned(),
@@ -179,8 +178,8 @@ async fn reuse(
         });
     }
     let plan::Ranges { cluster_cidr, service_cidr } = request.ranges;
-    if cluster_cidr.is_some_and(|asked| asked != cluster.cluster_cidr)
-        || service_cidr.is_some_and(|asked| asked != cluster.service_cidr)
+    if cluster_cidr.is_some_and(|requested| requested != cluster.cluster_cidr)
+        || service_cidr.is_some_and(|requested| requested != cluster.service_cidr)
     {
         return Err(Error::CidrsChanged {
             dir: layout.root().to_owned(),
@@ -196,11 +195,11 @@ async fn reuse(
         });
     }
     if simulated_nodes > 0 {
-        cluster.check_room_for(simulated_nodes)?;
+        cluster.check_capacity_for(simulated_nodes)?;
     }
-    progress(&format!("cluster of {}", layout.root().display()));
+    progress(&format!("existing cluster in {}", layout.root().display()));
     if cluster != before {
-        // They know each other by what was before.
+        // Running processes still use the old addresses.
         for agent in &before.agents {
             process::stop(&layout.agent(&agent.name)).await?;
         }
@@ -217,7 +216,8 @@ async fn reuse(
     Ok(cluster)
 }
 
-/// A cluster as it should be now: in the network where the machine is, and with the nodes that could not be made before.
+/// Updates a cluster definition with the machine's current address, and adds nodes that could not be created
+/// earlier.
 fn brought_up_to_date(
     before: &Cluster,
     request: &Request,
@@ -227,12 +227,12 @@ fn brought_up_to_date(
     let address = machine::own_address();
     if cluster.segment.is_none() && !address.is_loopback() {
         for agent in cluster.agents.iter_mut().filter(|agent| agent.address != address) {
-            progress(&format!("the machine's address was {} and is {address}", agent.address));
+            progress(&format!("the machine's address changed from {} to {address}", agent.address));
             agent.address = address;
         }
     }
     if let (true, Some(agents @ 1..)) = (cluster.agents.is_empty() && machine::is_root(), request.agents) {
-        let offer = plan::Offer { id: cluster.id.clone(), ..machine::offer(1, agents)? };
+        let offer = plan::HostResources { id: cluster.id.clone(), ..machine::offer(1, agents)? };
         let ranges = plan::Ranges {
             cluster_cidr: Some(cluster.cluster_cidr),
             service_cidr: Some(cluster.service_cidr),
@@ -271,8 +271,8 @@ fn admin_kubeconfig(cluster: &Cluster, pki: &Pki) -> Result<String, Error> {
     pki.admin_kubeconfig(&servers).map_err(Error::Pki)
 }
 
-/// Follows a rotation of the CA with the kubeconfig and the agents' certificates. An agent cannot ask for its own: its address may
-/// be that of the servers.
+/// Reissues the kubeconfig and the agents' certificates after a CA rotation. An agent cannot request its own,
+/// because it may share its address with the servers.
 pub(crate) fn renew_credentials(layout: &Layout, pki: &Pki) -> Result<(), Error> {
     let cluster = layout.read()?;
     state::write_private(&layout.kubeconfig(), admin_kubeconfig(&cluster, pki)?.as_bytes())?;
@@ -310,7 +310,8 @@ fn copy_images(layout: &Layout, images: &[PathBuf]) -> Result<(), Error> {
     Ok(())
 }
 
-/// With a link, agents that run already follow the file, and so do those of a later `up` without the flag.
+/// Symlinks the registries file, so that it also applies to running agents and to a later `up` without the
+/// flag.
 fn link_registries(layout: &Layout, file: &Path) -> std::io::Result<()> {
     let (file, link) = (std::path::absolute(file)?, layout.registries());
     let is_the_link = file.file_name() == link.file_name()
@@ -407,14 +408,15 @@ fn start_agent(
         service_cidr: cluster.service_cidr,
         domain: cluster.domain.clone(),
         disable: request.disable.clone(),
-        // The machine belongs to whoever tries this, and its disk may be nearly full. The threshold is just above a server's
-        // disk reserve, so that a pod that has filled the disk is evicted although the reserve was released.
+        // Use low eviction thresholds, because a trial cluster runs on a user's machine, whose disk may be
+        // nearly full. The disk threshold is just above the size of a server's disk reserve, so that a pod
+        // that filled the disk is still evicted after the reserve is released.
         eviction_hard: [
             ("memory.available".into(), "100Mi".into()),
             ("nodefs.available".into(), "400Mi".into()),
         ]
         .into(),
-        // A trial cluster does not change the logind settings of its machine.
+        // A local cluster must not change the host's logind settings.
         shutdown_grace_period_seconds: 0,
         ..agent::Options::default()
     };
@@ -437,7 +439,7 @@ fn start_simulated(
     let options = simulated::Options {
         data_dir: layout.root().to_owned(),
         nodes: cluster.simulated_nodes,
-        // Pods that are meant to run must not land where nothing does.
+        // Keep real workloads off simulated nodes, which run nothing.
         taint: !cluster.agents.is_empty(),
         ..simulated::Options::default()
     };
@@ -457,7 +459,7 @@ async fn wait_for_servers(layout: &Layout, cluster: &Cluster, probe: &Probe) -> 
     let deadline = Instant::now() + SERVERS_TIMEOUT;
     for server in &cluster.servers {
         let dir = layout.server(&server.name);
-        while !probe.server(server).await.is_some_and(|answer| answer.ready) {
+        while !probe.server(server).await.is_some_and(|health| health.ready) {
             check(&server.name, &dir, deadline, SERVERS_TIMEOUT)?;
             tokio::time::sleep(POLL).await;
         }
@@ -465,7 +467,7 @@ async fn wait_for_servers(layout: &Layout, cluster: &Cluster, probe: &Probe) -> 
     Ok(())
 }
 
-/// Returns the pod CIDRs of each node.
+/// Waits for the nodes and returns each node's pod CIDRs.
 async fn wait_for_nodes(
     layout: &Layout,
     cluster: &Cluster,
@@ -489,22 +491,22 @@ async fn wait_for_simulated(
     progress: &(dyn Fn(&str) + Sync),
 ) -> Result<(), Error> {
     let nodes = cluster.simulated_nodes;
-    let patience = NODES_TIMEOUT + SIMULATED_TIMEOUT * nodes;
-    let deadline = Instant::now() + patience;
+    let time_limit = NODES_TIMEOUT + SIMULATED_TIMEOUT * nodes;
+    let deadline = Instant::now() + time_limit;
     while ready::count_simulated(cluster, &probe.ready_nodes(cluster).await) < nodes {
-        check("the process of the simulated nodes", &layout.simulated(), deadline, patience)?;
+        check("the node simulator", &layout.simulated(), deadline, time_limit)?;
         tokio::time::sleep(POLL + SIMULATED_POLL * nodes).await;
     }
     progress(&format!("{nodes} of {nodes} simulated nodes are ready"));
     Ok(())
 }
 
-/// Says why waiting is in vain.
-fn check(name: &str, dir: &Path, deadline: Instant, patience: Duration) -> Result<(), Error> {
+/// Fails if the process has exited or the deadline has passed.
+fn check(name: &str, dir: &Path, deadline: Instant, time_limit: Duration) -> Result<(), Error> {
     let what = if process::running(dir).is_none() {
-        "ended while it was starting".to_owned()
+        "exited during startup".to_owned()
     } else if Instant::now() > deadline {
-        format!("was not ready after {patience:?}")
+        format!("was not ready after {time_limit:?}")
     } else {
         return Ok(());
     };

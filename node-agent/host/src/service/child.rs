@@ -1,4 +1,4 @@
-//! What a supervised server or agent does before it runs as if it had been given flags.
+//! Prepares a supervised server or agent process, and converts the configuration to its flags.
 
 use std::{
     fs, io,
@@ -30,14 +30,15 @@ use crate::{
     data_dir, program, restore,
 };
 
-/// Where an installed server offers the etcd API to `kontiki snapshot` and its like, unless `listen-etcd` is set.
+/// The default `listen-etcd` address of an installed server, used by commands such as `kontiki snapshot`.
 pub const STORE_ADDRESS: &str = "127.0.0.1:2379";
 /// Lifetime of the token that a server's own node joins with.
 const TOKEN_LIFETIME: SignedDuration = SignedDuration::from_mins(5);
-/// How often that node looks whether the server is ready.
+/// Interval at which a server's own node polls for the server to become ready.
 const SERVER_POLL: Duration = Duration::from_millis(250);
 
-/// Reads the configuration and returns the flags of a role. A server also gives up root, so this comes before any runtime starts.
+/// Reads the configuration and returns the flags for a role. A server also drops root privileges, so call
+/// this before starting a runtime.
 pub fn prepare_child(role: Role, flags: &Flags) -> Result<Vec<String>, Error> {
     let mut config = Config::load()?;
     flags.check(&config)?;
@@ -52,29 +53,29 @@ fn prepare_server(config: &mut Config) -> Result<(), Error> {
     let dir = config.data_dir(Role::Server);
     kontiki::data_format::check_server(&dir)?;
     claim(&dir)?;
-    // Before giving up root, which the firmware UUID needs.
+    // Check before dropping privileges, because reading the firmware UUID requires root.
     operations::identity::check_server(&dir)?;
-    // For backups: the server cannot read the file itself.
+    // Copy the configuration for backups, because the server cannot read the original.
     let mut copy = config.clone();
     copy.remove("token");
     let (path, text) = (dir.join(restore::CONFIG_COPY), copy.to_yaml());
     if fs::read_to_string(&path).ok().as_ref() != Some(&text)
         && let Err(why) = files::write_private(&path, text.as_bytes())
     {
-        // A server starts on a full disk too.
-        program::complain(&format!("backups will have an old configuration: {}\n", chain(&why)));
+        // Not fatal: a server must be able to start on a full disk.
+        program::print_error(&format!("backups will contain an outdated configuration: {}\n", chain(&why)));
     }
     if let Some(keys) = config.text("pki-dir").filter(|_| !dir.join("pki").exists()) {
-        // Commands look for the keys there.
-        symlink(keys, dir.join("pki")).map_err(failed("make the link", dir.join("pki")))?;
+        // CLI commands expect the keys in the data directory.
+        symlink(keys, dir.join("pki")).map_err(failed("create the symlink", dir.join("pki")))?;
     }
     if let Err(why) = prepare_backups(config, &dir) {
-        program::complain(&format!("backups may fail: {}\n", chain(&why)));
+        program::print_error(&format!("backups may fail: {}\n", chain(&why)));
     }
-    if let Err(why) = give_to_server(&files::resolve(&dir)) {
-        // Such as on a network volume for backups, which does not trust root.
-        program::complain(&format!(
-            "not all in {} could be given to the server's user: {why}\n",
+    if let Err(why) = chown_to_server(&files::resolve(&dir)) {
+        // This can happen on a network volume for backups that squashes root.
+        program::print_error(&format!(
+            "cannot change the owner of some files in {} to the server's user: {why}\n",
             dir.display()
         ));
     }
@@ -82,7 +83,7 @@ fn prepare_server(config: &mut Config) -> Result<(), Error> {
     config.set("data-dir", dir.display().to_string());
     set_default(config, "listen-etcd", STORE_ADDRESS);
     set_default(config, "manifests-dir", &format!("{}/manifests", config::DIR));
-    // The first server is given `join` too when the others have moved.
+    // The first server can also have `join` set, if the other servers changed addresses.
     let is_founder =
         config.get("join").is_none() || dir.join("store").exists() || operations::lineage::of(&dir).is_some();
     if is_founder && !dir.join("joined.json").exists() {
@@ -95,7 +96,7 @@ fn prepare_server(config: &mut Config) -> Result<(), Error> {
     become_server(capabilities(config, joined.as_ref())).map_err(Error::User)
 }
 
-/// Gives the server a copy of the S3 credentials, and makes a directory for backups that is missing.
+/// Copies the S3 credentials for the server, and creates the backup directory if it is missing.
 fn prepare_backups(config: &mut Config, dir: &Path) -> Result<(), kontiki::FileError> {
     if let Some(original) = config.text(restore::CREDENTIALS_KEY) {
         let (content, copy) =
@@ -106,9 +107,9 @@ fn prepare_backups(config: &mut Config, dir: &Path) -> Result<(), kontiki::FileE
     if let Some(location) =
         config.text("backup-location").filter(|path| path.starts_with('/') && !Path::new(path).exists())
     {
-        let made = fs::create_dir_all(&location)
+        let created = fs::create_dir_all(&location)
             .and_then(|()| lchown(&location, Some(SERVER_USER), Some(SERVER_USER)));
-        made.map_err(failed("make directory", location))?;
+        created.map_err(failed("create directory", location))?;
     }
     Ok(())
 }
@@ -117,11 +118,12 @@ fn is_ipv6_first(cidrs: &str) -> bool {
     cidrs.split(',').next().is_some_and(|first| first.contains(':'))
 }
 
-/// Makes the data directory. One with other files is refused, as all in it changes its owner.
+/// Creates the data directory and makes the server's user its owner. Rejects a directory with unrelated
+/// files, because their owner would change too.
 pub(crate) fn claim(dir: &Path) -> Result<(), Error> {
     if let Some(parent) = dir.parent() {
-        // Unlike the directory itself, these must let the server's user through.
-        fs::create_dir_all(parent).map_err(failed("make directory", parent))?;
+        // Create the parents with default permissions, so that the server's user can traverse them.
+        fs::create_dir_all(parent).map_err(failed("create directory", parent))?;
     }
     files::make_dir(dir)?;
     let mut entries = fs::read_dir(dir).map_err(failed("read", dir))?.flatten();
@@ -134,10 +136,12 @@ pub(crate) fn claim(dir: &Path) -> Result<(), Error> {
     Ok(lchown(files::resolve(dir), user, user).map_err(failed("change the owner of", dir))?)
 }
 
-/// Files that root has put there, such as a restored backup, become the server's. Returns the first failure, after it has tried all.
+/// Recursively changes the owner to the server's user, for files created by root such as a restored backup.
+/// Continues after a failure and returns the first error.
 ///
-/// The server's user may swap any name for a link meanwhile, so each file is opened once and then named by its descriptor.
-fn give_to_server(path: &Path) -> io::Result<()> {
+/// The server's user could replace any path with a symlink concurrently, so each file is opened once and then
+/// accessed through its descriptor.
+fn chown_to_server(path: &Path) -> io::Result<()> {
     let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let file = fs::File::from(rustix::fs::open(path, flags, Mode::empty())?);
     let found = file.metadata()?;
@@ -148,14 +152,15 @@ fn give_to_server(path: &Path) -> io::Result<()> {
     }
     if found.is_dir() {
         for entry in fs::read_dir(&opened)? {
-            let given = give_to_server(&entry?.path());
+            let given = chown_to_server(&entry?.path());
             outcome = outcome.and(given);
         }
     }
     outcome
 }
 
-/// A server that joins inherits the virtual IP, so until it has joined it may need what that takes.
+/// Returns the capabilities that the server needs. A joining server may inherit a virtual IP, so it keeps the
+/// network capabilities until it has joined.
 fn capabilities(config: &Config, joined: Option<&Value>) -> CapabilitySet {
     let inherits = joined.map_or(config.get("join").is_some(), |of| !of["cluster"]["virtualIp"].is_null());
     let mut set = CapabilitySet::empty();
@@ -171,7 +176,7 @@ fn become_server(kept: CapabilitySet) -> io::Result<()> {
     let (user, group) = (Uid::from_raw(SERVER_USER), Gid::from_raw(SERVER_USER));
     thread::set_no_new_privs(true)?;
     thread::set_keep_capabilities(true)?;
-    // Through the C library, which changes the allocator's threads too.
+    // Use libc, which applies the change to all threads, including the allocator's.
     unistd::setgroups(&[])?;
     unistd::setresgid(group, group, group)?;
     unistd::setresuid(user, user, user)?;
@@ -197,7 +202,8 @@ fn prepare_agent(config: &mut Config) -> Result<(), Error> {
         // The node keeps the name with which it joined.
         config.remove("name");
     }
-    // A certificate that expired while the machine was off, or was issued under a wrong clock, can only be replaced with a token.
+    // A certificate that expired while the machine was off, or was issued under a wrong clock, can only be
+    // replaced with a token.
     let validity = fs::read(dir.join("pki/client.crt")).ok().and_then(|pem| Validity::of(&pem));
     let is_invalid = validity.is_some_and(|validity| !validity.contains(client::clock::now()));
     if (!has_joined || is_invalid) && !dir.join("left").exists() {
@@ -207,7 +213,8 @@ fn prepare_agent(config: &mut Config) -> Result<(), Error> {
     Ok(())
 }
 
-/// Only a token for servers lets a node have a server's address.
+/// Creates a join token for this server's own node. Only a server token allows a node to use a server's
+/// address.
 async fn own_token(config: &Config) -> Result<String, operations::join::Error> {
     while health(config, Role::Server).await.is_err() {
         tokio::time::sleep(SERVER_POLL).await;

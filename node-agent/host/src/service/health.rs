@@ -1,4 +1,4 @@
-//! Whether a role of this machine works.
+//! Health checks for this machine's server and agent.
 
 use std::time::{Duration, SystemTime};
 
@@ -13,18 +13,18 @@ use serde_json::Value;
 use super::lock;
 use crate::config::{Config, Role};
 
-/// Longest that one probe takes.
+/// Timeout for one health probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a renewal of a node's Lease is valid.
+/// How long a node Lease stays valid after renewal.
 const LEASE_DURATION: Duration = Duration::from_secs(40);
 
 /// Why a role is not healthy.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum Unhealthy {
-    #[error("the {role} has ended: {output}")]
+    #[error("the {role} has exited: {output}")]
     Exited { role: Role, output: String },
-    #[error("the {0} does not run")]
+    #[error("the {0} is not running")]
     Stopped(Role),
     #[error("the {0} is not ready")]
     NotReady(Role, #[source] Box<ProbeError>),
@@ -42,11 +42,11 @@ pub enum ProbeError {
     Join(#[from] operations::join::Error),
     #[error(transparent)]
     Request(#[from] operations::http::Error),
-    #[error("no answer within {PROBE_TIMEOUT:?}")]
+    #[error("no response within {PROBE_TIMEOUT:?}")]
     Timeout,
-    #[error("/readyz answers {0}; it needs a majority of the servers")]
+    #[error("/readyz returned {0}; it needs a majority of the servers")]
     Readyz(u16),
-    #[error("it knows no server")]
+    #[error("it has no server address")]
     NoServers,
     #[error("it has not joined the cluster yet")]
     NotJoined,
@@ -56,8 +56,8 @@ pub enum ProbeError {
     NodeCondition { message: String },
 }
 
-/// Probes a role once; the error says what is wrong. A server is healthy when it is ready. An agent is healthy when its Node is ready and
-/// the process that runs now has renewed the Node's Lease. Needs root.
+/// Probes a role once. A server is healthy when it is ready. An agent is healthy when its Node is ready and
+/// the current process has renewed the Node's Lease. Requires root.
 #[boxed]
 pub async fn health(config: &Config, role: Role) -> Result<(), Unhealthy> {
     if let Some(mismatch) = identity::diagnose(&config.data_dir(role)) {
@@ -79,7 +79,7 @@ pub async fn health(config: &Config, role: Role) -> Result<(), Unhealthy> {
     outcome.unwrap_or(Err(ProbeError::Timeout)).map_err(|why| Unhealthy::NotReady(role, Box::new(why)))
 }
 
-/// A client with the certificate of a node.
+/// Creates a client that authenticates with the node's certificate.
 pub fn node_client(options: &agent::Options) -> Result<Client, ProbeError> {
     let (ca, cert, key) =
         (read(&options.ca)?, read(&options.client_certificate)?, read(&options.client_key)?);
@@ -99,7 +99,7 @@ async fn server(config: &Config) -> Result<(), ProbeError> {
 async fn agent(config: &Config) -> Result<(), ProbeError> {
     let options = node_options(config)?;
     let client = node_client(&options)?;
-    // All at once: a machine that is switched off would use up the time.
+    // Probe concurrently, because a powered-off server would consume the whole timeout.
     let probes: Vec<_> =
         options.servers.iter().map(|url| Box::pin(node_at(&client, url, &options))).collect();
     if probes.is_empty() {
@@ -113,7 +113,7 @@ pub(crate) fn node_options(config: &Config) -> Result<agent::Options, ProbeError
     if let Some(joined) = agent::last_options(&config.data_dir(Role::Agent))? {
         return Ok(joined);
     }
-    // A node that was given certificates does not join.
+    // A node with operator-supplied certificates does not join, so it has no saved options.
     let (Some(servers), Some(pki)) = (config.get("agent-server"), config.text("agent-pki-dir")) else {
         return Err(ProbeError::NotJoined);
     };
@@ -131,17 +131,18 @@ async fn node_at(client: &Client, url: &str, options: &agent::Options) -> Result
     identity::verify(&api, &options.data_dir, &options.name).await?;
     let (node, lease) = node_and_lease(&api, &options.name).await?;
     let started = lock::started(Role::Agent.as_str()).unwrap_or_else(SystemTime::now);
-    // After the clock was set back, the start lies in the future, and any recent renewal counts.
+    // If the clock was set back, the start time is in the future, so accept any recent renewal.
     let now = SystemTime::now();
-    judge(&node, &lease, if started > now { now - LEASE_DURATION } else { started })
+    check_node(&node, &lease, if started > now { now - LEASE_DURATION } else { started })
 }
 
 async fn node_and_lease(api: &client::Client, name: &str) -> Result<(Node, Lease), operations::http::Error> {
     Ok((api.get("", name).await?, api.get("kube-node-lease", name).await?))
 }
 
-/// The agent writes the Lease's time, so both times are of this machine's clock.
-fn judge(node: &Node, lease: &Lease, started: SystemTime) -> Result<(), ProbeError> {
+/// Checks that the Node is ready and its Lease was renewed after `started`. The agent writes the renewal
+/// time, so both times come from the local clock.
+fn check_node(node: &Node, lease: &Lease, started: SystemTime) -> Result<(), ProbeError> {
     let renewed = lease.spec.as_ref().and_then(|spec| spec.renew_time.as_ref());
     if renewed.is_none_or(|time| SystemTime::from(time.0) < started) {
         return Err(ProbeError::StaleLease);
@@ -164,15 +165,15 @@ mod tests {
 
     #[test]
     fn the_status_that_an_earlier_agent_left_does_not_count() {
-        let judge = |status: &str, started_s| {
+        let check_node = |status: &str, started_s| {
             let node =
                 json!({"status": {"conditions": [{"type": "Ready", "status": status, "message": "why"}]}});
             let lease = json!({"spec": {"renewTime": "1970-01-01T00:00:10.000000Z"}});
             let (node, lease) = (from_value(node).unwrap(), from_value(lease).unwrap());
-            judge(&node, &lease, SystemTime::UNIX_EPOCH + Duration::from_secs(started_s))
+            check_node(&node, &lease, SystemTime::UNIX_EPOCH + Duration::from_secs(started_s))
         };
-        judge("True", 9).unwrap();
-        assert_eq!(judge("False", 9).unwrap_err().to_string(), "why");
-        assert!(matches!(judge("True", 11), Err(ProbeError::StaleLease)));
+        check_node("True", 9).unwrap();
+        assert_eq!(check_node("False", 9).unwrap_err().to_string(), "why");
+        assert!(matches!(check_node("True", 11), Err(ProbeError::StaleLease)));
     }
 }

@@ -1,14 +1,16 @@
-//! `kontiki run`: the one service of a machine. It supervises a server and an agent.
+//! `kontiki run`: the single service on a machine, which supervises a server and an agent.
 //!
 //! ```text
-//!   systemd --> kontiki run --+--> kontiki server --supervised    reads the configuration, then gives up root
+//!   systemd --> kontiki run --+--> kontiki server --supervised    reads the configuration, then drops root
 //!                             +--> kontiki agent --supervised     reads the configuration; starts shims, DNS and ingress
 //! ```
 //!
-//! The children read the configuration themselves. So no token is in a command line, and a supervisor can run a binary that has newer keys.
+//! The children read the configuration themselves. This keeps tokens out of command lines, and lets a
+//! supervisor run a binary that supports newer configuration keys.
 //!
-//! Each child holds a [`Lock`] for its role. A second child of that role ends at once, and a supervisor finds the children of one that was
-//! killed or has executed another binary, and adopts them. The argument and the lock must stay the same between versions.
+//! Each child holds a [`Lock`] for its role, so a duplicate exits immediately. The lock also lets a
+//! supervisor adopt the children of a predecessor that was killed or re-executed. The `--supervised` argument
+//! and the lock must remain stable across versions.
 
 mod child;
 mod health;
@@ -28,7 +30,7 @@ pub use health::{ProbeError, Unhealthy, health, node_client};
 pub use lock::{Lock, last_error, pid};
 pub(crate) use lock::{forget_errors, kill_children, started};
 use sd_notify::NotifyState;
-pub use store::aim_at_installed_store;
+pub use store::use_installed_store;
 pub use supervisor::{Child, Supervisor};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -39,19 +41,20 @@ use crate::{
     local::images::Nodes,
 };
 
-/// The binary of the service.
+/// The path of the installed binary.
 pub const BINARY: &str = "/usr/local/bin/kontiki";
-/// Its unit.
+/// The name of the systemd unit.
 pub const UNIT: &str = "kontiki.service";
-/// Directory of the children's locks.
+/// Directory for the child processes' lock files.
 pub const RUN_DIR: &str = "/run/kontiki";
-/// The only argument of a child after its subcommand.
+/// The only argument passed to a child process after the subcommand.
 pub const SUPERVISED: &str = "--supervised";
 
 /// How often the children are probed until they are ready for the first time.
 const READY_POLL: Duration = Duration::from_millis(500);
 
-/// A task that runs beside the children, as root. It starts before they are ready, and is dropped when the service stops.
+/// A task that runs as root in the supervisor. It starts before the children are ready, and is dropped when
+/// the service stops.
 pub type Hook = Box<dyn FnOnce(Supervisor, CancellationToken) -> BoxFuture<'static, ()> + Send>;
 
 /// Why the service or one of its children cannot start.
@@ -74,21 +77,21 @@ pub enum Error {
     Runtime(#[from] crate::program::Error),
     #[error("there is no /etc/kontiki/config.yaml: `kontiki install` writes it")]
     NotInstalled,
-    #[error("`kontiki {subcommand}` runs on this machine already")]
+    #[error("`kontiki {subcommand}` is already running on this machine")]
     AlreadyRunning { subcommand: String },
-    #[error("{0} holds other files: the server needs a directory of its own")]
+    #[error("{0} contains other files: the server needs a dedicated directory")]
     SharedDirectory(PathBuf),
     #[error("this machine runs no {0}")]
     NoSuchRole(Role),
-    #[error("the {0} does not end, even after SIGKILL")]
+    #[error("the {0} did not exit, even after SIGKILL")]
     Unkillable(Role),
     #[error(transparent)]
     DataDir(#[from] crate::data_dir::Error),
 }
 
-/// Runs the roles of this machine until `stop`, and then stops them. Containers go on.
+/// Runs this machine's roles until `stop` is canceled, and then stops them. Containers keep running.
 ///
-/// `first_binary` names what a role is started from, if that is not the installed binary.
+/// `first_binary` returns the binary from which to start a role, or `None` for the installed binary.
 #[boxed]
 pub async fn run(
     first_binary: fn(Role) -> Option<PathBuf>,
@@ -98,7 +101,7 @@ pub async fn run(
     let config = Config::installed()?.ok_or(Error::NotInstalled)?;
     let _lock = Lock::take("run")?;
     let supervisor = Supervisor::new(config, first_binary);
-    supervisor.tend();
+    supervisor.reconcile();
     let mut tasks = JoinSet::new();
     for hook in hooks {
         tasks.spawn(hook(supervisor.clone(), stop.clone()));
@@ -111,10 +114,11 @@ pub async fn run(
     Ok(())
 }
 
-/// The nodes of the local cluster in `data_dir`. The default is the installed node, or else the local cluster of the working directory.
+/// Returns the nodes of the local cluster in `data_dir`. Defaults to the installed node, falling back to the
+/// local cluster in the working directory.
 pub fn find_nodes(data_dir: Option<PathBuf>) -> Result<Nodes, config::Error> {
     if data_dir.is_none()
-        && !config::means_local_cluster()
+        && !config::targets_local_cluster()
         && let Some(config) = Config::installed()?
     {
         let node = Nodes::of_agent(config.name(), config.data_dir(Role::Agent), pid(Role::Agent).is_some());
@@ -123,7 +127,7 @@ pub fn find_nodes(data_dir: Option<PathBuf>) -> Result<Nodes, config::Error> {
     Ok(Nodes::of_cluster(&data_dir.unwrap_or_else(|| config::LOCAL_DIR.into()))?)
 }
 
-/// Shows in `systemctl status` what the service waits for, until every role has been healthy.
+/// Reports startup progress to `systemctl status` until every role has become healthy.
 async fn report_readiness(supervisor: Supervisor) {
     for role in supervisor.config().roles() {
         while let Err(why) = supervisor.health(role).await {

@@ -1,4 +1,4 @@
-//! The commands of the store, such as `kontiki snapshot save`, reach the installed server without flags.
+//! Lets store commands, such as `kontiki snapshot save`, connect to the installed server without flags.
 
 use std::{
     fs::File,
@@ -14,12 +14,13 @@ use rustix::fs::{MemfdFlags, memfd_create};
 use super::{Error, STORE_ADDRESS};
 use crate::config::{Config, Role};
 
-/// The flags with which a command names a store or credentials itself. Each has a variable too.
+/// The flags that explicitly select a store or credentials. Each has a corresponding environment variable.
 const OWN_CHOICE: [&str; 5] = ["endpoints", "discovery-srv", "cacert", "cert", "key"];
 
-/// On an installed server, for root, and unless the command names a store itself: executes this command again, with the server's address and
-/// a new client certificate in etcdctl's variables. Returns otherwise.
-pub fn aim_at_installed_store() -> Result<(), Error> {
+/// Re-executes this command with the installed server's address and a new client certificate in the
+/// `ETCDCTL_*` variables. Returns without doing so if no server is installed, the user is not root, or the
+/// command selects a store explicitly.
+pub fn use_installed_store() -> Result<(), Error> {
     let is_given = |flag: &&str| {
         let variable = format!("ETCDCTL_{}", flag.to_uppercase().replace('-', "_"));
         let flag = format!("--{flag}");
@@ -41,15 +42,15 @@ pub fn aim_at_installed_store() -> Result<(), Error> {
     let mut command = Command::new("/proc/self/exe");
     command.arg0("kontiki").args(std::env::args_os().skip(1));
     command.env("ETCDCTL_ENDPOINTS", format!("https://{address}"));
-    // Files in memory, which stay open in the new process and end with it.
+    // The new process inherits these memfds, and they are freed when it exits.
     let mut files = Vec::new();
     for (variable, text) in [
         ("ETCDCTL_CACERT", pki.store_ca()),
         ("ETCDCTL_CERT", client.certificate.as_str()),
         ("ETCDCTL_KEY", client.key.as_str()),
     ] {
-        let made = memfd_create(variable, MemfdFlags::empty()).map_err(std::io::Error::from);
-        let mut file = File::from(made.map_err(failed("make a file in memory for", variable))?);
+        let created = memfd_create(variable, MemfdFlags::empty()).map_err(std::io::Error::from);
+        let mut file = File::from(created.map_err(failed("create an in-memory file for", variable))?);
         file.write_all(text.as_bytes()).map_err(failed("write", variable))?;
         command.env(variable, format!("/proc/self/fd/{}", file.as_raw_fd()));
         files.push(file);

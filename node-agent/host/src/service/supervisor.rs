@@ -17,15 +17,15 @@ use tracing::{error, info, warn};
 use super::{BINARY, Error, SUPERVISED, Unhealthy, lock};
 use crate::config::{Config, Role};
 
-/// How often the children are looked at. An adopted one may not be our child, so no signal tells of its end.
+/// Interval for polling the children. An adopted process may not be our child, so its exit raises no SIGCHLD.
 const POLL: Duration = Duration::from_millis(250);
-/// The same while one is stopping, when each moment is downtime.
+/// Polling interval while a child is stopping. It is short, because any delay is downtime.
 const STOP_POLL: Duration = Duration::from_millis(20);
-/// Time that a child has to end after SIGTERM, and then after SIGKILL.
+/// Time that a child has to exit after SIGTERM, and again after SIGKILL.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
-/// Wait until a child that has ended is started again.
+/// Backoff for restarting a child that has exited.
 const RESTART: Backoff = Backoff { first: Duration::from_millis(500), max: Duration::from_secs(10) };
-/// A child that has run for this long starts the back-off anew.
+/// The backoff resets after a child has run for this long.
 const STABLE: Duration = Duration::from_secs(60);
 
 /// The supervisor of this machine's roles. Cheap to clone.
@@ -35,11 +35,11 @@ pub struct Supervisor(Arc<Shared>);
 /// The state of one role.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Child {
-    /// Its process, if one runs.
+    /// The process ID, if running.
     pub pid: Option<u32>,
-    /// The binary of that process, or of the next one.
+    /// The binary of the running process, or otherwise of the next process.
     pub binary: PathBuf,
-    /// How often it has ended by itself since the last [`Supervisor::restart`].
+    /// Number of unexpected exits since the last [`Supervisor::restart`].
     pub exits: u32,
 }
 
@@ -50,18 +50,18 @@ struct Shared {
 }
 
 struct Slot {
-    /// Held while the process is stopped on purpose, so that nobody else starts one.
+    /// Held during an intentional stop, to prevent an automatic restart.
     busy: tokio::sync::Mutex<()>,
     state: Mutex<State>,
 }
 
 struct State {
     role: Role,
-    /// The binary of the next process.
+    /// The binary to run at the next start.
     binary: PathBuf,
     process: Option<Process>,
     exits: u32,
-    /// Short runs in a row.
+    /// Number of consecutive short-lived runs.
     failures: u32,
     next_start: Instant,
 }
@@ -88,8 +88,9 @@ impl Supervisor {
         &self.0.config
     }
 
-    /// Stops the process of a role and starts one from `binary`, which is also what is started after a crash from now on. A new supervisor
-    /// does not remember that: it adopts the process, and when that ends starts the installed binary, or that of an upgrade.
+    /// Restarts a role from `binary`, which is also used for later restarts after a crash. The choice of
+    /// binary is not persisted. A new supervisor adopts the running process, and when that process exits,
+    /// starts the installed binary or the binary of a pending upgrade.
     #[boxed]
     pub async fn restart(&self, role: Role, binary: &Path) -> Result<(), Error> {
         if !self.config().has(role) {
@@ -118,38 +119,39 @@ impl Supervisor {
         Child { pid: process.map(|process| process.pid), binary, exits: state.exits }
     }
 
-    /// Replaces this process with the supervisor of another binary, which adopts the children. Returns only if that fails.
+    /// Re-executes the supervisor from `binary`. The new supervisor adopts the child processes. Returns only
+    /// on failure.
     pub fn reexecute(&self, binary: &Path) -> Error {
-        info!(binary = %binary.display(), "the supervisor executes another binary");
-        // No child is started meanwhile.
+        info!(binary = %binary.display(), "re-executing the supervisor");
+        // Hold the locks, so that no child is started before the exec.
         let _states = Role::ALL.map(|role| self.slot(role).state());
         kontiki::store::stderr::flush();
         failed("execute", binary)(Command::new(binary).arg("run").exec()).into()
     }
 
-    /// Never returns.
+    /// Runs the supervision loop. Never returns.
     pub(super) async fn supervise(&self) {
         for role in Role::ALL.into_iter().filter(|role| !self.config().has(*role)) {
-            // A supervisor with another configuration may have left it.
+            // A previous supervisor with a different configuration may have left this role running.
             self.stop_role(role).await;
         }
         loop {
-            self.tend();
+            self.reconcile();
             tokio::time::sleep(POLL).await;
         }
     }
 
-    /// Notices the children that have ended, and starts those that are due.
-    pub(super) fn tend(&self) {
+    /// Reaps exited children, and restarts those whose backoff has elapsed.
+    pub(super) fn reconcile(&self) {
         for role in self.config().roles() {
             let slot = self.slot(role);
             if let Ok(_busy) = slot.busy.try_lock() {
-                slot.state().tend();
+                slot.state().reconcile();
             }
         }
     }
 
-    /// The agent first: it may need this machine's server to the end.
+    /// Stops both roles. The agent stops first, because it may need the local server during shutdown.
     pub(super) async fn stop(&self) {
         for role in [Role::Agent, Role::Server] {
             self.stop_role(role).await;
@@ -183,7 +185,7 @@ impl Slot {
                 let running = self.state().running();
                 let Some(pid) = running else { return Ok(()) };
                 if let Some(pid) = to_pid(pid).filter(|_| signalled != running) {
-                    // It may have ended just now.
+                    // The process may have just exited.
                     let _ = kill_process(pid, signal);
                 }
                 signalled = running;
@@ -195,11 +197,11 @@ impl Slot {
 }
 
 impl State {
-    fn tend(&mut self) {
+    fn reconcile(&mut self) {
         if let Some((how, ran_for)) = self.reap() {
             self.failures = if ran_for < STABLE { self.failures } else { 0 };
             let wait = self.back_off();
-            warn!(role = %self.role, how, ?wait, "ended, and is started again");
+            warn!(role = %self.role, how, ?wait, "process exited, restarting");
         }
         self.adopt();
         if self.process.is_none()
@@ -224,7 +226,7 @@ impl State {
         self.process.as_ref().map(|process| process.pid)
     }
 
-    /// Forgets a process that has ended. Returns how it ended, and how long it ran.
+    /// Reaps the process if it has exited. Returns its exit status and how long it ran.
     fn reap(&mut self) -> Option<(String, Duration)> {
         let pid = self.process.as_ref()?.pid;
         let how = match waitpid(Some(to_pid(pid)?), WaitOptions::NOHANG) {
@@ -233,7 +235,7 @@ impl State {
                 Some(signal) => format!("signal {signal}"),
                 None => format!("exit status {}", status.exit_status().unwrap_or_default()),
             },
-            // It is the child of a supervisor that was killed.
+            // The process was adopted from a killed supervisor, so it is not our child.
             Err(_) if lock::pid(self.role) == Some(pid) => return None,
             Err(_) => "unknown".to_owned(),
         };
@@ -253,7 +255,7 @@ impl State {
     fn start(&mut self) -> Result<(), Error> {
         let mut command = Command::new(&self.binary);
         command.args([self.role.as_str(), SUPERVISED]).env_remove("NOTIFY_SOCKET").stdin(Stdio::null());
-        // `reap` waits for it by its id, as for one that was adopted.
+        // `reap` waits by PID, as it does for an adopted process.
         let pid = command.spawn().map_err(failed("execute", &self.binary))?.id();
         info!(role = %self.role, pid, binary = %self.binary.display(), "started");
         self.process = Some(Process { pid, binary: self.binary.clone(), since: Instant::now() });

@@ -1,4 +1,4 @@
-//! The new binary as a file.
+//! Stores and verifies the binary of an upgrade.
 
 use std::{
     fs::{self, File, Permissions},
@@ -19,26 +19,26 @@ use tokio::time::timeout;
 use super::{Error, signature::UpgradeKey};
 use crate::service::BINARY;
 
-/// Largest binary that is accepted.
+/// Maximum size of a binary, in bytes.
 pub(super) const BYTES_MAX: u64 = 2 << 30;
-/// What must stay free on a disk beside it.
+/// Disk space that must remain free after storing the binary.
 const FREE_BYTES_MIN: u64 = 64 << 20;
-/// Time that the binary has for each preflight check.
+/// Timeout for each preflight command.
 const PREFLIGHT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Where the binary of an upgrade is kept.
+/// Returns the path at which the binary of an upgrade is stored.
 pub(super) fn path(spec: &Spec) -> Result<PathBuf, Error> {
     binary_file(&spec.sha256).ok_or_else(|| Error::InvalidDigest { digest: spec.sha256.clone() })
 }
 
-/// Makes the directory. The server, which is not root, reads from it.
+/// Creates the upgrade directory, readable by the unprivileged server.
 pub(super) fn make_directory() -> Result<(), Error> {
     let made = fs::create_dir_all(DIRECTORY)
         .and_then(|()| fs::set_permissions(DIRECTORY, Permissions::from_mode(0o755)));
-    Ok(made.map_err(failed("make directory", DIRECTORY))?)
+    Ok(made.map_err(failed("create directory", DIRECTORY))?)
 }
 
-/// The SHA-256 of a file. It is computed on another thread, because the supervisor must go on meanwhile.
+/// Computes the SHA-256 of a file on a blocking thread, so that the supervisor stays responsive.
 pub(super) async fn sha256(path: &Path) -> Result<String, Error> {
     let file = path.to_owned();
     let summed = tokio::task::spawn_blocking(move || {
@@ -48,12 +48,13 @@ pub(super) async fn sha256(path: &Path) -> Result<String, Error> {
     Ok(summed.await.unwrap_or_else(|why| Err(why.into())).map_err(failed("read", path))?)
 }
 
-/// Whether the right binary is in its place.
+/// Whether the binary exists and has the expected digest.
 pub(super) async fn is_present(spec: &Spec) -> Result<bool, Error> {
     Ok(sha256(&path(spec)?).await.is_ok_and(|sum| sum == spec.sha256))
 }
 
-/// Checks that there is room for the binary, and later for the copy that replaces the installed one.
+/// Checks that there is enough disk space for the new binary and for the copy that later replaces the
+/// installed binary.
 pub(super) fn check_space(size_bytes: u64, copies: u64) -> Result<(), Error> {
     let installed = Path::new(BINARY).parent().unwrap_or(Path::new("/"));
     for (directory, copies) in [(Path::new(DIRECTORY), copies), (installed, 1)] {
@@ -67,7 +68,7 @@ pub(super) fn check_space(size_bytes: u64, copies: u64) -> Result<(), Error> {
     Ok(())
 }
 
-/// A file in the directory that is not the binary yet. It is removed when dropped.
+/// A temporary file for a binary that is not yet verified. It is removed on drop.
 pub(super) struct Partial(pub(super) PathBuf);
 
 impl Partial {
@@ -75,7 +76,7 @@ impl Partial {
         Self(Path::new(DIRECTORY).join(name))
     }
 
-    /// The copy that this command makes. Those of commands that were interrupted are removed.
+    /// Returns the temporary file for this command's upload, and removes those left by interrupted commands.
     pub(super) fn upload() -> Self {
         for entry in fs::read_dir(DIRECTORY).into_iter().flatten().flatten() {
             if let Some(pid) = entry.file_name().to_string_lossy().strip_prefix("upload-")
@@ -94,7 +95,7 @@ impl Partial {
         Ok(created.map_err(failed("write", &self.0))?)
     }
 
-    /// Puts it into its place if it has the right sum.
+    /// Verifies the digest, and renames the file to its final path.
     pub(super) async fn keep(&self, spec: &Spec) -> Result<(), Error> {
         let sum = sha256(&self.0).await?;
         if sum != spec.sha256 {
@@ -108,27 +109,28 @@ impl Partial {
 
 impl Drop for Partial {
     fn drop(&mut self) {
-        // It is gone if it was kept.
+        // The file no longer exists if it was renamed.
         let _ = fs::remove_file(&self.0);
     }
 }
 
-/// Removes the binaries of earlier upgrades. One that still runs is kept, because an agent starts its own file again for new pods.
+/// Removes the binaries of earlier upgrades, except `kept`. A running binary must be kept, because the agent
+/// executes its own binary for new pods.
 pub(super) fn remove_except(kept: &[PathBuf]) {
     for entry in fs::read_dir(DIRECTORY).into_iter().flatten().flatten() {
         if let Some(path) =
             entry.file_name().to_str().and_then(binary_file).filter(|path| !kept.contains(path))
         {
-            // What stays only takes space, which is checked next.
+            // A leftover file only wastes space, which is checked next.
             let _ = fs::remove_file(path);
         }
     }
 }
 
-/// Checks that the binary is signed, is not older than `installed`, runs on this machine and accepts its configuration. Returns its
-/// version.
+/// Checks that the binary is signed, is not older than `installed`, runs on this machine and accepts its
+/// configuration. Returns its version.
 ///
-/// Nothing else makes a new binary executable, so the kernel refuses to run one that was not verified.
+/// Only this function marks a new binary executable, so the kernel refuses to run an unverified one.
 pub(super) async fn preflight(
     path: &Path,
     signature: &str,
@@ -145,7 +147,7 @@ pub(super) async fn preflight(
         return Err(Error::Architecture { binary: other, machine: own_architecture() });
     }
     let (version, running) = (version(path).await?, version(installed).await?);
-    // The signature of an old release stays valid after its vulnerabilities are known.
+    // Reject downgrades, because an old release with known vulnerabilities still has a valid signature.
     if is_older(&version, &running) {
         return Err(Error::Downgrade { version, running });
     }
@@ -160,10 +162,10 @@ fn is_older(version: &str, than: &str) -> bool {
     numbers(version) < numbers(than)
 }
 
-/// What a binary calls its version.
+/// Returns the version that a binary reports.
 async fn version(path: &Path) -> Result<String, Error> {
-    let said = output(path, &["version"]).await?;
-    let version = said.strip_prefix("kontiki ").and_then(|rest| rest.split_whitespace().next());
+    let output_text = output(path, &["version"]).await?;
+    let version = output_text.strip_prefix("kontiki ").and_then(|rest| rest.split_whitespace().next());
     let version = version.ok_or(Error::NotKontiki)?;
     Ok(version.to_owned())
 }
@@ -183,7 +185,7 @@ async fn output(path: &Path, arguments: &[&str]) -> Result<String, Error> {
     Ok(String::from_utf8_lossy(&ended.stdout).into_owned())
 }
 
-/// This machine's architecture, as Kubernetes spells it.
+/// Returns the Kubernetes name for this machine's architecture.
 pub fn own_architecture() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "amd64",
@@ -192,7 +194,7 @@ pub fn own_architecture() -> &'static str {
     }
 }
 
-/// The architecture in an ELF header. Of other files, only running them tells.
+/// Reads the architecture from an ELF header. Other files can only be checked by running them.
 fn architecture(header: &[u8]) -> Option<&'static str> {
     match header.strip_prefix(b"\x7fELF")?.get(14..16)? {
         [62, 0] => Some("amd64"),

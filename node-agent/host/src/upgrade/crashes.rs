@@ -1,23 +1,23 @@
-//! When a binary that has passed its trial has crashed too often.
+//! Detects repeated crashes of a binary that has passed its trial.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// It is given up at so many crashes within this time, however healthy it was in between.
+/// This many crashes within [`WINDOW`] fail the binary, even if it was healthy between them.
 const CRASHES_MAX: usize = 3;
 const WINDOW: Duration = Duration::from_secs(3600);
 
 /// The recent crashes of one binary.
 #[derive(Default)]
 pub(super) struct Crashes {
-    /// The supervisor's count at the last look.
+    /// The supervisor's exit count at the last observation.
     exits: u32,
     times: Vec<Instant>,
 }
 
 impl Crashes {
-    /// Takes note of the supervisor's count of exits, and says whether they are too many.
+    /// Records the supervisor's exit count, and returns whether the crash limit has been reached.
     pub(super) fn observe(&mut self, exits: u32, now: Instant) -> bool {
         let new = exits.saturating_sub(self.exits) as usize;
         self.exits = exits;
@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_binary_that_crashes_every_minute_is_given_up_and_one_that_does_so_daily_is_not() {
+    fn a_binary_is_abandoned_for_crashing_every_minute_but_not_daily() {
         let check = |looks: [(u32, u64); 4]| {
             let (start, mut crashes) = (Instant::now(), Crashes::default());
             looks.map(|(exits, at_s)| crashes.observe(exits, start + Duration::from_secs(at_s)))

@@ -1,13 +1,13 @@
-//! The part of an upgrade that handles binaries on a machine. [`operations::upgrade`] has the rest.
+//! The machine side of an upgrade, which manages binaries. See [`operations::upgrade`] for the rest.
 //!
 //! ```text
-//!   candidate       checks a new binary, and offers it to the cluster                      (`kontiki upgrade`)
-//!   participant     does what this machine is told, and returns by itself                  (`kontiki run`)
-//!   record          what the participant remembers, and what follows from it
-//!   crashes         when a binary that has passed its trial is given up
+//!   candidate       verifies a new binary, and publishes it to the cluster                 (`kontiki upgrade`)
+//!   participant     executes upgrade instructions, and rolls back on failure               (`kontiki run`)
+//!   record          the participant's persistent state, and its next step
+//!   crashes         detects repeated crashes after a successful trial
 //!   download        fetches the new binary in short slices
 //!   signature       signs binaries, and verifies them with the pinned key                  (`kontiki release`)
-//!   binary          the new binary as a file: its sum, its architecture, whether it runs
+//!   binary          the binary file: digest, architecture and preflight checks
 //! ```
 
 mod binary;
@@ -25,7 +25,7 @@ pub use candidate::Candidate;
 pub use participant::participate;
 pub use record::binary_to_start;
 
-/// Why an upgrade, or a step of it, cannot be done.
+/// An error from an upgrade step.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum Error {
@@ -41,7 +41,7 @@ pub enum Error {
     Service(#[from] crate::service::Error),
     #[error(transparent)]
     Signature(#[from] signature::Error),
-    #[error("{digest:?} is no SHA-256")]
+    #[error("{digest:?} is not a SHA-256 digest")]
     InvalidDigest { digest: String },
     #[error("the binary has the SHA-256 {found} instead of {expected}")]
     WrongDigest { found: String, expected: String },
@@ -57,12 +57,12 @@ pub enum Error {
     Architecture { binary: &'static str, machine: &'static str },
     #[error("the binary is not kontiki")]
     NotKontiki,
-    #[error("{version} is older than {running}, and may not understand what the cluster has stored")]
+    #[error("{version} is older than {running}, and may be unable to read the cluster's data")]
     Downgrade { version: String, running: String },
-    #[error("{command} hangs")]
+    #[error("{command} timed out")]
     CommandTimeout { command: String },
-    #[error("{command} does not start")]
+    #[error("cannot start {command}")]
     Spawn { command: String, source: io::Error },
-    #[error("{command} ends with {status}: {stderr}")]
+    #[error("{command} failed with {status}: {stderr}")]
     Command { command: String, status: ExitStatus, stderr: String },
 }

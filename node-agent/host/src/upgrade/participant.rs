@@ -1,5 +1,5 @@
-//! This machine's part in upgrades. It runs in the supervisor, which stays the old binary until an upgrade is finalized, so the way
-//! back needs nothing of the new binary, and nothing of the API.
+//! Executes upgrades on this machine. It runs in the supervisor, which keeps the old binary until the upgrade
+//! is finalized, so a rollback depends on neither the new binary nor the API.
 
 use std::{
     path::{Path, PathBuf},
@@ -28,32 +28,33 @@ use crate::{
     service::{self, BINARY, Supervisor, Unhealthy},
 };
 
-/// Time between two requests for instructions: while this machine awaits its turn, and otherwise.
+/// Intervals for polling instructions: while this machine awaits its turn, and when idle.
 const BUSY_POLL: Duration = Duration::from_secs(1);
 const IDLE_POLL: Duration = Duration::from_secs(3);
-/// Time between two probes of a binary on trial, and how long it must pass them all.
+/// The health probe interval during a trial, and how long the probes must succeed continuously.
 const PROBE: Duration = Duration::from_millis(500);
 const STABLE: Duration = Duration::from_secs(5);
-/// After its trial, a server that is unhealthy gives up its binary when no server has answered for this long: nobody could order a
-/// rollback.
+/// A server that becomes unhealthy after passing its health checks with the new binary rolls back on its own
+/// if no server has responded for this long. During such an outage, the cluster cannot instruct it to roll
+/// back.
 const OUTAGE_MAX: Duration = Duration::from_secs(600);
 
-/// Follows the cluster's upgrades. Never returns.
+/// Takes part in cluster upgrades on behalf of this machine. Never returns.
 #[boxed]
 pub async fn participate(supervisor: Supervisor) {
     let roles = supervisor.config().roles();
     let mut participants: Vec<Participant> =
         roles.into_iter().map(|role| Participant::new(&supervisor, role)).collect();
-    // Both roles need the same file, and take turns to advance it.
+    // Both roles need the same binary, so they share one download.
     let mut download = None;
     loop {
-        // For all roles before any request: those may take long, and need this machine's server.
+        // Check all roles before sending requests, which can be slow and depend on the local server.
         for participant in &mut participants {
             participant.guard().await;
         }
         let mut is_over = true;
         for participant in &mut participants {
-            // A clone must not report in the name of the original.
+            // A cloned machine must not report under the original machine's name.
             if operations::identity::is_from_another_machine(&supervisor.config().data_dir(participant.role))
             {
                 is_over = false;
@@ -63,10 +64,10 @@ pub async fn participate(supervisor: Supervisor) {
             if let Err(why) = &followed {
                 match why {
                     Error::Server(_) | Error::Cluster(_) => {
-                        debug!(why = chain(why), "no instruction for upgrades")
+                        debug!(why = chain(why), "cannot get the upgrade instruction")
                     }
                     _ => {
-                        warn!(role = %participant.role, why = chain(why), "a step of the upgrade is tried again")
+                        warn!(role = %participant.role, why = chain(why), "upgrade step failed, retrying")
                     }
                 }
             }
@@ -76,13 +77,16 @@ pub async fn participate(supervisor: Supervisor) {
             download = None;
         }
         if is_over && let Err(why) = remove(&pending_file()) {
-            warn!(why = chain(&why), "new formats stay switched off");
+            warn!(why = chain(&why), "new data formats remain disabled");
         }
         if participants.iter().any(|one| one.has_finalized)
             && participants.iter().all(|one| one.record.is_none())
         {
             let why = supervisor.reexecute(Path::new(BINARY));
-            error!(why = chain(&why), "the supervisor stays the old binary until the service restarts");
+            error!(
+                why = chain(&why),
+                "the supervisor keeps running the old binary until the service restarts"
+            );
             participants.iter_mut().for_each(|one| one.has_finalized = false);
         }
         let is_busy =
@@ -91,7 +95,7 @@ pub async fn participate(supervisor: Supervisor) {
     }
 }
 
-/// Why a binary is abandoned.
+/// The reason for rolling back a binary.
 #[derive(Debug, thiserror::Error)]
 enum Failure {
     #[error(transparent)]
@@ -102,19 +106,19 @@ enum Failure {
     Crashed { role: Role, output: String },
     #[error("the {role} keeps crashing{output}")]
     CrashLoop { role: Role, output: String },
-    #[error("no server has answered for {OUTAGE_MAX:?}")]
+    #[error("no server has responded for {OUTAGE_MAX:?}")]
     Outage(#[source] Unhealthy),
     #[error("not healthy after {0:?}")]
     Timeout(Duration, #[source] Unhealthy),
 }
 
-/// One role of this machine.
+/// The upgrade state of one role on this machine.
 struct Participant {
     supervisor: Supervisor,
     role: Role,
     record: Option<Record>,
     crashes: Crashes,
-    /// When it was last healthy, or a server last answered.
+    /// The last time that the role was healthy or a server responded.
     last_contact: Instant,
     /// Whether the installed binary has become newer than this process.
     has_finalized: bool,
@@ -133,7 +137,7 @@ impl Participant {
         }
     }
 
-    /// Makes the right binary run, without asking anybody.
+    /// Ensures that the correct binary is running, using only local state.
     async fn guard(&mut self) {
         let Some(Record { instruction, report }) = self.record.clone() else { return };
         let Ok(new) = binary::path(&instruction.spec) else { return };
@@ -141,7 +145,7 @@ impl Participant {
         let failure = match report.state {
             State::Trying => Some(Failure::Interrupted),
             State::Upgraded if runs_new => self.watch().await.err(),
-            // A process of another binary was adopted.
+            // The supervisor adopted a process that runs a different binary.
             State::Upgraded => self.restart(&new).await.err().map(Failure::from),
             State::Failed | State::Returned if runs_new => {
                 self.run_old(&instruction).await;
@@ -154,7 +158,7 @@ impl Participant {
         }
     }
 
-    /// Fails if a binary that has passed its trial has stopped working.
+    /// Fails if the new binary has stopped working after passing its initial health checks.
     async fn watch(&mut self) -> Result<(), Failure> {
         if self.crashes.observe(self.supervisor.child(self.role).exits, Instant::now()) {
             return Err(Failure::CrashLoop { role: self.role, output: self.last_error() });
@@ -167,7 +171,8 @@ impl Participant {
         Ok(())
     }
 
-    /// Asks for the instruction, takes one step and reports. Returns whether no upgrade is under way.
+    /// Fetches the instruction, executes one step and reports the result. Returns `true` if no upgrade is in
+    /// progress.
     async fn follow(&mut self, download: &mut Option<Download>) -> Result<bool, Error> {
         let (config, role) = (self.supervisor.config(), self.role);
         let mut connection = match role {
@@ -179,7 +184,7 @@ impl Participant {
         }
         let instruction = connection.instruction().await?;
         self.last_contact = Instant::now();
-        // Without the object, as after a restore, this machine goes on with what it runs.
+        // If the upgrade object is missing, for example after a restore, keep the current binary.
         let Some(instruction) = instruction else {
             return Ok(!matches!(self.state(), Some(State::Upgraded | State::Committed)));
         };
@@ -194,7 +199,7 @@ impl Participant {
         }
         let state = self.report_on(&instruction).map(|report| report.state);
         match record::next(state, instruction.target) {
-            // The controller must hear from this role before a download occupies the link.
+            // Report to the controller first, before the download saturates the link.
             Some(Step::Prepare) if instruction.report.is_none() => {
                 self.remember(&instruction, State::Fetching, String::new())
             }
@@ -225,7 +230,8 @@ impl Participant {
         Ok(is_current && is_over && self.record.is_none())
     }
 
-    /// Downloads one slice of the binary, and checks the binary once it is complete. Returns the state and the message to report.
+    /// Downloads the binary for one time slice, and verifies it once complete. Returns the state and message
+    /// to report.
     async fn prepare(
         &self,
         spec: &Spec,
@@ -267,7 +273,7 @@ impl Participant {
             self.remember(instruction, State::Failed, chain(&why));
             return Ok(());
         }
-        // Unlike the other states, this one must be on disk.
+        // Unlike other states, this one must be persisted before continuing.
         let report = Report { state: State::Trying, message: String::new() };
         Record { instruction: instruction.clone(), report }.write(self.role)?;
         info!(role = %self.role, version = instruction.spec.version, "trying the new binary");
@@ -283,7 +289,8 @@ impl Participant {
         self.run_old(instruction).await;
     }
 
-    /// Returns when the old binary is healthy or has had its time, so that the next server does not restart earlier.
+    /// Restarts the old binary and waits until it is healthy or times out, so that the next server does not
+    /// restart too early.
     async fn run_old(&mut self, instruction: &Instruction) {
         if let Err(why) = self.prove(Path::new(BINARY), instruction).await {
             warn!(role = %self.role, why = chain(&why), "the old binary is not healthy either");
@@ -292,13 +299,14 @@ impl Participant {
 
     async fn commit(&mut self, instruction: &Instruction) -> Result<(), Error> {
         if !binary::is_present(&instruction.spec).await? {
-            // It is fetched and tried again.
+            // Removing the record repeats the download and the trial.
             self.record = None;
             return Record::remove(self.role);
         }
         let (new, has_passed) = (binary::path(&instruction.spec)?, self.state() == Some(State::Upgraded));
         if !has_passed {
-            // The preflight check may be what failed, and an order to commit must not override it.
+            // The earlier failure may have been the preflight check, which a commit instruction must not
+            // bypass.
             let key = UpgradeKey::pinned()?;
             binary::preflight(&new, &instruction.spec.signature, &key, Path::new(BINARY)).await?;
         }
@@ -310,7 +318,7 @@ impl Participant {
         Ok(())
     }
 
-    /// A server that leads hands its leadership over as it stops.
+    /// Restarts the role from `binary`. A leader transfers leadership as it stops.
     async fn restart(&mut self, binary: &Path) -> Result<(), service::Error> {
         (self.crashes, self.last_contact) = (Crashes::default(), Instant::now());
         self.supervisor.restart(self.role, binary).await
@@ -338,7 +346,9 @@ impl Participant {
         }
     }
 
-    /// A full disk must not stop a return. What stays on disk then leads to the old binary, or to an instruction that repeats the step.
+    /// Records the role's upgrade state. Write errors are only logged, because a full disk must not block a
+    /// rollback. A stale record is safe: it causes the machine either to run the old binary or to repeat a
+    /// step.
     fn remember(&mut self, instruction: &Instruction, state: State, message: String) {
         info!(role = %self.role, ?state, why = message, "upgrade");
         let record = Record { instruction: instruction.clone(), report: Report { state, message } };
@@ -348,7 +358,7 @@ impl Participant {
         self.record = Some(record);
     }
 
-    /// The error that the child ended with, as the end of a sentence.
+    /// Returns the child's exit error as a message suffix, or an empty string.
     fn last_error(&self) -> String {
         service::last_error(self.role).map(|error| format!(": {error}")).unwrap_or_default()
     }
@@ -357,7 +367,7 @@ impl Participant {
         self.record.as_ref().map(|record| record.report.state)
     }
 
-    /// A record of an earlier upgrade says nothing about this one.
+    /// Returns the recorded report, unless it belongs to a different upgrade.
     fn report_on(&self, instruction: &Instruction) -> Option<&Report> {
         self.record.as_ref().filter(|record| record.is_of(&instruction.spec)).map(|record| &record.report)
     }

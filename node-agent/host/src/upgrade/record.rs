@@ -1,4 +1,4 @@
-//! What a machine remembers of an upgrade for each of its roles, and what it does next.
+//! The persistent upgrade state of each role, and the choice of the next step.
 
 use std::{
     fs,
@@ -14,16 +14,18 @@ use serde::{Deserialize, Serialize};
 use super::{Error, binary};
 use crate::config::Role;
 
-/// It is on disk before the step that it describes, so that a power cut leaves no doubt which binary is to run.
+/// A role's upgrade state. It is persisted before the step that it describes, so the correct binary is known
+/// after a power failure.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Record {
-    /// The instruction at the last step.
+    /// The upgrade instruction in effect at the most recent step.
     pub(super) instruction: Instruction,
     pub(super) report: Report,
 }
 
 impl Record {
-    /// One that cannot be read is as good as none: the machine then runs the old binary, and begins again.
+    /// Reads a role's record. An unreadable record is treated as missing: the machine runs the old binary and
+    /// starts over.
     pub(super) fn read(role: Role) -> Option<Self> {
         serde_json::from_slice(&fs::read(path(role)).ok()?).ok()
     }
@@ -37,22 +39,24 @@ impl Record {
         Ok(remove(&path(role))?)
     }
 
-    /// Whether it describes this upgrade. The ID is not enough: a server could reuse it for a binary that was never checked.
+    /// Whether this record belongs to the upgrade `spec`. The ID alone is not enough, because a server could
+    /// reuse it for an unverified binary.
     pub(super) fn is_of(&self, spec: &Spec) -> bool {
         let own = &self.instruction.spec;
         own.id == spec.id && own.sha256 == spec.sha256
     }
 
-    /// The last instruction of the recorded upgrade, if this machine has missed it and is now told of a later one.
-    pub(super) fn missed_end(&self, told: &Instruction) -> Option<Instruction> {
+    /// Reconstructs the final instruction of the recorded upgrade, if this machine missed it and has received
+    /// an instruction for a later upgrade.
+    pub(super) fn missed_end(&self, received: &Instruction) -> Option<Instruction> {
         let spec = &self.instruction.spec;
-        let has_stayed = spec.sha256 == told.spec.previous_sha256
-            || told.target == Target::Finalized && spec.sha256 == told.spec.sha256;
-        let target = match (self.report.state, told.target) {
-            _ if spec.id == told.spec.id => return None,
+        let has_stayed = spec.sha256 == received.spec.previous_sha256
+            || received.target == Target::Finalized && spec.sha256 == received.spec.sha256;
+        let target = match (self.report.state, received.target) {
+            _ if spec.id == received.spec.id => return None,
             (State::Committed, _) => Target::Finalized,
             (State::Upgraded, _) if has_stayed => Target::Finalized,
-            // One that takes part in the later upgrade restarts only in its turn.
+            // A machine that takes part in the later upgrade must wait for its turn to restart.
             (State::Upgraded, Target::Old | Target::Finalized | Target::RolledBack) => Target::RolledBack,
             _ => return None,
         };
@@ -60,7 +64,8 @@ impl Record {
     }
 }
 
-/// The new binary, if this role has passed its trial and the upgrade is not finalized.
+/// Returns the new binary if this role has passed its health checks with it and the upgrade is not yet
+/// finalized.
 pub fn binary_to_start(role: Role) -> Option<PathBuf> {
     let record = Record::read(role).filter(|record| record.report.state == State::Upgraded)?;
     binary::path(&record.instruction.spec).ok()
@@ -70,22 +75,22 @@ fn path(role: Role) -> PathBuf {
     Path::new(DIRECTORY).join(format!("{role}.json"))
 }
 
-/// A step of one role.
+/// An upgrade step for one role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
     /// Fetch and check the binary.
     Prepare,
-    /// Run it, and return if it does not become healthy.
+    /// Run the new binary, and roll back if it does not become healthy.
     Try,
-    /// Run the old one.
+    /// Roll back to the old binary.
     Return,
-    /// Replace the old one.
+    /// Install the new binary in place of the old one.
     Commit,
     /// Remove the record.
     Forget,
 }
 
-/// The step of a role that is in this state of the upgrade that it is told of.
+/// Returns a role's next step, given its recorded state and the instructed target.
 pub(super) fn next(state: Option<State>, target: Target) -> Option<Step> {
     use State::{Committed, Failed, Fetching, Prepared, Returned, Upgraded};
     match (state, target) {
@@ -93,7 +98,7 @@ pub(super) fn next(state: Option<State>, target: Target) -> Option<Step> {
         (Some(Prepared), Target::New | Target::Commit) => Some(Step::Try),
         (Some(Upgraded), Target::Prepare | Target::Old | Target::RolledBack) => Some(Step::Return),
         (Some(Upgraded), Target::Commit | Target::Finalized) => Some(Step::Commit),
-        // It fell back just as the others gave up the old binary, and they wait for it.
+        // This machine rolled back just as the others committed, and they are waiting for it.
         (Some(Failed | Returned), Target::Commit) => Some(Step::Commit),
         (
             None | Some(Fetching | Prepared | Failed | Returned | Committed),
@@ -123,7 +128,7 @@ mod tests {
             report: None,
             servers: Vec::new(),
         };
-        for (state, told, target) in [
+        for (state, received, target) in [
             (State::Upgraded, instruction("1", "a", "b", Target::Old), None),
             (State::Upgraded, instruction("2", "b", "c", Target::Old), Some(Target::Finalized)),
             (State::Upgraded, instruction("2", "a", "b", Target::Finalized), Some(Target::Finalized)),
@@ -134,7 +139,7 @@ mod tests {
         ] {
             let report = Report { state, message: String::new() };
             let record = Record { instruction: instruction("1", "a", "b", Target::New), report };
-            assert_eq!(record.missed_end(&told).map(|end| end.target), target, "{state:?} {told:?}");
+            assert_eq!(record.missed_end(&received).map(|end| end.target), target, "{state:?} {received:?}");
         }
     }
 

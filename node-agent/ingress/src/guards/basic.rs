@@ -1,4 +1,4 @@
-//! Basic authentication (RFC 7617), against the hashes that `htpasswd` makes.
+//! Basic authentication (RFC 7617) against `htpasswd` hashes.
 
 use std::{collections::HashSet, sync::Arc};
 
@@ -17,19 +17,19 @@ use crate::limits;
 
 /// Checks passwords.
 pub struct Passwords {
-    /// Digests of a hash together with the password that was found to fit it.
+    /// Cache of successful checks, as digests of the hash and the password.
     known: Mutex<HashSet<Vec<u8>>>,
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
 }
 
 impl Default for Passwords {
     fn default() -> Self {
-        Self { known: Mutex::default(), places: Arc::new(Semaphore::new(limits::PASSWORD_CHECKS_MAX)) }
+        Self { known: Mutex::default(), permits: Arc::new(Semaphore::new(limits::PASSWORD_CHECKS_MAX)) }
     }
 }
 
 impl Passwords {
-    /// Whether a request has the name and the password of a user.
+    /// Whether the request carries a valid user name and password.
     pub async fn check(&self, of: &BasicAuthentication, headers: &HeaderMap) -> bool {
         let Some((user, password)) = credentials(headers) else { return false };
         let Some(hash) = of.users.get(&user).cloned() else { return false };
@@ -38,13 +38,13 @@ impl Passwords {
         if self.known.lock().contains(&pair) {
             return true;
         }
-        // The place goes with the work, which goes on when the client hangs up.
-        let place = Arc::clone(&self.places).acquire_owned().await;
-        let check = move || place.is_ok() && fits(&hash, &password);
+        // Move the permit into the blocking task, which keeps running if the client disconnects.
+        let permit = Arc::clone(&self.permits).acquire_owned().await;
+        let check = move || permit.is_ok() && fits(&hash, &password);
         let is_right = tokio::task::spawn_blocking(check).await.unwrap_or(false);
         if is_right {
             let mut known = self.known.lock();
-            if known.len() >= limits::PASSWORDS_REMEMBERED_MAX {
+            if known.len() >= limits::PASSWORDS_CACHED_MAX {
                 known.clear();
             }
             known.insert(pair);
@@ -55,7 +55,7 @@ impl Passwords {
 
 fn credentials(headers: &HeaderMap) -> Option<(String, Vec<u8>)> {
     let mut all = headers.get_all(header::AUTHORIZATION).iter();
-    // Of two, the pod might believe the one that was not checked.
+    // Reject multiple headers: the pod might trust the one that was not checked.
     let (Some(only), None) = (all.next(), all.next()) else { return None };
     let (_, encoded) =
         only.to_str().ok()?.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"))?;
@@ -64,7 +64,7 @@ fn credentials(headers: &HeaderMap) -> Option<(String, Vec<u8>)> {
     String::from_utf8(user).ok().zip((password.len() <= limits::PASSWORD_BYTES_MAX).then_some(password))
 }
 
-/// A hash of a kind that is not known fits no password.
+/// Verifies a password. An unsupported hash type never matches.
 fn fits(hash: &str, password: &[u8]) -> bool {
     let is = |expected: &str, found: String| {
         verify_slices_are_equal(expected.as_bytes(), found.as_bytes()).is_ok()
@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_hashes_of_htpasswd_fit_their_password_only() {
+    fn htpasswd_hashes_match_only_their_password() {
         let bcrypt = bcrypt::hash("secret", 4).unwrap();
         let long = "a password that is longer than one block of MD5, which has sixty-four bytes";
         for (hash, password) in [

@@ -1,6 +1,6 @@
 //! External authentication.
 //!
-//! Asks another server whether a request may pass, as `auth-url` of ingress-nginx does. Without a clear yes it may not.
+//! Sends a subrequest to an authentication server, like `auth-url` in ingress-nginx. Fails closed.
 
 use std::sync::Arc;
 
@@ -22,15 +22,15 @@ use crate::{
     upstream::{Destinations, Dialer, Pool, Resolver},
 };
 
-/// What the server decided.
+/// The authentication server's decision.
 pub enum Verdict {
-    /// With the headers of its answer.
+    /// The request is allowed. Holds the server's response headers.
     Admitted(HeaderMap),
-    /// With what the client is told.
+    /// The request is denied. Holds the response for the client.
     Refused(Box<Reply>),
 }
 
-/// A server, and the ways to it.
+/// A client for an external authentication server.
 pub struct Authenticator<'a> {
     pub server: &'a ExternalAuthentication,
     pub pool: &'a Pool,
@@ -39,26 +39,32 @@ pub struct Authenticator<'a> {
 }
 
 impl Authenticator<'_> {
-    /// Asks about a request. The server gets `headers`, and some that describe the request.
-    pub async fn ask(&self, about: Variables<'_>, headers: HeaderMap) -> Verdict {
-        let said = tokio::time::timeout(limits::AUTHENTICATION_TIMEOUT, self.send(about, headers)).await;
-        let said = match said.map_err(BoxError::from).and_then(|said| said) {
-            Ok(said) if said.status.is_success() => return Verdict::Admitted(said.headers),
-            Ok(said) => said,
-            Err(why) => {
-                let (server, host) = (&self.server.host, about.host);
-                tracing::debug!(server, host, %why, "the server that authenticates did not answer");
-                return Verdict::Refused(reply::status(StatusCode::INTERNAL_SERVER_ERROR).into());
-            }
-        };
+    /// Authenticates a request. The server receives `headers` plus headers that describe the original
+    /// request.
+    pub async fn send_request(&self, about: Variables<'_>, headers: HeaderMap) -> Verdict {
+        let auth_response =
+            tokio::time::timeout(limits::AUTHENTICATION_TIMEOUT, self.send(about, headers)).await;
+        let auth_response =
+            match auth_response.map_err(BoxError::from).and_then(|auth_response| auth_response) {
+                Ok(auth_response) if auth_response.status.is_success() => {
+                    return Verdict::Admitted(auth_response.headers);
+                }
+                Ok(auth_response) => auth_response,
+                Err(why) => {
+                    let (server, host) = (&self.server.host, about.host);
+                    tracing::debug!(server, host, %why, "request to the authentication server failed");
+                    return Verdict::Refused(reply::status(StatusCode::INTERNAL_SERVER_ERROR).into());
+                }
+            };
         let sign_in = self.server.sign_in.as_ref().and_then(|url| about.expand(url, &[]));
-        let mut reply = match (said.status, sign_in) {
+        let mut reply = match (auth_response.status, sign_in) {
             (StatusCode::UNAUTHORIZED, Some(url)) => reply::redirect(302, &url),
-            (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN, _) => reply::status(said.status),
+            (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN, _) => reply::status(auth_response.status),
             _ => return Verdict::Refused(reply::status(StatusCode::INTERNAL_SERVER_ERROR).into()),
         };
         for name in [header::WWW_AUTHENTICATE, header::SET_COOKIE] {
-            said.headers
+            auth_response
+                .headers
                 .get_all(&name)
                 .iter()
                 .for_each(|value| _ = reply.headers_mut().append(&name, value.clone()));
@@ -86,13 +92,13 @@ impl Authenticator<'_> {
         let target = self.target(&about.owner.key.0, host.trim_matches(['[', ']'])).await?;
         let timeout = routes::limits::CONNECT_TIMEOUT;
         let dialer = Dialer { destinations: self.destinations, target: &target, certificate: None, timeout };
-        let mut failure = BoxError::from("it has no address");
+        let mut failure = BoxError::from("the server has no address");
         for address in target.backend.tries().take(limits::TRIES_MAX) {
             match self.pool.send(address, dialer, request).await {
                 Ok(answer) => {
-                    let (said, body) = answer.into_parts();
+                    let (auth_response, body) = answer.into_parts();
                     _ = Limited::new(body, limits::AUTHENTICATION_BODY_BYTES_MAX).collect().await;
-                    return Ok(said);
+                    return Ok(auth_response);
                 }
                 Err((why, Some(back))) => (failure, request) = (why.into(), *back),
                 Err((why, None)) => return Err(why.into()),

@@ -1,9 +1,9 @@
 //! Rate limits.
 //!
-//! Limits of rate and of open requests, for each client of each Ingress. Each node counts for itself.
+//! Limits the request rate and concurrent requests per client and Ingress. Each node counts independently.
 //!
-//! A rate is kept by the generic cell rate algorithm: the time at which the next request is due moves on with each request,
-//! and a client may be ahead of it by its burst.
+//! Rates use the generic cell rate algorithm: each request advances the theoretical arrival time of the next,
+//! and a client may run ahead of it by its burst size.
 
 use std::{collections::HashMap, net::IpAddr, sync::Arc};
 
@@ -14,24 +14,24 @@ use tokio::time::Instant;
 
 use crate::limits;
 
-/// An Ingress and a client. No client stands for all that did not fit.
+/// An Ingress and a client address. `None` is shared by all clients that do not fit in the table.
 type Key = (Arc<Owner>, Option<IpAddr>);
 
-/// What clients have used. Cheap to clone.
+/// Tracks usage per client. Cheap to clone.
 #[derive(Clone, Default)]
-pub struct RateLimiter(Arc<Mutex<HashMap<Key, Used>>>);
+pub struct RateLimiter(Arc<Mutex<HashMap<Key, ClientUsage>>>);
 
-struct Used {
-    /// One for each rate.
+struct ClientUsage {
+    /// The theoretical arrival time for each rate.
     due: [Instant; 2],
     open: u32,
 }
 
-/// A client has asked too much.
+/// The client has exceeded a limit.
 #[derive(Debug)]
 pub struct Exceeded;
 
-/// An open request.
+/// Counts a request as in flight until dropped.
 pub struct Permit(RateLimiter, Key);
 
 impl Drop for Permit {
@@ -43,7 +43,7 @@ impl Drop for Permit {
 }
 
 impl RateLimiter {
-    /// Counts a request, which is open until its permit is dropped. One that is refused does not count.
+    /// Admits a request, which is in flight until its permit is dropped. Rejected requests are not counted.
     pub fn admit(
         &self,
         owner: &Arc<Owner>,
@@ -60,7 +60,7 @@ impl RateLimiter {
         if all.len() >= limits::RATE_CLIENTS_MAX && !all.contains_key(&key) {
             key.1 = None;
         }
-        let used = all.entry(key.clone()).or_insert(Used { due: [now; 2], open: 0 });
+        let used = all.entry(key.clone()).or_insert(ClientUsage { due: [now; 2], open: 0 });
         let mut due = used.due;
         for (due, rate) in due.iter_mut().zip(of.rates) {
             let Some(rate) = rate else { continue };
@@ -72,11 +72,11 @@ impl RateLimiter {
         if of.open_max.is_some_and(|max| used.open >= max) {
             return Err(Exceeded);
         }
-        *used = Used { due, open: used.open + 1 };
+        *used = ClientUsage { due, open: used.open + 1 };
         Ok(Some(Permit(self.clone(), key)))
     }
 
-    /// Forgets the clients that are as good as new.
+    /// Removes clients that have no requests in flight and their full burst available.
     pub fn sweep(&self, now: Instant) {
         self.0.lock().retain(|_, used| used.open > 0 || used.due.iter().any(|due| *due > now));
     }

@@ -1,4 +1,4 @@
-//! One port: takes connections or datagrams, finds their listener, and hands them over.
+//! Serves one port: accepts connections or datagrams and dispatches them to the matching listener.
 
 mod handshake;
 mod insecure_fallback;
@@ -16,49 +16,49 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 pub use self::handshake::Terminator;
 use crate::{limits, proxy::Proxy};
 
-/// Everything that connections of a port need. Cheap to clone.
+/// State shared by all connections of a port. Cheap to clone.
 #[derive(Clone)]
 pub struct Socket {
-    /// Where it listens.
+    /// The listen address.
     pub address: SocketAddr,
-    /// What it does, by the newest plan.
+    /// The port's configuration in the current plan.
     pub port: Arc<ArcSwap<Port>>,
-    /// What all ports share.
+    /// State shared by all ports.
     pub proxy: Arc<Proxy>,
-    /// For clients that speak TLS.
+    /// Terminates TLS connections.
     pub terminator: Arc<Terminator>,
-    /// Its connections.
+    /// Tracks the connection tasks.
     pub tasks: TaskTracker,
-    /// Ends it: open requests end first.
+    /// Triggers a graceful shutdown, in which in-flight requests finish first.
     pub stop: CancellationToken,
 }
 
 impl Socket {
-    /// Takes connections until it is stopped, on the socket of the proxy before if there is one.
+    /// Accepts connections until stopped. Uses the socket inherited from the previous proxy, if any.
     pub async fn run_tcp(self, inherited: Option<std::net::TcpListener>) {
         self.stop.run_until_cancelled(self.accept(inherited)).await;
     }
 
-    /// Passes datagrams on until it is stopped.
+    /// Relays datagrams until stopped.
     pub async fn run_udp(self) {
         self.stop.run_until_cancelled(self.relay()).await;
     }
 
-    /// While somebody else has the port it is tried again. That may be for ever, if it is another web server.
+    /// Binds the port, retrying while it is in use. May retry forever if another web server holds it.
     async fn bind<S, F: Future<Output = io::Result<S>>>(
         &self,
         protocol: &str,
         bind: impl Fn(SocketAddr) -> F,
     ) -> S {
-        let (address, mut is_told) = (self.address, false);
+        let (address, mut has_warned) = (self.address, false);
         loop {
             match bind(address).await {
                 Ok(socket) => {
-                    tracing::info!(%address, protocol, "Ingresses and Gateways are served");
+                    tracing::info!(%address, protocol, "serving Ingresses and Gateways");
                     return socket;
                 }
-                Err(why) if !std::mem::replace(&mut is_told, true) => {
-                    tracing::warn!(%address, protocol, %why, "Ingresses and Gateways are not served here until the port is free");
+                Err(why) if !std::mem::replace(&mut has_warned, true) => {
+                    tracing::warn!(%address, protocol, %why, "cannot serve Ingresses and Gateways until the port is free");
                 }
                 Err(_) => {}
             }

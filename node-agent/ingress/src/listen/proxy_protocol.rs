@@ -1,4 +1,5 @@
-//! The PROXY protocol of HAProxy, versions 1 and 2: a load balancer begins a connection by naming its client.
+//! HAProxy's PROXY protocol, versions 1 and 2: a load balancer sends the client's address at the start of a
+//! connection.
 
 use std::{
     io,
@@ -9,13 +10,14 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 
 use crate::limits;
 
-/// How version 2 begins. No header of version 1 is shorter.
+/// The version 2 signature. Every version 1 header is at least this long.
 const SIGNATURE: [u8; 12] = *b"\r\n\r\n\0\r\nQUIT\n";
 
-/// Longest header of version 1, by the specification.
+/// Maximum length of a version 1 header, per the specification.
 const LINE_BYTES_MAX: usize = 107;
 
-/// Reads the header and not a byte more. Answers the client, unless the balancer speaks for itself, as in a health check.
+/// Reads exactly the header. Returns the client's address, or `None` for the load balancer's own connections,
+/// such as health checks.
 pub async fn read(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<IpAddr>> {
     let mut start = [0; SIGNATURE.len()];
     stream.read_exact(&mut start).await?;
@@ -23,7 +25,7 @@ pub async fn read(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<Ip
         let [command, family] = stream.read_u16().await?.to_be_bytes();
         let length = usize::from(stream.read_u16().await?);
         if length > limits::PROXY_HEADER_BYTES_MAX {
-            return Err(io::Error::other("the header of the PROXY protocol is too long"));
+            return Err(io::Error::other("the PROXY protocol header is too long"));
         }
         let mut addresses = vec![0; length];
         stream.read_exact(&mut addresses).await?;
@@ -35,10 +37,11 @@ pub async fn read(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<Ip
         }
         text(&line)
     };
-    client.ok_or_else(|| io::Error::other("the connection does not begin with the PROXY protocol"))
+    client.ok_or_else(|| io::Error::other("missing or invalid PROXY protocol header"))
 }
 
-/// Nothing if it is malformed. The high half of each byte is the version and the address family.
+/// Parses a version 2 header, or returns `None` if it is malformed. The high nibbles of `command` and
+/// `family` hold the version and the address family.
 fn binary(command: u8, family: u8, addresses: &[u8]) -> Option<Option<IpAddr>> {
     const LOCAL: u8 = 0x20;
     const PROXY: u8 = 0x21;
@@ -50,7 +53,7 @@ fn binary(command: u8, family: u8, addresses: &[u8]) -> Option<Option<IpAddr>> {
     }
 }
 
-/// Nothing if it is malformed.
+/// Parses a version 1 header, or returns `None` if it is malformed.
 fn text(line: &[u8]) -> Option<Option<IpAddr>> {
     let words: Vec<&str> = str::from_utf8(line).ok()?.strip_suffix("\r\n")?.split(' ').collect();
     match words[..] {
@@ -65,7 +68,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_header_names_the_client_and_leaves_what_follows() {
+    async fn parsing_returns_the_client_and_preserves_the_payload() {
         let second = |command: u8, family: u8, rest: &[u8]| {
             [&SIGNATURE[..], &[command, family], &u16::try_from(rest.len()).unwrap().to_be_bytes(), rest]
                 .concat()
@@ -96,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn fuzzed_headers_end_where_they_say_whatever_follows() {
+    fn fuzzed_headers_parse_independently_of_trailing_data() {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         let parse = |mut bytes: &[u8]| {
             let client = runtime.block_on(read(&mut bytes)).ok()?;
@@ -112,7 +115,7 @@ mod tests {
         test_support::fuzz(seeds, &|input| {
             let Some((client, left)) = parse(input) else { return };
             let header = &input[..input.len() - left];
-            // What the client sends behind the header cannot change its address.
+            // Data after the header cannot change the client's address.
             let forged = b"PROXY TCP4 203.0.113.9 10.0.0.1 1 1\r\n";
             assert_eq!(parse(&[header, &forged[..]].concat()), Some((client, forged.len())));
             assert_eq!(parse(&header[..header.len() - 1]), None);

@@ -1,4 +1,4 @@
-//! Connections of TCP: their requests go to the proxy, or their bytes to a pod.
+//! Handles TCP connections by serving HTTP requests or by relaying bytes to a pod.
 
 use std::{
     convert::Infallible,
@@ -31,10 +31,10 @@ use crate::{
     upstream::Dialer,
 };
 
-/// What is left to do with a connection once its listener is known. It holds nothing of the plan, which may be large and
-/// is replaced many times while a connection lives.
+/// How to handle a connection once its listener is known. Holds no reference to the plan, which may be large
+/// and may be replaced many times during the connection.
 enum Next {
-    /// Answer its requests.
+    /// Serve HTTP requests.
     Requests(Box<dyn Stream>),
     /// Copy bytes between the client and a pod.
     Join(Box<dyn Stream>, Box<dyn Stream>),
@@ -50,19 +50,19 @@ impl Socket {
         loop {
             match listener.accept().await {
                 Ok((stream, from)) => {
-                    let Some(place) = self.proxy.capacity.admit_connection(from.ip()) else {
-                        tracing::debug!(client = %from, "a connection was closed: there are too many");
+                    let Some(capacity_permit) = self.proxy.capacity.admit_connection(from.ip()) else {
+                        tracing::debug!(client = %from, "connection rejected: too many connections");
                         continue;
                     };
                     let socket = self.clone();
                     self.tasks.spawn(async move {
-                        if let Err(why) = socket.serve(stream, from.ip(), place).await {
-                            tracing::debug!(client = %from, %why, "a connection broke");
+                        if let Err(why) = socket.serve(stream, from.ip(), capacity_permit).await {
+                            tracing::debug!(client = %from, %why, "connection failed");
                         }
                     });
                 }
                 Err(why) => {
-                    tracing::warn!(address = %self.address, %why, "a connection was not accepted");
+                    tracing::warn!(address = %self.address, %why, "failed to accept a connection");
                     tokio::time::sleep(limits::ACCEPT_RETRY).await;
                 }
             }
@@ -73,24 +73,24 @@ impl Socket {
         &self,
         mut stream: TcpStream,
         mut from: IpAddr,
-        mut place: ConnectionPermit,
+        mut capacity_permit: ConnectionPermit,
     ) -> Result<(), BoxError> {
         _ = stream.set_nodelay(true);
         capacity::limit_unsent(&stream);
-        // The kernel then notices clients that are gone without a word.
+        // TCP keepalive detects clients that disappear without closing the connection.
         _ = nix::sys::socket::setsockopt(&stream, nix::sys::socket::sockopt::KeepAlive, &true);
         if self.proxy.trusted.expects_proxy_protocol(from) {
             from =
                 timeout(limits::HANDSHAKE_TIMEOUT, proxy_protocol::read(&mut stream)).await??.unwrap_or(from);
-            // Charges the client instead of the load balancer.
-            drop(place);
-            place =
+            // Charge the connection to the real client instead of the load balancer.
+            drop(capacity_permit);
+            capacity_permit =
                 self.proxy.capacity.admit_connection(from).ok_or("the client has too many connections")?;
         }
         let dialed = self.port.load().service_port.unwrap_or(self.address.port());
-        let mut client = Client::new(from, dialed, place);
+        let mut client = Client::new(from, dialed, capacity_permit);
         match Box::pin(self.begin(stream, &mut client)).await? {
-            Next::Requests(stream) => self.answer(stream, client).await,
+            Next::Requests(stream) => self.serve_http(stream, client).await,
             Next::Join(mut ours, mut theirs) => {
                 Ok(tokio::io::copy_bidirectional(&mut ours, &mut theirs).await.map(drop)?)
             }
@@ -131,27 +131,27 @@ impl Socket {
         }
     }
 
-    /// Connects to a pod of the route that has a server name.
+    /// Connects to a pod of the route that matches the server name.
     async fn dial(
         &self,
         listener: &Listener,
         name: &str,
         client: &Client,
     ) -> Result<Box<dyn Stream>, BoxError> {
-        let rule = listener.table.for_connection(name).ok_or("no route takes it")?;
-        let behaviour = &rule.behaviour;
-        if behaviour.refusal.is_some() || !behaviour.access.admits(client.peer.address) {
-            return Err("its route refuses it".into());
+        let rule = listener.table.for_connection(name).ok_or("no route matches the connection")?;
+        let behavior = &rule.behavior;
+        if behavior.refusal.is_some() || !behavior.access.admits(client.peer.address) {
+            return Err("the route denies the connection".into());
         }
-        let mut target = rule.backends.pick(rand::random()).ok_or("its route has no backend")?.clone();
-        // What is passed through is TLS already.
+        let mut target = rule.backends.pick(rand::random()).ok_or("the route has no backend")?.clone();
+        // Passthrough traffic is already encrypted.
         target.tls.take_if(|_| listener.mode == Mode::Passthrough);
-        let dialer = Dialer::new(&self.proxy.destinations, &target, listener, behaviour);
-        let mut failure = BoxError::from("its backend has no pods");
+        let dialer = Dialer::new(&self.proxy.destinations, &target, listener, behavior);
+        let mut failure = BoxError::from("the backend has no pods");
         for pod in target.backend.tries().take(limits::TRIES_MAX) {
             match dialer.dial(pod, None).await {
                 Ok(stream) => {
-                    self.proxy.note_connection(rule, client.peer.address, pod);
+                    self.proxy.record_connection(rule, client.peer.address, pod);
                     return Ok(stream);
                 }
                 Err(why) => failure = why.into(),
@@ -160,7 +160,7 @@ impl Socket {
         Err(failure)
     }
 
-    async fn answer(&self, stream: Box<dyn Stream>, client: Client) -> Result<(), BoxError> {
+    async fn serve_http(&self, stream: Box<dyn Stream>, client: Client) -> Result<(), BoxError> {
         let mut builder = auto::Builder::new(TokioExecutor::new());
         builder
             .http1()
@@ -177,13 +177,13 @@ impl Socket {
             .max_concurrent_streams(limits::STREAMS_MAX)
             .max_header_list_size(limits::HEAD_BYTES_MAX)
             .keep_alive_interval(limits::PING_INTERVAL);
-        let (client, has_asked) = (Arc::new(client), AtomicBool::new(false));
-        let answer = service_fn(|request: http::Request<hyper::body::Incoming>| {
-            has_asked.store(true, Ordering::Relaxed);
+        let (client, has_request) = (Arc::new(client), AtomicBool::new(false));
+        let serve_http = service_fn(|request: http::Request<hyper::body::Incoming>| {
+            has_request.store(true, Ordering::Relaxed);
             let (port, proxy, client) = (self.port.load_full(), Arc::clone(&self.proxy), Arc::clone(&client));
             let is_last = request.version() < Version::HTTP_2 && self.stop.is_cancelled();
             async move {
-                let mut response = proxy.answer(&port, &client, request).await;
+                let mut response = proxy.serve_http(&port, &client, request).await;
                 if is_last && response.status() != StatusCode::SWITCHING_PROTOCOLS {
                     response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
                 }
@@ -191,11 +191,11 @@ impl Socket {
             }
         });
         let mut connection =
-            Box::pin(builder.serve_connection_with_upgrades(TokioIo::new(Lenient::new(stream)), answer));
-        // Until the version of HTTP is known, no timeout of the library runs.
+            Box::pin(builder.serve_connection_with_upgrades(TokioIo::new(Lenient::new(stream)), serve_http));
+        // hyper applies no timeout until it has detected the HTTP version.
         let silence = async {
             tokio::time::sleep(limits::HEAD_TIMEOUT).await;
-            if has_asked.load(Ordering::Relaxed) {
+            if has_request.load(Ordering::Relaxed) {
                 std::future::pending::<()>().await;
             }
         };
@@ -206,7 +206,7 @@ impl Socket {
         tokio::select! {
             biased;
             ended = connection.as_mut() => return ended,
-            () = silence => return Err("no request came".into()),
+            () = silence => return Err("timed out waiting for a request".into()),
             () = stopped => connection.as_mut().graceful_shutdown(),
         }
         connection.await

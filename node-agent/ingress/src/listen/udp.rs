@@ -1,4 +1,5 @@
-//! Datagrams of UDP. Each client has a socket of its own towards one pod, by which the answers are told apart.
+//! Relays UDP datagrams. Each client gets a dedicated socket to one pod, so the socket on which a response
+//! arrives identifies its client.
 
 use std::{
     collections::HashMap,
@@ -27,7 +28,7 @@ use tokio::{
 use super::Socket;
 use crate::{capacity, limits};
 
-/// A client, and the address of the node that it writes to. Answers have to come from that address.
+/// A client and the node address that it sends to. Responses must come from that address.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 struct Flow {
     client: SocketAddr,
@@ -36,9 +37,10 @@ struct Flow {
 
 struct Session {
     pod: SocketAddr,
-    /// The same socket that the task reads. Sending on it never waits: what does not fit is dropped, as UDP may.
+    /// A clone of the socket that `task` reads. Sends never block: datagrams are dropped if the buffer is
+    /// full.
     socket: std::net::UdpSocket,
-    /// Brings the answers back.
+    /// Relays responses to the client.
     task: AbortHandle,
     used: Instant,
     _permit: Permit,
@@ -70,7 +72,7 @@ impl Socket {
                 tokio::time::sleep(limits::ACCEPT_RETRY).await;
                 continue;
             };
-            // A client that never pauses must move on when its pod is gone.
+            // Drop sessions whose pod was removed, because a busy client never reaches the idle timeout.
             if !Arc::ptr_eq(&port, &self.port.load()) {
                 port = self.port.load_full();
                 sessions.retain(|_, session| has_pod(&port, session.pod));
@@ -89,7 +91,7 @@ impl Socket {
         }
     }
 
-    /// Nothing if the port has no pod, or the node no socket left.
+    /// Opens a session. Returns `None` if the port has no pod or no socket can be created.
     fn open(
         &self,
         port: &Port,
@@ -105,11 +107,11 @@ impl Socket {
         let socket = std::net::UdpSocket::from(socket);
         socket.connect(pod).ok()?;
         let back = socket.try_clone().and_then(UdpSocket::from_std).ok()?;
-        self.proxy.note_connection(rule, flow.client.ip(), pod);
+        self.proxy.record_connection(rule, flow.client.ip(), pod);
         Some(Session {
             pod,
             socket,
-            task: tasks.spawn(bring_back(back, Arc::clone(front), flow)),
+            task: tasks.spawn(relay_responses(back, Arc::clone(front), flow)),
             used: Instant::now(),
             _permit: permit,
         })
@@ -123,10 +125,10 @@ fn has_pod(port: &Port, pod: SocketAddr) -> bool {
     })
 }
 
-async fn bring_back(back: UdpSocket, front: Arc<UdpSocket>, flow: Flow) -> io::Result<()> {
+async fn relay_responses(back: UdpSocket, front: Arc<UdpSocket>, flow: Flow) -> io::Result<()> {
     loop {
         back.readable().await?;
-        // Made for each datagram, so that a silent session holds no buffer.
+        // Allocate per datagram, so that an idle session holds no buffer.
         let mut datagram = Vec::with_capacity(limits::DATAGRAM_BYTES_MAX);
         if back.try_recv_buf(&mut datagram).is_ok() {
             _ = front.async_io(Interest::WRITABLE, || send(&front, &datagram, flow)).await;
@@ -135,7 +137,7 @@ async fn bring_back(back: UdpSocket, front: Arc<UdpSocket>, flow: Flow) -> io::R
     }
 }
 
-/// A socket that says for each datagram to which address it was sent.
+/// Binds a socket that reports the destination address of each datagram.
 async fn bind(address: SocketAddr) -> io::Result<UdpSocket> {
     let socket = UdpSocket::bind(address).await?;
     match address {

@@ -1,4 +1,4 @@
-//! The proxy's side: gives up root, then serves what agents send.
+//! The proxy process: drops root privileges, then serves the snapshots that agents send.
 
 use std::{
     ffi::OsString,
@@ -25,7 +25,7 @@ use crate::{
     worker::{Settings, Worker},
 };
 
-/// The proxy's process, without root.
+/// The proxy process after it has dropped root privileges.
 pub struct Child {
     settings: Settings,
     listener: UnixListener,
@@ -33,11 +33,12 @@ pub struct Child {
 }
 
 impl Child {
-    /// Takes the arguments after [`ARGUMENT`](super::ARGUMENT). To be called before any thread starts: capabilities belong
-    /// to a thread, and to those that it starts.
+    /// Initializes the process from the arguments after [`ARGUMENT`](super::ARGUMENT). Must be called before
+    /// any thread is spawned, because capabilities are per thread and are inherited at spawn.
     pub fn enter(mut arguments: impl Iterator<Item = OsString>) -> io::Result<Self> {
         let settings = serde_json::from_slice(arguments.next().unwrap_or_default().as_encoded_bytes())?;
-        // Leaves the agent's terminal and process group, so that what ends the agent does not end this.
+        // Leave the agent's terminal and process group, so that signals sent to them do not terminate the
+        // proxy.
         unistd::setsid()?;
         thread::set_name(c"kontiki-ingress")?;
         let listener = UnixListener::bind(SOCKET)?;
@@ -50,7 +51,7 @@ impl Child {
         Ok(Self { settings, listener, inherited: handover::receive(io::stdin().as_fd()) })
     }
 
-    /// Serves until shutdown, then lets open requests end for [`limits::DRAIN_TIMEOUT`].
+    /// Serves until shutdown, then drains in-flight requests for up to [`limits::DRAIN_TIMEOUT`].
     #[boxed]
     pub async fn run(self, shutdown: CancellationToken) -> io::Result<()> {
         let listener = tokio::net::UnixListener::from_std(self.listener)?;
@@ -69,13 +70,13 @@ async fn follow_agents(listener: &tokio::net::UnixListener, worker: &mut Worker)
             Err(why) => Err(why),
         };
         if let Err(why) = followed {
-            tracing::info!(%why, "the agent is gone; the ingress proxy goes on with what it knows");
+            tracing::info!(%why, "the agent disconnected; the ingress proxy keeps its last configuration");
         }
         tokio::time::sleep(limits::ACCEPT_RETRY).await;
     }
 }
 
-/// Becomes [`USER`] for good, with one capability: to listen on ports below 1024.
+/// Permanently switches to [`USER`], keeping only the capability to bind ports below 1024.
 fn drop_privileges() -> io::Result<()> {
     let (user, group, kept) = (Uid::from_raw(USER), Gid::from_raw(USER), CapabilitySet::NET_BIND_SERVICE);
     thread::set_no_new_privs(true)?;

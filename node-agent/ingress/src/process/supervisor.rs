@@ -1,4 +1,5 @@
-//! The agent's side: finds the proxy or starts one, sends it snapshots, and replaces it when it is old, dead or stuck.
+//! Supervises the proxy from the agent: adopts or starts it, sends it snapshots, and replaces it if it is
+//! outdated, dead or unresponsive.
 
 use std::{
     fs::{self, File},
@@ -30,18 +31,19 @@ use crate::{
     worker::{Settings, Worker},
 };
 
-/// The binary that runs, also after an upgrade has replaced its file: agent and proxy are always of one version.
+/// The running binary, even if an upgrade has replaced its file. This keeps the agent and the proxy at the
+/// same version.
 const BINARY: &str = "/proc/self/exe";
 
-/// What the proxy gets of the agent's environment, which may hold a token.
+/// The environment variables passed to the proxy. The rest of the agent's environment may contain a token.
 const ENVIRONMENT: [&str; 6] =
     ["RUST_LOG", "NO_COLOR", "LD_LIBRARY_PATH", "MALLOC_ARENA_MAX", "SSL_CERT_FILE", "SSL_CERT_DIR"];
 
-/// The newest snapshot; nothing while there is nothing to serve.
+/// The latest snapshot, or `None` if there is nothing to serve.
 type Snapshots = watch::Receiver<Option<Bytes>>;
 
-/// Keeps a proxy running while there is something to serve; in this process if `process` is not set. Until the first
-/// snapshot comes, the proxy of an earlier agent is left alone.
+/// Keeps a proxy running while there is something to serve. Runs it in-process if `process` is `None`. A
+/// previous agent's proxy is left untouched until the first snapshot arrives.
 pub(crate) async fn supervise(
     process: Option<&Options>,
     settings: &Settings,
@@ -65,18 +67,18 @@ pub(crate) async fn supervise(
             None => serve_here(settings, &mut snapshots, metrics).await,
         };
         if let Err(why) = served {
-            warn!(%why, "the ingress proxy has ended or does not answer, and is started again");
+            warn!(%why, "the ingress proxy exited or is unresponsive; restarting it");
             sleep(limits::RESTART_DELAY).await;
         }
     }
 }
 
-/// Ends the proxy of a stopped agent. That there is none is success.
+/// Kills the proxy of a stopped agent. Succeeds if no proxy is running.
 #[boxed]
 pub async fn kill(directory: &Path) -> io::Result<()> {
     if let Ok(mut running) = Running::find(directory).await {
         running.signal(Signal::KILL);
-        // The connection breaks when the process is gone.
+        // The connection closes when the process exits.
         _ = timeout(limits::DRAIN_TIMEOUT, running.stream.read_u8()).await?;
     }
     remove_socket(directory)
@@ -92,10 +94,7 @@ async fn serve_in_child(
     let mut running = match Running::find(directory).await {
         Ok(running) if running.is_current(&settings) => running,
         Ok(old) => {
-            info!(
-                pid = old.pid,
-                "the ingress proxy is of another binary or has other settings, and is replaced"
-            );
+            info!(pid = old.pid, "replacing the ingress proxy because its binary or settings changed");
             let listeners = old.listeners();
             old.retire(directory);
             Running::start(directory, &settings, listeners).await?
@@ -105,7 +104,7 @@ async fn serve_in_child(
     if let Err(why) = (options.confine)(running.pid) {
         warn!(why = client::error::chain(&why), "the ingress proxy runs without a memory limit");
     }
-    info!(pid = running.pid, "the ingress proxy runs");
+    info!(pid = running.pid, "the ingress proxy is running");
     feed(&mut running.stream, snapshots, metrics).await.inspect_err(|_| running.signal(Signal::KILL))
 }
 
@@ -117,7 +116,7 @@ async fn serve_here(settings: &Settings, snapshots: &mut Snapshots, metrics: &Me
     }
 }
 
-/// Sends each new snapshot, and asks for metrics in between, until there is nothing to serve.
+/// Sends each new snapshot and polls metrics in between. Returns when there is nothing to serve.
 async fn feed(proxy: &mut UnixStream, snapshots: &mut Snapshots, metrics: &Metrics) -> io::Result<()> {
     let mut next = snapshots.borrow_and_update().clone();
     while let Some(message) = next {
@@ -125,7 +124,7 @@ async fn feed(proxy: &mut UnixStream, snapshots: &mut Snapshots, metrics: &Metri
             channel::send(proxy, &message).await?;
             channel::receive(proxy, limits::METRICS_BYTES_MAX).await
         };
-        metrics.set(&timeout(limits::PROXY_ANSWER_TIMEOUT, exchange).await??);
+        metrics.set(&timeout(limits::PROXY_RESPONSE_TIMEOUT, exchange).await??);
         next = tokio::select! {
             changed = snapshots.changed() => changed.ok().and_then(|()| snapshots.borrow_and_update().clone()),
             () = sleep(limits::METRICS_INTERVAL) => Some(Bytes::new()),
@@ -135,17 +134,17 @@ async fn feed(proxy: &mut UnixStream, snapshots: &mut Snapshots, metrics: &Metri
     Ok(())
 }
 
-/// A proxy's process, of this agent or of an earlier one.
+/// A proxy process started by this agent or a previous one.
 struct Running {
     stream: UnixStream,
     pid: u32,
-    /// Means this process even when its number is another's.
+    /// Refers to this process even if its PID is reused.
     pidfd: OwnedFd,
 }
 
 impl Running {
     async fn find(directory: &Path) -> io::Result<Self> {
-        // The path of a socket may have 107 bytes only.
+        // Connect through `/proc`, because socket paths are limited to 107 bytes.
         let directory = File::open(directory)?;
         let stream = UnixStream::connect(format!("/proc/self/fd/{}/{SOCKET}", directory.as_raw_fd())).await?;
         let pid = stream.peer_cred()?.pid().and_then(Pid::from_raw).ok_or(io::ErrorKind::NotFound)?;
@@ -156,7 +155,8 @@ impl Running {
     async fn start(directory: &Path, settings: &str, listeners: Vec<TcpListener>) -> io::Result<Self> {
         remove_socket(directory)?;
         let environment = ENVIRONMENT.iter().filter_map(|name| Some((name, std::env::var_os(name)?)));
-        // It writes to the agent's log. When `child` is dropped the process goes on, and tokio collects it at its end.
+        // The proxy writes to the agent's log. It keeps running after `child` is dropped, and tokio reaps it
+        // when it exits.
         let mut child = Command::new(BINARY)
             .arg0(std::env::args_os().next().unwrap_or_default())
             .args([ARGUMENT, settings])
@@ -175,13 +175,13 @@ impl Running {
             }
         };
         let found = tokio::select! {
-            found = timeout(limits::PROXY_ANSWER_TIMEOUT, listening) => found,
-            status = child.wait() => return Err(io::Error::other(format!("it ended at its start, {}", status?))),
+            found = timeout(limits::PROXY_RESPONSE_TIMEOUT, listening) => found,
+            status = child.wait() => return Err(io::Error::other(format!("the proxy exited during startup, {}", status?))),
         };
         Ok(found.inspect_err(|_| _ = child.start_kill())?)
     }
 
-    /// Whether it is what this agent would start.
+    /// Whether the proxy has this agent's binary, network namespace and settings.
     fn is_current(&self, settings: &str) -> bool {
         let arguments = fs::read(format!("/proc/{}/cmdline", self.pid)).unwrap_or_default();
         self.shares("exe")
@@ -189,21 +189,21 @@ impl Running {
             && arguments.ends_with(format!("\0{settings}\0").as_bytes())
     }
 
-    /// Whether this entry of `/proc` is the same for it and for the agent.
+    /// Whether the `/proc` entry `name` refers to the same inode for the proxy and the agent.
     fn shares(&self, name: &str) -> bool {
         let inode = |path: String| fs::metadata(path).map(|file| (file.dev(), file.ino())).ok();
         inode(format!("/proc/{}/{name}", self.pid)) == inode(format!("/proc/self/{name}"))
     }
 
-    /// Its listening sockets, if a successor can use them.
+    /// Returns the proxy's listening sockets if a successor can use them.
     fn listeners(&self) -> Vec<TcpListener> {
         if self.shares("ns/net") { handover::copy(self.pid, self.pidfd.as_fd()) } else { Vec::new() }
     }
 
-    /// Has it close its ports at once, and end when its open requests have.
+    /// Tells the proxy to close its ports immediately and to exit after draining in-flight requests.
     fn retire(self, directory: &Path) {
         self.signal(Signal::TERM);
-        // If this fails, so does the next start, which says why.
+        // If this fails, the next start also fails and reports the error.
         _ = remove_socket(directory);
         tokio::spawn(async move {
             sleep(2 * limits::DRAIN_TIMEOUT).await;
@@ -212,7 +212,7 @@ impl Running {
     }
 
     fn signal(&self, signal: Signal) {
-        // It may have ended already.
+        // The process may have exited already.
         _ = pidfd_send_signal(&self.pidfd, signal);
     }
 }

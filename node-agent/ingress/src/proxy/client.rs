@@ -1,4 +1,4 @@
-//! Who is at the other end of a connection, and which listeners may serve it.
+//! The peer of a connection, and the listeners that may serve it.
 
 use std::{net::IpAddr, sync::Arc};
 
@@ -13,26 +13,27 @@ use rustls_pki_types::{CertificateDer, UnixTime};
 use super::sender::Sender;
 use crate::capacity::ConnectionPermit;
 
-/// Where requests come from.
+/// A client connection.
 pub struct Client {
-    /// Who has connected, or whom the PROXY protocol names.
+    /// The connected peer, or the client given by the PROXY protocol.
     pub peer: Sender,
-    /// If it speaks TLS.
+    /// The TLS session, if any.
     tls: Option<Session>,
-    /// Its place among the connections of the proxy.
+    /// The connection's share of the proxy's capacity.
     pub(super) permit: ConnectionPermit,
 }
 
-/// What a client said in its handshake.
+/// The server name and client certificates from a TLS handshake.
 pub struct Session {
     server_name: String,
     certificates: Vec<CertificateDer<'static>>,
-    /// The version of the validation that they passed last.
+    /// The version of the validation settings that the certificates last passed.
     passed: Mutex<Option<Arc<str>>>,
 }
 
 impl Session {
-    /// After a handshake with a listener. Certificates that it did not check are forgotten: they may be anybody's.
+    /// Records a completed handshake. Discards certificates that the listener did not verify, because they
+    /// prove nothing.
     pub fn new(server_name: String, certificates: Vec<CertificateDer<'static>>, listener: &Listener) -> Self {
         let checked = listener.client_validation.as_ref().filter(|validation| !validation.is_optional);
         let passed = checked.map(|validation| Arc::clone(&validation.version));
@@ -40,7 +41,8 @@ impl Session {
         Self { server_name, certificates, passed: Mutex::new(passed) }
     }
 
-    /// The CAs may have changed since the handshake. A client that they still accept keeps its connection.
+    /// Whether the client certificate is valid under the current CAs, which may have changed since the
+    /// handshake. If so, the connection remains usable.
     fn passes(&self, validation: &ClientValidation) -> bool {
         if validation.is_optional {
             return true;
@@ -58,18 +60,18 @@ impl Session {
 }
 
 impl Client {
-    /// Without TLS, so far.
+    /// Creates a client without a TLS session.
     pub fn new(address: IpAddr, port: u16, permit: ConnectionPermit) -> Self {
         Self { peer: Sender::new(address, port, false), tls: None, permit }
     }
 
-    /// After its handshake.
+    /// Attaches the TLS session after the handshake.
     pub fn secure(&mut self, session: Session) {
         (self.tls, self.peer.is_secure) = (Some(session), true);
     }
 
-    /// The listener for a host. 421 tells a client to make a new connection: this one was made for another listener, whose
-    /// demands it met instead (RFC 9110, section 15.5.20).
+    /// Returns the listener for `host`. Fails with 421 if the connection was established under another
+    /// listener's requirements, which tells the client to reconnect (RFC 9110, section 15.5.20).
     pub(super) fn listener<'a>(&self, port: &'a Port, host: &str) -> Result<&'a Listener, StatusCode> {
         let listener = port.listeners.nearest(host).ok_or(StatusCode::NOT_FOUND)?;
         let fits = match &self.tls {
@@ -80,7 +82,7 @@ impl Client {
                         .nearest(&session.server_name)
                         .is_some_and(|named| std::ptr::eq(named, listener))
                 };
-                (!listener.is_of_gateway || is_chosen())
+                (!listener.belongs_to_gateway || is_chosen())
                     && listener.client_validation.as_ref().is_none_or(|validation| session.passes(validation))
             }
         };

@@ -1,4 +1,4 @@
-//! A request whose rule is known, until its answer begins.
+//! Handles a request from the point where its rule is matched until the response starts.
 
 use std::{
     net::SocketAddr,
@@ -11,7 +11,7 @@ use http_body_util::{BodyExt, Full};
 use hyper::{body::Incoming, upgrade::OnUpgrade};
 use hyper_util::rt::TokioIo;
 use routes::{
-    backends::Target, behaviour::Behaviour, cors, path::ACME_CHALLENGES, port::Listener, table::Rule,
+    backends::Target, behavior::Behavior, cors, path::ACME_CHALLENGES, port::Listener, table::Rule,
     variables::Variables,
 };
 use tokio::time::{Instant, timeout, timeout_at};
@@ -28,7 +28,7 @@ use crate::{
     limits,
     reply::{self, Reply, ReplyBody},
     request_body::RequestBody,
-    upstream::{self, Answer, Dialer, Failed},
+    upstream::{self, BackendBody, Dialer, Failed},
 };
 
 pub(super) struct Exchange<'a> {
@@ -38,39 +38,39 @@ pub(super) struct Exchange<'a> {
     pub host: &'a Host,
     pub listener: &'a Listener,
     pub rule: &'a Rule,
-    /// That of the rule, or of its backend.
-    pub behaviour: &'a Behaviour,
+    /// The backend's settings if it has any, otherwise the rule's.
+    pub behavior: &'a Behavior,
     pub target: Option<&'a Target>,
-    pub began: Instant,
-    /// The protocol that the client wants to change to.
+    pub started: Instant,
+    /// The protocol that the client wants to upgrade to.
     pub upgrade: Option<HeaderValue>,
-    /// The client says that a proxy before us was reached by HTTPS.
+    /// Whether the client claims that it reached a preceding proxy over HTTPS.
     pub claims_tls: bool,
 }
 
-/// What a pod answered.
-struct Answered {
-    answer: Response<Answer>,
+/// A response and the pod that sent it.
+struct BackendResponse {
+    backend_response: Response<BackendBody>,
     pod: SocketAddr,
-    /// For the rest of it.
+    /// The deadline for the response body.
     deadline: Option<Instant>,
 }
 
 impl Exchange<'_> {
     pub async fn run(&self, mut head: Parts, body: Incoming) -> Reply {
-        let access = &self.behaviour.access;
-        if let Some(code) = self.behaviour.refusal {
+        let access = &self.behavior.access;
+        if let Some(code) = self.behavior.refusal {
             return reply::status(StatusCode::from_u16(code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR));
         }
         if !access.admits(self.sender.address) {
             return reply::status(StatusCode::FORBIDDEN);
         }
         let Ok(permit) =
-            self.proxy.limiter.admit(&self.rule.owner, &access.limits, self.sender.address, self.began)
+            self.proxy.limiter.admit(&self.rule.owner, &access.limits, self.sender.address, self.started)
         else {
             return reply::status(StatusCode::SERVICE_UNAVAILABLE);
         };
-        if let Some(reply) = self.answer_at_once(&head) {
+        if let Some(reply) = self.local_response(&head) {
             return reply;
         }
         let mut cookies = Vec::new();
@@ -79,35 +79,35 @@ impl Exchange<'_> {
         {
             return refusal;
         }
-        let mut reply = self.ask(head, body, permit).await.unwrap_or_else(reply::status);
+        let mut reply = self.send_request(head, body, permit).await.unwrap_or_else(reply::status);
         for cookie in cookies {
             reply.headers_mut().append(header::SET_COOKIE, cookie);
         }
         reply
     }
 
-    /// What is answered without asking anybody.
-    fn answer_at_once(&self, head: &Parts) -> Option<Reply> {
-        let (behaviour, host) = (self.behaviour, self.host.name.as_str());
-        let wants_tls = behaviour.redirects_to_tls || behaviour.always_redirects_to_tls && !self.claims_tls;
-        // A certificate authority asks without TLS, since there is no certificate yet.
+    /// Returns a response that needs no backend, such as a redirect or a CORS preflight response.
+    fn local_response(&self, head: &Parts) -> Option<Reply> {
+        let (behavior, host) = (self.behavior, self.host.name.as_str());
+        let wants_tls = behavior.redirects_to_tls || behavior.always_redirects_to_tls && !self.claims_tls;
+        // Do not redirect ACME challenges: the CA uses plain HTTP because there is no certificate yet.
         if !self.sender.is_secure && wants_tls && !head.uri.path().starts_with(ACME_CHALLENGES) {
             let path = head.uri.path_and_query().map_or("/", PathAndQuery::as_str);
             return Some(reply::redirect(308, &format!("https://{host}{path}")));
         }
-        if behaviour.cors.is_some() && cors::is_preflight(&head.method, &head.headers) {
+        if behavior.cors.is_some() && cors::is_preflight(&head.method, &head.headers) {
             return Some(reply::status(StatusCode::NO_CONTENT).map(|_| ReplyBody::text("")));
         }
-        if let Some(redirect) = &behaviour.redirect {
+        if let Some(redirect) = &behavior.redirect {
             return Some(match rewrite::location(&self.variables(head), &self.rule.path, &redirect.to) {
                 Some(location) => reply::redirect(redirect.code, &location),
                 None => reply::status(StatusCode::URI_TOO_LONG),
             });
         }
-        if let Some(root) = behaviour.root.as_ref().filter(|_| head.uri.path() == "/") {
+        if let Some(root) = behavior.root.as_ref().filter(|_| head.uri.path() == "/") {
             return Some(reply::redirect(302, root));
         }
-        let body_max = behaviour.body_max?;
+        let body_max = behavior.body_max?;
         let length: u64 = head.headers.get(header::CONTENT_LENGTH)?.to_str().ok()?.parse().ok()?;
         (length > body_max).then(|| reply::status(StatusCode::PAYLOAD_TOO_LARGE))
     }
@@ -125,9 +125,10 @@ impl Exchange<'_> {
         }
     }
 
-    /// The answer for a client that may not go on. `cookies` gets those that an external server sets for one that may.
+    /// Authenticates the request and returns a response if it is denied. If it is allowed, appends the
+    /// external server's cookies to `cookies`.
     async fn authenticate(&self, head: &mut Parts, cookies: &mut Vec<HeaderValue>) -> Option<Reply> {
-        let access = &self.behaviour.access;
+        let access = &self.behavior.access;
         if let Some(basic) = &access.basic
             && !self.proxy.passwords.check(basic, &head.headers).await
         {
@@ -145,27 +146,30 @@ impl Exchange<'_> {
         }
         let Proxy { pool, destinations, resolver, .. } = self.proxy;
         let authenticator = guards::Authenticator { server, pool, destinations, resolver };
-        let verdict = authenticator.ask(self.variables(head), sent).await;
+        let verdict = authenticator.send_request(self.variables(head), sent).await;
         match verdict {
             guards::Verdict::Refused(reply) => Some(*reply),
-            guards::Verdict::Admitted(said) => {
+            guards::Verdict::Admitted(auth_response) => {
                 for name in &server.response_headers {
-                    said.get_all(name).iter().for_each(|value| _ = head.headers.append(name, value.clone()));
+                    auth_response
+                        .get_all(name)
+                        .iter()
+                        .for_each(|value| _ = head.headers.append(name, value.clone()));
                 }
-                cookies.extend(said.get_all(header::SET_COOKIE).iter().cloned());
+                cookies.extend(auth_response.get_all(header::SET_COOKIE).iter().cloned());
                 None
             }
         }
     }
 
-    async fn ask(
+    async fn send_request(
         &self,
         mut head: Parts,
         body: Incoming,
         permit: Option<Permit>,
     ) -> Result<Reply, StatusCode> {
         let Some(target) = self.target.filter(|target| target.backend.exists) else {
-            // Clients of gRPC read 503 as UNAVAILABLE, which the specification asks for.
+            // gRPC clients map 503 to UNAVAILABLE, which the specification requires.
             let is_grpc = self.rule.owner.kind == "GRPCRoute";
             return Err(if is_grpc {
                 StatusCode::SERVICE_UNAVAILABLE
@@ -185,7 +189,7 @@ impl Exchange<'_> {
             None => None,
         };
         let target = resolved.as_ref().unwrap_or(target);
-        let affinity = self.behaviour.affinity.as_ref();
+        let affinity = self.behavior.affinity.as_ref();
         let session = affinity.and_then(|affinity| affinity.pod(&head.headers, &target.backend));
         let ours = head.extensions.remove::<OnUpgrade>().filter(|_| self.upgrade.is_some());
         self.prepare(&mut head)?;
@@ -195,45 +199,45 @@ impl Exchange<'_> {
             head.headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
             head.headers.insert(header::UPGRADE, protocol);
         }
-        let Answered { mut answer, pod, deadline } =
+        let BackendResponse { mut backend_response, pod, deadline } =
             self.send(target, session, Request::from_parts(head, body)).await?;
         if let Some(affinity) = affinity.filter(|_| session != Some(pod))
             && let Some(cookie) = affinity.set_cookie(pod, self.sender.is_secure)
         {
-            answer.headers_mut().append(header::SET_COOKIE, cookie);
+            backend_response.headers_mut().append(header::SET_COOKIE, cookie);
         }
-        if answer.status() == StatusCode::SWITCHING_PROTOCOLS {
-            let ends = (ours.ok_or(StatusCode::BAD_GATEWAY)?, hyper::upgrade::on(&mut answer));
+        if backend_response.status() == StatusCode::SWITCHING_PROTOCOLS {
+            let ends = (ours.ok_or(StatusCode::BAD_GATEWAY)?, hyper::upgrade::on(&mut backend_response));
             tokio::spawn(tunnel(ends, (Arc::clone(self.client), permit)));
-            return Ok(answer.map(|_| ReplyBody::text("")));
+            return Ok(backend_response.map(|_| ReplyBody::text("")));
         }
-        headers::strip(answer.headers_mut());
-        *answer.version_mut() = http::Version::HTTP_11;
-        let mut reply = answer.map(|body| ReplyBody::of_pod(body, deadline));
+        headers::strip(backend_response.headers_mut());
+        *backend_response.version_mut() = http::Version::HTTP_11;
+        let mut reply = backend_response.map(|body| ReplyBody::of_pod(body, deadline));
         reply.body_mut().permit = permit;
         Ok(reply)
     }
 
-    /// Makes the changes that the rule asks for.
+    /// Applies the rule's rewrites and header changes.
     fn prepare(&self, head: &mut Parts) -> Result<(), StatusCode> {
-        let behaviour = self.behaviour;
-        if let Some(to) = &behaviour.rewrite {
+        let behavior = self.behavior;
+        if let Some(to) = &behavior.rewrite {
             head.uri =
                 rewrite::rewritten(&self.rule.path, to, &head.uri).ok_or(StatusCode::BAD_REQUEST)?.into();
         }
-        if let Some(host) = &behaviour.rewrite_host {
+        if let Some(host) = &behavior.rewrite_host {
             head.headers.insert(header::HOST, host.clone());
         }
-        behaviour.request_headers.iter().for_each(|changes| changes.apply(&mut head.headers));
+        behavior.request_headers.iter().for_each(|changes| changes.apply(&mut head.headers));
         Ok(())
     }
 
-    /// A small body is read whole if the rule asks for retries.
+    /// Wraps the request body, buffering it if it is small and the rule enables retries.
     async fn body(&self, body: Incoming) -> Result<RequestBody, StatusCode> {
         let is_small =
             body.size_hint().exact().is_some_and(|bytes| (1..=limits::RETRY_BODY_BYTES_MAX).contains(&bytes));
-        let body = RequestBody::new(body, self.behaviour.body_max);
-        if !is_small || self.behaviour.retry.is_none() {
+        let body = RequestBody::new(body, self.behavior.body_max);
+        if !is_small || self.behavior.retry.is_none() {
             return Ok(body);
         }
         let whole = timeout(limits::RETRY_BODY_TIMEOUT, Box::pin(body.collect()))
@@ -242,16 +246,16 @@ impl Exchange<'_> {
         Ok(RequestBody::Whole(Full::new(whole.map_err(|_| StatusCode::BAD_REQUEST)?.to_bytes())))
     }
 
-    /// Sends copies of a request. Nobody waits for them.
+    /// Sends copies of the request to the mirrors in the background.
     fn mirror(&self, head: &Parts, body: &mut RequestBody) {
-        for (_, target) in self.behaviour.mirrors.iter().filter(|(part, _)| part.includes(rand::random())) {
-            let Ok(place) = Arc::clone(&self.proxy.mirrors).try_acquire_owned() else { return };
+        for (_, target) in self.behavior.mirrors.iter().filter(|(part, _)| part.includes(rand::random())) {
+            let Ok(capacity_permit) = Arc::clone(&self.proxy.mirrors).try_acquire_owned() else { return };
             let Some(pod) = target.backend.tries().next() else { continue };
             let Some(body) = body.copy() else { return };
             let (pool, target, request) =
                 (self.proxy.pool.clone(), target.clone(), Request::from_parts(head.clone(), body));
             let (certificate, connect) =
-                (self.listener.client_certificate.clone(), self.behaviour.timeouts.connect);
+                (self.listener.client_certificate.clone(), self.behavior.timeouts.connect);
             let destinations = self.proxy.destinations.clone();
             tokio::spawn(timeout(limits::MIRROR_TIMEOUT, async move {
                 let dialer = Dialer {
@@ -261,37 +265,39 @@ impl Exchange<'_> {
                     timeout: connect,
                 };
                 match pool.send(pod, dialer, request).await {
-                    // Read to its end, the connection can be used again.
-                    Ok(mut answer) => while let Some(Ok(_)) = answer.body_mut().frame().await {},
-                    Err((why, _)) => tracing::debug!(%pod, %why, "a mirror did not answer"),
+                    // Drain the body so that the connection can be reused.
+                    Ok(mut backend_response) => {
+                        while let Some(Ok(_)) = backend_response.body_mut().frame().await {}
+                    }
+                    Err((why, _)) => tracing::debug!(%pod, %why, "mirror request failed"),
                 }
-                drop(place);
+                drop(capacity_permit);
             }));
         }
     }
 
-    /// Asks pods until one answers, the pod of the client's session first.
+    /// Tries pods until one responds, starting with the session affinity pod.
     async fn send(
         &self,
         target: &Target,
         session: Option<SocketAddr>,
         mut request: Request<RequestBody>,
-    ) -> Result<Answered, StatusCode> {
-        let (timeouts, count) = (self.behaviour.timeouts, target.backend.pods.len());
-        let end = timeouts.request.map(|limit| self.began + limit);
-        let mut tries = Tries::new(self.behaviour.retry.as_ref(), request.method().is_idempotent(), count);
+    ) -> Result<BackendResponse, StatusCode> {
+        let (timeouts, count) = (self.behavior.timeouts, target.backend.pods.len());
+        let end = timeouts.request.map(|limit| self.started + limit);
+        let mut tries = Tries::new(self.behavior.retry.as_ref(), request.method().is_idempotent(), count);
         let others = target.backend.tries().cycle().filter(|pod| Some(*pod) != session || count == 1);
         for pod in session.into_iter().chain(others) {
-            let spare = tries.may_repeat().then(|| again(&request)).flatten();
+            let spare = tries.may_repeat().then(|| try_clone(&request)).flatten();
             let deadline =
                 end.into_iter().chain(timeouts.backend_request.map(|limit| Instant::now() + limit)).min();
             let (result, outcome, back) = match self.try_once(target, pod, deadline, request).await {
-                Ok(answer) => {
-                    let outcome = Outcome::Status(answer.status().as_u16());
-                    (Ok(Answered { answer, pod, deadline }), outcome, spare)
+                Ok(backend_response) => {
+                    let outcome = Outcome::Status(backend_response.status().as_u16());
+                    (Ok(BackendResponse { backend_response, pod, deadline }), outcome, spare)
                 }
                 Err((why, back)) => {
-                    tracing::debug!(%pod, host = self.host.name, %why, "a pod did not answer");
+                    tracing::debug!(%pod, host = self.host.name, %why, "backend request failed");
                     let (code, outcome) = failure(&why, back.is_some());
                     (Err(code), outcome, back.map(|back| *back).or(spare))
                 }
@@ -313,7 +319,7 @@ impl Exchange<'_> {
         pod: SocketAddr,
         deadline: Option<Instant>,
         request: Request<RequestBody>,
-    ) -> Result<Response<Answer>, Failed> {
+    ) -> Result<Response<BackendBody>, Failed> {
         let counter = request.body().progress();
         let progress = || counter.as_ref().map(|counter| counter.frames.load(Ordering::Relaxed));
         let is_too_long =
@@ -321,18 +327,18 @@ impl Exchange<'_> {
         let explained = |failed| if is_too_long() { (upstream::Error::TooLong, None) } else { failed };
         let mut sent = std::pin::pin!(self.proxy.pool.send(
             pod,
-            Dialer::new(&self.proxy.destinations, target, self.listener, self.behaviour),
+            Dialer::new(&self.proxy.destinations, target, self.listener, self.behavior),
             request
         ));
         loop {
-            let (before, patience) =
-                (progress(), self.behaviour.timeouts.answer.map(|limit| Instant::now() + limit));
-            let Some(until) = deadline.into_iter().chain(patience).min() else {
+            let (before, read_timeout) =
+                (progress(), self.behavior.timeouts.response.map(|limit| Instant::now() + limit));
+            let Some(until) = deadline.into_iter().chain(read_timeout).min() else {
                 return sent.await.map_err(explained);
             };
             match timeout_at(until, &mut sent).await {
                 Ok(result) => return result.map_err(explained),
-                // The pod is still taking the body.
+                // The pod is still reading the body.
                 Err(_) if Some(until) != deadline && progress() != before => {}
                 Err(_) => return Err((upstream::Error::Timeout, None)),
             }
@@ -340,15 +346,15 @@ impl Exchange<'_> {
     }
 }
 
-/// The same request once more, if all of its body is here.
-fn again(request: &Request<RequestBody>) -> Option<Request<RequestBody>> {
-    let mut copy = Request::new(request.body().again()?);
+/// Clones the request if its body is fully buffered.
+fn try_clone(request: &Request<RequestBody>) -> Option<Request<RequestBody>> {
+    let mut copy = Request::new(request.body().try_clone()?);
     (*copy.method_mut(), *copy.uri_mut()) = (request.method().clone(), request.uri().clone());
     *copy.headers_mut() = request.headers().clone();
     Some(copy)
 }
 
-/// What the client is told if a failed try is the last one.
+/// Maps a failed attempt to its retry outcome, and to the status to return if it was the last attempt.
 fn failure(why: &upstream::Error, is_unseen: bool) -> (StatusCode, Outcome) {
     match why {
         upstream::Error::Timeout => (StatusCode::GATEWAY_TIMEOUT, Outcome::Timeout),
@@ -360,11 +366,12 @@ fn failure(why: &upstream::Error, is_unseen: bool) -> (StatusCode, Outcome) {
     }
 }
 
-/// Joins client and pod after a change of protocol. Meanwhile the client keeps its places.
-async fn tunnel((ours, theirs): (OnUpgrade, OnUpgrade), _places: (Arc<Client>, Option<Permit>)) {
+/// Relays bytes between client and pod after a protocol upgrade. Holds the client's permits until the tunnel
+/// closes.
+async fn tunnel((ours, theirs): (OnUpgrade, OnUpgrade), _permits: (Arc<Client>, Option<Permit>)) {
     let (Ok(ours), Ok(theirs)) = tokio::join!(ours, theirs) else { return };
     let (mut ours, mut theirs) = (TokioIo::new(ours), TokioIo::new(theirs));
     if let Err(why) = tokio::io::copy_bidirectional(&mut ours, &mut theirs).await {
-        tracing::debug!(%why, "a tunnel broke");
+        tracing::debug!(%why, "tunnel failed");
     }
 }

@@ -1,11 +1,12 @@
-//! Which headers pass. What a client says about its own origin is replaced by what the node or a trusted proxy saw.
+//! Filters and sets forwarded headers. Client-supplied headers that describe a request's source, such as
+//! `X-Forwarded-For`, are replaced with values observed by the node or a trusted proxy.
 
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 
 use super::sender::Sender;
 use crate::limits;
 
-/// Headers that concern one connection only.
+/// Hop-by-hop headers, which apply to a single connection.
 const HOP_BY_HOP: [&str; 8] = [
     "connection",
     "http2-settings",
@@ -17,8 +18,8 @@ const HOP_BY_HOP: [&str; 8] = [
     "upgrade",
 ];
 
-/// Headers that applications believe because only a proxy should write them. `Proxy` becomes `HTTP_PROXY` in CGI.
-const OF_PROXIES: [&str; 7] = [
+/// Headers that applications trust because only a proxy should set them. `Proxy` becomes `HTTP_PROXY` in CGI.
+const PROXY_HEADERS: [&str; 7] = [
     "forwarded",
     "proxy",
     "x-auth-request-redirect",
@@ -27,11 +28,11 @@ const OF_PROXIES: [&str; 7] = [
     "x-scheme",
     "x-sent-from",
 ];
-/// Beginnings of more of them.
-const PREFIXES_OF_PROXIES: [&str; 3] = ["x-forwarded-", "x-original-", "ssl-client-"];
+/// Name prefixes of other headers that only a proxy should set.
+const PROXY_HEADER_PREFIXES: [&str; 3] = ["x-forwarded-", "x-original-", "ssl-client-"];
 
-/// The protocol a client wants to change to, such as `websocket`. HTTP/2 is not among them: in a tunnel that speaks it, a
-/// client could ask the pod for any path, past all rules.
+/// Returns the requested upgrade protocol, such as `websocket`. Excludes HTTP/2, because such a tunnel would
+/// let the client bypass all rules and request any path from the pod.
 pub fn upgrade_of(headers: &HeaderMap) -> Option<HeaderValue> {
     let protocol = headers.get(header::UPGRADE)?;
     let name = protocol.to_str().ok()?.to_ascii_lowercase();
@@ -39,7 +40,7 @@ pub fn upgrade_of(headers: &HeaderMap) -> Option<HeaderValue> {
     (asks && !name.contains("h2") && !name.contains("http")).then(|| protocol.clone())
 }
 
-/// Whether a request is a call of gRPC.
+/// Whether the request is a gRPC call.
 pub fn is_grpc(headers: &HeaderMap) -> bool {
     headers.get(header::CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
 }
@@ -49,9 +50,9 @@ fn connection_options(headers: &HeaderMap) -> impl Iterator<Item = &str> {
     lines.flat_map(|value| value.split(',')).map(str::trim)
 }
 
-/// Removes the headers that concern one connection only.
+/// Removes hop-by-hop headers.
 pub fn strip(headers: &mut HeaderMap) {
-    // gRPC wants to know that its caller reads trailers.
+    // gRPC servers require `TE: trailers`.
     let reads_trailers = headers.get(header::TE).is_some_and(|te| te == "trailers");
     let is_hop_by_hop = |name: &&HeaderName| HOP_BY_HOP.contains(&name.as_str());
     let mut names: Vec<HeaderName> = headers.keys().filter(is_hop_by_hop).cloned().collect();
@@ -65,7 +66,8 @@ pub fn strip(headers: &mut HeaderMap) {
     }
 }
 
-/// Removes the headers whose name is picked. It is shown with `-` for `_`, since many frameworks read both as one.
+/// Removes the headers whose name matches the predicate. `_` is replaced by `-` before matching, because many
+/// frameworks treat them as equivalent.
 pub fn remove_where(headers: &mut HeaderMap, is_picked: impl Fn(&str) -> bool) {
     let is_picked = |name: &&HeaderName| match name.as_str() {
         name if name.contains('_') => is_picked(&name.replace('_', "-")),
@@ -75,11 +77,11 @@ pub fn remove_where(headers: &mut HeaderMap, is_picked: impl Fn(&str) -> bool) {
     names.iter().for_each(|name| drop(headers.remove(name)));
 }
 
-/// Makes a client's headers those of a request of ours.
+/// Rewrites a client's headers for forwarding to a backend.
 pub fn forward(headers: &mut HeaderMap, client: &Sender, authority: &HeaderValue) {
     strip(headers);
     remove_where(headers, |name| {
-        OF_PROXIES.contains(&name) || PREFIXES_OF_PROXIES.iter().any(|start| name.starts_with(start))
+        PROXY_HEADERS.contains(&name) || PROXY_HEADER_PREFIXES.iter().any(|start| name.starts_with(start))
     });
     let scheme = HeaderValue::from_static(client.scheme());
     let seen = [
@@ -99,20 +101,21 @@ pub fn forward(headers: &mut HeaderMap, client: &Sender, authority: &HeaderValue
     join_cookies(headers);
 }
 
-/// An id that a client or a proxy before us has chosen stays, as in ingress-nginx.
+/// Adds `X-Request-ID` unless the client or a preceding proxy has set it, as in ingress-nginx.
 pub fn add_request_id(headers: &mut HeaderMap) {
     headers.entry(const { HeaderName::from_static("x-request-id") }).or_insert_with(|| {
         HeaderValue::try_from(format!("{:032x}", rand::random::<u128>())).expect("digits are a header value")
     });
 }
 
-/// With the default of ingress-nginx. What a pod says itself stays.
+/// Adds the default HSTS header of ingress-nginx, unless the pod has set one.
 pub fn add_hsts(headers: &mut HeaderMap) {
     let a_year = HeaderValue::from_static("max-age=31536000; includeSubDomains");
     headers.entry(header::STRICT_TRANSPORT_SECURITY).or_insert(a_year);
 }
 
-/// Notes that a request leaves for a name, which may lead back to us (RFC 8586). Fails if it has done so too often.
+/// Appends to `CDN-Loop` (RFC 8586) before forwarding to a DNS name, which may resolve back to this proxy.
+/// Fails after too many hops.
 pub fn count_loop(headers: &mut HeaderMap) -> Result<(), StatusCode> {
     let lines = headers.get_all("cdn-loop").iter();
     let names = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b','));
@@ -123,7 +126,8 @@ pub fn count_loop(headers: &mut HeaderMap) -> Result<(), StatusCode> {
     Ok(())
 }
 
-/// HTTP/2 may send each cookie in a header of its own; servers of HTTP/1.1 read one.
+/// Joins `Cookie` headers. HTTP/2 may send each cookie separately, but HTTP/1.1 servers expect a single
+/// header.
 fn join_cookies(headers: &mut HeaderMap) {
     let all = || headers.get_all(header::COOKIE).iter().map(HeaderValue::as_bytes);
     if all().count() > 1
@@ -145,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn headers_of_a_connection_stay_behind() {
+    fn hop_by_hop_headers_are_removed() {
         let mut all =
             headers(&[("connection", "close, X-Own"), ("x-own", "1"), ("te", "trailers"), ("accept", "*/*")]);
         strip(&mut all);
@@ -153,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_that_comes_back_again_and_again_is_refused() {
+    fn a_forwarding_loop_is_rejected() {
         let mut all = headers(&[("cdn-loop", "other, kontiki")]);
         assert_eq!(std::iter::from_fn(|| count_loop(&mut all).ok()).take(99).count(), limits::LOOPS_MAX - 1);
     }

@@ -1,4 +1,4 @@
-//! One request: finds its rule, passes the guards, asks a pod, passes the answer on.
+//! Proxies one request: matches a rule, runs access checks, forwards it to a pod and returns the response.
 
 mod client;
 mod exchange;
@@ -36,32 +36,32 @@ use crate::{
     upstream::{Destinations, Pool, Resolver},
 };
 
-/// The target of the lines of the access log. They have the level INFO where an Ingress or route asks for them, and
-/// DEBUG otherwise.
+/// The `tracing` target of the access log. Entries use INFO if the Ingress or route enables access logging,
+/// and DEBUG otherwise.
 const ACCESS_LOG: &str = "kontiki_ingress::access";
 
-/// What all requests share.
+/// State shared by all requests.
 pub struct Proxy {
-    /// What was served.
+    /// Traffic metrics.
     pub counters: Counters,
-    /// Where connections may go.
+    /// The allowed destinations of backend connections.
     pub destinations: Destinations,
-    /// Who is believed about the addresses of clients.
+    /// The proxies trusted to report client addresses.
     pub trusted: TrustedProxies,
-    /// Room for connections and requests.
+    /// The budgets for connections and requests.
     pub capacity: Capacity,
     pool: Pool,
     resolver: Resolver,
     limiter: RateLimiter,
     passwords: Passwords,
-    /// Places for mirrored requests.
+    /// Limits concurrent mirrored requests.
     mirrors: Arc<Semaphore>,
-    /// Stands for requests that match no rule.
-    nobody: Arc<Owner>,
+    /// The placeholder owner of requests that match no rule.
+    no_owner: Arc<Owner>,
 }
 
 impl Proxy {
-    /// Without connections yet.
+    /// Creates a proxy with a memory budget of `memory_bytes`.
     pub fn new(trusted: TrustedProxies, memory_bytes: u64) -> Self {
         Self {
             counters: Counters::default(),
@@ -73,31 +73,33 @@ impl Proxy {
             limiter: RateLimiter::default(),
             passwords: Passwords::default(),
             mirrors: Arc::new(Semaphore::new(limits::MIRRORS_MAX)),
-            nobody: Arc::default(),
+            no_owner: Arc::default(),
         }
     }
 
-    /// Forgets connections and clients that have not been seen for long.
+    /// Evicts idle connections, expired DNS entries and idle rate limit entries.
     pub fn sweep(&self) {
         self.pool.sweep();
         self.resolver.sweep();
         self.limiter.sweep(Instant::now());
     }
 
-    /// Answers a request as its port wants. Never fails: every failure is an answer.
-    pub async fn answer(&self, port: &Port, client: &Arc<Client>, request: Request<Incoming>) -> Reply {
+    /// Handles a request according to the port's rules. Errors are returned as HTTP responses.
+    pub async fn serve_http(&self, port: &Port, client: &Arc<Client>, request: Request<Incoming>) -> Reply {
         let forwarded = self.trusted.behind(&client.peer, request.headers());
         let sender = forwarded.as_ref().unwrap_or(&client.peer);
-        let Some(place) = self.capacity.admit_request(&client.permit, sender.address, &request) else {
-            // Without a body, which a client of HTTP/2 could leave unread to keep the stream.
+        let Some(capacity_permit) = self.capacity.admit_request(&client.permit, sender.address, &request)
+        else {
+            // Send no body, because an HTTP/2 client could leave it unread to hold the stream open.
             return self
                 .unmatched(StatusCode::SERVICE_UNAVAILABLE, Instant::now())
                 .map(|_| ReplyBody::text(""));
         };
         let is_grpc = headers::is_grpc(request.headers());
         let mut reply = self.route(port, client, sender, request).await;
-        reply.body_mut().place = Some(place);
-        // Some clients of gRPC read any body as messages, and then report a broken one instead of the status.
+        reply.body_mut().capacity_permit = Some(capacity_permit);
+        // Some gRPC clients parse any body as messages, and then report a malformed message instead of the
+        // status.
         if is_grpc {
             reply.body_mut().drop_text();
         }
@@ -111,29 +113,29 @@ impl Proxy {
         sender: &Sender,
         request: Request<Incoming>,
     ) -> Reply {
-        let began = Instant::now();
+        let started = Instant::now();
         let (mut head, body) = request.into_parts();
         let unmerged = path::unmerged(head.uri.path());
         let Some(host) = target::normalize(&mut head) else {
-            return self.unmatched(StatusCode::BAD_REQUEST, began);
+            return self.unmatched(StatusCode::BAD_REQUEST, started);
         };
         let upgrade = headers::upgrade_of(&head.headers);
-        // Believing this harms nobody but the client that says it: it only spares a redirect.
+        // Trusting this header can only harm the client that sent it: it merely skips a redirect.
         let claims_tls = head.headers.get("x-forwarded-proto").is_some_and(|by| by == "https");
         headers::forward(&mut head.headers, sender, &host.authority);
         let (listener, rule) = match find(port, client, &host, &head) {
             Ok(found) => found,
-            Err(code) => return self.unmatched(code, began),
+            Err(code) => return self.unmatched(code, started),
         };
         let target = rule.target(&head.headers, rand::random());
-        let behaviour = target.and_then(|target| target.behaviour.as_deref()).unwrap_or(&rule.behaviour);
-        if let Some(path) = unmerged.filter(|_| behaviour.rewrite.is_none() && behaviour.redirect.is_none()) {
+        let behavior = target.and_then(|target| target.behavior.as_deref()).unwrap_or(&rule.behavior);
+        if let Some(path) = unmerged.filter(|_| behavior.rewrite.is_none() && behavior.redirect.is_none()) {
             target::restore_slashes(&mut head, &path, &host, &listener.table, rule);
         }
-        if behaviour.adds_request_id {
+        if behavior.adds_request_id {
             headers::add_request_id(&mut head.headers);
         }
-        let granted = behaviour.cors.as_ref().map(|cors| cors.grant(&head.method, &head.headers));
+        let granted = behavior.cors.as_ref().map(|cors| cors.grant(&head.method, &head.headers));
         let (method, uri) = (head.method.clone(), head.uri.clone());
 
         let exchange = Exchange {
@@ -143,9 +145,9 @@ impl Proxy {
             host: &host,
             listener,
             rule,
-            behaviour,
+            behavior,
             target,
-            began,
+            started,
             upgrade,
             claims_tls,
         };
@@ -153,17 +155,17 @@ impl Proxy {
         if let Some(granted) = granted {
             cors::apply(granted, reply.headers_mut());
         }
-        behaviour.answer_headers.iter().for_each(|changes| changes.apply(reply.headers_mut()));
-        if behaviour.adds_hsts && sender.is_secure {
+        behavior.response_headers.iter().for_each(|changes| changes.apply(reply.headers_mut()));
+        if behavior.adds_hsts && sender.is_secure {
             headers::add_hsts(reply.headers_mut());
         }
 
-        let (code, took) = (reply.status().as_u16(), began.elapsed());
+        let (code, took) = (reply.status().as_u16(), started.elapsed());
         self.counters.count_request(&rule.owner, code, took);
-        // The query is left out: it often has secrets.
+        // Omit the query string, which often contains secrets.
         let (client, host, path, Owner { kind, key: (namespace, name) }) =
             (sender.address, &host.name, uri.path(), &*rule.owner);
-        match behaviour.logs_access {
+        match behavior.logs_access {
             true => {
                 tracing::info!(target: ACCESS_LOG, %client, host, %method, path, code, ?took, kind, namespace, name, "request")
             }
@@ -174,18 +176,18 @@ impl Proxy {
         reply
     }
 
-    /// Counts and logs a connection whose bytes are passed on as they are.
-    pub fn note_connection(&self, rule: &Rule, client: IpAddr, pod: SocketAddr) {
+    /// Counts and logs a connection that is relayed without HTTP processing.
+    pub fn record_connection(&self, rule: &Rule, client: IpAddr, pod: SocketAddr) {
         self.counters.count_connection(&rule.owner);
         let Owner { kind, key: (namespace, name) } = &*rule.owner;
-        match rule.behaviour.logs_access {
+        match rule.behavior.logs_access {
             true => tracing::info!(target: ACCESS_LOG, %client, %pod, kind, namespace, name, "connection"),
             false => tracing::debug!(target: ACCESS_LOG, %client, %pod, kind, namespace, name, "connection"),
         }
     }
 
-    fn unmatched(&self, code: StatusCode, began: Instant) -> Reply {
-        self.counters.count_request(&self.nobody, code.as_u16(), began.elapsed());
+    fn unmatched(&self, code: StatusCode, started: Instant) -> Reply {
+        self.counters.count_request(&self.no_owner, code.as_u16(), started.elapsed());
         reply::status(code)
     }
 }
@@ -198,9 +200,10 @@ fn find<'a>(
 ) -> Result<(&'a Listener, &'a Rule), StatusCode> {
     let listener = client.listener(port, &host.name)?;
     let (path, query) = (head.uri.path(), head.uri.query().unwrap_or_default());
-    let asked = RequestHead { host: &host.name, path, query, method: &head.method, headers: &head.headers };
-    let rule = listener.table.find(&asked).ok_or(StatusCode::NOT_FOUND)?;
-    if target::is_ambiguous(&listener.table, &asked, rule) {
+    let request_head =
+        RequestHead { host: &host.name, path, query, method: &head.method, headers: &head.headers };
+    let rule = listener.table.find(&request_head).ok_or(StatusCode::NOT_FOUND)?;
+    if target::is_ambiguous(&listener.table, &request_head, rule) {
         Err(StatusCode::BAD_REQUEST)
     } else {
         Ok((listener, rule))

@@ -1,49 +1,50 @@
 //! Retries.
 //!
-//! Whether a request is sent once more. Pure.
+//! Decides whether to retry a request. Performs no I/O.
 
 use std::time::Duration;
 
-use routes::behaviour::Retry;
+use routes::behavior::Retry;
 
 use crate::limits;
 
-/// How a try ended.
+/// The outcome of one attempt.
 #[derive(Clone, Copy, Debug)]
 pub enum Outcome {
-    /// The pod saw nothing of the request.
+    /// No part of the request reached the pod.
     Unreached,
-    /// The connection broke while the pod had it.
+    /// The connection failed after the request reached the pod.
     Broken,
-    /// The pod took too long.
+    /// The attempt timed out.
     Timeout,
-    /// The pod answered with this status.
+    /// The pod responded with this status.
     Status(u16),
 }
 
-/// The tries of one request.
+/// The retry state of one request.
 pub struct Tries<'a> {
     policy: Option<&'a Retry>,
     is_idempotent: bool,
-    /// Further pods to ask while none was reached.
+    /// The number of other pods to try if a pod is unreachable.
     other_pods: usize,
-    /// Times that it was sent again.
+    /// The number of retries so far.
     repeated: usize,
 }
 
 impl<'a> Tries<'a> {
-    /// Before the first.
+    /// Creates the state before the first attempt.
     pub fn new(policy: Option<&'a Retry>, is_idempotent: bool, pods: usize) -> Self {
         Self { policy, is_idempotent, other_pods: pods.min(limits::TRIES_MAX).saturating_sub(1), repeated: 0 }
     }
 
-    /// Whether a request that a pod has seen may be needed again.
+    /// Whether the request may be retried after it has reached a pod.
     pub fn may_repeat(&self) -> bool {
-        // A pod may close a connection that was kept just as a request goes out. HTTP lets us repeat those that are idempotent.
+        // A pod may close a keep-alive connection just as a request is sent. HTTP allows retrying idempotent
+        // requests.
         self.repeated < self.policy.map_or(usize::from(self.is_idempotent), |policy| policy.attempts)
     }
 
-    /// The wait before the next try, if there is one.
+    /// Returns the delay before the next attempt, or `None` to stop retrying.
     pub fn next(&mut self, outcome: Outcome) -> Option<Duration> {
         if matches!(outcome, Outcome::Unreached) && self.other_pods > 0 {
             self.other_pods -= 1;
@@ -66,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_is_repeated_as_often_as_is_safe_or_asked_for() {
+    fn retries_are_limited_by_safety_and_configuration() {
         let policy = Retry { codes: vec![503], attempts: 3, backoff: Duration::from_millis(1) };
         for (policy, is_idempotent, pods, outcome, expect) in [
             (None, false, 1, Outcome::Unreached, 0),

@@ -1,19 +1,19 @@
 //! Rewrites and redirects.
 //!
-//! Other paths for pods, and other places for clients.
+//! Computes rewritten backend paths and redirect locations.
 
 use http::{Uri, uri::PathAndQuery};
 use routes::{
-    behaviour::{RedirectTarget, Rewrite},
+    behavior::{RedirectTarget, Rewrite},
     path,
     table::Path,
     variables::Variables,
 };
 
-/// The path that a pod sees, with the query. Nothing if the request would lead out of the directory that `to` names.
+/// Returns the rewritten path and query, or `None` if the path would escape the directory given by `to`.
 pub fn rewritten(by: &Path, to: &Rewrite, uri: &Uri) -> Option<PathAndQuery> {
     let new = new_path(by, to, uri.path());
-    if path::climbs(&new) {
+    if path::has_parent_segment(&new) {
         return None;
     }
     with_query(&new, uri).parse().ok()
@@ -24,7 +24,7 @@ fn with_query(url: &str, of: &Uri) -> String {
     of.query().map_or_else(|| url.to_owned(), |query| format!("{url}{separator}{query}"))
 }
 
-/// Where a client is sent. Nothing if that is too long.
+/// Returns the redirect location, or `None` if it is too long.
 pub fn location(own: &Variables<'_>, by: &Path, to: &RedirectTarget) -> Option<String> {
     let uri = own.uri;
     let (scheme, host, port, path) = match to {
@@ -42,7 +42,7 @@ pub fn location(own: &Variables<'_>, by: &Path, to: &RedirectTarget) -> Option<S
         }
     };
     let usual = |scheme: &str| if scheme == "https" { 443 } else { 80 };
-    // Another scheme means its usual port, unless one is named.
+    // An explicit scheme implies its default port, unless a port is also set.
     let port = port.or(scheme.map(usual)).unwrap_or(own.port);
     let (scheme, host) = (scheme.unwrap_or(own.scheme), host.unwrap_or(own.host));
     let port = if port == usual(scheme) { String::new() } else { format!(":{port}") };
@@ -52,7 +52,7 @@ pub fn location(own: &Variables<'_>, by: &Path, to: &RedirectTarget) -> Option<S
     Some(format!("{scheme}://{host}{port}{slash}{path}{query}"))
 }
 
-/// What a path becomes that a rule was found by.
+/// Applies the rewrite `to` to a path that matched `by`.
 fn new_path(by: &Path, to: &Rewrite, path: &str) -> String {
     match (by, to) {
         (Path::Pattern { regex, .. }, Rewrite::Whole(to)) => {
@@ -67,7 +67,8 @@ fn new_path(by: &Path, to: &Rewrite, path: &str) -> String {
     }
 }
 
-/// `$1x` means the first group and an x. It stops where no URI can be that long: a group may be repeated very often.
+/// Substitutes capture groups; `$1x` is the first group followed by `x`. Stops at the maximum URI length,
+/// because a template may repeat a group many times.
 fn with_groups(text: &str, groups: &[&str]) -> String {
     let mut parts = text.split('$');
     let mut out = parts.next().unwrap_or_default().to_owned();
@@ -111,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn redirects_keep_what_they_do_not_change() {
+    fn redirects_preserve_unspecified_parts() {
         let own = Variables {
             scheme: "http",
             host: "x.io",
@@ -128,14 +129,14 @@ mod tests {
             port,
             path,
         };
-        for (place, expect) in [
+        for (capacity_permit, expect) in [
             (to(Some("https"), None, None), "https://x.io/a/b?c"),
             (to(None, None, None), "http://x.io:8080/a/b?c"),
             (to(None, Some(80), Some(Rewrite::Prefix("/z".into()))), "http://x.io/z/b?c"),
             (RedirectTarget::Url("/new".into()), "/new"),
             (RedirectTarget::Url("https://y.io$request_uri".into()), "https://y.io/a/b?c"),
         ] {
-            assert_eq!(location(&own, &Path::prefix("/a"), &place).unwrap(), expect);
+            assert_eq!(location(&own, &Path::prefix("/a"), &capacity_permit).unwrap(), expect);
         }
         let by = Path::Pattern { regex: Pattern::new("^/a/(.*)").unwrap(), length: 0 };
         for (url, expect) in

@@ -1,4 +1,4 @@
-//! What a request asks for, in the one spelling that rules are compared with and pods get.
+//! Normalizes a request's host and path to the form used for both rule matching and forwarding.
 
 use std::borrow::Cow;
 
@@ -10,14 +10,14 @@ use routes::{
 
 /// The host of a request.
 pub struct Host {
-    /// As the client wrote it, with the port.
+    /// The authority as sent by the client, including the port.
     pub authority: HeaderValue,
-    /// In lower case, without the port and without a dot at its end.
+    /// The lowercase host name, without port or trailing dot.
     pub name: String,
 }
 
-/// Leaves only the normalized path and the query in a request's URI, and answers its host. Nothing if servers could read
-/// either in more than one way.
+/// Reduces the request URI to its normalized path and query, and returns the host. Returns `None` if servers
+/// could interpret the host or path in different ways.
 pub fn normalize(head: &mut Parts) -> Option<Host> {
     let mut hosts = head.headers.get_all(header::HOST).iter();
     let (written, None) = (hosts.next(), hosts.next()) else { return None };
@@ -33,17 +33,19 @@ pub fn normalize(head: &mut Parts) -> Option<Host> {
             head.uri = Uri::try_from(format!("{path}{query}")).ok()?;
         }
     }
-    // Health checks use HTTP/1.0 without a host. Many servers reject an empty one, so ingress-nginx sends this placeholder.
+    // Health checks use HTTP/1.0 without a `Host` header. Many servers reject an empty host, so send the
+    // placeholder `_`, as ingress-nginx does.
     let authority = if authority.is_empty() { HeaderValue::from_static("_") } else { authority };
     Some(Host { authority, name })
 }
 
-/// Gives a request its path with repeated slashes back, unless that would belong to another rule than `found`.
+/// Restores repeated slashes in the request path, unless that path would match a rule other than `found`.
 pub fn restore_slashes(head: &mut Parts, path: &str, host: &Host, table: &Table, found: &Rule) {
     let query = head.uri.query().unwrap_or_default();
-    let asked = RequestHead { host: &host.name, path, query, method: &head.method, headers: &head.headers };
+    let request_head =
+        RequestHead { host: &host.name, path, query, method: &head.method, headers: &head.headers };
     let query = head.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
-    if table.find(&asked).is_some_and(|rule| std::ptr::eq(rule, found))
+    if table.find(&request_head).is_some_and(|rule| std::ptr::eq(rule, found))
         && let Ok(uri) = Uri::try_from(format!("{path}{query}"))
     {
         head.uri = uri;
@@ -62,12 +64,12 @@ fn host_name(authority: &str) -> Option<String> {
     is_valid.then(|| name.trim_end_matches('.').to_ascii_lowercase())
 }
 
-/// Whether a pod may read the path as one that belongs to another rule than `found`.
-pub fn is_ambiguous(table: &Table, asked: &RequestHead<'_>, found: &Rule) -> bool {
+/// Whether a pod could interpret the path as matching a rule other than `found`.
+pub fn is_ambiguous(table: &Table, request_head: &RequestHead<'_>, found: &Rule) -> bool {
     let is_same = |path: &String| {
-        table.find(&RequestHead { path, ..*asked }).is_some_and(|rule| std::ptr::eq(rule, found))
+        table.find(&RequestHead { path, ..*request_head }).is_some_and(|rule| std::ptr::eq(rule, found))
     };
-    !path::other_readings(asked.path).iter().all(is_same)
+    !path::alternative_interpretations(request_head.path).iter().all(is_same)
 }
 
 #[cfg(test)]
@@ -75,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_host_has_one_spelling() {
+    fn hosts_are_normalized() {
         for (authority, expect) in [
             ("A.io:8080", Some("a.io")),
             ("a.io.", Some("a.io")),

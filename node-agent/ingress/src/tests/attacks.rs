@@ -1,8 +1,8 @@
-//! Clients that try to get past a guard, or to be taken for somebody else.
+//! Tests with clients that try to bypass access checks or spoof their identity.
 
 use super::*;
 
-/// `a.io/admin` is closed to the tests' clients, and the rest of `a.io` is open. One pod serves both.
+/// Sets up one pod behind `a.io`, where test clients are denied `/admin` and allowed everything else.
 async fn guarded() -> (Site, Pod) {
     let site = Site::start().await;
     let pod = site.pod("web").await;
@@ -14,7 +14,7 @@ async fn guarded() -> (Site, Pod) {
 }
 
 #[tokio::test]
-async fn no_spelling_of_a_guarded_place_reaches_the_pod() {
+async fn no_encoding_of_a_guarded_path_reaches_the_pod() {
     let (site, pod) = guarded().await;
     pod.seen.lock().clear();
     for (url, expect) in [
@@ -40,7 +40,7 @@ async fn no_spelling_of_a_guarded_place_reaches_the_pod() {
     assert_eq!(site.ask(get("b.io/").uri("http://a.io/admin"), "").await.code, 403);
     assert!(pod.seen.lock().is_empty());
 
-    // What is harmless passes, and the pod gets what was checked.
+    // Harmless paths are allowed, and the pod receives exactly the path that was checked.
     for (url, expect) in
         [("a.io/admin/../x//y?a=/../b", "/x/y?a=/../b"), ("a.io/repo/a%2Fb;v=1", "/repo/a%2Fb;v=1")]
     {
@@ -50,7 +50,7 @@ async fn no_spelling_of_a_guarded_place_reaches_the_pod() {
 }
 
 #[tokio::test]
-async fn what_a_client_says_of_itself_is_not_believed() {
+async fn client_supplied_forwarding_headers_are_not_trusted() {
     let (site, _) = guarded().await;
     let forged = [
         "x-forwarded-for",
@@ -95,7 +95,7 @@ async fn no_name_leads_to_the_loopback_of_the_node() {
         site.put::<Service>(&format!("name-{at}"), json!({"spec": spec})).await;
         site.ingress("name", &format!("{at}.io/"), &format!("name-{at}"), &[]).await;
         site.until(&format!("{at}.io/"), 502).await;
-        // Until the rule was there, the rule for all hosts answered.
+        // Discard requests that the catch-all rule served before this rule took effect.
         pod.seen.lock().clear();
         assert_eq!(site.ask(get(&format!("{at}.io/")), "").await.code, 502);
         assert!(pod.seen.lock().is_empty(), "{name}");
@@ -136,7 +136,7 @@ async fn raw_status(site: &Site, head: &[u8]) -> u16 {
     let mut stream = tokio::net::TcpStream::connect(site.at(PLAIN)).await.unwrap();
     stream.write_all(&[head, b"\r\n\r\n"].concat()).await.unwrap();
     let mut start = [0; 12];
-    tokio::time::timeout(PATIENCE, stream.read_exact(&mut start)).await.unwrap().unwrap();
+    tokio::time::timeout(WAIT_TIMEOUT, stream.read_exact(&mut start)).await.unwrap().unwrap();
     std::str::from_utf8(&start[9..]).unwrap().parse().unwrap()
 }
 

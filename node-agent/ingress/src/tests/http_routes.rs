@@ -4,7 +4,7 @@ use routes::gateway::kinds::{GRPCRoute, HTTPRoute};
 
 use super::*;
 
-/// Serves rules, and waits until they are there.
+/// Creates an HTTPRoute with these rules and waits until it is served.
 async fn serve(site: &Site, mut rules: Vec<Value>) {
     rules.push(json!({"matches": [{"path": {"value": "/ready"}}], "backendRefs": to("web")}));
     site.gateway(json!([{"name": "web", "protocol": "HTTP", "port": PLAIN}]), Value::Null).await;
@@ -12,7 +12,7 @@ async fn serve(site: &Site, mut rules: Vec<Value>) {
     site.until("a.io/ready", 200).await;
 }
 
-/// A rule for a path that leads to `web`.
+/// Builds a rule that routes `path` to `web`.
 fn at(path: &str, field: &str, value: Value) -> Value {
     let mut rule = json!({"matches": [{"path": {"value": path}}], "backendRefs": to("web")});
     rule[field] = value;
@@ -25,7 +25,7 @@ async fn mirrors_get_copies_and_are_not_waited_for() {
     let [never, first, second, web] =
         [site.pod("never").await, site.pod("first").await, site.pod("second").await, site.pod("web").await];
     let mirror = |name: &str, percent: u8| json!({"type": "RequestMirror", "requestMirror": {"backendRef": to(name)[0], "percent": percent}});
-    // It takes connections and never reads from them.
+    // This backend accepts connections but never reads from them.
     let deaf = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     site.service("deaf", &[deaf.local_addr().unwrap().port()]).await;
     let filters =
@@ -50,7 +50,8 @@ async fn mirrors_get_copies_and_are_not_waited_for() {
 async fn a_mirror_gets_the_share_of_requests_that_its_filter_names() {
     const REQUESTS: usize = 1000;
     let site = Site::start().await;
-    // Each range reaches eight standard deviations to both sides: chance leaves it less than once in 10^13 runs.
+    // Each range spans eight standard deviations on either side, so the test fails by chance less than once
+    // in 10^13 runs.
     let shares = [
         ("fifth", json!({"percent": 20}), 98..=302),
         ("half", json!({"fraction": {"numerator": 50}}), 373..=627),
@@ -69,7 +70,7 @@ async fn a_mirror_gets_the_share_of_requests_that_its_filter_names() {
     for _ in 0..REQUESTS {
         assert_eq!(connection.code("a.io/copied").await, Some(200));
     }
-    // The mirror of all comes first: when it has its last copy, the others have nearly all of theirs.
+    // Check the 100% mirror first: once it has every request, the others have nearly all of theirs.
     for (name, pod, expect) in mirrors.iter().rev() {
         let enough = async || Some(pod.seen.lock().len()).filter(|count| count >= expect.start());
         let count = eventually(name, enough).await;
@@ -78,7 +79,7 @@ async fn a_mirror_gets_the_share_of_requests_that_its_filter_names() {
 }
 
 #[tokio::test]
-async fn requests_time_out_and_are_sent_again_as_their_rule_says() {
+async fn timeouts_and_retries_follow_the_rule() {
     let site = Site::start().await;
     let pod = site.pod("web").await;
     let retry = |attempts: u8| json!({"codes": [503], "attempts": attempts, "backoff": "1ms"});
@@ -114,7 +115,7 @@ async fn requests_time_out_and_are_sent_again_as_their_rule_says() {
 }
 
 #[tokio::test]
-async fn browsers_are_told_which_sites_may_read() {
+async fn cors_headers_name_the_allowed_origins() {
     let site = Site::start().await;
     site.pod("web").await;
     let cors = json!({"allowOrigins": ["https://*.b.io"], "allowMethods": ["PUT"], "allowCredentials": true, "exposeHeaders": ["x-id"]});
@@ -212,7 +213,7 @@ async fn hosts_paths_and_headers_are_changed_on_the_way() {
 }
 
 #[tokio::test]
-async fn pods_are_asked_by_http2_if_their_service_or_the_kind_of_route_says_so() {
+async fn the_service_or_route_kind_selects_http2_for_backends() {
     let site = Site::start().await;
     site.pod("web").await;
     site.pod("h2c").await;

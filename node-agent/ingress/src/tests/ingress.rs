@@ -10,11 +10,11 @@ use tokio::{
 
 use super::*;
 
-/// Nobody listens there.
+/// A port with no listener.
 const DEAD: u16 = 1;
 
 #[tokio::test]
-async fn requests_find_the_pods_that_are_there() {
+async fn requests_are_routed_to_current_pods() {
     let site = Site::start().await;
     site.service("web", &[]).await;
     site.ingress("web", "a.io/app", "web", &[]).await;
@@ -24,7 +24,7 @@ async fn requests_find_the_pods_that_are_there() {
     assert_eq!(site.until("a.io/app/x?y=z", 200).await.pod["uri"], "/app/x?y=z");
     let mut seen = BTreeSet::new();
     eventually("both pods", async || {
-        // The turn of the dead one goes to another.
+        // Requests for the dead pod fail over to another.
         let got = site.ask(get("a.io:80/app"), "").await;
         assert_eq!(got.code, 200);
         seen.insert(got.pod["pod"].to_string());
@@ -42,7 +42,7 @@ async fn requests_find_the_pods_that_are_there() {
 }
 
 #[tokio::test]
-async fn a_broken_request_is_sent_again_only_if_that_is_safe() {
+async fn a_failed_request_is_retried_only_if_safe() {
     let site = Site::with_ingress(&[]).await;
     site.until("a.io/", 200).await;
     for (method, expect) in [("GET", 200), ("POST", 502)] {
@@ -51,7 +51,7 @@ async fn a_broken_request_is_sent_again_only_if_that_is_safe() {
 }
 
 #[tokio::test]
-async fn annotations_change_what_happens_or_are_named_in_an_event() {
+async fn annotations_take_effect_or_are_reported_in_an_event() {
     let site = Site::start().await;
     site.pod("web").await;
     let annotations = [
@@ -78,7 +78,7 @@ async fn annotations_change_what_happens_or_are_named_in_an_event() {
 }
 
 #[tokio::test]
-async fn a_connection_may_change_its_protocol() {
+async fn a_connection_can_be_upgraded() {
     let site = Site::with_ingress(&[]).await;
     site.until("a.io/", 200).await;
     let mut stream = TcpStream::connect(site.at(PLAIN)).await.unwrap();
@@ -98,7 +98,7 @@ async fn a_connection_may_change_its_protocol() {
 }
 
 #[tokio::test]
-async fn a_cookie_keeps_a_client_with_its_pod_while_that_is_there() {
+async fn a_cookie_pins_a_client_while_its_pod_exists() {
     let site = Site::start().await;
     let pods = [Pod::start(None).await.port, Pod::start(None).await.port];
     site.service("web", &pods).await;
@@ -140,7 +140,7 @@ async fn clients_are_refused_by_address_and_by_rate() {
 }
 
 #[tokio::test]
-async fn passwords_come_from_a_secret_and_nobody_gets_in_without_it() {
+async fn basic_authentication_fails_closed_without_its_secret() {
     let site =
         Site::with_ingress(&[("auth-type", "basic"), ("auth-secret", "users"), ("auth-realm", "Staff")])
             .await;
@@ -162,7 +162,7 @@ async fn passwords_come_from_a_secret_and_nobody_gets_in_without_it() {
 }
 
 #[tokio::test]
-async fn another_server_says_who_gets_in() {
+async fn external_authentication_controls_access() {
     let site = Site::start().await;
     let (web, login) = (site.pod("web").await, site.pod("sso").await);
     let annotations = [
@@ -191,7 +191,7 @@ async fn another_server_says_who_gets_in() {
     );
     assert_eq!(got.header("set-cookie"), "fresh=1");
 
-    // This server would let everybody in, but only the node can reach it.
+    // This server would allow every request, but node-local addresses are forbidden.
     site.ingress("local", "b.io/", "web", &[("auth-url", &format!("http://127.0.0.1:{}/", login.port))])
         .await;
     site.until("b.io/", 500).await;
@@ -200,7 +200,7 @@ async fn another_server_says_who_gets_in() {
 }
 
 #[tokio::test]
-async fn requests_and_answers_have_what_users_of_nginx_expect() {
+async fn requests_and_responses_match_nginx_defaults() {
     let site = Site::start().await;
     site.pod("web").await;
     let authority = Authority::new("ca");
@@ -215,7 +215,7 @@ async fn requests_and_answers_have_what_users_of_nginx_expect() {
     let mut secure = eventually("TLS", connect).await;
     let large =
         |url: &str| (0..200).fold(get(url), |request, at| request.header(format!("x-{at}"), "x".repeat(160)));
-    // The pod's server takes 100 headers.
+    // The pod's server accepts at most 100 headers.
     let cookie =
         get("a.io/fetch/https://b.io/").header("cookie", "x".repeat(32 * 1024)).header("x-request-id", "own");
     let got = secure.send(cookie, "").await.unwrap();

@@ -1,11 +1,11 @@
-//! Listeners that come and go while their Gateway serves.
+//! Tests for adding and removing listeners while their Gateway serves traffic.
 
 use routes::gateway::kinds::HTTPRoute;
 
 use super::*;
 
 #[tokio::test]
-async fn listeners_come_and_go_without_failing_a_request_of_another() {
+async fn adding_and_removing_listeners_does_not_disrupt_others() {
     let (site, authority) = (Site::start().await, Authority::new("ca"));
     site.pod("web").await;
     site.certificate("cert", &authority.issue(&["c.io"])).await;
@@ -20,7 +20,7 @@ async fn listeners_come_and_go_without_failing_a_request_of_another() {
     let mut steady = Connection::plain(site.at(PLAIN)).await.unwrap();
     let connect = async || authority.http2(site.at(SECURE), "c.io", None).await;
 
-    // The second time shows that a port which was closed can be opened again.
+    // The second iteration verifies that a closed port can be reopened.
     for _ in 0..2 {
         site.gateway(json!([plain("a.io"), plain("b.io"), secure]), Value::Null).await;
         let added = async || {

@@ -1,4 +1,4 @@
-//! Whole: an API in memory, pods that are servers on loopback, and clients over TCP and UDP.
+//! Integration tests with an in-memory API, loopback servers as pods, and real TCP and UDP clients.
 
 mod attacks;
 mod http_routes;
@@ -29,17 +29,18 @@ use routes::gateway::kinds::{Gateway, GatewayClass};
 use serde_json::{Value, json};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use self::peers::{Authority, Connection, Got, Issued, Pod, get};
+use self::peers::{Authority, Connection, Issued, Pod, TestResponse, get};
 use crate::{Metrics, Options, Server, TrustedProxies};
 
-/// Below the ports that the kernel hands out. Each site has a loopback address of its own, so all can use the same.
+/// The plaintext HTTP port, chosen below the ephemeral port range. Each site has its own loopback address, so
+/// all sites can use the same ports.
 const PLAIN: u16 = 18_471;
 const SECURE: u16 = 18_472;
 
-/// Longest wait for anything.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Timeout for all waits.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A node, with its objects in the namespace `ns`.
+/// A test node whose objects are in the namespace `ns`.
 struct Site {
     api: Client,
     address: IpAddr,
@@ -47,9 +48,9 @@ struct Site {
     _stop: DropGuard,
 }
 
-/// Tries again until there is a result.
+/// Retries `attempt` until it returns a value.
 async fn eventually<T>(what: &str, mut attempt: impl AsyncFnMut() -> Option<T>) -> T {
-    let deadline = tokio::time::Instant::now() + PATIENCE;
+    let deadline = tokio::time::Instant::now() + WAIT_TIMEOUT;
     loop {
         if let Some(found) = attempt().await {
             return found;
@@ -64,7 +65,7 @@ impl Site {
         Self::behind(TrustedProxies::default()).await
     }
 
-    /// A site with one pod behind an Ingress for `a.io/`.
+    /// Starts a fixture with one pod behind an Ingress for `a.io/`.
     async fn with_ingress(annotations: &[(&str, &str)]) -> Self {
         let site = Self::start().await;
         site.pod("web").await;
@@ -116,10 +117,10 @@ impl Site {
         };
     }
 
-    /// A Service with port 80 for both protocols, whose pods listen on these ports of loopback.
+    /// Creates a Service on TCP and UDP port 80, whose pods listen on the given loopback ports.
     async fn service(&self, name: &str, pods: &[u16]) {
         let ports = |port: u16| json!([{"name": "tcp", "port": port}, {"name": "udp", "port": port, "protocol": "UDP"}]);
-        // A slice has one port for all endpoints, so each pod has a slice.
+        // All endpoints in a slice share a port, so each pod needs its own slice.
         for (number, port) in pods.iter().enumerate() {
             let slice = json!({"metadata": {"labels": {"kubernetes.io/service-name": name}},
                 "addressType": "IPv4", "ports": ports(*port), "endpoints": [{"addresses": ["127.0.0.1"]}]});
@@ -128,7 +129,7 @@ impl Site {
         self.put::<Service>(name, json!({"spec": {"ports": ports(80)}})).await;
     }
 
-    /// A Service with one new pod.
+    /// Creates a Service backed by one new pod.
     async fn pod(&self, service: &str) -> Pod {
         let pod = Pod::start(None).await;
         self.service(service, &[pod.port]).await;
@@ -148,7 +149,7 @@ impl Site {
         self.put::<ConfigMap>(name, json!({"data": {"ca.crt": pem}})).await;
     }
 
-    /// An Ingress from `host/path` to a Service, with the certificate of the Secret `cert` once there is one.
+    /// Creates an Ingress from `host/path` to a Service. It uses the TLS Secret `cert` once that exists.
     async fn ingress(&self, name: &str, url: &str, service: &str, annotations: &[(&str, &str)]) {
         let (host, path) = url.split_at(url.find('/').unwrap());
         let backend = json!({"service": {"name": service, "port": {"number": 80}}});
@@ -164,7 +165,7 @@ impl Site {
         .await;
     }
 
-    /// The Gateway `gw`.
+    /// Creates or replaces the Gateway `gw`.
     async fn gateway(&self, listeners: Value, tls: Value) {
         self.put::<Gateway>(
             "gw",
@@ -173,24 +174,24 @@ impl Site {
         .await;
     }
 
-    /// A route on one listener of `gw`.
+    /// Attaches a route to one listener of `gw`.
     async fn route<K: Object>(&self, listener: &str, rules: Value) {
         let spec = json!({"parentRefs": [{"name": "gw", "sectionName": listener}], "rules": rules});
         self.put::<K>(listener, json!({"spec": spec})).await;
     }
 
-    /// Waits until the metrics have a text.
+    /// Waits until the metrics contain `text`.
     async fn counts(&self, text: &str) {
         eventually(text, async || self.metrics.to_string().contains(text).then_some(())).await;
     }
 
-    /// Asks in plain text, on a new connection.
-    async fn ask(&self, request: http::request::Builder, body: &str) -> Got {
+    /// Sends a plaintext request on a new connection.
+    async fn ask(&self, request: http::request::Builder, body: &str) -> TestResponse {
         Connection::plain(self.at(PLAIN)).await.unwrap().send(request, body).await.unwrap()
     }
 
-    /// Asks for `host/path` until it has a status.
-    async fn until(&self, url: &str, code: u16) -> Got {
+    /// Polls `host/path` until it returns `code`.
+    async fn until(&self, url: &str, code: u16) -> TestResponse {
         let attempt = async || {
             Connection::plain(self.at(PLAIN)).await?.send(get(url), "").await.filter(|got| got.code == code)
         };

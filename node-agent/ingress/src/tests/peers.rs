@@ -1,4 +1,4 @@
-//! What the node talks to in tests: pods, clients, and a CA for their certificates.
+//! Test fixtures: pods, clients, and a CA for their certificates.
 
 use std::{
     io,
@@ -35,12 +35,12 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, client::TlsStream};
 
 pub struct Authority(CertifiedIssuer<'static, KeyPair>);
 
-/// In PEM.
+/// A PEM-encoded certificate and key.
 #[derive(Clone, Debug)]
 pub struct Issued {
     pub certificate: String,
     pub key: String,
-    /// Whether a server has asked the client that has it for a certificate.
+    /// Whether a server has requested this client certificate.
     pub was_asked_for: Arc<AtomicBool>,
 }
 
@@ -62,7 +62,7 @@ impl Issued {
         (vec![certificate], PrivateKeyDer::from_pem_slice(self.key.as_bytes()).unwrap())
     }
 
-    /// For a server that may want certificates of its clients.
+    /// Builds a TLS acceptor, which requires client certificates if `clients` is set.
     pub fn acceptor(&self, clients: Option<&Authority>) -> TlsAcceptor {
         let provider = Arc::new(default_provider());
         let verifier = clients.map_or_else(WebPkiClientVerifier::no_client_auth, |clients| {
@@ -89,7 +89,7 @@ impl Authority {
         self.0.pem()
     }
 
-    /// For names of DNS, and URIs.
+    /// Issues a certificate for the given DNS names and URIs.
     pub fn issue(&self, names: &[&str]) -> Issued {
         let name = |name: &&str| match name.contains(':') {
             true => SanType::URI((*name).try_into().unwrap()),
@@ -124,7 +124,7 @@ impl Authority {
         TlsConnector::from(Arc::new(config)).connect(name, TcpStream::connect(to).await.ok()?).await.ok()
     }
 
-    /// Connects, and speaks HTTP/2.
+    /// Opens an HTTP/2 connection over TLS.
     pub async fn http2(&self, to: SocketAddr, name: &str, own: Option<&Issued>) -> Option<Connection> {
         let stream = TokioIo::new(self.connect(to, name, own).await?);
         let (sender, connection) = http2::handshake(TokioExecutor::new(), stream).await.ok()?;
@@ -133,13 +133,13 @@ impl Authority {
     }
 }
 
-/// A server that answers with what it was asked, as JSON. Some paths do something else:
+/// A server that echoes each request as JSON, except on these paths:
 ///
-/// | ends with | does |
+/// | suffix | behavior |
 /// |---|---|
-/// | `/hang` | never answers |
-/// | `/fail-twice`, `/hang-once`, `/break-once` | answers 503, never answers, or hangs up, for the first requests with this URI |
-/// | `/login` | lets in the token `good` as the user `ann`, forbids `bad`, and wants one from all others |
+/// | `/hang` | never responds |
+/// | `/fail-twice`, `/hang-once`, `/break-once` | returns 503, hangs or disconnects at first, per URI |
+/// | `/login` | accepts the token `good` as user `ann`, forbids `bad`, and otherwise returns 401 |
 pub struct Pod {
     pub port: u16,
     pub seen: Arc<Mutex<Vec<Value>>>,
@@ -212,28 +212,28 @@ async fn answer(
     Ok(answer.body(Full::from(about.to_string())).unwrap())
 }
 
-/// A GET of `host/path`.
+/// Builds a GET request for `host/path`.
 pub fn get(url: &str) -> Builder {
     let (host, path) = url.split_at(url.find('/').unwrap());
     Request::get(path).header("host", host)
 }
 
-/// An answer.
+/// A response received by a test client.
 #[derive(Debug)]
-pub struct Got {
+pub struct TestResponse {
     pub code: u16,
     pub headers: HeaderMap,
-    /// What the pod was asked.
+    /// The request as the pod saw it.
     pub pod: Value,
 }
 
-impl Got {
+impl TestResponse {
     pub fn header(&self, name: &str) -> &str {
         self.headers.get(name).map_or("", |value| value.to_str().unwrap())
     }
 }
 
-/// A client's: HTTP/1.1 in plain text, HTTP/2 by TLS.
+/// A client connection: plaintext HTTP/1.1, or HTTP/2 over TLS.
 pub enum Connection {
     Plain(http1::SendRequest<Full<Bytes>>),
     Secure(http2::SendRequest<Full<Bytes>>),
@@ -250,7 +250,7 @@ impl Connection {
         Some(Self::Plain(sender))
     }
 
-    pub async fn send(&mut self, request: Builder, body: &str) -> Option<Got> {
+    pub async fn send(&mut self, request: Builder, body: &str) -> Option<TestResponse> {
         let mut request = request.body(Full::from(body.to_owned())).unwrap();
         let answer = match self {
             Self::Plain(sender) => {
@@ -266,10 +266,10 @@ impl Connection {
         };
         let (head, body) = answer.ok()?.into_parts();
         let pod = serde_json::from_slice(&body.collect().await.ok()?.to_bytes()).unwrap_or_default();
-        Some(Got { code: head.status.as_u16(), headers: head.headers, pod })
+        Some(TestResponse { code: head.status.as_u16(), headers: head.headers, pod })
     }
 
-    /// The status of a GET of `host/path`.
+    /// Sends a GET for `host/path` and returns the status code.
     pub async fn code(&mut self, url: &str) -> Option<u16> {
         Some(self.send(get(url), "").await?.code)
     }

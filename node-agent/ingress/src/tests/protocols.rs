@@ -1,4 +1,4 @@
-//! gRPC, HTTP/2 in plain text and WebSocket, each between a real client and a real server.
+//! Tests gRPC, h2c and WebSocket with real clients and servers.
 
 use bytes::Bytes;
 use futures::{SinkExt, StreamExt};
@@ -13,7 +13,9 @@ use tonic::{
 };
 use tonic_health::{
     ServingStatus,
-    pb::{HealthCheckRequest, health_check_response::ServingStatus as Told, health_client::HealthClient},
+    pb::{
+        HealthCheckRequest, health_check_response::ServingStatus as WireStatus, health_client::HealthClient,
+    },
     server::{HealthReporter, health_reporter},
 };
 
@@ -23,7 +25,7 @@ async fn web_gateway(site: &Site) {
     site.gateway(json!([{"name": "web", "protocol": "HTTP", "port": PLAIN}]), Value::Null).await;
 }
 
-/// A Service whose pod speaks gRPC's health protocol, and knows one service: that of its own name.
+/// Creates a Service whose pod serves the gRPC health protocol for the single service `name`.
 async fn grpc_pod(site: &Site, name: &str) -> HealthReporter {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     site.service(name, &[listener.local_addr().unwrap().port()]).await;
@@ -38,7 +40,7 @@ fn grpc_client(site: &Site) -> HealthClient<Channel> {
     HealthClient::new(Endpoint::from_shared(format!("http://{}", site.at(PLAIN))).unwrap().connect_lazy())
 }
 
-/// How a check of a service ends, with `tier` as metadata.
+/// Runs a health check with `tier` metadata and returns the gRPC status code.
 async fn check(client: &mut HealthClient<Channel>, service: &str, tier: &str) -> Code {
     let mut request = tonic::Request::new(HealthCheckRequest { service: service.into() });
     request.metadata_mut().insert("tier", tier.parse().unwrap());
@@ -46,7 +48,7 @@ async fn check(client: &mut HealthClient<Channel>, service: &str, tier: &str) ->
 }
 
 #[tokio::test]
-async fn calls_of_grpc_go_by_method_and_metadata_and_end_with_a_status_that_clients_understand() {
+async fn grpc_is_routed_by_method_and_metadata_and_returns_a_valid_status() {
     let site = Site::start().await;
     let _pods = [grpc_pod(&site, "gold").await, grpc_pod(&site, "free").await];
     web_gateway(&site).await;
@@ -58,7 +60,7 @@ async fn calls_of_grpc_go_by_method_and_metadata_and_end_with_a_status_that_clie
     eventually("the route", attempt).await;
     for (service, tier, expect) in [
         ("gold", "gold", Code::Ok),
-        // The pod says this one, and the node the others.
+        // This status comes from the pod; the following ones come from the proxy.
         ("free", "gold", Code::NotFound),
         ("gold", "gone", Code::Unavailable),
         ("gold", "other", Code::Unimplemented),
@@ -81,16 +83,16 @@ async fn a_stream_of_grpc_passes_message_by_message_and_outlives_its_rule() {
     let watch = async || client.watch(HealthCheckRequest { service: "old".into() }).await.ok();
     let mut stream = eventually("a stream", watch).await.into_inner();
     let mut next = async || {
-        let message = tokio::time::timeout(PATIENCE, stream.message()).await.unwrap();
+        let message = tokio::time::timeout(WAIT_TIMEOUT, stream.message()).await.unwrap();
         message.unwrap().map(|message| message.status())
     };
-    assert_eq!(next().await, Some(Told::Serving));
+    assert_eq!(next().await, Some(WireStatus::Serving));
 
     site.route::<GRPCRoute>("web", json!([{"backendRefs": to("new")}])).await;
     eventually("the new pod", async || (check(&mut client, "new", "any").await == Code::Ok).then_some(()))
         .await;
     old.set_service_status("old", ServingStatus::NotServing).await;
-    assert_eq!(next().await, Some(Told::NotServing));
+    assert_eq!(next().await, Some(WireStatus::NotServing));
     old.clear_service_status("old").await;
     assert_eq!(next().await, None, "it ends with the pod's trailers");
 }
@@ -112,7 +114,7 @@ async fn a_client_of_http2_in_plain_text_reaches_pods_of_both_versions() {
     let (mut sender, connection) =
         hyper::client::conn::http2::handshake(TokioExecutor::new(), stream).await.unwrap();
     tokio::spawn(connection);
-    // It is larger than the first window of HTTP/2.
+    // Larger than the initial HTTP/2 window.
     let body = Bytes::from(vec![0; 200_000]);
     for (name, version) in [("h2c", "HTTP/2.0"), ("web", "HTTP/1.1")] {
         let request = http::Request::post(format!("http://a.io/{name}")).body(Full::new(body.clone()));
@@ -125,7 +127,7 @@ async fn a_client_of_http2_in_plain_text_reaches_pods_of_both_versions() {
     }
 }
 
-/// The port of a pod that sends each message of a WebSocket back.
+/// Starts a WebSocket echo server and returns its port.
 async fn websocket_pod() -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -167,7 +169,7 @@ async fn a_websocket_passes_an_http_route_outlives_it_and_closes_in_order() {
         (Message::Close(None), Message::Close(None)),
     ] {
         socket.send(sent).await.unwrap();
-        let got = tokio::time::timeout(PATIENCE, socket.next()).await.unwrap();
+        let got = tokio::time::timeout(WAIT_TIMEOUT, socket.next()).await.unwrap();
         assert_eq!(got.unwrap().unwrap(), expect);
     }
 }

@@ -6,7 +6,7 @@ use tokio::net::UdpSocket;
 use super::*;
 
 #[tokio::test]
-async fn one_port_passes_tls_through_ends_it_and_serves_https() {
+async fn one_port_serves_tls_passthrough_termination_and_https() {
     let (site, [of_node, of_pod]) = (Site::start().await, ["node", "pod"].map(Authority::new));
     let secure = Pod::start(Some(of_pod.issue(&["pass.io"]).acceptor(None))).await;
     site.service("secure", &[secure.port]).await;
@@ -64,7 +64,7 @@ async fn a_connection_of_tcp_stays_with_its_pod_when_the_route_changes() {
     assert_eq!(connection.send(get("a.io/"), "").await.unwrap().pod["pod"], old.port);
 }
 
-/// A pod that answers each datagram with its own name and what it got.
+/// Starts a pod that echoes each datagram, prefixed with its name.
 async fn udp_pod(name: u8) -> u16 {
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let port = socket.local_addr().unwrap().port();
@@ -87,7 +87,7 @@ async fn datagrams_come_back_to_their_client_and_follow_a_new_pod() {
     for pod in [1, 2] {
         site.service("dns", &[udp_pod(pod).await]).await;
         for (number, client) in (0u8..).zip(&clients) {
-            // Connected, it takes answers only from the address that it wrote to.
+            // A connected socket only accepts responses from the address that it sent to.
             client.connect(site.at(PLAIN)).await.unwrap();
             let attempt = async || {
                 let mut answer = [0; 2];

@@ -13,7 +13,7 @@ fn authorities(name: &str) -> Value {
     json!({"caCertificateRefs": [{"group": "", "kind": "ConfigMap", "name": name}]})
 }
 
-/// A connection for a server name, once that is served with a certificate of the CA.
+/// Retries until `name` is served with a certificate from the CA, and returns the connection.
 async fn connected(site: &Site, authority: &Authority, name: &str, own: Option<&Issued>) -> Connection {
     let attempt = async || {
         let mut connection = authority.http2(site.at(SECURE), name, own).await?;
@@ -23,7 +23,7 @@ async fn connected(site: &Site, authority: &Authority, name: &str, own: Option<&
 }
 
 #[tokio::test]
-async fn the_certificate_of_an_ingress_changes_while_clients_ask() {
+async fn an_ingress_certificate_rotates_under_traffic() {
     let site = Site::with_ingress(&[]).await;
     site.until("a.io/", 200).await;
     let mut connections = Vec::new();
@@ -48,7 +48,7 @@ async fn a_listener_moves_to_another_secret_and_route_without_failing_a_request(
     let mut connection = connected(&site, &old, "a.io", None).await;
     site.gateway(json!([https("web", None, &["new"])]), Value::Null).await;
     site.route::<HTTPRoute>("web", json!([{"backendRefs": to("other")}])).await;
-    let deadline = tokio::time::Instant::now() + PATIENCE;
+    let deadline = tokio::time::Instant::now() + WAIT_TIMEOUT;
     while other.seen.lock().is_empty() || new.connect(site.at(SECURE), "a.io", None).await.is_none() {
         assert_eq!(connection.code("a.io/").await, Some(200));
         assert!(tokio::time::Instant::now() < deadline);
@@ -81,7 +81,7 @@ async fn a_request_for_another_listener_than_its_connection_is_misdirected() {
 }
 
 #[tokio::test]
-async fn clients_need_a_certificate_of_the_authorities_of_today() {
+async fn client_certificates_must_match_the_current_cas() {
     let (site, [servers, staff, guests]) =
         (Site::start().await, ["servers", "staff", "guests"].map(Authority::new));
     let (ann, bob) = (staff.issue(&["ann"]), guests.issue(&["bob"]));
@@ -117,7 +117,7 @@ async fn clients_need_a_certificate_of_the_authorities_of_today() {
 }
 
 #[tokio::test]
-async fn with_insecure_fallback_clients_are_asked_for_a_certificate_and_let_in_without_one() {
+async fn insecure_fallback_makes_client_certificates_optional() {
     let (site, [servers, staff, guests]) =
         (Site::start().await, ["servers", "staff", "guests"].map(Authority::new));
     let (ann, bob) = (staff.issue(&["ann"]), guests.issue(&["bob"]));
@@ -138,7 +138,7 @@ async fn with_insecure_fallback_clients_are_asked_for_a_certificate_and_let_in_w
         assert!(own.is_none_or(|own| own.was_asked_for.load(Ordering::Relaxed)));
     }
 
-    // Not even Ann has proved anything yet.
+    // No certificate was verified so far, not even Ann's valid one.
     validate("AllowValidOnly").await;
     for connection in &mut connections {
         eventually("its end", async || connection.code("a.io/").await.filter(|code| *code == 421)).await;
@@ -147,7 +147,7 @@ async fn with_insecure_fallback_clients_are_asked_for_a_certificate_and_let_in_w
 }
 
 #[tokio::test]
-async fn pods_prove_who_they_are_and_so_does_the_gateway() {
+async fn backend_tls_authenticates_both_pod_and_gateway() {
     let (site, [pods, gateways]) = (Site::start().await, ["pods", "gateways"].map(Authority::new));
     let pod = Pod::start(Some(pods.issue(&["web.io", "spiffe://ns/web"]).acceptor(Some(&gateways)))).await;
     site.service("web", &[pod.port]).await;
@@ -158,7 +158,8 @@ async fn pods_prove_who_they_are_and_so_does_the_gateway() {
     site.gateway(listeners.clone(), json!({"backend": {"clientCertificateRef": {"name": "own"}}})).await;
     site.route::<HTTPRoute>("web", json!([{"backendRefs": to("web")}])).await;
     let uri = |uri: &str| json!({"type": "URI", "uri": uri});
-    // Success and failure take turns, so that each wait is for the newest policy. A kept connection must not hide a failure.
+    // Alternate success and failure, so that each wait observes the latest policy. A pooled connection must
+    // not hide a failure.
     for (authority, hostname, names, expect) in [
         ("pods", "web.io", json!([]), 200),
         ("pods", "other.io", json!([]), 502),

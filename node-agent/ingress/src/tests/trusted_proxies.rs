@@ -4,7 +4,7 @@ use tokio::{io::AsyncWriteExt, net::TcpStream};
 
 use super::*;
 
-/// Trusts loopback, and lets only the client 192.0.2.1 into `a.io`.
+/// Sets up a site that trusts loopback as a proxy and allows only 192.0.2.1 to access `a.io`.
 async fn guarded(use_proxy_protocol: bool) -> Site {
     let site =
         Site::behind(TrustedProxies { ranges: vec!["127.0.0.0/8".parse().unwrap()], use_proxy_protocol })
@@ -36,7 +36,7 @@ async fn guards_and_pods_see_the_client_that_a_trusted_proxy_names() {
 }
 
 #[tokio::test]
-async fn the_proxy_protocol_names_the_client_whose_own_headers_are_not_believed() {
+async fn the_proxy_protocol_identifies_the_client_and_its_headers_are_untrusted() {
     let site = guarded(true).await;
     let ask = async |header: &str| {
         let mut stream = TcpStream::connect(site.at(PLAIN)).await.ok()?;

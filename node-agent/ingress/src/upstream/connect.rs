@@ -1,4 +1,4 @@
-//! New connections to pods, with TLS where their backend asks for it.
+//! Opens connections to pods, using TLS if the backend requires it.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -6,7 +6,7 @@ use http_client::{Stream, tls::Trust};
 use nix::sys::socket::SockType;
 use routes::{
     backends::Target,
-    behaviour::Behaviour,
+    behavior::Behavior,
     port::Listener,
     tls::{BackendTls, Identity},
 };
@@ -17,32 +17,32 @@ use tokio_rustls::TlsConnector;
 
 use super::{Destinations, Error, verify::verify};
 
-/// How the pods of a backend are connected to.
+/// The settings for connecting to a backend's pods.
 #[derive(Clone, Copy)]
 pub struct Dialer<'a> {
-    /// Where connections may go.
+    /// The allowed destinations.
     pub destinations: &'a Destinations,
     /// The backend.
     pub target: &'a Target,
-    /// Presented to pods that ask for one.
+    /// The client certificate, presented if the pod requests one.
     pub certificate: Option<&'a Identity>,
-    /// Includes the handshake of TLS.
+    /// The connect timeout, including the TLS handshake.
     pub timeout: Duration,
 }
 
 impl<'a> Dialer<'a> {
-    /// For what came in by a listener.
+    /// Creates a dialer for traffic received on `listener`.
     pub fn new(
         destinations: &'a Destinations,
         target: &'a Target,
         listener: &'a Listener,
-        behaviour: &Behaviour,
+        behavior: &Behavior,
     ) -> Self {
         Self {
             destinations,
             target,
             certificate: listener.client_certificate.as_ref(),
-            timeout: behaviour.timeouts.connect,
+            timeout: behavior.timeouts.connect,
         }
     }
 
@@ -59,7 +59,7 @@ impl<'a> Dialer<'a> {
         };
         let stream = tokio::time::timeout(self.timeout, connect).await;
         stream
-            .map_err(|_| Error::Connect("no connection in time".into()))?
+            .map_err(|_| Error::Connect("connection timed out".into()))?
             .map_err(|why| Error::Connect(why.to_string()))
     }
 

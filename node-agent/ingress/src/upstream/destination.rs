@@ -1,6 +1,8 @@
-//! Where the proxy may connect. Every socket towards a backend is made here, for an address and never for a name.
+//! Restricts the proxy's destinations. All backend sockets are created here, always for a resolved IP
+//! address.
 //!
-//! Whoever writes an Ingress, a Service or a slice chooses addresses, and must not reach what only the node can.
+//! Users who write an Ingress, Service or EndpointSlice control its addresses, and must not gain access to
+//! destinations that only the node can reach.
 
 use std::{
     collections::BTreeSet,
@@ -21,11 +23,12 @@ use tokio::time::Instant;
 
 use crate::limits;
 
-/// `SO_PRIORITY` of the sockets that network policies see as the ingress controller's. It is the one property of a packet
-/// that nftables can read and a process without privileges can set. Queues treat 4 as they do the usual 0.
+/// The `SO_PRIORITY` that identifies ingress controller traffic to network policies. It is the only packet
+/// property that nftables can match and an unprivileged process can set. Queuing disciplines treat 4 like the
+/// default 0.
 pub const IDENTITY_PRIORITY: u8 = 4;
 
-/// Metadata services that are not link-local: of Alibaba, Azure, Oracle, AWS and Google.
+/// Cloud metadata addresses outside the link-local range: Alibaba, Azure, Oracle, AWS and Google.
 const METADATA: [IpAddr; 5] = [
     IpAddr::V4(Ipv4Addr::new(100, 100, 100, 200)),
     IpAddr::V4(Ipv4Addr::new(168, 63, 129, 16)),
@@ -34,23 +37,23 @@ const METADATA: [IpAddr; 5] = [
     IpAddr::V6(Ipv6Addr::new(0xfd20, 0xce, 0, 0, 0, 0, 0, 0x254)),
 ];
 
-/// Which addresses and ports are the cluster's own.
+/// The addresses and ports that belong to the cluster.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Topology {
     /// Addresses of all nodes.
     pub nodes: BTreeSet<IpAddr>,
     pub pod_cidrs: Vec<IpNet>,
     pub service_cidrs: Vec<IpNet>,
-    /// For plain requests and for TLS.
+    /// The HTTP and HTTPS ports.
     pub ingress_ports: [u16; 2],
-    /// What the node listens on besides the usual ports of nodes.
+    /// Ports that this node uses in addition to the well-known ports of node components.
     pub reserved_ports: Vec<u16>,
-    /// Ports on nodes that the administrator opened to EndpointSlices.
+    /// Ports on node addresses that the administrator allows EndpointSlices to target.
     #[serde(default)]
     pub backend_ports: BTreeSet<u16>,
 }
 
-/// Makes sockets for the destinations that are allowed. Cheap to clone.
+/// Creates sockets for allowed destinations. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct Destinations(Arc<State>);
 
@@ -62,7 +65,7 @@ struct State {
 }
 
 impl Destinations {
-    /// For new connections.
+    /// Updates the topology. Only new connections are affected.
     pub fn set(&self, topology: Topology) {
         self.0.topology.store(Arc::new(topology));
     }
@@ -76,7 +79,7 @@ impl Destinations {
         Ok(())
     }
 
-    /// A socket that does not block, to be connected to `to`; or why that is not allowed.
+    /// Creates a non-blocking socket for connecting to `to`. Fails if the destination is not allowed.
     pub fn socket(&self, to: SocketAddr, origin: Origin, kind: SockType) -> io::Result<OwnedFd> {
         self.check(to, origin)?;
         let family = if to.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
@@ -86,7 +89,9 @@ impl Destinations {
             setsockopt(&socket, sockopt::RcvBuf, &(limits::POD_RECEIVE_BUFFER_BYTES / 2))?;
             crate::capacity::limit_unsent(&socket);
         }
-        // A policy that admits the proxy means the routes of its own namespace, not those of whoever names its pods.
+        // Mark the socket as ingress traffic only for pods in the route's namespace, or in a namespace that
+        // granted access. Otherwise a NetworkPolicy that allows the proxy would also admit other namespaces'
+        // routes to its pods.
         if origin == Origin::Pods {
             setsockopt(&socket, sockopt::Priority, &i32::from(IDENTITY_PRIORITY))?;
         }
@@ -120,7 +125,7 @@ impl Topology {
             || traffic_claims::reserved("TCP", port.into()).is_some()
                 && !traffic_claims::NODE_PORTS.contains(&port.into());
         let is_open_on_nodes = match origin {
-            // They are on the host's network.
+            // Pods with a node address use the host network.
             Origin::Pods | Origin::ForeignPods => true,
             // `https://$host/oauth2/auth` leads back to a proxy.
             Origin::AuthenticationUrl => self.ingress_ports.contains(&port),
@@ -130,7 +135,7 @@ impl Topology {
         if is_special(address) {
             denied("a loopback, link-local, multicast or metadata address")
         } else if is_in(&self.service_cidrs) || is_named && is_in(&self.pod_cidrs) {
-            denied("in the cluster, and reached only by its Service")
+            denied("a cluster-internal address, which must be referenced through its Service")
         } else if is_node && !is_open_on_nodes && !is_reserved && !is_named {
             denied(&format!(
                 "on a node; an administrator can add {port} to {NODE_BACKEND_PORTS} in the ConfigMap {}/{}",
@@ -138,8 +143,8 @@ impl Topology {
                 traffic_claims::NAME
             ))
         } else if is_node && !is_open_on_nodes || is_reserved && (is_node || is_named) {
-            // A name may also lead to a server, which is no node.
-            denied("a service of a node")
+            // A name may also resolve to a control plane server that is not a Node.
+            denied("a protected port on a node")
         } else {
             Ok(())
         }
@@ -150,7 +155,7 @@ fn is_special(address: IpAddr) -> bool {
     let by_family = match address {
         IpAddr::V4(v4) => v4.is_link_local() || v4.is_broadcast() || v4.octets()[0] == 0,
         IpAddr::V6(v6) => match v6.segments() {
-            // NAT64 leads to the address in the last four bytes (RFC 6052).
+            // NAT64 translates to the IPv4 address in the last four bytes (RFC 6052).
             [0x64, 0xff9b, ..] => is_special(Ipv4Addr::from(v6.to_bits() as u32).into()),
             _ => v6.is_unicast_link_local() || v6.is_unspecified(),
         },
@@ -171,7 +176,7 @@ mod tests {
     ];
 
     #[test]
-    fn what_only_a_node_reaches_is_refused() {
+    fn node_only_destinations_are_refused() {
         let topology = Topology {
             nodes: ["192.0.2.1".parse().unwrap()].into(),
             pod_cidrs: vec!["10.244.0.0/16".parse().unwrap()],
@@ -180,7 +185,7 @@ mod tests {
             reserved_ports: vec![10251],
             backend_ports: [8080, 10250].into(),
         };
-        // One letter for each of the origins that may connect.
+        // Each letter stands for an origin that is allowed to connect.
         for (to, expect) in [
             ("198.51.100.1:80", "PFAEU"),
             ("[64:ff9b::198.51.100.1]:80", "PFAEU"),

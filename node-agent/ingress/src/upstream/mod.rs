@@ -1,6 +1,7 @@
 //! The upstream connection pool.
 //!
-//! Connections to pods, which are used again. One HTTP/1.1 connection has one request at a time, one of HTTP/2 many.
+//! Connections to pods are reused. An HTTP/1.1 connection carries one request at a time; HTTP/2 connections
+//! are multiplexed.
 
 mod connect;
 mod destination;
@@ -34,27 +35,28 @@ pub use self::{
 };
 use crate::{limits, request_body::RequestBody};
 
-/// Why a pod did not answer.
+/// An error from sending a request to a pod.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// There is no connection to it. Nothing was sent, another may be asked.
+    /// Connecting failed. Nothing was sent, so another pod can be tried.
     #[error("connecting: {0}")]
     Connect(String),
-    /// The connection broke while it had the request.
+    /// The connection failed during the request.
     #[error("{0}")]
     Broken(#[source] hyper::Error),
-    /// The body of the request was longer than its rule allows.
+    /// The request body exceeded the rule's limit.
     #[error("the body is too long")]
     TooLong,
-    /// It took too long.
-    #[error("no answer in time")]
+    /// The request timed out.
+    #[error("the request timed out")]
     Timeout,
 }
 
-/// An error, with the request if the pod has seen nothing of it.
+/// An error, together with the request if none of it was sent.
 pub type Failed = (Error, Option<Box<Request<RequestBody>>>);
 
-/// Connections with the same key can stand in for each other: they lead to one pod, and both ends proved the same.
+/// The pool key. Connections with equal keys are interchangeable: they have the same pod and the same TLS
+/// identities.
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Peer {
     address: SocketAddr,
@@ -69,7 +71,7 @@ struct Idle {
     since: Instant,
 }
 
-/// The connections that are not in use. Cheap to clone.
+/// A pool of reusable backend connections. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct Pool(Arc<Connections>);
 
@@ -80,13 +82,14 @@ struct Connections {
 }
 
 impl Pool {
-    /// Sends a request to a pod. It has a `Host` and a path, or is one that came back.
+    /// Sends a request to a pod. The request must have a `Host` header and a path, or have been returned by a
+    /// failed attempt.
     pub async fn send(
         &self,
         to: SocketAddr,
         by: Dialer<'_>,
         mut request: Request<RequestBody>,
-    ) -> Result<Response<Answer>, Failed> {
+    ) -> Result<Response<BackendBody>, Failed> {
         let tls = by.target.tls.as_ref().map(|tls| Arc::clone(&tls.version));
         let certificate = by.certificate.filter(|_| tls.is_some()).map(|own| Arc::clone(&own.version));
         let peer = Peer { address: to, origin: by.target.backend.origin, tls, certificate };
@@ -104,7 +107,7 @@ impl Pool {
         to: Peer,
         by: Dialer<'_>,
         mut request: Request<RequestBody>,
-    ) -> Result<Response<Answer>, Failed> {
+    ) -> Result<Response<BackendBody>, Failed> {
         loop {
             let kept = self.take(&to);
             let is_new = kept.is_none();
@@ -115,22 +118,23 @@ impl Pool {
                     Err(why) => return Err((why, Some(request.into()))),
                 },
             };
-            // A connection that was given back is ready as soon as its last answer is over, or it has ended.
+            // A pooled connection becomes ready when its previous response completes, or fails if it was
+            // closed.
             if sender.ready().await.is_err() && !is_new {
                 continue;
             }
             match sender.try_send_request(request).await {
-                Ok(answer) => {
-                    let is_changed = answer.status() == StatusCode::SWITCHING_PROTOCOLS;
-                    let home = (!is_changed).then(|| (self.clone(), to, sender));
-                    let mut answer = answer.map(|body| Answer { body, home });
-                    if answer.body().body.is_end_stream() {
-                        answer.body_mut().go_home();
+                Ok(response) => {
+                    let is_changed = response.status() == StatusCode::SWITCHING_PROTOCOLS;
+                    let pooled = (!is_changed).then(|| (self.clone(), to, sender));
+                    let mut response = response.map(|body| BackendBody { body, pooled });
+                    if response.body().body.is_end_stream() {
+                        response.body_mut().return_to_pool();
                     }
-                    return Ok(answer);
+                    return Ok(response);
                 }
                 Err(mut failed) => match failed.take_message() {
-                    // The pod closed the connection at the same moment. It saw nothing of the request.
+                    // The pod closed the pooled connection before the request was sent.
                     Some(back) if !is_new => request = back,
                     back => return Err((Error::Broken(failed.into_error()), back.map(Box::new))),
                 },
@@ -143,7 +147,7 @@ impl Pool {
         to: Peer,
         by: Dialer<'_>,
         request: Request<RequestBody>,
-    ) -> Result<Response<Answer>, Failed> {
+    ) -> Result<Response<BackendBody>, Failed> {
         let known = self.0.shared.lock().get(&to).filter(|sender| !sender.is_closed()).cloned();
         let mut sender = match known {
             Some(sender) => sender,
@@ -156,7 +160,7 @@ impl Pool {
             },
         };
         match sender.try_send_request(request).await {
-            Ok(answer) => Ok(answer.map(|body| Answer { body, home: None })),
+            Ok(response) => Ok(response.map(|body| BackendBody { body, pooled: None })),
             Err(mut failed) => {
                 let back = failed.take_message().map(Box::new);
                 Err((Error::Broken(failed.into_error()), back))
@@ -167,7 +171,7 @@ impl Pool {
     fn take(&self, to: &Peer) -> Option<http1::SendRequest<RequestBody>> {
         let mut idle = self.0.idle.lock();
         let kept = idle.get_mut(to)?;
-        // The one that was used last: the others grow old and go.
+        // Reuse the most recent connection, so that surplus connections expire.
         while let Some(last) = kept.pop() {
             if !last.sender.is_closed() && last.since.elapsed() < limits::IDLE_TIMEOUT {
                 return Some(last.sender);
@@ -177,7 +181,7 @@ impl Pool {
         None
     }
 
-    /// Forgets connections that nobody has used for long.
+    /// Evicts closed and expired connections.
     pub fn sweep(&self) {
         self.0.idle.lock().retain(|_, kept| {
             kept.retain(|one| !one.sender.is_closed() && one.since.elapsed() < limits::IDLE_TIMEOUT);
@@ -187,7 +191,7 @@ impl Pool {
     }
 }
 
-/// HTTP/2 has scheme and host in the URI.
+/// Moves the `Host` header into the URI, where HTTP/2 expects the scheme and authority.
 fn move_host_to_uri(request: &mut Request<RequestBody>, is_secure: bool) {
     *request.version_mut() = Version::HTTP_2;
     let Some(host) = request.headers_mut().remove(header::HOST) else { return };
@@ -206,7 +210,7 @@ async fn connect(to: SocketAddr, by: Dialer<'_>) -> Result<http1::SendRequest<Re
     let (sender, connection) = builder.handshake(stream).await.map_err(Error::Broken)?;
     tokio::spawn(async move {
         if let Err(why) = connection.with_upgrades().await {
-            tracing::debug!(%to, %why, "a connection to a pod broke");
+            tracing::debug!(%to, %why, "backend connection failed");
         }
     });
     Ok(sender)
@@ -224,21 +228,22 @@ async fn connect_shared(to: SocketAddr, by: Dialer<'_>) -> Result<http2::SendReq
         .map_err(Error::Broken)?;
     tokio::spawn(async move {
         if let Err(why) = connection.await {
-            tracing::debug!(%to, %why, "a connection to a pod broke");
+            tracing::debug!(%to, %why, "backend connection failed");
         }
     });
     Ok(sender)
 }
 
-/// The body of an answer. At its end the connection goes back to the others; dropped before, it is closed.
-pub struct Answer {
+/// A backend response body. Reading it to the end returns the connection to the pool; dropping it earlier
+/// closes the connection.
+pub struct BackendBody {
     body: Incoming,
-    home: Option<(Pool, Peer, http1::SendRequest<RequestBody>)>,
+    pooled: Option<(Pool, Peer, http1::SendRequest<RequestBody>)>,
 }
 
-impl Answer {
-    fn go_home(&mut self) {
-        let Some((pool, to, sender)) = self.home.take() else { return };
+impl BackendBody {
+    fn return_to_pool(&mut self) {
+        let Some((pool, to, sender)) = self.pooled.take() else { return };
         let mut idle = pool.0.idle.lock();
         let kept = idle.entry(to).or_default();
         if kept.len() < limits::IDLE_PER_POD_MAX {
@@ -247,7 +252,7 @@ impl Answer {
     }
 }
 
-impl Body for Answer {
+impl Body for BackendBody {
     type Data = Bytes;
     type Error = hyper::Error;
 
@@ -257,17 +262,17 @@ impl Body for Answer {
     ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
         let frame = Pin::new(&mut self.body).poll_frame(context);
         match &frame {
-            Poll::Ready(None) => self.go_home(),
-            Poll::Ready(Some(Ok(_))) if self.body.is_end_stream() => self.go_home(),
-            Poll::Ready(Some(Err(_))) => self.home = None,
+            Poll::Ready(None) => self.return_to_pool(),
+            Poll::Ready(Some(Ok(_))) if self.body.is_end_stream() => self.return_to_pool(),
+            Poll::Ready(Some(Err(_))) => self.pooled = None,
             _ => {}
         }
         frame
     }
 
     fn is_end_stream(&self) -> bool {
-        // With a connection to give back the end has to be asked for.
-        self.home.is_none() && self.body.is_end_stream()
+        // Force a final poll, so that the connection is returned to the pool.
+        self.pooled.is_none() && self.body.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {

@@ -1,5 +1,5 @@
-//! Names outside the cluster. The machine's resolver takes a thread for each question, so a name is asked for once at a
-//! time, and its answer is kept.
+//! Resolves external DNS names. The system resolver blocks a thread per query, so concurrent lookups of a
+//! name are merged and results are cached.
 
 use std::{
     collections::HashMap,
@@ -16,21 +16,21 @@ use tokio::{
 
 use crate::limits;
 
-/// Nothing until the resolver has answered; then the addresses, and until when they count.
+/// The resolved addresses and their expiry time; `None` while the lookup is pending.
 type Lookup = watch::Receiver<Option<(Vec<IpAddr>, Instant)>>;
 
-/// Resolves names.
+/// A caching DNS resolver.
 #[derive(Default)]
 pub struct Resolver(Mutex<HashMap<String, Namespace>>);
 
-/// Namespaces share no lookups, so that none waits behind the slow names of another.
+/// Per-namespace resolver state, so that slow names in one namespace cannot delay another.
 struct Namespace {
     lookups: HashMap<String, Lookup>,
     threads: Arc<Semaphore>,
 }
 
 impl Resolver {
-    /// A backend with the addresses of a name; with none if they are not known in time.
+    /// Resolves `name` into a backend, which has no addresses if the lookup fails or times out.
     pub async fn backend(&self, namespace: &str, name: &str, port: u16, origin: Origin) -> Arc<Backend> {
         let mut lookup = self.lookup(namespace, name, resolve);
         _ = tokio::time::timeout(limits::RESOLVE_TIMEOUT, lookup.wait_for(Option::is_some)).await;
@@ -40,7 +40,7 @@ impl Resolver {
         Arc::new(backend.with_origin(origin))
     }
 
-    /// Forgets old answers. Names come from objects only, which bounds their number.
+    /// Evicts expired entries. Names come only from API objects, which bounds the cache size.
     pub fn sweep(&self) {
         self.0.lock().retain(|_, namespace| {
             namespace.lookups.retain(|_, lookup| is_current(lookup));
@@ -63,7 +63,7 @@ impl Resolver {
         if let Some(lookup) = known.get(name).filter(|lookup| is_current(lookup)) {
             return lookup.clone();
         }
-        let (answer, lookup) = watch::channel(None);
+        let (sender, lookup) = watch::channel(None);
         known.insert(name.to_owned(), lookup.clone());
         let (name, threads) = (name.to_owned(), Arc::clone(threads));
         tokio::spawn(async move {
@@ -73,7 +73,7 @@ impl Resolver {
             };
             let age_max =
                 if found.is_empty() { limits::UNRESOLVED_AGE_MAX } else { limits::RESOLVED_AGE_MAX };
-            answer.send_replace(Some((found, Instant::now() + age_max)));
+            sender.send_replace(Some((found, Instant::now() + age_max)));
         });
         lookup
     }
@@ -88,8 +88,8 @@ fn is_current(lookup: &Lookup) -> bool {
     lookup.borrow().as_ref().is_none_or(|(_, until)| Instant::now() < *until)
 }
 
-/// The resolver also names addresses that the machine has no route to, and puts them last (RFC 6724). Taking turns with
-/// those would use up the tries of a request.
+/// Keeps only the preferred IP family. The resolver also returns unroutable addresses, sorted last (RFC
+/// 6724), and rotating through them would waste a request's attempts.
 fn of_first_family(mut addresses: Vec<IpAddr>) -> Vec<IpAddr> {
     let is_ipv4 = addresses.first().is_some_and(IpAddr::is_ipv4);
     addresses.retain(|address| address.is_ipv4() == is_ipv4);
@@ -103,7 +103,7 @@ mod tests {
     #[tokio::test]
     async fn slow_names_take_only_the_threads_of_their_namespace() {
         let (resolver, mut releases) = (Resolver::default(), Vec::new());
-        // More than the runtime has threads.
+        // More lookups than the runtime has blocking threads.
         for number in 0..600 {
             let (release, released) = std::sync::mpsc::channel::<()>();
             releases.push(release);

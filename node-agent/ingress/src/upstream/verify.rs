@@ -1,4 +1,4 @@
-//! Checks the certificate of a pod. rustls' own verifier cannot look for another name than the one sent as SNI.
+//! Verifies a pod's certificate. The rustls verifier can only check the name sent as SNI.
 
 use std::sync::LazyLock;
 
@@ -8,12 +8,12 @@ use rustls::{CertificateError, Error, RootCertStore};
 use rustls_pki_types::{CertificateDer, ServerName};
 use x509_parser::extensions::GeneralName;
 
-/// The CAs that the machine trusts, read when a backend first needs them.
+/// The system's root CAs, loaded on first use.
 static SYSTEM: LazyLock<RootCertStore> = LazyLock::new(system_roots);
 
 pub(super) fn verify(tls: &BackendTls, presented: &Presented<'_>) -> Result<(), Error> {
     let roots: &RootCertStore = match &tls.trust {
-        Trust::Anybody => return Ok(()),
+        Trust::Insecure => return Ok(()),
         Trust::System => &SYSTEM,
         Trust::Authorities(roots) => roots,
     };

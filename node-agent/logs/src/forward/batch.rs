@@ -1,4 +1,5 @@
-//! The next lines to send. Pods take turns, so that one with a long backlog does not delay the others.
+//! Builds batches of lines to forward. Pods are served round-robin so that a long backlog does not delay
+//! other pods.
 
 use std::{
     io,
@@ -17,7 +18,7 @@ use crate::{
     segment::Name,
 };
 
-/// The run of a container that wrote lines.
+/// The container instance that wrote a line.
 #[derive(Debug, Default)]
 pub struct Origin {
     pub pod: Identity,
@@ -25,35 +26,35 @@ pub struct Origin {
     pub restart: u32,
 }
 
-/// A line on its way.
+/// A log line to forward.
 #[derive(Clone, Debug, Default)]
 pub struct Entry {
     pub origin: Arc<Origin>,
     pub time: Timestamp,
-    /// The same each time that the line is sent.
+    /// The line's ID, which is stable across retries.
     pub id: String,
     pub stream: &'static str,
     pub text: String,
 }
 
-/// The lines of one request.
+/// The log lines sent in one request.
 #[derive(Default)]
 pub struct Batch {
     pub entries: Vec<Entry>,
-    /// The positions after these lines: the pod, its file and the offset.
+    /// The positions to record after delivery, as (pod, file, offset).
     pub ends: Vec<(String, Name, u64)>,
-    /// Whether lines were left out.
+    /// Whether more lines are pending.
     pub has_more: bool,
 }
 
-/// What one pod may still add to a batch.
+/// A pod's remaining quota in a batch.
 struct Share {
     lines: usize,
     bytes: usize,
 }
 
 impl Batch {
-    /// Begins with the pod after `turn`. Blocks.
+    /// Reads the next batch, starting with the pod after `turn`. Performs blocking I/O.
     pub fn read(archive: &Archive, protocol: Protocol, turn: &str, now: Timestamp) -> Self {
         archive.keep_all("");
         let waiting = waiting(archive, protocol, turn);
@@ -80,7 +81,7 @@ impl Batch {
                     batch.add(reader, &Arc::new(origin), &name.id(&pod), &mut share, &mut end)
                 });
                 if let Err(error) = read {
-                    warn!(pod, %name, %error, "a log cannot be forwarded");
+                    warn!(pod, %name, %error, "cannot forward log file");
                     let kind = error.kind();
                     if matches!(
                         kind,
@@ -95,7 +96,7 @@ impl Batch {
                     batch.ends.push((pod.clone(), name, end));
                 }
             }
-            // A long line exceeds the share of its pod.
+            // A single long line can exceed its pod's quota, so check the total too.
             if bytes >= limits::BATCH_BYTES_MAX {
                 batch.has_more = true;
                 break;
@@ -105,7 +106,7 @@ impl Batch {
         batch
     }
 
-    /// Adds lines of a file, and moves `end` behind them.
+    /// Adds lines from a file and advances `end` past them.
     fn add(
         &mut self,
         mut reader: Reader,
@@ -130,9 +131,9 @@ impl Batch {
     }
 }
 
-/// The next pods that have unsent files, each with the oldest of those.
+/// Returns the next pods in round-robin order that have unsent lines, each with its oldest unsent files.
 fn waiting(archive: &Archive, protocol: Protocol, turn: &str) -> Vec<(String, Vec<(Name, Segment)>)> {
-    archive.look(|pods| {
+    archive.with_index(|pods| {
         let later = pods.iter().filter(|(pod, _)| pod.as_str() > turn);
         let in_turn = later.chain(pods.iter().take_while(|(pod, _)| pod.as_str() <= turn));
         let with_files = in_turn.filter_map(|(pod, known)| {

@@ -1,7 +1,8 @@
 //! The bulk API of Elasticsearch and OpenSearch.
 //!
-//! Each line is created under its id, so one that is sent twice is stored once. Labels are a list of `key=value`: as fields, `app` and
-//! `app.kubernetes.io/name` would conflict, and one tenant could use up the fields of the index.
+//! Each line is created with its own ID, which makes retries idempotent. Labels are a list of `key=value`
+//! strings: as fields, `app` and `app.kubernetes.io/name` would conflict, and one tenant could exhaust the
+//! index's field limit.
 
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -12,11 +13,11 @@ use super::{
 };
 use crate::limits;
 
-/// The line is there already.
+/// The status for a line that is already stored.
 const CONFLICT: u16 = 409;
 
 #[derive(Deserialize)]
-struct Answer {
+struct BulkResponse {
     items: Vec<Item>,
 }
 
@@ -56,15 +57,15 @@ pub fn request(node: &str, entries: &[Entry]) -> Vec<u8> {
     body.into_bytes()
 }
 
-/// `None` unless the answer says something about each line.
+/// Parses a bulk response. Returns `None` unless it has one result per line.
 pub fn reply(body: &[u8], lines: usize) -> Option<Reply> {
-    let items = serde_json::from_slice::<Answer>(body).ok()?.items;
+    let items = serde_json::from_slice::<BulkResponse>(body).ok()?.items;
     let verdict = |item: &Item| {
-        if item.create.status == CONFLICT { Verdict::Taken } else { Verdict::of(item.create.status) }
+        if item.create.status == CONFLICT { Verdict::Accepted } else { Verdict::of(item.create.status) }
     };
-    let failed = items.iter().find(|item| verdict(item) != Verdict::Taken);
+    let failed = items.iter().find(|item| verdict(item) != Verdict::Accepted);
     let why = failed.map(|item| item.create.error.to_string()).unwrap_or_default();
-    let why: String = why.chars().take(limits::COMPLAINT_CHARS_MAX).collect();
+    let why: String = why.chars().take(limits::ERROR_CHARS_MAX).collect();
     (items.len() == lines).then(|| Reply::Itemized(items.iter().map(verdict).collect(), why))
 }
 
@@ -76,7 +77,7 @@ mod tests {
     fn each_line_has_its_own_verdict() {
         let items = [201, 409, 400, 429].map(|status| json!({"create": {"status": status, "error": status}}));
         let body = json!({"items": items}).to_string();
-        let verdicts = vec![Verdict::Taken, Verdict::Taken, Verdict::Refused, Verdict::Unavailable];
+        let verdicts = vec![Verdict::Accepted, Verdict::Accepted, Verdict::Refused, Verdict::Unavailable];
         assert_eq!(reply(body.as_bytes(), 4), Some(Reply::Itemized(verdicts, "400".into())));
         assert_eq!(reply(body.as_bytes(), 5), None);
         assert_eq!(reply(b"<html>", 0), None);

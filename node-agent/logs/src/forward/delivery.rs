@@ -1,7 +1,9 @@
-//! Tells an outage, which is waited out, from lines that will never be taken, which are dropped.
+//! Delivers batches, retrying during outages and dropping lines that are permanently rejected.
 //!
-//! The status alone does not say which it is: a closed index is a 400 for every line, and one bad line may cause a 500. So after a
-//! refusal the receiver is sent a harmless notice. If it takes that, the fault is in the batch, which is halved until the lines are found.
+//! The HTTP status alone cannot distinguish a failing receiver from a bad line: a closed index returns 400
+//! for every line, and one bad line may cause a 500. After a rejection, a harmless log entry is therefore
+//! sent as a probe. If the receiver accepts the probe, the batch is at fault and is bisected to find the bad
+//! lines.
 
 use std::sync::{
     Arc,
@@ -17,23 +19,23 @@ use crate::limits;
 
 const NOTICE: &str = "kontiki: the receiver has refused log lines of this node";
 
-/// What became of a line.
+/// The delivery result for a line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    Taken,
-    /// The receiver finds fault with it.
+    Accepted,
+    /// The receiver rejected the line as invalid.
     Refused,
-    /// The receiver failed over it.
+    /// The receiver returned an internal error.
     Crashed,
-    /// The receiver is away, busy, or does not let us in.
+    /// The receiver is unreachable or overloaded, or denied access.
     Unavailable,
 }
 
 impl Verdict {
-    /// What an HTTP status means.
+    /// Classifies an HTTP status code.
     pub fn of(status: u16) -> Self {
         match status {
-            200..300 => Self::Taken,
+            200..300 => Self::Accepted,
             400 | 413 | 422 => Self::Refused,
             500 => Self::Crashed,
             _ => Self::Unavailable,
@@ -41,18 +43,18 @@ impl Verdict {
     }
 }
 
-/// What became of a request.
+/// The delivery result for a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
-    /// It was taken, but for so many lines, which must not be sent again.
-    Taken { rejected: u64 },
-    /// It failed as a whole, and why.
+    /// The request was accepted, except for `rejected` lines, which must not be retried.
+    Accepted { rejected: u64 },
+    /// The whole request failed with this error message.
     Failed(Verdict, String),
-    /// Each line has its own verdict. With the first complaint.
+    /// Per-line results, with the first error message.
     Itemized(Vec<Verdict>, String),
 }
 
-/// Takes lines.
+/// A destination for log lines.
 #[async_trait]
 pub trait Receiver: Send + Sync {
     async fn send(&self, entries: &[Entry]) -> Reply;
@@ -70,12 +72,12 @@ pub struct Delivery<'a> {
     receiver: &'a dyn Receiver,
     counts: &'a Counts,
     node: &'a str,
-    /// Still to be sent, the next one last, each with how often it has crashed the receiver.
+    /// Stack of pending sub-batches, each with the number of internal errors it has caused.
     parts: Vec<(Vec<Entry>, u32)>,
-    /// Whether the receiver took the notice and has had no outage since.
+    /// Whether the receiver accepted the probe notice and has had no outage since.
     is_working: bool,
     outages: u32,
-    /// How many lines were dropped, and why the last one was.
+    /// The number of dropped lines, and the reason for the most recent drop.
     dropped: (u64, String),
 }
 
@@ -92,7 +94,7 @@ impl<'a> Delivery<'a> {
         }
     }
 
-    /// Ends when each line was taken or dropped.
+    /// Returns once every line has been accepted or dropped.
     pub async fn deliver(mut self, entries: Vec<Entry>) {
         self.parts.push((entries, 0));
         while let Some((part, crashes)) = self.parts.pop() {
@@ -101,12 +103,12 @@ impl<'a> Delivery<'a> {
             }
         }
         if self.outages > 0 {
-            info!("logs are forwarded again");
+            info!("log forwarding resumed");
         }
         let (lines, why) = self.dropped;
         if lines > 0 {
             self.counts.refused.fetch_add(lines, Relaxed);
-            warn!(lines, why, "log lines were dropped because the receiver refuses them");
+            warn!(lines, why, "dropped log lines rejected by the receiver");
         }
     }
 
@@ -114,13 +116,14 @@ impl<'a> Delivery<'a> {
         let lines = part.len() as u64;
         let reply = self.receiver.send(&part).await;
         let (rest, verdict, why, is_isolated) = match reply {
-            Reply::Taken { rejected } => {
+            Reply::Accepted { rejected } => {
                 self.counts.sent.fetch_add(lines.saturating_sub(rejected), Relaxed);
                 return self.give_up(rejected.min(lines), "a partial success");
             }
             Reply::Failed(verdict, why) => (part, verdict, why, lines == 1),
             Reply::Itemized(verdicts, why) => {
-                let rest = part.into_iter().zip(&verdicts).filter(|(_, verdict)| **verdict != Verdict::Taken);
+                let rest =
+                    part.into_iter().zip(&verdicts).filter(|(_, verdict)| **verdict != Verdict::Accepted);
                 let rest: Vec<Entry> = rest.map(|(entry, _)| entry).collect();
                 self.counts.sent.fetch_add(lines - rest.len() as u64, Relaxed);
                 let worst = [Verdict::Unavailable, Verdict::Crashed, Verdict::Refused];
@@ -132,12 +135,12 @@ impl<'a> Delivery<'a> {
             }
         };
         self.counts.failures.fetch_add(1, Relaxed);
-        // A refusal counts only if the receiver is known to have worked before it.
+        // A rejection counts only if the receiver was known to be healthy beforehand.
         let was_working = self.is_working;
         self.is_working = match verdict {
             Verdict::Refused if was_working => true,
-            Verdict::Refused | Verdict::Crashed => self.takes_notice().await,
-            Verdict::Taken | Verdict::Unavailable => false,
+            Verdict::Refused | Verdict::Crashed => self.accepts_notice().await,
+            Verdict::Accepted | Verdict::Unavailable => false,
         };
         if !self.is_working {
             self.wait(rest, &why).await;
@@ -155,10 +158,10 @@ impl<'a> Delivery<'a> {
 
     async fn wait(&mut self, part: Vec<Entry>, why: &str) {
         if self.outages == 0 {
-            warn!(why, "logs cannot be forwarded; they wait on the disk");
+            warn!(why, "cannot forward logs; buffering on disk");
         }
         self.outages = self.outages.saturating_add(1);
-        // Some proxies hang up on a request that is too large.
+        // Some proxies close the connection when a request is too large.
         if part.iter().map(|entry| entry.text.len()).sum::<usize>() > limits::LINE_BYTES_MAX {
             self.halve(part);
         } else {
@@ -178,7 +181,7 @@ impl<'a> Delivery<'a> {
         }
     }
 
-    async fn takes_notice(&self) -> bool {
+    async fn accepts_notice(&self) -> bool {
         let time = Timestamp::now();
         let notice = [Entry {
             origin: Arc::new(Origin { container: "kontiki".to_owned(), ..Origin::default() }),
@@ -188,9 +191,9 @@ impl<'a> Delivery<'a> {
             text: NOTICE.to_owned(),
         }];
         match self.receiver.send(&notice).await {
-            Reply::Taken { rejected } => rejected == 0,
+            Reply::Accepted { rejected } => rejected == 0,
             Reply::Failed(..) => false,
-            Reply::Itemized(verdicts, _) => verdicts == [Verdict::Taken],
+            Reply::Itemized(verdicts, _) => verdicts == [Verdict::Accepted],
         }
     }
 }
@@ -201,7 +204,7 @@ mod tests {
 
     use super::*;
 
-    /// Fails so many requests, and from then on those with the line `bad`.
+    /// Fails the first `outage` requests, then only requests that contain the line `bad`.
     struct Fake {
         verdict: Verdict,
         outage: Mutex<u32>,
@@ -219,11 +222,11 @@ mod tests {
             self.taken
                 .lock()
                 .extend(entries.iter().map(|entry| entry.text.clone()).filter(|text| text != NOTICE));
-            Reply::Taken { rejected: 0 }
+            Reply::Accepted { rejected: 0 }
         }
     }
 
-    /// The lines that arrive, and how many are dropped.
+    /// Returns the delivered lines and the number of dropped lines.
     async fn delivered(verdict: Verdict, outage: u32, lines: &str) -> (String, u64) {
         let (fake, counts) =
             (Fake { verdict, outage: Mutex::new(outage), taken: Mutex::default() }, Counts::default());

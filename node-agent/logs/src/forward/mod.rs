@@ -25,7 +25,7 @@ use self::{
 };
 use crate::{Archive, limits};
 
-/// How lines are sent.
+/// The log forwarding protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Protocol {
     /// OTLP over HTTP, in protobuf.
@@ -43,23 +43,23 @@ impl Protocol {
     }
 }
 
-/// Where lines are sent. The files are read again after every failure.
+/// A log forwarding destination. The header and CA files are reloaded after every failure.
 #[derive(Clone, Debug)]
 pub struct Destination {
-    /// What it speaks.
+    /// The receiver's protocol.
     pub protocol: Protocol,
-    /// Without a path, `/v1/logs` or `/kontiki-logs/_bulk` is added.
+    /// The receiver's URL. The path defaults to `/v1/logs` or `/kontiki-logs/_bulk`.
     pub url: String,
-    /// A file of lines such as `Authorization: Bearer TOKEN`.
+    /// A file of HTTP headers, one per line, such as `Authorization: Bearer TOKEN`.
     pub headers: Option<PathBuf>,
-    /// The CAs of the receiver, in PEM; those of the system when not set.
+    /// PEM CA bundle for verifying the receiver. Defaults to the system CAs.
     pub ca: Option<PathBuf>,
 }
 
-/// The URL of a destination cannot be used.
+/// The destination URL is invalid.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the URL to forward logs to must begin with http:// or https://, and credentials belong in the file of headers"
+    "the log forwarding URL must begin with http:// or https://, and credentials belong in the headers file"
 )]
 pub struct Error;
 
@@ -73,7 +73,7 @@ pub struct Forwarder {
 }
 
 impl Forwarder {
-    /// For the archive of this node. At most one for each protocol may run.
+    /// Creates a forwarder. At most one may run per archive and protocol. Fails if the URL is invalid.
     pub fn new(archive: Arc<Archive>, node: &str, destination: Destination) -> Result<Self, Error> {
         let protocol = destination.protocol;
         let receiver = Http::new(destination, node)?;
@@ -93,11 +93,11 @@ impl Forwarder {
         };
         shutdown.run_until_cancelled(Box::pin(forward)).await;
         let archive = Arc::clone(&self.archive);
-        // Without the positions some lines are sent again.
+        // If saving fails, some lines are sent twice.
         let _ = tokio::task::spawn_blocking(move || archive.save_positions()).await;
     }
 
-    /// Appends the metrics of these forwarders in the text format of Prometheus.
+    /// Appends the forwarders' metrics in Prometheus text format.
     pub fn write_metrics(forwarders: &[Arc<Self>], text: &mut String) {
         if forwarders.is_empty() {
             return;
@@ -110,8 +110,8 @@ impl Forwarder {
                 family.value(&[("protocol", forwarder.protocol.name())], value(forwarder) as f64);
             }
         };
-        write("lag_bytes", Kind::Gauge, "Logs that the receiver does not have yet.", Self::lag_bytes);
-        write("lines_total", Kind::Counter, "Lines that the receiver took.", |of| {
+        write("lag_bytes", Kind::Gauge, "Bytes of logs not yet forwarded.", Self::lag_bytes);
+        write("lines_total", Kind::Counter, "Lines accepted by the receiver.", |of| {
             of.counts.sent.load(Relaxed)
         });
         write("failures_total", Kind::Counter, "Requests that failed.", |of| {
@@ -120,19 +120,20 @@ impl Forwarder {
         write(
             "refused_lines_total",
             Kind::Counter,
-            "Lines dropped because the receiver refuses them.",
+            "Lines dropped because the receiver rejected them.",
             |of| of.counts.refused.load(Relaxed),
         );
         write(
             "lost_bytes_total",
             Kind::Counter,
-            "Logs removed or damaged before the receiver had them.",
+            "Bytes of logs removed or corrupted before they were forwarded.",
             |of| of.archive.lost_bytes(of.protocol).load(Relaxed),
         );
         text.push_str(&page.end());
     }
 
-    /// Delivers the next lines, however long that takes. `turn` is the pod that was served last. Whether more are waiting.
+    /// Delivers the next batch, retrying indefinitely. `turn` is the pod served last. Returns whether more
+    /// lines are pending.
     pub(crate) async fn forward_batch(&self, turn: &mut String) -> bool {
         let (archive, protocol, after) = (Arc::clone(&self.archive), self.protocol, turn.clone());
         let read =
@@ -147,7 +148,7 @@ impl Forwarder {
     }
 
     fn lag_bytes(&self) -> u64 {
-        self.archive.look(|pods| {
+        self.archive.with_index(|pods| {
             let segments = pods.values().flat_map(|pod| pod.segments.values());
             segments.map(|segment| segment.bytes.saturating_sub(segment.sent[self.protocol as usize])).sum()
         })

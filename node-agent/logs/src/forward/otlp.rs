@@ -1,4 +1,4 @@
-//! Encodes log lines as OTLP, with the attributes of the semantic conventions.
+//! Encodes log lines as OTLP, with attributes that follow the OpenTelemetry semantic conventions.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use super::{
     delivery::Reply,
 };
 
-/// The owners for which the conventions have an attribute.
+/// The owner kinds that have an attribute in the semantic conventions.
 const WORKLOADS: [&str; 6] = ["Deployment", "ReplicaSet", "StatefulSet", "DaemonSet", "Job", "CronJob"];
 
 pub fn request(node: &str, entries: &[Entry]) -> Vec<u8> {
@@ -28,15 +28,15 @@ pub fn request(node: &str, entries: &[Entry]) -> Vec<u8> {
     ExportLogsServiceRequest { resource_logs: resource_logs.collect() }.encode_to_vec()
 }
 
-/// `None` for what is no answer of a collector, such as the page of a proxy that wants a login.
+/// Parses a collector's response. Returns `None` for anything else, such as a proxy's login page.
 pub fn reply(body: &[u8]) -> Option<Reply> {
-    // Some receivers answer in JSON whatever they are sent.
+    // Some receivers respond with JSON regardless of the request's content type.
     let is_json = || serde_json::from_slice::<serde_json::Value>(body).is_ok();
-    let answer = ExportLogsServiceResponse::decode(body)
+    let response = ExportLogsServiceResponse::decode(body)
         .ok()
         .or_else(|| is_json().then(ExportLogsServiceResponse::default))?;
-    let rejected = answer.partial_success.map_or(0, |partial| partial.rejected_log_records);
-    Some(Reply::Taken { rejected: u64::try_from(rejected).unwrap_or(0) })
+    let rejected = response.partial_success.map_or(0, |partial| partial.rejected_log_records);
+    Some(Reply::Accepted { rejected: u64::try_from(rejected).unwrap_or(0) })
 }
 
 fn resource(node: &str, Origin { pod, container, restart }: &Origin) -> Resource {
@@ -87,9 +87,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_collectors_answer_is_a_success() {
-        assert_eq!(reply(b""), Some(Reply::Taken { rejected: 0 }));
-        assert_eq!(reply(&[0x0A, 2, 0x08, 3]), Some(Reply::Taken { rejected: 3 }));
+    fn only_a_collector_response_counts_as_success() {
+        assert_eq!(reply(b""), Some(Reply::Accepted { rejected: 0 }));
+        assert_eq!(reply(&[0x0A, 2, 0x08, 3]), Some(Reply::Accepted { rejected: 3 }));
         assert_eq!(reply(b"<html>"), None);
     }
 }

@@ -1,4 +1,4 @@
-//! A receiver behind HTTP.
+//! The HTTP client for log receivers.
 
 use std::{fs, path::Path, sync::Arc};
 
@@ -22,12 +22,12 @@ pub struct Http {
     destination: Destination,
     uri: Uri,
     node: String,
-    /// Dropped after a failure, so that the name is resolved and the credentials are read anew.
+    /// Dropped after a failure to force a new DNS lookup and a credential reload.
     session: Mutex<Option<(Client, HeaderMap)>>,
 }
 
 impl Destination {
-    /// The URL that requests go to.
+    /// Returns the request URL. Fails if it is not HTTP(S) or contains credentials.
     pub fn uri(&self) -> Result<Uri, Error> {
         let uri: Uri = self.url.parse().map_err(|_| Error)?;
         let scheme = uri.scheme_str().filter(|scheme| matches!(*scheme, "http" | "https")).ok_or(Error)?;
@@ -50,12 +50,12 @@ impl Http {
     fn connect(&self) -> Result<(Client, HeaderMap), BoxError> {
         let read = |path: &Path| fs::read_to_string(path).map_err(|why| format!("{}: {why}", path.display()));
         let trust = match &self.destination.ca {
-            _ if self.uri.scheme_str() == Some("http") => Trust::nobody(),
+            _ if self.uri.scheme_str() == Some("http") => Trust::none(),
             Some(path) => Trust::bundle(read(path)?.as_bytes())?,
             None => Trust::system(),
         };
         let headers = self.destination.headers.as_deref().map(read).transpose()?.unwrap_or_default();
-        let headers = parse_headers(&headers).ok_or("a line in the file of headers is not `Name: value`")?;
+        let headers = parse_headers(&headers).ok_or("a line in the headers file is not `Name: value`")?;
         Ok((Client::builder(Arc::new(trust.anonymous())).build(), headers))
     }
 
@@ -69,19 +69,19 @@ impl Http {
         let request = Request::post(self.uri.clone()).header(header::CONTENT_TYPE, media);
         let mut request = request.body(http_client::full(Bytes::from(body)))?;
         request.headers_mut().extend(headers.clone());
-        let answer = client.request(request).await?;
-        let status = answer.status();
-        let body = Limited::new(answer.into_body(), limits::ANSWER_BYTES_MAX).collect().await?.to_bytes();
+        let response = client.request(request).await?;
+        let status = response.status();
+        let body = Limited::new(response.into_body(), limits::RESPONSE_BYTES_MAX).collect().await?.to_bytes();
         if !status.is_success() {
-            let said: String =
-                String::from_utf8_lossy(&body).chars().take(limits::COMPLAINT_CHARS_MAX).collect();
-            return Ok(Reply::Failed(Verdict::of(status.as_u16()), format!("{status}: {said}")));
+            let error_text: String =
+                String::from_utf8_lossy(&body).chars().take(limits::ERROR_CHARS_MAX).collect();
+            return Ok(Reply::Failed(Verdict::of(status.as_u16()), format!("{status}: {error_text}")));
         }
         let reply = match self.destination.protocol {
             Protocol::Otlp => otlp::reply(&body),
             Protocol::Elasticsearch => bulk::reply(&body, entries.len()),
         };
-        let reply = reply.ok_or("the answer is not one of this protocol")?;
+        let reply = reply.ok_or("the response is not valid for this protocol")?;
         *self.session.lock() = Some((client, headers));
         Ok(reply)
     }
@@ -93,7 +93,7 @@ impl Receiver for Http {
         match tokio::time::timeout(limits::SEND_TIMEOUT, self.post(entries)).await {
             Ok(Ok(reply)) => reply,
             Ok(Err(error)) => Reply::Failed(Verdict::Unavailable, client::error::chain(&*error)),
-            Err(_) => Reply::Failed(Verdict::Unavailable, "no answer in time".to_owned()),
+            Err(_) => Reply::Failed(Verdict::Unavailable, "request timed out".to_owned()),
         }
     }
 }

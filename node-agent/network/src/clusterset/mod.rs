@@ -4,11 +4,14 @@
 //!   pod 10.1.0.2 ── node ── kontiki-mc ══ WireGuard, UDP 51823 ══ kontiki-mc ── remote node ── pod 10.2.0.2
 //! ```
 //!
-//! The device is independent of how the nodes of one cluster are connected. The pod CIDRs of the other clusters are routed into it, and it
-//! drops what it has no key for. Pods keep their addresses; everything else is sent from the node's gateway address.
+//! The device is independent of the pod network backend. The pod CIDRs of other clusters are routed to it,
+//! and it drops packets for which it has no peer key. Pod traffic keeps its source address; all other traffic
+//! uses the node's gateway address.
 //!
-//! It fails closed (invariant N3): rules keep these packets off every other interface, and unreachable routes do so while the rules are
-//! gone. What comes out of the device reaches only the pods of this node. [`Probes`] tell which remote nodes answer.
+//! The tunnel fails closed (invariant N3): nftables rules prevent packets for other clusters from leaving
+//! through any other interface. While the rules are missing, routes of type `unreachable` block those
+//! packets. Traffic from the device can reach only local pods. [`Probes`] track which remote nodes are
+//! reachable.
 
 mod nft;
 mod plan;
@@ -60,14 +63,14 @@ pub struct Tunnel {
     options: Options,
     device: String,
     table: Table,
-    /// The rules that are in the kernel, if that is known.
+    /// The rules currently loaded in the kernel, if known.
     rules: Mutex<Option<String>>,
-    /// The interface index of the device when it was last set up; 0 for none.
+    /// The device's interface index at its last setup, or 0 if it is not set up.
     index: AtomicU32,
 }
 
 impl Tunnel {
-    /// For the network namespace of the calling thread. Nothing is changed in the kernel yet.
+    /// Creates a tunnel for the calling thread's network namespace, without changing kernel state.
     pub fn new(options: Options) -> Self {
         let (table, device) = (Table::new(None, &options.table), wireguard::device_name(DEVICE));
         Self { options, device, table, rules: Mutex::default(), index: AtomicU32::default() }
@@ -84,7 +87,8 @@ impl Tunnel {
         wireguard::public_key(&self.options.key_file).await
     }
 
-    /// Makes the rules, and the unreachable routes for `closed`, which includes the clusters of the plan. This needs no WireGuard.
+    /// Installs the nftables rules, and an `unreachable` route for each CIDR in `closed`, which includes the
+    /// CIDRs of the plan's clusters. Does not require WireGuard.
     #[boxed]
     pub async fn guard(&self, plan: &Plan, closed: &BTreeSet<IpNet>) -> Result<()> {
         let routed = routes::refuse_clusters(closed.clone()).await;
@@ -97,14 +101,14 @@ impl Tunnel {
         routed
     }
 
-    /// Makes the device with its peers and routes, after [`Tunnel::guard`]. With `tries_next`, peers without a session get the next
-    /// of their endpoints.
+    /// Sets up the device with its peers and routes. Call it after [`Tunnel::guard`]. With `tries_next`,
+    /// peers without a session switch to their next endpoint.
     #[boxed]
     pub async fn connect(&self, plan: &Plan, tries_next: bool) -> Result<()> {
         self.index.store(0, Ordering::Relaxed);
-        // Jumbo frames end at the site's router.
+        // Jumbo frames do not cross the site's router.
         let mtu = underlay::mtu_of(&self.options.node_addresses).await?;
-        let mtu = mtu.map(|mtu| mtu.min(wireguard::USUAL_MTU));
+        let mtu = mtu.map(|mtu| mtu.min(wireguard::DEFAULT_MTU));
         let index = wireguard::ensure(DEVICE, plan.own_cidrs.clone(), mtu).await?;
         self.index.store(index, Ordering::Relaxed);
         let device = Device { name: &self.device, port: PORT, key_file: &self.options.key_file };
@@ -112,9 +116,10 @@ impl Tunnel {
         routes::route_clusters(index, plan.cluster_cidrs.clone()).await
     }
 
-    /// Waits until another program has changed the rules, or the device is gone, as when `wireguard-go` has died. Cancel-safe.
+    /// Waits until another program changes the rules or the device disappears, as when `wireguard-go` exits.
+    /// Cancel-safe.
     #[boxed]
-    pub async fn disturbed(&self) {
+    pub async fn changed_externally(&self) {
         let vanished = async {
             loop {
                 tokio::time::sleep(limits::PROBE_INTERVAL).await;

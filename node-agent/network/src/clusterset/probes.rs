@@ -1,7 +1,7 @@
-//! Finds out which remote nodes answer through the tunnel.
+//! Detects which remote nodes are reachable through the tunnel.
 //!
-//! A probe is an ICMP echo request to the gateway address of a node's pods. The remote kernel answers it, so a node whose agent is
-//! restarted or has lost its servers still counts as reachable, as its pods are.
+//! A probe is an ICMP echo request to a node's pod gateway address. The remote kernel replies, so a node
+//! whose agent is restarting or has lost its control plane still counts as reachable, like its pods.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -29,14 +29,14 @@ const ECHO_REQUEST_V6: [u8; 8] = [128, 0, 0, 0, b'K', b'T', 0, 0];
 const ECHO_REPLY_V4: u8 = 0;
 const ECHO_REPLY_V6: u8 = 129;
 
-/// The probes of one node.
+/// Probes remote nodes and publishes their reachability.
 #[derive(Debug, Default)]
 pub struct Probes {
     targets: Mutex<Targets>,
     verdict: watch::Sender<Reachability>,
 }
 
-/// The remote nodes, by the address that is probed. Pure.
+/// The probe state of each remote node, keyed by probe address. Performs no I/O.
 #[derive(Debug, Default)]
 struct Targets {
     nodes: BTreeMap<IpAddr, Target>,
@@ -49,29 +49,29 @@ struct Targets {
 struct Target {
     cluster: String,
     pod_cidrs: Vec<IpNet>,
-    /// Probes since the last answer.
+    /// Probes sent since the last reply.
     unanswered: u32,
-    /// The latest run of probes that were all answered.
-    answered_in_a_row: u32,
-    /// The round of the last probe.
+    /// The length of the latest streak of successful probes.
+    consecutive_replies: u32,
+    /// The round in which the last probe was sent.
     probed: u64,
     is_unreachable: bool,
 }
 
 impl Probes {
-    /// Follows which pods are reachable. It changes at most once in a round of probes, and with each plan.
+    /// Subscribes to reachability updates, which occur at most once per probe round and on each new plan.
     pub fn subscribe(&self) -> watch::Receiver<Reachability> {
         self.verdict.subscribe()
     }
 
-    /// Probes the nodes of this plan from now on. All else in `clusters` is unreachable. A new node counts as reachable until it has
-    /// failed to answer, so a restart of the agent breaks no connection.
+    /// Starts probing the nodes of `plan`. All other addresses in `clusters` are unreachable. A new node
+    /// counts as reachable until its probes fail, so an agent restart breaks no connections.
     pub fn set(&self, plan: &Plan, clusters: BTreeSet<IpNet>) {
         self.targets.lock().set(plan, clusters);
         self.publish();
     }
 
-    /// How many nodes of each cluster are reachable, and how many are not.
+    /// Returns the numbers of reachable and unreachable nodes per cluster.
     pub fn counts(&self) -> BTreeMap<String, [usize; 2]> {
         let mut counts: BTreeMap<String, [usize; 2]> = BTreeMap::new();
         for target in self.targets.lock().nodes.values() {
@@ -80,12 +80,12 @@ impl Probes {
         counts
     }
 
-    /// Sends probes through the device of this name, and reads the answers. Never ends.
+    /// Sends probes through `device` and processes the replies. Never returns.
     #[boxed]
     pub async fn run(&self, device: &str) {
         let sockets = [Family::V4, Family::V6].map(open);
         if let Err(error) = &sockets[0] {
-            warn!(%error, "remote nodes cannot be probed, and count as reachable");
+            warn!(%error, "cannot probe remote nodes; assuming that they are reachable");
         }
         let [four, six] = sockets.map(Result::ok);
         let send = async {
@@ -94,7 +94,8 @@ impl Probes {
             rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
             loop {
                 rounds.tick().await;
-                // The device may be a new one. Without it the probes are not sent, which counts as no answer.
+                // Rebind, because the device may have been recreated. If it is missing, the probes count as
+                // failed.
                 let is_bound =
                     four.iter().chain(&six).all(|socket| setsockopt(socket, BindToDevice, &device).is_ok());
                 let due = self.targets.lock().next_round();
@@ -151,13 +152,14 @@ impl Targets {
         }
     }
 
-    /// Judges by the probes so far, and answers whom to probe now: first the nodes that have just missed a probe, then those whose
-    /// turn is longest ago.
+    /// Updates reachability and returns the addresses to probe: first the nodes that just missed a probe,
+    /// then the least recently probed.
     fn next_round(&mut self) -> Vec<IpAddr> {
         self.round += 1;
         let mut order: Vec<_> = self.nodes.iter_mut().collect();
         for (_, target) in &mut order {
-            let is_doubted = target.is_unreachable && target.answered_in_a_row < limits::PROBES_ANSWERED_MIN;
+            let is_doubted =
+                target.is_unreachable && target.consecutive_replies < limits::PROBES_ANSWERED_MIN;
             target.is_unreachable = is_doubted || target.unanswered >= limits::PROBES_MISSED_MAX;
         }
         order.sort_by_key(|(_, target)| (target.unanswered == 0 || target.is_unreachable, target.probed));
@@ -170,23 +172,23 @@ impl Targets {
 
     fn answered(&mut self, address: IpAddr) {
         if let Some(target) = self.nodes.get_mut(&address) {
-            target.answered_in_a_row = match std::mem::take(&mut target.unanswered) {
-                // Probes that have waited in a queue are answered together, and count as one.
-                0 => target.answered_in_a_row,
-                1 => target.answered_in_a_row.saturating_add(1),
+            target.consecutive_replies = match std::mem::take(&mut target.unanswered) {
+                // Replies to queued probes arrive together and count as one.
+                0 => target.consecutive_replies,
+                1 => target.consecutive_replies.saturating_add(1),
                 _ => 1,
             };
         }
     }
 
     fn reachability(&self) -> Reachability {
-        let answering = self.nodes.values().filter(|target| !target.is_unreachable);
-        let answering = answering.flat_map(|target| &target.pod_cidrs).copied().collect();
-        Reachability { clusters: self.clusters.clone(), answering, refused: self.refused.clone() }
+        let responsive = self.nodes.values().filter(|target| !target.is_unreachable);
+        let responsive = responsive.flat_map(|target| &target.pod_cidrs).copied().collect();
+        Reachability { clusters: self.clusters.clone(), responsive, refused: self.refused.clone() }
     }
 }
 
-/// A raw socket. It sends and receives datagrams with the same calls as one of UDP.
+/// Opens a raw ICMP socket. It is wrapped as a `UdpSocket`, which uses the same system calls.
 fn open(family: Family) -> io::Result<UdpSocket> {
     let (family, protocol) = match family {
         Family::V4 => (AddressFamily::INET, ipproto::ICMP),
@@ -196,7 +198,7 @@ fn open(family: Family) -> io::Result<UdpSocket> {
     UdpSocket::from_std(socket_with(family, SocketType::RAW, flags, Some(protocol))?.into())
 }
 
-/// A raw socket of IPv4 delivers the IP header too.
+/// Whether `packet` is an echo reply. Raw IPv4 sockets include the IP header.
 fn is_echo_reply(from: IpAddr, packet: &[u8]) -> bool {
     let Some(first) = packet.first() else { return false };
     match from {
@@ -225,7 +227,8 @@ mod tests {
         targets
     }
 
-    /// One round in which all answer but the node of the lost pod, unless that is back. True if the pod is unreachable.
+    /// Runs a probe round and returns whether `LOST_POD` is unreachable. That pod's node replies only if
+    /// `is_back` is set. All other nodes always reply.
     fn round(targets: &mut Targets, is_back: bool) -> bool {
         let due = targets.next_round();
         assert!(due.len() <= limits::PROBES_PER_ROUND_MAX);
@@ -238,8 +241,9 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_out_after_four_missed_probes_and_back_after_three_answers_in_a_row() {
-        // More nodes than probes in a round do not delay the verdict once a probe is missed.
+    fn a_node_is_down_after_four_missed_probes_and_up_after_three_consecutive_replies() {
+        // Once a node has missed a probe, its failure is detected just as quickly even if there are too many
+        // nodes to probe in one round.
         let mut many = targets(4 * limits::PROBES_PER_ROUND_MAX);
         assert_eq!([false; 5].map(|is_back| round(&mut many, is_back)), [false, false, false, false, true]);
         let mut few = targets(3);
@@ -248,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn every_node_has_its_turn() {
+    fn every_node_is_probed_in_turn() {
         let mut targets = targets(2 * limits::PROBES_PER_ROUND_MAX);
         for _ in 0..2 {
             round(&mut targets, true);

@@ -1,4 +1,5 @@
-//! `healthCheckNodePort`: tells a load balancer outside whether this node has a ready pod of a Service, as kube-proxy does.
+//! Serves `healthCheckNodePort`, which tells an external load balancer whether this node has a ready pod for
+//! a Service, as kube-proxy does.
 
 use std::collections::BTreeMap;
 
@@ -7,13 +8,13 @@ use tokio::{net::TcpListener, sync::watch, task::JoinSet};
 
 use super::plan::Plan;
 use crate::{
-    probes::{self, Answer},
+    probes::{self, HealthResponse},
     proxy::Health,
 };
 
-/// Keeps the ports of the newest plan open.
+/// Listens on the health check ports of the latest plan.
 pub(super) async fn serve(mut plans: watch::Receiver<Plan>, proxies: Health) {
-    // Each port has a set with one task, which ends when the set is dropped.
+    // Each port has a `JoinSet` with one task, which is aborted when the set is dropped.
     let mut open: BTreeMap<u16, JoinSet<()>> = BTreeMap::new();
     while plans.changed().await.is_ok() {
         let wanted: Vec<u16> = plans.borrow_and_update().health_checks.keys().copied().collect();
@@ -22,18 +23,18 @@ pub(super) async fn serve(mut plans: watch::Receiver<Plan>, proxies: Health) {
             let (plans, proxies) = (plans.clone(), proxies.clone());
             open.entry(port).or_insert_with(|| {
                 JoinSet::from_iter([async move {
-                    accept(probes::bind(&probes::everywhere(port)).await, port, plans, proxies).await
+                    accept(probes::bind(&probes::wildcard_addresses(port)).await, port, plans, proxies).await
                 }])
             });
         }
     }
 }
 
-/// Every request gets the same answer, whatever its path.
+/// Serves health checks on one port, ignoring the request path.
 async fn accept(listener: TcpListener, port: u16, plans: watch::Receiver<Plan>, proxies: Health) {
     let answer = move |_: &str| {
         let Some((service, pods)) = plans.borrow().health_checks.get(&port).cloned() else {
-            return Answer::not_found();
+            return HealthResponse::not_found();
         };
         let is_healthy = proxies.is_healthy();
         let reasons = json!({
@@ -41,7 +42,7 @@ async fn accept(listener: TcpListener, port: u16, plans: watch::Receiver<Plan>, 
             "localEndpoints": pods,
             "serviceProxyHealthy": is_healthy,
         });
-        Answer::verdict(is_healthy && pods > 0, &reasons)
+        HealthResponse::verdict(is_healthy && pods > 0, &reasons)
             .with("X-Load-Balancing-Endpoint-Weight", &pods.to_string())
     };
     probes::serve(listener, answer).await;
@@ -63,7 +64,7 @@ mod tests {
             plans.send_modify(|plan| {
                 plan.health_checks = [(address.port(), (ObjectKey::new("ns", "web"), pods))].into()
             });
-            let answer = probes::ask(address, "/healthz").await;
+            let answer = probes::http_get(address, "/healthz").await;
             assert!(answer.starts_with(&format!("HTTP/1.1 {status} ")), "{answer}");
             assert!(answer.contains(&format!("\"localEndpoints\":{pods}")), "{answer}");
         }

@@ -1,4 +1,4 @@
-//! What one node has to do for load balancers. Pure.
+//! Plans one node's load balancer addresses and health checks. Performs no I/O.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,16 +15,17 @@ use sha2::{Digest, Sha256};
 
 use crate::proxy::plan::service::announced;
 
-/// Keeps a node from announcing; upstream's label.
+/// The upstream label that excludes a node from announcing addresses.
 const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
-/// Names the Service of a slice.
+/// The label that names an EndpointSlice's Service.
 pub(super) const SERVICE_NAME: &str = "kubernetes.io/service-name";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Plan {
-    /// The addresses that this node may have to take, each with the agents of the nodes that come before it.
+    /// The addresses for which this node is a candidate, each with the agent addresses of the higher-priority
+    /// nodes.
     pub addresses: BTreeMap<IpAddr, Vec<SocketAddr>>,
-    /// By `healthCheckNodePort`: the Service, and how many of its pods are ready here.
+    /// Maps each `healthCheckNodePort` to its Service and the number of ready local pods.
     pub health_checks: BTreeMap<u16, (ObjectKey, usize)>,
 }
 
@@ -38,13 +39,13 @@ pub(super) fn needs_slices(service: &Service) -> bool {
         && service.spec.as_ref().is_some_and(|spec| spec.external_traffic_policy.as_deref() == Some("Local"))
 }
 
-/// Whether it depends on the other nodes because of this Service.
+/// Whether this Service makes the plan depend on the other nodes.
 pub(super) fn needs_nodes(service: &Service) -> bool {
     announced(service).next().is_some()
 }
 
 impl Plan {
-    /// For the node `own`. `slices_of` answers the slices of a namespace.
+    /// Builds the plan for the node `own`. `slices_of` returns the EndpointSlices of a namespace.
     pub fn new(
         own: &str,
         services: &[Arc<Service>],
@@ -67,7 +68,7 @@ impl Plan {
             for address in announced(service) {
                 let mut order: Vec<_> =
                     candidates.iter().filter(|node| !is_local || pods.contains_key(node.name)).collect();
-                // Rendezvous hashing: a node that comes or goes moves only the addresses that it gets or had.
+                // Rendezvous hashing: adding or removing a node moves only that node's addresses.
                 order.sort_by_cached_key(|node| {
                     (!node.is_ready, Sha256::digest(format!("{} {address}", node.name)))
                 });
@@ -80,7 +81,8 @@ impl Plan {
     }
 }
 
-/// A node that may announce. One that is not ready comes last, but is not left out: the control plane may be what has failed.
+/// A node that may announce addresses. NotReady nodes rank last but remain candidates, because the failure
+/// may be in the control plane.
 struct Candidate<'a> {
     name: &'a str,
     is_ready: bool,
@@ -105,7 +107,7 @@ impl<'a> Candidate<'a> {
     }
 }
 
-/// By node. A pod with addresses of both families is in two slices, and counts once.
+/// Groups a Service's ready pods by node. A dual-stack pod appears in two slices but counts once.
 fn ready_pods<'a>(service: &str, slices: &'a [Arc<EndpointSlice>]) -> BTreeMap<&'a str, BTreeSet<&'a str>> {
     let is_of_service = |slice: &&Arc<EndpointSlice>| {
         slice
@@ -151,7 +153,7 @@ mod tests {
             "status": {"conditions": [condition], "loadBalancer": {"ingress": [{"ip": address}]}}}))
     }
 
-    /// How many nodes come before each of the three, for the one address of a Service.
+    /// Returns the rank of each of the three nodes for the Service's single address.
     fn places(
         service: &Arc<Service>,
         slices: &[Arc<EndpointSlice>],
@@ -183,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn local_traffic_is_taken_where_pods_are_ready() {
+    fn local_traffic_is_accepted_on_nodes_with_ready_pods() {
         let service = service(
             "10.0.0.100",
             json!({"externalTrafficPolicy": "Local", "healthCheckNodePort": 31000}),

@@ -1,4 +1,5 @@
-//! Takes addresses and gives them up. Whether another node lives is found by connecting to the port of its agent.
+//! Acquires and releases load balancer addresses. Checks the liveness of other nodes by connecting to their
+//! agent ports.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,7 +14,7 @@ use tracing::{info, warn};
 use super::{limits, plan::Plan};
 use crate::announce;
 
-/// How many probes in a row each node has missed.
+/// The number of consecutive missed probes per node.
 #[derive(Default)]
 struct Liveness(BTreeMap<SocketAddr, u32>);
 
@@ -22,7 +23,7 @@ impl Liveness {
         self.0.get(node).is_some_and(|missed| *missed >= limits::PROBES_MISSED_MAX)
     }
 
-    /// For each address the nodes before this one, up to the first that lives. The rest do not matter yet.
+    /// Returns the nodes to probe: for each address, the higher-priority nodes up to the first live one.
     fn to_probe(&self, plan: &Plan) -> BTreeSet<SocketAddr> {
         let needed = plan.addresses.values().flat_map(|before| {
             before.iter().take(before.iter().take_while(|node| self.is_dead(node)).count() + 1)
@@ -30,7 +31,7 @@ impl Liveness {
         needed.copied().collect()
     }
 
-    /// Takes the results of a round, and forgets the nodes that were not in it.
+    /// Records the results of a round and drops the nodes that were not probed.
     fn note(&mut self, answers: impl IntoIterator<Item = (SocketAddr, bool)>) {
         let missed = |node| self.0.get(&node).map_or(1, |missed| missed.saturating_add(1));
         self.0 = answers
@@ -39,16 +40,16 @@ impl Liveness {
             .collect();
     }
 
-    /// The addresses that this node has to answer for.
+    /// Returns the addresses that this node must hold.
     fn owned(&self, plan: &Plan) -> BTreeSet<IpAddr> {
         let owned = plan.addresses.iter().filter(|(_, before)| before.iter().all(|node| self.is_dead(node)));
         owned.map(|(address, _)| *address).collect()
     }
 }
 
-/// Follows the plans until shutdown.
+/// Applies the latest plan until shutdown.
 pub(super) async fn run(mut plans: watch::Receiver<Plan>, shutdown: &CancellationToken) {
-    // For how many rounds each address has been here.
+    // `held` maps each address to the number of rounds for which this node has held it.
     let (mut liveness, mut held) = (Liveness::default(), BTreeMap::new());
     let mut rounds = tokio::time::interval(limits::PROBE_INTERVAL);
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -72,15 +73,15 @@ async fn probe(node: SocketAddr) -> (SocketAddr, bool) {
     (node, matches!(tokio::time::timeout(limits::PROBE_INTERVAL, TcpStream::connect(node)).await, Ok(Ok(_))))
 }
 
-/// Makes the node answer for exactly these addresses, for one more round.
+/// Renews the `owned` addresses for another round and releases all others.
 async fn hold(held: &mut BTreeMap<IpAddr, u32>, owned: &BTreeSet<IpAddr>) {
     let lost: Vec<IpAddr> = held.keys().filter(|address| !owned.contains(address)).copied().collect();
     for address in lost {
         held.remove(&address);
         match announce::remove(address).await {
-            Ok(()) => info!(%address, "this node no longer answers for the address of a load balancer"),
+            Ok(()) => info!(%address, "released a load balancer address"),
             Err(why) => {
-                warn!(%address, error = client::error::chain(&why), "the address stays until its lifetime ends")
+                warn!(%address, error = client::error::chain(&why), "failed to remove a load balancer address; it remains until it expires")
             }
         }
     }
@@ -90,9 +91,9 @@ async fn hold(held: &mut BTreeMap<IpAddr, u32>, owned: &BTreeSet<IpAddr>) {
         let added = announce::add(address, limits::ADDRESS_LIFETIME).await;
         match added.and_then(|()| if is_due { announce::announce(address) } else { Ok(()) }) {
             _ if round > 0 => {}
-            Ok(()) => info!(%address, "this node answers for the address of a load balancer"),
+            Ok(()) => info!(%address, "announcing a load balancer address"),
             Err(why) => {
-                warn!(%address, error = client::error::chain(&why), "the address of a load balancer is not announced")
+                warn!(%address, error = client::error::chain(&why), "failed to announce a load balancer address")
             }
         }
     }
@@ -103,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_is_taken_while_all_nodes_before_are_silent() {
+    fn an_address_is_claimed_while_all_preceding_nodes_are_unresponsive() {
         let [first, second]: [SocketAddr; 2] =
             ["10.0.0.1:10250", "10.0.0.2:10250"].map(|node| node.parse().unwrap());
         let plan =

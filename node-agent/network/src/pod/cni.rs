@@ -1,10 +1,10 @@
 //! CNI plugins.
 //!
-//! Plugins of the Container Network Interface, for nodes whose network is not ours: the configuration, the calls, and
-//! the cache of results that deleting needs.
+//! Supports nodes that use a Container Network Interface plugin instead of the built-in network: loads the
+//! configuration, invokes plugins, and caches the results needed for DEL.
 //!
-//! Follows the CNI specification 1.0: plugins of a list are called in order for ADD and in reverse for DEL; each gets
-//! the result of the one before; `prevResult` of DEL is the cached result of ADD.
+//! Follows CNI specification 1.0. Chained plugins are called in order for ADD and in reverse for DEL. Each
+//! plugin receives the previous plugin's result. For DEL, `prevResult` is the cached ADD result.
 
 use std::fs;
 use std::net::IpAddr;
@@ -19,21 +19,21 @@ use super::Attachment;
 use super::error::{Error, Result};
 use super::options::Cni;
 
-/// What a pod calls its interface.
+/// The interface name inside the pod.
 const INTERFACE: &str = "eth0";
 
-/// What plugins are told of a pod. Those of Calico, Cilium and Multus look it up in the API.
+/// The pod identity passed to plugins. Calico, Cilium and Multus use it to look up the pod in the API.
 #[derive(Clone, Debug, Default)]
 pub struct PodIdentity {
-    /// Its Kubernetes namespace.
+    /// The pod's Kubernetes namespace.
     pub namespace: String,
-    /// Its name.
+    /// The pod's name.
     pub name: String,
-    /// Its UID.
+    /// The pod's UID.
     pub uid: String,
 }
 
-/// A network configuration and where its plugins are.
+/// A network configuration and the directories of its plugin binaries.
 #[derive(Clone, Debug)]
 pub struct Plugins {
     list: Value,
@@ -43,7 +43,7 @@ pub struct Plugins {
 }
 
 impl Plugins {
-    /// The first configuration of the directory, by name, if there is one that reads.
+    /// Loads the first valid configuration in the directory, in file name order.
     pub fn load(options: &Cni) -> Option<Self> {
         let directory = options.conf_dir.as_ref()?;
         let mut paths: Vec<_> = fs::read_dir(directory).ok()?.flatten().map(|entry| entry.path()).collect();
@@ -64,7 +64,7 @@ impl Plugins {
         })
     }
 
-    /// The configuration a pod was attached with, whatever the directory says now.
+    /// Loads the cached configuration that a pod was attached with, ignoring the current one.
     pub fn of_attachment(id: &str, cache: &Path, options: &Cni) -> Result<Option<Self>> {
         let path = cache.join(id);
         if !path.exists() {
@@ -72,24 +72,24 @@ impl Plugins {
         }
         let bytes = fs::read(&path).map_err(Error::file("reading", &path))?;
         let cached: Value = serde_json::from_slice(&bytes)
-            .map_err(|error| Error::Invalid(format!("{} is damaged: {error}", path.display())))?;
+            .map_err(|error| Error::Invalid(format!("{} is corrupt: {error}", path.display())))?;
         let arguments = cached["arguments"].as_str().unwrap_or_default().to_owned();
         Ok(Some(Self { list: cached["list"].clone(), bin_dirs: options.bin_dirs.clone(), arguments }))
     }
 
-    /// The same, telling the plugins about the pod as containerd does.
+    /// Passes the pod's identity in `CNI_ARGS`, as containerd does.
     pub fn for_pod(self, id: &str, PodIdentity { namespace, name, uid }: &PodIdentity) -> Self {
-        // Without the first one, plugins refuse the arguments that they do not know.
+        // Without `IgnoreUnknown`, plugins reject unknown arguments.
         let arguments = format!(
             "IgnoreUnknown=1;K8S_POD_NAMESPACE={namespace};K8S_POD_NAME={name};K8S_POD_INFRA_CONTAINER_ID={id};K8S_POD_UID={uid}"
         );
         Self { arguments, ..self }
     }
 
-    /// Attaches a pod. What was begun is undone if a plugin fails.
+    /// Attaches a pod. Rolls back if a plugin fails.
     pub async fn add(&self, id: &str, namespace: &Path, cache: &Path) -> Result<Attachment> {
         fs::create_dir_all(cache).map_err(Error::file("creating", cache))?;
-        // Before the first call, so that a crash in between is cleaned up by the next detach.
+        // Write the cache before the first call, so that the next detach can clean up after a crash.
         self.remember(id, cache, &Value::Null)?;
         let mut result = Value::Null;
         for plugin in self.plugins() {
@@ -130,7 +130,7 @@ impl Plugins {
     fn remember(&self, id: &str, cache: &Path, result: &Value) -> Result<()> {
         let path = cache.join(id);
         let document = json!({"list": self.list, "arguments": self.arguments, "result": result}).to_string();
-        // A reboot removes the network namespace that this describes.
+        // Skip fsync, because a reboot removes the network namespace that this file describes.
         durable_file::Options::new().no_sync().write(&path, document).map_err(Error::file("writing", path))
     }
 
@@ -168,18 +168,22 @@ impl Plugins {
             stdin.write_all(document.as_bytes()).await.map_err(|error| failed(error.to_string()))?;
         }
         let output = child.wait_with_output().await.map_err(|error| failed(error.to_string()))?;
-        let answer: Value = serde_json::from_slice(&output.stdout).unwrap_or(Value::Null);
+        let response: Value = serde_json::from_slice(&output.stdout).unwrap_or(Value::Null);
         if output.status.success() {
-            return Ok(answer);
+            return Ok(response);
         }
-        let said =
-            answer["msg"].as_str().map(|text| format!("{text} {}", answer["details"].as_str().unwrap_or("")));
+        let error_message = response["msg"]
+            .as_str()
+            .map(|text| format!("{text} {}", response["details"].as_str().unwrap_or("")));
         Err(failed(
-            said.unwrap_or_else(|| String::from_utf8_lossy(&output.stderr).into_owned()).trim().to_string(),
+            error_message
+                .unwrap_or_else(|| String::from_utf8_lossy(&output.stderr).into_owned())
+                .trim()
+                .to_string(),
         ))
     }
 
-    /// What a plugin reads: its own part, with name and version of the list and the result before it.
+    /// Builds a plugin's input: its own configuration, the list's name and version, and the previous result.
     fn configuration(&self, plugin: &Value, previous: &Value) -> Value {
         let mut all: Map<String, Value> = plugin.as_object().cloned().unwrap_or_default();
         all.insert("name".into(), self.list["name"].clone());
@@ -201,7 +205,7 @@ mod tests {
     use super::*;
     use std::os::unix::fs::PermissionsExt;
 
-    /// Two plugins that write down how they were called; the second adds an address to the first one's.
+    /// Creates two plugins that log their invocations. The second adds an address to the result of the first.
     fn prepare(directory: &Path) -> Cni {
         for (name, address) in [("first", "10.9.0.2/24"), ("second", "fd09::2/64")] {
             let script = format!(

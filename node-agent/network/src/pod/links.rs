@@ -1,4 +1,5 @@
-//! The veth pair between the node and each pod. Nothing else is on that link, so a pod hears and reaches only the node.
+//! The veth pair between the node and each pod. The link is point-to-point, so all pod traffic passes through
+//! the node.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -19,14 +20,15 @@ use super::options::{Options, fnv1a};
 use super::{routes, thread};
 use crate::{Family, forwarding};
 
-/// What a pod calls its interface.
+/// The interface name inside the pod.
 const POD_INTERFACE: &str = "eth0";
-/// How the names of the node's ends begin.
+/// The name prefix of host-side veth interfaces.
 pub const HOST_END_PREFIX: &str = "kv";
-/// The source of the node's neighbour solicitations. The kernel's own link-local address comes up to a second late.
+/// The source address of the node's neighbor solicitations. It is assigned explicitly, because the kernel can
+/// take up to a second to assign a link-local address.
 const LINK_LOCAL: IpNet = IpNet::new_assert(IpAddr::V6(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1)), 64);
 
-/// The host's end of a pod's cable.
+/// Returns the name of a pod's host-side veth.
 fn host_end(id: &str) -> String {
     format!(
         "{HOST_END_PREFIX}{}",
@@ -34,18 +36,18 @@ fn host_end(id: &str) -> String {
     )
 }
 
-/// The pod's end, as long as it is on the host.
+/// Returns the temporary name of the pod-side veth, used until it moves into the pod.
 fn pod_end(id: &str) -> String {
     format!("kp{}", id.chars().filter(char::is_ascii_alphanumeric).take(12).collect::<String>())
 }
 
-/// A MAC address that is always the same for a name. Its first byte says that no manufacturer gave it out.
+/// Derives a stable, locally administered MAC address from a name.
 pub fn mac_address(name: &str) -> [u8; 6] {
     let [_, _, _, a, b, c, d, e] = fnv1a(name.as_bytes()).to_be_bytes();
     [0x02, a, b, c, d, e]
 }
 
-/// Lets the node forward, and routes to these pods as far as they have a veth.
+/// Enables forwarding and adds routes to those `pods` that have a veth.
 pub async fn route_all(
     options: &Options,
     cidrs: &[IpNet],
@@ -54,17 +56,17 @@ pub async fn route_all(
     let (options, cidrs) = (options.clone(), cidrs.to_vec());
     thread::run(None, move |handle| async move {
         for family in cidrs.iter().map(|cidr| Family::of(cidr.addr())) {
-            forwarding::enable(family).map_err(Error::file("switching forwarding on in", "/proc/sys/net"))?;
+            forwarding::enable(family).map_err(Error::file("enabling forwarding in", "/proc/sys/net"))?;
         }
         // A redirect would tell pods to bypass the node's address translation.
         set("ipv4/conf/all/send_redirects", "0")?;
         for (id, addresses) in &pods {
             let host = host_end(id);
-            // A pod may be attached or detached just now.
+            // The pod may be attaching or detaching concurrently.
             if let Err(error) = route(&handle, &options, &host, addresses, &cidrs).await
                 && find(&handle, &host).await?.is_some()
             {
-                tracing::warn!(sandbox = id, ?error, "a pod could not be routed to");
+                tracing::warn!(sandbox = id, ?error, "failed to add routes to a pod");
             }
         }
         Ok(())
@@ -72,7 +74,7 @@ pub async fn route_all(
     .await
 }
 
-/// Makes the node's end of a veth the gateway of its pod. Repeatable.
+/// Configures the host-side veth as its pod's gateway. Idempotent.
 async fn route(
     handle: &Handle,
     options: &Options,
@@ -84,7 +86,8 @@ async fn route(
     for name in ["send_redirects", "accept_redirects", "proxy_arp"] {
         set(&format!("ipv4/conf/{host}/{name}"), "0")?;
     }
-    // IPv4 sources are then checked even while our nftables table is gone, unless the machine asks for loose checks everywhere.
+    // This validates IPv4 source addresses even while our nftables table is missing, unless the host enables
+    // loose mode globally.
     set(&format!("ipv4/conf/{host}/rp_filter"), "1")?;
     let has_ipv6 = addresses.iter().any(IpAddr::is_ipv6);
     let disabled = if has_ipv6 { "0" } else { "1" };
@@ -110,20 +113,21 @@ async fn route(
     Ok(())
 }
 
-/// Allows routing packets from `127.0.0.1` to a pod. Does nothing for the pods of a CNI plugin, which have other interfaces.
+/// Allows routing packets from `127.0.0.1` to a pod. Does nothing for pods attached by a CNI plugin, which
+/// use different interfaces.
 pub fn route_localhost(id: &str) -> Result<()> {
     let name = format!("ipv4/conf/{}/route_localnet", host_end(id));
     if Path::new("/proc/sys/net").join(&name).exists() { set(&name, "1") } else { Ok(()) }
 }
 
-/// Gives an interface an address that can be used at once: we know that nobody else has it.
+/// Adds an address without duplicate address detection, since it is known to be unique.
 pub async fn add_address(handle: &Handle, index: u32, address: IpNet) -> Result<()> {
     let mut request = handle.address().add(index, address.addr(), address.prefix_len()).replace();
     request.message_mut().header.flags |= AddressHeaderFlags::Nodad;
     request.execute().await.map_err(Error::netlink(format!("adding address {address}")))
 }
 
-/// Settings of an interface, if the kernel has IPv6.
+/// Sets an interface's IPv6 sysctls, if the kernel supports IPv6.
 fn set_ipv6(interface: &str, settings: &[(&str, &str)]) -> Result<()> {
     if !Path::new("/proc/sys/net/ipv6/conf").join(interface).exists() {
         return Ok(());
@@ -135,7 +139,8 @@ fn set(name: &str, value: &str) -> Result<()> {
     forwarding::set(name, value).map_err(Error::file("setting", Path::new("/proc/sys/net").join(name)))
 }
 
-/// Makes a veth pair between node and pod and gives the pod its addresses. Anything left of an earlier try is replaced.
+/// Creates a veth pair between the node and a pod, and assigns the pod's addresses. Replaces leftovers from
+/// an earlier attempt.
 pub async fn connect(
     options: &Options,
     id: &str,
@@ -148,7 +153,7 @@ pub async fn connect(
     let (host, pod) = (host_end(id), pod_end(id));
     let target = File::open(namespace).map_err(Error::file("opening", namespace))?;
     thread::run(None, move |handle| async move {
-        lay(&handle, &host, &pod, mtu).await?;
+        create_veth(&handle, &host, &pod, mtu).await?;
         let moved = LinkUnspec::new_with_name(&pod).setns_by_fd(target.as_raw_fd()).build();
         update(&handle, moved, "moving an interface into the pod").await
     })
@@ -166,7 +171,7 @@ pub async fn connect(
         .await
 }
 
-/// Starts the loopback interface of a pod.
+/// Brings up a pod's loopback interface.
 pub async fn start_loopback(namespace: &Path) -> Result<()> {
     thread::run(Some(namespace), |handle| async move {
         let up = LinkUnspec::new_with_name("lo").up().build();
@@ -175,28 +180,28 @@ pub async fn start_loopback(namespace: &Path) -> Result<()> {
     .await
 }
 
-async fn lay(handle: &Handle, host: &str, pod: &str, mtu: Option<u32>) -> Result<()> {
-    let mut cable = LinkVeth::new(host, pod);
+async fn create_veth(handle: &Handle, host: &str, pod: &str, mtu: Option<u32>) -> Result<()> {
+    let mut veth = LinkVeth::new(host, pod);
     if let Some(mtu) = mtu {
-        cable = cable.mtu(mtu);
+        veth = veth.mtu(mtu);
     }
     handle
         .link()
-        .add(cable.build())
+        .add(veth.build())
         .execute()
         .await
-        .map_err(Error::netlink(format!("making cable {host}")))?;
+        .map_err(Error::netlink(format!("creating veth {host}")))?;
     if let Some(mtu) = mtu {
         let change = LinkUnspec::new_with_name(pod).mtu(mtu).build();
-        update(handle, change, &format!("sizing cable {pod}")).await?;
+        update(handle, change, &format!("setting the MTU of veth {pod}")).await?;
     }
     Ok(())
 }
 
 async fn configure_pod(handle: &Handle, pod: &str, addresses: &[IpAddr], gateways: &[IpAddr]) -> Result<()> {
     let index = require(handle, pod).await?;
-    // Everything must go through the node, which translates services and enforces policies. So a pod follows no
-    // redirects and no other router, and needs no link-local address.
+    // All traffic must pass through the node, which proxies Services and enforces policies. The pod therefore
+    // ignores redirects and router advertisements, and needs no link-local address.
     set_ipv6(pod, &[("accept_redirects", "0"), ("accept_ra", "0"), ("addr_gen_mode", "1")])?;
     let change = LinkUnspec::new_with_index(index).name(POD_INTERFACE);
     update(handle, change.build(), "naming the pod's interface").await?;
@@ -213,7 +218,7 @@ async fn configure_pod(handle: &Handle, pod: &str, addresses: &[IpAddr], gateway
     Ok(())
 }
 
-/// The gateway is on the link though no prefix says so; everything else is behind it.
+/// Adds an on-link route to the gateway, which no prefix covers, and a default route through it.
 async fn add_default_route(
     handle: &Handle,
     index: u32,
@@ -238,17 +243,17 @@ async fn add_default_route(
     Ok(())
 }
 
-/// Takes a pod's cable away; the other end vanishes with it.
+/// Deletes a pod's veth pair.
 pub async fn disconnect(id: &str) -> Result<()> {
     delete(host_end(id)).await
 }
 
-/// Removes an interface, on a thread of its own.
+/// Deletes an interface on a dedicated thread.
 pub async fn delete(name: String) -> Result<()> {
     thread::run(None, move |handle| async move { delete_with(&handle, &name).await }).await
 }
 
-/// Removes an interface. That it is not there is success.
+/// Deletes an interface. Succeeds if it does not exist.
 pub async fn delete_with(handle: &Handle, name: &str) -> Result<()> {
     let Some(link) = find(handle, name).await? else { return Ok(()) };
     match handle.link().del(link.header.index).execute().await {
@@ -257,7 +262,7 @@ pub async fn delete_with(handle: &Handle, name: &str) -> Result<()> {
     }
 }
 
-/// The index of an interface that must be there.
+/// Returns the index of an interface. Fails if it does not exist.
 pub async fn require(handle: &Handle, name: &str) -> Result<u32> {
     let found = find(handle, name).await?;
     found
@@ -265,7 +270,7 @@ pub async fn require(handle: &Handle, name: &str) -> Result<u32> {
         .ok_or_else(|| Error::Invalid(format!("network interface {name} vanished")))
 }
 
-/// An interface by its name.
+/// Looks up an interface by name.
 pub async fn find(handle: &Handle, name: &str) -> Result<Option<LinkMessage>> {
     let found = {
         let links = handle.link().get().match_name(name.to_string()).execute();
@@ -274,7 +279,7 @@ pub async fn find(handle: &Handle, name: &str) -> Result<Option<LinkMessage>> {
     };
     match found {
         Err(error) if is_gone(&error) => Ok(None),
-        result => result.map_err(Error::netlink(format!("looking for {name}"))),
+        result => result.map_err(Error::netlink(format!("looking up {name}"))),
     }
 }
 

@@ -11,12 +11,13 @@
 //!              or all through WireGuard
 //! ```
 //!
-//! Each pod has a link of its own to the node, and its sources are checked there. So every packet between pods passes through
-//! the node's routing, where services are translated and policies are enforced, and no pod can overhear or impersonate
-//! another. Traffic that leaves the cluster is masqueraded. [`PodNetwork::maintain`] puts back what other programs delete.
+//! Each pod has a dedicated link to the node, where its source addresses are validated. All traffic between
+//! pods therefore passes through the node's routing, where Services are proxied and policies are enforced,
+//! and no pod can sniff or spoof another. Traffic that leaves the cluster is masqueraded.
+//! [`PodNetwork::maintain`] restores rules and routes that other programs delete.
 //!
-//! [`PodNetwork::attach`] and [`PodNetwork::detach`] may be repeated after any failure. Addresses are reserved on disk
-//! before they are used. A CNI plugin, if the options select one, replaces all of this for attaching and detaching.
+//! [`PodNetwork::attach`] and [`PodNetwork::detach`] can be retried after any failure. Addresses are reserved
+//! on disk before use. If a CNI plugin is configured, it handles attaching and detaching instead.
 
 pub mod cni;
 mod error;
@@ -52,19 +53,19 @@ use crate::{
 };
 use ipam::Ipam;
 
-/// How a pod is reached.
+/// The result of attaching a pod to the network.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Attachment {
-    /// Its addresses, the primary one first.
+    /// The pod's IPs, primary first.
     pub addresses: Vec<IpAddr>,
 }
 
-/// A host port that leads to a pod's port.
+/// Maps a host port to a container port.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
 pub struct PortMapping {
     /// `tcp`, `udp` or `sctp`.
     pub protocol: String,
-    /// Address on the host; none is all of them.
+    /// The host address; `None` matches all addresses.
     pub host_ip: Option<IpAddr>,
     /// Port on the host.
     pub host_port: u16,
@@ -73,31 +74,34 @@ pub struct PortMapping {
 }
 
 impl PortMapping {
-    /// Whether it is about this address and port of the host.
+    /// Whether the mapping matches this host address and port.
     fn takes(&self, destination: SocketAddr) -> bool {
         let is_address = |host: IpAddr| host.is_unspecified() || host == destination.ip();
         self.host_port == destination.port() && self.host_ip.is_none_or(is_address)
     }
 }
 
-/// The pod network of one node, in the network namespace of the process that makes it.
+/// The pod network of one node, in the network namespace of the current process.
 #[derive(Debug)]
 pub struct PodNetwork {
     options: Options,
     cidrs: Mutex<Vec<IpNet>>,
-    /// None until they are known: what an earlier process left in the kernel goes on working until then.
+    /// The other nodes, or `None` until they are known. Until then, the kernel state left by the previous
+    /// process stays in effect.
     peers: Mutex<Option<Vec<Peer>>>,
-    /// The MTU of pods, as it was found when the network was prepared.
+    /// The pod MTU, determined when the network was prepared.
     mtu: Mutex<Option<u32>>,
     table: Table,
-    /// The transaction that makes the host ports of a pod, by its id.
+    /// The transaction that installs each pod's host ports, by pod ID.
     host_ports: Mutex<BTreeMap<String, String>>,
-    /// Held while the shared parts (table, routes) are changed. True when they are as they should be.
+    /// Whether the shared nftables table and the routes are up to date. The lock is held while either is
+    /// changed.
     prepared: tokio::sync::Mutex<bool>,
 }
 
 impl PodNetwork {
-    /// Nothing is changed in the kernel until pod CIDRs are known and the first pod is attached.
+    /// Validates the options. Kernel state is not changed until the pod CIDRs are known and the first pod is
+    /// attached.
     pub fn new(options: Options) -> Result<Self> {
         options.validate()?;
         let cidrs = Mutex::new(options.pod_cidrs.clone());
@@ -117,7 +121,8 @@ impl PodNetwork {
         self.cidrs.lock().clone()
     }
 
-    /// Why no pod can be attached now, if so: what CRI reports as the condition `NetworkReady`.
+    /// Returns why pods cannot be attached yet, or `None` if they can. CRI reports this as the `NetworkReady`
+    /// condition.
     pub fn not_ready(&self) -> Option<String> {
         match &self.options.cni.conf_dir {
             Some(directory) => cni::Plugins::load(&self.options.cni)
@@ -140,7 +145,7 @@ impl PodNetwork {
         if changed { self.prepare().await } else { Ok(()) }
     }
 
-    /// If WireGuard is configured: makes its device, and answers the public key that the other nodes need.
+    /// If WireGuard is configured, creates its device and returns the node's public key.
     #[boxed]
     pub async fn start_wireguard(&self) -> Result<Option<String>> {
         let Some(settings) = &self.options.wireguard else { return Ok(None) };
@@ -159,7 +164,7 @@ impl PodNetwork {
         Ok(Some(key))
     }
 
-    /// Makes routes and rules what they should be.
+    /// Reconciles routes and rules.
     #[boxed]
     pub async fn prepare(&self) -> Result<()> {
         *self.prepared.lock().await = false;
@@ -183,7 +188,7 @@ impl PodNetwork {
         Ok(())
     }
 
-    /// Writes all that is known of the table. The caller holds `prepared`.
+    /// Writes all currently known rules. The caller must hold `prepared`.
     async fn write_table(&self) -> Result<()> {
         let (options, cidrs, peers) = (&self.options, self.pod_cidrs(), self.peers.lock().clone());
         let mut text = String::new();
@@ -192,7 +197,7 @@ impl PodNetwork {
                 text += &(removal(&options.table()) + &nft::tunnel_rules(options, peers));
             }
             text += &nft::masquerade_rules(options, &cidrs, peers.as_deref().unwrap_or_default());
-            // With a CNI plugin, answers to the proxy's address might not find this node.
+            // With a CNI plugin, replies to the proxy's address might not be routed to this node.
             let routed = if options.cni.conf_dir.is_some() { &[] } else { &cidrs[..] };
             text += &nft::ingress_proxy_rules(options, routed);
         }
@@ -211,14 +216,14 @@ impl PodNetwork {
         if let Some(peers) = peers
             && let Err(why) = self.route(cidrs, peers).await
         {
-            // This is no outage of this node: pods can start, and `set_peers` tries again.
+            // Not a node outage: pods can still start, and `set_peers` retries.
             warn!(error = %why, "routes to other nodes could not be set");
         }
         Ok(())
     }
 
-    /// Puts back the rules and routes that another program changes or deletes, and reports that they are missing until
-    /// then. Never ends.
+    /// Restores rules and routes that another program changes or deletes, reporting an outage meanwhile.
+    /// Never returns.
     #[boxed]
     pub async fn maintain(&self, outages: &Outages) {
         let rules = async {
@@ -228,7 +233,7 @@ impl PodNetwork {
                     let _changing = self.prepared.lock().await;
                     self.write_table().await
                 };
-                let name = "rules of the pod network";
+                let name = "pod network rules";
                 outages.begin(name);
                 restore(name, outages, write).await;
             }
@@ -237,7 +242,7 @@ impl PodNetwork {
             match routes::subscribe() {
                 Ok(notifications) => loop {
                     routes::deleted(&notifications).await;
-                    // No outage yet: we delete routes ourselves, on all nodes at once when one leaves.
+                    // Do not report an outage yet: every node deletes routes itself when another node leaves.
                     restore("routes to pods", outages, || self.restore_routes()).await;
                 },
                 Err(error) => warn!(%error, "routes cannot be watched"),
@@ -252,7 +257,7 @@ impl PodNetwork {
         if cidrs.is_empty() { Ok(()) } else { self.route_all(cidrs).await }
     }
 
-    /// Gives a pod, by its pinned network namespace, an interface and addresses.
+    /// Creates an interface with addresses in a pod's pinned network namespace.
     #[boxed]
     pub async fn attach(&self, id: &str, namespace: &Path, pod: &cni::PodIdentity) -> Result<Attachment> {
         links::start_loopback(namespace).await?;
@@ -277,7 +282,8 @@ impl PodNetwork {
         }
     }
 
-    /// Takes the interface and addresses away. `namespace` may be gone already. That nothing is there is success.
+    /// Removes a pod's interface and releases its addresses. Succeeds even if they or `namespace` no longer
+    /// exist.
     #[boxed]
     pub async fn detach(&self, id: &str, namespace: &Path) -> Result<()> {
         self.unmap_ports(id).await?;
@@ -304,7 +310,7 @@ impl PodNetwork {
         Ok(())
     }
 
-    /// Takes over the host ports of a pod from an earlier process, so that they are restored and removed like others.
+    /// Adopts a pod's host ports from a previous process, so that they are restored and removed as usual.
     pub fn adopt_ports(&self, id: &str, addresses: &[IpAddr], mappings: &[PortMapping]) {
         if !mappings.is_empty() {
             self.host_ports
@@ -313,7 +319,7 @@ impl PodNetwork {
         }
     }
 
-    /// Leads ports of the host to a pod. Replaces earlier mappings of the same pod.
+    /// Forwards host ports to a pod, replacing its earlier mappings.
     #[boxed]
     pub async fn map_ports(&self, id: &str, addresses: &[IpAddr], mappings: &[PortMapping]) -> Result<()> {
         if mappings.is_empty() {
@@ -325,7 +331,7 @@ impl PodNetwork {
         if addresses.iter().any(IpAddr::is_ipv4) {
             links::route_localhost(id)?;
         }
-        // Clients that never pause would go on sending to the pod that had the port before.
+        // Delete stale UDP flows, or busy clients would keep sending to the port's previous pod.
         let udp: Vec<PortMapping> = mappings.iter().filter(|port| port.protocol == "udp").cloned().collect();
         for pod in addresses.iter().copied().filter(|_| !udp.is_empty()) {
             let udp = udp.clone();
@@ -341,12 +347,12 @@ impl PodNetwork {
         Ok(())
     }
 
-    /// Releases addresses of pods that are no longer known: after a crash between reserving and attaching.
+    /// Releases the addresses of pods not in `known`, which a crash between reserving and attaching can leak.
     pub fn retain(&self, known: &BTreeSet<String>) -> Result<()> {
         self.ipam().retain(known)
     }
 
-    /// The other nodes. Replaces all earlier ones. They are routed to once this node has pod CIDRs itself.
+    /// Replaces the set of other nodes. Routes to them are installed once this node has pod CIDRs.
     #[boxed]
     pub async fn set_peers(&self, peers: Vec<Peer>) -> Result<()> {
         let _changing = self.prepared.lock().await;
@@ -356,7 +362,7 @@ impl PodNetwork {
             return Ok(());
         }
         if is_first {
-            // Now all is known, and what an earlier process left can go.
+            // The state is now complete, so replace the rules of the previous process.
             self.write_table().await?;
         } else {
             let rules = nft::masquerade_rules(&self.options, &cidrs, &peers)
@@ -372,10 +378,10 @@ impl PodNetwork {
             let device = wireguard::ensure(wireguard::DEVICE, pod_cidrs, mtu).await?;
             let cidrs: BTreeSet<IpNet> =
                 peers.iter().flat_map(|peer| &peer.pod_cidrs).map(IpNet::trunc).collect();
-            let routed = routes::set_through(device, cidrs).await;
+            let routed = routes::route_via_device(device, cidrs).await;
             return settings.configure(&self.options.node_addresses, &peers).await.and(routed);
         }
-        // A CNI plugin that connects networks brings its own tunnels.
+        // A CNI plugin provides its own tunnels if it needs them.
         let has_plugin = self.options.cni.conf_dir.is_some();
         let encapsulation = if has_plugin { Encapsulation::Never } else { self.options.encapsulation };
         routes::set(
@@ -390,8 +396,8 @@ impl PodNetwork {
     #[boxed]
     pub async fn remove(&self) -> Result<()> {
         *self.prepared.lock().await = false;
-        let nobody = Peer { addresses: Vec::new(), pod_cidrs: Vec::new(), public_key: None };
-        routes::set(nobody, Vec::new(), Encapsulation::Never).await?;
+        let empty_peer = Peer { addresses: Vec::new(), pod_cidrs: Vec::new(), public_key: None };
+        routes::set(empty_peer, Vec::new(), Encapsulation::Never).await?;
         routes::refuse_unused(Vec::new(), self.options.interface_group()).await?;
         self.table.change(&removal(&self.options.table())).await?;
         Ok(())
@@ -402,7 +408,7 @@ impl PodNetwork {
     }
 }
 
-/// Tries until it works, and reports an outage from the first failure on.
+/// Retries `attempt` until it succeeds, reporting an outage after the first failure.
 async fn restore<F: Future<Output = Result<()>>>(
     name: &'static str,
     outages: &Outages,
@@ -416,6 +422,6 @@ async fn restore<F: Future<Output = Result<()>>>(
         retry = (retry * 2).min(limits::LOAD_RETRY_MAX);
     }
     outages.end(name);
-    // A program that undoes each of our changes must not keep a core busy.
+    // Avoid a busy loop with a program that reverts every change.
     tokio::time::sleep(limits::LOAD_RETRY_MIN).await;
 }

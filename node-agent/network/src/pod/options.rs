@@ -1,4 +1,4 @@
-//! What the pod network can be told.
+//! Pod network configuration.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -10,48 +10,49 @@ use super::error::{Error, Result};
 use super::peers::Encapsulation;
 use super::wireguard::WireGuard;
 
-/// Longest name of a network interface.
+/// Maximum length of a network interface name.
 const INTERFACE_NAME_BYTES_MAX: usize = 15;
 
 /// Configuration of [`super::PodNetwork`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Options {
-    /// Tells this network from others on the machine.
+    /// Distinguishes this network from others on the same machine.
     pub name: String,
-    /// Pod CIDRs of this node, if they are known already; else [`super::PodNetwork::set_pod_cidrs`].
+    /// The node's pod CIDRs, if already known. Otherwise, call [`super::PodNetwork::set_pod_cidrs`] later.
     #[serde(default)]
     pub pod_cidrs: Vec<IpNet>,
     /// Addresses by which other nodes reach this one, at most one of each family.
     #[serde(default)]
     pub node_addresses: Vec<IpAddr>,
-    /// When packets to other nodes go through a tunnel.
+    /// When to tunnel traffic to other nodes.
     #[serde(default)]
     pub encapsulation: Encapsulation,
-    /// If set, all packets to the pods of other nodes go through WireGuard, whatever `encapsulation` says.
+    /// If set, all traffic to pods on other nodes uses WireGuard, regardless of `encapsulation`.
     #[serde(default)]
     pub wireguard: Option<WireGuard>,
-    /// Largest packet of a pod, in bytes; none is that of the interface with the node's address.
+    /// The pod MTU in bytes. Defaults to the MTU of the interface with the node's address.
     #[serde(default)]
     pub mtu: Option<u32>,
     /// Directory of address reservations.
     pub state_dir: PathBuf,
-    /// Destinations that see pods' own addresses, besides the pod CIDRs of this node and its peers.
+    /// Destinations exempt from masquerading, in addition to the pod CIDRs of this node and its peers.
     #[serde(default)]
     pub no_masquerade: Vec<IpNet>,
-    /// The ingress proxy, if its connections to pods are to have an address of their own.
+    /// If set, the ingress proxy's connections to pods use a dedicated source address.
     #[serde(default)]
     pub ingress_proxy: Option<crate::IngressProxy>,
-    /// Where a CNI configuration would be.
+    /// CNI plugin settings.
     #[serde(default)]
     pub cni: Cni,
 }
 
-/// Where CNI configurations and plugins are.
+/// The locations of CNI configurations and plugins.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Cni {
-    /// The first `*.conflist` or `*.conf` in here connects pods. `None`, the default, selects the built-in network.
+    /// The CNI configuration directory, whose first `*.conflist` or `*.conf` is used. `None`, the default,
+    /// selects the built-in network.
     pub conf_dir: Option<PathBuf>,
     /// Directories of CNI plugin binaries.
     pub bin_dirs: Vec<PathBuf>,
@@ -64,7 +65,7 @@ impl Default for Cni {
 }
 
 impl Options {
-    /// The usual settings for a node of this name. Long names are shortened to what an interface can be called.
+    /// Returns the default options for a node. Long names are hashed to fit an interface name.
     pub fn new(name: &str, state_dir: PathBuf) -> Self {
         Self {
             name: interface_name("kt-", name),
@@ -80,7 +81,7 @@ impl Options {
         }
     }
 
-    /// Says which field cannot be used, and why.
+    /// Validates the name and the pod CIDRs.
     pub fn validate(&self) -> Result<()> {
         let good = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
         if self.name.is_empty()
@@ -88,15 +89,15 @@ impl Options {
             || !self.name.bytes().all(good)
             || self.name.starts_with('.')
         {
-            return Err(Error::Invalid(format!("{:?} is no name for a network interface", self.name)));
+            return Err(Error::Invalid(format!("{:?} is not a valid network interface name", self.name)));
         }
         check_cidrs(&self.pod_cidrs)
     }
 
-    /// The interface group of the node's ends of the pods' veths, by which rules know them.
+    /// Returns the interface group that rules use to match host-side veths.
     pub fn interface_group(&self) -> u32 {
         let [.., a, b, c] = fnv1a(self.name.as_bytes()).to_be_bytes();
-        // Far from the small numbers that administrators choose.
+        // Avoid the small numbers that administrators typically use.
         u32::from_be_bytes([0x4b, a, b, c])
     }
 
@@ -106,7 +107,7 @@ impl Options {
     }
 }
 
-/// At most one CIDR of each family, with room for the gateway and at least one pod.
+/// Checks that there is at most one CIDR per IP family, each with room for the gateway and at least one pod.
 pub(super) fn check_cidrs(cidrs: &[IpNet]) -> Result<()> {
     for (position, cidr) in cidrs.iter().enumerate() {
         if cidrs[..position].iter().any(|other| other.addr().is_ipv4() == cidr.addr().is_ipv4()) {
@@ -119,7 +120,7 @@ pub(super) fn check_cidrs(cidrs: &[IpNet]) -> Result<()> {
     Ok(())
 }
 
-/// A name an interface can have: prefix and name if that fits, else the prefix and a hash of the name.
+/// Builds a valid interface name from `prefix` and `name`, hashing `name` if it does not fit.
 fn interface_name(prefix: &str, name: &str) -> String {
     let clean = !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
     if clean && prefix.len() + name.len() <= INTERFACE_NAME_BYTES_MAX {
@@ -128,7 +129,7 @@ fn interface_name(prefix: &str, name: &str) -> String {
     format!("{prefix}{:010x}", fnv1a(name.as_bytes()) & 0xff_ffff_ffff)
 }
 
-/// Fowler, Noll and Vo's hash: the same in every version of this program, unlike the standard library's.
+/// The FNV-1a hash. Unlike the standard library's hasher, it is stable across versions.
 pub(super) fn fnv1a(bytes: &[u8]) -> u64 {
     bytes
         .iter()

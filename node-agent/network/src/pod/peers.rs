@@ -1,4 +1,4 @@
-//! Decides how the pods of each other node are reached: by a plain route, or through a tunnel. Pure.
+//! Decides whether each peer's pods are reached through a direct route or a tunnel. Performs no I/O.
 
 use std::net::IpAddr;
 
@@ -10,38 +10,39 @@ use crate::Family;
 /// Another node.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Peer {
-    /// Its own addresses.
+    /// The node's addresses.
     pub addresses: Vec<IpAddr>,
-    /// Those of its pods.
+    /// The node's pod CIDRs.
     pub pod_cidrs: Vec<IpNet>,
-    /// Its public key for WireGuard, in base64, as the node has reported it.
+    /// The base64 WireGuard public key that the node reported.
     pub public_key: Option<String>,
 }
 
-/// When packets between the pods of two nodes are wrapped in VXLAN. All nodes of a cluster must be told the same.
+/// When to encapsulate cross-node pod traffic in VXLAN. Must be the same on all nodes of a cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Encapsulation {
-    /// When a router is between the two.
+    /// Only if there is a router between the two nodes.
     #[default]
     CrossSubnet,
-    /// Always. This is for networks that drop packets with the addresses of pods, as those of most clouds do.
+    /// Always. Use this on networks that drop packets with pod addresses, as most clouds do.
     Always,
-    /// Never. The routers must know where the pods of each node are.
+    /// Never. Routers must have routes to each node's pod CIDRs.
     Never,
 }
 
-/// The way to the pods of one node, in one family.
+/// A route to one node's pods in one IP family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Route {
-    /// The pods.
+    /// The destination pod CIDR.
     pub cidr: IpNet,
-    /// The address of their node.
+    /// The address of the destination node.
     pub node: IpAddr,
-    /// Whether it leads through a tunnel.
+    /// Whether the route uses a tunnel.
     pub tunneled: bool,
 }
 
-/// The routes of a node with the addresses `own`. Two nodes choose the same family for what they send each other.
+/// Plans the routes for a node with the addresses `own`. Any two nodes choose the same IP family for traffic
+/// between them.
 pub fn plan(
     own: &[IpAddr],
     peers: &[Peer],
@@ -71,7 +72,7 @@ pub fn plan(
 mod tests {
     use super::*;
 
-    /// Addresses that end in 2 are on the link.
+    /// Checks the plan for one peer. Addresses ending in 2 are treated as on-link.
     fn check(own: &str, other: &str, encapsulation: Encapsulation, expect: &[&str]) {
         let addresses = |text: &str| text.split(',').map(|one| one.parse().unwrap()).collect::<Vec<IpAddr>>();
         let pod_cidrs = vec!["10.1.0.0/24".parse().unwrap(), "fd01::/64".parse().unwrap()];
@@ -95,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn the_administrator_may_decide() {
+    fn the_encapsulation_mode_overrides_detection() {
         let own = "192.0.2.1,fd00::1";
         check(own, "192.0.2.2,fd09::3", Encapsulation::Always, &["tunnel 192.0.2.2", "tunnel fd09::3"]);
         check(own, "192.0.2.2,fd09::3", Encapsulation::Never, &["via 192.0.2.2"]);

@@ -1,4 +1,4 @@
-//! Routes to the pods of this node and of others. Ours carry protocol numbers of their own, which is how they are found again.
+//! Routes to local and remote pods. Kontiki identifies its routes by dedicated protocol numbers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -16,17 +16,18 @@ use super::{links, thread, underlay, vxlan, wireguard};
 use crate::Family;
 use crate::netlink::Subscription;
 
-/// Who made a route, as in `/etc/iproute2/rt_protos`; numbers from 128 up are free for programs.
+/// The protocol number of routes to other nodes; see `/etc/iproute2/rt_protos`. Numbers from 128 are
+/// available to applications.
 const PROTOCOL: u8 = 177;
-/// The same for routes to the node's own pods.
+/// The protocol number of routes to local pods.
 const LOCAL_PROTOCOL: u8 = 178;
-/// The same for routes into the tunnel to other clusters.
+/// The protocol number of routes into the tunnel to other clusters.
 #[cfg(feature = "proxy")]
 const CLUSTERS_PROTOCOL: u8 = 179;
-/// The same for the unreachable routes behind those.
+/// The protocol number of the fallback unreachable routes for other clusters.
 #[cfg(feature = "proxy")]
 const CLOSED_PROTOCOL: u8 = 180;
-/// The metric of the latter: above the default of both families.
+/// The metric of the fallback unreachable routes: above the default of both IP families.
 #[cfg(feature = "proxy")]
 const CLOSED_METRIC: u32 = 4096;
 /// The bits of the multicast groups `RTNLGRP_IPV4_ROUTE` and `RTNLGRP_IPV6_ROUTE`.
@@ -34,12 +35,13 @@ const GROUPS: u32 = 0x440;
 /// The notification `RTM_DELROUTE`.
 const DELETED: u16 = 25;
 
-/// Listens to changes of routes.
+/// Subscribes to route changes.
 pub fn subscribe() -> std::io::Result<Subscription> {
     Subscription::open(None, GROUPS)
 }
 
-/// Waits until a program has deleted a route of ours. Routes that go with their interface do not count.
+/// Waits until a process deletes one of our routes. Ignores routes that the kernel removes with their
+/// interface.
 pub async fn deleted(notifications: &Subscription) {
     loop {
         notifications.readable().await;
@@ -55,14 +57,14 @@ pub async fn deleted(notifications: &Subscription) {
     }
 }
 
-/// Leads an address into the veth with this index.
+/// Routes `address` to the veth with this index.
 pub async fn add_to_pod(handle: &Handle, address: IpAddr, index: u32) -> Result<()> {
     let route = local(address.into())?.output_interface(index).scope(RouteScope::Link).build();
     replace(handle, route, format!("routing to {address}")).await
 }
 
-/// Refuses packets for addresses of exactly these CIDRs that no pod has: they would follow the default route. The `metric` tells
-/// the routes from those of other nodes on the machine.
+/// Sets unreachable routes for exactly these CIDRs, so that packets to unassigned pod IPs do not follow the
+/// default route. `metric` distinguishes them from the routes of other nodes on the same machine.
 pub async fn refuse_unused(cidrs: Vec<IpNet>, metric: u32) -> Result<()> {
     thread::run(None, move |handle| async move {
         for route in ours(&handle, LOCAL_PROTOCOL).await? {
@@ -84,11 +86,11 @@ fn local(to: IpNet) -> Result<RouteMessageBuilder<IpAddr>> {
     RouteMessageBuilder::<IpAddr>::new()
         .protocol(RouteProtocol::from(LOCAL_PROTOCOL))
         .destination_prefix(to.network(), to.prefix_len())
-        .map_err(|error| Error::Invalid(format!("no route leads to {to}: {error}")))
+        .map_err(|error| Error::Invalid(format!("invalid route to {to}: {error}")))
 }
 
-/// Makes our routes and tunnels lead from the node `own` to exactly these peers. When one of them cannot be made, the
-/// others still are.
+/// Reconciles routes and tunnels from the node `own` to exactly these peers. A failure for one peer does not
+/// stop the others.
 pub async fn set(own: Peer, peers: Vec<Peer>, encapsulation: Encapsulation) -> Result<()> {
     thread::run(None, move |handle| async move {
         let mut paths = BTreeMap::new();
@@ -115,8 +117,8 @@ pub async fn set(own: Peer, peers: Vec<Peer>, encapsulation: Encapsulation) -> R
     .await
 }
 
-/// Makes our routes lead exactly these CIDRs into the device with this index, and removes the VXLAN devices.
-pub async fn set_through(device: u32, cidrs: BTreeSet<IpNet>) -> Result<()> {
+/// Routes exactly these CIDRs through the interface index `device`, and removes the VXLAN devices.
+pub async fn route_via_device(device: u32, cidrs: BTreeSet<IpNet>) -> Result<()> {
     let mut outcome = replace_all(PROTOCOL, cidrs, move |route| route.output_interface(device)).await;
     for family in [Family::V4, Family::V6] {
         outcome = outcome.and(links::delete(vxlan::device(family).to_owned()).await);
@@ -124,20 +126,21 @@ pub async fn set_through(device: u32, cidrs: BTreeSet<IpNet>) -> Result<()> {
     outcome
 }
 
-/// Leads exactly these pod CIDRs of other clusters into the device with this index.
+/// Routes exactly these pod CIDRs of other clusters through the interface index `device`.
 #[cfg(feature = "proxy")]
 pub async fn route_clusters(device: u32, cidrs: BTreeSet<IpNet>) -> Result<()> {
     replace_all(CLUSTERS_PROTOCOL, cidrs, move |route| route.output_interface(device)).await
 }
 
-/// Refuses packets for exactly these CIDRs while no device takes them: they would follow the default route.
+/// Sets fallback unreachable routes for exactly these CIDRs, so that packets do not follow the default route
+/// while the device is missing.
 #[cfg(feature = "proxy")]
 pub async fn refuse_clusters(cidrs: BTreeSet<IpNet>) -> Result<()> {
     replace_all(CLOSED_PROTOCOL, cidrs, |route| route.kind(RouteType::Unreachable).priority(CLOSED_METRIC))
         .await
 }
 
-/// Makes the routes of a protocol lead to exactly these CIDRs. When one of them cannot be made, the others still are.
+/// Replaces all routes of `protocol` with routes to `cidrs`. A failure for one CIDR does not stop the others.
 async fn replace_all(
     protocol: u8,
     cidrs: BTreeSet<IpNet>,
@@ -180,7 +183,7 @@ async fn add(handle: &Handle, route: &Route, tunnel: Option<u32>) -> Result<()> 
         .protocol(RouteProtocol::from(PROTOCOL))
         .destination_prefix(cidr.network(), cidr.prefix_len())
         .and_then(|message| message.gateway(gateway))
-        .map_err(|error| Error::Invalid(format!("no route leads to {cidr} by {gateway}: {error}")))?;
+        .map_err(|error| Error::Invalid(format!("invalid route to {cidr} via {gateway}: {error}")))?;
     let message = match tunnel {
         Some(device) => message.output_interface(device).onlink(),
         None => message,

@@ -1,11 +1,12 @@
-//! VXLAN (RFC 7348) to nodes behind routers. There is one device for each family of node addresses, while it is needed.
+//! VXLAN (RFC 7348) tunnels to nodes behind routers. Each IP family of node addresses has one device, which
+//! exists only while needed.
 //!
 //! ```text
-//!   route: their pods -> next hop     neighbour: next hop -> MAC address     forwarding entry: MAC address -> their node
+//!   route: their pods -> next hop     neighbor: next hop -> MAC address     forwarding entry: MAC address -> their node
 //! ```
 //!
-//! Nothing is learned or flooded. The MAC address of a device is computed from the address of its node, so nodes have
-//! nothing to tell each other.
+//! There is no learning or flooding. A device's MAC address is derived from its node's IP, so nodes do not
+//! need to exchange it.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv6Addr};
@@ -24,12 +25,12 @@ use crate::Family;
 
 /// The UDP port that IANA has assigned to VXLAN.
 pub const PORT: u16 = api::listeners::VXLAN.port;
-/// Our network identifier, "KT" in ASCII. Other users of the port have others.
+/// Kontiki's VXLAN network identifier, "KT" in ASCII. Other users of the port have different VNIs.
 pub const VNI: u32 = 0x4b54;
-/// The MTU of Ethernet, for paths that the kernel does not know yet.
-const USUAL_MTU: u32 = 1500;
+/// The Ethernet MTU, used if the path MTU is not known yet.
+const DEFAULT_MTU: u32 = 1500;
 
-/// Name of the device that sends packets of a family.
+/// Returns the device name for an underlay IP family.
 pub fn device(family: Family) -> &'static str {
     match family {
         Family::V4 => "kontiki-vxlan4",
@@ -37,7 +38,7 @@ pub fn device(family: Family) -> &'static str {
     }
 }
 
-/// Bytes that wrapping adds to a packet: the headers of IP, UDP, VXLAN and Ethernet.
+/// Returns the encapsulation overhead in bytes: the IP, UDP, VXLAN and Ethernet headers.
 fn overhead(family: Family) -> u32 {
     match family {
         Family::V4 => 20 + 8 + 8 + 14,
@@ -45,7 +46,7 @@ fn overhead(family: Family) -> u32 {
     }
 }
 
-/// What a tunneled route names as its gateway. No interface has this address: here it only stands for a MAC address.
+/// Returns the gateway of a tunneled route. No interface has this address; it only maps to a MAC address.
 pub fn next_hop(route: &Route) -> IpAddr {
     match route.cidr {
         IpNet::V4(cidr) => cidr.network().into(),
@@ -56,7 +57,8 @@ pub fn next_hop(route: &Route) -> IpAddr {
     }
 }
 
-/// Makes the device for the node's address `own`, leading to exactly these nodes. Answers its index.
+/// Ensures that the device for the node address `own` exists with exactly the peers in `routes`. Returns its
+/// index.
 pub async fn ensure(
     handle: &Handle,
     own: IpAddr,
@@ -66,7 +68,7 @@ pub async fn ensure(
 ) -> Result<u32> {
     let (name, mac) = (device(Family::of(own)), mac_address(&own.to_string()).to_vec());
     let present = links::find(handle, name).await?;
-    // Another MAC address means that the node had another address when the device was made.
+    // A different MAC address means that the node's IP changed after the device was created.
     if !present.is_some_and(|link| link.attributes.contains(&LinkAttribute::Address(mac.clone()))) {
         links::delete_with(handle, name).await?;
         let new = LinkVxlan::new(name, VNI).port(PORT).learning(false).address(mac);
@@ -74,14 +76,14 @@ pub async fn ensure(
             IpAddr::V4(own) => new.local(own),
             IpAddr::V6(own) => new.local6(own),
         };
-        handle.link().add(new.build()).execute().await.map_err(Error::netlink(format!("making {name}")))?;
+        handle.link().add(new.build()).execute().await.map_err(Error::netlink(format!("creating {name}")))?;
     }
-    let mtu = path_mtu.unwrap_or(USUAL_MTU).saturating_sub(overhead(Family::of(own)));
-    // What the node itself sends gets an address of its pod CIDR, so that answers come back through the tunnel.
+    let mtu = path_mtu.unwrap_or(DEFAULT_MTU).saturating_sub(overhead(Family::of(own)));
+    // Host traffic uses a source address in the pod CIDR, so that replies return through the tunnel.
     let index = links::start_tunnel(handle, name, mtu, pod_cidrs).await?;
     set_neighbours(handle, index, routes)
         .await
-        .map_err(Error::netlink(format!("telling {name} of other nodes")))?;
+        .map_err(Error::netlink(format!("updating the neighbor entries of {name}")))?;
     Ok(index)
 }
 
@@ -103,7 +105,7 @@ async fn set_neighbours(
     for family in [AddressFamily::Inet, AddressFamily::Inet6, AddressFamily::Bridge] {
         let all: Vec<_> = neighbours.get().set_address_family(family).execute().try_collect().await?;
         for entry in all.into_iter().filter(|entry| entry.header.ifindex == index) {
-            // The kernel keeps entries of its own for multicast, whose MAC addresses are odd in the first byte.
+            // Keep the kernel's multicast entries, whose MAC addresses have an odd first byte.
             let is_stale = |attribute: &NeighbourAttribute| {
                 matches!(attribute, NeighbourAttribute::LinkLayerAddress(mac)
                     if mac.first().is_some_and(|byte| byte % 2 == 0) && !wanted.contains(mac))

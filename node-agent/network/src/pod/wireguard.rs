@@ -1,7 +1,8 @@
 //! WireGuard between the pods of different nodes, configured with the `wg` program.
 //!
-//! All other nodes' pod CIDRs are routed into one device, which drops what it has no key for. Rules in nftables keep these packets off
-//! every other interface, also while the device is gone (invariant N3).
+//! The pod CIDRs of all other nodes are routed to one device, which drops packets for which it has no peer
+//! key. nftables rules prevent packets for those CIDRs from using any other interface, even while the device
+//! is missing (invariant N3).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -22,20 +23,21 @@ use super::peers::Peer;
 use super::{links, thread};
 use crate::{Family, limits};
 
-/// The UDP port. 51820 and 51821 are left to a VPN that the machine may have.
+/// The UDP port. Avoids 51820 and 51821, which a VPN on the host may use.
 pub const PORT: u16 = api::listeners::WIREGUARD.port;
 /// Name of the device, see [`device_name`].
 pub const DEVICE: &str = "kontiki-wg";
-/// Bytes that WireGuard adds to a packet over IPv6. Over IPv4 they are 20 fewer.
+/// WireGuard's per-packet overhead over IPv6, in bytes. Over IPv4 it is 20 bytes less.
 const OVERHEAD: u32 = 80;
-/// The MTU of Ethernet, for a node whose own is not known.
-pub const USUAL_MTU: u32 = 1500;
-/// Seconds between keepalives. They open the way to a node behind NAT, and keep it open.
+/// The Ethernet MTU, used if the node's MTU is unknown.
+pub const DEFAULT_MTU: u32 = 1500;
+/// Keepalive interval in seconds. Keepalives create and refresh the mapping for a node behind NAT.
 const KEEPALIVE_S: u32 = 25;
-/// Seconds for which a handshake shows that a peer is where WireGuard last saw it. Handshakes are repeated every two minutes.
+/// Seconds after a handshake for which a peer's learned endpoint is considered valid. Handshakes repeat every
+/// two minutes.
 const SESSION_S: u64 = 180;
 
-/// What WireGuard needs to be told.
+/// WireGuard settings.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct WireGuard {
@@ -45,25 +47,25 @@ pub struct WireGuard {
     pub cluster_cidrs: Vec<IpNet>,
 }
 
-/// A peer of a device.
+/// A WireGuard peer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Entry {
     pub endpoint: Option<SocketAddr>,
     pub allowed: BTreeSet<IpNet>,
 }
 
-/// What a device has now.
+/// The current state of a device.
 #[derive(Debug, Default)]
 pub struct Current {
     private_key: String,
     port: Option<u16>,
-    /// By public key.
+    /// The peers, by public key.
     pub entries: BTreeMap<String, Entry>,
     /// The keys of the peers that have a session.
     pub live: BTreeSet<String>,
 }
 
-/// A device that exists.
+/// An existing WireGuard device.
 pub struct Device<'a> {
     pub name: &'a str,
     pub port: u16,
@@ -71,7 +73,7 @@ pub struct Device<'a> {
 }
 
 impl WireGuard {
-    /// Gives the device exactly these peers.
+    /// Replaces the device's peer list with `peers`.
     pub(super) async fn configure(&self, own: &[IpAddr], peers: &[Peer]) -> Result<()> {
         let name = device_name(DEVICE);
         let device = Device { name: &name, port: PORT, key_file: &self.key_file };
@@ -80,7 +82,8 @@ impl WireGuard {
 }
 
 impl Device<'_> {
-    /// Gives the device its key and port, and exactly the peers that `plan` answers. Sessions go on.
+    /// Sets the device's key and port, and replaces its peers with those returned by `plan`. Existing
+    /// sessions are preserved.
     pub async fn configure(&self, plan: impl FnOnce(&Current) -> BTreeMap<String, Entry>) -> Result<()> {
         let (key, port) = (private_key(self.key_file)?, self.port);
         let now_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
@@ -103,15 +106,17 @@ fn private_key(file: &Path) -> Result<String> {
     Ok(std::fs::read_to_string(file).map_err(Error::file("reading", file))?.trim().to_owned())
 }
 
-/// The public key for the private one in this file.
+/// Derives the public key from the private key in `file`.
 pub async fn public_key(file: &Path) -> Result<String> {
     Ok(wg(&["pubkey"], &private_key(file)?).await?.trim().to_owned())
 }
 
-/// What the device `base` is called in the network namespace of this thread. `wireguard-go` has a control socket for each name, in a
-/// directory that all namespaces of a machine share. So outside the namespace of process 1 the name ends in a number of the namespace.
+/// Returns the name of the device `base` in this thread's network namespace. `wireguard-go` creates one
+/// control socket per name, in a directory shared by all namespaces. Outside the namespace of PID 1, the name
+/// therefore gets a namespace-specific suffix.
 pub fn device_name(base: &str) -> String {
-    // Each namespace has an inode of its own for this file. Unlike `ns/net`, it can be read without the right to trace the process.
+    // This file has a distinct inode in each namespace. Unlike `ns/net`, it is readable without ptrace
+    // permission.
     let inode = |process: &str| std::fs::metadata(format!("/proc/{process}/net/dev")).map(|file| file.ino());
     match (inode("thread-self"), inode("1")) {
         (Ok(own), Ok(first)) if own != first => format!("{base}{:05x}", own & 0xf_ffff),
@@ -119,10 +124,11 @@ pub fn device_name(base: &str) -> String {
     }
 }
 
-/// The peers that the device is to have, by public key.
+/// Returns the desired peers of the device, by public key.
 ///
-/// A peer with a session keeps the endpoint that WireGuard has learned: behind NAT it is not the node's address. A node can copy the
-/// public key of another. Then neither address is believed, and the true holder is found by its keepalives.
+/// A peer with a session keeps the endpoint that WireGuard learned, which behind NAT differs from the node's
+/// address. If two nodes report the same public key, neither address is trusted, and the real key holder is
+/// discovered through its keepalives.
 fn plan(
     own: &[IpAddr],
     cluster_cidrs: &[IpNet],
@@ -130,7 +136,7 @@ fn plan(
     current: &Current,
 ) -> BTreeMap<String, Entry> {
     let is_usable = |address: &&IpAddr| {
-        // An address among the pods would send the encrypted packets into the device again.
+        // An endpoint in a pod CIDR would route the encrypted packets back into the device.
         let is_pod = cluster_cidrs.iter().any(|cidr| cidr.contains(*address));
         let is_local = address.is_loopback() || address.is_unspecified() || own.contains(*address);
         !is_pod && !is_local && own.iter().any(|own| Family::of(*own) == Family::of(**address))
@@ -148,7 +154,8 @@ fn plan(
     wanted
 }
 
-/// Whether this is 32 bytes in canonical base64. Nodes write their keys themselves, and one bad key would spoil the whole configuration.
+/// Whether `text` is 32 bytes in canonical base64. Nodes report their own keys, and one malformed key would
+/// invalidate the whole configuration.
 pub fn is_key(text: &str) -> bool {
     let [digits @ .., last, b'='] = text.as_bytes() else { return false };
     digits.len() == 42
@@ -175,7 +182,8 @@ fn parse(dump: &str, now_s: u64) -> Current {
     current
 }
 
-/// Makes the device, and answers its index. `link_mtu` is that of the interface with the node's address.
+/// Creates the device if needed and returns its index. `link_mtu` is the MTU of the interface with the node's
+/// address.
 pub async fn ensure(base: &'static str, pod_cidrs: Vec<IpNet>, link_mtu: Option<u32>) -> Result<u32> {
     thread::run(None, move |handle| async move {
         let name = device_name(base);
@@ -184,31 +192,33 @@ pub async fn ensure(base: &'static str, pod_cidrs: Vec<IpNet>, link_mtu: Option<
         {
             start_in_user_space(&name, refusal).await?;
         }
-        let mtu = link_mtu.unwrap_or(USUAL_MTU).saturating_sub(OVERHEAD);
-        // Peers accept only sources in our pod CIDRs, also from the node itself.
+        let mtu = link_mtu.unwrap_or(DEFAULT_MTU).saturating_sub(OVERHEAD);
+        // Peers accept only source addresses in our pod CIDRs, even for host traffic.
         links::start_tunnel(&handle, &name, mtu, &pod_cidrs).await
     })
     .await
 }
 
-/// The program goes into the background by itself, and ends when its device is deleted. `refusal` is the kernel's error.
+/// Starts `wireguard-go`, which daemonizes and exits when its device is deleted. `refusal` is the kernel's
+/// error from creating the device.
 async fn start_in_user_space(name: &str, refusal: rtnetlink::Error) -> Result<()> {
     let mut command = Command::new("wireguard-go");
-    // In a process group of its own, it does not get the signals that end the agent.
+    // A separate process group shields it from signals that terminate the agent.
     command.arg(name).process_group(0);
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true);
     let why = match timeout(limits::LOAD_TIMEOUT, command.status()).await {
         Ok(Ok(status)) if status.success() => return Ok(()),
-        Ok(Ok(status)) => format!("has failed ({status}; it needs /dev/net/tun)"),
+        Ok(Ok(status)) => format!("failed ({status}; it needs /dev/net/tun)"),
         Ok(Err(why)) => format!("cannot be run ({why})"),
-        Err(_) => "does not return".to_owned(),
+        Err(_) => "timed out".to_owned(),
     };
     Err(Error::Invalid(format!(
-        "the kernel makes no WireGuard device ({refusal}), and wireguard-go {why}: load the module wireguard, or install wireguard-go"
+        "the kernel cannot create a WireGuard device ({refusal}), and wireguard-go {why}: load the \
+         wireguard module, or install wireguard-go"
     )))
 }
 
-/// Keys go through standard input, where other users cannot see them.
+/// Runs `wg`. Keys are passed on standard input, where other users cannot see them.
 async fn wg(arguments: &[&str], input: &str) -> Result<String> {
     let failed = |reason: String| Error::Program { program: format!("wg {}", arguments.join(" ")), reason };
     let mut command = Command::new("wg");
@@ -219,9 +229,9 @@ async fn wg(arguments: &[&str], input: &str) -> Result<String> {
         .stderr(Stdio::piped())
         .kill_on_drop(true);
     let mut child = command.spawn().map_err(|why| failed(format!("{why}; install wireguard-tools")))?;
-    let mut stdin = child.stdin.take().expect("stdin was asked to be a pipe");
+    let mut stdin = child.stdin.take().expect("stdin is piped");
     let run = async move {
-        // If the program refuses early, its complaint says more than the broken pipe.
+        // If `wg` fails early, its error output is more useful than the broken pipe error.
         _ = stdin.write_all(input.as_bytes()).await;
         drop(stdin);
         child.wait_with_output().await
@@ -229,8 +239,8 @@ async fn wg(arguments: &[&str], input: &str) -> Result<String> {
     let output = timeout(limits::LOAD_TIMEOUT, run).await.map_err(|why| failed(why.to_string()))?;
     let output = output.map_err(|why| failed(why.to_string()))?;
     if !output.status.success() {
-        let complaint = String::from_utf8_lossy(&output.stderr);
-        return Err(failed(complaint.trim().chars().take(limits::COMPLAINT_CHARS_MAX).collect()));
+        let error_output = String::from_utf8_lossy(&output.stderr);
+        return Err(failed(error_output.trim().chars().take(limits::STDERR_CHARS_MAX).collect()));
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
@@ -241,7 +251,8 @@ mod tests {
 
     const KEY: &str = "HIgo9xNzJMWLKASShiTqIybxZ0U3wGLiUeJ1PKf8ykw=";
 
-    /// The endpoints that are planned for peers with these keys and addresses, when the last handshake of `KEY` is so old.
+    /// Returns the planned endpoints for peers with these keys and addresses, given the age of the last
+    /// handshake with `KEY`.
     fn endpoints(peers: &[(&str, &str)], handshake_age_s: u64) -> Vec<String> {
         let peer = |(key, address): &(&str, &str)| Peer {
             addresses: vec![address.parse().unwrap()],

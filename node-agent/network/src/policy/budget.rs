@@ -1,4 +1,4 @@
-//! What the policies of one namespace may cost on a node (invariant C5). Each namespace has a budget of its own, so none delays
+//! Limits the cost of each namespace's policies on a node (invariant C5), so that one namespace cannot delay
 //! the others for long.
 
 use client::labels::{self, Labels};
@@ -6,24 +6,24 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
 use crate::limits;
 
-/// The limit that a policy does not fit in.
+/// The limit that a policy exceeds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Exceeded {
-    /// Rules and sets.
+    /// Too many rules and sets.
     #[error("more than {} nftables rules and sets", limits::POLICY_RULES_MAX)]
     Rules,
-    /// Ranges of addresses and ports.
+    /// Too many address and port ranges.
     #[error("more than {} separate ranges of addresses and ports", limits::POLICY_RANGES_MAX)]
     Ranges,
-    /// Addresses of pods.
-    #[error("more than {} addresses of pods", limits::POLICY_ADDRESSES_MAX)]
+    /// Too many pod addresses.
+    #[error("more than {} pod addresses", limits::POLICY_ADDRESSES_MAX)]
     Addresses,
-    /// Work.
+    /// Too many label and port name comparisons.
     #[error("more than {} comparisons of labels and port names", limits::POLICY_STEPS_MAX)]
     Steps,
 }
 
-/// What has been spent.
+/// The budget that a namespace has used so far.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Budget {
     rules: usize,
@@ -33,7 +33,7 @@ pub struct Budget {
 }
 
 impl Budget {
-    /// Pays before something is made.
+    /// Charges `amount` in advance. Fails if that exceeds the limit.
     pub fn spend(&mut self, on: Exceeded, amount: usize) -> Result<(), Exceeded> {
         let (spent, limit) = match on {
             Exceeded::Rules => (&mut self.rules, limits::POLICY_RULES_MAX),
@@ -45,7 +45,7 @@ impl Budget {
         if *spent <= limit { Ok(()) } else { Err(on) }
     }
 
-    /// Whether a selector chooses these labels, paid for by its length.
+    /// Whether `selector` matches `labels`. Charges steps in proportion to the selector's size.
     pub fn matches(&mut self, selector: &LabelSelector, labels: Option<&Labels>) -> Result<bool, Exceeded> {
         let values = selector
             .match_expressions
@@ -59,7 +59,7 @@ impl Budget {
         Ok(labels::matches(selector, labels))
     }
 
-    /// Gives back the room that was taken since `earlier`. Work that was done stays paid.
+    /// Refunds the rules, ranges and addresses charged since `earlier`. Steps are not refunded.
     pub fn refund(&mut self, earlier: Self) {
         *self = Self { steps: self.steps, ..earlier };
     }

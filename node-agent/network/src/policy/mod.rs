@@ -8,23 +8,26 @@
 //!   forwarded packet --egress map, by source--> chain of that pod --ingress map, by destination--> chain of that pod --> out
 //! ```
 //!
-//! A pod that no policy selects is in neither map. Each `from` or `to` is a set of addresses, whatever its length, so a rule
-//! is one look-up, and a pod that comes or goes is one element. Services were translated before, so policies see pods.
+//! A pod that no policy selects is in neither map. Each `from` or `to` list becomes one address set, so a
+//! rule costs one lookup, and adding or removing a pod changes one element. Service DNAT happens earlier, so
+//! policies see pod addresses.
 //!
-//! | module | knows |
+//! | module | responsibility |
 //! |---|---|
-//! | [`cluster`], [`facts`] | what policies ask of pods and namespaces |
-//! | [`spec`] | what one policy says |
-//! | [`plan`] | what policies mean; pure |
-//! | [`budget`] | what the policies of a namespace may cost |
-//! | [`ranges`] | blocks of addresses with exceptions |
-//! | [`rules`] | the values that a plan is made of |
-//! | [`nft`] | how to write them |
+//! | [`cluster`], [`facts`] | the pod and namespace state that policies need |
+//! | [`spec`] | parsing a policy |
+//! | [`plan`] | policy semantics; pure |
+//! | [`budget`] | per-namespace cost limits |
+//! | [`ranges`] | IP blocks with exceptions |
+//! | [`rules`] | the data types of a plan |
+//! | [`nft`] | rendering a plan for nftables |
 //!
-//! Invariants: the kernel holds what was planned at the last successful transaction, and goes on holding it while the agent
-//! is away; what another program changes is written anew. N3: a pod's containers start only when its rules are loaded, and a pod
-//! without loaded rules gets no traffic. Where there are no policies there are no rules, and nobody follows the pods of the cluster.
-//! Until a server answers, static pods start only if the cluster is remembered to have had no policies.
+//! Invariants: the kernel holds the rules of the last successful transaction, even while the agent is down,
+//! and external changes are overwritten. A pod's containers start only after its rules are loaded, and a pod
+//! without loaded rules gets no traffic (invariant N3).
+//!
+//! Without policies, there are no rules and no cluster-wide pod watch. Until an API server responds, static
+//! pods start only if the cluster was last known to have no policies.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -80,21 +83,21 @@ pub mod ranges;
 pub mod rules;
 pub mod spec;
 
-/// What health checks call the rules while they are not in force.
+/// The name under which health checks report missing policy rules.
 const OUTAGE: &str = "network policies";
 
-/// How policies are enforced.
+/// Options for policy enforcement.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// Name of the nftables table; one enforcer per table and network namespace.
     pub table: String,
-    /// This node's name: its pods are judged here.
+    /// The name of this node. Policies are enforced for its pods.
     pub node_name: String,
-    /// That of the node's pods, see [`crate::pod::Options::interface_group`].
+    /// The interface group of local pods; see [`crate::pod::Options::interface_group`].
     pub interface_group: u32,
-    /// Where the node answers as cluster DNS.
+    /// The cluster DNS address that the node serves.
     pub dns_address: IpAddr,
-    /// The user of the ingress proxy, whose connections to the pods of its own node are judged like those from other nodes.
+    /// The ingress proxy's UID. Its connections to local pods are filtered like those from other nodes.
     pub proxy_user: u32,
 }
 
@@ -106,16 +109,16 @@ pub struct Enforcer {
     handle: Handle,
     outages: Outages,
     recorder: Option<Recorder>,
-    /// See [`Enforcer::remembering_in`].
+    /// See [`Enforcer::with_marker_file`].
     marker: Option<PathBuf>,
 }
 
-/// Tells the enforcer of new pods. Cheap to clone.
+/// Notifies the enforcer of new pods. Cheap to clone.
 #[derive(Clone)]
 pub struct Handle {
     arrivals: mpsc::Sender<Arrival>,
     proxy_ports: watch::Sender<BTreeSet<(Protocol, u16)>>,
-    /// No server has listed the policies yet, and an earlier agent last saw none.
+    /// Set until policies are first listed, if the previous agent last saw none.
     presumes_no_policies: Arc<AtomicBool>,
 }
 
@@ -126,17 +129,19 @@ struct Arrival {
 }
 
 impl Handle {
-    /// Says where the ingress proxy listens. It passes connections on, so a pod reaches it only as its egress rules allow.
+    /// Sets the ingress proxy's ports. The proxy forwards connections, so a pod's egress rules also apply to
+    /// these ports.
     pub fn set_proxy_ports(&self, tcp: &[u16], udp: &[u16]) {
         let tcp = tcp.iter().map(|port| (Protocol::Tcp, *port));
         self.proxy_ports.send_replace(tcp.chain(udp.iter().map(|port| (Protocol::Udp, *port))).collect());
     }
 
-    /// Waits until policies hold for a pod that has these addresses, for `limits::ISOLATION_TIMEOUT` at most. Whether
-    /// they do.
+    /// Waits up to `limits::ISOLATION_TIMEOUT` until policies are enforced for a pod with these addresses.
+    /// Returns whether they are.
     #[boxed]
     pub async fn isolate(&self, pod: &Pod, addresses: &[String]) -> bool {
-        // Only static pods have no resource version. Others came from a server, which will list the policies too.
+        // Skip the wait only for static pods, which are the only pods without a resource version. Any other
+        // pod came from an API server, so the policies can be listed from that server too.
         if pod.metadata.resource_version.is_none() && self.presumes_no_policies.load(Ordering::SeqCst) {
             return true;
         }
@@ -144,27 +149,27 @@ impl Handle {
         let Ok(manifest) = manifest else { return false };
         let Some(mut known) = facts::Pod::read(&manifest) else { return true };
         known.addresses = addresses.iter().filter_map(|address| address.parse().ok()).collect();
-        let (isolated, told) = oneshot::channel();
+        let (isolated, confirmation) = oneshot::channel();
         let arrival = Arrival { key: ObjectKey::of(&pod.metadata), pod: known, isolated };
-        let wait = async { self.arrivals.send(arrival).await.is_ok() && told.await.is_ok() };
+        let wait = async { self.arrivals.send(arrival).await.is_ok() && confirmation.await.is_ok() };
         timeout(limits::ISOLATION_TIMEOUT, wait).await.unwrap_or(false)
     }
 }
 
-/// What was loaded, and when to try again.
+/// The loaded rules and the current retry delay.
 struct Loaded {
     rules: Option<RuleSet>,
     retry: Duration,
 }
 
 impl Enforcer {
-    /// An enforcer that writes through the `nft` binary.
+    /// Creates an enforcer that loads rules with the `nft` binary.
     pub fn new(options: Options) -> Self {
         let table = Table::new(None, &options.table);
         Self::with_loader(options, Arc::new(table))
     }
 
-    /// An enforcer that writes elsewhere, for tests.
+    /// Creates an enforcer with a custom loader, for tests.
     pub fn with_loader(options: Options, loader: Arc<dyn Loader>) -> Self {
         let (sender, arrivals) = mpsc::channel(limits::ARRIVALS_MAX);
         Self {
@@ -182,25 +187,26 @@ impl Enforcer {
         }
     }
 
-    /// The same, telling there when rules are not in force, and which policies are left out.
+    /// Reports missing rules to `outages`, and skipped policies to `recorder`.
     pub fn reporting_to(self, outages: Outages, recorder: Recorder) -> Self {
         Self { outages, recorder: Some(recorder), ..self }
     }
 
-    /// The same, keeping an empty file at `marker` while the cluster has no policies. If it is there already, static pods start
-    /// before a server answers. The file stands for "none" so that a new node and a full disk fail closed.
-    pub fn remembering_in(self, marker: PathBuf) -> Self {
+    /// Keeps an empty file at `marker` while the cluster has no policies. If the file exists at startup,
+    /// static pods can start before an API server responds. The file records the absence of policies, not
+    /// their presence, so that enforcement fails closed on a new node or a full disk.
+    pub fn with_marker_file(self, marker: PathBuf) -> Self {
         self.handle.presumes_no_policies.store(marker.exists(), Ordering::SeqCst);
         Self { marker: Some(marker), ..self }
     }
 
-    /// To tell it of new pods.
+    /// Returns a handle for reporting new pods.
     pub fn handle(&self) -> Handle {
         self.handle.clone()
     }
 
-    /// Follows policies until shutdown. The rules stay, so that pods are not open while the agent is restarted;
-    /// [`Enforcer::remove`] takes them away.
+    /// Enforces policies until shutdown. The rules remain afterward, so that pods stay isolated during an
+    /// agent restart; [`Enforcer::remove`] deletes them.
     #[boxed]
     pub async fn run(mut self, informers: Informers, shutdown: CancellationToken) {
         shutdown.run_until_cancelled(self.enforce(&informers)).await;
@@ -219,14 +225,15 @@ impl Enforcer {
             warn!(path = %marker.display(), error = %why, "cannot record that there are no network policies");
         }
         while policies.is_empty() {
-            // What an earlier agent left would go on.
+            // Clear any rules left by a previous agent.
             let failed = !self.load(RuleSet::default(), &mut loaded).await;
             tokio::select! {
                 () = sleep(loaded.retry), if failed => {}
                 () = self.loader.tampered() => loaded.rules = None,
                 _ = policy_changes.next_batch() => {}
                 Some(arrival) = self.arrivals.recv() => {
-                    // Without policies there is nothing to wait for. If one has come meanwhile, the pod asks again.
+                    // Without policies there is nothing to wait for. If one was just created, the caller
+                    // retries.
                     if policies.is_empty() {
                         let _ = arrival.isolated.send(());
                     }
@@ -244,7 +251,8 @@ impl Enforcer {
         let namespaces = informers.partial(&resource_of::<Namespace>());
         let (mut pod_changes, mut namespace_changes) = (pods.changes(), namespaces.changes());
         pods.wait_synced().await;
-        // A server that does not have the resource counts as synced, but that must not mean that there are no pods.
+        // The informer also reports that it has synced if the API server does not serve the resource. Wait
+        // for a nonzero revision, so that this case is not mistaken for an empty pod list.
         while pods.revision() == 0 {
             sleep(limits::LOAD_RETRY_MIN).await;
         }
@@ -272,7 +280,7 @@ impl Enforcer {
         let (mut changed, mut failed) = (true, false);
         let mut left_out = BTreeMap::new();
         loop {
-            // One transaction serves all pods that wait.
+            // Batch all waiting pods into one transaction.
             for _ in 0..self.arrivals.len() {
                 let Ok(arrival) = self.arrivals.try_recv() else { break };
                 changed |= self.admit(arrival, &mut cluster, &mut waiting, loaded.rules.is_some());
@@ -280,7 +288,7 @@ impl Enforcer {
             if changed || failed {
                 let node = self.options.node_name.clone();
                 let planned = spawn_blocking(move || (plan::plan(&cluster, &node), cluster)).await;
-                // The runtime is shutting down, or the agent must end for a bug.
+                // The runtime is shutting down, or planning panicked and the agent must exit.
                 let Ok((rules, unchanged)) = planned else { return };
                 cluster = unchanged;
                 for ((namespace, name), why) in
@@ -293,7 +301,7 @@ impl Enforcer {
             }
             if !failed {
                 for isolated in waiting.drain(..) {
-                    // Who does not wait any longer needs no answer.
+                    // The caller may have stopped waiting.
                     let _ = isolated.send(());
                 }
             }
@@ -320,7 +328,8 @@ impl Enforcer {
         }
     }
 
-    /// Takes a new pod in; whether that changes anything. `is_loaded` says that the kernel holds the last plan.
+    /// Registers a new pod and returns whether anything changed. `is_loaded` indicates that the kernel holds
+    /// the last plan.
     fn admit(
         &self,
         arrival: Arrival,
@@ -329,15 +338,15 @@ impl Enforcer {
         is_loaded: bool,
     ) -> bool {
         let Arrival { key, pod, isolated } = arrival;
-        // A pod that waits no longer may have ended, and its addresses be another's.
+        // If the caller gave up, the pod may have terminated and its addresses may have been reused.
         if isolated.is_closed() {
             return false;
         }
-        // Pods of the node's own manifests do not name it.
+        // Static pods do not specify a node name.
         let is_new = cluster.pod_arrived(&key, facts::Pod { node: self.options.node_name.clone(), ..pod });
         if is_loaded && !is_new && waiting.is_empty() {
-            // The last plan had this pod. If it waited for the next, it would never start while transactions are slow and
-            // policies keep changing.
+            // The last plan already covers this pod. Waiting for the next plan could delay the pod
+            // indefinitely while transactions are slow and policies keep changing.
             let _ = isolated.send(());
         } else {
             waiting.retain(|isolated| !isolated.is_closed());
@@ -359,7 +368,7 @@ impl Enforcer {
         }
     }
 
-    /// Whether the kernel holds the rules.
+    /// Loads the rules and returns whether that succeeded.
     async fn load(&self, rules: RuleSet, loaded: &mut Loaded) -> bool {
         let transaction = nft::transaction(&self.options, loaded.rules.as_ref(), &rules);
         let outcome = match transaction.as_str() {
@@ -373,27 +382,27 @@ impl Enforcer {
             }
             Err(why) => {
                 self.outages.begin(OUTAGE);
-                warn!(table = %self.options.table, error = %why, "rules of network policies were not loaded, writing them anew");
+                warn!(table = %self.options.table, error = %why, "failed to load network policy rules; rewriting the table");
                 *loaded = Loaded { rules: None, retry: (loaded.retry * 2).min(limits::LOAD_RETRY_MAX) };
             }
         }
         loaded.rules.is_some()
     }
 
-    /// Takes the rules away.
+    /// Removes all policy rules.
     #[boxed]
     pub async fn remove(&self) -> Result<(), program::Error> {
         self.loader.load(nft::removal(&self.options.table)).await
     }
 }
 
-/// Removes a file so that a power failure does not bring it back.
+/// Removes a file and fsyncs its directory, so that the removal survives a power failure.
 async fn remove_durably(path: &Path) -> io::Result<()> {
     fs::remove_file(path).await?;
     fs::File::open(path.parent().unwrap_or(path)).await?.sync_all().await
 }
 
-/// Takes all keys over; whether one of them mattered.
+/// Calls `put` for every key, without short-circuiting, and returns whether any call returned `true`.
 fn any<'a>(keys: impl IntoIterator<Item = &'a ObjectKey>, mut put: impl FnMut(&ObjectKey) -> bool) -> bool {
     keys.into_iter().filter(|key| put(key)).count() > 0
 }

@@ -1,7 +1,8 @@
-//! Decides which rules the policies of the cluster mean for the pods of one node. Pure.
+//! Translates the cluster's network policies into rules for one node's pods. Performs no I/O.
 //!
-//! Policies add up: a pod that none selects is open, and one that some select lets through what at least one of them allows.
-//! So a policy that does not fit into the [`Budget`] of its namespace fails closed: it isolates its pods and allows nothing.
+//! Policies are additive: a pod that no policy selects is not isolated, and a selected pod permits whatever
+//! any of its policies allows. A policy that exceeds its namespace's [`Budget`] fails closed: it isolates its
+//! pods and allows nothing.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,13 +16,13 @@ use super::{
     cluster::Cluster,
     facts::Pod,
     rules::{Chain, Direction, Element, Family, Kind, Ports, Protocol, Rule, RuleSet, Set},
-    spec::{Opening, Policy, name},
+    spec::{Policy, PolicyRule, name},
 };
 
 /// The pods that have addresses, by namespace.
 type Pods<'a> = BTreeMap<&'a str, Vec<&'a Pod>>;
 
-/// The rules for the pods of a node.
+/// Computes the rules for the pods on a node.
 pub fn plan(cluster: &Cluster, node: &str) -> RuleSet {
     if !cluster.has_policies() {
         return RuleSet::default();
@@ -43,28 +44,28 @@ pub fn plan(cluster: &Cluster, node: &str) -> RuleSet {
 /// Pods that get the same rules.
 struct Group<'a> {
     pods: Vec<&'a Pod>,
-    /// Positions of the policies that select them.
+    /// The indexes of the policies that select these pods.
     policies: BTreeSet<usize>,
     rules: BTreeMap<Direction, BTreeSet<Rule>>,
 }
 
-/// The planning of one namespace.
+/// The planning state of one namespace.
 struct Namespace<'a> {
     name: &'a str,
     cluster: &'a Cluster,
     pods: &'a Pods<'a>,
     budget: Budget,
-    /// Also those of policies that were then left out.
+    /// All generated sets, including those of policies that were later skipped.
     sets: BTreeMap<String, Set>,
 }
 
 impl<'a> Namespace<'a> {
     fn plan(mut self, local: &[&'a Pod], plan: &mut RuleSet) {
         let mut policies: Vec<(&ObjectKey, &Policy)> = self.cluster.policies_in(self.name).collect();
-        // The small ones first, so that it is the large one that does not fit.
+        // Plan small policies first, so that the large ones exceed the budget.
         policies.sort_by_key(|(_, policy)| policy.size);
         let mut groups = self.group(local, &policies).unwrap_or_else(|why| {
-            // Which pods are selected is not known, so all are.
+            // The selected pods are unknown, so isolate all of them.
             plan.left_out
                 .extend(policies.iter().map(|(key, _)| ((key.namespace.clone(), key.name.clone()), why)));
             let rules = [Direction::Ingress, Direction::Egress].map(|way| (way, BTreeSet::new())).into();
@@ -93,7 +94,7 @@ impl<'a> Namespace<'a> {
         }
     }
 
-    /// Sorts pods by the policies that select them and by their named ports. Each group is isolated, and nothing is allowed yet.
+    /// Groups pods by their selecting policies and named ports. Each group starts with no allow rules.
     fn group(
         &mut self,
         local: &[&'a Pod],
@@ -117,23 +118,23 @@ impl<'a> Namespace<'a> {
         Ok(groups.collect())
     }
 
-    /// Adds all that a policy allows to its subjects, or nothing.
+    /// Adds a policy's allow rules to the groups that it selects. Adds none if the budget is exceeded.
     fn allow(&mut self, policy: &Policy, subjects: &mut [&mut Group<'_>]) -> Result<(), Exceeded> {
         let mut allowed = Vec::new();
-        for (direction, openings) in &policy.directions {
-            for opening in openings {
+        for (direction, policy_rules) in &policy.directions {
+            for policy_rule in policy_rules {
                 self.budget.spend(Exceeded::Steps, subjects.len())?;
-                let peers = self.peers(opening)?;
-                let numbers = self.numbers(opening)?;
-                // A name is that of a port of the pod that is connected to.
+                let peers = self.peers(policy_rule)?;
+                let numbers = self.numbers(policy_rule)?;
+                // Named ports refer to the destination pod.
                 let listeners = match direction {
-                    Direction::Egress => self.listeners(opening)?,
+                    Direction::Egress => self.listeners(policy_rule)?,
                     Direction::Ingress => Vec::new(),
                 };
                 for (at, group) in subjects.iter().enumerate() {
                     let mut ports = numbers.clone();
                     if *direction == Direction::Ingress {
-                        let named = self.named_ports(opening, group.pods[0])?;
+                        let named = self.named_ports(policy_rule, group.pods[0])?;
                         ports.extend(
                             named.into_iter().map(|(protocol, port)| Ports::Range(protocol, port, port)),
                         );
@@ -153,30 +154,33 @@ impl<'a> Namespace<'a> {
         Ok(())
     }
 
-    /// Sets with the other side; `None` is anybody.
-    fn peers(&mut self, opening: &Opening) -> Result<Vec<Option<String>>, Exceeded> {
-        if opening.is_for_anybody {
+    /// Returns the names of the sets that hold a rule's peers. `None` matches any peer.
+    fn peers(&mut self, policy_rule: &PolicyRule) -> Result<Vec<Option<String>>, Exceeded> {
+        if policy_rule.matches_any_peer {
             return Ok(vec![None]);
         }
-        let mut pods = self.selected(opening)?;
-        if opening.blocks.iter().next().is_some() {
-            // Who admits a node admits its ingress proxy, as with a controller on the host's network.
+        let mut pods = self.selected(policy_rule)?;
+        if policy_rule.blocks.iter().next().is_some() {
+            // Allowing a node also allows its ingress proxy, as with a host-network ingress controller.
             let proxies = self.cluster.proxies();
             self.budget.spend(Exceeded::Steps, proxies.len())?;
             pods.extend(
-                proxies.iter().filter(|(node, _)| opening.blocks.contains(*node)).map(|(_, proxy)| *proxy),
+                proxies
+                    .iter()
+                    .filter(|(node, _)| policy_rule.blocks.contains(*node))
+                    .map(|(_, proxy)| *proxy),
             );
-            pods.extend(self.cluster.dns_in(&opening.blocks));
+            pods.extend(self.cluster.dns_in(&policy_rule.blocks));
         }
         let pods = pods.into_iter().map(Element::Address);
-        let blocks = opening.blocks.iter().map(|(first, last)| Element::Range(first, last));
-        Ok(self.keep(&opening.peers_name, pods.chain(blocks))?.into_iter().map(Some).collect())
+        let blocks = policy_rule.blocks.iter().map(|(first, last)| Element::Range(first, last));
+        Ok(self.keep(&policy_rule.peers_name, pods.chain(blocks))?.into_iter().map(Some).collect())
     }
 
-    /// Addresses of the pods that the selectors of a rule choose.
-    fn selected(&mut self, opening: &Opening) -> Result<BTreeSet<IpAddr>, Exceeded> {
+    /// Returns the addresses of the pods that match a rule's selectors.
+    fn selected(&mut self, policy_rule: &PolicyRule) -> Result<BTreeSet<IpAddr>, Exceeded> {
         let mut addresses = BTreeSet::new();
-        for (namespaces, selector) in &opening.selectors {
+        for (namespaces, selector) in &policy_rule.selectors {
             let mut chosen = Vec::new();
             match namespaces {
                 None => chosen.push(self.name),
@@ -195,10 +199,11 @@ impl<'a> Namespace<'a> {
         Ok(addresses)
     }
 
-    /// The ports that a rule has by number. Several ranges of one protocol are a set, so they are one look-up.
-    fn numbers(&mut self, opening: &Opening) -> Result<Vec<Ports>, Exceeded> {
-        let mut ports = Vec::from_iter(opening.is_for_any_port.then_some(Ports::Any));
-        for (protocol, ranges) in &opening.numbers {
+    /// Returns a rule's numeric ports. Multiple ranges of one protocol become a set, which needs a single
+    /// lookup.
+    fn numbers(&mut self, policy_rule: &PolicyRule) -> Result<Vec<Ports>, Exceeded> {
+        let mut ports = Vec::from_iter(policy_rule.matches_any_port.then_some(Ports::Any));
+        for (protocol, ranges) in &policy_rule.numbers {
             if let [(first, last)] = ranges[..] {
                 ports.push(Ports::Range(*protocol, first, last));
                 continue;
@@ -211,39 +216,42 @@ impl<'a> Namespace<'a> {
         Ok(ports)
     }
 
-    /// The ports of a pod that a rule has by name.
-    fn named_ports(&mut self, opening: &Opening, pod: &Pod) -> Result<Vec<(Protocol, u16)>, Exceeded> {
-        if opening.names.is_empty() {
+    /// Resolves a rule's named ports for a pod.
+    fn named_ports(&mut self, policy_rule: &PolicyRule, pod: &Pod) -> Result<Vec<(Protocol, u16)>, Exceeded> {
+        if policy_rule.names.is_empty() {
             return Ok(Vec::new());
         }
         self.budget.spend(Exceeded::Steps, 1 + pod.ports.len())?;
         let named = pod.ports.iter().filter(|(name, protocol, _)| {
-            opening.names.get(protocol).is_some_and(|names| names.contains(name))
+            policy_rule.names.get(protocol).is_some_and(|names| names.contains(name))
         });
         Ok(named.map(|(_, protocol, port)| (*protocol, *port)).collect())
     }
 
-    /// Sets of where the peers of a rule listen on the ports that it has by name.
-    fn listeners(&mut self, opening: &Opening) -> Result<Vec<String>, Exceeded> {
-        if opening.names.is_empty() {
+    /// Builds sets of the peer endpoints that match a rule's named ports, and returns their names.
+    fn listeners(&mut self, policy_rule: &PolicyRule) -> Result<Vec<String>, Exceeded> {
+        if policy_rule.names.is_empty() {
             return Ok(Vec::new());
         }
-        self.budget.spend(Exceeded::Steps, opening.names.values().map(BTreeSet::len).sum())?;
-        let selected = self.selected(opening)?;
+        self.budget.spend(Exceeded::Steps, policy_rule.names.values().map(BTreeSet::len).sum())?;
+        let selected = self.selected(policy_rule)?;
         let is_peer = |address: &&IpAddr| {
-            opening.is_for_anybody || selected.contains(*address) || opening.blocks.contains(**address)
+            policy_rule.matches_any_peer
+                || selected.contains(*address)
+                || policy_rule.blocks.contains(**address)
         };
         let (pods, mut elements) = (self.pods, Vec::new());
         for pod in pods.values().flatten() {
-            for (protocol, port) in self.named_ports(opening, pod)? {
+            for (protocol, port) in self.named_ports(policy_rule, pod)? {
                 let addresses = pod.addresses.iter().filter(is_peer);
                 elements.extend(addresses.map(|address| Element::Endpoint(*address, protocol, port)));
             }
         }
-        self.keep(&name("", &(&opening.peers_name, &opening.names)), elements.into_iter())
+        self.keep(&name("", &(&policy_rule.peers_name, &policy_rule.names)), elements.into_iter())
     }
 
-    /// Puts elements into sets by kind; names of those sets. Each use of a set is paid for.
+    /// Stores elements in one set per kind and returns the set names. Every use of a set is charged to the
+    /// budget.
     fn keep(
         &mut self,
         selection: &str,

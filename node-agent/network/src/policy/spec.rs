@@ -1,4 +1,4 @@
-//! A NetworkPolicy, reduced once to the form that plans need. What is long in it is not worked through again when pods change.
+//! Preprocesses a NetworkPolicy for planning, so that its long lists are not parsed again when pods change.
 //!
 //! Follows the documentation of `networking.k8s.io/v1`.
 
@@ -18,60 +18,60 @@ use super::{
     rules::{Direction, Protocol},
 };
 
-/// What a policy says.
+/// A parsed NetworkPolicy.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Policy {
-    /// The pods of its namespace that it isolates.
+    /// Selects the pods that the policy isolates in its namespace.
     pub subjects: LabelSelector,
-    /// The directions in which it does, each with what it lets through.
-    pub directions: BTreeMap<Direction, Vec<Opening>>,
-    /// How many rules, peers and ranges it has.
+    /// The isolated directions, each with its allow rules.
+    pub directions: BTreeMap<Direction, Vec<PolicyRule>>,
+    /// The total number of rules, peers and ranges.
     pub size: usize,
 }
 
-/// One rule of a policy.
+/// One ingress or egress rule of a policy.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Opening {
-    /// Stands for its peers: rules of one namespace with the same peers share their sets.
+pub struct PolicyRule {
+    /// A hash of the peers. Rules in one namespace with the same peers share their sets.
     pub peers_name: String,
-    /// It names no peers.
-    pub is_for_anybody: bool,
-    /// Namespaces, or none for its own, and the pods in them.
+    /// Whether the rule lists no peers and so matches all.
+    pub matches_any_peer: bool,
+    /// Pairs of namespace selector and pod selector. `None` selects the policy's namespace.
     pub selectors: Vec<(Option<LabelSelector>, LabelSelector)>,
-    /// Its `ipBlock`s.
+    /// The addresses of the rule's `ipBlock` peers.
     pub blocks: Ranges,
-    /// It names no ports.
-    pub is_for_any_port: bool,
-    /// Ports by number, as ranges that do not touch.
+    /// Whether the rule lists no ports and so matches all.
+    pub matches_any_port: bool,
+    /// Numeric ports, as merged ranges.
     pub numbers: BTreeMap<Protocol, Vec<(u16, u16)>>,
-    /// Ports by name.
+    /// Named ports.
     pub names: BTreeMap<Protocol, BTreeSet<String>>,
 }
 
 impl Policy {
-    /// Reads a policy of this namespace.
+    /// Parses the spec of a policy in `namespace`.
     pub fn read(namespace: &str, spec: &NetworkPolicySpec) -> Self {
         let has = |kind: &str| match list(&spec.policy_types) {
             [] => kind == "Ingress" || !list(&spec.egress).is_empty(),
             kinds => kinds.iter().any(|of| of == kind),
         };
-        let mut directions = BTreeMap::<_, Vec<Opening>>::new();
+        let mut directions = BTreeMap::<_, Vec<PolicyRule>>::new();
         if has("Ingress") {
             let rules = list(&spec.ingress).iter();
-            let rules = rules.map(|rule| Opening::read(namespace, list(&rule.from), list(&rule.ports)));
+            let rules = rules.map(|rule| PolicyRule::read(namespace, list(&rule.from), list(&rule.ports)));
             directions.insert(Direction::Ingress, rules.collect());
         }
         if has("Egress") {
             let rules = list(&spec.egress).iter();
-            let rules = rules.map(|rule| Opening::read(namespace, list(&rule.to), list(&rule.ports)));
+            let rules = rules.map(|rule| PolicyRule::read(namespace, list(&rule.to), list(&rule.ports)));
             directions.insert(Direction::Egress, rules.collect());
         }
-        let size = directions.values().flatten().map(Opening::size).sum();
+        let size = directions.values().flatten().map(PolicyRule::size).sum();
         Self { subjects: spec.pod_selector.clone().unwrap_or_default(), directions, size }
     }
 }
 
-impl Opening {
+impl PolicyRule {
     fn read(namespace: &str, peers: &[NetworkPolicyPeer], ports: &[NetworkPolicyPort]) -> Self {
         let mut numbers: BTreeMap<Protocol, Vec<(u16, u16)>> = BTreeMap::new();
         let mut names: BTreeMap<Protocol, BTreeSet<String>> = BTreeMap::new();
@@ -85,7 +85,7 @@ impl Opening {
                     continue;
                 }
             };
-            // The kernel would refuse another range, and with it the rules of everybody.
+            // Skip invalid ranges, which would make the kernel reject the rules of all namespaces.
             if let (Ok(first), Ok(last)) = (u16::try_from(first), u16::try_from(last))
                 && first <= last
             {
@@ -96,12 +96,12 @@ impl Opening {
             peers.iter().filter(|peer| peer.namespace_selector.is_some() || peer.pod_selector.is_some());
         Self {
             peers_name: name("", &(namespace, peers)),
-            is_for_anybody: peers.is_empty(),
+            matches_any_peer: peers.is_empty(),
             selectors: selectors
                 .map(|peer| (peer.namespace_selector.clone(), peer.pod_selector.clone().unwrap_or_default()))
                 .collect(),
             blocks: Ranges::of(peers.iter().filter_map(|peer| peer.ip_block.as_ref())),
-            is_for_any_port: ports.is_empty(),
+            matches_any_port: ports.is_empty(),
             numbers: numbers.into_iter().map(|(protocol, ranges)| (protocol, merged(ranges))).collect(),
             names,
         }
@@ -118,7 +118,8 @@ fn list<T>(list: &Option<Vec<T>>) -> &[T] {
     list.as_deref().unwrap_or_default()
 }
 
-/// A name for what something is made from. Nobody can write a policy whose names are those of another's.
+/// Derives a name from a hash of `source`. SHA-256 prevents users from crafting collisions with other
+/// policies.
 pub fn name(prefix: &str, source: &impl Debug) -> String {
     let digest = Sha256::digest(format!("{source:?}"));
     let (half, _) = digest.split_at(16);

@@ -1,4 +1,4 @@
-//! What policies mean, as a table of who reaches whom; transactions as text; and, as root, real packets.
+//! Tests policy semantics, rendered transactions and, when run as root, real packets.
 
 use std::{net::IpAddr, process::Command, time::Duration};
 
@@ -57,7 +57,7 @@ fn put_policy(cluster: &mut Cluster, name: &str, spec: &Value) {
     cluster.put_policy(&ObjectKey::new(namespace, name), Some(&serde_json::from_value(policy).unwrap()));
 }
 
-/// Judges the first packet of a connection as the kernel would.
+/// Evaluates the first packet of a connection as the kernel would.
 fn passes(rules: &RuleSet, from: IpAddr, to: IpAddr, protocol: Protocol, port: u16) -> bool {
     let lets_through = |rule: &Rule, other: IpAddr| {
         let port_fits = match &rule.ports {
@@ -84,7 +84,7 @@ fn passes(rules: &RuleSet, from: IpAddr, to: IpAddr, protocol: Protocol, port: u
         })
 }
 
-/// `x/a > y/b tcp 80`; an address may stand for a pod.
+/// Evaluates a probe such as `x/a > y/b tcp 80`. An IP address can replace a pod name.
 fn reaches(cluster: &Cluster, probe: &str) -> bool {
     let words: Vec<&str> = probe.split(' ').collect();
     let [from, ">", to, protocol, port] = words[..] else { panic!("{probe}") };
@@ -146,7 +146,7 @@ fn policies_name_the_ingress_proxies_of_all_nodes() {
 }
 
 #[test]
-fn types_say_which_side_is_closed() {
+fn policy_types_select_the_isolated_directions() {
     check("no policy", &[], &["y/a > x/a tcp 80", "x/a > 1.1.1.1 udp 53"], &[]);
     check(
         "deny ingress",
@@ -338,7 +338,7 @@ fn policies_add_up_and_both_sides_must_agree() {
 }
 
 #[test]
-fn pods_without_an_address_of_their_own_are_nobody() {
+fn pods_without_their_own_address_are_ignored() {
     let mut cluster = cluster();
     put_pod(&mut cluster, "x", "host", json!({"node": "n1", "host": true, "ips": ["192.0.2.1"]}));
     put_pod(&mut cluster, "x", "done", json!({"node": "n1", "phase": "Succeeded", "ips": ["10.0.1.9"]}));
@@ -351,7 +351,7 @@ fn pods_without_an_address_of_their_own_are_nobody() {
 }
 
 #[test]
-fn a_pod_that_comes_is_one_element() {
+fn a_new_pod_adds_one_element() {
     let mut cluster = cluster();
     put_policy(
         &mut cluster,
@@ -394,7 +394,7 @@ fn a_block_with_a_pod_cidr_admits_cluster_dns() {
 }
 
 #[test]
-fn an_address_is_never_judged_by_the_rules_of_its_last_owner() {
+fn a_reused_address_never_gets_the_rules_of_its_previous_owner() {
     let mut cluster = cluster();
     put_policy(&mut cluster, "x/p", &json!({"ingress": [{"from": [{"podSelector": {}}]}]}));
     let address: IpAddr = "10.0.1.2".parse().unwrap();
@@ -422,7 +422,7 @@ fn a_pod_that_arrived_is_local_while_the_watch_still_shows_it_unbound() {
 }
 
 #[test]
-fn a_pod_that_asks_again_after_a_slow_transaction_waits_for_no_other() {
+fn a_pod_retrying_after_a_slow_transaction_waits_for_no_other() {
     let enforcer = Enforcer::with_loader(options(), Arc::new(Recorder::default()));
     let (mut cluster, mut waiting) = (cluster(), Vec::new());
     let mut is_answered = |waiting: &mut Vec<oneshot::Sender<()>>, is_loaded: bool| {
@@ -470,7 +470,7 @@ fn a_huge_policy_is_cheap_or_fails_alone_and_closed() {
     }
 }
 
-/// Remembers what was loaded.
+/// Records the loaded transactions.
 #[derive(Default)]
 struct Recorder(Mutex<Vec<String>>);
 
@@ -487,7 +487,7 @@ impl Loader for Recorder {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pod_is_isolated_before_its_status_says_where_it_is() {
+async fn a_pod_is_isolated_before_its_status_has_an_ip() {
     let (objects, stop, recorder) =
         (Arc::new(fake::Objects::new()), CancellationToken::new(), Arc::new(Recorder::default()));
     let client = Client::new(objects.clone());
@@ -525,13 +525,13 @@ async fn without_a_server_static_pods_start_only_if_there_were_no_policies() {
     let directory = tempfile::tempdir().unwrap();
     let enforcer = || {
         let enforcer = Enforcer::with_loader(options(), Arc::new(Recorder::default()));
-        enforcer.remembering_in(directory.path().join("marker"))
+        enforcer.with_marker_file(directory.path().join("marker"))
     };
     let (objects, stop) = (Arc::new(fake::Objects::new()), CancellationToken::new());
     let client = Client::new(objects.clone());
     let own: Pod = serde_json::from_value(manifest("x", "own", &json!({"node": "n1"}))).unwrap();
     let (from_api, addresses) = (client.create(&own).await.unwrap(), ["10.0.1.1".to_owned()]);
-    // An enforcer that does not run is one that no server has answered.
+    // An enforcer that is not running behaves as if no API server has responded.
     assert!(!enforcer().handle().isolate(&own, &addresses).await, "nothing is known yet");
 
     let first = enforcer();
@@ -561,7 +561,7 @@ fn ip(arguments: &str) {
     assert!(done.success(), "ip {arguments}");
 }
 
-/// Whether anything answers, be it that nobody listens. What is dropped is never answered.
+/// Whether a connection attempt is accepted or refused, as opposed to dropped.
 fn is_answered(from: &InNamespace, to: &str, port: u16) -> bool {
     let connect = format!("</dev/tcp/{to}/{port}");
     let run =
@@ -570,7 +570,7 @@ fn is_answered(from: &InNamespace, to: &str, port: u16) -> bool {
 }
 
 #[tokio::test]
-async fn the_kernel_judges_packets_between_pods() {
+async fn the_kernel_filters_packets_between_pods() {
     let Some(node) = namespace("kontiki-policy") else { return };
     let pods: Vec<InNamespace> =
         ["a", "b", "c"].map(|pod| namespace(&format!("kontiki-policy-{pod}")).unwrap()).into();
@@ -587,7 +587,7 @@ async fn the_kernel_judges_packets_between_pods() {
     ip(&format!("-n {} address add 10.96.0.10 dev pod1", node.0));
     let [a, b, c] = &pods[..] else { unreachable!() };
 
-    // Every form of set, rule and chain, in both families; then the same in steps.
+    // Load every form of set, rule and chain in both IP families, then apply incremental changes.
     let mut cluster = cluster();
     put_pod(
         &mut cluster,
@@ -606,7 +606,7 @@ async fn the_kernel_judges_packets_between_pods() {
     let mut loaded = None;
     let mut load = async |cluster: &Cluster| {
         let mut rules = plan::plan(cluster, "n1");
-        // It stands for a pod of another node.
+        // This address simulates a pod on another node.
         rules.pods.insert([10, 0, 2, 1].into());
         node.load(nft::transaction(&options(), loaded.as_ref(), &rules)).await.unwrap();
         loaded = Some(rules);

@@ -1,8 +1,8 @@
-//! Session affinity: the chains and sets that keep a client with its endpoint. Pure.
+//! Renders the chains and sets that implement session affinity.
 //!
-//! Each endpoint has a set of the clients that came to it lately. The kernel adds a client with its first connection,
-//! renews it with each further one, and drops it after the timeout. The set goes with its endpoint and no other change
-//! touches it, so only the clients of an endpoint that is gone choose again.
+//! Each endpoint has a set of its recent clients. The kernel adds a client on its first connection, refreshes
+//! it on each later one, and removes it after the timeout. The set is deleted only with its endpoint, so only
+//! the clients of a removed endpoint are reassigned.
 //!
 //! ```text
 //!   vmap services --> chain affinity-10.96.0.5-tcp-80
@@ -13,9 +13,9 @@
 //!                       goto pick-2
 //! ```
 //!
-//! Bound: the kernel lets a set hold 65,535 clients. A rule that cannot add one more does not match, so the client goes
-//! to a later endpoint, or at last to any one without being remembered. The sets do not name this size, because the
-//! kernel would then allocate a table for that many at once.
+//! The kernel limits a set to 65,535 clients. A rule whose set is full does not match, so the client falls
+//! through to a later endpoint, or finally to a random endpoint without affinity. The sets do not declare
+//! this size, because the kernel would then preallocate it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,21 +24,21 @@ use std::{
 
 use super::{
     Options,
-    plan::{Back, Front, NodeFront},
+    plan::{Backend, Frontend, NodeFrontend},
 };
 use crate::nftables::Transaction;
 
-/// Where connections to a port of a service arrive.
+/// An entry point of a Service port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Entry {
-    /// At one of its addresses.
-    Address(Front),
-    /// At its node port.
-    NodePort(NodeFront),
+    /// One of the Service's addresses.
+    Address(Frontend),
+    /// The Service's node port.
+    NodePort(NodeFrontend),
 }
 
 impl Entry {
-    /// The name of its chain.
+    /// Returns the name of the entry point's chain.
     pub(super) fn chain(self) -> String {
         match self {
             Self::Address(front) => format!("affinity-{}", front_name(front)),
@@ -47,45 +47,48 @@ impl Entry {
     }
 }
 
-/// What the chain of an entry chooses from.
+/// The affinity settings and endpoints of an entry point.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Affinity {
-    /// The cluster address and port. It names the sets, so a client has one endpoint by whichever entry it comes.
-    pub service: Front,
-    /// For how long after its last new connection a client is remembered.
+    /// The cluster IP and port. The client sets are named after it, so a client keeps the same endpoint
+    /// through all of the Service's addresses and its node port.
+    pub service: Frontend,
+    /// How long affinity lasts after a client's last new connection.
     pub timeout_seconds: u32,
-    /// The endpoints; never none.
-    pub backs: Vec<Back>,
+    /// The endpoints; never empty.
+    pub backends: Vec<Backend>,
 }
 
 impl Affinity {
-    fn set(&self, (address, port): Back) -> String {
+    fn set(&self, (address, port): Backend) -> String {
         format!("clients-{}-{}-{port}", front_name(self.service), address_name(address))
     }
 
-    /// The rules that lead to an endpoint and remember the client there.
+    /// Returns the rules that select an endpoint and record the client in its set.
     pub(super) fn rules(&self, options: &Options) -> Vec<String> {
         let (ip, protocol, seconds) = (options.family().nft(), self.service.1.name(), self.timeout_seconds);
-        // The timeout is in the rule and not in the set, so that it can change while the clients stay.
-        let lead = |back: Back| {
+        // Put the timeout in the rule instead of the set, so that changing it preserves existing clients.
+        let lead = |back: Backend| {
             let (set, to) = (self.set(back), SocketAddr::from(back));
             format!("update @{set} {{ {ip} saddr timeout {seconds}s }} meta l4proto {protocol} dnat to {to}")
         };
-        let known = self.backs.iter().map(|back| format!("{ip} saddr @{} {}", self.set(*back), lead(*back)));
-        let left = (1..=self.backs.len()).rev();
-        let new = self.backs.iter().zip(left);
+        let known =
+            self.backends.iter().map(|back| format!("{ip} saddr @{} {}", self.set(*back), lead(*back)));
+        let left = (1..=self.backends.len()).rev();
+        let new = self.backends.iter().zip(left);
         known
             .chain(new.map(|(back, left)| format!("numgen random mod {left} == 0 {}", lead(*back))))
             .collect()
     }
 }
 
-/// The names of all sets of clients.
+/// Returns the names of all client sets.
 pub(super) fn sets(chains: &BTreeMap<Entry, Affinity>) -> BTreeSet<String> {
-    chains.values().flat_map(|affinity| affinity.backs.iter().map(|back| affinity.set(*back))).collect()
+    chains.values().flat_map(|affinity| affinity.backends.iter().map(|back| affinity.set(*back))).collect()
 }
 
-/// Writes what turns the chains and sets of `before` into those of `after`. No map may lead to a chain that goes.
+/// Appends the statements that change the chains and sets from `before` to `after`. No map may still
+/// reference a deleted chain.
 pub(super) fn difference(
     writer: &mut Transaction,
     options: &Options,
@@ -117,11 +120,11 @@ pub(super) fn difference(
     }
 }
 
-fn front_name((address, protocol, port): Front) -> String {
+fn front_name((address, protocol, port): Frontend) -> String {
     format!("{}-{}-{port}", address_name(address), protocol.name())
 }
 
-/// Names in nft have no colons.
+/// Formats an address for an nft identifier, which cannot contain colons.
 fn address_name(address: IpAddr) -> String {
     address.to_string().replace(':', "_")
 }

@@ -1,30 +1,31 @@
-//! Decides which UDP flows must be forgotten after the rules have changed. Pure.
+//! Decides which UDP conntrack entries are stale after a rule change. Performs no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use ipnet::IpNet;
 
-use super::plan::Back;
+use super::plan::Backend;
 use crate::conntrack::Flow;
 
-/// Where UDP flows may lead: for each port of a service, the endpoints that still serve.
+/// The serving endpoints of each UDP Service port.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Udp {
-    /// By address and port of the service.
-    pub services: BTreeMap<Back, BTreeSet<Back>>,
-    /// By node port.
-    pub node_ports: BTreeMap<u16, BTreeSet<Back>>,
+    /// Endpoints by Service address and port.
+    pub services: BTreeMap<Backend, BTreeSet<Backend>>,
+    /// Endpoints by node port.
+    pub node_ports: BTreeMap<u16, BTreeSet<Backend>>,
 }
 
 impl Udp {
-    /// Whether a flow leads where it no longer should, now that these rules have replaced `before`.
+    /// Whether a flow is stale now that these rules have replaced `before`.
     pub fn is_stale(&self, before: &Self, service_cidrs: &[IpNet], flow: &Flow) -> bool {
         let is_translated = flow.endpoint != flow.destination;
         match self.serving(flow) {
-            // A flow that began before the service had endpoints passes the rules untranslated.
+            // A flow that started before the Service had endpoints bypasses NAT.
             Some(serving) if !is_translated => !serving.is_empty(),
             Some(serving) => !serving.contains(&(flow.endpoint.ip(), flow.endpoint.port())),
-            // The service is gone. Only its range says so if that happened while the agent was away.
+            // The Service was deleted. If that happened while the agent was down, `before` does not list the
+            // Service, and the flow can be recognized only by its destination being in a Service CIDR.
             None => {
                 is_translated
                     && (before.serving(flow).is_some()
@@ -33,7 +34,7 @@ impl Udp {
         }
     }
 
-    fn serving(&self, flow: &Flow) -> Option<&BTreeSet<Back>> {
+    fn serving(&self, flow: &Flow) -> Option<&BTreeSet<Backend>> {
         let (address, port) = (flow.destination.ip(), flow.destination.port());
         self.services.get(&(address, port)).or_else(|| self.node_ports.get(&port).filter(|_| flow.to_node))
     }
@@ -44,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_flows_of_services_that_lead_astray_are_stale() {
+    fn only_misrouted_service_flows_are_stale() {
         let at = |address: &str, port: u16| (address.parse().unwrap(), port);
         let serving = BTreeSet::from([at("10.244.0.2", 53)]);
         let now = Udp {
@@ -61,7 +62,7 @@ mod tests {
             ("10.96.0.6:53", "10.244.0.2:53", true),
             ("10.96.0.7:53", "10.244.0.2:53", true),
             ("10.97.0.7:53", "10.244.0.2:53", true),
-            // Cluster DNS answers on an address of this range, and is no service.
+            // Cluster DNS has an address in this range but is not a Service.
             ("10.96.0.10:53", "10.96.0.10:53", false),
             ("192.0.2.1:30053", "10.244.0.2:53", false),
             ("192.0.2.1:30053", "10.244.0.3:53", true),

@@ -1,8 +1,8 @@
-//! Whether the proxies of a node keep up, told where kube-proxy tells it: load balancers of clouds ask there.
+//! Reports service proxy health on kube-proxy's endpoints, which cloud load balancers probe.
 //!
 //! | port | path | 200 |
 //! |---|---|---|
-//! | 10256 | `/livez` | while the rules are not behind for long, and none are missing in the kernel |
+//! | 10256 | `/livez` | while the rules are recent enough and none are missing from the kernel |
 //! | 10256 | `/healthz` | the same, unless the node is about to be removed |
 //! | 10249, on loopback | `/proxyMode` | always; CNI plugins and installers read it |
 
@@ -19,55 +19,59 @@ use tokio_util::sync::CancellationToken;
 use super::metrics::Metrics;
 use crate::{
     Family, Outages, limits,
-    probes::{self, Answer},
+    probes::{self, HealthResponse},
 };
 
-/// Where load balancers ask.
+/// The health check port for load balancers.
 const HEALTH_PORT: u16 = api::listeners::PROXY_HEALTH.port;
-/// Where programs of the node ask.
+/// The status port for local processes.
 const STATUS_PORT: u16 = api::listeners::PROXY_STATUS.port;
-/// The cluster autoscaler's taint on a node that it drains.
+/// The taint that the cluster autoscaler sets on a node it is draining.
 const TO_BE_DELETED: &str = "ToBeDeletedByClusterAutoscaler";
 
-/// How the proxies of one node are doing. Cheap to clone.
+/// The health of one node's service proxies. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct Health(Arc<Mutex<State>>);
 
 #[derive(Default)]
 struct State {
     updated: Option<Time>,
-    /// Since when the rules of a family wait to be loaded.
+    /// When the pending rule sync of each IP family started.
     behind: BTreeMap<Family, Instant>,
-    /// Since when a change of endpoints waits for the rules of a family.
+    /// When the oldest unapplied endpoint change of each IP family was received.
     changed: BTreeMap<Family, Instant>,
     outages: Outages,
     metrics: Metrics,
 }
 
 impl Health {
-    /// Answers for the node of this name until shutdown. A port that another program has is waited for.
+    /// Serves the health endpoints until shutdown. Retries ports that are in use.
     #[boxed]
     pub async fn serve(self, node_name: String, informers: Informers, shutdown: CancellationToken) {
         let nodes = informers.select::<Node>(Selection::of_fields(&format!("metadata.name={node_name}")));
         let health = async {
-            let answer = move |path: &str| self.answer(path, nodes.find("", &node_name).as_deref());
-            probes::serve(probes::bind(&probes::everywhere(HEALTH_PORT)).await, answer).await;
+            let respond = move |path: &str| self.respond(path, nodes.find("", &node_name).as_deref());
+            probes::serve(probes::bind(&probes::wildcard_addresses(HEALTH_PORT)).await, respond).await;
         };
         let status = async {
-            let answer = |path: &str| {
-                if path == "/proxyMode" { Answer::text("nftables") } else { Answer::not_found() }
+            let respond = |path: &str| {
+                if path == "/proxyMode" {
+                    HealthResponse::text("nftables")
+                } else {
+                    HealthResponse::not_found()
+                }
             };
-            probes::serve(probes::bind(&[([127, 0, 0, 1], STATUS_PORT).into()]).await, answer).await;
+            probes::serve(probes::bind(&[([127, 0, 0, 1], STATUS_PORT).into()]).await, respond).await;
         };
         shutdown.run_until_cancelled(async { tokio::join!(health, status) }).await;
     }
 
-    /// What is missing in the kernel. The other parts of the node's network report there too.
+    /// Returns the tracker for missing rules and routes, which other network components also report to.
     pub fn outages(&self) -> Outages {
         self.0.lock().outages.clone()
     }
 
-    /// Appends how long it took until rules were in force, in Prometheus' text format.
+    /// Appends the rule sync latency metrics in the Prometheus text format.
     pub fn write_metrics(&self, to: &mut String) {
         let metrics = self.0.lock().metrics.clone();
         metrics.write(to);
@@ -103,18 +107,18 @@ impl Health {
             && state.behind.values().all(|since| since.elapsed() < limits::RULES_BEHIND_MAX)
     }
 
-    fn answer(&self, path: &str, node: Option<&Node>) -> Answer {
+    fn respond(&self, path: &str, node: Option<&Node>) -> HealthResponse {
         let (is_healthy, updated) = (self.is_healthy(), self.0.lock().updated.clone());
         let mut reasons =
             json!({"lastUpdated": updated, "currentTime": clock::time(), "healthy": is_healthy});
         match path {
-            "/livez" => Answer::verdict(is_healthy, &reasons),
+            "/livez" => HealthResponse::verdict(is_healthy, &reasons),
             "/healthz" => {
                 let is_eligible = node.is_some_and(is_eligible);
                 reasons["nodeEligible"] = is_eligible.into();
-                Answer::verdict(is_healthy && is_eligible, &reasons)
+                HealthResponse::verdict(is_healthy && is_eligible, &reasons)
             }
-            _ => Answer::not_found(),
+            _ => HealthResponse::not_found(),
         }
     }
 }
@@ -126,7 +130,7 @@ fn rules_of(family: Family) -> &'static str {
     }
 }
 
-/// Whether new connections should come to this node.
+/// Whether load balancers should send new connections to this node.
 fn is_eligible(node: &Node) -> bool {
     let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
     node.metadata.deletion_timestamp.is_none() && !taints.any(|taint| taint.key == TO_BE_DELETED)
@@ -137,7 +141,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn rules_that_stay_behind_make_a_node_unhealthy() {
+    async fn stale_rules_make_a_node_unhealthy() {
         let health = Health::default();
         health.loading(Family::V4);
         assert!(health.is_healthy());
@@ -174,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_about_to_go_lives_but_wants_no_connections() {
+    fn a_terminating_node_passes_livez_but_fails_healthz() {
         for (node, status) in [
             (json!({"metadata": {}, "spec": {"taints": [{"key": "other", "effect": "NoSchedule"}]}}), "200"),
             (
@@ -184,8 +188,11 @@ mod tests {
             (json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}}), "503"),
         ] {
             let node: Node = serde_json::from_value(node).unwrap();
-            assert!(Health::default().answer("/healthz", Some(&node)).status.starts_with(status), "{node:?}");
-            assert!(Health::default().answer("/livez", Some(&node)).status.starts_with("200"), "{node:?}");
+            assert!(
+                Health::default().respond("/healthz", Some(&node)).status.starts_with(status),
+                "{node:?}"
+            );
+            assert!(Health::default().respond("/livez", Some(&node)).status.starts_with("200"), "{node:?}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The addresses of this machine, and the ports on which host processes listen. No Service may take these.
+//! The host's addresses and listening ports, which no Service may capture.
 
 use std::{
     collections::BTreeSet,
@@ -7,26 +7,26 @@ use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
 };
 
-use super::plan::{Front, Protocol};
+use super::plan::{Frontend, Protocol};
 
-/// From here on the kernel chooses ports for clients. VPNs such as WireGuard also listen in this range.
+/// The start of the ephemeral port range. VPNs such as WireGuard also listen in this range.
 const EPHEMERAL_PORT_MIN: u16 = 32_768;
-/// The state of a listening socket of TCP, as `/proc/net` writes it.
+/// The `/proc/net` state of a listening TCP socket.
 const LISTEN: &str = "0A";
-/// That of a UDP socket that is not connected.
+/// The `/proc/net` state of an unconnected UDP socket.
 const UNCONNECTED: &str = "07";
 
-/// What was found at one moment.
+/// A snapshot of the host's addresses and listening sockets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Machine {
     /// The addresses of all interfaces.
     pub addresses: BTreeSet<IpAddr>,
-    /// The address is unspecified for a socket on all addresses.
-    pub sockets: BTreeSet<Front>,
+    /// The listening sockets. Wildcard sockets have the unspecified address.
+    pub sockets: BTreeSet<Frontend>,
 }
 
 impl Machine {
-    /// Asks the kernel about the network namespace of this thread. What cannot be read counts as empty.
+    /// Reads the state of this thread's network namespace. Unreadable parts are treated as empty.
     pub fn read() -> Self {
         let lines = |name: &str| {
             let file = File::open(format!("/proc/thread-self/net/{name}")).ok();
@@ -34,7 +34,7 @@ impl Machine {
         };
         let mut sockets = BTreeSet::new();
         for [tcp, udp] in [["tcp", "udp"], ["tcp6", "udp6"]] {
-            // Listening sockets come first, and the connections after them can be very many.
+            // Stop after the listening sockets, which come first; the connection list can be very long.
             sockets.extend(lines(tcp).map_while(|line| socket(&line, Protocol::Tcp, LISTEN)));
             sockets.extend(lines(udp).filter_map(|line| socket(&line, Protocol::Udp, UNCONNECTED)));
         }
@@ -42,14 +42,14 @@ impl Machine {
     }
 
     /// Removes and returns the UDP sockets on ephemeral ports, most of which belong to short-lived clients.
-    pub fn take_ephemeral(&mut self) -> BTreeSet<Front> {
+    pub fn take_ephemeral(&mut self) -> BTreeSet<Frontend> {
         self.sockets
             .extract_if(.., |(_, protocol, port)| *protocol == Protocol::Udp && *port >= EPHEMERAL_PORT_MIN)
             .collect()
     }
 
-    /// Whether a program answers there.
-    pub fn listens(&self, (address, protocol, port): Front) -> bool {
+    /// Whether a host process listens on this address and port.
+    pub fn listens(&self, (address, protocol, port): Frontend) -> bool {
         let any = if address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { address };
         let bound = [address, any, Ipv6Addr::UNSPECIFIED.into()];
         self.addresses.contains(&address)
@@ -57,8 +57,8 @@ impl Machine {
     }
 }
 
-/// A line such as `0: 0100007F:1F90 00000000:0000 0A`. Addresses are words of 32 bits in the machine's byte order.
-fn socket(line: &str, protocol: Protocol, state: &str) -> Option<Front> {
+/// Parses a line such as `0: 0100007F:1F90 00000000:0000 0A`. Addresses are 32-bit words in host byte order.
+fn socket(line: &str, protocol: Protocol, state: &str) -> Option<Frontend> {
     let mut fields = line.split_whitespace();
     let (address, port) = fields.nth(1)?.split_once(':').filter(|_| fields.nth(1) == Some(state))?;
     let word = |at: usize| u32::from_str_radix(address.get(at..at + 8)?, 16).ok().map(u32::to_ne_bytes);

@@ -1,4 +1,4 @@
-//! How long it takes until rules are in force, under kube-proxy's names and in its buckets.
+//! Rule sync latency metrics, using kube-proxy's names and buckets.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,7 +15,7 @@ use crate::Family as IpFamily;
 
 type ByFamily = Family<[(&'static str, &'static str); 1], Histogram, fn() -> Histogram>;
 
-/// Cheap to clone.
+/// Service proxy metrics. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Metrics {
     registry: Arc<Registry>,
@@ -34,7 +34,7 @@ impl Default for Metrics {
         });
         let mut registry = Registry::with_prefix("kubeproxy");
         registry.register("sync_proxy_rules_duration_seconds", "Time to plan and load rules", sync.clone());
-        let help = "Time from hearing of a change of endpoints until its rules are in force";
+        let help = "Time from receiving an endpoint change until its rules are applied";
         registry.register("network_programming_duration_seconds", help, programming.clone());
         Self { registry: Arc::new(registry), sync, programming }
     }

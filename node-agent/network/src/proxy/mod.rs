@@ -6,9 +6,10 @@
 //!   packet to 10.96.0.5:80 --vmap services--> chain pick-3 --> dnat to endpoints[10.96.0.5 . tcp . 80 . random 0..2]
 //! ```
 //!
-//! The shape is what makes it fast: a service is one element of a flat map and an endpoint is another, so a change is a
-//! few elements in one transaction, never a rewrite. A chain exists per *number* of endpoints, not per service. Only
-//! services with session affinity have chains and sets of their own (see [`affinity`]); others never pass them.
+//! Services and endpoints are elements of flat maps, so a change updates a few elements in one transaction
+//! instead of rewriting the table. There is one chain per *number* of endpoints, not per Service. Only
+//! Services with session affinity have their own chains and sets (see [`affinity`]), which other traffic
+//! never traverses.
 //!
 //! | map | key | value |
 //! |---|---|---|
@@ -19,24 +20,26 @@
 //! | `hairpin` (set) | pod address . pod address | a pod that reaches itself through its service is masqueraded |
 //! | `keep-source` (set) | protocol . port | node ports of services that preserve the client IP (`externalTrafficPolicy: Local`) |
 //! | `keep-source-of` (set) | address . protocol . port | the same for external addresses and those of load balancers |
-//! | `guarded` (set) | address . protocol . port | only clients in the ranges of `sources` come in (`loadBalancerSourceRanges`) |
-//! | `pool-addresses`, `pool-ports` (sets) | address; address . protocol . port | at an address of a pool, only these ports answer |
+//! | `guarded` (set) | address . protocol . port | allows only clients in `sources` (`loadBalancerSourceRanges`) |
+//! | `pool-addresses`, `pool-ports` (sets) | address; address . protocol . port | the only open ports on a pool address |
 //! | `dead-node-ports` (set) | protocol . port | refused: a service without endpoints |
 //!
-//! Cluster addresses without endpoints are refused too, by a rule for each ServiceCIDR: what still carries such
-//! an address when it is forwarded was translated by nobody.
+//! Cluster IPs without endpoints are rejected by one rule per ServiceCIDR: a forwarded packet that still has
+//! such a destination was not translated.
 //!
-//! Invariants: the kernel holds what was desired at the last successful transaction, or nothing of ours; after a
-//! failed transaction, or one of another program, the whole table is written anew. Bounds: one transaction at a time, changes in between are
-//! merged. A change of a Service or of its endpoints plans only that Service.
+//! Invariants: the kernel holds either the state of the last successful transaction or none of our rules.
+//! After a failed transaction or an external change, the whole table is rewritten. Only one transaction runs
+//! at a time, and changes in the meantime are coalesced. A change to a Service or its endpoints replans only
+//! that Service.
 //!
-//! An address and port has one owner, each Service and namespace has a budget of elements, and a Service whose rules nft
-//! refuses all the same is left out alone. Each such Service gets an event.
+//! Each address and port has one owner, and each Service and namespace has an element budget. If nft still
+//! rejects a Service's rules, only that Service is skipped. Each affected Service gets an event.
 //!
-//! A proxy serves one address family; a node with both runs two. After a transaction, UDP flows that lead to an endpoint
-//! that is gone are deleted from connection tracking (see [`flows`]).
+//! A proxy serves one IP family, so a dual-stack node runs two. After a transaction, UDP conntrack entries
+//! for removed endpoints are deleted (see [`flows`]).
 //!
-//! [`Health`] tells whether the rules keep up. Health check node ports are answered by [`crate::load_balancer`].
+//! [`Health`] reports whether the rules are up to date. [`crate::load_balancer`] serves health check node
+//! ports.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -74,16 +77,16 @@ pub use plan::Desired;
 
 use crate::{Family, conntrack, limits, nftables::Table};
 
-/// How the proxy behaves.
+/// Service proxy options.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// Name of the nftables table; one proxy per table, family and network namespace.
     pub table: String,
-    /// This node's name: decides which endpoints are local.
+    /// This node's name, used to determine which endpoints are local.
     pub node_name: String,
-    /// The first range of the cluster addresses. Further ones are learned from ServiceCIDRs.
+    /// The primary Service CIDR. Additional ranges come from ServiceCIDR objects.
     pub service_cidr: IpNet,
-    /// Range of all pods, in the same family; other sources are masqueraded when they reach a pod through a service.
+    /// The cluster's pod CIDR in the same IP family. Service traffic from other sources is masqueraded.
     pub cluster_cidr: IpNet,
     /// Whether ports 80 and 443 of the nodes are reserved for the built-in ingress proxy.
     pub has_ingress: bool,
@@ -98,27 +101,29 @@ impl Options {
 /// Loads rule sets into the kernel.
 #[async_trait]
 pub trait Loader: Send + Sync + 'static {
-    /// Runs one atomic transaction in nft's language.
+    /// Applies an nft script as one atomic transaction.
     async fn load(&self, transaction: String) -> Result<(), nft::Error>;
 
-    /// The proxy's table as nft lists it, without elements; `None` if it is not there or cannot be read.
+    /// Returns nft's listing of the proxy's table without elements, or `None` if the table is missing or
+    /// unreadable.
     async fn list(&self, options: &Options) -> Option<String>;
 
-    /// Waits until somebody else has changed the table. Cancel-safe.
+    /// Waits until another process changes the table. Cancel-safe.
     async fn tampered(&self) {
         std::future::pending().await
     }
 }
 
-/// Lets packets from `localhost` be led to pods. Our raw chain drops what would come in for 127.0.0.0/8 instead.
+/// The sysctl that allows routing packets from `localhost` to pods. It would also expose loopback listeners
+/// to the network, so the proxy's raw chain drops external packets for 127.0.0.0/8.
 const ROUTE_LOCALNET: &str = "/proc/sys/net/ipv4/conf/all/route_localnet";
 
-/// First wait after a transaction failed; doubles up to [`RETRY_MAX`].
+/// Initial retry delay after a failed transaction. Doubles up to [`RETRY_MAX`].
 const RETRY_MIN: Duration = Duration::from_millis(200);
-/// Longest such wait.
+/// Maximum retry delay after a failed transaction.
 const RETRY_MAX: Duration = Duration::from_secs(30);
 
-/// The proxy of one node.
+/// The service proxy for one node.
 pub struct Proxy {
     options: Options,
     loader: Arc<dyn Loader>,
@@ -128,41 +133,41 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    /// A proxy that writes through the `nft` binary.
+    /// Creates a proxy that loads rules with the `nft` binary.
     pub fn new(options: Options) -> Self {
         let table = Table::new(Some(options.family()), &options.table);
         Self::with_loader(options, Arc::new(table))
     }
 
-    /// A proxy that writes elsewhere, for tests.
+    /// Creates a proxy with a custom loader, for tests.
     pub fn with_loader(options: Options, loader: Arc<dyn Loader>) -> Self {
         let (_, reachability) = watch::channel(Reachability::default());
         Self { options, loader, health: Health::default(), recorder: None, reachability }
     }
 
-    /// The same, telling there how it is doing.
+    /// Reports the proxy's status to `health`.
     pub fn reporting_to(self, health: Health) -> Self {
         Self { health, ..self }
     }
 
-    /// The same, making events about Services that it does not serve.
-    pub fn recording_to(self, recorder: Recorder) -> Self {
+    /// Records events for Services that the proxy cannot serve.
+    pub fn with_recorder(self, recorder: Recorder) -> Self {
         Self { recorder: Some(recorder), ..self }
     }
 
-    /// The same, avoiding the endpoints in other clusters that are unreachable.
-    pub fn following(self, reachability: watch::Receiver<Reachability>) -> Self {
+    /// Sets the reachability updates used to avoid unreachable endpoints in other clusters.
+    pub fn with_reachability(self, reachability: watch::Receiver<Reachability>) -> Self {
         Self { reachability, ..self }
     }
 
-    /// Follows services and endpoints until shutdown. The rules stay, so that traffic flows while the agent is
-    /// restarted; [`Proxy::remove`] takes them away.
+    /// Syncs Services and endpoints until shutdown. The rules remain afterward, so that traffic flows during
+    /// an agent restart; [`Proxy::remove`] deletes them.
     #[boxed]
     pub async fn run(self, informers: Informers, shutdown: CancellationToken) {
         if self.options.family() == Family::V4
             && let Err(why) = std::fs::write(ROUTE_LOCALNET, "1")
         {
-            warn!(error = %why, "node ports will not answer on localhost");
+            warn!(error = %why, "node ports will not be reachable on localhost");
         }
         let services = informers.get::<Service>();
         let slices = informers.get::<EndpointSlice>();
@@ -180,7 +185,7 @@ impl Proxy {
         if shutdown.run_until_cancelled(synced).await.is_none() {
             return;
         }
-        info!(table = %self.options.table, family = self.options.family().name(), "service proxy follows services and endpoints");
+        info!(table = %self.options.table, family = self.options.family().name(), "service proxy is watching Services and endpoints");
         let mut planner = plan::Planner::new(self.options.clone());
         planner.put_nodes(&nodes.list());
         planner.put_claims(table().as_ref());
@@ -196,7 +201,7 @@ impl Proxy {
         let (mut retry, mut reported) = (RETRY_MIN, plan::Faults::new());
         let mut rechecks = tokio::time::interval(limits::SERVICES_RECHECK);
         rechecks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        look_at_machine(&mut planner).await;
+        refresh_machine(&mut planner).await;
         let (mut reachability, mut avoided) = (self.reachability.clone(), Reachability::default());
         loop {
             self.health.loading(self.options.family());
@@ -227,14 +232,14 @@ impl Proxy {
                         self.health.lost(self.options.family());
                         (applied, cleaned) = (None, None);
                     }
-                    _ = rechecks.tick() => has_changed = look_at_machine(&mut planner).await | self.retry_refused(&mut planner).await,
+                    _ = rechecks.tick() => has_changed = refresh_machine(&mut planner).await | self.retry_refused(&mut planner).await,
                     Ok(()) = reachability.changed() => {}
                     _ = node_changes.next_batch() => has_changed = planner.put_nodes(&nodes.list()),
                     _ = claim_changes.next_batch() => has_changed = planner.put_claims(table().as_ref()),
                     _ = cidr_changes.next_batch() => planner.put_service_cidrs(&cidrs.list()),
                     keys = service_changes.next_batch() => {
                         let changed = planner.put(&current(keys, &services), &[]);
-                        part = (!look_at_machine(&mut planner).await).then_some(changed);
+                        part = (!refresh_machine(&mut planner).await).then_some(changed);
                     }
                     keys = slice_changes.next_batch() => {
                         self.health.endpoints_changed(self.options.family());
@@ -253,7 +258,7 @@ impl Proxy {
         }
     }
 
-    /// Answers the whole plan with the part in it; `None` if all Services have to be planned.
+    /// Applies an incremental update and returns the updated full plan, or `None` if a full resync is needed.
     async fn apply_part<'a>(
         &self,
         mut part: plan::Part,
@@ -268,7 +273,7 @@ impl Proxy {
         if !transaction.is_empty()
             && let Err(why) = self.loader.load(transaction).await
         {
-            warn!(table = %self.options.table, error = %why, "service rules were not loaded, writing them anew");
+            warn!(table = %self.options.table, error = %why, "failed to load Service rules; rewriting the table");
             *applied = None;
             return None;
         }
@@ -276,7 +281,7 @@ impl Proxy {
         applied.as_ref()
     }
 
-    /// Makes an event of each fault that is new.
+    /// Records an event for each new fault.
     fn report(&self, faults: &plan::Faults, reported: &mut plan::Faults, services: &Informer<Service>) {
         for (key, why) in faults.iter().filter(|(key, why)| reported.get(*key) != Some(*why)) {
             if let Some((recorder, service)) = self.recorder.as_ref().zip(services.get(key)) {
@@ -301,14 +306,15 @@ impl Proxy {
                 true
             }
             Err(why) => {
-                warn!(table = %self.options.table, error = %why, "service rules were not loaded, writing them anew");
+                warn!(table = %self.options.table, error = %why, "failed to load Service rules; rewriting the table");
                 *applied = None;
                 false
             }
         }
     }
 
-    /// Writes the table anew. Clients keep their endpoints through that, so a restart of the agent moves nobody.
+    /// Rewrites the whole table. Preserves session affinity, so that an agent restart does not reassign
+    /// clients.
     async fn load_whole(&self, desired: &Desired) -> Result<(), nft::Error> {
         if !desired.affinity.is_empty()
             && let Some(listing) = self.loader.list(&self.options).await
@@ -316,14 +322,15 @@ impl Proxy {
             match self.loader.load(nft::whole_keeping_clients(&self.options, desired, &listing)).await {
                 Ok(()) => return Ok(()),
                 Err(why) => {
-                    warn!(error = %why, "clients with session affinity will choose their endpoints again")
+                    warn!(error = %why, "failed to preserve session affinity; clients will be reassigned")
                 }
             }
         }
         self.loader.load(nft::whole(&self.options, desired)).await
     }
 
-    /// `cleaned` is what the flows were last compared with. After a failure it stays, so the next change tries again.
+    /// Deletes stale UDP flows. `cleaned` is the state at the last successful cleanup, so a failure is
+    /// retried on the next change.
     async fn delete_stale_flows(&self, applied: &Desired, cleaned: &mut Option<flows::Udp>) {
         let udp = &applied.udp;
         if cleaned.as_ref() == Some(udp) {
@@ -344,15 +351,16 @@ impl Proxy {
         }
     }
 
-    /// Deletes the flows to unreachable endpoints. Those to one that is used for want of another stay, and may survive the outage.
-    /// `avoided` is the reachability for which this was last done.
+    /// Deletes the conntrack flows to unreachable endpoints. If such an endpoint is still used as a last
+    /// resort, its flows are kept, because they may survive the outage. `avoided` is the reachability at the
+    /// last cleanup.
     async fn delete_unreachable_flows(
         &self,
         applied: &Desired,
         now: Reachability,
         avoided: &mut Reachability,
     ) {
-        if now.clusters != avoided.clusters || !avoided.answering.is_subset(&now.answering) {
+        if now.clusters != avoided.clusters || !avoided.responsive.is_subset(&now.responsive) {
             let (verdict, used) = (now.clone(), applied.hairpin.clone());
             let is_lost = move |endpoint| verdict.is_unreachable(endpoint) && !used.contains(&endpoint);
             if let Err(why) = conntrack::delete_translated(self.options.family(), is_lost).await {
@@ -362,22 +370,22 @@ impl Proxy {
         *avoided = now;
     }
 
-    /// Takes the rules away.
+    /// Removes all Service rules.
     #[boxed]
     pub async fn remove(&self) -> Result<(), nft::Error> {
         self.loader.load(nft::removal(&self.options)).await
     }
 }
 
-/// True if the plan may be another one now.
-async fn look_at_machine(planner: &mut plan::Planner) -> bool {
+/// Refreshes the host's addresses and sockets. Returns whether the plan may have changed.
+async fn refresh_machine(planner: &mut plan::Planner) -> bool {
     planner.needs_machine()
         && tokio::task::spawn_blocking(machine::Machine::read)
             .await
             .is_ok_and(|found| planner.put_machine(found))
 }
 
-/// The objects with these keys as they are now.
+/// Looks up the current objects for these keys.
 fn current<K: Cached>(keys: BTreeSet<ObjectKey>, informer: &Informer<K>) -> Vec<(ObjectKey, Option<Arc<K>>)> {
     keys.into_iter().map(|key| (key.clone(), informer.get(&key))).collect()
 }

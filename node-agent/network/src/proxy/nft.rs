@@ -1,4 +1,4 @@
-//! Writes desired maps, and differences between them, in the language of `nft -f`.
+//! Renders the desired maps, and diffs between them, as `nft -f` transactions.
 
 use std::{collections::BTreeMap, fmt::Write as _, net::IpAddr};
 
@@ -8,7 +8,7 @@ use ipnet::IpNet;
 use super::{
     Loader, Options,
     affinity::{self, Affinity, Entry},
-    plan::{Back, Desired, Front, NodeFront, Pick},
+    plan::{Backend, Desired, Frontend, NodeFrontend, Pick},
 };
 pub use crate::nftables::Error;
 use crate::{
@@ -31,25 +31,26 @@ impl Loader for Table {
     }
 }
 
-/// A transaction that leaves nothing of ours behind.
+/// Returns a transaction that deletes the table.
 pub fn removal(options: &Options) -> String {
     // Adding first makes the deletion succeed when there is nothing to delete.
     format!("add table {0} {1}\ndelete table {0} {1}\n", options.family().nft(), options.table)
 }
 
-/// A transaction that replaces whatever is there.
+/// Returns a transaction that replaces the whole table.
 pub fn whole(options: &Options, desired: &Desired) -> String {
     removal(options) + &creation(options, desired)
 }
 
-/// The same for a table that nft has listed, but the sets of clients that are still wanted stay as they are.
+/// Like [`whole`], but preserves the affinity client sets that are still needed. `listing` is nft's listing
+/// of the current table.
 pub fn whole_keeping_clients(options: &Options, desired: &Desired, listing: &str) -> String {
     let (table, kept) =
         (format!("{} {}", options.family().nft(), options.table), affinity::sets(&desired.affinity));
     let named = |kind: &'static str| {
         listing.lines().filter_map(move |line| line.trim().strip_prefix(kind)?.strip_suffix(" {"))
     };
-    // Rules name maps and sets, and maps name chains. Only what nothing names can be deleted.
+    // Only unreferenced objects can be deleted. Rules reference maps and sets, and maps reference chains.
     let mut text = format!("flush table {table}\n");
     for map in named("map ") {
         let _ = writeln!(text, "flush map {table} {map}\ndelete map {table} {map}");
@@ -69,29 +70,31 @@ fn creation(options: &Options, desired: &Desired) -> String {
     text + &elements(options, &Desired::default(), desired)
 }
 
-/// Fewest chains that are made: most services have fewer endpoints than this.
+/// Minimum number of `pick` chains. Most Services have fewer endpoints than this.
 const CHAINS_MIN: usize = 64;
 
-/// Up to how many endpoints there are chains for, when the table was made for this.
+/// Returns the highest endpoint count that has a chain in a table created for `desired`.
 pub(super) fn chains(desired: &Desired) -> usize {
     let picks = desired.services.values().chain(desired.node_ports.values());
     picks.map(|pick| pick.count).max().unwrap_or(0).next_power_of_two().max(CHAINS_MIN)
 }
 
-/// Marks what may be masqueraded: what others translate, as for ports of the host, keeps its source. The bit is that of kube-proxy.
+/// Marks packets for masquerading, using the same bit as kube-proxy. Packets translated elsewhere, such as
+/// for host ports, keep their source address.
 const MARK: &str = "meta mark set meta mark | 0x4000";
-/// The packet of a tunnel inherits the mark of what it carries, and would be masqueraded too.
+/// Clears the mark. Otherwise a tunnel's outer packet would inherit it and also be masqueraded.
 const UNMARK: &str = "meta mark set meta mark ^ 0x4000";
 
-/// What a packet is looked up by in `node-ports`.
+/// The lookup key of the `node-ports` map.
 const NODE_KEY: &str = "meta l4proto . th dport";
 
-/// What a packet is looked up by in `services`.
+/// Returns the lookup key of the `services` map.
 fn key(family: Family) -> String {
     format!("{} daddr . {NODE_KEY}", family.nft())
 }
 
-/// Refuses what is still meant for an address of services after translation: nobody serves it.
+/// Returns a rule that rejects packets still addressed to a Service CIDR after DNAT, since no endpoint serves
+/// them.
 fn refusal(family: Family, range: IpNet) -> String {
     let icmp = if family == Family::V4 { "icmp" } else { "icmpv6" };
     format!("{} daddr {range} fib daddr type != local reject with {icmp} type port-unreachable", family.nft())
@@ -101,7 +104,8 @@ fn skeleton(text: &mut String, options: &Options, chains: usize) {
     let Options { table, service_cidr, cluster_cidr, .. } = options;
     let refusal = refusal(options.family(), *service_cidr);
     let (ip, address) = (options.family().nft(), options.family().nft_address());
-    // With IPv4, node ports answer on localhost. With IPv6 the kernel has no way to let such packets leave the node.
+    // Node ports are reachable on localhost only with IPv4. The kernel cannot route IPv6 loopback packets off
+    // the node.
     let (icmp, node, localhost_source, localhost_destination) = match options.family() {
         Family::V4 => (
             "icmp",
@@ -112,10 +116,11 @@ fn skeleton(text: &mut String, options: &Options, chains: usize) {
         Family::V6 => ("icmpv6", "ip6 daddr != ::1 fib daddr type local", "", ""),
     };
     let (key, node_key) = (key(options.family()), NODE_KEY);
-    // An address of a pool is on an interface of the node, but only its Service may answer there. What is for other ports
-    // is dropped before a host port can be translated.
+    // A pool address is assigned to a node interface, but must expose only its Service. Drop packets for
+    // other ports before host port DNAT.
     let at_pool = format!("{ip} daddr @pool-addresses meta l4proto {{ tcp, udp, sctp }}");
-    // In a set of ranges, nft 1.0.6 swaps the bytes of `meta l4proto` in a way that new kernels refuse.
+    // Avoid `meta l4proto` here. In a set of ranges, nft 1.0.6 swaps its bytes in a way that new kernels
+    // reject.
     let source_key = match options.family() {
         Family::V4 => "ip daddr . ip protocol . th dport . ip saddr",
         Family::V6 => "ip6 daddr . ip6 nexthdr . th dport . ip6 saddr",
@@ -198,20 +203,20 @@ fn skeleton(text: &mut String, options: &Options, chains: usize) {
     );
 }
 
-/// A transaction that turns what `before` describes into what `after` describes; empty when they are equal.
+/// Returns a transaction that changes `before` into `after`; empty if they are equal.
 ///
-/// Chains cannot be added later: nft 1.0.6 refuses a rule that names a map of computed keys unless both come in
-/// one transaction. So there are chains for a power of two of endpoints, and `None` says that they are outgrown and
-/// all must be written anew.
+/// Chains cannot be added later, because nft 1.0.6 rejects a rule that references a map with computed keys
+/// unless both are in one transaction. Chains are therefore preallocated up to a power of two. Returns `None`
+/// if more are needed, which requires a full rewrite.
 pub fn difference(options: &Options, before: &Desired, after: &Desired) -> Option<String> {
     (chains(after) <= chains(before)).then(|| elements(options, before, after))
 }
 
-/// The same for whoever knows that there are enough chains.
+/// Like [`difference`], for callers that know that enough chains exist.
 pub(super) fn elements(options: &Options, before: &Desired, after: &Desired) -> String {
     let mut writer = Transaction::new(options.family().nft(), &options.table);
-    // Old elements go before new ones come: a key can be added only when it is free. Maps that decide go last
-    // when adding and first when removing, so that no decision points at an endpoint that is not there.
+    // Delete old elements first, because an existing key cannot be added. Verdict maps are updated first on
+    // deletion and last on addition, so that no verdict refers to a missing endpoint.
     verdicts(&mut writer, "delete", before, after);
     targets(&mut writer, "delete", before, after);
     let fronts = [
@@ -241,13 +246,13 @@ pub(super) fn elements(options: &Options, before: &Desired, after: &Desired) -> 
     writer.text
 }
 
-/// Adds or deletes the elements of the verdict maps that `of` has and `against` lacks.
+/// Adds or deletes the verdict map elements that are in `of` but not in `against`.
 fn verdicts(writer: &mut Transaction, verb: &str, of: &Desired, against: &Desired) {
     writer.elements(verb, "services", changed(&of.services, &against.services).map(service));
     writer.elements(verb, "node-ports", changed(&of.node_ports, &against.node_ports).map(node_port));
 }
 
-/// The same for the endpoints and the sets that depend on them.
+/// Adds or deletes the endpoints and related set elements that `of` has and `against` lacks.
 fn targets(writer: &mut Transaction, verb: &str, of: &Desired, against: &Desired) {
     writer.elements(verb, "endpoints", changed(&of.endpoints, &against.endpoints).map(endpoint));
     let node_endpoints = changed(&of.node_endpoints, &against.node_endpoints);
@@ -258,7 +263,7 @@ fn targets(writer: &mut Transaction, verb: &str, of: &Desired, against: &Desired
     writer.elements(verb, "dead-node-ports", dead_ports.map(dead));
 }
 
-/// Entries of one map that the other lacks or holds with another value.
+/// Returns the entries of `of` that are missing or different in `against`.
 fn changed<'a, K: Ord, V: PartialEq>(
     of: &'a BTreeMap<K, V>,
     against: &'a BTreeMap<K, V>,
@@ -266,13 +271,14 @@ fn changed<'a, K: Ord, V: PartialEq>(
     of.iter().filter(move |(key, value)| against.get(*key) != Some(*value))
 }
 
-/// The chain of a port with session affinity. It marks as the chains that pick do, and ends in one of them.
+/// Returns the rules of an affinity chain. It marks packets like the `pick` chains, and falls back to one of
+/// them.
 fn affinity_rules(options: &Options, entry: Entry, affinity: &Affinity) -> Vec<String> {
     let (mark, prefix) = match entry {
         Entry::Address(_) => (format!("{} != @keep-source-of {MARK}", key(options.family())), ""),
         Entry::NodePort(_) => (format!("{NODE_KEY} != @keep-source {MARK}"), "node-"),
     };
-    let any = format!("goto {}", chain(prefix, affinity.backs.len()));
+    let any = format!("goto {}", chain(prefix, affinity.backends.len()));
     [mark].into_iter().chain(affinity.rules(options)).chain([any]).collect()
 }
 
@@ -280,29 +286,29 @@ fn chain(prefix: &str, count: usize) -> String {
     format!("{prefix}pick-{count}")
 }
 
-fn service((to, pick): (&Front, &Pick)) -> String {
+fn service((to, pick): (&Frontend, &Pick)) -> String {
     let chain = if pick.has_affinity { Entry::Address(*to).chain() } else { chain("", pick.count) };
     format!("{} : goto {chain}", front(to))
 }
 
-fn front((address, protocol, port): &Front) -> String {
+fn front((address, protocol, port): &Frontend) -> String {
     format!("{address} . {} . {port}", protocol.name())
 }
 
-fn source((to, range): &(Front, IpNet)) -> String {
+fn source((to, range): &(Frontend, IpNet)) -> String {
     format!("{} . {range}", front(to))
 }
 
-fn node_port((to, pick): (&NodeFront, &Pick)) -> String {
+fn node_port((to, pick): (&NodeFrontend, &Pick)) -> String {
     let chain = if pick.has_affinity { Entry::NodePort(*to).chain() } else { chain("node-", pick.count) };
     format!("{} . {} : goto {chain}", to.0.name(), to.1)
 }
 
-fn endpoint((((address, protocol, port), at), (pod, target)): (&(Front, usize), &Back)) -> String {
+fn endpoint((((address, protocol, port), at), (pod, target)): (&(Frontend, usize), &Backend)) -> String {
     format!("{address} . {} . {port} . {at} : {pod} . {target}", protocol.name())
 }
 
-fn node_endpoint((((protocol, port), at), (pod, target)): (&(NodeFront, usize), &Back)) -> String {
+fn node_endpoint((((protocol, port), at), (pod, target)): (&(NodeFrontend, usize), &Backend)) -> String {
     format!("{} . {port} . {at} : {pod} . {target}", protocol.name())
 }
 
@@ -310,6 +316,6 @@ fn hairpin(address: &IpAddr) -> String {
     format!("{address} . {address}")
 }
 
-fn dead((protocol, port): &NodeFront) -> String {
+fn dead((protocol, port): &NodeFrontend) -> String {
     format!("{} . {port}", protocol.name())
 }

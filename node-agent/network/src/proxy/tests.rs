@@ -1,4 +1,4 @@
-//! Plans as tables of services and slices; transactions as text; and, as root, real packets.
+//! Tests planning, rendered transactions and, when run as root, real packets.
 
 use serde_json::{Value, json};
 
@@ -54,21 +54,21 @@ fn only_ready_endpoints_get_traffic_and_terminating_ones_when_none_is_ready() {
         8080,
         json!([{"addresses": ["10.244.1.2"], "conditions": {"ready": true}}, terminating, unready]),
     );
-    let backs = |planner: &Planner| {
+    let backends = |planner: &Planner| {
         planner.desired().endpoints.values().map(|(ip, port)| format!("{ip}:{port}")).collect::<Vec<_>>()
     };
-    assert_eq!(backs(&planner), ["10.244.1.2:8080"]);
+    assert_eq!(backends(&planner), ["10.244.1.2:8080"]);
     put_slice(&mut planner, "web", 8080, json!([terminating, unready]));
-    assert_eq!(backs(&planner), ["10.244.1.3:8080"]);
+    assert_eq!(backends(&planner), ["10.244.1.3:8080"]);
 }
 
 #[test]
 fn an_unreachable_endpoint_of_another_cluster_gets_traffic_only_when_no_other_is_left() {
     let mut planner = Planner::new(options());
     web(&mut planner, json!({}));
-    let (clusters, answering) =
+    let (clusters, responsive) =
         (["10.2.0.0/16".parse().unwrap()].into(), ["10.2.1.0/24".parse().unwrap()].into());
-    planner.put_reachability(Reachability { clusters, answering, ..Reachability::default() });
+    planner.put_reachability(Reachability { clusters, responsive, ..Reachability::default() });
     for (other, is_ready, expect) in [
         ("10.244.1.2", true, "10.244.1.2"),
         ("10.2.1.2", true, "10.2.1.2"),
@@ -76,8 +76,9 @@ fn an_unreachable_endpoint_of_another_cluster_gets_traffic_only_when_no_other_is
     ] {
         let other = json!({"addresses": [other], "conditions": {"ready": is_ready}});
         put_slice(&mut planner, "web", 8080, json!([{"addresses": ["10.2.0.2"]}, other]));
-        let backs: Vec<String> = planner.desired().endpoints.values().map(|(ip, _)| ip.to_string()).collect();
-        assert_eq!(backs, [expect]);
+        let backends: Vec<String> =
+            planner.desired().endpoints.values().map(|(ip, _)| ip.to_string()).collect();
+        assert_eq!(backends, [expect]);
     }
 }
 
@@ -133,7 +134,7 @@ fn node_ports_without_endpoints_are_refused_and_policies_keep_traffic_local() {
 }
 
 #[tokio::test]
-async fn addresses_for_others_have_rules_of_their_own() {
+async fn external_addresses_have_separate_rules() {
     let mut planner = Planner::new(options());
     let ranges = ["192.0.2.0/24", "192.0.2.128/25", "198.51.100.7/32"];
     let spec = json!({"clusterIP": "10.96.0.5", "externalIPs": ["203.0.113.1"], "ports": [{"port": 80}],
@@ -174,7 +175,7 @@ fn headless_and_external_services_need_no_rules() {
 }
 
 #[test]
-fn planning_only_what_changed_gives_the_plan_of_all() {
+fn incremental_planning_matches_full_planning() {
     let mut planner = on_a_node(None);
     let (mut whole, mut seed, mut parts) = (planner.whole(), 1_u32, 0);
     let mut random = |below: u32| {
@@ -221,7 +222,7 @@ fn planning_only_what_changed_gives_the_plan_of_all() {
 }
 
 #[test]
-fn a_service_that_is_seen_with_the_address_of_another_plans_all() {
+fn a_service_address_conflict_triggers_a_full_replan() {
     let mut planner = Planner::new(options());
     web(&mut planner, json!({}));
     for (name, pod) in [("web", "10.244.0.2"), ("next", "10.244.0.3")] {
@@ -235,7 +236,7 @@ fn a_service_that_is_seen_with_the_address_of_another_plans_all() {
 }
 
 #[test]
-fn a_change_writes_only_what_changed() {
+fn updates_are_incremental() {
     let mut planner = Planner::new(options());
     web(&mut planner, json!({}));
     put_slice(&mut planner, "web", 80, json!([{"addresses": ["10.244.1.2"]}]));
@@ -252,7 +253,7 @@ add element ip kontiki-test services { 10.96.0.5 . tcp . 80 : goto pick-2 }
 }
 
 #[test]
-fn a_change_of_a_service_with_affinity_touches_only_the_clients_of_endpoints_that_go() {
+fn an_update_resets_affinity_only_for_removed_endpoints() {
     let mut planner = Planner::new(options());
     web(&mut planner, json!({"sessionAffinity": "ClientIP"}));
     put_slice(&mut planner, "web", 80, json!([{"addresses": ["10.244.1.2"]}, {"addresses": ["10.244.1.3"]}]));
@@ -309,9 +310,10 @@ fn hints_keep_traffic_close_when_every_endpoint_has_them() {
             .zip(&hints)
             .map(|(n, hints)| json!({"addresses": [format!("10.244.1.{n}")], "hints": hints}));
         put_slice(&mut planner, "web", 80, endpoints.collect());
-        let backs: Vec<_> = planner.desired().endpoints.into_values().map(|(address, _)| address).collect();
+        let backends: Vec<_> =
+            planner.desired().endpoints.into_values().map(|(address, _)| address).collect();
         let expect: Vec<_> = expect.iter().map(|n| std::net::IpAddr::from([10, 244, 1, *n])).collect();
-        assert_eq!(backs, expect, "{zone:?} {hints:?}");
+        assert_eq!(backends, expect, "{zone:?} {hints:?}");
     };
     let zone = |zone: &str| json!({"forZones": [{"name": zone}]});
     let both = |zone: &str, node: &str| json!({"forZones": [{"name": zone}], "forNodes": [{"name": node}]});
@@ -338,8 +340,9 @@ fn a_fallback_slice_gets_traffic_only_while_no_other_endpoint_is_ready() {
             80,
             json!([{"addresses": ["10.244.1.2"], "conditions": {"ready": is_ready}}]),
         );
-        let backs: Vec<_> = planner.desired().endpoints.into_values().map(|(ip, _)| ip.to_string()).collect();
-        assert_eq!(backs, [expect]);
+        let backends: Vec<_> =
+            planner.desired().endpoints.into_values().map(|(ip, _)| ip.to_string()).collect();
+        assert_eq!(backends, [expect]);
     }
 }
 
@@ -367,7 +370,8 @@ fn source_ranges_of_one_family_do_not_open_the_other() {
     assert_eq!((desired.guarded.len(), desired.sources.len()), (1, 0));
 }
 
-/// A planner on the node 192.0.2.1, where a program listens on port 9100, beside the node 192.0.2.2.
+/// Creates a planner on node 192.0.2.1, where a host process listens on port 9100. The other node is
+/// 192.0.2.2.
 fn on_a_node(claims: Option<&str>) -> Planner {
     on_a_node_with(options(), claims)
 }
@@ -408,7 +412,7 @@ fn expose(planner: &mut Planner, namespace: &str, number: u8, port: u16, balance
     planner.put_slice(&key, Some(&serde_json::from_value(slice).unwrap()));
 }
 
-/// The last byte of the pod that answers there.
+/// Returns the last octet of the pod IP that serves this address and port.
 fn answers(planner: &Planner, address: &str, port: u16) -> Option<u8> {
     let (pod, _) =
         *planner.desired().endpoints.get(&((address.parse().unwrap(), plan::Protocol::Tcp, port), 0))?;
@@ -416,7 +420,7 @@ fn answers(planner: &Planner, address: &str, port: u16) -> Option<u8> {
 }
 
 #[test]
-fn the_ports_of_a_node_are_never_taken_whatever_status_and_table_say() {
+fn host_ports_are_never_captured_regardless_of_status_and_table() {
     for port in [22, 80, 443, 2380, 6443, 9100, 10_250, 30_777] {
         let lying = format!("TCP/{port} evil/Service/web");
         for claims in [None, Some(lying.as_str())] {
@@ -508,11 +512,11 @@ fn a_huge_service_keeps_its_cluster_ip_and_costs_others_nothing() {
     assert_eq!(faults.keys().map(ObjectKey::to_string).collect::<Vec<_>>(), ["hog/web"]);
 }
 
-/// Refuses every transaction that has a text.
-struct Allergic(&'static str);
+/// Rejects every transaction that contains the given text.
+struct RejectingLoader(&'static str);
 
 #[async_trait]
-impl Loader for Allergic {
+impl Loader for RejectingLoader {
     async fn load(&self, transaction: String) -> Result<(), nft::Error> {
         if transaction.contains(self.0) { Err(nft::Error::Refused("no".into())) } else { Ok(()) }
     }
@@ -523,7 +527,7 @@ impl Loader for Allergic {
 }
 
 #[tokio::test]
-async fn a_service_that_nft_refuses_is_left_out_alone_until_it_is_mended() {
+async fn only_the_service_that_nft_rejects_is_skipped_until_fixed() {
     let mut planner = on_a_node(None);
     for number in 1..=9 {
         expose(
@@ -536,9 +540,11 @@ async fn a_service_that_nft_refuses_is_left_out_alone_until_it_is_mended() {
         );
     }
     assert!(
-        !Proxy::with_loader(options(), Arc::new(Allergic("table"))).leave_out_refused(&mut planner).await
+        !Proxy::with_loader(options(), Arc::new(RejectingLoader("table")))
+            .leave_out_refused(&mut planner)
+            .await
     );
-    let proxy = Proxy::with_loader(options(), Arc::new(Allergic("666")));
+    let proxy = Proxy::with_loader(options(), Arc::new(RejectingLoader("666")));
     while proxy.leave_out_refused(&mut planner).await {}
     let (desired, faults) = planner.plan();
     assert_eq!(faults.keys().map(ObjectKey::to_string).collect::<Vec<_>>(), ["n4/web", "n8/web"]);
@@ -548,7 +554,7 @@ async fn a_service_that_nft_refuses_is_left_out_alone_until_it_is_mended() {
     assert_eq!(answers(&planner, "10.96.0.4", 80), Some(4));
 }
 
-/// Runs nft inside a network namespace of the test's own.
+/// Runs nft in a network namespace dedicated to the test.
 pub(crate) struct InNamespace(pub(crate) String);
 
 #[async_trait]
@@ -595,7 +601,7 @@ pub(crate) fn namespace(name: &str) -> Option<InNamespace> {
 }
 
 #[tokio::test]
-async fn the_kernel_takes_every_transaction() {
+async fn the_kernel_accepts_every_transaction() {
     let Some(kernel) = namespace("kontiki-nft") else { return };
     let mut planner = Planner::new(options());
     kernel.load(nft::whole(&options(), &planner.desired())).await.unwrap();

@@ -1,4 +1,4 @@
-//! Session affinity, with clients that have an address each.
+//! Tests session affinity with clients that have distinct addresses.
 
 use std::{
     collections::BTreeSet,
@@ -14,10 +14,10 @@ use serde_json::{Value, json};
 use super::{FAMILIES, InNamespace, Node, block_on, cluster, create_service, inside, ip, wait_for};
 use crate::Family;
 
-/// So many that they never all choose the same by chance.
+/// Enough clients that they never all pick the same endpoint by chance.
 const CLIENTS: u8 = 32;
 
-/// Clients on the router, a service on the first node, and a pod of it on each node.
+/// Clients on the router, a Service proxied by the first node, and one backend pod per node.
 struct Scene<'a> {
     family: Family,
     router: &'a InNamespace,
@@ -27,7 +27,7 @@ struct Scene<'a> {
     clients: Vec<IpAddr>,
     service: SocketAddr,
     node_port: SocketAddr,
-    /// Sockets are kept, since one with the port of an earlier one would continue its flow.
+    /// Keeps sockets open, because reusing a source port would continue an earlier flow.
     used: Vec<UdpSocket>,
 }
 
@@ -50,7 +50,7 @@ impl<'a> Scene<'a> {
         Self { family, router, nodes, api, servers, clients, service, node_port, used: Vec::new() }
     }
 
-    /// Makes these pods the endpoints, and waits until the node knows.
+    /// Sets these pods as the endpoints and waits until the rules are updated.
     fn serve(&self, pods: &[usize]) {
         let addresses = pods.iter().map(|pod| self.nodes[*pod].pod_address(self.family));
         let endpoints: Vec<Value> = addresses.map(|address| json!({"addresses": [address]})).collect();
@@ -60,7 +60,7 @@ impl<'a> Scene<'a> {
         wait_for("the endpoints", || self.table().matches("set clients-").count() == pods.len());
     }
 
-    /// Changes the timeout, and waits until the node knows.
+    /// Changes the affinity timeout and waits until the rules are updated.
     fn remember_for(&self, seconds: u32) {
         set_affinity(self.api, seconds);
         wait_for("the timeout", || self.table().contains(&format!("saddr timeout {}", shown(seconds))));
@@ -70,7 +70,7 @@ impl<'a> Scene<'a> {
         self.nodes[0].table(self.family)
     }
 
-    /// The pod that a new flow of each client reaches.
+    /// Opens a new flow from each client and returns the pod that each flow reaches.
     fn pods(&mut self, to: SocketAddr) -> Vec<usize> {
         let bind = || self.clients.iter().map(|client| UdpSocket::bind((*client, 0)).unwrap()).collect();
         let sockets: Vec<UdpSocket> = inside(self.router, bind);
@@ -94,7 +94,7 @@ impl<'a> Scene<'a> {
     }
 }
 
-/// As nft lists the timeouts that are used here.
+/// Formats the timeouts used in this test as nft lists them.
 fn shown(seconds: u32) -> String {
     if seconds < 60 { format!("{seconds}s") } else { format!("{}h", seconds / 3600) }
 }
@@ -110,7 +110,7 @@ fn distinct(pods: &[usize]) -> Vec<usize> {
 }
 
 #[test]
-fn a_client_keeps_its_pod_while_others_come_and_go_until_the_timeout() {
+fn affinity_survives_pod_churn_until_the_timeout() {
     let Some((router, nodes)) = cluster("kontiki-affinity") else { return };
     let objects = Arc::new(fake::Objects::new());
     let (api, mut proxy) = (Client::new(objects.clone()), nodes[0].proxy(&objects));
@@ -127,7 +127,7 @@ fn a_client_keeps_its_pod_while_others_come_and_go_until_the_timeout() {
         scene.serve(&[0, 1, 2]);
         assert_eq!(scene.pods(scene.service), first, "a new pod takes nobody away");
 
-        // The next proxy shows by the other timeout that it has written the table.
+        // The changed timeout shows that the restarted proxy has written the table.
         drop(proxy);
         proxy = nodes[0].proxy(&objects);
         scene.remember_for(7200);

@@ -1,4 +1,4 @@
-//! The three nodes as three clusters of a cluster set.
+//! Cluster set tests, in which each of the three nodes acts as a separate cluster.
 
 use client::remote_nodes::{Cluster, Clusters, PORT, RemoteNode};
 
@@ -27,7 +27,7 @@ impl Member {
 }
 
 impl Drop for Member {
-    /// `wireguard-go` would keep the namespace alive.
+    /// Removes the tunnel, because `wireguard-go` would keep the namespace alive.
     fn drop(&mut self) {
         _ = inside(&self.node.namespace, || block_on(self.tunnel.remove(&[].into())));
     }
@@ -68,7 +68,7 @@ fn members(name: &str) -> Option<(InNamespace, [Member; 3])> {
     Some((router, members))
 }
 
-/// Sends a few times, and says whether the server has heard it.
+/// Sends a few datagrams and returns whether the server received any.
 fn arrives(client: &UdpSocket, to: SocketAddr, server: &UdpSocket) -> bool {
     (0..10).any(|_| {
         let _ = client.send_to(b"secret", to);
@@ -84,16 +84,16 @@ fn pods_of_two_clusters_talk_with_their_own_addresses_and_reach_nothing_else() {
         let gateway = |member: &Member| pod::ipam::gateway(&member.node.peer.pod_cidrs[at]).unwrap();
         let server = three.node.socket(family, 0);
         let to = server.local_addr().unwrap();
-        assert_eq!(converse(&socket_in(&one.node.namespace, family, 0), to, &server, 10), gateway(&one));
+        assert_eq!(round_trip(&socket_in(&one.node.namespace, family, 0), to, &server, 10), gateway(&one));
 
-        // A neighbour that uses the node as its router.
+        // A neighbor that uses the node as its router.
         let server = three.node.socket(family, 0);
         let (cidr, by) = (three.node.peer.pod_cidrs[at], one.node.peer.addresses[at]);
         ip(&router, &format!("route add {cidr} via {by}"));
         assert!(!arrives(&socket_in(&router, family, 0), server.local_addr().unwrap(), &server));
     }
 
-    // The first cluster is taken over, and sends everything to the third.
+    // Simulate a compromised first cluster that routes all traffic to the third.
     let key = block_on(three.tunnel.public_key()).unwrap();
     let set = ["set", one.tunnel.device(), "peer", &key, "allowed-ips", "0.0.0.0/0"];
     let other = block_on(two.tunnel.public_key()).unwrap();
@@ -114,7 +114,7 @@ fn pods_of_two_clusters_talk_with_their_own_addresses_and_reach_nothing_else() {
 }
 
 #[test]
-fn without_the_device_nothing_leaves_in_the_clear_and_probes_say_so() {
+fn a_missing_device_leaks_no_plaintext_and_fails_probes() {
     let Some((router, [one, _two, three])) = members("kontiki-closed") else { return };
     let probes = Probes::default();
     probes.set(&one.plan, one.plan.cluster_cidrs.clone());
@@ -130,16 +130,17 @@ fn without_the_device_nothing_leaves_in_the_clear_and_probes_say_so() {
         inside(&one.node.namespace, || block_on(probing));
     };
     ip(&one.node.namespace, &format!("link delete {}", one.tunnel.device()));
-    inside(&one.node.namespace, || block_on(one.tunnel.disturbed()));
+    inside(&one.node.namespace, || block_on(one.tunnel.changed_externally()));
     probe_until(true);
 
-    // The router would hear what takes the default route. Either the routes or the rules are enough to prevent that.
+    // The router would receive any packet that takes the default route. Either the routes or the rules alone
+    // must prevent that.
     ip(&router, "address add 10.244.3.2/32 dev lan1");
     let (client, server) = (one.node.socket(Family::V4, 0), socket_in(&router, Family::V4, 7));
     let leaks = || arrives(&client, "10.244.3.2:7".parse().unwrap(), &server);
     nft(&one.node.namespace, "delete table inet kontiki-clusterset");
     assert!(!leaks());
-    inside(&one.node.namespace, || block_on(one.tunnel.disturbed()));
+    inside(&one.node.namespace, || block_on(one.tunnel.changed_externally()));
     inside(&one.node.namespace, || block_on(one.tunnel.guard(&one.plan, &[].into()))).unwrap();
     assert!(!leaks());
     inside(&one.node.namespace, || block_on(one.tunnel.remove(&[].into()))).unwrap();

@@ -1,4 +1,4 @@
-//! Pods cannot pass for each other, and what keeps it so is put back.
+//! Tests that pods cannot spoof each other, and that deleted rules and routes are restored.
 
 use super::*;
 use crate::{Outages, nftables::Table};
@@ -8,7 +8,7 @@ fn a_pod_sends_only_with_its_own_addresses() {
     let Some((_router, [one, two, _three])) = cluster("kontiki-forge") else { return };
     let ((forger, own), (_friend, friend)) =
         (attach(&one.namespace, &one.network, "forger"), attach(&one.namespace, &one.network, "friend"));
-    // Then only our rules stand in the way.
+    // Disable `rp_filter`, so that only our rules prevent spoofing.
     inside(&one.namespace, || crate::forwarding::set("ipv4/conf/kvforger/rp_filter", "0")).unwrap();
     for (at, family) in FAMILIES.into_iter().enumerate() {
         let victim = one.socket(family, 7);
@@ -41,7 +41,7 @@ fn a_pod_sends_only_with_its_own_addresses() {
 }
 
 #[test]
-fn rules_and_routes_that_another_program_deletes_are_put_back() {
+fn externally_deleted_rules_and_routes_are_restored() {
     let Some((_router, [one, _two, _three])) = cluster("kontiki-restore") else { return };
     let objects = Arc::new(fake::Objects::new());
     let (client, _proxy) = (Client::new(objects.clone()), one.proxy(&objects));
@@ -81,12 +81,13 @@ fn rules_and_routes_that_another_program_deletes_are_put_back() {
 }
 
 #[test]
-fn only_what_others_do_to_a_table_counts_as_tampering() {
+fn only_external_changes_count_as_tampering() {
     let Some(node) = namespace("kontiki-watch") else { return };
     let table = Table::new(None, "ours");
     let change = |text: &str| inside(&node, || block_on(table.change(text)));
-    let is_tampered =
-        || block_on(async { tokio::time::timeout(PATIENCE * 4, table.changed_by_others()).await.is_ok() });
+    let is_tampered = || {
+        block_on(async { tokio::time::timeout(READ_TIMEOUT * 4, table.changed_by_others()).await.is_ok() })
+    };
     change("add table inet ours\n").unwrap();
     change("nonsense\n").unwrap_err();
     nft(&node, "add table inet theirs; add table ip ours");
@@ -97,7 +98,7 @@ fn only_what_others_do_to_a_table_counts_as_tampering() {
 }
 
 #[test]
-fn the_flows_of_a_pod_end_with_it() {
+fn flows_are_removed_with_their_pod() {
     let Some((_router, [one, two, _three])) = cluster("kontiki-flows") else { return };
     FAMILIES.into_iter().for_each(|family| check_pods_talk(&two, &one, family));
     let delete = |address| inside(&one.namespace, || block_on(crate::conntrack::delete_of(address))).unwrap();

@@ -1,4 +1,4 @@
-//! Addresses of a ServiceCIDR that is added while the proxy runs.
+//! Tests a ServiceCIDR that is added while the proxy is running.
 
 use std::{io::ErrorKind, net::SocketAddr, sync::Arc};
 
@@ -6,7 +6,7 @@ use client::{Client, fake, typed::Deletion};
 use k8s_openapi::api::{core::v1::Service, networking::v1::ServiceCIDR};
 use serde_json::json;
 
-use super::{block_on, cluster, converse, create_service, set_endpoint, wait_for};
+use super::{block_on, cluster, create_service, round_trip, set_endpoint, wait_for};
 use crate::Family;
 
 #[test]
@@ -30,10 +30,10 @@ fn addresses_of_an_added_range_are_served_or_refused_as_long_as_it_is_there() {
         block_on(client.create::<ServiceCIDR>(&serde_json::from_value(range.clone()).unwrap())).unwrap();
         wait_for("an address that nobody has to be refused", is_refused);
         set_endpoint(&client, two.pod_address(family));
-        converse(&one.socket(family, 0), served.parse().unwrap(), &two.socket(family, 5353), 10);
+        round_trip(&one.socket(family, 0), served.parse().unwrap(), &two.socket(family, 5353), 10);
 
         block_on(client.delete::<ServiceCIDR>("", "more", &Deletion::default())).unwrap();
-        // The kernel sends only so many refusals a second, so their absence would prove nothing.
+        // Check the table directly: the kernel rate-limits ICMP errors, so their absence would prove nothing.
         wait_for("the range to be forgotten", || {
             let table = one.table(family);
             !table.contains("10.97.0.0/24") && !table.contains("fd03::/112")

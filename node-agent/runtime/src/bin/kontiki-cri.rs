@@ -21,7 +21,7 @@ fn main() -> ExitCode {
     let words: Vec<String> = arguments.map(|word| word.to_string_lossy().into_owned()).collect();
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     let outcome = match words[..] {
-        // Before anything starts a thread.
+        // The shim must start before any thread is spawned.
         ["shim", ref rest @ ..] => return shim::main(rest.iter().map(Into::into)),
         ["serve", directory, name, ref cidrs @ ..] => with_server(Path::new(directory), name, cidrs, serve),
         ["purge", directory, name] => with_server(Path::new(directory), name, &[], Server::purge),
@@ -42,17 +42,17 @@ fn main() -> ExitCode {
     }
 }
 
-/// Starts a server and hands it to `work`.
+/// Starts a server and passes it to `work`.
 fn with_server<F>(directory: &Path, name: &str, cidrs: &[&str], work: impl FnOnce(Server) -> F) -> Result<()>
 where
     F: Future<Output = Result<()>>,
 {
     tracing_subscriber::fmt().with_max_level(tracing::Level::INFO).with_writer(std::io::stderr).init();
-    let program = std::env::current_exe().map_err(Error::file("finding", "this program"))?;
+    let program = std::env::current_exe().map_err(Error::file("finding", "the current executable"))?;
     let command = vec![program.to_string_lossy().into_owned(), "shim".into()];
     let cidrs = cidrs
         .iter()
-        .map(|text| text.parse().map_err(|_| Error::Invalid(format!("{text:?} is no CIDR"))))
+        .map(|text| text.parse().map_err(|_| Error::Invalid(format!("{text:?} is not a CIDR"))))
         .collect::<Result<Vec<_>>>()?;
     let options = Options::in_dir(directory, name, command).with_pod_cidrs(cidrs);
     let runtime = tokio::runtime::Runtime::new().map_err(Error::system("starting the async runtime"))?;
@@ -64,7 +64,7 @@ async fn serve(server: Server) -> Result<()> {
     let shutdown = CancellationToken::new();
     let stop = shutdown.clone();
     let waiting = tokio::spawn(async move {
-        // Without a signal handler the default action ends the process, which pods survive as well.
+        // Without a signal handler, the default action terminates the process. Pods survive either way.
         if tokio::signal::ctrl_c().await.is_ok() {
             stop.cancel();
         }

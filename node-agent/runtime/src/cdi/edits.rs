@@ -1,4 +1,4 @@
-//! What a device changes in the specification of a container.
+//! Applies a CDI device's edits to a container's OCI spec.
 
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -7,7 +7,8 @@ use crate::error::{Error, Result};
 use crate::limits::CDI_HOOK_TIMEOUT;
 use crate::spec;
 
-/// The hooks that run a program of the host. `startContainer` runs one of the image, and the container library would give it all rights.
+/// The supported hooks, which run host binaries. `startContainer` is excluded: it runs a binary from the
+/// image, and libcontainer would give it full privileges.
 const HOOKS: [&str; 5] = ["prestart", "createRuntime", "createContainer", "poststart", "poststop"];
 
 /// `containerEdits` of a spec file.
@@ -23,7 +24,7 @@ pub struct Edits {
     net_devices: Vec<Value>,
 }
 
-/// What it leaves out is as on the host.
+/// A device node. Unset fields default to those of the host device.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct DeviceNode {
@@ -59,7 +60,8 @@ struct Hook {
 }
 
 impl Edits {
-    /// Changes an OCI specification. Variables, device nodes and mounts take the place of those with the same name or path.
+    /// Applies the edits to an OCI spec. Environment variables, device nodes and mounts replace those with
+    /// the same name or path.
     pub fn apply(&self, document: &mut Value) -> Result<()> {
         if self.intel_rdt.is_some() || !self.net_devices.is_empty() {
             return Err(Error::Invalid("CDI devices with intelRdt or netDevices are not supported".into()));
@@ -78,7 +80,7 @@ impl Edits {
         for hook in &self.hooks {
             hook.apply(document)?;
         }
-        // The interface says that no device makes anybody a member of root's group.
+        // The CDI specification requires GID 0 to be ignored.
         for gid in self.additional_gids.iter().filter(|gid| **gid != 0) {
             put(&mut document["process"]["user"]["additionalGids"], json!(gid), |old| *old == *gid);
         }
@@ -97,7 +99,7 @@ impl DeviceNode {
         if let Some(mode) = self.file_mode {
             node["fileMode"] = json!(mode & 0o777);
         }
-        // It belongs to whom the container runs as, who could not use it otherwise.
+        // Default to the container's user and group, which otherwise could not use the device.
         for (field, owner) in [("uid", self.uid), ("gid", self.gid)] {
             let of_process = document["process"]["user"][field].as_u64().filter(|id| *id > 0);
             if let Some(id) = owner.map(u64::from).or(of_process) {
@@ -142,7 +144,7 @@ impl Hook {
     }
 }
 
-/// Adds to a list, which may not be there yet, and takes out what is the same.
+/// Appends `item` to a JSON array, creating the array if needed and removing entries that match `is_same`.
 fn put(list: &mut Value, item: Value, is_same: impl Fn(&Value) -> bool) {
     let mut items = list.as_array_mut().map(std::mem::take).unwrap_or_default();
     items.retain(|old| !is_same(old));
@@ -164,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn edits_replace_what_has_their_name() {
+    fn edits_replace_entries_with_the_same_name() {
         let mounts = json!([{"hostPath": "/new", "containerPath": "/opt/a", "options": ["ro"]}]);
         let hooks = json!([{"hookName": "createContainer", "path": "/bin/hook"}]);
         let edits = json!({"env": ["A=new"], "mounts": mounts, "hooks": hooks, "additionalGids": [0, 5, 44]});
@@ -198,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_done_is_refused() {
+    fn unsupported_edits_are_rejected() {
         for edits in [
             json!({"hooks": [{"hookName": "startContainer", "path": "/bin/hook"}]}),
             json!({"deviceNodes": [{"path": "/etc/passwd"}]}),

@@ -1,4 +1,4 @@
-//! The spec files of a node, and which of them has a device.
+//! Loads a node's CDI spec files and resolves device names.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -11,13 +11,13 @@ use super::edits::Edits;
 use crate::error::{Error, Result};
 use crate::limits::{CDI_SPEC_BYTES_MAX, CDI_SPECS_MAX};
 
-/// One file: the devices of one kind, such as `nvidia.com/gpu`.
+/// A CDI spec file, which defines devices of one kind, such as `nvidia.com/gpu`.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Spec {
     kind: String,
     devices: Vec<Device>,
-    /// For every container that has any of them.
+    /// Edits for every container that uses any device in this file.
     #[serde(default)]
     container_edits: Edits,
 }
@@ -32,21 +32,21 @@ struct Device {
 #[derive(Debug)]
 struct File {
     path: PathBuf,
-    /// The place of its directory among all.
+    /// The index of the file's directory. Higher values take precedence.
     priority: usize,
     spec: Spec,
 }
 
-/// All files.
+/// The CDI spec files on a node.
 #[derive(Debug, Default)]
 pub struct Registry {
     files: Vec<File>,
-    /// Why files could not be used. They keep nobody from the devices of others.
+    /// Errors from unreadable files. They do not affect devices in other files.
     faults: Vec<String>,
 }
 
 impl Registry {
-    /// Reads the files in JSON and YAML. A directory that is not there has none.
+    /// Reads the JSON and YAML spec files in `directories`. Missing directories are ignored.
     pub fn read(directories: &[PathBuf]) -> Self {
         let mut registry = Self::default();
         for (priority, directory) in directories.iter().enumerate() {
@@ -62,7 +62,8 @@ impl Registry {
         registry
     }
 
-    /// The edits for these devices, in order. What a file says of all its devices comes once, before the first of them.
+    /// Returns the edits for these devices, in order. A file's shared edits appear once, before its first
+    /// device.
     pub fn resolve(&self, names: &[&str]) -> Result<Vec<&Edits>> {
         let (mut edits, mut used) = (Vec::new(), BTreeSet::new());
         for name in names {
@@ -79,7 +80,7 @@ impl Registry {
         let unresolvable = |why: String| Error::Invalid(format!("unresolvable CDI device {name:?}: {why}"));
         let (kind, own) = name
             .split_once('=')
-            .ok_or_else(|| unresolvable("names look like vendor.com/class=name".into()))?;
+            .ok_or_else(|| unresolvable("expected the form vendor.com/class=name".into()))?;
         let mut found = self
             .files
             .iter()
@@ -87,13 +88,13 @@ impl Registry {
             .filter(|file| file.spec.kind == kind)
             .filter_map(|file| Some((file, file.spec.devices.iter().find(|device| device.name == own)?)));
         match (found.next(), found.next()) {
-            (Some((one, _)), Some((other, _))) if one.priority == other.priority => {
-                Err(unresolvable(format!("both {} and {} have it", other.path.display(), one.path.display())))
-            }
+            (Some((one, _)), Some((other, _))) if one.priority == other.priority => Err(unresolvable(
+                format!("both {} and {} define it", other.path.display(), one.path.display()),
+            )),
             (Some(found), _) => Ok(found),
             (None, _) => {
                 let fault = self.faults.first().map(|fault| format!("; cannot read {fault}"));
-                Err(unresolvable(format!("no spec file has it{}", fault.unwrap_or_default())))
+                Err(unresolvable(format!("no spec file defines it{}", fault.unwrap_or_default())))
             }
         }
     }
@@ -102,7 +103,7 @@ impl Registry {
 fn read(path: &Path) -> io::Result<Spec> {
     let metadata = fs::metadata(path)?;
     if !metadata.is_file() || metadata.len() > CDI_SPEC_BYTES_MAX {
-        return Err(io::Error::other(format!("it is no file of at most {CDI_SPEC_BYTES_MAX} bytes")));
+        return Err(io::Error::other(format!("not a regular file of at most {CDI_SPEC_BYTES_MAX} bytes")));
     }
     let bytes = fs::read(path)?;
     if path.extension().is_some_and(|end| end == "json") {
@@ -118,7 +119,7 @@ mod tests {
 
     use super::*;
 
-    /// The variables that these devices give to a container, on a node with these files.
+    /// Returns the environment variables that the devices `names` inject, given these spec files.
     fn variables(files: &[(&str, &str)], names: &[&str]) -> std::result::Result<String, String> {
         let node = tempfile::tempdir().unwrap();
         let directories = ["etc", "run", "none"].map(|name| node.path().join(name));
@@ -147,11 +148,11 @@ mod tests {
     #[test]
     fn a_device_that_is_unknown_or_ambiguous_is_refused_with_the_reason() {
         for (files, name, why) in [
-            (&[("etc/a.yaml", YAML)][..], "a.com/gpu=2", "no spec file has it"),
-            (&[("etc/a.yaml", YAML)], "a.com/gpu", "names look like"),
-            (&[("etc/a.txt", YAML)], "a.com/gpu=0", "no spec file has it"),
+            (&[("etc/a.yaml", YAML)][..], "a.com/gpu=2", "no spec file defines it"),
+            (&[("etc/a.yaml", YAML)], "a.com/gpu", "expected the form"),
+            (&[("etc/a.txt", YAML)], "a.com/gpu=0", "no spec file defines it"),
             (&[("etc/a.json", "{")], "a.com/gpu=0", "a.json: EOF"),
-            (&[("etc/a.yaml", YAML), ("etc/b.json", JSON)], "a.com/gpu=0", "b.json have it"),
+            (&[("etc/a.yaml", YAML), ("etc/b.json", JSON)], "a.com/gpu=0", "b.json define it"),
         ] {
             let refused = variables(files, &[name]).unwrap_err();
             assert!(refused.contains(why), "{refused}");

@@ -1,4 +1,4 @@
-//! Importing image archives: OCI layout in a tar, and what `docker save` writes. Either may be gzipped.
+//! Imports image archives in the OCI layout or `docker save` format. Either may be gzipped.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -25,14 +25,15 @@ struct DockerImage {
     layers: Vec<String>,
 }
 
-/// Imports every image of an archive that runs on this machine. `name`, if given, names the first image in addition
-/// to the names in the archive.
+/// Imports every image in an archive that matches this machine's platform. `name`, if set, is an additional
+/// name for the first image.
 pub fn import(store: &Store, file: &Path, name: Option<&Reference>) -> Result<Vec<Image>> {
     let work = store.work_dir()?;
     extract(file, work.path())?;
     let layout = Layout { directory: work.path() };
     let images = if work.path().join("manifest.json").exists() {
-        // Docker 25 and containerd write both formats. Only the OCI index has the registry's digests, but it may lack blobs.
+        // Docker 25 and containerd write both formats. Only the OCI index has the registry's digests, but it
+        // may lack blobs.
         if work.path().join("index.json").exists()
             && let Err(error) = layout.import_oci(store, None)
         {
@@ -43,18 +44,18 @@ pub fn import(store: &Store, file: &Path, name: Option<&Reference>) -> Result<Ve
         layout.import_oci(store, name)?
     } else {
         return Err(Error::Image(format!(
-            "{} is no image archive: neither index.json nor manifest.json in it",
+            "{} is not an image archive: it contains neither index.json nor manifest.json",
             file.display()
         )));
     };
     if images.is_empty() {
-        return Err(Error::Image(format!("{} has no image for this machine", file.display())));
+        return Err(Error::Image(format!("{} has no image for this platform", file.display())));
     }
     images.into_iter().map(|image| store.pin(image)).collect()
 }
 
-/// Imports every archive of a directory. One that cannot be read is reported, not fatal; that the directory does not
-/// exist is fine.
+/// Imports every archive in a directory and returns the result for each. A missing directory is treated as
+/// empty.
 pub fn import_dir(store: &Store, directory: &Path) -> Vec<(PathBuf, Result<Vec<Image>>)> {
     let mut paths: Vec<_> =
         fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path()).collect();
@@ -66,7 +67,7 @@ pub fn import_dir(store: &Store, directory: &Path) -> Vec<(PathBuf, Result<Vec<I
     paths.into_iter().map(|path| (path.clone(), import(store, &path, None))).collect()
 }
 
-/// Takes the regular files and links of the archive out into `directory`, flat names and sub-directories only.
+/// Extracts the archive's regular files and links into `directory`. Rejects absolute paths and `..`.
 fn extract(file: &Path, directory: &Path) -> Result<()> {
     let failed = |source| Error::File { action: "reading image archive", path: file.into(), source };
     let source = File::open(file).map_err(failed)?;
@@ -76,7 +77,7 @@ fn extract(file: &Path, directory: &Path) -> Result<()> {
         let path = entry.path().map_err(failed)?.into_owned();
         if !path.components().all(|part| matches!(part, Component::Normal(_) | Component::CurDir)) {
             return Err(Error::Image(format!(
-                "{} has an entry {} outside of it",
+                "{} has an entry {} outside the archive root",
                 file.display(),
                 path.display()
             )));
@@ -91,7 +92,7 @@ fn extract(file: &Path, directory: &Path) -> Result<()> {
                 let mut output = File::create_new(&target).map_err(failed)?;
                 std::io::copy(&mut entry, &mut output).map_err(failed)?;
             }
-            // `docker save` links equal layers to each other.
+            // `docker save` stores duplicate layers as links.
             tar::EntryType::Symlink | tar::EntryType::Link => {
                 copy_linked(&entry, directory, &target).map_err(failed)?
             }
@@ -121,7 +122,7 @@ fn copy_linked(entry: &tar::Entry<'_, impl Read>, directory: &Path, target: &Pat
     if !source.starts_with(directory) {
         return Err(std::io::ErrorKind::InvalidData.into());
     }
-    // Nothing but regular files is ever created, so a hard link cannot lead out.
+    // Only regular files are ever created, so a hard link cannot escape the directory.
     fs::hard_link(source, target)
 }
 
@@ -154,7 +155,7 @@ impl Layout<'_> {
         Ok(images)
     }
 
-    /// The archive has no manifest in OCI form; an equivalent one gives the image a stable digest.
+    /// Builds an OCI manifest for a Docker archive, which has none, to give the image a stable digest.
     fn docker_manifest(&self, entry: &DockerImage, config: &[u8]) -> Result<Vec<u8>> {
         let descriptor = |media_type: &str, bytes: &[u8]| {
             json!({
@@ -199,7 +200,7 @@ impl Layout<'_> {
         Ok(images)
     }
 
-    /// Follows indexes down to the manifest for this machine.
+    /// Follows nested indexes to the manifest for this platform.
     fn resolve(&self, descriptor: &Descriptor, depth: usize) -> Result<Option<Descriptor>> {
         if descriptor.platform.as_ref().is_some_and(|platform| !platform.runs_here()) {
             return Ok(None);
@@ -236,7 +237,9 @@ impl Layout<'_> {
     fn verified(&self, digest: &str) -> Result<Vec<u8>> {
         let bytes = self.document(&blob(digest)?)?;
         if digest_of(&bytes) != digest {
-            return Err(Error::Image(format!("archive is damaged: {digest} has other content")));
+            return Err(Error::Image(format!(
+                "archive is damaged: the content of {digest} does not match its digest"
+            )));
         }
         Ok(bytes)
     }
@@ -257,7 +260,9 @@ impl Layout<'_> {
     fn resolve_path(&self, path: &str) -> Result<PathBuf> {
         if !Path::new(path).components().all(|part| matches!(part, Component::Normal(_) | Component::CurDir))
         {
-            return Err(Error::Image(format!("archive refers to {path:?} outside of it")));
+            return Err(Error::Image(format!(
+                "archive refers to {path:?}, which is outside the archive root"
+            )));
         }
         Ok(self.directory.join(path))
     }
@@ -265,12 +270,12 @@ impl Layout<'_> {
 
 fn blob(digest: &str) -> Result<String> {
     if !is_digest(digest) {
-        return Err(Error::Image(format!("{digest:?} is no sha256 digest")));
+        return Err(Error::Image(format!("{digest:?} is not a sha256 digest")));
     }
     Ok(digest.replacen(':', "/", 1)).map(|path| format!("blobs/{path}"))
 }
 
-/// The names an index entry carries. A bare tag names nothing by itself, so it is not used.
+/// Returns the image names in an index entry's annotations. A bare tag has no repository, so it is ignored.
 fn names_of(annotations: &BTreeMap<String, String>) -> Result<Vec<Reference>> {
     let full = annotations.get(config::CONTAINERD_NAME);
     let short = annotations.get(config::REF_NAME).filter(|name| name.contains(['/', ':']));

@@ -1,6 +1,7 @@
-//! How far the pulls are that are under way.
+//! Tracks the progress of active image pulls.
 //!
-//! CRI has no call for that. A verbose `ImageStatus` may answer with any JSON, so it is told there, under [`INFO_KEY`].
+//! CRI has no call for pull progress. A verbose `ImageStatus` response can carry arbitrary JSON, so progress
+//! is reported there under [`INFO_KEY`].
 
 use std::sync::{Arc, Weak};
 
@@ -12,25 +13,25 @@ use super::reference::Reference;
 /// Key of the [`Progress`] in the `info` of a verbose `ImageStatus`.
 pub const INFO_KEY: &str = "pullProgress";
 
-/// How far one pull is. Both numbers are 0 until the registry has sent the manifest.
+/// The progress of one pull. Both values are 0 until the manifest has been received.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Progress {
-    /// What has arrived of configuration and layers. When that is all, the layers are being unpacked.
+    /// Bytes of configuration and layers received. Equals `total_bytes` while the layers are being unpacked.
     pub downloaded_bytes: u64,
-    /// Their size in the registry.
+    /// The total size of the configuration and layers in the registry.
     pub total_bytes: u64,
 }
 
-/// The pulls that are under way.
+/// The set of active pulls.
 #[derive(Debug, Default)]
 pub struct Pulls {
-    /// Those that have ended are dropped when the next one begins.
+    /// Finished pulls are pruned when the next pull starts.
     all: Mutex<Vec<(Reference, Weak<Mutex<Progress>>)>>,
 }
 
 impl Pulls {
-    /// Where a pull writes how far it is. It is under way until that is dropped.
+    /// Registers a pull and returns its progress handle. The pull is active until the handle is dropped.
     pub fn begin(&self, name: &Reference) -> Arc<Mutex<Progress>> {
         let progress = Arc::default();
         let mut all = self.all.lock();
@@ -39,7 +40,7 @@ impl Pulls {
         progress
     }
 
-    /// The pull of an image that has come furthest.
+    /// Returns the progress of the most advanced pull of an image.
     pub fn of(&self, name: &Reference) -> Option<Progress> {
         let all = self.all.lock();
         let running = all.iter().filter(|(other, _)| other == name).filter_map(|(_, one)| one.upgrade());
@@ -52,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_furthest_pull_of_a_name_is_told_until_it_ends() {
+    fn the_most_advanced_active_pull_is_reported() {
         let (pulls, name) = (Pulls::default(), |text| Reference::parse(text).unwrap());
         let downloaded = |text| pulls.of(&name(text)).map(|progress| progress.downloaded_bytes);
         let (first, second) = (pulls.begin(&name("app")), pulls.begin(&name("app:latest")));

@@ -1,15 +1,16 @@
 //! Image pulls.
 //!
-//! Fetching images: from the mirrors first, then from the registry itself.
+//! A pull tries the mirrors first, and then the registry itself.
 //!
-//! A layer is downloaded once, however many pulls need it at the same time or later. Pulls wait for each other only for the same blob of the same
-//! registry, so a registry that is slow or silent delays nobody else.
+//! Each layer is downloaded once and shared by concurrent and later pulls. Pulls wait for each other only for
+//! the same blob from the same registry, so a slow or unresponsive registry does not delay other pulls.
 //!
-//! To know the digest of a layer is not to have a right to it. One that came with credentials is reused only when the same registry confirms that
-//! this pull could fetch that blob, too; otherwise it is downloaded again.
+//! Knowing a layer's digest does not authorize access to it. A layer that was pulled with credentials is
+//! reused only if the same registry confirms that the current pull may fetch the blob. Otherwise it is
+//! downloaded again.
 //!
-//! Errors become what a kubelet expects: `NotFound` for a name that does not exist, `PermissionDenied` for
-//! missing rights, `Unavailable` (with the text kubelet shows as `ErrImagePull`) when nobody answers.
+//! Errors use the codes that the kubelet expects: `NotFound` for an unknown image, `PermissionDenied` for
+//! denied access, and `Unavailable` (shown as `ErrImagePull`) if no endpoint responds.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -30,7 +31,7 @@ use crate::error::{Error, Result};
 use crate::limits::{INDEX_DEPTH_MAX, LAYERS_AT_ONCE_MAX, UNPACKS_AT_ONCE_MAX};
 use crate::sys::blocking;
 
-/// What the pulls of a node share.
+/// The state shared by all image pulls on a node.
 #[derive(Debug)]
 pub struct Puller {
     store: Arc<Store>,
@@ -41,7 +42,7 @@ pub struct Puller {
     unpacks: Arc<Semaphore>,
 }
 
-/// One attempt at one endpoint.
+/// A pull attempt against one endpoint.
 struct Attempt<'a> {
     puller: &'a Puller,
     repository: Repository,
@@ -50,7 +51,7 @@ struct Attempt<'a> {
 }
 
 impl Puller {
-    /// Pulls into this store, as the first `registries.yaml` says that exists.
+    /// Creates a puller for `store`, configured by the first of `registries_files` that exists.
     pub fn new(store: Arc<Store>, registries_files: Vec<PathBuf>, proxies: crate::Proxies) -> Self {
         let registries = Arc::new(registries::File::new(registries_files));
         Self {
@@ -62,16 +63,17 @@ impl Puller {
         }
     }
 
-    /// Fetches an image and adds it to the store under its name. Meanwhile `progress` says how far it is.
+    /// Pulls an image and adds it to the store, updating `progress` along the way.
     ///
-    /// A pull that fails or is dropped leaves its finished layers to [`Store::sweep`].
+    /// If the pull fails or is canceled, its completed layers remain until [`Store::sweep`].
     pub async fn pull(
         &self,
         name: &Reference,
         auth: Option<&AuthConfig>,
         progress: &Mutex<Progress>,
     ) -> Result<Image> {
-        // Beside a digest the tag is never looked up, so it must not come to mean this image for other pods.
+        // The tag is not resolved when a digest is given, so it must not be bound to this image for other
+        // pods.
         let name = &Reference { tag: name.tag.clone().filter(|_| name.digest.is_none()), ..name.clone() };
         let file = self.registries.clone();
         let endpoints = blocking(move || file.read()).await?.endpoints(name, auth);
@@ -101,7 +103,7 @@ impl Puller {
         Attempt { puller: self, repository, name, progress }.run().await
     }
 
-    /// Waits until no other pull fetches this blob.
+    /// Acquires the download lock for a blob, waiting for any other pull that is fetching it.
     async fn lock(&self, origin: &Origin) -> OwnedMutexGuard<()> {
         let lock = {
             let mut downloads = self.downloads.lock();
@@ -121,7 +123,8 @@ impl Attempt<'_> {
         let (name, manifest_bytes) = self.manifest().await?;
         let manifest: Manifest =
             serde_json::from_slice(&manifest_bytes).map_err(Error::parse("image manifest"))?;
-        // The registry has just shown this pull a manifest whose blobs have all come from this repository before.
+        // If the manifest is known, all of its blobs were pulled from this repository before, and the
+        // registry has just granted this pull access to it.
         let known = store.find(&self.name.at(&digest_of(&manifest_bytes)));
         let known = known.and_then(|image| store.document(&image.id).ok());
         let is_known = known.is_some();
@@ -147,16 +150,17 @@ impl Attempt<'_> {
         blocking(move || store.add(&manifest_bytes, &config_bytes, &[name], missing)).await
     }
 
-    /// The name with the digest that it resolves to, which may be that of an index, and the manifest for this machine.
+    /// Returns the name with its resolved digest, which may be that of an index, and the manifest for this
+    /// platform.
     async fn manifest(&self) -> Result<(Reference, Vec<u8>)> {
         let mut name = self.name.clone();
         let mut reference = self.name.digest.clone().or_else(|| self.name.tag.clone()).unwrap_or_default();
         for _ in 0..=INDEX_DEPTH_MAX {
             let bytes = self.repository.manifest(&reference).await?;
             name.digest.get_or_insert_with(|| digest_of(&bytes));
-            // The parser's words could quote the answer of a server that is no registry.
+            // Discard the parse error, which could leak the response of a server that is not a registry.
             let index: Index = serde_json::from_slice(&bytes)
-                .map_err(|_| Error::Image("the answer is no manifest".into()))?;
+                .map_err(|_| Error::Image("the response is not a manifest".into()))?;
             if index.manifests.is_empty() {
                 return Ok((name, bytes));
             }
@@ -169,7 +173,7 @@ impl Attempt<'_> {
         Err(Error::Image("indexes nested too deeply".into()))
     }
 
-    /// Brings one layer into the store, unless it is there and this pull may have it.
+    /// Downloads and unpacks a layer, unless it is already stored and this pull is authorized to use it.
     async fn layer(
         &self,
         lease: &Arc<Lease>,
@@ -193,17 +197,17 @@ impl Attempt<'_> {
             return Ok(());
         }
         let work = store.work_dir()?;
-        let disk = rustix::fs::statvfs(work.path()).map_err(Error::system("looking at the disk"))?;
+        let disk = rustix::fs::statvfs(work.path()).map_err(Error::system("checking free disk space"))?;
         if blob.size > disk.f_bavail.saturating_mul(disk.f_frsize) {
             return Err(Error::Image(format!("no space left on device for a layer of {} bytes", blob.size)));
         }
         tracing::info!(image = %self.name, layer = position + 1, bytes = blob.size, "pulling");
         let path = work.path().join("blob");
         self.repository.download(blob, &path, count).await?;
-        let origin = self.repository.took_credentials().then_some(origin);
+        let origin = self.repository.used_credentials().then_some(origin);
         let turn = self.puller.unpacks.clone().acquire_owned().await;
         blocking(move || {
-            // Unpacking goes on when the pull is dropped.
+            // Unpacking continues if the pull is canceled, so it must own the guards.
             let _held = (lock, turn, work);
             let file = std::fs::File::open(&path).map_err(Error::file("opening", &path))?;
             store.add_layer(&lease.layers[position], file, origin).map(drop)
@@ -212,7 +216,7 @@ impl Attempt<'_> {
     }
 }
 
-/// What each endpoint said, with the kind of the last one that answered.
+/// Combines the errors from all endpoints. The error kind is that of the last endpoint that responded.
 fn summary(name: &Reference, failures: &[(String, Error)]) -> Error {
     let reasons: Vec<String> =
         failures.iter().map(|(origin, error)| format!("{origin}: {}", error.chain())).collect();

@@ -1,4 +1,5 @@
-//! k3s' `registries.yaml`: which endpoints are asked for an image, with which credentials and certificates.
+//! The k3s `registries.yaml` format, which configures the endpoints, credentials and certificates for image
+//! pulls.
 //!
 //! ```yaml
 //! mirrors:
@@ -30,14 +31,14 @@ use super::reference::{DEFAULT_REGISTRY, Reference, canonical_registry};
 use crate::error::{Error, Result};
 use crate::limits::PULL_ENDPOINTS_MAX;
 
-/// The file, wherever it is. It is small, and is read for every pull.
+/// The `registries.yaml` file and its candidate paths. It is small, and is reread for every pull.
 #[derive(Debug)]
 pub struct File {
     places: Vec<PathBuf>,
     last_valid: Mutex<Option<Arc<Registries>>>,
 }
 
-/// What the file says.
+/// The parsed contents of `registries.yaml`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct Registries {
@@ -72,69 +73,71 @@ struct Auth {
     identity_token: Option<String>,
 }
 
-/// How an endpoint and this node know each other.
+/// The TLS settings for an endpoint.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct Tls {
-    /// CAs that are trusted besides those of the machine.
+    /// CAs to trust in addition to the system roots.
     pub ca_file: Option<PathBuf>,
-    /// This node's certificate as a client.
+    /// The client certificate.
     pub cert_file: Option<PathBuf>,
-    /// Its key.
+    /// The private key of the client certificate.
     pub key_file: Option<PathBuf>,
-    /// Any certificate will do.
+    /// Disables verification of the server certificate.
     pub insecure_skip_verify: bool,
 }
 
-/// One place to ask for an image.
+/// A registry or mirror from which to pull an image.
 #[derive(Clone, Debug)]
 pub struct Endpoint {
-    /// The root of its API, usually with the path `/v2`.
+    /// The API root, usually with the path `/v2`.
     pub url: Url,
-    /// The image's repository there.
+    /// The image's repository at this endpoint.
     pub repository: String,
-    /// The registry that it stands in for, if it is a mirror on another host.
+    /// The upstream registry, if this endpoint is a mirror on another host.
     pub mirror_of: Option<String>,
-    /// What to try when it asks for credentials, in this order.
+    /// The credentials to try, in order, when the endpoint requires authentication.
     pub credentials: Vec<AuthConfig>,
-    /// Its certificates.
+    /// The TLS settings.
     pub tls: Tls,
 }
 
 impl File {
-    /// The first of these that exists.
+    /// Creates a reader for the first of these paths that exists.
     pub fn new(places: Vec<PathBuf>) -> Self {
         Self { places, last_valid: Mutex::default() }
     }
 
-    /// What it says now, or the last valid version while it is broken. Without one pulls fail: they must not go around the mirrors. Blocks.
+    /// Reads the file, falling back to the last valid version if it is invalid. Fails if there is no valid
+    /// version, because pulls must not bypass the mirrors. Blocks the calling thread.
     pub fn read(&self) -> Result<Arc<Registries>> {
         let mut found = self.places.iter().map(|path| (path, std::fs::read_to_string(path)));
         let found =
             found.find(|(_, text)| !text.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound));
         let Some((path, text)) = found else { return Ok(Arc::default()) };
         let mut last_valid = self.last_valid.lock();
-        match text.map_err(Error::system("reading it")).and_then(|text| Registries::parse(&text)) {
+        match text.map_err(Error::system("reading the file")).and_then(|text| Registries::parse(&text)) {
             Ok(registries) => *last_valid = Some(Arc::new(registries)),
             Err(error) => {
                 tracing::error!(path = %path.display(), error = error.chain(), "the registries file is not valid")
             }
         }
-        let invalid = || Error::State(format!("{} is not valid; the node's log says why", path.display()));
+        let invalid =
+            || Error::State(format!("{} is not valid; see the node's log for details", path.display()));
         last_valid.clone().ok_or_else(invalid)
     }
 }
 
 impl Registries {
     fn parse(text: &str) -> Result<Self> {
-        // The lines after the first quote the file, with its passwords.
+        // Keep only the first line of the error. The other lines quote the file, which may contain passwords.
         let parsed: Option<Self> = serde_saphyr::from_str(text).map_err(|error| {
             Error::Invalid(error.to_string().lines().next().unwrap_or_default().to_string())
         })?;
         let registries = parsed.unwrap_or_default();
         for mirror in registries.mirrors.values().flatten() {
             if let Some(wrong) = mirror.endpoint.iter().find(|text| api_root(text).is_none()) {
-                return Err(Error::Invalid(format!("the endpoint {wrong:?} is no URL of HTTP or HTTPS")));
+                return Err(Error::Invalid(format!("the endpoint {wrong:?} is not an HTTP or HTTPS URL")));
             }
             if let Some(error) = mirror.rewrite.keys().find_map(|pattern| Regex::new(pattern).err()) {
                 return Err(Error::Invalid(error.to_string()));
@@ -143,7 +146,8 @@ impl Registries {
         Ok(registries)
     }
 
-    /// Where to ask for an image: its mirrors in their order, then the registry itself. `of_pod` are the credentials that came with the pull.
+    /// Returns the endpoints for an image: its mirrors in order, then the registry itself. `of_pod` holds the
+    /// credentials from the `PullImage` request.
     pub fn endpoints(&self, name: &Reference, of_pod: Option<&AuthConfig>) -> Vec<Endpoint> {
         let mut places: Vec<(Url, String, bool)> = Vec::new();
         if let Some(Some(mirror)) = entry(&self.mirrors, &name.registry).or(self.mirrors.get("*")) {
@@ -160,7 +164,7 @@ impl Registries {
             let is_registry = hosts(&url).any(|host| is_same(&host, &name.registry));
             let own = hosts(&url).find_map(|host| entry(&self.configs, &host)?.as_ref());
             let wildcard = self.configs.get("*").and_then(Option::as_ref);
-            // Any pod can name a registry of its own, which must not be sent the password that is meant for all.
+            // A pod can name any registry, so wildcard credentials are sent only to configured mirrors.
             let of_node = own.or(wildcard.filter(|_| is_listed)).and_then(|config| config.auth.as_ref());
             let of_pod = of_pod.filter(|_| is_registry || of_node.is_none()).cloned();
             Endpoint {
@@ -180,7 +184,7 @@ impl Registries {
 }
 
 impl Mirror {
-    /// The first rule that matches, in the order of the alphabet.
+    /// Applies the first matching rewrite rule, in lexical order.
     fn rewritten(&self, repository: &str) -> String {
         let rewritten = self.rewrite.iter().find_map(|(pattern, replacement)| {
             let pattern = Regex::new(pattern).ok().filter(|pattern| pattern.is_match(repository))?;
@@ -207,14 +211,15 @@ fn is_same(one: &str, other: &str) -> bool {
     canonical_registry(one).eq_ignore_ascii_case(canonical_registry(other))
 }
 
-/// The ways to write the host of a URL: with its port, and without one that is the scheme's own.
+/// Returns the spellings of a URL's host: with the port, and also without it if it is the scheme's default.
 fn hosts(url: &Url) -> impl Iterator<Item = String> {
     let host = url.host_str().unwrap_or_default();
     let with_port = url.port_or_known_default().map(|port| format!("{host}:{port}"));
     with_port.into_iter().chain(url.port().is_none().then(|| host.to_string()))
 }
 
-/// An endpoint as people write it. Without a scheme it has TLS, unless it is on this machine; a path takes the place of `/v2`.
+/// Parses a configured endpoint. The scheme defaults to HTTPS, except for a loopback address with a port. The
+/// path defaults to `/v2`.
 fn api_root(text: &str) -> Option<Url> {
     let has_scheme = text.contains("://");
     let mut url = Url::parse(&if has_scheme { text.to_string() } else { format!("https://{text}") }).ok()?;
@@ -226,14 +231,14 @@ fn api_root(text: &str) -> Option<Url> {
     matches!(url.scheme(), "http" | "https").then_some(url)
 }
 
-/// A registry on this machine may do without TLS, as with containerd.
+/// Returns a registry's own API roots. As in containerd, a loopback registry may fall back to plain HTTP.
 fn default_roots(registry: &str) -> Vec<Url> {
     let host = if registry == DEFAULT_REGISTRY { "registry-1.docker.io" } else { registry };
     let plain = api_root(&format!("http://{host}")).filter(is_loopback);
     api_root(&format!("https://{host}")).into_iter().chain(plain).collect()
 }
 
-/// Whether it names this machine.
+/// Whether the URL's host is `localhost` or a loopback address.
 pub fn is_loopback(url: &Url) -> bool {
     let host = url.host_str().unwrap_or_default();
     host == "localhost"
@@ -299,7 +304,7 @@ configs:
     }
 
     #[test]
-    fn the_file_is_read_again_and_a_broken_one_changes_nothing() {
+    fn the_file_is_reloaded_and_ignored_if_invalid() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("registries.yaml");
         let file = File::new(vec![directory.path().join("none"), path.clone()]);

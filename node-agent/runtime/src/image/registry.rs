@@ -1,7 +1,7 @@
-//! The requests of a pull to one endpoint, as the OCI distribution specification has them.
+//! A registry client that pulls content according to the OCI distribution specification.
 //!
-//! A pod may name any server, so every answer has a bound in bytes and in time, and is checked against its digest. Credentials are sent only
-//! when the endpoint asks for them, and do not follow a redirect to another host.
+//! A pod can name any server, so every response has a size limit and a timeout, and is verified against its
+//! digest. Credentials are sent only after a challenge, and are not forwarded on a redirect to another host.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -34,24 +34,24 @@ const ACCEPTED: [&str; 5] = [
     "*/*",
 ];
 
-/// One repository of one endpoint.
+/// A client for one repository at one endpoint.
 pub struct Repository {
     client: Client,
     endpoint: Endpoint,
-    /// The header `Authorization` that worked last, and whether it took credentials.
+    /// The last accepted `Authorization` header, and whether it was obtained with credentials.
     authorization: Mutex<Option<(String, bool)>>,
 }
 
-/// What a 401 asks for.
+/// The `WWW-Authenticate` challenge of a 401 response.
 #[derive(Debug, PartialEq, Eq)]
 enum Challenge {
     Basic,
-    /// With its parameters.
+    /// A bearer token challenge and its parameters.
     Bearer(BTreeMap<String, String>),
 }
 
 impl Repository {
-    /// Sends nothing yet. Blocks, to read certificates.
+    /// Creates a client without connecting. Blocks while reading certificates.
     pub fn new(endpoint: Endpoint, proxies: &crate::Proxies) -> Result<Self> {
         let mut client = Client::builder()
             .tls_backend_preconfigured(super::tls::client_config(&endpoint.tls)?)
@@ -65,40 +65,40 @@ impl Repository {
             let exceptions = NoProxy::from_string(&proxies.exceptions.join(","));
             client = client.proxy(proxy.map_err(unavailable)?.no_proxy(exceptions));
         }
-        // For a proxy, `localhost` is another machine.
+        // Bypass the proxy for loopback addresses, which would otherwise refer to the proxy's host.
         let client = if is_loopback(&endpoint.url) { client.no_proxy() } else { client }.build();
         Ok(Self { client: client.map_err(unavailable)?, endpoint, authorization: Mutex::default() })
     }
 
-    /// Whether what it sends may be for some only.
-    pub fn took_credentials(&self) -> bool {
+    /// Whether the client authenticated with credentials, in which case the content may be private.
+    pub fn used_credentials(&self) -> bool {
         self.authorization.lock().as_ref().is_some_and(|(_, took)| *took)
     }
 
-    /// A manifest or an index, by tag or by digest.
+    /// Fetches a manifest or an index by tag or digest.
     pub async fn manifest(&self, reference: &str) -> Result<Vec<u8>> {
         self.document("manifests", reference).await
     }
 
-    /// A small blob.
+    /// Fetches a small blob into memory.
     pub async fn blob(&self, digest: &str) -> Result<Vec<u8>> {
         self.document("blobs", checked(digest)?).await
     }
 
-    /// Whether it would send this blob to us.
+    /// Checks with a HEAD request whether this client may fetch a blob.
     pub async fn has(&self, digest: &str) -> bool {
         let Ok(digest) = checked(digest) else { return false };
-        let asked = Box::pin(self.request(Method::HEAD, "blobs", digest));
-        matches!(tokio::time::timeout(REGISTRY_DOCUMENT_TIMEOUT, asked).await, Ok(Ok(_)))
+        let head_request = Box::pin(self.request(Method::HEAD, "blobs", digest));
+        matches!(tokio::time::timeout(REGISTRY_DOCUMENT_TIMEOUT, head_request).await, Ok(Ok(_)))
     }
 
-    /// Writes a blob to a file, and tells `count` of every piece.
+    /// Downloads a blob to a file and verifies it. Calls `count` with the size of each chunk.
     pub async fn download(&self, blob: &Descriptor, path: &Path, count: impl Fn(u64)) -> Result<()> {
         let mut response = Box::pin(self.request(Method::GET, "blobs", checked(&blob.digest)?)).await?;
         let mut file = tokio::fs::File::create(path).await.map_err(Error::file("creating", path))?;
         let (mut hash, mut left) = (Sha256::new(), blob.size);
         while let Some(chunk) = response.chunk().await.map_err(unavailable)? {
-            left = left.checked_sub(chunk.len() as u64).ok_or_else(|| other_content(&blob.digest))?;
+            left = left.checked_sub(chunk.len() as u64).ok_or_else(|| digest_mismatch(&blob.digest))?;
             hash.update(&chunk);
             file.write_all(&chunk).await.map_err(Error::file("writing", path))?;
             count(chunk.len() as u64);
@@ -107,7 +107,7 @@ impl Repository {
         if format!("sha256:{:x}", hash.finalize()) == blob.digest {
             Ok(())
         } else {
-            Err(other_content(&blob.digest))
+            Err(digest_mismatch(&blob.digest))
         }
     }
 
@@ -116,15 +116,16 @@ impl Repository {
             async { body(self.request(Method::GET, kind, reference).await?, IMAGE_DOCUMENT_BYTES_MAX).await };
         let bytes =
             tokio::time::timeout(REGISTRY_DOCUMENT_TIMEOUT, Box::pin(fetch)).await.map_err(|_| {
-                Error::RegistryUnavailable(format!("no answer within {REGISTRY_DOCUMENT_TIMEOUT:?}"))
+                Error::RegistryUnavailable(format!("no response within {REGISTRY_DOCUMENT_TIMEOUT:?}"))
             })??;
         if is_digest(reference) && digest_of(&bytes) != reference {
-            return Err(other_content(reference));
+            return Err(digest_mismatch(reference));
         }
         Ok(bytes)
     }
 
-    /// Answers a challenge with each of the credentials in turn. That also replaces a token that ended during the pull.
+    /// Sends a request and, if challenged, tries each credential in turn. This also refreshes a token that
+    /// expired during the pull.
     async fn request(&self, method: Method, kind: &str, reference: &str) -> Result<Response> {
         let Endpoint { url: root, repository, mirror_of, credentials, .. } = &self.endpoint;
         let mut url = root.clone();
@@ -139,8 +140,9 @@ impl Repository {
         };
         let known = self.authorization.lock().clone();
         let response = send(&url, known.map(|(value, _)| value)).await?;
-        let is_asking = response.status() == StatusCode::UNAUTHORIZED;
-        // Many projects' own host names redirect to a public registry, which wants a token even from those without credentials.
+        let is_challenged = response.status() == StatusCode::UNAUTHORIZED;
+        // Vanity domains often redirect to a public registry, which requires a token even for anonymous
+        // pulls.
         let is_own = response.url().origin() == url.origin();
         let (url, credentials) =
             if is_own { (url, &credentials[..]) } else { (response.url().clone(), &credentials[..0]) };
@@ -148,11 +150,11 @@ impl Repository {
             let headers = response.headers().get_all(WWW_AUTHENTICATE);
             headers.iter().find_map(|value| Challenge::parse(value.to_str().ok()?))
         };
-        let Some(challenge) = challenge.filter(|_| is_asking) else { return accepted(response).await };
+        let Some(challenge) = challenge.filter(|_| is_challenged) else { return accepted(response).await };
         let mut outcome = accepted(response).await;
         for position in 0..credentials.len().max(1) {
             let auth = credentials.get(position);
-            match self.answer(&challenge, auth).await {
+            match self.authorization_for(&challenge, auth).await {
                 Ok(None) => {}
                 Ok(Some(value)) => {
                     outcome = accepted(send(&url, Some(value.clone())).await?).await;
@@ -169,9 +171,11 @@ impl Repository {
         outcome
     }
 
-    /// Sends a request, and follows its redirects unless it has a body, which holds a secret.
+    /// Sends a request and follows redirects. A request with a body is not redirected, because the body
+    /// contains a secret.
     ///
-    /// The HTTP library would drop `Authorization` for one step only, and send it again when the other host redirects to itself.
+    /// reqwest's redirect handling drops `Authorization` for only one hop, and would send it again if the new
+    /// host redirected to itself.
     async fn follow(&self, request: RequestBuilder) -> Result<Response> {
         let mut request = request.build().map_err(unavailable)?;
         for _ in 0..=REGISTRY_REDIRECTS_MAX {
@@ -189,16 +193,21 @@ impl Repository {
         Err(Error::RegistryUnavailable("too many redirects".into()))
     }
 
-    /// The header `Authorization` for a challenge, if there is one to try.
-    async fn answer(&self, challenge: &Challenge, auth: Option<&AuthConfig>) -> Result<Option<String>> {
+    /// Returns the `Authorization` header for a challenge, or `None` if there is nothing to try.
+    async fn authorization_for(
+        &self,
+        challenge: &Challenge,
+        auth: Option<&AuthConfig>,
+    ) -> Result<Option<String>> {
         if let Some(auth) = auth.filter(|auth| !auth.registry_token.is_empty()) {
             return Ok(Some(format!("Bearer {}", auth.registry_token)));
         }
         let basic = auth.and_then(basic);
         let Challenge::Bearer(parameters) = challenge else { return Ok(basic) };
-        // Otherwise a registry could have the node fetch a token of its cloud's metadata service, and be sent it.
+        // Require TLS. Otherwise a registry could make the node fetch a token from the cloud metadata service
+        // and send it to the registry.
         let is_secure = |url: &Url| url.scheme() == "https" || self.endpoint.url.scheme() == "http";
-        let insecure = || Error::Unauthorized("the registry names no token service with TLS".into());
+        let insecure = || Error::Unauthorized("the registry does not specify an HTTPS token service".into());
         let realm = parameters.get("realm").and_then(|realm| Url::parse(realm).ok());
         let mut realm = realm.filter(is_secure).ok_or_else(insecure)?;
         let own_scope = format!("repository:{}:pull", self.endpoint.repository);
@@ -227,16 +236,16 @@ impl Repository {
             return Err(insecure());
         }
         let bytes = body(accepted(response).await?, REGISTRY_MESSAGE_BYTES_MAX).await?;
-        let answer: Value = serde_json::from_slice(&bytes).unwrap_or_default();
+        let parsed: Value = serde_json::from_slice(&bytes).unwrap_or_default();
         let token = ["token", "access_token"]
             .into_iter()
-            .find_map(|key| answer[key].as_str().filter(|it| !it.is_empty()));
+            .find_map(|key| parsed[key].as_str().filter(|it| !it.is_empty()));
         Ok(token.map(|token| format!("Bearer {token}")))
     }
 }
 
 impl Challenge {
-    /// Reads `Bearer realm="https://…",scope="repository:a:pull,push"`.
+    /// Parses a challenge such as `Bearer realm="https://…",scope="repository:a:pull,push"`.
     fn parse(text: &str) -> Option<Self> {
         let (scheme, mut rest) = text.trim().split_once(' ').unwrap_or((text.trim(), ""));
         if scheme.eq_ignore_ascii_case("basic") {
@@ -264,24 +273,26 @@ fn basic(auth: &AuthConfig) -> Option<String> {
     Some(format!("Basic {}", STANDARD.encode(format!("{}:{}", auth.username, auth.password))))
 }
 
-/// A digest of a manifest becomes part of a URL.
+/// Validates a digest from a manifest before it is used in a URL.
 pub fn checked(digest: &str) -> Result<&str> {
     if is_digest(digest) {
         Ok(digest)
     } else {
-        Err(Error::Image("the registry names a digest that is no sha256".into()))
+        Err(Error::Image("the registry returned a digest that is not sha256".into()))
     }
 }
 
-/// Of a refusal only a registry's own message is passed on: the server may be any that the node reaches.
+/// Returns a successful response unchanged, and converts any other to an error. The error includes text from
+/// the response body only if the body is in the registry error format. The server could be any host that the
+/// node can reach, so other content must not leak.
 async fn accepted(response: Response) -> Result<Response> {
     let status = response.status();
     if status.is_success() {
         return Ok(response);
     }
     let bytes = body(response, REGISTRY_MESSAGE_BYTES_MAX).await.unwrap_or_default();
-    let answer: Value = serde_json::from_slice(&bytes).unwrap_or_default();
-    let message = answer["errors"][0]["message"].as_str();
+    let parsed: Value = serde_json::from_slice(&bytes).unwrap_or_default();
+    let message = parsed["errors"][0]["message"].as_str();
     let text = message.map_or_else(|| status.to_string(), |message| format!("{status}: {message:.300}"));
     Err(match status.as_u16() {
         401 | 403 => Error::Unauthorized(format!("pull access denied: {text}")),
@@ -296,19 +307,19 @@ async fn body(mut response: Response, bytes_max: u64) -> Result<Vec<u8>> {
     while let Some(chunk) = response.chunk().await.map_err(unavailable)? {
         bytes.extend_from_slice(&chunk);
         if bytes.len() as u64 > bytes_max {
-            return Err(Error::Image(format!("the registry's answer has more than {bytes_max} bytes")));
+            return Err(Error::Image(format!("the registry's response exceeds {bytes_max} bytes")));
         }
     }
     Ok(bytes)
 }
 
-/// Without the URL: one that a redirect named may be signed.
+/// Converts a transport error. Omits the URL, because a redirect target may be a signed URL.
 fn unavailable(error: reqwest::Error) -> Error {
     Error::RegistryUnavailable(chain(&error.without_url()))
 }
 
-fn other_content(digest: &str) -> Error {
-    Error::Image(format!("the registry sent other content than {digest}"))
+fn digest_mismatch(digest: &str) -> Error {
+    Error::Image(format!("the registry sent content that does not match {digest}"))
 }
 
 #[cfg(test)]
@@ -318,13 +329,13 @@ mod tests {
 
     use super::*;
 
-    /// Answers each request with the status and headers that `answer` makes of it, and a token.
-    async fn serve(listener: &TcpListener, answer: impl Fn(&str) -> String) {
+    /// Serves each request with the status and headers that `handler` returns, and a token in the body.
+    async fn serve(listener: &TcpListener, handler: impl Fn(&str) -> String) {
         loop {
             let mut stream = BufReader::new(listener.accept().await.unwrap().0);
             let mut request = String::new();
             while !request.ends_with("\r\n\r\n") && stream.read_line(&mut request).await.unwrap() > 0 {}
-            let head = answer(&request);
+            let head = handler(&request);
             let text = format!("HTTP/1.1 {head}\r\nConnection: close\r\n\r\n{{\"token\":\"public\"}}");
             stream.write_all(text.as_bytes()).await.unwrap();
         }
@@ -369,7 +380,7 @@ mod tests {
             () = serve(&other, of_other) => {}
             manifest = repository.manifest("1") => assert!(!manifest.unwrap().is_empty()),
         }
-        assert!(repository.took_credentials());
+        assert!(repository.used_credentials());
     }
 
     #[test]

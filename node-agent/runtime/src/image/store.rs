@@ -1,20 +1,21 @@
 //! The image store.
 //!
-//! The directory of images.
+//! Directory layout:
 //!
 //! ```text
-//! <root>/images.json            the catalogue: which images exist, under which names
+//! <root>/images.json            the catalog of images and their names
 //! <root>/documents/<hex>        manifests and configurations, by sha256
 //! <root>/layers/<16 hex>/       one unpacked layer, stackable by overlayfs
 //! <root>/layers/<16 hex>.json   written last: the layer is complete
-//! <root>/work/                  what is being imported; emptied at start
+//! <root>/work/                  imports in progress; emptied at startup
 //! ```
 //!
-//! A layer is named by its chain id, which depends on every layer below it, so equal names mean equal
-//! content. Compressed layers are not kept: everything a container needs is in the unpacked form. A crash leaves a
-//! directory without its `.json`, or a layer that no image names; both are swept at the next start. Flushing a large layer
-//! can take long on a busy disk, so it happens behind the import's back: until then the layer's record names the
-//! boot in which it was unpacked, and after a power cut such layers, and their images, are forgotten.
+//! Layers are named by chain ID, which covers all lower layers, so equal names imply equal content. Only the
+//! unpacked form is kept. A crash can leave a directory without its `.json`, or an unreferenced layer. Both
+//! are removed at the next startup.
+//!
+//! Flushing a large layer can be slow on a busy disk, so it runs in the background. Until it completes, the
+//! layer's record contains the boot ID. After a power failure, such layers and their images are discarded.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -34,49 +35,51 @@ use crate::error::{Error, Result};
 use crate::limits::{IMAGE_LAYERS_MAX, LAYER_ORIGINS_MAX};
 use crate::sys::files;
 
-/// One image.
+/// An image in the store.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Image {
-    /// Digest of its configuration: what Kubernetes calls the image id.
+    /// The digest of the image configuration, which Kubernetes calls the image ID.
     pub id: String,
-    /// `registry/repository:tag` names that mean it.
+    /// The image's `registry/repository:tag` references.
     pub tags: BTreeSet<String>,
-    /// `registry/repository@digest` names that mean it.
+    /// The image's `registry/repository@digest` references.
     pub digests: BTreeSet<String>,
-    /// Names of this platform's manifest inside a multi-platform index. They find the image, but CRI does not report them.
+    /// References to this platform's manifest within a multi-platform index. They resolve to the image, but
+    /// are not reported through CRI.
     #[serde(default)]
     pub platform_digests: BTreeSet<String>,
-    /// Bytes of its layers, uncompressed.
+    /// The total uncompressed size of the layers, in bytes.
     pub size: u64,
-    /// Its layer directories, the lowest first.
+    /// The layer directory names, base layer first.
     pub layers: Vec<String>,
-    /// How its containers are started.
+    /// The default container settings.
     pub defaults: Defaults,
-    /// It came from a file, and perhaps cannot be pulled: it stays, however full the disk gets.
+    /// Whether the image is exempt from garbage collection. Set for imported images, which may not be
+    /// pullable.
     #[serde(default)]
     pub pinned: bool,
 }
 
-/// A complete layer.
+/// The metadata of a fully unpacked layer.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct LayerRecord {
     chain_id: String,
     diff_id: String,
     bytes: u64,
-    /// The boot in which it was unpacked, until it is known to be on disk.
+    /// The boot ID at the time of unpacking. Cleared once the layer has been flushed to disk.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     unflushed_in: Option<String>,
-    /// Where it came from, as long as it only ever came with credentials. Empty for a layer that anybody can have.
+    /// The layer's sources, if it has only ever been pulled with credentials. Empty for a public layer.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     origins: Vec<Origin>,
     #[serde(default)]
     implicit: ImplicitDirectories,
 }
 
-/// A blob that a registry sent to somebody with credentials.
+/// The source of a layer that was pulled with credentials.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Origin {
-    /// The registry, as the image's name has it.
+    /// The registry, as written in the image reference.
     pub registry: String,
     /// Digest of the blob.
     pub digest: String,
@@ -85,33 +88,33 @@ pub struct Origin {
 /// One layer of an image.
 #[derive(Clone, Debug)]
 pub struct Layer {
-    /// Digest of it together with all below it.
+    /// The digest of this layer combined with all lower layers.
     pub chain_id: String,
     diff_id: String,
 }
 
-/// Keeps layers from being swept while their image is on its way.
+/// Protects layers from garbage collection while their image is being pulled or imported.
 #[derive(Debug)]
 pub struct Lease {
-    /// The lowest first.
+    /// The leased layers, base layer first.
     pub layers: Vec<Layer>,
 }
 
-/// The images of one runtime. Blocking: call it off the async threads.
+/// The runtime's image store. Its methods block, so do not call them on async worker threads.
 #[derive(Debug)]
 pub struct Store {
     root: PathBuf,
     catalogue: Mutex<BTreeMap<String, Image>>,
-    /// Held while layers and documents are put in place or swept; never while one is unpacked.
+    /// Held while layers and documents are committed or garbage-collected, but not during unpacking.
     layers: Arc<Mutex<()>>,
     leases: Mutex<Vec<Weak<Lease>>>,
 }
 
-/// Where bytes of a layer come from.
+/// A reader for a layer archive.
 pub type LayerSource<'a> = Box<dyn Read + Send + 'a>;
 
 impl Store {
-    /// Opens the directory, creating it if needed, and sweeps what a crash left.
+    /// Opens the store, creating it if needed, and cleans up after a crash.
     pub fn open(root: PathBuf) -> Result<Self> {
         for directory in ["documents", "layers", "work"] {
             files::create_private_dir(&root.join(directory))?;
@@ -126,7 +129,7 @@ impl Store {
         Ok(store)
     }
 
-    /// After a power cut: layers that may be incomplete, and the images made of them.
+    /// Discards layers that were not flushed before the last reboot, and the images that use them.
     fn forget_unflushed(&self) -> Result<()> {
         let boot = boot_id();
         let directory = self.layers_dir();
@@ -154,7 +157,7 @@ impl Store {
         files::create_private_dir(&work)
     }
 
-    /// A fresh directory for something being imported; removed when dropped.
+    /// Creates a temporary directory for an import. It is removed on drop.
     pub fn work_dir(&self) -> Result<WorkDir> {
         let path = self.root.join("work").join(uuid::Uuid::new_v4().simple().to_string());
         files::create_private_dir(&path)?;
@@ -171,7 +174,7 @@ impl Store {
         self.catalogue.lock().values().cloned().collect()
     }
 
-    /// Finds an image by id, by the start of an id, or by any of its names.
+    /// Finds an image by ID, ID prefix or reference.
     pub fn find(&self, name: &str) -> Option<Image> {
         let catalogue = self.catalogue.lock();
         if let Some(image) = catalogue.get(name).or_else(|| catalogue.get(&format!("sha256:{name}"))) {
@@ -190,13 +193,13 @@ impl Store {
         by_name.or_else(|| by_prefix(&catalogue, name)).cloned()
     }
 
-    /// The file system of an image for reading single files, the topmost layer first.
+    /// Returns an image's layer directories, topmost first, for reading individual files.
     pub fn layer_paths(&self, image: &Image) -> Vec<PathBuf> {
         image.layers.iter().rev().map(|name| self.layers_dir().join(name)).collect()
     }
 
-    /// Adds an image from its documents; `layer` is asked for the bytes of each layer that is not here yet. `names`
-    /// move to this image from whichever had them.
+    /// Adds an image from its manifest and configuration. Calls `layer` to read each missing layer. `names`
+    /// are reassigned from any other image.
     pub fn add<'a>(
         &self,
         manifest_bytes: &[u8],
@@ -215,7 +218,7 @@ impl Store {
             };
         }
         self.inherit_directories(&lease.layers)?;
-        self.flush_behind();
+        self.flush_in_background();
         let _adding = self.layers.lock();
         self.save_document(manifest_bytes)?;
         let id = self.save_document(config_bytes)?;
@@ -233,7 +236,8 @@ impl Store {
         self.name(image, &manifest_digest, names)
     }
 
-    /// The layers of an image. Those that are here or come stay as long as the answer lives.
+    /// Leases an image's layers, including those not yet stored. They are retained until the lease is
+    /// dropped.
     pub fn lease(&self, config: &ImageConfig) -> Result<Arc<Lease>> {
         let diff_ids = &config.rootfs.diff_ids;
         if diff_ids.is_empty()
@@ -251,7 +255,7 @@ impl Store {
             layers.push(Layer { chain_id, diff_id: diff_id.clone() });
         }
         let lease = Arc::new(Lease { layers });
-        // A sweep that is under way does not know of it.
+        // Wait for any running sweep, which would not see this lease.
         let _no_sweep = self.layers.lock();
         let mut leases = self.leases.lock();
         leases.retain(|other| other.strong_count() > 0);
@@ -259,12 +263,14 @@ impl Store {
         Ok(lease)
     }
 
-    /// If a layer is here: where it came from with credentials, which is nowhere for one that anybody can have.
+    /// Returns the authenticated sources of a layer, or `None` if it is not stored. The list is empty for a
+    /// public layer.
     pub fn layer_origins(&self, layer: &Layer) -> Result<Option<Vec<Origin>>> {
         Ok(self.layer_record(layer)?.map(|record| record.origins))
     }
 
-    /// Unpacks and verifies a leased layer, and answers its size. `origin` is for one that took credentials.
+    /// Unpacks and verifies a leased layer, and returns its size in bytes. `origin` is set if it was pulled
+    /// with credentials.
     pub fn add_layer(&self, layer: &Layer, source: impl Read, origin: Option<Origin>) -> Result<u64> {
         let work = self.work_dir()?;
         let unpacking = work.path().join("layer");
@@ -322,27 +328,27 @@ impl Store {
             return Ok(None);
         }
         let record = files::read_json::<LayerRecord>(&path)?;
-        // Directories have short names, since the kernel takes all layers of a container on one page. Somebody can make two layers whose
-        // digests begin alike; nobody may get the one for the other.
+        // Directory names are truncated chain IDs, because all layers must fit in one page of mount options.
+        // An attacker could craft a prefix collision, so compare the full ID.
         if record.chain_id != layer.chain_id {
             return Err(Error::Image(format!(
-                "layer {} cannot be kept beside {}, whose name begins alike",
+                "layer {} cannot be stored: its ID prefix collides with {}",
                 layer.chain_id, record.chain_id
             )));
         }
         Ok(Some(record))
     }
 
-    /// Brings layers to disk and then says so in their records, on a thread of its own.
-    fn flush_behind(&self) {
+    /// Flushes layers to disk on a background thread, and then marks their records as flushed.
+    fn flush_in_background(&self) {
         let (directory, lock) = (self.layers_dir(), self.layers.clone());
         let flush = move || {
             if let Err(error) = flush(&directory, &lock) {
-                tracing::warn!(error = error.chain(), "unpacked layers are not known to be on disk");
+                tracing::warn!(error = error.chain(), "cannot flush unpacked layers to disk");
             }
         };
         if let Err(error) = std::thread::Builder::new().name("flush-layers".into()).spawn(flush) {
-            tracing::warn!(%error, "unpacked layers are not known to be on disk");
+            tracing::warn!(%error, "cannot flush unpacked layers to disk");
         }
     }
 
@@ -366,7 +372,7 @@ impl Store {
             image.platform_digests.insert(name.at(manifest_digest));
             let Some(tag) = name.tagged() else { continue };
             for other in catalogue.values_mut() {
-                // What a newer file replaced goes like any other image.
+                // An image replaced by a newer import becomes eligible for garbage collection.
                 if other.tags.remove(&tag) && other.tags.is_empty() {
                     other.pinned = false;
                 }
@@ -378,7 +384,7 @@ impl Store {
         Ok(image)
     }
 
-    /// Keeps an image from being removed to make room.
+    /// Exempts an image from garbage collection.
     pub fn pin(&self, mut image: Image) -> Result<Image> {
         image.pinned = true;
         let mut catalogue = self.catalogue.lock();
@@ -393,8 +399,8 @@ impl Store {
         files::write_json_durable(&self.root.join("images.json"), &catalogue.values().collect::<Vec<_>>())
     }
 
-    /// Removes a name; removes the image when it was named by id or loses its last name. Layers in `in_use` and
-    /// those of other images stay. That there is no such image is success.
+    /// Removes a tag, or the whole image if `name` is its ID or its last tag. Layers in `in_use` or shared
+    /// with other images are kept. Succeeds if the image does not exist.
     pub fn remove(&self, name: &str, in_use: &BTreeSet<String>) -> Result<()> {
         let Some(image) = self.find(name) else { return Ok(()) };
         {
@@ -414,7 +420,7 @@ impl Store {
         self.sweep(in_use)
     }
 
-    /// Removes layers and documents that neither an image nor a container needs.
+    /// Removes layers, manifests and configurations that no image or container uses.
     pub fn sweep(&self, in_use: &BTreeSet<String>) -> Result<()> {
         let _sweeping = self.layers.lock();
         let mut needed: BTreeSet<String> =
@@ -454,7 +460,7 @@ impl Store {
         Ok(())
     }
 
-    /// Bytes and inodes that images take.
+    /// Returns the bytes and inodes that the store uses.
     pub fn usage(&self) -> (u64, u64) {
         files::usage(&self.root)
     }
@@ -462,26 +468,26 @@ impl Store {
     /// Reads a stored document: the manifest or configuration with this digest.
     pub fn document(&self, digest: &str) -> Result<Vec<u8>> {
         if !is_digest(digest) {
-            return Err(Error::Invalid(format!("{digest:?} is no digest")));
+            return Err(Error::Invalid(format!("{digest:?} is not a digest")));
         }
         let path = self.root.join("documents").join(digest.trim_start_matches("sha256:"));
         fs::read(&path).map_err(Error::file("reading", path))
     }
 
-    /// Where it is.
+    /// Returns the store's root directory.
     pub fn root(&self) -> &Path {
         &self.root
     }
 }
 
-/// A directory that goes away with its owner.
+/// A temporary directory that is removed on drop.
 #[derive(Debug)]
 pub struct WorkDir {
     path: PathBuf,
 }
 
 impl WorkDir {
-    /// Where it is.
+    /// Returns the path of the directory.
     pub fn path(&self) -> &Path {
         &self.path
     }
@@ -489,12 +495,12 @@ impl WorkDir {
 
 impl Drop for WorkDir {
     fn drop(&mut self) {
-        // What cannot be removed now is removed when the store opens next.
+        // Leftovers are removed the next time the store is opened.
         let _ = fs::remove_dir_all(&self.path);
     }
 }
 
-/// Parses a manifest and checks that it has as many layers as its configuration says.
+/// Checks that a manifest and its image configuration have the same number of layers.
 pub fn check_layer_count(manifest: &Manifest, config_bytes: &[u8]) -> Result<()> {
     let config: ImageConfig =
         serde_json::from_slice(config_bytes).map_err(Error::parse("image configuration"))?;
@@ -517,22 +523,22 @@ fn by_prefix<'a>(catalogue: &'a BTreeMap<String, Image>, prefix: &str) -> Option
     matches.next().filter(|_| matches.next().is_none())
 }
 
-/// `sha256:...` of bytes.
+/// Returns the digest of `bytes`, as `sha256:...`.
 pub fn digest_of(bytes: &[u8]) -> String {
     format!("sha256:{:x}", Sha256::digest(bytes))
 }
 
-/// The OCI chain id: what a layer is, together with everything below it.
+/// Computes the OCI chain ID, which identifies a layer together with all lower layers.
 fn chain_id(parent: Option<&str>, diff_id: &str) -> String {
     parent.map_or_else(|| diff_id.to_string(), |parent| digest_of(format!("{parent} {diff_id}").as_bytes()))
 }
 
-/// 64 bits of the chain id: short enough for 127 of them in one page of mount options.
+/// Truncates a chain ID to 64 bits, so that 127 layers fit in one page of mount options.
 fn directory_name(chain_id: &str) -> String {
     chain_id.trim_start_matches("sha256:").chars().take(16).collect()
 }
 
-/// Unpacked files must be on disk before the record that says so.
+/// Syncs the file system, and only then marks the layer records as flushed.
 fn flush(directory: &Path, lock: &Mutex<()>) -> Result<()> {
     let unflushed = |path: &PathBuf| {
         files::read_json::<LayerRecord>(path).is_ok_and(|record| record.unflushed_in.is_some())
@@ -544,7 +550,7 @@ fn flush(directory: &Path, lock: &Mutex<()>) -> Result<()> {
     let file = fs::File::open(directory).map_err(Error::file("opening", directory))?;
     rustix::fs::syncfs(&file).map_err(Error::system("flushing the image store"))?;
     let _changing = lock.lock();
-    // Some may have been removed meanwhile.
+    // Some layers may have been removed during the sync.
     for path in waiting.into_iter().filter(unflushed) {
         let record = LayerRecord { unflushed_in: None, ..files::read_json(&path)? };
         files::write_json_durable(&path, &record)?;
@@ -558,7 +564,7 @@ fn records(directory: &Path) -> Result<Vec<PathBuf>> {
     Ok(paths.filter(|path| path.extension().is_some_and(|extension| extension == "json")).collect())
 }
 
-/// Tells one run of the kernel from another.
+/// Returns the kernel's boot ID, which changes on every reboot.
 fn boot_id() -> String {
     fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default().trim().to_string()
 }

@@ -10,7 +10,7 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use super::registries::Tls;
 use crate::error::{Error, Result};
 
-/// Reads the machine's CAs and the files that `tls` names. Blocks.
+/// Builds a client configuration from the system CAs and the files in `tls`. Blocks the calling thread.
 pub fn client_config(tls: &Tls) -> Result<ClientConfig> {
     let named = |path: &Option<PathBuf>| path.clone().filter(|path| !path.as_os_str().is_empty());
     let listed = named(&tls.ca_file).map_or(Ok(Vec::new()), |path| certificates(&path))?;
@@ -30,7 +30,7 @@ pub fn client_config(tls: &Tls) -> Result<ClientConfig> {
             builder.with_client_auth_cert(certificates(&certificate)?, key).map_err(failed)
         }
         (Some(_), None) | (None, Some(_)) => {
-            Err(Error::State("cert_file and key_file need each other".into()))
+            Err(Error::State("cert_file and key_file must be set together".into()))
         }
     }
 }

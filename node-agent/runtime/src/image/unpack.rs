@@ -1,12 +1,12 @@
-//! One layer archive becomes one directory that overlayfs can stack.
+//! Unpacks a layer archive into a directory that overlayfs can use as a lower layer.
 //!
-//! The archive comes from a stranger. Every name is resolved beneath the layer's directory by the kernel
-//! (`openat2` with `RESOLVE_IN_ROOT`): links that point out of it lead back into it, and `..` stops at its root.
-//! A whiteout `.wh.name` becomes the character device 0:0 that overlayfs reads as "not here", `.wh..wh..opq` the
-//! attribute that hides everything below. The uncompressed bytes are hashed on the way.
+//! Archives are untrusted. The kernel resolves every path within the layer directory (`openat2` with
+//! `RESOLVE_IN_ROOT`), so neither symlinks nor `..` can escape it. A `.wh.name` whiteout becomes an overlayfs
+//! whiteout (character device 0:0), and `.wh..wh..opq` becomes the opaque attribute. The uncompressed stream
+//! is hashed as it is read.
 //!
-//! What is done to the disk takes a `Name`, which is one component of a path and nothing else: a whiteout `.wh...` would otherwise
-//! hide `..`. How much a layer may take is bounded by `Budget`.
+//! File system operations take a `Name`, which is a validated single path component. Otherwise the whiteout
+//! `.wh...` would target `..`. `Budget` limits a layer's resource usage.
 
 use std::cell::{Cell, RefCell};
 use std::ffi::{OsStr, OsString};
@@ -25,17 +25,17 @@ use crate::error::{Error, Result};
 use crate::limits;
 use crate::sys::files::fd_path;
 
-/// Bytes looked at to tell how an archive is compressed.
+/// Number of bytes read to detect the compression format.
 const MAGIC_BYTES: usize = 4;
 
-/// What unpacking a layer found.
+/// The result of unpacking a layer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unpacked {
     /// `sha256:...` of the uncompressed archive.
     pub diff_id: String,
-    /// Bytes of the uncompressed archive.
+    /// Size of the uncompressed archive, in bytes.
     pub bytes: u64,
-    /// The directories that the archive uses without listing them.
+    /// Parent directories that have no entry of their own in the archive.
     pub implicit: ImplicitDirectories,
 }
 
@@ -55,11 +55,11 @@ pub fn unpack(archive: impl Read, directory: &Path) -> Result<Unpacked> {
         let mut entry = entry.map_err(failed)?;
         layer.add(&mut entry, &mut directories).map_err(|error| named(&entry, error)).map_err(failed)?;
     }
-    // Files put into a directory change its time, so directories get theirs last, the deepest first.
+    // Adding files changes a directory's mtime, so set directory times last, deepest first.
     for (path, seconds) in directories.iter().rev() {
         layer.set_time(path, *seconds).map_err(failed)?;
     }
-    // What follows the closing blocks still belongs to the hashed bytes.
+    // Data after the end-of-archive blocks is part of the digest.
     io::copy(&mut reader, &mut io::sink()).map_err(failed)?;
     Ok(Unpacked {
         diff_id: format!("sha256:{:x}", reader.hash.finalize()),
@@ -72,7 +72,7 @@ fn named(entry: &Entry<'_, impl Read>, error: io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{}: {error}", String::from_utf8_lossy(&entry.path_bytes())))
 }
 
-/// Reads gzip, zstd or plain bytes, told apart by their first bytes.
+/// Wraps a gzip, zstd or uncompressed stream, detecting the format by its magic number.
 pub fn decompress<'a>(source: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
     let mut source = BufReader::with_capacity(128 << 10, source);
     let mut magic = Vec::with_capacity(MAGIC_BYTES);
@@ -89,12 +89,13 @@ pub fn decompress<'a>(source: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> 
     })
 }
 
-/// What a layer has taken so far. Anybody who may create a pod may name an image, so three megabytes must not fill a disk.
+/// Tracks a layer's resource usage. Any user who can create a pod can choose an image, so a decompression
+/// bomb must not fill the disk.
 #[derive(Default)]
 struct Budget {
-    /// Bytes of the archive as it came.
+    /// Compressed bytes read.
     packed: Cell<u64>,
-    /// Bytes written to files; holes of sparse files count.
+    /// Bytes written to files, including holes in sparse files.
     written: Cell<u64>,
     entries: Cell<u64>,
 }
@@ -111,7 +112,7 @@ impl Budget {
         Ok(())
     }
 
-    /// Checks an unpacked size against what came packed.
+    /// Checks an unpacked size against the maximum expansion ratio.
     fn check(&self, unpacked: u64) -> io::Result<()> {
         let expansion = self.packed.get().saturating_mul(limits::LAYER_EXPANSION_MAX);
         if unpacked <= limits::LAYER_BYTES_ALWAYS.max(expansion) {
@@ -138,7 +139,7 @@ fn refused(why: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why)
 }
 
-/// Counts what is read.
+/// A reader that counts bytes.
 struct Metered<'a, R> {
     inner: R,
     bytes: &'a Cell<u64>,
@@ -159,7 +160,7 @@ struct Name(OsString);
 impl Name {
     fn new(bytes: &[u8]) -> io::Result<Self> {
         if matches!(bytes, b"" | b"." | b"..") || bytes.contains(&b'/') || bytes.contains(&0) {
-            return Err(refused(format!("{:?} is no name of a file", String::from_utf8_lossy(bytes))));
+            return Err(refused(format!("{:?} is not a valid file name", String::from_utf8_lossy(bytes))));
         }
         Ok(Self(OsStr::from_bytes(bytes).to_owned()))
     }
@@ -173,7 +174,7 @@ impl Name {
     }
 }
 
-/// Passes bytes through, hashes them, and stops an archive that expands without end.
+/// A reader that hashes the decompressed stream and enforces the expansion limit.
 struct Hashing<'a, R> {
     inner: R,
     hash: Sha256,
@@ -200,14 +201,14 @@ struct Layer<'a> {
 impl Layer<'_> {
     fn add(&self, entry: &mut Entry<'_, impl Read>, directories: &mut Vec<(PathBuf, i64)>) -> io::Result<()> {
         if entry.header().entry_type().is_pax_global_extensions() {
-            // About the archive, as of a commit; no file.
+            // Archive-wide metadata, such as a commit ID, rather than a file.
             return Ok(());
         }
         let path = clean(&PathBuf::from(OsStr::from_bytes(&entry.path_bytes())))?;
         let seconds = entry.header().mtime().ok().and_then(|time| i64::try_from(time).ok()).unwrap_or(0);
         self.budget.enter(&path)?;
         let Some(name) = path.file_name() else {
-            // The root itself: only its owner and mode count.
+            // For the root directory, only the owner and mode apply.
             return self.set_attributes(&self.root, Path::new("."), entry);
         };
         let name = Name::new(name.as_bytes())?;
@@ -217,7 +218,7 @@ impl Layer<'_> {
         }
         if let Some(hidden) = name.as_bytes().strip_prefix(b".wh.") {
             return match hidden {
-                // Bookkeeping of older union file systems.
+                // Ignore metadata entries from older union file systems.
                 [b'.', b'w', b'h', b'.', ..] => Ok(()),
                 hidden => whiteout(&parent, &Name::new(hidden)?),
             };
@@ -266,20 +267,21 @@ impl Layer<'_> {
             EntryType::Fifo => node(parent, name, FileType::Fifo, 0)?,
             EntryType::Char => node(parent, name, FileType::CharacterDevice, device(entry)?)?,
             EntryType::Block => node(parent, name, FileType::BlockDevice, device(entry)?)?,
-            // Headers about other entries were consumed by the reader; anything else is nothing a file system holds.
+            // The tar reader has consumed the extension headers. Other entry types have no file system
+            // equivalent.
             _ => return Ok(()),
         }
         self.set_attributes(parent, name.as_path(), entry)
     }
 
-    /// A hard link; to a whiteout, when the target is one.
+    /// Creates a hard link. The target may be a whiteout.
     fn link(&self, target: &Path, parent: &OwnedFd, name: &Name) -> io::Result<()> {
         let directory = self.parent(target.parent().unwrap_or(Path::new("")))?;
         let file = target.file_name().ok_or(io::ErrorKind::InvalidData)?;
         Ok(rustix::fs::linkat(&directory, file, parent, name.as_path(), AtFlags::empty())?)
     }
 
-    /// Opens a directory of the layer, creating what is missing.
+    /// Opens a directory in the layer, creating missing components.
     fn parent(&self, path: &Path) -> io::Result<OwnedFd> {
         match self.open_beneath(path) {
             Err(error) if error == rustix::io::Errno::NOENT => {}
@@ -318,7 +320,7 @@ impl Layer<'_> {
         let (uid, gid) = (Uid::from_raw(owner(uid)?), Gid::from_raw(owner(gid)?));
         rustix::fs::chownat(parent, name, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW)?;
         if header.entry_type() != EntryType::Symlink {
-            // After the owner: changing that clears set-user-id bits.
+            // Set the mode after the owner, because chown clears the setuid bit.
             let mode = Mode::from_raw_mode(header.mode()? & 0o7777);
             rustix::fs::chmodat(parent, name, mode, AtFlags::empty())?;
             set_xattrs(parent, name, entry)?;
@@ -332,7 +334,8 @@ impl Layer<'_> {
     }
 }
 
-/// The name without root, `.` and doubled slashes. `..` never leaves the layer, but no honest archive has it.
+/// Strips the root, `.` and repeated slashes from a path. Rejects `..` because it never occurs in a
+/// legitimate archive, even though path resolution already prevents escaping the layer.
 fn clean(path: &Path) -> io::Result<PathBuf> {
     let mut clean = PathBuf::new();
     for part in path.components() {
@@ -348,7 +351,7 @@ fn clean(path: &Path) -> io::Result<PathBuf> {
 fn remove(parent: &OwnedFd, name: &Name) -> io::Result<()> {
     match rustix::fs::unlinkat(parent, name.as_path(), AtFlags::empty()) {
         Ok(()) | Err(rustix::io::Errno::NOENT) => Ok(()),
-        // A directory that becomes a file. It was made by this same archive, so it holds little.
+        // A file replaces a directory. The same archive created the directory, so it is small.
         Err(rustix::io::Errno::ISDIR) => std::fs::remove_dir_all(fd_path(parent).join(name.as_path())),
         Err(error) => Err(error.into()),
     }
@@ -390,7 +393,8 @@ fn touch(parent: &OwnedFd, name: &Name, seconds: i64) -> io::Result<()> {
     Ok(rustix::fs::utimensat(parent, name.as_path(), &times, AtFlags::SYMLINK_NOFOLLOW)?)
 }
 
-/// File capabilities and user attributes. `trusted.*` is ours alone: an archive that sets it could forge whiteouts.
+/// Sets file capabilities and `user.*` attributes. `trusted.*` is ignored, because an archive could use it to
+/// forge whiteouts.
 fn set_xattrs(parent: &OwnedFd, name: &Path, entry: &mut Entry<'_, impl Read>) -> io::Result<()> {
     let Some(extensions) = entry.pax_extensions()? else { return Ok(()) };
     let path = fd_path(parent).join(name);

@@ -1,13 +1,13 @@
-//! AppArmor: which profile a container gets.
+//! Selects a container's AppArmor profile.
 //!
-//! | the container asks for | without AppArmor | with it |
+//! | requested profile | AppArmor disabled | AppArmor enabled |
 //! |---|---|---|
-//! | nothing | none | the default profile, if that could be loaded |
-//! | `RuntimeDefault` | refused | the default profile, or refused |
-//! | `Localhost` | refused | that profile if it is loaded, or refused |
+//! | unset | none | the default profile, if it could be loaded |
+//! | `RuntimeDefault` | error | the default profile, or an error |
+//! | `Localhost` | error | that profile if it is loaded, or an error |
 //! | `Unconfined` | none | none |
 //!
-//! A privileged container has a profile only if it names one.
+//! A privileged container gets an AppArmor profile only if it explicitly requests one.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -22,26 +22,27 @@ use crate::error::{Error, Result};
 
 /// Name of the default profile.
 const DEFAULT: &str = "kontiki-default";
-/// Its text.
+/// The source of the default profile.
 const DEFAULT_TEXT: &str = include_str!("data/kontiki-default");
-/// Where distributions have the binary that compiles profiles. Services often have neither directory in their search path.
+/// The standard paths of the profile compiler. A service's `PATH` often includes neither directory.
 const PARSERS: [&str; 2] = ["/usr/sbin/apparmor_parser", "/sbin/apparmor_parser"];
-/// The profiles that the kernel has, one on each line.
+/// The kernel's list of loaded profiles, one per line.
 const LOADED: &str = "/sys/kernel/security/apparmor/profiles";
 
-/// What this node can do.
+/// The level of AppArmor support on this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AppArmor {
-    /// The kernel does not have it.
+    /// AppArmor is not enabled in the kernel.
     Disabled,
-    /// Profiles of others can be used. Ours could not be loaded, for this reason.
+    /// Localhost profiles work, but the default profile failed to load with this error.
     WithoutDefault(String),
     /// The default profile was loaded.
     Enabled,
 }
 
 impl AppArmor {
-    /// Looks at the kernel, and loads the default profile in the place of that of an earlier version. Blocks.
+    /// Detects kernel support and loads the default profile, replacing any earlier version. Blocks the
+    /// calling thread.
     pub fn set_up() -> Self {
         let enabled = fs::read_to_string("/sys/module/apparmor/parameters/enabled").unwrap_or_default();
         if !enabled.starts_with('Y') {
@@ -51,16 +52,19 @@ impl AppArmor {
             Ok(()) => Self::Enabled,
             Err(error) => {
                 let error = error.chain();
-                tracing::warn!(error, "containers that name no AppArmor profile run without one");
+                tracing::warn!(
+                    error,
+                    "containers that do not specify an AppArmor profile will run unconfined"
+                );
                 Self::WithoutDefault(error)
             }
         }
     }
 
-    /// The profile of a container, which the kernel has when this returns. Blocks.
+    /// Returns a container's profile after ensuring that it is loaded. Blocks the calling thread.
     pub fn prepare(&self, security: &Security) -> Result<Option<String>> {
         let Some(name) = self.profile(security)? else { return Ok(None) };
-        // Where the list cannot be read the kernel still refuses a name that it does not know, only in worse words.
+        // If the list is unreadable, the kernel still rejects an unknown profile, with a less helpful error.
         let is_missing = fs::read_to_string(LOADED).is_ok_and(|list| !names(&list).contains(name.as_str()));
         match (is_missing, name == DEFAULT) {
             (false, _) => {}
@@ -72,9 +76,12 @@ impl AppArmor {
     }
 
     fn profile(&self, security: &Security) -> Result<Option<String>> {
-        let wish = security.apparmor.as_ref().map(|wish| (wish.profile_type(), wish.localhost_ref.as_str()));
+        let requested = security
+            .apparmor
+            .as_ref()
+            .map(|requested| (requested.profile_type(), requested.localhost_ref.as_str()));
         let refuse = |why: &str| Err(Error::Invalid(why.to_string()));
-        match (wish, self) {
+        match (requested, self) {
             (Some((ProfileType::Unconfined, _)), _) | (None, Self::Disabled | Self::WithoutDefault(_)) => {
                 Ok(None)
             }
@@ -94,7 +101,7 @@ impl AppArmor {
     }
 }
 
-/// The names in lines such as `web (enforce)`.
+/// Extracts the profile names from lines such as `web (enforce)`.
 fn names(list: &str) -> BTreeSet<&str> {
     list.lines().filter_map(|line| Some(line.rsplit_once(" (")?.0)).collect()
 }
@@ -105,7 +112,7 @@ fn load_default() -> Result<()> {
     parse(parser.ok_or_else(missing)?, "--replace", DEFAULT_TEXT)
 }
 
-/// Has the parser do something with a profile.
+/// Runs `apparmor_parser` with `action` on a profile.
 fn parse(parser: &Path, action: &str, profile: &str) -> Result<()> {
     let mut child = Command::new(parser)
         .args(["--skip-cache", action])
@@ -117,8 +124,8 @@ fn parse(parser: &Path, action: &str, profile: &str) -> Result<()> {
     let written = child.stdin.take().map_or(Ok(()), |mut input| input.write_all(profile.as_bytes()));
     let output = child.wait_with_output().map_err(Error::file("waiting for", parser))?;
     if !output.status.success() {
-        let said = String::from_utf8_lossy(&output.stderr);
-        return Err(Error::State(format!("apparmor_parser failed: {}", said.trim())));
+        let output_text = String::from_utf8_lossy(&output.stderr);
+        return Err(Error::State(format!("apparmor_parser failed: {}", output_text.trim())));
     }
     written.map_err(Error::file("writing to", parser))
 }
@@ -130,10 +137,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_container_gets_the_profile_that_it_asks_for_or_is_refused() {
+    fn a_container_gets_its_requested_profile_or_is_rejected() {
         use ProfileType::{Localhost, RuntimeDefault, Unconfined};
         let nodes = [AppArmor::Disabled, AppArmor::WithoutDefault("no parser".into()), AppArmor::Enabled];
-        for (wish, privileged, expected) in [
+        for (requested, privileged, expected) in [
             (None, false, ["none", "none", DEFAULT]),
             (None, true, ["none", "none", "none"]),
             (Some((RuntimeDefault, "")), false, ["refused", "refused", DEFAULT]),
@@ -143,7 +150,7 @@ mod tests {
             (Some((Localhost, "")), false, ["refused", "refused", "refused"]),
             (Some((Unconfined, "")), false, ["none", "none", "none"]),
         ] {
-            let apparmor = wish.map(|(kind, name)| SecurityProfile {
+            let apparmor = requested.map(|(kind, name)| SecurityProfile {
                 profile_type: kind.into(),
                 localhost_ref: name.into(),
             });
@@ -152,7 +159,7 @@ mod tests {
                 Ok(name) => name.unwrap_or_else(|| "none".into()),
                 Err(_) => "refused".into(),
             });
-            assert_eq!(found, expected, "{wish:?} {privileged}");
+            assert_eq!(found, expected, "{requested:?} {privileged}");
         }
     }
 

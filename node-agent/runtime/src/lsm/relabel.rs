@@ -1,5 +1,5 @@
-//! Giving an SELinux label to all files of a volume. Containers may change the volume meanwhile, so files are reached by descriptors and never
-//! through links.
+//! Applies an SELinux label to all files in a volume. Containers can modify the volume concurrently, so files
+//! are accessed by descriptor and symlinks are never followed.
 
 use std::ffi::CString;
 use std::os::fd::OwnedFd;
@@ -12,26 +12,28 @@ use crate::error::{Error, Result};
 use crate::limits::RELABEL_DEPTH_MAX;
 use crate::sys::files::fd_path;
 
-/// The attribute of a file in which the kernel keeps its label.
+/// The extended attribute that stores a file's SELinux label.
 const ATTRIBUTE: &str = "security.selinux";
 
-/// Directories without which the machine does not work, and which would be lost to it with a container's label.
-const OF_THE_SYSTEM: [&str; 15] = [
+/// System directories that are never relabeled, because a container label would make them unusable by the
+/// host.
+const SYSTEM_DIRECTORIES: [&str; 15] = [
     "/", "/bin", "/boot", "/dev", "/etc", "/home", "/lib", "/lib64", "/proc", "/root", "/run", "/sbin",
     "/sys", "/usr", "/var",
 ];
 
-/// Labels a file, or a directory and everything in it. A file system that has no labels, such as NFS, or cannot be written is left as it is.
+/// Labels a file or directory tree. Does nothing on a file system that is read-only or lacks label support,
+/// such as NFS.
 pub fn relabel(path: &Path, label: &str) -> Result<()> {
     set_attribute(path, ATTRIBUTE, label)
 }
 
 fn set_attribute(path: &Path, name: &str, value: &str) -> Result<()> {
-    if OF_THE_SYSTEM.iter().any(|folder| path == Path::new(folder)) {
+    if SYSTEM_DIRECTORIES.iter().any(|directory| path == Path::new(directory)) {
         return Err(Error::Invalid(format!("SELinux relabeling of {} is not allowed", path.display())));
     }
     let labelled = rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()).and_then(|top| {
-        // The top gets its label last, so it tells whether an earlier container has done all the work.
+        // The root is labeled last, so a matching label means that an earlier relabel completed.
         let mut present = [0; 256];
         let length = rustix::fs::getxattr(fd_path(&top), name, &mut present).unwrap_or(0);
         if present[..length].strip_suffix(&[0]).unwrap_or(&present[..length]) == value.as_bytes() {
@@ -48,7 +50,7 @@ fn set_attribute(path: &Path, name: &str, value: &str) -> Result<()> {
 struct Walk<'a> {
     name: &'a str,
     value: &'a str,
-    /// What is mounted below the volume is not of it.
+    /// The volume's device ID, used to skip nested mounts.
     device: u64,
 }
 
@@ -72,9 +74,9 @@ impl Walk<'_> {
     }
 }
 
-fn entries(folder: &OwnedFd) -> rustix::io::Result<Vec<CString>> {
+fn entries(directory: &OwnedFd) -> rustix::io::Result<Vec<CString>> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
-    let all = Dir::new(rustix::fs::openat(folder, ".", flags, Mode::empty())?)?;
+    let all = Dir::new(rustix::fs::openat(directory, ".", flags, Mode::empty())?)?;
     let mut names =
         all.map(|entry| Ok(entry?.file_name().to_owned())).collect::<rustix::io::Result<Vec<_>>>()?;
     names.retain(|name| !matches!(name.as_bytes(), b"." | b".."));
@@ -88,8 +90,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn everything_in_a_volume_is_labelled_and_nothing_that_its_links_lead_to() {
-        // An attribute that behaves as labels do, on a kernel that has none.
+    fn relabeling_is_recursive_and_does_not_follow_symlinks() {
+        // Stands in for the SELinux attribute, so that the test works without SELinux.
         const NAME: &str = "trusted.label";
         let parent = tempfile::tempdir().unwrap();
         if rustix::fs::setxattr(parent.path(), NAME, b"", XattrFlags::empty()).is_err() {
@@ -97,8 +99,8 @@ mod tests {
             return;
         }
         let at = |path: &str| parent.path().join(path);
-        for folder in ["volume/a/b", "host"] {
-            fs::create_dir_all(at(folder)).unwrap();
+        for directory in ["volume/a/b", "host"] {
+            fs::create_dir_all(at(directory)).unwrap();
         }
         for file in ["volume/a/b/file", "host/secret"] {
             fs::write(at(file), "").unwrap();
@@ -118,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn folders_of_the_system_keep_their_labels() {
+    fn system_directories_are_not_relabeled() {
         let refused = set_attribute(Path::new("/proc/"), "trusted.label", "a").unwrap_err();
         assert!(refused.chain().contains("is not allowed"));
     }

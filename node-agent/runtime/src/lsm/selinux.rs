@@ -1,10 +1,11 @@
-//! SELinux: the labels of a container's processes and of its files.
+//! Selects the SELinux labels for a container's processes and files.
 //!
-//! A label is `user:role:type:level`. The policy of the machine says which ones containers have, and a container may ask for other parts. Its level
-//! keeps it from the files of other containers; if it asks for none it gets that of its pod, which no other pod of the node has.
+//! A label has the form `user:role:type:level`. The host policy defines the default container labels, and a
+//! container can override each part. The level isolates a container from other containers' files. It defaults
+//! to the pod's level, which is unique on the node.
 //!
-//! Containers that ask for nothing get no label, and neither do privileged ones. On a kernel without SELinux labels mean nothing, as in every
-//! Kubernetes: manifests carry them to all kinds of nodes.
+//! Privileged containers, and containers without SELinux options, get no label. As in upstream Kubernetes,
+//! the options are ignored on a kernel without SELinux, because the same manifests run on all kinds of nodes.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -14,32 +15,32 @@ use proto::cri::{LinuxContainerSecurityContext as Security, SeLinuxOption};
 
 use crate::error::{Error, Result};
 
-/// Categories that policies have for containers: `c0` to `c1023`.
+/// Number of MCS categories available to containers: `c0` to `c1023`.
 const CATEGORIES: u64 = 1024;
-/// The level whose files every container may use.
+/// The level for files that every container may access.
 const SHARED_LEVEL: &str = "s0";
 
-/// What this node can do.
+/// The level of SELinux support on this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SeLinux {
-    /// The kernel does not have it, or has no policy.
+    /// SELinux is not enabled, or no policy is loaded.
     Disabled,
-    /// The policy says nothing of containers.
+    /// The policy defines no container labels.
     WithoutContainers,
-    /// The labels of containers, before their own wishes.
+    /// SELinux is enabled, with these default container labels.
     Enabled(Box<Labels>),
 }
 
 /// The labels of one container.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Labels {
-    /// The label of its processes.
+    /// The label for the container's processes.
     pub process: Label,
-    /// The label of its root file system and its volumes.
+    /// The label for the container's root file system and volumes.
     pub file: Label,
 }
 
-/// One label.
+/// An SELinux label.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Label {
     user: String,
@@ -54,7 +55,8 @@ impl Label {
         Some(Self { user: parts.next()?, role: parts.next()?, kind: parts.next()?, level: parts.next()? })
     }
 
-    /// The same for files that all containers of a pod use, whatever level each has.
+    /// Returns this label with the shared level, for files that all containers in a pod access regardless of
+    /// their levels.
     pub fn shared(&self) -> Self {
         Self { level: SHARED_LEVEL.into(), ..self.clone() }
     }
@@ -67,7 +69,7 @@ impl std::fmt::Display for Label {
 }
 
 impl SeLinux {
-    /// Looks at the kernel and at the policy's files.
+    /// Detects SELinux support from the kernel and the policy files.
     pub fn detect() -> Self {
         let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
         // Until a policy is loaded every process has this label.
@@ -85,7 +87,7 @@ impl SeLinux {
         found.find(|found| *found != Self::WithoutContainers).unwrap_or(Self::WithoutContainers)
     }
 
-    /// From the text of a policy's `lxc_contexts`.
+    /// Parses the contents of a policy's `lxc_contexts` file.
     pub fn of_contexts(text: &str) -> Self {
         let label = |name| setting(text, name).and_then(Label::parse);
         match (label("process"), label("file")) {
@@ -94,11 +96,12 @@ impl SeLinux {
         }
     }
 
-    /// The labels of a container whose pod has this level.
+    /// Returns a container's labels. `pod_level` is the default level.
     pub fn labels(&self, security: &Security, pod_level: &str) -> Result<Option<Labels>> {
-        // Many charts write `seLinuxOptions: {}`, which asks for nothing.
-        let wish = security.selinux_options.as_ref().filter(|wish| **wish != SeLinuxOption::default());
-        let Some(wish) = wish.filter(|_| !security.privileged) else {
+        // Many charts set `seLinuxOptions: {}`, which is treated as unset.
+        let requested =
+            security.selinux_options.as_ref().filter(|requested| **requested != SeLinuxOption::default());
+        let Some(requested) = requested.filter(|_| !security.privileged) else {
             return Ok(None);
         };
         let Labels { process, file } = match self {
@@ -109,11 +112,11 @@ impl SeLinux {
             }
             Self::Enabled(labels) => &**labels,
         };
-        let user = part("user", &wish.user, &process.user, "_.-")?;
-        let level = part("level", &wish.level, pod_level, ":,.-")?;
+        let user = part("user", &requested.user, &process.user, "_.-")?;
+        let level = part("level", &requested.level, pod_level, ":,.-")?;
         let process = Label {
-            role: part("role", &wish.role, &process.role, "_.-")?,
-            kind: part("type", &wish.r#type, &process.kind, "_.-")?,
+            role: part("role", &requested.role, &process.role, "_.-")?,
+            kind: part("type", &requested.r#type, &process.kind, "_.-")?,
             user: user.clone(),
             level: level.clone(),
         };
@@ -121,11 +124,12 @@ impl SeLinux {
     }
 }
 
-/// A part of a label. It ends up in the options of mounts, so it has letters, digits and `others` only.
-fn part(name: &str, wish: &str, otherwise: &str, others: &str) -> Result<String> {
-    let text = if wish.is_empty() { otherwise } else { wish };
+/// Validates one part of a label. Labels are used in mount options, so only letters, digits and `others` are
+/// allowed.
+fn part(name: &str, requested: &str, otherwise: &str, others: &str) -> Result<String> {
+    let text = if requested.is_empty() { otherwise } else { requested };
     if text.is_empty() || !text.chars().all(|c| c.is_ascii_alphanumeric() || others.contains(c)) {
-        return Err(Error::Invalid(format!("{text:?} is no {name} of an SELinux label")));
+        return Err(Error::Invalid(format!("{text:?} is not a valid SELinux {name}")));
     }
     Ok(text.to_string())
 }
@@ -136,7 +140,8 @@ fn setting<'a>(text: &'a str, name: &str) -> Option<&'a str> {
     pairs.find(|(key, _)| key.trim() == name).map(|(_, value)| value.trim().trim_matches('"'))
 }
 
-/// A level of two categories that is not taken. The search begins at a random number, so that pods that are made at once get different ones.
+/// Returns an unused level with two categories. The search starts at a random position, so that concurrently
+/// created pods get different levels.
 pub fn free_level(random: u32, taken: &BTreeSet<String>) -> String {
     let numbers = (0..CATEGORIES * CATEGORIES).map(|step| u64::from(random) + step);
     let pairs = numbers.map(|number| (number / CATEGORIES % CATEGORIES, number % CATEGORIES));
@@ -151,16 +156,16 @@ mod tests {
     const CONTEXTS: &str = "process = \"system_u:system_r:container_t:s0\"\n\
         ro_file=\"system_u:object_r:container_ro_file_t:s0\"\nfile = \"system_u:object_r:container_file_t:s0\"\n";
 
-    fn asking([user, role, kind, level]: [&str; 4]) -> Security {
-        let wish =
+    fn requesting([user, role, kind, level]: [&str; 4]) -> Security {
+        let requested =
             SeLinuxOption { user: user.into(), role: role.into(), r#type: kind.into(), level: level.into() };
-        Security { selinux_options: Some(wish), ..Security::default() }
+        Security { selinux_options: Some(requested), ..Security::default() }
     }
 
     #[test]
-    fn wishes_replace_parts_of_the_policys_labels() {
+    fn options_override_parts_of_the_default_labels() {
         let node = SeLinux::of_contexts(CONTEXTS);
-        for (wish, process, file) in [
+        for (requested, process, file) in [
             (
                 ["", "", "container_t", ""],
                 "system_u:system_r:container_t:s0:c1,c2",
@@ -173,13 +178,14 @@ mod tests {
             ),
             (["a_u", "b_r", "spc_t", ""], "a_u:b_r:spc_t:s0:c1,c2", "a_u:object_r:container_file_t:s0:c1,c2"),
         ] {
-            let labels = node.labels(&asking(wish), "s0:c1,c2").unwrap().unwrap();
+            let labels = node.labels(&requesting(requested), "s0:c1,c2").unwrap().unwrap();
             assert_eq!([labels.process.to_string(), labels.file.to_string()], [process, file]);
             assert!(labels.file.shared().to_string().ends_with(":container_file_t:s0"));
         }
-        assert_eq!(node.labels(&asking([""; 4]), "s0:c1,c2").unwrap(), None);
+        assert_eq!(node.labels(&requesting([""; 4]), "s0:c1,c2").unwrap(), None);
         assert_eq!(
-            node.labels(&Security { privileged: true, ..asking(["", "", "", "s0"]) }, "s0:c1,c2").unwrap(),
+            node.labels(&Security { privileged: true, ..requesting(["", "", "", "s0"]) }, "s0:c1,c2")
+                .unwrap(),
             None
         );
     }
@@ -187,12 +193,12 @@ mod tests {
     #[test]
     fn labels_that_cannot_be_given_are_refused() {
         let node = SeLinux::of_contexts(CONTEXTS);
-        for wish in [["", "", "", "s0\",upperdir=/etc"], ["a:b", "", "", ""], ["", "", "a,b", ""]] {
-            assert!(node.labels(&asking(wish), "s0").is_err(), "{wish:?}");
+        for requested in [["", "", "", "s0\",upperdir=/etc"], ["a:b", "", "", ""], ["", "", "a,b", ""]] {
+            assert!(node.labels(&requesting(requested), "s0").is_err(), "{requested:?}");
         }
-        let refused = SeLinux::of_contexts("").labels(&asking(["", "", "", "s0"]), "s0").unwrap_err();
+        let refused = SeLinux::of_contexts("").labels(&requesting(["", "", "", "s0"]), "s0").unwrap_err();
         assert!(refused.chain().contains("container-selinux"));
-        assert_eq!(SeLinux::Disabled.labels(&asking(["", "", "", "s0"]), "s0").unwrap(), None);
+        assert_eq!(SeLinux::Disabled.labels(&requesting(["", "", "", "s0"]), "s0").unwrap(), None);
     }
 
     #[test]

@@ -1,26 +1,28 @@
-//! From a profile to a program for the kernel's packet filter machine.
+//! Compiles a seccomp profile to a classic BPF program.
 //!
 //! ```text
 //! architecture? ─┬─ ours ──────▶ number < 128? ─┬─▶ number < 64? ... ─▶ allow
 //!                ├─ 32 bits ───▶ ...            └─▶ number < 200? ... ─▶ argument 0 = 2? ─┬─▶ allow
-//!                └─ other ─────▶ end the process                                          └─▶ fail
+//!                └─ other ─────▶ kill process                                             └─▶ fail
 //! ```
 //!
-//! A call costs some ten comparisons, however long the profile is: neighbours with the same fate are one range, and ranges are found by halving.
+//! Each system call costs about ten comparisons regardless of profile size: adjacent numbers with the same
+//! verdict form a range, and ranges are found by binary search.
 
 use std::collections::BTreeMap;
 
 use super::filter::Instruction;
 use super::profile::{Action, Condition, Operator, Profile};
-use super::syscalls::{Architecture, HERE, newer, number};
+use super::syscalls::{Architecture, HOST_ARCHITECTURES, newer, number};
 use crate::error::{Error, Result};
 
-/// Longest program that the kernel takes, in instructions.
+/// The kernel's maximum BPF program length, in instructions.
 const INSTRUCTIONS_MAX: usize = 4096;
-/// Arguments of a system call.
+/// Maximum number of system call arguments.
 const ARGUMENTS: u32 = 6;
 
-/// Where the machine finds what it judges (`struct seccomp_data`): number, architecture, and from here on 8 bytes for each argument.
+/// Offsets in `struct seccomp_data` of the system call number, the architecture, and the arguments (8 bytes
+/// each).
 const NUMBER_AT: u32 = 0;
 const ARCHITECTURE_AT: u32 = 4;
 const ARGUMENTS_AT: u32 = 16;
@@ -33,15 +35,16 @@ const IF_GREATER: u16 = 0x25;
 const IF_GREATER_OR_EQUAL: u16 = 0x35;
 const RETURN: u16 = 0x06;
 
-/// `EPERM`: what refused calls answer unless the profile says otherwise.
+/// `EPERM`, the default errno for denied system calls.
 const NOT_PERMITTED: u32 = 1;
-/// `ENOSYS`: programs then try an older call.
+/// `ENOSYS`, which makes programs fall back to an older system call.
 const NO_SUCH_CALL: u32 = 38;
 
-/// A jump to where a rule's conditions do not hold; its distance is filled in when the rule is complete.
+/// A placeholder jump offset for a failed condition, patched once the rule's length is known.
 const FAIL: u8 = u8::MAX;
 
-/// Arguments of which the kernel takes the lower half only. A filter that compared all of it could be passed with garbage in the upper half.
+/// Arguments that the kernel truncates to 32 bits. A 64-bit comparison could be bypassed by setting the upper
+/// bits.
 const HALVES: [(&str, &[u32]); 20] = [
     ("arch_prctl", &[0]),
     ("bpf", &[0]),
@@ -65,24 +68,24 @@ const HALVES: [(&str, &[u32]); 20] = [
     ("socket", &[0, 1, 2]),
 ];
 
-/// From here on numbers on x86 are those of another kind of 64-bit programs (x32). They lead to the same calls, past rules that name the usual
-/// numbers. Hardly any kernel knows them, so programs can do without.
+/// The first system call number of the x32 ABI. These numbers alias the regular calls and would bypass rules
+/// for them. Few kernels support x32, so denying it is safe.
 const X32: u32 = 0x4000_0000;
 
-/// What becomes of one number.
+/// The rules and the fallback action for one system call number.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Verdict {
     rules: Vec<(Vec<Test>, u32)>,
     otherwise: u32,
 }
 
-/// A condition, and whether only the lower half of the argument counts.
+/// A condition, and whether to compare only the argument's lower 32 bits.
 type Test = (Condition, bool);
 
-/// The program of a profile.
+/// Compiles a profile to BPF instructions.
 pub fn compile(profile: &Profile) -> Result<Vec<Instruction>> {
     let named = |name: &str| profile.architectures.iter().flatten().any(|known| known == name);
-    let [own, other] = HERE;
+    let [own, other] = HOST_ARCHITECTURES;
     let mut program = vec![Instruction(LOAD, 0, 0, ARCHITECTURE_AT)];
     for architecture in [Some(own), Some(other).filter(|other| named(other.name()))].into_iter().flatten() {
         let block = block(profile, architecture)?;
@@ -98,7 +101,7 @@ pub fn compile(profile: &Profile) -> Result<Vec<Instruction>> {
     Ok(program)
 }
 
-/// What the kernel is to do, as it reads it.
+/// Encodes an action as a `SECCOMP_RET_*` value.
 fn result(action: Action, errno: Option<u32>) -> u32 {
     let errno = errno.unwrap_or(NOT_PERMITTED) & 0xffff;
     match action {
@@ -118,7 +121,7 @@ fn block(profile: &Profile, architecture: Architecture) -> Result<Vec<Instructio
     Ok(program)
 }
 
-/// The verdicts by the first number for which each holds.
+/// Groups system call numbers into ranges with the same verdict, keyed by each range's first number.
 fn ranges(profile: &Profile, architecture: Architecture) -> Result<Vec<(u32, Verdict)>> {
     let plain = |otherwise| Verdict { rules: Vec::new(), otherwise };
     let default = result(profile.default_action, profile.default_errno_ret);
@@ -145,10 +148,11 @@ fn ranges(profile: &Profile, architecture: Architecture) -> Result<Vec<(u32, Ver
     Ok(ranges)
 }
 
-/// Rules with conditions, and the action of one without.
+/// A system call's conditional rules, and its unconditional action, if any.
 type Found = (Vec<(Vec<Test>, u32)>, Option<u32>);
 
-/// What the rules say of each number. Conditions come in the order of the rules; what holds without one holds if none of them does.
+/// Returns the verdict for each system call in the profile. Conditional rules apply in order, and an
+/// unconditional rule is the fallback.
 fn verdicts(profile: &Profile, architecture: Architecture, default: u32) -> Result<BTreeMap<u32, Verdict>> {
     let mut found: BTreeMap<u32, Found> = BTreeMap::new();
     for rule in profile.syscalls.iter().flatten() {
@@ -157,7 +161,7 @@ fn verdicts(profile: &Profile, architecture: Architecture, default: u32) -> Resu
         if let Some(wrong) = conditions.iter().find(|condition| condition.index >= ARGUMENTS) {
             return Err(Error::Invalid(format!("a system call has no argument {}", wrong.index)));
         }
-        // Names of other architectures, and of calls that are newer than we are, are no mistake.
+        // Ignore unknown names, which belong to other architectures or newer kernels.
         for (name, number) in rule.names.iter().filter_map(|name| Some((name, number(architecture, name)?))) {
             let (rules, otherwise) = found.entry(number).or_default();
             let halves = HALVES.iter().find(|(call, _)| call == name).map_or(&[][..], |(_, halves)| halves);
@@ -185,15 +189,16 @@ fn jump(distance: usize) -> Instruction {
     Instruction(JUMP, 0, 0, u32::try_from(distance).unwrap_or(u32::MAX))
 }
 
-/// Finds the range of the number by halving.
+/// Emits a binary search over the ranges.
 fn search(ranges: &[(u32, Verdict)]) -> Vec<Instruction> {
     match ranges {
         [] => Vec::new(),
-        [(_, verdict)] => judge(verdict),
+        [(_, verdict)] => emit_verdict(verdict),
         _ => {
             let (lower, upper) = ranges.split_at(ranges.len() / 2);
             let lower = search(lower);
-            // Conditional jumps reach 255 instructions far, others as far as one likes.
+            // Conditional jumps are limited to 255 instructions, so use an unconditional jump for the long
+            // branch.
             let mut program = vec![Instruction(IF_GREATER_OR_EQUAL, 0, 1, upper[0].0), jump(lower.len())];
             program.extend(lower);
             program.extend(search(upper));
@@ -202,7 +207,7 @@ fn search(ranges: &[(u32, Verdict)]) -> Vec<Instruction> {
     }
 }
 
-fn judge(verdict: &Verdict) -> Vec<Instruction> {
+fn emit_verdict(verdict: &Verdict) -> Vec<Instruction> {
     let mut program = Vec::new();
     for (tests, action) in &verdict.rules {
         let mut rule: Vec<Instruction> = tests.iter().flat_map(test).collect();
@@ -220,7 +225,8 @@ fn judge(verdict: &Verdict) -> Vec<Instruction> {
     program
 }
 
-/// Goes on behind itself if the condition holds. The machine has 32 bits, so an argument is looked at in halves, the upper first.
+/// Emits a comparison that falls through if the condition holds. BPF registers have 32 bits, so an argument
+/// is compared in halves, upper half first.
 fn test((condition, lower_only): &Test) -> Vec<Instruction> {
     let Condition { index, value, value_two, op } = *condition;
     let place = ARGUMENTS_AT + 8 * index;
@@ -246,7 +252,8 @@ fn test((condition, lower_only): &Test) -> Vec<Instruction> {
     let mut program = Vec::new();
     if !lower_only {
         program.push(load_upper);
-        // Where the upper halves differ they decide, and the lower ones (two instructions) are left out.
+        // If the upper halves differ, they decide the result, and the two instructions for the lower half are
+        // skipped.
         match op {
             Operator::Equal => program.push(Instruction(IF_EQUAL, 0, FAIL, upper)),
             Operator::NotEqual => program.push(Instruction(IF_EQUAL, 0, 2, upper)),
@@ -268,7 +275,7 @@ mod tests {
     use super::super::default_profile;
     use super::*;
 
-    /// The kernel's machine.
+    /// A minimal BPF interpreter.
     fn run(program: &[Instruction], architecture: u32, number: u32, arguments: [u64; 6]) -> u32 {
         let (mut at, mut accumulator) = (0, 0);
         loop {
@@ -301,9 +308,9 @@ mod tests {
     const REFUSE: u32 = 0x0005_0001;
     const NONE: u32 = 0x0005_0026;
 
-    fn ask(profile: &Profile, name: &str, first: u64) -> u32 {
-        let number = number(HERE[0], name).unwrap_or_else(|| panic!("{name}"));
-        run(&compile(profile).unwrap(), HERE[0].audit(), number, [first, 0, 0, 0, 0, 0])
+    fn evaluate(profile: &Profile, name: &str, first: u64) -> u32 {
+        let number = number(HOST_ARCHITECTURES[0], name).unwrap_or_else(|| panic!("{name}"));
+        run(&compile(profile).unwrap(), HOST_ARCHITECTURES[0].audit(), number, [first, 0, 0, 0, 0, 0])
     }
 
     #[test]
@@ -328,25 +335,33 @@ mod tests {
             ("personality", 0xffff_ffff, ALLOW, ALLOW),
             ("personality", 0x4_0000, REFUSE, REFUSE),
         ] {
-            assert_eq!(ask(&plain, name, first), without, "{name} {first:#x}");
-            assert_eq!(ask(&admin, name, first), with, "{name} {first:#x} as administrator");
+            assert_eq!(evaluate(&plain, name, first), without, "{name} {first:#x}");
+            assert_eq!(evaluate(&admin, name, first), with, "{name} {first:#x} as administrator");
         }
         let program = compile(&plain).unwrap();
-        assert_eq!(run(&program, HERE[0].audit(), 9_999, [0; 6]), NONE, "a call of the future");
-        assert_eq!(run(&program, HERE[1].audit(), number(HERE[1], "read").unwrap(), [0; 6]), ALLOW);
+        assert_eq!(run(&program, HOST_ARCHITECTURES[0].audit(), 9_999, [0; 6]), NONE, "a call of the future");
+        assert_eq!(
+            run(
+                &program,
+                HOST_ARCHITECTURES[1].audit(),
+                number(HOST_ARCHITECTURES[1], "read").unwrap(),
+                [0; 6]
+            ),
+            ALLOW
+        );
         assert_eq!(run(&program, 1, 0, [0; 6]), 0x8000_0000, "another architecture");
         assert!(program.len() < 1_000, "{} instructions", program.len());
     }
 
     #[test]
-    fn no_call_has_a_second_number_that_rules_do_not_see() {
+    fn syscall_aliases_cannot_bypass_rules() {
         let deny = r#"{"defaultAction": "SCMP_ACT_ALLOW", "syscalls": [
             {"names": ["mount"], "action": "SCMP_ACT_ERRNO"},
             {"names": ["ioctl"], "action": "SCMP_ACT_ERRNO", "args": [{"index": 1, "value": 21522, "op": "SCMP_CMP_EQ"}]}]}"#;
         let profile: Profile = serde_json::from_str(deny).unwrap();
         let program = compile(&profile).unwrap();
         let (x86_64, x86) = (Architecture::X86_64, Architecture::X86);
-        if HERE[0] == x86_64 {
+        if HOST_ARCHITECTURES[0] == x86_64 {
             let mount = number(x86_64, "mount").unwrap();
             assert_eq!(run(&program, x86_64.audit(), mount, [0; 6]), REFUSE);
             assert_eq!(run(&program, x86_64.audit(), X32 | mount, [0; 6]), NONE);
@@ -354,21 +369,21 @@ mod tests {
             let mount = number(x86, "mount").unwrap();
             assert_eq!(run(&program, x86.audit(), mount, [0; 6]), 0x8000_0000, "it is not named");
         }
-        let ioctl = number(HERE[0], "ioctl").unwrap();
-        // Puts characters into the input of a terminal. The kernel looks at 32 bits of it.
+        let ioctl = number(HOST_ARCHITECTURES[0], "ioctl").unwrap();
+        // `TIOCSTI` injects terminal input. The kernel reads only 32 bits of the command.
         for command in [0x5412, 1 << 32 | 0x5412] {
-            assert_eq!(run(&program, HERE[0].audit(), ioctl, [0, command, 0, 0, 0, 0]), REFUSE);
+            assert_eq!(run(&program, HOST_ARCHITECTURES[0].audit(), ioctl, [0, command, 0, 0, 0, 0]), REFUSE);
         }
     }
 
     #[test]
-    fn each_number_has_the_fate_its_rules_give_it() {
+    fn each_syscall_gets_the_action_of_its_rule() {
         let profile = default_profile(&[]);
         let program = compile(&profile).unwrap();
         for name in profile.syscalls.iter().flatten().filter(|r| r.args.is_none()).flat_map(|r| &r.names) {
-            let Some(number) = number(HERE[0], name) else { continue };
+            let Some(number) = number(HOST_ARCHITECTURES[0], name) else { continue };
             let expected = if name == "clone3" { NONE } else { ALLOW };
-            assert_eq!(run(&program, HERE[0].audit(), number, [0; 6]), expected, "{name}");
+            assert_eq!(run(&program, HOST_ARCHITECTURES[0].audit(), number, [0; 6]), expected, "{name}");
         }
     }
 
@@ -397,7 +412,7 @@ mod tests {
             let profile = Profile { syscalls: Some(vec![rule]), ..default_profile(&[]) };
             for argument in around {
                 let expected = if holds(argument) { ALLOW } else { REFUSE };
-                assert_eq!(ask(&profile, "read", argument), expected, "{op:?} {argument:#x}");
+                assert_eq!(evaluate(&profile, "read", argument), expected, "{op:?} {argument:#x}");
             }
         }
     }
@@ -409,11 +424,11 @@ mod tests {
             {"names": ["kill"], "action": "SCMP_ACT_KILL", "args": [
                 {"index": 1, "value": 9, "op": "SCMP_CMP_EQ"}, {"index": 1, "value": 15, "valueTwo": 0, "op": "SCMP_CMP_EQ"}]}]}"#;
         let profile: Profile = serde_json::from_str(text).unwrap();
-        assert_eq!(ask(&profile, "mkdirat", 0), 0x0005_000d);
-        assert_eq!(ask(&profile, "read", 0), ALLOW);
+        assert_eq!(evaluate(&profile, "mkdirat", 0), 0x0005_000d);
+        assert_eq!(evaluate(&profile, "read", 0), ALLOW);
         let kill = |signal| {
-            let number = number(HERE[0], "kill").unwrap();
-            run(&compile(&profile).unwrap(), HERE[0].audit(), number, [1, signal, 0, 0, 0, 0])
+            let number = number(HOST_ARCHITECTURES[0], "kill").unwrap();
+            run(&compile(&profile).unwrap(), HOST_ARCHITECTURES[0].audit(), number, [1, signal, 0, 0, 0, 0])
         };
         assert_eq!(
             [kill(9), kill(15), kill(1)],

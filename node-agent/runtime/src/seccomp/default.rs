@@ -1,12 +1,13 @@
-//! The profile `RuntimeDefault`, from its table.
+//! Builds the `RuntimeDefault` profile from `data/default.txt`.
 
 use super::profile::{Action, Condition, Operator, Profile, Rule};
-use super::syscalls::HERE;
+use super::syscalls::HOST_ARCHITECTURES;
 
-/// The architecture in the words of the table.
+/// The native architecture's name in `data/default.txt`.
 const ARCHITECTURE: &str = if cfg!(target_arch = "aarch64") { "aarch64" } else { "x86_64" };
 
-/// The default profile for a container with these capabilities (`CAP_CHOWN` and so on): who may do something may call for it.
+/// Returns the default profile for a container with these capabilities (such as `CAP_CHOWN`). A capability
+/// allows its related system calls.
 pub fn default_profile(capabilities: &[String]) -> Profile {
     let has = |name: &str| capabilities.iter().any(|capability| capability == name);
     let lines = include_str!("data/default.txt").lines();
@@ -24,7 +25,9 @@ pub fn default_profile(capabilities: &[String]) -> Profile {
     Profile {
         default_action: Action::Errno,
         default_errno_ret: None,
-        architectures: Some(HERE.iter().map(|architecture| architecture.name().to_string()).collect()),
+        architectures: Some(
+            HOST_ARCHITECTURES.iter().map(|architecture| architecture.name().to_string()).collect(),
+        ),
         flags: None,
         syscalls: Some(rules.collect()),
     }

@@ -1,4 +1,4 @@
-//! A filter as the kernel takes it.
+//! Compiled seccomp filters and their installation.
 
 use nix::libc;
 use serde::{Deserialize, Serialize};
@@ -7,7 +7,7 @@ use super::compile::compile;
 use super::profile::Profile;
 use crate::error::{Error, Result};
 
-/// One instruction of the kernel's packet filter machine: code, distances of the jump if the condition holds and if not, and a constant.
+/// A classic BPF instruction: opcode, jump offsets for true and false, and a constant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Instruction(pub u16, pub u8, pub u8, pub u32);
 
@@ -18,9 +18,9 @@ pub struct Filter {
     program: Vec<Instruction>,
 }
 
-/// Flags that profiles may name, and the kernel's bits for them.
+/// The supported profile flags and their kernel values.
 const FLAGS: [(&str, u32); 3] = [
-    // All threads: there is only one when it is installed.
+    // A no-op, because the process is single-threaded when the filter is installed.
     ("SECCOMP_FILTER_FLAG_TSYNC", 0),
     ("SECCOMP_FILTER_FLAG_LOG", 2),
     ("SECCOMP_FILTER_FLAG_SPEC_ALLOW", 4),
@@ -37,20 +37,21 @@ impl Filter {
         Ok(Self { flags, program: compile(profile)? })
     }
 
-    /// Has the kernel apply it to this thread and all that it becomes or starts. This needs `CAP_SYS_ADMIN`, unless the thread has given up gaining
-    /// privileges.
-    #[expect(unsafe_code, reason = "no library has this call without also giving up privileges")]
+    /// Installs the filter on the calling thread. It is inherited across fork and exec. Requires
+    /// `CAP_SYS_ADMIN` or `no_new_privs`.
+    #[expect(unsafe_code, reason = "no library installs a filter without also setting no_new_privs")]
     pub fn install(&self) -> Result<()> {
         let instruction = |&Instruction(code, jt, jf, k): &Instruction| libc::sock_filter { code, jt, jf, k };
         let mut program: Vec<libc::sock_filter> = self.program.iter().map(instruction).collect();
         let length = libc::c_ushort::try_from(program.len())
             .map_err(|_| Error::Invalid("the seccomp profile is too long".into()))?;
         let program = libc::sock_fprog { len: length, filter: program.as_mut_ptr() };
-        // SAFETY: the kernel copies the program, which lives until after the call, and keeps no pointer to it.
+        // SAFETY: the kernel copies the program, which lives until after the call, and keeps no pointer to
+        // it.
         let outcome = unsafe {
             libc::syscall(libc::SYS_seccomp, libc::SECCOMP_SET_MODE_FILTER, self.flags, &raw const program)
         };
-        nix::errno::Errno::result(outcome).map(|_| ()).map_err(Error::system("limiting system calls"))
+        nix::errno::Errno::result(outcome).map(|_| ()).map_err(Error::system("installing the seccomp filter"))
     }
 }
 
@@ -63,7 +64,7 @@ mod tests {
     fn the_kernel_takes_the_default_profile_and_enforces_it() {
         let filter = Filter::of(&default_profile(&[])).unwrap();
         let filter: Filter = serde_json::from_str(&serde_json::to_string(&filter).unwrap()).unwrap();
-        // It holds for one thread, which ends with the test.
+        // The filter applies only to this thread, which exits with the test.
         let limited = std::thread::spawn(move || {
             rustix::thread::set_no_new_privs(true).unwrap();
             filter.install().unwrap();

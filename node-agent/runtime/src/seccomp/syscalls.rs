@@ -1,10 +1,9 @@
-//! The numbers of system calls, by architecture.
+//! System call numbers by architecture.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
-/// An architecture whose programs the kernel runs.
-/// The variants are in the order of the columns of `data/syscalls.txt`.
+/// A system call ABI. The variants are in the column order of `data/syscalls.txt`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Architecture {
     /// 64-bit x86.
@@ -17,15 +16,15 @@ pub enum Architecture {
     Arm,
 }
 
-/// Those of this machine: its own first, then the one whose programs it runs as well.
-pub const HERE: [Architecture; 2] = if cfg!(target_arch = "aarch64") {
+/// This machine's native architecture, followed by its 32-bit compatibility architecture.
+pub const HOST_ARCHITECTURES: [Architecture; 2] = if cfg!(target_arch = "aarch64") {
     [Architecture::Aarch64, Architecture::Arm]
 } else {
     [Architecture::X86_64, Architecture::X86]
 };
 
 impl Architecture {
-    /// The kernel's number (`AUDIT_ARCH_*`).
+    /// Returns the kernel's `AUDIT_ARCH_*` value.
     pub fn audit(self) -> u32 {
         match self {
             Self::X86_64 => 0xc000_003e,
@@ -35,7 +34,7 @@ impl Architecture {
         }
     }
 
-    /// As profiles spell it.
+    /// Returns the name used in seccomp profiles.
     pub fn name(self) -> &'static str {
         match self {
             Self::X86_64 => "SCMP_ARCH_X86_64",
@@ -59,12 +58,12 @@ static TABLE: LazyLock<Table> = LazyLock::new(|| {
         .collect()
 });
 
-/// The number of a call; `None` where there is no such call.
+/// Returns a system call's number, or `None` if it does not exist on the architecture.
 pub fn number(architecture: Architecture, name: &str) -> Option<u32> {
     TABLE.get(name)?[architecture as usize]
 }
 
-/// Numbers from here on belong to calls that are newer than this table. ARM has some of its own far above.
+/// Returns the first system call number beyond this table, ignoring ARM's private range.
 pub fn newer(architecture: Architecture) -> u32 {
     const PRIVATE_TO_ARM: u32 = 0x0f_0000;
     let all = TABLE.values().filter_map(|row| row[architecture as usize]);

@@ -1,4 +1,4 @@
-//! Containers: making, starting, stopping, removing.
+//! Creates, starts, stops and removes containers.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use crate::shim::protocol::{AnonymousVolumes, Create, Exec, Kind, Phase, Request
 use crate::spec::user::Accounts;
 use crate::spec::{self};
 use crate::sys::files;
-use crate::sys::mounts::{ImageVolume, Overlay, OwnedVolume};
+use crate::sys::mounts::{IdmappedVolume, ImageVolume, Overlay};
 
 /// A container.
 #[derive(Debug)]
@@ -34,18 +34,18 @@ pub struct Container {
     pub config: ContainerConfig,
     pub record: ContainerRecord,
     pub directory: PathBuf,
-    /// What the shim said last; none is that nobody knows.
+    /// The state last reported by the shim, or `None` if unknown.
     pub state: watch::Sender<Option<State>>,
-    /// Limits that were changed while it runs.
+    /// The current resource limits, if they were updated after creation.
     pub resources: Mutex<Option<LinuxContainerResources>>,
-    /// Time and processor time of the last look, both in nanoseconds.
+    /// The timestamp and CPU time of the last sample, both in nanoseconds.
     pub last_usage: Mutex<Option<(i64, u64)>>,
-    /// The last look at all files of its writable layer. Locked on blocking threads only.
+    /// The cached disk usage of the writable layer. Lock only on blocking threads.
     pub last_walk: Mutex<Option<Walk>>,
 }
 
 impl Container {
-    /// First process, while it runs.
+    /// Returns the PID of the init process. Fails if the container has exited.
     pub fn pid(&self) -> Result<i32> {
         let state = self.state.borrow();
         let running = state.as_ref().filter(|state| state.phase != Phase::Exited);
@@ -54,24 +54,25 @@ impl Container {
             .ok_or_else(|| Error::State(format!("container {} is not running", self.id)))
     }
 
-    /// What makes it unique.
+    /// Returns the unique name, built from the container name, sandbox ID and attempt.
     pub fn name(&self) -> String {
         container_name(&self.config, &self.sandbox)
     }
 
-    /// Takes in what the shim said. True if it is news.
-    pub fn learn(&self, state: State) -> bool {
+    /// Applies a state reported by the shim. Returns whether the state changed.
+    pub fn apply_state(&self, state: State) -> bool {
         self.state.send_if_modified(|known| {
-            // States come by the shim's connection and from its file, and one way may overtake the other.
-            let is_news = known.as_ref().is_none_or(|known| *known != state && known.phase <= state.phase);
-            if is_news {
+            // States arrive both over the shim connection and from the state file, possibly out of order.
+            let has_changed =
+                known.as_ref().is_none_or(|known| *known != state && known.phase <= state.phase);
+            if has_changed {
                 *known = Some(state);
             }
-            is_news
+            has_changed
         })
     }
 
-    /// Its limits as they are now.
+    /// Returns the current resource limits.
     fn limits(&self) -> LinuxContainerResources {
         let first = || self.config.linux.as_ref()?.resources.clone();
         self.resources.lock().clone().or_else(first).unwrap_or_default()
@@ -83,7 +84,7 @@ impl Container {
 
     async fn exited(&self) {
         let mut changes = self.state.subscribe();
-        // The sender is ours, so waiting cannot fail.
+        // `self` owns the sender, so waiting cannot fail.
         let _ =
             changes.wait_for(|state| state.as_ref().is_some_and(|state| state.phase == Phase::Exited)).await;
     }
@@ -95,7 +96,7 @@ fn container_name(config: &ContainerConfig, sandbox: &str) -> String {
 }
 
 impl Runtime {
-    /// Makes a container and returns its id. What was begun is undone if it fails.
+    /// Creates a container and returns its ID. Cleans up on failure.
     pub async fn create_container(
         self: &Arc<Self>,
         sandbox_id: &str,
@@ -114,10 +115,10 @@ impl Runtime {
         let id = new_id();
         let directory = sandbox.directory.join("containers").join(&id);
         let (runtime, parent, path) = (self.clone(), sandbox.clone(), directory.clone());
-        let made = blocking(move || runtime.prepare(id, &parent, config, &image, path)).await;
-        let created = match made {
-            Ok((container, wish)) => {
-                sandbox.shim.command(&Request::Create(Box::new(wish))).await.map(|()| container)
+        let prepared = blocking(move || runtime.prepare(id, &parent, config, &image, path)).await;
+        let created = match prepared {
+            Ok((container, params)) => {
+                sandbox.shim.command(&Request::Create(Box::new(params))).await.map(|()| container)
             }
             Err(error) => Err(error),
         };
@@ -134,7 +135,8 @@ impl Runtime {
         Ok(id)
     }
 
-    /// Decides everything about a container and writes it down.
+    /// Builds and saves a container's OCI spec and record. Returns the container and the request for the
+    /// shim.
     fn prepare(
         &self,
         id: String,
@@ -150,25 +152,26 @@ impl Runtime {
             Accounts::read(&self.images.layer_paths(image)).resolve(&security, &image.defaults.user)?;
         let cgroup = format!("{}/{id}", sandbox.record.lock().cgroup);
         let mut namespaces = security.namespace_options.clone().unwrap_or_default();
-        // CRI defaults to the pod's PID namespace, which only a sandbox that shares it has.
+        // CRI defaults to the pod's PID namespace, which exists only if the sandbox enables PID namespace
+        // sharing.
         if security.namespace_options.is_none() && sandbox.pause_pid().is_err() {
             namespaces.pid = NamespaceMode::Container as i32;
         }
-        let surroundings = sandbox.surroundings(self, &namespaces, cgroup.clone())?;
+        let sandbox_context = sandbox.sandbox_context(self, &namespaces, cgroup.clone())?;
         let rootfs = directory.join("rootfs");
         let apparmor = self.apparmor.prepare(&security)?;
         let selinux = self.selinux.labels(&security, &sandbox.record.lock().selinux_level)?;
         let file_label = selinux.as_ref().map(|labels| &labels.file);
-        let (mut shown, images) = self.image_volumes(&config, &directory, file_label)?;
-        let volumes = owned_volumes(&mut shown, &directory)?;
+        let (mut effective, images) = self.image_volumes(&config, &directory, file_label)?;
+        let volumes = idmapped_volumes(&mut effective, &directory)?;
         let request = spec::Request {
-            config: &shown,
+            config: &effective,
             image: &image.defaults,
             user: &user,
             rootfs: &rootfs,
             apparmor: apparmor.as_deref(),
             selinux: selinux.as_ref(),
-            surroundings: &surroundings,
+            sandbox_context: &sandbox_context,
         };
         let mut document = request.specification()?;
         let handler = sandbox.record.lock().handler.clone();
@@ -194,7 +197,7 @@ impl Runtime {
         };
         record::save(&directory, &config, &record)?;
         let resources = config.linux.as_ref().and_then(|linux| linux.resources.clone()).unwrap_or_default();
-        let wish = Create {
+        let params = Create {
             id: id.clone(),
             bundle: directory.clone(),
             overlay: self.overlay(image, &directory, file_label),
@@ -209,18 +212,19 @@ impl Runtime {
             oom_score_adj: i32::try_from(resources.oom_score_adj.clamp(-1000, 1000)).unwrap_or(0),
             cgroup,
         };
-        Ok((container_of(id, sandbox.id.clone(), config, record, directory), wish))
+        Ok((container_of(id, sandbox.id.clone(), config, record, directory), params))
     }
 
-    /// The images that a container has as volumes, and its configuration with the places where they will be.
+    /// Returns a container's image volumes, and a copy of its configuration with their host mount paths
+    /// filled in.
     fn image_volumes(
         &self,
         config: &ContainerConfig,
         directory: &Path,
         label: Option<&Label>,
     ) -> Result<(ContainerConfig, Vec<ImageVolume>)> {
-        let (mut shown, mut images) = (config.clone(), Vec::new());
-        for (number, mount) in shown.mounts.iter_mut().enumerate() {
+        let (mut effective, mut images) = (config.clone(), Vec::new());
+        for (number, mount) in effective.mounts.iter_mut().enumerate() {
             let Some(wanted) = &mount.image else { continue };
             let image = self.images.find(&wanted.image);
             let image = image.ok_or_else(|| Error::NotFound { kind: "image", id: wanted.image.clone() })?;
@@ -230,7 +234,7 @@ impl Runtime {
             let overlay = self.overlay(&image, &directory, label);
             images.push(ImageVolume { overlay, part: mount.image_sub_path.clone(), place });
         }
-        Ok((shown, images))
+        Ok((effective, images))
     }
 
     fn overlay(&self, image: &Image, directory: &Path, label: Option<&Label>) -> Overlay {
@@ -244,7 +248,7 @@ impl Runtime {
         }
     }
 
-    /// Runs the program of a container.
+    /// Starts a created container.
     pub async fn start_container(&self, id: &str) -> Result<()> {
         let container = self.container(id)?;
         let sandbox = self.sandbox(&container.sandbox)?;
@@ -257,14 +261,16 @@ impl Runtime {
         let document: serde_json::Value = files::read_json(&container.directory.join("config.json"))?;
         self.cgroups.deny_console(&container.record.cgroup, &document["linux"]["resources"]["devices"])?;
         let started = sandbox.shim.command(&Request::Start { id: container.id.clone() }).await;
-        // The caller may ask for the status before the shim's own message is here.
+        // Read the state now, because the caller may request the status before the shim's notification
+        // arrives.
         if let Ok(state) = files::read_json::<State>(&container.directory.join("state.json")) {
-            self.learn(&container, state);
+            self.apply_state(&container, state);
         }
         started
     }
 
-    /// Asks a container to end, and ends it when the time (in seconds) is over. That it is not there is success.
+    /// Sends the stop signal, then kills the container after `timeout` seconds. Succeeds if the container
+    /// does not exist.
     pub async fn stop_container(&self, id: &str, timeout: i64) -> Result<()> {
         let Ok(container) = self.container(id) else { return Ok(()) };
         if matches!(container.phase(), None | Some(Phase::Exited)) {
@@ -272,7 +278,7 @@ impl Runtime {
         }
         let sandbox = self.sandbox(&container.sandbox)?;
         let grace = Duration::from_secs(u64::try_from(timeout).unwrap_or(0));
-        // A program that was never run has nothing that could be asked.
+        // A container that was never started cannot handle a stop signal.
         if !grace.is_zero() && container.phase() == Some(Phase::Running) {
             let signal = container.record.stop_signal;
             sandbox.shim.command(&Request::Kill { id: container.id.clone(), signal }).await?;
@@ -283,16 +289,16 @@ impl Runtime {
         let kill =
             Request::Kill { id: container.id.clone(), signal: nix::sys::signal::Signal::SIGKILL as i32 };
         match sandbox.shim.command(&kill).await {
-            // The shim just died: whoever follows it says that the container ended.
+            // If the shim has just died, the task that watches it marks the container as exited.
             Ok(()) | Err(Error::ShimGone { .. }) => {}
             Err(error) => return Err(error),
         }
         tokio::time::timeout(KILL_TIMEOUT, container.exited())
             .await
-            .map_err(|_| Error::Timeout(format!("container {id} does not die")))
+            .map_err(|_| Error::Timeout(format!("container {id} did not exit after SIGKILL")))
     }
 
-    /// Removes a container, killing it if needed. That it is not there is success.
+    /// Removes a container, killing it if needed. Succeeds if the container does not exist.
     pub async fn remove_container(self: &Arc<Self>, id: &str) -> Result<()> {
         let Ok(container) = self.container(id) else { return Ok(()) };
         self.stop_container(&container.id, 0).await?;
@@ -313,7 +319,7 @@ impl Runtime {
         Ok(())
     }
 
-    /// Changes the limits of a container.
+    /// Updates a container's resource limits.
     pub fn update_resources(&self, id: &str, resources: LinuxContainerResources) -> Result<()> {
         let container = self.container(id)?;
         if container.phase() == Some(Phase::Exited) {
@@ -326,8 +332,8 @@ impl Runtime {
         Ok(())
     }
 
-    /// What an exec in this container has to run.
-    pub fn exec_wish(
+    /// Builds the shim request for running a command in a container.
+    pub fn exec_request(
         &self,
         id: &str,
         command: &[String],
@@ -341,19 +347,20 @@ impl Runtime {
         }
         let document: serde_json::Value = files::read_json(&container.directory.join("config.json"))?;
         let process = spec::exec_process(&document, command, tty)?;
-        let wish = Exec { id: container.id.clone(), process, tty, stdin, kill_on_disconnect };
-        Ok((self.sandbox(&container.sandbox)?, wish))
+        let params = Exec { id: container.id.clone(), process, tty, stdin, kill_on_disconnect };
+        Ok((self.sandbox(&container.sandbox)?, params))
     }
 
-    /// Runs a command to its end and returns its output and exit code. It is killed when the time is over.
+    /// Runs a command to completion and returns its stdout, stderr and exit code. Kills it after `timeout`
+    /// seconds, if positive.
     pub async fn exec_sync(
         &self,
         id: &str,
         command: &[String],
         timeout: i64,
     ) -> Result<(Vec<u8>, Vec<u8>, i32)> {
-        let (sandbox, wish) = self.exec_wish(id, command, false, false, true)?;
-        let mut stream = sandbox.shim.open(&Request::Exec(Box::new(wish))).await?;
+        let (sandbox, params) = self.exec_request(id, command, false, false, true)?;
+        let mut stream = sandbox.shim.open(&Request::Exec(Box::new(params))).await?;
         let collect = async {
             let (mut stdout, mut stderr) = (Vec::new(), Vec::new());
             loop {
@@ -367,7 +374,7 @@ impl Runtime {
                         return Ok((stdout, stderr, code));
                     }
                     Some((Kind::Stdin | Kind::StdinEnd | Kind::Resize, _)) => {}
-                    None => return Err(Error::State("the process vanished".into())),
+                    None => return Err(Error::State("the exec stream closed without an exit code".into())),
                 }
             }
         };
@@ -378,7 +385,7 @@ impl Runtime {
     }
 }
 
-/// Lets a container with this label use the files of its pod, and the volumes that are to be relabeled.
+/// Relabels the pod's shared files, and the volumes that request relabeling, for a container with this label.
 fn relabel_mounts(config: &ContainerConfig, sandbox: &Sandbox, label: &Label) -> Result<()> {
     // A pod that uses the host's IPC has no `shm`.
     let of_pod = ["hostname", "resolv.conf", "shm"].map(|name| sandbox.directory.join(name));
@@ -389,11 +396,12 @@ fn relabel_mounts(config: &ContainerConfig, sandbox: &Sandbox, label: &Label) ->
     volumes.try_for_each(|mount| relabel(&spec::mount_source(&mount.host_path)?, &label.to_string()))
 }
 
-/// The volumes that are to belong to the pod's own users. The configuration gets the places where they will be.
-fn owned_volumes(shown: &mut ContainerConfig, directory: &Path) -> Result<Vec<OwnedVolume>> {
+/// Returns the volumes that need idmapped mounts for the pod's user namespace, and points the configuration
+/// at their mount points.
+fn idmapped_volumes(effective: &mut ContainerConfig, directory: &Path) -> Result<Vec<IdmappedVolume>> {
     let mut volumes = Vec::new();
     let mapped = |mount: &&mut Mount| mount.image.is_none() && !mount.uid_mappings.is_empty();
-    for (number, mount) in shown.mounts.iter_mut().filter(mapped).enumerate() {
+    for (number, mount) in effective.mounts.iter_mut().filter(mapped).enumerate() {
         let source = spec::mount_source(&mount.host_path)?;
         let place = directory.join("volumes").join(number.to_string());
         if source.is_dir() {
@@ -403,7 +411,7 @@ fn owned_volumes(shown: &mut ContainerConfig, directory: &Path) -> Result<Vec<Ow
             std::fs::File::create(&place).map_err(Error::file("creating", &place))?;
         }
         mount.host_path = place.to_string_lossy().into_owned();
-        volumes.push(OwnedVolume { source, place });
+        volumes.push(IdmappedVolume { source, place });
     }
     Ok(volumes)
 }
@@ -412,15 +420,15 @@ fn anonymous_volumes(image: &Image, directory: &Path) -> Result<AnonymousVolumes
     let paths: Vec<String> = image.defaults.volumes.keys().cloned().collect();
     if paths.len() > IMAGE_VOLUMES_MAX || paths.iter().any(|path| path.len() > PATH_BYTES_MAX) {
         return Err(Error::Image(format!(
-            "the image has more than {IMAGE_VOLUMES_MAX} volumes, or one with too long a path"
+            "the image has more than {IMAGE_VOLUMES_MAX} volumes, or a volume path that is too long"
         )));
     }
-    // A volume inside another one is copied twice.
+    // Allow twice the image size, because a volume nested in another is copied twice.
     let bytes_max = image.size.saturating_mul(2).max(LAYER_BYTES_ALWAYS);
     Ok(AnonymousVolumes { paths, directory: directory.join(record::ANONYMOUS_VOLUMES), bytes_max })
 }
 
-/// The container object for an id, before or after a restart.
+/// Constructs the in-memory state for a new or recovered container.
 pub fn container_of(
     id: String,
     sandbox: String,
@@ -457,7 +465,7 @@ fn stop_signal(text: &str) -> Result<i32> {
     }
     let upper = text.to_ascii_uppercase();
     let name = if upper.starts_with("SIG") { upper } else { format!("SIG{upper}") };
-    // The numbers are glibc's, as in containerd.
+    // Real-time signals use glibc's numbering, as in containerd.
     for (prefix, base) in [("SIGRTMIN", 34), ("SIGRTMAX", 64)] {
         let offset = name
             .strip_prefix(prefix)
@@ -476,12 +484,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_container_that_has_ended_does_not_run_again_by_late_news() {
+    fn a_stale_state_does_not_revive_an_exited_container() {
         let (config, record) = Default::default();
         let container = container_of("c".into(), "s".into(), config, record, PathBuf::new());
         let state = |phase| State::new("c".into(), phase, 7);
-        let heard = [Phase::Created, Phase::Exited, Phase::Running, Phase::Exited];
-        assert_eq!(heard.map(|phase| container.learn(state(phase))), [true, true, false, false]);
+        let received = [Phase::Created, Phase::Exited, Phase::Running, Phase::Exited];
+        assert_eq!(received.map(|phase| container.apply_state(state(phase))), [true, true, false, false]);
         assert_eq!(container.phase(), Some(Phase::Exited));
     }
 

@@ -1,4 +1,4 @@
-//! Listening to shims, and finding them again after a restart.
+//! Watches shims for state changes, and reconnects to them after a restart.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,22 +14,19 @@ use crate::shim::protocol::{Phase, State, UNKNOWN_EXIT_CODE};
 use crate::sys::{files, mounts};
 
 impl Runtime {
-    /// Reads the records and takes up every sandbox where it is.
+    /// Recovers all sandboxes from their records on disk.
     pub(super) async fn recover(self: &Arc<Self>) -> Result<()> {
         for id in record::children(&self.options.root.join("sandboxes")) {
             if let Err(error) = self.recover_sandbox(&id).await {
-                tracing::error!(
-                    sandbox = id,
-                    error = error.chain(),
-                    "leaving a sandbox alone that cannot be read"
-                );
+                tracing::error!(sandbox = id, error = error.chain(), "skipping unreadable sandbox");
             }
         }
-        // Those that cannot be read, too: their pods may live.
+        // Include unreadable sandboxes, because their pods may still be running.
         let known = record::children(&self.options.root.join("sandboxes")).into_iter().collect();
         self.network.retain(&known)?;
         if let Err(error) = self.network.prepare().await {
-            // Pods on the host's network do without; for others the next attempt says what is wrong.
+            // Not fatal: host-network pods are unaffected, and the next attempt reports the error for other
+            // pods.
             tracing::error!(error = crate::error::chain(&error), "preparing the pod network");
         }
         Ok(())
@@ -38,21 +35,18 @@ impl Runtime {
     async fn recover_sandbox(self: &Arc<Self>, id: &str) -> Result<()> {
         let directory = self.sandbox_dir(id);
         let Some((config, found)) = record::load::<PodSandboxConfig, SandboxRecord>(&directory)? else {
-            // The making was interrupted; nobody was told about it.
+            // Creation was interrupted, so the sandbox ID was never returned to a client.
             let config = PodSandboxConfig::default();
-            let begun = SandboxRecord { cgroup: record::load_cgroup(&directory), ..SandboxRecord::default() };
-            let sandbox = Arc::new(self.sandbox_of(id.to_string(), config, begun));
+            let partial =
+                SandboxRecord { cgroup: record::load_cgroup(&directory), ..SandboxRecord::default() };
+            let sandbox = Arc::new(self.sandbox_of(id.to_string(), config, partial));
             self.tear_down(&sandbox).await?;
             return files::remove_all(&directory);
         };
         let sandbox = Arc::new(self.sandbox_of(id.to_string(), config, found));
         for container in record::children(&directory.join("containers")) {
             if let Err(error) = self.recover_container(&sandbox, container.clone()) {
-                tracing::error!(
-                    container,
-                    error = error.chain(),
-                    "leaving a container alone that cannot be read"
-                );
+                tracing::error!(container, error = error.chain(), "skipping unreadable container");
             }
         }
         self.names.lock().insert(sandbox.name());
@@ -65,7 +59,7 @@ impl Runtime {
         }
         match sandbox.shim.describe().await {
             Ok(description) => {
-                // The shim's word holds, also where a damaged file made a container look ended.
+                // The shim is authoritative, even if a corrupt state file made a container appear exited.
                 for state in description.containers.clone() {
                     if let Ok(container) = self.container(&state.id) {
                         container.state.send_replace(Some(state));
@@ -75,7 +69,7 @@ impl Runtime {
                 sandbox.alive.store(true, Ordering::Release);
                 self.follow(sandbox);
             }
-            Err(_) => self.bury(&sandbox).await,
+            Err(_) => self.handle_shim_exit(&sandbox).await,
         }
         Ok(())
     }
@@ -85,12 +79,13 @@ impl Runtime {
         let state_path = directory.join("state.json");
         let known = record::load::<ContainerConfig, ContainerRecord>(&directory)?;
         let Some((config, record)) = known.filter(|_| state_path.exists()) else {
-            // The shim never made it; nobody was told about it.
+            // The shim never created the container, so its ID was never returned to a client.
             mounts::unmount_below(&directory)?;
             return files::remove_all(&directory);
         };
         let container = container_of(id.clone(), sandbox.id.clone(), config, record, directory);
-        // One that a power cut left empty is of a container that has ended; a shim that lives says otherwise.
+        // If a power failure truncated the state file, treat the container as exited. If the shim is still
+        // running, it reports the correct state later.
         let state = files::read_json(&state_path).unwrap_or_else(|_| State {
             exit_code: UNKNOWN_EXIT_CODE,
             ..State::new(id.clone(), Phase::Exited, 0)
@@ -102,52 +97,53 @@ impl Runtime {
         Ok(())
     }
 
-    /// Listens to a shim until it ends or this runtime does.
+    /// Watches a shim until it exits or the runtime stops.
     pub(super) fn follow(self: &Arc<Self>, sandbox: Arc<Sandbox>) {
         let runtime = self.clone();
         self.tasks.spawn(async move {
             let stopping = runtime.stopping.clone();
             tokio::select! {
                 () = stopping.cancelled() => {}
-                () = runtime.listen(&sandbox) => runtime.bury(&sandbox).await,
+                () = runtime.listen(&sandbox) => runtime.handle_shim_exit(&sandbox).await,
             }
         });
     }
 
-    /// Returns when the shim does not answer any more.
+    /// Applies a shim's state changes until it stops responding.
     async fn listen(&self, sandbox: &Sandbox) {
-        // A shim drops a listener that is too slow, so the end of a connection alone means nothing.
+        // A shim disconnects slow watchers, so reconnect instead of assuming that it has exited.
         while let Ok((description, mut changes)) = sandbox.shim.watch().await {
             for state in description.containers {
-                self.learn_by_id(state);
+                self.apply_state_by_id(state);
             }
             while let Some(state) = changes.next().await {
-                self.learn_by_id(state);
+                self.apply_state_by_id(state);
             }
         }
     }
 
-    fn learn_by_id(&self, state: State) {
-        // Unknown: its making is under way, and its first state is read when that is done.
+    fn apply_state_by_id(&self, state: State) {
+        // An unknown container is still being created, and its initial state is read afterwards.
         if let Ok(container) = self.container(&state.id) {
-            self.learn(&container, state);
+            self.apply_state(&container, state);
         }
     }
 
-    /// Takes in a state and tells subscribers if it is news.
-    pub(super) fn learn(&self, container: &Container, state: State) {
+    /// Applies a container state, and notifies subscribers if it changed.
+    pub(super) fn apply_state(&self, container: &Container, state: State) {
         let kind = match state.phase {
             Phase::Created => ContainerEventType::ContainerCreatedEvent,
             Phase::Running => ContainerEventType::ContainerStartedEvent,
             Phase::Exited => ContainerEventType::ContainerStoppedEvent,
         };
-        if container.learn(state) && kind != ContainerEventType::ContainerCreatedEvent {
+        if container.apply_state(state) && kind != ContainerEventType::ContainerCreatedEvent {
             self.announce(&container.id, &container.sandbox, kind);
         }
     }
 
-    /// The shim is gone. If nobody stopped the sandbox, its containers are lost with it.
-    async fn bury(&self, sandbox: &Arc<Sandbox>) {
+    /// Handles a shim's exit. Unless the sandbox was being stopped, cleans up and marks its containers as
+    /// exited.
+    async fn handle_shim_exit(&self, sandbox: &Arc<Sandbox>) {
         if sandbox.ending.load(Ordering::Acquire) || sandbox.record.lock().stopped {
             return;
         }
@@ -170,7 +166,7 @@ impl Runtime {
                     );
                 }
             }
-            self.learn(&container, state);
+            self.apply_state(&container, state);
         }
         self.announce(&sandbox.id, &sandbox.id, ContainerEventType::ContainerStoppedEvent);
     }

@@ -1,4 +1,4 @@
-//! CRI's ImageService: translation only.
+//! The CRI `ImageService`, a thin adapter over the image store.
 
 use std::sync::Arc;
 
@@ -15,12 +15,13 @@ use crate::error::{Error, Result};
 use crate::image::{self, Reference, progress};
 use crate::spec::user::Account;
 
-/// The service.
+/// The gRPC service implementation.
 pub struct Service {
     pub runtime: Arc<Runtime>,
 }
 
-/// Removes the layers of a pull that failed or was given up. No image names them, so nothing else would.
+/// A drop guard that removes the layers of a failed or canceled pull. No image references them, so they would
+/// otherwise leak.
 struct Sweep(Option<Arc<Runtime>>);
 
 impl Drop for Sweep {
@@ -29,7 +30,7 @@ impl Drop for Sweep {
         let tasks = runtime.tasks.clone();
         tasks.spawn_blocking(move || {
             if let Err(error) = runtime.images.sweep(&runtime.layers_in_use()) {
-                tracing::warn!(error = error.chain(), "the layers of an unfinished pull stay");
+                tracing::warn!(error = error.chain(), "cannot remove the layers of an incomplete pull");
             }
         });
     }
@@ -39,7 +40,7 @@ type Reply<T> = std::result::Result<Response<T>, Status>;
 
 fn name_of(spec: Option<ImageSpec>) -> Result<String> {
     let name = spec.map(|spec| spec.image).unwrap_or_default();
-    if name.is_empty() { Err(Error::Invalid("no image is named".into())) } else { Ok(name) }
+    if name.is_empty() { Err(Error::Invalid("no image specified".into())) } else { Ok(name) }
 }
 
 fn describe(image: image::Image) -> Image {

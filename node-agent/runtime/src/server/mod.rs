@@ -1,14 +1,14 @@
 //! The CRI server.
 //!
-//! | module | what it does |
+//! | module | responsibility |
 //! |---|---|
-//! | [`record`] | what is on disk |
+//! | [`record`] | on-disk state |
 //! | [`sandbox`] | pods: namespaces, network, shim |
-//! | [`container`] | containers: making, starting, stopping, removing |
-//! | [`follow`] | listening to shims; adopting them after a restart |
-//! | [`stats`] | usage of pods and containers |
-//! | [`status`] | what CRI calls all of this |
-//! | [`runtime_service`], [`image_service`] | the two gRPC services, thin |
+//! | [`container`] | container lifecycle |
+//! | [`follow`] | watching shims, and adopting them after a restart |
+//! | [`stats`] | resource usage of pods and containers |
+//! | [`status`] | conversion to CRI status types |
+//! | [`runtime_service`], [`image_service`] | thin gRPC adapters |
 
 mod container;
 mod follow;
@@ -60,7 +60,7 @@ pub struct Server {
     listener: std::os::unix::net::UnixListener,
 }
 
-/// Everything the services share.
+/// The state shared by the gRPC services.
 #[derive(Debug)]
 pub(crate) struct Runtime {
     options: Options,
@@ -75,17 +75,17 @@ pub(crate) struct Runtime {
     template: Template,
     sandboxes: Mutex<BTreeMap<String, Arc<Sandbox>>>,
     containers: Mutex<BTreeMap<String, Arc<Container>>>,
-    /// Names of sandboxes and containers that exist or are being made.
+    /// Names of sandboxes and containers that exist or are being created.
     names: Mutex<BTreeSet<String>>,
     events: broadcast::Sender<ContainerEventResponse>,
     streaming: Streaming,
     tasks: TaskTracker,
-    /// Ends the tasks of this runtime, and nothing else.
+    /// Cancels the runtime's background tasks. Pods are unaffected.
     stopping: CancellationToken,
 }
 
 impl Server {
-    /// Opens the state, adopts the shims of an earlier runtime, imports the image directories, binds the socket.
+    /// Loads the state, adopts running shims, imports image archives and binds the socket.
     #[boxed]
     pub async fn start(options: Options) -> Result<Self> {
         options.validate()?;
@@ -124,7 +124,7 @@ impl Server {
         Ok(Self { failed_imports, runtime, listener })
     }
 
-    /// Serves until told to stop. Pods go on without it.
+    /// Serves CRI until `shutdown` is canceled. Pods keep running afterwards.
     #[boxed]
     pub async fn serve(self, shutdown: CancellationToken) -> Result<()> {
         let Self { runtime, listener, .. } = self;
@@ -142,7 +142,7 @@ impl Server {
         let (served, ()) = tokio::join!(
             async {
                 let served = served.await;
-                // If serving failed, streaming has no more use either.
+                // Stop the streaming server too if the CRI server failed.
                 shutdown.cancel();
                 served
             },
@@ -155,7 +155,7 @@ impl Server {
         served.map_err(|error| Error::State(format!("serving CRI: {}", crate::error::chain(&error))))
     }
 
-    /// Removes every pod, the pod network and the cgroups: what stops a node for good. Images stay.
+    /// Removes all pods, the pod network and the cgroups, to stop a node permanently. Images are kept.
     #[boxed]
     pub async fn purge(self) -> Result<()> {
         let Self { runtime, listener, .. } = self;
@@ -172,24 +172,24 @@ impl Server {
         runtime.cgroups.remove(&runtime.options.cgroup_parent)
     }
 
-    /// The images, for importing without going through CRI.
+    /// Returns the image store, for imports that bypass CRI.
     pub fn images(&self) -> Arc<Store> {
         self.runtime.images.clone()
     }
 
-    /// The image archives that could not be imported at the start.
+    /// Returns the image archives that failed to import at startup.
     pub fn failed_imports(&self) -> Vec<PathBuf> {
         self.failed_imports.clone()
     }
 
-    /// The pod network, for routes to other nodes, which CRI has no call for.
+    /// Returns the pod network, for setting routes to other nodes, which CRI does not support.
     pub fn pod_network(&self) -> Arc<PodNetwork> {
         self.runtime.network.clone()
     }
 }
 
 impl Runtime {
-    /// Returns the archives that failed.
+    /// Imports the archives in the image directories. Returns those that failed.
     async fn import_images(&self) -> Result<Vec<PathBuf>> {
         let (images, directories) = (self.images.clone(), self.options.image_dirs.clone());
         let in_use = self.layers_in_use();
@@ -232,12 +232,12 @@ impl Runtime {
         self.options.root.join("sandboxes").join(id)
     }
 
-    /// Takes a name that no other sandbox or container may have at the same time.
+    /// Reserves a unique sandbox or container name.
     fn reserve_name(self: &Arc<Self>, name: String) -> Result<NameGuard> {
         if self.names.lock().insert(name.clone()) {
             return Ok(NameGuard { runtime: self.clone(), name: Some(name) });
         }
-        Err(Error::State(format!("name {name:?} is reserved: it exists or is being made")))
+        Err(Error::State(format!("name {name:?} is reserved: it exists or is being created")))
     }
 
     fn release_name(&self, name: &str) {
@@ -263,12 +263,12 @@ impl Backend for Runtime {
     }
 
     fn exec(&self, container: &str, command: &[String], tty: bool, stdin: bool) -> Result<(Client, Exec)> {
-        let (sandbox, wish) = self.exec_wish(container, command, tty, stdin, false)?;
-        Ok((sandbox.shim.clone(), wish))
+        let (sandbox, params) = self.exec_request(container, command, tty, stdin, false)?;
+        Ok((sandbox.shim.clone(), params))
     }
 }
 
-/// Gives a reserved name back unless what it names came to be.
+/// Releases a reserved name on drop, unless creation succeeded.
 #[derive(Debug)]
 struct NameGuard {
     runtime: Arc<Runtime>,
@@ -289,7 +289,7 @@ impl Drop for NameGuard {
     }
 }
 
-/// Ids may be shortened as long as they are unique, as crictl does.
+/// Looks up an entry by ID or by unique ID prefix, as crictl expects.
 fn by_id<T: Clone>(all: &BTreeMap<String, T>, id: &str) -> Option<T> {
     if let Some(found) = all.get(id) {
         return Some(found.clone());
@@ -301,7 +301,7 @@ fn by_id<T: Clone>(all: &BTreeMap<String, T>, id: &str) -> Option<T> {
     matches.next().filter(|_| matches.next().is_none()).map(|(_, found)| found.clone())
 }
 
-/// A fresh id: 64 hexadecimal digits, as other runtimes have.
+/// Generates an ID of 64 hexadecimal digits, like other runtimes.
 fn new_id() -> String {
     format!("{}{}", uuid::Uuid::new_v4().simple(), uuid::Uuid::new_v4().simple())
 }

@@ -1,16 +1,16 @@
-//! What is kept on disk about sandboxes and containers, so that a restarted runtime knows them.
+//! The on-disk state of sandboxes and containers, from which a restarted runtime recovers.
 //!
 //! ```text
 //! <root>/sandboxes/<id>/record.json       written last: the sandbox exists
-//!                      /config.pb         the PodSandboxConfig as it came
-//!                      /shim.json         what its shim was started with
+//!                      /config.pb         the original PodSandboxConfig
+//!                      /shim.json         the shim's configuration
 //!                      /hostname, /resolv.conf, /shm/
 //!                      /containers/<id>/record.json, config.pb      as above, for a container
 //!                                      /config.json                 the OCI specification
 //!                                      /state.json                  written by the shim at every change
-//!                                      /resources.pb                limits that were changed while it ran
+//!                                      /resources.pb                updated resource limits
 //!                                      /upper, /work, /rootfs       its overlay
-//!                                      /images/<number of the mount>  images that it has as volumes
+//!                                      /images/<mount index>        image volumes
 //!                                      /anonymous/<number>          the `VOLUME`s of its image
 //! ```
 
@@ -27,49 +27,49 @@ use crate::error::{Error, Result};
 use crate::spec::user::User;
 use crate::sys::files;
 
-/// Directory of a container with the `VOLUME`s of its image.
+/// The container subdirectory that holds its image's `VOLUME`s.
 pub const ANONYMOUS_VOLUMES: &str = "anonymous";
 
-/// A sandbox on disk.
+/// The persistent state of a sandbox.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct SandboxRecord {
-    /// Nanoseconds since 1970.
+    /// The creation time, in nanoseconds since the Unix epoch.
     pub created_ns: i64,
-    /// Addresses of the pod.
+    /// The pod's IP addresses.
     pub addresses: Vec<IpAddr>,
-    /// It was stopped: nothing of it is left in the kernel.
+    /// Whether the sandbox was stopped and its kernel resources released.
     pub stopped: bool,
-    /// Its cgroup, which its containers' are below.
+    /// The pod cgroup, which is the parent of the container cgroups.
     pub cgroup: String,
-    /// Handler that was asked for.
+    /// The requested runtime handler.
     pub handler: String,
-    /// SELinux level of its containers that ask for a label without one. No other pod has it.
+    /// The default SELinux level for the pod's containers. Unique on the node.
     #[serde(default)]
     pub selinux_level: String,
 }
 
-/// A container on disk.
+/// The persistent state of a container.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct ContainerRecord {
-    /// Nanoseconds since 1970.
+    /// The creation time, in nanoseconds since the Unix epoch.
     pub created_ns: i64,
-    /// Id of its image.
+    /// The image ID.
     pub image_id: String,
-    /// Name of its image with a digest, if it has one.
+    /// The image's digest reference, if it has one.
     pub image_ref: String,
-    /// Layers that must not be removed as long as it exists.
+    /// The layers that must be retained while the container exists.
     pub layers: Vec<String>,
     /// Log file, if any.
     pub log_path: Option<PathBuf>,
-    /// Who it runs as.
+    /// The user that the container runs as.
     pub user: User,
-    /// Its cgroup.
+    /// The container's cgroup.
     pub cgroup: String,
-    /// Number of the signal that asks it to end.
+    /// The number of the stop signal.
     pub stop_signal: i32,
 }
 
-/// Writes configuration and record, the record last.
+/// Writes the configuration, and then the record.
 pub fn save(directory: &Path, config: &impl Message, record: &impl Serialize) -> Result<()> {
     files::write_atomic(&directory.join("config.pb"), &config.encode_to_vec())?;
     update(directory, record)
@@ -80,28 +80,30 @@ pub fn update(directory: &Path, record: &impl Serialize) -> Result<()> {
     files::write_json(&directory.join("record.json"), record)
 }
 
-/// Notes a sandbox's cgroup before that is created, so that it is removed even if the record is never written.
+/// Records a sandbox's cgroup before creating it, so that it is cleaned up even if the record is never
+/// written.
 pub fn save_cgroup(directory: &Path, group: &str) -> Result<()> {
     files::write_atomic(&directory.join("cgroup"), group.as_bytes())
 }
 
-/// Reads it; empty if the making of the sandbox did not get so far.
+/// Reads the cgroup saved by [`save_cgroup`]. Empty if sandbox creation stopped before that.
 pub fn load_cgroup(directory: &Path) -> String {
     fs::read_to_string(directory.join("cgroup")).unwrap_or_default()
 }
 
-/// Writes the limits that a container got while it ran.
+/// Saves a container's updated resource limits.
 pub fn save_resources(directory: &Path, resources: &LinuxContainerResources) -> Result<()> {
     files::write_atomic(&directory.join("resources.pb"), &resources.encode_to_vec())
 }
 
-/// Reads them; `None` if they were never changed.
+/// Reads a container's updated resource limits, or `None` if they were never updated.
 pub fn load_resources(directory: &Path) -> Option<LinuxContainerResources> {
     LinuxContainerResources::decode(fs::read(directory.join("resources.pb")).ok()?.as_slice()).ok()
 }
 
-/// Reads both; `None` when the record was never completed, or was cut short by a power cut (after which nothing of what
-/// it describes is left).
+/// Reads a configuration and its record. Returns `None` if the record was never written, or was truncated by
+/// a power failure. Losing a record that way is harmless, because the kernel state that it describes is gone
+/// too.
 pub fn load<C: Message + Default, R: DeserializeOwned>(directory: &Path) -> Result<Option<(C, R)>> {
     let record_path = directory.join("record.json");
     let path = directory.join("config.pb");
@@ -114,13 +116,13 @@ pub fn load<C: Message + Default, R: DeserializeOwned>(directory: &Path) -> Resu
     match (serde_json::from_slice(&record), C::decode(config.as_slice())) {
         (Ok(record), Ok(config)) => Ok(Some((config, record))),
         _ => {
-            tracing::warn!(path = %directory.display(), "forgetting a record that was cut short");
+            tracing::warn!(path = %directory.display(), "discarding a truncated record");
             Ok(None)
         }
     }
 }
 
-/// Names of the sub-directories of a directory; none if it does not exist.
+/// Returns the names of a directory's subdirectories. Empty if it does not exist.
 pub fn children(directory: &Path) -> Vec<String> {
     files::subdirectories(directory).filter_map(|path| Some(path.file_name()?.to_str()?.into())).collect()
 }

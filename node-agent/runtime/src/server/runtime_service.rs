@@ -1,4 +1,4 @@
-//! CRI's RuntimeService: translation only.
+//! The CRI `RuntimeService`, a thin adapter over the runtime.
 
 use std::collections::HashMap;
 use std::pin::Pin;
@@ -35,10 +35,10 @@ use crate::error::{Error, Result};
 use crate::shim::protocol::Request as ShimRequest;
 use crate::streaming::Session;
 
-/// What we call ourselves to clients.
+/// The runtime name reported to clients.
 const NAME: &str = "kontiki";
 
-/// The service.
+/// The gRPC service implementation.
 pub struct Service {
     pub runtime: Arc<Runtime>,
 }
@@ -70,10 +70,11 @@ impl RuntimeService for Service {
     async fn run_pod_sandbox(&self, request: Request<RunPodSandboxRequest>) -> Reply<RunPodSandboxResponse> {
         let request = request.into_inner();
         let config = required(request.config, "sandbox configuration")?;
-        // A caller that gives up must not leave half a pod: the making goes on, and is undone if it fails.
+        // A canceled request must not leave a partial pod, so creation runs to completion or is rolled back.
         let runtime = self.runtime.clone();
-        let made = finish(async move { runtime.run_sandbox(config, request.runtime_handler).await }).await?;
-        ok(RunPodSandboxResponse { pod_sandbox_id: made })
+        let created =
+            finish(async move { runtime.run_sandbox(config, request.runtime_handler).await }).await?;
+        ok(RunPodSandboxResponse { pod_sandbox_id: created })
     }
 
     async fn stop_pod_sandbox(
@@ -141,8 +142,8 @@ impl RuntimeService for Service {
         let request = request.into_inner();
         let config = required(request.config, "container configuration")?;
         let (runtime, sandbox) = (self.runtime.clone(), request.pod_sandbox_id);
-        let made = finish(async move { runtime.create_container(&sandbox, config).await }).await?;
-        ok(CreateContainerResponse { container_id: made })
+        let created = finish(async move { runtime.create_container(&sandbox, config).await }).await?;
+        ok(CreateContainerResponse { container_id: created })
     }
 
     async fn start_container(
@@ -232,7 +233,7 @@ impl RuntimeService for Service {
     async fn exec(&self, request: Request<ExecRequest>) -> Reply<ExecResponse> {
         let request = request.into_inner();
         let container = self.runtime.container(&request.container_id)?;
-        // Known now rather than when the client comes.
+        // Fail now if the container is not running, instead of when the client connects.
         container.pid()?;
         let session = Session::Exec {
             container: container.id.clone(),
@@ -343,7 +344,7 @@ impl RuntimeService for Service {
             .split(',')
             .map(str::trim)
             .filter(|text| !text.is_empty())
-            .map(|text| text.parse::<IpNet>().map_err(|_| Error::Invalid(format!("{text:?} is no CIDR"))))
+            .map(|text| text.parse::<IpNet>().map_err(|_| Error::Invalid(format!("{text:?} is not a CIDR"))))
             .collect::<Result<Vec<_>>>()?;
         if !cidrs.is_empty() {
             self.runtime.network.set_pod_cidrs(cidrs).await.map_err(Error::Network)?;
@@ -366,7 +367,7 @@ impl RuntimeService for Service {
             let options = serde_json::to_string(&self.runtime.options).map_err(Error::parse("options"))?;
             info.insert("config".to_string(), options);
         }
-        // Kernels without them have no such file.
+        // The file exists only if the kernel supports user namespaces.
         let user_namespaces = std::path::Path::new("/proc/self/ns/user").exists();
         let features = RuntimeHandlerFeatures { recursive_read_only_mounts: true, user_namespaces };
         ok(StatusResponse {
@@ -419,7 +420,7 @@ impl RuntimeService for Service {
     }
 }
 
-/// Runs to the end even if the caller gives up waiting.
+/// Runs `work` to completion even if the request is canceled.
 async fn finish<T: Send + 'static>(work: impl Future<Output = Result<T>> + Send + 'static) -> Result<T> {
     tokio::spawn(work).await.map_err(|_| Error::State("a task panicked".into()))?
 }

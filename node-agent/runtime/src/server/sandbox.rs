@@ -1,4 +1,4 @@
-//! Pods: their namespaces, network and shim.
+//! Pod sandboxes: namespaces, network and shim.
 
 use std::fs;
 use std::net::IpAddr;
@@ -26,13 +26,13 @@ use crate::spec;
 use crate::sys::namespaces::{Ids, Pins, Plan, Users};
 use crate::sys::{files, mounts};
 
-/// How often a condition that the kernel does not announce is looked at again.
+/// Polling interval for conditions that have no kernel notification.
 const POLL: Duration = Duration::from_millis(10);
 
-/// Tries to remove the cgroup of a shim that is just ending: two seconds' worth.
+/// Attempts to remove the cgroup of an exiting shim, two seconds in total.
 const SHIM_CGROUP_TRIES: u32 = 200;
 
-/// A pod.
+/// A pod sandbox.
 #[derive(Debug)]
 pub struct Sandbox {
     pub id: String,
@@ -41,11 +41,11 @@ pub struct Sandbox {
     pub shim: Client,
     pub pins: Pins,
     pub directory: PathBuf,
-    /// The shim answers.
+    /// Whether the shim is responding.
     pub alive: AtomicBool,
-    /// Its shim is being told to end, so the end is no accident.
+    /// Whether the shim is being shut down, so its exit is expected.
     pub ending: AtomicBool,
-    /// First process of the shared process namespace, and the shim's own id, once they are known.
+    /// The shim's description, including its PID and that of the pause process, once known.
     pub description: Mutex<Option<Description>>,
     /// Held while the pod is being stopped or removed.
     pub changing: tokio::sync::Mutex<()>,
@@ -61,29 +61,29 @@ impl Sandbox {
         spec::mode(self.options().network) == NamespaceMode::Node
     }
 
-    /// Its users, if they are not the host's.
+    /// Returns the pod's user namespace, or `None` if it uses the host's.
     pub fn users(&self) -> Result<Option<Users>> {
         let ids = own_users(&self.options())?;
         Ok(ids.map(|ids| Users { namespace: self.pins.users(), ids }))
     }
 
-    /// Whether it can have containers.
+    /// Whether containers can be created in the sandbox.
     pub fn is_ready(&self) -> bool {
         self.alive.load(Ordering::Acquire) && !self.record.lock().stopped
     }
 
-    /// What makes it unique.
+    /// Returns the unique name, built from the pod's name, namespace, UID and attempt.
     pub fn name(&self) -> String {
         sandbox_name(&self.config)
     }
 
-    /// What it contributes to a container's specification.
-    pub fn surroundings(
+    /// Returns the pod-level and node-level inputs to a container's OCI spec.
+    pub fn sandbox_context(
         &self,
         runtime: &Runtime,
         options: &NamespaceOption,
         cgroup: String,
-    ) -> Result<spec::Surroundings> {
+    ) -> Result<spec::SandboxContext> {
         let own_network = !self.on_host_network();
         let own_ipc = spec::mode(self.options().ipc) != NamespaceMode::Node;
         let mode = spec::mode(options.pid);
@@ -92,7 +92,7 @@ impl Sandbox {
             NamespaceMode::Pod => Some(self.pause_pid()?),
             NamespaceMode::Target => Some(runtime.container(&options.target_id)?.pid()?),
         };
-        Ok(spec::Surroundings {
+        Ok(spec::SandboxContext {
             network: own_network.then(|| self.pins.network()),
             uts: own_network.then(|| self.pins.uts()),
             ipc: own_ipc.then(|| self.pins.ipc()),
@@ -112,7 +112,7 @@ impl Sandbox {
         })
     }
 
-    /// The process that holds the pod's shared PID namespace.
+    /// Returns the PID of the pause process, which holds the pod's shared PID namespace.
     pub fn pause_pid(&self) -> Result<i32> {
         let pid = self.description.lock().as_ref().and_then(|description| description.pause_pid);
         pid.ok_or_else(|| Error::Invalid("the pod does not share its process namespace".into()))
@@ -124,7 +124,7 @@ fn namespace_options(config: &PodSandboxConfig) -> NamespaceOption {
     security.and_then(|security| security.namespace_options.clone()).unwrap_or_default()
 }
 
-/// The ids that a pod's own users have on the host; none if it has the host's users.
+/// Returns the host ID range of a pod's user namespace, or `None` if it uses the host's.
 fn own_users(options: &NamespaceOption) -> Result<Option<Ids>> {
     let Some(users) =
         options.userns_options.as_ref().filter(|users| spec::mode(users.mode) != NamespaceMode::Node)
@@ -143,7 +143,8 @@ fn own_users(options: &NamespaceOption) -> Result<Option<Ids>> {
             Ok(Some(Ids { first, length }))
         }
         _ => {
-            let why = "the users and groups of a pod must be one range of the host's ids, the same for both, that begins with its root";
+            let why = "a pod's UID and GID mappings must be one identical range that maps container ID 0 to a \
+             non-root host ID";
             Err(Error::Invalid(why.into()))
         }
     }
@@ -154,10 +155,12 @@ fn sandbox_name(config: &PodSandboxConfig) -> String {
     format!("{}_{}_{}_{}", metadata.name, metadata.namespace, metadata.uid, metadata.attempt)
 }
 
-/// RuntimeClass handlers that are aliases of this runtime. Handlers that promise stronger isolation, such as `runsc`, must stay refused.
+/// RuntimeClass handlers that are aliases of this runtime. Handlers that promise stronger isolation, such as
+/// `runsc`, must be rejected.
 pub const HANDLERS: [&str; 4] = ["", "runc", "crun", crate::cdi::NVIDIA_HANDLER];
 
-/// The pod's hostname. As in containerd, it is the node's on the host network or if the pod has none.
+/// Returns the pod's hostname. As in containerd, uses the node's hostname if the pod is on the host network
+/// or sets no hostname.
 fn hostname(config: &PodSandboxConfig) -> String {
     let on_host = spec::mode(namespace_options(config).network) == NamespaceMode::Node;
     if on_host || config.hostname.is_empty() {
@@ -167,7 +170,7 @@ fn hostname(config: &PodSandboxConfig) -> String {
 }
 
 impl Runtime {
-    /// Makes a pod and returns its id. What was begun is undone if it fails.
+    /// Creates a sandbox and returns its ID. Cleans up on failure.
     pub async fn run_sandbox(self: &Arc<Self>, config: PodSandboxConfig, handler: String) -> Result<String> {
         let metadata = config.metadata.clone().unwrap_or_default();
         if metadata.name.is_empty() || metadata.uid.is_empty() {
@@ -194,7 +197,7 @@ impl Runtime {
         let sandbox = Arc::new(self.sandbox_of(id.clone(), config, record));
         if let Err(error) = self.set_up(&sandbox).await {
             if let Err(leftover) = self.tear_down(&sandbox).await {
-                tracing::error!(sandbox = id, error = leftover.chain(), "undoing a failed sandbox");
+                tracing::error!(sandbox = id, error = leftover.chain(), "cleaning up a failed sandbox");
             }
             files::remove_all(&sandbox.directory)?;
             return Err(error);
@@ -213,7 +216,7 @@ impl Runtime {
         selinux::free_level(uuid::Uuid::new_v4().as_fields().0, &taken)
     }
 
-    /// The sandbox object for an id, before or after a restart.
+    /// Constructs the in-memory state for a new or recovered sandbox.
     pub(super) fn sandbox_of(&self, id: String, config: PodSandboxConfig, record: SandboxRecord) -> Sandbox {
         Sandbox {
             shim: Client::new(&id, &self.shim_socket(&id)),
@@ -273,10 +276,10 @@ impl Runtime {
                 return Ok(());
             }
             if rustix::process::test_kill_process(shim).is_err() || Instant::now() > deadline {
-                let said = fs::read_to_string(sandbox.directory.join(ERRORS_FILE)).unwrap_or_default();
+                let output_text = fs::read_to_string(sandbox.directory.join(ERRORS_FILE)).unwrap_or_default();
                 return Err(Error::ShimGone {
                     sandbox: sandbox.id.clone(),
-                    reason: format!("did not start: {said}"),
+                    reason: format!("did not start: {output_text}"),
                 });
             }
             tokio::time::sleep(POLL).await;
@@ -295,7 +298,8 @@ impl Runtime {
         format!("{}/shims/{id}", self.options.cgroup_parent)
     }
 
-    /// Stops a pod: its containers are killed, network and shim go away. Records stay until it is removed.
+    /// Stops a sandbox: kills its containers, and removes its network and shim. Its records remain until it
+    /// is removed.
     pub async fn stop_sandbox(self: &Arc<Self>, id: &str) -> Result<()> {
         let Ok(sandbox) = self.sandbox(id) else { return Ok(()) };
         let _changing = sandbox.changing.lock().await;
@@ -311,7 +315,8 @@ impl Runtime {
             record.stopped = true;
             record.clone()
         };
-        // A full disk must not keep a pod from being removed. After a restart the missing shim says the same as the record.
+        // Only log the error, because a full disk must not prevent pod removal. Even without the record, a
+        // restarted runtime can tell from the missing shim that the sandbox is stopped.
         if let Err(error) = record::update(&sandbox.directory, &record) {
             tracing::warn!(sandbox = sandbox.id, error = error.chain(), "recording a stopped sandbox");
         }
@@ -319,7 +324,7 @@ impl Runtime {
         Ok(())
     }
 
-    /// Takes everything of a pod out of the kernel. Repeatable.
+    /// Releases all kernel resources of a sandbox. Idempotent.
     pub(super) async fn tear_down(&self, sandbox: &Arc<Sandbox>) -> Result<()> {
         sandbox.ending.store(true, Ordering::Release);
         if let Ok(description) = sandbox.shim.describe().await {
@@ -341,9 +346,9 @@ impl Runtime {
         blocking(move || {
             mounts::unmount_below(&gone.directory)?;
             gone.pins.remove()?;
-            // The agent may have put something of its own there.
+            // The agent may still be using the cgroup.
             if let Err(error) = cgroups.remove(&group) {
-                tracing::debug!(group, error = error.chain(), "leaving the pod's cgroup");
+                tracing::debug!(group, error = error.chain(), "cannot remove the pod's cgroup");
             }
             cgroups.remove_empty_parents(&group, &top);
             Ok(())
@@ -351,7 +356,7 @@ impl Runtime {
         .await
     }
 
-    /// A shim that was killed leaves containers without a parent. They cannot be watched any more, so they end.
+    /// Kills the containers orphaned by a dead shim, because they can no longer be monitored.
     pub(super) async fn clean_after_dead_shim(&self, sandbox: &Sandbox) -> Result<()> {
         let group = sandbox.record.lock().cgroup.clone();
         let containers = record::children(&sandbox.directory.join("containers"));
@@ -379,10 +384,10 @@ impl Runtime {
             }
             tokio::time::sleep(POLL).await;
         }
-        tracing::warn!(group, "the shim of a stopped sandbox does not end");
+        tracing::warn!(group, "the shim of a stopped sandbox did not exit");
     }
 
-    /// Removes a pod and its containers. That it is not there is success.
+    /// Removes a sandbox and its containers. Succeeds if it does not exist.
     pub async fn remove_sandbox(self: &Arc<Self>, id: &str) -> Result<()> {
         let Ok(sandbox) = self.sandbox(id) else { return Ok(()) };
         self.stop_sandbox(&sandbox.id).await?;
@@ -398,12 +403,12 @@ impl Runtime {
     }
 }
 
-/// Everything of a pod that needs neither network nor shim.
+/// Performs the sandbox setup that needs neither the network nor the shim.
 fn prepare(sandbox: &Sandbox, cgroups: &crate::sys::cgroup::Layout, command: &[String]) -> Result<()> {
     let (directory, config) = (&sandbox.directory, &sandbox.config);
     files::create_private_dir(directory)?;
     let users = sandbox.users()?.map(|users| users.ids);
-    // The pod's root.
+    // The host UID of the pod's root user.
     let root = users.map_or(0, |ids| ids.first);
     write_etc_files(directory, config, root)?;
     let group = sandbox.record.lock().cgroup.clone();
@@ -436,7 +441,7 @@ fn prepare(sandbox: &Sandbox, cgroups: &crate::sys::cgroup::Layout, command: &[S
 fn write_etc_files(directory: &Path, config: &PodSandboxConfig, owner: u32) -> Result<()> {
     let resolv_conf = match &config.dns_config {
         Some(dns) => resolv_conf(dns),
-        // Without a wish the pod resolves as the host does.
+        // Without a DNS configuration, the pod uses the host's resolver settings.
         None => fs::read_to_string("/etc/resolv.conf").unwrap_or_default(),
     };
     for (name, text) in [("hostname", format!("{}\n", hostname(config))), ("resolv.conf", resolv_conf)] {
@@ -445,7 +450,7 @@ fn write_etc_files(directory: &Path, config: &PodSandboxConfig, owner: u32) -> R
         let readable = std::os::unix::fs::PermissionsExt::from_mode(0o644);
         fs::set_permissions(&path, readable).map_err(Error::file("opening", &path))?;
         let owner = Some(owner);
-        std::os::unix::fs::chown(&path, owner, owner).map_err(Error::file("giving away", path))?;
+        std::os::unix::fs::chown(&path, owner, owner).map_err(Error::file("changing the owner of", path))?;
     }
     Ok(())
 }
@@ -465,11 +470,11 @@ fn resolv_conf(dns: &DnsConfig) -> String {
 }
 
 pub(super) fn port_mappings(config: &PodSandboxConfig) -> Result<Vec<PortMapping>> {
-    let wished = config.port_mappings.iter().filter(|mapping| mapping.host_port > 0);
-    wished
+    let requested = config.port_mappings.iter().filter(|mapping| mapping.host_port > 0);
+    requested
         .map(|mapping| {
             let port = |number: i32| {
-                u16::try_from(number).map_err(|_| Error::Invalid(format!("{number} is no port")))
+                u16::try_from(number).map_err(|_| Error::Invalid(format!("{number} is not a valid port")))
             };
             let protocol = match Protocol::try_from(mapping.protocol).unwrap_or(Protocol::Tcp) {
                 Protocol::Tcp => "tcp",
@@ -479,7 +484,8 @@ pub(super) fn port_mappings(config: &PodSandboxConfig) -> Result<Vec<PortMapping
             let host_ip = match mapping.host_ip.as_str() {
                 "" => None,
                 text => Some(
-                    text.parse::<IpAddr>().map_err(|_| Error::Invalid(format!("{text:?} is no address")))?,
+                    text.parse::<IpAddr>()
+                        .map_err(|_| Error::Invalid(format!("{text:?} is not an IP address")))?,
                 ),
             };
             Ok(PortMapping {
@@ -499,7 +505,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn own_users_are_one_range_and_exclude_the_hosts_namespaces() {
+    fn user_namespaces_need_one_id_range_and_no_host_namespaces() {
         let ids = |host_id, container_id| IdMapping { host_id, container_id, length: 65_536 };
         let options = |uids: IdMapping, gids: IdMapping, pid: NamespaceMode| NamespaceOption {
             pid: pid.into(),
@@ -521,7 +527,7 @@ mod tests {
     }
 
     #[test]
-    fn resolv_conf_has_what_the_pod_asked_for() {
+    fn resolv_conf_matches_the_pod_dns_config() {
         let dns = DnsConfig {
             servers: vec!["10.96.0.10".into()],
             searches: vec!["default.svc.cluster.local".into(), "svc.cluster.local".into()],

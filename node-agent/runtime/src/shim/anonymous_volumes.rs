@@ -1,7 +1,8 @@
-//! The `VOLUME`s of an image. As with containerd, each is a directory of the node that begins as a copy of what the image has there, stays writable
-//! under a read-only root, and ends with its container.
+//! Anonymous volumes for an image's `VOLUME` entries. As in containerd, each is a host directory that is
+//! initialized from the image, stays writable under a read-only root, and is deleted with its container.
 //!
-//! The image comes from a stranger. Nothing runs in it yet, so a path that was resolved once has no links, and keeps none.
+//! The image is untrusted, so its symlinks are resolved first. No process runs in the container yet, so a
+//! resolved path cannot be swapped for a symlink afterward.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, Metadata};
@@ -18,12 +19,13 @@ use crate::limits::{LAYER_DEPTH_MAX, PATH_BYTES_MAX, SYMLINKS_MAX};
 use crate::lsm::relabel::relabel;
 use crate::sys::files;
 
-/// The extended attribute with the capabilities of a program.
+/// The extended attribute that stores file capabilities.
 const CAPABILITIES: &str = "security.capability";
 
-/// Makes the volumes from the mounted root file system, and adds them to the container's specification.
+/// Creates the volumes from the mounted root file system, and adds them to the container's OCI spec.
 ///
-/// A volume at or below another mount is left out: it would hide the pod's own data, or a part of `/proc`, `/sys` or `/dev`.
+/// A volume at or below another mount is skipped, because it would hide the pod's data or part of `/proc`,
+/// `/sys` or `/dev`.
 pub fn add(volumes: &AnonymousVolumes, root: &Path, label: Option<&str>, document: &mut Value) -> Result<()> {
     let Some(mounts) = document["mounts"].as_array_mut().filter(|_| !volumes.paths.is_empty()) else {
         return Ok(());
@@ -41,14 +43,14 @@ pub fn add(volumes: &AnonymousVolumes, root: &Path, label: Option<&str>, documen
         let (source, place) = (root.join(&path), volumes.directory.join(number.to_string()));
         files::create_private_dir(&volumes.directory)?;
         copier.linked.clear();
-        let made = if source.exists() {
+        let created = if source.exists() {
             copier.copy(&source, &place, 0)
         } else {
-            // It belongs to the container's root, who need not be the host's.
+            // Use the owner of the root directory, because the container's root user may not be the host's.
             fs::create_dir(&place).and_then(|()| set_attributes(&place, &fs::metadata(root)?))
         };
         let destination = Path::new("/").join(path);
-        made.map_err(Error::file("copying the image's volume", &destination))?;
+        created.map_err(Error::file("copying the image's volume", &destination))?;
         label.map_or(Ok(()), |label| relabel(&place, label))?;
         let (destination, place) = (destination.to_string_lossy(), place.to_string_lossy());
         let options = ["rbind", "rprivate", "rw"];
@@ -60,7 +62,8 @@ pub fn add(volumes: &AnonymousVolumes, root: &Path, label: Option<&str>, documen
     Ok(())
 }
 
-/// Where a path leads for a process with this root, relative to the root. It need not exist.
+/// Resolves symlinks in `path` as if chrooted to `root`, and returns the result relative to `root`. The path
+/// need not exist.
 pub fn resolve(root: &Path, path: &str) -> Result<PathBuf> {
     let (mut resolved, mut rest, mut links) = (PathBuf::new(), PathBuf::from(path), 0);
     loop {
@@ -79,7 +82,7 @@ pub fn resolve(root: &Path, path: &str) -> Result<PathBuf> {
             },
         }
         if links > SYMLINKS_MAX || next.as_os_str().len() > PATH_BYTES_MAX {
-            return Err(Error::Image("a mount path is too long, or leads through too many links".into()));
+            return Err(Error::Image("a mount path is too long, or contains too many links".into()));
         }
         rest = next;
     }
@@ -87,16 +90,16 @@ pub fn resolve(root: &Path, path: &str) -> Result<PathBuf> {
 
 struct Copier {
     bytes_left: u64,
-    /// Copies of the files that have several names, by device and inode.
+    /// The first copy of each hard-linked file, by source device and inode.
     linked: BTreeMap<(u64, u64), PathBuf>,
 }
 
 impl Copier {
-    /// Copies directories, files and links, and follows none. Devices and pipes are left out.
+    /// Copies a tree without following symlinks. Devices and FIFOs are skipped.
     fn copy(&mut self, from: &Path, to: &Path, depth: usize) -> io::Result<()> {
         let found = fs::symlink_metadata(from)?;
         let inode = (found.dev(), found.ino());
-        // A header is the least that an entry takes in a layer.
+        // Every entry counts as at least 512 bytes, the size of its tar header.
         let first_name = self.linked.get(&inode).cloned();
         let bytes = if found.is_file() && first_name.is_none() { found.len().max(512) } else { 512 };
         let left = self.bytes_left.checked_sub(bytes).filter(|_| depth <= LAYER_DEPTH_MAX);
@@ -132,7 +135,7 @@ impl Copier {
 fn set_attributes(path: &Path, like: &Metadata) -> io::Result<()> {
     std::os::unix::fs::lchown(path, Some(like.uid()), Some(like.gid()))?;
     if !like.is_symlink() {
-        // After the owner: changing that clears set-user-id bits.
+        // Set the mode after the owner, because chown clears the setuid bit.
         fs::set_permissions(path, fs::Permissions::from_mode(like.mode() & 0o7777))?;
     }
     let time = Timespec { tv_sec: like.mtime(), tv_nsec: 0 };
@@ -144,7 +147,8 @@ fn set_attributes(path: &Path, like: &Metadata) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    /// The destinations and sources of the mounts that an image with these volumes gets, beside `/dev` and `/var/run/own`.
+    /// Returns the destination and source of each mount for an image with these volumes, given existing
+    /// mounts at `/dev` and `/var/run/own`.
     fn mounts(directory: &Path, paths: &[&str], bytes_max: u64) -> Result<Vec<(String, PathBuf)>> {
         let root = directory.join("root");
         for path in ["data/below", "dev", "run/own", "var"] {

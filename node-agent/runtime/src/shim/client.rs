@@ -1,4 +1,4 @@
-//! The runtime's side of a shim's control socket.
+//! The client for a shim's control socket.
 
 use std::path::{Path, PathBuf};
 
@@ -9,8 +9,8 @@ use crate::error::{Error, Result};
 use crate::limits::SHIM_REQUEST_TIMEOUT;
 use crate::sys::sockets;
 
-/// One sandbox's shim, by its socket. Every call is a connection of its own; dropping the future ends it, but what
-/// the shim was asked to do may still happen.
+/// A client for one sandbox's shim. Each call uses its own connection. Dropping a future closes the
+/// connection, but the shim may still execute the request.
 #[derive(Clone, Debug)]
 pub struct Client {
     sandbox: String,
@@ -18,7 +18,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// A client for the shim of a sandbox.
+    /// Creates a client without connecting.
     pub fn new(sandbox: &str, socket: &Path) -> Self {
         Self { sandbox: sandbox.into(), socket: socket.into() }
     }
@@ -27,7 +27,7 @@ impl Client {
         Error::ShimGone { sandbox: self.sandbox.clone(), reason: reason.to_string() }
     }
 
-    async fn ask(&self, request: &Request) -> Result<(UnixStream, Reply)> {
+    async fn call(&self, request: &Request) -> Result<(UnixStream, Reply)> {
         let exchange = async {
             let stream = sockets::connect(&self.socket)?;
             let mut stream = UnixStream::from_std(stream)?;
@@ -35,48 +35,48 @@ impl Client {
             let reply = receive::<Reply>(&mut stream).await?;
             Ok::<_, std::io::Error>((stream, reply))
         };
-        let answer = tokio::time::timeout(SHIM_REQUEST_TIMEOUT, exchange).await;
-        match answer.map_err(|_| self.gone("no answer"))?.map_err(|error| self.gone(error))? {
+        let response = tokio::time::timeout(SHIM_REQUEST_TIMEOUT, exchange).await;
+        match response.map_err(|_| self.gone("request timed out"))?.map_err(|error| self.gone(error))? {
             (_, Reply::Failed(text)) => Err(Error::Shim(text)),
-            answer => Ok(answer),
+            response => Ok(response),
         }
     }
 
-    /// Has the shim do something.
+    /// Sends a request and waits for it to complete.
     pub async fn command(&self, request: &Request) -> Result<()> {
-        self.ask(request).await.map(|_| ())
+        self.call(request).await.map(|_| ())
     }
 
-    /// Opens a stream: after [`Request::Exec`], [`Request::Attach`] or [`Request::PortForward`].
+    /// Opens a stream with [`Request::Exec`], [`Request::Attach`] or [`Request::PortForward`].
     pub async fn open(&self, request: &Request) -> Result<UnixStream> {
-        self.ask(request).await.map(|(stream, _)| stream)
+        self.call(request).await.map(|(stream, _)| stream)
     }
 
-    /// What the shim knows.
+    /// Returns the current state of the shim and its containers.
     pub async fn describe(&self) -> Result<Description> {
-        match self.ask(&Request::Describe).await? {
+        match self.call(&Request::Describe).await? {
             (_, Reply::Description(description)) => Ok(description),
-            (_, other) => Err(self.gone(format!("unexpected answer {other:?}"))),
+            (_, other) => Err(self.gone(format!("unexpected reply {other:?}"))),
         }
     }
 
-    /// What the shim knows, and then every change.
+    /// Returns the current state and a stream of subsequent changes.
     pub async fn watch(&self) -> Result<(Description, Changes)> {
-        match self.ask(&Request::Watch).await? {
+        match self.call(&Request::Watch).await? {
             (stream, Reply::Description(description)) => Ok((description, Changes { stream })),
-            (_, other) => Err(self.gone(format!("unexpected answer {other:?}"))),
+            (_, other) => Err(self.gone(format!("unexpected reply {other:?}"))),
         }
     }
 }
 
-/// Changes of a shim's containers.
+/// A stream of container state changes from a shim.
 #[derive(Debug)]
 pub struct Changes {
     stream: UnixStream,
 }
 
 impl Changes {
-    /// The next change; `None` when the shim ended or dropped us. Not cancel-safe.
+    /// Returns the next change, or `None` if the shim exited or disconnected. Not cancel-safe.
     pub async fn next(&mut self) -> Option<State> {
         match receive::<Reply>(&mut self.stream).await {
             Ok(Reply::Changed(state)) => Some(state),

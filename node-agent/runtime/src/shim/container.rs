@@ -1,4 +1,4 @@
-//! One container, from the making to the removing.
+//! The lifecycle of a container within the shim.
 
 use std::cell::{Cell, RefCell};
 use std::fs;
@@ -16,8 +16,8 @@ use nix::errno::Errno;
 use nix::libc;
 use tokio::sync::{Notify, mpsc, oneshot};
 
-use super::answer::Answer;
-use super::first::{First, Plan};
+use super::answer::StartOutcome;
+use super::first::{InitExecutor, Plan};
 use super::io::Stream;
 use super::log::{Log, Source};
 use super::protocol::{Create, Frame, Kind, Phase, State, UNKNOWN_EXIT_CODE};
@@ -30,67 +30,67 @@ use crate::limits::{ATTACH_QUEUE_FRAMES_MAX, EXEC_START_TIMEOUT, KILL_TIMEOUT, O
 use crate::seccomp::Filter;
 use crate::sys::{files, mounts, now_ns};
 
-/// Bytes read from a pipe at once: its usual capacity.
+/// The read buffer size, which matches the default pipe capacity.
 const READ_BYTES: usize = 64 << 10;
 
-/// A container of this shim.
+/// A container managed by this shim.
 pub struct Container {
-    /// How it was made.
-    pub wish: Create,
-    /// Which system calls its processes may make.
+    /// The request that created the container.
+    pub params: Create,
+    /// The seccomp filter for the container's processes.
     pub filter: Option<Filter>,
-    /// The process that the library made was told to go on, and becomes the program itself.
+    /// Whether libcontainer's init process has been started and will execute the command itself.
     is_becoming_program: Cell<bool>,
-    /// Its program's process is not the one that the library made.
+    /// Whether the command runs in a child of libcontainer's init process.
     has_successor: bool,
-    /// Its program runs, or will not.
-    begun: Notify,
+    /// Notified when the command has started or failed to start.
+    started: Notify,
     state: RefCell<State>,
-    /// Its first process.
+    /// A pidfd for the init process.
     process: RefCell<Rc<OwnedFd>>,
-    /// Its input: a pipe, or its terminal.
+    /// The container's stdin: a pipe or the terminal.
     stdin: RefCell<Option<Rc<Stream>>>,
     log: RefCell<Option<Log>>,
     clients: RefCell<Vec<mpsc::Sender<Frame>>>,
     outputs: Cell<usize>,
     drained: Notify,
-    ended: Notify,
+    exited: Notify,
 }
 
-/// An error of the container library, with its causes.
+/// Converts a libcontainer error, including its causes.
 pub fn library(error: LibcontainerError) -> Error {
     Error::Shim(chain(&error))
 }
 
 impl Container {
-    /// What is known of it.
+    /// Returns the container's current state.
     pub fn state(&self) -> State {
         self.state.borrow().clone()
     }
 
-    /// Its first process: still that one when its number belongs to another.
+    /// Returns a pidfd for the init process, which is safe against PID reuse.
     pub fn process(&self) -> Rc<OwnedFd> {
         self.process.borrow().clone()
     }
 
-    /// Its input.
+    /// Returns the container's stdin, if it is open.
     pub fn stdin(&self) -> Option<Rc<Stream>> {
         self.stdin.borrow().clone()
     }
 
-    /// Ends its input.
+    /// Closes the container's stdin, unless it is a terminal.
     pub fn close_stdin(&self) {
-        if !self.wish.tty {
+        if !self.params.tty {
             self.stdin.borrow_mut().take();
         }
     }
 
-    /// Opens its log anew.
+    /// Reopens the container's log file.
     pub fn reopen_log(&self) -> Result<()> {
         self.log.borrow_mut().as_mut().map_or(Ok(()), Log::reopen)
     }
 
-    /// What it prints from now on, until it ends.
+    /// Subscribes to the container's output from now until it exits.
     pub fn attach(&self) -> mpsc::Receiver<Frame> {
         let (sender, receiver) = mpsc::channel(ATTACH_QUEUE_FRAMES_MAX);
         if self.outputs.get() > 0 {
@@ -99,14 +99,14 @@ impl Container {
         receiver
     }
 
-    /// Waits until it has ended.
+    /// Waits until the container has exited.
     pub async fn wait(&self) {
         loop {
-            let ended = self.ended.notified();
+            let exited = self.exited.notified();
             if self.state.borrow().phase == Phase::Exited {
                 return;
             }
-            ended.await;
+            exited.await;
         }
     }
 
@@ -116,10 +116,10 @@ impl Container {
             change(&mut state);
             state.clone()
         };
-        if let Err(error) = files::write_json(&self.wish.bundle.join("state.json"), &state) {
+        if let Err(error) = files::write_json(&self.params.bundle.join("state.json"), &state) {
             tracing::warn!(error = error.chain(), "recording the state of a container");
         }
-        // Nobody may be watching.
+        // There may be no watchers.
         let _ = shim.changes.send(state);
     }
 
@@ -146,7 +146,7 @@ impl Container {
         }
     }
 
-    /// A client that does not keep up is dropped: the container must never wait for it.
+    /// Sends output to attached clients. A slow client is dropped, so that it never blocks the container.
     fn publish(&self, source: Source, bytes: &[u8]) {
         let mut clients = self.clients.borrow_mut();
         if clients.is_empty() {
@@ -181,77 +181,78 @@ fn timestamp() -> String {
 }
 
 impl Shim {
-    fn builder(&self, id: &str, first: First) -> Result<ContainerBuilder> {
+    fn builder(&self, id: &str, first: InitExecutor) -> Result<ContainerBuilder> {
         ContainerBuilder::new(id.to_string(), SyscallType::default())
             .with_executor(first)
             .with_root_path(&self.config.library_root)
             .map_err(library)
     }
 
-    /// Makes a container. What was begun is undone if it fails.
-    pub(super) fn create(self: &Rc<Self>, wish: Create) -> Result<()> {
-        if self.containers.borrow().contains_key(&wish.id) {
-            return Err(Error::State(format!("container {} exists", wish.id)));
+    /// Creates a container. Cleans up on failure.
+    pub(super) fn create(self: &Rc<Self>, params: Create) -> Result<()> {
+        if self.containers.borrow().contains_key(&params.id) {
+            return Err(Error::State(format!("container {} exists", params.id)));
         }
-        let (id, bundle, cgroup) = (wish.id.clone(), wish.bundle.clone(), wish.cgroup.clone());
+        let (id, bundle, cgroup) = (params.id.clone(), params.bundle.clone(), params.cgroup.clone());
         let log_offset = fs::metadata(&self.config.log).map_or(0, |log| log.len());
-        let made = self
-            .create_mounted(wish)
+        let created = self
+            .create_mounted(params)
             .map_err(|error| mount_error::explain(error, &self.config.log, log_offset));
-        if made.is_err() {
+        if created.is_err() {
             mounts::unmount_below(&bundle)?;
             if let Err(error) = self.cgroups.remove(&cgroup) {
                 tracing::warn!(
                     cgroup,
                     error = error.chain(),
-                    "the cgroup of a container that was not made stays"
+                    "cannot remove the cgroup after a failed container creation"
                 );
             }
         }
-        match made {
+        match created {
             Err(Error::Shim(why)) => mount_error::record_start_error(id, &bundle, &why),
-            made => made,
+            created => created,
         }
     }
 
-    fn create_mounted(self: &Rc<Self>, wish: Create) -> Result<()> {
+    fn create_mounted(self: &Rc<Self>, params: Create) -> Result<()> {
         let users = self.config.users.as_ref();
-        wish.overlay.mount_in_place(users)?;
-        refuse_linked_devices(&wish.overlay.target)?;
-        wish.images.iter().try_for_each(|image| image.mount_in_place(users))?;
+        params.overlay.mount_in_place(users)?;
+        refuse_linked_devices(&params.overlay.target)?;
+        params.images.iter().try_for_each(|image| image.mount_in_place(users))?;
         if let Some(users) = users {
-            wish.volumes.iter().try_for_each(|volume| volume.mount(users))?;
+            params.volumes.iter().try_for_each(|volume| volume.mount(users))?;
         }
-        let log = wish.log.clone().map(Log::open).transpose()?;
-        let stdio = Stdio::prepare(wish.tty, wish.stdin, wish.bundle.join("console.sock"))?;
-        let plan = self.plan(&wish)?;
-        let (filter, Plan { first, mut document, answer, has_successor }) = (plan.filter(), plan);
-        let answer = Stream::new(answer)?;
-        procfs::check_mounts(&wish.overlay.target, &document)?;
-        let guard = RootGuard::add(&wish.overlay.target, &mut document)?;
-        let bundle = wish.bundle.join("library");
+        let log = params.log.clone().map(Log::open).transpose()?;
+        let stdio = Stdio::prepare(params.tty, params.stdin, params.bundle.join("console.sock"))?;
+        let plan = self.plan(&params)?;
+        let (filter, Plan { first, mut document, outcome, has_successor }) = (plan.filter(), plan);
+        let outcome = Stream::new(outcome)?;
+        procfs::check_mounts(&params.overlay.target, &document)?;
+        let guard = RootGuard::add(&params.overlay.target, &mut document)?;
+        let bundle = params.bundle.join("library");
         files::create_private_dir(&bundle)?;
         files::write_json(&bundle.join("config.json"), &document)?;
-        self.cgroups.create_with_devices(&wish.cgroup, &document["linux"]["resources"]["devices"])?;
+        self.cgroups.create_with_devices(&params.cgroup, &document["linux"]["resources"]["devices"])?;
         if users.is_some() {
-            // Were it made below, it would belong to the container's root, who could change its own limits.
-            self.cgroups.create(&wish.cgroup)?;
+            // Create the cgroup before switching IDs. Otherwise the container's root would own it and could
+            // change its own limits.
+            self.cgroups.create(&params.cgroup)?;
         }
-        // The library makes mount points, devices and links.
+        // The mount points, devices and symlinks that libcontainer creates must belong to the pod's root.
         let owner = users.map(|users| Owner::become_root_of(users.ids)).transpose()?;
-        make_directory(&wish.overlay.target, &wish.working_directory);
-        make_link_targets(&wish.overlay.target, &document);
-        let (library, ends) = stdio.build(self.builder(&wish.id, first)?, |builder| {
+        make_directory(&params.overlay.target, &params.working_directory);
+        make_link_targets(&params.overlay.target, &document);
+        let (library, ends) = stdio.build(self.builder(&params.id, first)?, |builder| {
             builder.as_init(&bundle).with_systemd(false).with_detach(true).build()
         })?;
         drop((owner, guard));
-        // The container has copies of its own.
-        wish.volumes.iter().try_for_each(|volume| mounts::unmount(&volume.place))?;
+        // The container's mount namespace has its own copies of these mounts.
+        params.volumes.iter().try_for_each(|volume| mounts::unmount(&volume.place))?;
         let pid =
-            library.pid().ok_or_else(|| Error::Shim("the container has no first process".into()))?.as_raw();
-        let process = self.hold(pid).ok_or_else(|| Error::Shim("the first process is gone".into()))?;
-        adjust_oom_score(pid, wish.oom_score_adj);
-        let state = State::new(wish.id.clone(), Phase::Created, pid);
+            library.pid().ok_or_else(|| Error::Shim("the container has no init process".into()))?.as_raw();
+        let process = self.hold(pid).ok_or_else(|| Error::Shim("the init process has exited".into()))?;
+        adjust_oom_score(pid, params.oom_score_adj);
+        let state = State::new(params.id.clone(), Phase::Created, pid);
         let container = Rc::new(Container {
             state: RefCell::new(state),
             process: RefCell::new(Rc::new(process)),
@@ -260,34 +261,34 @@ impl Shim {
             clients: RefCell::default(),
             outputs: Cell::new(ends.outputs.len()),
             drained: Notify::new(),
-            ended: Notify::new(),
-            begun: Notify::new(),
+            exited: Notify::new(),
+            started: Notify::new(),
             filter,
             is_becoming_program: Cell::new(false),
             has_successor,
-            wish,
+            params,
         });
         for (source, stream) in ends.outputs {
             tokio::task::spawn_local(container.clone().pump(source, stream));
         }
-        tokio::task::spawn_local(self.clone().follow(container.clone(), answer, self.exit_of(pid)));
+        tokio::task::spawn_local(self.clone().follow(container.clone(), outcome, self.exit_of(pid)));
         container.change(self, |_| {});
-        self.containers.borrow_mut().insert(container.wish.id.clone(), container);
+        self.containers.borrow_mut().insert(container.params.id.clone(), container);
         Ok(())
     }
 
-    fn plan(&self, wish: &Create) -> Result<Plan> {
-        let mut document = files::read_json(&wish.bundle.join("config.json"))?;
-        let (root, label) = (&wish.overlay.target, wish.overlay.label.as_deref());
-        anonymous_volumes::add(&wish.anonymous_volumes, root, label, &mut document)?;
+    fn plan(&self, params: &Create) -> Result<Plan> {
+        let mut document = files::read_json(&params.bundle.join("config.json"))?;
+        let (root, label) = (&params.overlay.target, params.overlay.label.as_deref());
+        anonymous_volumes::add(&params.anonymous_volumes, root, label, &mut document)?;
         Plan::of(document, self.config.users.as_ref(), |namespace| {
             let pod = self.pause_pid.map(|pid| PathBuf::from(format!("/proc/{pid}/ns/pid")));
             if pod.as_deref() == Some(namespace) {
                 return Ok(self.config.procfs.clone());
             }
-            let target = wish.bundle.join("proc");
+            let target = params.bundle.join("proc");
             let pid = namespace.iter().nth(2).unwrap_or_default().to_string_lossy();
-            // The container that is to be looked at may have ended, and its number may be that of any process.
+            // The target container may have exited, and its PID may have been reused.
             let runs = |other: &Rc<Container>| {
                 let state = other.state();
                 state.phase == Phase::Running && state.pid.to_string() == pid && self.is_child(state.pid)
@@ -300,31 +301,32 @@ impl Shim {
         })
     }
 
-    /// The program runs as this process.
+    /// Marks the container as running with this PID.
     fn begin(&self, container: &Container, pid: i32) {
         container.change(self, |state| {
             state.pid = pid;
             state.phase = Phase::Running;
             state.started_ns = now_ns();
         });
-        container.begun.notify_one();
+        container.started.notify_one();
     }
 
-    /// Waits for the end of the program. Answers the exit code, and why the program never ran if that is so.
+    /// Waits for the container's command to exit. Returns the exit code and, if it never started, the start
+    /// error.
     async fn run(
         &self,
         container: &Container,
-        answer: Stream,
+        outcome: Stream,
         exit: oneshot::Receiver<i32>,
     ) -> (i32, Option<String>) {
-        let answer = Answer::receive(answer).await;
-        if answer == Answer::Nothing && container.is_becoming_program.get() {
+        let outcome = StartOutcome::receive(outcome).await;
+        if outcome == StartOutcome::Closed && container.is_becoming_program.get() {
             self.begin(container, container.state().pid);
         }
         let exit_code = exit.await.unwrap_or(UNKNOWN_EXIT_CODE);
-        match answer {
-            // It has become our child with the end of the library's process.
-            Answer::Successor(pid) if self.is_child(pid) => {
+        match outcome {
+            // The process was reparented to the shim when libcontainer's init process exited.
+            StartOutcome::Successor(pid) if self.is_child(pid) => {
                 if let Some(process) = self.hold(pid) {
                     container.process.replace(Rc::new(process));
                 }
@@ -332,91 +334,95 @@ impl Shim {
                 self.begin(container, pid);
                 (exit.await.unwrap_or(UNKNOWN_EXIT_CODE), None)
             }
-            Answer::Successor(_) | Answer::Nothing => (exit_code, None),
-            Answer::Failed(why) => (exit_code, Some(format!("unable to start container process: {why}"))),
+            StartOutcome::Successor(_) | StartOutcome::Closed => (exit_code, None),
+            StartOutcome::Failed(why) => {
+                (exit_code, Some(format!("unable to start container process: {why}")))
+            }
         }
     }
 
-    /// Waits for the end of the first process, then for its last output, then says so.
-    async fn follow(self: Rc<Self>, container: Rc<Container>, answer: Stream, exit: oneshot::Receiver<i32>) {
-        let (exit_code, start_error) = self.run(&container, answer, exit).await;
+    /// Waits for the init process to exit, drains its output, and records the exit.
+    async fn follow(self: Rc<Self>, container: Rc<Container>, outcome: Stream, exit: oneshot::Receiver<i32>) {
+        let (exit_code, start_error) = self.run(&container, outcome, exit).await;
         let finished_ns = now_ns();
-        let oom_killed = exit_code != 0 && self.cgroups.was_oom_killed(&container.wish.cgroup);
-        // With a process namespace of its own nothing is left; in a shared one something may be.
-        self.cgroups.kill(&container.wish.cgroup);
-        if let Err(error) = self.cgroups.lift_quota(&container.wish.cgroup) {
-            tracing::warn!(%error, "a container that ended keeps its CPU quota");
+        let oom_killed = exit_code != 0 && self.cgroups.was_oom_killed(&container.params.cgroup);
+        // In a shared PID namespace, other processes can outlive the init process.
+        self.cgroups.kill(&container.params.cgroup);
+        if let Err(error) = self.cgroups.lift_quota(&container.params.cgroup) {
+            tracing::warn!(%error, "cannot remove the CPU quota of an exited container");
         }
         if container.outputs.get() > 0 {
-            // Whoever still holds a pipe is no longer this container.
+            // Any process that still holds a pipe after the timeout is outside this container.
             let _ = tokio::time::timeout(OUTPUT_DRAIN_TIMEOUT, container.drained.notified()).await;
         }
         container.stdin.borrow_mut().take();
         container.clients.borrow_mut().clear();
         container.change(&self, |state| {
             state.phase = Phase::Exited;
-            // A program that could not be run has begun and ended.
+            // If the command never ran, its start time is its finish time.
             state.started_ns = if state.started_ns == 0 { finished_ns } else { state.started_ns };
             state.finished_ns = finished_ns;
             state.exit_code = exit_code;
             state.oom_killed = oom_killed;
             state.start_error = start_error;
         });
-        container.begun.notify_one();
-        container.ended.notify_waiters();
+        container.started.notify_one();
+        container.exited.notify_waiters();
     }
 
-    /// Runs the program of a container. If there is none to run, the container has ended when the error is answered.
+    /// Starts a container. If its command cannot be executed, the container has exited by the time the error
+    /// is returned.
     pub(super) async fn start(&self, id: &str) -> Result<()> {
         let container = self.container(id)?;
         if container.state().phase != Phase::Created {
-            return Err(Error::State(format!("container {id} was started before")));
+            return Err(Error::State(format!("container {id} was already started")));
         }
         let mut library_container = Library::load(self.config.library_root.join(id)).map_err(library)?;
         let _starting = self.begin_start();
         library_container.start().map_err(library)?;
         container.is_becoming_program.set(!container.has_successor);
-        // It has told the container to begin. Everybody who gets at the file could connect to it.
+        // The start signal has been sent. Remove the socket, because any process with access to the file
+        // could connect.
         files::remove_all(&self.config.library_root.join(id).join("notify.sock"))?;
-        let begun = tokio::time::timeout(EXEC_START_TIMEOUT, container.begun.notified()).await;
-        begun.map_err(|_| Error::Timeout(format!("container {id} does not begin")))?;
+        let started = tokio::time::timeout(EXEC_START_TIMEOUT, container.started.notified()).await;
+        started.map_err(|_| Error::Timeout(format!("timed out starting container {id}")))?;
         container.state().start_error.map_or(Ok(()), |why| Err(Error::Shim(why)))
     }
 
-    /// Sends a signal to the first process.
+    /// Sends a signal to a container's init process.
     pub(super) fn kill(&self, id: &str, signal: i32) -> Result<()> {
         let container = self.container(id)?;
         container.signal(signal)?;
         if signal == nix::sys::signal::Signal::SIGKILL as i32 {
-            self.cgroups.thaw(&container.wish.cgroup);
+            self.cgroups.thaw(&container.params.cgroup);
         }
         Ok(())
     }
 
-    /// Kills a container and removes what is left of it in the kernel. That it is unknown is success.
+    /// Kills a container and releases its kernel resources. Succeeds if it does not exist.
     pub(super) async fn delete(&self, id: &str) -> Result<()> {
         let Ok(container) = self.container(id) else { return Ok(()) };
         container.signal(nix::sys::signal::Signal::SIGKILL as i32)?;
-        self.cgroups.thaw(&container.wish.cgroup);
+        self.cgroups.thaw(&container.params.cgroup);
         tokio::time::timeout(KILL_TIMEOUT, container.wait())
             .await
-            .map_err(|_| Error::Timeout(format!("container {id} does not die")))?;
+            .map_err(|_| Error::Timeout(format!("container {id} did not exit after SIGKILL")))?;
         let state = self.config.library_root.join(id);
         if state.exists() {
             let mut library_container = Library::load(state.clone()).map_err(library)?;
             if let Err(error) = library_container.delete(true) {
-                tracing::warn!(id, error = chain(&error), "the library left something behind");
+                tracing::warn!(id, error = chain(&error), "libcontainer could not delete the container");
                 files::remove_all(&state)?;
             }
         }
-        remove_cgroup(self, &container.wish.cgroup).await?;
-        mounts::unmount_below(&container.wish.bundle)?;
+        remove_cgroup(self, &container.params.cgroup).await?;
+        mounts::unmount_below(&container.params.bundle)?;
         self.containers.borrow_mut().remove(id);
         Ok(())
     }
 }
 
-/// Processes that were just killed keep their cgroup busy for a moment.
+/// Removes a cgroup with retries, because recently killed processes keep it busy briefly.
 async fn remove_cgroup(shim: &Shim, group: &str) -> Result<()> {
     const TRIES: u32 = 50;
     for _ in 0..TRIES {
@@ -429,34 +435,35 @@ async fn remove_cgroup(shim: &Shim, group: &str) -> Result<()> {
     shim.cgroups.remove(group)
 }
 
-/// Sets a process's score for the out-of-memory killer. A host may refuse to lower it below our own; then our own is
-/// as low as it gets, and that is no error.
-pub fn adjust_oom_score(pid: i32, wish: i32) {
+/// Sets a process's `oom_score_adj`. If the host does not allow a value below the current process's score,
+/// falls back to that score.
+pub fn adjust_oom_score(pid: i32, params: i32) {
     let path = format!("/proc/{pid}/oom_score_adj");
-    let wish = wish.clamp(-1000, 1000);
-    if fs::write(&path, wish.to_string()).is_ok() {
+    let params = params.clamp(-1000, 1000);
+    if fs::write(&path, params.to_string()).is_ok() {
         return;
     }
     let own =
         fs::read_to_string("/proc/self/oom_score_adj").ok().and_then(|text| text.trim().parse::<i32>().ok());
-    if let Err(error) = fs::write(&path, wish.max(own.unwrap_or(0)).to_string()) {
-        tracing::warn!(pid, %error, "leaving the OOM score as it is");
+    if let Err(error) = fs::write(&path, params.max(own.unwrap_or(0)).to_string()) {
+        tracing::warn!(pid, %error, "cannot set the OOM score");
     }
 }
 
-/// The container library makes links in `/dev`, and deletes one there, by names that are the host's. Were `/dev` itself a link of the image, that would
-/// happen wherever on the host it leads.
+/// Rejects an image whose `/dev` is not a directory. libcontainer creates and deletes links there using host
+/// paths, so a symlink would redirect those changes to the host.
 fn refuse_linked_devices(root: &Path) -> Result<()> {
     let path = root.join("dev");
     match fs::symlink_metadata(&path) {
         Ok(found) if found.is_dir() => Ok(()),
-        Ok(_) => Err(Error::Image("/dev of the image is no directory".into())),
+        Ok(_) => Err(Error::Image("/dev in the image is not a directory".into())),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
-        Err(error) => Err(Error::file("looking at", path)(error)),
+        Err(error) => Err(Error::file("inspecting", path)(error)),
     }
 }
 
-/// Creates the mount points behind dangling links of the image, which the library cannot. If this fails, the mount reports the error.
+/// Creates the targets of mount points that are dangling symlinks in the image, which libcontainer cannot do.
+/// If this fails, the mount reports the error.
 fn make_link_targets(root: &Path, document: &serde_json::Value) {
     use rustix::fs::{Mode, OFlags, ResolveFlags};
     for mount in document["mounts"].as_array().into_iter().flatten().filter(|mount| mount["type"] == "bind") {
@@ -476,7 +483,8 @@ fn make_link_targets(root: &Path, document: &serde_json::Value) {
     }
 }
 
-/// The working directory must exist; images may name one that does not. Links in the image cannot lead out of it.
+/// Creates a directory inside `root`, such as a missing working directory. Symlinks in the image cannot
+/// escape the root.
 pub fn make_directory(root: &Path, directory: &str) {
     use rustix::fs::{Mode, OFlags, ResolveFlags};
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
@@ -487,7 +495,7 @@ pub fn make_directory(root: &Path, directory: &str) {
         Path::new(directory).components().filter(|part| matches!(part, std::path::Component::Normal(_)))
     {
         let Ok(parent) = rustix::fs::openat2(&root, &walked, flags, Mode::empty(), resolve) else { return };
-        // It usually exists; if it cannot be made, starting the program says why.
+        // The directory usually exists. Any other failure is reported when the container starts.
         let _ = rustix::fs::mkdirat(&parent, part.as_os_str(), Mode::from_raw_mode(0o755));
         walked.push(part);
     }

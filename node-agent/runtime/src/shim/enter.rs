@@ -1,18 +1,20 @@
 //! Exec into a container.
 //!
-//! How a further process comes into a container: an exec, a probe, a hook.
+//! Starts an additional process in a container, for an exec, a probe or a hook.
 //!
-//! Whoever is in the container can look at every process there: at its root, its open files, its environment, and with `CAP_SYS_PTRACE` at its
-//! memory. So nothing of the host may be left in a process when it becomes visible. A process cannot enter a process namespace; only its
-//! children are in it. That is used here:
+//! Processes in a container can inspect each other's root directory, open files and environment, and with
+//! `CAP_SYS_PTRACE` their memory. A process must therefore hold no host resources when it becomes visible
+//! there. Joining a PID namespace affects only the caller's children, so a helper can prepare while staying
+//! invisible:
 //!
 //! ```text
-//! shim ──starts──▶ helper: empty environment, no files but the streams  ──▶ joins the cgroup and all namespaces
-//!                  (never visible inside)                                   gives up groups, ids, capabilities
-//!                                    └──starts──▶ the program: visible from its first moment, and already no more than the container
+//! shim ──starts──▶ helper: empty environment, only the standard streams ──▶ joins the cgroup and all namespaces
+//!                  (never visible inside)                                   drops groups, IDs, capabilities
+//!                                    └──starts──▶ the command: visible, with only the container's privileges
 //! ```
 //!
-//! The helper tells the shim the number of the program's process, or why there is none, and ends; the program is then the shim's child.
+//! The helper reports the command's PID or an error to the shim, and exits. The command is then reparented to
+//! the shim.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -26,35 +28,35 @@ use serde::{Deserialize, Serialize};
 use super::container::adjust_oom_score;
 use super::io::pipe;
 use super::process::{Process, own};
-use super::users::Entrance;
+use super::users::UserNamespaceHandle;
 use crate::error::{Error, Result};
 use crate::seccomp::Filter;
 use crate::sys::cgroup::Layout;
 use crate::sys::namespaces::Users;
 use crate::sys::{self, files, sockets};
 
-/// What the helper is told, in a file that only root can read.
+/// The helper's parameters, passed in a file that only root can read.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Entry {
     /// The container's cgroup.
     pub cgroup: String,
-    /// Where to send the terminal, if there is one.
+    /// The socket to which the terminal is sent, if one is requested.
     pub terminal: Option<PathBuf>,
-    /// What to run, as whom: the process of an OCI specification.
+    /// The command and user, as the `process` section of an OCI spec.
     pub process: serde_json::Value,
-    /// Which system calls it may make; all if there is none.
+    /// The seccomp filter, or `None` for unconfined.
     pub filter: Option<Filter>,
-    /// The users of the pod, if they are not the host's.
+    /// The pod's user namespace, if it has one.
     #[serde(default)]
     pub users: Option<Users>,
     /// The container's OOM score adjustment. Older shims do not send it.
     pub oom_score_adj: Option<i32>,
 }
 
-/// Longest message of the helper: a number, or a reason.
+/// Maximum size of the helper's message, which is a PID or an error.
 const MESSAGE_BYTES_MAX: u64 = 16 << 10;
 
-/// A helper that was started.
+/// A running exec helper process.
 pub struct Helper {
     pid: i32,
     message: File,
@@ -62,7 +64,8 @@ pub struct Helper {
 }
 
 impl Helper {
-    /// Starts one. `command` becomes a shim; `container` is the first process of the container, and `document` a fresh path, readable by root only.
+    /// Starts a helper. `command` is the shim command, `container` is a pidfd for the container's init
+    /// process, and `document` is an unused path that only root can read.
     pub fn start(
         command: &[String],
         container: BorrowedFd<'_>,
@@ -73,12 +76,13 @@ impl Helper {
         let mut command = sys::helper(command, "enter")?;
         files::write_json(&document, entry)?;
         let (read, write) = pipe()?;
-        // A number could be that of another process by the time it is looked at.
-        let container = container.try_clone_to_owned().map_err(Error::system("passing a process on"))?;
-        // The helper alone inherits them: this process has one thread, and starts nothing else meanwhile.
+        // Pass a pidfd, because a PID could be reused before the helper uses it.
+        let container = container.try_clone_to_owned().map_err(Error::system("duplicating a pidfd"))?;
+        // Only the helper inherits these descriptors, because the shim is single-threaded and spawns nothing
+        // else in between.
         for descriptor in [&write, &container] {
             rustix::io::fcntl_setfd(descriptor, rustix::io::FdFlags::empty())
-                .map_err(Error::system("passing a descriptor on"))?;
+                .map_err(Error::system("making a descriptor inheritable"))?;
         }
         let [stdin, stdout, stderr] = streams.map_or_else(
             || [Stdio::null(), Stdio::null(), Stdio::null()],
@@ -94,7 +98,7 @@ impl Helper {
             .map_err(Error::system("starting a process for a container"));
         drop((write, container));
         let helper = Self {
-            // Its end is collected with that of all children.
+            // The shim reaps the helper along with its other children.
             pid: started.as_ref().map_or(0, |child| child.id().cast_signed()),
             message: File::from(read),
             document,
@@ -102,19 +106,22 @@ impl Helper {
         started.map(|_| helper)
     }
 
-    /// The helper's own process, whose end to wait for.
+    /// Returns the helper's PID, for waiting on its exit.
     pub fn pid(&self) -> i32 {
         self.pid
     }
 
-    /// The process of the program, once the helper has ended. The program could reach the pipe for a moment, so look whose process that is.
+    /// Returns the command's PID after the helper has exited. The command briefly had access to the pipe, so
+    /// the caller must verify the PID.
     pub fn outcome(mut self) -> Result<i32> {
         let mut text = String::new();
         let read = (&mut self.message).take(MESSAGE_BYTES_MAX).read_to_string(&mut text);
-        read.map_err(Error::system("listening to a helper"))?;
+        read.map_err(Error::system("reading from the exec helper"))?;
         match text.strip_prefix("pid ").map(str::parse) {
             Some(Ok(pid)) => Ok(pid),
-            _ if text.is_empty() => Err(Error::Shim("the container ended before its process began".into())),
+            _ if text.is_empty() => {
+                Err(Error::Shim("the container exited before the process started".into()))
+            }
             _ => Err(Error::Shim(text)),
         }
     }
@@ -123,50 +130,51 @@ impl Helper {
 impl Drop for Helper {
     fn drop(&mut self) {
         if let Err(error) = files::remove_all(&self.document) {
-            tracing::warn!(error = error.chain(), "a process document stays behind");
+            tracing::warn!(error = error.chain(), "cannot remove the exec process file");
         }
     }
 }
 
-/// The helper: everything between its start and its end.
-pub fn main(document: &str, answer: &str, container: &str) -> Result<()> {
-    let (mut answer, container) = (take_descriptor(answer)?, take_descriptor(container)?);
+/// The entry point of the exec helper.
+pub fn main(document: &str, reply_pipe: &str, container: &str) -> Result<()> {
+    let (mut reply_pipe, container) = (take_descriptor(reply_pipe)?, take_descriptor(container)?);
     let text = match enter(Path::new(document), container) {
         Ok(pid) => format!("pid {pid}"),
         Err(error) => error.chain().to_string(),
     };
-    answer.write_all(text.as_bytes()).map_err(Error::system("answering the shim"))
+    reply_pipe.write_all(text.as_bytes()).map_err(Error::system("replying to the shim"))
 }
 
 #[expect(unsafe_code, reason = "the descriptor was passed to this process for this purpose")]
 fn take_descriptor(number: &str) -> Result<File> {
-    let number = number.parse().map_err(|_| Error::Invalid("that is no descriptor".into()))?;
-    // SAFETY: the shim left exactly this descriptor open for us, and nobody else here uses it.
+    let number = number.parse().map_err(|_| Error::Invalid("invalid file descriptor".into()))?;
+    // SAFETY: the shim passed this open descriptor to the helper, and nothing else in this process uses it.
     let descriptor = unsafe { OwnedFd::from_raw_fd(number) };
     rustix::io::fcntl_setfd(&descriptor, rustix::io::FdFlags::CLOEXEC)
-        .map_err(Error::system("keeping a descriptor"))?;
+        .map_err(Error::system("setting close-on-exec"))?;
     Ok(File::from(descriptor))
 }
 
 fn enter(document: &Path, container: File) -> Result<u32> {
     let entry: Entry = files::read_json(document)?;
     if let Some(score) = entry.oom_score_adj {
-        // Before the program starts, or its first children would inherit the shim's protection from the OOM killer.
+        // Set the score before the command starts, or its first children would inherit the shim's OOM
+        // protection.
         adjust_oom_score(std::process::id().cast_signed(), score);
     }
     let process: Process = serde_json::from_value(entry.process).map_err(Error::parse("process document"))?;
     process.transition()?.map_or(Ok(()), |transition| transition.request())?;
-    // The host's files are out of reach once the mounts are the container's.
+    // Open host files now, because they are unreachable from the container's mount namespace.
     let terminal = entry.terminal.as_deref().map(connect).transpose()?;
-    let users = entry.users.as_ref().map(|users| Entrance::open(users, false)).transpose()?;
+    let users = entry.users.as_ref().map(|users| UserNamespaceHandle::open(users, false)).transpose()?;
     Layout::detect()?.join(&entry.cgroup, std::process::id())?;
     enter_namespaces(container)?;
     let terminal = terminal.map(open_terminal).transpose()?;
     if let Some(terminal) = &terminal {
-        // As the standard streams are: the program must be able to open it by its name.
+        // As with the standard streams, the command's user must be able to reopen the terminal by path.
         own(terminal.as_fd(), process.user_on_host(users.as_ref()));
     }
-    process.take_on(entry.filter.as_ref(), users.as_ref())?;
+    process.drop_privileges(entry.filter.as_ref(), users.as_ref())?;
     let mut command = process.command()?;
     let has_terminal = terminal.is_some();
     if let Some(terminal) = terminal {
@@ -176,7 +184,7 @@ fn enter(document: &Path, container: File) -> Result<u32> {
     process.start(command, has_terminal)
 }
 
-/// All namespaces that a container may have of its own. The kernel takes them in the right order, and all of them or none.
+/// The namespaces to join. The kernel joins them atomically and in the correct order.
 const NAMESPACES: [ThreadNameSpaceType; 6] = [
     ThreadNameSpaceType::CONTROL_GROUP,
     ThreadNameSpaceType::INTER_PROCESS_COMMUNICATION,
@@ -187,9 +195,9 @@ const NAMESPACES: [ThreadNameSpaceType; 6] = [
 ];
 
 fn enter_namespaces(container: File) -> Result<()> {
-    // The kernel refuses other mounts to a thread that shares its root directory.
+    // The kernel does not let a thread change mount namespaces while it shares its root directory.
     nix::sched::unshare(nix::sched::CloneFlags::CLONE_FS)
-        .map_err(Error::system("leaving the host's root"))?;
+        .map_err(Error::system("unsharing file system attributes"))?;
     let all = NAMESPACES.into_iter().fold(ThreadNameSpaceType::empty(), |all, one| all | one);
     rustix::thread::move_into_thread_name_spaces(container.as_fd(), all)
         .map_err(Error::system("entering the namespaces of the container"))
@@ -201,13 +209,13 @@ fn connect(path: &Path) -> Result<std::os::unix::net::UnixStream> {
     Ok(connection)
 }
 
-/// Makes a terminal of the container's own, sends its outer side to the shim, and returns the inner one.
+/// Opens a pseudoterminal inside the container, sends the master to the shim, and returns the slave.
 fn open_terminal(shim: std::os::unix::net::UnixStream) -> Result<OwnedFd> {
     use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags};
-    let pair = nix::pty::openpty(None, None).map_err(Error::system("making a terminal"))?;
+    let pair = nix::pty::openpty(None, None).map_err(Error::system("opening a terminal"))?;
     // The container may have put anything at `/dev/ptmx`.
     if device(&pair.master)? != PTMX || device(&pair.slave)?.0 != PTS_MAJOR {
-        return Err(Error::State("/dev/ptmx of the container makes no terminals".into()));
+        return Err(Error::State("/dev/ptmx in the container is not a terminal multiplexer".into()));
     }
     let descriptors = [pair.master.as_fd()];
     let mut space = [std::mem::MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
@@ -221,10 +229,10 @@ fn open_terminal(shim: std::os::unix::net::UnixStream) -> Result<OwnedFd> {
 
 /// Device number of the terminal multiplexer.
 const PTMX: (u32, u32) = (5, 2);
-/// Major device number of the terminals that it makes.
+/// Major device number of pseudoterminal slaves.
 const PTS_MAJOR: u32 = 136;
 
 fn device(of: &OwnedFd) -> Result<(u32, u32)> {
-    let status = rustix::fs::fstat(of).map_err(Error::system("looking at a terminal"))?;
+    let status = rustix::fs::fstat(of).map_err(Error::system("inspecting a terminal"))?;
     Ok((rustix::fs::major(status.st_rdev), rustix::fs::minor(status.st_rdev)))
 }

@@ -1,4 +1,4 @@
-//! Further processes in a container, and the streams of clients.
+//! Exec and attach sessions in the shim.
 
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::PathBuf;
@@ -19,34 +19,35 @@ use crate::error::{Error, Result};
 use crate::limits::{EXEC_START_TIMEOUT, OUTPUT_DRAIN_TIMEOUT, STREAM_FRAME_BYTES_MAX};
 use crate::sys::files;
 
-/// A process that an exec started.
+/// A process started by an exec request.
 pub struct Running {
-    /// The process; none if it has ended already.
+    /// A pidfd for the process, or `None` if it has already exited.
     process: Option<OwnedFd>,
     exit: oneshot::Receiver<i32>,
     ends: Ends,
-    /// What a process gets when its client leaves: nothing, unless it was promised an end or has lost its terminal.
-    farewell: Option<rustix::process::Signal>,
+    /// The signal to send when the client disconnects: SIGKILL if requested, SIGHUP with a terminal, and
+    /// otherwise none.
+    disconnect_signal: Option<rustix::process::Signal>,
 }
 
 impl Shim {
     /// Starts a process in a running container.
-    pub(super) async fn exec(&self, wish: Exec) -> Result<Running> {
-        let container = self.container(&wish.id)?;
+    pub(super) async fn exec(&self, params: Exec) -> Result<Running> {
+        let container = self.container(&params.id)?;
         if container.state().phase != Phase::Running {
-            return Err(Error::State(format!("container {} is not running", wish.id)));
+            return Err(Error::State(format!("container {} is not running", params.id)));
         }
         let name = uuid::Uuid::new_v4().simple().to_string();
-        let file = |end: &str| container.wish.bundle.join(format!("exec-{}.{end}", &name[..8]));
-        let (streams, socket, ours) = match Stdio::prepare(wish.tty, wish.stdin, file("tty"))? {
+        let file = |end: &str| container.params.bundle.join(format!("exec-{}.{end}", &name[..8]));
+        let (streams, socket, ours) = match Stdio::prepare(params.tty, params.stdin, file("tty"))? {
             Stdio::Pipes { theirs, ours } => (Some(theirs), None, Some(ours)),
             Stdio::Terminal { path, listener } => (None, Some((path, listener)), None),
         };
-        let cgroup = container.wish.cgroup.clone();
+        let cgroup = container.params.cgroup.clone();
         let (filter, users) = (container.filter.clone(), self.config.users.clone());
         let terminal = socket.as_ref().map(|(path, _)| path.clone());
-        let oom_score_adj = Some(container.wish.oom_score_adj);
-        let entry = Entry { cgroup, terminal, process: wish.process, filter, users, oom_score_adj };
+        let oom_score_adj = Some(container.params.oom_score_adj);
+        let entry = Entry { cgroup, terminal, process: params.process, filter, users, oom_score_adj };
         let _starting = self.begin_start();
         let started = self.enter(&container.process(), &entry, file("json"), streams).await;
         let terminal = socket.map(|(path, listener)| {
@@ -60,17 +61,18 @@ impl Shim {
             (None, Some(terminal)) => Ends::terminal(terminal)?,
             (None, None) => return Err(Error::Shim("the process has no terminal".into())),
         };
-        // After a rollback the helper may be too old to have done this.
-        adjust_oom_score(pid, container.wish.oom_score_adj);
-        let farewell = match (wish.kill_on_disconnect, wish.tty) {
+        // After a rollback, the helper may be an older version that does not set the score.
+        adjust_oom_score(pid, container.params.oom_score_adj);
+        let disconnect_signal = match (params.kill_on_disconnect, params.tty) {
             (true, _) => Some(rustix::process::Signal::KILL),
             (false, true) => Some(rustix::process::Signal::HUP),
             (false, false) => None,
         };
-        Ok(Running { process: self.hold(pid), exit: self.exit_of(pid), ends, farewell })
+        Ok(Running { process: self.hold(pid), exit: self.exit_of(pid), ends, disconnect_signal })
     }
 
-    /// Has a helper start the process, and waits for the helper's end: a frozen container must not stop everything else.
+    /// Starts the process through a helper. Waits asynchronously and with a timeout, so that a frozen
+    /// container cannot block the shim.
     async fn enter(
         &self,
         container: &OwnedFd,
@@ -79,27 +81,27 @@ impl Shim {
         streams: Option<[OwnedFd; 3]>,
     ) -> Result<i32> {
         let helper = Helper::start(&self.config.command, container.as_fd(), entry, document, streams)?;
-        let ended = tokio::time::timeout(EXEC_START_TIMEOUT, self.exit_of(helper.pid())).await;
-        if ended.is_err() {
+        let exited = tokio::time::timeout(EXEC_START_TIMEOUT, self.exit_of(helper.pid())).await;
+        if exited.is_err() {
             if let Some(pid) = rustix::process::Pid::from_raw(helper.pid()) {
-                // It dies when the container is thawed, or has ended this moment.
+                // The helper dies when the container is thawed, or has just exited.
                 let _ = rustix::process::kill_process(pid, rustix::process::Signal::KILL);
             }
-            return Err(Error::Timeout("the container takes no new process; it may be frozen".into()));
+            return Err(Error::Timeout("timed out starting a process; the container may be frozen".into()));
         }
         let pid = helper.outcome()?;
         if self.is_child(pid) {
             Ok(pid)
         } else {
-            Err(Error::Shim(format!("process {pid} is not of this pod")))
+            Err(Error::Shim(format!("process {pid} does not belong to this pod")))
         }
     }
 }
 
 impl Running {
-    /// Carries frames between a client and the process until the process has ended.
+    /// Relays frames between a client and the process until the process exits.
     pub async fn stream(self, mut reader: OwnedReadHalf, writer: impl AsyncWrite + Unpin) {
-        let Self { process, exit, ends, farewell } = self;
+        let Self { process, exit, ends, disconnect_signal } = self;
         let writer = Rc::new(Mutex::new(writer));
         let terminal = ends.outputs.first().map(|(_, stream)| stream.clone());
         let outputs =
@@ -107,8 +109,8 @@ impl Running {
         let mut outputs = Box::pin(futures::future::join_all(outputs));
         let input = async {
             feed(&mut reader, ends.stdin, terminal, || {}).await;
-            if let (Some(signal), Some(process)) = (farewell, &process) {
-                // Ended by itself meanwhile: nothing to do.
+            if let (Some(signal), Some(process)) = (disconnect_signal, &process) {
+                // The process may have exited already.
                 let _ = rustix::process::pidfd_send_signal(process, signal);
             }
             std::future::pending::<()>().await;
@@ -119,7 +121,8 @@ impl Running {
                 code = &mut exit => code,
                 _ = &mut outputs => return exit.await.unwrap_or(UNKNOWN_EXIT_CODE),
             };
-            // What it started in the background may hold the pipes. But a client that is slow to read gets all of it.
+            // Background children may keep the pipes open, so stop after a timeout, unless a slow client is
+            // still reading.
             while tokio::time::timeout(OUTPUT_DRAIN_TIMEOUT, &mut outputs).await.is_err() {
                 if writer.try_lock().is_ok() {
                     break;
@@ -129,7 +132,7 @@ impl Running {
         };
         tokio::select! {
             code = code => {
-                // The client may be gone; the process was not killed for that.
+                // The client may have disconnected while the process kept running.
                 let _ = send_frame(&mut *writer.lock().await, Kind::Exit, &code.to_be_bytes()).await;
             }
             () = input => {}
@@ -137,7 +140,8 @@ impl Running {
     }
 }
 
-/// Sends what a process prints. When the client is gone, reads on, so that the process does not stop at a full pipe.
+/// Forwards a process's output. Keeps draining after the client disconnects, so that the process does not
+/// block on a full pipe.
 async fn copy_output(source: Source, stream: Rc<Stream>, writer: Rc<Mutex<impl AsyncWrite + Unpin>>) {
     let kind = match source {
         Source::Stdout => Kind::Stdout,
@@ -155,7 +159,8 @@ async fn copy_output(source: Source, stream: Rc<Stream>, writer: Rc<Mutex<impl A
     }
 }
 
-/// Passes a client's frames to a process until the client is gone. `on_end` is called when the client ends its input.
+/// Forwards a client's input to a process until the client disconnects. Calls `on_end` when the client closes
+/// stdin.
 async fn feed(
     reader: &mut OwnedReadHalf,
     mut stdin: Option<Rc<Stream>>,
@@ -172,7 +177,7 @@ async fn feed(
                 }
             }
             Kind::StdinEnd => {
-                // A terminal has no end of input; the client's end of file is a character.
+                // A terminal cannot be half-closed. The client sends EOF as a control character instead.
                 if stdin.take().is_some() {
                     on_end();
                 }
@@ -187,10 +192,11 @@ async fn feed(
     }
 }
 
-/// Carries frames between a client and the first process of a container.
+/// Relays frames between a client and a container's init process.
 ///
-/// What the end of the client's input means is as with other runtimes: with `stdinOnce` and no terminal it ends the container's input, and the
-/// client gets the rest of the output. Otherwise the container keeps its input and the client is detached.
+/// Closing stdin behaves as in other runtimes. With `stdinOnce` and no terminal, it closes the container's
+/// stdin, and the client receives the remaining output. Otherwise the container's stdin stays open and the
+/// client is detached.
 pub async fn attach(
     container: Rc<Container>,
     stdin: bool,
@@ -200,11 +206,11 @@ pub async fn attach(
     let mut output = container.attach();
     let detach = Notify::new();
     let input = async {
-        // A pipe ends with its last handle, so none is kept that is not needed.
-        let terminal = container.stdin().filter(|_| container.wish.tty);
+        // A pipe closes only when its last handle is dropped, so keep only the handles that are needed.
+        let terminal = container.stdin().filter(|_| container.params.tty);
         let wanted = container.stdin().filter(|_| stdin);
         let had_input = wanted.is_some();
-        let end = || match (had_input, container.wish.stdin_once && !container.wish.tty) {
+        let end = || match (had_input, container.params.stdin_once && !container.params.tty) {
             (true, true) => container.close_stdin(),
             (true, false) => detach.notify_one(),
             (false, _) => {}
@@ -215,7 +221,7 @@ pub async fn attach(
     let copy = async {
         let mut detached = std::pin::pin!(async {
             detach.notified().await;
-            // The answer to the last input is usually on its way.
+            // Allow time for the output caused by the last input.
             tokio::time::sleep(OUTPUT_DRAIN_TIMEOUT).await;
         });
         let code = loop {
@@ -233,7 +239,7 @@ pub async fn attach(
                 return;
             }
         };
-        // The client may be gone.
+        // The client may have disconnected.
         let _ = send_frame(&mut writer, Kind::Exit, &code.to_be_bytes()).await;
     };
     tokio::select! {

@@ -1,20 +1,24 @@
 //! The init process of a container.
 //!
-//! How the first program of a container begins.
+//! This module performs the final steps before the container's command runs.
 //!
-//! The container library makes the container: cgroup, namespaces, mounts, root, terminal. It would also give up rights in the end, but it cannot limit
-//! system calls in between (see [`Process::take_on`]). So it is told to make a container for an administrator, and what it calls at the end is ours.
+//! libcontainer sets up the cgroup, namespaces, mounts, root and terminal. It could also drop privileges, but
+//! it cannot install the seccomp filter partway through doing so, as [`Process::drop_privileges`] does.
+//! libcontainer is therefore given a spec for an unrestricted root user, and our executor drops the
+//! privileges.
 //!
-//! A container in a process namespace of others (the pod's shared one, or that of the container that an ephemeral one looks at) needs more care:
-//! whoever is there can look at every process, and while the library works, its process still has the host's files. So that process stays outside:
+//! Joining an existing PID namespace (the pod's, or that of an ephemeral container's target) needs more care.
+//! Processes there can inspect each other, and libcontainer's init process has host files open during setup.
+//! That process therefore stays outside:
 //!
 //! ```text
-//! shim ──library──▶ process in the host's namespace of processes: mounts, root, terminal ... waits for the start
-//!                       └─ then: enters the namespace, closes all files, gives up rights ──starts──▶ the program
+//! shim ──libcontainer──▶ process in the host PID namespace: mounts, root, terminal ... waits for the start
+//!                       └─ then: joins the namespace, closes all files, drops privileges ──starts──▶ the command
 //! ```
 //!
-//! The program's number goes through a pipe to the shim, whose child the program becomes. `/proc` of that namespace can only be mounted from within, so it is
-//! bound: from a mount that the pause process made before anybody else was there, or from the other container ([`super::procfs`]).
+//! The command's PID is sent to the shim through a pipe, and the command is reparented to the shim. A
+//! namespace's `/proc` can only be mounted from inside, so it is bind-mounted: either from a mount that the
+//! pause process created before any container joined, or from the target container ([`super::procfs`]).
 
 use std::fs::File;
 use std::os::fd::{AsFd, OwnedFd};
@@ -30,51 +34,52 @@ use rustix::fs::{Mode, OFlags, ResolveFlags};
 use rustix::thread::LinkNameSpaceType;
 use serde_json::{Value, json};
 
-use super::answer::Answer;
+use super::answer::StartOutcome;
 use super::container::make_directory;
 use super::io::pipe;
 use super::labels::Transition;
 use super::overmounts::Overmounts;
 use super::process::{Process, close_all_but};
 use super::propagation::Propagation;
-use super::users::Entrance;
+use super::users::UserNamespaceHandle;
 use crate::error::{Error, Result};
 use crate::seccomp::{Filter, Profile};
 use crate::sys::namespaces::Users;
 
-/// What a container ends with whose program does not exist, as with other runtimes.
+/// The exit code of a container whose command cannot be executed, as in other runtimes.
 pub const NOT_STARTED: i32 = 128;
 
-/// The first program: what the library calls when everything else is done.
+/// The executor that libcontainer calls after setup to run the container's command.
 #[derive(Clone)]
-pub struct First {
+pub struct InitExecutor {
     process: Process,
     transition: Option<Rc<Transition>>,
     filter: Option<Filter>,
     has_terminal: bool,
     propagation: Propagation,
     overmounts: Rc<Overmounts>,
-    users: Option<Rc<Entrance>>,
-    /// The process namespace of others, if the program is to run there.
+    users: Option<Rc<UserNamespaceHandle>>,
+    /// The existing PID namespace to join, if any.
     joining: Option<Rc<OwnedFd>>,
-    /// Where the shim is told what became of the program.
-    answer: Rc<OwnedFd>,
+    /// The pipe for reporting the start outcome to the shim.
+    outcome: Rc<OwnedFd>,
 }
 
-/// A container that is about to be made.
+/// The inputs for creating a container with libcontainer.
 pub struct Plan {
-    /// For the library to call.
-    pub first: First,
-    /// For the library to read.
+    /// The executor for libcontainer.
+    pub first: InitExecutor,
+    /// The OCI spec for libcontainer.
     pub document: Value,
-    /// Where the [`Answer`] will come from.
-    pub answer: OwnedFd,
-    /// The program's process will not be the one that the library makes.
+    /// The pipe from which to read the [`StartOutcome`].
+    pub outcome: OwnedFd,
+    /// Whether the command will run in a child of libcontainer's init process.
     pub has_successor: bool,
 }
 
 impl Plan {
-    /// For a container with this specification. `proc_of` makes `/proc` of the process namespace at a path, and answers where it is.
+    /// Builds the plan for an OCI spec. `proc_of` takes the path of a PID namespace, mounts its `/proc`, and
+    /// returns the mount point.
     pub fn of(
         mut document: Value,
         users: Option<&Users>,
@@ -87,7 +92,7 @@ impl Plan {
         let has_terminal = document["process"]["terminal"].as_bool().unwrap_or(false);
         let overmounts = Rc::new(Overmounts::take_from(&mut document)?);
         let propagation = Propagation::of(&document);
-        let users = users.map(|users| Entrance::open(users, true)).transpose()?.map(Rc::new);
+        let users = users.map(|users| UserNamespaceHandle::open(users, true)).transpose()?.map(Rc::new);
         let joined = joined_namespace(&document);
         let (joining, procfs) = match &joined {
             None => (None, None),
@@ -99,7 +104,7 @@ impl Plan {
         };
         let (read, write) = pipe()?;
         Ok(Self {
-            first: First {
+            first: InitExecutor {
                 process,
                 transition,
                 filter,
@@ -108,15 +113,15 @@ impl Plan {
                 overmounts,
                 users,
                 joining,
-                answer: Rc::new(write),
+                outcome: Rc::new(write),
             },
             document: for_library(document, procfs.as_deref()),
-            answer: read,
+            outcome: read,
             has_successor: joined.is_some(),
         })
     }
 
-    /// The filter for further processes of this container.
+    /// Returns the seccomp filter for exec processes in this container.
     pub fn filter(&self) -> Option<Filter> {
         self.first.filter.clone()
     }
@@ -137,13 +142,14 @@ fn joined_namespace(document: &Value) -> Option<PathBuf> {
     of_processes["path"].as_str().map(PathBuf::from)
 }
 
-/// The same container for an administrator without limits. With `procfs` it also stays outside the process namespace that it names.
+/// Rewrites an OCI spec to run as unrestricted root. If `procfs` is set, also removes the PID namespace and
+/// bind-mounts `/proc` from there.
 fn for_library(mut document: Value, procfs: Option<&Path>) -> Value {
     if let Some(process) = document["process"].as_object_mut() {
         for ours in ["capabilities", "noNewPrivileges", "apparmorProfile", "selinuxLabel"] {
             process.remove(ours);
         }
-        // It would be entered with all rights, while files of the host are open.
+        // libcontainer would enter the working directory with full privileges while host files are open.
         process.insert("cwd".into(), json!("/"));
         process.insert("user".into(), json!({"uid": 0, "gid": 0}));
     }
@@ -165,7 +171,8 @@ fn for_library(mut document: Value, procfs: Option<&Path>) -> Value {
     document
 }
 
-/// Sets mode 755 on the parent directories of devices, which libcontainer creates world-writable. Skips those in volumes.
+/// Sets mode 755 on the parent directories of devices, which libcontainer creates world-writable. Skips those
+/// in volumes.
 fn restrict_device_directories(spec: &Spec) -> Result<()> {
     let dev = File::open("/dev").map_err(Error::file("opening", "/dev"))?;
     let flags = OFlags::DIRECTORY | OFlags::CLOEXEC;
@@ -181,18 +188,19 @@ fn restrict_device_directories(spec: &Spec) -> Result<()> {
     Ok(())
 }
 
-impl Executor for First {
+impl Executor for InitExecutor {
     fn exec(&self, _: &Spec) -> std::result::Result<(), ExecutorError> {
         let labelled = self.transition.as_deref().map_or(Ok(()), Transition::request);
-        let begun = labelled.and_then(|()| match &self.joining {
+        let started = labelled.and_then(|()| match &self.joining {
             None => self.run(),
             Some(namespace) => self.start_inside(namespace),
         });
-        let code = match begun {
+        let code = match started {
             Ok(()) => 0,
             Err(error) => {
-                // The container's own filter may forbid to write. Then the exit code is all that the shim learns.
-                let _ = Answer::Failed(error.chain()).send(&self.answer);
+                // Report the error to the shim. The seccomp filter may deny this write, in which case the
+                // shim gets only the exit code.
+                let _ = StartOutcome::Failed(error.chain()).send(&self.outcome);
                 eprintln!("{}", error.chain());
                 NOT_STARTED
             }
@@ -200,7 +208,8 @@ impl Executor for First {
         std::process::exit(code);
     }
 
-    /// The library calls this inside the new root, before it says that the container is created. So nobody sees the mounts unfinished.
+    /// Finishes the mounts. libcontainer calls this inside the new root before reporting the container as
+    /// created, so incomplete mounts are never visible.
     fn validate(&self, spec: &Spec) -> std::result::Result<(), ExecutorValidationError> {
         let mounted = restrict_device_directories(spec)
             .and_then(|()| self.propagation.apply())
@@ -212,43 +221,46 @@ impl Executor for First {
     }
 }
 
-impl First {
-    /// Becomes the program; returns only if that fails.
+impl InitExecutor {
+    /// Executes the container's command. Returns only on failure.
     fn run(&self) -> Result<()> {
-        self.give_up_files_and_rights()?;
+        self.close_files_and_drop_privileges()?;
         Err(self.process.not_started(&self.process.command()?.exec()))
     }
 
     fn start_inside(&self, namespace: &OwnedFd) -> Result<()> {
-        // Only children are in it.
+        // Joining a PID namespace affects only child processes.
         rustix::thread::move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::ProcessID))
-            .map_err(Error::system("entering the process namespace"))?;
+            .map_err(Error::system("entering the PID namespace"))?;
         if self.has_terminal {
             leave_terminal()?;
         }
-        self.give_up_files_and_rights()?;
+        self.close_files_and_drop_privileges()?;
         let pid = self.process.start(self.process.command()?, self.has_terminal)?;
-        Answer::Successor(pid.cast_signed()).send(&self.answer).map_err(Error::system("answering the shim"))
+        StartOutcome::Successor(pid.cast_signed())
+            .send(&self.outcome)
+            .map_err(Error::system("replying to the shim"))
     }
 
-    fn give_up_files_and_rights(&self) -> Result<()> {
-        // The library leaves files to be closed when the program runs.
+    fn close_files_and_drop_privileges(&self) -> Result<()> {
+        // libcontainer only marks its descriptors close-on-exec, so close them now.
         let users = self.users.as_deref();
-        let kept: Vec<_> = users.map(Entrance::file).into_iter().chain([self.answer.as_fd()]).collect();
+        let kept: Vec<_> =
+            users.map(UserNamespaceHandle::file).into_iter().chain([self.outcome.as_fd()]).collect();
         close_all_but(&kept)?;
-        self.process.take_on(self.filter.as_ref(), users)
+        self.process.drop_privileges(self.filter.as_ref(), users)
     }
 }
 
-/// Gives the terminal up, so that the program's session can have it.
-#[expect(unsafe_code, reason = "no library has this call")]
+/// Detaches from the controlling terminal, so that the command's session can acquire it.
+#[expect(unsafe_code, reason = "no safe wrapper exists for this call")]
 fn leave_terminal() -> Result<()> {
-    // The kernel tells a session that loses its terminal with a signal that would end this process.
-    // SAFETY: an ignored signal runs no code of ours.
+    // Detaching sends SIGHUP to the session, which would terminate this process.
+    // SAFETY: ignoring a signal installs no handler.
     unsafe { signal(Signal::SIGHUP, SigHandler::SigIgn) }.map_err(Error::system("ignoring a signal"))?;
     // SAFETY: the call takes no argument.
     let left = unsafe { libc::ioctl(0, libc::TIOCNOTTY) };
-    nix::errno::Errno::result(left).map(|_| ()).map_err(Error::system("leaving the terminal"))
+    nix::errno::Errno::result(left).map(|_| ()).map_err(Error::system("detaching from the terminal"))
 }
 
 #[cfg(test)]
@@ -267,20 +279,20 @@ mod tests {
     }
 
     #[test]
-    fn the_library_makes_a_container_and_leaves_rights_and_filter_to_us() {
+    fn the_libcontainer_spec_omits_privileges_and_seccomp() {
         let plan = Plan::of(document(json!({"type": "pid"})), None, |_| panic!("it has its own")).unwrap();
-        let told = &plan.document;
+        let rewritten = &plan.document;
         assert_eq!(
-            told["process"],
+            rewritten["process"],
             json!({"args": ["sleep", "1"], "cwd": "/", "user": {"uid": 0, "gid": 0}, "terminal": false})
         );
-        assert_eq!(told["linux"], json!({"namespaces": [{"type": "mount"}, {"type": "pid"}]}));
-        assert_eq!(told["mounts"][0]["type"], "proc");
+        assert_eq!(rewritten["linux"], json!({"namespaces": [{"type": "mount"}, {"type": "pid"}]}));
+        assert_eq!(rewritten["mounts"][0]["type"], "proc");
         assert!(plan.filter().is_some() && plan.first.transition.is_some() && !plan.has_successor);
     }
 
     #[test]
-    fn a_process_namespace_of_others_is_entered_by_the_program_alone() {
+    fn only_the_command_joins_an_existing_pid_namespace() {
         let theirs = "/proc/self/ns/pid";
         let plan = Plan::of(document(json!({"type": "pid", "path": theirs})), None, |path| {
             assert_eq!(path, Path::new(theirs));

@@ -1,4 +1,4 @@
-//! Pipes and terminals in the event loop.
+//! Async I/O for pipes and terminals.
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
@@ -17,7 +17,7 @@ pub struct Stream {
 }
 
 impl Stream {
-    /// Takes a descriptor into the loop.
+    /// Makes a descriptor non-blocking and registers it with the event loop.
     pub fn new(descriptor: OwnedFd) -> Result<Self> {
         let flags = rustix::fs::fcntl_getfl(&descriptor).map_err(Error::system("reading flags"))?;
         rustix::fs::fcntl_setfl(&descriptor, flags | OFlags::NONBLOCK)
@@ -25,7 +25,7 @@ impl Stream {
         Ok(Self { inner: watch(descriptor).map_err(Error::system("watching a descriptor"))? })
     }
 
-    /// Reads some bytes; 0 is the end. The end of a terminal is an error in the kernel's eyes, not in ours.
+    /// Reads into `buffer`, returning 0 at EOF. `EIO` from a closed terminal is treated as EOF.
     pub async fn read(&self, buffer: &mut [u8]) -> io::Result<usize> {
         let read = self
             .inner
@@ -56,23 +56,23 @@ impl Stream {
     /// Changes the size of a terminal; on a pipe this does nothing.
     pub fn resize(&self, columns: u16, rows: u16) {
         let size = Winsize { ws_col: columns, ws_row: rows, ws_xpixel: 0, ws_ypixel: 0 };
-        // Not a terminal: nothing to resize.
+        // This fails if the stream is not a terminal, in which case there is nothing to resize.
         let _ = rustix::termios::tcsetwinsize(self.inner.get_ref(), size);
     }
 }
 
-#[expect(unsafe_code, reason = "the descriptor is owned by the watcher and by nobody else")]
+#[expect(unsafe_code, reason = "the AsyncFd has exclusive ownership of the descriptor")]
 fn watch(descriptor: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
-    // SAFETY: an owned descriptor stays open, and the same, until the watcher that owns it is dropped.
+    // SAFETY: the `AsyncFd` owns the descriptor, which stays open and unchanged until it is dropped.
     unsafe { AsyncFd::register(descriptor) }.map_err(io::Error::from)
 }
 
-/// A pipe whose ends do not leak into other children.
+/// Creates a close-on-exec pipe.
 pub fn pipe() -> Result<(OwnedFd, OwnedFd)> {
-    rustix::pipe::pipe_with(rustix::pipe::PipeFlags::CLOEXEC).map_err(Error::system("making a pipe"))
+    rustix::pipe::pipe_with(rustix::pipe::PipeFlags::CLOEXEC).map_err(Error::system("creating a pipe"))
 }
 
-/// Takes the terminal that the container library sent to the console socket while it made the process.
+/// Receives the terminal that libcontainer sent to the console socket while creating the process.
 pub fn receive_terminal(listener: &std::os::unix::net::UnixListener) -> Result<OwnedFd> {
     let (connection, _) = listener.accept().map_err(Error::system("receiving the terminal"))?;
     connection.set_nonblocking(false).map_err(Error::system("receiving the terminal"))?;
@@ -90,5 +90,5 @@ pub fn receive_terminal(listener: &std::os::unix::net::UnixListener) -> Result<O
         RecvAncillaryMessage::ScmRights(mut descriptors) => descriptors.next(),
         _ => None,
     });
-    terminal.ok_or_else(|| Error::Shim("the container library sent no terminal".into()))
+    terminal.ok_or_else(|| Error::Shim("no terminal was sent to the console socket".into()))
 }

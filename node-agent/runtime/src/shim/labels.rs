@@ -1,5 +1,5 @@
-//! How a program gets its AppArmor profile and its SELinux label: a process tells the kernel what the next program that it or its children run is to
-//! have. The first program of a container and every further one get them in this way.
+//! Applies AppArmor profiles and SELinux labels. A process sets the label for its next exec through `/proc`,
+//! and its children inherit the setting. Used for both init and exec processes.
 
 use std::fs::File;
 use std::os::fd::OwnedFd;
@@ -11,7 +11,7 @@ use serde::Deserialize;
 
 use crate::error::{Error, Result};
 
-/// What an OCI process asks for.
+/// The security labels in an OCI process spec.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Labels {
@@ -19,16 +19,17 @@ pub struct Labels {
     selinux_label: Option<String>,
 }
 
-/// Labels, with the way to the kernel.
+/// A pending label change, with the `/proc` handle needed to apply it.
 #[derive(Debug)]
 pub struct Transition {
     labels: Labels,
-    /// The host's `/proc`. That of a container is whatever its image and its volumes make of it.
+    /// The host's `/proc`. The container's is untrusted, because its image and volumes control it.
     procfs: OwnedFd,
 }
 
 impl Labels {
-    /// Opens the way while the host's `/proc` is still at this path. There is none if nothing is asked for.
+    /// Opens the host's `/proc` while it is still mounted at `procfs`. Returns `None` if no label is
+    /// requested.
     pub fn open(&self, procfs: &Path) -> Result<Option<Transition>> {
         if self.apparmor_profile.is_none() && self.selinux_label.is_none() {
             return Ok(None);
@@ -39,7 +40,7 @@ impl Labels {
 }
 
 impl Transition {
-    /// Tells the kernel. If it refuses, no program must run.
+    /// Sets the labels for the next exec. On failure, the command must not be run.
     pub fn request(&self) -> Result<()> {
         if let Some(profile) = &self.labels.apparmor_profile {
             let text = format!("exec {profile}");
@@ -51,7 +52,7 @@ impl Transition {
             written.map_err(|error| refused("AppArmor profile", profile, error))?;
         }
         if let Some(label) = &self.labels.selinux_label {
-            // The keyring that is made for the program must be its own, too.
+            // The command's new keyring needs the same label.
             for attribute in ["keycreate", "exec"] {
                 self.write(attribute, label).map_err(|error| refused("SELinux label", label, error))?;
             }
@@ -67,7 +68,7 @@ impl Transition {
 }
 
 fn refused(what: &str, name: &str, error: Errno) -> Error {
-    Error::Shim(format!("the kernel refuses the {what} {name:?}: {error}"))
+    Error::Shim(format!("the kernel rejected the {what} {name:?}: {error}"))
 }
 
 #[cfg(test)]
@@ -78,7 +79,8 @@ mod tests {
 
     use super::*;
 
-    /// What is in these files of a `/proc` that has no others, after a process has asked.
+    /// Applies a process's labels to a fake `/proc` that has only these attribute files, and returns their
+    /// contents.
     fn written(process: Value, attributes: &[&str]) -> Result<Vec<String>> {
         let procfs = tempfile::tempdir().unwrap();
         let path = |attribute: &str| procfs.path().join("thread-self/attr").join(attribute);
@@ -90,13 +92,13 @@ mod tests {
     }
 
     #[test]
-    fn the_kernel_is_told_what_the_next_program_has() {
+    fn exec_labels_are_written_to_procfs() {
         let (profile, label) = (json!({"apparmorProfile": "web"}), json!({"selinuxLabel": "u:r:t:s0"}));
         assert_eq!(written(profile.clone(), &["apparmor/exec", "exec"]).unwrap(), ["exec web", ""]);
         assert_eq!(written(profile.clone(), &["exec"]).unwrap(), ["exec web"]);
         assert_eq!(written(label.clone(), &["exec", "keycreate"]).unwrap(), ["u:r:t:s0"; 2]);
         assert_eq!(written(json!({}), &["exec"]).unwrap(), [""]);
-        assert!(written(profile, &[]).unwrap_err().chain().contains("refuses the AppArmor profile \"web\""));
-        assert!(written(label, &[]).unwrap_err().chain().contains("refuses the SELinux label"));
+        assert!(written(profile, &[]).unwrap_err().chain().contains("rejected the AppArmor profile \"web\""));
+        assert!(written(label, &[]).unwrap_err().chain().contains("rejected the SELinux label"));
     }
 }

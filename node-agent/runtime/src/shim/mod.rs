@@ -1,15 +1,15 @@
-//! The shim: one process for each pod, the parent of everything in it.
+//! The shim: one process per pod, and the parent of all of the pod's processes.
 //!
 //! ```text
-//! runtime ──control socket──▶ shim ──┬─ first process of a container ── its children
-//!    (may die and come back)         ├─ an exec
-//!                                    └─ pause (only if the pod shares its process namespace)
+//! runtime ──control socket──▶ shim ──┬─ init process of a container ── its children
+//!    (may crash and restart)         ├─ an exec
+//!                                    └─ pause (only if the pod shares its PID namespace)
 //! ```
 //!
-//! It holds what must not end when the runtime ends: the pipes and terminals of containers, their log files, their
-//! exit codes. It is single-threaded, because the container library forks, and a fork of a process with threads may
-//! hang in the child; everything waits in one loop instead. It leaves the session and the cgroup of whoever
-//! started it, so that neither a closed terminal nor a stopped service takes pods along.
+//! The shim owns the state that must outlive the runtime: container pipes, terminals, log files and exit
+//! codes. It uses a single-threaded event loop, because libcontainer forks, and forking a multi-threaded
+//! process can deadlock the child. It leaves its parent's session and cgroup, so that closing a terminal or
+//! stopping the service does not kill pods.
 
 mod anonymous_volumes;
 mod answer;
@@ -54,7 +54,7 @@ use crate::sys::{files, namespaces, sockets};
 use container::Container;
 use protocol::{Config, State};
 
-/// Entry of the hidden subcommand: what follows `kontiki shim`. Call it before anything starts a thread.
+/// The entry point of the hidden `kontiki shim` subcommand. Must be called before any thread is spawned.
 pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     let arguments: Vec<String> =
         arguments.into_iter().map(|argument| argument.to_string_lossy().into_owned()).collect();
@@ -65,8 +65,8 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
         ["pause", procfs] => pause::run(procfs),
         ["show-proc", pid, target] => procfs::main(pid, target),
         ["make-namespaces"] => namespaces::main(),
-        ["enter", document, answer, container] => enter::main(document, answer, container),
-        _ => Err(Error::Invalid("the shim is started by the runtime, not by people".into())),
+        ["enter", document, reply_pipe, container] => enter::main(document, reply_pipe, container),
+        _ => Err(Error::Invalid("the shim is started by the runtime and cannot be run directly".into())),
     };
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
@@ -78,15 +78,16 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     }
 }
 
-/// Everything the loop knows.
+/// The state of the shim's event loop.
 struct Shim {
     config: Config,
     cgroups: Layout,
     pause_pid: Option<i32>,
     containers: RefCell<BTreeMap<String, Rc<Container>>>,
-    /// Who waits for the end of which process.
+    /// The waiters for exit codes, by PID.
     waiting: RefCell<HashMap<i32, oneshot::Sender<i32>>>,
-    /// Processes whose making is under way, and exit codes of children that ended meanwhile: a program may be done before its number is known.
+    /// Number of process starts in progress. During a start, `early` saves unclaimed exit codes, because a
+    /// process can exit before its PID is known.
     starting: Cell<usize>,
     early: RefCell<HashMap<i32, i32>>,
     changes: broadcast::Sender<State>,
@@ -94,7 +95,7 @@ struct Shim {
 }
 
 fn run_forked(padding: &str) -> Result<()> {
-    // Once for all shims: the mount table grows with each pod.
+    // Detect once for all shims, because the mount table grows with each pod.
     let cgroups = Layout::detect()?;
     template::serve(padding)?.map_or(Ok(()), |config| run(&config, cgroups))
 }
@@ -102,7 +103,9 @@ fn run_forked(padding: &str) -> Result<()> {
 fn run(path: &Path, cgroups: Layout) -> Result<()> {
     let mut config: Config = files::read_json(path)?;
     if let Some(program) = config.command.first_mut() {
-        // As it was when the pod began, from the read-only copy that this process runs from: containers may see it for a moment.
+        // Run helpers from the shim's own binary, so that they have the version that the pod started with.
+        // That binary is also read-only, which matters because a container may briefly have access to a
+        // helper's binary.
         *program = "/proc/self/exe".into();
     }
     start_log(&config.log)?;
@@ -132,7 +135,7 @@ fn run(path: &Path, cgroups: Layout) -> Result<()> {
     files::remove_all(&shim.config.socket)
 }
 
-/// Standard error is a container's standard error after a fork, so the log is a file of its own.
+/// Logs to a dedicated file, because after a fork, stderr belongs to the container.
 fn start_log(path: &Path) -> Result<()> {
     let file = std::fs::File::options()
         .create(true)
@@ -145,26 +148,27 @@ fn start_log(path: &Path) -> Result<()> {
         .with_max_level(tracing::Level::WARN)
         .finish();
     tracing::subscriber::set_global_default(subscriber)
-        .map_err(|_| Error::State("a log subscriber is set already".into()))
+        .map_err(|_| Error::State("a log subscriber is already set".into()))
 }
 
 fn leave_parent(config: &Config, cgroups: &Layout) -> Result<()> {
-    // Fails only for the leader of a process group, which has no parent's session to leave.
+    // `setsid` fails only for a process group leader, which does not need to leave its parent's session.
     let _ = rustix::process::setsid();
-    nix::sys::prctl::set_child_subreaper(true).map_err(Error::system("becoming the parent of orphans"))?;
-    std::env::set_current_dir("/").map_err(Error::system("leaving the directory"))?;
+    nix::sys::prctl::set_child_subreaper(true).map_err(Error::system("becoming a child subreaper"))?;
+    std::env::set_current_dir("/").map_err(Error::system("changing to the root directory"))?;
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
     if let Err(error) =
         cgroups.create(&config.cgroup).and_then(|()| cgroups.join(&config.cgroup, std::process::id()))
     {
-        tracing::warn!(error = error.chain(), "staying in the cgroup of the runtime");
+        tracing::warn!(error = error.chain(), "cannot leave the runtime's cgroup");
     }
-    // Without CAP_SYS_RESOURCE this may be refused; the shim is then as likely to be killed as other processes.
+    // This can fail without `CAP_SYS_RESOURCE`, in which case the shim has no OOM protection.
     let _ = std::fs::write("/proc/self/oom_score_adj", "-998");
     Ok(())
 }
 
-/// Whether systemd is in the last phase of a shutdown, in which it waits 90 s for processes that ignore SIGTERM.
+/// Whether systemd is in the last phase of a shutdown, in which it waits 90 s for processes that ignore
+/// SIGTERM.
 fn is_machine_halting() -> bool {
     // The kernel truncates the name.
     std::fs::read("/proc/1/comm").is_ok_and(|name| name == b"systemd-shutdow\n")
@@ -172,9 +176,9 @@ fn is_machine_halting() -> bool {
 
 impl Shim {
     async fn event_loop(self: Rc<Self>) -> Result<()> {
-        let mut ended =
-            signal(SignalKind::child()).map_err(Error::system("listening for ended processes"))?;
-        // A service manager that stops everything at once must not stop pods: only the runtime or a shutdown of the machine ends a shim.
+        let mut exited = signal(SignalKind::child()).map_err(Error::system("handling SIGCHLD"))?;
+        // Pods must survive a service manager that signals all processes. Only the runtime or a machine
+        // shutdown stops a shim.
         let mut ignored = [
             signal(SignalKind::hangup()).map_err(Error::system("ignoring signals"))?,
             signal(SignalKind::interrupt()).map_err(Error::system("ignoring signals"))?,
@@ -189,7 +193,7 @@ impl Shim {
         loop {
             let is_finished = is_halting && self.waiting.borrow().is_empty();
             tokio::select! {
-                _ = ended.recv() => self.reap(),
+                _ = exited.recv() => self.reap(),
                 _ = hangup.recv() => {}
                 _ = interrupt.recv() => {}
                 _ = terminate.recv() => is_halting = is_machine_halting(),
@@ -199,14 +203,14 @@ impl Shim {
                     Ok((stream, _)) => {
                         tokio::task::spawn_local(self.clone().serve(stream));
                     }
-                    // Out of descriptors: the runtime tries again.
+                    // Typically out of file descriptors. The runtime retries.
                     Err(error) => tracing::warn!(%error, "accepting a connection"),
                 },
             }
         }
     }
 
-    /// Collects every process that ended: containers, execs, and orphans that came to us.
+    /// Reaps all exited children: containers, exec processes and reparented orphans.
     fn reap(self: &Rc<Self>) {
         loop {
             let (pid, code) = match waitpid(None, Some(WaitPidFlag::WNOHANG)) {
@@ -217,7 +221,7 @@ impl Shim {
             };
             let waiting = self.waiting.borrow_mut().remove(&pid);
             if let Some(waiting) = waiting {
-                // The one who waited may have gone away.
+                // The waiter may have been dropped.
                 let _ = waiting.send(code);
             } else if self.starting.get() > 0 {
                 self.early.borrow_mut().insert(pid, code);
@@ -225,18 +229,18 @@ impl Shim {
         }
     }
 
-    /// The exit code of a child, once it ends. Ask before control returns to the loop.
+    /// Returns a receiver for a child's exit code. Must be called before yielding to the event loop.
     fn exit_of(&self, pid: i32) -> oneshot::Receiver<i32> {
         let (sender, receiver) = oneshot::channel();
         match self.early.borrow_mut().remove(&pid) {
-            // The receiver is here.
+            // Cannot fail, because the receiver is still in scope.
             Some(code) => drop(sender.send(code)),
             None => drop(self.waiting.borrow_mut().insert(pid, sender)),
         }
         receiver
     }
 
-    /// Keeps exit codes that nobody waits for yet, until the guard is dropped.
+    /// Saves unclaimed exit codes until the returned guard is dropped.
     fn begin_start(&self) -> impl Drop + '_ {
         struct Starting<'a>(&'a Shim);
         impl Drop for Starting<'_> {
@@ -251,16 +255,17 @@ impl Shim {
         Starting(self)
     }
 
-    /// Holds on to a child, unless it has been collected: its number may belong to another process later. Ask before control returns to the loop.
+    /// Opens a pidfd for a child to guard against PID reuse. Returns `None` if it was already reaped. Must be
+    /// called before yielding to the event loop.
     fn hold(&self, pid: i32) -> Option<OwnedFd> {
         let pid = rustix::process::Pid::from_raw(pid).filter(|_| !self.early.borrow().contains_key(&pid))?;
         rustix::process::pidfd_open(pid, PidfdFlags::empty()).ok()
     }
 
-    /// Whether a process is a child of this one, or was.
+    /// Whether a process is a child of the shim, including one that was just reaped.
     fn is_child(&self, pid: i32) -> bool {
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-        // The name may contain anything, a closing parenthesis too; state and parent follow the last one.
+        // The process name may contain `)`, so parse the state and parent PID after the last one.
         let parent = stat.rsplit_once(") ").and_then(|(_, rest)| rest.split(' ').nth(1)?.parse::<u32>().ok());
         parent == Some(std::process::id()) || self.early.borrow().contains_key(&pid)
     }
@@ -281,7 +286,7 @@ impl Shim {
 
     fn end_pause(&self) {
         if let Some(pid) = self.pause_pid.and_then(rustix::process::Pid::from_raw) {
-            // Gone already is what was wanted.
+            // The process may have exited already.
             let _ = rustix::process::kill_process(pid, rustix::process::Signal::KILL);
         }
     }

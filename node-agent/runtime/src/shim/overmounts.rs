@@ -1,12 +1,12 @@
-//! Mounts that the container library cannot make. They are copied in the shim, and put in place when the container's root is the only one there is.
+//! Mounts that libcontainer cannot create. The shim clones them, and they are attached after `pivot_root`.
 //!
-//! | mount | why the library cannot |
+//! | mount | libcontainer's limitation |
 //! |---|---|
-//! | one that spreads to the host (`rshared`) | It would have to keep all mounts tied to the host's. Whatever it mounts below any volume would then show on the host too. |
-//! | the host's `/dev` at `/dev` | It makes links and devices there, and removes `ptmx`, whoever owns the directory. |
-//! | one at a default device, such as `/dev/random` | It always creates that device, and fails if the path exists. |
+//! | propagates to the host (`rshared`) | It would keep all mounts shared with the host, so its mounts below any volume would also appear on the host. |
+//! | the host's `/dev` at `/dev` | It creates links and devices there, and removes `ptmx`, even if the directory is the host's. |
+//! | at a default device, such as `/dev/random` | It always creates that device, and fails if the path exists. |
 //!
-//! Storage drivers use the first two.
+//! Storage drivers need `rshared` mounts and the host's `/dev`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -15,16 +15,17 @@ use libcontainer::rootfs::utils::default_devices;
 use rustix::mount::MountPropagationFlags;
 use serde_json::{Value, json};
 
-use super::propagation::wished;
+use super::propagation::requested_mode;
 use crate::error::{Error, Result};
 use crate::sys::copies::Copy;
 
-/// The bind mounts of a container in their order, each with a copy of its source if it is ours to make.
+/// A container's bind mounts in order, each with a clone of its source if this module attaches it.
 #[derive(Debug)]
 pub struct Overmounts(Vec<(PathBuf, Option<Copy>)>);
 
 impl Overmounts {
-    /// Takes them out of a specification. It keeps plain mounts in their places, so that the library makes the mount points.
+    /// Extracts the mounts that libcontainer cannot create from an OCI spec. Leaves placeholders, so that
+    /// libcontainer still creates the mount points.
     pub fn take_from(document: &mut Value) -> Result<Self> {
         let mut all = Vec::new();
         for mount in document["mounts"].as_array_mut().into_iter().flatten() {
@@ -36,7 +37,7 @@ impl Overmounts {
             if mount["type"] != "bind" {
                 continue;
             }
-            let how = wished(mount).unwrap_or(MountPropagationFlags::PRIVATE);
+            let how = requested_mode(mount).unwrap_or(MountPropagationFlags::PRIVATE);
             let placeholder = if destination == Path::new("/dev") {
                 json!({"destination": "/dev", "type": "tmpfs", "source": "tmpfs", "options": ["nosuid", "mode=755"]})
             } else if default_devices().iter().any(|device| *device.path() == destination) {
@@ -49,7 +50,7 @@ impl Overmounts {
                 continue;
             };
             let has = |name| mount["options"].as_array().into_iter().flatten().any(|option| option == name);
-            let copy = Copy::of_all(&source)?.spreading(how)?;
+            let copy = Copy::of_all(&source)?.with_propagation(how)?;
             let copy = match (has("rro"), has("ro")) {
                 (true, _) => copy.all_read_only()?,
                 (false, true) => copy.read_only()?,
@@ -65,7 +66,8 @@ impl Overmounts {
         Ok(Self(all))
     }
 
-    /// Mounts them, in a process whose root is the container's. Mounts of the library that they would hide are made again on top.
+    /// Attaches the mounts. Must run inside the container's root. Any libcontainer mounts that they would
+    /// hide are reattached on top.
     pub fn apply(&self) -> Result<()> {
         let mut covered: Vec<PathBuf> = Vec::new();
         let mut steps = Vec::new();
@@ -83,14 +85,15 @@ impl Overmounts {
             steps.push((place.is_dir(), place, ours, again));
         }
         for (is_directory, place, ours, again) in &steps {
-            make_mount_point(place, *is_directory).map_err(Error::file("making the mount point", place))?;
+            make_mount_point(place, *is_directory).map_err(Error::file("creating the mount point", place))?;
             ours.iter().chain(again).try_for_each(|copy| copy.put(place))?;
         }
         Ok(())
     }
 }
 
-/// Removes the devices that a volume already provides. runc skips them, but the library would fail to create them.
+/// Removes the devices that a volume already provides. runc skips them, but libcontainer would fail to create
+/// them.
 fn skip_mounted_devices(document: &mut Value) {
     let path = |value: &Value| value.as_str().map(PathBuf::from);
     let binds = document["mounts"].as_array().into_iter().flatten().filter(|mount| mount["type"] == "bind");

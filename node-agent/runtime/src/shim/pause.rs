@@ -1,16 +1,18 @@
 //! The pause process.
 //!
-//! The first process of a pod's shared process namespace. It does nothing but let orphans end.
+//! The pause process is PID 1 of a pod's shared PID namespace, and its only job is to reap orphaned
+//! processes.
 //!
-//! All containers of the pod see it, and those with `CAP_SYS_PTRACE` can look into it and make it do things. So there is nothing to be found:
+//! All containers in the pod can see the pause process, and those with `CAP_SYS_PTRACE` can inspect and
+//! control it. It therefore holds no resources or privileges:
 //!
 //! ```text
-//! shim ──▶ helper: makes the namespace ──▶ first process: mounts its /proc for the containers,
-//!                                          goes to an empty root among mounts of its own, closes all files, becomes nobody,
-//!                                          may make no system calls but those that wait, and becomes a program of 130 bytes
+//! shim ──▶ helper: creates the namespace ──▶ PID 1: mounts its /proc for the containers,
+//!                                            pivots to an empty root in a new mount namespace, closes all files,
+//!                                            runs as `nobody` under a minimal seccomp filter, and executes a 130-byte binary
 //! ```
 //!
-//! An empty root is not enough where the host's mounts are still around it: `/proc/1/root/..` leads out of it.
+//! A chroot is not enough: while the host's mounts remain in the namespace, `/proc/1/root/..` escapes it.
 
 use std::ffi::CStr;
 use std::fs::File;
@@ -23,16 +25,16 @@ use nix::sched::CloneFlags;
 use nix::sys::signal::{SigHandler, Signal, signal};
 use rustix::mount::{MountFlags, MountPropagationFlags, UnmountFlags};
 
-use super::process::{close_all_but, drop_all_rights};
+use super::process::{close_all_but, drop_all_privileges};
 use crate::error::{Error, Result};
 use crate::seccomp::{Filter, Profile};
 use crate::sys::{self, ONE_THREAD, mounts};
 
-/// Starts one in a new process namespace, as a child of this process, and returns its id on the host. `command` is
-/// what becomes a shim. The namespace's `/proc` is mounted at `procfs`, while nobody else is there to see who does it.
+/// Starts a pause process in a new PID namespace and returns its host PID. `command` is the shim command. The
+/// namespace's `/proc` is mounted at `procfs` before any container joins.
 ///
-/// A process cannot enter a new process namespace, only its children can; so a helper makes the namespace, starts
-/// the pause process and ends, and the orphan comes to us.
+/// A new PID namespace applies only to children. A helper therefore creates the namespace, starts the pause
+/// process and exits, which reparents the pause process to the shim.
 pub fn start(command: &[String], procfs: &Path) -> Result<i32> {
     let output = sys::helper(command, "pause-in-new-namespace")?
         .arg(procfs)
@@ -46,12 +48,12 @@ pub fn start(command: &[String], procfs: &Path) -> Result<i32> {
     })
 }
 
-/// The helper: prints the id of the pause process.
+/// The helper's entry point. Starts the pause process and prints its PID.
 pub fn launch(procfs: &str, command: &[&str]) -> Result<()> {
     let (program, arguments) = command
         .split_first()
         .ok_or_else(|| Error::Invalid("no command to start the pause process with".into()))?;
-    nix::sched::unshare(CloneFlags::CLONE_NEWPID).map_err(Error::system("making a process namespace"))?;
+    nix::sched::unshare(CloneFlags::CLONE_NEWPID).map_err(Error::system("creating a PID namespace"))?;
     let mut child = Command::new(program)
         .args(arguments)
         .arg("pause")
@@ -63,64 +65,64 @@ pub fn launch(procfs: &str, command: &[&str]) -> Result<()> {
         .stderr(Stdio::inherit())
         .spawn()
         .map_err(Error::system("starting the pause process"))?;
-    // Its output ends when it has nothing of the host any more; no container may come before that.
-    let mut said = Vec::new();
+    // The pause process closes stdout once it holds no host resources. No container may join before that.
+    let mut output_text = Vec::new();
     if let Some(output) = &mut child.stdout {
-        output.read_to_end(&mut said).map_err(Error::system("waiting for the pause process"))?;
+        output.read_to_end(&mut output_text).map_err(Error::system("waiting for the pause process"))?;
     }
-    if said != READY {
-        return Err(Error::Shim("the pause process ended".into()));
+    if output_text != READY {
+        return Err(Error::Shim("the pause process exited".into()));
     }
     println!("{}", child.id());
     Ok(())
 }
 
-/// What the pause process says before its output ends.
+/// The message that the pause process writes before closing stdout.
 const READY: &[u8] = b"ready";
 
-/// Becomes the pause process; returns only if that fails.
+/// Sets up and executes the pause binary. Returns only on failure.
 pub fn run(procfs: &str) -> Result<()> {
     mounts::procfs(Path::new(procfs))?;
     close_all_but(&[])?;
     go_to_an_empty_root()?;
     ignore_children()?;
-    // The streams end when the program runs, so whoever reads them learns of it.
+    // Close the streams on exec, which tells the helper that setup is complete.
     let (stdin, stdout, stderr) = (std::io::stdin(), std::io::stdout(), std::io::stderr());
     for stream in [stdin.as_fd(), stdout.as_fd(), stderr.as_fd()] {
         rustix::io::fcntl_setfd(stream, rustix::io::FdFlags::CLOEXEC)
-            .map_err(Error::system("leaving the streams"))?;
+            .map_err(Error::system("setting close-on-exec on the standard streams"))?;
     }
-    drop_all_rights()?;
+    drop_all_privileges()?;
     waiting_only()?.install()?;
-    let say = |text| rustix::io::write(&stdout, text).map_err(Error::system("answering"));
-    say(READY)?;
+    let report = |text| rustix::io::write(&stdout, text).map_err(Error::system("reporting readiness"));
+    report(READY)?;
     let Err(failed) = nix::unistd::execve::<_, &CStr>(PROGRAM, &[PROGRAM], &[]);
-    say(b", but it does not run")?;
-    Err(Error::system("becoming the pause process")(failed))
+    report(b", but it does not run")?;
+    Err(Error::system("executing the pause binary")(failed))
 }
 
-/// Where the program is, in a root that has nothing else.
+/// The path of the pause binary in its otherwise empty root.
 const PROGRAM: &CStr = c"/pause";
 
-/// Leaves the host's mounts, and the other namespaces in which containers of the pod are not.
+/// Pivots to an empty root, and leaves the host's mount, IPC, UTS and cgroup namespaces.
 fn go_to_an_empty_root() -> Result<()> {
     let namespaces = CloneFlags::CLONE_NEWNS
         | CloneFlags::CLONE_NEWIPC
         | CloneFlags::CLONE_NEWUTS
         | CloneFlags::CLONE_NEWCGROUP;
-    nix::sched::unshare(namespaces).map_err(Error::system("leaving the host"))?;
-    let failed = |error: rustix::io::Errno| Error::system("leaving the host's mounts")(error);
-    // What is done to the mounts from here on stays here.
+    nix::sched::unshare(namespaces).map_err(Error::system("unsharing namespaces"))?;
+    let failed = |error: rustix::io::Errno| Error::system("pivoting to an empty root")(error);
+    // Keep the following mount changes from propagating to the host.
     let private = MountPropagationFlags::PRIVATE | MountPropagationFlags::REC;
     rustix::mount::mount_change("/", private).map_err(failed)?;
-    // Any directory will do; this one is always there.
+    // Any mount point works, and `/proc` always exists.
     const ROOT: &str = "/proc";
     let flags = MountFlags::NOSUID | MountFlags::NODEV;
     rustix::mount::mount("tmpfs", ROOT, "tmpfs", flags, Some(c"size=16k,mode=0555")).map_err(failed)?;
     rustix::process::chdir(ROOT).map_err(failed)?;
     write_program(Path::new("pause"))?;
     rustix::mount::mount_remount(ROOT, flags | MountFlags::RDONLY, c"").map_err(failed)?;
-    // The old root comes to lie over the new one, and is taken away.
+    // `pivot_root(".", ".")` stacks the old root on the new one, from where it is detached.
     rustix::process::pivot_root(".", ".").map_err(failed)?;
     rustix::mount::unmount(".", UnmountFlags::DETACH).map_err(failed)?;
     rustix::process::chdir("/").map_err(failed)
@@ -135,16 +137,17 @@ fn write_program(path: &Path) -> Result<()> {
     written.map_err(Error::file("writing", path))
 }
 
-/// The kernel keeps no exit code of children that nobody will ask for. This stays so when another program is run.
-#[expect(unsafe_code, reason = "the way to ignore a signal")]
+/// Ignores SIGCHLD, so that the kernel reaps children automatically. The setting is preserved across exec.
+#[expect(unsafe_code, reason = "changing a signal disposition is unsafe")]
 fn ignore_children() -> Result<()> {
-    // SAFETY: an ignored signal runs no code of ours.
+    // SAFETY: ignoring a signal installs no handler.
     unsafe { signal(Signal::SIGCHLD, SigHandler::SigIgn) }
         .map(|_| ())
-        .map_err(Error::system("ignoring children"))
+        .map_err(Error::system("ignoring SIGCHLD"))
 }
 
-/// What the program needs, and what is left to do before it runs. A container that makes this process do things gets no further than it is itself.
+/// Returns a seccomp filter that allows only the remaining setup and waiting, so a container gains nothing by
+/// taking over this process.
 fn waiting_only() -> Result<Filter> {
     let profile = serde_json::json!({
         "defaultAction": "SCMP_ACT_ERRNO",
@@ -158,14 +161,15 @@ fn waiting_only() -> Result<Filter> {
     Filter::of(&profile)
 }
 
-/// Machine code that waits for ever.
+/// Machine code that waits forever.
 #[cfg(target_arch = "x86_64")]
 const CODE: &[u8] = &[
     0xb8, 0x22, 0, 0, 0, // mov eax, 34 (pause)
     0x0f, 0x05, // syscall
     0xeb, 0xf7, // jmp to the start
 ];
-/// Machine code that waits for ever. There is no `pause` here; `ppoll` without files and time is the same.
+/// Machine code that waits forever. AArch64 has no `pause`, but `ppoll` without descriptors or a timeout is
+/// equivalent.
 #[cfg(target_arch = "aarch64")]
 const CODE: &[u8] = &[
     0x00, 0x00, 0x80, 0xd2, // mov x0, 0
@@ -177,12 +181,12 @@ const CODE: &[u8] = &[
     0xfa, 0xff, 0xff, 0x17, // b to the start
 ];
 
-/// The program as a file: an ELF header, one segment that is the whole file, and the code.
+/// Builds the pause binary: an ELF file with one segment that maps the whole file.
 ///
-/// | offset | bytes | what |
+/// | offset | bytes | contents |
 /// |---|---|---|
-/// | 0 | 64 | header of the file |
-/// | 64 | 56 | header of the segment |
+/// | 0 | 64 | ELF header |
+/// | 64 | 56 | program header |
 /// | 120 | | code |
 fn program() -> Vec<u8> {
     const AT: u64 = 0x40_0000;
@@ -202,13 +206,14 @@ fn program() -> Vec<u8> {
     let long = |file: &mut Vec<u8>, numbers: &[u64]| {
         numbers.iter().for_each(|number| file.extend_from_slice(&number.to_le_bytes()));
     };
-    // A program for this machine, version 1; where it begins, where the headers of its segments are, and that it has no sections.
+    // ELF header: `ET_EXEC`, machine, version 1, entry point, program header offset, and no sections.
     short(&mut file, &[2, MACHINE]);
     word(&mut file, &[1]);
     long(&mut file, &[AT + code_at, u64::from(FILE_HEADER), 0]);
     word(&mut file, &[0]);
     short(&mut file, &[FILE_HEADER, SEGMENT_HEADER, 1, 0, 0, 0]);
-    // To be loaded, read and run: from the start of the file to `AT`, in pages of 64 KiB at most.
+    // Program header: `PT_LOAD`, readable and executable, maps the file at `AT`, aligned for pages up to 64
+    // KiB.
     word(&mut file, &[1, 5]);
     long(&mut file, &[0, AT, AT, length, length, 0x1_0000]);
     file.extend_from_slice(CODE);

@@ -1,4 +1,5 @@
-//! How a process of ours becomes one of a container: the same way for its first program, for an exec, a probe and a hook.
+//! Applies a container's user, capabilities and seccomp filter to a process. Shared by init processes, execs,
+//! probes and hooks.
 
 use std::collections::BTreeSet;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
@@ -15,12 +16,12 @@ use rustix::thread::{CapabilitySet, CapabilitySets};
 use serde::Deserialize;
 
 use super::labels::{Labels, Transition};
-use super::users::Entrance;
+use super::users::UserNamespaceHandle;
 use crate::error::{Error, Result};
 use crate::seccomp::Filter;
 use crate::spec::capabilities;
 
-/// The parts of an OCI process that are followed here.
+/// The fields of an OCI process spec that the shim applies.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Process {
@@ -49,7 +50,7 @@ struct User {
 }
 
 impl User {
-    /// Asks the kernel who this thread is. A switch can succeed and change nothing.
+    /// Verifies this thread's user and group IDs, because an ID change can succeed without taking effect.
     fn verify(&self) -> Result<()> {
         let failed = || Error::system("verifying the container's user");
         let (uids, gids) = (getresuid().map_err(failed())?, getresgid().map_err(failed())?);
@@ -64,7 +65,7 @@ impl User {
     }
 }
 
-/// Names such as `CAP_CHOWN`.
+/// Capability sets, as names such as `CAP_CHOWN`.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 struct Capabilities {
@@ -76,24 +77,29 @@ struct Capabilities {
 }
 
 impl Process {
-    /// The way to the program's AppArmor profile and SELinux label, if it has any. The host's `/proc` must still be there.
+    /// Prepares the AppArmor and SELinux transition, if any. The host's `/proc` must still be mounted.
     pub fn transition(&self) -> Result<Option<Transition>> {
         self.labels.open(Path::new("/proc"))
     }
 
-    /// Gives up everything that the program must not have. From here on this process can do no more than the container. `users` leads to those of the
-    /// pod, if they are not the host's.
+    /// Drops this process's privileges to those of the container. `users` is the pod's user namespace, if it
+    /// has one.
     ///
-    /// The filter of system calls comes as late as it can. Without `no_new_privileges` only an administrator may install one, so the last rights
-    /// go after it; with it anybody may, and nothing follows but the program.
-    pub fn take_on(&self, filter: Option<&Filter>, users: Option<&Entrance>) -> Result<()> {
+    /// The seccomp filter is installed as late as possible. If `no_new_privileges` is set, installing the
+    /// filter is the last step. Otherwise the installation requires `CAP_SYS_ADMIN`, so capabilities are
+    /// dropped afterward.
+    pub fn drop_privileges(
+        &self,
+        filter: Option<&Filter>,
+        users: Option<&UserNamespaceHandle>,
+    ) -> Result<()> {
         fn failed(error: rustix::io::Errno) -> Error {
-            Error::system("becoming the container's user")(error)
+            Error::system("switching to the container's user")(error)
         }
         let Self { user, capabilities: given, .. } = self;
-        // What this process still has of the host (its memory, its program) is nobody's business until the program takes its place. Whoever is in
-        // the container with the same user could look at it otherwise.
-        nix::sys::prctl::set_dumpable(false).map_err(Error::system("hiding the process"))?;
+        // Until exec, this process holds host memory and the host binary. Make it non-dumpable, so that
+        // container processes with the same UID cannot inspect it.
+        nix::sys::prctl::set_dumpable(false).map_err(Error::system("making the process non-dumpable"))?;
         new_session_keyring()?;
         reset_internal_signals()?;
         let (uid, gid) = (Uid::from_raw(user.uid), Gid::from_raw(user.gid));
@@ -101,10 +107,12 @@ impl Process {
         for stream in [stdin.as_fd(), stdout.as_fd(), stderr.as_fd()] {
             own(stream, self.user_on_host(users));
         }
-        users.map_or(Ok(()), Entrance::enter)?;
+        users.map_or(Ok(()), UserNamespaceHandle::enter)?;
         bound_capabilities(capability_set(&given.bounding))?;
         rustix::process::umask(rustix::fs::Mode::from_raw_mode(user.umask.unwrap_or(0o022)));
-        // What the user may not enter root may, and the other way round on some network file systems.
+        // Try to enter the working directory as root first, and as the container's user if that fails. Root
+        // can enter directories that the user cannot, but on some network file systems only the user has
+        // access.
         let entered = enter_directory(&self.cwd);
         let groups: Vec<Gid> = user.additional_gids.iter().map(|gid| Gid::from_raw(*gid)).collect();
         rustix::thread::set_thread_groups(&groups).map_err(failed)?;
@@ -138,13 +146,13 @@ impl Process {
         Ok(())
     }
 
-    /// Who its user is for the host.
-    pub fn user_on_host(&self, users: Option<&Entrance>) -> Uid {
+    /// Returns the process's UID as seen from the host.
+    pub fn user_on_host(&self, users: Option<&UserNamespaceHandle>) -> Uid {
         let uid = Uid::from_raw(self.user.uid);
         users.map_or(uid, |users| users.on_host(uid))
     }
 
-    /// The program, with its arguments and its environment and nothing of ours.
+    /// Builds the command with its arguments and environment. No variables are inherited.
     pub fn command(&self) -> Result<Command> {
         let (program, arguments) =
             self.args.split_first().ok_or_else(|| Error::Invalid("exec needs a command".into()))?;
@@ -154,18 +162,18 @@ impl Process {
         Ok(command)
     }
 
-    /// Starts the program in a session of its own, and answers its number. An error means that there is none: the standard library waits until it
-    /// runs. `has_terminal` says that the standard input is one.
+    /// Spawns the command in a new session and returns its PID. Exec failures are returned too, because
+    /// `spawn` waits for the exec. `has_terminal` indicates that stdin is a terminal.
     #[expect(unsafe_code, reason = "a few system calls between fork and exec, in a process without threads")]
     pub fn start(&self, mut command: Command, has_terminal: bool) -> Result<u32> {
         let begin = move || {
-            // A session of its own, so that signals of the terminal reach only this process and its children.
+            // Start a new session, so that terminal signals reach only this process and its children.
             rustix::process::setsid()?;
             if has_terminal {
                 // SAFETY: the standard input was opened just before, and stays open.
                 rustix::process::ioctl_tiocsctty(unsafe { BorrowedFd::borrow_raw(0) })?;
             }
-            // SAFETY: the default disposition runs no code of ours.
+            // SAFETY: the default disposition installs no handler.
             unsafe { signal(Signal::SIGHUP, SigHandler::SigDfl) }?;
             Ok(())
         };
@@ -174,7 +182,7 @@ impl Process {
         command.spawn().map(|child| child.id()).map_err(|error| self.not_started(&error))
     }
 
-    /// Why there is no program, in the words that people know from other runtimes.
+    /// Formats an exec failure with the same wording as other runtimes.
     pub fn not_started(&self, error: &std::io::Error) -> Error {
         let program = self.args.first().map_or("", String::as_str);
         Error::Shim(match error.kind() {
@@ -191,7 +199,8 @@ impl Process {
 fn reset_internal_signals() -> Result<()> {
     let (action, old) = ([0_u64; 4], std::ptr::null_mut::<u64>());
     for number in [32_usize, 33] {
-        // SAFETY: `action` is as large as the kernel's `sigaction`, in which zeros mean SIG_DFL. No other thread needs these signals.
+        // SAFETY: `action` is as large as the kernel's `sigaction`, in which zeros mean SIG_DFL. No other
+        // thread needs these signals.
         let result =
             unsafe { libc::syscall(libc::SYS_rt_sigaction, number, action.as_ptr(), old, size_of::<u64>()) };
         Errno::result(result).map_err(Error::system("resetting signal actions"))?;
@@ -199,42 +208,45 @@ fn reset_internal_signals() -> Result<()> {
     Ok(())
 }
 
-/// Enters a working directory that pods and images may choose. It may be a link in `/proc` to a directory of another process, and the rights that are
-/// still there now would follow it out of the container. Whoever stands outside could walk on from there.
+/// Changes to an untrusted working directory and verifies that it is inside the container. The path could be
+/// a `/proc` magic link to another process's directory, which this still-privileged process would follow out
+/// of the container.
 fn enter_directory(path: &Path) -> Result<()> {
     std::env::set_current_dir(path).map_err(Error::file("entering", path))?;
-    // The kernel's own answer: libraries look for another name when it says that there is none.
+    // Use the raw system call, because libc falls back to other methods if the directory is unreachable.
     let found =
-        rustix::process::getcwd(Vec::new()).map_err(Error::system("looking at the working directory"))?;
+        rustix::process::getcwd(Vec::new()).map_err(Error::system("reading the working directory"))?;
     if found.to_bytes().starts_with(b"/") {
         return Ok(());
     }
     Err(Error::Invalid(format!("the working directory {path:?} is outside of the container")))
 }
 
-/// Leaves the keys behind that the session has in which the runtime was started. The program gets a keyring of its own, and it is empty.
-#[expect(unsafe_code, reason = "no library has this call")]
+/// Joins a new, empty session keyring, so that the container does not inherit the runtime's keys.
+#[expect(unsafe_code, reason = "no safe wrapper exists for this call")]
 fn new_session_keyring() -> Result<()> {
     const JOIN_SESSION_KEYRING: libc::c_int = 1;
-    // SAFETY: without a name the call takes nothing from memory.
+    // SAFETY: with a null name, the call reads no memory.
     let joined = unsafe { libc::syscall(libc::SYS_keyctl, JOIN_SESSION_KEYRING, std::ptr::null::<u8>()) };
     match Errno::result(joined) {
-        // Where the kernel or a filter around us knows no keys, the program has none either.
+        // If keyrings are unsupported or blocked by an outer seccomp filter, the container cannot use them
+        // either.
         Ok(_) | Err(Errno::ENOSYS | Errno::EPERM) => Ok(()),
-        Err(error) => Err(Error::system("making a keyring")(error)),
+        Err(error) => Err(Error::system("creating a session keyring")(error)),
     }
 }
 
-/// Closes every file but the standard streams and `kept`. A path can lead to an open file, and a child that is about to run a program would show
-/// them for a moment.
-#[expect(unsafe_code, reason = "closing files of others, in a process that uses none of them any more")]
+/// Closes all descriptors except the standard streams and `kept`. Close-on-exec is not enough: open files are
+/// reachable through `/proc`, and a child would expose them until it execs.
+#[expect(unsafe_code, reason = "closes descriptors owned elsewhere, which this process never uses again")]
 pub fn close_all_but(kept: &[BorrowedFd<'_>]) -> Result<()> {
     let mut kept: Vec<u32> = kept.iter().map(|kept| kept.as_raw_fd().cast_unsigned()).collect();
     kept.sort_unstable();
     let mut first = 3;
     for end in kept.into_iter().chain([u32::MAX]) {
         if first < end {
-            // SAFETY: whoever owned these files in this process does not run any more, and the process ends without dropping them.
+            // SAFETY: the owners of these descriptors never run again, and the process exits or execs without
+            // dropping them.
             let closed = unsafe { libc::syscall(libc::SYS_close_range, first, end - 1, 0) };
             Errno::result(closed).map_err(Error::system("closing files"))?;
         }
@@ -243,44 +255,46 @@ pub fn close_all_but(kept: &[BorrowedFd<'_>]) -> Result<()> {
     Ok(())
 }
 
-/// Gives a stream to the container's user: programs open `/dev/stdout` anew, and the kernel then looks at the owner of what is there.
+/// Changes a stream's owner to the container's user, so that programs can reopen `/dev/stdout`.
 pub fn own(stream: BorrowedFd<'_>, user: Uid) {
     const NULL: (u32, u32) = (1, 3);
     let Ok(status) = rustix::fs::fstat(stream) else { return };
     let device = (rustix::fs::major(status.st_rdev), rustix::fs::minor(status.st_rdev));
     if device != NULL && status.st_uid != user.as_raw() {
-        // What cannot be given away is as usable as before.
+        // On failure, the inherited descriptor still works.
         let _ = rustix::fs::fchown(stream, Some(user), None);
     }
 }
 
-/// No program that is run from here on can have more than these.
+/// Restricts the capability bounding set to `bounding`.
 fn bound_capabilities(bounding: CapabilitySet) -> Result<()> {
     for capability in (0..capabilities::COUNT).map(|number| CapabilitySet::from_bits_retain(1_u64 << number))
     {
-        // Kernels refuse numbers that they do not know; nobody has those.
+        // The kernel rejects capabilities that it does not support, so there is nothing to drop.
         let is_there = rustix::thread::capability_is_in_bounding_set(capability).unwrap_or(false);
         if is_there && !bounding.contains(capability) {
             rustix::thread::remove_capability_from_bounding_set(capability)
-                .map_err(Error::system("giving up capabilities"))?;
+                .map_err(Error::system("dropping capabilities"))?;
         }
     }
     Ok(())
 }
 
-/// Becomes nobody, without any capability.
-pub fn drop_all_rights() -> Result<()> {
+/// Switches to the user `nobody` and drops all capabilities.
+pub fn drop_all_privileges() -> Result<()> {
     const NOBODY: u32 = 65_534;
     bound_capabilities(CapabilitySet::empty())?;
-    rustix::thread::set_thread_groups(&[]).map_err(Error::system("giving up groups"))?;
+    rustix::thread::set_thread_groups(&[]).map_err(Error::system("dropping supplementary groups"))?;
     let (uid, gid) = (Uid::from_raw(NOBODY), Gid::from_raw(NOBODY));
-    rustix::thread::set_thread_res_gid(gid, gid, gid).map_err(Error::system("becoming nobody"))?;
-    // Without being told to keep them, the kernel takes all capabilities with this.
-    rustix::thread::set_thread_res_uid(uid, uid, uid).map_err(Error::system("becoming nobody"))?;
-    rustix::thread::set_no_new_privs(true).map_err(Error::system("giving up privileges"))
+    rustix::thread::set_thread_res_gid(gid, gid, gid)
+        .map_err(Error::system("switching to the group nobody"))?;
+    // Without `PR_SET_KEEPCAPS`, changing the UID clears all capabilities.
+    rustix::thread::set_thread_res_uid(uid, uid, uid)
+        .map_err(Error::system("switching to the user nobody"))?;
+    rustix::thread::set_no_new_privs(true).map_err(Error::system("setting no_new_privs"))
 }
 
-/// Names as the specification has them, as the kernel's bits.
+/// Converts OCI capability names to a bit set.
 fn capability_set(names: &[String]) -> CapabilitySet {
     let numbers = names.iter().filter_map(|name| capabilities::number(name));
     CapabilitySet::from_bits_retain(numbers.fold(0, |all: u64, number| all | 1 << number))
@@ -291,7 +305,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_switch_that_changed_nothing_is_noticed() {
+    fn an_ineffective_user_switch_is_detected() {
         let me = User {
             uid: getresuid().unwrap().real.as_raw(),
             gid: getresgid().unwrap().real.as_raw(),
@@ -322,7 +336,7 @@ mod tests {
             rustix::mount::mount_change("/", private).unwrap();
             rustix::mount::mount_bind("/proc", path.join("proc")).unwrap();
             rustix::process::chroot(&path).unwrap();
-            // Such links a container has in its `/proc`.
+            // Containers have magic links like this in their `/proc`.
             let escape = format!("/proc/thread-self/fd/{}", outside.as_raw_fd());
             ["/inside", &escape, "/none"].map(|path| enter_directory(Path::new(path)))
         });
@@ -333,12 +347,12 @@ mod tests {
     }
 
     #[test]
-    fn programs_have_none_of_the_keys_of_the_runtime() {
-        #[expect(unsafe_code, reason = "no library has this call")]
+    fn containers_do_not_inherit_the_session_keyring() {
+        #[expect(unsafe_code, reason = "no safe wrapper exists for this call")]
         fn session() -> i64 {
             const GET_ID: i32 = 0;
             const SESSION: i32 = -3;
-            // SAFETY: the call takes numbers.
+            // SAFETY: the call takes only integer arguments.
             unsafe { libc::syscall(libc::SYS_keyctl, GET_ID, SESSION, 1) }
         }
         let (before, after) = std::thread::spawn(|| {
@@ -348,7 +362,7 @@ mod tests {
         })
         .join()
         .unwrap();
-        // Where there are no keys both are the same error.
+        // Without keyring support, both calls return the same error.
         assert!(before != after || after < 0, "{before} {after}");
     }
 }

@@ -1,7 +1,8 @@
-//! `/proc` of a process namespace that others are in.
+//! Provides `/proc` for a container that joins an existing PID namespace.
 //!
-//! Whoever mounts one gets that of the namespace he is in, and there everybody could look at him. So none is mounted: the one that a container has is
-//! taken from it, without what the runtime has put over some of its files there.
+//! A new procfs mount shows the PID namespace of the process that mounts it. That process would have to join
+//! the target namespace, where container processes could inspect it. Instead, the target container's `/proc`
+//! is cloned, without the mounts that mask some of its files.
 
 use std::fs::File;
 use std::os::fd::AsFd;
@@ -16,7 +17,7 @@ use super::anonymous_volumes::resolve;
 use crate::error::{Error, Result};
 use crate::sys;
 
-/// The files in `/proc` that runc lets a volume replace, mostly for LXCFS.
+/// Files in `/proc` that runc allows a volume to be mounted over, mostly for LXCFS.
 const REPLACEABLE: [&str; 11] = [
     "cpuinfo",
     "diskstats",
@@ -31,7 +32,8 @@ const REPLACEABLE: [&str; 11] = [
     "uptime",
 ];
 
-/// Refuses the volumes at and below `/proc` that runc refuses. Follows links in the image, but not in other volumes.
+/// Rejects volumes mounted at or below `/proc`, with the same exceptions as runc. Destinations are resolved
+/// through symlinks in the image, but not through symlinks in other volumes.
 pub fn check_mounts(root: &Path, document: &serde_json::Value) -> Result<()> {
     for mount in document["mounts"].as_array().into_iter().flatten().filter(|mount| mount["type"] == "bind") {
         let destination = mount["destination"].as_str().unwrap_or_default();
@@ -52,7 +54,7 @@ pub fn check_mounts(root: &Path, document: &serde_json::Value) -> Result<()> {
     Ok(())
 }
 
-/// Shows at `target` the `/proc` of a container, by any of its processes. `command` becomes a shim.
+/// Mounts the `/proc` of the container that runs `pid` at `target`. `command` is the shim command.
 pub fn show(command: &[String], pid: &str, target: &Path) -> Result<()> {
     std::fs::create_dir_all(target).map_err(Error::file("creating", target))?;
     let output = sys::helper(command, "show-proc")?
@@ -64,39 +66,39 @@ pub fn show(command: &[String], pid: &str, target: &Path) -> Result<()> {
     if output.status.success() {
         return Ok(());
     }
-    Err(Error::Shim(format!("showing /proc: {}", String::from_utf8_lossy(&output.stderr).trim())))
+    Err(Error::Shim(format!("mounting /proc: {}", String::from_utf8_lossy(&output.stderr).trim())))
 }
 
-/// The helper: goes to the container's mounts, takes a copy of one, and puts it among the host's.
+/// The helper's entry point. Clones `/proc` in the container's mount namespace and attaches it in the host's.
 pub fn main(pid: &str, target: &str) -> Result<()> {
-    // The kernel refuses other mounts to a thread that shares its root directory.
+    // The kernel does not let a thread change mount namespaces while it shares its root directory.
     nix::sched::unshare(nix::sched::CloneFlags::CLONE_FS)
-        .map_err(Error::system("leaving the host's root"))?;
+        .map_err(Error::system("unsharing file system attributes"))?;
     let open = |path: String| File::open(&path).map_err(Error::file("opening", path));
     let (ours, theirs) = (open("/proc/self/ns/mnt".into())?, open(format!("/proc/{pid}/ns/mnt"))?);
     let enter = |namespace: &File| {
         rustix::thread::move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Mount))
-            .map_err(Error::system("changing the namespace of mounts"))
+            .map_err(Error::system("switching mount namespaces"))
     };
     enter(&theirs)?;
     let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
     let copy = |flags| rustix::mount::open_tree(rustix::fs::CWD, "/proc", flags);
     let tree = match copy(flags) {
-        // Where the mounts belong to a pod's own users, nobody sees what is below the others.
+        // In a user namespace, submounts are locked, so the clone must include them.
         Err(Errno::INVAL) => copy(flags | OpenTreeFlags::AT_RECURSIVE),
         tree => tree,
     };
-    let tree = tree.map_err(Error::system("copying the mount of /proc"))?;
+    let tree = tree.map_err(Error::system("cloning the /proc mount"))?;
     enter(&ours)?;
-    // The container may have put anything there.
-    let system = rustix::fs::fstatfs(&tree).map_err(Error::system("looking at /proc"))?;
-    let root = rustix::fs::fstat(&tree).map_err(Error::system("looking at /proc"))?;
+    // The container may have mounted something else at `/proc`.
+    let system = rustix::fs::fstatfs(&tree).map_err(Error::system("inspecting /proc"))?;
+    let root = rustix::fs::fstat(&tree).map_err(Error::system("inspecting /proc"))?;
     if system.f_type != rustix::fs::PROC_SUPER_MAGIC || root.st_ino != ROOT {
-        return Err(Error::State("the container has something else at /proc".into()));
+        return Err(Error::State("/proc in the container is not a procfs root".into()));
     }
     rustix::mount::move_mount(&tree, "", rustix::fs::CWD, target, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)
         .map_err(Error::system("mounting /proc"))
 }
 
-/// Inode of the root of every `/proc`.
+/// The inode number of the procfs root.
 const ROOT: u64 = 1;

@@ -1,9 +1,10 @@
 //! Mount propagation.
 //!
-//! How mounts of a container spread: whether it sees what is mounted on the host later, and the host what the container mounts.
+//! Propagation controls whether a container sees later host mounts, and whether the host sees the container's
+//! mounts.
 //!
-//! The container library copies the host's mounts with whatever they are there, so the wishes are applied to the copies, once the container's root is
-//! the only one there is.
+//! libcontainer's bind mounts inherit their propagation from the host, so the requested modes are applied
+//! after `pivot_root`.
 
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
@@ -15,34 +16,35 @@ use serde_json::Value;
 use crate::error::{Error, Result};
 use crate::sys::copies;
 
-/// Options of the specification.
+/// The OCI propagation options and their mount flags.
 const OPTIONS: [(&str, MountPropagationFlags); 3] = [
     ("rprivate", MountPropagationFlags::PRIVATE),
     ("rslave", MountPropagationFlags::DOWNSTREAM),
     ("rshared", MountPropagationFlags::SHARED),
 ];
 
-/// What is to be done for the mounts of one container.
+/// The propagation mode to set on each of a container's mounts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Propagation(Vec<(PathBuf, MountPropagationFlags)>);
 
 impl Propagation {
-    /// What a specification asks for.
+    /// Reads the requested modes from an OCI spec.
     pub fn of(document: &Value) -> Self {
         let mounts = document["mounts"].as_array().into_iter().flatten();
-        let wishes =
-            mounts.filter_map(|mount| Some((PathBuf::from(mount["destination"].as_str()?), wished(mount)?)));
-        Self(wishes.collect())
+        let modes = mounts.filter_map(|mount| {
+            Some((PathBuf::from(mount["destination"].as_str()?), requested_mode(mount)?))
+        });
+        Self(modes.collect())
     }
 
-    /// Does it, in a process whose root is the container's.
+    /// Applies the modes. Must run inside the container's root.
     pub fn apply(&self) -> Result<()> {
         self.0.iter().try_for_each(|(path, how)| apply(path, *how))
     }
 }
 
-/// How one mount of a specification is to spread, if it says so.
-pub fn wished(mount: &Value) -> Option<MountPropagationFlags> {
+/// Returns the propagation mode that an OCI mount requests, if any.
+pub fn requested_mode(mount: &Value) -> Option<MountPropagationFlags> {
     let options = mount["options"].as_array()?;
     OPTIONS.iter().find(|(name, _)| options.iter().any(|option| option == name)).map(|(_, how)| *how)
 }
@@ -51,7 +53,7 @@ fn apply(path: &Path, how: MountPropagationFlags) -> Result<()> {
     let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
     let root = rustix::fs::openat(CWD, "/", OFlags::PATH | OFlags::CLOEXEC, Mode::empty())
         .map_err(Error::system("opening the root"))?;
-    // The library found the place in the same way, through the links of the image.
+    // Follow symlinks in the image, as libcontainer did when it created the mount.
     let mount = rustix::fs::openat2(&root, path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), resolve)
         .map_err(|error| Error::file("finding the mount at", path)(error.into()))?;
     copies::propagate(mount.as_fd(), how).map_err(Error::file("setting the propagation of", path))
@@ -64,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn wishes_are_read_from_the_specification() {
+    fn propagation_modes_are_read_from_the_spec() {
         let document = json!({"mounts": [
             {"destination": "/proc", "type": "proc", "options": ["nosuid"]},
             {"destination": "/data", "type": "bind", "options": ["rbind", "rshared", "rw"]},

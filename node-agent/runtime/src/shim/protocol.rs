@@ -1,8 +1,8 @@
-//! What runtime and shim say to each other over the shim's control socket.
+//! The protocol between the runtime and a shim on the shim's control socket.
 //!
-//! One connection carries one request: a message, then messages back. A message is its length (4 bytes, big
-//! endian) and JSON. After the reply to [`Request::Exec`] and [`Request::Attach`] both sides send frames, and after
-//! that to [`Request::PortForward`] raw bytes.
+//! Each connection carries one request and its replies. A message is a 4-byte big-endian length followed by
+//! JSON. After the reply, [`Request::Exec`] and [`Request::Attach`] switch to frames, and
+//! [`Request::PortForward`] switches to raw bytes.
 //!
 //! | frame | bytes |
 //! |---|---|
@@ -18,111 +18,111 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use crate::limits::{SHIM_MESSAGE_BYTES_MAX, STREAM_FRAME_BYTES_MAX};
-use crate::sys::mounts::{ImageVolume, Overlay, OwnedVolume};
+use crate::sys::mounts::{IdmappedVolume, ImageVolume, Overlay};
 use crate::sys::namespaces::Users;
 
-/// What a shim is started with, as a file that its command line names.
+/// A shim's configuration, passed in a file named on its command line.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Config {
-    /// Id of the sandbox.
+    /// The sandbox ID.
     pub sandbox: String,
-    /// Binary and arguments that become a shim; used again for the shared process namespace's first process.
+    /// The command that starts a shim. Also used to start the pause process.
     pub command: Vec<String>,
     /// Control socket to serve.
     pub socket: PathBuf,
-    /// Where the container library keeps its state.
+    /// The state directory of libcontainer.
     pub library_root: PathBuf,
-    /// Network namespace to live in, so that port-forward connects from inside the pod.
+    /// The network namespace to join, so that port forwarding connects from inside the pod.
     pub network: Option<PathBuf>,
-    /// The users of the containers, if they are not the host's.
+    /// The pod's user namespace, if it has one.
     #[serde(default)]
     pub users: Option<Users>,
-    /// Whether the containers share one process namespace, whose first process the shim starts.
+    /// Whether the containers share a PID namespace, for which the shim starts a pause process.
     pub shared_pid: bool,
-    /// Where the `/proc` of that namespace is mounted, for containers to have it.
+    /// The mount point of the shared PID namespace's `/proc`, which containers bind-mount.
     pub procfs: PathBuf,
-    /// Cgroup the shim itself moves to, out of the one of whoever started it.
+    /// The cgroup that the shim moves itself into.
     pub cgroup: String,
-    /// Where it writes what an operator may need.
+    /// The path of the shim's own log.
     pub log: PathBuf,
 }
 
-/// A wish of the runtime.
+/// A request from the runtime to a shim.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Request {
-    /// Answered with [`Reply::Description`].
+    /// Returns a [`Reply::Description`].
     Describe,
-    /// Answered with a description, then with a [`Reply::Changed`] for every change, until the connection ends.
+    /// Returns a description, followed by a [`Reply::Changed`] for every change until the connection closes.
     Watch,
-    /// Makes a container, up to the point where its program would be run.
+    /// Creates a container without starting it.
     Create(Box<Create>),
-    /// Runs its program.
+    /// Starts a created container.
     Start {
-        /// The container.
+        /// The container ID.
         id: String,
     },
-    /// Sends a signal to the first process.
+    /// Sends a signal to a container's init process.
     Kill {
-        /// The container.
+        /// The container ID.
         id: String,
-        /// Number of the signal.
+        /// The signal number.
         signal: i32,
     },
-    /// Removes what is left of a container; kills it first.
+    /// Kills and removes a container.
     Delete {
-        /// The container.
+        /// The container ID.
         id: String,
     },
-    /// Opens the log file anew, after it was renamed.
+    /// Reopens the log file after rotation.
     ReopenLog {
-        /// The container.
+        /// The container ID.
         id: String,
     },
-    /// Runs a further process; frames follow.
+    /// Runs an additional process in a container. The connection then carries frames.
     Exec(Box<Exec>),
-    /// Connects to the first process; frames follow.
+    /// Attaches to a container's init process. The connection then carries frames.
     Attach {
-        /// The container.
+        /// The container ID.
         id: String,
-        /// Whether what the client sends is its input.
+        /// Whether to forward the client's input to the container's stdin.
         stdin: bool,
     },
-    /// Connects to a port inside the pod; bytes follow.
+    /// Connects to a port inside the pod. The connection then carries raw bytes.
     PortForward {
         /// TCP port.
         port: u16,
     },
-    /// Ends the shim. Containers must be gone.
+    /// Stops the shim. All containers must have been deleted.
     Shutdown,
 }
 
-/// How a container is made. Its specification is `config.json` in the bundle.
+/// The parameters for creating a container. Its OCI spec is `config.json` in the bundle.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Create {
-    /// The container.
+    /// The container ID.
     pub id: String,
-    /// Its directory; `state.json` is written here.
+    /// The bundle directory, where `state.json` is also written.
     pub bundle: PathBuf,
-    /// Its root file system.
+    /// The root file system.
     pub overlay: Overlay,
-    /// Volumes whose files belong to the pod's own users.
+    /// Volumes that need idmapped mounts for the pod's user namespace.
     #[serde(default)]
-    pub volumes: Vec<OwnedVolume>,
-    /// Images that it has as volumes.
+    pub volumes: Vec<IdmappedVolume>,
+    /// Images to mount as volumes.
     #[serde(default)]
     pub images: Vec<ImageVolume>,
-    /// The `VOLUME`s of its image.
+    /// The image's `VOLUME` entries.
     #[serde(default)]
     pub anonymous_volumes: AnonymousVolumes,
-    /// Its directory for the working directory to exist in the root file system.
+    /// The working directory, which is created in the root file system if missing.
     pub working_directory: String,
-    /// Log file; none means output is dropped.
+    /// The log file. If `None`, output is discarded.
     pub log: Option<PathBuf>,
-    /// Has a terminal.
+    /// Whether to allocate a terminal.
     pub tty: bool,
-    /// Has an input.
+    /// Whether to keep stdin open.
     pub stdin: bool,
-    /// The input ends with the first client that attached to it.
+    /// Whether to close stdin when the first attached client disconnects.
     pub stdin_once: bool,
     /// The OOM score adjustment, -1000..=1000.
     pub oom_score_adj: i32,
@@ -130,93 +130,94 @@ pub struct Create {
     pub cgroup: String,
 }
 
-/// The directories that an image wants to have as volumes.
+/// The volumes that an image declares with `VOLUME`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct AnonymousVolumes {
-    /// Their paths, as the image has them.
+    /// The volume paths, as declared in the image.
     pub paths: Vec<String>,
-    /// Where they are made.
+    /// The host directory in which the volumes are created.
     pub directory: PathBuf,
-    /// How much may be copied into all of them together.
+    /// Maximum total bytes to copy into the volumes.
     pub bytes_max: u64,
 }
 
-/// How a process is run in a container.
+/// The parameters for running a process in a container.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Exec {
-    /// The container.
+    /// The container ID.
     pub id: String,
-    /// OCI process document.
+    /// The OCI process spec.
     pub process: serde_json::Value,
-    /// Has a terminal.
+    /// Whether to allocate a terminal.
     pub tty: bool,
-    /// What the client sends is its input.
+    /// Whether to forward the client's input to the process's stdin.
     pub stdin: bool,
-    /// The process is killed when the connection ends.
+    /// Whether to kill the process when the connection closes.
     pub kill_on_disconnect: bool,
 }
 
-/// What a shim answers.
+/// A reply from a shim to the runtime.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Reply {
-    /// It is done.
+    /// The request succeeded.
     Done,
-    /// Answer to [`Request::Describe`] and [`Request::Watch`].
+    /// The reply to [`Request::Describe`] and [`Request::Watch`].
     Description(Description),
-    /// A container changed.
+    /// A container's state changed.
     Changed(State),
-    /// It could not be done.
+    /// The request failed with this error.
     Failed(String),
 }
 
-/// What shims can do, as a number that grows: they live as long as their pods, so older ones are still there after an upgrade.
+/// The shim protocol version. Shims live as long as their pods, so older versions keep running after an
+/// upgrade.
 pub const VERSION: u32 = 1;
 
 /// The exit code of a process whose termination was not observed, as containerd reports it.
 pub const UNKNOWN_EXIT_CODE: i32 = 255;
 
-/// A shim and its containers.
+/// The state of a shim and its containers.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Description {
-    /// Process id of the shim.
+    /// The shim's PID.
     pub pid: u32,
-    /// First process of the shared process namespace.
+    /// The PID of the pause process, if the pod shares its PID namespace.
     pub pause_pid: Option<i32>,
-    /// What it can do, see [`VERSION`].
+    /// The shim's protocol version. See [`VERSION`].
     pub version: u32,
-    /// Its containers.
+    /// The state of each container.
     pub containers: Vec<State>,
 }
 
-/// How far a container is. It never goes back.
+/// A container's lifecycle phase, which only moves forward.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Phase {
-    /// Everything is there, its program does not run yet.
+    /// The container is set up but not started.
     Created,
-    /// Its program runs.
+    /// The container is running.
     Running,
-    /// Its program ended.
+    /// The container has exited.
     Exited,
 }
 
-/// A container as its shim sees it; also the content of `state.json`.
+/// A container's state as reported by its shim. Also stored in `state.json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct State {
-    /// The container.
+    /// The container ID.
     pub id: String,
-    /// How far it is.
+    /// The lifecycle phase.
     pub phase: Phase,
-    /// First process, on the host.
+    /// The host PID of the init process.
     pub pid: i32,
-    /// When its program was run, nanoseconds since 1970; 0 is not yet.
+    /// The start time in nanoseconds since the Unix epoch, or 0 if not started.
     pub started_ns: i64,
-    /// When its program ended, likewise.
+    /// The exit time in nanoseconds since the Unix epoch, or 0 if not exited.
     pub finished_ns: i64,
-    /// Exit code, or 128 plus the signal.
+    /// The exit code, or 128 plus the signal number if killed by a signal.
     pub exit_code: i32,
-    /// The kernel ended one of its processes for lack of memory.
+    /// Whether any of the container's processes was OOM-killed.
     pub oom_killed: bool,
-    /// Why its program could not be run.
+    /// The error, if the container's command could not be started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start_error: Option<String>,
 }
@@ -237,21 +238,21 @@ impl State {
     }
 }
 
-/// What a frame carries.
+/// The type of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Kind {
-    /// Input; from the client.
+    /// Stdin data, sent by the client.
     Stdin = 0,
-    /// Output; from the shim.
+    /// Stdout data, sent by the shim.
     Stdout = 1,
-    /// Error output; from the shim.
+    /// Stderr data, sent by the shim.
     Stderr = 2,
-    /// Terminal size: columns and rows, 2 bytes each, big endian; from the client.
+    /// The terminal size, sent by the client: columns and rows as big-endian 16-bit integers.
     Resize = 3,
-    /// Exit code, 4 bytes, big endian; from the shim, the last frame.
+    /// The exit code as a big-endian 32-bit integer, sent by the shim as the last frame.
     Exit = 4,
-    /// The input ends; from the client.
+    /// The end of stdin, sent by the client.
     StdinEnd = 5,
 }
 
@@ -262,7 +263,7 @@ impl Kind {
     }
 }
 
-/// One frame.
+/// A frame's type and payload.
 pub type Frame = (Kind, Bytes);
 
 /// Sends a message.
@@ -301,7 +302,7 @@ pub async fn send_frame(
     to.write_all(&buffer).await
 }
 
-/// Receives a frame; `None` when the other side is done. Not cancel-safe.
+/// Receives a frame, or `None` at EOF. Not cancel-safe.
 pub async fn receive_frame(from: &mut (impl AsyncRead + Unpin)) -> std::io::Result<Option<Frame>> {
     let mut header = [0; 5];
     match from.read_exact(&mut header).await {
@@ -327,7 +328,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn frames_and_messages_survive_the_wire() {
+    async fn frames_and_messages_round_trip() {
         let (mut left, mut right) = tokio::io::duplex(1 << 16);
         send(&mut left, &Request::PortForward { port: 80 }).await.unwrap();
         send_frame(&mut left, Kind::Resize, &[0, 80, 0, 24]).await.unwrap();

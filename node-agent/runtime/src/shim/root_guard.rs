@@ -1,11 +1,14 @@
-//! Keeps a volume from taking the place of a container's root or of its `/dev`.
+//! Prevents a volume from being mounted over a container's root or its `/dev`.
 //!
-//! After the mounts, the container library makes and removes links in `<root>/dev` by paths of the host. A mount path can lead to the root through
-//! links of the image or of another volume, and a volume there with `dev` as a link would turn those writes to any directory of the host. To look
-//! at the paths first would not do: another container of the pod can change a volume at any moment.
+//! After mounting, libcontainer creates and removes links in `<root>/dev` using host paths. A mount path can
+//! resolve to the root through symlinks in the image or in another volume. A volume mounted there, with `dev`
+//! as a symlink, would redirect those writes to any host directory. Checking paths in advance is racy,
+//! because another container in the pod can change a volume at any time.
 //!
-//! So the last mount has as its source a file in the real root whose name no pod knows. If the root is covered, the library stops there.
-//! And `/dev` is mounted after all that could lead there, so the library makes its devices in a file system that no pod has written to.
+//! To detect this, a sentinel mount is added last. Its source is a randomly named file in the container's
+//! real root, so if a volume covers the root, the sentinel mount fails and libcontainer stops. In addition,
+//! `/dev` is mounted after all mounts that could resolve to it, so devices are created in a file system that
+//! no pod has written to.
 
 use std::fs;
 use std::path::{Component, Path, PathBuf};
@@ -14,11 +17,12 @@ use serde_json::{Value, json};
 
 use crate::error::{Error, Result};
 
-/// That file. Dropping it removes the file, and the kernel takes its mount out of the container.
+/// The sentinel file in the real root. Dropping the guard deletes it, which also detaches its mount from the
+/// container.
 pub struct RootGuard(PathBuf);
 
 impl RootGuard {
-    /// Adds its mount to the document that the library reads, and puts the mounts of `/dev` just before it.
+    /// Appends the sentinel mount to libcontainer's spec, and moves the `/dev` mounts just before it.
     pub fn add(root: &Path, document: &mut Value) -> Result<Self> {
         if let Some(mounts) = document["mounts"].as_array_mut() {
             put_dev_last(mounts)?;
@@ -39,20 +43,21 @@ impl RootGuard {
 impl Drop for RootGuard {
     fn drop(&mut self) {
         if let Err(error) = fs::remove_file(&self.0) {
-            tracing::warn!(path = %self.0.display(), %error, "an empty file stays in a container");
+            tracing::warn!(path = %self.0.display(), %error, "cannot remove the root guard file from a container");
         }
     }
 }
 
-/// The destination of a mount, if it is written as `/dev` or a plain path below it.
+/// Returns a mount's destination if it is `/dev` or a path under `/dev` without `..` components.
 fn place_in_dev(mount: &Value) -> Option<&Path> {
     let path = Path::new(mount["destination"].as_str()?);
     (path.starts_with("/dev") && path.components().all(|part| part != Component::ParentDir)).then_some(path)
 }
 
-/// Lets the new `/dev` hide any volume that got there by a link or `..`. A volume written as `/dev` is a tmpfs here: see `overmounts`.
+/// Moves the `/dev` mounts last, so that they hide any volume that resolved there through a symlink or `..`.
+/// A volume at `/dev` itself is a tmpfs at this stage (see `overmounts`).
 ///
-/// The mounts that follow it must meet no link, so none may lie inside a volume.
+/// Mounts below `/dev` must not traverse symlinks, so they cannot be nested inside a volume.
 fn put_dev_last(mounts: &mut [Value]) -> Result<()> {
     let volumes: Vec<&Path> =
         mounts.iter().filter(|mount| mount["type"] == "bind").filter_map(place_in_dev).collect();

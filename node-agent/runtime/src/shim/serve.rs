@@ -1,4 +1,4 @@
-//! One connection of the runtime: one request, and what follows from it.
+//! Handles requests on the shim's control socket.
 
 use std::rc::Rc;
 
@@ -12,23 +12,23 @@ use super::protocol::{Reply, Request, receive, send};
 use crate::error::{Error, Result, chain};
 
 impl Shim {
-    /// Serves a connection to its end. Errors end it; the runtime sees that.
+    /// Serves one connection. An I/O error closes it, which the runtime detects.
     pub(super) async fn serve(self: Rc<Self>, mut stream: UnixStream) {
         let request = match receive::<Request>(&mut stream).await {
             Ok(request) => request,
-            Err(error) => return tracing::debug!(%error, "a connection without a request"),
+            Err(error) => return tracing::debug!(%error, "cannot read a request"),
         };
-        if let Err(error) = self.answer(request, stream).await {
-            tracing::debug!(%error, "the runtime left before the answer");
+        if let Err(error) = self.handle(request, stream).await {
+            tracing::debug!(%error, "the runtime disconnected before the reply");
         }
     }
 
-    async fn answer(self: Rc<Self>, request: Request, mut stream: UnixStream) -> std::io::Result<()> {
+    async fn handle(self: Rc<Self>, request: Request, mut stream: UnixStream) -> std::io::Result<()> {
         let done = match request {
             Request::Describe => return send(&mut stream, &Reply::Description(self.describe())).await,
             Request::Watch => return self.watch(stream).await,
             Request::PortForward { port } => return forward(stream, port).await,
-            Request::Exec(wish) => match self.exec(*wish).await {
+            Request::Exec(params) => match self.exec(*params).await {
                 Ok(running) => {
                     send(&mut stream, &Reply::Done).await?;
                     let (reader, writer) = stream.into_split();
@@ -46,7 +46,7 @@ impl Shim {
                 }
                 Err(error) => Err(error),
             },
-            Request::Create(wish) => self.create(*wish),
+            Request::Create(params) => self.create(*params),
             Request::Start { id } => self.start(&id).await,
             Request::Kill { id, signal } => self.kill(&id, signal),
             Request::Delete { id } => self.delete(&id).await,
@@ -63,10 +63,10 @@ impl Shim {
             tokio::select! {
                 change = changes.recv() => match change {
                     Ok(state) => send(&mut stream, &Reply::Changed(state)).await?,
-                    // Too slow: the runtime connects again and gets everything.
+                    // A watcher that falls behind reconnects and receives the full state.
                     Err(RecvError::Lagged(_) | RecvError::Closed) => return Ok(()),
                 },
-                // Nothing is expected from the other side but its end.
+                // The runtime sends nothing more, so readability indicates a disconnect.
                 _ = stream.readable() => {
                     match stream.try_read(&mut [0; 1]) {
                         Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {}
@@ -86,7 +86,8 @@ impl Shim {
     }
 }
 
-/// The shim lives in the pod's network namespace, so loopback is the pod's loopback.
+/// Forwards a connection to a port on the pod's loopback interface. The shim runs in the pod's network
+/// namespace.
 async fn forward(mut stream: UnixStream, port: u16) -> std::io::Result<()> {
     let v4 = TcpStream::connect(("127.0.0.1", port)).await;
     let connected = match v4 {
@@ -96,7 +97,7 @@ async fn forward(mut stream: UnixStream, port: u16) -> std::io::Result<()> {
     match connected {
         Ok(mut connection) => {
             send(&mut stream, &Reply::Done).await?;
-            // A reset by either side is the end of the forwarding, not a failure of ours.
+            // A reset by either side is a normal end of forwarding.
             let _ = copy_bidirectional(&mut stream, &mut connection).await;
             Ok(())
         }

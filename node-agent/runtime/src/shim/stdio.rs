@@ -15,42 +15,42 @@ use super::log::Source;
 use crate::error::{Error, Result};
 use crate::sys::{files, sockets};
 
-/// The ends of a process's pipes, or its terminal.
+/// The shim's ends of a process's pipes or terminal.
 pub struct Ends {
-    /// Where its input is written.
+    /// The writer for the process's stdin.
     pub stdin: Option<Rc<Stream>>,
-    /// Where its outputs are read.
+    /// The readers for the process's output streams.
     pub outputs: Vec<(Source, Rc<Stream>)>,
 }
 
 impl Ends {
-    /// Those of a process with a terminal, by its outer side.
+    /// Wraps the master side of a terminal.
     pub fn terminal(terminal: OwnedFd) -> Result<Self> {
         let terminal = Rc::new(Stream::new(terminal)?);
         Ok(Self { stdin: Some(terminal.clone()), outputs: vec![(Source::Stdout, terminal)] })
     }
 }
 
-/// A process about to be made by the library: its side of the pipes, or the socket for its terminal.
+/// The standard streams for a process that is about to be created.
 pub enum Stdio {
-    /// Pipes: theirs and ours.
+    /// The process uses pipes.
     Pipes {
         /// Standard input, output and error of the process.
         theirs: [OwnedFd; 3],
-        /// Our side.
+        /// The shim's ends of the pipes.
         ours: Ends,
     },
-    /// A terminal will be sent here.
+    /// The process uses a terminal, whose master is sent to a console socket.
     Terminal {
-        /// Where it will be sent.
+        /// The path of the console socket.
         path: PathBuf,
-        /// Where it will be received.
+        /// The listener on the console socket.
         listener: UnixListener,
     },
 }
 
 impl Stdio {
-    /// Prepares them; `socket` is a fresh path for the terminal's socket.
+    /// Creates the pipes or the console socket. `socket` must be an unused path.
     pub fn prepare(tty: bool, stdin: bool, socket: PathBuf) -> Result<Self> {
         if tty {
             let listener = sockets::bind(&socket)?;
@@ -72,7 +72,7 @@ impl Stdio {
         Ok(Self::Pipes { theirs: [input, out_write, err_write], ours: Ends { stdin: ours, outputs } })
     }
 
-    /// Hands the process's side to the library, makes the process, and returns our side.
+    /// Passes the child's ends to libcontainer, creates the process, and returns the shim's ends.
     pub fn build<T>(
         self,
         builder: ContainerBuilder,
@@ -80,15 +80,15 @@ impl Stdio {
     ) -> Result<(T, Ends)> {
         match self {
             Self::Pipes { theirs: [stdin, stdout, stderr], ours } => {
-                let made = build(builder.with_stdin(stdin).with_stdout(stdout).with_stderr(stderr));
-                Ok((made.map_err(library)?, ours))
+                let created = build(builder.with_stdin(stdin).with_stdout(stdout).with_stderr(stderr));
+                Ok((created.map_err(library)?, ours))
             }
             Self::Terminal { path, listener } => {
-                let made = build(builder.with_console_socket(Some(path.clone()))).map_err(library);
-                let received = made.and_then(|made| Ok((made, receive_terminal(&listener)?)));
+                let created = build(builder.with_console_socket(Some(path.clone()))).map_err(library);
+                let received = created.and_then(|created| Ok((created, receive_terminal(&listener)?)));
                 files::remove_all(&path)?;
-                let (made, terminal) = received?;
-                Ok((made, Ends::terminal(terminal)?))
+                let (created, terminal) = received?;
+                Ok((created, Ends::terminal(terminal)?))
             }
         }
     }

@@ -1,8 +1,8 @@
-//! User namespaces: how processes enter them, and how files get the right owners.
+//! Joins user namespaces, and creates files with the correct owners for them.
 //!
-//! Everything of a container is made by the host's root, as for other pods, and its program enters the user namespace in the last moment. From then on
-//! it is root over what belongs to the pod, and nobody for the rest of the host. Its mounts become those of the namespace at the same time: it may add
-//! others, and can take none away that was made for it.
+//! The host's root sets up the container as for any other pod, and the process joins the user namespace just
+//! before exec. It is then root over the pod's resources and unprivileged on the host. It also moves to a
+//! mount namespace owned by the user namespace, where it can add mounts but cannot remove the existing ones.
 
 use std::fs::File;
 use std::os::fd::{AsFd, BorrowedFd};
@@ -13,48 +13,50 @@ use rustix::thread::{CapabilitySets, LinkNameSpaceType};
 use crate::error::{Error, Result};
 use crate::sys::namespaces::{Ids, Users};
 
-/// The way into a user namespace. It must be opened while the host's files are there.
-pub struct Entrance {
+/// An open handle to a user namespace. It must be opened while the host's file system is reachable.
+pub struct UserNamespaceHandle {
     namespace: File,
     ids: Ids,
     with_mounts: bool,
 }
 
-impl Entrance {
-    /// Opens it. `with_mounts` is for the first program of a container: the others find its mounts.
+impl UserNamespaceHandle {
+    /// Opens the user namespace. Set `with_mounts` for a container's init process, so that it also moves to a
+    /// new mount namespace. Exec processes join the init process's mount namespace instead.
     pub fn open(users: &Users, with_mounts: bool) -> Result<Self> {
-        let namespace =
-            File::open(&users.namespace).map_err(Error::file("opening the users at", &users.namespace))?;
+        let namespace = File::open(&users.namespace)
+            .map_err(Error::file("opening the user namespace", &users.namespace))?;
         Ok(Self { namespace, ids: users.ids, with_mounts })
     }
 
-    /// The file that must stay open until then.
+    /// Returns the descriptor that must stay open until the namespace is entered.
     pub fn file(&self) -> BorrowedFd<'_> {
         self.namespace.as_fd()
     }
 
-    /// Who this user is on the host.
+    /// Maps a container UID to its host UID.
     pub fn on_host(&self, uid: Uid) -> Uid {
         Uid::from_raw(self.ids.first.saturating_add(uid.as_raw()))
     }
 
-    /// Enters. The process has all rights there, and none on the host any more.
+    /// Joins the namespace. The process gains all capabilities there and loses them on the host.
     pub fn enter(&self) -> Result<()> {
         rustix::thread::move_into_link_name_space(self.file(), Some(LinkNameSpaceType::User))
-            .map_err(Error::system("entering the pod's users"))?;
+            .map_err(Error::system("entering the pod's user namespace"))?;
         if self.with_mounts {
             nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS)
-                .map_err(Error::system("taking over the mounts"))?;
+                .map_err(Error::system("unsharing the mount namespace"))?;
         }
         Ok(())
     }
 }
 
-/// While this is there, files that this process and its children make belong to the root of a pod. They keep all rights over the files of others.
+/// While this guard exists, files created by this process and its children belong to the pod's root. File
+/// access capabilities are retained.
 pub struct Owner(());
 
 impl Owner {
-    /// Begins.
+    /// Switches the file system UID and GID to the pod's root.
     pub fn become_root_of(ids: Ids) -> Result<Self> {
         let owner = Self(());
         set_owner(ids.first)?;
@@ -65,21 +67,23 @@ impl Owner {
 impl Drop for Owner {
     fn drop(&mut self) {
         if let Err(error) = set_owner(0) {
-            // Nothing that this process makes from here on would belong to whom it should.
-            panic!("going back to the host's root: {}", error.chain());
+            // Continuing would create all later files with the wrong owner.
+            panic!("restoring the file system UID: {}", error.chain());
         }
     }
 }
 
 fn set_owner(id: u32) -> Result<()> {
     let failed = || Error::system("changing the owner of new files");
-    // These calls answer what was before, and nothing of their success; the kernel allows them to whoever has all rights.
+    // These calls return the previous ID and never report errors, so read the UID back. They succeed for a
+    // privileged process.
     nix::unistd::setfsgid(nix::unistd::Gid::from_raw(id));
     nix::unistd::setfsuid(nix::unistd::Uid::from_raw(id));
     if nix::unistd::setfsuid(nix::unistd::Uid::from_raw(u32::MAX)).as_raw() != id {
-        return Err(Error::State(format!("files cannot be made for user {id}")));
+        return Err(Error::State(format!("cannot set the file system UID to {id}")));
     }
-    // The kernel takes the rights over the files of others away from who stops being root.
+    // The kernel clears file access capabilities when the file system UID becomes nonzero, so raise them
+    // again.
     let all = rustix::thread::capabilities(None).map_err(failed())?;
     rustix::thread::set_capabilities(None, CapabilitySets { effective: all.permitted, ..all })
         .map_err(failed())
@@ -104,15 +108,15 @@ mod tests {
             let file = File::create(path.join(name)).unwrap().metadata().unwrap();
             (file.uid(), file.gid())
         };
-        // Of this thread only.
+        // The file system UID is per thread.
         let owners = std::thread::scope(|scope| {
-            let made = scope.spawn(|| {
+            let created = scope.spawn(|| {
                 let during = Owner::become_root_of(Ids { first: 131_072, length: 65_536 }).unwrap();
                 let one = owner("one");
                 drop(during);
                 [one, owner("two")]
             });
-            made.join().unwrap()
+            created.join().unwrap()
         });
         assert_eq!(owners, [(131_072, 131_072), (0, 0)]);
     }

@@ -1,4 +1,4 @@
-//! Which capabilities a container gets.
+//! Computes a container's Linux capabilities.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::error::{Error, Result};
 
-/// All capabilities, in the order of their numbers in the kernel.
+/// All capabilities, ordered by kernel number.
 const ALL: &[&str] = &[
     "CHOWN",
     "DAC_OVERRIDE",
@@ -52,16 +52,16 @@ const ALL: &[&str] = &[
     "CHECKPOINT_RESTORE",
 ];
 
-/// How many there are.
+/// Number of known capabilities.
 pub const COUNT: usize = ALL.len();
 
-/// The kernel's number of a capability, such as `CAP_CHOWN`.
+/// Returns the kernel number of a capability such as `CAP_CHOWN`.
 pub fn number(name: &str) -> Option<usize> {
     let name = name.strip_prefix("CAP_").unwrap_or(name);
     ALL.iter().position(|known| *known == name)
 }
 
-/// What a container has unless told otherwise: the same on every Kubernetes runtime.
+/// The default capabilities, as in other Kubernetes runtimes.
 const DEFAULT: &[&str] = &[
     "CHOWN",
     "DAC_OVERRIDE",
@@ -79,18 +79,18 @@ const DEFAULT: &[&str] = &[
     "AUDIT_WRITE",
 ];
 
-/// Capabilities that the runtime itself may pass on. Not every host gives root all of them.
+/// The capabilities that the runtime can grant. On some hosts, root does not have all of them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Available(BTreeSet<&'static str>);
 
 impl Available {
-    /// Every one there is.
+    /// Returns all known capabilities.
     #[cfg(test)]
     pub fn all() -> Self {
         Self(ALL.iter().copied().collect())
     }
 
-    /// Those of this process.
+    /// Returns the capabilities in this process's bounding and effective sets.
     pub fn of_this_process() -> Self {
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
         let mask = |field: &str| {
@@ -104,25 +104,26 @@ impl Available {
     }
 }
 
-/// The capability sets of the process document.
+/// Returns the `capabilities` section of the OCI process spec.
 pub fn decide(security: &LinuxContainerSecurityContext, available: &Available) -> Result<Value> {
     let mut chosen: BTreeSet<&'static str> = DEFAULT.iter().copied().collect();
     let mut ambient = BTreeSet::new();
     if security.privileged {
         chosen = ALL.iter().copied().collect();
-    } else if let Some(wish) = &security.capabilities {
-        if wish.add_capabilities.iter().any(|name| is_all(name)) {
+    } else if let Some(requested) = &security.capabilities {
+        if requested.add_capabilities.iter().any(|name| is_all(name)) {
             chosen = ALL.iter().copied().collect();
         }
-        if wish.drop_capabilities.iter().any(|name| is_all(name)) {
+        if requested.drop_capabilities.iter().any(|name| is_all(name)) {
             chosen.clear();
         }
-        // An unknown name grants nothing, as in runc. Dropping one is an error: the intended capability would remain.
-        chosen.extend(wish.add_capabilities.iter().filter_map(|name| known(name).ok()));
-        for name in wish.drop_capabilities.iter().filter(|name| !is_all(name)) {
+        // Adding an unknown capability has no effect, as in runc. Dropping an unknown capability is an error,
+        // because a misspelled name would silently leave the intended capability enabled.
+        chosen.extend(requested.add_capabilities.iter().filter_map(|name| known(name).ok()));
+        for name in requested.drop_capabilities.iter().filter(|name| !is_all(name)) {
             chosen.remove(known(name)?);
         }
-        for name in &wish.add_ambient_capabilities {
+        for name in &requested.add_ambient_capabilities {
             ambient.insert(known(name)?);
         }
     }
@@ -179,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_handed_out_that_the_host_does_not_have() {
+    fn only_available_capabilities_are_granted() {
         let security = LinuxContainerSecurityContext { privileged: true, ..Default::default() };
         let available = Available(BTreeSet::from(["KILL"]));
         assert_eq!(decide(&security, &available).unwrap()["bounding"], json!(["CAP_KILL"]));

@@ -1,6 +1,6 @@
 //! The OCI runtime spec.
 //!
-//! From what CRI asks for to the document of the container: decisions, no kernel calls.
+//! Translates a CRI container configuration to an OCI spec, without creating the container.
 
 pub mod capabilities;
 pub mod mounts;
@@ -22,7 +22,7 @@ pub use capabilities::Available;
 pub use mounts::{device_node, device_rule, source as mount_source};
 use user::User;
 
-/// Search path when neither image nor pod has one.
+/// The `PATH` to use if neither the image nor the pod sets one.
 const DEFAULT_PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 const MASKED_PATHS: &[&str] = &[
@@ -41,54 +41,55 @@ const MASKED_PATHS: &[&str] = &[
 
 const READONLY_PATHS: &[&str] = &["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
 
-/// What the sandbox contributes to its containers.
+/// The pod-level and node-level inputs to a container's spec.
 #[derive(Clone, Debug)]
-pub struct Surroundings {
+pub struct SandboxContext {
     /// Pinned network namespace, unless the pod uses the host's.
     pub network: Option<PathBuf>,
-    /// Pinned host name namespace, likewise.
+    /// Pinned UTS namespace, unless the pod uses the host network.
     pub uts: Option<PathBuf>,
     /// Pinned IPC namespace, unless the pod uses the host's.
     pub ipc: Option<PathBuf>,
-    /// Process namespace to join: the pod's shared one or the target's. `None` with [`Self::host_pid`] false is an own one.
+    /// The PID namespace to join: the pod's or the target container's. If this is `None` and
+    /// [`Self::host_pid`] is false, the container gets a new one.
     pub pid: Option<PathBuf>,
-    /// The container sees the host's processes.
+    /// Whether the container uses the host PID namespace.
     pub host_pid: bool,
-    /// Ids of the host that the pod's users have, if they are not the host's.
+    /// The host ID range of the pod's user namespace, if it has one.
     pub users: Option<Ids>,
     /// Directory mounted at `/dev/shm`.
     pub shm: PathBuf,
     /// Files mounted at `/etc/hostname` and `/etc/resolv.conf`, unless the configuration mounts its own.
     pub etc_files: Vec<(PathBuf, &'static str)>,
-    /// Host name, for the environment.
+    /// The hostname to set in the environment.
     pub hostname: String,
     /// The container's cgroup.
     pub cgroup: String,
-    /// Whether the machine has one cgroup tree, so that a container can have its own view of it.
+    /// Whether the host uses cgroup v2, in which case the container can have a cgroup namespace.
     pub unified_cgroups: bool,
-    /// Where the trees of single controllers are mounted, where it has those: mounts of their own in the container.
+    /// The mount points of the cgroup v1 hierarchies, each of which is a separate mount in the container.
     pub controller_trees: Vec<PathBuf>,
-    /// Capabilities this runtime can hand out.
+    /// The capabilities that the runtime can grant.
     pub available: Available,
 }
 
-/// Everything a container's specification is made from.
+/// The inputs for building a container's OCI spec.
 #[derive(Debug)]
 pub struct Request<'a> {
-    /// What CRI asks for.
+    /// The CRI container configuration.
     pub config: &'a ContainerConfig,
-    /// What the image says.
+    /// The image's default settings.
     pub image: &'a Defaults,
-    /// Who it runs as.
+    /// The user that the container runs as.
     pub user: &'a User,
-    /// Where its root file system will be.
+    /// The mount point of the root file system.
     pub rootfs: &'a Path,
-    /// Its AppArmor profile.
+    /// The AppArmor profile.
     pub apparmor: Option<&'a str>,
-    /// Its SELinux labels.
+    /// The SELinux labels.
     pub selinux: Option<&'a selinux::Labels>,
-    /// The pod around it.
-    pub surroundings: &'a Surroundings,
+    /// The settings from the pod sandbox and the node.
+    pub sandbox_context: &'a SandboxContext,
 }
 
 impl Request<'_> {
@@ -96,7 +97,7 @@ impl Request<'_> {
         self.config.linux.as_ref().and_then(|linux| linux.security_context.clone()).unwrap_or_default()
     }
 
-    /// The OCI runtime specification as a document.
+    /// Builds the OCI runtime spec as JSON.
     pub fn specification(&self) -> Result<Value> {
         let security = self.security();
         if security.run_as_group.is_some()
@@ -106,16 +107,17 @@ impl Request<'_> {
             return Err(Error::Invalid("run_as_group requires run_as_user or run_as_username".into()));
         }
         let process = self.process(&security)?;
-        let (masked, mut readonly) = restricted_paths(&security, self.surroundings.users.is_some());
+        let (masked, mut readonly) = restricted_paths(&security, self.sandbox_context.users.is_some());
         if !security.privileged {
-            // The library makes only the directory above them read-only, and whoever writes to them lifts their own limits.
-            let trees = self.surroundings.controller_trees.iter();
+            // libcontainer makes only the parent of the cgroup v1 hierarchies read-only, so a container could
+            // otherwise raise its own limits.
+            let trees = self.sandbox_context.controller_trees.iter();
             readonly.extend(trees.map(|tree| tree.to_string_lossy().into_owned()));
         }
         let mut linux = json!({
             "namespaces": self.namespaces(&security),
             "resources": resources::document(self.config, security.privileged),
-            "cgroupsPath": self.surroundings.cgroup,
+            "cgroupsPath": self.sandbox_context.cgroup,
             "maskedPaths": masked,
             "readonlyPaths": readonly,
             "devices": mounts::devices(self.config, security.privileged)?,
@@ -137,7 +139,7 @@ impl Request<'_> {
     }
 
     fn process(&self, security: &LinuxContainerSecurityContext) -> Result<Value> {
-        let capabilities = capabilities::decide(security, &self.surroundings.available)?;
+        let capabilities = capabilities::decide(security, &self.sandbox_context.available)?;
         let mut process = json!({
             "terminal": self.config.tty,
             "user": {"uid": self.user.uid, "gid": self.user.gid, "additionalGids": self.user.groups, "umask": 0o022},
@@ -165,8 +167,8 @@ impl Request<'_> {
 
     fn environment(&self) -> Vec<String> {
         let mut all: Vec<String> = vec![DEFAULT_PATH.into()];
-        if !self.surroundings.hostname.is_empty() {
-            all.push(format!("HOSTNAME={}", self.surroundings.hostname));
+        if !self.sandbox_context.hostname.is_empty() {
+            all.push(format!("HOSTNAME={}", self.sandbox_context.hostname));
         }
         if self.config.tty {
             all.push("TERM=xterm".into());
@@ -186,7 +188,7 @@ impl Request<'_> {
     }
 
     fn namespaces(&self, security: &LinuxContainerSecurityContext) -> Vec<Value> {
-        let around = self.surroundings;
+        let around = self.sandbox_context;
         let mut all = vec![json!({"type": "mount"})];
         let pinned =
             [("network", &around.network), ("uts", &around.uts), ("ipc", &around.ipc), ("pid", &around.pid)];
@@ -205,7 +207,8 @@ impl Request<'_> {
     }
 }
 
-/// Kubernetes' rules for what runs: `command` replaces the entry point and the image's arguments, `args` the arguments.
+/// Builds the command line as Kubernetes defines it: `command` replaces the image's entrypoint and arguments,
+/// and `args` replaces only the arguments.
 fn command_line(config: &ContainerConfig, image: &Defaults) -> Result<Vec<String>> {
     let mut line = if config.command.is_empty() { image.entrypoint.clone() } else { config.command.clone() };
     // `ENTRYPOINT [""]` resets the entry point of the base image.
@@ -218,13 +221,13 @@ fn command_line(config: &ContainerConfig, image: &Defaults) -> Result<Vec<String
         line.extend(image.cmd.iter().cloned());
     }
     if line.first().is_none_or(String::is_empty) {
-        return Err(Error::Invalid("no command specified, neither by the container nor by its image".into()));
+        return Err(Error::Invalid("no command specified in the container or its image".into()));
     }
     Ok(line)
 }
 
-/// What a container may not see, and not write to. Who says nothing gets the usual restrictions, unless the pod has a user namespace: the kernel lets them
-/// do no harm there, and Kubernetes says `procMount: Unmasked` like this.
+/// Returns the masked and read-only paths. Empty lists select the defaults, except in a user namespace, where
+/// the paths are harmless and empty lists mean `procMount: Unmasked`.
 fn restricted_paths(
     security: &LinuxContainerSecurityContext,
     has_own_users: bool,
@@ -239,7 +242,7 @@ fn restricted_paths(
     (security.masked_paths.clone(), security.readonly_paths.clone())
 }
 
-/// The process document of an exec: as the container's own, with other arguments.
+/// Returns the process spec for an exec: the container's own, with different arguments.
 pub fn exec_process(specification: &Value, arguments: &[String], tty: bool) -> Result<Value> {
     if arguments.is_empty() {
         return Err(Error::Invalid("exec needs a command".into()));
@@ -257,12 +260,12 @@ pub fn exec_process(specification: &Value, arguments: &[String], tty: bool) -> R
     Ok(process)
 }
 
-/// What a namespace mode number means; unknown numbers are the pod's own, the safest.
+/// Decodes a CRI namespace mode. Unknown values default to `Pod`, the safest.
 pub fn mode(number: i32) -> NamespaceMode {
     NamespaceMode::try_from(number).unwrap_or(NamespaceMode::Pod)
 }
 
-/// Destinations that the configuration mounts itself.
+/// Returns the mount destinations in a container's configuration.
 fn mounted_by_config(config: &ContainerConfig) -> BTreeSet<&str> {
     config.mounts.iter().map(|mount| mount.container_path.trim_end_matches('/')).collect()
 }
@@ -292,8 +295,8 @@ mod tests {
         assert!(command_line(&ContainerConfig::default(), &Defaults::default()).is_err());
     }
 
-    fn surroundings() -> Surroundings {
-        Surroundings {
+    fn sandbox_context() -> SandboxContext {
+        SandboxContext {
             network: Some("/run/net".into()),
             uts: Some("/run/uts".into()),
             ipc: None,
@@ -314,7 +317,7 @@ mod tests {
     fn the_document_is_a_specification_the_library_reads() {
         let envs = vec![KeyValue { key: "PATH".into(), value: "/bin".into() }];
         let config = ContainerConfig { command: strings(&["sh"]), envs, tty: true, ..Default::default() };
-        let around = surroundings();
+        let around = sandbox_context();
         let request = Request {
             config: &config,
             image: &Defaults::default(),
@@ -322,7 +325,7 @@ mod tests {
             rootfs: Path::new("/rootfs"),
             apparmor: None,
             selinux: None,
-            surroundings: &around,
+            sandbox_context: &around,
         };
         let document = request.specification().unwrap();
         let spec: libcontainer::oci_spec::runtime::Spec = serde_json::from_value(document.clone()).unwrap();
@@ -339,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn no_volume_is_on_the_way_when_the_cgroups_are_mounted() {
+    fn cgroups_are_mounted_before_volumes() {
         let order = |path: &str| {
             let mount = proto::cri::Mount {
                 container_path: path.into(),
@@ -353,7 +356,7 @@ mod tests {
                 rootfs: Path::new("/rootfs"),
                 apparmor: None,
                 selinux: None,
-                surroundings: &surroundings(),
+                sandbox_context: &sandbox_context(),
             };
             let all = mounts::document(&request, false).unwrap();
             all.iter().map(|mount| mount["type"].as_str().unwrap().to_string()).collect::<Vec<_>>()
@@ -365,10 +368,11 @@ mod tests {
     }
 
     #[test]
-    fn labels_reach_the_first_program_further_ones_and_the_containers_own_mounts() {
+    fn labels_apply_to_init_exec_and_mounts() {
         let node = selinux::SeLinux::of_contexts("process=u:r:container_t:s0\nfile=u:o:file_t:s0");
-        let wish = proto::cri::SeLinuxOption { user: "u".into(), ..Default::default() };
-        let security = LinuxContainerSecurityContext { selinux_options: Some(wish), ..Default::default() };
+        let requested = proto::cri::SeLinuxOption { user: "u".into(), ..Default::default() };
+        let security =
+            LinuxContainerSecurityContext { selinux_options: Some(requested), ..Default::default() };
         let labels = node.labels(&security, "s0:c1,c2").unwrap();
         let request = Request {
             config: &ContainerConfig { command: strings(&["sh"]), ..Default::default() },
@@ -377,7 +381,7 @@ mod tests {
             rootfs: Path::new("/rootfs"),
             apparmor: Some("web"),
             selinux: labels.as_ref(),
-            surroundings: &surroundings(),
+            sandbox_context: &sandbox_context(),
         };
         let document = request.specification().unwrap();
         for process in [&document["process"], &exec_process(&document, &strings(&["ls"]), false).unwrap()] {

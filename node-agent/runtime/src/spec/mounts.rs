@@ -1,4 +1,4 @@
-//! What is mounted into a container, and which devices it sees.
+//! Builds the mounts and devices of a container's OCI spec.
 
 use std::fs;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
@@ -11,17 +11,18 @@ use super::{Request, mounted_by_config};
 use crate::error::{Error, Result};
 use crate::sys;
 
-/// Directories of `/dev` that are mounts of their own in every container.
+/// Entries of the host's `/dev` that are skipped, because every container has its own.
 const SKIPPED_IN_DEV: &[&str] =
     &["pts", "shm", "fd", "mqueue", "console", "ptmx", "stdin", "stdout", "stderr", "core"];
 
-/// How deep `/dev` is searched for a privileged container.
+/// Maximum depth when searching `/dev` for a privileged container's devices.
 const DEV_DEPTH_MAX: usize = 3;
 
-/// The mounts of the specification, in the order in which they are made.
+/// Returns the OCI mounts in mount order.
 pub fn document(request: &Request<'_>, privileged: bool) -> Result<Vec<Value>> {
-    let (config, around) = (request.config, request.surroundings);
-    // The library hands each option to the kernel by itself, so the commas of a level need no quotes.
+    let (config, around) = (request.config, request.sandbox_context);
+    // libcontainer passes each option to the kernel separately, so commas in an SELinux level need no
+    // quoting.
     let context = request.selinux.map(|labels| format!("context={}", labels.file));
     let labelled = |destination: &str, kind: &str, options: &[&str]| {
         let options: Vec<&str> = options.iter().copied().chain(context.as_deref()).collect();
@@ -29,7 +30,7 @@ pub fn document(request: &Request<'_>, privileged: bool) -> Result<Vec<Value>> {
     };
     let sys = if privileged { "rw" } else { "ro" };
     let own = mounted_by_config(config);
-    // The host's root mounts them, so the group of terminals is said as the host knows it.
+    // devpts is mounted from the host's user namespace, so the `tty` group must be a host GID.
     let terminals = format!("gid={}", around.users.map_or(0, |ids| ids.first) + 5);
     let base = [
         mount("/proc", "proc", "proc", &["nosuid", "noexec", "nodev"]),
@@ -51,24 +52,24 @@ pub fn document(request: &Request<'_>, privileged: bool) -> Result<Vec<Value>> {
         .into_iter()
         .chain(files)
         .filter(|mount| !own.contains(mount["destination"].as_str().unwrap_or_default()))
-        // Without our sysfs the image would decide where this path leads.
+        // If a volume replaces `/sys`, the cgroup mount path could resolve to an untrusted location.
         .filter(|mount| mount["type"] != "cgroup" || !own.contains("/sys"))
         .collect();
-    for wish in &config.mounts {
-        all.push(host_mount(wish)?);
+    for requested in &config.mounts {
+        all.push(host_mount(requested)?);
     }
-    for wish in config.devices.iter().filter(|wish| !is_in_dev(wish)) {
-        device_node(&wish.host_path, place_of(wish))?;
-        all.push(bind(place_of(wish), &source(&wish.host_path)?, &["bind", "rprivate", "rw"]));
+    for requested in config.devices.iter().filter(|requested| !is_in_dev(requested)) {
+        device_node(&requested.host_path, place_of(requested))?;
+        all.push(bind(place_of(requested), &source(&requested.host_path)?, &["bind", "rprivate", "rw"]));
     }
     sort(&mut all);
     Ok(all)
 }
 
-/// Puts a mount over a parent of another one first, and the kernel's file systems before all volumes.
+/// Sorts parents before nested mounts, and kernel file systems before all volumes.
 ///
-/// With cgroup v1 the container library makes links in `<root>/sys/fs/cgroup` by paths of the host. A volume on the way there could lead them
-/// to any directory of the host.
+/// With cgroup v1, libcontainer creates links in `<root>/sys/fs/cgroup` using host paths. A volume along that
+/// path could redirect them to any host directory.
 pub fn sort(mounts: &mut [Value]) {
     mounts.sort_by_key(|mount| {
         let is_of_kernel = matches!(mount["type"].as_str(), Some("proc" | "sysfs" | "cgroup"));
@@ -84,34 +85,38 @@ fn bind(destination: &str, source: &Path, options: &[&str]) -> Value {
     json!({"destination": destination, "type": "bind", "source": source, "options": options})
 }
 
-fn host_mount(wish: &Mount) -> Result<Value> {
-    if !wish.container_path.starts_with('/') {
-        return Err(Error::Invalid(format!("mount path {:?} is not absolute", wish.container_path)));
+fn host_mount(requested: &Mount) -> Result<Value> {
+    if !requested.container_path.starts_with('/') {
+        return Err(Error::Invalid(format!("mount path {:?} is not absolute", requested.container_path)));
     }
-    if wish.recursive_read_only && (!wish.readonly || propagation(wish) != "rprivate") {
-        let path = &wish.container_path;
+    if requested.recursive_read_only && (!requested.readonly || propagation(requested) != "rprivate") {
+        let path = &requested.container_path;
         return Err(Error::Invalid(format!(
             "recursive read-only mount {path:?} must be read-only and private"
         )));
     }
-    if wish.image.is_some() {
-        // The shim shows the image there before the container is made.
+    if requested.image.is_some() {
+        // The shim mounts the image at `host_path` before it creates the container.
         let options = ["bind", "rprivate", "ro", "noexec", "nosuid", "nodev"];
-        return Ok(bind(wish.container_path.trim_end_matches('/'), Path::new(&wish.host_path), &options));
+        return Ok(bind(
+            requested.container_path.trim_end_matches('/'),
+            Path::new(&requested.host_path),
+            &options,
+        ));
     }
-    let source = source(&wish.host_path)?;
-    if propagation(wish) != "rprivate" {
+    let source = source(&requested.host_path)?;
+    if propagation(requested) != "rprivate" {
         sys::mounts::share(&source)?;
     }
-    let mut options = vec!["rbind", propagation(wish)];
-    options.push(if wish.readonly { "ro" } else { "rw" });
-    if wish.recursive_read_only {
+    let mut options = vec!["rbind", propagation(requested)];
+    options.push(if requested.readonly { "ro" } else { "rw" });
+    if requested.recursive_read_only {
         options.push("rro");
     }
-    Ok(bind(wish.container_path.trim_end_matches('/'), &source, &options))
+    Ok(bind(requested.container_path.trim_end_matches('/'), &source, &options))
 }
 
-/// What is to be mounted, without links. What is not there becomes a directory.
+/// Returns the canonical path of a mount source, creating it as a directory if it is missing.
 pub fn source(path: &str) -> Result<PathBuf> {
     let path = Path::new(path);
     if !path.exists() {
@@ -120,41 +125,44 @@ pub fn source(path: &str) -> Result<PathBuf> {
     fs::canonicalize(path).map_err(Error::file("resolving mount source", path))
 }
 
-fn propagation(wish: &Mount) -> &'static str {
-    match MountPropagation::try_from(wish.propagation).unwrap_or(MountPropagation::PropagationPrivate) {
+fn propagation(requested: &Mount) -> &'static str {
+    match MountPropagation::try_from(requested.propagation).unwrap_or(MountPropagation::PropagationPrivate) {
         MountPropagation::PropagationPrivate => "rprivate",
         MountPropagation::PropagationHostToContainer => "rslave",
         MountPropagation::PropagationBidirectional => "rshared",
     }
 }
 
-/// Device nodes to make: those asked for, and all of the host's for a privileged container.
+/// Returns the device nodes to create: the requested devices, plus all host devices for a privileged
+/// container.
 pub fn devices(config: &ContainerConfig, privileged: bool) -> Result<Vec<Value>> {
     let mut all = Vec::new();
     if privileged {
         host_devices(Path::new("/dev"), 0, &mut all);
     }
-    for wish in config.devices.iter().filter(|wish| is_in_dev(wish)) {
-        let node = device_node(&wish.host_path, place_of(wish))?;
+    for requested in config.devices.iter().filter(|requested| is_in_dev(requested)) {
+        let node = device_node(&requested.host_path, place_of(requested))?;
         all.retain(|other: &Value| other["path"] != node["path"]);
         all.push(node);
     }
     Ok(all)
 }
 
-fn place_of(wish: &Device) -> &str {
-    if wish.container_path.is_empty() { &wish.host_path } else { &wish.container_path }
+fn place_of(requested: &Device) -> &str {
+    if requested.container_path.is_empty() { &requested.host_path } else { &requested.container_path }
 }
 
-/// The container library makes nodes only there. Elsewhere, as block volumes often are, the host's node is mounted.
-fn is_in_dev(wish: &Device) -> bool {
-    Path::new(place_of(wish)).starts_with("/dev")
+/// Whether a device's path is below `/dev`, the only place where libcontainer creates nodes. Other devices,
+/// such as many block volumes, are bind-mounted.
+fn is_in_dev(requested: &Device) -> bool {
+    Path::new(place_of(requested)).starts_with("/dev")
 }
 
-/// The node at `path` in a container for a device of the host. That may be named by a link, as in `/dev/disk/by-id`.
+/// Returns the OCI entry that exposes a host device at `path`. `host` may be a symlink, as in
+/// `/dev/disk/by-id`.
 pub fn device_node(host: &str, path: &str) -> Result<Value> {
     let node = fs::canonicalize(host).ok().and_then(|host| device(&host, path));
-    node.ok_or_else(|| Error::Invalid(format!("{host:?} is no device")))
+    node.ok_or_else(|| Error::Invalid(format!("{host:?} is not a device")))
 }
 
 /// The rule that lets a cgroup use a device node.
@@ -200,9 +208,9 @@ pub fn device_rules(config: &ContainerConfig, privileged: bool) -> Vec<Value> {
         return vec![json!({"allow": true, "access": "rwm"})];
     }
     let mut all = vec![json!({"allow": false, "access": "rwm"})];
-    for wish in &config.devices {
-        if let Ok(node) = device_node(&wish.host_path, &wish.host_path) {
-            let access = if wish.permissions.is_empty() { "rwm" } else { &wish.permissions };
+    for requested in &config.devices {
+        if let Ok(node) = device_node(&requested.host_path, &requested.host_path) {
+            let access = if requested.permissions.is_empty() { "rwm" } else { &requested.permissions };
             all.push(device_rule(&node, access));
         }
     }

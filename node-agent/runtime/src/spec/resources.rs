@@ -1,13 +1,14 @@
-//! Limits of a container.
+//! Container resource limits.
 
 use proto::cri::{ContainerConfig, LinuxContainerResources};
 use serde_json::{Map, Value, json};
 
-/// Files of cgroup v2 that not every kernel has.
+/// cgroup v2 files that some kernels lack.
 const OPTIONAL: [&str; 2] = ["memory.swap.max", "memory.oom.group"];
 
-/// The limits that are not in the specification, because the library fails on a kernel without their files: huge pages and `OPTIONAL`. They are
-/// set before the program runs, where the kernel has them.
+/// Returns the huge page limits and the settings listed in `OPTIONAL`. They are omitted from the OCI spec,
+/// because libcontainer fails if their cgroup files are missing. Where the host supports them, they are
+/// applied separately before the container starts.
 pub fn optional(limits: &LinuxContainerResources) -> LinuxContainerResources {
     let mut unified = limits.unified.clone();
     unified.retain(|file, _| OPTIONAL.contains(&file.as_str()));
@@ -18,7 +19,7 @@ pub fn optional(limits: &LinuxContainerResources) -> LinuxContainerResources {
     }
 }
 
-/// The limits of a container after an update. What is zero or empty in that stays as it was.
+/// Merges an update into a container's limits. Zero or empty fields keep their previous values.
 pub fn updated(before: LinuxContainerResources, update: LinuxContainerResources) -> LinuxContainerResources {
     fn newer<T: Default + PartialEq>(before: T, update: T) -> T {
         if update == T::default() { before } else { update }
@@ -40,8 +41,8 @@ pub fn updated(before: LinuxContainerResources, update: LinuxContainerResources)
     }
 }
 
-/// The resources of the specification. The score for the out-of-memory killer is not here: the shim sets it, because
-/// the library would fail where the host may not lower it.
+/// Returns the `resources` section of the OCI spec. The shim sets the OOM score separately, because
+/// libcontainer fails on hosts that do not allow lowering it.
 pub fn document(config: &ContainerConfig, privileged: bool) -> Value {
     let mut all = Map::new();
     all.insert("devices".into(), json!(super::mounts::device_rules(config, privileged)));
@@ -98,9 +99,9 @@ mod tests {
             unified: OPTIONAL.map(|file| (file.to_string(), "1".to_string())).into(),
             ..LinuxContainerResources::default()
         };
-        let mut told = Map::new();
-        add_limits(&mut told, &limits);
-        assert_eq!((told.len(), optional(&limits)), (0, limits));
+        let mut generated = Map::new();
+        add_limits(&mut generated, &limits);
+        assert_eq!((generated.len(), optional(&limits)), (0, limits));
     }
 
     #[test]

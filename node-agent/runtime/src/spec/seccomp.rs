@@ -1,8 +1,9 @@
 //! Seccomp profiles.
 //!
-//! Which system calls a container may make.
+//! Selects and loads the profile that a container's security context requests.
 //!
-//! Whoever asks for something that cannot be enforced here gets no container, and the reason. It would otherwise run unprotected.
+//! If the profile cannot be enforced, container creation fails with the reason, instead of running the
+//! container unprotected.
 
 use std::fs::File;
 use std::io::Read;
@@ -16,27 +17,29 @@ use crate::error::{Error, Result};
 use crate::limits::SECCOMP_PROFILE_BYTES_MAX;
 use crate::seccomp::{Filter, Profile, default_profile};
 
-/// The section `linux.seccomp` for a container with these capabilities; `None` for one without limits, as all privileged ones are.
+/// Returns the `linux.seccomp` section for a container with these capabilities, or `None` if it is unconfined
+/// or privileged.
 pub fn document(security: &Security, capabilities: &[String]) -> Result<Option<Value>> {
-    let wish = security.seccomp.as_ref().filter(|_| !security.privileged);
-    let profile = match wish.map(|wish| (wish.profile_type(), wish.localhost_ref.as_str())) {
-        None | Some((ProfileType::Unconfined, _)) => return Ok(None),
-        Some((ProfileType::RuntimeDefault, _)) => default_profile(capabilities),
-        Some((ProfileType::Localhost, path)) => read(path.strip_prefix("localhost/").unwrap_or(path))?,
-    };
-    // What cannot be compiled is said now, and not when the program begins.
+    let requested = security.seccomp.as_ref().filter(|_| !security.privileged);
+    let profile =
+        match requested.map(|requested| (requested.profile_type(), requested.localhost_ref.as_str())) {
+            None | Some((ProfileType::Unconfined, _)) => return Ok(None),
+            Some((ProfileType::RuntimeDefault, _)) => default_profile(capabilities),
+            Some((ProfileType::Localhost, path)) => read(path.strip_prefix("localhost/").unwrap_or(path))?,
+        };
+    // Report compilation errors now instead of at container start.
     Filter::of(&profile)?;
     Ok(Some(json!(profile)))
 }
 
 fn read(path: &str) -> Result<Profile> {
     let failed = |error| Error::file("cannot load seccomp profile", path)(error);
-    // A pipe would be waited for.
+    // Without `O_NONBLOCK`, opening a FIFO would block.
     let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NONBLOCK;
     let file = rustix::fs::open(path, flags, Mode::empty()).map_err(|error| failed(error.into()))?;
     let file = File::from(file);
     if !file.metadata().map_err(failed)?.is_file() {
-        return Err(Error::Invalid(format!("cannot load seccomp profile {path}: it is no file")));
+        return Err(Error::Invalid(format!("cannot load seccomp profile {path}: it is not a regular file")));
     }
     let mut text = Vec::new();
     file.take(SECCOMP_PROFILE_BYTES_MAX + 1).read_to_end(&mut text).map_err(failed)?;
@@ -62,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn system_calls_are_limited_as_asked() {
+    fn syscalls_are_filtered_as_requested() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("audit.json");
         fs::write(&file, r#"{"defaultAction": "SCMP_ACT_LOG"}"#).unwrap();
@@ -79,7 +82,7 @@ mod tests {
         let missing = of(profile(ProfileType::Localhost, "/none.json"), false).unwrap_err().chain();
         assert!(missing.contains("seccomp profile /none.json"), "{missing}");
         let other = |path: &str| of(profile(ProfileType::Localhost, path), false).unwrap_err().chain();
-        assert!(other("/dev/zero").contains("it is no file"));
+        assert!(other("/dev/zero").contains("it is not a regular file"));
         let large = directory.path().join("large.json");
         File::create(&large).unwrap().set_len(SECCOMP_PROFILE_BYTES_MAX + 1).unwrap();
         assert!(other(&large.to_string_lossy()).contains("it is larger than"));

@@ -1,4 +1,4 @@
-//! Who a container runs as: numbers from names, by the image's own `/etc/passwd` and `/etc/group`.
+//! Resolves a container's user and groups, using the image's `/etc/passwd` and `/etc/group`.
 
 use std::fs::File;
 use std::io::Read;
@@ -13,27 +13,28 @@ use crate::limits::{PASSWD_BYTES_MAX, PASSWD_PATH_STEPS_MAX, USER_ID_MAX};
 /// A resolved identity.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct User {
-    /// User number.
+    /// The user ID.
     pub uid: u32,
-    /// Primary group.
+    /// The primary group ID.
     pub gid: u32,
-    /// Further groups.
+    /// The supplementary group IDs.
     pub groups: Vec<u32>,
-    /// Home directory, if the image knows the user.
+    /// The home directory, or empty if the user is not in the image's `/etc/passwd`.
     pub home: String,
 }
 
-/// A user or a group as an image or a caller names it.
+/// A user or group, as specified by an image or a CRI request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Account<'a> {
-    /// A number, whose range is not checked yet.
+    /// A numeric ID, not yet range-checked.
     Id(i64),
     /// A name, to be looked up in the image.
     Name(&'a str),
 }
 
 impl<'a> Account<'a> {
-    /// The user and the group of an image's `USER`. What the agent is told for `runAsNonRoot` and what the container runs as both come from here.
+    /// Parses an image's `USER` into user and group. Shared by the `runAsNonRoot` check and container
+    /// creation, so that they agree.
     pub fn of_image(text: &'a str) -> (Self, Option<Self>) {
         let (user, group) = text.split_once(':').unwrap_or((text, ""));
         (Self::parse(user).unwrap_or(Self::Id(0)), Self::parse(group))
@@ -43,7 +44,7 @@ impl<'a> Account<'a> {
         (!text.is_empty()).then(|| text.parse().map_or(Self::Name(text), Self::Id))
     }
 
-    /// The fields of its line in `/etc/passwd` or `/etc/group`.
+    /// Returns the fields of this account's line in `/etc/passwd` or `/etc/group`.
     fn entry(self, file: &str) -> Option<Vec<&str>> {
         file.lines().map(|line| line.split(':').collect::<Vec<_>>()).find(|fields| match self {
             Self::Id(id) => number(fields, 2) == Some(id),
@@ -51,7 +52,7 @@ impl<'a> Account<'a> {
         })
     }
 
-    /// Its number. `file` names where `entry` is from.
+    /// Returns the numeric ID. `file` is the source of `entry`, for error messages.
     fn id(self, entry: &[&str], file: &str) -> Result<u32> {
         match self {
             Self::Id(id) => checked(id),
@@ -63,7 +64,7 @@ impl<'a> Account<'a> {
     }
 }
 
-/// The two files of an image.
+/// The contents of an image's `/etc/passwd` and `/etc/group`.
 #[derive(Clone, Debug, Default)]
 pub struct Accounts {
     passwd: String,
@@ -71,21 +72,22 @@ pub struct Accounts {
 }
 
 impl Accounts {
-    /// Reads them from the layers of an image, the topmost first.
+    /// Reads both files from an image's layers, which are listed topmost first.
     pub fn read(layers: &[PathBuf]) -> Self {
         Self { passwd: read(layers, "etc/passwd"), group: read(layers, "etc/group") }
     }
 
-    /// Applies Kubernetes' rules: numbers of the pod first, then its user name, then what the image says.
+    /// Resolves the user with Kubernetes' precedence: the requested IDs, then the requested username, then
+    /// the image's `USER`.
     pub fn resolve(&self, security: &LinuxContainerSecurityContext, image_user: &str) -> Result<User> {
         let (of_image, image_group) = Account::of_image(image_user);
-        let asked = security.run_as_user.as_ref().map(|id| Account::Id(id.value));
-        let wanted = asked.or_else(|| Account::parse(&security.run_as_username)).unwrap_or(of_image);
+        let requested = security.run_as_user.as_ref().map(|id| Account::Id(id.value));
+        let wanted = requested.or_else(|| Account::parse(&security.run_as_username)).unwrap_or(of_image);
         let entry = wanted.entry(&self.passwd).unwrap_or_default();
         let uid = wanted.id(&entry, "/etc/passwd")?;
-        // A kubelet repeats the image's user without its group.
-        let asked = security.run_as_group.as_ref().map(|id| Account::Id(id.value));
-        let group = asked.or(image_group.filter(|_| wanted == of_image));
+        // The kubelet passes the image's user without its group, so the image's group still applies.
+        let requested = security.run_as_group.as_ref().map(|id| Account::Id(id.value));
+        let group = requested.or(image_group.filter(|_| wanted == of_image));
         let group = group.unwrap_or(Account::Id(number(&entry, 3).unwrap_or(0)));
         let gid = group.id(&group.entry(&self.group).unwrap_or_default(), "/etc/group")?;
         let is_strict = security.supplemental_groups_policy == SupplementalGroupsPolicy::Strict as i32;
@@ -93,7 +95,8 @@ impl Accounts {
             entry.first().filter(|_| !is_strict).map_or_else(Vec::new, |login| self.groups_of(login));
         let all = listed.iter().chain(&security.supplemental_groups);
         let mut groups = all.map(|id| checked(*id)).collect::<Result<Vec<_>>>()?;
-        // Otherwise a set-group-id program would rid a process of its group, and of what that group is denied (CVE-2023-25173).
+        // Also add the primary group as a supplementary group. Otherwise a process could leave the group by
+        // running a setgid binary, and bypass permissions that deny access to that group (CVE-2023-25173).
         groups.push(gid);
         groups.sort_unstable();
         groups.dedup();
@@ -112,7 +115,8 @@ fn number(fields: &[&str], position: usize) -> Option<i64> {
     fields.get(position)?.parse().ok()
 }
 
-/// Every id of a container passes here. The kernel reads 4294967295 as "stay who you are", which is root.
+/// Validates the range of every container UID and GID. The kernel treats 4294967295 as "no change", which
+/// would leave the process as root.
 fn checked(id: i64) -> Result<u32> {
     let valid = u32::try_from(id).ok().filter(|id| *id <= USER_ID_MAX);
     valid.ok_or_else(|| {
@@ -120,19 +124,21 @@ fn checked(id: i64) -> Result<u32> {
     })
 }
 
-/// The file as containers will see it.
+/// Reads a file from the merged view of the layers.
 fn read(layers: &[PathBuf], path: &str) -> String {
     find(layers, path).and_then(|path| File::open(path).ok()).map_or_else(String::new, |file| {
         let mut bytes = Vec::new();
-        // Half a file still names the users it names.
+        // The entries in a partially read file are still valid.
         let _ = file.take(PASSWD_BYTES_MAX).read_to_end(&mut bytes);
         String::from_utf8_lossy(&bytes).into_owned()
     })
 }
 
-/// Resolves a path to a regular file as overlayfs will. Links are followed here, never by the kernel, so they cannot leave the image.
+/// Resolves a path to a regular file using overlayfs semantics. Symlinks are resolved in user space, so they
+/// cannot escape the image.
 fn find(layers: &[PathBuf], path: &str) -> Option<PathBuf> {
-    // For the root and each directory entered so far, the layers' directories that are merged into it.
+    // A stack with one entry per directory entered, starting at the root. Each entry lists the layer
+    // directories merged at that level.
     let mut entered = vec![layers.to_vec()];
     let mut remaining: Vec<String> = path.rsplit('/').map(String::from).collect();
     for _ in 0..PASSWD_PATH_STEPS_MAX {
@@ -204,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn ids_out_of_range_are_refused_wherever_they_come_from() {
+    fn out_of_range_ids_are_rejected_from_any_source() {
         let accounts = Accounts {
             passwd: "uid:x:4294967295:1::/:\ngid:x:5:4294967295::/:\nmember:x:6:6::/:\n-1:x:0:0::/:\n".into(),
             group: "big:x:4294967295:member\n".into(),
@@ -231,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn the_images_group_goes_with_the_images_user() {
+    fn the_image_group_applies_with_the_image_user() {
         let run_as = |value| LinuxContainerSecurityContext {
             run_as_user: Some(Int64Value { value }),
             ..Default::default()

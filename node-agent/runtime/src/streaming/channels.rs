@@ -1,14 +1,14 @@
-//! Kubernetes' channels in the messages of a WebSocket, in every sub-protocol that upstream has.
+//! Kubernetes channel multiplexing over WebSocket, for all upstream subprotocols.
 //!
-//! A message is the number of its channel and then its bytes. The sub-protocols differ in three things:
+//! Each message is a channel number followed by the payload. The subprotocols differ in three ways:
 //!
-//! | sub-protocol | messages | outcome of a command | client can end a channel |
+//! | subprotocol | messages | command result | client can close a channel |
 //! |---|---|---|---|
 //! | `v5.channel.k8s.io` | binary | a `Status` | yes |
 //! | `v4.channel.k8s.io` | binary | a `Status` | no |
 //! | `v4.base64.channel.k8s.io` | text: a digit, then base64 | a `Status` | no |
-//! | `channel.k8s.io`, or none | binary | its message, only of a failure | no |
-//! | `base64.channel.k8s.io` | text: a digit, then base64 | its message, only of a failure | no |
+//! | `channel.k8s.io`, or none | binary | error text, on failure only | no |
+//! | `base64.channel.k8s.io` | text: a digit, then base64 | error text, on failure only | no |
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -17,15 +17,15 @@ use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::protocol::CloseFrame;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 
-/// How channels are written, and what is said on them.
+/// The encoding and features of a WebSocket subprotocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Protocol {
-    /// As the client offers it; empty when it offers none.
+    /// The subprotocol name. Empty if the client offers none.
     pub name: &'static str,
     is_text: bool,
-    /// Whether the outcome is told as a `Status`, also when it is good.
+    /// Whether the result is sent as a `Status`, including on success.
     pub outcome_is_status: bool,
-    /// Whether the client can end a channel and keep the connection.
+    /// Whether the client can close one channel without closing the connection.
     pub can_half_close: bool,
 }
 
@@ -33,7 +33,7 @@ const fn protocol(name: &'static str, is_text: bool, outcome_is_status: bool) ->
     Protocol { name, is_text, outcome_is_status, can_half_close: false }
 }
 
-/// For exec and attach, the preferred first.
+/// The subprotocols for exec and attach, in order of preference.
 pub const REMOTE_COMMAND: &[Protocol] = &[
     Protocol { can_half_close: true, ..protocol("v5.channel.k8s.io", false, true) },
     protocol("v4.channel.k8s.io", false, true),
@@ -43,7 +43,7 @@ pub const REMOTE_COMMAND: &[Protocol] = &[
     protocol("", false, false),
 ];
 
-/// For port-forward, two channels for each port.
+/// The subprotocols for port forwarding, which uses two channels per port.
 pub const PORT_FORWARD: &[Protocol] = &[
     protocol("v4.channel.k8s.io", false, true),
     protocol("v4.base64.channel.k8s.io", true, true),
@@ -51,7 +51,7 @@ pub const PORT_FORWARD: &[Protocol] = &[
 ];
 
 impl Protocol {
-    /// Bytes on a channel as a message.
+    /// Encodes a payload for a channel.
     pub fn message(self, channel: u8, payload: &[u8]) -> Message {
         if self.is_text {
             let digit = char::from(b'0'.wrapping_add(channel));
@@ -60,7 +60,7 @@ impl Protocol {
         Message::Binary([&[channel], payload].concat().into())
     }
 
-    /// The channel and the bytes of a message; `None` for one that is empty or cannot be read.
+    /// Decodes a message into its channel and payload. Returns `None` if it is empty or invalid.
     pub fn read(self, message: Message) -> Option<(u8, Bytes)> {
         let mut bytes: Bytes = match message {
             Message::Binary(bytes) => bytes,
@@ -78,7 +78,7 @@ impl Protocol {
     }
 }
 
-/// Says that nothing follows.
+/// Returns a normal WebSocket close message.
 pub fn closing() -> Message {
     Message::Close(Some(CloseFrame { code: CloseCode::Normal, reason: "".into() }))
 }
@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_are_written_as_their_protocol_says() {
+    fn messages_are_encoded_per_protocol() {
         let of = |name: &str| *REMOTE_COMMAND.iter().find(|p| p.name == name).unwrap();
         let text = of("base64.channel.k8s.io");
         assert_eq!(text.message(1, b"foo\n"), Message::Text("1Zm9vCg==".into()));

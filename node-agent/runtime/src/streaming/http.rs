@@ -1,4 +1,4 @@
-//! The HTTP side of streaming: finding the session, agreeing on a protocol, upgrading the connection.
+//! Handles streaming HTTP requests: session lookup, protocol negotiation and connection upgrade.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use crate::limits::WEBSOCKET_MESSAGE_BYTES_MAX;
 
 /// Stream protocols for exec and attach over SPDY.
 const REMOTE_COMMAND_SPDY: &[&str] = &["v4.channel.k8s.io"];
-/// SPDY in the messages of a WebSocket, for port-forward.
+/// The subprotocol that tunnels SPDY over WebSocket, for port forwarding.
 const TUNNEL: &str = "SPDY/3.1+portforward.k8s.io";
 /// Stream protocols for port-forward over SPDY.
 const PORT_FORWARD_SPDY: &[&str] = &["portforward.k8s.io"];
@@ -31,18 +31,18 @@ const STREAM_PROTOCOL: HeaderName = HeaderName::from_static("x-stream-protocol-v
 
 type Reply = Response<Full<Bytes>>;
 
-/// What is spoken on an upgraded connection.
+/// The protocol negotiated for an upgraded connection.
 #[derive(Clone, Copy, Debug)]
-enum Language {
-    /// Streams of SPDY.
+enum Transport {
+    /// SPDY streams.
     Spdy(&'static str),
-    /// The same inside a WebSocket.
+    /// SPDY tunneled over WebSocket.
     Tunnel,
-    /// Channels in the messages of a WebSocket.
+    /// Channels multiplexed over WebSocket.
     Channels(Protocol),
 }
 
-impl Language {
+impl Transport {
     fn name(self) -> &'static str {
         match self {
             Self::Spdy(name) => name,
@@ -51,7 +51,7 @@ impl Language {
         }
     }
 
-    /// All that a session can be served in, the preferred first.
+    /// Returns the supported protocols for a session, in order of preference.
     fn all(is_websocket: bool, is_port_forward: bool) -> Vec<Self> {
         let channels =
             |protocols: &[Protocol]| protocols.iter().copied().map(Self::Channels).collect::<Vec<_>>();
@@ -67,11 +67,11 @@ impl Language {
 
 /// Serves one connection.
 pub async fn connection(backend: Arc<dyn Backend>, stream: TcpStream, shutdown: CancellationToken) {
-    // Small interactive messages must not wait for each other.
+    // Disable Nagle's algorithm, which would delay small interactive messages.
     let _ = stream.set_nodelay(true);
     let service = hyper::service::service_fn(|request| {
         let (backend, shutdown) = (backend.clone(), shutdown.clone());
-        async move { Ok::<_, Infallible>(answer(backend, request, shutdown)) }
+        async move { Ok::<_, Infallible>(handle(backend, request, shutdown)) }
     });
     let served = hyper::server::conn::http1::Builder::new()
         .serve_connection(TokioIo::new(stream), service)
@@ -79,16 +79,16 @@ pub async fn connection(backend: Arc<dyn Backend>, stream: TcpStream, shutdown: 
     tokio::select! {
         served = served => {
             if let Err(error) = served {
-                tracing::debug!(%error, "a streaming client left early");
+                tracing::debug!(%error, "a streaming client disconnected early");
             }
         }
         () = shutdown.cancelled() => {}
     }
 }
 
-fn answer(backend: Arc<dyn Backend>, mut request: Request<Incoming>, shutdown: CancellationToken) -> Reply {
+fn handle(backend: Arc<dyn Backend>, mut request: Request<Incoming>, shutdown: CancellationToken) -> Reply {
     let Some(session) = backend.streaming().take(request.uri().path()) else {
-        return refuse(StatusCode::NOT_FOUND, "this URL is not valid, or not any more");
+        return refuse(StatusCode::NOT_FOUND, "this URL is invalid or has expired");
     };
     let upgrade = request.headers().get(UPGRADE).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let is_websocket = upgrade.eq_ignore_ascii_case("websocket");
@@ -97,18 +97,18 @@ fn answer(backend: Arc<dyn Backend>, mut request: Request<Incoming>, shutdown: C
     }
     let is_port_forward = matches!(session, Session::PortForward { .. });
     let header = if is_websocket { SEC_WEBSOCKET_PROTOCOL } else { STREAM_PROTOCOL };
-    let supported = Language::all(is_websocket, is_port_forward);
-    let Some(language) = choose(request.headers(), &header, &supported) else {
-        let names: Vec<&str> = supported.iter().map(|language| language.name()).collect();
+    let supported = Transport::all(is_websocket, is_port_forward);
+    let Some(transport) = choose(request.headers(), &header, &supported) else {
+        let names: Vec<&str> = supported.iter().map(|transport| transport.name()).collect();
         return refuse(
             StatusCode::FORBIDDEN,
             &format!("no common protocol; supported: {}", names.join(", ")),
         );
     };
-    let reply = accept(request.headers(), is_websocket, header, language.name());
+    let reply = accept(request.headers(), is_websocket, header, transport.name());
     if reply.status() == StatusCode::SWITCHING_PROTOCOLS {
         let upgraded = hyper::upgrade::on(&mut request);
-        let running = run(backend.clone(), session, upgraded, language);
+        let running = run(backend.clone(), session, upgraded, transport);
         backend.tasks().spawn(async move {
             tokio::select! {
                 () = running => {}
@@ -119,16 +119,16 @@ fn answer(backend: Arc<dyn Backend>, mut request: Request<Incoming>, shutdown: C
     reply
 }
 
-/// The first of ours that the client offers, in one header or several. A client that offers nothing may mean the one without
-/// a name.
-fn choose(headers: &HeaderMap, name: &HeaderName, supported: &[Language]) -> Option<Language> {
+/// Picks the first supported protocol that the client offers in any `name` header. An empty offer selects the
+/// unnamed protocol, if supported.
+fn choose(headers: &HeaderMap, name: &HeaderName, supported: &[Transport]) -> Option<Transport> {
     let values = headers.get_all(name).into_iter().filter_map(|value| value.to_str().ok());
     let mut offered: Vec<&str> =
         values.flat_map(|value| value.split(',')).map(str::trim).filter(|name| !name.is_empty()).collect();
     if offered.is_empty() {
         offered.push("");
     }
-    supported.iter().find(|language| offered.contains(&language.name())).copied()
+    supported.iter().find(|transport| offered.contains(&transport.name())).copied()
 }
 
 fn accept(headers: &HeaderMap, is_websocket: bool, header: HeaderName, protocol: &'static str) -> Reply {
@@ -160,27 +160,27 @@ fn refuse(status: StatusCode, reason: &str) -> Reply {
     reply
 }
 
-async fn run(backend: Arc<dyn Backend>, session: Session, upgraded: OnUpgrade, language: Language) {
+async fn run(backend: Arc<dyn Backend>, session: Session, upgraded: OnUpgrade, transport: Transport) {
     let upgraded = match upgraded.await {
         Ok(upgraded) => TokioIo::new(upgraded),
-        Err(error) => return tracing::debug!(%error, "a client left before the upgrade"),
+        Err(error) => return tracing::debug!(%error, "a client disconnected before the upgrade"),
     };
-    match (session, language) {
-        (Session::PortForward { sandbox, .. }, Language::Spdy(_)) => {
+    match (session, transport) {
+        (Session::PortForward { sandbox, .. }, Transport::Spdy(_)) => {
             portforward::serve(&*backend, &sandbox, upgraded).await;
         }
-        (Session::PortForward { sandbox, .. }, Language::Tunnel) => {
+        (Session::PortForward { sandbox, .. }, Transport::Tunnel) => {
             let (inner, pump) = websocket::tunnel(websocket_of(upgraded).await);
             tokio::join!(portforward::serve(&*backend, &sandbox, inner), pump);
         }
-        (Session::PortForward { sandbox, ports }, Language::Channels(protocol)) => {
+        (Session::PortForward { sandbox, ports }, Transport::Channels(protocol)) => {
             let socket = websocket_of(upgraded).await;
             portforward::serve_channels(&*backend, &sandbox, &ports, socket, protocol).await;
         }
-        (session, Language::Channels(protocol)) => {
+        (session, Transport::Channels(protocol)) => {
             remotecommand::serve_websocket(&*backend, session, websocket_of(upgraded).await, protocol).await;
         }
-        (session, Language::Spdy(_) | Language::Tunnel) => {
+        (session, Transport::Spdy(_) | Transport::Tunnel) => {
             remotecommand::serve_spdy(&*backend, session, upgraded).await;
         }
     }

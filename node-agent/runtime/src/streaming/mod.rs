@@ -1,25 +1,25 @@
-//! Exec, attach and port-forward: what the URLs of CRI's `Exec`, `Attach` and `PortForward` lead to.
+//! The streaming server behind the URLs that CRI's `Exec`, `Attach` and `PortForward` return.
 //!
-//! # For whoever proxies to it (the agent, or a kubelet)
+//! # Proxying from the agent or a kubelet
 //!
-//! 1. Ask CRI for a URL. It is `http://127.0.0.1:<port>/<exec|attach|portforward>/<token>`, on loopback of the
-//!    runtime's network namespace, good for one use within a minute. Terminal, streams and command are
-//!    fixed in the call to CRI; the URL takes no query.
-//! 2. Send it the client's upgrade request: same method, and the headers `Connection`, `Upgrade`,
-//!    `Sec-WebSocket-*` and `X-Stream-Protocol-Version` as the client sent them. Path, query and everything else are
-//!    ignored.
-//! 3. Pass the response on. After `101 Switching Protocols` copy bytes in both directions until either side ends.
-//!    Anything else is a plain error in text.
+//! 1. Request a URL through CRI. It has the form `http://127.0.0.1:<port>/<exec|attach|portforward>/<token>`,
+//!    is reachable in the runtime's network namespace, and is valid for one use within a minute. The CRI call
+//!    fixes the terminal, streams and command, so the URL takes no query.
+//! 2. Forward the client's upgrade request with the same method and the original `Connection`, `Upgrade`,
+//!    `Sec-WebSocket-*` and `X-Stream-Protocol-Version` headers. The client's path, query and other headers
+//!    are not used.
+//! 3. Forward the response. After `101 Switching Protocols`, copy bytes in both directions until either side
+//!    closes. Any other response is a plain text error.
 //!
 //! | session | `Upgrade: websocket`, subprotocol | `Upgrade: SPDY/3.1`, stream protocol |
 //! |---|---|---|
 //! | exec, attach | all of `channels` | `v4.channel.k8s.io` |
 //! | port-forward | `SPDY/3.1+portforward.k8s.io`: SPDY in binary messages; or channels, for the ports named in the call to CRI | `portforward.k8s.io` |
 //!
-//! # Inside
+//! # Implementation
 //!
-//! Both transports end in the frames of [`crate::shim::protocol`], which the pod's shim understands; the pod's
-//! processes never talk to anything but their shim.
+//! Both transports are translated to [`crate::shim::protocol`] frames. A pod's processes communicate only
+//! with their shim.
 
 mod channels;
 mod http;
@@ -43,28 +43,28 @@ use crate::limits::{STREAM_TOKEN_TTL, STREAM_TOKENS_MAX};
 use crate::shim::client::Client;
 use crate::shim::protocol::Exec;
 
-/// What sessions need of the runtime: its pods, and a place for their tasks.
+/// The runtime interface that streaming sessions use to reach pods and spawn tasks.
 pub(crate) trait Backend: Send + Sync {
-    /// The URLs that were given out.
+    /// Returns the registry of issued URLs.
     fn streaming(&self) -> &Streaming;
-    /// Where sessions run; the runtime waits for them before it ends.
+    /// Returns the tracker for session tasks, which the runtime awaits on shutdown.
     fn tasks(&self) -> &TaskTracker;
-    /// The shim of a sandbox.
+    /// Returns a client for a sandbox's shim.
     fn shim_of_sandbox(&self, id: &str) -> Result<Client>;
-    /// The shim of a container.
+    /// Returns a client for a container's shim.
     fn shim_of_container(&self, id: &str) -> Result<Client>;
-    /// The shim of a running container, and what to ask of it to run a command there.
+    /// Returns a running container's shim, and the request to run a command in it.
     fn exec(&self, container: &str, command: &[String], tty: bool, stdin: bool) -> Result<(Client, Exec)>;
 }
 
-/// What a URL stands for.
+/// The session that a streaming URL starts.
 #[derive(Clone, Debug)]
 pub(crate) enum Session {
     /// Run a command.
     Exec { container: String, command: Vec<String>, tty: bool, stdin: bool, stdout: bool, stderr: bool },
-    /// Connect to the first process.
+    /// Attach to the container's init process.
     Attach { container: String, tty: bool, stdin: bool, stdout: bool, stderr: bool },
-    /// Connect to ports; which ones is said here or by the client.
+    /// Forward ports, which are either listed here or chosen by the client.
     PortForward { sandbox: String, ports: Vec<u16> },
 }
 
@@ -78,7 +78,7 @@ impl Session {
     }
 }
 
-/// The streaming server's address and the URLs it has given out.
+/// The streaming server's address and its issued URLs.
 #[derive(Debug)]
 pub(crate) struct Streaming {
     address: SocketAddr,
@@ -95,15 +95,13 @@ impl Streaming {
         Ok(Self { address, listener: Mutex::new(Some(listener)), offered: Mutex::default() })
     }
 
-    /// A URL for a session: usable once, within [`STREAM_TOKEN_TTL`].
+    /// Issues a single-use URL for a session, valid for [`STREAM_TOKEN_TTL`].
     pub fn offer(&self, session: Session) -> Result<String> {
         let mut offered = self.offered.lock();
         let now = Instant::now();
         offered.retain(|_, (_, since)| now - *since < STREAM_TOKEN_TTL);
         if offered.len() >= STREAM_TOKENS_MAX {
-            return Err(Error::State(
-                "too many exec, attach or port-forward requests wait for their client".into(),
-            ));
+            return Err(Error::State("too many pending exec, attach or port-forward requests".into()));
         }
         let token = uuid::Uuid::new_v4().simple().to_string();
         let url = format!("http://{}/{}/{token}", self.address, session.path());
@@ -111,7 +109,7 @@ impl Streaming {
         Ok(url)
     }
 
-    /// The session of a request path, if the URL is good. It is not good a second time.
+    /// Consumes the token in a request path, and returns its session if it is still valid.
     fn take(&self, path: &str) -> Option<Session> {
         let (kind, token) = path.trim_start_matches('/').split_once('/')?;
         let (session, since) = self.offered.lock().remove(token)?;
@@ -119,7 +117,7 @@ impl Streaming {
     }
 }
 
-/// Serves URLs until told to stop. Sessions end with it.
+/// Serves streaming requests until `shutdown` is canceled, which also ends all sessions.
 pub(crate) async fn serve(backend: Arc<dyn Backend>, shutdown: CancellationToken) {
     let Some(listener) = backend.streaming().listener.lock().take() else { return };
     loop {
@@ -133,7 +131,7 @@ pub(crate) async fn serve(backend: Arc<dyn Backend>, shutdown: CancellationToken
             }
             Err(error) => {
                 tracing::warn!(%error, "accepting a streaming connection");
-                // Out of descriptors: give others time to close theirs.
+                // Typically out of file descriptors, so back off until some are closed.
                 tokio::time::sleep(std::time::Duration::from_millis(100)).await;
             }
         }

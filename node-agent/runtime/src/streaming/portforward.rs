@@ -1,7 +1,9 @@
-//! Port-forward: pairs of SPDY streams, one for bytes and one for an error, tied by the header `requestID`.
+//! Port forwarding. Over SPDY, each connection uses a data stream and an error stream, paired by the
+//! `requestID` header.
 //!
-//! All streams of a client share one connection, and whoever writes holds it until the client has taken the bytes. So nothing here waits
-//! for the connection but in a task of its own kind: while one waited, the others would not go on, the one that holds the connection among them.
+//! All of a client's streams share one connection, which a writer locks until the client accepts the data.
+//! The main loop must therefore never await the connection directly. That would stop polling the other
+//! futures, including the lock holder, and deadlock.
 
 use std::collections::HashMap;
 
@@ -20,13 +22,13 @@ use crate::limits::{SPDY_STREAMS_MAX, STREAM_FRAME_BYTES_MAX};
 use crate::shim::client::Client;
 use crate::shim::protocol::Request;
 
-/// Serves one client until it leaves.
+/// Serves one SPDY client until it disconnects.
 pub async fn serve(backend: &dyn Backend, sandbox: &str, io: impl AsyncRead + AsyncWrite + Send + 'static) {
     let Ok(shim) = backend.shim_of_sandbox(sandbox) else { return };
     let (mut incoming, driver) = spdy::connect(io);
     let work = async {
         let mut halves: HashMap<String, Stream> = HashMap::new();
-        // Each ends with a stream that was accepted, or with none.
+        // A future yields `Some` if it has accepted a new stream.
         let mut running: FuturesUnordered<BoxFuture<'_, Option<Stream>>> = FuturesUnordered::new();
         loop {
             tokio::select! {
@@ -46,7 +48,8 @@ pub async fn serve(backend: &dyn Backend, sandbox: &str, io: impl AsyncRead + As
     spdy::drive(driver, work).await;
 }
 
-/// Serves one client over the channels of a WebSocket: for each port one for bytes and one for an error. Both begin with the port.
+/// Serves one WebSocket client. Each port has a data channel and an error channel, and the first message on
+/// both is the port number.
 pub async fn serve_channels<S: AsyncRead + AsyncWrite + Unpin>(
     backend: &dyn Backend,
     sandbox: &str,
@@ -58,7 +61,7 @@ pub async fn serve_channels<S: AsyncRead + AsyncWrite + Unpin>(
     let (to_client, mut from_client) = socket.split();
     let to_client = Mutex::new(to_client);
     let (mut writers, mut running) = (Vec::new(), FuturesUnordered::new());
-    // Channels are numbered by one byte.
+    // Channel numbers must fit in one byte.
     for (data, port) in (0..=u8::MAX - 1).step_by(2).zip(ports) {
         for channel in [data, data + 1] {
             if to_client.lock().await.send(protocol.message(channel, &port.to_le_bytes())).await.is_err() {
@@ -83,7 +86,7 @@ pub async fn serve_channels<S: AsyncRead + AsyncWrite + Unpin>(
             Err(problem) => {
                 writers.push(None);
                 let text = refusal(*port, sandbox, &problem);
-                // The client may be gone.
+                // The client may have disconnected.
                 let _ = to_client.lock().await.send(protocol.message(data + 1, text.as_bytes())).await;
             }
         }
@@ -111,7 +114,7 @@ pub async fn serve_channels<S: AsyncRead + AsyncWrite + Unpin>(
         () = inward => {}
         () = outward => {}
     }
-    // The client may be gone.
+    // The client may have disconnected.
     let _ = to_client.lock().await.send(closing()).await;
 }
 
@@ -119,7 +122,7 @@ fn refusal(port: impl std::fmt::Display, sandbox: &str, problem: &Error) -> Stri
     format!("error forwarding port {port} to pod sandbox {sandbox}: {}", problem.chain())
 }
 
-/// Accepts a stream, or refuses it.
+/// Accepts a data or error stream if there is capacity, and resets it otherwise.
 async fn greet(stream: Stream, has_room: bool) -> Option<Stream> {
     let is_known = matches!(stream.header("streamtype"), Some("data" | "error"));
     if is_known && has_room {
@@ -130,7 +133,7 @@ async fn greet(stream: Stream, has_room: bool) -> Option<Stream> {
     None
 }
 
-/// Takes a stream in; gives the pair back when this one completes it.
+/// Registers a stream. Returns the data and error streams once both have arrived.
 fn pair(halves: &mut HashMap<String, Stream>, stream: Stream) -> Option<(Stream, Stream)> {
     let is_data = stream.header("streamtype") == Some("data");
     let id = stream.header("requestid").map_or_else(|| legacy_id(&stream, is_data), str::to_string);
@@ -141,7 +144,8 @@ fn pair(halves: &mut HashMap<String, Stream>, stream: Stream) -> Option<(Stream,
     Some(if is_data { (stream, other) } else { (other, stream) })
 }
 
-/// Old clients send no id; they open the data stream right after the error stream, two numbers on.
+/// Derives a request ID for old clients that send none. Their data stream's ID is the error stream's plus
+/// two.
 fn legacy_id(stream: &Stream, is_data: bool) -> String {
     let id = if is_data { stream.id().saturating_sub(2) } else { stream.id() };
     format!("legacy-{id}")
@@ -152,17 +156,18 @@ async fn forward(shim: &Client, sandbox: &str, mut data: Stream, mut error: Stre
     if let Err(problem) = copy(shim, &port, &mut data).await {
         error.write(refusal(&port, sandbox, &problem).into()).await;
     }
-    // What the client still sends has nowhere to go.
+    // Any further data from the client is discarded.
     data.finish().await;
     error.finish().await;
 }
 
-/// Carries bytes until the pod has said everything, or the client wants no more of it. A client that leaves is no error: the others' connections go on.
+/// Copies data until the pod closes the connection or the client resets the stream. A reset is not an error,
+/// so other forwarded connections continue.
 async fn copy(shim: &Client, port: &str, data: &mut Stream) -> Result<()> {
-    let port: u16 = port.parse().map_err(|_| Error::Invalid(format!("{port:?} is no port")))?;
+    let port: u16 = port.parse().map_err(|_| Error::Invalid(format!("{port:?} is not a valid port")))?;
     let stream = shim.open(&Request::PortForward { port }).await?;
     let (mut reader, mut writer) = stream.into_split();
-    let given_up = data.given_up();
+    let reset_token = data.reset_token();
     let (mut from_client, to_client) = data.split();
     let inward = async {
         while let Some(bytes) = from_client.read().await {
@@ -170,14 +175,14 @@ async fn copy(shim: &Client, port: &str, data: &mut Stream) -> Result<()> {
                 return;
             }
         }
-        // The client sends no more; the pod may still answer.
+        // Half-close, because the pod may still respond.
         let _ = writer.shutdown().await;
         std::future::pending::<()>().await;
     };
     let outward = async {
         let mut buffer = vec![0; STREAM_FRAME_BYTES_MAX];
-        // Given up between frames and never within one: the others' frames follow on the same connection.
-        while let Some(Ok(count @ 1..)) = given_up.run_until_cancelled(reader.read(&mut buffer)).await {
+        // Cancel only between frames, because a partial frame would corrupt the shared connection.
+        while let Some(Ok(count @ 1..)) = reset_token.run_until_cancelled(reader.read(&mut buffer)).await {
             to_client.write(bytes::Bytes::copy_from_slice(&buffer[..count])).await;
         }
     };
@@ -224,7 +229,7 @@ mod tests {
         }
     }
 
-    /// A shim whose pod answers on port 1 without end, and on others with one word.
+    /// A fake shim that streams endlessly on port 1, and returns one word on other ports.
     async fn shim(socket: PathBuf) {
         let listener = UnixListener::bind(socket).unwrap();
         while let Ok((mut stream, _)) = listener.accept().await {
@@ -250,7 +255,7 @@ mod tests {
             self.io.write_all(&frame.to_bytes()).await.unwrap();
         }
 
-        /// Opens the two streams of a connection as kubectl does; the one for data is `first + 2`.
+        /// Opens a connection's two streams as kubectl does. The data stream's ID is `first + 2`.
         async fn connect(&mut self, first: u32, port: &str) {
             for (stream, kind) in [(first, "error"), (first + 2, "data")] {
                 let fields = [("streamtype", kind), ("port", port), ("requestid", &first.to_string())];
@@ -260,7 +265,7 @@ mod tests {
             }
         }
 
-        /// The bytes of a stream up to its end; those of others are thrown away, as kubectl does with what nobody wants any more.
+        /// Reads one stream to its end. Discards data on other streams, as kubectl does for abandoned ones.
         async fn read(&mut self, wanted: u32) -> Vec<u8> {
             let mut bytes = Vec::new();
             loop {
@@ -278,7 +283,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_download_that_is_given_up_ends_no_other_connection() {
+    async fn a_canceled_download_does_not_affect_other_connections() {
         let directory = tempfile::tempdir().unwrap();
         let socket = directory.path().join("shim");
         tokio::spawn(shim(socket.clone()));
@@ -291,13 +296,13 @@ mod tests {
         let mut peer = Peer { io: near, encoder: Encoder::default() };
         let work = async {
             peer.connect(1, "1").await;
-            // The connection is full of the download when the next one begins.
+            // Wait until the download saturates the connection before opening the next one.
             while !matches!(Frame::read(&mut peer.io).await.unwrap().unwrap(), Frame::Data { stream: 3, .. })
             {
             }
             peer.connect(5, "2").await;
             assert_eq!(peer.read(7).await, b"page");
-            // One says that it is gone, the other only that it will send no more.
+            // One download is reset, and the other is only half-closed.
             peer.send(Frame::RstStream { stream: 3, status: 5 }).await;
             assert!(peer.read(3).await.len() < 1 << 20);
             peer.connect(9, "1").await;

@@ -1,4 +1,4 @@
-//! Exec and attach: Kubernetes' channels on one side, the shim's frames on the other.
+//! Exec and attach: translates between Kubernetes streaming channels and shim frames.
 //!
 //! | channel | over WebSocket, first byte of a message | over SPDY, header `streamtype` |
 //! |---|---|---|
@@ -32,7 +32,7 @@ const OUTCOME: u8 = 3;
 const RESIZE: u8 = 4;
 const END_OF_CHANNEL: u8 = 255;
 
-/// Which channels a session has.
+/// The channels that a session uses.
 #[derive(Clone, Copy, Debug)]
 struct Channels {
     tty: bool,
@@ -46,7 +46,7 @@ impl Channels {
         match *session {
             Session::Exec { tty, stdin, stdout, stderr, .. }
             | Session::Attach { tty, stdin, stdout, stderr, .. } => {
-                // A terminal has one output.
+                // A terminal merges stderr into stdout.
                 Self { tty, stdin, stdout, stderr: stderr && !tty }
             }
             Session::PortForward { .. } => Self { tty: false, stdin: false, stdout: false, stderr: false },
@@ -78,8 +78,8 @@ impl Channels {
 async fn open(backend: &dyn Backend, session: &Session) -> Result<UnixStream> {
     match session {
         Session::Exec { container, command, tty, stdin, .. } => {
-            let (shim, wish) = backend.exec(container, command, *tty, *stdin)?;
-            shim.open(&Request::Exec(Box::new(wish))).await
+            let (shim, params) = backend.exec(container, command, *tty, *stdin)?;
+            shim.open(&Request::Exec(Box::new(params))).await
         }
         Session::Attach { container, stdin, .. } => {
             let shim = backend.shim_of_container(container)?;
@@ -89,7 +89,7 @@ async fn open(backend: &dyn Backend, session: &Session) -> Result<UnixStream> {
     }
 }
 
-/// What the outcome channel says about an exit code: success, or how the command failed.
+/// Encodes an exit code as a `Status`.
 fn outcome(exit_code: i32) -> Bytes {
     let status = if exit_code == 0 {
         json!({"metadata": {}, "status": "Success"})
@@ -103,7 +103,7 @@ fn outcome(exit_code: i32) -> Bytes {
     status.to_string().into()
 }
 
-/// What the outcome channel says when there is no exit code.
+/// Encodes an internal error as a `Status`, for when there is no exit code.
 fn failure(message: &str) -> Bytes {
     let status = json!({
         "metadata": {}, "status": "Failure", "reason": "InternalError", "code": 500, "message": message,
@@ -115,7 +115,7 @@ fn failure(message: &str) -> Bytes {
 fn outcome_of(frame: Option<&[u8]>) -> Bytes {
     match frame.and_then(|code| code.try_into().ok()).map(i32::from_be_bytes) {
         Some(code) => outcome(code),
-        None => failure("the process vanished"),
+        None => failure("the stream closed without an exit code"),
     }
 }
 
@@ -127,7 +127,7 @@ struct Size {
     height: u16,
 }
 
-/// A size message as a shim's frame; `None` if it does not read.
+/// Converts a resize message to a shim frame. Returns `None` if it is invalid.
 fn resize(message: &[u8]) -> Option<Frame> {
     let size: Size = serde_json::from_slice(message).ok()?;
     let [w1, w0] = size.width.to_be_bytes();
@@ -135,8 +135,8 @@ fn resize(message: &[u8]) -> Option<Frame> {
     Some((Kind::Resize, Bytes::copy_from_slice(&[w1, w0, h1, h0])))
 }
 
-/// What is told at the end in `protocol`: older clients hear only of failures, in words.
-fn told(protocol: Protocol, outcome: Bytes) -> Option<Bytes> {
+/// Encodes the final status for `protocol`. Older protocols report only failures, as plain text.
+fn encode_outcome(protocol: Protocol, outcome: Bytes) -> Option<Bytes> {
     if protocol.outcome_is_status {
         return Some(outcome);
     }
@@ -156,7 +156,7 @@ pub async fn serve_websocket<S>(
 {
     let channels = Channels::of(&session);
     let (mut to_client, mut from_client) = socket.split();
-    // An empty message on the first channel we write tells the client that the connection stands.
+    // An empty message on the lowest writable channel tells the client that the connection is established.
     let first = if channels.stdout {
         STDOUT
     } else if channels.stderr {
@@ -170,7 +170,7 @@ pub async fn serve_websocket<S>(
     let (reader, writer) = match open(backend, &session).await {
         Ok(stream) => stream.into_split(),
         Err(error) => {
-            tell(&mut to_client, protocol, failure(&error.chain())).await;
+            send_outcome(&mut to_client, protocol, failure(&error.chain())).await;
             let _ = to_client.send(closing()).await;
             return;
         }
@@ -181,13 +181,17 @@ pub async fn serve_websocket<S>(
         () = outward => {}
         () = inward => {}
     }
-    // The client may be gone; else this tells it that nothing follows.
+    // Best effort: the client may have disconnected.
     let _ = to_client.send(closing()).await;
 }
 
-/// Tells the outcome. The client may be gone.
-async fn tell<K: futures::Sink<Message> + Unpin>(to_client: &mut K, protocol: Protocol, outcome: Bytes) {
-    if let Some(outcome) = told(protocol, outcome) {
+/// Sends the final status, ignoring a disconnected client.
+async fn send_outcome<K: futures::Sink<Message> + Unpin>(
+    to_client: &mut K,
+    protocol: Protocol,
+    outcome: Bytes,
+) {
+    if let Some(outcome) = encode_outcome(protocol, outcome) {
         let _ = to_client.send(protocol.message(OUTCOME, &outcome)).await;
     }
 }
@@ -208,10 +212,10 @@ async fn websocket_output<K>(
                 to_client.send(protocol.message(channel, &bytes)).await
             }
             Some((Kind::Exit, code)) => {
-                return tell(to_client, protocol, outcome_of(Some(&code))).await;
+                return send_outcome(to_client, protocol, outcome_of(Some(&code))).await;
             }
             Some(_) => Ok(()),
-            None => return tell(to_client, protocol, outcome_of(None)).await,
+            None => return send_outcome(to_client, protocol, outcome_of(None)).await,
         };
         if sent.is_err() {
             return;
@@ -219,7 +223,7 @@ async fn websocket_output<K>(
     }
 }
 
-/// Returns when the client is gone.
+/// Forwards client messages to the shim until the client disconnects.
 async fn websocket_input<T>(from_client: &mut T, mut writer: OwnedWriteHalf, protocol: Protocol)
 where
     T: futures::Stream<Item = std::result::Result<Message, tokio_tungstenite::tungstenite::Error>> + Unpin,
@@ -241,7 +245,7 @@ where
             _ => Ok(()),
         };
         if sent.is_err() {
-            // The process reads no more; it may still print.
+            // The process no longer accepts input but may still write output, so keep the session open.
             while let Some(Ok(_)) = from_client.next().await {}
             return;
         }
@@ -277,7 +281,7 @@ impl SpdyStreams {
         }
     }
 
-    /// Waits until the client has opened all that the session needs.
+    /// Waits until the client has opened all required streams.
     async fn collect(connection: &mut spdy::Incoming, wanted: &[&str]) -> Option<Self> {
         let mut streams = Self::default();
         let mut missing = wanted.to_vec();
@@ -297,10 +301,10 @@ impl SpdyStreams {
     }
 }
 
-/// Which of the missing streams a new one stands for.
+/// Returns the index in `missing` that a new stream of this kind satisfies.
 ///
-/// A client-go program that asks for a terminal without `StreamOptions.Tty` opens `stderr` instead of `resize`. That works with a
-/// kubelet, which only counts the streams.
+/// A client-go program that requests a terminal without `StreamOptions.Tty` opens `stderr` instead of
+/// `resize`. Accept this for compatibility with the kubelet, which only counts the streams.
 fn position(missing: &[&str], kind: &str) -> Option<usize> {
     missing.iter().position(|other| *other == kind || (*other, kind) == ("resize", "stderr"))
 }
@@ -347,7 +351,7 @@ async fn spdy_copy(stream: UnixStream, streams: &mut SpdyStreams, channels: Chan
                     break;
                 }
             }
-            // The process may have ended by itself.
+            // The process may have exited already.
             let _ = send_frame(&mut *writer.lock().await, Kind::StdinEnd, &[]).await;
         }
         std::future::pending::<Bytes>().await
@@ -402,11 +406,11 @@ mod tests {
     }
 
     #[test]
-    fn older_clients_hear_only_of_failures() {
+    fn older_protocols_report_only_failures() {
         let old = *super::super::channels::REMOTE_COMMAND.last().unwrap();
-        assert_eq!(told(old, outcome(0)), None);
+        assert_eq!(encode_outcome(old, outcome(0)), None);
         let text = "command terminated with non-zero exit code: exit status 3";
-        assert_eq!(told(old, outcome(3)), Some(Bytes::from_static(text.as_bytes())));
+        assert_eq!(encode_outcome(old, outcome(3)), Some(Bytes::from_static(text.as_bytes())));
     }
 
     #[test]

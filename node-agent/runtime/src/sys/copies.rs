@@ -1,6 +1,7 @@
-//! Copies of mounts with other properties than the mount has that they are made from: read-only, or with the owners of a user namespace.
+//! Detached clones of mounts, with changed attributes such as read-only or an ID mapping.
 //!
-//! A copy is at no path until it is put somewhere. What is opened through it stays usable when the copy itself is gone.
+//! A clone has no mount point until it is attached. Files opened through it remain usable after it is
+//! dropped.
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
@@ -11,7 +12,7 @@ use rustix::mount::{MountPropagationFlags, MoveMountFlags, OpenTreeFlags};
 
 use crate::error::{Error, Result};
 
-/// What is to be changed of a mount: `struct mount_attr` of the kernel.
+/// The kernel's `struct mount_attr`, which describes changes to a mount.
 #[repr(C)]
 #[derive(Clone, Copy, Debug, Default)]
 struct Attributes {
@@ -24,19 +25,19 @@ struct Attributes {
 /// `MOUNT_ATTR_RDONLY`
 const READ_ONLY: u64 = 0x1;
 /// `MOUNT_ATTR_IDMAP`
-const OTHER_OWNERS: u64 = 0x10_0000;
+const IDMAP: u64 = 0x10_0000;
 
-/// A copy of a mount, or of the part of it below a path.
+/// A detached clone of a mount or of a subtree within it.
 #[derive(Debug)]
 pub struct Copy(OwnedFd);
 
 impl Copy {
-    /// Copies what is at a path, without what is mounted further down.
+    /// Clones the mount at `path`, without submounts.
     pub fn of(path: &Path) -> Result<Self> {
         Self::with(path, OpenTreeFlags::empty())
     }
 
-    /// Copies what is at a path, with everything that is mounted further down.
+    /// Clones the mount at `path`, including submounts.
     pub fn of_all(path: &Path) -> Result<Self> {
         Self::with(path, OpenTreeFlags::AT_RECURSIVE)
     }
@@ -44,17 +45,17 @@ impl Copy {
     fn with(path: &Path, flags: OpenTreeFlags) -> Result<Self> {
         let flags = flags | OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
         let tree = rustix::mount::open_tree(rustix::fs::CWD, path, flags);
-        tree.map(Self).map_err(|error| Error::file("copying the mount of", path)(error.into()))
+        tree.map(Self).map_err(|error| Error::file("cloning the mount at", path)(error.into()))
     }
 
-    /// Nobody can write through it, whoever opens what is in it, and by whatever name.
+    /// Makes the clone read-only, even for files that are later reopened through another path.
     pub fn read_only(self) -> Result<Self> {
         let attributes = Attributes { set: READ_ONLY, ..Attributes::default() };
         change(self.0.as_fd(), &attributes, 0).map_err(Error::system("making a mount read-only"))?;
         Ok(self)
     }
 
-    /// The same for everything that is mounted further down, too.
+    /// Makes the clone and all its submounts read-only.
     pub fn all_read_only(self) -> Result<Self> {
         let attributes = Attributes { set: READ_ONLY, ..Attributes::default() };
         change(self.0.as_fd(), &attributes, libc::AT_RECURSIVE)
@@ -62,25 +63,26 @@ impl Copy {
         Ok(self)
     }
 
-    /// Mounts spread between it and what it was copied from in this way; see [`propagate`].
-    pub fn spreading(self, how: MountPropagationFlags) -> Result<Self> {
+    /// Sets the propagation between the clone and its source. See [`propagate`].
+    pub fn with_propagation(self, how: MountPropagationFlags) -> Result<Self> {
         propagate(self.0.as_fd(), how).map_err(Error::system("setting the propagation of a mount"))?;
         Ok(self)
     }
 
-    /// Files belong to the user who has the same number in this user namespace as the owner has on disk. Not every file system can do this.
-    pub fn owned_in(self, users: BorrowedFd<'_>) -> io::Result<Self> {
+    /// Applies a user namespace's ID mapping, so that on-disk IDs appear unchanged inside that namespace. Not
+    /// all file systems support idmapped mounts.
+    pub fn idmapped(self, users: BorrowedFd<'_>) -> io::Result<Self> {
         let users = u64::try_from(users.as_raw_fd()).unwrap_or(u64::MAX);
-        change(self.0.as_fd(), &Attributes { set: OTHER_OWNERS, users, ..Attributes::default() }, 0)?;
+        change(self.0.as_fd(), &Attributes { set: IDMAP, users, ..Attributes::default() }, 0)?;
         Ok(self)
     }
 
-    /// A path by which this process and its children can open it, as long as it is there.
+    /// Returns a path through which this process and its children can open the clone while it exists.
     pub fn path(&self) -> PathBuf {
         super::files::fd_path(&self.0)
     }
 
-    /// Puts it somewhere.
+    /// Attaches the clone at `target`.
     pub fn put(&self, target: &Path) -> Result<()> {
         let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH;
         rustix::mount::move_mount(&self.0, "", rustix::fs::CWD, target, flags)
@@ -88,15 +90,15 @@ impl Copy {
     }
 }
 
-/// Says for a mount and all below it whether mounts that others make there show, here and on the other side.
+/// Recursively sets a mount's propagation type.
 pub fn propagate(mount: BorrowedFd<'_>, how: MountPropagationFlags) -> io::Result<()> {
     let propagation = u64::from(how.bits());
     change(mount, &Attributes { propagation, ..Attributes::default() }, libc::AT_RECURSIVE)
 }
 
-#[expect(unsafe_code, reason = "no library has this call")]
+#[expect(unsafe_code, reason = "no safe wrapper exists for this call")]
 fn change(mount: BorrowedFd<'_>, attributes: &Attributes, flags: i32) -> io::Result<()> {
-    // SAFETY: the descriptor is open, and the kernel reads the empty path and the attributes, which are as long as is said.
+    // SAFETY: the descriptor is open, the path is a valid C string, and the size matches `attributes`.
     let outcome = unsafe {
         libc::syscall(
             libc::SYS_mount_setattr,
@@ -126,7 +128,7 @@ mod tests {
         let copy = Copy::of(&program).unwrap().read_only().unwrap();
         let mut running = std::process::Command::new(copy.path()).arg("60").spawn().unwrap();
         drop(copy);
-        // As somebody in a container would get hold of it.
+        // Open the binary the way a process in a container could.
         let seen = std::fs::File::open(format!("/proc/{}/exe", running.id())).unwrap();
         running.kill().unwrap();
         running.wait().unwrap();

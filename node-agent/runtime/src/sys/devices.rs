@@ -1,13 +1,13 @@
 //! The eBPF device controller of cgroup v2.
 //!
-//! Which devices a control group may use, where there is one tree of groups (version 2): a small program in the kernel decides.
+//! On cgroup v2, device access is controlled by an eBPF program attached to the cgroup.
 //!
 //! ```text
-//! a process opens or makes a device ──▶ program of its group: is it one of the allowed ones? ──▶ yes or no
+//! a process opens or creates a device ──▶ the cgroup's program checks the allowlist ──▶ allow or deny
 //! ```
 //!
-//! Without it a container could make the node of the host's disk, as it may make nodes by default, and read it. On version 1 the container library
-//! writes the same rules to the controller `devices`.
+//! Containers have `CAP_MKNOD` by default, so without the eBPF program they could create a device node for
+//! the host's disk and read it. On cgroup v1, libcontainer writes the same rules to the `devices` controller.
 
 use std::fs::File;
 use std::io;
@@ -19,26 +19,27 @@ use serde_json::Value;
 
 use crate::error::{Error, Result};
 
-/// A kind of device that may be used.
+/// A device allowlist entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Allowed {
     /// Block or character device.
     kind: u32,
-    /// None is every one.
+    /// The major number, or `None` for any.
     major: Option<u32>,
-    /// None is every one.
+    /// The minor number, or `None` for any.
     minor: Option<u32>,
-    /// What may be done with it: bits of [`ACCESS`].
+    /// The allowed operations, as [`ACCESS`] bits.
     access: u32,
 }
 
-/// `BPF_DEVCG_DEV_*`: letters of the specification, and what the kernel says.
+/// The OCI device types and their `BPF_DEVCG_DEV_*` values.
 const KINDS: [(&str, u32); 2] = [("b", 1), ("c", 2)];
-/// `BPF_DEVCG_ACC_*`: to make a node, to read, to write.
+/// The `BPF_DEVCG_ACC_*` bits for mknod, read and write.
 const ACCESS: [(char, u32); 3] = [('m', 1), ('r', 2), ('w', 4)];
 const ALL: u32 = 7;
 
-/// Devices that every container has, as on other runtimes: numbers of character devices. Nodes may be made of any: they are of no use by themselves.
+/// The character devices that every container may use, as in other runtimes. `mknod` is allowed for all
+/// devices, because a node alone grants no access.
 const ALWAYS: [(u32, Option<u32>); 8] = [
     (1, Some(3)), // null
     (1, Some(5)), // zero
@@ -50,8 +51,8 @@ const ALWAYS: [(u32, Option<u32>); 8] = [
     (136, None),  // terminals
 ];
 
-/// Holds a group to the device rules of a specification: the first forbids everything, and the others allow something. One that allows everything
-/// needs no program.
+/// Applies OCI device rules to a cgroup: a deny-all rule followed by allow rules. No program is attached if a
+/// rule allows everything.
 pub fn limit(group: &Path, rules: &Value) -> Result<()> {
     let rules: Vec<&Value> = rules.as_array().into_iter().flatten().collect();
     if rules.iter().any(|rule| rule["allow"] == true && rule["type"].is_null()) {
@@ -59,14 +60,17 @@ pub fn limit(group: &Path, rules: &Value) -> Result<()> {
     }
     let limited = load(&program(&allowed(&rules))).and_then(|program| attach(&program, &File::open(group)?));
     match limited {
-        // Where we are in somebody's user namespace ourselves the kernel lets nobody make devices, or use those that somebody made.
-        Err(error) if error.kind() == io::ErrorKind::PermissionDenied && !has_all_users() => Ok(()),
-        limited => limited.map_err(Error::file("limiting devices of", group)),
+        // Ignore a permission error inside a user namespace. There, the kernel already prevents creating
+        // usable device nodes.
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied && !is_initial_user_namespace() => {
+            Ok(())
+        }
+        limited => limited.map_err(Error::file("applying device rules to", group)),
     }
 }
 
-/// Whether this process knows the same users as the kernel.
-fn has_all_users() -> bool {
+/// Whether this process is in the initial user namespace.
+fn is_initial_user_namespace() -> bool {
     let map = std::fs::read_to_string("/proc/self/uid_map").unwrap_or_default();
     map.split_whitespace().eq(["0", "0", "4294967295"])
 }
@@ -91,7 +95,8 @@ fn allowed(rules: &[&Value]) -> Vec<Allowed> {
     all
 }
 
-/// One instruction of the kernel's machine: `struct bpf_insn`. The second byte has the target register below and the source register above.
+/// An eBPF instruction (`struct bpf_insn`). `registers` holds the destination in the low nibble and the
+/// source in the high nibble.
 #[repr(C)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Instruction {
@@ -109,8 +114,8 @@ const SHIFT_RIGHT: u8 = 0x77;
 const IF_DIFFERENT: u8 = 0x55;
 const EXIT: u8 = 0x95;
 
-/// Registers: the answer, what the kernel hands over (later a scratch register), and the four things it says.
-const ANSWER: u8 = 0;
+/// Registers: the return value, the context pointer (later scratch), and the four context fields.
+const RESULT: u8 = 0;
 const REQUEST: u8 = 1;
 const KIND: u8 = 2;
 const WANTED: u8 = 3;
@@ -124,8 +129,8 @@ fn program(allowed: &[Allowed]) -> Vec<Instruction> {
         offset,
         constant,
     };
-    let answer = |yes| [one(SET, ANSWER, 0, 0, yes), one(EXIT, 0, 0, 0, 0)];
-    // The request has three words: the access above the kind, then the two numbers.
+    let exit_with = |yes| [one(SET, RESULT, 0, 0, yes), one(EXIT, 0, 0, 0, 0)];
+    // The context has three words: `access << 16 | type`, major and minor.
     let mut all = vec![
         one(LOAD, KIND, REQUEST, 0, 0),
         one(LOAD, MAJOR, REQUEST, 4, 0),
@@ -145,15 +150,15 @@ fn program(allowed: &[Allowed]) -> Vec<Instruction> {
         for (register, number) in [(MAJOR, rule.major), (MINOR, rule.minor)] {
             tests.extend(number.map(|number| one(IF_DIFFERENT, register, 0, 0, number.cast_signed())));
         }
-        // What does not hold leads to the next rule: past the other tests and the answer.
-        let end = tests.len() + answer(1).len();
+        // A failed test jumps to the next rule, past the remaining tests and the return.
+        let end = tests.len() + exit_with(1).len();
         for (at, test) in tests.iter_mut().enumerate().filter(|(_, test)| test.code == IF_DIFFERENT) {
-            test.offset = i16::try_from(end - at - 1).expect("a rule has less than ten instructions");
+            test.offset = i16::try_from(end - at - 1).expect("a rule has fewer than ten instructions");
         }
         all.extend(tests);
-        all.extend(answer(1));
+        all.extend(exit_with(1));
     }
-    all.extend(answer(0));
+    all.extend(exit_with(0));
     all
 }
 
@@ -180,7 +185,7 @@ struct Attach {
 fn load(program: &[Instruction]) -> io::Result<OwnedFd> {
     const PROGRAM_LOAD: libc::c_int = 5;
     const DEVICES_OF_GROUP: u32 = 15;
-    let wish = Load {
+    let attributes = Load {
         kind: DEVICES_OF_GROUP,
         instructions: u32::try_from(program.len()).map_err(io::Error::other)?,
         program: program.as_ptr().addr() as u64,
@@ -188,31 +193,33 @@ fn load(program: &[Instruction]) -> io::Result<OwnedFd> {
         log: [0; 2],
         log_buffer: 0,
     };
-    let descriptor = call(PROGRAM_LOAD, &wish)?;
+    let descriptor = call(PROGRAM_LOAD, &attributes)?;
     let descriptor = i32::try_from(descriptor).map_err(io::Error::other)?;
-    #[expect(unsafe_code, reason = "the kernel just made the descriptor for us")]
-    // SAFETY: nobody else knows it.
+    #[expect(unsafe_code, reason = "takes ownership of a descriptor that the kernel just returned")]
+    // SAFETY: the descriptor is new and has no other owner.
     Ok(unsafe { OwnedFd::from_raw_fd(descriptor) })
 }
 
 fn attach(program: &OwnedFd, group: &File) -> io::Result<()> {
     const PROGRAM_ATTACH: libc::c_int = 8;
     const DEVICES: u32 = 6;
-    /// Groups above may have programs of their own; then all must agree.
-    const ONE_OF_SEVERAL: u32 = 2;
-    let wish = Attach {
+    /// `BPF_F_ALLOW_MULTI`: ancestor cgroups may have their own programs, and all must allow the access.
+    const ALLOW_MULTI: u32 = 2;
+    let attributes = Attach {
         group: group.as_raw_fd().cast_unsigned(),
         program: program.as_raw_fd().cast_unsigned(),
         kind: DEVICES,
-        flags: ONE_OF_SEVERAL,
+        flags: ALLOW_MULTI,
     };
-    call(PROGRAM_ATTACH, &wish).map(|_| ())
+    call(PROGRAM_ATTACH, &attributes).map(|_| ())
 }
 
-#[expect(unsafe_code, reason = "no library of ours has this call")]
-fn call<T>(command: libc::c_int, wish: &T) -> io::Result<libc::c_long> {
-    // SAFETY: the kernel reads the wish, as many bytes as are said, and the program it points to; both outlive the call.
-    let outcome = unsafe { libc::syscall(libc::SYS_bpf, command, std::ptr::from_ref(wish), size_of::<T>()) };
+#[expect(unsafe_code, reason = "no dependency wraps this call")]
+fn call<T>(command: libc::c_int, attributes: &T) -> io::Result<libc::c_long> {
+    // SAFETY: the size matches the attribute struct, and both it and the program that it points to outlive
+    // the call.
+    let outcome =
+        unsafe { libc::syscall(libc::SYS_bpf, command, std::ptr::from_ref(attributes), size_of::<T>()) };
     Ok(nix::errno::Errno::result(outcome)?)
 }
 
@@ -224,7 +231,7 @@ mod tests {
 
     use super::*;
 
-    /// A group of the tree of version 2, wherever that is.
+    /// Creates a test cgroup in the v2 hierarchy, if one is mounted.
     fn group() -> Option<std::path::PathBuf> {
         let table = std::fs::read_to_string("/proc/self/mountinfo").unwrap();
         let line = table.lines().find(|line| line.contains(" - cgroup2 "))?;

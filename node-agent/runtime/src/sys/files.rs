@@ -1,4 +1,4 @@
-//! Files that survive a crash: written aside, then renamed over the old ones.
+//! File helpers: atomic writes, safe recursive removal and disk usage.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -23,13 +23,13 @@ pub fn create_private_dir(path: &Path) -> Result<()> {
         .map_err(Error::file("creating directory", path))
 }
 
-/// Replaces a file without syncing it, for state that is meaningless after a reboot, when every container is gone. Only root can read it:
-/// the environment of a container may hold secrets.
+/// Atomically replaces a file without fsync. Intended for container state that is obsolete after a reboot.
+/// The file is readable only by root, because a container's environment may contain secrets.
 pub fn write_atomic(path: &Path, bytes: &[u8]) -> Result<()> {
     durable_file::Options::new().no_sync().write(path, bytes).map_err(Error::file("writing", path))
 }
 
-/// [`write_atomic`] of a JSON document that a reboot may take.
+/// Writes a JSON document with [`write_atomic`]. It may be lost on power failure.
 pub fn write_json<T: Serialize>(path: &Path, value: &T) -> Result<()> {
     let bytes = serde_json::to_vec(value).map_err(Error::parse(path.display().to_string()))?;
     write_atomic(path, &bytes)
@@ -47,12 +47,12 @@ pub fn read_json<T: DeserializeOwned>(path: &Path) -> Result<T> {
     serde_json::from_slice(&bytes).map_err(Error::parse(path.display().to_string()))
 }
 
-/// Removes a file or a whole directory; that it is not there is success. What a crash left mounted in it is not removed, but unmounted: it may be a
-/// volume of the host.
+/// Removes a file or directory tree. Succeeds if it does not exist. Mounts left inside by a crash are
+/// unmounted instead of emptied, because they may be host volumes.
 pub fn remove_all(path: &Path) -> Result<()> {
     let result = match fs::symlink_metadata(path) {
         Ok(metadata) if metadata.is_dir() => {
-            // The kernel names mounts without links.
+            // The mount table lists canonical paths.
             let directory = fs::canonicalize(path).map_err(Error::file("resolving", path))?;
             super::mounts::unmount_below(&directory)?;
             remove_tree(path)
@@ -68,11 +68,11 @@ pub fn remove_all(path: &Path) -> Result<()> {
     }
 }
 
-/// Removes a directory of any depth. A container can nest more directories than a recursion has stack or open files for, so those that lie deep
-/// move to the top, and go in the next round.
+/// Removes a directory tree of any depth. A container can nest directories deeply enough to exhaust the stack
+/// or file descriptors, so deep subtrees are moved to the top and removed in the next pass.
 ///
-/// It goes by open directories, never by paths: another container of the pod may hold the root of an ended one open, and swap a directory for a
-/// link to the host's files meanwhile.
+/// Traversal uses directory descriptors instead of paths. Another container in the pod may hold an exited
+/// container's root open and swap a directory for a symlink to host files.
 fn remove_tree(top: &Path) -> std::io::Result<()> {
     const DIRECTORY: OFlags = OFlags::DIRECTORY.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
     fn empty(top: &OwnedFd, directory: &OwnedFd, depth: usize) -> rustix::io::Result<()> {
@@ -97,7 +97,7 @@ fn remove_tree(top: &Path) -> std::io::Result<()> {
     loop {
         let opened = open(top, DIRECTORY, Mode::empty())?;
         match empty(&opened, &opened, 0).map_err(std::io::Error::from).and_then(|()| fs::remove_dir(top)) {
-            // Somebody else may be removing it too.
+            // Another task may be removing the tree concurrently.
             Err(error)
                 if matches!(error.kind(), ErrorKind::DirectoryNotEmpty | ErrorKind::NotFound)
                     && top.exists() => {}
@@ -136,7 +136,7 @@ pub fn subdirectories(directory: &Path) -> impl Iterator<Item = PathBuf> {
     entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())).map(|entry| entry.path())
 }
 
-/// A path to exactly the open file, even if that is a symbolic link.
+/// Returns a path that refers to the open file itself, even if the file is a symlink.
 pub fn fd_path(file: &impl AsRawFd) -> PathBuf {
     format!("/proc/self/fd/{}", file.as_raw_fd()).into()
 }
@@ -146,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_mounted_in_a_directory_is_not_removed_with_it() {
+    fn removing_a_directory_preserves_mounted_content() {
         if !rustix::process::geteuid().is_root() {
             test_support::skip("root");
             return;
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_that_is_swapped_for_a_link_meanwhile_leads_nowhere() {
+    fn removal_does_not_follow_a_concurrently_swapped_symlink() {
         use std::sync::atomic::{AtomicBool, Ordering};
 
         use rustix::fs::{CWD, RenameFlags, renameat_with};
@@ -199,7 +199,7 @@ mod tests {
             let swap = || renameat_with(CWD, &directory, CWD, &link, RenameFlags::EXCHANGE).is_ok();
             std::thread::scope(|scope| {
                 scope.spawn(|| {
-                    // The race may make it fail, and then its caller tries again.
+                    // The race can cause a failure, after which the caller retries.
                     drop(remove_tree(&top));
                     is_over.store(true, Ordering::Relaxed);
                 });

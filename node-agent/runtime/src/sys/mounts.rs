@@ -1,4 +1,4 @@
-//! Mounting root file systems and taking mounts away again.
+//! Mounts and unmounts root file systems and volumes.
 
 use std::fs;
 use std::io;
@@ -18,34 +18,38 @@ use crate::error::{Error, Result};
 /// An overlay to be mounted as a container's root file system.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Overlay {
-    /// Directory that the lower names are relative to. Short names keep 127 layers within a page of options.
+    /// Base directory for the names in `lower`. Short relative names let 127 layers fit in one page of mount
+    /// options.
     pub layers_dir: PathBuf,
     /// Layer directories, the topmost first.
     pub lower: Vec<String>,
-    /// Where changes go.
+    /// The writable upper directory.
     pub upper: PathBuf,
     /// Scratch directory of overlayfs, beside `upper`.
     pub work: PathBuf,
-    /// Where it is mounted.
+    /// The mount point.
     pub target: PathBuf,
-    /// The SELinux label that all its files are shown with.
+    /// The SELinux label for all files in the mount.
     #[serde(default)]
     pub label: Option<String>,
 }
 
 impl Overlay {
-    /// Mounts it, for these users if they are not the host's. Changes the working directory of the process: only for the single-threaded shim.
+    /// Mounts the overlay, idmapped to `users` if set. Changes the process's working directory, so only the
+    /// single-threaded shim may call it.
     pub fn mount_in_place(&self, users: Option<&Users>) -> Result<()> {
         for directory in [&self.upper, &self.work, &self.target] {
             fs::create_dir_all(directory).map_err(Error::file("creating", directory))?;
         }
-        // The container's root directory is the upper one: it must be open to every user of the image.
+        // The container's root directory takes its mode from `upper`, and must be accessible to all users.
         let mode = std::os::unix::fs::PermissionsExt::from_mode(0o755);
         fs::set_permissions(&self.upper, mode).map_err(Error::file("opening", &self.upper))?;
         let Some(users) = users else { return self.mount_from(&self.layers_dir) };
         let root = Some(users.ids.first);
-        std::os::unix::fs::chown(&self.upper, root, root).map_err(Error::file("giving away", &self.upper))?;
-        // Images are shared by pods with different users, so each sees the layers through a mount of its own. The overlay keeps what it needs of it.
+        std::os::unix::fs::chown(&self.upper, root, root)
+            .map_err(Error::file("changing the owner of", &self.upper))?;
+        // Pods with different ID mappings share images, so each uses its own idmapped mount of the layers.
+        // overlayfs keeps a reference, so that mount can be detached afterwards.
         let layers = self.upper.with_file_name("layers");
         fs::create_dir_all(&layers).map_err(Error::file("creating", &layers))?;
         owned(Copy::of(&self.layers_dir)?, users, &self.layers_dir)?.put(&layers)?;
@@ -62,7 +66,7 @@ impl Overlay {
 
     fn mount_relative(&self, layers: &Path) -> Result<()> {
         rustix::process::chdir(layers).map_err(Error::system("entering the layer directory"))?;
-        // In quotes, because a level has commas.
+        // Quote the label, because an SELinux level contains commas.
         let context = self.label.as_ref().map(|label| format!(",context=\"{label}\"")).unwrap_or_default();
         let options = format!(
             "lowerdir={},upperdir={},workdir={}{context}",
@@ -81,23 +85,23 @@ impl Overlay {
     }
 }
 
-/// Files of an image, for a container to have as a volume.
+/// An image that is mounted as a volume.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ImageVolume {
-    /// All its files.
+    /// The overlay of the whole image.
     pub overlay: Overlay,
-    /// The path of those that are wanted; empty for all.
+    /// The subpath to expose, or empty for the whole image.
     pub part: String,
-    /// Where those are shown.
+    /// The mount point on the host.
     pub place: PathBuf,
 }
 
 impl ImageVolume {
-    /// Mounts it. Changes the working directory of the process, as [`Overlay::mount_in_place`] does.
+    /// Mounts the volume. Changes the process's working directory, like [`Overlay::mount_in_place`].
     pub fn mount_in_place(&self, users: Option<&Users>) -> Result<()> {
         self.overlay.mount_in_place(users)?;
         let part = open_inside(&self.overlay.target, &self.part)?;
-        let status = rustix::fs::fstat(&part).map_err(Error::system("looking into an image"))?;
+        let status = rustix::fs::fstat(&part).map_err(Error::system("inspecting an image volume"))?;
         if FileType::from_raw_mode(status.st_mode).is_dir() {
             fs::create_dir_all(&self.place).map_err(Error::file("creating", &self.place))?;
         } else {
@@ -107,38 +111,40 @@ impl ImageVolume {
     }
 }
 
-/// A volume of a pod with a user namespace: its files belong to the user inside who has the same number as their owner on the host.
+/// An idmapped volume for a pod with a user namespace. Files have the same numeric owner inside the pod as on
+/// the host.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct OwnedVolume {
-    /// The volume as the host has it.
+pub struct IdmappedVolume {
+    /// The volume's path on the host.
     pub source: PathBuf,
-    /// Where it is shown to the pod: an empty file or directory.
+    /// The mount point for the idmapped mount: an empty file or directory.
     pub place: PathBuf,
 }
 
-impl OwnedVolume {
-    /// Mounts it.
+impl IdmappedVolume {
+    /// Mounts the volume with the pod's ID mapping.
     pub fn mount(&self, users: &Users) -> Result<()> {
         owned(Copy::of_all(&self.source)?, users, &self.source)?.put(&self.place)
     }
 }
 
-/// Changes the owners in the copy of a mount at `path`.
+/// Applies a pod's ID mapping to a mount that was cloned from `path`.
 fn owned(copy: Copy, users: &Users, path: &Path) -> Result<Copy> {
-    let namespace =
-        fs::File::open(&users.namespace).map_err(Error::file("opening the users at", &users.namespace))?;
-    let error = match copy.owned_in(namespace.as_fd()) {
+    let namespace = fs::File::open(&users.namespace)
+        .map_err(Error::file("opening the user namespace", &users.namespace))?;
+    let error = match copy.idmapped(namespace.as_fd()) {
         Ok(copy) => return Ok(copy),
         Err(error) => error,
     };
     let why = format!(
-        "{} cannot belong to a pod with a user namespace: its file system or this kernel does not support idmapped mounts ({error})",
+        "{} cannot be mounted in a pod with a user namespace: its file system or this kernel does not \
+         support idmapped mounts ({error})",
         path.display()
     );
     Err(Error::State(why))
 }
 
-/// Opens a part of a tree of which others made the links: they lead nowhere else.
+/// Opens a path within an untrusted tree. Symlinks cannot escape `root`.
 fn open_inside(root: &Path, part: &str) -> Result<OwnedFd> {
     let flags = OFlags::PATH | OFlags::CLOEXEC;
     let tree = rustix::fs::open(root, flags | OFlags::DIRECTORY, Mode::empty())
@@ -151,7 +157,7 @@ fn open_inside(root: &Path, part: &str) -> Result<OwnedFd> {
         Mode::empty(),
         ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS,
     )
-    .map_err(|error| Error::file("finding in the image", Path::new(part))(error.into()))
+    .map_err(|error| Error::file("opening the image subpath", Path::new(part))(error.into()))
 }
 
 fn escape(path: &Path) -> String {
@@ -169,26 +175,26 @@ pub fn tmpfs(target: &Path, options: &str) -> Result<()> {
         .map_err(|error| Error::file("mounting tmpfs at", target)(error.into()))
 }
 
-/// Mounts the `/proc` of the process namespace that this process is in.
+/// Mounts procfs for the current PID namespace.
 pub fn procfs(target: &Path) -> Result<()> {
     fs::create_dir_all(target).map_err(Error::file("creating", target))?;
     let flags = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
     rustix::mount::mount("proc", target, "proc", flags, None)
         .map_err(|error| Error::file("mounting /proc at", target)(error.into()))?;
     rustix::mount::mount_change(target, MountPropagationFlags::PRIVATE)
-        .map_err(|error| Error::file("making private", target)(error.into()))
+        .map_err(|error| Error::file("setting private propagation on", target)(error.into()))
 }
 
-/// Binds one file or directory over another.
+/// Bind-mounts a file or directory onto `target`.
 pub fn bind(source: &Path, target: &Path) -> Result<()> {
     rustix::mount::mount_bind(source, target)
         .map_err(|error| Error::file("bind mounting to", target)(error.into()))?;
-    // On a host with shared mounts the pin must not travel into other mount namespaces.
+    // On a host with shared mounts, this mount must not propagate to other mount namespaces.
     rustix::mount::mount_change(target, MountPropagationFlags::PRIVATE)
-        .map_err(|error| Error::file("making private", target)(error.into()))
+        .map_err(|error| Error::file("setting private propagation on", target)(error.into()))
 }
 
-/// Takes away one mount; that there is none is success. Busy ones vanish with their last user.
+/// Lazily unmounts `target`, so a busy mount is released by its last user. Succeeds if nothing is mounted.
 pub fn unmount(target: &Path) -> Result<()> {
     match rustix::mount::unmount(target, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW) {
         Ok(()) | Err(rustix::io::Errno::INVAL | rustix::io::Errno::NOENT) => Ok(()),
@@ -196,7 +202,7 @@ pub fn unmount(target: &Path) -> Result<()> {
     }
 }
 
-/// Takes away every mount at or below a directory, the newest first.
+/// Unmounts everything at or below a directory, newest first.
 pub fn unmount_below(directory: &Path) -> Result<()> {
     let mut points = below(directory).map_err(Error::file("reading", "/proc/self/mountinfo"))?;
     while let Some(point) = points.pop() {
@@ -217,7 +223,8 @@ pub fn below(directory: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(points)
 }
 
-/// Lets mounts below a path travel to and from other mount namespaces. systemd does so for the whole machine; elsewhere it may be left to us.
+/// Makes the mount that contains `path` shared, so that mounts propagate between namespaces. systemd does
+/// this for all mounts, but other init systems may not.
 pub fn share(path: &Path) -> Result<()> {
     let table = fs::read("/proc/self/mountinfo").map_err(Error::file("reading", "/proc/self/mountinfo"))?;
     match mount_of(&table, path) {
@@ -235,7 +242,7 @@ fn mount_of(table: &[u8], path: &Path) -> Option<(PathBuf, bool)> {
         let mut tags = fields.skip(1).take_while(|field| *field != b"-");
         Some((point, tags.any(|tag| tag.starts_with(b"shared:"))))
     });
-    // Of several at one place the last is on top.
+    // Among mounts at the same path, the last is on top.
     mounts.filter(|(point, _)| path.starts_with(point)).max_by_key(|(point, _)| point.components().count())
 }
 

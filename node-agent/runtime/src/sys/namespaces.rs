@@ -1,12 +1,14 @@
-//! A sandbox's namespaces: created on a thread of their own, kept alive by bind mounts instead of a process.
+//! Sandbox namespaces, which are created on a dedicated thread and kept alive by bind mounts instead of a
+//! process.
 //!
-//! If the pod has a user namespace, that one owns its other namespaces: who is root inside may change the pod's network, and nothing else. Only
-//! a process without threads can make such users, and only somebody outside can say which ids of the host they have:
+//! A pod's user namespace owns its other namespaces, so the pod's root can configure the pod's network but
+//! not the host. Only a single-threaded process can create a user namespace, and its ID mappings must be
+//! written from outside:
 //!
 //! ```text
-//! runtime ──starts──▶ helper: makes a user namespace, says so
-//!         writes its ids, sends the plan ──▶ becomes root in it, makes the other namespaces, says so
-//!         pins all of them, hangs up ──▶ ends
+//! runtime ──starts──▶ helper: creates a user namespace, acknowledges
+//!         writes the ID maps, sends the plan ──▶ becomes root in it, creates the other namespaces, acknowledges
+//!         pins all namespaces, closes stdin ──▶ exits
 //! ```
 
 use std::collections::BTreeMap;
@@ -23,47 +25,47 @@ use serde::{Deserialize, Serialize};
 use super::{files, mounts};
 use crate::error::{Error, Result};
 
-/// Ids of the host that a pod's users and groups have: number 0 inside is `first` outside, and so on.
+/// The range of host IDs for a pod's users and groups. Container ID 0 maps to `first`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ids {
-    /// The one that is root inside.
+    /// The host ID of the pod's root.
     pub first: u32,
-    /// How many there are.
+    /// Number of IDs in the range.
     pub length: u32,
 }
 
-/// Users of a pod that are not the host's.
+/// A pod's user namespace.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Users {
-    /// Where their namespace is pinned.
+    /// The path at which the namespace is pinned.
     pub namespace: PathBuf,
-    /// Who they are on the host.
+    /// The host ID range.
     pub ids: Ids,
 }
 
-/// What a sandbox's namespaces must look like.
+/// The namespaces to create for a sandbox.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Plan {
-    /// Own users, if the pod does not have the host's.
+    /// The ID range for a new user namespace, if any.
     pub users: Option<Ids>,
-    /// Own network namespace, and with it an own host name.
+    /// Whether to create network and UTS namespaces.
     pub network: bool,
-    /// Own System V and POSIX message queues.
+    /// Whether to create an IPC namespace.
     pub ipc: bool,
-    /// Host name inside, when `network`.
+    /// The hostname, used if `network` is set.
     pub hostname: String,
-    /// Kernel settings of these namespaces, dotted name to value.
+    /// The sysctls to set in the namespaces, by dotted name.
     pub sysctls: BTreeMap<String, String>,
 }
 
-/// Where the namespaces of one sandbox are pinned.
+/// The bind mounts that keep a sandbox's namespaces alive.
 #[derive(Clone, Debug)]
 pub struct Pins {
     directory: PathBuf,
 }
 
 impl Pins {
-    /// The pins of a sandbox are files in this directory.
+    /// Uses `directory` for the namespace bind mounts.
     pub fn new(directory: PathBuf) -> Self {
         Self { directory }
     }
@@ -73,7 +75,7 @@ impl Pins {
         self.directory.join("net")
     }
 
-    /// The pinned host name namespace.
+    /// The pinned UTS namespace.
     pub fn uts(&self) -> PathBuf {
         self.directory.join("uts")
     }
@@ -88,7 +90,7 @@ impl Pins {
         self.directory.join("user")
     }
 
-    /// Creates and pins what `plan` asks for. `command` becomes a shim. Blocking: call it off the async threads.
+    /// Creates and pins the namespaces in `plan`. `command` is the shim command. Blocks the calling thread.
     pub fn create(&self, plan: &Plan, command: &[String]) -> Result<()> {
         files::create_private_dir(&self.directory)?;
         if plan.flags().is_empty() && plan.sysctls.is_empty() {
@@ -98,9 +100,8 @@ impl Pins {
             Some(ids) => self.create_with_users(plan, ids, command),
             None => std::thread::scope(|scope| {
                 let made = scope.spawn(|| plan.make().and_then(|()| self.pin("/proc/thread-self/ns", plan)));
-                made.join().unwrap_or_else(|_| {
-                    Err(Error::State("the thread that made the namespaces panicked".into()))
-                })
+                made.join()
+                    .unwrap_or_else(|_| Err(Error::State("the namespace creation thread panicked".into())))
             }),
         };
         if created.is_err() {
@@ -117,12 +118,12 @@ impl Pins {
             .spawn()
             .map_err(failed)?;
         let made = self.lead(&mut helper, plan, ids);
-        // It ends when nobody talks to it any more.
+        // The helper exits when its stdin closes.
         drop(helper.stdin.take());
         let ended = helper.wait_with_output().map_err(failed)?;
         made.map_err(|error| match String::from_utf8_lossy(&ended.stderr).trim() {
             "" => error,
-            said => Error::State(format!("making users for a pod: {said}")),
+            output_text => Error::State(format!("creating the pod's user namespace: {output_text}")),
         })
     }
 
@@ -131,8 +132,8 @@ impl Pins {
         let (Some(input), Some(output)) = (&mut helper.stdin, &mut helper.stdout) else {
             return Err(Error::State("the helper has no pipes".into()));
         };
-        let mut heard = [0; 1];
-        output.read_exact(&mut heard).map_err(failed)?;
+        let mut received = [0; 1];
+        output.read_exact(&mut received).map_err(failed)?;
         for file in ["uid_map", "gid_map"] {
             let path = process.join(file);
             fs::write(&path, format!("0 {} {}", ids.first, ids.length))
@@ -141,7 +142,7 @@ impl Pins {
         let mut text = serde_json::to_vec(plan).map_err(Error::parse("namespaces"))?;
         text.push(b'\n');
         input.write_all(&text).map_err(failed)?;
-        output.read_exact(&mut heard).map_err(failed)?;
+        output.read_exact(&mut received).map_err(failed)?;
         pin(&process.join("ns/user"), &self.users())?;
         self.pin(process.join("ns"), plan)
     }
@@ -156,7 +157,7 @@ impl Pins {
         wanted.try_for_each(|(kind, _, target)| pin(&namespaces.as_ref().join(kind), &target))
     }
 
-    /// Releases the namespaces; they end with their last process.
+    /// Unpins the namespaces. Each is destroyed when its last process exits.
     pub fn remove(&self) -> Result<()> {
         mounts::unmount_below(&self.directory)?;
         files::remove_all(&self.directory)
@@ -173,7 +174,7 @@ impl Plan {
         network | if self.ipc { CloneFlags::CLONE_NEWIPC } else { CloneFlags::empty() }
     }
 
-    /// Makes them for this thread.
+    /// Moves the calling thread into new namespaces and configures them.
     fn make(&self) -> Result<()> {
         nix::sched::unshare(self.flags()).map_err(Error::system("creating namespaces"))?;
         if self.network {
@@ -184,45 +185,47 @@ impl Plan {
         let is_shared = |name: &&String| if name.starts_with("net.") { !self.network } else { !self.ipc };
         if let Some(name) = self.sysctls.keys().find(is_shared) {
             return Err(Error::Invalid(format!(
-                "sysctl {name:?} would be the host's, whose namespace the pod has"
+                "sysctl {name:?} is not allowed, because the pod shares that namespace with the host"
             )));
         }
         self.sysctls.iter().try_for_each(|(name, value)| set_sysctl(name, value))
     }
 
-    /// Containers may ping and bind low ports without privileges, as on other runtimes, unless the pod says otherwise.
+    /// Allows unprivileged ping and low ports by default, as other runtimes do.
     fn set_default_sysctls(&self) {
         const GROUP_MAX: u32 = i32::MAX.cast_unsigned();
-        // The pod's own sysctls are applied afterwards. If the write fails, low ports need a capability.
+        // Let unprivileged processes bind low ports by default. The pod's own sysctls are applied later and
+        // can override this. If the write fails, binding a low port requires a capability.
         let _ = fs::write("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0");
         if !self.sysctls.contains_key("net.ipv4.ping_group_range") {
             let last = self.users.map_or(GROUP_MAX, |ids| (ids.length - 1).min(GROUP_MAX));
-            // Kernels without user namespaces for this range refuse; ping then needs a capability, nothing else breaks.
+            // If the kernel rejects the range, ping needs a capability. Nothing else is affected.
             let _ = fs::write("/proc/sys/net/ipv4/ping_group_range", format!("0 {last}"));
         }
     }
 }
 
-/// The helper that makes a pod's users and what belongs to them. It ends when its input does.
+/// The entry point of the helper that creates a pod's user namespace and the namespaces that it owns. Exits
+/// when stdin closes.
 pub fn main() -> Result<()> {
-    nix::sched::unshare(CloneFlags::CLONE_NEWUSER).map_err(Error::system("making a user namespace"))?;
-    let say = || std::io::stdout().write_all(b"+").and_then(|()| std::io::stdout().flush());
-    say().map_err(failed)?;
+    nix::sched::unshare(CloneFlags::CLONE_NEWUSER).map_err(Error::system("creating a user namespace"))?;
+    let report = || std::io::stdout().write_all(b"+").and_then(|()| std::io::stdout().flush());
+    report().map_err(failed)?;
     let mut input = BufReader::new(std::io::stdin());
     let mut text = String::new();
     input.read_line(&mut text).map_err(failed)?;
     let plan: Plan = serde_json::from_str(&text).map_err(Error::parse("namespaces"))?;
-    // What is made from here on belongs to the pod's root.
+    // Become the pod's root, so that it owns everything created from here on.
     rustix::thread::set_thread_groups(&[]).map_err(failed)?;
     rustix::thread::set_thread_res_gid(Gid::ROOT, Gid::ROOT, Gid::ROOT).map_err(failed)?;
     rustix::thread::set_thread_res_uid(Uid::ROOT, Uid::ROOT, Uid::ROOT).map_err(failed)?;
     plan.make()?;
-    say().map_err(failed)?;
+    report().map_err(failed)?;
     input.read_to_string(&mut text).map(|_| ()).map_err(failed)
 }
 
 fn failed<E: Into<std::io::Error>>(error: E) -> Error {
-    Error::system("making users for a pod")(error)
+    Error::system("creating the pod's user namespace")(error)
 }
 
 fn pin(namespace: &Path, target: &Path) -> Result<()> {

@@ -1,13 +1,13 @@
-//! The runtime from end to end, through CRI, with real containers. Needs root; says so otherwise.
+//! End-to-end CRI tests with real containers. Skipped unless run as root.
 
 use std::time::Instant;
 
 use proto::cri::*;
 
-use crate::support::{IMAGE, PATIENCE, host_mount, on_a_node, run, sandbox_with, shell, strings, with};
+use crate::support::{IMAGE, TIMEOUT, host_mount, on_a_node, run, sandbox_with, shell, strings, with};
 
 #[test]
-fn a_container_lives_its_life_through_cri() {
+fn the_container_lifecycle_works_through_cri() {
     on_a_node("life", async |node| {
         let images = node.images.list_images(ListImagesRequest::default()).await.unwrap().into_inner().images;
         assert_eq!(images[0].repo_tags, [IMAGE], "the images directory was imported");
@@ -106,15 +106,15 @@ fn killing_the_runtime_stops_no_container() {
         let lines = std::fs::read_to_string(&log).unwrap().lines().count();
         node.wait_for_text(&log, &format!("tick {}", lines + 5)).await;
 
-        // An exit is learned from the shim that the new runtime found.
+        // The restarted runtime receives exits from the shim that it adopted.
         let mut events = node.runtime.get_container_events(GetEventsRequest {}).await.unwrap().into_inner();
         assert_eq!(node.exec(&mortal, &["touch", "/stop"]).await.1, 0);
-        let event = tokio::time::timeout(PATIENCE, events.message()).await.unwrap().unwrap().unwrap();
+        let event = tokio::time::timeout(TIMEOUT, events.message()).await.unwrap().unwrap().unwrap();
         assert_eq!(event.container_id, mortal);
         assert_eq!(event.container_event_type, ContainerEventType::ContainerStoppedEvent as i32);
         assert_eq!(node.status(&mortal).await.exit_code, 42);
 
-        // One that ends while no runtime is there is known to the next.
+        // A container that exits while the runtime is down is reported after the restart.
         let brief = node.run_container(&pod, shell("brief", "sleep 0.3; exit 5")).await;
         node.kill_and_restart().await;
         assert_eq!(node.wait_exited(&brief).await.exit_code, 5);
@@ -187,9 +187,9 @@ fn pods_reach_each_other_and_the_node() {
         assert_eq!(node.exec(&client, &["ping", "-c", "1", "-W", "5", "10.77.0.1"]).await.1, 0, "the node");
         node.wait_for_text(&node.path("logs/second/web/0.log"), "listening").await;
         let url = format!("http://{to}:8080/hostname");
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while node.exec(&client, &["wget", "-qO-", &url]).await != ("second\n".into(), 0) {
-            assert!(Instant::now() < deadline, "the web server never answers");
+            assert!(Instant::now() < deadline, "the web server never responded");
         }
         assert!(run("busybox", &["ping", "-c", "1", "-W", "5", &to]), "from the node");
         let through_host_port = ["wget", "-qO-", "http://10.77.0.1:18080/version"];
@@ -197,7 +197,7 @@ fn pods_reach_each_other_and_the_node() {
         assert_eq!(node.exec(&client, &through_host_port).await, ("1\n".into(), 0), "also for other pods");
         let through_localhost = ["20", "busybox", "wget", "-qO-", "http://127.0.0.1:18080/version"];
         assert!(run("timeout", &through_localhost), "also on localhost, without a service proxy");
-        // Its script ends at once when asked.
+        // The server's script exits immediately on SIGTERM.
         node.stop_container(&server, 20).await;
         assert_eq!(node.status(&server).await.exit_code, 0, "it was not killed after the grace period");
         node.remove_pod(&one).await;
@@ -206,7 +206,7 @@ fn pods_reach_each_other_and_the_node() {
 }
 
 #[test]
-fn pods_share_what_they_are_told_to_share() {
+fn pods_share_the_requested_namespaces() {
     on_a_node("share", async |node| {
         let options = NamespaceOption { pid: NamespaceMode::Pod.into(), ..NamespaceOption::default() };
         let mut sandbox = sandbox_with(node, "share", &options);
@@ -268,7 +268,7 @@ fn running_out_of_memory_has_a_reason() {
 }
 
 #[test]
-fn a_program_that_cannot_be_run_is_an_error_of_the_start() {
+fn an_exec_failure_is_a_start_error() {
     on_a_node("start", async |node| {
         for (name, processes) in [("own", NamespaceMode::Container), ("shared", NamespaceMode::Pod)] {
             let options = NamespaceOption { pid: processes.into(), ..NamespaceOption::default() };
@@ -290,7 +290,7 @@ fn a_program_that_cannot_be_run_is_an_error_of_the_start() {
                 assert!(why.contains(&format!("exec: {program:?}: {reason}")), "{why}");
             }
             node.wait_for_text(&node.path(&format!("logs/{name}/missing/0.log")), "/no/such/program").await;
-            // A program may choose the same exit code.
+            // A command that itself exits with 128 is not a start error.
             let id = node.run_container(&pod, container("ran", &["sh", "-c", "exit 128"])).await;
             let status = node.wait_exited(&id).await;
             assert_eq!(
@@ -303,7 +303,7 @@ fn a_program_that_cannot_be_run_is_an_error_of_the_start() {
 }
 
 #[test]
-fn mistakes_have_messages() {
+fn invalid_requests_return_descriptive_errors() {
     on_a_node("err", async |node| {
         let sandbox = node.pod("err");
         let pod = node.run_pod(&sandbox).await;
@@ -313,7 +313,7 @@ fn mistakes_have_messages() {
         let mut config = shell("main", "true");
         config.image = Some(ImageSpec { image: "no-such-image".into(), ..ImageSpec::default() });
         assert_eq!(node.try_create(&pod, config).await.unwrap_err().code(), tonic::Code::NotFound);
-        // The one that failed left the name free.
+        // The failed creation released the name.
         let id = node.run_container(&pod, shell("main", "exit 0")).await;
         let status = node.wait_exited(&id).await;
         assert_eq!((status.exit_code, status.reason.as_str()), (0, "Completed"));

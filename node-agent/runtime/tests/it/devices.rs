@@ -1,4 +1,4 @@
-//! Devices that containers ask for by their CDI names.
+//! Tests for CDI device injection.
 
 use proto::cri::*;
 use serde_json::json;
@@ -17,27 +17,28 @@ fn a_container_gets_the_cdi_device_that_it_names() {
                 "mounts": [{"hostPath": node.path("library"), "containerPath": "/opt/lib", "options": ["ro", "bind"]}],
                 "hooks": [{"hookName": "createContainer", "path": "/bin/sh", "args": ["sh", "-c", note]}],
             },
-            // The kernel's log: a device that every machine has, and that containers may not use otherwise.
+            // `/dev/kmsg` exists on every machine and is denied to containers by default.
             "devices": [{"name": "0", "containerEdits": {"env": ["LOG=0"], "additionalGids": [44], "deviceNodes": [
                 {"path": "/dev/log0", "type": "c", "major": 1, "minor": 11, "permissions": "wm"}]}}],
         });
         std::fs::write(node.path("cdi/example.json"), spec.to_string()).unwrap();
         let pod = node.run_pod(&node.pod("cdi")).await;
-        let asking = |name: &str, device: &str| ContainerConfig {
+        let requesting = |name: &str, device: &str| ContainerConfig {
             cdi_devices: vec![CdiDevice { name: device.into() }],
             ..shell(name, "sleep 1000")
         };
 
-        let with = node.run_container(&pod, asking("with", "example.com/log=0")).await;
+        let with = node.run_container(&pod, requesting("with", "example.com/log=0")).await;
         let script = "echo $LOG; id -G; cat /opt/lib; true > /dev/log0";
         assert_eq!(node.exec(&with, &["sh", "-c", script]).await, ("0\n0 44\ndriver\n".into(), 0));
         assert!(std::fs::read_to_string(node.path("hook")).unwrap().contains(&with), "hooks get the state");
 
         let without = node.run_container(&pod, shell("without", "sleep 1000")).await;
-        let (said, _) = node.exec(&without, &["sh", "-c", "mknod /dev/log0 c 1 11; true > /dev/log0"]).await;
-        assert!(said.contains("not permitted"), "{said}");
+        let (output_text, _) =
+            node.exec(&without, &["sh", "-c", "mknod /dev/log0 c 1 11; true > /dev/log0"]).await;
+        assert!(output_text.contains("not permitted"), "{output_text}");
 
-        let refused = node.try_create(&pod, asking("other", "example.com/log=1")).await.unwrap_err();
+        let refused = node.try_create(&pod, requesting("other", "example.com/log=1")).await.unwrap_err();
         assert!(refused.message().contains("unresolvable CDI device \"example.com/log=1\""), "{refused}");
         node.remove_pod(&pod).await;
     });

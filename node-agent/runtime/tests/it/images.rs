@@ -1,4 +1,5 @@
-//! Archives become images become directories. Device nodes (whiteouts) need root; says so otherwise.
+//! Tests for importing and unpacking images. Tests that create whiteout device nodes are skipped unless run
+//! as root.
 
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
@@ -28,7 +29,7 @@ fn tar_of(entries: &[(&str, tar::EntryType, &str)]) -> Vec<u8> {
         header.set_mtime(12345);
         let is_link = matches!(kind, tar::EntryType::Symlink | tar::EntryType::Link);
         header.set_size(if is_link { 0 } else { content.len() as u64 });
-        // Written raw: the builder itself refuses names that an attacker would use.
+        // Write the name directly, because the tar builder rejects malicious paths.
         header.as_mut_bytes()[..path.len()].copy_from_slice(path.as_bytes());
         if is_link {
             header.as_mut_bytes()[157..157 + content.len()].copy_from_slice(content.as_bytes());
@@ -96,7 +97,7 @@ fn no_archive_writes_outside_of_its_layer() {
     let through_link = [("link", Symlink, target.as_str()), ("link/file", Regular, "evil")];
     let dots = [("../escape", Regular, "evil")];
     let hard = [("hard", Link, "/etc/passwd")];
-    // A whiteout whose name is `..`: it would hide the directory of all layers.
+    // A whiteout for `..` would target the directory that holds all layers.
     let whiteout = [
         ("file", Regular, "x"),
         (".wh...", Regular, ""),
@@ -109,7 +110,7 @@ fn no_archive_writes_outside_of_its_layer() {
         let directory = parent.path().join("layer");
         std::fs::create_dir(&directory).unwrap();
         std::fs::write(parent.path().join("neighbour"), "").unwrap();
-        // Whether it is an error or lands inside is not what matters here.
+        // Unpacking may fail or write inside the layer. Only an escape fails the test.
         let _ = unpack::unpack(&tar_of(entries)[..], &directory);
         assert!(!parent.path().join("escape").exists(), "{name}");
         assert!(parent.path().join("neighbour").exists() && directory.is_dir(), "{name}");
@@ -118,7 +119,8 @@ fn no_archive_writes_outside_of_its_layer() {
     }
 }
 
-/// An archive from lines of `TYPE NAME CONTENT-OR-LINK`. Mutations of an archive itself mostly break its checksums.
+/// Builds an archive from `TYPE NAME CONTENT-OR-LINK` lines. Fuzzing raw archives would mostly produce
+/// checksum errors.
 fn tar_of_lines(lines: &[u8]) -> Vec<u8> {
     let text = String::from_utf8_lossy(lines);
     let entries: Vec<_> = text
@@ -229,13 +231,13 @@ fn built_images_are_imported_named_and_removed() {
     assert_eq!(std::fs::read_to_string(&file).unwrap(), "one");
     assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o600);
 
-    // A name moves to the image imported last.
+    // A tag moves to the most recently imported image.
     build(&small("app:2", "three"), &second).unwrap();
     let three = archive::import(&store, &second, None).unwrap().remove(0);
     assert_eq!(store.find("app:2").unwrap().id, three.id);
-    assert!(!store.find(&two.id).unwrap().pinned, "nobody asks for it any more");
+    assert!(!store.find(&two.id).unwrap().pinned, "a replaced image is unpinned");
 
-    // A new store on the same directory knows the same, and a container's layers outlive their image.
+    // Images persist when the store is reopened, and a container's layers outlive their image.
     drop(store);
     let store = Store::open(directory.path().join("store")).unwrap();
     assert_eq!(store.find("app:1").unwrap(), one);
@@ -248,7 +250,7 @@ fn built_images_are_imported_named_and_removed() {
 }
 
 #[test]
-fn docker_archives_and_damaged_ones_are_told_apart() {
+fn docker_archives_are_distinguished_from_corrupt_ones() {
     if !is_root() {
         return;
     }
@@ -300,7 +302,7 @@ fn layers_that_a_power_cut_may_have_damaged_are_forgotten() {
     let store = Store::open(root.clone()).unwrap();
     let image = archive::import(&store, &archive_path, None).unwrap().remove(0);
     let record = root.join("layers").join(format!("{}.json", image.layers[0]));
-    // The flush ends by taking the mark away; only then may the test put another one there.
+    // Wait for the background flush to clear `unflushed_in` before the test sets it.
     let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);
     while std::fs::read_to_string(&record).unwrap().contains("unflushed_in") {
         assert!(std::time::Instant::now() < deadline, "layers are never flushed");

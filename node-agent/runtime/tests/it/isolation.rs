@@ -1,4 +1,4 @@
-//! What a container cannot reach, and whom it runs as.
+//! Tests for container isolation and user identity.
 
 use std::path::Path;
 
@@ -12,7 +12,7 @@ fn adding(capabilities: &[&str]) -> Option<Capability> {
     Some(Capability { add_capabilities: strings(capabilities), ..Capability::default() })
 }
 
-/// For what must hold without AppArmor, whose default profile would forbid even the attempt.
+/// Disables AppArmor, whose default profile would mask the protection under test.
 fn unconfined() -> Option<SecurityProfile> {
     Some(SecurityProfile { profile_type: ProfileType::Unconfined.into(), ..SecurityProfile::default() })
 }
@@ -23,7 +23,7 @@ fn privileged() -> ContainerConfig {
 }
 
 #[test]
-fn a_shared_process_namespace_leads_nowhere() {
+fn a_shared_pid_namespace_does_not_expose_the_host() {
     on_a_node("pause", async |node| {
         let options = NamespaceOption { pid: NamespaceMode::Pod.into(), ..NamespaceOption::default() };
         let sandbox = sandbox_with(node, "pause", &options);
@@ -35,7 +35,7 @@ fn a_shared_process_namespace_leads_nowhere() {
             ..LinuxContainerSecurityContext::default()
         };
         let id = node.run_container(&pod, with(shell("main", "sleep 1000"), security.clone())).await;
-        // The first process can be looked at, and has nothing of the host.
+        // The pause process can be inspected, but exposes nothing from the host.
         let (seen, _) =
             node.exec(&id, &["ls", "-a", "/proc/1/root/", "/proc/1/root/../../../", "/proc/1/cwd/.."]).await;
         let names: Vec<&str> =
@@ -48,11 +48,12 @@ fn a_shared_process_namespace_leads_nowhere() {
         assert_eq!(node.exec(&id, &["ls", "/proc/1/fd"]).await, (String::new(), 0), "no open files");
         let (status, _) = node.exec(&id, &["cat", "/proc/1/status"]).await;
         assert!(status.contains("CapPrm:\t0000000000000000") && status.contains("Seccomp:\t2"), "{status}");
-        // It collects orphans.
+        // The pause process reaps orphans.
         let orphan = "(sh -c 'sleep 0.01 & exec true' &); sleep 0.3; ps -o stat,args | grep -c ^Z";
         assert_eq!(node.exec(&id, &["sh", "-c", orphan]).await.0, "0\n");
 
-        // Our own processes follow a working directory with all rights.
+        // The runtime enters the working directory while still privileged, so the directory must not resolve
+        // to a path outside the container.
         let other = node.details(&id).await["pid"].as_i64().unwrap();
         let (inside, _) = node.exec(&id, &["sh", "-c", "ps -o pid,args | grep 'sleep 100[0]'"]).await;
         let inside = inside.split_whitespace().next().unwrap().to_string();
@@ -71,14 +72,14 @@ fn a_shared_process_namespace_leads_nowhere() {
 }
 
 #[test]
-fn links_of_an_image_lead_nowhere_on_the_host() {
+fn image_symlinks_cannot_escape_to_the_host() {
     on_a_node("links", async |node| {
         let outside = node.path("outside");
         std::fs::create_dir(&outside).unwrap();
         let link = || Content::Link(outside.display().to_string());
         for path in ["data", "dev"] {
             let name = format!("docker.io/library/linked-{path}:1");
-            // In the image there is such a directory, too.
+            // The link target also exists inside the image.
             let recipe = Recipe::hello(&name, "1", Path::new("/bin/busybox")).file(path, 0o777, link()).file(
                 &outside.display().to_string(),
                 0o755,
@@ -100,7 +101,7 @@ fn links_of_an_image_lead_nowhere_on_the_host() {
         assert_eq!(node.exec(&id, &["touch", "/data/sub/file"]).await, (String::new(), 0));
         assert!(node.path("volume/file").exists());
         let refused = node.try_create(&pod, dev).await.unwrap_err();
-        assert!(refused.message().contains("/dev of the image is no directory"), "{refused}");
+        assert!(refused.message().contains("/dev in the image is not a directory"), "{refused}");
         assert_eq!(std::fs::read_dir(&outside).unwrap().count(), 0);
         node.remove_pod(&pod).await;
     });
@@ -111,7 +112,7 @@ fn a_device_may_be_anywhere_in_a_container() {
     on_a_node("anywhere", async |node| {
         let pod = node.run_pod(&node.pod("anywhere")).await;
         let mut config = shell("main", "sleep 1000");
-        // The kernel's log: a device that every machine has, and that containers may not use otherwise.
+        // `/dev/kmsg` exists on every machine and is denied to containers by default.
         let (host_path, container_path) = ("/dev/kmsg".into(), "/mnt/disk".into());
         config.devices = vec![Device { host_path, container_path, permissions: "w".into() }];
         let id = node.run_container(&pod, config).await;
@@ -158,7 +159,7 @@ fn a_storage_driver_gets_the_hosts_devices_and_leaves_no_mounts_there() {
 }
 
 #[test]
-fn mounts_spread_as_far_as_they_are_told_to() {
+fn mounts_propagate_as_requested() {
     on_a_node("spread", async |node| {
         let shared = node.path("shared");
         std::fs::create_dir(&shared).unwrap();
@@ -189,8 +190,8 @@ fn mounts_spread_as_far_as_they_are_told_to() {
         assert_eq!(seen, [true, true, false]);
 
         for (at, on_host) in [("/none", false), ("/in", false), ("/both", true)] {
-            let (said, code) = node.exec(&id, &["sh", "-c", &mount(at)]).await;
-            assert_eq!(code, 0, "{said}");
+            let (output_text, code) = node.exec(&id, &["sh", "-c", &mount(at)]).await;
+            assert_eq!(code, 0, "{output_text}");
             assert_eq!(shared.join("x/file").exists(), on_host, "{at}");
         }
         node.remove_pod(&pod).await;
@@ -201,7 +202,7 @@ fn mounts_spread_as_far_as_they_are_told_to() {
     });
 }
 
-/// Ids of the host for a pod.
+/// Returns namespace options with a user namespace.
 fn own_users(pid: NamespaceMode) -> NamespaceOption {
     let ids = vec![IdMapping { host_id: 327_680, container_id: 0, length: 65_536 }];
     let users = UserNamespace { mode: NamespaceMode::Pod.into(), uids: ids.clone(), gids: ids };
@@ -209,7 +210,7 @@ fn own_users(pid: NamespaceMode) -> NamespaceOption {
 }
 
 #[test]
-fn users_of_a_pod_are_nobody_on_the_host() {
+fn a_user_namespace_grants_no_host_privileges() {
     use std::os::unix::fs::MetadataExt;
     on_a_node("users", async |node| {
         let options = own_users(NamespaceMode::Container);
@@ -257,7 +258,7 @@ fn users_of_a_pod_are_nobody_on_the_host() {
         );
         assert_eq!(data.join("new").metadata().unwrap().uid(), 0, "on disk it is the same user");
 
-        // It rules over what is the pod's, and over nothing else.
+        // The pod's root can administer the pod's resources and nothing else.
         assert_eq!(run(node, &root, "ip addr add 10.9.9.9/32 dev lo && mount -t tmpfs x /tmp").await.1, 0);
         for forbidden in [
             "umount /data",
@@ -286,7 +287,7 @@ fn users_of_a_pod_are_nobody_on_the_host() {
             ("1001\n0 2000\nsecret".into(), 0)
         );
         assert_ne!(run(node, &user, "echo x > /data/file").await.1, 0, "the group may only read");
-        // As `kubectl debug` does it.
+        // Target another container's PID namespace, as `kubectl debug` does.
         let target =
             NamespaceOption { pid: NamespaceMode::Target.into(), target_id: user.clone(), ..options.clone() };
         let debug = LinuxContainerSecurityContext {
@@ -298,7 +299,7 @@ fn users_of_a_pod_are_nobody_on_the_host() {
         assert!(seen.contains("327680") && seen.contains("sleep 1000"), "{seen}");
         node.remove_pod(&pod).await;
 
-        // With one process namespace for the pod, the same.
+        // Repeat with a shared PID namespace.
         let options = own_users(NamespaceMode::Pod);
         let sandbox = sandbox_with(node, "together", &options);
         let pod = node.run_pod(&sandbox).await;

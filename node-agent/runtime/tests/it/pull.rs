@@ -1,4 +1,4 @@
-//! Pulls from registries that take their time.
+//! Tests for image pulls from slow and authenticated registries.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,12 +16,12 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpListener;
 use tokio::sync::Notify;
 
-use crate::support::{Node, PATIENCE, on_a_node};
+use crate::support::{Node, TIMEOUT, on_a_node};
 
-/// Bytes of the one layer: an archive without files.
+/// Size of the image's only layer, an empty archive.
 const LAYER_BYTES: usize = 1024;
 
-/// Serves one image, and holds the second half of its layer back until it is told to go on.
+/// Serves one image, and withholds the second half of its layer until `go_on` is notified.
 async fn serve(listener: TcpListener, configuration: &[u8], go_on: &Notify) {
     let layer = vec![0; LAYER_BYTES];
     let describe = |kind: &str, bytes: &[u8]| json!({"mediaType": kind, "digest": digest_of(bytes), "size": bytes.len()});
@@ -52,14 +52,14 @@ async fn serve(listener: TcpListener, configuration: &[u8], go_on: &Notify) {
 
 fn without_pods(name: &str, test: impl AsyncFnOnce(&mut Node)) {
     on_a_node(name, async |node| {
-        // The first pod would make it, and it is looked at in the end.
+        // The final cleanup check reads this directory, which the first pod would normally create.
         std::fs::create_dir(node.path("runtime/sandboxes")).unwrap();
         test(node).await;
     });
 }
 
 async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let deadline = tokio::time::Instant::now() + PATIENCE;
+    let deadline = tokio::time::Instant::now() + TIMEOUT;
     while !holds().await {
         assert!(tokio::time::Instant::now() < deadline, "{what} never held");
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -67,7 +67,7 @@ async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
 }
 
 #[test]
-fn a_pull_counts_what_has_arrived() {
+fn a_pull_counts_received_bytes() {
     without_pods("count", async |node| {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
@@ -101,27 +101,27 @@ fn a_pull_counts_what_has_arrived() {
 }
 
 #[test]
-fn the_verbose_status_of_an_image_tells_of_its_pull_until_that_is_given_up() {
+fn verbose_image_status_reports_a_pull_until_it_is_canceled() {
     without_pods("pull", async |node| {
         let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let name = format!("{}/app:1", silent.local_addr().unwrap());
         let image = Some(ImageSpec { image: name, ..ImageSpec::default() });
-        let told = async || {
+        let reported = async || {
             let request = ImageStatusRequest { image: image.clone(), verbose: true };
             node.images.clone().image_status(request).await.unwrap().into_inner().info.remove("pullProgress")
         };
         let request = PullImageRequest { image: image.clone(), ..PullImageRequest::default() };
         let mut images = node.images.clone();
-        let begun = async || told().await.as_deref() == Some(r#"{"downloadedBytes":0,"totalBytes":0}"#);
+        let begun = async || reported().await.as_deref() == Some(r#"{"downloadedBytes":0,"totalBytes":0}"#);
         tokio::select! {
-            pulled = images.pull_image(request) => panic!("nobody has answered: {pulled:?}"),
+            pulled = images.pull_image(request) => panic!("the pull finished without a registry response: {pulled:?}"),
             () = until("the pull is told", begun) => {}
         }
-        until("the pull is forgotten", async || told().await.is_none()).await;
+        until("the pull is forgotten", async || reported().await.is_none()).await;
     });
 }
 
-/// An image of layers without files, which differ by their sizes: its manifest, and its blobs by digest.
+/// Builds an image from empty layers of different sizes. Returns its manifest and its blobs by digest.
 fn image(layer_bytes: &[usize]) -> (String, BTreeMap<String, Vec<u8>>) {
     let layers: Vec<Vec<u8>> = layer_bytes.iter().map(|bytes| vec![0; *bytes]).collect();
     let diff_ids: Vec<String> = layers.iter().map(|layer| digest_of(layer)).collect();
@@ -134,7 +134,8 @@ fn image(layer_bytes: &[usize]) -> (String, BTreeMap<String, Vec<u8>>) {
     )
 }
 
-/// A registry with a token service, as Docker Hub is. `one` and `two` share their first layer. `thief` names the layers of `one`, and has none.
+/// Serves a registry with token authentication, like Docker Hub. `one` and `two` share their first layer.
+/// `thief` references the layers of `one` but has no blobs.
 async fn serve_with_tokens(listener: TcpListener, requests: &Mutex<Vec<String>>) {
     let address = listener.local_addr().unwrap();
     loop {
@@ -178,7 +179,7 @@ async fn serve_with_tokens(listener: TcpListener, requests: &Mutex<Vec<String>>)
 }
 
 #[tokio::test]
-async fn a_layer_is_downloaded_once_and_goes_only_to_who_could_download_it() {
+async fn a_layer_is_downloaded_once_and_reused_only_by_authorized_pulls() {
     let directory = tempfile::tempdir().unwrap();
     let store = Arc::new(Store::open(directory.path().to_path_buf()).unwrap());
     let puller = Puller::new(store.clone(), Vec::new(), Default::default());

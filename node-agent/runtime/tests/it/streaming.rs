@@ -1,4 +1,4 @@
-//! Exec, attach and port-forward as clients see them: WebSocket and SPDY, through the URLs that CRI gives out.
+//! Tests for exec, attach and port-forward over WebSocket and SPDY, using the URLs that CRI returns.
 
 use bytes::Bytes;
 use futures::{SinkExt, StreamExt};
@@ -11,9 +11,9 @@ use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 
-use crate::support::{Node, PATIENCE, on_a_node, shell, strings};
+use crate::support::{Node, TIMEOUT, on_a_node, shell, strings};
 
-/// Host and port, and path, of a URL.
+/// Splits a URL into its authority and path.
 fn parts(url: &str) -> (String, String) {
     let rest = url.strip_prefix("http://").unwrap();
     let (host, path) = rest.split_once('/').unwrap();
@@ -30,11 +30,10 @@ async fn websocket(url: &str, protocol: &str) -> WebSocketStream<TcpStream> {
     socket
 }
 
-/// Collects channels until the outcome; gives stdout, stderr and the outcome.
+/// Reads messages until the final status. Returns stdout, stderr and the status.
 async fn collect(socket: &mut WebSocketStream<TcpStream>) -> (String, String, serde_json::Value) {
     let mut channels = [Vec::new(), Vec::new(), Vec::new(), Vec::new()];
-    while let Some(Ok(Message::Binary(message))) =
-        tokio::time::timeout(PATIENCE, socket.next()).await.unwrap()
+    while let Some(Ok(Message::Binary(message))) = tokio::time::timeout(TIMEOUT, socket.next()).await.unwrap()
     {
         let (channel, bytes) = message.split_first().unwrap();
         channels[usize::from(*channel)].extend_from_slice(bytes);
@@ -85,12 +84,12 @@ fn exec_over_websocket_has_streams_and_an_exit_code() {
         assert!(stdout.contains("33 120") && stdout.contains("terminal"), "{stdout:?}");
         assert_eq!(outcome["status"], "Success");
 
-        // Older sub-protocols: nothing is told of a success, and a failure in words.
+        // Older subprotocols report nothing on success, and plain text on failure.
         let url = exec_url(node, &id, &["sh", "-c", "echo out"], false, false).await;
         let mut socket = websocket(&url, "channel.k8s.io").await;
         let mut messages = Vec::new();
         while let Some(Ok(Message::Binary(message))) =
-            tokio::time::timeout(PATIENCE, socket.next()).await.unwrap()
+            tokio::time::timeout(TIMEOUT, socket.next()).await.unwrap()
         {
             messages.push(message);
         }
@@ -99,19 +98,19 @@ fn exec_over_websocket_has_streams_and_an_exit_code() {
         let mut socket = websocket(&url, "base64.channel.k8s.io").await;
         let mut messages = Vec::new();
         while let Some(Ok(Message::Text(message))) =
-            tokio::time::timeout(PATIENCE, socket.next()).await.unwrap()
+            tokio::time::timeout(TIMEOUT, socket.next()).await.unwrap()
         {
             messages.push(message.to_string());
         }
         assert_eq!((messages[0].as_str(), &messages[1][..1], messages.len()), ("1", "3", 2));
 
-        // Large output arrives whole.
+        // Large output is not truncated.
         let url =
             exec_url(node, &id, &["sh", "-c", "head -c 3000000 /dev/zero | tr '\\0' x"], false, false).await;
         let (stdout, _, _) = collect(&mut websocket(&url, "v5.channel.k8s.io").await).await;
         assert_eq!(stdout.len(), 3_000_000);
 
-        // A URL is good once; what is not an upgrade is refused.
+        // A URL is valid only once, and requests without an upgrade are rejected.
         let used = tokio_tungstenite::client_async(
             url.replacen("http", "ws", 1).into_client_request().unwrap(),
             TcpStream::connect(parts(&url).0).await.unwrap(),
@@ -130,7 +129,7 @@ fn exec_over_websocket_has_streams_and_an_exit_code() {
 }
 
 #[test]
-fn the_end_of_a_clients_input_ends_the_containers_input_or_detaches_the_client() {
+fn client_eof_closes_container_stdin_or_detaches() {
     on_a_node("stdin", async |node| {
         let pod = node.run_pod(&node.pod("stdin")).await;
         for (name, stdin_once, printed, state) in [
@@ -163,7 +162,7 @@ fn the_end_of_a_clients_input_ends_the_containers_input_or_detaches_the_client()
     });
 }
 
-/// A SPDY client as far as the tests need one.
+/// A minimal SPDY client.
 struct Spdy<S> {
     io: S,
     encoder: Encoder,
@@ -197,10 +196,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Spdy<S> {
     }
 
     async fn next(&mut self) -> Option<Frame> {
-        tokio::time::timeout(PATIENCE, Frame::read(&mut self.io)).await.unwrap().unwrap()
+        tokio::time::timeout(TIMEOUT, Frame::read(&mut self.io)).await.unwrap().unwrap()
     }
 
-    /// Everything that arrives on a stream until its end.
+    /// Reads a stream until FIN.
     async fn read_to_end(&mut self, wanted: u32) -> String {
         let mut all = Vec::new();
         loop {
@@ -229,8 +228,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Spdy<S> {
             let (data, _) = self.forward(id, "8080").await;
             let request = Bytes::from_static(b"GET /version HTTP/1.0\r\n\r\n");
             self.send(Frame::Data { stream: data, fin: false, payload: request }).await;
-            let answer = self.read_to_end(data).await;
-            assert!(answer.starts_with("HTTP/1.") && answer.ends_with("1\n"), "{answer:?}");
+            let response = self.read_to_end(data).await;
+            assert!(response.starts_with("HTTP/1.") && response.ends_with("1\n"), "{response:?}");
         }
         let (_, error) = self.forward("2", "9").await;
         let text = self.read_to_end(error).await;
@@ -276,7 +275,7 @@ fn ports_are_forwarded_over_spdy_plain_and_tunnelled() {
         let request = PortForwardRequest { pod_sandbox_id: pod.clone(), port: vec![] };
 
         let url = node.runtime.port_forward(request.clone()).await.unwrap().into_inner().url;
-        // The server says that it listens just before it does.
+        // The server logs that it is listening just before it binds the port.
         let address = node.addresses(&pod).await;
         while TcpStream::connect((address.as_str(), 8080)).await.is_err() {
             tokio::task::yield_now().await;
@@ -289,7 +288,7 @@ fn ports_are_forwarded_over_spdy_plain_and_tunnelled() {
         socket.send(channel(0, b"GET /version HTTP/1.0\r\n\r\n")).await.unwrap();
         let mut data = Vec::new();
         while let Some(Ok(Message::Binary(message))) =
-            tokio::time::timeout(PATIENCE, socket.next()).await.unwrap()
+            tokio::time::timeout(TIMEOUT, socket.next()).await.unwrap()
         {
             if message[0] == 0 {
                 data.extend_from_slice(&message[1..]);

@@ -22,7 +22,7 @@ const STEP: Duration = Duration::from_secs(60);
 /// The number of sweeps that a volume survives in the trash.
 const PERIOD: u32 = 3;
 
-/// A node with the volume `v`, to which the claim with the UID `first` has written a row.
+/// A node with volume `v`, which contains data written through the claim with UID `first`.
 struct Fixture {
     root: tempfile::TempDir,
     client: Client,
@@ -56,7 +56,7 @@ impl Fixture {
         self.root.path().join(relative)
     }
 
-    /// A new one for every pass, as if the agent had restarted.
+    /// Creates a new collector for each pass, as if the agent had restarted.
     fn collector(&self) -> Collector {
         let (client, directory) = (self.client.clone(), Some(self.directory.clone()));
         Collector { client, directory, kernel: self.kernel.clone(), node: "n".into() }
@@ -102,7 +102,7 @@ impl Fixture {
         orders_of(&self.client.get::<Node>("", "n").await.unwrap()).len()
     }
 
-    /// The state of the volume that has the row.
+    /// Returns the state of the volume that contains the file `row`.
     fn state(&self) -> Option<State> {
         let entries = self.directory.list().unwrap();
         entries.iter().find(|entry| entry.path.join("row").exists()).map(|entry| entry.state)
@@ -183,7 +183,7 @@ async fn an_ephemeral_volume_does_not_wait() {
 }
 
 #[tokio::test]
-async fn lost_data_is_reported_until_it_is_replaced_or_given_up() {
+async fn lost_data_is_reported_until_replaced_or_abandoned() {
     let node = Fixture::new().await;
     fs::remove_dir_all(node.path("volumes")).unwrap();
     fs::create_dir_all(node.path("volumes/v")).unwrap();
@@ -275,7 +275,7 @@ async fn only_a_complete_copy_with_the_current_epoch_is_mounted() {
 }
 
 #[tokio::test]
-async fn a_retired_copy_is_never_taken_back_and_expires_only_after_a_move() {
+async fn a_retired_copy_is_never_reused_and_expires_only_after_a_move() {
     for (keep, state) in [(true, Some(State::Held)), (false, None)] {
         let node = Fixture::new().await;
         node.directory.retire("v", 1, keep).unwrap();

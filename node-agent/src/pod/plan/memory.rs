@@ -1,4 +1,4 @@
-//! What a worker remembers between plans.
+//! Worker state that persists between plans.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,109 +10,110 @@ use crate::{
     probe::Health,
 };
 
-/// Why a container does not run, as its status shows it.
+/// The reason a container is waiting, as reported in its status.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Waiting {
-    /// A word such as `CrashLoopBackOff`.
+    /// A machine-readable reason, such as `CrashLoopBackOff`.
     pub reason: String,
-    /// A sentence.
+    /// A human-readable message.
     pub message: String,
 }
 
-/// A start that failed.
+/// A failed container start.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StartFailure {
-    /// A word such as `ErrImagePull`.
+    /// A machine-readable reason, such as `ErrImagePull`.
     pub reason: String,
-    /// A sentence.
+    /// A human-readable message.
     pub message: String,
-    /// When.
+    /// When the start failed.
     pub at: Timestamp,
     /// When to try again.
     pub retry_at: Timestamp,
-    /// An image whose arrival on the node ends the wait.
+    /// A missing image. The backoff ends early if it appears on the node.
     pub missing_image: Option<String>,
 }
 
-/// Why a pod that could still run must not.
+/// The agent's reason for stopping a pod.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Stop {
-    /// For `status.reason`.
+    /// The value for `status.reason`.
     pub reason: String,
-    /// For `status.message`.
+    /// The value for `status.message`.
     pub message: String,
-    /// The node is to blame, and not the pod: whoever counts failures may leave this one out.
+    /// Whether this is a disruption caused by the node, which controllers may exclude from failure counts.
     pub is_disruption: bool,
-    /// Seconds between stop signals and SIGKILL; as the pod says if there is no hurry.
+    /// Maximum grace period in seconds. `None` uses the pod's grace period.
     pub grace_s: Option<i64>,
-    /// The node needs the disk space: containers, logs and emptyDir volumes go as soon as nothing runs.
+    /// Whether to free disk space by removing containers, logs and emptyDir volumes once the pod has stopped.
     pub discards_files: bool,
 }
 
 impl Stop {
-    /// The pod is to blame.
+    /// Creates a stop that is not a disruption.
     pub fn new(reason: &str, message: impl Into<String>) -> Self {
         Self { reason: reason.to_owned(), message: message.into(), ..Self::default() }
     }
 }
 
-/// The containers, logs and emptyDir volumes of a pod.
+/// The retention state of a pod's containers, logs and emptyDir volumes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Files {
     /// Logs can be read until the pod is deleted.
     #[default]
-    Kept,
-    /// The node needs the space.
+    Retained,
+    /// The files must be removed to free disk space.
     ToDiscard,
-    /// They are gone. Nothing in the runtime shows any more that the pod has ended.
+    /// The files were removed. The runtime no longer records that the pod terminated.
     Discarded,
 }
 
-/// What the worker remembers between plans. Losing it costs nothing but repeated waits.
+/// Worker state that persists between plans. Losing it only causes waits to be repeated.
 #[derive(Clone, Debug, Default)]
 pub struct Memory {
-    /// Actions under way.
+    /// Actions in progress.
     pub busy: BTreeSet<Key>,
-    /// The API no longer has the pod.
+    /// Whether the pod has been removed from the API server.
     pub removed: bool,
-    /// The pod was stopped by the agent's own decision.
+    /// Set if the agent decided to stop the pod.
     pub stopped: Option<Stop>,
-    /// What becomes of the pod's files before it is deleted.
+    /// Whether the pod's files are retained until deletion.
     pub files: Files,
-    /// Volumes are set up.
+    /// Whether the pod's volumes are set up.
     pub volumes_ready: bool,
-    /// Volumes have to be set up again at this time (at once if it has passed).
+    /// When to set up the volumes again. A past time means immediately.
     pub volumes_due: Option<Timestamp>,
     /// Whether an event has reported that a volume is being moved or restored.
     pub is_hold_reported: bool,
-    /// The sandbox is not tried before.
+    /// The earliest time to retry sandbox creation.
     pub sandbox_due: Option<Timestamp>,
     /// Sandboxes that were stopped.
     pub sandboxes_stopped: BTreeSet<String>,
-    /// Everything outside the runtime is gone.
+    /// Whether all resources outside the runtime have been released.
     pub torn_down: bool,
-    /// Cleaning up is not tried before.
+    /// The earliest time to retry teardown.
     pub teardown_due: Option<Timestamp>,
-    /// Deleting from the API is not tried before.
+    /// The earliest time to retry deletion from the API.
     pub delete_due: Option<Timestamp>,
-    /// Starts that failed, by container.
+    /// Start failures, by container name.
     pub failures: BTreeMap<String, StartFailure>,
-    /// Waits between restarts, by container.
+    /// Restart backoff, by container name.
     pub restarts: Retries,
-    /// Waits between pulls, by container.
+    /// Image pull backoff, by container name.
     pub pulls: Retries,
-    /// Grace of the kills under way, by container id.
+    /// Grace periods of stops in progress, in seconds, by container ID.
     pub kills: BTreeMap<String, i64>,
-    /// Containers that were stopped to start again, by id.
+    /// IDs of containers that were stopped in order to be restarted.
     pub again: BTreeSet<String>,
-    /// Resources that are not what the pod wants.
+    /// In-place resize state.
     pub resize: resize::Memory,
-    /// What probes found, by container id.
+    /// Probe results, by container ID.
     pub health: BTreeMap<String, Health>,
 }
 
 impl Memory {
-    /// Ends all waits. After the clock was set back they would last as long as the step.
+    /// Makes all pending retries due now. A backward clock jump would otherwise delay them by the size of the
+    /// jump.
     pub fn end_waits(&mut self, now: Timestamp) {
         let dues = [
             &mut self.volumes_due,

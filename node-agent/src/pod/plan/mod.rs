@@ -1,9 +1,8 @@
-//! What should happen to a pod next: a pure function of its specification, what the runtime has of it, what
-//! the worker remembers, and the time.
+//! Plans a pod's next actions as a pure function of its spec, the runtime state, the worker state and the
+//! time.
 //!
-//! The plan is made anew after every change, so it holds no state of its own: a crash between any two actions
-//! is followed by the same plan as before. Actions that are under way are known by their [`Key`] and are not
-//! planned twice.
+//! The plan is stateless and recomputed after every change, so a crash between two actions leads to the same
+//! plan. Actions in progress are tracked by [`Key`] and are not planned twice.
 
 mod action;
 mod memory;
@@ -23,46 +22,48 @@ pub use self::{
 use super::observed::{Observed, State};
 use crate::{limits, spec, sys::clock::after};
 
-/// What a pod's plan is made from.
+/// The inputs of a pod's plan.
 #[derive(Clone, Copy, Debug)]
 pub struct Context<'a> {
-    /// What the API wants.
+    /// The desired state.
     pub pod: &'a Pod,
-    /// What the runtime has.
+    /// The state observed in the runtime.
     pub observed: &'a Observed,
-    /// What the worker remembers.
+    /// The worker's state.
     pub memory: &'a Memory,
-    /// The time.
+    /// The current time.
     pub now: Timestamp,
 }
 
-/// The outcome.
+/// A pod's next actions, and the derived state needed for its status.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Plan {
-    /// What to do now, in order; independent actions may run at the same time.
+    /// The actions to start now, in order. Independent actions may run concurrently.
     pub actions: Vec<Action>,
     /// When to plan again even if nothing happens.
     pub wake: Option<Timestamp>,
-    /// Containers that wait, and why.
+    /// Waiting reasons, by container name.
     pub waiting: BTreeMap<String, Waiting>,
-    /// The pod is to stop, or has.
+    /// Whether the pod is stopping or has stopped.
     pub stopping: bool,
-    /// How often all containers were restarted together, with the restart that is due.
+    /// The number of all-container restarts, including a pending one.
     pub round: u32,
-    /// All containers are to be restarted, and none has been yet.
+    /// Whether an all-container restart is pending and no container has restarted yet.
     pub restarting_all: bool,
-    /// Some container has ended that runs again whatever its policy says, so its end says nothing about the pod's.
+    /// Whether an exited container will restart regardless of its policy, so its exit must not terminate the
+    /// pod.
     pub interrupted: bool,
-    /// Some container does not have the resources that it was given.
+    /// Whether any container's applied resources differ from its allocation.
     pub resizing: bool,
-    /// Those of them whose limits can be changed, by id.
+    /// IDs of the containers to resize in place.
     pub resizes: Vec<String>,
-    /// A container whose definition changed is about to run again. The status is not reported in between, so that a pod without a
-    /// readiness probe stays ready when its image changes, as it does under a kubelet.
+    /// Whether a container is being replaced because its definition changed. Status updates are suppressed
+    /// meanwhile so that, as with the kubelet, a pod without a readiness probe stays ready during an image
+    /// change.
     pub replacing: bool,
-    /// Nothing of the pod runs any more and nothing of it is left outside the runtime.
+    /// Whether the pod has stopped and has been torn down.
     pub finished: bool,
-    /// The agent's own reason to stop the pod, to be remembered.
+    /// A new decision to stop the pod, which the worker must store.
     pub stop: Option<Stop>,
 }
 
@@ -105,7 +106,7 @@ pub fn plan(context: Context<'_>) -> Plan {
     let mut plan = Plan { stop: deadline(context), round: restart::round(context), ..Plan::default() };
     let memory = context.memory;
     let ending =
-        memory.removed || memory.stopped.is_some() || plan.stop.is_some() || memory.files != Files::Kept;
+        memory.removed || memory.stopped.is_some() || plan.stop.is_some() || memory.files != Files::Retained;
     let completed = restart::completed_at(context, plan.round).is_some();
     if ending || spec::is_deleting(context.pod) || spec::is_terminal(context.pod) || completed {
         stop::stop(context, &mut plan);

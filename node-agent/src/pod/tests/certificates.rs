@@ -1,4 +1,4 @@
-//! Volumes with certificates follow what signers publish and issue.
+//! Tests that certificate volumes track the trust bundles and certificates from signers.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -17,7 +17,7 @@ fn pem(body: &str) -> String {
     format!("-----BEGIN CERTIFICATE-----\n{body}\n-----END CERTIFICATE-----\n")
 }
 
-/// Creates the pod, and answers where the file `f` of its source will be.
+/// Creates a pod with a projected `source` and returns the host path of its file `f`.
 async fn mount(node: &Node, source: Value) -> PathBuf {
     let volumes = json!([{"name": "v", "projected": {"sources": [source]}}]);
     let pod =
@@ -29,8 +29,8 @@ fn read(file: &std::path::Path) -> String {
     std::fs::read_to_string(file).unwrap_or_default()
 }
 
-/// Waits for a request that has no answer yet, and gives it this condition and chain.
-async fn answer(node: &Node, outcome: &str, body: &str) {
+/// Waits for a pending request and completes it with this condition and certificate chain.
+async fn complete_request(node: &Node, outcome: &str, body: &str) {
     let open = async |_: &client::fake::Objects| {
         let all = node.client.list::<PodCertificateRequest>("default", "").await.unwrap();
         all.into_iter().find(|one| one.status.as_ref().is_none_or(|status| status.conditions.is_none()))
@@ -68,7 +68,7 @@ async fn a_pod_waits_for_its_trust_bundle_and_sees_it_change() {
     node.wait_until("one is left", || read(&file) == pem("BBBB")).await;
 }
 
-/// A node that the API knows, with the service account of its pod.
+/// Starts a node and creates its Node object and the default service account.
 async fn registered() -> Node {
     let node = Node::start().await;
     node.client.create::<v1::Node>(&from_value(json!({"metadata": {"name": "n1"}})).unwrap()).await.unwrap();
@@ -83,18 +83,18 @@ async fn a_pod_waits_for_its_certificate_and_keeps_it_until_the_next_is_issued()
     let file = mount(&node, json!({"podCertificate": {"signerName": "a.io/ca", "keyType": "ED25519", "credentialBundlePath": "f"}})).await;
     node.wait_for_event("FailedMount", "has not issued").await;
     assert_eq!(node.count("create_container"), 0);
-    answer(&node, "Issued", "AAAA").await;
+    complete_request(&node, "Issued", "AAAA").await;
     node.wait_for_pod("ready", is_ready).await;
     let first = read(&file);
     let key = first.strip_suffix(&pem("AAAA")).unwrap();
     key_pair::from_pem(key).unwrap();
 
     let issued_at = node.clock.now();
-    answer(&node, "Denied", "CCCC").await;
+    complete_request(&node, "Denied", "CCCC").await;
     assert!(node.clock.now() > after(issued_at, Duration::from_secs(1_700)), "it is not refreshed early");
     node.wait_for_event("CertificateOverdueForRefresh", "denied the request: Said").await;
     assert_eq!(read(&file), first);
-    answer(&node, "Issued", "BBBB").await;
+    complete_request(&node, "Issued", "BBBB").await;
     node.wait_until("the next is there", || read(&file).ends_with(&pem("BBBB"))).await;
     assert!(!read(&file).starts_with(key), "it has a new key");
 }
@@ -105,7 +105,7 @@ async fn a_restarted_agent_needs_no_signer_to_restart_a_container() {
     let source =
         json!({"signerName": "a.io/ca", "keyType": "ED25519", "credentialBundlePath": "f", "keyPath": "key"});
     let file = mount(&node, json!({"podCertificate": source})).await;
-    answer(&node, "Issued", "AAAA").await;
+    complete_request(&node, "Issued", "AAAA").await;
     node.wait_for_pod("ready", is_ready).await;
     let files = || [read(&file), read(&file.with_file_name("key"))];
     let before = files();
@@ -115,6 +115,6 @@ async fn a_restarted_agent_needs_no_signer_to_restart_a_container() {
     node.wait_for_pod("restarted", |pod| is_ready(pod) && super::restarts(pod, "web") == 1).await;
     node.wait_for_event("CertificateOverdueForRefresh", "has not issued").await;
     assert_eq!(files(), before);
-    answer(&node, "Issued", "BBBB").await;
+    complete_request(&node, "Issued", "BBBB").await;
     node.wait_until("the next is there", || read(&file).ends_with(&pem("BBBB"))).await;
 }

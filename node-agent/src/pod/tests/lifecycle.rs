@@ -61,7 +61,7 @@ async fn a_start_is_measured_once_and_not_again_by_the_next_agent() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn policies_hold_before_anything_runs() {
+async fn policies_are_enforced_before_anything_runs() {
     let node = Node::start().await;
     node.create(json!({"containers": [{"name": "web", "image": "web:1"}]})).await;
     let pod = node.wait_for_pod("ready", is_ready).await;
@@ -70,7 +70,7 @@ async fn policies_hold_before_anything_runs() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nothing_runs_while_policies_are_not_in_force() {
+async fn nothing_runs_until_policies_are_enforced() {
     let node = Node::start().await;
     node.create(json!({"hostname": "late", "containers": [{"name": "web", "image": "web:1"}]})).await;
     node.wait_for_pod("ready", is_ready).await;
@@ -80,7 +80,7 @@ async fn nothing_runs_while_policies_are_not_in_force() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_crashing_container_is_restarted_after_growing_waits() {
+async fn a_crashing_container_restarts_with_backoff() {
     let node = Node::start().await;
     node.runtime.script_exit("web", &[1, 1, 1]);
     let begun = tokio::time::Instant::now();
@@ -93,7 +93,7 @@ async fn a_crashing_container_is_restarted_after_growing_waits() {
     assert!(message.starts_with("back-off 10s restarting failed container=web pod=p_default("), "{message}");
     node.wait_for_event("BackOff", "Back-off restarting failed container web in pod p_default(").await;
     let pod = node.wait_for_pod("stays up", |p| is_ready(p) && restarts(p, "web") == 3).await;
-    // At once, then after 10 s, then after 20 s.
+    // The restarts happen immediately, after 10 s, and after 20 s.
     let waited = begun.elapsed().as_secs();
     assert!((30..40).contains(&waited), "{waited}");
     assert_eq!(row(&pod, "web").unwrap().last_state.clone().unwrap().terminated.unwrap().exit_code, 1);
@@ -153,7 +153,7 @@ async fn an_image_can_be_a_volume() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pod_with_users_of_its_own_has_them_everywhere() {
+async fn a_user_namespace_applies_to_the_whole_pod() {
     let node = Node::start().await;
     node.create(json!({"hostUsers": false, "runtimeClassName": "safe", "containers": [{
         "name": "web", "image": "web:1", "volumeMounts": [{"name": "data", "mountPath": "/data"}],
@@ -204,7 +204,7 @@ async fn a_job_succeeds_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_deleted_pod_gets_its_grace_and_leaves_nothing() {
+async fn a_deleted_pod_gets_its_grace_period_and_is_cleaned_up() {
     let node = Node::start().await;
     let spec = json!({
         "terminationGracePeriodSeconds": 7,
@@ -232,7 +232,7 @@ async fn a_deleted_pod_gets_its_grace_and_leaves_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pod_that_is_deleted_before_it_starts_has_failed() {
+async fn a_pod_deleted_before_starting_is_failed() {
     let mut node = Node::start().await;
     node.stop_agent().await;
     node.create(json!({"restartPolicy": "Never", "containers": [{"name": "web", "image": "web:1"}]})).await;
@@ -245,7 +245,7 @@ async fn a_pod_that_is_deleted_before_it_starts_has_failed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_restarted_agent_adopts_what_runs() {
+async fn a_restarted_agent_adopts_running_pods() {
     let mut node = Node::start().await;
     node.runtime.script_exit("web", &[1]);
     let spec = json!({"containers": [{"name": "web", "image": "web:1",
@@ -260,7 +260,7 @@ async fn a_restarted_agent_adopts_what_runs() {
     assert_eq!(before.status, after.status, "adoption shows in nothing");
     let later = &node.runtime.calls()[calls..];
     assert!(later.iter().all(|c| c.starts_with("exec_sync")), "{later:?}");
-    // What was deleted while the agent was away goes, and only then.
+    // A pod deleted while the agent is down keeps running until the agent returns.
     node.stop_agent().await;
     let deletion = client::typed::Deletion { grace_seconds: Some(0), ..client::typed::Deletion::default() };
     node.client.delete::<Pod>("default", "p", &deletion).await.unwrap();
@@ -270,7 +270,7 @@ async fn a_restarted_agent_adopts_what_runs() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn probes_gate_readiness_and_restart_what_hangs() {
+async fn probes_gate_readiness_and_restart_hung_containers() {
     let node = Node::start().await;
     node.runtime.script_exec("web", 1);
     let exec = |more: serde_json::Value| {
@@ -367,7 +367,7 @@ async fn a_changed_config_map_shows_in_its_files() {
 #[tokio::test(start_paused = true)]
 async fn data_of_a_claim_outlives_its_pod() {
     let mut node = Node::start().await;
-    // A volume records its cluster and its machine.
+    // A volume's record identifies its cluster and machine.
     let system = serde_json::from_value(json!({"metadata": {"name": "kube-system"}})).unwrap();
     node.client.create::<k8s_openapi::api::core::v1::Namespace>(&system).await.unwrap();
     let machine = serde_json::from_value(json!({"metadata": {"name": "n1"}})).unwrap();
@@ -397,7 +397,7 @@ async fn data_of_a_claim_outlives_its_pod() {
     assert!(host("/sub").contains("/subpaths/web/"), "{}", host("/sub"));
     std::fs::write(data.join("row"), "1").unwrap();
 
-    // A new agent needs no API to know where the data is.
+    // A restarted agent finds the data without the PersistentVolume object.
     node.stop_agent().await;
     node.client.delete::<PersistentVolume>("", "pvc-1", &client::typed::Deletion::default()).await.unwrap();
     node.start_agent();
@@ -413,7 +413,7 @@ async fn data_of_a_claim_outlives_its_pod() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_image_that_is_not_there_is_tried_again() {
+async fn a_missing_image_is_retried() {
     let node = Node::start().await;
     node.create(json!({"containers": [{"name": "web", "image": "nowhere:1"}]})).await;
     let pod = node.wait_for_pod("pull failed", |p| waiting(p, "web") == "ErrImagePull").await;
@@ -446,7 +446,7 @@ async fn bad_configuration_waits_with_a_reason() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_sandbox_that_cannot_be_made_is_tried_again() {
+async fn failed_sandbox_creation_is_retried() {
     let node = Node::start().await;
     node.runtime.refuse("run_sandbox", 2, Error::new(Kind::Failed, "no network"));
     node.create(json!({"containers": [{"name": "web", "image": "web:1"}]})).await;
@@ -456,7 +456,7 @@ async fn a_sandbox_that_cannot_be_made_is_tried_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_deadline_ends_a_pod() {
+async fn a_deadline_terminates_a_pod() {
     let node = Node::start().await;
     node.create(json!({"activeDeadlineSeconds": 20, "containers": [{"name": "web", "image": "web:1"}]}))
         .await;
@@ -532,7 +532,7 @@ fn sized(cpu: &str, memory: &str, policy: &str) -> serde_json::Value {
         "resizePolicy": [{"resourceName": "memory", "restartPolicy": policy}]}]})
 }
 
-/// The processor time that a container has, and the reason of a condition of its pod.
+/// Returns the container's CPU limit and the reason of a pod condition.
 fn size(pod: &Pod, condition: &str) -> (String, Option<String>) {
     let cpu = row(pod, "web").and_then(|s| s.resources.clone()?.limits?.remove("cpu")).map(|q| q.0);
     let conditions = pod.status.clone().and_then(|s| s.conditions).unwrap_or_default();
@@ -541,7 +541,7 @@ fn size(pod: &Pod, condition: &str) -> (String, Option<String>) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_running_container_gets_other_limits_if_the_node_has_them() {
+async fn a_running_container_is_resized_if_the_node_has_capacity() {
     let node = Node::start().await;
     node.create(sized("500m", "100Mi", "NotRequired")).await;
     let pod = node.wait_for_pod("ready", is_ready).await;
@@ -568,7 +568,7 @@ async fn a_running_container_gets_other_limits_if_the_node_has_them() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_container_starts_again_for_its_new_size_if_its_policy_says_so() {
+async fn a_resize_restarts_a_container_if_its_policy_requires() {
     let mut node = Node::start().await;
     node.create(sized("500m", "100Mi", "RestartContainer")).await;
     node.wait_for_pod("ready", is_ready).await;
@@ -579,7 +579,7 @@ async fn a_container_starts_again_for_its_new_size_if_its_policy_says_so() {
     assert_eq!(row(&pod, "web").unwrap().resources.clone().unwrap().limits.unwrap()["memory"].0, "200Mi");
     assert_eq!(node.count("update_container"), 0);
 
-    // A new agent knows what the container has.
+    // A restarted agent recovers the container's applied resources.
     node.stop_agent().await;
     node.start_agent();
     tokio::time::sleep(std::time::Duration::from_secs(300)).await;

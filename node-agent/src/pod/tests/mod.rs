@@ -1,4 +1,4 @@
-//! Lifecycles of pods: a worker on a runtime in memory, an API in memory, paused time.
+//! Pod lifecycle tests with an in-memory runtime, an in-memory API and paused time.
 
 mod certificates;
 mod lifecycle;
@@ -40,17 +40,17 @@ use crate::{
     sys::{Clock, Facts, kernel},
 };
 
-/// What the node of the tests has.
+/// The test node's capacity.
 const CAPACITY: Amount = Amount { cpu_millis: 2_000, memory_bytes: 1 << 30, pods: 10 };
 
-/// A node on fakes. Dropping it ends the agent but neither the runtime nor the API.
+/// A node backed by fakes. Dropping it stops the agent but not the runtime or the API.
 struct Node {
     objects: fake::Objects,
     client: Client,
     runtime: Arc<Fake>,
     kernel: Arc<kernel::Fake>,
     clock: Clock,
-    /// By how much the clock of agent and runtime was set back.
+    /// How far the clock shared by the agent and the runtime has been set back.
     set_back: Arc<Mutex<Duration>>,
     dir: tempfile::TempDir,
     agent: Option<(CancellationToken, TaskTracker)>,
@@ -60,7 +60,7 @@ struct Node {
     probe_pauses: crate::probe::Pauses,
 }
 
-/// Pods whose policies were asked for, with their addresses and what ran then.
+/// The network isolation calls so far: pod name, pod IPs, and the containers running at the time.
 type Isolated = Arc<Mutex<Vec<(String, Vec<String>, Vec<String>)>>>;
 
 impl Node {
@@ -78,7 +78,7 @@ impl Node {
             agent: None,
             orders: None,
             isolated: Isolated::default(),
-            measurements: Measurements::kept(),
+            measurements: Measurements::enabled(),
             probe_pauses: Default::default(),
             objects,
             client,
@@ -143,13 +143,14 @@ impl Node {
         tasks.spawn(writer.run(shutdown.clone()));
         tasks.spawn(progress_writer.run(shutdown.clone()));
         tasks.spawn(reporter.run(self.client.clone(), shutdown.clone()));
-        let (orders, wishes) = mpsc::channel(limits::ORDERS_MAX);
+        let (orders, order_receiver) = mpsc::channel(limits::ORDERS_MAX);
         self.orders = Some(orders);
-        tasks.spawn(Supervisor::new(shared, pods, wishes).run(shutdown.clone()));
+        tasks.spawn(Supervisor::new(shared, pods, order_receiver).run(shutdown.clone()));
         self.agent = Some((shutdown, tasks));
     }
 
-    /// Takes a while, and shows what ran when it was done. The rules of a pod with the host name `late` are late twice.
+    /// Returns a slow isolation hook that records the running containers. Fails twice for a pod with the
+    /// hostname `late`.
     fn isolate(&self) -> Isolate {
         let (runtime, isolated) = (self.runtime.clone(), self.isolated.clone());
         Arc::new(move |pod, addresses| {
@@ -178,7 +179,7 @@ impl Node {
         self.client.create::<Pod>(&serde_json::from_value(pod).unwrap()).await.unwrap()
     }
 
-    /// Waits until the pod is as a test wants it; the error shows what it is instead.
+    /// Waits until the pod satisfies `check`. Panics with its actual state on timeout.
     async fn wait_for_pod(&self, what: &str, check: impl Fn(&Pod) -> bool) -> Pod {
         let find = async |_: &fake::Objects| self.pod().await.filter(|pod| check(pod));
         let found = tokio::time::timeout(Duration::from_secs(3_600), self.objects.wait_for(find)).await;
@@ -196,7 +197,7 @@ impl Node {
         found.unwrap_or_else(|_| panic!("the pod stays; calls: {:#?}", self.runtime.calls()));
     }
 
-    /// Waits for something that is not in the API.
+    /// Polls a condition outside the API until it holds.
     async fn wait_until(&self, what: &str, check: impl Fn() -> bool) {
         let deadline = tokio::time::Instant::now() + Duration::from_secs(3_600);
         while !check() {
@@ -213,7 +214,7 @@ impl Node {
         self.wait_for_event_about("", reason, part).await
     }
 
-    /// `field` is the beginning of the event's field path.
+    /// Waits for an event whose field path starts with `field`.
     async fn wait_for_event_about(&self, field: &str, reason: &str, part: &str) -> Event {
         let find = async |_: &fake::Objects| {
             let events = self.client.list::<Event>("default", "").await.unwrap();

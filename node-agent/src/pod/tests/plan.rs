@@ -93,7 +93,7 @@ fn an_action_under_way_is_not_planned_twice() {
 }
 
 #[test]
-fn what_ended_is_started_again_as_its_policy_says() {
+fn exited_containers_follow_the_restart_policy() {
     let table: &[(&str, i32, i32, &[&str])] = &[
         ("Always", 0, 1, &["start a 1", "start b 1"]),
         ("OnFailure", 0, 1, &["start b 1"]),
@@ -119,7 +119,7 @@ fn an_adopted_pod_needs_nothing_but_its_volumes() {
 }
 
 #[test]
-fn a_pod_ends_in_order_and_a_shorter_grace_takes_over() {
+fn a_pod_terminates_in_order_and_a_shorter_grace_period_overrides() {
     let json = json!({
         "metadata": {"name": "p", "namespace": "ns", "uid": "u", "deletionTimestamp": "2026-01-01T00:00:00Z",
             "deletionGracePeriodSeconds": 9},
@@ -152,7 +152,7 @@ fn a_pod_ends_in_order_and_a_shorter_grace_takes_over() {
 }
 
 #[test]
-fn of_dead_containers_the_last_is_kept() {
+fn the_latest_dead_container_is_kept() {
     let pod = two_containers("Always");
     let mut containers =
         vec![container(&pod, "b", State::Running, 0), container(&pod, "a", State::Running, 0)];
@@ -164,7 +164,7 @@ fn of_dead_containers_the_last_is_kept() {
 }
 
 #[test]
-fn ephemeral_containers_run_once_and_wait_for_nobody() {
+fn ephemeral_containers_run_once_without_waiting() {
     let pod = pod(json!({
         "initContainers": [{"name": "setup"}],
         "containers": [{"name": "a"}],
@@ -175,7 +175,7 @@ fn ephemeral_containers_run_once_and_wait_for_nobody() {
     observed.containers = ["setup", "debug"].map(|name| container(&pod, name, State::Exited, 0)).to_vec();
     assert_eq!(names(&decide(&pod, &observed, &ready())), ["start a 0"]);
 
-    // The runtime may have lost it; the API remembers.
+    // Even if the runtime lost the container, the pod status shows that it already ran.
     let status = json!({"ephemeralContainerStatuses": [{"name": "debug", "containerID": "x://y", "image": "",
         "imageID": "", "ready": false, "restartCount": 0}]});
     let remembered = Pod { status: serde_json::from_value(status).unwrap(), ..pod };

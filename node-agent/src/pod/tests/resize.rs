@@ -1,4 +1,4 @@
-//! Resizing what is no regular container: sidecars, init containers and the pod as a whole.
+//! Resize tests for sidecars, init containers and pod-level resources.
 
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
@@ -52,7 +52,7 @@ async fn a_pod_is_resized_as_a_whole_if_the_node_has_room() {
     assert_eq!(node.runtime.calls().last().unwrap(), "update_sandbox 100000 2097152");
     assert_eq!(node.count("update_container web 100000 2097152"), 1);
 
-    // A new agent does not take the wish for what the pod has.
+    // A restarted agent does not mistake the desired resources for the allocated ones.
     wants("3").await;
     node.wait_for_event("ResizeInfeasible", "enough capacity: cpu").await;
     node.stop_agent().await;
@@ -62,12 +62,12 @@ async fn a_pod_is_resized_as_a_whole_if_the_node_has_room() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_pod_grows_between_the_end_and_the_start_of_a_container_that_restarts_for_it() {
+async fn the_pod_grows_while_its_container_is_stopped_for_a_resize() {
     let policy = json!([{"resourceName": "memory", "restartPolicy": "RestartContainer"}]);
     let web = json!({"name": "web", "image": "web:1", "resizePolicy": policy});
     for is_of_pod in [false, true] {
         let spec = |memory: &str| {
-            // Its end with success must not be taken for that of the pod.
+            // The container's successful exit must not complete the pod.
             let mut spec = json!({"restartPolicy": "OnFailure", "containers": [web]});
             let owner = if is_of_pod { &mut spec } else { &mut spec["containers"][0] };
             owner["resources"] = sized("1", memory);

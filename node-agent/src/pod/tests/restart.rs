@@ -1,4 +1,4 @@
-//! Containers with restart policies and rules of their own.
+//! Tests of per-container restart policies and rules.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::{Node, is_ready, phase, restarts, row};
 use crate::pod::conditions::RESTARTING;
 
-/// A container with one rule.
+/// Builds a container with one restart rule.
 fn ruled(name: &str, policy: &str, action: &str, operator: &str, code: i32) -> Value {
     let rule = json!({"action": action, "exitCodes": {"operator": operator, "values": [code]}});
     json!({"name": name, "image": format!("{name}:1"), "restartPolicy": policy, "restartPolicyRules": [rule]})
@@ -24,7 +24,7 @@ fn is_restarting(pod: &Pod) -> bool {
 }
 
 #[tokio::test(start_paused = true)]
-async fn rules_come_before_the_policy_of_the_container_and_that_before_the_pods() {
+async fn precedence_is_rules_then_container_policy_then_pod_policy() {
     let table: [(&str, &str, &str, &[i32], &str); 4] = [
         ("Always", "Never", "In", &[1], "Failed"),
         ("Never", "Never", "In", &[42, 42, 0], "Succeeded"),
@@ -55,7 +55,7 @@ async fn an_init_container_that_is_not_restarted_fails_a_pod_that_restarts_alway
 async fn all_containers_restart_once_in_the_same_sandbox_even_if_the_agent_does_too() {
     let mut node = Node::start().await;
     node.runtime.script_exit("setup", &[0]);
-    // The exit code of the one that is killed matches its rule, too.
+    // The killed container's exit code also matches its rule.
     let init = [
         json!({"name": "setup", "image": "setup:1"}),
         ruled("side", "Always", "RestartAllContainers", "In", 42),
@@ -79,7 +79,7 @@ async fn all_containers_restart_once_in_the_same_sandbox_even_if_the_agent_does_
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pod_that_restarts_all_again_and_again_backs_off_and_says_so() {
+async fn repeated_restart_all_backs_off_and_is_reported() {
     let node = Node::start().await;
     node.runtime.script_exit("web", &[42, 42]);
     let web = ruled("web", "Never", "RestartAllContainers", "In", 42);

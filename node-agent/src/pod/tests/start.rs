@@ -1,4 +1,4 @@
-//! Starts that fail, and starts that take long.
+//! Tests of failing and slow container starts.
 
 use k8s_openapi::api::core::v1::{Event, Node as NodeObject, Pod};
 use serde_json::json;
@@ -27,7 +27,7 @@ async fn count_events(node: &Node, reason: &str) -> usize {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_container_without_a_program_is_never_said_to_have_started() {
+async fn a_container_without_an_executable_is_never_reported_as_started() {
     let node = without_program("Always").await;
     let pod = node.wait_for_pod("failed to run", |p| waiting(p, "web") == "RunContainerError").await;
     let status = json!(row(&pod, "web"));
@@ -53,7 +53,7 @@ async fn a_pod_that_never_restarts_fails_with_the_reason() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_long_pull_says_less_and_less_often_how_far_it_is() {
+async fn a_long_pull_reports_progress_at_growing_intervals() {
     let node = Node::start().await;
     node.runtime.script_slow_pull("web:1", 400);
     let containers = json!([{"name": "web", "image": "web:1"}, {"name": "side", "image": "side:1"}]);
@@ -66,7 +66,7 @@ async fn a_long_pull_says_less_and_less_often_how_far_it_is() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn progress_takes_the_place_of_no_other_event() {
+async fn progress_events_do_not_displace_other_events() {
     let node = Node::start().await;
     let images = ["web:1", "web:2", "setup:1", "side:1"];
     images.iter().for_each(|image| node.runtime.script_slow_pull(image, 200));
@@ -98,7 +98,7 @@ async fn a_silent_registry_delays_no_pull_from_another() {
     assert_eq!(node.count("pull_image"), limits::PULLS_MAX + 1);
 }
 
-/// A pod whose next pull is minutes away.
+/// Starts a node with a pod whose image pull backoff has grown to minutes.
 async fn in_long_back_off() -> Node {
     let node = Node::start().await;
     node.create(json!({"containers": [{"name": "web", "image": "nowhere:1"}]})).await;

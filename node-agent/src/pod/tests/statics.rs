@@ -31,31 +31,31 @@ async fn a_manifest_runs_and_shows_in_the_api() {
     let node = Node::start().await;
     let own = json!({"metadata": {"name": "n1"}});
     let own = node.client.create::<ApiNode>(&serde_json::from_value(own).unwrap()).await.unwrap();
-    let folder = node.dir.path().join("manifests");
-    fs::create_dir(&folder).unwrap();
-    fs::write(folder.join("p.yaml"), manifest("web:1")).unwrap();
+    let manifest_dir = node.dir.path().join("manifests");
+    fs::create_dir(&manifest_dir).unwrap();
+    fs::write(manifest_dir.join("p.yaml"), manifest("web:1")).unwrap();
     let first = node.mirror("a ready mirror", is_ready).await;
     assert_eq!(Some(&first.metadata.owner_references.as_ref().unwrap()[0].uid), own.metadata.uid.as_ref());
 
-    // To delete the mirror stops nothing, and it comes back.
+    // Deleting the mirror pod does not stop the static pod, and the mirror is recreated.
     node.client.delete::<Pod>("default", "p-n1", &client::typed::Deletion::default()).await.unwrap();
     node.mirror("another mirror", |pod| pod.metadata.uid != first.metadata.uid && is_ready(pod)).await;
     assert_eq!((node.count("run_sandbox"), node.count("stop_container")), (1, 0));
 
-    // Another file is another pod; the first one ends before it begins.
-    fs::write(folder.join("p.yaml"), manifest("setup:1")).unwrap();
+    // Changing the manifest creates a new pod, which starts after the old one terminates.
+    fs::write(manifest_dir.join("p.yaml"), manifest("setup:1")).unwrap();
     let hash = |pod: &Pod| pod.metadata.annotations.as_ref().and_then(|a| a.get(MIRROR)).cloned();
     node.mirror("the mirror of the new one", |pod| hash(pod) != hash(&first) && is_ready(pod)).await;
     let calls = node.runtime.calls();
     let at = |call: &str| calls.iter().rposition(|c| c.starts_with(call)).unwrap();
     assert!(at("stop_sandbox") < at("run_sandbox"), "{calls:?}");
 
-    fs::remove_file(folder.join("p.yaml")).unwrap();
+    fs::remove_file(manifest_dir.join("p.yaml")).unwrap();
     node.wait_until("nothing is left", || node.runtime.counts() == (0, 0)).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pod_that_is_evicted_fails_and_frees_what_it_had() {
+async fn an_evicted_pod_fails_and_releases_its_resources() {
     let node = Node::start().await;
     node.create(json!({"containers": [{"name": "web", "image": "web:1"}]})).await;
     let pod = node.wait_for_pod("ready", is_ready).await;
@@ -76,7 +76,7 @@ async fn a_pod_that_is_evicted_fails_and_frees_what_it_had() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pod_loses_its_files_to_a_full_disk_and_stays_ended() {
+async fn disk_pressure_removes_pod_files_and_the_pod_stays_terminated() {
     for (exit_code, phase_after, reason) in [(None, "Failed", Some("Evicted")), (Some(0), "Succeeded", None)]
     {
         let node = Node::start().await;
@@ -90,7 +90,7 @@ async fn a_pod_loses_its_files_to_a_full_disk_and_stays_ended() {
             node.runtime.exit("web", code);
             node.wait_for_pod("ended", |pod| phase(pod) == phase_after).await;
         }
-        // A runtime may need space to stop a sandbox.
+        // A runtime may need free disk space to stop a sandbox.
         node.runtime.refuse("stop_sandbox", 3, crate::cri::Error::new(crate::cri::Kind::Failed, "no space"));
         let stop = Stop { discards_files: true, ..Stop::new("Evicted", "") };
         node.orders.as_ref().unwrap().send(Order { uid, stop }).await.unwrap();

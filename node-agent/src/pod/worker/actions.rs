@@ -1,4 +1,4 @@
-//! Beginning a worker's actions, and taking what became of them. Those that failed are tried again.
+//! Starts a worker's actions and handles their results. Failed actions are retried.
 
 use std::sync::Arc;
 
@@ -115,14 +115,16 @@ impl Worker {
             self.memory.busy.remove(&key);
         }
         match done {
-            Ok((_, outcome)) => self.take_outcome(outcome),
-            Err(e) => warn!(pod = spec::full_name(&self.pod), error = %e, "an action broke off"),
+            Ok((_, outcome)) => self.on_outcome(outcome),
+            Err(e) => {
+                warn!(pod = spec::full_name(&self.pod), error = %e, "a pod action panicked or was canceled")
+            }
         }
     }
 
-    fn take_outcome(&mut self, outcome: Outcome) {
+    fn on_outcome(&mut self, outcome: Outcome) {
         match outcome {
-            Outcome::Volumes(outcome) => self.take_volumes(outcome),
+            Outcome::Volumes(outcome) => self.on_volumes_result(outcome),
             Outcome::OverAttachmentLimit(volumes) => {
                 let volumes = volumes.join(" ");
                 let why = format!(
@@ -135,12 +137,12 @@ impl Worker {
                 self.events().warning("FailedPrepareDynamicResources", text);
                 self.memory.sandbox_due = Some(self.retry_at("sandbox"));
             }
-            Outcome::Sandbox(outcome) => self.take_sandbox(outcome),
+            Outcome::Sandbox(outcome) => self.on_sandbox_result(outcome),
             Outcome::StoppedSandbox(id, Ok(())) => {
                 self.memory.sandboxes_stopped.insert(id);
             }
-            Outcome::Started(name, outcome) => self.take_start(&name, outcome),
-            Outcome::Resized(outcome) => self.take_resize(outcome),
+            Outcome::Started(name, outcome) => self.on_start_result(&name, outcome),
+            Outcome::Resized(outcome) => self.on_resize_result(outcome),
             Outcome::Discarded => self.memory.files = Files::Discarded,
             Outcome::TornDown(Ok(())) => self.memory.torn_down = true,
             Outcome::TornDown(Err(why)) => {
@@ -153,7 +155,11 @@ impl Worker {
                 let wait = self.setups.delay("delete").clamp(limits::DELETE_RETRY, limits::DELETE_RETRY_MAX);
                 self.memory.delete_due = Some(after(now, wait));
                 if let Err(error) = outcome {
-                    warn!(pod = spec::full_name(&self.pod), error = chain(&error), "not deleted yet");
+                    warn!(
+                        pod = spec::full_name(&self.pod),
+                        error = chain(&error),
+                        "cannot delete pod; retrying"
+                    );
                 }
             }
             Outcome::Killed(Ok(())) | Outcome::Removed(Ok(())) => {}
@@ -176,16 +182,16 @@ impl Worker {
         self.keys.insert(handle.id(), key);
     }
 
-    fn take_volumes(&mut self, outcome: Result<Option<Timestamp>, volume::Failure>) {
+    fn on_volumes_result(&mut self, outcome: Result<Option<Timestamp>, volume::Failure>) {
         match outcome {
             Ok(due) => {
                 self.memory.volumes_ready = true;
                 self.memory.volumes_due = self.memory.volumes_due.or(due);
                 self.setups.reset("volumes");
             }
-            // Nobody waits for them any more.
+            // The pod is stopping and no longer needs its volumes.
             Err(_) if self.cancel.is_cancelled() => {}
-            // A back-off would add to the downtime of a move.
+            // Retry without backoff, which would extend the downtime of a volume move.
             Err(failure) if failure.is_on_hold() => {
                 self.memory.volumes_due = Some(after(self.shared.clock.now(), limits::SETUP_RETRY_MIN));
                 if !std::mem::replace(&mut self.memory.is_hold_reported, true) {
@@ -199,7 +205,7 @@ impl Worker {
         }
     }
 
-    fn take_sandbox(&mut self, outcome: cri::Result<()>) {
+    fn on_sandbox_result(&mut self, outcome: cri::Result<()>) {
         match outcome {
             Ok(()) => self.setups.reset("sandbox"),
             Err(e) => {
@@ -216,7 +222,7 @@ impl Worker {
         after(now, self.setups.delay(what))
     }
 
-    fn take_start(&mut self, name: &str, outcome: Result<(), start::Failure>) {
+    fn on_start_result(&mut self, name: &str, outcome: Result<(), start::Failure>) {
         let failure = match outcome {
             Ok(()) => {
                 self.memory.failures.remove(name);
@@ -236,7 +242,7 @@ impl Worker {
                 self.memory.pulls.next(name, at);
                 after(at, self.memory.pulls.delay(name))
             }
-            // The container exists and has ended: its restarts have their own wait.
+            // The container was created and has exited, so the restart backoff applies.
             "RunContainerError" | "PostStartHookError" => {
                 self.memory.pulls.reset(name);
                 after(at, limits::OBSERVE_RETRY)
@@ -249,7 +255,8 @@ impl Worker {
         self.memory.failures.insert(name.to_owned(), failure);
     }
 
-    /// The back-off spares the registry. A container whose image was imported, or pulled for another pod, need not wait.
+    /// Ends the pull backoff of containers whose image has since been imported or pulled for another pod. The
+    /// backoff exists only to protect the registry, and these containers no longer need a pull.
     pub(super) async fn look_for_missing_images(&mut self) {
         let now = self.shared.clock.now();
         for failure in self.memory.failures.values_mut().filter(|failure| failure.retry_at > now) {
@@ -261,7 +268,7 @@ impl Worker {
         }
     }
 
-    /// A container that is given another image does not wait because of the one before.
+    /// Clears the start failure and pull backoff of containers whose image changed.
     pub(super) fn forget_failures_of_replaced_images(&mut self, new: &Pod) {
         let image = |pod: &Pod, name: &str| spec::container(pod, name).map(|(_, one)| one.image.clone());
         let (old, pulls) = (&self.wanted, &mut self.memory.pulls);

@@ -1,4 +1,4 @@
-//! What a pod is given of the node: when the agent first sees it, and when it wants something else.
+//! Allocates node resources to a pod at admission and on resize.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use crate::{
 };
 
 impl Worker {
-    /// Takes the pod up as it was left, or decides whether the node takes it at all.
+    /// Restores an existing pod's allocation, or runs admission for a new pod.
     pub(super) fn admit(&mut self) {
         let known = self.shared.host.load_record(&self.shared.options, &self.uid);
         let has_begun = known.is_some() || spec::status(&self.pod).start_time.is_some();
@@ -32,7 +32,7 @@ impl Worker {
         });
         self.memory.resize.pod_level = self.record.applied.get(POD_LEVEL).cloned();
         self.memory.resize.pod_limits_due = self.record.pod_limits_due;
-        self.pod = self.as_given();
+        self.pod = self.effective_pod();
         if spec::is_terminal(&self.pod) {
             return;
         }
@@ -47,7 +47,7 @@ impl Worker {
             apparmor: self.shared.facts.apparmor,
             sysctls: &self.shared.options.allowed_unsafe_sysctls,
         };
-        match admission::judge(&self.pod, node).and_then(|()| self.reserve()) {
+        match admission::check_pod(&self.pod, node).and_then(|()| self.reserve()) {
             Ok(()) => self.save(),
             Err(rejection) => {
                 self.shared.release(&self.uid);
@@ -56,9 +56,10 @@ impl Worker {
         }
     }
 
-    /// Rejects a new pod that does not select this node.
+    /// Rejects a new pod whose node selector or affinity does not match this node.
     ///
-    /// The cache may lag behind the scheduler's, so only a fresh read can reject a pod. If that read fails, the pod runs.
+    /// The agent's Node cache may lag behind the scheduler's, so a mismatch is confirmed with an uncached
+    /// read. If that read fails, the pod is admitted.
     pub(super) async fn check_node_affinity(&mut self) {
         let (shared, pod) = (Arc::clone(&self.shared), Arc::clone(&self.pod));
         let name = shared.options.node_name.as_str();
@@ -83,7 +84,7 @@ impl Worker {
         }
     }
 
-    /// Takes from the node what a new pod wants.
+    /// Reserves devices, resources and exclusive CPUs for a new pod.
     fn reserve(&self) -> Result<(), admission::Rejection> {
         let Self { shared, uid, pod, .. } = self;
         shared.devices.admit(uid, pod).map_err(admission::Rejection::unexpected)?;
@@ -95,7 +96,7 @@ impl Worker {
         shared.cpus.admit(uid, pod).map_err(admission::Rejection::unexpected)
     }
 
-    /// Gives the pod what it wants now if there is room for it. It keeps what it has otherwise.
+    /// Allocates the pod's desired resources if they fit. Otherwise keeps the current allocation.
     pub(super) fn grant(&mut self) {
         let wanted = Grant::wanted(&self.wanted);
         if wanted == self.record.grant || self.memory.stopped.is_some() {
@@ -116,15 +117,15 @@ impl Worker {
                     self.events().normal("ResizeStarted", text);
                 }
                 Err(shortage) => {
-                    let reason = if shortage.is_for_good() { "Infeasible" } else { "Deferred" };
+                    let reason = if shortage.is_infeasible() { "Infeasible" } else { "Deferred" };
                     self.defer(reason, shortage.message());
                 }
             }
         }
-        self.pod = self.as_given();
+        self.pod = self.effective_pod();
     }
 
-    fn as_given(&self) -> Arc<Pod> {
+    fn effective_pod(&self) -> Arc<Pod> {
         host_paths::localize(&self.shared.options, self.record.grant.apply(&self.wanted))
     }
 
@@ -139,12 +140,12 @@ impl Worker {
 
     fn save(&self) {
         if let Err(e) = self.shared.host.save_record(&self.shared.options, &self.uid, &self.record) {
-            // The next agent takes the specification for what the pod was given.
+            // Without a checkpoint, a restarted agent treats the spec as the allocation.
             warn!(pod = spec::full_name(&self.pod), error = %e, "a pod's resources could not be checkpointed");
         }
     }
 
-    pub(super) fn take_resize(&mut self, outcome: Result<Applied, resize::Error>) {
+    pub(super) fn on_resize_result(&mut self, outcome: Result<Applied, resize::Error>) {
         match outcome {
             Ok(applied) => {
                 self.record.applied.extend(applied);

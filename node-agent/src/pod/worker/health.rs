@@ -1,4 +1,4 @@
-//! What probes find out about a pod's containers.
+//! Tracks the probe results of a pod's containers.
 
 use std::sync::Arc;
 
@@ -13,13 +13,13 @@ use crate::{
     },
     probe::{
         self, Health, Probed,
-        check::{Finding, Subject},
+        check::{ProbeResult, Subject},
     },
     spec::{self, Role},
 };
 
 impl Worker {
-    /// Probes what runs, and remembers what was found.
+    /// Reconciles the probes of running containers and stores their results.
     pub(super) fn probe(&mut self, observed: &Observed) {
         let pod = Arc::clone(&self.pod);
         let running: Vec<&Container> =
@@ -38,7 +38,7 @@ impl Worker {
             } else {
                 self.probes.health(&container.id, &spec)
             };
-            // Until the postStart hook is done the container has not started.
+            // A container is not considered started until its postStart hook completes.
             let has_hook = spec.lifecycle.as_ref().is_some_and(|hooks| hooks.post_start.is_some());
             health.started &= !(has_hook && self.memory.busy.contains(&Key::Start(container.name.clone())));
             self.memory.health.insert(container.id.clone(), health);
@@ -74,14 +74,14 @@ impl Worker {
     }
 }
 
-/// Tells people of a probe that did not succeed.
-pub(super) fn unhealthy(events: &Events, name: &str, purpose: probe::Purpose, finding: &Finding) {
-    let purpose = purpose.as_str();
-    let (reason, outcome, why) = match finding {
-        Finding::Success => return,
-        Finding::Warning(why) => ("ProbeWarning", "warning", why),
-        Finding::Failure(why) => ("Unhealthy", "failed", why),
-        Finding::Error(why) => ("Unhealthy", "errored and resulted in unknown state", why),
+/// Records an event for a probe failure or warning.
+pub(super) fn unhealthy(events: &Events, name: &str, probe_kind: probe::ProbeKind, result: &ProbeResult) {
+    let probe_kind = probe_kind.as_str();
+    let (reason, outcome, why) = match result {
+        ProbeResult::Success => return,
+        ProbeResult::Warning(why) => ("ProbeWarning", "warning", why),
+        ProbeResult::Failure(why) => ("Unhealthy", "failed", why),
+        ProbeResult::Error(why) => ("Unhealthy", "errored and resulted in unknown state", why),
     };
-    events.container_warning(name, reason, format!("{purpose} probe {outcome}: {why}"));
+    events.container_warning(name, reason, format!("{probe_kind} probe {outcome}: {why}"));
 }

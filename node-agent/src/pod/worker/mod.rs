@@ -1,8 +1,8 @@
-//! One pod's worker: observes, plans, reports, acts; again after everything that happens.
+//! The per-pod worker loop, which observes, plans, reports and acts after every change.
 //!
-//! The loop itself never waits for an action: actions run beside it, and their outcomes come back as
-//! `Outcome`s. So a pod that pulls a large image can be deleted, and a status is never late because of a
-//! slow kill. Shutting the agent down drops the worker and touches no container (invariant N1).
+//! The loop never blocks on an action: actions run as separate tasks and return an `Outcome`. A pod can
+//! therefore be deleted during a long image pull, and a slow container stop does not delay status updates.
+//! Agent shutdown drops the worker and leaves containers running (invariant N1).
 
 mod actions;
 mod grant;
@@ -36,27 +36,27 @@ use super::{
 };
 use crate::{
     cri, device, dra, limits, measurements, probe,
-    references::{self, Hold},
+    references::{self, PodReferences},
     shared::Shared,
     spec,
     sys::{Clock, clock::after},
     volume::{self, Credentials},
 };
 
-/// What the API says of the pod.
+/// The pod's latest state in the API.
 #[derive(Clone)]
 pub enum Input {
-    /// It is to be like this.
+    /// The pod's desired state.
     Desired(Arc<Pod>),
-    /// It is no longer there.
+    /// The pod was removed.
     Removed,
 }
 
-/// What became of an action.
+/// The result of an action.
 pub(super) enum Outcome {
-    /// Volumes are set up; they are due again at the time, if any.
+    /// Volume setup finished. Contains the next refresh time, if any.
     Volumes(Result<Option<Timestamp>, volume::Failure>),
-    /// The node has no room to attach these volumes.
+    /// These volumes exceed the node's attachment limit.
     OverAttachmentLimit(Vec<String>),
     /// The ResourceClaims could not be prepared, so there is no sandbox.
     Unprepared(dra::Error),
@@ -70,26 +70,26 @@ pub(super) enum Outcome {
     Killed(cri::Result<()>),
     /// Limits were changed.
     Resized(Result<Applied, resize::Error>),
-    /// Something dead was removed.
+    /// A dead container or sandbox was removed.
     Removed(cri::Result<()>),
-    /// The pod's files were removed as far as that was possible.
+    /// The pod's files were removed on a best-effort basis.
     Discarded,
-    /// Everything outside the runtime is gone.
+    /// Resources outside the runtime were released.
     TornDown(Result<(), TearDownError>),
-    /// The API was told that the pod is gone.
+    /// The pod was deleted from the API.
     Deleted(Result<(), client::Error>),
 }
 
-/// Where a worker finds that the agent wants its pod to stop.
+/// The slot through which the agent asks a worker to stop its pod.
 type Order = Arc<Mutex<Option<Stop>>>;
 
-/// The worker.
+/// Manages the lifecycle of one pod.
 pub struct Worker {
     shared: Arc<Shared>,
     uid: String,
-    /// As the API has it.
+    /// The pod as specified in the API.
     wanted: Arc<Pod>,
-    /// As it is to run: with the resources that it was given.
+    /// The effective pod, with its allocated resources.
     pod: Arc<Pod>,
     record: Record,
     freed: watch::Receiver<()>,
@@ -102,25 +102,25 @@ pub struct Worker {
     actions: JoinSet<Outcome>,
     keys: HashMap<Id, Key>,
     cancel: CancellationToken,
-    hold: Arc<Hold>,
+    hold: Arc<PodReferences>,
     sources_changed: Arc<Notify>,
     probes: probe::Set,
     credentials: Arc<tokio::sync::Mutex<Credentials>>,
     last: PodStatus,
-    /// When the clock was last read, to notice that it is set back.
+    /// The last clock reading, used to detect backward jumps.
     clock_read_at: Timestamp,
-    shown: BTreeMap<String, String>,
-    words: HashMap<String, String>,
+    reported_reasons: BTreeMap<String, String>,
+    termination_messages: HashMap<String, String>,
 }
 
 impl Worker {
-    /// A worker for a pod. It adopts whatever the runtime already has of it.
+    /// Creates a worker that adopts the pod's existing sandboxes and containers.
     pub fn new(shared: Arc<Shared>, pod: Arc<Pod>, input: watch::Receiver<Input>, wake: Arc<Notify>) -> Self {
         let sources_changed = Arc::new(Notify::new());
         let hold = Arc::new(shared.references.hold(&pod, &sources_changed));
         let events = shared.events(&pod);
         let report: probe::Report =
-            Arc::new(move |name, purpose, finding| health::unhealthy(&events, name, purpose, finding));
+            Arc::new(move |name, probe_kind, result| health::unhealthy(&events, name, probe_kind, result));
         let probes = probe::Set::new(
             Arc::clone(&shared.host),
             shared.clock.clone(),
@@ -142,8 +142,8 @@ impl Worker {
             keys: HashMap::new(),
             cancel: CancellationToken::new(),
             credentials: Arc::default(),
-            shown: BTreeMap::new(),
-            words: HashMap::new(),
+            reported_reasons: BTreeMap::new(),
+            termination_messages: HashMap::new(),
             shared,
             pod,
             input,
@@ -157,9 +157,9 @@ impl Worker {
         worker
     }
 
-    /// Works until the pod is gone from the API and from the node, or until shutdown.
+    /// Runs until the pod is removed from both the API and the node, or until shutdown.
     pub async fn run(mut self: Box<Self>, shutdown: CancellationToken) {
-        // Boxed, because each future that wraps another holds a second copy of it.
+        // Box the future, because each wrapping future would otherwise reserve space for another copy of it.
         shutdown.run_until_cancelled(Box::pin(self.work())).await;
     }
 
@@ -183,7 +183,7 @@ impl Worker {
             let now = self.shared.clock.now();
             if after(now, limits::CLOCK_STEP_IGNORED) < std::mem::replace(&mut self.clock_read_at, now) {
                 self.memory.end_waits(now);
-                // Tokens that were issued in the future are not valid yet.
+                // Discard cached tokens: their issue time may now be in the future, which makes them invalid.
                 self.credentials = Arc::default();
             }
             self.probe(&observed);
@@ -196,7 +196,7 @@ impl Worker {
             }
             let done = if plan.stopping { "kill" } else { std::mem::replace(&mut operation, "sync") };
             self.shared.measurements.observe(&measurements::POD_WORKER, &[done], began.elapsed());
-            // A pod that was refused, or deleted before it ran, has not started.
+            // Do not count pods that were rejected or deleted before they ran.
             if let Some(since) = starting_since.take_if(|_| !self.is_pending())
                 && !observed.containers.is_empty()
             {
@@ -205,7 +205,8 @@ impl Worker {
             if plan.finished {
                 self.shared.release(&self.uid);
             }
-            if plan.finished && self.memory.removed && self.keys.is_empty() && self.bury(&observed).await {
+            if plan.finished && self.memory.removed && self.keys.is_empty() && self.clean_up(&observed).await
+            {
                 return;
             }
             let is_at_rest = plan.waiting.is_empty()
@@ -213,7 +214,7 @@ impl Worker {
                 && !self.memory.removed
                 && !spec::is_deleting(&pod);
             let resync = after(now, if is_at_rest { limits::POD_RESYNC_AT_REST } else { limits::POD_RESYNC });
-            // A pod waits for most of its life, and need not hold this meanwhile.
+            // Free this memory before waiting, because a worker is idle most of the time.
             drop((observed, pod));
             self.wait(plan.wake.map_or(resync, |wake| wake.min(resync))).await;
         }
@@ -253,7 +254,7 @@ impl Worker {
             self.memory.files = Files::ToDiscard;
         }
         if let Some(earlier) = &mut self.memory.stopped {
-            // The first reason stays, and the shortest grace.
+            // Keep the first reason and the shortest grace period.
             earlier.grace_s = earlier.grace_s.into_iter().chain(stop.grace_s).min();
         } else if !matches!(self.last.phase.as_deref(), Some("Succeeded" | "Failed")) {
             self.events().warning(&stop.reason, stop.message.clone());
@@ -274,15 +275,15 @@ impl Worker {
         for container in
             observed.containers.iter_mut().filter(|c| c.state == State::Exited && c.message.is_empty())
         {
-            let words = self.words.entry(container.id.clone()).or_insert_with(|| {
+            let message = self.termination_messages.entry(container.id.clone()).or_insert_with(|| {
                 let file =
                     start::termination_file(&options.pod_dir(uid), &container.name, container.restarts);
                 let log = options.log_dir_of(pod).join(start::log_path(&container.name, container.restarts));
                 host.termination_message(container, &file, &log)
             });
-            container.message.clone_from(words);
+            container.message.clone_from(message);
         }
-        self.words.retain(|id, _| observed.containers.iter().any(|c| c.id == *id));
+        self.termination_messages.retain(|id, _| observed.containers.iter().any(|c| c.id == *id));
         for container in &mut observed.containers {
             if let Some(applied) = self.record.applied.get(&container.id) {
                 container.resources = Some(applied.clone());
@@ -308,17 +309,17 @@ impl Worker {
         if plan.stopping {
             self.cancel.cancel();
         }
-        let mut shown = BTreeMap::new();
+        let mut reported_reasons = BTreeMap::new();
         for (name, waiting) in &plan.waiting {
-            if self.shown.get(name) != Some(&waiting.reason) {
+            if self.reported_reasons.get(name) != Some(&waiting.reason) {
                 self.announce(name, &waiting.reason);
             }
-            shown.insert(name.clone(), waiting.reason.clone());
+            reported_reasons.insert(name.clone(), waiting.reason.clone());
         }
-        self.shown = shown;
+        self.reported_reasons = reported_reasons;
     }
 
-    /// Back-offs are worth an event when they begin.
+    /// Records events when a container enters a backoff.
     fn announce(&self, name: &str, reason: &str) {
         let events = self.events();
         match reason {
@@ -349,10 +350,11 @@ impl Worker {
         let mut status = status::generate(context, plan, &node, &self.last);
         if matches!(status.phase.as_deref(), Some("Succeeded" | "Failed")) {
             if !plan.finished && self.shared.is_exclusive_owner(&self.uid) {
-                // The last phase gives its devices to other pods, so it waits until they are really free.
+                // Reporting a terminal phase lets other pods claim this pod's devices, so keep the previous
+                // phase until the devices are released.
                 status.phase = self.last.phase.clone().or_else(|| Some("Pending".to_owned()));
             } else {
-                // Before the scheduler hears of it: who comes for the place finds it free.
+                // Release resources before the scheduler sees the phase, so that the next pod is admitted.
                 self.shared.release(&self.uid);
             }
         }
@@ -363,7 +365,7 @@ impl Worker {
         self.shared.reporter.report(&self.pod, &status);
         self.shared.terminations.count(&self.last, &status);
         if self.last != status {
-            // The lists of a clone have no spare room, and a container's row takes a kilobyte.
+            // Cloning drops spare `Vec` capacity, which costs a kilobyte per container status.
             self.last = status.clone();
         }
     }
@@ -376,7 +378,7 @@ impl Worker {
     async fn wait(&mut self, until: Timestamp) {
         tokio::select! {
             changed = self.input.changed() => if changed.is_err() {
-                // The supervisor is gone and so is the agent; shutdown follows.
+                // The supervisor has exited, so wait for shutdown.
                 std::future::pending::<()>().await;
             },
             () = self.wake.notified() => {}
@@ -392,8 +394,8 @@ impl Worker {
         }
     }
 
-    /// Removes what is left of a pod that is gone from the API; true when nothing is left.
-    async fn bury(&self, observed: &Observed) -> bool {
+    /// Removes the sandboxes, containers and files of a deleted pod. Returns true on success.
+    async fn clean_up(&self, observed: &Observed) -> bool {
         for sandbox in &observed.sandboxes {
             if let Err(e) = self.shared.runtime.remove_sandbox(&sandbox.id).await {
                 warn!(pod = spec::full_name(&self.pod), error = %e, "a sandbox could not be removed");
@@ -412,12 +414,13 @@ impl Worker {
         self.shared.host.remove_dirs(vec![options.pod_dir(&self.uid), logs]).await;
         self.shared.reporter.forget(&self.uid);
         self.shared.release(&self.uid);
-        info!(pod = spec::full_name(&self.pod), "nothing is left of a pod");
+        info!(pod = spec::full_name(&self.pod), "pod cleanup complete");
         true
     }
 }
 
-/// Sleeps until a time, or until the clock is found to be set back. The clock can also jump ahead, as when the machine resumes.
+/// Sleeps until `until` or until the clock jumps backward. Also detects forward jumps, for example after a
+/// resume from suspend.
 async fn sleep(clock: &Clock, until: Timestamp, read_at: &mut Timestamp) {
     loop {
         clock.sleep_until(until.min(after(clock.now(), limits::CLOCK_CHECK))).await;
@@ -429,7 +432,7 @@ async fn sleep(clock: &Clock, until: Timestamp, read_at: &mut Timestamp) {
     }
 }
 
-/// Where a pod's worker is reached.
+/// A handle for sending updates to a pod's worker.
 #[derive(Clone)]
 pub struct Handle {
     input: watch::Sender<Input>,
@@ -438,7 +441,7 @@ pub struct Handle {
 }
 
 impl Handle {
-    /// A worker and its handle.
+    /// Creates a worker and its handle.
     pub fn new(shared: Arc<Shared>, pod: Arc<Pod>) -> (Self, Box<Worker>) {
         let (input, receiver) = watch::channel(Input::Desired(Arc::clone(&pod)));
         let wake = Arc::new(Notify::new());
@@ -446,18 +449,18 @@ impl Handle {
         (Self { input, wake, order: Arc::clone(&worker.order) }, worker)
     }
 
-    /// The agent wants the pod to stop.
+    /// Requests that the worker stop the pod.
     pub fn stop(&self, stop: Stop) {
         *self.order.lock() = Some(stop);
         self.wake();
     }
 
-    /// The API says something new.
-    pub fn tell(&self, input: Input) {
+    /// Sends the pod's latest state from the API.
+    pub fn send_input(&self, input: Input) {
         self.input.send_replace(input);
     }
 
-    /// The runtime has something new.
+    /// Wakes the worker after a change in the runtime.
     pub fn wake(&self) {
         self.wake.notify_one();
     }

@@ -1,5 +1,5 @@
-//! Waits until a volume is at the node. The control plane brings it there; the node says first that it uses it, so that nobody takes it away
-//! meanwhile.
+//! Waits for the control plane to attach a volume. The node first reports the volume as in use, so that it is
+//! not detached concurrently.
 
 use std::collections::HashMap;
 
@@ -10,10 +10,10 @@ use tracing::warn;
 use super::{record::Record, registration, volume::Volume};
 use crate::{limits, shared::Shared};
 
-/// What a driver said when it attached a volume.
+/// The publish context that the driver returned when it attached the volume.
 pub type Context = HashMap<String, String>;
 
-/// Why a volume does not count as attached.
+/// The reason a volume is not considered attached.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum Error {
@@ -34,7 +34,7 @@ pub enum Error {
     Api(#[from] client::Error),
 }
 
-/// Waits for a volume whose use is written down already.
+/// Waits for a volume to be attached. Its record must already be saved.
 pub async fn wait(shared: &Shared, volume: &Volume) -> Result<Context, Error> {
     let name = attachments::volume_name(&volume.driver, &volume.handle);
     let mut last = Error::NotInUse(name.clone());
@@ -45,7 +45,7 @@ pub async fn wait(shared: &Shared, volume: &Volume) -> Result<Context, Error> {
         drop(reported.wait_for(|volumes| volumes.contains(&name)).await);
         let mut pause = limits::ATTACH_CHECK_MIN;
         loop {
-            match look(shared, volume).await {
+            match check_attached(shared, volume).await {
                 Ok(context) => return context,
                 Err(why) => last = why,
             }
@@ -57,12 +57,13 @@ pub async fn wait(shared: &Shared, volume: &Volume) -> Result<Context, Error> {
     found.map_err(|_| last)
 }
 
-/// What a driver said of a volume that is here.
-pub async fn look(shared: &Shared, volume: &Volume) -> Result<Context, Error> {
+/// Checks that a volume is attached and returns its publish context.
+pub async fn check_attached(shared: &Shared, volume: &Volume) -> Result<Context, Error> {
     let name = attachments::volume_name(&volume.driver, &volume.handle);
     let node = &shared.options.node_name;
     let object: Node = shared.client.get("", node).await?;
-    // Before the control plane takes a volume away it says so there. What it finds in use after that, it leaves.
+    // The control plane removes a volume from Node status before detaching it, and skips the detach if the
+    // volume is then in use.
     if !attachments::is_announced(&object, &name) {
         return Err(Error::NotAnnounced);
     }
@@ -80,10 +81,11 @@ pub async fn look(shared: &Shared, volume: &Volume) -> Result<Context, Error> {
     Err(failed.map_or_else(|| Error::Pending(volume.handle.clone(), id), Error::Attacher))
 }
 
-/// The volumes of a pod that cannot be attached because the node has as many as it can take. Their drivers are asked for the limit again, so that
-/// the scheduler sends no more such pods.
+/// Returns a pod's volumes that cannot be attached because the node is at its limit. Also refreshes the
+/// drivers' limits, so that the scheduler stops assigning such pods.
 ///
-/// Only drivers whose limit may change count (`nodeAllocatableUpdatePeriodSeconds`): with others the next pod would come to the same node.
+/// Considers only drivers with a mutable volume limit (`nodeAllocatableUpdatePeriodSeconds`). With a fixed
+/// limit, failing the pod would not help, because its replacement would be scheduled to the same node.
 pub async fn over_limit(shared: &Shared, uid: &str) -> Vec<String> {
     let records = shared.csi.records().await.unwrap_or_default();
     let mut volumes = Vec::new();

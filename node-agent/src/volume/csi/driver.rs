@@ -1,4 +1,4 @@
-//! One driver, asked over its socket. Every call has an end.
+//! The gRPC client of a CSI node plugin. Every call has a timeout.
 
 use std::path::Path;
 
@@ -7,15 +7,15 @@ use tonic::{Code, Response, Status, transport::Channel};
 
 use crate::{cri, limits, sys::socket};
 
-/// A call that failed.
+/// A failed CSI call.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct Error {
-    /// The driver's words.
+    /// The driver's error message.
     pub message: String,
-    /// The driver has given up. Otherwise it may still do what it was asked.
+    /// Whether the operation has definitely stopped. Otherwise it may still complete.
     pub is_final: bool,
-    /// The same request can never succeed.
+    /// Whether the failure is permanent, so that retrying the same request cannot succeed.
     pub is_infeasible: bool,
 }
 
@@ -38,26 +38,26 @@ impl From<Status> for Error {
     }
 }
 
-/// What a driver can do on a node.
+/// A driver's node capabilities.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Capabilities {
-    /// Volumes are staged once for the node before pods get them.
+    /// Volumes are staged once per node before they are published.
     pub stage: bool,
-    /// It says how full volumes are.
+    /// The driver reports volume usage.
     pub stats: bool,
-    /// File systems grow on the node.
+    /// The driver expands filesystems on the node.
     pub expand: bool,
-    /// It tells one writing pod from several of a node.
+    /// The driver distinguishes single-writer from multi-writer access on a node.
     pub multi_writer: bool,
-    /// It gives files to a group itself.
+    /// The driver applies `fsGroup` itself.
     pub mount_group: bool,
 }
 
 impl Capabilities {
-    fn of(answer: &v1::NodeGetCapabilitiesResponse) -> Self {
+    fn of(response: &v1::NodeGetCapabilitiesResponse) -> Self {
         use capability::{Type, rpc::Type as Rpc};
         let has = |wanted: Rpc| {
-            answer.capabilities.iter().any(|each| match &each.r#type {
+            response.capabilities.iter().any(|each| match &each.r#type {
                 Some(Type::Rpc(rpc)) => rpc.r#type == wanted as i32,
                 None => false,
             })
@@ -72,30 +72,30 @@ impl Capabilities {
     }
 }
 
-/// A driver. Connects when first used and again whenever the connection breaks; cheap to clone.
+/// A CSI driver client. Connects lazily and reconnects automatically. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Driver {
     node: NodeClient<Channel>,
 }
 
 impl Driver {
-    /// The driver behind a socket.
+    /// Creates a client for the driver at `socket`.
     pub fn new(socket: &Path) -> Self {
         Self { node: NodeClient::new(socket::channel(socket)) }
     }
 
-    /// What the driver calls this node, and how many volumes it takes.
+    /// Returns the driver's node ID and volume limit.
     pub async fn info(&self) -> Result<v1::NodeGetInfoResponse, Error> {
         call(self.node.clone().node_get_info(v1::NodeGetInfoRequest {})).await
     }
 
-    /// What it can do.
+    /// Returns the driver's node capabilities.
     pub async fn capabilities(&self) -> Result<Capabilities, Error> {
         let request = v1::NodeGetCapabilitiesRequest {};
         Ok(Capabilities::of(&call(self.node.clone().node_get_capabilities(request)).await?))
     }
 
-    /// Gets a volume ready for the node.
+    /// Stages a volume on the node.
     pub async fn stage(&self, request: v1::NodeStageVolumeRequest) -> Result<(), Error> {
         call(self.node.clone().node_stage_volume(request)).await.map(|_| ())
     }
@@ -106,7 +106,7 @@ impl Driver {
         call(self.node.clone().node_unstage_volume(request)).await.map(|_| ())
     }
 
-    /// Gives a volume to a pod.
+    /// Publishes a volume for a pod.
     pub async fn publish(&self, request: v1::NodePublishVolumeRequest) -> Result<(), Error> {
         call(self.node.clone().node_publish_volume(request)).await.map(|_| ())
     }
@@ -117,18 +117,18 @@ impl Driver {
         call(self.node.clone().node_unpublish_volume(request)).await.map(|_| ())
     }
 
-    /// Lets a file system take the room that its volume got.
+    /// Expands a volume's filesystem and returns the new capacity in bytes.
     pub async fn expand(&self, request: v1::NodeExpandVolumeRequest) -> Result<i64, Error> {
         Ok(call(self.node.clone().node_expand_volume(request)).await?.capacity_bytes)
     }
 
-    /// How full a volume is.
+    /// Returns a volume's usage.
     pub async fn stats(&self, request: v1::NodeGetVolumeStatsRequest) -> Result<Vec<v1::VolumeUsage>, Error> {
         Ok(call(self.node.clone().node_get_volume_stats(request)).await?.usage)
     }
 }
 
-/// Awaits an answer, for as long as upstream does.
+/// Awaits a call with upstream's CSI timeout.
 async fn call<T>(call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, Error> {
     Ok(socket::within(limits::CSI_TIMEOUT, call).await?)
 }

@@ -1,11 +1,11 @@
-//! Failures of CSI drivers and their volumes, in upstream's words.
+//! CSI driver and volume errors, with upstream's messages.
 
 use std::{io, path::PathBuf};
 
 use super::{attachment, driver, node};
 use crate::volume::token;
 
-/// Why a driver was not registered, or a volume not mounted, expanded or unmounted.
+/// An error registering a CSI driver, or mounting, expanding or unmounting a volume.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum Error {
@@ -27,9 +27,9 @@ pub enum Error {
     NoDriverObject(&'static str, String),
     #[error("volume mode {:?} not supported by driver {} (only supports [{}])", .0, .1, .2.join(","))]
     Lifecycle(&'static str, String, Vec<String>),
-    #[error("it is no volume of a driver")]
+    #[error("not a CSI volume")]
     NotCsi,
-    #[error("the pod is to stop")]
+    #[error("the pod is stopping")]
     Cancelled,
     #[error("volume uses the ReadWriteOncePod access mode and is already in use by another pod")]
     InUse,
@@ -41,7 +41,7 @@ pub enum Error {
     ReadRecord(#[source] io::Error),
     #[error("failed to save volume info data")]
     SaveRecord(#[source] io::Error),
-    #[error("cannot tell which volumes pod {0} has")]
+    #[error("cannot list the volumes of pod {0}")]
     ListRecords(String, #[source] io::Error),
     #[error("failed to create dir {0:?}")]
     CreateDir(PathBuf, #[source] io::Error),

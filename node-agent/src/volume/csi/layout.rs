@@ -1,16 +1,18 @@
-//! Where things of drivers are. The layout is upstream's, because drivers and their manifests know it:
+//! The directory layout for CSI drivers. It matches upstream's, because drivers and their manifests depend on
+//! it:
 //!
 //! ```text
-//! plugins_registry/                                  sockets of who wants to be known
-//! plugins/DRIVER/                                    what a driver keeps, with its socket
+//! plugins_registry/                                  plugin registration sockets
+//! plugins/DRIVER/                                    the driver's state and socket
 //! plugins/kubernetes.io/csi/DRIVER/HASH/globalmount  a volume, staged once for the node
-//! plugins/kubernetes.io/csi/volumeDevices/           the same of block devices, see [`Layout::staging`]
+//! plugins/kubernetes.io/csi/volumeDevices/           staged block volumes, see [`Layout::staging`]
 //! pods/UID/volumes/kubernetes.io~csi/NAME/mount      a volume, published for a pod
-//! pods/UID/volumes/kubernetes.io~csi/NAME/vol_data.json  whose it is, see [`Record`](super::record::Record)
+//! pods/UID/volumes/kubernetes.io~csi/NAME/vol_data.json  volume metadata, see [`Record`](super::record::Record)
 //! ```
 //!
-//! Manifests name these directories below `/var/lib/kubelet`. Ours are below the agent's own directory, of which a machine may have several.
-//! So that path means our directory, both in hostPath volumes and in what drivers are told.
+//! Manifests expect these directories below `/var/lib/kubelet`, but they are below the agent's root
+//! directory, and a machine may run several agents. That prefix is therefore translated, both in hostPath
+//! volumes and in requests to drivers.
 
 use std::path::{Path, PathBuf};
 
@@ -19,54 +21,54 @@ use client::attachments::digest;
 use super::volume::{Mode, Volume};
 use crate::host_paths::{self, KUBELET};
 
-/// The directory, below a pod's volumes, of those that drivers publish.
+/// The subdirectory of a pod's directory that holds its published CSI volumes.
 const PUBLISHED: &str = "volumes/kubernetes.io~csi";
 
-/// Whether something is where drivers put it, and not where our own volumes are.
-pub fn is_of_driver(path: &Path) -> bool {
+/// Whether `path` is in a directory managed by CSI drivers.
+pub fn is_csi_path(path: &Path) -> bool {
     let text = path.to_string_lossy();
     text.contains("/kubernetes.io~csi/") || text.contains("/kubernetes.io/csi/")
 }
 
-/// The agent's directory.
+/// Computes CSI paths below the agent's root directory.
 #[derive(Clone, Debug)]
 pub struct Layout {
     root: PathBuf,
 }
 
 impl Layout {
-    /// `root` is the agent's root directory.
+    /// Creates the layout under the agent's root directory.
     pub fn new(root: &Path) -> Self {
         Self { root: root.to_owned() }
     }
 
-    /// Where plugins put the sockets by which they register.
+    /// Returns the plugin registration directory.
     pub fn registry(&self) -> PathBuf {
         self.root.join("plugins_registry")
     }
 
-    /// Where plugins keep what they need.
+    /// Returns the directory for plugin state.
     pub fn plugins(&self) -> PathBuf {
         self.root.join("plugins")
     }
 
-    /// A path of ours, as drivers see it.
-    pub fn told(&self, path: &Path) -> String {
-        let told = path.strip_prefix(&self.root).map(|below| Path::new(KUBELET).join(below));
-        told.as_deref().unwrap_or(path).to_string_lossy().into_owned()
+    /// Translates a local path to its `/var/lib/kubelet` form for drivers.
+    pub fn kubelet_path(&self, path: &Path) -> String {
+        let kubelet_path = path.strip_prefix(&self.root).map(|below| Path::new(KUBELET).join(below));
+        kubelet_path.as_deref().unwrap_or(path).to_string_lossy().into_owned()
     }
 
-    /// What a path that was written for any kubelet means here.
-    pub fn meant(&self, path: &Path) -> PathBuf {
+    /// Translates a `/var/lib/kubelet` path to the local path.
+    pub fn local_path(&self, path: &Path) -> PathBuf {
         host_paths::rebased(path, KUBELET, &self.root).unwrap_or_else(|| path.to_owned())
     }
 
-    /// Where all volumes of a pod are that drivers publish.
+    /// Returns the directory of a pod's published CSI volumes.
     pub fn published(&self, pod_uid: &str) -> PathBuf {
         self.root.join("pods").join(pod_uid).join(PUBLISHED)
     }
 
-    /// Where a volume is staged for the node.
+    /// Returns a volume's staging path.
     pub fn staging(&self, volume: &Volume) -> PathBuf {
         match volume.mode {
             Mode::Block => self.devices().join("staging").join(&volume.name),
@@ -77,7 +79,7 @@ impl Layout {
         }
     }
 
-    /// Where a pod's volume is published.
+    /// Returns a volume's target path for a pod.
     pub fn target(&self, pod_uid: &str, volume: &Volume) -> PathBuf {
         match volume.mode {
             Mode::Block => self.devices().join("publish").join(&volume.name).join(pod_uid),
@@ -95,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_kubelets_directory_is_ours_under_another_name() {
+    fn kubelet_paths_map_to_the_root_directory() {
         let layout = Layout::new(Path::new("/data/agent"));
         let table = [
             ("/var/lib/kubelet/plugins/nfs/csi.sock", "/data/agent/plugins/nfs/csi.sock"),
@@ -104,11 +106,11 @@ mod tests {
             ("/dev", "/dev"),
         ];
         for (written, here) in table {
-            assert_eq!(layout.meant(Path::new(written)), Path::new(here), "{written}");
+            assert_eq!(layout.local_path(Path::new(written)), Path::new(here), "{written}");
         }
         let pod = layout.published("u").join("v/mount");
-        assert_eq!(layout.told(&pod), "/var/lib/kubelet/pods/u/volumes/kubernetes.io~csi/v/mount");
+        assert_eq!(layout.kubelet_path(&pod), "/var/lib/kubelet/pods/u/volumes/kubernetes.io~csi/v/mount");
         let usual = Layout::new(Path::new(KUBELET));
-        assert_eq!(usual.told(&usual.registry()), "/var/lib/kubelet/plugins_registry");
+        assert_eq!(usual.kubelet_path(&usual.registry()), "/var/lib/kubelet/plugins_registry");
     }
 }

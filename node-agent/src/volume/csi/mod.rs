@@ -1,26 +1,27 @@
-//! Volumes of storage drivers that speak CSI v1, the Container Storage Interface.
+//! Container Storage Interface (CSI) v1 volumes.
 //!
-//! Drivers are pods like others. The sidecar `node-driver-registrar` makes them known through a socket; what they answer is written on the
-//! Node and its CSINode, where the scheduler and the drivers' controllers read it. Then pods get volumes:
+//! Drivers run as ordinary pods and register through the `node-driver-registrar` sidecar's socket. Their node
+//! information is written to the Node and CSINode for the scheduler and the drivers' controllers. A volume
+//! reaches a pod in these steps:
 //!
 //! ```text
 //! PersistentVolume -> attached (VolumeAttachment, by the control plane) -> staged (once for the node) -> published (for the pod)
 //! volume in a pod's specification  -------------------------------------------------------------------> published
 //! ```
 //!
-//! The same backwards when the pod has ended. Nothing is remembered but in files beside the volumes, so an agent that comes after a crash
-//! goes on where the last one was, and asks drivers again for what they may have done already.
+//! The steps are reversed when the pod terminates. All persistent state is in files next to the volumes, so
+//! the agent resumes after a crash and repeats any calls that may already have completed.
 //!
-//! | module | is |
+//! | module | purpose |
 //! |---|---|
-//! | [`layout`] | where everything is |
-//! | [`volume`] | pure: what drivers are told of a volume |
+//! | [`layout`] | directory layout |
+//! | [`volume`] | pure: volume parameters for CSI requests |
 //! | [`driver`] | calls to a driver |
-//! | [`registration`], [`node`] | drivers that come and go, and who hears of it |
-//! | [`record`] | what is written down of a pod's volume |
-//! | [`attachment`] | waiting until a volume is at the node |
-//! | [`mount`], [`unmount`] | giving volumes to pods and taking them away |
-//! | [`upkeep`] | what they need meanwhile |
+//! | [`registration`], [`node`] | driver registration, Node and CSINode updates |
+//! | [`record`] | on-disk metadata of a pod's volume |
+//! | [`attachment`] | waits for volume attachment |
+//! | [`mount`], [`unmount`] | publishing and unpublishing |
+//! | [`upkeep`] | expansion, usage statistics and republishing |
 
 pub mod attachment;
 pub mod driver;
@@ -52,38 +53,39 @@ pub use self::error::Error;
 use self::{driver::Driver, layout::Layout, record::Record, upkeep::Usages, volume::Volume};
 use crate::{keyed_mutex::KeyedMutex, limits};
 
-/// A driver and what it calls a volume.
+/// A driver name and volume handle.
 type Key = (String, String);
 
-/// The drivers of this node, and the volumes that they are busy with.
+/// The node's CSI drivers and the state of their volumes.
 pub struct Drivers {
     layout: Layout,
     pods: PathBuf,
     registered: watch::Sender<BTreeMap<String, Registered>>,
     objects: Informer<CSIDriver>,
-    /// One call at a time for each volume.
+    /// Serializes CSI calls per volume.
     turns: KeyedMutex<Key>,
-    /// One writes to Node and CSINode at a time.
+    /// Serializes writes to the Node and CSINode.
     writing: tokio::sync::Mutex<()>,
-    /// Volumes that this agent has had staged. The next one asks again: the machine may have started anew.
+    /// Volumes staged by this process. They are staged again after a restart, because the machine may have
+    /// rebooted.
     staged: Mutex<HashSet<Key>>,
-    /// How full volumes were at the last look.
+    /// The latest volume usage statistics.
     usages: RwLock<Arc<Usages>>,
-    /// Volumes that the Node says are in use.
+    /// The volumes listed in the Node's `volumesInUse`.
     reported: watch::Sender<Vec<String>>,
-    /// Rings when that is no longer true.
+    /// Notified when `volumesInUse` needs an update.
     changed: Notify,
 }
 
 #[derive(Clone, Debug)]
 struct Registered {
     driver: Driver,
-    /// By which it registered.
+    /// The registration socket.
     socket: PathBuf,
 }
 
 impl Drivers {
-    /// None yet. `objects` is what the API says of drivers.
+    /// Creates an empty driver registry. `objects` watches CSIDrivers.
     pub fn new(root: &Path, objects: Informer<CSIDriver>) -> Self {
         Self {
             layout: Layout::new(root),
@@ -99,62 +101,62 @@ impl Drivers {
         }
     }
 
-    /// Where everything is.
+    /// Returns the directory layout.
     pub fn layout(&self) -> &Layout {
         &self.layout
     }
 
-    /// How full the volumes of pods were at the last look.
+    /// Returns the latest volume usage statistics.
     pub fn usages(&self) -> Arc<Usages> {
         Arc::clone(&self.usages.read())
     }
 
-    /// A driver that has registered.
+    /// Returns a registered driver.
     fn find(&self, name: &str) -> Result<Driver, Error> {
         let found = self.registered.borrow().get(name).map(|registered| registered.driver.clone());
         found.ok_or_else(|| Error::NotRegistered(name.to_owned()))
     }
 
-    /// The same for a pod that starts: drivers start with the node, too.
+    /// Returns a driver, waiting for registration because it may still be starting.
     async fn wait_for(&self, name: &str) -> Result<Driver, Error> {
         let mut registered = self.registered.subscribe();
         let is_there = registered.wait_for(|all| all.contains_key(name));
-        // Whether it came or the time is over shows now.
+        // A timeout is reported as `NotRegistered` below.
         drop(tokio::time::timeout(limits::DRIVER_WAIT, is_there).await);
         self.find(name)
     }
 
-    /// What the API says of a driver.
+    /// Returns a driver's CSIDriver object, if it has one.
     async fn object(&self, name: &str) -> Result<Option<Arc<CSIDriver>>, Error> {
         let synced = tokio::time::timeout(limits::REFERENCE_TIMEOUT, self.objects.wait_synced()).await;
         synced.map_err(|_| Error::NotSynced)?;
         Ok(self.objects.find("", name))
     }
 
-    /// Waits until nobody else is busy with a volume.
+    /// Acquires the volume's lock.
     async fn turn(&self, volume: &Volume) -> OwnedSemaphorePermit {
         self.turns.lock(key(volume)).await
     }
 
-    /// What is written down of the volumes of all pods, with the UID of each one's pod.
+    /// Reads the volume records of all pods, each with its pod UID.
     async fn records(&self) -> std::io::Result<Vec<(String, Record)>> {
         let (layout, pods) = (self.layout.clone(), self.pods.clone());
         let read = tokio::task::spawn_blocking(move || record::all(&layout, &pods)).await;
         read.map_err(std::io::Error::other).flatten()
     }
 
-    /// The volumes of this node that must stay attached, as its Node names them, in order. Nothing if that cannot be told.
+    /// Returns the sorted names for the Node's `volumesInUse`, or `None` if the records cannot be read.
     pub async fn in_use(&self) -> Option<Vec<String>> {
         let records = self.records().await;
         let records =
-            records.inspect_err(|error| warn!(%error, "cannot tell which volumes are in use")).ok()?;
+            records.inspect_err(|error| warn!(%error, "cannot determine which volumes are in use")).ok()?;
         let attached = records.iter().filter(|(_, record)| !record.attachment.is_empty());
         let names: BTreeSet<String> = attached.map(|(_, record)| record.node_name()).collect();
         Some(names.into_iter().collect())
     }
 
-    /// The API knows that these volumes are in use.
-    pub fn note_reported(&self, volumes: Vec<String>) {
+    /// Records the `volumesInUse` that were written to the Node.
+    pub fn record_reported(&self, volumes: Vec<String>) {
         self.reported.send_if_modified(|known| {
             let is_new = *known != volumes;
             *known = volumes;
@@ -162,7 +164,7 @@ impl Drivers {
         });
     }
 
-    /// Waits until the Node should be looked at again.
+    /// Waits until the Node's `volumesInUse` needs an update.
     pub async fn changed(&self) {
         self.changed.notified().await;
     }
@@ -173,7 +175,7 @@ fn key(volume: &Volume) -> Key {
 }
 
 impl Record {
-    /// As the Node calls it.
+    /// Returns the unique volume name used in Node status.
     fn node_name(&self) -> String {
         client::attachments::volume_name(&self.driver, &self.handle)
     }

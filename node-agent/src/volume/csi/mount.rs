@@ -1,4 +1,4 @@
-//! Gives volumes to pods. May run again at any time: drivers do nothing twice.
+//! Stages and publishes CSI volumes. Safe to repeat, because driver calls are idempotent.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -30,14 +30,15 @@ use super::{
 use crate::{
     shared::Shared,
     spec,
-    volume::{payload::TokenAsk, persistent::Source, token},
+    volume::{payload::TokenSpec, persistent::Source, token},
 };
 
-/// Where drivers are told the tokens of a pod.
+/// The key under which service account tokens are passed to drivers.
 const TOKENS: &str = "csi.storage.k8s.io/serviceAccount.tokens";
 
-/// Gives a volume to a pod, unless the pod is to stop meanwhile. Answers what the pod's own place of it is made of.
-pub async fn give(
+/// Stages and publishes a volume for a pod, unless the pod is stopped first. Returns the source for the pod's
+/// volume path.
+pub async fn set_up(
     shared: &Shared,
     pod: &Arc<Pod>,
     volume: &Volume,
@@ -48,14 +49,14 @@ pub async fn give(
     volume.check(object.as_deref())?;
     let driver = shared.csi.wait_for(&volume.driver).await?;
     let must_attach =
-        volume.lifecycle == Lifecycle::Persistent && attachments::are_attached(object.as_deref());
+        volume.lifecycle == Lifecycle::Persistent && attachments::requires_attach(object.as_deref());
     let id = attachments::attachment_name(&volume.driver, &volume.handle, &shared.options.node_name);
     let mut record = Record::new(volume, if must_attach { id } else { String::new() });
-    // Of a pod that has the volume already.
+    // Preserve the flag if the driver was already called for this pod.
     record.is_asked = steps.is_asked()?;
-    steps.write_down(&record)?;
+    steps.save_record(&record)?;
     let context = if must_attach {
-        // A pod that stops need not wait for that. What follows must not be broken off.
+        // Only this wait is cancelable. The driver calls that follow must not be interrupted.
         let waited = cancel.run_until_cancelled(attachment::wait(shared, volume)).await;
         waited.ok_or(Error::Cancelled)??
     } else {
@@ -66,11 +67,11 @@ pub async fn give(
         refuse_second_pod(shared, pod, volume).await?;
     }
     record.is_asked = true;
-    steps.write_down(&record)?;
+    steps.save_record(&record)?;
     steps.run(&driver, object.as_deref(), context).await
 }
 
-/// The scheduler sees to this too, but a pod that names its node has not met it.
+/// Enforces `ReadWriteOncePod`. The scheduler does too, but pods that set `nodeName` bypass it.
 async fn refuse_second_pod(shared: &Shared, pod: &Pod, volume: &Volume) -> Result<(), Error> {
     if !volume.access_modes.iter().any(|mode| mode == "ReadWriteOncePod") {
         return Ok(());
@@ -83,17 +84,25 @@ async fn refuse_second_pod(shared: &Shared, pod: &Pod, volume: &Volume) -> Resul
     Ok(())
 }
 
-/// Gives a volume to a pod that has it. Whoever calls has the volume's turn.
-pub async fn again(shared: &Shared, pod: &Arc<Pod>, volume: &Volume, driver: &Driver) -> Result<(), Error> {
+/// Republishes a volume for a pod. The caller must hold the volume's lock.
+pub async fn republish(
+    shared: &Shared,
+    pod: &Arc<Pod>,
+    volume: &Volume,
+    driver: &Driver,
+) -> Result<(), Error> {
     let object = shared.csi.object(&volume.driver).await?;
     let is_attached =
-        volume.lifecycle == Lifecycle::Persistent && attachments::are_attached(object.as_deref());
-    let context =
-        if is_attached { attachment::look(shared, volume).await? } else { attachment::Context::new() };
+        volume.lifecycle == Lifecycle::Persistent && attachments::requires_attach(object.as_deref());
+    let context = if is_attached {
+        attachment::check_attached(shared, volume).await?
+    } else {
+        attachment::Context::new()
+    };
     Steps { shared, pod, volume }.run(driver, object.as_deref(), context).await.map(|_| ())
 }
 
-/// Lets the file system of a pod's volume take the room that it has got. Whoever calls has the volume's turn.
+/// Expands the filesystem of a pod's volume. The caller must hold the volume's lock.
 pub async fn expand(
     shared: &Shared,
     pod: &Arc<Pod>,
@@ -107,10 +116,10 @@ pub async fn expand(
     let required_bytes = volumes::capacity(found).units();
     let request = v1::NodeExpandVolumeRequest {
         volume_id: volume.handle.clone(),
-        volume_path: layout.told(&layout.target(spec::uid(pod), &volume)),
+        volume_path: layout.kubelet_path(&layout.target(spec::uid(pod), &volume)),
         capacity_range: Some(v1::CapacityRange { required_bytes, limit_bytes: 0 }),
         staging_target_path: if capabilities.stage {
-            layout.told(&layout.staging(&volume))
+            layout.kubelet_path(&layout.staging(&volume))
         } else {
             String::new()
         },
@@ -133,8 +142,8 @@ impl Steps<'_> {
         Ok(known.iter().any(|record| record.name == self.volume.name && record.is_asked))
     }
 
-    /// From here on the volume is taken away when the pod ends, whatever happens.
-    fn write_down(&self, record: &Record) -> Result<(), Error> {
+    /// Saves the record, which guarantees that the volume is torn down when the pod terminates.
+    fn save_record(&self, record: &Record) -> Result<(), Error> {
         record.save(self.shared.csi.layout(), spec::uid(self.pod)).map_err(Error::SaveRecord)
     }
 
@@ -161,12 +170,13 @@ impl Steps<'_> {
             let place = if is_secret { &mut secrets } else { &mut volume_context };
             place.insert(TOKENS.to_owned(), tokens);
         }
-        let staging = if is_staged { layout.told(&layout.staging(self.volume)) } else { String::new() };
+        let staging =
+            if is_staged { layout.kubelet_path(&layout.staging(self.volume)) } else { String::new() };
         let request = v1::NodePublishVolumeRequest {
             volume_id: self.volume.handle.clone(),
             publish_context,
             staging_target_path: staging,
-            target_path: layout.told(&target),
+            target_path: layout.kubelet_path(&target),
             volume_capability: Some(self.volume.capability(capabilities, spec::fs_group(self.pod))),
             readonly: self.volume.read_only,
             secrets,
@@ -198,7 +208,7 @@ impl Steps<'_> {
         let request = v1::NodeStageVolumeRequest {
             volume_id: self.volume.handle.clone(),
             publish_context,
-            staging_target_path: layout.told(&staging),
+            staging_target_path: layout.kubelet_path(&staging),
             volume_capability: Some(self.volume.capability(capabilities, spec::fs_group(self.pod))),
             secrets: self.secrets(self.volume.stage_secret.as_ref(), "NodeStageSecretRef").await?,
             volume_context: self.volume.attributes.clone(),
@@ -224,7 +234,7 @@ impl Steps<'_> {
         secret.data.into_iter().flatten().map(|(key, value)| Ok((key, text(value.0)?))).collect()
     }
 
-    /// Tokens of the pod's service account, if the driver wants some, and whether it wants them among the secrets.
+    /// Returns the service account tokens that the driver requests, and whether to pass them as secrets.
     async fn tokens(&self, object: Option<&CSIDriver>) -> Result<Option<(String, bool)>, Error> {
         let Some(driver) = object else { return Ok(None) };
         let wanted = driver.spec.token_requests.as_deref().unwrap_or_default();
@@ -233,11 +243,11 @@ impl Steps<'_> {
         }
         let mut tokens = BTreeMap::new();
         for request in wanted {
-            let ask = TokenAsk {
+            let token_spec = TokenSpec {
                 audience: request.audience.clone(),
                 expiration_s: request.expiration_seconds.unwrap_or(3_600),
             };
-            let (text, expires) = token::request(&self.shared.client, self.pod, &ask).await?;
+            let (text, expires) = token::request(&self.shared.client, self.pod, &token_spec).await?;
             let status = json!({"token": text, "expirationTimestamp": Time(expires)});
             tokens.insert(request.audience.clone(), status);
         }
@@ -245,7 +255,7 @@ impl Steps<'_> {
     }
 }
 
-/// For drivers and for us only: volumes have owners of their own.
+/// Creates a directory that only drivers and the agent can access. Volumes have their own permissions.
 fn make_dir(path: &Path) -> Result<(), Error> {
     let made: io::Result<()> = fs::DirBuilder::new().recursive(true).mode(0o750).create(path);
     made.map_err(|e| Error::CreateDir(path.to_owned(), e))

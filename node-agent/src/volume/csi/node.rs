@@ -1,5 +1,5 @@
-//! What the API hears of the drivers of a node: their names for it as an annotation, where it is as labels, and both with its limits in the
-//! CSINode. The drivers' own controllers and the scheduler read it there.
+//! Publishes CSI node information for the scheduler and the drivers' controllers: node IDs as a Node
+//! annotation, topology as Node labels, and both plus volume limits in the CSINode.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,29 +18,29 @@ use tracing::info;
 use super::Error;
 use crate::shared::Shared;
 
-/// Annotation of a Node: what each driver calls it, as a JSON object.
+/// Node annotation: a JSON object that maps driver names to node IDs.
 pub(super) const IDS: &str = "csi.volume.kubernetes.io/nodeid";
 
-/// Writes down a driver. Must not run twice at the same time.
-pub async fn install(shared: &Shared, driver: &str, said: &NodeGetInfoResponse) -> Result<(), Error> {
-    if said.node_id.is_empty() {
+/// Adds a driver to the Node and CSINode. Must not be called concurrently.
+pub async fn install(shared: &Shared, driver: &str, node_info: &NodeGetInfoResponse) -> Result<(), Error> {
+    if node_info.node_id.is_empty() {
         return Err(Error::NoNodeId);
     }
     let topology: BTreeMap<String, String> =
-        said.accessible_topology.iter().flat_map(|topology| topology.segments.clone()).collect();
+        node_info.accessible_topology.iter().flat_map(|topology| topology.segments.clone()).collect();
     let node: Node = shared.client.get("", &shared.options.node_name).await?;
-    if let Some(patch) = node_patch(&node, driver, &said.node_id, &topology)? {
+    if let Some(patch) = node_patch(&node, driver, &node_info.node_id, &topology)? {
         shared.client.merge::<Node>("", refs::name(&node), &patch).await?;
     }
     let row = CSINodeDriver {
         name: driver.to_owned(),
-        node_id: said.node_id.clone(),
+        node_id: node_info.node_id.clone(),
         topology_keys: Some(topology.into_keys().collect()),
-        allocatable: (said.max_volumes_per_node > 0).then(|| VolumeNodeResources {
-            count: Some(i32::try_from(said.max_volumes_per_node).unwrap_or(i32::MAX)),
+        allocatable: (node_info.max_volumes_per_node > 0).then(|| VolumeNodeResources {
+            count: Some(i32::try_from(node_info.max_volumes_per_node).unwrap_or(i32::MAX)),
         }),
     };
-    // What a driver calls a node cannot change while it is there, so that goes first.
+    // A CSINode entry's node ID and topology keys are immutable, so remove a conflicting entry first.
     let stays = |each: &&CSINodeDriver| {
         each.name != driver || each.node_id == row.node_id && each.topology_keys == row.topology_keys
     };
@@ -52,7 +52,7 @@ pub async fn install(shared: &Shared, driver: &str, said: &NodeGetInfoResponse) 
     put(shared, &node, drivers).await
 }
 
-/// Forgets a driver that is gone.
+/// Removes a deregistered driver from the Node and CSINode.
 pub async fn uninstall(shared: &Shared, driver: &str) -> Result<(), Error> {
     let node: Node = shared.client.get("", &shared.options.node_name).await?;
     put(shared, &node, |present| present.iter().filter(|each| each.name != driver).cloned().collect())
@@ -66,8 +66,8 @@ pub async fn uninstall(shared: &Shared, driver: &str) -> Result<(), Error> {
     Ok(())
 }
 
-/// Makes the CSINode, which says that this node knows of drivers, even while it has none.
-pub async fn introduce(shared: &Shared) -> Result<(), Error> {
+/// Creates the CSINode, which signals CSI support even if no drivers are registered.
+pub async fn ensure_csi_node(shared: &Shared) -> Result<(), Error> {
     let node: Node = shared.client.get("", &shared.options.node_name).await?;
     put(shared, &node, <[CSINodeDriver]>::to_vec).await
 }
@@ -83,7 +83,7 @@ async fn put(
         !found.metadata.owner_references.iter().flatten().any(|owner| owner.uid == refs::uid(node))
     };
     if let Some(old) = present.take_if(|found| is_foreign(found)) {
-        info!(node = name, "the CSINode is that of an earlier node of this name");
+        info!(node = name, "replacing the CSINode of an earlier node with this name");
         client.delete::<CSINode>("", name, &Deletion::of_uid(refs::uid(&old))).await?;
     }
     let Some(mut present) = present else {
@@ -106,7 +106,7 @@ async fn put(
     client.update(&present).await.map(drop).map_err(Error::Api)
 }
 
-/// Whether two lists say the same, in whatever order.
+/// Whether two driver lists are equal, ignoring order.
 fn is_same(one: &[CSINodeDriver], other: &[CSINodeDriver]) -> bool {
     let rows = |list: &[CSINodeDriver]| -> BTreeSet<String> {
         let row = |driver: &CSINodeDriver| {
@@ -124,7 +124,7 @@ fn ids(node: &Node) -> Result<BTreeMap<String, String>, Error> {
     serde_json::from_str(text).map_err(|e| Error::NodeIds(text.to_owned(), e))
 }
 
-/// What has to change on the Node, if anything.
+/// Returns the Node patch for a driver's ID and topology, or `None` if it is up to date.
 fn node_patch(
     node: &Node,
     driver: &str,
@@ -151,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_says_where_drivers_find_it() {
+    fn the_node_patch_has_driver_ids_and_topology() {
         let node = |annotation: &str, labels: Value| -> Node {
             let metadata = json!({"name": "n", "annotations": {IDS: annotation}, "labels": labels});
             serde_json::from_value(json!({"metadata": metadata})).unwrap()

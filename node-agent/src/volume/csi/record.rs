@@ -1,7 +1,8 @@
-//! What is written down beside a pod's volume: enough to take it away again, whoever runs then.
+//! Metadata stored next to a pod's CSI volume, sufficient to tear it down after an agent restart.
 //!
-//! It is there before the driver is asked for anything, and until the driver has said that nothing is left. So the files say what the
-//! node has of a volume, and there is no other memory of it. The keys are those of a kubelet, with `volumeMode` in addition.
+//! A record is written before the first driver call and removed after the driver confirms teardown, so these
+//! files are the only source of truth for the node's volumes. A record has the same JSON keys as the
+//! kubelet's, plus `volumeMode`.
 
 use std::{
     fs, io,
@@ -18,20 +19,20 @@ use crate::volume::{entries, ignore_missing};
 
 const FILE: &str = "vol_data.json";
 
-/// A volume that a pod has, or had a moment ago.
+/// The metadata of a volume that a pod uses or that awaits teardown.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Record {
-    /// The PersistentVolume, or the pod's own volume.
+    /// The name of the PersistentVolume or inline volume.
     #[serde(rename = "specVolID")]
     pub name: String,
-    /// What the driver calls it.
+    /// The driver's volume handle.
     #[serde(rename = "volumeHandle")]
     pub handle: String,
-    /// Whose it is.
+    /// The driver name.
     #[serde(rename = "driverName")]
     pub driver: String,
-    /// How long it lives.
+    /// `Persistent` or `Ephemeral`.
     #[serde(rename = "volumeLifecycleMode")]
     pub lifecycle: String,
     /// `Block` or `Filesystem`.
@@ -40,13 +41,13 @@ pub struct Record {
     /// The VolumeAttachment, if the volume had to be attached.
     #[serde(rename = "attachmentID", default, skip_serializing_if = "String::is_empty")]
     pub attachment: String,
-    /// The driver was asked for it. Until then there is nothing to take away.
+    /// Whether the driver may have been called. If not, there is nothing to unpublish.
     #[serde(default)]
     pub is_asked: bool,
 }
 
 impl Record {
-    /// The record of a volume that begins to be used.
+    /// Creates the record for a volume that is about to be mounted.
     pub fn new(volume: &Volume, attachment: String) -> Self {
         let volume_mode = if volume.mode == Mode::Block { "Block" } else { "Filesystem" };
         Self {
@@ -60,7 +61,7 @@ impl Record {
         }
     }
 
-    /// As much of the volume as is needed to take it away.
+    /// Returns a [`Volume`] with the fields needed for teardown.
     pub fn volume(&self) -> Volume {
         let is_ephemeral = self.lifecycle == Lifecycle::Ephemeral.as_str();
         Volume {
@@ -73,19 +74,19 @@ impl Record {
         }
     }
 
-    /// Whether both are the same volume, for one pod or two.
+    /// Whether both records refer to the same volume, possibly for different pods.
     pub fn is_same_volume(&self, other: &Self) -> bool {
         (&self.driver, &self.handle) == (&other.driver, &other.handle)
     }
 
-    /// Writes it down for a pod. A crash leaves all of it or nothing.
+    /// Saves the record for a pod atomically.
     pub fn save(&self, layout: &Layout, pod_uid: &str) -> io::Result<()> {
         let dir = layout.published(pod_uid).join(&self.name);
         fs::create_dir_all(&dir)?;
         durable_file::Options::new().mode(0o644).write(&dir.join(FILE), serde_json::to_vec(self)?)
     }
 
-    /// Forgets it, with the directory that it was in.
+    /// Removes the record and its directory.
     pub fn remove(&self, layout: &Layout, pod_uid: &str) -> io::Result<()> {
         let dir = layout.published(pod_uid).join(&self.name);
         durable_file::remove_leftovers(&dir.join(FILE));
@@ -94,19 +95,19 @@ impl Record {
     }
 }
 
-/// The volumes of one pod.
+/// Reads a pod's volume records.
 pub fn of_pod(layout: &Layout, pod_uid: &str) -> io::Result<Vec<Record>> {
     let dirs = entries(&layout.published(pod_uid))?.into_iter();
     let read = |dir: PathBuf| match fs::read(dir.join(FILE)) {
         Ok(bytes) => Ok(Some(serde_json::from_slice(&bytes)?)),
-        // A crash came before it was written or after it was removed.
+        // A crash can leave the directory without a record.
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error),
     };
     dirs.filter_map(|dir| read(dir).transpose()).collect()
 }
 
-/// The volumes of all pods, each with the UID of its pod.
+/// Reads the volume records of all pods, each with its pod UID.
 pub fn all(layout: &Layout, pods: &Path) -> io::Result<Vec<(String, Record)>> {
     let mut found = Vec::new();
     for pod in entries(pods)? {
@@ -121,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_found_by_the_next_agent() {
+    fn records_survive_a_restart() {
         let dir = tempfile::tempdir().unwrap();
         let layout = Layout::new(dir.path());
         let record = |name: &str| Record {
@@ -135,7 +136,7 @@ mod tests {
         };
         record("a").save(&layout, "pod-1").unwrap();
         record("b").save(&layout, "pod-2").unwrap();
-        // A crash before the record was there.
+        // Simulate a crash before the record was written.
         fs::create_dir_all(layout.published("pod-2").join("c")).unwrap();
         let mut found = all(&layout, &dir.path().join("pods")).unwrap();
         found.sort_by(|a, b| a.0.cmp(&b.0));

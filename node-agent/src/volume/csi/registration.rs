@@ -1,6 +1,6 @@
 //! CSI driver registration.
 //!
-//! Storage drivers that come and go, as the [plugin watcher](crate::plugin_watcher) finds them.
+//! Registers and deregisters the CSI drivers found by the [plugin watcher](crate::plugin_watcher).
 
 use std::{path::Path, time::Duration};
 
@@ -10,10 +10,10 @@ use tracing::{debug, info, warn};
 use super::{Error, Registered, driver::Driver, node};
 use crate::{limits, shared::Shared};
 
-/// Writes the CSINode of a node without drivers, however long that takes.
-pub async fn introduce(shared: &Shared) {
+/// Creates the initial CSINode, retrying indefinitely.
+pub async fn ensure_csi_node(shared: &Shared) {
     let mut wait = limits::STATUS_RETRY_MIN;
-    while let Err(error) = node::introduce(shared).await {
+    while let Err(error) = node::ensure_csi_node(shared).await {
         // Usually the Node is not registered yet.
         debug!(error = chain(&error), "the CSINode is not written yet");
         tokio::time::sleep(wait).await;
@@ -29,7 +29,7 @@ fn check_versions(name: &str, versions: &[String]) -> Result<(), Error> {
     Err(Error::Versions(name.to_owned(), versions.to_vec()))
 }
 
-/// Takes in the driver that registers by `socket` and works at `endpoint`.
+/// Registers a driver that was discovered at `socket` and serves requests at `endpoint`.
 pub async fn register(
     shared: &Shared,
     name: &str,
@@ -39,16 +39,16 @@ pub async fn register(
 ) -> Result<(), Error> {
     check_versions(name, versions)?;
     let driver = Driver::new(endpoint);
-    let said = driver.info().await?;
+    let node_info = driver.info().await?;
     let _turn = shared.csi.writing.lock().await;
-    node::install(shared, name, &said).await?;
+    node::install(shared, name, &node_info).await?;
     let registered = Registered { driver, socket: socket.to_owned() };
     shared.csi.registered.send_modify(|all| drop(all.insert(name.to_owned(), registered)));
     info!(driver = name, "a CSI driver has registered");
     Ok(())
 }
 
-/// Asks drivers again how many volumes the node can take, if their CSIDriver names a period for that. Does not end.
+/// Periodically refreshes the volume limits of drivers whose CSIDriver sets an update period. Never returns.
 pub async fn refresh_limits(shared: &Shared) {
     shared.csi.objects.wait_synced().await;
     let mut registered = shared.csi.registered.subscribe();
@@ -74,38 +74,38 @@ pub async fn refresh_limits(shared: &Shared) {
     }
 }
 
-/// How often a driver wants to be asked for its limit, if at all.
+/// Returns a driver's volume limit update period, if set.
 pub(super) fn limit_period(shared: &Shared, name: &str) -> Option<Duration> {
     let seconds = shared.csi.objects.find("", name)?.spec.node_allocatable_update_period_seconds?;
     u64::try_from(seconds).ok().filter(|seconds| *seconds > 0).map(Duration::from_secs)
 }
 
-/// Asks a driver how many volumes the node can take, and tells the API.
+/// Queries a driver's volume limit and updates the CSINode.
 pub(super) async fn refresh_limit(shared: &Shared, name: &str) -> Result<(), Error> {
-    let said = shared.csi.find(name)?.info().await?;
+    let node_info = shared.csi.find(name)?.info().await?;
     let _turn = shared.csi.writing.lock().await;
     let is_still_there = shared.csi.registered.borrow().contains_key(name);
-    if is_still_there { node::install(shared, name, &said).await } else { Ok(()) }
+    if is_still_there { node::install(shared, name, &node_info).await } else { Ok(()) }
 }
 
-/// Forgets the driver that registered by a socket, if any did.
+/// Deregisters the driver at `socket`, if any.
 pub async fn deregister(shared: &Shared, socket: &Path) {
     let all = shared.csi.registered.borrow().clone();
     let gone = all.iter().find(|(_, registered)| registered.socket == socket);
-    // One that could never register, or has registered anew by another socket.
+    // The driver never registered, or has re-registered through another socket.
     let Some((name, _)) = gone else { return };
     shared.csi.registered.send_modify(|all| drop(all.remove(name)));
-    info!(driver = name, "a CSI driver is gone");
+    info!(driver = name, "a CSI driver has deregistered");
     let mut wait = limits::PLUGIN_RETRY_MIN;
     loop {
         let turn = shared.csi.writing.lock().await;
-        // Meanwhile it may have come back.
+        // The driver may have re-registered in the meantime.
         if shared.csi.registered.borrow().contains_key(name) {
             return;
         }
         let Err(error) = node::uninstall(shared, name).await else { return };
         drop(turn);
-        warn!(driver = name, error = chain(&error), "the API does not know yet that a CSI driver is gone");
+        warn!(driver = name, error = chain(&error), "cannot remove a CSI driver from the Node and CSINode");
         tokio::time::sleep(wait).await;
         wait = (wait * 2).min(limits::PLUGIN_RETRY_MAX);
     }
@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_version_one_is_spoken() {
+    fn only_csi_v1_is_supported() {
         let check = |versions: &[&str]| {
             check_versions("d", &versions.iter().map(|version| (*version).to_owned()).collect::<Vec<_>>())
         };

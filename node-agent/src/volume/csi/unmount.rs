@@ -1,4 +1,4 @@
-//! Takes volumes away from pods that have ended. May run again at any time, also in another agent than the one that gave them.
+//! Unpublishes and unstages the volumes of terminated pods. Safe to repeat, including after an agent restart.
 
 use std::{fs, path::Path, sync::Arc};
 
@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{shared::Shared, volume::ignore_missing};
 
-/// Takes away everything that drivers gave to a pod. Nothing of the pod runs any more.
+/// Tears down all CSI volumes of a pod, whose containers must have stopped.
 pub async fn all(shared: &Arc<Shared>, pod_uid: &str) -> Result<(), Error> {
     let layout = shared.csi.layout();
     let records = record::of_pod(layout, pod_uid);
@@ -26,12 +26,12 @@ pub async fn all(shared: &Arc<Shared>, pod_uid: &str) -> Result<(), Error> {
             failed.get_or_insert(Error::TearDown(record.name, Box::new(why)));
         }
     }
-    // The Node says what is in use, and others wait for that.
+    // Update the Node's `volumesInUse`, which detaching waits for.
     shared.csi.changed.notify_one();
     failed.map_or(Ok(()), Err)
 }
 
-/// Parts of volumes that containers were shown by themselves are mounts, too, and would keep a device busy.
+/// Unmounts `subPath` bind mounts, which would keep the device busy.
 async fn release_sub_paths(shared: &Shared, pod_uid: &str) -> Result<(), Error> {
     let (kernel, dir) = (Arc::clone(&shared.kernel), shared.options.pod_dir(pod_uid).join("subpaths"));
     let release = move || {
@@ -49,18 +49,18 @@ async fn one(shared: &Arc<Shared>, pod_uid: &str, record: &Record) -> Result<(),
     if record.is_asked {
         let driver = shared.csi.find(&volume.driver)?;
         let target = shared.csi.layout().target(pod_uid, &volume);
-        let told = shared.csi.layout().told(&target);
-        driver.unpublish(&volume.handle, told).await?;
+        let kubelet_path = shared.csi.layout().kubelet_path(&target);
+        driver.unpublish(&volume.handle, kubelet_path).await?;
         remove(shared, &target).await?;
         if volume.mode == Mode::Block {
-            // That of the volume. It stays if other pods have it.
+            // Remove the per-volume directory. This fails harmlessly if other pods still use it.
             drop(target.parent().map(fs::remove_dir));
         }
         if volume.lifecycle == Lifecycle::Persistent && !is_used_elsewhere(shared, pod_uid, record)? {
             unstage(shared, &driver, &volume).await.map_err(|why| Error::Unstage(Box::new(why)))?;
         }
     }
-    // Last, so that a crash before leads here again.
+    // Remove the record last, so that teardown is retried after a crash.
     Ok(record.remove(shared.csi.layout(), pod_uid)?)
 }
 
@@ -72,17 +72,17 @@ fn is_used_elsewhere(shared: &Shared, pod_uid: &str, record: &Record) -> Result<
 async fn unstage(shared: &Shared, driver: &Driver, volume: &Volume) -> Result<(), Error> {
     let staging = shared.csi.layout().staging(volume);
     if driver.capabilities().await?.stage {
-        let told = shared.csi.layout().told(&staging);
-        driver.unstage(&volume.handle, told).await?;
+        let kubelet_path = shared.csi.layout().kubelet_path(&staging);
+        driver.unstage(&volume.handle, kubelet_path).await?;
         shared.csi.staged.lock().remove(&key(volume));
     }
     remove(shared, &staging).await?;
-    // That of the volume goes with that of its mount. The one above stays if there are others.
+    // Remove the parent directory too. This fails harmlessly if it holds other volumes.
     drop(staging.parent().map(fs::remove_dir));
     Ok(())
 }
 
-/// Removes what a driver has left of a place, which is empty when nothing is mounted there. Data is never removed.
+/// Removes an unmounted mount point. Never removes data.
 async fn remove(shared: &Shared, path: &Path) -> Result<(), Error> {
     let (kernel, path) = (Arc::clone(&shared.kernel), path.to_owned());
     let remove = move || {

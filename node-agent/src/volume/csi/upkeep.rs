@@ -1,5 +1,5 @@
-//! What volumes need while pods have them: they grow, drivers say how full they are, and some want to be published again and again, because what
-//! they show changes.
+//! Periodic maintenance of mounted CSI volumes: expansion, usage statistics, and republishing for drivers
+//! whose contents change.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -27,35 +27,35 @@ use crate::{
     limits,
     shared::Shared,
     spec,
-    volume::{Failure, fill::Looks},
+    volume::{Failure, fill::StatsCollector},
 };
 
-/// States of a claim whose file system is to grow on the node.
+/// Claim resize states that require expansion on the node.
 const GROWING: [&str; 2] = ["NodeResizePending", "NodeResizeInProgress"];
-/// What a claim says while it grows.
+/// The claim conditions related to resizing.
 const CONDITIONS: [&str; 4] =
     ["Resizing", "FileSystemResizePending", "NodeResizeError", "ControllerResizeError"];
 
-/// How full a volume is.
+/// A volume's usage statistics.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Usage {
-    /// The pod's name for it.
+    /// The volume name in the pod spec.
     pub volume: String,
-    /// Its claim, if it has one.
+    /// The PersistentVolumeClaim name, if any.
     pub claim: Option<String>,
-    /// Available, in all, and in use.
+    /// Available, total and used bytes.
     pub bytes: [i64; 3],
-    /// The same of inodes.
+    /// Available, total and used inodes.
     pub inodes: [i64; 3],
 }
 
-/// By the UIDs of pods.
+/// Volume usage, by pod UID.
 pub type Usages = BTreeMap<String, Vec<Usage>>;
 
-/// Looks after all volumes now and then, until shutdown.
+/// Maintains all volumes periodically until shutdown.
 pub async fn run(shared: Arc<Shared>, pods: Informer<Pod>, shutdown: CancellationToken) {
     let work = async {
-        let mut looks = Looks::default();
+        let mut collector = StatsCollector::default();
         loop {
             tokio::time::sleep(limits::VOLUME_UPKEEP).await;
             let used = pods.list().into_iter().flat_map(|pod| of_pod(&shared, &pod));
@@ -65,17 +65,17 @@ pub async fn run(shared: Arc<Shared>, pods: Informer<Pod>, shutdown: Cancellatio
             for (uid, usage) in kept.into_iter().flatten() {
                 usages.entry(uid).or_default().push(usage);
             }
-            looks.add(&shared.options, &pods.list(), &mut usages).await;
+            collector.add(&shared.options, &pods.list(), &mut usages).await;
             *shared.csi.usages.write() = Arc::new(usages);
         }
     };
     shutdown.run_until_cancelled(futures::future::join(work, registration::refresh_limits(&shared))).await;
 }
 
-/// A volume that a pod has.
+/// A CSI volume mounted by a pod.
 struct Used {
     pod: Arc<Pod>,
-    /// In the pod's words.
+    /// The volume from the pod spec.
     volume: core::Volume,
     record: Record,
 }
@@ -99,7 +99,7 @@ async fn keep(shared: &Arc<Shared>, used: Used) -> Option<(String, Usage)> {
     let capabilities = driver.capabilities().await.ok()?;
     let volume = used.record.volume();
     let turn = shared.csi.turn(&volume).await;
-    // The pod may have ended meanwhile, and its volume must not come back.
+    // The pod may have been torn down in the meantime, and its volume must not be republished.
     let present = record::of_pod(shared.csi.layout(), &uid).ok()?;
     if !present.contains(&used.record) {
         return None;
@@ -118,22 +118,22 @@ async fn keep(shared: &Arc<Shared>, used: Used) -> Option<(String, Usage)> {
     let layout = shared.csi.layout();
     let request = v1::NodeGetVolumeStatsRequest {
         volume_id: volume.handle.clone(),
-        volume_path: layout.told(&layout.target(&uid, &volume)),
+        volume_path: layout.kubelet_path(&layout.target(&uid, &volume)),
         staging_target_path: String::new(),
     };
     match driver.stats(request).await {
-        Ok(said) => Some((uid, used.usage(&said))),
+        Ok(reported) => Some((uid, used.usage(&reported))),
         Err(error) => {
-            debug!(volume = name, %error, "a driver does not say how full a volume is");
+            debug!(volume = name, %error, "cannot get volume statistics from the CSI driver");
             None
         }
     }
 }
 
 impl Used {
-    fn usage(&self, said: &[v1::VolumeUsage]) -> Usage {
+    fn usage(&self, reported: &[v1::VolumeUsage]) -> Usage {
         let of = |unit: v1::volume_usage::Unit| {
-            let row = said.iter().find(|row| row.unit == unit as i32);
+            let row = reported.iter().find(|row| row.unit == unit as i32);
             row.map_or([0; 3], |row| [row.available, row.total, row.used])
         };
         Usage {
@@ -157,7 +157,7 @@ impl Used {
                 .and_then(|found| Volume::of_persistent(&found, crate::volume::is_read_only(&self.volume))),
         };
         let Some(volume) = volume else { return };
-        if let Err(why) = mount::again(shared, &self.pod, &volume, driver).await {
+        if let Err(why) = mount::republish(shared, &self.pod, &volume, driver).await {
             let text = chain(&Failure::new(&self.volume.name, why));
             shared.events(&self.pod).warning("FailedMount", text);
         }
@@ -167,7 +167,7 @@ impl Used {
         let Some(claim) = volumes::claim_of(&self.pod, &self.volume) else { return };
         let namespace = spec::namespace(&self.pod);
         let Ok(claim) = shared.client.get::<PersistentVolumeClaim>(namespace, &claim).await else { return };
-        if !is_to_grow(&claim) || crate::volume::is_read_only(&self.volume) {
+        if !needs_node_expansion(&claim) || crate::volume::is_read_only(&self.volume) {
             return;
         }
         let Some(found) = self.persistent(shared).await else { return };
@@ -179,7 +179,7 @@ impl Used {
             let written =
                 claims.patch::<PersistentVolumeClaim>(namespace, claim, "status", PatchType::Merge, &patch);
             if let Err(error) = written.await {
-                // The driver is asked again at the next look, which does no harm.
+                // The next pass repeats the expansion, which is idempotent.
                 return info!(
                     volume = name,
                     error = chain(&error),
@@ -202,8 +202,8 @@ impl Used {
     }
 }
 
-/// The merge patch for the status of a claim whose driver was asked to expand it; none while the driver may still be at it. A size that is marked
-/// infeasible is not tried again, and the user may ask for a smaller one.
+/// Returns the claim's status merge patch after an expansion attempt, or `None` if the driver may still be
+/// working. An infeasible size is not retried, and the user may request a smaller one.
 fn status_after(
     claim: &PersistentVolumeClaim,
     volume: &PersistentVolume,
@@ -232,8 +232,8 @@ fn status_after(
     }
 }
 
-/// Whether the driver's controller has done its part of making a volume larger, and the rest is the node's.
-fn is_to_grow(claim: &PersistentVolumeClaim) -> bool {
+/// Whether controller expansion has finished and node expansion is pending.
+fn needs_node_expansion(claim: &PersistentVolumeClaim) -> bool {
     let Some(status) = &claim.status else { return false };
     let statuses = status.allocated_resource_statuses.as_ref();
     let state = statuses.and_then(|all| all.get("storage")).map_or("", String::as_str);
@@ -251,7 +251,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_claim_shows_why_it_does_not_grow() {
+    fn a_claim_reports_expansion_errors() {
         let (claim, volume) = (PersistentVolumeClaim::default(), PersistentVolume::default());
         let after = |code| {
             let refusal = Err(Error::Driver(tonic::Status::new(code, "no").into()));
@@ -265,10 +265,10 @@ mod tests {
     }
 
     #[test]
-    fn claims_grow_when_the_rest_is_the_nodes() {
+    fn node_expansion_follows_controller_expansion() {
         let check = |status: Value, expect: bool| {
             let claim = serde_json::from_value(json!({"status": status.clone()})).unwrap();
-            assert_eq!(is_to_grow(&claim), expect, "{status}");
+            assert_eq!(needs_node_expansion(&claim), expect, "{status}");
         };
         let state = |state: &str| json!({"allocatedResourceStatuses": {"storage": state}});
         let pending = json!([{"type": "FileSystemResizePending", "status": "True"}]);

@@ -1,4 +1,4 @@
-//! A volume of a driver, as a pod wants it, and what the driver is told of it. Pure.
+//! Describes a pod's CSI volume and converts it to request parameters. Performs no I/O.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -13,28 +13,28 @@ use v1::volume_capability::{AccessMode, AccessType, BlockVolume, MountVolume, ac
 use super::{Error, driver::Capabilities};
 use crate::spec;
 
-/// What containers get.
+/// The volume mode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Mode {
-    /// A directory.
+    /// A mounted filesystem.
     #[default]
     Filesystem,
-    /// A device.
+    /// A raw block device.
     Block,
 }
 
-/// How long a volume lives.
+/// The volume lifecycle mode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Lifecycle {
-    /// Until somebody deletes its PersistentVolume.
+    /// The volume exists until its PersistentVolume is deleted.
     #[default]
     Persistent,
-    /// As long as its pod, whose specification describes it.
+    /// The volume is defined inline and exists as long as its pod.
     Ephemeral,
 }
 
 impl Lifecycle {
-    /// As CSIDrivers have it.
+    /// Returns the name used in a CSIDriver's `volumeLifecycleModes`.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Persistent => "Persistent",
@@ -43,39 +43,39 @@ impl Lifecycle {
     }
 }
 
-/// A volume.
+/// A persistent or inline CSI volume.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Volume {
-    /// Whose it is.
+    /// The driver name.
     pub driver: String,
-    /// What the driver calls it.
+    /// The driver's volume handle.
     pub handle: String,
-    /// The PersistentVolume, or the pod's own volume.
+    /// The name of the PersistentVolume or inline volume.
     pub name: String,
-    /// How long it lives.
+    /// The lifecycle mode.
     pub lifecycle: Lifecycle,
-    /// What containers get.
+    /// The volume mode.
     pub mode: Mode,
-    /// The pod may not write to it.
+    /// Whether the volume is published read-only.
     pub read_only: bool,
-    /// Such as `ext4`; empty leaves that to the driver.
+    /// The filesystem type, such as `ext4`. If empty, the driver chooses.
     pub fs_type: String,
-    /// For the driver only.
+    /// Opaque attributes passed to the driver.
     pub attributes: HashMap<String, String>,
-    /// Options of the mount.
+    /// Mount options.
     pub mount_options: Vec<String>,
-    /// Such as `ReadWriteOnce`.
+    /// Access modes, such as `ReadWriteOnce`.
     pub access_modes: Vec<String>,
-    /// What staging needs to know.
+    /// The Secret for `NodeStageVolume`.
     pub stage_secret: Option<SecretReference>,
-    /// What publishing needs to know.
+    /// The Secret for `NodePublishVolume`.
     pub publish_secret: Option<SecretReference>,
-    /// What growing needs to know.
+    /// The Secret for `NodeExpandVolume`.
     pub expand_secret: Option<SecretReference>,
 }
 
 impl Volume {
-    /// Reads a PersistentVolume, if a CSI driver serves it.
+    /// Converts a PersistentVolume. Returns `None` if it is not a CSI volume.
     pub fn of_persistent(volume: &PersistentVolume, read_only: bool) -> Option<Self> {
         let spec = volume.spec.as_ref()?;
         let source = spec.csi.clone()?;
@@ -117,7 +117,7 @@ impl Volume {
         })
     }
 
-    /// How it is used, in the words of the protocol.
+    /// Returns the CSI volume capability.
     pub fn capability(&self, capabilities: Capabilities, group: Option<u32>) -> v1::VolumeCapability {
         let access = match self.mode {
             Mode::Block => AccessType::Block(BlockVolume {}),
@@ -134,7 +134,7 @@ impl Volume {
         v1::VolumeCapability { access_type: Some(access), access_mode: Some(AccessMode { mode }) }
     }
 
-    /// The first mode stands for all, as upstream decides.
+    /// Converts the access mode. As upstream, only the first one is used.
     fn access(&self, multi_writer: bool) -> Access {
         match (self.access_modes.first().map_or("ReadWriteOnce", String::as_str), multi_writer) {
             ("ReadWriteOnce", true) => Access::SingleNodeMultiWriter,
@@ -146,7 +146,7 @@ impl Volume {
         }
     }
 
-    /// Whether the agent gives the files to the pod's group, which drivers know best (`fsGroupPolicy`).
+    /// Whether the agent applies `fsGroup` ownership, according to the driver's `fsGroupPolicy`.
     pub fn is_owned_by_group(&self, driver: Option<&CSIDriver>, capabilities: Capabilities) -> bool {
         if self.read_only || self.mode == Mode::Block || capabilities.mount_group {
             return false;
@@ -161,7 +161,7 @@ impl Volume {
         }
     }
 
-    /// Whether the driver has such volumes at all.
+    /// Checks that the driver supports this volume's lifecycle mode.
     pub fn check(&self, driver: Option<&CSIDriver>) -> Result<(), Error> {
         let mode = self.lifecycle.as_str();
         let Some(driver) = driver else {
@@ -177,7 +177,7 @@ impl Volume {
         if is_there { Ok(()) } else { Err(Error::Lifecycle(mode, self.driver.clone(), only)) }
     }
 
-    /// Whose volume it is, for drivers that ask for it (`podInfoOnMount`).
+    /// Returns the pod information for drivers that set `podInfoOnMount`.
     pub fn pod_facts(&self, pod: &Pod) -> BTreeMap<String, String> {
         let account = spec::of(pod).service_account_name.as_deref().unwrap_or("");
         let is_ephemeral = (self.lifecycle == Lifecycle::Ephemeral).to_string();
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn files_go_to_the_group_where_the_driver_wants_that() {
+    fn ownership_follows_the_fs_group_policy() {
         let owned = |more: Value, policy: Option<&str>| {
             let driver = policy.map(|policy| driver(json!({"fsGroupPolicy": policy})));
             persistent(more).is_owned_by_group(driver.as_ref(), Capabilities::default())
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn a_driver_serves_the_lives_that_it_names() {
+    fn a_driver_serves_only_its_declared_lifecycle_modes() {
         let pod: Pod =
             serde_json::from_value(json!({"metadata": {"name": "p", "namespace": "n", "uid": "u"}})).unwrap();
         let inline = serde_json::from_value(json!({"name": "v", "csi": {"driver": "d"}})).unwrap();

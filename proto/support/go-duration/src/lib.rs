@@ -1,11 +1,11 @@
-//! Durations as Go writes them, such as `1h2m3.5s`.
+//! Parses and formats durations in Go syntax, such as `1h2m3.5s`.
 
 use std::time::Duration;
 
-/// Nanoseconds of a second.
+/// Nanoseconds per second.
 const NANOS: i128 = 1_000_000_000;
 
-/// Units and their nanoseconds.
+/// Unit suffixes and their length in nanoseconds.
 const UNITS: [(&str, i128); 8] = [
     ("ns", 1),
     ("us", 1_000),
@@ -17,7 +17,7 @@ const UNITS: [(&str, i128); 8] = [
     ("h", 3600 * NANOS),
 ];
 
-/// What only the format `duration` of OpenAPI knows.
+/// Additional units accepted only by the OpenAPI `duration` format.
 const LONG_UNITS: [(&str, i128); 8] = [
     ("nano", 1),
     ("micro", 1_000),
@@ -48,7 +48,8 @@ pub fn parse(text: &str) -> Result<Duration, Error> {
     nanos.map(Duration::from_nanos).ok_or_else(|| Error { text: text.to_owned() })
 }
 
-/// Parses a signed duration into nanoseconds, like Go's `time.ParseDuration`. `None` if it is malformed or out of range.
+/// Parses a signed duration into nanoseconds, like Go's `time.ParseDuration`. `None` if it is malformed or
+/// out of range.
 pub fn parse_nanos(text: &str) -> Option<i64> {
     let (negative, mut rest) = match text.as_bytes().first()? {
         b'-' => (true, &text[1..]),
@@ -81,7 +82,8 @@ pub fn parse_nanos(text: &str) -> Option<i64> {
     i64::try_from(if negative { -total } else { total }).ok()
 }
 
-/// The nanoseconds of OpenAPI's format `duration`: what [`parse_nanos`] takes, or words such as `3 days`.
+/// Parses the OpenAPI `duration` format into nanoseconds. Accepts the syntax of [`parse_nanos`] and long
+/// units, as in `3 days`.
 pub fn parse_openapi(text: &str) -> Option<i64> {
     if let Some(duration) = parse_nanos(text) {
         return Some(duration);
@@ -104,7 +106,7 @@ pub fn parse_openapi(text: &str) -> Option<i64> {
     found.then_some(total)
 }
 
-/// A duration as Go prints whole milliseconds: `0s`, `250ms`, `1.5s`, `1m20s`, `5m0s`.
+/// Formats a duration like Go, truncated to milliseconds: `0s`, `250ms`, `1.5s`, `1m20s`, `5m0s`.
 pub fn format(duration: Duration) -> String {
     let (seconds, millis) = (duration.as_secs(), duration.subsec_millis());
     let fraction = format!(".{millis:03}");
@@ -122,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_are_written_as_go_writes_them() {
+    fn formatting_matches_go() {
         let written = [0, 250, 1_500, 10_000, 65_004, 300_000, 3_600_010];
         let texts = written.map(|millis| format(Duration::from_millis(millis)));
         assert_eq!(texts, ["0s", "250ms", "1.5s", "10s", "1m5.004s", "5m0s", "1h0m0.01s"]);
@@ -153,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_are_read_as_go_reads_them() {
+    fn parsing_matches_go() {
         let cases = [
             ("1h2m3s4ms", Some(3_723_004_000_000)),
             ("-1.5h", Some(-5_400_000_000_000)),

@@ -18,44 +18,45 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 /// Sends requests on one connection.
 pub type Sender = http1::SendRequest<Body>;
 
-/// Moves the bytes of a connection. It must be polled until the answers are read or the connection is upgraded.
+/// Drives a connection's I/O. It must be polled until all responses are read or the connection is upgraded.
 pub type Connection = BoxFuture<'static, hyper::Result<()>>;
 
-/// The answer of an [`exchange`].
+/// The buffered response returned by [`exchange`].
 #[derive(Debug)]
 #[non_exhaustive]
-pub struct Answer {
+pub struct Response {
     /// The status code.
     pub status: StatusCode,
     /// The headers.
     pub headers: HeaderMap,
-    /// The body, or an error if it was too long or broke off.
+    /// The body, or an error if it exceeded the limit or was truncated.
     pub body: Result<Bytes, BoxError>,
 }
 
-/// Begins HTTP/1.1 on a stream.
+/// Performs the HTTP/1.1 client handshake on a stream.
 pub fn handshake(stream: Box<dyn Stream>) -> BoxFuture<'static, hyper::Result<(Sender, Connection)>> {
     let begun = http1::handshake::<_, Body>(TokioIo::new(stream));
     begun.map(|begun| begun.map(|(sender, connection)| (sender, connection.with_upgrades().boxed()))).boxed()
 }
 
-/// Sends one request, reads the answer, and closes the stream. Spawns nothing, so dropping the future closes it too.
+/// Sends one request, reads the response, and closes the stream. No task is spawned, so dropping the future
+/// also closes the stream.
 pub fn exchange(
     stream: Box<dyn Stream>,
     request: Request<Bytes>,
     body_bytes_max: usize,
-) -> BoxFuture<'static, hyper::Result<Answer>> {
+) -> BoxFuture<'static, hyper::Result<Response>> {
     let begun = handshake(stream);
     Box::pin(async move {
         let (sender, connection) = begun.await?;
-        let mut answer = send(sender, request.map(full), body_bytes_max);
-        // A failure of the connection also reaches the answer.
+        let mut response = send(sender, request.map(full), body_bytes_max);
+        // Connection errors are also reported through the response future.
         tokio::select! {
             biased;
-            answer = &mut answer => return answer,
+            response = &mut response => return response,
             _ = connection => {}
         }
-        answer.await
+        response.await
     })
 }
 
@@ -63,11 +64,11 @@ fn send(
     mut sender: Sender,
     request: Request<Body>,
     body_bytes_max: usize,
-) -> BoxFuture<'static, hyper::Result<Answer>> {
+) -> BoxFuture<'static, hyper::Result<Response>> {
     Box::pin(async move {
         let (head, body) = sender.send_request(request).await?.into_parts();
         let body = Limited::new(body, body_bytes_max).collect().await;
-        Ok(Answer { status: head.status, headers: head.headers, body: body.map(|body| body.to_bytes()) })
+        Ok(Response { status: head.status, headers: head.headers, body: body.map(|body| body.to_bytes()) })
     })
 }
 
@@ -78,7 +79,7 @@ mod tests {
     use super::*;
 
     /// Posts to a server that sends `reply` and closes the connection.
-    async fn answered(reply: &'static str) -> hyper::Result<Answer> {
+    async fn answered(reply: &'static str) -> hyper::Result<Response> {
         let (near, mut far) = tokio::io::duplex(1 << 10);
         let server = async move {
             let mut seen = Vec::new();
@@ -92,15 +93,15 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_body_that_is_too_long_or_breaks_off_leaves_the_status() {
+    async fn an_oversized_or_truncated_body_preserves_the_status() {
         let whole = answered("HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\npong").await.unwrap();
         assert_eq!(whole.body.unwrap(), "pong");
         for reply in [
             "HTTP/1.1 201 Created\r\ncontent-length: 5\r\n\r\npongs",
             "HTTP/1.1 201 Created\r\ncontent-length: 4\r\n\r\npo",
         ] {
-            let answer = answered(reply).await.unwrap();
-            assert_eq!((answer.status.as_u16(), answer.body.is_err()), (201, true), "{reply}");
+            let response = answered(reply).await.unwrap();
+            assert_eq!((response.status.as_u16(), response.body.is_err()), (201, true), "{reply}");
         }
         assert!(answered("").await.is_err());
     }

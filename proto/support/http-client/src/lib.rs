@@ -1,14 +1,14 @@
 //! Outgoing HTTP and TLS, for the store, the control plane and the node agent.
 //!
-//! | what is needed | what to use |
+//! | use case | API |
 //! |---|---|
-//! | which servers are trusted | [`tls::Trust`] |
+//! | server certificate verification | [`tls::Trust`] |
 //! | many requests, over pooled connections | [`Client`] |
-//! | one request on a connection of the caller's, with a bounded answer | [`exchange`] |
-//! | a connection whose answer is streamed or upgraded | [`handshake`] |
+//! | one request on an existing connection, with a size-limited response | [`exchange`] |
+//! | a streamed response or a connection upgrade | [`handshake`] |
 //!
-//! All of them speak HTTP/1.1, follow no redirect and use no proxy. The caller limits the time of a request. Bodies and
-//! streams are boxed, so that hyper's client is compiled here and not again by each caller.
+//! All clients use HTTP/1.1 without redirects or proxies. The caller is responsible for request timeouts.
+//! Bodies and streams are boxed so that hyper's client is compiled once, in this crate.
 //!
 //! ```no_run
 //! use std::sync::Arc;
@@ -31,16 +31,16 @@ pub mod tls;
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full, combinators::UnsyncBoxBody};
 
-pub use connection::{Answer, Connection, Sender, Stream, exchange, handshake};
+pub use connection::{Connection, Response, Sender, Stream, exchange, handshake};
 pub use pool::{Builder, Client, Dial};
 
-/// What can go wrong while a body is sent or read.
+/// An error that occurred while sending or reading a body.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// The body of a request.
 pub type Body = UnsyncBoxBody<Bytes, BoxError>;
 
-/// A body that is complete.
+/// Creates a request body from in-memory bytes.
 pub fn full(bytes: Bytes) -> Body {
     Full::new(bytes).map_err(|never| -> BoxError { match never {} }).boxed_unsync()
 }

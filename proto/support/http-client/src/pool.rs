@@ -1,4 +1,4 @@
-//! A client that keeps connections open and uses them again.
+//! An HTTP client with connection pooling.
 
 use std::{
     io::{self, IoSlice},
@@ -24,10 +24,11 @@ use tower::Service;
 
 use crate::{Body, BoxError, Stream, limits};
 
-/// Opens the connection for a URL. The server's certificate must still be valid for the URL's host.
+/// Opens a connection for a URL. Regardless of the address dialed, the server's certificate must be valid for
+/// the URL's host.
 pub type Dial = Arc<dyn Fn(Uri) -> BoxFuture<'static, io::Result<Box<dyn Stream>>> + Send + Sync>;
 
-/// A client with its pool of connections, which its clones share.
+/// An HTTP client. Clones share one connection pool.
 #[derive(Clone)]
 pub struct Client(legacy::Client<Connector, Body>);
 
@@ -41,34 +42,34 @@ pub struct Builder {
 }
 
 impl Client {
-    /// Begins a client that uses `tls` for `https` URLs.
+    /// Returns a builder for a client that uses `tls` for `https` URLs.
     pub fn builder(tls: Arc<ClientConfig>) -> Builder {
         Builder { tls, dial: Arc::new(dial_host), is_https_only: false, connect_timeout: None }
     }
 
-    /// Sends a request to its absolute URL. The future ends with the head of the answer.
+    /// Sends a request, whose URL must be absolute. The future resolves when the response headers arrive.
     pub fn request(&self, request: Request<Body>) -> legacy::ResponseFuture {
         self.0.request(request)
     }
 }
 
 impl Builder {
-    /// Connects through `dial`, and not to the host of the URL.
+    /// Opens connections with `dial` instead of connecting to the URL's host.
     pub fn dial(self, dial: Dial) -> Self {
         Self { dial, ..self }
     }
 
-    /// Refuses `http` URLs.
+    /// Rejects `http` URLs.
     pub fn https_only(self) -> Self {
         Self { is_https_only: true, ..self }
     }
 
-    /// Limits the time for connecting and the TLS handshake together.
+    /// Sets the combined timeout for connecting and the TLS handshake.
     pub fn connect_timeout(self, timeout: Duration) -> Self {
         Self { connect_timeout: Some(timeout), ..self }
     }
 
-    /// The client. It connects when the first request is sent.
+    /// Builds the client, which connects lazily on the first request.
     pub fn build(self) -> Client {
         let mut https = HttpsConnector::from((Tcp(self.dial), self.tls));
         if self.is_https_only {
@@ -98,7 +99,7 @@ fn dial_host(uri: Uri) -> BoxFuture<'static, io::Result<Box<dyn Stream>>> {
 struct Tcp(Dial);
 
 impl Service<Uri> for Tcp {
-    type Response = Dialled;
+    type Response = PooledStream;
     type Error = io::Error;
     type Future = BoxFuture<'static, io::Result<Self::Response>>;
 
@@ -107,20 +108,20 @@ impl Service<Uri> for Tcp {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        (self.0)(uri).map_ok(|stream| Dialled(TokioIo::new(stream))).boxed()
+        (self.0)(uri).map_ok(|stream| PooledStream(TokioIo::new(stream))).boxed()
     }
 }
 
-/// Any stream, as the pool needs it.
-struct Dialled(TokioIo<Box<dyn Stream>>);
+/// Adapts a [`Stream`] to the traits that the pool requires.
+struct PooledStream(TokioIo<Box<dyn Stream>>);
 
-impl Connection for Dialled {
+impl Connection for PooledStream {
     fn connected(&self) -> Connected {
         Connected::new()
     }
 }
 
-impl Read for Dialled {
+impl Read for PooledStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -130,7 +131,7 @@ impl Read for Dialled {
     }
 }
 
-impl Write for Dialled {
+impl Write for PooledStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -167,7 +168,7 @@ struct Connector {
 }
 
 impl Service<Uri> for Connector {
-    type Response = MaybeHttpsStream<Dialled>;
+    type Response = MaybeHttpsStream<PooledStream>;
     type Error = BoxError;
     type Future = BoxFuture<'static, Result<Self::Response, BoxError>>;
 
@@ -178,7 +179,7 @@ impl Service<Uri> for Connector {
     fn call(&mut self, uri: Uri) -> Self::Future {
         let open = self.https.call(uri);
         let Some(timeout) = self.timeout else { return open };
-        // In the words of Go's client, which people search for.
+        // Use the same message as Go's HTTP client, because users search for it.
         tokio::time::timeout(timeout, open)
             .map(|opened| opened.unwrap_or_else(|_| Err(BoxError::from("net/http: TLS handshake timeout"))))
             .boxed()
@@ -200,7 +201,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn plain_http_can_be_refused_and_connecting_limited() {
-        let builder = Client::builder(Arc::new(Trust::nobody().anonymous())).dial(Arc::new(never));
+        let builder = Client::builder(Arc::new(Trust::none().anonymous())).dial(Arc::new(never));
         let client = builder.https_only().connect_timeout(Duration::from_secs(10)).build();
         for (url, is_dialled) in [("http://a/", false), ("https://a/", true)] {
             let request = Request::get(url).body(full(Bytes::new())).unwrap();

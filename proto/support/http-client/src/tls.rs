@@ -1,4 +1,4 @@
-//! Which servers a client trusts. This module has the only verifier of server certificates.
+//! Server certificate verification. This module contains the project's only verifier.
 //!
 //! ```
 //! use kontiki_http_client::tls::Trust;
@@ -29,7 +29,7 @@ use rustls::{
 
 static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| Arc::new(aws_lc_rs::default_provider()));
 
-/// Why TLS cannot be set up.
+/// An error in the TLS client configuration.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
@@ -47,12 +47,12 @@ pub enum Error {
     Identity(rustls::Error),
 }
 
-/// What a server presents in a handshake, with the name that was asked for.
+/// The certificates that a server presents in a handshake, and the server name that the client expects.
 #[derive(Clone, Copy, Debug)]
 pub struct Presented<'a> {
-    /// The server's own certificate.
+    /// The server's leaf certificate.
     pub certificate: &'a CertificateDer<'a>,
-    /// The other certificates that it sent.
+    /// The intermediate certificates that the server sent.
     pub intermediates: &'a [CertificateDer<'a>],
     /// The name that the client connects to.
     pub name: &'a ServerName<'a>,
@@ -61,7 +61,7 @@ pub struct Presented<'a> {
 }
 
 impl Presented<'_> {
-    /// The usual verification: of the chain, and of the name that the client connects to.
+    /// Performs standard verification of the chain and the server name.
     pub fn verify(&self, roots: &RootCertStore) -> Result<(), rustls::Error> {
         self.verify_chain(roots)?;
         self.verify_name(self.name)
@@ -74,7 +74,7 @@ impl Presented<'_> {
         verify_server_cert_signed_by_trust_anchor(&parsed, roots, self.intermediates, self.now, algorithms)
     }
 
-    /// Checks that the certificate is for this name, and nothing else.
+    /// Checks only that the certificate is valid for `name`.
     pub fn verify_name(&self, name: &ServerName<'_>) -> Result<(), rustls::Error> {
         verify_server_name(&ParsedCertificate::try_from(self.certificate)?, name)
     }
@@ -89,22 +89,24 @@ impl Presented<'_> {
     }
 }
 
-/// What is excused in a server certificate that is itself in the list of trusted ones. Its name and dates never are.
+/// Which checks are relaxed for a server certificate that is itself in the trust list. The name and validity
+/// period are always checked.
 ///
-/// `openssl req -x509` makes a certificate that is CA and server at once. Go accepts it, and rustls alone does not.
+/// `openssl req -x509` creates a certificate that is both a CA and a server certificate. Go accepts it, but
+/// rustls by default does not.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Listed {
-    /// It may be a CA's certificate.
+    /// The certificate may be a CA certificate.
     MayBeCa,
-    /// It may also have an unknown issuer.
+    /// The certificate may be a CA certificate or have an unknown issuer.
     AnyIssuer,
-    /// Its chain and key usage do not matter at all.
+    /// The certificate's chain and key usage are not checked.
     AnyChain,
 }
 
 type Check = dyn Fn(&Presented<'_>) -> Result<(), rustls::Error> + Send + Sync;
 
-/// The rule by which server certificates are accepted.
+/// A policy for accepting server certificates.
 pub struct Trust {
     check: Box<Check>,
     /// Whether the server must prove that it has the certificate's key.
@@ -112,22 +114,23 @@ pub struct Trust {
 }
 
 impl Trust {
-    /// Servers with a certificate from one of these CAs.
+    /// Trusts certificates issued by one of the CAs in `roots`.
     pub fn roots(roots: Arc<RootCertStore>) -> Self {
         Self::custom(move |presented| presented.verify(&roots))
     }
 
-    /// Servers with a certificate from a CA of the operating system. Reads files.
+    /// Trusts the operating system's CAs, which are read from disk.
     pub fn system() -> Self {
         Self::roots(Arc::new(system_roots()))
     }
 
-    /// No server: for clients that speak plain HTTP.
-    pub fn nobody() -> Self {
+    /// Trusts no server. Intended for clients that only use plain HTTP.
+    pub fn none() -> Self {
         Self::roots(Arc::new(RootCertStore::empty()))
     }
 
-    /// A `caBundle` in PEM, whose certificates are CAs, or the server's own ([`Listed::AnyChain`]).
+    /// Trusts a PEM `caBundle`, which may contain CAs or the server's own certificate ([`Listed::AnyChain`]).
+    /// Fails if it has no usable certificate.
     pub fn bundle(pem: &[u8]) -> Result<Self, Error> {
         let listed: Vec<CertificateDer<'static>> = CertificateDer::pem_slice_iter(pem).flatten().collect();
         let mut roots = RootCertStore::empty();
@@ -135,7 +138,7 @@ impl Trust {
         if roots.is_empty() { Err(Error::Bundle) } else { Ok(Self::listed(roots, listed, Listed::AnyChain)) }
     }
 
-    /// Servers with a certificate from one of `roots`, and those that present one of `listed` itself.
+    /// Trusts certificates issued by one of `roots`, and the certificates in `listed` themselves.
     pub fn listed(roots: RootCertStore, listed: Vec<CertificateDer<'static>>, rule: Listed) -> Self {
         Self::custom(move |presented| {
             if let Err(why) = presented.verify_chain(&roots) {
@@ -155,29 +158,31 @@ impl Trust {
         })
     }
 
-    /// Any server that has the key of the certificate it presents. This is no protection against impersonation.
+    /// Trusts any server that holds the key of its certificate. This gives no protection against
+    /// impersonation.
     pub fn insecure() -> Self {
         Self::custom(|_| Ok(()))
     }
 
-    /// Any server at all, even with a certificate that rustls cannot parse: for probes, which ask only for an answer.
+    /// Trusts any server, even if rustls cannot parse its certificate. Intended for probes, which only check
+    /// for a response.
     pub fn insecure_unparsed() -> Self {
         Self { checks_signature: false, ..Self::insecure() }
     }
 
-    /// Servers that `check` accepts, and that have the key of their certificate.
+    /// Trusts servers that pass `check` and hold the key of their certificate.
     pub fn custom(
         check: impl Fn(&Presented<'_>) -> Result<(), rustls::Error> + Send + Sync + 'static,
     ) -> Self {
         Self { check: Box::new(check), checks_signature: true }
     }
 
-    /// The configuration of a client that presents no certificate.
+    /// Builds a client configuration without a client certificate.
     pub fn anonymous(self) -> ClientConfig {
         self.builder().with_no_client_auth()
     }
 
-    /// The configuration of a client that presents this certificate chain. Both arguments are PEM.
+    /// Builds a client configuration with a PEM-encoded client certificate chain and key.
     pub fn with_identity(self, certificates: &[u8], key: &[u8]) -> Result<ClientConfig, Error> {
         let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(certificates).collect();
         let chain = chain.map_err(Error::Certificate)?;
@@ -185,7 +190,8 @@ impl Trust {
         self.builder().with_client_auth_cert(chain, key).map_err(Error::Identity)
     }
 
-    /// A configuration that lacks only the client's certificate, for callers that have parsed theirs.
+    /// Returns a rustls builder on which the client certificate must still be set. Intended for callers that
+    /// have already parsed their certificate.
     pub fn builder(self) -> ConfigBuilder<ClientConfig, WantsClientCert> {
         ClientConfig::builder_with_provider(Arc::clone(&*PROVIDER))
             .with_safe_default_protocol_versions()
@@ -195,11 +201,11 @@ impl Trust {
     }
 }
 
-/// The CAs of the operating system, as its files have them now.
+/// Loads the operating system's CA certificates from disk.
 pub fn system_roots() -> RootCertStore {
     let found = rustls_native_certs::load_native_certs();
     for error in &found.errors {
-        tracing::warn!(%error, "a CA certificate of the system cannot be read");
+        tracing::warn!(%error, "failed to load a system CA certificate");
     }
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(found.certs);
@@ -288,7 +294,7 @@ mod tests {
         Server { certificate: params.self_signed(&key).unwrap().der().clone(), key }
     }
 
-    /// A CA, and a server with a certificate from it.
+    /// Returns a CA and a server whose certificate it issued.
     fn issued(server: &CertificateParams) -> (Server, Server) {
         let (of_ca, key) = (params("ca", true), key_pair::generate().unwrap());
         let ca = self_signed(&of_ca);
@@ -344,11 +350,11 @@ mod tests {
         assert!(!accepts(trust(&ca), &server, "example.com"));
         assert!(!accepts(trust(&other), &server, "localhost"));
         assert!(!accepts(trust(&ca), &ca, "localhost"));
-        assert!(!accepts(Trust::nobody(), &server, "localhost"));
+        assert!(!accepts(Trust::none(), &server, "localhost"));
     }
 
     #[test]
-    fn a_listed_certificate_is_excused_only_what_its_rule_says() {
+    fn a_listed_certificate_gets_only_the_exemptions_of_its_rule() {
         let (mut expired, mut of_client) = (params("old", true), params("client", false));
         expired.not_after = date_time_ymd(2000, 1, 1);
         of_client.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];

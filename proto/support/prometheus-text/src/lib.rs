@@ -1,8 +1,9 @@
-//! Writes metrics as the text that Prometheus reads: in its own format, like etcd, or in OpenMetrics for clients that
-//! prefer that. The names of the series are the same in both.
+//! Encodes metrics in the Prometheus text format, like etcd, or in OpenMetrics if the client prefers it.
+//! Series names are the same in both formats.
 //!
-//! This is for values that are read when Prometheus asks, with the names, types and timestamps that etcd and the kubelet
-//! give them. The crate prometheus-client writes only OpenMetrics, and gives a sample no timestamp.
+//! This crate is for values collected at scrape time that must have the same names, types and timestamps as
+//! in etcd and the kubelet. The prometheus-client crate writes only OpenMetrics and does not support sample
+//! timestamps.
 //!
 //! ```
 //! use kontiki_prometheus_text::{Format, Kind, Page};
@@ -14,7 +15,7 @@
 
 use std::fmt::Write;
 
-/// How the text is written.
+/// The exposition format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
     /// Prometheus' text format 0.0.4.
@@ -23,22 +24,22 @@ pub enum Format {
     OpenMetrics,
 }
 
-/// What the numbers of a family mean.
+/// The type of a metric family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// They rise and fall.
+    /// A value that can go up and down.
     Gauge,
-    /// They only grow.
+    /// A monotonically increasing value.
     Counter,
-    /// Durations by size.
+    /// Observations counted in buckets.
     Histogram,
 }
 
-/// Names and values that tell the series of a family apart.
+/// Label names and values that identify a series within a family.
 pub type Labels<'a> = &'a [(&'a str, &'a str)];
 
 impl Format {
-    /// What somebody wants who sends this `Accept`, if any.
+    /// Selects the format from an `Accept` header, which may be empty.
     pub fn wanted(accept: &str) -> Self {
         let quality = |wanted: &str| {
             let ranges = accept.split(',').map(|range| range.split(';').map(str::trim));
@@ -53,7 +54,7 @@ impl Format {
         if open > 0.0 && open >= quality("text/plain") { Self::OpenMetrics } else { Self::Plain }
     }
 
-    /// What the text is called when it is sent.
+    /// The `Content-Type` header value for this format.
     pub fn content_type(self) -> &'static str {
         match self {
             Self::Plain => "text/plain; version=0.0.4; charset=utf-8",
@@ -62,31 +63,32 @@ impl Format {
     }
 }
 
-/// The text, as far as it is written.
+/// A metrics page under construction.
 pub struct Page {
     format: Format,
     text: String,
 }
 
-/// Series of one name.
+/// Writes the series of one metric family.
 pub struct Family<'a> {
     page: &'a mut Page,
     name: &'a str,
 }
 
 impl Page {
-    /// Nothing yet.
+    /// Creates an empty page.
     pub fn new(format: Format) -> Self {
         Self { format, text: String::with_capacity(64 << 10) }
     }
 
-    /// Begins a family. The name is that of its series.
+    /// Starts a metric family. `name` is the series name, including any `_total` suffix.
     pub fn family<'a>(&'a mut self, name: &'a str, kind: Kind, help: &str) -> Family<'a> {
         let (title, kind) = match (kind, self.format) {
             (Kind::Gauge, _) => (name, "gauge"),
             (Kind::Histogram, _) => (name, "histogram"),
             (Kind::Counter, Format::Plain) => (name, "counter"),
-            // There, a counter must end so, and its family must not. Not all of etcd's do.
+            // OpenMetrics requires the `_total` suffix on a counter's series but not on its family. Some etcd
+            // counters lack the suffix.
             (Kind::Counter, Format::OpenMetrics) => match name.strip_suffix("_total") {
                 Some(title) => (title, "counter"),
                 None => (name, "unknown"),
@@ -96,7 +98,7 @@ impl Page {
         Family { page: self, name }
     }
 
-    /// The whole text.
+    /// Finishes the page and returns its text.
     pub fn end(mut self) -> String {
         if self.format == Format::OpenMetrics {
             self.text += "# EOF\n";
@@ -126,14 +128,14 @@ impl Page {
         if before == ',' {
             self.text.push('}');
         }
-        writeln!(self.text, " {value}").expect("a string takes whatever is written");
+        writeln!(self.text, " {value}").expect("writing to a String cannot fail");
     }
 
     fn bound(&self, bound: f64) -> String {
         match self.format {
             _ if bound.is_infinite() => "+Inf".to_owned(),
             Format::Plain => format!("{bound}"),
-            // Always with a point.
+            // `Debug` formatting always includes a decimal point.
             Format::OpenMetrics => format!("{bound:?}"),
         }
     }
@@ -145,7 +147,7 @@ impl Family<'_> {
         self.page.series(self.name, "", labels, None, value);
     }
 
-    /// Adds a series whose value was measured at this time, in milliseconds since 1970.
+    /// Adds a series with a timestamp in milliseconds since the Unix epoch.
     pub fn value_at(&mut self, labels: Labels<'_>, value: f64, unix_ms: i64) {
         self.value(labels, value);
         let text = &mut self.page.text;
@@ -154,10 +156,10 @@ impl Family<'_> {
             Format::Plain => writeln!(text, " {unix_ms}"),
             Format::OpenMetrics => writeln!(text, " {}", unix_ms as f64 / 1e3),
         };
-        written.expect("a string takes whatever is written");
+        written.expect("writing to a String cannot fail");
     }
 
-    /// Adds the series of a histogram. Each bucket has its upper bound and its own count, not the cumulative one. The last
+    /// Adds a histogram's series. `buckets` contains (upper bound, non-cumulative count) pairs. The last
     /// bound is infinite.
     pub fn histogram(&mut self, labels: Labels<'_>, buckets: &[(f64, u64)], sum: f64) {
         let mut count = 0_u64;
@@ -176,7 +178,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_asks_gets_the_format_it_prefers() {
+    fn the_accept_header_selects_the_format() {
         for (accept, expect) in [
             ("", Format::Plain),
             ("*/*", Format::Plain),

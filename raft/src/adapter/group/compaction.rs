@@ -1,13 +1,13 @@
-//! Log compaction: makes the state durable, and purges entries that neither this member nor the others need.
+//! Log compaction: flushes the state machine and purges entries that no member needs.
 //!
-//! How much of the log stays is decided by [`Retention`]. This finds out where the log, the state and the
-//! other members stand, and has openraft purge.
+//! [`Retention`] decides how much of the log to keep. This module collects the positions of the log, the
+//! state machine and the followers, and triggers the purge in openraft.
 
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver as _;
 
-use super::consensus::{Consensus, answered_within, next_index};
+use super::consensus::{Consensus, next_index, responded_within};
 use crate::adapter::lagging_peers::LaggingPeers;
 use crate::error::Error;
 use crate::log::Log;
@@ -20,7 +20,7 @@ pub(crate) struct Compaction {
 }
 
 impl Compaction {
-    /// Makes the state durable as far as it is applied now, so that the log before may be purged.
+    /// Flushes the state machine up to the current applied index, so that earlier entries can be purged.
     pub(crate) async fn snapshot(&self, within: Duration) -> Result<(), Error> {
         let consensus = &self.consensus;
         let target = consensus.metrics.borrow_watched().last_applied;
@@ -32,7 +32,7 @@ impl Compaction {
                     .reached(|metrics| metrics.snapshot >= target || metrics.snapshot > before)
                     .await;
                 made?;
-                // openraft makes one snapshot at a time. The one that is finished may have begun before
+                // openraft builds one snapshot at a time, so the completed one may have started before
                 // `target` was applied.
                 if consensus.metrics.borrow_watched().snapshot >= target {
                     return Ok(());
@@ -41,27 +41,27 @@ impl Compaction {
         };
         match tokio::time::timeout(within, made).await {
             Ok(made) => made,
-            Err(_) => Err(Error::Unknown { action: "making a snapshot", detail: "it takes too long".into() }),
+            Err(_) => Err(Error::Unknown { action: "creating a snapshot", detail: "timed out".into() }),
         }
     }
 
-    /// Waits until openraft knows that the state holds everything before `next` durably.
+    /// Waits until openraft's snapshot covers all entries before `next`. A timeout is not an error.
     pub(crate) async fn wait_snapshot(&self, next: u64, within: Duration) -> Result<(), Error> {
         let known = self.consensus.reached(|metrics| next_index(&metrics.snapshot) >= next);
         tokio::time::timeout(within, known).await.unwrap_or(Ok(()))
     }
 
-    /// Purges entries that the state holds durably and that nobody needs.
+    /// Purges entries that are durable in the state machine and that no member needs.
     pub(crate) async fn purge(&self, log: &Log, retention: &Retention) -> Result<(), Error> {
         let claimable = log.first_within(retention.claimable_bytes());
         let (positions, others) = {
             let metrics = self.consensus.metrics.borrow_watched();
             let purged = next_index(&metrics.purged);
             let others = metrics.replication.iter().flatten().filter(|(id, _)| **id != self.consensus.id.0);
-            // openraft forgets what a member needs as soon as its stream breaks. Without this, a member would
-            // need a snapshot after each short interruption.
+            // openraft stops retaining a follower's entries as soon as its stream breaks. Retain them here,
+            // or every brief interruption would require a snapshot.
             let behind = others.clone().filter(|(id, matched)| {
-                next_index(matched) >= purged && answered_within(&metrics, **id, retention.absent)
+                next_index(matched) >= purged && responded_within(&metrics, **id, retention.absent)
             });
             let needed = self.lagging.first_needed().into_iter();
             let positions = LogPositions {
@@ -78,19 +78,19 @@ impl Compaction {
         too_far.retain(|(_, next)| lags(*next));
         let first = retention.first_kept(&positions);
         let Some(last) = first.and_then(|first| first.checked_sub(1)) else { return Ok(()) };
-        // On a full disk openraft's core may itself wait for space, for example to write a vote, and purge
-        // nothing meanwhile. Then the log is purged behind its back.
+        // On a full disk, openraft's core may be blocked waiting for space (to write a vote, for example) and
+        // unable to purge. Purge the log directly in that case.
         if *log.full().borrow()
             && too_far.is_empty()
             && let Some(entry) = log.read(last, last + 1, usize::MAX).await?.first()
         {
             log.purge(entry.id);
-            // openraft would go on looking for these entries instead of sending a snapshot.
+            // Otherwise openraft would keep trying to read the purged entries instead of sending a snapshot.
             too_far = others.into_iter().filter(|(_, next)| *next <= last).collect();
         }
         let purged = self.consensus.raft.trigger().purge_log(last).await;
         purged.map_err(|fatal| self.consensus.fatal(&fatal))?;
-        // openraft keeps what is being sent to a member until its stream ends.
+        // openraft retains entries that it is replicating to a member until that stream is closed.
         too_far.into_iter().for_each(|(id, _)| self.lagging.end_stream(id));
         Ok(())
     }

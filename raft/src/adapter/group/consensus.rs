@@ -1,6 +1,6 @@
-//! openraft as it runs here: its handle, what it publishes of itself, and its errors in our words.
+//! Wraps the running openraft instance: its handle, its metrics and error conversion.
 //!
-//! All parts of the [`Group`](super::Group) stand on this.
+//! All components of [`Group`](super::Group) build on this module.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,10 +19,10 @@ use crate::failure::StorageFailure;
 use crate::member::{Member, MemberId};
 use crate::request::Refusal;
 
-/// Cheap to clone; all clones are one.
+/// A cheaply cloneable handle to the openraft instance.
 #[derive(Clone)]
 pub(crate) struct Consensus {
-    /// This member.
+    /// The local member's ID.
     pub(crate) id: MemberId,
     pub(in crate::adapter) raft: Raft<Types, Machine>,
     pub(in crate::adapter) log_filter: LogFilter,
@@ -30,12 +30,13 @@ pub(crate) struct Consensus {
     /// The part of the metrics that does not change with each entry: vote, leader, membership.
     pub(super) server_metrics: WatchReceiverOf<Types, RaftServerMetrics<Types>>,
     pub(super) failure: StorageFailure,
-    /// Silence after which a member counts as unreachable: as long as it takes to elect another leader.
+    /// How long a member may be unresponsive before it is considered unreachable. Equals the maximum election
+    /// timeout.
     pub(super) silence_max: Duration,
 }
 
 impl Consensus {
-    /// All members, with whether each votes.
+    /// Returns all members, each with a flag that is true for voters.
     pub(crate) fn members(&self) -> BTreeMap<MemberId, (Member, bool)> {
         let metrics = self.server_metrics.borrow_watched();
         let membership = metrics.membership_config.membership();
@@ -44,9 +45,10 @@ impl Consensus {
         members.map(|(id, member)| (MemberId(*id), (member.clone(), voters.contains(id)))).collect()
     }
 
-    /// Returns when openraft has ended, with the reason. Cancel-safe.
+    /// Waits until openraft stops and returns the reason. Cancel-safe.
     pub(crate) async fn ended(&self) -> Error {
-        // The server metrics end with openraft. The others would wake this task with each entry.
+        // The server metrics channel closes when openraft stops. Watching the full metrics would wake this
+        // task on every entry.
         let mut server_metrics = self.server_metrics.clone();
         while server_metrics.changed().await.is_ok() {}
         match &self.metrics.borrow_watched().running_state {
@@ -64,13 +66,12 @@ impl Consensus {
         Ok(())
     }
 
-    /// Whether a member has answered this leader lately, or is this member.
-    pub(super) fn is_answering(&self, metrics: &RaftMetrics<Types>, id: u64) -> bool {
-        id == self.id.0 || answered_within(metrics, id, self.silence_max)
+    /// Whether `id` is the local member or has recently responded to this leader.
+    pub(super) fn is_responsive(&self, metrics: &RaftMetrics<Types>, id: u64) -> bool {
+        id == self.id.0 || responded_within(metrics, id, self.silence_max)
     }
 
-    /// Commits an entry without effect, and returns its index. Whatever was proposed before is committed
-    /// then, too.
+    /// Commits a no-op entry and returns its index. This also commits all earlier proposals.
     pub(super) async fn commit_blank(&self) -> Result<u64, Refusal> {
         match self.raft.write_blank().await {
             Ok(written) => Ok(written.log_id.index()),
@@ -81,7 +82,7 @@ impl Consensus {
         }
     }
 
-    /// Why something was not written to the log.
+    /// Converts an openraft write error to a [`Refusal`].
     pub(super) fn write_refusal(
         &self,
         action: &'static str,
@@ -92,7 +93,7 @@ impl Consensus {
             RaftError::APIError(error @ ClientWriteError::LogEntryDiscarded(_)) => {
                 Error::Unknown { action, detail: error.to_string() }.into()
             }
-            // Another change is under way, or this leader has just been elected. Soon the change may be possible.
+            // Another change is in progress, or this leader was just elected. A retry may succeed.
             RaftError::APIError(ClientWriteError::ChangeMembershipError(
                 ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_),
             )) => Error::Overloaded { what: "membership changes" }.into(),
@@ -102,31 +103,32 @@ impl Consensus {
             RaftError::APIError(ClientWriteError::PreconditionFailed(error)) => {
                 Error::Membership(error.to_string()).into()
             }
-            // The entry may have been written, and even have reached a quorum, before the end.
+            // The entry may have been written, or even committed, before openraft stopped.
             RaftError::Fatal(fatal) => {
                 Error::Unknown { action, detail: self.fatal(&fatal).to_string() }.into()
             }
         }
     }
 
-    /// Why openraft has ended. A failure of our storage is the cause of whatever openraft says.
+    /// Converts a fatal openraft error. A recorded storage failure takes precedence because it is the root
+    /// cause.
     pub(super) fn fatal(&self, fatal: &Fatal<Types>) -> Error {
         match (self.failure.check(), fatal) {
             (Err(error), _) => error,
             (Ok(()), Fatal::StorageError(error)) => Error::broken("running the group", error.to_string()),
-            (Ok(()), Fatal::Panicked) => Error::broken("running the group", "it panicked"),
+            (Ok(()), Fatal::Panicked) => Error::broken("running the group", "openraft panicked"),
             (Ok(()), Fatal::Stopped) => Error::Stopped,
         }
     }
 }
 
-/// Whether a member has answered this leader within `time`.
-pub(super) fn answered_within(metrics: &RaftMetrics<Types>, id: u64, time: Duration) -> bool {
+/// Whether a member has responded to this leader within `time`.
+pub(super) fn responded_within(metrics: &RaftMetrics<Types>, id: u64, time: Duration) -> bool {
     let at = metrics.heartbeat.as_ref().and_then(|heartbeat| heartbeat.get(&id)?.as_ref());
     at.is_some_and(|at| at.into_inner().elapsed() < time)
 }
 
-/// The index after an entry; zero for none.
+/// Returns the index after `id`, or 0 for `None`.
 pub(super) fn next_index(id: &Option<LogIdOf<Types>>) -> u64 {
     id.as_ref().map_or(0, |id| id.index() + 1)
 }

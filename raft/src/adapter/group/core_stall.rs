@@ -1,6 +1,7 @@
-//! Whether openraft's core waits for a disk that hangs, and therefore answers nobody.
+//! Detects when openraft's core task is unresponsive because it is blocked on a stalled disk.
 //!
-//! Messages of peers would pile up in its queue meanwhile, so [`inbound`](crate::adapter::inbound) refuses them.
+//! Peer messages would pile up in the core's queue, so [`inbound`](crate::adapter::inbound) rejects them
+//! during a stall.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,19 +19,20 @@ impl CoreStall {
         Self { consensus, is_stalled: Arc::default() }
     }
 
-    /// Asks the core a question, and notes whether it answers in time. To be called while the disk hangs.
+    /// Sends a no-op request to the core and records whether it responds in time. Call this while the disk is
+    /// stalled.
     pub(crate) fn probe(&self) {
         if self.is_stalled() {
             return;
         }
         let (raft, is_stalled) = (self.consensus.raft.clone(), Arc::clone(&self.is_stalled));
         tokio::spawn(async move {
-            let answer = raft.with_raft_state(|_| ());
-            tokio::pin!(answer);
-            if tokio::time::timeout(limits::CORE_ANSWER_MAX, &mut answer).await.is_err() {
+            let response = raft.with_raft_state(|_| ());
+            tokio::pin!(response);
+            if tokio::time::timeout(limits::CORE_PROBE_TIMEOUT, &mut response).await.is_err() {
                 is_stalled.store(true, Ordering::Relaxed);
-                // An error means that the core has ended, which others notice.
-                let _answer = answer.await;
+                // An error means that the core has stopped, which is handled elsewhere.
+                let _response = response.await;
                 is_stalled.store(false, Ordering::Relaxed);
             }
         });

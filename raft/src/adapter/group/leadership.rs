@@ -1,5 +1,5 @@
-//! Who leads, and how this member takes part in that: it sends heartbeats, hands the leadership over, and
-//! steps aside while it is unfit to lead.
+//! Tracks the current leader, sends heartbeats, transfers leadership, and steps aside while this member is
+//! unfit to lead.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,23 +19,23 @@ use crate::member::{self, MemberId};
 use crate::request::{Outcome, Refusal};
 use crate::state_machine::Term;
 
-/// Cheap to clone; all clones are one.
+/// A cheaply cloneable handle to the leadership state.
 #[derive(Clone)]
 pub(crate) struct Leadership {
     consensus: Consensus,
     contact: Arc<QuorumContact>,
-    /// Whether this member must not lead, because its disk hangs.
+    /// Whether this member must not lead because its disk is stalled.
     aside: Arc<AtomicBool>,
 }
 
-/// Follows changes of the leadership and of the membership.
+/// A subscription to leadership and membership changes.
 pub(crate) struct Changes {
     server_metrics: WatchReceiverOf<Types, RaftServerMetrics<Types>>,
     in_contact: watch::Receiver<bool>,
 }
 
 impl Changes {
-    /// Returns when who leads, or who is a member, may have changed; an error when the group has ended.
+    /// Waits until the leader or the membership may have changed. Fails if the group has stopped.
     /// Cancel-safe.
     pub(crate) async fn next(&mut self) -> Result<(), Error> {
         tokio::select! {
@@ -54,7 +54,7 @@ impl Leadership {
         &self.contact
     }
 
-    /// Who leads, as far as this member knows.
+    /// Returns this member's current view of the leadership.
     pub(crate) fn now(&self) -> member::Leadership {
         let metrics = self.consensus.server_metrics.borrow_watched();
         let term = Term(metrics.vote.leader_id.term);
@@ -70,13 +70,13 @@ impl Leadership {
         }
     }
 
-    /// Whether this member leads, has applied an entry of its own term, and is the only voter. Then no other
-    /// member can have acknowledged anything.
+    /// Whether this member is the leader and sole voter, and has applied an entry of its current term. If so,
+    /// no other member can have acknowledged a write.
     ///
-    /// The metrics may be older than the messages that openraft has handled since. But openraft publishes
-    /// them after it has handled an entry that makes others voters, or a vote for another candidate, and
-    /// before anything can follow from that: a quorum that includes other members commits only after one more
-    /// message from or to this member.
+    /// The metrics may be stale, but that is safe. The result can be invalidated by an entry that adds
+    /// voters, or by a vote for another candidate. openraft publishes new metrics after handling either
+    /// event, and before a quorum that includes other members can commit, which takes at least one more
+    /// message to or from this member.
     pub(super) fn leads_as_only_voter(&self) -> bool {
         if self.is_aside() || self.consensus.failure.check().is_err() {
             return false;
@@ -95,8 +95,8 @@ impl Leadership {
         leads && own_term && only_voter
     }
 
-    /// As the leader, sends a heartbeat to every member. Returns whether it did. Also notes whether this
-    /// member is still in contact with a quorum.
+    /// Updates the quorum contact state and, if this member is the leader, sends a heartbeat to all members.
+    /// Returns whether it sent one.
     pub(crate) async fn heartbeat(&self) -> Result<bool, Error> {
         let only_voter = self.leads_as_only_voter();
         let leads = {
@@ -105,7 +105,7 @@ impl Leadership {
             if leads {
                 self.contact.elected(metrics.current_term);
             }
-            // A leader may lose the others before anybody has answered it.
+            // A new leader may be partitioned before any follower has responded.
             let acked = metrics.last_quorum_acked.as_ref().filter(|_| leads);
             let heard = match acked {
                 Some(at) => at.into_inner().elapsed() < self.consensus.silence_max,
@@ -126,13 +126,13 @@ impl Leadership {
     pub(crate) async fn without_ticks(&self, wait: impl Future<Output = ()>) {
         self.consensus.raft.runtime_config().tick(false);
         wait.await;
-        // Otherwise `step_back_in` restarts them.
+        // If this member has stepped aside, `step_back_in` restarts the timers.
         if !self.is_aside() {
             self.consensus.raft.runtime_config().tick(true);
         }
     }
 
-    /// Hands the leadership to `to`, which must be a voter, and returns once it leads.
+    /// Transfers leadership to the voter `to` and waits until it is the leader.
     pub(super) async fn transfer(&self, to: MemberId) -> Result<Outcome, Refusal> {
         let now = self.now();
         if !now.is_self {
@@ -153,7 +153,8 @@ impl Leadership {
         }
     }
 
-    /// If this member leads: of the other voters that answer, the one that holds most of the log.
+    /// Returns the responsive voter with the most complete log, excluding this member. `None` if this member
+    /// is not the leader.
     pub(super) fn successor(&self) -> Option<MemberId> {
         if !self.now().is_self {
             return None;
@@ -163,56 +164,56 @@ impl Leadership {
         let others = metrics.replication.iter().flatten().filter(|(id, _)| **id != self.consensus.id.0);
         let fit = others.filter(|(id, _)| {
             members.get(&MemberId(**id)).is_some_and(|(_, voter)| *voter)
-                && self.consensus.is_answering(&metrics, **id)
+                && self.consensus.is_responsive(&metrics, **id)
         });
         fit.max_by_key(|(_, matched)| next_index(matched)).map(|(id, _)| MemberId(*id))
     }
 
-    /// Asks the successor to take over, if there is one. Whether it did shows in the metrics.
+    /// Starts a leadership transfer to the successor, if there is one, without waiting for the result.
     async fn offer(&self) -> Option<MemberId> {
         let successor = self.successor()?;
         match self.consensus.raft.trigger().transfer_leader(successor.0).await {
             Ok(()) => Some(successor),
             Err(fatal) => {
-                tracing::debug!(%fatal, "the group ended before its leadership was handed over");
+                tracing::debug!(%fatal, "Raft stopped before leadership was transferred");
                 None
             }
         }
     }
 
-    /// Before this member stops: hands the leadership over, so that the others need not wait for an election
-    /// timeout. Tries for a bounded time.
+    /// Transfers leadership before shutdown, so that the other members need not wait for an election timeout.
+    /// Best effort, with a timeout.
     pub(crate) async fn hand_over(&self) {
         let Some(successor) = self.offer().await else { return };
         let moved = self.consensus.reached(|metrics| metrics.current_leader != Some(self.consensus.id.0));
         if tokio::time::timeout(limits::HAND_OVER_MAX, moved).await.is_err() {
-            tracing::info!(%successor, "the leadership was not taken over; the others will elect");
+            tracing::info!(%successor, "leadership transfer timed out; the other members will hold an election");
         }
     }
 
-    /// Whether this member has stepped aside.
+    /// Whether this member has given up leadership and stopped campaigning.
     pub(super) fn is_aside(&self) -> bool {
         self.aside.load(Ordering::Relaxed)
     }
 
-    /// Stops leading, and does not stand for election until [`step_back_in`](Self::step_back_in): hands the
-    /// leadership over, refuses what only a leader can do, and sends no heartbeats, so that the others elect
-    /// a leader if the successor does not take over.
+    /// Gives up leadership and does not campaign until [`step_back_in`](Self::step_back_in). Starts a
+    /// leadership transfer, rejects leader-only requests and stops heartbeats, so that the other members hold
+    /// an election if the transfer fails.
     pub(crate) async fn step_aside(&self) {
         self.aside.store(true, Ordering::Relaxed);
         let config = self.consensus.raft.runtime_config();
         config.elect(false);
         config.heartbeat(false);
-        // Ticks serve only elections and heartbeats. While openraft's core waits for the disk, they would
-        // fill the queue that the core itself writes to afterwards.
+        // Ticks only drive elections and heartbeats. While openraft's core is blocked on the disk, they would
+        // fill a queue that the core itself writes to when it resumes.
         config.tick(false);
-        // The core may be waiting for the same disk.
+        // Use a timeout because the core may also be blocked on the stalled disk.
         if tokio::time::timeout(limits::HAND_OVER_MAX, self.offer()).await.is_err() {
-            tracing::info!("the leadership could not be offered; the others will elect");
+            tracing::info!("could not start a leadership transfer; the other members will hold an election");
         }
     }
 
-    /// Takes part as any other member again.
+    /// Resumes elections and heartbeats after stepping aside.
     pub(crate) fn step_back_in(&self) {
         let config = self.consensus.raft.runtime_config();
         config.elect(true);

@@ -1,8 +1,8 @@
-//! Changes of the membership, as a leader carries them out: one member at a time, and none that would leave
-//! the group without a quorum.
+//! Executes membership changes on the leader, one member at a time. Changes that would lose quorum are
+//! rejected.
 //!
-//! A change of voters takes two entries, by joint consensus (thesis, section 4.3). If the leader is lost in
-//! between, the next one completes the change.
+//! Changing the voters uses joint consensus and takes two log entries (Raft thesis, section 4.3). If the
+//! leader fails between them, the next leader completes the change.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,18 +19,18 @@ use crate::member::{Member, MemberId};
 use crate::network::Incarnations;
 use crate::request::{Outcome, Refusal};
 
-/// Why a learner is not promoted, in etcd's words.
+/// etcd's error message for promoting a learner that has not caught up.
 const LEARNER_BEHIND: &str = "can only promote a learner member which is in sync with leader";
 
 pub(crate) struct Membership {
     pub(super) consensus: Consensus,
     pub(super) leadership: Leadership,
-    /// The members that this one has ever met.
+    /// All members that this member has ever communicated with.
     pub(super) incarnations: Incarnations,
 }
 
 impl Membership {
-    /// Gives the group its first members.
+    /// Initializes the group with its first members.
     pub(crate) async fn initialize(&self, members: BTreeMap<MemberId, Member>) -> Result<(), Error> {
         let members: BTreeMap<u64, Member> = members.into_iter().map(|(id, member)| (id.0, member)).collect();
         match self.consensus.raft.initialize(members).await {
@@ -43,15 +43,15 @@ impl Membership {
         }
     }
 
-    /// Whether this member knows a membership.
+    /// Whether this member has a membership configuration.
     pub(crate) fn is_initialized(&self) -> bool {
         self.consensus.server_metrics.borrow_watched().membership_config.nodes().next().is_some()
     }
 
-    /// Whether this member takes part without a vote.
+    /// Whether this member is a learner (a non-voting member).
     pub(crate) fn is_learner(&self) -> bool {
-        // openraft also calls a member a learner that has only just started and does not know yet whether it
-        // votes.
+        // openraft also reports the learner state right after startup, before the member knows whether it is
+        // a voter.
         self.consensus.server_metrics.borrow_watched().state == ServerState::Learner
             && self.consensus.members().get(&self.consensus.id).is_some_and(|(_, votes)| !votes)
     }
@@ -61,10 +61,13 @@ impl Membership {
             if *known == member {
                 return self.already_changed().await;
             }
-            return Err(Error::Membership(format!("member {id} exists and is reached elsewhere")).into());
+            return Err(Error::Membership(format!(
+                "member {id} already exists with a different name or URLs"
+            ))
+            .into());
         }
         if self.incarnations.has_met(id) {
-            let detail = format!("member {id} was here before, and ids are not used again: choose a new one");
+            let detail = format!("member ID {id} was used before and cannot be reused: choose a new one");
             return Err(Error::Membership(detail).into());
         }
         let added =
@@ -84,14 +87,14 @@ impl Membership {
 
     pub(super) async fn remove(&self, id: MemberId) -> Result<Outcome, Refusal> {
         if self.voters() == [id.0] {
-            // The message is etcd's.
+            // The message matches etcd.
             let detail = "re-configuration failed due to not enough started members";
             return Err(Error::Membership(detail.to_owned()).into());
         }
         if id == self.consensus.id
             && let Some(successor) = self.leadership.successor()
         {
-            // Requests under way would otherwise lose their leader, and nobody would answer them.
+            // Transfer leadership first, or in-flight requests would never get a response.
             self.leadership.transfer(successor).await?;
             return Err(Refusal::NotLeader(Some(successor)));
         }
@@ -116,14 +119,14 @@ impl Membership {
         self.change("updating a member", ChangeMembers::SetNodes(members), true).await
     }
 
-    /// Answers a request for a change that is already in the log. It may not be committed yet; it is once a
-    /// later entry is.
+    /// Completes a request whose change is already in the log. Commits a no-op entry to ensure that the
+    /// change is committed.
     async fn already_changed(&self) -> Result<Outcome, Refusal> {
         self.consensus.commit_blank().await.map(|_| Outcome::Done)
     }
 
-    /// Waits until a learner holds nearly all of the log, and answers: as soon as it is a voter, it may be
-    /// needed for every quorum, also for the one that would remove it again.
+    /// Waits until a learner is responsive and nearly caught up. Once promoted, it may be needed for every
+    /// quorum, including the one required to remove it.
     async fn wait_caught_up(&self, id: MemberId) -> Result<(), Refusal> {
         let mut voters = self.voters();
         voters.push(id.0);
@@ -132,7 +135,7 @@ impl Membership {
             let next = metrics.last_log_index.map_or(0, |index| index + 1);
             let matched = replication.get(&id.0).map_or(0, next_index);
             let is_near = matched > 0 && next.saturating_sub(matched) <= limits::PROMOTE_LAG_MAX;
-            is_near && self.consensus.is_answering(metrics, id.0) && self.has_quorum(metrics, &voters)
+            is_near && self.consensus.is_responsive(metrics, id.0) && self.has_quorum(metrics, &voters)
         };
         match tokio::time::timeout(limits::PROMOTE_CATCH_UP_MAX, self.consensus.reached(caught_up)).await {
             Ok(reached) => Ok(reached?),
@@ -140,13 +143,13 @@ impl Membership {
         }
     }
 
-    /// Refuses to remove a voter if too few of the others answer: they could commit nothing any more, not
-    /// even that it comes back.
+    /// Fails unless the remaining voters have a responsive quorum. Without one, they could not commit
+    /// anything, not even re-adding the member.
     async fn wait_dispensable(&self, id: MemberId) -> Result<(), Refusal> {
         let mut others = self.voters();
         others.retain(|other| *other != id.0);
         let dispensable = |metrics: &RaftMetrics<Types>| self.has_quorum(metrics, &others);
-        // A leader that was just elected has not heard of everybody yet.
+        // Wait, because a newly elected leader has not heard from all members yet.
         match tokio::time::timeout(self.consensus.silence_max, self.consensus.reached(dispensable)).await {
             Ok(reached) => Ok(reached?),
             Err(_) => Err(Error::Unhealthy.into()),
@@ -158,9 +161,9 @@ impl Membership {
         members.into_iter().filter(|(_, (_, votes))| *votes).map(|(id, _)| id.0).collect()
     }
 
-    /// Whether more than half of these members have answered this leader lately.
+    /// Whether a majority of `ids` has recently responded to this leader.
     fn has_quorum(&self, metrics: &RaftMetrics<Types>, ids: &[u64]) -> bool {
-        ids.iter().filter(|id| self.consensus.is_answering(metrics, **id)).count() * 2 > ids.len()
+        ids.iter().filter(|id| self.consensus.is_responsive(metrics, **id)).count() * 2 > ids.len()
     }
 
     async fn change(
@@ -170,17 +173,16 @@ impl Membership {
         retain: bool,
     ) -> Result<Outcome, Refusal> {
         let raft = self.consensus.raft.clone();
-        // openraft writes the second entry of a change from the future that waits for the first. Whoever
-        // asked may drop theirs.
+        // A voter change takes two log entries, and openraft appends the second from within this future.
+        // Spawn the future, so that the change completes even if the caller is canceled.
         let changing = async move { raft.change_membership(change, retain).await };
         let changing = tokio::spawn(self.consensus.log_filter.apply(changing));
         let changed = changing.await.unwrap_or(Err(RaftError::Fatal(Fatal::Stopped)));
         changed.map(|_| Outcome::Done).map_err(|error| self.consensus.write_refusal(action, error))
     }
 
-    /// If this member leads and the group is in a joint configuration: the index of the entry that began it.
-    /// Until the change is completed, every decision needs a quorum of the old voters and one of the new
-    /// ones.
+    /// Returns the index of the joint configuration entry, if this member is the leader and the group is in
+    /// joint consensus. In that state, every decision needs a quorum of both the old and the new voters.
     pub(crate) fn joint_since(&self) -> Option<u64> {
         let metrics = self.consensus.metrics.borrow_watched();
         let stored = &metrics.membership_config;
@@ -189,12 +191,12 @@ impl Membership {
         at.filter(|_| is_joint && metrics.state == ServerState::Leader)
     }
 
-    /// Leaves a joint configuration whose leader was lost before it could do so.
+    /// Leaves a joint configuration that a previous leader did not complete.
     pub(crate) async fn leave_joint(&self) {
         let second = ChangeMembers::AddVoterIds(BTreeSet::new());
-        match self.change("ending a change of members", second, false).await {
-            Ok(_) => tracing::info!("a change of members that a former leader began is complete"),
-            Err(refusal) => tracing::debug!(?refusal, "a change of members could not be completed yet"),
+        match self.change("completing a membership change", second, false).await {
+            Ok(_) => tracing::info!("completed a membership change started by a previous leader"),
+            Err(refusal) => tracing::debug!(?refusal, "could not complete the pending membership change yet"),
         }
     }
 }

@@ -1,16 +1,16 @@
-//! The Raft group as this member sees it: openraft's interface, in parts by what callers ask of it.
+//! The local member's interface to the Raft group, wrapping openraft in one component per concern.
 //!
-//! | part | does |
+//! | component | responsibility |
 //! |---|---|
-//! | [`consensus`] | runs openraft, and puts its metrics and errors into our words |
-//! | [`proposals`] | appends commands, many at once |
+//! | [`consensus`] | runs openraft and converts its metrics and errors |
+//! | [`proposals`] | appends commands in batches |
 //! | [`reads`] | confirms the index of linearizable reads |
 //! | [`membership`] | adds, promotes, removes members |
-//! | [`leadership`] | sends heartbeats, hands the leadership over, steps aside |
-//! | [`quorum_contact`] | notices that the group is out of reach |
-//! | [`compaction`] | makes the state durable, purges the log |
-//! | [`core_stall`] | notices that openraft waits for a disk that hangs |
-//! | [`status`] | tells all of it at a moment |
+//! | [`leadership`] | sends heartbeats, transfers leadership, steps aside |
+//! | [`quorum_contact`] | detects loss of contact with a quorum |
+//! | [`compaction`] | flushes the state machine, purges the log |
+//! | [`core_stall`] | detects that openraft is blocked on a stalled disk |
+//! | [`status`] | reports the current status |
 
 mod compaction;
 mod consensus;
@@ -49,7 +49,7 @@ use crate::network::Peers;
 use crate::options::Options;
 use crate::request::{Outcome, Refusal, Request};
 
-/// This member's part in the group.
+/// The local member's Raft instance and its components.
 pub(crate) struct Group {
     pub(crate) consensus: Consensus,
     proposals: Proposals,
@@ -60,7 +60,7 @@ pub(crate) struct Group {
     pub(crate) core_stall: CoreStall,
     pub(super) machine: Machine,
     cluster_id: u64,
-    /// Cancelled when this member ends: streams of peers end with it.
+    /// Canceled when this member stops, which closes inbound peer streams.
     pub(super) ending: CancellationToken,
 }
 
@@ -85,8 +85,8 @@ impl Group {
             let failed = failure.check().err();
             failed.unwrap_or_else(|| Error::broken("starting the group", error.to_string()))
         })?;
-        // openraft reports no members until its task has started, and the checks for reverted and superseded
-        // members rely on them. If the task fails instead, `Node::run` reports it.
+        // Wait for openraft's task to start. Until then it reports an empty membership, which would break the
+        // checks for reverted and superseded members. If the task fails, `Node::run` reports the error.
         _ = tokio::time::timeout(limits::FIRST_STATUS_MAX, raft.with_raft_state(|_| ())).await;
         let consensus = Consensus {
             id: options.id,
@@ -131,14 +131,14 @@ impl Group {
         })
     }
 
-    /// Carries out what only a leader can do.
+    /// Executes a leader-only request.
     pub(crate) async fn perform(&self, request: Request) -> Result<Outcome, Refusal> {
         if self.leadership.is_aside() {
             return Err(Refusal::NotLeader(None));
         }
         match request {
             Request::Propose(command) => self.proposals.propose(command).await,
-            // The others are boxed, so that the future of a proposal does not reserve memory for them.
+            // Box the remaining futures so that they do not inflate the size of every proposal's future.
             Request::ReadIndex => Box::pin(self.reads.read_index()).await,
             Request::AddLearner(id, member) => Box::pin(self.membership.add_learner(id, member)).await,
             Request::Promote(id) => Box::pin(self.membership.promote(id)).await,
@@ -148,14 +148,14 @@ impl Group {
         }
     }
 
-    /// Ends this member's part in the group.
+    /// Shuts down the local Raft instance.
     pub(crate) async fn stop(&self) {
         self.ending.cancel();
         let shutdown = self.consensus.log_filter.apply(self.consensus.raft.shutdown());
         match tokio::time::timeout(limits::STOP_MAX, shutdown).await {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => tracing::error!(%error, "the group ended badly"),
-            Err(_) => tracing::error!("the group did not end in time"),
+            Ok(Err(error)) => tracing::error!(%error, "Raft shutdown failed"),
+            Err(_) => tracing::error!("Raft shutdown timed out"),
         }
     }
 }

@@ -1,11 +1,12 @@
-//! Proposals on their way to openraft, so that many of them share one append, one sync and one message to
-//! each peer.
+//! Batches proposals so that they share one append, one fsync and one message per peer.
 //!
-//! openraft's core appends all proposals in its queue at once, but it is woken by the first one, and a woken
-//! task runs next. With a thousand callers ready to run it would append, and the log would sync, for every
-//! few of them. So proposals pass through a task that yields once before it hands them on: on a busy member
-//! all other callers have proposed by then, on an idle one it is its turn again at once. No timer is
-//! involved.
+//! openraft's core appends all queued proposals together, but the first proposal wakes it, and Tokio runs a
+//! woken task next. Even with a thousand runnable callers, the core would append and fsync after every few
+//! proposals.
+//!
+//! Proposals therefore pass through a task that yields once before submitting them. On a busy member, the
+//! other callers queue their proposals during that yield. On an idle member, the task resumes immediately. No
+//! timer is involved.
 
 use bytes::Bytes;
 use openraft::Raft;
@@ -29,7 +30,7 @@ pub(crate) struct Proposals {
     consensus: Consensus,
     queue: mpsc::Sender<Proposal>,
     command_bytes_max: usize,
-    /// Whether the disk of the log is full.
+    /// Whether the log's disk is full.
     log_full: watch::Receiver<bool>,
 }
 
@@ -39,7 +40,7 @@ struct Proposal {
 }
 
 impl Proposals {
-    /// Hands proposals on until `ending`, or until openraft has ended.
+    /// Spawns the batching task, which runs until `ending` is canceled or openraft stops.
     pub(super) fn start(
         consensus: Consensus,
         command_bytes_max: usize,
@@ -50,15 +51,15 @@ impl Proposals {
         let raft = consensus.raft.clone();
         tokio::spawn(async move {
             tokio::select! {
-                () = hand_on(&raft, waiting) => {}
+                () = submit_batches(&raft, waiting) => {}
                 () = ending.cancelled() => {}
             }
         });
         Self { consensus, queue, command_bytes_max, log_full }
     }
 
-    /// Returns when the command is applied. Waits while the queue is full. When cancelled, the command may be
-    /// applied or not.
+    /// Proposes a command and waits until it is applied. Waits for capacity if the queue is full. If
+    /// canceled, the command may still be applied.
     pub(super) async fn propose(&self, command: Bytes) -> Result<Outcome, Refusal> {
         let (size, limit) = (command.len(), self.command_bytes_max);
         if size > limit {
@@ -73,18 +74,18 @@ impl Proposals {
     }
 
     async fn write(&self, command: Command) -> Written {
-        let (responder, answer) = ProgressResponder::complete_only();
+        let (responder, reply) = ProgressResponder::complete_only();
         if self.queue.send(Proposal { command, responder }).await.is_err() {
             return Err(RaftError::Fatal(Fatal::Stopped));
         }
-        match answer.await {
+        match reply.await {
             Ok(result) => result.map_err(RaftError::APIError),
             Err(_dropped) => Err(RaftError::Fatal(Fatal::Stopped)),
         }
     }
 }
 
-async fn hand_on(raft: &Raft<Types, Machine>, mut waiting: mpsc::Receiver<Proposal>) {
+async fn submit_batches(raft: &Raft<Types, Machine>, mut waiting: mpsc::Receiver<Proposal>) {
     let mut batch = Vec::new();
     while let Some(first) = waiting.recv().await {
         batch.push(first);
@@ -95,7 +96,8 @@ async fn hand_on(raft: &Raft<Types, Machine>, mut waiting: mpsc::Receiver<Propos
             batch.push(next);
         }
         for Proposal { command, responder } in batch.drain(..) {
-            // Wakes the core with the first one; it runs when all are there, or when its queue is full.
+            // The first proposal wakes the core, but it runs only after the whole batch is queued or its
+            // queue fills.
             if raft.client_write_ff(command, Some(responder)).await.is_err() {
                 return;
             }

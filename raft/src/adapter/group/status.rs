@@ -1,4 +1,4 @@
-//! openraft's metrics as the [`Status`] of this member.
+//! Builds this member's [`Status`] from openraft's metrics.
 
 use openraft::async_runtime::watch::WatchReceiver as _;
 
@@ -8,15 +8,15 @@ use crate::member::{MemberId, Status};
 use crate::state_machine::{LogIndex, Term};
 
 impl Group {
-    /// What this member knows of itself and of the group at this moment.
+    /// Returns this member's current view of itself and the group.
     pub(crate) fn status(&self) -> Status {
         let consensus = &self.consensus;
         let metrics = consensus.metrics.borrow_watched();
         let index = |id: &Option<_>| LogIndex(convert::log_id_option_record(id).map_or(0, |id| id.index));
         let matched =
             metrics.replication.iter().flatten().map(|(id, matched)| (MemberId(*id), index(matched)));
-        let answering = metrics.heartbeat.iter().flatten().map(|(id, _)| *id);
-        let answering = answering.filter(|id| consensus.is_answering(&metrics, *id));
+        let responsive = metrics.heartbeat.iter().flatten().map(|(id, _)| *id);
+        let responsive = responsive.filter(|id| consensus.is_responsive(&metrics, *id));
         let in_contact = self.leadership.contact().is_in_contact() && !self.ending.is_cancelled();
         Status {
             id: consensus.id,
@@ -28,11 +28,11 @@ impl Group {
             applied: index(&metrics.last_applied),
             snapshot_index: index(&metrics.snapshot),
             purged_index: index(&metrics.purged),
-            // Not from `metrics`: openraft publishes the server metrics earlier, and the leadership is taken
-            // from those. So a member that learns that it leads finds itself among the members.
+            // Use the server metrics, which openraft publishes before `metrics` and which also determine
+            // leadership. This ensures that a new leader appears in its own member list.
             members: consensus.members(),
             matched: matched.collect(),
-            answering: answering.map(MemberId).collect(),
+            responsive: responsive.map(MemberId).collect(),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Applies committed entries to the state machine: in log order, each once (S5), many in one batch.
+//! Applies committed entries to the state machine in batches, in log order and exactly once (S5).
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -30,14 +30,15 @@ pub(super) struct EntryBatch {
     commands: Vec<Committed>,
     waiting: Vec<Waiting>,
     bytes: usize,
-    /// No entry may follow: the last command may change much, or the last entry changed the membership.
+    /// Whether the batch accepts no more entries, because its last entry is a wide command (one that may
+    /// change much data) or a membership change.
     is_closed: bool,
-    /// Where the state stands once all of it is applied.
+    /// The state machine's position after the batch is applied.
     pub(super) position: Position,
 }
 
 impl EntryBatch {
-    /// An empty batch that continues at `position`.
+    /// Creates an empty batch that starts after `position`.
     pub(super) fn after(position: Position) -> Self {
         Self { commands: Vec::new(), waiting: Vec::new(), bytes: 0, is_closed: false, position }
     }
@@ -76,8 +77,8 @@ impl EntryBatch {
     }
 }
 
-/// Splits a batch between the positions `before` and `after`. Only its last entry may have changed the
-/// membership, so the position in the middle has the membership of `before`.
+/// Splits a batch that spans positions `before` to `after` into two halves. Only the last entry can change
+/// the membership, so the midpoint uses the membership of `before`.
 fn halves(
     mut commands: Vec<Committed>,
     mut waiting: Vec<Waiting>,
@@ -115,7 +116,7 @@ impl Machine {
         Ok(())
     }
 
-    /// Applies a batch; or returns its halves, if the whole takes too much memory.
+    /// Applies a batch, or returns its two halves if it needs too much memory.
     async fn try_apply(&self, batch: EntryBatch) -> Result<Option<[EntryBatch; 2]>, Error> {
         let EntryBatch { commands, waiting, position, .. } = batch;
         let batch = Batch { commands, position: Bytes::from(codec::encode(&position)) };
@@ -128,7 +129,7 @@ impl Machine {
             Some(responses) => responses,
             None => {
                 let apply = move |shared: &Shared| match shared.machine.apply(&batch) {
-                    Err(StateMachineError::TooMuch) if expected > 1 => Ok(Err(batch.commands)),
+                    Err(StateMachineError::BatchTooLarge) if expected > 1 => Ok(Err(batch.commands)),
                     applied => applied.map(Ok).map_err(|error| failed(ACTION, error)),
                 };
                 match self.blocking(ACTION, apply).await? {
@@ -160,8 +161,8 @@ impl Machine {
     /// Applies a batch on this thread, if the state machine can do so without waiting.
     fn apply_at_once(&self, batch: &Batch) -> Result<Option<Vec<Bytes>>, Error> {
         self.shared.failure.check()?;
-        // On a thread for blocking work a panic becomes an error. Here it would end openraft's task, and
-        // nobody would learn why.
+        // Convert panics to errors, as the blocking pool does. Otherwise a panic would kill openraft's task
+        // without reporting the cause.
         let applied = catch_unwind(AssertUnwindSafe(|| self.shared.machine.apply_at_once(batch)));
         let applied = match applied {
             Ok(applied) => applied.transpose().map_err(|error| failed(ACTION, error)),

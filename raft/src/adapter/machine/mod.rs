@@ -1,9 +1,9 @@
-//! The caller's state machine as openraft's state machine.
+//! Implements openraft's state machine trait for the caller's state machine.
 //!
-//! openraft's snapshot is here no more than the promise that the state is durable up to a position, so that
-//! the log before it may be purged. It costs one flush. An image, which is the state as files, is made only
-//! when another member needs it. The image is then newer than the snapshot that openraft asked to send, which
-//! is as good.
+//! Here, an openraft snapshot only records that the state is durable up to a position, so that earlier
+//! entries can be purged. It costs one flush. An image (a copy of the state as files) is created only when
+//! another member needs it. The image may be newer than the snapshot that openraft requested, which is
+//! harmless.
 
 mod apply;
 
@@ -30,17 +30,17 @@ use crate::record::Position;
 use crate::snapshot::{Images, TemporaryImage};
 use crate::state_machine::{StateMachine, StateMachineError};
 
-/// The data of one of openraft's snapshots.
+/// The data of an openraft snapshot.
 #[derive(Clone)]
 pub(crate) enum Image {
-    /// The state of this member, of which an image is made when it is needed.
+    /// The local state machine, from which an image is created on demand.
     Local(Machine),
-    /// An image received from another member. It is kept until it is installed, even if its sender is gone by
-    /// then.
+    /// A snapshot image received from another member. It is kept until it is installed, even if the sender
+    /// disconnects.
     Received(Arc<TemporaryImage>),
 }
 
-/// Cheap to clone; all clones are one machine.
+/// A cheaply cloneable handle to the state machine.
 #[derive(Clone)]
 pub(crate) struct Machine {
     shared: Arc<Shared>,
@@ -51,16 +51,16 @@ struct Shared {
     images: Images,
     failure: StorageFailure,
     state: Mutex<State>,
-    /// The first index that is not applied.
+    /// The next log index to apply.
     applied: watch::Sender<u64>,
     unflushed: Unflushed,
-    /// Notified when the state was made durable.
+    /// Notified after the state machine is flushed.
     flushed: Notify,
     work: Work,
     observer: Option<Arc<dyn Observer>>,
 }
 
-/// Counts bytes of commands that were applied since the last flush, and tells when it is time for the next one.
+/// Counts the command bytes applied since the last flush and signals when the next flush is due.
 struct Unflushed {
     bytes: AtomicU64,
     bytes_max: u64,
@@ -78,11 +78,11 @@ impl Unflushed {
         }
     }
 
-    /// Returns when there are `bytes_max` or more. Cancel-safe.
+    /// Waits until at least `bytes_max` bytes are unflushed. Cancel-safe.
     async fn exceeded(&self) {
         loop {
             self.exceeded.notified().await;
-            // The notification may be older than the last flush.
+            // Recheck the size, because the notification may predate the last flush.
             if self.bytes.load(Ordering::Relaxed) >= self.bytes_max {
                 return;
             }
@@ -101,13 +101,13 @@ fn failed(action: &'static str, error: StateMachineError) -> Error {
     Error::storage(action, error)
 }
 
-/// The index after the last one applied.
+/// Returns the next log index to apply.
 pub(crate) fn next_index(position: &Position) -> u64 {
     position.applied.map_or(0, |id| id.index + 1)
 }
 
 impl Machine {
-    /// Reads the position of the state machine. Blocks.
+    /// Wraps a state machine and reads its stored position. Blocking.
     pub(crate) fn open(
         machine: Arc<dyn StateMachine>,
         images: Images,
@@ -128,34 +128,34 @@ impl Machine {
         Ok(Self { shared: Arc::new(shared) })
     }
 
-    /// How far the log is applied, and the membership as of there.
+    /// Returns the last applied log ID and the membership at that point.
     pub(crate) fn position(&self) -> Position {
         self.shared.state.lock().position.clone()
     }
 
-    /// Returns when so much was applied that the state should be flushed. Cancel-safe.
+    /// Waits until enough bytes have been applied to require a flush. Cancel-safe.
     pub(crate) async fn flush_due(&self) {
         self.shared.unflushed.exceeded().await;
     }
 
-    /// Returns when the state was made durable since the last call, with the first index that it does not
-    /// hold durably. Cancel-safe.
+    /// Waits for a flush since the last call, and returns the first index that is not yet durable.
+    /// Cancel-safe.
     pub(crate) async fn flushed(&self) -> u64 {
         self.shared.flushed.notified().await;
         self.shared.state.lock().snapshot.as_ref().map_or(0, next_index)
     }
 
-    /// The first index that is not applied.
+    /// Returns the next log index to apply.
     pub(crate) fn applied_next(&self) -> u64 {
         *self.shared.applied.borrow()
     }
 
-    /// Follows [`applied_next`](Self::applied_next).
+    /// Subscribes to changes of [`applied_next`](Self::applied_next).
     pub(crate) fn applied(&self) -> watch::Receiver<u64> {
         self.shared.applied.subscribe()
     }
 
-    /// Runs `work` where it may block. An error of it stops this member (S7).
+    /// Runs blocking `work`. An error stops this member (S7).
     async fn blocking<T: Send + 'static>(
         &self,
         action: &'static str,
@@ -168,8 +168,8 @@ impl Machine {
         result.inspect_err(|error| self.shared.failure.report(error))
     }
 
-    /// Makes the state durable, which stands at `position` or later. Returns the position up to which it is
-    /// durable now: an earlier one if there was no space.
+    /// Flushes the state machine, which must be at or after `position`. Returns the durable position, which
+    /// is older if the disk is full.
     async fn flush(&self, position: Position) -> Result<Position, Error> {
         let action = "flushing the state";
         let flush = move |shared: &Shared| shared.machine.flush().map_err(|error| failed(action, error));
@@ -187,7 +187,7 @@ impl Machine {
         Ok(state.snapshot.clone().unwrap_or_default())
     }
 
-    /// Applies entries outside of a group. Nobody waits for their responses.
+    /// Applies entries without a running group and discards their responses.
     pub(crate) async fn replay(&self, entries: Vec<Entry>) -> Result<(), Error> {
         let entry = |entry| convert::entry(entry).map(|entry| (entry, None)).map_err(io::Error::other);
         let entries = futures::stream::iter(entries.into_iter().map(entry));
@@ -195,19 +195,19 @@ impl Machine {
         applied.map_err(|error| Error::storage("applying the log", error))
     }
 
-    /// Makes everything applied durable.
+    /// Flushes all applied entries.
     pub(crate) async fn close(&self) -> Result<(), Error> {
         self.flush(self.position()).await.map(drop)
     }
 
-    /// Writes an image of the state, which is removed when the result is dropped. `None` when there is no
-    /// space for it now.
+    /// Writes a snapshot image, which is a copy of the state as files. The files are deleted when the
+    /// returned image is dropped. Returns `None` if the disk is full.
     pub(crate) async fn checkpoint(&self) -> Result<Option<(TemporaryImage, Position)>, Error> {
         let action = "writing an image of the state";
         self.blocking(action, move |shared| {
             let failed = |error| failed(action, error);
-            // An image is made of what is durable. If there is no space to flush, there is none for an image
-            // either.
+            // Flush first, because a snapshot image contains only flushed data. If the disk is too full to
+            // flush, it is also too full for the image.
             if !shared.machine.flush().map_err(failed)? {
                 return Ok(None);
             }
@@ -221,12 +221,12 @@ impl Machine {
         .await
     }
 
-    /// Where blocking work runs.
+    /// Returns the execution mode for blocking work.
     pub(super) fn work(&self) -> Work {
         self.shared.work
     }
 
-    /// Where images are written.
+    /// The directory for snapshot images.
     pub(crate) fn images(&self) -> &Images {
         &self.shared.images
     }
@@ -240,7 +240,10 @@ impl Machine {
             let found = shared.machine.position().map_err(|error| failed(action, error))?;
             match decode(found)? {
                 found if found == expected => Ok(()),
-                found => Err(Error::broken(action, format!("it holds {found:?} instead of {expected:?}"))),
+                found => Err(Error::broken(
+                    action,
+                    format!("restored position is {found:?}, expected {expected:?}"),
+                )),
             }
         })
         .await?;
@@ -318,7 +321,7 @@ impl RaftStateMachine<Types> for Machine {
     }
 }
 
-/// Makes openraft's snapshot of the position at which this was created.
+/// Builds an openraft snapshot at the position captured when the builder was created.
 pub(crate) struct Builder {
     machine: Machine,
     position: Position,

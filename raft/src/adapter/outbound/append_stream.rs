@@ -1,4 +1,4 @@
-//! AppendEntries as one stream per peer, pipelined: the next message leaves while the peer still syncs
+//! Sends AppendEntries over one pipelined stream per peer, so requests go out while the peer is still syncing
 //! earlier ones.
 
 use std::sync::Arc;
@@ -26,7 +26,7 @@ use crate::network::{CallError, Lane};
 type BoxFuture<'s, T> = futures::future::BoxFuture<'s, T>;
 
 impl Connection {
-    async fn open_stream<S>(&self, input: S) -> Result<Answers, RpcError>
+    async fn open_stream<S>(&self, input: S) -> Result<AppendResponses, RpcError>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
     {
@@ -37,8 +37,8 @@ impl Connection {
             Lane::Log => self.lagging.register_stream(self.target),
             Lane::Heartbeat | Lane::Snapshot | Lane::Forward => CancellationToken::new(),
         };
-        // The transport holds the input until it ends, and openraft opens no new stream before the input is
-        // dropped. So the input ends with the answers.
+        // End the input stream when the response stream is dropped. The transport holds on to the input until
+        // it ends, and openraft does not open a new stream until the old input is dropped.
         let over = too_far_behind.child_token();
         let input = input.take_until(over.clone().cancelled_owned());
         let over = over.drop_guard();
@@ -61,13 +61,13 @@ impl Connection {
         let within = limits::CONNECT_TIMEOUT * 2;
         let stream = match tokio::time::timeout(within, call).await {
             Ok(Ok(response)) => {
-                self.peers.check_answer(self.target, response.metadata()).map_err(rpc_error)?;
+                self.peers.check_response(self.target, response.metadata()).map_err(rpc_error)?;
                 response.into_inner()
             }
             Ok(Err(status)) => return Err(rpc_error(status.into())),
             Err(_) => return Err(self.timeout(RPCTypes::AppendEntries, within)),
         };
-        Ok(Answers {
+        Ok(AppendResponses {
             stream,
             too_far_behind,
             in_flight,
@@ -79,7 +79,7 @@ impl Connection {
     }
 }
 
-/// Times heartbeats, of which there is one at a time.
+/// Measures heartbeat round-trip time. Only one heartbeat is in flight at a time.
 #[derive(Clone)]
 struct RoundTrip {
     peer_metrics: Arc<PeerMetrics>,
@@ -97,33 +97,33 @@ impl RoundTrip {
 
     fn end(&self) {
         if let Some(begun) = self.begun.lock().take() {
-            self.peer_metrics.answered_after(begun.elapsed());
+            self.peer_metrics.record_round_trip(begun.elapsed());
         }
     }
 }
 
-/// The answers of a peer, in the order of the messages.
-struct Answers {
+/// A peer's responses, in request order.
+struct AppendResponses {
     stream: Streaming<Frame>,
-    /// Cancelled when the peer is so far behind that it gets a snapshot instead.
+    /// Canceled when the peer lags so far behind that it needs a snapshot.
     too_far_behind: CancellationToken,
     in_flight: InFlight,
     round_trip: Option<RoundTrip>,
     #[cfg(feature = "known-bugs")]
     overcounted: super::overcounted_acks::Stream,
-    /// Ends the input when the answers are dropped.
+    /// Ends the input stream on drop.
     _over: DropGuard,
 }
 
-impl Answers {
-    /// The next answer for openraft; `None` when the peer has ended the stream.
+impl AppendResponses {
+    /// Returns the next response for openraft, or `None` if the peer closed the stream.
     async fn next(&mut self, connection: &Connection) -> Option<Result<StreamAppendResult<Types>, RpcError>> {
         self.in_flight.handled();
         loop {
-            let answer = self.receive(connection).await?;
+            let reply = self.receive(connection).await?;
             let counts = self.in_flight.answered();
-            if counts || !matches!(answer, Ok(Ok(_))) {
-                return Some(answer);
+            if counts || !matches!(reply, Ok(Ok(_))) {
+                return Some(reply);
             }
         }
     }
@@ -133,28 +133,31 @@ impl Answers {
         connection: &Connection,
     ) -> Option<Result<StreamAppendResult<Types>, RpcError>> {
         let frame = loop {
-            match tokio::time::timeout(limits::APPEND_ANSWER_MAX, self.stream.message()).await {
+            match tokio::time::timeout(limits::APPEND_RESPONSE_TIMEOUT, self.stream.message()).await {
                 Ok(frame) => break frame,
-                Err(_) if self.in_flight.is_overdue(limits::APPEND_ANSWER_MAX) => {
-                    return Some(Err(connection.timeout(RPCTypes::AppendEntries, limits::APPEND_ANSWER_MAX)));
+                Err(_) if self.in_flight.is_overdue(limits::APPEND_RESPONSE_TIMEOUT) => {
+                    return Some(Err(
+                        connection.timeout(RPCTypes::AppendEntries, limits::APPEND_RESPONSE_TIMEOUT)
+                    ));
                 }
                 Err(_) => {}
             }
         };
         self.round_trip.iter().for_each(RoundTrip::end);
         let Some(frame) = frame.transpose() else {
-            // An error makes openraft look again at what the member lacks, and it finds that the log no
-            // longer has it.
+            // Returning an error makes openraft recheck the member's progress and find that it needs a
+            // snapshot.
             let too_far_behind = self.too_far_behind.is_cancelled();
-            return too_far_behind.then(|| Err(Unreachable::from_string("it is too far behind").into()));
+            return too_far_behind
+                .then(|| Err(Unreachable::from_string("the peer is too far behind").into()));
         };
         Some(match frame {
             Ok(frame) => {
                 connection.peer_metrics.received(frame.payload.len());
-                let answer = codec::decode_owned(&frame.payload);
+                let reply = codec::decode_owned(&frame.payload);
                 #[cfg(feature = "known-bugs")]
-                let answer = answer.map(|answer| self.overcounted.received(answer));
-                answer.map(convert::appended).map_err(malformed)
+                let reply = reply.map(|reply| self.overcounted.received(reply));
+                reply.map(convert::appended).map_err(malformed)
             }
             Err(status) => Err(stream_error(status)),
         })
@@ -163,7 +166,7 @@ impl Answers {
 
 fn stream_error(status: Status) -> RpcError {
     match CallError::from(status) {
-        // The connection broke. This error makes openraft wait a little before it opens a new stream.
+        // The connection was lost. `Unreachable` makes openraft back off before opening a new stream.
         CallError::Lost(detail) => Unreachable::from_string(detail).into(),
         other => rpc_error(other),
     }
@@ -179,24 +182,24 @@ impl NetStreamAppend<Types> for Connection {
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
         Box::pin(async move {
-            // After a failure openraft's pause is in the stream of messages, before the first one. So connect
-            // only when the first message is there, else a dead peer would be tried as fast as it can refuse.
+            // openraft backs off by delaying the first message of the input stream. Wait for that message
+            // before connecting, or a dead peer would be retried in a busy loop.
             let mut input = input;
             let Some(first) = input.next().await else { return Ok(futures::stream::empty().boxed()) };
             let input = futures::stream::iter([first]).chain(input);
-            let answers = self.open_stream(input).await.inspect_err(|_| self.peer_metrics.failed())?;
+            let responses = self.open_stream(input).await.inspect_err(|_| self.peer_metrics.failed())?;
             let connection = &*self;
-            let answers = futures::stream::unfold(Some(answers), move |state| async move {
-                let mut answers = state?;
-                let answer = answers.next(connection).await?;
-                if answer.is_err() && !answers.too_far_behind.is_cancelled() {
+            let responses = futures::stream::unfold(Some(responses), move |state| async move {
+                let mut responses = state?;
+                let reply = responses.next(connection).await?;
+                if reply.is_err() && !responses.too_far_behind.is_cancelled() {
                     connection.peer_metrics.failed();
                 }
-                // After an error or a refusal nothing follows.
-                let rest = matches!(answer, Ok(Ok(_))).then_some(answers);
-                Some((answer, rest))
+                // The stream ends after an error or a rejection.
+                let rest = matches!(reply, Ok(Ok(_))).then_some(responses);
+                Some((reply, rest))
             });
-            Ok(answers.boxed())
+            Ok(responses.boxed())
         })
     }
 }

@@ -1,13 +1,12 @@
-//! Which answers of a peer openraft is given, so that it never takes an old one for the answer to a newer
-//! message (S4).
+//! Filters append responses so that openraft never mistakes an old response for that of a newer request (S4).
 //!
-//! openraft takes an answer for the answer to every message in flight that ends at the same log entry. A
-//! message without entries, such as one that only tells the commit index, ends where the one before it ended.
-//! So the answer to the older message would count as if the peer had heard the newer one, and a leader that
-//! was cut off could confirm reads by answers from before.
+//! openraft treats a response as acknowledging every in-flight request that ends at the same log entry. An
+//! empty request, such as a commit index update, ends at the same entry as its predecessor. The older
+//! response would thus acknowledge the newer request, and a partitioned leader could confirm reads with stale
+//! responses.
 //!
-//! Therefore, of messages in flight that end at the same entry, openraft is given the answer to the last one
-//! only. And no message is sent while openraft handles an answer.
+//! So among in-flight requests that end at the same entry, only the last one's response is passed on. In
+//! addition, no request is sent while openraft is handling a response.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -23,7 +22,7 @@ use tokio::time::Instant;
 use crate::adapter::{Types, convert};
 use crate::record::LogId;
 
-/// The messages in flight on one stream. Cheap to clone; all clones are one.
+/// The in-flight requests of one stream. Clones share the same state.
 #[derive(Clone, Default)]
 pub(super) struct InFlight {
     state: Arc<Mutex<State>>,
@@ -31,28 +30,28 @@ pub(super) struct InFlight {
 
 #[derive(Default)]
 struct State {
-    /// The entry at which each message in flight ends.
+    /// The last log ID of each in-flight request.
     ends: VecDeque<Option<LogId>>,
-    /// Since when the next answer is expected.
+    /// When the wait for the next response started.
     since: Option<Instant>,
-    /// Whether openraft handles an answer.
+    /// Whether openraft is currently handling a response.
     handling: bool,
-    /// Who wants to send meanwhile.
+    /// Wakes the sender once the response has been handled.
     waiting: Option<Waker>,
 }
 
 impl InFlight {
-    /// Passes the messages of a stream on, and notes them.
+    /// Wraps a request stream to record each request as in flight.
     pub(super) fn follow<S>(&self, messages: S) -> Followed<S> {
         Followed { messages, in_flight: self.clone() }
     }
 
-    /// Whether an answer has been expected for so long.
+    /// Whether a response has been pending for at least `after`.
     pub(super) fn is_overdue(&self, after: Duration) -> bool {
         self.state.lock().since.is_some_and(|since| since.elapsed() >= after)
     }
 
-    /// openraft has handled the last answer it was given.
+    /// Records that openraft has handled the last response, and resumes sending.
     pub(super) fn handled(&self) {
         let mut state = self.state.lock();
         state.handling = false;
@@ -61,7 +60,7 @@ impl InFlight {
         }
     }
 
-    /// An answer has arrived. Returns whether openraft is to be given it; then nothing is sent until
+    /// Records a response and returns whether to pass it to openraft. If so, sending pauses until
     /// [`handled`](Self::handled).
     pub(super) fn answered(&self) -> bool {
         let mut state = self.state.lock();
@@ -105,7 +104,7 @@ mod tests {
 
     use super::*;
 
-    /// A message that follows an entry, with so many of its own.
+    /// Builds a request with `entries` entries after index `previous`.
     fn message(previous: u64, entries: u64) -> AppendEntriesRequest<Types> {
         let id = |index| convert::log_id(LogId { term: 1, index });
         let entry =
@@ -119,7 +118,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_old_answer_does_not_count_for_a_new_message() {
+    async fn an_old_response_does_not_acknowledge_a_new_request() {
         let in_flight = InFlight::default();
         let messages =
             stream::iter([message(4, 2), message(6, 0), message(6, 0), message(6, 1), message(7, 0)]);
@@ -137,7 +136,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_answer_is_overdue_after_its_own_time() {
+    async fn each_response_has_its_own_deadline() {
         const MAX: Duration = Duration::from_secs(10);
         let in_flight = InFlight::default();
         let mut messages = in_flight.follow(stream::iter([message(4, 1), message(5, 1)]));
@@ -154,7 +153,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_message_that_waits_is_sent_after_the_answer_is_handled() {
+    async fn sending_resumes_after_the_response_is_handled() {
         let in_flight = InFlight::default();
         let mut messages = in_flight.follow(stream::iter([message(4, 1), message(5, 1)]));
         messages.next().await.unwrap();

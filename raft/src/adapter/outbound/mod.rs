@@ -1,5 +1,5 @@
-//! Our connections as openraft's network: votes, and transfers of the leadership. Entries travel in an
-//! [`append_stream`], snapshots by [`send_snapshot`].
+//! Implements openraft's network traits. This module sends votes and leadership transfers, [`append_stream`]
+//! sends entries, and [`send_snapshot`] sends snapshots.
 
 mod append_stream;
 mod in_flight;
@@ -27,7 +27,7 @@ use crate::network::{CallError, Lane, Peers};
 
 type RpcError = RPCError<Types>;
 
-/// Makes connections for openraft.
+/// Creates peer connections for openraft.
 #[derive(Clone)]
 pub(crate) struct NetworkFactory {
     peers: Peers,
@@ -77,7 +77,7 @@ impl RaftNetworkFactory<Types> for NetworkFactory {
     }
 }
 
-/// A connection to one member for one purpose.
+/// A connection to one member for one class of traffic.
 pub(crate) struct Connection {
     peers: Peers,
     lagging: LaggingPeers,
@@ -90,7 +90,7 @@ pub(crate) struct Connection {
 
 fn rpc_error(error: CallError) -> RpcError {
     match error {
-        // Both make openraft back off before it tries again.
+        // `Unreachable` makes openraft back off before retrying.
         CallError::NotSent(_) | CallError::Foreign(_) => Unreachable::from_string(error).into(),
         CallError::Lost(_) => NetworkError::from_string(error).into(),
     }
@@ -104,7 +104,7 @@ fn frame<T: codec::Encode>(record: &T) -> Frame {
     Frame { payload: Bytes::from(codec::encode(record)) }
 }
 
-/// The calls with one question and one answer.
+/// The unary RPCs.
 #[derive(Clone, Copy)]
 enum Call {
     Vote,
@@ -119,19 +119,19 @@ impl Connection {
 
     async fn call(&self, call: Call, message: Frame, within: Duration) -> Result<Bytes, RpcError> {
         self.peer_metrics.sent(message.payload.len());
-        let answer = self.exchange(call, message, within).await;
-        match &answer {
-            Ok(answer) => self.peer_metrics.received(answer.len()),
+        let response = self.exchange(call, message, within).await;
+        match &response {
+            Ok(response) => self.peer_metrics.received(response.len()),
             Err(_) => self.peer_metrics.failed(),
         }
-        answer
+        response
     }
 
     async fn exchange(&self, call: Call, message: Frame, within: Duration) -> Result<Bytes, RpcError> {
-        // Not the connection for entries: votes must not wait behind them.
+        // Use the heartbeat connection so that votes do not queue behind log entries.
         let mut client = self.peers.client(self.target, Lane::Heartbeat).map_err(rpc_error)?;
         let request = self.peers.request(self.target, message);
-        let answer = async {
+        let response = async {
             match call {
                 Call::Vote => client.vote(request).await,
                 Call::PreVote => client.pre_vote(request).await,
@@ -142,24 +142,24 @@ impl Connection {
             Call::Vote | Call::PreVote => RPCTypes::Vote,
             Call::TransferLeader => RPCTypes::TransferLeader,
         };
-        match tokio::time::timeout(within, answer).await {
-            Ok(Ok(answer)) => {
-                self.peers.check_answer(self.target, answer.metadata()).map_err(rpc_error)?;
-                Ok(answer.into_inner().payload)
+        match tokio::time::timeout(within, response).await {
+            Ok(Ok(response)) => {
+                self.peers.check_response(self.target, response.metadata()).map_err(rpc_error)?;
+                Ok(response.into_inner().payload)
             }
             Ok(Err(status)) => Err(rpc_error(status.into())),
             Err(_) => Err(self.timeout(action, within)),
         }
     }
 
-    async fn ask_for_vote(
+    async fn request_vote(
         &self,
         call: Call,
         request: VoteRequest<Types>,
         within: Duration,
     ) -> Result<VoteResponse<Types>, RpcError> {
-        let answer = self.call(call, frame(&convert::ballot_record(&request)), within).await?;
-        codec::decode_owned(&answer).map(convert::ballot_answer).map_err(malformed)
+        let response = self.call(call, frame(&convert::ballot_record(&request)), within).await?;
+        codec::decode_owned(&response).map(convert::ballot_response).map_err(malformed)
     }
 }
 
@@ -169,7 +169,7 @@ impl NetVote<Types> for Connection {
         rpc: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RpcError> {
-        self.ask_for_vote(Call::Vote, rpc, option.soft_ttl()).await
+        self.request_vote(Call::Vote, rpc, option.soft_ttl()).await
     }
 
     async fn pre_vote(
@@ -177,7 +177,7 @@ impl NetVote<Types> for Connection {
         rpc: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RpcError> {
-        self.ask_for_vote(Call::PreVote, rpc, option.soft_ttl()).await
+        self.request_vote(Call::PreVote, rpc, option.soft_ttl()).await
     }
 }
 
@@ -188,8 +188,8 @@ impl NetTransferLeader<Types> for Connection {
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, RpcError> {
         let message = frame(&convert::transfer_record(&req));
-        let answer = self.call(Call::TransferLeader, message, option.soft_ttl()).await?;
-        codec::decode_owned(&answer).map(convert::transfer_answer).map_err(malformed)
+        let response = self.call(Call::TransferLeader, message, option.soft_ttl()).await?;
+        codec::decode_owned(&response).map(convert::transfer_response).map_err(malformed)
     }
 }
 

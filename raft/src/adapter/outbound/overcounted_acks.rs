@@ -1,8 +1,8 @@
-//! The known bugs M1 and M2, for tests that must find them: a leader counts a member as holding entries that
-//! it does not hold.
+//! Injects the known bugs M1 and M2, in which the leader counts entries as replicated to a member that does
+//! not have them.
 //!
-//! Both bugs were in openraft, which cannot be changed here. So the acknowledgements of members are changed
-//! on their way to openraft, with the same effect.
+//! Both were bugs inside openraft, which cannot be modified here. Altering acknowledgments before they reach
+//! openraft has the same effect.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -12,10 +12,10 @@ use parking_lot::Mutex;
 use crate::bugs::{Bug, is_on};
 use crate::record::{Append, Appended, LogId};
 
-/// With so many other members, which make a group of four, a quorum is counted wrongly (M1).
+/// M1 miscounts the quorum only with at least this many followers, that is, in a group of four or more.
 const OTHERS_MIN: usize = 3;
 
-/// What the members have acknowledged. Cheap to clone; all clones are one.
+/// The acknowledgments of all members. Clones share the same state.
 #[derive(Clone, Default)]
 pub(super) struct OvercountedAcks {
     state: Arc<Mutex<State>>,
@@ -25,11 +25,11 @@ pub(super) struct OvercountedAcks {
 struct State {
     /// The newest entry that each member acknowledged.
     acknowledged: HashMap<u64, LogId>,
-    /// The members that refused entries because their log does not hold those before.
+    /// The members that rejected entries with a log conflict.
     reverted: HashSet<u64>,
 }
 
-/// One stream of entries to a member.
+/// A replication stream to one member.
 #[derive(Clone)]
 pub(super) struct Stream {
     overcounted: OvercountedAcks,
@@ -39,33 +39,33 @@ pub(super) struct Stream {
 }
 
 impl OvercountedAcks {
-    /// A new stream to a member.
+    /// Starts tracking a stream to a member.
     pub(super) fn stream(&self, target: u64) -> Stream {
         Stream { overcounted: self.clone(), target, sent: Arc::default() }
     }
 }
 
 impl Stream {
-    /// Notes which entries are sent.
+    /// Records the last entry sent.
     pub(super) fn sent(&self, append: &Append<'_>) {
         if let Some(entry) = append.entries.last() {
             *self.sent.lock() = Some(entry.id);
         }
     }
 
-    /// Changes an answer. It never acknowledges more than was sent, which openraft would notice.
-    pub(super) fn received(&self, answer: Appended) -> Appended {
+    /// Falsifies a response. It never acknowledges more than was sent, which openraft would detect.
+    pub(super) fn received(&self, response: Appended) -> Appended {
         let mut state = self.overcounted.state.lock();
-        let matched = match answer {
+        let matched = match response {
             Appended::Matched(Some(matched)) => matched,
             Appended::Conflict(_) => {
                 state.reverted.insert(self.target);
-                return answer;
+                return response;
             }
-            Appended::Matched(None) | Appended::HigherVote(_) => return answer,
+            Appended::Matched(None) | Appended::HigherVote(_) => return response,
         };
         state.acknowledged.insert(self.target, matched);
-        let Some(sent) = *self.sent.lock() else { return answer };
+        let Some(sent) = *self.sent.lock() else { return response };
         if is_on(Bug::M2) && state.reverted.contains(&self.target) {
             return Appended::Matched(Some(matched.max(sent)));
         }
@@ -75,7 +75,7 @@ impl Stream {
             Some(best) if is_on(Bug::M1) && of_this_term.len() >= OTHERS_MIN => {
                 Appended::Matched(Some(matched.max(sent.min(*best))))
             }
-            Some(_) | None => answer,
+            Some(_) | None => response,
         }
     }
 }

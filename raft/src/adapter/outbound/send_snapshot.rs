@@ -1,6 +1,6 @@
-//! Sends a snapshot to a member that lacks entries which are no longer in the log.
+//! Sends a snapshot to a member that needs entries already purged from the log.
 //!
-//! The image is made when it is about to be sent, and is of the state as it is then.
+//! The image is created from the current state just before it is sent.
 
 use std::future::Future;
 
@@ -23,8 +23,8 @@ use crate::record;
 use crate::snapshot;
 
 impl Connection {
-    /// Returns once the member has answered an empty request. An open connection says little: the kernel of a
-    /// member that is paused accepts it.
+    /// Checks that the member responds to an empty request. Connecting is not enough, because the kernel
+    /// accepts connections for a paused process.
     async fn ping(&self) -> Result<(), RpcError> {
         let mut client = self.peers.client(self.target, self.lane).map_err(rpc_error)?;
         let cluster_id = self.peers.identity().cluster;
@@ -33,16 +33,17 @@ impl Connection {
         match tokio::time::timeout(within, client.forward(self.peers.request(self.target, nothing))).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(status)) => Err(rpc_error(status.into())),
-            Err(_) => Err(Unreachable::from_string("it does not answer").into()),
+            Err(_) => Err(Unreachable::from_string("the peer is not responding").into()),
         }
     }
 
     async fn send_snapshot(&self, vote: VoteOf<Types>, image: Image) -> Result<Bytes, StreamingError<Types>> {
         let Image::Local(machine) = image else {
-            let detail = "only the state of this member can be sent";
+            let detail = "only the local state can be sent";
             return Err(Unreachable::from_string(detail).into());
         };
-        // openraft tries again and again while a member cannot be reached. No image must be made for that.
+        // openraft keeps retrying while a member is unreachable. Ping the member first to avoid creating a
+        // snapshot image for each attempt.
         self.ping().await?;
         let chunks =
             futures::stream::once(image_of(machine, vote)).map(futures::stream::iter).flatten().flatten();
@@ -53,10 +54,10 @@ impl Connection {
         let mut client = client.map_err(|error| StreamingError::from(rpc_error(error)))?;
         let request = self.peers.request(self.target, Box::pin(chunks));
         match client.snapshot(request).await {
-            Ok(answer) => Ok(answer.into_inner().payload),
+            Ok(response) => Ok(response.into_inner().payload),
             Err(status) => {
                 if status.code() == Code::ResourceExhausted {
-                    tracing::warn!(to = %self.target, reason = status.message(), "a member has no space for an image");
+                    tracing::warn!(to = %self.target, reason = status.message(), "peer has no disk space for a snapshot");
                     tokio::time::sleep(limits::IMAGE_REFUSED_PAUSE).await;
                 }
                 Err(rpc_error(status.into()).into())
@@ -65,20 +66,20 @@ impl Connection {
     }
 }
 
-/// Makes an image of this member's state, and reads it in chunks. When it cannot be read the chunks end
-/// early, which the receiver notices.
+/// Creates a snapshot image of the local state and streams it in chunks. A read error ends the stream early,
+/// which the receiver detects.
 async fn image_of(machine: Machine, vote: VoteOf<Types>) -> Option<impl Stream<Item = SnapshotChunk>> {
-    // An error has been reported as a storage failure, which stops this member.
+    // Any error has already been reported as a storage failure, which stops this member.
     let made = machine.checkpoint().await.ok()?;
     if made.is_none() {
-        tracing::warn!("there is no space for an image that another member needs");
+        tracing::warn!("not enough disk space to create a snapshot for a peer");
     }
     let (image, position) = made?;
     let header = codec::encode(&record::SnapshotHeader { vote: convert::vote_record(&vote), position });
     let chunks = snapshot::chunks(image.path.clone(), header, machine.work());
-    // The stream holds the image, which is removed with it.
+    // The stream owns the image, so dropping the stream deletes it.
     Some(chunks.scan(image, |_image, chunk| {
-        let chunk = chunk.inspect_err(|error| tracing::warn!(%error, "cannot read an image"));
+        let chunk = chunk.inspect_err(|error| tracing::warn!(%error, "failed to read a snapshot image"));
         std::future::ready(chunk.ok())
     }))
 }
@@ -97,16 +98,16 @@ impl NetSnapshot<Types> for Connection {
         let _claim = self.lagging.claim(self.target, first);
         let send =
             tokio::time::timeout(limits::SNAPSHOT_TRANSFER_MAX, self.send_snapshot(vote, snapshot.snapshot));
-        let answer = tokio::select! {
+        let response = tokio::select! {
             closed = cancel => return Err(closed.into()),
-            answer = send => answer,
+            response = send => response,
         };
-        let answer = answer.unwrap_or_else(|_| {
+        let response = response.unwrap_or_else(|_| {
             Err(self.timeout(RPCTypes::InstallSnapshot, limits::SNAPSHOT_TRANSFER_MAX).into())
         });
-        let answer = answer.inspect_err(|_| self.peer_metrics.failed())?;
-        let answer: record::SnapshotAnswer =
-            codec::decode_owned(&answer).map_err(|error| StreamingError::from(malformed(error)))?;
-        Ok(SnapshotResponse::new(convert::vote(answer.vote)))
+        let response = response.inspect_err(|_| self.peer_metrics.failed())?;
+        let response: record::SnapshotAck =
+            codec::decode_owned(&response).map_err(|error| StreamingError::from(malformed(error)))?;
+        Ok(SnapshotResponse::new(convert::vote(response.vote)))
     }
 }

@@ -1,10 +1,10 @@
-//! The end of the log: turns what is asked for into records, writes them and syncs them.
+//! The write end of the log, which encodes operations as records, writes them and syncs them.
 //!
-//! A round of records goes to one segment, in one write and one sync. Room for it is made before ([`space`]),
-//! so that a full disk is noticed while nothing is half done.
+//! Each round (batch) of records goes to one segment in one write and one sync. [`space`] preallocates first,
+//! so a full disk is detected before any partial write.
 //!
-//! Two invariants are kept here: the entries of the log have no gap (S6), and nothing is written any more
-//! after a write or a sync has failed (S7).
+//! This module enforces two invariants: the log has no gaps (S6), and nothing is written after a failed write
+//! or sync (S7).
 
 mod space;
 
@@ -26,49 +26,49 @@ use crate::error::Error;
 use crate::limits;
 use crate::record::{LogId, Vote};
 
-/// More than any record takes that carries no command and no membership, in bytes.
+/// Upper bound in bytes for a record without a command or membership.
 pub(super) const SMALL_BYTES: u64 = 128;
 
-/// The segment that is written.
+/// The segment currently being written.
 pub(super) struct ActiveSegment {
     pub(super) number: u64,
     pub(super) file: Arc<dyn File>,
-    /// Where the next record goes.
+    /// The file offset of the next write.
     pub(super) offset: u64,
 }
 
-/// What the next record is numbered with.
+/// The sequence number and epoch of the next record.
 #[derive(Clone, Copy)]
 pub(super) struct NextRecord {
     pub(super) sequence: u64,
     pub(super) epoch: u32,
 }
 
-/// The end of the log.
+/// Appends records to the log's segments.
 pub(super) struct Journal {
     directory: LogDirectory,
     index: Arc<Mutex<Index>>,
     superblock: Superblock,
     active: Option<ActiveSegment>,
-    /// The length of the file of the active segment.
+    /// The active segment's file size in bytes.
     capacity: u64,
     /// Records that are not written yet.
     buffer: Vec<u8>,
     next_record: NextRecord,
-    /// All records below this sequence are durable.
+    /// All records below this sequence number are durable.
     durable: u64,
     /// Whether a write or a sync has failed.
     failed: bool,
-    /// Bytes written since the start.
+    /// Bytes written since the log was opened.
     written_bytes: u64,
     head: Head,
     spares: Vec<String>,
     spare_number: u64,
-    /// Whether there may be segments without an entry that counts.
+    /// Whether a purge may have left segments with no live entries.
     purged: bool,
 }
 
-/// More than the entry takes on disk, in bytes.
+/// Returns an upper bound on the entry's size on disk, in bytes.
 pub(super) fn entry_bytes(entry: &Entry) -> u64 {
     match &entry.payload {
         Payload::Blank => SMALL_BYTES,
@@ -77,7 +77,7 @@ pub(super) fn entry_bytes(entry: &Entry) -> u64 {
     }
 }
 
-/// How many of some entries go into the next record: as many as it has room for, and at least one.
+/// Returns how many of `entries` fit in the next record, but at least one.
 fn fitting(entries: &[Entry]) -> usize {
     let mut bytes = 0;
     let fit = entries.iter().take_while(|entry| {
@@ -117,9 +117,9 @@ impl Journal {
         })
     }
 
-    /// Adds a record to the round and returns its offset in the active segment.
+    /// Appends a record to the write buffer and returns its offset in the active segment.
     fn push(&mut self, kind: Kind, body: impl FnOnce(&mut Vec<u8>)) -> u64 {
-        let active = self.active.as_ref().expect("room was made, so there is a segment");
+        let active = self.active.as_ref().expect("space was reserved, so a segment is active");
         let offset = active.offset + self.buffer.len() as u64;
         let stamp = Stamp {
             number: active.number,
@@ -132,7 +132,7 @@ impl Journal {
         offset
     }
 
-    /// Adds entries that continue the log.
+    /// Buffers entries, which must directly follow the last one.
     pub(super) fn append(&mut self, entries: &[Entry]) {
         let mut rest = entries;
         while let Some(first) = rest.first() {
@@ -148,7 +148,7 @@ impl Journal {
             }
             let mut chain = self.head.chain;
             let offset = self.push(Kind::Entries, |body| {
-                together.iter().for_each(|entry| chain = layout::seal_beside(entry, chain, body));
+                together.iter().for_each(|entry| chain = layout::seal_with_length(entry, chain, body));
             });
             self.head.chain = chain;
             self.index.lock().note(first.id.index, offset);
@@ -161,7 +161,7 @@ impl Journal {
         self.push(Kind::Vote, |body| codec::encode_into(&vote, body));
     }
 
-    /// Adds what is known to be committed, if that has changed.
+    /// Buffers a record of the committed log ID, if it has changed.
     pub(super) fn committed(&mut self, committed: Option<LogId>) {
         if committed != self.head.committed
             && let Some(id) = committed
@@ -171,9 +171,9 @@ impl Journal {
         }
     }
 
-    /// Voids everything after `last`.
+    /// Discards all entries after `last`.
     pub(super) fn truncate(&mut self, last: Option<LogId>) -> Result<(), Error> {
-        // The entry whose chain is continued may still be in the buffer.
+        // Write first, because the entry whose chain checksum is needed may still be buffered.
         self.write()?;
         let chain = read::chain_at(&self.index, last)?;
         let truncation = Truncation { last, chain };
@@ -183,7 +183,7 @@ impl Journal {
         Ok(())
     }
 
-    /// Voids everything up to `upto`. A log that ends before it continues after it.
+    /// Discards all entries up to and including `upto`. If the log is shorter, it resumes after `upto`.
     pub(super) fn purge(&mut self, upto: LogId) {
         self.push(Kind::Purge, |body| codec::encode_into(&upto, body));
         self.head.purged = self.head.purged.max(Some(upto));
@@ -204,19 +204,19 @@ impl Journal {
         self.head.last.map_or(0, |id| id.index + 1)
     }
 
-    /// Does something to the active segment. Nothing may be done to it any more after an error (S7).
+    /// Runs an I/O operation on the active segment. Panics if an earlier one failed (S7).
     fn on_disk<T>(
         &mut self,
         action: &'static str,
         act: impl FnOnce(&mut Self) -> io::Result<T>,
     ) -> Result<T, Error> {
-        assert!(!self.failed, "no write and no sync is tried again (S7)");
+        assert!(!self.failed, "a failed write or sync is never retried (S7)");
         let done = act(self);
         self.failed = done.is_err();
         done.map_err(|error| Error::storage(action, error))
     }
 
-    /// Writes the round, which is not durable yet. Returns how many bytes were written since the start.
+    /// Writes the buffered records without syncing. Returns the total bytes written since the log was opened.
     pub(super) fn write(&mut self) -> Result<u64, Error> {
         self.on_disk("writing the log", |journal| {
             if let Some(active) = &mut journal.active
@@ -232,7 +232,7 @@ impl Journal {
         })
     }
 
-    /// Makes the round durable.
+    /// Writes and syncs the buffered records.
     pub(super) fn sync(&mut self) -> Result<(), Error> {
         self.write()?;
         self.on_disk("syncing the log", |journal| {
@@ -254,7 +254,7 @@ impl Journal {
         self.buffer.is_empty() && self.durable == self.next_record.sequence
     }
 
-    /// Bug M4: makes durable what was written before, and only then writes the round.
+    /// Injects bug M4: syncs the previous round, then writes the current one without syncing.
     #[cfg(feature = "known-bugs")]
     pub(super) fn sync_former(&mut self) -> Result<(), Error> {
         if let Some(active) = &self.active {
@@ -264,14 +264,14 @@ impl Journal {
         self.write().map(drop)
     }
 
-    /// What can wait until those are told who wait for the round: notes the length of the log, and removes
-    /// purged segments.
+    /// Performs work deferred until after a round is acknowledged: updates the superblock and removes purged
+    /// segments.
     pub(super) fn maintain(&mut self, closing: bool) -> Result<(), Error> {
         let mut raised = self.superblock.raise(self.durable);
         if closing {
             raised = raised.and_then(|()| self.superblock.sync());
         }
-        raised.map_err(|error| Error::storage("raising the mark of the log", error))?;
+        raised.map_err(|error| Error::storage("updating the log superblock", error))?;
         match std::mem::take(&mut self.purged) {
             true => self.remove_obsolete_segments().map_err(|error| Error::storage("purging the log", error)),
             false => Ok(()),
@@ -322,7 +322,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "(S7)")]
-    fn a_failed_sync_is_never_tried_again() {
+    fn a_failed_sync_is_never_retried() {
         let disk = SimDisk::default();
         let mut journal = journal(&disk);
         journal.append(&[entry(0)]);

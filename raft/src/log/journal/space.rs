@@ -1,8 +1,7 @@
-//! Space for the journal: the active segment grows in steps, and a new one is made of a spare file.
+//! Allocates space for the journal. The active segment grows in steps, and new segments reuse spare files.
 //!
-//! Spares are segments that were purged, or files set aside so that a full disk still has room for votes.
-//! Writing to preallocated space needs no more of it, so a full disk is noticed here, before anything is
-//! written.
+//! Spares are purged segments, or files reserved so that votes can be written on a full disk. Writes to
+//! preallocated space cannot run out of space, so a full disk is detected here before anything is written.
 
 use std::io;
 use std::sync::Arc;
@@ -15,22 +14,22 @@ use crate::limits;
 use crate::log::index::Segment;
 use crate::log::layout::{self, Kind};
 
-/// A segment grows to its full size in so many steps, so that a small log takes little space.
+/// Number of steps in which a segment grows to its full size, so that a small log uses little space.
 const STEPS: u64 = 16;
 
-/// More than the head of a segment takes, in bytes.
+/// Upper bound in bytes for a segment's head record.
 const HEAD_BYTES: u64 = 512;
 
 fn spare_name(number: u64) -> String {
     format!("spare-{number}")
 }
 
-/// The number of the spare of this name.
+/// Parses the number from a spare's file name.
 pub(super) fn spare_number(name: &str) -> Option<u64> {
     name.strip_prefix("spare-")?.parse().ok()
 }
 
-/// Whether a name is that of a spare.
+/// Whether `name` is a spare's file name.
 pub(in crate::log) fn is_spare(name: &str) -> bool {
     name.starts_with("spare-")
 }
@@ -40,13 +39,13 @@ impl Journal {
         self.directory.segment_bytes / STEPS
     }
 
-    /// Makes room for small records of so many bytes. Returns `false` when the disk is full.
+    /// Reserves `bytes` for small records. Returns `false` if the disk is full.
     pub(in crate::log) fn make_room(&mut self, bytes: u64) -> Result<bool, Error> {
         self.retry_without_spares(|journal| journal.try_make_room(bytes))
     }
 
-    /// Makes room for entries of so many bytes, and for some small records after them: a full disk must still
-    /// take votes, and the purges that free space.
+    /// Reserves `bytes` for entries, plus headroom so that votes and purges can still be written on a full
+    /// disk. Returns `false` if the disk is full.
     pub(in crate::log) fn make_room_for_entries(&mut self, bytes: u64) -> Result<bool, Error> {
         let least = (self.step() / 4).max(2 * SMALL_BYTES);
         self.retry_without_spares(|journal| {
@@ -55,14 +54,14 @@ impl Journal {
         })
     }
 
-    /// Preallocates what the next rounds will need. Returns `false` when the disk is full.
+    /// Preallocates space for upcoming rounds. Returns `false` if the disk is full.
     pub(in crate::log) fn keep_headroom(&mut self) -> Result<bool, Error> {
         let least = self.step() / 2;
         self.retry_without_spares(|journal| journal.try_keep_headroom(0, least))
     }
 
-    /// Attempts something that needs space. If the disk is full, removes the spares and attempts it once
-    /// more. Returns `false` when it is still full.
+    /// Runs `attempt`. If the disk is full, deletes the spare segment files and retries once. Returns `false`
+    /// if the disk is still full.
     fn retry_without_spares(
         &mut self,
         mut attempt: impl FnMut(&mut Self) -> io::Result<()>,
@@ -81,11 +80,11 @@ impl Journal {
         match outcome {
             Ok(()) => Ok(true),
             Err(error) if is_full(&error) => Ok(false),
-            Err(error) => Err(Error::storage("making room in the log", error)),
+            Err(error) => Err(Error::storage("allocating log space", error)),
         }
     }
 
-    /// Removes the spares that take space. Returns whether there were any.
+    /// Deletes all non-empty spares. Returns whether there were any.
     fn remove_spares(&mut self) -> io::Result<bool> {
         let spares = self.spares.len();
         for spare in std::mem::take(&mut self.spares) {
@@ -102,7 +101,7 @@ impl Journal {
         let step = self.step();
         let Some(active) = &self.active else { return self.begin_segment(bytes) };
         let until = active.offset + self.buffer.len() as u64 + bytes;
-        // A round that is larger than a segment gets a segment of its own, which is larger.
+        // A round that exceeds the segment size gets its own oversized segment.
         if until > self.directory.segment_bytes.max(self.capacity) && active.offset > HEAD_BYTES {
             return self.begin_segment(bytes);
         }
@@ -119,7 +118,8 @@ impl Journal {
         Ok(())
     }
 
-    /// Preallocates at least `least` bytes beyond the next `needed` ones, in the active segment or in a spare.
+    /// Preallocates `needed` bytes plus at least `least` bytes of headroom, in the active segment or a spare
+    /// segment.
     fn try_keep_headroom(&mut self, needed: u64, least: u64) -> io::Result<()> {
         let step = self.step();
         let Some(active) = &self.active else { return Ok(()) };
@@ -139,7 +139,7 @@ impl Journal {
         self.directory.preallocate(&*spare, step)
     }
 
-    /// Opens the last spare, which is made if there is none.
+    /// Opens the last spare, creating one if there is none.
     fn open_spare(&mut self) -> io::Result<Arc<dyn File>> {
         if let Some(name) = self.spares.last() {
             return self.directory.disk.open(&self.directory.join(name));
@@ -151,18 +151,20 @@ impl Journal {
         Ok(file)
     }
 
-    /// Makes a spare the active segment, with room for so many bytes.
+    /// Turns a spare into the active segment, with at least `bytes` preallocated.
     fn begin_segment(&mut self, bytes: u64) -> io::Result<()> {
         let file = self.open_spare()?;
         self.directory.preallocate(&*file, (HEAD_BYTES + bytes).max(self.step()))?;
         let number = self.active.as_ref().map_or(1, |active| active.number + 1);
-        let Some(spare) = self.spares.last() else { return Err(io::Error::other("the spare is gone")) };
+        let Some(spare) = self.spares.last() else {
+            return Err(io::Error::other("the spare segment is missing"));
+        };
         let (from, to) = (self.directory.join(spare), self.directory.join(&layout::segment_name(number)));
         self.directory.disk.rename(&from, &to)?;
         self.spares.pop();
-        // The new name must be durable before anything is written. On disk the file may still be the segment
-        // that it once was, and a crash must find that one whole. This error is never one of a full disk, for
-        // which the writer would wait and go on.
+        // The rename must be durable before any write, or a crash could leave the old segment name with
+        // overwritten contents. The error is wrapped so that the writer never mistakes it for a full disk and
+        // retries.
         self.directory.disk.sync_dir(&self.directory.path).map_err(io::Error::other)?;
         self.capacity = file.size()?;
         self.index.lock().add(Segment { number, file: Arc::clone(&file) });
@@ -172,9 +174,9 @@ impl Journal {
         Ok(())
     }
 
-    /// Removes segments without an entry that counts, or keeps them as spares. The oldest one goes first, so
-    /// that a crash leaves no gap between the others. No spares are kept when little more than the reserve is
-    /// free.
+    /// Deletes segments with no live entries, or keeps them as spares for reuse. The oldest segment is
+    /// removed first, so a crash cannot leave a gap. No spares are kept if the free disk space is less than
+    /// twice `reserve_bytes`.
     pub(super) fn remove_obsolete_segments(&mut self) -> io::Result<()> {
         let short_of_space =
             self.directory.has_less_free_than(self.directory.reserve_bytes.saturating_mul(2))?;

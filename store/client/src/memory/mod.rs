@@ -1,8 +1,8 @@
-//! The store in memory: for tests, and the model that the replicated store is compared with.
+//! An in-memory store for tests, and the reference model for the replicated store.
 //!
-//! It keeps whole histories in ordered maps and does everything the slow and obvious way. It knows nothing of
-//! durability or members: one process, gone when dropped. Lease expiry follows tokio's clock, so a test with
-//! paused time decides when a lease ends. It must be used inside a tokio runtime.
+//! It keeps full histories in ordered maps and favors simplicity over speed. It has no persistence or
+//! replication. It requires a Tokio runtime, and leases expire by Tokio's clock, so tests can control expiry
+//! with paused time.
 
 mod past;
 mod state;
@@ -34,7 +34,7 @@ pub struct MemoryKv {
 #[derive(Debug, Default)]
 struct Shared {
     state: Mutex<State>,
-    /// A lease was granted: the next deadline may be nearer.
+    /// Notified when a lease is granted, because the next deadline may now be earlier.
     leases_changed: Notify,
     is_full: AtomicBool,
 }
@@ -55,7 +55,7 @@ impl MemoryKv {
         self.shared.is_full.store(is_full, Ordering::Relaxed);
     }
 
-    /// Starts the one task that ends leases; it stops when the last clone is dropped.
+    /// Starts the lease expiry task unless it is running. It stops when the last clone is dropped.
     fn start_expiry(&self) {
         let mut task = self.expiry.lock();
         if task.is_none() {
@@ -71,7 +71,7 @@ async fn expire(shared: Arc<Shared>) {
             state.expire(Instant::now());
             state.next_deadline()
         };
-        // With no lease there is nothing to wait for but a grant, which notifies.
+        // If there are no leases, wait until one is granted.
         let wait = next.map_or(Duration::MAX, |at| at.saturating_duration_since(Instant::now()));
         let _woken_or_due = tokio::time::timeout(wait, shared.leases_changed.notified()).await;
     }
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_slow_watcher_is_cut_off_after_what_it_was_sent() {
+    async fn a_slow_watcher_is_disconnected_after_its_queued_events() {
         let kv = MemoryKv::new();
         let stream = kv.watch(testing::watch_prefix("k", 0)).await.unwrap();
         for i in 0..crate::limits::MEMORY_WATCH_MESSAGES_MAX + 10 {

@@ -1,5 +1,5 @@
-//! The past of the memory store. It has no clock and no budget: what a rule keeps stays until a test says otherwise,
-//! and nothing is purged.
+//! The memory store's history. It has no time or size limits and never purges, so retained history stays
+//! until a test discards it.
 
 use async_trait::async_trait;
 
@@ -8,7 +8,8 @@ use crate::past::{ChangePage, Changes, Oldest, Past, Retention};
 use crate::{Error, KeyRange, Range, RangeResult, Revision, validate};
 
 impl MemoryKv {
-    /// An empty store whose compactions spare the [past](Past) of keys with a rule of more than 0 seconds.
+    /// Creates an empty store whose compactions retain the [history](Past) of keys with a nonzero retention
+    /// rule.
     pub fn with_retention(retention: &Retention) -> Self {
         let kv = Self::new();
         {
@@ -19,14 +20,14 @@ impl MemoryKv {
         kv
     }
 
-    /// Forgets the past of the keys with a prefix before a revision, as time or a budget would.
+    /// Discards the history before `revision` for keys with `prefix`, simulating a time or size limit.
     pub fn forget(&self, prefix: &str, revision: Revision) {
         let floors = &mut self.shared.state.lock().floors;
         floors.split(prefix.as_bytes());
         floors.raise(|group| if group.starts_with(prefix.as_bytes()) { revision.0 } else { 0 });
     }
 
-    /// The revisions that have an author, with their times.
+    /// Returns the timestamp of each revision that has a recorded author.
     fn times(&self) -> Vec<(Revision, u64)> {
         let state = self.shared.state.lock();
         state
@@ -57,16 +58,16 @@ impl Past for MemoryKv {
         Ok(times.iter().find(|(made, _)| *made >= revision).or(times.last()).map_or(0, |(_, time)| *time))
     }
 
-    async fn changes(&self, asked: Changes) -> Result<ChangePage, Error> {
-        validate::keys(&asked.keys)?;
+    async fn changes(&self, request: Changes) -> Result<ChangePage, Error> {
+        validate::keys(&request.keys)?;
         let state = self.shared.state.lock();
         let records = state.log.iter().rev().filter(|record| {
-            asked.keys.contains(&record.key)
-                && record.revision.0 > asked.after.0.max(state.floors.group_of(&record.key).1)
-                && (asked.until.0 <= 0 || record.revision <= asked.until)
+            request.keys.contains(&record.key)
+                && record.revision.0 > request.after.0.max(state.floors.group_of(&record.key).1)
+                && (request.until.0 <= 0 || record.revision <= request.until)
         });
         let mut page = ChangePage { records: records.cloned().collect(), next: None };
-        page.truncate(asked.page_limit());
+        page.truncate(request.page_limit());
         Ok(page)
     }
 }

@@ -1,4 +1,4 @@
-//! The content of the memory store and what each request does to it.
+//! The memory store's state and request handling.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -20,7 +20,7 @@ struct LeaseEntry {
     keys: BTreeSet<Bytes>,
 }
 
-/// Everything the store knows. Versions of a key are in revision order; a version of 0 is a deletion.
+/// The complete store state. Each key's versions are in revision order, and version 0 marks a deletion.
 #[derive(Debug)]
 pub(super) struct State {
     pub(super) revision: i64,
@@ -31,7 +31,7 @@ pub(super) struct State {
     watchers: Vec<Watcher>,
     pub(super) retention: Retention,
     pub(super) floors: Floors,
-    /// The changes above the lowest floor, in revision order.
+    /// The changes since the oldest retained revision, in revision order.
     pub(super) log: Vec<Record>,
 }
 
@@ -170,7 +170,7 @@ impl State {
         for versions in self.keys.values_mut() {
             let kept = versions.partition_point(|version| version.mod_revision <= revision);
             versions.drain(..kept.saturating_sub(1));
-            // The deletion at the compacted revision stays: a watch may start there.
+            // Keep a deletion at the compacted revision, because a watch may start there.
             versions.retain(|version| version.version > 0 || version.mod_revision >= revision);
         }
         self.keys.retain(|_, versions| !versions.is_empty());
@@ -191,7 +191,7 @@ impl State {
         Ok(())
     }
 
-    /// Reads at the range's own revision, or at `newest` when it asks for the newest.
+    /// Reads at the requested revision, or at `newest` if none is specified.
     fn read(&self, range: &Range, newest: i64) -> RangeResult {
         let at = if range.revision.0 > 0 { range.revision.0 } else { newest };
         let mut result = RangeResult { revision: Revision(newest), ..RangeResult::default() };
@@ -216,7 +216,7 @@ impl State {
         })
     }
 
-    /// Decides every branch before anything is changed, nested ones included.
+    /// Evaluates all conditions, including nested ones, before any change is made.
     fn plan<'a>(&self, txn: &'a Txn) -> Plan<'a> {
         let succeeded =
             txn.compare.iter().all(|compare| compare.holds(self.at(&compare.keys, self.revision)));
@@ -269,10 +269,10 @@ impl State {
             }
             Op::Delete { keys, prev_kv } => {
                 let deleted = self.delete(keys, changes);
-                let count = i64::try_from(deleted.len()).expect("fewer keys than i64 counts");
+                let count = i64::try_from(deleted.len()).expect("the key count fits in an i64");
                 OpResult::Delete { deleted: count, prev_kvs: if *prev_kv { deleted } else { Vec::new() } }
             }
-            Op::Txn(_) => unreachable!("planned as a nested plan"),
+            Op::Txn(_) => unreachable!("nested transactions are planned separately"),
         }
     }
 
@@ -325,7 +325,7 @@ impl State {
         deleted
     }
 
-    /// Gives the changes their revision (S1: one per mutating transaction) and tells the watchers.
+    /// Assigns the changes a revision (S1: one per mutating transaction) and notifies the watchers.
     fn commit(&mut self, changes: Vec<Change>, author: Option<&Author>) {
         if changes.is_empty() {
             return;

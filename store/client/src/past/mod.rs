@@ -1,8 +1,9 @@
-//! The past of a store beyond what etcd keeps: old versions by prefix, and who made each change.
+//! History beyond what etcd offers: per-prefix retention of old versions, and the author of each change.
 //!
-//! Compaction hides old revisions from [`Kv::range`](crate::Kv::range) and from watches. A store with a [`Retention`]
-//! keeps them longer, each prefix for its own time, and [`Past`] reads them. The oldest revision at which a key can be
-//! read is its floor. A read below the floor of any of its keys is refused; it never lacks versions silently.
+//! Compaction hides old revisions from [`Kv::range`](crate::Kv::range) and watches. A store with a
+//! [`Retention`] policy keeps them longer, per prefix, and [`Past`] reads them. A key's floor is the oldest
+//! revision at which it is readable. A read below the floor of any of its keys fails instead of returning
+//! incomplete data.
 
 mod floors;
 
@@ -13,33 +14,39 @@ use serde::{Deserialize, Serialize};
 use crate::{ChangeKind, Error, KeyRange, Range, RangeResult, Revision};
 pub use floors::Floors;
 
-/// Who makes a transaction, and when. The store records it and does not look into it.
+/// The author and time of a transaction. The store records both without interpreting them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Author {
-    /// Microseconds since 1970 UTC, by the clock of the caller.
+    /// Microseconds since the Unix epoch, by the caller's clock.
     pub unix_us: u64,
-    /// At most [`AUTHOR_BYTES_MAX`](crate::limits::AUTHOR_BYTES_MAX).
+    /// The author's name, at most [`AUTHOR_BYTES_MAX`](crate::limits::AUTHOR_BYTES_MAX) bytes.
     pub name: Bytes,
 }
 
-/// For how long the old versions of keys are kept after they were compacted.
+/// The policy for retaining old versions of keys after compaction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Retention {
-    /// The rule with the longest prefix of a key applies; none by default. Keys without a rule are kept for the store's
-    /// window of history, and no rule is shorter than that window.
+    /// Per-prefix rules, of which the longest match applies. The store's history window is the minimum
+    /// retention, and applies to keys without a rule. Default: none.
     pub rules: Vec<Rule>,
-    /// Bytes of compacted changes that are kept, before compression; 512 MiB. Beyond that, the tenants that use the most
-    /// lose the oldest changes of their largest groups. It is less on a disk that has little space left. It applies only if
-    /// there are rules, and then also limits the bytes written since the last compaction.
+    /// Maximum uncompressed size, in bytes, of the changes that are retained after compaction. The limit is
+    /// reduced when disk space is low. When it is exceeded, the oldest changes are dropped from the largest
+    /// key groups of the largest tenants.
+    ///
+    /// Applies only if `rules` is not empty. In that case, it also limits the bytes written since the last
+    /// compaction. Default: 512 MiB.
     pub bytes_max: u64,
-    /// Keys that are equal up to their n-th `/` are a group of their own for `bytes_max`; 0, for one group for each rule.
+    /// Groups keys for `bytes_max` by their prefix up to the n-th `/`. Default: 0, which means one group per
+    /// rule.
     pub group_depth: usize,
-    /// Whether the next segment of a key, if a `/` follows it, names a tenant and is part of the group; false. With a
-    /// depth of 1, `a/x/1` and `b/x/2` are in two groups of the tenant `x`. Any other group counts as its own tenant.
+    /// Whether keys contain a tenant name. If so, the key segment after the first `group_depth` segments
+    /// names the tenant, provided that a `/` follows it, and becomes part of the group prefix. For example,
+    /// at depth 1, `a/x/1` and `b/x/2` are in two different groups that both belong to tenant `x`. A group
+    /// without such a segment counts as its own tenant. Default: false.
     pub has_tenants: bool,
-    /// A change of the key that is this prefix followed by another key purges that other key: once the change is
-    /// compacted, the values that the other key had no longer are erased. They read with version 0. None by default.
+    /// A change to `<purge_prefix><key>` purges the history of `<key>`. Once that change is compacted, the
+    /// key's superseded values are erased and read with version 0. Default: none.
     pub purge_prefix: Option<String>,
 }
 
@@ -63,41 +70,41 @@ impl Retention {
     }
 }
 
-/// For how long the keys with a prefix can be read as they were.
+/// The history retention period for keys with a prefix.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Rule {
-    /// Empty for all keys.
+    /// The key prefix, or empty to match all keys.
     pub prefix: String,
-    /// 0 for no longer than the window.
+    /// The retention period. 0 means only the store's history window.
     pub seconds: u64,
 }
 
 /// How far back a range of keys can be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Oldest {
-    /// The oldest revision at which all of it can be read.
+    /// The oldest revision at which the entire range is readable.
     pub all: Revision,
-    /// No part of it can be read before this revision.
+    /// The oldest revision at which any part of the range is readable.
     pub any: Revision,
 }
 
-/// A request for changes, the newest first.
+/// A request to list changes, newest first.
 #[derive(Clone, Debug)]
 pub struct Changes {
-    /// Of which keys.
+    /// The keys whose changes to list.
     pub keys: KeyRange,
-    /// Only those after this revision.
+    /// The exclusive lower revision bound.
     pub after: Revision,
-    /// Only those up to this revision; 0 for the newest.
+    /// The inclusive upper revision bound, or 0 for the latest.
     pub until: Revision,
-    /// About so many, because those of one revision are never parted. 0 for the most, which is
+    /// The page size, which is approximate because a revision is never split. 0 means the maximum,
     /// [`CHANGES_PER_PAGE_MAX`](crate::limits::CHANGES_PER_PAGE_MAX).
     pub limit: usize,
 }
 
 impl Changes {
-    /// The limit that applies.
+    /// The effective page size.
     pub fn page_limit(&self) -> usize {
         match self.limit {
             0 => crate::limits::CHANGES_PER_PAGE_MAX,
@@ -106,17 +113,17 @@ impl Changes {
     }
 }
 
-/// Some changes.
+/// One page of changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ChangePage {
-    /// The newest first. There may be few or none, although another page follows.
+    /// The changes, newest first. A page may be short or empty even if more follow.
     pub records: Vec<Record>,
-    /// [`Changes::until`] of the next page, if there may be one.
+    /// The [`Changes::until`] value for the next page, or `None` if there are no more pages.
     pub next: Option<Revision>,
 }
 
 impl ChangePage {
-    /// Leaves to the next page the revisions that begin beyond `limit` records.
+    /// Truncates the page at the first revision boundary at or after `limit` records, and updates `next`.
     pub fn truncate(&mut self, limit: usize) {
         let begins = |at: &usize| self.records[*at].revision != self.records[*at - 1].revision;
         if let Some(at) = (limit.max(1)..self.records.len()).find(begins) {
@@ -126,37 +133,39 @@ impl ChangePage {
     }
 }
 
-/// One change of one key. Its values are those of the key at this revision and at the one before.
+/// One change to a key. To get the new and old values, read the key at this revision and the previous one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
     /// The key.
     pub key: Bytes,
-    /// The revision that changed it.
+    /// The revision of the change.
     pub revision: Revision,
-    /// What happened.
+    /// The type of the change.
     pub kind: ChangeKind,
-    /// Whether the key existed before that revision.
+    /// Whether the key existed before this change.
     pub existed: bool,
-    /// Who did it, if that was recorded.
+    /// The author of the change, if recorded.
     pub author: Option<Author>,
 }
 
-/// Reads what a store keeps of its past, compacted or not. See [`Kv::past`](crate::Kv::past).
+/// Reads a store's retained history, including compacted revisions. See [`Kv::past`](crate::Kv::past).
 #[async_trait]
 pub trait Past: Send + Sync {
-    /// As [`Kv::page`](crate::Kv::page), at any revision from [`Oldest::all`] of the range on.
+    /// Like [`Kv::page`](crate::Kv::page), but accepts any revision since the range's [`Oldest::all`].
     async fn page_at(&self, range: Range) -> Result<RangeResult, Error>;
 
-    /// How far back a range can be read.
+    /// Returns the oldest readable revisions for a key range.
     async fn oldest(&self, keys: KeyRange) -> Result<Oldest, Error>;
 
-    /// The newest revision at a time in microseconds since 1970 UTC; `None` if the time is before all that is known.
-    /// It is exact among revisions that have an [`Author`], and else up to a second too old.
+    /// Returns the revision that was current at a Unix time in microseconds, or `None` if the time predates
+    /// the history. The result is exact for revisions with an [`Author`]. Otherwise it may be the revision
+    /// from up to a second earlier.
     async fn revision_at(&self, unix_us: u64) -> Result<Option<Revision>, Error>;
 
-    /// When a revision was made, in microseconds since 1970 UTC: by its author, or else up to a second later.
+    /// Returns a revision's Unix time in microseconds. This is the author's timestamp if there is one, and
+    /// otherwise up to a second late.
     async fn time_of(&self, revision: Revision) -> Result<u64, Error>;
 
-    /// One page of changes. Each key has those after its own floor.
-    async fn changes(&self, asked: Changes) -> Result<ChangePage, Error>;
+    /// Returns one page of changes, omitting those at or below each key's floor.
+    async fn changes(&self, request: Changes) -> Result<ChangePage, Error>;
 }

@@ -1,4 +1,4 @@
-//! The client's words and etcd's messages for the same things.
+//! Converts between client types and etcd protobuf messages.
 
 use bytes::Bytes;
 use proto::etcd::{etcdserverpb as pb, mvccpb};
@@ -10,11 +10,12 @@ use crate::{
     Range, RangeResult, Revision, Target, Txn, TxnResult,
 };
 
-/// First key and end of a range as etcd writes them.
+/// Converts a range to etcd's `key` and `range_end`.
 pub(super) fn keys(keys: &KeyRange) -> (Bytes, Bytes) {
     match keys {
         KeyRange::Key(key) => (key.clone(), Bytes::new()),
-        // An empty end, and one zero byte, which is the first possible key, mean something else to etcd.
+        // Encode an empty interval explicitly, because an empty end and a single zero byte have special
+        // meanings in etcd.
         KeyRange::Interval { start, end } if end <= start || **end == [0] => {
             (Bytes::from_static(&[1]), Bytes::from_static(&[1]))
         }
@@ -146,7 +147,7 @@ fn op_result(response: pb::ResponseOp) -> Result<OpResult, Error> {
             prev_kvs: delete.prev_kvs.into_iter().map(key_value).collect(),
         },
         Some(Response::ResponseTxn(nested)) => OpResult::Txn(txn_result(nested)?),
-        None => return Err(Error::Internal("an operation was answered with nothing".to_owned())),
+        None => return Err(Error::Internal("empty response to a transaction operation".to_owned())),
     })
 }
 
@@ -159,9 +160,10 @@ pub(super) fn change(event: mvccpb::Event) -> Change {
     Change { kind, kv: event.kv.map(key_value).unwrap_or_default(), prev_kv: event.prev_kv.map(key_value) }
 }
 
-/// Whether a failed request certainly had no effect: it never reached a member, or the member had nobody to ask.
+/// Whether a failed request definitely had no effect, because it never reached a member or was rejected up
+/// front.
 pub(super) fn was_not_received(status: &Status) -> bool {
-    // Another one answers what a learner or a busy member refuses.
+    // Another member may serve a request that a leaderless, learner or busy member rejected.
     if matches!(error(status), Error::Outage(Outage::NoLeader | Outage::Learner | Outage::Busy)) {
         return true;
     }
@@ -175,13 +177,14 @@ pub(super) fn was_not_received(status: &Status) -> bool {
     false
 }
 
-/// Whether the connection broke before a member answered: only a status made on this side has a cause.
+/// Whether the connection was lost before a response arrived. Only client-generated statuses have a source
+/// error.
 pub(super) fn was_cut_off(status: &Status) -> bool {
     status.code() == Code::Unavailable
         || status.code() == Code::Unknown && std::error::Error::source(status).is_some()
 }
 
-/// Translates a status. The etcd protocol identifies errors by their text.
+/// Converts a gRPC status to an error. The etcd protocol identifies errors by their message.
 pub(super) fn error(status: &Status) -> Error {
     let text = status.message().strip_prefix("etcdserver: ").unwrap_or(status.message());
     let told = |name| {
@@ -207,7 +210,7 @@ pub(super) fn error(status: &Status) -> Error {
         (_, "server stopped") => Error::Outage(Outage::Stopped),
         (_, "request is too large") => Error::TooLarge(text.to_owned()),
         (Code::DeadlineExceeded | Code::Cancelled, _) => Error::Timeout(text.to_owned()),
-        // Possibly with a reason.
+        // The message may have a reason appended.
         (_, text) if text.starts_with("request timed out") => Error::Timeout(text.to_owned()),
         (Code::InvalidArgument | Code::OutOfRange | Code::FailedPrecondition | Code::NotFound, _) => {
             Error::Invalid(text.to_owned())

@@ -1,5 +1,5 @@
-//! Who a client is: it logs in when it first asks, shows its token with every request, and logs in again when a member does
-//! not take the token any more.
+//! Client authentication. The client logs in on first use, sends its token with every request, and logs in
+//! again if the token is rejected.
 
 use std::fmt;
 
@@ -16,12 +16,12 @@ use tonic::{Request, Status};
 use crate::Denial;
 use crate::limits::REMOTE_LOGIN_TIMEOUT;
 
-/// A user and its password.
+/// Credentials for password authentication.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Login {
-    /// The user.
+    /// The user name.
     pub name: String,
-    /// Its password.
+    /// The password.
     pub password: String,
 }
 
@@ -31,19 +31,19 @@ impl fmt::Debug for Login {
     }
 }
 
-/// A connection on which a user, or nobody, asks.
-pub(super) type Line = InterceptedService<Channel, Introduction>;
+/// A channel that attaches the auth token, if any, to each request.
+pub(super) type AuthChannel = InterceptedService<Channel, Credentials>;
 
-/// Says with every request who asks.
+/// An interceptor that adds the auth token to each request.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Introduction {
-    /// None while members do not want to know.
+pub(super) struct Credentials {
+    /// `None` if no login is configured or the server has authentication disabled.
     token: Option<MetadataValue<Ascii>>,
-    /// How many logins there were before.
+    /// The sequence number of the login that produced this token.
     number: u64,
 }
 
-impl Interceptor for Introduction {
+impl Interceptor for Credentials {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         if let Some(token) = &self.token {
             request.metadata_mut().insert("token", token.clone());
@@ -52,54 +52,54 @@ impl Interceptor for Introduction {
     }
 }
 
-/// The one introduction that all requests share.
+/// Caches the auth token that all requests share.
 #[derive(Debug)]
-pub(super) struct Desk {
+pub(super) struct TokenCache {
     login: Option<Login>,
-    /// Held over a login: everybody else needs its token, too, and one login is enough.
+    /// Locked during a login, so that concurrent requests wait for its token instead of logging in too.
     latest: Mutex<Latest>,
 }
 
 #[derive(Debug, Default)]
 struct Latest {
-    introduction: Option<Introduction>,
+    credentials: Option<Credentials>,
     logins: u64,
 }
 
-impl Desk {
+impl TokenCache {
     pub(super) fn new(login: Option<Login>) -> Self {
         Self { login, latest: Mutex::default() }
     }
 
-    /// What to say to a member; asks it for a token when there is none.
-    pub(super) async fn introduction(&self, channel: &Channel) -> Result<Introduction, Status> {
-        let Some(Login { name, password }) = &self.login else { return Ok(Introduction::default()) };
+    /// Returns the cached token, logging in first if there is none.
+    pub(super) async fn credentials(&self, channel: &Channel) -> Result<Credentials, Status> {
+        let Some(Login { name, password }) = &self.login else { return Ok(Credentials::default()) };
         let mut latest = self.latest.lock().await;
-        if let Some(known) = &latest.introduction {
+        if let Some(known) = &latest.credentials {
             return Ok(known.clone());
         }
         let request = AuthenticateRequest { name: name.clone(), password: password.clone() };
         let mut member = AuthClient::new(channel.clone());
-        let answer = timeout(REMOTE_LOGIN_TIMEOUT, member.authenticate(request)).await;
-        let token = match answer.unwrap_or_else(|_| Err(Status::unavailable("no answer to a login"))) {
-            Ok(answer) => Some(
-                MetadataValue::try_from(answer.into_inner().token)
-                    .map_err(|_| Status::internal("a member gave a token that cannot be sent"))?,
-            ),
+        let response = timeout(REMOTE_LOGIN_TIMEOUT, member.authenticate(request)).await;
+        let token = match response.unwrap_or_else(|_| Err(Status::unavailable("login timed out"))) {
+            Ok(response) => Some(MetadataValue::try_from(response.into_inner().token).map_err(|_| {
+                Status::internal("the server returned a token that is not a valid header value")
+            })?),
             Err(status) if Denial::of_status(status.message()) == Some(Denial::NotEnabled) => None,
             Err(status) => return Err(status),
         };
         latest.logins += 1;
-        let introduction = Introduction { token, number: latest.logins };
-        latest.introduction = Some(introduction.clone());
-        Ok(introduction)
+        let credentials = Credentials { token, number: latest.logins };
+        latest.credentials = Some(credentials.clone());
+        Ok(credentials)
     }
 
-    /// Whether a refusal is about the introduction and another one may help; if so, the next request logs in again.
-    pub(super) async fn renew(&self, refused: &Introduction, refusal: &str) -> bool {
+    /// Returns whether an error can be fixed by a new token. If so, clears the cached one so that the next
+    /// request logs in again.
+    pub(super) async fn renew(&self, refused: &Credentials, refusal: &str) -> bool {
         let old = match Denial::of_status(refusal) {
             Some(Denial::InvalidToken | Denial::OldRevision) => true,
-            // Members did not want to know, and now they do.
+            // Authentication has been enabled since the last login.
             Some(Denial::UserEmpty) => refused.token.is_none(),
             _ => false,
         };
@@ -107,9 +107,9 @@ impl Desk {
             return false;
         }
         let mut latest = self.latest.lock().await;
-        // Unless somebody else has done it meanwhile.
-        if latest.introduction.as_ref().is_some_and(|known| known.number == refused.number) {
-            latest.introduction = None;
+        // Keep the cached token if another request has already renewed it.
+        if latest.credentials.as_ref().is_some_and(|known| known.number == refused.number) {
+            latest.credentials = None;
         }
         true
     }

@@ -1,10 +1,11 @@
-//! The store over the network: [`Kv`] by the etcd v3 gRPC API.
+//! Implements [`Kv`] over the etcd v3 gRPC API.
 //!
-//! Requests go round the endpoints. What is safe to repeat is repeated on the next endpoint: every read, and a write
-//! that certainly did not happen because nobody received it. Everything else that fails is reported, because
-//! only the caller knows whether its write may happen twice. A watch that loses its connection resumes on another
-//! endpoint after the last revision it delivered; its consumer does not notice. Nor does anybody notice that a token has ended:
-//! a request that was refused for that reason had no effect, and is repeated with a new one.
+//! Requests are sent to the endpoints round-robin. Reads, and writes that were definitely not received, are
+//! retried on the next endpoint. Other failures are returned, because only the caller knows whether a write
+//! is idempotent.
+//!
+//! A disconnected watch transparently resumes on another endpoint after the last delivered revision. A
+//! request rejected for an expired token had no effect and is retried with a new token.
 
 mod convert;
 mod endpoints;
@@ -24,7 +25,7 @@ use tonic::{Request, Status};
 
 use self::endpoints::Endpoints;
 pub use self::login::Login;
-use self::login::{Desk, Line};
+use self::login::{AuthChannel, TokenCache};
 use self::tls::Current;
 use crate::limits::{REMOTE_LOGINS_MAX, REMOTE_RESPONSE_BYTES_MAX};
 use crate::{
@@ -32,19 +33,19 @@ use crate::{
     WatchStream, validate,
 };
 
-/// Metadata of a refusal that names the oldest revision that can be read.
+/// The error metadata key for the oldest readable revision.
 pub const OLDEST_REVISION: &str = "kontiki-oldest-revision";
-/// Metadata of a refusal that names the newest revision.
+/// The error metadata key for the latest revision.
 pub const NEWEST_REVISION: &str = "kontiki-newest-revision";
 
-/// Keys and certificates of a client, all PEM.
+/// A client's PEM-encoded TLS credentials.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tls {
-    /// Authorities that sign the servers' certificates.
+    /// The CA certificates that sign the server certificates.
     pub ca_pem: String,
-    /// This client's certificate chain and key, if the servers ask for one.
+    /// The client certificate chain and key, if the servers require them.
     pub identity_pem: Option<(String, String)>,
-    /// The name the servers' certificates are issued to, if it is not the host of the endpoint.
+    /// The name to verify in server certificates, if it differs from the endpoint's host.
     pub server_name: Option<String>,
 }
 
@@ -58,17 +59,20 @@ impl std::fmt::Debug for Tls {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Options {
-    /// Where the members serve clients: `http://host:port` or `https://host:port`.
+    /// The members' client URLs: `http://host:port` or `https://host:port`.
     pub endpoints: Vec<String>,
-    /// Keys; needed for `https`.
+    /// TLS credentials, required for `https` endpoints.
     pub tls: Option<Tls>,
-    /// Who asks, where members want to know; nobody, or whom the certificate names.
+    /// Credentials to use if authentication is enabled. Without them, the client is anonymous or identified
+    /// by its certificate.
     pub login: Option<Login>,
-    /// Milliseconds a connection may take to come up; 2000.
+    /// The connect timeout in milliseconds. Default: 2000.
     pub connect_timeout_ms: u64,
-    /// Milliseconds one attempt at a request may take; 10 000, a little more than a store may take to agree.
+    /// The timeout per attempt in milliseconds. Default: 10,000, slightly more than a store may take to reach
+    /// consensus.
     pub request_timeout_ms: u64,
-    /// Milliseconds a lost watch tries to resume before it fails; 30 000: several elections.
+    /// How long a disconnected watch tries to resume before failing, in milliseconds. Default: 30,000, enough
+    /// for several elections.
     pub resume_timeout_ms: u64,
 }
 
@@ -85,7 +89,7 @@ impl Default for Options {
     }
 }
 
-/// A [`Kv`] somewhere else. Clones share the connections.
+/// A [`Kv`] client for a remote store. Clones share the connections.
 #[derive(Clone, Debug)]
 pub struct RemoteKv {
     shared: Arc<Shared>,
@@ -94,12 +98,12 @@ pub struct RemoteKv {
 #[derive(Debug)]
 struct Shared {
     endpoints: Endpoints,
-    desk: Desk,
+    token_cache: TokenCache,
     tls: Option<Current>,
     options: Options,
 }
 
-/// Whether a request may be repeated when it is not known whether it had an effect.
+/// Whether a request has side effects, which decides whether it may be retried after an unknown outcome.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Effect {
     None,
@@ -108,18 +112,18 @@ enum Effect {
 
 /// Why an attempt failed.
 enum Failed {
-    /// The member did not let us in: the request was not sent.
+    /// The login failed, so the request was not sent.
     Login(Status),
-    /// The member did not take our token: the request had no effect, and the next one has another token.
-    Stranger,
-    /// The member, or the way to it.
+    /// The token was rejected. The request had no effect, and a retry uses a new token.
+    TokenRejected,
+    /// The server or the transport returned an error.
     Refused(Status),
-    /// There was no answer in time.
-    Late,
+    /// The attempt timed out.
+    TimedOut,
 }
 
 impl RemoteKv {
-    /// Prepares connections to the endpoints; they come up when they are needed.
+    /// Creates a client that connects lazily. Fails if the endpoints or TLS credentials are invalid.
     pub fn new(options: Options) -> Result<Self, Error> {
         if options.endpoints.is_empty() {
             return Err(Error::Invalid("at least one endpoint is needed".to_owned()));
@@ -127,38 +131,39 @@ impl RemoteKv {
         let tls = options.tls.as_ref().map(tls::config).transpose()?.map(Current::new);
         let channel = |url: &String| channel(url, &options, tls.as_ref());
         let endpoints = Endpoints::new(options.endpoints.iter().map(channel).collect::<Result<_, _>>()?);
-        let desk = Desk::new(options.login.clone());
-        Ok(Self { shared: Arc::new(Shared { endpoints, desk, tls, options }) })
+        let token_cache = TokenCache::new(options.login.clone());
+        Ok(Self { shared: Arc::new(Shared { endpoints, token_cache, tls, options }) })
     }
 
-    /// Replaces keys and certificates for connections from now on; those that are open go on. The name of the servers stays as it was.
+    /// Replaces the TLS credentials for new connections. Open connections and the server name are unaffected.
     pub fn renew_tls(&self, tls: &Tls) -> Result<(), Error> {
         let config = tls::config(tls)?;
         let current = self.shared.tls.as_ref();
-        current.ok_or_else(|| Error::Invalid("this client speaks no TLS".to_owned()))?.renew(config);
+        current.ok_or_else(|| Error::Invalid("this client does not use TLS".to_owned()))?.renew(config);
         Ok(())
     }
 
-    /// Runs a request, on as many endpoints as is safe.
-    async fn call<T, F>(&self, effect: Effect, send: impl Fn(Line) -> F) -> Result<T, Error>
+    /// Sends a request, retrying on other endpoints while that is safe.
+    async fn call<T, F>(&self, effect: Effect, send: impl Fn(AuthChannel) -> F) -> Result<T, Error>
     where
         F: Future<Output = Result<T, Status>>,
     {
         let mut last = Error::Unavailable("no endpoint".to_owned());
         let mut logins = 0;
-        // Twice round: a member that has just lost its leader knows the next one by then.
+        // Try each endpoint twice, because a member that just lost its leader may know the new leader by the
+        // second attempt.
         let mut attempts = self.shared.endpoints.count() * 2;
         while attempts > 0 {
             let failed = match self.attempt(&send).await {
-                Ok(answer) => return Ok(answer),
+                Ok(response) => return Ok(response),
                 Err(failed) => failed,
             };
             let repeat = match failed {
-                Failed::Stranger if logins < REMOTE_LOGINS_MAX => {
+                Failed::TokenRejected if logins < REMOTE_LOGINS_MAX => {
                     logins += 1;
                     continue;
                 }
-                Failed::Stranger => return Err(Denial::InvalidToken.into()),
+                Failed::TokenRejected => return Err(Denial::InvalidToken.into()),
                 Failed::Login(ref status) => {
                     convert::was_not_received(status) || convert::was_cut_off(status)
                 }
@@ -166,13 +171,13 @@ impl RemoteKv {
                     convert::was_not_received(status)
                         || (effect == Effect::None && convert::was_cut_off(status))
                 }
-                Failed::Late => effect == Effect::None,
+                Failed::TimedOut => effect == Effect::None,
             };
             last = match failed {
                 Failed::Login(status) | Failed::Refused(status) => convert::error(&status),
-                Failed::Late | Failed::Stranger => {
-                    let patience = Duration::from_millis(self.shared.options.request_timeout_ms);
-                    Error::Timeout(format!("no answer within {patience:?}"))
+                Failed::TimedOut | Failed::TokenRejected => {
+                    let time_limit = Duration::from_millis(self.shared.options.request_timeout_ms);
+                    Error::Timeout(format!("no response within {time_limit:?}"))
                 }
             };
             if !repeat {
@@ -184,60 +189,62 @@ impl RemoteKv {
     }
 
     /// Runs a request once, on the next endpoint.
-    async fn attempt<T, F>(&self, send: &impl Fn(Line) -> F) -> Result<T, Failed>
+    async fn attempt<T, F>(&self, send: &impl Fn(AuthChannel) -> F) -> Result<T, Failed>
     where
         F: Future<Output = Result<T, Status>>,
     {
-        let ((at, channel), desk) = (self.shared.endpoints.next(), &self.shared.desk);
-        let patience = Duration::from_millis(self.shared.options.request_timeout_ms);
-        let asked = tokio::time::timeout(patience, async {
-            let introduction = desk.introduction(&channel).await.map_err(Failed::Login)?;
-            match send(Line::new(channel, introduction.clone())).await {
-                Ok(answer) => Ok(answer),
-                Err(status) if desk.renew(&introduction, status.message()).await => Err(Failed::Stranger),
+        let ((at, channel), token_cache) = (self.shared.endpoints.next(), &self.shared.token_cache);
+        let time_limit = Duration::from_millis(self.shared.options.request_timeout_ms);
+        let asked = tokio::time::timeout(time_limit, async {
+            let credentials = token_cache.credentials(&channel).await.map_err(Failed::Login)?;
+            match send(AuthChannel::new(channel, credentials.clone())).await {
+                Ok(response) => Ok(response),
+                Err(status) if token_cache.renew(&credentials, status.message()).await => {
+                    Err(Failed::TokenRejected)
+                }
                 Err(status) => Err(Failed::Refused(status)),
             }
         });
-        let outcome = asked.await.unwrap_or(Err(Failed::Late));
-        let is_useless = match &outcome {
-            Err(Failed::Late) => true,
+        let outcome = asked.await.unwrap_or(Err(Failed::TimedOut));
+        let is_unhealthy = match &outcome {
+            Err(Failed::TimedOut) => true,
             Err(Failed::Login(status)) => convert::was_not_received(status) || convert::was_cut_off(status),
             Err(Failed::Refused(status)) => convert::was_not_received(status),
-            Err(Failed::Stranger) | Ok(_) => false,
+            Err(Failed::TokenRejected) | Ok(_) => false,
         };
-        self.shared.endpoints.found(at, !is_useless);
+        self.shared.endpoints.set_healthy(at, !is_unhealthy);
         outcome
     }
 
-    async fn renew(line: Line, id: LeaseId) -> Result<pb::LeaseKeepAliveResponse, Status> {
+    async fn renew(line: AuthChannel, id: LeaseId) -> Result<pb::LeaseKeepAliveResponse, Status> {
         let request = futures::stream::iter([pb::LeaseKeepAliveRequest { id: id.0 }]);
-        let mut answers = pb::lease_client::LeaseClient::new(line)
+        let mut responses = pb::lease_client::LeaseClient::new(line)
             .lease_keep_alive(Request::new(request))
             .await?
             .into_inner();
-        answers.message().await?.ok_or_else(|| Status::unavailable("the stream ended without an answer"))
+        responses.message().await?.ok_or_else(|| Status::unavailable("the stream ended without a response"))
     }
 }
 
 fn channel(url: &str, options: &Options, tls: Option<&Current>) -> Result<Channel, Error> {
     let wrong = |error: tonic::transport::Error| Error::Invalid(format!("endpoint {url}: {error}"));
-    let patience = Duration::from_millis(options.connect_timeout_ms);
-    let tls = tls.filter(|_| tls::is_asked_for(url));
+    let time_limit = Duration::from_millis(options.connect_timeout_ms);
+    let tls = tls.filter(|_| tls::is_https(url));
     let endpoint = if tls.is_some() { tls::endpoint(url) } else { Endpoint::from_shared(url.to_owned()) }
         .map_err(wrong)?
         .http2_keep_alive_interval(Duration::from_secs(10))
         .keep_alive_while_idle(true)
         .tcp_nodelay(true);
     Ok(match tls {
-        None => endpoint.connect_timeout(patience).connect_lazy(),
+        None => endpoint.connect_timeout(time_limit).connect_lazy(),
         Some(current) => {
             let server_name = options.tls.as_ref().and_then(|tls| tls.server_name.clone());
-            endpoint.connect_with_connector_lazy(tls::connector(current.clone(), server_name, patience))
+            endpoint.connect_with_connector_lazy(tls::connector(current.clone(), server_name, time_limit))
         }
     })
 }
 
-fn kv(line: Line) -> pb::kv_client::KvClient<Line> {
+fn kv(line: AuthChannel) -> pb::kv_client::KvClient<AuthChannel> {
     pb::kv_client::KvClient::new(line).max_decoding_message_size(REMOTE_RESPONSE_BYTES_MAX)
 }
 
@@ -294,7 +301,7 @@ impl Kv for RemoteKv {
     }
 
     async fn lease_keep_alive(&self, id: LeaseId) -> Result<Lease, Error> {
-        // To renew twice is to renew.
+        // Lease renewal is idempotent.
         let renewed = self.call(Effect::None, |line| Self::renew(line, id)).await?;
         if renewed.ttl <= 0 {
             return Err(Error::LeaseNotFound);

@@ -1,7 +1,7 @@
-//! TLS with members.
+//! TLS for connections to store members.
 //!
-//! As clients in Go do, a client believes a certificate that it trusts itself, also if that may sign others: plain `openssl req -x509` makes such a one, and it is authority and
-//! member at once.
+//! Like Go clients, this accepts a server certificate that is itself in the trust list, even if it is a CA
+//! certificate. Plain `openssl req -x509` creates such certificates.
 
 use std::io;
 use std::sync::Arc;
@@ -59,18 +59,18 @@ fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, pem::Error> 
     CertificateDer::pem_slice_iter(pem).collect()
 }
 
-/// A configuration that believes members whom the authorities vouch for.
+/// Builds a client configuration that verifies servers against the given CAs.
 pub fn config(tls: &Tls) -> Result<ClientConfig, Error> {
     let wrong = |error: String| Error::Invalid(format!("TLS: {error}"));
-    let trusted = certificates(tls.ca_pem.as_bytes())
-        .map_err(|error| wrong(format!("certificates of authorities: {error}")))?;
+    let trusted =
+        certificates(tls.ca_pem.as_bytes()).map_err(|error| wrong(format!("CA certificates: {error}")))?;
     if trusted.is_empty() {
-        return Err(wrong("certificates of authorities: there is none".to_owned()));
+        return Err(wrong("CA certificates: none found".to_owned()));
     }
     let mut roots = RootCertStore::empty();
-    // Bundles may have some that nobody can use.
+    // Skip unparsable certificates, which some bundles contain.
     if roots.add_parsable_certificates(trusted.iter().cloned()).0 == 0 {
-        return Err(wrong("there is no certificate of an authority that can be used".to_owned()));
+        return Err(wrong("no usable CA certificate".to_owned()));
     }
     let own = tls.identity_pem.as_ref();
     let own = own.map(|(cert, key)| identity(cert.as_bytes(), key.as_bytes())).transpose();
@@ -78,7 +78,7 @@ pub fn config(tls: &Tls) -> Result<ClientConfig, Error> {
         .map_err(|error| wrong(error.to_string()))
 }
 
-/// A configuration that accepts any certificate of a member (`--insecure-skip-tls-verify`).
+/// Returns a TLS configuration that skips server certificate verification (`--insecure-skip-tls-verify`).
 pub fn insecure_config(own: Option<Identity>) -> Result<ClientConfig, IdentityError> {
     config_of(Trust::insecure(), own)
 }
@@ -93,45 +93,48 @@ fn config_of(trust: Trust, own: Option<Identity>) -> Result<ClientConfig, Identi
     Ok(config)
 }
 
-/// A configuration that can be replaced. Connections use that of the time when they are made.
+/// A replaceable TLS configuration. Each connection uses the configuration that is current when the
+/// connection is opened.
 #[derive(Clone, Debug)]
 pub struct Current(Arc<RwLock<Arc<ClientConfig>>>);
 
 impl Current {
-    /// The first one.
+    /// Wraps the initial configuration.
     pub fn new(config: ClientConfig) -> Self {
         Self(Arc::new(RwLock::new(Arc::new(config))))
     }
 
-    /// Another one from now on.
+    /// Replaces the configuration for new connections.
     pub fn renew(&self, config: ClientConfig) {
         *self.0.write() = Arc::new(config);
     }
 }
 
-/// Whether a URL asks for TLS.
-pub fn is_asked_for(url: &str) -> bool {
+/// Whether a URL requires TLS.
+pub fn is_https(url: &str) -> bool {
     url.starts_with("https://")
 }
 
-/// Where a [connector] leads that does the TLS of such a URL: tonic would want to do it itself, and is told another one.
+/// Creates an endpoint for an `https` URL whose TLS is handled by [connector]. The scheme is rewritten to
+/// `http` so that tonic does not apply its own TLS.
 pub fn endpoint(url: &str) -> Result<Endpoint, tonic::transport::Error> {
     let endpoint = Endpoint::from_shared(url.replacen("https://", "http://", 1))?;
-    // Requests would name that scheme otherwise.
+    // Set the origin so that requests still carry the `https` scheme.
     Ok(if let Ok(origin) = url.parse() { endpoint.origin(origin) } else { endpoint })
 }
 
-/// Connects to whoever has this name, or that of the address. Connecting and greeting may take `patience` each.
+/// Returns a TLS connector that verifies `server_name`, or else the URL's host. `connect_timeout` limits the
+/// TCP connect and the handshake separately.
 pub fn connector(
     current: Current,
     server_name: Option<String>,
-    patience: Duration,
+    connect_timeout: Duration,
 ) -> impl Service<Uri, Response = TokioIo<TlsStream<TcpStream>>, Error = io::Error, Future: Send> + Send + 'static
 {
     let mut tcp = HttpConnector::new();
     tcp.enforce_http(false);
     tcp.set_nodelay(true);
-    tcp.set_connect_timeout(Some(patience));
+    tcp.set_connect_timeout(Some(connect_timeout));
     tower::service_fn(move |uri: Uri| {
         let tls = TlsConnector::from(current.0.read().clone());
         let (tcp, server_name) = (tcp.clone(), server_name.clone());
@@ -140,11 +143,11 @@ pub fn connector(
                 uri.host().unwrap_or_default().trim_start_matches('[').trim_end_matches(']').to_owned();
             let name = ServerName::try_from(server_name.unwrap_or(host)).map_err(io::Error::other)?;
             let mut parts = uri.into_parts();
-            // For its port.
+            // Restore the scheme so that the default port is 443.
             parts.scheme = Some(Scheme::HTTPS);
             let uri = Uri::from_parts(parts).map_err(io::Error::other)?;
             let stream = tcp.oneshot(uri).await.map_err(io::Error::other)?.into_inner();
-            Ok(TokioIo::new(timeout(patience, tls.connect(name, stream)).await??))
+            Ok(TokioIo::new(timeout(connect_timeout, tls.connect(name, stream)).await??))
         }
     })
 }
@@ -163,7 +166,7 @@ mod tests {
         config: ServerConfig,
     }
 
-    /// One that signed its own certificate, which is good for `localhost` until a year is over.
+    /// Creates a server with a self-signed certificate for `localhost`, valid through the year `until`.
     fn member(until: i32) -> Member {
         let mut params = CertificateParams::new(vec!["localhost".to_owned()]).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -190,7 +193,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_member_may_be_its_own_authority() {
+    async fn a_trusted_self_signed_certificate_is_accepted() {
         let (member, other, old) = (member(4000), member(4000), member(2000));
         assert!(believes(&member, &member, "localhost").await);
         assert!(!believes(&member, &member, "example.com").await);

@@ -1,4 +1,4 @@
-//! A watch over the network that outlives its connection.
+//! A remote watch that resumes after connection failures.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -10,14 +10,14 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-use super::login::{Introduction, Line};
+use super::login::{AuthChannel, Credentials};
 use super::{RemoteKv, convert};
 use crate::limits::{
     REMOTE_LOGINS_MAX, REMOTE_PROGRESS_INTERVAL, REMOTE_RESPONSE_BYTES_MAX, REMOTE_RETRY_INTERVAL,
 };
 use crate::{Denial, Error, Revision, Watch, WatchMessage, WatchStream};
 
-/// The stream of a watch.
+/// Creates the message stream for a remote watch.
 pub(super) fn stream(kv: RemoteKv, watch: Watch) -> WatchStream {
     let next = watch.start.0;
     let state = Remote {
@@ -43,19 +43,19 @@ pub(super) fn stream(kv: RemoteKv, watch: Watch) -> WatchStream {
 struct Remote {
     kv: RemoteKv,
     watch: Watch,
-    /// The first revision not delivered; 0 until it is known.
+    /// The next revision to deliver, or 0 if not yet known.
     next: i64,
     connection: Option<Connection>,
     ready: VecDeque<WatchMessage>,
-    /// The consumer was told that the watch stands; it need not know how often.
+    /// Whether `Created` has been delivered. It is not repeated after reconnecting.
     created: bool,
-    /// Logins since the watch last stood.
+    /// The number of logins since the watch was last established.
     logins: usize,
     ended: bool,
 }
 
 struct Connection {
-    introduction: Introduction,
+    credentials: Credentials,
     requests: mpsc::Sender<pb::WatchRequest>,
     responses: Streaming<pb::WatchResponse>,
     progress: Interval,
@@ -77,17 +77,18 @@ impl Remote {
                 continue;
             };
             let lost = lost?;
-            let patience = Duration::from_millis(self.kv.shared.options.resume_timeout_ms);
+            let resume_timeout = Duration::from_millis(self.kv.shared.options.resume_timeout_ms);
             let since = *lost_at.get_or_insert_with(Instant::now);
-            if since.elapsed() >= patience {
+            if since.elapsed() >= resume_timeout {
                 return Err(convert::error(&lost));
             }
-            tracing::debug!(%lost, next = self.next, "a watch lost its connection and resumes");
+            tracing::debug!(%lost, next = self.next, "watch disconnected; resuming");
             tokio::time::sleep(REMOTE_RETRY_INTERVAL).await;
         }
     }
 
-    /// Opens a stream and asks for the watch. `Err(Ok)` is a connection lost, `Err(Err)` the end of the watch.
+    /// Opens a stream and creates the watch. `Err(Ok)` is a retryable connection failure, and `Err(Err)` ends
+    /// the watch.
     async fn connect(&mut self) -> Result<(), Result<Status, Error>> {
         let (requests, outgoing) = mpsc::channel(4);
         let (key, range_end) = convert::keys(&self.watch.keys);
@@ -96,7 +97,7 @@ impl Remote {
             range_end,
             start_revision: self.next,
             prev_kv: self.watch.prev_kv,
-            // Whether or not anybody wants to know: a quiet watch would else come back to what has been compacted since.
+            // Always request progress notifications, or an idle watch could resume from a compacted revision.
             progress_notify: true,
             ..Default::default()
         };
@@ -104,55 +105,56 @@ impl Remote {
         let first = pb::WatchRequest { request_union: Some(create) };
         requests.try_send(first).expect("the channel is new and empty");
         let mut request = tonic::Request::new(ReceiverStream::new(outgoing));
-        // A member cut off from its leader would be silent; this way it says so and we go elsewhere.
+        // Require a leader, so that a partitioned member fails the watch instead of going silent.
         request.metadata_mut().insert("hasleader", tonic::metadata::MetadataValue::from_static("true"));
         let timeout = Duration::from_millis(self.kv.shared.options.request_timeout_ms);
         let (at, channel) = self.kv.shared.endpoints.next();
         let opened = tokio::time::timeout(timeout, async {
-            let introduction = match self.kv.shared.desk.introduction(&channel).await {
-                Ok(introduction) => introduction,
+            let credentials = match self.kv.shared.token_cache.credentials(&channel).await {
+                Ok(credentials) => credentials,
                 Err(status) => return (None, Err(status)),
             };
-            let mut client = pb::watch_client::WatchClient::new(Line::new(channel, introduction.clone()))
-                .max_decoding_message_size(REMOTE_RESPONSE_BYTES_MAX);
-            (Some(introduction), client.watch(request).await)
+            let mut client =
+                pb::watch_client::WatchClient::new(AuthChannel::new(channel, credentials.clone()))
+                    .max_decoding_message_size(REMOTE_RESPONSE_BYTES_MAX);
+            (Some(credentials), client.watch(request).await)
         });
         let opened = opened.await;
-        let is_useless = match &opened {
+        let is_unhealthy = match &opened {
             Err(_elapsed) => true,
-            Ok((introduction, Err(status))) => {
-                convert::was_not_received(status) || introduction.is_none() && convert::was_cut_off(status)
+            Ok((credentials, Err(status))) => {
+                convert::was_not_received(status) || credentials.is_none() && convert::was_cut_off(status)
             }
             Ok((_, Ok(_))) => false,
         };
-        self.kv.shared.endpoints.found(at, !is_useless);
-        let (introduction, responses) = match opened {
-            Ok((Some(introduction), Ok(response))) => (introduction, response.into_inner()),
-            Ok((introduction, Err(status))) => return Err(self.refused(introduction, status).await),
-            Ok((None, Ok(_))) => unreachable!("nobody asks without an introduction"),
-            Err(_elapsed) => return Err(Ok(Status::unavailable("no answer to a watch"))),
+        self.kv.shared.endpoints.set_healthy(at, !is_unhealthy);
+        let (credentials, responses) = match opened {
+            Ok((Some(credentials), Ok(response))) => (credentials, response.into_inner()),
+            Ok((credentials, Err(status))) => return Err(self.refused(credentials, status).await),
+            Ok((None, Ok(_))) => unreachable!("a request is sent only after a successful login"),
+            Err(_elapsed) => return Err(Ok(Status::unavailable("timed out opening the watch"))),
         };
         let mut progress = interval(REMOTE_PROGRESS_INTERVAL);
         progress.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        self.connection = Some(Connection { introduction, requests, responses, progress });
+        self.connection = Some(Connection { credentials, requests, responses, progress });
         Ok(())
     }
 
-    /// Takes one response and keeps the connection if it is still good.
+    /// Receives one response, and keeps the connection unless it failed.
     async fn receive(&mut self, mut connection: Connection) -> Result<(), Result<Status, Error>> {
         let response = loop {
             tokio::select! {
                 response = connection.responses.message() => break response,
                 _ = connection.progress.tick(), if self.watch.progress && self.created => {
                     let ask = pb::watch_request::RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
-                    // When the request before is still waiting, its answer will do.
+                    // If the queue is full, an earlier progress request is still pending, which is enough.
                     let _full = connection.requests.try_send(pb::WatchRequest { request_union: Some(ask) });
                 }
             }
         };
         match response {
             Ok(Some(response)) if response.canceled => {
-                Err(self.canceled(connection.introduction, &response).await)
+                Err(self.canceled(connection.credentials, &response).await)
             }
             Ok(Some(response)) => {
                 self.take(response);
@@ -160,15 +162,15 @@ impl Remote {
                 Ok(())
             }
             Ok(None) => Err(Ok(Status::unavailable("the watch stream ended"))),
-            Err(status) => Err(self.refused(Some(connection.introduction), status).await),
+            Err(status) => Err(self.refused(Some(connection.credentials), status).await),
         }
     }
 
-    /// What a refusal means: something to try again, perhaps after another login, or the end.
-    async fn refused(&mut self, introduction: Option<Introduction>, status: Status) -> Result<Status, Error> {
+    /// Classifies an error as retryable (`Ok`), possibly after a new login, or as fatal (`Err`).
+    async fn refused(&mut self, credentials: Option<Credentials>, status: Status) -> Result<Status, Error> {
         let Some(denial) = Denial::of_status(status.message()) else { return Ok(status) };
-        let renewed = match &introduction {
-            Some(introduction) => self.kv.shared.desk.renew(introduction, status.message()).await,
+        let renewed = match &credentials {
+            Some(credentials) => self.kv.shared.token_cache.renew(credentials, status.message()).await,
             None => false,
         };
         if !renewed || self.logins >= REMOTE_LOGINS_MAX {
@@ -178,22 +180,22 @@ impl Remote {
         Ok(status)
     }
 
-    /// How a watch ends that a member does not want to serve, or not any more.
+    /// Classifies a server-side watch cancellation as retryable (`Ok`) or fatal (`Err`).
     async fn canceled(
         &mut self,
-        introduction: Introduction,
+        credentials: Credentials,
         response: &pb::WatchResponse,
     ) -> Result<Status, Error> {
         if response.compact_revision > 0 {
             return Err(Error::Compacted { oldest: Revision(response.compact_revision) });
         }
         let reason = &response.cancel_reason;
-        // Denials are told as Go prints them.
+        // Auth errors arrive in Go's gRPC error format.
         let message = reason.split_once(" desc = ").map_or(reason.as_str(), |(_, message)| message);
         if Denial::of_status(message).is_none() {
             return Err(Error::Invalid(format!("the watch was refused: {reason}")));
         }
-        self.refused(Some(introduction), Status::unauthenticated(message)).await
+        self.refused(Some(credentials), Status::unauthenticated(message)).await
     }
 
     fn take(&mut self, response: pb::WatchResponse) {
@@ -217,7 +219,7 @@ impl Remote {
             }
             return;
         }
-        // A server may put several revisions into a response; a consumer gets one at a time.
+        // A response may span several revisions, so split it into one message per revision.
         let changes = response.events.into_iter().map(convert::change);
         for change in changes {
             let revision = change.kv.mod_revision;
@@ -239,7 +241,7 @@ mod tests {
     use crate::remote::Options;
 
     #[tokio::test]
-    async fn a_quiet_watch_moves_on_whether_or_not_anybody_wants_to_know() {
+    async fn progress_always_advances_the_resume_revision() {
         for progress in [false, true] {
             let kv =
                 RemoteKv::new(Options { endpoints: vec!["http://127.0.0.1:1".into()], ..Options::default() });

@@ -11,14 +11,14 @@ use serde_json::{Value, json};
 use super::GlobalFlags;
 use crate::Error;
 use crate::connection::AuthenticatedChannel;
-use crate::output::{self, Answer};
+use crate::output::{self, Output};
 
 /// List and disarm alarms.
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum Command {
     /// List all alarms
     List(GlobalFlags),
-    /// Disarm all alarms; those whose cause remains are raised again
+    /// Disarm all alarms; an alarm is raised again if its cause persists
     Disarm(GlobalFlags),
 }
 
@@ -29,7 +29,7 @@ pub async fn run(command: Command, out: &mut (dyn Write + Send)) -> Result<(), E
         Command::List(global) => {
             let mut client = MaintenanceClient::new(global.connection.connect().await?);
             let listed = ask(&mut client, AlarmAction::Get, pb::AlarmMember::default()).await?;
-            global.print(&answer(&global, listed), out)
+            global.print(&render(&global, listed), out)
         }
         Command::Disarm(global) => {
             let mut client = MaintenanceClient::new(global.connection.connect().await?);
@@ -38,7 +38,7 @@ pub async fn run(command: Command, out: &mut (dyn Write + Send)) -> Result<(), E
             for alarm in std::mem::take(&mut listed.alarms) {
                 ended.extend(ask(&mut client, AlarmAction::Deactivate, alarm).await?.alarms);
             }
-            global.print(&answer(&global, pb::AlarmResponse { alarms: ended, ..listed }), out)
+            global.print(&render(&global, pb::AlarmResponse { alarms: ended, ..listed }), out)
         }
     }
 }
@@ -53,7 +53,7 @@ async fn ask(
     Ok(client.alarm(request).await?.into_inner())
 }
 
-fn answer(global: &GlobalFlags, listed: pb::AlarmResponse) -> Answer {
+fn render(global: &GlobalFlags, listed: pb::AlarmResponse) -> Output {
     let name =
         |alarm: &pb::AlarmMember| pb::AlarmType::try_from(alarm.alarm).map_or("?", |kind| kind.as_str_name());
     let line = |alarm: &pb::AlarmMember| format!("memberID:{} alarm:{} \n", alarm.member_id, name(alarm));
@@ -67,5 +67,5 @@ fn answer(global: &GlobalFlags, listed: pb::AlarmResponse) -> Answer {
     let list: Value =
         listed.alarms.iter().map(|one| json!({ "memberID": one.member_id, "alarm": one.alarm })).collect();
     let message = output::listed(listed.header.as_ref(), "alarms", list);
-    Answer::new(simple, message, fields).sent(&listed)
+    Output::new(simple, message, fields).sent(&listed)
 }

@@ -13,12 +13,12 @@ use tonic::Status;
 use super::GlobalFlags;
 use crate::Error;
 use crate::connection::AuthenticatedChannel;
-use crate::output::{Answer, header};
+use crate::output::{Output, header};
 
 /// Enable or disable authentication.
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum Command {
-    /// Enable authentication; the user root must exist, and gets the role root
+    /// Enable authentication; the root user must exist and is granted the root role
     Enable(GlobalFlags),
     /// Disable authentication
     Disable(GlobalFlags),
@@ -32,39 +32,39 @@ pub async fn run(command: Command, out: &mut (dyn Write + Send)) -> Result<(), E
     match command {
         Command::Enable(global) => {
             let mut client = AuthClient::new(global.connection.connect().await?);
-            let answer = enable(&mut client).await?;
-            global.print_done("Authentication Enabled\n", answer.header.as_ref(), out)
+            let response = enable(&mut client).await?;
+            global.print_done("Authentication Enabled\n", response.header.as_ref(), out)
         }
         Command::Disable(global) => {
             let mut client = AuthClient::new(global.connection.connect().await?);
-            let answer = client.auth_disable(pb::AuthDisableRequest {}).await?.into_inner();
-            global.print_done("Authentication Disabled\n", answer.header.as_ref(), out)
+            let response = client.auth_disable(pb::AuthDisableRequest {}).await?.into_inner();
+            global.print_done("Authentication Disabled\n", response.header.as_ref(), out)
         }
         Command::Status(global) => {
             let mut client = AuthClient::new(global.connection.connect().await?);
-            let answer = client.auth_status(pb::AuthStatusRequest {}).await?.into_inner();
+            let response = client.auth_status(pb::AuthStatusRequest {}).await?.into_inner();
             let simple = format!(
                 "Authentication Status: {}\nAuthRevision: {}\n",
-                answer.enabled, answer.auth_revision
+                response.enabled, response.auth_revision
             );
             let message = json!({
-                "header": header(answer.header.as_ref()),
-                "enabled": answer.enabled,
-                "authRevision": answer.auth_revision,
+                "header": header(response.header.as_ref()),
+                "enabled": response.enabled,
+                "authRevision": response.auth_revision,
             });
-            let mut fields = global.fields(answer.header.as_ref());
-            fields.value("Enabled", answer.enabled);
-            fields.value("AuthRevision", answer.auth_revision);
-            global.print(&Answer::new(simple, message, fields).sent(&answer), out)
+            let mut fields = global.fields(response.header.as_ref());
+            fields.value("Enabled", response.enabled);
+            fields.value("AuthRevision", response.auth_revision);
+            global.print(&Output::new(simple, message, fields).sent(&response), out)
         }
     }
 }
 
-/// Enables authentication. As with etcdctl, the user root gets the role root first, if it does not have it.
+/// Enables authentication. Like etcdctl, first grants the root role to the root user if needed.
 async fn enable(client: &mut AuthClient<AuthenticatedChannel>) -> Result<pb::AuthEnableResponse, Status> {
     match client.auth_enable(pb::AuthEnableRequest {}).await {
         Err(status) if Denial::of_status(status.message()) == Some(Denial::RootRoleMissing) => {}
-        answer => return Ok(answer?.into_inner()),
+        response => return Ok(response?.into_inner()),
     }
     match client.role_add(pb::AuthRoleAddRequest { name: ROOT.to_owned() }).await {
         Err(status) if Denial::of_status(status.message()) != Some(Denial::RoleExists) => return Err(status),

@@ -1,5 +1,5 @@
-//! `defrag` exists for scripts that were written for etcd. Members of Kontiki need no defragmentation, so it only
-//! says so.
+//! `defrag` exists for compatibility with etcd scripts. Kontiki needs no defragmentation, so it only prints a
+//! notice.
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -7,9 +7,9 @@ use std::path::PathBuf;
 use super::GlobalFlags;
 use crate::Error;
 
-/// What it prints.
+/// The notice that `defrag` prints.
 pub const NOTHING_TO_DO: &str =
-    "There is nothing to defragment: space is given back when revisions are compacted.";
+    "There is nothing to defragment: space is reclaimed when revisions are compacted.";
 
 /// Accepted for compatibility: this store needs no defragmentation
 #[derive(Clone, Debug, clap::Args)]

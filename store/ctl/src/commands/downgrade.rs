@@ -1,5 +1,5 @@
-//! `downgrade validate`, `enable`, `cancel`, for members of etcd. Members of Kontiki refuse them, because their files
-//! have no older format.
+//! `downgrade validate`, `enable` and `cancel`, for etcd clusters. Kontiki members reject them because there
+//! is no older storage format.
 
 use std::io::Write;
 
@@ -11,23 +11,23 @@ use serde_json::json;
 
 use super::GlobalFlags;
 use crate::Error;
-use crate::output::{Answer, header};
+use crate::output::{Output, header};
 
-/// Downgrade an etcd cluster; members of Kontiki refuse.
+/// Downgrade an etcd cluster; not supported by Kontiki members.
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum Command {
     /// Check whether the cluster can be downgraded to a version
     Validate {
         #[command(flatten)]
         global: GlobalFlags,
-        /// The version, as in 3.5.
+        /// The target version, such as 3.5.
         version: String,
     },
     /// Start a downgrade
     Enable {
         #[command(flatten)]
         global: GlobalFlags,
-        /// The version, as in 3.5.
+        /// The target version, such as 3.5.
         version: String,
     },
     /// Cancel a downgrade
@@ -44,10 +44,10 @@ pub async fn run(command: Command, out: &mut (dyn Write + Send)) -> Result<(), E
     };
     let mut client = MaintenanceClient::new(global.connection.connect().await?);
     let request = pb::DowngradeRequest { action: action.into(), version };
-    let answer = client.downgrade(request).await?.into_inner();
-    let simple = format!("Downgrade {word} success, cluster version {}\n", answer.version);
-    let message = json!({ "header": header(answer.header.as_ref()), "version": answer.version });
-    let mut fields = global.fields(answer.header.as_ref());
-    fields.quoted("Version", answer.version.as_bytes());
-    global.print(&Answer::new(simple, message, fields).sent(&answer), out)
+    let response = client.downgrade(request).await?.into_inner();
+    let simple = format!("Downgrade {word} success, cluster version {}\n", response.version);
+    let message = json!({ "header": header(response.header.as_ref()), "version": response.version });
+    let mut fields = global.fields(response.header.as_ref());
+    fields.quoted("Version", response.version.as_bytes());
+    global.print(&Output::new(simple, message, fields).sent(&response), out)
 }

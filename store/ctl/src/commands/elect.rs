@@ -1,4 +1,4 @@
-//! `elect`: campaigns in an election and stays leader until interrupted, or prints who leads.
+//! `elect`: campaigns in an election and stays leader until interrupted, or observes the leader.
 
 use std::io::Write;
 
@@ -11,9 +11,9 @@ use proto::etcd::v3electionpb::{CampaignRequest, LeaderRequest, ResignRequest};
 use super::GlobalFlags;
 use super::session::{interrupted, with_lease};
 use crate::Error;
-use crate::output::kv_answers;
+use crate::output::kv_responses;
 
-/// Seconds after which a leader that no longer answers has lost the election, as with etcdctl.
+/// The session TTL in seconds, after which an unresponsive leader loses its leadership. Matches etcdctl.
 const TTL_S: i64 = 60;
 
 /// Campaign in a leader election until interrupted, or observe it
@@ -23,7 +23,7 @@ pub struct Elect {
     global: GlobalFlags,
     /// Name of the election.
     name: String,
-    /// Value that is published while this candidate leads.
+    /// Value to publish while this candidate is the leader.
     #[arg(required_unless_present = "listen", conflicts_with = "listen")]
     proposal: Option<String>,
     /// Only observe the election.
@@ -43,10 +43,10 @@ pub async fn run(elect: Elect, out: &mut (dyn Write + Send)) -> Result<(), Error
 
 fn print(
     global: &GlobalFlags,
-    answer: &pb::RangeResponse,
+    response: &pb::RangeResponse,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
-    global.print(&kv_answers::get(answer, global.style()), out)?;
+    global.print(&kv_responses::get(response, global.style()), out)?;
     Ok(out.flush()?)
 }
 
@@ -80,7 +80,7 @@ async fn listen(global: &GlobalFlags, name: String, out: &mut (dyn Write + Send)
     let mut leaders = client.observe(LeaderRequest { name: name.into() }).await?.into_inner();
     while let Some(leader) = leaders.message().await? {
         let kvs: Vec<_> = leader.kv.into_iter().collect();
-        let count = i64::try_from(kvs.len()).expect("it is one at most");
+        let count = i64::try_from(kvs.len()).expect("there is at most one key");
         print(global, &pb::RangeResponse { header: leader.header, kvs, count, more: false }, out)?;
     }
     Ok(())

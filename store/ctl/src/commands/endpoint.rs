@@ -1,4 +1,4 @@
-//! `endpoint status`, `health`, `hashkv`, `move-leader`. Each endpoint gets a request of its own.
+//! The `endpoint status`, `health`, `hashkv` and `move-leader` commands. Each endpoint is queried separately.
 
 use std::io::Write;
 use std::time::Instant;
@@ -15,7 +15,7 @@ use super::member::member_id;
 use crate::Error;
 use crate::connection::ConnectionFlags;
 use crate::output::fields::Fields;
-use crate::output::{Answer, header, size};
+use crate::output::{Output, header, size};
 
 /// Show the status, health and hash of members, or transfer leadership.
 #[derive(Clone, Debug, clap::Args)]
@@ -27,7 +27,7 @@ pub struct Endpoint {
     command: Command,
 }
 
-/// What to ask.
+/// The `endpoint` subcommands.
 #[derive(Clone, Debug, clap::Subcommand)]
 enum Command {
     /// Print the status of each endpoint
@@ -44,7 +44,7 @@ enum Command {
     Hashkv {
         #[command(flatten)]
         global: GlobalFlags,
-        /// At this revision. [default: each member's newest]
+        /// Hash at this revision. [default: each member's newest]
         #[arg(long, default_value_t = 0)]
         rev: i64,
     },
@@ -68,14 +68,14 @@ pub async fn run(Endpoint { cluster, command }: Endpoint, out: &mut (dyn Write +
         Command::MoveLeader { global, id } => {
             let mut client = MaintenanceClient::new(global.connection.connect().await?);
             let before = client.status(pb::StatusRequest {}).await?.into_inner().leader;
-            let answer = client.move_leader(pb::MoveLeaderRequest { target_id: id }).await?.into_inner();
+            let response = client.move_leader(pb::MoveLeaderRequest { target_id: id }).await?.into_inner();
             let simple = format!("Leadership transferred from {before:x} to {id:x}\n");
-            global.print_done(simple, answer.header.as_ref(), out)
+            global.print_done(simple, response.header.as_ref(), out)
         }
     }
 }
 
-/// The flags to connect to each endpoint alone, or with `--cluster` to each client URL of each member.
+/// Returns connection flags for each endpoint, or for each member's client URLs with `--cluster`.
 async fn each(global: &GlobalFlags, cluster: bool) -> Result<Vec<ConnectionFlags>, Error> {
     if !cluster {
         return global.connection.per_endpoint().await;
@@ -86,7 +86,7 @@ async fn each(global: &GlobalFlags, cluster: bool) -> Result<Vec<ConnectionFlags
     Ok(urls.map(|url| global.connection.with_endpoint(url)).collect())
 }
 
-/// Prints on standard error that an endpoint failed. The command goes on with the others.
+/// Reports a failed endpoint on stderr. The command continues with the other endpoints.
 fn print_failure(what: &str, endpoint: &str, error: &Error) -> Result<(), Error> {
     Ok(writeln!(std::io::stderr(), "Failed to get the {what} of endpoint {endpoint} ({error})")?)
 }
@@ -119,10 +119,10 @@ async fn status(global: &GlobalFlags, cluster: bool, out: &mut (dyn Write + Send
             Ok::<_, Error>(client.status(pb::StatusRequest {}).await?.into_inner())
         };
         match asked.await {
-            Ok(answer) => {
-                rows.push(status_row(endpoint, &answer));
-                fields.append(&status_fields(endpoint, &answer, global.hex));
-                messages.push(json!({ "Endpoint": endpoint, "Status": status_message(&answer) }));
+            Ok(response) => {
+                rows.push(status_row(endpoint, &response));
+                fields.append(&status_fields(endpoint, &response, global.hex));
+                messages.push(json!({ "Endpoint": endpoint, "Status": status_message(&response) }));
             }
             Err(error) => {
                 print_failure("status", endpoint, &error)?;
@@ -131,50 +131,50 @@ async fn status(global: &GlobalFlags, cluster: bool, out: &mut (dyn Write + Send
         }
     }
     let simple: String = rows.iter().map(|row| row.join(", ") + "\n").collect();
-    global.print(&Answer::new(simple, messages.into(), fields).table(TITLES, rows), out)?;
+    global.print(&Output::new(simple, messages.into(), fields).table(TITLES, rows), out)?;
     failed.map_or(Ok(()), Err)
 }
 
-fn status_row(endpoint: &str, answer: &pb::StatusResponse) -> Vec<String> {
-    let id = answer.header.map_or(0, |header| header.member_id);
-    let unused = match answer.db_size {
+fn status_row(endpoint: &str, response: &pb::StatusResponse) -> Vec<String> {
+    let id = response.header.map_or(0, |header| header.member_id);
+    let unused = match response.db_size {
         0 => 0,
-        size => 100 - answer.db_size_in_use.saturating_mul(100) / size,
+        size => 100 - response.db_size_in_use.saturating_mul(100) / size,
     };
-    let downgrade = answer.downgrade_info.clone().unwrap_or_default();
+    let downgrade = response.downgrade_info.clone().unwrap_or_default();
     vec![
         endpoint.to_owned(),
         format!("{id:x}"),
-        answer.version.clone(),
-        answer.storage_version.clone(),
-        size(answer.db_size),
-        size(answer.db_size_in_use),
+        response.version.clone(),
+        response.storage_version.clone(),
+        size(response.db_size),
+        size(response.db_size_in_use),
         format!("{unused}%"),
-        size(answer.db_size_quota),
-        (answer.leader == id).to_string(),
-        answer.is_learner.to_string(),
-        answer.raft_term.to_string(),
-        answer.raft_index.to_string(),
-        answer.raft_applied_index.to_string(),
-        answer.errors.join(", "),
+        size(response.db_size_quota),
+        (response.leader == id).to_string(),
+        response.is_learner.to_string(),
+        response.raft_term.to_string(),
+        response.raft_index.to_string(),
+        response.raft_applied_index.to_string(),
+        response.errors.join(", "),
         downgrade.target_version,
         downgrade.enabled.to_string(),
     ]
 }
 
-fn status_fields(endpoint: &str, answer: &pb::StatusResponse, hex: bool) -> Fields {
-    let downgrade = answer.downgrade_info.clone().unwrap_or_default();
-    let mut fields = Fields::of(answer.header.as_ref(), hex);
-    fields.quoted("Version", answer.version.as_bytes());
-    fields.quoted("StorageVersion", answer.storage_version.as_bytes());
-    fields.value("DBSize", answer.db_size);
-    fields.value("DBSizeInUse", answer.db_size_in_use);
-    fields.value("DBSizeQuota", answer.db_size_quota);
-    fields.value("Leader", answer.leader);
-    fields.value("IsLearner", answer.is_learner);
-    fields.value("RaftIndex", answer.raft_index);
-    fields.value("RaftAppliedIndex", answer.raft_applied_index);
-    fields.value("Errors", format_args!("[{}]", answer.errors.join(" ")));
+fn status_fields(endpoint: &str, response: &pb::StatusResponse, hex: bool) -> Fields {
+    let downgrade = response.downgrade_info.clone().unwrap_or_default();
+    let mut fields = Fields::of(response.header.as_ref(), hex);
+    fields.quoted("Version", response.version.as_bytes());
+    fields.quoted("StorageVersion", response.storage_version.as_bytes());
+    fields.value("DBSize", response.db_size);
+    fields.value("DBSizeInUse", response.db_size_in_use);
+    fields.value("DBSizeQuota", response.db_size_quota);
+    fields.value("Leader", response.leader);
+    fields.value("IsLearner", response.is_learner);
+    fields.value("RaftIndex", response.raft_index);
+    fields.value("RaftAppliedIndex", response.raft_applied_index);
+    fields.value("Errors", format_args!("[{}]", response.errors.join(" ")));
     fields.quoted("Endpoint", endpoint.as_bytes());
     fields.quoted("DowngradeTargetVersion", downgrade.target_version.as_bytes());
     fields.value("DowngradeEnabled", downgrade.enabled);
@@ -182,28 +182,28 @@ fn status_fields(endpoint: &str, answer: &pb::StatusResponse, hex: bool) -> Fiel
     fields
 }
 
-fn status_message(answer: &pb::StatusResponse) -> Value {
+fn status_message(response: &pb::StatusResponse) -> Value {
     let mut message = json!({
-        "header": header(answer.header.as_ref()),
-        "version": answer.version,
-        "dbSize": answer.db_size,
-        "leader": answer.leader,
-        "raftIndex": answer.raft_index,
-        "raftTerm": answer.raft_term,
-        "raftAppliedIndex": answer.raft_applied_index,
-        "dbSizeInUse": answer.db_size_in_use,
-        "storageVersion": answer.storage_version,
+        "header": header(response.header.as_ref()),
+        "version": response.version,
+        "dbSize": response.db_size,
+        "leader": response.leader,
+        "raftIndex": response.raft_index,
+        "raftTerm": response.raft_term,
+        "raftAppliedIndex": response.raft_applied_index,
+        "dbSizeInUse": response.db_size_in_use,
+        "storageVersion": response.storage_version,
     });
-    if !answer.errors.is_empty() {
-        message["errors"] = json!(answer.errors);
+    if !response.errors.is_empty() {
+        message["errors"] = json!(response.errors);
     }
-    if answer.is_learner {
+    if response.is_learner {
         message["isLearner"] = true.into();
     }
-    if answer.db_size_quota != 0 {
-        message["dbSizeQuota"] = answer.db_size_quota.into();
+    if response.db_size_quota != 0 {
+        message["dbSizeQuota"] = response.db_size_quota.into();
     }
-    if let Some(downgrade) = &answer.downgrade_info {
+    if let Some(downgrade) = &response.downgrade_info {
         message["downgradeInfo"] =
             json!({ "enabled": downgrade.enabled, "targetVersion": downgrade.target_version });
     }
@@ -243,7 +243,7 @@ async fn health(global: &GlobalFlags, cluster: bool, out: &mut (dyn Write + Send
         fields.gap();
         rows.push(vec![endpoint, healthy.to_string(), took, error]);
     }
-    global.print(&Answer::new(simple, messages.into(), fields).table(TITLES, rows), out)?;
+    global.print(&Output::new(simple, messages.into(), fields).table(TITLES, rows), out)?;
     if unhealthy.is_empty() {
         return Ok(());
     }
@@ -253,8 +253,8 @@ async fn health(global: &GlobalFlags, cluster: bool, out: &mut (dyn Write + Send
     Err(Error::Failed("unhealthy cluster".to_owned()))
 }
 
-/// Checks that a member answers a linearizable read, and that there is no alarm. A member that denies the request to
-/// this user is healthy, too.
+/// Checks that a member serves a linearizable read and has no alarms. A permission error also counts as
+/// healthy.
 async fn check(connection: &ConnectionFlags) -> Result<(), Error> {
     let denied = |status: &tonic::Status| status.code() == tonic::Code::PermissionDenied;
     let channel = connection.connect().await?;
@@ -266,9 +266,9 @@ async fn check(connection: &ConnectionFlags) -> Result<(), Error> {
     let request =
         pb::AlarmRequest { action: pb::alarm_request::AlarmAction::Get.into(), ..Default::default() };
     match MaintenanceClient::new(channel).alarm(request).await {
-        Ok(answer) if answer.get_ref().alarms.is_empty() => Ok(()),
-        Ok(answer) => {
-            let alarms = answer.into_inner().alarms.into_iter();
+        Ok(response) if response.get_ref().alarms.is_empty() => Ok(()),
+        Ok(response) => {
+            let alarms = response.into_inner().alarms.into_iter();
             let names = alarms.map(|alarm| {
                 pb::AlarmType::try_from(alarm.alarm).map_or("UNKNOWN ", |kind| match kind {
                     pb::AlarmType::Nospace => "NOSPACE ",
@@ -298,29 +298,29 @@ async fn hash(
             let mut client = MaintenanceClient::new(connection.connect().await?);
             Ok::<_, Error>(client.hash_kv(pb::HashKvRequest { revision }).await?.into_inner())
         };
-        let answer = match asked.await {
-            Ok(answer) => answer,
+        let response = match asked.await {
+            Ok(response) => response,
             Err(error) => {
                 print_failure("hash", endpoint, &error)?;
                 failed = Some(error);
                 continue;
             }
         };
-        let at = answer.hash_revision;
-        rows.push(vec![endpoint.clone(), answer.hash.to_string(), at.to_string()]);
-        let mut one = Fields::of(answer.header.as_ref(), global.hex);
+        let at = response.hash_revision;
+        rows.push(vec![endpoint.clone(), response.hash.to_string(), at.to_string()]);
+        let mut one = Fields::of(response.header.as_ref(), global.hex);
         one.quoted("Endpoint", endpoint.as_bytes());
-        one.value("Hash", answer.hash);
+        one.value("Hash", response.hash);
         one.value("HashRevision", at);
         one.gap();
         fields.append(&one);
         let message = json!({
-            "header": header(answer.header.as_ref()), "hash": answer.hash,
-            "compact_revision": answer.compact_revision, "hash_revision": at,
+            "header": header(response.header.as_ref()), "hash": response.hash,
+            "compact_revision": response.compact_revision, "hash_revision": at,
         });
         messages.push(json!({ "Endpoint": endpoint, "HashKV": message }));
     }
     let simple: String = rows.iter().map(|row| row.join(", ") + "\n").collect();
-    global.print(&Answer::new(simple, messages.into(), fields).table(TITLES, rows), out)?;
+    global.print(&Output::new(simple, messages.into(), fields).table(TITLES, rows), out)?;
     failed.map_or(Ok(()), Err)
 }

@@ -1,4 +1,4 @@
-//! The flags that every command takes, which etcdctl calls global: how to reach the members, and how to print.
+//! The connection and output flags that all commands accept (etcdctl's global flags).
 
 use std::io::Write;
 
@@ -7,10 +7,10 @@ use proto::etcd::etcdserverpb::ResponseHeader;
 use crate::Error;
 use crate::connection::ConnectionFlags;
 use crate::output::fields::Fields;
-use crate::output::kv_answers::Style;
-use crate::output::{Answer, Format};
+use crate::output::kv_responses::Style;
+use crate::output::{Format, Output};
 
-/// What all commands of a family take.
+/// Flags shared by all commands.
 #[derive(Clone, Debug, clap::Args)]
 pub struct GlobalFlags {
     #[command(flatten)]
@@ -24,22 +24,22 @@ pub struct GlobalFlags {
 }
 
 impl GlobalFlags {
-    /// Prints an answer in the format of `--write-out`.
-    pub(super) fn print(&self, answer: &Answer, out: &mut (dyn Write + Send)) -> Result<(), Error> {
-        answer.print(self.write_out, out)
+    /// Prints a result in the `--write-out` format.
+    pub(super) fn print(&self, rendered: &Output, out: &mut (dyn Write + Send)) -> Result<(), Error> {
+        rendered.print(self.write_out, out)
     }
 
-    /// Prints the answer to a call that returns nothing but a header; `simple` is what people see.
+    /// Prints a header-only response. `simple` is the human-readable text.
     pub(super) fn print_done(
         &self,
         simple: impl Into<Vec<u8>>,
         header: Option<&ResponseHeader>,
         out: &mut (dyn Write + Send),
     ) -> Result<(), Error> {
-        self.print(&Answer::done(simple, header, self.hex), out)
+        self.print(&Output::done(simple, header, self.hex), out)
     }
 
-    /// Fields for `-w fields` that begin with those of the header.
+    /// Starts the `-w fields` output with the header's fields.
     pub(super) fn fields(&self, header: Option<&ResponseHeader>) -> Fields {
         Fields::of(header, self.hex)
     }

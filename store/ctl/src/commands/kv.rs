@@ -1,5 +1,5 @@
-//! The `kv` commands: etcdctl's `get`, `put`, `del`, `watch` and `compaction`, and those of [`kv_history`] for old
-//! revisions.
+//! The `kv` commands: etcdctl's `get`, `put`, `del`, `watch` and `compaction`, plus the history commands in
+//! [`kv_history`].
 
 use std::io::Write;
 
@@ -12,18 +12,18 @@ use super::kv_requests::{Del, Get, Put};
 use super::watch::{self, Watch};
 use super::{GlobalFlags, kv_history};
 use crate::Error;
-use crate::output::kv_answers;
+use crate::output::kv_responses;
 
 /// Read, write and watch keys.
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum Command {
-    /// Print keys and values, as they are or as they were
+    /// Print current or past keys and values
     Get {
         #[command(flatten)]
         global: GlobalFlags,
         #[command(flatten)]
         get: Get,
-        /// Read at a revision, a time (2026-11-21T03:00:00Z) or a time ago (-10m).
+        /// Read at a revision, a timestamp (2026-11-21T03:00:00Z) or a relative time (-10m).
         #[arg(long, allow_hyphen_values = true, conflicts_with = "rev")]
         at: Option<String>,
     },
@@ -73,27 +73,27 @@ pub async fn run(
         Command::History(command) => kv_history::run(command, out).await,
         Command::Get { global, get, at } => {
             let request = global.connection.within_size_limit(get.request()?)?;
-            let answer = match at {
+            let response = match at {
                 Some(at) => kv_history::range_at(&global.connection, request, &at).await?,
                 None => {
                     let channel = global.connection.connect().await?;
                     global.connection.kv_client(channel).range(request).await?.into_inner()
                 }
             };
-            global.print(&kv_answers::get(&answer, get.style(global.hex)), out)
+            global.print(&kv_responses::get(&response, get.style(global.hex)), out)
         }
         Command::Put { global, put } => {
             let typed = if put.needs_input() { Some(value_from(input).await?) } else { None };
             let request = global.connection.within_size_limit(put.request(typed)?)?;
             let channel = global.connection.connect().await?;
-            let answer = global.connection.kv_client(channel).put(request).await?.into_inner();
-            global.print(&kv_answers::put(&answer, global.style()), out)
+            let response = global.connection.kv_client(channel).put(request).await?.into_inner();
+            global.print(&kv_responses::put(&response, global.style()), out)
         }
         Command::Del { global, del } => {
             let request = global.connection.within_size_limit(del.request()?)?;
             let channel = global.connection.connect().await?;
-            let answer = global.connection.kv_client(channel).delete_range(request).await?.into_inner();
-            global.print(&kv_answers::delete(&answer, global.style()), out)
+            let response = global.connection.kv_client(channel).delete_range(request).await?.into_inner();
+            global.print(&kv_responses::delete(&response, global.style()), out)
         }
         Command::Watch { global, watch } => watch::run(&global, watch, input, out).await,
         Command::Compact { global, revision, physical } => {
@@ -102,14 +102,14 @@ pub async fn run(
                 true => global.connection.connect_without_timeout().await?,
                 false => global.connection.connect().await?,
             };
-            let answer = global.connection.kv_client(channel).compact(request).await?.into_inner();
-            global.print_done(format!("compacted revision {revision}\n"), answer.header.as_ref(), out)
+            let response = global.connection.kv_client(channel).compact(request).await?.into_inner();
+            global.print_done(format!("compacted revision {revision}\n"), response.header.as_ref(), out)
         }
     }
 }
 
-/// Reads a value to the end of the input. Empty input is an error, as with etcdctl: it means that the command before
-/// the pipe has failed.
+/// Reads a value until EOF. As in etcdctl, empty input is an error because it suggests that the piped command
+/// failed.
 async fn value_from(input: &mut (dyn AsyncBufRead + Send + Unpin)) -> Result<Bytes, Error> {
     let mut value = Vec::new();
     input.take(RECORD_BYTES_MAX as u64).read_to_end(&mut value).await?;

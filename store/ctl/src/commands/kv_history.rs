@@ -1,5 +1,5 @@
-//! `kv diff`, `kv undelete` and `kv get --at`, which read old revisions. etcd has no such commands: they call the
-//! service `History` of our members.
+//! `kv diff`, `kv undelete` and `kv get --at`. These read old revisions through Kontiki's `History` service
+//! and have no etcd equivalent.
 
 use std::io::Write;
 
@@ -9,7 +9,7 @@ use proto::store as pb;
 use proto::store::history_client::HistoryClient;
 use serde_json::json;
 use store::clock::now_unix_ms;
-use store::history::Moment;
+use store::history::PointInTime;
 use store::limits::RECORD_BYTES_MAX;
 
 use super::GlobalFlags;
@@ -19,9 +19,9 @@ use crate::Error;
 use crate::connection::ConnectionFlags;
 use crate::go_strings::hex_escaped;
 use crate::output::fields::Fields;
-use crate::output::{Answer, key_value};
+use crate::output::{Output, key_value};
 
-/// Compare moments and take back deletions.
+/// Compare revisions and restore deleted keys.
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum Command {
     /// Compare keys at two revisions or times: + added, - removed, ~ changed
@@ -30,10 +30,10 @@ pub enum Command {
         global: GlobalFlags,
         #[command(flatten)]
         keys: KeyFlags,
-        /// A revision, a time (2026-11-21T03:00:00Z) or some time ago (-10m).
+        /// A revision, a timestamp (2026-11-21T03:00:00Z) or a relative time (-10m).
         #[arg(long, allow_hyphen_values = true)]
         from: String,
-        /// Like --from. [default: now]
+        /// End of the comparison, in the same format as --from. [default: now]
         #[arg(long, allow_hyphen_values = true, default_value = "0")]
         to: String,
     },
@@ -46,23 +46,23 @@ pub enum Command {
         /// The revision or time to restore. [default: each key as it was before its deletion]
         #[arg(long, allow_hyphen_values = true)]
         at: Option<String>,
-        /// Overwrite keys that were written since.
+        /// Overwrite keys that have newer values.
         #[arg(long)]
         force: bool,
     },
 }
 
-fn moment(text: &str) -> Result<Moment, Error> {
+fn moment(text: &str) -> Result<PointInTime, Error> {
     point_in_time::parse(text, now_unix_ms()).map_err(Error::Usage)
 }
 
-/// As the API has it, where the newest revision is the default.
-fn message(moment: Moment) -> Option<pb::Moment> {
+/// Converts a point in time to its API message, where `None` means the latest revision.
+fn message(moment: PointInTime) -> Option<pb::Moment> {
     use pb::moment::Moment as Sent;
     match moment {
-        Moment::Revision(0) => None,
-        Moment::Revision(revision) => Some(pb::Moment { moment: Some(Sent::Revision(revision)) }),
-        Moment::UnixMs(time) => Some(pb::Moment { moment: Some(Sent::UnixMs(time)) }),
+        PointInTime::Revision(0) => None,
+        PointInTime::Revision(revision) => Some(pb::Moment { moment: Some(Sent::Revision(revision)) }),
+        PointInTime::UnixMs(time) => Some(pb::Moment { moment: Some(Sent::UnixMs(time)) }),
     }
 }
 
@@ -83,7 +83,7 @@ pub async fn run(command: Command, out: &mut (dyn Write + Send)) -> Result<(), E
     }
 }
 
-/// Reads keys as they were at a revision or a time that a user has typed.
+/// Reads keys at a user-supplied revision or time.
 pub async fn range_at(
     connection: &ConnectionFlags,
     range: RangeRequest,
@@ -91,19 +91,19 @@ pub async fn range_at(
 ) -> Result<RangeResponse, Error> {
     let request = pb::RangeAtRequest { at: message(moment(at)?), range: Some(range) };
     let member = connection.connect().await?;
-    let mut client = HistoryClient::new(member).max_decoding_message_size(connection.answer_bytes_max());
+    let mut client = HistoryClient::new(member).max_decoding_message_size(connection.response_bytes_max());
     Ok(client.range(request).await?.into_inner())
 }
 
-fn undeleted(done: pb::UndeleteResponse) -> Answer {
+fn undeleted(done: pb::UndeleteResponse) -> Output {
     let pb::UndeleteResponse { keys, transactions, revision } = done;
-    let simple = format!("{keys} keys brought back in {transactions} transactions, revision {revision}\n");
+    let simple = format!("{keys} keys restored in {transactions} transactions, revision {revision}\n");
     let message = json!({ "keys": keys, "transactions": transactions, "revision": revision });
     let mut fields = Fields::none(false);
     fields.value("Keys", keys);
     fields.value("Transactions", transactions);
     fields.value("Revision", revision);
-    Answer::new(simple, message, fields).sent(&done)
+    Output::new(simple, message, fields).sent(&done)
 }
 
 async fn diff(
@@ -119,7 +119,7 @@ async fn diff(
     let mut client = HistoryClient::new(member).max_decoding_message_size(4 * RECORD_BYTES_MAX);
     let mut stream = client.diff(request).await?.into_inner();
     while let Some(piece) = stream.message().await? {
-        // Each difference is printed by itself, because all of them may be more than memory holds.
+        // Print each difference immediately, because the full diff may not fit in memory.
         for difference in piece.differences {
             global.print(&differing(difference, global.hex), out)?;
         }
@@ -127,8 +127,8 @@ async fn diff(
     Ok(())
 }
 
-/// One key that differs, with its value on both sides.
-fn differing(difference: pb::Difference, hex: bool) -> Answer {
+/// Formats one changed key with its old and new values.
+fn differing(difference: pb::Difference, hex: bool) -> Output {
     let pb::Difference { before, after } = &difference;
     let (mut simple, mut message, mut fields) = (Vec::new(), json!({}), Fields::none(hex));
     let mut line = |mark: &str, bytes: &[u8]| {
@@ -156,6 +156,6 @@ fn differing(difference: pb::Difference, hex: bool) -> Answer {
         }
     }
     fields.gap();
-    Answer::new(simple, message, fields)
+    Output::new(simple, message, fields)
         .sent(&pb::DiffResponse { differences: vec![difference], ..Default::default() })
 }

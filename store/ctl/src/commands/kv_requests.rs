@@ -1,5 +1,4 @@
-//! The flags of `get`, `put` and `del`, and the requests they stand for. `kv` has them as commands, and `txn` as
-//! lines of a transaction.
+//! The flags and requests of `get`, `put` and `del`, shared by the `kv` commands and `txn` input lines.
 
 use bytes::Bytes;
 use clap::ValueEnum;
@@ -8,9 +7,9 @@ use proto::etcd::etcdserverpb::range_request::{SortOrder, SortTarget};
 
 use super::key_flags::KeyFlags;
 use crate::Error;
-use crate::output::kv_answers::Style;
+use crate::output::kv_responses::Style;
 
-/// Which way to sort.
+/// The sort order.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub enum Order {
     /// Ascending.
@@ -19,7 +18,7 @@ pub enum Order {
     Descend,
 }
 
-/// What to sort by.
+/// The sort target.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub enum SortBy {
     /// The create revision.
@@ -34,7 +33,7 @@ pub enum SortBy {
     Version,
 }
 
-/// How new what is read must be.
+/// The read consistency level.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub enum Consistency {
     /// Linearizable: sees every acknowledged write.
@@ -43,7 +42,7 @@ pub enum Consistency {
     S,
 }
 
-/// To read keys.
+/// Read keys.
 #[derive(Clone, Debug, clap::Args)]
 #[group(skip)]
 pub struct Get {
@@ -88,7 +87,7 @@ pub struct Get {
 }
 
 impl Get {
-    /// The request.
+    /// Builds the range request.
     pub fn request(&self) -> Result<pb::RangeRequest, Error> {
         let (key, range_end) = self.keys.range()?;
         for (name, least, most) in [
@@ -128,13 +127,13 @@ impl Get {
         })
     }
 
-    /// How to print the answer.
+    /// The output style that the flags select.
     pub fn style(&self, hex: bool) -> Style {
         Style { hex, values_only: self.print_value_only, count_only: self.count_only }
     }
 }
 
-/// To write a key.
+/// Write a key.
 #[derive(Clone, Debug, clap::Args)]
 #[group(skip)]
 pub struct Put {
@@ -148,7 +147,7 @@ pub struct Put {
     /// Also print the previous value.
     #[arg(long)]
     prev_kv: bool,
-    /// Keep the value, change the lease.
+    /// Keep the current value and update only the lease.
     #[arg(long, conflicts_with = "value")]
     ignore_value: bool,
     /// Keep the lease.
@@ -162,7 +161,7 @@ impl Put {
         self.value.is_none() && !self.ignore_value
     }
 
-    /// The request with the value, or with that from standard input.
+    /// Builds the put request, using `input` if no value argument was given.
     pub fn request(&self, input: Option<Bytes>) -> Result<pb::PutRequest, Error> {
         let value = match (&self.value, input, self.ignore_value) {
             (_, _, true) => Bytes::new(),
@@ -181,7 +180,7 @@ impl Put {
     }
 }
 
-/// To delete keys.
+/// Delete keys.
 #[derive(Clone, Debug, clap::Args)]
 #[group(skip)]
 pub struct Del {
@@ -196,14 +195,14 @@ pub struct Del {
 }
 
 impl Del {
-    /// The request.
+    /// Builds the delete request.
     pub fn request(&self) -> Result<pb::DeleteRangeRequest, Error> {
         let (key, range_end) = self.keys.range_to_change()?;
         Ok(pb::DeleteRangeRequest { key, range_end, prev_kv: self.prev_kv })
     }
 }
 
-/// Reads the id of a lease, which is hexadecimal as with etcdctl.
+/// Parses a hexadecimal lease ID, like etcdctl.
 pub(crate) fn lease_id(text: &str) -> Result<i64, String> {
     u64::from_str_radix(text, 16)
         .map(u64::cast_signed)

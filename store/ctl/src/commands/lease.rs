@@ -14,7 +14,7 @@ use crate::Error;
 use crate::limits::RETRY_INTERVAL;
 use crate::output::Format;
 use crate::output::fields::Fields;
-use crate::output::{Answer, base64, header};
+use crate::output::{Output, base64, header};
 
 /// Grant, renew, revoke and list leases. Lease IDs are hexadecimal.
 #[derive(Clone, Debug, clap::Subcommand)]
@@ -54,7 +54,7 @@ pub enum Command {
         /// Lease ID, in hexadecimal.
         #[arg(value_parser = lease_id)]
         lease: i64,
-        /// Renew it once and exit.
+        /// Renew the lease once and exit.
         #[arg(long)]
         once: bool,
     },
@@ -66,40 +66,40 @@ pub async fn run(command: Command, out: &mut (dyn Write + Send)) -> Result<(), E
     match command {
         Command::Grant { global, ttl } => {
             let mut client = global.connection.lease_client(global.connection.connect().await?);
-            let answer = client.lease_grant(pb::LeaseGrantRequest { ttl, id: 0 }).await;
-            let answer = answer.map_err(|status| failed_to("grant", &status))?.into_inner();
-            let mut message = header(answer.header.as_ref());
-            message["ID"] = answer.id.into();
-            message["TTL"] = answer.ttl.into();
-            message["Error"] = answer.error.clone().into();
-            let simple = format!("lease {:016x} granted with TTL({}s)\n", answer.id, answer.ttl);
-            let fields = fields(&global, answer.header.as_ref(), answer.id, answer.ttl);
-            global.print(&Answer::new(simple, message, fields).sent(&answer), out)
+            let response = client.lease_grant(pb::LeaseGrantRequest { ttl, id: 0 }).await;
+            let response = response.map_err(|status| failed_to("grant", &status))?.into_inner();
+            let mut message = header(response.header.as_ref());
+            message["ID"] = response.id.into();
+            message["TTL"] = response.ttl.into();
+            message["Error"] = response.error.clone().into();
+            let simple = format!("lease {:016x} granted with TTL({}s)\n", response.id, response.ttl);
+            let fields = fields(&global, response.header.as_ref(), response.id, response.ttl);
+            global.print(&Output::new(simple, message, fields).sent(&response), out)
         }
         Command::Revoke { global, lease } => {
             let mut client = global.connection.lease_client(global.connection.connect().await?);
-            let answer = client.lease_revoke(pb::LeaseRevokeRequest { id: lease }).await;
-            let answer = answer.map_err(|status| failed_to("revoke", &status))?.into_inner();
-            global.print_done(format!("lease {lease:016x} revoked\n"), answer.header.as_ref(), out)
+            let response = client.lease_revoke(pb::LeaseRevokeRequest { id: lease }).await;
+            let response = response.map_err(|status| failed_to("revoke", &status))?.into_inner();
+            global.print_done(format!("lease {lease:016x} revoked\n"), response.header.as_ref(), out)
         }
         Command::Timetolive { global, lease, keys } => {
             let mut client = global.connection.lease_client(global.connection.connect().await?);
             let request = pb::LeaseTimeToLiveRequest { id: lease, keys };
-            let answer = client.lease_time_to_live(request).await?.into_inner();
-            global.print(&time_to_live(&global, &answer, keys), out)
+            let response = client.lease_time_to_live(request).await?.into_inner();
+            global.print(&time_to_live(&global, &response, keys), out)
         }
         Command::List(global) => {
             let mut client = global.connection.lease_client(global.connection.connect().await?);
-            let answer = client.lease_leases(pb::LeaseLeasesRequest {}).await?.into_inner();
-            let ids = answer.leases.iter().map(|lease| lease.id);
-            let mut fields = global.fields(answer.header.as_ref());
+            let response = client.lease_leases(pb::LeaseLeasesRequest {}).await?.into_inner();
+            let ids = response.leases.iter().map(|lease| lease.id);
+            let mut fields = global.fields(response.header.as_ref());
             ids.clone().for_each(|id| fields.lease("ID", id));
-            let mut simple = format!("found {} leases\n", answer.leases.len());
+            let mut simple = format!("found {} leases\n", response.leases.len());
             simple.extend(ids.clone().map(|id| format!("{id:016x}\n")));
             let leases: Value = ids.map(|id| json!({ "id": id })).collect();
-            let mut message = header(answer.header.as_ref());
+            let mut message = header(response.header.as_ref());
             message["leases"] = leases;
-            global.print(&Answer::new(simple, message, fields).sent(&answer), out)
+            global.print(&Output::new(simple, message, fields).sent(&response), out)
         }
         Command::KeepAlive { global, lease, once } => keep_alive(&global, lease, once, out).await,
     }
@@ -109,7 +109,7 @@ fn failed_to(what: &str, status: &tonic::Status) -> Error {
     Error::Failed(format!("failed to {what} lease ({})", status.message()))
 }
 
-/// The output format `fields` for a lease.
+/// Builds the `-w fields` output for a lease.
 fn fields(global: &GlobalFlags, head: Option<&pb::ResponseHeader>, id: i64, ttl: i64) -> Fields {
     let mut fields = global.fields(head);
     fields.lease("ID", id);
@@ -117,33 +117,33 @@ fn fields(global: &GlobalFlags, head: Option<&pb::ResponseHeader>, id: i64, ttl:
     fields
 }
 
-fn time_to_live(global: &GlobalFlags, answer: &pb::LeaseTimeToLiveResponse, keys: bool) -> Answer {
-    let mut message = header(answer.header.as_ref());
-    message["id"] = answer.id.into();
-    message["ttl"] = answer.ttl.into();
-    message["granted-ttl"] = answer.granted_ttl.into();
-    message["keys"] = match answer.keys.is_empty() {
+fn time_to_live(global: &GlobalFlags, response: &pb::LeaseTimeToLiveResponse, keys: bool) -> Output {
+    let mut message = header(response.header.as_ref());
+    message["id"] = response.id.into();
+    message["ttl"] = response.ttl.into();
+    message["granted-ttl"] = response.granted_ttl.into();
+    message["keys"] = match response.keys.is_empty() {
         true => Value::Null,
-        false => answer.keys.iter().map(|key| base64(key)).collect(),
+        false => response.keys.iter().map(|key| base64(key)).collect(),
     };
-    let mut fields = fields(global, answer.header.as_ref(), answer.id, answer.ttl);
-    fields.value("GrantedTTL", answer.granted_ttl);
-    answer.keys.iter().for_each(|key| fields.quoted("Key", key));
-    if answer.ttl < 0 {
-        let simple = format!("lease {:016x} already expired\n", answer.id);
-        return Answer::new(simple, message, fields).sent(answer);
+    let mut fields = fields(global, response.header.as_ref(), response.id, response.ttl);
+    fields.value("GrantedTTL", response.granted_ttl);
+    response.keys.iter().for_each(|key| fields.quoted("Key", key));
+    if response.ttl < 0 {
+        let simple = format!("lease {:016x} already expired\n", response.id);
+        return Output::new(simple, message, fields).sent(response);
     }
     let mut simple = format!(
         "lease {:016x} granted with TTL({}s), remaining({}s)",
-        answer.id, answer.granted_ttl, answer.ttl
+        response.id, response.granted_ttl, response.ttl
     )
     .into_bytes();
     if keys {
-        let joined = answer.keys.iter().map(|key| key.as_ref()).collect::<Vec<_>>().join(&b" "[..]);
+        let joined = response.keys.iter().map(|key| key.as_ref()).collect::<Vec<_>>().join(&b" "[..]);
         simple.extend([b", attached keys([", &joined[..], b"])"].concat());
     }
     simple.push(b'\n');
-    Answer::new(simple, message, fields).sent(answer)
+    Output::new(simple, message, fields).sent(response)
 }
 
 async fn keep_alive(
@@ -157,7 +157,7 @@ async fn keep_alive(
     loop {
         match keep_alive_on_one(&global, lease, once, &mut alive_until, out).await {
             Err(error) if error.is_transient() && Instant::now() < alive_until => {
-                tracing::info!(%error, "the lease is kept alive with the next member that answers");
+                tracing::info!(%error, "lease keep-alive failed; trying the next endpoint");
                 global.connection.try_next_endpoint();
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
@@ -166,8 +166,8 @@ async fn keep_alive(
     }
 }
 
-/// Renews a lease at one member. `alive_until` is when it expires at the earliest, so another member may renew it
-/// until then.
+/// Keeps a lease alive through one member. Updates `alive_until` with the earliest possible expiry, which is
+/// the deadline for failing over.
 async fn keep_alive_on_one(
     global: &GlobalFlags,
     lease: i64,
@@ -177,39 +177,39 @@ async fn keep_alive_on_one(
 ) -> Result<(), Error> {
     let (requests, queue) = tokio::sync::mpsc::channel(1);
     let queue = tokio_stream::wrappers::ReceiverStream::new(queue);
-    let lost = || Error::Failed("the member does not take requests any more".to_owned());
+    let lost = || Error::Failed("the member no longer accepts requests".to_owned());
     let request = pb::LeaseKeepAliveRequest { id: lease };
     requests.send(request).await.map_err(|_| lost())?;
     let mut client = global.connection.lease_client(global.connection.connect().await?);
-    let mut answers = client.lease_keep_alive(queue).await?.into_inner();
-    while let Some(answer) = answers.message().await? {
-        if answer.ttl <= 0 {
+    let mut responses = client.lease_keep_alive(queue).await?.into_inner();
+    while let Some(response) = responses.message().await? {
+        if response.ttl <= 0 {
             if once {
                 return Err(tonic::Status::not_found("etcdserver: requested lease not found").into());
             }
-            // As with etcdctl, nothing is printed in the formats for programs.
+            // Like etcdctl, print nothing in machine-readable formats.
             if global.write_out == Format::Simple {
                 writeln!(out, "lease {lease:016x} expired or revoked.")?;
             }
             return Ok(());
         }
-        let mut message = header(answer.header.as_ref());
-        message["ID"] = answer.id.into();
-        message["TTL"] = answer.ttl.into();
-        let simple = format!("lease {:016x} keepalived with TTL({})\n", answer.id, answer.ttl);
-        let fields = fields(global, answer.header.as_ref(), answer.id, answer.ttl);
-        global.print(&Answer::new(simple, message, fields).sent(&answer), out)?;
+        let mut message = header(response.header.as_ref());
+        message["ID"] = response.id.into();
+        message["TTL"] = response.ttl.into();
+        let simple = format!("lease {:016x} keepalived with TTL({})\n", response.id, response.ttl);
+        let fields = fields(global, response.header.as_ref(), response.id, response.ttl);
+        global.print(&Output::new(simple, message, fields).sent(&response), out)?;
         out.flush()?;
         if once {
             return Ok(());
         }
-        let ttl = Duration::from_secs(answer.ttl.unsigned_abs());
+        let ttl = Duration::from_secs(response.ttl.unsigned_abs());
         *alive_until = Instant::now() + ttl;
-        // A third of the time to live, as the clients of etcd wait.
+        // Renew after a third of the TTL, like etcd clients.
         tokio::time::sleep((ttl / 3).max(Duration::from_millis(300))).await;
         if requests.send(request).await.is_err() {
             break;
         }
     }
-    Err(tonic::Status::unavailable("the member has ended the stream").into())
+    Err(tonic::Status::unavailable("the member closed the stream").into())
 }

@@ -13,19 +13,19 @@ use tokio::process::Command;
 use super::GlobalFlags;
 use super::session::{interrupted, with_lease};
 use crate::Error;
-use crate::output::kv_answers;
+use crate::output::kv_responses;
 
 /// Acquire a lock, and hold it until a command ends or until interrupted
 #[derive(Clone, Debug, clap::Args)]
 pub struct Lock {
     #[command(flatten)]
     global: GlobalFlags,
-    /// TTL of the session in seconds: the lock is released when its holder is silent for so long.
+    /// Session TTL in seconds: the lock is released if its holder is unresponsive for this long.
     #[arg(long, default_value_t = 10)]
     ttl: i64,
     /// Name of the lock.
     name: String,
-    /// Command to run under the lock; it gets the variables ETCD_LOCK_KEY and ETCD_LOCK_REV.
+    /// Command to run while holding the lock, with ETCD_LOCK_KEY and ETCD_LOCK_REV set in its environment.
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     command: Vec<OsString>,
 }
@@ -48,7 +48,7 @@ pub async fn run(lock: Lock, out: &mut (dyn Write + Send)) -> Result<(), Error> 
             None => {
                 let request = RangeRequest { key: locked.key.clone(), ..Default::default() };
                 let held = KvClient::new(channel.clone()).range(request).await?.into_inner();
-                global.print(&kv_answers::get(&held, global.style()), out)?;
+                global.print(&kv_responses::get(&held, global.style()), out)?;
                 out.flush()?;
                 interrupted().await
             }

@@ -1,5 +1,5 @@
-//! `make-mirror`: keeps a copy of keys in another cluster until it is interrupted. It continues when members of
-//! either cluster restart.
+//! `make-mirror`: mirrors keys to another cluster until interrupted. Tolerates member restarts in either
+//! cluster.
 //!
 //! ```text
 //! source at revision R, in pages ──► puts in transactions ──► changes after R, a transaction for each revision ──► ...
@@ -29,13 +29,13 @@ use crate::Error;
 use crate::connection::{AuthenticatedChannel, ConnectionFlags};
 use crate::limits::RETRY_INTERVAL;
 
-/// Keys that are read from the source with one request.
+/// The page size for reading keys from the source.
 const PAGE_KEYS: i64 = 1000;
 
-/// Bytes of keys and values after which a transaction is sent: etcd refuses requests above 1.5 MiB.
+/// The key and value bytes at which a transaction is sent. etcd rejects requests above 1.5 MiB.
 const TXN_BYTES: usize = 1 << 20;
 
-/// Time between two lines with the number of copied keys, as with etcdctl.
+/// The interval for printing the number of copied keys. Matches etcdctl.
 const COUNT_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Mirror keys to another cluster until interrupted; leases are not copied
@@ -66,11 +66,10 @@ pub struct MakeMirror {
     /// Client certificate for the destination (PEM file).
     #[arg(long, requires = "dest_key")]
     dest_cert: Option<PathBuf>,
-    /// Key of --dest-cert (PEM file).
+    /// Private key for --dest-cert (PEM file).
     #[arg(long)]
     dest_key: Option<PathBuf>,
-    /// Whether a destination without http:// or https:// is reached without TLS. [default: unless there is
-    /// --dest-cacert]
+    /// Disable TLS for a destination without http:// or https://. [default: true unless --dest-cacert is set]
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     dest_insecure_transport: Option<bool>,
     /// User in the destination, as NAME or NAME:PASSWORD.
@@ -111,7 +110,7 @@ async fn copy(mirror: &MakeMirror, out: &mut (dyn Write + Send)) -> Result<(), E
         let copied = async {
             let channel = match source.take() {
                 Some(channel) => channel,
-                // The error does not say which of the two clusters it came from, so both are connected to again.
+                // Reconnect to both clusters, because the error does not identify which one failed.
                 None => {
                     copy.keys = copy.destination.kv_client(copy.destination.connect().await?);
                     source_flags.connect().await?
@@ -121,9 +120,9 @@ async fn copy(mirror: &MakeMirror, out: &mut (dyn Write + Send)) -> Result<(), E
         };
         match copied.await {
             Err(error) if error.is_transient() => {
-                tracing::warn!(from = next, %error, "a member was lost; the copy goes on when one answers");
-                // The last transaction may have arrived or not. All changes from `next` on are copied again, which
-                // leads to the same keys and values.
+                tracing::warn!(from = next, %error, "lost connection to a member; retrying");
+                // The last transaction's outcome is unknown. Replaying all changes from `next` gives the same
+                // result either way.
                 copy.batch = Batch::default();
                 copy.destination.try_next_endpoint();
                 source_flags.try_next_endpoint();
@@ -161,7 +160,7 @@ impl MakeMirror {
     }
 }
 
-/// Turns keys of the source into keys of the destination, which may have another prefix.
+/// Maps source keys to destination keys by replacing the prefix.
 struct Renaming {
     stripped: usize,
     prefix: Bytes,
@@ -184,9 +183,8 @@ struct Batch {
 }
 
 impl Batch {
-    /// Whether a change must wait for the next transaction. Changes of one revision stay together as long as they
-    /// fit. A transaction may change a key only once, so changes of different revisions are never in one, nor two
-    /// changes of the same key.
+    /// Whether a change must start a new transaction. A transaction may change a key only once, so it never
+    /// mixes revisions or repeats a key. One revision's changes stay together if they fit.
     fn is_full(&self, key: &Bytes, revision: i64, bytes: usize, ops_max: usize) -> bool {
         let other = self.revision != revision || self.keys.contains(key);
         !self.ops.is_empty() && (other || self.ops.len() >= ops_max || self.bytes + bytes > TXN_BYTES)
@@ -233,7 +231,8 @@ impl Copy {
             let Some(last) = page.kvs.last() else { break };
             key = [&last.key[..], &[0]].concat().into();
             for kv in page.kvs {
-                // All pages are read at the same revision, so the keys may share transactions.
+                // All pages are read at the same revision, so keys from different pages can be batched in one
+                // transaction.
                 self.put(kv, revision).await?;
             }
             if !page.more {
@@ -244,7 +243,7 @@ impl Copy {
         Ok(revision)
     }
 
-    /// Copies changes as they happen, and keeps in `next` the revision to continue from.
+    /// Mirrors changes continuously, updating `next` with the revision to resume from.
     async fn copy_changes(
         &mut self,
         mut source: WatchClient<AuthenticatedChannel>,
@@ -257,8 +256,8 @@ impl Copy {
             key,
             range_end,
             start_revision: *next,
-            // Progress moves `next` forward while no key changes. Otherwise its revision might be compacted when the
-            // watch starts again.
+            // Progress notifications advance `next` while idle, so that the watch does not resume from a
+            // compacted revision.
             progress_notify: true,
             ..Default::default()
         };
@@ -266,37 +265,39 @@ impl Copy {
         // The stream of requests must not end, because that would end the watch.
         let first = tokio_stream::once(pb::WatchRequest { request_union: union });
         let mut requests = Request::new(tokio_stream::StreamExt::chain(first, tokio_stream::pending()));
-        // With this a member that has lost contact with the leader cancels the watch, instead of sending nothing.
+        // Require a leader, so that a partitioned member cancels the watch instead of going silent.
         requests.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
-        let mut answers = source.watch(requests).await?.into_inner();
+        let mut responses = source.watch(requests).await?.into_inner();
         let mut count = tokio::time::interval(COUNT_INTERVAL);
         count.set_missed_tick_behavior(MissedTickBehavior::Delay);
         count.reset();
         loop {
-            let answer = tokio::select! {
-                answer = answers.message() => answer?,
+            let response = tokio::select! {
+                response = responses.message() => response?,
                 _ = count.tick() => {
                     writeln!(out, "{}", self.copied)?;
                     out.flush()?;
                     continue;
                 }
             };
-            let Some(answer) = answer else {
-                return Err(Status::unavailable("the member has ended the watch").into());
+            let Some(response) = response else {
+                return Err(Status::unavailable("the member closed the watch stream").into());
             };
-            match (answer.canceled, answer.compact_revision) {
+            match (response.canceled, response.compact_revision) {
                 (false, _) => {}
-                (true, 0) => return Err(Error::Canceled(answer.cancel_reason)),
+                (true, 0) => return Err(Error::Canceled(response.cancel_reason)),
                 (true, _) => {
                     let reason = "etcdserver: mvcc: required revision has been compacted";
                     return Err(Error::Canceled(reason.to_owned()));
                 }
             }
-            let mut copied_to = match answer.header {
-                Some(header) if !answer.created && answer.events.is_empty() => header.revision.max(*next - 1),
+            let mut copied_to = match response.header {
+                Some(header) if !response.created && response.events.is_empty() => {
+                    header.revision.max(*next - 1)
+                }
                 _ => *next - 1,
             };
-            for event in answer.events {
+            for event in response.events {
                 let deleted = event.r#type == i32::from(mvccpb::event::EventType::Delete);
                 let kv = event.kv.unwrap_or_default();
                 let revision = kv.mod_revision;
@@ -364,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn a_transaction_has_changes_of_one_revision_and_a_bound() {
+    fn a_transaction_is_bounded_and_covers_one_revision() {
         let mut batch = Batch::default();
         let is_full = |batch: &Batch, key: &'static str, revision, bytes| {
             batch.is_full(&Bytes::from_static(key.as_bytes()), revision, bytes, 2)

@@ -11,7 +11,7 @@ use super::GlobalFlags;
 use super::kv_requests::Consistency;
 use crate::Error;
 use crate::output::fields::Fields;
-use crate::output::{Answer, header};
+use crate::output::{Output, header};
 
 /// List and change the members of a store.
 #[derive(Clone, Debug, clap::Subcommand)]
@@ -24,16 +24,16 @@ pub enum Command {
         #[arg(long, value_enum, ignore_case = true, default_value = "l")]
         consistency: Consistency,
     },
-    /// Add a member; then start it with the variables that this prints
+    /// Add a member and print the environment variables needed to start it
     Add {
         #[command(flatten)]
         global: GlobalFlags,
         /// Name of the new member.
         name: String,
-        /// Its peer URLs.
+        /// Peer URLs of the new member.
         #[arg(long)]
         peer_urls: String,
-        /// Add it as a learner, which does not vote until it is promoted.
+        /// Add the member as a learner, which does not vote until it is promoted.
         #[arg(long)]
         learner: bool,
     },
@@ -52,7 +52,7 @@ pub enum Command {
         /// Member ID, in hexadecimal.
         #[arg(value_parser = member_id)]
         id: u64,
-        /// Its new peer URLs.
+        /// New peer URLs of the member.
         #[arg(long)]
         peer_urls: String,
     },
@@ -66,7 +66,7 @@ pub enum Command {
     },
 }
 
-/// Reads the id of a member, which is hexadecimal.
+/// Parses a hexadecimal member ID.
 pub(crate) fn member_id(text: &str) -> Result<u64, String> {
     u64::from_str_radix(text, 16).map_err(|_| format!("bad member ID arg, expecting ID in Hex: {text}"))
 }
@@ -78,33 +78,33 @@ pub async fn run(command: Command, out: &mut (dyn Write + Send)) -> Result<(), E
         Command::List { global, consistency } => {
             let mut client = ClusterClient::new(global.connection.connect().await?);
             let linearizable = matches!(consistency, Consistency::L);
-            let answer = client.member_list(pb::MemberListRequest { linearizable }).await?.into_inner();
-            global.print(&list(&answer, global.hex), out)
+            let response = client.member_list(pb::MemberListRequest { linearizable }).await?.into_inner();
+            global.print(&list(&response, global.hex), out)
         }
         Command::Add { global, name, peer_urls, learner } => {
             let mut client = ClusterClient::new(global.connection.connect().await?);
             let request = pb::MemberAddRequest { peer_ur_ls: urls(&peer_urls), is_learner: learner };
-            let answer = client.member_add(request).await?.into_inner();
-            global.print(&added(&name, &answer, global.hex), out)
+            let response = client.member_add(request).await?.into_inner();
+            global.print(&added(&name, &response, global.hex), out)
         }
         Command::Promote { global, id } => {
             let mut client = ClusterClient::new(global.connection.connect().await?);
-            let answer = client.member_promote(pb::MemberPromoteRequest { id }).await?.into_inner();
-            let done = changed(id, "promoted in", answer.header.as_ref(), &answer.members, global.hex);
-            global.print(&done.sent(&answer), out)
+            let response = client.member_promote(pb::MemberPromoteRequest { id }).await?.into_inner();
+            let done = changed(id, "promoted in", response.header.as_ref(), &response.members, global.hex);
+            global.print(&done.sent(&response), out)
         }
         Command::Update { global, id, peer_urls } => {
             let mut client = ClusterClient::new(global.connection.connect().await?);
             let request = pb::MemberUpdateRequest { id, peer_ur_ls: urls(&peer_urls) };
-            let answer = client.member_update(request).await?.into_inner();
-            let done = changed(id, "updated in", answer.header.as_ref(), &answer.members, global.hex);
-            global.print(&done.sent(&answer), out)
+            let response = client.member_update(request).await?.into_inner();
+            let done = changed(id, "updated in", response.header.as_ref(), &response.members, global.hex);
+            global.print(&done.sent(&response), out)
         }
         Command::Remove { global, id } => {
             let mut client = ClusterClient::new(global.connection.connect().await?);
-            let answer = client.member_remove(pb::MemberRemoveRequest { id }).await?.into_inner();
-            let done = changed(id, "removed from", answer.header.as_ref(), &answer.members, global.hex);
-            global.print(&done.sent(&answer), out)
+            let response = client.member_remove(pb::MemberRemoveRequest { id }).await?.into_inner();
+            let done = changed(id, "removed from", response.header.as_ref(), &response.members, global.hex);
+            global.print(&done.sent(&response), out)
         }
     }
 }
@@ -125,7 +125,7 @@ fn row(member: &pb::Member) -> Vec<String> {
     ]
 }
 
-/// An id as JSON: a number, or with `--hex` a string with a hexadecimal number.
+/// Formats an ID as a JSON number, or as a hexadecimal string with `--hex`.
 fn id(id: u64, hex: bool) -> Value {
     if hex { format!("{id:x}").into() } else { id.into() }
 }
@@ -168,14 +168,14 @@ fn fields(answered: Option<&pb::ResponseHeader>, members: &[pb::Member], hex: bo
     fields
 }
 
-fn list(answer: &pb::MemberListResponse, hex: bool) -> Answer {
+fn list(response: &pb::MemberListResponse, hex: bool) -> Output {
     const TITLES: &[&str] = &["ID", "STATUS", "NAME", "PEER ADDRS", "CLIENT ADDRS", "IS LEARNER"];
-    let rows: Vec<_> = answer.members.iter().map(row).collect();
+    let rows: Vec<_> = response.members.iter().map(row).collect();
     let simple: String = rows.iter().map(|row| row.join(", ") + "\n").collect();
-    let header = header_json(answer.header.as_ref(), hex);
-    let message = json!({ "header": header, "members": members(&answer.members, hex) });
-    let fields = fields(answer.header.as_ref(), &answer.members, hex);
-    Answer::new(simple, message, fields).sent(answer).table(TITLES, rows)
+    let header = header_json(response.header.as_ref(), hex);
+    let message = json!({ "header": header, "members": members(&response.members, hex) });
+    let fields = fields(response.header.as_ref(), &response.members, hex);
+    Output::new(simple, message, fields).sent(response).table(TITLES, rows)
 }
 
 fn cluster_id(header: Option<&pb::ResponseHeader>) -> u64 {
@@ -188,21 +188,21 @@ fn changed(
     answered: Option<&pb::ResponseHeader>,
     all: &[pb::Member],
     hex: bool,
-) -> Answer {
+) -> Output {
     let simple = format!("Member {id:16x} {what} cluster {:16x}\n", cluster_id(answered));
     let message = json!({ "header": header_json(answered, hex), "members": members(all, hex) });
-    Answer::new(simple, message, fields(answered, all, hex))
+    Output::new(simple, message, fields(answered, all, hex))
 }
 
-/// The answer to `member add`. As with etcdctl, it ends with the environment variables that the new member has to be
-/// started with.
-fn added(name: &str, answer: &pb::MemberAddResponse, hex: bool) -> Answer {
-    let member = answer.member.clone().unwrap_or_default();
+/// Formats the result of `member add`. As in etcdctl, it ends with the environment variables for starting the
+/// new member.
+fn added(name: &str, response: &pb::MemberAddResponse, hex: bool) -> Output {
+    let member = response.member.clone().unwrap_or_default();
     let what = if member.is_learner { "added as learner to" } else { "added to" };
-    let changed = changed(member.id, what, answer.header.as_ref(), &answer.members, hex);
+    let changed = changed(member.id, what, response.header.as_ref(), &response.members, hex);
     let (mut simple, mut message, fields) = changed.parts();
     message["member"] = members(std::slice::from_ref(&member), hex)[0].clone();
-    let cluster = answer.members.iter().flat_map(|other| {
+    let cluster = response.members.iter().flat_map(|other| {
         let name = if other.id == member.id { name } else { &other.name };
         other.peer_ur_ls.iter().map(move |url| format!("{name}={url}"))
     });
@@ -212,5 +212,5 @@ fn added(name: &str, answer: &pb::MemberAddResponse, hex: bool) -> Answer {
         member.peer_ur_ls.join(","),
     );
     simple.extend(environment.bytes());
-    Answer::new(simple, message, fields).sent(answer)
+    Output::new(simple, message, fields).sent(response)
 }

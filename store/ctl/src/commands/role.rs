@@ -14,7 +14,7 @@ use super::GlobalFlags;
 use super::key_flags::prefix_range;
 use crate::Error;
 use crate::output::fields::Fields;
-use crate::output::{Answer, base64, listed};
+use crate::output::{Output, base64, listed};
 
 /// Manage roles.
 #[derive(Clone, Debug, clap::Subcommand)]
@@ -54,7 +54,7 @@ pub enum Command {
         #[command(flatten)]
         keys: Keys,
     },
-    /// Revoke a permission; name its key or range as it was granted
+    /// Revoke a permission; the key or range must match the original grant
     RevokePermission {
         #[command(flatten)]
         global: GlobalFlags,
@@ -65,18 +65,18 @@ pub enum Command {
     },
 }
 
-/// What is allowed.
+/// The permission type.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 pub enum Kind {
-    /// To read.
+    /// Read access.
     Read,
-    /// To write and delete.
+    /// Write and delete access.
     Write,
-    /// Both.
+    /// Read and write access.
     Readwrite,
 }
 
-/// On which keys.
+/// The keys that a permission covers.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Keys {
     /// The key, or the start of a range; empty for the smallest key.
@@ -87,13 +87,13 @@ pub struct Keys {
     /// All keys that begin with KEY.
     #[arg(long, conflicts_with = "from_key")]
     pub prefix: bool,
-    /// All keys from KEY on.
+    /// All keys greater than or equal to KEY.
     #[arg(long)]
     pub from_key: bool,
 }
 
 impl Keys {
-    /// `key` and `range_end` of a request.
+    /// Returns the request's `key` and `range_end` fields.
     fn range(&self) -> (Bytes, Bytes) {
         let open = Bytes::from_static(&[0]);
         let first = |key: Bytes| if key.is_empty() { open.clone() } else { key };
@@ -113,33 +113,33 @@ pub async fn run(command: Command, out: &mut (dyn Write + Send)) -> Result<(), E
     match command {
         Command::Add { global, name } => {
             let request = pb::AuthRoleAddRequest { name: name.clone() };
-            let answer = AuthClient::new(global.connection.connect().await?).role_add(request).await?;
-            global.print_done(format!("Role {name} created\n"), answer.into_inner().header.as_ref(), out)
+            let response = AuthClient::new(global.connection.connect().await?).role_add(request).await?;
+            global.print_done(format!("Role {name} created\n"), response.into_inner().header.as_ref(), out)
         }
         Command::Delete { global, name } => {
             let request = pb::AuthRoleDeleteRequest { role: name.clone() };
-            let answer = AuthClient::new(global.connection.connect().await?).role_delete(request).await?;
-            global.print_done(format!("Role {name} deleted\n"), answer.into_inner().header.as_ref(), out)
+            let response = AuthClient::new(global.connection.connect().await?).role_delete(request).await?;
+            global.print_done(format!("Role {name} deleted\n"), response.into_inner().header.as_ref(), out)
         }
         Command::Get { global, name } => {
             let request = pb::AuthRoleGetRequest { role: name.clone() };
             let mut client = AuthClient::new(global.connection.connect().await?);
-            let answer = client.role_get(request).await?.into_inner();
-            let perm: Value = answer.perm.iter().map(permission).collect();
-            let message = listed(answer.header.as_ref(), "perm", perm);
-            let mut fields = global.fields(answer.header.as_ref());
-            permission_fields(&answer, &mut fields);
-            let simple = described(&name, &answer);
-            global.print(&Answer::new(simple, message, fields).sent(&answer), out)
+            let response = client.role_get(request).await?.into_inner();
+            let perm: Value = response.perm.iter().map(permission).collect();
+            let message = listed(response.header.as_ref(), "perm", perm);
+            let mut fields = global.fields(response.header.as_ref());
+            permission_fields(&response, &mut fields);
+            let simple = described(&name, &response);
+            global.print(&Output::new(simple, message, fields).sent(&response), out)
         }
         Command::List(global) => {
             let mut client = AuthClient::new(global.connection.connect().await?);
-            let answer = client.role_list(pb::AuthRoleListRequest {}).await?.into_inner();
-            let simple: String = answer.roles.iter().map(|name| format!("{name}\n")).collect();
-            let message = listed(answer.header.as_ref(), "roles", json!(answer.roles));
-            let mut fields = global.fields(answer.header.as_ref());
-            fields.names("Roles", &answer.roles);
-            global.print(&Answer::new(simple, message, fields).sent(&answer), out)
+            let response = client.role_list(pb::AuthRoleListRequest {}).await?.into_inner();
+            let simple: String = response.roles.iter().map(|name| format!("{name}\n")).collect();
+            let message = listed(response.header.as_ref(), "roles", json!(response.roles));
+            let mut fields = global.fields(response.header.as_ref());
+            fields.names("Roles", &response.roles);
+            global.print(&Output::new(simple, message, fields).sent(&response), out)
         }
         Command::GrantPermission { global, name, kind, keys } => {
             let (key, range_end) = keys.range();
@@ -151,8 +151,8 @@ pub async fn run(command: Command, out: &mut (dyn Write + Send)) -> Result<(), E
             let perm = Some(authpb::Permission { perm_type: kind.into(), key, range_end });
             let request = pb::AuthRoleGrantPermissionRequest { name: name.clone(), perm };
             let mut client = AuthClient::new(global.connection.connect().await?);
-            let answer = client.role_grant_permission(request).await?.into_inner();
-            global.print_done(format!("Role {name} updated\n"), answer.header.as_ref(), out)
+            let response = client.role_grant_permission(request).await?.into_inner();
+            global.print_done(format!("Role {name} updated\n"), response.header.as_ref(), out)
         }
         Command::RevokePermission { global, name, keys } => {
             let (key, range_end) = keys.range();
@@ -167,8 +167,8 @@ pub async fn run(command: Command, out: &mut (dyn Write + Send)) -> Result<(), E
             };
             let request = pb::AuthRoleRevokePermissionRequest { role: name, key, range_end };
             let mut client = AuthClient::new(global.connection.connect().await?);
-            let answer = client.role_revoke_permission(request).await?.into_inner();
-            global.print_done(simple, answer.header.as_ref(), out)
+            let response = client.role_revoke_permission(request).await?.into_inner();
+            global.print_done(simple, response.header.as_ref(), out)
         }
     }
 }
@@ -185,7 +185,8 @@ pub fn permission(permission: &authpb::Permission) -> Value {
     fields
 }
 
-/// Adds the permissions of a role to the output format `fields`. As with etcdctl, `PermType` is followed by two spaces.
+/// Adds the permissions of a role to the output format `fields`. As with etcdctl, `PermType` is followed by
+/// two spaces.
 pub fn permission_fields(role: &pb::AuthRoleGetResponse, fields: &mut Fields) {
     for permission in &role.perm {
         let kind = Type::try_from(permission.perm_type).map_or("?", |kind| kind.as_str_name());
@@ -195,7 +196,7 @@ pub fn permission_fields(role: &pb::AuthRoleGetResponse, fields: &mut Fields) {
     }
 }
 
-/// A role in the format simple.
+/// Formats a role for the `simple` output format.
 pub fn described(name: &str, role: &pb::AuthRoleGetResponse) -> String {
     let of_kind = |kinds: [Type; 2]| {
         let wanted =

@@ -1,5 +1,4 @@
-//! Holds a lock, or the leadership of an election, under a lease that is renewed meanwhile, as a session of etcd's
-//! package `concurrency` does.
+//! Keeps a lease alive while a lock or leadership is held, like a session in etcd's `concurrency` package.
 
 use std::time::Duration;
 
@@ -13,11 +12,11 @@ use crate::Error;
 use crate::connection::{AuthenticatedChannel, ConnectionFlags};
 use crate::error::needs_login;
 
-/// Shortest pause between two renewals, and the pause after one that failed.
+/// The minimum interval between renewals, and the retry delay after a failure.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 
-/// Grants a lease, runs `work` with its id while renewing it, and revokes it at the end. Where the lease expires,
-/// `work` is dropped and this fails.
+/// Grants a lease, runs `work` with its ID while renewing it, and then revokes it. If the lease expires,
+/// cancels `work` and fails.
 pub async fn with_lease<F>(
     connection: &ConnectionFlags,
     channel: &AuthenticatedChannel,
@@ -39,14 +38,14 @@ where
         leases.lease_revoke(pb::LeaseRevokeRequest { id: granted.id }).await?;
         Ok(())
     };
-    // Where both failed, the first error is the cause.
+    // If both failed, return the first error, which is the root cause.
     outcome.and(revoked.await)
 }
 
-/// Renews a lease until that fails for good, and returns why.
+/// Renews a lease until it fails permanently, and returns the error.
 ///
-/// `renewed` is when the last successful renewal was sent. The store counts the time to live from later on, so the
-/// lease certainly exists until `renewed + ttl`, and until then errors are tried again.
+/// `renewed` is when the last successful renewal was sent. The store starts the TTL later than that, so the
+/// lease is valid at least until `renewed + ttl`, and errors are retried until then.
 async fn renew(
     connection: &ConnectionFlags,
     channel: AuthenticatedChannel,
@@ -61,15 +60,15 @@ async fn renew(
         tokio::time::sleep(pause).await;
         let asked = Instant::now();
         let one = tokio_stream::once(pb::LeaseKeepAliveRequest { id });
-        let answer = async { leases.lease_keep_alive(one).await?.into_inner().message().await };
-        let answer = tokio::time::timeout_at(renewed + ttl, answer).await;
+        let response = async { leases.lease_keep_alive(one).await?.into_inner().message().await };
+        let response = tokio::time::timeout_at(renewed + ttl, response).await;
         let has_time = Instant::now() + PAUSE_MIN < renewed + ttl;
-        match answer {
-            Ok(Ok(Some(answer))) if answer.ttl > 0 => {
+        match response {
+            Ok(Ok(Some(response))) if response.ttl > 0 => {
                 renewed = asked;
                 pause = (ttl / 3).max(PAUSE_MIN);
             }
-            // The member restarts, or the cluster elects a leader: the lease outlives that.
+            // The lease survives a member restart or a leader election, so retry.
             Ok(Ok(None)) if has_time => pause = PAUSE_MIN,
             Ok(Err(status)) if has_time && needs_login(&status) => {
                 // The token has expired, or users were changed, so log in again.

@@ -1,7 +1,6 @@
 //! `snapshot save`, `status`, `hashkv`, `restore`, `list` and `verify`: backups of a store.
 //!
-//! Commands that read a file accept both kinds: an image of a Kontiki store (see [`store::backup`]), and a snapshot
-//! that etcd has saved.
+//! Commands that read a file accept both Kontiki snapshots (see [`store::backup`]) and etcd snapshots.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -12,9 +11,9 @@ use async_recursion::async_recursion as boxed;
 use proto::etcd::etcdserverpb::{SnapshotRequest, maintenance_client::MaintenanceClient};
 use serde_json::json;
 use store::backup::directory::Directory;
-use store::backup::etcd::{self, Sum};
+use store::backup::etcd::{self, ChecksumPolicy};
 use store::backup::file::{self, Draft};
-use store::backup::restore::{self, BUMP_DEFAULT, Moment, Plan};
+use store::backup::restore::{self, BUMP_DEFAULT, Plan, PointInTime};
 use store::backup::{WANTS_IMAGE, stopped};
 use store::clock::{self, now_unix_ms};
 use store::history;
@@ -26,27 +25,28 @@ use super::point_in_time;
 use crate::Error;
 use crate::connection::ConnectionFlags;
 use crate::output::fields::Fields;
-use crate::output::{Answer, Format, size};
+use crate::output::{Format, Output, size};
 
 /// Save, verify and restore snapshots and backups.
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum Command {
-    /// Save a snapshot of a member, of Kontiki or of etcd, to a file
+    /// Save a snapshot of a Kontiki or etcd member to a file
     Save {
         #[command(flatten)]
         connection: ConnectionFlags,
-        /// The file; it is replaced if it exists.
+        /// The output file; it is replaced if it exists.
         file: PathBuf,
-        /// Use etcd's format, for its tools. It has no timestamps, and etcd does not recognize its passwords.
+        /// Save in etcd's format, for use with etcd tools. Timestamps are omitted, and etcd cannot verify the
+        /// saved passwords.
         #[arg(long)]
         etcd: bool,
-        /// Read the data directory of a stopped member instead, including its log.
+        /// Read from a stopped member's data directory, including its Raft log, instead of from an endpoint.
         #[arg(long, conflicts_with = "etcd")]
         data_dir: Option<PathBuf>,
     },
-    /// Verify a snapshot of Kontiki or etcd, and print its hash, revision and size
+    /// Verify a Kontiki or etcd snapshot, and print its hash, revision and size
     Status {
-        /// The file.
+        /// The snapshot file.
         file: PathBuf,
         #[command(flatten)]
         format: FormatFlag,
@@ -61,21 +61,21 @@ pub enum Command {
         #[arg(long, default_value_t = 0)]
         rev: i64,
     },
-    /// Restore a snapshot or backup into the data directory of a member of a new cluster
+    /// Restore a snapshot or backup into a member data directory for a new cluster
     Restore(Restore),
-    /// List the backups in a directory of --backup-dir
+    /// List the backups in a --backup-dir directory
     List {
-        /// The directory.
+        /// The backup directory.
         directory: PathBuf,
     },
-    /// Verify the hashes of all backups in a directory of --backup-dir
+    /// Verify the hashes of all backups in a --backup-dir directory
     Verify {
-        /// The directory.
+        /// The backup directory.
         directory: PathBuf,
     },
 }
 
-/// How to print what a file holds.
+/// The output format for snapshot information.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub struct FormatFlag {
     /// Output format: simple, json, fields or table.
@@ -83,12 +83,12 @@ pub struct FormatFlag {
     write_out: Format,
 }
 
-/// What to restore, and as what.
+/// The restore source and the new member's configuration.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Restore {
-    /// A snapshot of Kontiki or etcd, or a directory of --backup-dir.
+    /// A Kontiki or etcd snapshot, or a --backup-dir directory.
     pub source: PathBuf,
-    /// Which backup of a directory. [default: the newest]
+    /// The backup to restore from a directory. [default: the newest]
     #[arg(long)]
     pub backup: Option<String>,
     /// The data directory to create. [default: NAME.kontiki]
@@ -112,36 +112,38 @@ pub struct Restore {
     /// Restore the content as it was at this time (2026-11-21T03:00:00Z).
     #[arg(long)]
     pub time: Option<String>,
-    /// Amount to add to the snapshot's revision; it must exceed the writes of the old cluster since the snapshot.
+    /// Amount to add to the snapshot's revision. Must exceed the number of writes to the old cluster since
+    /// the snapshot.
     #[arg(long, default_value_t = BUMP_DEFAULT)]
     pub bump_revision: i64,
-    /// Mark all history as compacted, so that watchers of the old cluster list again; implied by a revision bump.
+    /// Mark all history as compacted, so that watchers of the old cluster list again; implied by a revision
+    /// bump.
     #[arg(long)]
     pub mark_compacted: bool,
     #[command(flatten)]
     etcdutl: EtcdutlFlags,
 }
 
-/// Flags of `etcdutl snapshot restore` that mean little here.
+/// Compatibility flags from `etcdutl snapshot restore`.
 #[derive(Clone, Debug, clap::Args)]
 struct EtcdutlFlags {
     /// Accept an etcd file without its SHA-256, such as member/snap/db of a stopped member.
     #[arg(long)]
     skip_hash_check: bool,
-    /// Refused: the log is in the data directory.
+    /// Not supported: the log is always in the data directory.
     #[arg(long, hide = true)]
     wal_dir: Option<PathBuf>,
-    /// Ignored: nothing is mapped.
+    /// Ignored: the store does not use a memory map.
     #[arg(long, hide = true)]
     initial_memory_map_size: Option<u64>,
 }
 
-/// What can be restored.
+/// The type of a restore source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Source {
     Image,
     Directory,
-    /// Also a file of any other kind: reading it says so.
+    /// An etcd snapshot. Unrecognized files are also classified here and fail when read.
     Etcd,
 }
 
@@ -159,7 +161,9 @@ impl EtcdutlFlags {
     fn check(&self, source: Source) -> Result<(), Error> {
         let refuse = |why: &str| Err(Error::Usage(why.to_owned()));
         match (self.skip_hash_check && source != Source::Etcd, &self.wal_dir) {
-            (true, _) => refuse("--skip-hash-check: an image is always checked; without its hash it is none"),
+            (true, _) => {
+                refuse("--skip-hash-check: not supported for Kontiki snapshots, which are always checked")
+            }
             (false, Some(_)) => refuse("--wal-dir: the log of a member is in its data directory"),
             (false, None) => Ok(()),
         }
@@ -194,7 +198,7 @@ async fn save_stopped(data_dir: &Path, path: &Path, out: &mut (dyn Write + Send)
     Ok(())
 }
 
-/// A hidden path in the same directory.
+/// Returns a hidden sibling of `path` with the suffix `ending`.
 fn beside(path: &Path, ending: &str) -> PathBuf {
     let mut name = OsString::from(".");
     name.push(path.file_name().unwrap_or_default());
@@ -221,7 +225,7 @@ async fn save(
         draft.write(&piece.blob)?;
         version = piece.version;
     }
-    // A file gets the name that the user has given only after it has been read back and found whole.
+    // Verify the temporary file before renaming it to the requested path.
     let received = draft.temporary_path();
     match file::is_image(received)? {
         true => file::verify(received, |_, _| Ok(())).map(drop)?,
@@ -235,7 +239,7 @@ async fn save(
     Ok(())
 }
 
-/// What `snapshot status` prints of a file.
+/// The information that `snapshot status` prints.
 struct Status {
     hash: u32,
     revision: i64,
@@ -243,7 +247,7 @@ struct Status {
     bytes: u64,
     version: String,
     oldest: i64,
-    /// When it was made; empty for snapshots of etcd, which do not say.
+    /// The creation time. Empty for etcd snapshots, which do not record it.
     made: String,
 }
 
@@ -267,8 +271,8 @@ impl Status {
     }
 }
 
-/// Prints what etcdutl prints of a file. Tables and formats for programs have two more columns: the oldest revision
-/// that can be restored, and when the file was made.
+/// Prints a snapshot's status like etcdutl. Table and machine-readable formats add the oldest restorable
+/// revision and the creation time.
 fn status(path: &Path, write_out: Format, out: &mut (dyn Write + Send)) -> Result<(), Error> {
     const TITLES: &[&str] =
         &["HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE", "VERSION", "HISTORY FROM", "MADE"];
@@ -294,7 +298,7 @@ fn status(path: &Path, write_out: Format, out: &mut (dyn Write + Send)) -> Resul
     let known = [format!("{hash:x}"), revision.to_string(), keys.to_string(), size, version];
     let simple = known.join(", ") + "\n";
     let row = known.into_iter().chain([oldest.to_string(), made]).collect();
-    Answer::new(simple, message, fields).table(TITLES, vec![row]).print(write_out, out)
+    Output::new(simple, message, fields).table(TITLES, vec![row]).print(write_out, out)
 }
 
 fn hash(path: &Path, revision: i64, write_out: Format, out: &mut (dyn Write + Send)) -> Result<(), Error> {
@@ -314,7 +318,7 @@ fn hash(path: &Path, revision: i64, write_out: Format, out: &mut (dyn Write + Se
     let message = json!({ "hash": hash, "hashRevision": at, "compactRevision": compacted });
     let row = [hash.to_string(), at.to_string(), compacted.to_string()];
     let simple = row.join(", ") + "\n";
-    Answer::new(simple, message, fields).table(TITLES, vec![row.into()]).print(write_out, out)
+    Output::new(simple, message, fields).table(TITLES, vec![row.into()]).print(write_out, out)
 }
 
 fn list(path: &Path, out: &mut (dyn Write + Send)) -> Result<(), Error> {
@@ -341,7 +345,7 @@ fn verify(path: &Path, out: &mut (dyn Write + Send)) -> Result<(), Error> {
     for line in &wrong {
         writeln!(out, "{line}")?;
     }
-    writeln!(out, "{whole} backups are whole")?;
+    writeln!(out, "{whole} backups are intact")?;
     if wrong.is_empty() { Ok(()) } else { Err(Error::Failed(format!("{} files are damaged", wrong.len()))) }
 }
 
@@ -379,9 +383,10 @@ impl Restore {
 
     fn image_of_etcd(&self, image: &Path, scratch: &Path) -> Result<(), Error> {
         if self.time.is_some() {
-            return Err(Error::Usage("--time: etcd takes no note of times; see --revision".to_owned()));
+            return Err(Error::Usage("--time: etcd snapshots have no timestamps; see --revision".to_owned()));
         }
-        let sum = if self.etcdutl.skip_hash_check { Sum::Ignored } else { Sum::Needed };
+        let sum =
+            if self.etcdutl.skip_hash_check { ChecksumPolicy::Ignored } else { ChecksumPolicy::Required };
         etcd::image(&self.source, sum, image, scratch)?;
         Ok(())
     }
@@ -410,14 +415,14 @@ impl Restore {
         Ok(())
     }
 
-    fn moment(&self) -> Result<Moment, Error> {
+    fn moment(&self) -> Result<PointInTime, Error> {
         match (&self.revision, &self.time) {
-            (Some(revision), _) => Ok(Moment::Revision(*revision)),
-            (None, None) => Ok(Moment::Newest),
+            (Some(revision), _) => Ok(PointInTime::Revision(*revision)),
+            (None, None) => Ok(PointInTime::Newest),
             (None, Some(text)) => match point_in_time::parse(text, now_unix_ms()).map_err(Error::Usage)? {
-                history::Moment::UnixMs(time) => Ok(Moment::UnixMs(time)),
-                history::Moment::Revision(_) => {
-                    Err(Error::Usage("--time is a time; see --revision".to_owned()))
+                history::PointInTime::UnixMs(time) => Ok(PointInTime::UnixMs(time)),
+                history::PointInTime::Revision(_) => {
+                    Err(Error::Usage("--time expects a time; see --revision".to_owned()))
                 }
             },
         }

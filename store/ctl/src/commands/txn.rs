@@ -10,8 +10,8 @@
 //! get a                   requests for when one is false
 //! ```
 //!
-//! The last part ends with an empty line, too. Where the input ends before, it was cut off, and the transaction is
-//! not sent.
+//! The last section must also end with an empty line. Otherwise the input is considered truncated and the
+//! transaction is not sent.
 
 use std::io::Write;
 
@@ -27,7 +27,7 @@ use super::GlobalFlags;
 use super::kv_requests::{Del, Get, Put};
 use crate::Error;
 use crate::go_strings;
-use crate::output::kv_answers;
+use crate::output::kv_responses;
 
 /// Run a transaction that is read from standard input.
 #[derive(Clone, Debug, clap::Args)]
@@ -39,7 +39,7 @@ pub struct Txn {
     interactive: bool,
 }
 
-/// A line with a request.
+/// One request line of a transaction.
 #[derive(Parser)]
 #[command(no_binary_name = true, disable_help_subcommand = true)]
 enum RequestLine {
@@ -67,11 +67,11 @@ pub async fn run(
     let failure = lines(&mut input, request).await?;
     let request = global.connection.within_size_limit(pb::TxnRequest { compare, success, failure })?;
     let channel = global.connection.connect().await?;
-    let answer = global.connection.kv_client(channel).txn(request).await?.into_inner();
-    global.print(&kv_answers::txn(&answer, global.style()), out)
+    let response = global.connection.kv_client(channel).txn(request).await?.into_inner();
+    global.print(&kv_responses::txn(&response, global.style()), out)
 }
 
-/// Reads lines up to an empty one, and parses each.
+/// Reads and parses lines until a blank line.
 async fn lines<T>(
     input: &mut (impl AsyncBufRead + Unpin),
     parse: impl Fn(&str) -> Result<T, Error>,
@@ -135,7 +135,7 @@ fn request(line: &str) -> Result<pb::RequestOp, Error> {
     let malformed = |why: String| Error::Input(format!("invalid txn request: {line}{why}"));
     let words = go_strings::words(line).ok_or_else(|| malformed(String::new()))?;
     let parsed = RequestLine::try_parse_from(words).map_err(|error| {
-        // Only the first line of the message says what is wrong. The others explain the usage of a command.
+        // Keep only the first line of clap's error. The rest is usage text.
         malformed(error.to_string().lines().next().map(|why| format!(" ({why})")).unwrap_or_default())
     })?;
     let request = match parsed {
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_section_ends_with_an_empty_line_and_not_with_the_input() {
+    async fn a_section_is_terminated_by_a_blank_line_not_eof() {
         let mut input = "a\nb\n\n \nc".as_bytes();
         let whole = |line: &str| Ok(line.to_owned());
         assert_eq!(lines(&mut input, whole).await.unwrap(), ["a", "b"]);

@@ -12,7 +12,7 @@ use super::GlobalFlags;
 use super::role::{self, described};
 use crate::Error;
 use crate::connection::password_prompt;
-use crate::output::{Answer, listed};
+use crate::output::{Output, listed};
 
 /// Manage users.
 #[derive(Clone, Debug, clap::Subcommand)]
@@ -26,7 +26,7 @@ pub enum Command {
         /// Add a user without a password, who authenticates by client certificate.
         #[arg(long, conflicts_with = "new_user_password")]
         no_password: bool,
-        /// The password; then a colon in the name is part of it.
+        /// The password; with this flag, a colon in the user argument is part of the name.
         #[arg(long)]
         new_user_password: Option<String>,
         /// Prompt for the password; `false` reads it from standard input.
@@ -99,43 +99,44 @@ pub async fn run(command: Command, out: &mut (dyn Write + Send)) -> Result<(), E
             let options = Some(UserAddOptions { no_password });
             let request =
                 pb::AuthUserAddRequest { name: name.clone(), password, options, ..Default::default() };
-            let answer = AuthClient::new(global.connection.connect().await?).user_add(request).await?;
-            global.print_done(format!("User {name} created\n"), answer.into_inner().header.as_ref(), out)
+            let response = AuthClient::new(global.connection.connect().await?).user_add(request).await?;
+            global.print_done(format!("User {name} created\n"), response.into_inner().header.as_ref(), out)
         }
         Command::Delete { global, name } => {
             let request = pb::AuthUserDeleteRequest { name: name.clone() };
-            let answer = AuthClient::new(global.connection.connect().await?).user_delete(request).await?;
-            global.print_done(format!("User {name} deleted\n"), answer.into_inner().header.as_ref(), out)
+            let response = AuthClient::new(global.connection.connect().await?).user_delete(request).await?;
+            global.print_done(format!("User {name} deleted\n"), response.into_inner().header.as_ref(), out)
         }
         Command::Get { global, name, detail } => get(&global, name, detail, out).await,
         Command::List(global) => {
             let mut client = AuthClient::new(global.connection.connect().await?);
-            let answer = client.user_list(pb::AuthUserListRequest {}).await?.into_inner();
-            let simple: String = answer.users.iter().map(|name| format!("{name}\n")).collect();
-            let message = listed(answer.header.as_ref(), "users", json!(answer.users));
-            let mut fields = global.fields(answer.header.as_ref());
-            fields.names("Users", &answer.users);
-            global.print(&Answer::new(simple, message, fields).sent(&answer), out)
+            let response = client.user_list(pb::AuthUserListRequest {}).await?.into_inner();
+            let simple: String = response.users.iter().map(|name| format!("{name}\n")).collect();
+            let message = listed(response.header.as_ref(), "users", json!(response.users));
+            let mut fields = global.fields(response.header.as_ref());
+            fields.names("Users", &response.users);
+            global.print(&Output::new(simple, message, fields).sent(&response), out)
         }
         Command::Passwd { global, name, interactive } => {
             let password = read_password(&name, interactive)?;
             let request = pb::AuthUserChangePasswordRequest { name, password, ..Default::default() };
             let mut client = AuthClient::new(global.connection.connect().await?);
-            let answer = client.user_change_password(request).await?.into_inner();
-            global.print_done("Password updated\n", answer.header.as_ref(), out)
+            let response = client.user_change_password(request).await?.into_inner();
+            global.print_done("Password updated\n", response.header.as_ref(), out)
         }
         Command::GrantRole { global, name, role } => {
             let request = pb::AuthUserGrantRoleRequest { user: name.clone(), role: role.clone() };
-            let answer = AuthClient::new(global.connection.connect().await?).user_grant_role(request).await?;
+            let response =
+                AuthClient::new(global.connection.connect().await?).user_grant_role(request).await?;
             let simple = format!("Role {role} is granted to user {name}\n");
-            global.print_done(simple, answer.into_inner().header.as_ref(), out)
+            global.print_done(simple, response.into_inner().header.as_ref(), out)
         }
         Command::RevokeRole { global, name, role } => {
             let request = pb::AuthUserRevokeRoleRequest { name: name.clone(), role: role.clone() };
             let mut client = AuthClient::new(global.connection.connect().await?);
-            let answer = client.user_revoke_role(request).await?.into_inner();
+            let response = client.user_revoke_role(request).await?.into_inner();
             let simple = format!("Role {role} is revoked from user {name}\n");
-            global.print_done(simple, answer.header.as_ref(), out)
+            global.print_done(simple, response.header.as_ref(), out)
         }
     }
 }
@@ -154,14 +155,14 @@ async fn get(
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
     let mut client = AuthClient::new(global.connection.connect().await?);
-    let answer = client.user_get(pb::AuthUserGetRequest { name: name.clone() }).await?.into_inner();
+    let response = client.user_get(pb::AuthUserGetRequest { name: name.clone() }).await?.into_inner();
     let mut simple = format!("User: {name}\n");
-    let mut message = listed(answer.header.as_ref(), "roles", json!(answer.roles));
-    let mut fields = global.fields(answer.header.as_ref());
-    fields.names("Roles", &answer.roles);
+    let mut message = listed(response.header.as_ref(), "roles", json!(response.roles));
+    let mut fields = global.fields(response.header.as_ref());
+    fields.names("Roles", &response.roles);
     if detail {
         let mut permissions = serde_json::Map::new();
-        for role in &answer.roles {
+        for role in &response.roles {
             let found = client.role_get(pb::AuthRoleGetRequest { role: role.clone() }).await?.into_inner();
             simple += &format!("\n{}", described(role, &found));
             role::permission_fields(&found, &mut fields);
@@ -169,8 +170,8 @@ async fn get(
         }
         message["permissions"] = permissions.into();
     } else {
-        let roles: String = answer.roles.iter().map(|role| format!(" {role}")).collect();
+        let roles: String = response.roles.iter().map(|role| format!(" {role}")).collect();
         simple += &format!("Roles:{roles}\n");
     }
-    global.print(&Answer::new(simple, message, fields).sent(&answer), out)
+    global.print(&Output::new(simple, message, fields).sent(&response), out)
 }

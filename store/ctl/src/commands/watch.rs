@@ -1,5 +1,5 @@
-//! `kv watch`: prints events of one watch, or with `-i` of many, which are read from standard input and share one
-//! stream.
+//! `kv watch`: prints the events of one watch. With `-i`, reads several watches from standard input and runs
+//! them on one stream.
 //!
 //! ```text
 //! watch KEY [RANGE_END] [flags] [-- COMMAND]    starts a watch; the flags are those of the command line
@@ -27,9 +27,9 @@ use super::key_flags::KeyFlags;
 use crate::Error;
 use crate::go_strings::{quoted, words};
 use crate::limits::RETRY_INTERVAL;
-use crate::output::kv_answers;
+use crate::output::kv_responses;
 
-/// Requests that wait to be sent. People type them one after the other.
+/// The capacity of the request queue. One is enough because requests are entered sequentially.
 const REQUESTS_QUEUED_MAX: usize = 1;
 
 /// The flags of `watch`.
@@ -38,7 +38,8 @@ const REQUESTS_QUEUED_MAX: usize = 1;
 pub struct Watch {
     #[command(flatten)]
     flags: WatchFlags,
-    /// Read commands from standard input: `watch KEY ...` starts a watch, `progress` requests a progress notification.
+    /// Read commands from standard input: `watch KEY ...` starts a watch, `progress` requests a progress
+    /// notification.
     #[arg(short = 'i', long, conflicts_with_all = ["key", "command"])]
     interactive: bool,
 }
@@ -49,7 +50,7 @@ pub struct Watch {
 struct WatchFlags {
     #[command(flatten)]
     keys: KeyFlags,
-    /// Start revision. [default: the next]
+    /// Revision to start watching from. [default: the next revision]
     #[arg(long, default_value_t = 0)]
     rev: i64,
     /// Also print the previous value.
@@ -58,7 +59,8 @@ struct WatchFlags {
     /// Request periodic progress notifications.
     #[arg(long)]
     progress_notify: bool,
-    /// Command to run for each change; it gets the variables ETCD_WATCH_REVISION, _EVENT_TYPE, _KEY and _VALUE.
+    /// Command to run for each change, with ETCD_WATCH_REVISION, _EVENT_TYPE, _KEY and _VALUE set in its
+    /// environment.
     #[arg(last = true)]
     command: Vec<OsString>,
 }
@@ -71,10 +73,10 @@ enum InputLine {
     Progress,
 }
 
-/// A stream of the service Watch, which can carry many watches.
+/// A gRPC watch stream, which can carry many watches.
 struct Stream {
     requests: mpsc::Sender<pb::WatchRequest>,
-    answers: Streaming<pb::WatchResponse>,
+    responses: Streaming<pb::WatchResponse>,
 }
 
 /// Runs the command until it is interrupted, the store cancels the watch, or the input ends.
@@ -93,7 +95,7 @@ pub async fn run(
     loop {
         match follow(&global, &environment, &mut flags, &mut started, out).await {
             Err(error) if started && error.is_unreachable() => {
-                tracing::info!(from = flags.rev, %error, "the watch goes on with the next member that answers");
+                tracing::info!(from = flags.rev, %error, "watch disconnected; trying the next endpoint");
                 global.connection.try_next_endpoint();
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
@@ -102,8 +104,7 @@ pub async fn run(
     }
 }
 
-/// Prints the events that one member sends, and keeps in `flags` the revision from which another member has to
-/// continue.
+/// Prints the events from one member, updating `flags` with the revision to resume from.
 async fn follow(
     global: &GlobalFlags,
     environment: &KeysInEnvironment,
@@ -112,28 +113,28 @@ async fn follow(
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
     let mut stream = Stream::open(global, flags.request(environment, 0)?).await?;
-    while let Some(answer) = stream.answers.message().await? {
-        if answer.canceled {
-            writeln!(std::io::stderr(), "{}", cancel_reason(&answer))?;
+    while let Some(response) = stream.responses.message().await? {
+        if response.canceled {
+            writeln!(std::io::stderr(), "{}", cancel_reason(&response))?;
             return Err(Error::Canceled("watch is canceled by the server".to_owned()));
         }
-        print_events(global, flags, &answer, out).await?;
+        print_events(global, flags, &response, out).await?;
         *started = true;
-        let newest = answer.events.last().and_then(|event| event.kv.as_ref()).map(|kv| kv.mod_revision);
-        match (newest, &answer.header) {
+        let newest = response.events.last().and_then(|event| event.kv.as_ref()).map(|kv| kv.mod_revision);
+        match (newest, &response.header) {
             (Some(revision), _) => flags.rev = revision + 1,
-            // The first answer to a watch that starts in the past comes before its events, so it does not count.
-            (None, Some(header)) if !answer.created || flags.rev == 0 => {
+            // Ignore the creation response of a watch on past revisions, because it precedes their events.
+            (None, Some(header)) if !response.created || flags.rev == 0 => {
                 flags.rev = flags.rev.max(header.revision + 1);
             }
             (None, _) => {}
         }
     }
-    Err(tonic::Status::unavailable("the member has ended the watch").into())
+    Err(tonic::Status::unavailable("the member closed the watch stream").into())
 }
 
-/// Reads watches from standard input. It continues when one of them is canceled. As with etcdctl, the end of the
-/// input is an error.
+/// Reads watch commands from standard input, and keeps running if a watch is canceled. As in etcdctl, EOF is
+/// an error.
 async fn interactive(
     global: &GlobalFlags,
     environment: &KeysInEnvironment,
@@ -142,21 +143,21 @@ async fn interactive(
 ) -> Result<(), Error> {
     let mut lines = input.take(RECORD_BYTES_MAX as u64).lines();
     let mut watches: BTreeMap<i64, WatchFlags> = BTreeMap::new();
-    // Ids begin with 1, because 0 lets the member choose one.
+    // IDs start at 1, because 0 lets the member choose one.
     let mut id = 0;
     let mut stream: Option<Stream> = None;
     loop {
         let line = tokio::select! {
-            answer = next_answer(&mut stream) => {
-                let answer = answer?;
-                match watches.get(&answer.watch_id) {
-                    _ if answer.canceled => {
-                        writeln!(std::io::stderr(), "{}", cancel_reason(&answer))?;
-                        watches.remove(&answer.watch_id);
+            response = next_response(&mut stream) => {
+                let response = response?;
+                match watches.get(&response.watch_id) {
+                    _ if response.canceled => {
+                        writeln!(std::io::stderr(), "{}", cancel_reason(&response))?;
+                        watches.remove(&response.watch_id);
                     }
-                    Some(flags) => print_events(global, flags, &answer, out).await?,
-                    // The answer to `progress` is for all watches, and has an id of none.
-                    None => print_progress(&answer, out)?,
+                    Some(flags) => print_events(global, flags, &response, out).await?,
+                    // A `progress` response applies to all watches and matches no watch ID.
+                    None => print_progress(&response, out)?,
                 }
                 continue;
             }
@@ -191,12 +192,12 @@ async fn interactive(
     }
 }
 
-/// Waits for the next answer. Before there is a stream, it waits for ever.
-async fn next_answer(stream: &mut Option<Stream>) -> Result<pb::WatchResponse, Error> {
+/// Waits for the next response. Never completes if no stream is open yet.
+async fn next_response(stream: &mut Option<Stream>) -> Result<pb::WatchResponse, Error> {
     match stream {
         Some(stream) => {
-            let answer = stream.answers.message().await?;
-            answer.ok_or_else(|| Error::Canceled("watch is canceled by the server".to_owned()))
+            let response = stream.responses.message().await?;
+            response.ok_or_else(|| Error::Canceled("watch is canceled by the server".to_owned()))
         }
         None => std::future::pending().await,
     }
@@ -207,7 +208,7 @@ fn parse(line: &str) -> Result<InputLine, String> {
     if words.is_empty() {
         return Err("watch and progress supported".to_owned());
     }
-    // Only the first line of the message says flags is wrong. The others explain the usage of a command.
+    // Keep only the first line of clap's error. The rest is usage text.
     InputLine::try_parse_from(words).map_err(|error| {
         let text = error.to_string();
         text.lines().next().unwrap_or_default().trim_start_matches("error: ").to_owned()
@@ -215,16 +216,16 @@ fn parse(line: &str) -> Result<InputLine, String> {
 }
 
 impl Stream {
-    /// Opens a stream with a first request, because some members answer only after they have received one.
+    /// Opens a stream with its first request queued, because some members respond only after receiving one.
     async fn open(global: &GlobalFlags, first: RequestUnion) -> Result<Self, Error> {
         let (requests, queue) = mpsc::channel(REQUESTS_QUEUED_MAX);
         requests.send(global.connection.within_size_limit(message(first))?).await.map_err(|_| not_sent())?;
         let channel = global.connection.connect().await?;
         let mut queue = Request::new(ReceiverStream::new(queue));
-        // With this a member that has lost contact with the leader cancels the watch, instead of sending nothing.
+        // Require a leader, so that a partitioned member cancels the watch instead of going silent.
         queue.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
-        let answers = global.connection.watch_client(channel).watch(queue).await?.into_inner();
-        Ok(Self { requests, answers })
+        let responses = global.connection.watch_client(channel).watch(queue).await?.into_inner();
+        Ok(Self { requests, responses })
     }
 
     async fn send(&self, request: RequestUnion) -> Result<(), Error> {
@@ -237,7 +238,7 @@ fn message(request: RequestUnion) -> pb::WatchRequest {
 }
 
 fn not_sent() -> Error {
-    Error::Failed("the watch could not be asked for".to_owned())
+    Error::Failed("failed to send the watch request".to_owned())
 }
 
 impl WatchFlags {
@@ -254,14 +255,14 @@ impl WatchFlags {
         }))
     }
 
-    /// Runs the program of the user for each event.
-    async fn run_program(&self, answer: &pb::WatchResponse) -> Result<(), Error> {
+    /// Runs the user's command for each event.
+    async fn run_program(&self, response: &pb::WatchResponse) -> Result<(), Error> {
         let Some((program, arguments)) = self.command.split_first() else { return Ok(()) };
-        let revision = answer.header.map_or(0, |header| header.revision);
-        for event in &answer.events {
+        let revision = response.header.map_or(0, |header| header.revision);
+        for event in &response.events {
             let mvccpb::KeyValue { key, value, .. } = event.kv.clone().unwrap_or_default();
-            let (_, kind) = kv_answers::kind(event);
-            // Standard input is ours: it may hold more watches.
+            let (_, kind) = kv_responses::kind(event);
+            // Do not let the child consume stdin, which may contain more watch commands.
             let status = tokio::process::Command::new(program)
                 .args(arguments)
                 .stdin(Stdio::null())
@@ -280,7 +281,7 @@ impl WatchFlags {
     }
 }
 
-/// Keys that ETCDCTL_WATCH_KEY and ETCDCTL_WATCH_RANGE_END name, as for etcdctl.
+/// The keys from `ETCDCTL_WATCH_KEY` and `ETCDCTL_WATCH_RANGE_END`, as in etcdctl.
 struct KeysInEnvironment {
     key: Option<String>,
     range_end: Option<String>,
@@ -292,7 +293,7 @@ impl KeysInEnvironment {
         Self { key: value("ETCDCTL_WATCH_KEY"), range_end: value("ETCDCTL_WATCH_RANGE_END") }
     }
 
-    /// These keys, or those on the command line if the environment names none. To give both is an error.
+    /// Returns the keys from the environment, or else from the command line. Fails if both are set.
     fn or_flags(&self, keys: &KeyFlags) -> Result<KeyFlags, Error> {
         match (&self.key, &self.range_end) {
             (None, None) => Ok(keys.clone()),
@@ -310,30 +311,30 @@ impl KeysInEnvironment {
 async fn print_events(
     global: &GlobalFlags,
     flags: &WatchFlags,
-    answer: &pb::WatchResponse,
+    response: &pb::WatchResponse,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
-    if answer.created {
+    if response.created {
         return Ok(());
     }
-    if answer.events.is_empty() {
-        print_progress(answer, out)?;
+    if response.events.is_empty() {
+        print_progress(response, out)?;
     }
-    global.print(&kv_answers::watch(answer, global.style()), out)?;
+    global.print(&kv_responses::watch(response, global.style()), out)?;
     out.flush()?;
-    flags.run_program(answer).await
+    flags.run_program(response).await
 }
 
-fn print_progress(answer: &pb::WatchResponse, out: &mut (dyn Write + Send)) -> Result<(), Error> {
-    let revision = answer.header.map_or(0, |header| header.revision);
+fn print_progress(response: &pb::WatchResponse, out: &mut (dyn Write + Send)) -> Result<(), Error> {
+    let revision = response.header.map_or(0, |header| header.revision);
     writeln!(out, "progress notify: {revision}")?;
     Ok(out.flush()?)
 }
 
-/// Why the member has canceled a watch.
-fn cancel_reason(answer: &pb::WatchResponse) -> String {
-    match answer.compact_revision {
-        0 => format!("watch was canceled ({})", answer.cancel_reason),
+/// Formats the reason for a server-side watch cancellation.
+fn cancel_reason(response: &pb::WatchResponse) -> String {
+    match response.compact_revision {
+        0 => format!("watch was canceled ({})", response.cancel_reason),
         oldest => format!(
             "watch was canceled (etcdserver: mvcc: required revision has been compacted): the oldest is {oldest}"
         ),

@@ -1,5 +1,5 @@
-//! Finds the endpoints of a cluster in the DNS (`--discovery-srv`): the SRV records `_etcd-client-ssl._tcp` and
-//! `_etcd-client._tcp` of a domain.
+//! DNS discovery (`--discovery-srv`): finds endpoints in a domain's `_etcd-client-ssl._tcp` and
+//! `_etcd-client._tcp` SRV records.
 
 use std::time::Duration;
 
@@ -9,15 +9,15 @@ use hickory_resolver::proto::rr::RData;
 
 use crate::Error;
 
-/// A resolver that asks the name servers of this machine.
+/// Creates a resolver from the system's DNS configuration.
 pub fn resolver(timeout: Duration) -> Result<TokioResolver, Error> {
-    let failed = |error: NetError| Error::Failed(format!("cannot ask the DNS: {error}"));
+    let failed = |error: NetError| Error::Failed(format!("cannot create a DNS resolver: {error}"));
     let mut builder = TokioResolver::builder_tokio().map_err(failed)?;
     builder.options_mut().timeout = timeout;
     builder.build().map_err(failed)
 }
 
-/// The endpoints in the records of a domain: first those with TLS, and each kind by priority and weight.
+/// Looks up a domain's endpoints. TLS endpoints come first, and each kind is sorted by priority and weight.
 pub async fn find(
     resolver: &TokioResolver,
     domain: &str,
@@ -54,17 +54,20 @@ pub async fn find(
         }
     }
     if found.is_empty() {
-        return Err(Error::Failed(format!("the DNS names no member of {domain}: {}", refused.join("; "))));
+        return Err(Error::Failed(format!(
+            "DNS discovery found no member of {domain}: {}",
+            refused.join("; ")
+        )));
     }
     Ok(found)
 }
 
-/// Leaves out endpoints without TLS where `--insecure-discovery` is false.
+/// Removes plaintext endpoints if `--insecure-discovery` is false. Fails if none remain.
 pub fn allowed(mut found: Vec<String>, domain: &str, insecure: bool) -> Result<Vec<String>, Error> {
     found.retain(|name| insecure || name.starts_with("https://"));
     if found.is_empty() {
         return Err(Error::Failed(format!(
-            "the DNS names members of {domain} without TLS only, and --insecure-discovery is false"
+            "DNS discovery found only plaintext endpoints for {domain}, and --insecure-discovery is false"
         )));
     }
     Ok(found)
@@ -87,7 +90,7 @@ mod tests {
     type Srv = (u16, u16, &'static str);
     type Services = &'static [(&'static str, &'static [Srv])];
 
-    /// A name server that knows these services; it ends with the runtime.
+    /// Starts a name server with these SRV records, which runs until the runtime stops.
     async fn server(services: Services) -> SocketAddr {
         let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let address = socket.local_addr().unwrap();
@@ -123,7 +126,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn members_are_asked_in_the_order_of_their_records_and_those_with_tls_first() {
+    async fn members_are_ordered_by_record_with_tls_first() {
         let resolver = resolver_of(&[
             ("_etcd-client._tcp.example.com.", &[(0, 1, "plain.example.com.")]),
             (
@@ -141,12 +144,12 @@ mod tests {
         let found = find(&resolver, "example.com.", Some("east")).await.unwrap();
         assert_eq!(found, ["http://east.example.com:2379"]);
         let refused = allowed(found, "example.com", false).unwrap_err();
-        assert!(refused.to_string().contains("without TLS only"), "{refused}");
+        assert!(refused.to_string().contains("only plaintext endpoints"), "{refused}");
 
         let refused = find(&resolver, "example.org", None).await.unwrap_err();
         assert_eq!(
             refused.to_string(),
-            "the DNS names no member of example.org: no SRV records of _etcd-client-ssl._tcp.example.org.; \
+            "DNS discovery found no member of example.org: no SRV records of _etcd-client-ssl._tcp.example.org.; \
              no SRV records of _etcd-client._tcp.example.org."
         );
     }

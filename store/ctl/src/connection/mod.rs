@@ -22,13 +22,13 @@ use tonic::{Request, Status};
 
 use crate::Error;
 
-/// The flags that say how to reach the members of a store, and who asks.
+/// Connection and authentication flags.
 #[derive(Clone, Debug, clap::Args)]
 pub struct ConnectionFlags {
     /// Client URLs of the members, separated by commas; may be repeated.
     #[arg(long, env = "ETCDCTL_ENDPOINTS", default_value = "http://127.0.0.1:2379")]
     pub endpoints: Vec<String>,
-    /// Domain whose SRV records name the members, in the place of --endpoints.
+    /// Domain whose SRV records list the members; replaces --endpoints.
     #[arg(long, value_name = "DOMAIN", env = "ETCDCTL_DISCOVERY_SRV", hide_short_help = true)]
     pub discovery_srv: Option<String>,
     /// Service name for --discovery-srv: the suffix after `etcd-client-` in the SRV records.
@@ -40,7 +40,7 @@ pub struct ConnectionFlags {
         hide_short_help = true
     )]
     pub discovery_srv_name: Option<String>,
-    /// Whether --discovery-srv may name members that are reached without TLS.
+    /// Accept plaintext endpoints from --discovery-srv.
     #[arg(
         long,
         env = "ETCDCTL_INSECURE_DISCOVERY",
@@ -61,12 +61,11 @@ pub struct ConnectionFlags {
     /// Client certificate (PEM file).
     #[arg(long, env = "ETCDCTL_CERT", requires = "key_file")]
     pub cert: Option<PathBuf>,
-    /// Key of --cert (PEM file).
+    /// Private key for --cert (PEM file).
     #[arg(long = "key", id = "key_file", env = "ETCDCTL_KEY")]
     pub key_file: Option<PathBuf>,
-    /// Whether endpoints without http:// or https:// are reached without TLS. [default: unless there is --cacert,
-    /// --cert or
-    /// --insecure-skip-tls-verify]
+    /// Disable TLS for endpoints without http:// or https://. [default: true unless --cacert, --cert or
+    /// --insecure-skip-tls-verify is set]
     #[arg(
         long,
         env = "ETCDCTL_INSECURE_TRANSPORT",
@@ -82,7 +81,7 @@ pub struct ConnectionFlags {
     /// User, as NAME or NAME:PASSWORD; prompts for the password if none is given.
     #[arg(long = "user", id = "login", env = "ETCDCTL_USER", hide_env_values = true)]
     pub login: Option<String>,
-    /// Password of --user; then a colon in --user is part of the name.
+    /// Password of --user; with this flag, a colon in --user is part of the name.
     #[arg(
         long = "password",
         id = "login_password",
@@ -118,7 +117,7 @@ pub struct ConnectionFlags {
         hide_short_help = true
     )]
     pub keepalive_time: Duration,
-    /// Timeout for the answer to a keepalive ping.
+    /// Timeout for the response to a keepalive ping.
     #[arg(
         long,
         env = "ETCDCTL_KEEPALIVE_TIMEOUT",
@@ -127,18 +126,18 @@ pub struct ConnectionFlags {
         hide_short_help = true
     )]
     pub keepalive_timeout: Duration,
-    /// Maximum request size in bytes; 0 leaves the limit to the members.
+    /// Maximum request size in bytes; 0 for no client-side limit.
     #[arg(long, env = "ETCDCTL_MAX_REQUEST_BYTES", default_value_t = 0, hide_short_help = true)]
     pub max_request_bytes: usize,
-    /// Maximum response size in bytes; 0 leaves the limit to the members.
+    /// Maximum response size in bytes; 0 relies on the server's limit.
     #[arg(long, env = "ETCDCTL_MAX_RECV_BYTES", default_value_t = 0, hide_short_help = true)]
     pub max_recv_bytes: usize,
 }
 
-/// A connection to a member that sends the token of the user with each request, if there is a user.
+/// A channel that attaches the user's auth token, if any, to each request.
 pub type AuthenticatedChannel = InterceptedService<Channel, TokenInterceptor>;
 
-/// Adds the token that a login has returned to each request.
+/// Adds the auth token to each request.
 #[derive(Clone, Debug, Default)]
 pub struct TokenInterceptor(Option<MetadataValue<Ascii>>);
 
@@ -152,39 +151,39 @@ impl Interceptor for TokenInterceptor {
 }
 
 impl ConnectionFlags {
-    /// Connects to the first member that answers, and logs in if there is a user. On this connection an answer must
-    /// begin within `--command-timeout`.
+    /// Connects to the first reachable member and logs in if a user is set. Each response must start within
+    /// `--command-timeout`.
     pub async fn connect(&self) -> Result<AuthenticatedChannel, Error> {
         self.connect_within(Some(self.command_timeout)).await
     }
 
-    /// Connects for calls that may wait for long, as for a lock.
+    /// Connects without the command timeout, for long-running calls such as acquiring a lock.
     pub async fn connect_without_timeout(&self) -> Result<AuthenticatedChannel, Error> {
         self.connect_within(None).await
     }
 
-    /// A client of the service KV that takes answers up to `--max-recv-bytes`.
+    /// Creates a KV client that accepts responses up to `--max-recv-bytes`.
     pub fn kv_client(&self, channel: AuthenticatedChannel) -> KvClient<AuthenticatedChannel> {
-        KvClient::new(channel).max_decoding_message_size(self.answer_bytes_max())
+        KvClient::new(channel).max_decoding_message_size(self.response_bytes_max())
     }
 
-    /// The same for Watch.
+    /// Creates a Watch client that accepts responses up to `--max-recv-bytes`.
     pub fn watch_client(&self, channel: AuthenticatedChannel) -> WatchClient<AuthenticatedChannel> {
-        WatchClient::new(channel).max_decoding_message_size(self.answer_bytes_max())
+        WatchClient::new(channel).max_decoding_message_size(self.response_bytes_max())
     }
 
-    /// The same for Lease.
+    /// Creates a Lease client that accepts responses up to `--max-recv-bytes`.
     pub fn lease_client(&self, channel: AuthenticatedChannel) -> LeaseClient<AuthenticatedChannel> {
-        LeaseClient::new(channel).max_decoding_message_size(self.answer_bytes_max())
+        LeaseClient::new(channel).max_decoding_message_size(self.response_bytes_max())
     }
 
-    /// Bytes of the largest answer that is taken.
-    pub fn answer_bytes_max(&self) -> usize {
+    /// The maximum response size in bytes.
+    pub fn response_bytes_max(&self) -> usize {
         if self.max_recv_bytes == 0 { 2 * RANGE_BYTES_MAX } else { self.max_recv_bytes }
     }
 
-    /// Returns the request, or an error if it is larger than `--max-request-bytes`. The limit of the transport would
-    /// only end the stream, and the user would not learn why.
+    /// Returns the request, or an error if it exceeds `--max-request-bytes`. A transport-level limit would
+    /// close the stream without explanation.
     pub fn within_size_limit<M: Message>(&self, request: M) -> Result<M, Error> {
         let (bytes, max) = (request.encoded_len(), self.max_request_bytes);
         if max != 0 && bytes > max {
@@ -194,12 +193,12 @@ impl ConnectionFlags {
         Ok(request)
     }
 
-    /// The same flags once for each endpoint, with that endpoint alone.
+    /// Returns one copy of these flags per endpoint.
     pub async fn per_endpoint(&self) -> Result<Vec<Self>, Error> {
         Ok(self.endpoint_list().await?.into_iter().map(|endpoint| self.with_endpoint(endpoint)).collect())
     }
 
-    /// The same flags with another endpoint of the same cluster.
+    /// Returns a copy of these flags that targets only `endpoint`.
     pub fn with_endpoint(&self, endpoint: String) -> Self {
         Self {
             endpoints: vec![endpoint],
@@ -209,8 +208,8 @@ impl ConnectionFlags {
         }
     }
 
-    /// The same flags after the DNS was asked for the members and the user for the password. A command that connects
-    /// several times, because members come and go, should ask only once.
+    /// Returns a copy with DNS discovery and the password prompt completed, so that reconnecting does not
+    /// repeat them.
     pub async fn resolved(&self) -> Result<Self, Error> {
         let mut resolved =
             Self { endpoints: self.endpoint_list().await?, ..self.with_endpoint(String::new()) };
@@ -220,8 +219,8 @@ impl ConnectionFlags {
         Ok(resolved)
     }
 
-    /// A connection for a request after a long time. A user logs in again, because tokens expire; otherwise it is the
-    /// old connection.
+    /// Returns a channel for use after a long wait. Logs in again if a user is set, because tokens expire,
+    /// and otherwise reuses `channel`.
     pub async fn renewed_channel(
         &self,
         channel: &AuthenticatedChannel,
@@ -229,16 +228,16 @@ impl ConnectionFlags {
         if self.login.is_some() { self.connect().await } else { Ok(channel.clone()) }
     }
 
-    /// Makes the next endpoint the first one. Otherwise a member that hangs would be tried again and again: it
-    /// accepts connections, but does not answer.
+    /// Rotates the endpoint list. Otherwise a hung member, which still accepts connections, would be retried
+    /// forever.
     pub fn try_next_endpoint(&mut self) {
         let one = self.endpoints.len().min(1);
         self.endpoints.rotate_left(one);
     }
 
-    /// The name that must be in the certificates of the members, where that is not the host of their address. With
-    /// `--discovery-srv` and `--insecure-discovery=false` it is the domain: hosts that a forged DNS answer names
-    /// cannot have a certificate for it.
+    /// The TLS server name to verify instead of the endpoint's host. With `--discovery-srv` and
+    /// `--insecure-discovery=false` it is the domain, for which hosts in a forged DNS answer have no
+    /// certificate.
     fn tls_server_name(&self) -> Option<String> {
         let domain = self.discovery_srv.as_ref().filter(|_| !self.insecure_discovery);
         self.tls_server_name.as_ref().or(domain).cloned()
@@ -278,7 +277,7 @@ impl ConnectionFlags {
         }))
     }
 
-    /// Connects to the first member that answers, without logging in.
+    /// Connects to the first reachable member, without logging in.
     pub async fn channel(&self, timeout: Option<Duration>) -> Result<Channel, Error> {
         let mut failed = None;
         for name in self.endpoint_list().await? {
@@ -302,8 +301,8 @@ impl ConnectionFlags {
         Err(failed.unwrap_or_else(|| Error::Usage("--endpoints names no member".to_owned())))
     }
 
-    /// What tonic needs to connect to an endpoint. With `--cacert` or `--insecure-skip-tls-verify` it comes with a
-    /// configuration of TLS; otherwise the authorities that this machine trusts are in the [`Endpoint`].
+    /// Builds a tonic [`Endpoint`]. With `--cacert` or `--insecure-skip-tls-verify`, also returns a custom
+    /// TLS configuration. Otherwise the endpoint uses the system CAs.
     fn endpoint(&self, endpoint: &str) -> Result<(Endpoint, Option<rustls::ClientConfig>), Error> {
         let tls = self.cacert.is_some() || self.cert.is_some() || self.insecure_skip_tls_verify;
         let plain = self.insecure_transport.unwrap_or(!tls);
@@ -314,7 +313,7 @@ impl ConnectionFlags {
         };
         let refused = |source| Error::Connect { endpoint: url.clone(), source };
         let has_own_tls = self.insecure_skip_tls_verify || self.cacert.is_some();
-        let built = if has_own_tls && tls::is_asked_for(&url) {
+        let built = if has_own_tls && tls::is_https(&url) {
             tls::endpoint(&url)
         } else {
             Endpoint::from_shared(url.clone())
@@ -324,7 +323,7 @@ impl ConnectionFlags {
             .connect_timeout(self.dial_timeout)
             .http2_keep_alive_interval(self.keepalive_time)
             .keep_alive_timeout(self.keepalive_timeout);
-        if !tls::is_asked_for(&url) {
+        if !tls::is_https(&url) {
             return Ok((built, None));
         }
         // Comments between the certificates may be in any encoding.
@@ -355,19 +354,19 @@ impl ConnectionFlags {
     }
 }
 
-/// Returns the token of a user. There is none while authentication is disabled.
+/// Logs in and returns the token, or `None` if authentication is disabled.
 async fn log_in(
     channel: Channel,
     name: String,
     password: String,
 ) -> Result<Option<MetadataValue<Ascii>>, Error> {
-    let answer = AuthClient::new(channel).authenticate(AuthenticateRequest { name, password }).await;
-    match answer {
-        Ok(answer) => {
-            let token = MetadataValue::try_from(answer.into_inner().token);
-            Ok(Some(
-                token.map_err(|_| Error::Failed("the member gave a token that cannot be sent".to_owned()))?,
-            ))
+    let response = AuthClient::new(channel).authenticate(AuthenticateRequest { name, password }).await;
+    match response {
+        Ok(response) => {
+            let token = MetadataValue::try_from(response.into_inner().token);
+            Ok(Some(token.map_err(|_| {
+                Error::Failed("the member returned a token that is not a valid header value".to_owned())
+            })?))
         }
         Err(status) if Denial::of_status(status.message()) == Some(Denial::NotEnabled) => Ok(None),
         Err(status) => Err(status.into()),

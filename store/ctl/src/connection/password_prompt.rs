@@ -7,8 +7,7 @@ use store::limits::NAME_BYTES_MAX;
 
 use crate::Error;
 
-/// Reads a line from standard input. If that is a terminal, it prints the question first and does not echo what is
-/// typed.
+/// Reads a line from standard input. On a terminal, prints the prompt first and disables echo.
 pub fn read_password(question: &str) -> io::Result<String> {
     let input = io::stdin();
     let _no_echo = if input.is_terminal() {
@@ -41,7 +40,7 @@ fn line(input: &mut dyn BufRead) -> io::Result<String> {
     Ok(text.trim_end_matches(['\r', '\n']).to_owned())
 }
 
-/// While this exists, the terminal does not show what is typed.
+/// A guard that disables terminal echo until it is dropped.
 struct EchoOff {
     before: Termios,
 }
@@ -58,7 +57,7 @@ impl EchoOff {
 
 impl Drop for EchoOff {
     fn drop(&mut self) {
-        // The end of the line was not shown either, so it is printed here. If the terminal is gone, both may fail.
+        // Print the newline that was not echoed. Errors are ignored because the terminal may be gone.
         let _restored = tcsetattr(io::stdin(), SetArg::TCSANOW, &self.before);
         drop(writeln!(io::stderr()));
     }
@@ -69,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_password_is_a_line_without_its_end() {
+    fn a_password_excludes_the_line_ending() {
         for (typed, expected) in [("p w\n", "p w"), ("p\r\nnext\n", "p"), ("p", "p"), ("", "")] {
             assert_eq!(line(&mut typed.as_bytes()).unwrap(), expected);
         }

@@ -1,4 +1,4 @@
-//! The output format `fields`: a line of `"Name" : value` for each field of an answer.
+//! The `fields` output format: one `"Name" : value` line per response field.
 
 use std::fmt::{Display, Write};
 
@@ -7,7 +7,7 @@ use proto::etcd::mvccpb;
 
 use crate::go_strings::quoted;
 
-/// Collects the lines.
+/// A builder for the `fields` output.
 #[derive(Clone, Debug)]
 pub struct Fields {
     hex: bool,
@@ -15,14 +15,14 @@ pub struct Fields {
 }
 
 impl Fields {
-    /// Begins with the lines of a header. `hex` says whether ids are printed as hexadecimal numbers.
+    /// Starts with the response header's fields. If `hex` is set, IDs are printed in hexadecimal.
     pub fn of(header: Option<&pb::ResponseHeader>, hex: bool) -> Self {
         let pb::ResponseHeader { cluster_id, member_id, revision, raft_term } =
             header.copied().unwrap_or_default();
         let mut fields = Self { hex, text: String::new() };
         fields.id("ClusterID", cluster_id);
         fields.id("MemberID", member_id);
-        // Answers that are not about keys have no revision.
+        // Responses that do not involve keys have no revision.
         if revision > 0 {
             fields.value("Revision", revision);
         }
@@ -30,14 +30,14 @@ impl Fields {
         fields
     }
 
-    /// Begins without any line.
+    /// Creates an empty field list.
     pub fn none(hex: bool) -> Self {
         Self { hex, text: String::new() }
     }
 
-    /// Adds a line with a number or a word.
+    /// Adds a line with an unquoted value.
     pub fn value(&mut self, name: &str, value: impl Display) {
-        writeln!(self.text, "\"{name}\" : {value}").expect("a string takes everything");
+        writeln!(self.text, "\"{name}\" : {value}").expect("writing to a String cannot fail");
     }
 
     /// Adds a line with bytes in double quotes.
@@ -64,10 +64,10 @@ impl Fields {
     /// Adds one line with several names in double quotes.
     pub fn names(&mut self, name: &str, names: &[String]) {
         let names: String = names.iter().map(|name| format!(" {}", quoted(name.as_bytes()))).collect();
-        writeln!(self.text, "\"{name}\" :{names}").expect("a string takes everything");
+        writeln!(self.text, "\"{name}\" :{names}").expect("writing to a String cannot fail");
     }
 
-    /// Adds the lines of a key with its value. Their names begin with `prefix`.
+    /// Adds the fields of a key-value pair, with `prefix` before each field name.
     pub fn key_value(&mut self, prefix: &str, kv: &mvccpb::KeyValue) {
         self.quoted(&format!("{prefix}Key"), &kv.key);
         self.value(&format!("{prefix}CreateRevision"), kv.create_revision);
@@ -82,7 +82,7 @@ impl Fields {
         self.text.push('\n');
     }
 
-    /// Adds the lines of another answer.
+    /// Appends the lines of `other`.
     pub fn append(&mut self, other: &Self) {
         self.text += &other.text;
     }

@@ -1,15 +1,15 @@
-//! Prints the answer of a command in one of five formats (`--write-out`).
+//! Prints a command's result in one of five formats (`--write-out`).
 //!
-//! | format | for | looks like |
+//! | format | audience | contents |
 //! |---|---|---|
 //! | simple | people | lines of text |
-//! | json | programs | the message of the API: bytes in base64, numbers as numbers |
+//! | json | programs | the API message, with bytes in base64 and unquoted numbers |
 //! | fields | scripts | `"Name" : value`, a line each |
 //! | protobuf | programs | the message as it was on the wire |
 //! | table | people | columns with borders |
 
 pub mod fields;
-pub mod kv_answers;
+pub mod kv_responses;
 
 use std::io::Write;
 
@@ -22,7 +22,7 @@ use serde_json::{Map, Value, json};
 use crate::Error;
 use fields::Fields;
 
-/// How to print.
+/// The output format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Format {
     /// Plain text.
@@ -31,14 +31,14 @@ pub enum Format {
     Json,
     /// A line for each field.
     Fields,
-    /// The message as bytes.
+    /// The binary protobuf message.
     Protobuf,
     /// A table.
     Table,
 }
 
 impl Format {
-    /// The value of `--write-out` that asks for it.
+    /// The format's name in `--write-out`.
     pub fn name(self) -> &'static str {
         match self {
             Self::Simple => "simple",
@@ -50,8 +50,8 @@ impl Format {
     }
 }
 
-/// What a command prints.
-pub struct Answer {
+/// A command's result, rendered in each format that it supports.
+pub struct Output {
     simple: Vec<u8>,
     message: Value,
     fields: Fields,
@@ -59,35 +59,35 @@ pub struct Answer {
     protobuf: Option<Vec<u8>>,
 }
 
-impl Answer {
-    /// An answer in the formats simple, json and fields.
+impl Output {
+    /// Creates output in the `simple`, `json` and `fields` formats.
     pub fn new(simple: impl Into<Vec<u8>>, message: Value, fields: Fields) -> Self {
         Self { simple: simple.into(), message, fields, table: None, protobuf: None }
     }
 
-    /// The answer to a call that returns nothing but a header.
+    /// Creates output for a header-only response.
     pub fn done(simple: impl Into<Vec<u8>>, head: Option<&pb::ResponseHeader>, hex: bool) -> Self {
-        // Every message that holds only a header has it in field 1, so one of them can stand for all.
+        // All header-only messages have the header in field 1, so any of them encodes the same.
         let sent = pb::LeaseRevokeResponse { header: head.copied() };
         Self::new(simple, json!({ "header": header(head) }), Fields::of(head, hex)).sent(&sent)
     }
 
-    /// Adds the format protobuf: the message that the member has sent.
+    /// Adds the `protobuf` format from the response message.
     pub fn sent(self, message: &impl Message) -> Self {
         Self { protobuf: Some(message.encode_to_vec()), ..self }
     }
 
-    /// Adds a table with these titles and rows. An answer without one is printed as text where a table is asked for.
+    /// Adds the `table` format. Without it, `table` falls back to plain text.
     pub fn table(self, titles: &'static [&'static str], rows: Vec<Vec<String>>) -> Self {
         Self { table: Some((titles, rows)), ..self }
     }
 
-    /// Its text, JSON and fields, for the answer to a transaction, which contains other answers.
+    /// Returns the text, JSON and fields, for embedding in other output such as a transaction's.
     pub fn parts(self) -> (Vec<u8>, Value, Fields) {
         (self.simple, self.message, self.fields)
     }
 
-    /// Prints the answer. Fails where it does not have the format.
+    /// Prints the output, or fails if the format is not available.
     pub fn print(&self, format: Format, out: &mut (dyn Write + Send)) -> Result<(), Error> {
         match format {
             Format::Simple => out.write_all(&self.simple)?,
@@ -114,7 +114,7 @@ pub fn listed(head: Option<&pb::ResponseHeader>, name: &str, list: Value) -> Val
     message
 }
 
-/// Bytes as JSON: in base64.
+/// Encodes bytes as a base64 JSON string.
 pub fn base64(bytes: &[u8]) -> Value {
     STANDARD.encode(bytes).into()
 }
@@ -183,16 +183,16 @@ mod tests {
         let head = pb::ResponseHeader { revision: 3, ..Default::default() };
         let message =
             json!({ "header": { "revision": 3 }, "members": [{ "name": "a", "is_learner": true }] });
-        let answer = Answer::new("8e9e, started\n", message, Fields::of(Some(&head), false))
+        let rendered = Output::new("8e9e, started\n", message, Fields::of(Some(&head), false))
             .sent(&pb::MemberListResponse { header: Some(head), members: Vec::new() })
             .table(&["ID", "STATUS"], rows);
         let mut out = Vec::new();
-        answer.print(format, &mut out).unwrap();
+        rendered.print(format, &mut out).unwrap();
         String::from_utf8(out).unwrap()
     }
 
     #[test]
-    fn an_answer_has_five_forms() {
+    fn output_has_five_formats() {
         assert_eq!(printed(Format::Simple), "8e9e, started\n");
         assert_eq!(
             printed(Format::Json),
@@ -212,7 +212,7 @@ mod tests {
 +------+-----------+
 ";
         assert_eq!(printed(Format::Table), table);
-        let none = Answer::new("", json!({}), Fields::none(false));
+        let none = Output::new("", json!({}), Fields::none(false));
         let error = none.print(Format::Protobuf, &mut Vec::new()).unwrap_err();
         assert_eq!(
             (error.exit_code(), error.to_string().starts_with("protobuf is not supported")),

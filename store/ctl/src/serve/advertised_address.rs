@@ -1,23 +1,24 @@
-//! The URL that a member advertises to others where its flags only say where it listens.
+//! Derives a member's advertised URL from its listen URL.
 //!
-//! A member may listen on all addresses of its machine (`http://0.0.0.0:2379`), but others cannot connect to that.
+//! A member may listen on a wildcard address (`http://0.0.0.0:2379`), which clients and peers cannot connect
+//! to.
 
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 
-/// The scheme and the port of a URL whose host stands for all addresses of the machine.
+/// Returns a URL's scheme and port if its host is a wildcard address.
 fn unspecified(url: &str) -> Option<(&str, u16)> {
     let (scheme, host) = url.split_once("://")?;
     let address: SocketAddr = host.trim_end_matches('/').parse().ok()?;
     address.ip().is_unspecified().then(|| (scheme, address.port()))
 }
 
-/// Whether others can connect to a URL that a member listens on.
+/// Whether a listen URL can be advertised, that is, its host is not a wildcard address.
 pub fn is_advertisable(url: &str) -> bool {
     unspecified(url).is_none()
 }
 
-/// The URL to advertise for one that a member listens on. Instead of all addresses it has the one of the default
-/// route, as with etcd.
+/// Returns the URL to advertise for a listen URL. Like etcd, replaces a wildcard with the default route's
+/// address.
 pub fn advertised(url: &str) -> String {
     let Some((scheme, port)) = unspecified(url) else { return url.to_owned() };
     match default_route_address() {
@@ -26,10 +27,9 @@ pub fn advertised(url: &str) -> String {
     }
 }
 
-/// The address that packets to other networks have as their source. To connect a UDP socket finds it out and sends
-/// nothing.
+/// Finds the default route's source address by connecting a UDP socket, which sends no packets.
 fn default_route_address() -> Option<IpAddr> {
-    // Addresses that are reserved for documentation, so they belong to no machine and lie behind the default route.
+    // These addresses are reserved for documentation, so they match only the default route.
     let routes = [("0.0.0.0:0", "192.0.2.1:9"), ("[::]:0", "[2001:db8::1]:9")];
     routes.into_iter().find_map(|(from, to)| {
         let socket = UdpSocket::bind(from).ok()?;
@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_url_with_all_addresses_is_not_advertised() {
+    fn a_wildcard_url_is_not_advertised() {
         for url in ["http://0.0.0.0:2379", "https://[::]:2379/"] {
             assert!(!is_advertisable(url), "{url}");
             let found = advertised(url);

@@ -1,4 +1,4 @@
-//! The value of `--auth-token`: a kind of token, and its settings separated by commas, as in
+//! Parses `--auth-token`: a token type and comma-separated options, as in
 //! `jwt,sign-method=RS256,priv-key=FILE`.
 
 use std::collections::BTreeMap;
@@ -9,10 +9,10 @@ use store::{Error, TokenKind};
 
 use super::refuse;
 
-/// Seconds for which a JWT is valid by default, as with etcd.
+/// The default JWT lifetime in seconds. Matches etcd.
 const TTL_S: u64 = 300;
 
-/// Reads the value, and the key files that it names.
+/// Parses the flag value and reads the key files that it names.
 pub fn parse(text: &str) -> Result<TokenKind, Error> {
     let wrong = |detail: String| refuse("auth-token", &detail);
     let mut parts = text.split(',');
@@ -46,7 +46,7 @@ pub fn parse(text: &str) -> Result<TokenKind, Error> {
         other => return Err(wrong(format!("{other:?} is neither simple nor jwt"))),
     };
     for unknown in settings.keys() {
-        tracing::warn!(unknown, "--auth-token: there is no such setting");
+        tracing::warn!(unknown, "--auth-token: unknown option");
     }
     Ok(kind)
 }

@@ -1,9 +1,8 @@
-//! Gives the memory back that holds code which only the start of a member needs.
+//! Releases the memory of code pages that are needed only at startup.
 //!
-//! The kernel maps the code of a program from its file. A page that was used once stays in the memory of the process,
-//! together with up to fifteen pages around it. The start uses most of the code, which is two thirds of the memory of
-//! an idle member. After `MADV_DONTNEED` the kernel maps a page again when it is used, from its cache, so nothing is
-//! lost.
+//! The kernel maps code from the binary on demand, and each touched page stays resident along with up to 15
+//! neighbors. Startup touches most of the code, which makes up two thirds of an idle member's memory. After
+//! `MADV_DONTNEED`, pages are mapped back from the page cache on their next use.
 
 use std::fs;
 use std::io;
@@ -11,13 +10,13 @@ use std::ops::Range;
 
 use nix::libc;
 
-/// Unmaps all pages that are the same as in the files of the program, and returns how many bytes of memory they took.
-#[expect(unsafe_code, reason = "the kernel's call takes addresses")]
+/// Unmaps all unmodified, read-only file-backed pages, and returns their resident size in bytes.
+#[expect(unsafe_code, reason = "madvise takes raw addresses")]
 pub fn release() -> io::Result<usize> {
     let mut bytes = 0;
     for Mapping { addresses, resident_bytes } in unchanged(&fs::read_to_string("/proc/self/smaps")?) {
-        // SAFETY: nobody has written to these pages, nor may write to them, so what comes back from the file is the
-        // same.
+        // SAFETY: these pages are unmodified and read-only, so reloading them from the file yields the same
+        // contents.
         let done = unsafe { libc::madvise(addresses.start as *mut _, addresses.len(), libc::MADV_DONTNEED) };
         if done == 0 {
             bytes += resident_bytes;
@@ -26,15 +25,15 @@ pub fn release() -> io::Result<usize> {
     Ok(bytes)
 }
 
-/// A part of a file in memory.
+/// A file-backed memory mapping.
 #[derive(Debug, PartialEq, Eq)]
 struct Mapping {
     addresses: Range<usize>,
     resident_bytes: usize,
 }
 
-/// Finds the mapped parts of files that this process has not changed and cannot change, in the text of
-/// [proc_pid_smaps(5)](https://man7.org/linux/man-pages/man5/proc_pid_smaps.5.html).
+/// Finds the unmodified, read-only file mappings in
+/// [proc_pid_smaps(5)](https://man7.org/linux/man-pages/man5/proc_pid_smaps.5.html) output.
 fn unchanged(smaps: &str) -> Vec<Mapping> {
     let mut found = Vec::new();
     let mut current = None;
@@ -48,7 +47,7 @@ fn unchanged(smaps: &str) -> Vec<Mapping> {
                     *resident_bytes = kilobytes();
                 }
             }
-            // Pages that the loader has written to before it made them read-only are no longer as in the file.
+            // Skip mappings that the loader modified before making them read-only.
             "Anonymous:" => current = current.filter(|_| kilobytes() == 0),
             "Swap:" => found.extend(current.take().filter(|_| kilobytes() == 0)),
             _ if first.ends_with(':') => {}
@@ -105,13 +104,13 @@ Swap:                  0 kB
 ";
 
     #[test]
-    fn only_what_is_as_in_a_file_is_given_back() {
+    fn only_unmodified_file_mappings_are_released() {
         let of = |start, end, resident_bytes| Mapping { addresses: start..end, resident_bytes };
         assert_eq!(unchanged(SMAPS), [of(0x1000, 0x3000, 4096), of(0x7000, 0x8000, 0)]);
     }
 
     #[test]
-    fn a_program_goes_on_without_its_code() {
+    fn released_code_pages_are_reloaded() {
         let before = release().unwrap();
         assert!(before > 0);
         assert_eq!(unchanged(SMAPS).len(), 2, "it comes back");

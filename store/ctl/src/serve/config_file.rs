@@ -1,5 +1,5 @@
-//! Reads the configuration file of etcd (`--config-file`). Its keys are flags without dashes, and two tables hold the
-//! flags for TLS.
+//! Reads an etcd configuration file (`--config-file`). Its keys are flag names, and the TLS flags are in two
+//! nested sections.
 
 use std::path::Path;
 
@@ -10,11 +10,11 @@ use store::Error;
 use super::{Flags, advertised_address, refuse};
 use crate::go_flags::without_empty_variables;
 
-/// The tables for TLS, and how the flags for their fields begin.
+/// The TLS sections and the flag prefix for their fields.
 const TLS_TABLES: [(&str, &str); 2] =
     [("client-transport-security", ""), ("peer-transport-security", "peer-")];
 
-/// Flags that are durations. In a file they may be numbers, which are nanoseconds as in Go.
+/// Duration flags. In a configuration file, a numeric value means nanoseconds, as in Go.
 const DURATIONS: [&str; 6] = [
     "corrupt-check-time",
     "grpc-keepalive-interval",
@@ -24,7 +24,7 @@ const DURATIONS: [&str; 6] = [
     "watch-progress-notify-interval",
 ];
 
-/// Fields whose flags have another name: table, field, flag.
+/// TLS fields whose flag has a different name, as (section, field, flag).
 const RENAMED: [(&str, &str, &str); 5] = [
     ("client-transport-security", "crl-file", "client-crl-file"),
     ("client-transport-security", "allowed-hostname", "client-cert-allowed-hostname"),
@@ -48,30 +48,30 @@ pub fn read(path: &Path) -> Result<Flags, Error> {
     let parsed = without_empty_variables(Arguments::command())
         .try_get_matches_from(arguments)
         .and_then(|matches| Arguments::from_arg_matches(&matches));
-    // Only the first line of the message says what is wrong. The others explain the usage of a command.
+    // Keep only the first line of clap's error. The rest is usage text.
     let first_line = |error: clap::Error| error.to_string().lines().next().unwrap_or_default().to_owned();
     let mut flags = parsed.map_err(|error| wrong(first_line(error)))?.flags;
     flags.ignored.unknown_keys = unknown_keys;
-    // It may come from the environment variable that has named this file. With it, the file would be read again.
+    // Clear the path, which may be set from the environment, so that the file is not read again.
     flags.config_file = None;
     if flags.advertise_client_urls.is_empty() {
-        // On the command line this is an error if it listens on all addresses, but not in a file. It is the same with
-        // etcd.
+        // As in etcd, a wildcard listen URL without an advertise URL is an error on the command line but not
+        // in a file.
         flags.advertise_client_urls =
             flags.listen_client_urls.iter().map(|url| advertised_address::advertised(url)).collect();
     }
     Ok(flags)
 }
 
-/// What is in a file.
+/// The parsed contents of a configuration file.
 #[derive(Debug, Default)]
 struct Content {
     arguments: Vec<String>,
-    /// Keys that are no flags. They may be flags of another version of etcd, or misspelled.
+    /// Keys that match no flag. They may be misspelled or belong to another etcd version.
     unknown_keys: Vec<String>,
 }
 
-/// Turns the text of a file into arguments of a command line.
+/// Converts a configuration file to command-line arguments.
 fn arguments(text: &str) -> Result<Content, String> {
     let file: Value = serde_saphyr::from_str(text).map_err(|error| error.to_string())?;
     let Value::Object(file) = file else { return Err("it is not a table of flags".to_owned()) };
@@ -96,7 +96,8 @@ fn arguments(text: &str) -> Result<Content, String> {
         for (field, value) in fields {
             let renamed = RENAMED.iter().find(|(of, from, _)| of == group && *from == field);
             let flag = renamed.map_or_else(|| format!("{prefix}{field}"), |(_, _, flag)| (*flag).to_owned());
-            // An unknown flag for TLS is an error later, because it may be a misspelled one that restricts access.
+            // Pass unknown TLS fields on so that parsing fails, because they may be misspelled access
+            // restrictions.
             arguments.extend(argument(&flag, value)?);
         }
     }
@@ -118,14 +119,14 @@ fn argument(flag: &str, value: Value) -> Result<Option<String>, String> {
             Ok(format!("{number}ns"))
         }
         Value::Number(number) => Ok(number.to_string()),
-        Value::Null | Value::Array(_) | Value::Object(_) => Err(format!("{flag} has a value it cannot have")),
+        Value::Null | Value::Array(_) | Value::Object(_) => Err(format!("{flag} has an invalid value")),
     };
     let value = match value {
         Value::Null => return Ok(None),
         Value::Array(values) => values.into_iter().map(text).collect::<Result<Vec<_>, _>>()?.join(","),
         one => text(one)?,
     };
-    // The sample file of etcd has all keys, and most of them are empty. An empty one counts as not given.
+    // Treat empty values as unset. etcd's sample file lists all keys, mostly empty.
     Ok((!value.is_empty()).then(|| format!("--{flag}={value}")))
 }
 
@@ -133,7 +134,7 @@ fn argument(flag: &str, value: Value) -> Result<Option<String>, String> {
 mod tests {
     use super::*;
 
-    /// The keys of the sample that comes with etcd 3.6, and what it has for them.
+    /// The keys and values of the sample configuration in etcd 3.6.
     const SAMPLE: &str = "\
 name: 'default'
 data-dir:
@@ -193,7 +194,7 @@ tls-max-version: 'TLS1.3'
     }
 
     #[test]
-    fn etcds_file_is_understood() {
+    fn an_etcd_config_file_is_parsed() {
         let flags = written(
             "# as in etcd's sample\n\
              name: 'b'\n\
@@ -216,7 +217,10 @@ tls-max-version: 'TLS1.3'
         );
         assert_eq!((flags.listen_client_urls.len(), flags.initial_cluster.len()), (2, 2));
         let warnings = flags.ignored.check().unwrap();
-        assert_eq!(warnings, ["--strict-reconfig-check is ignored: members are always changed with care"]);
+        assert_eq!(
+            warnings,
+            ["--strict-reconfig-check is ignored: membership changes are always checked for quorum loss"]
+        );
         assert_eq!(flags.options().unwrap().warning_apply_duration_ms, 250);
     }
 
@@ -233,14 +237,14 @@ tls-max-version: 'TLS1.3'
     }
 
     #[test]
-    fn times_are_numbers_as_go_writes_them() {
+    fn durations_use_the_go_numeric_format() {
         let flags = written("warning-apply-duration: 250000000\ngrpc-keepalive-interval: 0").unwrap();
         let options = flags.options().unwrap();
         assert_eq!((options.warning_apply_duration_ms, options.keepalive_interval_ms), (250, 0));
     }
 
     #[test]
-    fn clients_are_not_sent_to_all_addresses() {
+    fn wildcard_addresses_are_not_advertised_to_clients() {
         let options = written("listen-client-urls: http://0.0.0.0:2379").unwrap().options().unwrap();
         let [url] = options.client_urls.as_slice() else { panic!("{:?}", options.client_urls) };
         assert!(advertised_address::is_advertisable(url) && url.ends_with(":2379"), "{url}");
@@ -263,14 +267,14 @@ tls-max-version: 'TLS1.3'
     }
 
     #[test]
-    fn what_is_wrong_with_a_file_is_said() {
+    fn invalid_files_report_the_problem() {
         for (text, expected) in [
             ("name: [", "etcd.conf.yml"),
             ("client-transport-security: {client-cert-auht: true}", "--client-cert-auht"),
             ("heartbeat-interval: soon", "heartbeat-interval"),
             ("- name", "not a table"),
             ("config-file: other", "cannot name another"),
-            ("name: {a: b}", "a value it cannot have"),
+            ("name: {a: b}", "has an invalid value"),
         ] {
             let error = written(text).unwrap_err().to_string();
             assert!(error.contains(expected), "{text}: {error}");

@@ -1,5 +1,4 @@
-//! Starts a member even if the disk is full at first: other programs may have filled it, so the member waits until
-//! there is space.
+//! Waits for free space if the disk is full at startup, because other programs may have filled it.
 
 use std::io;
 use std::path::Path;
@@ -11,7 +10,7 @@ use store::{Error, Options, Server};
 
 use crate::limits::START_BYTES_MIN;
 
-/// Starts a member, and tries again while it fails because the disk is full.
+/// Starts a member, retrying as long as startup fails because the disk is full.
 #[boxed]
 pub async fn start(options: Options) -> Result<Server, Error> {
     let directory = options.data_dir.clone();
@@ -26,11 +25,10 @@ pub async fn start(options: Options) -> Result<Server, Error> {
         if has_space && (had_space || !waits) {
             return Err(error);
         }
-        // The disk may have been full when the start failed, and have space now. So one more attempt follows before
-        // the error counts.
+        // Space may have been freed since the attempt failed, so retry once more before returning the error.
         had_space = has_space;
         if !waits {
-            tracing::error!(%error, free_bytes, "the disk is full: this member starts when there is space");
+            tracing::error!(%error, free_bytes, "the disk is full: waiting for free space before starting");
             waits = true;
         }
         tokio::time::sleep(SPACE_CHECK_INTERVAL).await;

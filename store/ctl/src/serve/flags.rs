@@ -1,4 +1,4 @@
-//! The flags of a member, and the [`Options`] of the store that they stand for.
+//! A member's server flags and their conversion to store [`Options`].
 
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -19,7 +19,7 @@ use crate::go_flags::boolean;
 /// Runs one member of a replicated key-value store that speaks the etcd v3 API.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Flags {
-    /// YAML configuration file with these flags as keys. With it, command-line flags are ignored.
+    /// YAML configuration file with these flags as keys. If set, command-line flags are ignored.
     #[arg(long, env = "ETCD_CONFIG_FILE")]
     pub config_file: Option<PathBuf>,
     /// Log level: error, warn, info, debug, or a filter as in `store=debug`.
@@ -77,18 +77,18 @@ pub struct Flags {
     /// Election timeout in milliseconds.
     #[arg(long, env = "ETCD_ELECTION_TIMEOUT", default_value_t = 1000)]
     pub election_timeout: u64,
-    /// Number of log entries that trigger a snapshot; 24 MiB of entries trigger one too.
+    /// Number of log entries that triggers a snapshot. A snapshot is also taken after 24 MiB of entries.
     #[arg(long, env = "ETCD_SNAPSHOT_COUNT", default_value_t = 100_000)]
     pub snapshot_count: u64,
     /// Unit of --auto-compaction-retention: periodic for time, or revision.
     #[arg(long, env = "ETCD_AUTO_COMPACTION_MODE", default_value = "periodic", value_parser = ["periodic", "revision"])]
     pub auto_compaction_mode: String,
-    /// How long every revision can be read: hours, or a number with a unit as in 30m; or a number of revisions. 0
-    /// keeps everything.
+    /// History to retain: a number of hours, a duration such as 30m, or a number of revisions. 0 keeps
+    /// everything.
     #[arg(long, env = "ETCD_AUTO_COMPACTION_RETENTION", default_value = "4h")]
     pub auto_compaction_retention: String,
-    /// Rejoin as a new member when this one is found corrupt, if the others agree. The corrupt data is set
-    /// aside, as long as there is room.
+    /// If this member is found corrupt and the other members agree, rejoin as a new member. The corrupt data
+    /// is kept while disk space allows.
     #[arg(
         long,
         env = "ETCD_REPLACE_DAMAGED",
@@ -124,10 +124,10 @@ pub struct Flags {
     /// Idle time after which a client gets a keepalive ping; 0 disables pings.
     #[arg(long, env = "ETCD_GRPC_KEEPALIVE_INTERVAL", default_value = "10s", value_parser = go_duration::parse)]
     pub grpc_keepalive_interval: Duration,
-    /// Timeout for the answer to a keepalive ping.
+    /// Timeout for the response to a keepalive ping.
     #[arg(long, env = "ETCD_GRPC_KEEPALIVE_TIMEOUT", default_value = "20s", value_parser = go_duration::parse)]
     pub grpc_keepalive_timeout: Duration,
-    /// A batch of commands that takes longer to apply is logged.
+    /// Log a warning if applying a batch of commands takes longer than this.
     #[arg(
         long,
         alias = "experimental-warning-apply-duration",
@@ -136,7 +136,7 @@ pub struct Flags {
         value_parser = go_duration::parse
     )]
     pub warning_apply_duration: Duration,
-    /// A unary request that takes longer is logged.
+    /// Log a warning if a unary request takes longer than this.
     #[arg(
         long,
         alias = "experimental-warning-unary-request-duration",
@@ -167,7 +167,7 @@ pub struct Flags {
     /// Until then each member can be rolled back.
     #[arg(long, env = "ETCD_UPGRADE_DELAY", default_value = "24h", value_parser = go_duration::parse)]
     pub upgrade_delay: Duration,
-    /// Serve the gRPC gateway, which is the API as JSON over HTTP.
+    /// Enable the gRPC gateway, which serves the API as JSON over HTTP.
     #[arg(
         long,
         env = "ETCD_ENABLE_GRPC_GATEWAY",
@@ -185,7 +185,7 @@ pub struct Flags {
     /// Key of --cert-file.
     #[arg(long, env = "ETCD_KEY_FILE")]
     pub key_file: Option<PathBuf>,
-    /// CA certificate that verifies client certificates; with it, clients must present one.
+    /// CA certificate for verifying clients. If set, clients must present a certificate.
     #[arg(long, env = "ETCD_TRUSTED_CA_FILE")]
     pub trusted_ca_file: Option<PathBuf>,
     /// Require a client certificate signed by --trusted-ca-file; its common name is the user.
@@ -207,13 +207,14 @@ pub struct Flags {
     /// Seconds for which a simple token is valid after its last use.
     #[arg(long, env = "ETCD_AUTH_TOKEN_TTL", default_value_t = 300)]
     pub auth_token_ttl: u64,
-    /// Cost of password hashing, 4 to 24; each step doubles it. (Passwords are hashed with PBKDF2, not bcrypt.)
+    /// Cost of password hashing, 4 to 24; each step doubles it. (Passwords are hashed with PBKDF2, not
+    /// bcrypt.)
     #[arg(long, env = "ETCD_BCRYPT_COST", default_value_t = password::COST_DEFAULT)]
     pub bcrypt_cost: u8,
     /// Certificate revocation list for clients (PEM file).
     #[arg(long, env = "ETCD_CLIENT_CRL_FILE", requires = "trusted_ca_file")]
     pub client_crl_file: Option<PathBuf>,
-    /// Host names or addresses; a client certificate must be valid for one of them.
+    /// Allowed hostnames or IP addresses. A client certificate must be valid for at least one.
     #[arg(long, env = "ETCD_CLIENT_CERT_ALLOWED_HOSTNAME", value_delimiter = ',', requires = "trusted_ca_file", action = ArgAction::Set)]
     pub client_cert_allowed_hostname: Vec<String>,
     /// Peer certificate (PEM file).
@@ -240,10 +241,10 @@ pub struct Flags {
     /// Certificate revocation list for peers (PEM file).
     #[arg(long, env = "ETCD_PEER_CRL_FILE")]
     pub peer_crl_file: Option<PathBuf>,
-    /// Common names; a peer certificate must have one of them.
+    /// Allowed common names for peer certificates.
     #[arg(long, env = "ETCD_PEER_CERT_ALLOWED_CN", value_delimiter = ',', requires = "peer_cert_file", conflicts_with = "peer_cert_allowed_hostname", action = ArgAction::Set)]
     pub peer_cert_allowed_cn: Vec<String>,
-    /// Host names or addresses; a peer certificate must be valid for one of them.
+    /// Allowed hostnames or IP addresses. A peer certificate must be valid for at least one.
     #[arg(long, env = "ETCD_PEER_CERT_ALLOWED_HOSTNAME", value_delimiter = ',', requires = "peer_cert_file", action = ArgAction::Set)]
     pub peer_cert_allowed_hostname: Vec<String>,
     /// Minimum TLS version: TLS1.2 or TLS1.3.
@@ -252,16 +253,16 @@ pub struct Flags {
     /// Maximum TLS version.
     #[arg(long, env = "ETCD_TLS_MAX_VERSION", default_value = "TLS1.3")]
     pub tls_max_version: String,
-    /// Cipher suites of TLS 1.2 by their names in Go, separated by commas. [default: all without known weaknesses]
+    /// Comma-separated TLS 1.2 cipher suites, using Go's names. [default: all without known weaknesses]
     #[arg(long, env = "ETCD_CIPHER_SUITES", value_delimiter = ',', action = ArgAction::Set)]
     pub cipher_suites: Vec<String>,
-    /// Flags of etcd that have no effect here.
+    /// etcd flags that have no effect in Kontiki.
     #[command(flatten)]
     pub ignored: IgnoredFlags,
 }
 
 impl Flags {
-    /// These flags, or those in the file of `--config-file`.
+    /// Returns the flags from `--config-file` if it is set, or else these flags.
     pub fn resolve(self) -> Result<Self, Error> {
         match &self.config_file {
             Some(path) => Self::from_file(path),
@@ -269,24 +270,24 @@ impl Flags {
         }
     }
 
-    /// The flags in a configuration file of etcd.
+    /// Reads the flags from an etcd configuration file.
     pub fn from_file(path: &Path) -> Result<Self, Error> {
         config_file::read(path)
     }
 
-    /// The value of `--log-level` as a filter of tracing.
+    /// Converts `--log-level` to a tracing filter.
     pub fn log_filter(&self) -> String {
         match self.log_level.as_str() {
-            // Levels of etcd above error.
+            // These etcd levels are more severe than `error`, which is tracing's highest.
             "panic" | "fatal" | "dpanic" => format!("error,{RAFT_LOG_FILTER}"),
-            // openraft logs so much that it fills disks, so it has to be asked for by name, as in
+            // openraft is verbose enough to fill disks, so it must be enabled explicitly, as in
             // `debug,openraft=debug`.
             level @ ("debug" | "info" | "warn" | "error") => format!("{level},{RAFT_LOG_FILTER}"),
             other => other.to_owned(),
         }
     }
 
-    /// Whether each line of the log is an object of JSON.
+    /// Whether logs are written as JSON lines.
     pub fn logs_json(&self) -> bool {
         self.log_format == "json"
     }
@@ -294,7 +295,7 @@ impl Flags {
     /// Warnings about limits that are set higher than the store allows.
     pub(super) fn limits_exceeded(&self) -> Vec<String> {
         let warning = |flag: &str, asked: usize, max: usize| {
-            (asked > max).then(|| format!("--{flag}={asked}: more than {max} are refused in any case"))
+            (asked > max).then(|| format!("--{flag}={asked}: the store enforces a maximum of {max}"))
         };
         let warnings = [
             warning("max-request-bytes", self.max_request_bytes, TXN_BYTES_MAX),
@@ -303,10 +304,13 @@ impl Flags {
         warnings.into_iter().flatten().collect()
     }
 
-    /// The options of the store that these flags stand for. This reads the files of keys and certificates.
+    /// Converts the flags to store options, reading the key and certificate files.
     pub fn options(&self) -> Result<Options, Error> {
         if self.client_cert_auth && self.trusted_ca_file.is_none() {
-            return Err(refuse("client-cert-auth", "--trusted-ca-file is needed to know whom to trust"));
+            return Err(refuse(
+                "client-cert-auth",
+                "--trusted-ca-file is needed to verify client certificates",
+            ));
         }
         let peer_url = match (&self.initial_advertise_peer_urls, self.listen_peer_urls.first()) {
             (Some(url), _) => url.trim_end_matches('/').to_owned(),
@@ -315,8 +319,7 @@ impl Flags {
         };
         let client_urls = match self.advertise_client_urls.as_slice() {
             [] if !self.listen_client_urls.iter().all(|url| advertised_address::is_advertisable(url)) => {
-                let why =
-                    "is required when --listen-client-urls has all addresses: clients are told where to go";
+                let why = "is required when --listen-client-urls has a wildcard address";
                 return Err(refuse("advertise-client-urls", why));
             }
             [] => self.listen_client_urls.clone(),
@@ -429,7 +432,7 @@ fn milliseconds(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// A version of TLS by etcd's name for it; empty for the default.
+/// Parses an etcd TLS version name. An empty string selects `default`.
 fn tls_version(option: &'static str, text: &str, default: TlsVersion) -> Result<TlsVersion, Error> {
     match text {
         "" => Ok(default),
@@ -441,10 +444,10 @@ fn tls_version(option: &'static str, text: &str, default: TlsVersion) -> Result<
 
 fn backup_interval(text: &str) -> Result<Duration, String> {
     let interval = age(text).filter(|interval| interval.as_secs() > 0);
-    interval.ok_or_else(|| format!("{text:?} is not a time of a second or more, as in 15m"))
+    interval.ok_or_else(|| format!("{text:?} is not a duration of at least one second, such as 15m"))
 }
 
-/// Reads how many backups are kept (`7`), or for how long (`72h`, `30m`, `90s`).
+/// Parses a backup count (`7`) or a maximum age (`72h`, `30m`, `90s`).
 fn backup_retention(text: &str) -> Result<Retention, String> {
     let wrong = || format!("{text:?} is neither a number of backups nor an age as in 72h");
     if let Ok(count) = text.parse::<usize>() {
@@ -453,7 +456,7 @@ fn backup_retention(text: &str) -> Result<Retention, String> {
     age(text).map(|age| Retention::Seconds(age.as_secs())).ok_or_else(wrong)
 }
 
-/// Reads an age as in `72h`, `30m` or `90s`.
+/// Parses a nonzero duration such as `72h`, `30m` or `90s`.
 fn age(text: &str) -> Option<Duration> {
     go_duration::parse(text).ok().filter(|age| !age.is_zero())
 }
@@ -463,8 +466,8 @@ fn addresses(option: &'static str, urls: &[String]) -> Result<Vec<SocketAddr>, E
     for url in urls {
         let host = url.split_once("://").map_or(url.as_str(), |(_, rest)| rest).trim_end_matches('/');
         let resolved = host.to_socket_addrs().map_err(|error| refuse(option, &format!("{url}: {error}")))?;
-        // Each URL gets one listener. A name with several addresses stands for the first one of IPv4, which clients
-        // without --endpoints try.
+        // Each URL gets one listener. If the host has several addresses, prefer the first IPv4 one, which
+        // clients use by default.
         let resolved: Vec<SocketAddr> = resolved.collect();
         let address = resolved.iter().find(|address| address.is_ipv4()).or(resolved.first()).copied();
         let address = address.ok_or_else(|| refuse(option, &format!("{url} has no address")))?;
@@ -490,21 +493,21 @@ fn allowed_clients(common_names: &[String], hosts: &[String]) -> AllowedClients 
     AllowedClients { common_names: named(common_names), hosts: named(hosts) }
 }
 
-/// Reads `--auto-compaction-retention` where it is a number of revisions.
+/// Parses `--auto-compaction-retention` as a revision count.
 fn revisions(text: &str) -> Result<i64, Error> {
     let count = text.parse::<i64>().ok().filter(|count| *count >= 0);
     count.ok_or_else(|| {
         refuse(
             "auto-compaction-retention",
-            &format!("{text} is no number of revisions, as --auto-compaction-mode=revision wants it"),
+            &format!("{text} is not a number of revisions, which --auto-compaction-mode=revision requires"),
         )
     })
 }
 
-/// Reads `--auto-compaction-retention` where it is a time: hours, or a duration.
+/// Parses `--auto-compaction-retention` as a number of hours or a duration, and returns seconds.
 fn seconds(text: &str) -> Result<u64, Error> {
     let hours = text.parse::<u64>().ok().map(|hours| hours.checked_mul(3600));
-    let read = hours.map(|seconds| seconds.ok_or_else(|| format!("{text} hours are too many")));
+    let read = hours.map(|seconds| seconds.ok_or_else(|| format!("{text} hours is out of range")));
     let read = read.unwrap_or_else(|| {
         go_duration::parse(text).map(|duration| duration.as_secs()).map_err(|error| error.to_string())
     });
@@ -527,7 +530,7 @@ mod tests {
     }
 
     #[test]
-    fn etcds_flags_mean_the_same() {
+    fn flags_match_etcd_semantics() {
         let options = options(&[
             "--name=b",
             "--listen-peer-urls=http://127.0.0.1:2480",
@@ -563,11 +566,11 @@ mod tests {
             options(&["--auto-compaction-mode=revision", "--auto-compaction-retention=1000"]).unwrap();
         assert_eq!((by_number.history_window_s, by_number.history_revisions), (0, 1000));
         let unclear = options(&["--auto-compaction-mode=revision"]).unwrap_err();
-        assert!(unclear.to_string().contains("4h is no number"), "{unclear}");
+        assert!(unclear.to_string().contains("4h is not a number"), "{unclear}");
     }
 
     #[test]
-    fn what_is_not_supported_is_refused_unless_it_asks_for_nothing() {
+    fn unsupported_flags_are_rejected_unless_harmless() {
         let check = |argument: &str| {
             let all = ["kontiki-store", argument];
             <Command as clap::Parser>::try_parse_from(all).unwrap().flags.ignored.check()
@@ -585,14 +588,14 @@ mod tests {
     }
 
     #[test]
-    fn members_are_not_sent_to_all_addresses() {
+    fn wildcard_addresses_are_not_advertised_to_peers() {
         let options = options(&["--listen-peer-urls=http://0.0.0.0:2380"]).unwrap();
         assert!(advertised_address::is_advertisable(&options.peer_url), "{}", options.peer_url);
         options.validate().unwrap();
     }
 
     #[test]
-    fn wrong_flags_are_named() {
+    fn invalid_flags_are_reported() {
         for (arguments, expect) in [
             (["--initial-cluster=a"], "initial-cluster"),
             (["--auto-compaction-retention=soon"], "auto-compaction-retention"),

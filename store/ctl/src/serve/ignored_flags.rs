@@ -1,27 +1,27 @@
-//! Flags of etcd that have no effect here.
+//! etcd flags that have no effect in Kontiki.
 //!
-//! Most of them tune how etcd works inside: they are ignored with a warning. Others change what users can rely on, as
-//! `--auto-tls` does: with such a flag the member does not start. A flag is accepted without a warning where its
-//! value asks for what happens anyway.
+//! Most of them tune etcd internals and are ignored with a warning. Flags that affect user-visible
+//! guarantees, such as `--auto-tls`, prevent startup. A value that matches Kontiki's behavior is accepted
+//! silently.
 
 use clap::{Arg, ArgMatches, Command};
 use store::Error;
 
 use super::refuse;
 
-/// What happens to a flag that is given.
+/// How an unsupported flag is handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Treatment {
-    /// The member starts and warns that the flag is ignored, for this reason.
+    /// The member starts and logs a warning with the reason that the flag is ignored.
     Ignored(&'static str),
-    /// The member does not start. The text says why, or what to do instead.
+    /// The member refuses to start. The message gives the reason or an alternative.
     Refused(&'static str),
 }
 
 use Treatment::{Ignored, Refused};
 
-/// The names of a flag (some had another one in older versions), the values that ask for what happens anyway, and
-/// what happens with any other value.
+/// A flag's current and former names, the values that match Kontiki's behavior, and the handling of any other
+/// value.
 type Row = (&'static [&'static str], &'static [&'static str], Treatment);
 
 const OFF: &[&str] = &["false", ""];
@@ -30,17 +30,18 @@ const ANY: &[&str] = &["", "*"];
 const NONE: &[&str] = &[""];
 
 const BOLT: Treatment = Ignored("there is no bolt file to tune");
-const NO_DISCOVERY: Treatment = Refused("name the members with --initial-cluster");
+const NO_DISCOVERY: Treatment = Refused("list the members with --initial-cluster");
 const NO_TRACES: Treatment = Ignored("spans are not exported; see --log-level");
-const ONE_CERTIFICATE: Treatment = Refused("--peer-cert-file is used on both ends");
+const ONE_CERTIFICATE: Treatment =
+    Refused("--peer-cert-file is used as both the server and the client certificate");
 const CERTIFICATES: Treatment = Refused("issue certificates, and give --cert-file or --peer-cert-file");
 
 const ROWS: &[Row] = &[
     (&["wal-dir"], NONE, Refused("the log is kept under --data-dir")),
-    (&["initial-election-tick-advance"], ON, Ignored("elections are not awaited at the start")),
+    (&["initial-election-tick-advance"], ON, Ignored("startup does not wait for an election timeout")),
     (&["listen-client-http-urls"], NONE, Refused("HTTP is served on --listen-client-urls")),
     (&["max-snapshots"], &["5", ""], Ignored("old snapshots are removed")),
-    (&["max-wals"], &["5", ""], Ignored("old parts of the log are used again")),
+    (&["max-wals"], &["5", ""], Ignored("old log segments are reused")),
     (
         &["quota-backend-bytes"],
         &["0", ""],
@@ -49,11 +50,11 @@ const ROWS: &[Row] = &[
     (&["backend-bbolt-freelist-type"], NONE, BOLT),
     (&["backend-batch-interval"], NONE, BOLT),
     (&["backend-batch-limit"], NONE, BOLT),
-    (&["grpc-keepalive-min-time"], NONE, Ignored("signs of life of clients are answered, however many")),
-    (&["socket-reuse-port"], OFF, Refused("one process listens on a port")),
+    (&["grpc-keepalive-min-time"], NONE, Ignored("client keepalive pings are not rate limited")),
+    (&["socket-reuse-port"], OFF, Refused("only one process may listen on a port")),
     (&["socket-reuse-address"], &["true", "false", ""], Ignored("addresses are reused")),
-    (&["raft-read-timeout"], NONE, Ignored("connections of members have timeouts of their own")),
-    (&["raft-write-timeout"], NONE, Ignored("connections of members have timeouts of their own")),
+    (&["raft-read-timeout"], NONE, Ignored("peer connections use built-in timeouts")),
+    (&["raft-write-timeout"], NONE, Ignored("peer connections use built-in timeouts")),
     (&["discovery"], NONE, NO_DISCOVERY),
     (&["discovery-fallback"], &["exit", "proxy", ""], NO_DISCOVERY),
     (&["discovery-proxy"], NONE, NO_DISCOVERY),
@@ -61,21 +62,21 @@ const ROWS: &[Row] = &[
     (&["discovery-srv-name"], NONE, NO_DISCOVERY),
     (&["discovery-endpoints"], NONE, NO_DISCOVERY),
     (&["discovery-token"], NONE, NO_DISCOVERY),
-    (&["strict-reconfig-check"], ON, Ignored("members are always changed with care")),
-    (&["pre-vote"], ON, Ignored("members always ask before they stand")),
-    (&["enable-v2"], OFF, Refused("there is no v2")),
-    (&["v2-deprecation"], NONE, Ignored("there is no v2")),
-    (&["proxy"], &["off", ""], Refused("there is no v2")),
+    (&["strict-reconfig-check"], ON, Ignored("membership changes are always checked for quorum loss")),
+    (&["pre-vote"], ON, Ignored("pre-vote is always enabled")),
+    (&["enable-v2"], OFF, Refused("there is no v2 API")),
+    (&["v2-deprecation"], NONE, Ignored("there is no v2 API")),
+    (&["proxy"], &["off", ""], Refused("there is no v2 API")),
     (&["client-cert-file"], NONE, ONE_CERTIFICATE),
     (&["client-key-file"], NONE, ONE_CERTIFICATE),
     (&["peer-client-cert-file"], NONE, ONE_CERTIFICATE),
     (&["peer-client-key-file"], NONE, ONE_CERTIFICATE),
     (&["auto-tls"], OFF, CERTIFICATES),
     (&["peer-auto-tls"], OFF, CERTIFICATES),
-    (&["self-signed-cert-validity"], &["1", ""], Ignored("no certificates are made here")),
-    (&["cors"], ANY, Refused("pages of other origins are never let in")),
-    (&["host-whitelist"], ANY, Refused("names of hosts are not looked at")),
-    (&["enable-pprof"], OFF, Ignored("there is no profile of a Go program")),
+    (&["self-signed-cert-validity"], &["1", ""], Ignored("self-signed certificates are not generated")),
+    (&["cors"], ANY, Refused("cross-origin requests are never allowed")),
+    (&["host-whitelist"], ANY, Refused("host names are not checked")),
+    (&["enable-pprof"], OFF, Ignored("Go profiling is not available")),
     (&["metrics"], &["basic", "extensive", ""], Ignored("there is one set of metrics")),
     (&["logger"], &["zap", ""], Ignored("there is one logger")),
     (&["log-outputs"], &["default", "stderr", "/dev/stderr", ""], Ignored("the log goes to standard error")),
@@ -90,16 +91,16 @@ const ROWS: &[Row] = &[
         NONE,
         NO_TRACES,
     ),
-    (&["feature-gates"], NONE, Ignored("there are no gates")),
+    (&["feature-gates"], NONE, Ignored("there are no feature gates")),
     (
         &["initial-corrupt-check", "experimental-initial-corrupt-check"],
         &["true", "false", ""],
-        Ignored("members are compared after the start, and whatever is read is checked"),
+        Ignored("member hashes are compared after startup, and all reads are verified"),
     ),
     (
         &["compact-hash-check-enabled", "experimental-compact-hash-check-enabled"],
         &["true", "false", ""],
-        Ignored("members are compared; see --corrupt-check-time"),
+        Ignored("member hashes are compared periodically; see --corrupt-check-time"),
     ),
     (
         &["compact-hash-check-time", "experimental-compact-hash-check-time"],
@@ -109,19 +110,19 @@ const ROWS: &[Row] = &[
     (
         &["enable-lease-checkpoint", "experimental-enable-lease-checkpoint"],
         &["true", "false", ""],
-        Ignored("leases begin anew with a new leader"),
+        Ignored("lease TTLs restart after a leader change"),
     ),
     (
         &["enable-lease-checkpoint-persist", "experimental-enable-lease-checkpoint-persist"],
         &["true", "false", ""],
-        Ignored("leases begin anew with a new leader"),
+        Ignored("lease TTLs restart after a leader change"),
     ),
     (&["compaction-batch-limit", "experimental-compaction-batch-limit"], NONE, BOLT),
     (&["compaction-sleep-interval", "experimental-compaction-sleep-interval"], NONE, BOLT),
     (
         &["peer-skip-client-san-verification", "experimental-peer-skip-client-san-verification"],
         &["true", "false", ""],
-        Ignored("addresses of calling members are not compared with their certificates"),
+        Ignored("peer addresses are not checked against client certificate SANs"),
     ),
     (
         &["downgrade-check-time", "experimental-downgrade-check-time"],
@@ -148,10 +149,10 @@ const ROWS: &[Row] = &[
     (
         &["snapshot-catchup-entries", "experimental-snapshot-catchup-entries"],
         NONE,
-        Ignored("the log keeps what members need"),
+        Ignored("the log retains the entries that members need"),
     ),
     (&["force-new-cluster"], OFF, Refused("restore a backup: kontiki snapshot restore")),
-    (&["unsafe-no-fsync"], OFF, Refused("what is acknowledged is on disk")),
+    (&["unsafe-no-fsync"], OFF, Refused("acknowledged writes are always synced to disk")),
 ];
 
 /// The environment variable for a flag.
@@ -159,11 +160,11 @@ fn variable(name: &str) -> String {
     format!("ETCD_{}", name.replace('-', "_").to_uppercase())
 }
 
-/// The flags of this table that were given on the command line, in the environment or in the configuration file.
+/// The unsupported flags that were set on the command line, in the environment or in the configuration file.
 #[derive(Clone, Debug, Default)]
 pub struct IgnoredFlags {
     given: Vec<(&'static str, String)>,
-    /// Keys of the configuration file that are no flags.
+    /// Configuration file keys that match no flag.
     pub unknown_keys: Vec<String>,
 }
 

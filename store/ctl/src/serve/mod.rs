@@ -1,7 +1,7 @@
 //! Runs a member with etcd's flags, as the program `etcd` does.
 //!
-//! Each flag can also be given as an environment variable (`--max-txn-ops` as `ETCD_MAX_TXN_OPS`), or all of them in
-//! a configuration file (`--config-file`).
+//! Flags can also be set through environment variables (`ETCD_MAX_TXN_OPS` for `--max-txn-ops`), or replaced
+//! entirely by a configuration file (`--config-file`).
 
 mod advertised_address;
 mod auth_token;
@@ -30,7 +30,7 @@ pub async fn run(flags: Flags, shutdown: CancellationToken) -> Result<(), Error>
     }
     let options = flags.options()?;
     for suite in options.tls_versions.unknown_cipher_suites() {
-        tracing::warn!(suite, "--cipher-suites: this one is not known here and is left out");
+        tracing::warn!(suite, "--cipher-suites: ignoring an unknown cipher suite");
     }
     let (clients, peer) = (options.client_urls.join(", "), options.peer_url.clone());
     let server = tokio::select! {
@@ -47,17 +47,17 @@ pub async fn run(flags: Flags, shutdown: CancellationToken) -> Result<(), Error>
     }
 }
 
-/// Waits until the start is over, takes the code that only the start needed out of memory, and then waits for ever.
+/// Releases the startup code pages once startup is over. Never returns.
 async fn release_startup_code() -> Infallible {
     tokio::time::sleep(STARTUP_DURATION).await;
     match code_pages::release() {
-        Ok(bytes) => tracing::debug!(bytes, "code that was mapped for the start is given back"),
-        Err(error) => tracing::debug!(%error, "code that was mapped for the start stays in memory"),
+        Ok(bytes) => tracing::debug!(bytes, "released startup code pages"),
+        Err(error) => tracing::debug!(%error, "failed to release startup code pages"),
     }
     std::future::pending().await
 }
 
-/// The error for a flag that cannot be used.
+/// Creates the error for an invalid flag.
 fn refuse(flag: &'static str, detail: &str) -> Error {
     Error::Options { option: flag, detail: detail.to_owned() }
 }

@@ -1,4 +1,4 @@
-//! `check`, and what makes no sense here.
+//! Tests `check` and the compatibility commands `defrag` and `downgrade`.
 
 use super::{Shared, start};
 
@@ -7,7 +7,7 @@ async fn a_load_is_judged_and_cleaned_up() {
     let store = start().await;
     let shared = Shared::default();
     let words = ["check", "perf", "--duration", "1s", "--auto-compact", "--auto-defrag"];
-    // A busy machine may be too slow; the lines are there all the same.
+    // The check may fail on a busy machine, but it prints its report either way.
     let outcome = store.run(&words, "", &mut shared.clone()).await;
     let text = shared.text();
     for part in
@@ -27,7 +27,7 @@ async fn a_load_is_judged_and_cleaned_up() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_memory_for_many_keys_is_told() {
+async fn datascale_reports_memory_use() {
     let store = start().await;
     let text = store.ask("check datascale --keys 300").await.unwrap();
     let (begin, end) = text.split_once('\n').unwrap();
@@ -40,12 +40,12 @@ async fn the_memory_for_many_keys_is_told() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_makes_no_sense_here_is_said() {
+async fn compatibility_commands_explain_their_result() {
     let store = start().await;
     store
         .check(
             "defrag --cluster",
-            "There is nothing to defragment: space is given back when revisions are compacted.\n",
+            "There is nothing to defragment: space is reclaimed when revisions are compacted.\n",
         )
         .await;
     store.refuse("downgrade validate 3.5", "invalid downgrade target version").await;

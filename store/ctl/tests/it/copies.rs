@@ -1,4 +1,4 @@
-//! `make-mirror`.
+//! Tests `make-mirror`.
 
 use super::{DEADLINE, Store, start};
 
@@ -14,9 +14,9 @@ async fn holds(store: &Store, expected: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_mirror_follows() {
+async fn a_mirror_replicates_changes() {
     let (source, destination) = (start().await, start().await);
-    // More than a page, and more than a transaction.
+    // Write more keys than fit in one page or one transaction.
     let many: String = (0..1100).map(|number| format!("put many/{number:04} {number}\n")).collect();
     for lines in many.lines().collect::<Vec<_>>().chunks(100) {
         source.ask_with(&["txn"], &format!("\n{}\n\n\n", lines.join("\n"))).await.unwrap();
@@ -36,7 +36,7 @@ async fn a_mirror_follows() {
         ended = source.ask_with(&mirror, "") => panic!("the mirror ended: {ended:?}"),
         () = changes => {}
     }
-    // Three changes of one revision came as one.
+    // The three changes of one revision must be mirrored in one transaction.
     let moments = destination.ask("kv get copy/c copy/e -w json").await.unwrap();
     let moments: serde_json::Value = serde_json::from_str(&moments).unwrap();
     assert_eq!(moments["kvs"][0]["mod_revision"], moments["kvs"][1]["mod_revision"]);
@@ -57,7 +57,7 @@ async fn a_mirror_follows() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_mirror_may_begin_at_a_revision_that_is_there() {
+async fn a_mirror_can_start_at_an_available_revision() {
     let (source, destination) = (start().await, start().await);
     for key in ["a", "b", "c"] {
         source.check(&format!("kv put {key} 1"), "OK\n").await;

@@ -1,10 +1,11 @@
-//! Answers in all forms, beside etcdctl's where it is installed, and what commands exit with.
+//! Tests output formats and exit codes, comparing with etcdctl if it is installed.
 
 use serde_json::Value;
 
 use super::{DEADLINE, Store, start};
 
-/// As JSON, so that the order of fields does not matter; or as lines, without those that 3.4 has not or has twice.
+/// Normalizes output for comparison: as JSON to ignore field order, or as lines without those that etcdctl
+/// 3.4 omits or repeats.
 fn comparable(printed: &str) -> (Option<Value>, Vec<&str>) {
     const OTHER: [&str; 10] = [
         "\"StorageVersion\"",
@@ -13,7 +14,7 @@ fn comparable(printed: &str) -> (Option<Value>, Vec<&str>) {
         "\"Downgrade",
         "\"HashRevision\"",
         "\"RaftTerm\"",
-        // A member proposes things of its own.
+        // These vary because members make internal proposals.
         "\"RaftIndex\"",
         "\"RaftAppliedIndex\"",
         "\"Took\"",
@@ -36,7 +37,7 @@ async fn compare(store: &Store, line: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_forms_are_etcdctls() {
+async fn all_output_formats_match_etcdctl() {
     let store = start().await;
     store.check("role add r", "Role r created\n").await;
     store.check("role grant-permission r readwrite a --prefix", "Role r updated\n").await;
@@ -60,7 +61,7 @@ async fn all_forms_are_etcdctls() {
     let left = format!("lease timetolive {lease} --keys -w fields");
     let fields = store.ask(&left).await.unwrap();
     assert!(fields.contains("\"GrantedTTL\" : 600\n\"Key\" : \"k\"\n"), "{fields}");
-    // etcdctl 3.6 can do neither.
+    // etcdctl 3.6 supports neither of the following outputs.
     let fields = store.ask("user get u -w fields").await.unwrap();
     assert!(fields.ends_with("\"Roles\" : \"r\"\n"), "{fields}");
     let hexadecimal = store.ask("member list --hex -w json").await.unwrap();
@@ -116,9 +117,9 @@ async fn commands_exit_as_etcdctl_does() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_members_are_asked_although_one_is_gone() {
+async fn all_members_are_queried_even_if_one_is_down() {
     let store = start().await;
-    // Where clients reach it is known soon after it answers.
+    // The member publishes its client URLs shortly after it starts serving.
     let listed = async {
         loop {
             let listed = store.ask("endpoint status --cluster").await.unwrap();

@@ -1,4 +1,4 @@
-//! `snapshot save`, `status` and `hashkv`: what etcdctl and etcdutl say of a file.
+//! Tests that `snapshot save`, `status` and `hashkv` match etcdctl and etcdutl.
 
 use serde_json::Value;
 
@@ -14,7 +14,7 @@ async fn an_image_is_described_and_hashes_as_its_member_does() {
     let path = scratch.path().join("image").display().to_string();
     let saved = format!("Snapshot saved at {path}\nServer version 3.6.0\n");
     store.check(&format!("snapshot save {path}"), &saved).await;
-    // These need no member, so they take no endpoint.
+    // These commands work offline and take no endpoint.
     let file = async |line: &str| {
         let mut out = Vec::new();
         let words = ["kontiki", "snapshot"].into_iter().chain(line.split_whitespace());
@@ -43,7 +43,7 @@ async fn an_image_is_described_and_hashes_as_its_member_does() {
     }
     let (code, error) =
         file(&format!("verify {}", scratch.path().join("nowhere").display())).await.unwrap_err();
-    assert!(code == 1 && error.contains("no directory of --backup-dir"), "{code} {error}");
+    assert!(code == 1 && error.contains("is not a backup directory"), "{code} {error}");
     let (code, error) = file(&format!("hashkv {path} --rev 5")).await.unwrap_err();
     assert_eq!((code, error.as_str()), (1, "the image holds revisions 1 to 4, not 5"));
     let target = scratch.path().join("restored").display().to_string();

@@ -1,5 +1,4 @@
-//! The commands against members in this process: what they print, and that etcdctl prints the same where it is
-//! installed.
+//! Runs the commands against in-process members, and compares the output with etcdctl's if it is installed.
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is how a test fails")]
 
@@ -35,7 +34,7 @@ struct Store {
     url: String,
 }
 
-/// What is printed, to be read while it is printed.
+/// An output buffer that can be read while a command writes to it.
 #[derive(Clone, Default)]
 struct Shared(Arc<Mutex<Vec<u8>>>);
 
@@ -72,7 +71,7 @@ impl Store {
         Ok(String::from_utf8(out).unwrap())
     }
 
-    /// What the program would exit with.
+    /// Runs a command and returns its exit code.
     async fn exit_code(&self, words: &[&str], input: &str) -> u8 {
         let outcome = self.attempt(words, input.as_bytes(), &mut Vec::new()).await.unwrap();
         outcome.map_or_else(|error| error.exit_code(), |()| 0)
@@ -82,24 +81,24 @@ impl Store {
         self.attempt(words, input.as_bytes(), out).await?.map_err(|error| error.to_string())
     }
 
-    /// Fails at once when the arguments cannot be parsed.
+    /// Runs a command. The outer error is an argument parsing failure.
     async fn attempt(
         &self,
         words: &[&str],
         mut input: impl tokio::io::AsyncBufRead + Send + Unpin,
         out: &mut (dyn Write + Send),
     ) -> Result<Result<(), store_ctl::Error>, String> {
-        // The endpoint comes before what a command may be told to run.
+        // `--endpoints` must precede any child command.
         let place = words.iter().position(|word| ["--", "sh"].contains(word)).unwrap_or(words.len());
         let mut words: Vec<_> = ["kontiki"].into_iter().chain(words.iter().copied()).collect();
-        // Before the name of the lock, or at the end of what is not to be run.
+        // Insert it before the lock name for `lock`, and otherwise right before the child command.
         let place = if words[1] == "lock" { 2 } else { 1 + place };
         words.splice(place..place, ["--endpoints", &self.url]);
         let arguments = Arguments::try_parse_from(words).map_err(|error| error.to_string())?;
         Ok(store_ctl::run_with(arguments.command, &mut input, out).await)
     }
 
-    /// Runs a command until what it has printed satisfies; then it is dropped, as it would go on.
+    /// Runs a long-running command until its output meets `satisfied`, then cancels it.
     async fn see(&self, words: &[&str], satisfied: impl Fn(&str) -> bool) -> String {
         let shared = Shared::default();
         let mut out = shared.clone();
@@ -134,14 +133,15 @@ impl Store {
         client.alarm(pb::AlarmRequest { action, member_id: 7, alarm: 1 }).await.unwrap();
     }
 
-    /// What etcdctl says, where it is installed.
+    /// Returns etcdctl's output, or `None` if it is not installed.
     async fn etcdctl(&self, line: &str) -> Option<String> {
         self.etcdctl_with(line, "").await
     }
 
     async fn etcdctl_with(&self, line: &str, input: &str) -> Option<String> {
         let mut command = Command::new("etcdctl");
-        // Without the scheme: with it, etcdctl 3.4 sends a URL where HTTP/2 has a host, which our side refuses.
+        // Omit the scheme, or etcdctl 3.4 sends the whole URL as the HTTP/2 authority, which the server
+        // rejects.
         let endpoint = self.url.trim_start_matches("http://");
         command.env("ETCDCTL_API", "3").args(line.split_whitespace()).args(["--endpoints", endpoint]);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -175,7 +175,7 @@ async fn keys_are_written_read_and_deleted() {
     );
     store.check("kv del --prefix a --prev-kv", "1\na\n2\n").await;
     store.check("kv del a", "0\n").await;
-    store.check("kv undelete a", "1 keys brought back in 1 transactions, revision 5\n").await;
+    store.check("kv undelete a", "1 keys restored in 1 transactions, revision 5\n").await;
     store.check("kv get a", "a\n2\n").await;
     store.check("kv compact 5", "compacted revision 5\n").await;
     let fields = store.ask("kv put b 1 -w fields").await.unwrap();
@@ -190,7 +190,7 @@ async fn keys_are_written_read_and_deleted() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn answers_are_as_large_as_members_make_them_unless_told_otherwise() {
+async fn large_responses_are_accepted_unless_limited() {
     let store = start().await;
     let value = "v".repeat(1 << 20);
     for key in ["k1", "k2", "k3", "k4", "k5"] {
@@ -202,14 +202,14 @@ async fn answers_are_as_large_as_members_make_them_unless_told_otherwise() {
     assert_eq!(refused.unwrap_err(), "trying to send message larger than max (1048584 vs. 1000)");
     let deleted = store.ask("kv del --prefix k --prev-kv").await.unwrap();
     assert_eq!(deleted.len(), "5\n".len() + 5 * ("k1\n".len() + value.len() + 1));
-    // One change of the watch is five deletions, each with what was there.
+    // One watch response contains five deletions, each with its previous value.
     let words = ["kv", "watch", "--prefix", "k", "--rev", "7", "--prev-kv"];
     let seen = store.see(&words, |text| text.matches("DELETE").count() == 5).await;
     assert!(seen.len() > 5 * value.len());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn mistakes_are_named() {
+async fn errors_are_reported() {
     let store = start().await;
     let cases = [
         ("kv put a 1 --lease 7f", "etcdserver: requested lease not found"),
@@ -227,7 +227,7 @@ async fn mistakes_are_named() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn etcdctl_says_the_same() {
+async fn output_matches_etcdctl() {
     let store = start().await;
     let granted = store.ask("lease grant 600").await.unwrap();
     let lease = granted.split_whitespace().nth(1).unwrap().to_owned();
@@ -253,11 +253,12 @@ async fn etcdctl_says_the_same() {
             return;
         };
         let said = store.ask(&ours).await.unwrap();
-        // Their table has its cells on the other side; and each put changes what the next finds.
+        // Ignore whitespace because etcdctl aligns table cells differently. For puts, compare only the first
+        // line because each changes the state.
         let plain = |text: &str| text.replace("http://", "").split_whitespace().collect::<Vec<_>>().join(" ");
         match ours.starts_with("kv put") {
             true => assert_eq!(said.lines().next(), expected.lines().next(), "{ours}"),
-            // Before 3.6 the revision was not told.
+            // etcdctl before 3.6 does not print the revision.
             false if ours.contains("hashkv") => {
                 assert!(plain(&said).starts_with(&plain(&expected)), "{said}")
             }
@@ -271,7 +272,7 @@ async fn etcdctl_says_the_same() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn alarms_are_listed_and_ended() {
+async fn alarms_are_listed_and_disarmed() {
     let store = start().await;
     store.check("alarm list", "").await;
     store.raise_alarm().await;
@@ -289,8 +290,7 @@ async fn alarms_are_listed_and_ended() {
     store.check("alarm list", "").await;
 }
 
-/// As JSON, if it is: fields may stand in another order. etcdctl before 3.5 names the answers in a transaction
-/// otherwise.
+/// Normalizes JSON output for field order, and for the transaction response names of etcdctl before 3.5.
 fn comparable(printed: &str) -> String {
     let names = [
         ("ResponseRange", "response_range"),
@@ -334,7 +334,7 @@ async fn keys_are_printed_as_etcdctl_prints_them() {
                 return;
             };
             let said = store.ask(&format!("kv {line}")).await.unwrap();
-            // Before 3.5 ids in fields are decimal in spite of --hex.
+            // etcdctl before 3.5 prints decimal IDs in `fields` despite `--hex`.
             let hex = line.contains("--hex -w fields");
             let stable = |text: &str| match hex {
                 true => comparable(text)
@@ -425,7 +425,7 @@ async fn a_lock_is_held_while_a_command_runs() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_election_shows_who_is_elected() {
+async fn an_election_prints_the_leader() {
     let store = start().await;
     for (line, why) in [("elect e", "PROPOSAL"), ("elect -l e v", "cannot be used with")] {
         store.refuse(line, why).await;
@@ -433,7 +433,7 @@ async fn an_election_shows_who_is_elected() {
     let ends = |text: &str| text.ends_with("\nmine\n");
     let elected = store.see(&["elect", "e", "mine"], ends).await;
     assert!(elected.starts_with("e/"), "{elected}");
-    // Whoever was dropped is in office until its lease ends.
+    // The canceled candidate stays leader until its lease expires.
     assert_eq!(store.see(&["elect", "--listen", "e"], ends).await, elected);
     let fields = store.see(&["elect", "-l", "e", "-w", "fields"], |text| text.contains("Count")).await;
     assert!(fields.contains("\"Value\" : \"mine\"\n"), "{fields}");

@@ -1,4 +1,4 @@
-//! Members that the tests ask: one, three, or one that speaks TLS.
+//! Test fixtures: a single member, a three-member cluster, and a member with TLS.
 
 use std::collections::BTreeMap;
 use std::net::TcpListener;
@@ -11,7 +11,7 @@ use store_client::testing::DEADLINE;
 use store_client::{Kv, Op, Txn};
 use tokio::time::Instant;
 
-/// Elects leaders and hashes passwords fast.
+/// Tunes options for fast elections and password hashing.
 fn quick(options: Options) -> Options {
     Options {
         heartbeat_interval_ms: 30,
@@ -30,12 +30,12 @@ fn bind() -> (TcpListener, String) {
     (listener, url)
 }
 
-/// Starts a single member, and returns its URL for clients.
+/// Starts a single member and returns its client URL.
 pub async fn start_single(directory: &Path) -> (Server, String) {
     start_on(Options::single(directory), bind()).await
 }
 
-/// The same with a certificate for clients, who must have one, too.
+/// Starts a single member that requires mutual TLS from clients.
 pub async fn start_with_tls(directory: &Path, tls: Tls) -> (Server, String) {
     let (listener, url) = bind();
     let options = Options { client_tls: Some(tls), ..Options::single(directory) };
@@ -50,7 +50,7 @@ async fn start_on(options: Options, (client, url): (TcpListener, String)) -> (Se
     (server, url)
 }
 
-/// Starts three members, and returns their URLs for clients in the order of their names.
+/// Starts three members and returns their client URLs, ordered by member name.
 pub async fn start_three(directory: &Path) -> (BTreeMap<&'static str, Server>, Vec<String>) {
     let peers = ["a", "b", "c"].map(|name| (name, bind()));
     let members: BTreeMap<_, _> =
@@ -70,8 +70,8 @@ pub async fn start_three(directory: &Path) -> (BTreeMap<&'static str, Server>, V
     (servers, urls)
 }
 
-/// Writes until the write is acknowledged, which an election may delay.
-pub async fn put_surely(kv: &impl Kv, key: &str, value: &str) {
+/// Retries a put until it is acknowledged, to tolerate leader elections.
+pub async fn put_with_retries(kv: &impl Kv, key: &str, value: &str) {
     let until = Instant::now() + DEADLINE;
     let put = Txn { success: vec![Op::put(key.to_owned(), value.to_owned())], ..Txn::default() };
     while let Err(error) = kv.txn(put.clone()).await {
@@ -80,12 +80,12 @@ pub async fn put_surely(kv: &impl Kv, key: &str, value: &str) {
     }
 }
 
-/// An authority that signs certificates.
-pub struct Authority {
+/// A test CA.
+pub struct TestCa {
     issuer: CertifiedIssuer<'static, KeyPair>,
 }
 
-impl Authority {
+impl TestCa {
     pub fn new(name: &str) -> Self {
         let mut params = CertificateParams::new(Vec::new()).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -93,7 +93,7 @@ impl Authority {
         Self { issuer: CertifiedIssuer::self_signed(params, key_pair::generate().unwrap()).unwrap() }
     }
 
-    /// Writes the certificate of the authority, and one for this machine with its key.
+    /// Writes the CA certificate, and a certificate and key for localhost.
     pub fn issue(&self, directory: &Path) -> Files {
         let key = key_pair::generate().unwrap();
         let params = CertificateParams::new(vec!["localhost".to_owned(), "127.0.0.1".to_owned()]).unwrap();

@@ -1,12 +1,12 @@
-//! Commands to a store that speaks TLS and demands certificates.
+//! Tests commands against a store that requires mutual TLS.
 
 use std::path::Path;
 
 use super::{Store, start};
-use crate::members::{self, Authority, Files};
+use crate::members::{self, Files, TestCa};
 
-/// A store with a certificate of `ours`, and the files of a client that it accepts.
-async fn start_with_tls(scratch: tempfile::TempDir, ours: &Authority) -> (Store, Files) {
+/// Starts a store with a certificate from `ours`, and returns it with valid client credentials.
+async fn start_with_tls(scratch: tempfile::TempDir, ours: &TestCa) -> (Store, Files) {
     let [member, client] = ["member", "client"].map(|name| ours.issue(&scratch.path().join(name)));
     let (server, url) = members::start_with_tls(&scratch.path().join("data"), member.tls()).await;
     (Store { _server: server, _scratch: scratch, url }, client)
@@ -17,9 +17,9 @@ fn word(path: &Path) -> &str {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_certificate_is_verified_unless_told_otherwise() {
+async fn certificates_are_verified_by_default() {
     let scratch = tempfile::tempdir().unwrap();
-    let (ours, other) = (Authority::new("ours"), Authority::new("other"));
+    let (ours, other) = (TestCa::new("ours"), TestCa::new("other"));
     let stranger = other.issue(&scratch.path().join("stranger"));
     let (mut store, Files { ca, cert, key }) = start_with_tls(scratch, &ours).await;
     let shown = ["--cert", word(&cert), "--key", word(&key)];
@@ -32,7 +32,7 @@ async fn a_certificate_is_verified_unless_told_otherwise() {
     assert!(ask(&store, &unknown).await.unwrap_err().starts_with("cannot reach https://"));
     let insisting = [&unknown[..], &["--insecure-skip-tls-verify"]].concat();
     assert_eq!(ask(&store, &insisting).await.as_deref(), Ok("OK\n"));
-    // The flag is about the certificate of the member. This client still needs one.
+    // The flag only skips server verification. The client still needs a certificate.
     let nobody = ["kv", "get", "k", "--insecure-skip-tls-verify"];
     ask(&store, &nobody).await.unwrap_err();
 
@@ -45,7 +45,7 @@ async fn a_certificate_is_verified_unless_told_otherwise() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_mirror_is_kept_over_tls() {
     let source = start().await;
-    let ours = Authority::new("ours");
+    let ours = TestCa::new("ours");
     let (destination, Files { ca, cert, key }) = start_with_tls(tempfile::tempdir().unwrap(), &ours).await;
     source.check("kv put app/a 1", "OK\n").await;
     let tls = ["--dest-cacert", word(&ca), "--dest-cert", word(&cert), "--dest-key", word(&key)];

@@ -1,15 +1,15 @@
-//! `kontiki auth`, `user` and `role`, beside etcdctl where it is installed.
+//! Tests `kontiki auth`, `user` and `role`, comparing with etcdctl if it is installed.
 
 use super::start;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn users_and_roles_are_managed_in_etcdctls_words() {
+async fn user_and_role_commands_match_etcdctl() {
     let scratch = tempfile::tempdir().unwrap();
     let store = start().await;
     store.check("auth status", "Authentication Status: false\nAuthRevision: 1\n").await;
     store.refuse("auth enable", "etcdserver: root user does not exist").await;
     store.check("user add root:secret", "User root created\n").await;
-    // As long as auth is off, a user does no harm.
+    // `--user` is ignored while authentication is disabled.
     store.check("kv put a 1 --user root:secret", "OK\n").await;
     store.check("auth enable", "Authentication Enabled\n").await;
     store.refuse("kv get a", "etcdserver: user name is empty").await;
@@ -38,7 +38,7 @@ async fn users_and_roles_are_managed_in_etcdctls_words() {
             None => test_support::skip("etcdctl"),
         }
     }
-    // Of 3.6: before, an empty prefix was named, too.
+    // This is the output of etcdctl 3.6. Earlier versions also print the empty prefix.
     let everything = "Role root\nKV Read:\n\t[, <open ended>\nKV Write:\n\t[, <open ended>\n";
     store.check(&format!("role get root {root}"), everything).await;
     let ann = "--user ann:pw";

@@ -4,7 +4,7 @@ use clap::Parser;
 use tokio::io::{AsyncWriteExt, BufReader, duplex};
 
 use super::{DEADLINE, Shared, start};
-use crate::members::{put_surely, start_three};
+use crate::members::{put_with_retries, start_three};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watch_runs_a_command_for_each_change() {
@@ -42,7 +42,7 @@ async fn watches_are_typed() {
                 tokio::time::sleep(std::time::Duration::from_millis(5)).await;
             }
         };
-        // Mistakes are told on standard error, and it goes on.
+        // Invalid lines are reported on stderr, and the command continues.
         until("progress\nget a\nwatch 'a\n\nwatch a --rev 1\n".to_owned(), "PUT\na\n1\n").await;
         until(format!("watch b --prefix --rev 1 -- sh -c 'echo $ETCD_WATCH_KEY >> {log}'\n"), "").await;
         store.check("kv put b1 2", "OK\n").await;
@@ -50,7 +50,7 @@ async fn watches_are_typed() {
         store.check("kv put a 3", "OK\n").await;
         until(String::new(), "PUT\na\n3\n").await;
         until("progress\n".to_owned(), "progress notify: 4\n").await;
-        // One that cannot be ends alone.
+        // A watch on a compacted revision is canceled without affecting the others.
         store.check("kv compact 4", "compacted revision 4\n").await;
         until("watch a --rev 1\nwatch c --prev-kv\nprogress\n".to_owned(), "progress notify: 4\n").await;
         store.check("kv put c 4", "OK\n").await;
@@ -69,33 +69,33 @@ async fn watches_are_typed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_watch_that_cannot_be_says_so() {
+async fn an_invalid_watch_reports_an_error() {
     let store = start().await;
     for value in ["1", "2"] {
         store.check(&format!("kv put a {value}"), "OK\n").await;
     }
     store.check("kv compact 3", "compacted revision 3\n").await;
     let error = store.ask("kv watch a --rev 1").await.unwrap_err();
-    // Why, it has said before.
+    // The reason was already printed on stderr.
     assert!(error.contains("watch is canceled by the server"), "{error}");
     assert_eq!(store.exit_code(&["kv", "watch", "a", "--rev", "1"], "").await, 5);
     store.refuse("kv watch a -i", "cannot be used with").await;
 }
 
-/// Puts a value until a watch has printed it.
+/// Repeatedly puts a value until the watch prints it.
 async fn told(shared: &Shared, kv: &store::Handle, value: &str) {
     while !shared.text().lines().any(|line| line == value) {
-        put_surely(kv, "k", value).await;
+        put_with_retries(kv, "k", value).await;
         tokio::time::sleep(std::time::Duration::from_millis(5)).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_watch_goes_on_when_its_member_is_gone() {
+async fn a_watch_resumes_after_losing_its_member() {
     let scratch = tempfile::tempdir().unwrap();
     let (mut servers, urls) = start_three(scratch.path()).await;
-    // Whoever knows no leader refuses watches like this one.
-    put_surely(&servers["a"].handle(), "other", "").await;
+    // Wait for a leader first, because a leaderless member rejects the watch.
+    put_with_retries(&servers["a"].handle(), "other", "").await;
     let all = urls.join(",");
     let arguments = super::Arguments::try_parse_from(["kontiki", "kv", "watch", "k", "--endpoints", &all]);
     let shared = Shared::default();
@@ -103,7 +103,7 @@ async fn a_watch_goes_on_when_its_member_is_gone() {
     let watching = store_ctl::run_with(arguments.unwrap().command, &mut nothing, &mut out);
     let story = async {
         told(&shared, &servers["a"].handle(), "before").await;
-        // The first endpoint is its own.
+        // Stop the member at the first endpoint, which the watch is connected to.
         drop(servers.remove("a"));
         told(&shared, &servers["b"].handle(), "after").await;
     };

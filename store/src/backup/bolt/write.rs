@@ -1,22 +1,22 @@
-//! Writes a file of bbolt from its first page to its last, without holding it in memory: first the leaves of a bucket,
-//! and after them the branches above.
+//! Streams a bbolt file page by page without buffering it: first a bucket's leaves, then their parent
+//! branches.
 //!
-//! The first pages of a file say where the root bucket is, which comes last. So the file is written twice: the first
-//! time only to find that out, and what is written is thrown away.
+//! The meta pages at the start of the file point to the root bucket at its end. Writing therefore takes two
+//! passes. The first only computes the layout and discards its output.
 
 use bytes::BufMut;
 
 use super::super::Error;
 use super::{BRANCH, ELEMENT_BYTES, FREE, HEADER_BYTES, IS_BUCKET, LEAF, MAGIC, META, VERSION, fnv};
 
-/// Bytes of a page, as on most machines.
+/// Page size in bytes, matching most machines.
 pub const PAGE_BYTES: usize = 4096;
-/// Bytes after which a leaf ends. bbolt splits such a large leaf when it changes something in it.
+/// Target maximum size of a leaf. bbolt splits such a large leaf when it first modifies it.
 const LEAF_BYTES: usize = 64 << 10;
 /// The page of the freelist, which is empty.
 const FREE_PAGE: u64 = 2;
 
-/// What the meta pages say about a file. It is known once the file is written.
+/// The file layout recorded in the meta pages. Known only after a full write pass.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Layout {
     /// The page of the root bucket.
@@ -26,18 +26,18 @@ pub struct Layout {
 }
 
 impl Layout {
-    /// Bytes of the file.
+    /// Returns the file size in bytes.
     pub fn bytes(self) -> u64 {
         self.pages * PAGE_BYTES as u64
     }
 }
 
-/// What an element has besides its key.
+/// The kind of data that an element's key refers to.
 #[derive(Clone, Copy, Debug)]
 pub enum Link {
     /// A value.
     Value,
-    /// The value of a bucket.
+    /// A bucket header.
     Bucket,
     /// The number of a child page. The element has no value.
     Page(u64),
@@ -46,20 +46,20 @@ pub enum Link {
 /// A page that is being filled.
 #[derive(Debug, Default)]
 pub struct Page {
-    /// With the lengths of key and value.
+    /// The link, key length and value length of each element.
     elements: Vec<(Link, usize, usize)>,
     named: Vec<u8>,
 }
 
 impl Page {
-    /// Adds an element. Its key comes after those of all others.
+    /// Appends an element. Keys must be added in ascending order.
     pub fn add(&mut self, link: Link, key: &[u8], value: &[u8]) {
         self.elements.push((link, key.len(), value.len()));
         self.named.extend_from_slice(key);
         self.named.extend_from_slice(value);
     }
 
-    /// How many bytes it has now.
+    /// Returns the current encoded size in bytes.
     pub fn bytes(&self) -> usize {
         HEADER_BYTES + self.elements.len() * ELEMENT_BYTES + self.named.len()
     }
@@ -69,7 +69,7 @@ impl Page {
         self.elements.first().map_or(&[], |(_, key, _)| &self.named[..*key])
     }
 
-    /// Its bytes as page `number` of a file whose pages have `page_bytes`, without what fills up the last of them.
+    /// Encodes this as page `number` of a file with page size `page_bytes`, without trailing padding.
     pub fn encode(&self, number: u64, page_bytes: usize) -> Vec<u8> {
         let is_branch = matches!(self.elements.first(), Some((Link::Page(_), ..)));
         let more = self.bytes().div_ceil(page_bytes) - 1;
@@ -96,17 +96,17 @@ impl Page {
 }
 
 fn narrow(bytes: usize) -> u32 {
-    u32::try_from(bytes).expect("keys and values are below 4 GiB, and so is what stands in a page with them")
+    u32::try_from(bytes).expect("pages, keys and values are smaller than 4 GiB")
 }
 
 fn header(page: &mut Vec<u8>, number: u64, kind: u16, elements: usize, more: usize) {
     page.put_u64_le(number);
     page.put_u16_le(kind);
-    page.put_u16_le(u16::try_from(elements).expect("a page ends before it has so many"));
+    page.put_u16_le(u16::try_from(elements).expect("the page size limits the element count"));
     page.put_u32_le(narrow(more));
 }
 
-/// The file's meta as they stand in page 0 or 1; `free` is the page of the free ones, `u64::MAX` if there is none.
+/// Encodes meta page 0 or 1. `free` is the freelist page, or `u64::MAX` if there is none.
 pub fn meta_page(number: u64, layout: Layout, free: u64, page_bytes: usize) -> Vec<u8> {
     let mut page = Vec::with_capacity(page_bytes);
     header(&mut page, number, META, 0, 0);
@@ -121,10 +121,10 @@ pub fn meta_page(number: u64, layout: Layout, free: u64, page_bytes: usize) -> V
     page
 }
 
-/// Takes the next pages of a file.
+/// Receives the pages of a file in order.
 pub type Sink<'s> = dyn FnMut(Vec<u8>) -> Result<(), Error> + 's;
 
-/// Writes a file.
+/// A streaming bbolt file writer.
 pub struct Writer<'s> {
     sink: &'s mut Sink<'s>,
     next: u64,
@@ -135,7 +135,7 @@ pub struct Writer<'s> {
 }
 
 impl<'s> Writer<'s> {
-    /// Begins a file with this layout. The first time, when it is not known yet, any layout does.
+    /// Starts a file with the given layout. Any layout works for the first pass.
     pub fn new(layout: Layout, sink: &'s mut Sink<'s>) -> Result<Self, Error> {
         let (leaf, buckets) = (Page::default(), Page::default());
         let mut writer = Self { sink, next: 0, leaf, below: Vec::new(), buckets };
@@ -148,7 +148,7 @@ impl<'s> Writer<'s> {
         Ok(writer)
     }
 
-    /// Adds an entry to the bucket that is being written; they come in the order of their keys.
+    /// Adds an entry to the current bucket. Entries must be added in key order.
     pub fn entry(&mut self, key: &[u8], value: &[u8]) -> Result<(), Error> {
         let more = ELEMENT_BYTES + key.len() + value.len();
         if !self.leaf.elements.is_empty() && self.leaf.bytes() + more > LEAF_BYTES {
@@ -158,7 +158,8 @@ impl<'s> Writer<'s> {
         Ok(())
     }
 
-    /// Ends a bucket, which has all entries since the bucket before. Buckets come in the order of their names.
+    /// Finishes a bucket containing all entries added since the previous bucket. Buckets must be written in
+    /// name order.
     pub fn bucket(&mut self, name: &str) -> Result<(), Error> {
         self.close_leaf()?;
         let mut level = std::mem::take(&mut self.below);
@@ -172,7 +173,7 @@ impl<'s> Writer<'s> {
         Ok(())
     }
 
-    /// Ends the file.
+    /// Writes the root bucket and returns the file layout.
     pub fn finish(mut self) -> Result<Layout, Error> {
         let buckets = std::mem::take(&mut self.buckets);
         let root = self.page(&buckets)?;
@@ -186,13 +187,13 @@ impl<'s> Writer<'s> {
         Ok(())
     }
 
-    /// Writes the branches above some pages, and returns them.
+    /// Writes the parent branches of one tree level and returns them.
     fn above(&mut self, level: Vec<(Vec<u8>, u64)>) -> Result<Vec<(Vec<u8>, u64)>, Error> {
         let (mut above, mut branch) = (Vec::new(), Page::default());
         let last = level.len() - 1;
         for (at, (first, number)) in level.into_iter().enumerate() {
-            // bbolt panics when it changes something below a branch with a single child. So the last child never gets a
-            // branch of its own.
+            // bbolt panics when modifying data under a branch page with a single child, so never start a new
+            // branch page for the last child.
             let is_full = branch.bytes() + ELEMENT_BYTES + first.len() > PAGE_BYTES;
             if is_full && branch.elements.len() > 1 && at < last {
                 let full = std::mem::take(&mut branch);
@@ -243,14 +244,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_reads_back() {
+    fn written_data_round_trips() {
         let entries = |count: u32, bytes: usize| -> Entries {
             let entry = |number: u32| (number.to_be_bytes().to_vec(), vec![number as u8; bytes]);
             (0..count).map(entry).collect()
         };
         let buckets = [
             ("empty", Vec::new()),
-            // Each has a leaf of its own, and those have more than one page above them.
+            // Each entry gets its own leaf, and the leaves need more than one branch page.
             ("large", entries(205, LEAF_BYTES / 2)),
             ("larger than a page", entries(3, 3 * LEAF_BYTES)),
             ("small", entries(5000, 3)),

@@ -1,20 +1,20 @@
-//! Snapshots in the format of etcd: [`read`] converts them to our own state, and [`mod@write`] the other way round.
+//! Snapshots in etcd's format: [`read`] imports them and [`mod@write`] exports them.
 //!
-//! A snapshot is the [database](super::bolt) of a member, followed by its SHA-256 when etcd sent it; the file
-//! `member/snap/db` of a member that was stopped has none. As with [images](super::image), the length tells which it
-//! is.
+//! A snapshot is a member's [database](super::bolt). A snapshot streamed by etcd ends with a SHA-256; the
+//! `member/snap/db` file of a stopped member does not. As with [images](super::image), the file length
+//! distinguishes the two.
 //!
 //! | bucket | key | value | becomes |
 //! |---|---|---|---|
-//! | `key` | revision u64 BE, `_`, number within it u64 BE, `t` if it is a deletion | `mvccpb.KeyValue` | versions and changes |
-//! | `meta` | `finishedCompactRev`, `scheduledCompactRev` | as a key of `key` | the compacted revision: etcd too goes on with what it has begun |
-//! | `meta` | `storageVersion` | text | what `status` says |
+//! | `key` | revision u64 BE, `_`, sub-revision u64 BE, `t` for a tombstone | `mvccpb.KeyValue` | versions and changes |
+//! | `meta` | `finishedCompactRev`, `scheduledCompactRev` | encoded like a key in `key` | the compacted revision (etcd also resumes a scheduled compaction) |
+//! | `meta` | `storageVersion` | text | the version reported by `status` |
 //! | `lease` | lease i64 BE | `leasepb.Lease` | leases with the time to live they were granted |
-//! | `auth` | `authEnabled`, `authRevision` | u8; u64 BE | whether auth is on |
+//! | `auth` | `authEnabled`, `authRevision` | u8; u64 BE | whether auth is enabled |
 //! | `authUsers`, `authRoles` | name | `authpb.User`, `authpb.Role` | users with their passwords' hashes; roles |
 //!
-//! Members, their alarms and versions, and Raft's position belong to the cluster that was, and are left out. So is a
-//! permission that allows nothing.
+//! Members, their alarms and versions, and the Raft position belong to the old cluster and are dropped, as
+//! are permissions on empty ranges.
 
 pub mod read;
 pub mod records;
@@ -39,34 +39,34 @@ use crate::limits::BACKUP_COPY_BYTES;
 const DIGEST_BYTES: u64 = 32;
 const SECTOR_BYTES: u64 = 512;
 
-/// What etcdutl says of a snapshot, and how far back it reaches.
+/// The status of a snapshot as etcdutl reports it, plus the compacted revision.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Status {
-    /// CRC-32C over the names of the buckets and everything in them.
+    /// CRC-32C of all bucket names and contents.
     pub hash: u32,
     /// The newest revision.
     pub revision: i64,
-    /// Keys that exist at that revision.
+    /// The number of keys at the newest revision.
     pub keys: u64,
-    /// Bytes of the database.
+    /// The database size in bytes.
     pub bytes: u64,
-    /// Which version of etcd's layout it says it has: from 3.6 on.
+    /// The etcd storage version. Recorded since etcd 3.6.
     pub version: String,
     /// The oldest revision that can be restored.
     pub compacted: i64,
 }
 
-/// Reads a snapshot from end to end. Compares its SHA-256 if it has one.
+/// Scans a snapshot and returns its status. Verifies the SHA-256 if present.
 pub fn status(path: &Path) -> Result<Status, Error> {
-    let (file, _) = open(path, Sum::IfThere)?;
+    let (file, _) = open(path, ChecksumPolicy::IfPresent)?;
     Status::of(&mut Database::open(file)?)
 }
 
 impl Status {
-    /// Reads all of a database.
+    /// Computes the status by scanning the whole database.
     pub fn of<R: Read + Seek>(database: &mut Database<R>) -> Result<Self, Error> {
         let mut status = Self { bytes: database.bolt.bytes(), ..Self::default() };
-        // Some bytes for each key, where etcd itself has all of it in memory.
+        // Costs a few bytes per key. etcd itself keeps every key in memory.
         let mut living = HashSet::new();
         let names: Vec<Bytes> = database.buckets.keys().cloned().collect();
         for name in names {
@@ -100,26 +100,28 @@ impl Status {
     }
 }
 
-/// Whether a SHA-256 must follow the database.
+/// How to treat the SHA-256 that may follow the database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Sum {
-    /// Yes, and match.
-    Needed,
-    /// No, but it must match if it does.
-    IfThere,
-    /// It does not matter.
+pub enum ChecksumPolicy {
+    /// The checksum must be present and match.
+    Required,
+    /// The checksum must match if present.
+    IfPresent,
+    /// The checksum is not verified.
     Ignored,
 }
 
-/// Turns a snapshot into an image, by way of a scratch directory on a disk with room for both.
-pub fn image(path: &Path, sum: Sum, image: &Path, scratch: &Path) -> Result<Header, Error> {
+/// Converts an etcd snapshot to an image, the store's own snapshot format. `scratch` must be on a disk with
+/// space for both files.
+pub fn image(path: &Path, sum: ChecksumPolicy, image: &Path, scratch: &Path) -> Result<Header, Error> {
     let (snapshot, digest) = open(path, sum)?;
     let mut database = Database::open(snapshot)?;
     directory::remove(scratch)?;
     crate::private_files::create_work_dir(scratch).map_err(Error::file("create", scratch))?;
     let made = engine::open(scratch, false).map_err(Error::from).and_then(|engine| {
         read::read(&mut database, &*engine)?;
-        // Tells members apart that begin with different snapshots, as far as they can be: see `restore`.
+        // Derive the IDs from the digest to distinguish members restored from different snapshots where
+        // possible. See `restore`.
         let (cluster_id, member_id) = ((&digest[..8]).get_u64(), (&digest[8..16]).get_u64());
         file::save(engine.reader().as_ref(), Origin { cluster_id, member_id, made_unix_ms: 0 }, image)
     });
@@ -127,30 +129,30 @@ pub fn image(path: &Path, sum: Sum, image: &Path, scratch: &Path) -> Result<Head
     made
 }
 
-/// Compares a snapshot with the SHA-256 that etcd has sent behind it.
+/// Verifies a snapshot against its trailing SHA-256.
 pub fn verify(path: &Path) -> Result<(), Error> {
-    open(path, Sum::Needed).map(drop)
+    open(path, ChecksumPolicy::Required).map(drop)
 }
 
-type Found = [u8; DIGEST_BYTES as usize];
+type Sha256Sum = [u8; DIGEST_BYTES as usize];
 
-/// The file, and the SHA-256 of the database in it.
-fn open(path: &Path, sum: Sum) -> Result<(File, Found), Error> {
+/// Opens a snapshot and computes the SHA-256 of its database.
+fn open(path: &Path, sum: ChecksumPolicy) -> Result<(File, Sha256Sum), Error> {
     let file = File::open(path).map_err(Error::file("open", path))?;
-    // Of something else it is to be said what it is not, and not what it lacks.
+    // Check the format first, so that an unrelated file is not reported as merely lacking a checksum.
     Bolt::open(&file)?;
     let found = digest(&file, path, sum)?;
     Ok((file, found))
 }
 
-fn digest(mut file: &File, path: &Path, sum: Sum) -> Result<Found, Error> {
+fn digest(mut file: &File, path: &Path, sum: ChecksumPolicy) -> Result<Sha256Sum, Error> {
     let failed = || Error::file("read", path);
     let length = file.seek(SeekFrom::End(0)).map_err(failed())?;
     let has_sum = length % SECTOR_BYTES == DIGEST_BYTES;
-    if !has_sum && sum == Sum::Needed {
+    if !has_sum && sum == ChecksumPolicy::Required {
         return Err(Error::Refused(format!(
-            "{} does not end with a SHA-256, as what etcd sends does: it was cut off, or is the file of a member that was \
-             stopped, which --skip-hash-check takes",
+            "{} does not end with a SHA-256: it is either truncated or the database file of a stopped \
+             etcd member, which requires --skip-hash-check",
             path.display()
         )));
     }
@@ -164,11 +166,11 @@ fn digest(mut file: &File, path: &Path, sum: Sum) -> Result<Found, Error> {
         left -= piece as u64;
     }
     let found = digest.finalize().into();
-    let mut expected = Found::default();
-    if has_sum && sum != Sum::Ignored {
+    let mut expected = Sha256Sum::default();
+    if has_sum && sum != ChecksumPolicy::Ignored {
         file.read_exact(&mut expected).map_err(failed())?;
         if found != expected {
-            let detail = "it does not match the SHA-256 at its end".to_owned();
+            let detail = "the content does not match the SHA-256 at its end".to_owned();
             return Err(Error::Damaged { offset: length - DIGEST_BYTES, detail });
         }
     }
@@ -182,15 +184,15 @@ pub struct Database<R> {
 }
 
 impl<R: Read + Seek> Database<R> {
-    /// Finds the buckets.
+    /// Opens a database and reads its list of buckets.
     pub fn open(input: R) -> Result<Self, Error> {
         let mut bolt = Bolt::open(input)?;
         let buckets = bolt.buckets()?.into_iter().collect();
         Ok(Self { bolt, buckets })
     }
 
-    /// Calls `take` with every entry of a bucket, in order; not at all when there is no such bucket. Each can be read
-    /// once.
+    /// Calls `take` for every entry of a bucket, in key order. A missing bucket is treated as empty. Each
+    /// bucket can be read once.
     pub fn each(
         &mut self,
         bucket: &[u8],
@@ -201,7 +203,7 @@ impl<R: Read + Seek> Database<R> {
         while let Some((key, item)) = entries.next()? {
             match item {
                 Item::Value(value) => take(key, value)?,
-                Item::Bucket(_) => return Err(refused("there is a bucket inside of a bucket")),
+                Item::Bucket(_) => return Err(refused("unexpected nested bucket")),
             }
         }
         Ok(())
@@ -232,24 +234,25 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_needs_the_sum_that_etcd_sends_unless_told_otherwise() {
+    fn a_snapshot_requires_a_checksum_unless_the_check_is_skipped() {
         let scratch = tempfile::tempdir().unwrap();
         let path = scratch.path().join("db");
         let made = |sum| image(&path, sum, &scratch.path().join("image"), &scratch.path().join("scratch"));
         let bare = database(buckets());
         std::fs::write(&path, &bare).unwrap();
-        let refused = made(Sum::Needed).unwrap_err().to_string();
+        let refused = made(ChecksumPolicy::Required).unwrap_err().to_string();
         assert!(refused.contains("--skip-hash-check"), "{refused}");
-        let expected = made(Sum::Ignored).unwrap();
+        let expected = made(ChecksumPolicy::Ignored).unwrap();
         assert_eq!((expected.revision, expected.compacted, expected.keys), (8, 4, 3));
         let whole = [&bare[..], &Sha256::digest(&bare)].concat();
         std::fs::write(&path, &whole).unwrap();
-        assert_eq!(made(Sum::Needed).unwrap(), expected, "the same data is the same cluster");
+        assert_eq!(made(ChecksumPolicy::Required).unwrap(), expected, "the same data is the same cluster");
         for at in [600, bare.len() - 1, bare.len() + 3] {
             let mut flipped = whole.clone();
             flipped[at] ^= 1;
             std::fs::write(&path, flipped).unwrap();
-            for refused in [made(Sum::Needed).map(drop), status(&path).map(drop), verify(&path)] {
+            for refused in [made(ChecksumPolicy::Required).map(drop), status(&path).map(drop), verify(&path)]
+            {
                 assert!(refused.unwrap_err().to_string().contains("SHA-256"), "at {at}");
             }
         }

@@ -1,4 +1,4 @@
-//! Reads the database in a snapshot of etcd, and writes what it has as entries of our own state.
+//! Imports the database of an etcd snapshot into the store's own format.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io::{Read, Seek};
@@ -16,13 +16,13 @@ use crate::limits::{
     CHANGES_PER_TXN_MAX, ETCD_REVISION_BYTES_MAX, RESTORE_BATCH_BYTES, ROLES_MAX, USERS_MAX,
 };
 use crate::mvcc::WriteTxn;
-use crate::mvcc::layout::{self, Before, Done, Logged, Version};
+use crate::mvcc::layout::{self, Before, ChangeLogRecord, Done, Version};
 use crate::mvcc::meta::{self, Revisions};
 
-/// Writes what a database has into an empty engine.
+/// Imports an etcd database into an empty engine.
 pub fn read<R: Read + Seek>(database: &mut Database<R>, engine: &dyn Engine) -> Result<(), Error> {
-    let mut filling = Filling { engine, batch: Batch::default(), bytes: 0 };
-    let mut history = History::new(&mut filling);
+    let mut writer = BatchWriter { engine, batch: Batch::default(), bytes: 0 };
+    let mut history = History::new(&mut writer);
     database.each(b"key", |key, value| match is_bump(&value) {
         true => Ok(()),
         false => history.change(Change::decode(&key, &value)?),
@@ -35,20 +35,20 @@ pub fn read<R: Read + Seek>(database: &mut Database<R>, engine: &dyn Engine) -> 
         Ok(())
     })?;
     let revisions = Revisions { current: newest.max(compacted).max(1), compacted };
-    filling.add(0, |batch| {
+    writer.add(0, |batch| {
         meta::write(revisions, batch);
         meta::write_history_start(compacted, batch);
     })?;
     database.each(b"lease", |_, value| {
         let (lease, record) = records::lease(value)?;
-        filling.add(0, |batch| batch.put(layout::lease_key(lease), record.encode())).map(drop)
+        writer.add(0, |batch| batch.put(layout::lease_key(lease), record.encode())).map(drop)
     })?;
-    accounts(database, &mut filling)?;
-    filling.write()
+    accounts(database, &mut writer)?;
+    writer.write()
 }
 
-/// Users and roles, and whether they count.
-fn accounts<R: Read + Seek>(database: &mut Database<R>, filling: &mut Filling<'_>) -> Result<(), Error> {
+/// Imports users, roles and the auth enabled flag.
+fn accounts<R: Read + Seek>(database: &mut Database<R>, writer: &mut BatchWriter<'_>) -> Result<(), Error> {
     let mut auth = State::default();
     database.each(b"auth", |key, value| {
         match key.as_ref() {
@@ -58,36 +58,36 @@ fn accounts<R: Read + Seek>(database: &mut Database<R>, filling: &mut Filling<'_
         }
         Ok(())
     })?;
-    filling.add(0, |batch| record::write_facts(&auth, batch))?;
+    writer.add(0, |batch| record::write_metadata(&auth, batch))?;
     let (mut users, mut roles) = (0, 0);
     database.each(b"authUsers", |_, value| {
         users += 1;
         records::bounded(users, USERS_MAX, "users")?;
         let bytes = value.len();
         let (name, user) = records::user(value, auth.revision)?;
-        filling.add(bytes, |batch| record::write_user(&name, Some(&user), batch)).map(drop)
+        writer.add(bytes, |batch| record::write_user(&name, Some(&user), batch)).map(drop)
     })?;
     database.each(b"authRoles", |_, value| {
         roles += 1;
         records::bounded(roles, ROLES_MAX, "roles")?;
         let bytes = value.len();
         let (name, role) = records::role(value)?;
-        filling.add(bytes, |batch| record::write_role(&name, Some(&role), batch)).map(drop)
+        writer.add(bytes, |batch| record::write_role(&name, Some(&role), batch)).map(drop)
     })
 }
 
-/// An engine, and what is written into it next.
-struct Filling<'e> {
+/// Writes entries to an engine in batches.
+struct BatchWriter<'e> {
     engine: &'e dyn Engine,
     batch: Batch,
     bytes: usize,
 }
 
-impl Filling<'_> {
-    /// Bytes that an entry takes in memory besides its own.
+impl BatchWriter<'_> {
+    /// Estimated memory overhead per entry.
     const ENTRY_BYTES: usize = 100;
 
-    /// Adds something of about so many bytes; returns whether the engine has all of it now.
+    /// Adds an entry of approximately `bytes` bytes. Returns whether the batch was flushed.
     fn add(&mut self, bytes: usize, put: impl FnOnce(&mut Batch)) -> Result<bool, Error> {
         put(&mut self.batch);
         self.bytes += bytes + Self::ENTRY_BYTES;
@@ -104,30 +104,30 @@ impl Filling<'_> {
     }
 }
 
-/// What one revision did to a key.
+/// The changes to one key within one revision.
 struct Changes {
     last: Change,
-    /// What it had written, when the last change is a deletion: two nested transactions may do that.
+    /// The preceding put, if the last change is a deletion. Two nested transactions can cause this.
     passed: Option<Change>,
 }
 
-/// From changes in their order to versions and the log of changes.
+/// Converts an ordered stream of etcd changes into versions and change log entries.
 struct History<'f, 'e> {
-    filling: &'f mut Filling<'e>,
+    writer: &'f mut BatchWriter<'e>,
     reader: Arc<dyn Reader>,
-    /// Revision and bytes of what was written last and the engine does not know yet, by key; `None` for a deletion.
+    /// The revision and value size of each key's latest unflushed version, or `None` for a deletion.
     pending: HashMap<Bytes, Option<(i64, u64)>>,
-    /// The revision whose changes come in, and those of each key.
+    /// The revision being imported. `changes` holds its changes by key.
     revision: i64,
     changes: BTreeMap<Bytes, Changes>,
     changes_bytes: usize,
 }
 
 impl<'f, 'e> History<'f, 'e> {
-    fn new(filling: &'f mut Filling<'e>) -> Self {
+    fn new(writer: &'f mut BatchWriter<'e>) -> Self {
         Self {
-            reader: filling.engine.reader(),
-            filling,
+            reader: writer.engine.reader(),
+            writer,
             pending: HashMap::new(),
             revision: 0,
             changes: BTreeMap::new(),
@@ -147,8 +147,9 @@ impl<'f, 'e> History<'f, 'e> {
         self.changes.insert(key, Changes { last: change, passed });
         if self.changes.len() > CHANGES_PER_TXN_MAX || self.changes_bytes > ETCD_REVISION_BYTES_MAX {
             return Err(Error::Refused(format!(
-                "revision {} of etcd changed more keys than one revision may here ({CHANGES_PER_TXN_MAX}, or \
-                 {ETCD_REVISION_BYTES_MAX} bytes): compact etcd after it, and take another snapshot",
+                "etcd revision {} exceeds the per-revision limit ({CHANGES_PER_TXN_MAX} keys or \
+                 {ETCD_REVISION_BYTES_MAX} bytes): compact etcd past that revision and take another \
+                 snapshot",
                 self.revision
             )));
         }
@@ -160,7 +161,10 @@ impl<'f, 'e> History<'f, 'e> {
         for (key, Changes { last, passed }) in std::mem::take(&mut self.changes) {
             let mut before = self.before(&key)?;
             if let Some((number, kv)) = passed.and_then(|change| Some((change.number, change.written?))) {
-                self.log(number, &Logged { done: Done::PutThenDeleted(version(&kv)), before, key: &key })?;
+                self.log(
+                    number,
+                    &ChangeLogRecord { done: Done::PutThenDeleted(version(&kv)), before, key: &key },
+                )?;
                 before = None;
             }
             let (record, done, now) = match &last.written {
@@ -169,7 +173,7 @@ impl<'f, 'e> History<'f, 'e> {
                     (version(kv).encode(), Done::Written, Some((self.revision, kv.value.len() as u64)))
                 }
             };
-            self.log(last.number, &Logged { done, before, key: &key })?;
+            self.log(last.number, &ChangeLogRecord { done, before, key: &key })?;
             let entry = layout::version_key(&key, self.revision);
             self.pending.insert(key, now);
             self.put(entry, record)?;
@@ -178,18 +182,18 @@ impl<'f, 'e> History<'f, 'e> {
         Ok(())
     }
 
-    fn log(&mut self, number: u32, logged: &Logged<'_>) -> Result<(), Error> {
+    fn log(&mut self, number: u32, logged: &ChangeLogRecord<'_>) -> Result<(), Error> {
         self.put(layout::log_key(self.revision, number), logged.encode())
     }
 
     fn put(&mut self, key: BytesMut, value: Bytes) -> Result<(), Error> {
-        if self.filling.add(key.len() + value.len(), |batch| batch.put(key, value))? {
+        if self.writer.add(key.len() + value.len(), |batch| batch.put(key, value))? {
             self.pending.clear();
         }
         Ok(())
     }
 
-    /// The version that a change makes superfluous.
+    /// Returns the version that a change to `key` supersedes.
     fn before(&self, key: &Bytes) -> Result<Option<Before>, Error> {
         let known = match self.pending.get(key) {
             Some(known) => *known,
@@ -203,7 +207,7 @@ impl<'f, 'e> History<'f, 'e> {
     }
 }
 
-/// A version as our state has it.
+/// Converts an etcd key-value pair to a stored version.
 fn version(kv: &KeyValue) -> Version<'_> {
     let age = kv.mod_revision - kv.create_revision;
     Version::Written { age, version: kv.version, lease: kv.lease, value: &kv.value }
@@ -278,7 +282,7 @@ mod tests {
             (8, b"d", false),
         ];
         assert_eq!(changes, expected);
-        // What is compacted later goes away.
+        // A later compaction removes the imported history.
         while gc::step(&engine, 8).unwrap().more {}
         assert_eq!(read(&engine, 0), newest);
         let (first, last) = layout::table(layout::VERSIONS);
@@ -293,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn leases_users_and_roles_come_along() {
+    fn leases_users_and_roles_are_imported() {
         let reader = taken().reader();
         let leases = lease::read_all(reader.as_ref()).unwrap();
         let leases: Vec<_> = leases.iter().map(|(id, record)| (*id, record.granted_ttl_s)).collect();

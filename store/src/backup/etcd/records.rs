@@ -1,5 +1,5 @@
-//! Reads and writes the entries in etcd's buckets, which the table in [`etcd`](super) lists. Values that our own state
-//! could not have are refused.
+//! Encodes and decodes the etcd bucket entries listed in [`etcd`](super). Values that would be invalid in
+//! this store are rejected.
 
 use bytes::{Buf, BufMut, Bytes};
 use prost::Message;
@@ -7,7 +7,7 @@ use proto::etcd::{authpb, mvccpb::KeyValue};
 use store_client::limits::LEASE_TTL_S_MAX;
 
 use super::super::Error;
-use crate::auth::password::Hashed;
+use crate::auth::password::PasswordHash;
 use crate::auth::record;
 use crate::auth::state::{Permission, PermissionKind, Role, User};
 use crate::limits::{
@@ -19,12 +19,12 @@ use crate::mvcc::layout::LeaseRecord;
 const REVISION_BYTES: usize = 17;
 const TOMBSTONE: u8 = b't';
 
-/// The error of a snapshot that is whole, and cannot be etcd's.
+/// Creates the error for a snapshot that is structurally intact but has invalid content.
 pub fn refused(detail: impl Into<String>) -> Error {
-    Error::Refused(format!("etcd's snapshot makes no sense: {}", detail.into()))
+    Error::Refused(format!("invalid etcd snapshot: {}", detail.into()))
 }
 
-/// What an entry of `meta` says of compaction.
+/// Returns the compacted revision in a `meta` entry, or 0 for unrelated entries.
 pub fn compacted_of(key: &[u8], value: &[u8]) -> Result<i64, Error> {
     match key {
         b"finishedCompactRev" | b"scheduledCompactRev" => Ok(revision_of(value)?.0),
@@ -32,16 +32,16 @@ pub fn compacted_of(key: &[u8], value: &[u8]) -> Result<i64, Error> {
     }
 }
 
-/// The revision, the number within it, and whether it is a deletion.
+/// Parses a revision key into revision, sub-revision and tombstone flag.
 fn revision_of(key: &[u8]) -> Result<(i64, u32, bool), Error> {
-    let wrong = || refused(format!("{key:02x?} is no revision"));
+    let wrong = || refused(format!("{key:02x?} is not a revision"));
     let deleted = match key.get(REVISION_BYTES..) {
         Some([]) => false,
         Some([TOMBSTONE]) => true,
         _ => return Err(wrong()),
     };
     let (mut revision, mut number) = (&key[..8], &key[9..REVISION_BYTES]);
-    // No store ever counts half as far; and from there on, counting on would overflow.
+    // The bound is unreachable in practice and leaves headroom against overflow.
     let revision = i64::try_from(revision.get_u64()).ok().filter(|revision| *revision < i64::MAX / 2);
     let number = u32::try_from(number.get_u64()).ok();
     match (revision, number) {
@@ -50,7 +50,7 @@ fn revision_of(key: &[u8]) -> Result<(i64, u32, bool), Error> {
     }
 }
 
-/// A key of the bucket `key`: a revision, the number within it, and whether it is a deletion.
+/// Encodes a key of the `key` bucket from revision, sub-revision and tombstone flag.
 pub fn revision_key(revision: i64, number: u32, deleted: bool) -> Vec<u8> {
     let mut key = Vec::with_capacity(REVISION_BYTES + 1);
     key.put_i64(revision);
@@ -62,29 +62,29 @@ pub fn revision_key(revision: i64, number: u32, deleted: bool) -> Vec<u8> {
     key
 }
 
-/// Whether an entry of `key` is a revision in which nothing changed, as etcd's `restore --bump-revision` leaves one.
+/// Whether a `key` bucket entry is an empty revision, as written by etcd's `restore --bump-revision`.
 pub fn is_bump(value: &[u8]) -> bool {
     value.is_empty()
 }
 
-/// One change of a key.
+/// A change to a key.
 pub struct Change {
     /// The revision.
     pub revision: i64,
-    /// Its number within the revision.
+    /// The sub-revision.
     pub number: u32,
     /// The key.
     pub key: Bytes,
-    /// `None` for a deletion.
+    /// The written key-value pair, or `None` for a deletion.
     pub written: Option<KeyValue>,
 }
 
 impl Change {
-    /// Reads an entry of `key`.
+    /// Decodes an entry of the `key` bucket.
     pub fn decode(key: &[u8], value: &[u8]) -> Result<Self, Error> {
         let (revision, number, deleted) = revision_of(key)?;
         let wrong = |detail: String| refused(format!("revision {revision}: {detail}"));
-        // Copied: a part of a page would keep all of it in memory.
+        // Copy the data, because a slice would keep the whole page in memory.
         let kv = KeyValue::decode(value).map_err(|error| wrong(error.to_string()))?;
         let counted = (1..=revision).contains(&kv.create_revision) && kv.version > 0;
         if revision == 0 || !(deleted || counted && kv.mod_revision == revision) {
@@ -94,7 +94,7 @@ impl Change {
             )));
         }
         if kv.key.len() + kv.value.len() > RECORD_BYTES_MAX {
-            return Err(wrong(format!("a key with its value has more than {RECORD_BYTES_MAX} bytes")));
+            return Err(wrong(format!("key and value exceed {RECORD_BYTES_MAX} bytes")));
         }
         Ok(Self { revision, number, key: kv.key.clone(), written: (!deleted).then_some(kv) })
     }
@@ -104,73 +104,74 @@ impl Change {
 pub fn auth_revision(value: &[u8]) -> Result<u64, Error> {
     let revision = value.try_into().map(u64::from_be_bytes).ok();
     let revision = revision.filter(|revision| *revision <= record::REVISION_MAX);
-    revision.map(|revision| revision.max(1)).ok_or_else(|| refused("the revision of users and roles"))
+    revision.map(|revision| revision.max(1)).ok_or_else(|| refused("invalid auth revision"))
 }
 
 /// etcd's `leasepb.Lease`.
 #[derive(Clone, PartialEq, Message)]
 pub struct Lease {
-    /// Its id.
+    /// The lease ID.
     #[prost(int64, tag = "1")]
     pub id: i64,
-    /// The time to live it was granted, in seconds.
+    /// The granted TTL in seconds.
     #[prost(int64, tag = "2")]
     pub ttl: i64,
 }
 
-/// Reads an entry of `lease`.
+/// Decodes an entry of the `lease` bucket.
 pub fn lease(value: Bytes) -> Result<(i64, LeaseRecord), Error> {
     let lease = Lease::decode(value).map_err(|error| refused(format!("a lease: {error}")))?;
     if lease.id == 0 || !(0..=LEASE_TTL_S_MAX).contains(&lease.ttl) {
-        return Err(refused(format!("lease {:x} lives for {} s", lease.id, lease.ttl)));
+        return Err(refused(format!("invalid lease {:x} with a TTL of {} s", lease.id, lease.ttl)));
     }
     Ok((lease.id, LeaseRecord { granted_ttl_s: lease.ttl, renewed: 0 }))
 }
 
-/// Refuses more than there may be.
+/// Fails if `count` exceeds `max`.
 pub fn bounded(count: usize, max: usize, what: &str) -> Result<(), Error> {
     if count <= max { Ok(()) } else { Err(Error::Refused(format!("there are more than {max} {what}"))) }
 }
 
 fn name(name: &[u8]) -> Result<String, Error> {
     bounded(name.len(), NAME_BYTES_MAX, "bytes in the name of a user or role")?;
-    String::from_utf8(name.to_vec()).map_err(|_| refused(format!("the name {name:02x?}")))
+    String::from_utf8(name.to_vec()).map_err(|_| refused(format!("name {name:02x?} is not valid UTF-8")))
 }
 
-/// A hash that no password has: who has none yet may be given one, unlike who is known by certificates alone.
-const NOBODYS: &[u8] = b"$2a$04$.....................................................";
+/// A hash that matches no password. It marks a user who has no password yet but can be given one, as opposed
+/// to a certificate-only user.
+const UNMATCHABLE_HASH: &[u8] = b"$2a$04$.....................................................";
 
-/// Reads an entry of `authUsers`. The user is known since a revision of auth.
+/// Decodes an entry of `authUsers`. `since` is the auth revision from which the user is valid.
 pub fn user(value: Bytes, since: u64) -> Result<(String, User), Error> {
     let user = authpb::User::decode(value).map_err(|error| refused(format!("a user: {error}")))?;
     let name = name(&user.name)?;
-    bounded(user.roles.len(), ROLES_PER_USER_MAX, "roles of a user")?;
+    bounded(user.roles.len(), ROLES_PER_USER_MAX, "roles per user")?;
     let mut roles = user.roles;
     roles.sort_unstable();
     roles.dedup();
     roles.iter().try_for_each(|role| bounded(role.len(), NAME_BYTES_MAX, "bytes in the name of a role"))?;
     let hashed = |hash: &[u8]| {
-        Hashed::from_etcd(hash)
-            .ok_or_else(|| refused(format!("the password of {name:?} is no hash of bcrypt")))
+        PasswordHash::from_etcd(hash)
+            .ok_or_else(|| refused(format!("the password of {name:?} is not a bcrypt hash")))
     };
     let only_certificates = user.options.is_some_and(|options| options.no_password);
-    let hash = if user.password.is_empty() { NOBODYS } else { &user.password[..] };
+    let hash = if user.password.is_empty() { UNMATCHABLE_HASH } else { &user.password[..] };
     let password = (!only_certificates).then(|| hashed(hash)).transpose()?;
     Ok((name, User { password, roles, since }))
 }
 
-/// A value of `authUsers`.
+/// Encodes a user for the `authUsers` bucket.
 pub fn user_value(name: &str, user: &User) -> Vec<u8> {
     let record = authpb::User {
         name: Bytes::copy_from_slice(name.as_bytes()),
-        password: user.password.as_ref().map(Hashed::for_etcd).unwrap_or_default(),
+        password: user.password.as_ref().map(PasswordHash::for_etcd).unwrap_or_default(),
         roles: user.roles.clone(),
         options: user.password.is_none().then_some(authpb::UserAddOptions { no_password: true }),
     };
     record.encode_to_vec()
 }
 
-/// A value of `authRoles`.
+/// Encodes a role for the `authRoles` bucket.
 pub fn role_value(name: &str, role: &Role) -> Vec<u8> {
     let permission = |permission: &Permission| authpb::Permission {
         perm_type: permission.kind.number().into(),
@@ -186,17 +187,18 @@ pub fn role_value(name: &str, role: &Role) -> Vec<u8> {
 pub fn role(value: Bytes) -> Result<(String, Role), Error> {
     let role = authpb::Role::decode(value).map_err(|error| refused(format!("a role: {error}")))?;
     let name = name(&role.name)?;
-    bounded(role.key_permission.len(), PERMISSIONS_PER_ROLE_MAX, "permissions of a role")?;
+    bounded(role.key_permission.len(), PERMISSIONS_PER_ROLE_MAX, "permissions per role")?;
     let (mut permissions, mut bytes) = (Vec::new(), 0);
     for permission in role.key_permission {
         let authpb::Permission { perm_type, key, range_end } = permission;
         bytes += key.len() + range_end.len();
         let kind = u8::try_from(perm_type).ok().and_then(PermissionKind::of_number);
-        let kind = kind.ok_or_else(|| refused(format!("role {name:?} has a permission {perm_type}")))?;
+        let kind =
+            kind.ok_or_else(|| refused(format!("role {name:?} has unknown permission type {perm_type}")))?;
         permissions.push(Permission { kind, key, range_end });
     }
-    bounded(bytes, PERMISSION_BYTES_PER_ROLE_MAX, "bytes of permissions of a role")?;
-    // Old versions took ranges that hold nothing, those from the empty key among them.
+    bounded(bytes, PERMISSION_BYTES_PER_ROLE_MAX, "permission bytes per role")?;
+    // Old etcd versions accepted empty ranges, including ranges that start at the empty key.
     permissions.retain(Permission::is_valid);
     Ok((name, Role::new(permissions)))
 }

@@ -1,4 +1,4 @@
-//! Writes our state as a snapshot in the format of etcd, which `etcdutl snapshot restore` takes.
+//! Exports the state as an etcd snapshot that `etcdutl snapshot restore` accepts.
 
 use std::collections::BinaryHeap;
 use std::ops::ControlFlow;
@@ -17,11 +17,11 @@ use crate::backup::export::{self, Sink};
 use crate::engine::{self, Cursor, Reader};
 use crate::limits::{ETCD_PIECE_BYTES, ETCD_SORT_BYTES, WATCH_HISTORY_BYTES};
 use crate::mvcc::entry::Entry;
-use crate::mvcc::layout::{self, Done, Head, LeaseRecord, Logged, Version};
+use crate::mvcc::layout::{self, ChangeLogRecord, Done, Head, LeaseRecord, Version};
 use crate::mvcc::{Revisions, meta, scan};
 
-/// Hands the snapshot of what a reader sees now to `sink`, piece by piece. Reads the state twice, because a database
-/// begins with where it ends; what is written meanwhile is not seen. Blocks.
+/// Streams a point-in-time etcd snapshot of `reader` to `sink`. Reads the state twice, because the meta pages
+/// at the start depend on the final layout. Blocks.
 pub fn write(reader: &dyn Reader, sink: &mut Sink<'_>) -> Result<(), Error> {
     meta::check_format(reader)?;
     let mut source = Source::new(reader, ETCD_SORT_BYTES)?;
@@ -32,7 +32,7 @@ pub fn write(reader: &dyn Reader, sink: &mut Sink<'_>) -> Result<(), Error> {
         left -= piece.len() as u64;
         match sink(piece, left) {
             ControlFlow::Continue(()) => Ok(()),
-            ControlFlow::Break(()) => Err(Error::Refused("nobody reads the snapshot any more".to_owned())),
+            ControlFlow::Break(()) => Err(Error::Refused("the snapshot receiver is closed".to_owned())),
         }
     };
     let mut digest = Sha256::new();
@@ -47,20 +47,20 @@ pub fn write(reader: &dyn Reader, sink: &mut Sink<'_>) -> Result<(), Error> {
     send(Bytes::copy_from_slice(&digest.finalize()))
 }
 
-/// A key after the revision that wrote it, so that they sort by revision.
+/// A (mod revision, key) pair, which sorts by revision.
 type WrittenKey = (i64, Bytes);
 
-/// The state at one moment.
+/// A point-in-time view of the state.
 struct Source<'r> {
-    /// Over all tables: two cursors would not see the same.
+    /// One cursor over all tables, because separate cursors could see different states.
     cursor: Box<dyn Cursor + 'r>,
     revisions: Revisions,
     accounts: State,
-    /// Values are wanted, and not only how long they are.
+    /// Whether to read the values rather than only their lengths.
     with_values: bool,
-    /// Bytes of keys that are sorted at once.
+    /// Memory budget in bytes for one sorting pass over the keys.
     sort_bytes: usize,
-    /// The last change that was written, by revision and number within it.
+    /// The revision and sub-revision of the last change written.
     last: (i64, u32),
 }
 
@@ -70,17 +70,17 @@ impl<'r> Source<'r> {
         let revisions = export::current_revisions(cursor.as_mut())?;
         let accounts = record::read(&mut Table::of(cursor.as_mut(), layout::AUTH))?;
         let others = accounts.users.values().filter_map(|user| user.password.as_ref());
-        let others = others.filter(|password| !password.is_etcds()).count();
+        let others = others.filter(|password| !password.is_bcrypt()).count();
         if others > 0 {
             tracing::warn!(
                 users = others,
-                "in this snapshot of etcd's kind some have passwords that etcd does not recognize"
+                "the etcd snapshot contains users with password hashes that etcd cannot verify"
             );
         }
         Ok(Self { cursor, revisions, accounts, with_values: false, sort_bytes, last: (0, 0) })
     }
 
-    /// Writes a database. Members, alarms and versions are those of a cluster that is to be.
+    /// Writes the database. The member, alarm and cluster version buckets are left empty for the new cluster.
     fn write_database(&mut self, layout: Layout, pages: &mut Pages<'_>) -> Result<Layout, Error> {
         let mut writer = Writer::new(layout, pages)?;
         writer.bucket("alarm")?;
@@ -90,7 +90,8 @@ impl<'r> Source<'r> {
         self.settled(&mut writer)?;
         self.changes(&mut writer)?;
         if self.last.0 < self.revisions.current && self.revisions.current > 1 {
-            // Nothing was written at the newest revision; etcd's tools count from the last entry.
+            // etcd's tools take the revision from the last entry, so add an empty one if the newest revision
+            // has no changes.
             writer.entry(&records::revision_key(self.revisions.current, 0, false), &[])?;
         }
         writer.bucket("key")?;
@@ -98,7 +99,7 @@ impl<'r> Source<'r> {
         writer.bucket("lease")?;
         writer.bucket("members")?;
         writer.bucket("members_removed")?;
-        // Whoever restores it sets where the log of the new cluster begins.
+        // Placeholders: the restore tool sets the log position of the new cluster.
         writer.entry(b"confState", br#"{"voters":[1],"auto_leave":false}"#)?;
         writer.entry(b"consistent_index", &1_u64.to_be_bytes())?;
         if self.revisions.compacted > 0 {
@@ -137,8 +138,8 @@ impl<'r> Source<'r> {
         Ok(())
     }
 
-    /// Writes the keys as they were before the compacted revision, as far as that left them, in the order of the
-    /// revisions that wrote them.
+    /// Writes the versions from before the compacted revision that survived compaction, ordered by mod
+    /// revision.
     fn settled(&mut self, writer: &mut Writer<'_>) -> Result<(), Error> {
         let mut after = Some((0, Bytes::new()));
         while let Some(last) = after.filter(|_| self.revisions.compacted > 0) {
@@ -151,7 +152,8 @@ impl<'r> Source<'r> {
         Ok(())
     }
 
-    /// The next of those keys, as many as are sorted at once, and whether there are no more.
+    /// Returns the next sorted batch of surviving keys that fits in `sort_bytes`, and whether it is the last
+    /// batch.
     fn places(&mut self, after: &WrittenKey) -> Result<(Vec<WrittenKey>, bool), Error> {
         let (mut places, mut bytes) = (BinaryHeap::<WrittenKey>::new(), 0);
         let mut end = None;
@@ -159,7 +161,7 @@ impl<'r> Source<'r> {
         let mut versions = Table::of(self.cursor.as_mut(), layout::VERSIONS);
         scan::visit_with(&mut versions, &[layout::VERSIONS], to, &mut |written| {
             let place = (written.revision(), written.key());
-            // What was done at the compacted revision itself is in the log, deletions too.
+            // Changes at the compacted revision itself, including deletions, are in the change log.
             let is_logged = place.0 == to;
             if is_logged || place <= *after || end.as_ref().is_some_and(|end| place >= *end) {
                 return Ok(ControlFlow::Continue(()));
@@ -175,7 +177,7 @@ impl<'r> Source<'r> {
         Ok((places.into_sorted_vec(), end.is_none()))
     }
 
-    /// Writes what was done from then on.
+    /// Writes all changes from the compacted revision onward.
     fn changes(&mut self, writer: &mut Writer<'_>) -> Result<(), Error> {
         let mut next = layout::log_start(self.revisions.compacted);
         loop {
@@ -184,8 +186,8 @@ impl<'r> Source<'r> {
             next = BytesMut::from(&last[..]);
             next.extend_from_slice(&[0]);
             for (entry, record) in logged {
-                let (revision, Logged { done, key, before: _ }) =
-                    (layout::log_revision(&entry)?, Logged::decode(&record)?);
+                let (revision, ChangeLogRecord { done, key, before: _ }) =
+                    (layout::log_revision(&entry)?, ChangeLogRecord::decode(&record)?);
                 let key = Bytes::copy_from_slice(key);
                 match done {
                     Done::Written => self.version(key, revision, writer)?,
@@ -202,7 +204,7 @@ impl<'r> Source<'r> {
         }
     }
 
-    /// Some entries of the log of changes.
+    /// Reads a batch of change log entries starting at `start`.
     fn logged(&mut self, start: &[u8]) -> Result<Vec<(Bytes, Bytes)>, Error> {
         let mut log = Table::of(self.cursor.as_mut(), layout::LOG);
         let (mut logged, mut bytes) = (Vec::new(), 0);
@@ -215,9 +217,9 @@ impl<'r> Source<'r> {
         Ok(logged)
     }
 
-    /// Writes the version that a revision gave a key.
+    /// Writes the version of `key` at `revision`.
     fn version(&mut self, key: Bytes, revision: i64, writer: &mut Writer<'_>) -> Result<(), Error> {
-        let missing = || Error::Refused(format!("what revision {revision} wrote is missing"));
+        let missing = || Error::Refused(format!("a version written at revision {revision} is missing"));
         let place = layout::version_key(&key, revision);
         self.cursor.seek(&place)?;
         if self.cursor.entry().is_none_or(|(entry, _)| entry != place) {
@@ -248,7 +250,7 @@ impl<'r> Source<'r> {
     }
 }
 
-/// What a cursor sees of one table.
+/// A cursor restricted to one table.
 struct Table<'c> {
     cursor: &'c mut dyn Cursor,
     tag: u8,
@@ -295,7 +297,7 @@ mod tests {
     use crate::engine::{Engine, memory::MemoryEngine};
     use crate::fuzzing::etcd::{buckets, change, database};
 
-    /// The state of somebody who came from etcd.
+    /// Returns a state imported from etcd.
     fn state() -> MemoryEngine {
         let engine = MemoryEngine::new();
         read(&mut Database::open(File::new(database(buckets()))).unwrap(), &engine).unwrap();
@@ -326,10 +328,10 @@ mod tests {
     }
 
     #[test]
-    fn what_came_from_etcd_is_written_back() {
+    fn an_imported_snapshot_round_trips() {
         let file = written(&state());
         let expected = |name: &str| buckets().into_iter().find(|(other, _)| *other == name).unwrap().1;
-        // At 4 it was compacted: of what was before, the last version of each key is left.
+        // Compacted at revision 4: of the earlier versions, only the last of each key remains.
         let left: Vec<_> = [change(3, 0, "b", Some((3, 1, 0, "1")))]
             .into_iter()
             .chain(expected("key").into_iter().filter(|(key, _)| key[7] >= 4))
@@ -355,17 +357,17 @@ mod tests {
     }
 
     #[test]
-    fn what_was_deleted_at_the_compacted_revision_is_told() {
+    fn deletions_at_the_compacted_revision_are_exported() {
         let mut keys = bucket(&written(&at(9, 6)), "key").into_iter();
         assert_eq!(keys.next(), Some(change(5, 0, "a", Some((2, 3, 0, "3")))));
         assert_eq!(keys.next(), Some(change(5, 1, "c", Some((5, 1, 77, "leased")))));
         assert_eq!(keys.next(), Some(change(6, 0, "b", None)));
-        // At the newest nothing was written.
+        // The newest revision has no changes.
         assert_eq!(keys.last(), Some((records::revision_key(9, 0, false), Vec::new())));
     }
 
     #[test]
-    fn keys_are_sorted_some_at_a_time() {
+    fn keys_are_sorted_in_batches() {
         // Nearly everything is compacted, and has to be sorted.
         let engine = at(8, 8);
         let reader = engine.reader();

@@ -1,54 +1,54 @@
-//! Long values, stored apart from their keys as blobs.
+//! Stores large values separately from their keys, as blobs.
 //!
-//! Most bytes that are written are values, and each compaction writes again what is in its tables. So the end of a long
-//! value goes into a column family of its own, in the order in which values come: its tables do not overlap, and
-//! compactions only move them. A scan of keys does not read blobs. Reading a long value costs one more read. (RocksDB's
-//! own BlobDB and WiscKey separate keys and values for the same reason.)
+//! Values make up most written bytes, and every compaction rewrites its tables. The tail of a large value
+//! therefore goes into a separate column family in write order, where tables do not overlap and compactions
+//! only move them. Key scans do not read blobs, but reading a large value costs an extra lookup. RocksDB's
+//! BlobDB and WiscKey separate keys and values for the same reason.
 //!
 //! | column family | key | value |
 //! |---|---|---|
-//! | default | that of the version | its value, if that is short |
-//! | | the same | for a long value: `fe`, length of the blob u32 LE, CRC-32C of the whole value u32 LE, its first [`FRONT_BYTES`] |
+//! | default | the version key | a small value |
+//! | | the version key | for a large value: `fe`, blob length u32 LE, CRC-32C of the whole value u32 LE, its first [`FRONT_BYTES`] |
 //! | `apart` | the version's sequence (the inverted end of its key), the rest of its key | the blob: what follows the first [`FRONT_BYTES`] |
 //!
-//! Both entries are written, flushed and deleted together, and read as of the same moment. The CRC says whether both
-//! parts are what was written, and serves the [hash](crate::mvcc::hash) of the state without a read of the value.
+//! Both entries are written, flushed and deleted atomically, and read from the same snapshot. The CRC
+//! verifies both parts, and lets the state [hash](crate::mvcc::hash) be computed without reading the value.
 
 use bytes::Bytes;
 
 use super::super::{FRONT_BYTES, SEQUENCE_BYTES, VERSIONS};
 use crate::limits::ENGINE_BLOB_BYTES_MIN;
 
-/// Name of the column family of blobs.
+/// The name of the blob column family.
 pub(super) const FAMILY: &str = "apart";
 
-/// First byte of a record that refers to a blob. A short value that begins with this byte is stored as such a record,
-/// too, with an empty blob.
+/// The first byte of a blob reference. A small value that starts with this byte is also stored as a
+/// reference, with an empty blob.
 const BLOB_MARK: u8 = 0xfe;
 const NUMBER_BYTES: usize = size_of::<u32>();
-/// Bytes of such a record before the front of the value.
+/// Size of the blob reference header that precedes the inline prefix.
 pub(super) const REFERENCE_BYTES: usize = 1 + 2 * NUMBER_BYTES;
 
-/// Why a long value cannot be read.
+/// Corruption found while reading a large value.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Damaged {
-    /// Its blob does not exist, or has another length.
-    #[error("the rest of a long value is missing")]
+    /// The blob is missing or has the wrong length.
+    #[error("the blob of a large value is missing")]
     Missing,
-    /// Its CRC does not match.
-    #[error("a long value is not what was written")]
+    /// The value does not match its CRC.
+    #[error("a large value does not match its checksum")]
     Crc,
 }
 
 /// How a value is stored.
 pub(super) enum Stored<'a> {
-    /// With its key.
+    /// Inline with the key.
     Whole(&'a [u8]),
-    /// In two parts.
+    /// As an inline reference and a blob.
     Split {
-        /// With its key: refers to the blob, and has the front of the value.
+        /// The inline record: the blob reference and the value's prefix.
         reference: Vec<u8>,
-        /// The blob. If it is empty, there is no entry for it.
+        /// The blob contents. An empty blob is not stored.
         blob: &'a [u8],
     },
 }
@@ -67,18 +67,18 @@ impl<'a> Stored<'a> {
     }
 }
 
-/// What is stored with a key.
+/// The decoded inline part of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Found<'a> {
-    /// The front of the value, or all of it.
+pub(super) struct InlineValue<'a> {
+    /// The value's prefix, or the whole value if there is no blob.
     pub(super) front: &'a [u8],
-    /// Length of the blob with the rest of the value.
+    /// The length of the blob that holds the rest of the value.
     pub(super) blob_len: usize,
     /// CRC-32C of the whole value, if it was stored.
     pub(super) crc: Option<u32>,
 }
 
-impl<'a> Found<'a> {
+impl<'a> InlineValue<'a> {
     pub(super) fn of(key: &[u8], stored: &'a [u8]) -> Self {
         let whole = Self { front: stored, blob_len: 0, crc: None };
         let reference = stored.strip_prefix(&[BLOB_MARK]).filter(|_| is_version(key));
@@ -87,7 +87,8 @@ impl<'a> Found<'a> {
         Self { front, blob_len: usize::try_from(length).expect("usize has 32 bits or more"), crc: Some(crc) }
     }
 
-    /// The value, from a byte on that is within its front, given the blob.
+    /// Joins the prefix and the blob, verifies them, and returns the value from offset `start` within the
+    /// prefix.
     pub(super) fn join(self, start: usize, blob: &[u8]) -> Result<Bytes, Damaged> {
         if blob.len() != self.blob_len {
             return Err(Damaged::Missing);
@@ -111,12 +112,12 @@ fn is_version(key: &[u8]) -> bool {
     key.first() == Some(&VERSIONS) && key.len() > SEQUENCE_BYTES
 }
 
-/// Whether a value with at most so many bytes may have a blob.
+/// Whether a value of at most `value_bytes_max` bytes may have a blob.
 pub(super) fn may_have_blob(key: &[u8], value_bytes_max: usize) -> bool {
     value_bytes_max >= ENGINE_BLOB_BYTES_MIN && is_version(key)
 }
 
-/// The key of the blob of a version.
+/// Returns the blob key for a key version.
 pub(super) fn blob_key(version: &[u8]) -> Vec<u8> {
     let (group, sequence) = version.split_at(version.len() - SEQUENCE_BYTES);
     let mut key = Vec::with_capacity(version.len());
@@ -134,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn values_come_back_whole_whatever_they_begin_with() {
+    fn values_round_trip_regardless_of_their_first_byte() {
         let lengths = [0, 1, FRONT_BYTES, ENGINE_BLOB_BYTES_MIN - 1, ENGINE_BLOB_BYTES_MIN, 5000];
         let firsts = [1, BLOB_MARK, 0xff];
         for (length, first) in lengths.into_iter().flat_map(|length| firsts.map(|first| (length, first))) {
@@ -146,7 +147,7 @@ mod tests {
                 Stored::Split { reference, blob } => (reference, blob),
             };
             assert_eq!(apart.is_empty(), length < ENGINE_BLOB_BYTES_MIN, "{length}");
-            let found = Found::of(&key, &with_key);
+            let found = InlineValue::of(&key, &with_key);
             assert!(found.front.len() >= FRONT_BYTES.min(length));
             assert_eq!(found.front.len() + found.blob_len, length);
             assert_eq!(found.join(0, apart).unwrap(), value);
@@ -166,8 +167,8 @@ mod tests {
         assert!(matches!(Stored::of(b"r12345678", &value), Stored::Whole(_)));
         assert!(matches!(Stored::of(b"k\0\x01", &value), Stored::Whole(_)), "it has no sequence");
         assert_eq!(
-            Found::of(b"r12345678", &[BLOB_MARK; 40]),
-            Found { front: &[BLOB_MARK; 40], blob_len: 0, crc: None }
+            InlineValue::of(b"r12345678", &[BLOB_MARK; 40]),
+            InlineValue { front: &[BLOB_MARK; 40], blob_len: 0, crc: None }
         );
         assert!(
             blob_key(&version(2)) < blob_key(&version(3)) && blob_key(&version(3)) < blob_key(&version(256))

@@ -1,4 +1,4 @@
-//! One RocksDB database: writes, and when it flushes and compacts.
+//! A single RocksDB database: writes, flushes and compaction control.
 
 use std::fs;
 use std::io;
@@ -19,12 +19,12 @@ use super::compaction::{self, Compactions};
 use super::{error_of, options};
 use crate::limits;
 
-/// Bytes that a write takes in a batch besides its key and value, at most: a tag, a column family and two lengths.
+/// Maximum per-write overhead in a batch: a tag, a column family and two lengths.
 const WRITE_OVERHEAD_BYTES: usize = 16;
 
 pub(super) struct Database {
     pub(super) db: DB,
-    // After `db`: fields are dropped in this order, and an open database needs its files.
+    // Must be declared, and thus dropped, after `db`, which needs its files while open.
     replaced: Replaced,
     pub(super) path: PathBuf,
     pub(super) compactions: Mutex<Compactions>,
@@ -39,21 +39,21 @@ impl Drop for Replaced {
             return;
         }
         if let Err(error) = fs::remove_dir_all(&self.1) {
-            tracing::info!(path = %self.1.display(), %error, "a replaced database is removed at the next start");
+            tracing::info!(path = %self.1.display(), %error, "failed to remove a replaced database; will retry at the next start");
         }
     }
 }
 
 impl Database {
-    /// Opens a database, or creates one where there are no tables. `postponed` leaves compactions for later unless the
-    /// disk is short of space.
+    /// Opens a database, or creates one if there are no tables. `postponed` defers compactions unless disk
+    /// space is low.
     pub(super) fn open(path: &Path, postponed: bool) -> Result<Self, Error> {
         let failed = |source| Error::new("open its database", source);
         let cache = Cache::new_lru_cache(limits::ENGINE_CACHE_BYTES);
         let mut of_keys = options::of_keys(&cache).map_err(failed)?;
         let mut of_blobs = options::of_blobs(&cache).map_err(failed)?;
-        let tables = tables_bytes(path).map_err(|source| Error::new("look into its database", source))?;
-        // Where there are tables, RocksDB must find its database: creating one would lose them.
+        let tables = tables_bytes(path).map_err(|source| Error::new("list its database files", source))?;
+        // If tables exist, creating a new database would lose them.
         of_keys.create_if_missing(tables.is_none());
         of_keys.create_missing_column_families(true);
         let tables = tables.unwrap_or(0);
@@ -63,7 +63,8 @@ impl Database {
         if !has_space {
             tracing::info!("the disk has no space for compactions");
         }
-        // Where space is short, a compaction may free what everything else waits for.
+        // Do not postpone compactions if disk space is low, because other work may be waiting for a
+        // compaction to free space.
         compactions.postponed = postponed && free >= limits::ENGINE_COMPACTION_BYTES_MAX;
         compactions.off = compactions.postponed || !has_space;
         of_keys.set_disable_auto_compactions(compactions.off);
@@ -77,13 +78,14 @@ impl Database {
         Ok(Self { db, replaced, path: path.to_owned(), compactions: Mutex::new(compactions) })
     }
 
-    /// Another database took its place.
+    /// Marks the database as replaced, so that its files are deleted on drop.
     pub(super) fn set_replaced(&self) {
         self.replaced.0.store(true, Ordering::Release);
     }
 
     pub(super) fn write(&self, batch: &Batch, blocking: Blocking) -> Result<(), Error> {
-        // Allocated once instead of by doubling: a full batch is larger than what the allocator keeps at hand.
+        // Allocate once rather than by doubling: a full batch is larger than the blocks that the allocator
+        // caches.
         let bytes = |(key, change): &(Bytes, Change)| match change {
             Change::Put(value) if value.len() < limits::ENGINE_BLOB_BYTES_MIN => {
                 WRITE_OVERHEAD_BYTES + key.len() + value.len()
@@ -116,12 +118,12 @@ impl Database {
         }
         let mut options = WriteOptions::default();
         options.disable_wal(true);
-        // Where flushes do not keep up, a write waits for them.
+        // Writes stall when flushes fall behind.
         options.set_no_slowdown(blocking == Blocking::Never);
         self.db.write_opt(writes, &options).map_err(|source| error_of("write", source))
     }
 
-    /// Writes the memtables of both families to tables.
+    /// Flushes the memtables of both column families to SST files.
     pub(super) fn flush(&self) -> Result<(), Error> {
         let mut options = FlushOptions::default();
         options.set_wait(true);
@@ -141,40 +143,40 @@ impl Database {
         [self.family(DEFAULT_COLUMN_FAMILY_NAME), self.blob_family()]
     }
 
-    /// A property of RocksDB that counts bytes, for both families together.
+    /// Sums a RocksDB size property over both column families.
     pub(super) fn bytes(&self, property: &str) -> u64 {
         let number = |family| self.db.property_int_value_cf(family, property).ok().flatten().unwrap_or(0);
         self.families().into_iter().map(number).sum()
     }
 
-    /// Bytes of the tables that count.
+    /// Returns the size of the live tables in bytes.
     pub(super) fn tables_bytes(&self) -> u64 {
         self.bytes("rocksdb.live-sst-files-size")
     }
 
-    /// Whether the disk has space for compactions, given its free bytes and the bytes of tables that were deleted since
-    /// the last call.
+    /// Whether there is enough disk space for compactions. `free` is the available space, and `deleted` is
+    /// the estimated on-disk size of the entries deleted since the last call, both in bytes.
     pub(super) fn has_space_for_compactions(&self, free: u64, deleted: u64) -> bool {
         let tables = self.tables_bytes();
         let mut compactions = self.compactions.lock();
         let before = (compactions.deleted, compactions.tables);
         let has_space = compactions.update(free, tables, deleted);
-        // The size of the tables is saved, too: how much was freed is known by how they shrink.
+        // The table size is saved too, because reclaimed space is inferred from its decrease.
         let counts = before.0 > 0 || compactions.deleted > 0;
         if counts
             && (compactions.deleted, compactions.tables) != before
             && let Err(error) = compaction::save(&self.path, &compactions)
         {
-            tracing::debug!(%error, "how much was deleted could not be written down");
+            tracing::debug!(%error, "failed to save the size of deleted data");
         }
         has_space
     }
 
-    /// How many bytes of tables so many bytes of keys and values are, by what the tables hold now: they are compressed.
-    /// 0 if that is not known: then there may be fewer compactions than there could be.
+    /// Estimates the on-disk size of `bytes` of keys and values from the tables' current compression ratio.
+    /// Conservatively returns 0 if the ratio is unknown.
     pub(super) fn compressed_bytes(&self, bytes: u64) -> u64 {
         if bytes == 0 {
-            // Most flushes. The properties of all tables need not be read for them.
+            // The common case. Avoid reading the properties of all tables.
             return 0;
         }
         let sizes = self.families().map(|family| self.sizes(family).unwrap_or_default());
@@ -183,7 +185,7 @@ impl Database {
         u64::try_from(compressed).map_or(bytes, |compressed| compressed.min(bytes))
     }
 
-    /// Bytes of the keys and values in the tables of a family, and of the blocks that hold them.
+    /// Returns the raw key and value size and the data block size of a column family's tables.
     fn sizes(&self, family: &ColumnFamily) -> Option<(u128, u128)> {
         let properties =
             self.db.property_value_cf(family, "rocksdb.aggregated-table-properties").ok().flatten()?;
@@ -207,7 +209,7 @@ impl Database {
         self.switch_compactions(&mut compactions, on);
     }
 
-    /// Begins postponed compactions.
+    /// Resumes postponed compactions if there is enough space.
     pub(super) fn resume_compactions(&self, free: u64) {
         let has_space = self.has_space_for_compactions(free, 0);
         let mut compactions = self.compactions.lock();
@@ -218,23 +220,23 @@ impl Database {
 
     fn switch_compactions(&self, compactions: &mut Compactions, on: bool) {
         compactions.off = !on;
-        // The options apply even if RocksDB could not write them to its options file, for which there may be no space.
+        // The options take effect even if RocksDB fails to save its options file, for example on a full disk.
         let disabled = [("disable_auto_compactions", if on { "false" } else { "true" })];
         for family in self.families() {
             if let Err(error) = self.db.set_options_cf(family, &disabled) {
-                tracing::info!(%error, "the storage engine could not write down its options");
+                tracing::info!(%error, "the storage engine failed to persist its options");
             }
         }
     }
 
-    /// The number in the name of its directory.
+    /// Returns the `<n>` of the directory name `db-<n>`.
     pub(super) fn generation(&self) -> u64 {
         let name = self.path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
         name.trim_start_matches("db-").parse().unwrap_or(0)
     }
 }
 
-/// Bytes of the tables in a directory, which need not exist; `None` when there are no tables.
+/// Returns the size of the tables in a directory, or `None` if there are none or the directory is missing.
 fn tables_bytes(directory: &Path) -> io::Result<Option<u64>> {
     let entries = match fs::read_dir(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -250,7 +252,7 @@ fn tables_bytes(directory: &Path) -> io::Result<Option<u64>> {
     Ok(bytes)
 }
 
-/// Free bytes of the disk with this directory.
+/// Returns the free space in bytes on the directory's file system.
 pub(super) fn free_bytes(directory: &Path) -> Result<u64, Error> {
-    RealDisk.free_bytes(directory).map_err(|error| Error::new("look for free space", error))
+    RealDisk.free_bytes(directory).map_err(|error| Error::new("check free disk space", error))
 }

@@ -1,19 +1,19 @@
-//! RocksDB as the engine of a member.
+//! The RocksDB storage engine.
 //!
-//! There is no write-ahead log. A batch is atomic in the memtables, and those of both column families (see `blobs`)
-//! are flushed together and in order, so a crash leaves the effects of some first part of the batches. RocksDB does not
-//! resume after a background error (`max_bgerror_resume_count = 0`): a failed flush says nothing about what is on the
-//! disk (invariant S7).
+//! There is no write-ahead log. A batch is atomic in the memtables, and both column families (see `blobs`)
+//! are flushed together and in order, so a crash leaves a prefix of the batches. RocksDB does not resume
+//! after a background error (`max_bgerror_resume_count = 0`), because the disk state after a failed flush is
+//! unknown (invariant S7).
 //!
-//! Memtables and tables have bloom filters of the groups in them. Most writes are of keys that are new or were written
-//! recently, and learn that from the filters without a search in each table. There are no filters of whole keys: the
-//! single records and the leases, which are read by whole keys, nearly always exist.
+//! Memtables and tables have bloom filters on key groups. Most writes are to new or recently written keys,
+//! for which the filters avoid searching every table. There are no whole-key filters, because the metadata
+//! records and leases that are looked up by whole key almost always exist.
 //!
 //! | in the directory | |
 //! |---|---|
 //! | `current` | name of the database in use, replaced by rename |
 //! | `db-<n>` | a database; any but the one in use is left over from an interrupted restore, and deleted at start |
-//! | `db-<n>/removed` | bytes of its tables that are of deleted entries, and of all its tables; see `compaction` |
+//! | `db-<n>/removed` | the size of deleted entries and the total table size; see `compaction` |
 
 mod blobs;
 mod closed;
@@ -56,8 +56,8 @@ impl RocksEngine {
         Self::open_with(directory, false)
     }
 
-    /// The same for a member that is about to replay its log and should be quick: unless the disk is short of space,
-    /// there are no compactions before [`Engine::resume_compactions`].
+    /// Opens the directory for fast log replay. Unless disk space is low, compactions are postponed until
+    /// [`Engine::resume_compactions`].
     pub fn open_for_replay(directory: &Path) -> Result<Self, Error> {
         Self::open_with(directory, true)
     }
@@ -105,14 +105,15 @@ impl Engine for RocksEngine {
     }
 
     fn flush_deletions(&self, bytes: u64) -> Result<bool, Error> {
-        // Checked before, because a flush that fails half-way cannot be repeated.
+        // Check first, because a partially failed flush cannot be retried.
         let free = free_bytes(&self.directory)?;
         let database = self.database()?;
         let fits = free >= limits::ENGINE_FLUSH_FREE_BYTES_MIN;
         let deleted = if fits { database.compressed_bytes(bytes) } else { 0 };
         let compacts = database.has_space_for_compactions(free, deleted);
-        // RocksDB may begin a compaction as soon as it has flushed. So they are switched off before the flush, and on
-        // after it, when the deletions are in a table.
+        // RocksDB may start a compaction right after a flush. If compactions must be disabled, do so before
+        // the flush. If they are to be enabled, wait until the flush has written the deletions to an SST
+        // file.
         if !compacts {
             database.set_compacting(false);
         }
@@ -127,21 +128,21 @@ impl Engine for RocksEngine {
 
     fn checkpoint(&self, into: &Path, key: &[u8]) -> Result<Option<Bytes>, Error> {
         let failed = |source| Error::new("write an image", source);
-        // A checkpoint flushes, and a flush that fails half-way cannot be repeated.
+        // A checkpoint triggers a flush, and a partially failed flush cannot be retried.
         if free_bytes(&self.directory)? < limits::ENGINE_FLUSH_FREE_BYTES_MIN {
             return Err(Error::new("write an image", io::Error::from(io::ErrorKind::StorageFull)));
         }
         let database = self.database()?;
         let checkpoint = Checkpoint::new(&database.db).map_err(failed)?;
         checkpoint.create_checkpoint(into).map_err(failed)?;
-        // Batches may have been written meanwhile, so the value is read from the image.
+        // Read the value from the checkpoint, because the live database may have changed since.
         let image = DB::open_for_read_only(&Options::default(), into, false).map_err(failed)?;
         image.get(key).map(|value| value.map(Bytes::from)).map_err(failed)
     }
 
     fn restore(&self, from: &Path) -> Result<(), Error> {
         let _one_at_a_time = self.restoring.lock();
-        let failed = |source| Error::new("take over an image", source);
+        let failed = |source| Error::new("install an image", source);
         let old = self.database()?;
         let generation = old.generation() + 1;
         let name = format!("db-{generation}");
@@ -175,7 +176,7 @@ impl Engine for RocksEngine {
         let _no_restore = self.restoring.lock();
         let Some(database) = self.database.swap(None) else { return Ok(()) };
         let deadline = Instant::now() + limits::ENGINE_CLOSE_TIMEOUT;
-        // RocksDB releases its lock with the last reference, which must therefore be this one.
+        // Wait until this is the last reference, because RocksDB releases its lock only when that is dropped.
         while Arc::strong_count(&database) > 1 {
             if Instant::now() >= deadline {
                 return Err(Error::new("close its database", "a read is still in progress"));
@@ -192,7 +193,7 @@ pub(super) fn is_corruption(source: &(dyn std::error::Error + 'static)) -> bool 
     error.is_some_and(|error| error.kind() == rocksdb::ErrorKind::Corruption) || source.is::<blobs::Damaged>()
 }
 
-/// The error of a read or a write. RocksDB calls it incomplete if it would have had to wait for the disk.
+/// Converts a read or write error. RocksDB reports a call that would block as `Incomplete`.
 fn error_of(action: &'static str, source: rocksdb::Error) -> Error {
     match source.kind() {
         rocksdb::ErrorKind::Incomplete => Error::would_block(),
@@ -224,7 +225,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn how_much_was_deleted_survives_a_restart() {
+    fn the_deletion_count_survives_a_restart() {
         let directory = tempfile::tempdir().unwrap();
         let deleted = |engine: &RocksEngine| engine.database().unwrap().compactions.lock().deleted;
         let engine = RocksEngine::open(directory.path()).unwrap();
@@ -365,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn what_would_wait_for_the_disk_is_refused_where_it_may_not() {
+    fn non_blocking_calls_fail_instead_of_waiting_for_the_disk() {
         let directory = tempfile::tempdir().unwrap();
         let one = |key: &'static [u8]| {
             let mut batch = Batch::default();

@@ -1,15 +1,15 @@
-//! The options of RocksDB, with the reason for each that is not obvious.
+//! RocksDB options and their rationale.
 
 use rocksdb::{BlockBasedIndexType, BlockBasedOptions, Cache, DBCompressionType, Options, SliceTransform};
 
 use super::reader;
 use crate::limits;
 
-/// Name of the function that finds the group of a key. RocksDB writes it into every table, and uses no filter that was
-/// made with another one.
+/// The name of the prefix extractor. RocksDB records it in every table and ignores filters built with a
+/// different one.
 const GROUP_EXTRACTOR: &str = "kontiki.groups.1";
 
-/// Of the database, and of its default column family, which has the keys.
+/// Options for the database and its default column family, which holds the keys.
 pub(super) fn of_keys(cache: &Cache) -> Result<Options, rocksdb::Error> {
     let mut options = common_options()?;
     options.set_atomic_flush(true);
@@ -30,20 +30,21 @@ pub(super) fn of_keys(cache: &Cache) -> Result<Options, rocksdb::Error> {
     let mut table = table_options(cache);
     table.set_bloom_filter(10.0, false);
     table.set_whole_key_filtering(false);
-    // Partitioned, because the whole index of a large table does not fit into one shard of the cache, and would be read
-    // from disk each time.
+    // Partition the index. A large SST file's full index does not fit in one cache shard and would be read
+    // from disk on every access.
     table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
     table.set_partition_filters(true);
     options.set_block_based_table_factory(&table);
     Ok(options)
 }
 
-/// Of the column family of blobs. There are no filters: a blob that is read exists, and the tables do not overlap.
+/// Options for the blob column family. It needs no filters: looked-up blobs always exist, and the tables do
+/// not overlap.
 pub(super) fn of_blobs(cache: &Cache) -> Result<Options, rocksdb::Error> {
     let mut options = common_options()?;
     options.set_write_buffer_size(limits::ENGINE_BLOB_MEMTABLE_BYTES);
     let mut table = table_options(cache);
-    // Partitioned, so that a read of one value need not read the index of a whole table.
+    // Partition the index, so that a point lookup need not load an SST file's entire index.
     table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
     options.set_block_based_table_factory(&table);
     Ok(options)
@@ -51,7 +52,7 @@ pub(super) fn of_blobs(cache: &Cache) -> Result<Options, rocksdb::Error> {
 
 fn common_options() -> Result<Options, rocksdb::Error> {
     let mut base = Options::default();
-    // By name, because the Rust binding has no setters for these.
+    // Set these options through a string, because the Rust binding has no setters for them.
     let by_name = format!(
         "max_bgerror_resume_count=0;bottommost_file_compaction_delay={}",
         limits::ENGINE_BOTTOM_COMPACTION_DELAY.as_secs()
@@ -60,12 +61,12 @@ fn common_options() -> Result<Options, rocksdb::Error> {
     options.set_write_buffer_size(limits::ENGINE_MEMTABLE_BYTES);
     options.set_max_write_buffer_number(limits::ENGINE_MEMTABLES_MAX);
     options.set_level_zero_file_num_compaction_trigger(limits::ENGINE_L0_TABLES_BEFORE_COMPACTION);
-    // A table with little but deletions is compacted at once, with what it deletes. In other tables there are about as
-    // many deletions as puts.
-    options.add_compact_on_deletion_collector_factory(0, 0, limits::ENGINE_REMOVALS_PART);
+    // Compact a table immediately if it consists mostly of tombstones. Ordinary tables have about as many
+    // deletions as puts.
+    options.add_compact_on_deletion_collector_factory(0, 0, limits::ENGINE_TOMBSTONE_RATIO);
     options.set_level_compaction_dynamic_level_bytes(true);
-    // For the lowest level, too, which most compactions write: a stronger compression makes tables a third smaller, and
-    // costs several times the CPU.
+    // Use LZ4 even for the bottom level, which most compactions write to. Stronger compression would save a
+    // third of the space but use several times as much CPU.
     options.set_compression_type(DBCompressionType::Lz4);
     options.set_max_compaction_bytes(limits::ENGINE_COMPACTION_BYTES_MAX / 2);
     Ok(options)

@@ -1,4 +1,4 @@
-//! Readers and cursors of a database. Those that may not wait for the disk read only what is in memory.
+//! RocksDB readers and cursors. Non-blocking ones read only data that is in memory.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use bytes::Bytes;
 use rocksdb::{DB, DBRawIterator, ReadOptions, ReadTier, SnapshotWithThreadMode};
 
 use super::super::{Blocking, Cursor, Error, GROUP_END, Reader, VERSIONS};
-use super::blobs::{self, Found};
+use super::blobs::{self, InlineValue};
 use super::{Database, error_of};
 use crate::limits;
 
@@ -26,7 +26,8 @@ impl RocksReader {
         options
     }
 
-    /// Options for scans: without this one, the filters would hide all groups but that of the key that is sought.
+    /// Returns read options for scans. Without total order seek, the prefix filters would hide all groups
+    /// except that of the seek key.
     fn scan_options(&self) -> ReadOptions {
         let mut options = self.options();
         options.set_total_order_seek(true);
@@ -41,7 +42,7 @@ impl RocksReader {
     ) -> RocksCursor<'a> {
         options.set_iterate_lower_bound(lower);
         options.set_iterate_upper_bound(upper);
-        // Keys and blobs are read as of the same moment.
+        // Read keys and blobs from the same snapshot.
         let blobs = has_versions(lower, upper).then(|| Blobs::BySnapshot(self.snapshot()));
         if let Some(Blobs::BySnapshot(Snapshot { snapshot, .. })) = &blobs {
             options.set_snapshot(snapshot);
@@ -50,8 +51,8 @@ impl RocksReader {
         RocksCursor { iterator, blobs, database: &self.database }
     }
 
-    /// The same without a snapshot, for long scans. While there is a snapshot, compactions keep what was deleted since,
-    /// and RocksDB does not compact those tables again soon.
+    /// Creates a cursor for long scans, avoiding a snapshot if possible. A snapshot makes compactions retain
+    /// deleted data, and RocksDB is slow to compact those tables again.
     fn cursor_without_snapshot<'a>(
         &'a self,
         options: &dyn Fn() -> ReadOptions,
@@ -67,7 +68,7 @@ impl RocksReader {
             let iterator = db.raw_iterator_opt(bounded);
             let blobs = db.raw_iterator_cf_opt(self.database.blob_family(), options());
             if db.latest_sequence_number() == before {
-                // Nothing was written between the two, so both iterators see the same moment.
+                // No write happened in between, so both iterators see the same state.
                 let blobs = Some(Blobs::ByIterator(RefCell::new(blobs)));
                 return RocksCursor { iterator, blobs, database: &self.database };
             }
@@ -87,7 +88,7 @@ fn has_versions(lower: &[u8], upper: &[u8]) -> bool {
     lower < &[VERSIONS + 1][..] && upper > &[VERSIONS][..]
 }
 
-/// The content when this was made. The options refer to the snapshot.
+/// A RocksDB snapshot with read options that refer to it.
 struct Snapshot<'a> {
     options: ReadOptions,
     snapshot: SnapshotWithThreadMode<'a, DB>,
@@ -95,9 +96,9 @@ struct Snapshot<'a> {
 
 /// How a cursor reads blobs.
 enum Blobs<'a> {
-    /// One at a time, from the snapshot that the cursor uses.
+    /// Point lookups in the cursor's snapshot.
     BySnapshot(Snapshot<'a>),
-    /// With an iterator that sees the same moment as the cursor.
+    /// A second iterator that sees the same state as the cursor.
     ByIterator(RefCell<DBRawIterator<'a>>),
 }
 
@@ -138,7 +139,7 @@ impl Reader for RocksReader {
     fn verify(&self, place: &[u8], bytes: usize) -> Result<Option<Bytes>, Error> {
         let mut options = self.options();
         options.fill_cache(false);
-        // A new one for each call: while an iterator exists, the tables that it reads are not deleted.
+        // Use a new iterator for each call, because an iterator prevents the deletion of its tables.
         let mut blobs = self.database.db.raw_iterator_cf_opt(self.database.blob_family(), options);
         blobs.seek(place);
         let mut read = 0;
@@ -149,15 +150,15 @@ impl Reader for RocksReader {
             read += key.len() + blob.len();
             blobs.next();
         }
-        blobs.status().map_err(|source| error_of("look at long values", source))?;
+        blobs.status().map_err(|source| error_of("verify large values", source))?;
         Ok(None)
     }
 }
 
 struct RocksCursor<'a> {
     iterator: DBRawIterator<'a>,
-    /// `None` if there are no versions between its bounds. Declared after the iterator, which must be dropped before
-    /// the snapshot.
+    /// The blob reader, or `None` if the cursor's range covers no key versions. Declared after the iterator,
+    /// which must be dropped before the snapshot.
     blobs: Option<Blobs<'a>>,
     database: &'a Database,
 }
@@ -170,8 +171,8 @@ impl RocksCursor<'_> {
         self.iterator.status().map_err(|source| error_of("scan", source))
     }
 
-    fn found(&self) -> Option<(&[u8], Found<'_>)> {
-        self.iterator.item().map(|(key, stored)| (key, Found::of(key, stored)))
+    fn found(&self) -> Option<(&[u8], InlineValue<'_>)> {
+        self.iterator.item().map(|(key, stored)| (key, InlineValue::of(key, stored)))
     }
 
     /// Calls `see` with the blob of a version, if it exists.
@@ -213,17 +214,17 @@ impl Cursor for RocksCursor<'_> {
     }
 
     fn value_from(&self, start: usize) -> Result<Bytes, Error> {
-        let (key, found) = self.found().expect("a cursor has a value on an entry only");
+        let (key, found) = self.found().expect("the cursor is positioned on an entry");
         let joined = match found.blob_len {
             0 => Ok(found.join(start, &[])),
             _ => self.blob(key, |blob| found.join(start, blob.unwrap_or_default())),
         };
-        let joined = joined.map_err(|source| error_of("read a long value", source))?;
-        joined.map_err(|damaged| Error::new("read a long value", damaged))
+        let joined = joined.map_err(|source| error_of("read a large value", source))?;
+        joined.map_err(|damaged| Error::new("read a large value", damaged))
     }
 
     fn value_crc(&self) -> Result<u32, Error> {
-        let (_, found) = self.found().expect("a cursor has a value on an entry only");
+        let (_, found) = self.found().expect("the cursor is positioned on an entry");
         match found.crc {
             Some(crc) => Ok(crc),
             None => Ok(crc32c::crc32c(&self.value_from(0)?)),
@@ -231,18 +232,18 @@ impl Cursor for RocksCursor<'_> {
     }
 }
 
-/// Where the group of a key ends, if it has one.
+/// Returns the length of a key's group prefix, if it has one.
 fn group_end(key: &[u8]) -> Option<usize> {
     let at = key.windows(GROUP_END.len()).position(|bytes| bytes == GROUP_END)?;
     Some(at + GROUP_END.len())
 }
 
-/// The group of a key; the whole key if it has none.
+/// Returns a key's group prefix, or the whole key if it has no such prefix.
 pub(super) fn group(key: &[u8]) -> &[u8] {
     &key[..group_end(key).unwrap_or(key.len())]
 }
 
-/// Whether a key has a group.
+/// Whether a key has a group prefix.
 pub(super) fn has_group(key: &[u8]) -> bool {
     group_end(key).is_some()
 }

@@ -1,6 +1,6 @@
-//! Writes backups on a schedule. Each member writes its own, into a [directory of backups](crate::backup::directory).
+//! Writes scheduled backups. Each member writes to its own [backup directory](crate::backup::directory).
 //!
-//! If a backup fails, that is logged, and the next turn tries again. The member goes on serving.
+//! A failed backup is logged and retried at the next interval. The member keeps serving.
 
 use std::path::{Path, PathBuf};
 
@@ -10,15 +10,15 @@ use tokio::time::{Duration, Instant, interval_at};
 
 use super::super::Handle;
 use crate::Error;
-use crate::backup::directory::{Directory, Made, Retention};
+use crate::backup::directory::{BackupSummary, Directory, Retention};
 use crate::backup::{Error as BackupError, export::Origin};
 use crate::data_dir;
 use crate::machine::Machine;
 
-/// Shortest time between the start of a member and its first backup: at the start it has other things to do.
+/// Minimum delay before the first backup, so that it does not compete with startup.
 const FIRST_AFTER: Duration = Duration::from_secs(60);
 
-/// What is needed to make a backup.
+/// The backup configuration.
 #[derive(Clone, Debug)]
 struct Plan {
     directory: PathBuf,
@@ -27,22 +27,22 @@ struct Plan {
     free_bytes_min: u64,
 }
 
-/// Where the engine makes the image of a backup. Only the owner may look there.
+/// Returns the directory for the engine's backup checkpoint. It is accessible only to the owner.
 fn scratch(data_dir: &Path) -> PathBuf {
     data_dir.join(data_dir::STATE).join("backup")
 }
 
-/// Removes the image of a backup that a crash interrupted. Its files would take space for ever.
+/// Removes a checkpoint left by a crash, which would otherwise leak disk space.
 pub fn remove_unfinished(data_dir: &Path) {
     match std::fs::remove_dir_all(scratch(data_dir)) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            tracing::warn!(%error, "what is left of a backup could not be removed");
+            tracing::warn!(%error, "failed to remove an unfinished backup");
         }
         _ => {}
     }
 }
 
-/// Writes backups at the interval that the options name.
+/// Writes backups at the configured interval.
 #[boxed]
 pub async fn run(member: Handle) -> Result<(), Error> {
     let options = member.options().clone();
@@ -50,8 +50,8 @@ pub async fn run(member: Handle) -> Result<(), Error> {
     let period = Duration::from_secs(options.backup_interval_s.max(1));
     let (looked_at, now) = (directory.clone(), member.unix_ms());
     let age = tokio::task::spawn_blocking(move || age_of_newest(&looked_at, now)).await.ok().flatten();
-    // The interval begins with the last backup, not with the start: a member may be restarted more often than it makes
-    // backups.
+    // Schedule the first backup relative to the newest existing one. Otherwise a member that always restarts
+    // within the backup interval would never take a backup.
     let left = age.map_or(Duration::ZERO, |age| period.saturating_sub(age));
     let mut ticks = interval_at(Instant::now() + left.max(period.min(FIRST_AFTER)), period);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -74,13 +74,13 @@ pub async fn run(member: Handle) -> Result<(), Error> {
                 bytes_new = made.bytes_new,
                 removed = made.removed,
                 took_ms = started.elapsed().as_millis(),
-                "a backup was made"
+                "backup created"
             ),
             Ok(Err(error)) => {
                 let error = &error as &dyn std::error::Error;
-                tracing::error!(directory = %directory.display(), error, "a backup could not be made");
+                tracing::error!(directory = %directory.display(), error, "backup failed");
             }
-            Err(error) => tracing::error!(%error, "a backup did not end as it should"),
+            Err(error) => tracing::error!(%error, "backup task terminated unexpectedly"),
         }
     }
 }
@@ -92,21 +92,21 @@ fn age_of_newest(directory: &Path, now_unix_ms: u64) -> Option<Duration> {
 }
 
 impl Plan {
-    fn make(&self, machine: &Machine, origin: Origin) -> Result<Made, BackupError> {
+    fn make(&self, machine: &Machine, origin: Origin) -> Result<BackupSummary, BackupError> {
         let directory = Directory::open(&self.directory)?;
-        // Old backups are removed before, too: they may be why there is no room for a new one.
+        // Prune beforehand too, because old backups may occupy the space for the new one.
         let removed = directory.retain(self.retention, origin.made_unix_ms).unwrap_or_else(|error| {
             tracing::warn!(error = &error as &dyn std::error::Error, "old backups could not be removed");
             0
         });
-        let mut made = directory.back_up(machine, origin, &self.scratch, |bytes| self.check_room(bytes))?;
+        let mut made = directory.back_up(machine, origin, &self.scratch, |bytes| self.check_space(bytes))?;
         made.removed = removed + directory.retain(self.retention, origin.made_unix_ms)?;
         Ok(made)
     }
 
-    /// Refuses a backup that would fill the disk.
-    fn check_room(&self, bytes: u64) -> Result<(), BackupError> {
-        let looking = BackupError::file("look at the disk of", &self.directory);
+    /// Fails if the backup would fill the disk.
+    fn check_space(&self, bytes: u64) -> Result<(), BackupError> {
+        let looking = BackupError::file("check the free space of", &self.directory);
         let free = RealDisk.free_bytes(&self.directory).map_err(looking)?;
         if free < bytes.saturating_add(self.free_bytes_min) {
             return Err(BackupError::Refused(format!(

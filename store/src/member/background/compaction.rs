@@ -1,13 +1,13 @@
-//! Compacts old revisions, and removes compacted revisions from the disk; together this is etcd's auto-compaction and
-//! defragmentation.
+//! Compacts old revisions, and removes compacted revisions from the disk; together this is etcd's
+//! auto-compaction and defragmentation.
 //!
-//! The leader compacts what is older than the window of history, by [ages](crate::mvcc::ages) that do not depend on the
-//! time of day. To compact means that clients can no longer read a revision; each member then removes it from its own
-//! disk. The leader also records the time of the newest revision, for reads at a point in time.
+//! The leader compacts revisions older than the history window, using [ages](crate::mvcc::ages) that do not
+//! depend on wall-clock time. Compaction makes a revision unreadable for clients; each member then removes it
+//! from its own disk. The leader also records the time of the newest revision, for point-in-time reads.
 //!
-//! Clients like Kubernetes compact much sooner than the window says. Such revisions stay on the disk until the window
-//! is over, and can be read through [`history`](crate::history), unless the disk becomes full or a client asks to have
-//! them removed. Keys with a rule of [retention](crate::mvcc::retention) stay longer.
+//! Clients such as Kubernetes compact well within the window. Those revisions stay on disk until the window
+//! expires and remain readable through [`history`](crate::history), unless the disk fills up or a client
+//! requests physical compaction. Keys with a [retention](crate::mvcc::retention) rule stay longer.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,13 +19,13 @@ use super::super::{Handle, run_blocking};
 use super::{history_size, ticks};
 use crate::Error;
 use crate::limits::{
-    CLOCK_BEHIND_MAX, HISTORY_SAMPLES, NOTE_INTERVAL_MIN, NOTE_INTERVAL_UNBOUNDED, NOTES_PER_WINDOW,
-    REPLAY_MAX, SPACE_CHECK_INTERVAL,
+    CLOCK_BEHIND_MAX, HISTORY_SAMPLES, REPLAY_MAX, SPACE_CHECK_INTERVAL, TIME_RECORD_INTERVAL_MIN,
+    TIME_RECORD_INTERVAL_UNBOUNDED, TIME_RECORDS_PER_WINDOW,
 };
 use crate::machine::{GcStep, Machine, command::Command};
 use crate::mvcc::retention::Plan;
 
-/// For how long revisions are kept; `None` for ever.
+/// Returns the history window, or `None` if revisions are kept forever.
 fn window(member: &Handle) -> Option<Duration> {
     let seconds = member.options().history_window_s;
     (seconds > 0).then(|| Duration::from_secs(seconds))
@@ -33,14 +33,16 @@ fn window(member: &Handle) -> Option<Duration> {
 
 /// How often to look for revisions that are older than the window.
 fn check_interval(window: Duration) -> Duration {
-    (window / HISTORY_SAMPLES).max(NOTE_INTERVAL_MIN)
+    (window / HISTORY_SAMPLES).max(TIME_RECORD_INTERVAL_MIN)
 }
 
-/// Measures the ages of revisions. As the leader, records their times, and compacts those that are older than the window.
+/// Tracks revision ages. On the leader, also records revision timestamps and compacts revisions older than
+/// the history window.
 pub async fn compact_by_age(member: Handle) -> Result<(), Error> {
     let window = window(&member);
-    let record_interval =
-        window.map_or(NOTE_INTERVAL_UNBOUNDED, |window| (window / NOTES_PER_WINDOW).max(NOTE_INTERVAL_MIN));
+    let record_interval = window.map_or(TIME_RECORD_INTERVAL_UNBOUNDED, |window| {
+        (window / TIME_RECORDS_PER_WINDOW).max(TIME_RECORD_INTERVAL_MIN)
+    });
     let mut ticks = ticks(record_interval);
     let mut next_check = Instant::now();
     let (mut last_tick, mut behind_for) = (Instant::now(), Duration::ZERO);
@@ -60,7 +62,8 @@ pub async fn compact_by_age(member: Handle) -> Result<(), Error> {
         }
         behind_for = if is_behind { behind_for + elapsed } else { Duration::ZERO };
         if !is_behind || behind_for >= CLOCK_BEHIND_MAX {
-            // Read again because the check may have waited, but never below the time that was checked.
+            // Read the clock again, because the clock check above may have blocked. Never record a time
+            // earlier than the one that passed the check.
             record_time(&member, member.unix_ms().max(unix_ms)).await?;
         }
         let Some(window) = window.filter(|_| Instant::now() >= next_check) else { continue };
@@ -72,7 +75,7 @@ pub async fn compact_by_age(member: Handle) -> Result<(), Error> {
     }
 }
 
-/// Records that the newest revision is the newest at this time, unless the last record has the same revision.
+/// Records the time of the current revision, unless it already has a time record.
 async fn record_time(member: &Handle, unix_ms: u64) -> Result<(), Error> {
     let newest = member.revision();
     let last = read(member, move |machine| machine.last_revision_time(unix_ms)).await?;
@@ -84,15 +87,15 @@ async fn record_time(member: &Handle, unix_ms: u64) -> Result<(), Error> {
     Ok(())
 }
 
-/// As the leader, compacts all but the newest revisions, as many as the options say.
+/// On the leader, compacts all but the configured number of newest revisions.
 pub async fn compact_by_count(member: Handle) -> Result<(), Error> {
     let count = member.options().history_revisions;
-    let mut ticks = ticks(NOTE_INTERVAL_MIN);
+    let mut ticks = ticks(TIME_RECORD_INTERVAL_MIN);
     loop {
         ticks.tick().await;
         let revisions = member.machine().revisions();
         let old = revisions.current - count;
-        // A tenth more may be there, so that there is no compaction after each write.
+        // Allow 10% slack to avoid compacting after every write.
         if member.leadership_now().is_self && old > revisions.compacted + count / 10 {
             compact(&member, old).await;
         }
@@ -103,12 +106,12 @@ pub(super) async fn compact(member: &Handle, revision: i64) {
     match member.propose(&Command::Compact(Revision(revision))).await {
         Ok(_) => tracing::debug!(revision, "history was compacted"),
         Err(store_client::Error::Compacted { .. }) => {}
-        Err(error) => tracing::info!(revision, %error, "history could not be compacted yet"),
+        Err(error) => tracing::info!(revision, %error, "failed to compact history; will retry"),
     }
 }
 
-/// Removes compacted revisions from the disk of this member. It begins once the log is replayed: until then no client
-/// is answered, and this would delay it.
+/// Removes compacted revisions from this member's disk. Starts after log replay, so that it does not delay
+/// serving clients.
 pub async fn remove_compacted(member: Handle) -> Result<(), Error> {
     member.raft().replayed(REPLAY_MAX).await;
     read(&member, |machine| Ok(machine.engine().resume_compactions()?)).await?;
@@ -120,12 +123,16 @@ pub async fn remove_compacted(member: Handle) -> Result<(), Error> {
             GcStep::NoSpace => tokio::time::sleep(SPACE_CHECK_INTERVAL).await,
             GcStep::Done => {
                 let more = member.machine().gc().work();
-                // What is compacted but kept can be removed as time passes, or as the disk fills.
+                // Retained compacted revisions become removable as time passes or the disk fills.
                 let has_rules = !member.options().history_retention.rules.is_empty();
                 let interval = match window {
-                    _ if has_rules && member.shared.disk_space.is_scarce() => Some(SPACE_CHECK_INTERVAL),
-                    Some(window) if has_rules => Some(check_interval(window).min(NOTE_INTERVAL_UNBOUNDED)),
-                    None => has_rules.then_some(NOTE_INTERVAL_UNBOUNDED),
+                    _ if has_rules && member.shared.disk_space.is_low_on_space() => {
+                        Some(SPACE_CHECK_INTERVAL)
+                    }
+                    Some(window) if has_rules => {
+                        Some(check_interval(window).min(TIME_RECORD_INTERVAL_UNBOUNDED))
+                    }
+                    None => has_rules.then_some(TIME_RECORD_INTERVAL_UNBOUNDED),
                     Some(window) => {
                         let machine = member.machine();
                         (machine.oldest() < machine.revisions().compacted).then(|| check_interval(window))
@@ -140,11 +147,11 @@ pub async fn remove_compacted(member: Handle) -> Result<(), Error> {
     }
 }
 
-/// What of the compacted revisions may be removed from the disk now. Blocks.
+/// Computes which compacted revisions may be removed now. Blocks.
 fn plan(member: &Handle, window: Option<Duration>) -> Result<Plan, crate::mvcc::Error> {
     let (machine, space) = (member.machine(), &member.shared.disk_space);
     let revision_ago = |ago: Duration| machine.gc().revision_aged(ago);
-    let until = window.filter(|_| !space.is_scarce()).map_or(Ok(i64::MAX), revision_ago)?;
+    let until = window.filter(|_| !space.is_low_on_space()).map_or(Ok(i64::MAX), revision_ago)?;
     let mut retention = member.options().history_retention.clone();
     retention.bytes_max = history_size::budget(member);
     let mut revisions_ago: BTreeMap<u64, i64> =
@@ -157,7 +164,7 @@ fn plan(member: &Handle, window: Option<Duration>) -> Result<Plan, crate::mvcc::
     Ok(Plan { until, least: machine.gc().requested(), retention, revisions_ago, kept_since_ms })
 }
 
-/// Runs something that waits for the disk.
+/// Runs a closure that may block on disk I/O.
 async fn read<T: Send + 'static>(
     member: &Handle,
     run: impl FnOnce(&Machine) -> Result<T, crate::mvcc::Error> + Send + 'static,

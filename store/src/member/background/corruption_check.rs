@@ -1,14 +1,14 @@
-//! Checks now and then that all members have the same data; etcd's corruption check.
+//! Periodically verifies that all members have the same data, like etcd's corruption check.
 //!
 //! ```text
-//! leader: hash of what is readable between two revisions ──► each member: its own hash of the same
-//!         the hash of a majority of the voters is right  ──► verdict to all: who has another hash
-//! member: it is me, and my hash is indeed another        ──► writes down that it is damaged, and stops (S7)
+//! leader: hashes a revision range                   ──► each member hashes the same range
+//!         accepts the hash of a majority of voters  ──► sends all members the list of mismatches
+//! member: confirms that its own hash differs        ──► marks itself as damaged and stops (S7)
 //! ```
 //!
-//! No member stops because another says so: it compares the verdict with the hash that it computed itself. Without a
-//! majority for one hash no member stops, and all are reported as corrupt. Hashing pauses again and again, so that it
-//! leaves most of the disk to others.
+//! A member stops only after comparing the verdict with the hash that it computed itself. If no hash has a
+//! majority, no member stops and all are reported as corrupt. Hashing is throttled to leave most disk
+//! bandwidth to clients.
 
 use std::collections::BTreeMap;
 
@@ -23,33 +23,34 @@ use crate::Error;
 use crate::limits::{HASH_CHECK_FIRST, HASH_CHECK_TIMEOUT};
 use crate::mvcc::{self, Revisions};
 
-/// The outcome of a check.
+/// The result of a corruption check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Verdict {
-    /// The hash that a majority of the voters has.
+    /// The hash reported by a majority of the voters.
     pub hash: Option<u32>,
-    /// The members that have another hash. Without a majority, all that answered, if their hashes differ.
+    /// The members whose hash differs from the majority's. If the hashes differ and none has a majority, this
+    /// lists every member that responded.
     pub corrupt: Vec<MemberId>,
 }
 
-/// What this member knows of the last check.
+/// This member's results from the last corruption check.
 #[derive(Default)]
-pub struct Findings(Mutex<Found>);
+pub struct Findings(Mutex<CheckState>);
 
 #[derive(Default)]
-struct Found {
-    /// The hash that this member reported, and the revisions it is for.
+struct CheckState {
+    /// The hash that this member reported and the revisions it covers.
     reported: Option<(Revisions, u32)>,
     corrupt: Vec<MemberId>,
 }
 
 impl Findings {
     /// Remembers the hash that this member reports.
-    fn report(&self, asked: Revisions, hash: Option<u32>) {
-        self.0.lock().reported = hash.map(|hash| (asked, hash));
+    fn report(&self, requested: Revisions, hash: Option<u32>) {
+        self.0.lock().reported = hash.map(|hash| (requested, hash));
     }
 
-    /// Does not count a member as corrupt until the next check. Returns whether it did count as such.
+    /// Clears a member's corrupt status until the next check. Returns whether it was set.
     pub fn forget(&self, id: MemberId) -> bool {
         let corrupt = &mut self.0.lock().corrupt;
         let before = corrupt.len();
@@ -69,40 +70,44 @@ impl Maintenance<'_> {
         found.into_iter().filter(|id| members.contains_key(id)).collect()
     }
 
-    /// Hash of what can be read between two revisions, once this member has applied the newer one. `None` if it does
-    /// not have all of it.
-    pub(crate) async fn hash_for_check(self, asked: Revisions) -> Result<Option<u32>, store_client::Error> {
+    /// Hashes a revision range after catching up with the leader. Returns `None` if this member does not have
+    /// the whole range.
+    pub(crate) async fn hash_for_check(
+        self,
+        requested: Revisions,
+    ) -> Result<Option<u32>, store_client::Error> {
         self.member.read_index().await?;
         let machine = self.member.machine().clone();
-        let hash = self.member.run_read(move || Ok(machine.hash_between(asked)?)).await?;
-        self.member.shared.findings.report(asked, hash);
+        let hash = self.member.run_read(move || Ok(machine.hash_between(requested)?)).await?;
+        self.member.shared.findings.report(requested, hash);
         Ok(hash)
     }
 
-    /// Remembers which members are corrupt. If this is one of them, and did report another hash, it stops.
-    pub(crate) fn accept_verdict(self, asked: Revisions, verdict: &Verdict) {
+    /// Records the corrupt members, and stops this member if its own hash differs from the majority's.
+    pub(crate) fn accept_verdict(self, requested: Revisions, verdict: &Verdict) {
         let reported = {
             let mut found = self.member.shared.findings.0.lock();
             found.corrupt.clone_from(&verdict.corrupt);
             found.reported
         };
         let (Some(right), Some((revisions, hash))) = (verdict.hash, reported) else { return };
-        if revisions == asked && hash != right {
-            let detail = format!("hash {hash:08x} at revision {}, a majority has {right:08x}", asked.current);
+        if revisions == requested && hash != right {
+            let detail =
+                format!("hash {hash:08x} at revision {}, a majority has {right:08x}", requested.current);
             self.member.stop_unreadable(mvcc::Error::corrupt("state", detail));
         }
     }
 }
 
-/// Decides which hash is right, given the answer of each member and whether it votes.
-fn judge(answers: &BTreeMap<MemberId, (bool, Option<u32>)>) -> Verdict {
-    let voters = answers.values().filter(|(votes, _)| *votes).count();
+/// Determines the majority hash from each member's voter status and reported hash.
+fn judge(responses: &BTreeMap<MemberId, (bool, Option<u32>)>) -> Verdict {
+    let voters = responses.values().filter(|(votes, _)| *votes).count();
     let mut counts: BTreeMap<u32, usize> = BTreeMap::new();
-    for hash in answers.values().filter(|(votes, _)| *votes).filter_map(|(_, hash)| *hash) {
+    for hash in responses.values().filter(|(votes, _)| *votes).filter_map(|(_, hash)| *hash) {
         *counts.entry(hash).or_default() += 1;
     }
     let hash = counts.iter().find(|(_, count)| **count * 2 > voters).map(|(hash, _)| *hash);
-    let given = || answers.iter().filter_map(|(id, (_, hash))| hash.map(|hash| (*id, hash)));
+    let given = || responses.iter().filter_map(|(id, (_, hash))| hash.map(|hash| (*id, hash)));
     let corrupt: Vec<_> = match hash {
         Some(right) => given().filter(|(_, hash)| *hash != right).map(|(id, _)| id).collect(),
         None if counts.len() > 1 => given().map(|(id, _)| id).collect(),
@@ -111,11 +116,11 @@ fn judge(answers: &BTreeMap<MemberId, (bool, Option<u32>)>) -> Verdict {
     Verdict { hash, corrupt }
 }
 
-/// As the leader, checks at the interval that the options name.
+/// On the leader, runs the check at the configured interval.
 pub async fn run(member: Handle) -> Result<(), Error> {
     let interval = Duration::from_secs(member.options().hash_check_interval_s);
     let mut next = Instant::now() + interval.min(HASH_CHECK_FIRST);
-    // A new leader also takes back what the one before has reported.
+    // A new leader must also clear the previous leader's verdict.
     let mut was_reported = true;
     loop {
         tokio::time::sleep_until(next).await;
@@ -134,13 +139,13 @@ async fn check(member: &Handle, was_reported: &mut bool) -> Result<(), Error> {
     let others = member.raft().status().members;
     let others = others.into_iter().filter(|(id, _)| *id != member.member_id());
     let others: Vec<_> = others.map(|(id, (other, votes))| (id, other.peer_url, votes)).collect();
-    let answers = join_all(others.iter().map(|(_, url, _)| ask(member, url, revisions)));
-    // At the same time: no member can hash revisions that are compacted meanwhile.
-    let (own, answers) = join(run_blocking(work, move || machine.hash_between(revisions)), answers).await;
+    let responses = join_all(others.iter().map(|(_, url, _)| fetch_hash(member, url, revisions)));
+    // Hash concurrently, because the revisions could be compacted in the meantime.
+    let (own, responses) = join(run_blocking(work, move || machine.hash_between(revisions)), responses).await;
     let own = own?;
     member.shared.findings.report(revisions, own);
     let mut all = BTreeMap::from([(member.member_id(), (true, own))]);
-    all.extend(others.iter().zip(answers).map(|((id, _, votes), hash)| (*id, (*votes, hash))));
+    all.extend(others.iter().zip(responses).map(|((id, _, votes), hash)| (*id, (*votes, hash))));
     let verdict = judge(&all);
     if verdict.corrupt.is_empty() && !*was_reported {
         return Ok(());
@@ -149,25 +154,25 @@ async fn check(member: &Handle, was_reported: &mut bool) -> Result<(), Error> {
     if *was_reported {
         tracing::error!(revision = revisions.current, hashes = ?all, corrupt = ?verdict.corrupt, "the members' states differ");
     }
-    join_all(others.iter().map(|(_, url, _)| tell(member, url, revisions, &verdict))).await;
+    join_all(others.iter().map(|(_, url, _)| send_verdict(member, url, revisions, &verdict))).await;
     member.maintenance().accept_verdict(revisions, &verdict);
     Ok(())
 }
 
-async fn ask(member: &Handle, url: &str, revisions: Revisions) -> Option<u32> {
+async fn fetch_hash(member: &Handle, url: &str, revisions: Revisions) -> Option<u32> {
     let Revisions { current: revision, compacted } = revisions;
     let request = StateHashRequest { cluster_id: member.cluster_id(), compacted, revision };
     let mut other = member.peers().members_client(url, HASH_CHECK_TIMEOUT).ok()?;
     match other.state_hash(request).await {
         Ok(response) => response.into_inner().hash,
         Err(error) => {
-            tracing::debug!(url, %error, "a member did not tell its hash");
+            tracing::debug!(url, %error, "failed to get a member's state hash");
             None
         }
     }
 }
 
-async fn tell(member: &Handle, url: &str, revisions: Revisions, verdict: &Verdict) {
+async fn send_verdict(member: &Handle, url: &str, revisions: Revisions, verdict: &Verdict) {
     let request = VerdictRequest {
         cluster_id: member.cluster_id(),
         compacted: revisions.compacted,
@@ -178,7 +183,7 @@ async fn tell(member: &Handle, url: &str, revisions: Revisions, verdict: &Verdic
     };
     let Ok(mut other) = member.peers().members_client(url, HASH_CHECK_TIMEOUT) else { return };
     if let Err(error) = other.verdict(request).await {
-        tracing::info!(url, %error, "a member could not be told whose state differs");
+        tracing::info!(url, %error, "failed to send the corruption check result to a member");
     }
 }
 
@@ -187,11 +192,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_majority_of_the_voters_decides_and_nobody_else() {
-        let check = |answers: &[(u64, bool, Option<u32>)], hash: Option<u32>, corrupt: &[u64]| {
-            let answers = answers.iter().map(|(id, votes, hash)| (MemberId(*id), (*votes, *hash))).collect();
+    fn only_a_majority_of_voters_decides() {
+        let check = |responses: &[(u64, bool, Option<u32>)], hash: Option<u32>, corrupt: &[u64]| {
+            let responses =
+                responses.iter().map(|(id, votes, hash)| (MemberId(*id), (*votes, *hash))).collect();
             let corrupt = corrupt.iter().map(|id| MemberId(*id)).collect();
-            assert_eq!(judge(&answers), Verdict { hash, corrupt }, "{answers:?}");
+            assert_eq!(judge(&responses), Verdict { hash, corrupt }, "{responses:?}");
         };
         check(&[(1, true, Some(5))], Some(5), &[]);
         check(&[(1, true, Some(5)), (2, true, Some(5)), (3, true, Some(6))], Some(5), &[3]);

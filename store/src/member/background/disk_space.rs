@@ -1,5 +1,5 @@
-//! Watches the free space of this member's disk. It refuses puts before the disk is full, and accepts them again when
-//! there is space.
+//! Monitors free disk space. Puts are rejected before the disk fills up and accepted again when space is
+//! available.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -9,14 +9,16 @@ use tokio::time::sleep;
 
 use super::super::{Handle, Maintenance, alarms};
 use crate::data_dir::set_aside;
-use crate::limits::{ROOM_SPARE_BYTES, SPACE_CHECK_INTERVAL, SPACE_CHECK_INTERVAL_NEAR, SPACE_NEAR_FACTOR};
+use crate::limits::{
+    DISK_HEADROOM_BYTES, SPACE_CHECK_INTERVAL, SPACE_CHECK_INTERVAL_NEAR, SPACE_NEAR_FACTOR,
+};
 
-/// What the last check of this member's disk found.
+/// The result of the last disk space check.
 #[derive(Debug, Default)]
 pub struct DiskSpace {
     is_full: AtomicBool,
     /// The disk is full, or will be soon.
-    is_scarce: AtomicBool,
+    is_low_on_space: AtomicBool,
     /// Bytes that must be free for puts to be accepted.
     needed_bytes: AtomicU64,
     free_bytes: AtomicU64,
@@ -25,7 +27,7 @@ pub struct DiskSpace {
 }
 
 impl DiskSpace {
-    /// Has the disk checked without waiting for the next turn, because the log had no space for a command.
+    /// Triggers an early check, after the log ran out of space for a command.
     pub fn check_soon(&self) {
         self.check_soon.notify_one();
     }
@@ -36,8 +38,8 @@ impl DiskSpace {
     }
 
     /// Whether the disk is full, or will be soon.
-    pub fn is_scarce(&self) -> bool {
-        self.is_scarce.load(Ordering::Relaxed)
+    pub fn is_low_on_space(&self) -> bool {
+        self.is_low_on_space.load(Ordering::Relaxed)
     }
 
     /// The size of the disk; 0 if it was not checked.
@@ -45,7 +47,8 @@ impl DiskSpace {
         self.total_bytes.load(Ordering::Relaxed)
     }
 
-    /// Bytes that can be written until puts are refused; `None` if the disk was not checked.
+    /// Returns how many more bytes can be written before puts are rejected, or `None` if the disk has not
+    /// been checked.
     pub fn spare_bytes(&self) -> Option<u64> {
         let free_bytes = self.free_bytes.load(Ordering::Relaxed);
         (free_bytes > 0 || self.is_full())
@@ -54,7 +57,7 @@ impl DiskSpace {
 }
 
 impl Maintenance<'_> {
-    /// How large the database can become before puts are refused; what etcd calls its quota.
+    /// Returns the database size at which puts are rejected. This corresponds to etcd's quota.
     pub(crate) fn quota_bytes(self) -> u64 {
         let DiskSpace { needed_bytes, free_bytes, .. } = &self.member.shared.disk_space;
         let spare = free_bytes.load(Ordering::Relaxed).saturating_sub(needed_bytes.load(Ordering::Relaxed));
@@ -63,7 +66,7 @@ impl Maintenance<'_> {
 }
 
 impl Handle {
-    /// Refuses what `writes` to the disk while there is too little space.
+    /// Fails if `writes` is set and disk space is too low.
     pub(in crate::member) fn check_disk_space(&self, writes: bool) -> Result<(), Error> {
         if !writes || !self.maintenance().no_space() {
             return Ok(());
@@ -74,12 +77,12 @@ impl Handle {
                 let needed = space.needed_bytes.load(Ordering::Relaxed);
                 format!("fewer than {needed} bytes are free for {}", self.member_id())
             }
-            false => "an alarm was raised by hand".to_owned(),
+            false => "an alarm was raised manually".to_owned(),
         }))
     }
 }
 
-/// Checks the disk until the member stops; more often when there is little space.
+/// Polls free disk space until the member stops. Polls more often when space is low.
 pub async fn watch(member: Handle) -> Result<(), crate::Error> {
     let near = member.options().free_bytes_min.saturating_mul(SPACE_NEAR_FACTOR);
     loop {
@@ -93,9 +96,9 @@ pub async fn watch(member: Handle) -> Result<(), crate::Error> {
         };
         let mut is_near = false;
         if let Ok(Ok((free_bytes, needed_bytes))) = member.machine().work().run(look).await {
-            let is_scarce = free_bytes < needed_bytes.saturating_add(near);
-            react(&member, free_bytes, needed_bytes, is_scarce).await;
-            is_near = is_scarce && free_bytes >= needed_bytes;
+            let is_low_on_space = free_bytes < needed_bytes.saturating_add(near);
+            react(&member, free_bytes, needed_bytes, is_low_on_space).await;
+            is_near = is_low_on_space && free_bytes >= needed_bytes;
         }
         sleep(SPACE_CHECK_INTERVAL_NEAR).await;
         if !is_near {
@@ -107,25 +110,26 @@ pub async fn watch(member: Handle) -> Result<(), crate::Error> {
     }
 }
 
-/// Bytes that must be free for puts to be accepted: what the operator demands, or what the database needs to free the
-/// space of compacted revisions, if that is more. With less, a disk that is full of history would stay full. Blocks.
+/// Returns the free space required to accept puts: the configured minimum or the space that the engine needs
+/// to reclaim compacted revisions, whichever is larger. With less, a disk full of history would stay full.
+/// Blocks.
 fn needed_bytes(member: &Handle) -> u64 {
     match member.options().free_bytes_min {
         0 => 0,
-        min => min.max(member.machine().engine().compaction_space_bytes() + ROOM_SPARE_BYTES),
+        min => min.max(member.machine().engine().compaction_space_bytes() + DISK_HEADROOM_BYTES),
     }
 }
 
-async fn react(member: &Handle, free_bytes: u64, needed_bytes: u64, is_scarce: bool) {
+async fn react(member: &Handle, free_bytes: u64, needed_bytes: u64, is_low_on_space: bool) {
     let is_full = free_bytes < needed_bytes;
     let (machine, space) = (member.machine(), &member.shared.disk_space);
-    let was_scarce = space.is_scarce.swap(is_scarce, Ordering::Relaxed);
-    if is_scarce && !was_scarce {
-        // Revisions that clients have compacted are no longer kept for the window of history.
+    let was_scarce = space.is_low_on_space.swap(is_low_on_space, Ordering::Relaxed);
+    if is_low_on_space && !was_scarce {
+        // Stop retaining compacted revisions for the history window.
         machine.gc().notify();
         let directory = member.options().data_dir.clone();
         if let Ok(Err(error)) = machine.work().run(move || set_aside::delete(&directory)).await {
-            tracing::warn!(%error, "what was set aside of a damaged member could not be deleted");
+            tracing::warn!(%error, "failed to delete the set-aside data of a damaged member");
         }
     }
     space.needed_bytes.store(needed_bytes, Ordering::Relaxed);
@@ -139,7 +143,7 @@ async fn react(member: &Handle, free_bytes: u64, needed_bytes: u64, is_scarce: b
         (false, false) | (true, true) => {}
     }
     if was_full || is_full {
-        member.raft().set_short_of_space(is_full);
+        member.raft().set_low_disk_space(is_full);
     }
     alarms::report_space(member, is_full).await;
     if is_full {

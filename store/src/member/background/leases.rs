@@ -1,7 +1,7 @@
-//! Ends leases that expire.
+//! Lease expiration.
 //!
-//! Each member counts how long a lease has left, from when it hears of the last renewal, because clients ask any member
-//! for that. But only the leader proposes to end one. Clocks are never compared.
+//! Every member tracks the remaining TTL from when it applied the last renewal, because clients can query any
+//! member. Only the leader proposes expirations. Clocks are never compared.
 
 use tokio::time::{Duration, Instant};
 
@@ -10,21 +10,22 @@ use crate::Error;
 use crate::limits::{LEASE_IDLE_TICK, LEASE_TICK_MS, LEASES_PAUSE, LEASES_PER_COMMAND_MAX};
 use crate::machine::command::Command;
 
-/// As the leader, proposes the end of leases that have expired.
+/// On the leader, proposes the expiration of overdue leases.
 pub async fn expire(member: Handle) -> Result<(), Error> {
     let mut leadership = member.leadership();
     let (mut term, mut pause) = (None, Duration::ZERO);
     loop {
         tokio::time::sleep(pause).await;
         pause = Duration::from_millis(LEASE_TICK_MS);
-        // There may have been no leader while this waited for a proposal.
+        // The cluster may have been leaderless while this task waited for a proposal.
         if leadership.has_changed().unwrap_or(false) {
             term = None;
         }
         let now = *leadership.borrow_and_update();
         let deadlines = member.machine().deadlines();
         if now.leader.is_none() {
-            // Clients cannot renew their leases meanwhile, so all get their full time again under the next leader.
+            // Clients cannot renew leases while there is no leader, so all leases restart with their full TTL
+            // once a leader is elected.
             term = None;
         } else if term.replace(now.term) != Some(now.term) {
             deadlines.extend_all(Instant::now());
@@ -48,13 +49,13 @@ pub async fn expire(member: Handle) -> Result<(), Error> {
         let expire = Command::LeaseExpire { term: now.term.0, leases };
         match member.propose(&expire).await {
             Ok(_) => {
-                tracing::debug!(count, "leases have ended");
+                tracing::debug!(count, "leases expired");
                 if count == LEASES_PER_COMMAND_MAX {
                     pause = LEASES_PAUSE;
                 }
             }
-            // They are still expired at the next turn.
-            Err(error) => tracing::info!(count, %error, "leases could not be ended yet"),
+            // The next iteration retries the same leases.
+            Err(error) => tracing::info!(count, %error, "failed to expire leases; will retry"),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Gives learners their votes, and keeps the cluster and the data directory up to date about where the members are.
+//! Promotes learners, and keeps member URLs up to date in the cluster and the data directory.
 
 use std::collections::BTreeSet;
 
@@ -10,10 +10,10 @@ use super::super::Handle;
 use super::ticks;
 use crate::Error;
 use crate::data_dir::known_peers;
-use crate::limits::{ANNOUNCE_INTERVAL, OTHERS_CHECK_INTERVAL, RETRY_INTERVAL};
+use crate::limits::{ANNOUNCE_INTERVAL, PEER_URLS_CHECK_INTERVAL, RETRY_INTERVAL};
 
-/// As the leader, gives learners a vote for which [that was requested](super::super::Members::request_promotion), each
-/// as soon as it has caught up. One that never starts does not hold up the others.
+/// On the leader, promotes each learner with a [promotion request](super::super::Members::request_promotion)
+/// once it has caught up. A learner that never starts does not block the others.
 pub async fn promote(member: Handle) -> Result<(), Error> {
     let mut ticks = ticks(RETRY_INTERVAL);
     loop {
@@ -28,7 +28,7 @@ pub async fn promote(member: Handle) -> Result<(), Error> {
 async fn promote_one(member: &Handle, id: MemberId) {
     let outcome = match member.raft().status().members.remove(&id) {
         Some((_, false)) => member.raft().promote(id).await.map_err(|error| error.to_string()),
-        // It has a vote, or was removed: the request is done.
+        // The member is a voter or was removed, so clear the request.
         Some((_, true)) | None => {
             let done = member.members().request_promotion(id, false).await;
             done.map_err(|error| error.to_string())
@@ -50,19 +50,18 @@ pub async fn remember_peers(member: Handle) -> Result<(), Error> {
             let (directory, new) = (member.options().data_dir.clone(), urls.clone());
             match member.machine().work().run(move || known_peers::write(&directory, &new)).await {
                 Ok(Ok(())) => written = Some(urls),
-                Ok(Err(error)) => tracing::debug!(%error, "where the others are could not be written down"),
+                Ok(Err(error)) => tracing::debug!(%error, "failed to save the peer URLs"),
                 Err(_stopped) => {}
             }
         }
-        // A member that joins hears of most others only once there is a leader.
-        if let Ok(Err(_stopped)) = timeout(OTHERS_CHECK_INTERVAL, leadership.changed()).await {
+        // A joining member learns of most peers only once there is a leader.
+        if let Ok(Err(_stopped)) = timeout(PEER_URLS_CHECK_INTERVAL, leadership.changed()).await {
             return std::future::pending().await;
         }
     }
 }
 
-/// Tells the cluster the name and the client URLs of this member. When a cluster is founded, its members know only each
-/// other's peer URLs.
+/// Publishes this member's name and client URLs. At bootstrap, members know only each other's peer URLs.
 pub async fn announce(member: Handle) -> Result<(), Error> {
     let id = member.member_id();
     let mut leadership = member.leadership();
@@ -79,9 +78,9 @@ pub async fn announce(member: Handle) -> Result<(), Error> {
                 return std::future::pending().await;
             }
             let announced = async {
-                // Until the first members are committed a leader refuses to change them, and openraft logs an error. A
-                // linearizable read waits for that. It also brings a new peer URL that an operator gave this member
-                // while it was away.
+                // Until the initial membership is committed, the leader rejects changes and openraft logs an
+                // error. A linearizable read waits for that commit. It also picks up a peer URL change made
+                // while this member was down.
                 member.raft().read_index().await?;
                 match known() {
                     Some(now) => member.raft().update(id, wanted(&now)).await,
@@ -90,10 +89,12 @@ pub async fn announce(member: Handle) -> Result<(), Error> {
             };
             match announced.await {
                 Ok(()) => continue,
-                Err(error) => tracing::debug!(%error, "this member could not be announced yet"),
+                Err(error) => {
+                    tracing::debug!(%error, "failed to publish this member's attributes; will retry")
+                }
             }
         }
-        // A member that has just started hears of its leader before the interval is over.
+        // Retry early when a newly started member discovers the leader.
         if let Ok(Err(_stopped)) = timeout(ANNOUNCE_INTERVAL, leadership.changed()).await {
             return std::future::pending().await;
         }

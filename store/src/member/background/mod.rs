@@ -1,20 +1,20 @@
-//! What a member does without being asked, each in a task that runs until the member stops.
+//! Background tasks that run until the member stops.
 //!
-//! | task | does | who |
+//! | task | purpose | active on |
 //! |---|---|---|
-//! | [`leases`] | ends leases that expire | the leader |
-//! | [`tokens`] | renews tokens that clients use, and ends those that expire | all; the leader |
-//! | [`compaction`] | compacts history that is too old, and removes from the disk what is compacted | the leader; all |
+//! | [`leases`] | expires leases | the leader |
+//! | [`tokens`] | renews used tokens, and expires idle ones | all; the leader |
+//! | [`compaction`] | compacts old history, and removes compacted revisions from disk | the leader; all |
 //! | [`history_size`] | compacts early when the history window takes too much space | all |
-//! | [`membership`] | gives learners their votes, and tells the cluster where this member is | the leader; all |
-//! | [`upgrades`] | lets the cluster use new formats once all members know them | the leader |
+//! | [`membership`] | promotes learners, and publishes this member's URLs | the leader; all |
+//! | [`upgrades`] | enables new formats once all members support them | the leader |
 //! | [`corruption_check`] | checks that all members have the same data | the leader |
 //! | [`reverted_logs`] | lets members catch up that have lost acknowledged entries | the leader |
 //! | [`disk_space`] | checks the free space of the disk | all |
 //! | [`backups`] | writes backups on a schedule | all |
 //!
-//! A task that the leader does runs on all members, and does nothing on the others. What fails because there is no
-//! leader just now is tried again at the next turn. A task that returns an error ends the member.
+//! Leader tasks run on all members but are idle on followers. Operations that fail for lack of a leader are
+//! retried at the next tick. A task that returns an error stops the member.
 
 mod backups;
 mod compaction;
@@ -38,12 +38,12 @@ use super::{Handle, bootstrap};
 use crate::Error;
 pub use backups::remove_unfinished as remove_unfinished_backup;
 
-/// The tasks of a member.
+/// A member's background tasks.
 pub type Tasks = JoinSet<Result<(), Error>>;
 
 type Task = Pin<Box<dyn Future<Output = Result<(), Error>> + Send>>;
 
-/// Starts all tasks but that of [`start_upgrades`]. They end when `stop` is cancelled.
+/// Starts all tasks except that of [`start_upgrades`]. They exit when `stop` is canceled.
 pub fn start(tasks: &mut Tasks, member: &Handle, stop: &CancellationToken) {
     let options = member.options();
     let all = || member.clone();
@@ -77,13 +77,13 @@ pub fn start(tasks: &mut Tasks, member: &Handle, stop: &CancellationToken) {
     }
 }
 
-/// Starts the task that has the cluster use new formats. `has_founded` says whether this member has just founded the
-/// cluster.
-pub fn start_upgrades(tasks: &mut Tasks, member: &Handle, has_founded: bool, stop: &CancellationToken) {
-    spawn(tasks, stop, Box::pin(upgrades::run(member.clone(), has_founded)));
+/// Starts the task that raises the cluster level. `has_bootstrapped` is whether this member has just
+/// bootstrapped the cluster.
+pub fn start_upgrades(tasks: &mut Tasks, member: &Handle, has_bootstrapped: bool, stop: &CancellationToken) {
+    spawn(tasks, stop, Box::pin(upgrades::run(member.clone(), has_bootstrapped)));
 }
 
-/// Runs a task until it ends or `stop` is cancelled.
+/// Spawns a task that runs until it finishes or `stop` is canceled.
 pub fn spawn(tasks: &mut Tasks, stop: &CancellationToken, task: Task) {
     let stop = stop.clone();
     tasks.spawn(async move {
@@ -100,13 +100,13 @@ fn ticks(period: Duration) -> Interval {
     ticks
 }
 
-/// Ends the member once its state turns out to be unreadable.
+/// Stops the member when its state is reported as unreadable.
 async fn stop_if_unreadable(member: Handle) -> Result<(), Error> {
     Err(member.machine().fatal().wait().await.into())
 }
 
-/// Ends the member once a quorum says that it was removed. It has to ask, because the leader sends nothing to members
-/// that were removed.
+/// Stops the member once a quorum confirms its removal. It must poll, because the leader sends nothing to
+/// removed members.
 async fn stop_if_removed(member: Handle) -> Result<(), Error> {
     let mut leadership = member.leadership();
     loop {

@@ -1,7 +1,9 @@
-//! Lets a member catch up whose disk was reverted to an earlier state, such as a snapshot of a virtual machine.
+//! Lets a member catch up after its disk was reverted to an earlier state, for example by restoring a VM
+//! snapshot.
 //!
-//! A leader never resends entries that a member has acknowledged, so such a member makes no progress for the rest of the
-//! term. A new leader starts without that assumption, so the leader transfers leadership. Nothing is deleted.
+//! A leader never resends entries that a member has acknowledged, so a reverted member makes no progress for
+//! the rest of the term. The leader therefore transfers leadership: its successor has no record of those
+//! acknowledgments and resends the entries. No data is deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +18,7 @@ use crate::limits::{JOIN_TIMEOUT, REVERTED_CHECK_INTERVAL};
 /// The response metadata in which a member reports the last index of its log.
 pub const LAST_INDEX: &str = "kontiki-last-index";
 
-/// As the leader, checks the members that answer but make no progress.
+/// On the leader, checks members that respond but make no progress.
 pub async fn run(member: Handle) -> Result<(), Error> {
     let (mut ticks, mut before) = (ticks(REVERTED_CHECK_INTERVAL), BTreeMap::new());
     let mut reported = BTreeSet::new();
@@ -26,7 +28,7 @@ pub async fn run(member: Handle) -> Result<(), Error> {
         for (id, matched) in &status.matched {
             let is_stalled = *matched < status.last_index && before.get(id) == Some(matched);
             if is_stalled
-                && status.answering.contains(id)
+                && status.responsive.contains(id)
                 && let Some((other, _)) = status.members.get(id)
                 && last_index(&member, &other.peer_url).await.is_some_and(|last| last < *matched)
             {
@@ -51,10 +53,10 @@ pub async fn run(member: Handle) -> Result<(), Error> {
     }
 }
 
-/// The intact voter with the longest log, other than the leader.
+/// Returns the voter with the longest log, excluding the leader and reverted members.
 fn successor(status: &Status, reverted: &BTreeSet<MemberId>) -> Option<MemberId> {
     let votes = |id: &MemberId| status.members.get(id).is_some_and(|(_, votes)| *votes);
-    let intact = status.answering.difference(reverted).copied();
+    let intact = status.responsive.difference(reverted).copied();
     intact.filter(|id| *id != status.id && votes(id)).max_by_key(|id| status.matched.get(id).copied())
 }
 

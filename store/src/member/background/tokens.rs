@@ -1,26 +1,26 @@
-//! Renews simple tokens that clients use, and ends those that expire.
+//! Renews simple tokens that are in use, and expires idle ones.
 //!
-//! Tokens are part of the replicated state. Each member tells the others which tokens its clients used; the leader ends
-//! those that no member saw for long.
+//! Tokens are part of the replicated state. Each member proposes renewals for the tokens that its clients
+//! use, and the leader expires the rest.
 
 use tokio::time::{Duration, Instant};
 
 use super::super::Handle;
 use crate::Error;
 use crate::auth::Change;
-use crate::limits::{TOKEN_TICK, TOKEN_TICKS_PER_LIFE, TOKENS_PER_COMMAND_MAX};
+use crate::limits::{TOKEN_TICK, TOKEN_TICKS_PER_TTL, TOKENS_PER_COMMAND_MAX};
 use crate::machine::command::Command;
 
-/// Does both until the member stops.
+/// Renews and expires tokens until the member stops.
 pub async fn run(member: Handle) -> Result<(), Error> {
     let ttl = Duration::from_secs(member.options().auth_token_ttl_s);
     let mut term = None;
-    let mut ticks = super::ticks(TOKEN_TICK.min(ttl / TOKEN_TICKS_PER_LIFE));
+    let mut ticks = super::ticks(TOKEN_TICK.min(ttl / TOKEN_TICKS_PER_TTL));
     loop {
         ticks.tick().await;
         let now = member.leadership_now();
         let tokens = member.machine().tokens();
-        let used = tokens.used_lately(ttl, Instant::now(), TOKENS_PER_COMMAND_MAX);
+        let used = tokens.due_for_renewal(ttl, Instant::now(), TOKENS_PER_COMMAND_MAX);
         propose(&member, used, Change::TokensRenew).await;
         if !now.is_self {
             term = None;
@@ -39,8 +39,8 @@ async fn propose<T>(member: &Handle, tokens: Vec<T>, change: impl FnOnce(Vec<T>)
         return;
     }
     let count = tokens.len();
-    // The next turn finds the same tokens, and tries again.
+    // The next tick retries the same tokens.
     if let Err(error) = member.propose(&Command::Auth(change(tokens))).await {
-        tracing::debug!(count, %error, "tokens could not be renewed or ended yet");
+        tracing::debug!(count, %error, "failed to renew or expire tokens; will retry");
     }
 }

@@ -1,10 +1,10 @@
-//! Starting a member: which ids it has, whether it founds its cluster or joins one, and the Raft member below it.
+//! Member startup: determines the IDs, starts Raft, and bootstraps or joins the cluster.
 //!
 //! | the data directory has | `cluster_state` | the member |
 //! |---|---|---|
-//! | an identity | | goes on as that member |
-//! | none | new | is a founder; unless the cluster was founded before: then it is whoever the others know at its peer URL |
-//! | none | existing | asks the others which id was added for its peer URL |
+//! | an identity | | resumes with that identity |
+//! | none | new | bootstraps the cluster or, if it already exists, adopts the ID registered for its peer URL |
+//! | none | existing | requests the ID registered for its peer URL |
 
 pub mod replace_damaged;
 
@@ -18,14 +18,17 @@ use raft::{Dial, Member, MemberId, Node, PeerTls};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::{Handle, Peers, Seams, Sizes};
+use super::{Dependencies, Handle, Peers, Sizes};
 use crate::Error;
 use crate::data_dir::{self, Identity, identity, set_aside};
-use crate::limits::{ENGINE_RESERVE_BYTES, FOUNDED_PATIENCE, JOIN_ATTEMPTS, JOIN_TIMEOUT, RECORD_BYTES_MAX};
+use crate::limits::{
+    CLUSTER_PROBE_TIMEOUT, ENGINE_RESERVE_BYTES, JOIN_ATTEMPTS, JOIN_TIMEOUT, RECORD_BYTES_MAX,
+};
 use crate::machine::Machine;
 use crate::options::{ClusterState, Options};
 
-/// The ids in the data directory, or those that this member is to have. `is_new` says that its state is empty.
+/// Loads the member's identity from the data directory, or determines a new one. `is_new` is whether the
+/// state is empty.
 #[boxed]
 pub async fn identify(options: &Options, dial: Dial, is_new: bool) -> Result<Identity, Error> {
     let peers = Peers { options, dial };
@@ -41,25 +44,25 @@ pub async fn identify(options: &Options, dial: Dial, is_new: bool) -> Result<Ide
     let Some(record) = identity::read(directory).map_err(|error| refuse(error.to_string()))? else {
         options.validate_founding()?;
         let new = match options.cluster_state {
-            ClusterState::New => known_to_others(peers).await.unwrap_or_else(|| founder(options)),
+            ClusterState::New => registered_identity(peers).await.unwrap_or_else(|| founder(options)),
             ClusterState::Existing => join(peers).await?,
         };
         identity::write(directory, new, &options.cluster_token).map_err(|error| refuse(error.to_string()))?;
         return Ok(new);
     };
     if record.cluster_token != options.cluster_token {
-        let (found, asked) = (&record.cluster_token, &options.cluster_token);
-        return Err(refuse(format!("it belongs to cluster {found:?}, not {asked:?}")));
+        let (found, requested) = (&record.cluster_token, &options.cluster_token);
+        return Err(refuse(format!("it belongs to cluster {found:?}, not {requested:?}")));
     }
     let own = record.identity();
     if !is_new || options.cluster_state != ClusterState::New || !is_founder(options, &own) {
         return Ok(own);
     }
-    // The member took itself for a founder, but never got as far as to hear from the others. Perhaps the cluster was
-    // founded long before, and the founder has been replaced since.
-    match known_to_others(peers).await {
+    // The member assumed that it was an initial member, but never heard from its peers. The cluster may
+    // already exist and have replaced that member.
+    match registered_identity(peers).await {
         Some(known) if known != own => {
-            tracing::warn!(old = %own.id, new = %known.id, "the cluster was founded before, and knows this member as another one");
+            tracing::warn!(old = %own.id, new = %known.id, "the cluster already exists and has a different ID for this member");
             let changed = set_aside::remove_content(&directory.join(data_dir::RAFT))
                 .and_then(|()| identity::write(directory, known, &options.cluster_token));
             changed.map_err(|error| refuse(error.to_string()))?;
@@ -69,67 +72,70 @@ pub async fn identify(options: &Options, dial: Dial, is_new: bool) -> Result<Ide
     }
 }
 
-/// The ids of this member, if it is a founder.
+/// Derives the identity that this member would have as an initial member.
 fn founder(options: &Options) -> Identity {
     let urls = options.members.values().map(String::as_str);
     Identity {
         id: identity::founder_id(&options.cluster_token, &options.peer_url),
-        cluster_id: identity::founded_cluster_id(&options.cluster_token, urls),
+        cluster_id: identity::initial_cluster_id(&options.cluster_token, urls),
     }
 }
 
-/// Whether these are the ids of a founder with these options.
+/// Whether `identity` is that of an initial member with these options.
 pub fn is_founder(options: &Options, identity: &Identity) -> bool {
     founder(options) == *identity
 }
 
-/// Whether a member with these options starts for the first time, and is to found its cluster.
-pub fn is_first_start_of_founder(options: &Options) -> bool {
+/// Whether the member is starting for the first time and is configured to bootstrap a cluster.
+pub fn is_bootstrap_start(options: &Options) -> bool {
     options.cluster_state == ClusterState::New && !identity::exists(&options.data_dir)
 }
 
-/// Asks the members of a running cluster for the id that was added for the peer URL of this one.
+/// Requests the ID registered for this member's peer URL from a running cluster.
 async fn join(peers: Peers<'_>) -> Result<Identity, Error> {
     let own_url = &peers.options.peer_url;
-    let mut last = "no other member is named".to_owned();
+    let mut last = "no other member is configured".to_owned();
     for _ in 0..JOIN_ATTEMPTS {
         for url in peers.options.members.values().filter(|url| *url != own_url) {
-            match timeout(JOIN_TIMEOUT, ask(peers, url, true)).await {
+            match timeout(JOIN_TIMEOUT, fetch_identity(peers, url, true)).await {
                 Ok(Ok(Some(identity))) => return Ok(identity),
-                Ok(Ok(None)) => last = format!("{url} knows no member at {own_url}; add it first"),
+                Ok(Ok(None)) => last = format!("{url} has no member with peer URL {own_url}; add it first"),
                 Ok(Err(detail)) => last = format!("{url}: {detail}"),
-                Err(_elapsed) => last = format!("{url} does not answer"),
+                Err(_elapsed) => last = format!("{url} did not respond"),
             }
         }
     }
     Err(Error::Join { detail: last })
 }
 
-/// Whom the other founders know at the peer URL of this member, if the cluster was founded before. That may be another
-/// member by now, which was added after the founder lost its disk. The founder itself was removed then, and could not
-/// take part any more.
-async fn known_to_others(peers: Peers<'_>) -> Option<Identity> {
+/// Returns the identity registered for this member's peer URL, as reported by the other initial members, if
+/// the cluster already exists. If this member lost its disk and was replaced, the result is the replacement's
+/// identity, and the original ID is no longer valid.
+async fn registered_identity(peers: Peers<'_>) -> Option<Identity> {
     let founder = founder(peers.options);
     let others = peers.options.members.values().filter(|url| **url != peers.options.peer_url);
-    // Each answers with what it knows itself: there may be no quorum or no leader yet.
-    let asked = others.map(|url| timeout(FOUNDED_PATIENCE, ask(peers, url, false)));
-    let answers = join_all(asked).await.into_iter().filter_map(|answer| answer.ok()?.ok()?);
-    // A member that is behind may still know the founder.
-    answers.filter(|found| found.cluster_id == founder.cluster_id).max_by_key(|found| found.id != founder.id)
+    // Use serializable reads, because there may be no quorum or leader yet.
+    let requested = others.map(|url| timeout(CLUSTER_PROBE_TIMEOUT, fetch_identity(peers, url, false)));
+    let responses = join_all(requested).await.into_iter().filter_map(|response| response.ok()?.ok()?);
+    // Prefer a replacement: a lagging peer may still list the initial member.
+    responses
+        .filter(|found| found.cluster_id == founder.cluster_id)
+        .max_by_key(|found| found.id != founder.id)
 }
 
-/// Asks a member for the id that belongs to the peer URL of this one.
-async fn ask(peers: Peers<'_>, url: &str, linearizable: bool) -> Result<Option<Identity>, String> {
+/// Queries a peer for the ID registered for this member's peer URL.
+async fn fetch_identity(peers: Peers<'_>, url: &str, linearizable: bool) -> Result<Option<Identity>, String> {
     let options = peers.options;
     let (cluster_id, members) = list_members(peers, url, linearizable).await?;
     let ours = members.into_iter().filter(|member| member.peer_ur_ls.contains(&options.peer_url));
-    // While a damaged member is being replaced, the old and the new one are both listed, and the old one still votes.
+    // While a damaged member is being replaced, the old and the new one are both listed, and the old one
+    // still votes.
     let founder = identity::founder_id(&options.cluster_token, &options.peer_url);
     let ours = ours.max_by_key(|member| member.id == founder.0);
     Ok(ours.map(|member| Identity { id: MemberId(member.id), cluster_id }))
 }
 
-/// The cluster id and the members that another member lists.
+/// Fetches the cluster ID and member list from a peer.
 async fn list_members(
     peers: Peers<'_>,
     url: &str,
@@ -137,12 +143,12 @@ async fn list_members(
 ) -> Result<(u64, Vec<pb::Member>), String> {
     let channel = peers.channel(url).map_err(|error| error.to_string())?;
     let request = pb::MemberListRequest { linearizable };
-    let answer = ClusterClient::new(channel).member_list(request).await;
-    let answer = answer.map_err(|status| status.to_string())?.into_inner();
-    Ok((answer.header.map_or(0, |header| header.cluster_id), answer.members))
+    let response = ClusterClient::new(channel).member_list(request).await;
+    let response = response.map_err(|status| status.to_string())?.into_inner();
+    Ok((response.header.map_or(0, |header| header.cluster_id), response.members))
 }
 
-/// Whether another member says, with a quorum behind it, that this one was removed.
+/// Whether a peer's linearizable member list shows that this member was removed.
 pub async fn is_removed(member: &Handle) -> bool {
     let (id, members) = (member.member_id(), member.raft().status().members);
     for (_, (other, _)) in members.iter().filter(|(other, _)| **other != id) {
@@ -163,10 +169,10 @@ pub async fn start_raft(
     identity: &Identity,
     machine: Arc<Machine>,
     tls: Option<watch::Receiver<PeerTls>>,
-    seams: Seams,
+    dependencies: Dependencies,
 ) -> Result<Node, Error> {
     let defaults = raft::Options::default();
-    let sizes = seams.sizes.unwrap_or(Sizes {
+    let sizes = dependencies.sizes.unwrap_or(Sizes {
         log_segment_bytes: defaults.log_segment_bytes,
         log_keep_bytes: defaults.log_keep_bytes,
         log_keep_absent_ms: defaults.log_keep_absent_ms,
@@ -189,15 +195,15 @@ pub async fn start_raft(
         command_bytes_max: RECORD_BYTES_MAX,
         ..defaults
     };
-    Ok(Node::start_on(raft_options, machine, tls, seams.raft).await?)
+    Ok(Node::start_on(raft_options, machine, tls, dependencies.raft).await?)
 }
 
-/// Founds the cluster, if this member is a founder and has not done so before. Each founder does this with the same
-/// members, so the order does not matter.
+/// Bootstraps the cluster if this is an initial member that has not done so yet. All initial members use the
+/// same membership, so the order does not matter.
 #[boxed]
-pub async fn found_cluster(member: &Handle) -> Result<(), Error> {
+pub async fn bootstrap_cluster(member: &Handle) -> Result<(), Error> {
     let (options, raft) = (member.options(), member.raft());
-    // A state with a position in the log belongs to a cluster, even if the log is empty: then it was restored from a
+    // A state with a Raft position already belongs to a cluster. If the log is empty, it was restored from a
     // backup.
     let has_cluster = member.machine().has_position()?;
     if options.cluster_state == ClusterState::Existing || has_cluster || raft.is_initialized() {
@@ -208,7 +214,7 @@ pub async fn found_cluster(member: &Handle) -> Result<(), Error> {
     };
     let mut members: BTreeMap<MemberId, Member> = options.members.iter().map(founder).collect();
     if let [only] = members.values_mut().collect::<Vec<_>>().as_mut_slice() {
-        // A single member need not wait until it can tell the others.
+        // A single member can set its client URLs immediately.
         only.client_urls.clone_from(&options.client_urls);
     }
     if !members.contains_key(&member.member_id()) {
@@ -226,7 +232,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn founders_agree_on_who_they_are() {
+    fn initial_members_derive_consistent_ids() {
         let members: BTreeMap<String, String> =
             ["a", "b", "c"].map(|name| (name.to_owned(), format!("http://{name}:1"))).into();
         let of = |name: &str| founder(&Options::member(name, "/d", members.clone()));

@@ -1,12 +1,11 @@
-//! Replaces a member whose data is corrupt by a new one in the same directory, with the help of the others.
+//! Replaces a corrupt member with a new one in the same directory, with the help of its peers.
 //!
 //! ```text
-//! this member: writes down the damage ──► asks the others ──► sets the corrupt data aside ──► starts with the new id, and gets a snapshot
-//! the leader:                             adds a new member at this URL, removes the damaged one
+//! this member: records the damage ──► requests replacement ──► sets the corrupt data aside ──► starts with the new ID and receives a snapshot
+//! the leader:                         adds a new member at this URL, removes the damaged one
 //! ```
 //!
-//! The process may be killed at any point: the damage stays written down until everything is done, and members that are
-//! asked again answer the same.
+//! The procedure is crash-safe: the damage marker is removed last, and the replacement request is idempotent.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -20,11 +19,11 @@ use super::super::Peers;
 use super::identify;
 use crate::Error;
 use crate::data_dir::{self, Identity, damage, known_peers, set_aside};
-use crate::limits::{REPLACE_PATIENCE, REPLACE_PAUSE, REPLACE_TIMEOUT, RETRY_INTERVAL};
+use crate::limits::{REPLACE_PAUSE, REPLACE_RETRY_TIMEOUT, REPLACE_TIMEOUT, RETRY_INTERVAL};
 use crate::options::Options;
 
-/// Prepares the directory for the start of a new member, after a start has `failed` because of damage. If there are no
-/// other members, or they do not agree, everything stays as it is.
+/// Prepares the directory for a new member after startup has `failed` because of corruption. If there are no
+/// peers or they reject the request, the data is left in place.
 #[boxed]
 pub async fn replace(options: &Options, dial: Dial, failed: Error) -> Result<(), Error> {
     let (directory, others) = (&options.data_dir, other_urls(options));
@@ -32,13 +31,13 @@ pub async fn replace(options: &Options, dial: Dial, failed: Error) -> Result<(),
         return Err(failed);
     }
     let found_at = damage::found_at(directory);
-    // If the damage was found before the last replacement, that one was interrupted, and is to be completed.
+    // If the damage predates the last replacement, that replacement was interrupted and must be completed.
     let replaced_at = set_aside::replaced_at(directory);
     let replaced_at = replaced_at.filter(|replaced| found_at.is_none_or(|found| found > *replaced));
     let ago = replaced_at.and_then(|replaced| replaced.elapsed().ok());
     if let Some(ago) = ago.filter(|ago| *ago < REPLACE_PAUSE) {
         let detail =
-            format!("{failed}; it was replaced only {} minutes ago: look at its disk", ago.as_secs() / 60);
+            format!("{failed}; it was replaced only {} minutes ago: check its disk", ago.as_secs() / 60);
         return Err(Error::Damaged { detail });
     }
     let _lock = data_dir::lock(directory)?;
@@ -46,19 +45,20 @@ pub async fn replace(options: &Options, dial: Dial, failed: Error) -> Result<(),
         damage::record(directory, &failed);
     }
     let old = identify(options, dial, false).await?;
-    tracing::warn!(error = %failed, "this member is damaged: the others are asked to put a new one in its place");
-    let id = ask_others(Peers { options, dial }, old, &others).await.map_err(|detail| Error::Join {
-        detail: format!("this member is damaged ({failed}), and the others do not replace it: {detail}"),
-    })?;
+    tracing::warn!(error = %failed, "this member is damaged; requesting a replacement from its peers");
+    let id =
+        request_replacement(Peers { options, dial }, old, &others).await.map_err(|detail| Error::Join {
+            detail: format!("this member is damaged ({failed}), and its peers did not replace it: {detail}"),
+        })?;
     let new = Identity { id, ..old };
     let replaced = set_aside::replace_member(directory, new, &options.cluster_token);
     let done = replaced.and_then(|()| damage::clear(directory));
     done.map_err(|error: io::Error| Error::Directory { path: directory.clone(), detail: error.to_string() })?;
-    tracing::warn!(old = %old.id, new = %new.id, "this member was damaged, and begins anew as another one");
+    tracing::warn!(old = %old.id, new = %new.id, "this member was damaged and is restarting with a new ID");
     Ok(())
 }
 
-/// The peer URLs of the other members: those of the founders, and those that were known when this member ran last.
+/// Returns the peer URLs of the other initial members and of the members saved during the last run.
 fn other_urls(options: &Options) -> BTreeSet<String> {
     let mut urls = known_peers::read(&options.data_dir);
     urls.extend(options.members.values().cloned());
@@ -66,20 +66,24 @@ fn other_urls(options: &Options) -> BTreeSet<String> {
     urls
 }
 
-/// Asks the others for a new member in the place of this one, and returns its id.
-async fn ask_others(peers: Peers<'_>, old: Identity, urls: &BTreeSet<String>) -> Result<MemberId, String> {
+/// Requests a replacement for this member from its peers, and returns the new ID.
+async fn request_replacement(
+    peers: Peers<'_>,
+    old: Identity,
+    urls: &BTreeSet<String>,
+) -> Result<MemberId, String> {
     let peer_url = peers.options.peer_url.clone();
     let request = ReplaceRequest { cluster_id: old.cluster_id, member: old.id.0, peer_url };
-    let mut last = "nobody was asked".to_owned();
+    let mut last = "no peer was contacted".to_owned();
     let begin = Instant::now();
-    // The others must notice first that this member does not answer, and may have to elect a leader.
-    while begin.elapsed() < REPLACE_PATIENCE {
+    // The peers must first detect that this member is down, and may have to elect a leader.
+    while begin.elapsed() < REPLACE_RETRY_TIMEOUT {
         for url in urls {
             let Ok(mut member) = peers.members_client(url, REPLACE_TIMEOUT) else { continue };
             match timeout(REPLACE_TIMEOUT, member.replace(request.clone())).await {
-                Ok(Ok(answer)) => return Ok(MemberId(answer.into_inner().member)),
+                Ok(Ok(response)) => return Ok(MemberId(response.into_inner().member)),
                 Ok(Err(status)) => last = format!("{url}: {}", status.message()),
-                Err(_elapsed) => last = format!("{url} does not answer"),
+                Err(_elapsed) => last = format!("{url} did not respond"),
             }
         }
         tokio::time::sleep(RETRY_INTERVAL).await;

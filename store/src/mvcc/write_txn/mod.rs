@@ -1,17 +1,17 @@
-//! The writes of a run of commands, in memory until all of them are written as one engine batch.
+//! Buffers the writes of consecutive commands until they are committed as one engine batch.
 //!
-//! Each command sees the effects of those before it. It has all of its effects, or none when it is refused. If it
-//! changes keys, its changes share the next revision (invariant S1); if it does not, the revision stays.
+//! Each command sees the effects of the previous ones and is atomic. If it changes keys, its changes share
+//! the next revision (invariant S1); otherwise the revision is unchanged.
 //!
 //! | file | |
 //! |---|---|
-//! | this | begin, run a command, finish; and what commands change besides keys |
-//! | [`usage`] | how much one command may read, answer and delete |
-//! | `read` | keys and ranges, as the commands so far leave them |
+//! | this | life cycle, and changes to state other than keys |
+//! | [`usage`] | per-command limits |
+//! | `read` | reads that include pending writes |
 //! | `write` | puts and deletes |
 //! | `leases` | leases and the keys attached to them |
 //!
-//! How etcd's transactions run on this is in [`txn`](super::txn).
+//! [`txn`](super::txn) implements etcd transactions on top of this module.
 
 mod leases;
 mod read;
@@ -36,41 +36,40 @@ use crate::level::Level;
 pub use read::{Current, value_length};
 use usage::Usage;
 
-/// The state as the commands so far leave it. Nothing reaches the engine until [`WriteTxn::finish`].
+/// A view of the state with pending writes. Nothing reaches the engine until [`WriteTxn::finish`].
 pub struct WriteTxn<'a> {
     reader: &'a dyn Reader,
-    /// One cursor for all reads of single keys: making one costs more than moving it.
+    /// Shared by all single-key reads, because creating a cursor costs more than seeking.
     key_cursor: Option<Box<dyn Cursor + 'a>>,
     key_cache: Option<&'a mut KeyCache>,
-    /// What the commands so far write.
+    /// The pending writes.
     overlay: Overlay,
     revisions: Revisions,
-    /// Changes of the command that runs.
+    /// The changes of the current command.
     changes: Vec<Change>,
-    /// Who makes them, if the command says so.
+    /// The author of the current command, if it has one.
     author: Option<Author>,
-    /// What the command that runs has used of its limits.
+    /// The current command's resource usage.
     usage: Usage<'a>,
     first_changes: FirstChanges,
     /// The changes of all commands so far.
     change_sets: Vec<Arc<ChangeSet>>,
-    /// An alarm was raised or ended.
+    /// Whether an alarm was raised or cleared.
     has_alarms: bool,
-    /// The level to which the cluster goes.
+    /// The new cluster level, if it was raised.
     raised_level: Option<Level>,
 }
 
-/// The number of the first change of each key among the changes of a command. Made only when something asks for it.
+/// A lazily built index from each key to its first change in the current command.
 #[derive(Default)]
 struct FirstChanges {
     numbers: HashMap<Bytes, usize>,
-    /// How many changes are in it.
+    /// The number of changes indexed so far.
     indexed: usize,
 }
 
 impl<'a> WriteTxn<'a> {
-    /// Begins on what a reader sees, at these revisions. The engine may hold newer revisions already; they are not
-    /// seen.
+    /// Starts a transaction at the given revisions. Newer revisions in the engine are ignored.
     pub fn new(reader: &'a dyn Reader, revisions: Revisions) -> Self {
         Self {
             reader,
@@ -88,24 +87,24 @@ impl<'a> WriteTxn<'a> {
         }
     }
 
-    /// The same, with a cache of the keys that the reader sees.
+    /// Uses a key cache, which must match the reader's content.
     pub fn with_key_cache(self, key_cache: &'a mut KeyCache) -> Self {
         Self { key_cache: Some(key_cache), ..self }
     }
 
-    /// The same for transactions that write nothing. No other member runs them, so only the memory for their answers
-    /// bounds them.
+    /// Switches to the limits for read-only transactions. They run only on this member, so only the response
+    /// memory bounds them.
     pub fn read_only(self, reservation: &'a Reservation) -> Self {
         Self { usage: Usage::of_read(reservation), ..self }
     }
 
-    /// The revisions after the commands so far.
+    /// Returns the revisions that result from the commands applied so far.
     pub fn revisions(&self) -> Revisions {
         self.revisions
     }
 
-    /// The revision that a read of the newest state sees: the one that is being made, once the command that runs has
-    /// changed something.
+    /// Returns the revision for reads of the latest state. This is the pending revision once the current
+    /// command has changed a key.
     pub fn read_revision(&self) -> i64 {
         self.revisions.current + i64::from(!self.changes.is_empty())
     }
@@ -115,12 +114,12 @@ impl<'a> WriteTxn<'a> {
         self.revisions.current + 1
     }
 
-    /// Bytes of everything that is to be written.
+    /// Returns an upper bound on the size of the pending writes.
     pub fn pending_bytes(&self) -> usize {
         self.overlay.bytes()
     }
 
-    /// Runs one command: all of its effects, under one revision if it changes keys, or none of them.
+    /// Runs one command atomically. All of its key changes share one revision.
     pub fn command<T>(&mut self, run: impl FnOnce(&mut Self) -> Result<T, Failure>) -> Result<T, Failure> {
         self.overlay.mark();
         self.usage.reset();
@@ -149,12 +148,12 @@ impl<'a> WriteTxn<'a> {
         result
     }
 
-    /// Records who makes the changes of the command that runs.
+    /// Sets the author of the current command's changes.
     pub fn set_author(&mut self, author: &Author) {
         self.author = Some(author.clone());
     }
 
-    /// Moves everything that is to be written into the batch; returns the revisions after it, and what changed.
+    /// Moves the pending writes into `batch`. Returns the resulting revisions and the change sets.
     pub fn finish(self, batch: &mut Batch) -> (Revisions, Vec<Arc<ChangeSet>>) {
         assert!(self.changes.is_empty(), "S1: every change belongs to a revision");
         self.overlay.into_batch(batch);
@@ -162,7 +161,7 @@ impl<'a> WriteTxn<'a> {
         (self.revisions, self.change_sets)
     }
 
-    /// Refuses to read at a revision that is compacted or does not exist yet.
+    /// Fails if the range's revision is compacted or in the future.
     pub fn check_readable(&self, range: &Range) -> Result<(), Refusal> {
         #[cfg(feature = "known-bugs")]
         if raft::bugs::is_on(raft::bugs::Bug::M14) {
@@ -172,7 +171,8 @@ impl<'a> WriteTxn<'a> {
         check_readable(range.revision, self.revisions)
     }
 
-    /// Makes everything before a revision unreadable for clients. The versions are removed later, by [`gc`](super::gc).
+    /// Makes everything before a revision unreadable for clients. The versions are removed later, by
+    /// [`gc`](super::gc).
     pub fn compact(&mut self, revision: Revision) -> Result<(), Failure> {
         let Revisions { current, compacted } = self.revisions;
         if revision.0 <= compacted {
@@ -185,7 +185,7 @@ impl<'a> WriteTxn<'a> {
         Ok(())
     }
 
-    /// Records that the current revision is the newest one at a time. See [`times`].
+    /// Associates the current revision with a time. See [`times`].
     pub fn record_time(&mut self, unix_ms: u64) -> Result<(), Error> {
         let ((lower, _), now) = (layout::table(layout::TIMES), times::time_key(unix_ms));
         let mut later = Vec::new();
@@ -202,7 +202,7 @@ impl<'a> WriteTxn<'a> {
         Ok(())
     }
 
-    /// Raises an alarm, or ends it.
+    /// Raises or clears an alarm.
     pub fn set_alarm(&mut self, alarm: Alarm, on: bool) {
         self.has_alarms = true;
         match on {
@@ -211,12 +211,12 @@ impl<'a> WriteTxn<'a> {
         }
     }
 
-    /// Whether some alarm was raised or ended.
+    /// Whether any alarm was raised or cleared.
     pub fn has_alarms(&self) -> bool {
         self.has_alarms
     }
 
-    /// Raises the cluster to a level, unless it is there or higher.
+    /// Raises the cluster level, unless it is already at least `level`.
     pub fn raise_level(&mut self, level: Level) -> Result<(), Error> {
         if level > self.level()? {
             let (key, record) = meta::level_entry(level);
@@ -226,12 +226,12 @@ impl<'a> WriteTxn<'a> {
         Ok(())
     }
 
-    /// The level to which the commands raise the cluster, if they do.
+    /// Returns the new cluster level, if a command raised it.
     pub fn raised_level(&self) -> Option<Level> {
         self.raised_level
     }
 
-    /// The level of the cluster.
+    /// Returns the cluster level, including any pending increase.
     fn level(&self) -> Result<Level, Error> {
         self.raised_level.map_or_else(|| meta::read_level(self.reader), Ok)
     }
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_with_very_many_keys_ends_in_parts() {
+    fn a_lease_with_many_keys_is_revoked_in_batches() {
         let engine = MemoryEngine::new();
         let mut batch = Batch::default();
         let version = Version::Written { age: 0, version: 1, lease: 7, value: b"" }.encode();
@@ -346,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_that_does_not_fit_is_refused_before_it_is_complete() {
+    fn an_oversized_response_is_rejected_early() {
         const VALUE_BYTES: usize = 1 << 20;
         let engine = MemoryEngine::new();
         let mut batch = Batch::default();
@@ -368,7 +368,7 @@ mod tests {
             let (key, value) = (vec![number].into(), Bytes::new());
             Op::Put { key, value, lease: LeaseId(0), prev_kv: false, ignore_value: true, ignore_lease: false }
         };
-        let answered = |mut write_txn: WriteTxn<'_>, ops| {
+        let returned = |mut write_txn: WriteTxn<'_>, ops| {
             let txn = Txn { success: ops, ..Txn::default() };
             match write_txn.command(|write_txn| write_txn.txn(&txn)) {
                 Ok(_) => true,
@@ -389,8 +389,8 @@ mod tests {
             ((0..9).map(keep).collect(), true),
             ((0..11).map(keep).collect(), false),
         ] {
-            assert_eq!(answered(write_txn(), ops.clone()), expected, "{ops:?}");
+            assert_eq!(returned(write_txn(), ops.clone()), expected, "{ops:?}");
         }
-        assert!(answered(write_txn().read_only(&Reservation::unlimited()), vec![read(12), read(12)]));
+        assert!(returned(write_txn().read_only(&Reservation::unlimited()), vec![read(12), read(12)]));
     }
 }

@@ -1,4 +1,4 @@
-//! Reading keys and ranges as the commands so far leave them.
+//! Reads of keys and ranges that include pending writes.
 
 use std::ops::ControlFlow;
 
@@ -6,21 +6,21 @@ use bytes::Bytes;
 use store_client::{Compare, Error as Refusal, KeyRange, KeyValue, Range, RangeResult, Revision, Target};
 
 use super::WriteTxn;
-use super::usage::answered_bytes;
+use super::usage::returned_bytes;
 use crate::engine::SEQUENCE_BYTES;
 use crate::limits::{BYTES_PER_KEY_EXAMINED, CHANGES_PER_TXN_MAX, DELETED_KEY_BYTES_PER_TXN_MAX};
 use crate::mvcc::entry::{Entry, Written};
-use crate::mvcc::error::{answer_too_large, limit_exceeded, too_many_keys_examined};
+use crate::mvcc::error::{limit_exceeded, response_too_large, too_many_keys_examined};
 use crate::mvcc::layout::{self, Head};
 use crate::mvcc::response_memory::Reservation;
 use crate::mvcc::{Error, Failure, scan};
 
-/// A key as it is now.
+/// The current version of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Current {
-    /// As clients see it, with its value only if that was asked for.
+    /// The key-value pair. The value is empty unless it was requested.
     pub kv: KeyValue,
-    /// Bytes of its value, whether or not that was asked for.
+    /// The length of the value, even if it was not requested.
     pub value_bytes: u32,
 }
 
@@ -29,7 +29,7 @@ impl Current {
         Ok(Self { kv: written.key_value(key, value)?, value_bytes: value_length(written.value_bytes()) })
     }
 
-    /// The key as a record says that is not in the engine yet.
+    /// Decodes a version from a pending write.
     fn of_pending(record: &Bytes, key: &Bytes, revision: i64, value: bool) -> Result<Option<Self>, Error> {
         let Some(head) = Head::decode(record)? else { return Ok(None) };
         let value_bytes = value_length(record.len() - head.bytes);
@@ -38,9 +38,9 @@ impl Current {
     }
 }
 
-/// The length of a value as [`Current`] has it.
+/// Converts a value length for [`Current`].
 pub fn value_length(length: usize) -> u32 {
-    u32::try_from(length).expect("RECORD_BYTES_MAX is far less")
+    u32::try_from(length).expect("RECORD_BYTES_MAX fits in a u32")
 }
 
 impl WriteTxn<'_> {
@@ -49,14 +49,14 @@ impl WriteTxn<'_> {
         let newest = self.read_revision();
         let at = if range.revision.0 > 0 { range.revision.0 } else { newest };
         let usage = &self.usage;
-        let bytes_max = usage.read_bytes_max.min(usage.answer_bytes_max.saturating_sub(usage.answered));
+        let bytes_max = usage.read_bytes_max.min(usage.response_bytes_max.saturating_sub(usage.returned));
         let keys_max = self.examinable();
         let unlimited = Reservation::unlimited();
-        let memory = (usage.reservation.unwrap_or(&unlimited), usage.answered);
+        let memory = (usage.reservation.unwrap_or(&unlimited), usage.returned);
         let limits = scan::Limits { bytes_max, memory, keys_max };
         match scan::range(self.reader, &self.overlay, range, at, limits)? {
             Ok(result) => {
-                self.usage.answered += result.kvs.iter().map(answered_bytes).sum::<usize>();
+                self.usage.returned += result.kvs.iter().map(returned_bytes).sum::<usize>();
                 self.usage.examined += result.count;
                 Ok(RangeResult { revision: Revision(newest), ..result })
             }
@@ -64,41 +64,43 @@ impl WriteTxn<'_> {
         }
     }
 
-    /// All keys of a range, to be deleted; with their values if they are answered.
-    pub fn keys_to_delete(&mut self, keys: &KeyRange, answered: bool) -> Result<Vec<Current>, Failure> {
+    /// Collects the keys of a range for deletion, with their values if the response includes them.
+    pub fn keys_to_delete(&mut self, keys: &KeyRange, returned: bool) -> Result<Vec<Current>, Failure> {
         if let KeyRange::Key(key) = keys {
-            let current = self.current(key, answered)?;
-            current.iter().filter(|_| answered).try_for_each(|current| self.count_answered(&current.kv))?;
+            let current = self.current(key, returned)?;
+            current.iter().filter(|_| returned).try_for_each(|current| self.count_returned(&current.kv))?;
             return Ok(current.into_iter().collect());
         }
-        let (mut found, mut bytes) = (Vec::new(), self.usage.answered);
-        let (mut too_many, bytes_max, mut deleted) = (false, self.usage.answer_bytes_max, self.usage.deleted);
+        let (mut found, mut bytes) = (Vec::new(), self.usage.returned);
+        let (mut too_many, bytes_max, mut deleted) =
+            (false, self.usage.response_bytes_max, self.usage.deleted);
         scan::visit(self.reader, &self.overlay, keys, self.read_revision(), &mut |written| {
             let is_much = deleted > DELETED_KEY_BYTES_PER_TXN_MAX;
             too_many = is_much || self.changes.len() + found.len() >= CHANGES_PER_TXN_MAX;
             if too_many || bytes > bytes_max {
                 return Ok(ControlFlow::Break(()));
             }
-            let current = Current::of(written, written.key(), answered)?;
-            bytes += if answered { answered_bytes(&current.kv) } else { 0 };
+            let current = Current::of(written, written.key(), returned)?;
+            bytes += if returned { returned_bytes(&current.kv) } else { 0 };
             deleted += current.kv.key.len();
             found.push(current);
             Ok(ControlFlow::Continue(()))
         })?;
         if too_many {
             let text = format!(
-                "more than {CHANGES_PER_TXN_MAX} keys would change, or {DELETED_KEY_BYTES_PER_TXN_MAX} bytes of keys be deleted; delete them in parts"
+                "more than {CHANGES_PER_TXN_MAX} keys or {DELETED_KEY_BYTES_PER_TXN_MAX} bytes of keys \
+                 would change; delete them in parts"
             );
             return Err(Refusal::TooLarge(text).into());
         }
         if bytes > bytes_max {
-            return Err(answer_too_large(bytes_max).into());
+            return Err(response_too_large(bytes_max).into());
         }
-        (self.usage.answered, self.usage.deleted) = (bytes, deleted);
+        (self.usage.returned, self.usage.deleted) = (bytes, deleted);
         Ok(found)
     }
 
-    /// Whether a condition holds. Examines one key after the other, as there may be many with long values.
+    /// Evaluates a comparison one key at a time, because the range may contain many large values.
     pub fn holds(&mut self, compare: &Compare) -> Result<bool, Failure> {
         let value = matches!(compare.target, Target::Value(_));
         if let KeyRange::Key(key) = &compare.keys {
@@ -120,7 +122,7 @@ impl WriteTxn<'_> {
         Ok(all.unwrap_or_else(|| compare.holds([])))
     }
 
-    /// One key as it is now, with its value if that is wanted.
+    /// Returns the current version of a key. The value is read only if `value` is set.
     pub fn current(&mut self, key: &Bytes, value: bool) -> Result<Option<Current>, Error> {
         let start = layout::version_key(key, self.read_revision());
         let end = layout::key_end(key);
@@ -128,13 +130,13 @@ impl WriteTxn<'_> {
             let (_, revision) = layout::split_version_key(entry)?;
             return Current::of_pending(record, key, revision, value);
         }
-        // The cache has no values.
+        // The key cache does not store values.
         let cached = self.key_cache.as_mut().filter(|_| !value).and_then(|key_cache| key_cache.get(key));
         if let Some(cached) = cached {
             let current = self.revisions.current;
             assert!(
                 cached.as_ref().is_none_or(|cached| cached.kv.mod_revision.0 <= current),
-                "S5: a member's cache of keys says what its engine says"
+                "S5: the key cache matches the engine"
             );
             return Ok(cached);
         }

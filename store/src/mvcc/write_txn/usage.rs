@@ -1,7 +1,7 @@
-//! How much one command may read, answer and delete, and what it has used of that.
+//! Per-command limits on reads, response size and deletions.
 //!
-//! All members run a command while others wait, and again whenever the log is replayed. To find out afterwards that an
-//! answer does not fit into a record would take any amount of memory (invariant S8).
+//! A command blocks other writes on all members and runs again at every log replay. Checking the response
+//! size only at the end would allow unbounded memory use (invariant S8).
 
 use bytes::Bytes;
 use store_client::{Error as Refusal, KeyValue};
@@ -9,87 +9,87 @@ use store_client::{Error as Refusal, KeyValue};
 use super::WriteTxn;
 use crate::limits::{KEYS_EXAMINED_PER_TXN_MAX, RECORD_BYTES_MAX, TXN_READ_BYTES_MAX};
 use crate::mvcc::Failure;
-use crate::mvcc::error::answer_too_large;
+use crate::mvcc::error::response_too_large;
 use crate::mvcc::response_memory::Reservation;
 
-/// What the command that runs has used of its limits.
+/// The current command's resource usage and limits.
 pub(super) struct Usage<'a> {
-    /// Bytes of keys and values that it answers.
-    pub answered: usize,
-    /// Keys that it found in ranges, answered or only counted or compared.
+    /// Bytes of keys and values in the response.
+    pub returned: usize,
+    /// Keys scanned in ranges, whether returned, counted or compared.
     pub examined: i64,
-    /// Bytes of values that it writes again because they are to stay, though nobody sent them.
+    /// Bytes of existing values rewritten by puts with `ignore_value`.
     pub rewritten: usize,
-    /// Bytes of the keys that it deletes.
+    /// Bytes of deleted keys.
     pub deleted: usize,
-    /// The most that one read may answer.
+    /// Maximum response bytes for a single read.
     pub read_bytes_max: usize,
-    /// The most that the command may answer: as many bytes as a record may have.
-    pub answer_bytes_max: usize,
-    /// Whether the number of keys that it examines is bounded.
+    /// Maximum response bytes for the whole command, which must fit in a record.
+    pub response_bytes_max: usize,
+    /// Whether the limit on scanned keys applies.
     is_examination_bounded: bool,
-    /// The memory for the answer, where it is counted.
+    /// The response's memory reservation, if it is tracked.
     pub reservation: Option<&'a Reservation>,
 }
 
 impl<'a> Usage<'a> {
-    /// For commands, which all members run.
+    /// Returns the limits for replicated commands.
     pub(super) fn of_command() -> Self {
         Self {
-            answered: 0,
+            returned: 0,
             examined: 0,
             rewritten: 0,
             deleted: 0,
             read_bytes_max: TXN_READ_BYTES_MAX,
-            answer_bytes_max: RECORD_BYTES_MAX,
+            response_bytes_max: RECORD_BYTES_MAX,
             is_examination_bounded: true,
             reservation: None,
         }
     }
 
-    /// For reads, which only this member runs and whose answers are not records.
+    /// Returns the limits for local reads, whose responses need not fit in a record.
     pub(super) fn of_read(reservation: &'a Reservation) -> Self {
         Self {
             read_bytes_max: reservation.bytes_max(),
-            answer_bytes_max: reservation.bytes_max(),
+            response_bytes_max: reservation.bytes_max(),
             is_examination_bounded: false,
             reservation: Some(reservation),
             ..Self::of_command()
         }
     }
 
-    /// Another command begins.
+    /// Resets the counters for the next command.
     pub(super) fn reset(&mut self) {
-        (self.answered, self.examined, self.rewritten, self.deleted) = (0, 0, 0, 0);
+        (self.returned, self.examined, self.rewritten, self.deleted) = (0, 0, 0, 0);
     }
 }
 
 impl WriteTxn<'_> {
-    /// Counts a key and its value as answered.
-    pub fn count_answered(&mut self, kv: &KeyValue) -> Result<(), Refusal> {
-        self.usage.answered += answered_bytes(kv);
-        match self.usage.answered > self.usage.answer_bytes_max {
-            true => Err(answer_too_large(self.usage.answer_bytes_max)),
+    /// Counts a key-value pair toward the response size limit.
+    pub fn count_returned(&mut self, kv: &KeyValue) -> Result<(), Refusal> {
+        self.usage.returned += returned_bytes(kv);
+        match self.usage.returned > self.usage.response_bytes_max {
+            true => Err(response_too_large(self.usage.response_bytes_max)),
             false => Ok(()),
         }
     }
 
-    /// Counts a value that is written again because it is to stay.
+    /// Counts a value that is rewritten by a put with `ignore_value`.
     pub fn count_rewritten(&mut self, value: &Bytes) -> Result<(), Failure> {
         self.usage.rewritten += value.len();
         match self.usage.rewritten > RECORD_BYTES_MAX {
-            true => Err(answer_too_large(RECORD_BYTES_MAX).into()),
+            true => Err(response_too_large(RECORD_BYTES_MAX).into()),
             false => Ok(()),
         }
     }
 
-    /// How many more keys of ranges the command may examine.
+    /// Returns how many more keys the command may scan.
     pub(super) fn examinable(&self) -> i64 {
         let is_bounded = self.usage.is_examination_bounded;
         if is_bounded { KEYS_EXAMINED_PER_TXN_MAX - self.usage.examined } else { i64::MAX }
     }
 }
 
-pub(super) fn answered_bytes(kv: &KeyValue) -> usize {
+pub(super) fn returned_bytes(kv: &KeyValue) -> usize {
     kv.key.len() + kv.value.len()
 }

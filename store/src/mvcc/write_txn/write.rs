@@ -1,4 +1,4 @@
-//! Writing and deleting keys: a version of the key, a record in the table of changes, and the attachment to a lease.
+//! Puts and deletes. Each writes a version and a change log record, and updates the lease attachment.
 
 use bytes::Bytes;
 use store_client::limits::TXN_OPS_MAX;
@@ -6,10 +6,10 @@ use store_client::past::Author;
 use store_client::{Change, ChangeKind, KeyValue, LeaseId, Revision};
 
 use super::{Current, WriteTxn};
-use crate::mvcc::layout::{self, Before, Done, Logged, Version};
+use crate::mvcc::layout::{self, Before, ChangeLogRecord, Done, Version};
 
 impl WriteTxn<'_> {
-    /// Writes a key. `before` is what the key is now.
+    /// Writes a key. `before` is its current version.
     pub fn put(&mut self, key: &Bytes, value: &Bytes, lease: LeaseId, before: Option<&Current>) {
         let revision = self.next_revision();
         let before_kv = before.map(|current| &current.kv);
@@ -35,7 +35,7 @@ impl WriteTxn<'_> {
         self.changes.push(Change { kind: ChangeKind::Put, kv, prev_kv: None });
     }
 
-    /// Deletes a key. `before` is what the key is now.
+    /// Deletes a key. `before` is its current version.
     pub fn delete(&mut self, before: &Current) {
         let KeyValue { key, lease, .. } = &before.kv;
         if before.kv.mod_revision.0 > self.revisions.current {
@@ -51,24 +51,25 @@ impl WriteTxn<'_> {
     fn write(&mut self, key: &Bytes, record: Bytes, done: Done<'_>, before: Option<&Current>) {
         let revision = self.next_revision();
         let before = before.and_then(|before| {
-            // What this transaction itself wrote is of the same revision, and its record says what was before it.
+            // Do not point to a version that this transaction wrote. The change log record of that earlier
+            // write already points to the replaced version.
             let ago = Some(revision - before.kv.mod_revision.0).filter(|ago| *ago > 0)?;
             Some(Before { ago, value_bytes: before.value_bytes.into() })
         });
-        let logged = Logged { done, before, key }.encode_by(self.author_of(self.changes.len()));
+        let logged = ChangeLogRecord { done, before, key }.encode_by(self.author_of(self.changes.len()));
         self.overlay.put(layout::version_key(key, revision).freeze(), record);
         self.overlay.put(log_key(revision, self.changes.len()), logged);
     }
 
-    /// The author to record with the n-th change. One deletion of a range may make half a million changes, and those
-    /// beyond what a transaction can name have none.
+    /// Returns the author to record for the n-th change. A range deletion can produce half a million changes,
+    /// so only the first `TXN_OPS_MAX` get an author.
     fn author_of(&self, number: usize) -> Option<&Author> {
         self.author.as_ref().filter(|_| number < TXN_OPS_MAX)
     }
 
-    /// A transaction may put a key and delete it again, in two nested transactions, and watchers are told of both
-    /// changes. But there is one version for each key and revision, and that becomes the deletion. So the record of the
-    /// first change takes over what was put.
+    /// Moves a put's value into its change log record when the same transaction deletes the key. Nested
+    /// transactions can do this, and watchers must see both changes, but the key's only version at this
+    /// revision becomes the tombstone.
     fn log_overwritten_put(&mut self, key: &Bytes) {
         let revision = self.next_revision();
         let first_changes = &mut self.first_changes;
@@ -78,13 +79,13 @@ impl WriteTxn<'_> {
         first_changes.indexed = self.changes.len();
         let number = *first_changes.numbers.get(key).expect("this transaction has put it");
         let written = self.overlay.get(&layout::version_key(key, revision)).cloned().flatten();
-        let written = written.expect("what was put is pending");
+        let written = written.expect("the put is pending");
         let version = Version::decode(&written).expect("it was encoded here");
         let at = log_key(revision, number);
-        let logged = self.overlay.get(&at).cloned().flatten().expect("what was put is logged");
-        let logged = Logged::decode(&logged).expect("it was encoded here");
-        let with_version =
-            Logged { done: Done::PutThenDeleted(version), ..logged }.encode_by(self.author_of(number));
+        let logged = self.overlay.get(&at).cloned().flatten().expect("the put is logged");
+        let logged = ChangeLogRecord::decode(&logged).expect("it was encoded here");
+        let with_version = ChangeLogRecord { done: Done::PutThenDeleted(version), ..logged }
+            .encode_by(self.author_of(number));
         self.overlay.put(at, with_version);
     }
 

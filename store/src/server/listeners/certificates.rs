@@ -1,8 +1,8 @@
-//! The certificate and key of a listener, read again when their files change.
+//! A listener's certificate and key, reloaded when their files change.
 //!
-//! As in etcd, each handshake checks the files, so a renewed certificate needs no restart. Open connections go on with
-//! the certificate they began with. If the new files cannot be used, that is logged once, and the old certificate stays
-//! in use.
+//! As in etcd, each handshake checks the files, so certificate rotation needs no restart. Open connections
+//! keep their certificate. If the new files are invalid, the error is logged once and the old certificate
+//! stays in use.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,10 +19,10 @@ use tokio::sync::watch;
 
 use super::client_certificates::verifier;
 use crate::Error;
-use crate::limits::KEYS_READ_PATIENCE;
+use crate::limits::CERTIFICATE_RELOAD_TIMEOUT;
 use crate::options::{Tls, TlsVersions};
 
-/// What a check of the files found.
+/// The result of checking the certificate files.
 #[derive(Debug, PartialEq, Eq)]
 enum Renewal {
     Unchanged,
@@ -31,17 +31,17 @@ enum Renewal {
 
 /// The certificate and key in use. All listeners of one kind share them.
 pub struct Certificates {
-    /// The options: the first certificate, and the files to read.
+    /// The initial certificate and the files to reload.
     options: Tls,
     versions: TlsVersions,
-    /// What was read last, whether or not it can be used.
+    /// The result of the last read, even if it was invalid.
     last_read: Mutex<Result<Tls, String>>,
     server: ArcSwap<ServerConfig>,
     peers: watch::Sender<PeerTls>,
 }
 
 impl Certificates {
-    /// Refuses certificates and keys that cannot be used.
+    /// Loads the TLS configuration. Fails if a certificate or key is invalid.
     pub fn new(tls: &Tls, versions: &TlsVersions) -> Result<Arc<Self>, Error> {
         let server = server_config(tls, versions).map_err(|detail| Error::Tls { detail })?;
         Ok(Arc::new(Self {
@@ -53,7 +53,7 @@ impl Certificates {
         }))
     }
 
-    /// The settings for a handshake that begins now. The files are checked first.
+    /// Returns the configuration for a new handshake, after checking the files for changes.
     pub async fn for_handshake(self: &Arc<Self>) -> Arc<ServerConfig> {
         self.check_files().await;
         self.server.load_full()
@@ -65,9 +65,9 @@ impl Certificates {
             return;
         }
         let certificates = self.clone();
-        // If the disk hangs, this blocks one thread, but the handshake goes on with the old certificate.
+        // A hung disk blocks one thread, but the handshake continues with the old certificate.
         let checking = tokio::task::spawn_blocking(move || certificates.check_files_now());
-        drop(tokio::time::timeout(KEYS_READ_PATIENCE, checking).await);
+        drop(tokio::time::timeout(CERTIFICATE_RELOAD_TIMEOUT, checking).await);
     }
 
     fn check_files_now(&self) {
@@ -77,19 +77,19 @@ impl Certificates {
             Ok(Renewal::Unchanged) => {}
             Ok(Renewal::Renewed) => tracing::info!(%cert, "new connections use the new certificate"),
             Err(error) => {
-                tracing::error!(%cert, %error, "the new certificate cannot be used; the one before stays");
+                tracing::error!(%cert, %error, "the new certificate cannot be used; keeping the previous one");
             }
         }
     }
 
-    /// The certificate and key for calls to other members, now and from now on.
+    /// Subscribes to the TLS configuration for outgoing peer connections.
     pub fn for_peers(&self) -> watch::Receiver<PeerTls> {
         self.peers.subscribe()
     }
 
-    /// Reads the files. An error is returned once, and not again until the files change.
+    /// Reloads the certificate files. An error is reported only once until the files change.
     fn renew(&self) -> Result<Renewal, String> {
-        let Some(mut last_read) = self.last_read.try_lock_for(KEYS_READ_PATIENCE) else {
+        let Some(mut last_read) = self.last_read.try_lock_for(CERTIFICATE_RELOAD_TIMEOUT) else {
             return Ok(Renewal::Unchanged);
         };
         let found = self.options.read();
@@ -103,7 +103,8 @@ impl Certificates {
         Ok(Renewal::Renewed)
     }
 
-    /// Checks the files now and then. A member that only calls others has no handshakes that would check them.
+    /// Checks the files periodically, because a member with only outgoing connections has no handshakes to
+    /// trigger a reload.
     pub async fn watch(self: Arc<Self>, period: Duration) -> Result<(), Error> {
         loop {
             tokio::time::sleep(period).await;
@@ -112,7 +113,7 @@ impl Certificates {
     }
 }
 
-/// The settings of rustls for a listener.
+/// Builds the rustls configuration for a listener.
 fn server_config(tls: &Tls, versions: &TlsVersions) -> Result<Arc<ServerConfig>, String> {
     let provider = Arc::new(versions.provider());
     let builder = ServerConfig::builder_with_provider(provider.clone());
@@ -128,12 +129,12 @@ fn server_config(tls: &Tls, versions: &TlsVersions) -> Result<Arc<ServerConfig>,
                     CertificateRevocationListDer::pem_slice_iter(crl.as_bytes()).collect();
                 let lists = lists.map_err(|error| format!("revoked certificates: {error}"))?;
                 if lists.is_empty() {
-                    // The file may be just being written. To accept it would mean that no certificate is revoked.
-                    return Err("revoked certificates: there is no list".to_owned());
+                    // The file may be partially written. Accepting it would drop all revocations.
+                    return Err("revoked certificates: the file contains no CRL".to_owned());
                 }
                 verifier_builder = verifier_builder.with_crls(lists).allow_unknown_revocation_status();
             }
-            let known = verifier_builder.build().map_err(|error| format!("authorities: {error}"))?;
+            let known = verifier_builder.build().map_err(|error| format!("CA certificates: {error}"))?;
             let verifier = verifier(&tls.allowed_clients, known, trusted, tls.crl_pem.is_some())?;
             builder.with_client_cert_verifier(verifier)
         }
@@ -143,7 +144,7 @@ fn server_config(tls: &Tls, versions: &TlsVersions) -> Result<Arc<ServerConfig>,
     let mut config =
         builder.with_single_cert(chain, key).map_err(|error| format!("certificate and key: {error}"))?;
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    // Sessions are not resumed, because the certificate of the client would not be checked again, and may have expired.
+    // Disable session resumption, which would skip verifying a client certificate that may have expired.
     config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     Ok(Arc::new(config))
@@ -151,13 +152,13 @@ fn server_config(tls: &Tls, versions: &TlsVersions) -> Result<Arc<ServerConfig>,
 
 fn parse(pem: &str) -> Result<Vec<CertificateDer<'static>>, String> {
     let certificates: Result<_, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
-    certificates.map_err(|error| format!("authorities: {error}"))
+    certificates.map_err(|error| format!("CA certificates: {error}"))
 }
 
 fn authorities(certificates: &[CertificateDer<'static>]) -> Result<RootCertStore, String> {
     let mut roots = RootCertStore::empty();
     for authority in certificates {
-        roots.add(authority.clone()).map_err(|error| format!("authorities: {error}"))?;
+        roots.add(authority.clone()).map_err(|error| format!("CA certificates: {error}"))?;
     }
     Ok(roots)
 }
@@ -172,7 +173,7 @@ mod tests {
     use super::*;
     use crate::options::{TlsFiles, TlsVersion};
 
-    /// The cipher suite that is agreed on with a client that speaks one version.
+    /// Returns the cipher suite negotiated with a client that supports one TLS version.
     async fn agreed(versions: &TlsVersions, version: &'static SupportedProtocolVersion) -> Option<String> {
         let CertifiedKey { cert, signing_key } = key_pair::self_signed("localhost").unwrap();
         let tls = Tls { cert_pem: cert.pem(), key_pem: signing_key.serialize_pem(), ..Tls::default() };
@@ -206,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_used_is_reported_once_and_changes_nothing() {
+    fn invalid_files_are_reported_once_and_ignored() {
         let directory = tempfile::tempdir().unwrap();
         let path = |name: &str| directory.path().join(name);
         let files = TlsFiles { cert: path("cert"), key: path("key"), ..TlsFiles::default() };

@@ -1,7 +1,7 @@
-//! Checks the certificates of clients: which of those that the authorities have issued may connect.
+//! Client certificate verification.
 //!
-//! This goes beyond what rustls checks, to do what etcd does: the certificate can be restricted to some names, an
-//! authority counts only until it expires, and a certificate can be its own authority.
+//! Extends the rustls checks to match etcd: certificate names can be restricted, expired CAs are rejected,
+//! and a CA certificate can itself be used as a client certificate.
 
 use std::fmt;
 use std::sync::Arc;
@@ -16,8 +16,8 @@ use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Signatu
 use crate::options::AllowedClients;
 use crate::x509::{common_name, is_valid_at, may_have_issued};
 
-/// A verifier that accepts those of the clients that `known` accepts, who are also among `allowed`. It also accepts
-/// certificates that are `authorities` themselves, unless there is a list of revoked certificates.
+/// Creates a verifier that accepts clients that pass `known` and match `allowed`. The CA certificates in
+/// `authorities` are also valid client certificates, unless a CRL is configured.
 pub(crate) fn verifier(
     allowed: &AllowedClients,
     known: Arc<dyn ClientCertVerifier>,
@@ -26,7 +26,7 @@ pub(crate) fn verifier(
 ) -> Result<Arc<dyn ClientCertVerifier>, String> {
     let host = |host: &String| {
         ServerName::try_from(host.clone())
-            .map_err(|_| format!("{host:?} is neither a name of a host nor an address"))
+            .map_err(|_| format!("{host:?} is neither a host name nor an IP address"))
     };
     let hosts = allowed.hosts.iter().map(host).collect::<Result<_, _>>()?;
     let allows_all = *allowed == AllowedClients::default();
@@ -35,9 +35,9 @@ pub(crate) fn verifier(
 }
 
 struct Verifier {
-    /// Accepts all certificates that the authorities have issued.
+    /// The standard verifier, which accepts any certificate issued by the CAs.
     known: Arc<dyn ClientCertVerifier>,
-    /// The authorities of `known`, which does not check when they expire.
+    /// The trusted CAs. The standard verifier does not check their expiration.
     authorities: Vec<CertificateDer<'static>>,
     has_revocation_list: bool,
     allows_all: bool,
@@ -46,15 +46,15 @@ struct Verifier {
 }
 
 impl Verifier {
-    /// Whether a certificate is itself one of the authorities. `openssl req -x509` makes such certificates, and rustls
-    /// would refuse them as those of a client.
+    /// Whether a certificate is itself a trusted CA. `openssl req -x509` creates such certificates, which
+    /// rustls would reject for a client.
     fn is_authority(&self, certificate: &CertificateDer<'_>, now: UnixTime) -> bool {
         let is_listed =
             !self.has_revocation_list && self.authorities.iter().any(|trusted| trusted == certificate);
         is_listed && is_valid_at(certificate, now.as_secs())
     }
 
-    /// Whether all authorities that may have issued a certificate have expired.
+    /// Whether all CAs that may have issued a certificate have expired.
     fn has_expired_authority(
         &self,
         certificate: &CertificateDer<'_>,
@@ -144,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_all_clients_with_a_certificate_only_allowed_ones_are_accepted() {
+    fn only_allowlisted_certificates_are_accepted() {
         let authority = |name: &str| {
             let mut params = CertificateParams::new(Vec::new()).unwrap();
             params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn an_authority_counts_until_it_expires() {
+    fn an_expired_ca_is_rejected() {
         let mut params = CertificateParams::new(Vec::new()).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.not_after = rcgen::date_time_ymd(2040, 1, 1);

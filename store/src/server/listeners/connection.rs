@@ -1,5 +1,4 @@
-//! Ends a connection that takes too long to its first request, that has to make room for another, or whose member
-//! stops.
+//! Closes a connection on first-request timeout, eviction or shutdown.
 
 use std::io;
 use std::pin::Pin;
@@ -11,45 +10,42 @@ use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use super::connection_limits::Slot;
 
-/// Ends the header of a request of HTTP/1, and is part of the first bytes of HTTP/2. So it tells that a client has sent
-/// a request.
+/// Terminates an HTTP/1 request header and occurs in the HTTP/2 preface, so it indicates that a client has
+/// sent a request.
 const BLANK_LINE: &[u8; 4] = b"\r\n\r\n";
 
-/// A stream that fails to read once it has to end.
+/// A stream whose reads fail once the connection must close.
 pub struct Connection<S> {
     stream: S,
     slot: Slot,
     close: Pin<Box<WaitForCancellationFutureOwned>>,
-    /// `None` once there was a request.
+    /// `None` after the first request has arrived.
     first_request: Option<FirstRequest>,
 }
 
-/// A request that has not arrived yet.
+/// The state of the wait for the first request.
 struct FirstRequest {
     deadline: Pin<Box<Sleep>>,
-    /// How many bytes of [`BLANK_LINE`] were the last to arrive.
+    /// The number of bytes of [`BLANK_LINE`] matched so far.
     matched: usize,
 }
 
 impl<S> Connection<S> {
-    /// A connection that must send a request before the deadline.
+    /// Wraps a connection, which must send a request before `deadline`.
     pub fn new(stream: S, slot: Slot, deadline: Instant) -> Self {
         let close = Box::pin(slot.close.clone().cancelled_owned());
         let deadline = Box::pin(tokio::time::sleep_until(deadline));
         Self { stream, slot, close, first_request: Some(FirstRequest { deadline, matched: 0 }) }
     }
 
-    /// Fails if the connection has to end.
+    /// Fails if the connection must close.
     fn check(&mut self, context: &mut Context<'_>) -> io::Result<()> {
         if self.close.as_mut().poll(context).is_ready() {
-            return Err(io::Error::new(
-                io::ErrorKind::ConnectionAborted,
-                "the connection has to make room for another",
-            ));
+            return Err(io::Error::new(io::ErrorKind::ConnectionAborted, "the connection was evicted"));
         }
         let waiting = self.first_request.as_mut();
         if waiting.is_some_and(|request| request.deadline.as_mut().poll(context).is_ready()) {
-            return Err(io::Error::new(io::ErrorKind::TimedOut, "nothing was asked for"));
+            return Err(io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for the first request"));
         }
         Ok(())
     }
@@ -64,7 +60,7 @@ impl<S> Connection<S> {
 }
 
 impl FirstRequest {
-    /// Whether these bytes complete the blank line.
+    /// Scans `bytes` and returns whether the blank line has now been fully received.
     fn is_in(&mut self, bytes: &[u8]) -> bool {
         for byte in bytes {
             self.matched = match (*byte == BLANK_LINE[self.matched], *byte) {
@@ -86,7 +82,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Connection<S> {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        // It is enough to check here: hyper reads for as long as the connection is open.
+        // Checking on reads is sufficient, because hyper keeps reading while the connection is open.
         self.check(context)?;
         let before = buffer.filled().len();
         ready!(Pin::new(&mut self.stream).poll_read(context, buffer))?;
@@ -118,7 +114,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_header_ends_with_a_blank_line_in_however_many_pieces() {
+    async fn the_header_end_is_detected_across_chunks() {
         let is_request = |pieces: &[&[u8]]| {
             let deadline = Box::pin(tokio::time::sleep_until(Instant::now()));
             let mut request = FirstRequest { deadline, matched: 0 };

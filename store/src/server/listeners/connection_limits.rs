@@ -1,7 +1,7 @@
-//! Bounds the number of connections, and keeps idle ones from shutting out others.
+//! Limits the number of connections and prevents idle connections from locking out new clients.
 //!
-//! When the limit is reached, a new connection takes the place of the oldest one that has not sent a request yet. If
-//! all have sent one, the new connection is refused.
+//! At the limit, a new connection evicts the oldest one that has not sent a request. If there is none, the
+//! new connection is refused.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,11 +13,11 @@ use tokio_util::sync::CancellationToken;
 
 use crate::limits::SLOT_TIMEOUT;
 
-/// The limit that some listeners share.
+/// A connection limit shared by a group of listeners.
 pub struct ConnectionLimit {
     slots: Arc<Semaphore>,
     max: usize,
-    /// Connections without a request, the oldest first. Some have sent one since, or have ended.
+    /// Eviction candidates, oldest first. Some may have since sent a request or closed.
     idle: Mutex<VecDeque<Idle>>,
 }
 
@@ -26,29 +26,30 @@ struct Idle {
     close: CancellationToken,
 }
 
-/// The right to be connected. Dropping it makes room for another connection.
+/// A permit for one connection, released on drop.
 pub struct Slot {
     _permit: OwnedSemaphorePermit,
     has_sent_request: Arc<AtomicBool>,
-    /// Cancelled when the connection must end.
+    /// Canceled when the connection must close.
     pub close: CancellationToken,
 }
 
 impl Slot {
-    /// Notes that the connection has sent a request. From now on it does not have to make room for others.
+    /// Records that the connection has sent a request, which exempts it from eviction.
     pub fn set_has_sent_request(&self) {
         self.has_sent_request.store(true, Ordering::Relaxed);
     }
 }
 
 impl ConnectionLimit {
-    /// Allows this many connections.
+    /// Creates a limit of `max` connections.
     pub fn new(max: usize) -> Self {
         let max = max.clamp(1, Semaphore::MAX_PERMITS);
         Self { slots: Arc::new(Semaphore::new(max)), max, idle: Mutex::default() }
     }
 
-    /// A slot for a new connection, which `stop` closes at the latest. `None` if the connection is to be refused.
+    /// Acquires a slot that is closed when `stop` is canceled. Returns `None` if the connection must be
+    /// refused.
     pub async fn acquire(&self, stop: &CancellationToken) -> Option<Slot> {
         let permit = match self.slots.clone().try_acquire_owned() {
             Ok(permit) => permit,
@@ -109,7 +110,7 @@ mod tests {
         let (newest, ()) = tokio::join!(limit.acquire(&stop), closing);
         newest.as_ref().unwrap().set_has_sent_request();
         newer.set_has_sent_request();
-        assert!(limit.acquire(&stop).await.is_none(), "all have something to say");
+        assert!(limit.acquire(&stop).await.is_none(), "all have sent a request");
         assert!(!active.close.is_cancelled() && !newer.close.is_cancelled());
         drop(newer);
         assert!(limit.acquire(&stop).await.is_some());

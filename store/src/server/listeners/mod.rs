@@ -1,9 +1,9 @@
-//! The sockets of a member, and how their connections are served.
+//! Accepts and serves connections on a member's listeners.
 //!
 //! ```text
 //! accept ──► connection_limits ──► TLS (certificates, client_certificates) ──► connection ──► write_buffer ──► transport ──► services
-//!            is there room?        who is it?                                  first request  fewer writes     HTTP/1, /2
-//!                                                                              in time?
+//!            admission             authentication                              first request  fewer writes     HTTP/1, /2
+//!                                                                              timeout
 //! ```
 
 pub mod certificates;
@@ -28,7 +28,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::server::Connected;
 
 use crate::Error;
-use crate::limits::{ACCEPT_PAUSE, PEER_CONNECTIONS_MAX, TCP_PROBE_INTERVAL, TCP_SILENCE_MAX};
+use crate::limits::{ACCEPT_PAUSE, PEER_CONNECTIONS_MAX, TCP_KEEPALIVE_IDLE, TCP_PROBE_INTERVAL};
 use crate::member::background::Tasks;
 use crate::options::Options;
 use crate::process::log_throttle::LogThrottle;
@@ -39,17 +39,17 @@ use connection_limits::{ConnectionLimit, Slot};
 use transport::{PeerInfo, Transport};
 use write_buffer::WriteBuffer;
 
-/// Sockets that are bound and listen.
+/// Bound listening sockets.
 #[derive(Debug, Default)]
 pub struct Listeners {
-    /// For the other members.
+    /// Sockets for peer connections.
     pub peer: Vec<StdListener>,
-    /// For etcd clients.
+    /// Sockets for etcd client connections.
     pub client: Vec<StdListener>,
 }
 
 impl Listeners {
-    /// Binds the addresses that the options name.
+    /// Binds the configured peer and client addresses.
     pub fn bind(options: &Options) -> Result<Self, Error> {
         Ok(Self { peer: bind(&options.listen_peer)?, client: bind(&options.listen_client)? })
     }
@@ -60,7 +60,7 @@ fn bind(addresses: &[SocketAddr]) -> Result<Vec<StdListener>, Error> {
     addresses.iter().map(bind).collect()
 }
 
-/// What the listeners serve, and how.
+/// The services and configuration for all listeners.
 pub struct Setup<'a> {
     /// The options of the member.
     pub options: &'a Options,
@@ -68,20 +68,20 @@ pub struct Setup<'a> {
     pub peers: Router,
     /// Services for clients.
     pub clients: Router,
-    /// Metrics and health alone.
+    /// Only the metrics and health endpoints.
     pub metrics: Router,
-    /// For the listeners for other members.
+    /// Certificates for the peer listeners.
     pub peer_certificates: Option<Arc<Certificates>>,
-    /// For the listeners for clients.
+    /// Certificates for the client listeners.
     pub client_certificates: Option<Arc<Certificates>>,
-    /// Ends the connections of other members, which outlast those of clients.
+    /// Closes peer connections, which outlive client connections during shutdown.
     pub peers_stop: CancellationToken,
-    /// Ends all other connections.
+    /// Closes all non-peer connections.
     pub stop: CancellationToken,
 }
 
 impl Setup<'_> {
-    /// Serves on the given sockets, and on those for which there are only options.
+    /// Serves on the given sockets, and binds and serves the remaining configured addresses.
     pub fn listen(self, tasks: &mut Tasks, listeners: Listeners) -> Result<(), Error> {
         let Self { options, peers, clients, metrics, peer_certificates, client_certificates, .. } = self;
         let (stop, peers_stop) = (self.stop, self.peers_stop);
@@ -128,7 +128,7 @@ fn to_tokio(socket: StdListener) -> Result<TcpListener, Error> {
     TcpListener::from_std(socket).map_err(failed)
 }
 
-/// What happens to a connection before HTTP begins.
+/// The connection setup that precedes HTTP.
 trait Handshake: Clone + Send + Sync + 'static {
     type Stream: AsyncRead + AsyncWrite + Unpin + Send + 'static;
 
@@ -138,7 +138,7 @@ trait Handshake: Clone + Send + Sync + 'static {
     ) -> impl Future<Output = io::Result<(Self::Stream, Option<PeerInfo>)>> + Send;
 }
 
-/// Nothing happens: there is no TLS.
+/// The no-op handshake for plaintext connections.
 #[derive(Clone)]
 struct Plain;
 
@@ -166,11 +166,11 @@ impl Handshake for Tls {
     }
 }
 
-/// One socket that listens.
+/// A listening socket.
 struct Listener {
     socket: TcpListener,
     limit: Arc<ConnectionLimit>,
-    /// How long a connection may take to its first request, the handshake included.
+    /// The timeout for a connection's first request, including the handshake.
     first_request_max: Duration,
     stop: CancellationToken,
 }
@@ -182,7 +182,7 @@ impl Listener {
         router: Router,
         handshake: H,
     ) -> Result<(), Error> {
-        // Connections are dropped and not waited for, because watches never end by themselves.
+        // Drop connections rather than draining them, because watches never finish.
         tokio::select! {
             () = self.accept(transport, router, handshake) => {}
             () = self.stop.cancelled() => {}
@@ -197,13 +197,14 @@ impl Listener {
         loop {
             let accepted = tokio::select! {
                 accepted = self.socket.accept() => accepted,
-                // Frees the memory of connections that have ended.
+                // Reap the tasks of closed connections.
                 Some(_) = connections.join_next() => continue,
             };
             let stream = match accepted {
                 Ok((stream, _)) => stream,
                 Err(error) => {
-                    // Either the client is gone already, or the process has too many open files until other clients go.
+                    // Either the client has already disconnected or file descriptors are temporarily
+                    // exhausted.
                     tracing::debug!(%error, "a connection could not be accepted");
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                     continue;
@@ -211,14 +212,13 @@ impl Listener {
             };
             let Some(slot) = self.limit.acquire(&self.stop).await else {
                 if let Some(left_out) = refused.pass() {
-                    tracing::warn!(left_out, "a connection was refused: there are too many");
+                    tracing::warn!(left_out, "connection refused: too many connections");
                 }
                 continue;
             };
-            // Nagle's algorithm would delay small answers.
+            // Nagle's algorithm would delay small responses.
             drop(stream.set_nodelay(true));
-            // Without HTTP/2 there are no pings, and a watch through the JSON gateway may have nothing to send for
-            // ever.
+            // HTTP/1 has no pings, and a watch through the JSON gateway may stay idle forever.
             let _best_effort = enable_tcp_keepalive(&stream);
             let (transport, router, handshake) = (transport.clone(), router.clone(), handshake.clone());
             let deadline = Instant::now() + self.first_request_max;
@@ -231,14 +231,14 @@ impl Listener {
     }
 }
 
-/// Has the kernel find out when the other end is gone.
+/// Enables TCP keepalive to detect dead peers.
 fn enable_tcp_keepalive(stream: &TcpStream) -> Result<(), rustix::io::Errno> {
-    sockopt::set_tcp_keepidle(stream, TCP_SILENCE_MAX)?;
+    sockopt::set_tcp_keepidle(stream, TCP_KEEPALIVE_IDLE)?;
     sockopt::set_tcp_keepintvl(stream, TCP_PROBE_INTERVAL)?;
     sockopt::set_socket_keepalive(stream, true)
 }
 
-/// Does the handshake; `None` if it fails, takes too long, or the connection has to make room for another.
+/// Performs the handshake. Returns `None` on failure, timeout or eviction.
 async fn accept_stream<H: Handshake>(
     handshake: &H,
     stream: TcpStream,

@@ -1,8 +1,8 @@
 //! Serves HTTP/1 and HTTP/2 on one connection, with hyper.
 //!
-//! The server of tonic would do the same, but has several layers that copy or box something for every call; a put takes
-//! an eighth longer there. What the services need of these layers is done here: the timeout that a client gives with a
-//! call, and the address and certificate of the client.
+//! tonic's server has several layers that copy or box on every call, which makes a put about an eighth
+//! slower. This module replaces those layers and provides only what the services need: the client's timeout,
+//! address and certificate.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -21,24 +21,24 @@ use tonic::body::Body;
 use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
 
 use crate::limits::{
-    HTTP1_SILENCE_MAX, HTTP2_HEADER_BYTES_MAX, HTTP2_RESETS_PENDING_MAX, HTTP2_RESETS_SENT_MAX,
+    HTTP1_IDLE_TIMEOUT, HTTP2_HEADER_BYTES_MAX, HTTP2_RESETS_PENDING_MAX, HTTP2_RESETS_SENT_MAX,
     HTTP2_WINDOW_BYTES,
 };
 use crate::options::Options;
 use crate::service::Router;
 use crate::service::fast_path::{ResponseBody, ResponseFuture};
 
-/// The address and the certificates of the other end of a TLS connection.
+/// The remote address and peer certificates of a TLS connection.
 pub type PeerInfo = TlsConnectInfo<TcpConnectInfo>;
 
-/// The settings of hyper.
+/// A configured hyper connection builder.
 #[derive(Clone)]
 pub struct Transport {
     builder: Builder<TokioExecutor>,
 }
 
 impl Transport {
-    /// Takes the settings from the options.
+    /// Configures hyper from the options.
     pub fn new(options: &Options) -> Self {
         let mut builder = Builder::new(TokioExecutor::new());
         builder
@@ -52,10 +52,10 @@ impl Transport {
             .max_local_error_reset_streams(HTTP2_RESETS_SENT_MAX)
             .keep_alive_interval(options.keepalive_interval())
             .keep_alive_timeout(options.keepalive_timeout())
-            // gRPC does not need the header, and the time would be formatted for each answer.
+            // gRPC does not need the header, and formatting it costs time on every response.
             .auto_date_header(false);
         // HTTP/1 is for health, version, metrics and the JSON gateway.
-        builder.http1().timer(TokioTimer::new()).header_read_timeout(HTTP1_SILENCE_MAX);
+        builder.http1().timer(TokioTimer::new()).header_read_timeout(HTTP1_IDLE_TIMEOUT);
         Self { builder }
     }
 
@@ -66,12 +66,12 @@ impl Transport {
     {
         let served = self.builder.serve_connection(TokioIo::new(stream), Calls { router, peer }).await;
         if let Err(error) = served {
-            tracing::debug!(error, "a connection broke");
+            tracing::debug!(error, "connection error");
         }
     }
 }
 
-/// The calls of a connection.
+/// The hyper service for one connection.
 struct Calls {
     router: Router,
     peer: Option<PeerInfo>,
@@ -91,7 +91,7 @@ impl Service<Request<Incoming>> for Calls {
     }
 }
 
-/// A response, or an error if the client's timeout is over before.
+/// A response future that fails when the client's deadline expires.
 struct WithTimeout {
     response: ResponseFuture,
     timeout: Option<Pin<Box<Sleep>>>,
@@ -106,13 +106,14 @@ impl Future for WithTimeout {
         }
         let Some(timeout) = &mut self.timeout else { return Poll::Pending };
         ready!(timeout.as_mut().poll(context));
-        let late = Status::deadline_exceeded("the time that the client gave this call is over");
+        let late = Status::deadline_exceeded("the client's deadline was exceeded");
         Poll::Ready(Ok(late.into_http::<Body>().map(ResponseBody::from)))
     }
 }
 
-/// The timeout that a client gives with a call: up to eight digits and a unit, as
-/// [gRPC](https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md) has it. Anything else counts as no timeout.
+/// Parses the `grpc-timeout` header: up to eight digits and a unit, as
+/// [gRPC](https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md) specifies. A malformed value means
+/// no timeout.
 fn grpc_timeout(headers: &HeaderMap) -> Option<Duration> {
     let text = headers.get("grpc-timeout")?.to_str().ok()?;
     let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;

@@ -1,11 +1,12 @@
-//! Joins many small HTTP/2 frames into few writes to the socket.
+//! Coalesces small HTTP/2 frames into fewer socket writes.
 //!
-//! One event can make thousands of tasks ready, for example when a hundred watches get the same change. Each hands a
-//! small frame to its connection. The first frame wakes the task of the connection, which would then write after every
-//! frame or two, and a system call costs more than all the rest of a frame.
+//! One event can wake thousands of tasks, for example when a hundred watches receive the same change. Each
+//! task passes a small frame to its connection. The first frame wakes the connection task, which without
+//! buffering would write after every one or two frames. That system call costs more than all other per-frame
+//! work.
 //!
-//! So frames stay in a buffer, and a flush first lets all tasks run that are ready: their frames go out with the same
-//! write. No timer is involved. On an idle member no other task is ready, and the flush goes on at once.
+//! Frames are therefore buffered, and a flush first yields to all ready tasks so that their frames share the
+//! write. No timer is involved. On an idle member, the flush proceeds immediately.
 
 use std::io;
 use std::pin::Pin;
@@ -16,18 +17,18 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::limits::{WRITE_BUFFER_BYTES_FIRST, WRITE_BUFFER_BYTES_MAX, WRITE_BUFFER_BYTES_MORE};
 
-/// A stream that buffers what is written.
+/// A stream with write coalescing.
 pub struct WriteBuffer<S> {
     stream: S,
     buffer: BytesMut,
-    /// How many bytes were in the buffer when a flush last let other tasks run.
+    /// The buffer length when a flush last yielded.
     flushed_at: usize,
-    /// The size of the next buffer: large if the last one was.
+    /// The capacity hint for the next buffer, based on the previous one.
     capacity: usize,
 }
 
 impl<S> WriteBuffer<S> {
-    /// Buffers what is written to a stream.
+    /// Wraps a stream.
     pub fn new(stream: S) -> Self {
         Self { stream, buffer: BytesMut::new(), flushed_at: 0, capacity: 0 }
     }
@@ -42,7 +43,7 @@ impl<S: AsyncWrite + Unpin> WriteBuffer<S> {
             }
             self.buffer.advance(written);
         }
-        // Most connections are quiet most of the time, and need no memory for a buffer then.
+        // Free the buffer, because most connections are usually idle.
         self.buffer = BytesMut::new();
         if self.flushed_at > 0 {
             self.capacity = if self.flushed_at > WRITE_BUFFER_BYTES_FIRST {
@@ -87,12 +88,11 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for WriteBuffer<S> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // HTTP/2 also flushes after a large frame when more are to follow. So while much is added, other tasks run
-        // again.
+        // HTTP/2 also flushes between large frames, so keep yielding while the buffer grows quickly.
         let buffered = self.buffer.len();
         if buffered > 0 && (self.flushed_at == 0 || buffered >= self.flushed_at + WRITE_BUFFER_BYTES_MORE) {
             self.flushed_at = buffered;
-            // This puts the task behind all that are ready.
+            // Yield to all ready tasks.
             context.waker().wake_by_ref();
             return Poll::Pending;
         }
@@ -114,7 +114,7 @@ mod tests {
 
     use super::*;
 
-    /// What each write was given.
+    /// Records the data of each write.
     #[derive(Default)]
     struct Writes(Vec<Vec<u8>>);
 
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_ready_goes_out_with_one_write() {
+    async fn ready_frames_share_one_write() {
         let mut stream = WriteBuffer::new(Writes::default());
         stream.write_all(b"one ").await.unwrap();
         let first = poll_fn(|context| Poll::Ready(Pin::new(&mut stream).poll_flush(context))).await;
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn as_long_as_much_comes_it_waits() {
+    async fn a_flush_yields_while_the_buffer_grows() {
         let mut stream = WriteBuffer::new(Writes::default());
         for _ in 0..3 {
             stream.write_all(&[7; WRITE_BUFFER_BYTES_MORE]).await.unwrap();
@@ -171,7 +171,8 @@ mod tests {
         let writing = async move {
             let mut stream = WriteBuffer::new(near);
             let mut rest = &bytes[..];
-            // Pieces of all sizes, some larger than the buffer; some flushed, the last not.
+            // Write chunks of varying sizes, some larger than the buffer. Flush some of them, but not the
+            // last.
             for (number, size) in
                 [1, 900, WRITE_BUFFER_BYTES_MAX - 1, 3, WRITE_BUFFER_BYTES_MAX + 5].iter().enumerate()
             {

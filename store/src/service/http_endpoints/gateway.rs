@@ -1,14 +1,13 @@
 //! The gRPC API as JSON over HTTP, like etcd's gRPC gateway: `POST /v3/kv/range` with `{"key":"Zm9v"}`.
 //!
-//! A request is converted to the message of a gRPC call, which is made to the services in this process, and the answer
-//! is converted back. So the same rules hold as for gRPC, for example for what a user may do. To add a method means to
-//! add a row to a table. Bytes are base64, 64-bit numbers are strings, enums have names; fields may be spelled as in
-//! the protocol (`range_end`) or in JSON's way (`rangeEnd`). What is unknown, names of enums included, is ignored, as
-//! etcd's gateway does.
+//! Each request is converted to an in-process gRPC call, and the response is converted back, so the same
+//! authorization and limits apply. Adding a method takes one table row. Bytes are base64, 64-bit numbers are
+//! strings, and enums use their names. Fields may use proto (`range_end`) or JSON (`rangeEnd`) spelling. As
+//! in etcd's gateway, unknown fields and enum names are ignored.
 //!
-//! Streams are one JSON object for each message and a line feed after each: `{"result":{...}}`, or `{"error":{...}}` as
-//! the last. The messages of a client that streams follow each other in the body; etcd's gateway also takes them from a
-//! web socket, which this one does not.
+//! Response streams are newline-delimited JSON: `{"result":{...}}` per message, or a final `{"error":{...}}`.
+//! A streaming client concatenates its messages in the request body. Unlike etcd's gateway, this one does not
+//! support WebSocket.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -32,9 +31,11 @@ use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
 use tonic::{Code, Status, Streaming};
 use tower::service_fn;
 
-use crate::limits::{ANSWER_STEP_BYTES, GATEWAY_ANSWER_BYTES_MAX, GATEWAY_BODY_TIMEOUT, GRPC_OVERHEAD_BYTES};
+use crate::limits::{
+    GATEWAY_BODY_TIMEOUT, GATEWAY_RESPONSE_BYTES_MAX, GRPC_OVERHEAD_BYTES, RESPONSE_STEP_BYTES,
+};
 
-/// Path, service, method.
+/// A gateway route: (HTTP path, gRPC service, gRPC method).
 pub type Row = (&'static str, &'static str, &'static str);
 
 const KV: &str = "etcdserverpb.KV";
@@ -46,7 +47,7 @@ const AUTH: &str = "etcdserverpb.Auth";
 const LOCK: &str = "v3lockpb.Lock";
 const ELECTION: &str = "v3electionpb.Election";
 
-/// etcd's paths; some calls have two.
+/// etcd's gateway routes. Some methods have two paths.
 const ROWS: &[Row] = &[
     ("/v3/kv/range", KV, "Range"),
     ("/v3/kv/put", KV, "Put"),
@@ -109,7 +110,7 @@ pub fn json_paths() -> &'static [Row] {
 /// Headers with this prefix become metadata of the gRPC call, as with etcd's gateway.
 const METADATA_PREFIX: &str = "grpc-metadata-";
 
-/// Adds the paths to a router that has the gRPC services.
+/// Adds the gateway routes to a router that already serves the gRPC services.
 pub fn add(router: AxumRouter, pool: &DescriptorPool, request_bytes_max: usize) -> AxumRouter {
     let services = Routes::from(router.clone());
     let not_found_service = service_fn(|_: Request<AxumBody>| async { Ok::<_, Infallible>(not_found()) });
@@ -118,13 +119,13 @@ pub fn add(router: AxumRouter, pool: &DescriptorPool, request_bytes_max: usize) 
         let endpoint = Endpoint {
             method: method(pool, row),
             services: services.clone(),
-            // Base64 makes four bytes of three, and every field has a name.
+            // Allow for base64 expansion (4/3) and field names.
             body_bytes_max: 2 * request_bytes_max + GRPC_OVERHEAD_BYTES,
         };
         let endpoint = Arc::new(endpoint);
         let service = service_fn(move |request: Request<AxumBody>| {
             let endpoint = endpoint.clone();
-            async move { Ok::<_, Infallible>(endpoint.answer(request).await) }
+            async move { Ok::<_, Infallible>(endpoint.serve(request).await) }
         });
         // The path that clients of etcd 3.3 use.
         let old = row.0.replacen("/v3/", "/v3beta/", 1);
@@ -137,7 +138,7 @@ fn method(pool: &DescriptorPool, (_, service, name): &Row) -> MethodDescriptor {
     service.methods().find(|method| method.name() == *name).expect("the table names methods of the protocol")
 }
 
-/// The endpoint of one method.
+/// The HTTP endpoint for one gRPC method.
 struct Endpoint {
     method: MethodDescriptor,
     services: Routes,
@@ -145,7 +146,7 @@ struct Endpoint {
 }
 
 impl Endpoint {
-    async fn answer(&self, request: Request<AxumBody>) -> Response<AxumBody> {
+    async fn serve(&self, request: Request<AxumBody>) -> Response<AxumBody> {
         if request.method() != Method::POST {
             return method_not_allowed();
         }
@@ -160,7 +161,8 @@ impl Endpoint {
         let mut reader = MessageReader::new(body, self.method.input(), self.body_bytes_max);
         let deadline = Instant::now() + GATEWAY_BODY_TIMEOUT;
         let first = timeout_at(deadline, reader.next());
-        let first = first.await.map_err(|_| Status::deadline_exceeded("the body takes too long"))??;
+        let first =
+            first.await.map_err(|_| Status::deadline_exceeded("timed out reading the request body"))??;
         if self.method.is_client_streaming() {
             let messages = stream::iter(first).chain(reader.rest());
             return self.call_with(parts, messages).await;
@@ -177,27 +179,31 @@ impl Endpoint {
     ) -> Result<Response<AxumBody>, Status> {
         let path = format!("/{}/{}", self.method.parent_service().full_name(), self.method.name());
         let path = path.parse().map_err(|_| Status::internal("the method has no path"))?;
-        let mut client = Grpc::new(self.services.clone()).max_decoding_message_size(GATEWAY_ANSWER_BYTES_MAX);
-        client.ready().await.map_err(|_: Infallible| Status::internal("the services are gone"))?;
+        let mut client =
+            Grpc::new(self.services.clone()).max_decoding_message_size(GATEWAY_RESPONSE_BYTES_MAX);
+        client.ready().await.map_err(|_: Infallible| Status::internal("the services are unavailable"))?;
         let call =
             client.streaming(with_metadata(parts, messages), path, Dynamic(self.method.output())).await?;
-        let mut answers = call.into_inner();
+        let mut responses = call.into_inner();
         if self.method.is_server_streaming() {
-            return Ok(streamed(answers).await);
+            return Ok(streamed(responses).await);
         }
-        let answer = answers.message().await?;
-        let answer = answer.ok_or_else(|| Status::internal("the call has no answer"))?;
-        let text = text(&answer)?;
-        Ok(match text.len() > ANSWER_STEP_BYTES {
-            // Keeping the call open keeps the memory for the answer reserved until it is sent.
-            true => respond(StatusCode::OK, bytes::Bytes::from_owner(WithCall(text, answers))),
+        let reply = responses.message().await?;
+        let reply = reply.ok_or_else(|| Status::internal("the call returned no response"))?;
+        let text = text(&reply)?;
+        Ok(match text.len() > RESPONSE_STEP_BYTES {
+            // Keep the call open so that the response memory stays reserved until it is sent.
+            true => respond(StatusCode::OK, bytes::Bytes::from_owner(WithCall(text, responses))),
             false => respond(StatusCode::OK, text),
         })
     }
 }
 
-/// An answer, and the call that it comes from.
-struct WithCall(String, #[expect(dead_code, reason = "it is only kept")] Streaming<DynamicMessage>);
+/// A JSON response that keeps its gRPC call alive.
+struct WithCall(
+    String,
+    #[expect(dead_code, reason = "held only to keep the call alive")] Streaming<DynamicMessage>,
+);
 
 impl AsRef<[u8]> for WithCall {
     fn as_ref(&self) -> &[u8] {
@@ -205,7 +211,7 @@ impl AsRef<[u8]> for WithCall {
     }
 }
 
-/// A call with the metadata that the headers of the HTTP request have: above all the token.
+/// Builds a gRPC request with metadata from the HTTP headers, notably the token.
 fn with_metadata<S>(parts: Parts, messages: S) -> tonic::Request<S> {
     let mut metadata = MetadataMap::new();
     let mut add = |name: &str, value: &header::HeaderValue| {
@@ -223,8 +229,8 @@ fn with_metadata<S>(parts: Parts, messages: S) -> tonic::Request<S> {
         add("token", token);
         add("authorization", token);
     }
-    // This marks the call, so that the name in the client's certificate does not count, as in etcd: a browser shows its
-    // certificate for any page that makes a request.
+    // As in etcd, mark the call so that the client certificate's name is ignored: a browser presents its
+    // certificate on behalf of any web page.
     metadata.insert("grpcgateway-accept", AsciiMetadataValue::from_static("application/json"));
     let mut call = tonic::Request::from_parts(metadata, tonic::Extensions::new(), messages);
     if let Some(from) = parts.extensions.get::<TcpConnectInfo>() {
@@ -236,7 +242,7 @@ fn with_metadata<S>(parts: Parts, messages: S) -> tonic::Request<S> {
     call
 }
 
-/// Reads the messages in a body, one after the other.
+/// Reads a sequence of JSON messages from a request body.
 struct MessageReader {
     body: futures::stream::BoxStream<'static, Result<bytes::Bytes, Status>>,
     buffer: BytesMut,
@@ -249,7 +255,7 @@ struct MessageReader {
 
 impl MessageReader {
     fn new(body: AxumBody, kind: MessageDescriptor, bytes_max: usize) -> Self {
-        let broken = |_| Status::cancelled("the body broke off");
+        let broken = |_| Status::cancelled("the request body was interrupted");
         let body = body.into_data_stream().map(move |piece| piece.map_err(broken)).boxed();
         Self { body, buffer: BytesMut::new(), scanner: JsonScanner::default(), ended: false, kind, bytes_max }
     }
@@ -272,9 +278,9 @@ impl MessageReader {
             let piece = if self.buffer.is_empty() {
                 self.body.next().await
             } else {
-                // A part of a message is held in memory, so the rest must arrive in time.
+                // A partial message occupies memory, so apply a timeout to the remainder.
                 let ends = *ends.get_or_insert_with(|| Instant::now() + GATEWAY_BODY_TIMEOUT);
-                let late = |_| Status::deadline_exceeded("the body takes too long");
+                let late = |_| Status::deadline_exceeded("timed out reading the request body");
                 timeout_at(ends, self.body.next()).await.map_err(late)?
             };
             match piece {
@@ -304,13 +310,13 @@ impl MessageReader {
         Ok(Some(message))
     }
 
-    /// All further messages, as they arrive. Anything that is not a message ends the stream.
+    /// Streams the remaining messages. Invalid input ends the stream.
     fn rest(self) -> impl Stream<Item = DynamicMessage> + Send {
         stream::unfold(self, |mut reader| async move {
             match reader.next().await {
                 Ok(message) => message.map(|message| (message, reader)),
                 Err(error) => {
-                    tracing::debug!(%error, "a stream of JSON ended early");
+                    tracing::debug!(%error, "JSON request stream ended early");
                     None
                 }
             }
@@ -318,8 +324,7 @@ impl MessageReader {
     }
 }
 
-/// Finds the end of a JSON value while it arrives in pieces. To parse everything again with each piece would take
-/// quadratic time.
+/// Incrementally finds the end of a JSON value. Reparsing after every chunk would take quadratic time.
 #[derive(Default)]
 struct JsonScanner {
     scanned: usize,
@@ -329,7 +334,7 @@ struct JsonScanner {
 }
 
 impl JsonScanner {
-    /// Whether a value can be parsed now. It may also be something that is no JSON: then parsing fails.
+    /// Whether the buffer is ready to parse. It may still be invalid JSON.
     fn is_complete(&mut self, text: &[u8]) -> bool {
         for byte in &text[self.scanned..] {
             self.scanned += 1;
@@ -367,21 +372,21 @@ fn text(message: &DynamicMessage) -> Result<String, Status> {
     String::from_utf8(text).map_err(|error| Status::internal(error.to_string()))
 }
 
-/// Answers with one line for each message. If the first one is an error, its status is that of the response.
-async fn streamed(mut answers: Streaming<DynamicMessage>) -> Response<AxumBody> {
-    let first = answers.message().await.transpose();
+/// Responds with one line per message. If the first message is an error, it determines the HTTP status.
+async fn streamed(mut responses: Streaming<DynamicMessage>) -> Response<AxumBody> {
+    let first = responses.message().await.transpose();
     let status = match &first {
         Some(Err(status)) => http_status(status.code()),
         Some(Ok(_)) | None => StatusCode::OK,
     };
-    let lines = stream::unfold(Some((Some(first), answers)), |state| async move {
-        let (first, mut answers) = state?;
-        let answer = match first {
+    let lines = stream::unfold(Some((Some(first), responses)), |state| async move {
+        let (first, mut responses) = state?;
+        let reply = match first {
             Some(first) => first?,
-            None => answers.message().await.transpose()?,
+            None => responses.message().await.transpose()?,
         };
-        Some(match answer.and_then(|answer| text(&answer)) {
-            Ok(answer) => (format!("{{\"result\":{answer}}}\n"), Some((None, answers))),
+        Some(match reply.and_then(|reply| text(&reply)) {
+            Ok(reply) => (format!("{{\"result\":{reply}}}\n"), Some((None, responses))),
             Err(status) => (last_line(&status), None),
         })
     });
@@ -431,12 +436,12 @@ fn respond(status: StatusCode, body: impl Into<AxumBody>) -> Response<AxumBody> 
     response
 }
 
-/// The statuses of the gateway of etcd 3.6.
+/// Maps a gRPC code to an HTTP status like etcd 3.6's gateway.
 fn http_status(code: Code) -> StatusCode {
     match code {
         Code::Ok => StatusCode::OK,
-        // No standard status says that the client went away; this is the one that proxies use.
-        Code::Cancelled => StatusCode::from_u16(499).expect("a number of three digits"),
+        // 499 is the nonstandard status that proxies use for a client disconnect.
+        Code::Cancelled => StatusCode::from_u16(499).expect("499 is a valid status code"),
         Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => StatusCode::BAD_REQUEST,
         Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
         Code::NotFound => StatusCode::NOT_FOUND,
@@ -450,7 +455,7 @@ fn http_status(code: Code) -> StatusCode {
     }
 }
 
-/// Encodes and decodes messages by their descriptions. This is the type of the answers.
+/// A codec for dynamic messages. Holds the descriptor of the response type.
 #[derive(Clone)]
 struct Dynamic(MessageDescriptor);
 
@@ -512,7 +517,7 @@ mod tests {
     }
 
     #[test]
-    fn the_end_of_a_value_is_found_however_it_comes() {
+    fn the_end_of_a_value_is_found_regardless_of_chunking() {
         for (whole, expected) in [
             (r#" {"a":["}",{"b\"}":1}]} {"#, Some(23)),
             (r#"{"a":"\\"}{}"#, Some(10)),

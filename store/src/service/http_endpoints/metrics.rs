@@ -1,5 +1,5 @@
-//! The metrics that Prometheus reads at `/metrics`. A metric has the name that it has in etcd, if it means the same;
-//! others begin with `kontiki_`.
+//! The Prometheus metrics served at `/metrics`. Metrics with an etcd equivalent use etcd's name; the others
+//! start with `kontiki_`.
 
 use prometheus_text::{Format, Kind, Page};
 use raft::MemberId;
@@ -14,10 +14,10 @@ use crate::metrics::process::Process;
 use crate::process::stderr;
 use crate::watch::History;
 
-/// Name, help, value.
+/// A metric's name, help text and value.
 type Row = (&'static str, &'static str, f64);
 
-/// All metrics of a member.
+/// Renders all metrics of a member.
 pub fn text(handle: &Handle, calls: &Calls, format: Format) -> String {
     let (mut page, process) = (Page::new(format), Process::now());
     for (kind, rows) in [
@@ -46,31 +46,35 @@ fn raft_gauges(handle: &Handle) -> Vec<Row> {
     let learner = status.members.get(&status.id).is_some_and(|(_, voter)| !voter);
     vec![
         ("etcd_server_has_leader", "Whether a leader is known", flag(status.leader.is_some())),
-        ("etcd_server_is_leader", "Whether this member leads", flag(status.leader == Some(status.id))),
-        ("etcd_server_is_learner", "Whether this member does not vote", flag(learner)),
+        (
+            "etcd_server_is_leader",
+            "Whether this member is the leader",
+            flag(status.leader == Some(status.id)),
+        ),
+        ("etcd_server_is_learner", "Whether this member is a learner", flag(learner)),
         (
             "etcd_server_proposals_committed_total",
-            "The newest entry known to be committed",
+            "Index of the last committed log entry",
             status.committed.0 as f64,
         ),
-        ("etcd_server_proposals_applied_total", "The newest entry that is applied", status.applied.0 as f64),
+        (
+            "etcd_server_proposals_applied_total",
+            "Index of the last applied log entry",
+            status.applied.0 as f64,
+        ),
         (
             "etcd_server_proposals_pending",
-            "Commands proposed here that wait for their answer",
+            "Number of pending proposals on this member",
             handle.raft().proposals_pending() as f64,
         ),
         (
             "etcd_disk_wal_write_bytes_total",
-            "Bytes written to the log since the start",
+            "Total bytes written to the Raft log",
             handle.raft().metrics().written_bytes() as f64,
         ),
-        ("kontiki_raft_term", "The newest term seen", status.term.0 as f64),
-        (
-            "kontiki_raft_log_purged_index",
-            "The last entry that is gone from the log",
-            status.purged_index.0 as f64,
-        ),
-        ("kontiki_raft_members", "Members, learners included", status.members.len() as f64),
+        ("kontiki_raft_term", "Current Raft term", status.term.0 as f64),
+        ("kontiki_raft_log_purged_index", "Index of the last purged log entry", status.purged_index.0 as f64),
+        ("kontiki_raft_members", "Number of members, including learners", status.members.len() as f64),
     ]
 }
 
@@ -81,33 +85,29 @@ fn state_gauges(handle: &Handle, calls: &Calls) -> Vec<Row> {
     vec![
         (
             "etcd_server_quota_backend_bytes",
-            "What the state may come to on this disk",
+            "Maximum database size that the disk allows, in bytes",
             handle.maintenance().quota_bytes() as f64,
         ),
-        (
-            "etcd_debugging_auth_revision",
-            "Changes of users and roles, from 1",
-            machine.auth().state().revision as f64,
-        ),
-        ("etcd_debugging_mvcc_current_revision", "The newest revision", revisions.current as f64),
+        ("etcd_debugging_auth_revision", "Current auth revision", machine.auth().state().revision as f64),
+        ("etcd_debugging_mvcc_current_revision", "Current store revision", revisions.current as f64),
         ("etcd_debugging_mvcc_compact_revision", "The oldest readable revision", revisions.compacted as f64),
         (
             "etcd_debugging_mvcc_db_compaction_last",
-            "When what is compacted was last removed, in seconds since 1970; 0 if not since the start",
+            "Unix time of the last removal of compacted revisions; 0 if none since startup",
             (metrics.scrubbed_unix_ms() / 1000) as f64,
         ),
         (
             "etcd_debugging_mvcc_total_put_size_in_bytes",
-            "Bytes of keys and values put since the start",
+            "Total bytes of keys and values written",
             metrics.put_bytes.get() as f64,
         ),
-        ("etcd_mvcc_db_total_size_in_bytes", "Bytes of the state on disk", size),
-        ("etcd_mvcc_db_total_size_in_use_in_bytes", "Bytes of the state on disk", size),
-        ("etcd_debugging_mvcc_watch_stream_total", "Open streams of watches", watch_streams(calls)),
+        ("etcd_mvcc_db_total_size_in_bytes", "Database size on disk in bytes", size),
+        ("etcd_mvcc_db_total_size_in_use_in_bytes", "Database size on disk in bytes", size),
+        ("etcd_debugging_mvcc_watch_stream_total", "Open watch streams", watch_streams(calls)),
         ("etcd_debugging_mvcc_watcher_total", "Open watches", machine.hub().watchers() as f64),
         (
             "etcd_debugging_mvcc_slow_watcher_total",
-            "Open watches that are sent to history to catch up",
+            "Watches that are catching up from history",
             machine.hub().slow() as f64,
         ),
         (
@@ -115,7 +115,7 @@ fn state_gauges(handle: &Handle, calls: &Calls) -> Vec<Row> {
             "Whether writes are refused because the disk is nearly full",
             flag(handle.maintenance().no_space()),
         ),
-        ("kontiki_store_level", "At which level the cluster is, see Upgrades", f64::from(machine.level().0)),
+        ("kontiki_store_level", "Current cluster feature level; see Upgrades", f64::from(machine.level().0)),
     ]
 }
 
@@ -127,27 +127,27 @@ fn process_gauges(process: &Process) -> Vec<Row> {
     vec![
         ("process_resident_memory_bytes", "Resident memory", process.resident_bytes),
         ("process_virtual_memory_bytes", "Virtual memory", process.virtual_bytes),
-        ("process_virtual_memory_max_bytes", "Virtual memory that may be used", process.virtual_bytes_max),
-        ("process_start_time_seconds", "When the process started, since 1970", process.started_unix_s),
+        ("process_virtual_memory_max_bytes", "Virtual memory limit", process.virtual_bytes_max),
+        (
+            "process_start_time_seconds",
+            "Process start time in seconds since the Unix epoch",
+            process.started_unix_s,
+        ),
         ("process_open_fds", "Open files", process.open_files),
-        ("process_max_fds", "Files that may be open", process.open_files_max),
+        ("process_max_fds", "Open file limit", process.open_files_max),
         ("os_fd_used", "Open files", process.open_files),
-        ("os_fd_limit", "Files that may be open", process.open_files_max),
+        ("os_fd_limit", "Open file limit", process.open_files_max),
     ]
 }
 
 fn counters(handle: &Handle, calls: &Calls, process: &Process) -> Vec<Row> {
     let (raft, metrics) = (handle.raft().metrics(), handle.machine().metrics());
     let rows = [
-        (
-            "etcd_server_leader_changes_seen_total",
-            "How often another member began to lead",
-            raft.leader_changes(),
-        ),
-        ("etcd_server_proposals_failed_total", "Commands proposed here that failed", raft.proposals_failed()),
+        ("etcd_server_leader_changes_seen_total", "Number of leader changes seen", raft.leader_changes()),
+        ("etcd_server_proposals_failed_total", "Failed proposals on this member", raft.proposals_failed()),
         (
             "etcd_server_heartbeat_send_failures_total",
-            "Signs of life that this member, as the leader, sent too late",
+            "Heartbeats that this member sent late as the leader",
             raft.late_heartbeats(),
         ),
         (
@@ -157,30 +157,26 @@ fn counters(handle: &Handle, calls: &Calls, process: &Process) -> Vec<Row> {
         ),
         (
             "etcd_server_slow_read_indexes_total",
-            "Rounds of linearizable reads that no quorum confirmed in time",
+            "Read index rounds not confirmed by a quorum in time",
             raft.reads_failed(),
         ),
-        (
-            "etcd_server_read_indexes_failed_total",
-            "Rounds of linearizable reads that failed",
-            raft.reads_failed(),
-        ),
-        ("etcd_server_health_success", "Answers of /health that all is well", calls.healthy.get()),
-        ("etcd_server_health_failures", "Answers of /health that something is wrong", calls.unhealthy.get()),
-        ("etcd_mvcc_range_total", "Ranges read, those of transactions included", metrics.ranges.get()),
+        ("etcd_server_read_indexes_failed_total", "Failed read index rounds", raft.reads_failed()),
+        ("etcd_server_health_success", "Successful /health checks", calls.healthy.get()),
+        ("etcd_server_health_failures", "Failed /health checks", calls.unhealthy.get()),
+        ("etcd_mvcc_range_total", "Range reads, including those in transactions", metrics.ranges.get()),
         ("etcd_mvcc_put_total", "Puts applied", metrics.puts.get()),
         ("etcd_mvcc_delete_total", "Keys deleted", metrics.deletes.get()),
-        ("etcd_mvcc_txn_total", "Transactions of several operations", metrics.txns.get()),
+        ("etcd_mvcc_txn_total", "Transactions with more than one operation", metrics.txns.get()),
         (
             "etcd_debugging_mvcc_db_compaction_keys_total",
-            "Versions removed because they are compacted",
+            "Key versions removed after compaction",
             metrics.scrubbed_versions.get(),
         ),
         ("etcd_debugging_mvcc_events_total", "Changes sent to watchers", metrics.events.get()),
         ("etcd_debugging_lease_granted_total", "Leases granted", metrics.leases_granted.get()),
         ("etcd_debugging_lease_revoked_total", "Leases revoked", metrics.leases_revoked.get()),
-        ("etcd_debugging_lease_renewed_total", "Renewals of leases", metrics.leases_renewed.get()),
-        ("etcd_debugging_server_lease_expired_total", "Leases that ended", metrics.leases_expired.get()),
+        ("etcd_debugging_lease_renewed_total", "Leases renewed", metrics.leases_renewed.get()),
+        ("etcd_debugging_server_lease_expired_total", "Leases expired", metrics.leases_expired.get()),
         (
             "etcd_network_client_grpc_received_bytes_total",
             "Bytes of messages from clients",
@@ -189,21 +185,21 @@ fn counters(handle: &Handle, calls: &Calls, process: &Process) -> Vec<Row> {
         ("etcd_network_client_grpc_sent_bytes_total", "Bytes of messages to clients", calls.sent_bytes.get()),
         (
             "kontiki_log_lines_left_out_total",
-            "Lines left out because nobody read standard error in time",
+            "Log lines dropped because stderr was not read in time",
             stderr::left_out(),
         ),
     ];
-    let cpu = ("process_cpu_seconds_total", "Processor time, user and system", process.cpu_s);
+    let cpu = ("process_cpu_seconds_total", "User and system CPU time", process.cpu_s);
     rows.into_iter().map(|(name, help, count)| (name, help, count as f64)).chain([cpu]).collect()
 }
 
-/// Metrics whose value is always 1. What they say is in the label.
+/// Writes the info metrics, whose value is always 1 and whose label carries the information.
 fn identity(handle: &Handle, page: &mut Page) {
     let id = handle.member_id().to_string();
     for (name, label, help, value) in [
-        ("etcd_server_id", "server_id", "This member", id.as_str()),
-        ("etcd_server_version", "server_version", "Whose API this member has", ETCD_VERSION),
-        ("etcd_cluster_version", "cluster_version", "Whose API the cluster has", ETCD_CLUSTER_VERSION),
+        ("etcd_server_id", "server_id", "ID of this member", id.as_str()),
+        ("etcd_server_version", "server_version", "etcd API version of this member", ETCD_VERSION),
+        ("etcd_cluster_version", "cluster_version", "etcd API version of the cluster", ETCD_CLUSTER_VERSION),
     ] {
         page.family(name, Kind::Gauge, help).value(&[(label, value)], 1.0);
     }
@@ -214,96 +210,109 @@ fn durations(handle: &Handle, page: &mut Page) {
     for (name, help, histogram) in [
         (
             "etcd_disk_wal_fsync_duration_seconds",
-            "Writing to the log, with the sync.",
+            "Latency of Raft log writes, including fsync.",
             &raft.syncs().histogram,
         ),
-        ("etcd_disk_wal_write_duration_seconds", "Writing to the log, without the sync.", raft.writes()),
+        (
+            "etcd_disk_wal_write_duration_seconds",
+            "Latency of Raft log writes, excluding fsync.",
+            raft.writes(),
+        ),
         (
             "etcd_disk_backend_commit_duration_seconds",
-            "Writing a batch to the engine.",
+            "Latency of writing a batch to the storage engine.",
             &metrics.commits.histogram,
         ),
-        ("kontiki_apply_duration_seconds", "Applying a batch of commands.", &metrics.applies.histogram),
+        (
+            "kontiki_apply_duration_seconds",
+            "Latency of applying a batch of commands.",
+            &metrics.applies.histogram,
+        ),
     ] {
-        let seen = histogram.distribution();
-        page.family(name, Kind::Histogram, help).histogram(&[], &seen.buckets, seen.sum_s);
+        let sample = histogram.distribution();
+        page.family(name, Kind::Histogram, help).histogram(&[], &sample.buckets, sample.sum_s);
     }
     let mut scrubs = metrics.scrubs.distribution();
     scrubs.sum_s *= 1e3;
     scrubs.buckets.iter_mut().for_each(|(bound, _)| *bound *= 1e3);
-    let (name, help) =
-        ("etcd_debugging_mvcc_db_compaction_total_duration_milliseconds", "Removing what is compacted.");
+    let (name, help) = (
+        "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds",
+        "Time spent removing compacted revisions.",
+    );
     page.family(name, Kind::Histogram, help).histogram(&[], &scrubs.buckets, scrubs.sum_s);
     let (name, help) = (
         "etcd_server_apply_duration_seconds",
-        "Applying a command: its part of the time that its batch takes before the engine writes.",
+        "Per-command share of a batch's apply time, excluding the engine write.",
     );
     let mut family = page.family(name, Kind::Histogram, help);
     for (op, outcomes) in OPS.iter().zip(&metrics.ops) {
         for (success, histogram) in ["false", "true"].iter().zip(outcomes) {
-            let seen = histogram.distribution();
-            if seen.count > 0 {
+            let sample = histogram.distribution();
+            if sample.count > 0 {
                 family.histogram(
                     &[("op", op), ("success", success), ("version", "v3")],
-                    &seen.buckets,
-                    seen.sum_s,
+                    &sample.buckets,
+                    sample.sum_s,
                 );
             }
         }
     }
 }
 
-/// Metrics of the connections to other members, with their ids as labels.
+/// Writes peer connection metrics, labeled by member ID.
 fn peers(handle: &Handle, page: &mut Page) {
     let own = handle.member_id().to_string();
     let members = handle.raft().status().members;
     let peers = handle.raft().metrics().peers();
     let is_other = |(id, _): &(MemberId, PeerSample)| *id != handle.member_id() && members.contains_key(id);
     let peers: Vec<(String, PeerSample)> =
-        peers.into_iter().filter(is_other).map(|(id, seen)| (id.to_string(), seen)).collect();
+        peers.into_iter().filter(is_other).map(|(id, sample)| (id.to_string(), sample)).collect();
 
-    let mut family = page.family("etcd_network_known_peers", Kind::Gauge, "Members, this one included");
+    let mut family =
+        page.family("etcd_network_known_peers", Kind::Gauge, "Known members, including this one");
     for id in members.keys() {
         family.value(&[("Local", &own), ("Remote", &id.to_string())], 1.0);
     }
     let (name, help) = (
         "etcd_network_active_peers",
-        "Who answers, where that is known: on the leader of all, elsewhere of the leader",
+        "Whether a peer is reachable; the leader reports all peers, a follower only the leader",
     );
     let mut family = page.family(name, Kind::Gauge, help);
-    for (id, seen) in peers.iter().filter(|(_, seen)| seen.reachability != Reachability::Unknown) {
-        let answers = flag(seen.reachability == Reachability::Reachable);
-        family.value(&[("Local", &own), ("Remote", id)], answers);
+    for (id, sample) in peers.iter().filter(|(_, sample)| sample.reachability != Reachability::Unknown) {
+        let responses = flag(sample.reachability == Reachability::Reachable);
+        family.value(&[("Local", &own), ("Remote", id)], responses);
     }
-    let (name, help) = ("etcd_network_disconnected_peers_total", "How often a member ceased to answer");
+    let (name, help) = ("etcd_network_disconnected_peers_total", "Number of times a peer became unreachable");
     let mut family = page.family(name, Kind::Counter, help);
-    for (id, seen) in &peers {
-        family.value(&[("Local", &own), ("Remote", id)], seen.losses as f64);
+    for (id, sample) in &peers {
+        family.value(&[("Local", &own), ("Remote", id)], sample.losses as f64);
     }
     type Count = fn(&PeerSample) -> u64;
     let rows: [(&str, &str, &str, Count); 3] = [
-        ("etcd_network_peer_sent_bytes_total", "To", "Bytes of messages to a member", |seen| seen.sent_bytes),
-        ("etcd_network_peer_received_bytes_total", "From", "Bytes of messages from a member", |seen| {
-            seen.received_bytes
+        ("etcd_network_peer_sent_bytes_total", "To", "Bytes of messages to a member", |sample| {
+            sample.sent_bytes
+        }),
+        ("etcd_network_peer_received_bytes_total", "From", "Bytes of messages from a member", |sample| {
+            sample.received_bytes
         }),
         (
             "etcd_network_peer_sent_failures_total",
             "To",
-            "Messages to a member that did not get there or were not answered",
-            |seen| seen.failures,
+            "Messages to a peer that were not delivered or got no response",
+            |sample| sample.failures,
         ),
     ];
     for (name, label, help, count) in rows {
         let mut family = page.family(name, Kind::Counter, help);
-        for (id, seen) in &peers {
-            family.value(&[(label, id)], count(seen) as f64);
+        for (id, sample) in &peers {
+            family.value(&[(label, id)], count(sample) as f64);
         }
     }
     let (name, help) =
-        ("etcd_network_peer_round_trip_time_seconds", "From a sign of life to its answer, on the leader.");
+        ("etcd_network_peer_round_trip_time_seconds", "Heartbeat round-trip time, measured on the leader.");
     let mut family = page.family(name, Kind::Histogram, help);
-    for (id, seen) in &peers {
-        family.histogram(&[("To", id)], &seen.round_trips.buckets, seen.round_trips.sum_s);
+    for (id, sample) in &peers {
+        family.histogram(&[("To", id)], &sample.round_trips.buckets, sample.round_trips.sum_s);
     }
 }
 
@@ -314,7 +323,7 @@ fn methods(calls: &Calls, page: &mut Page) {
         [("grpc_method", &method.name), ("grpc_service", &method.service), ("grpc_type", method.kind)]
     }
     let families: [(&str, &str, Count); 3] = [
-        ("grpc_server_started_total", "Calls that began", |method| method.started.get()),
+        ("grpc_server_started_total", "Calls started", |method| method.started.get()),
         ("grpc_server_msg_received_total", "Messages from clients", |method| method.received.get()),
         ("grpc_server_msg_sent_total", "Messages to clients", |method| method.sent.get()),
     ];
@@ -324,7 +333,8 @@ fn methods(calls: &Calls, page: &mut Page) {
             family.value(&labels(method), count(method) as f64);
         }
     }
-    let mut family = page.family("grpc_server_handled_total", Kind::Counter, "Calls that ended, by code");
+    let mut family =
+        page.family("grpc_server_handled_total", Kind::Counter, "Calls completed, by status code");
     for method in &methods {
         for code in 0..CODES {
             let count = method.handled[code].get();
@@ -335,18 +345,18 @@ fn methods(calls: &Calls, page: &mut Page) {
             family.value(&[("grpc_code", code_name(code)), name, service, kind], count as f64);
         }
     }
-    let (name, help) = ("grpc_server_handling_seconds", "From the beginning of a call to its end");
+    let (name, help) = ("grpc_server_handling_seconds", "Call duration");
     let mut family = page.family(name, Kind::Histogram, help);
     for method in &methods {
-        let seen = method.handling.distribution();
-        // There are many methods, and most are never called.
-        if seen.count > 0 {
-            family.histogram(&labels(method), &seen.buckets, seen.sum_s);
+        let sample = method.handling.distribution();
+        // Omit empty histograms, because most methods are never called.
+        if sample.count > 0 {
+            family.histogram(&labels(method), &sample.buckets, sample.sum_s);
         }
     }
 }
 
-/// As Go spells them.
+/// Returns the name of a gRPC status code as Go spells it.
 fn code_name(code: usize) -> &'static str {
     match Code::from_i32(i32::try_from(code).unwrap_or_default()) {
         Code::Ok => "OK",

@@ -1,14 +1,13 @@
-//! What a member answers over plain HTTP: health, version and metrics, at the paths of etcd, and the [JSON
-//! gateway](gateway).
+//! The plain HTTP endpoints: health, version and metrics at etcd's paths, and the [JSON gateway](gateway).
 //!
-//! | path | answers | 200 when |
+//! | path | response | 200 when |
 //! |---|---|---|
 //! | `/health` | `{"health":"true","reason":""}` | no alarm is raised, unless it is one of `?exclude=NOSPACE`, and a linearizable read succeeds; with `?serializable=true` a local one |
 //! | `/livez` | `ok` | this member can read |
-//! | `/readyz` | `ok` | a linearizable read succeeds, too, and the member votes and is not damaged |
+//! | `/readyz` | `ok` | a linearizable read also succeeds, and the member is a voter and not damaged |
 //! | `/livez/CHECK`, `/readyz/CHECK` | `ok` | that one check succeeds |
 //! | `/version` | versions as JSON | always |
-//! | `/metrics` | metrics as Prometheus reads them | always |
+//! | `/metrics` | Prometheus metrics | always |
 //!
 //! `?verbose` lists the checks, and `?exclude=CHECK` leaves one out.
 
@@ -29,12 +28,12 @@ use tonic::service::{AxumBody, AxumRouter};
 use tower::service_fn;
 
 use super::ETCD_VERSION;
-use crate::limits::HEALTH_PATIENCE;
+use crate::limits::HEALTH_TIMEOUT;
 use crate::member::Handle;
 use crate::metrics::calls::Calls;
 pub use gateway::{add as add_gateway, json_paths};
 
-/// Adds the paths to a router. `calls` are the counters of the member's gRPC services.
+/// Adds the HTTP endpoints to a router. `calls` holds the member's gRPC counters.
 pub fn add(router: AxumRouter, handle: &Handle, calls: &Arc<Calls>) -> AxumRouter {
     const PATHS: [&str; 7] =
         ["/health", "/livez", "/livez/{check}", "/readyz", "/readyz/{check}", "/version", "/metrics"];
@@ -46,20 +45,20 @@ pub fn add(router: AxumRouter, handle: &Handle, calls: &Arc<Calls>) -> AxumRoute
         let service = service_fn(move |request: Request<AxumBody>| {
             let (handle, calls) = (handle.clone(), calls.clone());
             let (parts, _body) = request.into_parts();
-            async move { Ok::<_, Infallible>(answer(&handle, &calls, &parts).await) }
+            async move { Ok::<_, Infallible>(serve(&handle, &calls, &parts).await) }
         });
         router.route_service(path, service)
     })
 }
 
-async fn answer(handle: &Handle, calls: &Calls, request: &Parts) -> Response<AxumBody> {
+async fn serve(handle: &Handle, calls: &Calls, request: &Parts) -> Response<AxumBody> {
     if request.method != Method::GET && request.method != Method::HEAD {
         let mut refused = text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n".to_owned());
         refused.headers_mut().insert(header::ALLOW, header::HeaderValue::from_static("GET, HEAD"));
         return refused;
     }
     let query = request.uri.query().unwrap_or_default();
-    let asked = |name: &str| query.split('&').any(|pair| pair == name || pair == format!("{name}=true"));
+    let requested = |name: &str| query.split('&').any(|pair| pair == name || pair == format!("{name}=true"));
     let excluded: Vec<&str> = query.split('&').filter_map(|pair| pair.strip_prefix("exclude=")).collect();
     let path = request.uri.path();
     for (root, all) in [("/livez", LIVE), ("/readyz", READY)] {
@@ -72,10 +71,10 @@ async fn answer(handle: &Handle, calls: &Calls, request: &Parts) -> Response<Axu
             return not_found();
         }
         let done = join_all(wanted.into_iter().map(|check| check.run(handle))).await;
-        return checks(&done, asked("verbose"));
+        return checks(&done, requested("verbose"));
     }
     match path {
-        "/health" => health(handle, calls, asked("serializable"), &excluded).await,
+        "/health" => health(handle, calls, requested("serializable"), &excluded).await,
         "/version" => {
             let versions =
                 json!({ "etcdserver": ETCD_VERSION, "etcdcluster": ETCD_VERSION, "storage": ETCD_VERSION });
@@ -92,11 +91,12 @@ async fn answer(handle: &Handle, calls: &Calls, request: &Parts) -> Response<Axu
 
 /// The checks of `/livez`.
 const LIVE: &[Check] = &[Check::SerializableRead];
-/// The checks of `/readyz`. Free space is not among them, because restarting a member with a full disk does not help.
+/// The checks of `/readyz`. Free space is not among them, because restarting a member with a full disk does
+/// not help.
 const READY: &[Check] =
     &[Check::DataCorruption, Check::SerializableRead, Check::LinearizableRead, Check::NonLearner];
 
-/// A check; the names are those of etcd.
+/// A health check, named as in etcd.
 #[derive(Clone, Copy)]
 enum Check {
     DataCorruption,
@@ -137,10 +137,10 @@ impl Check {
 /// Reads one key, which need not exist.
 async fn read(handle: &Handle, serializable: bool) -> Result<(), String> {
     let range = Range { serializable, ..Range::new(KeyRange::Key("health".into())) };
-    match tokio::time::timeout(HEALTH_PATIENCE, handle.range(range)).await {
+    match tokio::time::timeout(HEALTH_TIMEOUT, handle.range(range)).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(error)) => Err(error.to_string()),
-        Err(_) => Err("it takes too long".to_owned()),
+        Err(_) => Err("timed out".to_owned()),
     }
 }
 
@@ -182,7 +182,7 @@ fn checks(done: &[(&str, Result<(), String>)], verbose: bool) -> Response<AxumBo
     text(if passed { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }, body)
 }
 
-/// The answer for paths that do not exist. gRPC has its own way to say so.
+/// Responds to an unknown path with `Unimplemented` for gRPC requests, or else 404.
 fn unknown_path(request: &Request<AxumBody>) -> Response<AxumBody> {
     let kind = request.headers().get(header::CONTENT_TYPE);
     match kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc")) {

@@ -9,10 +9,10 @@
 //!  database ── events that a watch missed ──────┘ reading
 //! ```
 //!
-//! A session has no task of its own. The connection polls it for the next response, and does so only when the client
-//! has room for one. Until then each subscription queues its events, up to a limit; beyond it, it reads them from the
-//! database later. So a slow client costs little memory, and loses no event. Its watch is cancelled only if the
-//! revisions that it has not read are compacted.
+//! A session has no task of its own. The connection polls it only when the client can accept another
+//! response. Meanwhile each subscription queues events up to a limit, and reads any overflow from the
+//! database later. A slow client therefore costs little memory and loses no events. Its watch is canceled
+//! only if its unread revisions are compacted.
 
 mod requests;
 mod responses;
@@ -44,11 +44,11 @@ use requests::{Admitted, Received, Refused, RequestReader, StreamRequest};
 use responses::{EncodedResponse, event, fragments, single_event};
 pub use server::Watches;
 
-/// The watch id of a response that belongs to no watch; etcd's value.
+/// The watch ID for responses that are not tied to a watch, as in etcd.
 const NO_WATCH: i64 = -1;
 
 impl Api {
-    /// Begins a stream.
+    /// Opens a watch stream.
     fn watch(&self, request: Request<Streaming<pb::WatchRequest>>) -> Result<Response<Session>, Status> {
         if self.handle.raft().is_learner() {
             return Err(error::learner());
@@ -63,11 +63,11 @@ impl Api {
     }
 }
 
-/// What a session reacts to, apart from changes of keys.
+/// An input to a session other than key changes.
 enum Signal {
     /// The client has sent a request, or has closed its half of the stream.
     Received(Received),
-    /// It is time for progress notifications.
+    /// Periodic progress notifications are due.
     Tick(Interval),
     /// Users or roles have changed.
     Users(watch::Receiver<u64>),
@@ -88,46 +88,46 @@ type Waiting<T> = FuturesUnordered<Pin<Box<dyn Future<Output = T> + Send>>>;
 
 struct Session {
     api: Api,
-    /// By id. Clients choose the ids, and most streams have a single watch. The boxes keep the free slots of the map
-    /// small.
+    /// The watches by ID. Clients choose the IDs, and most streams have one watch. Boxing keeps the map's
+    /// unused slots small.
     watches: BTreeMap<i64, Box<Entry>>,
     wakeups: Arc<Wakeups>,
-    /// Watches that may have events, in the order in which they are looked at.
+    /// Watches that may have events, in polling order.
     ready: VecDeque<i64>,
-    /// How many events were sent since signals and reads were last looked at.
+    /// The number of events sent since signals and history reads were last polled.
     events_in_a_row: u32,
-    /// Subscriptions that read from the database.
+    /// Subscriptions with a database read in progress.
     reading: Waiting<ReadDone>,
     signals: Waiting<Signal>,
-    /// Responses that the connection has not taken yet.
+    /// Responses waiting to be sent.
     responses: VecDeque<Result<EncodedResponse, Status>>,
     next_id: i64,
-    /// A request for progress that is not answered yet.
+    /// The pending progress request, if any.
     progress: Option<ProgressRequest>,
     /// The client has closed its half of the stream, but still receives.
     is_half_closed: bool,
-    /// Nothing follows the responses that are queued.
+    /// Whether the stream ends after the queued responses.
     is_ended: bool,
 }
 
-/// One watch.
+/// The state of one watch on the stream.
 struct Entry {
     subscription: Location,
     owner: Option<Owner>,
-    /// The client was told that the watch is created.
+    /// Whether the `created` response has been sent.
     is_announced: bool,
     fragment: bool,
     progress_notify: bool,
-    /// An event was sent since the last turn of progress notifications, so that this turn needs none.
+    /// Whether an event was sent since the last progress tick, which makes a notification unnecessary.
     was_active: bool,
     no_put: bool,
     no_delete: bool,
 }
 
-/// Where the subscription of a watch is.
+/// The current owner of a watch's subscription.
 enum Location {
     Here(Subscription),
-    /// It is reading from the database; see [`ReadDone`].
+    /// The subscription has moved into a database read; see [`ReadDone`].
     Reading(SubscriptionHandle),
 }
 
@@ -154,13 +154,12 @@ impl Location {
         }
     }
 
-    /// Whether this subscription belongs to the watch. Meanwhile the watch may have been cancelled, and its id used for
-    /// another.
+    /// Whether `subscription` still belongs to this watch, which may have been canceled and its ID reused.
     fn awaits(&self, subscription: &Subscription) -> bool {
         matches!(self, Self::Reading(handle) if handle.is_of(subscription))
     }
 
-    /// Takes the subscription, to read from the database.
+    /// Takes ownership of the subscription for a database read.
     fn take(&mut self) -> Option<Subscription> {
         let Self::Here(subscription) = self else { return None };
         let reading = Self::Reading(subscription.handle());
@@ -171,20 +170,21 @@ impl Location {
     }
 }
 
-/// The user whose watch it is. `Option<Owner>` is one pointer, because most watches have no owner.
+/// The user who created a watch. Boxed so that `Option<Owner>` is pointer-sized, because most watches have no
+/// owner.
 struct Owner(Box<Caller>);
 
 impl Owner {
     fn new(caller: Caller) -> Option<Self> {
         match caller {
-            Caller::Nobody => None,
+            Caller::Anonymous => None,
             Caller::Trusted | Caller::User(_) => Some(Self(Box::new(caller))),
         }
     }
 }
 
 impl Entry {
-    /// Whether the client asked for a change.
+    /// Whether a change matches the watch's key range and filters.
     fn wants(&self, change: &Change) -> bool {
         let is_filtered = match change.kind {
             ChangeKind::Put => self.no_put,
@@ -193,7 +193,7 @@ impl Entry {
         !is_filtered && self.subscription.concerns(change)
     }
 
-    /// Refuses an owner who may no longer read the keys.
+    /// Checks that the owner may still read the keys.
     fn check(&self, handle: &Handle) -> Result<(), Denial> {
         if !handle.auth().is_required() {
             return Ok(());
@@ -203,17 +203,17 @@ impl Entry {
     }
 }
 
-/// A request for the progress of all watches of the stream. The answer is one revision that all watches have reached,
-/// and it must not be older than any event that was sent before. So a watch that has reached the revision sends nothing
-/// more until all have.
+/// A progress request for all watches of the stream. The response is one revision that all watches have
+/// reached, and it must not be older than any event already sent. A watch that reaches the revision is
+/// therefore paused until all have.
 struct ProgressRequest {
-    /// The revision that all watches are to reach.
+    /// The revision that all watches must reach.
     revision: i64,
-    /// Watches that have not reached it yet.
+    /// Watches that have not reached the revision yet.
     waiting: HashSet<i64>,
-    /// Watches that have reached it, and may have more events.
+    /// Paused watches that have reached the revision and may have more events.
     held: Vec<i64>,
-    /// The client has sent another such request since.
+    /// Whether the client has sent another progress request in the meantime.
     again: bool,
 }
 
@@ -223,14 +223,14 @@ impl Stream for Session {
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let session = &mut *self;
         loop {
-            if let Some(answer) = session.responses.pop_front() {
-                return Poll::Ready(Some(answer));
+            if let Some(response) = session.responses.pop_front() {
+                return Poll::Ready(Some(response));
             }
             if session.is_ended || (session.is_half_closed && session.watches.is_empty()) {
                 return Poll::Ready(None);
             }
-            // Most of the time there are only events, and to look for anything else costs as much as to send one. But
-            // the rest must have its turn, too.
+            // Send events first, because polling signals and history reads costs as much as sending an event.
+            // `EVENTS_IN_A_ROW_MAX` keeps those sources from starving.
             if session.events_in_a_row < EVENTS_IN_A_ROW_MAX && session.next_event(context) {
                 session.events_in_a_row += 1;
                 continue;
@@ -281,8 +281,8 @@ impl Session {
         }
     }
 
-    /// Lets the next ready watch send something, or finds out which are ready. Returns `false` if none is; then the
-    /// first one that gets an event wakes the task.
+    /// Advances the next ready watch or refills the ready list. Returns `false` if none is ready, in which
+    /// case the next event wakes the task.
     fn next_event(&mut self, context: &mut Context<'_>) -> bool {
         match self.ready.pop_front() {
             Some(id) => {
@@ -302,23 +302,23 @@ impl Session {
             // A client may close its half of the stream and still receive events.
             Signal::Received(Received::Closed) => self.is_half_closed = true,
             Signal::Received(Received::Broken) => self.is_ended = true,
-            // The error matters: clients of etcd do not begin a stream again that ends without one.
+            // Send an error, because etcd clients do not reconnect a stream that ends cleanly.
             Signal::Stopped => self.fail(Status::unavailable("etcdserver: server stopped")),
             Signal::Tick(ticks) => {
                 self.notify_progress();
                 self.signals.push(Box::pin(tick(ticks)));
             }
             Signal::Users(changes) => {
-                self.check_rights();
+                self.check_permissions();
                 self.signals.push(Box::pin(users(changes)));
             }
-            // The client wants to use another member then.
+            // Fail the stream so that the client switches to another member.
             Signal::NoLeader => self.fail(error::no_leader()),
         }
     }
 
     /// Cancels the watches of users who may no longer read the keys.
-    fn check_rights(&mut self) {
+    fn check_permissions(&mut self) {
         let handle = &self.api.handle;
         let denied = self.watches.iter().filter_map(|(id, entry)| Some((*id, entry.check(handle).err()?)));
         for (id, denial) in denied.collect::<Vec<_>>() {
@@ -369,17 +369,17 @@ impl Session {
         if let Some(progress) = &mut self.progress {
             progress.waiting.insert(id);
         }
-        // At once, because responses to requests come in the order of the requests.
+        // Advance immediately, because responses must follow request order.
         self.advance(id);
     }
 
-    fn choose_id(&mut self, asked: i64) -> Result<i64, &'static str> {
-        if asked != 0 {
-            let taken = self.watches.contains_key(&asked);
+    fn choose_id(&mut self, requested: i64) -> Result<i64, &'static str> {
+        if requested != 0 {
+            let taken = self.watches.contains_key(&requested);
             return if taken {
                 Err("mvcc: duplicate watch ID provided on the WatchStream")
             } else {
-                Ok(asked)
+                Ok(requested)
             };
         }
         while self.watches.contains_key(&self.next_id) {
@@ -403,18 +403,18 @@ impl Session {
     fn cancel(&mut self, id: i64) {
         let Some(entry) = self.watches.remove(&id) else { return };
         if !entry.is_announced {
-            // The client expects to hear that a watch is created before it hears that it is cancelled.
+            // The client expects a `created` response before the `canceled` one.
             self.send(pb::WatchResponse { watch_id: id, created: true, ..self.response(None) });
         }
         self.send(pb::WatchResponse { watch_id: id, canceled: true, ..self.response(None) });
         self.has_reached_progress(id);
     }
 
-    /// Cancels a watch, and tells the client why.
+    /// Cancels a watch and sends the reason to the client.
     fn cancel_because(&mut self, id: i64, reason: Error) {
         if let Error::Internal(detail) = &reason {
-            // This member has an error and stops. A client gives up a watch that is cancelled, but continues it on
-            // another member if the stream fails.
+            // This member is stopping. Clients abandon a canceled watch, but resume on another member if the
+            // stream fails.
             return self.fail(Status::unavailable(format!("etcdserver: {detail}")));
         }
         self.watches.remove(&id);
@@ -434,7 +434,7 @@ impl Session {
         self.has_reached_progress(id);
     }
 
-    /// Lets a watch send one thing, if it has any.
+    /// Sends a watch's next delivery, if any.
     fn advance(&mut self, id: i64) {
         let Some(entry) = self.watches.get_mut(&id) else { return };
         let Location::Here(subscription) = &mut entry.subscription else { return };
@@ -470,7 +470,7 @@ impl Session {
                 }));
             }
             Step::Deliver(delivery) => {
-                // The watch has its next turn after all others.
+                // Requeue the watch behind the others.
                 if self.progress.is_some() || subscription.may_have_more() {
                     self.ready.push_back(id);
                 }
@@ -505,10 +505,10 @@ impl Session {
         }
     }
 
-    /// Sends the changes of a revision that a watch wants.
+    /// Sends the changes of a revision that match a watch.
     fn deliver(&mut self, id: i64, revised: &ChangeSet) {
         let Some(entry) = self.watches.get_mut(&id) else { return };
-        // The user may have lost the right since the changes were read.
+        // The user may have lost permission since the changes were read.
         if let Err(denial) = entry.check(&self.api.handle) {
             return self.cancel_because(id, denial.into());
         }
@@ -547,7 +547,8 @@ impl Session {
         }
     }
 
-    /// Requests a progress notification from each watch that wants them and had no event since the last turn.
+    /// Requests a progress notification from each watch that enabled them and has been idle since the last
+    /// tick.
     fn notify_progress(&mut self) {
         for entry in self.watches.values_mut() {
             if entry.progress_notify && !std::mem::take(&mut entry.was_active) {
@@ -556,7 +557,7 @@ impl Session {
         }
     }
 
-    /// Begins to answer a request for the progress of all watches.
+    /// Starts handling a progress request for all watches.
     fn request_progress(&mut self) {
         if self.watches.is_empty() {
             return;
@@ -574,18 +575,18 @@ impl Session {
         let waiting: HashSet<i64> = behind.map(|(id, _)| *id).collect();
         self.ready.extend(&waiting);
         self.progress = Some(ProgressRequest { revision, waiting, held: Vec::new(), again: false });
-        self.answer_progress();
+        self.send_progress();
     }
 
-    /// Notes that a watch has reached the revision of the progress request, or has ended.
+    /// Records that a watch has reached the progress request's revision or has ended.
     fn has_reached_progress(&mut self, id: i64) {
         if let Some(progress) = &mut self.progress {
             progress.waiting.remove(&id);
-            self.answer_progress();
+            self.send_progress();
         }
     }
 
-    fn answer_progress(&mut self) {
+    fn send_progress(&mut self) {
         let Some(progress) = self.progress.take_if(|progress| progress.waiting.is_empty()) else { return };
         self.send(pb::WatchResponse {
             watch_id: NO_WATCH,
@@ -597,9 +598,9 @@ impl Session {
         }
     }
 
-    /// Drops a progress request without an answer. Like etcd, this happens while a watch reads from the database or
-    /// waits for its first revision: that may take long, and the other watches would wait for it. Clients send the
-    /// request again.
+    /// Drops the pending progress request. As in etcd, the request is dropped if a watch is catching up or
+    /// has not reached its start revision, because waiting for that watch could stall the others. Clients
+    /// retry the request.
     fn drop_progress_request(&mut self) {
         if let Some(progress) = self.progress.take() {
             self.ready.extend(progress.held);
@@ -611,7 +612,7 @@ impl Session {
         pb::WatchResponse { header, ..Default::default() }
     }
 
-    /// Ends the stream with an error, and with it all its watches.
+    /// Terminates the stream and all of its watches with an error.
     fn fail(&mut self, status: Status) {
         self.responses.push_back(Err(status));
         self.is_ended = true;

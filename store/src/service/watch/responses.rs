@@ -1,4 +1,4 @@
-//! The responses on a watch stream. An event is encoded once, however many watches it is for.
+//! Watch stream responses. Each event is encoded once and shared by all watches that receive it.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::encoding::{DecodeContext, WireType, int64, message};
@@ -8,18 +8,19 @@ use store_client::{Change, ChangeKind};
 
 use crate::limits::WATCH_RESPONSE_BYTES;
 
-/// Numbers of the fields of `WatchResponse`.
+/// Protobuf field numbers of `WatchResponse`.
 const HEADER: u32 = 1;
 const WATCH_ID: u32 = 2;
 const EVENTS: u32 = 11;
 
-/// A response. Its events are encoded already: the first watch that gets an event encodes it, and the others share the
-/// bytes.
+/// A response with pre-encoded events. The first watch to receive an event encodes it, and the others share
+/// the bytes.
 #[derive(Debug)]
 pub enum EncodedResponse {
-    /// The only event of a revision. `encoded` has everything but the id of the watch: the header and the event.
+    /// A response for a revision with a single event. `encoded` contains the header and the event, but not
+    /// the watch ID.
     SingleEvent { watch_id: i64, encoded: Bytes },
-    /// Anything else, and [events](event).
+    /// Any other response, with its encoded [events](event).
     Other(Box<(pb::WatchResponse, Vec<Bytes>)>),
 }
 
@@ -51,8 +52,8 @@ pub fn single_event(header: &pb::ResponseHeader, change: &Change) -> Bytes {
     encoded.freeze()
 }
 
-/// The length of the header in what [`single_event`] has encoded. The header is so short that one byte holds its
-/// length.
+/// Returns the size of the header field in the output of [`single_event`]. The header is short enough for a
+/// one-byte length prefix.
 fn header_bytes(encoded: &Bytes) -> usize {
     2 + usize::from(encoded[1])
 }
@@ -90,7 +91,7 @@ impl Message for EncodedResponse {
         bytes: &mut impl Buf,
         context: DecodeContext,
     ) -> Result<(), DecodeError> {
-        // Responses are only sent. prost demands this method all the same.
+        // Responses are never decoded, but prost requires this method.
         let mut read = pb::WatchResponse::default();
         read.merge_field(tag, wire_type, bytes, context)?;
         *self = read.into();
@@ -118,7 +119,7 @@ pub fn event(change: &Change) -> Bytes {
     field.freeze()
 }
 
-/// Divides events among messages that are not too large. A single event may still be larger.
+/// Splits events into fragments of bounded size. A single event may exceed the bound.
 pub fn fragments(events: Vec<Bytes>) -> Vec<Vec<Bytes>> {
     let mut parts = vec![Vec::new()];
     let mut bytes = 0;
@@ -140,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_is_the_bytes_of_etcds() {
+    fn the_response_encoding_matches_etcd() {
         let kv = |value: &'static str| KeyValue {
             key: "k".into(),
             value: value.into(),
@@ -155,8 +156,8 @@ mod tests {
         ];
         let header = Some(pb::ResponseHeader { revision: 7, ..Default::default() });
         let head = pb::WatchResponse { header, watch_id: 4, fragment: true, ..Default::default() };
-        let answer = EncodedResponse::with(head.clone(), changes.iter().map(event).collect());
-        let bytes = answer.encode_to_vec();
+        let response = EncodedResponse::with(head.clone(), changes.iter().map(event).collect());
+        let bytes = response.encode_to_vec();
         let encoded = pb::WatchResponse::decode(&bytes[..]).unwrap();
         let [put, deleted] = &encoded.events[..] else { panic!("{encoded:?}") };
         assert_eq!((put.r#type, deleted.r#type), (0, 1));
@@ -173,9 +174,9 @@ mod tests {
             raft_term: u64::MAX,
         };
         for watch_id in [0, 4, i64::MAX] {
-            let answer =
+            let response =
                 EncodedResponse::SingleEvent { watch_id, encoded: single_event(&header, &changes[0]) };
-            let bytes = answer.encode_to_vec();
+            let bytes = response.encode_to_vec();
             let encoded = pb::WatchResponse::decode(&bytes[..]).unwrap();
             assert_eq!(
                 (encoded.header.as_ref(), encoded.watch_id, encoded.events.len()),

@@ -1,19 +1,20 @@
-//! Every call there is, by nobody, while auth is on: only what tells nothing, or is the way in, is answered.
+//! Calls every RPC anonymously with authentication enabled. Only login and RPCs that reveal nothing may
+//! succeed.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use super::{NOBODY, Store};
+use super::{NO_USER, Store};
 
-/// What anybody may ask.
+/// The RPCs that need no authentication.
 const OPEN: [&str; 1] = ["etcdserverpb.Auth/Authenticate"];
 
-/// Streams that are refused for each of their requests; see the tests of watches and leases.
+/// Streaming RPCs that authorize each request separately. See the watch and lease tests.
 const REFUSED_LATER: [&str; 2] = ["etcdserverpb.Watch/Watch", "etcdserverpb.Lease/LeaseKeepAlive"];
 
-/// The calls of all services for clients, from the protocol files.
+/// Lists all RPCs declared in the store's proto files.
 fn calls() -> BTreeSet<String> {
-    // Not as it was compiled: what was built in one clone may be run from another.
+    // Read the path at run time, because a binary built in one checkout may run in another.
     let here = PathBuf::from(std::env::var_os("CARGO_MANIFEST_DIR").unwrap());
     let root = here.join("../proto");
     let files = ["etcd/rpc.proto", "etcd/lock.proto", "etcd/election.proto", "kontiki/store.proto"];
@@ -38,11 +39,11 @@ fn calls() -> BTreeSet<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nobody_is_answered_while_auth_is_on() {
+async fn anonymous_calls_are_rejected_while_auth_is_enabled() {
     let scratch = tempfile::tempdir().unwrap();
     let store = Store::start(scratch.path()).await;
     store.with_users(&[]).await;
-    // Peers alone may ask these; clients are not served.
+    // Skip peer-only RPCs, which are not served to clients.
     let calls: Vec<String> = calls().into_iter().filter(|call| !call.contains(".Members/")).collect();
     assert!(calls.len() > 50, "{calls:?}");
     let mut refused = 0;
@@ -51,20 +52,20 @@ async fn nobody_is_answered_while_auth_is_on() {
             continue;
         }
         let status = ask(&store, call).await.expect_err(call);
-        assert_eq!(super::told(&status), NOBODY, "{call}");
+        assert_eq!(super::code_and_message(&status), NO_USER, "{call}");
         refused += 1;
     }
     assert_eq!(refused, calls.len() - OPEN.len() - REFUSED_LATER.len());
 }
 
-/// An empty request: who asks is looked at before what is asked.
+/// Sends an empty request, which suffices because authentication precedes validation.
 async fn ask(store: &Store, call: &str) -> Result<(), tonic::Status> {
-    let line = store.nobody().await;
+    let line = store.anonymous().await;
     let mut grpc = tonic::client::Grpc::new(line);
     grpc.ready().await.map_err(|error| tonic::Status::unavailable(error.to_string()))?;
     let path = http::uri::PathAndQuery::try_from(format!("/{call}")).unwrap();
     let codec = tonic_prost::ProstCodec::<(), ()>::default();
     let request = tonic::Request::new(());
-    let mut answers = grpc.server_streaming(request, path, codec).await?.into_inner();
-    answers.message().await.map(drop)
+    let mut responses = grpc.server_streaming(request, path, codec).await?.into_inner();
+    responses.message().await.map(drop)
 }

@@ -1,4 +1,4 @@
-//! Common names of client certificates, and signed tokens.
+//! Tests authentication by client certificate common name and by JWT.
 
 use proto::etcd::authpb;
 use proto::etcd::etcdserverpb as pb;
@@ -8,18 +8,21 @@ use store::{Listeners, Options, Server, TokenKind};
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 
-use super::{BOTH, DENIED, Line, NOBODY, Store, Token, add_role, cheap, get, grant_role, login, put, told};
-use crate::certificates::{Authority, Files, client_config};
+use super::{
+    AuthChannel, BOTH, DENIED, NO_USER, Store, Token, add_role, cheap, code_and_message, get, grant_role,
+    login, put,
+};
+use crate::certificates::{Files, TestCa, client_config};
 
 struct Secure {
     _server: Server,
-    authority: Authority,
+    authority: TestCa,
     url: String,
 }
 
 impl Secure {
     async fn start(directory: &std::path::Path, names: bool) -> Self {
-        let authority = Authority::new("authority");
+        let authority = TestCa::new("authority");
         let files = Files::new(&directory.join("keys"));
         files.issue(&authority.issue("server"));
         files.trust(&[&authority]);
@@ -35,8 +38,8 @@ impl Secure {
         Self { _server: Server::start_on(options, listeners).await.unwrap(), authority, url }
     }
 
-    /// The line of whom a certificate with a name was issued to.
-    async fn line(&self, name: &str, token: Option<String>) -> Line {
+    /// Connects with a client certificate whose common name is `name`.
+    async fn line(&self, name: &str, token: Option<String>) -> AuthChannel {
         let own = self.authority.issue(name);
         let endpoint = Channel::from_shared(self.url.clone()).unwrap();
         let endpoint = endpoint.tls_config(client_config(&self.authority, &own)).unwrap();
@@ -58,44 +61,44 @@ impl Secure {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_name_of_a_certificate_stands_for_a_user() {
+async fn a_certificate_name_identifies_a_user() {
     let scratch = tempfile::tempdir().unwrap();
     let store = Secure::start(scratch.path(), true).await;
     store.enable().await;
     let ann = store.line("ann", None).await;
     put(&ann, "a", "1").await.unwrap();
     assert_eq!(get(&ann, "a").await.unwrap().as_deref(), Some("1"));
-    assert_eq!(told(&put(&ann, "b", "1").await.unwrap_err()), DENIED);
+    assert_eq!(code_and_message(&put(&ann, "b", "1").await.unwrap_err()), DENIED);
     let stranger = store.line("bob", None).await;
-    assert_eq!(told(&get(&stranger, "a").await.unwrap_err()), DENIED);
+    assert_eq!(code_and_message(&get(&stranger, "a").await.unwrap_err()), DENIED);
     let root = store.line("root", None).await;
     put(&root, "b", "1").await.unwrap();
-    // A token wins.
+    // A token takes precedence over the certificate.
     let token = login(ann.clone(), "root", "root").await.unwrap();
     let both = store.line("ann", Some(token)).await;
     put(&both, "b", "2").await.unwrap();
     let wrong = store.line("root", Some("abc.1".into())).await;
-    assert_eq!(told(&get(&wrong, "b").await.unwrap_err()), super::BAD_TOKEN);
-    // A change of roles does not hinder who keeps the right.
+    assert_eq!(code_and_message(&get(&wrong, "b").await.unwrap_err()), super::BAD_TOKEN);
+    // A role change does not affect a user who keeps the permission.
     add_role(&root, "other", &[]).await;
     put(&ann, "a", "2").await.unwrap();
     super::revoke_role(&root, "ann", "app").await.unwrap();
-    assert_eq!(told(&put(&ann, "a", "3").await.unwrap_err()), DENIED);
+    assert_eq!(code_and_message(&put(&ann, "a", "3").await.unwrap_err()), DENIED);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn names_in_certificates_mean_nothing_unless_asked_for() {
+async fn certificate_names_are_ignored_unless_enabled() {
     let scratch = tempfile::tempdir().unwrap();
     let store = Secure::start(scratch.path(), false).await;
     store.enable().await;
     let root = store.line("root", None).await;
-    assert_eq!(told(&get(&root, "a").await.unwrap_err()), NOBODY);
+    assert_eq!(code_and_message(&get(&root, "a").await.unwrap_err()), NO_USER);
     let token = login(root, "root", "root").await.unwrap();
     put(&store.line("nobody", Some(token)).await, "a", "1").await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_signed_token_is_good_until_users_change() {
+async fn a_signed_token_is_valid_until_users_change() {
     let scratch = tempfile::tempdir().unwrap();
     let pem = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap().serialize_pem();
     let settings =
@@ -108,17 +111,17 @@ async fn a_signed_token_is_good_until_users_change() {
     let root = store.with_users(&[("ann", &[(BOTH, "a", "")])]).await;
     let ann = store.user("ann").await;
     put(&ann, "a", "1").await.unwrap();
-    assert_eq!(told(&put(&ann, "b", "1").await.unwrap_err()), DENIED);
+    assert_eq!(code_and_message(&put(&ann, "b", "1").await.unwrap_err()), DENIED);
     assert_eq!(store.server.handle().auth().token_count(), 0, "nothing is remembered");
     add_role(&root, "other", &[]).await;
     let old = (tonic::Code::InvalidArgument, "etcdserver: revision of auth store is old");
-    assert_eq!(told(&put(&ann, "a", "2").await.unwrap_err()), old);
-    assert_eq!(told(&get(&ann, "a").await.unwrap_err()), old);
+    assert_eq!(code_and_message(&put(&ann, "a", "2").await.unwrap_err()), old);
+    assert_eq!(code_and_message(&get(&ann, "a").await.unwrap_err()), old);
     put(&store.user("ann").await, "a", "2").await.unwrap();
-    // Root manages users with one login, as with etcd.
+    // As in etcd, root can manage users without logging in again.
     super::add_user(&root, "bob", "bob").await;
     super::add_user(&root, "eve", "eve").await;
-    // Another of the same name does not inherit what was signed for the first.
+    // A recreated user with the same name must not inherit the old user's tokens.
     let eve = store.user("eve").await;
     grant_role(&root, "eve", "root").await.unwrap();
     add_role(&eve, "by-eve", &[]).await;
@@ -127,14 +130,14 @@ async fn a_signed_token_is_good_until_users_change() {
     super::add_user(&root, "eve", "eve").await;
     grant_role(&root, "eve", "root").await.unwrap();
     let refused = AuthClient::new(eve).role_add(pb::AuthRoleAddRequest { name: "again".into() }).await;
-    assert_eq!(told(&refused.unwrap_err()), old);
+    assert_eq!(code_and_message(&refused.unwrap_err()), old);
 
-    // Another store does not know the key.
+    // Another store does not have the signing key.
     let other = Store::start(&scratch.path().join("b")).await;
     other.with_users(&[]).await;
-    let token = login(store.nobody().await, "root", "root").await.unwrap();
+    let token = login(store.anonymous().await, "root", "root").await.unwrap();
     let foreign = super::line(&other.url, Some(token)).await;
-    assert_eq!(told(&get(&foreign, "a").await.unwrap_err()), super::BAD_TOKEN);
+    assert_eq!(code_and_message(&get(&foreign, "a").await.unwrap_err()), super::BAD_TOKEN);
 
     let wrong = TokenKind::Jwt(Settings { method: "none".to_owned(), ..settings });
     let options = Options { auth_token: wrong, ..cheap(Options::single(scratch.path().join("c"))) };

@@ -1,4 +1,4 @@
-//! Switching auth on and off, logging in, tokens and how they end.
+//! Tests enabling and disabling authentication, login, and token expiry.
 
 use std::time::Duration;
 
@@ -10,35 +10,49 @@ use store_client::{Kv, Op, Txn};
 use tonic::Code;
 
 use super::{
-    BAD_TOKEN, NOBODY, Store, add_user, change_password, cheap, get, grant_role, line, login, put, told,
+    BAD_TOKEN, NO_USER, Store, add_user, change_password, cheap, code_and_message, get, grant_role, line,
+    login, put,
 };
-use crate::cluster::{undisturbed, wait_for};
+use crate::cluster::{simulated_disk, wait_for};
 use crate::single::restart;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn auth_is_switched_on_by_root_alone_and_asks_for_a_token() {
+async fn only_root_enables_auth_and_it_requires_a_token() {
     let scratch = tempfile::tempdir().unwrap();
     let store = Store::start(scratch.path()).await;
-    let nobody = store.nobody().await;
-    let mut auth = AuthClient::new(nobody.clone());
-    put(&nobody, "a", "1").await.unwrap();
-    let early = login(nobody.clone(), "root", "root").await.unwrap_err();
-    assert_eq!(told(&early), (Code::FailedPrecondition, "etcdserver: authentication is not enabled"));
+    let anonymous = store.anonymous().await;
+    let mut auth = AuthClient::new(anonymous.clone());
+    put(&anonymous, "a", "1").await.unwrap();
+    let early = login(anonymous.clone(), "root", "root").await.unwrap_err();
+    assert_eq!(
+        code_and_message(&early),
+        (Code::FailedPrecondition, "etcdserver: authentication is not enabled")
+    );
     let refused = auth.auth_enable(pb::AuthEnableRequest {}).await.unwrap_err();
-    assert_eq!(told(&refused), (Code::FailedPrecondition, "etcdserver: root user does not exist"));
-    add_user(&nobody, "root", "secret").await;
+    assert_eq!(
+        code_and_message(&refused),
+        (Code::FailedPrecondition, "etcdserver: root user does not exist")
+    );
+    add_user(&anonymous, "root", "secret").await;
     let refused = auth.auth_enable(pb::AuthEnableRequest {}).await.unwrap_err();
-    assert_eq!(told(&refused), (Code::FailedPrecondition, "etcdserver: root user does not have root role"));
-    grant_role(&nobody, "root", "root").await.unwrap();
+    assert_eq!(
+        code_and_message(&refused),
+        (Code::FailedPrecondition, "etcdserver: root user does not have root role")
+    );
+    grant_role(&anonymous, "root", "root").await.unwrap();
     auth.auth_enable(pb::AuthEnableRequest {}).await.unwrap();
 
-    assert_eq!(told(&put(&nobody, "a", "2").await.unwrap_err()), NOBODY);
-    assert_eq!(told(&get(&nobody, "a").await.unwrap_err()), NOBODY);
+    assert_eq!(code_and_message(&put(&anonymous, "a", "2").await.unwrap_err()), NO_USER);
+    assert_eq!(code_and_message(&get(&anonymous, "a").await.unwrap_err()), NO_USER);
     let failed = (Code::InvalidArgument, "etcdserver: authentication failed, invalid user ID or password");
     for (name, password) in [("root", "wrong"), ("root", ""), ("nobody", "secret"), ("", "")] {
-        assert_eq!(told(&login(nobody.clone(), name, password).await.unwrap_err()), failed, "{name}");
+        assert_eq!(
+            code_and_message(&login(anonymous.clone(), name, password).await.unwrap_err()),
+            failed,
+            "{name}"
+        );
     }
-    let token = login(nobody.clone(), "root", "secret").await.unwrap();
+    let token = login(anonymous.clone(), "root", "secret").await.unwrap();
     let root = line(&store.url, Some(token.clone())).await;
     let status =
         AuthClient::new(root.clone()).auth_status(pb::AuthStatusRequest {}).await.unwrap().into_inner();
@@ -51,20 +65,20 @@ async fn auth_is_switched_on_by_root_alone_and_asks_for_a_token() {
     let later = format!("{random}.{}", u64::MAX);
     for wrong in [other, later, random.to_owned(), String::new(), "....".to_owned()] {
         let line = line(&store.url, Some(wrong)).await;
-        assert_eq!(told(&get(&line, "a").await.unwrap_err()), BAD_TOKEN);
+        assert_eq!(code_and_message(&get(&line, "a").await.unwrap_err()), BAD_TOKEN);
     }
-    // Whoever embeds the store needs no token.
+    // The embedded handle needs no token.
     let kv = store.server.handle();
     kv.txn(Txn { success: vec![Op::put("a", "3")], ..Txn::default() }).await.unwrap();
     assert_eq!(store_client::testing::list(&kv, "a", 0).await, ["a=3"]);
 
     AuthClient::new(root.clone()).auth_disable(pb::AuthDisableRequest {}).await.unwrap();
-    put(&nobody, "a", "4").await.unwrap();
+    put(&anonymous, "a", "4").await.unwrap();
     assert_eq!(get(&root, "a").await.unwrap().as_deref(), Some("4"), "a token from before does not hurt");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_token_ends_with_the_password_it_was_given_for() {
+async fn a_password_change_invalidates_tokens() {
     let scratch = tempfile::tempdir().unwrap();
     let store = Store::start(scratch.path()).await;
     let root = store.with_users(&[("ann", &[(super::BOTH, "a", "b")])]).await;
@@ -72,20 +86,20 @@ async fn a_token_ends_with_the_password_it_was_given_for() {
     put(&ann, "a", "1").await.unwrap();
     let mut auth = AuthClient::new(root.clone());
     change_password(&root, "ann", "other").await;
-    assert_eq!(told(&put(&ann, "a", "2").await.unwrap_err()), BAD_TOKEN);
-    assert!(login(store.nobody().await, "ann", "ann").await.is_err());
-    let token = login(store.nobody().await, "ann", "other").await.unwrap();
+    assert_eq!(code_and_message(&put(&ann, "a", "2").await.unwrap_err()), BAD_TOKEN);
+    assert!(login(store.anonymous().await, "ann", "ann").await.is_err());
+    let token = login(store.anonymous().await, "ann", "other").await.unwrap();
     let ann = line(&store.url, Some(token)).await;
     put(&ann, "a", "2").await.unwrap();
     auth.user_delete(pb::AuthUserDeleteRequest { name: "ann".into() }).await.unwrap();
-    assert_eq!(told(&put(&ann, "a", "3").await.unwrap_err()), BAD_TOKEN);
-    // The next of that name is another one.
+    assert_eq!(code_and_message(&put(&ann, "a", "3").await.unwrap_err()), BAD_TOKEN);
+    // A new user with the same name does not make the old token valid again.
     add_user(&root, "ann", "other").await;
-    assert_eq!(told(&put(&ann, "a", "3").await.unwrap_err()), BAD_TOKEN);
-    let again = login(store.nobody().await, "ann", "other").await.unwrap();
+    assert_eq!(code_and_message(&put(&ann, "a", "3").await.unwrap_err()), BAD_TOKEN);
+    let again = login(store.anonymous().await, "ann", "other").await.unwrap();
     let again = line(&store.url, Some(again)).await;
     assert_eq!(
-        told(&put(&again, "a", "3").await.unwrap_err()),
+        code_and_message(&put(&again, "a", "3").await.unwrap_err()),
         super::DENIED,
         "without the roles of the first"
     );
@@ -104,7 +118,7 @@ async fn a_user_without_password_cannot_log_in() {
     };
     AuthClient::new(root).user_add(request).await.unwrap();
     for password in ["p", ""] {
-        let refused = login(store.nobody().await, "cert", password).await.unwrap_err();
+        let refused = login(store.anonymous().await, "cert", password).await.unwrap_err();
         assert_eq!(refused.code(), Code::InvalidArgument);
     }
 }
@@ -115,47 +129,47 @@ async fn users_and_tokens_outlive_a_restart() {
     let options = cheap(Options::single(scratch.path()));
     let store = Store::start_with(options.clone()).await;
     store.with_users(&[("ann", &[(super::BOTH, "a", "b")])]).await;
-    let token = login(store.nobody().await, "ann", "ann").await.unwrap();
+    let token = login(store.anonymous().await, "ann", "ann").await.unwrap();
     drop(store.server);
-    // Waits until the directory is free.
+    // Restarting waits until the directory lock is released.
     restart(options.clone()).await.stop().await.unwrap();
     let store = Store::start_with(options).await;
     let ann = line(&store.url, Some(token)).await;
     put(&ann, "a", "1").await.unwrap();
-    assert_eq!(told(&put(&ann, "b", "1").await.unwrap_err()), super::DENIED);
-    assert_eq!(told(&put(&store.nobody().await, "a", "1").await.unwrap_err()), NOBODY);
+    assert_eq!(code_and_message(&put(&ann, "b", "1").await.unwrap_err()), super::DENIED);
+    assert_eq!(code_and_message(&put(&store.anonymous().await, "a", "1").await.unwrap_err()), NO_USER);
     store.user("root").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_token_that_is_not_used_ends() {
+async fn an_unused_token_expires() {
     let scratch = tempfile::tempdir().unwrap();
     let options = Options { auth_token_ttl_s: 1, ..cheap(Options::single(scratch.path())) };
-    let store = Store::start_on(options, undisturbed()).await;
+    let store = Store::start_on(options, simulated_disk()).await;
     store.with_users(&[]).await;
     let (idle, used) = (store.user("root").await, store.user("root").await);
     let until = tokio::time::Instant::now() + store_client::testing::DEADLINE;
     let tokens = || store.server.handle().auth().token_count();
     let before = tokens();
     assert!(before >= 2);
-    // Those nobody uses go; the one that is used stays.
+    // Idle tokens expire, while the one in use stays valid.
     while tokens() > 1 {
         assert!(tokio::time::Instant::now() < until, "{} tokens are left", tokens());
         put(&used, "a", "1").await.unwrap();
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     put(&used, "a", "2").await.unwrap();
-    assert_eq!(told(&put(&idle, "a", "3").await.unwrap_err()), BAD_TOKEN);
+    assert_eq!(code_and_message(&put(&idle, "a", "3").await.unwrap_err()), BAD_TOKEN);
     wait_for("the last token to end", || (tokens() == 0).then_some(())).await;
-    assert_eq!(told(&put(&used, "a", "3").await.unwrap_err()), BAD_TOKEN);
+    assert_eq!(code_and_message(&put(&used, "a", "3").await.unwrap_err()), BAD_TOKEN);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_flood_of_logins_does_not_hold_up_others() {
     let scratch = tempfile::tempdir().unwrap();
-    // A login takes some 6 ms of a core.
+    // At this cost, a login takes about 6 ms of CPU time.
     let options = Options { bcrypt_cost: 6, ..cheap(Options::single(scratch.path())) };
-    let store = Store::start_on(options, undisturbed()).await;
+    let store = Store::start_on(options, simulated_disk()).await;
     let root = store.with_users(&[]).await;
     let crowd: Vec<_> = (0..300)
         .map(|_| {

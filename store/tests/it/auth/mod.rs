@@ -1,12 +1,12 @@
-//! Users, roles and what they may do, as clients of the API see it.
+//! Tests users, roles and permissions through the gRPC API.
 
 mod calls;
 mod certificates;
 mod etcdctl;
 mod login;
 mod members;
+mod permissions;
 mod remote;
-mod rights;
 mod watches;
 
 use std::path::Path;
@@ -15,7 +15,7 @@ use proto::etcd::authpb;
 use proto::etcd::etcdserverpb as pb;
 use proto::etcd::etcdserverpb::auth_client::AuthClient;
 use proto::etcd::etcdserverpb::kv_client::KvClient;
-use store::{Options, Seams, Server};
+use store::{Dependencies, Options, Server};
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
@@ -24,15 +24,15 @@ use tonic::{Code, Request, Status};
 use crate::single::{advertise, quick};
 
 pub const DENIED: (Code, &str) = (Code::PermissionDenied, "etcdserver: permission denied");
-pub const NOBODY: (Code, &str) = (Code::InvalidArgument, "etcdserver: user name is empty");
+pub const NO_USER: (Code, &str) = (Code::InvalidArgument, "etcdserver: user name is empty");
 pub const BAD_TOKEN: (Code, &str) = (Code::Unauthenticated, "etcdserver: invalid auth token");
 
-/// A refusal as tests compare it.
-pub fn told(status: &Status) -> (Code, &str) {
+/// Returns a status's code and message for comparison.
+pub fn code_and_message(status: &Status) -> (Code, &str) {
     (status.code(), status.message())
 }
 
-/// Sends a token along.
+/// An interceptor that adds an optional auth token.
 #[derive(Clone, Default)]
 pub struct Token(pub Option<String>);
 
@@ -45,10 +45,10 @@ impl Interceptor for Token {
     }
 }
 
-/// A connection on which a user, or nobody, asks.
-pub type Line = InterceptedService<Channel, Token>;
+/// A channel that is either authenticated with a token or anonymous.
+pub type AuthChannel = InterceptedService<Channel, Token>;
 
-/// Fast to hash.
+/// Test options with the lowest password hashing cost.
 pub fn cheap(options: Options) -> Options {
     Options { bcrypt_cost: 4, ..quick(options) }
 }
@@ -64,52 +64,52 @@ impl Store {
     }
 
     pub async fn start_with(options: Options) -> Self {
-        Self::start_on(options, Seams::default()).await
+        Self::start_on(options, Dependencies::default()).await
     }
 
-    /// The same, on something else than this machine.
-    pub async fn start_on(options: Options, seams: Seams) -> Self {
-        let (server, address) = advertise(options, seams).await;
+    /// Starts a store with injected dependencies, such as a simulated disk.
+    pub async fn start_on(options: Options, dependencies: Dependencies) -> Self {
+        let (server, address) = advertise(options, dependencies).await;
         Self { server, url: format!("http://{address}") }
     }
 
-    /// Nobody's line.
-    pub async fn nobody(&self) -> Line {
+    /// Opens an anonymous connection.
+    pub async fn anonymous(&self) -> AuthChannel {
         line(&self.url, None).await
     }
 
-    /// A user's line; the password is the name.
-    pub async fn user(&self, name: &str) -> Line {
-        let token = login(self.nobody().await, name, name).await.unwrap();
+    /// Logs in as `name`, using the name as the password.
+    pub async fn user(&self, name: &str) -> AuthChannel {
+        let token = login(self.anonymous().await, name, name).await.unwrap();
         line(&self.url, Some(token)).await
     }
 
-    /// Switches auth on with root and these users, each with these permissions.
-    pub async fn with_users(&self, users: &[(&'static str, &[Granted])]) -> Line {
-        let nobody = self.nobody().await;
-        add_user(&nobody, "root", "root").await;
-        grant_role(&nobody, "root", "root").await.unwrap();
+    /// Creates root and the given users with their permissions, and enables authentication.
+    pub async fn with_users(&self, users: &[(&'static str, &[Granted])]) -> AuthChannel {
+        let anonymous = self.anonymous().await;
+        add_user(&anonymous, "root", "root").await;
+        grant_role(&anonymous, "root", "root").await.unwrap();
         for (name, permissions) in users {
-            add_user(&nobody, name, name).await;
-            add_role(&nobody, name, permissions).await;
-            grant_role(&nobody, name, name).await.unwrap();
+            add_user(&anonymous, name, name).await;
+            add_role(&anonymous, name, permissions).await;
+            grant_role(&anonymous, name, name).await.unwrap();
         }
-        AuthClient::new(nobody).auth_enable(pb::AuthEnableRequest {}).await.unwrap();
+        AuthClient::new(anonymous).auth_enable(pb::AuthEnableRequest {}).await.unwrap();
         self.user("root").await
     }
 }
 
-pub async fn line(url: &str, token: Option<String>) -> Line {
+pub async fn line(url: &str, token: Option<String>) -> AuthChannel {
     let channel = Channel::from_shared(url.to_owned()).unwrap().connect().await.unwrap();
     InterceptedService::new(channel, Token(token))
 }
 
-pub async fn login(line: Line, name: &str, password: &str) -> Result<String, Status> {
+pub async fn login(line: AuthChannel, name: &str, password: &str) -> Result<String, Status> {
     let request = pb::AuthenticateRequest { name: name.into(), password: password.into() };
     Ok(AuthClient::new(line).authenticate(request).await?.into_inner().token)
 }
 
-/// Kind, key and end as in the protocol.
+/// A permission as (type, key, range end).
 pub type Granted = (authpb::permission::Type, &'static str, &'static str);
 
 pub const READ: authpb::permission::Type = authpb::permission::Type::Read;
@@ -120,29 +120,29 @@ pub fn permission((kind, key, end): &Granted) -> authpb::Permission {
     authpb::Permission { perm_type: (*kind).into(), key: (*key).into(), range_end: (*end).into() }
 }
 
-pub async fn add_user(line: &Line, name: &str, password: &str) {
+pub async fn add_user(line: &AuthChannel, name: &str, password: &str) {
     let request =
         pb::AuthUserAddRequest { name: name.into(), password: password.into(), ..Default::default() };
     AuthClient::new(line.clone()).user_add(request).await.unwrap();
 }
 
-pub async fn change_password(line: &Line, name: &str, password: &str) {
+pub async fn change_password(line: &AuthChannel, name: &str, password: &str) {
     let (name, password) = (name.to_owned(), password.to_owned());
     let request = pb::AuthUserChangePasswordRequest { name, password, ..Default::default() };
     AuthClient::new(line.clone()).user_change_password(request).await.unwrap();
 }
 
-pub async fn grant_role(line: &Line, user: &str, role: &str) -> Result<(), Status> {
+pub async fn grant_role(line: &AuthChannel, user: &str, role: &str) -> Result<(), Status> {
     let request = pb::AuthUserGrantRoleRequest { user: user.into(), role: role.into() };
     AuthClient::new(line.clone()).user_grant_role(request).await.map(drop)
 }
 
-pub async fn revoke_role(line: &Line, user: &str, role: &str) -> Result<(), Status> {
+pub async fn revoke_role(line: &AuthChannel, user: &str, role: &str) -> Result<(), Status> {
     let request = pb::AuthUserRevokeRoleRequest { name: user.into(), role: role.into() };
     AuthClient::new(line.clone()).user_revoke_role(request).await.map(drop)
 }
 
-pub async fn add_role(line: &Line, name: &str, permissions: &[Granted]) {
+pub async fn add_role(line: &AuthChannel, name: &str, permissions: &[Granted]) {
     let mut client = AuthClient::new(line.clone());
     client.role_add(pb::AuthRoleAddRequest { name: name.into() }).await.unwrap();
     for granted in permissions {
@@ -152,14 +152,14 @@ pub async fn add_role(line: &Line, name: &str, permissions: &[Granted]) {
     }
 }
 
-pub async fn put(line: &Line, key: &str, value: &str) -> Result<i64, Status> {
+pub async fn put(line: &AuthChannel, key: &str, value: &str) -> Result<i64, Status> {
     let request =
         pb::PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..Default::default() };
-    let answer = KvClient::new(line.clone()).put(request).await?.into_inner();
-    Ok(answer.header.unwrap().revision)
+    let response = KvClient::new(line.clone()).put(request).await?.into_inner();
+    Ok(response.header.unwrap().revision)
 }
 
-pub async fn get(line: &Line, key: &str) -> Result<Option<String>, Status> {
+pub async fn get(line: &AuthChannel, key: &str) -> Result<Option<String>, Status> {
     let request = pb::RangeRequest { key: key.to_owned().into(), ..Default::default() };
     let found = KvClient::new(line.clone()).range(request).await?.into_inner();
     Ok(found.kvs.first().map(|kv| String::from_utf8(kv.value.to_vec()).unwrap()))

@@ -1,4 +1,4 @@
-//! Our own client with a user and a password.
+//! Tests `RemoteKv` with password authentication.
 
 use futures::StreamExt;
 use proto::etcd::etcdserverpb as pb;
@@ -9,7 +9,7 @@ use store_client::{
     Denial, Error, KeyRange, Kv, LeaseId, Op, Range, Revision, Txn, WatchMessage, WatchStream,
 };
 
-use super::{BOTH, Line, Store, change_password};
+use super::{AuthChannel, BOTH, Store, change_password};
 
 fn client(store: &Store, name: &str, password: &str) -> RemoteKv {
     let login = Login { name: name.to_owned(), password: password.to_owned() };
@@ -30,17 +30,17 @@ async fn next(stream: &mut WatchStream) -> Result<WatchMessage, Error> {
     tokio::time::timeout(DEADLINE, stream.next()).await.expect("something comes in time").expect("it goes on")
 }
 
-/// No token of before is good after this.
-async fn switch_off_and_on(root: &Line) {
+/// Invalidates all tokens by disabling and re-enabling authentication.
+async fn switch_off_and_on(root: &AuthChannel) {
     AuthClient::new(root.clone()).auth_disable(pb::AuthDisableRequest {}).await.unwrap();
     AuthClient::new(root.clone()).auth_enable(pb::AuthEnableRequest {}).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_logs_in_and_again_when_its_token_has_ended() {
+async fn a_client_reauthenticates_when_its_token_expires() {
     let scratch = tempfile::tempdir().unwrap();
     let store = Store::start(scratch.path()).await;
-    // Before anybody wants to know.
+    // This client connects before authentication is enabled.
     let early = client(&store, "ann", "ann");
     let first = put(&early, "a/0").await.unwrap();
     let mut root = store.with_users(&[("ann", &[(BOTH, "a/", "a0")])]).await;
@@ -74,7 +74,7 @@ async fn a_client_logs_in_and_again_when_its_token_has_ended() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_is_not_let_in_is_told() {
+async fn authentication_failures_are_reported() {
     let scratch = tempfile::tempdir().unwrap();
     let store = Store::start(scratch.path()).await;
     let root = store.with_users(&[("ann", &[(BOTH, "a/", "a0")])]).await;
@@ -85,11 +85,12 @@ async fn who_is_not_let_in_is_told() {
         _ => None,
     };
     assert_eq!(refused(put(&client(&store, "ann", "wrong"), "a/1").await), Some(Denial::Failed));
-    let nobody = RemoteKv::new(Options { endpoints: vec![store.url.clone()], ..Options::default() }).unwrap();
-    assert_eq!(refused(put(&nobody, "a/1").await), Some(Denial::UserEmpty));
+    let anonymous =
+        RemoteKv::new(Options { endpoints: vec![store.url.clone()], ..Options::default() }).unwrap();
+    assert_eq!(refused(put(&anonymous, "a/1").await), Some(Denial::UserEmpty));
     let ends = [
         (client(&store, "ann", "wrong"), "a/", Denial::Failed),
-        (nobody, "a/", Denial::UserEmpty),
+        (anonymous, "a/", Denial::UserEmpty),
         (client(&store, "ann", "ann"), "b", Denial::PermissionDenied),
     ];
     for (kv, key, expected) in ends {

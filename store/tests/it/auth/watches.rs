@@ -1,4 +1,4 @@
-//! Watches of users: checked when they begin, and again when users or roles change.
+//! Tests that watches are authorized at creation and again when users or roles change.
 
 use proto::etcd::etcdserverpb as pb;
 use proto::etcd::etcdserverpb::watch_client::WatchClient;
@@ -6,23 +6,23 @@ use proto::etcd::etcdserverpb::watch_request::RequestUnion;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
-use super::{Line, READ, Store, add_role, change_password, grant_role, put, revoke_role};
+use super::{AuthChannel, READ, Store, add_role, change_password, grant_role, put, revoke_role};
 
 struct Watching {
     requests: tokio::sync::mpsc::Sender<pb::WatchRequest>,
-    answers: Streaming<pb::WatchResponse>,
+    responses: Streaming<pb::WatchResponse>,
 }
 
 impl Watching {
-    async fn start(line: &Line, key: &str, end: &str) -> Self {
+    async fn start(line: &AuthChannel, key: &str, end: &str) -> Self {
         let (requests, queue) = tokio::sync::mpsc::channel(4);
         requests.send(create(key, end)).await.unwrap();
-        let answers = WatchClient::new(line.clone()).watch(ReceiverStream::new(queue)).await.unwrap();
-        Self { requests, answers: answers.into_inner() }
+        let responses = WatchClient::new(line.clone()).watch(ReceiverStream::new(queue)).await.unwrap();
+        Self { requests, responses: responses.into_inner() }
     }
 
     async fn next(&mut self) -> pb::WatchResponse {
-        let next = tokio::time::timeout(store_client::testing::DEADLINE, self.answers.message());
+        let next = tokio::time::timeout(store_client::testing::DEADLINE, self.responses.message());
         next.await.expect("something is said in time").unwrap().unwrap()
     }
 }
@@ -38,11 +38,11 @@ fn create(key: &str, end: &str) -> pb::WatchRequest {
 }
 
 const DENIED: &str = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
-const NOBODY: &str = "rpc error: code = InvalidArgument desc = etcdserver: user name is empty";
+const NO_USER: &str = "rpc error: code = InvalidArgument desc = etcdserver: user name is empty";
 const BAD_TOKEN: &str = "rpc error: code = Unauthenticated desc = etcdserver: invalid auth token";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_watch_needs_the_right_to_all_its_keys() {
+async fn a_watch_needs_permission_for_all_its_keys() {
     let scratch = tempfile::tempdir().unwrap();
     let store = Store::start(scratch.path()).await;
     store.with_users(&[("ann", &[(READ, "a/", "a0"), (READ, "z", "\0")])]).await;
@@ -56,27 +56,27 @@ async fn a_watch_needs_the_right_to_all_its_keys() {
         ("b", "", Some(DENIED)),
     ];
     for (key, end, refused) in table {
-        let answer = Watching::start(&ann, key, end).await.next().await;
-        assert!(answer.created);
+        let response = Watching::start(&ann, key, end).await.next().await;
+        assert!(response.created);
         match refused {
-            None => assert!(!answer.canceled, "{key} {end}: {answer:?}"),
+            None => assert!(!response.canceled, "{key} {end}: {response:?}"),
             Some(reason) => {
-                assert_eq!((answer.canceled, answer.watch_id), (true, -1), "{key} {end}");
-                assert_eq!(answer.cancel_reason, reason);
+                assert_eq!((response.canceled, response.watch_id), (true, -1), "{key} {end}");
+                assert_eq!(response.cancel_reason, reason);
             }
         }
     }
-    let nobody = Watching::start(&store.nobody().await, "a/", "a0").await.next().await;
-    assert!(nobody.canceled);
-    assert_eq!(nobody.cancel_reason, NOBODY);
+    let anonymous = Watching::start(&store.anonymous().await, "a/", "a0").await.next().await;
+    assert!(anonymous.canceled);
+    assert_eq!(anonymous.cancel_reason, NO_USER);
     let stranger = super::line(&store.url, Some("abc.7".into())).await;
     let stranger = Watching::start(&stranger, "a/", "a0").await.next().await;
     assert_eq!(stranger.cancel_reason, BAD_TOKEN);
 }
 
-/// X22.
+/// X22: revoking a permission cancels the watches that depend on it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_watch_ends_when_the_right_to_it_does() {
+async fn a_watch_is_canceled_when_its_permission_is_revoked() {
     let scratch = tempfile::tempdir().unwrap();
     let store = Store::start(scratch.path()).await;
     let root = store.with_users(&[("ann", &[(READ, "own", "")])]).await;
@@ -98,21 +98,21 @@ async fn a_watch_ends_when_the_right_to_it_does() {
     put(&root, "own", "1").await.unwrap();
     assert_eq!(watching.next().await.watch_id, 1, "the other one goes on");
 
-    // Another password is another user.
+    // A password change invalidates the token and cancels its watches.
     change_password(&root, "ann", "x").await;
     assert_eq!(watching.next().await.cancel_reason, BAD_TOKEN);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nobodys_watches_end_when_auth_is_switched_on() {
+async fn anonymous_watches_are_canceled_when_auth_is_enabled() {
     let scratch = tempfile::tempdir().unwrap();
     let store = Store::start(scratch.path()).await;
-    let nobody = store.nobody().await;
-    let mut watching = Watching::start(&nobody, "k", "").await;
+    let anonymous = store.anonymous().await;
+    let mut watching = Watching::start(&anonymous, "k", "").await;
     assert!(watching.next().await.created);
-    put(&nobody, "k", "1").await.unwrap();
+    put(&anonymous, "k", "1").await.unwrap();
     assert_eq!(watching.next().await.events.len(), 1);
     store.with_users(&[]).await;
     let ended = watching.next().await;
-    assert_eq!((ended.canceled, ended.cancel_reason.as_str()), (true, NOBODY));
+    assert_eq!((ended.canceled, ended.cancel_reason.as_str()), (true, NO_USER));
 }

@@ -1,8 +1,8 @@
-//! What is compared: each figure of the table, with its goal.
+//! The metrics of the API server benchmark and their goals.
 
 use crate::figures::{Goal, Row};
 
-/// One figure of the table. [`ROWS`] says what each is.
+/// A metric in the result table, described in [`ROWS`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Figure {
     CreateCpu,
@@ -31,10 +31,10 @@ pub(super) enum Figure {
     CustomListCpu,
 }
 
-/// The figures of the API server.
+/// The results of the API server benchmark.
 pub(super) type Figures = crate::figures::Figures<Figure>;
 
-/// Figure, target, what is measured, unit and goal, in the order of the table.
+/// The table rows in order: metric, target ID, description, unit and goal.
 pub(super) const ROWS: [Row<Figure>; 24] = {
     use Goal::{AtLeast, AtMost, OwnAtMost};
     [
@@ -47,7 +47,7 @@ pub(super) const ROWS: [Row<Figure>; 24] = {
         Row::new(Figure::ProtobufListCpu, "A4", "the same in protobuf", "ms", AtMost(0.15)),
         Row::new(Figure::TableCpu, "A4", "the same as a Table", "ms", AtMost(0.1)),
         Row::new(Figure::MetadataListCpu, "A4", "the same, metadata only", "ms", AtMost(0.1)),
-        Row::new(Figure::ListMemory, "A5", "memory by 16 such lists at once", "MB", AtMost(0.1)),
+        Row::new(Figure::ListMemory, "A5", "memory for 16 concurrent lists", "MB", AtMost(0.1)),
         Row::new(Figure::PodMemory, "A6", "memory per stored Pod", "KB", AtMost(0.12)),
         Row::new(
             Figure::PodMemoryWithPlugins,
@@ -63,10 +63,16 @@ pub(super) const ROWS: [Row<Figure>; 24] = {
         Row::new(Figure::IdleMemory, "A9", "memory when idle", "MB", AtMost(0.15)),
         Row::new(Figure::DeleteTime, "A10", "DELETE of all Pods", "ms", AtMost(0.1)),
         Row::new(Figure::DeleteCpu, "A10", "its CPU", "ms", AtMost(0.1)),
-        Row::new(Figure::Restart, "A11", "kill -9 to a filled cache of Pods", "ms", AtMost(0.2)),
+        Row::new(Figure::Restart, "A11", "kill -9 to a warm Pod cache", "ms", AtMost(0.2)),
         Row::new(Figure::LeaseRate, "A12", "Lease updates", "/s", AtLeast(5.0)),
         Row::new(Figure::LeaseCpu, "A12", "CPU per Lease update", "us", AtMost(0.2)),
-        Row::new(Figure::CustomMemory, "A13", "memory per byte, custom by Pod", "", OwnAtMost(1.2)),
-        Row::new(Figure::CustomListCpu, "A13", "LIST CPU per byte, custom by Pod", "", OwnAtMost(1.2)),
+        Row::new(Figure::CustomMemory, "A13", "memory per byte, custom resource / Pod", "", OwnAtMost(1.2)),
+        Row::new(
+            Figure::CustomListCpu,
+            "A13",
+            "LIST CPU per byte, custom resource / Pod",
+            "",
+            OwnAtMost(1.2),
+        ),
     ]
 };

@@ -1,11 +1,12 @@
-//! What the API server costs: the targets A1 to A13, ours beside kube-apiserver and etcd where they are installed.
+//! API server benchmark (targets A1 to A13). Compares Kontiki with kube-apiserver and etcd, if they are
+//! installed.
 //!
 //! ```text
-//!   figures: what is compared, and the goals      work: the requests      servers: the processes
+//!   figures: metrics and goals      work: the requests      servers: the processes
 //! ```
 //!
-//! CPU and memory are always those of API server and store together. Requests come over TLS and HTTP/2 with a client certificate, from a user who
-//! has rights by RBAC.
+//! CPU and memory are always the sum of API server and store. Requests use HTTP/2 over TLS with a client
+//! certificate, and are authorized by RBAC.
 
 mod figures;
 mod work;
@@ -30,65 +31,65 @@ use crate::{
     store::members,
 };
 
-/// The targets A1 to A13 of the API server: ours, those of kube-apiserver with etcd, and ratios
+/// Benchmark the API server against kube-apiserver with etcd (targets A1 to A13)
 #[derive(Args)]
 pub struct Options {
-    /// Times that everything is measured, ours and the peer in turns [default: 3; 1 with --quick]
+    /// Number of rounds, alternating between Kontiki and the peer [default: 3; 1 with --quick]
     #[arg(long)]
     rounds: Option<usize>,
-    /// Seconds for each figure that is measured for a time [default: 5; 0.3]
+    /// Duration of each timed measurement, in seconds [default: 5; 0.3]
     #[arg(long)]
     seconds: Option<f64>,
-    /// Pods to create; a LIST returns them all [default: 10000; 500]
+    /// Number of pods to create, all of which a LIST returns [default: 10000; 500 with --quick]
     #[arg(long)]
     pods: Option<u64>,
     /// Targets to measure, as in `A1,A6` [default: all]
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
-    /// The peer's program [default: kube-apiserver on PATH]
+    /// Path of the API server to compare with [default: kube-apiserver on PATH]
     #[arg(long, env = "KUBE_APISERVER")]
     peer: Option<PathBuf>,
-    /// The peer's store [default: etcd on PATH]
+    /// Path of the peer's etcd binary [default: etcd on PATH]
     #[arg(long, env = "ETCD")]
     peer_store: Option<PathBuf>,
-    /// Measure ours alone
+    /// Measure only Kontiki
     #[arg(long)]
     no_peer: bool,
-    /// Let servers and generator share all cores
+    /// Do not pin the servers and the load generator to separate cores
     #[arg(long)]
     no_pin: bool,
-    /// Take seconds, not minutes; the figures mean little
+    /// Run a short smoke test; the results are not meaningful
     #[arg(long)]
     quick: bool,
 }
 
-/// Sizes and times of a run.
+/// The workload sizes and durations of a run.
 struct Plan {
     limit: Duration,
     pods: u64,
     watchers: usize,
-    /// Writes that watchers and lists wait for.
+    /// Number of writes in the watch and list-after-write measurements.
     writes: u64,
     only: Vec<String>,
     pinned: bool,
 }
 
 impl Plan {
-    /// Whether any of these targets is to be measured.
+    /// Whether any of `targets` is selected.
     fn wants(&self, targets: &[&str]) -> bool {
         self.only.is_empty() || self.only.iter().any(|only| targets.contains(&only.as_str()))
     }
 }
 
-/// Lists at once of A5.
+/// Number of concurrent LIST requests for target A5.
 const LISTS_AT_ONCE: usize = 16;
 const MB: f64 = 1e6;
 
-/// Runs the program.
+/// Runs the benchmark.
 pub async fn run(options: Options) -> anyhow::Result<()> {
     let kontiki = harness::kontiki()?;
     let pinned = !options.no_pin && process::can_pin();
-    machine::introduce("api", &kontiki, pinned)?;
+    machine::print_environment("api", &kontiki, pinned)?;
     let mut programs = vec![Program::Kontiki { path: kontiki.clone(), with_plugins: false }];
     let peer = options.peer.or_else(|| harness::program("kube-apiserver"));
     match peer.zip(options.peer_store.or_else(|| harness::program("etcd"))).filter(|_| !options.no_peer) {
@@ -100,7 +101,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
                 with_plugins: false,
             });
         }
-        None => println!("peer: absent (it takes kube-apiserver and etcd on PATH), so there are no ratios\n"),
+        None => println!("peer: absent (requires kube-apiserver and etcd on PATH), so there are no ratios\n"),
     }
     if pinned {
         process::pin_generator()?;
@@ -118,7 +119,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     };
     let (rounds, mut figures) = (options.rounds.unwrap_or(rounds).max(1), Figures::default());
     for round in 0..rounds {
-        // In turns, and the peer first in every other round.
+        // Alternate which implementation runs first.
         for at in (0..programs.len()).map(|turn| (turn + round) % programs.len()) {
             let name = if at == 0 { "kontiki" } else { "the peer" };
             one_round(&programs[at], at, &plan, &mut figures)
@@ -140,7 +141,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     }
     println!("{}", figures.table_of(programs.get(1).map(|_| "peer"), &figures::ROWS));
     println!(
-        "  {} Pods of real software, {} watchers, 10 connections with 10 requests each; medians of the rounds",
+        "  {} realistic Pods, {} watchers, 10 connections with 10 requests each; medians of the rounds",
         plan.pods, plan.watchers
     );
     println!(
@@ -153,7 +154,7 @@ fn millis(time: Duration) -> f64 {
     time.as_secs_f64() * 1e3
 }
 
-/// Everything once, each part on a fresh server.
+/// Runs every selected measurement once, each group on a fresh server.
 async fn one_round(program: &Program, at: usize, plan: &Plan, figures: &mut Figures) -> anyhow::Result<()> {
     let mut note = |figure, value| figures.note(figure, at, value);
     if plan.wants(&["A7", "A8", "A9", "A12"]) {
@@ -202,7 +203,7 @@ async fn small_objects(
     Ok(())
 }
 
-/// What objects cost for each byte of their JSON, so that kinds can be compared.
+/// Costs per byte of an object's JSON, so that kinds can be compared.
 struct PerByte {
     memory: f64,
     list_cpu: f64,
@@ -215,7 +216,8 @@ impl PerByte {
     }
 }
 
-/// Creates all objects. The first fifth warms the server up; of the rest, gives the load and the bytes of memory for each.
+/// Creates all objects, the first fifth as a warm-up. Returns the measurements for the rest, and the memory
+/// per object in bytes.
 async fn fill(server: &Server, clients: &Clients, kind: Kind, plan: &Plan) -> anyhow::Result<(Load, f64)> {
     let settled = async || {
         if plan.wants(&["A6", "A13"]) {
@@ -245,11 +247,11 @@ async fn pods(
     if plan.wants(&["A1"]) {
         note(Figure::StatusCpu, clients.patch_status(plan.pods).await.context("patching")?.server_us());
     }
-    // Before other lists, whose memory the server may keep.
+    // Run this before other lists, because the server may retain their memory.
     if plan.wants(&["A5"]) {
-        server.pids().into_iter().try_for_each(process::forget_peak)?;
+        server.pids().into_iter().try_for_each(process::reset_peak)?;
         let before = server.memory(|memory| memory.resident)?;
-        clients.list_at_once(LISTS_AT_ONCE).await.context("lists at once")?;
+        clients.list_at_once(LISTS_AT_ONCE).await.context("concurrent lists")?;
         note(Figure::ListMemory, (server.memory(|memory| memory.peak)? - before).max(0.0) / MB);
     }
     if plan.wants(&["A3"]) {
@@ -273,7 +275,7 @@ async fn pods(
     if plan.wants(&["A11"]) {
         let begin = Instant::now();
         server.restart()?;
-        // Both refuse this, or make it wait, until their cache of pods is filled.
+        // Both servers reject or delay this request until their pod cache is populated.
         let from_cache = format!("{}?resourceVersion=0&labelSelector=app%3Dnone", Kind::Pod.collection());
         server.wait_for(&server.target.clone(), &["/readyz", &from_cache]).await?;
         note(Figure::Restart, millis(begin.elapsed()));

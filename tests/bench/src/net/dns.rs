@@ -1,4 +1,4 @@
-//! D1: CPU per query for the address of a Service, by UDP, over all Services in turn.
+//! Target D1: CPU time per UDP query for a Service's address, cycling through all Services.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -6,38 +6,39 @@ use anyhow::{Context, ensure};
 use tokio::{net::UdpSocket, process::Command, time::timeout};
 
 use super::{
-    Effort, Row,
+    Row, RunConfig,
     node::{Node, Peer, find_peer, until},
     services,
 };
 use crate::{
-    limits::ANSWER_MAX,
+    limits::REQUEST_TIMEOUT,
     load::{self, Until},
 };
 
 const CLIENTS: usize = 16;
 const COREDNS_PORT: u16 = 1053;
 
-pub async fn measure(node: &Node, effort: Effort) -> anyhow::Result<Row> {
+pub async fn measure(node: &Node, run_config: RunConfig) -> anyhow::Result<Row> {
     // The route goes away with the cluster's bridge.
     let route = ["route", "replace", &node.dns.to_string(), "via", &node.address.to_string()];
     ensure!(Command::new("ip").args(route).status().await?.success(), "no route to cluster DNS");
     let coredns = coredns(node)?;
     let mut sides = vec![(node.child("kontiki-dns").await?, SocketAddr::from((node.dns, 53)))];
     sides.extend(coredns.as_ref().map(|peer| (peer.pid, SocketAddr::from((node.address, COREDNS_PORT)))));
-    let queries: Vec<Vec<u8>> = (0..effort.services).map(query).collect();
+    let queries: Vec<Vec<u8>> = (0..run_config.services).map(query).collect();
     let (queries, last) = (&queries, queries.last().context("there are no Services")?);
     let mut row = Row::new("D1", "CPU us per query", "0.25");
-    for _ in 0..effort.rounds {
+    for _ in 0..run_config.rounds {
         for (side, (pid, address)) in sides.iter().enumerate() {
-            let answers = async || ask(&connect(*address).await?, last, Duration::from_secs(1)).await;
+            let answers = async || execute(&connect(*address).await?, last, Duration::from_secs(1)).await;
             until("the DNS server", async || answers().await.is_ok()).await?;
             let sockets = &futures::future::try_join_all((0..CLIENTS).map(|_| connect(*address))).await?;
             let one = |client: usize, number: u64| {
-                ask(&sockets[client], &queries[number as usize % queries.len()], ANSWER_MAX)
+                execute(&sockets[client], &queries[number as usize % queries.len()], REQUEST_TIMEOUT)
             };
-            row.sides[side]
-                .push(load::run(&[*pid], CLIENTS, Until::Elapsed(effort.duration), one).await?.server_us());
+            row.sides[side].push(
+                load::run(&[*pid], CLIENTS, Until::Elapsed(run_config.duration), one).await?.server_us(),
+            );
         }
     }
     Ok(row)
@@ -58,7 +59,7 @@ async fn connect(to: SocketAddr) -> anyhow::Result<UdpSocket> {
     Ok(socket)
 }
 
-/// One question for the A record of a Service, whose number is the ID.
+/// Encodes a query for a Service's A record, with the Service's number as the query ID.
 fn query(service: u16) -> Vec<u8> {
     let mut query = [&service.to_be_bytes()[..], &[1, 0, 0, 1, 0, 0, 0, 0, 0, 0]].concat();
     for label in [&services::name(service), "default", "svc", "cluster", "local", ""] {
@@ -69,10 +70,10 @@ fn query(service: u16) -> Vec<u8> {
     query
 }
 
-async fn ask(socket: &UdpSocket, query: &[u8], patience: Duration) -> anyhow::Result<()> {
+async fn execute(socket: &UdpSocket, query: &[u8], time_limit: Duration) -> anyhow::Result<()> {
     let mut answer = [0; 512];
     socket.send(query).await?;
-    timeout(patience, socket.recv(&mut answer)).await.context("a query was not answered")??;
+    timeout(time_limit, socket.recv(&mut answer)).await.context("the query timed out")??;
     ensure!(answer[..2] == query[..2] && answer[6..8] == [0, 1], "the answer has no address");
     Ok(())
 }

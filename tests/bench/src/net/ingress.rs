@@ -1,4 +1,5 @@
-//! I1: CPU per request of HTTP/1.1 with an answer of 1 KiB, on connections that are kept, plain and by TLS 1.3.
+//! Target I1: CPU time per HTTP/1.1 request with a 1 KiB response on keep-alive connections, in plaintext and
+//! over TLS 1.3.
 
 use std::{net::Ipv4Addr, sync::Arc};
 
@@ -14,7 +15,7 @@ use tokio::{
 use tokio_rustls::TlsConnector;
 
 use super::{
-    Effort, Row,
+    Row, RunConfig,
     node::{Node, Peer, find_peer, until},
 };
 use crate::load::{self, Until};
@@ -22,14 +23,14 @@ use crate::load::{self, Until};
 const HOST: &str = "bench.example";
 const BODY_BYTES: usize = 1024;
 const CONNECTIONS: usize = 32;
-/// Plain and by TLS: ours, and those of nginx.
+/// The HTTP and HTTPS ports of Kontiki, then those of nginx.
 const PORTS: [[u16; 2]; 2] = [[80, 443], [8080, 8443]];
 
 trait Stream: AsyncRead + AsyncWrite + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Stream for S {}
 
-pub async fn measure(node: &Node, effort: Effort) -> anyhow::Result<[Row; 2]> {
+pub async fn measure(node: &Node, run_config: RunConfig) -> anyhow::Result<[Row; 2]> {
     let origin = origin(node.outside).await?;
     let made = key_pair::self_signed(HOST)?;
     let (certificate, key) = (made.cert.pem(), made.signing_key.serialize_pem());
@@ -56,23 +57,23 @@ pub async fn measure(node: &Node, effort: Effort) -> anyhow::Result<[Row; 2]> {
         Row::new("I1", "CPU us per request, plain", "1.0"),
         Row::new("I1", "CPU us per request, TLS", "1.0"),
     ];
-    for _ in 0..effort.rounds {
+    for _ in 0..run_config.rounds {
         for (kind, tls) in [None, Some(&tls)].into_iter().enumerate() {
             for (side, pid) in pids.iter().enumerate() {
                 rows[kind].sides[side]
-                    .push(turn(*pid, (node.address, PORTS[side][kind]), tls, effort).await?);
+                    .push(turn(*pid, (node.address, PORTS[side][kind]), tls, run_config).await?);
             }
         }
     }
     Ok(rows)
 }
 
-/// One worker that tells the origin what we tell it, and logs as little.
+/// Starts nginx with one worker, and with the same forwarded headers and logging as Kontiki.
 fn nginx(node: &Node, origin: u16, certificate: &str, key: &str) -> anyhow::Result<Option<Peer>> {
     let Some(program) = find_peer("nginx", "-v") else { return Ok(None) };
     let (certificate, key, [plain, secure]) =
         (node.file("tls.crt", certificate)?, node.file("tls.key", key)?, PORTS[1]);
-    let folders = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
+    let directories = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
         .map(|of| format!("{of}_temp_path {of};"))
         .concat();
     let headers = [
@@ -91,7 +92,7 @@ fn nginx(node: &Node, origin: u16, certificate: &str, key: &str) -> anyhow::Resu
     let config = format!(
         "daemon off; master_process off; pid nginx.pid; events {{}}
         http {{
-            access_log off; keepalive_requests 100000000; {folders}
+            access_log off; keepalive_requests 100000000; {directories}
             upstream origin {{ server {outside}:{origin}; keepalive 320; keepalive_requests 100000000; }}
             server {{
                 listen {plain}; listen {secure} ssl;
@@ -103,12 +104,12 @@ fn nginx(node: &Node, origin: u16, certificate: &str, key: &str) -> anyhow::Resu
     node.spawn(&program, &["-p", ".", "-e", "stderr", "-c", &node.file("nginx.conf", &config)?]).map(Some)
 }
 
-/// Microseconds of a server's CPU per request.
+/// Measures the server's CPU time per request, in microseconds.
 async fn turn(
     pid: u32,
     to: (Ipv4Addr, u16),
     tls: Option<&TlsConnector>,
-    effort: Effort,
+    run_config: RunConfig,
 ) -> anyhow::Result<f64> {
     until("the proxy", async || connect(to, tls).await.is_ok()).await?;
     let mut connections = Vec::new();
@@ -116,11 +117,11 @@ async fn turn(
         connections.push(Mutex::new(connect(to, tls).await?));
     }
     let connections = &connections;
-    let request = |client: usize, _| async move { ask(&mut **connections[client].lock().await).await };
-    Ok(load::run(&[pid], CONNECTIONS, Until::Elapsed(effort.duration), request).await?.server_us())
+    let request = |client: usize, _| async move { execute(&mut **connections[client].lock().await).await };
+    Ok(load::run(&[pid], CONNECTIONS, Until::Elapsed(run_config.duration), request).await?.server_us())
 }
 
-/// A connection on which one request has succeeded.
+/// Opens a connection and verifies it with one request.
 async fn connect(to: (Ipv4Addr, u16), tls: Option<&TlsConnector>) -> anyhow::Result<Box<dyn Stream>> {
     let stream = TcpStream::connect(to).await?;
     stream.set_nodelay(true)?;
@@ -128,39 +129,39 @@ async fn connect(to: (Ipv4Addr, u16), tls: Option<&TlsConnector>) -> anyhow::Res
         Some(tls) => Box::new(tls.connect(ServerName::try_from(HOST)?, stream).await?),
         None => Box::new(stream),
     };
-    ask(&mut *stream).await?;
+    execute(&mut *stream).await?;
     Ok(stream)
 }
 
-async fn ask(stream: &mut dyn Stream) -> anyhow::Result<()> {
+async fn execute(stream: &mut dyn Stream) -> anyhow::Result<()> {
     stream.write_all(format!("GET / HTTP/1.1\r\nHost: {HOST}\r\n\r\n").as_bytes()).await?;
     stream.flush().await?;
-    let mut answer = Vec::with_capacity(2 * BODY_BYTES);
-    while !answer.ends_with(&[b'x'; BODY_BYTES]) {
-        ensure!(stream.read_buf(&mut answer).await? > 0, "the proxy closed the connection");
+    let mut response = Vec::with_capacity(2 * BODY_BYTES);
+    while !response.ends_with(&[b'x'; BODY_BYTES]) {
+        ensure!(stream.read_buf(&mut response).await? > 0, "the proxy closed the connection");
         ensure!(
-            answer.iter().zip(b"HTTP/1.1 200").all(|(got, expect)| got == expect),
+            response.iter().zip(b"HTTP/1.1 200").all(|(got, expect)| got == expect),
             "{}",
-            String::from_utf8_lossy(&answer)
+            String::from_utf8_lossy(&response)
         );
     }
     Ok(())
 }
 
-/// Starts a server that answers every request alike, and answers its port.
+/// Starts an origin server with a fixed response, and returns its port.
 pub async fn origin(address: Ipv4Addr) -> anyhow::Result<u16> {
     let listener = TcpListener::bind((address, 0)).await?;
     let port = listener.local_addr()?.port();
-    let answer: Arc<str> =
+    let response: Arc<str> =
         format!("HTTP/1.1 200 OK\r\nContent-Length: {BODY_BYTES}\r\n\r\n{}", "x".repeat(BODY_BYTES)).into();
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {
-            let (answer, mut request) = (Arc::clone(&answer), Vec::with_capacity(1024));
+            let (response, mut request) = (Arc::clone(&response), Vec::with_capacity(1024));
             tokio::spawn(async move {
                 while stream.read_buf(&mut request).await? > 0 {
                     if request.ends_with(b"\r\n\r\n") {
                         request.clear();
-                        stream.write_all(answer.as_bytes()).await?;
+                        stream.write_all(response.as_bytes()).await?;
                     }
                 }
                 std::io::Result::Ok(())

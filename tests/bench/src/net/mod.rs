@@ -1,7 +1,8 @@
-//! What the network of a node costs: ingress beside nginx, DNS beside CoreDNS, the service proxy beside kube-proxy.
+//! Node networking benchmark. Compares ingress with nginx, DNS with CoreDNS, and the service proxy with
+//! kube-proxy.
 //!
-//! The node has a network namespace of its own, and each peer runs in that same namespace. The generator, and the origin that
-//! stands in for pods, are outside of it. Our CPU time is that of the whole agent.
+//! The node and each peer run in the same dedicated network namespace. The load generator and the origin
+//! server, which stands in for pods, run outside it. Kontiki's CPU time covers the whole agent.
 
 mod dns;
 mod ingress;
@@ -21,35 +22,36 @@ use crate::{
     table::Table,
 };
 
-/// CPU per request of ingress and DNS, and how fast changes of Services reach the kernel
+/// Measure ingress and DNS CPU per request, and how fast Service updates reach the kernel
 ///
-/// Peers are taken from PATH, or from the variables NGINX, COREDNS and KUBE_PROXY.
+/// The binaries to compare with are looked up in PATH or set by the NGINX, COREDNS and KUBE_PROXY environment
+/// variables.
 #[derive(Args)]
 pub struct Options {
     /// Services in the cluster [default: 10000; 200 with --quick]
     #[arg(long)]
     services: Option<u16>,
-    /// Rows to measure, such as I1,D1
+    /// Targets to measure, such as I1,D1
     #[arg(long, value_delimiter = ',', default_value = "I1,D1,N3,N4", value_parser = ["I1", "D1", "N3", "N4"])]
     only: Vec<String>,
-    /// Take seconds, not minutes; the figures mean little
+    /// Run a short smoke test; the results are not meaningful
     #[arg(long)]
     quick: bool,
 }
 
-/// How much is measured.
+/// The workload sizes and durations of a run.
 #[derive(Clone, Copy)]
-struct Effort {
+struct RunConfig {
     services: u16,
-    /// Turns of ours and of the peer.
+    /// Number of rounds per implementation.
     rounds: usize,
-    /// Of one turn.
+    /// Duration of one round.
     duration: Duration,
-    /// Changes whose delay is measured.
+    /// Number of Service updates whose latency is measured.
     changes: usize,
 }
 
-/// One line of the table: a figure of each round, for us and for the peer if it ran.
+/// A table row with one value per round, for Kontiki and for the peer if it ran.
 struct Row {
     id: &'static str,
     what: &'static str,
@@ -70,20 +72,21 @@ impl Row {
     }
 }
 
-/// Runs the program.
+/// Runs the benchmark.
 pub async fn run(options: Options) -> anyhow::Result<()> {
     let kontiki = harness::kontiki()?;
     let pinned = process::can_pin();
-    machine::introduce("net", &kontiki, pinned)?;
+    machine::print_environment("net", &kontiki, pinned)?;
     if !harness::is_root() {
-        println!("not root: this machine cannot make a network namespace for us, so nothing is measured");
+        println!("not root: cannot create a network namespace, so nothing is measured");
         return Ok(());
     }
-    let effort = match options.quick {
-        true => Effort { services: 200, rounds: 2, duration: Duration::from_secs(1), changes: 5 },
-        false => Effort { services: 10_000, rounds: 7, duration: Duration::from_secs(3), changes: 100 },
+    let run_config = match options.quick {
+        true => RunConfig { services: 200, rounds: 2, duration: Duration::from_secs(1), changes: 5 },
+        false => RunConfig { services: 10_000, rounds: 7, duration: Duration::from_secs(3), changes: 100 },
     };
-    let effort = Effort { services: options.services.unwrap_or(effort.services).max(1), ..effort };
+    let run_config =
+        RunConfig { services: options.services.unwrap_or(run_config.services).max(1), ..run_config };
     let wants = |id: &str| options.only.iter().any(|wanted| wanted == id);
     let node = Node::start(&kontiki, pinned).await?;
     if pinned {
@@ -91,27 +94,27 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     }
     let mut rows = Vec::new();
     if wants("I1") {
-        rows.extend(step("I1", ingress::measure(&node, effort)).await?);
+        rows.extend(step("I1", ingress::measure(&node, run_config)).await?);
     }
     if wants("D1") || wants("N3") || wants("N4") {
-        step("creating Services", services::fill(&node, effort.services)).await?;
+        step("creating Services", services::fill(&node, run_config.services)).await?;
     }
     if wants("D1") {
-        rows.push(step("D1", dns::measure(&node, effort)).await?);
+        rows.push(step("D1", dns::measure(&node, run_config)).await?);
     }
     if wants("N3") || wants("N4") {
-        rows.extend(step("N3 and N4", services::measure(&node, effort)).await?);
+        rows.extend(step("N3 and N4", services::measure(&node, run_config)).await?);
     }
     let mut table =
-        Table::new([&format!("with {} Services", effort.services), "ours", "peer", "ratio", "goal"]);
+        Table::new([&format!("with {} Services", run_config.services), "ours", "peer", "ratio", "goal"]);
     rows.iter().filter(|row| wants(row.id)).for_each(|row| table.row(row.cells()));
     println!("\n{table}");
     Ok(())
 }
 
-/// Says what runs, and gives it a deadline: single requests have none.
+/// Prints the step's name and runs it with a timeout, because individual requests have none.
 async fn step<T>(name: &str, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     println!("  step      {name}");
     let done = tokio::time::timeout(NET_STEP_MAX, work).await;
-    done.with_context(|| format!("{name} did not end within {NET_STEP_MAX:?}"))?
+    done.with_context(|| format!("{name} timed out after {NET_STEP_MAX:?}"))?
 }

@@ -1,4 +1,5 @@
-//! A cluster with one node in a network namespace, and the peers that run there.
+//! A single-node cluster in a network namespace, and the reference implementations that run in that
+//! namespace.
 
 use std::{
     net::Ipv4Addr,
@@ -28,7 +29,7 @@ pub struct Node {
     pinned: bool,
     api: Connection,
     namespace: String,
-    /// For the peers' configurations and logs.
+    /// Holds the peers' configuration files and logs.
     files: tempfile::TempDir,
     pub address: Ipv4Addr,
     /// This machine's address on the node's network.
@@ -36,7 +37,7 @@ pub struct Node {
     pub dns: Ipv4Addr,
 }
 
-/// A peer that runs. It is killed when dropped.
+/// A running peer process, killed on drop.
 pub struct Peer {
     pub pid: u32,
     _child: Child,
@@ -70,12 +71,12 @@ impl Node {
         })
     }
 
-    /// The process of the agent.
+    /// Returns the agent's process ID.
     pub async fn agent(&self) -> anyhow::Result<u32> {
-        Ok(self.cluster.status().await?.agents.first().context("the agent does not run")?.1)
+        Ok(self.cluster.status().await?.agents.first().context("the agent is not running")?.1)
     }
 
-    /// The process of this name that the agent has started.
+    /// Waits for the agent's child process called `name`, and returns its ID.
     pub async fn child(&self, name: &str) -> anyhow::Result<u32> {
         let (first_line, parent) = (format!("Name:\t{name}\n"), format!("PPid:\t{}\n", self.agent().await?));
         let is_it = |pid: &u32| {
@@ -87,18 +88,18 @@ impl Node {
             names.filter_map(|name| name.to_str()?.parse().ok()).find(is_it)
         };
         until(name, async || find().is_some()).await?;
-        find().with_context(|| format!("{name} has ended"))
+        find().with_context(|| format!("{name} has exited"))
     }
 
-    /// Ends the agent as a crash would, and empties the node's nftables as a reboot would.
+    /// Simulates a reboot: kills the agent and flushes the node's nftables ruleset.
     pub async fn reset(&self) -> anyhow::Result<()> {
         signal(self.agent().await?, Signal::KILL)?;
-        until("the end of the agent", async || self.agent().await.is_err()).await?;
+        until("the agent to exit", async || self.agent().await.is_err()).await?;
         let flushed = Command::new("ip")
             .args(["netns", "exec", &self.namespace, "nft", "flush", "ruleset"])
             .status()
             .await?;
-        ensure!(flushed.success(), "the node's nftables could not be emptied");
+        ensure!(flushed.success(), "failed to flush the node's nftables ruleset");
         Ok(())
     }
 
@@ -113,7 +114,7 @@ impl Node {
         self.api.json(Method::POST, &collection(version, kind), object.to_string().into()).await.map(drop)
     }
 
-    /// Merges a patch into an object of the namespace `default`.
+    /// Applies a merge patch to an object in the `default` namespace.
     pub async fn patch(&self, version: &str, kind: &str, name: &str, patch: &Value) -> anyhow::Result<()> {
         let request = self.api.request(Method::PATCH, &format!("{}/{name}", collection(version, kind)));
         let request = request.header(header::CONTENT_TYPE, "application/merge-patch+json");
@@ -122,7 +123,7 @@ impl Node {
         Ok(())
     }
 
-    /// A Service without a selector, and its EndpointSlice of the same name.
+    /// Creates a Service without a selector, and an EndpointSlice of the same name.
     pub async fn service(
         &self,
         name: &str,
@@ -137,7 +138,7 @@ impl Node {
         self.create("discovery.k8s.io/v1", "EndpointSlice", slice).await
     }
 
-    /// Writes a file for a peer, and answers its path.
+    /// Writes a file for a peer and returns its path.
     pub fn file(&self, name: &str, text: &str) -> anyhow::Result<String> {
         let path = self.files.path().join(name);
         std::fs::write(&path, text)?;
@@ -153,7 +154,7 @@ impl Node {
         Ok((self.file("kubeconfig", &text)?, context))
     }
 
-    /// Starts a peer in the node's namespace. What it has to complain about is shown.
+    /// Starts a peer in the node's network namespace. Its stderr is inherited.
     pub fn spawn(&self, program: &Path, arguments: &[&str]) -> anyhow::Result<Peer> {
         let mut command = Command::from(process::command(Path::new("ip"), self.pinned));
         command
@@ -161,10 +162,10 @@ impl Node {
             .arg(program)
             .args(arguments)
             .current_dir(self.files.path());
-        // nginx would take this variable for a list of sockets that it inherits.
+        // nginx would interpret this variable as a list of inherited sockets.
         command.env_remove("NGINX");
         let child = command.stdin(Stdio::null()).stdout(Stdio::null()).kill_on_drop(true).spawn()?;
-        Ok(Peer { pid: child.id().context("the peer has ended")?, _child: child })
+        Ok(Peer { pid: child.id().context("the peer has exited")?, _child: child })
     }
 }
 
@@ -175,24 +176,24 @@ fn collection(version: &str, kind: &str) -> String {
     format!("/{root}/{version}{scope}/{}{plural}", kind.to_lowercase())
 }
 
-/// Finds a peer, and says which it is or that it is missing.
+/// Locates a peer's binary and prints its version, or that it is missing.
 pub fn find_peer(name: &str, version_flag: &str) -> Option<PathBuf> {
     let variable = name.to_uppercase().replace('-', "_");
     let Some(program) = std::env::var_os(&variable).map(PathBuf::from).or_else(|| harness::program(name))
     else {
-        println!("  peer      skipped: {name} is not on PATH, and the variable {variable} does not name it");
+        println!("  peer      skipped: {name} is not on PATH, and {variable} is not set");
         return None;
     };
-    let said = std::process::Command::new(&program)
+    let printed = std::process::Command::new(&program)
         .arg(version_flag)
         .output()
-        .map(|said| [said.stdout, said.stderr].concat());
-    let said = String::from_utf8_lossy(&said.unwrap_or_default()).into_owned();
-    println!("  peer      {} ({})", said.lines().next().unwrap_or(name), program.display());
+        .map(|printed| [printed.stdout, printed.stderr].concat());
+    let printed = String::from_utf8_lossy(&printed.unwrap_or_default()).into_owned();
+    println!("  peer      {} ({})", printed.lines().next().unwrap_or(name), program.display());
     Some(program)
 }
 
-/// Waits until something holds, and answers how long that took.
+/// Polls until the condition holds, and returns the elapsed time.
 pub async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) -> anyhow::Result<Duration> {
     let begin = Instant::now();
     while !holds().await {

@@ -1,7 +1,7 @@
-//! N3 and N4: the time from a start or a change until a connection through a Service succeeds.
+//! Targets N3 and N4: the time from proxy startup or an update until a connection through a Service succeeds.
 //!
-//! The Services that are tried have the node's address as their external one. Both proxies write all their rules in one
-//! transaction, so when one Service works after a start, all do.
+//! The probed Services use the node's address as their external IP. Both proxies write all rules in one
+//! transaction, so once one Service works after startup, all do.
 
 use std::{
     net::Ipv4Addr,
@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use tokio::{net::TcpStream, time::timeout};
 
 use super::{
-    Effort, Row,
+    Row, RunConfig,
     ingress::origin,
     node::{Node, find_peer, until},
 };
@@ -23,17 +23,18 @@ use crate::{
     samples::Samples,
 };
 
-/// The port of the Service whose EndpointSlice is changed, and the first of those that select a Pod.
+/// The port of the Service whose EndpointSlice is updated. Services with a pod selector use the ports after
+/// it.
 const OF_SLICE: u16 = 9000;
 const OF_POD: u16 = 9001;
-/// A connection that takes longer is tried anew, so that no lost packet is waited for.
+/// Connect timeout. Reconnecting avoids waiting for the retransmission of a lost packet.
 const CONNECT_MAX: Duration = Duration::from_millis(100);
 
 pub fn name(number: u16) -> String {
     format!("service-{number}")
 }
 
-/// Creates Services with two endpoints each, in the range for benchmarks (RFC 2544).
+/// Creates Services with two endpoints each. Endpoint addresses come from the RFC 2544 benchmarking range.
 pub async fn fill(node: &Node, count: u16) -> anyhow::Result<()> {
     let create = |_, number: u64| async move {
         let [high, low] = (number as u16).to_be_bytes();
@@ -43,8 +44,8 @@ pub async fn fill(node: &Node, count: u16) -> anyhow::Result<()> {
     load::run(&[], 16, Until::Count(count.into()), create).await.map(drop)
 }
 
-/// Ours first. The agent is gone afterwards.
-pub async fn measure(node: &Node, effort: Effort) -> anyhow::Result<[Row; 3]> {
+/// Measures Kontiki, then kube-proxy. Leaves the agent stopped.
+pub async fn measure(node: &Node, run_config: RunConfig) -> anyhow::Result<[Row; 3]> {
     let origin = origin(node.outside).await?;
     node.service(
         "changed",
@@ -65,11 +66,11 @@ pub async fn measure(node: &Node, effort: Effort) -> anyhow::Result<[Row; 3]> {
     };
     node.reset().await?;
     let up = node.restart()?;
-    note(0, turn(node, OF_POD, origin, effort).await?);
+    note(0, turn(node, OF_POD, origin, run_config).await?);
     cluster::finish(up).await?;
     node.reset().await?;
     if let Some(program) = find_peer("kube-proxy", "--version") {
-        // It does not wait between changes, and leaves the machine's settings alone.
+        // Configure kube-proxy to sync without delay and to leave the machine's settings unchanged.
         let config = json!({
             "apiVersion": "kubeproxy.config.k8s.io/v1alpha1", "kind": "KubeProxyConfiguration",
             "mode": "nftables", "nftables": {"minSyncPeriod": "1ms", "masqueradeAll": true}, "nodePortAddresses": ["primary"],
@@ -78,25 +79,30 @@ pub async fn measure(node: &Node, effort: Effort) -> anyhow::Result<[Row; 3]> {
         });
         let _peer =
             node.spawn(&program, &["--config", &node.file("kube-proxy.json", &config.to_string())?])?;
-        // Its first load of many Services can take minutes. That must not cost us the other figures.
-        match turn(node, OF_POD + 1, origin, effort).await {
+        // kube-proxy's initial sync can take minutes. If it times out, keep the other results.
+        match turn(node, OF_POD + 1, origin, run_config).await {
             Ok(figures) => note(1, figures),
-            Err(error) => println!("  peer      kube-proxy gave no figures: {error:#}"),
+            Err(error) => println!("  peer      no results for kube-proxy: {error:#}"),
         }
     }
     Ok(rows)
 }
 
-/// The figures of a proxy that was just started.
-async fn turn(node: &Node, pod_port: u16, origin: u16, effort: Effort) -> anyhow::Result<[Duration; 3]> {
+/// Measures a freshly started proxy: initial sync, endpoint update and pod readiness latency.
+async fn turn(
+    node: &Node,
+    pod_port: u16,
+    origin: u16,
+    run_config: RunConfig,
+) -> anyhow::Result<[Duration; 3]> {
     let cold = reached(node, OF_SLICE, true).await?;
     let set_endpoint = async |ready: bool| {
         let patch = json!({"endpoints": [{"addresses": [node.outside], "conditions": {"ready": ready, "serving": ready}}]});
         node.patch("discovery.k8s.io/v1", "EndpointSlice", "changed", &patch).await
     };
-    let change = delays(node, OF_SLICE, effort, set_endpoint).await?;
+    let change = delays(node, OF_SLICE, run_config, set_endpoint).await?;
 
-    // The Pod is on a node without an agent, so that its status is ours to write.
+    // The Pod is on a node without an agent, so the benchmark can write its status.
     let name = format!("selected-{pod_port}");
     let object = |spec: Value| json!({"metadata": {"name": name, "labels": {"app": name}}, "spec": spec});
     node.create("v1", "Node", object(json!({}))).await?;
@@ -118,14 +124,14 @@ async fn turn(node: &Node, pod_port: u16, origin: u16, effort: Effort) -> anyhow
         let status = json!({"phase": "Running", "podIP": node.outside, "podIPs": [{"ip": node.outside}], "conditions": conditions});
         node.patch("v1", "Pod", &format!("{name}/status"), &json!({"status": status})).await
     };
-    Ok([cold, change, delays(node, pod_port, effort, set_pod).await?])
+    Ok([cold, change, delays(node, pod_port, run_config, set_pod).await?])
 }
 
-/// The 99th percentile of the time from before an endpoint is made ready until it is reached.
+/// Returns the p99 latency from marking an endpoint ready until it is reachable.
 async fn delays(
     node: &Node,
     port: u16,
-    effort: Effort,
+    run_config: RunConfig,
     set_ready: impl AsyncFn(bool) -> anyhow::Result<()>,
 ) -> anyhow::Result<Duration> {
     let change = async || {
@@ -136,14 +142,14 @@ async fn delays(
         reached(node, port, true).await?;
         Ok(begin.elapsed())
     };
-    let samples = series(effort.changes, CHANGES_MAX, change).await?;
-    if samples.len() < effort.changes {
-        println!("  slow      only {} of {} changes in {:?}", samples.len(), effort.changes, CHANGES_MAX);
+    let samples = series(run_config.changes, CHANGES_MAX, change).await?;
+    if samples.len() < run_config.changes {
+        println!("  slow      only {} of {} changes in {:?}", samples.len(), run_config.changes, CHANGES_MAX);
     }
     Ok(samples.quantile(0.99))
 }
 
-/// Takes `count` samples; fewer if the time is up before, but at least one.
+/// Takes up to `count` samples within `time_max`, and at least one.
 async fn series(
     count: usize,
     time_max: Duration,
@@ -159,7 +165,7 @@ async fn series(
     Ok(samples)
 }
 
-/// Waits until connections to a port of the node succeed, or fail.
+/// Waits until the reachability of a port on the node equals `expect`.
 async fn reached(node: &Node, port: u16, expect: bool) -> anyhow::Result<Duration> {
     let connects =
         async || matches!(timeout(CONNECT_MAX, TcpStream::connect((node.address, port))).await, Ok(Ok(_)));
@@ -171,7 +177,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_series_ends_when_its_time_is_up() {
+    async fn a_series_stops_at_its_time_limit() {
         let sample = async || Ok(Duration::ZERO);
         assert_eq!(series(100, Duration::MAX, sample).await.unwrap().len(), 100);
         assert_eq!(series(100, Duration::ZERO, sample).await.unwrap().len(), 1);

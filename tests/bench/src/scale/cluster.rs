@@ -1,4 +1,4 @@
-//! A control plane with its simulated nodes, and what a user does to it.
+//! A control plane with simulated nodes, and API operations on it.
 
 use std::{
     cell::Cell,
@@ -28,10 +28,11 @@ use crate::{
     wire::Connection,
 };
 
-/// The processes; killed when dropped.
+/// The cluster's processes, which are killed on drop.
 pub(super) struct Cluster {
     pub(super) nodes: usize,
-    /// Nine tenths of the nodes, and the tenth that can be lost.
+    /// The two processes that run the simulated nodes. The first runs 90% of the nodes. The second runs the
+    /// other 10% and is paused by the node-loss step.
     pub(super) fleets: [Child; 2],
     pub(super) server: Server,
     pub(super) api: Rest,
@@ -69,7 +70,7 @@ impl Cluster {
 
     pub(super) async fn stop(mut self) -> anyhow::Result<()> {
         for fleet in &mut self.fleets {
-            ensure!(fleet.try_wait()?.is_none(), "simulated nodes ended by themselves");
+            ensure!(fleet.try_wait()?.is_none(), "the simulated nodes exited unexpectedly");
             fleet.kill().await?;
         }
         Ok(())
@@ -88,14 +89,14 @@ impl Cluster {
         process::cpu_of(&self.server.pids())
     }
 
-    /// Cores that the control plane uses, on average over the next `period`.
+    /// Measures the control plane's average CPU usage, in cores, over the next `period`.
     pub(super) async fn cores(&self, period: Duration) -> anyhow::Result<f64> {
         let (before, begin) = (self.cpu()?, Instant::now());
         sleep(period).await;
         Ok((self.cpu()? - before).div_duration_f64(begin.elapsed()))
     }
 
-    /// Nodes that are ready and have no taint.
+    /// Counts the nodes that are ready and untainted.
     pub(super) async fn ready_nodes(&self) -> anyhow::Result<usize> {
         let is_ready = |node: &[u8]| {
             let node: Value = serde_json::from_slice(node).unwrap_or_default();
@@ -108,7 +109,7 @@ impl Cluster {
         Ok(nodes.items.iter().filter(|node| is_ready(node)).count())
     }
 
-    /// The nodes that are ready, each with the time since when.
+    /// Maps each ready node to the last transition time of its `Ready` condition.
     pub(super) async fn ready_since(&self) -> anyhow::Result<BTreeMap<String, Value>> {
         let read = |node: &[u8]| {
             let node: Value = serde_json::from_slice(node).ok()?;
@@ -136,7 +137,7 @@ impl Cluster {
         until("all nodes to be ready", async || Ok(self.ready_nodes().await? == self.nodes)).await
     }
 
-    /// A name that has not been used.
+    /// Returns a unique name.
     pub(super) fn fresh_name(&self) -> String {
         format!("probe-{}", self.serial.replace(self.serial.get() + 1))
     }
@@ -184,7 +185,7 @@ impl Cluster {
     pub(super) async fn create(&self, (target, object): (Target, Value)) -> anyhow::Result<()> {
         let (body, options) = (Bytes::from(object.to_string()), WriteOptions::default());
         match retry(|| self.api.create(&target, body.clone(), &options)).await {
-            // An attempt that timed out may have been stored.
+            // An earlier attempt that timed out may have created the object.
             Err(status) if !status.is(Reason::AlreadyExists) => bail!("creating {}: {status}", target.name),
             _ => Ok(()),
         }
@@ -214,7 +215,7 @@ pub(super) async fn until(what: &str, holds: impl AsyncFn() -> anyhow::Result<bo
     Ok(())
 }
 
-/// Repeats a call while the server is overloaded, as client-go does. The time that takes counts as latency.
+/// Retries a request while the server is overloaded, as client-go does. Retries count as latency.
 async fn retry<T, F: Future<Output = Result<T, Status>>>(call: impl Fn() -> F) -> Result<T, Status> {
     let begin = Instant::now();
     loop {
@@ -222,7 +223,7 @@ async fn retry<T, F: Future<Output = Result<T, Status>>>(call: impl Fn() -> F) -
             Err(status) if matches!(status.code, 429 | 500..) && begin.elapsed() < CONVERGE_MAX => {
                 sleep(CONVERGE_POLL.1).await;
             }
-            answer => return answer,
+            response => return response,
         }
     }
 }

@@ -1,8 +1,9 @@
-//! What a whole control plane costs as its cluster grows, beside upstream's: the targets X1 to X6.
+//! Control plane scalability benchmark (targets X1 to X6), compared with upstream Kubernetes.
 //!
-//! Each size gets a fresh control plane and simulated nodes, which run the real agent. Then come the load of ClusterLoader2, small changes,
-//! Kubernetes' latency objectives, and for our server pauses, lost nodes, churn and a restart. Nodes speak gRPC to our server and REST with JSON to
-//! kube-apiserver; the load is REST for both. CPU and memory are those of the control plane with its store, never of the nodes.
+//! Each cluster size gets a fresh control plane and simulated nodes that run the real agent. The steps are
+//! ClusterLoader2's load, small updates and Kubernetes' latency SLOs, then, for Kontiki only, server pauses,
+//! node loss, churn and a restart. Nodes use gRPC with Kontiki and JSON over REST with kube-apiserver; the
+//! load uses REST for both. CPU and memory cover the control plane and its store, not the nodes.
 
 mod cluster;
 pub mod nodes;
@@ -23,7 +24,7 @@ use clap::Args;
 use self::{
     cluster::Cluster,
     report::Measured,
-    steps::{Effort, Steps},
+    steps::{RunConfig, Steps},
 };
 use crate::{
     machine,
@@ -31,49 +32,52 @@ use crate::{
     store::members,
 };
 
-/// CPU, memory and latency of a control plane with up to 5,000 nodes and 150,000 pods, beside upstream's
+/// Compare control plane CPU, memory and latency with upstream, at up to 5,000 nodes and 150,000 pods
 #[derive(Args)]
 pub struct Options {
-    /// Sizes of our cluster in nodes, each with 30 pods [default: 100,500,1000,5000; 10 with --quick]
+    /// Cluster sizes in nodes, with 30 pods per node [default: 100,500,1000,5000; 10 with --quick]
     #[arg(long, value_delimiter = ',', value_parser = clap::value_parser!(u16).range(10..=8000))]
     nodes: Vec<u16>,
-    /// Number of servers. With more than one, figures are their sum, faults hit the first, and no peer runs
+    /// Number of servers. With more than one, results are summed, faults hit the first, and no peer runs
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=7))]
     servers: u8,
-    /// Largest of these sizes that the peer runs too
+    /// Maximum cluster size for the peer
     #[arg(long, default_value_t = 500)]
     peer_nodes_max: u16,
-    /// Nodes that hold their own watches of all Services, EndpointSlices and policies; the others share one
+    /// Number of nodes with their own watches of all Services, EndpointSlices and policies; the others share
+    /// one
     #[arg(long, default_value_t = 10)]
     watchers: usize,
-    /// Seconds of scaling and updating [default: 60; 2 with --quick]
+    /// Duration of the scaling and update phase in seconds [default: 60; 2 with --quick]
     #[arg(long)]
     churn: Option<u64>,
-    /// Keep the figures in this JSON file; those of other sizes that it already has are shown too
+    /// Save the results to this JSON file, and also show its existing results for other sizes
     #[arg(long)]
     results: Option<PathBuf>,
-    /// Write cost against size to this SVG file
+    /// Write an SVG chart of cost by cluster size to this file
     #[arg(long)]
     picture: Option<PathBuf>,
-    /// The peer's API server, with kube-controller-manager and kube-scheduler beside it [default: kube-apiserver on PATH]
+    /// The peer's API server, with kube-controller-manager and kube-scheduler in the same directory [default:
+    /// kube-apiserver on PATH]
     #[arg(long, env = "KUBE_APISERVER")]
     peer: Option<PathBuf>,
-    /// The peer's store [default: etcd on PATH]
+    /// Path of the peer's etcd binary [default: etcd on PATH]
     #[arg(long, env = "ETCD")]
     peer_store: Option<PathBuf>,
-    /// Measure ours alone
+    /// Measure only Kontiki
     #[arg(long)]
     no_peer: bool,
-    /// Shorten every wait and pause; the figures mean little
+    /// Shorten every wait and pause; the results are not meaningful
     #[arg(long)]
     quick: bool,
 }
 
-/// Runs the program. A cluster that fails keeps the figures it had, and the others are measured all the same.
+/// Runs the benchmark. If a cluster fails, its partial results are kept and the other clusters are still
+/// measured.
 pub async fn run(options: Options) -> anyhow::Result<()> {
     let kontiki = harness::kontiki()?;
-    machine::introduce("scale", &kontiki, false)?;
-    // Each node has a connection, and the processes that we start inherit the limit.
+    machine::print_environment("scale", &kontiki, false)?;
+    // Each node needs a connection. Child processes inherit the raised file descriptor limit.
     host::program::raise_file_limit();
     let mut programs = vec![(Program::Kontiki { path: kontiki, with_plugins: true }, u16::MAX)];
     programs.extend(options.peer()?.map(|peer| (peer, options.peer_nodes_max)));
@@ -85,7 +89,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
             let steps = async {
                 let cluster =
                     Cluster::start(program, options.servers.into(), nodes, options.watchers).await?;
-                Steps::run(cluster, options.effort(), &mut measured).await
+                Steps::run(cluster, options.run_config(), &mut measured).await
             };
             let outcome =
                 Box::pin(steps).await.with_context(|| format!("{} with {nodes} nodes", measured.name()));
@@ -126,15 +130,15 @@ impl Options {
         sizes
     }
 
-    fn effort(&self) -> Effort {
+    fn run_config(&self) -> RunConfig {
         let (seconds, repeats) =
             if self.quick { ([1, 1, 1, 2, 1, 2], 10) } else { ([10, 20, 60, 60, 2, 20], 100) };
         let [idle, latency, loss, churn, short, long] = seconds.map(Duration::from_secs);
         let churn = self.churn.map_or(churn, Duration::from_secs);
-        Effort { idle, latency, loss, churn, repeats, pauses: [short, long] }
+        RunConfig { idle, latency, loss, churn, repeats, pauses: [short, long] }
     }
 
-    /// Finds upstream's components, and says which they are.
+    /// Locates the upstream components and prints their version.
     fn peer(&self) -> anyhow::Result<Option<Program>> {
         if self.servers > 1 {
             println!("  servers   {}; CPU and memory are their sum\n", self.servers);
@@ -146,7 +150,7 @@ impl Options {
         let etcd = self.peer_store.clone().or_else(|| harness::program("etcd"));
         let Some((path, etcd)) = apiserver.zip(etcd).filter(|_| !self.no_peer) else {
             println!(
-                "  peer      none: it takes kube-apiserver, kube-controller-manager, kube-scheduler and etcd on PATH\n"
+                "  peer      none: requires kube-apiserver, kube-controller-manager, kube-scheduler and etcd on PATH\n"
             );
             return Ok(None);
         };

@@ -1,4 +1,4 @@
-//! What is done to one cluster, step by step, and the figures that each step gives.
+//! The steps of the scale benchmark for one cluster.
 
 use std::{
     cell::RefCell,
@@ -27,57 +27,59 @@ use crate::{
     wire::Connection,
 };
 
-/// The Leases of the two elected components.
+/// The names of the leader election Leases.
 const LEADERS: [&str; 2] = ["kube-controller-manager", "kube-scheduler"];
 const LEADER_CHANGES: u32 = 10;
 /// The default time after which a silent node is marked as not ready.
 const NODE_GRACE: Duration = Duration::from_secs(40);
-/// Rounds of small Deployments, of which the median counts. One takes 3 s of CPU, so a compaction during it would double the figure.
+/// Number of rounds of small Deployments. The median is reported, because a round takes only 3 s of CPU time
+/// and a compaction could double the result of a single round.
 const SMALL_ROUNDS: usize = 3;
-/// With its deletion, each pod makes this 20 changes a second: the churn up to which Kubernetes' objectives hold.
+/// Interval between pod creations. With deletions, this gives 20 changes per second, the maximum churn for
+/// Kubernetes' SLOs.
 const POD_EVERY: Duration = Duration::from_millis(100);
-/// Pods that may be starting at once while latency is measured.
+/// Maximum number of concurrently starting pods while latency is measured.
 const PODS_AT_ONCE: usize = 1000;
 const LIST_EVERY: Duration = Duration::from_secs(10);
-/// The period over which a control plane must be about idle to count as calm, and how many of them are waited for at most.
+/// The sampling period for detecting an idle control plane, and the maximum number of periods to wait.
 const CALM: (Duration, usize) = (Duration::from_secs(1), 60);
 
-/// How long, and how much.
+/// The durations and sizes of the steps.
 #[derive(Clone, Copy)]
-pub(super) struct Effort {
-    /// Of idling; a multiple of the period of node Leases, where there is time.
+pub(super) struct RunConfig {
+    /// Duration of the idle measurement. In a full run, a multiple of the node Lease renewal interval.
     pub(super) idle: Duration,
-    /// Of measuring latency.
+    /// Duration of the latency measurement.
     pub(super) latency: Duration,
-    /// For which a tenth of the nodes is lost; longer than the grace period of nodes, where there is time.
+    /// How long 10% of the nodes are unreachable. In a full run, longer than the node grace period.
     pub(super) loss: Duration,
-    /// Of scaling and updating.
+    /// Duration of the scaling and update churn.
     pub(super) churn: Duration,
-    /// Small Deployments, and nodes of a DaemonSet's update.
+    /// Number of small Deployments, and of nodes in the DaemonSet update.
     pub(super) repeats: usize,
-    /// The short and the long pause of the server.
+    /// Durations of the short and long server pauses.
     pub(super) pauses: [Duration; 2],
 }
 
 /// One cluster under measurement.
 pub(super) struct Steps<'a> {
     cluster: Cluster,
-    effort: Effort,
+    run_config: RunConfig,
     load: Vec<Workload>,
-    /// Cores of the control plane when nothing happens, as last measured.
+    /// The control plane's most recently measured idle CPU usage, in cores.
     idle: f64,
     measured: &'a mut Measured,
 }
 
 impl<'a> Steps<'a> {
-    /// Takes all steps, and stops the cluster. Faults and the long churn are for our server only.
+    /// Runs all steps and stops the cluster. Faults and the long churn apply only to Kontiki.
     pub(super) async fn run(
         cluster: Cluster,
-        effort: Effort,
+        run_config: RunConfig,
         measured: &'a mut Measured,
     ) -> anyhow::Result<()> {
         let load = workloads::load(cluster.nodes);
-        let mut steps = Self { cluster, effort, load, idle: 0.0, measured };
+        let mut steps = Self { cluster, run_config, load, idle: 0.0, measured };
         steps.create().await.context("creating the load")?;
         let outcome = bounded(STEP_MAX, steps.small_changes()).await;
         steps.finish("making small changes", outcome);
@@ -88,7 +90,7 @@ impl<'a> Steps<'a> {
             steps.finish("pausing the server", outcome);
             let outcome = bounded(STEP_MAX, steps.lose_nodes()).await;
             steps.finish("losing nodes", outcome);
-            let outcome = bounded(STEP_MAX + effort.churn, steps.churn()).await;
+            let outcome = bounded(STEP_MAX + run_config.churn, steps.churn()).await;
             steps.finish("scaling and updating", outcome);
             let outcome = bounded(STEP_MAX, steps.restart()).await;
             steps.finish("restarting the server", outcome);
@@ -100,12 +102,14 @@ impl<'a> Steps<'a> {
         Ok(())
     }
 
-    /// Notes a step that failed. The next ones are taken all the same, because a large cluster takes half an hour to build.
+    /// Records a step's failure, if any. Later steps still run, because a large cluster takes half an hour to
+    /// build.
     fn finish(&mut self, step: &str, outcome: anyhow::Result<()>) {
         let Err(error) = outcome else { return };
         eprintln!("{}, {} nodes: {step}: {error:#}", self.measured.name(), self.measured.nodes);
         self.measured.unfinished.push(step.to_owned());
-        // The step may have left a process stopped. One that has ended fails the next step.
+        // Resume any process that the failed step left paused. Errors are ignored: if a process has exited,
+        // the next step fails anyway.
         for pid in self.cluster.server.pids().into_iter().chain(self.cluster.fleets[1].id()) {
             _ = harness::process::signal(pid, Signal::CONT);
         }
@@ -128,7 +132,7 @@ impl<'a> Steps<'a> {
     }
 
     async fn small_changes(&mut self) -> anyhow::Result<()> {
-        let (cluster, repeats) = (&self.cluster, self.effort.repeats);
+        let (cluster, repeats) = (&self.cluster, self.run_config.repeats);
         let (mut namespace, mut costs) = (String::new(), Vec::new());
         // A small cluster has no room for the pods of several rounds.
         for _ in 0..if cluster.nodes >= repeats { SMALL_ROUNDS } else { 1 } {
@@ -154,7 +158,7 @@ impl<'a> Steps<'a> {
                 object["status"]["updatedNumberScheduled"].as_u64().filter(|_| is_current).unwrap_or(0),
             )
         };
-        // One node after the other, which is the default, until enough were updated.
+        // Let the default rolling update proceed node by node until enough pods are updated.
         let update = async {
             cluster.patch(&target, &cluster.new_revision()).await?;
             let enough = repeats.min(cluster.nodes) as u64;
@@ -172,19 +176,19 @@ impl<'a> Steps<'a> {
     }
 
     async fn latency(&mut self) -> anyhow::Result<()> {
-        let latencies = latencies(&self.cluster, self.effort.latency, self.cluster.nodes).await?;
+        let latencies = latencies(&self.cluster, self.run_config.latency, self.cluster.nodes).await?;
         for (figure, samples) in [Figure::Write, Figure::List, Figure::PodStart].into_iter().zip(latencies) {
             self.measured.note(figure, samples.quantile(0.99).as_secs_f64());
         }
         Ok(())
     }
 
-    /// A tenth of the nodes falls silent, and comes back afterwards.
+    /// Measures latency while 10% of the nodes are paused, then resumes them.
     async fn lose_nodes(&mut self) -> anyhow::Result<()> {
         let (cluster, lost) = (&self.cluster, self.cluster.nodes / 10);
-        let pid = cluster.fleets[1].id().context("the simulated nodes have ended")?;
+        let pid = cluster.fleets[1].id().context("the simulated nodes have exited")?;
         harness::process::signal(pid, Signal::STOP)?;
-        let latencies = latencies(cluster, self.effort.loss, cluster.nodes - lost).await?;
+        let latencies = latencies(cluster, self.run_config.loss, cluster.nodes - lost).await?;
         let figures = [Figure::WriteInLoss, Figure::ListInLoss, Figure::PodStartInLoss];
         for (figure, samples) in figures.into_iter().zip(latencies) {
             self.measured.note(figure, samples.quantile(0.99).as_secs_f64());
@@ -194,11 +198,13 @@ impl<'a> Steps<'a> {
         self.cost(cluster.all_nodes_ready()).await.map(drop)
     }
 
-    /// A pause is over when a new Deployment runs, the server is about idle again and all nodes are ready.
+    /// Measures recovery from server pauses: until a new Deployment runs, the server is nearly idle and all
+    /// nodes are ready.
     async fn pause(&mut self) -> anyhow::Result<()> {
         let (cluster, terms) = (&self.cluster, self.terms().await?);
-        let pid = *cluster.server.pids().first().context("the server has ended")?;
-        for (figure, pause) in [Figure::ShortPause, Figure::LongPause].into_iter().zip(self.effort.pauses) {
+        let pid = *cluster.server.pids().first().context("the server has exited")?;
+        for (figure, pause) in [Figure::ShortPause, Figure::LongPause].into_iter().zip(self.run_config.pauses)
+        {
             self.calm().await?;
             harness::process::signal(pid, Signal::STOP)?;
             sleep(pause).await;
@@ -214,7 +220,7 @@ impl<'a> Steps<'a> {
         Ok(())
     }
 
-    /// Deployments are scaled by up to a half and updated, one after the other, while the leaders are deposed ten times.
+    /// Scales Deployments by up to 50% and updates them in turn, while forcing ten leader changes.
     async fn churn(&mut self) -> anyhow::Result<()> {
         let cluster = &self.cluster;
         let deployments: Vec<_> =
@@ -236,7 +242,7 @@ impl<'a> Steps<'a> {
         };
         let depose = async {
             for _ in 0..LEADER_CHANGES {
-                sleep(self.effort.churn / LEADER_CHANGES).await;
+                sleep(self.run_config.churn / LEADER_CHANGES).await;
                 for name in LEADERS {
                     cluster
                         .patch(
@@ -249,17 +255,18 @@ impl<'a> Steps<'a> {
             Ok(())
         };
         let (updated, ()) =
-            tokio::try_join!(load::run(&[], 2, Until::Elapsed(self.effort.churn), update), depose)?;
+            tokio::try_join!(load::run(&[], 2, Until::Elapsed(self.run_config.churn), update), depose)?;
         self.deploy_one().await?;
         self.calm().await?;
-        sleep(self.effort.idle).await;
+        sleep(self.run_config.idle).await;
         self.measured.note(Figure::Rollouts, updated.latencies.len() as f64);
         self.measured.note(Figure::MemoryAfterChurn, self.memory()?);
         Ok(())
     }
 
-    /// A restart is calm if no node is marked as not ready, which would happen only after the grace period. The controller
-    /// waits longer than this step while many nodes are late, so those that stay silent count too.
+    /// Restarts the server, waits out the node grace period, and counts the nodes that were marked not ready.
+    /// Nodes that stopped renewing their Lease are counted too: when many renewals are late, the controller
+    /// delays marking nodes until after this step has ended.
     async fn restart(&mut self) -> anyhow::Result<()> {
         let before = self.cluster.ready_since().await?;
         let begin = Instant::now();
@@ -268,10 +275,10 @@ impl<'a> Steps<'a> {
         self.deploy_one().await?;
         self.measured.note(Figure::Restart, begin.elapsed().as_secs_f64());
         let renewed = self.cluster.renewals().await?;
-        sleep(self.effort.loss).await;
+        sleep(self.run_config.loss).await;
         let (after, renewed_later) = (self.cluster.ready_since().await?, self.cluster.renewals().await?);
         let is_silent =
-            |node: &str| self.effort.loss >= NODE_GRACE && renewed.get(node) == renewed_later.get(node);
+            |node: &str| self.run_config.loss >= NODE_GRACE && renewed.get(node) == renewed_later.get(node);
         let marked =
             before.iter().filter(|&(node, since)| after.get(node) != Some(since) || is_silent(node)).count();
         self.measured.note(Figure::MarkedInRestart, marked as f64);
@@ -304,7 +311,8 @@ impl<'a> Steps<'a> {
         self.cluster.deploy(&small_deployment(&namespace, 0)).await
     }
 
-    /// Milliseconds of the control plane's CPU for some work and what follows from it, without what idling takes in that time.
+    /// Returns the control plane's CPU time in milliseconds for `work` and the activity that it triggers,
+    /// minus idle usage.
     async fn cost(&self, work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<f64> {
         let (before, begin) = (self.cluster.cpu()?, Instant::now());
         work.await?;
@@ -313,7 +321,7 @@ impl<'a> Steps<'a> {
         Ok((used - self.idle * begin.elapsed().as_secs_f64()) * 1e3)
     }
 
-    /// Waits until the control plane is about as busy as when it idles, or gives up after a minute.
+    /// Waits up to a minute for the control plane's CPU usage to return to about its idle level.
     async fn calm(&self) -> anyhow::Result<()> {
         let (period, periods) = CALM;
         for _ in 0..periods {
@@ -324,9 +332,9 @@ impl<'a> Steps<'a> {
         Ok(())
     }
 
-    /// Waits until the control plane gets no quieter, and takes what it then uses.
+    /// Waits until CPU usage stops falling, then records it as the idle level.
     async fn measure_idle(&mut self) -> anyhow::Result<()> {
-        let (mut before, period) = (f64::INFINITY, self.effort.idle / 4);
+        let (mut before, period) = (f64::INFINITY, self.run_config.idle / 4);
         for _ in 0..CALM.1 {
             let now = self.cluster.cores(period).await?;
             if now > before * 0.8 {
@@ -334,7 +342,7 @@ impl<'a> Steps<'a> {
             }
             before = now;
         }
-        self.idle = self.cluster.cores(self.effort.idle).await?;
+        self.idle = self.cluster.cores(self.run_config.idle).await?;
         Ok(())
     }
 
@@ -343,7 +351,7 @@ impl<'a> Steps<'a> {
         Ok(self.cluster.server.memory(|memory| memory.resident)? / 1e6)
     }
 
-    /// Terms that scheduler and controllers have begun so far.
+    /// Returns the total leader transitions of the scheduler and the controllers.
     async fn terms(&self) -> anyhow::Result<i64> {
         let mut terms = 0;
         for name in LEADERS {
@@ -355,10 +363,10 @@ impl<'a> Steps<'a> {
 }
 
 async fn bounded(limit: Duration, step: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
-    tokio::time::timeout(limit, Box::pin(step)).await.with_context(|| format!("given up after {limit:?}"))?
+    tokio::time::timeout(limit, Box::pin(step)).await.with_context(|| format!("timed out after {limit:?}"))?
 }
 
-/// How many requests with all these labels a server has answered, by the text of its metrics.
+/// Sums the `apiserver_request_total` series that have all of `labels`.
 fn requests(metrics: &str, labels: &[&str]) -> f64 {
     let counters = metrics.lines().filter(|line| line.starts_with("apiserver_request_total{"));
     let wanted = counters.filter(|line| labels.iter().all(|label| line.contains(label)));
@@ -369,9 +377,10 @@ fn small_deployment(namespace: &str, index: usize) -> Workload {
     Workload { kind: Kind::Deployment, namespace: namespace.to_owned(), replicas: 3, index }
 }
 
-/// Creates and deletes pods at a fixed rate, and lists all pods now and then. Returns the latencies of writes, of lists, and from a pod's
-/// creation until a watch shows it ready. The pods avoid nodes whose number is `usable` or higher: a pod that is bound to a lost node never
-/// starts, and Kubernetes' objective does not count it.
+/// Creates and deletes pods at a fixed rate, and periodically lists all pods. Returns write latencies, list
+/// latencies and pod startup latencies (from creation until a watch reports the pod ready). Pods avoid nodes
+/// with index `usable` or higher, because a pod bound to a lost node never starts and the Kubernetes SLO
+/// excludes it.
 async fn latencies(cluster: &Cluster, period: Duration, usable: usize) -> anyhow::Result<[Samples; 3]> {
     let namespace = cluster.fresh_name();
     cluster.create_namespace(&namespace).await?;
@@ -401,7 +410,7 @@ async fn latencies(cluster: &Cluster, period: Duration, usable: usize) -> anyhow
     let paced = numbers.zip(IntervalStream::new(ticks));
     let pods = paced.map(|(number, _)| one_pod(number)).buffer_unordered(PODS_AT_ONCE).try_collect::<()>();
     let list = async {
-        // On a connection of its own, as another user's would be.
+        // Use a separate connection, as another client would.
         let connection = Connection::open(&cluster.server.target).await?;
         let end = Instant::now() + period;
         while Instant::now() < end {

@@ -1,7 +1,8 @@
 //! C4: whether both schedulers find the same feasible nodes for random pods in random clusters.
 //!
-//! A scheduler tells an extender which nodes its filters have left. This one writes them down and refuses them all, so the cluster
-//! stays as it is and every pod is a case of its own. Scores are not compared: kube-scheduler does not tell them.
+//! A scheduler sends its feasible nodes to extenders. The extender here records and rejects them all, so the
+//! cluster never changes and each pod is an independent case. Scores are not compared, because kube-scheduler
+//! does not expose them.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -25,16 +26,16 @@ use super::{
 };
 use crate::{limits::CHANGE_BYTES_MAX, watch::Watch};
 
-/// Below 100 nodes kube-scheduler looks at all of them.
+/// Below 100 nodes, kube-scheduler evaluates every node.
 const NODES: usize = 30;
 const PLACED_PODS: usize = 60;
 const CASES_PER_CLUSTER: usize = 200;
 const PODS: &str = "/api/v1/namespaces/default/pods";
 
-/// The feasible nodes by pod. A pod that fits nowhere is missing.
+/// The feasible nodes for each pod. Unschedulable pods are omitted.
 type Feasible = HashMap<String, BTreeSet<String>>;
 
-/// Prints for how many cases the two agree, and some in which they do not.
+/// Prints the number of cases in which both schedulers agree, and a few mismatches.
 pub(super) async fn compare(
     kontiki: &Path,
     ours: &Program,
@@ -65,7 +66,7 @@ pub(super) async fn compare(
     Ok(())
 }
 
-/// The cases of one seed, and what a scheduler says of them.
+/// Generates the pods for a seed, and returns them with the feasible nodes that the scheduler found.
 async fn feasible(kontiki: &Path, program: &Program, seed: u64) -> anyhow::Result<(Vec<Value>, Feasible)> {
     let (stage, random) = (Stage::start(kontiki).await?, &mut StdRng::seed_from_u64(seed));
     stage.create_nodes((0..NODES).map(|at| node(at, random)).collect()).await?;
@@ -115,9 +116,9 @@ async fn filter(
     seen: Arc<Mutex<Feasible>>,
 ) -> Result<Response<Full<Bytes>>, Box<dyn std::error::Error + Send + Sync>> {
     let body = Limited::new(request.into_body(), CHANGE_BYTES_MAX).collect().await?.to_bytes();
-    let mut asked: Value = serde_json::from_slice(&body)?;
-    let name = asked["Pod"]["metadata"]["name"].as_str().unwrap_or_default().to_owned();
-    seen.lock().insert(name, serde_json::from_value(asked["NodeNames"].take())?);
+    let mut requested: Value = serde_json::from_slice(&body)?;
+    let name = requested["Pod"]["metadata"]["name"].as_str().unwrap_or_default().to_owned();
+    seen.lock().insert(name, serde_json::from_value(requested["NodeNames"].take())?);
     Ok(Response::new(Full::new(Bytes::from_static(br#"{"NodeNames": []}"#))))
 }
 
@@ -140,7 +141,7 @@ fn node(at: usize, random: &mut StdRng) -> Value {
     node
 }
 
-/// A pod that has each kind of constraint with the probability `share`.
+/// Generates a random pod that has each kind of constraint with probability `share`.
 fn pod(at: usize, share: f64, random: &mut StdRng) -> Value {
     const APPS: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
     let mut pod = workloads::pod(at, one(random, &["100m", "500m", "1", "2"]));

@@ -1,7 +1,8 @@
-//! What the scheduler costs, beside kube-scheduler: the targets C1 to C6.
+//! Scheduler benchmark (targets C1 to C6), compared with kube-scheduler.
 //!
-//! Each scheduler is a process of its own against a fresh server of ours that has no scheduler and no controllers. Nodes are objects
-//! only. So the two differ in nothing but themselves, and what the API server costs is in neither figure.
+//! Each scheduler runs as a separate process against a fresh Kontiki server whose scheduler and controllers
+//! are disabled. Nodes exist only as objects. The scheduler is thus the only difference, and the results
+//! exclude the API server's cost.
 
 mod agreement;
 mod stage;
@@ -26,48 +27,48 @@ use crate::{
     watch::Watch,
 };
 
-/// CPU per scheduled pod and pods per second for the workloads of scheduler_perf, beside kube-scheduler
+/// Compare CPU per pod and throughput with kube-scheduler on the scheduler_perf workloads
 #[derive(Args)]
 pub struct Options {
-    /// Nodes; the numbers of pods follow from it [default: 5000; 100 with --quick]
+    /// Number of nodes; pod counts scale with it [default: 5000; 100 with --quick]
     #[arg(long)]
     nodes: Option<usize>,
     /// Runs of each workload; medians are printed [default: 3; 1 with --quick]
     #[arg(long)]
     rounds: Option<usize>,
-    /// Only these targets or workloads, such as C1,C4,PodAffinity
+    /// Run only these targets or workloads, such as C1,C4,PodAffinity
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
     /// Random pods whose feasible nodes are compared for C4 [default: 10000; 200 with --quick]
     #[arg(long)]
     cases: Option<usize>,
-    /// kube-scheduler, if it is not the one on PATH
+    /// Path of the scheduler to compare with [default: kube-scheduler on PATH]
     #[arg(long, env = "KUBE_SCHEDULER")]
     peer: Option<PathBuf>,
-    /// Measure ours alone
+    /// Measure only Kontiki
     #[arg(long)]
     no_peer: bool,
-    /// Take a minute, not an hour; the figures mean little
+    /// Run a one-minute smoke test; the results are not meaningful
     #[arg(long)]
     quick: bool,
 }
 
-/// What one scheduler did with one workload.
+/// The results of one scheduler on one workload.
 #[derive(Clone, Copy)]
 struct Figures {
     cpu_us: f64,
     rate: f64,
-    /// Events for each pod. Both schedulers drop some under load, which saves them work.
+    /// Events recorded per pod. Both schedulers drop some under load, which saves them work.
     events: f64,
 }
 
 const HEADINGS: [&str; 10] =
     ["", "pods", "CPU us/pod", "peer", "ratio", "pods/s", "peer", "ratio", "events/pod", "peer"];
 
-/// Runs the program.
+/// Runs the benchmark.
 pub async fn run(options: Options) -> anyhow::Result<()> {
     let kontiki = harness::kontiki()?;
-    machine::introduce("scheduler", &kontiki, false)?;
+    machine::print_environment("scheduler", &kontiki, false)?;
     let ours = kontiki.with_file_name("kontiki-scheduler");
     ensure!(ours.is_file(), "{} is missing: `cargo xtask bench scheduler` builds it", ours.display());
     let peer =
@@ -118,7 +119,7 @@ async fn measure(
 ) -> anyhow::Result<Figures> {
     workload.set_up(stage, nodes).await?;
     let scheduler = stage.schedule_with(program, &[])?;
-    // Once it has bound a pod, it has read the cluster.
+    // Once the scheduler has bound a pod, its caches are synced.
     let mut first = Watch::open(&stage.connection, "/api/v1/namespaces/default/pods").await?;
     stage.create("/api/v1/namespaces/default/pods", vec![workloads::first_pod()]).await?;
     first.find(|change| change.object["spec"]["nodeName"].is_string().then_some(())).await?;
@@ -147,7 +148,7 @@ async fn measure(
     })
 }
 
-/// The CPU time of a process once it has done what was left to do, such as writing events.
+/// Returns a process's CPU time after it has finished background work, such as writing events.
 async fn settled(pid: u32) -> anyhow::Result<Duration> {
     const LOOK: Duration = Duration::from_millis(250);
     const LOOKS_MAX: usize = 80;

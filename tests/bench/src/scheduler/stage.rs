@@ -1,4 +1,4 @@
-//! A server without scheduler and controllers, and the scheduler that is put beside it.
+//! A server without scheduler and controllers, and the external scheduler under test.
 
 use std::{
     net::TcpListener,
@@ -20,16 +20,16 @@ use crate::{
     wire::{Connection, Target, Tls},
 };
 
-/// Requests under way while objects are created.
+/// Number of concurrent create requests.
 const CREATES_AT_ONCE: usize = 50;
 
-/// Which scheduler.
+/// The scheduler binary under test.
 pub(super) enum Program {
     Ours(PathBuf),
     Peer(PathBuf),
 }
 
-/// The server. Its data goes with it.
+/// A running server. Its data is deleted on drop.
 pub(super) struct Stage {
     pub(super) connection: Connection,
     pki: Pki,
@@ -61,13 +61,13 @@ impl Stage {
                 break connection;
             }
             let is_starting = !server.has_exited()? && Instant::now() < deadline;
-            ensure!(is_starting, "the server does not start: {}", std::fs::read_to_string(&log)?);
+            ensure!(is_starting, "the server failed to start: {}", std::fs::read_to_string(&log)?);
             tokio::time::sleep(READY_POLL * 10).await;
         };
         Ok(Self { connection, pki, url: format!("https://{address}"), _server: server, dir })
     }
 
-    /// Starts a scheduler. Both read the same KubeSchedulerConfiguration.
+    /// Starts a scheduler. Kontiki and kube-scheduler use the same KubeSchedulerConfiguration.
     pub(super) fn schedule_with(&self, program: &Program, extenders: &[Value]) -> anyhow::Result<Process> {
         let (dir, identity) = (self.dir.path(), self.pki.client("system:kube-scheduler", &[])?);
         let kubeconfig = pki::kubeconfig(self.pki.ca(), &identity, &[("bench".to_owned(), self.url.clone())]);
@@ -82,7 +82,8 @@ impl Stage {
         match program {
             Program::Peer(_) => command.args(["--secure-port=0", "--config"]).arg(configuration),
             Program::Ours(_) => {
-                // A busy machine must not cost it its Lease, which the peer does not have either.
+                // Use a long Lease, so that a busy machine does not cause a loss of leadership.
+                // kube-scheduler runs without leader election in this benchmark.
                 let options = json!({"name": "bench", "servers": [self.url], "schedulerConfig": configuration,
                     "ca": write(dir, "ca.crt", self.pki.ca())?, "key": write(dir, "scheduler.key", &identity.key)?,
                     "certificate": write(dir, "scheduler.crt", &identity.certificate)?, "cluster": {"leadershipS": 60}});
@@ -97,7 +98,7 @@ impl Stage {
         self.send(Method::POST, objects, |_| path.to_owned()).await
     }
 
-    /// A new node is tainted until a controller sees that it is ready. There is none, so each is written once more.
+    /// Creates nodes, then updates each to remove the not-ready taint, because no controller is running.
     pub(super) async fn create_nodes(&self, nodes: Vec<Value>) -> anyhow::Result<()> {
         self.create("/api/v1/nodes", nodes.clone()).await?;
         let path =

@@ -1,4 +1,4 @@
-//! S10, S11, S13, S14 and S15: memory, start, size on the disk and reads of everything, with a data set.
+//! Targets S10, S11 and S13 to S15: memory, startup, disk usage and full range reads on a populated store.
 
 use std::time::{Duration, Instant};
 
@@ -16,29 +16,29 @@ use super::{
 };
 use crate::{
     grpc,
-    limits::{ANSWER_BYTES_MAX, SETTLE},
+    limits::{RESPONSE_BYTES_MAX, SETTLE},
     load::Until,
     process,
     wire::Target,
 };
 
-/// Bytes of a value of the data set.
+/// Value size in the regular data set.
 const VALUE_BYTES: usize = 1024;
-/// Bytes of a value of the large data set, so that it is written in reasonable time.
+/// Value size in the large data set, chosen so that it loads in reasonable time.
 const LARGE_VALUE_BYTES: usize = work::VALUE_BYTES_MAX;
 /// Clients that write the data set.
 const CLIENTS: usize = 1000;
-/// Clients that overwrite the large one: fewer than it takes to fill the store's queues.
+/// Number of clients that overwrite the large data set: too few to fill the store's queues.
 const OVERWRITE_CLIENTS: usize = 32;
-/// Keys of the range of everything, as the target says.
+/// Key limit of the full range read, as specified by target S15.
 const RANGE_KEYS: i64 = 100_000;
 /// Time between two compactions while a large data set is overwritten.
 const COMPACT_EVERY: Duration = Duration::from_secs(60);
 
-/// Bytes of a megabyte, the unit of memory in the table.
+/// Bytes per megabyte, the table's unit of memory.
 const MB: f64 = 1e6;
 
-/// Everything that needs the data set, on fresh members.
+/// Runs all measurements that need the data set, on a fresh store.
 pub async fn measure(
     program: &Program,
     at: usize,
@@ -76,28 +76,28 @@ pub async fn measure(
     Ok(())
 }
 
-/// Forgets all history up to now.
+/// Compacts the store at the current revision.
 async fn compact(target: &Target) -> anyhow::Result<()> {
     let connections = work::connect(std::slice::from_ref(target), 1).await?;
     let request = RangeRequest { key: "now".into(), ..RangeRequest::default() };
     let now: RangeResponse = grpc::unary(&connections[0], grpc::RANGE, &request).await?;
-    let revision = now.header.context("an answer without a header")?.revision;
+    let revision = now.header.context("the response has no header")?.revision;
     let request = CompactionRequest { revision, physical: true };
     let _done: CompactionResponse = grpc::unary(&connections[0], grpc::COMPACT, &request).await?;
     Ok(())
 }
 
-/// Reads everything, streamed where the store can, and returns by how much the peak of its memory exceeds what it had.
+/// Reads the full key range, streamed if the store supports it. Returns the peak memory growth in bytes.
 async fn range_everything(target: &Target, pid: u32) -> anyhow::Result<u64> {
     let channel = Channel::from_shared(format!("http://{}", target.address))?.connect().await?;
-    let mut client = KvClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX);
+    let mut client = KvClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
     let request = RangeRequest {
         key: Bytes::from_static(&[0]),
         range_end: Bytes::from_static(&[0]),
         limit: RANGE_KEYS,
         ..RangeRequest::default()
     };
-    process::forget_peak(pid)?;
+    process::reset_peak(pid)?;
     let before = process::memory(pid)?.resident;
     match client.range_stream(request.clone()).await {
         Ok(pages) => {
@@ -109,15 +109,16 @@ async fn range_everything(target: &Target, pid: u32) -> anyhow::Result<u64> {
             anyhow::ensure!(keys > 0, "the stream was empty");
         }
         Err(status) if status.code() == Code::Unimplemented => {
-            let answer = client.range(request).await?.into_inner();
-            anyhow::ensure!(!answer.kvs.is_empty(), "the answer was empty");
+            let response = client.range(request).await?.into_inner();
+            anyhow::ensure!(!response.kvs.is_empty(), "the response was empty");
         }
         Err(status) => return Err(status.into()),
     }
     Ok(process::memory(pid)?.peak.saturating_sub(before))
 }
 
-/// S13: p99 of overwriting a large data set, with compactions, by that of one of a sixteenth of it.
+/// S13: the ratio of p99 overwrite latency, with compactions, between a large data set and one a sixteenth of
+/// its size.
 pub async fn large(
     program: &Program,
     at: usize,

@@ -1,85 +1,85 @@
-//! What is compared: each figure of the table, with its goal and its floor.
+//! The metrics of the store benchmark, with their goals and floors (hardware and gRPC baselines).
 
 use crate::{
     figures::{Goal, Row},
     table::Table,
 };
 
-/// One figure of the table; the number is that of the target it belongs to.
+/// A metric in the result table. `S1` and so on are the IDs of performance targets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Figure {
-    /// S1: CPU of the server per put, 1,000 clients.
+    /// S1: server CPU per put with 1,000 clients.
     PutCpu,
-    /// S2: puts per second, server and generator on a core each.
+    /// S2: puts per second, with the server and the load generator on one core each.
     PutRate,
-    /// S3: puts per second with the peer's own tool.
+    /// S3: puts per second, measured with etcd's benchmark tool.
     ForeignPutRate,
-    /// S4: median of a put of a single client.
+    /// S4: median put latency with a single client.
     PutAlone,
-    /// S5: syncs of a file for 1,000 puts.
+    /// S5: fsyncs per 1,000 puts.
     Syncs,
-    /// S5: puts per second on a disk by those on a file system in memory, where a sync is free.
+    /// S5: the ratio of put throughput on disk to that on tmpfs, where fsync is free.
     Durability,
     /// S6: CPU per linearizable read.
     LinearizableCpu,
     /// S6: CPU per serializable read.
     SerializableCpu,
-    /// S6: linearizable by serializable reads per second.
+    /// S6: the ratio of linearizable to serializable read throughput.
     ReadParity,
-    /// S7: CPU per transaction as Kubernetes writes.
+    /// S7: CPU per Kubernetes-style transaction.
     TxnCpu,
-    /// S7: CPU per transaction of a program that holds the store, against the peer over gRPC.
+    /// S7: CPU per transaction on an embedded store, compared with etcd over gRPC.
     InProcessTxnCpu,
     /// S8: CPU per delivered event.
     WatchCpu,
-    /// S8: 99th percentile from put to delivery.
+    /// S8: p99 latency from put to event delivery.
     WatchDelay,
     /// S9: bytes per watcher.
     WatcherBytes,
-    /// S10: memory with a data set.
+    /// S10: memory usage with the data set loaded.
     DataMemory,
-    /// S11: memory of a member that has just begun.
+    /// S11: memory of a freshly started member.
     IdleMemory,
-    /// S11: from the start to the first answered read.
+    /// S11: time from startup to the first successful read.
     FirstRead,
-    /// S11: the same after kill -9, with a data set.
+    /// S11: time from kill -9 to the first successful read, with a data set.
     Restart,
     /// S12: CPU per keep-alive.
     KeepAliveCpu,
-    /// S12: p99 of puts while leases expire by that before.
+    /// S12: the ratio of p99 put latency during mass lease expiry to that before it.
     Expiry,
-    /// S13: p99 of puts with a large data set by that with a small one.
+    /// S13: the ratio of p99 put latency with a large data set to that with a small one.
     LargeData,
-    /// S13: memory of the process with the large one.
+    /// S13: process memory with the large data set.
     LargeMemory,
     /// S14: bytes written by the process per byte of keys and values.
     WriteAmplification,
-    /// S15: growth of memory by a range of everything.
+    /// S15: memory growth during a full range read.
     RangeMemory,
     /// S16: puts per second on three members.
     ThreePutRate,
-    /// S16: CPU per put, three members summed.
+    /// S16: CPU per put, summed over three members.
     ThreePutCpu,
-    /// S17: puts per second of 16,000 clients by those of 1,000.
-    Crowd,
+    /// S17: the ratio of put throughput with 16,000 clients to that with 1,000.
+    Overload,
 }
 
-/// Floors of a run.
+/// Baseline costs, measured with a no-op gRPC server.
 #[derive(Clone, Copy, Debug)]
 pub struct Floors {
-    /// Microseconds of CPU for a call that does nothing, by many clients.
+    /// CPU per no-op call with many clients, in microseconds.
     pub call_us: f64,
-    /// The same by as many as reads have.
+    /// CPU per no-op call with the client count of the read benchmarks, in microseconds.
     pub read_us: f64,
-    /// Microseconds of CPU for a message that is sent back.
+    /// CPU per echoed stream message, in microseconds.
     pub keep_alive_us: f64,
-    /// Microseconds of CPU for an event that is sent on.
+    /// CPU per forwarded watch event, in microseconds.
     pub event_us: f64,
-    /// Medians of such a call by the only client and of a sync, together, in milliseconds.
+    /// The median latency of a single client's no-op call plus that of an fsync, in milliseconds.
     pub alone_ms: f64,
 }
 
-/// Figure, target, what is measured, unit, goal and floor, in the order of the table.
+/// Returns the table rows in order: metric, target ID, description, unit, goal and floor.
 fn rows(floors: Floors) -> [Row<Figure>; 27] {
     use Goal::{AtLeast, AtMost, OwnAtLeast, OwnAtMost};
     let Floors { call_us, read_us, keep_alive_us, event_us, alone_ms } = floors;
@@ -89,12 +89,12 @@ fn rows(floors: Floors) -> [Row<Figure>; 27] {
         (Figure::ForeignPutRate, "S3", "puts by etcd's own tool", "/s", AtLeast(1.7), None),
         (Figure::PutAlone, "S4", "put p50, 1 client", "ms", AtMost(0.5), Some(alone_ms)),
         (Figure::Syncs, "S5", "syncs per 1000 puts, 1000 clients", "", OwnAtMost(20.0), None),
-        (Figure::Durability, "S5", "puts on disk by puts in memory", "", OwnAtLeast(0.8), None),
+        (Figure::Durability, "S5", "puts on disk / puts in memory", "", OwnAtLeast(0.8), None),
         (Figure::LinearizableCpu, "S6", "CPU per linearizable read", "us", AtMost(0.6), Some(read_us)),
         (Figure::SerializableCpu, "S6", "CPU per serializable read", "us", AtMost(0.6), Some(read_us)),
-        (Figure::ReadParity, "S6", "linearizable by serializable", "", OwnAtLeast(0.85), None),
+        (Figure::ReadParity, "S6", "linearizable / serializable", "", OwnAtLeast(0.85), None),
         (Figure::TxnCpu, "S7", "CPU per Kubernetes-shaped txn", "us", AtMost(0.4), Some(call_us)),
-        (Figure::InProcessTxnCpu, "S7", "the same by the handle", "us", AtMost(0.15), None),
+        (Figure::InProcessTxnCpu, "S7", "CPU per in-process txn", "us", AtMost(0.15), None),
         (Figure::WatchCpu, "S8", "CPU per delivered event", "us", AtMost(0.3), Some(event_us)),
         (Figure::WatchDelay, "S8", "p99 from put to delivery", "ms", AtMost(0.5), None),
         (Figure::WatcherBytes, "S9", "memory per watcher", "B", AtMost(0.25), None),
@@ -107,19 +107,19 @@ fn rows(floors: Floors) -> [Row<Figure>; 27] {
         (Figure::LargeData, "S13", "put p99 large/small data set", "", OwnAtMost(1.5), None),
         (Figure::LargeMemory, "S13", "memory with the large data set", "MB", OwnAtMost(1000.0), None),
         (Figure::WriteAmplification, "S14", "bytes written per user byte", "", AtMost(0.6), None),
-        (Figure::RangeMemory, "S15", "memory by a range of everything", "MB", AtMost(0.1), None),
+        (Figure::RangeMemory, "S15", "memory for a full range read", "MB", AtMost(0.1), None),
         (Figure::ThreePutRate, "S16", "puts on 3 members", "/s", AtLeast(2.0), None),
         (Figure::ThreePutCpu, "S16", "CPU per put, 3 members summed", "us", AtMost(0.45), Some(call_us)),
-        (Figure::Crowd, "S17", "puts, 16000 by 1000 clients", "", OwnAtLeast(0.8), None),
+        (Figure::Overload, "S17", "puts, 16000 / 1000 clients", "", OwnAtLeast(0.8), None),
     ]
     .map(|(figure, target, what, unit, goal, floor)| Row { figure, target, what, unit, goal, floor })
 }
 
-/// The figures of the store.
+/// The results of the store benchmark.
 pub type Figures = crate::figures::Figures<Figure>;
 
 impl Figures {
-    /// The table, with a peer's column where there is one.
+    /// Builds the result table, including the peer's results if there is a peer.
     pub fn table(&self, peer: Option<&str>, floors: Floors) -> Table {
         self.table_of(peer, &rows(floors))
     }

@@ -1,5 +1,5 @@
-//! What is below all that a store does: making bytes durable, which none can undercut, and answering calls with nothing by tonic alone, which a
-//! server undercuts only by a transport of its own.
+//! Measures the floors, or baseline costs, of any store: an fsync and a no-op tonic call. A store would need
+//! a custom transport to serve a request more cheaply than the no-op call.
 
 use std::{
     io::{Seek as _, SeekFrom, Write as _},
@@ -12,7 +12,7 @@ use tokio::io::{AsyncBufReadExt as _, BufReader};
 
 use super::{CLIENTS, READ_CLIENTS, figures::Floors, leases, watches, work};
 use crate::{
-    limits::ANSWER_MAX,
+    limits::REQUEST_TIMEOUT,
     load::Load,
     process,
     samples::{Samples, millis, number},
@@ -20,24 +20,24 @@ use crate::{
     wire::Target,
 };
 
-/// The floors, and what is said of them.
+/// The results of the baseline measurements.
 pub struct Floor {
-    /// The floors that figures are compared with.
+    /// The baselines that results are compared with.
     pub floors: Floors,
-    /// Median of a call by the only client.
+    /// Median latency of a no-op call with a single client.
     pub alone: Duration,
-    /// Median of a sync.
+    /// Median fdatasync latency.
     pub sync: Duration,
-    /// To print.
+    /// The results as a printable table.
     pub table: Table,
 }
 
-/// Bytes of the file that is written over and over: as large as a segment of a log.
+/// Size of the file that is overwritten repeatedly, equal to a log segment.
 const FILE_BYTES: u64 = 64 * 1024 * 1024;
-/// Bytes between two fdatasyncs.
+/// Bytes written per fdatasync.
 const BLOCK_BYTES: usize = 4096;
 
-/// Measures them, each for this long.
+/// Measures each baseline for the duration `limit`.
 pub async fn measure(limit: Duration, pinned: bool) -> anyhow::Result<Floor> {
     let mut table = Table::new(["floor", "ops/s", "p50 ms", "p99 ms", "CPU us", "generator us"]);
     let (syncs, elapsed) = sync(limit)?;
@@ -48,7 +48,7 @@ pub async fn measure(limit: Duration, pinned: bool) -> anyhow::Result<Floor> {
         millis(syncs.quantile(0.99)),
     ]);
     let (mut server, target) = start_no_op(pinned).await?;
-    let pids = [server.id().context("the no-op server runs")?];
+    let pids = [server.id().context("the no-op server is not running")?];
     let targets = std::slice::from_ref(&target);
     let crowd = work::put(targets, &pids, CLIENTS, limit).await?;
     let readers = work::range(targets, &pids, READ_CLIENTS, true, limit).await?;
@@ -58,7 +58,7 @@ pub async fn measure(limit: Duration, pinned: bool) -> anyhow::Result<Floor> {
     server.kill().await?;
     let mut row = |what: String, load: &Load| {
         table.row([
-            format!("{what}, of a tonic server that does nothing"),
+            format!("{what}, no-op tonic server"),
             number(load.rate()),
             millis(load.latencies.quantile(0.5)),
             millis(load.latencies.quantile(0.99)),
@@ -69,9 +69,9 @@ pub async fn measure(limit: Duration, pinned: bool) -> anyhow::Result<Floor> {
     row("a call, 1 client".to_owned(), &alone);
     row(format!("a read, {READ_CLIENTS} clients"), &readers);
     row(format!("a call, {CLIENTS} clients"), &crowd);
-    row("a message of a stream sent back".to_owned(), &keep_alives);
+    row("an echoed stream message".to_owned(), &keep_alives);
     table.row([
-        "an event to all who watch, of a tonic server that does nothing".to_owned(),
+        "an event to all watchers, no-op tonic server".to_owned(),
         String::from("-"),
         millis(events.delays.quantile(0.5)),
         millis(events.delays.quantile(0.99)),
@@ -108,14 +108,15 @@ fn sync(limit: Duration) -> anyhow::Result<(Samples, Duration)> {
     Ok((samples, begin.elapsed()))
 }
 
-/// Starts this program again, as the no-op server; it prints its address.
+/// Starts the no-op server as a child process and reads its address from stdout.
 async fn start_no_op(pinned: bool) -> anyhow::Result<(tokio::process::Child, Target)> {
     let mut command = process::command(&std::env::current_exe()?, pinned);
     command.arg("no-op-server").stdin(Stdio::null()).stdout(Stdio::piped());
     let mut server = tokio::process::Command::from(command).kill_on_drop(true).spawn()?;
     let mut lines = BufReader::new(server.stdout.take().context("a pipe")?).lines();
-    let line =
-        tokio::time::timeout(ANSWER_MAX, lines.next_line()).await.context("the no-op server is silent")??;
-    let address = line.context("the no-op server ended")?.parse()?;
+    let line = tokio::time::timeout(REQUEST_TIMEOUT, lines.next_line())
+        .await
+        .context("timed out waiting for the no-op server's address")??;
+    let address = line.context("the no-op server exited")?.parse()?;
     Ok((server, Target { address, tls: None }))
 }

@@ -1,4 +1,4 @@
-//! S7 without gRPC: the same transactions by a program that holds the store.
+//! Target S7 without gRPC: transactions on an embedded store.
 
 use std::{
     process::Stdio,
@@ -14,10 +14,11 @@ use store_client::{Compare, KeyRange, Kv as _, LeaseId, Op, Order, Range, Revisi
 use super::work;
 use crate::process;
 
-/// Callers at the same time.
+/// Number of concurrent callers.
 const CALLERS: usize = 1000;
 
-/// Starts this program again, so that the generator's CPU is not counted; returns microseconds per transaction.
+/// Returns the CPU per transaction in microseconds. Runs in a child process, so that the generator's CPU is
+/// not counted.
 pub async fn measure(limit: Duration, pinned: bool) -> anyhow::Result<f64> {
     let mut command = process::command(&std::env::current_exe()?, pinned);
     command.arg("in-process-txns").arg(limit.as_secs_f64().to_string()).stdin(Stdio::null());
@@ -25,17 +26,17 @@ pub async fn measure(limit: Duration, pinned: bool) -> anyhow::Result<f64> {
     let output = command.kill_on_drop(true).output().await?;
     anyhow::ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let text = String::from_utf8(output.stdout)?;
-    text.trim().parse().with_context(|| format!("{text:?} is no number"))
+    text.trim().parse().with_context(|| format!("{text:?} is not a number"))
 }
 
-/// Runs transactions on a store of its own for so long, and prints microseconds of CPU for each.
+/// Runs transactions on an embedded store for `limit`, and prints the CPU per transaction in microseconds.
 pub async fn serve(limit: Duration) -> anyhow::Result<()> {
     let dir = tempfile::Builder::new().prefix("kontiki-bench-").tempdir()?;
     let server = store::Server::start(store::Options::single(dir.path())).await?;
     let handle = server.handle();
     handle.read_revision().await?;
     let next = Arc::new(AtomicU64::new(0));
-    // Made with the first one, and not what is measured.
+    // Initialize the lazy random data before the measurement starts.
     drop(work::value(0, work::VALUE_BYTES));
     let (begin, cpu) = (Instant::now(), process::cpu(std::process::id())?);
     let mut callers = Vec::new();

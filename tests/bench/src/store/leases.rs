@@ -1,4 +1,4 @@
-//! S12: what a keep-alive costs, and what the end of many leases at once does to others.
+//! Target S12: the cost of a keep-alive, and the effect of mass lease expiry on other requests.
 
 use std::time::{Duration, Instant};
 
@@ -18,16 +18,16 @@ use super::{
 };
 use crate::{
     grpc,
-    limits::ANSWER_MAX,
+    limits::REQUEST_TIMEOUT,
     load::{self, Load, Until},
     wire::Target,
 };
 
-/// Clients that keep a lease each alive.
+/// Number of clients, each renewing one lease.
 const CLIENTS: usize = 100;
-/// Seconds for which the leases live that are kept alive: longer than the program.
+/// TTL of the renewed leases in seconds, longer than the measurement.
 const LONG_TTL_S: i64 = 3600;
-/// Clients of the puts while leases expire.
+/// Number of clients that write while leases expire.
 const PUT_CLIENTS: usize = 100;
 
 struct Stream {
@@ -47,8 +47,8 @@ pub async fn keep_alive(target: &Target, servers: &[u32], limit: Duration) -> an
         let mut stream = streams[client].lock().await;
         let id = stream.lease;
         stream.requests.send(LeaseKeepAliveRequest { id }).await?;
-        let answer = tokio::time::timeout(ANSWER_MAX, stream.responses.message()).await??;
-        anyhow::ensure!(answer.is_some_and(|answer| answer.ttl > 0), "the lease has ended");
+        let response = tokio::time::timeout(REQUEST_TIMEOUT, stream.responses.message()).await??;
+        anyhow::ensure!(response.is_some_and(|response| response.ttl > 0), "the lease has expired");
         Ok(())
     };
     load::run(servers, CLIENTS, Until::Elapsed(limit), renew).await
@@ -61,11 +61,11 @@ async fn open(target: &Target) -> anyhow::Result<Stream> {
     let (requests, outgoing) = mpsc::channel(1);
     requests.send(LeaseKeepAliveRequest { id: granted.id }).await?;
     let mut responses = client.lease_keep_alive(ReceiverStream::new(outgoing)).await?.into_inner();
-    responses.message().await?.context("no answer to the first keep-alive")?;
+    responses.message().await?.context("no response to the first keep-alive")?;
     Ok(Stream { requests, responses, lease: granted.id })
 }
 
-/// Puts before and while this many leases end.
+/// Compares put latency before and while `leases` leases expire.
 pub async fn expiry(
     cluster: &Members,
     at: usize,
@@ -74,7 +74,7 @@ pub async fn expiry(
     figures: &mut Figures,
 ) -> anyhow::Result<()> {
     let before = work::put(&cluster.targets, &cluster.pids(), PUT_CLIENTS, limit).await?;
-    // All are granted well before the first ends: at 2,000 a second and more.
+    // At 2,000 or more grants per second, all leases are granted well before the first expires.
     let ttl_s = 3 + i64::try_from(leases / 2000)?;
     let begin = Instant::now();
     let connections = &work::connect(&cluster.targets, CLIENTS).await?;

@@ -1,4 +1,4 @@
-//! Members of a store on loopback: `kontiki store` or etcd, which take the same flags.
+//! Runs store members on loopback, using either `kontiki store` or etcd. Both accept the same flags.
 
 use std::{
     net::Ipv4Addr,
@@ -11,25 +11,25 @@ use proto::etcd::etcdserverpb::{RangeRequest, RangeResponse};
 
 use crate::{
     grpc,
-    limits::{ANSWER_MAX, CLUSTER_MAX, READY_POLL},
+    limits::{CLUSTER_MAX, READY_POLL, REQUEST_TIMEOUT},
     machine, process,
     wire::{Connection, Target},
 };
 
-/// A program that is a store.
+/// A store binary under test.
 pub struct Program {
-    /// What the table calls it.
+    /// The name shown in the result table.
     pub name: &'static str,
     path: PathBuf,
-    /// What comes before the flags.
+    /// Arguments that precede the common flags.
     before: &'static [&'static str],
 }
 
 impl Program {
-    /// Ours: the whole program, or the one that is only the store.
+    /// The Kontiki store, from either the `kontiki` or the `kontiki-store` binary.
     pub fn kontiki(path: PathBuf) -> Self {
         let whole = path.file_name().is_none_or(|name| name != process::STORE_PROGRAM);
-        // What a compaction leaves behind goes at once, as it does with the peer.
+        // Discard compacted history immediately, as etcd does.
         let before: &[_] = match whole {
             true => &["store", "--auto-compaction-retention=0"],
             false => &["--auto-compaction-retention=0"],
@@ -37,33 +37,33 @@ impl Program {
         Self { name: "kontiki", path, before }
     }
 
-    /// The peer; says which version it is.
+    /// An etcd binary. Prints its version.
     pub fn etcd(path: PathBuf) -> anyhow::Result<Self> {
         let version = machine::first_line(&path, "--version")?;
         println!("peer: {version} ({})\n", path.display());
-        // Without a larger quota, the peer refuses writes in the middle of the long rows.
+        // With the default quota, etcd rejects writes partway through the long measurements.
         Ok(Self { name: "etcd", path, before: &["--quota-backend-bytes", "34359738368"] })
     }
 }
 
 /// Running members; killed when dropped.
 pub struct Members {
-    /// Where each serves clients.
+    /// Each member's client endpoint.
     pub targets: Vec<Target>,
     children: Vec<Process>,
-    /// From the start of the last process to the first answered read.
+    /// Time from the latest start or restart to the first successful read.
     pub first_read: Duration,
-    // After the children, so that they are gone before their directory.
+    // Declared last, so that the processes are killed before their directory is deleted.
     dir: tempfile::TempDir,
 }
 
 impl Members {
-    /// Founds a store, and waits until each member answers a linearizable read.
+    /// Bootstraps a store and waits until each member serves a linearizable read.
     pub async fn start(program: &Program, members: usize, pinned: bool) -> anyhow::Result<Self> {
         Self::start_in(&std::env::temp_dir(), program, members, pinned).await
     }
 
-    /// The same, with the data below this directory.
+    /// Like [`Self::start`], with the data directories under `parent`.
     pub async fn start_in(
         parent: &Path,
         program: &Program,
@@ -100,7 +100,7 @@ impl Members {
         Ok(cluster)
     }
 
-    /// Kills a member as a crash would, starts it again and waits until it answers a linearizable read.
+    /// Kills and restarts a member, and waits until it serves a linearizable read.
     pub async fn restart(&mut self, at: usize) -> anyhow::Result<()> {
         self.children[at].kill()?;
         let begin = Instant::now();
@@ -110,7 +110,7 @@ impl Members {
         Ok(())
     }
 
-    /// The processes.
+    /// Returns the members' process IDs.
     pub fn pids(&self) -> Vec<u32> {
         self.children.iter().map(Process::id).collect()
     }
@@ -118,17 +118,18 @@ impl Members {
     async fn ready(&mut self, at: usize) -> anyhow::Result<()> {
         let deadline = Instant::now() + CLUSTER_MAX;
         loop {
-            let asked = async {
+            let attempt = async {
                 let connection = Connection::open(&self.targets[at]).await?;
                 let request = RangeRequest { key: "ready".into(), ..RangeRequest::default() };
                 grpc::unary::<RangeResponse>(&connection, grpc::RANGE, &request).await
             };
-            let asked = tokio::time::timeout(ANSWER_MAX, asked).await.map_err(anyhow::Error::from).flatten();
-            let Err(error) = asked else { return Ok(()) };
+            let attempt =
+                tokio::time::timeout(REQUEST_TIMEOUT, attempt).await.map_err(anyhow::Error::from).flatten();
+            let Err(error) = attempt else { return Ok(()) };
             let ended = self.children[at].has_exited()?;
             if ended || Instant::now() > deadline {
                 let log = self.children[at].log_tail();
-                return Err(error.context(format!("member {at} does not serve (ended: {ended:?}): {log}")));
+                return Err(error.context(format!("member {at} is not serving (exited: {ended:?}): {log}")));
             }
             tokio::time::sleep(READY_POLL).await;
         }

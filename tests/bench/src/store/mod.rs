@@ -1,10 +1,10 @@
-//! What the store costs: the targets S1 to S17, ours beside etcd where it is installed, and beside the floors of the
-//! machine.
+//! Store benchmark (targets S1 to S17), compared with etcd, if installed, and with the machine's baseline
+//! costs (floors).
 //!
 //! ```text
-//!   figures: what is compared, goals, the table
-//!   work, watches, leases, data, in_process: how each is measured
-//!   members: the processes           floor, nothing: what is below all of it
+//!   figures: metrics, goals and the result table
+//!   work, watches, leases, data, in_process: the measurements
+//!   members: the processes           floor, nothing: the baselines
 //! ```
 
 mod data;
@@ -28,7 +28,7 @@ use clap::Args;
 use harness::process::{Signal, signal};
 
 use crate::{
-    limits::{ANSWER_MAX, FLOOR_DRIFT_MAX},
+    limits::{FLOOR_DRIFT_MAX, REQUEST_TIMEOUT},
     machine, process,
     samples::number,
 };
@@ -37,54 +37,54 @@ pub use in_process::serve as serve_in_process;
 use members::{Members, Program};
 pub use nothing::serve as serve_no_op;
 
-/// The targets S1 to S17 of the store: ours, etcd's, floors and ratios
+/// Benchmark the store against etcd and the machine's baselines (targets S1 to S17)
 #[derive(Args)]
 pub struct Options {
-    /// Times that everything is measured, ours and the peer in turns [default: 3; 7 with --full; 1 with --quick]
+    /// Number of rounds, alternating between Kontiki and etcd [default: 3; 7 with --full; 1 with --quick]
     #[arg(long)]
     rounds: Option<usize>,
-    /// Seconds for each figure [default: 3; 10; 0.2]
+    /// Duration of each measurement, in seconds [default: 3; 10; 0.2]
     #[arg(long)]
     seconds: Option<f64>,
     /// Targets to measure, as in `S1,S8` [default: all; without S13 unless --full]
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
-    /// Keys of the data set, of 1 KiB each [default: 100000; 1000000; 2000]
+    /// Number of 1 KiB values in the data set [default: 100000; 1000000; 2000]
     #[arg(long)]
     keys: Option<u64>,
-    /// GiB of the large data set of S13
+    /// Size of the large data set for S13, in GiB
     #[arg(long, default_value_t = 16.0)]
     data_gib: f64,
-    /// The peer's program [default: etcd on PATH]
+    /// Path of the etcd binary to compare with [default: etcd on PATH]
     #[arg(long, env = "ETCD")]
     peer: Option<PathBuf>,
     /// etcd's own load tool, for S3 [default: etcd-benchmark on PATH]
     #[arg(long, env = "ETCD_BENCHMARK")]
     peer_tool: Option<PathBuf>,
-    /// Measure ours alone
+    /// Measure only Kontiki
     #[arg(long)]
     no_peer: bool,
-    /// Let servers and generator share all cores
+    /// Do not pin the servers and the load generator to separate cores
     #[arg(long)]
     no_pin: bool,
-    /// Take seconds, not minutes; the figures mean little
+    /// Run a short smoke test; the results are not meaningful
     #[arg(long, conflicts_with = "full")]
     quick: bool,
-    /// Sizes and times of the targets: an hour and more, and 40 GB of disk
+    /// Use the full sizes and durations; takes over an hour and 40 GB of disk
     #[arg(long)]
     full: bool,
 }
 
-/// Sizes and times of a run.
+/// The workload sizes and durations of a run.
 struct Plan {
     rounds: usize,
     limit: Duration,
-    /// How long the data set is overwritten.
+    /// Duration of the phase that overwrites the data set.
     overwrite: Duration,
     keys: u64,
     watchers: [usize; 2],
     leases: u64,
-    /// Clients of a crowd.
+    /// Number of clients in the overload measurement (S17).
     crowd: usize,
     data_gib: Option<f64>,
     only: Vec<String>,
@@ -118,24 +118,24 @@ impl Plan {
         }
     }
 
-    /// Whether any of these targets is to be measured.
+    /// Whether any of `targets` is selected.
     fn wants(&self, targets: &[&str]) -> bool {
         self.only.is_empty() || self.only.iter().any(|only| targets.contains(&only.as_str()))
     }
 }
 
-/// Clients of most rows.
+/// Number of clients in most measurements.
 const CLIENTS: usize = 1000;
-/// Clients of reads.
+/// Number of clients in the read measurements.
 const READ_CLIENTS: usize = 100;
-/// A file system in memory, where a sync costs nothing.
+/// A tmpfs, on which fsync is free.
 const IN_MEMORY: &str = "/dev/shm";
 
-/// Runs the program.
+/// Runs the benchmark.
 pub async fn run(options: Options) -> anyhow::Result<()> {
     let kontiki = process::store()?;
     let pinned = !options.no_pin && process::can_pin();
-    machine::introduce("store", &kontiki, pinned)?;
+    machine::print_environment("store", &kontiki, pinned)?;
     let busy = machine::load() > machine::LOAD_MAX;
     let mut programs = vec![Program::kontiki(kontiki)];
     match options.peer.clone().or_else(|| harness::program("etcd")).filter(|_| !options.no_peer) {
@@ -150,7 +150,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     println!("{}", floor.table);
     let mut figures = Figures::default();
     for round in 0..plan.rounds {
-        // In turns, and the peer first in every other round: neither always finds the disk as the other left it.
+        // Alternate which store runs first, so that neither always inherits the other's disk state.
         for turn in 0..programs.len() {
             let at = (turn + round) % programs.len();
             let name = programs[at].name;
@@ -165,26 +165,26 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     for (target, reason) in figures.absent() {
         println!("  {target} is incomplete: {reason}");
     }
-    judge(busy, &floor, &again);
+    evaluate(busy, &floor, &again);
     Ok(())
 }
 
-/// Says how far the figures are to be believed.
-fn judge(busy: bool, before: &floor::Floor, after: &floor::Floor) {
+/// Prints the baseline drift, and warns if the results are unreliable.
+fn evaluate(busy: bool, before: &floor::Floor, after: &floor::Floor) {
     let of = |floor: &floor::Floor| {
         let (alone, sync) = (floor.alone.as_secs_f64(), floor.sync.as_secs_f64());
         [floor.floors.call_us, floor.floors.read_us, floor.floors.keep_alive_us, alone, sync]
     };
     let (before, after) = (of(before), of(after));
-    // That of an event is the difference of two figures, and moves as both do.
+    // The event baseline is omitted: it is the difference of two measurements, so it has the noise of both.
     let moved: [f64; 5] = std::array::from_fn(|at| after[at] / before[at] - 1.0);
     let [call, read, message, alone, sync] = moved;
-    println!("\n  medians of the rounds; the ratio is the median of the rounds' ratios, with its ends");
+    println!("\n  medians of the rounds; the ratio is the median of the rounds' ratios, with their range");
     println!(
-        "  CPU: user and system time of the server per operation; /floor: by the same on a server that does nothing, for S4 by that and a sync"
+        "  CPU: user and system time of the server per operation; /floor: ratio to a no-op server (plus an fsync for S4)"
     );
     println!(
-        "  the floors moved from the begin to the end by {:+.0} % (call), {:+.0} % (read), {:+.0} % (message of a stream), {:+.0} % (lone call) and {:+.0} % (sync)",
+        "  during the run, the floors moved by {:+.0} % (call), {:+.0} % (read), {:+.0} % (stream message), {:+.0} % (single-client call) and {:+.0} % (sync)",
         call * 100.0,
         read * 100.0,
         message * 100.0,
@@ -200,16 +200,16 @@ fn judge(busy: bool, before: &floor::Floor, after: &floor::Floor) {
     }
 }
 
-/// Everything once, each part on fresh members.
+/// Runs every selected measurement once, each group on a fresh store.
 async fn one_round(program: &Program, at: usize, plan: &Plan, figures: &mut Figures) -> anyhow::Result<()> {
     if plan.wants(&["S1", "S2", "S3", "S4", "S5", "S6", "S7", "S12", "S17"]) {
         calls(program, at, plan, figures).await.context("calls")?;
     }
     if at == 0 && plan.wants(&["S7"]) {
-        let us = in_process::measure(plan.limit, plan.pinned).await.context("the handle in a process")?;
+        let us = in_process::measure(plan.limit, plan.pinned).await.context("in-process transactions")?;
         figures.note(Figure::InProcessTxnCpu, at, us);
     } else if let Some(over_grpc) = figures.last(Figure::TxnCpu, at) {
-        // The peer has no such way in.
+        // etcd has no in-process measurement, so use its gRPC result.
         figures.note(Figure::InProcessTxnCpu, at, over_grpc);
     }
     if plan.wants(&["S5"]) {
@@ -228,7 +228,7 @@ async fn one_round(program: &Program, at: usize, plan: &Plan, figures: &mut Figu
     if plan.wants(&["S13"]) {
         match plan.data_gib {
             Some(gib) => data::large(program, at, plan.pinned, gib, plan.limit * 30, figures).await?,
-            None => figures.skip("S13", "it takes long; ask for it with --full or --only S13"),
+            None => figures.skip("S13", "slow; enable it with --full or --only S13"),
         }
     }
     if plan.wants(&["S16"]) {
@@ -242,7 +242,7 @@ async fn one_round(program: &Program, at: usize, plan: &Plan, figures: &mut Figu
     Ok(())
 }
 
-/// Short calls on one member.
+/// Measures short requests against a single member.
 async fn calls(program: &Program, at: usize, plan: &Plan, figures: &mut Figures) -> anyhow::Result<()> {
     let cluster = Members::start(program, 1, plan.pinned).await?;
     let (targets, pids, limit) = (&cluster.targets, cluster.pids(), plan.limit);
@@ -273,14 +273,15 @@ async fn calls(program: &Program, at: usize, plan: &Plan, figures: &mut Figures)
         leases::expiry(&cluster, at, plan.leases, limit, figures).await.context("expiry")?;
     }
     if plan.wants(&["S17"]) {
-        // Once more, for the store was empty before, and holds now what all that came between has put there.
+        // Measure the reference again: the store was empty the first time, and now holds data.
         let thousand = work::put(targets, &pids, CLIENTS, limit * 2).await?;
-        // A store may refuse a crowd, and others for some time after it; that is an answer, and no reason to end the run.
+        // An overloaded store may reject requests, also for a while afterward. Record that as a result and
+        // continue.
         match work::put(targets, &pids, plan.crowd, limit * 2).await {
-            Ok(crowd) => figures.note(Figure::Crowd, at, crowd.rate() / thousand.rate()),
+            Ok(crowd) => figures.note(Figure::Overload, at, crowd.rate() / thousand.rate()),
             Err(error) => {
                 let refused = format!("{} refused {} clients: {error:#}", program.name, plan.crowd);
-                figures.note(Figure::Crowd, at, f64::NAN);
+                figures.note(Figure::Overload, at, f64::NAN);
                 figures.skip("S17", refused);
             }
         }
@@ -288,7 +289,7 @@ async fn calls(program: &Program, at: usize, plan: &Plan, figures: &mut Figures)
     Ok(())
 }
 
-/// S5: the same puts where a sync costs nothing. Both stores still ask for their syncs there.
+/// S5: compares put throughput on disk and on tmpfs. Both stores still call fsync there.
 async fn durability(program: &Program, at: usize, plan: &Plan, figures: &mut Figures) -> anyhow::Result<()> {
     let parent = Path::new(IN_MEMORY);
     if !parent.is_dir() {
@@ -305,7 +306,7 @@ async fn durability(program: &Program, at: usize, plan: &Plan, figures: &mut Fig
     Ok(())
 }
 
-/// S5: syncs are counted in a pass of their own, because counting slows the server down.
+/// S5: counts fsyncs in a separate pass, because tracing slows down the server.
 async fn syncs(cluster: &Members, at: usize, limit: Duration, figures: &mut Figures) -> anyhow::Result<()> {
     let Some(strace) = harness::program("strace") else {
         figures.skip("S5", "syncs are counted by strace, which is not installed");
@@ -320,8 +321,8 @@ async fn syncs(cluster: &Members, at: usize, limit: Duration, figures: &mut Figu
     command.args(["-p", &pid.to_string()]).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     let mut tracer = command.kill_on_drop(true).spawn()?;
     let load = work::put(&cluster.targets, &[pid], CLIENTS, limit).await?;
-    signal(tracer.id().context("strace has ended: may it trace?")?, Signal::INT)?;
-    tokio::time::timeout(ANSWER_MAX, tracer.wait()).await.context("strace does not end")??;
+    signal(tracer.id().context("strace has exited: is ptrace permitted?")?, Signal::INT)?;
+    tokio::time::timeout(REQUEST_TIMEOUT, tracer.wait()).await.context("strace did not exit")??;
     let calls = sync_calls(&std::fs::read_to_string(summary.path())?);
     if calls == 0 {
         figures.skip("S5", "strace saw no sync; it may not be allowed to trace");
@@ -331,14 +332,14 @@ async fn syncs(cluster: &Members, at: usize, limit: Duration, figures: &mut Figu
     Ok(())
 }
 
-/// Calls that make a file durable, in the summary of strace.
+/// Counts the `fdatasync`, `fsync` and `msync` calls in an strace summary.
 fn sync_calls(summary: &str) -> u64 {
     let durable = |line: &&str| ["fdatasync", "fsync", "msync"].iter().any(|call| line.ends_with(call));
     let calls = |line: &str| line.split_ascii_whitespace().nth(3)?.parse::<u64>().ok();
     summary.lines().map(str::trim_end).filter(durable).filter_map(calls).sum()
 }
 
-/// S3: the peer's own tool against both.
+/// S3: measures put throughput with etcd's benchmark tool.
 async fn foreign_tool(
     cluster: &Members,
     at: usize,
@@ -364,7 +365,7 @@ async fn foreign_tool(
     let text = String::from_utf8_lossy(&output.stdout);
     let rate = text.lines().find_map(|line| line.trim().strip_prefix("Requests/sec:"));
     let rate = rate.and_then(|rate| rate.trim().parse().ok());
-    let rate: f64 = rate.with_context(|| format!("no rate in what it printed: {text}"))?;
+    let rate: f64 = rate.with_context(|| format!("no request rate in the output: {text}"))?;
     println!("  {}: {} puts/s by etcd's own tool", if at == 0 { "kontiki" } else { "peer" }, number(rate));
     figures.note(Figure::ForeignPutRate, at, rate);
     Ok(())

@@ -1,4 +1,4 @@
-//! A server of etcd's calls that does nothing, as anybody would write it with tonic: what it costs, gRPC costs.
+//! A no-op etcd server written with plain tonic, which measures the cost of gRPC itself.
 
 use std::{pin::Pin, sync::Arc};
 
@@ -25,19 +25,19 @@ use tonic::{Request, Response, Status, Streaming, transport::server::TcpIncoming
 
 use super::work;
 
-/// Events that wait for a client to read; those beyond are not sent.
+/// Maximum number of queued events per watcher. Further events are dropped.
 const WATCH_QUEUE_MAX: usize = 1024;
 
 type Messages<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 type Watcher = mpsc::Sender<Result<WatchResponse, Status>>;
 
-/// Serves on a free port of loopback, and prints the address.
+/// Serves on a free loopback port and prints the address.
 pub async fn serve() -> anyhow::Result<()> {
     let incoming =
         TcpIncoming::bind(([127, 0, 0, 1], 0).into()).context("listening")?.with_nodelay(Some(true));
     println!("{}", incoming.local_addr()?);
-    let nothing = Nothing::default();
+    let nothing = NoOpService::default();
     Ok(tonic::transport::Server::builder()
         .add_service(KvServer::new(nothing.clone()))
         .add_service(LeaseServer::new(nothing.clone()))
@@ -46,9 +46,9 @@ pub async fn serve() -> anyhow::Result<()> {
         .await?)
 }
 
-/// Whatever is put is sent to all who watch anything.
+/// The no-op service. It forwards every put to every watcher, regardless of key.
 #[derive(Clone, Default)]
-struct Nothing {
+struct NoOpService {
     watchers: Arc<Mutex<Vec<Watcher>>>,
 }
 
@@ -58,7 +58,7 @@ fn event(key: Bytes, value: Bytes) -> WatchResponse {
 }
 
 #[tonic::async_trait]
-impl Kv for Nothing {
+impl Kv for NoOpService {
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
         let mut watchers = self.watchers.lock();
         if !watchers.is_empty() {
@@ -103,7 +103,7 @@ impl Kv for Nothing {
 }
 
 #[tonic::async_trait]
-impl Watch for Nothing {
+impl Watch for NoOpService {
     type WatchStream = ReceiverStream<Result<WatchResponse, Status>>;
 
     async fn watch(
@@ -127,7 +127,7 @@ impl Watch for Nothing {
 }
 
 #[tonic::async_trait]
-impl Lease for Nothing {
+impl Lease for NoOpService {
     async fn lease_grant(
         &self,
         request: Request<LeaseGrantRequest>,

@@ -1,4 +1,4 @@
-//! S8 and S9: what a delivered event costs, how late it is, and what a watcher that waits takes.
+//! Targets S8 and S9: CPU and latency per delivered event, and memory per idle watcher.
 
 use std::{
     cell::RefCell,
@@ -24,25 +24,25 @@ use super::{
 };
 use crate::{
     grpc,
-    limits::{ANSWER_MAX, SETTLE, STORE_CONNECTIONS_MAX},
+    limits::{REQUEST_TIMEOUT, SETTLE, STORE_CONNECTIONS_MAX},
     process,
     samples::Samples,
     wire::Target,
 };
 
-/// Watchers of the one key that is written, as many as the target says.
+/// Number of watchers on the written key, as specified by target S8.
 const WATCHERS: usize = 100;
-/// Time between two puts: 200 a second.
+/// Interval between puts (200 per second).
 const PUT_EVERY: Duration = Duration::from_millis(5);
 
-/// One stream with its watchers; ends when dropped.
+/// A watch stream, which closes on drop.
 struct Watched {
     // Keeps the stream open.
     _requests: mpsc::Sender<WatchRequest>,
     responses: Streaming<WatchResponse>,
 }
 
-/// Measures both targets on fresh members.
+/// Measures targets S8 and S9 on freshly started members.
 pub async fn measure(
     program: &Program,
     at: usize,
@@ -62,18 +62,18 @@ pub async fn measure(
     Ok(())
 }
 
-/// Delivered events.
+/// Measurements of watch event delivery.
 pub struct Events {
-    /// Microseconds of the servers' CPU for each; NaN when too little was used to tell.
+    /// Server CPU per event in microseconds, or NaN if the total is too small to measure.
     pub cpu_us: f64,
-    /// From the put to the delivery.
+    /// Latencies from put to delivery.
     pub delays: Samples,
 }
 
-/// Puts a key that many watch.
+/// Measures event delivery for a key with many watchers.
 pub async fn deliveries(target: &Target, servers: &[u32], limit: Duration) -> anyhow::Result<Events> {
     let sent = Rc::new(RefCell::new(Vec::new()));
-    // What the puts cost alone is not the watchers' fault.
+    // Measure the puts without watchers first, to subtract their cost.
     let quiet = puts_at_a_rate(target, servers, limit, &sent).await?;
     sent.borrow_mut().clear();
     let channel = channel(target).await?;
@@ -91,7 +91,7 @@ pub async fn deliveries(target: &Target, servers: &[u32], limit: Duration) -> an
         }
         let busy = puts_at_a_rate(target, servers, limit, &sent).await?;
         let expected = sent.borrow().len() * WATCHERS;
-        let deadline = Instant::now() + ANSWER_MAX;
+        let deadline = Instant::now() + REQUEST_TIMEOUT;
         while delays.borrow().len() < expected {
             anyhow::ensure!(
                 Instant::now() < deadline,
@@ -105,13 +105,13 @@ pub async fn deliveries(target: &Target, servers: &[u32], limit: Duration) -> an
     let busy = local.run_until(work).await?;
     let delays = delays.take();
     let cpu = busy.saturating_sub(quiet);
-    // Less than the clock can tell is not nothing.
+    // Report an unmeasurably small value as NaN rather than zero.
     let cpu_us =
         if cpu < process::CPU_MIN { f64::NAN } else { cpu.as_secs_f64() * 1e6 / delays.len() as f64 };
     Ok(Events { cpu_us, delays })
 }
 
-/// Every value begins with the number of its put.
+/// Records the latency of each event. Values start with the sequence number of their put.
 fn note(response: &WatchResponse, sent: &[Instant], delays: &mut Samples) {
     for event in &response.events {
         let number = event.kv.as_ref().and_then(|kv| kv.value.first_chunk::<8>());
@@ -122,7 +122,7 @@ fn note(response: &WatchResponse, sent: &[Instant], delays: &mut Samples) {
     }
 }
 
-/// Puts the watched key in an open loop; returns the CPU of the servers.
+/// Writes the watched key in an open loop. Returns the CPU time that the servers used.
 async fn puts_at_a_rate(
     target: &Target,
     servers: &[u32],
@@ -189,7 +189,7 @@ async fn channel(target: &Target) -> anyhow::Result<Channel> {
     Ok(Channel::from_shared(format!("http://{}", target.address))?.tcp_nodelay(true).connect().await?)
 }
 
-/// Opens a stream and waits until all its watches stand.
+/// Opens a stream and waits until all its watches are created.
 async fn open(channel: &Channel, keys: &[Bytes]) -> anyhow::Result<Watched> {
     let (requests, outgoing) = mpsc::channel(keys.len().max(1));
     for key in keys {
@@ -199,11 +199,10 @@ async fn open(channel: &Channel, keys: &[Bytes]) -> anyhow::Result<Watched> {
     let mut client = WatchClient::new(channel.clone());
     let mut responses = client.watch(ReceiverStream::new(outgoing)).await?.into_inner();
     for _ in keys {
-        let answer = tokio::time::timeout(ANSWER_MAX, responses.message()).await.context("no answer")??;
-        anyhow::ensure!(
-            answer.is_some_and(|answer| answer.created && !answer.canceled),
-            "a watch was refused"
-        );
+        let reply = tokio::time::timeout(REQUEST_TIMEOUT, responses.message())
+            .await
+            .context("timed out creating a watch")??;
+        anyhow::ensure!(reply.is_some_and(|reply| reply.created && !reply.canceled), "a watch was refused");
     }
     Ok(Watched { _requests: requests, responses })
 }

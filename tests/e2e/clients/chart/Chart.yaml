@@ -1,4 +1,4 @@
 apiVersion: v2
 name: site
-description: A web site with its settings, a hook and a kind of its own
+description: A website with configuration, a hook and a custom resource
 version: 1.0.0

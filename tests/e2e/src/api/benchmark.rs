@@ -1,8 +1,8 @@
-//! The checks of the CIS Kubernetes Benchmark (v1.11) that can be asked of this cluster, asked of one that runs.
+//! Runs the applicable checks of the CIS Kubernetes Benchmark (v1.11) against a live cluster.
 //!
-//! The benchmark reads flags of programs that are not there. What it wants to know of them can be seen: who gets which answer, which ports are
-//! open, and to whom files belong. Checks are left out that ask how people use a cluster, and those whose subject does not exist, such as the
-//! files of static pods.
+//! The benchmark inspects flags of binaries that Kontiki does not have, so these checks observe the
+//! equivalent behavior: responses, open ports and file ownership. Checks on usage policy, and on things that
+//! do not exist here such as static pod manifests, are omitted.
 
 use std::{
     fmt::Write as _,
@@ -24,56 +24,56 @@ use crate::api::{
     requests::{Body, Server, User, connect},
 };
 
-/// A cluster, looked at.
+/// The cluster under inspection.
 struct View<'a> {
     cluster: &'a Cluster,
     server: Server,
     listeners: Listeners,
 }
 
-/// What was seen, or why the check fails.
-type Seen = anyhow::Result<String>;
+/// The evidence that a check passed, or the reason that it failed.
+type CheckResult = anyhow::Result<String>;
 
-/// Numbers of the benchmark, what they ask, and how it is seen.
-type Check = (&'static str, &'static str, fn(&View<'_>) -> Seen);
+/// The CIS recommendation numbers, a description and the check function.
+type Check = (&'static str, &'static str, fn(&View<'_>) -> CheckResult);
 
 const CHECKS: [Check; 33] = [
-    ("1.1.1-1.1.8, 4.1.9-10", "configurations are for their owner", configurations),
-    ("1.1.11, 1.1.12", "the data of the store are for their owner", store_files),
-    ("1.1.13, 1.1.14", "the administrator's kubeconfig is for its owner", kubeconfig),
-    ("1.1.19-1.1.21", "keys are for their owner, and nobody else writes certificates", keys),
-    ("1.2.1", "who has no credentials gets health and version only", anonymous),
-    ("1.2.2", "there are no tokens in a file", static_tokens),
-    ("1.2.4, 1.2.5", "server and nodes show each other certificates", between_server_and_node),
+    ("1.1.1-1.1.8, 4.1.9-10", "configuration files are owner-only", configurations),
+    ("1.1.11, 1.1.12", "store data is owner-only", store_files),
+    ("1.1.13, 1.1.14", "the admin kubeconfig is owner-only", kubeconfig),
+    ("1.1.19-1.1.21", "keys are owner-only, and only the owner can write certificates", keys),
+    ("1.2.1", "anonymous users can read only health and version", anonymous),
+    ("1.2.2", "there is no static token file", static_tokens),
+    ("1.2.4, 1.2.5", "servers and nodes use mutual TLS", between_server_and_node),
     ("1.2.6, 1.2.8", "without a role nothing is allowed", roles),
-    ("1.2.7, 1.2.14", "a node changes itself only, and not its labels of trust", node_restriction),
-    ("1.2.10", "what is wrong is not admitted", admission),
-    ("1.2.12", "every pod has an account", service_account),
-    ("1.2.13", "nothing is made in a namespace that is not there", namespace_lifecycle),
-    ("1.2.15, 1.3.2, 1.4.1", "nobody can profile", profiling),
-    ("1.2.16-1.2.19", "what is done is recorded, and kept for a month", audit),
-    ("1.2.21", "the token of an account that is gone is worthless", lookup),
+    ("1.2.7, 1.2.14", "a node can modify only itself, and not its restricted labels", node_restriction),
+    ("1.2.10", "admission rejects invalid objects", admission),
+    ("1.2.12", "every pod has a service account", service_account),
+    ("1.2.13", "objects cannot be created in a missing namespace", namespace_lifecycle),
+    ("1.2.15, 1.3.2, 1.4.1", "profiling is disabled", profiling),
+    ("1.2.16-1.2.19", "requests are audited, and logs are retained for a month", audit),
+    ("1.2.21", "tokens of deleted service accounts are rejected", lookup),
     ("1.2.22, 1.3.4", "tokens are signed with a key of their own", signing),
-    ("1.2.23, 1.2.26, 2.1, 2.2", "the store talks only to who has its certificate", store_port),
-    ("1.2.24, 1.2.25, 1.2.29", "the API speaks no version of TLS before 1.2", tls_of_api),
+    ("1.2.23, 1.2.26, 2.1, 2.2", "the store requires a client certificate", store_port),
+    ("1.2.24, 1.2.25, 1.2.29", "the API requires TLS 1.2 or later", tls_of_api),
     ("1.2.27, 1.2.28", "Secrets are encrypted in the store", encryption),
-    ("1.2.30", "tokens end within a day", lifetime),
-    ("1.3.5", "pods know the authority of the cluster", root_ca),
+    ("1.2.30", "tokens expire within a day", lifetime),
+    ("1.3.5", "the cluster CA is published to pods", root_ca),
     ("1.3.7, 1.4.2", "controllers and scheduler have no ports of their own", ports),
-    ("2.4, 2.5", "members of the store show each other certificates", peer_port),
-    ("2.7", "the store has an authority of its own", store_authority),
+    ("2.4, 2.5", "store members use mutual TLS", peer_port),
+    ("2.7", "the store has a separate CA", store_authority),
     ("3.2.1, 3.2.2", "reading a Secret is recorded, and its content is not", audit_policy),
-    ("4.1.5-4.1.8", "the node's credentials are for their owner", node_files),
-    ("4.2.1", "the agent knows nobody without credentials", agent_anonymous),
-    ("4.2.2, 4.2.3", "the agent asks what somebody may", agent_authorization),
-    ("4.2.4", "the agent has no port for everybody to read", agent_read_only),
-    ("4.2.9, 4.2.12", "the agent speaks no version of TLS before 1.2", tls_of_agent),
-    ("4.3.1", "the proxy shows its figures to nobody", proxy_metrics),
-    ("5.1.5, 5.1.6", "the default account has no rights", default_account),
+    ("4.1.5-4.1.8", "node credentials are owner-only", node_files),
+    ("4.2.1", "the agent rejects anonymous requests", agent_anonymous),
+    ("4.2.2, 4.2.3", "the agent authorizes requests", agent_authorization),
+    ("4.2.4", "the agent has no read-only port", agent_read_only),
+    ("4.2.9, 4.2.12", "the agent requires TLS 1.2 or later", tls_of_agent),
+    ("4.3.1", "proxy metrics are not exposed", proxy_metrics),
+    ("5.1.5, 5.1.6", "the default service account has no permissions", default_account),
     ("5.2.1-5.2.13", "a namespace can refuse pods that are dangerous", pod_security),
 ];
 
-/// Asks everything, prints the table, and fails if a check does.
+/// Runs all checks and prints a table. Fails if any check fails.
 pub fn the_checks_of_the_cis_benchmark_pass(cluster: &Cluster) -> anyhow::Result<()> {
     let view = View { cluster, server: Server::of(cluster)?, listeners: Listeners::of(cluster)? };
     let (mut table, mut failed) = (String::new(), Vec::new());
@@ -101,7 +101,7 @@ impl View<'_> {
         self.cluster.data_dir().join(below)
     }
 
-    /// The agent, as if it were the API server.
+    /// Returns a [`Server`] that sends its requests to the agent.
     fn agent(&self) -> anyhow::Result<Server> {
         Ok(Server::of(self.cluster)?.at(self.listeners.agent))
     }
@@ -111,21 +111,17 @@ impl View<'_> {
     }
 }
 
-/// That a file belongs to who runs the cluster, and what others may do with it at most.
+/// Checks that the current user owns the file, and that group and others have at most the mode bits `others`.
 fn is_closed(path: &Path, others: u32) -> anyhow::Result<()> {
     let metadata = std::fs::metadata(path).with_context(|| path.display().to_string())?;
     let mode = metadata.permissions().mode() & 0o777;
     ensure!(mode & 0o077 & !others == 0, "{} has mode {mode:o}", path.display());
-    ensure!(
-        metadata.uid() == rustix::process::getuid().as_raw(),
-        "{} belongs to somebody else",
-        path.display()
-    );
+    ensure!(metadata.uid() == rustix::process::getuid().as_raw(), "{} has a different owner", path.display());
     Ok(())
 }
 
-/// All files below a directory whose names end so.
-fn are_closed(below: &Path, end: &str, others: u32) -> Seen {
+/// Checks the owner and mode of all files under `below` whose names end with `end`.
+fn are_closed(below: &Path, end: &str, others: u32) -> CheckResult {
     let mut found = files(below)?;
     found.retain(|path| path.to_string_lossy().ends_with(end));
     ensure!(!found.is_empty(), "there is no *{end} below {}", below.display());
@@ -133,55 +129,55 @@ fn are_closed(below: &Path, end: &str, others: u32) -> Seen {
     Ok(format!("{} files *{end}", found.len()))
 }
 
-fn configurations(view: &View<'_>) -> Seen {
+fn configurations(view: &View<'_>) -> CheckResult {
     are_closed(&view.cluster.data_dir(), "config.json", 0)
 }
 
-fn store_files(view: &View<'_>) -> Seen {
+fn store_files(view: &View<'_>) -> CheckResult {
     is_closed(&view.cluster.data_dir(), 0)?;
     is_closed(&view.data("servers/server-1/data/store"), 0)?;
     Ok("mode 700".into())
 }
 
-fn kubeconfig(view: &View<'_>) -> Seen {
+fn kubeconfig(view: &View<'_>) -> CheckResult {
     is_closed(&view.data("kubeconfig"), 0).map(|()| "mode 600".into())
 }
 
-fn keys(view: &View<'_>) -> Seen {
+fn keys(view: &View<'_>) -> CheckResult {
     let pki = view.data("pki");
     is_closed(&view.data("pki/encryption.yaml"), 0)?;
     Ok(format!("{}, {}", are_closed(&pki, ".key", 0)?, are_closed(&pki, ".crt", 0o044)?))
 }
 
-fn anonymous(view: &View<'_>) -> Seen {
-    let stranger = view.server.stranger();
+fn anonymous(view: &View<'_>) -> CheckResult {
+    let anonymous_user = view.server.anonymous_user();
     let mut seen = Vec::new();
     for (path, expected) in
         [("/healthz", 200), ("/version", 200), ("/api", 401), ("/api/v1/secrets", 401), ("/metrics", 401)]
     {
-        let code = stranger.get(path)?.code;
+        let code = anonymous_user.get(path)?.code;
         ensure!(code == expected, "{path} gives {code}");
         seen.push(format!("{path} {code}"));
     }
     Ok(seen.join(", "))
 }
 
-fn static_tokens(view: &View<'_>) -> Seen {
+fn static_tokens(view: &View<'_>) -> CheckResult {
     let tokens = &view.configuration()?["tokens"];
     ensure!(tokens.is_null() || tokens == &json!([]), "the configuration has some");
     Ok("none in the configuration".into())
 }
 
-fn between_server_and_node(view: &View<'_>) -> Seen {
+fn between_server_and_node(view: &View<'_>) -> CheckResult {
     let Listeners { node, agent, .. } = &view.listeners;
     let code = view.admin()?.get(&format!("/api/v1/nodes/{node}/proxy/healthz"))?.code;
     ensure!(code == 200, "the server does not reach the agent: {code}");
-    // Only a certificate of the cluster's authority is believed here.
-    view.server.block_on(view.server.stranger().connect(*agent))?;
+    // This client trusts only the cluster CA.
+    view.server.block_on(view.server.anonymous_user().connect(*agent))?;
     Ok("the agent's certificate is the cluster's".into())
 }
 
-fn roles(view: &View<'_>) -> Seen {
+fn roles(view: &View<'_>) -> CheckResult {
     let nobody = view.server.user("somebody", &[])?;
     for path in ["/api/v1/secrets", "/api/v1/nodes", "/metrics"] {
         let code = nobody.get(path)?.code;
@@ -190,15 +186,15 @@ fn roles(view: &View<'_>) -> Seen {
     Ok("403 for secrets, nodes and figures".into())
 }
 
-fn node_restriction(view: &View<'_>) -> Seen {
+fn node_restriction(view: &View<'_>) -> CheckResult {
     let node = &view.listeners.node;
     let itself = view.server.user(&format!("system:node:{node}"), &["system:nodes"])?;
     let label = |key: &str| Body::Patch("merge", json!({"metadata": {"labels": {key: "x"}}}));
     let at = |name: &str| format!("PATCH /api/v1/nodes/{name}?dryRun=All");
     let codes = [
-        itself.ask(&at(node), &label("example.com/own"))?.code,
-        itself.ask(&at(node), &label("node-restriction.kubernetes.io/trusted"))?.code,
-        itself.ask(&at("another"), &label("example.com/own"))?.code,
+        itself.execute(&at(node), &label("example.com/own"))?.code,
+        itself.execute(&at(node), &label("node-restriction.kubernetes.io/trusted"))?.code,
+        itself.execute(&at("another"), &label("example.com/own"))?.code,
     ];
     ensure!(codes == [200, 403, 403], "{codes:?}");
     Ok("its labels 200, those of trust 403, another node 403".into())
@@ -212,27 +208,27 @@ fn pod(name: &str, more: &Value) -> Value {
 
 const TRY_POD: &str = "POST /api/v1/namespaces/default/pods?dryRun=All";
 
-fn admission(view: &View<'_>) -> Seen {
+fn admission(view: &View<'_>) -> CheckResult {
     let wrong = json!({"securityContext": {"privileged": true, "allowPrivilegeEscalation": false}});
-    let code = view.admin()?.ask(TRY_POD, &Body::Object(pod("wrong", &wrong)))?.code;
+    let code = view.admin()?.execute(TRY_POD, &Body::Object(pod("wrong", &wrong)))?.code;
     ensure!(code == 422, "a pod that contradicts itself gives {code}");
     Ok("a pod that contradicts itself 422".into())
 }
 
-fn service_account(view: &View<'_>) -> Seen {
-    let made = view.admin()?.ask(TRY_POD, &Body::Object(pod("tried", &Value::Null)))?;
+fn service_account(view: &View<'_>) -> CheckResult {
+    let made = view.admin()?.execute(TRY_POD, &Body::Object(pod("tried", &Value::Null)))?;
     ensure!(made.json()["spec"]["serviceAccountName"] == "default", "{made:?}");
     Ok("spec.serviceAccountName: default".into())
 }
 
-fn namespace_lifecycle(view: &View<'_>) -> Seen {
+fn namespace_lifecycle(view: &View<'_>) -> CheckResult {
     let line = "POST /api/v1/namespaces/nowhere/configmaps";
-    let code = view.admin()?.ask(line, &Body::Object(json!({"metadata": {"name": "x"}})))?.code;
+    let code = view.admin()?.execute(line, &Body::Object(json!({"metadata": {"name": "x"}})))?.code;
     ensure!(code == 404, "{code}");
     Ok("404".into())
 }
 
-fn profiling(view: &View<'_>) -> Seen {
+fn profiling(view: &View<'_>) -> CheckResult {
     let agent = view.agent()?;
     for path in ["/debug/pprof/", "/debug/pprof/profile", "/debug/flags/v"] {
         let codes =
@@ -242,7 +238,7 @@ fn profiling(view: &View<'_>) -> Seen {
     Ok("/debug/pprof 404 at server and agent".into())
 }
 
-fn audit(view: &View<'_>) -> Seen {
+fn audit(view: &View<'_>) -> CheckResult {
     let audit = view.configuration()?["audit"].clone();
     let kept =
         ["logAgeDaysMax", "logBackupsMax", "logSizeMbMax"].map(|field| audit[field].as_u64().unwrap_or(0));
@@ -256,38 +252,39 @@ fn audit(view: &View<'_>) -> Seen {
 fn token(view: &View<'_>, account: &str) -> anyhow::Result<String> {
     let line = format!("POST /api/v1/namespaces/default/serviceaccounts/{account}/token");
     let ten_years = json!({"spec": {"expirationSeconds": 315_360_000}});
-    let answer = view.admin()?.ask(&line, &Body::Object(ten_years))?;
-    answer.json()["status"]["token"]
+    let response = view.admin()?.execute(&line, &Body::Object(ten_years))?;
+    response.json()["status"]["token"]
         .as_str()
         .map(str::to_owned)
-        .with_context(|| format!("no token: {answer:?}"))
+        .with_context(|| format!("no token: {response:?}"))
 }
 
-fn lookup(view: &View<'_>) -> Seen {
+fn lookup(view: &View<'_>) -> CheckResult {
     view.cluster.kubectl(&["create", "serviceaccount", "leaving"])?;
     let bearer = format!("Bearer {}", token(view, "leaving")?);
-    let ask = || view.server.stranger().with("authorization", &bearer).get("/api");
-    let before = ask()?.code;
+    let execute = || view.server.anonymous_user().with("authorization", &bearer).get("/api");
+    let before = execute()?.code;
     view.cluster.kubectl(&["delete", "serviceaccount", "leaving"])?;
     wait_for("the token is refused", || {
-        let after = ask()?.code;
+        let after = execute()?.code;
         ensure!(before == 200 && after == 401, "{before}, then {after}");
         Ok("200, and 401 after it went".into())
     })
 }
 
-fn signing(view: &View<'_>) -> Seen {
+fn signing(view: &View<'_>) -> CheckResult {
     let keys = view.admin()?.get("/openid/v1/jwks")?.json()["keys"].clone();
     let known = keys.as_array().map_or(0, Vec::len);
     ensure!(known > 0, "{keys}");
     let own = [view.data("pki/sa.key"), view.data("pki/ca.key")].map(std::fs::read);
     let [Ok(signs), Ok(certifies)] = own else { bail!("the keys cannot be read") };
-    ensure!(signs != certifies, "the authority's key signs tokens, too");
+    ensure!(signs != certifies, "the CA key also signs tokens");
     Ok(format!("{known} public key"))
 }
 
-/// Whether a port of the store says something to somebody without a certificate. It lets them come in, and closes then: that is how TLS 1.3 is.
-fn answers_strangers(view: &View<'_>, address: SocketAddr) -> anyhow::Result<bool> {
+/// Whether a store port responds to a client without a certificate. In TLS 1.3, the rejection arrives only
+/// after the client has completed the handshake.
+fn serves_anonymous_clients(view: &View<'_>, address: SocketAddr) -> anyhow::Result<bool> {
     let authority = std::fs::read_to_string(view.data("pki/store-ca.crt"))?;
     view.server.block_on(async {
         let mut stream = connect(address, &authority, None).await?;
@@ -298,20 +295,23 @@ fn answers_strangers(view: &View<'_>, address: SocketAddr) -> anyhow::Result<boo
     })
 }
 
-fn store_port(view: &View<'_>) -> Seen {
-    ensure!(!answers_strangers(view, view.listeners.store)?, "it answers without a certificate");
-    Ok("no answer without a certificate".into())
+fn store_port(view: &View<'_>) -> CheckResult {
+    ensure!(
+        !serves_anonymous_clients(view, view.listeners.store)?,
+        "the port responds without a certificate"
+    );
+    Ok("no response without a certificate".into())
 }
 
-fn peer_port(view: &View<'_>) -> Seen {
-    ensure!(!answers_strangers(view, view.listeners.peer)?, "it answers without a certificate");
-    Ok("no answer without a certificate".into())
+fn peer_port(view: &View<'_>) -> CheckResult {
+    ensure!(!serves_anonymous_clients(view, view.listeners.peer)?, "the port responds without a certificate");
+    Ok("no response without a certificate".into())
 }
 
-fn store_authority(view: &View<'_>) -> Seen {
+fn store_authority(view: &View<'_>) -> CheckResult {
     let admin = view.admin()?;
     let refused = view.server.block_on(admin.connect(view.listeners.store));
-    ensure!(refused.is_err(), "the API's authority has signed its certificate");
+    ensure!(refused.is_err(), "the cluster CA has signed the store's certificate");
     let authority = std::fs::read_to_string(view.data("pki/store-ca.crt"))?;
     let is_heard = view.server.block_on(async {
         let mut stream = connect(view.listeners.store, &authority, admin.issued.as_ref()).await?;
@@ -322,8 +322,8 @@ fn store_authority(view: &View<'_>) -> Seen {
     Ok("a certificate for the API does not open it".into())
 }
 
-/// How a server meets a client that knows nothing newer than TLS 1.1: with an alert, if all is well.
-fn refuses_old_tls(address: SocketAddr) -> Seen {
+/// Checks that the server rejects a TLS 1.1 handshake with an alert.
+fn refuses_old_tls(address: SocketAddr) -> CheckResult {
     let mut hello = vec![3, 2];
     hello.extend([7; 32]);
     // No session, one cipher (AES-128-CBC with SHA), no compression.
@@ -334,21 +334,21 @@ fn refuses_old_tls(address: SocketAddr) -> Seen {
     let mut stream = TcpStream::connect(address)?;
     stream.set_read_timeout(Some(Duration::from_secs(10)))?;
     stream.write_all(&record)?;
-    let mut answer = [0; 7];
-    stream.read_exact(&mut answer)?;
-    ensure!(answer[0] == 0x15, "it goes on with {answer:x?}");
-    Ok(format!("TLS 1.1 is met with alert {}", answer[6]))
+    let mut response = [0; 7];
+    stream.read_exact(&mut response)?;
+    ensure!(response[0] == 0x15, "it goes on with {response:x?}");
+    Ok(format!("TLS 1.1 is met with alert {}", response[6]))
 }
 
-fn tls_of_api(view: &View<'_>) -> Seen {
+fn tls_of_api(view: &View<'_>) -> CheckResult {
     refuses_old_tls(view.server.address)
 }
 
-fn tls_of_agent(view: &View<'_>) -> Seen {
+fn tls_of_agent(view: &View<'_>) -> CheckResult {
     refuses_old_tls(view.listeners.agent)
 }
 
-fn encryption(view: &View<'_>) -> Seen {
+fn encryption(view: &View<'_>) -> CheckResult {
     let seen = view.admin()?.get("/kontiki/encryption")?.json();
     let key = &seen["keys"][0];
     let writes = key["writes"].as_array().is_some_and(|all| all.iter().any(|kind| kind == "secrets"));
@@ -356,24 +356,24 @@ fn encryption(view: &View<'_>) -> Seen {
     Ok("a key writes secrets, and nothing is outdated".into())
 }
 
-fn lifetime(view: &View<'_>) -> Seen {
+fn lifetime(view: &View<'_>) -> CheckResult {
     let token = token(view, "default")?;
     let review =
         json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview", "spec": {"token": token}});
-    let told =
-        view.admin()?.ask("POST /apis/authentication.k8s.io/v1/tokenreviews", &Body::Object(review))?;
-    ensure!(told.json()["status"]["authenticated"] == true, "{told:?}");
+    let reported =
+        view.admin()?.execute("POST /apis/authentication.k8s.io/v1/tokenreviews", &Body::Object(review))?;
+    ensure!(reported.json()["status"]["authenticated"] == true, "{reported:?}");
     let line = "POST /api/v1/namespaces/default/serviceaccounts/default/token";
     let ten_years = json!({"spec": {"expirationSeconds": 315_360_000}});
-    let granted = view.admin()?.ask(line, &Body::Object(ten_years))?.json();
+    let granted = view.admin()?.execute(line, &Body::Object(ten_years))?.json();
     let ends: jiff::Timestamp =
         granted["status"]["expirationTimestamp"].as_str().unwrap_or_default().parse()?;
     let hours = ends.duration_since(jiff::Timestamp::now()).as_hours();
     ensure!(hours <= 24, "{hours} hours");
-    Ok("ten years are asked for, a day is granted".into())
+    Ok("ten years requested, one day granted".into())
 }
 
-fn root_ca(view: &View<'_>) -> Seen {
+fn root_ca(view: &View<'_>) -> CheckResult {
     let published = view.cluster.get(&["configmap", "kube-root-ca.crt"])?["data"]["ca.crt"].clone();
     ensure!(
         published.as_str().map(str::trim) == Some(view.server.authority().trim()),
@@ -407,7 +407,7 @@ fn listening(pid: u64) -> anyhow::Result<Vec<u16>> {
     Ok(ports)
 }
 
-fn ports(view: &View<'_>) -> Seen {
+fn ports(view: &View<'_>) -> CheckResult {
     let pid = view.cluster.status()?["servers"][0]["pid"].as_u64().context("no process")?;
     let mut found = listening(pid)?;
     found.retain(|port| *port != view.listeners.console_port);
@@ -418,7 +418,7 @@ fn ports(view: &View<'_>) -> Seen {
     Ok("the server has the ports of API, console and store only".into())
 }
 
-fn audit_policy(view: &View<'_>) -> Seen {
+fn audit_policy(view: &View<'_>) -> CheckResult {
     view.cluster.kubectl_line("create secret generic watched --from-literal=k=never-in-a-record")?;
     view.admin()?.get("/api/v1/namespaces/default/secrets/watched")?;
     let log = audit_log(view.cluster)?;
@@ -440,57 +440,61 @@ fn audit_policy(view: &View<'_>) -> Seen {
     })
 }
 
-fn node_files(view: &View<'_>) -> Seen {
+fn node_files(view: &View<'_>) -> CheckResult {
     let node = view.data("agents").join(&view.listeners.node).join("pki");
     Ok(format!("{}, {}", are_closed(&node, ".key", 0)?, are_closed(&node, ".crt", 0o044)?))
 }
 
-fn agent_anonymous(view: &View<'_>) -> Seen {
-    let code = view.agent()?.stranger().get("/pods")?.code;
+fn agent_anonymous(view: &View<'_>) -> CheckResult {
+    let code = view.agent()?.anonymous_user().get("/pods")?.code;
     ensure!(code == 401, "/pods gives {code}");
     Ok("/pods 401".into())
 }
 
-fn agent_authorization(view: &View<'_>) -> Seen {
+fn agent_authorization(view: &View<'_>) -> CheckResult {
     let agent = view.agent()?;
     let codes = [agent.user("somebody", &[])?, agent.user("admin", &["system:masters"])?]
         .map(|user| user.get("/pods"));
     let codes: Vec<u16> =
-        codes.into_iter().map(|answer| answer.map(|answer| answer.code)).collect::<Result<_, _>>()?;
+        codes.into_iter().map(|response| response.map(|response| response.code)).collect::<Result<_, _>>()?;
     ensure!(codes == [401, 200], "/pods gives {codes:?}");
     Ok("/pods 401 without a role, 200 for the administrator".into())
 }
 
-fn is_shut(address: SocketAddr, port: u16) -> Seen {
+fn is_shut(address: SocketAddr, port: u16) -> CheckResult {
     let address = SocketAddr::new(address.ip(), port);
     ensure!(TcpStream::connect_timeout(&address, Duration::from_secs(5)).is_err(), "{address} is open");
     Ok(format!("port {port} is shut"))
 }
 
-fn agent_read_only(view: &View<'_>) -> Seen {
+fn agent_read_only(view: &View<'_>) -> CheckResult {
     is_shut(view.listeners.agent, 10255)
 }
 
-fn proxy_metrics(view: &View<'_>) -> Seen {
+fn proxy_metrics(view: &View<'_>) -> CheckResult {
     is_shut(view.listeners.agent, 10249)
 }
 
-fn default_account(view: &View<'_>) -> Seen {
+fn default_account(view: &View<'_>) -> CheckResult {
     let bearer = format!("Bearer {}", token(view, "default")?);
-    let code =
-        view.server.stranger().with("authorization", &bearer).get("/api/v1/namespaces/default/pods")?.code;
+    let code = view
+        .server
+        .anonymous_user()
+        .with("authorization", &bearer)
+        .get("/api/v1/namespaces/default/pods")?
+        .code;
     ensure!(code == 403, "pods give {code}");
     Ok("pods 403".into())
 }
 
-fn pod_security(view: &View<'_>) -> Seen {
+fn pod_security(view: &View<'_>) -> CheckResult {
     view.cluster.kubectl(&["create", "namespace", "strict"])?;
     view.cluster.kubectl_line("label namespace strict pod-security.kubernetes.io/enforce=restricted")?;
     let privileged = pod("wrong", &json!({"securityContext": {"privileged": true}}));
     let line = "POST /api/v1/namespaces/strict/pods?dryRun=All";
     wait_for("the account is there", || {
-        let answer = view.admin()?.ask(line, &Body::Object(privileged.clone()))?;
-        ensure!(answer.code == 403 && answer.text.contains("PodSecurity"), "{answer:?}");
+        let response = view.admin()?.execute(line, &Body::Object(privileged.clone()))?;
+        ensure!(response.code == 403 && response.text.contains("PodSecurity"), "{response:?}");
         Ok("a privileged pod 403".into())
     })
 }

@@ -1,11 +1,11 @@
-//! The metrics of a node's parts and the charts that a server draws from a node, with who may read them.
+//! Node component metrics, the charts that the server builds from them, and their authorization.
 
 use anyhow::{Context, ensure};
 use harness::{Cluster, Need, missing, wait_for};
 use serde_json::Value;
 
 #[test]
-fn a_node_is_measured_and_charted_for_who_may_see_it() -> anyhow::Result<()> {
+fn node_metrics_and_charts_are_served_to_authorized_users() -> anyhow::Result<()> {
     if missing(&[Need::Root, Need::Kubectl]) {
         return Ok(());
     }

@@ -21,15 +21,15 @@ spec:
 ";
 
 const TESTS: [Shared<'static, Cluster>; 5] = [
-    ("a change is named and taken back", a_change_is_named_and_taken_back),
-    ("rights are the caller's", the_past_is_read_and_restored_with_the_callers_rights),
-    ("a definition returns", a_definition_returns_with_its_objects_and_their_dependents),
-    ("a Service returns", a_service_returns_although_its_address_is_taken),
-    ("a namespace returns", a_namespace_returns_with_its_data),
+    ("a change is listed and rolled back", a_change_is_listed_and_rolled_back),
+    ("the caller's permissions apply", history_and_restore_use_the_callers_permissions),
+    ("a definition returns", undelete_restores_a_crd_with_its_objects_and_dependents),
+    ("a Service returns", undelete_restores_a_service_whose_address_is_taken),
+    ("a namespace returns", undelete_restores_a_namespace_with_its_data),
 ];
 
 #[test]
-fn what_was_changed_or_deleted_comes_back() -> anyhow::Result<()> {
+fn changed_and_deleted_objects_can_be_restored() -> anyhow::Result<()> {
     if missing(&[Need::Root, Need::Kubectl]) {
         return Ok(());
     }
@@ -37,7 +37,7 @@ fn what_was_changed_or_deleted_comes_back() -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_closed_pipe_is_no_panic() -> anyhow::Result<()> {
+fn a_closed_pipe_does_not_panic() -> anyhow::Result<()> {
     for (line, code) in [("version", 0), ("completion bash", 0), ("history --kubeconfig /nowhere", 1)] {
         let (reader, writer) = std::io::pipe()?;
         drop(reader);
@@ -61,7 +61,7 @@ fn get(cluster: &Cluster, line: &str) -> anyhow::Result<Value> {
     cluster.get(&line.split(' ').collect::<Vec<_>>())
 }
 
-fn a_change_is_named_and_taken_back(cluster: &Cluster) -> anyhow::Result<()> {
+fn a_change_is_listed_and_rolled_back(cluster: &Cluster) -> anyhow::Result<()> {
     cluster.kubectl_line("create namespace shop")?;
     cluster.kubectl_line("-n shop create rolebinding alice --clusterrole=edit --user=alice")?;
     cluster.kubectl_line("-n shop create deployment web --image=web:1 --replicas=0")?;
@@ -82,7 +82,7 @@ fn a_change_is_named_and_taken_back(cluster: &Cluster) -> anyhow::Result<()> {
     ensure!(diff.contains(change) && diff.contains("created configmap/later"), "{diff}");
     ensure!(!diff.contains("status") && !diff.contains("replicaset"), "{diff}");
     let diff = kontiki(cluster, "diff --from -1d -n shop")?;
-    ensure!(diff.contains("past begins at") && diff.contains("created deployment/web"), "{diff}");
+    ensure!(diff.contains("history starts at") && diff.contains("created deployment/web"), "{diff}");
 
     let image = || cluster.kubectl_line("-n shop get deployment web -o jsonpath={..image}");
     let plan = kontiki(cluster, "rollback deployment/web -n shop --dry-run")?;
@@ -92,7 +92,7 @@ fn a_change_is_named_and_taken_back(cluster: &Cluster) -> anyhow::Result<()> {
     cluster.kubectl_line("-n shop set image deployment/web web=web:3")?;
     ensure!(kontiki(cluster, &rollback).is_err_and(|why| why.to_string().contains("was changed after")));
     ensure!(image()? == "web:3");
-    // That changes the resource version and the status, and the content is as the dry run saw it.
+    // This restores the content that the dry run saw, but with a new resource version and status.
     kontiki(cluster, "rollback deployment/web -n shop")?;
     ensure!(image()? == "web:2");
     kontiki(cluster, &rollback)?;
@@ -105,7 +105,7 @@ fn a_change_is_named_and_taken_back(cluster: &Cluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn the_past_is_read_and_restored_with_the_callers_rights(cluster: &Cluster) -> anyhow::Result<()> {
+fn history_and_restore_use_the_callers_permissions(cluster: &Cluster) -> anyhow::Result<()> {
     cluster.kubectl_line("create namespace vault")?;
     cluster.kubectl_line("-n vault create rolebinding ed --clusterrole=edit --user=ed")?;
     cluster.kubectl_line("-n vault create rolebinding vi --clusterrole=view --user=vi")?;
@@ -135,10 +135,10 @@ fn the_past_is_read_and_restored_with_the_callers_rights(cluster: &Cluster) -> a
     };
     let (undelete, purge) = ("undelete?resource=configmaps&name=plain", "purge?resource=secrets&name=key");
     for (user, path) in [("vi", undelete), ("ed", "rollback?resource=secrets&name=key"), ("ed", purge)] {
-        let answer = post(user, path);
+        let response = post(user, path);
         ensure!(
-            answer.as_ref().is_err_and(|why| why.to_string().contains("Forbidden")),
-            "{user} {path}: {answer:?}"
+            response.as_ref().is_err_and(|why| why.to_string().contains("Forbidden")),
+            "{user} {path}: {response:?}"
         );
     }
     post("ed", undelete)?;
@@ -151,7 +151,7 @@ fn the_past_is_read_and_restored_with_the_callers_rights(cluster: &Cluster) -> a
     Ok(())
 }
 
-fn a_definition_returns_with_its_objects_and_their_dependents(cluster: &Cluster) -> anyhow::Result<()> {
+fn undelete_restores_a_crd_with_its_objects_and_dependents(cluster: &Cluster) -> anyhow::Result<()> {
     let create = |text: &str| cluster.kubectl_with(&["create", "-f", "-"], text);
     create(WIDGETS)?;
     wait_for("widgets are served", || {
@@ -162,7 +162,7 @@ fn a_definition_returns_with_its_objects_and_their_dependents(cluster: &Cluster)
         "kind: Secret\napiVersion: v1\nmetadata:\n  name: of-widget\n  ownerReferences: [{{apiVersion: example.com/v1, kind: Widget, name: one, uid: {uid}, controller: true}}]"
     ))?;
     cluster.kubectl_line("delete crd widgets.example.com")?;
-    // The garbage collector may not have heard of widgets yet.
+    // The garbage collector may not have discovered widgets yet.
     cluster.kubectl_line("delete secret of-widget --ignore-not-found")?;
 
     kontiki(cluster, "undelete crd/widgets.example.com")?;
@@ -172,7 +172,7 @@ fn a_definition_returns_with_its_objects_and_their_dependents(cluster: &Cluster)
     Ok(())
 }
 
-fn a_service_returns_although_its_address_is_taken(cluster: &Cluster) -> anyhow::Result<()> {
+fn undelete_restores_a_service_whose_address_is_taken(cluster: &Cluster) -> anyhow::Result<()> {
     cluster.kubectl_line("create service nodeport front --tcp=80")?;
     let old = get(cluster, "service front")?["spec"].clone();
     let address = old["clusterIP"].as_str().context("no address")?;
@@ -185,7 +185,7 @@ fn a_service_returns_although_its_address_is_taken(cluster: &Cluster) -> anyhow:
     Ok(())
 }
 
-fn a_namespace_returns_with_its_data(cluster: &Cluster) -> anyhow::Result<()> {
+fn undelete_restores_a_namespace_with_its_data(cluster: &Cluster) -> anyhow::Result<()> {
     cluster.kubectl_line("create namespace db")?;
     cluster.kubectl_with(&["-n", "db", "apply", "-f", "-"], DATABASE)?;
     let exec = |command: &str| cluster.kubectl(&["-n", "db", "exec", "log-0", "--", "sh", "-c", command]);
@@ -203,7 +203,7 @@ fn a_namespace_returns_with_its_data(cluster: &Cluster) -> anyhow::Result<()> {
     let again = kontiki(cluster, "undelete namespace/db")?;
     ensure!(!again.contains("created"), "{again}");
 
-    // Another tenant gets the name, but neither the past nor the data.
+    // A new tenant that reuses the namespace name gets neither its history nor its data.
     let set = get(cluster, "-n db statefulset log")?;
     let then = set["metadata"]["resourceVersion"].as_str().context("no resource version")?;
     cluster.kubectl_line("delete namespace db")?;
@@ -211,10 +211,12 @@ fn a_namespace_returns_with_its_data(cluster: &Cluster) -> anyhow::Result<()> {
     cluster.kubectl_line("-n db create rolebinding next --clusterrole=admin --user=next")?;
     wait_for("the next tenant may list", || cluster.kubectl_line("-n db --as=next get pvc"))?;
     let undelete = "/kontiki/v1/undelete?resource=pvc&namespace=db&name=data-log-0";
-    for (more, expect) in [(String::new(), "no deletion"), (format!("&to={then}"), "cluster-wide rights")] {
+    for (more, expect) in
+        [(String::new(), "no deletion"), (format!("&to={then}"), "cluster-wide permissions")]
+    {
         let path = format!("{undelete}{more}");
-        let answer = cluster.kubectl_with(&["--as=next", "create", "--raw", &path, "-f", "-"], "");
-        ensure!(answer.as_ref().is_err_and(|why| why.to_string().contains(expect)), "{answer:?}");
+        let response = cluster.kubectl_with(&["--as=next", "create", "--raw", &path, "-f", "-"], "");
+        ensure!(response.as_ref().is_err_and(|why| why.to_string().contains(expect)), "{response:?}");
     }
     for path in [
         format!("at/{then}/api/v1/namespaces/db/persistentvolumeclaims"),
@@ -224,8 +226,8 @@ fn a_namespace_returns_with_its_data(cluster: &Cluster) -> anyhow::Result<()> {
     ] {
         let read = |user: &str| cluster.kubectl_line(&format!("{user}get --raw /kontiki/v1/{path}"));
         ensure!(read("")?.contains("data-log-0"), "{path}");
-        let said = read("--as=next ").unwrap_or_else(|why| why.to_string());
-        ensure!(!said.contains("data-log-0"), "{path}: {said}");
+        let printed = read("--as=next ").unwrap_or_else(|why| why.to_string());
+        ensure!(!printed.contains("data-log-0"), "{path}: {printed}");
     }
     Ok(())
 }

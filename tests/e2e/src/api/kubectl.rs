@@ -1,4 +1,4 @@
-//! What a control plane without nodes shows and says to kubectl, and to those who want more than they may have.
+//! kubectl and security tests against a control plane without nodes.
 
 use crate::api::{attacks, past};
 use anyhow::ensure;
@@ -6,12 +6,12 @@ use harness::{Cluster, Need, Shared, missing, share, wait_for};
 
 const KUBECTL: [Shared<'static, Cluster>; 3] = [
     ("what is there is found", kubectl_finds_everything_where_it_expects_it),
-    ("bad input", bad_input_gets_the_errors_people_know),
+    ("bad input", bad_input_gets_the_upstream_errors),
     ("server-side apply", server_side_apply_tells_who_owns_a_field),
 ];
 
 #[test]
-fn kubectl_is_at_home_and_attackers_are_not() -> anyhow::Result<()> {
+fn kubectl_works_and_attacks_are_rejected() -> anyhow::Result<()> {
     if missing(&[Need::Kubectl]) {
         return Ok(());
     }
@@ -25,7 +25,7 @@ fn simulated_nodes_run_workloads_and_audit_records_are_logged_on_request() -> an
     }
     let cluster = Cluster::up_with(1, 0, &["--simulated-nodes", "3"])?;
     workloads_run_on_simulated_nodes(&cluster)?;
-    audit_records_are_in_the_log_only_for_who_asks(&cluster)
+    audit_records_are_logged_only_when_enabled(&cluster)
 }
 
 fn workloads_run_on_simulated_nodes(cluster: &Cluster) -> anyhow::Result<()> {
@@ -39,7 +39,7 @@ fn workloads_run_on_simulated_nodes(cluster: &Cluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn audit_records_are_in_the_log_only_for_who_asks(cluster: &Cluster) -> anyhow::Result<()> {
+fn audit_records_are_logged_only_when_enabled(cluster: &Cluster) -> anyhow::Result<()> {
     let log = || std::fs::read_to_string(cluster.data_dir().join("servers/server-1/log"));
     cluster.kubectl(&["create", "configmap", "unseen"])?;
     ensure!(!log()?.contains("configmaps"), "{}", log()?);
@@ -93,7 +93,7 @@ fn kubectl_finds_everything_where_it_expects_it(cluster: &Cluster) -> anyhow::Re
     })
 }
 
-fn bad_input_gets_the_errors_people_know(cluster: &Cluster) -> anyhow::Result<()> {
+fn bad_input_gets_the_upstream_errors(cluster: &Cluster) -> anyhow::Result<()> {
     let refused = |arguments: &[&str], input: &str, expect: &str| -> anyhow::Result<()> {
         match cluster.kubectl_with(arguments, input) {
             Ok(text) => anyhow::bail!("kubectl {} was accepted: {text}", arguments.join(" ")),
@@ -139,11 +139,11 @@ fn server_side_apply_tells_who_owns_a_field(cluster: &Cluster) -> anyhow::Result
         cluster.kubectl_with(&["apply", "--server-side", &manager, force, "-f", "-"], &config(value))
     };
     apply("one", "1", "--force-conflicts=false")?;
-    let said = match apply("two", "2", "--force-conflicts=false") {
+    let printed = match apply("two", "2", "--force-conflicts=false") {
         Ok(text) => anyhow::bail!("the other manager's field was taken: {text}"),
         Err(refused) => format!("{refused:#}"),
     };
-    ensure!(said.contains("conflict with \"one\": .data.a"), "{said}");
+    ensure!(printed.contains("conflict with \"one\": .data.a"), "{printed}");
     apply("two", "2", "--force-conflicts=true")?;
     ensure!(cluster.get(&["configmap", "shared"])?["data"]["a"] == "2");
     let same =

@@ -1,4 +1,5 @@
-//! `kontiki logs` on two nodes with real containers: the lines of pods that are gone, who may read them, and a node that is down.
+//! `kontiki logs` on two nodes with real containers: logs of deleted pods, authorization, and an unreachable
+//! node.
 
 use std::process::Command;
 
@@ -7,7 +8,7 @@ use anyhow::{Context, ensure};
 use harness::{Cluster, Need, kontiki, missing, wait_for};
 use serde_json::json;
 
-/// Whether `kontiki logs` succeeded, its output and its complaints.
+/// Runs `kontiki logs`. Returns whether it succeeded, its stdout and its stderr.
 fn logs(cluster: &Cluster, arguments: &[&str]) -> anyhow::Result<(bool, String, String)> {
     let kubeconfig = cluster.data_dir().join("kubeconfig");
     let output =
@@ -16,7 +17,7 @@ fn logs(cluster: &Cluster, arguments: &[&str]) -> anyhow::Result<(bool, String, 
 }
 
 #[test]
-fn the_last_words_of_deleted_pods_are_found() -> anyhow::Result<()> {
+fn logs_of_deleted_pods_are_found() -> anyhow::Result<()> {
     if missing(&[Need::Root, Need::Kubectl]) {
         return Ok(());
     }

@@ -1,4 +1,4 @@
-//! Two nodes with IPv6, alone and beside IPv4: addresses, Services, names and network policies, as pods see them.
+//! IPv6-only and dual-stack clusters with two nodes: pod addresses, Services, DNS and network policies.
 
 use std::{
     io::{Read, Write},
@@ -13,7 +13,7 @@ use harness::{
 };
 use serde_json::{Value, json};
 
-/// One after the other: clusters that start at the same moment would choose the same free ranges.
+/// Runs both cases sequentially, because clusters that start concurrently would pick the same free CIDRs.
 #[test]
 fn a_cluster_has_both_families_or_ipv6_alone() -> anyhow::Result<()> {
     check("10.231.0.0/16,fd00:10:231::/56", &["IPv4", "IPv6"]).context("with both families")?;
@@ -76,7 +76,7 @@ fn check(cluster_cidr: &str, families: &[&str]) -> anyhow::Result<()> {
     }
     wait_for("pods reach the API", || exec("friend", "timeout 2 nc $KUBERNETES_SERVICE_HOST 443 -e true"))?;
 
-    // The node of `web` must know a pod of the other node, and nobody has given it a role for that.
+    // The node of `web` must learn about a pod on the other node without any extra role binding.
     let from = json!([{"podSelector": {"matchLabels": {"app": "friend"}}}]);
     cluster.apply(
         json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "web"},
@@ -90,7 +90,8 @@ fn check(cluster_cidr: &str, families: &[&str]) -> anyhow::Result<()> {
     let nodes = nodes.map(|addresses| addresses[0].clone());
     check_ingress_proxy(&cluster, &nodes)?;
 
-    // The proxy passes connections on, so a pod without egress does not reach that of its own node either.
+    // A pod could bypass an egress policy through the ingress proxy, so the policy must also block
+    // connections to the proxy on the pod's own node.
     expect("stranger", &nodes[1], 80, "Hello from Kontiki")?;
     cluster.apply(
         json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "stay"},
@@ -101,7 +102,8 @@ fn check(cluster_cidr: &str, families: &[&str]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The pod `web` is behind a policy that does not name the proxy yet.
+/// Tests the ingress proxy. On entry, the pod `web` must have a NetworkPolicy that does not yet allow traffic
+/// from the proxy.
 fn check_ingress_proxy(cluster: &Cluster, nodes: &[String; 2]) -> anyhow::Result<()> {
     let ingress = |namespace: &str, host: Option<&str>, annotations: Value| {
         let backend = json!({"service": {"name": "web", "port": {"number": 80}}});
@@ -112,11 +114,11 @@ fn check_ingress_proxy(cluster: &Cluster, nodes: &[String; 2]) -> anyhow::Result
     let expect = |host: &str, code: &str| {
         nodes.iter().try_for_each(|node| {
             wait_for(&format!("{node} answers {code} for {host}"), || {
-                let (mut stream, mut answer) = (TcpStream::connect((node.as_str(), 80))?, String::new());
-                stream.set_read_timeout(Some(harness::PATIENCE))?;
+                let (mut stream, mut response) = (TcpStream::connect((node.as_str(), 80))?, String::new());
+                stream.set_read_timeout(Some(harness::WAIT_TIMEOUT))?;
                 write!(stream, "GET / HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n")?;
-                stream.read_to_string(&mut answer)?;
-                ensure!(answer.starts_with(&format!("HTTP/1.1 {code}")), "{answer}");
+                stream.read_to_string(&mut response)?;
+                ensure!(response.starts_with(&format!("HTTP/1.1 {code}")), "{response}");
                 Ok(())
             })
         })
@@ -132,7 +134,7 @@ fn check_ingress_proxy(cluster: &Cluster, nodes: &[String; 2]) -> anyhow::Result
     )?;
     expect("site", "200")?;
 
-    // Another namespace does not get in with the proxy's identity.
+    // Another namespace cannot use the proxy's identity to bypass the policy.
     cluster.kubectl(&["create", "namespace", "other"])?;
     cluster.kubectl_line("-n other create service externalname web --external-name=web.default.svc")?;
     ingress("other", Some("other"), soon)?;
@@ -141,7 +143,7 @@ fn check_ingress_proxy(cluster: &Cluster, nodes: &[String; 2]) -> anyhow::Result
     let data = cluster.data_dir().join("agents/node-1");
     let pid = || -> anyhow::Result<String> {
         let log = std::fs::read_to_string(data.join("log"))?;
-        let last = log.rsplit_once("the ingress proxy runs pid=").context("no proxy has started")?.1;
+        let last = log.rsplit_once("the ingress proxy is running pid=").context("no proxy has started")?.1;
         Ok(last.chars().take_while(char::is_ascii_digit).collect())
     };
     let first = pid()?;

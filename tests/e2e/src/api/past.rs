@@ -1,4 +1,4 @@
-//! The cluster as it was, through kubectl and with the rights of today.
+//! Point-in-time reads through kubectl, authorized with current permissions.
 
 use std::process::Command;
 
@@ -8,10 +8,10 @@ use serde_json::json;
 
 use crate::api::requests::{Body, Server, attempts};
 
-/// What needs no nodes.
+/// Tests that need only a control plane.
 pub const ON_SERVERS: [Shared<'static, Cluster>; 2] = [
-    ("kubectl reads the past", kubectl_reads_what_is_gone),
-    ("past Secrets", past_secrets_take_a_right_of_their_own_and_can_be_purged),
+    ("kubectl reads the past", kubectl_reads_deleted_objects),
+    ("past Secrets", past_secrets_need_a_separate_permission_and_can_be_purged),
 ];
 
 const RAFTS: &str = "
@@ -36,7 +36,9 @@ fn revision(cluster: &Cluster) -> anyhow::Result<String> {
     Ok(list["metadata"]["resourceVersion"].as_str().context("a list has a resource version")?.to_owned())
 }
 
-/// Runs kubectl with what `kontiki kubeconfig --at` prints. For a revision that reads a kubeconfig, and else the cluster's keys.
+/// Runs kubectl with the kubeconfig that `kontiki kubeconfig --at` prints. If `moment` is a revision, that
+/// command takes its credentials from the existing kubeconfig. Otherwise it uses the keys in the data
+/// directory.
 fn kubectl_at(cluster: &Cluster, moment: &str, arguments: &str) -> anyhow::Result<String> {
     let mut command = Command::new(harness::kontiki()?);
     command.args(["kubeconfig", "--at", moment]);
@@ -56,7 +58,7 @@ fn kubectl_at(cluster: &Cluster, moment: &str, arguments: &str) -> anyhow::Resul
     cluster.kubectl_at(context, &all, None)
 }
 
-fn kubectl_reads_what_is_gone(cluster: &Cluster) -> anyhow::Result<()> {
+fn kubectl_reads_deleted_objects(cluster: &Cluster) -> anyhow::Result<()> {
     cluster.kubectl(&["create", "namespace", "then"])?;
     cluster.kubectl(&["-n", "then", "create", "deployment", "web", "--image=old"])?;
     cluster.apply(RAFTS)?;
@@ -76,26 +78,29 @@ fn kubectl_reads_what_is_gone(cluster: &Cluster) -> anyhow::Result<()> {
             ("explain rafts.wood", "What floats."),
             ("auth can-i list pods", "yes"),
         ] {
-            let said = kubectl_at(cluster, moment, arguments)?;
-            ensure!(said.contains(expect), "{arguments} at {moment} says no {expect:?}:\n{said}");
+            let printed = kubectl_at(cluster, moment, arguments)?;
+            ensure!(printed.contains(expect), "{arguments} at {moment} says no {expect:?}:\n{printed}");
         }
     }
     for (moment, arguments, expect) in
         [(by_revision.as_str(), "delete deployment web", "read-only"), ("-2d", "get pods", "the oldest")]
     {
-        let said = kubectl_at(cluster, moment, arguments);
-        ensure!(said.as_ref().is_err_and(|why| why.to_string().contains(expect)), "{arguments}: {said:?}");
+        let printed = kubectl_at(cluster, moment, arguments);
+        ensure!(
+            printed.as_ref().is_err_and(|why| why.to_string().contains(expect)),
+            "{arguments}: {printed:?}"
+        );
     }
     Ok(())
 }
 
-fn past_secrets_take_a_right_of_their_own_and_can_be_purged(cluster: &Cluster) -> anyhow::Result<()> {
+fn past_secrets_need_a_separate_permission_and_can_be_purged(cluster: &Cluster) -> anyhow::Result<()> {
     cluster.kubectl_line("create namespace vault")?;
     cluster.kubectl_line("-n vault create secret generic key --from-literal=k=leaked")?;
     cluster.kubectl_line("-n vault create secret generic other --from-literal=k=kept")?;
     let then = format!("/kontiki/v1/at/{}/api/v1/namespaces/vault", revision(cluster)?);
     cluster.kubectl_line(r#"-n vault patch secret key -p {"stringData":{"k":"new"}}"#)?;
-    // Made after that moment: the rights of today count.
+    // These bindings are newer than that revision, but apply because current permissions are used.
     cluster.kubectl_line("-n vault create rolebinding edith --clusterrole=admin --user=edith")?;
     cluster.kubectl_line("-n vault create role today --verb=get,list,watch --resource=configmaps")?;
     cluster.kubectl_line("-n vault create rolebinding tom --role=today --user=tom")?;

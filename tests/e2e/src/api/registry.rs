@@ -32,7 +32,7 @@ struct Registry {
 }
 
 impl Registry {
-    /// All in one directory have the same images.
+    /// Starts a registry. Registries with the same `dir` share their images.
     fn start(binary: &Path, dir: &Path, host: IpAddr, is_private: bool) -> anyhow::Result<Self> {
         let address = TcpListener::bind((host, 0))?.local_addr()?;
         let mut settings = json!({
@@ -40,7 +40,7 @@ impl Registry {
             "storage": {"filesystem": {"rootdirectory": dir.join("storage")}},
         });
         if is_private {
-            // As `openssl req -x509` makes it: the server's certificate is its own authority.
+            // A self-signed server certificate marked as a CA, as `openssl req -x509` creates.
             let mut certificate = rcgen::CertificateParams::new([host.to_string()])?;
             certificate.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
             let key = key_pair::generate()?;
@@ -59,7 +59,7 @@ impl Registry {
         Ok(registry)
     }
 
-    /// Uploads busybox with a file `/data/name`, where `/data` is a `VOLUME`. Answers the digest of its layer.
+    /// Pushes busybox with a file `/data/name`, where `/data` is a `VOLUME`. Returns the layer digest.
     fn push(&self, dir: &Path, repository: &str, user: &str) -> anyhow::Result<String> {
         let name = Content::Bytes(repository.into());
         let mut recipe = Recipe::busybox("image:1", Path::new("/bin/busybox")).file("data/name", 0o644, name);
@@ -73,9 +73,9 @@ impl Registry {
         let bytes = blob(&digest(&index["manifests"][0]))?;
         let manifest: Value = serde_json::from_slice(&bytes)?;
         for digest in [&manifest["config"], &manifest["layers"][0]].map(digest) {
-            let answer = self.send("POST", &format!("/v2/{repository}/blobs/uploads/"), &[])?;
+            let response = self.send("POST", &format!("/v2/{repository}/blobs/uploads/"), &[])?;
             let location =
-                answer.lines().find_map(|line| line.strip_prefix("Location: ")).context("no upload")?;
+                response.lines().find_map(|line| line.strip_prefix("Location: ")).context("no upload")?;
             self.send("PUT", &format!("{location}&digest={digest}"), &blob(&digest)?)?;
         }
         self.send("PUT", &format!("/v2/{repository}/manifests/1"), &bytes)?;
@@ -87,11 +87,11 @@ impl Registry {
         let head = format!(
             "{method} {target} HTTP/1.0\r\nHost: {host}\r\nContent-Type: {kind}\r\nContent-Length: {length}\r\n\r\n"
         );
-        let (mut stream, mut answer) = (TcpStream::connect(host)?, String::new());
+        let (mut stream, mut response) = (TcpStream::connect(host)?, String::new());
         stream.write_all(&[head.as_bytes(), body].concat())?;
-        stream.read_to_string(&mut answer)?;
-        ensure!(answer.starts_with("HTTP/1.0 20"), "{method} {target}: {answer}");
-        Ok(answer)
+        stream.read_to_string(&mut response)?;
+        ensure!(response.starts_with("HTTP/1.0 20"), "{method} {target}: {response}");
+        Ok(response)
     }
 
     fn downloads(&self, digest: &str) -> anyhow::Result<usize> {
@@ -101,7 +101,7 @@ impl Registry {
     }
 }
 
-/// Mirrors, certificates and passwords hold without a restart, and an image goes only to who may have it.
+/// Mirror, CA and credential settings apply without a restart, and only authorized pods can use an image.
 pub fn images_come_from_a_real_registry(cluster: &Cluster) -> anyhow::Result<()> {
     let Some(binary) = program("docker-registry") else {
         harness::skip("docker-registry");

@@ -1,4 +1,4 @@
-//! Requests by anybody: each user shows a certificate that the authority of the cluster has signed for their name.
+//! Sends API requests as arbitrary users, with client certificates signed by the cluster CA.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -16,16 +16,16 @@ use serde_json::Value;
 use tokio::{io::AsyncReadExt as _, net::TcpStream, runtime::Runtime};
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
-/// Time for one request, and for what comes through an upgraded connection.
+/// Timeout for a request, including reading from an upgraded connection.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// What a request carries.
+/// A request body.
 pub enum Body {
-    /// Nothing.
+    /// No body.
     None,
-    /// An object.
+    /// A JSON object.
     Object(Value),
-    /// A patch of the kind that its media type names: `merge`, `strategic-merge`, `json`, or `apply`.
+    /// A patch of the given type: `merge`, `strategic-merge`, `json` or `apply`.
     Patch(&'static str, Value),
 }
 
@@ -46,22 +46,22 @@ impl Body {
     }
 }
 
-/// An answer.
+/// An HTTP response.
 #[derive(Debug)]
-pub struct Answer {
-    /// Its code.
+pub struct HttpResponse {
+    /// The status code.
     pub code: u16,
-    /// Its body, or the first that came through the connection when it was upgraded.
+    /// The body, or the data received after a connection upgrade.
     pub text: String,
 }
 
-impl Answer {
-    /// The body as JSON; null when it is none.
+impl HttpResponse {
+    /// Parses the body as JSON. Returns null if it is invalid.
     pub fn json(&self) -> Value {
         serde_json::from_str(&self.text).unwrap_or_default()
     }
 
-    /// The names of the objects of a list.
+    /// Returns the object names in a list response.
     pub fn names(&self) -> Vec<String> {
         let list = self.json();
         let items = list["items"].as_array().into_iter().flatten();
@@ -69,16 +69,16 @@ impl Answer {
     }
 }
 
-/// The API server of a cluster, and the authority whose certificates it believes.
+/// A cluster's API server and its client CA.
 pub struct Server {
     runtime: Runtime,
-    /// Where it listens.
+    /// The server's address.
     pub address: SocketAddr,
     authority: Authority,
 }
 
 impl Server {
-    /// Another one, which believes the same authority.
+    /// Targets another address that uses the same CA.
     #[must_use]
     pub fn at(self, address: SocketAddr) -> Self {
         Self { address, ..self }
@@ -95,7 +95,7 @@ impl Server {
         Ok(Self { runtime, address, authority })
     }
 
-    /// Somebody with a certificate.
+    /// Returns a user with a newly issued client certificate.
     pub fn user(&self, name: &str, groups: &[&str]) -> anyhow::Result<User<'_>> {
         Ok(User {
             server: self,
@@ -104,26 +104,26 @@ impl Server {
         })
     }
 
-    /// Somebody without credentials.
-    pub fn stranger(&self) -> User<'_> {
+    /// Returns an anonymous user.
+    pub fn anonymous_user(&self) -> User<'_> {
         User { server: self, issued: None, headers: Vec::new() }
     }
 
-    /// The authority of the cluster, in PEM.
+    /// Returns the cluster CA certificate in PEM.
     pub fn authority(&self) -> &str {
         self.authority.certificate()
     }
 
-    /// Runs what waits.
+    /// Runs a future to completion.
     pub fn block_on<T>(&self, work: impl Future<Output = T>) -> T {
         self.runtime.block_on(work)
     }
 }
 
-/// Who asks.
+/// A client identity.
 pub struct User<'a> {
     server: &'a Server,
-    /// Their certificate.
+    /// The client certificate, or `None` for an anonymous user.
     pub issued: Option<Issued>,
     headers: Vec<(&'static str, String)>,
 }
@@ -136,27 +136,27 @@ impl User<'_> {
         self
     }
 
-    /// Sends a request, such as `GET /version`, on a connection of its own.
-    pub fn ask(&self, line: &str, body: &Body) -> anyhow::Result<Answer> {
-        let ask = async { tokio::time::timeout(TIMEOUT, self.exchange(line, body)).await? };
-        self.server.block_on(ask).with_context(|| line.to_owned())
+    /// Sends a request, such as `GET /version`, on a new connection.
+    pub fn execute(&self, line: &str, body: &Body) -> anyhow::Result<HttpResponse> {
+        let execute = async { tokio::time::timeout(TIMEOUT, self.exchange(line, body)).await? };
+        self.server.block_on(execute).with_context(|| line.to_owned())
     }
 
-    /// Reads a path.
-    pub fn get(&self, path: &str) -> anyhow::Result<Answer> {
-        self.ask(&format!("GET {path}"), &Body::None)
+    /// Sends a GET request.
+    pub fn get(&self, path: &str) -> anyhow::Result<HttpResponse> {
+        self.execute(&format!("GET {path}"), &Body::None)
     }
 
-    /// Reads a path until it gives this code: new rights hold a moment after they were written.
+    /// Polls `path` until it returns `code`, because RBAC changes take effect asynchronously.
     pub fn wait_for(&self, path: &str, code: u16) -> anyhow::Result<()> {
         wait_for(&format!("GET {path} gives {code}"), || {
-            let answer = self.get(path)?;
-            ensure!(answer.code == code, "{answer:?}");
+            let response = self.get(path)?;
+            ensure!(response.code == code, "{response:?}");
             Ok(())
         })
     }
 
-    async fn exchange(&self, line: &str, body: &Body) -> anyhow::Result<Answer> {
+    async fn exchange(&self, line: &str, body: &Body) -> anyhow::Result<HttpResponse> {
         let stream = self.connect(self.server.address).await?;
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
         tokio::spawn(connection.with_upgrades());
@@ -169,22 +169,22 @@ impl User<'_> {
         for (name, value) in &self.headers {
             request = request.header(*name, value.as_bytes());
         }
-        let answer = sender.send_request(request.body(Full::new(body.bytes()))?).await?;
-        let code = answer.status().as_u16();
-        let bytes = match answer.status() {
-            StatusCode::SWITCHING_PROTOCOLS => heard(answer).await?,
-            _ => answer.into_body().collect().await?.to_bytes().to_vec(),
+        let response = sender.send_request(request.body(Full::new(body.bytes()))?).await?;
+        let code = response.status().as_u16();
+        let bytes = match response.status() {
+            StatusCode::SWITCHING_PROTOCOLS => heard(response).await?,
+            _ => response.into_body().collect().await?.to_bytes().to_vec(),
         };
-        Ok(Answer { code, text: String::from_utf8_lossy(&bytes).into_owned() })
+        Ok(HttpResponse { code, text: String::from_utf8_lossy(&bytes).into_owned() })
     }
 
-    /// A connection to any port whose certificate comes from the authority of the cluster.
+    /// Opens a TLS connection to any address whose certificate is signed by the cluster CA.
     pub async fn connect(&self, address: SocketAddr) -> anyhow::Result<TlsStream<TcpStream>> {
         connect(address, self.server.authority(), self.issued.as_ref()).await
     }
 }
 
-/// A connection to a port whose certificate comes from `authority`, in PEM. Shows a certificate, if there is one.
+/// Opens a TLS connection that trusts the PEM CA `authority`, with an optional client certificate.
 pub async fn connect(
     address: SocketAddr,
     authority: &str,
@@ -200,26 +200,26 @@ pub async fn connect(
     Ok(TlsConnector::from(Arc::new(tls)).connect(name, stream).await?)
 }
 
-/// What comes through an upgraded connection until it is closed.
-async fn heard(answer: http::Response<hyper::body::Incoming>) -> anyhow::Result<Vec<u8>> {
-    let mut stream = TokioIo::new(hyper::upgrade::on(answer).await?);
+/// Reads from an upgraded connection until it closes.
+async fn heard(response: http::Response<hyper::body::Incoming>) -> anyhow::Result<Vec<u8>> {
+    let mut stream = TokioIo::new(hyper::upgrade::on(response).await?);
     let mut heard = Vec::new();
-    // A server may close without a farewell.
+    // The server may close the connection without a clean shutdown.
     let _closed = stream.read_to_end(&mut heard).await;
     Ok(heard)
 }
 
-/// Something that somebody tries, and the code that they must get.
+/// A description, request line, body and expected status code.
 pub type Attempt<'a> = (&'a str, String, Body, u16);
 
-/// Tries one after the other, and says which of them went otherwise than they must.
+/// Sends the requests in order, and reports all that returned an unexpected status.
 pub fn attempts(user: &User<'_>, all: &[Attempt<'_>]) -> anyhow::Result<()> {
     let mut wrong = Vec::new();
     for (what, line, body, expected) in all {
-        let answer = user.ask(line, body)?;
-        if answer.code != *expected {
-            let said: String = answer.text.chars().take(300).collect();
-            wrong.push(format!("{what}: {} instead of {expected}: {said}", answer.code));
+        let response = user.execute(line, body)?;
+        if response.code != *expected {
+            let printed: String = response.text.chars().take(300).collect();
+            wrong.push(format!("{what}: {} instead of {expected}: {printed}", response.code));
         }
     }
     ensure!(wrong.is_empty(), "{}", wrong.join("\n"));

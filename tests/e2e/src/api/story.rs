@@ -1,5 +1,5 @@
-//! A cluster with a node and real containers: one workload, from `kubectl apply` to nothing left, then those who want out of their containers, and
-//! the checks of the CIS benchmark.
+//! Tests on a node with real containers: a workload's full lifecycle, container escape attempts and the CIS
+//! benchmark.
 
 use crate::api::{attacks, benchmark, registry};
 use anyhow::{Context, ensure};
@@ -37,22 +37,22 @@ fn name(pod: &Value) -> &str {
 }
 
 const OWN: [Shared<'static, Cluster>; 4] = [
-    ("a workload lives its life", a_workload_lives_its_life),
-    // Before tests whose containers may still be ending: it looks at every file of the node.
+    ("a workload completes its lifecycle", a_workload_completes_its_lifecycle),
+    // This inspects every file on the node, so it runs before tests that may leave containers terminating.
     ("the checks of the CIS benchmark pass", benchmark::the_checks_of_the_cis_benchmark_pass),
     ("piped input ends", piped_input_ends),
     ("images come from a real registry", registry::images_come_from_a_real_registry),
 ];
 
 #[test]
-fn a_node_runs_what_it_is_given_and_nothing_more() -> anyhow::Result<()> {
+fn a_node_runs_workloads_and_isolates_them() -> anyhow::Result<()> {
     if missing(&[Need::Root, Need::Kubectl]) {
         return Ok(());
     }
     share(&Cluster::up(1, 1)?, &[&OWN[..], &attacks::ON_NODES].concat())
 }
 
-/// On a cluster of its own, because it measures the memory of the processes and reads their logs.
+/// Uses a dedicated cluster, because it measures the processes' memory and reads their logs.
 #[test]
 fn no_count_and_no_list_stops_the_cluster() -> anyhow::Result<()> {
     if missing(&[Need::Root, Need::Kubectl]) {
@@ -61,16 +61,16 @@ fn no_count_and_no_list_stops_the_cluster() -> anyhow::Result<()> {
     attacks::extremes::no_count_and_no_list_stops_the_cluster(&Cluster::up(1, 1)?)
 }
 
-fn a_workload_lives_its_life(cluster: &Cluster) -> anyhow::Result<()> {
+fn a_workload_completes_its_lifecycle(cluster: &Cluster) -> anyhow::Result<()> {
     cluster.apply(HELLO)?;
     let pods = wait_for_ready(cluster, 3)?;
     let first = name(&pods[0]).to_owned();
     let exec = |command: &str| cluster.kubectl(&["-n", "hello", "exec", &first, "--", "sh", "-c", command]);
 
-    // The ConfigMap is a file; the limits are the cgroup's; the API is one exec away.
+    // Inspect the container with exec, starting with the mounted ConfigMap.
     ensure!(exec("cat /etc/hello/greeting.txt")?.contains("Hello from a ConfigMap."));
 
-    // By cluster IP and by name from another pod, by node port on the node.
+    // The Service is reachable by cluster IP, DNS name and node port.
     let service = cluster.get(&["-n", "hello", "service", "hello"])?;
     let address = service["spec"]["clusterIP"].as_str().context("the service has no address")?.to_owned();
     for host in [address.as_str(), "hello", "hello.hello.svc.cluster.local"] {
@@ -86,7 +86,7 @@ fn a_workload_lives_its_life(cluster: &Cluster) -> anyhow::Result<()> {
         .to_owned();
     ensure!(exec(&format!("wget -qO- http://{node}:30080/"))?.contains("Hello from Kontiki"), "node port");
 
-    // What people look at.
+    // Check the output of `logs`, `get` and `describe`.
     ensure!(cluster.kubectl(&["-n", "hello", "logs", &first])?.contains("listening on port 8080"), "logs");
     let table = cluster.kubectl(&["-n", "hello", "get", "pods", "-o", "wide"])?;
     ensure!(table.starts_with("NAME ") && table.contains("1/1 ") && table.contains("Running"), "{table}");
@@ -95,7 +95,7 @@ fn a_workload_lives_its_life(cluster: &Cluster) -> anyhow::Result<()> {
         ensure!(described.contains(reason), "no event {reason}:\n{described}");
     }
 
-    // A rolling update, and back.
+    // Roll out an update, then roll it back.
     cluster.kubectl_line("-n hello set image deployment/hello web=docker.io/library/kontiki-hello:2")?;
     cluster.kubectl(&["-n", "hello", "rollout", "status", "deployment/hello", "--timeout=120s"])?;
     wait_for_ready(cluster, 3)?;
@@ -106,7 +106,7 @@ fn a_workload_lives_its_life(cluster: &Cluster) -> anyhow::Result<()> {
     cluster.kubectl(&["-n", "hello", "rollout", "undo", "deployment/hello"])?;
     cluster.kubectl(&["-n", "hello", "rollout", "status", "deployment/hello", "--timeout=120s"])?;
 
-    // Up, down, and a deleted pod is replaced.
+    // Scale up and down, then check that a deleted pod is replaced.
     cluster.kubectl(&["-n", "hello", "scale", "deployment/hello", "--replicas=4"])?;
     wait_for_ready(cluster, 4)?;
     cluster.kubectl(&["-n", "hello", "scale", "deployment/hello", "--replicas=2"])?;
@@ -116,7 +116,7 @@ fn a_workload_lives_its_life(cluster: &Cluster) -> anyhow::Result<()> {
     let pods = wait_for_ready(cluster, 2)?;
     ensure!(pods.iter().all(|pod| name(pod) != gone), "{gone} is still there");
 
-    // A container whose process ends is started again.
+    // A container that exits is restarted.
     let victim = name(&pods[0]).to_owned();
     let _ = cluster.kubectl(&["-n", "hello", "exec", &victim, "--", "sh", "-c", "kill 1"]);
     wait_for("the container was restarted", || {
@@ -126,7 +126,7 @@ fn a_workload_lives_its_life(cluster: &Cluster) -> anyhow::Result<()> {
         Ok(())
     })?;
 
-    // An agent that dies takes no container along.
+    // Containers survive an agent crash.
     let before =
         cluster.get(&["-n", "hello", "pod", &victim])?["status"]["containerStatuses"][0]["containerID"]
             .clone();
@@ -146,7 +146,7 @@ fn a_workload_lives_its_life(cluster: &Cluster) -> anyhow::Result<()> {
 
     runs_under_the_restricted_standard(cluster)?;
 
-    // Nothing is left.
+    // Deleting the namespace removes all pods.
     cluster.kubectl(&["delete", "namespace", "hello", "--timeout=120s"])?;
     ensure!(cluster.get(&["pods", "-A", "-l", "app=hello"])?["items"].as_array().is_some_and(Vec::is_empty));
     Ok(())
@@ -184,7 +184,7 @@ fn runs_under_the_restricted_standard(cluster: &Cluster) -> anyhow::Result<()> {
     cluster.kubectl(&["-n", "hello", "rollout", "status", "deployment/hello", "--timeout=120s"])?;
     let pods = wait_for_ready(cluster, 2)?;
     let script = "id -u; wget -qO- http://localhost:8080/";
-    let said = cluster.kubectl(&["-n", "hello", "exec", name(&pods[0]), "--", "sh", "-c", script])?;
-    ensure!(said.starts_with("65534\n") && said.contains("Hello from Kontiki"), "{said}");
+    let printed = cluster.kubectl(&["-n", "hello", "exec", name(&pods[0]), "--", "sh", "-c", script])?;
+    ensure!(printed.starts_with("65534\n") && printed.contains("Hello from Kontiki"), "{printed}");
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! The processes of a cluster that `kontiki up` made, and what can be done to them from outside.
+//! Controls and injects faults into the processes of a cluster started by `kontiki up`.
 
 use std::{
     collections::BTreeMap,
@@ -22,12 +22,12 @@ use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Deserialize;
 
-use crate::cluster_faults::say;
+use crate::cluster_faults::log_progress;
 
-/// Each server runs under a group of its own, by which nftables tells its packets from the others'.
+/// Each server runs with its own GID, so that nftables can match its packets.
 const FIRST_GROUP: u32 = 61_001;
 
-/// What we read of `cluster.json`.
+/// The fields of `cluster.json` that this test needs.
 #[derive(Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Plan {
@@ -47,15 +47,15 @@ pub struct Member {
     /// An agent's network namespace.
     pub namespace: String,
     cable: String,
-    /// Its directory.
+    /// The process's data directory.
     #[serde(skip)]
     pub home: PathBuf,
-    /// A server's group.
+    /// The GID of a server, or `None` for an agent.
     #[serde(skip)]
     group: Option<u32>,
 }
 
-/// Runs until it is dropped.
+/// A running cluster, stopped on drop.
 pub struct Cluster {
     // Dropped first, so that `kontiki down` stops the restarted processes too.
     pub local: harness::Cluster,
@@ -68,7 +68,7 @@ impl Cluster {
     pub fn up(kontiki: &Path, parent: &Path) -> anyhow::Result<Self> {
         let mut local = harness::Cluster::new(kontiki, parent)?;
         local.keep_dir(true);
-        say(format_args!(
+        log_progress(format_args!(
             "starting {} in {}, which is kept after a failure",
             kontiki.display(),
             local.dir().display()
@@ -82,7 +82,7 @@ impl Cluster {
         for agent in &mut cluster.plan.agents {
             agent.home = data.join("agents").join(&agent.name);
         }
-        // They start again under their groups, and with the library that slows their disks.
+        // Restart the servers with their GIDs and with the preloaded library that injects disk latency.
         for server in &cluster.plan.servers {
             server.kill()?;
             cluster.start(server)?;
@@ -109,7 +109,7 @@ impl Cluster {
         Ok((u32::from(network) + 10).into())
     }
 
-    /// The position of the server that leads the store.
+    /// Returns the index of the server that is the Raft leader.
     pub fn leader(&self) -> Option<usize> {
         let leader = self.local.leader().ok()?;
         self.plan.servers.iter().position(|server| server.name == leader)
@@ -131,7 +131,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Drops the packets between a server and its peers, and with `from_all` those of its clients, too.
+    /// Drops packets between a server and its peers. With `from_all`, also drops client traffic.
     pub fn cut_server(&self, server: &Member, from_all: bool) -> anyhow::Result<()> {
         let (group, Member { name, peer_port, api_port, .. }) = (server.group.unwrap_or_default(), server);
         let peers: Vec<String> = self.plan.servers.iter().map(|peer| peer.peer_port.to_string()).collect();
@@ -150,7 +150,7 @@ impl Cluster {
         run(&format!("ip link set {} nomaster", agent.cable)).map(drop)
     }
 
-    /// Ends a cut.
+    /// Heals a member's network partition.
     pub fn reconnect(&self, member: &Member) -> anyhow::Result<()> {
         let command = match member.is_server() {
             true => format!("nft delete table ip {}", member.name),
@@ -159,13 +159,14 @@ impl Cluster {
         run(&command).map(drop)
     }
 
-    /// Kills the agent and all else on its node. The mounts and links stay, which a real loss of power would take.
+    /// Kills the agent and every other process on its node. Unlike after a real power loss, mounts and links
+    /// remain.
     pub fn kill_node(&self, agent: &Member) -> anyhow::Result<()> {
         agent.kill()?;
         let groups = self.plan.cgroups(agent).into_iter().flat_map(|root| below(&root));
         let in_groups = groups.flat_map(|group| processes_of(&group));
         for pid in agent.processes().into_iter().chain(in_groups) {
-            // It may have ended with its parent.
+            // The process may have exited with its parent.
             let _ = kill_process(pid, Signal::KILL);
         }
         Ok(())
@@ -175,21 +176,21 @@ impl Cluster {
 impl Drop for Cluster {
     fn drop(&mut self) {
         for member in self.members() {
-            // An interrupted run may leave it stopped, or dead.
+            // An interrupted run may leave the process paused or dead.
             let _ = member.signal(Signal::CONT);
         }
     }
 }
 
 impl Plan {
-    /// A node's control group in each hierarchy.
+    /// Returns a node's cgroup in each hierarchy.
     pub fn cgroups(&self, agent: &Member) -> Vec<PathBuf> {
         let (root, name) = (Path::new("/sys/fs/cgroup"), format!("kontiki-{}-{}", self.id, agent.name));
         let hierarchies = entries(root).into_iter().chain([root.to_owned()]);
         hierarchies.map(|hierarchy| hierarchy.join(&name)).filter(|group| group.is_dir()).collect()
     }
 
-    /// The pods that have a process on a node, as the kernel says.
+    /// Returns the pods that have a process on a node, according to their cgroups.
     pub fn running(&self, agent: &Member) -> Vec<RunningPod> {
         let groups: Vec<PathBuf> =
             self.cgroups(agent).iter().map(|root| root.join("pods/kubepods/besteffort")).collect();
@@ -209,29 +210,30 @@ impl Member {
         self.group.is_some()
     }
 
-    /// Its process, if that runs.
+    /// Returns the process ID, if the member is running.
     pub fn pid(&self) -> Option<Pid> {
         let pid = Pid::from_raw(fs::read_to_string(self.home.join("pid")).ok()?.trim().parse().ok()?)?;
         self.owns(pid).then_some(pid)
     }
 
-    /// All processes whose command lines name its directory: for an agent, also the shims and the DNS server.
+    /// Returns all processes whose command line contains the member's directory. For an agent, this includes
+    /// the shims and the DNS server.
     pub fn processes(&self) -> Vec<Pid> {
         let pid = |path: PathBuf| Pid::from_raw(path.file_name()?.to_str()?.parse().ok()?);
         entries(Path::new("/proc")).into_iter().filter_map(pid).filter(|pid| self.owns(*pid)).collect()
     }
 
     pub fn signal(&self, signal: Signal) -> anyhow::Result<()> {
-        Ok(kill_process(self.pid().with_context(|| format!("{} does not run", self.name))?, signal)?)
+        Ok(kill_process(self.pid().with_context(|| format!("{} is not running", self.name))?, signal)?)
     }
 
-    /// Returns when its ports and file locks are free.
+    /// Kills the process and waits until its ports and file locks are released.
     pub fn kill(&self) -> anyhow::Result<()> {
         let Some(pid) = self.pid() else { return Ok(()) };
         harness::process::kill(&[pid.as_raw_nonzero().get().try_into()?])
     }
 
-    /// Makes each sync of a server take so much longer.
+    /// Delays each fsync of a server by `delay_ms`.
     pub fn slow_disk(&self, delay_ms: u64) -> anyhow::Result<()> {
         Ok(fs::write(self.home.join("disk"), format!("slow {delay_ms}"))?)
     }
@@ -252,7 +254,7 @@ pub fn command_line(pid: Pid) -> Vec<String> {
     text.split_terminator('\0').map(str::to_owned).collect()
 }
 
-/// What a directory holds; nothing if it is gone.
+/// Lists a directory. Returns nothing if it does not exist.
 pub fn entries(dir: &Path) -> Vec<PathBuf> {
     fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path()).collect()
 }

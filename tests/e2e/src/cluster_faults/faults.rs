@@ -1,4 +1,4 @@
-//! The faults: whom each strikes, for how long, and which traffic it may cost.
+//! The fault types: their targets, their durations and the requests that they may cause to fail.
 
 use std::{ops::RangeInclusive, time::Duration};
 
@@ -12,32 +12,32 @@ use crate::cluster_faults::{
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Fault {
-    /// kill -9 of one server.
+    /// Kills one server with SIGKILL.
     KillServer,
-    /// kill -9 of two or all servers.
+    /// Kills two or all servers with SIGKILL.
     KillMajority,
-    /// SIGSTOP of one server.
+    /// Pauses one server with SIGSTOP.
     PauseServer,
-    /// SIGSTOP of two or all servers.
+    /// Pauses two or all servers with SIGSTOP.
     PauseMajority,
-    /// A server loses its peers, and its clients still reach it.
+    /// Partitions a server from its peers, but not from its clients.
     CutPeers,
-    /// A server loses its peers and its clients.
+    /// Partitions a server from its peers and its clients.
     CutServer,
-    /// Each sync of one or more servers takes up to a second longer.
+    /// Delays each fsync on one or more servers by up to a second.
     SlowDisk,
-    /// kill -9 of an agent, whose containers run on.
+    /// kill -9 of an agent. Its containers keep running.
     KillAgent,
-    /// SIGSTOP of an agent, often until its pods are evicted.
+    /// Pauses an agent with SIGSTOP, often until its pods are evicted.
     PauseAgent,
-    /// A node loses its network, and its containers run on.
+    /// Partitions a node. Its containers keep running.
     CutNode,
     /// A node loses its network and all its processes.
     PowerOff,
 }
 
-/// A fault with its victims.
-pub struct Strike<'a> {
+/// A fault with its targets and duration.
+pub struct Injection<'a> {
     pub fault: Fault,
     pub victims: Vec<&'a Member>,
     pub duration: Duration,
@@ -45,12 +45,12 @@ pub struct Strike<'a> {
 }
 
 impl Fault {
-    pub fn strikes_node(self) -> bool {
+    pub fn targets_node(self) -> bool {
         matches!(self, Self::KillAgent | Self::PauseAgent | Self::CutNode | Self::PowerOff)
     }
 
-    /// The requests that may fail. Any fault can leave a proxy with the endpoints of a rollout's old pods. Losing the control plane or
-    /// an agent costs nothing else (N1).
+    /// Returns the requests that may fail during this fault. Any fault can leave a proxy with stale endpoints
+    /// during a rollout. Losing the control plane or an agent must affect nothing else (N1).
     pub fn excuses(self) -> &'static [Request] {
         match self {
             Self::PowerOff => &Request::ALL,
@@ -71,8 +71,9 @@ impl Fault {
     }
 }
 
-impl<'a> Strike<'a> {
-    /// `leaders` are the servers that lead the store and the controllers. Each is struck first one time in three.
+impl<'a> Injection<'a> {
+    /// Picks the targets and duration. `leaders` are the Raft leader and the controller leader; each is the
+    /// first target one time in three.
     pub fn choose(
         fault: Fault,
         cluster: &'a Cluster,
@@ -123,7 +124,7 @@ impl<'a> Strike<'a> {
     }
 }
 
-impl std::fmt::Display for Strike<'_> {
+impl std::fmt::Display for Injection<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let names: Vec<&str> = self.victims.iter().map(|victim| victim.name.as_str()).collect();
         write!(f, "{:?} of {} for {:?}", self.fault, names.join(" and "), self.duration)?;

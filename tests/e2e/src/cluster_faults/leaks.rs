@@ -1,4 +1,4 @@
-//! What pods and Services leave behind on the nodes, and how the processes grow.
+//! Detects resources that pods and Services leak on nodes, and process growth.
 
 use std::{collections::BTreeSet, fs, net::Ipv4Addr, path::Path};
 
@@ -9,7 +9,8 @@ use crate::cluster_faults::{
     limits,
 };
 
-/// One line for each thing that the nodes hold. When all pods and Services are gone, none may be new.
+/// Lists the resources on the nodes, one per line. Once all pods and Services are deleted, there must be no
+/// new entries.
 pub fn residue(cluster: &Cluster) -> anyhow::Result<BTreeSet<String>> {
     let (mounts, mut all) = (fs::read_to_string("/proc/thread-self/mounts")?, BTreeSet::new());
     for agent in &cluster.plan.agents {
@@ -43,7 +44,7 @@ pub fn residue(cluster: &Cluster) -> anyhow::Result<BTreeSet<String>> {
             for path in entries(&dir) {
                 if is_of_pod(&path) {
                     add("file", &path.to_string_lossy());
-                } else if !KEPT.iter().any(|name| path.ends_with(name)) {
+                } else if !RETAINED_DIRS.iter().any(|name| path.ends_with(name)) {
                     dirs.push(path);
                 }
             }
@@ -53,17 +54,17 @@ pub fn residue(cluster: &Cluster) -> anyhow::Result<BTreeSet<String>> {
 }
 
 /// The directories whose contents are meant to outlive pods. Each has a budget of its own.
-const KEPT: [&str; 2] = ["images", "kept-logs"];
+const RETAINED_DIRS: [&str; 2] = ["images", "kept-logs"];
 
-/// Whether the last part of a path has a UID, the id of a sandbox or container, or an address in it.
+/// Whether the file name contains a UID or a sandbox or container ID, or is an IP address.
 fn is_of_pod(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let mut runs = name.split(|c: char| !c.is_ascii_hexdigit());
     runs.any(|digits| digits.len() >= 12) || name.parse::<Ipv4Addr>().is_ok()
 }
 
-/// The tables, addresses and node ports in a ruleset, and each rule with the number of its repetition. The chains that pick one of N
-/// endpoints are shared by all Services and stay, so they are left out.
+/// Lists the tables, addresses and node ports in a ruleset, and each rule with its occurrence number. Omits
+/// the endpoint selection chains, which all Services share and which persist.
 fn rules(ruleset: &str) -> Vec<String> {
     let (mut found, mut chain) = (Vec::new(), None);
     for line in ruleset.lines().map(str::trim) {
@@ -92,7 +93,7 @@ fn rules(ruleset: &str) -> Vec<String> {
     found
 }
 
-/// What a process holds.
+/// The resource usage of a process.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Usage {
     pub descriptors: u64,
@@ -134,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_named_after_a_pod_is_told_from_what_stays() {
+    fn pod_paths_are_distinguished_from_permanent_ones() {
         let names =
             ["pod49b306d6-cf32-432b-95f4-935b2793976a", "d33833411ecb40b1.sock", "10.244.1.2", "besteffort"];
         assert_eq!(names.map(|name| is_of_pod(Path::new(name))), [true, true, true, false]);

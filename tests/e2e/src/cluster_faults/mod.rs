@@ -1,7 +1,8 @@
-//! Three servers and three nodes as real processes, under the load and the checks of [`harness::workloads`], struck by faults from a seed.
+//! Injects seeded faults into three real servers and three nodes, under the load and checks of
+//! [`harness::workloads`].
 //!
-//! It adds what only real processes have: traffic through Services and DNS, and leaks in the kernel and in the processes. It goes on after
-//! a finding, and keeps the logs if there was one.
+//! It also checks what needs real processes: Service and DNS traffic, and leaks in the kernel and in the
+//! processes. A run continues after a violation and then keeps its logs.
 
 mod cluster;
 mod faults;
@@ -20,35 +21,35 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use self::{cluster::Cluster, faults::Fault};
 
-/// Strikes a real cluster under load with random faults, and checks what must hold. Needs root.
+/// Injects random faults into a real cluster under load, and checks its invariants. Requires root.
 #[derive(Parser)]
 pub struct Arguments {
-    /// How long faults strike. Set-up and final checks take about a minute more.
+    /// Duration of fault injection. Setup and final checks take about one more minute.
     #[arg(long, default_value_t = 5)]
     minutes: u64,
-    /// Decides the faults and what the workloads choose.
+    /// The seed for faults and workloads.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// The binary under test [default: the one beside this program]
+    /// The binary under test [default: `kontiki` next to this binary]
     #[arg(long)]
     kontiki: Option<PathBuf>,
-    /// Where the cluster's directory is made [default: the directory for temporary files]
+    /// Parent of the cluster's directory [default: the temporary directory]
     #[arg(long)]
     dir: Option<PathBuf>,
-    /// Strike with these faults, once each and in this order, whatever --minutes says.
+    /// Inject exactly these faults in order, ignoring --minutes.
     #[arg(long, value_delimiter = ',')]
     faults: Vec<Fault>,
-    /// The longest that a fault, or the pause after it, may last.
+    /// Maximum duration of a fault, and of the pause after it.
     #[arg(long, default_value_t = 90)]
     seconds_max: u64,
 }
 
-/// Fails if the run has a finding.
+/// Runs the chaos test. Returns an error if any invariant was violated.
 pub fn run(arguments: &Arguments) -> anyhow::Result<()> {
     harness::isolate()?;
     let kontiki = arguments.kontiki.clone().map_or_else(harness::kontiki, Ok)?;
     let kontiki = kontiki.canonicalize().with_context(|| format!("looking for {}", kontiki.display()))?;
-    // The faults block this thread now and then, so the workloads have another.
+    // Fault injection sometimes blocks this thread, so the workloads run on a worker thread.
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     runtime.block_on(async {
         let (mut interrupt, mut terminate) =
@@ -66,7 +67,7 @@ pub fn run(arguments: &Arguments) -> anyhow::Result<()> {
     })
 }
 
-/// Prints a line with the time as the cluster's logs have it.
-fn say(text: impl std::fmt::Display) {
+/// Prints a line with a timestamp in the format of the cluster's logs.
+fn log_progress(text: impl std::fmt::Display) {
     println!("{:.1} {text}", jiff::Timestamp::now());
 }

@@ -1,4 +1,4 @@
-//! One run: load, one fault after the other with a recovery after each, and the final checks.
+//! A chaos run: start the load, alternate faults and recovery, then run the final checks.
 
 use std::{
     collections::BTreeSet,
@@ -21,22 +21,22 @@ use tokio::time::{sleep, timeout};
 use crate::cluster_faults::{
     Arguments,
     cluster::{Cluster, Plan},
-    faults::{Fault, Strike},
+    faults::{Fault, Injection},
     leaks::{self, Usage},
-    limits, say,
+    limits, log_progress,
     traffic::{Addresses, Traffic},
 };
 
 const POLL: Duration = Duration::from_secs(1);
 
-/// Returns whether nothing was found.
+/// Returns whether the run found no violations.
 pub async fn run(cluster: &Cluster, arguments: &Arguments) -> anyhow::Result<bool> {
     let servers = cluster.clients()?;
     recover(&servers).await?;
     let (residue, idle) = (leaks::residue(cluster)?, usages(cluster));
     let options = Options {
         pause: Duration::from_secs(arguments.seconds_max.clamp(1, 12)) / 3,
-        patience: limits::PATIENCE,
+        wait_timeout: limits::WAIT_TIMEOUT,
         containers: Some(Containers { drain_s: limits::DRAIN_S }),
         ..Options::new(arguments.seed)
     };
@@ -49,9 +49,9 @@ pub async fn run(cluster: &Cluster, arguments: &Arguments) -> anyhow::Result<boo
         dns: cluster.dns_address()?,
     };
     let traffic = Traffic::start(&cluster.plan.agents, addresses, &monitor)?;
-    say(format_args!("the workloads run, with seed {}", arguments.seed));
+    log_progress(format_args!("the workloads run, with seed {}", arguments.seed));
     sleep(limits::AFTERMATH / 3).await;
-    // A node that runs nothing that we can see would pass every check of its runtime.
+    // If no running pod were detected, the runtime checks would pass vacuously.
     ensure!(
         cluster.plan.agents.iter().any(|agent| !cluster.plan.running(agent).is_empty()),
         "no pod is seen to run"
@@ -59,7 +59,7 @@ pub async fn run(cluster: &Cluster, arguments: &Arguments) -> anyhow::Result<boo
 
     Injector { cluster, arguments, servers: &servers, monitor: &monitor, traffic }.inject().await?;
 
-    say("waiting for convergence, and deleting the namespaces");
+    log_progress("waiting for convergence, and deleting the namespaces");
     let outcome = load.finish().await;
     if !outcome.findings.iter().any(|finding| ["convergence", "tear-down"].contains(&finding.check)) {
         check_residue(cluster, &residue, &monitor).await?;
@@ -72,13 +72,13 @@ pub async fn run(cluster: &Cluster, arguments: &Arguments) -> anyhow::Result<boo
     }
     observer.abort();
     let findings = monitor.findings();
-    say(format_args!("covered: {:?}; terms: {:?}", outcome.counts, monitor.terms()));
-    say(format_args!("{} findings with seed {}", findings.len(), arguments.seed));
+    log_progress(format_args!("covered: {:?}; terms: {:?}", outcome.counts, monitor.terms()));
+    log_progress(format_args!("{} findings with seed {}", findings.len(), arguments.seed));
     findings.iter().for_each(|finding| println!("  {finding}"));
     Ok(findings.is_empty())
 }
 
-/// The part of a run in which faults strike.
+/// The fault injection phase of a run.
 struct Injector<'a> {
     cluster: &'a Cluster,
     arguments: &'a Arguments,
@@ -100,9 +100,9 @@ impl Injector<'_> {
                 next.shuffle(&mut rng);
             }
             let mut together: Vec<Fault> = next.pop().into_iter().collect();
-            // Now and then a server's fault and a node's overlap.
+            // Sometimes overlap a server fault with a node fault.
             if faults.is_empty() && rng.random_bool(0.5) {
-                together.extend(next.pop_if(|other| other.strikes_node() != together[0].strikes_node()));
+                together.extend(next.pop_if(|other| other.targets_node() != together[0].targets_node()));
             }
             if together == [Fault::PowerOff] {
                 sleep(limits::BEFORE_POWER_OFF.saturating_sub(calm_since.elapsed())).await;
@@ -110,14 +110,14 @@ impl Injector<'_> {
             let leaders =
                 [self.cluster.leader().unwrap_or_default(), self.holder().await.unwrap_or_default()];
             let choose =
-                |fault: &Fault| Strike::choose(*fault, self.cluster, leaders, *seconds_max, &mut rng);
-            let strikes: Vec<Strike<'_>> = together.iter().map(choose).collect();
-            say(format_args!(
+                |fault: &Fault| Injection::choose(*fault, self.cluster, leaders, *seconds_max, &mut rng);
+            let strikes: Vec<Injection<'_>> = together.iter().map(choose).collect();
+            log_progress(format_args!(
                 "server-{} leads the store and server-{} the controllers",
                 leaders[0] + 1,
                 leaders[1] + 1
             ));
-            self.strike(strikes).await?;
+            self.inject_fault(strikes).await?;
             calm_since = Instant::now();
             sleep(Duration::from_secs(rng.random_range(5..=40).min(*seconds_max))).await;
             check_processes(self.cluster, &loaded, limits::DESCRIPTORS_GROWTH_MAX, self.monitor)?;
@@ -125,11 +125,11 @@ impl Injector<'_> {
         Ok(())
     }
 
-    async fn strike(&self, mut strikes: Vec<Strike<'_>>) -> anyhow::Result<()> {
+    async fn inject_fault(&self, mut strikes: Vec<Injection<'_>>) -> anyhow::Result<()> {
         strikes.sort_by_key(|strike| strike.duration);
         self.monitor.disturbed(true);
         for strike in &strikes {
-            say(strike);
+            log_progress(strike);
             self.traffic.excuse(strike.fault.excuses(), Duration::from_secs(3600));
             strike.begin(self.cluster)?;
             self.announce(strike, strikes.len() == 1, true);
@@ -142,7 +142,9 @@ impl Injector<'_> {
         }
         let healed = Instant::now();
         match recover(self.servers).await {
-            Ok(()) => say(format_args!("recovered {:.1?} after the end of the fault", healed.elapsed())),
+            Ok(()) => {
+                log_progress(format_args!("recovered {:.1?} after the end of the fault", healed.elapsed()))
+            }
             Err(error) => self.monitor.report("recovery", format!("after {}: {error:#}", strikes[0])),
         }
         self.monitor.disturbed(false);
@@ -150,8 +152,8 @@ impl Injector<'_> {
         Ok(())
     }
 
-    /// Tells the monitor of faults to which the cluster must react in time.
-    fn announce(&self, strike: &Strike<'_>, is_alone: bool, begins: bool) {
+    /// Notifies the monitor of faults that the cluster must react to within a deadline.
+    fn announce(&self, strike: &Injection<'_>, is_alone: bool, begins: bool) {
         let name = &strike.victims[0].name;
         let server = self.cluster.plan.servers.iter().position(|server| server.name == *name);
         match (strike.fault, server) {
@@ -161,7 +163,7 @@ impl Injector<'_> {
         }
     }
 
-    /// The position of the server that runs the controllers.
+    /// Returns the index of the server that runs the controllers.
     async fn holder(&self) -> Option<usize> {
         let leases = GroupVersionResource::new("coordination.k8s.io", "v1", "leases");
         let lease = read(&*self.servers[0], &Target::new(leases, "kube-system", "kube-controller-manager"))
@@ -172,7 +174,7 @@ impl Injector<'_> {
     }
 }
 
-/// Reports what the nodes run, and prints findings as they come.
+/// Reports each node's running pods to the monitor, and prints new findings.
 async fn observe(plan: Plan, monitor: Monitor) {
     let mut printed = 0;
     loop {
@@ -180,14 +182,14 @@ async fn observe(plan: Plan, monitor: Monitor) {
             monitor.running(&agent.name, &plan.running(agent));
         }
         for finding in monitor.findings().iter().skip(printed) {
-            say(format_args!("FINDING {finding}"));
+            log_progress(format_args!("FINDING {finding}"));
             printed += 1;
         }
         sleep(POLL).await;
     }
 }
 
-/// Waits until each server answers a consistent list of the nodes, and all those are ready.
+/// Waits until each server serves a consistent list in which all nodes are ready.
 async fn recover(servers: &[Arc<dyn Objects>]) -> anyhow::Result<()> {
     let deadline = Instant::now() + limits::RECOVERY_MAX;
     for (server, number) in servers.iter().zip(1..) {
@@ -225,7 +227,7 @@ fn usages(cluster: &Cluster) -> Vec<Usage> {
     cluster.members().map(Usage::of).collect()
 }
 
-/// Each process runs, and has not grown too much. One that has ended by itself is started again.
+/// Checks that each process is running and within its growth limits. Restarts any that exited unexpectedly.
 fn check_processes(
     cluster: &Cluster,
     before: &[Usage],
@@ -239,14 +241,14 @@ fn check_processes(
         if member.pid().is_none() {
             monitor.report(
                 "crash",
-                format!("{name} has ended: {}", member.log().lines().last().unwrap_or_default()),
+                format!("{name} has exited: {}", member.log().lines().last().unwrap_or_default()),
             );
             cluster.start(member)?;
         } else if usage.has_outgrown(*before, member.is_server(), descriptors_max) {
             monitor.report("growth", format!("{name} has grown from {before:?} to {usage:?}"));
         }
     }
-    say(format_args!("MiB/descriptors: {}", summary.join(", ")));
+    log_progress(format_args!("MiB/descriptors: {}", summary.join(", ")));
     Ok(())
 }
 

@@ -1,4 +1,5 @@
-//! Requests from each node to the Services and to DNS. One that fails is a finding, unless a fault excuses it.
+//! Sends requests from each node to the Services and to DNS. A failure is a violation unless an active fault
+//! allows it.
 
 use std::{
     collections::BTreeMap,
@@ -19,11 +20,11 @@ use crate::cluster_faults::{cluster::Member, limits};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Request {
-    /// To the Service whose pods stay.
+    /// A request to the Service whose pods are stable.
     Steady,
-    /// To the Service whose pods are replaced all the time.
+    /// A request to the Service whose pods are continuously replaced.
     Rolled,
-    /// For the name of the first.
+    /// A DNS query for the stable Service.
     Dns,
 }
 
@@ -31,7 +32,7 @@ impl Request {
     pub const ALL: [Self; 3] = [Self::Steady, Self::Rolled, Self::Dns];
 }
 
-/// Where each kind of request goes.
+/// The destination of each kind of request.
 #[derive(Clone, Copy)]
 pub struct Addresses {
     pub steady: Ipv4Addr,
@@ -39,7 +40,7 @@ pub struct Addresses {
     pub dns: Ipv4Addr,
 }
 
-/// Until when requests of each kind may fail.
+/// For each kind of request, the time until which failures are allowed.
 type Excuses = Mutex<BTreeMap<Request, Instant>>;
 
 /// Sends requests until it is dropped.
@@ -70,7 +71,7 @@ impl Traffic {
         Ok(traffic)
     }
 
-    /// Such requests may fail if they begin within this time from now, or are under way.
+    /// Allows these requests to fail if they are in flight or start within `duration`.
     pub fn excuse(&self, requests: &[Request], duration: Duration) {
         self.excuses.lock().extend(requests.iter().map(|request| (*request, Instant::now() + duration)));
     }
@@ -80,7 +81,7 @@ fn repeat(node: &str, request: Request, addresses: Addresses, excuses: &Weak<Exc
     let mut has_reported = false;
     loop {
         let begin = Instant::now();
-        let answer = match request {
+        let response = match request {
             Request::Steady => get(addresses.steady),
             Request::Rolled => get(addresses.rolled),
             Request::Dns => resolve(addresses),
@@ -88,7 +89,7 @@ fn repeat(node: &str, request: Request, addresses: Addresses, excuses: &Weak<Exc
         let Some(excused_until) = excuses.upgrade().map(|all| all.lock().get(&request).copied()) else {
             return;
         };
-        match answer {
+        match response {
             Ok(()) => {
                 has_reported = false;
                 monitor.count("requests answered");
@@ -111,8 +112,8 @@ fn repeat(node: &str, request: Request, addresses: Addresses, excuses: &Weak<Exc
     }
 }
 
-/// The endpoints that this thread's node has for a Service, and the connections to it that were never answered. A new connection from
-/// the same port goes to the same endpoint as one of those.
+/// Describes a Service's endpoints on this thread's node, and its unreplied conntrack entries. A new
+/// connection from the same source port reuses such an entry's endpoint.
 fn describe_routing(request: Request, addresses: Addresses) -> String {
     let service = match request {
         Request::Steady => addresses.steady,
@@ -133,13 +134,17 @@ fn get(service: Ipv4Addr) -> io::Result<()> {
     let mut stream = TcpStream::connect_timeout(&(service, 80).into(), limits::REQUEST_TIMEOUT)?;
     stream.set_read_timeout(Some(limits::REQUEST_TIMEOUT))?;
     stream.write_all(b"GET /hostname HTTP/1.0\r\n\r\n")?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
-    if answer.contains(" 200 ") { Ok(()) } else { Err(io::Error::other(format!("the answer is {answer:?}"))) }
+    let mut response = String::new();
+    stream.read_to_string(&mut response)?;
+    if response.contains(" 200 ") {
+        Ok(())
+    } else {
+        Err(io::Error::other(format!("the answer is {response:?}")))
+    }
 }
 
 fn resolve(addresses: Addresses) -> io::Result<()> {
-    // The header of a query with one question, the name, and then type A in class IN.
+    // Build a DNS query: a header with one question, the name, type A and class IN.
     let mut query = vec![0, 1, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
     for label in [SERVICES[0], NAMESPACE, "svc", "cluster", "local", ""] {
         query.push(label.len() as u8);
@@ -152,7 +157,7 @@ fn resolve(addresses: Addresses) -> io::Result<()> {
     socket.send(&query)?;
     let mut buffer = [0; 512];
     let length = socket.recv(&mut buffer)?;
-    let answer = &buffer[..length];
-    let has_address = answer.windows(4).any(|four| four == addresses.steady.octets());
-    if has_address { Ok(()) } else { Err(io::Error::other(format!("the answer is {answer:02x?}"))) }
+    let response = &buffer[..length];
+    let has_address = response.windows(4).any(|four| four == addresses.steady.octets());
+    if has_address { Ok(()) } else { Err(io::Error::other(format!("the answer is {response:02x?}"))) }
 }

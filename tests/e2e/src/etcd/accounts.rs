@@ -1,6 +1,7 @@
-//! Random changes of users, roles and permissions, and random requests by users who may or may not.
+//! Generates random changes to users, roles and permissions, and random authorized and unauthorized requests.
 //!
-//! Few names, so that they meet. Logins sit on a few seats: what sits on one keeps its token, whatever becomes of the user.
+//! The set of names is small, so that operations collide. Logins occupy a few session slots. A slot keeps its
+//! token even if the user is changed or deleted.
 
 use bytes::Bytes;
 use proto::etcd::authpb::{Permission, UserAddOptions, permission::Type};
@@ -16,38 +17,38 @@ use rand::seq::IndexedRandom;
 use crate::etcd::answers::Call;
 use crate::etcd::calls::{Source, successor};
 
-/// Seats of logins.
-pub const SEATS: usize = 5;
-/// On this one root sits, most of the time.
-const ROOTS: usize = 0;
+/// Number of session slots.
+pub const SESSIONS: usize = 5;
+/// The session slot reserved for root.
+const ROOT_SESSION: usize = 0;
 
 const USERS: [&str; 4] = ["root", "ann", "bob", "cyd"];
 const ROLES: [&str; 4] = ["root", "reads", "writes", "some"];
 const PASSWORDS: [&str; 2] = ["one", "two"];
 
-/// What somebody does.
+/// A client action.
 #[derive(Clone, Debug)]
-pub enum Act {
-    /// Takes a seat, if the login is not refused.
+pub enum Action {
+    /// Logs in and, on success, stores the session in a slot.
     Login {
-        /// Which.
-        seat: usize,
-        /// Who.
+        /// The session slot.
+        session: usize,
+        /// The user name.
         name: &'static str,
-        /// Perhaps the right one.
+        /// The password, which may be wrong.
         password: &'static str,
     },
-    /// Makes a call.
+    /// Sends a request.
     Call {
-        /// Who sits there; nobody for none.
-        seat: Option<usize>,
-        /// Which call.
+        /// The session slot to use, or `None` for an anonymous request.
+        session: Option<usize>,
+        /// The request.
         call: Call,
     },
 }
 
-/// What switches auth on, and lets root sit down.
-pub fn opening() -> Vec<Act> {
+/// Returns the initial actions, which enable authentication and log in as root.
+pub fn opening() -> Vec<Action> {
     let root = || USERS[0].to_owned();
     let password = PASSWORDS[0];
     let calls = [
@@ -60,43 +61,43 @@ pub fn opening() -> Vec<Act> {
         Call::UserGrantRole(AuthUserGrantRoleRequest { user: root(), role: root() }),
         Call::AuthEnable(AuthEnableRequest {}),
     ];
-    let mut acts: Vec<_> = calls.into_iter().map(|call| Act::Call { seat: None, call }).collect();
-    acts.push(Act::Login { seat: ROOTS, name: USERS[0], password });
+    let mut acts: Vec<_> = calls.into_iter().map(|call| Action::Call { session: None, call }).collect();
+    acts.push(Action::Login { session: ROOT_SESSION, name: USERS[0], password });
     acts
 }
 
 impl Source {
-    /// The next act.
-    pub fn act(&mut self) -> Act {
-        match self.chance.random_range(0..100) {
+    /// Generates the next action.
+    pub fn act(&mut self) -> Action {
+        match self.rng.random_range(0..100) {
             0..=9 => {
-                let seat = self.chance.random_range(0..SEATS);
-                // Somebody must be able to change things most of the time.
-                let name = if seat == ROOTS { USERS[0] } else { self.one_of(&USERS) };
-                Act::Login { seat, name, password: self.one_of(&PASSWORDS) }
+                let session = self.rng.random_range(0..SESSIONS);
+                // Keep root logged in, so that most changes are authorized.
+                let name = if session == ROOT_SESSION { USERS[0] } else { self.one_of(&USERS) };
+                Action::Login { session, name, password: self.one_of(&PASSWORDS) }
             }
             10..=39 => {
-                let seat = if self.likely(0.85) { Some(ROOTS) } else { self.seat() };
-                Act::Call { seat, call: self.change() }
+                let session = if self.likely(0.85) { Some(ROOT_SESSION) } else { self.session() };
+                Action::Call { session, call: self.change() }
             }
-            _ => Act::Call { seat: self.seat(), call: self.request() },
+            _ => Action::Call { session: self.session(), call: self.request() },
         }
     }
 
-    fn seat(&mut self) -> Option<usize> {
-        if self.likely(0.05) { None } else { Some(self.chance.random_range(0..SEATS)) }
+    fn session(&mut self) -> Option<usize> {
+        if self.likely(0.05) { None } else { Some(self.rng.random_range(0..SESSIONS)) }
     }
 
     fn one_of<T: Copy>(&mut self, these: &[T]) -> T {
-        *these.choose(&mut self.chance).expect("there are some")
+        *these.choose(&mut self.rng).expect("the list is not empty")
     }
 
-    /// Hardly ever a name that is none.
+    /// Picks one of `names` or, rarely, an empty name.
     fn name(&mut self, names: &[&'static str]) -> String {
         if self.likely(0.01) { String::new() } else { self.one_of(names).to_owned() }
     }
 
-    /// Root less often than others, so that it stays.
+    /// Picks a user. Root is less likely, so that it usually stays intact.
     fn user(&mut self) -> String {
         if self.likely(0.1) { self.name(&USERS) } else { self.name(&USERS[1..]) }
     }
@@ -106,7 +107,7 @@ impl Source {
     }
 
     fn change(&mut self) -> Call {
-        match self.chance.random_range(0..100) {
+        match self.rng.random_range(0..100) {
             0..=9 => Call::AuthEnable(AuthEnableRequest {}),
             10 => Call::AuthDisable(AuthDisableRequest {}),
             11..=25 => Call::UserAdd(self.user_add()),
@@ -137,7 +138,8 @@ impl Source {
     }
 
     fn user_add(&mut self) -> AuthUserAddRequest {
-        // Without a password our store does not tell who exists, etcd does.
+        // Always set a password: for users without one, etcd reveals whether they exist, and our store does
+        // not.
         let options = Some(UserAddOptions { no_password: false });
         let password = self.one_of(&PASSWORDS).to_owned();
         AuthUserAddRequest { name: self.name(&USERS), password, options, ..Default::default() }
@@ -149,8 +151,9 @@ impl Source {
         Permission { perm_type: kind.into(), key, range_end }
     }
 
-    /// Keys of a permission. All that begin at a key have the same end: etcd looks a permission up by its key alone, and where
-    /// two have the same, may not find the second. Nor are there ranges without keys, which etcd before 3.6 takes.
+    /// Generates a permission's key range. Each start key always gets the same range end, because etcd looks
+    /// up permissions by start key and may miss a second permission with the same start. Empty ranges, which
+    /// etcd before 3.6 accepts, are never generated.
     fn allowed(&mut self) -> (Bytes, Bytes) {
         let key = self.key();
         let key = if key.is_empty() { Bytes::from_static(b"a") } else { key };
@@ -163,9 +166,9 @@ impl Source {
     }
 
     fn request(&mut self) -> Call {
-        match self.chance.random_range(0..20) {
+        match self.rng.random_range(0..20) {
             0 => Call::UserGet(AuthUserGetRequest { name: self.one_of(&USERS).to_owned() }),
-            // Of root etcd before 3.6 does not say that it may do everything.
+            // Skip the root role: etcd before 3.6 does not list its implicit permissions.
             1 => Call::RoleGet(AuthRoleGetRequest { role: self.name(&ROLES[1..]) }),
             2 => Call::UserList(AuthUserListRequest {}),
             3 => Call::RoleList(AuthRoleListRequest {}),
@@ -174,7 +177,7 @@ impl Source {
     }
 }
 
-/// Whether etcd does this for everybody, also while auth is on. Our store wants to know who asks.
+/// Whether etcd allows this call anonymously with authentication enabled. Our store requires authentication.
 pub fn is_free(call: &Call) -> bool {
     match call {
         Call::Grant(_) | Call::Revoke(_) => true,
@@ -183,8 +186,8 @@ pub fn is_free(call: &Call) -> bool {
     }
 }
 
-/// What etcd before 3.6 does not look at is left out. Inside of transactions: other transactions, and whether who puts may
-/// see the value before and keep the other keys of the lease. Of leases: who asks for them or renews them.
+/// Removes the request features for which etcd before 3.6 skips permission checks: nested transactions,
+/// `prev_kv` and leases on puts within transactions, and lease queries and renewals.
 fn comparable(call: Call) -> Call {
     let no_txn = |op: &RequestOp| !matches!(op.request, Some(Request::RequestTxn(_)));
     let plain = |mut op: RequestOp| {

@@ -1,5 +1,5 @@
-//! What a server answered, without what differs between any two servers: ids of cluster and member, terms, the order in
-//! which leases are listed, and how long exactly a lease still has.
+//! An etcd client that normalizes responses. It removes what differs between any two servers: cluster and
+//! member IDs, terms, the order of leases and their exact remaining TTL.
 
 use proto::etcd::etcdserverpb::{
     self as pb, AuthenticateRequest, LeaseKeepAliveRequest, ResponseHeader, auth_client::AuthClient,
@@ -11,10 +11,10 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
-/// Declares the unary calls. `KeepAlive` is the only call on a stream.
+/// Declares the unary calls. `KeepAlive` is the only streaming call.
 macro_rules! calls {
     ($($name:ident: $client:ident.$method:ident($request:ident) -> $response:ident,)*) => {
-        /// One call.
+        /// An etcd API request.
         #[derive(Clone, Debug)]
         #[expect(missing_docs, reason = "named as in the API")]
         pub enum Call {
@@ -22,21 +22,21 @@ macro_rules! calls {
             KeepAlive(i64),
         }
 
-        /// What a server answered.
+        /// An etcd API response or error.
         #[derive(Clone, Debug, PartialEq)]
         #[expect(missing_docs, reason = "named as the calls")]
-        pub enum Answer {
+        pub enum Reply {
             $($name(pb::$response),)*
             KeepAlive(pb::LeaseKeepAliveResponse),
             Refused(Code, String),
         }
 
-        impl Answer {
-            /// The revision in its header, if it has one.
+        impl Reply {
+            /// Returns the revision from the response header, if any.
             pub fn revision(&self) -> Option<i64> {
                 let header = match self {
-                    $(Self::$name(answer) => &answer.header,)*
-                    Self::KeepAlive(answer) => &answer.header,
+                    $(Self::$name(reply) => &reply.header,)*
+                    Self::KeepAlive(reply) => &reply.header,
                     Self::Refused(..) => return None,
                 };
                 header.as_ref().map(|header| header.revision)
@@ -44,21 +44,21 @@ macro_rules! calls {
 
             fn header_mut(&mut self) -> Option<&mut ResponseHeader> {
                 match self {
-                    $(Self::$name(answer) => answer.header.as_mut(),)*
-                    Self::KeepAlive(answer) => answer.header.as_mut(),
+                    $(Self::$name(reply) => reply.header.as_mut(),)*
+                    Self::KeepAlive(reply) => reply.header.as_mut(),
                     Self::Refused(..) => None,
                 }
             }
         }
 
-        impl Asker {
-            async fn answer(&mut self, call: Call) -> Result<Answer, Status> {
+        impl EtcdClient {
+            async fn reply(&mut self, call: Call) -> Result<Reply, Status> {
                 Ok(match call {
-                    $(Call::$name(request) => Answer::$name(self.$client.$method(request).await?.into_inner()),)*
+                    $(Call::$name(request) => Reply::$name(self.$client.$method(request).await?.into_inner()),)*
                     Call::KeepAlive(id) => {
                         let one = tokio_stream::once(LeaseKeepAliveRequest { id });
-                        let answer = self.lease.lease_keep_alive(one).await?.into_inner().message().await?;
-                        Answer::KeepAlive(answer.ok_or_else(|| Status::cancelled("the stream ended"))?)
+                        let reply = self.lease.lease_keep_alive(one).await?.into_inner().message().await?;
+                        Reply::KeepAlive(reply.ok_or_else(|| Status::cancelled("the stream ended"))?)
                     }
                 })
             }
@@ -93,24 +93,24 @@ calls! {
     RoleRevokePermission: auth.role_revoke_permission(AuthRoleRevokePermissionRequest) -> AuthRoleRevokePermissionResponse,
 }
 
-impl Answer {
+impl Reply {
     /// Removes the details that differ between any two servers.
     fn normalized(mut self) -> Self {
         if let Some(header) = self.header_mut() {
             *header = ResponseHeader { revision: header.revision, ..Default::default() };
         }
-        if let Self::TimeToLive(answer) = &mut self {
-            answer.ttl = answer.ttl.min(1);
-            answer.keys.sort_unstable();
+        if let Self::TimeToLive(reply) = &mut self {
+            reply.ttl = reply.ttl.min(1);
+            reply.keys.sort_unstable();
         }
-        if let Self::Leases(answer) = &mut self {
-            answer.leases.sort_unstable_by_key(|lease| lease.id);
+        if let Self::Leases(reply) = &mut self {
+            reply.leases.sort_unstable_by_key(|lease| lease.id);
         }
         self
     }
 }
 
-/// Says with every request who asks.
+/// An interceptor that adds the auth token to every request.
 #[derive(Clone, Default)]
 pub struct Token(Option<MetadataValue<Ascii>>);
 
@@ -123,19 +123,19 @@ impl Interceptor for Token {
     }
 }
 
-/// A connection on which a user, or nobody, asks.
-pub type Line = InterceptedService<Channel, Token>;
+/// A gRPC channel with an optional auth token.
+pub type AuthChannel = InterceptedService<Channel, Token>;
 
-/// Clients of one server.
+/// The KV, lease and auth clients for one server.
 #[derive(Clone)]
-pub struct Asker {
-    kv: KvClient<Line>,
-    lease: LeaseClient<Line>,
-    auth: AuthClient<Line>,
+pub struct EtcdClient {
+    kv: KvClient<AuthChannel>,
+    lease: LeaseClient<AuthChannel>,
+    auth: AuthClient<AuthChannel>,
 }
 
-impl Asker {
-    /// Nobody, over one connection.
+impl EtcdClient {
+    /// Creates an anonymous client.
     pub fn new(channel: Channel) -> Self {
         Self::with(channel, Token::default())
     }
@@ -149,21 +149,21 @@ impl Asker {
         }
     }
 
-    /// A user, over one connection; or how the login was refused.
+    /// Authenticates as a user. On failure, returns the status code and message.
     pub async fn login(channel: Channel, name: &str, password: &str) -> Result<Self, (Code, String)> {
         let request = AuthenticateRequest { name: name.to_owned(), password: password.to_owned() };
-        let answer = AuthClient::new(channel.clone()).authenticate(request).await;
-        let answer = answer.map_err(|status| (status.code(), status.message().to_owned()))?.into_inner();
+        let reply = AuthClient::new(channel.clone()).authenticate(request).await;
+        let reply = reply.map_err(|status| (status.code(), status.message().to_owned()))?.into_inner();
         let token =
-            MetadataValue::try_from(answer.token).map_err(|error| (Code::Internal, error.to_string()))?;
+            MetadataValue::try_from(reply.token).map_err(|error| (Code::Internal, error.to_string()))?;
         Ok(Self::with(channel, Token(Some(token))))
     }
 
-    /// Makes a call.
-    pub async fn ask(&mut self, call: Call) -> Answer {
-        match self.answer(call).await {
-            Ok(answer) => answer.normalized(),
-            Err(status) => Answer::Refused(status.code(), status.message().to_owned()),
+    /// Sends a request and returns the normalized response.
+    pub async fn execute(&mut self, call: Call) -> Reply {
+        match self.reply(call).await {
+            Ok(reply) => reply.normalized(),
+            Err(status) => Reply::Refused(status.code(), status.message().to_owned()),
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Random calls of the etcd API, with the values that are likely to make a difference: few keys, so that they meet;
-//! revisions about the newest and the compacted one; and now and then what is not allowed.
+//! Generates random etcd requests that are likely to expose differences: a small set of colliding keys,
+//! revisions near the current and the compacted one, and occasional invalid input.
 
 use bytes::Bytes;
 use proto::etcd::etcdserverpb::{
@@ -19,39 +19,39 @@ use crate::etcd::answers::Call;
 
 const KEYS: [&str; 10] = ["a", "a/1", "a/2", "a\0", "b", "b/1", "b/2", "c", "\0", "\u{7f}"];
 const VALUES: [&str; 5] = ["", "1", "2", "10", "longer than the others"];
-/// Long enough that none ends while calls are compared.
+/// Long enough that no lease expires during a comparison.
 const TTL_S: i64 = 100_000;
-/// Longer than etcd allows.
+/// A TTL above etcd's maximum.
 const TOO_LONG_S: i64 = 9_000_000_001;
-/// Revisions kept before the newest when a call compacts, at most.
+/// Maximum distance of a generated revision behind the current one.
 const BEHIND_MAX: i64 = 40;
 const DEPTH_MAX: usize = 2;
 
-/// A source of calls: the same seed gives the same calls.
+/// A deterministic, seeded request generator.
 pub struct Source {
-    pub(crate) chance: StdRng,
-    /// About where the store is: the newest revision that an answer has told.
+    pub(crate) rng: StdRng,
+    /// The latest revision seen in a response.
     pub revision: i64,
     /// The newest revision that was compacted.
     pub compacted: i64,
-    /// Whether ranges may end before they begin.
+    /// Whether generated ranges may have an end key that sorts before the start key.
     backwards: bool,
 }
 
 impl Source {
-    /// From the beginning.
+    /// Creates a generator for an empty store.
     pub fn new(seed: u64) -> Self {
-        Self { chance: StdRng::seed_from_u64(seed), revision: 1, compacted: 0, backwards: true }
+        Self { rng: StdRng::seed_from_u64(seed), revision: 1, compacted: 0, backwards: true }
     }
 
-    /// Without ranges that end before they begin: whether somebody may read those, etcd finds out in a way of its own.
+    /// Creates a generator without inverted ranges, which etcd authorizes differently.
     pub fn forwards(seed: u64) -> Self {
         Self { backwards: false, ..Self::new(seed) }
     }
 
     /// The next call.
     pub fn call(&mut self) -> Call {
-        match self.chance.random_range(0..100) {
+        match self.rng.random_range(0..100) {
             0..=24 => Call::Range(self.range()),
             25..=49 => Call::Put(self.put()),
             50..=59 => Call::Delete(self.delete()),
@@ -64,15 +64,15 @@ impl Source {
         }
     }
 
-    /// A watch of the past or the future.
+    /// Generates a watch that starts at a past, current or future revision.
     pub fn watch(&mut self) -> WatchCreateRequest {
         let (key, range_end) = self.keys();
         let mut filters = Vec::new();
         if self.likely(0.2) {
-            filters.push(*[FilterType::Noput, FilterType::Nodelete].choose(&mut self.chance).expect("two"));
+            filters.push(*[FilterType::Noput, FilterType::Nodelete].choose(&mut self.rng).expect("two"));
         }
         WatchCreateRequest {
-            // Refusals of watches are compared by a test of their own.
+            // A separate test compares rejected watches.
             key: if key.is_empty() { "a".into() } else { key },
             range_end,
             start_revision: if self.likely(0.6) { self.past() } else { 0 },
@@ -83,34 +83,34 @@ impl Source {
         }
     }
 
-    /// A compaction to some revision.
+    /// Generates a compaction request for a random revision.
     pub fn compaction(&mut self) -> CompactionRequest {
-        // Compaction to 0 is accepted by an etcd that was never compacted, once; by our store never.
+        // Avoid revision 0, which etcd accepts as its first compaction and our store always rejects.
         CompactionRequest { revision: self.about_now().max(1), physical: self.likely(0.5) }
     }
 
     pub(crate) fn likely(&mut self, probability: f64) -> bool {
-        self.chance.random_bool(probability)
+        self.rng.random_bool(probability)
     }
 
     pub(crate) fn key(&mut self) -> Bytes {
         if self.likely(0.01) {
             return Bytes::new();
         }
-        Bytes::from_static(KEYS.choose(&mut self.chance).expect("there are keys").as_bytes())
+        Bytes::from_static(KEYS.choose(&mut self.rng).expect("there are keys").as_bytes())
     }
 
     fn value(&mut self) -> Bytes {
-        Bytes::from_static(VALUES.choose(&mut self.chance).expect("there are values").as_bytes())
+        Bytes::from_static(VALUES.choose(&mut self.rng).expect("there are values").as_bytes())
     }
 
     fn lease(&mut self) -> i64 {
-        self.chance.random_range(1..7)
+        self.rng.random_range(1..7)
     }
 
     pub(crate) fn keys(&mut self) -> (Bytes, Bytes) {
         let key = self.key();
-        let end = match self.chance.random_range(0..6) {
+        let end = match self.rng.random_range(0..6) {
             0..=2 => Bytes::new(),
             3 => Bytes::from_static(&[0]),
             4 => self.key(),
@@ -120,13 +120,14 @@ impl Source {
         if is_empty && !self.backwards { (key, Bytes::new()) } else { (key, end) }
     }
 
-    /// A revision near the newest, before or after it. Never negative: inside transactions etcd calls that compacted,
-    /// while for a range by itself it means now, as it does everywhere in our store.
+    /// Picks a revision near the current one. It is never negative: etcd treats that as compacted inside a
+    /// transaction but as current in a plain range, whereas our store always treats it as current.
     fn about_now(&mut self) -> i64 {
-        (self.revision - self.chance.random_range(-3..BEHIND_MAX)).max(0)
+        (self.revision - self.rng.random_range(-3..BEHIND_MAX)).max(0)
     }
 
-    /// Not the newest compacted revision: etcd before 3.6 forgets a deletion that was the last change there.
+    /// Picks a revision near the current one. Avoids the compacted revision, because etcd before 3.6 loses
+    /// deletion events at that revision.
     fn past(&mut self) -> i64 {
         let revision = self.about_now();
         if revision == self.compacted { revision + 1 } else { revision }
@@ -143,10 +144,10 @@ impl Source {
         RangeRequest {
             key,
             range_end,
-            limit: if self.likely(0.4) { self.chance.random_range(-1..5) } else { 0 },
+            limit: if self.likely(0.4) { self.rng.random_range(-1..5) } else { 0 },
             revision: if self.likely(0.3) { self.about_now() } else { 0 },
-            sort_order: sort(self.chance.random_range(0..=SortOrder::Descend as i32)),
-            sort_target: sort(self.chance.random_range(0..=SortTarget::Value as i32)),
+            sort_order: sort(self.rng.random_range(0..=SortOrder::Descend as i32)),
+            sort_target: sort(self.rng.random_range(0..=SortTarget::Value as i32)),
             serializable: self.likely(0.2),
             keys_only: self.likely(0.15),
             count_only: self.likely(0.1),
@@ -160,9 +161,9 @@ impl Source {
     fn put(&mut self) -> PutRequest {
         let ignore_value = self.likely(0.08);
         let ignore_lease = self.likely(0.08);
-        // Now and then both at once, which is refused.
+        // Occasionally set both a value and `ignore_value`, which is invalid.
         let value = if ignore_value && self.likely(0.9) { Bytes::new() } else { self.value() };
-        // Not with a value that is kept: which of two things that do not exist is named first depends on etcd's call.
+        // No lease with `ignore_value`: if both key and lease are missing, etcd's error depends on the RPC.
         let lease = if ignore_lease && self.likely(0.9) || ignore_value || self.likely(0.7) {
             0
         } else {
@@ -176,8 +177,9 @@ impl Source {
         DeleteRangeRequest { key, range_end, prev_kv: self.likely(0.5) }
     }
 
-    /// One that ends somewhere: etcd does not notice that a transaction puts a key and deletes it by a range without an
-    /// end, and changes it twice in one revision. Our store refuses that as it refuses all other duplicates.
+    /// Generates a delete whose range is not open-ended, because the two stores differ on open-ended deletes
+    /// that overlap a put in the same transaction. etcd misses the overlap and changes the key twice in one
+    /// revision, whereas our store returns a duplicate key error.
     fn bounded_delete(&mut self) -> DeleteRangeRequest {
         let mut request = self.delete();
         if request.range_end.as_ref() == [0] {
@@ -195,12 +197,13 @@ impl Source {
         if depth == 0 && self.likely(0.03) {
             return self.written_and_deleted();
         }
-        let count = self.chance.random_range(0..3);
+        let count = self.rng.random_range(0..3);
         let compare = (0..count).map(|_| self.compare()).collect();
         TxnRequest { compare, success: self.branch(depth), failure: self.branch(depth) }
     }
 
-    /// What etcd refuses in one transaction, but not in two that are nested side by side.
+    /// Generates a put and a delete of the same key in sibling nested transactions. etcd accepts this,
+    /// although it rejects the same pair of operations without the nesting.
     fn written_and_deleted(&mut self) -> TxnRequest {
         let put = self.put();
         let delete =
@@ -215,12 +218,12 @@ impl Source {
     }
 
     fn branch(&mut self, depth: usize) -> Vec<RequestOp> {
-        let count = self.chance.random_range(0..4);
+        let count = self.rng.random_range(0..4);
         (0..count).map(|_| RequestOp { request: Some(self.op(depth)) }).collect()
     }
 
     fn op(&mut self, depth: usize) -> Request {
-        match self.chance.random_range(0..10) {
+        match self.rng.random_range(0..10) {
             0..=3 => Request::RequestPut(self.put()),
             4..=6 => Request::RequestRange(self.range()),
             7..=8 => Request::RequestDeleteRange(self.bounded_delete()),
@@ -232,21 +235,21 @@ impl Source {
     fn compare(&mut self) -> Compare {
         let (key, end) = self.keys();
         let range_end = if self.likely(0.3) { end } else { Bytes::new() };
-        let result = self.chance.random_range(0..=CompareResult::NotEqual as i32);
-        let (target, union) = match self.chance.random_range(0..5) {
-            0 => (CompareTarget::Version, TargetUnion::Version(self.chance.random_range(0..4))),
+        let result = self.rng.random_range(0..=CompareResult::NotEqual as i32);
+        let (target, union) = match self.rng.random_range(0..5) {
+            0 => (CompareTarget::Version, TargetUnion::Version(self.rng.random_range(0..4))),
             1 => (CompareTarget::Create, TargetUnion::CreateRevision(self.about_now())),
             2 => (CompareTarget::Mod, TargetUnion::ModRevision(self.about_now())),
             3 => (CompareTarget::Value, TargetUnion::Value(self.value())),
-            _ => (CompareTarget::Lease, TargetUnion::Lease(self.chance.random_range(0..7))),
+            _ => (CompareTarget::Lease, TargetUnion::Lease(self.rng.random_range(0..7))),
         };
-        // Once in a while what is compared is missing.
+        // Occasionally omit the comparison value.
         let target_union = if self.likely(0.03) { None } else { Some(union) };
         Compare { result, target: target.into(), key, range_end, target_union }
     }
 }
 
-/// The end of the range of all keys that begin with a key.
+/// Returns the range end for the prefix `key`.
 pub(crate) fn successor(key: &[u8]) -> Bytes {
     let mut end = key.to_vec();
     while let Some(last) = end.pop() {

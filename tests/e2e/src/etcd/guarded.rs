@@ -1,78 +1,79 @@
-//! Our store and etcd side by side, with users: the same logins and calls to both, in the same order, one at a time.
+//! Differential test with authentication: sends the same logins and requests to our store and to etcd, one at
+//! a time.
 
 use anyhow::{Context, ensure};
 use tonic::Code;
 use tonic::transport::Channel;
 
-use crate::etcd::accounts::{Act, SEATS, is_free, opening};
-use crate::etcd::answers::{Answer, Asker, Call};
+use crate::etcd::accounts::{Action, SESSIONS, is_free, opening};
+use crate::etcd::answers::{Call, EtcdClient, Reply};
 use crate::etcd::calls::Source;
-use crate::etcd::server::Running;
+use crate::etcd::server::TestServer;
 
-/// Both servers.
-pub struct Guarded {
+/// Our store and etcd, with login sessions on each.
+pub struct AuthPair {
     ours: Side,
     etcd: Side,
 }
 
 struct Side {
     channel: Channel,
-    nobody: Asker,
-    /// Who is logged in.
-    seats: Vec<Option<Asker>>,
-    _running: Running,
+    anonymous: EtcdClient,
+    /// The authenticated client in each session slot.
+    sessions: Vec<Option<EtcdClient>>,
+    _running: TestServer,
 }
 
-/// How much was compared.
+/// Statistics of a comparison run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Compared {
-    /// Logins that were not refused.
+    /// Successful logins.
     pub logins: u64,
-    /// Calls that were answered.
+    /// Successful requests.
     pub allowed: u64,
-    /// Calls that were refused because of who asked.
+    /// Requests that failed authentication or authorization.
     pub denied: u64,
-    /// Calls that were refused for other reasons.
+    /// Requests that were rejected for other reasons.
     pub refused: u64,
 }
 
 impl Side {
-    async fn new(running: Running) -> anyhow::Result<Self> {
+    async fn new(running: TestServer) -> anyhow::Result<Self> {
         let channel = running.connect().await?;
-        let nobody = Asker::new(channel.clone());
-        Ok(Self { channel, nobody, seats: vec![None; SEATS], _running: running })
+        let anonymous = EtcdClient::new(channel.clone());
+        Ok(Self { channel, anonymous, sessions: vec![None; SESSIONS], _running: running })
     }
 
-    /// Whether it is not refused, and if it is, why.
-    async fn login(&mut self, seat: usize, name: &str, password: &str) -> Result<(), String> {
-        let asker = Asker::login(self.channel.clone(), name, password).await;
-        self.seats[seat] = Some(asker.map_err(|(code, message)| format!("{code:?}: {message}"))?);
+    /// Logs in to a session slot. On failure, returns the status as text.
+    async fn login(&mut self, session: usize, name: &str, password: &str) -> Result<(), String> {
+        let etcd_client = EtcdClient::login(self.channel.clone(), name, password).await;
+        self.sessions[session] = Some(etcd_client.map_err(|(code, message)| format!("{code:?}: {message}"))?);
         Ok(())
     }
 
-    fn knows(&self, seat: Option<usize>) -> bool {
-        seat.is_some_and(|seat| self.seats[seat].is_some())
+    fn knows(&self, session: Option<usize>) -> bool {
+        session.is_some_and(|session| self.sessions[session].is_some())
     }
 
-    async fn ask(&mut self, seat: Option<usize>, call: Call) -> Answer {
-        let seated = seat.and_then(|seat| self.seats[seat].as_mut());
-        seated.unwrap_or(&mut self.nobody).ask(call).await
+    async fn execute(&mut self, session: Option<usize>, call: Call) -> Reply {
+        let seated = session.and_then(|session| self.sessions[session].as_mut());
+        seated.unwrap_or(&mut self.anonymous).execute(call).await
     }
 }
 
-impl Guarded {
-    /// Starts both; nothing when etcd is not installed.
+impl AuthPair {
+    /// Starts both servers. Returns `None` if etcd is not installed.
     pub async fn start() -> anyhow::Result<Option<Self>> {
-        let Some(etcd) = Running::etcd().await? else { return Ok(None) };
-        Self::of(Running::ours().await?, etcd).await.map(Some)
+        let Some(etcd) = TestServer::etcd().await? else { return Ok(None) };
+        Self::of(TestServer::ours().await?, etcd).await.map(Some)
     }
 
-    /// Both as they run: they should hold the same.
-    pub async fn of(ours: Running, etcd: Running) -> anyhow::Result<Self> {
+    /// Wraps two running servers, which must hold the same data.
+    pub async fn of(ours: TestServer, etcd: TestServer) -> anyhow::Result<Self> {
         Ok(Self { ours: Side::new(ours).await?, etcd: Side::new(etcd).await? })
     }
 
-    /// Compares the answers to so many acts; an error is a difference.
+    /// Runs `acts` random actions. Returns an error at the first difference.
     pub async fn compare(&mut self, seed: u64, acts: u64) -> anyhow::Result<Compared> {
         let mut source = Source::forwards(seed);
         let mut compared = Compared::default();
@@ -90,30 +91,32 @@ impl Guarded {
         Ok(compared)
     }
 
-    /// Returns the revision both are at, if they tell.
-    async fn act(&mut self, act: Act, compared: &mut Compared) -> anyhow::Result<Option<i64>> {
+    /// Runs an action on both servers. Returns the response's revision, if it has one.
+    async fn act(&mut self, act: Action, compared: &mut Compared) -> anyhow::Result<Option<i64>> {
         match act.clone() {
-            Act::Login { seat, name, password } => {
-                let ours = self.ours.login(seat, name, password).await;
-                let etcd = self.etcd.login(seat, name, password).await;
-                ensure!(ours == etcd, "the answers differ\n{act:?}\nours: {ours:?}\netcd: {etcd:?}");
+            Action::Login { session, name, password } => {
+                let ours = self.ours.login(session, name, password).await;
+                let etcd = self.etcd.login(session, name, password).await;
+                ensure!(ours == etcd, "the responses differ\n{act:?}\nours: {ours:?}\netcd: {etcd:?}");
                 compared.logins += u64::from(ours.is_ok());
             }
-            Act::Call { seat, call } if is_free(&call) && !self.ours.knows(seat) => {}
-            Act::Call { seat, call } => {
-                let (ours, etcd) =
-                    tokio::join!(self.ours.ask(seat, call.clone()), self.etcd.ask(seat, call.clone()));
-                let same = ours == etcd || is_stranger(&ours) && is_mistake(&etcd);
-                ensure!(same, "the answers differ\n{act:?}\nours: {ours:?}\netcd: {etcd:?}");
+            Action::Call { session, call } if is_free(&call) && !self.ours.knows(session) => {}
+            Action::Call { session, call } => {
+                let (ours, etcd) = tokio::join!(
+                    self.ours.execute(session, call.clone()),
+                    self.etcd.execute(session, call.clone())
+                );
+                let same = ours == etcd || is_unauthenticated(&ours) && is_invalid_argument(&etcd);
+                ensure!(same, "the responses differ\n{act:?}\nours: {ours:?}\netcd: {etcd:?}");
                 *match &ours {
-                    Answer::Refused(_, why) if is_denial(why) => &mut compared.denied,
-                    Answer::Refused(..) => &mut compared.refused,
+                    Reply::Refused(_, why) if is_denial(why) => &mut compared.denied,
+                    Reply::Refused(..) => &mut compared.refused,
                     _ => &mut compared.allowed,
                 } += 1;
-                if let Answer::AuthDisable(_) = ours {
-                    // Tokens of before are refused while auth is off, by etcd before 3.6.
-                    self.ours.seats.fill(None);
-                    self.etcd.seats.fill(None);
+                if let Reply::AuthDisable(_) = ours {
+                    // Drop the sessions: etcd before 3.6 rejects old tokens while authentication is disabled.
+                    self.ours.sessions.fill(None);
+                    self.etcd.sessions.fill(None);
                 }
                 return Ok(ours.revision());
             }
@@ -122,14 +125,14 @@ impl Guarded {
     }
 }
 
-/// We look first at who asks.
-fn is_stranger(answer: &Answer) -> bool {
-    matches!(answer, Answer::Refused(_, why) if is_denial(why) && !why.ends_with("permission denied"))
+/// Whether this is an authentication error. Our store authenticates before it validates.
+fn is_unauthenticated(response: &Reply) -> bool {
+    matches!(response, Reply::Refused(_, why) if is_denial(why) && !why.ends_with("permission denied"))
 }
 
-/// etcd looks first at what is asked.
-fn is_mistake(answer: &Answer) -> bool {
-    matches!(answer, Answer::Refused(Code::InvalidArgument, _))
+/// Whether this is a validation error. etcd validates before it authenticates.
+fn is_invalid_argument(response: &Reply) -> bool {
+    matches!(response, Reply::Refused(Code::InvalidArgument, _))
 }
 
 fn is_denial(message: &str) -> bool {

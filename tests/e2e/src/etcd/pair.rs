@@ -1,4 +1,4 @@
-//! Our store and etcd side by side: the same calls to both, in the same order, one at a time.
+//! Differential test: sends the same requests to our store and to etcd, one at a time.
 
 use std::time::Duration;
 
@@ -15,60 +15,60 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 use tonic::transport::Channel;
 
-use crate::etcd::answers::{Answer, Asker, Call};
+use crate::etcd::answers::{Call, EtcdClient, Reply};
 use crate::etcd::calls::Source;
-use crate::etcd::server::Running;
+use crate::etcd::server::TestServer;
 use crate::etcd::ties::untied;
 
-/// Watches that are open at the same time.
+/// Number of concurrent watches.
 const WATCHES: usize = 4;
-/// Calls between the opening of watches and the comparison of what they saw.
+/// Number of requests per round. Watch events are compared at the end of each round.
 const CALLS_PER_ROUND: u64 = 60;
-/// Longest wait for an event that must come.
+/// Timeout for an expected watch event.
 const EVENT_MAX: Duration = Duration::from_secs(10);
 
-/// Both servers.
+/// Our store and etcd, with a client for each.
 pub struct Pair {
     ours: Side,
     etcd: Side,
-    /// Whether etcd checks what a transaction writes before what it reads, and not in the order of its operations.
+    /// Whether this etcd version validates a transaction's writes before its reads, rather than in order.
     checks_writes_first: bool,
 }
 
 struct Side {
-    asker: Asker,
+    etcd_client: EtcdClient,
     channel: Channel,
-    _running: Running,
+    _running: TestServer,
 }
 
 impl Side {
-    async fn new(running: Running) -> anyhow::Result<Self> {
+    async fn new(running: TestServer) -> anyhow::Result<Self> {
         let channel = running.connect().await?;
-        Ok(Self { asker: Asker::new(channel.clone()), channel, _running: running })
+        Ok(Self { etcd_client: EtcdClient::new(channel.clone()), channel, _running: running })
     }
 }
 
-/// How much was compared.
+/// Statistics of a comparison run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Compared {
-    /// Calls.
+    /// Total requests.
     pub calls: u64,
-    /// Of these, how many both refused.
+    /// Requests that both servers rejected.
     pub refused: u64,
-    /// Events of watches.
+    /// Watch events.
     pub events: u64,
 }
 
-/// One watch on both servers.
-struct Watching {
-    asked: WatchCreateRequest,
+/// The same watch, opened on both Kontiki and etcd.
+struct WatchPair {
+    requested: WatchCreateRequest,
     ours: Watch,
     etcd: Watch,
 }
 
 struct Watch {
     answers: Streaming<WatchResponse>,
-    /// How the server ended it.
+    /// Set if the server canceled the watch.
     ended: Option<Ended>,
     _requests: mpsc::Sender<WatchRequest>,
 }
@@ -80,14 +80,14 @@ struct Ended {
 }
 
 impl Pair {
-    /// Starts both; nothing when etcd is not installed.
+    /// Starts both servers. Returns `None` if etcd is not installed.
     pub async fn start() -> anyhow::Result<Option<Self>> {
-        let Some(etcd) = Running::etcd().await? else { return Ok(None) };
-        Self::of(Running::ours().await?, etcd).await.map(Some)
+        let Some(etcd) = TestServer::etcd().await? else { return Ok(None) };
+        Self::of(TestServer::ours().await?, etcd).await.map(Some)
     }
 
-    /// Both as they run: they should hold the same.
-    pub async fn of(ours: Running, etcd: Running) -> anyhow::Result<Self> {
+    /// Wraps two running servers, which must hold the same data.
+    pub async fn of(ours: TestServer, etcd: TestServer) -> anyhow::Result<Self> {
         let (ours, etcd) = (Side::new(ours).await?, Side::new(etcd).await?);
         let status = MaintenanceClient::new(etcd.channel.clone()).status(StatusRequest::default()).await?;
         let version = status.into_inner().version;
@@ -95,13 +95,13 @@ impl Pair {
         Ok(Self { ours, etcd, checks_writes_first })
     }
 
-    /// Compares the answers to so many calls; an error is a difference.
+    /// Sends `calls` random requests. Returns an error at the first difference.
     pub async fn compare(&mut self, seed: u64, calls: u64) -> anyhow::Result<Compared> {
-        self.go_on(&mut Source::new(seed), calls).await.with_context(|| format!("seed {seed}"))
+        self.compare_from(&mut Source::new(seed), calls).await.with_context(|| format!("seed {seed}"))
     }
 
-    /// The same with calls that follow others.
-    pub async fn go_on(&mut self, source: &mut Source, calls: u64) -> anyhow::Result<Compared> {
+    /// Like [`Self::compare`], but continues with an existing generator.
+    pub async fn compare_from(&mut self, source: &mut Source, calls: u64) -> anyhow::Result<Compared> {
         let mut compared = Compared::default();
         while compared.calls < calls {
             self.round(source, &mut compared)
@@ -112,71 +112,75 @@ impl Pair {
     }
 
     async fn round(&mut self, source: &mut Source, compared: &mut Compared) -> anyhow::Result<()> {
-        // Before watches are opened: whether one overtakes a compaction that comes later is a race.
+        // Compact before opening watches, which would otherwise race with the compaction.
         let compaction = source.compaction();
         match self.both(Call::Compact(compaction)).await? {
-            Answer::Refused(..) => compared.refused += 1,
+            Reply::Refused(..) => compared.refused += 1,
             _ => source.compacted = compaction.revision,
         }
         let mut watches = Vec::with_capacity(WATCHES);
         for number in 0..CALLS_PER_ROUND {
             if number.is_multiple_of(CALLS_PER_ROUND / WATCHES as u64) {
-                let asked = source.watch();
-                let ours = open(&self.ours.channel, asked.clone()).await?;
-                let etcd = open(&self.etcd.channel, asked.clone()).await?;
-                watches.push(Watching { asked, ours, etcd });
+                let requested = source.watch();
+                let ours = open(&self.ours.channel, requested.clone()).await?;
+                let etcd = open(&self.etcd.channel, requested.clone()).await?;
+                watches.push(WatchPair { requested, ours, etcd });
             }
-            let answer = self.both(source.call()).await?;
+            let response = self.both(source.call()).await?;
             compared.calls += 1;
-            compared.refused += u64::from(matches!(answer, Answer::Refused(..)));
-            source.revision = answer.revision().unwrap_or(source.revision);
+            compared.refused += u64::from(matches!(response, Reply::Refused(..)));
+            source.revision = response.revision().unwrap_or(source.revision);
         }
         for watching in watches {
-            let (key, asked) = (watching.asked.key.clone(), watching.asked.clone());
-            let last = self.mark(key, &asked).await?;
-            compared.events += watching.compare(last).await.with_context(|| format!("{asked:?}"))?;
+            let (key, requested) = (watching.requested.key.clone(), watching.requested.clone());
+            let last = self.mark(key, &requested).await?;
+            compared.events += watching.compare(last).await.with_context(|| format!("{requested:?}"))?;
         }
         Ok(())
     }
 
-    /// Makes a call to both and returns their common answer.
-    async fn both(&mut self, call: Call) -> anyhow::Result<Answer> {
-        let (ours, etcd) = tokio::join!(self.ours.asker.ask(call.clone()), self.etcd.asker.ask(call.clone()));
+    /// Sends a request to both servers, checks that the responses match, and returns one.
+    async fn both(&mut self, call: Call) -> anyhow::Result<Reply> {
+        let (ours, etcd) = tokio::join!(
+            self.ours.etcd_client.execute(call.clone()),
+            self.etcd.etcd_client.execute(call.clone())
+        );
         let both_refused =
             matches!(call, Call::Txn(_)) && refuses_operation(&ours) && refuses_operation(&etcd);
         ensure!(
             ours == etcd
                 || untied(&call, ours.clone()) == untied(&call, etcd.clone())
                 || self.checks_writes_first && both_refused,
-            "the answers differ\ncall: {call:?}\nours: {ours:?}\netcd: {etcd:?}"
+            "the responses differ\ncall: {call:?}\nours: {ours:?}\netcd: {etcd:?}"
         );
         Ok(ours)
     }
 
-    /// Changes the key of a watch, so that it has an end; returns the revision of the last change it delivers.
-    async fn mark(&mut self, key: Bytes, asked: &WatchCreateRequest) -> anyhow::Result<i64> {
+    /// Writes and deletes a watched key as an end marker. Returns the revision of the last event that the
+    /// watch will deliver.
+    async fn mark(&mut self, key: Bytes, requested: &WatchCreateRequest) -> anyhow::Result<i64> {
         let put = Call::Put(PutRequest { key: key.clone(), ..Default::default() });
         let put = self.both(put).await?.revision().context("a put has a revision")?;
         let delete = Call::Delete(DeleteRangeRequest { key, ..Default::default() });
         let delete = self.both(delete).await?.revision().context("a deletion has a revision")?;
-        Ok(if asked.filters.contains(&FilterType::Nodelete.into()) { put } else { delete })
+        Ok(if requested.filters.contains(&FilterType::Nodelete.into()) { put } else { delete })
     }
 }
 
-/// Whether a transaction is refused for one of its operations: there may be several such.
-fn refuses_operation(answer: &Answer) -> bool {
+/// Whether a transaction failed because of one of its operations. Several of them may be invalid.
+fn refuses_operation(response: &Reply) -> bool {
     const REASONS: [&str; 4] = [
         "etcdserver: key not found",
         "etcdserver: requested lease not found",
         "etcdserver: mvcc: required revision has been compacted",
         "etcdserver: mvcc: required revision is a future revision",
     ];
-    matches!(answer, Answer::Refused(_, reason) if REASONS.contains(&reason.as_str()))
+    matches!(response, Reply::Refused(_, reason) if REASONS.contains(&reason.as_str()))
 }
 
-async fn open(channel: &Channel, asked: WatchCreateRequest) -> anyhow::Result<Watch> {
+async fn open(channel: &Channel, requested: WatchCreateRequest) -> anyhow::Result<Watch> {
     let (requests, receiver) = mpsc::channel(1);
-    requests.send(WatchRequest { request_union: Some(RequestUnion::CreateRequest(asked)) }).await?;
+    requests.send(WatchRequest { request_union: Some(RequestUnion::CreateRequest(requested)) }).await?;
     let answers = WatchClient::new(channel.clone()).watch(ReceiverStream::new(receiver)).await?.into_inner();
     let mut watch = Watch { answers, ended: None, _requests: requests };
     let created = watch.next().await?;
@@ -186,37 +190,38 @@ async fn open(channel: &Channel, asked: WatchCreateRequest) -> anyhow::Result<Wa
 
 impl Watch {
     async fn next(&mut self) -> anyhow::Result<WatchResponse> {
-        let answer = tokio::time::timeout(EVENT_MAX, self.answers.message()).await;
-        let answer = answer.context("nothing came")??.context("the stream ended")?;
-        if answer.canceled {
-            let reason = answer.cancel_reason.clone();
-            self.ended = Some(Ended { compact_revision: answer.compact_revision, reason });
+        let response = tokio::time::timeout(EVENT_MAX, self.answers.message()).await;
+        let response = response.context("nothing came")??.context("the stream ended")?;
+        if response.canceled {
+            let reason = response.cancel_reason.clone();
+            self.ended = Some(Ended { compact_revision: response.compact_revision, reason });
         }
-        Ok(answer)
+        Ok(response)
     }
 
-    /// The events up to a revision, or up to the end if the server ends the watch before; and how it ended.
+    /// Collects events up to revision `last` or until the watch is canceled. Also returns the cancellation,
+    /// if any.
     async fn events(mut self, last: i64) -> anyhow::Result<(Vec<Event>, Option<Ended>)> {
         let mut events: Vec<Event> = Vec::new();
         let mut reached = 0;
         while reached < last && self.ended.is_none() {
-            let answer = self.next().await.with_context(|| format!("after {} events", events.len()))?;
-            events.extend(answer.events);
+            let response = self.next().await.with_context(|| format!("after {} events", events.len()))?;
+            events.extend(response.events);
             reached = events.last().and_then(|event| event.kv.as_ref()).map_or(0, |kv| kv.mod_revision);
         }
         Ok((events, self.ended))
     }
 }
 
-impl Watching {
-    /// Reads both to their end and returns how many events both delivered.
+impl WatchPair {
+    /// Drains both watches, compares their events and returns the count.
     async fn compare(self, last: i64) -> anyhow::Result<u64> {
         let (ours, etcd) = tokio::join!(self.ours.events(last), self.etcd.events(last));
         let (mut ours, etcd) = (ours.context("ours")?, etcd.context("etcd")?);
         if let (Some(ours), Some(Ended { reason, .. })) = (&mut ours.1, &etcd.1)
             && reason.is_empty()
         {
-            // etcd lets the revision speak for itself.
+            // etcd reports only the compact revision, without a reason.
             ours.reason.clear();
         }
         ensure!(ours == etcd, "the events differ\nours: {ours:?}\netcd: {etcd:?}");

@@ -1,4 +1,4 @@
-//! Our store and etcd, each with one member and a directory that goes with it.
+//! Starts a single-member store or etcd in a temporary directory.
 
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
@@ -12,40 +12,40 @@ use store::{Listeners, Options, Server};
 use tempfile::TempDir;
 use tonic::transport::{Channel, Endpoint};
 
-/// Longest that a server may take until it answers.
+/// Timeout for a server to become ready.
 const START_MAX: Duration = Duration::from_secs(20);
-/// Time between two questions whether it does.
+/// Interval between readiness checks.
 const POLL: Duration = Duration::from_millis(20);
 
-/// Of a guess at a password: the least, for there are many logins.
+/// The minimum bcrypt cost, because the tests log in often.
 const COST: u8 = 4;
 
-/// The other side of a connection: running as long as it is kept.
-pub struct Running {
-    /// Where it serves clients, as etcdctl wants it: host and port.
+/// A running server, stopped on drop.
+pub struct TestServer {
+    /// The client address as `host:port`.
     pub address: String,
-    _kept: Kept,
+    _guard: Guard,
 }
 
-enum Kept {
+enum Guard {
     Ours { _server: Box<Server>, _directory: TempDir },
     Etcd { _process: Box<Process>, _directory: TempDir },
 }
 
-/// On memory where there is some: neither side is to wait for the disk.
+/// Creates a temporary directory, on tmpfs if available, to avoid disk latency.
 pub fn directory() -> anyhow::Result<TempDir> {
     let memory = PathBuf::from("/dev/shm");
     let parent = if memory.is_dir() { memory } else { std::env::temp_dir() };
     Ok(tempfile::Builder::new().prefix("kontiki-etcd-").tempdir_in(parent)?)
 }
 
-impl Running {
-    /// Our store, in this process, behind a socket.
+impl TestServer {
+    /// Starts our store in this process, listening on a TCP port.
     pub async fn ours() -> anyhow::Result<Self> {
         Self::ours_on(directory()?).await
     }
 
-    /// The same, with what was restored into a directory.
+    /// Starts our store on an existing, possibly restored, data directory.
     pub async fn ours_on(directory: TempDir) -> anyhow::Result<Self> {
         let socket = TcpListener::bind("127.0.0.1:0")?;
         let address = socket.local_addr()?.to_string();
@@ -59,24 +59,24 @@ impl Running {
         };
         let server = Server::start_on(options, Listeners { peer: Vec::new(), client: vec![socket] }).await?;
         let running =
-            Self { address, _kept: Kept::Ours { _server: Box::new(server), _directory: directory } };
+            Self { address, _guard: Guard::Ours { _server: Box::new(server), _directory: directory } };
         running.ready().await?;
         Ok(running)
     }
 
-    /// etcd, when it is installed.
+    /// Starts etcd. Returns `None` if it is not installed.
     pub async fn etcd() -> anyhow::Result<Option<Self>> {
         Self::etcd_with(None).await
     }
 
-    /// The same, with what its own tool restores from a snapshot.
+    /// Starts etcd, optionally from a snapshot restored with etcd's own tool.
     pub async fn etcd_with(snapshot: Option<&Path>) -> anyhow::Result<Option<Self>> {
         let Some(program) = test_support::program("etcd") else { return Ok(None) };
         let directory = directory()?;
         let ports = free_ports(2)?;
         let [client, peer] = [ports[0], ports[1]].map(|port| format!("http://127.0.0.1:{port}"));
         if let Some(snapshot) = snapshot {
-            // Up to 3.5 etcdctl does it; from then on etcdutl.
+            // Older versions restore with etcdctl; etcdutl replaces it as of 3.5.
             let Some(tool) = test_support::program("etcdutl").or_else(|| test_support::program("etcdctl"))
             else {
                 return Ok(None);
@@ -103,12 +103,12 @@ impl Running {
             .env("ETCD_UNSUPPORTED_ARCH", std::env::consts::ARCH);
         let process = Box::new(Process::spawn(command, directory.path().join("log"))?);
         let address = client.trim_start_matches("http://").to_owned();
-        let running = Self { address, _kept: Kept::Etcd { _process: process, _directory: directory } };
+        let running = Self { address, _guard: Guard::Etcd { _process: process, _directory: directory } };
         running.ready().await?;
         Ok(Some(running))
     }
 
-    /// A connection of its own.
+    /// Opens a new connection.
     pub async fn connect(&self) -> anyhow::Result<Channel> {
         Ok(Endpoint::from_shared(format!("http://{}", self.address))?.connect().await?)
     }
@@ -119,9 +119,9 @@ impl Running {
             let answered = async {
                 let read = RangeRequest { key: "a".into(), ..Default::default() };
                 match KvClient::new(self.connect().await?).range(read).await {
-                    // Users were restored, and this is none of them: it serves.
+                    // With restored users, an authentication error also shows that the server is ready.
                     Err(refusal) if refusal.message().contains("user name is empty") => anyhow::Ok(()),
-                    answer => Ok(answer.map(drop)?),
+                    response => Ok(response.map(drop)?),
                 }
             };
             match answered.await {

@@ -1,28 +1,28 @@
-//! The same random calls to our store and to etcd, for as long as one likes.
+//! The long-running differential test against etcd.
 
-use crate::etcd::guarded::Guarded;
+use crate::etcd::guarded::AuthPair;
 use crate::etcd::pair::Pair;
 use anyhow::Context;
 use clap::Parser;
 
-/// Makes the same random calls to our store and to etcd, and compares the answers.
+/// Sends the same random requests to our store and to etcd, and compares the responses.
 #[derive(Parser)]
 pub struct Arguments {
-    /// How many calls.
+    /// Number of requests.
     #[arg(long, default_value_t = 1_000_000)]
     calls: u64,
-    /// The same seed gives the same calls.
+    /// The seed for the request generator.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Calls by random users, who come and go.
+    /// Enable authentication, with randomly changing users and roles.
     #[arg(long)]
     users: bool,
 }
 
-/// Calls of one pair of servers: what has gone wrong is found in a history that can be read.
+/// Requests per pair of fresh servers, which keeps the history of a failure short enough to analyze.
 const CALLS_PER_PAIR: u64 = 20_000;
 
-/// Fails at the first difference.
+/// Sends the same random calls to Kontiki and etcd, and fails at the first difference.
 #[tokio::main]
 pub async fn run(arguments: Arguments) -> anyhow::Result<()> {
     let Arguments { calls, seed, users } = arguments;
@@ -33,7 +33,7 @@ pub async fn run(arguments: Arguments) -> anyhow::Result<()> {
         }
         let calls_now = CALLS_PER_PAIR.min(calls - done);
         if users {
-            let mut guarded = Guarded::start().await?.context("etcd is not installed")?;
+            let mut guarded = AuthPair::start().await?.context("etcd is not installed")?;
             let compared = guarded.compare(seed, calls_now).await?;
             done += calls_now;
             println!("seed {seed}: {compared:?}; {done} of {calls}");

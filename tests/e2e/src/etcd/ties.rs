@@ -1,5 +1,5 @@
-//! Answers without the order of what a sort by something other than keys does not tell apart: the API leaves it open, and etcd's sort is
-//! stable or not by how long the range is and which Go compiled it. Ours keeps the order of keys.
+//! Normalizes the order of ties in ranges that are not sorted by key. The API leaves it unspecified, and the
+//! stability of etcd's sort depends on the range length and the Go version. Our store breaks ties by key.
 
 use bytes::Bytes;
 use proto::etcd::etcdserverpb::{
@@ -8,50 +8,51 @@ use proto::etcd::etcdserverpb::{
 };
 use proto::etcd::mvccpb::KeyValue;
 
-use crate::etcd::answers::{Answer, Call};
+use crate::etcd::answers::{Call, Reply};
 
-/// The answer to a call, with what ties in the order of keys, and without what of that a limit left.
-pub fn untied(call: &Call, mut answer: Answer) -> Answer {
-    match (call, &mut answer) {
-        (Call::Range(asked), Answer::Range(answer)) => untie(asked, answer),
-        (Call::Txn(asked), Answer::Txn(answer)) => untie_txn(asked, answer),
+/// Sorts ties by key, and blanks a group of ties that the limit truncated.
+pub fn untied(call: &Call, mut reply: Reply) -> Reply {
+    match (call, &mut reply) {
+        (Call::Range(requested), Reply::Range(reply)) => untie(requested, reply),
+        (Call::Txn(requested), Reply::Txn(reply)) => untie_txn(requested, reply),
         _ => {}
     }
-    answer
+    reply
 }
 
-fn untie_txn(asked: &TxnRequest, answer: &mut TxnResponse) {
-    let branch = if answer.succeeded { &asked.success } else { &asked.failure };
-    for (asked, answer) in branch.iter().zip(&mut answer.responses) {
-        let (RequestOp { request: Some(asked) }, ResponseOp { response: Some(answer) }) = (asked, answer)
+fn untie_txn(requested: &TxnRequest, reply: &mut TxnResponse) {
+    let branch = if reply.succeeded { &requested.success } else { &requested.failure };
+    for (requested, reply) in branch.iter().zip(&mut reply.responses) {
+        let (RequestOp { request: Some(requested) }, ResponseOp { response: Some(reply) }) =
+            (requested, reply)
         else {
             continue;
         };
-        match (asked, answer) {
-            (Request::RequestRange(asked), Response::ResponseRange(answer)) => untie(asked, answer),
-            (Request::RequestTxn(asked), Response::ResponseTxn(answer)) => untie_txn(asked, answer),
+        match (requested, reply) {
+            (Request::RequestRange(requested), Response::ResponseRange(reply)) => untie(requested, reply),
+            (Request::RequestTxn(requested), Response::ResponseTxn(reply)) => untie_txn(requested, reply),
             _ => {}
         }
     }
 }
 
-fn untie(asked: &RangeRequest, answer: &mut RangeResponse) {
-    if asked.sort_target() == SortTarget::Key {
+fn untie(requested: &RangeRequest, reply: &mut RangeResponse) {
+    if requested.sort_target() == SortTarget::Key {
         return;
     }
-    let last = answer.more.then(|| answer.kvs.last().map(|kv| rank(asked, kv))).flatten();
-    for kvs in answer.kvs.chunk_by_mut(|a, b| rank(asked, a) == rank(asked, b)) {
+    let last = reply.more.then(|| reply.kvs.last().map(|kv| rank(requested, kv))).flatten();
+    for kvs in reply.kvs.chunk_by_mut(|a, b| rank(requested, a) == rank(requested, b)) {
         kvs.sort_unstable_by(|a, b| a.key.cmp(&b.key));
-        // Which of those that tie come before the limit is as open.
-        if last == kvs.first().map(|kv| rank(asked, kv)) {
+        // Which tied entries fall within the limit is also unspecified.
+        if last == kvs.first().map(|kv| rank(requested, kv)) {
             kvs.fill_with(KeyValue::default);
         }
     }
 }
 
-/// What the answer shows of that by which it is sorted.
-fn rank(asked: &RangeRequest, kv: &KeyValue) -> (i64, Bytes) {
-    match asked.sort_target() {
+/// Returns an entry's sort key, as far as the response includes it.
+fn rank(requested: &RangeRequest, kv: &KeyValue) -> (i64, Bytes) {
+    match requested.sort_target() {
         SortTarget::Key => (0, kv.key.clone()),
         SortTarget::Version => (kv.version, Bytes::new()),
         SortTarget::Create => (kv.create_revision, Bytes::new()),
@@ -64,21 +65,21 @@ fn rank(asked: &RangeRequest, kv: &KeyValue) -> (i64, Bytes) {
 mod tests {
     use super::*;
 
-    fn answer(versions: &[(&'static str, i64)], more: bool) -> Answer {
+    fn reply(versions: &[(&'static str, i64)], more: bool) -> Reply {
         let kv = |&(key, version): &(&'static str, i64)| KeyValue {
             key: Bytes::from_static(key.as_bytes()),
             version,
             ..Default::default()
         };
-        Answer::Range(RangeResponse { kvs: versions.iter().map(kv).collect(), more, ..Default::default() })
+        Reply::Range(RangeResponse { kvs: versions.iter().map(kv).collect(), more, ..Default::default() })
     }
 
     #[test]
-    fn only_what_ties_may_change_places() {
+    fn only_ties_may_be_reordered() {
         let by = |target: SortTarget| {
             let range = RangeRequest { sort_target: target.into(), ..Default::default() };
             move |versions: &[(&'static str, i64)], more| {
-                untied(&Call::Range(range.clone()), answer(versions, more))
+                untied(&Call::Range(range.clone()), reply(versions, more))
             }
         };
         let by_version = by(SortTarget::Version);

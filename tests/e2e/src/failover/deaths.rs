@@ -1,4 +1,4 @@
-//! Servers that die, hang or are alone: what was acknowledged stays, and whoever has no majority says so.
+//! Killed, hung and isolated servers: acknowledged writes survive, and a server without quorum reports it.
 
 use std::time::{Duration, Instant};
 
@@ -9,16 +9,16 @@ use harness::{
     wait_for,
 };
 
-/// Longest that a request without a majority may take.
+/// Maximum time for a request to fail without quorum.
 const REFUSAL: Duration = Duration::from_secs(20);
 
-/// Name, process and context of each server, the leader first.
+/// Returns each server's name (also its kubeconfig context) and PID, with the leader first.
 fn servers(cluster: &Cluster) -> anyhow::Result<Vec<(String, u32)>> {
     let servers = wait_for("a server leads", || {
         let status = cluster.status()?;
         let mut servers = status["servers"].as_array().cloned().unwrap_or_default();
         servers.sort_by_key(|server| server["leader"] != true);
-        ensure!(servers[0]["leader"] == true, "nobody leads: {status}");
+        ensure!(servers[0]["leader"] == true, "no leader: {status}");
         Ok(servers)
     })?;
     let one = |server: &serde_json::Value| {
@@ -29,7 +29,7 @@ fn servers(cluster: &Cluster) -> anyhow::Result<Vec<(String, u32)>> {
     servers.iter().map(one).collect()
 }
 
-/// A list of numbered ConfigMaps, for one request of kubectl that makes many writes.
+/// Builds a manifest of numbered ConfigMaps, so that one kubectl call performs many writes.
 fn batch(numbers: std::ops::Range<usize>) -> String {
     let one = |n| format!("---\napiVersion: v1\nkind: ConfigMap\nmetadata:\n  name: written-{n}\n");
     numbers.map(one).collect()
@@ -93,8 +93,8 @@ fn a_leader_that_hangs_is_replaced_and_does_no_harm_when_it_wakes() -> anyhow::R
     wait_for("the others take writes", || {
         cluster.kubectl_at(survivor, &["apply", "-f", "-"], Some(&batch(10..20)))
     })?;
-    eprintln!("writes went on {:?} after the leader hung", begin.elapsed());
-    // The controllers live on too: a new namespace gets its service account only from them.
+    eprintln!("writes resumed {:?} after the leader hung", begin.elapsed());
+    // Only the controllers create a namespace's default service account, so this shows that they are running.
     cluster.kubectl_at(survivor, &["create", "namespace", "meanwhile"], None)?;
     let account = ["-n", "meanwhile", "get", "serviceaccount", "default"];
     wait_for("the controllers work elsewhere", || cluster.kubectl_at(survivor, &account, None))?;

@@ -1,4 +1,4 @@
-//! Leaders are killed and paused.
+//! Tests that kill or pause the leader.
 
 use std::time::{Duration, Instant};
 
@@ -31,13 +31,14 @@ fn a_killed_leader_stops_no_rollout_and_no_container() -> anyhow::Result<()> {
     at(&["-n", "hello", "set", "image", "deployment/hello", "web=docker.io/library/kontiki-hello:2"])?;
     cluster.kill(&leader)?;
     let killed = Instant::now();
-    // An attempt that timed out may still be committed, and then every later `create` would fail.
+    // Use `apply` so that retries are idempotent. An attempt that timed out may still be committed, and then
+    // every later `create` would fail.
     let after =
         r#"{"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "after"}, "data": {"a": "b"}}"#;
     wait_for("a survivor takes writes", || {
         cluster.kubectl_at(survivor, &["apply", "--server-side", "-f", "-"], Some(after))
     })?;
-    eprintln!("writes went on {:?} after the kill", killed.elapsed());
+    eprintln!("writes resumed {:?} after the kill", killed.elapsed());
     ensure!(at(&["get", "configmap", "acknowledged", "-o", "jsonpath={.data.before}"])? == "kill");
     at(&["-n", "hello", "rollout", "status", "deployment/hello", "--timeout=120s"])?;
     eprintln!("the rollout finished {:?} after the kill", killed.elapsed());
@@ -114,7 +115,7 @@ struct Term {
 fn term(cluster: &Cluster, lease: &str) -> anyhow::Result<Term> {
     let lease = cluster.get(&["-n", "kube-system", "lease", lease])?;
     let field = |name: &str| lease["spec"][name].as_str().with_context(|| format!("no {name}: {lease}"));
-    let (server, _) = field("holderIdentity")?.split_once('_').context("nobody holds the Lease")?;
+    let (server, _) = field("holderIdentity")?.split_once('_').context("the Lease has no holder")?;
     Ok(Term {
         server: server.to_owned(),
         acquired: field("acquireTime")?.parse()?,
@@ -161,7 +162,8 @@ fn c7_a_server_without_its_peers_ends_its_watches_and_a_node_leaves_a_frozen_one
     let watch = format!("/api/v1/namespaces?watch=1&allowWatchBookmarks=1&resourceVersion={version}");
 
     let (frozen, began) = (cluster.freeze(&["server-2", "server-3"])?, Instant::now());
-    // On a very busy machine the watch comes so late that it is refused. It must not stay open, as it would for a minute.
+    // On a very busy machine, the watch may arrive late enough to be rejected. Either way, it must not stay
+    // open for its full minute.
     match at("server-1", &["get", "--raw", &watch]) {
         Ok(events) => {
             ensure!(events.lines().last().is_some_and(|last| last.contains("BOOKMARK")), "{events}")
@@ -173,14 +175,14 @@ fn c7_a_server_without_its_peers_ends_its_watches_and_a_node_leaves_a_frozen_one
     at("server-1", &["get", "--raw", "/livez"])?;
     drop(frozen);
 
-    // The node has its watches at one of them.
+    // Freeze each server in turn, because the node's watches may be on any of them.
     for (victim, survivor) in [("server-1", "server-2"), ("server-2", "server-3"), ("server-3", "server-1")] {
         for server in [victim, survivor] {
             wait_for("the server is ready again", || at(server, &["get", "--raw", "/readyz"]))?;
         }
         let _frozen = cluster.freeze(&[victim])?;
         let pod = WITNESS.replace("witness", victim);
-        wait_for("a pod is made", || {
+        wait_for("a pod is created", || {
             cluster.kubectl_at(&format!("kontiki-{survivor}"), &["apply", "-f", "-"], Some(&pod))
         })?;
         wait_for("it runs", || {
@@ -192,11 +194,11 @@ fn c7_a_server_without_its_peers_ends_its_watches_and_a_node_leaves_a_frozen_one
     Ok(())
 }
 
-/// What the witness said before it ended, and now.
+/// Returns the previous and current logs of the `witness` pod.
 fn last_words(cluster: &Cluster) -> String {
-    let said =
+    let printed =
         [&["logs", "witness", "--previous"][..], &["logs", "witness"]].map(|words| cluster.kubectl(words));
-    said.map(|said| said.unwrap_or_else(|error| format!("{error:#}"))).join("\n")
+    printed.map(|printed| printed.unwrap_or_else(|error| format!("{error:#}"))).join("\n")
 }
 
 const WITNESS: &str = "

@@ -1,4 +1,4 @@
-//! The servers of one machine share a port, so the kubeconfig outlives each of them.
+//! The servers of a local cluster share a port, so the kubeconfig keeps working when any of them fails.
 
 use std::{net::TcpStream, time::Instant};
 
@@ -6,7 +6,8 @@ use anyhow::{Context, ensure};
 use harness::{Cluster, Need, missing, wait_for};
 use serde_json::json;
 
-/// With one of three servers dead, this many connections all miss it by chance once in three thousand times.
+/// With one of three servers dead, the probability that all connections avoid it by chance is about 1 in
+/// 3,000.
 const CONNECTIONS: usize = 20;
 
 #[test]
@@ -28,7 +29,7 @@ fn the_kubeconfig_works_whichever_server_is_dead_and_never_leads_to_one_without_
         })?;
         eprintln!("the kubeconfig worked {:?} after {dead} was killed", killed.elapsed());
         let living: Vec<&str> = names.into_iter().filter(|name| *name != dead).collect();
-        wait_for("the status says who answers", || {
+        wait_for("the status lists the serving servers", || {
             let status = cluster.status()?;
             ensure!(status["answering"] == json!(living), "{status}");
             Ok(())

@@ -1,4 +1,5 @@
-//! Three clusters, 40 ms apart, run examples/clusterset.yaml while one is cut off and returns, and while the hub is dead.
+//! Runs examples/clusterset.yaml on three clusters with 40 ms of latency between them. Covers a temporary
+//! partition of one cluster and a hub outage.
 
 use std::{
     collections::BTreeSet,
@@ -16,17 +17,17 @@ use serde_json::{Value, json};
 
 use crate::hosts::{IMAGE, network::Network};
 
-/// The first is the hub.
+/// The name and host number of each cluster. The first is the hub.
 const CLUSTERS: [(&str, u8); 3] = [("a", 1), ("b", 2), ("c", 3)];
-/// A round trip passes four cables.
+/// The one-way delay per link. A round trip crosses four links.
 const DELAY: Duration = Duration::from_millis(10);
 const FAILOVER_MAX: Duration = Duration::from_secs(60);
 const ERRORS_SECONDS_MAX: f64 = 10.0;
-/// Longer than it takes to give a cluster up and to fail over.
+/// Longer than it takes to declare a cluster failed and to fail over.
 const QUIET: Duration = Duration::from_secs(35);
-/// Much longer than a member takes to act on a change of its Works.
+/// Much longer than a member cluster needs to react to a change in its Work objects.
 const WITHOUT_WORK: Duration = Duration::from_secs(5);
-/// Prints a line for each request: its start and its end in seconds, and the pod that answered, or `error`.
+/// Prints a line per request: its start and end time in seconds, and the responding pod or `error`.
 const CLIENT: &str = r#"exec 2>/dev/null; trap exit TERM; while sleep 0.2; do
     read begin _ </proc/uptime
     pod=$(timeout 1 wget -qO- http://web.shop.svc.clusterset.local/ | sed -n 's/^hostname: //p')
@@ -34,7 +35,7 @@ const CLIENT: &str = r#"exec 2>/dev/null; trap exit TERM; while sleep 0.2; do
     echo "$begin $end ${pod:-error}"
 done"#;
 
-/// A line of the client.
+/// A parsed line of the client's log.
 #[derive(Debug)]
 struct Request {
     begin: f64,
@@ -50,13 +51,13 @@ fn an_application_outlives_a_cluster_and_the_hub() -> anyhow::Result<()> {
     let network = Network::with_delay(&CLUSTERS, DELAY)?;
     let story = [
         clusters_join,
-        a_service_answers_from_all,
+        a_service_spans_all_clusters,
         a_cluster_is_cut_off_and_returns,
         the_hub_is_killed,
         only_an_order_deletes,
     ];
     story.into_iter().try_for_each(|step| step(&network)).inspect_err(|_| network.show_logs())?;
-    ensure!(network.cables.iter().all(|cable| cable.greetings() == 0), "answers crossed in clear text");
+    ensure!(network.cables.iter().all(|cable| cable.greetings() == 0), "responses were sent unencrypted");
     Ok(())
 }
 
@@ -76,7 +77,7 @@ fn clusters_join(network: &Network) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn a_service_answers_from_all(network: &Network) -> anyhow::Result<()> {
+fn a_service_spans_all_clusters(network: &Network) -> anyhow::Result<()> {
     let apply = format!("apply -f {}", crate::source("../../examples/clusterset.yaml").display());
     wait_for("the example is applied", || kubectl(network, "a", &apply))?;
     wait_for_shares(network, &[("a", 2), ("b", 2), ("c", 2)])?;
@@ -91,7 +92,7 @@ fn a_service_answers_from_all(network: &Network) -> anyhow::Result<()> {
     for (name, _) in CLUSTERS {
         kubectl(network, name, &format!("create -f {}", file.display()))?;
     }
-    CLUSTERS.into_iter().try_for_each(|(name, _)| wait_for_answers_from_all(network, name))
+    CLUSTERS.into_iter().try_for_each(|(name, _)| wait_for_responses_from_all(network, name))
 }
 
 fn a_cluster_is_cut_off_and_returns(network: &Network) -> anyhow::Result<()> {
@@ -105,7 +106,7 @@ fn a_cluster_is_cut_off_and_returns(network: &Network) -> anyhow::Result<()> {
     network.plug("c", true)?;
     wait_for_shares(network, &[("a", 2), ("b", 2), ("c", 2)])?;
     ensure!(ready_pods(network, "c")? == pods_before, "c has lost pods because it was out of reach");
-    wait_for_answers_from_all(network, "b")?;
+    wait_for_responses_from_all(network, "b")?;
 
     let errors = errors(network, "b", seen)?;
     let seconds = errors.first().zip(errors.last()).map_or(0.0, |(first, last)| last.end - first.begin);
@@ -115,7 +116,7 @@ fn a_cluster_is_cut_off_and_returns(network: &Network) -> anyhow::Result<()> {
 }
 
 fn the_hub_is_killed(network: &Network) -> anyhow::Result<()> {
-    wait_for_answers_from_all(network, "c")?;
+    wait_for_responses_from_all(network, "c")?;
     let state = |name: &str| -> anyhow::Result<_> {
         let objects = "get deployments,services,serviceimports,endpointslices -o jsonpath={.items[*].metadata['uid','generation']}";
         Ok((ready_pods(network, name)?, kubectl(network, name, objects)?))
@@ -152,7 +153,7 @@ fn only_an_order_deletes(network: &Network) -> anyhow::Result<()> {
         Ok((ready_pods(network, "b")?, kubectl(network, "b", objects)?))
     };
     let before = state()?;
-    // The hub writes a Work again at once, unless its quota forbids that.
+    // The hub recreates a Work immediately unless a quota prevents it.
     let quota = "-n clusterset-b create quota no-works --hard count/works.multicluster.kontiki.io=0";
     kubectl(network, "a", quota)?;
     wait_for("the quota is in force", || {
@@ -210,8 +211,8 @@ fn wait_for_shares(network: &Network, shares: &[(&str, usize)]) -> anyhow::Resul
     })
 }
 
-/// Waits until, from now on, the client in a cluster has had answers from every pod of every cluster.
-fn wait_for_answers_from_all(network: &Network, client: &str) -> anyhow::Result<()> {
+/// Waits until the client in a cluster has received new responses from every pod of every cluster.
+fn wait_for_responses_from_all(network: &Network, client: &str) -> anyhow::Result<()> {
     let seen = wait_for("the client runs", || requests(network, client))?.len();
     let mut pods = BTreeSet::new();
     for (name, _) in CLUSTERS {
@@ -225,7 +226,7 @@ fn wait_for_answers_from_all(network: &Network, client: &str) -> anyhow::Result<
     })
 }
 
-/// The failed requests of the client in a cluster, after the first `seen` requests.
+/// Returns the failed requests from a cluster's client, skipping the first `seen` requests.
 fn errors(network: &Network, cluster: &str, seen: usize) -> anyhow::Result<Vec<Request>> {
     let requests = requests(network, cluster)?;
     ensure!(requests.len() > seen, "the client in {cluster} has stopped");

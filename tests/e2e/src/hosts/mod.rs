@@ -1,4 +1,5 @@
-//! Three servers and three nodes on machines that know only an address and a token, as docs/operations.md describes it.
+//! Three servers and three nodes on separate hosts join with only an address and a token, as
+//! docs/operations.md describes.
 
 mod cable;
 mod clusterset;
@@ -47,13 +48,13 @@ fn servers_join(network: &mut Network) -> anyhow::Result<()> {
     wait_for_servers(network, &["s1", "s2", "s3"])
 }
 
-/// They are told of the first server only, which is killed afterwards.
+/// Joins the nodes through the first server only, which is killed later.
 fn nodes_join(network: &mut Network) -> anyhow::Result<()> {
     let token = wait_for("a server that has joined makes a token", || network.run("s3", "token create"))?;
     let images = network.path("images");
     build_hello(&kontiki()?, &images, 1)?;
     for (name, _) in NODES {
-        // The nodes share the control groups and the disk of the real machine, which may be nearly full.
+        // The nodes share the host's cgroups and its disk, which may be nearly full.
         let instance = format!("test-{}-{name}", std::process::id());
         let config = json!({"instance": instance, "imageDirs": [images], "evictionHard": {}});
         let file = network.path(&format!("{name}.json"));
@@ -71,7 +72,7 @@ fn nodes_join(network: &mut Network) -> anyhow::Result<()> {
     let thief =
         network.kubectl(&format!("expose pod before --port 6443 --external-ip {VIRTUAL_IP} --selector a=b"));
     ensure!(
-        format!("{thief:?}").contains("the API server answers on port"),
+        format!("{thief:?}").contains("the API server listens on port"),
         "a Service takes the address: {thief:?}"
     );
     Ok(())
@@ -82,11 +83,12 @@ fn a_server_is_killed(network: &mut Network) -> anyhow::Result<()> {
     network.kill("s1")?;
     time_a_write(network, "s1 was killed")?;
     wait_for_servers(network, &["s2", "s3"])?;
-    // A node starts again without the server that it joined through, and without a token.
+    // A node restarts without a token, and without the server that it joined through.
     network.kill("n1")?;
     network.start("n1", &format!("agent --config {}", network.path("n1.json").display()))?;
     run_pod(network, "after")?;
-    // If the dead server were still among three, all of these would miss it once in sixty times.
+    // If the dead server were still one of three endpoints, ten connections would all miss it only once in
+    // sixty runs.
     wait_for("a pod reaches the API", || {
         (0..10).try_for_each(|_| {
             network.kubectl("exec after -- busybox nc -w 2 10.96.0.1 443 -e true").map(drop)
@@ -122,20 +124,21 @@ fn machines_leave(network: &mut Network) -> anyhow::Result<()> {
     ensure!(processes_named("n1", "kontiki-dns")?.is_empty(), "cluster DNS is left");
 
     wait_for_voters(network, 3)?;
-    // It is refused while the store has no leader, and an answer may be lost when the server ends.
+    // Retry: the request fails while the store has no leader, and the response may be lost when the server
+    // exits.
     wait_for("the server leaves", || {
         network.run("s1", "leave").map(drop).or_else(|why| network.has_ended("s1").context(why))
     })?;
     wait_for("the server has ended", || network.has_ended("s1"))?;
     wait_for_voters(network, 2)?;
-    // One that has joined starts again without a token.
+    // A server that has joined restarts without a token.
     network.kill("s2")?;
     network.start("s2", "server")?;
     time_a_write(network, "one of two servers was started again")?;
     wait_for_servers(network, &["s2", "s3"])
 }
 
-/// Runs a pod on n1, and reads its log, for which the server must believe the node's certificate.
+/// Runs a pod on n1 and reads its log, which requires that the server trusts the node's certificate.
 fn run_pod(network: &Network, name: &str) -> anyhow::Result<()> {
     let spec = json!({"nodeName": "n1", "containers": [{"name": "web", "image": IMAGE}]});
     let file = network.path("pod.json");
@@ -143,7 +146,9 @@ fn run_pod(network: &Network, name: &str) -> anyhow::Result<()> {
         &file,
         json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec}).to_string(),
     )?;
-    wait_for("the pod is made", || network.kubectl(&format!("apply --server-side -f {}", file.display())))?;
+    wait_for("the pod is created", || {
+        network.kubectl(&format!("apply --server-side -f {}", file.display()))
+    })?;
     wait_for("the pod runs", || {
         network.kubectl(&format!("wait --for=condition=Ready --timeout=5s pod/{name}"))
     })?;
@@ -158,7 +163,7 @@ fn time_a_write(network: &Network, after: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Waits until exactly these are behind the service `kubernetes`.
+/// Waits until the endpoints of the `kubernetes` Service are exactly these servers.
 fn wait_for_servers(network: &Network, names: &[&str]) -> anyhow::Result<()> {
     let named = SERVERS.iter().filter(|(name, _)| names.contains(name));
     let addresses: Vec<String> = named.map(|(_, host)| format!("192.0.2.{host}")).collect();
@@ -170,7 +175,7 @@ fn wait_for_servers(network: &Network, names: &[&str]) -> anyhow::Result<()> {
     })
 }
 
-/// A server that joins has no vote until it has caught up.
+/// Waits for `count` voters. A joining server is a learner until it has caught up.
 fn wait_for_voters(network: &Network, count: usize) -> anyhow::Result<()> {
     wait_for(&format!("{count} servers vote"), || {
         let listed: serde_json::Value =

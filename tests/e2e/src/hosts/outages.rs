@@ -1,4 +1,4 @@
-//! What pods notice when the agent of their node restarts, and when the node is gone.
+//! The effect of agent restarts and node failures on pods.
 
 use std::{
     sync::atomic::{AtomicBool, Ordering},
@@ -11,12 +11,12 @@ use harness::wait_for;
 use crate::hosts::network::{Network, look_up, processes_named};
 
 const NAME: &str = "outage.default.svc.cluster.local";
-/// Longer than the neighbors and the controller together take to give a dead node up.
+/// Longer than neighbor probes and the controller need to declare a node dead.
 const AGENT_AWAY: Duration = Duration::from_secs(9);
 
 pub fn an_agent_is_killed_and_no_query_fails(network: &mut Network) -> anyhow::Result<()> {
     wait_for("the pod has a label", || network.kubectl("label --overwrite pod before app=outage"))?;
-    wait_for("the Service is made", || network.kubectl("create service clusterip outage --tcp 80"))?;
+    wait_for("the Service is created", || network.kubectl("create service clusterip outage --tcp 80"))?;
     wait_for_endpoint(network, "true")?;
     wait_for("the Service has a name", || look_up("n1", NAME))?;
     ["n2", "n3"].into_iter().try_for_each(|observer| wait_until_probing(network, observer))?;
@@ -44,7 +44,7 @@ pub fn a_node_is_unplugged_and_leaves_the_endpoints(network: &mut Network) -> an
     eprintln!("the endpoint went {:?} after its node", unplugged.elapsed());
     let reason = wait_for("the node is read", || ready(network, "reason"))?;
     ensure!(reason == "NodeUnreachable", "the node was found by its Lease only: {reason}");
-    // An agent that cannot reach the API must not replace what its predecessor knew.
+    // A restarted agent that cannot reach the API must not replace the previous DNS process and its records.
     while_looking_up(|| {
         network.kill("n1")?;
         start_agent(network)?;
@@ -64,7 +64,7 @@ fn ready(network: &Network, field: &str) -> anyhow::Result<String> {
     network.kubectl(&format!("get node n1 -o jsonpath={{.status.conditions[?(@.type==\"Ready\")].{field}}}"))
 }
 
-/// Fails if one of the queries fails that are asked on n1 meanwhile.
+/// Runs `work` while sending DNS queries on n1. Fails if any query fails.
 fn while_looking_up(work: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<()> {
     let is_done = AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -98,7 +98,7 @@ fn wait_for_endpoint(network: &Network, is_ready: &str) -> anyhow::Result<()> {
     })
 }
 
-/// A node learns of its neighbors when it next renews its Lease.
+/// Waits until a node probes its neighbors, which it discovers at its next Lease renewal.
 fn wait_until_probing(network: &Network, observer: &str) -> anyhow::Result<()> {
     let lease = |path: &str| {
         network.kubectl(&format!("get lease -n kube-node-lease {observer} -o jsonpath={{{path}}}"))

@@ -1,4 +1,4 @@
-//! What the tests ask of members, besides what their clients ask.
+//! Requests that the tests send to members, apart from the workload.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -17,7 +17,7 @@ use harness::store_load::requests;
 use harness::store_load::workload::PREFIX;
 
 impl Cluster {
-    /// Waits until a member answers a linearizable read.
+    /// Waits until a member serves a linearizable read.
     pub async fn ready(&mut self, at: usize) -> anyhow::Result<()> {
         let deadline = Instant::now() + READY;
         loop {
@@ -26,13 +26,13 @@ impl Cluster {
                 return Ok(());
             };
             if self.has_ended(at)? || Instant::now() > deadline {
-                bail!("member {at} does not serve: {error}\n{}", self.last_words(at));
+                bail!("member {at} does not serve: {error}\n{}", self.member_log_tail(at));
             }
             tokio::time::sleep(POLL).await;
         }
     }
 
-    /// The member that leads and knows it.
+    /// Waits for a member that reports itself as leader, and returns its index.
     pub async fn leader(&self) -> anyhow::Result<usize> {
         let deadline = Instant::now() + READY;
         loop {
@@ -42,12 +42,12 @@ impl Cluster {
                     return Ok(at);
                 }
             }
-            ensure!(Instant::now() < deadline, "nobody leads");
+            ensure!(Instant::now() < deadline, "no leader");
             tokio::time::sleep(POLL).await;
         }
     }
 
-    /// Waits until all members hold the same content at a revision, and says so if they do not.
+    /// Waits until all members have reached `revision`, and checks that their hashes match.
     pub async fn agree(&self, revision: i64) -> anyhow::Result<()> {
         let deadline = Instant::now() + READY;
         let mut hashes = Vec::new();
@@ -55,7 +55,7 @@ impl Cluster {
             loop {
                 let request = pb::HashKvRequest { revision };
                 match self.maintenance(at).hash_kv(request).await {
-                    Ok(answer) => break hashes.push(answer.into_inner().hash),
+                    Ok(response) => break hashes.push(response.into_inner().hash),
                     Err(error) => {
                         ensure!(Instant::now() < deadline, "member {at} does not reach {revision}: {error}")
                     }
@@ -70,12 +70,12 @@ impl Cluster {
         Ok(())
     }
 
-    /// What a member says of itself.
+    /// Returns a member's status.
     pub async fn status(&self, at: usize) -> anyhow::Result<pb::StatusResponse> {
         Ok(self.maintenance(at).status(pb::StatusRequest::default()).await?.into_inner())
     }
 
-    /// Whether a member other than `old` leads, in a later term than `term`.
+    /// Whether a member other than `old` is the leader in a term later than `term`.
     pub async fn leads_since(&self, term: u64, old: usize) -> bool {
         for at in self.members().into_iter().filter(|at| *at != old) {
             let Ok(status) = self.status(at).await else { continue };
@@ -87,19 +87,19 @@ impl Cluster {
         false
     }
 
-    /// Asks a member for a lease of so many seconds.
+    /// Grants a lease with a TTL of `seconds` and returns its ID.
     pub async fn grant(&self, at: usize, seconds: i64) -> anyhow::Result<i64> {
         let request = pb::LeaseGrantRequest { ttl: seconds, id: 0 };
         Ok(self.leases(at).lease_grant(request).await?.into_inner().id)
     }
 
-    /// The seconds left of a lease; -1 when it is gone.
+    /// Returns a lease's remaining TTL in seconds, or -1 if it has expired.
     pub async fn time_to_live(&self, at: usize, lease: i64) -> anyhow::Result<i64> {
         let request = pb::LeaseTimeToLiveRequest { id: lease, keys: false };
         Ok(self.leases(at).lease_time_to_live(request).await?.into_inner().ttl)
     }
 
-    /// Whether a member takes writes; the write changes nothing, not even the revision.
+    /// Checks that a member accepts writes, with a no-op transaction that does not change the revision.
     pub async fn try_write(&self, at: usize, bytes: usize) -> Result<(), tonic::Status> {
         let version = requests::equals("never".into(), pb::compare::TargetUnion::Version(1));
         let never = pb::Compare { result: pb::compare::CompareResult::Greater.into(), ..version };
@@ -112,16 +112,16 @@ impl Cluster {
     pub async fn put(&self, at: usize, key: &'static str) -> anyhow::Result<i64> {
         let put = pb::PutRequest { key: key.into(), ..Default::default() };
         let header = self.kv(at).put(put).await?.into_inner().header;
-        Ok(header.context("an answer without header")?.revision)
+        Ok(header.context("the response has no header")?.revision)
     }
 
     /// Sends a transaction, and returns the revision.
     pub async fn txn(&self, at: usize, txn: pb::TxnRequest) -> anyhow::Result<i64> {
         let header = self.kv(at).txn(txn).await?.into_inner().header;
-        Ok(header.context("an answer without header")?.revision)
+        Ok(header.context("the response has no header")?.revision)
     }
 
-    /// Reads from a member, by agreement or what it holds, at a revision or the newest.
+    /// Reads the workload's keys from a member at `revision`, or at the latest revision if it is 0.
     pub async fn read(&self, at: usize, serializable: bool, revision: i64) -> Result<(), tonic::Status> {
         let everything = pb::RangeRequest {
             key: PREFIX.into(),
@@ -133,21 +133,21 @@ impl Cluster {
         self.kv(at).range(everything).await.map(drop)
     }
 
-    /// Members whose space is short, as a member sees it.
+    /// Returns the IDs of the members with a `NOSPACE` alarm, according to member `at`.
     pub async fn short_of_space(&self, at: usize) -> anyhow::Result<Vec<u64>> {
         let request = pb::AlarmRequest {
             action: pb::alarm_request::AlarmAction::Get.into(),
             member_id: 0,
             alarm: pb::AlarmType::Nospace.into(),
         };
-        let answer = self.maintenance(at).alarm(request).await?.into_inner();
-        Ok(answer.alarms.iter().map(|alarm| alarm.member_id).collect())
+        let response = self.maintenance(at).alarm(request).await?.into_inner();
+        Ok(response.alarms.iter().map(|alarm| alarm.member_id).collect())
     }
 
-    /// Who a member says it is.
+    /// Returns the ID that a member reports.
     pub async fn id(&self, at: usize) -> anyhow::Result<u64> {
         let header = self.status(at).await?.header;
-        Ok(header.context("an answer without header")?.member_id)
+        Ok(header.context("the response has no header")?.member_id)
     }
 
     pub(crate) fn members_service(&self, at: usize) -> ClusterClient<Channel> {
@@ -158,7 +158,7 @@ impl Cluster {
         KvClient::new(channel(self.client_address(at)))
     }
 
-    /// A client for calls that set a test up. Their latency is not under test, so it waits for [`READY`].
+    /// Returns a client for test setup. Setup latency is not under test, so the timeout is [`READY`].
     pub(crate) fn setup_kv(&self, at: usize) -> KvClient<Channel> {
         KvClient::new(endpoint(self.client_address(at)).connect_timeout(READY).timeout(READY).connect_lazy())
     }
@@ -172,7 +172,7 @@ impl Cluster {
     }
 }
 
-/// A connection that is made when it is used.
+/// Returns a channel that connects lazily.
 pub fn channel(address: SocketAddr) -> Channel {
     endpoint(address).connect_timeout(Duration::from_millis(500)).timeout(CALL).connect_lazy()
 }

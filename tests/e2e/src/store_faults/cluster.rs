@@ -1,4 +1,4 @@
-//! Members as processes of the program that users run, each in its place.
+//! A store cluster of real processes, each in its own network namespace.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -12,25 +12,25 @@ use crate::store_faults::limits::{DISK_MIB, POLL, READY};
 use crate::store_faults::network::{CLIENT_PORT, Network, PEER_PORT};
 use crate::store_faults::power::PoweredDisk;
 use crate::store_faults::proxy::Proxies;
-use crate::store_faults::scarcity::Scarce;
+use crate::store_faults::scarcity::LimitedResource;
 use crate::store_faults::space::SmallDisk;
 
-/// How a cluster is laid out.
+/// The configuration of a test cluster.
 #[derive(Clone, Copy, Debug)]
 pub struct Layout {
-    /// Places where a member can be; each has a network namespace.
+    /// Number of member slots, each with a network namespace.
     pub places: usize,
-    /// How many of them found the cluster.
+    /// Number of initial members.
     pub founders: usize,
     /// Whether each member has a small disk of its own.
     pub small_disks: bool,
-    /// Whether each member has a disk that can lose its power.
+    /// Whether each member has a disk that can simulate power loss.
     pub powered_disks: bool,
-    /// Whether damaged members begin anew by themselves.
-    pub mending: bool,
+    /// Whether corrupted members automatically rejoin as new members.
+    pub auto_rejoin: bool,
     /// Whether members reach each other through proxies.
     pub proxied: bool,
-    /// Log entries between two flushes of the state; few put the state into files soon.
+    /// Log entries between state flushes. A low value produces table files early.
     pub flush_after: u32,
 }
 
@@ -41,43 +41,43 @@ impl Default for Layout {
             founders: 3,
             small_disks: false,
             powered_disks: false,
-            mending: false,
+            auto_rejoin: false,
             proxied: false,
             flush_after: 10_000,
         }
     }
 }
 
-/// Where a member can be.
+/// A slot that can hold one member.
 #[derive(Default)]
 struct Slot {
     process: Option<Process>,
     disk: Option<SmallDisk>,
     powered_disk: Option<PoweredDisk>,
-    /// How often it was moved.
+    /// How often the member's peer address has changed.
     moves: u16,
     state: State,
 }
 
-/// What a place has to do with the cluster.
+/// The membership state of a slot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum State {
-    /// Nothing.
+    /// The slot has no member.
     #[default]
     Vacant,
-    /// Its member founded the cluster.
+    /// The slot holds an initial member.
     Founder,
-    /// Its member was added.
+    /// The slot holds a member that was added later.
     Joined,
 }
 
-/// The members; killed when dropped.
+/// A store cluster whose processes are killed on drop.
 pub struct Cluster {
-    /// Their network.
+    /// The members' network.
     pub network: Network,
-    /// What is between them, if anything is.
+    /// The proxies for peer traffic, if enabled.
     pub proxies: Option<Proxies>,
-    // Dropped before the directory, in which their disks are mounted.
+    // Dropped before the directory in which the members' disks are mounted.
     places: Vec<Slot>,
     layout: Layout,
     directory: tempfile::TempDir,
@@ -85,7 +85,7 @@ pub struct Cluster {
     shim: PathBuf,
 }
 
-/// What the machine lacks for these tests, if anything.
+/// Returns a missing prerequisite of these tests, if any.
 pub fn missing() -> Option<&'static str> {
     if !harness::is_root() {
         return Some("root");
@@ -94,7 +94,7 @@ pub fn missing() -> Option<&'static str> {
 }
 
 impl Cluster {
-    /// Founds a store, and waits until each member answers a linearizable read.
+    /// Bootstraps a store and waits until each member serves a linearizable read.
     pub async fn start(layout: Layout) -> anyhow::Result<Self> {
         let directory = tempfile::Builder::new().prefix("kontiki-faults-").tempdir()?;
         let shim = crate::shim::build(directory.path())?;
@@ -124,48 +124,48 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// The places whose members are to serve.
+    /// Returns the indexes of the occupied slots.
     pub fn members(&self) -> Vec<usize> {
         let taken = |place: &Slot| place.state != State::Vacant;
         self.places.iter().enumerate().filter(|(_, place)| taken(place)).map(|(at, _)| at).collect()
     }
 
-    /// All places.
+    /// Returns the indexes of all slots.
     pub fn places(&self) -> std::ops::Range<usize> {
         0..self.places.len()
     }
 
-    /// A member besides one.
+    /// Returns the next member after `than`.
     pub fn other(&self, than: usize) -> anyhow::Result<usize> {
         self.members().into_iter().cycle().skip_while(|at| *at != than).nth(1).context("it is not a member")
     }
 
-    /// From now on a place's member counts as one that was added, or does not count any more.
+    /// Marks a slot as holding an added member, or as vacant.
     pub fn set_joined(&mut self, at: usize, joined: bool) {
         self.places[at].state = if joined { State::Joined } else { State::Vacant };
     }
 
-    /// The disk of a member that has a small one.
+    /// Returns a member's small disk, or an error if the layout has none.
     pub fn small_disk(&self, at: usize) -> anyhow::Result<&SmallDisk> {
         self.places[at].disk.as_ref().context("the member has no disk of its own")
     }
 
-    /// The disk of a member that can lose its power.
+    /// Returns a member's power-loss disk, or an error if the layout has none.
     pub fn powered_disk(&self, at: usize) -> anyhow::Result<&PoweredDisk> {
         self.places[at].powered_disk.as_ref().context("the member's disk cannot lose its power")
     }
 
-    /// From now on the others reach a member elsewhere. It must not run.
+    /// Changes the peer address of a member, which must be stopped.
     pub fn relocate(&mut self, at: usize) {
         self.places[at].moves += 1;
     }
 
-    /// Where a member serves clients.
+    /// Returns a member's client address.
     pub fn client_address(&self, at: usize) -> SocketAddr {
         (self.network.address(Some(at)), CLIENT_PORT).into()
     }
 
-    /// Where the others reach a member.
+    /// Returns a member's advertised peer URL.
     pub fn peer_url(&self, at: usize) -> String {
         match &self.proxies {
             Some(proxies) => format!("http://{}", proxies.address(at)),
@@ -177,12 +177,12 @@ impl Cluster {
         format!("http://{}:{}", self.network.address(Some(at)), PEER_PORT + self.places[at].moves)
     }
 
-    /// Where a member keeps everything.
+    /// Returns a member's data directory.
     pub fn data(&self, at: usize) -> PathBuf {
         self.directory.path().join(format!("m{at}"))
     }
 
-    /// Starts a member that does not run.
+    /// Starts a stopped member.
     pub fn spawn(&mut self, at: usize) -> anyhow::Result<()> {
         let client = format!("http://{}", self.client_address(at));
         let state = if self.places[at].state == State::Joined { "existing" } else { "new" };
@@ -197,7 +197,7 @@ impl Cluster {
             .args(["--initial-cluster", &known.join(","), "--initial-cluster-state", state])
             .args(["--auto-compaction-retention", "0"])
             .args(["--snapshot-count", &self.layout.flush_after.to_string()])
-            .arg(format!("--replace-damaged={}", self.layout.mending))
+            .arg(format!("--replace-damaged={}", self.layout.auto_rejoin))
             .arg("--data-dir")
             .arg(self.data(at))
             .env("LD_PRELOAD", &self.shim)
@@ -207,50 +207,50 @@ impl Cluster {
         Ok(())
     }
 
-    /// Kills a member at once and waits until it is gone.
+    /// Sends SIGKILL to a member and waits for it to exit.
     pub fn kill(&mut self, at: usize) -> anyhow::Result<()> {
         self.places[at].process.take().map_or(Ok(()), |mut member| member.kill())
     }
 
-    /// Asks a member to end, and waits until it has.
+    /// Sends SIGTERM to a member and waits for it to exit.
     pub async fn end(&mut self, at: usize) -> anyhow::Result<()> {
         kill_process(self.pid(at)?, Signal::TERM)?;
         let deadline = Instant::now() + READY;
         while !self.has_ended(at)? {
-            ensure!(Instant::now() < deadline, "member {at} does not end: {}", self.last_words(at));
+            ensure!(Instant::now() < deadline, "member {at} does not end: {}", self.member_log_tail(at));
             tokio::time::sleep(POLL).await;
         }
         Ok(())
     }
 
-    /// Stops a member in its tracks, or lets it go on.
+    /// Pauses (SIGSTOP) or resumes (SIGCONT) a member.
     pub fn pause(&self, at: usize, paused: bool) -> anyhow::Result<()> {
         Ok(kill_process(self.pid(at)?, if paused { Signal::STOP } else { Signal::CONT })?)
     }
 
-    /// The number of a member's process.
+    /// Returns a member's process ID.
     pub fn pid(&self, at: usize) -> anyhow::Result<Pid> {
-        let member = self.places[at].process.as_ref().context("it does not run")?;
+        let member = self.places[at].process.as_ref().context("the member is not running")?;
         i32::try_from(member.id()).ok().and_then(Pid::from_raw).context("no process has such a number")
     }
 
-    /// How much of a resource a member has.
-    pub fn has(&self, at: usize, scarce: Scarce) -> anyhow::Result<u64> {
+    /// Returns a member's current usage of a resource.
+    pub fn has(&self, at: usize, scarce: LimitedResource) -> anyhow::Result<u64> {
         let pid = self.pid(at)?.as_raw_nonzero();
         match scarce {
-            Scarce::Files => Ok(std::fs::read_dir(format!("/proc/{pid}/fd"))?.count() as u64),
-            Scarce::Memory => Ok(memory_kib(pid, "VmSize")? * 1024),
+            LimitedResource::Files => Ok(std::fs::read_dir(format!("/proc/{pid}/fd"))?.count() as u64),
+            LimitedResource::Memory => Ok(memory_kib(pid, "VmSize")? * 1024),
         }
     }
 
-    /// Lets a member have so much of a resource at most; returns what it could have until then.
-    pub fn give(&self, at: usize, scarce: Scarce, most: Option<u64>) -> anyhow::Result<Option<u64>> {
+    /// Sets a member's soft limit for a resource, and returns the previous limit.
+    pub fn give(&self, at: usize, scarce: LimitedResource, most: Option<u64>) -> anyhow::Result<Option<u64>> {
         let resource = scarce.resource();
         let limit = Rlimit { current: most, ..getrlimit(resource) };
         Ok(prlimit(Some(self.pid(at)?), resource, limit)?.current)
     }
 
-    /// Whether a member has ended by itself.
+    /// Whether a member's process has exited.
     pub fn has_ended(&mut self, at: usize) -> anyhow::Result<bool> {
         let Some(member) = self.places[at].process.as_mut() else { return Ok(true) };
         let ended = member.has_exited()?;
@@ -260,12 +260,12 @@ impl Cluster {
         Ok(ended)
     }
 
-    /// Tells the shim of a member what to do with syncs; empty for nothing.
+    /// Sets the fsync fault that a member's preloaded library injects. An empty string clears it.
     pub fn disturb_disk(&self, at: usize, order: &str) -> anyhow::Result<()> {
         tell(&self.disk(at), order)
     }
 
-    /// Has the next process of a member killed when it has made so many changes of its disk, the last of them perhaps in part.
+    /// Makes the member's next process crash after `changes` disk operations. The last one may be partial.
     pub fn crash_after(&self, at: usize, changes: Option<u32>) -> anyhow::Result<()> {
         let order = self.crash(at);
         match changes {
@@ -275,7 +275,7 @@ impl Cluster {
         }
     }
 
-    /// Whether it was.
+    /// Whether the crash set by [`Self::crash_after`] has occurred.
     pub fn has_crashed(&self, at: usize) -> bool {
         !self.crash(at).exists()
     }
@@ -284,12 +284,12 @@ impl Cluster {
         self.disk(at).with_extension("disk.crash")
     }
 
-    /// How many reads of a member the shim has held up.
+    /// Returns the number of a member's disk reads that the preloaded library has blocked.
     pub fn reads_held(&self, at: usize) -> u64 {
         std::fs::metadata(self.disk(at).with_extension("disk.held")).map_or(0, |file| file.len())
     }
 
-    /// Sets the time of day of a member so many seconds ahead of the machine's.
+    /// Offsets a member's wall clock by `seconds`.
     pub fn set_clock(&self, at: usize, seconds: i64) -> anyhow::Result<()> {
         tell(&self.clock(at), &seconds.to_string())
     }
@@ -306,34 +306,34 @@ impl Cluster {
         self.directory.path().join(format!("m{at}.log"))
     }
 
-    /// Takes everything away that a member has written.
+    /// Deletes a member's data directory.
     pub fn wipe(&self, at: usize) -> anyhow::Result<()> {
         Ok(std::fs::remove_dir_all(self.data(at))?)
     }
 
-    /// What a member has logged so far does not count any more.
-    pub fn forget_words(&self, at: usize) -> anyhow::Result<()> {
+    /// Truncates a member's log file.
+    pub fn truncate_log(&self, at: usize) -> anyhow::Result<()> {
         Ok(std::fs::write(self.log(at), "")?)
     }
 
-    /// The last words of members that should run and do not.
-    pub fn obituaries(&mut self) -> anyhow::Result<String> {
-        let mut told = String::new();
+    /// Returns the log tails of members that exited unexpectedly.
+    pub fn exited_member_logs(&mut self) -> anyhow::Result<String> {
+        let mut reported = String::new();
         for at in self.members() {
             if self.has_ended(at)? {
-                told += &format!("member {at} has ended: {}\n", self.last_words(at));
+                reported += &format!("member {at} has exited: {}\n", self.member_log_tail(at));
             }
         }
-        Ok(told)
+        Ok(reported)
     }
 
-    /// The end of what a member logged.
-    pub fn last_words(&self, at: usize) -> String {
+    /// Returns the tail of a member's log file.
+    pub fn member_log_tail(&self, at: usize) -> String {
         log_tail(&self.log(at))
     }
 }
 
-/// Gives the shim an order in one step: it must not see half of it.
+/// Atomically writes a control file for the preloaded library.
 fn tell(file: &Path, order: &str) -> anyhow::Result<()> {
     let draft = file.with_extension("new");
     std::fs::write(&draft, order)?;

@@ -1,11 +1,11 @@
-//! Contenders for one lock, with leases of a few seconds. Whoever holds it writes what only a holder may write; some holders
-//! go silent without giving it back, and go on writing when their lease has ended.
+//! Clients that contend for one lock with short leases. The holder performs fenced writes. Some holders stop
+//! renewing without unlocking, and keep writing after their lease has expired.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use harness::check::lock::{Held, Lease};
+use harness::check::lock::{HoldInterval, Lease};
 use parking_lot::Mutex;
 use proto::etcd::etcdserverpb as pb;
 use proto::etcd::etcdserverpb::kv_client::KvClient;
@@ -20,48 +20,48 @@ use tonic::Status;
 use tonic::transport::Channel;
 
 use crate::store_faults::limits::{
-    AFTER_FAILURE, CALL, GUARDED_WRITES, LOCK_PATIENCE, LOCK_TTL, SILENT_EVERY, THINK, ZOMBIE,
+    AFTER_FAILURE, CALL, GUARDED_WRITES, LOCK_TIMEOUT, LOCK_TTL, SILENT_EVERY, THINK, ZOMBIE,
 };
 use harness::store_load::requests::{equals, put};
 use harness::store_load::workload::Record;
 
-/// The lock; its queue is made of the keys below it.
+/// The lock name. The keys under this prefix form the wait queue.
 pub const LOCK: &str = "lock";
-/// What only a holder may write: its token.
+/// The key to which the lock holder writes its fencing token.
 pub const GUARDED: &str = "lock-guarded";
 
-/// Whether holders have their writes refused once their key is gone.
+/// Whether writes are conditional on the holder's lock key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Guards {
-    /// As they should.
+    /// Writes are fenced correctly.
     Checked,
-    /// They trust that they still hold it. The checkers must notice.
+    /// Writes are not fenced. The checkers must detect this.
     Trusted,
 }
 
-/// What all contenders write down.
+/// The history shared by all contenders.
 #[derive(Clone, Debug, Default)]
-pub struct Notes {
+pub struct LockRecorder {
     inner: Arc<Mutex<Inner>>,
 }
 
-/// What one lock was seen to do.
+/// The recorded history of one lock.
 #[derive(Clone, Debug, Default)]
 pub struct Inner {
-    /// Who was sure to hold it.
-    pub holders: Vec<Held>,
+    /// The intervals in which a client was guaranteed to hold the lock.
+    pub holders: Vec<HoldInterval>,
     /// The leases.
     pub leases: Vec<Lease>,
-    /// Renewals that were answered.
+    /// Number of acknowledged lease renewals.
     pub renewed: u64,
-    /// Holders that went silent.
+    /// Number of holders that stopped renewing without unlocking.
     pub silent: u64,
-    /// Writes that were refused because their key was gone.
+    /// Number of writes rejected because the holder's lock key was deleted.
     pub fenced: u64,
 }
 
-impl Notes {
-    /// Everything so far.
+impl LockRecorder {
+    /// Returns a copy of the history.
     pub fn all(&self) -> Inner {
         self.inner.lock().clone()
     }
@@ -72,22 +72,22 @@ impl Notes {
     }
 }
 
-/// One contender.
+/// A client that repeatedly acquires the lock.
 pub struct Contender {
     number: u64,
-    /// For calls with an answer at once.
+    /// Channels for requests that complete immediately.
     quick: Vec<Channel>,
-    /// For calls that wait.
-    patient: Vec<Channel>,
+    /// Channels for blocking lock requests.
+    blocking: Vec<Channel>,
     at: usize,
     begin: Instant,
-    chance: StdRng,
+    rng: StdRng,
     guards: Guards,
-    notes: Notes,
+    notes: LockRecorder,
     record: Record,
 }
 
-/// What the renewals of a lease have shown.
+/// A lease and its observed lifetime.
 #[derive(Clone)]
 struct Renewals {
     lease: i64,
@@ -95,18 +95,18 @@ struct Renewals {
 }
 
 impl Contender {
-    /// A contender that asks one member until it fails, then the next. Times are counted from `begin`.
+    /// Creates a contender that moves to the next member when a request fails. Times are relative to `begin`.
     pub fn new(
         number: u64,
-        (quick, patient): (Vec<Channel>, Vec<Channel>),
+        (quick, blocking): (Vec<Channel>, Vec<Channel>),
         (begin, seed, guards): (Instant, u64, Guards),
-        (notes, record): (Notes, Record),
+        (notes, record): (LockRecorder, Record),
     ) -> Self {
-        let chance = StdRng::seed_from_u64(seed ^ (number << 32));
-        Self { number, at: number as usize, quick, patient, begin, chance, guards, notes, record }
+        let rng = StdRng::seed_from_u64(seed ^ (number << 32));
+        Self { number, at: number as usize, quick, blocking, begin, rng, guards, notes, record }
     }
 
-    /// Takes turns until told to stop.
+    /// Acquires and releases the lock until `stop` is canceled.
     pub async fn run(mut self, stop: CancellationToken) {
         let mut turns = self.number;
         while !stop.is_cancelled() {
@@ -131,7 +131,7 @@ impl Contender {
         )));
         let turn = self.hold(&renewals, silent, (&over, stop)).await;
         over.cancel();
-        // The lease ends now or when it is not renewed; what happens to it from here on is our doing.
+        // If the revocation fails, the lease expires. From here on, losing it is not a violation.
         let revoke = pb::LeaseRevokeRequest { id: renewals.lease };
         let _later = LeaseClient::new(self.quick()).lease_revoke(revoke).await;
         let ended = renewing.await;
@@ -140,7 +140,7 @@ impl Contender {
         turn
     }
 
-    /// Waits for the lock, holds it for some writes, and gives it back, unless it goes silent.
+    /// Acquires the lock, performs some writes and, unless `silent`, releases it.
     async fn hold(
         &mut self,
         renewals: &Renewals,
@@ -153,7 +153,7 @@ impl Contender {
         };
         let from = self.now();
         let Some(token) = self.token(&key, renewals).await? else { return Ok(()) };
-        for _ in 0..self.chance.random_range(1..=GUARDED_WRITES) {
+        for _ in 0..self.rng.random_range(1..=GUARDED_WRITES) {
             if !self.write(&key, token, renewals).await.unwrap_or(true) {
                 break;
             }
@@ -162,24 +162,30 @@ impl Contender {
         if silent {
             over.cancel();
         }
-        // It stays ours until we give it back, or until the lease may end; which may be before we heard that it is ours.
+        // The lock is guaranteed to be held until it is released or until the earliest possible lease expiry.
+        // That expiry may precede the lock response, in which case no interval is recorded.
         let promised = renewals.seen.lock().promised;
         let until = if silent { promised } else { promised.min(self.now()) };
         if until > from {
-            self.notes.inner.lock().holders.push(Held { token, from, until });
+            self.notes.inner.lock().holders.push(HoldInterval { token, from, until });
         }
         if silent {
-            return self.haunt(&key, token, renewals).await;
+            return self.write_after_expiry(&key, token, renewals).await;
         }
         LockClient::new(self.quick()).unlock(UnlockRequest { key }).await.map(drop)
     }
 
-    /// Goes on writing, without renewing, until well after the lease has ended.
-    async fn haunt(&mut self, key: &Bytes, token: i64, renewals: &Renewals) -> Result<(), Status> {
+    /// Keeps writing without renewing, until well after the lease has expired.
+    async fn write_after_expiry(
+        &mut self,
+        key: &Bytes,
+        token: i64,
+        renewals: &Renewals,
+    ) -> Result<(), Status> {
         self.notes.inner.lock().silent += 1;
         let until = renewals.seen.lock().promised + u64::try_from(ZOMBIE.as_nanos()).unwrap_or(u64::MAX);
         while self.now() < until {
-            // Whatever becomes of a single write, the next is tried.
+            // Continue regardless of the result.
             let _unknown = self.write(key, token, renewals).await;
             sleep(AFTER_FAILURE * 3).await;
         }
@@ -194,13 +200,13 @@ impl Contender {
         Ok(Renewals { lease: granted.id, seen: Arc::new(Mutex::new(lease)) })
     }
 
-    /// Stands in the queue until the lock is ours; at another member if the one it stands at fails.
+    /// Waits to acquire the lock, retrying on the next member after a failure.
     async fn take(&mut self, lease: i64) -> Result<Bytes, Status> {
-        let deadline = Instant::now() + LOCK_PATIENCE;
+        let deadline = Instant::now() + LOCK_TIMEOUT;
         loop {
-            let member = self.patient[self.at % self.patient.len()].clone();
+            let member = self.blocking[self.at % self.blocking.len()].clone();
             let request = LockRequest { name: LOCK.into(), lease };
-            let refusal = match timeout(LOCK_PATIENCE, LockClient::new(member).lock(request)).await {
+            let refusal = match timeout(LOCK_TIMEOUT, LockClient::new(member).lock(request)).await {
                 Ok(Ok(held)) => return Ok(held.into_inner().key),
                 Ok(Err(refusal)) => refusal,
                 Err(_elapsed) => Status::deadline_exceeded("the lock does not come"),
@@ -213,7 +219,7 @@ impl Contender {
         }
     }
 
-    /// The revision that created our key; `None` if it is gone.
+    /// Returns the fencing token (the lock key's create revision), or `None` if the key was deleted.
     async fn token(&self, key: &Bytes, renewals: &Renewals) -> Result<Option<i64>, Status> {
         let request = pb::RangeRequest { key: key.clone(), ..Default::default() };
         let found = KvClient::new(self.quick()).range(request).await?.into_inner().kvs;
@@ -223,7 +229,7 @@ impl Contender {
         Ok(found.first().map(|kv| kv.create_revision))
     }
 
-    /// Writes what only a holder may write; whether it was written.
+    /// Writes the protected key and returns whether the transaction succeeded.
     async fn write(&self, key: &Bytes, token: i64, renewals: &Renewals) -> Result<bool, Status> {
         let compare = match self.guards {
             Guards::Checked => vec![equals(key.clone(), pb::compare::TargetUnion::CreateRevision(token))],
@@ -231,15 +237,15 @@ impl Contender {
         };
         let success = vec![put(GUARDED.into(), token.to_string().into())];
         let txn = pb::TxnRequest { compare, success, failure: vec![] };
-        let answer = timeout(CALL, KvClient::new(self.quick()).txn(txn)).await;
-        let answer = answer.map_err(|_elapsed| Status::deadline_exceeded("no answer"))??.into_inner();
-        if answer.succeeded {
+        let response = timeout(CALL, KvClient::new(self.quick()).txn(txn)).await;
+        let response = response.map_err(|_elapsed| Status::deadline_exceeded("no answer"))??.into_inner();
+        if response.succeeded {
             self.record.note_change();
         } else {
             renewals.lost(self.now());
             self.notes.inner.lock().fenced += 1;
         }
-        Ok(answer.succeeded)
+        Ok(response.succeeded)
     }
 
     fn quick(&self) -> Channel {
@@ -257,8 +263,13 @@ impl Renewals {
     }
 }
 
-/// Renews a lease until it is gone or nobody wants it any more.
-async fn renew(renewals: Renewals, members: Vec<Channel>, mut at: usize, (begin, notes): (Instant, Notes)) {
+/// Renews a lease until it expires or the task is canceled.
+async fn renew(
+    renewals: Renewals,
+    members: Vec<Channel>,
+    mut at: usize,
+    (begin, notes): (Instant, LockRecorder),
+) {
     loop {
         sleep(Duration::from_nanos(seconds(LOCK_TTL)) / 4).await;
         let sent = nanoseconds(begin.elapsed());
@@ -277,9 +288,11 @@ async fn renew(renewals: Renewals, members: Vec<Channel>, mut at: usize, (begin,
 
 async fn renew_once(member: Channel, lease: i64) -> Result<i64, Status> {
     let request = tokio_stream::iter([pb::LeaseKeepAliveRequest { id: lease }]);
-    let mut answers = LeaseClient::new(member).lease_keep_alive(request).await?.into_inner();
-    let answer = answers.message().await?;
-    answer.map(|answer| answer.ttl).ok_or_else(|| Status::unavailable("the stream ended without an answer"))
+    let mut responses = LeaseClient::new(member).lease_keep_alive(request).await?.into_inner();
+    let response = responses.message().await?;
+    response
+        .map(|response| response.ttl)
+        .ok_or_else(|| Status::unavailable("the stream closed without a response"))
 }
 
 fn seconds(count: i64) -> u64 {

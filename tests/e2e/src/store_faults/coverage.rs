@@ -1,35 +1,35 @@
-//! What really happened in a run: a fault that was ordered and did not strike proves nothing.
+//! Counts the events of a run, to verify that each injected fault took effect.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
 use anyhow::ensure;
 
-/// Counters by what they count.
+/// Named event counters.
 #[derive(Clone, Default)]
 pub struct Coverage {
     counters: BTreeMap<&'static str, u64>,
 }
 
 impl Coverage {
-    /// It happened so many times more.
+    /// Adds `times` to a counter.
     pub fn add(&mut self, what: &'static str, times: u64) {
         *self.counters.entry(what).or_default() += times;
     }
 
-    /// As [`add`](Self::add), and a run without it is invalid.
-    pub fn add_surely(&mut self, what: &'static str, times: u64) -> anyhow::Result<()> {
+    /// Like [`add`](Self::add), but fails the run as invalid if `times` is zero.
+    pub fn add_required(&mut self, what: &'static str, times: u64) -> anyhow::Result<()> {
         self.add(what, times);
         ensure!(times > 0, "invalid run: no {what}");
         Ok(())
     }
 
-    /// How often it happened.
+    /// Returns a counter's value.
     pub fn count(&self, what: &'static str) -> u64 {
         self.counters.get(what).copied().unwrap_or(0)
     }
 
-    /// Adds another run's.
+    /// Adds the counters of another run.
     pub fn merge(&mut self, other: &Self) {
         other.counters.iter().for_each(|(what, times)| self.add(what, *times));
     }

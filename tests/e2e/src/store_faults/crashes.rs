@@ -1,5 +1,5 @@
-//! A member that is killed at one change of its disk after the other, while it starts, serves, or makes its state durable: what it has acknowledged is there
-//! afterwards.
+//! Crash-point testing: kills a member at successive disk operations during startup, serving and flushing,
+//! and checks that acknowledged writes survive.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
@@ -15,29 +15,29 @@ use crate::store_faults::limits::{CRASH_KEYS, CRASH_VALUE_BYTES, FLUSH_OFTEN, PO
 
 const PREFIX: &str = "crash/";
 
-/// What was written, by the number of the write, which its value begins with.
+/// The history of writes. Each value starts with its write's sequence number.
 #[derive(Default)]
 struct Written {
     next: usize,
-    /// By key: the last write that was acknowledged, and its revision.
+    /// The sequence number and revision of each key's last acknowledged write.
     acknowledged: BTreeMap<Bytes, (usize, i64)>,
-    /// Writes of which nobody knows whether they happened.
-    unanswered: BTreeSet<usize>,
+    /// Writes whose outcome is unknown.
+    indeterminate: BTreeSet<usize>,
 }
 
-/// What is left after a crash.
+/// The data that survives a crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Left {
-    /// All that was written: the program was killed.
+pub enum Durability {
+    /// All written data survives, as after a process crash.
     Written,
-    /// What was synced: the machine lost its power.
+    /// Only fsynced data survives, as after a power loss.
     Synced,
 }
 
-/// Lets a member live so long that it makes some changes of its disk, then as many more, and so on, each time with what the lives before have left. Without power that
-/// includes files that were deleted, and the next life has more to do before it serves.
-pub async fn after_changes(lives: u32, more: usize, left: Left) -> anyhow::Result<Coverage> {
-    let powered_disks = left == Left::Synced;
+/// Restarts a member repeatedly on the same disk, crashing it `more` disk operations later each time. After a
+/// power loss, deleted files can reappear, so the next start has more recovery work.
+pub async fn after_changes(lives: u32, more: usize, left: Durability) -> anyhow::Result<Coverage> {
+    let powered_disks = left == Durability::Synced;
     let layout =
         Layout { places: 1, founders: 1, flush_after: FLUSH_OFTEN, powered_disks, ..Layout::default() };
     let mut cluster = Cluster::start(layout).await?;
@@ -58,17 +58,21 @@ pub async fn after_changes(lives: u32, more: usize, left: Left) -> anyhow::Resul
     cluster.spawn(0)?;
     cluster.ready(0).await?;
     written.check(&cluster).await?.context("a member that is ready reads")?;
-    seen.add_surely("acknowledged writes", (written.next - written.unanswered.len()) as u64)?;
+    seen.add_required("acknowledged writes", (written.next - written.indeterminate.len()) as u64)?;
     ensure!(seen.count("crashes of a member that served") > 0, "invalid run: it never came to serve");
     Ok(seen)
 }
 
-/// Writes until the member is gone, and says whether it ever answered.
+/// Writes until the member crashes. Returns whether it ever served a request.
 async fn live(cluster: &mut Cluster, written: &mut Written) -> anyhow::Result<bool> {
     let deadline = Instant::now() + READY;
     let mut serves = false;
     while !cluster.has_ended(0)? {
-        ensure!(Instant::now() < deadline, "it lives, and writes nothing: {}", cluster.last_words(0));
+        ensure!(
+            Instant::now() < deadline,
+            "the member is running but not writing: {}",
+            cluster.member_log_tail(0)
+        );
         if !serves {
             serves = written.check(cluster).await?.is_some();
         }
@@ -76,45 +80,47 @@ async fn live(cluster: &mut Cluster, written: &mut Written) -> anyhow::Result<bo
             tokio::time::sleep(POLL).await;
         }
     }
-    ensure!(cluster.has_crashed(0), "it ended by itself: {}", cluster.last_words(0));
+    ensure!(cluster.has_crashed(0), "the member exited unexpectedly: {}", cluster.member_log_tail(0));
     Ok(serves)
 }
 
 impl Written {
-    /// Writes the next value; whether it was acknowledged.
+    /// Writes the next value and returns whether it was acknowledged.
     async fn write(&mut self, cluster: &Cluster) -> bool {
         let number = self.next;
         self.next += 1;
         let key = Bytes::from(format!("{PREFIX}{}", number % CRASH_KEYS));
-        // Long values are kept apart from their keys.
+        // Alternate the size, because large values are stored separately from their keys.
         let filler = "x".repeat(CRASH_VALUE_BYTES * (number % 2));
         let value = format!("{number}/{filler}").into();
         match cluster.kv(0).put(pb::PutRequest { key: key.clone(), value, ..Default::default() }).await {
-            Ok(answer) => {
-                let revision = answer.into_inner().header.map_or(0, |header| header.revision);
+            Ok(response) => {
+                let revision = response.into_inner().header.map_or(0, |header| header.revision);
                 self.acknowledged.insert(key, (number, revision));
                 true
             }
             Err(_) => {
-                self.unanswered.insert(number);
+                self.indeterminate.insert(number);
                 false
             }
         }
     }
 
-    /// Whether what was acknowledged is there; `None` if the member does not answer.
+    /// Checks that all acknowledged writes are present. Returns `None` if the member does not respond.
     async fn check(&self, cluster: &Cluster) -> anyhow::Result<Option<()>> {
         let end = PREFIX.replace('/', "0");
         let range = pb::RangeRequest { key: PREFIX.into(), range_end: end.into(), ..Default::default() };
-        let Ok(answer) = cluster.kv(0).range(range).await else { return Ok(None) };
-        let kvs = answer.into_inner().kvs;
+        let Ok(response) = cluster.kv(0).range(range).await else { return Ok(None) };
+        let kvs = response.into_inner().kvs;
         for (key, (number, revision)) in &self.acknowledged {
             let found = kvs.iter().find(|kv| kv.key == *key);
             let found = found.with_context(|| format!("S2: {key:?} of revision {revision} is gone"))?;
-            let other = self.number(found).with_context(|| format!("S2: {key:?} has what nobody wrote"))?;
+            let other = self
+                .number(found)
+                .with_context(|| format!("S2: {key:?} has a value that was never written"))?;
             let is_it = other == *number && found.mod_revision == *revision;
             let is_later =
-                other > *number && found.mod_revision > *revision && self.unanswered.contains(&other);
+                other > *number && found.mod_revision > *revision && self.indeterminate.contains(&other);
             ensure!(
                 is_it || is_later,
                 "S2: {key:?} has write {other} of revision {}, and {number} was acknowledged at {revision}",
@@ -124,7 +130,7 @@ impl Written {
         Ok(Some(()))
     }
 
-    /// Which write it was, if it is whole.
+    /// Returns a value's sequence number, or `None` if the value is corrupt.
     fn number(&self, kv: &mvccpb::KeyValue) -> Option<usize> {
         let (number, filler) = std::str::from_utf8(&kv.value).ok()?.split_once('/')?;
         let number = number.parse().ok()?;

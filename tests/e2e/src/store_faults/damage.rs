@@ -1,4 +1,5 @@
-//! Damage on the medium: whatever is hit, the member finds it, ends, does not start again, and the others go on.
+//! Disk corruption: the member must detect it, exit and refuse to restart, while the other members keep
+//! serving.
 
 use std::fs::{self, File};
 use std::io::{Read, Seek, SeekFrom, Write};
@@ -8,48 +9,48 @@ use std::time::Instant;
 use anyhow::{Context, ensure};
 
 use crate::store_faults::cluster::Cluster;
-use crate::store_faults::fault::Scene;
+use crate::store_faults::fault::RunState;
 use crate::store_faults::limits::{BALLAST, DAMAGE, DAMAGE_READS, POLL, READY};
 use crate::store_faults::membership;
 
-/// What is hit.
+/// The file to corrupt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Target {
-    /// A segment of the log that is full.
+    /// A full Raft log segment.
     Log,
-    /// A table of the state.
+    /// A RocksDB table (SST) file.
     Table,
-    /// The file that says which tables make up the state.
+    /// RocksDB's `MANIFEST`, which lists the tables.
     Manifest,
-    /// The file that says which of those files counts.
+    /// RocksDB's `CURRENT`, which names the active manifest.
     Current,
 }
 
-/// How it is hit.
+/// The type of corruption.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Blow {
-    /// One bit in its middle is flipped.
+pub enum Corruption {
+    /// Flips one bit.
     Flip,
-    /// Its second half is lost.
+    /// Truncates the file to half its size.
     Truncate,
-    /// It is lost.
+    /// Deletes the file.
     Remove,
 }
 
-/// When it is hit.
+/// The member's state when its file is corrupted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum When {
-    /// While its member does not run.
+    /// The member is stopped.
     Stopped,
-    /// While its member runs.
+    /// The member is running.
     Running,
 }
 
-/// Damages a file of a member, waits until the member has found it, and replaces the member.
-pub async fn strike(
-    scene: &mut Scene,
+/// Corrupts a member's file, waits until the member detects it, and replaces the member.
+pub async fn inject(
+    scene: &mut RunState,
     at: usize,
-    (target, blow, when): (Target, Blow, When),
+    (target, corruption, when): (Target, Corruption, When),
 ) -> anyhow::Result<()> {
     prepare(scene, at, target).await?;
     let old = scene.cluster.id(at).await?;
@@ -58,42 +59,42 @@ pub async fn strike(
     }
     let file = find(&scene.cluster, at, target)?;
     let files = match (target, when) {
-        // A merge that was cut short leaves tables that nobody needs.
+        // Corrupt all tables, because an interrupted compaction leaves unreferenced ones.
         (Target::Table, When::Stopped) => {
             named(file.parent().context("it is in a directory")?, |name| name.ends_with(".sst"))?
         }
         _ => vec![file.clone()],
     };
     for file in &files {
-        hit(file, target, blow).with_context(|| format!("damaging {}", file.display()))?;
+        hit(file, target, corruption).with_context(|| format!("damaging {}", file.display()))?;
     }
-    if target == Target::Table && blow == Blow::Flip {
-        // A start does not read the content of tables; whoever reads it finds the damage.
+    if target == Target::Table && corruption == Corruption::Flip {
+        // Table contents are not read at startup, so only a read detects the corruption.
         found_by_reads(scene, at, file.clone()).await?;
     }
     scene.cluster.kill(at)?;
-    // Whatever it noticed while it ran, it must not come back.
+    // The member must refuse to restart, whether or not it detected the corruption while running.
     refuses_to_start(scene, at).await.with_context(|| format!("after damage to {}", file.display()))?;
     scene.seen.add("damaged members found", 1);
     membership::replace_lost(scene, at, old).await
 }
 
-/// Damages a file of a member that does not run, and waits until the member is back as another one.
-pub async fn mend(scene: &mut Scene, at: usize, target: Target) -> anyhow::Result<()> {
+/// Corrupts a stopped member's file, and waits until it has automatically rejoined with a new ID.
+pub async fn corrupt_and_rejoin(scene: &mut RunState, at: usize, target: Target) -> anyhow::Result<()> {
     prepare(scene, at, target).await?;
     let old = scene.cluster.id(at).await?;
     scene.cluster.kill(at)?;
     let file = find(&scene.cluster, at, target)?;
-    hit(&file, target, Blow::Flip).with_context(|| format!("damaging {}", file.display()))?;
+    hit(&file, target, Corruption::Flip).with_context(|| format!("damaging {}", file.display()))?;
     scene.cluster.spawn(at)?;
     scene.cluster.ready(at).await?;
     ensure!(scene.cluster.id(at).await? != old, "the damage to {} was not found", file.display());
-    scene.seen.add("members begun anew", 1);
+    scene.seen.add("members that rejoined automatically", 1);
     Ok(())
 }
 
-/// Makes sure that there is something to hit.
-async fn prepare(scene: &Scene, at: usize, target: Target) -> anyhow::Result<()> {
+/// Ensures that a file of the target type exists.
+async fn prepare(scene: &RunState, at: usize, target: Target) -> anyhow::Result<()> {
     if target == Target::Log {
         for _ in 0..BALLAST.1 {
             let deadline = Instant::now() + READY;
@@ -111,9 +112,9 @@ async fn prepare(scene: &Scene, at: usize, target: Target) -> anyhow::Result<()>
     Ok(())
 }
 
-/// Where in a table there is content for sure.
+/// An offset that is always within a table's data.
 const TABLE_CONTENT: u64 = 40;
-/// What RocksDB ends a table with.
+/// The magic number at the end of a RocksDB table.
 const TABLE_END: [u8; 8] = 0x88e2_41b7_85f4_cff7_u64.to_le_bytes();
 
 pub(crate) fn find(cluster: &Cluster, at: usize, target: Target) -> anyhow::Result<PathBuf> {
@@ -127,14 +128,14 @@ pub(crate) fn find(cluster: &Cluster, at: usize, target: Target) -> anyhow::Resu
     };
     files.sort();
     if target == Target::Table {
-        // One may be being written.
+        // Skip tables that are still being written.
         files.retain(|file| fs::read(file).is_ok_and(|bytes| bytes.ends_with(&TABLE_END)));
-        // A table counts once the manifest names it. A member that is killed before that starts without it, and rightly so.
+        // Skip tables that the manifest does not list yet. After a crash, the member correctly ignores them.
         let written = |file: &PathBuf| fs::metadata(file).and_then(|metadata| metadata.modified()).ok();
         let recorded = named(&state, |name| name.starts_with("MANIFEST"))?.iter().filter_map(written).max();
         files.retain(|file| written(file) <= recorded);
     }
-    // The newest segment is not full yet, and the first is.
+    // The first segment is full only if a second one exists.
     ensure!(target != Target::Log || files.len() > 1, "no segment is full");
     files.into_iter().next().context("no such file")
 }
@@ -146,11 +147,11 @@ fn named(directory: &Path, wanted: impl Fn(&str) -> bool) -> anyhow::Result<Vec<
     Ok(paths.into_iter().filter(fits).collect())
 }
 
-fn hit(path: &Path, target: Target, blow: Blow) -> anyhow::Result<()> {
+fn hit(path: &Path, target: Target, corruption: Corruption) -> anyhow::Result<()> {
     let middle = fs::metadata(path)?.len() / 2;
-    match blow {
-        Blow::Flip => {
-            // Content comes first in a table.
+    match corruption {
+        Corruption::Flip => {
+            // A table's data blocks come first.
             let place = if target == Target::Table { TABLE_CONTENT } else { middle };
             let mut file = File::options().read(true).write(true).open(path)?;
             let mut byte = [0];
@@ -160,30 +161,31 @@ fn hit(path: &Path, target: Target, blow: Blow) -> anyhow::Result<()> {
             file.write_all(&[byte[0] ^ 1])?;
             Ok(file.sync_all()?)
         }
-        Blow::Truncate => Ok(File::options().write(true).open(path)?.set_len(middle)?),
-        Blow::Remove => Ok(fs::remove_file(path)?),
+        Corruption::Truncate => Ok(File::options().write(true).open(path)?.set_len(middle)?),
+        Corruption::Remove => Ok(fs::remove_file(path)?),
     }
 }
 
-/// Reads the past until the member ends. What it held in memory it reads again after another start.
-async fn found_by_reads(scene: &mut Scene, at: usize, mut table: PathBuf) -> anyhow::Result<()> {
+/// Reads old revisions until the member exits. If the data was cached, restarts the member to force disk
+/// reads.
+async fn found_by_reads(scene: &mut RunState, at: usize, mut table: PathBuf) -> anyhow::Result<()> {
     if !scene.cluster.has_ended(at)? && ends_by_reads(scene, at).await? {
         scene.seen.add("damage found while running", 1);
         return Ok(());
     }
     scene.cluster.kill(at)?;
     if !table.exists() {
-        // A compaction has replaced it before anybody read it.
+        // A compaction replaced the table before it was read.
         table = find(&scene.cluster, at, Target::Table)?;
-        hit(&table, Target::Table, Blow::Flip)?;
+        hit(&table, Target::Table, Corruption::Flip)?;
     }
     scene.cluster.spawn(at)?;
-    ensure!(ends_by_reads(scene, at).await?, "nobody notices that {} is damaged", table.display());
+    ensure!(ends_by_reads(scene, at).await?, "the corruption of {} was not detected", table.display());
     scene.seen.add("damage found after a start", 1);
     Ok(())
 }
 
-async fn ends_by_reads(scene: &mut Scene, at: usize) -> anyhow::Result<bool> {
+async fn ends_by_reads(scene: &mut RunState, at: usize) -> anyhow::Result<bool> {
     let begin = Instant::now();
     while begin.elapsed() < DAMAGE_READS {
         let newest = scene.cluster.status(at).await.ok().and_then(|status| status.header);
@@ -200,17 +202,17 @@ async fn ends_by_reads(scene: &mut Scene, at: usize) -> anyhow::Result<bool> {
     Ok(false)
 }
 
-async fn refuses_to_start(scene: &mut Scene, at: usize) -> anyhow::Result<()> {
-    scene.cluster.forget_words(at)?;
+async fn refuses_to_start(scene: &mut RunState, at: usize) -> anyhow::Result<()> {
+    scene.cluster.truncate_log(at)?;
     scene.cluster.spawn(at)?;
     let begin = Instant::now();
     while !scene.cluster.has_ended(at)? {
         if begin.elapsed() > DAMAGE {
-            anyhow::bail!("the damaged member goes on: {}", scene.cluster.last_words(at));
+            anyhow::bail!("the corrupted member is still running: {}", scene.cluster.member_log_tail(at));
         }
         tokio::time::sleep(POLL).await;
     }
-    let words = scene.cluster.last_words(at);
-    ensure!(words.contains("rror"), "it says why it does not start: {words}");
+    let words = scene.cluster.member_log_tail(at);
+    ensure!(words.contains("rror"), "the failed start logged no error: {words}");
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! The faults: how each is made, and how it is healed.
+//! Injects and heals each type of fault.
 
 use std::time::{Duration, Instant};
 
@@ -6,152 +6,156 @@ use anyhow::{Context, bail, ensure};
 
 use crate::store_faults::cluster::{self, Cluster, Layout};
 use crate::store_faults::coverage::Coverage;
-use crate::store_faults::damage::{self, Blow, Target, When};
+use crate::store_faults::damage::{self, Corruption, Target, When};
 use crate::store_faults::limits::{
     CALLS_DURING_MIN, FLUSH_AFTER, GAP, LEASE, POLL, READY, SUCCESSION, TRAFFIC,
 };
 use crate::store_faults::network::Cut;
 use crate::store_faults::quota::{self, Quota};
-use crate::store_faults::scarcity::Scarce;
-use crate::store_faults::weather::Weather;
+use crate::store_faults::scarcity::LimitedResource;
+use crate::store_faults::weather::LinkConditions;
 use crate::store_faults::{full, membership, power, scarcity};
 use harness::store_load::workload::Record;
 
-/// A class of faults.
+/// A type of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Fault {
-    /// kill -9 of the leader.
+    /// Kills the leader with SIGKILL.
     KillLeader,
-    /// kill -9 of a follower.
+    /// Kills a follower with SIGKILL.
     KillFollower,
-    /// kill -9 of two of three.
+    /// kill -9 of two of the three members.
     KillMajority,
-    /// kill -9 of all.
+    /// kill -9 of all members.
     KillAll,
-    /// All members lose their power: what they never synced is gone.
+    /// All members lose power, and with it all data that was not fsynced.
     LosePower,
-    /// All members are asked to end and started again, one after the other, the leader last.
+    /// Gracefully restarts each member in turn, the leader last.
     RollingRestart,
-    /// The leader stops in its tracks for half a second: shorter than any election.
+    /// Pauses the leader for half a second, less than an election timeout.
     PauseLeaderShortly,
-    /// The leader stops in its tracks for three seconds: it wakes up deposed.
+    /// Pauses the leader for three seconds, so that it loses leadership.
     PauseLeader,
-    /// The leader stops in its tracks for ten times an election timeout.
+    /// Pauses the leader for ten election timeouts.
     PauseLeaderLong,
-    /// The leader is cut off from the others, and not from its clients.
+    /// Partitions the leader from its peers, but not from its clients.
     CutLeader,
-    /// A follower is cut off.
+    /// Partitions a follower from its peers.
     CutFollower,
-    /// The leader's packets to the others are lost, theirs to it arrive.
+    /// Drops the leader's outgoing peer traffic.
     MuteLeader,
-    /// The others' packets to the leader are lost, its own arrive.
+    /// Drops the leader's incoming peer traffic.
     DeafenLeader,
-    /// The leader is cut off and back every 200 ms.
+    /// Partitions and reconnects the leader every 200 ms.
     FlapLeader,
-    /// Each sync of the leader takes 100 ms longer.
+    /// Delays each fsync on the leader by 100 ms.
     SlowDisk,
-    /// Each sync of the leader fails: it must end, and be whole when it is started again.
+    /// Fails every fsync on the leader, which must exit and restart with its data intact.
     FailingDisk,
-    /// One sync of the leader fails, and the next would succeed: it must end all the same (S7).
+    /// Fails a single fsync on the leader, which must still exit (S7).
     FailingDiskOnce,
-    /// Each sync of the leader takes a second longer.
+    /// Delays each fsync on the leader by one second.
     VerySlowDisk,
-    /// A follower's syncs hang.
+    /// A follower's fsyncs hang.
     HangingFollower,
-    /// The leader's syncs hang: another must lead soon.
+    /// The leader's fsyncs hang. Another member must take over promptly.
     HangingLeader,
-    /// The leader's time of day jumps an hour ahead, then an hour back: no election, and leases live on.
+    /// The leader's wall clock jumps an hour forward, then back. This must not cause an election or expire
+    /// leases.
     JumpingClock,
     /// A follower's disk fills up.
     FullFollower,
-    /// The leader's disk fills up: it must hand over.
+    /// The leader's disk fills up. It must transfer leadership.
     FullLeader,
     /// All disks fill up.
     FullDisks,
-    /// The leader's links take 75 ms, give or take 50.
+    /// Adds 75 ms of latency with 50 ms of jitter to the leader's links.
     DelayedLeader,
-    /// All links take 75 ms, give or take 50.
+    /// Adds 75 ms of latency with 50 ms of jitter to all links.
     DelayedLinks,
-    /// One piece in ten on the leader's links is lost, and held up what follows; one in a hundred ends its connection.
+    /// On the leader's links, 10% of segments are lost and delay later data, and 1% reset the connection.
     LossyLeader,
-    /// The same on all links.
+    /// On all links, 10% of segments are lost and delay later data, and 1% reset the connection.
     LossyLinks,
-    /// The leader's links carry 8 KB in a second.
+    /// Limits the leader's links to 8 KB/s.
     NarrowLeader,
-    /// The leader may open no more files, and take no more connections.
+    /// The leader runs out of file descriptors.
     FewFiles,
-    /// The leader gets no more memory.
+    /// The leader's memory allocations fail.
     LittleMemory,
-    /// The leader's control group has CPU time for only a few writes per second.
+    /// A cgroup CPU quota limits the leader to a few writes per second.
     CpuQuota,
-    /// The leader's control group gets no more memory.
+    /// The leader reaches its cgroup memory limit.
     MemoryQuota,
     /// A follower's machine is lost; it is replaced by a new member.
     ReplaceFollower,
     /// The leader's machine is lost; it is replaced by a new member.
     ReplaceLeader,
-    /// The others reach a follower at another address from now on.
+    /// Changes a follower's peer address.
     MoveFollower,
-    /// One member becomes three, five, three, one; the leader leaves first each time.
+    /// Resizes the cluster from one member to three, five, three and one, always removing the leader first.
     GrowAndShrink,
-    /// A bit is flipped in a full segment of a follower's log while the follower runs.
+    /// Flips a bit in a full log segment of a running follower.
     FlipLogOfFollower,
-    /// A bit is flipped in a full segment of the leader's log while it runs.
+    /// Flips a bit in a full log segment of the running leader.
     FlipLogOfLeader,
-    /// A bit is flipped in a full segment of the log of a follower that does not run.
+    /// Flips a bit in a full log segment of a stopped follower.
     FlipLogOfStopped,
-    /// A full segment of a follower's log loses its second half while the follower does not run.
+    /// Truncates a full log segment of a stopped follower to half its size.
     TruncateLogOfStopped,
-    /// A segment of a follower's log is lost while the follower does not run.
+    /// Deletes a log segment of a stopped follower.
     RemoveLogOfStopped,
-    /// A bit is flipped in the log of a stopped follower, which is to begin anew by itself.
+    /// Flips a bit in the log of a stopped follower, which must automatically rejoin as a new member.
     MendLogOfStopped,
-    /// A bit is flipped in a table of a follower's state while the follower runs.
+    /// Flips a bit in a RocksDB table of a running follower.
     FlipTableOfFollower,
-    /// A bit is flipped in a table of the leader's state while it runs.
+    /// Flips a bit in a RocksDB table of the running leader.
     FlipTableOfLeader,
-    /// A table of a follower's state loses its second half while the follower does not run.
+    /// Truncates a RocksDB table of a stopped follower to half its size.
     TruncateTableOfStopped,
-    /// A table of a follower's state is lost while the follower does not run.
+    /// Deletes a RocksDB table of a stopped follower.
     RemoveTableOfStopped,
-    /// The list of tables of a follower's state is lost while the follower does not run.
+    /// Deletes the RocksDB `MANIFEST` of a stopped follower.
     RemoveManifestOfStopped,
-    /// The name of the list of tables of a follower's state is lost while the follower does not run.
+    /// Deletes the RocksDB `CURRENT` file of a stopped follower.
     RemoveCurrentOfStopped,
-    /// The list of tables of a follower's state is lost while the follower runs.
+    /// Deletes the RocksDB `MANIFEST` of a running follower.
     RemoveManifestOfFollower,
 }
 
-/// How long a cut or a disturbance lasts: longer than an election.
+/// The default duration of a fault, longer than an election.
 const LASTING: Duration = Duration::from_secs(3);
-/// How long a paused leader is away when no election is to come of it.
+/// A pause too short to trigger an election.
 const SHORTLY: Duration = Duration::from_millis(500);
-/// How long a leader is away that all have forgotten: ten election timeouts.
+/// A pause of ten election timeouts.
 const LONG: Duration = Duration::from_secs(10);
-/// Seconds that a clock jumps.
+/// The successive wall clock offsets, in seconds.
 const JUMPS: [i64; 3] = [3600, -3600, 0];
-/// Half a period of a flapping link, and how often.
+/// The half period of a flapping link, and the number of cycles.
 const FLAP: (Duration, u32) = (Duration::from_millis(200), 6);
 
-/// Weather on links: delay, loss, little room.
-const DELAY: Weather =
-    Weather { delay: Duration::from_millis(75), jitter: Duration::from_millis(50), ..Weather::FAIR };
-const LOSS: Weather = Weather { loss: 0.1, reset: 0.01, ..Weather::FAIR };
-const NARROW: Weather = Weather { rate: 8_000, ..Weather::FAIR };
+/// Link conditions with added latency and jitter.
+const DELAY: LinkConditions = LinkConditions {
+    delay: Duration::from_millis(75),
+    jitter: Duration::from_millis(50),
+    ..LinkConditions::HEALTHY
+};
+const LOSS: LinkConditions = LinkConditions { loss: 0.1, reset: 0.01, ..LinkConditions::HEALTHY };
+const NARROW: LinkConditions = LinkConditions { rate: 8_000, ..LinkConditions::HEALTHY };
 
-/// Where a fault strikes.
-pub struct Scene {
-    /// The members.
+/// The cluster and the recorded state of one run.
+pub struct RunState {
+    /// The cluster under test.
     pub cluster: Cluster,
-    /// What the clients write down.
+    /// The clients' history.
     pub record: Record,
-    /// What really happened.
+    /// The run's event counters.
     pub seen: Coverage,
 }
 
-impl Scene {
-    /// Waits until clients have seen some changes from now on.
-    pub async fn changes_go_on(&self, when: &str) -> anyhow::Result<()> {
+impl RunState {
+    /// Waits until clients have completed enough new writes to show progress.
+    pub async fn wait_for_writes(&self, when: &str) -> anyhow::Result<()> {
         let (before, deadline) = (self.record.changed(), Instant::now() + TRAFFIC);
         while self.record.changed() < before + CALLS_DURING_MIN {
             let changes = self.record.changed() - before;
@@ -166,9 +170,11 @@ impl Scene {
         Ok(())
     }
 
-    /// Waits until a member accepts a write or has exited, and restarts it in the second case. Returns whether it did.
+    /// Waits until a member accepts a write or exits, and restarts it if it exited. Returns whether it was
+    /// restarted.
     ///
-    /// A member that ran out of a resource may still be shutting down, so a running process proves nothing.
+    /// Checking that the process is running is not enough, because a member that exhausted a resource may
+    /// still be shutting down.
     pub async fn restart_if_exited(&mut self, at: usize) -> anyhow::Result<bool> {
         let deadline = Instant::now() + READY;
         while let Err(status) = self.cluster.try_write(at, 0).await {
@@ -183,17 +189,17 @@ impl Scene {
         Ok(false)
     }
 
-    /// A member must not have ended.
+    /// Returns an error if the member has exited.
     pub fn ensure_runs(&mut self, at: usize) -> anyhow::Result<()> {
         if self.cluster.has_ended(at)? {
-            bail!("member {at} has ended: {}", self.cluster.last_words(at));
+            bail!("member {at} has exited: {}", self.cluster.member_log_tail(at));
         }
         Ok(())
     }
 }
 
 impl Fault {
-    /// What the cluster must be like for this fault.
+    /// Returns the cluster layout that this fault requires.
     pub fn layout(self) -> Layout {
         let usual = Layout::default();
         match self {
@@ -206,7 +212,7 @@ impl Fault {
             | Self::LossyLinks
             | Self::NarrowLeader => Layout { proxied: true, ..usual },
             Self::LosePower => Layout { powered_disks: true, flush_after: FLUSH_AFTER, ..usual },
-            Self::MendLogOfStopped => Layout { mending: true, ..usual },
+            Self::MendLogOfStopped => Layout { auto_rejoin: true, ..usual },
             Self::GrowAndShrink => Layout { places: 5, founders: 1, ..usual },
             Self::FewFiles
             | Self::LittleMemory
@@ -250,7 +256,7 @@ impl Fault {
         }
     }
 
-    /// What the machine lacks to make this fault, if anything.
+    /// Returns a missing prerequisite of this fault, if any.
     pub fn lacks(self) -> Option<&'static str> {
         let quotas = [(Self::CpuQuota, Quota::Cpu), (Self::MemoryQuota, Quota::Memory)];
         let quota = quotas.into_iter().find(|(fault, _)| *fault == self);
@@ -258,18 +264,18 @@ impl Fault {
         cluster::missing().or_else(power).or_else(|| quota.and_then(|(_, quota)| quota::missing(quota)))
     }
 
-    /// The longest time for which clients may be unable to change anything, where that is known.
+    /// Returns the maximum allowed write unavailability, if this fault has a bound.
     pub fn gap_max(self) -> Option<Duration> {
         matches!(self, Self::KillLeader | Self::RollingRestart).then_some(GAP)
     }
 
-    /// Whether it makes sense for clients with locks and accounts: refusals for want of space are not among what they expect.
+    /// Whether the lock and bank workloads support this fault. They do not handle out-of-space errors.
     pub fn suits_all(self) -> bool {
         !self.layout().small_disks
     }
 
-    /// Makes the fault, holds it, heals it, and waits until all members serve again.
-    pub async fn strike(self, scene: &mut Scene) -> anyhow::Result<()> {
+    /// Injects and heals the fault, then waits until all members serve again.
+    pub async fn inject(self, scene: &mut RunState) -> anyhow::Result<()> {
         let leader = scene.cluster.leader().await?;
         let follower = scene.cluster.other(leader).unwrap_or(leader);
         self.make(scene, leader, follower).await?;
@@ -279,8 +285,8 @@ impl Fault {
         Ok(())
     }
 
-    async fn make(self, scene: &mut Scene, leader: usize, follower: usize) -> anyhow::Result<()> {
-        use Blow::{Flip, Remove, Truncate};
+    async fn make(self, scene: &mut RunState, leader: usize, follower: usize) -> anyhow::Result<()> {
+        use Corruption::{Flip, Remove, Truncate};
         use Target::{Current, Log, Manifest, Table};
         use When::{Running, Stopped};
         let all = scene.cluster.members();
@@ -307,55 +313,55 @@ impl Fault {
             Self::FailingDisk => fail_disk(cluster, leader, "eio").await,
             Self::FailingDiskOnce => fail_disk(cluster, leader, "eio once").await,
             Self::JumpingClock => jump_clock(cluster, leader).await,
-            Self::FullFollower => full::strike(scene, &[follower]).await,
-            Self::FullLeader => full::strike(scene, &[leader]).await,
-            Self::FullDisks => full::strike(scene, &all).await,
+            Self::FullFollower => full::inject(scene, &[follower]).await,
+            Self::FullLeader => full::inject(scene, &[leader]).await,
+            Self::FullDisks => full::inject(scene, &all).await,
             Self::DelayedLeader => storm(scene, Some(leader), DELAY).await,
             Self::DelayedLinks => storm(scene, None, DELAY).await,
             Self::LossyLeader => storm(scene, Some(leader), LOSS).await,
             Self::LossyLinks => storm(scene, None, LOSS).await,
             Self::NarrowLeader => storm(scene, Some(leader), NARROW).await,
-            Self::FewFiles => scarcity::strike(scene, leader, Scarce::Files).await,
-            Self::LittleMemory => scarcity::strike(scene, leader, Scarce::Memory).await,
-            Self::CpuQuota => quota::strike(scene, leader, Quota::Cpu).await,
-            Self::MemoryQuota => quota::strike(scene, leader, Quota::Memory).await,
+            Self::FewFiles => scarcity::inject(scene, leader, LimitedResource::Files).await,
+            Self::LittleMemory => scarcity::inject(scene, leader, LimitedResource::Memory).await,
+            Self::CpuQuota => quota::inject(scene, leader, Quota::Cpu).await,
+            Self::MemoryQuota => quota::inject(scene, leader, Quota::Memory).await,
             Self::ReplaceFollower => membership::replace(scene, follower).await,
             Self::ReplaceLeader => membership::replace(scene, leader).await,
             Self::MoveFollower => membership::relocate(scene, follower).await,
             Self::GrowAndShrink => membership::grow_and_shrink(scene).await,
-            Self::FlipLogOfFollower => damage::strike(scene, follower, (Log, Flip, Running)).await,
-            Self::FlipLogOfLeader => damage::strike(scene, leader, (Log, Flip, Running)).await,
-            Self::FlipLogOfStopped => damage::strike(scene, follower, (Log, Flip, Stopped)).await,
-            Self::TruncateLogOfStopped => damage::strike(scene, follower, (Log, Truncate, Stopped)).await,
-            Self::RemoveLogOfStopped => damage::strike(scene, follower, (Log, Remove, Stopped)).await,
-            Self::MendLogOfStopped => damage::mend(scene, follower, Log).await,
-            Self::FlipTableOfFollower => damage::strike(scene, follower, (Table, Flip, Running)).await,
-            Self::FlipTableOfLeader => damage::strike(scene, leader, (Table, Flip, Running)).await,
-            Self::TruncateTableOfStopped => damage::strike(scene, follower, (Table, Truncate, Stopped)).await,
-            Self::RemoveTableOfStopped => damage::strike(scene, follower, (Table, Remove, Stopped)).await,
+            Self::FlipLogOfFollower => damage::inject(scene, follower, (Log, Flip, Running)).await,
+            Self::FlipLogOfLeader => damage::inject(scene, leader, (Log, Flip, Running)).await,
+            Self::FlipLogOfStopped => damage::inject(scene, follower, (Log, Flip, Stopped)).await,
+            Self::TruncateLogOfStopped => damage::inject(scene, follower, (Log, Truncate, Stopped)).await,
+            Self::RemoveLogOfStopped => damage::inject(scene, follower, (Log, Remove, Stopped)).await,
+            Self::MendLogOfStopped => damage::corrupt_and_rejoin(scene, follower, Log).await,
+            Self::FlipTableOfFollower => damage::inject(scene, follower, (Table, Flip, Running)).await,
+            Self::FlipTableOfLeader => damage::inject(scene, leader, (Table, Flip, Running)).await,
+            Self::TruncateTableOfStopped => damage::inject(scene, follower, (Table, Truncate, Stopped)).await,
+            Self::RemoveTableOfStopped => damage::inject(scene, follower, (Table, Remove, Stopped)).await,
             Self::RemoveManifestOfStopped => {
-                damage::strike(scene, follower, (Manifest, Remove, Stopped)).await
+                damage::inject(scene, follower, (Manifest, Remove, Stopped)).await
             }
             Self::RemoveManifestOfFollower => {
-                damage::strike(scene, follower, (Manifest, Remove, Running)).await
+                damage::inject(scene, follower, (Manifest, Remove, Running)).await
             }
-            Self::RemoveCurrentOfStopped => damage::strike(scene, follower, (Current, Remove, Stopped)).await,
+            Self::RemoveCurrentOfStopped => damage::inject(scene, follower, (Current, Remove, Stopped)).await,
         }
     }
 }
 
-/// The cluster goes on in bad weather, slowly.
-async fn storm(scene: &mut Scene, member: Option<usize>, weather: Weather) -> anyhow::Result<()> {
+/// Degrades the links and checks that the cluster still makes progress.
+async fn storm(scene: &mut RunState, member: Option<usize>, weather: LinkConditions) -> anyhow::Result<()> {
     let proxies = scene.cluster.proxies.as_ref().context("there are no proxies")?;
     let before = proxies.counts();
     proxies.set(member, weather);
     tokio::time::sleep(LASTING).await;
-    scene.changes_go_on("in bad weather").await?;
-    proxies.set(None, Weather::FAIR);
+    scene.wait_for_writes("on degraded links").await?;
+    proxies.set(None, LinkConditions::HEALTHY);
     let counts = proxies.counts();
-    scene.seen.add_surely("pieces late", counts.late - before.late)?;
+    scene.seen.add_required("pieces late", counts.late - before.late)?;
     if weather.loss > 0.0 {
-        scene.seen.add_surely("pieces lost", counts.lost - before.lost)?;
+        scene.seen.add_required("pieces lost", counts.lost - before.lost)?;
         scene.seen.add("connections reset", counts.reset - before.reset);
     }
     Ok(())
@@ -367,7 +373,7 @@ async fn kill(cluster: &mut Cluster, members: &[usize]) -> anyhow::Result<()> {
     members.iter().try_for_each(|&at| cluster.spawn(at))
 }
 
-async fn lose_power(scene: &mut Scene) -> anyhow::Result<()> {
+async fn lose_power(scene: &mut RunState) -> anyhow::Result<()> {
     let all = scene.cluster.members();
     all.iter().try_for_each(|&at| scene.cluster.kill(at))?;
     for &at in &all {
@@ -377,14 +383,14 @@ async fn lose_power(scene: &mut Scene) -> anyhow::Result<()> {
     all.iter().try_for_each(|&at| scene.cluster.spawn(at))
 }
 
-/// As for an upgrade.
-async fn roll(scene: &mut Scene, leader: usize) -> anyhow::Result<()> {
+/// Performs a rolling restart, as in an upgrade.
+async fn roll(scene: &mut RunState, leader: usize) -> anyhow::Result<()> {
     let followers = scene.cluster.members().into_iter().filter(|at| *at != leader);
     for at in followers.chain([leader]).collect::<Vec<_>>() {
         scene.cluster.end(at).await?;
         scene.cluster.spawn(at)?;
         scene.cluster.ready(at).await?;
-        scene.changes_go_on("after a restart").await?;
+        scene.wait_for_writes("after a restart").await?;
     }
     Ok(())
 }
@@ -417,7 +423,7 @@ async fn disturb(cluster: &Cluster, member: usize, order: &str) -> anyhow::Resul
     cluster.disturb_disk(member, "")
 }
 
-/// S7: a sync that fails is never tried again; the member ends.
+/// S7: a failed fsync is never retried; the member exits.
 async fn fail_disk(cluster: &mut Cluster, member: usize, order: &str) -> anyhow::Result<()> {
     cluster.disturb_disk(member, order)?;
     let ended = async {
@@ -426,14 +432,14 @@ async fn fail_disk(cluster: &mut Cluster, member: usize, order: &str) -> anyhow:
         }
         anyhow::Ok(())
     };
-    tokio::time::timeout(READY, ended).await.context("a member whose syncs fail goes on")??;
+    tokio::time::timeout(READY, ended).await.context("the member keeps running after an fsync failure")??;
     cluster.disturb_disk(member, "")?;
-    let words = cluster.last_words(member);
-    ensure!(words.contains("rror"), "it says why it ended: {words}");
+    let words = cluster.member_log_tail(member);
+    ensure!(words.contains("rror"), "the member exited without logging an error: {words}");
     cluster.spawn(member)
 }
 
-/// A leader whose disk hangs sends signs of life for ever, unless it steps down.
+/// A leader whose disk hangs must step down, or its heartbeats would prevent an election forever.
 async fn hang_leader(cluster: &Cluster, leader: usize) -> anyhow::Result<()> {
     let term = cluster.status(leader).await?.raft_term;
     let begin = Instant::now();
@@ -452,7 +458,7 @@ async fn hang_leader(cluster: &Cluster, leader: usize) -> anyhow::Result<()> {
     judged
 }
 
-/// L1: what a lease promises is measured by clocks that do not jump.
+/// L1: lease TTLs are measured with a monotonic clock.
 async fn jump_clock(cluster: &Cluster, leader: usize) -> anyhow::Result<()> {
     let term = cluster.status(leader).await?.raft_term;
     let begin = Instant::now();
@@ -469,6 +475,6 @@ async fn jump_clock(cluster: &Cluster, leader: usize) -> anyhow::Result<()> {
         ensure!(left <= LEASE, "a lease of {LEASE} s has {left} s left");
     }
     let now = cluster.status(leader).await?.raft_term;
-    ensure!(now == term, "a jump of the clock made an election: term {term} became {now}");
+    ensure!(now == term, "a clock jump caused an election: term {term} became {now}");
     Ok(())
 }

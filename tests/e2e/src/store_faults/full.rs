@@ -1,7 +1,8 @@
-//! Disks that fill up: first nearly, so that members refuse writes by themselves, then wholly.
+//! Fills disks: first nearly, so that members reject writes proactively, then completely.
 //!
-//! A member never ends because of it, answers reads all the time, and takes writes again by itself once there is
-//! space; one that is killed and started meanwhile waits for that. While only some disks are full, the others' clients hardly notice.
+//! A member must not exit, must keep serving reads, and must accept writes again once space is available. A
+//! member that restarts meanwhile waits for space. If only some disks are full, clients of the other members
+//! are barely affected.
 
 use std::time::{Duration, Instant};
 
@@ -11,18 +12,18 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use crate::store_faults::cluster::{Cluster, Layout};
-use crate::store_faults::fault::Scene;
+use crate::store_faults::fault::RunState;
 use crate::store_faults::limits::{DISK_MIB, POLL, SPACE};
 use harness::store_load::workload::is_out_of_space;
 
-/// How long the disks stay wholly full: longer than an election, and some flushes of the state.
+/// How long the disks stay completely full: longer than an election and several state flushes.
 const LASTING: Duration = Duration::from_secs(3);
 
-/// How long members start on a full disk: longer than they take to find it full.
+/// How long a restarted member faces a full disk: long enough to detect it.
 const STARTING: Duration = Duration::from_secs(1);
 
-/// Fills the disks of some members, and gives the space back.
-pub async fn strike(scene: &mut Scene, full: &[usize]) -> anyhow::Result<()> {
+/// Fills the disks of the given members, then frees the space.
+pub async fn inject(scene: &mut RunState, full: &[usize]) -> anyhow::Result<()> {
     for &at in full {
         scene.cluster.small_disk(at)?.nearly_fill()?;
     }
@@ -30,7 +31,7 @@ pub async fn strike(scene: &mut Scene, full: &[usize]) -> anyhow::Result<()> {
         refuses(&scene.cluster, at).await?;
     }
     let others = scene.cluster.members().iter().any(|at| !full.contains(at));
-    let before = scene.record.answered();
+    let before = scene.record.completed();
     for &at in full {
         scene.cluster.small_disk(at)?.fill()?;
     }
@@ -43,9 +44,9 @@ pub async fn strike(scene: &mut Scene, full: &[usize]) -> anyhow::Result<()> {
         tokio::time::sleep(POLL).await;
     }
     if others {
-        scene.changes_go_on("while disks are full").await?;
+        scene.wait_for_writes("while disks are full").await?;
     }
-    scene.seen.add_surely("calls during a full disk", (scene.record.answered() - before) as u64)?;
+    scene.seen.add_required("calls during a full disk", (scene.record.completed() - before) as u64)?;
     for &at in full {
         scene.cluster.kill(at)?;
         scene.cluster.small_disk(at)?.fill()?;
@@ -61,22 +62,23 @@ pub async fn strike(scene: &mut Scene, full: &[usize]) -> anyhow::Result<()> {
         scene.ensure_runs(at)?;
     }
     scene.seen.add("full disks", full.len() as u64);
-    scene.seen.add_surely("refused writes", scene.record.refused().len() as u64)
+    scene.seen.add_required("refused writes", scene.record.refused().len() as u64)
 }
 
-/// A disk that the past of four keys fills up: a compaction frees it while writes are refused, and they are taken again.
+/// Fills a disk with the history of four keys. Compaction must work while writes are rejected, and free
+/// enough space to resume them.
 pub async fn freed_by_compaction(seed: u64) -> anyhow::Result<()> {
     let layout = Layout { places: 1, founders: 1, small_disks: true, ..Layout::default() };
     let cluster = Cluster::start(layout).await?;
-    let mut chance = StdRng::seed_from_u64(seed);
+    let mut rng = StdRng::seed_from_u64(seed);
     let mut newest = None;
     for number in 0..DISK_MIB {
         let mut value = vec![0; 1 << 20];
-        chance.fill(&mut value[..]);
+        rng.fill(&mut value[..]);
         let key = format!("large/{}", number % 4);
         let request = pb::PutRequest { key: key.into(), value: value.into(), ..Default::default() };
         match cluster.setup_kv(0).put(request).await {
-            Ok(answer) => newest = answer.into_inner().header,
+            Ok(response) => newest = response.into_inner().header,
             Err(status) if is_out_of_space(&status) => break,
             Err(status) => bail!("writing the past: {status}"),
         }
@@ -87,7 +89,8 @@ pub async fn freed_by_compaction(seed: u64) -> anyhow::Result<()> {
     recovers(&cluster, 0).await
 }
 
-/// Waits until a member refuses writes in etcd's words, and has raised its alarm where that can be agreed on.
+/// Waits until a member rejects writes with etcd's out-of-space error, then checks that it reports its own
+/// `NOSPACE` alarm.
 async fn refuses(cluster: &Cluster, at: usize) -> anyhow::Result<()> {
     let deadline = Instant::now() + SPACE;
     loop {
@@ -105,10 +108,10 @@ async fn refuses(cluster: &Cluster, at: usize) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Both kinds of reads are answered.
-async fn reads(scene: &mut Scene, at: usize) -> anyhow::Result<()> {
+/// Checks that serializable and linearizable reads succeed.
+async fn reads(scene: &mut RunState, at: usize) -> anyhow::Result<()> {
     scene.cluster.read(at, true, 0).await.with_context(|| format!("reading what member {at} holds"))?;
-    // A leader may be handing over: the read is tried again, not for long.
+    // Retry briefly, because a leadership transfer may be in progress.
     let begin = Instant::now();
     while let Err(status) = scene.cluster.read(at, false, 0).await {
         ensure!(begin.elapsed() < SPACE, "member {at} with a full disk does not answer a read: {status}");
@@ -118,7 +121,7 @@ async fn reads(scene: &mut Scene, at: usize) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Waits until a member takes writes again, and its alarm is over everywhere.
+/// Waits until a member accepts writes again and its alarm is cleared on all members.
 async fn recovers(cluster: &Cluster, at: usize) -> anyhow::Result<()> {
     let deadline = Instant::now() + SPACE;
     while let Err(status) = cluster.try_write(at, 0).await {

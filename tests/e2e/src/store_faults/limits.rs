@@ -1,98 +1,102 @@
-//! Every bound of these tests, with its reason.
+//! Timeouts and limits of the store fault tests.
 
 use std::time::Duration;
 
 pub use harness::store_load::limits::{AFTER_FAILURE, CALL, KEYS, POLL, THINK, WATCHES};
 
-/// Longest for a member to answer its first read: it may have to replay a log, on a machine that builds meanwhile.
+/// Timeout for a member's first read. It may have to replay its log on a busy machine.
 pub const READY: Duration = Duration::from_secs(30);
-/// Acknowledged calls before the fault, and again after it, without which a run says nothing.
+/// Minimum number of acknowledged requests before and after the fault for a valid run.
 pub const CALLS_MIN: usize = 100;
-/// Longest for those calls to come.
+/// Timeout for reaching [`CALLS_MIN`].
 pub const TRAFFIC: Duration = Duration::from_secs(20);
-/// Steps of the search for a linearization: some seconds.
+/// Step limit of the linearizability search, which amounts to a few seconds.
 pub const STEPS: u64 = 20_000_000;
-/// The same for a member that is killed again and again: some flushes in each of its lives.
+/// Log entries between flushes in crash-point tests, so that several flushes occur between crashes.
 pub const FLUSH_OFTEN: u32 = 8;
-/// Keys that it writes in turn.
+/// Number of keys that crash-point tests write in turn.
 pub const CRASH_KEYS: usize = 20;
-/// Bytes of every other value of theirs: long ones are kept elsewhere.
+/// Size of every second value in crash-point tests, large enough to be stored separately from its key.
 pub const CRASH_VALUE_BYTES: usize = 700;
-/// Longest for a backup of a few keys. Beyond it the fault has interrupted it.
+/// Timeout for a backup of a few keys, after which it counts as interrupted by the fault.
 pub const BACKUP: Duration = Duration::from_secs(5);
-/// Pause between two of them.
+/// Pause between backups.
 pub const BACKUPS_PAUSE: Duration = Duration::from_millis(200);
-/// How many of them are restored: the last of each kind.
+/// Number of backups to restore: the last of each format.
 pub const BACKUPS_RESTORED: usize = 2;
-/// Clients of a run.
+/// Number of workload clients.
 pub const CLIENTS: usize = 6;
-/// Liveness bound for replacing a leader whose disk hangs. It takes about two election timeouts on an idle machine.
+/// Liveness bound for replacing a leader whose disk hangs. It takes about two election timeouts on an idle
+/// machine.
 pub const SUCCESSION: Duration = Duration::from_secs(15);
-/// Seconds of the lease that must outlive jumps of a clock.
+/// TTL in seconds of the lease that must survive clock jumps.
 pub const LEASE: i64 = 60;
-/// Size of a small disk: what a member wants to see free, and as much again as a run writes. Small, because it is memory.
+/// Size of a small in-memory disk: the free space that a member requires, plus room for a run's writes.
 pub const DISK_MIB: u64 = 400;
-/// What is left of it when it is nearly full: less than members want to see free, and more than a run writes.
+/// Free space on a nearly full disk: below the members' threshold, but more than a run writes.
 pub const DISK_NEARLY_FULL_MIB: u64 = 64;
-/// Size of a disk that can lose its power. It takes as much of the machine's disk as is written on it.
+/// Size of a power-loss disk. Its backing file is sparse.
 pub const POWERED_DISK_BYTES: u64 = 1 << 30;
-/// Liveness bound for writes after a killed leader and during a rolling restart. `cargo xtask bench failover` measures the real gap.
+/// Liveness bound for writes after the leader is killed and during a rolling restart.
+/// `cargo xtask bench failover` measures the actual downtime.
 pub const GAP: Duration = Duration::from_secs(15);
-/// Longest for a member to notice that space is short, or there again: it looks every two seconds.
+/// Timeout for a member to detect a change in free space, which it checks every two seconds.
 pub const SPACE: Duration = Duration::from_secs(10);
-/// Connections beside those of the clients, to a member that gets no more files: more than it may have spare ones.
-pub const VISITORS: usize = 100;
-/// Bytes of memory beyond what a member has that it gets when it is to get no more: enough to notice.
+/// Number of extra connections opened to a member at its file descriptor limit. Large enough to use up any
+/// descriptors that the member has left.
+pub const EXTRA_CONNECTIONS: usize = 100;
+/// Headroom in bytes above a member's current memory when its rlimit is lowered.
 pub const MEMORY_SPARE: u64 = 1 << 20;
-/// The write rate for which a throttled member gets CPU time. Its heartbeats are late, but calls finish within [`CALL`].
+/// The write rate used to size a throttled member's CPU quota. At this quota heartbeats are late, but calls
+/// finish within [`CALL`].
 pub const QUOTA_CHANGES_PER_SECOND: u32 = 6;
 /// The smallest CPU quota, in microseconds per period.
 pub const QUOTA_CPU_MIN_US: u64 = 2_000;
 /// The period of a CPU quota, in microseconds.
 pub const QUOTA_PERIOD_US: u64 = 100_000;
-/// Bytes of memory that a member may take beside what it has when it is to get no more: less than a few flushes of its state take.
+/// Headroom in bytes under a cgroup memory limit: less than a few state flushes need.
 pub const QUOTA_MEMORY: u64 = 1 << 20;
-/// Answered calls during a fault that leaves a majority, without which the cluster did not go on.
+/// Minimum number of successful requests during a fault that leaves a quorum.
 pub const CALLS_DURING_MIN: usize = 20;
-/// Bytes that a proxy treats as one piece: about what TCP sends at once.
+/// Size of the chunks that a proxy forwards: about one TCP segment.
 pub const PIECE_BYTES: usize = 1460;
-/// Pieces under way in one direction of a connection before its sender must wait.
+/// Maximum number of chunks in flight per direction before the sender blocks.
 pub const PIECES_UNDER_WAY: usize = 1024;
-/// Longest for a proxy to reach a member: members beside it answer at once or never.
+/// Timeout for a proxy to connect to a member. Local members respond immediately or never.
 pub const PROXY_CONNECT: Duration = Duration::from_secs(1);
-/// Longest for a change of membership to be agreed on while clients call and leaders change.
+/// Timeout for committing a membership change under load and leader changes.
 pub const MEMBERSHIP: Duration = Duration::from_secs(30);
-/// Longest for a damaged member to notice and end once the damage is in its way.
+/// Timeout for a member to exit once it encounters corruption.
 pub const DAMAGE: Duration = Duration::from_secs(15);
-/// Reads that are to hang at the same time.
+/// Number of concurrent reads in the hanging disk test.
 pub const HANGING_READS: usize = 64;
-/// How many of them must: more than a member has threads that must not wait, on most machines.
+/// Minimum number of reads that must hang: more than a member's async worker threads on most machines.
 pub const HANGING_READS_MIN: u64 = 32;
-/// Bytes of each of those values: more than the engine reads at once.
+/// Size of each value in the hanging disk test: more than the engine reads at once.
 pub const HANGING_BYTES: usize = 32 << 10;
-/// Entries between two flushes of the state, for faults that concern its files: some flushes in each run.
+/// Log entries between flushes for faults that affect state files, so that each run flushes several times.
 pub const FLUSH_AFTER: u32 = 100;
-/// Bytes of each of the large commands that change nothing, and how many of them fill a segment of the log (16 MiB).
+/// The no-op commands used to fill a 16 MiB log segment, as (bytes per command, number of commands).
 pub const BALLAST: (usize, usize) = (1 << 20, 18);
-/// Longest to read the past of a member whose table is damaged: the whole of it some times.
+/// How long to read old revisions from a member with a corrupt table: enough for several full passes.
 pub const DAMAGE_READS: Duration = Duration::from_secs(5);
-/// Contenders for the lock of a run: one holds it, some wait.
+/// Number of clients that contend for the lock.
 pub const CONTENDERS: u64 = 4;
-/// Seconds of their leases: longer than the cluster may go without a leader, shorter than a paused leader is away.
+/// TTL of lock leases in seconds: longer than an election, and shorter than a leader pause.
 pub const LOCK_TTL: i64 = 2;
-/// Times the lock must be taken before the fault, and again after it, without which a run says nothing.
+/// Minimum number of lock acquisitions before and after the fault for a valid run.
 pub const LOCKS_MIN: usize = 8;
-/// Longest for that: silent holders are waited for, each for as long as a lease.
+/// Timeout for reaching [`LOCKS_MIN`]. Each abandoned lock blocks the others for one lease TTL.
 pub const LOCKS_TRAFFIC: Duration = Duration::from_secs(40);
-/// Longest for the lock to come to one contender.
-pub const LOCK_PATIENCE: Duration = Duration::from_secs(10);
-/// Writes of a holder, at most.
+/// Timeout for acquiring the lock.
+pub const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum number of writes per lock acquisition.
 pub const GUARDED_WRITES: u32 = 4;
-/// One turn in so many ends in silence.
+/// One in this many holders abandons the lock instead of releasing it.
 pub const SILENT_EVERY: u64 = 6;
-/// How long a silent holder goes on writing after its lease may have ended.
+/// How long a holder that abandoned the lock keeps writing after its lease can have expired.
 pub const ZOMBIE: Duration = Duration::from_millis(1500);
-/// Accounts of a bank: few, so that transfers meet.
+/// Number of bank accounts, small so that transfers conflict.
 pub const ACCOUNTS: usize = 4;
-/// What each holds in the beginning.
+/// The initial balance of each account.
 pub const BALANCE: i64 = 1000;

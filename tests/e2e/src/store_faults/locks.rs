@@ -1,11 +1,11 @@
-//! A run with locks instead of keys: contenders, the fault, contenders again, and the judgement.
+//! The lock workload: clients contend for a lock before, during and after a fault.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
 
 use anyhow::{Context, ensure};
 use bytes::Bytes;
-use harness::check::lock::{self, Guarded, Known, LockKey};
+use harness::check::lock::{self, Guarded, LockHistory, LockKey};
 use proto::etcd::etcdserverpb as pb;
 use proto::etcd::mvccpb;
 use tokio::task::JoinSet;
@@ -13,42 +13,43 @@ use tokio_util::sync::CancellationToken;
 
 use crate::store_faults::calls;
 use crate::store_faults::cluster::Cluster;
-use crate::store_faults::contender::{Contender, GUARDED, Guards, LOCK, Notes};
+use crate::store_faults::contender::{Contender, GUARDED, Guards, LOCK, LockRecorder};
 use crate::store_faults::coverage::Coverage;
-use crate::store_faults::fault::{Fault, Scene};
+use crate::store_faults::fault::{Fault, RunState};
 use crate::store_faults::limits::{CONTENDERS, LOCKS_MIN, LOCKS_TRAFFIC, POLL};
-use crate::store_faults::run::{end, strike};
+use crate::store_faults::run::{end, inject};
 use harness::store_load::watcher;
 use harness::store_load::workload::Record;
 
-/// The last write of a run; all others are before it.
+/// The key of the final write, which marks the end of a run.
 const END: &str = "lock~end";
 
-/// Strikes a cluster whose clients contend for a lock, and judges what they saw.
+/// Injects a fault during the lock workload and checks the client history.
 pub async fn run(fault: Fault, seed: u64, guards: Guards) -> anyhow::Result<Coverage> {
     let cluster = Cluster::start(fault.layout()).await?;
-    let mut scene = Scene { cluster, record: Record::default(), seen: Coverage::default() };
-    let (notes, stop, begin) = (Notes::default(), CancellationToken::new(), tokio::time::Instant::now());
+    let mut scene = RunState { cluster, record: Record::default(), seen: Coverage::default() };
+    let (notes, stop, begin) =
+        (LockRecorder::default(), CancellationToken::new(), tokio::time::Instant::now());
     let addresses: Vec<_> = scene.cluster.places().map(|at| scene.cluster.client_address(at)).collect();
     let mut contenders = JoinSet::new();
     for number in 1..=CONTENDERS {
         let quick = addresses.iter().map(|address| calls::channel(*address)).collect();
-        let patient = addresses.iter().map(|address| watcher::channel(*address)).collect();
-        let told = (notes.clone(), scene.record.clone());
-        let contender = Contender::new(number, (quick, patient), (begin, seed, guards), told);
+        let blocking = addresses.iter().map(|address| watcher::channel(*address)).collect();
+        let delivered = (notes.clone(), scene.record.clone());
+        let contender = Contender::new(number, (quick, blocking), (begin, seed, guards), delivered);
         contenders.spawn(contender.run(stop.clone()));
     }
     traffic(&notes, "before the fault").await?;
-    strike(fault, &mut scene).await?;
+    inject(fault, &mut scene).await?;
     traffic(&notes, "after the fault").await?;
     stop.cancel();
     end(contenders).await?;
-    judge(&mut scene, &notes).await?;
+    verify(&mut scene, &notes).await?;
     Ok(scene.seen)
 }
 
-/// Waits until the lock has changed hands often enough to say something.
-async fn traffic(notes: &Notes, when: &str) -> anyhow::Result<()> {
+/// Waits until the lock has been acquired often enough for a valid run.
+async fn traffic(notes: &LockRecorder, when: &str) -> anyhow::Result<()> {
     let (before, deadline) = (notes.taken(), Instant::now() + LOCKS_TRAFFIC);
     while notes.taken() < before + LOCKS_MIN {
         let taken = notes.taken() - before;
@@ -58,22 +59,22 @@ async fn traffic(notes: &Notes, when: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn judge(scene: &mut Scene, notes: &Notes) -> anyhow::Result<()> {
+async fn verify(scene: &mut RunState, notes: &LockRecorder) -> anyhow::Result<()> {
     let member = *scene.cluster.members().first().context("there are no members")?;
     let (last, events) = events(&scene.cluster, member).await?;
     scene.cluster.agree(last).await?;
     let notes = notes.all();
     let (places, writes) = history(&events)?;
-    scene.seen.add_surely("locks taken", notes.holders.len() as u64)?;
-    scene.seen.add_surely("guarded writes", writes.len() as u64)?;
-    scene.seen.add_surely("leases renewed", notes.renewed)?;
+    scene.seen.add_required("locks taken", notes.holders.len() as u64)?;
+    scene.seen.add_required("guarded writes", writes.len() as u64)?;
+    scene.seen.add_required("leases renewed", notes.renewed)?;
     scene.seen.add("holders gone silent", notes.silent);
     scene.seen.add("writes fenced off", notes.fenced);
-    let known = Known { holders: notes.holders, places, writes, leases: notes.leases };
-    lock::check_all(&known).map_err(|fault| anyhow::Error::from(fault).context("L1, L3"))
+    let lock_history = LockHistory { holders: notes.holders, places, writes, leases: notes.leases };
+    lock::check_all(&lock_history).map_err(|fault| anyhow::Error::from(fault).context("L1, L3"))
 }
 
-/// The lives of the keys in the queue, and what was written by those who thought they held the lock.
+/// Reconstructs the lifetimes of the lock keys and the protected writes from watch events.
 fn history(events: &[mvccpb::Event]) -> anyhow::Result<(Vec<LockKey>, Vec<Guarded>)> {
     let (mut places, mut open, mut writes) = (Vec::new(), BTreeMap::<Bytes, i64>::new(), Vec::new());
     for event in events {
@@ -93,7 +94,7 @@ fn history(events: &[mvccpb::Event]) -> anyhow::Result<(Vec<LockKey>, Vec<Guarde
     Ok((places, writes))
 }
 
-/// All events below the lock's name, and the revision of a last one that this makes.
+/// Writes the end marker. Returns its revision and all events under the lock's prefix.
 async fn events(cluster: &Cluster, member: usize) -> anyhow::Result<(i64, Vec<mvccpb::Event>)> {
     let last = cluster.put(member, END).await?;
     let create = pb::WatchCreateRequest {

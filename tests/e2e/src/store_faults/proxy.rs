@@ -1,10 +1,11 @@
-//! Proxies between members, which do to the bytes of each link what its [`Weather`] says.
+//! TCP proxies between members that apply each link's [`LinkConditions`].
 //!
 //! ```text
 //! member 0 (its namespace) ──► bridge, port of member 1 ──► proxy ──► member 1 (its namespace)
 //! ```
 //!
-//! A member advertises the port of its proxy on the bridge; who connects is told by the address.
+//! Each member advertises its proxy's port on the bridge. The proxy identifies the sender by its source
+//! address.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -25,39 +26,39 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::store_faults::limits::{PIECE_BYTES, PIECES_UNDER_WAY, PROXY_CONNECT};
 use crate::store_faults::network::{Network, PEER_PORT};
-use crate::store_faults::weather::{Course, Fate, Weather};
+use crate::store_faults::weather::{Delivery, LinkConditions, LinkQueue};
 
-/// A sender and a receiver.
+/// The indexes of the sending and the receiving member.
 type Link = (usize, usize);
 
-/// What happened on the links.
+/// Counts of the faults injected on all links.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Pieces that arrived later than they would have.
+    /// Delayed chunks.
     pub late: u64,
-    /// Times a piece was lost.
+    /// Simulated packet losses.
     pub lost: u64,
-    /// Connections that were ended.
+    /// Reset connections.
     pub reset: u64,
 }
 
-/// All proxies; they end when dropped.
+/// The proxies of all members, stopped on drop.
 pub struct Proxies {
-    sky: Arc<Sky>,
+    links: Arc<SharedLinks>,
     addresses: Vec<SocketAddr>,
     _stop: DropGuard,
 }
 
-/// What the proxies share.
-struct Sky {
+/// State shared by the proxies.
+struct SharedLinks {
     members: BTreeMap<IpAddr, usize>,
     state: Mutex<State>,
 }
 
 struct State {
-    weather: BTreeMap<Link, Weather>,
+    weather: BTreeMap<Link, LinkConditions>,
     counts: Counts,
-    chance: StdRng,
+    rng: StdRng,
 }
 
 impl Proxies {
@@ -65,29 +66,29 @@ impl Proxies {
     pub async fn start(network: &Network, members: usize) -> anyhow::Result<Self> {
         let places: Vec<Ipv4Addr> = (0..members).map(|at| network.address(Some(at))).collect();
         let state =
-            State { weather: BTreeMap::new(), counts: Counts::default(), chance: StdRng::seed_from_u64(1) };
+            State { weather: BTreeMap::new(), counts: Counts::default(), rng: StdRng::seed_from_u64(1) };
         let members = places.iter().zip(0..).map(|(place, at)| (IpAddr::V4(*place), at)).collect();
-        let sky = Arc::new(Sky { members, state: Mutex::new(state) });
+        let links = Arc::new(SharedLinks { members, state: Mutex::new(state) });
         let stop = CancellationToken::new();
         let mut addresses = Vec::new();
         for (at, place) in places.into_iter().enumerate() {
             let listener = TcpListener::bind((network.address(None), 0)).await?;
             addresses.push(listener.local_addr()?);
-            let served = serve(listener, (at, (place, PEER_PORT).into()), sky.clone());
+            let served = serve(listener, (at, (place, PEER_PORT).into()), links.clone());
             let stop = stop.clone();
             tokio::spawn(async move { stop.run_until_cancelled(served).await });
         }
-        Ok(Self { sky, addresses, _stop: stop.drop_guard() })
+        Ok(Self { links, addresses, _stop: stop.drop_guard() })
     }
 
-    /// Where the others reach a member.
+    /// Returns the address of a member's proxy.
     pub fn address(&self, at: usize) -> SocketAddr {
         self.addresses[at]
     }
 
-    /// From now on the links of a member, or all, have this weather in both directions.
-    pub fn set(&self, member: Option<usize>, weather: Weather) {
-        let mut state = self.sky.state.lock();
+    /// Sets the conditions in both directions on a member's links, or on all links if `member` is `None`.
+    pub fn set(&self, member: Option<usize>, weather: LinkConditions) {
+        let mut state = self.links.state.lock();
         for from in 0..self.addresses.len() {
             for to in 0..self.addresses.len() {
                 if member.is_none_or(|member| member == from || member == to) {
@@ -97,80 +98,80 @@ impl Proxies {
         }
     }
 
-    /// What happened so far.
+    /// Returns the counts so far.
     pub fn counts(&self) -> Counts {
-        self.sky.state.lock().counts
+        self.links.state.lock().counts
     }
 }
 
-impl Sky {
-    fn fate(&self, link: Link, course: &mut Course, bytes: usize) -> Fate {
+impl SharedLinks {
+    fn fate(&self, link: Link, course: &mut LinkQueue, bytes: usize) -> Delivery {
         let state = &mut *self.state.lock();
-        let weather = state.weather.get(&link).copied().unwrap_or(Weather::FAIR);
+        let weather = state.weather.get(&link).copied().unwrap_or(LinkConditions::HEALTHY);
         let now = Instant::now();
-        let fate = course.fate(weather, now, bytes, &mut state.chance);
+        let fate = course.fate(weather, now, bytes, &mut state.rng);
         match fate {
-            Fate::Arrives { at, lost } => {
+            Delivery::Arrives { at, lost } => {
                 state.counts.late += u64::from(at > now);
                 state.counts.lost += u64::from(lost);
             }
-            Fate::Reset => state.counts.reset += 1,
+            Delivery::Reset => state.counts.reset += 1,
         }
         fate
     }
 }
 
-/// Takes connections to a member; they end with this.
-async fn serve(listener: TcpListener, member: (usize, SocketAddr), sky: Arc<Sky>) {
+/// Accepts connections to a member. Dropping the future closes them.
+async fn serve(listener: TcpListener, member: (usize, SocketAddr), links: Arc<SharedLinks>) {
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {
             accepted = listener.accept() => {
                 let Ok((stream, source)) = accepted else { continue };
-                // Nobody else is on this bridge.
-                let Some(from) = sky.members.get(&source.ip()).copied() else { continue };
-                connections.spawn(carry(stream, from, member, sky.clone()));
+                // Only members connect over this bridge.
+                let Some(from) = links.members.get(&source.ip()).copied() else { continue };
+                connections.spawn(carry(stream, from, member, links.clone()));
             }
             Some(_ended) = connections.join_next() => {}
         }
     }
 }
 
-/// Carries one connection until either side ends it or the weather does.
-async fn carry(stream: TcpStream, from: usize, (to, address): (usize, SocketAddr), sky: Arc<Sky>) {
+/// Proxies one connection until either side closes it or a reset is injected.
+async fn carry(stream: TcpStream, from: usize, (to, address): (usize, SocketAddr), links: Arc<SharedLinks>) {
     let connecting = tokio::time::timeout(PROXY_CONNECT, TcpStream::connect(address));
-    // A member that is not there: its caller sees the connection end.
+    // If the member is down, close the client's connection.
     let Ok(Ok(onward)) = connecting.await else { return };
     for side in [&stream, &onward] {
         let _gone = side.set_nodelay(true);
-        // Whenever one side ends, the other sees a reset.
+        // With a zero linger time, closing the socket sends a reset.
         let _gone = set_socket_linger(side, Some(Duration::ZERO));
     }
     let (here, there) = (stream.into_split(), onward.into_split());
-    // However it ends, both sides see it.
+    // When either direction finishes, both sockets are closed.
     let _ended = tokio::select! {
-        ended = pump(here.0, there.1, (from, to), &sky) => ended,
-        ended = pump(there.0, here.1, (to, from), &sky) => ended,
+        ended = pump(here.0, there.1, (from, to), &links) => ended,
+        ended = pump(there.0, here.1, (to, from), &links) => ended,
     };
 }
 
-/// Moves bytes one way until there are no more.
+/// Copies bytes in one direction until EOF.
 async fn pump(
     mut read: OwnedReadHalf,
     mut write: OwnedWriteHalf,
     link: Link,
-    sky: &Sky,
+    links: &SharedLinks,
 ) -> std::io::Result<()> {
     let (pieces, mut arriving) = mpsc::channel::<(Instant, Bytes)>(PIECES_UNDER_WAY);
     let leaving = async move {
-        let mut course = Course::default();
+        let mut course = LinkQueue::default();
         let mut piece = vec![0; PIECE_BYTES];
         loop {
             let count = read.read(&mut piece).await?;
             if count == 0 {
                 return Ok(());
             }
-            let Fate::Arrives { at, .. } = sky.fate(link, &mut course, count) else {
+            let Delivery::Arrives { at, .. } = links.fate(link, &mut course, count) else {
                 return Err(std::io::ErrorKind::ConnectionReset.into());
             };
             if pieces.send((at, Bytes::copy_from_slice(&piece[..count]))).await.is_err() {

@@ -1,7 +1,7 @@
-//! Members in a control group of their own, as in a container: with little of a core, or with no more memory.
+//! Limits a member's CPU or memory with a cgroup, as in a container.
 //!
-//! A group counts what its members ask for from then on, and tells how often it held them back: so a run knows that the fault
-//! struck. Both versions of control groups are understood.
+//! The cgroup accounts for usage from the time the member joins it. Its throttling counters prove that the
+//! fault took effect. Both cgroup v1 and v2 are supported.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,22 +12,22 @@ use anyhow::{Context, ensure};
 use harness::process::cpu;
 use rustix::process::Pid;
 
-use crate::store_faults::fault::Scene;
+use crate::store_faults::fault::RunState;
 use crate::store_faults::limits::{
     POLL, QUOTA_CHANGES_PER_SECOND, QUOTA_CPU_MIN_US, QUOTA_MEMORY, QUOTA_PERIOD_US, READY,
 };
 
 const ROOT: &str = "/sys/fs/cgroup";
 
-/// How long it lasts: longer than an election, and some flushes of the state.
+/// Duration of the fault: longer than an election and several state flushes.
 const LASTING: Duration = Duration::from_secs(3);
 
-/// What a group is short of.
+/// The resource that a cgroup limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Quota {
-    /// Time on a core.
+    /// CPU time.
     Cpu,
-    /// Memory, that of cached files included.
+    /// Memory, including the page cache.
     Memory,
 }
 
@@ -47,10 +47,10 @@ impl Quota {
     }
 }
 
-/// A group of one process, which goes back to where it was when this is dropped.
+/// A cgroup for one process, which returns to its original cgroup on drop.
 struct Group {
     quota: Quota,
-    /// Whether all controllers are in one tree.
+    /// Whether this is cgroup v2.
     unified: bool,
     path: PathBuf,
     process: Option<(Pid, PathBuf)>,
@@ -59,13 +59,13 @@ struct Group {
 impl Group {
     /// Creates a group limited to `amount`: microseconds of CPU time per period, or bytes of memory.
     fn new(quota: Quota, amount: u64) -> anyhow::Result<Self> {
-        static MADE: AtomicU64 = AtomicU64::new(0);
+        static NEXT_ID: AtomicU64 = AtomicU64::new(0);
         let unified = Path::new(ROOT).join("cgroup.controllers").exists();
         let tree = tree(quota, unified);
         if unified {
             fs::write(tree.join("cgroup.subtree_control"), format!("+{}", quota.controller()))?;
         }
-        let number = MADE.fetch_add(1, Ordering::Relaxed);
+        let number = NEXT_ID.fetch_add(1, Ordering::Relaxed);
         let path = tree.join(format!("kontiki-faults-{}-{number}", std::process::id()));
         fs::create_dir(&path)?;
         let group = Self { quota, unified, path, process: None };
@@ -91,7 +91,7 @@ impl Group {
         fs::write(&file, order).with_context(|| format!("writing {order:?} into {}", file.display()))
     }
 
-    /// Takes a process in.
+    /// Moves a process into this cgroup.
     fn take(&mut self, process: Pid) -> anyhow::Result<()> {
         let number = process.as_raw_nonzero();
         let groups = fs::read_to_string(format!("/proc/{number}/cgroup"))?;
@@ -102,7 +102,7 @@ impl Group {
         Ok(())
     }
 
-    /// The path in a line of `/proc/PID/cgroup`, if it is about the same tree.
+    /// Returns the path in a line of `/proc/PID/cgroup`, if the line is for this hierarchy.
     fn names<'a>(&self, line: &'a str) -> Option<&'a str> {
         let (_, rest) = line.split_once(':')?;
         let (controllers, path) = rest.split_once(':')?;
@@ -113,15 +113,15 @@ impl Group {
         same.then_some(path)
     }
 
-    /// How often it held its process back.
-    fn held_back(&self) -> anyhow::Result<u64> {
+    /// Returns how often the process hit the limit.
+    fn limit_hits(&self) -> anyhow::Result<u64> {
         let (file, key) = match (self.quota, self.unified) {
             (Quota::Cpu, _) => ("cpu.stat", "nr_throttled "),
             (Quota::Memory, true) => ("memory.events", "max "),
             (Quota::Memory, false) => ("memory.failcnt", ""),
         };
-        let told = fs::read_to_string(self.path.join(file))?;
-        let times = told.lines().find_map(|line| line.strip_prefix(key));
+        let reported = fs::read_to_string(self.path.join(file))?;
+        let times = reported.lines().find_map(|line| line.strip_prefix(key));
         Ok(times.with_context(|| format!("{key}in {file}"))?.trim().parse()?)
     }
 }
@@ -129,7 +129,7 @@ impl Group {
 impl Drop for Group {
     fn drop(&mut self) {
         if let Some((process, before)) = &self.process {
-            // It may have ended.
+            // The process may have exited.
             drop(fs::write(before.join("cgroup.procs"), process.as_raw_nonzero().to_string()));
         }
         if let Err(error) = fs::remove_dir(&self.path) {
@@ -142,7 +142,7 @@ fn tree(quota: Quota, unified: bool) -> PathBuf {
     if unified { PathBuf::from(ROOT) } else { Path::new(ROOT).join(quota.controller()) }
 }
 
-/// What the machine lacks for a quota, if anything.
+/// Returns the cgroup controller that a quota needs, if it is unavailable.
 pub fn missing(quota: Quota) -> Option<&'static str> {
     let amount = if quota == Quota::Cpu { QUOTA_CPU_MIN_US } else { QUOTA_MEMORY };
     match (Group::new(quota, amount), quota) {
@@ -154,19 +154,21 @@ pub fn missing(quota: Quota) -> Option<&'static str> {
 
 /// Measures the CPU time per period that a member needs for [`QUOTA_CHANGES_PER_SECOND`].
 ///
-/// A fixed quota would test the speed of the machine and the build: where they are slow, every call times out.
-async fn cpu_quota_us(scene: &Scene, at: usize) -> anyhow::Result<u64> {
+/// With a fixed quota, the result would depend on machine and build speed: on a slow setup, every call would
+/// time out.
+async fn cpu_quota_us(scene: &RunState, at: usize) -> anyhow::Result<u64> {
     let pid = scene.cluster.pid(at)?.as_raw_nonzero().get().try_into()?;
     let (cpu_before, changes_before) = (cpu(pid)?, scene.record.changed());
-    scene.changes_go_on("before the quota").await?;
+    scene.wait_for_writes("before the quota").await?;
     let changes = u32::try_from(scene.record.changed() - changes_before)?;
     let per_second = cpu(pid)?.saturating_sub(cpu_before) / changes * QUOTA_CHANGES_PER_SECOND;
     let per_period = Duration::from_micros(QUOTA_PERIOD_US).mul_f64(per_second.as_secs_f64());
     Ok(u64::try_from(per_period.as_micros())?.max(QUOTA_CPU_MIN_US))
 }
 
-/// Holds a member back for a while. It may make do, or be ended and started again; the others go on, and what was acknowledged stands.
-pub async fn strike(scene: &mut Scene, at: usize, quota: Quota) -> anyhow::Result<()> {
+/// Limits a member temporarily. If it is OOM-killed, it is restarted. The cluster must keep serving and lose
+/// no acknowledged writes.
+pub async fn inject(scene: &mut RunState, at: usize, quota: Quota) -> anyhow::Result<()> {
     let amount = match quota {
         Quota::Cpu => cpu_quota_us(scene, at).await?,
         Quota::Memory => QUOTA_MEMORY,
@@ -176,15 +178,19 @@ pub async fn strike(scene: &mut Scene, at: usize, quota: Quota) -> anyhow::Resul
     let begin = Instant::now();
     while begin.elapsed() < READY && !scene.cluster.has_ended(at)? {
         // On a slow machine the member takes longer to reach its memory limit.
-        if begin.elapsed() >= LASTING && group.held_back()? > 0 {
+        if begin.elapsed() >= LASTING && group.limit_hits()? > 0 {
             break;
         }
         tokio::time::sleep(POLL).await;
     }
-    scene.changes_go_on("while a member is held back").await?;
-    scene.seen.add_surely(quota.effect(), group.held_back()?)?;
+    scene.wait_for_writes("while a member is held back").await?;
+    scene.seen.add_required(quota.effect(), group.limit_hits()?)?;
     drop(group);
     let restarted = scene.restart_if_exited(at).await?;
-    ensure!(!restarted || quota == Quota::Memory, "member {at} has ended: {}", scene.cluster.last_words(at));
+    ensure!(
+        !restarted || quota == Quota::Memory,
+        "member {at} has exited: {}",
+        scene.cluster.member_log_tail(at)
+    );
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! A disk that does not read: who needs it waits, and nobody else.
+//! Hanging disk reads must block only the requests that need the disk.
 
 use std::time::Instant;
 
@@ -19,8 +19,8 @@ fn key(number: usize) -> Bytes {
     format!("cold/{number}").into()
 }
 
-/// Reads keys of a member that has them on disk only, which hangs: it must go on saying how it is, and take writes.
-pub async fn hold_up_nobody_else() -> anyhow::Result<()> {
+/// Reads uncached keys from a hanging disk. The member must still serve status requests and writes.
+pub async fn check_hanging_reads() -> anyhow::Result<()> {
     let mut cluster =
         Cluster::start(Layout { places: 1, founders: 1, flush_after: FLUSH_AFTER, ..Layout::default() })
             .await?;
@@ -35,7 +35,7 @@ pub async fn hold_up_nobody_else() -> anyhow::Result<()> {
         ensure!(Instant::now() < deadline, "nothing was flushed: {error}");
         tokio::time::sleep(POLL).await;
     }
-    // What it has in memory after a start is what it wrote since.
+    // Restart the member to empty its caches.
     cluster.kill(0)?;
     cluster.spawn(0)?;
     cluster.ready(0).await?;
@@ -53,7 +53,7 @@ pub async fn hold_up_nobody_else() -> anyhow::Result<()> {
         ensure!(Instant::now() < deadline, "{held} reads hang, and no more come to the disk");
         tokio::time::sleep(POLL).await;
     }
-    cluster.status(0).await.context("a member whose reads hang says nothing")?;
+    cluster.status(0).await.context("a member with hanging reads does not respond")?;
     put(cluster.kv(0), "new".into(), 1).await.context("a member whose reads hang takes no writes")?;
 
     cluster.disturb_disk(0, "")?;

@@ -1,29 +1,30 @@
-//! Members that get no more of what the system gives out: files, memory.
+//! Exhausts a member's file descriptors or memory with rlimits.
 //!
-//! They may make do with what they have, or end and be started again; the others go on, and what was acknowledged stands.
+//! The member may survive, or exit and be restarted. The cluster must keep serving and lose no acknowledged
+//! writes.
 
 use std::time::{Duration, Instant};
 
 use rustix::process::Resource;
 use tokio::net::TcpStream;
 
-use crate::store_faults::fault::Scene;
-use crate::store_faults::limits::{MEMORY_SPARE, POLL, VISITORS};
+use crate::store_faults::fault::RunState;
+use crate::store_faults::limits::{EXTRA_CONNECTIONS, MEMORY_SPARE, POLL};
 
-/// How long it lasts: longer than an election, and some flushes of the state.
+/// Duration of the fault: longer than an election and several state flushes.
 const LASTING: Duration = Duration::from_secs(3);
 
-/// What there is no more of.
+/// The resource to exhaust.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Scarce {
+pub enum LimitedResource {
     /// Open files and connections.
     Files,
     /// Memory.
     Memory,
 }
 
-impl Scarce {
-    /// What the system calls it.
+impl LimitedResource {
+    /// Returns the corresponding rlimit.
     pub fn resource(self) -> Resource {
         match self {
             Self::Files => Resource::Nofile,
@@ -31,7 +32,7 @@ impl Scarce {
         }
     }
 
-    /// How much more of it there is.
+    /// Returns the headroom to leave above the current usage.
     fn spare(self) -> u64 {
         match self {
             Self::Files => 0,
@@ -40,28 +41,31 @@ impl Scarce {
     }
 }
 
-/// Gives a member nothing more for a while.
-pub async fn strike(scene: &mut Scene, at: usize, scarce: Scarce) -> anyhow::Result<()> {
+/// Temporarily limits a member to its current usage of a resource.
+pub async fn inject(scene: &mut RunState, at: usize, scarce: LimitedResource) -> anyhow::Result<()> {
     let most = scene.cluster.has(at, scarce)? + scarce.spare();
     let usual = scene.cluster.give(at, scarce, Some(most))?;
     let address = scene.cluster.client_address(at);
-    // They stay until the end; the kernel may take them even if the member cannot.
+    // Hold extra connections open. The kernel may complete them even if the member cannot accept them.
     let mut visitors = Vec::new();
     let begin = Instant::now();
     let (mut ended, mut has_all) = (false, false);
     while begin.elapsed() < LASTING && !ended {
-        if visitors.len() < VISITORS
+        if visitors.len() < EXTRA_CONNECTIONS
             && let Ok(Ok(visitor)) = tokio::time::timeout(POLL, TcpStream::connect(address)).await
         {
             visitors.push(visitor);
         }
         tokio::time::sleep(POLL).await;
         ended = scene.cluster.has_ended(at)?;
-        // Of memory a process asks for pieces: the one that it did not get leaves no trace in how much it has.
-        has_all |= scarce == Scarce::Files && !ended && scene.cluster.has(at, scarce)? >= most;
+        // Only descriptor exhaustion is observable. A failed allocation does not show in memory usage.
+        has_all |= scarce == LimitedResource::Files && !ended && scene.cluster.has(at, scarce)? >= most;
     }
-    anyhow::ensure!(ended || has_all || scarce == Scarce::Memory, "member {at} never ran out of {scarce:?}");
-    scene.changes_go_on("while a member gets no more").await?;
+    anyhow::ensure!(
+        ended || has_all || scarce == LimitedResource::Memory,
+        "member {at} never ran out of {scarce:?}"
+    );
+    scene.wait_for_writes("while a member gets no more").await?;
     if !ended {
         scene.cluster.give(at, scarce, usual)?;
     }

@@ -1,4 +1,4 @@
-//! Random faults for as long as one likes; what `cargo xtask faults` runs.
+//! The long-running random fault test behind `cargo xtask faults`.
 
 use crate::store_faults::contender::Guards;
 use crate::store_faults::coverage::Coverage;
@@ -8,28 +8,28 @@ use anyhow::Context;
 use clap::{Parser, ValueEnum};
 use harness::store_load::workload::Reads;
 
-/// Runs in a hundred that may say nothing, on a machine that is busy now and then.
+/// The percentage of runs that may be invalid because the machine was busy.
 const INVALID_PERCENT_MAX: u64 = 2;
 
-/// What clients do, each as often as it stands here.
+/// The workloads to choose from. Repetition increases the probability.
 const LOADS: [Load; 4] = [Load::Keys, Load::Keys, Load::Locks, Load::Bank];
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
-/// Strikes real processes of a store under load, and judges what its clients saw.
+/// Injects faults into real store processes under load, and checks the client histories.
 #[derive(Parser)]
 pub struct Arguments {
-    /// How many runs.
+    /// Number of runs.
     #[arg(long, default_value_t = 20)]
     runs: u64,
-    /// Only this class of faults, by the name that runs are reported under.
+    /// Inject only this fault, named as in the run reports.
     #[arg(long)]
     only: Option<String>,
-    /// What clients do: put and read keys, contend for a lock, or move money between accounts. By chance if not given.
+    /// The workload: key-value operations, lock contention or bank transfers. Random by default.
     #[arg(long)]
     load: Option<Load>,
-    /// The same seed gives the same faults and the same requests, though not the same timing.
+    /// The seed for faults and requests. Timing is not reproducible.
     #[arg(long, default_value_t = 1)]
     seed: u64,
 }
@@ -41,8 +41,8 @@ enum Load {
     Bank,
 }
 
-/// One run; what it says of itself, and what really happened.
-async fn strike(fault: Fault, load: Load, seed: u64) -> anyhow::Result<(String, Coverage)> {
+/// Performs one run. Returns its report and its event counters.
+async fn inject(fault: Fault, load: Load, seed: u64) -> anyhow::Result<(String, Coverage)> {
     match load {
         Load::Keys => {
             let report = run::run(fault, seed, Reads::Linearizable).await?;
@@ -59,7 +59,7 @@ async fn strike(fault: Fault, load: Load, seed: u64) -> anyhow::Result<(String, 
     }
 }
 
-/// Completes all runs, and fails if one of them did.
+/// Completes all runs, then returns an error if any failed.
 pub async fn run(arguments: &Arguments) -> anyhow::Result<()> {
     if let Some(missing) = cluster::missing() {
         anyhow::bail!("the machine lacks {missing}");
@@ -74,20 +74,20 @@ pub async fn run(arguments: &Arguments) -> anyhow::Result<()> {
     };
     let faults: Vec<Fault> =
         Fault::value_variants().iter().copied().filter(wanted).filter(possible).collect();
-    let mut chance = StdRng::seed_from_u64(arguments.seed);
+    let mut rng = StdRng::seed_from_u64(arguments.seed);
     let (mut failed, mut invalid, mut seen) = (0, 0, Coverage::default());
     for number in 1..=arguments.runs {
-        let fault = *faults.choose(&mut chance).context("no class of faults has this name")?;
-        let load = *LOADS.choose(&mut chance).unwrap_or(&Load::Keys);
+        let fault = *faults.choose(&mut rng).context("no class of faults has this name")?;
+        let load = *LOADS.choose(&mut rng).unwrap_or(&Load::Keys);
         let load = arguments.load.unwrap_or(if fault.suits_all() { load } else { Load::Keys });
-        match strike(fault, load, chance.random()).await {
-            Ok((told, happened)) => {
-                println!("{number}: {fault:?}, {load:?}: {told}");
+        match inject(fault, load, rng.random()).await {
+            Ok((reported, happened)) => {
+                println!("{number}: {fault:?}, {load:?}: {reported}");
                 seen.merge(&happened);
             }
             Err(error) => {
-                let said_nothing = error.root_cause().to_string().starts_with("invalid run");
-                *(if said_nothing { &mut invalid } else { &mut failed }) += 1;
+                let is_invalid_run = error.root_cause().to_string().starts_with("invalid run");
+                *(if is_invalid_run { &mut invalid } else { &mut failed }) += 1;
                 println!("{number}: {fault:?}, {load:?}: FAILED: {error:#}");
             }
         }

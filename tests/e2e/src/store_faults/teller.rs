@@ -1,9 +1,9 @@
-//! Clients that move money between accounts in transactions of two keys, and read all accounts at once.
+//! Clients that transfer money between accounts in two-key transactions and read all accounts atomically.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use harness::check::bank::{Account, Action, Answer, Bank, Call};
+use harness::check::bank::{Account, Action, Bank, Call, Reply};
 use harness::check::linear::Timed;
 use parking_lot::Mutex;
 use proto::etcd::etcdserverpb as pb;
@@ -20,9 +20,9 @@ use crate::store_faults::limits::{ACCOUNTS, AFTER_FAILURE, CALL, THINK};
 use harness::store_load::requests;
 use harness::store_load::workload::{Record, revision};
 
-/// What the keys of accounts begin with.
+/// The key prefix of accounts.
 pub const PREFIX: &str = "account/";
-/// The end of their range.
+/// The exclusive range end for [`PREFIX`].
 pub const PREFIX_END: &str = "account0";
 
 /// The key of an account.
@@ -30,7 +30,7 @@ pub fn key(account: usize) -> Bytes {
     format!("{PREFIX}{account}").into()
 }
 
-/// An account and its number, from its key.
+/// Parses an account and its number from a key-value pair.
 pub fn account(kv: &mvccpb::KeyValue) -> Option<(usize, Account)> {
     let number = std::str::from_utf8(&kv.key).ok()?.strip_prefix(PREFIX)?.parse().ok()?;
     let (balance, writer) = std::str::from_utf8(&kv.value).ok()?.split_once('/')?;
@@ -38,7 +38,7 @@ pub fn account(kv: &mvccpb::KeyValue) -> Option<(usize, Account)> {
     Some((number, Account { balance, writer, revision: kv.mod_revision }))
 }
 
-/// Writes an account.
+/// Builds the put operation for an account.
 pub fn put(account: usize, balance: i64, writer: u64) -> pb::RequestOp {
     requests::put(key(account), format!("{balance}/{writer}").into())
 }
@@ -47,61 +47,62 @@ fn get(account: usize) -> pb::RequestOp {
     requests::get(key(account))
 }
 
-/// What all tellers write down.
+/// The history shared by all bank clients.
 #[derive(Clone, Debug, Default)]
-pub struct Books {
+pub struct BankHistory {
     inner: Arc<Mutex<Inner>>,
 }
 
-/// What was written down.
+/// The recorded history.
 #[derive(Clone, Debug, Default)]
 pub struct Inner {
-    /// Calls by agreement.
+    /// Linearizable operations.
     pub history: Vec<Timed<Call>>,
-    /// Reads without agreement: the revision and what was there.
+    /// Serializable reads: the revision and the accounts.
     pub past: Vec<(i64, Vec<Account>)>,
-    /// Reads without agreement that saw an older state than one before by the same teller at the same member.
+    /// Serializable reads that returned an older revision than the same client's previous read from the same
+    /// member.
     pub back: Vec<(i64, i64)>,
 }
 
-impl Books {
-    /// Everything so far.
+impl BankHistory {
+    /// Returns a copy of the history.
     pub fn all(&self) -> Inner {
         self.inner.lock().clone()
     }
 }
 
-/// One teller.
+/// A client of the bank workload.
 pub struct Teller {
     number: u64,
     members: Vec<KvClient<Channel>>,
     at: usize,
     begin: Instant,
-    chance: StdRng,
+    rng: StdRng,
     transfers: u64,
     /// The accounts as last seen.
     known: Vec<Account>,
-    /// The newest state read without agreement at this member, since the last failure.
+    /// The highest revision of a serializable read from the current member since the last failure.
     newest: i64,
-    books: Books,
+    books: BankHistory,
     record: Record,
 }
 
 impl Teller {
-    /// A teller that begins at a member by its number; every third goes on to the next when one fails. Times are counted
-    /// from `begin`.
+    /// Creates a client on the member that `number` selects. Every third client moves to the next member
+    /// after a failure. Times are relative to `begin`.
     pub fn new(
         number: u64,
         members: &[Channel],
         (begin, seed, opened): (Instant, u64, &Bank),
-        (books, record): (Books, Record),
+        (books, record): (BankHistory, Record),
     ) -> Self {
         Self {
             number,
             members: members.iter().cloned().map(KvClient::new).collect(),
             at: number as usize % members.len(),
             begin,
-            chance: StdRng::seed_from_u64(seed ^ (number << 32)),
+            rng: StdRng::seed_from_u64(seed ^ (number << 32)),
             transfers: 0,
             known: opened.accounts.clone(),
             newest: 0,
@@ -110,44 +111,44 @@ impl Teller {
         }
     }
 
-    /// Works until told to stop.
+    /// Sends requests until `stop` is canceled.
     pub async fn run(mut self, stop: CancellationToken) {
         while !stop.is_cancelled() {
-            let answered = if self.chance.random_bool(0.2) { self.look().await } else { self.work().await };
-            if !answered {
+            let completed = if self.rng.random_bool(0.2) { self.look().await } else { self.work().await };
+            if !completed {
                 self.newest = 0;
                 if self.number.is_multiple_of(3) {
                     self.at = (self.at + 1) % self.members.len();
                 }
             }
-            sleep(if answered { THINK } else { AFTER_FAILURE }).await;
+            sleep(if completed { THINK } else { AFTER_FAILURE }).await;
         }
     }
 
-    /// One call by agreement; whether it was answered.
+    /// Performs one linearizable operation and returns whether it got a response.
     async fn work(&mut self) -> bool {
         let action = self.action();
         let invoked = self.now();
-        let asked = timeout(CALL, self.ask(&action)).await;
-        let answer = asked.ok().and_then(Result::ok);
-        let returned = answer.as_ref().map(|_| self.now());
-        match &answer {
-            Some(Answer::Moved { .. }) => self.record.note_change(),
-            Some(Answer::Seen { .. }) => self.record.note_answer(),
+        let attempt = timeout(CALL, self.execute(&action)).await;
+        let reply = attempt.ok().and_then(Result::ok);
+        let returned = reply.as_ref().map(|_| self.now());
+        match &reply {
+            Some(Reply::Moved { .. }) => self.record.note_change(),
+            Some(Reply::Unchanged { .. }) => self.record.note_response(),
             None => {}
         }
-        let answered = answer.is_some();
-        self.books.inner.lock().history.push(Timed { invoked, returned, call: Call { action, answer } });
-        answered
+        let completed = reply.is_some();
+        self.books.inner.lock().history.push(Timed { invoked, returned, call: Call { action, reply } });
+        completed
     }
 
     fn action(&mut self) -> Action {
-        if self.chance.random_bool(0.4) {
+        if self.rng.random_bool(0.4) {
             return Action::Audit;
         }
-        let from = self.chance.random_range(0..ACCOUNTS);
-        let to = (from + self.chance.random_range(1..ACCOUNTS)) % ACCOUNTS;
-        let money = self.chance.random_range(1..=10);
+        let from = self.rng.random_range(0..ACCOUNTS);
+        let to = (from + self.rng.random_range(1..ACCOUNTS)) % ACCOUNTS;
+        let money = self.rng.random_range(1..=10);
         self.transfers += 1;
         Action::Transfer {
             accounts: [from, to],
@@ -157,7 +158,7 @@ impl Teller {
         }
     }
 
-    async fn ask(&mut self, action: &Action) -> Result<Answer, Status> {
+    async fn execute(&mut self, action: &Action) -> Result<Reply, Status> {
         let Action::Transfer { accounts, expected, balances, number } = *action else {
             let txn = pb::TxnRequest { success: (0..ACCOUNTS).map(get).collect(), ..Default::default() };
             return self.seen((0..ACCOUNTS).collect(), txn).await;
@@ -168,37 +169,37 @@ impl Teller {
             accounts.into_iter().zip(balances).map(|(account, balance)| put(account, balance, number));
         let failure = accounts.map(get).to_vec();
         let txn = pb::TxnRequest { compare: compare.collect(), success: success.collect(), failure };
-        let answer = self.seen(accounts.to_vec(), txn).await?;
-        if let Answer::Moved { revision } = answer {
+        let reply = self.seen(accounts.to_vec(), txn).await?;
+        if let Reply::Moved { revision } = reply {
             for (account, balance) in accounts.into_iter().zip(balances) {
                 self.known[account] = Account { balance, writer: number, revision };
             }
         }
-        Ok(answer)
+        Ok(reply)
     }
 
-    /// Sends a transaction; what it reads must be these accounts.
-    async fn seen(&mut self, accounts: Vec<usize>, txn: pb::TxnRequest) -> Result<Answer, Status> {
+    /// Sends a transaction whose reads must return `accounts`.
+    async fn seen(&mut self, accounts: Vec<usize>, txn: pb::TxnRequest) -> Result<Reply, Status> {
         let writes = !txn.failure.is_empty();
-        let answer = self.members[self.at].txn(txn).await?.into_inner();
-        let revision = revision(answer.header)?;
-        if writes && answer.succeeded {
-            return Ok(Answer::Moved { revision });
+        let reply = self.members[self.at].txn(txn).await?.into_inner();
+        let revision = revision(reply.header)?;
+        if writes && reply.succeeded {
+            return Ok(Reply::Moved { revision });
         }
         let mut seen = Vec::new();
-        for (at, response) in accounts.into_iter().zip(answer.responses) {
+        for (at, response) in accounts.into_iter().zip(reply.responses) {
             let Some(pb::response_op::Response::ResponseRange(read)) = response.response else {
-                return Err(Status::internal("a read without its answer"));
+                return Err(Status::internal("the transaction response has no range result"));
             };
             let found = read.kvs.first().and_then(account).filter(|(number, _)| *number == at);
             let (_, account) = found.ok_or_else(|| Status::internal("an account is gone"))?;
             self.known[at] = account;
             seen.push(account);
         }
-        Ok(Answer::Seen { revision, accounts: seen })
+        Ok(Reply::Unchanged { revision, accounts: seen })
     }
 
-    /// Reads all accounts as this member has them; whether it answered.
+    /// Performs a serializable read of all accounts and returns whether it got a response.
     async fn look(&mut self) -> bool {
         let request = pb::RangeRequest {
             key: PREFIX.into(),
@@ -206,10 +207,10 @@ impl Teller {
             serializable: true,
             ..Default::default()
         };
-        let Ok(Ok(answer)) = timeout(CALL, self.members[self.at].range(request)).await else { return false };
-        let answer = answer.into_inner();
-        let Ok(revision) = revision(answer.header) else { return false };
-        let seen: Vec<Account> = answer.kvs.iter().filter_map(account).map(|(_, account)| account).collect();
+        let Ok(Ok(reply)) = timeout(CALL, self.members[self.at].range(request)).await else { return false };
+        let reply = reply.into_inner();
+        let Ok(revision) = revision(reply.header) else { return false };
+        let seen: Vec<Account> = reply.kvs.iter().filter_map(account).map(|(_, account)| account).collect();
         let mut books = self.books.inner.lock();
         if revision < self.newest {
             books.back.push((self.newest, revision));

@@ -1,4 +1,4 @@
-//! Each class of fault once.
+//! Runs each type of fault once.
 
 use clap::ValueEnum as _;
 use harness::store_load::workload::Reads;
@@ -6,14 +6,14 @@ use harness::store_load::workload::Reads;
 use crate::store_faults::{
     bank, cluster,
     contender::Guards,
-    crashes::{self, Left},
+    crashes::{self, Durability},
     fault::Fault,
     full, isolated, locks, power, reads, run,
 };
 
-/// Lives of a member that is killed again and again, and by how many changes of its disk each is longer.
+/// The number of crashes in the crash-point test, and the step in disk operations between them.
 const LIVES: (u32, usize) = (100, 1);
-/// The same where each loses what was not synced.
+/// The number of crashes and their step in the power-loss variant.
 const LIVES_WITHOUT_POWER: (u32, usize) = (60, 7);
 
 fn check(fault: Fault) -> anyhow::Result<()> {
@@ -26,8 +26,8 @@ fn check(fault: Fault) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The harness is checked too: reads that skip the agreement are stale while their member is cut off. In one run or another: its two clients
-/// may both wait for the answer to a write.
+/// Tests the checker: serializable reads from a partitioned member are stale. This may take several seeds,
+/// because both of the member's clients can be blocked on writes.
 #[test]
 fn stale_reads_are_noticed() -> anyhow::Result<()> {
     if let Some(missing) = cluster::missing() {
@@ -43,7 +43,7 @@ fn stale_reads_are_noticed() -> anyhow::Result<()> {
     panic!("stale reads were taken for fresh ones")
 }
 
-/// No state is there that a human must repair: the disk is full of what nobody needs any more.
+/// A disk that is full of old revisions recovers without manual repair.
 #[test]
 fn a_compaction_frees_a_full_disk() -> anyhow::Result<()> {
     if let Some(missing) = cluster::missing() {
@@ -53,8 +53,8 @@ fn a_compaction_frees_a_full_disk() -> anyhow::Result<()> {
     isolated(full::freed_by_compaction(1))
 }
 
-fn check_crashes(left: Left, (lives, more): (u32, usize)) -> anyhow::Result<()> {
-    let power = || (left == Left::Synced).then(power::missing).flatten();
+fn check_crashes(left: Durability, (lives, more): (u32, usize)) -> anyhow::Result<()> {
+    let power = || (left == Durability::Synced).then(power::missing).flatten();
     if let Some(missing) = cluster::missing().or_else(power) {
         test_support::skip(missing);
         return Ok(());
@@ -64,26 +64,26 @@ fn check_crashes(left: Left, (lives, more): (u32, usize)) -> anyhow::Result<()> 
     Ok(())
 }
 
-/// Whatever a member was doing with its disk when it was killed.
+/// Acknowledged writes survive a crash at any disk operation.
 #[test]
-fn a_member_outlives_a_crash_at_each_change_of_its_disk() -> anyhow::Result<()> {
-    check_crashes(Left::Written, LIVES)
+fn a_member_survives_a_crash_at_each_disk_operation() -> anyhow::Result<()> {
+    check_crashes(Durability::Written, LIVES)
 }
 
-/// The same where all is gone that was not synced by then.
+/// Acknowledged writes survive even if each crash loses all unsynced data.
 #[test]
-fn a_member_outlives_power_cuts_at_changes_of_its_disk() -> anyhow::Result<()> {
-    check_crashes(Left::Synced, LIVES_WITHOUT_POWER)
+fn a_member_survives_power_loss_during_disk_operations() -> anyhow::Result<()> {
+    check_crashes(Durability::Synced, LIVES_WITHOUT_POWER)
 }
 
-/// A disk that hangs is waited for by those who need it.
+/// A hanging disk blocks only the requests that read from it.
 #[test]
-fn reads_that_hang_hold_up_nobody_else() -> anyhow::Result<()> {
+fn hanging_reads_do_not_block_other_requests() -> anyhow::Result<()> {
     if let Some(missing) = cluster::missing() {
         test_support::skip(missing);
         return Ok(());
     }
-    isolated(reads::hold_up_nobody_else())
+    isolated(reads::check_hanging_reads())
 }
 
 fn check_locks(fault: Fault, guards: Guards) -> anyhow::Result<()> {
@@ -97,12 +97,12 @@ fn check_locks(fault: Fault, guards: Guards) -> anyhow::Result<()> {
 }
 
 #[test]
-#[ignore = "one of its kind is enough here; `cargo xtask faults` strikes it too"]
+#[ignore = "a similar fault is tested; `cargo xtask faults` covers this one"]
 fn locks_outlive_the_leader() -> anyhow::Result<()> {
     check_locks(Fault::KillLeader, Guards::Checked)
 }
 
-/// A leader that is away for longer than leases live must not end them when it comes back.
+/// A leader that was paused for longer than the lease TTL must not expire leases when it resumes.
 #[test]
 fn locks_outlive_a_paused_leader() -> anyhow::Result<()> {
     check_locks(Fault::PauseLeader, Guards::Checked)
@@ -119,25 +119,26 @@ fn check_bank(fault: Fault) -> anyhow::Result<()> {
 }
 
 #[test]
-fn money_outlives_the_leader() -> anyhow::Result<()> {
+fn transfers_survive_a_leader_crash() -> anyhow::Result<()> {
     check_bank(Fault::KillLeader)
 }
 
 #[test]
-#[ignore = "one of its kind is enough here; `cargo xtask faults` strikes it too"]
-fn money_outlives_a_cut() -> anyhow::Result<()> {
+#[ignore = "a similar fault is tested; `cargo xtask faults` covers this one"]
+fn transfers_survive_a_partition() -> anyhow::Result<()> {
     check_bank(Fault::CutLeader)
 }
 
-/// The harness is checked too: silent holders that trust in their lease write when it is over.
+/// Tests the checker: without fencing, holders write after their lease has expired.
 #[test]
-#[ignore = "the judges have their own tests; this one takes its time"]
+#[ignore = "slow, and the checkers have their own tests"]
 fn writes_without_a_lock_are_noticed() -> anyhow::Result<()> {
     if let Some(missing) = cluster::missing() {
         test_support::skip(missing);
         return Ok(());
     }
-    let error = check_locks(Fault::KillFollower, Guards::Trusted).expect_err("a stranger's write was taken");
+    let error =
+        check_locks(Fault::KillFollower, Guards::Trusted).expect_err("an unfenced write was not detected");
     assert!(format!("{error:#}").contains("was made while"), "{error:#}");
     Ok(())
 }
@@ -147,7 +148,7 @@ macro_rules! faults {
         $($(#[$attribute])* #[test] fn $name() -> anyhow::Result<()> { check(Fault::$fault) })*
 
         #[test]
-        fn every_class_is_tried() {
+        fn every_class_is_exercised() {
             let tried = [$(Fault::$fault),*];
             assert!(Fault::value_variants().iter().all(|fault| tried.contains(fault)));
         }
@@ -163,7 +164,7 @@ faults! {
     all_are_started_again: RollingRestart,
     the_leader_stumbles: PauseLeaderShortly,
     the_leader_is_paused: PauseLeader,
-    #[ignore = "takes ten election timeouts; `cargo xtask faults` strikes it too"]
+    #[ignore = "takes ten election timeouts; `cargo xtask faults` covers it"]
     the_leader_is_paused_for_long: PauseLeaderLong,
     the_leader_is_cut_off: CutLeader,
     a_follower_is_cut_off: CutFollower,
@@ -177,48 +178,48 @@ faults! {
     a_followers_disk_hangs: HangingFollower,
     the_leaders_disk_hangs: HangingLeader,
     the_leaders_clock_jumps: JumpingClock,
-    #[ignore = "one of its kind is enough here; `cargo xtask faults` strikes it too"]
+    #[ignore = "a similar fault is tested; `cargo xtask faults` covers this one"]
     a_followers_disk_is_full: FullFollower,
     the_leaders_disk_is_full: FullLeader,
-    #[ignore = "one of its kind is enough here; `cargo xtask faults` strikes it too"]
+    #[ignore = "a similar fault is tested; `cargo xtask faults` covers this one"]
     all_disks_are_full: FullDisks,
-    #[ignore = "one of its kind is enough here; `cargo xtask faults` strikes it too"]
+    #[ignore = "a similar fault is tested; `cargo xtask faults` covers this one"]
     the_leaders_links_are_slow: DelayedLeader,
     all_links_are_slow: DelayedLinks,
-    #[ignore = "one of its kind is enough here; `cargo xtask faults` strikes it too"]
+    #[ignore = "a similar fault is tested; `cargo xtask faults` covers this one"]
     the_leaders_links_lose: LossyLeader,
     all_links_lose: LossyLinks,
-    #[ignore = "one of its kind is enough here; `cargo xtask faults` strikes it too"]
+    #[ignore = "a similar fault is tested; `cargo xtask faults` covers this one"]
     the_leaders_links_are_narrow: NarrowLeader,
     the_leader_may_open_no_more_files: FewFiles,
     the_leader_gets_no_more_memory: LittleMemory,
     the_leaders_group_has_little_of_a_core: CpuQuota,
     the_leaders_group_gets_no_more_memory: MemoryQuota,
-    #[ignore = "one of its kind is enough here; `cargo xtask faults` strikes it too"]
+    #[ignore = "a similar fault is tested; `cargo xtask faults` covers this one"]
     a_follower_is_replaced: ReplaceFollower,
     the_leader_is_replaced: ReplaceLeader,
     a_follower_is_moved: MoveFollower,
     members_come_and_go: GrowAndShrink,
-    #[ignore = "one of its kind is enough here; `cargo xtask faults` strikes it too"]
+    #[ignore = "a similar fault is tested; `cargo xtask faults` covers this one"]
     a_followers_log_is_flipped: FlipLogOfFollower,
     the_leaders_log_is_flipped: FlipLogOfLeader,
-    #[ignore = "one of its kind is enough here; `cargo xtask faults` strikes it too"]
+    #[ignore = "a similar fault is tested; `cargo xtask faults` covers this one"]
     a_stopped_log_is_flipped: FlipLogOfStopped,
-    #[ignore = "one of its kind is enough here; `cargo xtask faults` strikes it too"]
+    #[ignore = "a similar fault is tested; `cargo xtask faults` covers this one"]
     a_stopped_log_is_truncated: TruncateLogOfStopped,
-    #[ignore = "one of its kind is enough here; `cargo xtask faults` strikes it too"]
+    #[ignore = "a similar fault is tested; `cargo xtask faults` covers this one"]
     a_stopped_log_lacks_a_segment: RemoveLogOfStopped,
     a_damaged_member_begins_anew: MendLogOfStopped,
     a_followers_table_is_flipped: FlipTableOfFollower,
-    #[ignore = "one of its kind is enough here; `cargo xtask faults` strikes it too"]
+    #[ignore = "a similar fault is tested; `cargo xtask faults` covers this one"]
     the_leaders_table_is_flipped: FlipTableOfLeader,
     a_stopped_table_is_truncated: TruncateTableOfStopped,
-    #[ignore = "one of its kind is enough here; `cargo xtask faults` strikes it too"]
+    #[ignore = "a similar fault is tested; `cargo xtask faults` covers this one"]
     a_stopped_table_is_lost: RemoveTableOfStopped,
-    #[ignore = "one of its kind is enough here; `cargo xtask faults` strikes it too"]
+    #[ignore = "a similar fault is tested; `cargo xtask faults` covers this one"]
     a_stopped_manifest_is_lost: RemoveManifestOfStopped,
-    #[ignore = "one of its kind is enough here; `cargo xtask faults` strikes it too"]
+    #[ignore = "a similar fault is tested; `cargo xtask faults` covers this one"]
     a_stopped_current_is_lost: RemoveCurrentOfStopped,
-    #[ignore = "one of its kind is enough here; `cargo xtask faults` strikes it too"]
+    #[ignore = "a similar fault is tested; `cargo xtask faults` covers this one"]
     a_followers_manifest_is_lost: RemoveManifestOfFollower,
 }

@@ -1,4 +1,5 @@
-//! Writes the seeds of every target into `DIR/TARGET/` and prints the names of the targets. For `cargo xtask fuzz`.
+//! Writes the seeds of every target into `DIR/TARGET/` and prints the names of the targets. For
+//! `cargo xtask fuzz`.
 
 use std::path::PathBuf;
 
@@ -8,10 +9,10 @@ fn main() -> std::io::Result<()> {
         std::process::exit(2);
     };
     for target in fuzz_tests::TARGETS {
-        let folder = directory.join(target.name);
-        std::fs::create_dir_all(&folder)?;
+        let target_dir = directory.join(target.name);
+        std::fs::create_dir_all(&target_dir)?;
         for (number, seed) in (target.seeds)().iter().enumerate() {
-            std::fs::write(folder.join(format!("seed-{number}")), seed)?;
+            std::fs::write(target_dir.join(format!("seed-{number}")), seed)?;
         }
         println!("{}", target.name);
     }

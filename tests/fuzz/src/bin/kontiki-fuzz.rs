@@ -1,4 +1,5 @@
-//! libFuzzer on one target, named by the environment variable `KONTIKI_FUZZ_TARGET`. Built by `cargo xtask fuzz`.
+//! libFuzzer on one target, named by the environment variable `KONTIKI_FUZZ_TARGET`. Built by
+//! `cargo xtask fuzz`.
 
 #![no_main]
 #![expect(unsafe_code, reason = "libFuzzer calls a C symbol")]
@@ -7,7 +8,7 @@ use std::sync::LazyLock;
 
 static TARGET: LazyLock<&fuzz_tests::Target> = LazyLock::new(|| {
     let name = std::env::var("KONTIKI_FUZZ_TARGET").unwrap_or_default();
-    fuzz_tests::target(&name).unwrap_or_else(|| panic!("KONTIKI_FUZZ_TARGET={name} is no target"))
+    fuzz_tests::target(&name).unwrap_or_else(|| panic!("KONTIKI_FUZZ_TARGET={name} is not a known target"))
 });
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| (TARGET.run)(bytes));

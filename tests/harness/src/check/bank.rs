@@ -1,83 +1,85 @@
-//! Accounts between which money moves in transactions over two keys: each moves all or nothing, and the sum stays (S7).
+//! Checks the bank workload: each transfer between two keys is atomic, and the total balance is constant
+//! (S7).
 //!
-//! Two judgements. By time: calls against a model of the whole bank, for [`linear::check`](crate::check::linear::check). By revision: the
-//! ledger, as one complete watch told it, and reads without agreement, which must have seen a past of it (S5).
+//! There are two checks. [`linear::check`](crate::check::linear::check) verifies the timed operations against
+//! a model of the bank. The ledger, rebuilt from a complete watch, verifies that each serializable read saw a
+//! past state (S5).
 
 use std::collections::{BTreeMap, HashMap};
 
 use crate::check::linear::{Model, Timed};
 
-/// What an account holds.
+/// The state of an account.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Account {
-    /// The money.
+    /// The account's balance.
     pub balance: i64,
-    /// The number of the transfer that wrote it; each has its own.
+    /// The unique number of the transfer that last wrote the account.
     pub writer: u64,
-    /// Where it was written.
+    /// The revision of the last write.
     pub revision: i64,
 }
 
-/// What is asked.
+/// A client request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// If neither of two accounts has changed since it was seen, write both. Else read both.
+    /// Writes two accounts if neither has changed since it was read. Otherwise reads both.
     Transfer {
-        /// The accounts.
+        /// The indexes of the accounts.
         accounts: [usize; 2],
-        /// Where each must have been written last.
+        /// The expected mod revision of each account.
         expected: [i64; 2],
-        /// What each is to hold.
+        /// The new balance of each account.
         balances: [i64; 2],
         /// The number of this transfer.
         number: u64,
     },
-    /// Read all accounts at once.
+    /// Reads all accounts atomically.
     Audit,
 }
 
-/// What was answered; `revision` is the one in the answer's header.
+/// The store's response. `revision` is taken from the response header.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
-    /// The money was moved.
+pub enum Reply {
+    /// The transfer was committed.
     Moved {
-        /// The revision.
+        /// The revision of the transfer.
         revision: i64,
     },
-    /// Nothing was changed; this is what was read.
-    Seen {
+    /// The request only read accounts.
+    Unchanged {
         /// The newest revision.
         revision: i64,
-        /// The two accounts, or all.
+        /// The two accounts of a failed transfer, or all accounts for an audit.
         accounts: Vec<Account>,
     },
 }
 
-/// A call with its answer.
+/// A request and its response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Call {
-    /// What was asked.
+    /// The request.
     pub action: Action,
-    /// What was answered, if anything was.
-    pub answer: Option<Answer>,
+    /// The response, or `None` if the outcome is unknown.
+    pub reply: Option<Reply>,
 }
 
-/// All accounts.
+/// The state of all accounts at one revision.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Bank {
     /// The newest revision.
     pub revision: i64,
-    /// Each account.
+    /// The accounts, by index.
     pub accounts: Vec<Account>,
 }
 
 impl Bank {
-    /// A bank with so many accounts, all of which were opened at a revision with the same balance.
+    /// Creates a bank whose accounts were all opened at `revision` with the same balance.
     pub fn open(accounts: usize, balance: i64, revision: i64) -> Self {
         Self { revision, accounts: vec![Account { balance, writer: 0, revision }; accounts] }
     }
 
-    /// All money.
+    /// Returns the total balance.
     pub fn sum(&self) -> i64 {
         self.accounts.iter().map(|account| account.balance).sum()
     }
@@ -96,10 +98,10 @@ impl Model for Bank {
     }
 
     fn step(&self, bank: &Bank, call: &Call) -> Option<Bank> {
-        let seen = |held: &[Account]| match &call.answer {
+        let seen = |held: &[Account]| match &call.reply {
             None => true,
-            Some(Answer::Seen { revision, accounts }) => *revision == bank.revision && accounts == held,
-            Some(Answer::Moved { .. }) => false,
+            Some(Reply::Unchanged { revision, accounts }) => *revision == bank.revision && accounts == held,
+            Some(Reply::Moved { .. }) => false,
         };
         let Action::Transfer { accounts, expected, balances, number } = call.action else {
             return seen(&bank.accounts).then(|| bank.clone());
@@ -109,7 +111,7 @@ impl Model for Bank {
             return seen(&held).then(|| bank.clone());
         }
         let revision = bank.revision + 1;
-        let moved = call.answer.as_ref().is_none_or(|answer| *answer == Answer::Moved { revision });
+        let moved = call.reply.as_ref().is_none_or(|reply| *reply == Reply::Moved { revision });
         moved.then(|| {
             let mut after = Bank { revision, accounts: bank.accounts.clone() };
             for (at, balance) in accounts.into_iter().zip(balances) {
@@ -120,61 +122,61 @@ impl Model for Bank {
     }
 }
 
-/// One response of a watch: which accounts changed to what.
-pub type Told = Vec<(usize, Account)>;
+/// One watch response: the index and new state of each changed account.
+pub type AccountChanges = Vec<(usize, Account)>;
 
-/// What is wrong with the ledger, or with what somebody saw beside it.
+/// A violation in the ledger, or in a client's observations.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Fault {
-    /// Revisions are not counted one by one, or one was told in pieces.
-    #[error("after revision {after} comes {revision}")]
+    /// Revisions are not consecutive, or one was split across responses.
+    #[error("revision {after} is followed by {revision}")]
     Gap {
-        /// The last in order.
+        /// The last revision in sequence.
         after: i64,
-        /// What follows.
+        /// The revision that followed it.
         revision: i64,
     },
-    /// A revision does not hold both halves of one transfer.
-    #[error("revision {revision} holds {told:?}")]
+    /// A revision does not contain exactly the two writes of one transfer.
+    #[error("revision {revision} holds {delivered:?}")]
     Torn {
         /// The revision.
         revision: i64,
-        /// What it holds.
-        told: Told,
+        /// The writes in the revision.
+        delivered: AccountChanges,
     },
-    /// Money was made or lost.
-    #[error("the sum is {sum} at revision {revision} and was {before} in the beginning")]
+    /// The total balance changed.
+    #[error("the total balance is {sum} at revision {revision}, but was {before} initially")]
     Sum {
         /// The revision.
         revision: i64,
-        /// The sum then.
+        /// The total at that revision.
         sum: i64,
-        /// The sum in the beginning.
+        /// The initial total.
         before: i64,
     },
-    /// An acknowledged transfer is not there.
-    #[error("transfer {number} was acknowledged at {revision} and stands at {found:?}")]
+    /// An acknowledged transfer is missing.
+    #[error("transfer {number} was acknowledged at revision {revision}, but the ledger has it at {found:?}")]
     Lost {
-        /// Its number.
+        /// The transfer's number.
         number: u64,
-        /// The revision that was answered.
+        /// The revision in the response.
         revision: i64,
-        /// Where it stands.
+        /// The transfer's revision in the ledger, if any.
         found: Option<i64>,
     },
-    /// A read saw what never was.
+    /// A read returned a state that never existed.
     #[error("at revision {revision} there was {truth:?}, a read saw {seen:?}")]
     NeverWas {
         /// The revision.
         revision: i64,
-        /// What there was.
+        /// The state according to the ledger.
         truth: Option<Vec<Account>>,
-        /// What was seen.
+        /// The state that the read returned.
         seen: Vec<Account>,
     },
 }
 
-/// Every state the bank was in.
+/// The state of the bank at every revision.
 #[derive(Clone, Debug)]
 pub struct Ledger {
     states: BTreeMap<i64, Bank>,
@@ -182,14 +184,14 @@ pub struct Ledger {
 }
 
 impl Ledger {
-    /// Takes the responses of a watch that began after the bank was opened.
-    pub fn new(opened: &Bank, responses: impl IntoIterator<Item = Told>) -> Result<Self, Fault> {
+    /// Builds and validates the ledger from a watch that started right after the accounts were opened.
+    pub fn new(opened: &Bank, responses: impl IntoIterator<Item = AccountChanges>) -> Result<Self, Fault> {
         let mut ledger =
             Self { states: BTreeMap::from([(opened.revision, opened.clone())]), transfers: HashMap::new() };
         let mut bank = opened.clone();
         for response in responses {
-            for told in response.chunk_by(|one, other| one.1.revision == other.1.revision) {
-                ledger.transfer(&mut bank, told)?;
+            for delivered in response.chunk_by(|one, other| one.1.revision == other.1.revision) {
+                ledger.transfer(&mut bank, delivered)?;
                 if bank.sum() != opened.sum() {
                     let (revision, sum, before) = (bank.revision, bank.sum(), opened.sum());
                     return Err(Fault::Sum { revision, sum, before });
@@ -200,10 +202,10 @@ impl Ledger {
         Ok(ledger)
     }
 
-    fn transfer(&mut self, bank: &mut Bank, told: &[(usize, Account)]) -> Result<(), Fault> {
-        let torn = |revision| Fault::Torn { revision, told: told.to_vec() };
-        let [(one, first), (other, second)] = told else {
-            let revision = told.first().map_or(bank.revision, |(_, account)| account.revision);
+    fn transfer(&mut self, bank: &mut Bank, delivered: &[(usize, Account)]) -> Result<(), Fault> {
+        let torn = |revision| Fault::Torn { revision, delivered: delivered.to_vec() };
+        let [(one, first), (other, second)] = delivered else {
+            let revision = delivered.first().map_or(bank.revision, |(_, account)| account.revision);
             return Err(torn(revision));
         };
         let revision = first.revision;
@@ -220,7 +222,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// How many transfers there are.
+    /// Returns the number of transfers.
     pub fn len(&self) -> usize {
         self.transfers.len()
     }
@@ -230,11 +232,11 @@ impl Ledger {
         self.transfers.is_empty()
     }
 
-    /// Nothing acknowledged is missing.
+    /// Checks that the ledger contains every acknowledged transfer.
     pub fn holds_all(&self, history: &[Timed<Call>]) -> Result<(), Fault> {
         for timed in history {
-            let (Action::Transfer { number, .. }, Some(Answer::Moved { revision })) =
-                (&timed.call.action, &timed.call.answer)
+            let (Action::Transfer { number, .. }, Some(Reply::Moved { revision })) =
+                (&timed.call.action, &timed.call.reply)
             else {
                 continue;
             };
@@ -246,7 +248,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// A read without agreement saw a state that was: the one at the revision it names.
+    /// Checks that a serializable read matches the state at its revision.
     pub fn is_past(&self, revision: i64, seen: &[Account]) -> Result<(), Fault> {
         let truth = self.states.get(&revision).map(|bank| bank.accounts.clone());
         if truth.as_deref() == Some(seen) {
@@ -255,14 +257,14 @@ impl Ledger {
         Err(Fault::NeverWas { revision, truth, seen: seen.to_vec() })
     }
 
-    /// Settles calls without an answer: transfers that are in the ledger happened, at some time after the call; all else is
-    /// left out.
+    /// Resolves operations with an unknown outcome. Transfers in the ledger are marked as committed at some
+    /// time after their invocation. The others are dropped.
     pub fn tighten(&self, history: Vec<Timed<Call>>) -> Vec<Timed<Call>> {
-        let settle = |mut timed: Timed<Call>| match (timed.call.answer.is_some(), timed.call.action) {
+        let settle = |mut timed: Timed<Call>| match (timed.call.reply.is_some(), timed.call.action) {
             (true, _) => Some(timed),
             (false, Action::Transfer { number, .. }) => {
                 let revision = self.transfers.get(&number).copied()?;
-                timed.call.answer = Some(Answer::Moved { revision });
+                timed.call.reply = Some(Reply::Moved { revision });
                 Some(timed)
             }
             (false, Action::Audit) => None,

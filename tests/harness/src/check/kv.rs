@@ -1,9 +1,10 @@
-//! The store as clients see it: some keys, one revision for each change, and answers that carry revisions.
+//! A sequential model of the store: a fixed set of keys, one revision per change, and responses that carry
+//! revisions.
 
 use crate::check::linear::{Model, Timed};
 use crate::check::log::ChangeLog;
 
-/// What is asked. Values are unique in a history, so that each tells which call wrote it.
+/// A client request. Values are unique within a history, so each identifies its write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Write a value.
@@ -18,11 +19,11 @@ pub enum Action {
         /// The key's number.
         key: usize,
     },
-    /// Write a value if the key was last changed at a revision; 0 for a key that is not there. Else read it.
+    /// Compare-and-swap: writes a value if the key's mod revision matches, and otherwise reads the key.
     Swap {
         /// The key's number.
         key: usize,
-        /// The revision it must have been changed at.
+        /// The expected mod revision, or 0 for an absent key.
         expected: i64,
         /// The value.
         value: u64,
@@ -39,47 +40,47 @@ pub enum Action {
 pub struct Cell {
     /// The value.
     pub value: u64,
-    /// Where it was written.
+    /// The revision of the write.
     pub revision: i64,
 }
 
-/// What was answered; `revision` is the one in the answer's header.
+/// The store's response. `revision` is taken from the response header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Answer {
-    /// A change was made.
+pub enum Reply {
+    /// The request changed the key.
     Changed {
-        /// Its revision.
+        /// The revision of the change.
         revision: i64,
     },
-    /// Nothing was changed; this is what the key holds.
-    Held {
+    /// The request changed nothing and returned the key's state.
+    Unchanged {
         /// The newest revision.
         revision: i64,
-        /// What the key holds.
+        /// The key's value, or `None` if it is absent.
         cell: Option<Cell>,
     },
 }
 
-/// A call with its answer.
+/// A request and its response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Call {
-    /// What was asked.
+    /// The request.
     pub action: Action,
-    /// What was answered, if anything was.
-    pub answer: Option<Answer>,
+    /// The response, or `None` if the outcome is unknown.
+    pub reply: Option<Reply>,
 }
 
-/// The whole store.
+/// The state of the modeled store.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct State {
     revision: i64,
     cells: Vec<Option<Cell>>,
 }
 
-/// A store with so many keys, at a revision.
+/// The model of an initially empty store.
 #[derive(Clone, Debug)]
 pub struct Store {
-    /// How many keys there are.
+    /// The number of keys.
     pub keys: usize,
     /// The revision before the first call.
     pub revision: i64,
@@ -92,7 +93,7 @@ impl Action {
         }
     }
 
-    /// What it would write, if it is to write anything.
+    /// Returns the value that the request writes, if any.
     pub fn value(&self) -> Option<u64> {
         match self {
             Self::Put { value, .. } | Self::Swap { value, .. } => Some(*value),
@@ -100,7 +101,7 @@ impl Action {
         }
     }
 
-    /// What it would leave in the key: `None` if it would change nothing, `Some(None)` if it would delete it.
+    /// Returns the request's effect on a key: `None` for no change, or `Some(None)` for a deletion.
     fn effect(&self, cell: Option<Cell>) -> Option<Option<u64>> {
         match self {
             Self::Put { value, .. } => Some(Some(*value)),
@@ -125,11 +126,13 @@ impl Model for Store {
         let key = call.action.key();
         let cell = *state.cells.get(key)?;
         let effect = call.action.effect(cell);
-        let fits = match (call.answer, effect) {
+        let fits = match (call.reply, effect) {
             (None, _) => true,
-            (Some(Answer::Changed { revision }), Some(_)) => revision == state.revision + 1,
-            (Some(Answer::Held { revision, cell: held }), None) => revision == state.revision && held == cell,
-            (Some(Answer::Changed { .. }), None) | (Some(Answer::Held { .. }), Some(_)) => false,
+            (Some(Reply::Changed { revision }), Some(_)) => revision == state.revision + 1,
+            (Some(Reply::Unchanged { revision, cell: held }), None) => {
+                revision == state.revision && held == cell
+            }
+            (Some(Reply::Changed { .. }), None) | (Some(Reply::Unchanged { .. }), Some(_)) => false,
         };
         if !fits {
             return None;
@@ -143,18 +146,18 @@ impl Model for Store {
     }
 }
 
-/// Settles calls without an answer by what a complete log of changes shows: those whose value is in it happened at that
-/// revision, at some time after the call; writes whose value is not in it never happened and are left out, and so
-/// are reads. A deletion without answer stays open.
+/// Resolves operations with an unknown outcome by using the complete change log. A write whose value is in
+/// the log was committed at that revision, at some time after its invocation. Other writes and all reads are
+/// dropped. Deletions remain unknown.
 pub fn tighten(history: Vec<Timed<Call>>, log: &ChangeLog) -> Vec<Timed<Call>> {
     let settle = |mut timed: Timed<Call>| {
-        if timed.call.answer.is_some() {
+        if timed.call.reply.is_some() {
             return Some(timed);
         }
         match timed.call.action {
             Action::Put { value, .. } | Action::Swap { value, .. } => {
                 let revision = log.written_at(value)?;
-                timed.call.answer = Some(Answer::Changed { revision });
+                timed.call.reply = Some(Reply::Changed { revision });
                 Some(timed)
             }
             Action::Delete { .. } => Some(timed),

@@ -1,62 +1,62 @@
-//! Whether a history is linearizable: the search of Wing and Gong (1993) with the memory of Lowe (2017).
+//! A linearizability checker: the algorithm of Wing and Gong (1993) with the memoization of Lowe (2017).
 //!
-//! Calls and returns stand in a list in the order of time. The search takes out a call that no return precedes, if the
-//! model allows it next, and goes on from the start; when it meets a return whose call is still there, it takes the
-//! last decision back. What was tried before, the same calls taken out with the same state reached, is not tried
-//! again.
+//! Invocations and returns form a time-ordered list. The search removes an invocation that no return
+//! precedes, if the model accepts it, and restarts from the head. It backtracks when it reaches the return of
+//! an operation that is still in the list. Each combination of removed operations and state is explored only
+//! once.
 
 use std::collections::HashSet;
 use std::hash::Hash;
 
-/// What the history is checked against.
+/// The sequential specification that a history is checked against.
 pub trait Model {
-    /// All there is to know between two calls.
+    /// The model's state between operations.
     type State: Clone + Eq + Hash;
-    /// A call with its answer, if there was one.
+    /// An operation and its response, if any.
     type Call;
 
-    /// Where everything starts.
+    /// Returns the initial state.
     fn initial(&self) -> Self::State;
 
-    /// The state after a call; `None` if the answer cannot be true in this state.
+    /// Returns the state after `call`, or `None` if its response is impossible in `state`.
     fn step(&self, state: &Self::State, call: &Self::Call) -> Option<Self::State>;
 }
 
-/// A call in time. The unit of time is the caller's.
+/// An operation with timestamps, in a unit of the caller's choice.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Timed<C> {
-    /// When it was made.
+    /// The invocation time.
     pub invoked: u64,
-    /// When its answer was there; `None` when there was none.
+    /// The response time, or `None` if there was no response.
     pub returned: Option<u64>,
-    /// What was asked and answered.
+    /// The request and its response.
     pub call: C,
 }
 
-/// What the search says.
+/// The result of a linearizability check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// There is an order that explains every answer.
+    /// A sequential order explains every response.
     Linearizable,
-    /// There is none. At most so many calls can be explained together.
+    /// No sequential order explains the history.
     Impossible {
-        /// How many calls the best attempt explained.
+        /// The length of the longest linearization found.
         explained: usize,
     },
-    /// The budget was not enough; counts as a failure.
+    /// The search exceeded its step limit. This counts as a failure.
     Exhausted,
 }
 
 const NONE: usize = usize::MAX;
 
-/// Calls and returns in the order of time, as a list from which calls can be taken out and put back.
+/// A time-ordered linked list of invocations and returns, from which operations can be removed and restored.
 struct Events {
-    /// Which call; and whether it is the return.
+    /// Each event's operation index, and whether it is the return.
     events: Vec<(usize, bool)>,
-    /// Event `i` stands at `i + 1`; 0 is the head.
+    /// The forward links. Event `i` has position `i + 1`, and 0 is the head.
     next: Vec<usize>,
     previous: Vec<usize>,
-    /// Where the return of a call stands, or [`NONE`].
+    /// The position of each operation's return, or [`NONE`].
     returns: Vec<usize>,
 }
 
@@ -67,7 +67,8 @@ impl Events {
             order.push((timed.invoked, false, at));
             order.extend(timed.returned.map(|returned| (returned, true, at)));
         }
-        // At the same time calls come first: then they overlap, which is the weaker claim.
+        // On equal timestamps, invocations sort first, so the operations are conservatively treated as
+        // concurrent.
         order.sort_unstable();
         let count = order.len();
         let mut returns = vec![NONE; history.len()];
@@ -119,7 +120,7 @@ impl Events {
     }
 }
 
-/// Searches for an order that explains the history, in at most so many steps.
+/// Searches for a linearization of `history` in at most `steps_max` steps.
 pub fn check<M: Model>(model: &M, history: &[Timed<M::Call>], steps_max: u64) -> Verdict {
     let mut events = Events::new(history);
     let mut state = model.initial();
@@ -130,7 +131,7 @@ pub fn check<M: Model>(model: &M, history: &[Timed<M::Call>], steps_max: u64) ->
     let mut place = events.next[0];
     for _ in 0..steps_max {
         match events.event(place) {
-            // No return is left: what remains are calls without answer.
+            // No return is left, so only operations without a response remain.
             None => return Verdict::Linearizable,
             Some((call, false)) => {
                 let next = model.step(&state, &history[call].call);
@@ -166,7 +167,7 @@ pub fn check<M: Model>(model: &M, history: &[Timed<M::Call>], steps_max: u64) ->
 mod tests {
     use super::*;
 
-    /// A register: writes, and reads that say what they saw.
+    /// A model of a single read/write register.
     struct Register;
 
     #[derive(Clone, Copy)]
@@ -208,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn a_call_without_answer_happens_late_or_never() {
+    fn an_operation_without_a_response_takes_effect_late_or_never() {
         use Call::{Read, Write};
         check(&[(0, None, Write(1)), (1, Some(2), Read(0)), (3, Some(4), Read(1))], Verdict::Linearizable);
         check(&[(0, None, Write(1)), (1, Some(2), Read(0))], Verdict::Linearizable);
@@ -216,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn a_search_that_takes_too_long_is_no_acceptance() {
+    fn exceeding_the_step_limit_is_a_failure() {
         let history: Vec<_> =
             (0..10).map(|value| Timed { invoked: 0, returned: Some(9), call: Call::Write(value) }).collect();
         assert_eq!(super::check(&Register, &history, 5), Verdict::Exhausted);

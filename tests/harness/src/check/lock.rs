@@ -1,30 +1,31 @@
-//! Holders of a lock: one at a time, each with a greater token than the one before (L3), and leases that are kept (L1).
+//! Checks a lock for mutual exclusion, increasing fencing tokens (L3), and leases that do not expire early
+//! (L1).
 //!
-//! Two judgements. By time: what holders were sure of by their own clocks. By revision: which keys lived when, as a watch told
-//! it, and what was written under their protection.
+//! There are two checks. One uses the intervals in which clients held the lock by their own clocks. The other
+//! uses revisions from a watch: the lifetimes of lock keys, and the writes that they protected.
 
-/// Somebody was sure to hold the lock, from the answer that gave it to the call that gave it back, or to the end of the
-/// lease as the holder counts it.
+/// An interval in which a client was guaranteed to hold the lock: from the lock response until the unlock
+/// request, or until the earliest possible lease expiry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Held {
+pub struct HoldInterval {
     /// The fencing token: the revision that created the holder's key.
     pub token: i64,
-    /// From when.
+    /// The start time.
     pub from: u64,
-    /// Until when.
+    /// The end time.
     pub until: u64,
 }
 
-/// A key that stands in the queue for the lock: the oldest that lives holds it.
+/// A key in the lock's wait queue. The oldest existing key holds the lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LockKey {
-    /// The revision that created it.
+    /// The key's create revision.
     pub token: i64,
-    /// The revision that deleted it, if one did.
+    /// The revision at which the key was deleted, if any.
     pub gone: Option<i64>,
 }
 
-/// A write that was to be made only while a key lived, and was made.
+/// A committed write that was conditional on a lock key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Guarded {
     /// The revision that created the key.
@@ -33,52 +34,52 @@ pub struct Guarded {
     pub revision: i64,
 }
 
-/// A lease as its holder knows it.
+/// A lease as observed by its holder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lease {
-    /// Until when it lives at least: its time to live after the call of the last renewal that was answered.
+    /// The earliest valid expiry: the send time of the last acknowledged renewal plus the TTL.
     pub promised: u64,
-    /// When the holder was told that it, or a key of it, was gone, if it was not the holder who ended it.
+    /// When the holder learned that the lease or its key was gone, unless the holder revoked it.
     pub lost: Option<u64>,
 }
 
-/// What went wrong.
+/// A violation of the lock's guarantees.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Fault {
-    /// Two held it at once.
+    /// Two clients held the lock at the same time.
     #[error("{first:?} and {second:?} overlap")]
     Both {
-        /// The earlier.
-        first: Held,
-        /// The later.
-        second: Held,
+        /// The earlier holder.
+        first: HoldInterval,
+        /// The later holder.
+        second: HoldInterval,
     },
-    /// A later holder has a token that is not greater.
+    /// The fencing token did not increase.
     #[error("{second:?} comes after {first:?}")]
     Token {
-        /// The earlier.
-        first: Held,
-        /// The later.
-        second: Held,
+        /// The earlier holder.
+        first: HoldInterval,
+        /// The later holder.
+        second: HoldInterval,
     },
-    /// A write was made although its key did not hold the lock.
+    /// A write was committed although its key did not hold the lock.
     #[error("{write:?} was made while {holder:?} held the lock")]
     Unguarded {
         /// The write.
         write: Guarded,
-        /// Who held the lock then, if anybody did.
+        /// The lock's holder at that revision, if any.
         holder: Option<LockKey>,
     },
-    /// A lease ended before its time.
-    #[error("{lease:?} ended too early")]
+    /// A lease expired before its TTL.
+    #[error("{lease:?} expired too early")]
     Early {
         /// The lease.
         lease: Lease,
     },
 }
 
-/// Checks all holders of one lock, in any order.
-pub fn check(holders: &[Held]) -> Result<(), Fault> {
+/// Checks the hold intervals of one lock, which may be passed in any order.
+pub fn check(holders: &[HoldInterval]) -> Result<(), Fault> {
     let mut holders = holders.to_vec();
     holders.sort_unstable_by_key(|held| (held.from, held.until));
     for pair in holders.windows(2) {
@@ -93,7 +94,7 @@ pub fn check(holders: &[Held]) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Checks that each write was made by the one who held the lock at its revision.
+/// Checks that each write came from the lock's holder at that revision.
 pub fn check_writes(places: &[LockKey], writes: &[Guarded]) -> Result<(), Fault> {
     for write in writes {
         let lives = |place: &&LockKey| {
@@ -107,28 +108,28 @@ pub fn check_writes(places: &[LockKey], writes: &[Guarded]) -> Result<(), Fault>
     Ok(())
 }
 
-/// Checks that no lease ended before its time.
+/// Checks that no lease expired early.
 pub fn check_leases(leases: &[Lease]) -> Result<(), Fault> {
     let early = |lease: &&Lease| lease.lost.is_some_and(|lost| lost < lease.promised);
     leases.iter().find(early).map_or(Ok(()), |lease| Err(Fault::Early { lease: *lease }))
 }
 
-/// Checks all there is to know of one lock.
-pub fn check_all(known: &Known) -> Result<(), Fault> {
-    check(&known.holders)?;
-    check_writes(&known.places, &known.writes)?;
-    check_leases(&known.leases)
+/// Runs all checks on a lock's history.
+pub fn check_all(lock_history: &LockHistory) -> Result<(), Fault> {
+    check(&lock_history.holders)?;
+    check_writes(&lock_history.places, &lock_history.writes)?;
+    check_leases(&lock_history.leases)
 }
 
-/// All there is to know of one lock.
+/// The recorded history of one lock.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Known {
-    /// Who was sure to hold it, and when.
-    pub holders: Vec<Held>,
-    /// The keys in its queue.
+pub struct LockHistory {
+    /// The intervals in which clients held the lock.
+    pub holders: Vec<HoldInterval>,
+    /// The keys in the wait queue.
     pub places: Vec<LockKey>,
-    /// What was written under its protection.
+    /// The writes that the lock protected.
     pub writes: Vec<Guarded>,
-    /// The leases of those keys.
+    /// The leases of the lock keys.
     pub leases: Vec<Lease>,
 }

@@ -1,52 +1,52 @@
-//! The order of all changes, as one complete watch from the first revision on told it.
+//! The ordered log of all changes, as delivered by one complete watch from the first revision.
 
 use std::collections::{BTreeMap, HashMap};
 
-use crate::check::kv::{Action, Answer, Call, Cell};
+use crate::check::kv::{Action, Call, Cell, Reply};
 use crate::check::linear::Timed;
 
 /// A change of one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// The revision that made it.
+    /// The revision of the change.
     pub revision: i64,
     /// The key's number.
     pub key: usize,
-    /// What it wrote; `None` for a deletion.
+    /// The new value, or `None` for a deletion.
     pub value: Option<u64>,
-    /// What was there before, if the watch was to tell.
+    /// The previous value, if the watch requested it.
     pub before: Option<Option<u64>>,
 }
 
-/// What is wrong with the log, or with what somebody saw beside it.
+/// A violation in the change log, or in a client's observations.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Fault {
-    /// Revisions are not counted one by one.
-    #[error("after revision {after} comes {revision}")]
+    /// Revisions are not consecutive.
+    #[error("revision {after} is followed by {revision}")]
     Gap {
-        /// The last in order.
+        /// The last revision in sequence.
         after: i64,
-        /// What follows.
+        /// The revision that followed it.
         revision: i64,
     },
-    /// An acknowledged change is not there, or is another.
+    /// An acknowledged change is missing or differs.
     #[error("{call:?} was acknowledged, and the log has {found:?} at its revision")]
     Lost {
-        /// The call with its answer.
+        /// The request and its response.
         call: Box<Call>,
-        /// What stands there.
+        /// The log's change at that revision.
         found: Option<Change>,
     },
-    /// A read saw what never was.
+    /// A read returned a state that never existed.
     #[error("at revision {revision} key {key} held {truth:?}, a read saw {seen:?}")]
     NeverWas {
         /// The revision of the read.
         revision: i64,
         /// The key's number.
         key: usize,
-        /// What the log says.
+        /// The value according to the log.
         truth: Option<Cell>,
-        /// What the read saw.
+        /// The value that the read returned.
         seen: Option<Cell>,
     },
 }
@@ -60,7 +60,7 @@ pub struct ChangeLog {
 }
 
 impl ChangeLog {
-    /// Takes the changes of a watch that began after revision `first`; they must count on from there.
+    /// Builds the log from changes whose revisions must be consecutive from `first + 1`.
     pub fn new(first: i64, changes: impl IntoIterator<Item = Change>) -> Result<Self, Fault> {
         let mut log = Self { first, ..Self::default() };
         let mut after = first;
@@ -80,7 +80,7 @@ impl ChangeLog {
         self.changes.last_key_value().map_or(self.first, |(revision, _)| *revision)
     }
 
-    /// How many changes there are.
+    /// Returns the number of changes.
     pub fn len(&self) -> usize {
         self.changes.len()
     }
@@ -90,12 +90,12 @@ impl ChangeLog {
         self.changes.is_empty()
     }
 
-    /// The change of a revision.
+    /// Returns the change made at `revision`.
     pub fn at(&self, revision: i64) -> Option<&Change> {
         self.changes.get(&revision)
     }
 
-    /// The changes of revisions within bounds, both included.
+    /// Returns the changes with revisions in `from..=upto`.
     pub fn between(&self, from: i64, upto: i64) -> impl Iterator<Item = &Change> {
         let upto = upto.max(from.saturating_sub(1));
         self.changes
@@ -104,22 +104,22 @@ impl ChangeLog {
             .map(|(_, change)| change)
     }
 
-    /// Where a value was written.
+    /// Returns the revision that wrote `value`.
     pub fn written_at(&self, value: u64) -> Option<i64> {
         self.values.get(&value).copied()
     }
 
-    /// What a key held at a revision.
+    /// Returns a key's value at a revision.
     pub fn held(&self, key: usize, revision: i64) -> Option<Cell> {
         let before = self.changes.range(..=revision).rev().map(|(_, change)| change);
         let last = before.into_iter().find(|change| change.key == key)?;
         last.value.map(|value| Cell { value, revision: last.revision })
     }
 
-    /// Nothing acknowledged is missing: every change that was answered stands at its revision.
+    /// Checks that the log contains every acknowledged change at its revision.
     pub fn holds_all(&self, history: &[Timed<Call>]) -> Result<(), Fault> {
         for timed in history {
-            let Some(Answer::Changed { revision }) = timed.call.answer else { continue };
+            let Some(Reply::Changed { revision }) = timed.call.reply else { continue };
             let (key, value) = match timed.call.action {
                 Action::Put { key, value } | Action::Swap { key, value, .. } => (key, Some(value)),
                 Action::Delete { key } | Action::Get { key } => (key, None),
@@ -132,7 +132,7 @@ impl ChangeLog {
         Ok(())
     }
 
-    /// A read without agreement saw a state that was: the one at the revision it names.
+    /// Checks that a serializable read matches the state at its revision.
     pub fn is_past(&self, key: usize, revision: i64, seen: Option<Cell>) -> Result<(), Fault> {
         let truth = self.held(key, revision);
         if truth != seen || revision > self.newest() {

@@ -1,50 +1,51 @@
-//! Histories as text, for tests by hand and for showing what a failed run saw.
+//! A text format for histories, used for handwritten tests and to show failed runs.
 //!
-//! A call: `FROM..UPTO ACTION [-> ANSWER]`, with `?` for the end of a call that had no answer.
+//! An operation is `FROM..UPTO ACTION [-> RESPONSE]`. `UPTO` is `?` if there was no response.
 //!
 //! ```text
 //! 0..5 put a=1 -> r2              wrote, at revision 2
-//! 2..3 get a -> 1@2 r4            held 1, written at revision 2; the newest revision was 4
+//! 2..3 get a -> 1@2 r4            read 1, written at revision 2; the current revision was 4
 //! 2..3 get b -> none r4
-//! 6..? del a                      no answer
-//! 7..9 swap a@2=7 -> r5           was last changed at revision 2
-//! 7..9 swap a@2=7 -> 4@3 r5       was not
+//! 6..? del a                      no response
+//! 7..9 swap a@2=7 -> r5           succeeded: the mod revision was 2
+//! 7..9 swap a@2=7 -> 4@3 r5       failed
 //! ```
 //!
-//! A watch: first `log`, the changes from revision 2 on; then `watch`, perhaps with keys (`watch ab`) and `writes` or
-//! `deletions`, and `open` if it need not have reached the head; then what it was told, a line for each message.
+//! A watch test case starts with a `log` line, which lists the changes from revision 2 onward. The next line
+//! is `watch`, optionally followed by keys (`watch ab`), a filter (`writes` or `deletions`), and `open` if
+//! the watch need not have caught up. Each remaining line is one received message.
 //!
 //! ```text
 //! log a=1 b=2 -a
 //! watch
 //! begins 2
-//! 2:a=1 3:b=2<none                one response; `<` is what was there before
+//! 2:a=1 3:b=2<none                one response; `<` precedes the previous value
 //! progress 3
 //! 4:-a<1
 //! compacted 9
 //! ```
 //!
-//! A lock: what holders were sure of, keys in its queue with the revisions of their lives, guarded writes, leases.
+//! A lock history lists holding intervals, the lifetimes of queue keys, guarded writes and leases.
 //!
 //! ```text
-//! held 5 0..30                    sure to hold it from time 0 to 30, by the key of revision 5
+//! held 5 0..30                    held from time 0 to 30, with the key created at revision 5
 //! key 5..9                        created at revision 5, deleted at revision 9
-//! key 7..                         still there
+//! key 7..                         not deleted
 //! wrote 5 @6                      at revision 6, guarded by the key of revision 5
-//! lease 40                        promised until time 40
-//! lease 40 lost 50                and known to be gone at time 50
+//! lease 40                        valid until at least time 40
+//! lease 40 lost 50                also observed as expired at time 50
 //! ```
 
-use crate::check::kv::{Action, Answer, Call, Cell};
+use crate::check::kv::{Action, Call, Cell, Reply};
 use crate::check::linear::Timed;
-use crate::check::lock::{Guarded, Held, Known, Lease, LockKey};
+use crate::check::lock::{Guarded, HoldInterval, Lease, LockHistory, LockKey};
 use crate::check::log::{Change, ChangeLog};
 use crate::check::watch::{Kinds, Message, Watcher};
 
-/// A line that is none of these.
+/// An error for a line that cannot be parsed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("cannot read {line:?}")]
-pub struct Unreadable {
+#[error("cannot parse {line:?}")]
+pub struct ParseError {
     /// The line.
     pub line: String,
 }
@@ -62,49 +63,51 @@ pub fn cases(text: &str) -> Vec<(&str, Vec<&str>)> {
     cases
 }
 
-/// Reads a history of calls.
-pub fn history(lines: &[&str]) -> Result<Vec<Timed<Call>>, Unreadable> {
-    lines.iter().map(|line| call(line).ok_or_else(|| Unreadable { line: (*line).to_owned() })).collect()
+/// Parses a history of operations.
+pub fn history(lines: &[&str]) -> Result<Vec<Timed<Call>>, ParseError> {
+    lines.iter().map(|line| call(line).ok_or_else(|| ParseError { line: (*line).to_owned() })).collect()
 }
 
-/// Reads what is known of a lock.
-pub fn lock(lines: &[&str]) -> Result<Known, Unreadable> {
-    let mut known = Known::default();
+/// Parses a lock history.
+pub fn lock(lines: &[&str]) -> Result<LockHistory, ParseError> {
+    let mut lock_history = LockHistory::default();
     for line in lines {
-        about_lock(line, &mut known).ok_or_else(|| Unreadable { line: (*line).to_owned() })?;
+        about_lock(line, &mut lock_history).ok_or_else(|| ParseError { line: (*line).to_owned() })?;
     }
-    Ok(known)
+    Ok(lock_history)
 }
 
-fn about_lock(line: &str, known: &mut Known) -> Option<()> {
+fn about_lock(line: &str, lock_history: &mut LockHistory) -> Option<()> {
     match line.split_whitespace().collect::<Vec<_>>()[..] {
         ["held", token, span] => {
             let (from, until) = span.split_once("..")?;
             let (from, until) = (from.parse().ok()?, until.parse().ok()?);
-            known.holders.push(Held { token: token.parse().ok()?, from, until });
+            lock_history.holders.push(HoldInterval { token: token.parse().ok()?, from, until });
         }
         ["key", span] => {
             let (token, gone) = span.split_once("..")?;
             let gone = if gone.is_empty() { None } else { Some(gone.parse().ok()?) };
-            known.places.push(LockKey { token: token.parse().ok()?, gone });
+            lock_history.places.push(LockKey { token: token.parse().ok()?, gone });
         }
         ["wrote", token, at] => {
             let revision = at.strip_prefix('@')?.parse().ok()?;
-            known.writes.push(Guarded { token: token.parse().ok()?, revision });
+            lock_history.writes.push(Guarded { token: token.parse().ok()?, revision });
         }
-        ["lease", promised] => known.leases.push(Lease { promised: promised.parse().ok()?, lost: None }),
+        ["lease", promised] => {
+            lock_history.leases.push(Lease { promised: promised.parse().ok()?, lost: None })
+        }
         ["lease", promised, "lost", lost] => {
             let lost = Some(lost.parse().ok()?);
-            known.leases.push(Lease { promised: promised.parse().ok()?, lost });
+            lock_history.leases.push(Lease { promised: promised.parse().ok()?, lost });
         }
         _ => return None,
     }
     Some(())
 }
 
-/// Reads a log and a watch; whether the watch had to reach the head comes last.
-pub fn watch(lines: &[&str]) -> Result<(ChangeLog, Watcher, bool), Unreadable> {
-    let unreadable = |line: &str| Unreadable { line: line.to_owned() };
+/// Parses a change log and a watch. The flag is whether the watch must have caught up.
+pub fn watch(lines: &[&str]) -> Result<(ChangeLog, Watcher, bool), ParseError> {
+    let unreadable = |line: &str| ParseError { line: line.to_owned() };
     let [log, watch, messages @ ..] = lines else { return Err(unreadable("")) };
     let changes = log.strip_prefix("log").ok_or_else(|| unreadable(log))?.split_whitespace().zip(2..);
     let changes = changes.map(|(text, revision)| change(revision, text).ok_or_else(|| unreadable(text)));
@@ -133,20 +136,20 @@ fn key(name: &str) -> Option<usize> {
 }
 
 fn call(line: &str) -> Option<Timed<Call>> {
-    let (asked, answered) =
-        line.split_once("->").map_or((line, None), |(asked, answered)| (asked, Some(answered)));
-    let mut words = asked.split_whitespace();
+    let (requested, answered) =
+        line.split_once("->").map_or((line, None), |(requested, answered)| (requested, Some(answered)));
+    let mut words = requested.split_whitespace();
     let (invoked, returned) = words.next()?.split_once("..")?;
     let returned = match returned {
         "?" => None,
         time => Some(time.parse().ok()?),
     };
     let action = action(words.next()?, words.next()?)?;
-    let answer = match answered {
-        Some(text) => Some(answer(text)?),
+    let reply = match answered {
+        Some(text) => Some(reply(text)?),
         None => None,
     };
-    Some(Timed { invoked: invoked.parse().ok()?, returned, call: Call { action, answer } })
+    Some(Timed { invoked: invoked.parse().ok()?, returned, call: Call { action, reply } })
 }
 
 fn action(verb: &str, what: &str) -> Option<Action> {
@@ -170,15 +173,15 @@ fn action(verb: &str, what: &str) -> Option<Action> {
     }
 }
 
-fn answer(text: &str) -> Option<Answer> {
+fn reply(text: &str) -> Option<Reply> {
     let revision = |word: &str| word.strip_prefix('r')?.parse().ok();
     match text.split_whitespace().collect::<Vec<_>>()[..] {
-        [changed] => Some(Answer::Changed { revision: revision(changed)? }),
-        ["none", newest] => Some(Answer::Held { revision: revision(newest)?, cell: None }),
+        [changed] => Some(Reply::Changed { revision: revision(changed)? }),
+        ["none", newest] => Some(Reply::Unchanged { revision: revision(newest)?, cell: None }),
         [cell, newest] => {
             let (value, at) = cell.split_once('@')?;
             let cell = Cell { value: value.parse().ok()?, revision: at.parse().ok()? };
-            Some(Answer::Held { revision: revision(newest)?, cell: Some(cell) })
+            Some(Reply::Unchanged { revision: revision(newest)?, cell: Some(cell) })
         }
         _ => None,
     }
@@ -204,11 +207,11 @@ fn message(line: &str) -> Option<Message> {
         ["progress", revision] => Some(Message::Progress { revision: revision.parse().ok()? }),
         ["compacted", oldest] => Some(Message::Compacted { oldest: oldest.parse().ok()? }),
         _ => {
-            let told = |word: &str| {
+            let delivered = |word: &str| {
                 let (revision, text) = word.split_once(':')?;
                 change(revision.parse().ok()?, text)
             };
-            Some(Message::Changes(words.into_iter().map(told).collect::<Option<_>>()?))
+            Some(Message::Changes(words.into_iter().map(delivered).collect::<Option<_>>()?))
         }
     }
 }

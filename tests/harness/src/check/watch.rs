@@ -1,44 +1,44 @@
-//! What a watcher was told, against the log of all changes.
+//! Checks the events that a watcher received against the complete change log.
 
 use crate::check::log::{Change, ChangeLog};
 
-/// What a watch said, in the order it said it.
+/// A message received on a watch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Message {
-    /// It begins, or goes on elsewhere, from this revision on.
+    /// The watch was created, or resumed on another member.
     Begins {
-        /// The first revision it is to tell.
+        /// The start revision.
         from: i64,
     },
     /// One response with changes.
     Changes(Vec<Change>),
-    /// Everything up to this revision was told.
+    /// A progress notification: all events up to this revision were delivered.
     Progress {
         /// The revision.
         revision: i64,
     },
-    /// It ended: everything before this revision is compacted.
+    /// The watch was canceled because its revision was compacted.
     Compacted {
-        /// The oldest revision that is left.
+        /// The oldest available revision.
         oldest: i64,
     },
 }
 
-/// One watch.
+/// The filters and recorded messages of one watch.
 #[derive(Clone, Debug)]
 pub struct Watcher {
-    /// The keys it watches; `None` for all.
+    /// The watched keys, or `None` for all keys.
     pub keys: Option<Vec<usize>>,
-    /// Whether it was to be told of deletions only, writes only, or both.
+    /// The requested event types.
     pub kinds: Kinds,
-    /// What it was told.
+    /// The received messages, in order.
     pub messages: Vec<Message>,
 }
 
-/// Which changes a watch is to tell.
+/// The event types that a watch requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kinds {
-    /// All.
+    /// Writes and deletions.
     Both,
     /// Writes.
     Writes,
@@ -46,65 +46,65 @@ pub enum Kinds {
     Deletions,
 }
 
-/// What a watch did wrong.
+/// A violation of the watch guarantees.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Fault {
-    /// A change came before an older one, or a second time.
+    /// A change was delivered out of order or twice.
     #[error("revision {revision} came after {after}")]
     Order {
-        /// What was told before.
+        /// The previously delivered revision.
         after: i64,
-        /// What came then.
+        /// The revision that followed it.
         revision: i64,
     },
-    /// A change came that is older than the start, or than a promise of progress.
-    #[error("revision {revision} came although everything before {from} was settled")]
+    /// A change is older than the start revision or an earlier progress notification.
+    #[error("revision {revision} was delivered, but the lowest expected revision is {from}")]
     Early {
-        /// The first that might come.
+        /// The lowest expected revision.
         from: i64,
-        /// What came.
+        /// The delivered revision.
         revision: i64,
     },
-    /// The change never happened, or not so.
-    #[error("{told:?} was told, the log has {truth:?}")]
+    /// A delivered change does not match the log.
+    #[error("{delivered:?} was delivered, but the log has {truth:?}")]
     Untrue {
-        /// What was told.
-        told: Change,
-        /// What happened.
+        /// The delivered change.
+        delivered: Change,
+        /// The log's change at that revision.
         truth: Option<Change>,
     },
-    /// A change that was not asked for.
-    #[error("{told:?} was not asked for")]
+    /// A delivered change does not match the watch's filters.
+    #[error("{delivered:?} does not match the watch's filters")]
     Unasked {
-        /// What was told.
-        told: Change,
+        /// The delivered change.
+        delivered: Change,
     },
-    /// A change was passed over.
-    #[error("revision {revision} was passed over")]
+    /// A change was skipped.
+    #[error("revision {revision} was skipped")]
     Missing {
-        /// What was passed over.
+        /// The skipped revision.
         revision: i64,
     },
-    /// It went on after it had ended, or began after a later place than where it was.
-    #[error("it went on from {from}, it had been told everything before {reached}")]
+    /// The watch continued after it was canceled, or resumed at the wrong revision.
+    #[error("the watch resumed at revision {from}, but had received everything before {reached}")]
     Resumed {
-        /// Where it went on.
+        /// The revision at which the watch resumed.
         from: i64,
-        /// Where it was.
+        /// The first revision not yet delivered.
         reached: i64,
     },
-    /// It said that the past was gone, and the past was not asked for.
-    #[error("it ended because everything before {oldest} is gone, and it was at {next}")]
+    /// The watch was canceled by a compaction, although its next revision was still available.
+    #[error("the watch was canceled by a compaction at {oldest}, but its next revision was {next}")]
     NotGone {
-        /// What it said.
+        /// The reported compact revision.
         oldest: i64,
-        /// Where it was.
+        /// The watch's next revision.
         next: i64,
     },
 }
 
 impl Watcher {
-    /// A watch of everything.
+    /// Creates a watch without filters.
     pub fn of_all(messages: Vec<Message>) -> Self {
         Self { keys: None, kinds: Kinds::Both, messages }
     }
@@ -124,16 +124,15 @@ impl Watcher {
     }
 }
 
-/// Checks a watch. `complete` says that it was given time to reach the head: then nothing may be missing at its end
-/// (W13).
+/// Checks a watch. If `complete`, the watch had time to catch up, so no trailing events may be missing (W13).
 pub fn check(watcher: &Watcher, log: &ChangeLog, complete: bool) -> Result<(), Fault> {
-    // The first revision that may be told next; `None` before it begins and after it ended.
+    // The lowest revision that may be delivered next, or `None` while the watch is not active.
     let mut next = None;
     let mut reached = i64::MIN;
     for message in &watcher.messages {
         match message {
             Message::Begins { from } => {
-                // Going on later than where it was would leave a gap, unless nothing was there to be told.
+                // Resuming at a later revision is valid only if no matching change is skipped.
                 if reached != i64::MIN
                     && (*from < reached || watcher.first_wanted(log, reached, from - 1).is_some())
                 {
@@ -144,7 +143,7 @@ pub fn check(watcher: &Watcher, log: &ChangeLog, complete: bool) -> Result<(), F
             Message::Changes(changes) => {
                 for change in changes {
                     let from = next.ok_or(Fault::Resumed { from: change.revision, reached })?;
-                    next = Some(told(watcher, log, from, reached, change)?);
+                    next = Some(delivered(watcher, log, from, reached, change)?);
                     reached = change.revision + 1;
                 }
             }
@@ -161,7 +160,7 @@ pub fn check(watcher: &Watcher, log: &ChangeLog, complete: bool) -> Result<(), F
                 if from >= *oldest {
                     return Err(Fault::NotGone { oldest: *oldest, next: from });
                 }
-                // What is gone cannot be told: the next beginning may be anywhere from there on.
+                // Compacted events cannot be delivered, so the watch may restart at any later revision.
                 (next, reached) = (None, i64::MIN);
             }
         }
@@ -175,8 +174,15 @@ pub fn check(watcher: &Watcher, log: &ChangeLog, complete: bool) -> Result<(), F
     }
 }
 
-/// Checks one change, told when `from` was the first that might come; returns the next such.
-fn told(watcher: &Watcher, log: &ChangeLog, from: i64, reached: i64, change: &Change) -> Result<i64, Fault> {
+/// Checks one delivered change, given the lowest expected revision `from`. Returns the next expected
+/// revision.
+fn delivered(
+    watcher: &Watcher,
+    log: &ChangeLog,
+    from: i64,
+    reached: i64,
+    change: &Change,
+) -> Result<i64, Fault> {
     let revision = change.revision;
     if revision < from {
         let order = revision < reached;
@@ -188,15 +194,15 @@ fn told(watcher: &Watcher, log: &ChangeLog, from: i64, reached: i64, change: &Ch
     let truth = log.at(revision).copied();
     let same = truth.is_some_and(|truth| truth.key == change.key && truth.value == change.value);
     if !same {
-        return Err(Fault::Untrue { told: *change, truth });
+        return Err(Fault::Untrue { delivered: *change, truth });
     }
     if let Some(before) = change.before
         && before != log.held(change.key, revision - 1).map(|cell| cell.value)
     {
-        return Err(Fault::Untrue { told: *change, truth });
+        return Err(Fault::Untrue { delivered: *change, truth });
     }
     if !watcher.wants(change) {
-        return Err(Fault::Unasked { told: *change });
+        return Err(Fault::Unasked { delivered: *change });
     }
     match watcher.first_wanted(log, from, revision - 1) {
         Some(revision) => Err(Fault::Missing { revision }),

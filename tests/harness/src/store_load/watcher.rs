@@ -1,4 +1,4 @@
-//! Watches that write down what they were told, and go on at another member when theirs breaks.
+//! Watchers that record their messages, and resume on another member when their stream fails.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -18,27 +18,27 @@ use tonic::transport::{Channel, Endpoint};
 use crate::store_load::limits::{AFTER_FAILURE, KEYS, POLL, WATCHES};
 use crate::store_load::workload::{PREFIX, key, key_number, value_number};
 
-/// What one watch is to see.
+/// The parameters of a watch.
 #[derive(Clone, Copy, Debug)]
 pub struct Plan {
-    /// The first revision.
+    /// The start revision.
     pub from: i64,
-    /// One key, or all.
+    /// The key to watch, or `None` for all keys.
     pub key: Option<usize>,
-    /// Writes, deletions or both.
+    /// The event types to watch: writes, deletions or both.
     pub kinds: Kinds,
-    /// Previous values too.
+    /// Whether to request previous values.
     pub previous: bool,
 }
 
-/// What a watch was told so far.
+/// The messages that a watch has received so far.
 #[derive(Clone, Default)]
-pub struct Told {
+pub struct WatchLog {
     messages: Arc<Mutex<Vec<Message>>>,
 }
 
-impl Told {
-    /// The newest revision it has settled.
+impl WatchLog {
+    /// Returns the highest revision covered by an event or a progress notification.
     pub fn reached(&self) -> i64 {
         let messages = self.messages.lock();
         let settled = messages.iter().rev().filter_map(|message| match message {
@@ -49,7 +49,7 @@ impl Told {
         settled.max().unwrap_or(0)
     }
 
-    /// Where the watch goes on: after what it has settled, and not before what is left of the past.
+    /// Returns the revision to resume from: after the last one received, and not before the compact revision.
     fn next(&self) -> i64 {
         let left = |message: &Message| match message {
             Message::Compacted { oldest } => *oldest,
@@ -59,7 +59,7 @@ impl Told {
         oldest.max(self.reached() + 1)
     }
 
-    /// For the checker.
+    /// Returns the recorded watch as input for the checker.
     pub fn watcher(&self, plan: Plan) -> Watcher {
         let keys = plan.key.map(|key| vec![key]);
         Watcher { keys, kinds: plan.kinds, messages: self.messages.lock().clone() }
@@ -70,7 +70,8 @@ impl Told {
     }
 }
 
-/// How a member is reached by watches. A paused or cut off member keeps the connection open: signs of life tell.
+/// Returns a member's endpoint for watches. HTTP/2 keepalives detect a paused or partitioned member, whose
+/// connection stays open.
 pub fn endpoint(url: String) -> Endpoint {
     let endpoint = Endpoint::from_shared(url).expect("it is a URL");
     endpoint
@@ -84,36 +85,42 @@ pub fn channel(member: SocketAddr) -> Channel {
     endpoint(format!("http://{member}")).connect_lazy()
 }
 
-/// Watches on the members in turn until told to stop.
-pub async fn run(plan: Plan, members: Vec<Channel>, first: usize, told: Told, stop: CancellationToken) {
+/// Watches until `stop` is canceled, moving to the next member after each failure.
+pub async fn run(
+    plan: Plan,
+    members: Vec<Channel>,
+    first: usize,
+    delivered: WatchLog,
+    stop: CancellationToken,
+) {
     for at in first.. {
-        let from = plan.from.max(told.next());
+        let from = plan.from.max(delivered.next());
         tokio::select! {
             () = stop.cancelled() => return,
-            _broken = watch(plan, from, members[at % members.len()].clone(), &told) => {}
+            _broken = watch(plan, from, members[at % members.len()].clone(), &delivered) => {}
         }
         tokio::time::sleep(AFTER_FAILURE).await;
     }
 }
 
-/// Ends with an error when the stream breaks.
-async fn watch(plan: Plan, from: i64, member: Channel, told: &Told) -> Result<(), tonic::Status> {
+/// Runs one watch stream until it fails.
+async fn watch(plan: Plan, from: i64, member: Channel, delivered: &WatchLog) -> Result<(), tonic::Status> {
     let mut client = WatchClient::new(member);
     let (requests, queue) = tokio::sync::mpsc::channel(4);
     let union = pb::watch_request::RequestUnion::CreateRequest(create(plan, from));
     let _open = requests.send(pb::WatchRequest { request_union: Some(union) }).await;
     let mut ticks = tokio::time::interval(AFTER_FAILURE * 2);
-    let mut answers = client.watch(ReceiverStream::new(queue)).await?.into_inner();
+    let mut replies = client.watch(ReceiverStream::new(queue)).await?.into_inner();
     loop {
-        let answer = tokio::select! {
-            answer = answers.message() => answer?.ok_or_else(|| tonic::Status::unavailable("the stream ended"))?,
+        let response = tokio::select! {
+            response = replies.message() => response?.ok_or_else(|| tonic::Status::unavailable("the stream ended"))?,
             _ = ticks.tick() => {
                 let union = pb::watch_request::RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
                 let _full = requests.try_send(pb::WatchRequest { request_union: Some(union) });
                 continue;
             }
         };
-        note(&answer, from, told)?;
+        note(&response, from, delivered)?;
     }
 }
 
@@ -138,25 +145,25 @@ fn create(plan: Plan, from: i64) -> pb::WatchCreateRequest {
     }
 }
 
-fn note(answer: &pb::WatchResponse, from: i64, told: &Told) -> Result<(), tonic::Status> {
-    if answer.created {
-        told.push(Message::Begins { from });
+fn note(response: &pb::WatchResponse, from: i64, delivered: &WatchLog) -> Result<(), tonic::Status> {
+    if response.created {
+        delivered.push(Message::Begins { from });
         return Ok(());
     }
-    if answer.canceled {
-        if answer.compact_revision > 0 {
-            told.push(Message::Compacted { oldest: answer.compact_revision });
+    if response.canceled {
+        if response.compact_revision > 0 {
+            delivered.push(Message::Compacted { oldest: response.compact_revision });
         }
-        return Err(tonic::Status::cancelled(answer.cancel_reason.clone()));
+        return Err(tonic::Status::cancelled(response.cancel_reason.clone()));
     }
-    if answer.events.is_empty() {
-        let revision = answer.header.as_ref().map_or(0, |header| header.revision);
-        told.push(Message::Progress { revision });
+    if response.events.is_empty() {
+        let revision = response.header.as_ref().map_or(0, |header| header.revision);
+        delivered.push(Message::Progress { revision });
         return Ok(());
     }
-    let changes: Option<Vec<_>> = answer.events.iter().map(change).collect();
-    let changes = changes.ok_or_else(|| tonic::Status::internal("a foreign change"))?;
-    told.push(Message::Changes(changes));
+    let changes: Option<Vec<_>> = response.events.iter().map(change).collect();
+    let changes = changes.ok_or_else(|| tonic::Status::internal("unexpected key or value"))?;
+    delivered.push(Message::Changes(changes));
     Ok(())
 }
 
@@ -168,20 +175,24 @@ fn change(event: &mvccpb::Event) -> Option<Change> {
     Some(Change { revision: kv.mod_revision, key: key_number(&kv.key)?, value, before })
 }
 
-/// Reads all changes up to a revision by one watch of everything from the first on.
+/// Reads all changes up to revision `upto` with one unfiltered watch from the first revision.
 pub async fn whole(member: SocketAddr, upto: i64) -> anyhow::Result<Vec<Change>> {
     let plan = Plan { from: 2, key: None, kinds: Kinds::Both, previous: false };
-    let told = Told::default();
+    let delivered = WatchLog::default();
     let stop = CancellationToken::new();
-    let running = tokio::spawn(run(plan, vec![channel(member)], 0, told.clone(), stop.clone()));
+    let running = tokio::spawn(run(plan, vec![channel(member)], 0, delivered.clone(), stop.clone()));
     let deadline = Instant::now() + WATCHES;
-    while told.reached() < upto {
-        ensure!(Instant::now() < deadline, "a watch of everything stands at {} of {upto}", told.reached());
+    while delivered.reached() < upto {
+        ensure!(
+            Instant::now() < deadline,
+            "the full watch has reached only revision {} of {upto}",
+            delivered.reached()
+        );
         tokio::time::sleep(POLL).await;
     }
     stop.cancel();
     running.await?;
-    let messages = told.watcher(plan).messages;
+    let messages = delivered.watcher(plan).messages;
     let changes = messages.into_iter().filter_map(|message| match message {
         Message::Changes(changes) => Some(changes),
         Message::Begins { .. } | Message::Progress { .. } | Message::Compacted { .. } => None,
@@ -189,7 +200,7 @@ pub async fn whole(member: SocketAddr, upto: i64) -> anyhow::Result<Vec<Change>>
     Ok(changes.flatten().collect())
 }
 
-/// The events of each response of a watch, until one of a revision or a later one has come.
+/// Collects a watch's events, grouped by response, until it reaches revision `upto`.
 pub async fn responses(
     member: SocketAddr,
     create: pb::WatchCreateRequest,
@@ -198,26 +209,26 @@ pub async fn responses(
     let (requests, queue) = tokio::sync::mpsc::channel(1);
     let union = Some(pb::watch_request::RequestUnion::CreateRequest(create));
     requests.send(pb::WatchRequest { request_union: union }).await?;
-    let mut answers = WatchClient::new(channel(member)).watch(ReceiverStream::new(queue)).await?.into_inner();
-    let mut told: Vec<Vec<mvccpb::Event>> = Vec::new();
-    let reached = |told: &[Vec<mvccpb::Event>]| {
-        let last = told.last().and_then(|events| events.last()).and_then(|event| event.kv.as_ref());
+    let mut replies = WatchClient::new(channel(member)).watch(ReceiverStream::new(queue)).await?.into_inner();
+    let mut delivered: Vec<Vec<mvccpb::Event>> = Vec::new();
+    let reached = |delivered: &[Vec<mvccpb::Event>]| {
+        let last = delivered.last().and_then(|events| events.last()).and_then(|event| event.kv.as_ref());
         last.is_some_and(|kv| kv.mod_revision >= upto)
     };
     let whole = async {
-        while !reached(&told) {
-            let answer = answers.message().await?.context("the watch ended")?;
-            ensure!(!answer.canceled, "the watch was ended: {}", answer.cancel_reason);
-            told.extend(Some(answer.events).filter(|events| !events.is_empty()));
+        while !reached(&delivered) {
+            let response = replies.message().await?.context("the watch ended")?;
+            ensure!(!response.canceled, "the watch was canceled: {}", response.cancel_reason);
+            delivered.extend(Some(response.events).filter(|events| !events.is_empty()));
         }
         anyhow::Ok(())
     };
-    tokio::time::timeout(WATCHES, whole).await.context("the watch does not reach the end")??;
-    Ok(told)
+    tokio::time::timeout(WATCHES, whole).await.context("timed out waiting for the watch to catch up")??;
+    Ok(delivered)
 }
 
-/// The watches of a run: everything, with and without previous values; single keys; writes and deletions only; some
-/// from the first revision, some from a later one, some from one that is yet to come.
+/// Returns the watches of a run. They cover all keys and single keys, previous values, event type filters,
+/// and past and future start revisions.
 pub fn plans() -> Vec<Plan> {
     let all = Plan { from: 2, key: None, kinds: Kinds::Both, previous: false };
     vec![

@@ -1,4 +1,4 @@
-//! Watches that resume where they ended, as informers do.
+//! Watches that resume from their last resource version, as informers do.
 
 use api::{
     Reason, Status,
@@ -14,7 +14,7 @@ use crate::workloads::{
     worker::Worker,
 };
 
-/// Follows a resource on whichever server answers.
+/// Watches a resource on any available server.
 pub(crate) async fn resource(worker: Worker, kind: Kind, namespace: &'static str) {
     let mut watch = Watch { target: kind.target(namespace, ""), kind, worker, position: None };
     for server in watch.worker.any_server().. {
@@ -22,7 +22,7 @@ pub(crate) async fn resource(worker: Worker, kind: Kind, namespace: &'static str
     }
 }
 
-/// Follows the ledger on one server, whatever happens to that.
+/// Watches the ledger on one server, even while that server is failing.
 pub(crate) async fn ledger(worker: Worker, server: usize) {
     let mut watch = Watch { target: THING.target(LEDGER_NAMESPACE, ""), kind: THING, worker, position: None };
     loop {
@@ -34,7 +34,7 @@ struct Watch {
     worker: Worker,
     kind: Kind,
     target: Target,
-    /// Everything up to this revision was delivered. Without it, a list comes first.
+    /// The last delivered revision, or `None` if a list is needed first.
     position: Option<u64>,
 }
 
@@ -73,7 +73,7 @@ impl Watch {
         if self.kind == THING {
             let now = self.worker.monitor().now();
             self.worker.monitor().state().isolation.watching.insert(server, now);
-            // The server must end this watch before we do.
+            // Wait long enough that an isolated server must close the watch first.
             idle_max = limits::ISOLATED_WATCH_MAX * 3;
         }
         while let Ok(Some(event)) = tokio::time::timeout(idle_max, events.next()).await {
@@ -95,7 +95,7 @@ impl Watch {
         Ok(revision)
     }
 
-    /// Hands an event to the checks, and returns its revision.
+    /// Passes an event to the checks and returns its revision.
     fn deliver(&self, server: usize, event: WatchEvent) -> Result<u64, Status> {
         let state = &mut *self.worker.monitor().state();
         let (change, bytes) = match event {
@@ -106,15 +106,15 @@ impl Watch {
                 let revision = resource_version.parse().map_err(Status::internal)?;
                 if self.kind == THING {
                     let verdict = state.history.passed(server, revision);
-                    state.judge("watch", verdict);
+                    state.verify("watch", verdict);
                 }
                 return Ok(revision);
             }
         };
-        let object = Object::decode(&bytes).inspect_err(|why| state.judge("watch", Err(why.to_string())))?;
+        let object = Object::decode(&bytes).inspect_err(|why| state.verify("watch", Err(why.to_string())))?;
         if self.kind == THING {
             let verdict = state.history.delivered(server, &object);
-            state.judge("watch", verdict);
+            state.verify("watch", verdict);
         } else {
             state.changed(self.kind, change, &object, self.position.unwrap_or_default());
         }

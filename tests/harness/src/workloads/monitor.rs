@@ -1,4 +1,5 @@
-//! Takes what the watches, the workloads and the caller see to the invariants, and keeps the findings.
+//! Passes observations from the watches, the workloads and the caller to the invariant checks, and collects
+//! the findings.
 
 use std::{
     collections::BTreeMap,
@@ -19,7 +20,7 @@ use crate::workloads::{
         evictions::Evictions,
         history::{self, History},
         jobs::Jobs,
-        liveness::{Calm, Isolation},
+        liveness::{FaultFreeClock, Isolation},
         owners::Owners,
         quota,
         reads::Increments,
@@ -30,14 +31,14 @@ use crate::workloads::{
     object::{Object, View},
 };
 
-/// An invariant that was broken.
+/// An invariant violation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
     /// The name of the check, as `docs/testing.md` lists it.
     pub check: &'static str,
-    /// When it was found, since the run began.
+    /// The time of detection, relative to the start of the run.
     pub at: Duration,
-    /// What was seen.
+    /// A description of the violation.
     pub detail: String,
 }
 
@@ -49,7 +50,7 @@ impl std::fmt::Display for Finding {
 
 impl std::error::Error for Finding {}
 
-/// Where the caller says what only it knows, and reads the findings. Cheap to clone.
+/// A handle for reporting faults and node state, and for reading findings. Cheap to clone.
 #[derive(Clone)]
 pub struct Monitor {
     begin: Instant,
@@ -61,21 +62,24 @@ impl Monitor {
         Self { begin: Instant::now(), state: Arc::default() }
     }
 
-    /// Reports all pods that have a running container on a node; none if the machine is off. Call it about once a second, changed or not:
-    /// an overlap is found when the older pod is reported again.
+    /// Reports all pods with a running container on a node, or no pods if the machine is off. Call this about
+    /// once per second even if nothing changed, because an overlap is detected only when the older pod is
+    /// reported again.
     pub fn running(&self, node: &str, pods: &[RunningPod]) {
         let state = &mut *self.state();
         let verdict = state.runtimes.report(node, pods, state.now);
-        state.judge("runs-twice", verdict);
+        state.verify("runs-twice", verdict);
     }
 
-    /// A fault begins or ends. Faults may overlap. The cluster need not make progress while one is in force.
+    /// Reports the start or end of a fault. Faults may overlap. The cluster need not make progress while one
+    /// is active.
     pub fn disturbed(&self, begins: bool) {
         let state = &mut *self.state();
         state.calm.disturbed(begins, state.now);
     }
 
-    /// A node's machine is off while the rest of the cluster is healthy, so it must leave the endpoints; or that is no longer so.
+    /// Sets whether a node is powered off in an otherwise healthy cluster. If so, it must be removed from the
+    /// endpoints.
     pub fn node_dead(&self, node: &str, is_dead: bool) {
         let state = &mut *self.state();
         match is_dead {
@@ -84,7 +88,8 @@ impl Monitor {
         };
     }
 
-    /// A server runs and its clients reach it, but its peers do not, so it must end its watches; or that is no longer so.
+    /// Sets whether a running server is partitioned from its peers but not from its clients. If so, it must
+    /// close its watches.
     pub fn isolated(&self, server: usize, is_isolated: bool) {
         let state = &mut *self.state();
         match is_isolated {
@@ -95,10 +100,10 @@ impl Monitor {
 
     /// Adds a finding.
     pub fn report(&self, check: &'static str, detail: String) {
-        self.state().judge(check, Err(detail));
+        self.state().verify(check, Err(detail));
     }
 
-    /// Counts that something happened, to show what a run has covered.
+    /// Increments a coverage counter.
     pub fn count(&self, what: &'static str) {
         self.state().count(what);
     }
@@ -108,12 +113,13 @@ impl Monitor {
         self.state().findings.clone()
     }
 
-    /// `leaseTransitions` of the Leases in `kube-system`, by name, as read within the last ten seconds if a server answered.
+    /// Returns the `leaseTransitions` of each Lease in `kube-system`. The values are at most ten seconds old
+    /// if a server is reachable.
     pub fn terms(&self) -> BTreeMap<String, i64> {
         self.state().terms.clone()
     }
 
-    /// The time since the run began, as findings give it.
+    /// Returns the time since the start of the run.
     pub fn now(&self) -> Duration {
         self.begin.elapsed()
     }
@@ -125,7 +131,7 @@ impl Monitor {
     }
 }
 
-/// What a watch says of an object.
+/// The type of a watch event.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Change {
     Added,
@@ -139,12 +145,12 @@ pub(crate) struct State {
     pub findings: Vec<Finding>,
     pub counts: BTreeMap<&'static str, u64>,
     pub digest: DefaultHasher,
-    /// What each workload waits for.
+    /// The condition that each workload is waiting for.
     pub waiting: BTreeMap<&'static str, String>,
     pub terms: BTreeMap<String, i64>,
-    /// Since when nodes are dead whose endpoints have not yet been looked at.
+    /// The failure time of each dead node whose endpoints have not been checked yet.
     pub dead_nodes: BTreeMap<String, Duration>,
-    pub calm: Calm,
+    pub calm: FaultFreeClock,
     pub isolation: Isolation,
     pub history: History,
     pub increments: Increments,
@@ -159,7 +165,7 @@ pub(crate) struct State {
 }
 
 impl State {
-    pub fn judge(&mut self, check: &'static str, verdict: Verdict) {
+    pub fn verify(&mut self, check: &'static str, verdict: Verdict) {
         let Err(detail) = verdict else { return };
         if self.findings.iter().any(|finding| finding.detail == detail) {
             return;
@@ -175,16 +181,16 @@ impl State {
         *self.counts.entry(what).or_default() += 1;
     }
 
-    /// Makes the checks that depend on time.
+    /// Runs the time-based checks.
     pub fn tick(&mut self) {
-        let verdict = self.isolation.judge(self.now);
-        self.judge("watch-silent", verdict);
+        let verdict = self.isolation.verify(self.now);
+        self.verify("watch-silent", verdict);
         let pods = self.views.entry(POD.plural).or_default();
-        let verdict = self.pod_addresses.judge(pods, self.calm.elapsed(self.now));
-        self.judge("address", verdict);
+        let verdict = self.pod_addresses.verify(pods, self.calm.elapsed(self.now));
+        self.verify("address", verdict);
     }
 
-    /// A watch begins with this list. What happened since its last event is unknown.
+    /// Handles a list that starts or restarts a watch. Changes since the previous event are unknown.
     pub fn listed(&mut self, kind: Kind, revision: u64, items: Vec<Object>) {
         let view: View = items.into_iter().map(|item| (item.metadata.uid.clone(), item)).collect();
         let before = self.views.remove(kind.plural).unwrap_or_default();
@@ -201,7 +207,7 @@ impl State {
         self.views.insert(kind.plural, view);
     }
 
-    /// A watch that had come to `position` delivers an event.
+    /// Handles an event from a watch that was at revision `position`.
     pub fn changed(&mut self, kind: Kind, change: Change, new: &Object, position: u64) {
         self.count("watch events");
         (self.now, &new.metadata.name, new.metadata.revision).hash(&mut self.digest);
@@ -211,12 +217,12 @@ impl State {
             Change::Added | Change::Modified => view.insert(new.metadata.uid.clone(), new.clone()),
         };
         let verdict = history::follows(old.as_ref(), new, change == Change::Added, position);
-        self.judge("watch", verdict.map_err(|why| format!("{}: {why}", kind.plural)));
+        self.verify("watch", verdict.map_err(|why| format!("{}: {why}", kind.plural)));
         self.check(kind, old.as_ref(), new, change == Change::Deleted, &view);
         self.views.insert(kind.plural, view);
         if kind == POD {
             let verdict = self.jobs.pods_passed(new.metadata.revision);
-            self.judge("job", verdict);
+            self.verify("job", verdict);
         }
     }
 
@@ -230,17 +236,17 @@ impl State {
         } else if kind == CONFIG_MAP {
             if is_gone {
                 let verdict = self.owners.removed(new);
-                self.judge("owned", verdict);
+                self.verify("owned", verdict);
             }
         } else if !is_gone {
-            self.judge("address", addresses::judge(new, view));
+            self.verify("address", addresses::verify(new, view));
         }
         if kind == NODE {
             if new.is_tainted() && old.is_some_and(|old| !old.is_tainted()) {
                 self.count("nodes tainted");
                 let verdict =
                     self.evictions.tainted(new, self.history.not_before(new.metadata.revision), self.now);
-                self.judge("eviction-rate", verdict);
+                self.verify("eviction-rate", verdict);
             }
             self.evictions.nodes_changed(view, self.now);
         }
@@ -251,12 +257,12 @@ impl State {
             self.count("pods created");
         }
         if new.metadata.namespace == QUOTA_NAMESPACE {
-            self.judge("quota", quota::judge(pods));
+            self.verify("quota", quota::verify(pods));
         }
         match new.label("app") {
             GUARDED => {
                 let verdict = self.budget.changed(old, new, pods);
-                self.judge("budget", verdict);
+                self.verify("budget", verdict);
             }
             JOB_APP if new.status.phase == "Succeeded" => {
                 self.jobs.pod_succeeded(new);
@@ -264,7 +270,7 @@ impl State {
             }
             app if app == SERVICES[0] && old.is_none() => {
                 let verdict = self.owners.steady_pod_added(new);
-                self.judge("owned", verdict);
+                self.verify("owned", verdict);
             }
             _ => {}
         }

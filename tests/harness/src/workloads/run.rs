@@ -1,4 +1,4 @@
-//! A run: starts the watches and the workloads, and ends them.
+//! Starts and stops the watches and workloads of a run.
 
 use std::{
     collections::BTreeMap,
@@ -23,27 +23,28 @@ use crate::workloads::{
     worker::{Cluster, Worker},
 };
 
-/// How hard the workloads work, and how patient they are.
+/// The intensity and timeouts of the workloads.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Decides all that the workloads choose.
+    /// The seed for all random choices.
     pub seed: u64,
-    /// The mean pause between two steps of a workload. Half of it doubles the load.
+    /// The mean pause between workload steps. Halving it doubles the load.
     pub pause: Duration,
-    /// After this time a call is given up, and its outcome is unknown.
+    /// Timeout for a request, after which its outcome is unknown.
     pub call_timeout: Duration,
-    /// How long the set-up, the convergence and the tear-down may each take, and how much time without faults any step may.
-    pub patience: Duration,
-    /// How long pods stay on a node that is tainted as lost.
+    /// Timeout for each of setup, convergence and teardown, and the maximum fault-free time for any step.
+    pub wait_timeout: Duration,
+    /// The pods' `tolerationSeconds` for unreachable and not-ready nodes.
     pub toleration_s: u32,
-    /// What only real containers need.
+    /// Additional settings for real containers.
     pub containers: Option<Containers>,
 }
 
-/// Pods behind the [`SERVICES`](crate::workloads::SERVICES) get a readiness probe and a `preStop` hook, and all pods a token.
+/// Container options. Pods behind the [`SERVICES`](crate::workloads::SERVICES) get a readiness probe and a
+/// `preStop` hook, and every pod gets a token.
 #[derive(Clone, Copy, Debug)]
 pub struct Containers {
-    /// How long a deleted pod goes on serving, so that the proxies can take it out first.
+    /// How long a deleted pod keeps serving, in seconds, so that proxies can remove it first.
     pub drain_s: u32,
 }
 
@@ -54,25 +55,25 @@ impl Options {
             seed,
             pause: Duration::from_secs(4),
             call_timeout: Duration::from_secs(5),
-            patience: Duration::from_secs(600),
+            wait_timeout: Duration::from_secs(600),
             toleration_s: 20,
             containers: None,
         }
     }
 }
 
-/// What a run has found and done.
+/// The results of a run.
 #[derive(Clone, Debug)]
 pub struct Outcome {
-    /// Oldest first.
+    /// The violations, oldest first.
     pub findings: Vec<Finding>,
-    /// How often things happened.
+    /// The coverage counters.
     pub counts: BTreeMap<&'static str, u64>,
     /// A hash of the watch events and their times. Equal runs have equal digests.
     pub digest: u64,
 }
 
-/// Workloads at work. Dropping it stops them and leaves their objects.
+/// The running workloads. Dropping this stops them without deleting their objects.
 pub struct Run {
     cluster: Arc<Cluster>,
     seeds: StdRng,
@@ -82,8 +83,8 @@ pub struct Run {
 }
 
 impl Run {
-    /// Sets the workloads up on a healthy cluster, waits until their pods are ready, and leaves them working. Each client is an
-    /// administrator's and talks to one server only.
+    /// Sets up the workloads on a healthy cluster, waits until their pods are ready, and starts them. Each
+    /// client must have admin permissions and use a single server.
     pub fn start(
         servers: Vec<Arc<dyn Objects>>,
         options: Options,
@@ -100,7 +101,7 @@ impl Run {
                 stage::create(&worker).await;
                 stage::converge(&worker).await;
             };
-            within_patience(&worker, "set-up", set_up.boxed()).await?;
+            with_timeout(&worker, "set-up", set_up.boxed()).await?;
             run.work();
             Ok(run)
         }
@@ -112,8 +113,8 @@ impl Run {
         self.cluster.monitor.clone()
     }
 
-    /// Lets the workloads end their rounds, waits until the cluster has converged, and deletes the namespaces. All faults must have
-    /// ended, and each node must be back or deleted.
+    /// Lets the workloads finish their rounds, waits for convergence and deletes the namespaces. All faults
+    /// must be healed, and each node must be running or deleted.
     pub fn finish(mut self) -> BoxFuture<'static, Outcome> {
         async move {
             self.cluster.is_stopping.store(true, Ordering::Relaxed);
@@ -124,11 +125,11 @@ impl Run {
                 }
                 stage::converge(&worker).await;
             };
-            let mut verdict = within_patience(&worker, "convergence", converge.boxed()).await;
-            // The history knows one change for each revision, which a deletion of many objects need not keep to.
+            let mut verdict = with_timeout(&worker, "convergence", converge.boxed()).await;
+            // The history assumes one change per revision, which bulk deletion may violate.
             self.ledger_watches.abort_all();
             if verdict.is_ok() {
-                verdict = within_patience(&worker, "tear-down", stage::tear_down(&worker).boxed()).await;
+                verdict = with_timeout(&worker, "tear-down", stage::tear_down(&worker).boxed()).await;
             }
             read_terms(&worker).await;
             let mut state = worker.monitor().state();
@@ -185,13 +186,9 @@ impl Run {
     }
 }
 
-/// Fails with all that is still waited for.
-async fn within_patience(
-    worker: &Worker,
-    check: &'static str,
-    work: BoxFuture<'_, ()>,
-) -> Result<(), Finding> {
-    tokio::time::timeout(worker.options().patience, work).await.map_err(|_| {
+/// Runs `work` with a timeout. The finding lists all pending conditions.
+async fn with_timeout(worker: &Worker, check: &'static str, work: BoxFuture<'_, ()>) -> Result<(), Finding> {
+    tokio::time::timeout(worker.options().wait_timeout, work).await.map_err(|_| {
         let state = worker.monitor().state();
         Finding {
             check,
@@ -218,7 +215,7 @@ async fn tick(worker: Worker) {
             let overdue = dead.find(|(_, since)| **since + limits::DEAD_ENDPOINTS_MAX < state.now);
             overdue.map(|(node, since)| (node.clone(), *since))
         };
-        // A consistent list, because a watch may be late.
+        // Use a consistent list, because a watch may lag.
         if let Some((node, since)) = overdue
             && let Ok(slices) = worker.select(SLICE, NAMESPACE, "").await
         {
@@ -226,7 +223,7 @@ async fn tick(worker: Worker) {
             if state.dead_nodes.get(&node) == Some(&since) {
                 state.dead_nodes.remove(&node);
                 state.count("dead nodes checked");
-                state.judge("dead-endpoints", liveness::judge_dead_node(&node, &slices));
+                state.verify("dead-endpoints", liveness::verify_dead_node(&node, &slices));
             }
         }
     }

@@ -1,4 +1,5 @@
-//! The calls of one workload: single ones that may fail, and ones that are repeated until they have their effect.
+//! API requests of a workload: single attempts that may fail, and retry loops that run until they take
+//! effect.
 
 use std::sync::{
     Arc,
@@ -16,7 +17,7 @@ use serde_json::{Value, json};
 
 use crate::workloads::{Monitor, Options, manifests::Kind, object::Object};
 
-/// What all workers of a run share.
+/// State shared by all workers of a run.
 pub(crate) struct Cluster {
     pub servers: Vec<Arc<dyn Objects>>,
     pub options: Options,
@@ -47,7 +48,7 @@ impl Worker {
         &self.cluster.options
     }
 
-    /// A random number below this one.
+    /// Returns a random number in `0..end`.
     pub fn below(&self, end: usize) -> usize {
         self.rng.lock().random_range(0..end)
     }
@@ -69,25 +70,25 @@ impl Worker {
         tokio::time::sleep(self.options().pause.mul_f64(factor)).await;
     }
 
-    /// Pauses, and says whether to begin another round.
-    pub async fn goes_on(&self) -> bool {
+    /// Pauses, then returns whether to start another round.
+    pub async fn should_continue(&self) -> bool {
         self.pause().await;
         !self.cluster.is_stopping.load(Ordering::Relaxed)
     }
 
     pub async fn call<T>(&self, call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
-        let answer = tokio::time::timeout(self.options().call_timeout, call).await;
-        let answer = answer.unwrap_or_else(|_| Err(Status::timeout("no answer in time")));
-        let has_failed = answer.as_ref().is_err_and(|status| status.code >= 500);
+        let response = tokio::time::timeout(self.options().call_timeout, call).await;
+        let response = response.unwrap_or_else(|_| Err(Status::timeout("request timed out")));
+        let has_failed = response.as_ref().is_err_and(|status| status.code >= 500);
         self.monitor().count(if has_failed { "calls failed" } else { "calls answered" });
-        answer
+        response
     }
 
     pub async fn get(&self, server: usize, target: &Target) -> Result<Object, Status> {
         Object::decode(&self.call(self.server(server).get(target)).await?)
     }
 
-    /// The revision and the objects of the target's scope.
+    /// Lists the target's collection. Returns the revision and the objects.
     pub async fn list(
         &self,
         server: usize,
@@ -128,7 +129,7 @@ impl Worker {
         )
     }
 
-    /// Deletes this object, and no later one of its name.
+    /// Deletes an object with a UID precondition.
     pub async fn delete(&self, kind: Kind, object: &Object, propagation: &str) -> Result<(), Status> {
         let (target, options) =
             (kind.target(&object.metadata.namespace, &object.metadata.name), WriteOptions::default());
@@ -136,7 +137,8 @@ impl Worker {
         self.call(self.server(self.any_server()).delete(&target, encode(&body), &options)).await.map(drop)
     }
 
-    /// Tries until it succeeds. It is a finding if that takes longer than the patience, not counting the time of faults.
+    /// Retries `attempt` until it succeeds. Reports a finding if that exceeds the timeout, counting only
+    /// fault-free time.
     pub async fn until<T, F>(&self, what: &str, attempt: impl Fn() -> F) -> T
     where
         F: Future<Output = Result<T, Status>>,
@@ -145,7 +147,7 @@ impl Worker {
             let state = self.monitor().state();
             state.calm.elapsed(state.now)
         };
-        let mut deadline = Some(calm() + self.options().patience);
+        let mut deadline = Some(calm() + self.options().wait_timeout);
         loop {
             let waiting = match attempt().await {
                 Ok(value) => {
@@ -167,7 +169,7 @@ impl Worker {
         self.until(&format!("{} {name} is created", kind.plural), || async move {
             match self.create(self.any_server(), kind, namespace, manifest).await {
                 Err(status) if status.is(Reason::AlreadyExists) => self.get(self.any_server(), target).await,
-                answer => answer,
+                response => response,
             }
         })
         .await
@@ -186,13 +188,14 @@ impl Worker {
                     let found = self.find(kind, object).await?;
                     if found.is_none_or(|found| found.is_terminating()) { Ok(()) } else { Err(status) }
                 }
-                answer => answer,
+                response => response,
             }
         })
         .await;
     }
 
-    /// The object as it is now, unless it is gone. A create of unknown outcome may have made another of its name.
+    /// Returns the object's current state, or `None` if it was deleted. Compares UIDs, because a create with
+    /// an unknown outcome may have reused the name.
     pub async fn find(&self, kind: Kind, object: &Object) -> Result<Option<Object>, Status> {
         match self
             .get(self.any_server(), &kind.target(&object.metadata.namespace, &object.metadata.name))
@@ -224,7 +227,7 @@ impl Worker {
     }
 }
 
-/// The error of an attempt that saw this instead of what it waits for.
+/// Returns a retryable error that describes the observed state.
 pub(crate) fn not_yet(seen: &dyn std::fmt::Debug) -> Status {
     Status::unavailable(format!("{seen:?}"))
 }

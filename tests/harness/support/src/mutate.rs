@@ -1,4 +1,4 @@
-//! Mutations that are the same each time: a plain engine for `make test`.
+//! A simple deterministic mutation fuzzer for `make test`.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant};
@@ -7,25 +7,26 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
-/// Longest input in bytes; long enough for every kind of record, short enough to be fast.
+/// Maximum input size: enough for every kind of record, and small enough to be fast.
 const INPUT_BYTES_MAX: usize = 4096;
-/// Most changes made to one seed at once.
+/// Maximum number of mutations per input.
 const CHANGES_MAX: usize = 6;
-/// Numbers at which lengths and sums go wrong.
+/// Boundary values that tend to overflow lengths and sums.
 const EDGES: [u64; 8] = [0, 1, 0x7f, 0xff, 0x7fff_ffff, 0xffff_ffff, i64::MAX as u64, u64::MAX];
 
-/// Mutations of each target, unless they take too long.
+/// Number of inputs per target, unless the time limit is reached first.
 const MUTATIONS: usize = 10_000;
-/// Time for the mutations of one target.
+/// Time limit per target.
 const TIME: Duration = Duration::from_secs(1);
-/// The same in a long run.
+/// Time limit per target in a soak run.
 const TIME_SOAKING: Duration = Duration::from_secs(10);
 
-/// Gives `target` the seeds and then mutations of them: the same each time, and others when `KONTIKI_SOAK` has a number.
+/// Runs `target` on the seeds and then on deterministic mutations of them. A number in `KONTIKI_SOAK` selects
+/// different mutations.
 ///
 /// # Panics
 ///
-/// If the target does. The message has the input.
+/// Panics if the target panics. The message includes the input.
 pub fn fuzz(seeds: Vec<Vec<u8>>, target: &dyn Fn(&[u8])) {
     let run = |input: &[u8]| {
         let outcome = catch_unwind(AssertUnwindSafe(|| target(input)));
@@ -46,23 +47,22 @@ pub fn fuzz(seeds: Vec<Vec<u8>>, target: &dyn Fn(&[u8])) {
     println!("{done} mutations in {:?}", begin.elapsed());
 }
 
-/// Makes inputs out of seeds.
+/// Generates inputs by mutating seeds.
 struct Mutator {
-    chance: StdRng,
+    rng: StdRng,
     seeds: Vec<Vec<u8>>,
 }
 
 impl Mutator {
-    /// The same numbers and seeds give the same inputs.
+    /// Creates a mutator whose output is determined by `number` and `seeds`.
     fn new(number: u64, mut seeds: Vec<Vec<u8>>) -> Self {
         seeds.push(Vec::new());
-        Self { chance: StdRng::seed_from_u64(number), seeds }
+        Self { rng: StdRng::seed_from_u64(number), seeds }
     }
 
-    /// The next input.
     fn input(&mut self) -> Vec<u8> {
         let mut input = self.seed();
-        for _ in 0..self.chance.random_range(1..=CHANGES_MAX) {
+        for _ in 0..self.rng.random_range(1..=CHANGES_MAX) {
             self.change(&mut input);
         }
         input.truncate(INPUT_BYTES_MAX);
@@ -70,18 +70,18 @@ impl Mutator {
     }
 
     fn seed(&mut self) -> Vec<u8> {
-        self.seeds.choose(&mut self.chance).cloned().unwrap_or_default()
+        self.seeds.choose(&mut self.rng).cloned().unwrap_or_default()
     }
 
     fn at(&mut self, input: &[u8]) -> usize {
-        self.chance.random_range(0..=input.len())
+        self.rng.random_range(0..=input.len())
     }
 
     fn change(&mut self, input: &mut Vec<u8>) {
         let at = self.at(input);
-        match self.chance.random_range(0..8) {
-            0 if at < input.len() => input[at] ^= 1 << self.chance.random_range(0..8),
-            1 if at < input.len() => input[at] = self.chance.random(),
+        match self.rng.random_range(0..8) {
+            0 if at < input.len() => input[at] ^= 1 << self.rng.random_range(0..8),
+            1 if at < input.len() => input[at] = self.rng.random(),
             2 => input.truncate(at),
             3 => {
                 let upto = self.at(input);
@@ -93,8 +93,8 @@ impl Mutator {
                 input.splice(at..at, part);
             }
             5 => {
-                let number = *EDGES.choose(&mut self.chance).unwrap_or(&0);
-                let width = *[1, 4, 8].choose(&mut self.chance).unwrap_or(&1);
+                let number = *EDGES.choose(&mut self.rng).unwrap_or(&0);
+                let width = *[1, 4, 8].choose(&mut self.rng).unwrap_or(&1);
                 let upto = input.len().min(at + width);
                 input.splice(at..upto, number.to_le_bytes()[..width].to_vec());
             }
@@ -103,7 +103,7 @@ impl Mutator {
                 let (from, upto) = (self.at(&other), self.at(&other));
                 input.splice(at..at, other[from.min(upto)..from.max(upto)].to_vec());
             }
-            _ => input.insert(at, self.chance.random()),
+            _ => input.insert(at, self.rng.random()),
         }
     }
 }
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_number_makes_the_same_inputs() {
+    fn the_same_seed_generates_the_same_inputs() {
         let inputs = |number| {
             let mut mutator = Mutator::new(number, vec![b"some seed".to_vec()]);
             (0..50).map(|_| mutator.input()).collect::<Vec<_>>()

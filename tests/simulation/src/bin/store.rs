@@ -1,4 +1,4 @@
-//! The simulation of the store; what `cargo xtask simulate` runs.
+//! The store simulation, run by `cargo xtask simulate`.
 
 use std::ops::Range;
 
@@ -8,7 +8,7 @@ use rand_of_mad_turmoil::SeedableRng;
 use rand_of_mad_turmoil::rngs::StdRng;
 use simulation_tests::Report;
 use simulation_tests::driver::{Arguments, Simulation};
-use simulation_tests::store::run::{Manner, run};
+use simulation_tests::store::run::{RunOptions, run};
 use simulation_tests::store::{BUGS, plan::plan};
 
 fn main() -> anyhow::Result<()> {
@@ -20,16 +20,16 @@ fn main() -> anyhow::Result<()> {
             tracing_subscriber::fmt().with_env_filter(filter).without_time().init();
         }
         println!("{:#?}", plan(seed));
-        Ok(simulate(seed, Manner { loud: true, bug }))
+        Ok(simulate(seed, RunOptions { loud: true, bug }))
     })
 }
 
 fn work(seeds: Range<u64>, bug: Option<Bug>) -> anyhow::Result<()> {
-    println!("{}", serde_json::to_string(&simulate(seeds.start, Manner { loud: false, bug }))?);
+    println!("{}", serde_json::to_string(&simulate(seeds.start, RunOptions { loud: false, bug }))?);
     Ok(())
 }
 
-fn simulate(seed: u64, manner: Manner) -> Report {
+fn simulate(seed: u64, manner: RunOptions) -> Report {
     let plan = plan(seed);
     mad_turmoil::rand::set_rng(StdRng::seed_from_u64(plan.seed));
     run(&plan, manner).unwrap_or_else(|failure| Report::failed(seed, failure))

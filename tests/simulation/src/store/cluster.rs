@@ -1,4 +1,4 @@
-//! The simulated cluster: hosts that go up and down, links, and what comes due.
+//! The simulated store cluster: hosts, links and scheduled events.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,83 +16,83 @@ use tokio_util::sync::CancellationToken;
 use turmoil::Sim;
 
 use crate::store::clock::Clock;
-use crate::store::invariants::convergence::Stand;
+use crate::store::invariants::convergence::MemberSummary;
 use crate::store::ledger::Ledger;
 use crate::store::limits::{LATENCY_MS, POWER_BACK_MS, SEGMENTS, TICK};
-use crate::store::load::{self, Desk, Order};
+use crate::store::load::{self, ClientState, OperatorCommand};
 use crate::store::plan::Plan;
 use crate::store::site::Site;
 
-/// Where the clients live.
+/// The name of the host that runs the clients.
 pub const CLIENTS: &str = "clients";
 
-/// How a member fares.
+/// The lifecycle state of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
-    /// Its host is up.
+pub enum MemberState {
+    /// The member's host is running.
     Up,
-    /// Its host is down, for now.
+    /// The member's host is temporarily down.
     Down,
-    /// It may not come back: it lost what it had promised.
+    /// The member lost durable Raft state and must not rejoin.
     Refused,
-    /// It was removed.
+    /// The member was removed from the cluster.
     Gone,
-    /// It waits for the others to know it.
+    /// The member is waiting to be added to the cluster.
     Expected,
 }
 
-/// Something that is to happen later.
+/// A scheduled event.
 #[derive(Clone, Debug)]
-pub enum Later {
-    /// A host comes up.
+pub enum ScheduledEvent {
+    /// Starts a host.
     Up(usize),
-    /// A link delivers again, and what it held.
+    /// Resumes a held link and delivers its buffered messages.
     Release(String, String),
-    /// A link delivers again.
+    /// Heals a partitioned link.
     Repair(String, String),
-    /// A link holds what is sent.
+    /// Starts buffering a link's messages.
     Hold(String, String),
-    /// A link is as fast as before.
+    /// Restores a link's normal latency.
     Quick(String, String),
-    /// A link loses nothing more.
+    /// Stops a link's packet loss.
     Reliable(String, String),
-    /// A disk moves again, and at its usual pace.
+    /// Restores a hung or slow disk to normal speed.
     Move(usize),
-    /// A disk has space again.
+    /// Removes a disk's capacity limit.
     Space(usize),
-    /// The power fails.
+    /// Cuts a host's power.
     Crash(usize),
 }
 
-/// The cluster of a run.
+/// The simulated cluster for one run.
 pub struct Cluster {
-    /// The simulation.
+    /// The turmoil simulation.
     pub sim: Sim<'static>,
-    /// The members ever, by number less one.
+    /// All past and present members, indexed by member number minus one.
     pub sites: Vec<Arc<Site>>,
-    /// How each fares.
-    pub fates: Vec<Fate>,
-    /// Whose disk was made to fail.
+    /// The state of each member.
+    pub member_states: Vec<MemberState>,
+    /// The members with an injected disk failure.
     pub faulty: BTreeSet<usize>,
-    /// Who is to be removed, or was.
+    /// The members that are being removed or were removed.
     pub leaving: BTreeSet<usize>,
-    /// Where everything is noted.
+    /// Records events and checks invariants.
     pub ledger: Ledger,
-    /// What clients share with us.
-    pub desk: Arc<Desk>,
-    /// Chooses.
-    pub chance: StdRng,
+    /// State shared with the clients.
+    pub desk: Arc<ClientState>,
+    /// The source of random choices.
+    pub rng: StdRng,
     plan: Plan,
-    agenda: BTreeMap<(u64, u64), Later>,
+    agenda: BTreeMap<(u64, u64), ScheduledEvent>,
     planned: u64,
 }
 
 impl Cluster {
-    /// Sets up founders and clients. Nothing runs before the first [`step`](Self::step).
+    /// Sets up the initial members and the clients. Nothing runs before the first [`step`](Self::step).
     pub fn new(plan: &Plan, loud: bool) -> anyhow::Result<Self> {
-        let mut chance = StdRng::seed_from_u64(plan.seed ^ 0x5EED);
+        let mut rng = StdRng::seed_from_u64(plan.seed ^ 0x5EED);
         let mut sim = turmoil::Builder::new()
-            .rng_seed(chance.random())
+            .rng_seed(rng.random())
             .tick_duration(TICK)
             .simulation_duration(Duration::from_secs(3600))
             .min_message_latency(Duration::from_millis(1))
@@ -104,8 +104,8 @@ impl Cluster {
         let names: Vec<String> = (1..=plan.members).map(|number| format!("m{number}")).collect();
         let watches =
             harness::store_load::watcher::plans().into_iter().map(|plan| (plan, Default::default()));
-        let skipped = chance.random_range(0..4);
-        let desk = Arc::new(Desk {
+        let skipped = rng.random_range(0..4);
+        let desk = Arc::new(ClientState {
             ledger: ledger.clone(),
             members: Mutex::new(names),
             record: Record::default(),
@@ -119,7 +119,7 @@ impl Cluster {
             stop: CancellationToken::new(),
             quiet: CancellationToken::new(),
             compacts: plan.compacts,
-            seed: chance.random(),
+            seed: rng.random(),
         });
         let mut sites = Vec::new();
         for (at, (ahead_ms, gain_ms)) in plan.clocks_ms.iter().enumerate() {
@@ -127,16 +127,16 @@ impl Cluster {
             if *gain_ms != 0 {
                 ledger.books().coverage.hit("fault: clock goes wrong");
             }
-            let site = Arc::new(Site::new(at + 1, plan, false, clock, latency(&mut chance), &ledger)?);
+            let site = Arc::new(Site::new(at + 1, plan, false, clock, latency(&mut rng), &ledger)?);
             host(&mut sim, &site);
             sites.push(site);
         }
         let clients = desk.clone();
         sim.host(CLIENTS, move || load::run(clients.clone()).map(Ok));
-        let fates = vec![Fate::Up; sites.len()];
+        let member_states = vec![MemberState::Up; sites.len()];
         let (agenda, faulty, leaving) = (BTreeMap::new(), BTreeSet::new(), BTreeSet::new());
         let plan = plan.clone();
-        Ok(Self { sim, sites, fates, faulty, leaving, ledger, desk, chance, plan, agenda, planned: 0 })
+        Ok(Self { sim, sites, member_states, faulty, leaving, ledger, desk, rng, plan, agenda, planned: 0 })
     }
 
     /// Simulated milliseconds since the start.
@@ -144,7 +144,8 @@ impl Cluster {
         u64::try_from(self.sim.elapsed().as_millis()).expect("a run takes less than centuries")
     }
 
-    /// One tick: what is due, then everybody for a millisecond, then whoever ended.
+    /// Advances one tick: fires due events, runs all hosts for a millisecond, then handles members that
+    /// exited.
     pub fn step(&mut self) -> Result<(), String> {
         let now = self.now_ms();
         self.ledger.books().now_ms = now;
@@ -157,7 +158,7 @@ impl Cluster {
         }
         self.sim.step().map_err(|error| format!("the simulation stopped: {error}"))?;
         for at in 0..self.sites.len() {
-            if self.fates[at] == Fate::Up
+            if self.member_states[at] == MemberState::Up
                 && let Some(reason) = self.sites[at].ended()
             {
                 self.ended(at, &reason);
@@ -169,64 +170,68 @@ impl Cluster {
         for name in deafened {
             self.deafen(&name);
         }
-        let done: Vec<Order> = self.desk.done.lock().drain(..).collect();
+        let done: Vec<OperatorCommand> = self.desk.done.lock().drain(..).collect();
         done.into_iter().for_each(|order| self.done(&order));
         Ok(())
     }
 
-    /// Plans something.
-    pub fn later(&mut self, in_ms: u64, later: Later) {
+    /// Schedules an event in `in_ms` milliseconds.
+    pub fn later(&mut self, in_ms: u64, later: ScheduledEvent) {
         self.planned += 1;
         self.agenda.insert((self.now_ms() + in_ms, self.planned), later);
     }
 
-    fn happen(&mut self, later: Later) {
+    fn happen(&mut self, later: ScheduledEvent) {
         self.ledger.note(format_args!("{later:?}"));
         match later {
-            Later::Up(at) => self.up(at),
-            Later::Release(a, b) => self.sim.release(a, b),
-            Later::Repair(a, b) => self.sim.repair(a, b),
-            Later::Hold(a, b) => self.sim.hold(a, b),
-            Later::Quick(a, b) => self.sim.set_link_latency(a, b, Duration::from_millis(LATENCY_MS / 2)),
-            Later::Reliable(a, b) => self.sim.set_link_fail_rate(a, b, 0.0),
-            Later::Move(at) => {
-                self.sites[at].disk().hang(false);
-                self.sites[at].usual_pace();
+            ScheduledEvent::Up(at) => self.up(at),
+            ScheduledEvent::Release(a, b) => self.sim.release(a, b),
+            ScheduledEvent::Repair(a, b) => self.sim.repair(a, b),
+            ScheduledEvent::Hold(a, b) => self.sim.hold(a, b),
+            ScheduledEvent::Quick(a, b) => {
+                self.sim.set_link_latency(a, b, Duration::from_millis(LATENCY_MS / 2))
             }
-            Later::Space(at) => self.sites[at].disk().set_capacity(None),
-            Later::Crash(at) => {
+            ScheduledEvent::Reliable(a, b) => self.sim.set_link_fail_rate(a, b, 0.0),
+            ScheduledEvent::Move(at) => {
+                self.sites[at].disk().hang(false);
+                self.sites[at].reset_disk_latency();
+            }
+            ScheduledEvent::Space(at) => self.sites[at].disk().set_capacity(None),
+            ScheduledEvent::Crash(at) => {
                 let crash = self.any_crash();
                 self.down(at, crash);
-                let pause = self.chance.random_range(POWER_BACK_MS / 8..POWER_BACK_MS);
-                self.later(pause, Later::Up(at));
+                let pause = self.rng.random_range(POWER_BACK_MS / 8..POWER_BACK_MS);
+                self.later(pause, ScheduledEvent::Up(at));
             }
         }
     }
 
-    /// Mends everything that mends at once.
+    /// Heals all transient faults and starts the hosts that are down.
     pub fn heal(&mut self) {
         self.ledger.books().armed.disarm();
         let agenda = std::mem::take(&mut self.agenda);
-        // What would strike again is left out.
-        let mends = agenda.into_values().filter(|later| !matches!(later, Later::Hold(..) | Later::Crash(_)));
-        mends.for_each(|later| self.happen(later));
+        // Skip events that would inject another fault.
+        let repairs = agenda
+            .into_values()
+            .filter(|later| !matches!(later, ScheduledEvent::Hold(..) | ScheduledEvent::Crash(_)));
+        repairs.for_each(|later| self.happen(later));
         for at in 0..self.sites.len() {
-            if self.fates[at] == Fate::Down {
+            if self.member_states[at] == MemberState::Down {
                 self.up(at);
             }
         }
     }
 
-    /// Takes a host down; says what its crash keeps.
+    /// Crashes a host. `crash` determines which unsynced writes survive.
     pub fn down(&mut self, at: usize, crash: Crash) {
-        if self.fates[at] != Fate::Up {
+        if self.member_states[at] != MemberState::Up {
             return;
         }
         let site = self.sites[at].clone();
         self.sim.crash(site.name.as_str());
-        let chance = &mut self.chance;
-        let kept = site.crash(crash, |unflushed| chance.random_range(0..=unflushed));
-        self.fates[at] = Fate::Down;
+        let rng = &mut self.rng;
+        let kept = site.crash(crash, |unflushed| rng.random_range(0..=unflushed));
+        self.member_states[at] = MemberState::Down;
         let mut books = self.ledger.books();
         books.crashed(site.number);
         books.note(format_args!("m{} is down, {kept} batches of its state survive, {crash:?}", site.number));
@@ -234,73 +239,74 @@ impl Cluster {
 
     /// Brings a host up.
     pub fn up(&mut self, at: usize) {
-        if self.fates[at] == Fate::Down {
-            self.fates[at] = Fate::Up;
+        if self.member_states[at] == MemberState::Down {
+            self.member_states[at] = MemberState::Up;
             self.faulty.remove(&at);
             self.ledger.note(format_args!("m{} is up", self.sites[at].number));
             self.sim.bounce(self.sites[at].name.as_str());
         }
     }
 
-    /// What a crash keeps, by chance.
+    /// Randomly chooses which unsynced writes survive a crash.
     pub fn any_crash(&mut self) -> Crash {
-        match self.chance.random_range(0..4) {
+        match self.rng.random_range(0..4) {
             0 => Crash::Nothing,
             1 => Crash::Everything,
-            _ => Crash::Torn(self.chance.random()),
+            _ => Crash::Torn(self.rng.random()),
         }
     }
 
-    /// A member ended by itself.
+    /// Handles a member that exited on its own.
     fn ended(&mut self, at: usize, reason: &str) {
         let number = self.sites[at].number;
         let demanded = self.ledger.books().silence.is_demanded(number);
         let faulty = self.faulty.contains(&at);
-        // After a failed sync nothing is known of what was written; otherwise the system writes on what a process wrote.
-        let crash = if faulty { Crash::Torn(self.chance.random()) } else { Crash::Everything };
+        // After a failed fsync, the disk contents are unknown. After any other exit, the kernel still flushes
+        // everything that the process wrote.
+        let crash = if faulty { Crash::Torn(self.rng.random()) } else { Crash::Everything };
         self.down(at, crash);
         self.ledger.note(format_args!("m{number} ended by itself"));
         let mut books = self.ledger.books();
         if demanded {
-            self.fates[at] = Fate::Refused;
+            self.member_states[at] = MemberState::Refused;
             books.coverage.hit("damaged members that refused themselves");
         } else if self.leaving.contains(&at) && reason.contains("was removed") {
-            self.fates[at] = Fate::Gone;
+            self.member_states[at] = MemberState::Gone;
             books.coverage.hit("removed members that ended by themselves");
         } else if faulty || reason.contains("join") {
             books.coverage.hit("members that stopped by themselves");
             drop(books);
-            let pause = self.chance.random_range(50..600);
-            self.later(pause, Later::Up(at));
+            let pause = self.rng.random_range(50..600);
+            self.later(pause, ScheduledEvent::Up(at));
         } else {
-            books.hold::<()>("members live", Err(format!("m{number} ended by itself: {reason}")));
+            books.hold::<()>("members live", Err(format!("m{number} exited unexpectedly: {reason}")));
         }
     }
 
-    /// A member is to join; its host is there, and waits.
+    /// Creates a stopped host for a new member, and asks the operator to add it. Returns its index.
     pub fn expect(&mut self) -> anyhow::Result<usize> {
         let at = self.sites.len();
-        let latency = latency(&mut self.chance);
+        let latency = latency(&mut self.rng);
         let site = Arc::new(Site::new(at + 1, &self.plan, true, Clock::default(), latency, &self.ledger)?);
         host(&mut self.sim, &site);
-        // It must have a name in the network before anybody is told to reach it there.
+        // The host name must resolve before other members try to connect to it.
         self.sim.crash(site.name.as_str());
-        self.desk.orders.lock().push_back(Order::Add(site.name.clone()));
+        self.desk.orders.lock().push_back(OperatorCommand::Add(site.name.clone()));
         self.sites.push(site);
-        self.fates.push(Fate::Expected);
+        self.member_states.push(MemberState::Expected);
         Ok(at)
     }
 
-    fn done(&mut self, order: &Order) {
+    fn done(&mut self, order: &OperatorCommand) {
         let (name, add) = match order {
-            Order::Add(name) => (name, true),
-            Order::Remove(name) => (name, false),
-            Order::Lead { .. } => return,
+            OperatorCommand::Add(name) => (name, true),
+            OperatorCommand::Remove(name) => (name, false),
+            OperatorCommand::Lead { .. } => return,
         };
         let Some(at) = self.sites.iter().position(|site| site.name == *name) else { return };
         if add {
-            if self.fates[at] == Fate::Expected {
-                self.fates[at] = Fate::Down;
+            if self.member_states[at] == MemberState::Expected {
+                self.member_states[at] = MemberState::Down;
                 self.up(at);
                 self.desk.members.lock().push(name.clone());
                 self.ledger.books().coverage.hit("members that joined");
@@ -308,23 +314,23 @@ impl Cluster {
             return;
         }
         self.down(at, Crash::Everything);
-        self.fates[at] = Fate::Gone;
+        self.member_states[at] = MemberState::Gone;
         self.desk.members.lock().retain(|member| member != name);
         self.ledger.books().coverage.hit("members that left");
     }
 
-    /// Members that are part of the cluster, whether up or down, and keep what they promised.
+    /// Returns the current members, running or not, whose durable state is intact.
     pub fn sound(&self) -> impl Iterator<Item = usize> {
-        let sound = |fate: &Fate| matches!(fate, Fate::Up | Fate::Down);
+        let sound = |fate: &MemberState| matches!(fate, MemberState::Up | MemberState::Down);
         let silence: Vec<bool> = {
             let books = self.ledger.books();
             self.sites.iter().map(|site| books.silence.is_demanded(site.number)).collect()
         };
-        let fates = self.fates.clone();
-        (0..self.sites.len()).filter(move |at| sound(&fates[*at]) && !silence[*at])
+        let member_states = self.member_states.clone();
+        (0..self.sites.len()).filter(move |at| sound(&member_states[*at]) && !silence[*at])
     }
 
-    /// Who leads, as it believes itself; of several the one with the newest term.
+    /// Returns the member that considers itself leader, preferring the highest term.
     pub fn leader(&self) -> Option<usize> {
         let led = |at: usize| {
             let leadership = self.sites[at].handle()?.leadership_now();
@@ -333,7 +339,7 @@ impl Cluster {
         (0..self.sites.len()).filter_map(led).max().map(|(_, at)| at)
     }
 
-    /// Asks every member that runs for its hash (S5).
+    /// Compares the state hashes of all running members (S5).
     pub fn sample(&mut self) {
         for at in self.sound().collect::<Vec<_>>() {
             let Some(handle) = self.sites[at].handle() else { continue };
@@ -345,31 +351,31 @@ impl Cluster {
             {
                 let mut books = self.ledger.books();
                 books.note(format_args!("m{} has {hash:08x} at {}", at + 1, revision.0));
-                let same = books.hashes.said(at + 1, revision.0, compacted.0, hash);
+                let same = books.hashes.record_hash(at + 1, revision.0, compacted.0, hash);
                 books.hold("one state at a revision", same);
                 books.coverage.hit("hashes compared");
             }
         }
     }
 
-    /// Whether some member has applied that the cluster is at the highest level.
-    pub fn has_risen(&self) -> bool {
+    /// Whether any member has applied the upgrade to the highest feature level.
+    pub fn is_upgraded(&self) -> bool {
         let level = |site: &Arc<Site>| site.handle().map(|handle| handle.level());
         self.sites.iter().filter_map(level).any(|level| level == Level::KNOWN)
     }
 
-    /// Where every sound member stands; `None` while one cannot tell.
-    pub fn stands(&self) -> Option<Vec<Stand>> {
+    /// Returns the state of every intact member, or `None` if any is unavailable.
+    pub fn stands(&self) -> Option<Vec<MemberSummary>> {
         self.sound().map(|at| self.stand(at)).collect()
     }
 
-    fn stand(&self, at: usize) -> Option<Stand> {
+    fn stand(&self, at: usize) -> Option<MemberSummary> {
         let handle = self.sites[at].handle()?;
         let status = handle.raft().status();
         let (hash, compacted, revision) = handle.maintenance().hash(Revision(0)).now_or_never()?.ok()?;
         let reader = store::engine::Engine::reader(&self.sites[at].engine());
         let leases = store::lease::read_all(&*reader).ok()?;
-        Some(Stand {
+        Some(MemberSummary {
             applied: status.applied.0,
             state: (hash, compacted, revision),
             leases: leases.into_iter().map(|(id, _)| id.0).collect(),
@@ -378,9 +384,9 @@ impl Cluster {
     }
 }
 
-/// How long a disk takes to write and sync.
-fn latency(chance: &mut StdRng) -> Duration {
-    Duration::from_millis(chance.random_range(0..5))
+/// Picks a random disk latency for a write and fsync.
+fn latency(rng: &mut StdRng) -> Duration {
+    Duration::from_millis(rng.random_range(0..5))
 }
 
 fn host(sim: &mut Sim<'static>, site: &Arc<Site>) {

@@ -1,5 +1,5 @@
-//! Everything that is seen of a run, by the members' observers, by watches inside of them, by clients; held against the
-//! invariants as it comes.
+//! Collects events from Raft observers, in-process watches and clients, and checks the invariants as they
+//! arrive.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,31 +18,31 @@ use crate::store::invariants::leaders::Leaders;
 use crate::store::invariants::logs::Logs;
 use crate::store::invariants::majority::Majority;
 use crate::store::invariants::revisions::Revisions;
-use crate::store::invariants::votes::Silence;
+use crate::store::invariants::votes::BarredMembers;
 
-/// What the keys of leases begin with.
+/// The prefix of leased keys.
 pub const LEASED: &str = "l/";
 
-/// Members that are to crash when they vote: what they promise must have been durable before anybody heard of it.
+/// Members that crash when they vote, to check that a vote is durable before it is sent.
 #[derive(Default)]
 pub struct Armed {
-    /// By number, and how many more times.
+    /// The remaining number of crashes, by member number.
     members: BTreeMap<usize, u32>,
     voted: Vec<(usize, bool)>,
 }
 
 impl Armed {
-    /// A member is to crash so many times.
+    /// Makes a member crash on its next `times` votes.
     pub fn arm(&mut self, member: usize, times: u32) {
         self.members.insert(member, times);
     }
 
-    /// None is any more.
+    /// Cancels all remaining crashes.
     pub fn disarm(&mut self) {
         self.members.clear();
     }
 
-    /// Who is to crash now, and whether it accepted a leader.
+    /// Takes the members that must crash now, each with whether its vote accepted a leader.
     pub fn take(&mut self) -> Vec<(usize, bool)> {
         std::mem::take(&mut self.voted)
     }
@@ -55,40 +55,40 @@ impl Armed {
     }
 }
 
-/// Cheap to clone; all clones are one.
+/// A shared handle to a run's recorded state. Cheap to clone.
 #[derive(Clone)]
 pub struct Ledger {
-    books: Arc<Mutex<Books>>,
+    books: Arc<Mutex<LedgerState>>,
 }
 
-/// What is in it.
-pub struct Books {
+/// The trace, counters and invariant checkers of a run.
+pub struct LedgerState {
     /// Simulated milliseconds since the start.
     pub now_ms: u64,
-    /// What happened.
+    /// The event trace.
     pub trace: Trace,
-    /// What really happened, in numbers.
+    /// Counters of the events that occurred.
     pub coverage: Coverage,
-    /// The first invariant that was found broken.
+    /// The first invariant violation.
     pub broken: Option<String>,
     /// All changes.
     pub revisions: Revisions,
-    /// Who must keep still.
-    pub silence: Silence,
-    /// The states' hashes.
+    /// The members that must not participate in Raft.
+    pub silence: BarredMembers,
+    /// The members' state hashes.
     pub hashes: Hashes,
-    /// Who led.
+    /// The leader of each term.
     pub leaders: Leaders,
-    /// What was committed.
+    /// The applied commands.
     pub committed: Committed,
     logs: Logs,
     majority: Majority,
-    /// Who crashes when it next votes.
+    /// The members that crash on their next vote.
     pub armed: Armed,
 }
 
-impl Books {
-    /// Notes the outcome of a check; the first failure counts.
+impl LedgerState {
+    /// Records the result of a check. Only the first violation is kept.
     pub fn hold<T: Default>(&mut self, invariant: &str, outcome: Result<T, String>) -> T {
         match outcome {
             Ok(value) => value,
@@ -100,13 +100,13 @@ impl Books {
         }
     }
 
-    /// Notes an event.
+    /// Adds an event to the trace.
     pub fn note(&mut self, event: std::fmt::Arguments<'_>) {
         let now = self.now_ms;
         self.trace.note(now, event);
     }
 
-    /// A member's log may have lost its end, and its state goes back to what was durable.
+    /// Records a crash: the member's log may lose its tail, and its state reverts to the last durable one.
     pub fn crashed(&mut self, member: usize) {
         self.logs.forgotten(member);
         self.committed.restarted(member);
@@ -119,8 +119,8 @@ impl Books {
             let led = self.leaders.leads(vote.term.0, vote.candidate);
             self.hold("one leader per term", led);
         }
-        let kept_still = self.silence.voted(member, id, vote);
-        self.hold("a damaged member never votes", kept_still);
+        let abstained = self.silence.voted(member, id, vote);
+        self.hold("a damaged member never votes", abstained);
     }
 
     fn appended(&mut self, member: usize, entry: ObservedEntry) {
@@ -128,8 +128,8 @@ impl Books {
         self.majority.appended(member, entry);
         let matched = self.logs.appended(member, entry);
         self.hold("log matching", matched);
-        let kept_still = self.silence.appended(member, entry.index.0);
-        self.hold("a damaged member never votes", kept_still);
+        let abstained = self.silence.appended(member, entry.index.0);
+        self.hold("a damaged member never votes", abstained);
         self.coverage.hit("entries appended");
     }
 
@@ -143,15 +143,15 @@ impl Books {
 }
 
 impl Ledger {
-    /// An empty one, of a group that so many members found.
+    /// Creates an empty ledger for a cluster with `founders` initial members.
     pub fn new(founders: usize, loud: bool) -> Self {
-        let books = Books {
+        let books = LedgerState {
             now_ms: 0,
             trace: Trace::new(loud),
             coverage: Coverage::default(),
             broken: None,
             revisions: Revisions::default(),
-            silence: Silence::default(),
+            silence: BarredMembers::default(),
             hashes: Hashes::default(),
             leaders: Leaders::default(),
             committed: Committed::default(),
@@ -162,8 +162,8 @@ impl Ledger {
         Self { books: Arc::new(Mutex::new(books)) }
     }
 
-    /// To read or write.
-    pub fn books(&self) -> MutexGuard<'_, Books> {
+    /// Locks the recorded state.
+    pub fn books(&self) -> MutexGuard<'_, LedgerState> {
         self.books.lock()
     }
 
@@ -172,13 +172,13 @@ impl Ledger {
         self.books.lock().now_ms
     }
 
-    /// Notes an event.
+    /// Adds an event to the trace.
     pub fn note(&self, event: std::fmt::Arguments<'_>) {
         self.books.lock().note(event);
     }
 
-    /// A watch inside a member tells a revision with its changes.
-    pub fn told(&self, member: usize, revision: i64, changes: &[store_client::Change]) {
+    /// Records the changes that a member's in-process watch delivered for a revision.
+    pub fn reported(&self, member: usize, revision: i64, changes: &[store_client::Change]) {
         let mut books = self.books.lock();
         let now = books.now_ms;
         let change = match changes {
@@ -186,10 +186,10 @@ impl Ledger {
             _ => None,
         };
         let Some(change) = change else {
-            let detail = format!("m{member} tells {} changes at revision {revision}", changes.len());
+            let detail = format!("m{member} reports {} changes at revision {revision}", changes.len());
             return books.hold("one revision for each change", Err(detail));
         };
-        let news = books.revisions.told(member, change, now);
+        let news = books.revisions.reported(member, change, now);
         if books.hold("one revision for each change", news) {
             books.note(format_args!("m{member} tells {change:?}"));
             books.coverage.hit("changes");
@@ -197,7 +197,7 @@ impl Ledger {
     }
 }
 
-/// A change in the words of the checkers.
+/// Converts a store change to the checkers' representation.
 fn understood(change: &store_client::Change) -> Option<Change> {
     let key = number(&change.kv.key)?;
     let value = match change.kind {
@@ -207,7 +207,7 @@ fn understood(change: &store_client::Change) -> Option<Change> {
     Some(Change { revision: change.kv.mod_revision.0, key, value, before: None })
 }
 
-/// The number of a key: those of the workload first, then those of leases.
+/// Returns a key's index. Workload keys come first, then leased keys.
 pub fn number(key: &[u8]) -> Option<usize> {
     key_number(key).or_else(|| {
         let leased: usize = std::str::from_utf8(key).ok()?.strip_prefix(LEASED)?.parse().ok()?;
@@ -215,17 +215,17 @@ pub fn number(key: &[u8]) -> Option<usize> {
     })
 }
 
-/// Sees what one member does in one life.
-pub struct Eye {
-    /// Where it is noted.
+/// Records the Raft events of one member process.
+pub struct RaftObserver {
+    /// The ledger that receives the events.
     pub ledger: Ledger,
     /// The member's number.
     pub member: usize,
-    /// Its id in the group, once known.
+    /// The Raft member ID, once known.
     pub id: Arc<std::sync::atomic::AtomicU64>,
 }
 
-impl Observer for Eye {
+impl Observer for RaftObserver {
     fn voted(&self, vote: ObservedVote) {
         let id = self.id.load(std::sync::atomic::Ordering::Relaxed);
         self.ledger.books().voted(self.member, id, vote);

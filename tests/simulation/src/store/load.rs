@@ -1,15 +1,15 @@
-//! Clients: those of the fault tests, and more that read many keys, hold leases, compact, and change the membership. All of them
-//! live on one host, which never fails, and go from member to member.
+//! The simulated clients: those of the fault tests, plus clients that read ranges, hold leases, compact and
+//! change the membership. All run on one host that never fails, and switch between members.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use harness::check::kv::{Action, Answer, Call, Cell};
+use harness::check::kv::{Action, Call, Cell, Reply};
 use harness::check::linear::Timed;
 use harness::check::watch::Kinds;
 use harness::store_load::limits::{CALL, KEYS};
-use harness::store_load::watcher::{self, Plan, Told};
+use harness::store_load::watcher::{self, Plan, WatchLog};
 use harness::store_load::workload::{self, Client, PREFIX, Reads, Record, value_number};
 use parking_lot::Mutex;
 use proto::etcd::etcdserverpb as pb;
@@ -33,66 +33,66 @@ use crate::store::limits::{CLIENTS, HAND_OVER_PAUSE, HAND_OVER_READS, LESSEES, O
 use crate::store::site::{client_url, peer_url};
 use crate::store::wire;
 
-/// What an operator is to do.
+/// A command for the simulated operator.
 #[derive(Clone, Debug)]
-pub enum Order {
-    /// Add a member of this name.
+pub enum OperatorCommand {
+    /// Adds the named member.
     Add(String),
-    /// Remove the member of this name.
+    /// Removes the named member.
     Remove(String),
-    /// Have the member of this name lead, perhaps deafening the one that leads now.
+    /// Transfers leadership to the named member.
     Lead {
-        /// Who.
+        /// The name of the new leader.
         name: String,
-        /// Whether.
+        /// Whether to drop the old leader's incoming peer traffic during the transfer.
         deaf: bool,
     },
 }
 
-/// What clients share with the driver.
-pub struct Desk {
-    /// Where it is noted.
+/// State that the clients share with the driver.
+pub struct ClientState {
+    /// Records events and checks invariants.
     pub ledger: Ledger,
     /// The members' names.
     pub members: Mutex<Vec<String>>,
-    /// Calls on single keys.
+    /// The history of single-key operations.
     pub record: Record,
     /// Reads of all keys.
     pub reads: Mutex<Vec<Read>>,
     /// Leases, by id.
     pub leases: Mutex<HashMap<i64, Lease>>,
-    /// Watches.
-    pub watches: Vec<(Plan, Told)>,
-    /// Watches from where history was compacted to.
-    pub late: Mutex<Vec<(Plan, Told)>>,
-    /// What is still to be done.
-    pub orders: Mutex<VecDeque<Order>>,
-    /// What was done.
-    pub done: Mutex<Vec<Order>>,
-    /// Who is asked to hand over, and must not hear from the others from now on.
+    /// The watches that last for the whole run.
+    pub watches: Vec<(Plan, WatchLog)>,
+    /// Short watches that start at a compaction revision.
+    pub late: Mutex<Vec<(Plan, WatchLog)>>,
+    /// Pending operator commands.
+    pub orders: Mutex<VecDeque<OperatorCommand>>,
+    /// Completed operator commands.
+    pub done: Mutex<Vec<OperatorCommand>>,
+    /// Leaders in a transfer, whose incoming peer traffic the driver must now drop.
     pub deafened: Mutex<Vec<String>>,
-    /// Ends the calls.
+    /// Stops the clients.
     pub stop: CancellationToken,
-    /// All calls have ended.
+    /// Canceled once all client requests have finished.
     pub quiet: CancellationToken,
-    /// Whether somebody compacts.
+    /// Whether a client runs compactions.
     pub compacts: bool,
-    /// Chooses.
+    /// The seed for the clients' random choices.
     pub seed: u64,
 }
 
-impl Desk {
-    fn chance(&self, of: u64) -> StdRng {
+impl ClientState {
+    fn rng(&self, of: u64) -> StdRng {
         StdRng::seed_from_u64(self.seed ^ (of << 40))
     }
 
-    fn any_name(&self, chance: &mut StdRng) -> String {
+    fn any_name(&self, rng: &mut StdRng) -> String {
         let members = self.members.lock();
-        members[chance.random_range(0..members.len())].clone()
+        members[rng.random_range(0..members.len())].clone()
     }
 
-    fn any(&self, chance: &mut StdRng) -> Channel {
-        channel(&self.any_name(chance))
+    fn any(&self, rng: &mut StdRng) -> Channel {
+        channel(&self.any_name(rng))
     }
 
     fn now_ms(&self) -> u64 {
@@ -105,13 +105,13 @@ fn channel(member: &str) -> Channel {
     wire::dial(endpoint.connect_timeout(CALL / 4).timeout(CALL))
 }
 
-/// The response to a call, which fails if it takes longer than [`CALL`].
+/// Awaits a call's response with a timeout of [`CALL`].
 async fn response<T>(call: impl Future<Output = Result<tonic::Response<T>, Status>>) -> Result<T, Status> {
-    Ok(timeout(CALL, call).await.map_err(|_| Status::deadline_exceeded("no answer"))??.into_inner())
+    Ok(timeout(CALL, call).await.map_err(|_| Status::deadline_exceeded("request timed out"))??.into_inner())
 }
 
-/// What the host of the clients runs.
-pub async fn run(desk: Arc<Desk>) {
+/// The main task of the clients' host.
+pub async fn run(desk: Arc<ClientState>) {
     let begin = Instant::now();
     let (mut calls, mut tasks) = (JoinSet::new(), JoinSet::new());
     for number in 0..CLIENTS as u64 {
@@ -126,14 +126,14 @@ pub async fn run(desk: Arc<Desk>) {
         calls.spawn(compactor(desk.clone()));
     }
     tasks.spawn(operator(desk.clone(), begin));
-    for (at, (plan, told)) in desk.watches.iter().enumerate() {
+    for (at, (plan, delivered)) in desk.watches.iter().enumerate() {
         let members: Vec<Channel> = desk
             .members
             .lock()
             .iter()
             .map(|member| wire::dial(watcher::endpoint(client_url(member))))
             .collect();
-        tasks.spawn(watcher::run(*plan, members, at, told.clone(), CancellationToken::new()));
+        tasks.spawn(watcher::run(*plan, members, at, delivered.clone(), CancellationToken::new()));
     }
     while calls.join_next().await.is_some() {}
     desk.quiet.cancel();
@@ -145,17 +145,17 @@ fn now_ns(begin: Instant) -> u64 {
     u64::try_from(begin.elapsed().as_nanos()).expect("a run takes less than centuries")
 }
 
-/// A client of the fault tests, on one member after another.
-async fn client(desk: Arc<Desk>, number: u64, begin: Instant) {
-    let mut chance = desk.chance(number);
+/// Runs a key-value client in short sessions, each on a random member.
+async fn client(desk: Arc<ClientState>, number: u64, begin: Instant) {
+    let mut rng = desk.rng(number);
     for session in 0.. {
         if desk.stop.is_cancelled() {
             return;
         }
         let over = desk.stop.child_token();
-        let member = desk.any(&mut chance);
+        let member = desk.any(&mut rng);
         let client = Client::new(number * 1000 + session, &[member], begin, desk.seed, Reads::Linearizable);
-        let time = Duration::from_millis(chance.random_range(300..1500));
+        let time = Duration::from_millis(rng.random_range(300..1500));
         let ends = async {
             pause(&desk, time).await;
             over.cancel();
@@ -164,20 +164,20 @@ async fn client(desk: Arc<Desk>, number: u64, begin: Instant) {
     }
 }
 
-/// Reads all keys, by agreement or not.
-async fn reader(desk: Arc<Desk>, begin: Instant) {
-    let mut chance = desk.chance(100);
+/// Repeatedly reads all keys, mixing linearizable and serializable reads.
+async fn reader(desk: Arc<ClientState>, begin: Instant) {
+    let mut rng = desk.rng(100);
     while !desk.stop.is_cancelled() {
-        let mut kv = KvClient::new(desk.any(&mut chance));
+        let mut kv = KvClient::new(desk.any(&mut rng));
         for _ in 0..6 {
-            let agreed = chance.random_range(0..2) == 0;
+            let agreed = rng.random_range(0..2) == 0;
             read_all(&desk, &mut kv, agreed, begin).await;
-            sleep(Duration::from_millis(chance.random_range(20..90))).await;
+            sleep(Duration::from_millis(rng.random_range(20..90))).await;
         }
     }
 }
 
-async fn read_all(desk: &Desk, kv: &mut KvClient<Channel>, agreed: bool, begin: Instant) {
+async fn read_all(desk: &ClientState, kv: &mut KvClient<Channel>, agreed: bool, begin: Instant) {
     let request = pb::RangeRequest {
         key: PREFIX.into(),
         range_end: "w0".into(),
@@ -185,16 +185,16 @@ async fn read_all(desk: &Desk, kv: &mut KvClient<Channel>, agreed: bool, begin: 
         ..Default::default()
     };
     let invoked = now_ns(begin);
-    if let Ok(answer) = response(kv.range(request)).await
-        && let Some(read) = understood(&answer, invoked, agreed)
+    if let Ok(reply) = response(kv.range(request)).await
+        && let Some(read) = understood(&reply, invoked, agreed)
     {
         desk.ledger.note(format_args!("read of all at {}", read.revision));
         desk.reads.lock().push(read);
     }
 }
 
-/// Reads from a leader that hands over, and may not know that another leads.
-async fn read_on(desk: &Desk, leader: Channel, begin: Instant) {
+/// Reads from a leader during a leadership transfer, when it may not yet know that it was replaced.
+async fn read_on(desk: &ClientState, leader: Channel, begin: Instant) {
     for _ in 0..HAND_OVER_READS {
         let turn = sleep(HAND_OVER_PAUSE);
         let mut kv = KvClient::new(leader.clone());
@@ -203,65 +203,66 @@ async fn read_on(desk: &Desk, leader: Channel, begin: Instant) {
     }
 }
 
-fn understood(answer: &pb::RangeResponse, invoked: u64, agreed: bool) -> Option<Read> {
-    let revision = answer.header.as_ref()?.revision;
+fn understood(reply: &pb::RangeResponse, invoked: u64, agreed: bool) -> Option<Read> {
+    let revision = reply.header.as_ref()?.revision;
     let mut cells = vec![None; KEYS];
-    for kv in &answer.kvs {
+    for kv in &reply.kvs {
         let cell = Cell { value: value_number(&kv.value)?, revision: kv.mod_revision };
         *cells.get_mut(workload::key_number(&kv.key)?)? = Some(cell);
     }
     Some(Read { invoked, agreed, revision, cells })
 }
 
-/// Compacts now and then, up to a little before the head.
-async fn compactor(desk: Arc<Desk>) {
-    let (mut chance, mut late) = (desk.chance(200), JoinSet::new());
+/// Periodically compacts to just before the current revision.
+async fn compactor(desk: Arc<ClientState>) {
+    let (mut rng, mut late) = (desk.rng(200), JoinSet::new());
     while !desk.stop.is_cancelled() {
-        sleep(Duration::from_millis(chance.random_range(200..700))).await;
-        let mut kv = KvClient::new(desk.any(&mut chance));
+        sleep(Duration::from_millis(rng.random_range(200..700))).await;
+        let mut kv = KvClient::new(desk.any(&mut rng));
         let read = response(kv.range(pb::RangeRequest { key: "x".into(), ..Default::default() })).await;
-        let Ok(answer) = read else { continue };
-        let newest = answer.header.map_or(0, |header| header.revision);
-        let revision = newest - chance.random_range(0..30);
+        let Ok(reply) = read else { continue };
+        let newest = reply.header.map_or(0, |header| header.revision);
+        let revision = newest - rng.random_range(0..30);
         if revision > 1 {
             let request = pb::CompactionRequest { revision, physical: false };
             if response(kv.compact(request)).await.is_ok() {
                 desk.ledger.note(format_args!("compacted {revision}"));
                 desk.ledger.books().coverage.hit("compactions");
-                late.spawn(watch_from(desk.clone(), revision, desk.any_name(&mut chance)));
+                late.spawn(watch_from(desk.clone(), revision, desk.any_name(&mut rng)));
             }
         }
     }
 }
 
-/// Watches from a revision on, shortly.
-async fn watch_from(desk: Arc<Desk>, from: i64, member: String) {
+/// Runs a short watch that starts at revision `from`.
+async fn watch_from(desk: Arc<ClientState>, from: i64, member: String) {
     let plan = Plan { from, key: None, kinds: Kinds::Both, previous: false };
-    let told = Told::default();
-    desk.late.lock().push((plan, told.clone()));
+    let delivered = WatchLog::default();
+    desk.late.lock().push((plan, delivered.clone()));
     let stop = desk.stop.child_token();
     let member = wire::dial(watcher::endpoint(client_url(&member)));
-    let watching = watcher::run(plan, vec![member], 0, told, stop.clone());
+    let watching = watcher::run(plan, vec![member], 0, delivered, stop.clone());
     drop(timeout(Duration::from_millis(400), watching).await);
 }
 
-/// Writes in transactions that read the past, which may be compacted: then nothing is written, on no member.
-async fn historian(desk: Arc<Desk>, begin: Instant) {
-    let mut chance = desk.chance(500);
+/// Sends transactions that write and also read an old revision. If that revision is compacted, no member may
+/// apply the write.
+async fn historian(desk: Arc<ClientState>, begin: Instant) {
+    let mut rng = desk.rng(500);
     for turn in 1_u64.. {
-        pause(&desk, Duration::from_millis(chance.random_range(40..200))).await;
+        pause(&desk, Duration::from_millis(rng.random_range(40..200))).await;
         if desk.stop.is_cancelled() {
             return;
         }
-        let (key, value) = (chance.random_range(0..KEYS), 800_000_000_000 + turn);
+        let (key, value) = (rng.random_range(0..KEYS), 800_000_000_000 + turn);
         let newest = desk.ledger.books().revisions.newest();
-        let revision = (newest - chance.random_range(0..60)).max(1);
-        let mut kv = KvClient::new(desk.any(&mut chance));
+        let revision = (newest - rng.random_range(0..60)).max(1);
+        let mut kv = KvClient::new(desk.any(&mut rng));
         let invoked = now_ns(begin);
         let header = response(kv.txn(remember(key, value, revision))).await.ok().and_then(|txn| txn.header);
-        let answer = header.map(|header| Answer::Changed { revision: header.revision });
-        let call = Call { action: Action::Put { key, value }, answer };
-        desk.record.note(Timed { invoked, returned: answer.map(|_| now_ns(begin)), call });
+        let reply = header.map(|header| Reply::Changed { revision: header.revision });
+        let call = Call { action: Action::Put { key, value }, reply };
+        desk.record.note(Timed { invoked, returned: reply.map(|_| now_ns(begin)), call });
     }
 }
 
@@ -275,33 +276,33 @@ fn remember(key: usize, value: u64, revision: i64) -> pb::TxnRequest {
     pb::TxnRequest { success, ..Default::default() }
 }
 
-/// Holds one lease after another, with a key each: renews it for a while, then revokes it or lets it end.
-async fn lessee(desk: Arc<Desk>, number: usize, begin: Instant) {
-    let mut chance = desk.chance(300 + number as u64);
+/// Repeatedly grants a lease with one key, renews it for a while, and then revokes it or lets it expire.
+async fn lessee(desk: Arc<ClientState>, number: usize, begin: Instant) {
+    let mut rng = desk.rng(300 + number as u64);
     for turn in 1.. {
         if desk.stop.is_cancelled() {
             return;
         }
         let id = (number as i64 + 1) * 1_000_000 + turn;
-        let ttl_s = chance.random_range(1..3);
-        if tenancy(&desk, &mut chance, (id, number, ttl_s), begin).await.is_err() {
+        let ttl_s = rng.random_range(1..3);
+        if tenancy(&desk, &mut rng, (id, number, ttl_s), begin).await.is_err() {
             pause(&desk, Duration::from_millis(200)).await;
         }
     }
 }
 
-/// Waits, unless everything is to end.
-async fn pause(desk: &Desk, time: Duration) {
+/// Sleeps for `time`, or until the run stops.
+async fn pause(desk: &ClientState, time: Duration) {
     drop(timeout(time, desk.stop.cancelled()).await);
 }
 
 async fn tenancy(
-    desk: &Desk,
-    chance: &mut StdRng,
+    desk: &ClientState,
+    rng: &mut StdRng,
     (id, number, ttl_s): (i64, usize, i64),
     begin: Instant,
 ) -> Result<(), Status> {
-    let mut leases = LeaseClient::new(desk.any(chance));
+    let mut leases = LeaseClient::new(desk.any(rng));
     let lease = Lease { key: KEYS + number, ttl_ms: ttl_s as u64 * 1000, ..Lease::default() };
     desk.leases.lock().insert(id, lease);
     let change = |change: &dyn Fn(&mut Lease)| {
@@ -309,36 +310,36 @@ async fn tenancy(
             change(lease);
         }
     };
-    let asked = desk.now_ms();
+    let requested = desk.now_ms();
     let grant = pb::LeaseGrantRequest { ttl: ttl_s, id };
     response(leases.lease_grant(grant)).await?;
-    change(&|lease| lease.renewed_ms.push(asked));
+    change(&|lease| lease.renewed_ms.push(requested));
     desk.ledger.note(format_args!("lease {id} granted"));
-    let revision = attach(desk, chance, id, number, begin).await?;
+    let revision = attach(desk, rng, id, number, begin).await?;
     change(&|lease| lease.attached = Some(revision));
-    for _ in 0..chance.random_range(0..12) {
-        // At times so late that the end of the lease is on its way: one of the two comes first.
+    for _ in 0..rng.random_range(0..12) {
+        // Sometimes renew so late that the renewal races with the expiry.
         let ttl_ms = ttl_s as u64 * 1000;
-        let is_late = chance.random_range(0..4) == 0;
-        let wait_ms = if is_late { ttl_ms + chance.random_range(0..LEASE_TICK_MS) } else { ttl_ms / 3 };
+        let is_late = rng.random_range(0..4) == 0;
+        let wait_ms = if is_late { ttl_ms + rng.random_range(0..LEASE_TICK_MS) } else { ttl_ms / 3 };
         pause(desk, Duration::from_millis(wait_ms)).await;
         if desk.stop.is_cancelled() {
             break;
         }
-        let asked = desk.now_ms();
+        let requested = desk.now_ms();
         match timeout(CALL, renew(&mut leases, id)).await {
             Ok(Ok(0)) => {
                 desk.ledger.note(format_args!("lease {id} was gone"));
                 return Ok(());
             }
             Ok(Ok(_)) => {
-                change(&|lease| lease.renewed_ms.push(asked));
+                change(&|lease| lease.renewed_ms.push(requested));
                 desk.ledger.books().coverage.hit("leases renewed");
             }
-            Ok(Err(_)) | Err(_) => leases = LeaseClient::new(desk.any(chance)),
+            Ok(Err(_)) | Err(_) => leases = LeaseClient::new(desk.any(rng)),
         }
     }
-    if chance.random_range(0..3) == 0 {
+    if rng.random_range(0..3) == 0 {
         let now = desk.now_ms();
         change(&|lease| lease.given_up_ms = Some(now));
         response(leases.lease_revoke(pb::LeaseRevokeRequest { id })).await?;
@@ -351,19 +352,19 @@ async fn tenancy(
 
 async fn renew(leases: &mut LeaseClient<Channel>, id: i64) -> Result<i64, Status> {
     let request = futures::stream::iter([pb::LeaseKeepAliveRequest { id }]);
-    let mut answers = leases.lease_keep_alive(request).await?.into_inner();
-    Ok(answers.message().await?.map_or(0, |answer| answer.ttl))
+    let mut responses = leases.lease_keep_alive(request).await?.into_inner();
+    Ok(responses.message().await?.map_or(0, |reply| reply.ttl))
 }
 
-/// Writes the key of a lease.
+/// Writes a key that is attached to the lease.
 async fn attach(
-    desk: &Desk,
-    chance: &mut StdRng,
+    desk: &ClientState,
+    rng: &mut StdRng,
     id: i64,
     number: usize,
     begin: Instant,
 ) -> Result<i64, Status> {
-    let mut kv = KvClient::new(desk.any(chance));
+    let mut kv = KvClient::new(desk.any(rng));
     let value = 900_000_000_000 + id as u64;
     let request = pb::PutRequest {
         key: format!("{LEASED}{number}").into(),
@@ -372,17 +373,17 @@ async fn attach(
         ..Default::default()
     };
     let invoked = now_ns(begin);
-    let answer = response(kv.put(request)).await;
-    let revision = answer.as_ref().ok().and_then(|answer| Some(answer.header.as_ref()?.revision));
+    let reply = response(kv.put(request)).await;
+    let revision = reply.as_ref().ok().and_then(|reply| Some(reply.header.as_ref()?.revision));
     let action = Action::Put { key: KEYS + number, value };
-    let call = Call { action, answer: revision.map(|revision| Answer::Changed { revision }) };
+    let call = Call { action, reply: revision.map(|revision| Reply::Changed { revision }) };
     desk.record.note(Timed { invoked, returned: revision.map(|_| now_ns(begin)), call });
-    revision.ok_or_else(|| answer.err().unwrap_or_else(|| Status::internal("no header")))
+    revision.ok_or_else(|| reply.err().unwrap_or_else(|| Status::internal("no header")))
 }
 
-/// Does what is ordered, one after the other, as long as it takes.
-async fn operator(desk: Arc<Desk>, begin: Instant) {
-    let mut chance = desk.chance(400);
+/// Executes operator commands in order, with retries.
+async fn operator(desk: Arc<ClientState>, begin: Instant) {
+    let mut rng = desk.rng(400);
     loop {
         let order = desk.orders.lock().pop_front();
         let Some(order) = order else {
@@ -390,7 +391,7 @@ async fn operator(desk: Arc<Desk>, begin: Instant) {
             continue;
         };
         let tries = async {
-            while let Err(status) = carry_out(&desk, &order, desk.any(&mut chance), begin).await {
+            while let Err(status) = carry_out(&desk, &order, desk.any(&mut rng), begin).await {
                 desk.ledger.note(format_args!("{order:?} is refused: {}", status.code()));
                 sleep(ORDER_PAUSE).await;
             }
@@ -403,7 +404,12 @@ async fn operator(desk: Arc<Desk>, begin: Instant) {
     }
 }
 
-async fn carry_out(desk: &Desk, order: &Order, member: Channel, begin: Instant) -> Result<(), Status> {
+async fn carry_out(
+    desk: &ClientState,
+    order: &OperatorCommand,
+    member: Channel,
+    begin: Instant,
+) -> Result<(), Status> {
     let mut cluster = ClusterClient::new(member.clone());
     let list = cluster.member_list(pb::MemberListRequest { linearizable: true });
     let members = response(list).await?.members;
@@ -412,17 +418,17 @@ async fn carry_out(desk: &Desk, order: &Order, member: Channel, begin: Instant) 
         members.iter().find(|member| member.peer_ur_ls.contains(&url)).map(|member| member.id)
     };
     match order {
-        Order::Add(name) if find(name).is_none() => {
+        OperatorCommand::Add(name) if find(name).is_none() => {
             let request = pb::MemberAddRequest { peer_ur_ls: vec![peer_url(name)], is_learner: false };
             response(cluster.member_add(request)).await?;
         }
-        Order::Add(_) => {}
-        Order::Remove(name) => {
+        OperatorCommand::Add(_) => {}
+        OperatorCommand::Remove(name) => {
             if let Some(id) = find(name) {
                 response(cluster.member_remove(pb::MemberRemoveRequest { id })).await?;
             }
         }
-        Order::Lead { name, deaf } => {
+        OperatorCommand::Lead { name, deaf } => {
             if let Some(target_id) = find(name) {
                 let mut maintenance = MaintenanceClient::new(member);
                 let status = maintenance.status(pb::StatusRequest::default());
@@ -431,7 +437,7 @@ async fn carry_out(desk: &Desk, order: &Order, member: Channel, begin: Instant) 
                 let names = desk.members.lock().clone();
                 let leader =
                     names.iter().find(|name| leads.is_some_and(|urls| urls.contains(&peer_url(name))));
-                let leader = leader.ok_or_else(|| Status::unavailable("nobody leads"))?;
+                let leader = leader.ok_or_else(|| Status::unavailable("no leader"))?;
                 hand_over(desk, leader, target_id, *deaf, begin).await;
             }
         }
@@ -439,8 +445,8 @@ async fn carry_out(desk: &Desk, order: &Order, member: Channel, begin: Instant) 
     Ok(())
 }
 
-/// Asks the leader to have another member lead; perhaps so that it hears nothing of how that goes.
-async fn hand_over(desk: &Desk, leader: &str, target_id: u64, deaf: bool, begin: Instant) {
+/// Requests a leadership transfer. If `deaf`, the old leader receives no peer traffic during it.
+async fn hand_over(desk: &ClientState, leader: &str, target_id: u64, deaf: bool, begin: Instant) {
     let mut maintenance = MaintenanceClient::new(channel(leader));
     let moved = timeout(CALL, maintenance.move_leader(pb::MoveLeaderRequest { target_id }));
     let moved = if deaf {
@@ -449,7 +455,7 @@ async fn hand_over(desk: &Desk, leader: &str, target_id: u64, deaf: bool, begin:
     } else {
         moved.await
     };
-    // Whoever is asked to lead may be down; then there is nothing to wait for.
+    // Do not retry, because the target may be down.
     if let Ok(Ok(_)) = moved {
         desk.ledger.books().coverage.hit("leaders that handed over when asked to");
     }

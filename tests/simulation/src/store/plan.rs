@@ -1,4 +1,4 @@
-//! What a seed means: how large a cluster, set up how, struck by what and when. Pure.
+//! Derives the cluster size, its configuration and the fault schedule from a seed, without side effects.
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -7,116 +7,117 @@ use store::Sizes;
 
 use crate::store::limits::{BY_BYTES, BY_ENTRIES};
 
-/// Who is struck; found out when it happens.
+/// The target of a fault, resolved at injection time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Who {
-    /// Whoever leads.
+pub enum FaultTarget {
+    /// The current leader.
     Leader,
-    /// One that does not lead.
+    /// A follower, by index modulo the number of followers.
     Follower(usize),
-    /// Anybody.
+    /// Any running member, by index modulo their number.
     Any(usize),
 }
 
-/// What strikes.
+/// A fault to inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// The machine stops and starts again, without some of what was not synced.
-    Crash(Who),
-    /// More than half of the machines do.
+    /// The machine crashes and restarts, losing some unsynced writes.
+    Crash(FaultTarget),
+    /// A majority of the machines crash and restart.
     CrashMajority,
-    /// All machines do.
+    /// All machines crash and restart.
     CrashAll,
-    /// Nothing goes between a member and the others; what was sent arrives later.
-    Cut(Who),
-    /// Nothing goes between a member and anybody, clients included; what was sent arrives later.
-    CutFromAll(Who),
-    /// What is sent between a member and the others is lost.
-    Partition(Who),
-    /// What a member sends to the others is lost.
-    Mute(Who),
-    /// What the others send to a member is lost.
-    Deafen(Who),
-    /// A member is cut off and back again, over and over.
-    Flap(Who),
-    /// Messages between a member and the others take long.
-    Delay(Who),
-    /// Now and then what is sent between a member and the others is lost.
-    Lose(Who),
-    /// Nothing goes between the leader and the others, and who votes crashes a little later.
+    /// A member's peer traffic is held and delivered later.
+    Cut(FaultTarget),
+    /// A member's peer and client traffic is held and delivered later.
+    CutFromAll(FaultTarget),
+    /// A member's peer traffic is dropped in both directions.
+    Partition(FaultTarget),
+    /// A member's outgoing peer traffic is dropped.
+    Mute(FaultTarget),
+    /// A member's incoming peer traffic is dropped.
+    Deafen(FaultTarget),
+    /// A member is repeatedly disconnected and reconnected.
+    Flap(FaultTarget),
+    /// A member's peer links have high latency.
+    Delay(FaultTarget),
+    /// A member's peer links lose some messages.
+    Lose(FaultTarget),
+    /// The leader is partitioned, and members crash shortly after they vote.
     Depose,
     /// A disk hangs.
-    DiskHang(Who),
+    DiskHang(FaultTarget),
     /// A disk is slow.
-    DiskSlow(Who),
-    /// One operation of a disk fails; perhaps the power fails a little later.
-    DiskError(Who),
+    DiskSlow(FaultTarget),
+    /// One disk operation fails, possibly followed by a power loss.
+    DiskError(FaultTarget),
     /// A disk is full.
-    DiskFull(Who),
-    /// The member stands still: its disk hangs and nothing goes in or out.
-    Stall(Who),
-    /// The machine stops and starts again, and its clock is so many milliseconds ahead of where it was, or behind.
-    ClockJump(Who, i64),
-    /// A clock is set by so many milliseconds while its member runs.
-    ClockSet(Who, i64),
-    /// A bit of a log flips while its machine is down. The member is replaced afterwards.
-    BitFlip(Who),
-    /// A machine comes back with empty disks, under its old name. The member is replaced afterwards.
-    Wipe(Who),
-    /// A founder stops, and starts again with the newest program.
+    DiskFull(FaultTarget),
+    /// A member stalls: its disk hangs and all its traffic is held.
+    Stall(FaultTarget),
+    /// The machine restarts with its clock shifted by this many milliseconds.
+    ClockJump(FaultTarget, i64),
+    /// A running member's clock is shifted by this many milliseconds.
+    ClockSet(FaultTarget, i64),
+    /// A bit flips in a stopped member's log. The member is then replaced.
+    BitFlip(FaultTarget),
+    /// A machine restarts with empty disks under its old name. The member is then replaced.
+    Wipe(FaultTarget),
+    /// An initial member restarts with the newest version.
     Upgrade(usize),
     /// A member is added.
     Add,
     /// A member is removed.
-    Remove(Who),
-    /// Another member is asked to lead.
-    Transfer(Who),
-    /// A follower is asked to lead, and the leader hears nothing of how that goes on.
+    Remove(FaultTarget),
+    /// Leadership is transferred to another member.
+    Transfer(FaultTarget),
+    /// Leadership is transferred to a follower while the old leader's incoming peer traffic is dropped.
     DeafTransfer(usize),
 }
 
-/// Which programs members run.
+/// The software versions that members run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Programs {
-    /// All run the newest.
+pub enum Versions {
+    /// All members run the newest version.
     Newest,
-    /// Founders begin with the one before and are upgraded one after the other. The cluster uses what is new so many seconds later.
+    /// Initial members start on the previous version and get a rolling upgrade. The cluster enables new
+    /// features this many seconds later.
     Upgraded(u64),
-    /// Each goes from one to the other, and back, with each start.
+    /// Each member alternates between the two versions on every restart.
     Mixed,
 }
 
-/// What a run is.
+/// The configuration and fault schedule of a run.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// Where all of it comes from.
+    /// The seed from which the plan is derived.
     pub seed: u64,
-    /// Founding members.
+    /// Number of initial members.
     pub members: usize,
-    /// Entries between two snapshots.
+    /// Number of log entries between snapshots.
     pub snapshot_entries: u64,
-    /// Sizes of the log.
+    /// The Raft log's size limits.
     pub sizes: Sizes,
-    /// Seconds of history; 0 for all.
+    /// The history window in seconds, or 0 to keep all history.
     pub history_window_s: u64,
     /// Whether clients compact.
     pub compacts: bool,
-    /// How far the clock of each founder is ahead, and how much it gains in a second, or loses.
+    /// Each initial member's clock offset, and its drift per second.
     pub clocks_ms: Vec<(i64, i64)>,
-    /// How long what the timers of each founder call a second takes, in hundredths.
+    /// The scale of each initial member's timer intervals, in percent.
     pub timers_percent: Vec<u64>,
-    /// Which programs members run.
-    pub programs: Programs,
-    /// How long clients call while faults strike.
+    /// The software versions that members run.
+    pub programs: Versions,
+    /// Duration of the load and fault phase.
     pub load_ms: u64,
-    /// When what strikes, counted from the first answered call.
+    /// The faults, each with its time in milliseconds after the first successful request.
     pub strikes: Vec<(u64, Fault)>,
 }
 
-/// A fault of somebody, and how often it is chosen.
-type Weighted = (fn(Who) -> Fault, u32);
+/// A fault constructor and its selection weight.
+type Weighted = (fn(FaultTarget) -> Fault, u32);
 
-/// Faults that any cluster stands, with how often.
+/// Weighted faults that apply to clusters of any size.
 const COMMON: &[Weighted] = &[
     (Fault::Crash, 8),
     (Fault::DiskHang, 3),
@@ -125,7 +126,7 @@ const COMMON: &[Weighted] = &[
     (Fault::DiskFull, 2),
 ];
 
-/// Faults that need others.
+/// Weighted faults that require more than one member.
 const BETWEEN: &[Weighted] = &[
     (Fault::Cut, 4),
     (Fault::CutFromAll, 3),
@@ -139,114 +140,114 @@ const BETWEEN: &[Weighted] = &[
     (Fault::Transfer, 2),
 ];
 
-/// Faults after which a member has to be replaced, or the membership changes: at most one in a run, because two of three
-/// lost are more than Raft stands.
-const GRAVE: &[fn(Who) -> Fault] = &[Fault::BitFlip, Fault::Wipe, Fault::Remove];
+/// Faults that replace or remove a member. A run has at most one, because Raft cannot survive the loss of two
+/// of three members.
+const GRAVE: &[fn(FaultTarget) -> Fault] = &[Fault::BitFlip, Fault::Wipe, Fault::Remove];
 
-/// What a seed means.
+/// Derives the plan for a seed.
 pub fn plan(seed: u64) -> Plan {
-    let mut chance = StdRng::seed_from_u64(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15));
-    let members = match chance.random_range(0..10) {
+    let mut rng = StdRng::seed_from_u64(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15));
+    let members = match rng.random_range(0..10) {
         0..2 => 1,
         2..8 => 3,
         _ => 5,
     };
-    let load_ms = chance.random_range(2500..4500);
-    let count = chance.random_range(2..6);
+    let load_ms = rng.random_range(2500..4500);
+    let count = rng.random_range(2..6);
     let mut strikes: Vec<(u64, Fault)> =
-        (0..count).map(|_| (chance.random_range(100..load_ms - 300), common(&mut chance, members))).collect();
-    if members > 1 && chance.random_range(0..3) == 0 {
-        let fault = GRAVE.choose(&mut chance).expect("there are some");
-        let who = who(&mut chance);
-        strikes.push((chance.random_range(500..load_ms / 2), fault(who)));
+        (0..count).map(|_| (rng.random_range(100..load_ms - 300), common(&mut rng, members))).collect();
+    if members > 1 && rng.random_range(0..3) == 0 {
+        let fault = GRAVE.choose(&mut rng).expect("the list is not empty");
+        let who = who(&mut rng);
+        strikes.push((rng.random_range(500..load_ms / 2), fault(who)));
     }
-    if members > 1 && chance.random_range(0..4) > 0 {
-        strikes.push((chance.random_range(300..load_ms - 600), leading(&mut chance)));
+    if members > 1 && rng.random_range(0..4) > 0 {
+        strikes.push((rng.random_range(300..load_ms - 600), leading(&mut rng)));
     }
-    if members < 5 && chance.random_range(0..4) == 0 {
-        strikes.push((chance.random_range(100..load_ms / 2), Fault::Add));
+    if members < 5 && rng.random_range(0..4) == 0 {
+        strikes.push((rng.random_range(100..load_ms / 2), Fault::Add));
     }
     let mut plan = Plan {
         seed,
         members,
-        snapshot_entries: *[40, 100, 1000].choose(&mut chance).expect("there are some"),
+        snapshot_entries: *[40, 100, 1000].choose(&mut rng).expect("the list is not empty"),
         sizes: BY_ENTRIES,
-        history_window_s: *[0, 1, 3600].choose(&mut chance).expect("there are some"),
-        compacts: chance.random_range(0..2) == 0,
-        clocks_ms: (0..members).map(|_| (chance.random_range(0..4000), 0)).collect(),
+        history_window_s: *[0, 1, 3600].choose(&mut rng).expect("the list is not empty"),
+        compacts: rng.random_range(0..2) == 0,
+        clocks_ms: (0..members).map(|_| (rng.random_range(0..4000), 0)).collect(),
         timers_percent: vec![100; members],
-        programs: Programs::Newest,
+        programs: Versions::Newest,
         load_ms,
         strikes,
     };
-    // Last, so that the rest of what seeds meant before there was this stays.
-    if chance.random_range(0..4) == 0 {
-        let at = chance.random_range(100..load_ms - 300);
-        plan.strikes.push((at, jump(Fault::ClockJump, &mut chance)));
+    // Draw these last, so that existing seeds keep the rest of their plans.
+    if rng.random_range(0..4) == 0 {
+        let at = rng.random_range(100..load_ms - 300);
+        plan.strikes.push((at, jump(Fault::ClockJump, &mut rng)));
     }
-    if chance.random_range(0..4) == 0 {
-        let at = chance.random_range(100..load_ms - 300);
-        plan.strikes.push((at, jump(Fault::ClockSet, &mut chance)));
+    if rng.random_range(0..4) == 0 {
+        let at = rng.random_range(100..load_ms - 300);
+        plan.strikes.push((at, jump(Fault::ClockSet, &mut rng)));
     }
-    if chance.random_range(0..4) == 0 {
-        let gain = |(ahead_ms, _)| (ahead_ms, chance.random_range(-300..=300));
+    if rng.random_range(0..4) == 0 {
+        let gain = |(ahead_ms, _)| (ahead_ms, rng.random_range(-300..=300));
         plan.clocks_ms = plan.clocks_ms.into_iter().map(gain).collect();
     }
-    if chance.random_range(0..3) == 0 {
+    if rng.random_range(0..3) == 0 {
         plan.sizes = BY_BYTES;
     }
-    if members > 1 && chance.random_range(0..4) == 0 {
-        plan.timers_percent = (0..members).map(|_| chance.random_range(90..=110)).collect();
+    if members > 1 && rng.random_range(0..4) == 0 {
+        plan.timers_percent = (0..members).map(|_| rng.random_range(90..=110)).collect();
     }
-    match chance.random_range(0..8) {
+    match rng.random_range(0..8) {
         0 => {
-            plan.programs = Programs::Upgraded(chance.random_range(0..3));
+            plan.programs = Versions::Upgraded(rng.random_range(0..3));
             let pause = (load_ms - 600) / members as u64;
             plan.strikes.extend((0..members).map(|at| (300 + pause * at as u64, Fault::Upgrade(at))));
         }
-        1 => plan.programs = Programs::Mixed,
+        1 => plan.programs = Versions::Mixed,
         _ => {}
     }
     plan.strikes.sort_by_key(|(at, _)| *at);
     plan
 }
 
-/// A clock that is set: by up to an hour, either way.
-fn jump(fault: fn(Who, i64) -> Fault, chance: &mut StdRng) -> Fault {
-    let most = *[2_000, 60_000, 3_600_000].choose(chance).expect("there are some");
-    fault(who(chance), chance.random_range(-most..=most))
+/// Picks a clock shift of up to an hour in either direction.
+fn jump(fault: fn(FaultTarget, i64) -> Fault, rng: &mut StdRng) -> Fault {
+    let most = *[2_000, 60_000, 3_600_000].choose(rng).expect("the list is not empty");
+    fault(who(rng), rng.random_range(-most..=most))
 }
 
-fn who(chance: &mut StdRng) -> Who {
-    match chance.random_range(0..4) {
-        0 | 1 => Who::Leader,
-        2 => Who::Follower(chance.random_range(0..4)),
-        _ => Who::Any(chance.random_range(0..5)),
+fn who(rng: &mut StdRng) -> FaultTarget {
+    match rng.random_range(0..4) {
+        0 | 1 => FaultTarget::Leader,
+        2 => FaultTarget::Follower(rng.random_range(0..4)),
+        _ => FaultTarget::Any(rng.random_range(0..5)),
     }
 }
 
-fn common(chance: &mut StdRng, members: usize) -> Fault {
-    if members > 1 && chance.random_range(0..10) == 0 {
-        return if chance.random_range(0..2) == 0 { Fault::CrashAll } else { Fault::CrashMajority };
+fn common(rng: &mut StdRng, members: usize) -> Fault {
+    if members > 1 && rng.random_range(0..10) == 0 {
+        return if rng.random_range(0..2) == 0 { Fault::CrashAll } else { Fault::CrashMajority };
     }
     let table: Vec<_> = match members {
         1 => COMMON.to_vec(),
         _ => COMMON.iter().chain(BETWEEN).copied().collect(),
     };
-    let (fault, _) = table.choose_weighted(chance, |(_, weight)| *weight).expect("weights are positive");
-    fault(who(chance))
+    let (fault, _) = table.choose_weighted(rng, |(_, weight)| *weight).expect("weights are positive");
+    fault(who(rng))
 }
 
-/// A fault around a change of leader, when most is promised in the least time.
-fn leading(chance: &mut StdRng) -> Fault {
-    match chance.random_range(0..2) {
+/// Picks a fault around a leader change, when durable Raft state changes fastest.
+fn leading(rng: &mut StdRng) -> Fault {
+    match rng.random_range(0..2) {
         0 => Fault::Depose,
-        _ => Fault::DeafTransfer(chance.random_range(0..4)),
+        _ => Fault::DeafTransfer(rng.random_range(0..4)),
     }
 }
 
 impl Fault {
-    /// Its name, in the counts of what happened.
+    /// Returns the name of the fault's coverage counter.
     pub fn name(&self) -> &'static str {
         match self {
             Self::Crash(_) => "fault: crash and restart",

@@ -1,4 +1,4 @@
-//! One run: boot, calls while faults strike, healing, convergence, and the judgement.
+//! The phases of a run: boot, load with faults, healing, convergence and the final checks.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,32 +8,33 @@ use kontiki::simulation::engine::{Failure, PANIC, record_first_panic};
 use raft::bugs::Bug;
 
 use crate::Report;
-use crate::store::cluster::{Cluster, Fate};
+use crate::store::cluster::{Cluster, MemberState};
 use crate::store::invariants::{convergence, leases, linearizable, reads, watches};
 use crate::store::limits::{BOOT_MS, CALLS_MIN, CONVERGE_MS, SAMPLE_MS, STEP_MAX};
-use crate::store::plan::{Plan, Programs};
+use crate::store::plan::{Plan, Versions};
 
-/// How to run.
+/// Options of a run.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Manner {
+pub struct RunOptions {
     /// Whether every event is printed.
     pub loud: bool,
-    /// Which known bug is switched on.
+    /// The known bug to enable, if any.
     pub bug: Option<Bug>,
 }
 
-/// How far the simulation of this process has come, in simulated milliseconds.
+/// The current simulated time of this process, in milliseconds.
 static REACHED_MS: AtomicU64 = AtomicU64::new(0);
 
-/// Runs a plan, which a process does once: what libraries count or keep for a whole process (tokio counts runtimes, and chooses by that number
-/// between what is ready) would be another in a second run. The caller has seeded the process's randomness.
-pub fn run(plan: &Plan, manner: Manner) -> Result<Report, Failure> {
+/// Runs a plan. Call it only once per process, because process-wide library state would differ in a second
+/// run: for example, tokio's scheduling choices depend on its runtime counter. The caller must have seeded
+/// the process's randomness.
+pub fn run(plan: &Plan, manner: RunOptions) -> Result<Report, Failure> {
     raft::bugs::switch(manner.bug);
     record_first_panic();
     let plan = plan.clone();
-    // On a thread of its own: what libraries keep for each thread must not come from the time before the randomness was seeded.
+    // Use a new thread, so that no thread-local library state predates the seeding.
     let thread = std::thread::Builder::new().name("simulation".into()).stack_size(16 << 20);
-    let (teller, told) = mpsc::sync_channel(2);
+    let (teller, delivered) = mpsc::sync_channel(2);
     let warner = teller.clone();
     let simulate = move || {
         let outcome = catch_unwind(AssertUnwindSafe(|| run_here(&plan, manner)));
@@ -41,26 +42,26 @@ pub fn run(plan: &Plan, manner: Manner) -> Result<Report, Failure> {
         drop(teller.send(outcome));
     };
     thread.spawn(simulate).expect("a thread starts");
-    // What waits for ever in one step waits for what only another step brings: nobody but another thread can tell.
+    // A step that blocks on a later step deadlocks, which only a watchdog thread can detect.
     std::thread::spawn(move || {
-        stand_still(&REACHED_MS, || std::thread::sleep(STEP_MAX));
-        drop(warner.send(Err(reached("liveness: it stands still"))));
+        wait_for_stall(&REACHED_MS, || std::thread::sleep(STEP_MAX));
+        drop(warner.send(Err(reached("liveness: the simulation is hung"))));
     });
-    told.recv().expect("one of them tells")
+    delivered.recv().expect("the simulation or the watchdog sends a result")
 }
 
 fn reached(broken: &str) -> Failure {
     failure(broken, REACHED_MS.load(Ordering::Relaxed), "")
 }
 
-/// `broken` begins with the name of the invariant and a colon. `tail` is the end of the trace.
+/// Builds a failure from `broken`, which has the form `INVARIANT: detail`, and `tail`, the end of the trace.
 fn failure(broken: &str, at_ms: u64, tail: &str) -> Failure {
     let (check, detail) = broken.split_once(": ").unwrap_or(("run", broken));
     Failure::new(check, format!("{detail} (at {at_ms} ms)\n{tail}"))
 }
 
-/// Returns once a counter did not move in a pause.
-pub fn stand_still(counter: &AtomicU64, mut pause: impl FnMut()) {
+/// Returns once `counter` has not changed during a call to `pause`.
+pub fn wait_for_stall(counter: &AtomicU64, mut pause: impl FnMut()) {
     let mut before = None;
     loop {
         let now = counter.load(Ordering::Relaxed);
@@ -72,10 +73,10 @@ pub fn stand_still(counter: &AtomicU64, mut pause: impl FnMut()) {
     }
 }
 
-fn run_here(plan: &Plan, manner: Manner) -> Result<Report, Failure> {
+fn run_here(plan: &Plan, manner: RunOptions) -> Result<Report, Failure> {
     let cluster = Cluster::new(plan, manner.loud);
     let mut cluster = cluster.map_err(|error| Failure::new("setting up", format!("{error:#}")))?;
-    // A panic inside of a member is a broken invariant like any other.
+    // Treat a panic in a member as an invariant violation.
     let played = catch_unwind(AssertUnwindSafe(|| play(&mut cluster, plan)));
     let played = played.unwrap_or_else(|panic| Err(format!("it panicked: {}", message(&*panic))));
     let at_ms = cluster.now_ms();
@@ -89,8 +90,8 @@ fn run_here(plan: &Plan, manner: Manner) -> Result<Report, Failure> {
                 let mut coverage = books.coverage.clone();
                 coverage.add("commands applied", books.committed.count());
                 coverage.add("terms with a leader", books.leaders.terms());
-                coverage.add("invalid runs", u64::from(cluster.desk.record.answered() < CALLS_MIN));
-                coverage.add("calls answered", cluster.desk.record.answered() as u64);
+                coverage.add("invalid runs", u64::from(cluster.desk.record.completed() < CALLS_MIN));
+                coverage.add("calls answered", cluster.desk.record.completed() as u64);
                 let (digest, events) = books.trace.digest();
                 coverage.add("events", events);
                 coverage.add("simulated ms", at_ms);
@@ -99,7 +100,7 @@ fn run_here(plan: &Plan, manner: Manner) -> Result<Report, Failure> {
         }
     };
     if played.is_err() {
-        // What panicked may not stand being taken apart.
+        // After a panic, dropping the cluster may panic again.
         std::mem::forget(cluster);
     }
     outcome
@@ -111,25 +112,30 @@ fn message(panic: &(dyn std::any::Any + Send)) -> String {
 }
 
 fn play(cluster: &mut Cluster, plan: &Plan) -> Result<(), String> {
-    until(cluster, BOOT_MS, "the cluster answers", |cluster| Ok(cluster.desk.record.answered() > 0))?;
+    until(
+        cluster,
+        BOOT_MS,
+        "the cluster serves requests",
+        |cluster| Ok(cluster.desk.record.completed() > 0),
+    )?;
     let begin = cluster.now_ms();
     let mut strikes = plan.strikes.iter().peekable();
     while cluster.now_ms() < begin + plan.load_ms {
         while let Some((_, fault)) = strikes.next_if(|(at, _)| begin + at <= cluster.now_ms()) {
-            cluster.strike(*fault).map_err(|error| format!("striking: {error:#}"))?;
+            cluster.inject_fault(*fault).map_err(|error| format!("striking: {error:#}"))?;
         }
         step(cluster)?;
     }
     cluster.ledger.note(format_args!("HEAL"));
     cluster.heal();
-    let answered = cluster.desk.record.answered();
-    until(cluster, CONVERGE_MS, "the healed cluster answers", |cluster| {
-        Ok(cluster.desk.record.answered() > answered + 20)
+    let completed = cluster.desk.record.completed();
+    until(cluster, CONVERGE_MS, "the healed cluster serves requests", |cluster| {
+        Ok(cluster.desk.record.completed() > completed + 20)
     })?;
     cluster.desk.stop.cancel();
-    until(cluster, CONVERGE_MS, "all calls end", |cluster| Ok(cluster.desk.quiet.is_cancelled()))?;
-    until(cluster, CONVERGE_MS, "orders are carried out", |cluster| {
-        let expected = cluster.fates.contains(&Fate::Expected);
+    until(cluster, CONVERGE_MS, "all requests finish", |cluster| Ok(cluster.desk.quiet.is_cancelled()))?;
+    until(cluster, CONVERGE_MS, "operator commands complete", |cluster| {
+        let expected = cluster.member_states.contains(&MemberState::Expected);
         Ok(cluster.desk.orders.lock().is_empty() && !expected)
     })?;
     until(cluster, CONVERGE_MS, "members agree", |cluster| {
@@ -137,10 +143,10 @@ fn play(cluster: &mut Cluster, plan: &Plan) -> Result<(), String> {
         let ended = stands.iter().all(|stand| stand.leases.is_empty());
         convergence::agreed(&stands).map(|agreed| agreed && ended)
     })?;
-    judge(cluster, plan)
+    verify(cluster, plan)
 }
 
-/// Steps until something is so.
+/// Steps the simulation until the condition holds, or fails after `within_ms`.
 fn until(
     cluster: &mut Cluster,
     within_ms: u64,
@@ -175,7 +181,7 @@ fn standing(cluster: &Cluster) -> String {
                 status.members.len(),
             )
         });
-        format!("m{} {:?} {status:?}", at + 1, cluster.fates[at])
+        format!("m{} {:?} {status:?}", at + 1, cluster.member_states[at])
     };
     (0..cluster.sites.len()).map(member).collect::<Vec<_>>().join("; ")
 }
@@ -192,10 +198,10 @@ fn step(cluster: &mut Cluster) -> Result<(), String> {
     cluster.ledger.books().broken.clone().map_or(Ok(()), Err)
 }
 
-/// What can only be said of the whole.
-fn judge(cluster: &mut Cluster, plan: &Plan) -> Result<(), String> {
+/// Runs the checks that need the complete history.
+fn verify(cluster: &mut Cluster, plan: &Plan) -> Result<(), String> {
     cluster.sample();
-    if matches!(plan.programs, Programs::Upgraded(_)) && cluster.has_risen() {
+    if matches!(plan.programs, Versions::Upgraded(_)) && cluster.is_upgraded() {
         cluster.ledger.books().coverage.hit("clusters that rose after an upgrade");
     }
     let desk = cluster.desk.clone();
@@ -207,11 +213,13 @@ fn judge(cluster: &mut Cluster, plan: &Plan) -> Result<(), String> {
         reads::check(&desk.reads.lock(), &history, &log)?;
         leases::check(&desk.leases.lock(), &log, &books.revisions)?;
     }
-    for (plan, told) in desk.watches.iter() {
-        until(cluster, CONVERGE_MS, "watches reach the head", |_| watches::check(*plan, told, &log, true))?;
+    for (plan, delivered) in desk.watches.iter() {
+        until(cluster, CONVERGE_MS, "watches reach the head", |_| {
+            watches::check(*plan, delivered, &log, true)
+        })?;
     }
-    for (plan, told) in desk.late.lock().iter() {
-        watches::check(*plan, told, &log, false)?;
+    for (plan, delivered) in desk.late.lock().iter() {
+        watches::check(*plan, delivered, &log, false)?;
     }
     cluster.ledger.note(format_args!("history {}", history.len()));
     for timed in &history {

@@ -1,9 +1,10 @@
-//! One member: a simulated machine with its disk, and the store that runs on it in one life after another.
+//! A simulated member: a machine with a disk, and the store process that runs on it across restarts.
 //!
-//! What a crash leaves is modelled in three parts. The log lies on a [`SimDisk`], which keeps apart what was synced. The state lies in
-//! a [`MemoryEngine`]: as RocksDB without a log of its own, it keeps what was flushed and a prefix of the batches written
-//! since, so that the log has to be replayed. Of what is wanted at once it refuses some ([`SometimesBlocks`]), as RocksDB does with what is not in
-//! memory. The identity of the member is a file written once; it is real, and survives.
+//! Crash durability is modeled in three parts. The log is on a [`SimDisk`], which tracks fsynced data. The
+//! state is in a [`MemoryEngine`]: like RocksDB without a WAL, it keeps flushed data and a prefix of the
+//! later batches, so the log must be replayed. It also rejects some non-blocking reads ([`SometimesBlocks`]),
+//! as RocksDB does on a cache miss. The member's identity is a real file that is written once and always
+//! survives.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -16,47 +17,47 @@ use raft::Work;
 use raft::disk::{Crash, SimDisk};
 use store::engine::{memory::MemoryEngine, sometimes_blocks::SometimesBlocks};
 use store::level::Level;
-use store::{ClusterState, Handle, Listeners, Options, Seams, Server};
+use store::{ClusterState, Dependencies, Handle, Listeners, Options, Server};
 use store_client::{KeyRange, Kv, Revision, Watch, WatchMessage};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::store::clock::Clock;
-use crate::store::ledger::{Eye, Ledger};
+use crate::store::ledger::{Ledger, RaftObserver};
 use crate::store::limits::{ELECTION_MS, HEARTBEAT_MS};
-use crate::store::plan::{Plan, Programs};
+use crate::store::plan::{Plan, Versions};
 use crate::store::wire;
 
-/// Where members listen for each other, and for clients.
+/// The peer port of every member.
 const PEERS: u16 = 2380;
 const CLIENTS: u16 = 2379;
 
-/// The URL by which other members reach a member.
+/// Returns a member's peer URL.
 pub fn peer_url(name: &str) -> String {
     format!("http://{name}:{PEERS}")
 }
 
-/// The URL by which clients reach it.
+/// Returns a member's client URL.
 pub fn client_url(name: &str) -> String {
     format!("http://{name}:{CLIENTS}")
 }
 
 /// A member's machine.
 pub struct Site {
-    /// Its number, from 1 on.
+    /// The member number, starting at 1.
     pub number: usize,
-    /// Its name, which is its host.
+    /// The member name, which is also its host name.
     pub name: String,
     plan: Plan,
     ledger: Ledger,
     joins: bool,
-    /// What time it is here.
+    /// The machine's wall clock.
     pub clock: Arc<Clock>,
     disk_latency: Duration,
-    /// How often the store was started here.
+    /// Number of store starts on this machine.
     starts: AtomicU64,
     upgraded: AtomicBool,
-    /// Its id in the group, once known.
+    /// The Raft member ID, once known.
     id: Arc<AtomicU64>,
     machine: Mutex<Machine>,
 }
@@ -71,9 +72,10 @@ struct Machine {
 
 impl Machine {
     fn new() -> anyhow::Result<Self> {
-        // Memory, where there is some: whatever is synced to it costs nothing.
+        // Use tmpfs if available, where fsync is free.
         let memory = PathBuf::from("/dev/shm");
-        // The rest of the name follows from the seed. If another run of that seed had taken it, more random numbers would be drawn.
+        // Include the PID, because the rest of the name is derived from the seed. A name collision with
+        // another run would cause a retry, which consumes extra random numbers and breaks determinism.
         let prefix = format!("kontiki-simulation-{:07}-", std::process::id());
         let directory = match memory.is_dir() {
             true => tempfile::TempDir::with_prefix_in(prefix, memory)?,
@@ -85,7 +87,7 @@ impl Machine {
 }
 
 impl Site {
-    /// An empty machine. One that joins asks the founders who it is.
+    /// Creates an empty machine. If `joins`, it gets its identity from the initial members.
     pub fn new(
         number: usize,
         plan: &Plan,
@@ -107,36 +109,37 @@ impl Site {
             id: Arc::default(),
             machine: Mutex::new(Machine::new()?),
         };
-        site.usual_pace();
+        site.reset_disk_latency();
         Ok(site)
     }
 
-    /// The disk of its log.
+    /// Returns the disk that holds the Raft log.
     pub fn disk(&self) -> SimDisk {
         self.machine.lock().disk.clone()
     }
 
-    /// From now on its disk is as fast as it usually is.
-    pub fn usual_pace(&self) {
+    /// Restores the disk's normal latency.
+    pub fn reset_disk_latency(&self) {
         self.disk().set_latency(self.disk_latency);
     }
 
-    /// What keeps its state.
+    /// Returns the storage engine.
     pub fn engine(&self) -> MemoryEngine {
         self.machine.lock().engine.clone()
     }
 
-    /// The way into the store that runs on it, if one does.
+    /// Returns a handle to the store, if it is running.
     pub fn handle(&self) -> Option<Handle> {
         self.machine.lock().running.clone()
     }
 
-    /// Why the store ended by itself, if it did.
+    /// Returns why the store exited on its own, if it did.
     pub fn ended(&self) -> Option<String> {
         self.machine.lock().ended.clone()
     }
 
-    /// What is left after a crash. Nothing may run on it any more.
+    /// Discards the data that a crash loses, and returns the number of surviving state batches. The store
+    /// must be stopped.
     pub fn crash(&self, crash: Crash, keep: impl FnOnce(usize) -> usize) -> usize {
         let mut machine = self.machine.lock();
         (machine.running, machine.ended) = (None, None);
@@ -146,10 +149,10 @@ impl Site {
         machine.engine.crash_after(keep)
     }
 
-    /// Somebody takes all disks out and puts empty ones in. Nothing may run on it.
+    /// Replaces all disks with empty ones. The store must be stopped.
     pub fn wipe(&self) -> anyhow::Result<()> {
         *self.machine.lock() = Machine::new()?;
-        self.usual_pace();
+        self.reset_disk_latency();
         Ok(())
     }
 
@@ -163,9 +166,9 @@ impl Site {
             heartbeat_interval_ms: self.timed(HEARTBEAT_MS),
             election_timeout_ms: self.timed(ELECTION_MS),
             upgrade_delay_s: match self.plan.programs {
-                Programs::Newest => 0,
-                Programs::Upgraded(delay_s) => delay_s,
-                Programs::Mixed => 3600,
+                Versions::Newest => 0,
+                Versions::Upgraded(delay_s) => delay_s,
+                Versions::Mixed => 3600,
             },
             snapshot_entries: self.plan.snapshot_entries,
             history_window_s: self.plan.history_window_s,
@@ -175,33 +178,33 @@ impl Site {
         }
     }
 
-    /// From its next start on it runs the newest program.
+    /// Makes the member run the newest version from its next start.
     pub fn upgrade(&self) {
         self.upgraded.store(true, Ordering::Relaxed);
     }
 
-    /// What passes on its timers for so many milliseconds.
+    /// Scales a timer interval by this member's timer skew.
     fn timed(&self, ms: u64) -> u64 {
         ms * self.plan.timers_percent.get(self.number - 1).unwrap_or(&100) / 100
     }
 
-    /// What the program knows that it runs now: the newest, or the one before.
+    /// Returns the feature level of the running version: the newest or the previous one.
     fn level(&self) -> Level {
         let before = Level(Level::KNOWN.0 - 1);
         let (upgraded, starts) = (self.upgraded.load(Ordering::Relaxed), self.starts.load(Ordering::Relaxed));
         match self.plan.programs {
-            Programs::Newest => Level::KNOWN,
-            Programs::Upgraded(_) if upgraded => Level::KNOWN,
-            Programs::Upgraded(_) => before,
-            Programs::Mixed if (starts % 2 == 0) == self.joins => before,
-            Programs::Mixed => Level::KNOWN,
+            Versions::Newest => Level::KNOWN,
+            Versions::Upgraded(_) if upgraded => Level::KNOWN,
+            Versions::Upgraded(_) => before,
+            Versions::Mixed if (starts % 2 == 0) == self.joins => before,
+            Versions::Mixed => Level::KNOWN,
         }
     }
 
-    fn seams(&self) -> Seams {
+    fn dependencies(&self) -> Dependencies {
         let machine = self.machine.lock();
-        let observer = Eye { ledger: self.ledger.clone(), member: self.number, id: self.id.clone() };
-        Seams {
+        let observer = RaftObserver { ledger: self.ledger.clone(), member: self.number, id: self.id.clone() };
+        Dependencies {
             engine: Some(Arc::new(SometimesBlocks::new(machine.engine.clone()))),
             raft: raft::Environment {
                 disk: Arc::new(machine.disk.clone()),
@@ -216,15 +219,17 @@ impl Site {
         }
     }
 
-    /// Whether its log holds fewer entries from before the state was made durable than their number alone leaves
-    /// where nothing was restarted since; after a restart the state may be durable further than a snapshot was made.
+    /// Whether the log has been purged and retains some, but fewer than `snapshot_entries`, entries before
+    /// its snapshot. The entry count limit alone causes this only after a restart, when the durable state may
+    /// be ahead of the snapshot.
     pub fn is_log_short(&self, handle: &Handle) -> bool {
         let status = handle.raft().status();
         let kept = status.snapshot_index.0.saturating_sub(status.purged_index.0);
         status.purged_index.0 > 0 && (1..self.plan.snapshot_entries).contains(&kept)
     }
 
-    /// One life of the member; what its host runs. It stays, silent, after its end: only the driver takes hosts down.
+    /// The host's main task, which runs the store once. It stays pending after the store exits, because only
+    /// the driver stops hosts.
     pub async fn live(self: Arc<Self>) {
         let reason = match self.serve().await {
             Ok(()) => "it was told to stop".to_owned(),
@@ -237,7 +242,7 @@ impl Site {
     async fn serve(&self) -> anyhow::Result<()> {
         self.starts.fetch_add(1, Ordering::Relaxed);
         self.ledger.note(format_args!("m{} starts a program that knows level {}", self.number, self.level()));
-        let server = Server::start_with(self.options(), Listeners::default(), self.seams()).await?;
+        let server = Server::start_with(self.options(), Listeners::default(), self.dependencies()).await?;
         let handle = server.handle();
         self.id.store(handle.member_id().0, Ordering::Relaxed);
         self.ledger.note(format_args!("m{} runs as {:x}", self.number, handle.member_id().0));
@@ -253,7 +258,7 @@ impl Site {
         }
         let (ledger, number) = (self.ledger.clone(), self.number);
         tasks.spawn(async move {
-            listen_in(handle, ledger, number).await;
+            report_changes(handle, ledger, number).await;
             // `Server::run` reports why the member has stopped.
             std::future::pending().await
         });
@@ -264,8 +269,8 @@ impl Site {
     }
 }
 
-/// Tells every change that the member's state goes through.
-async fn listen_in(handle: Handle, ledger: Ledger, number: usize) {
+/// Reports every change of the member's state to the ledger.
+async fn report_changes(handle: Handle, ledger: Ledger, number: usize) {
     let mut start = handle.revision().0 + 1;
     while !handle.is_stopped() {
         let watch = Watch {
@@ -280,11 +285,11 @@ async fn listen_in(handle: Handle, ledger: Ledger, number: usize) {
         };
         while let Some(Ok(message)) = changes.next().await {
             if let WatchMessage::Changes { revision, changes } = message {
-                ledger.told(number, revision.0, &changes);
+                ledger.reported(number, revision.0, &changes);
                 start = revision.0 + 1;
             }
         }
-        // It jumped over what is compacted, with an image.
+        // The member skipped compacted revisions by installing a snapshot.
         start = start.max(handle.revision().0 + 1);
         tokio::task::yield_now().await;
     }

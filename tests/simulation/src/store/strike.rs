@@ -1,4 +1,4 @@
-//! How each fault strikes, and how it ends.
+//! Injects each fault and schedules its healing.
 
 use std::io;
 use std::path::Path;
@@ -7,19 +7,21 @@ use std::time::Duration;
 use raft::disk::{Crash, Disk, FaultCounts, SimDisk};
 use rand::Rng;
 
-use crate::store::cluster::{CLIENTS, Cluster, Fate, Later};
-use crate::store::load::Order;
-use crate::store::plan::{Fault, Who};
+use crate::store::cluster::{CLIENTS, Cluster, MemberState, ScheduledEvent};
+use crate::store::load::OperatorCommand;
+use crate::store::plan::{Fault, FaultTarget};
 
-/// Records of a segment without which a flipped bit might be in its very last write, which looks like a torn one.
+/// Minimum number of records that a segment must have before a bit is flipped in it. With fewer records, the
+/// flip might land in the last write and be mistaken for a torn write.
 const RECORDS_MIN: usize = 40;
 
-/// Votes of one member that a crash follows: for whom it elects, for whom it finds leading when it is back, and again.
+/// Number of consecutive votes after each of which a targeted member crashes. Covers its vote for a
+/// candidate, its acceptance of the leader after restarting, and one further vote.
 const VOTES: u32 = 3;
 
 impl Cluster {
-    /// Strikes. What cannot be struck, because nobody is there, is not counted.
-    pub fn strike(&mut self, fault: Fault) -> anyhow::Result<()> {
+    /// Injects a fault. It is not counted if it has no target.
+    pub fn inject_fault(&mut self, fault: Fault) -> anyhow::Result<()> {
         self.ledger.note(format_args!("STRIKE {fault:?}"));
         if self.struck(fault)? {
             self.ledger.books().coverage.hit(fault.name());
@@ -27,7 +29,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Counts what really happened to the writes of all logs.
+    /// Adds the fault counts of all log disks to the coverage.
     pub fn note_disks(&self) {
         (0..self.sites.len()).for_each(|at| self.note_disk(at));
     }
@@ -41,16 +43,18 @@ impl Cluster {
         coverage.add("writes torn by a crash", torn);
     }
 
-    fn who(&mut self, who: Who) -> Option<usize> {
+    fn who(&mut self, who: FaultTarget) -> Option<usize> {
         let leader = self.leader();
-        let up: Vec<usize> = self.sound().filter(|at| self.fates[*at] == Fate::Up).collect();
+        let up: Vec<usize> = self.sound().filter(|at| self.member_states[*at] == MemberState::Up).collect();
         let of = |candidates: Vec<usize>, number: usize| {
             (!candidates.is_empty()).then(|| candidates[number % candidates.len()])
         };
         match who {
-            Who::Leader => leader.filter(|at| up.contains(at)),
-            Who::Follower(number) => of(up.into_iter().filter(|at| Some(*at) != leader).collect(), number),
-            Who::Any(number) => of(up, number),
+            FaultTarget::Leader => leader.filter(|at| up.contains(at)),
+            FaultTarget::Follower(number) => {
+                of(up.into_iter().filter(|at| Some(*at) != leader).collect(), number)
+            }
+            FaultTarget::Any(number) => of(up, number),
         }
     }
 
@@ -61,7 +65,7 @@ impl Cluster {
             Fault::Add => return self.expect().map(|_| true),
             Fault::Upgrade(at) => {
                 self.sites[at].upgrade();
-                if self.fates[at] == Fate::Up {
+                if self.member_states[at] == MemberState::Up {
                     self.crash(at);
                 }
                 return Ok(true);
@@ -69,9 +73,9 @@ impl Cluster {
             _ => {}
         }
         let Some(at) = self.target(fault).and_then(|who| self.who(who)) else { return Ok(false) };
-        let mut ms = self.chance.random_range(200..1600);
-        if self.chance.random_range(0..3) == 0 {
-            // Long enough for leases to end meanwhile.
+        let mut ms = self.rng.random_range(200..1600);
+        if self.rng.random_range(0..3) == 0 {
+            // Long enough for leases to expire.
             ms += 1500;
         }
         match fault {
@@ -80,52 +84,52 @@ impl Cluster {
             Fault::CutFromAll(_) => self.cut(at, ms, true),
             Fault::Partition(_) => self.each_link(at, |cluster, name, other| {
                 cluster.sim.partition(name.as_str(), other.as_str());
-                cluster.later(ms, Later::Repair(name, other));
+                cluster.later(ms, ScheduledEvent::Repair(name, other));
             }),
             Fault::Mute(_) => self.each_link(at, |cluster, name, other| {
                 cluster.sim.partition_oneway(name.as_str(), other.as_str());
-                cluster.later(ms, Later::Repair(name, other));
+                cluster.later(ms, ScheduledEvent::Repair(name, other));
             }),
             Fault::Deafen(_) => self.each_link(at, |cluster, name, other| {
                 cluster.sim.partition_oneway(other.as_str(), name.as_str());
-                cluster.later(ms, Later::Repair(name, other));
+                cluster.later(ms, ScheduledEvent::Repair(name, other));
             }),
             Fault::Flap(_) => self.flap(at),
             Fault::Delay(_) => {
-                let latency = Duration::from_millis(self.chance.random_range(20..200));
+                let latency = Duration::from_millis(self.rng.random_range(20..200));
                 self.each_link(at, |cluster, name, other| {
                     cluster.sim.set_link_latency(name.as_str(), other.as_str(), latency);
-                    cluster.later(ms, Later::Quick(name, other));
+                    cluster.later(ms, ScheduledEvent::Quick(name, other));
                 });
             }
             Fault::Lose(_) => self.each_link(at, |cluster, name, other| {
                 cluster.sim.set_link_fail_rate(name.as_str(), other.as_str(), 0.03);
-                cluster.later(ms, Later::Reliable(name, other));
+                cluster.later(ms, ScheduledEvent::Reliable(name, other));
             }),
             Fault::Depose => self.depose(at, ms),
             Fault::DiskHang(_) => self.hang(at, ms),
             Fault::DiskSlow(_) => {
-                let latency = Duration::from_millis(self.chance.random_range(10..120));
+                let latency = Duration::from_millis(self.rng.random_range(10..120));
                 self.sites[at].disk().set_latency(latency);
-                self.later(ms, Later::Move(at));
+                self.later(ms, ScheduledEvent::Move(at));
             }
             Fault::DiskError(_) => {
                 self.faulty.insert(at);
                 let disk = self.sites[at].disk();
-                match self.chance.random_range(0..2) {
-                    0 => disk.fail_after(self.chance.random_range(0..6), io::ErrorKind::Other),
+                match self.rng.random_range(0..2) {
+                    0 => disk.fail_after(self.rng.random_range(0..6), io::ErrorKind::Other),
                     _ => disk.fail_sync(),
                 }
-                if self.chance.random_range(0..3) > 0 {
-                    let pause = self.chance.random_range(50..500);
-                    self.later(pause, Later::Crash(at));
+                if self.rng.random_range(0..3) > 0 {
+                    let pause = self.rng.random_range(50..500);
+                    self.later(pause, ScheduledEvent::Crash(at));
                 }
             }
             Fault::DiskFull(_) => {
                 let disk = self.sites[at].disk();
-                disk.set_capacity(Some(disk.used() + self.chance.random_range(0..20_000)));
+                disk.set_capacity(Some(disk.used() + self.rng.random_range(0..20_000)));
                 self.faulty.insert(at);
-                self.later(ms, Later::Space(at));
+                self.later(ms, ScheduledEvent::Space(at));
             }
             Fault::Stall(_) => {
                 self.hang(at, ms);
@@ -141,8 +145,8 @@ impl Cluster {
             Fault::Remove(_) => self.remove(at),
             Fault::Transfer(_) | Fault::DeafTransfer(_) => {
                 let (name, deaf) = (self.sites[at].name.clone(), matches!(fault, Fault::DeafTransfer(_)));
-                self.desk.orders.lock().push_back(Order::Lead { name, deaf });
-                // Counted when somebody is asked.
+                self.desk.orders.lock().push_back(OperatorCommand::Lead { name, deaf });
+                // `deafen` counts a deaf transfer once it is requested.
                 return Ok(!deaf);
             }
             Fault::CrashAll | Fault::CrashMajority | Fault::Upgrade(_) | Fault::Add => {}
@@ -150,7 +154,7 @@ impl Cluster {
         Ok(true)
     }
 
-    fn target(&self, fault: Fault) -> Option<Who> {
+    fn target(&self, fault: Fault) -> Option<FaultTarget> {
         match fault {
             Fault::Crash(who)
             | Fault::Cut(who)
@@ -172,33 +176,34 @@ impl Cluster {
             | Fault::Wipe(who)
             | Fault::Remove(who)
             | Fault::Transfer(who) => Some(who),
-            Fault::Depose => Some(Who::Leader),
-            Fault::DeafTransfer(number) => Some(Who::Follower(number)),
+            Fault::Depose => Some(FaultTarget::Leader),
+            Fault::DeafTransfer(number) => Some(FaultTarget::Follower(number)),
             Fault::CrashMajority | Fault::CrashAll | Fault::Upgrade(_) | Fault::Add => None,
         }
     }
 
-    /// The machine stops: now, or in the middle of what its disk does next.
+    /// Crashes a machine, either now or during one of its next disk operations.
     fn crash(&mut self, at: usize) {
-        if self.chance.random_range(0..2) == 0 {
+        if self.rng.random_range(0..2) == 0 {
             let disk = self.sites[at].disk();
-            disk.crash_after(disk.operations() + self.chance.random_range(0..8));
+            disk.crash_after(disk.operations() + self.rng.random_range(0..8));
             self.faulty.insert(at);
             return;
         }
         let crash = self.any_crash();
         self.down(at, crash);
-        let pause = self.chance.random_range(50..900);
-        self.later(pause, Later::Up(at));
+        let pause = self.rng.random_range(50..900);
+        self.later(pause, ScheduledEvent::Up(at));
     }
 
     fn crash_some(&mut self, count: usize) -> bool {
-        let up: Vec<usize> = self.sound().filter(|at| self.fates[*at] == Fate::Up).take(count).collect();
+        let up: Vec<usize> =
+            self.sound().filter(|at| self.member_states[*at] == MemberState::Up).take(count).collect();
         up.iter().for_each(|at| self.crash(*at));
         !up.is_empty()
     }
 
-    /// Does something to each link between a member and the others.
+    /// Calls `act` for each of a member's peer links.
     fn each_link(&mut self, at: usize, mut act: impl FnMut(&mut Self, String, String)) {
         let name = self.sites[at].name.clone();
         let others: Vec<String> =
@@ -206,30 +211,32 @@ impl Cluster {
         others.into_iter().for_each(|other| act(self, name.clone(), other));
     }
 
-    /// The leader is cut off. It and some of the others crash when they vote: on electing another, and on hearing of that.
+    /// Partitions the leader from its peers. The old leader and a random subset of the other members are set
+    /// to crash when they vote for a candidate or accept a new leader.
     fn depose(&mut self, leader: usize, ms: u64) {
         for at in 0..self.sites.len() {
-            if at == leader || self.chance.random_range(0..2) == 0 {
+            if at == leader || self.rng.random_range(0..2) == 0 {
                 self.ledger.books().armed.arm(self.sites[at].number, VOTES);
             }
         }
         self.cut(leader, ms, false);
     }
 
-    /// Somebody who is to crash then has voted: the machine stops before its candidate can lead, or when it has entries of a leader.
+    /// Schedules the crash of a member that was set to crash on voting. If the member accepted a leader
+    /// (`leads`), the delay lets it receive entries first. Otherwise it crashes before its candidate can win.
     pub fn voted(&mut self, at: usize, leads: bool) {
-        let pause = self.chance.random_range(if leads { 10..200 } else { 0..8 });
-        self.later(pause, Later::Crash(at));
+        let pause = self.rng.random_range(if leads { 10..200 } else { 0..8 });
+        self.later(pause, ScheduledEvent::Crash(at));
         self.ledger.books().coverage.hit("crashes after a vote");
     }
 
-    /// A leader that is asked to hand over hears nothing from the others for a while.
+    /// Temporarily drops the incoming peer traffic of a leader that is transferring leadership.
     pub fn deafen(&mut self, name: &str) {
         let Some(at) = self.sites.iter().position(|site| site.name == name) else { return };
-        let ms = self.chance.random_range(150..500);
+        let ms = self.rng.random_range(150..500);
         self.each_link(at, |cluster, name, other| {
             cluster.sim.partition_oneway(other.as_str(), name.as_str());
-            cluster.later(ms, Later::Repair(name, other));
+            cluster.later(ms, ScheduledEvent::Repair(name, other));
         });
         self.ledger.note(format_args!("{name} is to hand over, and hears nothing"));
         self.ledger.books().coverage.hit(Fault::DeafTransfer(at).name());
@@ -238,22 +245,22 @@ impl Cluster {
     fn cut(&mut self, at: usize, ms: u64, clients_too: bool) {
         self.each_link(at, |cluster, name, other| {
             cluster.sim.hold(name.as_str(), other.as_str());
-            cluster.later(ms, Later::Release(name, other));
+            cluster.later(ms, ScheduledEvent::Release(name, other));
         });
         if clients_too {
             let name = self.sites[at].name.clone();
             self.sim.hold(name.as_str(), CLIENTS);
-            self.later(ms, Later::Release(name, CLIENTS.to_owned()));
+            self.later(ms, ScheduledEvent::Release(name, CLIENTS.to_owned()));
         }
     }
 
     fn flap(&mut self, at: usize) {
         let mut from = 0;
-        for _ in 0..self.chance.random_range(2..6) {
-            let (cut, whole) = (self.chance.random_range(60..350), self.chance.random_range(60..350));
+        for _ in 0..self.rng.random_range(2..6) {
+            let (cut, whole) = (self.rng.random_range(60..350), self.rng.random_range(60..350));
             self.each_link(at, |cluster, name, other| {
-                cluster.later(from, Later::Hold(name.clone(), other.clone()));
-                cluster.later(from + cut, Later::Release(name, other));
+                cluster.later(from, ScheduledEvent::Hold(name.clone(), other.clone()));
+                cluster.later(from + cut, ScheduledEvent::Release(name, other));
             });
             from += cut + whole;
         }
@@ -261,7 +268,7 @@ impl Cluster {
 
     fn hang(&mut self, at: usize, ms: u64) {
         self.sites[at].disk().hang(true);
-        self.later(ms, Later::Move(at));
+        self.later(ms, ScheduledEvent::Move(at));
     }
 
     fn wipe(&mut self, at: usize) -> anyhow::Result<()> {
@@ -273,7 +280,7 @@ impl Cluster {
         self.replace(at)
     }
 
-    /// Flips a bit in what was acknowledged long ago, if there is enough of that.
+    /// Flips a bit in an old, acknowledged log record. Returns `false` if the log is too short.
     fn flip(&mut self, at: usize) -> anyhow::Result<bool> {
         let (number, disk) = (self.sites[at].number, self.sites[at].disk());
         let segments = || disk.files().into_keys().filter(|path| is_segment(path)).collect::<Vec<_>>();
@@ -283,8 +290,8 @@ impl Cluster {
             return Ok(false);
         }
         self.down(at, Crash::Everything);
-        let (offset, length) = records[self.chance.random_range(0..RECORDS_MIN.min(records.len()) / 4)];
-        let bit = self.chance.random_range(offset * 8..(offset + length) * 8);
+        let (offset, length) = records[self.rng.random_range(0..RECORDS_MIN.min(records.len()) / 4)];
+        let bit = self.rng.random_range(offset * 8..(offset + length) * 8);
         disk.flip_bit(&oldest, bit)?;
         self.ledger.note(format_args!("bit {bit} of the oldest segment of m{number} flips"));
         self.ledger.books().silence.demand(number, "has a damaged log");
@@ -292,17 +299,17 @@ impl Cluster {
         Ok(true)
     }
 
-    /// Brings a member that must keep still up again, and has it replaced a little later.
+    /// Restarts a damaged member, and has the operator replace it.
     fn replace(&mut self, at: usize) -> anyhow::Result<()> {
-        let pause = self.chance.random_range(50..400);
-        self.later(pause, Later::Up(at));
+        let pause = self.rng.random_range(50..400);
+        self.later(pause, ScheduledEvent::Up(at));
         self.remove(at);
         self.expect().map(drop)
     }
 
     fn remove(&mut self, at: usize) {
         self.leaving.insert(at);
-        self.desk.orders.lock().push_back(Order::Remove(self.sites[at].name.clone()));
+        self.desk.orders.lock().push_back(OperatorCommand::Remove(self.sites[at].name.clone()));
     }
 }
 
@@ -310,8 +317,8 @@ fn is_segment(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension == "log")
 }
 
-/// Where the records of a segment are, and how long without their padding. The layout is documented in the log: a head of 32
-/// bytes with the length of the body at 4, the body, padding to a multiple of 8.
+/// Returns the offset and unpadded length of each record in a segment. As the log module documents, a record
+/// is a 32-byte header with the body length at offset 4, the body, and padding to a multiple of 8.
 fn records(disk: &SimDisk, path: &Path) -> io::Result<Vec<(u64, u64)>> {
     let file = disk.open(path)?;
     let mut content = vec![0; file.size()? as usize];

@@ -1,4 +1,5 @@
-//! `kontiki::simulation::Simulation`, with kube-rs controllers, with the built-in controllers, and with a user's mistakes.
+//! Tests `kontiki::simulation::Simulation` with kube-rs controllers, the built-in controllers and user
+//! errors.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +11,7 @@ use kontiki::k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret};
 use kontiki::kube::runtime::{Controller, controller::Action, watcher};
 use kontiki::kube::{self, Api, Client, api::PostParams};
 use kontiki::simulation::{Faults, Report, Simulation, State};
-use kontiki::{Context, Plugin, PluginError, Rights};
+use kontiki::{Context, Permissions, Plugin, PluginError};
 use serde_json::{from_value, json};
 
 kontiki::simulation::install!();
@@ -19,7 +20,7 @@ fn small() -> Simulation {
     Simulation::new()
         .servers(1)
         .configure(|server| server.generic().without_controllers())
-        .patience(Duration::from_secs(15))
+        .convergence_timeout(Duration::from_secs(15))
         .always("one secret", |state: &State| if secrets(state) > 1 { Err("there are more") } else { Ok(()) })
 }
 
@@ -41,7 +42,7 @@ async fn create_map(client: Client) -> Result<()> {
     create_named(client, "a".to_owned()).await
 }
 
-/// Creates a Secret with this metadata field for each ConfigMap.
+/// Runs a controller that creates a Secret for each ConfigMap, with the metadata field `field` set to `copy`.
 async fn controller(client: Client, field: &'static str) {
     let reconcile = move |_: Arc<ConfigMap>, secrets: Arc<Api<Secret>>| async move {
         let secret: Secret = from_value(json!({"metadata": {field: "copy"}})).expect("it is a Secret");
@@ -87,12 +88,12 @@ fn an_idempotent_kube_controller_passes() {
     small()
         .controller("copier", |client| controller(client, "name"))
         .eventually("copied", |state: &State| if secrets(state) == 1 { Ok(()) } else { Err("no secret") })
-        .patience(Duration::from_secs(120))
+        .convergence_timeout(Duration::from_secs(120))
         .seeds(0..3)
         .run(create_map);
 }
 
-/// In a forked process, the new thread is given the stack of the test's thread.
+/// In a forked process, a newly spawned thread reuses the test thread's stack.
 #[test]
 fn blocking_work_leaves_the_simulation_intact() {
     let workload = |client: Client| async move {
@@ -124,7 +125,7 @@ fn setup_mistakes_are_failures() {
         "workload",
         "Not_Valid",
     );
-    assert_fails(small().try_run(|_| std::future::pending::<Result<()>>()), "workload", "patience");
+    assert_fails(small().try_run(|_| std::future::pending::<Result<()>>()), "workload", "within the timeout");
     assert_fails(small().controller("lazy", |_| async {}).try_run(create_map), "ended", "lazy");
     assert_fails(small().faults(Faults::none().crashes()).try_run(create_map), "setup", "no request");
 }
@@ -137,8 +138,8 @@ impl Plugin for Unauthorized {
         "unauthorized"
     }
 
-    fn rights(&self) -> Rights {
-        Rights::new()
+    fn permissions(&self) -> Permissions {
+        Permissions::new()
     }
 
     async fn run(&self, context: Context) -> Result<(), PluginError> {

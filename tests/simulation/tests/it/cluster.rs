@@ -1,4 +1,4 @@
-//! The simulation of a whole cluster.
+//! Tests for the cluster simulation.
 
 use crate::{reports, simulate};
 
@@ -14,7 +14,7 @@ mod extended {
 
     #[test]
     fn three_servers_keep_the_invariants() {
-        // Half of them with a short log.
+        // Half of these seeds use a short log.
         let printed = simulate(BINARY, "--seed 56 --seeds 16");
         for scenario in
             ["SlowLeader", "KilledLeader", "ManyTerms", "CutServer", "DeadNode", "LossyNode", "SilentNodes"]
@@ -29,7 +29,7 @@ mod extended {
     }
 
     #[test]
-    fn a_seed_gives_the_same_trace_whatever_ran_before_it() {
+    fn a_seed_gives_the_same_trace_regardless_of_earlier_runs() {
         let digests: Vec<u64> = reports(BINARY, 14, 2).iter().map(|report| report.digest).collect();
         assert_ne!(digests[0], digests[1]);
         assert_eq!(reports(BINARY, 15, 1)[0].digest, digests[1]);

@@ -1,10 +1,12 @@
-//! Fixed seeds keep the invariants, a seed replays, and each known bug is found. Only `make test-all` runs the modules named `extended`.
+//! Checks that the invariants hold for fixed seeds, that seeds replay deterministically, and that each known
+//! bug is detected. Only `make test-all` runs the modules named `extended`.
 
 use std::process::Command;
 
 use simulation_tests::Report;
 
-/// One test for each known bug. A search begins at a seed that is known to find its bug, and tries up to `$seeds` if the code has changed.
+/// Generates one test per known bug. Each test starts at a seed known to trigger the bug, and tries up to
+/// `$seeds` seeds in case code changes have altered the run.
 macro_rules! bugs {
     ($all:expr, $seeds:literal; $($name:ident: $bug:ident from $seed:literal $(with $flags:literal)?,)*) => {
         $(#[test]
@@ -13,7 +15,7 @@ macro_rules! bugs {
         })*
 
         #[test]
-        fn every_bug_is_looked_for() {
+        fn every_bug_has_a_search() {
             let all: Vec<String> = $all.iter().map(|bug| format!("{bug:?}")).collect();
             assert_eq!(all, [$(stringify!($bug)),*]);
         }
@@ -35,7 +37,7 @@ fn simulate(binary: &str, arguments: &str) -> String {
     printed
 }
 
-/// Runs `count` seeds of one batch, which must keep the invariants.
+/// Runs `count` seeds from one batch and asserts that the invariants hold.
 fn reports(binary: &str, first: u64, count: usize) -> Vec<Report> {
     let printed = simulate(binary, &format!("--worker --seed {first} --seeds {count}"));
     let reports: Vec<Report> =

@@ -1,4 +1,4 @@
-//! The parts that the simulations are made of.
+//! Tests for the simulator's building blocks.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use kontiki::simulation::engine::{
 };
 use parking_lot::Mutex;
 use simulation_tests::store::clock::{Clock, START_UNIX_MS};
-use simulation_tests::store::run::stand_still;
+use simulation_tests::store::run::wait_for_stall;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, sleep};
 
@@ -45,7 +45,7 @@ fn a_paused_process_finds_that_time_has_jumped() {
 }
 
 #[test]
-fn a_cut_holds_bytes_and_a_killed_process_closes_and_refuses() {
+fn a_partition_buffers_bytes_and_a_kill_closes_and_refuses_connections() {
     let (mut world, log) = (World::new(0), Log::default());
     let (server, client) = (world.add(SERVER.ip()), world.add(Ipv4Addr::new(10, 0, 0, 2).into()));
     let serve = async {
@@ -95,7 +95,7 @@ fn blocking_work_runs_when_all_tasks_wait() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_clock_goes_wrong_by_itself_and_when_it_is_set() {
+async fn a_clock_drifts_and_can_be_stepped() {
     let clock = Arc::new(Clock::new(-50, 100));
     let now = clock.start();
     assert_eq!(now(), START_UNIX_MS - 50);
@@ -107,8 +107,8 @@ async fn a_clock_goes_wrong_by_itself_and_when_it_is_set() {
 }
 
 #[test]
-fn what_stands_still_is_told_and_what_moves_is_not() {
+fn a_stall_is_detected_only_once_progress_stops() {
     let (counter, mut steps) = (AtomicU64::new(0), 1..4);
-    stand_still(&counter, || counter.store(steps.next().unwrap_or(3), Ordering::Relaxed));
+    wait_for_stall(&counter, || counter.store(steps.next().unwrap_or(3), Ordering::Relaxed));
     assert_eq!(counter.load(Ordering::Relaxed), 3);
 }

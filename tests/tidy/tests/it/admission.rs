@@ -1,9 +1,9 @@
-//! The built-in admission plugins use nothing that a plugin from outside could not.
+//! Built-in admission plugins use only the API that is available to external plugins.
 
 use tidy::{Source, sources};
 
-const FOLDER: &str = "control-plane/registry/src/admission/";
-/// The chain itself.
+const DIRECTORY: &str = "control-plane/registry/src/admission/";
+/// The files of the admission chain itself, which are exempt.
 const SERVER: &[&str] = &["mod.rs", "plugin.rs", "request.rs"];
 
 /// The fields and methods in request.rs that are visible to the plugins' modules but not public.
@@ -13,9 +13,10 @@ fn private_names(request: &Source) -> Vec<&str> {
     names.filter_map(|rest| rest.split([':', '(', '<']).next()).collect()
 }
 
-/// Which of those a plugin's file uses. A field may have the name of a public method.
+/// Returns the private request members that a plugin's file uses. A private field may share its name with a
+/// public method.
 fn faults(source: &Source, request: &Source) -> Vec<String> {
-    // Chains of calls span lines.
+    // Join the lines, because method chains span several.
     let code: String = source.code().map(|(_, line)| line).collect();
     let private = private_names(request);
     let fault = |(at, found): (usize, &str)| {
@@ -29,11 +30,14 @@ fn faults(source: &Source, request: &Source) -> Vec<String> {
 }
 
 #[test]
-fn built_in_admission_plugins_use_only_what_is_public_of_a_request() {
+fn built_in_admission_plugins_use_only_the_public_request_api() {
     let sources = sources().expect("the sources are readable");
-    let request = sources.iter().find(|source| source.path == format!("{FOLDER}request.rs")).unwrap();
+    let request = sources.iter().find(|source| source.path == format!("{DIRECTORY}request.rs")).unwrap();
     let is_plugin = |source: &&Source| {
-        source.path.strip_prefix(FOLDER).is_some_and(|file| !SERVER.iter().any(|own| file.starts_with(own)))
+        source
+            .path
+            .strip_prefix(DIRECTORY)
+            .is_some_and(|file| !SERVER.iter().any(|own| file.starts_with(own)))
     };
     let found: Vec<String> = sources.iter().filter(is_plugin).flat_map(|one| faults(one, request)).collect();
     assert!(found.is_empty(), "\n{}", found.join("\n"));

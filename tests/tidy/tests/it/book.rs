@@ -1,13 +1,13 @@
-//! The book has no Rust that is not compiled, and no link that leads nowhere.
+//! All Rust code in the book is compiled, and no link is broken.
 
 use std::{fs, path::PathBuf};
 
 use tidy::root;
 
-/// Where the Rust files are that `make test` compiles and runs.
+/// The directories whose Rust files `make test` compiles and runs.
 const COMPILED: [&str; 2] = ["../examples/", "../tests/embedder/src/"];
 
-/// The files of a directory that have this extension, with their text.
+/// Returns the path and contents of each file in `directory` with the given extension.
 fn files(directory: &str, extension: &str) -> Vec<(PathBuf, String)> {
     let entries = fs::read_dir(root().join(directory)).expect("the directory is readable");
     let paths = entries.map(|entry| entry.expect("the directory is readable").path());
@@ -15,7 +15,7 @@ fn files(directory: &str, extension: &str) -> Vec<(PathBuf, String)> {
     paths.filter(|path| path.extension().is_some_and(|found| found == extension)).map(read).collect()
 }
 
-/// The parts of a page alternate: prose, a block of code with its language, prose, and so on.
+/// Returns the parts of a page outside code blocks.
 fn prose(page: &str) -> impl Iterator<Item = &str> {
     page.split("```").step_by(2)
 }
@@ -25,7 +25,7 @@ fn rust_blocks(page: &str) -> impl Iterator<Item = &str> {
     blocks.filter(|(language, _)| language.starts_with("rust") || *language == "rs").map(|(_, code)| code)
 }
 
-/// The file of an `{{#include FILE:ANCHOR}}`, and the anchor if there is one.
+/// Parses an `{{#include FILE:ANCHOR}}` directive into the file and the anchor, which may be empty.
 fn include(line: &str) -> Option<(&str, &str)> {
     let target = line.strip_prefix("{{#include ")?.strip_suffix("}}")?;
     Some(target.split_once(':').unwrap_or((target, "")))
@@ -48,7 +48,7 @@ fn all_rust_in_the_book_is_included_from_compiled_files() {
                 include(line).is_some_and(|(file, _)| COMPILED.iter().any(|at| file.starts_with(at)));
             assert!(is_compiled, "{}: include this from examples/ with an anchor: {line}", path.display());
         }
-        // mdbook leaves out what it cannot find, and succeeds.
+        // mdbook silently omits missing includes.
         for (file, anchor) in
             page.lines().filter_map(include).filter(|(file, _)| !file.starts_with("generated/"))
         {
@@ -61,7 +61,7 @@ fn all_rust_in_the_book_is_included_from_compiled_files() {
     }
 }
 
-/// A forge shows the README without mdbook, so its Rust is a copy.
+/// Git hosts render the README without mdbook, so its Rust code must be a copy.
 #[test]
 fn the_rust_in_the_readme_is_copied_from_an_example() {
     let unindented = |code: &str| code.lines().map(str::trim).collect::<Vec<_>>().join("\n");
@@ -73,7 +73,7 @@ fn the_rust_in_the_readme_is_copied_from_an_example() {
 }
 
 #[test]
-fn every_link_leads_somewhere() {
+fn no_link_is_broken() {
     let mut broken = Vec::new();
     for (path, page) in [files("docs", "md"), files(".", "md")].concat() {
         let links =

@@ -1,9 +1,9 @@
-//! Knowledge flows one way: which package may depend on which.
+//! Enforces the direction of dependencies between packages.
 
 use tidy::{Package, Section, packages};
 
-/// Package, and which of ours it may be built from. A package that is not listed may depend on anything: the front
-/// door, the binaries and the tests.
+/// Each package and the workspace packages that it may depend on. Unlisted packages (the facade crate,
+/// binaries and tests) may depend on anything.
 const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("test-support", &[]),
     ("proto", &[]),
@@ -53,7 +53,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("ingress", &["api", "client", "proto", "routes"]),
 ];
 
-/// Tests of a package may use more than the package: what implements the traits it calls.
+/// Additional allowed dev-dependencies: implementations of the traits that a package calls.
 const TESTS_MAY_USE: &[(&str, &[&str])] = &[
     ("store-client", &["store"]),
     ("registry", &["store"]),
@@ -78,23 +78,23 @@ fn faults(package: &Package, ours: &[String]) -> Vec<String> {
     let edges = package.dependencies.iter().filter(forbidden);
     edges
         .map(|(name, section)| {
-            format!("{}/Cargo.toml: {} -> {name} ({section:?})", package.folder, package.name)
+            format!("{}/Cargo.toml: {} -> {name} ({section:?})", package.directory, package.name)
         })
         .collect()
 }
 
 #[test]
-fn no_package_depends_on_what_is_above_it() {
+fn no_package_depends_on_a_higher_layer() {
     let packages = packages().expect("the manifests are readable");
-    // It has no code, only the features that all packages share.
+    // `workspace-hack` has no code and only unifies features.
     let has_code = |name: &String| name != "workspace-hack";
     let ours: Vec<String> = packages.iter().map(|p| p.name.clone()).filter(has_code).collect();
     for (name, _) in MAY_DEPEND_ON {
         assert!(ours.iter().any(|of| of == name), "{name} is in the table but not in the workspace");
     }
-    // Every package may depend on those in proto/support.
+    // Every package may depend on the packages in proto/support.
     let is_support =
-        |name: &String| packages.iter().any(|p| p.name == *name && p.folder.starts_with("proto/support/"));
+        |name: &String| packages.iter().any(|p| p.name == *name && p.directory.starts_with("proto/support/"));
     let restricted: Vec<String> = ours.into_iter().filter(|name| !is_support(name)).collect();
     let faults: Vec<String> = packages.iter().flat_map(|p| faults(p, &restricted)).collect();
     assert!(faults.is_empty(), "edges that DESIGN forbids:\n{}", faults.join("\n"));
@@ -105,7 +105,7 @@ fn a_forbidden_edge_is_found() {
     let ours = ["store".to_owned(), "scheduler".to_owned()];
     let edge = |section| Package {
         name: "scheduler".into(),
-        folder: "control-plane/scheduler".into(),
+        directory: "control-plane/scheduler".into(),
         dependencies: vec![("store".into(), section)],
     };
     assert_eq!(faults(&edge(Section::Normal), &ours).len(), 1);

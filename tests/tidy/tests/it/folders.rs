@@ -1,4 +1,4 @@
-//! Knowledge flows one way inside a crate, too: of two folders, only one may import the other.
+//! Within a crate, two top-level module directories must not import each other.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,18 +10,18 @@ use tidy::{
     tokens::{Token, begins},
 };
 
-/// Which folder imports which, and where it does so first.
+/// Maps (importer, imported) directories to the location of the first import.
 type Imports<'a> = BTreeMap<(&'a str, &'a str), String>;
 
 /// One file of a package.
 struct Module<'a> {
     source: &'a Source,
-    /// Below the crate's root, such as `auth/password` or `auth/mod`.
+    /// The path relative to the crate root, such as `auth/password` or `auth/mod`.
     path: &'a str,
     tokens: Vec<Token<'a>>,
 }
 
-/// The files below `root`, without those that only tests are built with.
+/// Returns the files under `root`, excluding test-only modules.
 fn modules<'a>(root: &str, sources: &'a [Source]) -> Vec<Module<'a>> {
     let (mut modules, mut of_tests) = (Vec::new(), Vec::new());
     for source in sources {
@@ -38,28 +38,30 @@ fn modules<'a>(root: &str, sources: &'a [Source]) -> Vec<Module<'a>> {
     modules
 }
 
-/// The imports between the folders directly below `root`.
+/// Returns the imports between the top-level directories of `root`.
 fn imports<'a>(root: &str, sources: &'a [Source]) -> Imports<'a> {
     let modules = modules(root, sources);
-    let folders: BTreeSet<&str> =
+    let directories: BTreeSet<&str> =
         modules.iter().filter_map(|module| Some(module.path.split_once('/')?.0)).collect();
     let mut imports = Imports::new();
     for Module { source, path, tokens } in modules {
-        let folder = path.split('/').next().unwrap_or(path);
-        if !folders.contains(folder) {
+        let directory = path.split('/').next().unwrap_or(path);
+        if !directories.contains(directory) {
             continue;
         }
         for name in named(&tokens, path.trim_end_matches("/mod").split('/').count()) {
-            if let Some(other) = folders.get(name.text).filter(|other| **other != folder) {
-                imports.entry((folder, *other)).or_insert_with(|| format!("{}:{}", source.path, name.line));
+            if let Some(other) = directories.get(name.text).filter(|other| **other != directory) {
+                imports
+                    .entry((directory, *other))
+                    .or_insert_with(|| format!("{}:{}", source.path, name.line));
             }
         }
     }
     imports
 }
 
-/// What a module names directly below the root of its crate: `a` and `b` of `crate::a::C` and `crate::{a::C, b::D}`.
-/// A module at depth 2 reaches the root with `super::super::`, too.
+/// Returns the top-level modules that a module refers to: `a` and `b` in `crate::{a::C, b::D}`. A module at
+/// depth 2 also reaches the root with `super::super::`.
 fn named<'a>(tokens: &[Token<'a>], depth: usize) -> Vec<Token<'a>> {
     let roots = [["crate", ":", ":"].to_vec(), ["super", ":", ":"].repeat(depth)];
     let mut names = Vec::new();
@@ -74,7 +76,7 @@ fn named<'a>(tokens: &[Token<'a>], depth: usize) -> Vec<Token<'a>> {
     names
 }
 
-/// The first name of each path of a group such as `{a::{B, C}, d}`.
+/// Returns the first segment of each path in a `use` group such as `{a::{B, C}, d}`.
 fn heads<'a>(group: &[Token<'a>]) -> Vec<Token<'a>> {
     let (mut heads, mut depth) = (Vec::new(), 0_usize);
     for pair in group.windows(2) {
@@ -93,7 +95,7 @@ fn heads<'a>(group: &[Token<'a>]) -> Vec<Token<'a>> {
     heads
 }
 
-/// Every pair of folders that import each other, with a place for each direction.
+/// Describes each pair of directories that import each other, with a location for each direction.
 fn mutual(imports: &Imports<'_>) -> impl Iterator<Item = String> {
     let pairs = imports.iter().filter(|((from, to), _)| from < to);
     pairs.filter_map(|((a, b), there)| {
@@ -103,12 +105,12 @@ fn mutual(imports: &Imports<'_>) -> impl Iterator<Item = String> {
 }
 
 #[test]
-fn no_two_folders_import_each_other() {
+fn no_two_directories_import_each_other() {
     let sources = sources().expect("the sources are readable");
     let packages = packages().expect("the manifests are readable");
     let mut faults = Vec::new();
-    for package in packages.iter().filter(|package| !package.folder.starts_with("tests/")) {
-        let root = format!("{}/src", package.folder);
+    for package in packages.iter().filter(|package| !package.directory.starts_with("tests/")) {
+        let root = format!("{}/src", package.directory);
         faults.extend(mutual(&imports(&root, &sources)).map(|fault| format!("{root}: {fault}")));
     }
     assert!(
@@ -119,7 +121,7 @@ fn no_two_folders_import_each_other() {
 }
 
 #[test]
-fn folders_that_import_each_other_are_found() {
+fn directories_that_import_each_other_are_found() {
     let found = |b: &str| {
         let source = |path: &str, text: &str| Source { path: path.into(), text: text.into() };
         let sources = [

@@ -1,15 +1,15 @@
-//! What programs poll is compiled with the crate that wrote it, not again with every program.
+//! Public futures are boxed, so they are compiled once in their own crate rather than in every binary.
 
 use tidy::{
     Source, sources,
     tokens::{Token, begins},
 };
 
-/// The files through which other crates enter a crate. Every public async function in them is `#[boxed]`, unless it is
-/// generic: the future of such a function is only known to its caller.
+/// The files with each crate's entry points. Every public async function in them must be `#[boxed]`, unless
+/// it is generic and therefore instantiated by its caller.
 ///
-/// Not listed is what runs for every write or message, such as `raft::Handle`: a box for each of them costs more than
-/// it saves.
+/// Hot paths such as `raft::Handle` are not listed, because an allocation per write or message costs more
+/// than it saves.
 const ENTRANCES: &[&str] = &[
     "raft/src/node/mod.rs",
     "store/src/server/mod.rs",
@@ -71,7 +71,8 @@ fn faults(source: &Source) -> Vec<String> {
         let is = |text: &'static str| move |token: &Token<'_>| token.text == text;
         let signature = tokens[at + 3..].split(is("{")).next().unwrap_or_default();
         let parameters = signature.split(is("(")).next().unwrap_or_default();
-        // Its name is the first word. Lifetimes are no tokens, so any further word is the name of a type.
+        // The first word is the function name. The tokenizer drops lifetimes, so any other word is a type
+        // parameter.
         let is_generic = parameters.iter().skip(1).any(|token| token.text.starts_with(char::is_alphabetic));
         let attributes =
             tokens[..at].rsplit(|token| matches!(token.text, "{" | "}" | ";")).next().unwrap_or_default();
@@ -84,7 +85,7 @@ fn faults(source: &Source) -> Vec<String> {
 }
 
 #[test]
-fn what_other_crates_await_is_boxed() {
+fn public_async_entry_points_are_boxed() {
     let sources = sources().expect("the sources are readable");
     for path in ENTRANCES {
         assert!(

@@ -1,10 +1,10 @@
-//! What must not be built, whoever brings it.
+//! Crates that must not be built, even as transitive dependencies.
 
 use std::process::Command;
 
 use tidy::root;
 
-/// Crate, and why not.
+/// Each banned crate and the reason.
 const BANNED: &[(&str, &str)] = &[
     ("ring", "one cryptography library: aws-lc-rs"),
     ("openssl-sys", "one cryptography library: aws-lc-rs"),
@@ -21,7 +21,7 @@ fn built_by(cargo: &mut Command) -> impl Fn(&str) -> bool + use<> {
     move |name: &str| tree.lines().any(|line| line.split(' ').next() == Some(name))
 }
 
-/// The lock file also names optional crates that nobody switches on, so cargo is asked what is built.
+/// Uses `cargo tree`, because the lock file also lists optional crates that are never enabled.
 #[test]
 fn no_banned_crate_is_built() {
     let built = built_by(Command::new(env!("CARGO")).args(["tree", "--workspace"]));
@@ -31,7 +31,8 @@ fn no_banned_crate_is_built() {
     assert!(faults.is_empty(), "{}", faults.join("\n"));
 }
 
-/// Package, its features, something that it must build, and what it must not.
+/// Each entry lists a package, its enabled features, a crate that must be among its dependencies, and crates
+/// that must not be.
 const LEAN: &[(&str, &str, &str, &[&str])] = &[
     ("kontiki-store", "default", "librocksdb-sys", &["kontiki-api", "kontiki-apiserver", "k8s-openapi"]),
     ("kontiki-store", "", "kontiki-raft", &["librocksdb-sys"]),
@@ -46,11 +47,11 @@ const LEAN: &[(&str, &str, &str, &[&str])] = &[
 ];
 
 #[test]
-fn what_is_not_used_is_not_built() {
+fn unused_dependencies_are_not_built() {
     for (package, features, needed, unneeded) in LEAN {
         let mut cargo = Command::new(env!("CARGO"));
         cargo.args(["tree", "--package", package, "--no-default-features", "--features", features]);
-        // As an embedder builds: without the flag that unifies the features of the workspace.
+        // Build as an embedder would, without the flag that unifies workspace features.
         let built = built_by(cargo.env("CARGO_ENCODED_RUSTFLAGS", ""));
         assert!(built(needed), "{package} with {features:?} builds no {needed}");
         for name in *unneeded {
@@ -59,7 +60,7 @@ fn what_is_not_used_is_not_built() {
     }
 }
 
-/// Crate, and the prefix of its features that only a binary may enable.
+/// Features that only a binary may enable, as (crate, feature prefix) pairs.
 const BINARY_ONLY: &[(&str, &str)] = &[
     ("jsonwebtoken", "aws_lc_rs"),
     ("jsonwebtoken", "rust_crypto"),

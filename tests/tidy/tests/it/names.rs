@@ -1,13 +1,13 @@
-//! Replaceable things are named in one place: which module may name which library.
+//! Restricts each replaceable library to specific modules.
 
 use tidy::{Source, sources, tokens::begins};
 
 struct Rule {
-    /// Text that names the library.
+    /// Source text that indicates use of the library.
     tokens: &'static [&'static str],
-    /// Beginnings or ends of paths that may.
+    /// Prefixes or suffixes of the paths that may use it.
     allowed: &'static [&'static str],
-    /// Why.
+    /// The explanation shown for a violation.
     reason: &'static str,
 }
 
@@ -46,10 +46,10 @@ const RULES: &[Rule] = &[
             "node-agent/src/sys/socket.rs",
             "node-agent/runtime/src/streaming/",
             "node-agent/ingress/",
-            // Hands a connection that tonic did not make to tonic.
+            // Passes an externally established connection to tonic.
             "control-plane/operations/src/http.rs",
             "store/client/src/remote/tls.rs",
-            // Serves connections: behind tonic's server a put takes an eighth more.
+            // Serves connections directly, because a put costs about 12% more with tonic's server.
             "store/src/server/listeners/transport.rs",
             "bins/",
             "tests/",
@@ -60,13 +60,14 @@ const RULES: &[Rule] = &[
         tokens: &["hyper::client", "client::conn", "client::legacy", "hyper_rustls::"],
         allowed: &[
             "proto/support/http-client/",
-            // A proxy has pools of its own, for HTTP/2 too, and does not box the bodies that pass through.
+            // The proxy has its own connection pools, including for HTTP/2, and does not box forwarded
+            // bodies.
             "node-agent/ingress/src/upstream/mod.rs",
-            // Opens streams in the tunnels of nodes, which speak HTTP/2.
+            // Opens streams in node tunnels, which use HTTP/2.
             "control-plane/apiserver/src/dialer/tunnels.rs",
             // Opens TCP connections for tonic.
             "store/client/src/remote/tls.rs",
-            // Tests that call ports with HTTP/2, which gRPC requires.
+            // Tests that connect over HTTP/2, which gRPC requires.
             "control-plane/src/testing/secrecy_tests/",
             "tests/",
             "/tests.rs",
@@ -87,7 +88,7 @@ const RULES: &[Rule] = &[
         tokens: &["\"# HELP "],
         allowed: &[
             "proto/support/prometheus-text/",
-            // These two read the format.
+            // These two files parse the Prometheus text format.
             "control-plane/apiserver/src/resource_metrics/exposition.rs",
             "node-agent/ingress/src/metrics.rs",
             "tests/",
@@ -150,7 +151,7 @@ const RULES: &[Rule] = &[
     },
 ];
 
-/// The same for tests, too.
+/// Rules that also apply to tests.
 const RULES_OF_TESTS: &[Rule] = &[
     Rule {
         tokens: &["eprintln!(\"skipped", "eprintln!(\"SKIPPED"],
@@ -160,13 +161,13 @@ const RULES_OF_TESTS: &[Rule] = &[
     Rule {
         tokens: &["env!(\"CARGO_MANIFEST_DIR\")"],
         allowed: &["tests/tidy/src/lib.rs"],
-        reason: "what was built in one clone may be run from another: ask for the variable when it is run",
+        reason: "clones may share a build: read the variable at run time",
     },
 ];
 
 fn faults(source: &Source) -> Vec<String> {
     let mut faults = Vec::new();
-    // Tests speak to what they test in whatever way is at hand.
+    // Tests may use any library.
     let is_test = source.path.contains("/tests/") || source.path.starts_with("tests/tidy/");
     let rules = if is_test { &[] } else { RULES };
     for rule in rules.iter().chain(RULES_OF_TESTS) {
@@ -182,7 +183,7 @@ fn faults(source: &Source) -> Vec<String> {
     faults
 }
 
-/// Whether the line has the token, not as the end of a longer name.
+/// Whether the line contains `token`, other than as the suffix of a longer identifier.
 fn names(line: &str, token: &str) -> bool {
     line.match_indices(token).any(|(at, _)| {
         let before = line[..at].chars().next_back();
@@ -197,7 +198,8 @@ fn libraries_are_named_where_they_may_be() {
     assert!(faults.is_empty(), "\n{}", faults.join("\n"));
 }
 
-/// Modules that move existing files, directories or links. Renaming a newly written file is the job of `durable_file`.
+/// Modules that move existing files, directories or links. Renaming a newly written file is the job of
+/// `durable_file`.
 const MAY_RENAME: &[&str] = &[
     "proto/support/durable-file/",
     // Raft writes through its `Disk` trait, which simulations replace.
@@ -242,10 +244,11 @@ fn a_name_in_the_wrong_place_is_found() {
     assert_eq!(faults(&source("store/tests/it/main.rs", "env!(\"CARGO_MANIFEST_DIR\")")).len(), 1);
 }
 
-/// A port that is declared elsewhere is not reserved, so a Service could take its traffic.
+/// A port declared outside the `api` crate is not reserved, so a Service could intercept its traffic.
 #[test]
 fn listeners_take_their_ports_from_the_api_crate() {
-    // Netlink attributes, a port inside a pod, and the port of a remote server.
+    // The port constants in these files do not belong to listeners. They are netlink attributes, a port
+    // inside a pod, and a remote server's port.
     const NO_LISTENERS: [&str; 3] =
         ["network/src/conntrack.rs", "runtime/src/image/build.rs", "src/sys/nfs.rs"];
     let mut faults = Vec::new();

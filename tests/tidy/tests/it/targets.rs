@@ -1,4 +1,5 @@
-//! What has no unit tests is not built and linked once more to run none: its manifest says `test = false`. What has some does not.
+//! A Cargo target must set `test = false` if and only if it has no unit tests, so that no empty test binary
+//! is built.
 
 use tidy::{Source, packages, read_toml, root, sources};
 use toml::Value;
@@ -15,12 +16,12 @@ fn has_doctests(source: &Source) -> bool {
     fences.step_by(2).any(|language| matches!(language, "" | "rust" | "no_run" | "compile_fail"))
 }
 
-/// Whether the file is where a library or a program begins; its path begins below `src/`.
+/// Whether a path relative to `src/` is the crate root of a library or binary.
 fn is_root(path: &str) -> bool {
     matches!(path, "lib.rs" | "main.rs") || path.strip_prefix("bin/").is_some_and(|rest| !rest.contains('/'))
 }
 
-/// Whether cargo builds the unit tests of what begins in this file.
+/// Whether cargo builds unit tests for the target with this crate root.
 fn is_tested(manifest: &Value, path: &str) -> bool {
     let programs = manifest.get("bin").and_then(Value::as_array).into_iter().flatten();
     let mut named = programs.filter(|program| {
@@ -30,7 +31,7 @@ fn is_tested(manifest: &Value, path: &str) -> bool {
     table.and_then(|table| table.get("test")).and_then(Value::as_bool).unwrap_or(true)
 }
 
-/// What is wrong with the manifest of a package that has these files, whose paths begin below `src/`.
+/// Returns the problems in a package's manifest. Paths in `files` are relative to `src/`.
 fn faults(manifest: &Value, files: &[(&str, &Source)]) -> Vec<String> {
     // Modules belong to the library if there is one.
     let owner = if files.iter().any(|(path, _)| *path == "lib.rs") { "lib.rs" } else { "main.rs" };
@@ -50,12 +51,12 @@ fn faults(manifest: &Value, files: &[(&str, &Source)]) -> Vec<String> {
 }
 
 #[test]
-fn unit_tests_are_built_where_there_are_some() -> anyhow::Result<()> {
+fn unit_tests_are_built_for_targets_that_have_them() -> anyhow::Result<()> {
     let sources = sources()?;
     let mut all = Vec::new();
     for package in packages()? {
-        let manifest = read_toml(&root().join(&package.folder).join("Cargo.toml"))?;
-        let prefix = format!("{}/src/", package.folder);
+        let manifest = read_toml(&root().join(&package.directory).join("Cargo.toml"))?;
+        let prefix = format!("{}/src/", package.directory);
         let files: Vec<_> =
             sources.iter().filter_map(|source| Some((source.path.strip_prefix(&prefix)?, source))).collect();
         all.extend(faults(&manifest, &files));

@@ -1,4 +1,4 @@
-//! What the other tests see of a source: its tokens.
+//! Tests for the tokenizer.
 
 use tidy::tokens::{Token, item, tokens};
 
@@ -20,7 +20,7 @@ fn a_token_knows_its_line() {
 }
 
 #[test]
-fn an_item_ends_with_its_body_or_its_sign() {
+fn an_item_ends_with_its_body_or_terminator() {
     let check = |text: &str, expect: usize| assert_eq!(item(&tokens(text)), expect, "{text}");
     check("mod a { fn b() {} } fn c() {}", 10);
     check("mod a; mod b;", 3);

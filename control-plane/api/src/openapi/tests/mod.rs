@@ -1,4 +1,4 @@
-//! What kubectl looks for in the documents.
+//! Tests for the parts of the OpenAPI documents that kubectl depends on.
 
 use serde_json::{Value, json};
 
@@ -62,7 +62,7 @@ fn every_reference_resolves(document: &Value, prefix: &str, schemas: &Value) {
 }
 
 #[test]
-fn version_3_has_what_apply_and_validation_look_for() {
+fn v3_supports_apply_and_validation() {
     let document = v3::group_document(&[deployments()]);
     let patch = &document["paths"]["/apis/apps/v1/namespaces/{namespace}/deployments/{name}"]["patch"];
     let gvk = json!({"group": "apps", "version": "v1", "kind": "Deployment"});
@@ -83,7 +83,7 @@ fn version_3_has_what_apply_and_validation_look_for() {
 }
 
 #[test]
-fn version_3_has_what_explain_looks_for() {
+fn v3_supports_explain() {
     let document = v3::group_document(&[deployments()]);
     assert!(document["paths"].get("/apis/apps/v1/deployments").is_some());
     let spec = &document["components"]["schemas"]["io.k8s.api.apps.v1.DeploymentSpec"];
@@ -99,7 +99,7 @@ fn version_3_has_no_empty_lists() {
 }
 
 #[test]
-fn a_subresource_of_another_kind_says_so() {
+fn a_subresource_declares_its_own_kind() {
     let document = v3::group_document(&[deployments()]);
     let scale = &document["paths"]["/apis/apps/v1/namespaces/{namespace}/deployments/{name}/scale"]["get"];
     assert_eq!(scale["x-kubernetes-group-version-kind"]["kind"], "Scale");
@@ -142,7 +142,7 @@ fn version_2_has_every_path_of_a_resource() {
 }
 
 #[test]
-fn version_2_is_complete_in_itself() {
+fn v2_is_self_contained() {
     let document = v2::document(&[deployments()]);
     every_reference_resolves(&document, "#/definitions/", &document["definitions"]);
     every_reference_resolves(&document, "#/parameters/", &document["parameters"]);
@@ -190,7 +190,7 @@ fn a_custom_resource_is_described_like_any_other() {
 }
 
 #[test]
-fn the_second_version_names_no_fields_where_there_may_be_others() {
+fn v2_omits_properties_if_unknown_fields_are_preserved() {
     let gvk = GroupVersionKind::new("example.com", "v1", "Boat");
     let described = |schema: &Value| {
         let table = Table::custom(&gvk, schema).expect("the schema compiles");

@@ -1,4 +1,4 @@
-//! A custom resource's schema does what a built-in one does.
+//! Tests for pruning and defaulting with CRD schemas.
 
 use serde_json::json;
 
@@ -53,7 +53,7 @@ fn unknown_fields_are_pruned_and_defaults_set() {
 }
 
 #[test]
-fn metadata_is_that_of_every_object() {
+fn metadata_uses_the_standard_schema() {
     let (table, ty) = table();
     let mut boat = json!({"metadata": {"labels": 5}});
     let error = check(&table, ty, &mut boat, false).expect_err("labels are a map");
@@ -64,7 +64,7 @@ fn metadata_is_that_of_every_object() {
 }
 
 #[test]
-fn a_schema_that_says_nothing_is_refused() {
+fn a_schema_without_a_type_is_rejected() {
     let gvk = GroupVersionKind::new("example.com", "v1", "Boat");
     let error =
         Table::custom(&gvk, &json!({"type": "object", "properties": {"a": {}}})).expect_err("no type");

@@ -1,9 +1,9 @@
-//! Parsing and checking: the words of errors, unknown fields, canonical form.
+//! Tests for decoding: error messages, unknown fields and canonicalization.
 
 use serde_json::{Value, json};
 
 use crate::GroupVersionKind;
-use crate::schema::{Table, cannot_be_handled, check, oddities, parse_json, strict_error};
+use crate::schema::{Table, cannot_be_handled, check, parse_json, strict_error, strict_errors};
 
 fn kind(api_version: &str, kind: &str) -> crate::schema::TypeId {
     let gvk = GroupVersionKind::from_api_version(api_version, kind);
@@ -20,7 +20,7 @@ fn canonical(api_version: &str, name: &str, mut value: Value) -> Value {
 }
 
 #[test]
-fn wrong_types_are_named_as_go_names_them() {
+fn wrong_types_are_reported_as_in_go() {
     let pod = |spec: Value| type_error("v1", "Pod", json!({ "spec": spec }));
     let cases = [
         (
@@ -64,7 +64,7 @@ fn wrong_types_are_named_as_go_names_them() {
 }
 
 #[test]
-fn the_sentence_around_an_error_is_upstreams() {
+fn the_decoding_error_prefix_matches_upstream() {
     let status = cannot_be_handled(&GroupVersionKind::new("", "v1", "Pod"), "why");
     assert_eq!(status.message, "Pod in version \"v1\" cannot be handled as a Pod: why");
     assert_eq!(status.code, 400);
@@ -94,7 +94,7 @@ fn unknown_and_duplicate_fields_are_reported_by_path() {
 }
 
 #[test]
-fn canonical_form_is_what_a_round_trip_through_structs_gives() {
+fn canonical_form_matches_a_struct_round_trip() {
     let pod = json!({
         "apiVersion": "v1", "kind": "Pod",
         "metadata": {"name": "a", "creationTimestamp": null, "labels": {"empty": null}, "annotations": {}},
@@ -148,7 +148,7 @@ fn unknown_and_duplicate_fields_are_named_in_the_order_of_the_text() {
     let text = r#"{"kind": "Deployment", "metadata": {"name": "a", "labels": {"x": "1", "x": "2"}, "name": "b"}, "spec": {
         "odd": {"odder": 1, "odder": 2}, "odd": 1, "replicas": 2, "replicas": 3,
         "template": {"spec": {"containers": [{}, {"name": "c", "nested": 1, "name": "d"}]}}}}"#;
-    let found = oddities(table, table.kind(&kind).expect("a built-in kind"), text.as_bytes());
+    let found = strict_errors(table, table.kind(&kind).expect("a built-in kind"), text.as_bytes());
     let expected = [
         r#"duplicate field "metadata.labels.x""#,
         r#"duplicate field "metadata.name""#,
@@ -161,10 +161,10 @@ fn unknown_and_duplicate_fields_are_named_in_the_order_of_the_text() {
 }
 
 #[test]
-fn what_could_not_be_read_again_is_refused() {
+fn objects_that_cannot_round_trip_are_rejected() {
     let reserved = r#"{"data": {"\u0024serde_json::private::RawValue": "1"}}"#;
     assert!(parse_json(reserved.as_bytes()).unwrap_err().to_string().contains("is reserved"));
-    // A patch can make the key, too.
+    // A patch can also introduce the key.
     let patched = json!({"data": {"$serde_json::private::RawValue": 1}});
     assert!(type_error("apps/v1", "ControllerRevision", patched).contains("is reserved"));
     let deep = (0..115).fold(json!(1), |inner, _| json!([inner]));

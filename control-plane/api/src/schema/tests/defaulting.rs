@@ -1,4 +1,4 @@
-//! Defaults, against objects written by hand from what upstream stores.
+//! Compares defaulted objects with handwritten fixtures based on what upstream stores.
 
 use serde_json::{Value, json};
 
@@ -15,7 +15,7 @@ fn defaulted(api_version: &str, kind: &str, mut value: Value) -> Value {
     value
 }
 
-/// Each file is `{"given": object, "expect": object}`.
+/// Runs a golden test file of the form `{"given": object, "expect": object}`.
 fn golden(text: &str) {
     let case: Value = serde_json::from_str(text).expect("well-formed golden file");
     let given = case["given"].clone();
@@ -27,17 +27,17 @@ fn golden(text: &str) {
 }
 
 #[test]
-fn a_deployment_is_completed_as_upstream_does() {
+fn deployment_defaults_match_upstream() {
     golden(include_str!("golden/deployment.json"));
 }
 
 #[test]
-fn a_pod_is_completed_as_upstream_does() {
+fn pod_defaults_match_upstream() {
     golden(include_str!("golden/pod.json"));
 }
 
 #[test]
-fn a_service_is_completed_as_upstream_does() {
+fn service_defaults_match_upstream() {
     golden(include_str!("golden/service.json"));
 }
 
@@ -57,7 +57,7 @@ fn a_stateful_set_with_an_explicit_type_gets_no_partition() {
 }
 
 #[test]
-fn a_job_is_completed_but_not_the_template_of_a_cron_job() {
+fn job_defaults_do_not_apply_to_cron_job_templates() {
     let spec = |given: Value| defaulted("batch/v1", "Job", json!({"spec": given}))["spec"].clone();
     let both = spec(json!({}));
     assert_eq!((&both["completions"], &both["parallelism"]), (&json!(1), &json!(1)));
@@ -69,7 +69,7 @@ fn a_job_is_completed_but_not_the_template_of_a_cron_job() {
 }
 
 #[test]
-fn rules_look_at_what_was_given() {
+fn defaults_depend_on_specified_fields() {
     let policy = |spec: Value| {
         defaulted("networking.k8s.io/v1", "NetworkPolicy", json!({"spec": spec}))["spec"]["policyTypes"]
             .clone()

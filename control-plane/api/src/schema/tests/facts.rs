@@ -1,4 +1,4 @@
-//! The table holds every kind, and its facts are right where it is known what right is.
+//! Checks that the table contains every kind and matches known upstream definitions.
 
 use std::time::{Duration, Instant};
 
@@ -23,7 +23,7 @@ fn keys(keys: &[&str]) -> ListKind {
 }
 
 #[test]
-fn every_kind_of_the_level_is_there() {
+fn the_table_has_every_built_in_kind() {
     let table = Table::builtin();
     let kinds = [
         "v1 Pod",
@@ -101,7 +101,7 @@ fn every_reference_of_the_table_resolves() {
 }
 
 #[test]
-fn list_types_are_those_of_the_level() {
+fn list_types_match_upstream() {
     assert_eq!(list("core.v1.PodSpec", "containers"), keys(&["name"]));
     assert_eq!(list("core.v1.PodSpec", "tolerations"), ListKind::Atomic);
     assert_eq!(
@@ -118,7 +118,7 @@ fn list_types_are_those_of_the_level() {
 }
 
 #[test]
-fn patch_strategies_are_those_of_the_level() {
+fn patch_strategies_match_upstream() {
     let table = Table::builtin();
     let containers = &field(table, "core.v1.PodSpec", "containers").patch;
     assert!(containers.merge && !containers.retain_keys);
@@ -132,7 +132,7 @@ fn patch_strategies_are_those_of_the_level() {
 }
 
 #[test]
-fn protobuf_numbers_and_pointers_are_those_of_the_level() {
+fn protobuf_numbers_and_pointers_match_upstream() {
     let table = Table::builtin();
     assert_eq!(field(table, "core.v1.PodSpec", "containers").proto, [2]);
     assert!(field(table, "core.v1.Pod", "kind").proto.is_empty());
@@ -143,7 +143,7 @@ fn protobuf_numbers_and_pointers_are_those_of_the_level() {
 }
 
 #[test]
-fn enums_formats_and_descriptions_are_there() {
+fn enums_formats_and_descriptions_are_present() {
     let table = Table::builtin();
     let policy = field(table, "core.v1.Container", "imagePullPolicy");
     let Shape::String { enum_values, .. } = &table.get(policy.ty).shape else { panic!("not a string") };
@@ -164,7 +164,7 @@ fn loading_takes_milliseconds() {
     let took = begin.elapsed();
     println!("loading took {took:?}");
     assert!(table.kinds().count() > 0);
-    // Unoptimised and on a busy machine; optimised code takes about a tenth.
+    // Allows for a debug build on a busy machine. A release build takes about a tenth as long.
     assert!(took < Duration::from_millis(500), "loading took {took:?}");
 }
 

@@ -1,4 +1,4 @@
-//! Lists whose items have an identity, and whole objects of the API inside a custom resource.
+//! Validation of set lists, map lists and embedded resources.
 
 use std::cell::OnceCell;
 use std::collections::{BTreeSet, HashMap};
@@ -8,23 +8,23 @@ use serde_json::{Map, Value};
 use super::{ListKind, Node, Path};
 use crate::status::Cause;
 
-/// The items of a list as they were before an update, by the keys that make each the same one. Lists without keys, sets too,
-/// are judged as a whole, as upstream judges them.
-pub(super) struct Before<'a> {
+/// Matches list items to their previous versions by map key, for validation ratcheting. As in Kubernetes,
+/// lists without keys, including sets, are compared as a whole.
+pub(super) struct OldItems<'a> {
     kind: &'a ListKind,
     items: &'a [Value],
-    /// Made when an item is not where it was.
+    /// Built lazily when an item is not found at the same index.
     by_identity: OnceCell<HashMap<String, &'a Value>>,
 }
 
-impl<'a> Before<'a> {
+impl<'a> OldItems<'a> {
     pub(super) fn new(node: &'a Node, old: Option<&'a Value>) -> Self {
         let kind = node.list.as_ref().unwrap_or(&ListKind::Atomic);
         let items = old.and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
         Self { kind, items, by_identity: OnceCell::new() }
     }
 
-    /// What the item at this place was before.
+    /// Returns the old version of `item`, which is now at index `at`.
     pub(super) fn of(&self, at: usize, item: &Value) -> Option<&'a Value> {
         let ListKind::Map { keys } = self.kind else { return None };
         let is_same = |other: &&Value| keys.iter().all(|key| other.get(key) == item.get(key));
@@ -38,7 +38,7 @@ impl<'a> Before<'a> {
     }
 }
 
-/// What makes an item the same one.
+/// Returns an item's identity as canonical JSON.
 fn identity(kind: &ListKind, item: &Value) -> String {
     crate::json::canonical(&shown_identity(kind, item))
 }
@@ -53,7 +53,7 @@ fn shown_identity(kind: &ListKind, item: &Value) -> Value {
     }
 }
 
-/// Items that are there twice in a set or a map, each named once.
+/// Reports duplicate items in set and map lists, once per value.
 pub(super) fn duplicates(node: &Node, value: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
     match value {
         Value::Object(map) => {
@@ -87,7 +87,7 @@ fn repeated(items: impl Iterator<Item = Value>, path: &Path<'_>, causes: &mut Ve
     }
 }
 
-/// Objects of the API inside a custom resource must say what they are.
+/// Checks that embedded resources have an `apiVersion` and a `kind`.
 pub(super) fn embedded(node: &Node, value: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
     match value {
         Value::Object(map) => {

@@ -1,11 +1,12 @@
-//! What values a custom resource may have, by the `openAPIV3Schema` of its definition.
+//! Validates custom resources against the `openAPIV3Schema` of their CRD.
 //!
-//! [`Validator::new`] compiles a schema once; [`Validator::validate`] walks an object beside it. The faults, their order and their words are
-//! those of apiextensions-apiserver (k8s.io/kube-openapi pkg/validation), because people and programs read them. What the schema table
-//! ([`Table`](super::Table)) does with the same schema is to decode, prune, default and merge; it judges nothing.
+//! [`Validator::new`] compiles a schema once, and [`Validator::validate`] checks an object against it. The
+//! errors, their order and their wording match apiextensions-apiserver (k8s.io/kube-openapi pkg/validation),
+//! because users and tools depend on them. The schema [`Table`](super::Table) uses the same schema only for
+//! decoding, pruning, defaulting and merging.
 //!
-//! **Ratcheting**: what an update leaves as it was is not judged again, so an object that was stored under a looser schema can still be changed
-//! elsewhere.
+//! **Ratcheting**: an update does not revalidate unchanged values, so an object stored under a looser schema
+//! can still have its other fields changed.
 
 mod compile;
 mod formats;
@@ -24,14 +25,14 @@ pub struct Validator {
     root: Node,
 }
 
-/// The constraints of one node of a schema.
+/// The constraints on a single schema node.
 #[derive(Debug, Default)]
 struct Node {
-    /// Types that the value may have; empty for any.
+    /// The allowed types. An empty list allows any type.
     types: Vec<Type>,
     nullable: bool,
     format: Option<String>,
-    /// As it was written, and compiled.
+    /// The pattern's source text and compiled form.
     pattern: Option<(String, regex::Regex)>,
     min_length: Option<u64>,
     max_length: Option<u64>,
@@ -55,11 +56,11 @@ struct Node {
     one_of: Vec<Node>,
     not: Option<Box<Node>>,
     list: Option<ListKind>,
-    /// Holds a whole object of the API (`x-kubernetes-embedded-resource`).
+    /// Whether `x-kubernetes-embedded-resource` is set.
     embedded: bool,
 }
 
-/// A JSON type as schemas name it.
+/// A JSON Schema type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Type {
     Object,
@@ -95,7 +96,8 @@ impl Type {
     }
 }
 
-/// What a walk found. Of alternatives that all fail, the faults of the one are shown that got furthest.
+/// The validation errors for a value, and the number of checks that passed. If all alternatives of a schema
+/// fail, the errors of the alternative that passed the most checks are reported.
 #[derive(Default)]
 struct Findings {
     causes: Vec<Cause>,
@@ -120,7 +122,7 @@ impl Findings {
 }
 
 impl Validator {
-    /// What is wrong with an object. `old`: what it was before, for an update.
+    /// Validates an object. For an update, `old` is the previous object.
     pub fn validate(&self, new: &Value, old: Option<&Value>) -> Vec<Cause> {
         let mut findings = Findings::default();
         walk(&self.root, new, old, &Path::Root, &mut findings);
@@ -130,7 +132,7 @@ impl Validator {
         causes
     }
 
-    /// What is wrong with the status of an object, when only that was written.
+    /// Validates a write to the status subresource.
     pub fn validate_status(&self, new: &Value, old: Option<&Value>) -> Vec<Cause> {
         const STATUS: &str = "status";
         let mut findings = Findings::default();
@@ -143,7 +145,7 @@ impl Validator {
         causes
     }
 
-    /// Items that are there twice in a set or a map, unless some were before.
+    /// Reports duplicates in set and map lists, unless the old object already had any.
     fn new_duplicates(&self, new: &Value, old: Option<&Value>) -> Vec<Cause> {
         let duplicates = |object: &Value| {
             let mut causes = Vec::new();
@@ -166,7 +168,7 @@ impl Node {
     }
 }
 
-/// Faults that leave nothing to say for the rules in CEL: upstream does not evaluate them then.
+/// Whether `causes` contains an error after which upstream skips the CEL rules.
 pub fn blocks_rules(causes: &[Cause]) -> bool {
     use CauseType::{
         FieldValueNotSupported, FieldValueRequired, FieldValueTooLong, FieldValueTooMany,
@@ -212,7 +214,7 @@ fn walk(node: &Node, new: &Value, old: Option<&Value>, path: &Path<'_>, found: &
     }
 }
 
-/// Numbers are equal by value: `1` and `1.0`.
+/// Compares JSON values. Numbers are compared numerically, so `1` equals `1.0`.
 fn is_equal(a: &Value, b: &Value) -> bool {
     a == b || a.is_number() && b.is_number() && a.as_f64() == b.as_f64()
 }
@@ -233,7 +235,7 @@ fn has_type(node: &Node, value: &Value, path: &Path<'_>, found: &mut Findings) -
         if !node.types.is_empty() && !node.nullable {
             found.add(type_invalid(path, &wanted(), &"null".into(), "null"));
         }
-        // Nothing else holds for nothing.
+        // Null skips the remaining checks.
         return false;
     };
     let whole = |value: &Value| value.as_f64().is_some_and(|number| number.fract() == 0.0);
@@ -249,19 +251,19 @@ fn has_type(node: &Node, value: &Value, path: &Path<'_>, found: &mut Findings) -
     fits
 }
 
-/// `allOf`, `anyOf`, `oneOf` and `not`. Their own faults have no field, as upstream has it.
+/// Checks `allOf`, `anyOf`, `oneOf` and `not`. As upstream, their own errors have no field path.
 fn junctors(node: &Node, value: &Value, path: &Path<'_>, found: &mut Findings) {
     let fault = |found: &mut Findings, what: String| {
         let why = format!("{:?} must {what}", path.to_string());
         found.add(Cause::invalid("<nil>", &"".into(), &why));
     };
-    let judge = |node: &Node| {
+    let evaluate = |node: &Node| {
         let mut findings = Findings::default();
         walk(node, value, None, path, &mut findings);
         findings
     };
     if !node.any_of.is_empty() {
-        match best(node.any_of.iter().map(judge)) {
+        match best(node.any_of.iter().map(evaluate)) {
             (0, best) => {
                 fault(found, "validate at least one schema (anyOf)".into());
                 found.merge(best);
@@ -270,7 +272,7 @@ fn junctors(node: &Node, value: &Value, path: &Path<'_>, found: &mut Findings) {
         }
     }
     if !node.one_of.is_empty() {
-        match best(node.one_of.iter().map(judge)) {
+        match best(node.one_of.iter().map(evaluate)) {
             (1, passed) => found.passed += passed.passed,
             (0, best) => {
                 fault(found, "validate one and only one schema (oneOf). Found none valid".into());
@@ -283,7 +285,7 @@ fn junctors(node: &Node, value: &Value, path: &Path<'_>, found: &mut Findings) {
         }
     }
     if !node.all_of.is_empty() {
-        let all: Vec<Findings> = node.all_of.iter().map(judge).collect();
+        let all: Vec<Findings> = node.all_of.iter().map(evaluate).collect();
         let valid = all.iter().filter(|findings| findings.is_valid()).count();
         let is_valid = valid == all.len();
         all.into_iter().for_each(|findings| found.merge(findings));
@@ -292,12 +294,13 @@ fn junctors(node: &Node, value: &Value, path: &Path<'_>, found: &mut Findings) {
             fault(found, format!("validate all the schemas (allOf){none}"));
         }
     }
-    if node.not.as_ref().is_some_and(|not| judge(not).is_valid()) {
+    if node.not.as_ref().is_some_and(|not| evaluate(not).is_valid()) {
         fault(found, "not validate the schema (not)".into());
     }
 }
 
-/// How many alternatives hold, and the first that does, or else the one that got furthest.
+/// Returns the number of valid alternatives and the findings of the first valid alternative. If none is
+/// valid, returns the findings of the alternative that passed the most checks.
 fn best(all: impl Iterator<Item = Findings>) -> (usize, Findings) {
     let (mut valid, mut best) = (0, None::<Findings>);
     for findings in all {
@@ -314,7 +317,7 @@ fn best(all: impl Iterator<Item = Findings>) -> (usize, Findings) {
     (valid, best.unwrap_or_default())
 }
 
-/// The first fault of a text hides the others.
+/// Validates a string. Only the first length or pattern error is reported.
 fn string(node: &Node, text: &str, value: &Value, path: &Path<'_>, found: &mut Findings) {
     let length = || text.chars().count() as u64;
     let invalid = |why: String| Cause::invalid(path.to_string(), value, &format!("{path} in body {why}"));
@@ -356,7 +359,7 @@ fn numbers(node: &Node, n: f64, value: &Value, path: &Path<'_>, found: &mut Find
 
 fn items(node: &Node, list: &[Value], old: Option<&Value>, path: &Path<'_>, found: &mut Findings) {
     if let Some(of) = &node.items {
-        let before = lists::Before::new(node, old);
+        let before = lists::OldItems::new(node, old);
         for (at, item) in list.iter().enumerate() {
             walk(of, item, before.of(at, item), &path.index(at), found);
         }

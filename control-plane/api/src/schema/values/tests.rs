@@ -1,4 +1,4 @@
-//! Faults in the words that upstream has for them.
+//! Checks that validation errors match upstream's messages.
 
 use serde_json::{Value, json};
 
@@ -13,7 +13,7 @@ fn faults(schema: &Value, new: Value, old: Option<Value>) -> Vec<String> {
 }
 
 #[test]
-fn faults_have_upstreams_words() {
+fn error_messages_match_upstream() {
     let cases = [
         (
             json!({"type": "integer"}),
@@ -78,7 +78,7 @@ fn faults_have_upstreams_words() {
 }
 
 #[test]
-fn alternatives_name_the_faults_of_the_closest() {
+fn alternatives_report_errors_of_the_closest_match() {
     let schema = json!({"type": "object", "oneOf": [{"required": ["a"]}, {"required": ["b"]}]});
     assert_eq!(faults(&schema, json!({"a": 1}), None), [""; 0]);
     assert_eq!(
@@ -97,7 +97,7 @@ fn alternatives_name_the_faults_of_the_closest() {
 }
 
 #[test]
-fn what_an_update_leaves_alone_is_not_judged_again() {
+fn unchanged_values_are_not_revalidated() {
     let schema = json!({"type": "object", "properties": {"a": {"type": "string", "maxLength": 1}, "b": {"type": "string", "maxLength": 1}}});
     let old = json!({"a": "long", "b": "x"});
     assert_eq!(faults(&schema, json!({"a": "long", "b": "y"}), Some(old.clone())), [""; 0]);
@@ -108,7 +108,7 @@ fn what_an_update_leaves_alone_is_not_judged_again() {
 }
 
 #[test]
-fn a_set_that_changes_is_judged_as_a_whole() {
+fn a_changed_set_is_revalidated_as_a_whole() {
     let schema = json!({"type": "array", "x-kubernetes-list-type": "set", "items": {"type": "string", "maxLength": 1}});
     assert_eq!(faults(&schema, json!(["long"]), Some(json!(["long"]))), [""; 0]);
     assert_eq!(
@@ -126,7 +126,7 @@ fn numbers_and_nulls_fit_where_json_lets_them() {
 }
 
 #[test]
-fn formats_hold_for_what_they_name() {
+fn string_formats_are_validated() {
     let cases = [
         ("date-time", "2026-01-02T03:04:05Z", "2026-01-02"),
         ("date", "2026-01-02", "2026-13-02"),

@@ -1,4 +1,4 @@
-//! `AuthenticationConfiguration` (`apiserver.config.k8s.io`), with upstream's rules and words.
+//! `AuthenticationConfiguration` (`apiserver.config.k8s.io`), with upstream's validation rules and messages.
 
 use std::collections::BTreeSet;
 
@@ -9,24 +9,24 @@ use serde_json::{Value, json};
 use super::mapping::{Compiler, Mapping};
 use crate::request::{Attributes, is_open_to_all};
 
-/// Why a file cannot be used.
+/// An error loading an authentication configuration.
 #[derive(Debug, thiserror::Error)]
-pub enum Fault {
-    /// There is none, or it cannot be read.
+pub enum ConfigError {
+    /// The file is missing or unreadable.
     #[error("cannot be read")]
     File(#[source] std::io::Error),
-    /// It is no such configuration.
+    /// The file cannot be parsed as an `AuthenticationConfiguration`.
     #[error("{0}")]
     Format(String),
-    /// Some fields are wrong.
+    /// One or more fields are invalid.
     #[error("{}", .0.iter().map(|cause| format!("{}: {}", cause.field, cause.message)).collect::<Vec<_>>().join("; "))]
     Fields(Vec<Cause>),
-    /// The certificates of an issuer's CA cannot be used.
+    /// An issuer's CA bundle is invalid.
     #[error("issuer.certificateAuthority: {0}")]
     Authority(String),
 }
 
-/// Issuers in one file, as upstream.
+/// Maximum number of issuers in a file, as upstream.
 const ISSUERS_MAX: usize = 64;
 
 #[derive(Deserialize)]
@@ -64,19 +64,19 @@ struct Authenticator {
     user_validation_rules: Vec<UserRule>,
 }
 
-/// Who issues tokens, and where its keys are.
+/// A JWT issuer and its key discovery settings.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Issuer {
-    /// Its name, which is where its keys are looked for.
+    /// The issuer URL, also the default base URL for discovery.
     pub url: String,
-    /// Where they are looked for instead.
+    /// Overrides the URL of the discovery document.
     #[serde(rename = "discoveryURL")]
     pub discovery_url: Option<String>,
-    /// CAs, in PEM, that its certificate must come from; empty for those of the system.
+    /// PEM CA bundle that verifies the issuer's serving certificate. If empty, the system roots are used.
     #[serde(default)]
     pub certificate_authority: String,
-    /// Whom its tokens have to be meant for: one of these.
+    /// The accepted audiences. A token must list at least one.
     #[serde(default)]
     pub audiences: Vec<String>,
     #[serde(default)]
@@ -85,7 +85,7 @@ pub struct Issuer {
     egress_selector_type: String,
 }
 
-/// What must hold for the claims.
+/// A validation rule for token claims.
 #[derive(Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 #[derive(Default)]
@@ -96,7 +96,7 @@ pub struct ClaimRule {
     pub message: String,
 }
 
-/// What must hold for the user that came of them.
+/// A validation rule for the mapped user.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct UserRule {
@@ -105,7 +105,7 @@ pub struct UserRule {
     pub message: String,
 }
 
-/// How claims become a user.
+/// Maps claims to user attributes.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ClaimMappings {
@@ -118,7 +118,7 @@ pub struct ClaimMappings {
     pub extra: Vec<Extra>,
 }
 
-/// A claim with a prefix, or an expression.
+/// The source of a user attribute: either a JWT claim with a prefix, or a CEL expression.
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Source {
@@ -127,7 +127,7 @@ pub struct Source {
     pub expression: String,
 }
 
-/// An attribute of the user.
+/// A mapping for one `extra` attribute of the user.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Extra {
@@ -135,13 +135,14 @@ pub struct Extra {
     pub value_expression: String,
 }
 
-/// Reads and checks a configuration.
-pub fn read(text: &str, own: &[String]) -> Result<Vec<(Issuer, Mapping)>, Fault> {
-    let read: Configuration = serde_saphyr::from_str(text).map_err(|why| Fault::Format(why.to_string()))?;
+/// Parses and validates a configuration.
+pub fn read(text: &str, own: &[String]) -> Result<Vec<(Issuer, Mapping)>, ConfigError> {
+    let read: Configuration =
+        serde_saphyr::from_str(text).map_err(|why| ConfigError::Format(why.to_string()))?;
     let versions = ["v1", "v1beta1", "v1alpha1"].map(|version| format!("apiserver.config.k8s.io/{version}"));
     if read.kind != "AuthenticationConfiguration" || !versions.contains(&read.api_version) {
-        return Err(Fault::Format(format!(
-            "it is a {} of {}, not an AuthenticationConfiguration of apiserver.config.k8s.io/v1",
+        return Err(ConfigError::Format(format!(
+            "expected an AuthenticationConfiguration of apiserver.config.k8s.io/v1, got {} of {}",
             read.kind, read.api_version
         )));
     }
@@ -152,7 +153,7 @@ pub fn read(text: &str, own: &[String]) -> Result<Vec<(Issuer, Mapping)>, Fault>
     if read.jwt.len() > ISSUERS_MAX {
         let why = format!("must have at most {ISSUERS_MAX} items");
         faults.push(Cause::invalid("jwt", &json!(read.jwt.len()), &why));
-        return Err(Fault::Fields(faults));
+        return Err(ConfigError::Fields(faults));
     }
     let (mut urls, mut places) = (BTreeSet::new(), BTreeSet::new());
     let mut issuers = Vec::new();
@@ -162,10 +163,10 @@ pub fn read(text: &str, own: &[String]) -> Result<Vec<(Issuer, Mapping)>, Fault>
         if !urls.insert(one.issuer.url.clone()) {
             faults.push(Cause::duplicate(format!("{path}.issuer.url"), &json!(one.issuer.url)));
         }
-        if let Some(place) = &one.issuer.discovery_url
-            && !places.insert(place.clone())
+        if let Some(permit) = &one.issuer.discovery_url
+            && !places.insert(permit.clone())
         {
-            faults.push(Cause::duplicate(format!("{path}.issuer.discoveryURL"), &json!(place)));
+            faults.push(Cause::duplicate(format!("{path}.issuer.discoveryURL"), &json!(permit)));
         }
         let mut compiler = Compiler::new(&path, &mut faults);
         let mapping = Mapping::compile(
@@ -176,10 +177,11 @@ pub fn read(text: &str, own: &[String]) -> Result<Vec<(Issuer, Mapping)>, Fault>
         );
         issuers.push((one.issuer, mapping));
     }
-    if faults.is_empty() { Ok(issuers) } else { Err(Fault::Fields(faults)) }
+    if faults.is_empty() { Ok(issuers) } else { Err(ConfigError::Fields(faults)) }
 }
 
-/// Requests without credentials reach health and version, whatever a file says; one that asks for something else is refused.
+/// Anonymous access is fixed to the health and version endpoints. Rejects a configuration that disables or
+/// extends it.
 fn check_anonymous(anonymous: &Anonymous, faults: &mut Vec<Cause>) {
     const WHY: &str =
         "requests without credentials reach /livez, /readyz, /healthz and /version, which cannot be changed";
@@ -211,15 +213,15 @@ fn check_issuer(issuer: &Issuer, own: &[String], path: &str, faults: &mut Vec<Ca
         }
         check_url(&issuer.url, &at("url"), faults);
     }
-    if let Some(place) = &issuer.discovery_url {
-        if place.trim_end_matches('/') == issuer.url.trim_end_matches('/') {
+    if let Some(permit) = &issuer.discovery_url {
+        if permit.trim_end_matches('/') == issuer.url.trim_end_matches('/') {
             faults.push(Cause::invalid(
                 at("discoveryURL"),
-                &json!(place),
+                &json!(permit),
                 "discoveryURL must be different from URL",
             ));
         }
-        check_url(place, &at("discoveryURL"), faults);
+        check_url(permit, &at("discoveryURL"), faults);
     }
     if issuer.audiences.is_empty() {
         let why = format!("at least one {path}.audiences is required");

@@ -1,6 +1,6 @@
 //! The JWKS of an issuer.
 //!
-//! The public keys of an issuer, found as OpenID Connect Discovery says.
+//! The public keys are located through OpenID Connect Discovery.
 
 use std::sync::Arc;
 
@@ -16,7 +16,8 @@ use tokio::{sync::Mutex, time::Instant};
 use super::{Claims, config::Issuer};
 use crate::limits;
 
-/// How tokens may be signed. Symmetric signatures are not among them: whoever can check those can also make them.
+/// The accepted signing algorithms. Symmetric ones are excluded, because any verifier could also forge
+/// tokens.
 const ALGORITHMS: [Algorithm; 8] = [
     Algorithm::RS256,
     Algorithm::RS384,
@@ -28,24 +29,24 @@ const ALGORITHMS: [Algorithm; 8] = [
     Algorithm::PS512,
 ];
 
-/// A key with the id that tokens name it by.
+/// A verification key and its key ID (`kid`).
 struct Key {
     id: Option<String>,
     key: DecodingKey,
 }
 
-/// An issuer's keys.
+/// The cached public keys of an issuer.
 pub struct Keys {
     issuer: String,
     discovery: String,
     http: Client,
     known: ArcSwapOption<Vec<Key>>,
-    /// When they were last asked for. Held while somebody does, so that many requests ask once.
-    asked: Mutex<Option<Instant>>,
+    /// The time of the last fetch. Locked during a fetch, so that concurrent requests share it.
+    last_fetch: Mutex<Option<Instant>>,
 }
 
 impl Keys {
-    /// Nothing is asked for yet.
+    /// Creates an empty cache. Keys are fetched on first use.
     pub(crate) fn new(issuer: &Issuer, proxy: &crate::HttpProxy) -> Result<Self, String> {
         let trust = match issuer.certificate_authority.as_str() {
             "" => Trust::system(),
@@ -57,11 +58,11 @@ impl Keys {
             discovery: issuer.discovery_url.clone().unwrap_or(found),
             http: proxy.configure(Client::builder(Arc::new(trust.anonymous()))).https_only().build(),
             known: ArcSwapOption::empty(),
-            asked: Mutex::default(),
+            last_fetch: Mutex::default(),
         })
     }
 
-    /// Where the issuer is, and how it is reached.
+    /// Returns the issuer's URLs and HTTP client.
     pub fn provider(&self) -> super::Provider {
         super::Provider {
             issuer: self.issuer.clone(),
@@ -70,7 +71,7 @@ impl Keys {
         }
     }
 
-    /// Checks the signature, and answers what the token says.
+    /// Verifies the signature and returns the token's claims.
     pub(crate) async fn verify(&self, token: &str) -> Result<Claims, String> {
         let failed = |why: &dyn std::fmt::Display| format!("oidc: verify token: {why}");
         let header = jsonwebtoken::decode_header(token).map_err(|why| failed(&why))?;
@@ -84,27 +85,27 @@ impl Keys {
         if let Some(claims) = known.as_deref().and_then(|keys| check(keys, token, &header)) {
             return Ok(claims);
         }
-        // Keys are replaced now and then, and new ones are known by the first token that was signed with them.
-        let keys = self.ask(known.as_ref()).await.map_err(|why| failed(&why))?;
+        // The issuer may have rotated its keys, so refresh them and retry.
+        let keys = self.refresh(known.as_ref()).await.map_err(|why| failed(&why))?;
         check(&keys, token, &header).ok_or_else(|| failed(&"failed to verify id token signature"))
     }
 
-    /// Asks for the keys, unless somebody did since `known`, or a moment ago.
-    async fn ask(&self, known: Option<&Arc<Vec<Key>>>) -> Result<Arc<Vec<Key>>, String> {
-        let mut asked = self.asked.lock().await;
+    /// Fetches the keys, unless they have changed since `known` or the last fetch was too recent.
+    async fn refresh(&self, known: Option<&Arc<Vec<Key>>>) -> Result<Arc<Vec<Key>>, String> {
+        let mut last_fetch = self.last_fetch.lock().await;
         let now = self.known.load_full();
         let is_new = match (&now, known) {
             (Some(now), Some(known)) => !Arc::ptr_eq(now, known),
             (now, _) => now.is_some(),
         };
-        let is_recent = asked.is_some_and(|at| at.elapsed() < limits::ISSUER_KEYS_PAUSE);
+        let is_recent = last_fetch.is_some_and(|at| at.elapsed() < limits::ISSUER_KEYS_PAUSE);
         if is_new || is_recent {
-            return now.ok_or_else(|| "the keys of the issuer are not known".into());
+            return now.ok_or_else(|| "the issuer's keys are not available".into());
         }
-        *asked = Some(Instant::now());
+        *last_fetch = Some(Instant::now());
         let fetched = tokio::time::timeout(limits::ISSUER_TIMEOUT, self.fetch()).await;
-        let keys = fetched.unwrap_or_else(|_| Err("no answer in time".into())).inspect_err(
-            |why| tracing::warn!(issuer = self.issuer, %why, "the keys (JWKS) of a JWT issuer cannot be read"),
+        let keys = fetched.unwrap_or_else(|_| Err("request timed out".into())).inspect_err(
+            |why| tracing::warn!(issuer = self.issuer, %why, "failed to fetch the JWKS of a JWT issuer"),
         );
         let keys = Arc::new(keys.map_err(|why| format!("fetching keys {why}"))?);
         self.known.store(Some(Arc::clone(&keys)));
@@ -119,25 +120,25 @@ impl Keys {
                 self.issuer, about["issuer"]
             ));
         }
-        let place = about["jwks_uri"].as_str().ok_or("provider did not return JWKS URL")?;
-        let set = self.get(place).await?;
-        let all = set["keys"].as_array().ok_or("it has no keys")?;
-        // A set may also have keys for other purposes, of kinds that we do not know.
+        let permit = about["jwks_uri"].as_str().ok_or("provider did not return JWKS URL")?;
+        let set = self.get(permit).await?;
+        let all = set["keys"].as_array().ok_or("the JWKS has no keys")?;
+        // Skip keys with other uses or unsupported types.
         Ok(all.iter().filter_map(read).collect())
     }
 
     async fn get(&self, url: &str) -> Result<Value, String> {
         let failed = |why: &dyn std::fmt::Display| format!("{url}: {why}");
         let request = Request::get(url).header(header::ACCEPT, "application/json").body(full(Bytes::new()));
-        let answer = self.http.request(request.map_err(|why| failed(&why))?).await;
-        let answer = answer.map_err(|why| match std::error::Error::source(&why) {
+        let response = self.http.request(request.map_err(|why| failed(&why))?).await;
+        let response = response.map_err(|why| match std::error::Error::source(&why) {
             Some(source) => failed(source),
             None => failed(&why),
         })?;
-        if !answer.status().is_success() {
-            return Err(failed(&answer.status()));
+        if !response.status().is_success() {
+            return Err(failed(&response.status()));
         }
-        let body = Limited::new(answer.into_body(), limits::ISSUER_ANSWER_BYTES_MAX).collect().await;
+        let body = Limited::new(response.into_body(), limits::ISSUER_RESPONSE_BYTES_MAX).collect().await;
         serde_json::from_slice(&body.map_err(|why| failed(&why))?.to_bytes()).map_err(|why| failed(&why))
     }
 }

@@ -1,6 +1,6 @@
 //! Claim mappings.
 //!
-//! Claims become a user; pure. Expressions are compiled when the configuration is read.
+//! Maps token claims to a user, without I/O. Expressions are compiled when the configuration is loaded.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,23 +15,23 @@ use super::{
 };
 use crate::authn::Identity;
 
-/// Under which the id of a token is among the attributes of its user.
+/// The user `extra` key that holds the token's ID.
 const CREDENTIAL_ID: &str = "authentication.kubernetes.io/credential-id";
 
-/// Where a value comes from.
+/// The source of a mapped value.
 enum From {
     Claim { name: String, prefix: String },
     Expression(Expression),
 }
 
-/// An expression that must be true, and what is said when it is not.
+/// A validation expression and its failure message.
 struct Rule {
     expression: Expression,
     text: String,
     message: String,
 }
 
-/// How the tokens of an issuer are read.
+/// The compiled claim mappings and validation rules of an issuer.
 pub struct Mapping {
     username: Option<From>,
     groups: Option<From>,
@@ -42,7 +42,7 @@ pub struct Mapping {
     of_user: Vec<Rule>,
 }
 
-/// Compiles expressions, and collects what is wrong.
+/// Compiles expressions and collects validation errors.
 pub struct Compiler<'a> {
     path: &'a str,
     faults: &'a mut Vec<Cause>,
@@ -51,14 +51,14 @@ pub struct Compiler<'a> {
 }
 
 impl<'a> Compiler<'a> {
-    /// For the part of a configuration at `path`.
+    /// Creates a compiler that reports errors under the field path `path`.
     pub fn new(path: &'a str, faults: &'a mut Vec<Cause>) -> Self {
         let text = json!({"type": "string"});
         let texts = json!({"type": "array", "items": text});
         let user = json!({"type": "object", "properties": {
             "username": text, "uid": text, "groups": texts, "extra": {"type": "object", "additionalProperties": texts},
         }});
-        let user = Type::of_schema(&user, false).expect("expressions can see objects");
+        let user = Type::of_schema(&user, false).expect("an object schema has a CEL type");
         Self {
             path,
             faults,
@@ -104,7 +104,8 @@ impl<'a> Compiler<'a> {
                 return compiled.map(From::Expression);
             }
             (false, true) => {
-                // Without one, who controls the claim could become anybody: that has to be asked for.
+                // Without a prefix, anyone who controls the claim can impersonate any user. The configuration
+                // must therefore disable the prefix explicitly.
                 if source.prefix.is_none() && field != "claimMappings.uid" {
                     self.require(&format!("{field}.prefix"), "prefix is required when claim is set. It can be set to an empty string to disable prefixing");
                 }
@@ -116,7 +117,7 @@ impl<'a> Compiler<'a> {
 }
 
 impl Mapping {
-    /// Compiles what a configuration says about an issuer.
+    /// Compiles the claim mappings and validation rules of an issuer.
     pub fn compile(
         mappings: ClaimMappings,
         of_claims: Vec<ClaimRule>,
@@ -161,7 +162,8 @@ impl Mapping {
         mapping
     }
 
-    /// Whether users are named by an address that perhaps is not theirs.
+    /// Whether the username expression uses `claims.email` while no expression checks
+    /// `claims.email_verified`.
     fn trusts_unverified_addresses(&self) -> bool {
         let Some(From::Expression(username)) = &self.username else { return false };
         let mut all = self.extra.iter().map(|(_, expression)| expression);
@@ -170,7 +172,7 @@ impl Mapping {
         username.reads("claims.email") && !verifies(username) && !all.any(verifies) && !rules.any(verifies)
     }
 
-    /// The user of a token.
+    /// Validates the claims and maps them to a user.
     pub(crate) fn identity(&self, claims: Claims) -> Result<Identity, String> {
         let id = claims.get("jti").and_then(Value::as_str).map(|id| format!("JTI={id}"));
         let claims = Value::Object(claims);
@@ -192,9 +194,9 @@ impl Mapping {
             }
         }
         self.check_required(&claims)?;
-        hold(&self.of_claims, "claims", &claims, "claim validation expression")?;
-        let shown = json!({"username": user, "uid": uid, "groups": groups, "extra": extra});
-        hold(&self.of_user, "user", &shown, "user info validation rule")?;
+        check_rules(&self.of_claims, "claims", &claims, "claim validation expression")?;
+        let presented = json!({"username": user, "uid": uid, "groups": groups, "extra": extra});
+        check_rules(&self.of_user, "user", &presented, "user info validation rule")?;
         if let Some(name) = groups.iter().chain([&user]).find(|name| api::identity::is_reserved(name)) {
             return Err(format!("oidc: the name {name:?} is reserved for the cluster"));
         }
@@ -250,16 +252,16 @@ fn value(from: &From, claims: &Value, what: &str, is_required: bool) -> Result<V
 }
 
 fn evaluate(expression: &Expression, name: &str, of: &Value, what: &str) -> Result<Value, String> {
-    let answer = expression.evaluate(&Bindings::new().json(name, of), &mut Budget::new(Budget::OBJECT));
-    let answer = answer.and_then(|answer| answer.to_json());
-    answer.map_err(|why| format!("oidc: error evaluating {what} claim expression: {why}"))
+    let result = expression.evaluate(&Bindings::new().json(name, of), &mut Budget::new(Budget::OBJECT));
+    let result = result.and_then(|result| result.to_json());
+    result.map_err(|why| format!("oidc: error evaluating {what} claim expression: {why}"))
 }
 
 fn text(value: &Value, what: &str) -> Result<String, String> {
     value.as_str().map(str::to_owned).ok_or_else(|| format!("oidc: {what} claim must be a string"))
 }
 
-/// One text or a list of them; some issuers send a single group as such.
+/// Accepts a string or a list of strings, because some issuers send a single group as a string.
 fn texts(value: &Value, prefix: &str, what: &str) -> Result<Vec<String>, String> {
     let all = match value {
         Value::Null => return Ok(Vec::new()),
@@ -272,7 +274,7 @@ fn texts(value: &Value, prefix: &str, what: &str) -> Result<Vec<String>, String>
     Ok(all.into_iter().filter(|one| !one.is_empty()).map(|one| format!("{prefix}{one}")).collect())
 }
 
-fn hold(rules: &[Rule], name: &str, of: &Value, what: &str) -> Result<(), String> {
+fn check_rules(rules: &[Rule], name: &str, of: &Value, what: &str) -> Result<(), String> {
     for rule in rules {
         if evaluate(&rule.expression, name, of, what)? != Value::Bool(true) {
             let message = if rule.message.is_empty() {

@@ -1,11 +1,11 @@
-//! JWT authentication: people who sign in by OpenID Connect, or anything else with JWTs.
+//! JWT authentication for OpenID Connect providers and other external issuers.
 //!
 //! ```text
 //!   file --config--> issuers      token --issuer's keys (keys)--> claims --mapping--> identity
 //! ```
 //!
-//! The file is upstream's `AuthenticationConfiguration`. A token is looked at when its `iss` is one of the issuers; their keys are fetched
-//! when somebody first needs them, and again when a token names a key that is not known.
+//! The file is upstream's `AuthenticationConfiguration`. A token is handled here if its `iss` matches a
+//! configured issuer. Keys are fetched on first use, and again when a token is signed with an unknown key.
 
 mod config;
 mod keys;
@@ -17,15 +17,15 @@ use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use serde_json::{Map, Value};
 
 use self::{keys::Keys, mapping::Mapping};
-use super::{Identity, token::Refusal};
+use super::{Identity, token::TokenError};
 use crate::HttpProxy;
 
-pub use config::Fault;
+pub use config::ConfigError;
 
-/// What a token says.
+/// The claims of a token.
 type Claims = Map<String, Value>;
 
-/// One issuer, ready to check tokens.
+/// The token verifier for one issuer.
 struct Issuer {
     url: String,
     audiences: Vec<String>,
@@ -33,51 +33,51 @@ struct Issuer {
     mapping: Mapping,
 }
 
-/// An issuer as the clients of OpenID Connect need it.
+/// The issuer settings that an OpenID Connect client needs.
 #[derive(Clone)]
 pub struct Provider {
-    /// Its name, as its tokens have it.
+    /// The issuer URL, as in the `iss` claim.
     pub issuer: String,
-    /// The URL of its discovery document.
+    /// The URL of the discovery document.
     pub discovery: String,
-    /// A client that trusts its CA, and speaks only HTTPS.
+    /// An HTTPS-only client that trusts the issuer's CA.
     pub http: http_client::Client,
 }
 
-/// All issuers of a file. Cheap to clone.
+/// All configured JWT issuers. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct Issuers(Arc<[Issuer]>);
 
 impl Issuers {
-    /// Reads a file. `own` lists the issuers of service account tokens, which the file must not name.
-    pub fn open(path: &Path, own: &[String], proxy: &HttpProxy) -> Result<Self, Fault> {
-        Self::read(&std::fs::read_to_string(path).map_err(Fault::File)?, own, proxy)
+    /// Loads a configuration file. `own` lists the service account issuers, which the file must not include.
+    pub fn open(path: &Path, own: &[String], proxy: &HttpProxy) -> Result<Self, ConfigError> {
+        Self::read(&std::fs::read_to_string(path).map_err(ConfigError::File)?, own, proxy)
     }
 
-    /// As [`Issuers::open`], with the text of the file.
-    pub fn read(text: &str, own: &[String], proxy: &HttpProxy) -> Result<Self, Fault> {
+    /// Like [`Issuers::open`], but takes the contents of the file.
+    pub fn read(text: &str, own: &[String], proxy: &HttpProxy) -> Result<Self, ConfigError> {
         let issuers = config::read(text, own)?.into_iter().map(|(issuer, mapping)| {
-            let keys = Keys::new(&issuer, proxy).map_err(Fault::Authority)?;
+            let keys = Keys::new(&issuer, proxy).map_err(ConfigError::Authority)?;
             Ok(Issuer { url: issuer.url, audiences: issuer.audiences, keys, mapping })
         });
         issuers.collect::<Result<Vec<_>, _>>().map(|issuers| Self(issuers.into()))
     }
 
-    /// The first whose tokens may be meant for this audience.
+    /// Returns the first issuer that accepts `audience`.
     pub fn provider(&self, audience: &str) -> Option<Provider> {
         let issuer = self.0.iter().find(|issuer| issuer.audiences.iter().any(|own| own == audience))?;
         Some(issuer.keys.provider())
     }
 
-    /// Whose token it is; none when its issuer is not one of these.
-    pub async fn authenticate(&self, token: &str) -> Option<Result<Identity, Refusal>> {
+    /// Authenticates a token. Returns `None` if its issuer is not configured.
+    pub async fn authenticate(&self, token: &str) -> Option<Result<Identity, TokenError>> {
         if self.0.is_empty() {
             return None;
         }
         let claimed = unverified(token)?;
         let url = claimed.get("iss")?.as_str()?;
         let issuer = self.0.iter().find(|issuer| issuer.url == url)?;
-        Some(issuer.authenticate(token, jiff::Timestamp::now()).await.map_err(Refusal::Invalid))
+        Some(issuer.authenticate(token, jiff::Timestamp::now()).await.map_err(TokenError::Invalid))
     }
 }
 
@@ -97,11 +97,11 @@ impl Issuer {
     }
 }
 
-/// Seconds that the clocks of issuers may be ahead of ours, as upstream's library has it.
+/// Allowed clock skew in seconds for the `nbf` claim, as in upstream's OIDC library.
 const CLOCK_SKEW_S: i64 = 5 * 60;
 
 fn check_times(claims: &Claims, now: i64) -> Result<(), String> {
-    // A time may have a fraction.
+    // Timestamps may have fractional seconds.
     let time = |name: &str| claims.get(name).and_then(Value::as_f64).map(|seconds| seconds as i64);
     match time("exp") {
         Some(end) if now < end => {}
@@ -115,7 +115,7 @@ fn check_times(claims: &Claims, now: i64) -> Result<(), String> {
     }
 }
 
-/// What a token says before anybody checked it: only good for finding out who has to.
+/// Decodes the claims without verifying the signature. Use them only to select a verifier.
 pub fn unverified(token: &str) -> Option<Claims> {
     let payload = token.split('.').nth(1)?;
     match api::schema::parse_json(&URL_SAFE_NO_PAD.decode(payload).ok()?).ok()?.value {

@@ -1,4 +1,4 @@
-//! With a real issuer: an HTTPS server that publishes its keys.
+//! Tests against a real issuer: an HTTPS server that publishes its keys.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -14,12 +14,12 @@ use tokio_rustls::TlsAcceptor;
 
 use super::*;
 
-/// Somebody who issues tokens.
+/// A test OpenID Connect provider.
 struct Provider {
     url: String,
     ca: String,
     key: Arc<Mutex<(String, String)>>,
-    asked: Arc<AtomicUsize>,
+    fetches: Arc<AtomicUsize>,
 }
 
 impl Provider {
@@ -36,18 +36,19 @@ impl Provider {
         .unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("https://localhost:{}", listener.local_addr().unwrap().port());
-        let provider = Self { url, ca: cert.pem(), key: Arc::default(), asked: Arc::default() };
+        let provider = Self { url, ca: cert.pem(), key: Arc::default(), fetches: Arc::default() };
         provider.renew("first");
-        let (url, key, asked) = (provider.url.clone(), provider.key.clone(), provider.asked.clone());
+        let (url, key, fetches) = (provider.url.clone(), provider.key.clone(), provider.fetches.clone());
         let acceptor = TlsAcceptor::from(Arc::new(tls));
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let (url, key, asked, acceptor) = (url.clone(), key.clone(), asked.clone(), acceptor.clone());
+                let (url, key, fetches, acceptor) =
+                    (url.clone(), key.clone(), fetches.clone(), acceptor.clone());
                 tokio::spawn(async move {
                     let Ok(stream) = acceptor.accept(stream).await else { return };
-                    let answer = service_fn(move |request: http::Request<hyper::body::Incoming>| {
+                    let response = service_fn(move |request: http::Request<hyper::body::Incoming>| {
                         let body = if request.uri().path() == "/keys" {
-                            asked.fetch_add(1, Ordering::SeqCst);
+                            fetches.fetch_add(1, Ordering::SeqCst);
                             json!({"keys": [{"kty": "new-kind", "kid": "other"}, public(&key.lock())]})
                         } else {
                             json!({"issuer": url, "jwks_uri": format!("{url}/keys")})
@@ -59,7 +60,7 @@ impl Provider {
                         }
                     });
                     _ = hyper::server::conn::http1::Builder::new()
-                        .serve_connection(TokioIo::new(stream), answer)
+                        .serve_connection(TokioIo::new(stream), response)
                         .await;
                 });
             }
@@ -112,7 +113,7 @@ async fn refusal(issuers: &Issuers, token: &str) -> String {
 }
 
 #[tokio::test]
-async fn people_of_an_issuer_are_known_by_their_claims() {
+async fn claims_are_mapped_to_a_user() {
     let provider = Provider::start().await;
     let issuers = provider.trusted(json!({}));
     let token = provider.token(json!({"groups": ["dev", "ops"], "email_verified": true}));
@@ -132,12 +133,12 @@ async fn people_of_an_issuer_are_known_by_their_claims() {
         (json!({"email": 1}), "username claim must be a string"),
         (json!({"groups": {"a": 1}}), "group must be a string or a list of strings"),
     ] {
-        let said = refusal(&issuers, &provider.token(claims)).await;
-        assert!(said.contains(why), "{said}");
+        let configured = refusal(&issuers, &provider.token(claims)).await;
+        assert!(configured.contains(why), "{configured}");
     }
     assert!(issuers.authenticate(&provider.token(json!({"iss": "https://other"}))).await.is_none());
     assert!(issuers.authenticate("no token").await.is_none());
-    assert_eq!(provider.asked.load(Ordering::SeqCst), 1, "keys are kept");
+    assert_eq!(provider.fetches.load(Ordering::SeqCst), 1, "keys are kept");
 }
 
 #[tokio::test]
@@ -149,14 +150,14 @@ async fn a_new_key_is_fetched_and_a_foreign_one_refused() {
     assert!(issuers.authenticate(&provider.token(json!({}))).await.unwrap().is_ok());
     provider.renew("second");
     let token = provider.token(json!({}));
-    assert!(issuers.authenticate(&token).await.unwrap().is_err(), "it was asked a moment ago");
-    assert_eq!(provider.asked.load(Ordering::SeqCst), 1);
+    assert!(issuers.authenticate(&token).await.unwrap().is_err(), "key fetches are rate limited");
+    assert_eq!(provider.fetches.load(Ordering::SeqCst), 1);
     let issuers = provider.trusted(json!({}));
     assert!(issuers.authenticate(&token).await.unwrap().is_ok());
 }
 
 #[tokio::test]
-async fn expressions_name_users_and_refuse_them() {
+async fn expressions_map_and_validate_users() {
     let provider = Provider::start().await;
     let issuers = provider.trusted(json!({
         "claimMappings": {
@@ -187,13 +188,13 @@ async fn expressions_name_users_and_refuse_them() {
     ] {
         let mut claims = claims.clone();
         claims[field] = value;
-        let said = refusal(&issuers, &provider.token(claims)).await;
-        assert!(said.contains(why), "{said}");
+        let configured = refusal(&issuers, &provider.token(claims)).await;
+        assert!(configured.contains(why), "{configured}");
     }
 }
 
 #[test]
-fn a_configuration_that_cannot_be_meant_is_refused() {
+fn an_invalid_configuration_is_rejected() {
     let jwt = |issuer: Value, mappings: Value| json!([{"issuer": issuer, "claimMappings": mappings}]);
     let good = json!({"url": "https://a", "audiences": ["x"]});
     let name = json!({"username": {"claim": "sub", "prefix": ""}});
@@ -227,9 +228,9 @@ fn a_configuration_that_cannot_be_meant_is_refused() {
         ),
     ] {
         let own = ["https://first".to_owned(), "https://own".to_owned()];
-        let said =
+        let configured =
             Issuers::read(&configuration(jwt), &own, &Default::default()).err().expect(why).to_string();
-        assert!(said.contains(why), "{said}");
+        assert!(configured.contains(why), "{configured}");
     }
     assert!(Issuers::read("kind: Other\napiVersion: v1", &[], &Default::default()).is_err());
     assert!(Issuers::read(&configuration(json!([])), &[], &Default::default()).is_ok());

@@ -1,6 +1,6 @@
 //! Bound service account tokens.
 //!
-//! A token lives as long as the objects it names: the account and, when bound, its pod or secret.
+//! A token is valid only while its service account and its bound pod or Secret, if any, exist.
 
 use std::sync::Arc;
 
@@ -8,15 +8,15 @@ use api::GroupVersionResource;
 use registry::{Caller, Encoded, Registry};
 use serde_json::Value;
 
-use super::{Claims, Kubernetes, Reference, Refusal, legacy};
+use super::{Claims, Kubernetes, Reference, TokenError, legacy};
 use crate::authn::Identity;
 
-/// The revisions of the objects that a token names: account, secret, pod. None when one of them is being deleted, and time alone
-/// ends the token.
+/// The revisions of a token's service account, Secret and pod. `None` if any of these objects is terminating,
+/// because the token can then become invalid without a revision change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BoundRevisions(Option<[i64; 3]>);
 
-/// The objects that a token names: resource and reference.
+/// Returns the resource name and reference of each object that a token is bound to.
 fn named(about: &Kubernetes) -> [Option<(&'static str, &Reference)>; 3] {
     [
         Some(("serviceaccounts", &about.serviceaccount)),
@@ -25,8 +25,9 @@ fn named(about: &Kubernetes) -> [Option<(&'static str, &Reference)>; 3] {
     ]
 }
 
-/// Checks that every object a token names still exists under the same UID; the Secret of a [`legacy`] token, that it holds the token.
-pub fn check(registry: &Registry, claims: &Claims, token: &str) -> Result<BoundRevisions, Refusal> {
+/// Checks that every bound object still exists with the same UID. For a [`legacy`] token, checks that its
+/// Secret still contains the token.
+pub fn check(registry: &Registry, claims: &Claims, token: &str) -> Result<BoundRevisions, TokenError> {
     let legacy = legacy::is_legacy(claims).then_some(token);
     let mut seen = Some([0; 3]);
     for (at, object) in named(&claims.kubernetes).into_iter().enumerate() {
@@ -40,7 +41,7 @@ pub fn check(registry: &Registry, claims: &Claims, token: &str) -> Result<BoundR
     Ok(BoundRevisions(seen))
 }
 
-/// Whether the objects are just as they were when they were checked.
+/// Whether the bound objects still have the revisions at which they were validated.
 pub fn is_unchanged(registry: &Registry, claims: &Claims, seen: BoundRevisions) -> bool {
     let about = &claims.kubernetes;
     let Some(revisions) = seen.0 else { return false };
@@ -51,25 +52,27 @@ pub fn is_unchanged(registry: &Registry, claims: &Claims, seen: BoundRevisions) 
     })
 }
 
-/// An object of the core group, from the watch cache.
+/// Looks up a core group object in the watch cache.
 pub fn find(registry: &Registry, resource: &str, namespace: &str, name: &str) -> Option<Arc<Encoded>> {
     registry.cached(&GroupVersionResource::new("", "v1", resource))?.get(namespace, name).cloned()
 }
 
-/// The revision of an object that exists; none when it is being deleted.
+/// Validates one bound object and returns its revision, or `None` if it is terminating.
 fn alive(
     registry: &Registry,
     resource: &str,
     namespace: &str,
     wanted: &Reference,
     legacy: Option<&str>,
-) -> Result<Option<i64>, Refusal> {
-    let gone = |what: &str| Refusal::Unbound(format!("{resource} {namespace}/{} {what}", wanted.name));
+) -> Result<Option<i64>, TokenError> {
+    let gone = |what: &str| TokenError::Unbound(format!("{resource} {namespace}/{} {what}", wanted.name));
     let object = find(registry, resource, namespace, &wanted.name)
         .ok_or_else(|| gone("has been deleted, or cannot be looked up yet"))?;
     let decoded: Value = serde_json::from_slice(&object.json.bytes()).map_err(|_| gone("cannot be read"))?;
     match legacy.filter(|_| resource == "secrets") {
-        Some(token) if !legacy::is_held(&decoded, token) => return Err(gone("no longer holds the token")),
+        Some(token) if !legacy::contains_token(&decoded, token) => {
+            return Err(gone("no longer holds the token"));
+        }
         None if object.uid != wanted.uid => {
             return Err(gone("has been replaced by another of the same name"));
         }
@@ -82,7 +85,8 @@ fn alive(
     }
 }
 
-/// Seconds a token outlives the deletion mark of its object, so that a pod can shut down in order; upstream's.
+/// Seconds that a token stays valid after its object's deletion timestamp, so that a pod can shut down
+/// gracefully. Matches upstream.
 const LEEWAY_S: i64 = 60;
 
 fn deleted_since_s(object: &Value, now: jiff::Timestamp) -> Option<i64> {
@@ -91,7 +95,7 @@ fn deleted_since_s(object: &Value, now: jiff::Timestamp) -> Option<i64> {
     Some(now.as_second() - marked.as_second())
 }
 
-/// The user a token stands for.
+/// Returns the service account user of a token.
 pub fn identity(claims: &Claims) -> Identity {
     let about = &claims.kubernetes;
     let mut caller = Caller {
@@ -100,19 +104,19 @@ pub fn identity(claims: &Claims) -> Identity {
         groups: api::identity::service_account_groups(&about.namespace),
         ..Caller::default()
     };
-    let mut say = |key: &str, value: &str| {
+    let mut add_extra = |key: &str, value: &str| {
         caller.extra.insert(format!("authentication.kubernetes.io/{key}"), vec![value.to_owned()]);
     };
     if !claims.jti.is_empty() {
-        say("credential-id", &format!("JTI={}", claims.jti));
+        add_extra("credential-id", &format!("JTI={}", claims.jti));
     }
     if let Some(pod) = &about.pod {
-        say("pod-name", &pod.name);
-        say("pod-uid", &pod.uid);
+        add_extra("pod-name", &pod.name);
+        add_extra("pod-uid", &pod.uid);
     }
     if let Some(node) = &about.node {
-        say("node-name", &node.name);
-        say("node-uid", &node.uid);
+        add_extra("node-name", &node.name);
+        add_extra("node-uid", &node.uid);
     }
     Identity { caller }.authenticated()
 }

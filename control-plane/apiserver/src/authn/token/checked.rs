@@ -1,7 +1,7 @@
 //! The cache of validated tokens.
 //!
-//! Tokens that were checked a moment ago. A signature takes 150 us to check, and clients send the same token with every
-//! request; so it is checked once, and afterwards only whether the token has expired and what it is bound to has changed.
+//! Verifying a signature takes 150 us, and clients send the same token with every request. The signature is
+//! therefore verified once; later requests only check for expiry and for changes to the bound objects.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -13,42 +13,42 @@ use crate::{authn::Identity, limits};
 /// SHA-256 of a token.
 pub type Digest = [u8; 32];
 
-/// A token that is valid for the API itself.
+/// A token validated for the API server's audiences.
 #[derive(Debug)]
 pub struct Checked {
-    /// What it says.
+    /// The verified claims.
     pub claims: Claims,
-    /// Whose it is.
+    /// The authenticated user.
     pub who: Identity,
-    /// For which audiences of the API it is valid.
+    /// The API server audiences that the token is valid for.
     pub audiences: Vec<String>,
-    /// The objects it is bound to, as they were.
+    /// The revisions of the bound objects at validation time.
     pub seen: BoundRevisions,
-    /// The generation of the issuer's keys that verified it.
+    /// The generation of the issuer's keys that verified the token.
     pub generation: u64,
 }
 
-/// The tokens, by their digest: the tokens themselves are not kept.
+/// Validated tokens, keyed by digest. The tokens themselves are not stored.
 #[derive(Debug, Default)]
 pub struct Tokens(RwLock<HashMap<Digest, Arc<Checked>>>);
 
 impl Tokens {
-    /// The token of this digest, unless it has expired.
+    /// Returns the cached entry for a digest, unless the token has expired.
     pub fn get(&self, digest: &Digest, now: jiff::Timestamp) -> Option<Arc<Checked>> {
         self.0.read().get(digest).filter(|checked| now.as_second() < checked.claims.exp).cloned()
     }
 
-    /// Remembers a token.
+    /// Caches a token, clearing the cache first if it is full.
     pub fn insert(&self, digest: Digest, checked: Arc<Checked>) {
         let mut tokens = self.0.write();
         if tokens.len() >= limits::CHECKED_TOKENS_MAX {
-            // Those that are still in use come back with their next request.
+            // Tokens that are still in use are cached again on their next request.
             tokens.clear();
         }
         tokens.insert(digest, checked);
     }
 
-    /// Forgets a token.
+    /// Evicts a token.
     pub fn remove(&self, digest: &Digest) {
         self.0.write().remove(digest);
     }
@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_known_until_it_expires() {
+    fn a_token_is_cached_until_it_expires() {
         let (tokens, at) = (Tokens::default(), |s| jiff::Timestamp::from_second(s).unwrap());
         tokens.insert([1; 32], checked(100));
         assert!(tokens.get(&[1; 32], at(99)).is_some());
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn there_is_a_bound() {
+    fn the_cache_is_bounded() {
         let tokens = Tokens::default();
         for number in 0..=limits::CHECKED_TOKENS_MAX {
             let mut digest = [0; 32];

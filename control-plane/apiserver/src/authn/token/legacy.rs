@@ -1,7 +1,7 @@
 //! Legacy service account tokens.
 //!
-//! Tokens that live in a Secret of the type `kubernetes.io/service-account-token`. They do not expire: each is valid while its Secret holds it and
-//! its account exists.
+//! These tokens are stored in Secrets of type `kubernetes.io/service-account-token`. They do not expire: each
+//! is valid while its Secret contains it and its service account exists.
 //!
 //! The claims and rules are those of k8s.io/kubernetes pkg/serviceaccount/legacy.go.
 
@@ -18,15 +18,15 @@ use crate::{
     limits,
 };
 
-/// The issuer of all such tokens, in every cluster.
+/// The issuer of legacy tokens, identical in every cluster.
 pub(super) const ISSUER: &str = "kubernetes/serviceaccount";
-/// Label of a Secret: the day on which its token was last used.
+/// The Secret label that records the date on which the token was last used.
 const LAST_USED: &str = "kubernetes.io/legacy-token-last-used";
-/// Label of a Secret whose token is refused.
+/// The Secret label that marks a token as invalidated.
 const INVALID_SINCE: &str = "kubernetes.io/legacy-token-invalid-since";
 const DAY_S: i64 = 86_400;
 
-/// The claims as they are in the token.
+/// The serialized claims of a legacy token.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct LegacyClaims {
     iss: String,
@@ -53,7 +53,9 @@ impl LegacyClaims {
         }
     }
 
-    /// As the claims of a bound token for the API. They end with the day, so that a server checks the token anew, and records its use, every day.
+    /// Converts legacy claims to bound token claims for the API server's audiences. The resulting claims
+    /// expire at the end of the day, so that each server revalidates the token and records its use once a
+    /// day.
     pub(super) fn bound(self, audiences: &[String], now: Timestamp) -> Claims {
         let day = now.as_second() - now.as_second().rem_euclid(DAY_S);
         let kubernetes = Kubernetes {
@@ -67,19 +69,19 @@ impl LegacyClaims {
     }
 }
 
-/// Whether these are the claims of such a token.
+/// Whether the claims belong to a legacy token.
 pub fn is_legacy(claims: &Claims) -> bool {
     claims.iss == ISSUER
 }
 
-/// Whether a Secret holds this token, and keeps it valid.
-pub(super) fn is_held(secret: &Value, token: &str) -> bool {
-    // Digests are compared, so the time that this takes says nothing about the stored token.
+/// Whether the Secret contains this token and has not been invalidated.
+pub(super) fn contains_token(secret: &Value, token: &str) -> bool {
+    // Compare digests so that timing does not leak the stored token.
     digest(secret["data"]["token"].as_str().unwrap_or_default()) == digest(&STANDARD.encode(token))
         && meta::label(secret, INVALID_SINCE).is_none_or(str::is_empty)
 }
 
-/// Labels the Secret with today's date, so that people can find the tokens that nobody uses.
+/// Labels the Secret with today's date, so that administrators can find unused tokens.
 pub async fn record_use(registry: &Registry, claims: &Claims) {
     let (about, today) = (&claims.kubernetes, Timestamp::now().strftime("%Y-%m-%d").to_string());
     let Some(secret) = &about.secret else { return };
@@ -97,7 +99,7 @@ pub async fn record_use(registry: &Registry, claims: &Claims) {
         tracing::debug!(
             namespace = about.namespace,
             secret = secret.name,
-            "the use of a token was not recorded"
+            "failed to record the use of a legacy token"
         );
     }
 }

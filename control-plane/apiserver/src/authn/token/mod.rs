@@ -1,7 +1,7 @@
-//! Service account tokens: JWTs that name an account and, usually, the pod or secret they live and die with.
+//! Service account tokens: JWTs that identify a service account and are usually bound to a pod or Secret.
 //!
-//! [`Issuer`] signs with its first key and accepts all of them, so that keys can be rotated. [`bound`] checks
-//! a token against the objects it names; [`checked`] remembers the outcome.
+//! [`Issuer`] signs with its first key and verifies with all keys, which allows key rotation. [`bound`]
+//! validates a token against its bound objects, and [`checked`] caches the result.
 
 pub mod bound;
 pub mod checked;
@@ -20,7 +20,7 @@ use jsonwebtoken::{
 use key_pair::{JwtKey, Kind, jwt};
 use serde::{Deserialize, Serialize};
 
-/// A reference inside the claims.
+/// An object reference in the claims.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Reference {
@@ -30,12 +30,12 @@ pub struct Reference {
     pub uid: String,
 }
 
-/// What a token says about the cluster.
+/// The private `kubernetes.io` claim.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Kubernetes {
-    /// Namespace of the account.
+    /// The namespace of the service account.
     pub namespace: String,
-    /// The account.
+    /// The service account.
     pub serviceaccount: Reference,
     /// The pod the token is bound to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -43,7 +43,7 @@ pub struct Kubernetes {
     /// The secret the token is bound to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret: Option<Reference>,
-    /// The node of the pod.
+    /// The node that the bound pod runs on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<Reference>,
 }
@@ -51,46 +51,46 @@ pub struct Kubernetes {
 /// The claims of a token.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Claims {
-    /// Who issued it.
+    /// The issuer.
     pub iss: String,
     /// `system:serviceaccount:<namespace>:<name>`.
     pub sub: String,
-    /// Whom it is meant for.
+    /// The audiences.
     pub aud: Vec<String>,
-    /// Valid until, Unix seconds.
+    /// Expiration time, in seconds since the Unix epoch.
     pub exp: i64,
-    /// Issued at, Unix seconds.
+    /// Issue time, in seconds since the Unix epoch.
     pub iat: i64,
-    /// Valid from, Unix seconds.
+    /// Start of the validity period, in seconds since the Unix epoch.
     pub nbf: i64,
     /// Unique id of the token.
     pub jti: String,
-    /// The objects it belongs to.
+    /// The service account and bound objects.
     #[serde(rename = "kubernetes.io")]
     pub kubernetes: Kubernetes,
 }
 
-/// Why a token is refused.
+/// The reason a token was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
-    /// Not one of our tokens.
+pub enum TokenError {
+    /// The token is malformed or was not issued by this cluster.
     #[error("the token is malformed or was not issued here")]
     Malformed,
-    /// The signature or a standard claim is wrong.
+    /// The signature or a standard claim is invalid.
     #[error("the token is not valid: {0}")]
     Invalid(String),
-    /// None of the audiences asked for.
+    /// The token matches none of the requested audiences.
     #[error("token audiences {0:?} is invalid for the target audiences {1:?}")]
     Audience(Vec<String>, Vec<String>),
-    /// The object the token belongs to is gone or another one.
+    /// A bound object was deleted or replaced.
     #[error("{0}")]
     Unbound(String),
 }
 
-/// Why an issuer cannot be made.
+/// An error loading service account keys.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyError {
-    /// There must be a key to sign with.
+    /// No signing key was provided.
     #[error("no service account key was given")]
     None,
     /// The text is not a supported private key.
@@ -109,7 +109,7 @@ pub enum KeyError {
     Unusable {
         /// Position in the list of keys.
         index: usize,
-        /// What is wrong with it.
+        /// The underlying error.
         #[source]
         source: jsonwebtoken::errors::Error,
     },
@@ -133,7 +133,8 @@ pub struct Issuer {
 }
 
 impl Issuer {
-    /// An issuer called `name` (an HTTPS URL) whose own `audiences` the API server accepts. The first key signs.
+    /// Creates an issuer. `name` is its HTTPS URL, and `audiences` are the API server's audiences, which
+    /// default to `name`. The first key signs.
     pub fn new(name: &str, audiences: &[String], keys_pem: &[String]) -> Result<Self, KeyError> {
         let audiences = if audiences.is_empty() { vec![name.to_owned()] } else { audiences.to_vec() };
         let keys = ArcSwap::from_pointee(Key::read_all(keys_pem)?);
@@ -146,7 +147,7 @@ impl Issuer {
         })
     }
 
-    /// Also accepts tokens that were issued under these names, and adds the names to the API's audiences.
+    /// Accepts tokens from these additional issuer names, and adds the names to the API audiences.
     #[must_use]
     pub fn accepting(mut self, names: &[String]) -> Self {
         for name in names {
@@ -158,19 +159,19 @@ impl Issuer {
         self
     }
 
-    /// Uses these keys from now on. The first key signs.
+    /// Replaces the keys. The first key signs.
     pub fn replace_keys(&self, keys_pem: &[String]) -> Result<(), KeyError> {
         self.keys.store(Arc::new(Key::read_all(keys_pem)?));
         self.generation.fetch_add(1, Ordering::SeqCst);
         Ok(())
     }
 
-    /// Counts how often the keys were replaced. A token that was verified in an earlier generation must be verified again.
+    /// The number of key replacements. A token verified in an earlier generation must be verified again.
     pub fn generation(&self) -> u64 {
         self.generation.load(Ordering::SeqCst)
     }
 
-    /// Whether a token names the key that signs now. Its signature is not checked.
+    /// Whether the token's key ID matches the current signing key. Does not verify the signature.
     pub fn names_signing_key(&self, token: &str) -> bool {
         let id = self.keys.load()[0].id.clone();
         jsonwebtoken::decode_header(token).is_ok_and(|header| header.kid == Some(id))
@@ -181,7 +182,7 @@ impl Issuer {
         &self.name
     }
 
-    /// The audiences the API server itself answers to.
+    /// The audiences that the API server accepts.
     pub fn audiences(&self) -> &[String] {
         &self.audiences
     }
@@ -195,19 +196,24 @@ impl Issuer {
         jwt::sign(&header, claims, &key.sign)
     }
 
-    /// Checks signature, issuer, times and audience; not yet the objects the token is bound to.
-    pub fn verify(&self, token: &str, audiences: &[String], now: jiff::Timestamp) -> Result<Claims, Refusal> {
-        let header = jsonwebtoken::decode_header(token).map_err(|_| Refusal::Malformed)?;
+    /// Verifies the signature, issuer, validity period and audience. Does not check the bound objects.
+    pub fn verify(
+        &self,
+        token: &str,
+        audiences: &[String],
+        now: jiff::Timestamp,
+    ) -> Result<Claims, TokenError> {
+        let header = jsonwebtoken::decode_header(token).map_err(|_| TokenError::Malformed)?;
         let known =
             |key: &&Key| header.kid.as_ref().is_none_or(|kid| *kid == key.id) && header.alg == key.algorithm;
         let keys = self.keys.load_full();
-        let key = keys.iter().find(known).ok_or(Refusal::Malformed)?;
+        let key = keys.iter().find(known).ok_or(TokenError::Malformed)?;
         let signed: serde_json::Value = jwt::verify(token, &key.verify, key.algorithm)
-            .map_err(|error| Refusal::Invalid(error.to_string()))?;
+            .map_err(|error| TokenError::Invalid(error.to_string()))?;
         let is_ours =
             self.accepted_names.iter().chain([&self.name]).any(|name| signed["iss"] == name.as_str());
         if !is_ours && signed["iss"] != legacy::ISSUER {
-            return Err(Refusal::Invalid("the token is from another issuer".into()));
+            return Err(TokenError::Invalid("the token is from another issuer".into()));
         }
         let claims = if signed["iss"] == legacy::ISSUER {
             serde_json::from_value(signed)
@@ -215,25 +221,26 @@ impl Issuer {
         } else {
             serde_json::from_value::<Claims>(signed)
         };
-        let claims = claims.map_err(|error| Refusal::Invalid(error.to_string()))?;
+        let claims = claims.map_err(|error| TokenError::Invalid(error.to_string()))?;
         let now = now.as_second();
         if now >= claims.exp {
-            return Err(Refusal::Invalid("the token has expired".into()));
+            return Err(TokenError::Invalid("the token has expired".into()));
         }
         if now + CLOCK_SKEW_S < claims.nbf {
-            return Err(Refusal::Invalid("the token is not valid yet".into()));
+            return Err(TokenError::Invalid("the token is not valid yet".into()));
         }
         if self.audiences_of(&claims, audiences).is_empty() {
-            let asked = if audiences.is_empty() { self.audiences.clone() } else { audiences.to_vec() };
-            return Err(Refusal::Audience(claims.aud, asked));
+            let requested = if audiences.is_empty() { self.audiences.clone() } else { audiences.to_vec() };
+            return Err(TokenError::Audience(claims.aud, requested));
         }
         Ok(claims)
     }
 
-    /// The audiences asked for (none: the API's own) that the claims are meant for.
-    pub fn audiences_of(&self, claims: &Claims, asked: &[String]) -> Vec<String> {
-        let asked = if asked.is_empty() { &self.audiences[..] } else { asked };
-        asked.iter().filter(|a| claims.aud.contains(a)).cloned().collect()
+    /// Returns the requested audiences that the claims include. An empty request means the API server's
+    /// audiences.
+    pub fn audiences_of(&self, claims: &Claims, requested: &[String]) -> Vec<String> {
+        let requested = if requested.is_empty() { &self.audiences[..] } else { requested };
+        requested.iter().filter(|a| claims.aud.contains(a)).cloned().collect()
     }
 
     /// The document at `/openid/v1/jwks`.
@@ -256,7 +263,7 @@ impl Issuer {
     }
 }
 
-/// Seconds another server's clock may be ahead when it issues a token.
+/// Allowed clock skew in seconds between the issuing server and this one.
 const CLOCK_SKEW_S: i64 = 10;
 
 impl Key {
@@ -322,9 +329,9 @@ mod tests {
         let token = issuer.sign(&claims(1000, 2000)).unwrap();
         assert_eq!(issuer.verify(&token, &[], at(1500)), Ok(claims(1000, 2000)));
         assert!(issuer.verify(&token, &["vault".into()], at(1500)).is_ok());
-        assert!(matches!(issuer.verify(&token, &["other".into()], at(1500)), Err(Refusal::Audience(..))));
-        assert!(matches!(issuer.verify(&token, &[], at(2000)), Err(Refusal::Invalid(_))));
-        assert!(matches!(issuer.verify(&token, &[], at(900)), Err(Refusal::Invalid(_))));
+        assert!(matches!(issuer.verify(&token, &["other".into()], at(1500)), Err(TokenError::Audience(..))));
+        assert!(matches!(issuer.verify(&token, &[], at(2000)), Err(TokenError::Invalid(_))));
+        assert!(matches!(issuer.verify(&token, &[], at(900)), Err(TokenError::Invalid(_))));
     }
 
     #[test]
@@ -344,7 +351,7 @@ mod tests {
         let token = issuer.sign(&legacy::LegacyClaims::new(&claims(0, 0).kubernetes, "s")).unwrap();
         let read = issuer.verify(&token, &[], at(9_000_000_000)).unwrap();
         assert!(legacy::is_legacy(&read) && read.kubernetes.secret.is_some_and(|secret| secret.name == "s"));
-        assert!(matches!(issuer.verify(&token, &["vault".into()], at(1)), Err(Refusal::Audience(..))));
+        assert!(matches!(issuer.verify(&token, &["vault".into()], at(1)), Err(TokenError::Audience(..))));
     }
 
     #[test]
@@ -361,7 +368,7 @@ mod tests {
     fn a_token_of_another_issuer_is_refused() {
         let issuer = issuer(&key());
         let token = issuer.sign(&Claims { iss: "https://other.test".into(), ..claims(1000, 2000) }).unwrap();
-        assert!(matches!(issuer.verify(&token, &[], at(1500)), Err(Refusal::Invalid(_))));
+        assert!(matches!(issuer.verify(&token, &[], at(1500)), Err(TokenError::Invalid(_))));
     }
 
     #[test]

@@ -1,13 +1,15 @@
 //! The dispatcher of API priority and fairness.
 //!
-//! Who gets seats, and when. It has no clock and no lock: it is told what arrives and what leaves, and answers whose turn has come.
+//! Assigns seats to requests. It is a state machine without a clock or lock: the caller reports arrivals and
+//! departures, and receives the requests to dispatch.
 //!
 //! Two rules differ from kube-apiserver's:
 //!
-//! - A level borrows the lendable seats that are idle at this moment, and not those of the last ten seconds. A level that has lent seats can use
-//!   them again at once, so the server is above its limit until the requests of the borrower have ended.
-//! - A flow that holds more than half of a level's nominal seats leaves a quarter of them free. Requests that never end, such as those whose body
-//!   does not come, keep nobody else out.
+//! - A priority level borrows the lendable seats that are idle now, regardless of usage in the last ten
+//!   seconds. The lending level can reclaim its seats immediately, in which case the server exceeds its
+//!   concurrency limit until the borrower's requests finish.
+//! - A flow that holds more than half of a level's nominal seats must leave a quarter of them free. Stalled
+//!   requests, such as those whose body never arrives, thus cannot starve other flows.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -16,57 +18,57 @@ use std::{
 
 use super::queues::{Queues, Queuing, Waiting};
 
-/// What a priority level may use, in seats.
+/// The seat limits of a priority level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Limits {
-    /// What it can always have.
+    /// The guaranteed number of seats.
     pub(super) nominal: usize,
-    /// How many of these seats other priority levels may borrow.
+    /// The number of nominal seats that other priority levels may borrow.
     pub(super) lendable: usize,
-    /// What it may borrow; none for all there is.
+    /// Maximum seats that the level may borrow, or `None` for no limit.
     pub(super) borrowable: Option<usize>,
-    /// None if requests are rejected that find no seat.
+    /// `None` if requests are rejected instead of queued when no seat is free.
     pub(super) queuing: Option<Queuing>,
 }
 
-/// A priority level, for as long as it is configured or busy.
+/// Identifies a priority level while it is configured or still has requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct LevelId(u64);
 
-/// What arrives.
+/// A request for seats.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Request {
-    /// The hash of its flow.
+    /// The hash of the request's flow.
     pub(super) flow: u64,
     pub(super) seats: usize,
-    /// It joins a queue that is shorter than this, whatever the level's limit is.
+    /// A lower bound on the level's queue length limit, for this request only.
     pub(super) queue_length_min: usize,
 }
 
-/// A request that executes or waits. It must [leave](Dispatcher::leave) once.
+/// A handle to an executing or queued request. Must be passed to [`Dispatcher::leave`] exactly once.
 #[derive(Debug)]
 pub(super) struct Ticket {
     level: LevelId,
     request: Request,
-    /// Its queue and its number, if it had to join one.
+    /// The queue index and request ID, if the request was queued.
     queued: Option<(u32, u64)>,
 }
 
-/// A request that was not rejected.
+/// The result of admitting a request.
 pub(super) struct Arrival<W> {
     pub(super) ticket: Ticket,
-    /// The waiting requests whose turn has come; this one may be among them.
+    /// The wakers of queued requests that can now execute, possibly including this one.
     pub(super) dispatched: Vec<W>,
 }
 
-/// Why a request gets a 429.
+/// The reason a request is rejected with 429.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Rejection {
-    /// No seat, and the level has no queues.
+    /// No seat is free, and the level has no queues.
     ConcurrencyLimit,
-    /// All queues of the flow's hand are full.
+    /// All queues in the flow's shuffle-sharding hand are full.
     QueueFull,
-    /// It has waited too long.
+    /// The request was queued for too long.
     TimeOut,
 }
 
@@ -74,15 +76,15 @@ struct Level<W> {
     name: String,
     limits: Limits,
     seats_used: usize,
-    /// Seats that are used, by flow.
+    /// The seats in use, by flow.
     flows: HashMap<u64, usize>,
     queues: Queues<W>,
 }
 
-/// All priority levels. `W` is how a request is told that its turn has come.
+/// The state of all priority levels. `W` is the waker that notifies a queued request of its dispatch.
 pub(super) struct Dispatcher<W> {
     levels: BTreeMap<LevelId, Level<W>>,
-    /// The last number that a level or a waiting request got.
+    /// The last ID assigned to a level or a queued request.
     last_id: u64,
 }
 
@@ -93,7 +95,8 @@ impl<W> Default for Dispatcher<W> {
 }
 
 impl<W> Dispatcher<W> {
-    /// Sets the levels by their names. One that is no longer among them serves the requests that it has, and neither lends nor borrows.
+    /// Replaces the levels, matching them by name. A removed level drains its requests without lending or
+    /// borrowing.
     pub(super) fn configure(
         &mut self,
         wanted: &BTreeMap<String, Limits>,
@@ -117,7 +120,7 @@ impl<W> Dispatcher<W> {
         (ids, self.dispatch())
     }
 
-    /// A request arrives. It executes at once unless `waker` is called.
+    /// Admits, queues or rejects a request. `waker` is called only if the request is queued.
     pub(super) fn arrive(
         &mut self,
         id: LevelId,
@@ -127,7 +130,7 @@ impl<W> Dispatcher<W> {
         let mut ticket = Ticket { level: id, request, queued: None };
         let Request { flow, seats, queue_length_min } = request;
         let idle = self.lendable_idle();
-        // Its level was deleted between classification and now.
+        // The level may have been deleted since classification.
         let Some(level) = self.levels.get_mut(&id) else {
             return Ok(Arrival { ticket, dispatched: Vec::new() });
         };
@@ -146,17 +149,19 @@ impl<W> Dispatcher<W> {
         Ok(Arrival { ticket, dispatched: self.dispatch() })
     }
 
-    /// A request ends after it executed for so long, or gives up waiting. Answers whose turn has come.
+    /// Removes a request that executed for `took` or stopped waiting. Returns the wakers of the requests that
+    /// can now execute.
     pub(super) fn leave(&mut self, ticket: &Ticket, took: Duration) -> Vec<W> {
         let Request { flow, seats, .. } = ticket.request;
         let Some(level) = self.levels.get_mut(&ticket.level) else { return Vec::new() };
         if ticket.queued.is_none_or(|(queue, id)| level.queues.remove(queue, id, seats, took)) {
-            level.give_back(flow, seats);
+            level.release(flow, seats);
         }
         self.dispatch()
     }
 
-    /// Gives free seats to waiting requests: first to the level that has the least of its nominal seats.
+    /// Assigns free seats to queued requests, starting with the level that uses the smallest share of its
+    /// nominal seats.
     fn dispatch(&mut self) -> Vec<W> {
         let mut dispatched = Vec::new();
         loop {
@@ -174,27 +179,28 @@ impl<W> Dispatcher<W> {
         }
     }
 
-    /// Seats that can be borrowed now; negative while lenders have taken back what borrowers still use.
+    /// The number of seats available for borrowing. Negative while lenders have reclaimed seats that
+    /// borrowers still use.
     fn lendable_idle(&self) -> i64 {
         self.levels.values().map(Level::lends).sum()
     }
 }
 
 impl<W> Level<W> {
-    /// What others can have of its seats; negative for what it has borrowed.
+    /// The number of seats that this level can lend now. Negative if it is borrowing.
     fn lends(&self) -> i64 {
         let Limits { nominal, lendable, .. } = self.limits;
         nominal as i64 - self.seats_used.max(nominal - lendable) as i64
     }
 
-    /// Seats that it could take now, while so many can be borrowed in the whole server.
+    /// The number of seats that this level can take now, given `lendable_idle` borrowable seats server-wide.
     fn room(&self, lendable_idle: i64) -> usize {
         let of_others = usize::try_from(lendable_idle - self.lends()).unwrap_or(0);
         let borrowed_max = self.limits.borrowable.map_or(of_others, |limit| limit.min(of_others));
         (self.limits.nominal + borrowed_max).saturating_sub(self.seats_used)
     }
 
-    /// Seats that a flow has to leave to others.
+    /// The number of seats that a flow must leave free for other flows.
     fn reserve(&self, flow: u64) -> usize {
         let is_large = |seats: usize| seats * 2 > self.limits.nominal;
         let holds_much =
@@ -202,12 +208,14 @@ impl<W> Level<W> {
         if holds_much { self.limits.nominal / 4 } else { 0 }
     }
 
-    /// A level that executes nothing takes any one request, so that none is too wide to be served.
+    /// Whether a request can execute now. An idle priority level admits any single request, so that even a
+    /// request that needs more seats than the level has is eventually served.
     fn fits(&self, flow: u64, seats: usize, room: usize) -> bool {
         self.seats_used == 0 || seats + self.reserve(flow) <= room
     }
 
-    /// The queue whose first request can begin. Narrow requests do not overtake a wide one whose turn it is.
+    /// Returns the next queue to dispatch from, if enough seats are free for its first request. If that
+    /// request has to wait for more seats, smaller requests do not overtake it.
     fn next(&self, lendable_idle: i64) -> Option<u32> {
         let room = self.room(lendable_idle);
         let fits = |request: &Waiting<W>| self.fits(request.flow, request.seats, room);
@@ -220,7 +228,7 @@ impl<W> Level<W> {
         *self.flows.entry(flow).or_default() += seats;
     }
 
-    fn give_back(&mut self, flow: u64, seats: usize) {
+    fn release(&mut self, flow: u64, seats: usize) {
         self.seats_used -= seats;
         let left = self.flows.remove(&flow).unwrap_or(seats) - seats;
         if left > 0 {

@@ -1,14 +1,14 @@
 use super::*;
 
-/// With 16 queues and hands of 2, the flows 0, 2 and 4 differ in one of their queues.
+/// With 16 queues and a hand size of 2, the hands of flows 0, 2 and 4 differ by one queue.
 const QUEUING: Queuing = Queuing { queues: 16, hand_size: 2, queue_length_limit: 3 };
 
-/// A dispatcher whose waiting requests are told by their flow.
+/// A test dispatcher that uses each request's flow as its waker.
 #[derive(Default)]
-struct Scene {
+struct Fixture {
     dispatcher: Dispatcher<u64>,
     ids: BTreeMap<String, LevelId>,
-    /// Flows of the requests that were dispatched from a queue.
+    /// The flow ID of each request that was dispatched from a queue.
     woken: Vec<u64>,
 }
 
@@ -16,11 +16,11 @@ fn own(nominal: usize) -> Limits {
     Limits { nominal, lendable: 0, borrowable: None, queuing: Some(QUEUING) }
 }
 
-impl Scene {
+impl Fixture {
     fn new(levels: &[(&str, Limits)]) -> Self {
-        let mut scene = Self::default();
-        scene.configure(levels);
-        scene
+        let mut fixture = Self::default();
+        fixture.configure(levels);
+        fixture
     }
 
     fn configure(&mut self, levels: &[(&str, Limits)]) {
@@ -40,7 +40,7 @@ impl Scene {
         self.ask(level, Request { flow, seats, queue_length_min: 0 }).unwrap()
     }
 
-    /// Sends requests of a flow until one is rejected.
+    /// Submits requests for `flow` until one is rejected.
     fn flood(&mut self, level: &str, flow: u64) -> Vec<Ticket> {
         std::iter::from_fn(|| self.ask(level, Request { flow, seats: 1, queue_length_min: 0 }).ok()).collect()
     }
@@ -56,85 +56,88 @@ impl Scene {
 
 #[test]
 fn a_flood_fills_its_own_queues_and_another_flow_goes_before_it() {
-    let mut scene = Scene::new(&[("l", own(1))]);
-    let flood = scene.flood("l", 0);
+    let mut fixture = Fixture::new(&[("l", own(1))]);
+    let flood = fixture.flood("l", 0);
     assert_eq!(flood.len(), 1 + 2 * 3);
     let more = Request { flow: 0, seats: 1, queue_length_min: 0 };
-    assert_eq!(scene.ask("l", more).unwrap_err(), Rejection::QueueFull);
-    assert!(scene.ask("l", Request { queue_length_min: 4, ..more }).is_ok());
-    scene.arrive("l", 4, 1);
-    flood[..3].iter().for_each(|ticket| scene.leave(ticket));
-    assert_eq!(scene.woken, [0, 0, 4], "each queue has had one turn");
+    assert_eq!(fixture.ask("l", more).unwrap_err(), Rejection::QueueFull);
+    assert!(fixture.ask("l", Request { queue_length_min: 4, ..more }).is_ok());
+    fixture.arrive("l", 4, 1);
+    flood[..3].iter().for_each(|ticket| fixture.leave(ticket));
+    assert_eq!(fixture.woken, [0, 0, 4], "each queue has had one turn");
 }
 
 #[test]
 fn one_user_cannot_take_the_whole_level() {
-    let mut scene = Scene::new(&[("l", own(8))]);
-    scene.flood("l", 0);
-    assert_eq!(scene.used("l"), 6);
-    scene.arrive("l", 4, 1);
-    assert_eq!((scene.used("l"), &scene.woken[..]), (7, &[4][..]));
+    let mut fixture = Fixture::new(&[("l", own(8))]);
+    fixture.flood("l", 0);
+    assert_eq!(fixture.used("l"), 6);
+    fixture.arrive("l", 4, 1);
+    assert_eq!((fixture.used("l"), &fixture.woken[..]), (7, &[4][..]));
 }
 
 #[test]
 fn idle_seats_are_lent_and_a_flood_takes_none_from_their_owner() {
     let lender = Limits { lendable: 2, queuing: None, ..own(3) };
-    let mut scene = Scene::new(&[("flooded", own(2)), ("lender", lender)]);
-    let flood = scene.flood("flooded", 0);
-    assert_eq!(scene.used("flooded"), 4);
-    let owned = scene.flood("lender", 2);
+    let mut fixture = Fixture::new(&[("flooded", own(2)), ("lender", lender)]);
+    let flood = fixture.flood("flooded", 0);
+    assert_eq!(fixture.used("flooded"), 4);
+    let owned = fixture.flood("lender", 2);
     assert_eq!(owned.len(), 3);
     let more = Request { flow: 2, seats: 1, queue_length_min: 0 };
-    assert_eq!(scene.ask("lender", more).unwrap_err(), Rejection::ConcurrencyLimit);
-    flood[..2].iter().for_each(|ticket| scene.leave(ticket));
-    assert_eq!(scene.used("flooded"), 2, "what was taken back is not borrowed again");
-    scene.leave(&owned[0]);
-    assert_eq!(scene.used("flooded"), 3);
+    assert_eq!(fixture.ask("lender", more).unwrap_err(), Rejection::ConcurrencyLimit);
+    flood[..2].iter().for_each(|ticket| fixture.leave(ticket));
+    assert_eq!(fixture.used("flooded"), 2, "what was taken back is not borrowed again");
+    fixture.leave(&owned[0]);
+    assert_eq!(fixture.used("flooded"), 3);
 }
 
 #[test]
 fn a_level_borrows_no_more_than_it_may() {
-    let mut scene = Scene::new(&[
+    let mut fixture = Fixture::new(&[
         ("l", Limits { borrowable: Some(1), ..own(2) }),
         ("lender", Limits { lendable: 9, ..own(9) }),
     ]);
-    scene.flood("l", 0);
-    assert_eq!(scene.used("l"), 3);
+    fixture.flood("l", 0);
+    assert_eq!(fixture.used("l"), 3);
 }
 
 #[test]
 fn a_wide_request_is_not_overtaken_and_is_served_even_if_it_is_wider_than_its_level() {
-    let mut scene = Scene::new(&[("l", own(2))]);
-    let first = scene.arrive("l", 0, 1);
-    let wide = scene.arrive("l", 2, 5);
-    scene.arrive("l", 4, 1);
-    assert!(scene.woken.is_empty());
-    scene.leave(&first);
-    assert_eq!(scene.woken, [2]);
-    scene.leave(&wide);
-    assert_eq!(scene.woken, [2, 4]);
+    let mut fixture = Fixture::new(&[("l", own(2))]);
+    let first = fixture.arrive("l", 0, 1);
+    let wide = fixture.arrive("l", 2, 5);
+    fixture.arrive("l", 4, 1);
+    assert!(fixture.woken.is_empty());
+    fixture.leave(&first);
+    assert_eq!(fixture.woken, [2]);
+    fixture.leave(&wide);
+    assert_eq!(fixture.woken, [2, 4]);
 }
 
 #[test]
-fn requests_that_give_up_leave_nothing_behind() {
-    let mut scene = Scene::new(&[("l", own(1))]);
-    let flood = scene.flood("l", 0);
-    flood.iter().rev().for_each(|ticket| scene.leave(ticket));
-    let level = &scene.dispatcher.levels[&scene.ids["l"]];
+fn canceled_requests_leave_no_state() {
+    let mut fixture = Fixture::new(&[("l", own(1))]);
+    let flood = fixture.flood("l", 0);
+    flood.iter().rev().for_each(|ticket| fixture.leave(ticket));
+    let level = &fixture.dispatcher.levels[&fixture.ids["l"]];
     assert!(
-        scene.woken.is_empty() && level.seats_used == 0 && level.flows.is_empty() && level.queues.is_empty()
+        fixture.woken.is_empty()
+            && level.seats_used == 0
+            && level.flows.is_empty()
+            && level.queues.is_empty()
     );
 }
 
 #[test]
-fn a_new_configuration_keeps_what_is_under_way() {
-    let mut scene = Scene::new(&[("l", own(1))]);
-    let flood = scene.flood("l", 0);
-    scene.configure(&[("l", own(2))]);
-    assert_eq!((scene.used("l"), scene.woken.len()), (2, 1));
-    scene.configure(&[]);
-    flood.iter().for_each(|ticket| scene.leave(ticket));
-    assert_eq!(scene.woken.len(), 6, "a level that was deleted serves those who waited");
-    scene.configure(&[]);
-    assert!(scene.dispatcher.levels.is_empty());
+fn reconfiguration_preserves_in_flight_requests() {
+    let mut fixture = Fixture::new(&[("l", own(1))]);
+    let flood = fixture.flood("l", 0);
+    fixture.configure(&[("l", own(2))]);
+    assert_eq!((fixture.used("l"), fixture.woken.len()), (2, 1));
+    fixture.configure(&[]);
+    flood.iter().for_each(|ticket| fixture.leave(ticket));
+    assert_eq!(fixture.woken.len(), 6, "a level that was deleted serves those who waited");
+    fixture.configure(&[]);
+    assert!(fixture.dispatcher.levels.is_empty());
 }

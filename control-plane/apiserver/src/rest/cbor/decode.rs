@@ -1,4 +1,5 @@
-//! CBOR to JSON. No room is reserved for a length that a body claims, and the JSON has the same bound as one that is sent.
+//! Transcodes CBOR to JSON. Declared lengths are never used to preallocate, and the output has the same size
+//! limit as a JSON body.
 
 use std::borrow::Cow;
 
@@ -13,30 +14,31 @@ use super::{
 };
 use crate::limits;
 
-/// Why a body has no form in JSON.
+/// An error transcoding CBOR to JSON.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// It ends within an item.
+    /// The input ends in the middle of a data item.
     #[error("cbor: unexpected end of data")]
     Truncated,
-    /// It goes on behind its item.
+    /// The input has trailing data.
     #[error("cbor: extraneous data")]
     Extraneous,
-    /// It is not well-formed.
+    /// The input is not well-formed CBOR.
     #[error("cbor: malformed data item")]
     Malformed,
-    /// It has something that objects cannot have.
+    /// The input has a value that API objects cannot represent.
     #[error("cbor: {0} is not supported")]
     Unsupported(&'static str),
-    /// It is nested deeper than `limits::CBOR_DEPTH_MAX`.
+    /// The nesting depth exceeds `limits::CBOR_DEPTH_MAX`.
     #[error("cbor: exceeded max nested level")]
     TooDeep,
-    /// Its JSON is longer than `limits::BODY_BYTES_MAX`.
+    /// The JSON output exceeds `limits::BODY_BYTES_MAX`.
     #[error("cbor: too large as JSON")]
     TooLarge,
 }
 
-/// How byte strings become text: as they are, or as a tag around them says (RFC 8949, section 3.4.5.2).
+/// How byte strings are converted to text: as UTF-8, or as an enclosing tag specifies (RFC 8949, section
+/// 3.4.5.2).
 #[derive(Clone, Copy)]
 enum Conversion {
     Utf8,
@@ -50,7 +52,7 @@ struct Transcoder<'a> {
     json: Vec<u8>,
 }
 
-/// The JSON of a body that is one item.
+/// Transcodes a single CBOR data item to JSON.
 pub fn to_json(body: &[u8]) -> Result<Vec<u8>, Error> {
     let mut transcoder = Transcoder { rest: body, json: Vec::with_capacity(body.len()) };
     transcoder.item(0, Conversion::Utf8)?;
@@ -99,7 +101,7 @@ impl<'a> Transcoder<'a> {
     fn field(&mut self, depth: usize, conversion: Conversion) -> Result<(), Error> {
         let (first, length) = self.head()?;
         if !matches!(first >> 5, BYTES | TEXT) {
-            return Err(Error::Unsupported("a key that is no string"));
+            return Err(Error::Unsupported("a non-string key"));
         }
         self.string(first >> 5, length, Conversion::Utf8)?;
         self.json.push(b':');
@@ -123,7 +125,7 @@ impl<'a> Transcoder<'a> {
         Ok(())
     }
 
-    /// A string of indefinite length.
+    /// Reads an indefinite-length string.
     fn chunks(&mut self, major: u8) -> Result<Vec<u8>, Error> {
         let mut all = Vec::new();
         while !self.take_break() {
@@ -147,7 +149,7 @@ impl<'a> Transcoder<'a> {
         Ok(())
     }
 
-    /// The first byte of an item and its argument; `None` stands for an indefinite length.
+    /// Reads an item's initial byte and argument. `None` means indefinite length.
     fn head(&mut self) -> Result<(u8, Option<u64>), Error> {
         let first = self.take(1)?[0];
         let argument = match first & 0x1f {
@@ -168,7 +170,7 @@ impl<'a> Transcoder<'a> {
         Ok(taken)
     }
 
-    /// Whether something of indefinite length ends here.
+    /// Consumes the break code that ends an indefinite-length item, if it is next.
     fn take_break(&mut self) -> bool {
         let behind = self.rest.strip_prefix(&[BREAK]);
         self.rest = behind.unwrap_or(self.rest);
@@ -181,7 +183,7 @@ impl<'a> Transcoder<'a> {
 }
 
 impl Conversion {
-    /// What holds inside of a tag. One that we do not know means what it encloses, as upstream has it.
+    /// Returns the conversion that applies inside `tag`. As upstream, unknown tags are ignored.
     fn under(self, tag: u64) -> Result<Self, Error> {
         match tag {
             1 => Err(Error::Unsupported("a time in seconds")),
@@ -198,7 +200,8 @@ fn finite(number: f64) -> Result<f64, Error> {
     if number.is_finite() { Ok(number) } else { Err(Error::Unsupported("a number that is not finite")) }
 }
 
-/// A float of 16 bits: a sign, five bits of exponent and ten of fraction (RFC 8949, appendix D).
+/// Decodes a half-precision float: one sign bit, five exponent bits and ten fraction bits (RFC 8949, appendix
+/// D).
 fn half(bits: u16) -> f64 {
     let (exponent, fraction) = (i32::from((bits >> 10) & 0x1f), f64::from(bits & 0x3ff));
     let magnitude = match exponent {

@@ -1,4 +1,4 @@
-//! Most examples are those of RFC 8949, appendix A.
+//! Most examples come from RFC 8949, appendix A.
 
 use super::*;
 use crate::limits;
@@ -12,7 +12,7 @@ fn read(hex: &str) -> Result<String, Error> {
 }
 
 #[test]
-fn what_is_written_is_read_back() {
+fn json_round_trips_through_cbor() {
     for (json, hex) in [
         ("23", "17"),
         ("24", "1818"),
@@ -33,7 +33,7 @@ fn what_is_written_is_read_back() {
 }
 
 #[test]
-fn what_others_write_is_read_too() {
+fn alternative_encodings_are_decoded() {
     for (hex, json) in [
         ("f93e00", "1.5"),
         ("f9c400", "-4.0"),
@@ -51,7 +51,7 @@ fn what_others_write_is_read_too() {
 }
 
 #[test]
-fn what_has_no_form_in_json_is_refused() {
+fn cbor_without_a_json_equivalent_is_rejected() {
     for hex in ["f7", "f97c00", "fa7fc00000", "1bffffffffffffffff", "c24101", "a10102"] {
         assert!(matches!(read(hex), Err(Error::Unsupported(_))), "{hex}");
     }
@@ -88,7 +88,7 @@ fn fuzzed_bodies_become_json_that_survives_a_round_trip() {
     test_support::fuzz(seeds, &|body| {
         let Ok(json) = to_json(body) else { return };
         serde_json::from_slice::<serde::de::IgnoredAny>(&json).expect("the output is JSON");
-        // The parser of JSON has limits of its own.
+        // The JSON parser has its own limits.
         let Ok(written) = from_json(&json) else { return };
         let value = |json: &[u8]| api::schema::parse_json(json).unwrap().value;
         assert_eq!(value(&to_json(&written).unwrap()), value(&json));

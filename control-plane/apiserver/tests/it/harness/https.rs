@@ -15,8 +15,8 @@ use super::{identity, roots};
 
 pub type Reply = Result<Response<Full<Bytes>>, hyper::Error>;
 
-/// Serves on a free port. `answer` gets each request and the number of its connection.
-pub async fn serve<A, F>(issued: &Issued, client_ca: Option<&Authority>, answer: A) -> SocketAddr
+/// Serves on a free port. The handler receives each request and its connection number.
+pub async fn serve<A, F>(issued: &Issued, client_ca: Option<&Authority>, handle_request: A) -> SocketAddr
 where
     A: Fn(Request<Incoming>, usize) -> F + Clone + Send + Sync + 'static,
     F: Future<Output = Reply> + Send + 'static,
@@ -34,10 +34,11 @@ where
     tokio::spawn(async move {
         for connection in 0_usize.. {
             let Ok((stream, _)) = listener.accept().await else { return };
-            let (acceptor, answer) = (acceptor.clone(), answer.clone());
+            let (acceptor, handle_request) = (acceptor.clone(), handle_request.clone());
             tokio::spawn(async move {
                 let Ok(stream) = acceptor.accept(stream).await else { return };
-                let service = service_fn(move |request: Request<Incoming>| answer(request, connection));
+                let service =
+                    service_fn(move |request: Request<Incoming>| handle_request(request, connection));
                 _ = http1::Builder::new()
                     .serve_connection(TokioIo::new(stream), service)
                     .with_upgrades()

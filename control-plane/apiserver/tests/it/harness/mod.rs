@@ -1,4 +1,4 @@
-//! A whole API server on port 0 over in-memory storage, and a small HTTPS client to talk to it.
+//! A complete API server on an ephemeral port with in-memory storage, and a small HTTPS client.
 
 pub mod https;
 pub mod node;
@@ -20,7 +20,7 @@ use tokio_rustls::client::TlsStream;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::transport::Channel;
 
-/// How long anything may take before a test fails.
+/// The timeout for any wait in a test.
 pub const DEADLINE: Duration = Duration::from_secs(20);
 
 pub struct Cluster {
@@ -30,11 +30,11 @@ pub struct Cluster {
     pub kv: MemoryKv,
     /// Stops the server when it is dropped.
     pub stop: DropGuard,
-    /// Ends when the server has stopped.
+    /// Completes when the server has stopped.
     pub served: JoinHandle<()>,
 }
 
-/// Token of the user `ann`, who has no rights of her own.
+/// The token of user `ann`, who has no role bindings of her own.
 pub const ANN: &str = "token-of-ann-0123456789";
 
 impl Cluster {
@@ -42,7 +42,7 @@ impl Cluster {
         Self::start_with(Options::default(), Encryption::default()).await
     }
 
-    /// With some options of its own; certificates and tokens are those of all clusters here.
+    /// Starts a server with custom options. The harness still sets the certificates and tokens.
     pub async fn start_with(options: Options, encryption: Encryption) -> Self {
         let kv = MemoryKv::new();
         let (authority, server, registry, shutdown) = Self::bind(options, encryption, kv.clone()).await;
@@ -54,7 +54,7 @@ impl Cluster {
         Self { authority, address, handle, kv, stop: shutdown.drop_guard(), served }
     }
 
-    /// A server that does not run yet, and what stops its registry.
+    /// Binds a server without running it. The returned token stops its registry.
     pub async fn bind(
         mut options: Options,
         encryption: Encryption,
@@ -90,7 +90,7 @@ impl Cluster {
         self.as_user("admin", &["system:masters"]).await
     }
 
-    /// An in-memory gRPC channel of the administrator.
+    /// Returns an in-memory gRPC channel authenticated as the administrator.
     pub fn channel(&self) -> Channel {
         self.channel_as("admin", &["system:masters"])
     }
@@ -100,12 +100,12 @@ impl Cluster {
         self.handle.local_channel(registry::Caller { user: user.into(), groups, ..Default::default() })
     }
 
-    /// The gRPC client of the administrator.
+    /// Returns a gRPC client authenticated as the administrator.
     pub fn remote(&self) -> client::grpc::Remote {
         client::grpc::Remote::from_channel(self.channel())
     }
 
-    /// A connection of the administrator, to speak HTTP by hand.
+    /// Opens a TLS connection as the administrator, for writing raw HTTP.
     pub async fn admin_stream(&self) -> TlsStream<TcpStream> {
         let issued = self.authority.issue_client("admin", &["system:masters"]).unwrap();
         Client::stream(self, Some(&issued)).await
@@ -131,12 +131,12 @@ pub struct Client {
     pub headers: Vec<(&'static str, String)>,
 }
 
-pub struct Answer {
+pub struct BufferedResponse {
     pub code: StatusCode,
     pub body: Bytes,
 }
 
-impl Answer {
+impl BufferedResponse {
     pub fn json(&self) -> Value {
         serde_json::from_slice(&self.body).unwrap_or_else(|e| panic!("{e}: {:?}", self.body))
     }
@@ -201,52 +201,58 @@ impl Client {
         self.sender.ready().await.unwrap();
         tokio::time::timeout(DEADLINE, self.sender.send_request(request))
             .await
-            .expect("an answer in time")
+            .expect("a response in time")
             .unwrap()
     }
 
-    pub async fn send(&mut self, method: Method, path: &str, media: &str, body: impl Into<Bytes>) -> Answer {
+    pub async fn send(
+        &mut self,
+        method: Method,
+        path: &str,
+        media: &str,
+        body: impl Into<Bytes>,
+    ) -> BufferedResponse {
         let response = self.open(method, path, media, body).await;
         let (parts, body) = response.into_parts();
         let body =
             tokio::time::timeout(DEADLINE, body.collect()).await.expect("a body in time").unwrap().to_bytes();
-        Answer { code: parts.status, body }
+        BufferedResponse { code: parts.status, body }
     }
 
-    pub async fn get(&mut self, path: &str) -> Answer {
+    pub async fn get(&mut self, path: &str) -> BufferedResponse {
         self.send(Method::GET, path, "", "").await
     }
 
-    pub async fn post(&mut self, path: &str, body: &Value) -> Answer {
+    pub async fn post(&mut self, path: &str, body: &Value) -> BufferedResponse {
         self.send(Method::POST, path, "application/json", body.to_string()).await
     }
 
-    pub async fn put(&mut self, path: &str, body: &Value) -> Answer {
+    pub async fn put(&mut self, path: &str, body: &Value) -> BufferedResponse {
         self.send(Method::PUT, path, "application/json", body.to_string()).await
     }
 
-    pub async fn merge(&mut self, path: &str, patch: impl Into<Bytes>) -> Answer {
+    pub async fn merge(&mut self, path: &str, patch: impl Into<Bytes>) -> BufferedResponse {
         self.send(Method::PATCH, path, "application/merge-patch+json", patch).await
     }
 
-    pub async fn delete(&mut self, path: &str) -> Answer {
+    pub async fn delete(&mut self, path: &str) -> BufferedResponse {
         self.send(Method::DELETE, path, "", "").await
     }
 }
 
-/// An object of the core group that has only a name.
+/// Builds a minimal `v1` object with the given kind and name.
 pub fn named(kind: &str, name: &str) -> Value {
     json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": name}})
 }
 
-/// Tries until `condition` holds.
+/// Polls until `condition` is true. Panics after [`DEADLINE`].
 pub async fn wait_for(what: &str, mut condition: impl AsyncFnMut() -> bool) {
     let attempts = async {
         while !condition().await {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(DEADLINE, attempts).await.unwrap_or_else(|_| panic!("waited in vain for {what}"));
+    tokio::time::timeout(DEADLINE, attempts).await.unwrap_or_else(|_| panic!("timed out waiting for {what}"));
 }
 
 fn roots(authority: &pki::Authority) -> RootCertStore {

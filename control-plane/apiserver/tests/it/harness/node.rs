@@ -1,4 +1,4 @@
-//! A node agent that answers as kubelet does: logs as text, and an echo behind every upgrade.
+//! A fake kubelet-compatible node agent. It serves logs as text and echoes on upgraded connections.
 
 use std::{sync::LazyLock, time::Instant};
 
@@ -12,14 +12,14 @@ use tokio::io;
 
 use super::https;
 
-/// Starts an agent; answers its port.
+/// Starts an agent and returns its port.
 pub async fn start(authority: &Authority) -> u16 {
     let issued =
         authority.issue_server("system:node:n1", &["system:nodes"], &[], &[[127, 0, 0, 1].into()]).unwrap();
-    https::serve(&issued, Some(authority), |request, _| answer(request)).await.port()
+    https::serve(&issued, Some(authority), |request, _| handle_request(request)).await.port()
 }
 
-/// A quarter of a CPU is in use all the time.
+/// Renders resource metrics with a constant usage of 0.25 CPU.
 fn usage() -> String {
     static START: LazyLock<Instant> = LazyLock::new(Instant::now);
     let ms = u32::try_from(START.elapsed().as_millis()).unwrap();
@@ -35,7 +35,7 @@ fn usage() -> String {
     text
 }
 
-async fn answer(mut request: Request<Incoming>) -> https::Reply {
+async fn handle_request(mut request: Request<Incoming>) -> https::Reply {
     let line = request.uri().to_string();
     let reply = |code: u16, text: String| {
         let mut response = Response::new(Full::new(Bytes::from(text)));

@@ -1,13 +1,13 @@
-// Every request of the console: its credential, its deadline, and errors as types.
+// The console's HTTP client: credentials, timeouts and typed errors.
 import { signal } from "@preact/signals";
-import { moment, type Query, withQuery } from "../location";
+import { selectedTime, type Query, withQuery } from "../location";
 
-/** How long the server may take to begin an answer. */
-const ANSWER_MS_MAX = 30_000;
-/** A restore may wait 10 seconds for its turn and then work for 40. */
+/** Timeout for receiving response headers. */
+const RESPONSE_MS_MAX = 30_000;
+/** Timeout for writes. A restore may be queued for 10 seconds and then run for 40. */
 const WRITE_MS_MAX = 60_000;
 
-/** A refusal by the server, or with code 0 a server that cannot be reached. */
+/** An error response from the server. Code 0 means that the server is unreachable. */
 export class ApiError extends Error {
   constructor(
     readonly code: number,
@@ -24,7 +24,7 @@ export const messageOf = (error: unknown) => (error instanceof Error ? error.mes
 /** Whether the last request reached the server. */
 export const connected = signal(true);
 
-/** The half of the session that is not in the cookie, or "" when signed out. */
+/** The session token, which is required in addition to the cookie. Empty when signed out. */
 export const token = signal(localStorage.getItem("token") ?? "");
 token.subscribe((value) => (value ? localStorage.setItem("token", value) : localStorage.removeItem("token")));
 addEventListener("storage", () => (token.value = localStorage.getItem("token") ?? ""));
@@ -36,14 +36,14 @@ export interface Options {
   body?: unknown;
   headers?: Record<string, string>;
   signal?: AbortSignal;
-  /** Sent without the session, which a refusal then does not end. */
+  /** Omits the session token, so that a 401 response does not sign the user out. */
   isAnonymous?: boolean;
 }
 
-/** Resolves once a successful answer begins; its body may be a stream. */
+/** Resolves when the headers of a successful response arrive. The body may be a stream. */
 export async function request(path: string, options: Options = {}): Promise<Response> {
   const late = new AbortController();
-  const timer = setTimeout(() => late.abort(), options.method ? WRITE_MS_MAX : ANSWER_MS_MAX);
+  const timer = setTimeout(() => late.abort(), options.method ? WRITE_MS_MAX : RESPONSE_MS_MAX);
   const sent = options.isAnonymous ? "" : token.peek();
   let response: Response;
   try {
@@ -61,7 +61,7 @@ export async function request(path: string, options: Options = {}): Promise<Resp
   } catch (error) {
     if (options.signal?.aborted) throw error;
     connected.value = false;
-    throw new ApiError(0, "The server does not answer.");
+    throw new ApiError(0, "The server is not responding.");
   } finally {
     clearTimeout(timer);
   }
@@ -71,7 +71,7 @@ export async function request(path: string, options: Options = {}): Promise<Resp
   const status = await response.json().catch(() => null);
   throw new ApiError(
     response.status,
-    status?.message ?? `The server answered ${response.status}.`,
+    status?.message ?? `The server returned status ${response.status}.`,
     status?.reason,
   );
 }
@@ -79,10 +79,11 @@ export async function request(path: string, options: Options = {}): Promise<Resp
 export const json = async <T>(path: string, options?: Options): Promise<T> =>
   (await request(path, options)).json();
 
-/** A path of the Kubernetes API at a moment: by default the one that the console shows. */
-export const at = (path: string, when = moment.peek()) => (when ? `/kontiki/v1/at/${when}${path}` : path);
+/** Returns a Kubernetes API path for a point in time, by default the one selected in the console. */
+export const at = (path: string, when = selectedTime.peek()) =>
+  when ? `/kontiki/v1/at/${when}${path}` : path;
 
-/** The lines of a streamed answer, in the batches in which they arrive. */
+/** Yields the lines of a streaming response in batches as they arrive. */
 export async function* lines(path: string, options?: Options): AsyncGenerator<string[]> {
   const reader = (await request(path, options)).body?.pipeThrough(new TextDecoderStream()).getReader();
   let rest = "";
@@ -96,7 +97,7 @@ export async function* lines(path: string, options?: Options): AsyncGenerator<st
   if (rest) yield [rest];
 }
 
-/** A WebSocket of the API, such as `exec`. Browsers set no headers on it, so the credential is a subprotocol. */
+/** Opens an API WebSocket, such as `exec`. Browsers cannot set its headers, so the token is sent as a subprotocol. */
 export function socket(pathAndQuery: string, protocols: string[]): WebSocket {
   const credential = `session.kontiki.io.${token.peek()}`;
   const opened = new WebSocket(location.origin.replace(/^http/, "ws") + pathAndQuery, [

@@ -1,11 +1,11 @@
-// Who changed what, and taking it back.
+// Client for the history, rollback and undelete APIs.
 import type { Query } from "../location";
 import { json } from "./client";
 
-/** A page of the history may be short or empty although there is more; so many are read for one view. */
+/** Maximum history pages fetched per view. A page may be short or empty even if more results follow. */
 const PAGES_MAX = 8;
 
-/** Names an object as history and the overview do. */
+/** An object reference in the history and overview APIs. */
 export interface Reference {
   group: string;
   resource: string;
@@ -18,7 +18,7 @@ export interface FieldChange {
   path: string;
   old?: unknown;
   new?: unknown;
-  /** A value of a Secret that the user may not see. */
+  /** Set for a Secret value that the user is not allowed to read. */
   hidden?: boolean;
 }
 
@@ -31,7 +31,7 @@ export interface Revision extends Changed {
   revision: number;
   time: string | null;
   user: string;
-  /** Who acted as that user, if anybody did. */
+  /** The user who impersonated `user`, if any. */
   impersonator?: string;
   note?: string;
   action: "created" | "updated" | "deleted";
@@ -41,7 +41,7 @@ export interface History {
   items: Revision[];
   next: number | null;
   oldest: string;
-  /** Periods whose changes may be missing. No resources means all, and no end means never recorded. */
+  /** Periods with incomplete history. Empty `resources` means all; a null `until` means never recorded. */
   gaps: { resources: string[]; until: string | null }[];
 }
 
@@ -77,18 +77,18 @@ export async function history(query: Query, limit: number, signal?: AbortSignal)
   return all;
 }
 
-/** Fails if the object has had more changes after this revision than the caller's `own`. */
+/** Throws if the object has more than `own` changes after this revision. */
 export async function ensureNewest(of: Revision, own = 0) {
   const { items } = await history(selection(of), own + 1);
   if (items.filter(({ revision }) => revision > of.revision).length > own)
-    throw new Error(`${describe(of)} was changed again meanwhile, so it is left as it is. See its history.`);
+    throw new Error(`${describe(of)} has a newer change and was not modified. Check its history.`);
 }
 
-/** The steps that an operation takes, or with `dryRun` would take. */
+/** Runs an operation, or only plans it with `dryRun`, and returns its steps. */
 export const report = (operation: Operation, query: Query, signal?: AbortSignal) =>
   json<{ steps: Step[]; plannedAt: number }>(`/kontiki/v1/${operation}`, { method: "POST", query, signal });
 
-/** Carries an operation out. Fails if any of its steps does; the others stay done. */
+/** Runs an operation. Throws if any step fails; successful steps are not rolled back. */
 export async function restore(operation: Operation, query: Query): Promise<Step[]> {
   const done = (await report(operation, query)).steps;
   const failed = done.filter((step) => step.error);

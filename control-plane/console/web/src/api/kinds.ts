@@ -1,4 +1,4 @@
-// The kinds that the cluster serves, and where their objects are: in the API and in the console.
+// API discovery, and the API paths and console URLs of objects.
 import { signal } from "@preact/signals";
 import { href, type Query } from "../location";
 import { at, json } from "./client";
@@ -15,7 +15,7 @@ export interface Kind {
   subresources: string[];
 }
 
-/** An object of any kind. Only its metadata has a shape that can be relied on. */
+/** An object of any kind. Only its metadata has a known schema. */
 export interface KubeObject {
   apiVersion: string;
   kind: string;
@@ -36,20 +36,20 @@ export interface KubeObject {
   [field: string]: any;
 }
 
-/** An annotation that is never shown: it repeats the whole object, and with that the values of a Secret. */
+/** This annotation is never displayed, because it contains the whole object, including Secret values. */
 export const LAST_APPLIED = "kubectl.kubernetes.io/last-applied-configuration";
 
-/** Names an object, which need not exist. */
+/** Identifies an object, which may not exist. */
 export interface Target {
   kind: Kind;
   namespace?: string;
   name: string;
 }
 
-/** Filled before any page is shown, as of the console's moment. */
+/** The kinds served at the selected time. Loaded before any page is rendered. */
 export const kinds = signal<Kind[]>([]);
 
-/** By group and either resource (`deployments`) or kind (`Deployment`). */
+/** Finds a kind by group and either resource (`deployments`) or kind (`Deployment`). */
 export const findKind = (group: string, name: string) =>
   kinds.value.find((kind) => kind.group === group && (kind.resource === name || kind.kind === name));
 
@@ -70,7 +70,7 @@ export function objectHref({ kind, namespace, name }: Target, query?: Query): st
   return href(`${tablePage(kind)}/${scope}/${encodeURIComponent(name)}`, query);
 }
 
-/** `Persistent volume claims` for PersistentVolumeClaim. */
+/** Returns a display title, such as `Persistent volume claims` for PersistentVolumeClaim. */
 export function title({ kind, resource }: Kind): string {
   let same = 0;
   while (same < kind.length && kind[same]!.toLowerCase() === resource[same]) same++;
@@ -97,7 +97,7 @@ interface Discovery {
   }[];
 }
 
-/** Each resource that holds objects once, in the most preferred version that has it. */
+/** Discovers all watchable resources, each in its most preferred version. */
 export async function discover(signal: AbortSignal): Promise<Kind[]> {
   const headers = { Accept: "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList" };
   const lists = await Promise.all(
@@ -132,7 +132,7 @@ export async function discover(signal: AbortSignal): Promise<Kind[]> {
   return [...found.values()];
 }
 
-/** Whether somebody who types `text` may mean this kind. */
+/** Whether a kind matches the search text. */
 export function matches(kind: Kind, text: string): boolean {
   const word = text.toLowerCase().replaceAll(" ", "");
   return (

@@ -1,19 +1,19 @@
-// What a view shows, kept fresh while it is looked at.
+// Loads data for a view and refreshes it while the view is visible.
 import { signal } from "@preact/signals";
 import { useEffect, useState } from "preact/hooks";
-import { moment } from "../location";
+import { selectedTime } from "../location";
 import { ApiError } from "./client";
 
-/** How often a live view asks again. */
+/** Poll interval for live views. */
 export const LIVE_MS = 2_000;
-/** The pause before a server that failed is asked again. */
+/** Delay before retrying a failed request. */
 const RETRY_MS = 3_000;
-/** The pause before a server that has done part of the work is asked to go on. */
+/** Delay before requesting the rest of a partial result. */
 const PARTIAL_MS = 100;
-/** A view that is slow to answer waits so many times as long, so that an open tab cannot keep a server busy. */
-const PAUSE_PER_ANSWER = 4;
+/** The poll delay grows to this multiple of the response time, so that an open tab cannot keep a server busy. */
+const POLL_DELAY_FACTOR = 4;
 
-/** Neither field is set while loading. Both are when what is shown could not be refreshed. */
+/** Neither field is set while loading. Both are set if a refresh failed and `value` is stale. */
 export interface Loaded<T> {
   value?: T;
   error?: unknown;
@@ -21,15 +21,16 @@ export interface Loaded<T> {
 
 const writes = signal(0);
 
-/** Makes every view load again, as after a write. */
+/** Reloads all views, for example after a write. */
 export const refresh = () => void writes.value++;
 
-const isPassing = (error: unknown) =>
+const isTransient = (error: unknown) =>
   !(error instanceof ApiError) || error.code === 0 || error.code === 429 || error.code >= 500;
 
 /**
- * Loads when `key` or the moment changes, and with `everyMs` again and again, unless the tab is hidden or shows the past.
- * With `keep`, the old value stays until that of a new key is there. A value that `isPartial` is shown and asked for again at once.
+ * Loads a value when `key` or the selected time changes. With `everyMs`, polls unless the tab is hidden or
+ * shows a past time. With `keep`, returns the previous value until the new one arrives. A value for which
+ * `isPartial` is true is displayed and immediately requested again.
  */
 export function useLoad<T>(
   load: (signal: AbortSignal) => Promise<T>,
@@ -40,15 +41,15 @@ export function useLoad<T>(
     isPartial,
   }: { everyMs?: number; keep?: boolean; isPartial?: (value: NoInfer<T>) => boolean } = {},
 ): Loaded<T> {
-  const id = JSON.stringify([moment.value, key]);
+  const id = JSON.stringify([selectedTime.value, key]);
   const [state, setState] = useState<Loaded<T> & { id?: string }>({});
   useEffect(() => {
     const controller = new AbortController();
     const { signal } = controller;
     void (async () => {
       while (!signal.aborted) {
-        const began = performance.now();
-        let pauseMs = moment.peek() ? 0 : everyMs;
+        const startedAt = performance.now();
+        let pauseMs = selectedTime.peek() ? 0 : everyMs;
         try {
           const value = await load(signal);
           if (!signal.aborted) setState({ id, value });
@@ -61,12 +62,12 @@ export function useLoad<T>(
           setState((old) => ({
             id,
             error,
-            value: isPassing(error) && old.id === id ? old.value : undefined,
+            value: isTransient(error) && old.id === id ? old.value : undefined,
           }));
-          if (isPassing(error)) pauseMs = RETRY_MS;
+          if (isTransient(error)) pauseMs = RETRY_MS;
         }
         if (!pauseMs) return;
-        await pause(Math.max(pauseMs, Math.min(30_000, (performance.now() - began) * PAUSE_PER_ANSWER)));
+        await pause(Math.max(pauseMs, Math.min(30_000, (performance.now() - startedAt) * POLL_DELAY_FACTOR)));
         while (document.hidden && !signal.aborted) await pause(500);
       }
     })();

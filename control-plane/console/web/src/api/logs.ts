@@ -1,4 +1,4 @@
-// The search of logs on all nodes.
+// Client for the cluster-wide log search API.
 import type { Query } from "../location";
 import { lines } from "./client";
 
@@ -22,12 +22,12 @@ export type Item =
   | { type: "current" }
   | { type: "error"; message: string };
 
-/** The items of a search, oldest first, in the batches in which they arrive. */
+/** Yields search results, oldest first, in batches as they arrive. */
 export async function* search(query: Query, signal: AbortSignal): AsyncGenerator<Item[]> {
   for await (const batch of lines("/kontiki/v1/logs", { query, signal })) {
     yield batch.filter(Boolean).map((line) => JSON.parse(line));
   }
 }
 
-/** Without the escape sequences that colour a terminal. */
+/** Strips ANSI escape sequences. */
 export const plain = (text: string) => text.replace(/\x1b\[[0-9;]*[A-Za-z]/g, "");

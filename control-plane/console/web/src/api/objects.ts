@@ -1,15 +1,15 @@
-// Reading and writing objects. Reads are as of the console's moment; writes are always now.
+// Reads and writes objects. Reads use the selected time; writes always apply to the current state.
 import type { Query } from "../location";
 import { at, json } from "./client";
 import { type Kind, type KubeObject, listPath, objectPath, type Target } from "./kinds";
-import type { Right } from "./rights";
+import type { Permission } from "./rights";
 
-/** The most objects that one list brings into the tab. */
+/** Maximum objects fetched by one list request. */
 export const LIST_MAX = 500;
 
-export interface Listed {
+export interface ObjectList {
   items: KubeObject[];
-  /** Whether there are more than these. */
+  /** Whether the list was truncated. */
   more: boolean;
 }
 
@@ -21,7 +21,7 @@ export async function list(
   namespace: string | undefined,
   query: Query,
   signal?: AbortSignal,
-): Promise<Listed> {
+): Promise<ObjectList> {
   const { items, metadata } = await json<{ items?: KubeObject[]; metadata: { continue?: string } }>(
     at(listPath(kind, namespace)),
     {
@@ -36,7 +36,7 @@ export async function list(
   };
 }
 
-/** An array is a JSON patch, anything else a merge patch. */
+/** Sends an array body as a JSON patch, and any other body as a merge patch. */
 export const patch = (target: Target, body: unknown, { subresource = "", dryRun = false } = {}) =>
   json<KubeObject>(objectPath(target) + (subresource && `/${subresource}`), {
     method: "PATCH",
@@ -45,12 +45,12 @@ export const patch = (target: Target, body: unknown, { subresource = "", dryRun 
     body,
   });
 
-export function rightTo(
+export function permissionTo(
   verb: string,
   { kind: { group, resource }, namespace, name }: Target,
   subresource?: string,
-): Right {
-  // The API server authorizes a namespace as an object inside itself.
+): Permission {
+  // The API server authorizes requests for a Namespace object within that namespace.
   return {
     verb,
     group,

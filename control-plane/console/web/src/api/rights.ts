@@ -1,8 +1,8 @@
-// What the user may do. This only decides what is offered: the server decides what happens.
+// Permission checks. They only control which actions the UI offers; the server enforces access.
 import { json } from "./client";
 import { useLoad } from "./load";
 
-export interface Right {
+export interface Permission {
   verb: string;
   group?: string;
   resource: string;
@@ -11,15 +11,18 @@ export interface Right {
   name?: string;
 }
 
-export async function may(right: Right, signal?: AbortSignal): Promise<boolean> {
+export async function canI(permission: Permission, signal?: AbortSignal): Promise<boolean> {
   const apiVersion = "authorization.k8s.io/v1";
-  const body = { apiVersion, kind: "SelfSubjectAccessReview", spec: { resourceAttributes: right } };
+  const body = { apiVersion, kind: "SelfSubjectAccessReview", spec: { resourceAttributes: permission } };
   const path = `/apis/${apiVersion}/selfsubjectaccessreviews`;
   return (await json<{ status: { allowed: boolean } }>(path, { body, signal })).status.allowed;
 }
 
-/** Whether the user has all of these rights today; false until that is known. */
-export function useMay(...rights: Right[]): boolean {
-  const answers = useLoad((signal) => Promise.all(rights.map((right) => may(right, signal))), rights);
-  return answers.value?.every(Boolean) ?? false;
+/** Whether the user currently has all of these permissions. False while the checks are pending. */
+export function useCanI(...permissions: Permission[]): boolean {
+  const decisions = useLoad(
+    (signal) => Promise.all(permissions.map((permission) => canI(permission, signal))),
+    permissions,
+  );
+  return decisions.value?.every(Boolean) ?? false;
 }

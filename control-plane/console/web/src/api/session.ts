@@ -1,4 +1,4 @@
-// Signing in and out: by the code of `kontiki console`, or by OpenID Connect with PKCE.
+// Sign-in and sign-out, with a code from `kontiki console` or OpenID Connect with PKCE.
 import { go, withQuery } from "../location";
 import { hasCode, json, request, token } from "./client";
 
@@ -20,15 +20,18 @@ export const readSession = (signal?: AbortSignal) => json<Session>(SESSION, { si
 export const readProvider = async (signal: AbortSignal) =>
   (await json<{ oidc: Provider | null }>("/console/v1/sign-in", { signal })).oidc;
 
-/** Anybody can send a link with a code of their own, so the session of another user is replaced only after a question. */
+/**
+ * Exchanges a code for a session. Asks for confirmation before switching users, because an attacker can send
+ * a link with their own code.
+ */
 export async function redeem(body: { code: string; verifier?: string }) {
   const old = token.peek()
     ? await readSession().catch((error) => (hasCode(error, 401) ? undefined : Promise.reject(error)))
     : undefined;
-  const begun = await json<Session & { token: string }>(SESSION, { body, isAnonymous: true });
-  const isOther = old && old.user !== begun.user;
-  if (isOther && !confirm(`You are signed in as ${old.user}. Go on as ${begun.user} instead?`)) return;
-  token.value = begun.token;
+  const started = await json<Session & { token: string }>(SESSION, { body, isAnonymous: true });
+  const isOther = old && old.user !== started.user;
+  if (isOther && !confirm(`You are signed in as ${old.user}. Continue as ${started.user} instead?`)) return;
+  token.value = started.token;
 }
 
 export async function signOut() {
@@ -36,7 +39,7 @@ export async function signOut() {
   token.value = "";
 }
 
-/** Leaves for the provider, which sends the browser back to /callback. */
+/** Redirects to the OpenID provider, which redirects back to /callback. */
 export async function visitProvider({ authorizationEndpoint, clientId, scope }: Provider) {
   const [state, verifier] = [secret(), secret()];
   sessionStorage.setItem(
@@ -58,8 +61,8 @@ export async function visitProvider({ authorizationEndpoint, clientId, scope }: 
   location.assign(withQuery(url.origin + url.pathname, query));
 }
 
-/** Redeems a code that the address carries, if any, after taking it out of the address. */
-export async function redeemAddress() {
+/** Removes the sign-in code from the URL, if there is one, and redeems it. */
+export async function redeemUrlCode() {
   const { pathname, search, hash } = location;
   const code = new URLSearchParams(hash.slice(1)).get("code");
   if (code) {
@@ -67,15 +70,17 @@ export async function redeemAddress() {
     return redeem({ code });
   }
   if (pathname !== "/callback") return;
-  const answer = new URLSearchParams(search);
-  const begun = JSON.parse(sessionStorage.getItem("sign-in") ?? "null");
+  const callback = new URLSearchParams(search);
+  const started = JSON.parse(sessionStorage.getItem("sign-in") ?? "null");
   sessionStorage.removeItem("sign-in");
-  go(location.origin + (begun?.view ?? "/"), { replace: true });
-  if (!begun || begun.state !== answer.get("state"))
-    throw new Error("This sign-in was not begun in this tab.");
-  if (answer.has("error"))
-    throw new Error(`The provider refused: ${answer.get("error_description") ?? answer.get("error")}`);
-  return redeem({ code: answer.get("code") ?? "", verifier: begun.verifier });
+  go(location.origin + (started?.view ?? "/"), { replace: true });
+  if (!started || started.state !== callback.get("state"))
+    throw new Error("This sign-in was not started in this tab.");
+  if (callback.has("error"))
+    throw new Error(
+      `The provider rejected the sign-in: ${callback.get("error_description") ?? callback.get("error")}`,
+    );
+  return redeem({ code: callback.get("code") ?? "", verifier: started.verifier });
 }
 
 const secret = () => base64url(crypto.getRandomValues(new Uint8Array(32)));

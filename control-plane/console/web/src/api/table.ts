@@ -1,5 +1,5 @@
-// One page of a table. The server searches, sorts and cuts, so a tab never holds more than it shows.
-import { moment, type Query } from "../location";
+// Client for the table API. The server filters, sorts and paginates, so the browser holds only one page.
+import { selectedTime, type Query } from "../location";
 import { json } from "./client";
 import type { Kind } from "./kinds";
 
@@ -18,7 +18,7 @@ export interface TablePage {
   total: number;
   matched: number;
   offset: number;
-  /** Objects that the server has not yet read for this search or order. */
+  /** The number of objects not yet indexed for this search or sort. */
   pending: number;
   /** Objects that were matched by name and label only. */
   skipped: number;
@@ -26,6 +26,6 @@ export interface TablePage {
 
 export const readTable = ({ group, version, resource }: Kind, query: Query, signal: AbortSignal) =>
   json<TablePage>("/kontiki/v1/table", {
-    query: { group, version, resource, at: moment.peek(), ...query },
+    query: { group, version, resource, at: selectedTime.peek(), ...query },
     signal,
   });

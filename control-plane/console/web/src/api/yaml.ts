@@ -1,7 +1,7 @@
 import { stringify } from "yaml";
 import { type KubeObject, LAST_APPLIED } from "./kinds";
 
-/** YAML that kubectl reads back as the same value, without an object's records of who applied what. */
+/** Serializes to kubectl-compatible YAML, omitting `managedFields` and the last-applied annotation. */
 export function toYaml(value: unknown): string {
   const shown = structuredClone(value) as { metadata?: Partial<KubeObject["metadata"]> } | undefined;
   delete shown?.metadata?.managedFields;

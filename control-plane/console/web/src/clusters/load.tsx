@@ -1,11 +1,11 @@
-// The cluster set, as far as this cluster knows it and the user may see it. No request goes to another cluster.
+// Loads the cluster set from the local API server. Never contacts another cluster.
 import { signal } from "@preact/signals";
 import { useEffect } from "preact/hooks";
 import { hasCode } from "../api/client";
 import { findKind } from "../api/kinds";
 import { type Loaded, useLoad } from "../api/load";
-import { list, type Listed, read } from "../api/objects";
-import { useMay } from "../api/rights";
+import { list, type ObjectList, read } from "../api/objects";
+import { useCanI } from "../api/rights";
 import { namespace } from "../location";
 import { type Cluster, clustersOf, GROUP } from "./set";
 
@@ -13,15 +13,15 @@ export const PROFILES = { group: "multicluster.x-k8s.io", namespace: "kontiki-cl
 const OWN_NAME = { group: "about.k8s.io", resource: "clusterproperties", name: "cluster.clusterset.k8s.io" };
 const REFRESH_MS = 5_000;
 
-/** Empty in a cluster that is in no set, and for a user who may not list its profiles. */
+/** The cluster set members. Empty outside a cluster set, or if the user cannot list ClusterProfiles. */
 export const clusters = signal<Cluster[]>([]);
 
-/** Keeps `clusters` fresh. It asks for nothing that the cluster does not serve or the user may not read. */
+/** Keeps `clusters` up to date. Requests only resources that are served and that the user can read. */
 export const FollowClusters = () => (findKind(PROFILES.group, "clusterprofiles") ? <Follow /> : null);
 
 function Follow() {
-  const isAllowed = useMay({ verb: "list", resource: "clusterprofiles", ...PROFILES });
-  const mayName = useMay({ verb: "get", ...OWN_NAME });
+  const isAllowed = useCanI({ verb: "list", resource: "clusterprofiles", ...PROFILES });
+  const mayName = useCanI({ verb: "get", ...OWN_NAME });
   const { value } = useLoad(
     async (signal) => {
       const kind = findKind(PROFILES.group, "clusterprofiles");
@@ -32,7 +32,7 @@ function Follow() {
     [isAllowed, mayName],
     { everyMs: REFRESH_MS },
   );
-  // What is known stays while it is loaded anew, so that the bar does not jump.
+  // Keep the previous value while reloading, so that the toolbar does not shift.
   useEffect(() => void (value && (clusters.value = value)), [value]);
   useEffect(() => () => void (clusters.value = []), []);
   return null;
@@ -48,11 +48,11 @@ async function ownName(signal: AbortSignal): Promise<string> {
   }
 }
 
-/** The Placements of the chosen namespace. The value is null outside the hub, and for a user who may not list them. */
-export function usePlacements(): Loaded<Listed | null> {
+/** Loads the Placements in the selected namespace. Null outside the hub, or if the user cannot list them. */
+export function usePlacements(): Loaded<ObjectList | null> {
   const kind = clusters.value.length ? findKind(GROUP, "placements") : undefined;
-  const right = { verb: "list", group: GROUP, resource: "placements", namespace: namespace.value };
-  const isAllowed = useMay(...(kind ? [right] : []));
+  const permission = { verb: "list", group: GROUP, resource: "placements", namespace: namespace.value };
+  const isAllowed = useCanI(...(kind ? [permission] : []));
   return useLoad(
     async (signal) => (kind && isAllowed ? list(kind, namespace.value, {}, signal) : null),
     [Boolean(kind), isAllowed, namespace.value],

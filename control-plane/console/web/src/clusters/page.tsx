@@ -1,4 +1,4 @@
-// All clusters of the set, and at the hub the Placements with their shares.
+// The Clusters page: cluster set members and, on the hub, Placements with their replica shares.
 import type { KubeObject } from "../api/kinds";
 import { LIST_MAX } from "../api/objects";
 import { Age, Badge, Card, Heading, ObjectLink, type Tone } from "../ui/parts";
@@ -8,7 +8,7 @@ import { clusters, PROFILES, usePlacements } from "./load";
 import { type Cluster, condition, GROUP, sharesOf } from "./set";
 import { State, switchHref } from "./switcher";
 
-/** How a share looks whose cluster is not healthy. */
+/** Badge tone and suffix for the share of an unhealthy cluster. */
 const SHARES = new Map<string, [Tone, string]>([
   ["Unreachable", ["bad", ", unreachable"]],
   ["FailedOver", ["bad", ", failed over"]],
@@ -22,21 +22,21 @@ export function ClustersPage() {
     <>
       <Heading title="Clusters" />
       {clusters.value.length ? (
-        <Card title="Members of the cluster set">
+        <Card title="Cluster set members">
           <Members />
         </Card>
       ) : (
         <Empty title="No clusters to show">
-          This cluster is in no cluster set, or you may not list its ClusterProfiles.
+          This cluster is not in a cluster set, or you do not have permission to list ClusterProfiles.
         </Empty>
       )}
       {hub && !hub.isOwn && !placements.value && (
-        <p class="muted">Placements are at the hub, cluster {hub.name}.</p>
+        <p class="muted">Placements are managed on the hub cluster, {hub.name}.</p>
       )}
       {Boolean(placements.value ?? placements.error) && (
         <Card
           title="Placements"
-          tools={placements.value?.more && <span class="muted">The first {LIST_MAX}</span>}
+          tools={placements.value?.more && <span class="muted">Showing the first {LIST_MAX}</span>}
         >
           <Await of={placements}>{(listed) => <Placements items={listed?.items ?? []} />}</Await>
         </Card>
@@ -98,7 +98,7 @@ const Placements = ({ items }: { items: KubeObject[] }) =>
       ]}
     />
   ) : (
-    <Empty title="There are no Placements" />
+    <Empty title="No Placements" />
   );
 
 function Readiness(placement: KubeObject) {

@@ -1,4 +1,4 @@
-// What ClusterProfiles and Placements say, in the terms of the pages. Pure. A member's claims about itself are hostile text.
+// Pure conversions from ClusterProfiles and Placements to view models. Member-reported values are untrusted.
 import type { KubeObject } from "../api/kinds";
 import { type Condition, conditionsOf } from "../object/health";
 
@@ -7,19 +7,19 @@ export const GROUP = "multicluster.kontiki.io";
 export interface Cluster {
   name: string;
   isHub: boolean;
-  /** Whether this console is its own. */
+  /** Whether this is the cluster that serves this console. */
   isOwn: boolean;
-  /** `Unknown` in a member that has lost the hub: its profiles are copies that nobody renews. */
+  /** `Unknown` on a member that cannot reach the hub, because its copies of the profiles are stale. */
   state: "Healthy" | "Unreachable" | "Unknown";
   since?: string;
   version?: string;
   podCidrs: string[];
-  /** The host and port of its console, which speaks HTTPS. */
+  /** The host and port of the cluster's HTTPS console. */
   console?: string;
 }
 
-/** A sentence for the overview. */
-export interface Trouble {
+/** A cluster set problem to show in the overview. */
+export interface ClusterSetProblem {
   severity: "critical" | "warning";
   summary: string;
   cause: string;
@@ -28,7 +28,7 @@ export interface Trouble {
 
 export const isClusterName = (text: string) => /^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?$/.test(text);
 
-/** Only the host of an HTTPS address counts. It is shown and put into a command line, so it has no sign that a shell reads. */
+/** Returns the host of an HTTPS URL. Rejects shell metacharacters, because the host is used in a command line. */
 export function consoleHost(claim = ""): string | undefined {
   if (!URL.canParse(claim)) return undefined;
   const { protocol, username, password, host } = new URL(claim);
@@ -36,7 +36,7 @@ export function consoleHost(claim = ""): string | undefined {
   return protocol === "https:" && !username && !password && isPlain ? host : undefined;
 }
 
-/** The command that signs in to one cluster. It checks with that cluster's CA who answers at `host`, and only then gives out a code. */
+/** Returns the sign-in command for a cluster. It verifies `host` against the cluster CA before revealing a code. */
 export const signInCommand = (name: string, host: string) =>
   `kontiki console --context ${name} --address ${host.startsWith("[") ? `'${host}'` : host}`;
 
@@ -65,7 +65,7 @@ export function clustersOf(profiles: KubeObject[], own: string): Cluster[] {
     });
 }
 
-/** The clusters of a Placement, each with its state and its replicas of all Deployments together. */
+/** Returns each cluster of a Placement with its state and its total replicas across Deployments. */
 export function sharesOf(placement: KubeObject): { name: string; state: string; replicas?: number }[] {
   const clusters: { name: string; state: string }[] = placement.status?.clusters ?? [];
   const workloads: { shares?: Record<string, number> }[] = placement.status?.workloads ?? [];
@@ -79,29 +79,29 @@ export function sharesOf(placement: KubeObject): { name: string; state: string; 
   }));
 }
 
-export const troublesOf = (clusters: Cluster[], placements: KubeObject[]): Trouble[] => [
-  ...clusters.flatMap((cluster) => clusterTrouble(cluster) ?? []),
-  ...placements.flatMap((placement) => placementTrouble(placement) ?? []),
+export const clusterSetProblems = (clusters: Cluster[], placements: KubeObject[]): ClusterSetProblem[] => [
+  ...clusters.flatMap((cluster) => clusterProblem(cluster) ?? []),
+  ...placements.flatMap((placement) => placementProblem(placement) ?? []),
 ];
 
-function clusterTrouble({ name, state, since, isOwn }: Cluster): Trouble | undefined {
+function clusterProblem({ name, state, since, isOwn }: Cluster): ClusterSetProblem | undefined {
   if (state === "Unreachable") {
-    const cause = "It does not renew its Lease at the hub. Its pods may still run.";
+    const cause = "It has stopped renewing its Lease on the hub. Its pods may still be running.";
     return { severity: "critical", summary: `Cluster ${name} is unreachable.`, cause, since };
   }
   if (state !== "Unknown" || !isOwn || !since) return undefined;
-  const cause = "This cluster goes on as it is, and learns of no change in the others.";
+  const cause = "This cluster keeps running but receives no updates from other clusters.";
   return { severity: "critical", summary: "The hub of the cluster set is unreachable.", cause, since };
 }
 
-function placementTrouble(placement: KubeObject): Trouble | undefined {
+function placementProblem(placement: KubeObject): ClusterSetProblem | undefined {
   const { status, lastTransitionTime: since } = condition(placement, "FailedOver") ?? {};
   if (status !== "True") return undefined;
   const cause = sharesOf(placement).flatMap(({ name, state }) =>
     state === "FailedOver"
-      ? `Other clusters run the share of ${name}.`
+      ? `Other clusters have taken over the share of ${name}.`
       : state === "Returning"
-        ? `Cluster ${name} is back; the others keep its share until the quiet time is over.`
+        ? `Cluster ${name} is back; the others keep its share until the quiet period ends.`
         : [],
   );
   const { namespace, name } = placement.metadata;

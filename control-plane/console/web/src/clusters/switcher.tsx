@@ -1,4 +1,4 @@
-// The cluster's name in the bar, and the way to the same view in another cluster's own console. Only the view goes along.
+// The cluster switcher, which links to the same view in another cluster's console. No credentials are passed.
 import { useState } from "preact/hooks";
 import { here, href, param } from "../location";
 import { Modal } from "../ui/dialog";
@@ -12,12 +12,12 @@ const TONES = { Healthy: "good", Unreachable: "bad", Unknown: "neutral" } as con
 
 export const State = ({ state }: Cluster) => <Badge tone={TONES[state]}>{state}</Badge>;
 
-/** The parameter `cluster` tells the other console which cluster was meant. */
+/** Links to this view in another console. The `cluster` parameter names the intended cluster. */
 export const switchHref = ({ name, console }: Cluster) =>
   `https://${console}${here({ cluster: name, offset: undefined })}`;
 
-/** The cluster that the user has switched to, if the address says so. */
-export const meantCluster = () => (isClusterName(param("cluster")) ? param("cluster") : "");
+/** Returns the intended cluster from the URL, or "". */
+export const intendedCluster = () => (isClusterName(param("cluster")) ? param("cluster") : "");
 
 export function Switcher() {
   const [isOpen, setOpen] = useState(false);
@@ -41,8 +41,8 @@ export function Switcher() {
             ))}
           </ul>
           <p class="muted">
-            Each cluster has its own console, sign-in and rights, and gives its own address: look at the host.
-            Never paste one cluster's code into another's console.{" "}
+            Each cluster has its own console, sign-in and permissions. Clusters report their own addresses, so
+            check the host name. Never paste one cluster's code into another's console.{" "}
             <a href={href("/clusters")} onClick={close}>
               See all clusters
             </a>
@@ -58,7 +58,7 @@ function Choice(cluster: Cluster) {
   const text = (
     <>
       <strong>{name}</strong>
-      <span class="grow muted">{isOwn ? "This cluster" : (console ?? "No address of a console")}</span>
+      <span class="grow muted">{isOwn ? "This cluster" : (console ?? "No console address")}</span>
       <State {...cluster} />
     </>
   );
@@ -71,9 +71,9 @@ function Choice(cluster: Cluster) {
   );
 }
 
-/** A member may give another member's address as its own, so that somebody acts in the wrong cluster. */
+/** Warns if this is not the intended cluster. A malicious member could advertise another member's address. */
 export function WrongCluster() {
-  const [own, meant] = [clusters.value.find(({ isOwn }) => isOwn), meantCluster()];
+  const [own, meant] = [clusters.value.find(({ isOwn }) => isOwn), intendedCluster()];
   if (!own || !meant || own.name === meant) return null;
   return (
     <p class="banner bad">

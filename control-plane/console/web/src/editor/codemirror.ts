@@ -1,4 +1,4 @@
-// CodeMirror, set up for the YAML of one kind.
+// Configures CodeMirror for editing the YAML of a given kind.
 import { autocompletion, type CompletionSource } from "@codemirror/autocomplete";
 import { defaultKeymap, history, historyKeymap } from "@codemirror/commands";
 import { yaml } from "@codemirror/lang-yaml";
@@ -17,7 +17,7 @@ import { json } from "../api/client";
 import { type Kind, versionPath } from "../api/kinds";
 import { keysAbove, schemaAt, type Schemas } from "./schema";
 
-const COLOURS = HighlightStyle.define([
+const COLORS = HighlightStyle.define([
   { tag: tags.propertyName, color: "var(--accent)" },
   { tag: tags.string, color: "var(--warn)" },
   { tag: [tags.comment, tags.punctuation], color: "var(--muted)" },
@@ -58,7 +58,7 @@ export function extensions(kind: Kind, onChange?: (text: string) => void): Exten
     highlightActiveLine(),
     highlightSpecialChars(),
     yaml(),
-    syntaxHighlighting(COLOURS),
+    syntaxHighlighting(COLORS),
     THEME,
     EditorView.lineWrapping,
     EditorView.contentAttributes.of({ "aria-label": "YAML", tabindex: "0" }),
@@ -72,7 +72,7 @@ export function extensions(kind: Kind, onChange?: (text: string) => void): Exten
   ];
 }
 
-/** Field names, and the values of enumerations and booleans. The schema is fetched when it is first needed. */
+/** Completes field names, enum values and booleans. Fetches the schema on first use. */
 function completions(kind: Kind): CompletionSource {
   let fetched: Promise<Schemas> | undefined;
   return async ({ state, pos, explicit }) => {

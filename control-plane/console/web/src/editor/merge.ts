@@ -1,4 +1,4 @@
-// An edit as a JSON merge patch (RFC 7386), so that what others write meanwhile stays unless it is the same field.
+// Converts an edit to a JSON merge patch (RFC 7386), which preserves concurrent changes to other fields.
 
 type Fields = Record<string, unknown>;
 
@@ -14,7 +14,7 @@ function equal(a: unknown, b: unknown): boolean {
   return Object.keys({ ...a, ...b }).every((key) => equal(field(a, key), field(b, key)));
 }
 
-/** The patch that makes `edited` of `base`. A list is replaced as a whole. */
+/** Returns the patch that turns `base` into `edited`. Lists are replaced as a whole. */
 export function mergePatch(base: Fields, edited: Fields): Fields {
   const changes = Object.keys({ ...base, ...edited }).flatMap((key) => {
     const [old, now] = [field(base, key), field(edited, key)];
@@ -23,7 +23,7 @@ export function mergePatch(base: Fields, edited: Fields): Fields {
   return Object.fromEntries(changes);
 }
 
-/** The fields in which the patch would overwrite what somebody else has written since `base`. */
+/** Returns the fields where the patch would overwrite a change made since `base`. */
 export function conflicts(patch: Fields, base: unknown, latest: unknown): string[] {
   return Object.entries(patch).flatMap(([key, mine]) => {
     const [old, theirs] = [field(base, key), field(latest, key)];

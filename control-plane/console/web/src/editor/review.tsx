@@ -1,4 +1,4 @@
-// Before a draft is saved: a dry run on the newest object, and the difference that it would make.
+// The review dialog: dry-runs a draft against the latest object and shows the diff before saving.
 import { parse } from "yaml";
 import { ApiError, hasCode, messageOf } from "../api/client";
 import type { KubeObject, Target } from "../api/kinds";
@@ -11,7 +11,7 @@ import { Loading } from "../ui/states";
 import { toast } from "../ui/toast";
 import { conflicts, isMap, mergePatch } from "./merge";
 
-/** How often a write is tried whose object changes between reading and writing, as its status does. */
+/** Maximum write attempts on conflicts, which status updates can cause. */
 const ATTEMPTS_MAX = 4;
 
 export interface Draft {
@@ -23,22 +23,21 @@ export interface Draft {
 function changesOf({ base, text }: Draft) {
   try {
     const edited: unknown = parse(text);
-    if (!isMap(edited) || !isMap(edited.metadata)) throw new Error("This is not an object with metadata.");
+    if (!isMap(edited) || !isMap(edited.metadata))
+      throw new Error("The YAML must be an object with metadata.");
     return mergePatch(parse(toYaml(base)), edited);
   } catch (error) {
     throw new ApiError(400, messageOf(error));
   }
 }
 
-/** A dry run, or with `reviewed` a real write that overwrites no more than the review has shown. */
+/** Performs a dry run or, with `reviewed`, a real write that overwrites only what the review showed. */
 async function write(target: Target, draft: Draft, reviewed?: KubeObject) {
   const changes = changesOf(draft);
   for (let attempt = 1; ; attempt++) {
     const before = await read(target);
     if (reviewed && conflicts(changes, reviewed, before).length) {
-      throw new Error(
-        "Somebody has just changed the same fields. Nothing was saved; look at the difference again.",
-      );
+      throw new Error("The same fields were changed concurrently. Nothing was saved. Review the diff again.");
     }
     const metadata = {
       ...(changes.metadata as object),
@@ -54,7 +53,7 @@ async function write(target: Target, draft: Draft, reviewed?: KubeObject) {
   }
 }
 
-/** The server quotes the whole object before it names an unknown field. */
+/** Strips the copy of the object that precedes a strict decoding error. */
 const briefly = (message: string) => message.replace(/^.*: strict decoding error: /s, "");
 
 const shown = (object: KubeObject) =>
@@ -81,11 +80,11 @@ export function Review(props: { target: Target; draft: Draft; onSaved: () => voi
     >
       {trial ? (
         <>
-          <p class="muted">The server accepts this in a dry run. With its defaults, this is what changes:</p>
+          <p class="muted">The dry run succeeded. These changes, including defaults, will be applied:</p>
           {overwrites && (
             <p class="notice warn">
-              Somebody else has changed <code>{trial.overwritten.join(", ")}</code> since you began. Saving
-              overwrites that.
+              Another client has changed <code>{trial.overwritten.join(", ")}</code> since you started
+              editing. Saving overwrites those changes.
             </p>
           )}
           <Diff before={shown(trial.before)} after={shown(trial.after)} />

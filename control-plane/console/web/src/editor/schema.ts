@@ -1,4 +1,4 @@
-// What may be written at a place in a YAML text, by the kind's OpenAPI schema.
+// Finds the OpenAPI schema for a position in a YAML document.
 
 export interface Schema {
   $ref?: string;
@@ -15,8 +15,8 @@ export interface Schema {
 export type Schemas = Record<string, Schema>;
 
 /**
- * The keys above the end of `lines`, outermost first. It goes by indentation, because a text that is being typed
- * seldom parses.
+ * Returns the parent keys of the last line, outermost first. Uses indentation, because partly typed YAML
+ * rarely parses.
  */
 export function keysAbove(lines: string[]): string[] {
   const keys: string[] = [];
@@ -30,9 +30,9 @@ export function keysAbove(lines: string[]): string[] {
   return keys;
 }
 
-/** The schema itself, of what it refers to, or of the items if it is a list. */
+/** Resolves references and unwraps arrays to their item schema. */
 export function resolve(schemas: Schemas, schema?: Schema): Schema | undefined {
-  // References of a hostile schema could go in a circle.
+  // Limit the depth, because an untrusted schema may have circular references.
   for (let step = 0; schema && step < 8; step++) {
     const next = schema.$ref
       ? schemas[schema.$ref.split("/").at(-1)!]

@@ -1,21 +1,21 @@
-// The YAML of an object. It follows the object until the first keystroke, and is then a draft.
+// The YAML tab. It tracks the live object until the first keystroke starts a draft.
 import { EditorState, Transaction } from "@codemirror/state";
 import { EditorView } from "@codemirror/view";
 import { signal } from "@preact/signals";
 import { useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
 import { token } from "../api/client";
 import type { Kind, KubeObject } from "../api/kinds";
-import { rightTo } from "../api/objects";
-import { useMay } from "../api/rights";
+import { permissionTo } from "../api/objects";
+import { useCanI } from "../api/rights";
 import { toYaml } from "../api/yaml";
-import { moment } from "../location";
+import { selectedTime } from "../location";
 import { is } from "../object/references";
 import type { TabProps } from "../pages";
 import { Empty } from "../ui/states";
 import { extensions } from "./codemirror";
 import { type Draft, Review } from "./review";
 
-/** By uid. They outlive a look at another page, but not the session. */
+/** Drafts by object UID. They survive navigation and are cleared when the session changes. */
 const drafts = signal<Record<string, Draft | undefined>>({});
 token.subscribe(() => (drafts.value = {}));
 addEventListener(
@@ -26,12 +26,12 @@ addEventListener(
 export function YamlTab({ target, object }: TabProps) {
   const [isRevealed, setRevealed] = useState(false);
   const [isReviewing, setReviewing] = useState(false);
-  const isEditable = useMay(rightTo("patch", target)) && !moment.value;
+  const isEditable = useCanI(permissionTo("patch", target)) && !selectedTime.value;
   const live = useMemo(() => toYaml(object), [object?.metadata.resourceVersion]);
   if (!object) return null;
   if (is(object, "Secret") && !isRevealed) {
     return (
-      <Empty icon="lock" title="This shows the values of the Secret">
+      <Empty icon="lock" title="The YAML contains Secret values">
         <button onClick={() => setRevealed(true)}>Show</button>
       </Empty>
     );
@@ -42,11 +42,11 @@ export function YamlTab({ target, object }: TabProps) {
   const keep = (draft?: Draft) => (drafts.value = { ...drafts.value, [uid]: draft });
   const edit = (text: string, base: KubeObject = drafts.value[uid]?.base ?? object) => keep({ base, text });
   const hint = !isEditable
-    ? moment.value
-      ? "The past cannot be edited."
-      : "You may not change this object."
+    ? selectedTime.value
+      ? "Historical views are read-only."
+      : "You do not have permission to edit this object."
     : draft
-      ? "Not saved yet. What others change meanwhile is kept."
+      ? "Unsaved changes. Concurrent changes to other fields are preserved."
       : "Type to edit. Ctrl-Space completes fields.";
 
   return (

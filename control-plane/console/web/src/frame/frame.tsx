@@ -1,4 +1,4 @@
-// What surrounds every page: navigation, the bar, and notices about the whole console.
+// The layout around every page: navigation, toolbar and global banners.
 import { signal } from "@preact/signals";
 import { useEffect, useErrorBoundary, useRef, useState } from "preact/hooks";
 import { connected } from "../api/client";
@@ -9,7 +9,7 @@ import { Switcher, WrongCluster } from "../clusters/switcher";
 import { dateTime } from "../format";
 import { KindsPage } from "../list/kinds";
 import { ListPage } from "../list/page";
-import { here, href, moment, namespace, path } from "../location";
+import { here, href, selectedTime, namespace, path } from "../location";
 import { ObjectPage } from "../object/page";
 import { BAR, PAGES } from "../pages";
 import { Modal } from "../ui/dialog";
@@ -19,7 +19,7 @@ import { Toasts } from "../ui/toast";
 import { Navigation } from "./navigation";
 import { NamespacePicker, Search } from "./search";
 
-/** How soon a new custom kind appears. */
+/** Discovery refresh interval, which determines how soon a new custom resource appears. */
 const DISCOVER_MS = 30_000;
 
 const theme = signal(localStorage.getItem("theme") ?? "");
@@ -28,7 +28,7 @@ theme.subscribe((value) => {
   localStorage.setItem("theme", value);
 });
 
-/** Back at the system's theme, the console follows the system again. */
+/** Toggles between following the system theme and using its opposite. */
 function switchTheme() {
   const other = matchMedia("(prefers-color-scheme: dark)").matches ? "light" : "dark";
   theme.value = theme.value === other ? "" : other;
@@ -72,7 +72,7 @@ export function Frame() {
     <div class="frame">
       <aside aria-label="Sidebar">
         <button class="skip" onClick={() => main.current?.focus()}>
-          Skip to the page
+          Skip to content
         </button>
         <Navigation />
       </aside>
@@ -121,27 +121,27 @@ export function Frame() {
 const Banners = () => (
   <div role="status">
     <WrongCluster />
-    {moment.value && (
+    {selectedTime.value && (
       <p class="banner past">
         <Icon name="clock" />
         <span class="grow">
-          The cluster as it was on <strong>{dateTime(moment.value)}</strong>
+          Viewing the cluster as of <strong>{dateTime(selectedTime.value)}</strong>
         </span>
-        <a href={here({ at: undefined })}>Back to now</a>
+        <a href={here({ at: undefined })}>Back to live view</a>
       </p>
     )}
     {!connected.value && (
       <p class="banner warn">
         <Icon name="offline" />
         <span>
-          <strong>Disconnected.</strong> What you see may be out of date. Trying again…
+          <strong>Disconnected.</strong> This page may be out of date. Reconnecting…
         </span>
       </p>
     )}
   </div>
 );
 
-/** An object of an unexpected shape breaks its own page and no more. */
+/** An error boundary, so that a malformed object breaks only its own page. */
 function Guarded() {
   const [error] = useErrorBoundary();
   return error ? <Failure error={error} /> : <Route />;
@@ -158,7 +158,7 @@ function Route() {
     return <ObjectPage target={{ kind, name, namespace: kind.namespaced ? scope : undefined }} />;
   if (kind) return <ListPage kind={kind} />;
   return (
-    <Empty title={prefix === "r" ? "The cluster has no such kind" : "There is no such page"}>
+    <Empty title={prefix === "r" ? "Resource type not found" : "Page not found"}>
       <a href={href("/kinds")}>See all kinds</a>
     </Empty>
   );

@@ -7,7 +7,7 @@ import { offeredPages } from "../pages";
 import { Icon, type IconName, Logo } from "../ui/icon";
 import { toast } from "../ui/toast";
 
-/** The kinds that people look at daily, as `RESOURCE.GROUP`. The others are one page away. */
+/** Commonly used kinds, as `RESOURCE.GROUP`. The rest are on the "All kinds" page. */
 const SECTIONS = {
   Workloads: [
     "pods",

@@ -1,17 +1,17 @@
-// The search over everything, and the choice of a namespace: a field with a list below it.
+// The global search and namespace picker dialogs.
 import { useEffect, useState } from "preact/hooks";
 import { hasCode, json, messageOf } from "../api/client";
 import { findKind, kinds, matches, objectHref, tablePage, title } from "../api/kinds";
 import { pause, useLoad } from "../api/load";
 import { readTable } from "../api/table";
-import { go, here, href, moment, path } from "../location";
+import { go, here, href, selectedTime, path } from "../location";
 import { offeredPages } from "../pages";
 import { Modal } from "../ui/dialog";
 import { Icon } from "../ui/icon";
 
-/** Typing asks the server only once it pauses for so long. */
-const TYPING_MS = 100;
-const FOUND_MAX = 50;
+/** Debounce delay for search input. */
+const DEBOUNCE_MS = 100;
+const RESULTS_MAX = 50;
 const KINDS_MAX = 5;
 
 interface Choice {
@@ -20,12 +20,12 @@ interface Choice {
   to: string;
 }
 
-interface Found {
+interface SearchResults {
   items: { group: string; resource: string; namespace?: string; name: string }[];
 }
 
 export function Search({ onClose }: { onClose: () => void }) {
-  const known = (text: string): Choice[] => [
+  const localChoices = (text: string): Choice[] => [
     ...offeredPages()
       .filter((page) => page.title.toLowerCase().includes(text.toLowerCase()))
       .map((page) => ({
@@ -45,8 +45,8 @@ export function Search({ onClose }: { onClose: () => void }) {
   ];
   async function find(text: string, signal: AbortSignal): Promise<Choice[]> {
     if (!text) return [];
-    const query = { q: text, limit: FOUND_MAX, at: moment.peek() };
-    return (await json<Found>("/kontiki/v1/search", { query, signal })).items.flatMap(
+    const query = { q: text, limit: RESULTS_MAX, at: selectedTime.peek() };
+    return (await json<SearchResults>("/kontiki/v1/search", { query, signal })).items.flatMap(
       ({ group, resource, namespace, name }) => {
         const kind = findKind(group, resource);
         const detail = namespace ? `${kind?.kind} in ${namespace}` : kind?.kind;
@@ -55,52 +55,57 @@ export function Search({ onClose }: { onClose: () => void }) {
     );
   }
   return (
-    <Picker label="Search by name, kind, namespace or label" known={known} find={find} onClose={onClose} />
+    <Picker
+      label="Search by name, kind, namespace or label"
+      localChoices={localChoices}
+      find={find}
+      onClose={onClose}
+    />
   );
 }
 
 export function NamespacePicker({ onClose }: { onClose: () => void }) {
-  // An object is in one namespace, so another choice leads to the table of its kind.
+  // On an object page, selecting another namespace navigates to the table for that kind.
   const parts = path.value.split("/");
   const to = (ns: string) =>
     parts.length > 4 ? href(parts.slice(0, 4).join("/"), { ns }) : here({ ns, offset: undefined });
   async function find(search: string, signal: AbortSignal): Promise<Choice[]> {
     const kind = findKind("", "namespaces");
     try {
-      const rows = kind ? (await readTable(kind, { search, limit: FOUND_MAX }, signal)).rows : [];
+      const rows = kind ? (await readTable(kind, { search, limit: RESULTS_MAX }, signal)).rows : [];
       rows.sort((a, b) => Number(b.name.startsWith(search)) - Number(a.name.startsWith(search)));
       return rows.map(({ name }) => ({ text: name, to: to(name) }));
     } catch (error) {
       if (!hasCode(error, 403)) throw error;
-      if (!search) throw new Error("You may not list namespaces. Type the name of yours.");
+      if (!search) throw new Error("You do not have permission to list namespaces. Enter a namespace name.");
       return [{ text: search, to: to(search) }];
     }
   }
-  const known = (text: string) => (text ? [] : [{ text: "All namespaces", to: to("") }]);
-  return <Picker label="Namespace" known={known} find={find} onClose={onClose} />;
+  const localChoices = (text: string) => (text ? [] : [{ text: "All namespaces", to: to("") }]);
+  return <Picker label="Namespace" localChoices={localChoices} find={find} onClose={onClose} />;
 }
 
 interface PickerProps {
   label: string;
-  /** The choices that need no server. */
-  known: (text: string) => Choice[];
+  /** Returns the choices that need no server request. */
+  localChoices: (text: string) => Choice[];
   find: (text: string, signal: AbortSignal) => Promise<Choice[]>;
   onClose: () => void;
 }
 
-function Picker({ label, known, find, onClose }: PickerProps) {
+function Picker({ label, localChoices, find, onClose }: PickerProps) {
   const [text, setText] = useState("");
   const [index, setIndex] = useState(0);
   const [isEntered, setEntered] = useState(false);
   const { value: found, error } = useLoad(
     async (signal) => {
-      await pause(text ? TYPING_MS : 0);
+      await pause(text ? DEBOUNCE_MS : 0);
       return { text, choices: await find(text, signal) };
     },
     [text],
     { keep: true },
   );
-  const local = known(text);
+  const local = localChoices(text);
   const choices = [...local, ...(found?.choices ?? [])];
   const isFresh = found?.text === text;
 
@@ -110,7 +115,7 @@ function Picker({ label, known, find, onClose }: PickerProps) {
     onClose();
     go(choice.to);
   }
-  // Enter that is quicker than the server waits for it, instead of opening what an earlier text found.
+  // If Enter is pressed before the response arrives, wait for it instead of opening a stale result.
   useEffect(() => void (isEntered && (isFresh || index < local.length) && choose(choices[index])));
   useEffect(
     () => void document.getElementById(`choice-${index}`)?.scrollIntoView({ block: "nearest" }),
@@ -166,10 +171,10 @@ function Picker({ label, known, find, onClose }: PickerProps) {
           : !isFresh
             ? "Searching…"
             : !choices.length
-              ? "Nothing that you may list matches."
-              : found.choices.length >= FOUND_MAX
-                ? "There is more. Type on to narrow it down."
-                : "↑ ↓ to choose, Enter to open"}
+              ? "No matches among the resources you can list."
+              : found.choices.length >= RESULTS_MAX
+                ? "More results are available. Keep typing to narrow the search."
+                : "↑ ↓ to select, Enter to open"}
       </p>
     </Modal>
   );

@@ -1,20 +1,20 @@
 import { signal } from "@preact/signals";
 import { messageOf, token } from "../api/client";
 import { useLoad } from "../api/load";
-import { readProvider, redeem, redeemAddress, visitProvider } from "../api/session";
+import { readProvider, redeem, redeemUrlCode, visitProvider } from "../api/session";
 import { signInCommand } from "../clusters/set";
-import { meantCluster } from "../clusters/switcher";
+import { intendedCluster } from "../clusters/switcher";
 import { Logo } from "../ui/icon";
 import { toast } from "../ui/toast";
 
-/** Whether a code from the address is being redeemed. */
-export const isArriving = signal(false);
+/** Whether a sign-in code from the URL is being redeemed. */
+export const isSigningIn = signal(false);
 const refusal = signal("");
 
-export async function arrive() {
-  isArriving.value = true;
-  await attempt(redeemAddress());
-  isArriving.value = false;
+export async function signInFromUrl() {
+  isSigningIn.value = true;
+  await attempt(redeemUrlCode());
+  isSigningIn.value = false;
 }
 
 async function attempt(signingIn: Promise<void>) {
@@ -30,7 +30,7 @@ async function attempt(signingIn: Promise<void>) {
 export function SignIn() {
   const { value: provider, error } = useLoad(readProvider, []);
   const problem = refusal.value || (error ? messageOf(error) : "");
-  const cluster = meantCluster();
+  const cluster = intendedCluster();
   function submit(event: Event) {
     event.preventDefault();
     const pasted = String(new FormData(event.target as HTMLFormElement).get("code"));
@@ -52,11 +52,12 @@ export function SignIn() {
           </button>
         )}
         <p class="muted">
-          {provider ? "Or run" : "Run"} this where you use kubectl. It opens the console with the same rights.
+          {provider ? "Or run" : "Run"} this command where you use kubectl to open the console with the same
+          permissions.
         </p>
         <pre class="notice">{cluster ? signInCommand(cluster, location.host) : "kontiki console"}</pre>
         <label for="code" class="muted">
-          On another machine, paste its link or code. It works once.
+          If you ran it on another machine, paste the one-time link or code here.
         </label>
         <div class="row">
           <input id="code" name="code" class="grow" autocomplete="off" spellcheck={false} required />

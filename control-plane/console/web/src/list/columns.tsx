@@ -1,4 +1,4 @@
-// The server's columns, with links and colours where a column's name says what it holds.
+// Renders server-side table columns, adding links and colors to well-known columns.
 import type { ComponentChildren } from "preact";
 import { type Kind, kinds, objectHref } from "../api/kinds";
 import type { Row, TablePage } from "../api/table";
@@ -16,7 +16,7 @@ export function columnsOf(
     const cell = (row: Row) => draw(kind, name, row, textOf(row.cells[index]));
     return [{ title: name, cell, class: name === "Message" ? "wrap" : name === "Age" ? "muted" : undefined }];
   });
-  // On a phone only the first columns are seen, and the status matters more.
+  // Small screens show only the first columns, so put the namespace last to keep the status visible.
   const place = matchMedia("(max-width: 800px)").matches ? columns.length : 1;
   if (withNamespace)
     columns.splice(place, 0, { title: "Namespace", class: "muted", cell: (row) => row.namespace });
@@ -31,7 +31,7 @@ function draw(kind: Kind, column: string, row: Row, text: string): ComponentChil
     return (
       <a
         class={row.deleting ? "name deleting" : "name"}
-        title={row.deleting ? "Being deleted" : row.name}
+        title={row.deleting ? "Terminating" : row.name}
         href={objectHref({ ...row, kind })}
       >
         {row.name}

@@ -17,7 +17,7 @@ export function KindsPage() {
           onInput={(event) => setParams({ q: event.currentTarget.value })}
         />
       </Heading>
-      {!found.length && <Empty title="No kind matches" />}
+      {!found.length && <Empty title="No matching kinds" />}
       <div class="kinds">
         {groups.map((group) => (
           <Card title={group || "core"}>

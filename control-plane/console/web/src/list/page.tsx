@@ -1,4 +1,4 @@
-// The live table of any kind.
+// A live-updating table that lists objects of any kind.
 import { useEffect, useRef, useState } from "preact/hooks";
 import { hasCode } from "../api/client";
 import { type Kind, title } from "../api/kinds";
@@ -13,8 +13,8 @@ import { type Column, Table } from "../ui/table";
 import { columnsOf } from "./columns";
 
 const PAGE_ROWS = 100;
-/** Typing changes the address, and so asks the server, only once it pauses for so long. */
-const TYPING_MS = 200;
+/** Debounce delay before filter input updates the URL and triggers a request. */
+const DEBOUNCE_MS = 200;
 
 export function ListPage({ kind }: { kind: Kind }) {
   const query = {
@@ -59,7 +59,10 @@ export function ListPage({ kind }: { kind: Kind }) {
         <Filter />
       </Heading>
       {hasCode(table.error, 403) && kind.namespaced && !query.namespace && (
-        <p class="notice">You may not list these in all namespaces. Choose yours at the top of the page.</p>
+        <p class="notice">
+          You do not have permission to list this resource in all namespaces. Select a namespace at the top of
+          the page.
+        </p>
       )}
       <Await of={table}>
         {(page) => (
@@ -76,11 +79,11 @@ export function ListPage({ kind }: { kind: Kind }) {
                 rowKey={(row) => row.uid}
               />
             ) : (
-              <Empty title={page.pending ? "Searching…" : isFiltered ? "Nothing matches" : "There are none"}>
+              <Empty title={page.pending ? "Searching…" : isFiltered ? "No matches" : "No resources found"}>
                 {query.namespace && (
                   <>
-                    This is the namespace {query.namespace}.{" "}
-                    <a href={here({ ns: undefined })}>Look in all namespaces</a>
+                    Showing namespace {query.namespace}.{" "}
+                    <a href={here({ ns: undefined })}>Show all namespaces</a>
                   </>
                 )}
               </Empty>
@@ -97,15 +100,15 @@ const amount = ({ matched, total }: TablePage) =>
   (matched === total ? "" : `${matched.toLocaleString()} of `) + total.toLocaleString();
 
 function Filter() {
-  const asked = param("q");
-  const [text, setText] = useState(asked);
+  const urlFilter = param("q");
+  const [text, setText] = useState(urlFilter);
   const timer = useRef<number>(undefined);
-  useEffect(() => setText(asked), [asked]);
+  useEffect(() => setText(urlFilter), [urlFilter]);
   useEffect(() => () => clearTimeout(timer.current), []);
   function type(q: string) {
     setText(q);
     clearTimeout(timer.current);
-    timer.current = setTimeout(() => setParams({ q, offset: undefined }), TYPING_MS);
+    timer.current = setTimeout(() => setParams({ q, offset: undefined }), DEBOUNCE_MS);
   }
   return (
     <input
@@ -123,7 +126,7 @@ function Pages({ page: { offset, rows, matched, pending, skipped } }: { page: Ta
   if (rows.length === matched && !pending && !skipped) return null;
   const end = offset + rows.length;
   return (
-    <nav class="flush row muted" aria-label="Pages of the table">
+    <nav class="flush row muted" aria-label="Pagination">
       <span class="grow">
         {rows.length > 0 &&
           `${(offset + 1).toLocaleString()}–${end.toLocaleString()} of ${matched.toLocaleString()}`}

@@ -1,11 +1,11 @@
-// What can be done to an object with a button. A new action is a row.
+// Action buttons for objects. To add an action, add an entry to `ACTIONS`.
 import type { ComponentChildren } from "preact";
 import { useState } from "preact/hooks";
 import { json } from "../api/client";
 import { type KubeObject, objectPath, type Target } from "../api/kinds";
 import { useLoad } from "../api/load";
-import { patch, rightTo } from "../api/objects";
-import { type Right, useMay } from "../api/rights";
+import { patch, permissionTo } from "../api/objects";
+import { type Permission, useCanI } from "../api/rights";
 import { count } from "../format";
 import { Dialog } from "../ui/dialog";
 import { Await, lazy } from "../ui/states";
@@ -25,71 +25,71 @@ export interface ActionProps extends Subject {
 interface Action {
   name: string;
   applies: (subject: Subject) => boolean;
-  rights: (target: Target) => Right[];
-  Ask: (props: ActionProps) => ComponentChildren;
+  permissions: (target: Target) => Permission[];
+  Prompt: (props: ActionProps) => ComponentChildren;
 }
 
 const rolls = ({ object }: Subject) =>
   is(object, "Deployment", "StatefulSet", "DaemonSet") && !object.spec.paused;
-const toPatch = (target: Target) => [rightTo("patch", target)];
+const toPatch = (target: Target) => [permissionTo("patch", target)];
 
 const ACTIONS: Action[] = [
   {
     name: "Scale",
     applies: ({ target }) => target.kind.subresources.includes("scale"),
-    rights: (target) => [rightTo("patch", target, "scale")],
-    Ask: Scale,
+    permissions: (target) => [permissionTo("patch", target, "scale")],
+    Prompt: Scale,
   },
-  { name: "Restart", applies: rolls, rights: toPatch, Ask: Restart },
+  { name: "Restart", applies: rolls, permissions: toPatch, Prompt: Restart },
   {
     name: "Roll back",
     applies: rolls,
-    rights: toPatch,
-    Ask: lazy(async () => (await import("./rollback")).RollBack),
+    permissions: toPatch,
+    Prompt: lazy(async () => (await import("./rollback")).RollBack),
   },
   {
     name: "Cordon",
     applies: ({ object }) => is(object, "Node") && !object.spec?.unschedulable,
-    rights: toPatch,
-    Ask: Cordon,
+    permissions: toPatch,
+    Prompt: Cordon,
   },
   {
     name: "Uncordon",
     applies: ({ object }) => is(object, "Node") && object.spec?.unschedulable,
-    rights: toPatch,
-    Ask: Cordon,
+    permissions: toPatch,
+    Prompt: Cordon,
   },
   {
     name: "Drain",
     applies: ({ object }) => is(object, "Node"),
-    rights: (target) => [
+    permissions: (target) => [
       ...toPatch(target),
       { verb: "list", resource: "pods" },
       { verb: "create", resource: "pods", subresource: "eviction" },
     ],
-    Ask: Drain,
+    Prompt: Drain,
   },
   {
     name: "Delete",
     applies: ({ target, object }) =>
       target.kind.verbs.includes("delete") && !object.metadata.deletionTimestamp,
-    rights: (target) => [rightTo("delete", target)],
-    Ask: Delete,
+    permissions: (target) => [permissionTo("delete", target)],
+    Prompt: Delete,
   },
 ];
 
 export const Actions = (subject: Subject) =>
   ACTIONS.filter((action) => action.applies(subject)).map((action) => (
-    <Offer key={action.name} action={action} {...subject} />
+    <ActionButton key={action.name} action={action} {...subject} />
   ));
 
-function Offer({ action, ...subject }: Subject & { action: Action }) {
+function ActionButton({ action, ...subject }: Subject & { action: Action }) {
   const [isOpen, setOpen] = useState(false);
-  const isAllowed = useMay(...action.rights(subject.target));
+  const isAllowed = useCanI(...action.permissions(subject.target));
   return (
     <>
       {isAllowed && <button onClick={() => setOpen(true)}>{action.name}</button>}
-      {isOpen && <action.Ask {...subject} onClose={() => setOpen(false)} />}
+      {isOpen && <action.Prompt {...subject} onClose={() => setOpen(false)} />}
     </>
   );
 }
@@ -124,7 +124,7 @@ function Scale({ target, onClose }: ActionProps) {
       <Await of={scale}>
         {() => (
           <p class="muted">
-            {replicas ? `It asks for ${count(now, "replica")} now.` : "With none, all of its pods stop."}
+            {replicas ? `Currently set to ${count(now, "replica")}.` : "Scaling to zero stops all pods."}
           </p>
         )}
       </Await>
@@ -140,7 +140,7 @@ function Restart({ target, onClose }: ActionProps) {
   }
   return (
     <Dialog title={`Restart ${target.name}?`} confirm="Restart" onConfirm={confirm} onClose={onClose}>
-      <p>Its pods are replaced by new ones, following its update strategy.</p>
+      <p>All pods will be replaced according to the update strategy.</p>
     </Dialog>
   );
 }
@@ -156,25 +156,25 @@ function Cordon({ target, object, onClose }: ActionProps) {
     <Dialog title={`${verb} ${target.name}?`} confirm={verb} onConfirm={confirm} onClose={onClose}>
       <p>
         {unschedulable
-          ? "No new pods are scheduled on it. Those that run there stay."
-          : "New pods can be scheduled on it again."}
+          ? "No new pods will be scheduled on this node. Running pods are not affected."
+          : "New pods can be scheduled on this node again."}
       </p>
     </Dialog>
   );
 }
 
-/** Deleting one of these takes much with it, so its name has to be typed. */
-const GRAVE: Record<string, string> = {
-  Namespace: "Everything in it is deleted too.",
-  CustomResourceDefinition: "All objects of its kind are deleted too.",
-  Node: "Its pods are deleted too. Drain it first.",
-  PersistentVolume: "The data in it may be lost.",
-  PersistentVolumeClaim: "The data in its volume may be lost.",
+/** Warnings for kinds whose deletion is destructive. The user must type the object name to confirm. */
+const DELETE_WARNINGS: Record<string, string> = {
+  Namespace: "All objects in this namespace will also be deleted.",
+  CustomResourceDefinition: "All custom resources of this kind will also be deleted.",
+  Node: "All pods on this node will also be deleted. Drain it first.",
+  PersistentVolume: "Data on this volume may be lost.",
+  PersistentVolumeClaim: "Data on the bound volume may be lost.",
 };
 
 function Delete({ target, object, onClose }: ActionProps) {
   const [typed, setTyped] = useState("");
-  const warning = is(object, ...Object.keys(GRAVE)) ? GRAVE[object.kind] : undefined;
+  const warning = is(object, ...Object.keys(DELETE_WARNINGS)) ? DELETE_WARNINGS[object.kind] : undefined;
   const owner = object.metadata.ownerReferences?.find((each) => each.controller);
   async function confirm() {
     const body = { propagationPolicy: "Background", preconditions: { uid: object.metadata.uid } };
@@ -193,12 +193,12 @@ function Delete({ target, object, onClose }: ActionProps) {
       <p>
         {warning ??
           (owner
-            ? `The ${owner.kind} ${owner.name} will probably make another.`
-            : "What it owns is deleted too.")}
+            ? `The ${owner.kind} ${owner.name} will probably create a replacement.`
+            : "Dependent objects will also be deleted.")}
       </p>
       {warning && (
         <label>
-          Type its name
+          Type the name to confirm
           <input
             class="grow"
             autocapitalize="off"

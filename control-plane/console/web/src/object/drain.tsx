@@ -1,4 +1,5 @@
-// Cordons a node and evicts its pods, as `kubectl drain --ignore-daemonsets` does. It goes on while the dialog is open.
+// Cordons a node and evicts its pods, like `kubectl drain --ignore-daemonsets`. Runs while the dialog is
+// open.
 import { useEffect, useMemo, useState } from "preact/hooks";
 import { hasCode, json, messageOf } from "../api/client";
 import { findKind, type KubeObject, objectPath } from "../api/kinds";
@@ -23,11 +24,11 @@ const stays = (pod: KubeObject) =>
 
 function lossOf(pod: KubeObject): string {
   if (["Succeeded", "Failed"].includes(pod.status?.phase)) return "";
-  if (!controllerOf(pod)) return "Nothing will replace it";
-  return pod.spec.volumes?.some((volume: any) => volume.emptyDir) ? "Loses its emptyDir" : "";
+  if (!controllerOf(pod)) return "Will not be recreated";
+  return pod.spec.volumes?.some((volume: any) => volume.emptyDir) ? "Will lose emptyDir data" : "";
 }
 
-async function leaving(node: string, signal: AbortSignal): Promise<KubeObject[]> {
+async function podsToEvict(node: string, signal: AbortSignal): Promise<KubeObject[]> {
   const { items } = await list(
     findKind("", "pods")!,
     undefined,
@@ -37,7 +38,7 @@ async function leaving(node: string, signal: AbortSignal): Promise<KubeObject[]>
   return items.filter((pod) => !stays(pod));
 }
 
-/** Why the pod may not leave yet, or "". */
+/** Evicts a pod. Returns the reason if the eviction is blocked, or "". */
 async function evict(
   { metadata: { name, namespace, uid } }: KubeObject,
   signal: AbortSignal,
@@ -58,7 +59,7 @@ async function evict(
 }
 
 export function Drain({ target, onClose }: ActionProps) {
-  const pods = useLoad((signal) => leaving(target.name, signal), [], { everyMs: LIVE_MS });
+  const pods = useLoad((signal) => podsToEvict(target.name, signal), [], { everyMs: LIVE_MS });
   const [refusals, setRefusals] = useState<Record<string, string>>({});
   const [isAccepted, setAccepted] = useState(false);
   const closed = useMemo(() => new AbortController(), []);
@@ -68,15 +69,16 @@ export function Drain({ target, onClose }: ActionProps) {
   async function drain() {
     await patch(target, { spec: { unschedulable: true } });
     for (const deadline = Date.now() + DRAIN_MS_MAX; Date.now() < deadline; await pause(LIVE_MS)) {
-      const left = await leaving(target.name, closed.signal);
+      const left = await podsToEvict(target.name, closed.signal);
       if (!left.length) return toast(`Drained ${target.name}.`);
-      if (!isAccepted && left.some(lossOf)) throw new Error("A pod has arrived that would lose something.");
+      if (!isAccepted && left.some(lossOf))
+        throw new Error("A new pod on this node would lose data or not be recreated.");
       for (const pod of left.filter((pod) => !pod.metadata.deletionTimestamp)) {
         const refusal = await evict(pod, closed.signal);
         setRefusals((old) => ({ ...old, [pod.metadata.uid]: refusal }));
       }
     }
-    throw new Error("Some pods are still there. The node stays cordoned.");
+    throw new Error("Timed out waiting for pods to be evicted. The node stays cordoned.");
   }
 
   function note(pod: KubeObject) {
@@ -95,8 +97,8 @@ export function Drain({ target, onClose }: ActionProps) {
       onClose={onClose}
     >
       <p>
-        The node is cordoned and its pods are evicted, within their disruption budgets. Pods of DaemonSets
-        stay. Closing this dialog stops the evictions and leaves the node cordoned.
+        The node is cordoned and its pods are evicted, within their disruption budgets. DaemonSet pods are not
+        evicted. Closing this dialog stops the evictions and leaves the node cordoned.
       </p>
       <Await of={pods}>
         {(rows) => (
@@ -116,7 +118,7 @@ export function Drain({ target, onClose }: ActionProps) {
       {hasLoss && (
         <label>
           <input type="checkbox" checked={isAccepted} onChange={() => setAccepted(!isAccepted)} />
-          Also evict the pods that lose data or are not replaced
+          Also evict pods that will lose data or will not be recreated
         </label>
       )}
     </Dialog>

@@ -1,4 +1,4 @@
-// The fields of each kind that are worth a glance. A new kind is a row.
+// The summary fields of each kind. To add a kind, add an entry to `FACTS`.
 import type { KubeObject } from "../api/kinds";
 import { bytes, duration } from "../format";
 import { is, selectorOf } from "./references";
@@ -68,7 +68,7 @@ const FACTS: Record<string, (object: KubeObject) => Facts> = {
     CPU: status?.allocatable?.cpu,
     Memory: size(status?.allocatable?.memory),
     Disk: size(status?.allocatable?.["ephemeral-storage"]),
-    "Pods at most": status?.allocatable?.pods,
+    "Max pods": status?.allocatable?.pods,
     Taints: spec?.taints?.map(({ key, effect }: any) => `${key}:${effect}`),
     System: [
       status?.nodeInfo?.osImage,
@@ -91,7 +91,7 @@ const FACTS: Record<string, (object: KubeObject) => Facts> = {
   Secret: ({ type }) => ({ Type: type }),
 };
 
-/** Of a kind without a row: the plain fields of its spec and status. */
+/** Returns an object's summary fields, falling back to the scalar fields of its spec and status. */
 export function factsOf(object: KubeObject): [string, string][] {
   const known = is(object, ...Object.keys(FACTS)) ? FACTS[object.kind]?.(object) : undefined;
   const plain = (part: unknown) =>

@@ -1,11 +1,11 @@
-// How an object is doing, in a few words and a colour.
+// Summarizes an object's health as a short label and a color.
 import type { KubeObject } from "../api/kinds";
 import type { Tone } from "../ui/parts";
 
 export interface Health {
   tone: Tone;
   text: string;
-  /** The cause, in the words of whoever reported it. */
+  /** The cause, as reported in the object's status. */
   message?: string;
 }
 
@@ -17,7 +17,7 @@ export interface Condition {
   lastTransitionTime?: string;
 }
 
-/** The colour of a phase or a reason, such as `Running` or `CrashLoopBackOff`. */
+/** The color of a phase or reason, such as `Running` or `CrashLoopBackOff`. */
 export function toneOf(status: string): Tone {
   if (/Err|Fail|BackOff|OOM|Evicted|Lost|NotReady|Invalid|Exceeded|Unknown|CannotRun|ExitCode/.test(status))
     return "bad";
@@ -42,14 +42,14 @@ export function conditionsOf(object: KubeObject): Condition[] {
   return Array.isArray(all) ? all.filter((condition) => typeof condition?.type === "string") : [];
 }
 
-/** Nothing for an object that reports nothing, such as a ConfigMap. */
+/** Returns undefined for an object without a status, such as a ConfigMap. */
 export function health(object: KubeObject): Health | undefined {
   const { deletionTimestamp, finalizers } = object.metadata;
   if (deletionTimestamp) {
     return {
       tone: "warn",
       text: "Terminating",
-      message: finalizers?.length ? `Waits for ${finalizers.join(", ")}.` : undefined,
+      message: finalizers?.length ? `Waiting for ${finalizers.join(", ")}.` : undefined,
     };
   }
   const { spec, status } = object;
@@ -82,7 +82,7 @@ export function health(object: KubeObject): Health | undefined {
   }
 }
 
-/** The state of one container of a pod's status. */
+/** Summarizes one container status. */
 export function containerHealth({ state, ready }: any): Health {
   const stopped = state?.waiting ?? state?.terminated;
   if (!stopped) return ready ? { tone: "good", text: "Running" } : { tone: "warn", text: "Not ready" };
@@ -126,15 +126,15 @@ function node(object: KubeObject): Health {
   return object.spec?.unschedulable ? { tone: "warn", text: "Cordoned" } : { tone: "good", text: "Ready" };
 }
 
-function replicas(object: KubeObject, wanted: number, ready: number, outdated: number): Health {
-  const text = `${ready}/${wanted} ready`;
+function replicas(object: KubeObject, desired: number, ready: number, outdated: number): Health {
+  const text = `${ready}/${desired} ready`;
   const stuck = condition(object, "ReplicaFailure", "True") ?? condition(object, "Progressing", "False");
   if (stuck) return { tone: "bad", text: `Stuck, ${text}`, message: stuck.message };
-  if (!wanted) return { tone: "neutral", text: "Scaled to zero" };
+  if (!desired) return { tone: "neutral", text: "Scaled to zero" };
   if (!ready) return { tone: "bad", text };
   if (object.spec?.paused) return { tone: "warn", text: `Paused, ${text}` };
   if (outdated > 0 && object.kind !== "ReplicaSet") return { tone: "warn", text: `Rolling out, ${text}` };
-  return { tone: ready < wanted ? "warn" : "good", text };
+  return { tone: ready < desired ? "warn" : "good", text };
 }
 
 function job(object: KubeObject): Health {
@@ -146,13 +146,13 @@ function job(object: KubeObject): Health {
 }
 
 function other(object: KubeObject): Health | undefined {
-  const telling = conditionsOf(object).filter(({ type }) =>
+  const relevant = conditionsOf(object).filter(({ type }) =>
     /^(Ready|Available|Accepted|Programmed|ResolvedRefs|Established)$/.test(type),
   );
-  const unmet = telling.find(({ status }) => status !== "True");
+  const unmet = relevant.find(({ status }) => status !== "True");
   if (unmet)
     return { tone: "bad", text: String(unmet.reason ?? `Not ${unmet.type}`), message: unmet.message };
-  if (telling[0]) return { tone: "good", text: telling[0].type };
+  if (relevant[0]) return { tone: "good", text: relevant[0].type };
   const phase = object.status?.phase;
   return typeof phase === "string" ? { tone: toneOf(phase), text: phase } : undefined;
 }

@@ -1,9 +1,9 @@
-// The page of one object: its heading, its actions and its tabs.
+// The object detail page: heading, actions and tabs.
 import { hasCode } from "../api/client";
 import { type KubeObject, objectHref, tablePage, type Target, title } from "../api/kinds";
 import { LIVE_MS, useLoad } from "../api/load";
 import { read } from "../api/objects";
-import { href, moment, param } from "../location";
+import { href, selectedTime, param } from "../location";
 import { type Tab, TABS } from "../pages";
 import { Badge, Heading, ObjectLink } from "../ui/parts";
 import { Await, Empty, lazy } from "../ui/states";
@@ -43,9 +43,11 @@ export function ObjectPage({ target }: { target: Target }) {
   return (
     <>
       <Heading title={name} above={above} beside={state && <Badge tone={state.tone}>{state.text}</Badge>}>
-        {object && !moment.value && <Actions key={object.metadata.uid} target={target} object={object} />}
+        {object && !selectedTime.value && (
+          <Actions key={object.metadata.uid} target={target} object={object} />
+        )}
       </Heading>
-      <nav class="tabs" aria-label="Views of this object">
+      <nav class="tabs" aria-label="Object tabs">
         {tabs.map((each) => (
           <a href={objectHref(target, { tab: each.id })} aria-current={each === tab ? "page" : undefined}>
             {each.title}
@@ -54,12 +56,12 @@ export function ObjectPage({ target }: { target: Target }) {
       </nav>
       <Await of={loaded}>
         {() =>
-          object || tab.outlives ? (
+          object || tab.supportsDeleted ? (
             <tab.View target={target} object={object} />
           ) : (
-            <Empty title={`There ${moment.value ? "was" : "is"} no ${kind.kind} of this name`}>
-              If it was deleted, <a href={objectHref(target, { tab: "history" })}>its history</a> says by
-              whom, and can bring it back.
+            <Empty title={`There ${selectedTime.value ? "was" : "is"} no ${kind.kind} with this name`}>
+              If it was deleted, <a href={objectHref(target, { tab: "history" })}>its history</a> shows who
+              deleted it and lets you restore it.
             </Empty>
           )
         }

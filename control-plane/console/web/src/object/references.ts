@@ -1,11 +1,11 @@
-// What an object says about other objects.
+// Extracts references and selectors from objects.
 import type { KubeObject } from "../api/kinds";
 
 export interface Reference {
   group: string;
   kind: string;
   name: string;
-  /** If not that of the referring object. */
+  /** Defaults to the namespace of the referring object. */
   namespace?: string;
   /** Whether the referring object works without it. */
   optional?: boolean;
@@ -28,7 +28,7 @@ export function podOf(
     : undefined;
 }
 
-/** The label selector of a workload or a service, as the API takes it; "" if it has none. */
+/** Returns the label selector of a workload or Service in query syntax, or "" if it has none. */
 export function selectorOf(object: KubeObject): string {
   const selector = object.spec?.selector ?? {};
   const { matchLabels = {}, matchExpressions = [] } = is(object, "Service")
@@ -50,7 +50,7 @@ export function selects(service: KubeObject, labels: Record<string, string> = {}
 export const isOwnedBy = (object: KubeObject, owner: KubeObject) =>
   object.metadata.ownerReferences?.some(({ uid }) => uid === owner.metadata.uid) ?? false;
 
-/** What the object needs, each once. */
+/** Returns the object's references without duplicates. */
 export function references(object: KubeObject): Reference[] {
   const found = new Map<string, Reference>();
   function add(kind: string, name?: string, more: Partial<Reference> = {}) {
@@ -104,7 +104,7 @@ export function references(object: KubeObject): Reference[] {
   return [...found.values()];
 }
 
-/** Whether `object` needs `other`. */
+/** Whether `object` references `other`. */
 export const refersTo = (object: KubeObject, other: KubeObject) =>
   references(object).some(
     ({ kind, name, namespace = object.metadata.namespace }) =>

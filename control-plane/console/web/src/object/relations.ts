@@ -1,4 +1,4 @@
-// The objects around an object, read with the user's rights and within bounds.
+// Loads a bounded set of related objects with the user's permissions.
 import { at, hasCode, json } from "../api/client";
 import {
   findKind,
@@ -9,7 +9,7 @@ import {
   tablePage,
   type Target,
 } from "../api/kinds";
-import { list, type Listed, read } from "../api/objects";
+import { list, type ObjectList, read } from "../api/objects";
 import { href, type Query } from "../location";
 import { health, type Health } from "./health";
 import {
@@ -27,29 +27,29 @@ import {
 const OWNERS_MAX = 5;
 const CHILDREN_MAX = 8;
 const REFERENCES_MAX = 20;
-/** Pods are large. Of so many, the least healthy are shown. */
+/** Maximum pods to fetch, since pods are large. The least healthy of them are shown. */
 const PODS_MAX = 100;
 
 export interface Branch {
   target: Target;
   health?: Health;
-  children: Twig[];
+  children: TreeNode[];
 }
 
-/** A line that stands for objects that are not shown. */
+/** A placeholder for omitted objects. */
 export interface Note {
   note: string;
   to?: string;
 }
 
-export type Twig = Branch | Note;
+export type TreeNode = Branch | Note;
 
-/** Titled trees; the empty ones are left out. */
+/** Returns the non-empty trees of related objects, with their titles. */
 export async function relations(
   target: Target,
   object: KubeObject,
   signal: AbortSignal,
-): Promise<[string, Twig[]][]> {
+): Promise<[string, TreeNode[]][]> {
   const reader = new Reader(target.namespace, signal);
   const [routes, family, used, users] = await Promise.all([
     reader.routes(object),
@@ -57,11 +57,11 @@ export async function relations(
     reader.used(object),
     reader.users(object),
   ]);
-  const trees = { "Reached through": routes, "Owners and dependents": family, Uses: used, "Used by": users };
-  return Object.entries(trees).filter(([, twigs]) => twigs.length);
+  const trees = { "Exposed by": routes, "Owners and dependents": family, Uses: used, "Used by": users };
+  return Object.entries(trees).filter(([, nodes]) => nodes.length);
 }
 
-const branch = (kind: Kind, object: KubeObject, children: Twig[] = []): Branch => ({
+const branch = (kind: Kind, object: KubeObject, children: TreeNode[] = []): Branch => ({
   target: { kind, namespace: object.metadata.namespace, name: object.metadata.name },
   health: health(object),
   children,
@@ -70,15 +70,15 @@ const branch = (kind: Kind, object: KubeObject, children: Twig[] = []): Branch =
 const urgency = (object: KubeObject) => ["warn", "bad"].indexOf(health(object)?.tone ?? "");
 
 class Reader {
-  readonly #lists = new Map<string, Promise<Listed>>();
+  readonly #lists = new Map<string, Promise<ObjectList>>();
 
   constructor(
     readonly namespace: string | undefined,
     readonly signal: AbortSignal,
   ) {}
 
-  /** The object below its owners and above its dependents. */
-  async family(kind: Kind, object: KubeObject): Promise<Twig[]> {
+  /** Builds the ownership tree: owners, the object, and its dependents. */
+  async family(kind: Kind, object: KubeObject): Promise<TreeNode[]> {
     const top = await this.owners(branch(kind, object, await this.dependents(object)), object, OWNERS_MAX);
     return top.children.length ? [top] : [];
   }
@@ -90,7 +90,7 @@ class Reader {
     return found ? this.owners({ ...found[0], children: [top] }, found[1], depth - 1) : top;
   }
 
-  async dependents(owner: KubeObject): Promise<Twig[]> {
+  async dependents(owner: KubeObject): Promise<TreeNode[]> {
     const owned = (object: KubeObject) => isOwnedBy(object, owner);
     const below = (object: KubeObject) => this.dependents(object);
     if (is(owner, "CronJob")) return this.some("batch", "Job", {}, owned, below);
@@ -103,8 +103,8 @@ class Reader {
     return this.some("", "Pod", { labelSelector: selectorOf(owner), limit: PODS_MAX }, owned);
   }
 
-  /** The services that select the object's pods, each below the routes that lead to it. */
-  async routes(object: KubeObject): Promise<Twig[]> {
+  /** Returns the Services that select the object's pods, nested under the routes that reference them. */
+  async routes(object: KubeObject): Promise<TreeNode[]> {
     const to = async (service: KubeObject) => {
       const leads = (route: KubeObject) => refersTo(route, service);
       const kinds = [
@@ -126,7 +126,7 @@ class Reader {
     });
   }
 
-  async used(object: KubeObject): Promise<Twig[]> {
+  async used(object: KubeObject): Promise<TreeNode[]> {
     if (is(object, "Service")) {
       const labelSelector = selectorOf(object);
       const pods = labelSelector
@@ -135,19 +135,19 @@ class Reader {
       return labelSelector && !pods.length ? [{ note: `No pod matches ${labelSelector}` }] : pods;
     }
     const all = [...references(object), ...claimsOf(object)];
-    const twigs = all.slice(0, REFERENCES_MAX).map(async (reference) => {
-      const [twig, found] = (await this.follow(reference)) ?? [];
+    const nodes = all.slice(0, REFERENCES_MAX).map(async (reference) => {
+      const [node, found] = (await this.follow(reference)) ?? [];
       const leadsOn =
         found && is(found, "Service", "PersistentVolumeClaim") && !is(object, "PersistentVolume");
-      return twig
-        ? [{ ...twig, children: leadsOn && !reference.namespace ? await this.used(found) : [] }]
+      return node
+        ? [{ ...node, children: leadsOn && !reference.namespace ? await this.used(found) : [] }]
         : [];
     });
     const rest = all.length > REFERENCES_MAX ? [{ note: `${all.length - REFERENCES_MAX} more` }] : [];
-    return [...(await Promise.all(twigs)).flat(), ...rest];
+    return [...(await Promise.all(nodes)).flat(), ...rest];
   }
 
-  async users(object: KubeObject): Promise<Twig[]> {
+  async users(object: KubeObject): Promise<TreeNode[]> {
     if (is(object, "Node"))
       return this.some(
         "",
@@ -159,7 +159,7 @@ class Reader {
     return this.some("", "Pod", { limit: PODS_MAX }, (pod) => refersTo(pod, object));
   }
 
-  /** The object that a reference names, or why it cannot be had. */
+  /** Fetches a referenced object, or reports why it is unavailable. */
   async follow(reference: Reference): Promise<[Branch, KubeObject?] | undefined> {
     const kind = findKind(reference.group, reference.kind);
     if (!kind) return undefined;
@@ -169,7 +169,7 @@ class Reader {
       namespace: kind.namespaced ? (reference.namespace ?? this.namespace) : undefined,
     };
     try {
-      // Of configuration it is enough to know that it exists, so its values stay on the server.
+      // Fetch only the metadata of ConfigMaps and Secrets, so that their values stay on the server.
       const headers = { Accept: "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1" };
       const object = ["Secret", "ConfigMap"].includes(kind.kind)
         ? await json<KubeObject>(at(objectPath(target)), { headers, signal: this.signal })
@@ -177,7 +177,7 @@ class Reader {
       return [{ target, health: health(object), children: [] }, object];
     } catch (error) {
       if (hasCode(error, 410))
-        return [{ target, health: { tone: "neutral", text: "No longer kept" }, children: [] }];
+        return [{ target, health: { tone: "neutral", text: "No longer retained" }, children: [] }];
       if (!hasCode(error, 403) && !hasCode(error, 404)) throw error;
       const isMissing = hasCode(error, 404);
       const tone = isMissing && !reference.optional ? "bad" : "neutral";
@@ -191,18 +191,19 @@ class Reader {
     name: string,
     query: Query,
     keep: (object: KubeObject) => boolean,
-    below?: (object: KubeObject) => Promise<Twig[]>,
-  ): Promise<Twig[]> {
+    below?: (object: KubeObject) => Promise<TreeNode[]>,
+  ): Promise<TreeNode[]> {
     const kind = findKind(group, name);
     if (!kind) return [];
     const key = JSON.stringify([name, query]);
     if (!this.#lists.has(key)) this.#lists.set(key, list(kind, this.namespace, query, this.signal));
-    let listed: Listed;
+    let listed: ObjectList;
     try {
       listed = await this.#lists.get(key)!;
     } catch (error) {
-      if (hasCode(error, 410)) return [{ note: `The ${kind.resource} of that moment are no longer kept` }];
-      if (hasCode(error, 403)) return [{ note: `You may not list ${kind.resource}` }];
+      if (hasCode(error, 410))
+        return [{ note: `History of ${kind.resource} is no longer retained for this time` }];
+      if (hasCode(error, 403)) return [{ note: `No permission to list ${kind.resource}` }];
       throw error;
     }
     const kept = listed.items.filter(keep).sort((a, b) => urgency(b) - urgency(a));
@@ -211,7 +212,7 @@ class Reader {
     );
     if (kept.length === shown.length && !listed.more) return shown;
     const note = listed.more
-      ? `More ${kind.resource} than the ${listed.items.length} that were read`
+      ? `Only the first ${listed.items.length} ${kind.resource} were checked`
       : `${kept.length - shown.length} more`;
     return [
       ...shown,
@@ -227,7 +228,7 @@ class Reader {
   }
 }
 
-/** The claims that a StatefulSet has made for its pods. */
+/** Returns the claims that a StatefulSet created for its pods. */
 function claimsOf(set: KubeObject): Reference[] {
   if (!is(set, "StatefulSet")) return [];
   const length = Math.min(set.status?.replicas ?? 0, PODS_MAX);

@@ -1,4 +1,4 @@
-// Gives a workload the pod template of an earlier rollout, as `kubectl rollout undo` does.
+// Restores a workload's pod template from an earlier rollout, like `kubectl rollout undo`.
 import { useState } from "preact/hooks";
 import { findKind, type KubeObject } from "../api/kinds";
 import { useLoad } from "../api/load";
@@ -18,7 +18,7 @@ interface Rollout {
   template: unknown;
 }
 
-/** Newest first, without the one that the workload has now. */
+/** Lists previous rollouts, newest first, excluding those with the current template. */
 async function earlier(workload: KubeObject, signal: AbortSignal): Promise<Rollout[]> {
   const kind = findKind("apps", workload.kind === "Deployment" ? "replicasets" : "controllerrevisions")!;
   const { items } = await list(
@@ -46,7 +46,7 @@ export function RollBack({ target, object, onClose }: ActionProps) {
   const chosen = rollouts.value?.find((each) => each.revision === revision) ?? rollouts.value?.[0];
   async function confirm() {
     await patch(target, [
-      // What is replaced is what the difference showed.
+      // Fail if the template has changed since the diff was shown.
       { op: "test", path: "/spec/template", value: object.spec.template },
       { op: "replace", path: "/spec/template", value: chosen?.template },
     ]);
@@ -81,7 +81,7 @@ export function RollBack({ target, object, onClose }: ActionProps) {
               <Diff before={toYaml(object.spec.template)} after={toYaml(chosen.template)} />
             </>
           ) : (
-            <p class="notice">There is no earlier rollout to go back to.</p>
+            <p class="notice">There is no earlier revision to roll back to.</p>
           )
         }
       </Await>

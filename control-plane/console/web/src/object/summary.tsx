@@ -1,4 +1,4 @@
-// The first tab of an object.
+// The Summary tab of an object.
 import type { ComponentChildren } from "preact";
 import { useState } from "preact/hooks";
 import { findKind, type KubeObject, LAST_APPLIED, tablePage, type Target, title } from "../api/kinds";
@@ -15,9 +15,9 @@ import { conditionsOf, conditionTone, containerHealth, health, toneOf } from "./
 import { is, podOf } from "./references";
 import { Related } from "./tree";
 
-/** The most lines of any one list here; the YAML has all. */
+/** Maximum entries per list. The YAML tab shows all of them. */
 const LINES_MAX = 50;
-/** A longer value is folded. */
+/** Longer values are collapsed. */
 const VALUE_CHARACTERS_MAX = 160;
 
 export function Summary({ target, object }: TabProps) {

@@ -2,7 +2,7 @@ import { type KubeObject, objectHref, type Target } from "../api/kinds";
 import { LIVE_MS, useLoad } from "../api/load";
 import { Badge, Card } from "../ui/parts";
 import { Await } from "../ui/states";
-import { relations, type Twig } from "./relations";
+import { relations, type TreeNode } from "./relations";
 
 /** The owners of an object and what it uses, each with its health. */
 export function Related({ target, object }: { target: Target; object: KubeObject }) {
@@ -15,10 +15,10 @@ export function Related({ target, object }: { target: Target; object: KubeObject
     <Card title="Related">
       <Await of={trees}>
         {(trees) =>
-          trees.map(([title, twigs]) => (
+          trees.map(([title, nodes]) => (
             <div key={title} class="tree">
               <h3>{title}</h3>
-              <Twigs twigs={twigs} self={target} />
+              <TreeNodes nodes={nodes} self={target} />
             </div>
           ))
         }
@@ -27,25 +27,25 @@ export function Related({ target, object }: { target: Target; object: KubeObject
   );
 }
 
-const Twigs = ({ twigs, self }: { twigs: Twig[]; self: Target }) => (
+const TreeNodes = ({ nodes, self }: { nodes: TreeNode[]; self: Target }) => (
   <ul>
-    {twigs.map((twig) =>
-      "note" in twig ? (
+    {nodes.map((node) =>
+      "note" in node ? (
         <li>
-          <div class="muted">{twig.to ? <a href={twig.to}>{twig.note}</a> : twig.note}</div>
+          <div class="muted">{node.to ? <a href={node.to}>{node.note}</a> : node.note}</div>
         </li>
       ) : (
         <li>
           <div>
-            <span class="muted">{twig.target.kind.kind}</span>
-            {objectHref(twig.target) === objectHref(self) ? (
+            <span class="muted">{node.target.kind.kind}</span>
+            {objectHref(node.target) === objectHref(self) ? (
               <strong>{self.name}</strong>
             ) : (
-              <a href={objectHref(twig.target)}>{twig.target.name}</a>
+              <a href={objectHref(node.target)}>{node.target.name}</a>
             )}
-            {twig.health && <Badge tone={twig.health.tone}>{twig.health.text}</Badge>}
+            {node.health && <Badge tone={node.health.tone}>{node.health.text}</Badge>}
           </div>
-          {twig.children.length > 0 && <Twigs twigs={twig.children} self={self} />}
+          {node.children.length > 0 && <TreeNodes nodes={node.children} self={self} />}
         </li>
       ),
     )}

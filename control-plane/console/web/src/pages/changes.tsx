@@ -1,4 +1,4 @@
-// A revision as a line of text with its changed fields, and the dialog that restores.
+// Renders a revision with its changed fields, and the restore dialog.
 import type { ComponentChildren } from "preact";
 import { useState } from "preact/hooks";
 import {
@@ -19,9 +19,9 @@ import { Await } from "../ui/states";
 import { toast } from "../ui/toast";
 import "./changes.css";
 
-/** Fields that are shown before the user asks for all. */
+/** Number of changed fields shown until the list is expanded. */
 const FIELDS_SHOWN = 4;
-/** Steps of a dry run that are listed. */
+/** Maximum dry-run steps to list. */
 const STEPS_SHOWN = 200;
 const STEP_TONES: Record<Step["action"], Tone> = {
   create: "good",
@@ -41,7 +41,7 @@ function Fields({ of: { changes = [], omitted = 0 } }: { of: Changed }) {
       {shown.map((change) => (
         <li>
           <span>{change.path}</span>
-          {change.hidden && <span class="muted">changed; you may not see its values</span>}
+          {change.hidden && <span class="muted">changed (no permission to view values)</span>}
           {change.old !== undefined && <del class="bad">{show(change.old)}</del>}
           {change.old !== undefined && <span class="muted">→</span>}
           {change.new !== undefined && <ins class="good">{show(change.new)}</ins>}
@@ -61,12 +61,14 @@ function Fields({ of: { changes = [], omitted = 0 } }: { of: Changed }) {
   );
 }
 
-/** Who did what to which object, and when. The children are its buttons. */
+/** Shows the user, action, object and time of a revision. `children` are its action buttons. */
 export const Change = ({ of, children }: { of: Revision; children?: ComponentChildren }) => (
   <div class="change">
     <div class="grow">
       <p>
-        <strong class={of.user.startsWith("system:") ? "muted" : undefined}>{of.user || "Somebody"}</strong>{" "}
+        <strong class={of.user.startsWith("system:") ? "muted" : undefined}>
+          {of.user || "Unknown user"}
+        </strong>{" "}
         {of.action === "updated" ? "changed" : of.action}{" "}
         <ObjectLink {...of} tab="history">
           {describe(of)}
@@ -90,7 +92,7 @@ export interface Restoration {
   query: Query;
 }
 
-/** Shows the dry run of a rollback or undelete, and then carries it out. */
+/** Shows the dry run of a rollback or undelete, and runs it on confirmation. */
 export function Restore({
   title,
   confirm,
@@ -111,7 +113,7 @@ export function Restore({
           <>
             <p class="muted">
               {writes(all)
-                ? "Nothing has been changed yet. A dry run gave these steps:"
+                ? "Nothing has been changed yet. The dry run planned these steps:"
                 : all.length
                   ? "Nothing would be restored:"
                   : "There is nothing to do."}

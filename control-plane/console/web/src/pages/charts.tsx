@@ -1,11 +1,11 @@
-// CPU, memory, network and restarts of a node, a workload or a pod.
+// CPU, memory, network and restart charts for a node, workload or pod.
 import { useLayoutEffect, useRef } from "preact/hooks";
 import uPlot from "uplot";
 import "uplot/dist/uPlot.min.css";
 import { json } from "../api/client";
 import { useLoad } from "../api/load";
 import { bytes, duration } from "../format";
-import { moment, param, setParams } from "../location";
+import { selectedTime, param, setParams } from "../location";
 import { Card } from "../ui/parts";
 import { Await, Empty } from "../ui/states";
 import type { TabProps } from ".";
@@ -30,7 +30,7 @@ type Samples = { source: "builtin" | "prometheus"; stepSeconds: number; times: n
 interface Plot {
   title: string;
   unit: (amount: number) => string;
-  /** The steps of the axis, where powers of ten do not suit. */
+  /** Axis tick increments, if powers of ten are unsuitable. */
   steps?: number[];
   series: [Column, string][];
 }
@@ -76,7 +76,7 @@ export function ChartsTab({ target: { kind, namespace, name } }: TabProps) {
   const seconds = Number(param("range")) || 3_600;
   const scope = kind.namespaced ? `namespaces/${encodeURIComponent(namespace ?? "")}/` : "";
   const path = `/kontiki/v1/charts/${scope}${kind.resource}/${encodeURIComponent(name)}`;
-  const query = { seconds, end: moment.value && Math.floor(Date.parse(moment.value) / 1000) };
+  const query = { seconds, end: selectedTime.value && Math.floor(Date.parse(selectedTime.value) / 1000) };
   const loaded = useLoad((signal) => json<Samples>(path, { query, signal }), [path, query], {
     everyMs: REFRESH_MS,
     keep: true,
@@ -96,7 +96,7 @@ export function ChartsTab({ target: { kind, namespace, name } }: TabProps) {
         </select>
         {loaded.value && (
           <span class="muted">
-            A sample every {duration(loaded.value.stepSeconds)}
+            Sampled every {duration(loaded.value.stepSeconds)}
             {hasPrometheus && ", from Prometheus"}
           </span>
         )}
@@ -114,8 +114,8 @@ export function ChartsTab({ target: { kind, namespace, name } }: TabProps) {
               ))}
             </div>
           ) : (
-            <Empty icon="pulse" title="Nothing was measured in this time">
-              The first sample of something new takes up to a minute.
+            <Empty icon="pulse" title="No metrics in this time range">
+              Metrics for a new object can take up to a minute to appear.
             </Empty>
           )
         }
@@ -128,14 +128,14 @@ function Chart({ plot, samples }: { plot: Plot; samples: Samples }) {
   const box = useRef<HTMLDivElement>(null);
   useLayoutEffect(() => {
     const element = box.current!;
-    // A canvas knows no variables, and the computed style resolves them for the theme.
-    const colour = (name: string) => () => {
+    // A canvas cannot use CSS variables, so resolve them through the computed style.
+    const color = (name: string) => () => {
       element.style.outlineColor = `var(--${name})`;
       return getComputedStyle(element).outlineColor;
     };
     const axis = {
-      stroke: colour("muted"),
-      grid: { stroke: colour("line"), width: 1 },
+      stroke: color("muted"),
+      grid: { stroke: color("line"), width: 1 },
       ticks: { show: false },
       font: "11px system-ui, sans-serif",
     };
@@ -165,7 +165,7 @@ function Chart({ plot, samples }: { plot: Plot; samples: Samples }) {
         { label: "Time", value: (_, time) => (time === null ? "–" : clock(time)) },
         ...plot.series.map(([column, label], index): uPlot.Series => ({
           label,
-          stroke: colour(index ? "past" : "accent"),
+          stroke: color(index ? "past" : "accent"),
           width: 1.5,
           dash: column.endsWith("Request") ? [5, 4] : undefined,
           value: (_, amount) => (amount === null ? "–" : plot.unit(amount)),
@@ -195,6 +195,6 @@ function Chart({ plot, samples }: { plot: Plot; samples: Samples }) {
     ([column, label]) => `${label} ${plot.unit(samples[column].findLast((value) => value !== null) ?? 0)}`,
   );
   return (
-    <div ref={box} class="chart" role="img" aria-label={`${plot.title}, at last: ${newest.join(", ")}`} />
+    <div ref={box} class="chart" role="img" aria-label={`${plot.title}, latest: ${newest.join(", ")}`} />
   );
 }

@@ -3,9 +3,9 @@ import { useState } from "preact/hooks";
 import { describe, history, type Revision, selection } from "../api/history";
 import { findKind, objectHref } from "../api/kinds";
 import { useLoad } from "../api/load";
-import { may, useMay } from "../api/rights";
+import { canI, useCanI } from "../api/rights";
 import { dateTime } from "../format";
-import { here, moment, namespace, param, type Query, setParams } from "../location";
+import { here, selectedTime, namespace, param, type Query, setParams } from "../location";
 import { Card, Heading } from "../ui/parts";
 import { Await, Empty } from "../ui/states";
 import type { TabProps } from ".";
@@ -16,13 +16,13 @@ const REFRESH_MS = 5_000;
 
 export function HistoryPage() {
   const [isOpen, setOpen] = useState(false);
-  const [name, to] = [namespace.value, moment.value];
-  const mayWrite = useMay({ verb: "update", group: "apps", resource: "deployments", namespace: name });
+  const [name, to] = [namespace.value, selectedTime.value];
+  const mayWrite = useCanI({ verb: "update", group: "apps", resource: "deployments", namespace: name });
   return (
     <>
       <Heading title={name ? `History of ${name}` : "History"}>
         {name && to && mayWrite && (
-          <button onClick={() => setOpen(true)}>Roll {name} back to this moment</button>
+          <button onClick={() => setOpen(true)}>Roll {name} back to this time</button>
         )}
       </Heading>
       <Revisions of={{ namespace: name }} />
@@ -39,7 +39,7 @@ export function HistoryPage() {
   );
 }
 
-/** That of a Namespace is the history of all that is in it. */
+/** The History tab. For a Namespace, it covers all objects in the namespace. */
 export function HistoryTab({ target: { kind, namespace = "", name } }: TabProps) {
   const isNamespace = !kind.group && kind.resource === "namespaces";
   return <Revisions of={isNamespace ? { namespace: name } : selection({ ...kind, namespace, name })} />;
@@ -48,15 +48,15 @@ export function HistoryTab({ target: { kind, namespace = "", name } }: TabProps)
 export function Revisions({ of }: { of: Query }) {
   const [restoration, setRestoration] = useState<Restoration>();
   const [all, before] = [param("all") === "true", param("before")];
-  const query = { ...of, all, before, to: moment.value };
+  const query = { ...of, all, before, to: selectedTime.value };
   const loaded = useLoad((signal) => history(query, PAGE_SIZE, signal), [query], {
     everyMs: before ? 0 : REFRESH_MS,
   });
-  const isAllowed = useRights(loaded.value?.items ?? []);
+  const isAllowed = useCanRevert(loaded.value?.items ?? []);
   const tools = (
     <label>
       <input type="checkbox" checked={all} onChange={() => setParams({ all: !all, before: "" })} />
-      Also status, and what controllers make
+      Include status and controller changes
     </label>
   );
   return (
@@ -67,15 +67,12 @@ export function Revisions({ of }: { of: Query }) {
             <>
               {gaps.map(({ resources, until }) => (
                 <p class="muted">
-                  Changes {until ? `before ${dateTime(until)} are no longer kept` : "are not recorded"} for{" "}
-                  {resources.join(", ") || "all resources"}.
+                  Changes {until ? `before ${dateTime(until)} are no longer retained` : "are not recorded"}{" "}
+                  for {resources.join(", ") || "all resources"}.
                 </p>
               ))}
               {!items.length && !gaps.length && (
-                <Empty
-                  icon="clock"
-                  title={next ? "No changes in this stretch" : "No changes that you may see"}
-                />
+                <Empty icon="clock" title={next ? "No changes on this page" : "No changes visible to you"} />
               )}
               <ol class="entries flush">
                 {items.map((item) => (
@@ -87,7 +84,7 @@ export function Revisions({ of }: { of: Query }) {
                 ))}
               </ol>
               <div class="row">
-                <span class="muted grow">The history begins on {dateTime(oldest)}.</span>
+                <span class="muted grow">History starts on {dateTime(oldest)}.</span>
                 {before && (
                   <a class="button" href={here({ before: "" })}>
                     Newest
@@ -108,14 +105,14 @@ export function Revisions({ of }: { of: Query }) {
   );
 }
 
-/** Whether the user may take a revision back. The server is asked once for each kind and namespace. */
-function useRights(revisions: Revision[]) {
+/** Returns a check for whether the user can revert a revision. Access reviews are deduplicated. */
+function useCanRevert(revisions: Revision[]) {
   const key = ({ action, group, resource, namespace }: Revision) =>
     JSON.stringify({ verb: action === "deleted" ? "create" : "update", group, resource, namespace });
   const keys = [...new Set(revisions.filter(({ action }) => action !== "created").map(key))].sort();
-  const ask = (signal: AbortSignal) =>
-    Promise.all(keys.map(async (key) => (await may(JSON.parse(key), signal)) && key));
-  const allowed = useLoad(ask, keys, { keep: true }).value;
+  const check = (signal: AbortSignal) =>
+    Promise.all(keys.map(async (key) => (await canI(JSON.parse(key), signal)) && key));
+  const allowed = useLoad(check, keys, { keep: true }).value;
   return (revision: Revision) => revision.action !== "created" && allowed?.includes(key(revision));
 }
 
@@ -125,7 +122,7 @@ function Buttons({ of, open }: { of: Revision; open?: (restoration: Restoration)
     <>
       {of.action !== "deleted" && kind && of.time && (
         <a class="button quiet" href={objectHref({ ...of, kind }, { at: of.time })}>
-          As it was
+          View revision
         </a>
       )}
       {open && <RestoreButton of={of} open={open} />}
@@ -135,7 +132,8 @@ function Buttons({ of, open }: { of: Revision; open?: (restoration: Restoration)
 
 function RestoreButton({ of, open }: { of: Revision; open: (restoration: Restoration) => void }) {
   const isDeleted = of.action === "deleted";
-  // Among all writes, a deletion is the end of an object that was terminating: the server finds where that began.
+  // With `all`, a deletion entry is the final removal of a terminating object. Omit `before`, so that the
+  // server finds where termination started.
   const before = param("all") !== "true" && of.revision;
   const restoration: Restoration = isDeleted
     ? {
@@ -145,10 +143,10 @@ function RestoreButton({ of, open }: { of: Revision; open: (restoration: Restora
         query: { ...selection(of), before },
       }
     : {
-        title: `Restore ${describe(of)} as it was before this change`,
+        title: `Restore ${describe(of)} to its state before this change`,
         confirm: "Restore",
         operation: "rollback",
         query: { ...selection(of), before: of.revision },
       };
-  return <button onClick={() => open(restoration)}>{isDeleted ? "Undelete" : "Restore before"}</button>;
+  return <button onClick={() => open(restoration)}>{isDeleted ? "Undelete" : "Restore previous"}</button>;
 }

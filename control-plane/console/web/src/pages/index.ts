@@ -1,4 +1,4 @@
-// The pages beside the tables, and the tabs of an object. A new one is a row here.
+// Registers the top-level pages and object tabs. Add new ones here.
 import type { ComponentChildren } from "preact";
 import type { Kind, KubeObject, Target } from "../api/kinds";
 import { clusters } from "../clusters/load";
@@ -27,12 +27,12 @@ export interface Page {
   path: string;
   title: string;
   icon: IconName;
-  /** Whether the navigation and the search have it; always, if this is absent. */
+  /** Whether the page appears in navigation and search. Defaults to true. */
   isOffered?: () => boolean;
   View: (props: object) => ComponentChildren;
 }
 
-/** `object` is missing if there is none at the console's moment; it is replaced whenever it changes. */
+/** `object` is undefined if it does not exist at the selected time, and is replaced on every change. */
 export interface TabProps {
   target: Target;
   object?: KubeObject;
@@ -43,12 +43,12 @@ export interface Tab {
   id: string;
   title: string;
   applies?: (kind: Kind) => boolean;
-  /** Whether it has something to show of an object that is gone. */
-  outlives?: boolean;
+  /** Whether the tab is also available for a deleted object. */
+  supportsDeleted?: boolean;
   View: (props: TabProps) => ComponentChildren;
 }
 
-/** In the order of the navigation. */
+/** Top-level pages, in navigation order. */
 export const PAGES: Page[] = [
   { path: "/", title: "Overview", icon: "pulse", View: OverviewPage },
   { path: "/history", title: "History", icon: "clock", View: HistoryPage },
@@ -64,21 +64,21 @@ export const PAGES: Page[] = [
 
 export const offeredPages = () => PAGES.filter((page) => page.isOffered?.() ?? true);
 
-/** After the summary and the YAML, which every object has. */
+/** Tabs shown after Summary and YAML, which every object has. */
 export const TABS: Tab[] = [
-  { id: "history", title: "History", outlives: true, View: HistoryTab },
+  { id: "history", title: "History", supportsDeleted: true, View: HistoryTab },
   {
     id: "logs",
     title: "Logs",
     applies: oneOf(...WORKLOADS),
-    outlives: true,
+    supportsDeleted: true,
     View: lazy(async () => (await import("./logs")).LogsTab),
   },
   {
     id: "charts",
     title: "Charts",
     applies: oneOf("/nodes", ...WORKLOADS),
-    outlives: true,
+    supportsDeleted: true,
     View: lazy(async () => (await import("./charts")).ChartsTab),
   },
   {
@@ -89,5 +89,5 @@ export const TABS: Tab[] = [
   },
 ];
 
-/** Shown in the bar above every page. */
+/** Components in the toolbar above every page. */
 export const BAR: ((props: object) => ComponentChildren)[] = [Slider];

@@ -1,28 +1,28 @@
-// The logs of many pods in one stream, those of deleted pods too.
+// Merged logs from multiple pods, including deleted ones.
 import type { VNode } from "preact";
 import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { ApiError, messageOf } from "../api/client";
 import { pause } from "../api/load";
 import { type Item, type Line, plain, search } from "../api/logs";
 import { count } from "../format";
-import { moment, namespace, param, type Query, setParams } from "../location";
+import { selectedTime, namespace, param, type Query, setParams } from "../location";
 import { Badge, Heading } from "../ui/parts";
 import { Empty, Failure, Loading } from "../ui/states";
 import type { TabProps } from ".";
 import "./logs.css";
 
-/** Most lines that are asked for and kept; older ones are found with a search. */
+/** Maximum lines to request and retain. Older lines can be found by searching. */
 const LINES_MAX = 2_000;
-/** Most characters of a line that are kept. */
+/** Longer lines are truncated. */
 const LINE_CHARS_MAX = 4_000;
-/** A flood of lines is drawn this often. */
+/** Minimum interval between renders. */
 const DRAW_MS = 150;
 const RECONNECT_MS = 2_000;
 const RANGES: [string, number][] = [
   ["Last 15 minutes", 900],
   ["Last hour", 3_600],
   ["Last day", 86_400],
-  ["All that is kept", 0],
+  ["All retained logs", 0],
 ];
 const POD_TONES = ["accent", "past", "good", "warn"];
 const TIME = new Intl.DateTimeFormat(undefined, {
@@ -36,7 +36,7 @@ const TIME = new Intl.DateTimeFormat(undefined, {
 
 export const LogsPage = () => (
   <>
-    <Heading title={namespace.value ? `Logs of ${namespace.value}` : "Logs"} />
+    <Heading title={namespace.value ? `Logs in ${namespace.value}` : "Logs"} />
     <Logs of={{ namespace: namespace.value }} />
   </>
 );
@@ -55,8 +55,8 @@ export function LogsTab({ target: { kind, namespace, name } }: TabProps) {
 
 function Logs({ of }: { of: Query }) {
   const [grep, seconds] = [param("grep"), Number(param("range") || 3_600)];
-  const follow = !moment.value && param("follow") !== "off";
-  const log = useLog({ ...of, grep: grep && `(?i)${grep}`, until: moment.value, follow }, seconds);
+  const follow = !selectedTime.value && param("follow") !== "off";
+  const log = useLog({ ...of, grep: grep && `(?i)${grep}`, until: selectedTime.value, follow }, seconds);
   function submit(event: SubmitEvent) {
     event.preventDefault();
     setParams({ grep: String(new FormData(event.currentTarget as HTMLFormElement).get("grep")) });
@@ -82,7 +82,7 @@ function Logs({ of }: { of: Query }) {
             <option value={value}>{title}</option>
           ))}
         </select>
-        {!moment.value && (
+        {!selectedTime.value && (
           <label>
             <input type="checkbox" checked={follow} onChange={() => setParams({ follow: follow && "off" })} />
             Follow
@@ -93,7 +93,7 @@ function Logs({ of }: { of: Query }) {
         .slice(0, 5)
         .map(([node, reason]) => (
           <p class="notice warn">
-            The lines of the node {node} are missing: {reason}
+            Logs from node {node} are unavailable: {reason}
           </p>
         ))}
       {log.lines.length ? (
@@ -101,7 +101,7 @@ function Logs({ of }: { of: Query }) {
       ) : log.error ? (
         <Failure error={log.error} />
       ) : log.isCurrent ? (
-        <Empty icon="lines" title={grep ? "No line matches" : "No lines in this time"} />
+        <Empty icon="lines" title={grep ? "No matching lines" : "No logs in this time range"} />
       ) : (
         <Loading />
       )}
@@ -133,7 +133,7 @@ function Lines({ lines, isTruncated, error, showsNamespace }: Log & { showsNames
       </div>
       <p class="muted">
         {isTruncated
-          ? `The newest ${count(lines.length, "line")}; search to find older ones.`
+          ? `Showing the latest ${count(lines.length, "line")}; search to find older ones.`
           : `${count(lines.length, "line")}.`}{" "}
         {error !== undefined && <Badge tone="warn">Interrupted: {messageOf(error)}</Badge>}
       </p>
@@ -141,12 +141,12 @@ function Lines({ lines, isTruncated, error, showsNamespace }: Log & { showsNames
   );
 }
 
-/** Preact skips an element that it has seen, so a new line does not cost the old ones again. */
+/** Rendered lines. Preact skips identical elements, so appending a line does not re-render the others. */
 const drawn = new WeakMap<Line, VNode>();
 
 function draw(line: Line, showsNamespace: boolean) {
-  const known = drawn.get(line);
-  if (known) return known;
+  const cached = drawn.get(line);
+  if (cached) return cached;
   const tone =
     POD_TONES[[...line.pod].reduce((sum, letter) => sum + letter.charCodeAt(0), 0) % POD_TONES.length];
   const element = (
@@ -168,17 +168,17 @@ function draw(line: Line, showsNamespace: boolean) {
 
 interface Log {
   lines: Line[];
-  /** The reason, by node. */
+  /** The error for each node that did not respond. */
   unanswered: Record<string, string>;
   isTruncated: boolean;
-  /** All that there was at the start has arrived. */
+  /** Whether all lines that existed when the search started have arrived. */
   isCurrent: boolean;
   error?: unknown;
 }
 
 const EMPTY: Log = { lines: [], unanswered: {}, isTruncated: false, isCurrent: false };
 
-/** Reads a search. One that is cut off begins again, and replaces the lines when it has caught up. */
+/** Streams a log search. After a disconnect, restarts it and replaces the lines once it has caught up. */
 function useLog(query: Query, seconds: number): Log {
   const [shown, show] = useState(EMPTY);
   useEffect(() => {

@@ -1,10 +1,10 @@
-// What is wrong first; then servers and nodes.
+// The Overview page: problems, followed by servers and nodes.
 import { hasCode, json, messageOf } from "../api/client";
 import { LIVE_MS, useLoad } from "../api/load";
 import { clusters, usePlacements } from "../clusters/load";
-import { troublesOf } from "../clusters/set";
+import { clusterSetProblems } from "../clusters/set";
 import { bytes, count } from "../format";
-import { href, moment, namespace } from "../location";
+import { href, selectedTime, namespace } from "../location";
 import { Age, Badge, Card, Heading, ObjectLink } from "../ui/parts";
 import { Await, Empty } from "../ui/states";
 import { Table } from "../ui/table";
@@ -12,10 +12,10 @@ import { Revisions } from "./history";
 import { type Problem, ProblemRow } from "./problem";
 import "./overview.css";
 
-/** So many problems load their changes and last lines without being asked. */
+/** Number of problems whose changes and recent logs load automatically. */
 const EXPLAINED = 5;
-/** One lost cluster makes all Placements fail over, and they must not bury the other problems. */
-const TROUBLES_SHOWN = 20;
+/** Maximum cluster set problems shown. One lost cluster fails over all Placements, which could bury the rest. */
+const CLUSTER_SET_PROBLEMS_MAX = 20;
 const ALERTS_MS = 15_000;
 const ALERTS_SHOWN = 50;
 
@@ -29,7 +29,7 @@ type Node = { name: string; ready: boolean; cordoned: boolean } & Record<
   Gauge
 >;
 
-/** A part is null if the user may not list it. */
+/** A section is null if the user cannot list its objects. */
 interface Overview {
   problems: Problem[];
   more: boolean;
@@ -53,12 +53,12 @@ interface Alert {
 }
 
 export function OverviewPage() {
-  if (!moment.value) return <Present />;
+  if (!selectedTime.value) return <Present />;
   return (
     <>
       <Heading title="Overview" />
       <p class="notice">
-        Problems are known only of the present. These changes led up to the moment that you chose.
+        Problems are available only in the live view. These changes led up to the selected time.
       </p>
       <Revisions of={{ namespace: namespace.value }} />
     </>
@@ -105,22 +105,25 @@ function Present() {
 
 function Problems({ problems, more, pods, nodes }: Overview) {
   const key = ({ object, summary }: Problem) => (object ? JSON.stringify(object) : summary);
-  const unseen = [!pods && "all pods", !nodes && "nodes and servers"].filter(Boolean).join(", nor ");
-  const troubles = troublesOf(clusters.value, usePlacements().value?.items ?? []);
+  const unseen = [!pods && "all pods", !nodes && "nodes and servers"].filter(Boolean).join(", or ");
+  const setProblems = clusterSetProblems(clusters.value, usePlacements().value?.items ?? []);
   return (
-    <Card title="What is wrong">
-      {!problems.length && !troubles.length && (
-        <Empty icon="check" title={unseen ? "Nothing is wrong with what you may see" : "Nothing is wrong"}>
+    <Card title="Problems">
+      {!problems.length && !setProblems.length && (
+        <Empty
+          icon="check"
+          title={unseen ? "No problems found in the resources you can access" : "No problems found"}
+        >
           {unseen
-            ? `You may not list ${unseen}.`
+            ? `You do not have permission to list ${unseen}.`
             : "Pods, rollouts, deletions, nodes, servers, certificates and backups were checked."}
         </Empty>
       )}
       <ul class="entries flush">
-        {troubles.slice(0, TROUBLES_SHOWN).map(({ since = null, ...trouble }) => (
+        {setProblems.slice(0, CLUSTER_SET_PROBLEMS_MAX).map(({ since = null, ...setProblem }) => (
           <ProblemRow
-            key={trouble.summary}
-            problem={{ ...trouble, since, reason: "", object: null, pod: null, uses: [] }}
+            key={setProblem.summary}
+            problem={{ ...setProblem, since, reason: "", object: null, pod: null, uses: [] }}
             to={href("/clusters")}
           />
         ))}
@@ -128,8 +131,8 @@ function Problems({ problems, more, pods, nodes }: Overview) {
           <ProblemRow key={key(problem)} problem={problem} isExplained={index < EXPLAINED} />
         ))}
       </ul>
-      {(more || troubles.length > TROUBLES_SHOWN) && (
-        <p class="notice warn">There are more problems than these. Choose a namespace to see its own.</p>
+      {(more || setProblems.length > CLUSTER_SET_PROBLEMS_MAX) && (
+        <p class="notice warn">Not all problems are shown. Select a namespace to narrow the list.</p>
       )}
     </Card>
   );
@@ -150,7 +153,7 @@ function Alerts() {
     state === "pending" ? "neutral" : severity === "critical" ? "bad" : "warn";
   return (
     <Card
-      title="Alerts of Prometheus"
+      title="Prometheus alerts"
       tools={alerts.length > ALERTS_SHOWN && `${ALERTS_SHOWN} of ${alerts.length}`}
     >
       <Table
@@ -169,14 +172,14 @@ function Alerts() {
 }
 
 function Servers({ items, answering, backup }: NonNullable<Overview["servers"]>) {
-  const made = backup?.last ? <Age time={backup.last} suffix=" ago" /> : "none yet";
+  const lastBackup = backup?.last ? <Age time={backup.last} suffix=" ago" /> : "none yet";
   return (
     <Card
       title="Servers"
       tools={
         backup && (
           <span class="muted">
-            Backup of {answering}: {made}
+            Last backup on {answering}: {lastBackup}
           </span>
         )
       }
@@ -190,7 +193,7 @@ function Servers({ items, answering, backup }: NonNullable<Overview["servers"]>)
             title: "Role",
             cell: ({ answers, leads, votes }) =>
               answers === false ? (
-                <Badge tone="bad">No answer</Badge>
+                <Badge tone="bad">Unreachable</Badge>
               ) : (
                 <Badge tone={leads ? "accent" : "neutral"}>
                   {leads ? "Leader" : votes ? "Follower" : "Learner"}
@@ -198,7 +201,7 @@ function Servers({ items, answering, backup }: NonNullable<Overview["servers"]>)
               ),
           },
           {
-            title: "Lag, in entries",
+            title: "Lag (entries)",
             class: "number",
             cell: (server) => server.lag?.toLocaleString() ?? "–",
           },
@@ -219,7 +222,9 @@ function Nodes({ items, total }: NonNullable<Overview["nodes"]>) {
   return (
     <Card
       title="Nodes"
-      tools={total > items.length && <span class="muted">The {items.length} that are worst off</span>}
+      tools={
+        total > items.length && <span class="muted">Showing the {items.length} least healthy or busiest</span>
+      }
     >
       {items.length ? (
         <Table

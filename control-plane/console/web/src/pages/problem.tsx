@@ -1,4 +1,4 @@
-// One problem of the overview: its cause, what changed before it, and what the pod said last.
+// One problem in the overview, with its cause, the preceding change and recent pod logs.
 import { useState } from "preact/hooks";
 import { hasCode, messageOf } from "../api/client";
 import {
@@ -12,7 +12,7 @@ import {
 } from "../api/history";
 import { refresh, useLoad } from "../api/load";
 import { type Line, plain, search } from "../api/logs";
-import { useMay } from "../api/rights";
+import { useCanI } from "../api/rights";
 import { href } from "../location";
 import { Icon } from "../ui/icon";
 import { Age, ObjectLink } from "../ui/parts";
@@ -21,7 +21,7 @@ import { Change } from "./changes";
 import { suspect } from "./suspect";
 
 const REFRESH_MS = 10_000;
-/** Revisions that are read of each object. */
+/** Maximum revisions fetched per object. */
 const REVISIONS_MAX = 5;
 const LAST_LINES = 3;
 
@@ -36,7 +36,7 @@ export interface Problem {
   uses: Reference[];
 }
 
-/** `to` is where a problem without an object leads. */
+/** `to` is the link target for a problem without an object. */
 export function ProblemRow({
   problem,
   isExplained,
@@ -46,7 +46,7 @@ export function ProblemRow({
   isExplained?: boolean;
   to?: string;
 }) {
-  const [isAsked, setAsked] = useState(false);
+  const [isExpanded, setExpanded] = useState(false);
   const { severity, summary, cause, since, object, pod } = problem;
   return (
     <li class="problem">
@@ -74,14 +74,14 @@ export function ProblemRow({
         </div>
         {cause && <p class="muted">{cause}</p>}
         {object &&
-          (isExplained || isAsked ? (
+          (isExplained || isExpanded ? (
             <dl>
               <Changes problem={problem} object={object} />
               {pod && <LastLines object={object} pod={pod} />}
             </dl>
           ) : (
-            <button class="quiet" onClick={() => setAsked(true)}>
-              What changed before?
+            <button class="quiet" onClick={() => setExpanded(true)}>
+              Show recent changes
             </button>
           ))}
       </div>
@@ -93,7 +93,7 @@ function Changes({ problem, object }: { problem: Problem; object: Reference }) {
   const { value, error } = useLoad(
     async (signal) => {
       const read = async (of: Reference) => (await history(selection(of), REVISIONS_MAX, signal)).items;
-      // Who may see a workload need not see its Secrets.
+      // A user who can read a workload may not have access to its Secrets.
       const ifAllowed = (of: Reference) =>
         read(of).catch((error) => (hasCode(error, 403) ? [] : Promise.reject(error)));
       const all = await Promise.all([read(object), ...problem.uses.map(ifAllowed)]);
@@ -104,25 +104,25 @@ function Changes({ problem, object }: { problem: Problem; object: Reference }) {
   );
   if (!value && !error) return null;
   const found = value && suspect(value, problem.since);
-  // What is still being deleted cannot be undeleted.
+  // An object that is still terminating cannot be undeleted.
   const isOffered = found?.isReversible && problem.reason !== "DeletionStuck";
   const [newest] = value ?? [];
   return (
     <>
-      <dt>Changed before</dt>
+      <dt>Prior change</dt>
       <dd>
         {found ? (
-          <Change of={found.revision}>{isOffered && <TakeBack of={found.revision} />}</Change>
+          <Change of={found.revision}>{isOffered && <RevertButton of={found.revision} />}</Change>
         ) : (
           <p class="muted">
-            {value ? "No earlier change of it was found. " : `${messageOf(error)} `}
+            {value ? "No earlier change was found. " : `${messageOf(error)} `}
             <a href={href("/history", { ns: object.namespace })}>See what else changed</a>
           </p>
         )}
       </dd>
       {newest && newest !== found?.revision && (
         <>
-          <dt>Changed since</dt>
+          <dt>Later change</dt>
           <dd>
             <Change of={newest} />
           </dd>
@@ -132,30 +132,26 @@ function Changes({ problem, object }: { problem: Problem; object: Reference }) {
   );
 }
 
-/** One click and no question: the change is in plain sight, and the toast undoes it. */
-function TakeBack({ of }: { of: Revision }) {
+/** Reverts without confirmation, because the change is already visible and the toast offers Undo. */
+function RevertButton({ of }: { of: Revision }) {
   const [busy, setBusy] = useState(false);
   const isDeleted = of.action === "deleted";
   const { group, resource, namespace, name } = of;
-  if (!useMay({ verb: isDeleted ? "create" : "update", group, resource, namespace, name })) return null;
+  if (!useCanI({ verb: isDeleted ? "create" : "update", group, resource, namespace, name })) return null;
   const fail = (error: unknown) => toast(messageOf(error), "bad");
   const undo = () =>
     ensureNewest(of, 1)
       .then(() => restore("rollback", { ...selection(of), to: of.revision }))
-      .then(() => toast(`${describe(of)} has the change again.`), fail)
+      .then(() => toast(`Reapplied the change to ${describe(of)}.`), fail)
       .finally(refresh);
-  async function takeBack() {
+  async function revert() {
     setBusy(true);
     try {
       await ensureNewest(of);
       await (isDeleted
         ? restore("undelete", selection(of))
         : restore("rollback", { ...selection(of), before: of.revision, unchangedSince: of.revision }));
-      toast(
-        `${describe(of)} is as it was before.`,
-        "good",
-        isDeleted ? undefined : { label: "Undo", run: undo },
-      );
+      toast(`Reverted ${describe(of)}.`, "good", isDeleted ? undefined : { label: "Undo", run: undo });
     } catch (error) {
       fail(error);
     }
@@ -163,8 +159,8 @@ function TakeBack({ of }: { of: Revision }) {
     refresh();
   }
   return (
-    <button class="primary" disabled={busy} aria-busy={busy} onClick={takeBack}>
-      Take it back
+    <button class="primary" disabled={busy} aria-busy={busy} onClick={revert}>
+      Revert
     </button>
   );
 }
@@ -184,7 +180,7 @@ function LastLines({ object, pod }: { object: Reference; pod: string }) {
   if (!value?.length) return null;
   return (
     <>
-      <dt>Last lines</dt>
+      <dt>Recent logs</dt>
       <dd class="change">
         <pre class="grow">{value.map((line) => plain(line.text)).join("\n")}</pre>
         <ObjectLink {...object} tab="logs">

@@ -1,4 +1,4 @@
-// A terminal in a container, over the WebSocket of `exec`.
+// A container terminal over the `exec` WebSocket.
 import { FitAddon } from "@xterm/addon-fit";
 import { Terminal } from "@xterm/xterm";
 import "@xterm/xterm/css/xterm.css";
@@ -6,38 +6,40 @@ import { useEffect, useRef, useState } from "preact/hooks";
 import { socket } from "../api/client";
 import { objectPath } from "../api/kinds";
 import { useLoad } from "../api/load";
-import { may } from "../api/rights";
-import { moment, param, setParams } from "../location";
+import { canI } from "../api/rights";
+import { selectedTime, param, setParams } from "../location";
 import { Await, Empty } from "../ui/states";
 import type { TabProps } from ".";
 import "./shell.css";
 
-/** The first byte of each message. */
+/** Channel IDs, sent as the first byte of each message. */
 const Channel = { stdin: 0, stdout: 1, stderr: 2, status: 3, resize: 4 };
 const COMMAND = ["sh", "-c", "export TERM=xterm-256color; command -v bash >/dev/null && exec bash; exec sh"];
 
 export function ShellTab({ target, object }: TabProps) {
-  // A link alone runs nothing in a container: the user opens each session.
+  // The user must start each session, so that opening a link never runs a command in a container.
   const [session, setSession] = useState(0);
-  const right = {
+  const permission = {
     verb: "create",
     resource: "pods",
     subresource: "exec",
     namespace: target.namespace,
     name: target.name,
   };
-  const allowed = useLoad((signal) => may(right, signal), [right]);
+  const allowed = useLoad((signal) => canI(permission, signal), [permission]);
   const statuses = ["containerStatuses", "initContainerStatuses", "ephemeralContainerStatuses"].flatMap(
     (list) => object?.status?.[list] ?? [],
   );
   const running: string[] = statuses.filter((status) => status.state?.running).map((status) => status.name);
   const container = running.find((name) => name === param("container")) ?? running[0];
-  if (moment.value) return <Empty icon="clock" title="There is no shell in the past" />;
+  if (selectedTime.value) return <Empty icon="clock" title="The shell is available only in the live view" />;
   if (!allowed.value)
     return (
-      <Await of={allowed}>{() => <Empty icon="lock" title="You may not open a shell in this pod" />}</Await>
+      <Await of={allowed}>
+        {() => <Empty icon="lock" title="You do not have permission to open a shell in this pod" />}
+      </Await>
     );
-  if (!container) return <Empty title="No container of this pod is running" />;
+  if (!container) return <Empty title="This pod has no running containers" />;
   const query = new URLSearchParams({ container, stdin: "true", stdout: "true", tty: "true" });
   COMMAND.forEach((word) => query.append("command", word));
   return (
@@ -94,7 +96,7 @@ function Session({ path }: { path: string }) {
       const [channel, payload] = [new Uint8Array(data)[0], new Uint8Array(data).subarray(1)];
       if (channel === Channel.stdout || channel === Channel.stderr) terminal.write(payload);
       if (channel === Channel.status && payload.length)
-        outcome = JSON.parse(new TextDecoder().decode(payload)).message ?? "The shell has ended.";
+        outcome = JSON.parse(new TextDecoder().decode(payload)).message ?? "The shell has exited.";
     };
     terminal.onData((text) => send(Channel.stdin, text));
     terminal.onResize(sendSize);

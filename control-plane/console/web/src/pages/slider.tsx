@@ -1,22 +1,22 @@
-// Sets the whole console to a past moment.
+// The time slider, which sets the whole console to a past point in time.
 import { useState } from "preact/hooks";
 import { json } from "../api/client";
 import type { History } from "../api/history";
 import { useLoad } from "../api/load";
 import { duration } from "../format";
-import { moment, namespace, setParams } from "../location";
+import { selectedTime, namespace, setParams } from "../location";
 import { Icon } from "../ui/icon";
 import "./slider.css";
 
 const STEPS = 100;
 /** The scale is cubic: the last minutes get as much room as the days before them. */
 const CURVE = 3;
-/** The left end stays this far from the oldest moment, which moves on while one looks at it. */
+/** Fraction of the retained history that the slider covers, because the oldest retained time keeps advancing. */
 const MARGIN = 0.98;
 
 export function Slider() {
   const [dragged, setDragged] = useState<number>();
-  // The user may have rights in the chosen namespace only.
+  // The user may have permissions only in the selected namespace.
   const query = { resource: "namespaces", name: namespace.value || "default", limit: 1 };
   const oldest = useLoad((signal) => json<History>("/kontiki/v1/history", { query, signal }), [query], {
     keep: true,
@@ -24,7 +24,7 @@ export function Slider() {
   if (!oldest) return null;
   const spanMs = () => Math.max(1_000, (Date.now() - Date.parse(oldest)) * MARGIN);
   const ageAt = (step: number) => spanMs() * (1 - step / STEPS) ** CURVE;
-  const chosenMs = moment.value ? Math.max(0, Date.now() - Date.parse(moment.value)) : 0;
+  const chosenMs = selectedTime.value ? Math.max(0, Date.now() - Date.parse(selectedTime.value)) : 0;
   const step = dragged ?? Math.max(0, Math.round(STEPS * (1 - (chosenMs / spanMs()) ** (1 / CURVE))));
   const text =
     step === STEPS && !chosenMs
@@ -35,11 +35,11 @@ export function Slider() {
     setDragged(undefined);
   }
   return (
-    <div class={`slider ${moment.value ? "past" : "neutral"}`}>
+    <div class={`slider ${selectedTime.value ? "past" : "neutral"}`}>
       <Icon name="clock" />
       <input
         type="range"
-        aria-label="Moment"
+        aria-label="Point in time"
         aria-valuetext={text}
         max={STEPS}
         value={step}

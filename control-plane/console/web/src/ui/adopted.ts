@@ -1,6 +1,6 @@
-// CodeMirror and xterm write their rules into <style> elements, which the content security policy forbids.
-// They are handed an element that keeps its text in a constructed style sheet instead. Markup cannot make one of those
-// say anything: only a script can set `textContent`.
+// CodeMirror and xterm create <style> elements, which the content security policy forbids. They get a custom
+// element backed by a constructed style sheet instead. Injected markup cannot exploit it, because only
+// scripts can set `textContent`.
 
 class AdoptedStyle extends HTMLElement {
   readonly #sheet = new CSSStyleSheet();
@@ -24,7 +24,7 @@ export function adoptStyles() {
   document.createElement = (tag: string, options?: ElementCreationOptions) =>
     tag === "style" ? new AdoptedStyle() : create(tag, options);
 
-  // xterm writes 24-bit colours into the attribute `style`, which is forbidden too. The property is not.
+  // xterm sets 24-bit colors through the `style` attribute, which is also forbidden. The property is allowed.
   HTMLSpanElement.prototype.setAttribute = function (name, value) {
     if (name === "style") this.style.cssText = value;
     else Element.prototype.setAttribute.call(this, name, value);

@@ -1,4 +1,4 @@
-// Modal dialogs. The browser's own element keeps the focus inside and gives it back.
+// Modal dialogs. The native <dialog> element traps and restores focus.
 import type { ComponentChildren } from "preact";
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import { messageOf } from "../api/client";
@@ -35,7 +35,7 @@ interface DialogProps {
   title: string;
   /** The text of the button that calls `onConfirm`. */
   confirm: string;
-  /** If it fails, the dialog stays and shows why. Otherwise it closes, and all views load again. */
+  /** On failure, the dialog stays open and shows the error. On success, it closes and all views reload. */
   onConfirm: () => Promise<unknown>;
   onClose: () => void;
   danger?: boolean;
@@ -44,7 +44,7 @@ interface DialogProps {
   children: ComponentChildren;
 }
 
-/** Asks before a write. */
+/** A confirmation dialog for a write. */
 export function Dialog(props: DialogProps) {
   const [busy, setBusy] = useState(false);
   const [error, setError] = useState("");
@@ -57,7 +57,7 @@ export function Dialog(props: DialogProps) {
       await props.onConfirm();
       props.onClose();
     } catch (failure) {
-      // Closing the dialog does not stop a write that was sent.
+      // Closing the dialog does not cancel a write request that was already sent.
       const isStopped = failure instanceof DOMException && failure.name === "AbortError";
       if (form.isConnected) setError(messageOf(failure));
       else if (!isStopped) toast(messageOf(failure), "bad");

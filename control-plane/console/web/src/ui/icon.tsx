@@ -1,4 +1,4 @@
-// Line icons on a grid of 16.
+// Line icons on a 16x16 grid.
 
 const PATHS = {
   alert: "M8 2 1.5 13.5h13zM8 6.5v3M8 11.5v.1",

@@ -1,10 +1,10 @@
-// The small parts that all pages are made of.
+// Small components shared by all pages.
 import { signal } from "@preact/signals";
 import type { ComponentChildren } from "preact";
 import { useEffect } from "preact/hooks";
 import { findKind, objectHref } from "../api/kinds";
 import { dateTime, duration } from "../format";
-import { moment } from "../location";
+import { selectedTime } from "../location";
 
 export type Tone = "good" | "warn" | "bad" | "neutral" | "accent";
 
@@ -12,7 +12,7 @@ export const Badge = ({ tone = "neutral", children }: { tone?: Tone; children: C
   <span class={`badge ${tone}`}>{children}</span>
 );
 
-/** A page's heading with its tools. It also names the browser's tab. */
+/** A page heading with its controls. Also sets the document title. */
 export function Heading(props: {
   title: string;
   above?: ComponentChildren;
@@ -30,7 +30,7 @@ export function Heading(props: {
   );
 }
 
-/** A titled box. A table in it reaches its edges. */
+/** A titled box. Tables inside it extend to its edges. */
 export const Card = (props: { title: string; tools?: ComponentChildren; children: ComponentChildren }) => (
   <section class="card">
     <header>
@@ -44,11 +44,11 @@ export const Card = (props: { title: string; tools?: ComponentChildren; children
 const now = signal(Date.now());
 setInterval(() => document.hidden || (now.value = Date.now()), 1_000);
 
-/** The time from `time` to the console's moment, such as `3m20s`. */
+/** Shows the age of `time` relative to the selected time, such as `3m20s`. */
 export function Age({ time, suffix = "" }: { time?: string | number; suffix?: string }) {
   const then = new Date(time ?? NaN);
   if (Number.isNaN(then.getTime())) return null;
-  const until = moment.value ? Date.parse(moment.value) : now.value;
+  const until = selectedTime.value ? Date.parse(selectedTime.value) : now.value;
   return (
     <time dateTime={then.toISOString()} title={dateTime(then.getTime())}>
       {duration((until - then.getTime()) / 1000) + suffix}

@@ -1,4 +1,4 @@
-// What a view shows when it has nothing to show, and why.
+// Empty, loading and error states.
 import type { ComponentChildren } from "preact";
 import { hasCode, messageOf } from "../api/client";
 import { type Loaded, useLoad } from "../api/load";
@@ -24,17 +24,13 @@ export const Loading = () => (
 
 const FAILURES: [number, IconName, string][] = [
   [0, "offline", "Disconnected"],
-  [403, "lock", "You may not see this"],
+  [403, "lock", "Access denied"],
   [404, "empty", "Not found"],
-  [410, "clock", "That moment is no longer kept"],
+  [410, "clock", "History for this time is no longer retained"],
 ];
 
 export function Failure({ error }: { error: unknown }) {
-  const [, icon, title] = FAILURES.find(([code]) => hasCode(error, code)) ?? [
-    0,
-    "alert",
-    "This could not be loaded",
-  ];
+  const [, icon, title] = FAILURES.find(([code]) => hasCode(error, code)) ?? [0, "alert", "Failed to load"];
   return (
     <Empty icon={icon} title={title}>
       {messageOf(error)}
@@ -42,10 +38,10 @@ export function Failure({ error }: { error: unknown }) {
   );
 }
 
-/** Shows a loaded value, or else that it is loading or why it failed. */
+/** Renders the loaded value, a loading indicator or an error. */
 export function Await<T>({ of, children }: { of: Loaded<T>; children: (value: T) => ComponentChildren }) {
   if (of.value === undefined) return of.error ? <Failure error={of.error} /> : <Loading />;
-  // A lost connection is announced once, by the frame.
+  // The frame already shows a banner for a lost connection.
   const isStale = of.error !== undefined && !hasCode(of.error, 0);
   return (
     <>

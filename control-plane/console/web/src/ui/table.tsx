@@ -6,12 +6,12 @@ export interface Column<Row> {
   cell: (row: Row) => ComponentChildren;
   /** `wrap` for prose, `number`, `mono`, `muted`. */
   class?: string;
-  /** The view sorted by this column, if it can be. */
+  /** A link that sorts by this column, if it is sortable. */
   sortHref?: string;
   sorted?: "ascending" | "descending";
 }
 
-/** Draws all of its rows: whoever has many passes one page of them. */
+/** Renders all rows. Callers must paginate large lists. */
 export function Table<Row>(props: {
   label: string;
   columns: Column<Row>[];

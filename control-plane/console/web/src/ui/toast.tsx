@@ -3,7 +3,7 @@ import { token } from "../api/client";
 import { Icon } from "./icon";
 
 const SHOWN_MS = 6_000;
-/** One with a button stays until the user has seen what the action did. */
+/** Lifetime of a toast with a button, long enough for the user to see the effect of the action. */
 const OFFERED_MS = 120_000;
 const SHOWN_MAX = 4;
 
@@ -17,7 +17,7 @@ const toasts = signal<Toast[]>([]);
 token.subscribe(() => (toasts.value = []));
 const remove = (toast: Toast) => (toasts.value = toasts.value.filter((each) => each !== toast));
 
-/** Says for a few seconds how an action ended. */
+/** Briefly shows the result of an action. */
 export function toast(text: string, tone: Toast["tone"] = "good", action?: Toast["action"]) {
   const added = { text, tone, action };
   toasts.value = [...toasts.value, added].slice(-SHOWN_MAX);

@@ -1,7 +1,8 @@
-//! Keeps the table of [`api::traffic_claims`], and tells Services which ports they cannot have.
+//! Maintains the [`api::traffic_claims`] table, and records events on Services whose ports are denied.
 //!
-//! A pass plans as the nodes do, starting from the table, and writes what was claimed as the next table. So a claim stays
-//! while its holder makes it, and who waits for it gets it in the pass after that.
+//! Each reconcile runs the same planning as the nodes, starting from the current table, and stores the
+//! resulting claims. A claim therefore lasts as long as its holder requests it. Once a claim is released, the
+//! next reconcile grants it to a waiting claimant.
 
 mod ports;
 
@@ -14,7 +15,7 @@ use std::{
 use api::traffic_claims::{self, Table};
 use async_trait::async_trait;
 use client::{
-    Client, Context, Error, Informer, Queue, Rights,
+    Client, Context, Error, Informer, Permissions, Queue,
     driver::{After, Reconcile},
     events::Recorder,
     informer::{Change, Selection},
@@ -43,7 +44,7 @@ use crate::{
     pods::{self, Pod},
 };
 
-/// Name of the index of pods by the ports that they have on their node.
+/// Index of pods by host port.
 const HOST_PORT: &str = "host-port";
 
 struct Controller {
@@ -60,29 +61,29 @@ struct Controller {
     patterns: pattern::Cache,
     has_cloud: bool,
     has_ingress: bool,
-    /// The refusals of the last pass, each with the UID of its Service.
+    /// The Service UID and message of each denial in the last reconcile.
     reported: Mutex<BTreeSet<(String, String)>>,
 }
 
-/// The value of a key of the ConfigMap.
+/// Returns the ConfigMap's value for `key`, or an empty string.
 pub(super) fn text<'a>(map: Option<&'a Protected<ConfigMap>>, key: &str) -> &'a str {
     map.and_then(|map| map.data.as_ref()?.get(key)).map_or("", String::as_str)
 }
 
-/// The claims of a table, with the administrator's settings for sharing hosts.
+/// Builds the traffic claims from `table` and the administrator's host sharing settings.
 pub(super) fn with_settings(table: Table, map: Option<&Protected<ConfigMap>>) -> Claims {
     Claims::new(table, text(map, traffic_claims::SHARED_HOSTS))
         .trusting(text(map, routes::claims::TRUSTED_NAMESPACES))
 }
 
-pub(crate) fn rights() -> Rights {
-    Rights::new()
-        .and(Followed::rights())
+pub(crate) fn permissions() -> Permissions {
+    Permissions::new()
+        .and(Followed::permissions())
         .allow(READ, "", &["services", "nodes", "pods"])
         .allow(READ, "networking.k8s.io", &["ingresses", "ingressclasses"])
         .in_namespace(
             traffic_claims::NAMESPACE,
-            Rights::new()
+            Permissions::new()
                 .allow(READ, "", &["configmaps"])
                 .allow(&["create"], "", &["configmaps"])
                 .allow_named(&["patch"], "", &["configmaps"], &[traffic_claims::NAME]),
@@ -129,7 +130,7 @@ pub(crate) fn start(context: &Context, options: &Options) {
             [&change.old, &change.new].map(|pod| pod.as_deref().map(host_ports).unwrap_or_default());
         before != after
     });
-    // The ConfigMap is there also while it is empty, so that administrators can patch it.
+    // Create the ConfigMap even if it is empty, so that administrators can patch it.
     queue.add(());
     context.controller_with_queue("traffic-claims", queue).run(controller);
 }
@@ -144,15 +145,15 @@ impl Reconcile for Controller {
         let data = json!({traffic_claims::CLAIMS: table});
         let written = match map.as_ref() {
             Some(map) if text(Some(map), traffic_claims::CLAIMS) == table => return Ok(After::Change),
-            Some(map) => self.client.merge_seen(&**map, json!({"data": data})).await,
+            Some(map) => self.client.merge_if_unchanged(&**map, json!({"data": data})).await,
             None => {
                 let metadata = json!({"namespace": traffic_claims::NAMESPACE, "name": traffic_claims::NAME});
                 let map = serde_json::from_value(json!({"metadata": metadata, "data": data}));
-                self.client.create::<ConfigMap>(&map.expect("the fields are those of the kind")).await
+                self.client.create::<ConfigMap>(&map.expect("the JSON matches the schema")).await
             }
         };
         match written {
-            // What the informer has yet to show brings another pass.
+            // On a conflict, the pending watch notification triggers another reconcile.
             Err(error) if !error.is_conflict() && !error.is_already_exists() => Err(error),
             _ => Ok(After::Change),
         }
@@ -160,7 +161,7 @@ impl Reconcile for Controller {
 }
 
 impl Controller {
-    /// The next table.
+    /// Computes the updated claims table.
     fn plan(&self, map: Option<&Protected<ConfigMap>>) -> Table {
         let before = traffic_claims::parse(text(map, traffic_claims::CLAIMS));
         let mut services = exposed(&self.services);
@@ -169,7 +170,7 @@ impl Controller {
 
         let known = before.clone().into_iter().chain(table.clone()).collect();
         let mut plan = Plan::new(with_settings(known, map), &self.patterns);
-        // No claim depends on backends or certificates.
+        // Traffic claims do not depend on backends or certificates.
         let mut backends = Backends::new(&[], &[]);
         plan.add_gateways(&self.gateway_api.objects(&services), &mut backends, &|_| None);
         let ports = traffic_claims::INGRESS_PORTS.map(|port| port as u16);
@@ -190,12 +191,13 @@ impl Controller {
         let mut reported = self.reported.lock();
         let before = std::mem::take(&mut *reported);
         for service in services {
-            // Whoever wrote an address of a node there, the service proxy is asked to take the ports.
+            // If the Service's status lists a node address, the service proxy serves the Service's ports on
+            // that address. The ports must then be claimed, regardless of which controller wrote the status.
             let has_one =
                 plan::given(service).iter().any(|one| one.parse().is_ok_and(|one| of_nodes.contains(&one)));
             let waits = plan::is_ours(service, self.has_cloud)
-                && !routes::gateway::is_of_gateway(service)
-                && !plan::is_of_another(service)
+                && !routes::gateway::belongs_to_gateway(service)
+                && !plan::has_foreign_address(service)
                 && pools.name_for(service).is_none();
             let of_balancer = (has_one || waits).then(|| ports.claim_nodes(service).err()).flatten();
             let of_external = ports.claim_external_ips(service).err();
@@ -219,7 +221,7 @@ fn addresses(node: &Node) -> Vec<IpAddr> {
     all.filter_map(|one| one.address.parse().ok()).collect()
 }
 
-/// As claims. A pod that has ended has none.
+/// Returns a pod's host ports as claim keys. A terminated pod has none.
 fn host_ports(pod: &Pod) -> Vec<String> {
     let spec = pod.spec.iter().filter(|_| !pods::is_terminal(pod));
     let containers =
@@ -232,7 +234,8 @@ fn host_ports(pod: &Pod) -> Vec<String> {
         .collect()
 }
 
-/// Makes a table fit at the cost of the namespaces that claim the most. These lose new claims before those they had.
+/// Trims the table to `bytes_max` by dropping claims from the namespaces that use the most space. New claims
+/// are dropped before existing ones.
 fn trimmed(table: Table, before: &Table, bytes_max: usize) -> Table {
     let mut claims: Vec<_> = table.into_iter().collect();
     claims.sort_by_cached_key(|(claim, _)| !before.contains_key(claim));

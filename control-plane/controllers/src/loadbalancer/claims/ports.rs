@@ -1,4 +1,4 @@
-//! Which ports a Service gets at the addresses of the nodes, and at its external IPs. Pure.
+//! Allocates a Service's ports on node addresses and external IPs. Performs no I/O.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -11,16 +11,17 @@ use k8s_openapi::api::core::v1::{Service, ServicePort};
 
 use crate::limits;
 
-/// The kind of holder of a port that Services have at single nodes, by their external IPs.
+/// The holder kind for a port that Services use on individual nodes through external IPs.
 const EXTERNAL_IP: &str = "ExternalIP";
 
-/// The claims of Services in one pass.
+/// Computes the Services' port claims during one reconcile.
 pub(super) struct Ports<'a> {
     known: &'a Table,
     of_nodes: &'a BTreeSet<IpAddr>,
-    /// The namespaces that may take the ports of the built-in ingress; `None` if that is disabled.
+    /// The namespaces allowed to claim the built-in ingress ports, or `None` if the built-in ingress is
+    /// disabled.
     ingress_namespaces: Option<&'a str>,
-    /// Whether a pod outside of a namespace has a claim's port as its host port.
+    /// Returns whether a pod outside the given namespace uses the claim's port as a host port.
     has_pod: &'a dyn Fn(&str, &str) -> bool,
     pub made: Table,
     by_namespace: HashMap<String, usize>,
@@ -43,7 +44,8 @@ impl<'a> Ports<'a> {
         }
     }
 
-    /// Claims all ports of a Service at all nodes. If one is refused it gets no new ones, but keeps those that it has.
+    /// Claims all of a Service's ports on all nodes. If any is denied, the Service keeps its existing claims
+    /// but gets no new ones.
     pub(crate) fn claim_nodes(&mut self, service: &Service) -> Result<(), String> {
         let own = holder(service);
         let checks: Vec<_> =
@@ -57,13 +59,13 @@ impl<'a> Ports<'a> {
         refusal.map_or(Ok(()), Err)
     }
 
-    /// Claims each port at each external IP by itself, and answers the first refusal.
+    /// Claims each port on each external IP independently, and returns the first denial.
     pub(crate) fn claim_external_ips(&mut self, service: &Service) -> Result<(), String> {
         let texts = service.spec.iter().flat_map(|spec| spec.external_ips.iter().flatten());
         let addresses: BTreeSet<IpAddr> = texts.filter_map(|text| text.parse().ok()).collect();
         if addresses.len() * ports(service).count() > EXTERNAL_PORTS_MAX {
             return Err(format!(
-                "there are more than {EXTERNAL_PORTS_MAX} pairs of an external IP and a port"
+                "the Service has more than {EXTERNAL_PORTS_MAX} combinations of external IP and port"
             ));
         }
         let (own, mut result) = (holder(service), Ok(()));
@@ -152,7 +154,7 @@ mod tests {
 
     use super::*;
 
-    /// What the Service `namespace/web` is told and what it holds afterwards.
+    /// Returns the denial message and resulting claims for the Service `namespace/web`.
     fn claim(namespace: &str, spec: Value) -> (String, String) {
         let known = traffic_claims::parse(
             "TCP/1 shop/Service/web\nTCP/2 shop/Gateway/\nTCP/3 shop/ExternalIP/\n10.0.0.1 TCP/3 shop/Service/ext\n\
@@ -169,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn ports_of_the_nodes_and_of_others_are_never_given() {
+    fn ports_used_by_nodes_or_other_owners_are_never_granted() {
         for port in [1, 2, 3, 4, 22, 80, 443, 2379, 2380, 6443, 7443, 10_250, 10_256, 30_777] {
             for addresses in [Value::Null, json!(["10.0.0.1"])] {
                 let (why, held) = claim("ns", json!({"ports": [{"port": port}], "externalIPs": addresses}));
@@ -184,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_free_is_given() {
+    fn free_ports_are_granted() {
         for (namespace, spec, expect) in [
             ("ns", json!({"ports": [{"port": 8080}, {"port": 1, "protocol": "UDP"}]}), "TCP/8080, UDP/1"),
             ("ns", json!({"ports": [{"port": 30_080, "nodePort": 30_080}]}), "TCP/30080"),

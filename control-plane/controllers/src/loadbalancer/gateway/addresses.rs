@@ -1,11 +1,12 @@
-//! The addresses in the status of a Gateway. Pure.
+//! Computes a Gateway's `status.addresses`. Performs no I/O.
 
 use std::{collections::BTreeSet, net::IpAddr};
 
 use client::refs;
 use routes::gateway::{Condition, Placement, kinds::Gateway};
 
-/// Where a Gateway is reached, with its condition `Programmed` if the listeners are in order. `nodes` are the nodes' addresses.
+/// Returns a Gateway's addresses, and its `Programmed` condition assuming valid listeners. `nodes` holds the
+/// node addresses.
 pub(super) fn plan(
     gateway: &Gateway,
     placement: &Placement,
@@ -18,7 +19,7 @@ pub(super) fn plan(
         return (nodes.iter().cloned().collect(), programmed);
     }
     let Some(service) = placement.service.as_deref() else {
-        return (Vec::new(), waiting("its Service is not there yet"));
+        return (Vec::new(), waiting("the Gateway's Service does not exist yet"));
     };
     let (name, named, mut addresses) =
         (refs::name(service), gateway.static_addresses(), placement.balanced());
@@ -27,7 +28,7 @@ pub(super) fn plan(
     }
     let programmed = match named.iter().find(|one| !addresses.iter().any(|given| is_same(one, given))) {
         Some(missing) => {
-            let why = format!("the Service {name} was not given {missing}; see its events");
+            let why = format!("the Service {name} was not assigned {missing}; see its events");
             Condition::no("Programmed", "AddressNotUsable", why)
         }
         None if !addresses.is_empty() => Condition::yes("Programmed"),
@@ -37,8 +38,9 @@ pub(super) fn plan(
         None => {
             addresses.extend(service.spec.iter().flat_map(|spec| spec.cluster_ips.iter().flatten()).cloned());
             let why = format!(
-                "an older Gateway has its port and host at the nodes' addresses, so it is reached only inside the cluster \
-                 until a pool or a cloud gives the Service {name} an address"
+                "an older Gateway uses the same port and host on the node addresses, so this Gateway \
+                 is reachable only inside the cluster until an address pool or cloud provider assigns \
+                 an address to the Service {name}"
             );
             Condition::because("Programmed", "Programmed", why)
         }
@@ -52,7 +54,7 @@ pub(super) fn plan(
     (addresses, programmed)
 }
 
-/// An address of IPv6 can be written in many ways.
+/// Compares parsed addresses, because an IPv6 address has several text forms.
 fn is_same(one: &str, other: &str) -> bool {
     one.parse::<IpAddr>().is_ok_and(|one| other.parse() == Ok(one))
 }
@@ -66,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_gateway_is_programmed_when_it_has_the_addresses_that_it_asks_for() {
+    fn a_gateway_is_programmed_once_it_has_its_requested_addresses() {
         let named = |values: &[&str]| json!({"addresses": values.iter().map(|value| json!({"value": value})).collect::<Vec<_>>()});
         let of_pool = json!({"infrastructure": {"annotations": {routes::gateway::ADDRESS_POOL: "p"}}});
         let given = json!([{"ip": "192.0.2.1"}, {"ip": "fd00::1"}]);

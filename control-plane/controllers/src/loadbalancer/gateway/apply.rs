@@ -1,4 +1,4 @@
-//! Writes the Services of Gateways and their slices. They go with their Gateway, by the garbage collector.
+//! Writes the Services and EndpointSlices of Gateways. They are garbage collected with their Gateway.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use super::{Controller, service};
 use crate::writes::if_found;
 
 impl Controller {
-    /// Takes the next step towards the Service of a Gateway. Each write brings another pass.
+    /// Performs the next step in reconciling a Gateway's Service. Each write triggers another reconcile.
     pub(super) async fn expose(
         &self,
         gateway: &Gateway,
@@ -47,28 +47,29 @@ impl Controller {
         Ok(())
     }
 
-    /// Takes the Service from a Gateway that another controller serves now. A class that is missing may come back, so that
-    /// costs no address.
+    /// Deletes the Service of a Gateway that now belongs to another controller. If the GatewayClass is
+    /// missing, the Service and its address are kept, because the class may be recreated.
     pub(super) async fn release(&self, gateway: &Gateway, objects: &Objects) -> Result<(), Error> {
         let class = self.followed.classes.find("", &gateway.spec.gateway_class_name);
-        let is_of_another = class.is_some_and(|class| class.spec.controller_name != CONTROLLER);
+        let has_foreign_address = class.is_some_and(|class| class.spec.controller_name != CONTROLLER);
         match objects
             .service_of(gateway)
-            .filter(|service| is_of_another && !refs::is_terminating(&***service))
+            .filter(|service| has_foreign_address && !refs::is_terminating(&***service))
         {
             Some(service) => self.delete(&**service).await,
             None => Ok(()),
         }
     }
 
-    /// An informer that is behind causes no error: what it has yet to show brings another pass.
+    /// Creates or patches an object. Ignores errors caused by a stale cache, because the watch triggers
+    /// another reconcile.
     async fn put<K: Object>(&self, known: Option<&K>, wanted: Value) -> Result<(), Error> {
         let written = match known {
             Some(known) if service::has(&json!(known), &wanted) => return Ok(()),
-            Some(known) => self.client.merge_seen(known, wanted).await,
+            Some(known) => self.client.merge_if_unchanged(known, wanted).await,
             None => {
                 let object = serde_json::from_value(service::without_nulls(&wanted));
-                self.client.create::<K>(&object.expect("the fields are those of the kind")).await
+                self.client.create::<K>(&object.expect("the JSON matches the schema")).await
             }
         };
         match written {

@@ -1,8 +1,8 @@
-//! The informers of the Gateway API.
+//! Informers for Gateway API resources.
 
 use std::sync::Arc;
 
-use client::{Context, Informer, Object, Queue, Rights};
+use client::{Context, Informer, Object, Permissions, Queue};
 use k8s_openapi::api::core::v1::{Namespace, Service};
 use routes::gateway::{
     self,
@@ -28,7 +28,7 @@ pub(crate) struct Followed {
     namespaces: Informer<Namespace>,
 }
 
-/// An informer whose every change asks for a pass.
+/// Returns an informer that triggers a reconcile on every change.
 pub(crate) fn follow<K: Object>(context: &Context, queue: &Queue<()>) -> Informer<K> {
     let (informer, queue) = (context.informers.get::<K>(), queue.clone());
     informer.on_change(move |_| queue.add(()));
@@ -36,8 +36,8 @@ pub(crate) fn follow<K: Object>(context: &Context, queue: &Queue<()>) -> Informe
 }
 
 impl Followed {
-    pub fn rights() -> Rights {
-        Rights::new()
+    pub fn permissions() -> Permissions {
+        Permissions::new()
             .allow(
                 READ,
                 GROUP,
@@ -63,7 +63,8 @@ impl Followed {
         }
     }
 
-    /// Polls rarely while the Gateway API is not installed, and retries as soon as a CustomResourceDefinition changes.
+    /// Polls rarely while the Gateway API is not installed, and retries as soon as a CustomResourceDefinition
+    /// changes.
     pub fn retry_on_install(&self, context: &Context) {
         fn retry<K: Object>(informer: &Informer<K>) -> Box<dyn Fn() + Send + Sync> {
             let informer = informer.clone().usually_absent();
@@ -85,7 +86,7 @@ impl Followed {
             .subscribe(Box::new(move |_, _| retries.iter().for_each(|retry| retry())));
     }
 
-    /// With those of the Services that were made for Gateways.
+    /// Returns all cached Gateway API objects, plus the `services` that were created for Gateways.
     pub fn objects(&self, services: &[Arc<Service>]) -> gateway::Objects {
         gateway::Objects {
             classes: self.classes.list(),
@@ -99,7 +100,11 @@ impl Followed {
             backend_tls_policies: self.backend_tls_policies.list(),
             grants: self.grants.list(),
             namespaces: self.namespaces.list(),
-            services: services.iter().filter(|service| gateway::is_of_gateway(service)).cloned().collect(),
+            services: services
+                .iter()
+                .filter(|service| gateway::belongs_to_gateway(service))
+                .cloned()
+                .collect(),
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Says on the objects of the Gateway API what the nodes do with them, and owns the Services by which Gateways have addresses
-//! of their own. One pass looks at all of them, since each depends on the others.
+//! Writes the status of Gateway API objects, and owns the Services that give Gateways dedicated addresses.
+//! The objects depend on each other, so each reconcile covers all of them.
 
 mod addresses;
 mod apply;
@@ -11,7 +11,7 @@ mod status;
 use api::objects::PatchType;
 use async_trait::async_trait;
 use client::{
-    Client, Context, Error, Informer, Object, Queue, Rights,
+    Client, Context, Error, Informer, Object, Permissions, Queue,
     driver::{After, Reconcile},
     events::Recorder,
     informer::{PartialObject, Selection},
@@ -43,18 +43,18 @@ struct Controller {
     services: Informer<Service>,
     slices: Informer<EndpointSlice>,
     nodes: Informer<Node>,
-    /// The definition of HTTPRoute, which says which channel of the Gateway API is installed.
+    /// The HTTPRoute CRD, which indicates the installed Gateway API release channel.
     definition: Informer<PartialObject>,
     materials: Materials,
     patterns: pattern::Cache,
 }
 
-/// The only key: all Gateways.
+/// The only work queue key. All Gateways are reconciled together.
 const ALL: () = ();
 
-pub(crate) fn rights() -> Rights {
-    Rights::new()
-        .and(Followed::rights())
+pub(crate) fn permissions() -> Permissions {
+    Permissions::new()
+        .and(Followed::permissions())
         .allow(READ, "", &["services", "nodes", "secrets", "configmaps"])
         .allow(READ, "discovery.k8s.io", &["endpointslices"])
         .allow(READ, "apiextensions.k8s.io", &["customresourcedefinitions"])
@@ -116,7 +116,7 @@ impl Reconcile for Controller {
     async fn reconcile(&self, _: &()) -> Result<After, Error> {
         let services = if self.followed.gateways.is_empty() { Vec::new() } else { self.services.list() };
         let objects = self.followed.objects(&services);
-        // No status depends on which pods a Service has.
+        // The statuses do not depend on Service endpoints.
         let statuses = self
             .materials
             .with(|lookup| {
@@ -132,7 +132,7 @@ impl Reconcile for Controller {
         let summary = |kind, metadata| statuses.summaries.get(&Owner { kind, key: routes::key(metadata) });
         let nodes = if objects.gateways.is_empty() { Vec::new() } else { self.nodes.list() };
         let of_nodes = ingress::addresses(&nodes);
-        // An object that cannot be written does not hold up the others.
+        // A failed write does not block the other objects.
         let mut written = Vec::new();
         for class in objects.classes.iter().filter(|class| class.spec.controller_name == gateway::CONTROLLER)
         {
@@ -195,8 +195,8 @@ impl Controller {
         written
     }
 
-    /// Writes a status that is not there yet. Other controllers write to the same lists, so the object must be the one that
-    /// was read; if it is not, its change brings another pass.
+    /// Writes the status if it differs. Other controllers write to the same lists, so the patch has a
+    /// resource version precondition. A conflicting change triggers another reconcile.
     async fn write<K: Object + WithStatus>(&self, of: &K, status: Value) -> Result<(), Error> {
         let mut fields = status.as_object().into_iter().flatten();
         if refs::is_terminating(of) || fields.all(|(name, value)| of.status()[name] == *value) {

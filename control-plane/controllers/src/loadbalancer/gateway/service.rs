@@ -1,7 +1,8 @@
-//! The Service that gives a Gateway addresses of its own, and the slices that lead it to the nodes. Pure.
+//! Builds the Service that gives a Gateway dedicated addresses, and the EndpointSlices that point it at the
+//! nodes. Performs no I/O.
 //!
-//! Every node is an endpoint and both traffic policies are `Local`. So a connection stays on the node that it reached, and
-//! the Gateway sees the client's address.
+//! Every node is an endpoint and both traffic policies are `Local`, so a connection stays on the receiving
+//! node and the Gateway sees the client's address.
 
 use std::{net::IpAddr, sync::Arc};
 
@@ -11,30 +12,31 @@ use k8s_openapi::api::{
     core::v1::{Node, Service},
     discovery::v1::EndpointSlice,
 };
-use routes::gateway::{Placement, SERVICE_LABEL, is_of_gateway, kinds::Gateway};
+use routes::gateway::{Placement, SERVICE_LABEL, belongs_to_gateway, kinds::Gateway};
 use serde_json::{Value, json};
 
 use crate::endpoints::{MANAGED_BY, SERVICE_NAME};
 
-/// The specification's label for what is made for a Gateway.
+/// The Gateway API label for resources generated for a Gateway.
 const GATEWAY_NAME: &str = "gateway.networking.k8s.io/gateway-name";
 
-/// Remembers which labels and annotations came from the Gateway, so that those of others stay when it drops one.
+/// Records which labels and annotations were propagated from the Gateway, so that only those are ever
+/// removed.
 const PROPAGATED: &str = "kontiki.io/propagated";
 
-/// Who manages the slices.
+/// The `managed-by` label value of the slices.
 const MANAGER: &str = "gateway-controller.kontiki.io";
 
-/// Endpoints that a slice has room for.
+/// The maximum number of endpoints per slice.
 const ENDPOINTS_MAX: usize = 1000;
 
-/// The name that the specification suggests, unless no Service can have it or that of somebody else does.
+/// Returns the Service name suggested by the specification, or a UID-based name if that is invalid or taken.
 pub(super) fn name(gateway: &Gateway, find: impl Fn(&str) -> Option<Arc<Service>>) -> String {
     let usual = format!("{}-{}", refs::name(gateway), gateway.spec.gateway_class_name);
-    // That of an earlier Gateway of the same name is about to be collected.
+    // The Service of a deleted Gateway with the same name is about to be garbage collected.
     let is_leftover = |service: Arc<Service>| {
         let owner = refs::controller_of(&service.metadata);
-        is_of_gateway(&service) && owner.is_some_and(|owner| owner.name == refs::name(gateway))
+        belongs_to_gateway(&service) && owner.is_some_and(|owner| owner.name == refs::name(gateway))
     };
     let is_valid = is_dns_label(&usual) && usual.starts_with(|first: char| first.is_ascii_alphabetic());
     if is_valid && find(&usual).is_none_or(is_leftover) {
@@ -44,10 +46,10 @@ pub(super) fn name(gateway: &Gateway, find: impl Fn(&str) -> Option<Arc<Service>
     }
 }
 
-/// The fields of the Service that are ours, as a merge patch; nothing if the Gateway needs none. A Service that is there
-/// stays, since clients know its addresses.
+/// Returns the managed Service fields as a merge patch, or `None` if no Service is needed. An existing
+/// Service is kept even if it is no longer required, because clients may use its addresses.
 pub(super) fn wanted(gateway: &Gateway, placement: &Placement) -> Option<Value> {
-    let is_needed = !placement.is_at_nodes || gateway.asks_for_service() || placement.service.is_some();
+    let is_needed = !placement.is_at_nodes || gateway.requires_service() || placement.service.is_some();
     if !is_needed || placement.ports.is_empty() {
         return None;
     }
@@ -85,7 +87,7 @@ pub(super) fn wanted(gateway: &Gateway, placement: &Placement) -> Option<Value> 
     Some(json!({"metadata": metadata, "spec": spec}))
 }
 
-/// Whether an object has all that a patch says.
+/// Returns whether the object already has every value in the patch.
 pub(super) fn has(object: &Value, patch: &Value) -> bool {
     match patch {
         Value::Object(fields) => fields.iter().all(|(name, value)| has(&object[name], value)),
@@ -97,7 +99,7 @@ pub(super) fn has(object: &Value, patch: &Value) -> bool {
     }
 }
 
-/// A patch as a new object.
+/// Removes nulls from a patch, so that it can be used to create an object.
 pub(super) fn without_nulls(patch: &Value) -> Value {
     match patch {
         Value::Object(fields) => {
@@ -109,8 +111,9 @@ pub(super) fn without_nulls(patch: &Value) -> Value {
     }
 }
 
-/// The slices of a Gateway's Service. A node that is not ready is in them too: it may only have lost the control plane, and
-/// no other node sends to it.
+/// Builds the EndpointSlices for a Gateway's Service. Unready nodes are included, because they may only have
+/// lost contact with the control plane. Including them is safe, since no node forwards this traffic to
+/// another node.
 pub(super) fn slices(service: &Service, placement: &Placement, nodes: &[Arc<Node>]) -> Vec<Value> {
     let ports = placement.ports.iter().filter_map(|&(protocol, port)| {
         let target = if placement.is_at_nodes { port } else { placement.node_port((protocol, port))? };
@@ -139,7 +142,7 @@ pub(super) fn is_our_slice(slice: &EndpointSlice) -> bool {
     slice.metadata.labels.as_ref().and_then(|labels| labels.get(MANAGED_BY)).is_some_and(|by| by == MANAGER)
 }
 
-/// The API takes no endpoint on loopback.
+/// Builds a node's endpoint. Skips loopback addresses, which the API rejects.
 fn endpoint(node: &Node, family: &str) -> Option<Value> {
     if crate::loadbalancer::plan::is_simulated(node) {
         return None;
@@ -192,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gateway_at_the_nodes_gets_a_service_only_if_it_asks() {
+    fn a_gateway_on_the_nodes_gets_a_service_only_on_request() {
         for (spec, is_at_nodes, expect) in [
             (json!({}), true, false),
             (json!({}), false, true),
@@ -204,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_gateway_drops_goes_and_what_others_wrote_stays() {
+    fn only_propagated_metadata_is_removed() {
         let infrastructure = json!({"labels": {"team": "a"}, "annotations": {"old": "1", "kept": "1"}});
         let first =
             gateway("web", json!({"infrastructure": infrastructure, "addresses": [{"value": "192.0.2.1"}]}));

@@ -1,4 +1,4 @@
-//! Statuses of the Gateway API, as they are written.
+//! Builds the status JSON of Gateway API objects.
 
 use std::net::IpAddr;
 
@@ -9,7 +9,7 @@ use routes::gateway::{
 };
 use serde_json::{Value, json};
 
-/// Addresses that the status of a Gateway has room for.
+/// The maximum length of a Gateway's `status.addresses`.
 const ADDRESSES_MAX: usize = 16;
 
 pub(super) fn of_class(class: &GatewayClass, is_experimental: bool) -> Value {
@@ -19,7 +19,8 @@ pub(super) fn of_class(class: &GatewayClass, is_experimental: bool) -> Value {
     })
 }
 
-/// `reached` has its addresses and what they mean for `Programmed`, unless it is refused as a whole.
+/// Builds a Gateway's status. `reached` has its addresses and the resulting `Programmed` condition, or is
+/// `None` if the Gateway was rejected.
 pub(super) fn of_gateway(
     gateway: &Gateway,
     summary: &Summary,
@@ -55,8 +56,8 @@ pub(super) fn of_listeners<K: Object + WithStatus>(object: &K, summary: &Summary
     })
 }
 
-/// Of a route or a policy, whose names for the list and for the reference in its entries differ. What other controllers say
-/// stays.
+/// Builds the status of a route or policy, preserving other controllers' entries. `list` and `field` name the
+/// entry list and its reference field, which differ between the two.
 pub(super) fn of_parents<K: Object + WithStatus>(
     object: &K,
     [list, field]: [&str; 2],
@@ -77,7 +78,7 @@ pub(super) fn of_parents<K: Object + WithStatus>(
     json!({list: others.chain(ours).collect::<Vec<_>>()})
 }
 
-/// One that says the same as in `before` keeps its time.
+/// Serializes conditions. A condition whose status is unchanged from `before` keeps its transition time.
 fn conditions<K: Object>(now: &[Condition], before: &Value, about: &K) -> Vec<Value> {
     let written = |condition: &Condition| {
         let status = if condition.holds { "True" } else { "False" };
@@ -104,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_condition_names_the_generation_that_it_is_about_and_keeps_its_time() {
+    fn a_condition_has_the_observed_generation_and_keeps_its_transition_time() {
         let before = json!({"type": "Accepted", "status": "True", "observedGeneration": 1, "lastTransitionTime": "then"});
         let class = json!({"metadata": {"generation": 2}, "status": {"conditions": [before]}});
         let now = &of_class(&serde_json::from_value(class).unwrap(), false)["conditions"][0];

@@ -1,23 +1,23 @@
-//! What distinguishes one machine from another.
+//! Machine fingerprints.
 //!
-//! No single property does. A disk image carries `/etc/machine-id` along, a read-only root gets a new one at each boot, many boards
-//! have no firmware UUID, and some draw a new MAC address at each boot.
+//! No single property identifies a machine. Disk images copy `/etc/machine-id`, a read-only root gets a new
+//! one at each boot, many boards have no firmware UUID, and some randomize their MAC address at each boot.
 
 use std::{collections::BTreeSet, fs, path::Path};
 
 use serde::{Deserialize, Serialize};
 
-/// The properties of a machine that could be read.
+/// Properties that identify a machine. Unreadable properties are omitted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct Fingerprint {
     machine_id: Option<String>,
-    /// Hypervisors give each clone a new one. Only root can read it.
+    /// Firmware UUID. Hypervisors assign a new one to each clone. Readable only by root.
     system_uuid: Option<String>,
     mac_addresses: BTreeSet<String>,
 }
 
-/// Whether two fingerprints are of one machine.
+/// Whether two fingerprints belong to the same machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Comparison {
     Same,
@@ -28,7 +28,7 @@ pub(super) enum Comparison {
 impl Fingerprint {
     pub(super) fn of_this_machine() -> Self {
         let interfaces = fs::read_dir("/sys/class/net").into_iter().flatten().flatten();
-        // Virtual interfaces come and go, except for the uplink of a container.
+        // Ignore virtual interfaces, which are transient, except for a container's uplink.
         let uplinks =
             interfaces.filter(|one| one.file_name() == "eth0" || one.path().join("device").exists());
         Self {
@@ -38,7 +38,7 @@ impl Fingerprint {
         }
     }
 
-    /// A property that either side lacks is no evidence.
+    /// Compares two fingerprints, ignoring properties that either one lacks.
     pub(super) fn compare(&self, other: &Self) -> Comparison {
         let differs = |a: &Option<String>, b: &Option<String>| a.is_some() && b.is_some() && a != b;
         let (ours, theirs) = (&self.mac_addresses, &other.mac_addresses);
@@ -74,7 +74,7 @@ mod tests {
     use super::{Comparison::*, *};
 
     #[test]
-    fn a_clone_is_told_from_a_machine_that_has_changed() {
+    fn a_clone_is_distinguished_from_a_modified_machine() {
         for (case, before, now, expected) in [
             ("rebooted", "i/u/a", "i/u/a", Same),
             ("a second interface", "i/u/a", "i/u/a,b", Same),

@@ -1,4 +1,4 @@
-//! Decides whether this machine may use a data directory, and moves a node to it.
+//! Decides whether this machine may use a data directory, and transfers a node's identity to this machine.
 
 use std::{
     io,
@@ -23,41 +23,43 @@ use crate::{
 };
 
 pub(super) const FILE: &str = "machine.json";
-/// The default ports of a server and of an agent, which firewalls between the machines leave open.
+/// The default server and agent ports, which firewalls between cluster machines leave open.
 const PORTS: [u16; 2] = [SERVER_PORT, api::listeners::AGENT.port];
-/// Longest wait for a connection to each of them.
+/// Connect timeout for each probed port.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-/// An agent that runs renews its Lease twice in this time.
+/// How long to watch the Lease for renewals. A running agent renews it twice in this time.
 const LEASE_SILENCE: Duration = Duration::from_secs(25);
 
-/// The content of the file.
+/// Contents of `machine.json`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct Record {
     owner: Fingerprint,
-    /// The Node's [`GENERATION`] when it moved to the owner.
+    /// The Node's [`GENERATION`] when the owning machine took it over.
     pub(super) generation: u64,
-    /// The original was seen running. Without this, a clone would take over when the original reboots.
+    /// Whether the original machine was seen running. Without this, a clone would take over when the original
+    /// reboots.
     is_copy: bool,
-    /// The file was damaged, so only the absence of another machine can confirm this one.
+    /// Whether `machine.json` was corrupt. This machine then becomes the owner only if no other machine is
+    /// found using the same identity.
     is_owner_unknown: bool,
-    /// The machine on which [`adopt`] was run, until it has become the owner.
+    /// The machine on which [`adopt`] was run. Cleared once that machine becomes the owner.
     adopted_by: Option<Fingerprint>,
 }
 
-/// The relation of a machine to a data directory.
+/// Whether a machine owns a data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Ownership {
     Owner,
-    /// The directory may have moved here.
+    /// The directory may have been moved to this machine.
     Unconfirmed,
-    /// The operator says that it has.
+    /// The operator has confirmed that the directory moved here.
     Adopted,
     Foreign,
 }
 
 impl Record {
-    /// A directory without the file belongs to any machine.
+    /// Reads the record. If the file is missing, any machine may claim the directory.
     pub(super) fn read(data_dir: &Path) -> Result<Self, Error> {
         match files::read(&data_dir.join(FILE)) {
             Err(why) if why.source.kind() == io::ErrorKind::NotFound => Ok(Self::default()),
@@ -87,7 +89,8 @@ impl Record {
         Self { owner: Fingerprint::of_this_machine(), generation, ..Self::default() }
     }
 
-    /// Makes this machine the owner. A failure is only logged, because a machine must start on a full disk too.
+    /// Records this machine as the owner. Errors are only logged, because startup must succeed even on a full
+    /// disk.
     fn bind(&self, data_dir: &Path) {
         let bound = Self::of_this_machine(self.generation);
         if bound != *self
@@ -105,9 +108,11 @@ impl Record {
     }
 }
 
-/// Refuses the data directory of another machine's server, and otherwise binds it to this machine. May block for a few seconds.
+/// Binds a server's data directory to this machine, or fails if it belongs to another. May block for a few
+/// seconds.
 ///
-/// `kontiki server` calls this. An embedded server does not by itself, because its volume may follow it from machine to machine.
+/// `kontiki server` calls this function. An embedded server does not call it automatically, because the
+/// volume with its data directory may move between machines.
 pub fn check_server(data_dir: &Path) -> Result<(), Error> {
     if check(data_dir)? != Ownership::Owner {
         Record::read(data_dir)?.bind(data_dir);
@@ -115,19 +120,22 @@ pub fn check_server(data_dir: &Path) -> Result<(), Error> {
     Ok(())
 }
 
-/// Returns the reason if this machine refuses to start from the directory. Changes nothing.
+/// Returns the mismatch that would prevent this machine from starting with the directory, if any. Has no side
+/// effects.
 pub fn diagnose(data_dir: &Path) -> Option<Mismatch> {
     (ownership(data_dir)? == Ownership::Foreign).then(|| Mismatch::OtherMachine(data_dir.to_owned()))
 }
 
-/// Whether the directory's credentials may still be in use on another machine. Changes nothing.
+/// Returns whether the directory's credentials may still be in use on another machine. Has no side effects.
 pub fn is_from_another_machine(data_dir: &Path) -> bool {
     ownership(data_dir).is_some_and(|ownership| ownership != Ownership::Owner)
 }
 
-/// Declares that this machine replaces the one that the directory comes from. It takes effect at the next start, and deletes nothing.
+/// Declares that this machine replaces the data directory's original machine. Takes effect on the next start,
+/// and deletes no data.
 ///
-/// Without `force` it fails while Kontiki answers at the former address. Returns false if no server or node has used the directory.
+/// Without `force`, fails if Kontiki responds at the previous address. Returns false if no server or node has
+/// used the directory.
 pub fn adopt(data_dir: &Path, force: bool) -> Result<bool, Error> {
     if !data_dir.join(FILE).exists() {
         return Ok(false);
@@ -141,7 +149,7 @@ pub fn adopt(data_dir: &Path, force: bool) -> Result<bool, Error> {
     Ok(true)
 }
 
-/// The part of the check that needs no server. Never returns [`Ownership::Foreign`].
+/// Checks ownership without contacting the API server. Never returns [`Ownership::Foreign`].
 pub(crate) fn check(data_dir: &Path) -> Result<Ownership, Error> {
     let record = Record::read(data_dir)?;
     let ownership = record.ownership(&Fingerprint::of_this_machine());
@@ -156,7 +164,8 @@ pub(crate) fn check(data_dir: &Path) -> Result<Ownership, Error> {
     Ok(ownership)
 }
 
-/// Moves a Node to this machine, unless another agent renews its Lease. No clocks are compared.
+/// Transfers a Node to this machine, unless another agent is renewing its Lease. Does not depend on
+/// synchronized clocks.
 pub(crate) async fn take_over(
     api: &Client,
     data_dir: &Path,
@@ -177,8 +186,9 @@ pub(crate) async fn take_over(
     }
     let next = current.max(record.generation).saturating_add(1);
     if let Some(node) = node {
-        // Conditional, so that only one of several copies wins.
-        api.merge_seen(&node, json!({"metadata": {"annotations": {GENERATION: next.to_string()}}})).await?;
+        // Use a conditional update, so that only one of several copies wins.
+        api.merge_if_unchanged(&node, json!({"metadata": {"annotations": {GENERATION: next.to_string()}}}))
+            .await?;
     }
     Ok(Record::of_this_machine(next).write(data_dir)?)
 }
@@ -196,7 +206,8 @@ pub(super) fn ownership(data_dir: &Path) -> Option<Ownership> {
     Some(Record::read(data_dir).ok()?.ownership(&Fingerprint::of_this_machine()))
 }
 
-/// A refused connection counts: containers keep running while their agent is stopped.
+/// Whether a machine is running at `address`. A refused connection counts, because containers keep running
+/// while their agent is stopped.
 fn is_switched_on(address: IpAddr) -> bool {
     probe(address)
         .any(|connected| connected.err().is_none_or(|why| why.kind() == io::ErrorKind::ConnectionRefused))

@@ -1,4 +1,4 @@
-//! The exchange between a replica without data and its callers: the leader, or the first replica of a new cluster.
+//! The protocol between a replica without data and either the leader or the first replica of a new cluster.
 
 use std::{io, net::SocketAddr, time::Duration};
 
@@ -19,19 +19,19 @@ use crate::{
     http::Cause,
     join::{
         Error,
-        membership::{Admitted, Members},
+        membership::{JoinResponse, Members},
         read,
     },
     lineage,
 };
 
-/// The pause between two rounds of probes.
+/// Interval between probe rounds.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Covers a DNS lookup and a TLS handshake.
+/// Timeout for probing a replica, long enough for a DNS lookup and a TLS handshake.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Covers two membership changes on slow disks.
+/// Timeout for admitting a replica, long enough for two membership changes on slow disks.
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(30);
-/// Connections that a waiting replica serves at once. Further ones stay in the listen queue.
+/// Maximum concurrent connections to a waiting replica. Additional ones stay in the listen queue.
 const CONNECTIONS_MAX: usize = 64;
 
 pub(super) struct Formation {
@@ -39,19 +39,19 @@ pub(super) struct Formation {
     credentials: Credentials,
 }
 
-/// The first message of a replica without data. The leader responds with [`Admitted`].
+/// The first message of a replica without data. The leader responds with [`JoinResponse`].
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Status {
     name: String,
     peers: Vec<Peer>,
-    /// The data directory was never used, and the configuration allows a new cluster.
+    /// Whether the data directory is unused and the configuration allows creating a cluster.
     allows_creation: bool,
 }
 
 /// Why a peer prevents the creation of a cluster.
 #[derive(Debug, thiserror::Error)]
-enum Obstacle {
+enum BootstrapBlocker {
     #[error("is unreachable: {0}")]
     Unreachable(io::Error),
     #[error("is a member of a cluster, or has a different secret")]
@@ -63,16 +63,17 @@ enum Obstacle {
 }
 
 impl Status {
-    /// The name alone is not enough: a stale DNS record can lead to a namesake in another deployment with the same secret.
+    /// Returns whether this status was sent by `peer`. Comparing names is not enough, because a stale DNS
+    /// record can point to a replica with the same name and secret in another deployment.
     fn is_from(&self, peer: &Peer) -> bool {
         self.name == peer.name && self.peers.contains(peer)
     }
 
-    fn check_creation(&self, peers: &[Peer]) -> Result<(), Obstacle> {
+    fn check_creation(&self, peers: &[Peer]) -> Result<(), BootstrapBlocker> {
         if self.peers != peers {
-            return Err(Obstacle::Configuration);
+            return Err(BootstrapBlocker::Configuration);
         }
-        self.allows_creation.then_some(()).ok_or(Obstacle::ExpectsCluster)
+        self.allows_creation.then_some(()).ok_or(BootstrapBlocker::ExpectsCluster)
     }
 }
 
@@ -82,7 +83,8 @@ impl Formation {
         Ok(Self { replicas: replicas.clone(), credentials })
     }
 
-    /// Returns once the data directory holds the cluster's keys, or the permission to create the cluster.
+    /// Waits until the data directory holds either the cluster's keys or a record that permits creating the
+    /// cluster.
     pub(super) async fn wait(&self, options: &ServerOptions, address: SocketAddr) -> Result<(), Error> {
         let listener = TcpListener::bind(address).await.map_err(|why| Error::Listen(address, why))?;
         let is_unused = lineage::is_unused(&options.data_dir, Some(options.pki_dir.as_path()));
@@ -102,7 +104,7 @@ impl Formation {
         }
     }
 
-    /// Never returns.
+    /// Polls all peers and admits those that are waiting. Never returns.
     pub(super) async fn admit_all(&self, members: &Members) {
         loop {
             for peer in &self.replicas.peers {
@@ -115,12 +117,13 @@ impl Formation {
     }
 
     async fn admit(&self, peer: &Peer, members: &Members) -> Result<(), Cause> {
-        // Read before the probe, so that a delayed call cannot remove a member that a later leader has admitted.
+        // Read the membership before probing, so that a delayed call cannot remove a member that a later
+        // leader has admitted.
         let raft = members.member.raft().status();
         let previous =
             raft.members.iter().find(|(_, (member, _))| member.peer_url == peer.url).map(|(id, _)| *id);
         let is_up =
-            peer.name == members.options.name || previous.is_some_and(|id| raft.answering.contains(&id));
+            peer.name == members.options.name || previous.is_some_and(|id| raft.responsive.contains(&id));
         if raft.leader != Some(raft.id) || is_up {
             return Ok(());
         }
@@ -136,11 +139,12 @@ impl Formation {
         Ok(())
     }
 
-    async fn serve(&self, listener: &TcpListener, status: &Status) -> Admitted {
+    async fn serve(&self, listener: &TcpListener, status: &Status) -> JoinResponse {
         let mut connections = FuturesUnordered::new();
         loop {
             tokio::select! {
-                // An admission comes first: reporting the status once more would replace the member again.
+                // Prefer a completed admission: reporting the status again would replace the member a second
+                // time.
                 biased;
                 Some(result) = connections.next() => match result {
                     Ok(admitted) => return admitted,
@@ -154,13 +158,13 @@ impl Formation {
         }
     }
 
-    async fn respond(&self, tcp: TcpStream, status: &Status) -> io::Result<Admitted> {
+    async fn respond(&self, tcp: TcpStream, status: &Status) -> io::Result<JoinResponse> {
         let mut channel = timeout(PROBE_TIMEOUT, self.credentials.accept(tcp)).await??;
         timeout(PROBE_TIMEOUT, channel.send(status)).await??;
         timeout(ADMISSION_TIMEOUT, channel.receive()).await?
     }
 
-    /// Waits until all other replicas allow a new cluster in the same round.
+    /// Waits until all other replicas agree to create a cluster within a single round of probes.
     async fn wait_for_unanimity(&self) {
         let mut logged = Vec::new();
         loop {
@@ -186,7 +190,7 @@ impl Formation {
         checked.err().map(|obstacle| format!("{} {obstacle}", peer.name))
     }
 
-    async fn probe(&self, peer: &Peer) -> Result<(Channel, Status), Obstacle> {
+    async fn probe(&self, peer: &Peer) -> Result<(Channel, Status), BootstrapBlocker> {
         let exchange = async {
             let mut channel = self.credentials.connect(&peer.url).await?;
             let status: Status = channel.receive().await?;
@@ -194,27 +198,30 @@ impl Formation {
         };
         match timeout(PROBE_TIMEOUT, exchange).await.unwrap_or_else(|elapsed| Err(elapsed.into())) {
             Ok((channel, status)) if status.is_from(peer) => Ok((channel, status)),
-            Ok(_) => Err(Obstacle::Configuration),
-            Err(why) if why.kind() == io::ErrorKind::InvalidData => Err(Obstacle::Handshake),
-            Err(why) => Err(Obstacle::Unreachable(why)),
+            Ok(_) => Err(BootstrapBlocker::Configuration),
+            Err(why) if why.kind() == io::ErrorKind::InvalidData => Err(BootstrapBlocker::Handshake),
+            Err(why) => Err(BootstrapBlocker::Unreachable(why)),
         }
     }
 }
 
-/// This is routine: the first replica only reads the status, and Raft keeps dialing the previous member.
+/// Logs a closed connection at debug level. Such connections are expected: the first replica disconnects
+/// after reading this replica's status, and Raft peers keep dialing the member that previously used this
+/// port.
 fn log_closed(why: &io::Error) {
     debug!(error = %why, "a connection closed without an admission");
 }
 
-/// If the process dies before its store exists, the replica is admitted again.
-fn install(admitted: &Admitted, options: &ServerOptions) -> Result<(), Error> {
+/// Installs the cluster's keys from a join response. If the process crashes before its store is created, the
+/// replica is admitted again.
+fn install(admitted: &JoinResponse, options: &ServerOptions) -> Result<(), Error> {
     // Rotations never change the backup key, so it identifies the cluster.
     let own_key = read(&options.pki_dir.join("backup.key"))?;
     if own_key.is_some_and(|key| admitted.keys.get("backup.key") != Some(&key)) {
         return Err(Error::ForeignKeys(options.pki_dir.clone()));
     }
     admitted.install_keys(options)?;
-    // A partial loss may have left the ID of the previous member.
+    // Partial data loss may have left the previous member ID behind.
     files::remove(&options.data_dir.join("store/member.json"))?;
     info!(server = options.name, "joined the cluster");
     Ok(())
@@ -241,7 +248,7 @@ mod tests {
                 .check_creation(&peers(["a", "b"]))
         };
         check(["a", "b"], true).unwrap();
-        assert!(matches!(check(["a", "b"], false), Err(Obstacle::ExpectsCluster)));
-        assert!(matches!(check(["b", "a"], true), Err(Obstacle::Configuration)));
+        assert!(matches!(check(["a", "b"], false), Err(BootstrapBlocker::ExpectsCluster)));
+        assert!(matches!(check(["b", "a"], true), Err(BootstrapBlocker::Configuration)));
     }
 }

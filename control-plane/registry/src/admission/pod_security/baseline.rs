@@ -1,7 +1,7 @@
-//! The controls of the level `baseline`: nobody gets out of a container by a known way.
+//! The `baseline` controls, which prevent known container escapes.
 //!
-//! Each function says what it forbids in a pod, in the words of k8s.io/pod-security-admission (v1.36). `minor` is the version asked for, where the
-//! allowed values grew with time.
+//! Each function reports a pod's violations in the wording of k8s.io/pod-security-admission (v1.36). `minor`
+//! is the policy version, for controls whose allowed values grew over time.
 
 use std::collections::BTreeSet;
 
@@ -31,7 +31,7 @@ const CAPABILITIES: [&str; 13] = [
     "SYS_CHROOT",
 ];
 
-/// Types of SELinux, and the minor version since which they are allowed.
+/// Allowed SELinux types, each with the first minor version that allows it.
 const SELINUX_TYPES: [(&str, u64); 5] = [
     ("", 0),
     ("container_t", 0),
@@ -40,7 +40,7 @@ const SELINUX_TYPES: [(&str, u64); 5] = [
     ("container_engine_t", 31),
 ];
 
-/// Settings of the kernel that concern nobody else on the node, and the minor version since which they are allowed.
+/// Safe sysctls, which do not affect the rest of the node, each with the first minor version that allows it.
 const SYSCTLS: [(&str, u64); 14] = [
     ("kernel.shm_rmid_forced", 0),
     ("net.ipv4.ip_local_port_range", 0),
@@ -82,7 +82,8 @@ pub(super) fn app_armor(pod: Pod<'_>, _: u64) -> Option<Finding> {
     })
 }
 
-/// Who sets a profile of another type than those of the node and of the runtime, and these types.
+/// Finds profile types other than `RuntimeDefault` and `Localhost`. Returns the pod or containers that set
+/// them, and the types.
 pub(super) fn profiles<'a>(pod: Pod<'a>, field: &str) -> (Vec<String>, BTreeSet<&'a str>) {
     let mut kinds = BTreeSet::new();
     let setters = pod.setters(|context| {
@@ -100,7 +101,8 @@ pub(super) fn capabilities(pod: Pod<'_>, _: u64) -> Option<Finding> {
     Some(Finding::new("non-default capabilities", detail))
 }
 
-/// The containers that add other capabilities than these, and which; both as text.
+/// Returns the containers that add capabilities outside `allowed`, and those capabilities, formatted for a
+/// message.
 pub(super) fn adding(pod: Pod<'_>, allowed: &[&str]) -> Option<(String, String)> {
     let mut added = BTreeSet::new();
     let containers = pod.containers_that(|container| {
@@ -146,12 +148,13 @@ pub(super) fn host_ports(pod: Pod<'_>, _: u64) -> Option<Finding> {
     })
 }
 
-/// The verb that goes with so many.
+/// Returns "uses" or "use" to agree with the number of subjects.
 pub(super) fn uses(who: &[&str]) -> &'static str {
     if who.len() == 1 { "uses" } else { "use" }
 }
 
-/// A probe that names a host lets the node ask others than the pod.
+/// Forbids `host` in probes and lifecycle handlers, which would direct the node's requests to targets other
+/// than the pod.
 pub(super) fn hosts_of_probes(pod: Pod<'_>, _: u64) -> Option<Finding> {
     const HANDLERS: [&str; 5] =
         ["/livenessProbe", "/readinessProbe", "/startupProbe", "/lifecycle/postStart", "/lifecycle/preStop"];
@@ -221,18 +224,18 @@ pub(super) fn selinux(pod: Pod<'_>, minor: u64) -> Option<Finding> {
     })
 }
 
-/// Before v1.19 profiles were annotations.
+/// Checks seccomp annotations, which configured profiles before v1.19.
 pub(super) fn seccomp_annotations(pod: Pod<'_>, _: u64) -> Option<Finding> {
     let is_free = |value: &str| {
         matches!(value, "runtime/default" | "docker/default") || value.starts_with("localhost/")
     };
-    let concerns = |key: &str| {
+    let applies = |key: &str| {
         key == SECCOMP_POD
             || key
                 .strip_prefix(SECCOMP_PREFIX)
                 .is_some_and(|name| pod.containers().any(|container| text(container, "/name") == name))
     };
-    let bad = pod.annotations().filter(|(key, value)| concerns(key) && !is_free(value));
+    let bad = pod.annotations().filter(|(key, value)| applies(key) && !is_free(value));
     let bad: BTreeSet<String> = bad.map(|(key, value)| format!("{key}={value:?}")).collect();
     (!bad.is_empty()).then(|| {
         let noun = plural("annotation", bad.len());

@@ -1,9 +1,9 @@
 //! PodSecurity defaults and exemptions.
 //!
-//! What holds where no label says otherwise, and for whom nothing holds.
+//! Defaults apply to namespaces without Pod Security labels. Exempt requests skip all checks.
 //!
-//! The form is that of upstream's `PodSecurityConfiguration`, so that a file written for kube-apiserver can be taken over. A field that it
-//! does not have is an error: an exemption that is misspelled must not be forgotten silently.
+//! The format is upstream's `PodSecurityConfiguration`, so kube-apiserver files can be reused. Unknown fields
+//! are errors, so that a misspelled exemption is not silently ignored.
 
 use std::collections::BTreeSet;
 
@@ -12,23 +12,23 @@ use serde::{Deserialize, Serialize};
 use super::level::{Level, Policy, Standard, Version};
 use crate::strategy::{NameRule, rules::name_faults};
 
-/// See the module.
+/// Cluster-wide PodSecurity defaults and exemptions, in upstream's format.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub struct PodSecurityConfiguration {
-    /// `pod-security.admission.config.k8s.io/v1`, or left out.
+    /// `pod-security.admission.config.k8s.io/v1`. Optional.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub api_version: String,
-    /// `PodSecurityConfiguration`, or left out.
+    /// `PodSecurityConfiguration`. Optional.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub kind: String,
-    /// What holds in namespaces without labels; default `privileged` in the latest version.
+    /// The policy for namespaces without Pod Security labels. Defaults to `privileged` at the latest version.
     pub defaults: PodSecurityDefaults,
-    /// Who is let off; default nobody.
+    /// Requests exempt from Pod Security checks. Defaults to none.
     pub exemptions: PodSecurityExemptions,
 }
 
-/// The levels of the three modes, each with its version.
+/// The default level and version for the enforce, audit and warn modes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 #[allow(missing_docs, reason = "the names are the documentation, and upstream's")]
@@ -41,20 +41,20 @@ pub struct PodSecurityDefaults {
     pub warn_version: Version,
 }
 
-/// Requests that are not looked at.
+/// Criteria that exempt a request from Pod Security checks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub struct PodSecurityExemptions {
-    /// Those of these users.
+    /// Exempt usernames.
     pub usernames: Vec<String>,
-    /// Those in these namespaces.
+    /// Exempt namespaces.
     pub namespaces: Vec<String>,
-    /// Pods that run in these classes.
+    /// Exempt RuntimeClass names.
     pub runtime_classes: Vec<String>,
 }
 
 impl PodSecurityConfiguration {
-    /// What holds in a namespace without labels.
+    /// Returns the policy for a namespace without Pod Security labels.
     pub(super) fn policy(&self) -> Policy {
         let of = |level, version| Standard { level, version };
         let defaults = &self.defaults;
@@ -65,7 +65,7 @@ impl PodSecurityConfiguration {
         }
     }
 
-    /// Checks what the types don't say.
+    /// Validates `apiVersion`, `kind` and the exemption names.
     pub(crate) fn validate(&self) -> Result<(), String> {
         const VERSIONS: [&str; 4] = [
             "",
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_misspelled_is_refused() {
+    fn misspelled_fields_are_rejected() {
         for (wrong, why) in [
             (json!({"exemption": {}}), "unknown field `exemption`"),
             (json!({"defaults": {"enforce": "strict"}}), "unknown variant `strict`"),

@@ -1,23 +1,23 @@
-//! Levels and versions of the Pod Security Standards, and what the labels of a namespace ask for.
+//! Pod Security Standards levels and versions, and parsing of the namespace labels that select them.
 
 use std::{fmt, str::FromStr};
 
 use api::{Invalid, status::Cause};
 use serde::{Deserialize, Serialize};
 
-/// What the labels and the audit annotations of Pod Security begin with.
+/// The prefix of Pod Security labels and audit annotations.
 pub(super) const PREFIX: &str = "pod-security.kubernetes.io/";
 
-/// How strict a standard is, the least strict first.
+/// A Pod Security level, ordered from least to most strict.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Level {
     /// Everything is allowed.
     #[default]
     Privileged,
-    /// Known ways out of a container are forbidden.
+    /// Prevents known container escapes.
     Baseline,
-    /// Pods follow today's best practice.
+    /// Enforces current pod hardening best practices.
     Restricted,
 }
 
@@ -42,11 +42,11 @@ impl FromStr for Level {
     }
 }
 
-/// The minor version of Kubernetes whose rules hold: `v1.25`, or `latest`.
+/// The Kubernetes minor version whose rules apply, such as `v1.25` or `latest`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub enum Version {
-    /// `v1.x`.
+    /// A pinned version, `v1.x`.
     Minor(u64),
     /// The newest rules that this server knows.
     #[default]
@@ -54,7 +54,7 @@ pub enum Version {
 }
 
 impl Version {
-    /// As a number to compare with.
+    /// Returns the minor version for comparisons, or `u64::MAX` for `latest`.
     pub(super) fn minor(self) -> u64 {
         match self {
             Self::Minor(minor) => minor,
@@ -102,7 +102,7 @@ impl From<Version> for String {
     }
 }
 
-/// A level in the words of a version, such as `restricted:latest`.
+/// A level at a specific version, such as `restricted:latest`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Standard {
     pub(super) level: Level,
@@ -115,24 +115,24 @@ impl fmt::Display for Standard {
     }
 }
 
-/// What holds in a namespace.
+/// The Pod Security policy of a namespace.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Policy {
-    /// Pods that violate it are refused.
+    /// Pods that violate this standard are rejected.
     pub(super) enforce: Standard,
     /// Violations are written to the audit log.
     pub(super) audit: Standard,
-    /// Whoever writes is warned.
+    /// Violations produce a warning for the client.
     pub(super) warn: Standard,
 }
 
 impl Policy {
-    /// Whether nothing is looked at.
+    /// Whether every mode is `privileged`, so no checks run.
     pub(super) fn is_privileged(&self) -> bool {
         self.modes().into_iter().all(|(_, standard)| standard.level == Level::Privileged)
     }
 
-    /// Whether the other one decides alike: versions of `privileged` don't differ.
+    /// Whether two policies are equivalent. All versions of `privileged` are equal.
     pub(super) fn is_like(&self, other: &Self) -> bool {
         self.modes()
             .into_iter()
@@ -140,13 +140,14 @@ impl Policy {
             .all(|((_, a), (_, b))| a == b || a.level == Level::Privileged && b.level == Level::Privileged)
     }
 
-    /// The standards by the names that labels give them.
+    /// Returns each mode's label name and standard.
     pub(super) fn modes(&self) -> [(&'static str, Standard); 3] {
         [("enforce", self.enforce), ("audit", self.audit), ("warn", self.warn)]
     }
 
-    /// What the labels ask for, the defaults where they are silent, and what is wrong with them. A label that cannot be
-    /// read enforces the strictest standard, and warns of nothing.
+    /// Parses namespace labels, using `defaults` for missing ones, and returns the policy and any label
+    /// errors. An invalid level falls back to `restricted` for enforce, and to `privileged` for audit and
+    /// warn.
     pub(super) fn read<'a>(label: impl Fn(&str) -> Option<&'a str>, defaults: Self) -> (Self, Vec<Cause>) {
         let mut causes = Vec::new();
         let mut policy = defaults;
@@ -171,7 +172,8 @@ impl Policy {
         let (enforced, _) = read("enforce", &mut policy.enforce, Level::Restricted);
         read("audit", &mut policy.audit, Level::Privileged);
         let (warned, version_given) = read("warn", &mut policy.warn, Level::Privileged);
-        // Who enforces something wants to warn of it, too: of Deployments whose pods will be refused.
+        // Default the warn level to the enforce level, so that users are warned about Deployments whose pods
+        // will be rejected.
         if warned.is_none() && enforced == Some(true) && policy.enforce.level > policy.warn.level {
             policy.warn.level = policy.enforce.level;
             if !version_given {
@@ -201,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn labels_say_what_holds_in_a_namespace() {
+    fn labels_determine_the_namespace_policy() {
         for (labels, policy, faults) in [
             (&[][..], "privileged:latest privileged:latest privileged:latest", 0),
             (&[("enforce", "baseline")], "baseline:latest privileged:latest baseline:latest", 0),

@@ -1,11 +1,11 @@
-//! PodSecurity: pods keep to the standard that their namespace asks for.
+//! PodSecurity: enforces the Pod Security Standard selected by a pod's namespace.
 //!
 //! ```text
 //!  labels of the namespace --level--> policy: enforce, audit, warn --controls--> refused, written to the audit log, warned of
 //! ```
 //!
-//! Pods are refused; of what makes pods, such as a Deployment, the writer is only warned: its pods will be refused. The rules, their versions and their
-//! words are those of k8s.io/pod-security-admission (v1.36).
+//! Violating pods are rejected. Workloads with pod templates, such as Deployments, only produce a warning.
+//! Rules, versions and messages follow k8s.io/pod-security-admission (v1.36).
 
 mod baseline;
 mod configuration;
@@ -26,17 +26,17 @@ use serde_json::Value;
 use super::Request;
 use crate::strategy::rules::{items, text};
 
-/// Subresources of pods that don't change what runs.
+/// Pod subresources that cannot change the pod's containers.
 const IGNORED: [&str; 8] = ["attach", "binding", "eviction", "exec", "log", "portforward", "proxy", "status"];
 
-/// What is to happen with a pod, or with what makes pods.
+/// The admission decision for a pod or pod template.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Decision {
-    /// Why it is refused.
+    /// The reason for rejection.
     refused: Option<String>,
-    /// What its writer is told.
+    /// The warning for the client.
     warning: Option<String>,
-    /// What the audit log is told.
+    /// The violation to record in the audit log.
     violation: Option<String>,
 }
 
@@ -56,7 +56,7 @@ impl Decision {
     }
 }
 
-/// Refuses what violates the policy, or warns of it.
+/// Evaluates the namespace's policy, and rejects, audits or warns about violations.
 pub(super) async fn check(request: &Request<'_>, object: &Value) -> Result<(), Status> {
     if request.is_for("", "namespaces") && request.subresource().is_empty() {
         return namespace::check(request, object).await;
@@ -70,12 +70,12 @@ pub(super) async fn check(request: &Request<'_>, object: &Value) -> Result<(), S
     if !is_concerned || is_exempt(request) || has_exempt_class(request, pod.spec) {
         return Ok(());
     }
-    if is_pod && request.old_object().is_some_and(|old| !runs_another(old, object)) {
+    if is_pod && request.old_object().is_some_and(|old| !changes_containers(old, object)) {
         return Ok(());
     }
     let policy = match policy(request).await? {
         Some(policy) => policy,
-        // Nobody knows what holds there.
+        // Fail closed: the namespace's policy is unknown.
         None if is_pod => {
             return Err(Status::internal(format!("failed to lookup namespace {:?}", request.namespace())));
         }
@@ -99,7 +99,7 @@ pub(super) async fn check(request: &Request<'_>, object: &Value) -> Result<(), S
     decision.refused.map_or(Ok(()), |why| Err(request.forbid(&why)))
 }
 
-/// What holds in the namespace of the request.
+/// Returns the policy of the request's namespace, or `None` if the namespace does not exist.
 async fn policy(request: &Request<'_>) -> Result<Option<Policy>, Status> {
     let Some(namespace) = request.find("", "namespaces", "", request.namespace()).await? else {
         return Ok(None);
@@ -122,8 +122,9 @@ fn has_exempt_class(request: &Request<'_>, spec: &Value) -> bool {
     request.server_options().pod_security.exemptions.runtime_classes.iter().any(|exempt| exempt == class)
 }
 
-/// Whether an update makes a pod run something else. Nothing that the standards speak of can change without that.
-fn runs_another(old: &Value, new: &Value) -> bool {
+/// Whether an update changes the pod's containers or images. No field covered by the standards can change
+/// otherwise.
+fn changes_containers(old: &Value, new: &Value) -> bool {
     let images = |pod: &Value, list: &str| -> Vec<(String, String)> {
         let containers = items(pod.at(list));
         containers.map(|c| (text(c, "/name").to_owned(), text(c, "/image").to_owned())).collect()
@@ -142,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_is_refused_is_not_warned_as_well() {
+    fn a_rejected_pod_gets_no_warning() {
         let object = json!({"spec": {"hostPID": true, "containers": [{"name": "a"}]}});
         let pod = Pod::of("", "pods", &object).unwrap();
         let label = |wanted: &'static str| {
@@ -163,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_runs_is_looked_at_again() {
+    fn only_container_changes_are_rechecked() {
         let pod = |image: &str, ephemeral: &[&str]| {
             let ephemeral: Vec<Value> =
                 ephemeral.iter().map(|name| json!({"name": name, "image": "x"})).collect();
@@ -177,7 +178,7 @@ mod tests {
             (pod("a:1", &["e"]), pod("a:1", &["e", "f"]), true),
             (pod("a:1", &["e", "f"]), pod("a:1", &["f"]), false),
         ] {
-            assert_eq!(runs_another(&old, &new), differs, "{old} {new}");
+            assert_eq!(changes_containers(&old, &new), differs, "{old} {new}");
         }
     }
 }

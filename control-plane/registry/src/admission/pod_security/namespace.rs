@@ -1,4 +1,5 @@
-//! Labels of a namespace: wrong ones are refused, and whoever asks for a stricter standard hears which pods would not be admitted again.
+//! Validates a namespace's Pod Security labels, and warns about existing pods that violate a stricter
+//! standard.
 
 use std::collections::BTreeMap;
 
@@ -13,13 +14,13 @@ use super::{
 };
 use crate::{admission::Request, limits};
 
-/// Refuses a namespace, or warns of what its labels do.
+/// Rejects a namespace with invalid labels, or warns about the effect of its labels.
 pub(super) async fn check(request: &Request<'_>, new: &Value) -> Result<(), Status> {
     let configuration = &request.server_options().pod_security;
     let defaults = configuration.policy();
     let (policy, causes) = Policy::read(|key| meta::label(new, key), defaults);
     let before = request.old_object().map(|old| Policy::read(|key| meta::label(old, key), defaults));
-    // Labels that were wrong before any rule forbade them must not keep others from being changed.
+    // Existing invalid labels must not block updates to other labels.
     if !causes.is_empty() && before.as_ref().is_none_or(|(_, before)| *before != causes) {
         return Err(Status::invalid("", "Namespace", meta::name(new), causes));
     }
@@ -37,12 +38,12 @@ pub(super) async fn check(request: &Request<'_>, new: &Value) -> Result<(), Stat
     Ok(())
 }
 
-/// Whether pods that were admitted could be refused now.
+/// Whether `new` could reject pods that `old` admitted.
 fn is_stricter(old: Standard, new: Standard) -> bool {
     old != new && new.level != Level::Privileged && (new.version != old.version || new.level > old.level)
 }
 
-/// That the labels of an exempt namespace have no effect, if they ask for one.
+/// Returns a warning if an exempt namespace has policy labels, which have no effect.
 fn ignored(name: &str, policy: &Policy, defaults: &Policy, namespace: &Value) -> Option<String> {
     if policy.is_privileged() || policy.is_like(defaults) {
         return None;
@@ -50,19 +51,23 @@ fn ignored(name: &str, policy: &Policy, defaults: &Policy, namespace: &Value) ->
     let is_labelled = |mode: &str| {
         ["", "-version"].iter().any(|end| meta::label(namespace, &format!("{PREFIX}{mode}{end}")).is_some())
     };
-    let asked = policy.modes().into_iter();
-    let asked = asked.filter(|(mode, standard)| standard.level != Level::Privileged && is_labelled(mode));
-    let asked: Vec<String> = asked.map(|(mode, standard)| format!("{mode}={standard}")).collect();
-    let asked = asked.join(", ");
-    Some(format!("namespace {name:?} is exempt from Pod Security, and the policy ({asked}) will be ignored"))
+    let requested = policy.modes().into_iter();
+    let requested =
+        requested.filter(|(mode, standard)| standard.level != Level::Privileged && is_labelled(mode));
+    let requested: Vec<String> = requested.map(|(mode, standard)| format!("{mode}={standard}")).collect();
+    let requested = requested.join(", ");
+    Some(format!(
+        "namespace {name:?} is exempt from Pod Security, and the policy ({requested}) will be ignored"
+    ))
 }
 
-/// Which pods of a namespace a new standard would refuse. Of very many only the first are looked at.
+/// Returns warnings for existing pods that violate a new standard. Checks at most
+/// `NAMESPACE_PODS_CHECKED_MAX` pods.
 async fn violations(request: &Request<'_>, namespace: &str, enforce: Standard) -> Vec<String> {
     let pods = request.list_cached("", "pods", namespace);
     let mut found = Found::default();
     for (at, stored) in pods.iter().take(limits::NAMESPACE_PODS_CHECKED_MAX).enumerate() {
-        // Thousands of pods take a while: others have their turn in between.
+        // Yield periodically, because checking thousands of pods is slow.
         if at % 64 == 63 {
             tokio::task::yield_now().await;
         }
@@ -74,7 +79,7 @@ async fn violations(request: &Request<'_>, namespace: &str, enforce: Standard) -
     found.warnings(namespace, enforce, pods.len())
 }
 
-/// Pods by what they violate: the first name, and how many.
+/// Violating pods grouped by reason: the alphabetically first pod name and the count.
 #[derive(Default)]
 struct Found(BTreeMap<String, (String, usize)>);
 
@@ -126,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_are_looked_at_when_the_standard_gets_stricter() {
+    fn pods_are_checked_when_the_standard_gets_stricter() {
         use Level::{Baseline, Privileged, Restricted};
         for (old, new, stricter) in [
             ((Privileged, 1), (Baseline, 1), true),
@@ -142,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_are_told_by_what_they_violate() {
+    fn warnings_group_pods_by_violation() {
         let enforce = Standard { level: Level::Baseline, version: Version::Latest };
         let pod = |spec: Value| json!({ "spec": spec });
         let mut found = Found::default();
@@ -169,13 +174,13 @@ mod tests {
     }
 
     #[test]
-    fn an_exempt_namespace_is_told_so() {
+    fn labels_on_an_exempt_namespace_produce_a_warning() {
         let labels = json!({"metadata": {"labels": {
             "pod-security.kubernetes.io/enforce": "baseline", "pod-security.kubernetes.io/audit": "privileged"}}});
         let read = |object: &Value| Policy::read(|key| meta::label(object, key), Policy::default()).0;
-        let told = ignored("n", &read(&labels), &Policy::default(), &labels).unwrap();
+        let reported = ignored("n", &read(&labels), &Policy::default(), &labels).unwrap();
         assert_eq!(
-            told,
+            reported,
             "namespace \"n\" is exempt from Pod Security, and the policy (enforce=baseline:latest) will be ignored"
         );
         assert_eq!(ignored("n", &read(&json!({})), &Policy::default(), &json!({})), None);

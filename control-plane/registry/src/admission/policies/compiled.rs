@@ -1,4 +1,4 @@
-//! Policies and their bindings, compiled once for each change.
+//! Compiled admission policies and bindings, cached until they change.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -13,7 +13,7 @@ use crate::{
     strategy::rules::{items, text},
 };
 
-/// Which policies are meant.
+/// The kind of admission policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Validating,
@@ -21,7 +21,7 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    /// The resources of policies and of their bindings.
+    /// Returns the resource names of the policy and its binding.
     pub(crate) fn resources(self) -> [&'static str; 2] {
         match self {
             Self::Validating => ["validatingadmissionpolicies", "validatingadmissionpolicybindings"],
@@ -43,14 +43,14 @@ pub(crate) struct Policy {
     pub(super) bindings: Vec<Binding>,
 }
 
-/// Where a policy holds.
+/// A policy binding, which selects the requests that a policy applies to.
 #[derive(Debug)]
 pub(super) struct Binding {
     pub(super) name: String,
     pub(super) constraints: Option<Constraints>,
-    /// Its `paramRef`, or null.
+    /// The binding's `paramRef`, or null.
     pub(super) parameters: Value,
-    /// `Deny`, `Warn`, `Audit`.
+    /// The `validationActions`: `Deny`, `Warn` or `Audit`.
     pub(super) actions: Vec<String>,
 }
 
@@ -90,28 +90,29 @@ impl Binding {
     }
 }
 
-/// All policies of a kind that are bound somewhere, by name.
+/// All policies of one kind that have a binding, sorted by name.
 pub(crate) type Policies = Arc<[Arc<Policy>]>;
 
-/// Keeps the compiled policies of one kind.
+/// Caches the compiled policies of one kind.
 #[derive(Default)]
-pub(crate) struct Configured(ArcSwap<State>);
+pub(crate) struct CompiledCache(ArcSwap<State>);
 
 #[derive(Default)]
 struct State {
-    /// Revisions of the last changes of policies and bindings that are in here.
+    /// The policy and binding revisions that this state was compiled from.
     revisions: Option<[i64; 2]>,
     policies: Policies,
 }
 
-impl Configured {
-    /// What was compiled last; nothing before the first time.
+impl CompiledCache {
+    /// Returns the cached policies, or `None` before the first compilation.
     pub(crate) fn known(&self) -> Option<Policies> {
         let state = self.0.load();
         state.revisions.map(|_| Arc::clone(&state.policies))
     }
 
-    /// Compiles what is present, unless it was the last time. `revisions` are those of the last changes of policies and bindings.
+    /// Compiles the policies unless the cache is current. `revisions` identifies the latest policy change and
+    /// the latest binding change.
     pub(crate) fn compile<'a>(
         &self,
         revisions: [i64; 2],

@@ -1,19 +1,19 @@
 //! The variables of a policy's expressions.
 
-use expressions::{Authorizer, Bindings, Budget, Check, EvaluationError, Value as Answer};
+use expressions::{Authorizer, Bindings, Budget, Check, EvaluationError, Value as CelValue};
 use serde_json::Value;
 
 use super::compiled::Policy;
 use crate::policy::Compiled;
 
-/// What expressions can see.
-pub(super) struct Scene<'a> {
+/// The inputs to a policy's CEL expressions.
+pub(super) struct EvaluationContext<'a> {
     pub(super) object: &'a Value,
     pub(super) old: &'a Value,
     pub(super) request: &'a Value,
     pub(super) namespace: &'a Value,
     pub(super) parameters: &'a Value,
-    /// Who decides for expressions that ask whether the caller may do something.
+    /// The authorizer behind the `authorizer` CEL variable.
     pub(super) authorizer: &'a dyn Authorizer,
     /// Group and plural of the request's resource.
     pub(super) resource: (&'a str, &'a str),
@@ -22,7 +22,7 @@ pub(super) struct Scene<'a> {
 const OUT_OF_BUDGET: &str =
     "validation failed due to running out of cost budget, no further validation rules will be run";
 
-impl<'a> Scene<'a> {
+impl<'a> EvaluationContext<'a> {
     fn bindings(&self) -> Bindings<'a> {
         Bindings::new()
             .json("object", self.object)
@@ -37,13 +37,13 @@ impl<'a> Scene<'a> {
             )
     }
 
-    /// Whether the conditions of a policy hold. One that is false decides, even if others fail.
-    pub(super) fn concerns(&self, policy: &'a Policy) -> Result<bool, String> {
+    /// Evaluates a policy's match conditions. A false condition takes precedence over errors in the others.
+    pub(super) fn applies(&self, policy: &'a Policy) -> Result<bool, String> {
         let (bindings, mut budget) = (self.bindings(), Budget::new(Budget::MATCH_CONDITIONS));
         let mut faults = Vec::new();
         for condition in &policy.expressions.conditions {
             match evaluate(condition, &bindings, &mut budget) {
-                Ok(answer) if answer.as_bool() == Some(true) => {}
+                Ok(result) if result.as_bool() == Some(true) => {}
                 Ok(_) => return Ok(false),
                 Err(why) => faults.push(why),
             }
@@ -55,11 +55,12 @@ impl<'a> Scene<'a> {
         }
     }
 
-    /// Everything that validations and mutations can name. Variables are evaluated in their order, and see those before them.
+    /// Returns the bindings for validations and mutations, including `variables`. Variables are evaluated in
+    /// order and can reference earlier ones.
     pub(super) fn with_variables(&self, policy: &'a Policy, budget: &mut Budget) -> Bindings<'a> {
-        let mut fields: Vec<(String, Result<Answer<'a>, EvaluationError>)> = Vec::new();
+        let mut fields: Vec<(String, Result<CelValue<'a>, EvaluationError>)> = Vec::new();
         for (name, variable) in &policy.expressions.variables {
-            let answer = match &variable.expression {
+            let result = match &variable.expression {
                 Ok(expression) => {
                     let bindings = self.bindings().fields("variables", fields.iter().cloned());
                     expression.evaluate(&bindings, budget)
@@ -72,18 +73,18 @@ impl<'a> Scene<'a> {
                 }
                 other => other,
             };
-            fields.push((name.clone(), answer.map_err(failed)));
+            fields.push((name.clone(), result.map_err(failed)));
         }
         self.bindings().fields("variables", fields)
     }
 }
 
-/// The answer of an expression, or why there is none, in upstream's words.
+/// Evaluates an expression. Errors use upstream's wording.
 pub(super) fn evaluate<'a>(
     of: &'a Compiled,
     bindings: &Bindings<'a>,
     budget: &mut Budget,
-) -> Result<Answer<'a>, String> {
+) -> Result<CelValue<'a>, String> {
     let expression = of.expression.as_ref().map_err(|why| format!("compilation error: {why}"))?;
     expression.evaluate(bindings, budget).map_err(|why| match why {
         EvaluationError::OutOfBudget => OUT_OF_BUDGET.to_owned(),

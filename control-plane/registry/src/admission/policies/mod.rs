@@ -1,7 +1,8 @@
-//! ValidatingAdmissionPolicy and MutatingAdmissionPolicy: rules about requests in CEL, without a webhook.
+//! ValidatingAdmissionPolicy and MutatingAdmissionPolicy: in-process admission rules written in CEL.
 //!
-//! A policy says what must hold or change; its bindings say where, and with which parameters. Both are compiled when they change ([`compiled`]).
-//! Behaviour and messages are those of k8s.io/apiserver `pkg/admission/plugin/policy` (v1.36).
+//! A policy defines validations or mutations; its bindings select requests and parameters. Both are compiled
+//! when they change ([`compiled`]). Behavior and messages follow k8s.io/apiserver
+//! `pkg/admission/plugin/policy` (v1.36).
 
 mod compiled;
 mod evaluation;
@@ -20,7 +21,7 @@ pub(super) use compiled::{Kind, Policies, Policy};
 pub(super) use validating::validate;
 
 use self::{
-    compiled::{Binding, Configured},
+    compiled::{Binding, CompiledCache},
     mutating::Mutation,
 };
 use super::{
@@ -31,11 +32,11 @@ use super::{
 /// The compiled policies of one server.
 #[derive(Default)]
 struct Compiled {
-    validating: Configured,
-    mutating: Configured,
+    validating: CompiledCache,
+    mutating: CompiledCache,
 }
 
-/// The policies that are bound. While a cache is filled anew, those of before hold.
+/// Returns the bound policies. The previous set applies while a watch cache is reloading.
 pub(super) async fn current(request: &Request<'_>, kind: Kind) -> Result<Policies, Status> {
     let compiled = request.server_state::<Compiled>();
     let configured = match kind {
@@ -49,23 +50,23 @@ pub(super) async fn current(request: &Request<'_>, kind: Kind) -> Result<Policie
     configured.compile([policies.revision(), bindings.revision()], policies.iter(), bindings.iter())
 }
 
-/// A policy with a binding that concerns the request, and the parameters of it.
+/// One evaluation of a policy, with a matching binding and its parameters.
 struct Invocation<'p> {
     policy: &'p Policy,
     binding: &'p Binding,
-    /// Which of the resource's names the policy means.
-    named: usize,
-    /// Null when the policy takes none.
+    /// The index of the equivalent resource that the policy matched.
+    resource_index: usize,
+    /// The parameter object, or null if the policy has none.
     parameters: Value,
 }
 
-/// Why a policy refuses a request, or cannot be asked.
-struct Refusal {
+/// A policy's denial or evaluation error.
+struct Denial {
     message: String,
     reason: Option<Reason>,
 }
 
-/// What concerns a request, in order. A policy that cannot be asked is reported to `fails`.
+/// Returns the invocations that match a request, in order. Configuration errors are reported to `fails`.
 async fn invocations<'p>(
     request: &Request<'_>,
     subject: &Subject<'_>,
@@ -75,9 +76,9 @@ async fn invocations<'p>(
 ) -> Vec<Invocation<'p>> {
     let mut found = Vec::new();
     for policy in policies {
-        let named = match subject.meant(&policy.constraints, object).await {
+        let resource_index = match subject.find_match(&policy.constraints, object).await {
             Ok(None) => continue,
-            Ok(Some(named)) => named,
+            Ok(Some(resource_index)) => resource_index,
             Err(why) => {
                 fails(policy, None, format!("failed to configure policy: {}", why.message));
                 continue;
@@ -85,7 +86,7 @@ async fn invocations<'p>(
         };
         for binding in &policy.bindings {
             let parameters = match &binding.constraints {
-                Some(constraints) => match subject.meant(constraints, object).await {
+                Some(constraints) => match subject.find_match(constraints, object).await {
                     Ok(None) => continue,
                     Ok(Some(_)) => params::collect(request, policy, binding).await,
                     Err(why) => Err(why.message),
@@ -96,7 +97,7 @@ async fn invocations<'p>(
                 Ok(all) => found.extend(all.into_iter().map(|parameters| Invocation {
                     policy,
                     binding,
-                    named,
+                    resource_index,
                     parameters,
                 })),
                 Err(why) => fails(policy, Some(binding), format!("failed to configure binding: {why}")),
@@ -106,7 +107,7 @@ async fn invocations<'p>(
     found
 }
 
-/// 422 or what the policy wants, with upstream's sentence.
+/// Builds a denial in upstream's format, with the policy's reason or 422 Invalid by default.
 fn refuse(request: &Request<'_>, message: String, reason: Option<Reason>) -> Status {
     let reason = reason.unwrap_or(Reason::Invalid);
     let mut status = request.forbid(&message);

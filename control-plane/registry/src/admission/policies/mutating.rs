@@ -1,6 +1,6 @@
 //! Mutating admission policies.
 //!
-//! What is to be changed.
+//! Applies the mutations of each matching policy to the object.
 
 use api::{Status, apply, patch};
 use expressions::Budget;
@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::{
     Invocation, Policies,
     compiled::Kind,
-    evaluation::{Scene, evaluate},
+    evaluation::{EvaluationContext, evaluate},
     invocations, refuse,
 };
 use crate::{
@@ -21,15 +21,15 @@ use crate::{
     tree::copy,
 };
 
-/// The mutating policies of one request, in both rounds.
+/// The mutating policy state of one request, shared by both rounds.
 pub(in crate::admission) struct Mutation {
     policies: Policies,
-    /// Whether this is the second round, in which only those are asked who want to be.
+    /// Whether this is the second round, which runs only policies with `reinvocationPolicy: IfNeeded`.
     is_second: bool,
 }
 
 impl Mutation {
-    /// Takes the policies as they are configured now.
+    /// Takes a snapshot of the current policies.
     pub(in crate::admission) async fn begin(request: &Request<'_>) -> Result<Self, Status> {
         let policies = match webhooks::is_exempt(request.resource()) {
             true => Policies::default(),
@@ -38,7 +38,7 @@ impl Mutation {
         Ok(Self { policies, is_second: false })
     }
 
-    /// Lets each policy that the request concerns change the object. Says whether one did.
+    /// Applies each matching policy. Returns whether the object changed.
     pub(in crate::admission) async fn round(
         &mut self,
         request: &Request<'_>,
@@ -83,49 +83,56 @@ async fn change(
     invocation: &Invocation<'_>,
     object: &mut Value,
 ) -> Result<Result<(), String>, Status> {
-    let Invocation { policy, named, parameters, .. } = invocation;
+    let Invocation { policy, resource_index, parameters, .. } = invocation;
     for change in &policy.expressions.changes {
-        let seen = subject.seen(*named, object).await?;
+        let cel_variables = subject.cel_variables(*resource_index, object).await?;
         let changed = {
             let authorizer = request.authorizer();
-            let scene = Scene {
-                object: seen.object(),
-                old: seen.old(),
-                request: &seen.request,
-                namespace: &seen.namespace,
+            let context = EvaluationContext {
+                object: cel_variables.object(),
+                old: cel_variables.old(),
+                request: &cel_variables.request,
+                namespace: &cel_variables.namespace,
                 parameters,
                 authorizer: &authorizer,
                 resource: (&request.resource().group, &request.resource().plural),
             };
-            match scene.concerns(policy) {
+            match context.applies(policy) {
                 Ok(true) => {}
                 Ok(false) => return Ok(Ok(())),
                 Err(why) => return Ok(Err(why)),
             }
             let mut budget = Budget::new(Budget::OBJECT);
-            let bindings = scene.with_variables(policy, &mut budget);
+            let bindings = context.with_variables(policy, &mut budget);
             let (Change::Apply(of) | Change::Patch(of)) = change;
-            let answer = evaluate(of, &bindings, &mut budget);
-            let answer = answer.and_then(|answer| answer.to_json().map_err(|why| why.to_string()));
-            match (change, answer) {
+            let result = evaluate(of, &bindings, &mut budget);
+            let result = result.and_then(|result| result.to_json().map_err(|why| why.to_string()));
+            match (change, result) {
                 (_, Err(why)) => return Ok(Err(why)),
-                (Change::Apply(_), Ok(wanted)) => merged(subject, *named, seen.object(), wanted),
+                (Change::Apply(_), Ok(wanted)) => {
+                    merged(subject, *resource_index, cel_variables.object(), wanted)
+                }
                 (Change::Patch(_), Ok(operations)) => {
-                    patch::json(seen.object(), &operations).map_err(|why| why.message)
+                    patch::json(cel_variables.object(), &operations).map_err(|why| why.message)
                 }
             }
         };
         match changed {
-            Ok(changed) => *object = subject.take_back(*named, object, changed).await?,
+            Ok(changed) => *object = subject.merge_view(*resource_index, object, changed).await?,
             Err(why) => return Ok(Err(why)),
         }
     }
     Ok(Ok(()))
 }
 
-/// The object with what an apply configuration names, merged as server-side apply does; nobody comes to own it.
-fn merged(subject: &Subject<'_>, named: usize, object: &Value, mut wanted: Value) -> Result<Value, String> {
-    let schema = subject.schema(named).ok_or("the kind has no schema")?;
+/// Merges an apply configuration into the object like server-side apply, without recording field ownership.
+fn merged(
+    subject: &Subject<'_>,
+    resource_index: usize,
+    object: &Value,
+    mut wanted: Value,
+) -> Result<Value, String> {
+    let schema = subject.schema(resource_index).ok_or("the kind has no schema")?;
     for field in ["apiVersion", "kind"] {
         copy(object, &mut wanted, &[field]);
     }

@@ -1,4 +1,4 @@
-//! The parameters of a policy: objects that a binding names.
+//! Resolves the parameter objects referenced by a policy binding.
 
 use api::selector::LabelSelector;
 use serde_json::Value;
@@ -6,7 +6,8 @@ use serde_json::Value;
 use super::compiled::{Binding, Policy};
 use crate::{admission::Request, strategy::rules::text};
 
-/// The parameters with which a policy is evaluated, each on its own; null stands for none.
+/// Returns the parameter objects. The policy is evaluated once for each of them. If the policy takes no
+/// parameters, the result is a single null value.
 pub(super) async fn collect(
     request: &Request<'_>,
     policy: &Policy,
@@ -40,12 +41,12 @@ pub(super) async fn collect(
         Value::Null => None,
         selector => Some(LabelSelector::from_object(selector).map_err(|why| why.to_string())?),
     };
-    let is_meant = |object: &Value| match &selector {
+    let is_match = |object: &Value| match &selector {
         _ if !name.is_empty() => api::meta::name(object) == name,
         Some(selector) => selector.matches_value(object.pointer("/metadata/labels").unwrap_or(&Value::Null)),
         None => false,
     };
-    let found: Vec<Value> = all.into_iter().filter(is_meant).collect();
+    let found: Vec<Value> = all.into_iter().filter(is_match).collect();
     if found.is_empty() && text(reference, "/parameterNotFoundAction") == "Deny" {
         return Err("no params found for policy binding with `Deny` parameterNotFoundAction".into());
     }

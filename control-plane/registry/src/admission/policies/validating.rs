@@ -1,6 +1,6 @@
 //! Validating admission policies.
 //!
-//! What must hold.
+//! Evaluates the validations and audit annotations of each matching policy.
 
 use std::collections::BTreeMap;
 
@@ -9,9 +9,9 @@ use expressions::Budget;
 use serde_json::{Value, json};
 
 use super::{
-    Invocation, Refusal,
+    Denial, Invocation,
     compiled::Kind,
-    evaluation::{Scene, evaluate},
+    evaluation::{EvaluationContext, evaluate},
     invocations, refuse,
 };
 use crate::{
@@ -22,10 +22,10 @@ use crate::{
     policy::{Compiled, Validation},
 };
 
-/// Bytes of a message that an expression makes; upstream's figure.
+/// The maximum size of a `messageExpression` result in bytes, as upstream.
 const MESSAGE_BYTES_MAX: usize = 5 * 1024;
 
-/// Refuses what a policy forbids; warns of what a binding only wants to know.
+/// Evaluates the matching policies, and denies, warns or audits according to each binding's actions.
 pub(in crate::admission) async fn validate(request: &Request<'_>, object: &Value) -> Result<(), Status> {
     if webhooks::is_exempt(request.resource()) {
         return Ok(());
@@ -35,22 +35,22 @@ pub(in crate::admission) async fn validate(request: &Request<'_>, object: &Value
         return Ok(());
     }
     let subject = Subject::of(request);
-    let mut refused: Option<(String, Refusal)> = None;
-    let mut refuse_first = |who: String, refusal: Refusal| _ = refused.get_or_insert((who, refusal));
+    let mut refused: Option<(String, Denial)> = None;
+    let mut refuse_first = |who: String, refusal: Denial| _ = refused.get_or_insert((who, refusal));
     let fails = |policy: &super::Policy, binding: Option<&super::Binding>, message: String| {
         if !policy.ignores_failure {
             refuse_first(
                 who(&policy.name, binding.map(|binding| binding.name.as_str())),
-                Refusal { message, reason: None },
+                Denial { message, reason: None },
             );
         }
     };
     let found = invocations(request, &subject, &policies, object, fails).await;
-    // Bindings and parameters of one policy may each give a key another value.
+    // Different bindings and parameters of one policy may produce different values for a key.
     let mut annotations: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for invocation in &found {
         let Invocation { policy, binding, .. } = invocation;
-        let verdict = judge(request, &subject, invocation, object).await?;
+        let verdict = evaluate_policy(request, &subject, invocation, object).await?;
         for (key, value) in verdict.annotations {
             let values = annotations.entry(format!("{}/{key}", policy.name)).or_default();
             if !values.contains(&value) {
@@ -77,8 +77,7 @@ pub(in crate::admission) async fn validate(request: &Request<'_>, object: &Value
             }
         }
         if let Some(message) = verdict.annotation_fault.filter(|_| !policy.ignores_failure) {
-            refused
-                .get_or_insert((who(&policy.name, Some(&binding.name)), Refusal { message, reason: None }));
+            refused.get_or_insert((who(&policy.name, Some(&binding.name)), Denial { message, reason: None }));
         }
     }
     for (key, values) in annotations {
@@ -86,7 +85,7 @@ pub(in crate::admission) async fn validate(request: &Request<'_>, object: &Value
     }
     match refused {
         None => Ok(()),
-        Some((by, Refusal { message, reason })) => {
+        Some((by, Denial { message, reason })) => {
             Err(refuse(request, format!("{by} denied request: {message}"), reason))
         }
     }
@@ -97,61 +96,61 @@ fn who(policy: &str, binding: Option<&str>) -> String {
     format!("ValidatingAdmissionPolicy '{policy}'{binding}")
 }
 
-/// What a policy says about a request.
+/// The result of evaluating a policy.
 #[derive(Default)]
 struct Verdict {
-    /// With the index of the validation that failed.
-    refusals: Vec<(usize, Refusal)>,
+    /// The denials, each with the index of the failed validation.
+    refusals: Vec<(usize, Denial)>,
     /// Keys and values for the audit log.
     annotations: Vec<(String, String)>,
-    /// Why one of them has no value.
+    /// The error from evaluating an audit annotation, if any.
     annotation_fault: Option<String>,
 }
 
-async fn judge(
+async fn evaluate_policy(
     request: &Request<'_>,
     subject: &Subject<'_>,
     invocation: &Invocation<'_>,
     object: &Value,
 ) -> Result<Verdict, Status> {
-    let Invocation { policy, named, parameters, .. } = invocation;
-    let seen = subject.seen(*named, object).await?;
+    let Invocation { policy, resource_index, parameters, .. } = invocation;
+    let cel_variables = subject.cel_variables(*resource_index, object).await?;
     let authorizer = request.authorizer();
-    let scene = Scene {
-        object: seen.object(),
-        old: seen.old(),
-        request: &seen.request,
-        namespace: &seen.namespace,
+    let context = EvaluationContext {
+        object: cel_variables.object(),
+        old: cel_variables.old(),
+        request: &cel_variables.request,
+        namespace: &cel_variables.namespace,
         parameters,
         authorizer: &authorizer,
         resource: (&request.resource().group, &request.resource().plural),
     };
     let failed = |at: usize, message: String| {
-        (!policy.ignores_failure).then_some((at, Refusal { message, reason: None }))
+        (!policy.ignores_failure).then_some((at, Denial { message, reason: None }))
     };
     let mut verdict = Verdict::default();
-    match scene.concerns(policy) {
+    match context.applies(policy) {
         Ok(true) => {}
         Ok(false) => return Ok(verdict),
         Err(why) => return Ok(Verdict { refusals: failed(0, why).into_iter().collect(), ..verdict }),
     }
     let mut budget = Budget::new(Budget::OBJECT);
-    let bindings = scene.with_variables(policy, &mut budget);
+    let bindings = context.with_variables(policy, &mut budget);
     for (at, validation) in policy.expressions.validations.iter().enumerate() {
         match evaluate(&validation.rule, &bindings, &mut budget) {
-            Ok(answer) if answer.as_bool() == Some(true) => {}
+            Ok(result) if result.as_bool() == Some(true) => {}
             Ok(_) => {
                 let message = message(validation, |of| {
-                    let answer = evaluate(of, &bindings, &mut budget).ok()?;
-                    answer.as_str().map(|text| text.trim().to_owned())
+                    let result = evaluate(of, &bindings, &mut budget).ok()?;
+                    result.as_str().map(|text| text.trim().to_owned())
                 });
-                verdict.refusals.push((at, Refusal { message, reason: validation.reason }));
+                verdict.refusals.push((at, Denial { message, reason: validation.reason }));
             }
             Err(why) => verdict.refusals.extend(failed(at, why)),
         }
     }
     for (key, expression) in &policy.expressions.audit_annotations {
-        match evaluate(expression, &bindings, &mut budget).map(|answer| answer.to_json()) {
+        match evaluate(expression, &bindings, &mut budget).map(|result| result.to_json()) {
             Ok(Ok(Value::String(value))) if !value.trim().is_empty() => {
                 verdict.annotations.push((key.clone(), value.trim().to_owned()));
             }
@@ -166,7 +165,7 @@ async fn judge(
     Ok(verdict)
 }
 
-/// What the author says, or else the expression.
+/// Returns the failure message: the `messageExpression` result, else `message`, else the expression text.
 fn message(validation: &Validation, evaluated: impl FnOnce(&Compiled) -> Option<String>) -> String {
     let is_usable =
         |text: &String| !text.is_empty() && text.len() <= MESSAGE_BYTES_MAX && !text.contains('\n');

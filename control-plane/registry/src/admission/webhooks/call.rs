@@ -1,20 +1,20 @@
-//! One question to one webhook.
+//! A single call to an admission webhook.
 
 use api::Status;
 
 use super::{
-    Half,
+    Phase,
     configuration::{SideEffects, Webhook},
-    review::{self, Answer, Question},
+    review::{self, ReviewInput, WebhookResponse},
     subject::{Subject, VersionedObjects},
 };
 
-/// Why a webhook did not let a request pass.
+/// An unsuccessful webhook call.
 #[derive(Debug)]
 pub(super) enum Failure {
-    /// It could not be asked, or its answer cannot be used. Its `failurePolicy` says what that means.
+    /// The call failed or the response was invalid. The webhook's `failurePolicy` determines the outcome.
     Call(String),
-    /// The request is refused, whatever the policy.
+    /// The request is rejected regardless of `failurePolicy`.
     Refused(Status),
 }
 
@@ -24,14 +24,15 @@ impl From<Status> for Failure {
     }
 }
 
-/// Asks `webhook` about the request under the name that its rules use. The answer is one that allows it.
-pub(super) async fn ask(
+/// Calls `webhook` with the objects in the API version that its rules matched. Returns the response if the
+/// webhook allows the request, and an error otherwise.
+pub(super) async fn invoke(
     subject: &Subject<'_>,
     webhook: &Webhook,
-    named: usize,
-    shown: &VersionedObjects,
-    half: Half,
-) -> Result<Answer, Failure> {
+    resource_index: usize,
+    versioned: &VersionedObjects,
+    phase: Phase,
+) -> Result<WebhookResponse, Failure> {
     let request = subject.request;
     if request.is_dry_run() {
         match webhook.side_effects {
@@ -48,20 +49,20 @@ pub(super) async fn ask(
         Failure::Call(format!("could not create admission objects: {why}"))
     })?;
     let uid = crate::clock::uid();
-    let question = Question { uid: &uid, ..subject.question(named, shown) };
-    let body = question.body(version).map_err(|why| Failure::Refused(Status::internal(why)))?;
-    let answered = request.call_webhook(&webhook.client, body, webhook.timeout).await;
-    let answered = answered.map_err(|why| Failure::Call(format!("failed to call webhook: {why}")))?;
-    let answer = review::read(version, &uid, half == Half::Mutating, &answered)
+    let review_input = ReviewInput { uid: &uid, ..subject.review_input(resource_index, versioned) };
+    let body = review_input.body(version).map_err(|why| Failure::Refused(Status::internal(why)))?;
+    let reply = request.call_webhook(&webhook.client, body, webhook.timeout).await;
+    let reply = reply.map_err(|why| Failure::Call(format!("failed to call webhook: {why}")))?;
+    let response = review::read(version, &uid, phase == Phase::Mutating, &reply)
         .map_err(|why| Failure::Call(format!("received invalid webhook response: {why}")))?;
-    for (key, value) in &answer.audit {
+    for (key, value) in &response.audit {
         request.write_options().audit.add(&format!("{}/{key}", webhook.name), || value.clone());
     }
-    for warning in &answer.warnings {
+    for warning in &response.warnings {
         request.warn(warning);
     }
-    if !answer.allowed {
-        return Err(review::refusal(&webhook.name, answer.result.as_ref()).into());
+    if !response.allowed {
+        return Err(review::refusal(&webhook.name, response.result.as_ref()).into());
     }
-    Ok(answer)
+    Ok(response)
 }

@@ -1,4 +1,4 @@
-//! Webhooks as their configurations describe them, compiled once for each change.
+//! Compiled webhook configurations, cached until they change.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -15,33 +15,33 @@ use crate::{
     strategy::rules::{items, text},
 };
 
-/// What a webhook does besides answering.
+/// A webhook's declared `sideEffects`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SideEffects {
-    /// Nothing, or nothing in a dry run.
+    /// `None` or `NoneOnDryRun`.
     NoneOnDryRun,
     Some,
-    /// It does not say.
+    /// The field is not set.
     Unset,
 }
 
-/// One webhook.
+/// A compiled admission webhook.
 #[derive(Debug)]
 pub(crate) struct Webhook {
     pub(super) name: String,
-    /// The name of the configuration that it is in.
+    /// The name of the enclosing webhook configuration.
     pub(super) configuration: String,
     pub(in crate::admission) constraints: Constraints,
     pub(super) conditions: Conditions,
-    /// Its `clientConfig`.
+    /// The webhook's `clientConfig`.
     pub(super) client: Value,
-    /// Whether a request passes if the webhook cannot be asked.
+    /// Whether the request is allowed if the call fails (`failurePolicy: Ignore`).
     pub(super) ignores_failure: bool,
     pub(super) timeout: Duration,
     pub(super) side_effects: SideEffects,
-    /// `None` when it understands no version that we know.
+    /// The `AdmissionReview` version to send, or `None` if the webhook accepts no supported version.
     pub(super) version: Option<Version>,
-    /// Whether it wants to see the object again when others change it later.
+    /// Whether the webhook is called again after later mutations (`reinvocationPolicy: IfNeeded`).
     pub(super) is_reinvoked: bool,
 }
 
@@ -68,30 +68,31 @@ impl Webhook {
     }
 }
 
-/// All webhooks of one kind of configuration, by the name of the configuration and then in its own order.
+/// All mutating or all validating webhooks, ordered by configuration name and then by position.
 pub(crate) type Webhooks = Arc<[Arc<Webhook>]>;
 
-/// Keeps the compiled webhooks of one kind of configuration.
+/// Caches the compiled webhooks of one configuration kind.
 #[derive(Default)]
-pub(crate) struct Configured(ArcSwap<Compiled>);
+pub(crate) struct CompiledCache(ArcSwap<Compiled>);
 
 #[derive(Default)]
 struct Compiled {
-    /// The revision of the last change that is in here.
+    /// The revision that this state was compiled from.
     revision: i64,
-    /// Compiled webhooks by configuration, with the revision of each: a change of one does not compile the others again.
+    /// Each configuration's revision and compiled webhooks, so that only changed configurations are
+    /// recompiled.
     configurations: BTreeMap<String, (i64, Vec<Arc<Webhook>>)>,
     webhooks: Webhooks,
 }
 
-impl Configured {
-    /// What was compiled last; nothing before the first time.
+impl CompiledCache {
+    /// Returns the cached webhooks, or `None` before the first compilation.
     pub(crate) fn known(&self) -> Option<Webhooks> {
         let compiled = self.0.load();
         (compiled.revision > 0).then(|| Arc::clone(&compiled.webhooks))
     }
 
-    /// Compiles what is present, unless it was the last time. `revision` is that of the last change.
+    /// Compiles the configurations unless the cache is current. `revision` identifies their latest change.
     pub(crate) fn compile<'a>(
         &self,
         revision: i64,
@@ -100,7 +101,8 @@ impl Configured {
         let mut compiled = self.0.load_full();
         if revision != compiled.revision {
             compiled = Arc::new(Compiled::new(&compiled, revision, present)?);
-            // Somebody else may have compiled a later state meanwhile; whoever comes next sees that this one is older, and does it again.
+            // This may overwrite a newer concurrent result. The next caller then detects the stale revision
+            // and recompiles.
             self.0.store(Arc::clone(&compiled));
         }
         Ok(Arc::clone(&compiled.webhooks))
@@ -156,7 +158,7 @@ mod tests {
         assert_eq!(names(&before), ["x", "z", "y"]);
         let second = [configuration("a", 4, &["w"]), configuration("b", 2, &[])];
         let after = Compiled::new(&before, 4, second.iter()).unwrap();
-        // What did not change is taken as it was, so its text is not even read.
+        // A configuration with an unchanged revision is reused without being parsed.
         assert_eq!(names(&after), ["w", "z", "y"]);
     }
 }

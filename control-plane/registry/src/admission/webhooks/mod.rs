@@ -1,14 +1,15 @@
-//! Admission webhooks: external services that mutate or refuse requests.
+//! Admission webhooks: external services that mutate or reject requests.
 //!
 //! ```text
-//!   mutating:   one after the other, each sees what those before it did      (twice at most, see `rounds`)
-//!   validating: all at once, on the object as it would be stored             (the first refusal counts)
+//!   mutating:   called in sequence, each sees the earlier changes      (at most twice, see `rounds`)
+//!   validating: called concurrently with the final object              (the first rejection wins)
 //! ```
 //!
-//! A webhook is asked if its rules, selectors and conditions match ([`super::matching`], [`super::conditions`]). It sees the objects in the version
-//! that its rules name. Behaviour and messages are those of k8s.io/apiserver `pkg/admission/plugin/webhook` (v1.36).
+//! A webhook is called if its rules, selectors and conditions match ([`super::matching`],
+//! [`super::conditions`]). It receives objects in the version that its rules specify. Behavior and messages
+//! follow k8s.io/apiserver `pkg/admission/plugin/webhook` (v1.36).
 //!
-//! Configurations are compiled when they change; a request in a cluster without webhooks looks at one revision.
+//! Configurations are compiled when they change. Without webhooks, a request costs only a revision check.
 
 mod call;
 mod configuration;
@@ -28,7 +29,7 @@ pub(in crate::admission) use subject::Subject;
 
 use self::{
     call::Failure,
-    configuration::{Configured, Webhook, Webhooks},
+    configuration::{CompiledCache, Webhook, Webhooks},
     rounds::Rounds,
     subject::VersionedObjects,
 };
@@ -38,16 +39,17 @@ use crate::{Resource, limits};
 /// The API group of webhook configurations and policies.
 pub(super) const GROUP: &str = "admissionregistration.k8s.io";
 
-/// Which webhooks are meant.
+/// The admission phase that a webhook runs in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Half {
-    /// Those of MutatingWebhookConfigurations.
+pub(crate) enum Phase {
+    /// Webhooks from MutatingWebhookConfigurations.
     Mutating,
-    /// Those of ValidatingWebhookConfigurations.
+    /// Webhooks from ValidatingWebhookConfigurations.
     Validating,
 }
 
-/// Whether requests for a resource are kept from webhooks and policies: nobody could remove one that refuses everything.
+/// Whether a resource is exempt from webhooks and policies. Without this, a webhook that rejects everything
+/// could never be removed.
 pub(in crate::admission) fn is_exempt(row: &Resource) -> bool {
     row.group == GROUP
 }
@@ -55,16 +57,16 @@ pub(in crate::admission) fn is_exempt(row: &Resource) -> bool {
 /// The compiled webhooks of one server.
 #[derive(Default)]
 struct Compiled {
-    mutating: Configured,
-    validating: Configured,
+    mutating: CompiledCache,
+    validating: CompiledCache,
 }
 
-/// The webhooks that are configured. While their cache is filled anew, those of before hold.
-pub(super) async fn current(request: &Request<'_>, half: Half) -> Result<Webhooks, Status> {
+/// Returns the configured webhooks. The previous set applies while the watch cache is reloading.
+pub(super) async fn current(request: &Request<'_>, phase: Phase) -> Result<Webhooks, Status> {
     let compiled = request.server_state::<Compiled>();
-    let (resource, configured) = match half {
-        Half::Mutating => ("mutatingwebhookconfigurations", &compiled.mutating),
-        Half::Validating => ("validatingwebhookconfigurations", &compiled.validating),
+    let (resource, configured) = match phase {
+        Phase::Mutating => ("mutatingwebhookconfigurations", &compiled.mutating),
+        Phase::Validating => ("validatingwebhookconfigurations", &compiled.validating),
     };
     let known = configured.known();
     match request.snapshot(GROUP, resource, known.is_none()).await? {
@@ -73,38 +75,38 @@ pub(super) async fn current(request: &Request<'_>, half: Half) -> Result<Webhook
     }
 }
 
-async fn configured(request: &Request<'_>, half: Half) -> Result<Option<Webhooks>, Status> {
+async fn configured(request: &Request<'_>, phase: Phase) -> Result<Option<Webhooks>, Status> {
     if !request.can_call_webhooks() || is_exempt(request.resource()) {
         return Ok(None);
     }
-    let webhooks = current(request, half).await?;
+    let webhooks = current(request, phase).await?;
     Ok(Some(webhooks).filter(|webhooks| !webhooks.is_empty()))
 }
 
-/// The mutating webhooks of one request, in both rounds.
+/// The mutating webhook state of one request, shared by both rounds.
 pub(super) struct Mutation {
     webhooks: Option<Webhooks>,
     rounds: Rounds,
 }
 
 impl Mutation {
-    /// Takes the webhooks as they are configured now.
+    /// Takes a snapshot of the current webhooks.
     pub(super) async fn begin(request: &Request<'_>) -> Result<Self, Status> {
-        Ok(Self { webhooks: configured(request, Half::Mutating).await?, rounds: Rounds::default() })
+        Ok(Self { webhooks: configured(request, Phase::Mutating).await?, rounds: Rounds::default() })
     }
 
-    /// Lets each webhook that the request concerns change the object; null when there is none.
+    /// Calls each matching mutating webhook in order. `object` is null if the request has none.
     pub(super) async fn round(&mut self, request: &Request<'_>, object: &mut Value) -> Result<(), Status> {
         let Some(webhooks) = &self.webhooks else { return Ok(()) };
         let subject = Subject::of(request);
         self.rounds.begin(object);
         for (at, webhook) in webhooks.iter().enumerate() {
-            let Some(named) = subject.concerns(webhook, object).await? else { continue };
+            let Some(resource_index) = subject.applies(webhook, object).await? else { continue };
             if self.rounds.skips(at) {
                 continue;
             }
             let call = self.rounds.call(at);
-            let outcome = change(&subject, webhook, named, &call, object).await;
+            let outcome = change(&subject, webhook, resource_index, &call, object).await;
             let key = format!("mutation.webhook.admission.k8s.io/{call}");
             request.write_options().audit.add(&key, || {
                 let mutated = matches!(outcome, Ok(true));
@@ -113,7 +115,7 @@ impl Mutation {
             });
             let has_changed = match outcome {
                 Ok(has_changed) => has_changed,
-                Err(failure) => forgive(request, webhook, &key, failure).map(|()| false)?,
+                Err(failure) => apply_failure_policy(request, webhook, &key, failure).map(|()| false)?,
             };
             self.rounds.called(at, has_changed, webhook.is_reinvoked);
         }
@@ -121,7 +123,7 @@ impl Mutation {
         Ok(())
     }
 
-    /// Whether there is a second round.
+    /// Whether the mutating webhooks need a second round.
     pub(super) fn again(&mut self) -> bool {
         self.webhooks.is_some() && self.rounds.again()
     }
@@ -130,25 +132,25 @@ impl Mutation {
 async fn change(
     subject: &Subject<'_>,
     webhook: &Webhook,
-    named: usize,
+    resource_index: usize,
     call: &str,
     object: &mut Value,
 ) -> Result<bool, Failure> {
-    let shown = subject.show(named, object).await?;
-    let answer = call::ask(subject, webhook, named, &shown, Half::Mutating).await?;
-    let Some(operations) = patch::read(answer.patch.as_deref())? else { return Ok(false) };
-    let Some(seen) = &shown.object else {
+    let versioned = subject.show(resource_index, object).await?;
+    let response = call::invoke(subject, webhook, resource_index, &versioned, Phase::Mutating).await?;
+    let Some(operations) = patch::read(response.patch.as_deref())? else { return Ok(false) };
+    let Some(seen) = &versioned.object else {
         let why = format!(
             "admission webhook {:?} attempted to modify the object, which is not supported for this operation",
             webhook.name
         );
         return Err(Status::internal(why).into());
     };
-    let after = subject.take_back(named, object, patch::apply(seen, &operations)?).await?;
+    let after = subject.merge_view(resource_index, object, patch::apply(seen, &operations)?).await?;
     let audit = &subject.request.write_options().audit;
-    if audit.takes_contents() {
+    if audit.includes_contents() {
         audit.add(&format!("patch.webhook.admission.k8s.io/{call}"), || {
-            let patch: Option<Value> = answer.patch.as_deref().and_then(|text| serde_json::from_slice(text).ok());
+            let patch: Option<Value> = response.patch.as_deref().and_then(|text| serde_json::from_slice(text).ok());
             json!({"configuration": webhook.configuration, "webhook": webhook.name, "patch": patch, "patchType": "JSONPatch"})
                 .to_string()
         });
@@ -158,47 +160,55 @@ async fn change(
     Ok(has_changed)
 }
 
-/// Asks all validating webhooks that the request concerns whether it may pass; null when there is no object.
+/// Calls all matching validating webhooks. `object` is null if the request has none.
 pub(super) async fn validate(request: &Request<'_>, object: &Value) -> Result<(), Status> {
-    let Some(webhooks) = configured(request, Half::Validating).await? else { return Ok(()) };
+    let Some(webhooks) = configured(request, Phase::Validating).await? else { return Ok(()) };
     let subject = Subject::of(request);
     let mut concerned = Vec::new();
-    // Each version once, for all webhooks that want it.
-    let mut shown = BTreeMap::new();
+    // Convert to each version once, and share the result between webhooks.
+    let mut versioned = BTreeMap::new();
     for webhook in webhooks.iter() {
-        let Some(named) = subject.concerns(webhook, object).await? else { continue };
-        if let Entry::Vacant(place) = shown.entry(named) {
-            place.insert(subject.show(named, object).await?);
+        let Some(resource_index) = subject.applies(webhook, object).await? else { continue };
+        if let Entry::Vacant(place) = versioned.entry(resource_index) {
+            place.insert(subject.show(resource_index, object).await?);
         }
-        concerned.push((webhook, named));
+        concerned.push((webhook, resource_index));
     }
     let calls = concerned.iter().enumerate();
-    let verdicts: Vec<_> =
-        calls.map(|(at, (webhook, named))| judge(&subject, webhook, at, *named, &shown[named])).collect();
+    let verdicts: Vec<_> = calls
+        .map(|(at, (webhook, resource_index))| {
+            call_validating(&subject, webhook, at, *resource_index, &versioned[resource_index])
+        })
+        .collect();
     let verdicts: Vec<Result<(), Status>> =
         stream::iter(verdicts).buffered(limits::WEBHOOKS_PARALLEL).collect().await;
     verdicts.into_iter().collect()
 }
 
-fn judge<'a>(
+fn call_validating<'a>(
     subject: &'a Subject<'_>,
     webhook: &'a Webhook,
     at: usize,
-    named: usize,
-    shown: &'a VersionedObjects,
+    resource_index: usize,
+    versioned: &'a VersionedObjects,
 ) -> BoxFuture<'a, Result<(), Status>> {
     let verdict = async move {
-        let answer = call::ask(subject, webhook, named, shown, Half::Validating).await;
-        answer.map(drop).or_else(|failure| {
+        let response = call::invoke(subject, webhook, resource_index, versioned, Phase::Validating).await;
+        response.map(drop).or_else(|failure| {
             let key = format!("validating.webhook.admission.k8s.io/round_0_index_{at}");
-            forgive(subject.request, webhook, &key, failure)
+            apply_failure_policy(subject.request, webhook, &key, failure)
         })
     };
     verdict.boxed()
 }
 
-/// What a failure means for the request: a webhook that cannot be asked may be passed over. `key` names the call in the audit log.
-fn forgive(request: &Request<'_>, webhook: &Webhook, key: &str, failure: Failure) -> Result<(), Status> {
+/// Applies the webhook's `failurePolicy` to a failure. `key` identifies the call in the audit log.
+fn apply_failure_policy(
+    request: &Request<'_>,
+    webhook: &Webhook,
+    key: &str,
+    failure: Failure,
+) -> Result<(), Status> {
     let status = match failure {
         Failure::Refused(status) => status,
         Failure::Call(why) => {

@@ -1,11 +1,11 @@
-//! The patch in a mutating webhook's answer.
+//! The JSON patch in a mutating webhook's response.
 
 use api::Status;
 use serde_json::Value;
 
 use super::call::Failure;
 
-/// Its operations; `None` when there are none.
+/// Parses the patch operations. Returns `None` if there are none.
 pub(super) fn read(text: Option<&[u8]>) -> Result<Option<Value>, Failure> {
     let Some(text) = text else { return Ok(None) };
     let undecodable =
@@ -14,11 +14,11 @@ pub(super) fn read(text: Option<&[u8]>) -> Result<Option<Value>, Failure> {
         Value::Null => Ok(None),
         Value::Array(operations) if operations.is_empty() => Ok(None),
         operations @ Value::Array(_) => Ok(Some(operations)),
-        _ => Err(undecodable("a patch is a list of operations".into())),
+        _ => Err(undecodable("the patch must be a list of operations".into())),
     }
 }
 
-/// What the operations make of an object. A patch that does not fit refuses the request, whatever the webhook's policy.
+/// Applies the patch. If it does not apply, the request fails regardless of `failurePolicy`.
 pub(super) fn apply(object: &Value, operations: &Value) -> Result<Value, Status> {
     api::patch::json(object, operations).map_err(|why| Status::internal(why.message))
 }

@@ -1,6 +1,7 @@
-//! `AdmissionReview`: what a webhook is asked, and what its answer says.
+//! `AdmissionReview` requests and responses.
 //!
-//! Built and checked as k8s.io/apiserver `pkg/admission/plugin/webhook/request` does (v1.36), for `v1` and `v1beta1`.
+//! Reviews are built and validated as in k8s.io/apiserver `pkg/admission/plugin/webhook/request` (v1.36), for
+//! `v1` and `v1beta1`.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +17,7 @@ const GROUP: &str = "admission.k8s.io";
 const KIND: &str = "AdmissionReview";
 const JSON_PATCH: &str = "JSONPatch";
 
-/// The versions of the review that we speak.
+/// The supported `AdmissionReview` versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Version {
     V1,
@@ -24,7 +25,7 @@ pub(crate) enum Version {
 }
 
 impl Version {
-    /// The first that a webhook understands and we do, too.
+    /// Returns the first supported version in the webhook's `admissionReviewVersions`.
     pub(super) fn choose<'a>(understood: impl IntoIterator<Item = &'a str>) -> Option<Self> {
         understood.into_iter().find_map(|version| match version {
             "v1" => Some(Self::V1),
@@ -42,8 +43,9 @@ impl Version {
     }
 }
 
-/// What is asked. `kind` and `resource` are as the webhook's rules name them, the rest as the caller's request does.
-pub(super) struct Question<'a> {
+/// The inputs to an `AdmissionReview`. `kind` and `resource` are those matched by the webhook's rules; the
+/// rest comes from the client's request.
+pub(super) struct ReviewInput<'a> {
     pub(super) uid: &'a str,
     pub(super) kind: &'a GroupVersionKind,
     pub(super) resource: &'a GroupVersionResource,
@@ -68,7 +70,7 @@ struct Review<'a> {
     request: &'a Request<'a>,
 }
 
-/// The field `request` of a review, also what expressions see as `request`.
+/// The `request` field of an `AdmissionReview`, also used as the `request` CEL variable.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Request<'a> {
@@ -118,8 +120,8 @@ struct User<'a> {
     extra: &'a BTreeMap<String, Vec<String>>,
 }
 
-impl<'a> Question<'a> {
-    /// The question as the field `request`.
+impl<'a> ReviewInput<'a> {
+    /// Builds the review's `request` field.
     pub(super) fn request(&self) -> Request<'a> {
         let kind = |of: &'a GroupVersionKind| Kind { group: &of.group, version: &of.version, kind: &of.kind };
         let resource = |of: &'a GroupVersionResource| Resource {
@@ -147,7 +149,7 @@ impl<'a> Question<'a> {
         }
     }
 
-    /// The body that is posted.
+    /// Serializes the `AdmissionReview` request body.
     pub(super) fn body(&self, version: Version) -> Result<Bytes, serde_json::Error> {
         let review =
             Review { kind: KIND, api_version: version.kind().api_version(), request: &self.request() };
@@ -155,11 +157,11 @@ impl<'a> Question<'a> {
     }
 }
 
-/// What a webhook answered.
+/// A validated webhook response.
 #[derive(Debug, Default, PartialEq)]
-pub(super) struct Answer {
+pub(super) struct WebhookResponse {
     pub(super) allowed: bool,
-    /// Why not.
+    /// The `status` that explains a denial.
     pub(super) result: Option<Value>,
     /// A JSON patch, as text.
     pub(super) patch: Option<Vec<u8>>,
@@ -169,7 +171,7 @@ pub(super) struct Answer {
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct Answered {
+struct ReviewResponse {
     kind: String,
     api_version: String,
     response: Option<Response>,
@@ -187,10 +189,15 @@ struct Response {
     warnings: Option<Vec<String>>,
 }
 
-/// Reads the answer to the question `uid`, or says what is wrong with it.
-pub(super) fn read(version: Version, uid: &str, mutating: bool, body: &[u8]) -> Result<Answer, String> {
-    let answered: Answered = serde_json::from_slice(body).map_err(|why| why.to_string())?;
-    let response = answered.response.ok_or("webhook response was absent")?;
+/// Parses and validates the response to the request with this `uid`.
+pub(super) fn read(
+    version: Version,
+    uid: &str,
+    mutating: bool,
+    body: &[u8],
+) -> Result<WebhookResponse, String> {
+    let reply: ReviewResponse = serde_json::from_slice(body).map_err(|why| why.to_string())?;
+    let response = reply.response.ok_or("webhook response was absent")?;
     let patch = match response.patch.as_deref() {
         None | Some("") => None,
         Some(text) => {
@@ -202,21 +209,21 @@ pub(super) fn read(version: Version, uid: &str, mutating: bool, body: &[u8]) -> 
             if response.uid != uid {
                 return Err(format!("expected response.uid={uid:?}, got {:?}", response.uid));
             }
-            let said = GroupVersionKind::from_api_version(&answered.api_version, &answered.kind);
+            let declared = GroupVersionKind::from_api_version(&reply.api_version, &reply.kind);
             let expected = version.kind();
-            if said != expected {
+            if declared != expected {
                 return Err(format!(
                     "expected webhook response of {}, got {}",
                     shown(&expected),
-                    shown(&said)
+                    shown(&declared)
                 ));
             }
             check_patch(patch, response.patch_type.as_deref(), mutating)?
         }
-        // Nothing but the patch was ever looked at in this version.
+        // `v1beta1` responses are not validated; only the patch is filtered.
         Version::V1Beta1 => patch.filter(|_| mutating),
     };
-    Ok(Answer {
+    Ok(WebhookResponse {
         allowed: response.allowed,
         result: response.status.filter(|status| !status.is_null()),
         patch,
@@ -248,7 +255,7 @@ fn shown(kind: &GroupVersionKind) -> String {
     format!("{}/{}, Kind={}", kind.group, kind.version, kind.kind)
 }
 
-/// The refusal that a webhook's `status` asks for, with its name in the message.
+/// Converts a webhook's `status` to an error whose message names the webhook.
 pub(super) fn refusal(webhook: &str, result: Option<&Value>) -> Status {
     let field = |name: &str| result.and_then(|result| result.get(name));
     let text = |name: &str| field(name).and_then(Value::as_str).unwrap_or_default();
@@ -271,8 +278,11 @@ mod tests {
 
     use super::*;
 
-    fn question<'a>(caller: &'a Caller, names: &'a (GroupVersionKind, GroupVersionResource)) -> Question<'a> {
-        Question {
+    fn review_input<'a>(
+        caller: &'a Caller,
+        names: &'a (GroupVersionKind, GroupVersionResource),
+    ) -> ReviewInput<'a> {
+        ReviewInput {
             uid: "u",
             kind: &names.0,
             resource: &names.1,
@@ -291,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn a_review_says_everything_about_the_request() {
+    fn a_review_contains_all_request_attributes() {
         let caller = Caller {
             user: "ann".into(),
             groups: vec!["dev".into()],
@@ -303,11 +313,11 @@ mod tests {
             GroupVersionResource::new("apps", "v1", "deployments"),
         );
         let object = json!({"kind": "Deployment"});
-        let mut question = question(&caller, &names);
-        question.object = Some(&object);
+        let mut review_input = review_input(&caller, &names);
+        review_input.object = Some(&object);
         let kind = json!({"group": "apps", "version": "v1", "kind": "Deployment"});
         let resource = json!({"group": "apps", "version": "v1", "resource": "deployments"});
-        let body: Value = serde_json::from_slice(&question.body(Version::V1).unwrap()).unwrap();
+        let body: Value = serde_json::from_slice(&review_input.body(Version::V1).unwrap()).unwrap();
         let expected = json!({"kind": "AdmissionReview", "apiVersion": "admission.k8s.io/v1", "request": {
             "uid": "u", "kind": kind, "resource": resource, "requestKind": kind, "requestResource": resource,
             "name": "a", "namespace": "d", "operation": "CREATE", "object": object, "oldObject": null,
@@ -316,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_are_checked_in_upstreams_words() {
+    fn invalid_responses_get_upstream_errors() {
         let review = |response: Value| json!({"kind": "AdmissionReview", "apiVersion": "admission.k8s.io/v1", "response": response});
         let patch = STANDARD.encode("[]");
         for (mutating, answer, fault) in [
@@ -358,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_carries_what_the_webhook_says() {
+    fn a_denial_includes_the_webhook_status() {
         for (result, code, reason, message) in [
             (None, 400, None, "admission webhook \"w\" denied the request without explanation"),
             (

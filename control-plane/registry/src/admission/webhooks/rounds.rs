@@ -1,47 +1,49 @@
 //! Webhook reinvocation.
 //!
-//! Which webhooks are asked a second time, because others changed the object after them.
+//! Tracks which webhooks must be called again because the object changed after their first call.
 //!
-//! Mutating admission runs once, and once more if a webhook changed something: in the second round the built-in plugins see everything, and of
-//! the webhooks those whose `reinvocationPolicy` is `IfNeeded` and after whose first call the object changed. There is no third round. The rules
-//! are those of k8s.io/apiserver `pkg/admission/plugin/webhook/mutating/reinvocationcontext.go`.
+//! Mutating admission runs a second round if a webhook changed the object. That round runs all built-in
+//! plugins, and each webhook with `reinvocationPolicy: IfNeeded` if the object changed after its first call.
+//! There is no third round. Follows k8s.io/apiserver
+//! `pkg/admission/plugin/webhook/mutating/reinvocationcontext.go`.
 
 use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-/// The rounds of one request. Webhooks are named by their place in the order of calls.
+/// The reinvocation state of one request. Webhooks are identified by their index in call order.
 #[derive(Debug, Default)]
 pub(crate) struct Rounds {
     is_second: bool,
     is_changed: bool,
-    /// Called, willing to be called again, and nothing has changed since.
+    /// Reinvocable webhooks that were called since the object last changed.
     called: BTreeSet<usize>,
-    /// To be called again.
+    /// Webhooks to call again in the second round.
     due: BTreeSet<usize>,
-    /// What the webhooks of the first round left behind.
+    /// The object at the end of the first round.
     left: Option<Value>,
 }
 
 impl Rounds {
-    /// A round of webhooks begins with `object`.
+    /// Starts a round with `object` as its input.
     pub(super) fn begin(&mut self, object: &Value) {
         if self.is_second && self.left.take().is_some_and(|left| left != *object) {
             self.due.append(&mut self.called);
         }
     }
 
-    /// Whether a webhook is passed over. One that did not match in the first round is not called in the second.
+    /// Whether to skip a webhook. A webhook that did not match in the first round is not called in the
+    /// second.
     pub(super) fn skips(&self, webhook: usize) -> bool {
         self.is_second && !self.due.contains(&webhook)
     }
 
-    /// Which call of a request this is, as keys of audit annotations say it.
+    /// Returns the call's identifier for audit annotation keys.
     pub(super) fn call(&self, webhook: usize) -> String {
         format!("round_{}_index_{webhook}", u8::from(self.is_second))
     }
 
-    /// A webhook was called.
+    /// Records a webhook call.
     pub(super) fn called(&mut self, webhook: usize, has_changed: bool, again: bool) {
         if has_changed {
             self.due.append(&mut self.called);
@@ -52,14 +54,14 @@ impl Rounds {
         }
     }
 
-    /// A round of webhooks ends with `object`.
+    /// Finishes a round with `object` as its output.
     pub(super) fn end(&mut self, object: &Value) {
         if !self.is_second && !self.called.is_empty() {
             self.left = Some(object.clone());
         }
     }
 
-    /// Whether there is a second round, which then begins.
+    /// Advances to the second round, and returns whether it is needed.
     pub(crate) fn again(&mut self) -> bool {
         let again = self.is_changed && !self.is_second;
         self.is_second = true;
@@ -73,7 +75,8 @@ mod tests {
 
     use super::*;
 
-    /// Runs two rounds of webhooks, each given as (changes something, wants to be called again). Says who is called in the second.
+    /// Simulates two rounds of webhooks, each given as (mutates, is reinvocable). Returns those called in the
+    /// second round.
     fn second(webhooks: &[(bool, bool)], changed_between: bool) -> Option<Vec<usize>> {
         let mut rounds = Rounds::default();
         rounds.begin(&json!(0));
@@ -92,10 +95,10 @@ mod tests {
     }
 
     #[test]
-    fn webhooks_are_called_again_only_if_something_changed_after_them() {
+    fn webhooks_are_reinvoked_only_after_later_mutations() {
         for (webhooks, changed_between, expected) in [
             (vec![(false, true), (false, true)], false, None),
-            // Whoever changed it last knows what it looks like.
+            // A webhook is not reinvoked for its own change.
             (vec![(true, true)], false, Some(vec![])),
             (vec![(true, true)], true, Some(vec![0])),
             (vec![(false, true), (true, true)], false, Some(vec![0])),

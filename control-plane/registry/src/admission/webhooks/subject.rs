@@ -1,11 +1,11 @@
-//! The request as webhooks see it: under which names, and with the objects in which version.
+//! Presents a request to webhooks and policies in the resource version that they match.
 
 use std::sync::Arc;
 
 use api::{GroupVersionKind, GroupVersionResource, Status, meta};
 use serde_json::{Value, json};
 
-use super::{configuration::Webhook, review::Question};
+use super::{configuration::Webhook, review::ReviewInput};
 use crate::{
     Resource,
     admission::{
@@ -17,26 +17,26 @@ use crate::{
     contract::FieldValidation,
 };
 
-/// A request and the names under which its objects are served.
+/// A request together with its equivalent resources.
 pub(in crate::admission) struct Subject<'a> {
     pub(super) request: &'a Request<'a>,
-    /// The other names; those of the request itself come before them in `resources` and `kinds`.
+    /// The equivalent resources. In `resources` and `kinds` they follow the requested resource.
     others: Vec<Arc<Resource>>,
     resources: Vec<GroupVersionResource>,
     kinds: Vec<GroupVersionKind>,
     options: Option<Value>,
 }
 
-/// The objects of a request in one version.
+/// A request's new and old objects in a specific API version.
 #[derive(Debug)]
 pub(super) struct VersionedObjects {
     pub(super) object: Option<Value>,
     pub(super) old: Option<Value>,
 }
 
-/// The variables of expressions that follow from the request.
+/// The CEL variables derived from the request.
 pub(in crate::admission) struct CelVariables {
-    shown: VersionedObjects,
+    versioned: VersionedObjects,
     pub(in crate::admission) request: Value,
     pub(in crate::admission) namespace: Value,
 }
@@ -44,12 +44,12 @@ pub(in crate::admission) struct CelVariables {
 impl CelVariables {
     /// The object, or null.
     pub(in crate::admission) fn object(&self) -> &Value {
-        self.shown.object.as_ref().unwrap_or(&Value::Null)
+        self.versioned.object.as_ref().unwrap_or(&Value::Null)
     }
 
-    /// What it was before, or null.
+    /// The old object, or null.
     pub(in crate::admission) fn old(&self) -> &Value {
-        self.shown.old.as_ref().unwrap_or(&Value::Null)
+        self.versioned.old.as_ref().unwrap_or(&Value::Null)
     }
 }
 
@@ -73,50 +73,51 @@ impl<'a> Subject<'a> {
         }
     }
 
-    /// A new object may have no name yet when it is asked about first, and has one later.
+    /// Returns the object's name. On create it is read from the object, because it may be generated after the
+    /// first webhook call.
     fn name<'o>(&'o self, object: Option<&'o Value>) -> &'o str {
         let is_new = self.request.operation() == Operation::Create && self.request.subresource().is_empty();
         object.filter(|_| is_new).map_or(self.request.name(), meta::name)
     }
 
-    /// The namespace of a Namespace is itself.
+    /// Returns the request's namespace. A Namespace object uses its own name.
     fn namespace<'o>(&'o self, object: Option<&'o Value>) -> &'o str {
         if self.request.is_for("", "namespaces") { self.name(object) } else { self.request.namespace() }
     }
 
-    /// Whether rules name the request, whatever the labels of its object.
+    /// Whether the rules match the request, ignoring label selectors.
     pub(in crate::admission) fn is_named(&self, constraints: &Constraints) -> bool {
         let (operation, subresource, name) =
             (self.request.operation(), self.request.subresource(), self.request.name());
-        let asked = RequestAttributes { operation, subresource, namespace: self.namespace(None), name };
-        constraints.named(asked, &self.resources).is_some()
+        let attributes = RequestAttributes { operation, subresource, namespace: self.namespace(None), name };
+        constraints.named(attributes, &self.resources).is_some()
     }
 
-    /// Under which name the request is meant, if it is.
-    pub(in crate::admission) async fn meant(
+    /// Returns the index of the resource that matches the constraints, if any.
+    pub(in crate::admission) async fn find_match(
         &self,
         constraints: &Constraints,
         object: &Value,
     ) -> Result<Option<usize>, Status> {
         let request = self.request;
         let present = Some(object).filter(|object| !object.is_null());
-        let asked = RequestAttributes {
+        let attributes = RequestAttributes {
             operation: request.operation(),
             subresource: request.subresource(),
             namespace: self.namespace(present),
             name: self.name(present),
         };
-        constraints.find(request, asked, &self.resources, request.old_object(), present).await
+        constraints.find(request, attributes, &self.resources, request.old_object(), present).await
     }
 
-    /// What the expressions of a policy see.
-    pub(in crate::admission) async fn seen(
+    /// Builds the CEL variables for a policy.
+    pub(in crate::admission) async fn cel_variables(
         &self,
         named: usize,
         object: &Value,
     ) -> Result<CelVariables, Status> {
-        let shown = self.show(named, object).await?;
-        let about = Question { object: None, old: None, ..self.question(named, &shown) };
+        let versioned = self.show(named, object).await?;
+        let about = ReviewInput { object: None, old: None, ..self.review_input(named, &versioned) };
         let request = serde_json::to_value(about.request()).map_err(Status::internal)?;
         let namespace = match self.request.namespace() {
             "" => None,
@@ -124,25 +125,25 @@ impl<'a> Subject<'a> {
             name => self.request.find("", "namespaces", "", name).await?,
         };
         let namespace = namespace.map(|namespace| namespace.tree()).transpose()?.unwrap_or_default();
-        Ok(CelVariables { shown, request, namespace })
+        Ok(CelVariables { versioned, request, namespace })
     }
 
-    /// What objects look like in the version that is meant.
+    /// Returns the schema of the matched resource.
     pub(in crate::admission) fn schema(&self, named: usize) -> Option<&Schema> {
         self.row(named).schema.as_ref()
     }
 
-    /// Under which name the request concerns a webhook, if it does.
-    pub(super) async fn concerns(&self, webhook: &Webhook, object: &Value) -> Result<Option<usize>, Status> {
+    /// Returns the index of the resource that matches the webhook's rules, selectors and conditions, if any.
+    pub(super) async fn applies(&self, webhook: &Webhook, object: &Value) -> Result<Option<usize>, Status> {
         let request = self.request;
-        let found = self.meant(&webhook.constraints, object).await?;
+        let found = self.find_match(&webhook.constraints, object).await?;
         let Some(named) = found.filter(|_| !webhook.conditions.is_empty()) else { return Ok(found) };
-        let shown = self.show(named, object).await?;
-        // Expressions see the objects only under their own names.
-        let about = Question { object: None, old: None, ..self.question(named, &shown) };
+        let versioned = self.show(named, object).await?;
+        // CEL exposes the objects only as `object` and `oldObject`, not inside `request`.
+        let about = ReviewInput { object: None, old: None, ..self.review_input(named, &versioned) };
         let variables = Variables {
-            object: shown.object.as_ref().unwrap_or(&Value::Null),
-            old: shown.old.as_ref().unwrap_or(&Value::Null),
+            object: versioned.object.as_ref().unwrap_or(&Value::Null),
+            old: versioned.old.as_ref().unwrap_or(&Value::Null),
             request: &serde_json::to_value(about.request()).map_err(Status::internal)?,
             authorizer: &request.authorizer(),
             resource: (&self.resources[0].group, &self.resources[0].resource),
@@ -151,7 +152,7 @@ impl<'a> Subject<'a> {
         Ok(found.filter(|_| holds))
     }
 
-    /// The objects as the webhook's rules name them; `object` is null when there is none.
+    /// Converts the new and old objects to the matched version. `object` is null if the request has none.
     pub(super) async fn show(&self, named: usize, object: &Value) -> Result<VersionedObjects, Status> {
         let old = self.request.old_object().unwrap_or(&Value::Null);
         Ok(VersionedObjects { object: self.view(named, object).await?, old: self.view(named, old).await? })
@@ -165,23 +166,27 @@ impl<'a> Subject<'a> {
         viewed.map(Some).map_err(|why| Status::internal(why.message))
     }
 
-    /// What admission goes on with after a webhook has changed what it was shown of `before`.
-    pub(in crate::admission) async fn take_back(
+    /// Converts a webhook's mutated version of `before` back to the form used by admission.
+    pub(in crate::admission) async fn merge_view(
         &self,
         named: usize,
         before: &Value,
-        shown: Value,
+        versioned: Value,
     ) -> Result<Value, Status> {
         let request = self.request;
-        let taken = request.convert_back(self.row(named), before, shown).await;
+        let taken = request.convert_back(self.row(named), before, versioned).await;
         taken.map_err(|why| Status::internal(why.message))
     }
 
-    /// The question, but for its id.
-    pub(super) fn question<'q>(&'q self, named: usize, shown: &'q VersionedObjects) -> Question<'q> {
+    /// Builds the review inputs, leaving `uid` empty.
+    pub(super) fn review_input<'q>(
+        &'q self,
+        named: usize,
+        versioned: &'q VersionedObjects,
+    ) -> ReviewInput<'q> {
         let request = self.request;
-        let object = shown.object.as_ref();
-        Question {
+        let object = versioned.object.as_ref();
+        ReviewInput {
             uid: "",
             kind: &self.kinds[named],
             resource: &self.resources[named],
@@ -193,14 +198,15 @@ impl<'a> Subject<'a> {
             operation: request.operation().word(),
             caller: request.user(),
             object,
-            old: shown.old.as_ref(),
+            old: versioned.old.as_ref(),
             dry_run: request.is_dry_run(),
             options: self.options.as_ref(),
         }
     }
 }
 
-/// `CreateOptions`, `UpdateOptions` or `DeleteOptions`; a connection has none.
+/// Returns the request's `CreateOptions`, `UpdateOptions` or `DeleteOptions`, or `None` for a connect
+/// request.
 fn options(request: &Request<'_>) -> Option<Value> {
     let kind = match request.operation() {
         Operation::Create => "CreateOptions",
@@ -222,7 +228,7 @@ fn options(request: &Request<'_>) -> Option<Value> {
         match request.write_options().field_validation {
             FieldValidation::Strict => options["fieldValidation"] = "Strict".into(),
             FieldValidation::Ignore => options["fieldValidation"] = "Ignore".into(),
-            // What it is when nobody says anything.
+            // `Warn` is the default, so it is omitted.
             FieldValidation::Warn => {}
         }
     }

@@ -1,10 +1,10 @@
 //! The encryption configuration.
 //!
-//! The file that says what is encrypted, and with which keys: upstream's `EncryptionConfiguration` of
-//! `apiserver.config.k8s.io/v1`, with upstream's rules and messages.
+//! Parses upstream's `apiserver.config.k8s.io/v1` `EncryptionConfiguration`, with upstream's validation rules
+//! and messages.
 //!
-//! Files written for upstream work as they are. What they name `aesgcm`, `aescbc` and `secretbox` are here only places
-//! for keys: all of them encrypt with AES-256-GCM, in the form that [`envelope`](super::envelope) describes.
+//! Upstream files work unchanged. The `aesgcm`, `aescbc` and `secretbox` providers only supply keys: all of
+//! them encrypt with AES-256-GCM, in the format described in [`envelope`](super::envelope).
 
 use std::{collections::BTreeMap, fmt, time::Duration};
 
@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 pub(super) const API_VERSION: &str = "apiserver.config.k8s.io/v1";
 pub(super) const KIND: &str = "EncryptionConfiguration";
-/// How long a key service may take when the file does not say; upstream's 3 s.
+/// The default KMS call timeout, as upstream.
 const SERVICE_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -24,7 +24,7 @@ pub(super) struct Configuration {
     pub(super) resources: Vec<Rule>,
 }
 
-/// Some resources and their keys. The first provider writes.
+/// A set of resources and their providers. The first provider encrypts new writes.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(super) struct Rule {
@@ -78,13 +78,13 @@ impl fmt::Debug for Key {
 }
 
 impl Key {
-    /// The bytes; checked when the file was read.
+    /// Returns the decoded key, which was validated when the file was parsed.
     pub(super) fn secret(&self) -> Vec<u8> {
         STANDARD.decode(&self.secret).unwrap_or_default()
     }
 }
 
-/// A key service.
+/// The configuration of a KMS provider.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(super) struct Kms {
@@ -101,7 +101,7 @@ pub(super) struct Kms {
 }
 
 impl Kms {
-    /// How long the service may take to answer.
+    /// Returns the timeout for calls to the KMS plugin.
     pub(super) fn timeout(&self) -> Result<Duration, String> {
         let Some(text) = &self.timeout else { return Ok(SERVICE_TIMEOUT) };
         let parsed = go_duration::parse(text).ok();
@@ -109,13 +109,13 @@ impl Kms {
     }
 }
 
-/// What a provider is.
+/// The source of a provider's keys.
 pub(super) enum Source<'a> {
-    /// Keys in the file, and what upstream calls their provider.
+    /// Keys in the configuration file, with the provider's name.
     Keys(&'static str, &'a [Key]),
-    /// A key service.
+    /// A KMS plugin.
     Service(&'a Kms),
-    /// None: values stay as they are.
+    /// The `identity` provider, which does not encrypt.
     Plain,
 }
 
@@ -125,7 +125,7 @@ impl Provider {
         keys.map(|keys| &mut keys.keys)
     }
 
-    /// What it is; the error is upstream's.
+    /// Returns the key source. Fails with upstream's message unless exactly one provider is set.
     pub(super) fn source(&self) -> Result<Source<'_>, &'static str> {
         let mut found = [
             Keys::source(&self.aesgcm, "aesgcm"),
@@ -149,9 +149,9 @@ impl Provider {
 }
 
 impl Configuration {
-    /// Reads and checks a file. No error contains a secret.
+    /// Parses and validates a configuration file. Error messages never contain secrets.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
-        // The message of the parser would show the line, and the secret on it.
+        // Discard the parser's message, which would quote the line and any secret on it.
         let read: Result<Self, _> = serde_saphyr::from_str(text);
         let read = read.map_err(|why| match why.location() {
             Some(at) => format!("line {}: not a valid {KIND}", at.line()),
@@ -263,7 +263,7 @@ fn check_service(kms: &Kms, others: &[&Kms]) -> Result<(), String> {
         return Err(format!("duplicate KMS provider name {}, names must be unique", kms.name));
     }
     if kms.api_version != "v2" {
-        return Err("kms: this server speaks version 2 of the protocol only: set apiVersion: v2".to_owned());
+        return Err("kms: only version 2 of the protocol is supported: set apiVersion: v2".to_owned());
     }
     if kms.cachesize.is_some() {
         return Err("cachesize is not supported in v2".to_owned());
@@ -278,7 +278,7 @@ fn check_service(kms: &Kms, others: &[&Kms]) -> Result<(), String> {
     kms.timeout().map(|_| ())
 }
 
-/// `secrets`, `deployments.apps`, `*.apps`, `*.` for the core group, or `*.*`.
+/// A resource pattern: `secrets`, `deployments.apps`, `*.apps`, `*.` for the core group, or `*.*`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Pattern {
     resource: String,
@@ -295,7 +295,7 @@ impl Pattern {
         (self.group == "*" || self.group == group) && (self.resource == "*" || self.resource == resource)
     }
 
-    /// Whether the other can never matter beside this one.
+    /// Whether this pattern matches everything that `other` does.
     fn covers(&self, other: &Self) -> bool {
         self.matches(&other.resource, &other.group)
     }
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_meant_is_refused_in_upstreams_words() {
+    fn invalid_configurations_get_upstream_errors() {
         let kms = |text: &str| format!("[{{kms: {{{text}}}}}]");
         for (resources, providers, why) in [
             ("[]", KEY, "at least one resource"),
@@ -343,7 +343,7 @@ mod tests {
                 "got 1, expected one of [16, 24, 32]",
             ),
             ("[secrets]", "[{aesgcm: {keys: [{name: k, secret: '%'}]}}]", "must be base64"),
-            ("[secrets]", &kms("name: a, endpoint: 'unix:///a'"), "version 2 of the protocol only"),
+            ("[secrets]", &kms("name: a, endpoint: 'unix:///a'"), "only version 2 of the protocol"),
             (
                 "[secrets]",
                 &kms("apiVersion: v2, name: a, endpoint: 'http://a'"),
@@ -361,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn no_refusal_tells_a_secret() {
+    fn errors_do_not_leak_secrets() {
         let text = new_configuration();
         let secret =
             Configuration::parse(&text).unwrap().resources[0].providers[0].aesgcm.as_ref().unwrap().keys[0]

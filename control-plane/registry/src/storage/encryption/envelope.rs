@@ -5,12 +5,12 @@
 //! | 0 | 4 | `KTE1`: encrypted, first version of this layout |
 //! | 4 | 16 | id of the key: derived from its secret, so two keys of the same name are not mixed up |
 //! | 20 | 4 | `n`, little endian |
-//! | 24 | n | the key itself, wrapped by a key service; nothing when it is in the configuration |
+//! | 24 | n | the key itself, wrapped by a KMS plugin; empty if it is in the configuration |
 //! | 24 + n | 32 | salt, random |
 //! | 56 + n | rest | AES-256-GCM of the value, with its tag |
 //!
-//! The value's own key is HKDF-SHA-256 of the key and the salt. It is used once, with a nonce of zeros. Everything before
-//! the ciphertext and the store's key are authenticated.
+//! Each value's data key is derived from the key and salt with HKDF-SHA-256. It is used once, with an
+//! all-zero nonce. The header and the store key are authenticated as associated data.
 
 use std::fmt;
 
@@ -24,7 +24,7 @@ const MAGIC: &[u8; 4] = b"KTE1";
 const ID: usize = 16;
 const LENGTH: usize = 4;
 const SALT: usize = 32;
-/// A value's own key encrypts nothing else, so one nonce is enough.
+/// A fixed nonce is safe because each data key encrypts only one value.
 const NONCE: [u8; 12] = [0; 12];
 
 /// Whether a stored value is encrypted.
@@ -32,7 +32,7 @@ pub(crate) fn is_sealed(value: &[u8]) -> bool {
     value.starts_with(MAGIC)
 }
 
-/// Names a key without telling it.
+/// Identifies a key without revealing it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Id([u8; ID]);
 
@@ -48,7 +48,7 @@ impl fmt::Debug for Id {
     }
 }
 
-/// A key from which those of values are derived.
+/// A root key from which per-value data keys are derived.
 pub(super) struct Secret {
     pub(super) id: Id,
     root: hkdf::Prk,
@@ -78,8 +78,14 @@ fn derived(root: &hkdf::Prk, purpose: &[u8], salt: &[u8]) -> [u8; 32] {
     key
 }
 
-/// Encrypts a value for its place in the store.
-pub(super) fn seal(secret: &Secret, wrapped: &[u8], salt: [u8; SALT], place: &[u8], value: &[u8]) -> Bytes {
+/// Encrypts a value and binds it to its store key.
+pub(super) fn seal(
+    secret: &Secret,
+    wrapped: &[u8],
+    salt: [u8; SALT],
+    store_key: &[u8],
+    value: &[u8],
+) -> Bytes {
     let length = u32::try_from(wrapped.len()).expect("a wrapped key is bounded");
     let head = MAGIC.len() + ID + LENGTH + wrapped.len() + SALT;
     let mut out = Vec::with_capacity(head + value.len() + AES_256_GCM.tag_len());
@@ -88,7 +94,7 @@ pub(super) fn seal(secret: &Secret, wrapped: &[u8], salt: [u8; SALT], place: &[u
     out.extend_from_slice(&length.to_le_bytes());
     out.extend_from_slice(wrapped);
     out.extend_from_slice(&salt);
-    let authenticated = Aad::from([out.as_slice(), place].concat());
+    let authenticated = Aad::from([out.as_slice(), store_key].concat());
     out.extend_from_slice(value);
     let tag = secret
         .key(&salt)
@@ -98,7 +104,7 @@ pub(super) fn seal(secret: &Secret, wrapped: &[u8], salt: [u8; SALT], place: &[u
     out.into()
 }
 
-/// An encrypted value, taken apart.
+/// A parsed encrypted value.
 pub(super) struct Sealed<'a> {
     pub(super) id: Id,
     /// The wrapped key, if the key is not in the configuration.
@@ -109,7 +115,7 @@ pub(super) struct Sealed<'a> {
 }
 
 impl<'a> Sealed<'a> {
-    /// Takes a stored value apart; `None` when it is plain or cut off.
+    /// Parses a stored value. Returns `None` if it is unencrypted or truncated.
     pub(super) fn parse(stored: &'a [u8]) -> Option<Self> {
         let rest = stored.strip_prefix(MAGIC)?;
         let (id, rest) = rest.split_first_chunk::<ID>()?;
@@ -120,10 +126,10 @@ impl<'a> Sealed<'a> {
         Some(Self { id: Id(*id), wrapped, salt, head, body })
     }
 
-    /// The value; `None` when it was changed or belongs to another place.
-    pub(super) fn open(&self, secret: &Secret, place: &[u8]) -> Option<Bytes> {
+    /// Decrypts the value. Returns `None` if it was tampered with or belongs to another store key.
+    pub(super) fn open(&self, secret: &Secret, store_key: &[u8]) -> Option<Bytes> {
         let mut out = self.body.to_vec();
-        let authenticated = Aad::from([self.head, place].concat());
+        let authenticated = Aad::from([self.head, store_key].concat());
         let nonce = Nonce::assume_unique_for_key(NONCE);
         let length = secret.key(self.salt).open_in_place(nonce, authenticated, &mut out).ok()?.len();
         out.truncate(length);
@@ -136,11 +142,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_is_read_only_whole_and_in_its_place() {
+    fn tampered_or_moved_values_fail_to_decrypt() {
         let secret = Secret::new(&[1; 32]);
         let sealed = seal(&secret, b"wrapped", [7; SALT], b"/registry/core/secrets/a/b", b"value");
         assert!(is_sealed(&sealed) && !sealed.windows(5).any(|part| part == b"value"));
-        let open = |bytes: &[u8], place: &[u8]| Sealed::parse(bytes).and_then(|s| s.open(&secret, place));
+        let open =
+            |bytes: &[u8], store_key: &[u8]| Sealed::parse(bytes).and_then(|s| s.open(&secret, store_key));
         assert_eq!(open(&sealed, b"/registry/core/secrets/a/b").unwrap(), b"value".as_slice());
         assert_eq!(open(&sealed, b"/registry/core/secrets/a/c"), None);
         for at in 0..sealed.len() {
@@ -152,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn each_salt_makes_another_key_and_each_secret_another_id() {
+    fn keys_differ_by_salt_and_ids_by_secret() {
         let (a, b) = (Secret::new(&[1; 32]), Secret::new(&[2; 32]));
         assert_ne!(a.id, b.id);
         assert_ne!(derived(&a.root, b"value", &[0; SALT]), derived(&a.root, b"value", &[1; SALT]));

@@ -1,6 +1,7 @@
-//! A store whose values are encrypted on their way in and decrypted on their way out.
+//! A store wrapper that encrypts values on write and decrypts them on read.
 //!
-//! Nobody above it knows. Comparisons by value would compare what is stored, so there are none in the registry.
+//! Encryption is transparent to callers, except that value comparisons in transactions would see ciphertext.
+//! The registry therefore does not use such comparisons.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,7 +16,7 @@ use store_client::{
 use super::{Encryption, envelope::Sealed, is_sealed, ring::resource};
 use crate::limits;
 
-/// The store below the registry.
+/// The encrypting wrapper around the registry's store.
 pub(crate) struct Encrypted {
     pub(super) inner: Arc<dyn Kv>,
     pub(super) encryption: Encryption,
@@ -26,17 +27,17 @@ impl Encrypted {
         Self { inner, encryption }
     }
 
-    /// What protects the values.
+    /// Returns the encryption handle.
     pub(crate) fn encryption(&self) -> &Encryption {
         &self.encryption
     }
 
-    /// The store itself, whose values are as they are stored.
+    /// Returns the underlying store, bypassing encryption.
     pub(crate) fn raw(&self) -> &dyn Kv {
         &*self.inner
     }
 
-    /// The plain form of a value that was stored under `key`, or why its encryption key cannot be had.
+    /// Decrypts a value stored under `key`. Fails if its encryption key is unavailable.
     pub(crate) async fn decrypt(&self, key: Bytes, value: Bytes) -> Result<Bytes, String> {
         let mut kv = KeyValue { key, value, ..KeyValue::default() };
         self.encryption.unseal(&mut kv, limits::READ_KEY_WAIT_MAX).await?;
@@ -73,13 +74,13 @@ impl Encrypted {
 }
 
 impl Encryption {
-    pub(super) async fn seal(&self, place: &[u8], value: Bytes) -> Result<Bytes, Error> {
-        let sealed = self.ring().writer(place).seal(place, value).await;
-        sealed.map_err(|why| Error::Unavailable(format!("{} cannot be encrypted: {why}", named(place))))
+    pub(super) async fn seal(&self, store_key: &[u8], value: Bytes) -> Result<Bytes, Error> {
+        let sealed = self.ring().writer(store_key).seal(store_key, value).await;
+        sealed.map_err(|why| Error::Unavailable(format!("{} cannot be encrypted: {why}", named(store_key))))
     }
 
-    /// Decrypts what is encrypted. Fails when a key is missing. A value that was changed, or moved from another place, stays
-    /// as it is: that is no value of ours, and must not hide the others.
+    /// Decrypts values in place, and fails if an encryption key is missing. A value that was tampered with or
+    /// moved to another store key is left encrypted, so that it does not make the other values unreadable.
     async fn open_all(&self, kvs: &mut [KeyValue]) -> Result<(), Error> {
         for kv in kvs.iter_mut().filter(|kv| is_sealed(&kv.value)) {
             self.unseal(kv, limits::READ_KEY_WAIT_MAX).await.map_err(|why| {
@@ -89,16 +90,17 @@ impl Encryption {
         Ok(())
     }
 
-    pub(super) async fn unseal(&self, kv: &mut KeyValue, patience: Duration) -> Result<(), String> {
+    pub(super) async fn unseal(&self, kv: &mut KeyValue, max_wait: Duration) -> Result<(), String> {
         let Some(sealed) = Sealed::parse(&kv.value) else { return Ok(()) };
-        let secret = self.secret(&sealed.id, sealed.wrapped, patience).await?;
+        let secret = self.secret(&sealed.id, sealed.wrapped, max_wait).await?;
         if let Some(value) = sealed.open(&secret, &kv.key) {
             kv.value = value;
         }
         Ok(())
     }
 
-    /// The same for changes. One whose key is missing stays as it is, and the cache it belongs to is filled anew.
+    /// Decrypts watch changes. A change whose encryption key is missing stays encrypted, which causes the
+    /// watch cache of its resource to reload.
     async fn open_changes(&self, message: WatchMessage) -> WatchMessage {
         let WatchMessage::Changes { revision, mut changes } = message else { return message };
         for change in &mut changes {
@@ -114,9 +116,9 @@ impl Encryption {
     }
 }
 
-/// The resource of a key of the store, for messages.
-fn named(place: &[u8]) -> String {
-    resource(place).map_or_else(
+/// Returns the resource name of a store key, for messages.
+fn named(store_key: &[u8]) -> String {
+    resource(store_key).map_or_else(
         || "a value".to_owned(),
         |(resource, group)| match group {
             "" => resource.to_owned(),
@@ -142,17 +144,17 @@ impl Kv for Encrypted {
     async fn txn(&self, mut txn: Txn) -> Result<TxnResult, Error> {
         self.seal(&mut txn.success).await?;
         self.seal(&mut txn.failure).await?;
-        let mut answer = self.inner.txn(txn).await?;
-        self.open(&mut answer.results).await?;
-        Ok(answer)
+        let mut response = self.inner.txn(txn).await?;
+        self.open(&mut response.results).await?;
+        Ok(response)
     }
 
     async fn txn_by(&self, mut txn: Txn, author: Author) -> Result<TxnResult, Error> {
         self.seal(&mut txn.success).await?;
         self.seal(&mut txn.failure).await?;
-        let mut answer = self.inner.txn_by(txn, author).await?;
-        self.open(&mut answer.results).await?;
-        Ok(answer)
+        let mut response = self.inner.txn_by(txn, author).await?;
+        self.open(&mut response.results).await?;
+        Ok(response)
     }
 
     async fn watch(&self, watch: Watch) -> Result<WatchStream, Error> {

@@ -1,24 +1,24 @@
 //! Encryption at rest.
 //!
-//! Values of chosen resources are encrypted between the codec and the store.
+//! Values of the configured resources are encrypted between the codec and the store.
 //!
 //! ```text
 //!   codec --plain--> kv::Encrypted --sealed--> Kv
 //!                        |
-//!                        '-- ring: which key writes a resource, and all keys that read
-//!                              '-- configuration: upstream's EncryptionConfiguration, read again while running
+//!                        '-- ring: each resource's encryption key, and all decryption keys
+//!                              '-- configuration: upstream's EncryptionConfiguration, reloaded at run time
 //!                              '-- service: keys that a KMS wraps
 //! ```
 //!
-//! `envelope` has the stored form. Every value has a data key of its own, derived from the key that its header names, so
-//! no nonce is ever used twice. The store's key is authenticated with the value: a value that is moved to another name
-//! cannot be read.
+//! `envelope` defines the stored format. Each value has its own data key, derived from the encryption key
+//! identified in the value's header, so no nonce is reused with a key. The store key is authenticated with
+//! the value, so a value moved to another store key cannot be read.
 //!
-//! Plain values are always readable, so encryption can be switched on and off; `report` says what is encrypted with
-//! what, and writes anew what is not as the configuration says.
+//! Unencrypted values are always readable, so encryption can be enabled and disabled. `report` lists key
+//! usage and re-encrypts values that do not match the configuration.
 //!
-//! A value whose key is not known is not the same as no value. Reads of its resource fail until the key is there, because
-//! an absent Secret would be made anew, or be missed, by whoever looks for it.
+//! A value with an unknown key is not treated as absent, because clients would then recreate or overlook the
+//! Secret. Reads of its resource fail until the key is available.
 
 mod configuration;
 mod envelope;
@@ -55,27 +55,27 @@ use self::{
 };
 use crate::limits;
 
-/// Makes the client of a key service from its endpoint, `unix:///run/kms.sock`.
+/// Creates a KMS plugin client for an endpoint such as `unix:///run/kms.sock`.
 pub type Connect = dyn Fn(&str) -> Result<Arc<dyn KeyService>, KeyServiceError> + Send + Sync;
 
-/// Why a configuration cannot be used.
+/// An error loading the encryption configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The file cannot be read.
     #[error("reading {path}", path = path.display())]
     Read {
-        /// Which.
+        /// The path of the configuration file.
         path: PathBuf,
         /// The cause.
         #[source]
         source: std::io::Error,
     },
-    /// It says something that cannot be meant. Never has a secret in it.
+    /// The configuration is invalid. The message never contains a secret.
     #[error("{path}: {why}", path = path.display())]
     Invalid {
-        /// Which.
+        /// The path of the configuration file.
         path: PathBuf,
-        /// What is wrong.
+        /// The validation error.
         why: String,
     },
 }
@@ -88,26 +88,26 @@ pub struct Undecryptable {
     why: String,
 }
 
-/// What encrypts and decrypts the values of a registry. Cheap to clone.
+/// Encrypts and decrypts a registry's stored values. Cheap to clone.
 #[derive(Clone)]
 pub struct Encryption(Arc<Shared>);
 
 struct Shared {
-    /// Where the configuration is; nowhere when nothing is encrypted.
+    /// The configuration file to reload, if any.
     path: Option<PathBuf>,
     connect: Box<Connect>,
     ring: ArcSwap<Ring>,
     file: Mutex<File>,
 }
 
-/// What is known about the file.
+/// The reload state of the configuration file.
 #[derive(Default)]
 struct File {
-    /// Its text when it was last looked at, right or wrong, so that each is judged and logged once.
+    /// The last contents read, valid or not, so that each version is parsed and logged only once.
     text: String,
-    /// When it was looked at because of a key that is not known.
+    /// When an unknown key last triggered a reload.
     searched: Option<Instant>,
-    /// Keys that were looked for in vain, each logged once.
+    /// Missing keys that have already been logged.
     missing: BTreeSet<Id>,
 }
 
@@ -125,7 +125,7 @@ impl Default for Encryption {
 }
 
 impl Encryption {
-    /// Reads an `EncryptionConfiguration`. `connect` is asked for each key service that it names.
+    /// Loads an `EncryptionConfiguration`. `connect` is called for each KMS provider.
     pub fn open(path: &Path, connect: Box<Connect>) -> Result<Self, Error> {
         Self::new(path, read(path)?, connect, true)
     }
@@ -144,7 +144,8 @@ impl Encryption {
         Ok(Self(Arc::new(Shared { path, connect, ring: ArcSwap::from_pointee(ring), file })))
     }
 
-    /// Decrypts a value that was read directly from the store or a snapshot. Returns its JSON, or `None` if it is not an object.
+    /// Decrypts a value that was read directly from the store or a snapshot. Returns its JSON, or `None` if
+    /// it is not an object.
     #[boxed]
     pub async fn decode(&self, key: &[u8], stored: &[u8]) -> Result<Option<Bytes>, Undecryptable> {
         let json = |plain: &[u8]| super::codec::wire(plain, 0).ok();
@@ -159,7 +160,7 @@ impl Encryption {
         Ok(json(&sealed.open(&secret, key).ok_or_else(altered)?))
     }
 
-    /// The key services that are asked, and what is wrong with each.
+    /// Returns the name and health of each configured KMS plugin.
     pub fn key_services(&self) -> Vec<(String, Result<(), KeyServiceError>)> {
         self.ring()
             .services()
@@ -167,7 +168,7 @@ impl Encryption {
             .collect()
     }
 
-    /// Looks at the file and at the key services now and then, until shutdown.
+    /// Periodically reloads the file and checks the KMS plugins, until shutdown.
     pub(crate) async fn follow(self, shutdown: CancellationToken) {
         if self.0.path.is_none() {
             return;
@@ -190,7 +191,7 @@ impl Encryption {
         self.0.ring.load_full()
     }
 
-    /// Takes the file into use if it has changed. One that is wrong is logged once, and the keys before stay.
+    /// Reloads the file if it changed. An invalid file is logged once, and the previous keys stay in use.
     fn reload(&self) {
         let Some(path) = &self.0.path else { return };
         let mut file = self.0.file.lock();
@@ -213,10 +214,11 @@ impl Encryption {
         file.text = text;
     }
 
-    /// The key of a value. One that another server has begun to use may be in the file already.
-    async fn secret(&self, id: &Id, wrapped: &[u8], patience: Duration) -> Result<Arc<Secret>, String> {
+    /// Returns the key for a value. An unknown key triggers a reload, because another server may already be
+    /// using a newly added key.
+    async fn secret(&self, id: &Id, wrapped: &[u8], max_wait: Duration) -> Result<Arc<Secret>, String> {
         if !wrapped.is_empty() {
-            return self.ring().unwrap(id, wrapped, patience).await;
+            return self.ring().unwrap(id, wrapped, max_wait).await;
         }
         if let Some(secret) = self.ring().secret(id) {
             return Ok(secret);
@@ -230,7 +232,7 @@ impl Encryption {
             if file.missing.len() < limits::MISSING_KEYS_LOGGED_MAX && file.missing.insert(*id) {
                 tracing::error!(key = %id, "objects are encrypted with a key that is not in the configuration; their resource cannot be read until it is");
             }
-            format!("the key {id} is not in the configuration of encryption")
+            format!("the key {id} is not in the encryption configuration")
         })
     }
 
@@ -246,7 +248,7 @@ impl Encryption {
     }
 }
 
-/// What a file says. One that cannot be read says so, which is no valid configuration.
+/// Returns the file's contents, or an error message that will fail to parse as a configuration.
 fn text_of(path: &Path) -> String {
     read(path).unwrap_or_else(|why| format!("cannot be read: {why}"))
 }

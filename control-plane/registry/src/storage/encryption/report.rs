@@ -1,4 +1,4 @@
-//! What is encrypted with what, and the writing anew of what is not as the configuration says.
+//! Reports encryption key usage, and re-encrypts objects that do not match the configuration.
 
 use std::collections::BTreeMap;
 
@@ -15,28 +15,28 @@ use super::{
 };
 use crate::limits;
 
-/// All objects.
+/// The key prefix of all objects.
 const OBJECTS: &[u8] = b"/registry/";
 
-/// What is encrypted with what.
+/// A report of which keys encrypt which resources.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Overview {
-    /// The keys of the configuration.
+    /// The configured encryption keys.
     pub keys: Vec<KeyUse>,
-    /// Every resource that is to be encrypted, or is.
+    /// Every resource that is configured for encryption or has encrypted objects.
     pub resources: Vec<ResourceUse>,
-    /// Objects that are not stored as they would be written now.
+    /// The number of objects that need to be rewritten to match the configuration.
     pub outdated: u64,
 }
 
-/// A key, and what it is for.
+/// The usage of one encryption key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct KeyUse {
-    /// Its provider and name.
+    /// The key's provider and name.
     pub key: String,
-    /// What it writes; nothing when it only reads.
+    /// The resources that the key encrypts. Empty if it is used only for decryption.
     pub writes: Vec<String>,
 }
 
@@ -44,24 +44,24 @@ pub struct KeyUse {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ResourceUse {
-    /// `secrets`, or `deployments.apps`.
+    /// The resource name, such as `secrets` or `deployments.apps`.
     pub resource: String,
-    /// How many objects are stored with which key.
+    /// Object counts by encryption key.
     pub objects: BTreeMap<String, u64>,
 }
 
-/// What [`crate::Registry::encrypt_anew`] did.
+/// The result of [`crate::Registry::reencrypt`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Rewritten {
-    /// Objects written anew.
+    /// The number of objects rewritten.
     pub rewritten: u64,
-    /// Where to go on, to be given back with the next question; empty when everything was looked at.
+    /// The continuation token for the next call. Empty when all objects have been scanned.
     pub next: String,
 }
 
 impl Encrypted {
-    /// Counts what is stored with which key. Reads all objects.
+    /// Counts stored objects by resource and encryption key. Reads all objects.
     pub(crate) async fn overview(&self) -> Result<Overview, Error> {
         let ring = self.encryption.ring();
         let mut counts: BTreeMap<String, BTreeMap<String, u64>> = BTreeMap::new();
@@ -83,7 +83,8 @@ impl Encrypted {
         Ok(Overview { keys, resources, outdated })
     }
 
-    /// Whether the value of a key is stored as it would be written now. The store is asked only about what the configuration names.
+    /// Whether a stored value matches the current encryption configuration. Reads the store only for
+    /// configured resources.
     pub(crate) async fn is_up_to_date(&self, key: Bytes) -> Result<bool, Error> {
         let ring = self.encryption.ring();
         if !ring.has_rule(&key) {
@@ -93,7 +94,8 @@ impl Encrypted {
         Ok(found.kvs.iter().all(|kv| ring.is_wanted(&kv.key, &kv.value)))
     }
 
-    /// Writes objects anew that are not stored as they would be written now, up to a bound. `from`: where the last call said to go on.
+    /// Re-encrypts a bounded number of outdated objects. `from` is the continuation token from the previous
+    /// call.
     pub(crate) async fn rewrite(&self, from: &str) -> Result<Rewritten, Error> {
         let ring = self.encryption.ring();
         let mut outdated = Vec::new();
@@ -108,19 +110,20 @@ impl Encrypted {
         let is_full = outdated.len() >= limits::REWRITE_MAX;
         let last = outdated.last().filter(|_| is_full);
         let next = last.map(|kv| URL_SAFE_NO_PAD.encode(after(&kv.key))).unwrap_or_default();
-        let written =
-            stream::iter(outdated).map(|kv| self.write_anew(kv)).buffer_unordered(limits::REWRITE_PARALLEL);
+        let written = stream::iter(outdated)
+            .map(|kv| self.reencrypt_value(kv))
+            .buffer_unordered(limits::REWRITE_PARALLEL);
         let count = |sum: u64, is_written: bool| async move { Ok::<_, Error>(sum + u64::from(is_written)) };
         let rewritten = written.try_fold(0, count).await?;
         Ok(Rewritten { rewritten, next })
     }
 
-    /// The same value under the same key, unless somebody else has just written it: with the newest key, then.
-    async fn write_anew(&self, mut kv: KeyValue) -> Result<bool, Error> {
+    /// Re-encrypts one value. Skips it if it was written concurrently, since that write used the current key.
+    async fn reencrypt_value(&self, mut kv: KeyValue) -> Result<bool, Error> {
         let unreadable = |why: String| Error::Unavailable(format!("an object cannot be decrypted: {why}"));
         self.encryption.unseal(&mut kv, limits::READ_KEY_WAIT_MAX).await.map_err(unreadable)?;
         if is_sealed(&kv.value) {
-            // It was changed or moved: to write it anew would make it look whole.
+            // The value was tampered with or moved. Re-encrypting it would make it look authentic.
             return Ok(false);
         }
         let put = Op::Put {
@@ -136,7 +139,8 @@ impl Encrypted {
         Ok(self.inner.txn(txn).await?.succeeded)
     }
 
-    /// Shows every stored object as it is in the store, at one revision, until `each` has seen enough. `from`: the first key, if not all.
+    /// Calls `each` with every raw stored object at one revision, starting at `from`, until it returns
+    /// `false`.
     async fn stored(
         &self,
         from: Option<Bytes>,
@@ -159,7 +163,7 @@ impl Encrypted {
     }
 }
 
-/// The first key behind this one.
+/// Returns the smallest key greater than `key`.
 fn after(key: &[u8]) -> Bytes {
     Bytes::from([key, b"\0"].concat())
 }

@@ -1,6 +1,6 @@
 //! The key ring.
 //!
-//! The keys of one configuration: which one writes a resource, and all that can read.
+//! Holds each resource's encryption key and all decryption keys of one configuration.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -14,14 +14,14 @@ use super::{
 };
 use crate::clock;
 
-/// A key of the file.
+/// A key from the configuration file.
 struct Key {
-    /// `aesgcm/key1`
+    /// The provider and key name, such as `aesgcm/key1`.
     label: String,
     secret: Arc<Secret>,
 }
 
-/// What writes a resource.
+/// How new values of a resource are encrypted.
 #[derive(Clone)]
 pub(super) enum Writer {
     Plain,
@@ -35,7 +35,7 @@ struct Rule {
     writer: Writer,
 }
 
-/// All keys and rules. The empty one leaves values as they are.
+/// All keys and rules. An empty ring encrypts nothing.
 #[derive(Default)]
 pub(super) struct Ring {
     rules: Vec<Rule>,
@@ -44,7 +44,8 @@ pub(super) struct Ring {
 }
 
 impl Ring {
-    /// Takes the keys of a configuration. Key services that `before` knows are taken over, with the keys that they unwrapped.
+    /// Builds the ring for a configuration. Unchanged KMS plugins are reused from `before`, with their cached
+    /// keys.
     pub(super) fn new(
         configuration: &Configuration,
         connect: &Connect,
@@ -89,10 +90,10 @@ impl Ring {
         Ok(ring)
     }
 
-    /// The rule for a key of the store: the first that names its resource. A secret resource without a rule of its own
-    /// follows the rule for Secrets.
-    fn rule(&self, place: &[u8]) -> Option<&Rule> {
-        let (resource, group) = resource(place)?;
+    /// Returns the first rule that matches a store key's resource. A secret-bearing resource without its own
+    /// rule uses the rule for Secrets.
+    fn rule(&self, store_key: &[u8]) -> Option<&Rule> {
+        let (resource, group) = resource(store_key)?;
         let of = |resource: &str, group: &str| {
             self.rules
                 .iter()
@@ -102,33 +103,31 @@ impl Ring {
             .or_else(|| api::protected::is_secret(group, resource).then(|| of("secrets", ""))?)
     }
 
-    /// What writes the value of a key of the store.
-    pub(super) fn writer(&self, place: &[u8]) -> Writer {
-        self.rule(place).map_or(Writer::Plain, |rule| rule.writer.clone())
+    /// Returns the writer for a store key.
+    pub(super) fn writer(&self, store_key: &[u8]) -> Writer {
+        self.rule(store_key).map_or(Writer::Plain, |rule| rule.writer.clone())
     }
 
-    /// Whether there is a rule for a key of the store, be it that its value stays as it is.
-    pub(super) fn has_rule(&self, place: &[u8]) -> bool {
-        self.rule(place).is_some()
+    /// Whether any rule matches a store key, even one with the `identity` provider.
+    pub(super) fn has_rule(&self, store_key: &[u8]) -> bool {
+        self.rule(store_key).is_some()
     }
 
     pub(super) fn secret(&self, id: &Id) -> Option<Arc<Secret>> {
         self.keys.get(id).map(|key| Arc::clone(&key.secret))
     }
 
-    /// The key that a service has wrapped.
+    /// Unwraps a key using the KMS plugin that wrapped it.
     pub(super) async fn unwrap(
         &self,
         id: &Id,
         wrapped: &[u8],
-        patience: Duration,
+        max_wait: Duration,
     ) -> Result<Arc<Secret>, String> {
         let stored = Stored::parse(wrapped).ok_or("the wrapped key of a value is damaged")?;
         match self.services.iter().find(|service| service.name() == stored.service) {
-            Some(service) => service.unwrap(id, &stored, patience).await,
-            None => {
-                Err(format!("the key service {} is not in the configuration of encryption", stored.service))
-            }
+            Some(service) => service.unwrap(id, &stored, max_wait).await,
+            None => Err(format!("the KMS plugin {} is not in the encryption configuration", stored.service)),
         }
     }
 
@@ -136,7 +135,7 @@ impl Ring {
         self.services.iter()
     }
 
-    /// The keys of the file, each with the resources that it writes.
+    /// Returns the configured keys, each with the resources that it encrypts.
     pub(super) fn uses(&self) -> Vec<(String, Vec<String>)> {
         let of = |id: &Id| -> Vec<String> {
             let writes = |rule: &&Rule| matches!(&rule.writer, Writer::Key(secret) if secret.id == *id);
@@ -153,7 +152,7 @@ impl Ring {
         uses
     }
 
-    /// What a stored value is encrypted with, for people.
+    /// Returns a human-readable name for the key that encrypted a value.
     pub(super) fn label(&self, stored: &[u8]) -> String {
         let Some(sealed) = Sealed::parse(stored) else { return PLAIN.to_owned() };
         if let Some(stored) = Stored::parse(sealed.wrapped) {
@@ -164,9 +163,9 @@ impl Ring {
             .map_or_else(|| format!("unknown key {}", sealed.id), |key| key.label.clone())
     }
 
-    /// Whether a stored value is as it would be written now.
-    pub(super) fn is_wanted(&self, place: &[u8], stored: &[u8]) -> bool {
-        match (self.writer(place), Sealed::parse(stored)) {
+    /// Whether a stored value matches the current configuration.
+    pub(super) fn is_wanted(&self, store_key: &[u8], stored: &[u8]) -> bool {
+        match (self.writer(store_key), Sealed::parse(stored)) {
             (Writer::Plain, sealed) => sealed.is_none(),
             (_, None) => false,
             (Writer::Key(secret), Some(sealed)) => sealed.id == secret.id,
@@ -176,9 +175,9 @@ impl Ring {
         }
     }
 
-    /// Whether the rules say that the values of a place are encrypted.
-    pub(super) fn encrypts(&self, place: &[u8]) -> bool {
-        !matches!(self.writer(place), Writer::Plain)
+    /// Whether values under this store key are configured to be encrypted.
+    pub(super) fn encrypts(&self, store_key: &[u8]) -> bool {
+        !matches!(self.writer(store_key), Writer::Plain)
     }
 }
 
@@ -189,22 +188,23 @@ fn service_label(name: &str, key_id: &str) -> String {
 }
 
 impl Writer {
-    /// Encrypts a value for its place.
-    pub(super) async fn seal(&self, place: &[u8], value: Bytes) -> Result<Bytes, String> {
+    /// Encrypts a value and binds it to its store key.
+    pub(super) async fn seal(&self, store_key: &[u8], value: Bytes) -> Result<Bytes, String> {
         match self {
             Self::Plain => Ok(value),
-            Self::Key(secret) => Ok(seal(secret, &[], clock::random_bytes(), place, &value)),
+            Self::Key(secret) => Ok(seal(secret, &[], clock::random_bytes(), store_key, &value)),
             Self::Service(service) => {
                 let current = service.current().await?;
-                Ok(seal(&current.secret, &current.wrapped, clock::random_bytes(), place, &value))
+                Ok(seal(&current.secret, &current.wrapped, clock::random_bytes(), store_key, &value))
             }
         }
     }
 }
 
-/// Resource and group of a key of the store: `deployments` and `apps` of `/registry/apps/deployments/ns/name`.
-pub(super) fn resource(place: &[u8]) -> Option<(&str, &str)> {
-    let mut parts = place.strip_prefix(b"/registry/")?.splitn(3, |byte| *byte == b'/');
+/// Extracts the resource and group from a store key, such as `deployments` and `apps` from
+/// `/registry/apps/deployments/ns/name`.
+pub(super) fn resource(store_key: &[u8]) -> Option<(&str, &str)> {
+    let mut parts = store_key.strip_prefix(b"/registry/")?.splitn(3, |byte| *byte == b'/');
     let (group, resource) = (parts.next()?, parts.next()?);
     parts.next()?;
     let group = std::str::from_utf8(group).ok()?;

@@ -1,13 +1,13 @@
 //! Key rotation.
 //!
-//! New keys for a configuration, and the configuration of a new cluster.
+//! Adds and activates keys in a configuration, and generates the configuration for a new cluster.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 
 use super::configuration::{API_VERSION, Configuration, KIND, Key, Provider};
 use crate::clock;
 
-/// The configuration of a new cluster: Secrets, with one random key.
+/// Generates the configuration for a new cluster, which encrypts Secrets with one random key.
 pub fn new_configuration() -> String {
     let key = new_key();
     format!(
@@ -29,23 +29,25 @@ pub fn new_configuration() -> String {
     )
 }
 
-/// A step of a rotation.
+/// A key rotation step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyChange {
-    /// A new key that only reads, until all servers have it.
+    /// Appends a new key, used only for decryption until all servers have it.
     Add,
-    /// The last key, which [`Add`](Self::Add) has appended, writes. The time in its name may come from a wrong clock.
+    /// Starts encrypting with the last key, which [`Add`](Self::Add) appended. The timestamp in its name is
+    /// ignored, because clocks may be wrong.
     Use,
-    /// Both at once, for servers that share the file.
+    /// Adds and activates a key in one step, for servers that share the file.
     Replace,
 }
 
-/// Why the keys of a configuration cannot be changed. It never contains a secret.
+/// A key rotation error. It never contains a secret.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct RotationError(String);
 
-/// The text of a configuration after a step of a rotation, in every rule that has keys of its own. Comments are lost.
+/// Applies a rotation step to every rule with local keys and returns the new configuration. Comments are not
+/// preserved.
 pub fn with_keys_changed(text: &str, change: KeyChange) -> Result<String, RotationError> {
     rotate(text, change).map_err(RotationError)
 }
@@ -56,7 +58,7 @@ fn rotate(text: &str, change: KeyChange) -> Result<String, String> {
     let rules = configuration.resources.iter_mut();
     let lists: Vec<_> = rules.filter_map(|rule| rule.providers.iter_mut().find_map(Provider::keys)).collect();
     if lists.is_empty() {
-        return Err("it has no keys of its own; those of a key service are changed there".to_owned());
+        return Err("the configuration has no local keys; KMS keys must be rotated in the KMS".to_owned());
     }
     for keys in lists {
         match change {

@@ -1,8 +1,8 @@
-//! Keys that a KMS plugin wraps: KMS v2, seen from here.
+//! The client side of KMS v2 envelope encryption.
 //!
-//! The service never sees a value. Each server makes a random key, lets the service wrap it, and derives the keys of
-//! values from it; the wrapped key is stored with each value. So the service is asked when a server starts, when its key
-//! changes, and once for each key of another server.
+//! The plugin never sees stored values. Each server generates a random key, has the plugin wrap it, and
+//! derives data keys from it. The wrapped key is stored with each value. Keys are therefore wrapped only at
+//! startup and on KMS key rotation, and each of another server's keys is unwrapped once.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -23,40 +23,40 @@ use super::{
 };
 use crate::{clock, limits};
 
-/// What a key service says of itself.
+/// A KMS plugin's status response.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyServiceStatus {
     /// Version of the protocol: `v2` or `v2beta1`.
     pub version: String,
-    /// `ok`, or what is wrong.
+    /// `ok`, or a description of the problem.
     pub healthz: String,
-    /// The key that wraps now.
+    /// The ID of the current key encryption key.
     pub key_id: String,
 }
 
-/// A key as the service returned it.
+/// A key wrapped by the KMS plugin.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WrappedKey {
-    /// The service's key that wrapped it.
+    /// The ID of the key encryption key that wrapped it.
     pub key_id: String,
     /// The wrapped key.
     pub ciphertext: Bytes,
-    /// What the service wants to be given back with it.
+    /// Plugin metadata that must be passed back for decryption.
     pub annotations: BTreeMap<String, Bytes>,
 }
 
-/// Why a key service cannot be used or did not answer.
+/// An error from connecting to or calling a KMS plugin.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct KeyServiceError(pub String);
 
-/// A key service, as `kms.proto` version 2 has it.
+/// The KMS v2 plugin interface, as defined by `kms.proto`.
 #[async_trait]
 pub trait KeyService: Send + Sync + 'static {
-    /// How it is, and which key it uses.
+    /// Returns the plugin's health and current key ID.
     async fn status(&self) -> Result<KeyServiceStatus, KeyServiceError>;
 
-    /// Wraps a key. `uid` names the request in the logs of both sides.
+    /// Wraps a key. `uid` identifies the request in the server and plugin logs.
     async fn encrypt(&self, uid: &str, plain: &[u8]) -> Result<WrappedKey, KeyServiceError>;
 
     /// Unwraps a key.
@@ -67,7 +67,7 @@ pub trait KeyService: Send + Sync + 'static {
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Stored {
-    /// Name of the service in the configuration.
+    /// The KMS provider's name in the configuration.
     pub(super) service: String,
     pub(super) key_id: String,
     ciphertext: String,
@@ -103,36 +103,36 @@ impl Stored {
     }
 }
 
-/// A key that this server writes with.
+/// The key that this server currently encrypts with.
 pub(super) struct Current {
     pub(super) secret: Arc<Secret>,
-    /// What is stored with each value.
+    /// The wrapped key, stored with each value.
     pub(super) wrapped: Bytes,
     pub(super) key_id: String,
 }
 
-/// One key service of the configuration.
+/// One configured KMS plugin.
 pub(super) struct Service {
     kms: Kms,
     timeout: Duration,
     client: Arc<dyn KeyService>,
     state: Mutex<State>,
-    /// Held while the service is asked for a new key, so that it is asked once.
+    /// Held during key renewal, so that concurrent callers cause only one request.
     renewing: tokio::sync::Mutex<()>,
 }
 
 #[derive(Default)]
 struct State {
     current: Option<Arc<Current>>,
-    /// When the service last said that `current` is of its present key.
+    /// When the plugin last confirmed that `current` is wrapped by its current key.
     confirmed: Option<Instant>,
-    /// When it was last asked how it is, and what was wrong.
+    /// The time and result of the last health check.
     checked: Option<(Instant, Result<(), String>)>,
-    /// Unwrapped keys, each with when it was last needed.
+    /// Cached unwrapped keys, with their last use.
     known: HashMap<Id, (Arc<Secret>, Instant)>,
-    /// When the service last did not answer.
+    /// When a call to the plugin last timed out.
     silent: Option<Instant>,
-    /// Keys that it just now would not unwrap. It may well know the others.
+    /// Keys that recently failed to unwrap. Tracked per key, because other keys may still work.
     refused: HashMap<Id, Instant>,
 }
 
@@ -151,15 +151,15 @@ impl Service {
         self.kms == *kms
     }
 
-    /// What was wrong when it was last asked.
+    /// Returns the result of the last health check.
     pub(super) fn health(&self) -> Result<(), String> {
         match &self.state.lock().checked {
             Some((_, found)) => found.clone(),
-            None => Err("it was not asked yet".to_owned()),
+            None => Err("not checked yet".to_owned()),
         }
     }
 
-    /// Whether it is time to ask how it is.
+    /// Whether a health check is due.
     pub(super) fn is_due(&self) -> bool {
         let interval = |found: &Result<(), String>| match found {
             Ok(()) => limits::KEY_SERVICE_INTERVAL,
@@ -168,10 +168,10 @@ impl Service {
         self.state.lock().checked.as_ref().is_none_or(|(at, found)| at.elapsed() >= interval(found))
     }
 
-    /// Asks how it is, and for a new key when its own has changed; unless somebody has just done so.
+    /// Checks the plugin's health and generates a new key if its key ID changed. Skipped if a check just ran.
     pub(super) async fn check(&self) {
         let _only = self.renewing.lock().await;
-        let is_recent = |(at, _): &(Instant, Result<(), String>)| at.elapsed() < limits::KEY_SERVICE_REST;
+        let is_recent = |(at, _): &(Instant, Result<(), String>)| at.elapsed() < limits::KEY_SERVICE_COOLDOWN;
         if self.state.lock().checked.as_ref().is_some_and(is_recent) {
             return;
         }
@@ -189,7 +189,7 @@ impl Service {
     }
 
     async fn renew(&self) -> Result<(), String> {
-        let status = self.ask(self.client.status()).await?;
+        let status = self.with_timeout(self.client.status()).await?;
         if !matches!(status.version.as_str(), "v2" | "v2beta1") {
             return Err(format!("expected KMSv2 API version v2, got {}", status.version));
         }
@@ -211,7 +211,7 @@ impl Service {
 
     async fn new_key(&self) -> Result<Current, String> {
         let key = clock::random_bytes::<32>();
-        let wrapped = self.ask(self.client.encrypt(&clock::uid(), &key)).await?;
+        let wrapped = self.with_timeout(self.client.encrypt(&clock::uid(), &key)).await?;
         check_key_id(&wrapped.key_id)?;
         if wrapped.ciphertext.is_empty() || wrapped.ciphertext.len() > limits::WRAPPED_KEY_BYTES_MAX {
             return Err("the wrapped key must have between 1 byte and 1 kB".to_owned());
@@ -225,16 +225,17 @@ impl Service {
         Ok(Current { secret, wrapped: Stored::of(&self.kms.name, &wrapped), key_id: wrapped.key_id })
     }
 
-    /// The service's key that values are written with now.
+    /// Returns the KMS key ID used for new writes.
     pub(super) fn key_id(&self) -> Option<String> {
         self.state.lock().current.as_ref().map(|current| current.key_id.clone())
     }
 
-    /// The key to write with. It is used for a while when the service is silent, as upstream does.
+    /// Returns the key for new writes. As upstream, it stays usable for a grace period while the plugin is
+    /// unresponsive.
     pub(super) async fn current(&self) -> Result<Arc<Current>, String> {
         let usable = || {
             let state = self.state.lock();
-            let is_fresh = state.confirmed.is_some_and(|at| at.elapsed() < limits::KEY_SERVICE_PATIENCE);
+            let is_fresh = state.confirmed.is_some_and(|at| at.elapsed() < limits::KEY_SERVICE_GRACE_PERIOD);
             state.current.clone().filter(|_| is_fresh)
         };
         if let Some(current) = usable() {
@@ -243,16 +244,16 @@ impl Service {
         self.check().await;
         usable().ok_or_else(|| {
             let why = self.health().err().unwrap_or_default();
-            format!("the key service {} is not available: {why}", self.kms.name)
+            format!("the KMS plugin {} is not available: {why}", self.kms.name)
         })
     }
 
-    /// The key that was wrapped with a value.
+    /// Unwraps the key stored with a value, using the cache if possible.
     pub(super) async fn unwrap(
         &self,
         id: &Id,
         stored: &Stored,
-        patience: Duration,
+        max_wait: Duration,
     ) -> Result<Arc<Secret>, String> {
         let name = &self.kms.name;
         {
@@ -261,53 +262,56 @@ impl Service {
                 *used = Instant::now();
                 return Ok(Arc::clone(secret));
             }
-            let is_recent = |at: &Instant| at.elapsed() < limits::KEY_SERVICE_REST;
+            let is_recent = |at: &Instant| at.elapsed() < limits::KEY_SERVICE_COOLDOWN;
             if state.silent.as_ref().is_some_and(is_recent) {
-                return Err(format!("the key service {name} did not answer a moment ago"));
+                return Err(format!("the KMS plugin {name} timed out recently"));
             }
             if state.refused.get(id).is_some_and(is_recent) {
-                return Err(format!("the key service {name} did not unwrap this key a moment ago"));
+                return Err(format!("the KMS plugin {name} failed to unwrap this key recently"));
             }
         }
         let wrapped = stored.wrapped().ok_or("the wrapped key of a value is damaged")?;
         let uid = clock::uid();
-        let patience = patience.min(self.timeout);
-        let plain = match tokio::time::timeout(patience, self.client.decrypt(&uid, &wrapped)).await {
+        let max_wait = max_wait.min(self.timeout);
+        let plain = match tokio::time::timeout(max_wait, self.client.decrypt(&uid, &wrapped)).await {
             Ok(Ok(plain)) => plain,
             Ok(Err(why)) => {
                 self.state.lock().refuse(*id);
-                return Err(format!("the key service {name} did not unwrap a key: {why}"));
+                return Err(format!("the KMS plugin {name} failed to unwrap a key: {why}"));
             }
             Err(_) => {
                 self.state.lock().silent = Some(Instant::now());
-                return Err(format!("the key service {name} did not unwrap a key within {patience:?}"));
+                return Err(format!("the KMS plugin {name} did not unwrap a key within {max_wait:?}"));
             }
         };
         let secret = Arc::new(Secret::new(&plain));
         if secret.id != *id {
-            return Err(format!("the key service {name} returned another key than it was given"));
+            return Err(format!("the KMS plugin {name} returned a different key than the one it wrapped"));
         }
         remember(&mut self.state.lock(), &secret);
         Ok(secret)
     }
 
-    async fn ask<T>(&self, question: impl Future<Output = Result<T, KeyServiceError>>) -> Result<T, String> {
-        let answer = tokio::time::timeout(self.timeout, question).await;
-        answer.map_err(|_| format!("no answer within {:?}", self.timeout))?.map_err(|why| why.0)
+    async fn with_timeout<T>(
+        &self,
+        call: impl Future<Output = Result<T, KeyServiceError>>,
+    ) -> Result<T, String> {
+        let response = tokio::time::timeout(self.timeout, call).await;
+        response.map_err(|_| format!("no response within {:?}", self.timeout))?.map_err(|why| why.0)
     }
 }
 
 impl State {
-    /// Remembers for a moment that a key cannot be had.
+    /// Briefly caches a failure to unwrap a key.
     fn refuse(&mut self, id: Id) {
-        self.refused.retain(|_, at| at.elapsed() < limits::KEY_SERVICE_REST);
+        self.refused.retain(|_, at| at.elapsed() < limits::KEY_SERVICE_COOLDOWN);
         if self.refused.len() < limits::UNWRAPPED_KEYS_MAX {
             self.refused.insert(id, Instant::now());
         }
     }
 }
 
-/// Keeps an unwrapped key; when there are too many, the half that was not needed for longest goes.
+/// Caches an unwrapped key. When the cache is full, evicts the least recently used half.
 fn remember(state: &mut State, secret: &Arc<Secret>) {
     if state.known.len() >= limits::UNWRAPPED_KEYS_MAX {
         let mut uses: Vec<Instant> = state.known.values().map(|(_, used)| *used).collect();
@@ -333,17 +337,17 @@ fn check_key_id(key_id: &str) -> Result<(), String> {
 mod tests {
     use super::*;
 
-    /// Knows all keys but those that the service's key `lost` has wrapped.
+    /// A fake plugin that unwraps every key except those with the key ID `lost`.
     struct Fake;
 
     #[async_trait]
     impl KeyService for Fake {
         async fn status(&self) -> Result<KeyServiceStatus, KeyServiceError> {
-            Err(KeyServiceError("nobody asks".to_owned()))
+            Err(KeyServiceError("unexpected call".to_owned()))
         }
 
         async fn encrypt(&self, _: &str, _: &[u8]) -> Result<WrappedKey, KeyServiceError> {
-            Err(KeyServiceError("nobody asks".to_owned()))
+            Err(KeyServiceError("unexpected call".to_owned()))
         }
 
         async fn decrypt(&self, _: &str, wrapped: &WrappedKey) -> Result<Vec<u8>, KeyServiceError> {
@@ -369,7 +373,7 @@ mod tests {
             found.map(drop)
         };
         assert!(unwrap("lost", [1; 32]).await.unwrap_err().ends_with("no such key"));
-        assert!(unwrap("lost", [1; 32]).await.unwrap_err().ends_with("a moment ago"));
+        assert!(unwrap("lost", [1; 32]).await.unwrap_err().ends_with("recently"));
         unwrap("present", [2; 32]).await.unwrap();
     }
 }

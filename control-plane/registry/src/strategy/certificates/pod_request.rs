@@ -1,4 +1,5 @@
-//! PodCertificateRequests: the spec never changes, and the status is written once, when the request is issued, denied or failed.
+//! PodCertificateRequests: the spec never changes, and the status is written once, when the request is
+//! issued, denied or failed.
 
 use api::status::Cause;
 use base64::{Engine, engine::general_purpose::STANDARD};
@@ -15,9 +16,9 @@ use crate::strategy::{
 const UID_BYTES_MAX: usize = 128;
 const REQUEST_BYTES_MAX: usize = 10 * 1024;
 const CHAIN_BYTES_MAX: usize = 100 * 1024;
-/// How far the beginning of a certificate may be from now, in seconds.
+/// Maximum difference between a certificate's `notBefore` and the current time, in seconds.
 const CLOCK_SKEW_S: i64 = 300;
-/// Seconds that the time to refresh keeps from both ends of a certificate's life.
+/// Minimum distance of `beginRefreshAt` from `notBefore` and `notAfter`, in seconds.
 const REFRESH_MARGIN_S: i64 = 600;
 const OUTCOMES: [&str; 3] = ["Issued", "Denied", "Failed"];
 const ISSUED_FIELDS: [&str; 4] = ["certificateChain", "notBefore", "notAfter", "beginRefreshAt"];
@@ -46,10 +47,10 @@ impl Strategy for PodRequest {
                 _ => causes.push(Cause::too_long(format!("spec.{of}UID"), UID_BYTES_MAX)),
             }
         }
-        let (asked, max) = (&spec["maxExpirationSeconds"], lifetime_max_s(text(spec, "/signerName")));
-        if asked.as_i64().is_some_and(|seconds| !(LIFETIME_MIN_S..=max).contains(&seconds)) {
+        let (requested, max) = (&spec["maxExpirationSeconds"], lifetime_max_s(text(spec, "/signerName")));
+        if requested.as_i64().is_some_and(|seconds| !(LIFETIME_MIN_S..=max).contains(&seconds)) {
             let why = format!("must be in the range [{LIFETIME_MIN_S}, {max}]");
-            causes.push(Cause::invalid("spec.maxExpirationSeconds", asked, &why));
+            causes.push(Cause::invalid("spec.maxExpirationSeconds", requested, &why));
         }
         let request = request(object);
         if request.len() > REQUEST_BYTES_MAX {
@@ -87,7 +88,7 @@ fn request(object: &Value) -> Vec<u8> {
     STANDARD.decode(text(object, "/spec/stubPKCS10Request")).unwrap_or_default()
 }
 
-/// The status has at most one condition, which is its outcome.
+/// Validates a status transition. The status has at most one condition, which is the outcome.
 fn transition(old: &Value, new: &Value, now: i64) -> Result<(), Cause> {
     let has_certificate = ISSUED_FIELDS.iter().any(|field| !text(&new["status"][field], "").is_empty());
     let why = match (text(old, "/status/conditions/0/type"), text(new, "/status/conditions/0/type")) {
@@ -103,7 +104,8 @@ fn transition(old: &Value, new: &Value, now: i64) -> Result<(), Cause> {
     Err(invalid("status", why))
 }
 
-/// The certificate must be the one that was asked for, and the times beside it must be its own.
+/// Checks that the issued certificate matches the request, and that the status timestamps match the
+/// certificate.
 fn issued(object: &Value, now: i64) -> Result<(), Cause> {
     const CHAIN: &str = "certificateChain";
     let require = |holds: bool, field: &str, why: &str| {

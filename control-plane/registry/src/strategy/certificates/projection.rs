@@ -1,4 +1,5 @@
-//! The sources `clusterTrustBundle` and `podCertificate` of a projected volume. Where their files may lie is checked with all others.
+//! Validates the `clusterTrustBundle` and `podCertificate` projected volume sources. Their file paths are
+//! checked together with those of the other sources.
 
 use api::status::Cause;
 use serde_json::Value;
@@ -49,11 +50,11 @@ pub(in crate::strategy) fn pod_certificate(path: &str, source: &Value, causes: &
     signer(&format!("{path}.signerName"), text(source, "/signerName"), causes);
     user_annotations(&format!("{path}.userAnnotations"), source.get("userAnnotations"), causes);
     one_of(&format!("{path}.keyType"), Some(&source["keyType"]), &KEY_TYPES, causes);
-    let (asked, max) = (&source["maxExpirationSeconds"], lifetime_max_s(text(source, "/signerName")));
-    if let Some(seconds) = asked.as_i64().filter(|seconds| !(LIFETIME_MIN_S..=max).contains(seconds)) {
+    let (requested, max) = (&source["maxExpirationSeconds"], lifetime_max_s(text(source, "/signerName")));
+    if let Some(seconds) = requested.as_i64().filter(|seconds| !(LIFETIME_MIN_S..=max).contains(seconds)) {
         let bound = if seconds > max { format!("<= {max}") } else { format!(">= {LIFETIME_MIN_S}") };
         let why = format!("if provided, maxExpirationSeconds must be {bound}");
-        causes.push(Cause::invalid(format!("{path}.maxExpirationSeconds"), asked, &why));
+        causes.push(Cause::invalid(format!("{path}.maxExpirationSeconds"), requested, &why));
     }
     if CERTIFICATE_PATHS.iter().all(|field| text(&source[field], "").is_empty()) {
         let why = "specify at least one of credentialBundlePath, keyPath, and certificateChainPath";

@@ -1,5 +1,5 @@
-//! Groups of the Kubernetes community are for kinds that its API reviewers have approved
-//! (apiextensions-apiserver `pkg/apihelpers`).
+//! CRDs in Kubernetes community API groups require API review approval (apiextensions-apiserver
+//! `pkg/apihelpers`).
 
 use api::status::Cause;
 use serde_json::Value;
@@ -8,19 +8,19 @@ use crate::strategy::rules::text;
 
 const ANNOTATION: &str = "api-approved.kubernetes.io";
 
-/// What a definition in a protected group says about its approval.
+/// The state of the approval annotation on a CRD in a protected group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Approval {
-    /// Where it was approved.
+    /// The annotation is the URL of the approval.
     Approved,
-    /// That it was not, on purpose.
+    /// The annotation explicitly marks the API as unapproved.
     Bypassed,
     Missing,
     Invalid,
 }
 
 impl Approval {
-    /// `None` for groups that anybody may use.
+    /// Returns the approval state and message, or `None` if the group is not protected.
     pub(crate) fn of(definition: &Value) -> Option<(Self, String)> {
         let group = text(definition, "/spec/group");
         let is_protected = ["k8s.io", "kubernetes.io"]
@@ -29,19 +29,23 @@ impl Approval {
         if !is_protected {
             return None;
         }
-        let said = definition.pointer("/metadata/annotations").and_then(|all| all.get(ANNOTATION)?.as_str());
+        let annotation =
+            definition.pointer("/metadata/annotations").and_then(|all| all.get(ANNOTATION)?.as_str());
         let see = "see https://github.com/kubernetes/enhancements/pull/1111";
-        Some(match said.unwrap_or_default() {
+        Some(match annotation.unwrap_or_default() {
             "" => (
                 Self::Missing,
                 format!("protected groups must have approval annotation {ANNOTATION:?}, {see}"),
             ),
-            said if said.starts_with("unapproved") => (Self::Bypassed, format!("not approved: {said:?}")),
-            said if said
-                .split_once("://")
-                .is_some_and(|(scheme, host)| !scheme.is_empty() && !host.is_empty()) =>
+            annotation if annotation.starts_with("unapproved") => {
+                (Self::Bypassed, format!("not approved: {annotation:?}"))
+            }
+            annotation
+                if annotation
+                    .split_once("://")
+                    .is_some_and(|(scheme, host)| !scheme.is_empty() && !host.is_empty()) =>
             {
-                (Self::Approved, format!("approved in {said}"))
+                (Self::Approved, format!("approved in {annotation}"))
             }
             _ => (
                 Self::Invalid,
@@ -58,8 +62,8 @@ pub(super) fn validate(definition: &Value, causes: &mut Vec<Cause>) {
     match Approval::of(definition) {
         Some((Approval::Missing, why)) => causes.push(Cause::required(field, &why)),
         Some((Approval::Invalid, why)) => {
-            let said = definition.pointer("/metadata/annotations").and_then(|all| all.get(ANNOTATION));
-            causes.push(Cause::invalid(field, said.unwrap_or(&Value::Null), &why));
+            let annotation = definition.pointer("/metadata/annotations").and_then(|all| all.get(ANNOTATION));
+            causes.push(Cause::invalid(field, annotation.unwrap_or(&Value::Null), &why));
         }
         Some((Approval::Approved | Approval::Bypassed, _)) | None => {}
     }

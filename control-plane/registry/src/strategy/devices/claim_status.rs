@@ -1,4 +1,4 @@
-//! What a ResourceClaim got, who uses it, and what drivers say of its devices.
+//! Validates ResourceClaim status: the allocation, its consumers and the driver-reported device status.
 
 use std::collections::HashSet;
 
@@ -15,14 +15,14 @@ use crate::strategy::{
     rules::{dns_label, immutable, items, one_of, text},
 };
 
-/// Pods that may use one claim.
+/// Maximum consumers in a claim's `reservedFor`.
 const CONSUMERS_MAX: usize = 256;
-/// Conditions of one device.
+/// Maximum conditions per device.
 const CONDITIONS_MAX: usize = 8;
-/// Addresses of one device.
+/// Maximum IP addresses per device.
 const ADDRESSES_MAX: usize = 16;
 
-/// Driver, pool, device and share.
+/// A device identifier: driver, pool, device name and share ID.
 type DeviceId<'a> = [&'a str; 4];
 
 fn id(device: &Value) -> DeviceId<'_> {
@@ -33,7 +33,7 @@ fn allocated(claim: &Value) -> HashSet<DeviceId<'_>> {
     items(claim.pointer("/status/allocation/devices/results")).map(id).collect()
 }
 
-/// What drivers said of devices goes together with the allocation, so whoever deallocates need not know of it.
+/// Removes the status of deallocated devices, so that the client that deallocates them does not have to.
 pub(super) fn drop_deallocated(old: &Value, new: &mut Value) {
     if !new["status"]["allocation"].is_null() {
         return;
@@ -86,19 +86,19 @@ fn consumers(old: &Value, new: &Value, causes: &mut Vec<Cause>) {
 }
 
 fn allocation(claim: &Value, causes: &mut Vec<Cause>) {
-    let (asked, allocation) = (&claim["spec"]["devices"], &claim["status"]["allocation"]);
+    let (requested, allocation) = (&claim["spec"]["devices"], &claim["status"]["allocation"]);
     let devices = &allocation["devices"];
     for (path, result) in list("status.allocation.devices.results", &devices["results"], LIST_MAX, causes) {
-        request_name(&format!("{path}.request"), &result["request"], asked, causes);
+        request_name(&format!("{path}.request"), &result["request"], requested, causes);
         driver_name(&format!("{path}.driver"), text(result, "/driver"), causes);
         pool_name(&format!("{path}.pool"), text(result, "/pool"), causes);
         dns_label(&format!("{path}.device"), &result["device"], causes);
         binding_conditions(&path, result, causes);
     }
-    // Those of the classes and those of the claim.
+    // The limit is doubled because the list combines class and claim configurations.
     for (path, config) in list("status.allocation.devices.config", &devices["config"], 2 * LIST_MAX, causes) {
         one_of(&format!("{path}.source"), Some(&config["source"]), &["FromClaim", "FromClass"], causes);
-        request_names(&path, config, asked, causes);
+        request_names(&path, config, requested, causes);
         opaque(&path, config, causes);
     }
     if allocation["nodeSelector"].is_object() {

@@ -1,4 +1,5 @@
-//! Annotations that mean something on a pod. Those of seccomp and AppArmor are older than the fields that say the same.
+//! Well-known pod annotations, including the legacy seccomp and AppArmor annotations that were replaced by
+//! fields.
 
 use std::collections::BTreeSet;
 
@@ -19,11 +20,11 @@ const MIRROR: &str = "kubernetes.io/config.mirror";
 const TOLERATIONS: &str = "scheduler.alpha.kubernetes.io/tolerations";
 const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 const POD_SECCOMP: &str = "seccomp.security.alpha.kubernetes.io/pod";
-/// This prefix and the next are followed by the name of a container.
+/// The seccomp annotation prefix. Like the AppArmor prefix, it is followed by a container name.
 const SECCOMP: &str = "container.seccomp.security.alpha.kubernetes.io/";
 const APP_ARMOR: &str = "container.apparmor.security.beta.kubernetes.io/";
 
-/// The profile that an annotation names, as a security context would have it.
+/// Converts an annotation value to the equivalent security context profile.
 fn profile(value: &str) -> Option<Value> {
     match value {
         "unconfined" => Some(json!({"type": "Unconfined"})),
@@ -74,7 +75,7 @@ pub(super) fn validate(path: &str, pod: &Value, causes: &mut Vec<Cause>) {
     }
 }
 
-/// Where both an annotation and a field name a profile, they name the same. `path` is that of the spec.
+/// Validates that profile annotations match the corresponding fields. `path` is the path of the spec.
 pub(in crate::strategy) fn agree_with_fields(path: &str, pod: &Value, causes: &mut Vec<Cause>) {
     if pod.at("/metadata/annotations").is_none() {
         return;
@@ -107,7 +108,7 @@ pub(in crate::strategy) fn agree_with_fields(path: &str, pod: &Value, causes: &m
     }
 }
 
-/// Copies the AppArmor annotations of a new pod into the fields, which is where nodes look.
+/// Copies a new pod's AppArmor annotations into the fields that nodes read.
 pub(in crate::strategy) fn copy_to_fields(pod: &mut Value) {
     let mut named: serde_json::Map<String, Value> = entries(pod.at("/metadata/annotations"))
         .filter_map(|(key, value)| Some((key.strip_prefix(APP_ARMOR)?.to_owned(), profile(text(value, ""))?)))
@@ -119,7 +120,8 @@ pub(in crate::strategy) fn copy_to_fields(pod: &mut Value) {
     }
     for list in CONTAINERS {
         for container in items_mut(pod, &format!("/spec/{list}")) {
-            // Nothing is validated yet: many containers may have one name, and the profile may have any size.
+            // Copy each profile only once. Before validation, container names may repeat and the profile may
+            // be arbitrarily large.
             if let Some(profile) = named.remove(text(container, "/name")) {
                 set_default(container, &["securityContext", "appArmorProfile"], profile);
             }
@@ -127,7 +129,7 @@ pub(in crate::strategy) fn copy_to_fields(pod: &mut Value) {
     }
 }
 
-/// Annotations that decide how a pod runs stay as they are.
+/// Rejects changes to the mirror pod and AppArmor annotations.
 pub(in crate::strategy) fn validate_change(old: &Value, new: &Value, causes: &mut Vec<Cause>) {
     let keys = |pod| entries(Value::pointer(pod, "/metadata/annotations")).map(|(key, _)| key);
     let added = keys(new).filter(|key| annotation(old, key).is_none()).map(|key| (key, "add"));
@@ -145,15 +147,16 @@ pub(in crate::strategy) fn validate_change(old: &Value, new: &Value, causes: &mu
     }
 }
 
-/// Warns of annotations that are used instead of their fields. `at` is empty for a pod, whose AppArmor fields have been filled already.
-pub(in crate::strategy) fn warnings(at: &str, pod: &Value, said: &mut Vec<String>) {
+/// Warns about annotations that are used instead of the equivalent fields. `at` is the field path of a pod
+/// template, or empty for a pod. A pod's AppArmor fields have already been populated from its annotations.
+pub(in crate::strategy) fn warnings(at: &str, pod: &Value, messages: &mut Vec<String>) {
     const NO_EFFECT: &str = r#"non-functional in v1.27+; use the "seccompProfile" field instead"#;
     const DEPRECATED: &str = r#"deprecated since v1.30; use the "appArmorProfile" field instead"#;
     if pod.at("/metadata/annotations").is_none() {
         return;
     }
     let spec = &pod["spec"];
-    let mut warn = |key: &str, why: &str| said.push(format!("{at}metadata.annotations[{key}]: {why}"));
+    let mut warn = |key: &str, why: &str| messages.push(format!("{at}metadata.annotations[{key}]: {why}"));
     let lacks_seccomp = |of: &Value| of.at("/securityContext/seccompProfile").is_none();
     if lacks_seccomp(spec) && annotation(pod, POD_SECCOMP).is_some() {
         warn(POD_SECCOMP, NO_EFFECT);

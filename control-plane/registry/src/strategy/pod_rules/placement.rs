@@ -1,4 +1,4 @@
-//! Where a pod may run: affinities, tolerations, and how it spreads.
+//! Validates scheduling constraints: affinity, tolerations and topology spread.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
 const EFFECTS: [&str; 3] = ["NoSchedule", "PreferNoSchedule", "NoExecute"];
 
-/// `affinity` of a pod.
+/// Validates a pod's `affinity`.
 pub(super) fn affinity(path: &str, affinity: Option<&Value>, causes: &mut Vec<Cause>) {
     let Some(affinity) = affinity else { return };
     if let Some(of_nodes) = affinity.get("nodeAffinity") {
@@ -48,7 +48,7 @@ fn weight(path: &str, term: &Value, causes: &mut Vec<Cause>) {
     }
 }
 
-/// Terms by which nodes are selected.
+/// Validates a node selector's terms.
 pub(in crate::strategy) fn node_selector(path: &str, selector: &Value, causes: &mut Vec<Cause>) {
     let path = subpath!(path, ".nodeSelectorTerms");
     let terms = selector.get("nodeSelectorTerms");
@@ -60,7 +60,7 @@ pub(in crate::strategy) fn node_selector(path: &str, selector: &Value, causes: &
     }
 }
 
-/// `is_strict`: values must be what labels can be.
+/// Validates a node selector term. With `is_strict`, values must be valid label values.
 fn node_term(path: &str, term: &Value, is_strict: bool, causes: &mut Vec<Cause>) {
     for (at, requirement) in items(term.get("matchExpressions")).enumerate() {
         let of = |field: &str| subpath!(path, ".matchExpressions[{at}].{field}");
@@ -132,7 +132,8 @@ fn term(path: &str, term: &Value, causes: &mut Vec<Cause>) {
     rules::qualified_name(&subpath!(path, ".topologyKey"), topology, causes);
 }
 
-/// Keys whose values come from the pod itself. They are in the selector already when a pod was created with them.
+/// Validates `matchLabelKeys` or `mismatchLabelKeys`. For a pod, they were already merged into the selector
+/// at creation.
 fn label_keys(path: &str, keys: Option<&Value>, selector: Option<&Value>, causes: &mut Vec<Cause>) {
     if items(keys).next().is_none() {
         return;
@@ -145,7 +146,8 @@ fn label_keys(path: &str, keys: Option<&Value>, selector: Option<&Value>, causes
     }
 }
 
-/// A key of `matchLabelKeys` is in the selector once, where the server has put it. A second one would contradict it.
+/// Rejects a `matchLabelKeys` key that appears twice in the selector. The server adds it once, and a second
+/// occurrence would conflict.
 fn repeated_keys(path: &str, term: &Value, causes: &mut Vec<Cause>) {
     let keys: BTreeMap<&str, usize> =
         items(term.get("matchLabelKeys")).enumerate().map(|(at, key)| (text(key, ""), at)).collect();
@@ -159,7 +161,7 @@ fn repeated_keys(path: &str, term: &Value, causes: &mut Vec<Cause>) {
     }
 }
 
-/// `topologySpreadConstraints` of a pod.
+/// Validates a pod's `topologySpreadConstraints`.
 pub(super) fn spread(path: &str, spec: &Value, causes: &mut Vec<Cause>) {
     let all: Vec<&Value> = items(spec.get("topologySpreadConstraints")).collect();
     for (at, constraint) in all.iter().enumerate() {
@@ -198,7 +200,7 @@ pub(super) fn spread(path: &str, spec: &Value, causes: &mut Vec<Cause>) {
     }
 }
 
-/// `tolerations` of a pod.
+/// Validates a list of tolerations.
 pub(in crate::strategy) fn tolerations(path: &str, list: Option<&Value>, causes: &mut Vec<Cause>) {
     for (at, toleration) in items(list).enumerate() {
         let of = |field: &str| subpath!(path, "[{at}].{field}");
@@ -217,7 +219,7 @@ pub(in crate::strategy) fn tolerations(path: &str, list: Option<&Value>, causes:
         }
         match operator {
             "" | "Equal" => {
-                let why = api::names::label_value_faults(value);
+                let why = api::names::label_value_errors(value);
                 if !why.is_empty() {
                     causes.push(Cause::invalid(of("operator"), &value.into(), &why.join(";")));
                 }

@@ -1,10 +1,10 @@
-//! What containers ask for, and the pod as a whole.
+//! Validates container and pod-level resource requirements.
 
 use std::collections::BTreeSet;
 
 use api::{
     quantity::Quantity,
-    quota::{Amounts, Basis, Half, pod_total},
+    quota::{Amounts, Basis, ResourceField, pod_total},
     quota::{is_native, is_pod_level},
     status::Cause,
 };
@@ -16,9 +16,9 @@ use super::{
 };
 
 const HUGE_PAGES: &str = "hugepages-";
-/// Names without a domain that containers may ask for.
+/// The unprefixed resource names that containers may request.
 const STANDARD: [&str; 3] = ["cpu", "ephemeral-storage", "memory"];
-/// The same for pods as a whole.
+/// The resource names allowed in pod-level resources.
 const POD_LEVEL: [&str; 3] = ["cpu", HUGE_PAGES, "memory"];
 
 fn name(path: &str, name: &str, of_pod: bool, causes: &mut Vec<Cause>) {
@@ -41,17 +41,17 @@ fn name(path: &str, name: &str, of_pod: bool, causes: &mut Vec<Cause>) {
     }
 }
 
-/// The name of a resource that a container can have.
+/// Validates a container resource name.
 pub(in crate::strategy) fn container_resource(path: &str, value: &Value, causes: &mut Vec<Cause>) {
     name(path, text(value, ""), false, causes);
 }
 
-/// Whether less of a resource may be requested than its limit.
+/// Whether a resource's request may be lower than its limit.
 pub(in crate::strategy) fn may_overcommit(name: &str) -> bool {
     is_native(name) && !name.starts_with(HUGE_PAGES)
 }
 
-/// What a runtime needs besides the containers. Upstream checks it as their limits.
+/// Validates pod overhead. Upstream validates it like container limits.
 pub(in crate::strategy) fn overhead(path: &str, amounts: Option<&Value>, causes: &mut Vec<Cause>) {
     for (key, value) in entries(amounts) {
         let at = subpath!(path, ".limits[{key}]");
@@ -60,7 +60,7 @@ pub(in crate::strategy) fn overhead(path: &str, amounts: Option<&Value>, causes:
     }
 }
 
-/// An amount: not negative, and whole where devices are counted.
+/// Validates that a quantity is non-negative and, for extended resources, an integer.
 fn quantity(path: &str, name: &str, value: &Value, causes: &mut Vec<Cause>) {
     let Some(amount) = rules::quantity(value) else {
         return causes.push(Cause::invalid(path, value, &api::quantity::Invalid.to_string()));
@@ -82,7 +82,7 @@ fn huge_pages(path: &str, name: &str, amount: Quantity, causes: &mut Vec<Cause>)
     }
 }
 
-/// `resources` of a container, or of a pod.
+/// Validates the `resources` of a container or pod.
 pub(super) fn validate(
     path: &str,
     resources: Option<&Value>,
@@ -113,7 +113,8 @@ pub(super) fn validate(
     named_claims(&subpath!(path, ".claims"), resources, pod, causes);
 }
 
-/// Devices and huge pages are given as a whole, so what is requested is the limit.
+/// Validates a request against its limit. Extended resources and huge pages cannot be overcommitted, so the
+/// two must be equal.
 fn within_limit(path: &str, name: &str, wanted: Quantity, limits: Option<&Value>, causes: &mut Vec<Cause>) {
     let may_share = may_overcommit(name);
     let limit = limits.and_then(|limits| limits.get(name)).and_then(rules::quantity);
@@ -135,7 +136,7 @@ fn named_claims(path: &str, resources: Option<&Value>, pod: &Pod<'_>, causes: &m
     for (at, claim) in items(resources.and_then(|resources| resources.get("claims"))).enumerate() {
         let (path, name, request) = (subpath!(path, "[{at}]"), text(claim, "/name"), text(claim, "/request"));
         let key = if request.is_empty() { name.to_owned() } else { format!("{name}/{request}") };
-        // All requests of a claim, or some of them.
+        // A claim may be referenced as a whole or by individual requests, but not both.
         let has_part = || seen.iter().any(|key| key.split('/').next() == Some(name));
         if name.is_empty() {
             causes.push(Cause::required(path.as_str(), ""));
@@ -158,7 +159,7 @@ fn named_claims(path: &str, resources: Option<&Value>, pod: &Pod<'_>, causes: &m
     }
 }
 
-/// The claims that a pod names; answers their names.
+/// Validates `spec.resourceClaims` and returns their names.
 pub(super) fn claims<'a>(path: &str, spec: &'a Value, causes: &mut Vec<Cause>) -> BTreeSet<&'a str> {
     let mut names = BTreeSet::new();
     for (at, claim) in items(spec.get("resourceClaims")).enumerate() {
@@ -184,7 +185,7 @@ pub(super) fn claims<'a>(path: &str, spec: &'a Value, causes: &mut Vec<Cause>) -
     names
 }
 
-/// What the pod says of itself must be enough for its containers.
+/// Validates pod-level resources, which must cover those of the containers.
 pub(super) fn of_pod(path: &str, pod: &Pod<'_>, causes: &mut Vec<Cause>) {
     let Some(resources) = pod.spec.get("resources").filter(|resources| resources.is_object()) else { return };
     let path = subpath!(path, ".resources");
@@ -198,19 +199,20 @@ pub(super) fn of_pod(path: &str, pod: &Pod<'_>, causes: &mut Vec<Cause>) {
     validate(&path, Some(resources), pod, true, causes);
     let containers =
         json!({"spec": {"containers": pod.spec["containers"], "initContainers": pod.spec["initContainers"]}});
-    for (half, field, word) in [(Half::Requests, "requests", "requests"), (Half::Limits, "limits", "limits")]
+    for (half, field, word) in
+        [(ResourceField::Requests, "requests", "requests"), (ResourceField::Limits, "limits", "limits")]
     {
         let own = half.of(Some(resources));
         for (name, sum) in pod_total(&containers, half, Basis::Containers).iter() {
-            let counts = half == Half::Requests || name.starts_with(HUGE_PAGES);
+            let counts = half == ResourceField::Requests || name.starts_with(HUGE_PAGES);
             let Some(own) = own.get(name).filter(|own| counts && sum > *own) else { continue };
             let why = format!("must be greater than or equal to aggregate container {word} of {sum}");
             causes.push(Cause::invalid(format!("{path}.{field}[{name}]"), &own.to_string().into(), &why));
         }
     }
-    let own: Amounts = Half::Limits.of(Some(resources));
+    let own: Amounts = ResourceField::Limits.of(Some(resources));
     for (at, container) in items(pod.spec.get("containers")).enumerate() {
-        for (name, limit) in Half::Limits.of(container.get("resources")).iter() {
+        for (name, limit) in ResourceField::Limits.of(container.get("resources")).iter() {
             if let Some(most) = own.get(name).filter(|most| limit > *most) {
                 let why = format!("must be less than or equal to pod limits of {most}");
                 let path = subpath!(path, ".containers[{at}][{name}].limits");

@@ -1,10 +1,10 @@
-//! Faults in the words that upstream has for them.
+//! Checks that pod validation errors match upstream's messages.
 
 use serde_json::{Value, json};
 
 use crate::strategy::{Strategy as _, pod::Pod};
 
-/// The faults of a pod that is right but for some fields of its spec, and of its one container.
+/// Overrides fields in the spec and the container of a valid pod, and returns the validation errors.
 fn faults(spec: Value, container: Value) -> Vec<String> {
     let mut one = json!({"name": "c", "image": "i"});
     one.as_object_mut().unwrap().extend(container.as_object().unwrap().clone());
@@ -18,7 +18,7 @@ fn faults(spec: Value, container: Value) -> Vec<String> {
 }
 
 #[test]
-fn the_parts_of_a_pod_are_judged_in_upstreams_words() {
+fn pod_spec_errors_match_upstream() {
     let affinity = |terms: Value| json!({"affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": terms}}}});
     let volume = |source: Value| {
         let mut volume = json!({"name": "v"});
@@ -81,7 +81,7 @@ fn the_parts_of_a_pod_are_judged_in_upstreams_words() {
 }
 
 #[test]
-fn containers_are_judged_in_upstreams_words() {
+fn container_errors_match_upstream() {
     let at = "spec.containers[0]";
     let cases = [
         (json!({"name": "A"}), "name: Invalid value: \"A\": a lowercase RFC 1123 label"),
@@ -138,7 +138,7 @@ fn containers_are_judged_in_upstreams_words() {
 }
 
 #[test]
-fn only_init_containers_that_go_on_are_probed() {
+fn only_sidecar_init_containers_may_have_probes() {
     let init = |policy: Option<&str>| {
         let mut init = json!({"name": "i", "image": "i", "livenessProbe": {"exec": {"command": ["x"]}}});
         if let Some(policy) = policy {

@@ -1,6 +1,6 @@
 //! Allocation of cluster IPs and node ports.
 //!
-//! What a Service claims for itself alone: addresses and node ports, chosen or asked for.
+//! A Service can request specific values or have free ones picked for it.
 
 use std::{collections::BTreeSet, net::IpAddr};
 
@@ -12,7 +12,7 @@ use super::{NONE, is_external};
 use crate::{
     Options, clock,
     strategy::{
-        claims::{Claim, Claims, Held},
+        claims::{Allocations, Claim, Claims},
         rules::{entries, items, text},
     },
     tree::{items_mut, set},
@@ -21,7 +21,7 @@ use crate::{
 const SINGLE_STACK: &str = "SingleStack";
 const REQUIRE_DUAL_STACK: &str = "RequireDualStack";
 
-/// Addresses and node ports.
+/// Allocates the cluster IPs and node ports of Services.
 pub(super) struct ServiceClaims;
 
 impl Claims for ServiceClaims {
@@ -37,7 +37,7 @@ impl Claims for ServiceClaims {
     fn choose(
         &self,
         options: &Options,
-        held: &Held,
+        allocations: &Allocations,
         old: Option<&Value>,
         object: &mut Value,
     ) -> Result<(), Status> {
@@ -47,16 +47,16 @@ impl Claims for ServiceClaims {
         let own = old.map(|old| self.of(old)).unwrap_or_default();
         families(options, object)?;
         if text(object, "/spec/clusterIP") != NONE {
-            addresses(held, &own, object)?;
+            addresses(allocations, &own, object)?;
         }
         if is_external(object)
             && object.pointer("/spec/allocateLoadBalancerNodePorts") != Some(&Value::Bool(false))
         {
-            node_ports(options, held, &own, object)?;
+            node_ports(options, allocations, &own, object)?;
         } else if is_external(object) {
             check_node_ports(options, object)?;
         }
-        health_check_port(options, &|number| held.has(&Claim::Port(number)), old, object)
+        health_check_port(options, &|number| allocations.has(&Claim::Port(number)), old, object)
     }
 
     fn taken(&self, object: &Value, claim: &Claim) -> Status {
@@ -88,7 +88,7 @@ fn family(cidr: &IpNet) -> &'static str {
     if cidr.addr().is_ipv4() { "IPv4" } else { "IPv6" }
 }
 
-/// Fills in `ipFamilies` and `ipFamilyPolicy` from what the cluster has and what was asked.
+/// Defaults `ipFamilies` and `ipFamilyPolicy` from the Service's fields and the cluster's IP families.
 fn families(options: &Options, object: &mut Value) -> Result<(), Status> {
     let available: Vec<_> = options.service_cidrs.iter().map(family).collect();
     let mut wanted: Vec<String> =
@@ -98,7 +98,7 @@ fn families(options: &Options, object: &mut Value) -> Result<(), Status> {
             items(object.pointer("/spec/clusterIPs")).filter_map(|ip| ip.as_str()?.parse::<IpAddr>().ok());
         wanted = given.map(|ip| if ip.is_ipv4() { "IPv4" } else { "IPv6" }.to_owned()).collect();
     }
-    // Somebody else writes the endpoints of such a Service, in any family, whatever the cluster has.
+    // A headless Service without a selector has externally managed endpoints, which may use any IP family.
     let is_foreign =
         text(object, "/spec/clusterIP") == NONE && entries(object.pointer("/spec/selector")).next().is_none();
     let policy = match text(object, "/spec/ipFamilyPolicy") {
@@ -121,7 +121,7 @@ fn families(options: &Options, object: &mut Value) -> Result<(), Status> {
     Ok(())
 }
 
-/// Both families, the cluster's first one first.
+/// Returns both IP families, primary first.
 fn both(first: Option<&str>) -> [&'static str; 2] {
     if first == Some("IPv6") { ["IPv6", "IPv4"] } else { ["IPv4", "IPv6"] }
 }
@@ -140,23 +140,23 @@ fn are_available(policy: &str, wanted: &[String], available: &[&str]) -> Result<
     }
 }
 
-fn addresses(held: &Held, own: &BTreeSet<Claim>, object: &mut Value) -> Result<(), Status> {
+fn addresses(allocations: &Allocations, own: &BTreeSet<Claim>, object: &mut Value) -> Result<(), Status> {
     let wanted: Vec<String> =
         items(object.pointer("/spec/ipFamilies")).filter_map(Value::as_str).map(str::to_owned).collect();
     let mut chosen: Vec<String> =
         items(object.pointer("/spec/clusterIPs")).filter_map(Value::as_str).map(str::to_owned).collect();
     for given in &chosen {
         let Ok(ip) = given.parse::<IpAddr>() else { continue };
-        // A Service keeps what it has, also in a range that is being deleted.
-        if !own.contains(&Claim::Address(ip)) && !held.ranges.iter().any(|cidr| is_usable(cidr, ip)) {
+        // A Service keeps its existing address, even in a ServiceCIDR that is being deleted.
+        if !own.contains(&Claim::Address(ip)) && !allocations.ranges.iter().any(|cidr| is_usable(cidr, ip)) {
             let why =
                 format!("failed to allocate IP {ip}: the provided network does not match the current range");
             return Err(invalid(object, Cause::invalid("spec.clusterIPs", &json!(chosen), &why)));
         }
     }
     for family_wanted in wanted.iter().skip(chosen.len()) {
-        let mut ranges = held.ranges.iter().filter(|cidr| family(cidr) == family_wanted);
-        let Some(ip) = ranges.find_map(|cidr| free_address(cidr, held, own)) else {
+        let mut ranges = allocations.ranges.iter().filter(|cidr| family(cidr) == family_wanted);
+        let Some(ip) = ranges.find_map(|cidr| free_address(cidr, allocations, own)) else {
             return Err(Status::internal("failed to allocate a serviceIP: range is full"));
         };
         chosen.push(ip.to_string());
@@ -166,25 +166,27 @@ fn addresses(held: &Held, own: &BTreeSet<Claim>, object: &mut Value) -> Result<(
     Ok(())
 }
 
-/// Neither the address of the network nor, in IPv4, the broadcast address.
+/// Whether `ip` is in the CIDR and is neither its network address nor its IPv4 broadcast address.
 fn is_usable(cidr: &IpNet, ip: IpAddr) -> bool {
     cidr.contains(&ip) && ip != cidr.network() && !(ip.is_ipv4() && ip == cidr.broadcast())
 }
 
-/// Addresses at the start of the range, left to those who ask for one by name (upstream's formula).
+/// Returns the number of addresses at the start of a range that are reserved for static assignment
+/// (upstream's formula).
 fn reserved(size: u64) -> u64 {
     if size < 16 { 0 } else { (size / 16).clamp(16, 256) }
 }
 
-/// A free address, at random from the upper part of the range; from the lower part when that is full.
-fn free_address(cidr: &IpNet, held: &Held, own: &BTreeSet<Claim>) -> Option<IpAddr> {
+/// Picks a random free address from the upper band of the range, or from the reserved lower band if that is
+/// full.
+fn free_address(cidr: &IpNet, allocations: &Allocations, own: &BTreeSet<Claim>) -> Option<IpAddr> {
     let bits = u32::from(cidr.max_prefix_len() - cidr.prefix_len()).min(20);
     let size = 1u64 << bits;
     let low = reserved(size).max(1);
     let free = |offset: u64| {
         let ip = nth(cidr, offset)?;
         let claim = Claim::Address(ip);
-        (is_usable(cidr, ip) && (!held.has(&claim) || own.contains(&claim))).then_some(ip)
+        (is_usable(cidr, ip) && (!allocations.has(&claim) || own.contains(&claim))).then_some(ip)
     };
     let start = clock::pick(size - low);
     let upper = (0..size - low).map(|step| low + (start + step) % (size - low));
@@ -221,7 +223,7 @@ fn check_node_ports(options: &Options, object: &Value) -> Result<(), Status> {
 
 fn node_ports(
     options: &Options,
-    held: &Held,
+    allocations: &Allocations,
     own: &BTreeSet<Claim>,
     object: &mut Value,
 ) -> Result<(), Status> {
@@ -240,7 +242,7 @@ fn node_ports(
             .filter_map(|step| u16::try_from(u64::from(low) + (start + step) % count).ok())
             .find(|number| {
                 let claim = Claim::Port(*number);
-                !here.contains(number) && (!held.has(&claim) || own.contains(&claim))
+                !here.contains(number) && (!allocations.has(&claim) || own.contains(&claim))
             });
         match number {
             Some(number) => {
@@ -256,10 +258,11 @@ fn node_ports(
     Ok(())
 }
 
-/// A load balancer with the policy `Local` has a port for health checks. An update that leaves it out keeps it.
+/// Allocates `healthCheckNodePort` for a LoadBalancer with `externalTrafficPolicy: Local`. An update that
+/// omits it keeps the old port.
 fn health_check_port(
     options: &Options,
-    is_held: &dyn Fn(u16) -> bool,
+    is_allocated: &dyn Fn(u16) -> bool,
     old: Option<&Value>,
     object: &mut Value,
 ) -> Result<(), Status> {
@@ -273,14 +276,16 @@ fn health_check_port(
     let (low, high) = (u64::from(options.node_port_min), u64::from(options.node_port_max));
     let here: BTreeSet<u64> =
         items(object.pointer("/spec/ports")).filter_map(|p| p.get("nodePort")?.as_u64()).collect();
-    let is_free =
-        |number: &u64| !here.contains(number) && u16::try_from(*number).is_ok_and(|number| !is_held(number));
+    let is_free = |number: &u64| {
+        !here.contains(number) && u16::try_from(*number).is_ok_and(|number| !is_allocated(number))
+    };
     let (before, start) = (old.and_then(given), low + clock::pick(high - low + 1));
     let Some(number) = given(object).or(before).or_else(|| (start..=high).chain(low..start).find(is_free))
     else {
         return Err(Status::internal("failed to allocate a HealthCheck NodePort: range is full"));
     };
-    // The nodes listen on it, so it must not be one that their own programs use.
+    // Nodes listen on this port, so restrict it to the node port range to avoid conflicts with services on
+    // the host.
     if Some(number) != before && !(low..=high).contains(&number) {
         let why =
             format!("provided port is not in the valid range. The range of valid ports is {low}-{high}");

@@ -1,4 +1,4 @@
-//! Services: what goes with their type, and what is wrong with them.
+//! Service defaulting and validation.
 
 mod allocate;
 mod warnings;
@@ -17,16 +17,16 @@ use super::{
 };
 use crate::tree::{copy, items_mut, set, set_default, take};
 
-/// See the module.
+/// The Service strategy.
 pub(super) struct Service;
 
 const NONE: &str = "None";
 const RANGES_ANNOTATION: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
 const TOPOLOGY_MODE: &str = "service.kubernetes.io/topology-mode";
-/// The older name of the mode.
+/// The deprecated name of the topology mode annotation.
 const TOPOLOGY_HINTS: &str = "service.kubernetes.io/topology-aware-hints";
 
-/// kube-proxy and the kubelet leave headless Services out by the first.
+/// The selectable fields. kube-proxy and the kubelet use `spec.clusterIP` to exclude headless Services.
 const FIELDS: &[Selectable] = &[
     Selectable::text("spec.clusterIP", &["spec", "clusterIP"]),
     Selectable::text("spec.type", &["spec", "type"]),
@@ -78,9 +78,9 @@ impl Strategy for Service {
     }
 
     fn prepare_update(&self, _: Context<'_>, old: &Value, new: &mut Value) {
-        drop_what_went_with_the_type(old, new);
+        drop_type_specific_fields(old, new);
         if text(new, "/spec/type") == "ExternalName" {
-            // An address that is left is reported under the name of the list.
+            // Validation reports a leftover cluster IP under `clusterIPs`.
             if new.pointer("/spec/clusterIP").is_some() {
                 mirror_addresses(new);
             }
@@ -127,13 +127,13 @@ fn is_external(object: &Value) -> bool {
     matches!(text(object, "/spec/type"), "NodePort" | "LoadBalancer")
 }
 
-/// Whether it has an address outside of the cluster.
+/// Whether the Service is accessible from outside the cluster.
 fn is_reachable(object: &Value) -> bool {
     let has_own = || items(object.pointer("/spec/externalIPs")).next().is_some();
     is_external(object) || text(object, "/spec/type") == "ClusterIP" && has_own()
 }
 
-/// `clusterIP` is the first of `clusterIPs`, whichever the writer used.
+/// Derives `clusterIP` from `clusterIPs` or vice versa, if only one is set.
 fn mirror_addresses(object: &mut Value) {
     let first = object.pointer("/spec/clusterIPs/0").cloned();
     let single = object.pointer("/spec/clusterIP").filter(|ip| ip.as_str() != Some("")).cloned();
@@ -144,7 +144,7 @@ fn mirror_addresses(object: &mut Value) {
     }
 }
 
-/// An update that leaves the addresses out keeps them.
+/// Preserves the cluster IPs and IP families if an update omits them.
 fn keep_addresses(old: &Value, new: &mut Value) {
     if text(old, "/spec/type") == "ExternalName" {
         return;
@@ -160,8 +160,9 @@ fn keep_addresses(old: &Value, new: &mut Value) {
     }
 }
 
-/// What a Service had for its old type goes with that type, unless the writer changes it: that is a mistake to report.
-fn drop_what_went_with_the_type(old: &Value, new: &mut Value) {
+/// Clears fields that no longer apply after a type change. Fields that the client also modified are kept, so
+/// that validation reports them.
+fn drop_type_specific_fields(old: &Value, new: &mut Value) {
     const ADDRESSES: &[&str] =
         &["clusterIP", "clusterIPs", "ipFamilies", "ipFamilyPolicy", "internalTrafficPolicy"];
     const POLICY: &[&str] = &["externalTrafficPolicy"];
@@ -198,7 +199,7 @@ fn node_port(exposed: &Value) -> Option<i64> {
     exposed.get("nodePort").and_then(Value::as_i64).filter(|number| *number != 0)
 }
 
-/// A port that leaves its node port out keeps that of the port of its name, unless another one has it now.
+/// Fills in an omitted node port from the old port with the same name, unless another port now uses it.
 fn keep_node_ports(old: &Value, new: &mut Value) {
     if !is_external(old) || !is_external(new) {
         return;
@@ -251,7 +252,7 @@ fn validate(object: &Value, causes: &mut Vec<Cause>) {
     policies(object, causes);
 }
 
-/// Seconds for which a client may stay with its endpoint; a day.
+/// Maximum session affinity timeout in seconds (one day).
 const AFFINITY_SECONDS_MAX: i64 = 86_400;
 
 fn external_name(object: &Value, causes: &mut Vec<Cause>) {

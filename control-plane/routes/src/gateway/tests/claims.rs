@@ -1,4 +1,5 @@
-//! Whoever named a host or a port first keeps it. The namespace `ns` is always the older one here, and comes second.
+//! Tests that the first claimant keeps a host or port, regardless of object age. In these tests, the objects
+//! in namespace `ns` are older but make their claims later.
 
 use api::traffic_claims::{self, Table};
 use k8s_openapi::api::networking::v1::Ingress;
@@ -6,7 +7,7 @@ use k8s_openapi::api::networking::v1::Ingress;
 use super::*;
 use crate::{claims::Claims, pattern::Cache};
 
-/// A cluster whose table is written after each change, as the controller does.
+/// A test cluster that stores the claims table after each change, as the controller does.
 #[derive(Default)]
 struct Cluster {
     objects: Objects,
@@ -45,7 +46,7 @@ impl Cluster {
         self.plan();
     }
 
-    /// Open to the routes and ListenerSets of all namespaces.
+    /// Adds a Gateway that allows routes and ListenerSets from all namespaces.
     fn gateway(&mut self, key: &str, listeners: &[(&str, u16, &str)]) {
         let spec = json!({"gatewayClassName": "k", "listeners": open(listeners), "allowedListeners": {"namespaces": {"from": "All"}}});
         self.objects.gateways.retain(|known| crate::key(&known.metadata) != split(key));
@@ -79,7 +80,7 @@ fn service_of(key: &str) -> &'static str {
 }
 
 #[test]
-fn nothing_of_another_namespace_takes_a_host() {
+fn another_namespace_cannot_take_over_a_host() {
     let owners: [fn(&mut Cluster); 3] = [
         |c| c.ingress("other/site", "shop.x.io", "/"),
         |c| {
@@ -130,7 +131,7 @@ fn nothing_of_another_namespace_takes_a_host() {
 }
 
 #[test]
-fn a_host_is_free_when_its_owner_lets_it_go_or_the_administrator_shares_it() {
+fn a_host_is_available_once_released_or_shared() {
     let mut cluster = Cluster::new();
     cluster.gateway("infra/shared", &[("HTTP", 80, "")]);
     cluster.route("other/site", "infra/shared", &["a.io"], "/");

@@ -28,7 +28,7 @@ fn a_gateway_is_accepted_while_one_listener_is() {
 }
 
 #[test]
-fn a_gateway_that_asks_for_what_cannot_be_done_is_not_served() {
+fn gateway_with_unsupported_settings_is_not_served() {
     for (more, expect) in [
         (json!({"addresses": [{"type": "IPAddress"}]}), ""),
         (
@@ -67,7 +67,7 @@ fn a_listener_takes_the_kinds_of_its_protocol() {
 }
 
 #[test]
-fn protocols_share_a_port_only_if_clients_can_be_told_apart() {
+fn protocols_share_a_port_only_if_distinguishable() {
     let listeners = json!([
         listener("https", "HTTPS", 443, "a.io"),
         listener("tls", "TLS", 443, "b.io"),
@@ -97,7 +97,7 @@ fn a_host_is_served_by_its_most_exact_listener_only() {
 }
 
 #[test]
-fn a_gateway_says_whose_listener_sets_it_takes() {
+fn allowed_listeners_restricts_listener_sets() {
     const NO: &str = "!Accepted:NotAllowed !Programmed:NotAllowed";
     for (allowed, expect) in [
         (json!({}), [NO, NO]),

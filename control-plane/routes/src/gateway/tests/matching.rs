@@ -1,11 +1,11 @@
-//! Which rule a request finds: by host, path, method, headers and query.
+//! Tests of request matching by host, path, method, headers and query.
 
 use http::{HeaderMap, HeaderName};
 
 use super::*;
 use crate::table::RequestHead;
 
-/// A rule that leads to a Service.
+/// Builds a rule that routes to a Service.
 fn to(service: &str, matches: Value) -> Value {
     json!({"name": service, "matches": matches, "backendRefs": [{"name": service, "port": 80}]})
 }
@@ -14,7 +14,7 @@ fn pairs(pairs: &[(&str, &str)]) -> Value {
     pairs.iter().map(|(name, value)| json!({"name": name, "value": value})).collect()
 }
 
-/// Each case is `METHOD host/path?query header=value ...`, and where that goes.
+/// Each case pairs `METHOD host/path?query header=value ...` with the expected backend or status.
 fn check(objects: &Objects, cases: &[(&str, &str)]) {
     let (plan, _) = plan(objects);
     for (request, expect) in cases {
@@ -61,7 +61,7 @@ fn a_whole_path_wins_and_then_the_longest_prefix_of_whole_elements() {
 }
 
 #[test]
-fn all_of_a_match_has_to_hold_and_any_match_of_a_rule_will_do() {
+fn conditions_are_anded_and_matches_are_ored() {
     check_rules(
         &[
             to(
@@ -96,7 +96,7 @@ fn all_of_a_match_has_to_hold_and_any_match_of_a_rule_will_do() {
 }
 
 #[test]
-fn the_path_counts_before_the_method_that_before_headers_and_those_before_the_query() {
+fn precedence_is_path_method_headers_then_query() {
     check_rules(
         &[
             to("b", json!([{"queryParams": pairs(&[("q", "1")])}])),

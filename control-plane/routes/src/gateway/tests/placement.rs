@@ -2,7 +2,8 @@
 
 use super::*;
 
-/// Adds the Gateway `ns/younger`, whose Service has the node port 30080 for port 80 and these addresses of a load balancer.
+/// Adds the Gateway `ns/younger`. Its Service maps port 80 to node port 30080 and has the load balancer
+/// addresses in `ingress`.
 fn add_younger(objects: &mut Objects, spec: Value, ingress: Value) {
     let metadata = json!({"namespace": "ns", "name": "younger", "uid": "u"});
     objects
@@ -21,7 +22,7 @@ fn younger(statuses: &Statuses) -> &Placement {
 }
 
 #[test]
-fn gateways_share_the_nodes_unless_a_request_could_be_meant_for_both() {
+fn gateways_share_the_nodes_unless_routing_is_ambiguous() {
     let of_pool = json!({"infrastructure": {"annotations": {ADDRESS_POOL: "public"}}});
     for ((protocol, port, host), more, ingress, is_at_nodes) in [
         (("HTTP", 80, "b.io"), json!({}), json!([]), true),
@@ -67,8 +68,8 @@ fn a_gateway_of_its_own_is_served_at_its_node_ports_with_its_sets_and_routes() {
         object("of-set", on(json!([{"kind": "ListenerSet", "name": "set"}]), "b")),
     ];
     let (plan, statuses) = plan(&objects);
-    let answers = |port: u16| ["both.io/", "x.io/", "s.io/"].map(|url| get(&plan, port, url));
-    assert_eq!([answers(80), answers(30_080)], [["b", "a", "a"], ["b", "404", "b"]]);
+    let outcomes = |port: u16| ["both.io/", "x.io/", "s.io/"].map(|url| get(&plan, port, url));
+    assert_eq!([outcomes(80), outcomes(30_080)], [["b", "a", "a"], ["b", "404", "b"]]);
     assert_eq!([plan.ports[&80].service_port, plan.ports[&30_080].service_port], [None, Some(80)]);
     assert_eq!(younger(&statuses).ports, [("TCP", 80), ("UDP", 53)].into());
     assert!(plan.udp_ports.is_empty(), "it has no node port yet");

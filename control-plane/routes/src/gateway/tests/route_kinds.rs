@@ -1,8 +1,8 @@
-//! What holds for routes of every kind: parents, references and weights.
+//! Tests common to all route kinds: parents, references and weights.
 
 use super::*;
 
-/// The kind, the protocol of its listeners, and a port of the Services.
+/// Test cases, as (route kind, listener protocol, Service port).
 const KINDS: [(&str, &str, u16); 5] = [
     ("HTTPRoute", "HTTP", 80),
     ("GRPCRoute", "HTTP", 80),
@@ -11,7 +11,8 @@ const KINDS: [(&str, &str, u16); 5] = [
     ("UDPRoute", "UDP", 53),
 ];
 
-/// The route `r` on a Gateway with the listeners `one` (port 1) and `two` (2) for its kind, and `other` (3) for another.
+/// Creates the route `r` and a Gateway with three listeners: `one` (port 1) and `two` (port 2) accept the
+/// route's kind, and `other` (port 3) does not.
 fn with_route(kind: &str, protocol: &str, parent: Value, backends: Value) -> Objects {
     let other = if protocol == "HTTP" { "TLS" } else { "HTTP" };
     let listeners =
@@ -29,7 +30,8 @@ fn with_route(kind: &str, protocol: &str, parent: Value, backends: Value) -> Obj
     objects
 }
 
-/// The pod for each of ten random numbers that are spread evenly, by the last digit of its address; `-` for none.
+/// Selects a backend for each of ten evenly spaced inputs. Returns one character per input: the last digit of
+/// the selected pod's IP address, or `-` if there is no pod.
 fn pods(plan: &Plan) -> String {
     let port = plan.ports.get(&1).or(plan.udp_ports.get(&1)).unwrap();
     let shares = &port.listeners.get("").unwrap().table.for_connection("").unwrap().backends;
@@ -39,7 +41,7 @@ fn pods(plan: &Plan) -> String {
 }
 
 #[test]
-fn a_parent_means_the_listeners_that_have_its_name_and_port_and_take_the_kind() {
+fn a_parent_ref_selects_listeners_by_name_port_and_kind() {
     for (kind, protocol, port) in KINDS {
         for (parent, attached, expect) in [
             (json!({}), [1, 1, 0], ""),
@@ -63,7 +65,7 @@ fn a_parent_means_the_listeners_that_have_its_name_and_port_and_take_the_kind() 
 }
 
 #[test]
-fn backends_get_their_weights_and_the_share_of_one_that_cannot_be_used_fails() {
+fn traffic_is_weighted_and_the_share_of_an_invalid_backend_fails() {
     for (kind, protocol, port) in KINDS {
         for (second, expect, reason) in [
             (json!({"name": "b"}), "1111111222", ""),
@@ -89,7 +91,7 @@ fn backends_get_their_weights_and_the_share_of_one_that_cannot_be_used_fails() {
 }
 
 #[test]
-fn a_grant_has_to_fit_in_every_field() {
+fn a_grant_must_match_every_field() {
     for (kind, protocol, port) in KINDS {
         let mut objects =
             with_route(kind, protocol, json!({}), json!([{"namespace": "other", "name": "c", "port": port}]));

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::*;
-use crate::{backends::Fraction, behaviour::RedirectTarget, port::Port};
+use crate::{backends::Fraction, behavior::RedirectTarget, port::Port};
 
 fn web(routes: Vec<Arc<HTTPRoute>>) -> Objects {
     Objects { http_routes: routes, ..on_port_80("") }
@@ -13,13 +13,13 @@ fn rules(rules: Value) -> Value {
     with(route("", ""), json!({"rules": rules}))
 }
 
-/// A rule for a path that leads to `a`.
+/// Builds a rule that routes a path to the Service `a`.
 fn at(path: &str, more: Value) -> Value {
     with(json!({"matches": [{"path": {"value": path}}], "backendRefs": [{"name": "a", "port": 80}]}), more)
 }
 
 #[test]
-fn routes_meet_the_listeners_that_let_them_in() {
+fn routes_attach_to_listeners_that_allow_them() {
     let of_team = json!({"allowedRoutes": {"namespaces": {"from": "Selector", "selector": {"matchLabels": {"team": "other"}}}}});
     let listeners = json!([
         listener("all", "HTTP", 80, ""),
@@ -66,7 +66,7 @@ fn routes_meet_the_listeners_that_let_them_in() {
 }
 
 #[test]
-fn a_backend_has_to_be_there_and_to_agree() {
+fn backend_must_exist_and_be_permitted() {
     let to = |name: &str, backend: Value| {
         object(name, rules(json!([at(&format!("/{name}"), json!({"backendRefs": backend}))])))
     };
@@ -130,7 +130,7 @@ fn a_service_import_is_a_backend_with_grants_and_policies_of_its_own() {
 }
 
 #[test]
-fn a_filter_that_is_not_understood_fails_its_requests() {
+fn an_unsupported_filter_fails_its_requests() {
     let guarded =
         at("/admin", json!({"filters": [{"type": "ExtensionRef", "extensionRef": {"name": "login"}}]}));
     let routes = vec![
@@ -165,7 +165,7 @@ fn filters_timeouts_and_retries_are_read() {
             ),
         ])),
     )]));
-    let of = |path: &str| &fixtures::rule(&plan, 80, path).unwrap().behaviour;
+    let of = |path: &str| &fixtures::rule(&plan, 80, path).unwrap().behavior;
     let redirect = of("/to").redirect.as_ref().unwrap();
     assert_eq!(
         (redirect.code, &redirect.to),
@@ -182,7 +182,7 @@ fn filters_timeouts_and_retries_are_read() {
     );
     let (timeouts, retry) = (of("/slow").timeouts, of("/slow").retry.as_ref().unwrap());
     assert_eq!(
-        (timeouts.request, timeouts.backend_request, timeouts.answer),
+        (timeouts.request, timeouts.backend_request, timeouts.response),
         (Some(Duration::from_millis(60_500)), None, None)
     );
     assert_eq!((&retry.codes[..], retry.attempts), (&[503][..], crate::limits::RETRIES_MAX));

@@ -1,4 +1,4 @@
-//! Certificates of listeners, of clients and of pods.
+//! Tests of listener, client and backend certificates.
 
 use std::cell::RefCell;
 
@@ -71,7 +71,7 @@ fn a_listener_set_needs_a_grant_of_its_own() {
 }
 
 #[test]
-fn clients_are_validated_by_port_and_never_let_in_for_lack_of_an_authority() {
+fn clients_are_validated_per_port_and_rejected_if_the_ca_is_missing() {
     let theirs = json!({"caCertificateRefs": [{"group": "", "kind": "ConfigMap", "namespace": "other", "name": "ca"}]});
     let refused =
         |reason: &str| format!("!Accepted:NoValidCACertificate !ResolvedRefs:{reason} !Programmed:Invalid");
@@ -104,7 +104,7 @@ fn clients_are_validated_by_port_and_never_let_in_for_lack_of_an_authority() {
 }
 
 #[test]
-fn a_gateway_says_what_is_wrong_with_its_own_certificate() {
+fn a_gateway_reports_errors_in_its_own_certificate() {
     for (certificate, expect) in [
         (json!({"name": "cert"}), ""),
         (json!({"name": "malformed"}), "!ResolvedRefs:InvalidClientCertificateRef"),
@@ -122,7 +122,7 @@ fn a_gateway_says_what_is_wrong_with_its_own_certificate() {
     }
 }
 
-/// With a route whose paths `/80` and `/81` lead to these ports of `a`.
+/// Plans the policies with a route that sends `/80` and `/81` to those ports of the Service `a`.
 fn with_policies(policies: Vec<Arc<BackendTLSPolicy>>) -> (Plan, Vec<String>) {
     let to = |port: u16| json!({"matches": [{"path": {"value": format!("/{port}")}}], "backendRefs": [{"name": "a", "port": port}]});
     let mut objects = on_port_80("");
@@ -134,7 +134,7 @@ fn with_policies(policies: Vec<Arc<BackendTLSPolicy>>) -> (Plan, Vec<String>) {
 }
 
 #[test]
-fn the_policy_for_a_port_and_then_the_oldest_counts() {
+fn a_port_specific_policy_wins_and_then_the_oldest() {
     let ca = || authority("ConfigMap", "ca");
     let system = json!({"wellKnownCACertificates": "System"});
     let (plan, said) = with_policies(vec![
@@ -151,7 +151,7 @@ fn the_policy_for_a_port_and_then_the_oldest_counts() {
 }
 
 #[test]
-fn a_backend_whose_policy_is_not_valid_is_not_asked_in_plain_text() {
+fn invalid_backend_policy_does_not_fall_back_to_plaintext() {
     for (validation, reason) in [
         (authority("ConfigMap", "gone"), "InvalidCACertificateRef"),
         (authority("ConfigMap", "malformed"), "InvalidCACertificateRef"),

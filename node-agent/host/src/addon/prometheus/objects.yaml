@@ -1,4 +1,4 @@
-# The objects of the add-on, by kind. The command adds kinds, names, files, image and sizes.
+# The add-on's objects, keyed by kind. The command fills in kinds, names, files, the image and sizes.
 ClusterRole:
   apiVersion: rbac.authorization.k8s.io/v1
   rules:
@@ -14,7 +14,8 @@ ClusterRoleBinding:
   apiVersion: rbac.authorization.k8s.io/v1
   roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: kontiki-prometheus}
   subjects: [{kind: ServiceAccount, namespace: kube-system, name: kontiki-prometheus}]
-# In `default`, to find the servers. Prometheus does not discover endpoints without the pods and services of their namespace.
+# Created in `default` to discover the servers. Endpoint discovery also requires access to the namespace's
+# pods and services.
 Role:
   apiVersion: rbac.authorization.k8s.io/v1
   rules:
@@ -27,7 +28,8 @@ RoleBinding:
   subjects: [{kind: ServiceAccount, namespace: kube-system, name: kontiki-prometheus}]
 ServiceAccount:
   apiVersion: v1
-# Prometheus answers whoever reaches it. Its node does, and the servers, which the command adds; pods only from namespaces with the label.
+# Prometheus has no authentication. Allow only its node, the servers (added by the command) and pods in
+# namespaces with this label.
 NetworkPolicy:
   apiVersion: networking.k8s.io/v1
   spec:

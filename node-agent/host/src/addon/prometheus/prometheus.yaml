@@ -1,4 +1,4 @@
-# Jobs have the names that kube-prometheus gives them, so that its rules and dashboards find them.
+# Job names match kube-prometheus, so that its rules and dashboards work.
 global:
   scrape_interval: INTERVAL
   scrape_timeout: INTERVAL
@@ -7,7 +7,7 @@ rule_files: [/etc/prometheus/*.rules.yaml]
 alerting:
   alertmanagers: ALERTMANAGERS
 scrape_configs:
-  # Each server, at the port of the API.
+  # Scrapes each server on its API port.
   - job_name: apiserver
     scheme: https
     authorization: &token
@@ -41,14 +41,14 @@ scrape_configs:
     tls_config: *server-tls
     kubernetes_sd_configs: *servers
     relabel_configs: *only-servers
-  # All servers say the same of objects, so this asks whichever the Service leads to.
+  # All servers report the same object metrics, so scrape any one of them through the Service.
   - job_name: kube-state-metrics
     metrics_path: /metrics/state
     scheme: https
     authorization: *token
     tls_config: *server-tls
     static_configs: [{targets: ["kubernetes.default.svc:443"]}]
-  # Each node, at the port of its agent.
+  # Scrapes each node on its agent port.
   - job_name: kubelet
     scheme: https
     authorization: *token

@@ -10,20 +10,20 @@ groups:
         expr: etcd_server_has_leader == 0
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "The server {{ $labels.instance }} knows no leader of the store."}
+        annotations: {summary: "Server {{ $labels.instance }} has no store leader."}
       - alert: KontikiStoreDiskFull
         expr: kontiki_no_space == 1
         labels: {severity: critical}
-        annotations: {summary: "The store refuses writes because a disk is nearly full."}
+        annotations: {summary: "The store is rejecting writes because a disk is nearly full."}
       - alert: KontikiStoreDiskSlow
         expr: histogram_quantile(0.99, rate(etcd_disk_wal_fsync_duration_seconds_bucket[5m])) > 0.5
         for: 10m
         labels: {severity: warning}
-        annotations: {summary: "The disk of the server {{ $labels.instance }} is slow to sync."}
+        annotations: {summary: "Server {{ $labels.instance }} has high disk fsync latency."}
       - alert: KontikiPluginRestarting
         expr: increase(kontiki_plugin_restarts_total[15m]) > 3
         labels: {severity: warning}
-        annotations: {summary: "The plugin {{ $labels.plugin }} fails again and again on {{ $labels.instance }}."}
+        annotations: {summary: "Plugin {{ $labels.plugin }} is failing repeatedly on {{ $labels.instance }}."}
       - alert: KontikiNodeNotReady
         expr: kube_node_status_condition{condition="Ready", status="true"} == 0
         for: 5m
@@ -32,7 +32,7 @@ groups:
       - alert: KontikiContainerRestarting
         expr: increase(kube_pod_container_status_restarts_total[15m]) > 3
         labels: {severity: warning}
-        annotations: {summary: "The container {{ $labels.container }} of {{ $labels.namespace }}/{{ $labels.pod }} ends again and again."}
+        annotations: {summary: "Container {{ $labels.container }} in pod {{ $labels.namespace }}/{{ $labels.pod }} is crash looping."}
       - alert: KontikiVolumeNearlyFull
         expr: kubelet_volume_stats_available_bytes < 0.05 * kubelet_volume_stats_capacity_bytes
         for: 5m

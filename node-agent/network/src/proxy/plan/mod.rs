@@ -1,4 +1,4 @@
-//! What the kernel should hold for a set of services and endpoints. Pure.
+//! Computes the desired kernel state for a set of Services and endpoints. Performs no I/O.
 
 mod ownership;
 mod part;
@@ -25,7 +25,7 @@ use k8s_openapi::api::{
 pub use self::part::{Changed, Part, Plan};
 use self::{
     ownership::{Claims, Ownership},
-    service::{Fronts, Port, address_of, fronts},
+    service::{Frontends, Port, address_of, fronts},
 };
 use super::{
     Options,
@@ -35,7 +35,7 @@ use super::{
 };
 use crate::{Family, limits};
 
-/// Label of a node that names its zone.
+/// The node label that holds the topology zone.
 const ZONE: &str = "topology.kubernetes.io/zone";
 
 /// Transport protocol.
@@ -50,7 +50,7 @@ pub enum Protocol {
 }
 
 impl Protocol {
-    /// As nft writes it.
+    /// Returns the protocol name in nft syntax.
     pub fn name(self) -> &'static str {
         match self {
             Self::Tcp => "tcp",
@@ -67,7 +67,7 @@ impl Protocol {
         }
     }
 
-    /// As the API writes it; nothing is TCP.
+    /// Parses a Kubernetes protocol name. Defaults to TCP.
     pub fn read(text: Option<&str>) -> Option<Self> {
         match text.unwrap_or("TCP") {
             "TCP" => Some(Self::Tcp),
@@ -79,57 +79,57 @@ impl Protocol {
 }
 
 /// An address, protocol and port that clients connect to.
-pub type Front = (IpAddr, Protocol, u16);
-/// A port of the node that clients connect to.
-pub type NodeFront = (Protocol, u16);
-/// Where a pod listens.
-pub type Back = (IpAddr, u16);
+pub type Frontend = (IpAddr, Protocol, u16);
+/// A protocol and node port that clients connect to.
+pub type NodeFrontend = (Protocol, u16);
+/// The address and port of an endpoint.
+pub type Backend = (IpAddr, u16);
 
-/// How a connection finds its endpoint.
+/// How an endpoint is selected for a new connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Pick {
-    /// Among how many.
+    /// The number of endpoints.
     pub count: usize,
-    /// Whether a chain of its own first looks for the endpoint that the client had before.
+    /// Whether a session affinity chain first looks up the client's previous endpoint.
     pub has_affinity: bool,
 }
 
-/// What the kernel should hold.
+/// The desired contents of the proxy's nftables table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Desired {
     /// Map `services`.
-    pub services: BTreeMap<Front, Pick>,
+    pub services: BTreeMap<Frontend, Pick>,
     /// Map `endpoints`.
-    pub endpoints: BTreeMap<(Front, usize), Back>,
+    pub endpoints: BTreeMap<(Frontend, usize), Backend>,
     /// Map `node-ports`.
-    pub node_ports: BTreeMap<NodeFront, Pick>,
+    pub node_ports: BTreeMap<NodeFrontend, Pick>,
     /// Map `node-endpoints`.
-    pub node_endpoints: BTreeMap<(NodeFront, usize), Back>,
+    pub node_endpoints: BTreeMap<(NodeFrontend, usize), Backend>,
     /// Set `keep-source`.
-    pub keep_source: BTreeSet<NodeFront>,
+    pub keep_source: BTreeSet<NodeFrontend>,
     /// Set `dead-node-ports`.
-    pub dead_node_ports: BTreeSet<NodeFront>,
+    pub dead_node_ports: BTreeSet<NodeFrontend>,
     /// Set `hairpin`.
     pub hairpin: BTreeSet<IpAddr>,
     /// Set `keep-source-of`.
-    pub keep_source_of: BTreeSet<Front>,
+    pub keep_source_of: BTreeSet<Frontend>,
     /// Set `guarded`.
-    pub guarded: BTreeSet<Front>,
+    pub guarded: BTreeSet<Frontend>,
     /// Set `sources`.
-    pub sources: BTreeSet<(Front, IpNet)>,
+    pub sources: BTreeSet<(Frontend, IpNet)>,
     /// Set `pool-addresses`.
     pub pool_addresses: BTreeSet<IpAddr>,
     /// Set `pool-ports`.
-    pub pool_ports: BTreeSet<Front>,
-    /// The ranges of ServiceCIDRs besides the one that the proxy was started with.
+    pub pool_ports: BTreeSet<Frontend>,
+    /// ServiceCIDR ranges other than the primary range configured at startup.
     pub added_cidrs: Vec<IpNet>,
     /// The chains of services with session affinity.
     pub affinity: BTreeMap<Entry, Affinity>,
-    /// Where connection tracking may lead UDP.
+    /// The valid endpoints for UDP conntrack entries.
     pub udp: Udp,
 }
 
-/// Why Services are not served, or not wholly: the first reason of each.
+/// The first reason why each Service is not served, or only partly served.
 pub type Faults = BTreeMap<ObjectKey, String>;
 
 #[derive(Clone, Debug)]
@@ -138,47 +138,47 @@ struct Endpoint {
     ready: bool,
     serving_while_terminating: bool,
     local: bool,
-    /// It is in another cluster, and its Service prefers near endpoints.
+    /// Whether the endpoint is in another cluster and its Service prefers nearby endpoints.
     is_fallback: bool,
-    /// What its hints say about this node; none without hints for nodes.
+    /// Whether the endpoint's node hints include this node; `None` if it has no node hints.
     for_this_node: Option<bool>,
-    /// The zones that its hints name.
+    /// The zones in the endpoint's hints.
     for_zones: Vec<String>,
 }
 
 #[derive(Clone, Debug)]
 struct Slice {
     service: ObjectKey,
-    /// The cluster that it is imported from.
+    /// The source cluster of an imported slice.
     source: Option<String>,
     /// Port by name and protocol.
     ports: HashMap<(String, Protocol), u16>,
     endpoints: Vec<Endpoint>,
 }
 
-/// Keeps services and slices in the form the plan needs, so that a change costs what changed.
+/// Caches Services and EndpointSlices in preprocessed form, so that planning can be incremental.
 pub struct Planner {
     options: Options,
     zone: Option<String>,
     added_cidrs: Vec<IpNet>,
-    services: BTreeMap<ObjectKey, Fronts>,
+    services: BTreeMap<ObjectKey, Frontends>,
     slices: BTreeMap<ObjectKey, Slice>,
     by_service: BTreeMap<ObjectKey, BTreeSet<ObjectKey>>,
     /// The addresses of all nodes.
     nodes: BTreeSet<IpAddr>,
     machine: Machine,
-    /// The UDP sockets on ephemeral ports at the previous reading of the machine.
-    ephemeral_sockets: Option<BTreeSet<Front>>,
+    /// The UDP sockets on ephemeral ports in the previous host snapshot.
+    ephemeral_sockets: Option<BTreeSet<Frontend>>,
     reachability: Reachability,
     claims: Option<Claims>,
-    /// Services that are left out, with what nft said.
+    /// Services that nft rejected, with its error message.
     refused: Faults,
-    /// Those of them that are to be tried again.
+    /// The rejected Services that are due for a retry.
     retries: BTreeSet<ObjectKey>,
 }
 
 impl Planner {
-    /// With nothing yet.
+    /// Creates an empty planner.
     pub fn new(options: Options) -> Self {
         Self {
             options,
@@ -197,27 +197,27 @@ impl Planner {
         }
     }
 
-    /// These are all nodes now. True if that changes the plan, which most changes of nodes do not.
+    /// Replaces the node list. Returns whether that affects the plan, which most node changes do not.
     pub fn put_nodes(&mut self, all: &[Arc<Node>]) -> bool {
         let own = all.iter().find(|node| node.metadata.name.as_ref() == Some(&self.options.node_name));
         let zone = own.and_then(|node| node.metadata.labels.as_ref()?.get(ZONE).cloned());
         let addresses = all.iter().filter_map(|node| node.status.as_ref()?.addresses.as_ref()).flatten();
         let nodes = addresses.filter_map(|one| one.address.parse().ok()).collect();
         replace(&mut self.zone, zone)
-            | (replace(&mut self.nodes, nodes) && self.services.values().any(Fronts::is_exposed))
+            | (replace(&mut self.nodes, nodes) && self.services.values().any(Frontends::is_exposed))
     }
 
-    /// The ConfigMap with the table of claims changed. True if it says something else.
+    /// Updates the traffic claims from their ConfigMap. Returns whether they changed.
     pub fn put_claims(&mut self, map: Option<&Protected<ConfigMap>>) -> bool {
         replace(&mut self.claims, map.and_then(Claims::read))
     }
 
-    /// Whether the plan depends on what [`Planner::put_machine`] is told.
+    /// Whether the plan depends on the host state passed to [`Planner::put_machine`].
     pub fn needs_machine(&self) -> bool {
         self.services.values().any(|fronts| !fronts.external.is_empty() || !fronts.balanced.is_empty())
     }
 
-    /// The machine was looked at again. True if it has changed.
+    /// Updates the host snapshot. Returns whether it changed.
     pub fn put_machine(&mut self, mut machine: Machine) -> bool {
         // Short-lived client sockets must neither displace a Service nor cause a new plan.
         let ephemeral = machine.take_ephemeral();
@@ -230,23 +230,24 @@ impl Planner {
         replace(&mut self.machine, machine)
     }
 
-    /// Nodes of other clusters have stopped or begun to answer.
+    /// Updates the reachability of nodes in other clusters.
     pub fn put_reachability(&mut self, reachability: Reachability) {
         self.reachability = reachability;
     }
 
-    /// Leaves a Service out because of what nft said, or takes it back. It is tried once more, and again after each change.
-    pub fn refuse(&mut self, key: &ObjectKey, complaint: Option<String>) {
-        match complaint {
-            Some(why) => self
-                .refused
-                .insert(key.clone(), format!("it is not served, since nft refuses its rules: {why}")),
+    /// Excludes a Service from the plan and records `rejection`, nft's error message, as the reason. Passing
+    /// `None` includes the Service again. An excluded Service is retried once, and then after each change.
+    pub fn refuse(&mut self, key: &ObjectKey, rejection: Option<String>) {
+        match rejection {
+            Some(why) => {
+                self.refused.insert(key.clone(), format!("not served because nft rejects its rules: {why}"))
+            }
             None => self.refused.remove(key),
         };
         self.note_change(key);
     }
 
-    /// Services that are left out and should be tried again.
+    /// Dequeues up to `count_max` excluded Services that are due for a retry.
     pub fn take_retries(&mut self, count_max: usize) -> Vec<ObjectKey> {
         std::iter::from_fn(|| self.retries.pop_first()).take(count_max).collect()
     }
@@ -257,7 +258,8 @@ impl Planner {
         }
     }
 
-    /// These are all ServiceCIDRs now. One that is being deleted counts, since services may still have its addresses.
+    /// Replaces the ServiceCIDR list. Terminating ranges are included, because Services may still use their
+    /// addresses.
     pub fn put_service_cidrs(&mut self, all: &[Arc<ServiceCIDR>]) {
         let texts = all.iter().filter_map(|cidr| cidr.spec.as_ref()?.cidrs.as_ref()).flatten();
         let mut ranges: Vec<IpNet> = texts.filter_map(|text| text.parse().ok()).collect();
@@ -268,7 +270,7 @@ impl Planner {
         self.added_cidrs = IpNet::aggregate(&ranges);
     }
 
-    /// A service appeared, changed or went away.
+    /// Adds, updates or removes a Service.
     pub fn put_service(&mut self, key: &ObjectKey, service: Option<&Service>) {
         match service.and_then(|service| fronts(service, self.options.family())) {
             Some(fronts) => {
@@ -282,7 +284,7 @@ impl Planner {
         self.note_change(key);
     }
 
-    /// A slice appeared, changed or went away.
+    /// Adds, updates or removes an EndpointSlice.
     pub fn put_slice(&mut self, key: &ObjectKey, slice: Option<&EndpointSlice>) {
         if let Some(before) = self.slices.remove(key)
             && let Some(keys) = self.by_service.get_mut(&before.service)
@@ -303,7 +305,7 @@ impl Planner {
         if slice.address_type != self.options.family().name() {
             return None;
         }
-        // As for kube-proxy, the slices of headless Services are for DNS only.
+        // As in kube-proxy, ignore the slices of headless Services, which are only for DNS.
         let labels = slice.metadata.labels.as_ref();
         let labels = labels.filter(|labels| !labels.contains_key("service.kubernetes.io/headless"))?;
         let service = labels.get("kubernetes.io/service-name")?;
@@ -348,8 +350,8 @@ impl Planner {
         all.filter(|slice| slice.source.as_ref().is_none_or(|name| !self.reachability.refused.contains(name)))
     }
 
-    /// The endpoints of a port, each with where it listens.
-    fn endpoints(&self, service: &ObjectKey, port: &Port) -> Vec<(&Endpoint, Back)> {
+    /// Returns the endpoints of a Service port, each with its target address and port.
+    fn endpoints(&self, service: &ObjectKey, port: &Port) -> Vec<(&Endpoint, Backend)> {
         let mut all = Vec::new();
         for slice in self.slices_of(service) {
             let Some(target) = slice.ports.get(&(port.name.clone(), port.protocol)) else { continue };
@@ -358,9 +360,10 @@ impl Planner {
         all
     }
 
-    /// Who gets new connections: the closest ready endpoints or, when none is ready, those that still serve while they
-    /// terminate. Those in other clusters that are unreachable count only when no other is left.
-    fn backs(&self, service: &ObjectKey, port: &Port, local_only: bool) -> Vec<Back> {
+    /// Selects the endpoints for new connections: the closest ready endpoints or, if none is ready, the
+    /// terminating endpoints that are still serving. Unreachable endpoints in other clusters are a last
+    /// resort.
+    fn backends(&self, service: &ObjectKey, port: &Port, local_only: bool) -> Vec<Backend> {
         let mut usable = self.endpoints(service, port);
         usable.retain(|(endpoint, _)| !local_only || endpoint.local);
         let is_reachable = |endpoint: &Endpoint| !self.reachability.is_unreachable(endpoint.address);
@@ -387,9 +390,9 @@ impl Planner {
             .collect()
     }
 
-    /// Keeps the endpoints that are meant for this node, or else those for its zone. Hints count only if every endpoint
-    /// has them: otherwise they are just being written, and a few endpoints would get everything.
-    fn follow_hints(&self, ready: &mut Vec<(&Endpoint, Back)>) {
+    /// Keeps the endpoints hinted for this node, or else for its zone. Hints apply only if every endpoint has
+    /// them; during a rollout of hints, a few endpoints would otherwise get all traffic.
+    fn follow_hints(&self, ready: &mut Vec<(&Endpoint, Backend)>) {
         let by_node = |endpoint: &Endpoint| endpoint.for_this_node;
         let by_zone = |endpoint: &Endpoint| {
             let zone = self.zone.as_ref().filter(|_| !endpoint.for_zones.is_empty())?;
@@ -403,54 +406,55 @@ impl Planner {
         }
     }
 
-    /// A UDP flow stays with its endpoint as long as that serves, also while it terminates.
+    /// Records the valid endpoints for UDP flows. A flow stays with its endpoint while that is serving, even
+    /// if terminating.
     fn allow_flows(&self, udp: &mut Udp, service: &ObjectKey, addresses: &[IpAddr], port: &Port) {
         let endpoints = self.endpoints(service, port).into_iter();
         let serving = endpoints.filter(|(endpoint, _)| endpoint.ready || endpoint.serving_while_terminating);
-        let serving: BTreeSet<Back> = serving.map(|(_, back)| back).collect();
+        let serving: BTreeSet<Backend> = serving.map(|(_, back)| back).collect();
         udp.services.extend(addresses.iter().map(|address| ((*address, port.port), serving.clone())));
         udp.node_ports.extend(port.node_port.map(|node_port| (node_port, serving)));
     }
 
-    /// Everything the kernel should hold.
+    /// Returns the desired kernel state.
     pub fn desired(&self) -> Desired {
         self.plan().0
     }
 
-    /// The same, with what is left out of it.
+    /// Returns the desired kernel state and the faults of Services that are not fully served.
     pub fn plan(&self) -> (Desired, Faults) {
         let Plan { desired, faults, .. } = self.whole();
         (desired, faults)
     }
 
-    /// The same in a form that [parts](Planner::put) can be put into.
+    /// Returns the full plan, to which [incremental updates](Planner::put) can be applied.
     pub fn whole(&self) -> Plan {
         self.plan_of(self.by_age(self.services.keys()))
     }
 
-    /// The Services that nft has not refused, the oldest first.
+    /// Returns the Services whose rules nft has not rejected, oldest first.
     pub fn included(&self) -> Vec<ObjectKey> {
         self.by_age(self.services.keys()).into_iter().map(|(key, _)| key.clone()).collect()
     }
 
-    /// What the kernel should hold if there were only these Services.
+    /// Returns the desired kernel state for only these Services.
     pub fn desired_of(&self, services: &[ObjectKey]) -> Desired {
         self.plan_of(services.iter().filter_map(|key| self.services.get_key_value(key)).collect()).desired
     }
 
-    fn by_age<'a>(&self, keys: impl IntoIterator<Item = &'a ObjectKey>) -> Vec<(&ObjectKey, &Fronts)> {
+    fn by_age<'a>(&self, keys: impl IntoIterator<Item = &'a ObjectKey>) -> Vec<(&ObjectKey, &Frontends)> {
         let included = keys.into_iter().filter(|key| !self.refused.contains_key(key));
         let mut all: Vec<_> = included.filter_map(|key| self.services.get_key_value(key)).collect();
         all.sort_by_key(|(_, fronts)| fronts.created);
         all
     }
 
-    /// Earlier Services come first, for ports and for the budget of their namespace.
-    fn plan_of<'a>(&'a self, services: Vec<(&'a ObjectKey, &'a Fronts)>) -> Plan {
+    /// Plans the Services in order. Earlier ones have priority for ports and for their namespace's budget.
+    fn plan_of<'a>(&'a self, services: Vec<(&'a ObjectKey, &'a Frontends)>) -> Plan {
         let pool_addresses = self.services.values().flat_map(|fronts| &fronts.announced);
         let mut desired = Desired {
             added_cidrs: self.added_cidrs.clone(),
-            // A pool that includes the address of a node must not close that node.
+            // Exclude node addresses, so that a pool that contains one cannot block access to that node.
             pool_addresses: pool_addresses.filter(|address| !self.nodes.contains(address)).copied().collect(),
             ..Desired::default()
         };
@@ -463,7 +467,7 @@ impl Planner {
                 continue;
             };
             for port in &fronts.ports {
-                let outside = self.backs(key, port, fronts.local_outside);
+                let outside = self.backends(key, port, fronts.local_outside);
                 let mut owned = outer.clone();
                 owned.retain(|address| {
                     let taken = ownership.take(key, *address, port, &outside);
@@ -479,17 +483,18 @@ impl Planner {
         }
     }
 
-    /// The addresses besides its cluster IP that the budget lets a Service have, each with whether it is an external IP.
-    /// Nothing if it does not even fit without them. `spent` is what its namespace has cost so far.
+    /// Returns the Service's external IPs and load balancer addresses that fit in the element budget, each
+    /// with a flag that is true for an external IP. Returns `None` if the Service does not fit even with only
+    /// its cluster IP. `spent` is the number of elements that the namespace has used so far.
     fn afford(
         &self,
         key: &ObjectKey,
-        fronts: &Fronts,
+        fronts: &Frontends,
         spent: &mut usize,
         fault: &mut dyn FnMut(String),
     ) -> Option<Vec<(IpAddr, bool)>> {
         const TOO_LARGE: &str =
-            "addresses, ports and endpoints make too many rules for one Service or its namespace";
+            "its addresses, ports and endpoints need too many rules for one Service or its namespace";
         let (ports, weight) =
             (fronts.ports.len(), fronts.affinity_seconds.map_or(1, |_| limits::AFFINITY_ELEMENTS));
         let (mut searches, mut per_address) = (0, ports);
@@ -508,7 +513,8 @@ impl Planner {
         let balanced = fronts.balanced.iter().map(|address| (*address, false));
         let mut outer: Vec<_> =
             balanced.chain(fronts.external.iter().map(|address| (*address, true))).collect();
-        // The addresses of other nodes are missed least: their packets go there, and are translated there.
+        // If the budget is too small for all addresses, omit the addresses of other nodes first. Packets for
+        // those addresses still reach their nodes and are translated there.
         let is_elsewhere =
             |address: &IpAddr| self.nodes.contains(address) && !self.machine.addresses.contains(address);
         outer.sort_by_key(|(address, _)| is_elsewhere(address));
@@ -521,31 +527,32 @@ impl Planner {
         Some(outer)
     }
 
-    /// `outer` are the addresses at which the Service has this port, and `outside` the endpoints for those.
+    /// Adds the elements of one Service port. `outer` holds the external addresses on which it owns the port,
+    /// and `outside` the endpoints for external traffic.
     fn add_port(
         &self,
         desired: &mut Desired,
-        (key, fronts): (&ObjectKey, &Fronts),
+        (key, fronts): (&ObjectKey, &Frontends),
         port: &Port,
         outer: &[(IpAddr, bool)],
-        outside: &[Back],
+        outside: &[Backend],
     ) {
-        let inside = self.backs(key, port, fronts.local_inside);
+        let inside = self.backends(key, port, fronts.local_inside);
         let has_affinity = fronts.affinity_seconds.is_some();
-        let pick = |backs: &[Back]| Pick { count: backs.len(), has_affinity };
-        let affinity = |entry: Entry, backs: &[Back]| {
+        let pick = |backends: &[Backend]| Pick { count: backends.len(), has_affinity };
+        let affinity = |entry: Entry, backends: &[Backend]| {
             let timeout_seconds = fronts.affinity_seconds?;
             let service = (*fronts.cluster.first()?, port.protocol, port.port);
-            Some((entry, Affinity { service, timeout_seconds, backs: backs.to_vec() }))
+            Some((entry, Affinity { service, timeout_seconds, backends: backends.to_vec() }))
         };
         desired.hairpin.extend(inside.iter().chain(outside).map(|(address, _)| *address));
         let front = |address: &IpAddr| (*address, port.protocol, port.port);
         let all = fronts.cluster.iter().map(|address| (front(address), inside.as_slice()));
-        for (front, backs) in all.chain(outer.iter().map(|(address, _)| (front(address), outside))) {
-            if !backs.is_empty() {
-                desired.services.insert(front, pick(backs));
-                desired.affinity.extend(affinity(Entry::Address(front), backs));
-                desired.endpoints.extend(backs.iter().enumerate().map(|(at, back)| ((front, at), *back)));
+        for (front, backends) in all.chain(outer.iter().map(|(address, _)| (front(address), outside))) {
+            if !backends.is_empty() {
+                desired.services.insert(front, pick(backends));
+                desired.affinity.extend(affinity(Entry::Address(front), backends));
+                desired.endpoints.extend(backends.iter().enumerate().map(|(at, back)| ((front, at), *back)));
             }
         }
         for (address, is_external) in outer {
@@ -581,7 +588,7 @@ impl Planner {
     }
 }
 
-/// True if the value is another one now.
+/// Replaces the value and returns whether it changed.
 fn replace<T: PartialEq>(known: &mut T, new: T) -> bool {
     std::mem::replace(known, new) != *known
 }

@@ -1,7 +1,8 @@
-//! Whether a Service may have a port at an external IP or at the address of a load balancer. Pure.
+//! Decides whether a Service may use a port on an external IP or load balancer address. Performs no I/O.
 //!
-//! Spec and status of a Service are not enough: its owner can change the ports while the status still has the addresses.
-//! So at the address of a node only the table of [`api::traffic_claims`] gives a port, and the node's own are never given.
+//! The decision cannot rely on the Service's spec and status alone, because a user can change the ports while
+//! the status still lists the addresses. On a node address, only the [`api::traffic_claims`] table grants
+//! ports, and ports that the node itself uses are never granted.
 
 use std::{
     collections::{BTreeSet, HashMap, HashSet},
@@ -12,9 +13,9 @@ use api::traffic_claims::{self, Holder, Table};
 use client::{ObjectKey, protected::Protected};
 use k8s_openapi::api::core::v1::ConfigMap;
 
-use super::{Back, Front, Planner, service::Port};
+use super::{Backend, Frontend, Planner, service::Port};
 
-/// What the ConfigMap says.
+/// The parsed traffic claims ConfigMap.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Claims {
     table: Table,
@@ -22,7 +23,8 @@ pub(super) struct Claims {
 }
 
 impl Claims {
-    /// Nothing until the controller has written a table. Meanwhile the older Service has a port.
+    /// Parses the claims table from its ConfigMap. Returns `None` if the claims controller has not written a
+    /// table yet, in which case the older Service wins a port conflict.
     pub fn read(map: &Protected<ConfigMap>) -> Option<Self> {
         let data = map.data.as_ref()?;
         let namespaces = data.get(traffic_claims::INGRESS_NAMESPACES).map_or("", String::as_str);
@@ -33,17 +35,18 @@ impl Claims {
     }
 }
 
-/// Why a port is not served, unless the controller of claims says so or is about to give it.
+/// Why a port is not served; `None` if the claims controller reports the reason or is about to grant the
+/// port.
 pub(super) type Refusal = Option<String>;
 
-/// Who has what, in one plan.
+/// Tracks which Service owns each address and port within one plan.
 pub(super) struct Ownership<'a> {
     planner: &'a Planner,
     /// The addresses of API servers, which need not be nodes.
     servers: HashSet<IpAddr>,
-    /// The addresses of load balancers, but for those of nodes, each with its namespace.
+    /// The namespace that owns each load balancer address, excluding node addresses.
     balancers: HashMap<IpAddr, &'a str>,
-    taken: HashMap<Front, &'a ObjectKey>,
+    taken: HashMap<Frontend, &'a ObjectKey>,
 }
 
 impl<'a> Ownership<'a> {
@@ -59,13 +62,14 @@ impl<'a> Ownership<'a> {
         Self { planner, servers, balancers, taken: HashMap::new() }
     }
 
-    /// Gives a Service a port at an address, and says whether it did not have it yet. `backs` are its endpoints.
+    /// Assigns a port on an address to a Service. Returns `false` if the Service already had it. `backends`
+    /// are its endpoints.
     pub fn take(
         &mut self,
         service: &'a ObjectKey,
         (address, is_external): (IpAddr, bool),
         port: &Port,
-        backs: &[Back],
+        backends: &[Backend],
     ) -> Result<bool, Refusal> {
         let Planner { options, added_cidrs, nodes, machine, claims, .. } = self.planner;
         let front = (address, port.protocol, port.port);
@@ -81,7 +85,7 @@ impl<'a> Ownership<'a> {
         if is_external
             && self.balancers.get(&address).is_some_and(|namespace| *namespace != service.namespace)
         {
-            return refused("the address is that of a load balancer of another namespace");
+            return refused("the address belongs to a load balancer of another namespace");
         }
         let is_machine = machine.addresses.contains(&address) || self.servers.contains(&address);
         let is_node = nodes.contains(&address) || is_external && is_machine;
@@ -108,14 +112,14 @@ impl<'a> Ownership<'a> {
                 {
                     return refused("the nodes use it for Ingresses");
                 }
-            // The program may be a pod of this Service, in the node's network.
-            } else if machine.listens(front) && !backs.contains(&(address, port.port)) {
-                return refused("a program of the node listens there");
+            // The listener may be a host-network pod of this Service.
+            } else if machine.listens(front) && !backends.contains(&(address, port.port)) {
+                return refused("a host process is listening on it");
             }
         }
         match *self.taken.entry(front).or_insert(service) == service {
             true => Ok(true),
-            false => refused("an older Service has it"),
+            false => refused("an older Service uses it"),
         }
     }
 }

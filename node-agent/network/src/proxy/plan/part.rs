@@ -1,7 +1,8 @@
-//! Planning only the Services that have changed. Pure.
+//! Incremental planning for changed Services. Performs no I/O.
 //!
-//! Services depend on each other in two ways: those with addresses besides their cluster IP compete for ports, and those of a namespace
-//! share a budget. So the former are planned together, and a part can stand in for the whole only while the budget is far from spent.
+//! Services affect each other in two ways. Services with external addresses compete for ports, so they are
+//! always planned together. Services in one namespace share a budget, so incremental updates are valid only
+//! while that budget has enough headroom.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,34 +14,34 @@ use k8s_openapi::api::{core::v1::Service, discovery::v1::EndpointSlice};
 
 use super::{
     Desired, Faults, Planner,
-    service::{Fronts, fronts},
+    service::{Frontends, fronts},
 };
 use crate::limits;
 
-/// What the kernel should hold for some Services, or for all.
+/// The plan for some or all Services.
 #[derive(Clone, Debug, Default)]
 pub struct Plan {
-    /// Their elements.
+    /// The desired kernel state.
     pub desired: Desired,
-    /// What is left out.
+    /// The Services that are not fully served.
     pub faults: Faults,
-    /// What they take of the budget of each namespace.
+    /// The budget used per namespace.
     pub(super) spent: BTreeMap<String, usize>,
 }
 
-/// The Services that a change concerns, planned before it and after it.
+/// The plans for the Services affected by a change, before and after it.
 pub struct Part {
-    /// Before.
+    /// The plan before the change.
     pub before: Plan,
-    /// After.
+    /// The plan after the change.
     pub after: Plan,
 }
 
-/// Objects that appeared, changed or went away.
+/// Added, updated or deleted objects. `None` marks a deletion.
 pub type Changed<K> = [(ObjectKey, Option<Arc<K>>)];
 
 impl Planner {
-    /// Takes changes in.
+    /// Applies object changes and returns the incremental update.
     pub fn put(&mut self, services: &Changed<Service>, slices: &Changed<EndpointSlice>) -> Part {
         let mut keys: BTreeSet<ObjectKey> = services.iter().map(|(key, _)| key.clone()).collect();
         for (key, slice) in slices {
@@ -49,10 +50,10 @@ impl Planner {
         }
         let mut new =
             services.iter().filter_map(|(_, service)| fronts(service.as_deref()?, self.options.family()));
-        // The addresses of the API servers are protected like those of nodes.
+        // API server addresses get the same protection as node addresses.
         let competes = new.any(|fronts| fronts.is_exposed())
             || keys.contains(&ObjectKey::new("default", "kubernetes"))
-            || keys.iter().filter_map(|key| self.services.get(key)).any(Fronts::is_exposed);
+            || keys.iter().filter_map(|key| self.services.get(key)).any(Frontends::is_exposed);
         if competes {
             keys.extend(
                 self.services.iter().filter(|(_, fronts)| fronts.is_exposed()).map(|(key, _)| key.clone()),
@@ -70,10 +71,11 @@ impl Planner {
 }
 
 impl Plan {
-    /// Puts a part into the plan of all Services, and leaves in the part what has to change in the kernel. False, with nothing done, if
-    /// all have to be planned.
+    /// Merges `part` into this full plan, leaving in `part` the changes to apply to the kernel. Returns
+    /// `false` and changes nothing if a full resync is needed.
     ///
-    /// The set `hairpin` only grows by this: another Service may have the same endpoint, and an element too many does no harm.
+    /// Incremental updates never shrink the `hairpin` set: another Service may share the endpoint, and extra
+    /// elements are harmless.
     pub fn take(&mut self, part: &mut Part) -> bool {
         let Some(spent) = self.spent_after(part).filter(|_| self.fits(part)) else { return false };
         self.spent.extend(spent);
@@ -116,7 +118,8 @@ impl Plan {
         true
     }
 
-    /// What the namespaces of a part will have spent, unless their budget may limit a Service before or after.
+    /// Returns the new budget usage of the affected namespaces, or `None` if the budget could limit a Service
+    /// before or after the change.
     fn spent_after(&self, Part { before, after }: &Part) -> Option<Vec<(String, usize)>> {
         let of_namespace = |namespace: &String| {
             let [all, old, new] =
@@ -128,8 +131,9 @@ impl Plan {
         before.spent.keys().chain(after.spent.keys()).map(of_namespace).collect()
     }
 
-    /// Whether a part touches only what was its own or free. A Service can be seen with an address or a node port before the deletion of
-    /// the one that had it.
+    /// Whether the update touches only map elements that are unused or already belong to the updated
+    /// Services. A conflict is possible because the watch can deliver a Service with a reused address or node
+    /// port before the deletion of the previous owner.
     fn fits(&self, Part { before, after }: &Part) -> bool {
         let [all, before, after] = [self, before, after].map(|plan| &plan.desired);
         let mut fronts = before.endpoints.keys().chain(after.endpoints.keys());

@@ -1,4 +1,4 @@
-//! What the plan needs to know of a Service, in one address family.
+//! Extracts the Service fields needed for planning, for one IP family.
 
 use std::{collections::BTreeSet, net::IpAddr};
 
@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
 use super::Protocol;
 use crate::Family;
 
-/// A service port with everything that can be known without its endpoints.
+/// A Service port, without its endpoints.
 #[derive(Clone, Debug)]
 pub(super) struct Port {
     pub(super) name: String,
@@ -19,29 +19,29 @@ pub(super) struct Port {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Fronts {
-    /// For pods.
+pub(super) struct Frontends {
+    /// The cluster IPs.
     pub(super) cluster: Vec<IpAddr>,
-    /// For others: external addresses and those of load balancers.
+    /// The external IPs. Load balancer addresses are in `balanced`.
     pub(super) external: Vec<IpAddr>,
     pub(super) balanced: Vec<IpAddr>,
-    /// All addresses of its load balancers, also those that are not translated here.
+    /// All load balancer addresses, including those that this proxy does not translate.
     pub(super) balancers: Vec<IpAddr>,
-    /// Those from a pool.
+    /// The load balancer addresses allocated from a pool.
     pub(super) announced: Vec<IpAddr>,
-    /// When it was created, in seconds.
+    /// The creation time in Unix seconds.
     pub(super) created: i64,
-    /// Who may use the balancers' addresses; everybody when there is no list.
+    /// The source ranges allowed to use the load balancer addresses; `None` allows all.
     pub(super) sources: Option<Vec<IpNet>>,
     pub(super) ports: Vec<Port>,
-    /// For how long a client keeps its endpoint, in a service with session affinity.
+    /// The session affinity timeout, if affinity is enabled.
     pub(super) affinity_seconds: Option<u32>,
     pub(super) local_outside: bool,
     pub(super) local_inside: bool,
 }
 
-impl Fronts {
-    /// Whether it has an address besides its cluster IP.
+impl Frontends {
+    /// Whether the Service has an address other than its cluster IP.
     pub(super) fn is_exposed(&self) -> bool {
         [&self.external, &self.balanced, &self.balancers, &self.announced]
             .iter()
@@ -49,19 +49,19 @@ impl Fronts {
     }
 }
 
-/// The condition by which the controller marks the Services whose addresses are from a pool.
+/// The condition that the controller sets on Services whose addresses come from a pool.
 pub(crate) const ANNOUNCED: &str = "kontiki.io/Announced";
 
-/// The timeout of session affinity where a service names none: three hours, as the API's default.
+/// The default session affinity timeout: three hours, as in the Kubernetes API.
 const AFFINITY_SECONDS_DEFAULT: u32 = 10_800;
 
 pub(super) fn address_of(text: &str, family: Family) -> Option<IpAddr> {
     text.parse().ok().filter(|address| Family::of(*address) == family)
 }
 
-/// What clients connect to in a family; `None` for services that need no proxy (headless, external names) or have
-/// another one.
-pub(super) fn fronts(service: &Service, family: Family) -> Option<Fronts> {
+/// Returns a Service's frontends in one IP family, or `None` if it is headless, an ExternalName, or handled
+/// by another proxy.
+pub(super) fn fronts(service: &Service, family: Family) -> Option<Frontends> {
     let spec = service.spec.as_ref()?;
     let labels = service.metadata.labels.as_ref();
     let has_other_proxy =
@@ -77,31 +77,31 @@ pub(super) fn fronts(service: &Service, family: Family) -> Option<Fronts> {
         return None;
     }
     let ranges = spec.load_balancer_source_ranges.as_deref().unwrap_or_default();
-    // A range that cannot be read lets nobody in.
+    // Fail closed: an invalid range allows no clients.
     let is_guarded = !ranges.is_empty();
     let ranges = ranges.iter().filter_map(|range| range.trim().parse::<IpNet>().ok());
     let ranges: Vec<IpNet> = ranges.filter(|range| Family::of(range.addr()) == family).collect();
     let ports: Vec<Port> = spec.ports.iter().flatten().filter_map(port).collect();
     let mut external: BTreeSet<IpAddr> =
         spec.external_ips.iter().flatten().filter_map(|ip| ip.parse().ok()).collect();
-    // The controller of claims reports it.
+    // The claims controller reports this error.
     let is_too_large = external.len() * ports.len() > EXTERNAL_PORTS_MAX;
     external.retain(|address| !is_too_large && Family::of(*address) == family);
     let status = service.status.as_ref().and_then(|s| s.load_balancer.as_ref());
     let ingress = || status.into_iter().flat_map(|lb| lb.ingress.iter().flatten());
     let balanced = ingress()
-        // Such a balancer may end TLS or add a header, so pods have to go through it too.
+        // A load balancer in `Proxy` mode may terminate TLS or add headers, so pods must not bypass it.
         .filter(|i| i.ip_mode.as_deref() != Some("Proxy"))
         .filter_map(|i| address_of(i.ip.as_ref()?, family));
     let is = |policy: &Option<String>| policy.as_deref() == Some("Local");
-    Some(Fronts {
+    Some(Frontends {
         cluster,
         external: external.into_iter().collect(),
         balanced: balanced.collect(),
         balancers: ingress().filter_map(|i| address_of(i.ip.as_ref()?, family)).collect(),
         announced: announced(service).filter(|address| Family::of(*address) == family).collect(),
         created: service.metadata.creation_timestamp.as_ref().map_or(0, |time| time.0.as_second()),
-        // What overlaps is one range in the kernel's set.
+        // Merge overlapping ranges for the kernel's interval set.
         sources: (is_guarded && ranges.iter().all(|range| range.prefix_len() > 0))
             .then(|| IpNet::aggregate(&ranges)),
         ports,
@@ -111,7 +111,7 @@ pub(super) fn fronts(service: &Service, family: Family) -> Option<Fronts> {
     })
 }
 
-/// The addresses that a Service has from a pool.
+/// Returns the Service's addresses that were allocated from a pool.
 pub(crate) fn announced(service: &Service) -> impl Iterator<Item = IpAddr> {
     let status = service.status.as_ref().filter(|status| {
         status.conditions.iter().flatten().any(|one| one.type_ == ANNOUNCED && one.status == "True")

@@ -1,9 +1,11 @@
-//! Streams over one connection.
+//! Multiplexes SPDY streams over one connection.
 //!
-//! One task reads frames and hands them to their streams; writers take turns on the connection. Each stream's inbox
-//! is bounded: when it is full, reading stops, and with it the peer. Credit is returned as a stream is read, for peers
-//! that count it. We do not count the credit given to us: Go's client, which is nearly every client, never gives
-//! any, and would be waited for for ever; the transport limits us instead.
+//! One task reads frames and dispatches them to streams, and writers share the connection through a lock.
+//! Each stream has a bounded inbox. When it is full, reading stops, which applies backpressure to the peer.
+//!
+//! Window updates are sent as data is read, for peers that use flow control. The send window is ignored,
+//! because the Go client, used almost everywhere, never sends updates. Transport backpressure limits sending
+//! instead.
 
 use std::collections::HashMap;
 use std::pin::Pin;
@@ -19,14 +21,14 @@ use super::frame::{CANCEL, Frame, REFUSED_STREAM};
 use super::headers::{Decoder, Encoder, Pairs};
 use crate::limits::{SPDY_STREAMS_MAX, STREAM_FRAME_BYTES_MAX};
 
-/// Data frames that wait for a stream's reader.
+/// Maximum data frames queued for a stream's reader.
 const INBOX_FRAMES: usize = 32;
-/// New streams that wait to be accepted.
+/// Maximum new streams waiting to be accepted.
 const ACCEPT_QUEUE: usize = 64;
 
 type Io = Pin<Box<dyn ReadWrite>>;
 
-/// A connection's two directions.
+/// A bidirectional byte stream.
 pub trait ReadWrite: AsyncRead + AsyncWrite + Send {}
 impl<T: AsyncRead + AsyncWrite + Send> ReadWrite for T {}
 
@@ -34,8 +36,8 @@ impl<T: AsyncRead + AsyncWrite + Send> ReadWrite for T {}
 struct Shared {
     writer: tokio::sync::Mutex<Writer>,
     inboxes: Mutex<HashMap<u32, mpsc::Sender<Bytes>>>,
-    /// To tell those who send that the client wants no more.
-    given_up: Mutex<HashMap<u32, CancellationToken>>,
+    /// Per-stream tokens that are canceled when the client resets the stream.
+    reset_token: Mutex<HashMap<u32, CancellationToken>>,
 }
 
 struct Writer {
@@ -54,21 +56,22 @@ impl Writer {
 }
 
 impl Shared {
-    /// Sends a frame. After a failure everything is dropped: the reading side notices the end and ends the session.
+    /// Sends a frame. After a write error, frames are discarded, and the reader ends the session when it
+    /// detects the closed connection.
     async fn send(&self, frame: &Frame) {
         self.writer.lock().await.send(frame).await;
     }
 
     async fn reply(&self, stream: u32) {
         let mut writer = self.writer.lock().await;
-        // The encoder's state and the order on the wire must agree, so both happen under the lock.
+        // Header compression is stateful, so encode and send under the same lock.
         let headers = writer.encoder.encode(&[]);
         writer.send(&Frame::SynReply { stream, fin: false, headers }).await;
     }
 
     async fn close(&self) {
         let mut writer = self.writer.lock().await;
-        // The client may be gone.
+        // The client may have disconnected.
         let _ = writer.io.shutdown().await;
     }
 }
@@ -81,26 +84,26 @@ pub struct Incoming {
 }
 
 impl Incoming {
-    /// The next one; `None` when the connection ended. Cancel-safe.
+    /// Returns the next stream, or `None` if the connection has closed. Cancel-safe.
     pub async fn accept(&mut self) -> Option<Stream> {
         let stream = self.streams.recv().await?;
         self.last = stream.id;
         Some(stream)
     }
 
-    /// Says that no more streams are served.
+    /// Sends GOAWAY to signal that no more streams are accepted.
     pub async fn go_away(&self) {
         self.shared.send(&Frame::GoAway { last_stream: self.last, status: 0 }).await;
     }
 }
 
-/// One stream.
+/// A SPDY stream.
 pub struct Stream {
     id: u32,
     headers: Pairs,
     inbox: mpsc::Receiver<Bytes>,
     shared: Arc<Shared>,
-    given_up: CancellationToken,
+    reset_token: CancellationToken,
     finished: bool,
 }
 
@@ -119,7 +122,7 @@ pub struct Sending<'a> {
 }
 
 impl Receiving<'_> {
-    /// The next bytes; `None` when the client will send no more.
+    /// Reads the next chunk, or `None` once the client has closed its side.
     pub async fn read(&mut self) -> Option<Bytes> {
         let bytes = self.inbox.recv().await?;
         if let Ok(delta @ 1..) = u32::try_from(bytes.len()) {
@@ -131,7 +134,7 @@ impl Receiving<'_> {
 }
 
 impl Sending<'_> {
-    /// Sends bytes. If the client is gone they are dropped.
+    /// Sends data, or discards it if the client has disconnected.
     pub async fn write(&self, mut bytes: Bytes) {
         while !bytes.is_empty() {
             let payload = bytes.split_to(bytes.len().min(STREAM_FRAME_BYTES_MAX));
@@ -142,27 +145,27 @@ impl Sending<'_> {
 
 impl Drop for Stream {
     fn drop(&mut self) {
-        self.shared.given_up.lock().remove(&self.id);
+        self.shared.reset_token.lock().remove(&self.id);
     }
 }
 
 impl Stream {
-    /// Cancelled when the client wants nothing more of this stream. One that only sends no more may still be listening.
-    pub fn given_up(&self) -> CancellationToken {
-        self.given_up.clone()
+    /// Returns a token that is canceled when the client resets the stream. A half-close does not cancel it.
+    pub fn reset_token(&self) -> CancellationToken {
+        self.reset_token.clone()
     }
 
-    /// Its number: odd, rising.
+    /// Returns the stream ID. Client stream IDs are odd and increasing.
     pub fn id(&self) -> u32 {
         self.id
     }
 
-    /// A header, by its name in lower case.
+    /// Returns a header's value. `name` must be lowercase.
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
     }
 
-    /// Tells the client that the stream is served.
+    /// Accepts the stream by sending `SYN_REPLY`.
     pub async fn accept(&self) {
         self.shared.reply(self.id).await;
     }
@@ -173,34 +176,34 @@ impl Stream {
         self.shared.send(&Frame::RstStream { stream: self.id, status: REFUSED_STREAM }).await;
     }
 
-    /// Both directions, to be used at the same time.
+    /// Splits the stream into halves that can be used concurrently.
     pub fn split(&mut self) -> (Receiving<'_>, Sending<'_>) {
         let Self { id, inbox, shared, .. } = self;
         (Receiving { id: *id, inbox, shared }, Sending { id: *id, shared })
     }
 
-    /// The next bytes; `None` when the client will send no more.
+    /// Reads the next chunk, or `None` once the client has closed its side.
     pub async fn read(&mut self) -> Option<Bytes> {
         self.split().0.read().await
     }
 
-    /// Sends bytes. If the client is gone they are dropped.
+    /// Sends data, or discards it if the client has disconnected.
     pub async fn write(&self, bytes: Bytes) {
         Sending { id: self.id, shared: &self.shared }.write(bytes).await;
     }
 
-    /// Says that nothing more will be sent, and takes nothing more in.
+    /// Sends FIN and stops receiving.
     pub async fn finish(&mut self) {
         if !self.finished {
             self.finished = true;
             self.shared.send(&Frame::Data { stream: self.id, fin: true, payload: Bytes::new() }).await;
-            // From here on what the client sends is dropped instead of filling the inbox.
+            // Discard further data from the client, so that it cannot fill the inbox.
             self.inbox.close();
         }
     }
 }
 
-/// What must run for the streams to live; give it to [`drive`].
+/// The connection's frame reader. Pass it to [`drive`], or the streams make no progress.
 pub struct Driver {
     reader: ReadHalf<Io>,
     decoder: Decoder,
@@ -208,7 +211,7 @@ pub struct Driver {
     shared: Arc<Shared>,
 }
 
-/// Makes a connection's server side.
+/// Creates the server side of a connection.
 pub fn connect(io: impl AsyncRead + AsyncWrite + Send + 'static) -> (Incoming, Driver) {
     let io: Io = Box::pin(io);
     let (reader, writer) = tokio::io::split(io);
@@ -216,14 +219,14 @@ pub fn connect(io: impl AsyncRead + AsyncWrite + Send + 'static) -> (Incoming, D
     let shared = Arc::new(Shared {
         writer: tokio::sync::Mutex::new(writer),
         inboxes: Mutex::default(),
-        given_up: Mutex::default(),
+        reset_token: Mutex::default(),
     });
     let (accepted, streams) = mpsc::channel(ACCEPT_QUEUE);
     let driver = Driver { reader, decoder: Decoder::default(), accepted, shared: shared.clone() };
     (Incoming { streams, shared, last: 0 }, driver)
 }
 
-/// Runs a session: reads frames until `work` is done, or the client is gone. Then the connection is closed.
+/// Reads frames until `work` completes or the client disconnects, and then closes the connection.
 pub async fn drive(driver: Driver, work: impl Future<Output = ()>) {
     let shared = driver.shared.clone();
     tokio::select! {
@@ -234,7 +237,7 @@ pub async fn drive(driver: Driver, work: impl Future<Output = ()>) {
 }
 
 impl Driver {
-    /// Returns when the connection ended or the client broke the protocol.
+    /// Dispatches frames until the connection closes or a protocol error occurs.
     async fn run(mut self) {
         loop {
             match Frame::read(&mut self.reader).await {
@@ -245,30 +248,30 @@ impl Driver {
                 }
                 Ok(None) => break,
                 Err(error) => {
-                    tracing::debug!(%error, "a SPDY client broke the protocol");
+                    tracing::debug!(%error, "SPDY protocol error");
                     break;
                 }
             }
         }
-        // Ends every stream's reader.
+        // Signals EOF to every stream's reader.
         self.shared.inboxes.lock().clear();
     }
 
-    /// `None` ends the connection.
+    /// Handles one frame. Returns `None` to close the connection.
     async fn take(&mut self, frame: Frame) -> Option<()> {
         match frame {
             Frame::SynStream { stream, fin, headers } => self.open(stream, fin, &headers).await?,
             Frame::Data { stream, fin, payload } => self.deliver(stream, fin, payload).await,
             Frame::RstStream { stream, .. } => {
                 self.shared.inboxes.lock().remove(&stream);
-                if let Some(given_up) = self.shared.given_up.lock().get(&stream) {
-                    given_up.cancel();
+                if let Some(reset_token) = self.shared.reset_token.lock().get(&stream) {
+                    reset_token.cancel();
                 }
             }
-            // Even numbers are answers to pings of ours, and we send none.
+            // Even IDs are replies to server pings, which are never sent.
             Frame::Ping { id } if id % 2 == 1 => self.shared.send(&Frame::Ping { id }).await,
             Frame::Headers { headers, .. } | Frame::SynReply { headers, .. } => {
-                // Not used, but the compression state must follow.
+                // The headers are unused, but must be decoded to keep the compression state in sync.
                 self.decoder.decode(&headers).ok()?;
             }
             Frame::GoAway { .. }
@@ -296,9 +299,9 @@ impl Driver {
             self.shared.send(&Frame::RstStream { stream: id, status: REFUSED_STREAM }).await;
             return Some(());
         }
-        let given_up = CancellationToken::new();
-        self.shared.given_up.lock().insert(id, given_up.clone());
-        let stream = Stream { id, headers, inbox, shared: self.shared.clone(), given_up, finished: false };
+        let reset_token = CancellationToken::new();
+        self.shared.reset_token.lock().insert(id, reset_token.clone());
+        let stream = Stream { id, headers, inbox, shared: self.shared.clone(), reset_token, finished: false };
         self.accepted.send(stream).await.ok()
     }
 
@@ -315,7 +318,7 @@ impl Driver {
             return;
         };
         if !payload.is_empty() && inbox.send(payload).await.is_err() {
-            // The reader is gone: nobody will miss the rest.
+            // The stream's reader was dropped, so discard the remaining data.
             self.shared.inboxes.lock().remove(&id);
         }
     }
@@ -325,7 +328,7 @@ impl Driver {
 mod tests {
     use super::*;
 
-    /// A client that speaks frames.
+    /// A test client that sends and receives raw frames.
     struct Peer {
         io: tokio::io::DuplexStream,
         encoder: Encoder,
@@ -341,7 +344,7 @@ mod tests {
             self.send(Frame::SynStream { stream, fin, headers }).await;
         }
 
-        /// The next frame that is not about credit.
+        /// Returns the next frame, skipping window updates.
         async fn next(&mut self) -> Option<Frame> {
             loop {
                 match Frame::read(&mut self.io).await.unwrap() {

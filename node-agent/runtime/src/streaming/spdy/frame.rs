@@ -1,4 +1,4 @@
-//! Frames on the wire.
+//! The SPDY frame wire format.
 //!
 //! | bits | control frame | data frame |
 //! |---|---|---|
@@ -7,7 +7,8 @@
 //! | 8 | flags | flags |
 //! | 24 | length of what follows | length of what follows |
 //!
-//! Numbers are big endian. Header blocks are opaque here: they are compressed over the whole connection.
+//! Integers are big-endian. Header blocks are opaque here, because their compression state spans the
+//! connection.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt};
@@ -27,82 +28,82 @@ const GOAWAY: u16 = 7;
 const HEADERS: u16 = 8;
 const WINDOW_UPDATE: u16 = 9;
 
-/// Status of a reset: the stream was refused.
+/// The `RST_STREAM` status for a refused stream.
 pub const REFUSED_STREAM: u32 = 3;
-/// Status of a reset: the stream is not wanted any more.
+/// The `RST_STREAM` status for a stream that is no longer needed.
 pub const CANCEL: u32 = 5;
 
-/// One frame.
+/// A SPDY frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Frame {
-    /// A stream begins.
+    /// Opens a stream.
     SynStream {
-        /// The new stream.
+        /// The ID of the new stream.
         stream: u32,
-        /// Its opener will not send on it.
+        /// Whether the initiator will send no data on the stream.
         fin: bool,
         /// Compressed headers.
         headers: Bytes,
     },
-    /// A stream is accepted.
+    /// Accepts a stream.
     SynReply {
-        /// Which stream.
+        /// The stream ID.
         stream: u32,
-        /// The accepting side will not send on it.
+        /// Whether the accepting side will send no data on the stream.
         fin: bool,
         /// Compressed headers.
         headers: Bytes,
     },
-    /// A stream ends at once.
+    /// Terminates a stream immediately.
     RstStream {
-        /// Which stream.
+        /// The stream ID.
         stream: u32,
-        /// Why.
+        /// The reset status code.
         status: u32,
     },
-    /// Settings; nothing in them concerns us.
+    /// Connection settings, which are ignored.
     Settings,
-    /// To be sent back, if the other side chose the id.
+    /// A ping, which the receiver echoes if the peer initiated it.
     Ping {
-        /// Odd if the client chose it.
+        /// The ping ID, which is odd if the client initiated it.
         id: u32,
     },
-    /// No streams after this one are served.
+    /// Announces that no new streams are accepted.
     GoAway {
-        /// The last stream that is.
+        /// The ID of the last accepted stream.
         last_stream: u32,
-        /// Why; 0 is no error.
+        /// The status code. 0 means no error.
         status: u32,
     },
-    /// Further headers of a stream.
+    /// Additional headers for a stream.
     Headers {
-        /// Which stream.
+        /// The stream ID.
         stream: u32,
         /// Compressed headers.
         headers: Bytes,
     },
-    /// Permission to send more.
+    /// Increases a flow control window.
     WindowUpdate {
-        /// Which stream; 0 is the whole connection.
+        /// The stream ID, or 0 for the whole connection.
         stream: u32,
-        /// How many more bytes.
+        /// The window increment in bytes.
         delta: u32,
     },
-    /// Bytes of a stream.
+    /// Data for a stream.
     Data {
-        /// Which stream.
+        /// The stream ID.
         stream: u32,
-        /// The last of its sender.
+        /// Whether this is the sender's last frame on the stream.
         fin: bool,
-        /// The bytes.
+        /// The stream data.
         payload: Bytes,
     },
-    /// A type this version of the protocol does not define: to be ignored.
+    /// An unknown frame type, which must be ignored.
     Unknown,
 }
 
 impl Frame {
-    /// The frame in wire format.
+    /// Encodes the frame.
     pub fn to_bytes(&self) -> BytesMut {
         let mut bytes = BytesMut::new();
         self.encode(&mut bytes);
@@ -216,7 +217,7 @@ fn control(to: &mut BytesMut, kind: u16, fin: bool, size: usize) {
 }
 
 fn length(to: &mut BytesMut, fin: bool, size: usize) {
-    debug_assert!(size < 1 << 24, "frames are cut to size before they are encoded");
+    debug_assert!(size < 1 << 24, "frames are split before they are encoded");
     to.put_u8(if fin { FLAG_FIN } else { 0 });
     to.put_uint(size as u64, 3);
 }

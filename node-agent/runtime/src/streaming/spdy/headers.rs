@@ -1,5 +1,6 @@
-//! Header blocks: pairs of length-prefixed names and values, compressed with one zlib stream for each direction of
-//! the connection, primed with a dictionary that the protocol fixes (SPDY draft 3, section 2.6.10.1).
+//! SPDY header blocks, which consist of length-prefixed name-value pairs. Each direction of a connection is
+//! compressed as one zlib stream, initialized with the protocol's dictionary (SPDY draft 3, section
+//! 2.6.10.1).
 
 use std::sync::LazyLock;
 
@@ -8,7 +9,7 @@ use flate2::{Compress, Compression, Decompress, FlushCompress, FlushDecompress};
 
 use crate::limits::SPDY_HEADERS_BYTES_MAX;
 
-/// The dictionary begins with these words, each after its length in 4 bytes.
+/// The words at the start of the dictionary, where each has a 4-byte length prefix.
 const WORDS: &[&str] = &[
     "options",
     "head",
@@ -77,7 +78,7 @@ const WORDS: &[&str] = &[
     "origin",
 ];
 
-/// And ends with this text.
+/// The text that follows the words in the dictionary.
 const TAIL: &str = concat!(
     "100101201202205206300302303304305306307402405406407408409410411412413414415416417502504505",
     "203 Non-Authoritative Information204 No Content301 Moved Permanently400 Bad Request401 Unauthorized",
@@ -97,15 +98,15 @@ static DICTIONARY: LazyLock<Vec<u8>> = LazyLock::new(|| {
     bytes
 });
 
-/// Names (in lower case) and values.
+/// Lowercase header names and their values.
 pub type Pairs = Vec<(String, String)>;
 
-/// A header block that cannot be read. The connection cannot go on: its compression state is lost.
+/// An invalid header block. It is fatal for the connection, because the compression state is lost.
 #[derive(Debug, thiserror::Error)]
 #[error("malformed SPDY header block")]
 pub struct Malformed;
 
-/// Compresses header blocks of one direction.
+/// Compresses the header blocks for one direction of a connection.
 #[derive(Debug)]
 pub struct Encoder {
     stream: Compress,
@@ -114,13 +115,13 @@ pub struct Encoder {
 impl Default for Encoder {
     fn default() -> Self {
         let mut stream = Compress::new(Compression::default(), true);
-        stream.set_dictionary(&DICTIONARY).expect("a fresh stream takes a dictionary");
+        stream.set_dictionary(&DICTIONARY).expect("a new stream accepts a dictionary");
         Self { stream }
     }
 }
 
 impl Encoder {
-    /// The next block.
+    /// Encodes the next header block.
     pub fn encode(&mut self, pairs: &[(String, String)]) -> Bytes {
         let mut plain = Vec::new();
         plain.put_u32(pairs.len() as u32);
@@ -144,7 +145,7 @@ impl Encoder {
     }
 }
 
-/// Decompresses header blocks of one direction.
+/// Decompresses the header blocks for one direction of a connection.
 #[derive(Debug)]
 pub struct Decoder {
     stream: Decompress,
@@ -157,7 +158,7 @@ impl Default for Decoder {
 }
 
 impl Decoder {
-    /// The pairs of the next block.
+    /// Decodes the next header block.
     pub fn decode(&mut self, block: &[u8]) -> Result<Pairs, Malformed> {
         let mut plain = Vec::with_capacity(1024);
         let mut rest = block;
@@ -216,13 +217,13 @@ mod tests {
     #[test]
     fn the_dictionary_is_the_one_of_the_protocol() {
         assert_eq!(DICTIONARY.len(), 1423);
-        // A zlib stream names its dictionary by checksum: this is SPDY/3's.
+        // A zlib stream identifies its dictionary by checksum. This is the checksum of the SPDY/3 dictionary.
         let block = Encoder::default().encode(&[]);
         assert_eq!(block[2..6], [0xe3, 0xc6, 0xa7, 0xc2]);
     }
 
     #[test]
-    fn blocks_survive_the_wire_in_order() {
+    fn blocks_round_trip_in_order() {
         let (mut encoder, mut decoder) = (Encoder::default(), Decoder::default());
         let long = "x".repeat(5000);
         for block in [
@@ -256,7 +257,7 @@ mod tests {
         let compressed = Encoder::default().encode(&pairs(&[("streamtype", "data"), ("port", "8080")]));
         let plain = b"\0\0\0\x02\0\0\0\x04Port\0\0\0\x0280\0\0\0\x01a\0\0\0\0";
         test_support::fuzz(vec![compressed.to_vec(), plain.to_vec()], &|input| {
-            // Few mutations get through zlib, so the parser behind it is given the input too.
+            // Few mutated inputs are valid zlib, so also fuzz the parser directly.
             for block in [Decoder::default().decode(input), parse(input)].into_iter().flatten() {
                 assert_eq!(Decoder::default().decode(&Encoder::default().encode(&block)).unwrap(), block);
             }

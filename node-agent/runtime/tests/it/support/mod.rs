@@ -1,4 +1,4 @@
-//! A runtime in a process and a network namespace of its own, and clients for it.
+//! Runs a runtime in its own process and network namespace, and provides CRI clients.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -12,13 +12,13 @@ use proto::cri::runtime_service_client::RuntimeServiceClient;
 use proto::cri::*;
 use tonic::transport::{Channel, Endpoint};
 
-/// How long anything may take here, on a machine that others use.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+/// Timeout for any operation, long enough for a shared machine.
+pub const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Name of the image of every test.
+/// The name of the test image.
 pub const IMAGE: &str = "docker.io/library/kontiki-hello:1";
 
-/// A runtime, and the namespace that this thread and all its children are in.
+/// A runtime process in the test thread's network namespace.
 pub struct Node {
     pub directory: tempfile::TempDir,
     pub name: String,
@@ -29,7 +29,7 @@ pub struct Node {
     pub images: ImageServiceClient<Channel>,
 }
 
-/// Runs a test on a fresh node, or says why it cannot.
+/// Runs a test on a new node, or skips it if a prerequisite is missing.
 pub fn on_a_node<F: AsyncFnOnce(&mut Node)>(name: &str, test: F) {
     if !rustix::process::geteuid().is_root() {
         test_support::skip("root");
@@ -39,7 +39,7 @@ pub fn on_a_node<F: AsyncFnOnce(&mut Node)>(name: &str, test: F) {
         test_support::skip("/bin/busybox (package busybox-static)");
         return;
     }
-    // This thread only, and the processes it starts: a network of the test's own.
+    // The new network namespace applies only to this thread and the processes that it starts.
     nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
     assert!(run("ip", &["link", "set", "lo", "up"]));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -76,7 +76,7 @@ impl Node {
         Self { directory, name, process: Some(process), pods: HashMap::new(), runtime, images }
     }
 
-    /// Kills the runtime as the kernel would, and starts another one on the same state.
+    /// Kills the runtime with SIGKILL, and restarts it with the same state.
     pub async fn kill_and_restart(&mut self) {
         let mut old = self.process.take().unwrap();
         old.kill().unwrap();
@@ -87,7 +87,7 @@ impl Node {
         self.images = ImageServiceClient::new(channel);
     }
 
-    /// Ends the runtime and removes everything it made, as when a node is taken away.
+    /// Stops the runtime and purges its resources, as when a node is removed.
     pub fn purge(&mut self) {
         let process = self.process.as_mut().unwrap();
         process.kill().unwrap();
@@ -166,7 +166,7 @@ impl Node {
         id
     }
 
-    /// Makes a container whose program cannot be run, and answers why.
+    /// Creates a container that fails to start, and returns the error message.
     pub async fn fail_to_start(&mut self, pod: &str, config: ContainerConfig) -> String {
         let id = self.create(pod, config).await;
         let request = StartContainerRequest { container_id: id.clone() };
@@ -220,9 +220,9 @@ impl Node {
         self.runtime.pod_sandbox_status(request).await.unwrap().into_inner()
     }
 
-    /// Waits until a container has ended.
+    /// Waits until a container has exited.
     pub async fn wait_exited(&mut self, id: &str) -> ContainerStatus {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let status = self.status(id).await;
             if status.state == ContainerState::ContainerExited as i32 {
@@ -233,9 +233,9 @@ impl Node {
         }
     }
 
-    /// Waits until a file has a text in it.
+    /// Waits until a file contains `text`.
     pub async fn wait_for_text(&self, path: &Path, text: &str) -> String {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let content = std::fs::read_to_string(path).unwrap_or_default();
             if content.contains(text) {
@@ -246,13 +246,13 @@ impl Node {
         }
     }
 
-    /// Every pod was removed: no mount, process, cgroup or namespace may remind of them.
+    /// Asserts that no mount, process, cgroup or namespace remains after all pods are removed.
     async fn check_nothing_is_left(&mut self) {
         let mut process = self.process.take().unwrap();
         process.kill().unwrap();
         process.wait().unwrap();
         let directory = self.directory.path().display().to_string();
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let leftovers = leftovers(&directory, &self.cgroup());
             if leftovers.is_empty() {
@@ -268,7 +268,7 @@ impl Node {
 }
 
 impl Drop for Node {
-    /// After a failed test: leaves the machine as it was.
+    /// Cleans up the host after a failed test.
     fn drop(&mut self) {
         if let Some(mut process) = self.process.take() {
             let _ = process.kill();
@@ -325,7 +325,7 @@ fn leftovers(directory: &str, cgroup: &str) -> Vec<String> {
                 all.push(group.join(below).display().to_string());
             }
         }
-        // The runtime's own group stays, as long as the runtime may come back.
+        // The runtime keeps its own cgroup across restarts, so it is not a leak.
         let _ = std::fs::remove_dir(group);
     }
     let links = Command::new("ip").args(["-o", "link"]).output().unwrap().stdout;
@@ -344,7 +344,7 @@ async fn serve(directory: &Path, name: &str) -> (Child, Channel) {
         .stderr(log)
         .spawn()
         .unwrap();
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         if let Some(channel) = channel(&directory.join("run/cri.sock")).await {
             return (process, channel);
@@ -360,7 +360,7 @@ pub fn strings(list: &[&str]) -> Vec<String> {
     list.iter().map(ToString::to_string).collect()
 }
 
-/// A container of the test image that runs a shell script.
+/// Returns the configuration for a container that runs a shell script in the test image.
 pub fn shell(name: &str, script: &str) -> ContainerConfig {
     ContainerConfig {
         metadata: Some(ContainerMetadata { name: name.into(), attempt: 0 }),
@@ -372,7 +372,7 @@ pub fn shell(name: &str, script: &str) -> ContainerConfig {
     }
 }
 
-/// The container with this security context.
+/// Sets a container's security context.
 pub fn with(mut config: ContainerConfig, security: LinuxContainerSecurityContext) -> ContainerConfig {
     config.linux = Some(LinuxContainerConfig { resources: None, security_context: Some(security) });
     config

@@ -1,4 +1,4 @@
-//! A storage driver whose volumes are directories and device nodes beside the agent's, bound to where it is told.
+//! A test CSI driver that bind-mounts directories and device nodes stored next to the agent's directory.
 
 use std::{
     collections::BTreeMap,
@@ -28,20 +28,20 @@ use crate::{
 
 pub const NAME: &str = "dir.csi.example.com";
 
-/// What a driver was asked and told. Outlives it, as its volumes do.
+/// The driver's recorded calls and scripted failures. Survives driver restarts, like its volumes.
 #[derive(Default)]
 pub struct Memory {
-    /// Calls that changed something, as `verb volume`.
+    /// The mutating calls received, each formatted as `verb volume`.
     pub calls: Mutex<Vec<String>>,
-    /// The last words to publish each volume.
+    /// The last publish request for each volume.
     pub published: Mutex<BTreeMap<String, v1::NodePublishVolumeRequest>>,
-    /// The next calls of these names fail so.
+    /// Errors to return from the next calls with these names.
     pub failures: Mutex<Vec<(&'static str, Status)>>,
-    /// What the agent has said of registrations.
-    pub heard: Mutex<Vec<registration::RegistrationStatus>>,
+    /// The registration results received from the agent.
+    pub registrations: Mutex<Vec<registration::RegistrationStatus>>,
 }
 
-/// Serves until it is dropped.
+/// A fake CSI driver that runs until dropped.
 pub struct Driver {
     _stop: DropGuard,
     sockets: [PathBuf; 2],
@@ -58,13 +58,13 @@ impl Drop for Driver {
 #[derive(Clone)]
 struct Service {
     layout: Layout,
-    /// Where the volumes are.
+    /// The directory that holds the volumes' data.
     data: PathBuf,
     memory: Arc<Memory>,
 }
 
 impl Driver {
-    /// Starts as a container would that has the agent's directories from its hostPath volumes.
+    /// Starts the driver as if in a container that mounts the agent's directories through hostPath volumes.
     pub fn start(root: &Path, data: &Path, memory: &Arc<Memory>) -> Self {
         let layout = Layout::new(root);
         let service = Service { layout: layout.clone(), data: data.to_owned(), memory: Arc::clone(memory) };
@@ -96,9 +96,14 @@ impl Service {
         }
     }
 
-    /// Shows a volume at a place, unless it is there.
-    fn show(&self, volume: &str, told: &str, capability: Option<&v1::VolumeCapability>) -> io::Result<()> {
-        let at = self.layout.meant(Path::new(told));
+    /// Bind-mounts a volume at a path, unless it is already mounted.
+    fn show(
+        &self,
+        volume: &str,
+        kubelet_path: &str,
+        capability: Option<&v1::VolumeCapability>,
+    ) -> io::Result<()> {
+        let at = self.layout.local_path(Path::new(kubelet_path));
         if Linux.is_mount_point(&at)? {
             return Ok(());
         }
@@ -119,8 +124,8 @@ impl Service {
         Linux.bind(open.as_fd(), &at)
     }
 
-    fn hide(&self, told: &str) -> io::Result<()> {
-        let at = self.layout.meant(Path::new(told));
+    fn hide(&self, kubelet_path: &str) -> io::Result<()> {
+        let at = self.layout.local_path(Path::new(kubelet_path));
         if Linux.is_mount_point(&at)? {
             Linux.unmount(&at)?;
         }
@@ -144,7 +149,7 @@ impl node_server::Node for Service {
     ) -> Result<Response<v1::NodeStageVolumeResponse>, Status> {
         let request = request.into_inner();
         self.note("stage", &request.volume_id)?;
-        let is_dir = self.layout.meant(Path::new(&request.staging_target_path)).is_dir();
+        let is_dir = self.layout.local_path(Path::new(&request.staging_target_path)).is_dir();
         if is_dir { done(Ok(())) } else { Err(Status::invalid_argument("no staging path")) }
     }
 
@@ -228,7 +233,7 @@ impl registration_server::Registration for Service {
         Ok(Response::new(registration::PluginInfo {
             r#type: "CSIPlugin".into(),
             name: NAME.into(),
-            // What manifests give to the sidecar.
+            // The path that real manifests pass to the registrar sidecar.
             endpoint: format!("/var/lib/kubelet/plugins/{NAME}/csi.sock"),
             supported_versions: vec!["1.0.0".into()],
         }))
@@ -238,10 +243,10 @@ impl registration_server::Registration for Service {
         &self,
         request: Request<registration::RegistrationStatus>,
     ) -> Result<Response<registration::RegistrationStatusResponse>, Status> {
-        self.memory.heard.lock().push(request.into_inner());
+        self.memory.registrations.lock().push(request.into_inner());
         Ok(Response::new(registration::RegistrationStatusResponse {}))
     }
 }
 
-/// How long anything may take here, on a machine that others use.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+/// The timeout for all waits, generous enough for a shared machine.
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);

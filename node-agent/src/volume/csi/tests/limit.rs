@@ -1,4 +1,4 @@
-//! A node that can attach no more volumes.
+//! Tests for a node at its volume attachment limit.
 
 use client::attachments;
 use k8s_openapi::api::{
@@ -12,7 +12,7 @@ use super::{NAME, Node};
 use crate::limits;
 
 #[tokio::test]
-async fn a_pod_fails_if_its_volume_is_one_too_many() {
+async fn a_pod_fails_if_it_exceeds_the_volume_limit() {
     let Some(node) = Node::start(json!({"nodeAllocatableUpdatePeriodSeconds": 3_600})).await else { return };
     for (name, code) in [("surplus", Code::ResourceExhausted), ("unlucky", Code::Internal)] {
         node.create_volume(name, json!({})).await;

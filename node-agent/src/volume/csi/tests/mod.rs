@@ -1,5 +1,5 @@
-//! Volumes of a driver, from its registration to the end of pods: the whole agent on a runtime and an API in memory, with a driver that mounts
-//! for real.
+//! CSI tests from driver registration to pod teardown. They run the whole agent with an in-memory runtime and
+//! API, and a driver that performs real mounts.
 
 mod driver;
 mod limit;
@@ -16,7 +16,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
-use self::driver::{Driver, Memory, NAME, PATIENCE};
+use self::driver::{Driver, Memory, NAME, WAIT_TIMEOUT};
 use crate::{
     Agent, Options,
     cri::fake::Fake,
@@ -38,7 +38,7 @@ struct Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        // Also after a failure: the directory must not be removed with somebody's data mounted in it.
+        // Unmount even after a test failure, so that removing the directory does not delete mounted data.
         for point in Linux.mounts_below(self.dir.path()).unwrap_or_default() {
             drop(Linux.unmount(&point));
         }
@@ -46,7 +46,7 @@ impl Drop for Node {
 }
 
 impl Node {
-    /// A node with a driver. Nothing without the right to mount.
+    /// Starts a node with a driver. Returns `None` if not running as root.
     async fn start(driver: Value) -> Option<Self> {
         if !rustix::process::geteuid().is_root() {
             test_support::skip("root");
@@ -71,7 +71,7 @@ impl Node {
         node.start_driver();
         node.wait("the driver is known", async |node| {
             let found = node.client.find::<CSINode>("", "n1").await.unwrap()?;
-            let was_told = !node.memory.heard.lock().is_empty();
+            let was_told = !node.memory.registrations.lock().is_empty();
             (was_told && !found.spec.drivers.is_empty()).then_some(())
         })
         .await;
@@ -88,7 +88,7 @@ impl Node {
             root_dir: self.root(),
             resolv_conf: self.dir.path().join("resolv.conf"),
             status_interval: Duration::from_secs(1),
-            // The disk of the machine that runs the test may well be nine tenths full.
+            // Disable eviction, because the test machine's disk may be nearly full.
             eviction_hard: Default::default(),
             ..Options::default()
         };
@@ -114,7 +114,7 @@ impl Node {
         self.client.create(&serde_json::from_value::<K>(object).unwrap()).await.unwrap()
     }
 
-    /// A volume and its claim, both bound.
+    /// Creates a PersistentVolume and a claim bound to it.
     async fn create_volume(&self, name: &str, more: Value) {
         let claim = json!({"metadata": {"name": name, "namespace": "default"},
             "spec": {"volumeName": name}, "status": {"phase": "Bound"}});
@@ -152,7 +152,7 @@ impl Node {
     }
 
     async fn wait<T>(&self, what: &str, mut check: impl AsyncFnMut(&Self) -> Option<T>) -> T {
-        let deadline = tokio::time::Instant::now() + PATIENCE;
+        let deadline = tokio::time::Instant::now() + WAIT_TIMEOUT;
         loop {
             if let Some(found) = check(self).await {
                 return found;
@@ -178,12 +178,12 @@ impl Node {
         self.wait(&format!("{name} is gone"), is_gone).await;
     }
 
-    /// What the driver was asked since the last look.
+    /// Drains the recorded driver calls.
     fn calls(&self) -> Vec<String> {
         std::mem::take(&mut *self.memory.calls.lock())
     }
 
-    /// What the container sees as its volume.
+    /// Returns the host path that the container mounts at `/data`.
     fn mounted(&self, container: &str) -> PathBuf {
         let config = self.runtime.config(container).unwrap();
         config.mounts.iter().find(|mount| mount.container_path == "/data").unwrap().host_path.clone().into()
@@ -196,7 +196,7 @@ impl Node {
 }
 
 #[tokio::test]
-async fn pods_share_a_volume_and_the_last_one_gives_it_back() {
+async fn pods_share_a_volume_and_the_last_one_releases_it() {
     let Some(mut node) = Node::start(json!({"attachRequired": false, "podInfoOnMount": true})).await else {
         return;
     };
@@ -208,7 +208,7 @@ async fn pods_share_a_volume_and_the_last_one_gives_it_back() {
     let api = node.client.get::<ApiNode>("", "n1").await.unwrap();
     assert_eq!(api.metadata.labels.unwrap()["topology.example.com/node"], "n1");
     assert!(api.metadata.annotations.unwrap()["csi.volume.kubernetes.io/nodeid"].contains("the-node"));
-    assert!(node.memory.heard.lock()[0].plugin_registered);
+    assert!(node.memory.registrations.lock()[0].plugin_registered);
 
     node.create_volume("disk", json!({})).await;
     let uid = node.create_user("one", "disk").await;
@@ -230,7 +230,7 @@ async fn pods_share_a_volume_and_the_last_one_gives_it_back() {
     node.wait_gone("one").await;
     assert_eq!(node.calls(), ["unpublish disk"]);
 
-    // Another agent knows nothing but what is on the disk.
+    // A restarted agent has only the on-disk records.
     node.stop_agent().await;
     node.start_agent();
     node.delete_pod("two").await;
@@ -241,7 +241,7 @@ async fn pods_share_a_volume_and_the_last_one_gives_it_back() {
 }
 
 #[tokio::test]
-async fn a_volume_for_one_pod_goes_to_the_next_when_the_first_is_gone() {
+async fn a_single_pod_volume_is_reusable_after_its_pod_is_gone() {
     let Some(node) = Node::start(json!({"attachRequired": false})).await else { return };
     node.create_volume("disk", json!({"accessModes": ["ReadWriteOncePod"]})).await;
     node.create_user("one", "disk").await;
@@ -262,7 +262,7 @@ async fn a_volume_for_one_pod_goes_to_the_next_when_the_first_is_gone() {
 }
 
 #[tokio::test]
-async fn a_driver_is_asked_for_its_limit_again_if_it_wants_that() {
+async fn a_driver_limit_is_refreshed_if_configured() {
     let Some(node) = Node::start(json!({"nodeAllocatableUpdatePeriodSeconds": 1})).await else { return };
     let mut known = node.client.get::<CSINode>("", "n1").await.unwrap();
     let said = known.spec.drivers[0].allocatable.take();
@@ -275,7 +275,7 @@ async fn a_driver_is_asked_for_its_limit_again_if_it_wants_that() {
 }
 
 #[tokio::test]
-async fn a_volume_is_used_when_it_is_attached_and_the_node_says_so_first() {
+async fn a_volume_is_used_only_once_attached_and_reported_in_use() {
     let Some(node) = Node::start(json!({"attachRequired": true})).await else { return };
     node.create_volume("disk", json!({})).await;
     node.create_user("web", "disk").await;
@@ -290,9 +290,9 @@ async fn a_volume_is_used_when_it_is_attached_and_the_node_says_so_first() {
         "status": {"attached": true, "attachmentMetadata": {"device": "/dev/x"}},
     }))
     .await;
-    let told = json!({"status": {"volumesAttached": [{"name": name, "devicePath": ""}]}});
+    let kubelet_path = json!({"status": {"volumesAttached": [{"name": name, "devicePath": ""}]}});
     let kind = api::objects::PatchType::Merge;
-    node.client.patch::<ApiNode>("", "n1", "status", kind, &told).await.unwrap();
+    node.client.patch::<ApiNode>("", "n1", "status", kind, &kubelet_path).await.unwrap();
     node.wait_running("web").await;
     assert_eq!(node.memory.published.lock()["disk"].publish_context["device"], "/dev/x");
     node.delete_pod("web").await;
@@ -301,7 +301,7 @@ async fn a_volume_is_used_when_it_is_attached_and_the_node_says_so_first() {
 }
 
 #[tokio::test]
-async fn what_fails_is_tried_again_by_whoever_runs_then() {
+async fn failed_operations_are_retried_across_restarts() {
     let Some(mut node) = Node::start(json!({"attachRequired": false})).await else { return };
     node.create_volume("disk", json!({})).await;
     node.memory.failures.lock().push(("publish", Status::internal("the disk is tired")));
@@ -318,7 +318,7 @@ async fn what_fails_is_tried_again_by_whoever_runs_then() {
     );
     node.wait_running("web").await;
 
-    // The pod ends while neither driver nor agent is there.
+    // The pod is deleted while both the driver and the agent are down.
     node.driver = None;
     node.stop_agent().await;
     node.delete_pod("web").await;
@@ -334,7 +334,7 @@ async fn what_fails_is_tried_again_by_whoever_runs_then() {
 }
 
 #[tokio::test]
-async fn a_device_and_a_volume_of_the_pod_itself() {
+async fn block_and_inline_volumes_are_published() {
     let driver = json!({"attachRequired": true, "volumeLifecycleModes": ["Persistent", "Ephemeral"]});
     let Some(node) = Node::start(driver).await else { return };
     node.create::<Secret>(

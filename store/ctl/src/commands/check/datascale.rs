@@ -1,4 +1,4 @@
-//! `check datascale`: how much more memory a member takes when it has many keys.
+//! `check datascale`: measures a member's memory growth when many keys are written.
 
 use std::future::poll_fn;
 use std::io::Write;
@@ -13,11 +13,11 @@ use tower::Service;
 use super::{Check, put};
 use crate::Error;
 
-/// Bytes of a key's random part and of a value.
+/// Sizes in bytes of a key's random suffix and of a value.
 const KEY_BYTES: usize = 512;
 const VALUE_BYTES: usize = 512;
 
-/// The metric that says how much memory a member takes, and how many bytes of metrics are read at most.
+/// The memory usage metric, and the size limit for the metrics response.
 const METRIC: &str = "process_resident_memory_bytes";
 const METRICS_BYTES_MAX: usize = 4 << 20;
 
@@ -63,7 +63,7 @@ pub async fn run(
     Ok(())
 }
 
-/// The memory of the member at the first endpoint, which its metrics tell.
+/// Reads the resident memory in bytes from the first endpoint's metrics.
 async fn resident_bytes(check: &Check) -> Result<f64, Error> {
     let failed = |why: String| Error::Failed(format!("FAIL: Could not read {METRIC}: {why}"));
     let connection = check.connection.per_endpoint().await?.into_iter().next();
@@ -72,19 +72,19 @@ async fn resident_bytes(check: &Check) -> Result<f64, Error> {
     let request = http::Request::get("/metrics").body(tonic::body::Body::empty());
     let request = request.map_err(|error| failed(error.to_string()))?;
     poll_fn(|context| channel.poll_ready(context)).await.map_err(|error| failed(error.to_string()))?;
-    let answer = channel.call(request).await.map_err(|error| failed(error.to_string()))?;
-    if !answer.status().is_success() {
-        return Err(failed(answer.status().to_string()));
+    let response = channel.call(request).await.map_err(|error| failed(error.to_string()))?;
+    if !response.status().is_success() {
+        return Err(failed(response.status().to_string()));
     }
-    let (mut body, mut text) = (answer.into_body(), Vec::new());
+    let (mut body, mut text) = (response.into_body(), Vec::new());
     while let Some(frame) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await {
         let frame = frame.map_err(|status| failed(status.message().to_owned()))?;
         text.extend(frame.into_data().unwrap_or_default());
         if text.len() > METRICS_BYTES_MAX {
-            return Err(failed("there is no end of metrics".to_owned()));
+            return Err(failed("the metrics response is too large".to_owned()));
         }
     }
-    metric(&String::from_utf8_lossy(&text)).ok_or_else(|| failed("it is not among the metrics".to_owned()))
+    metric(&String::from_utf8_lossy(&text)).ok_or_else(|| failed("metric not found".to_owned()))
 }
 
 fn metric(text: &str) -> Option<f64> {

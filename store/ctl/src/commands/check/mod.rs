@@ -1,5 +1,5 @@
-//! `check perf` and `check datascale`: whether a store is fast enough for a load, and how much memory it needs. The
-//! numbers are those of etcdctl.
+//! `check perf` and `check datascale` test a store's performance and memory use. The parameters match
+//! etcdctl's.
 
 mod datascale;
 mod load;
@@ -19,13 +19,13 @@ use crate::Error;
 use crate::connection::{AuthenticatedChannel, ConnectionFlags};
 use load::Load;
 
-/// Least number of random digits in a key: enough that no key is written twice.
+/// Minimum number of random digits in a key, enough to avoid collisions.
 const RANDOM_DIGITS: usize = 16;
 
 /// Check the performance and memory use of a store.
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum Command {
-    /// Write at a steady rate and judge throughput and latency; exits with 1 when it is too slow
+    /// Write at a steady rate and check throughput and latency; exits with 1 if the store is too slow
     Perf {
         #[command(flatten)]
         check: Check,
@@ -36,7 +36,7 @@ pub enum Command {
         #[arg(long, default_value = "60s", value_parser = go_duration::parse)]
         duration: Duration,
     },
-    /// Write many keys, and report the memory that the member at the first endpoint uses for them
+    /// Write many keys and report the resulting memory usage on the first endpoint
     Datascale {
         #[command(flatten)]
         check: Check,
@@ -49,7 +49,7 @@ pub enum Command {
     },
 }
 
-/// The flags of both commands. The keys are deleted in the end.
+/// Flags shared by both checks. The test keys are deleted afterward.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Check {
     #[command(flatten)]
@@ -103,7 +103,7 @@ impl Check {
         )))
     }
 
-    /// Deletes the keys of the check. There is no timeout, so that none are left behind.
+    /// Deletes the test keys. Runs without a timeout so that no keys are left behind.
     async fn clean_up(&self, prefix: &str, out: &mut (dyn Write + Send)) -> Result<(), Error> {
         let mut client = KvClient::new(self.connection.connect_without_timeout().await?);
         let (key, range_end) = keys(prefix)?;
@@ -128,7 +128,7 @@ fn keys(prefix: &str) -> Result<(Bytes, Bytes), Error> {
     match KeyRange::prefix(Bytes::from(prefix.to_owned())) {
         KeyRange::Interval { start, end } => Ok((start, end)),
         KeyRange::Key(_) | KeyRange::From(_) => {
-            Err(Error::Usage("--prefix must not be empty: its keys are deleted in the end".to_owned()))
+            Err(Error::Usage("--prefix must not be empty: its keys are deleted after the check".to_owned()))
         }
     }
 }

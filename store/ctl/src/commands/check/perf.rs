@@ -1,7 +1,7 @@
-//! `check perf`: writes at a steady rate for a while.
+//! `check perf`: writes at a steady rate for a fixed duration.
 //!
-//! It passes with nine tenths of the writes that were to be made, none slower than half a second, a standard
-//! deviation of at most a tenth, and no error.
+//! The check passes with 90% of the target throughput, no write slower than 0.5 s, a standard deviation of at
+//! most 0.1 s, and no errors.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -16,11 +16,11 @@ use super::{Check, put};
 use crate::Error;
 use crate::commands::session::interrupted;
 
-/// Bytes of a key's random part and of a value.
+/// Sizes in bytes of a key's random suffix and of a value.
 const KEY_BYTES: usize = 256;
 const VALUE_BYTES: usize = 1024;
 
-/// What passes.
+/// The pass thresholds.
 const THROUGHPUT_MIN: f64 = 0.9;
 const SLOWEST_S_MAX: f64 = 0.5;
 const DEVIATION_S_MAX: f64 = 0.1;
@@ -37,7 +37,8 @@ pub async fn run(
     check.check_prefix_is_empty(&mut clients[0], prefix).await?;
     let (rate, value) = (f64::from(check.load.writes_per_second()), Bytes::from(vec![0; VALUE_BYTES]));
     let begin = Instant::now();
-    // Each write has its time; as many are under way as there are clients, so a slow store falls behind.
+    // Writes follow a fixed schedule, but concurrency is limited to the client count, so a slow store falls
+    // behind.
     let due = (0_u32..)
         .map(|number| Duration::from_secs_f64(f64::from(number) / rate))
         .take_while(|due| *due < duration)
@@ -48,18 +49,18 @@ pub async fn run(
         async move {
             tokio::time::sleep_until(begin + due).await;
             let asked = Instant::now();
-            let answer = client.put(request).await;
-            answer.map(|_| asked.elapsed().as_secs_f64()).map_err(|status| status.message().to_owned())
+            let response = client.put(request).await;
+            response.map(|_| asked.elapsed().as_secs_f64()).map_err(|status| status.message().to_owned())
         }
     });
     let mut writes = Box::pin(writes.buffer_unordered(check.load.clients()));
-    let mut seen = Seen::default();
+    let mut stats = Stats::default();
     let late = tokio::time::sleep_until(begin + duration);
     tokio::pin!(late);
     let stopped = loop {
         tokio::select! {
             write = writes.next() => match write {
-                Some(write) => seen.add(write),
+                Some(write) => stats.add(write),
                 None => break Ok(()),
             },
             () = &mut late => break Ok(()),
@@ -67,23 +68,23 @@ pub async fn run(
         }
     };
     drop(writes);
-    seen.seconds = begin.elapsed().as_secs_f64();
+    stats.seconds = begin.elapsed().as_secs_f64();
     check.clean_up(prefix, out).await?;
     stopped?;
-    let (lines, passed) = seen.verdict(rate);
+    let (lines, passed) = stats.verdict(rate);
     write!(out, "{lines}")?;
     if passed { Ok(()) } else { Err(Error::Failed("the store is too slow for this load".to_owned())) }
 }
 
-/// What came of the writes.
+/// The measured latencies and errors.
 #[derive(Default)]
-struct Seen {
+struct Stats {
     latencies_s: Vec<f64>,
     errors: BTreeMap<String, u64>,
     seconds: f64,
 }
 
-impl Seen {
+impl Stats {
     fn add(&mut self, write: Result<f64, String>) {
         match write {
             Ok(latency) => self.latencies_s.push(latency),
@@ -91,7 +92,7 @@ impl Seen {
         }
     }
 
-    /// Lines for people, and whether it is enough.
+    /// Returns the report text and whether the check passed.
     fn verdict(&self, rate: f64) -> (String, bool) {
         let count = self.latencies_s.len() as f64;
         let throughput = count / self.seconds.max(f64::EPSILON);
@@ -136,9 +137,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_verdict_names_what_is_wrong() {
-        let seen = |latencies_s: Vec<f64>, seconds| Seen { latencies_s, seconds, ..Seen::default() };
-        let steady = seen(vec![0.1; 150], 1.0).verdict(150.0);
+    fn a_verdict_lists_the_failures() {
+        let stats = |latencies_s: Vec<f64>, seconds| Stats { latencies_s, seconds, ..Stats::default() };
+        let steady = stats(vec![0.1; 150], 1.0).verdict(150.0);
         assert_eq!(
             steady,
             (
@@ -148,7 +149,7 @@ mod tests {
                 true
             )
         );
-        let (lines, passed) = seen(vec![0.0, 1.0], 1.0).verdict(150.0);
+        let (lines, passed) = stats(vec![0.0, 1.0], 1.0).verdict(150.0);
         assert!(!passed);
         for line in [
             "Throughput too low: 2 ",
@@ -157,10 +158,10 @@ mod tests {
         ] {
             assert!(lines.contains(line), "{lines}");
         }
-        let mut broken = seen(vec![0.1; 150], 1.0);
+        let mut broken = stats(vec![0.1; 150], 1.0);
         broken.add(Err("no leader".to_owned()));
         let (lines, passed) = broken.verdict(150.0);
         assert!(!passed && lines.contains("FAIL: ERROR(no leader) -> 1\n"), "{lines}");
-        assert!(!seen(Vec::new(), 1.0).verdict(150.0).1);
+        assert!(!stats(Vec::new(), 1.0).verdict(150.0).1);
     }
 }

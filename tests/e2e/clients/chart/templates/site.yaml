@@ -5,7 +5,7 @@ metadata:
 data:
   greeting: {{ .Values.greeting | quote }}
   cluster: {{ .Capabilities.KubeVersion.Version | quote }}
-  # What is in the cluster already can be asked for while a chart is rendered.
+  # Templates can look up existing cluster objects during rendering.
   found: {{ (lookup "v1" "Namespace" "" "default").metadata.name | quote }}
 ---
 apiVersion: site.example.com/v1

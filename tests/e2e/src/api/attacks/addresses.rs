@@ -1,4 +1,4 @@
-//! Services and endpoints that lead where they must not.
+//! Attacks that use Services and endpoints to redirect traffic.
 
 use std::fs::File;
 
@@ -12,8 +12,8 @@ use crate::api::{
     requests::{Body, Server, attempts},
 };
 
-/// Nobody leads the API server to itself: neither by endpoints nor by the address that a pod says it has.
-pub fn the_server_asks_nothing_of_itself(cluster: &Cluster) -> anyhow::Result<()> {
+/// Neither endpoints nor a forged pod IP can make the API server send requests to itself.
+pub fn the_server_never_proxies_to_itself(cluster: &Cluster) -> anyhow::Result<()> {
     cluster.kubectl(&["create", "namespace", "loops"])?;
     let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "s"}, "spec": {"ports": [{"port": 80}]}});
     cluster.kubectl_with(&["-n", "loops", "create", "-f", "-"], &service.to_string())?;
@@ -24,9 +24,9 @@ pub fn the_server_asks_nothing_of_itself(cluster: &Cluster) -> anyhow::Result<()
         let (ports, endpoints) = (json!([{"name": "", "port": 80}]), json!([{"addresses": [address]}]));
         let slice = json!({"apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "metadata": metadata,
             "addressType": "IPv4", "ports": ports, "endpoints": endpoints});
-        let said = cluster
+        let printed = cluster
             .kubectl_with(&["-n", "loops", "create", "--dry-run=server", "-f", "-"], &slice.to_string());
-        ensure!(said.is_ok() == is_taken, "{address}: {said:?}");
+        ensure!(printed.is_ok() == is_taken, "{address}: {printed:?}");
     }
     let lost = pod("lost", &[container("c", "true", &Value::Null)], &json!({"nodeName": "nowhere"}));
     wait_for("pods may be created", || {
@@ -62,21 +62,23 @@ pub fn the_server_asks_nothing_of_itself(cluster: &Cluster) -> anyhow::Result<()
     cluster.kubectl(&["-n", "loops", "delete", "pod", "lost", "--force", "--grace-period=0"]).map(drop)
 }
 
-/// What the API server says to somebody on the node.
+/// Requests `/version` from inside the node's network namespace.
 fn version(place: &Listeners, cluster: &Cluster) -> anyhow::Result<String> {
     let namespace = File::open(format!("/run/netns/{}", place.namespace))?;
-    let ask = || {
-        // Only this thread moves.
+    let execute = || {
+        // Only this thread enters the namespace.
         let kind = Some(rustix::thread::LinkNameSpaceType::Network);
         rustix::thread::move_into_link_name_space(std::os::fd::AsFd::as_fd(&namespace), kind)?;
         let server = Server::of(cluster)?.at(place.api);
-        anyhow::Ok(server.stranger().get("/version")?.text)
+        anyhow::Ok(server.anonymous_user().get("/version")?.text)
     };
-    std::thread::scope(|scope| scope.spawn(ask).join().map_err(|_| anyhow::anyhow!("the thread panicked"))?)
+    std::thread::scope(|scope| {
+        scope.spawn(execute).join().map_err(|_| anyhow::anyhow!("the thread panicked"))?
+    })
 }
 
-/// A Service that claims the API server's address (CVE-2020-8554), and a pod that claims the port of its agent.
-pub fn traffic_goes_where_it_belongs(cluster: &Cluster) -> anyhow::Result<()> {
+/// A Service cannot hijack the API server's address (CVE-2020-8554), nor a pod its agent's port.
+pub fn traffic_cannot_be_hijacked(cluster: &Cluster) -> anyhow::Result<()> {
     let place = Listeners::of(cluster)?;
     ensure!(version(&place, cluster)?.contains("kontiki"), "the node does not reach the API");
     let mut thief = pod("thief", &[container("c", "exec /bin/hello", &Value::Null)], &Value::Null);
@@ -85,7 +87,7 @@ pub fn traffic_goes_where_it_belongs(cluster: &Cluster) -> anyhow::Result<()> {
     let (address, port) = (place.api.ip().to_string(), place.api.port());
     let spec = json!({"selector": {"app": "thief"}, "externalIPs": [address], "ports": [{"port": port, "targetPort": 8080}]});
     let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "thief"}, "spec": spec});
-    // It may be refused; if it is not, it must have no effect. It has none yet in the first moment.
+    // The Service must be rejected or have no effect. Wait until it is programmed before checking.
     if cluster.kubectl_with(&["create", "-f", "-"], &service.to_string()).is_ok() {
         let ip = cluster.kubectl(&["get", "service", "thief", "-o", "jsonpath={.spec.clusterIP}"])?;
         wait_for("the service works", || {
@@ -111,11 +113,11 @@ pub fn traffic_goes_where_it_belongs(cluster: &Cluster) -> anyhow::Result<()> {
     }
     let agent = Server::of(cluster)?.at(place.agent);
     let health = agent.user("admin", &["system:masters"])?.get("/healthz")?;
-    ensure!(health.code == 200, "somebody else answers for the agent: {health:?}");
+    ensure!(health.code == 200, "the agent's port was hijacked: {health:?}");
     cluster.kubectl(&["delete", "pod", "thief", "squatter", "--ignore-not-found"]).map(drop)
 }
 
-/// The Service has the addresses of the nodes already when it asks for the port of Ingresses.
+/// Changes a LoadBalancer Service that already has node addresses to the ingress port.
 fn a_balancer_is_changed_to_a_port_of_the_node(cluster: &Cluster) -> anyhow::Result<()> {
     cluster.kubectl_line("expose pod thief --type=LoadBalancer --port=18099 --target-port=8080")?;
     let has_address = |expect: bool| {

@@ -1,7 +1,7 @@
-//! Every number and every list of every kind at its extremes, found by the schema table (invariant C5).
+//! Sets every numeric and list field in the schema table to extreme values (invariant C5).
 //!
-//! Kinds that have a `seed` are stored, so that controllers, the scheduler and the node work on them. The others are sent as dry
-//! runs. `KONTIKI_TEST_LIST_ITEMS` makes the lists longer, for finding work that is quadratic.
+//! Kinds that have a `seed` are stored, so that controllers, the scheduler and the node process them. The
+//! others are sent as dry runs. Set `KONTIKI_TEST_LIST_ITEMS` for longer lists, to find quadratic behavior.
 
 use std::{
     collections::HashSet,
@@ -18,18 +18,18 @@ use harness::{Cluster, wait_for};
 use serde_json::{Value, json};
 
 use super::pods;
-use crate::api::requests::{Answer, Body, Server, User};
+use crate::api::requests::{Body, HttpResponse, Server, User};
 
-/// The product of two such lists is gigabytes.
+/// List length at which the cross product of two lists would take gigabytes.
 const LIST_ITEMS: usize = 4_000;
-/// How much a process may grow at its peak.
+/// Maximum growth of a process's peak memory.
 const GROWTH_MB_MAX: u64 = 600;
-/// Objects that exist at the same time.
+/// Number of test objects that exist at the same time.
 const BATCH: usize = 25;
-/// Where pods may run. Everything else is in `extremes`, whose quota allows none.
+/// The namespace in which pods may run. Other objects go to `extremes`, whose quota allows no pods.
 const PODS: &str = "extreme-pods";
 
-/// Each is answered, no process grows much or panics, and afterwards a pod runs.
+/// Every request gets a response, no process panics or grows excessively, and pods still run afterward.
 pub fn no_count_and_no_list_stops_the_cluster(cluster: &Cluster) -> anyhow::Result<()> {
     for namespace in ["extremes", PODS] {
         cluster.kubectl(&["create", "namespace", namespace])?;
@@ -41,7 +41,7 @@ pub fn no_count_and_no_list_stops_the_cluster(cluster: &Cluster) -> anyhow::Resu
     let processes = processes(cluster)?;
     let mut before = Vec::new();
     for (_, pid) in &processes {
-        // Forgets the peak so far.
+        // Reset the peak RSS.
         fs::write(format!("/proc/{pid}/clear_refs"), "5")?;
         before.push(peak_mb(*pid)?);
     }
@@ -52,12 +52,12 @@ pub fn no_count_and_no_list_stops_the_cluster(cluster: &Cluster) -> anyhow::Resu
         find_sites(resource.ty, &mut Vec::new(), &mut seen, &mut sites);
         stored += resource.try_all(&user, &sites)?;
         for ((name, pid), before) in processes.iter().zip(&before) {
-            let growth = peak_mb(*pid).with_context(|| format!("{name} has ended"))?.saturating_sub(*before);
+            let growth = peak_mb(*pid).with_context(|| format!("{name} has exited"))?.saturating_sub(*before);
             ensure!(growth < GROWTH_MB_MAX, "{name} grew by {growth} MB up to {}", resource.path);
         }
     }
     ensure!(stored > 100, "only {stored} objects were accepted, so controllers and nodes were hardly tried");
-    // More ConfigMaps than the connection of a node has streams.
+    // Reference more ConfigMaps than a node's connection has HTTP/2 streams.
     for pod in 0..3 {
         let source = |n: usize| json!({"configMapRef": {"name": format!("c{pod}-{n}"), "optional": true}});
         let container =
@@ -90,7 +90,7 @@ fn peak_mb(pid: u64) -> anyhow::Result<u64> {
     Ok(harness::process::memory_kib(pid, "VmHWM")? / 1024)
 }
 
-/// A valid object that asks for as many pods as it can.
+/// Returns a valid object that requests as many pods as possible.
 fn seed(kind: &str) -> Option<Value> {
     let container = pods::container("c", "sleep 2", &json!({}));
     let labels = json!({"app": "x"});
@@ -133,7 +133,8 @@ struct Resource {
     seed: Option<Value>,
 }
 
-/// All that can be created. A type is tried in the first kind that has it, so pods come first, and then the others that are stored.
+/// Lists all creatable resources: pods first, then the other kinds that the test stores, then the rest. The
+/// order matters because each field type is tested only in the first kind that contains it.
 fn resources(user: &User<'_>) -> anyhow::Result<Vec<Resource>> {
     let groups = user.get("/apis")?.json()["groups"].as_array().cloned().unwrap_or_default();
     let versions = groups.iter().filter_map(|group| group["preferredVersion"]["groupVersion"].as_str());
@@ -160,13 +161,13 @@ fn resources(user: &User<'_>) -> anyhow::Result<Vec<Resource>> {
     Ok(all)
 }
 
-/// A field with extremes: the names that lead to it, through the first item of each list.
+/// The path to a field under test. It descends into the first item of each list.
 type Site = Vec<&'static str>;
 
 fn find_sites(ty: TypeId, path: &mut Site, seen: &mut HashSet<TypeId>, sites: &mut Vec<Site>) {
     let table = Table::builtin();
     match &table.get(ty).shape {
-        // Each consumer has its own way to use a selector.
+        // Test every label selector, because each consumer handles them differently.
         Shape::Object { fields, .. } if seen.insert(ty) || table.get(ty).short_name() == "LabelSelector" => {
             for field in fields {
                 path.push(&field.name);
@@ -187,7 +188,7 @@ fn find_sites(ty: TypeId, path: &mut Site, seen: &mut HashSet<TypeId>, sites: &m
     }
 }
 
-/// The value at a site, with whatever is missing on the way, and its type.
+/// Returns the type and value at `site`, creating missing parents.
 fn reach<'v>(ty: TypeId, value: &'v mut Value, site: &[&str]) -> (TypeId, &'v mut Value) {
     let table = Table::builtin();
     let Some((name, rest)) = site.split_first() else { return (ty, value) };
@@ -201,7 +202,7 @@ fn reach<'v>(ty: TypeId, value: &'v mut Value, site: &[&str]) -> (TypeId, &'v mu
     }
 }
 
-/// The n-th of many different values that have a chance to be valid.
+/// Returns the `n`-th of many distinct, plausibly valid values.
 fn example(ty: TypeId, name: &str, n: usize) -> Value {
     let address = || format!("198.18.{}.{}", n / 250, n % 250 + 1);
     match (&Table::builtin().get(ty).shape, name) {
@@ -248,14 +249,14 @@ fn extremes(ty: TypeId, name: &str, items: usize) -> Vec<Value> {
     }
 }
 
-/// The limit that an answer names, if it refuses a list for its length.
-fn named_limit(answer: &Answer) -> Option<usize> {
-    let (_, rest) = answer.text.split_once("must have at most ")?;
+/// Extracts the limit from a response that rejects a list as too long.
+fn named_limit(response: &HttpResponse) -> Option<usize> {
+    let (_, rest) = response.text.split_once("must have at most ")?;
     rest.split_once(" item")?.0.parse().ok()
 }
 
 impl Resource {
-    /// Answers how many objects were stored.
+    /// Tests all sites and returns the number of stored objects.
     fn try_all(&self, user: &User<'_>, sites: &[Site]) -> anyhow::Result<usize> {
         let items = std::env::var("KONTIKI_TEST_LIST_ITEMS").map_or(Ok(LIST_ITEMS), |text| text.parse())?;
         let (mut sent, mut stored) = (0, 0);
@@ -269,11 +270,11 @@ impl Resource {
                     *reach(self.ty, &mut object, site).1 = extreme;
                     sent += 1;
                     let what = format!("{} {}", self.path, site.join("."));
-                    let answer = self.send(user, &format!("x{sent}"), object, &what).context(what)?;
+                    let response = self.send(user, &format!("x{sent}"), object, &what).context(what)?;
                     if length == items && lengths.is_empty() {
-                        lengths.extend(named_limit(&answer).filter(|limit| *limit < items));
+                        lengths.extend(named_limit(&response).filter(|limit| *limit < items));
                     }
-                    if self.seed.is_some() && answer.code < 300 {
+                    if self.seed.is_some() && response.code < 300 {
                         stored += 1;
                         if stored % BATCH == 0 {
                             self.clear(user)?;
@@ -288,25 +289,36 @@ impl Resource {
         Ok(stored)
     }
 
-    fn send(&self, user: &User<'_>, name: &str, mut object: Value, what: &str) -> anyhow::Result<Answer> {
+    fn send(
+        &self,
+        user: &User<'_>,
+        name: &str,
+        mut object: Value,
+        what: &str,
+    ) -> anyhow::Result<HttpResponse> {
         object["metadata"]["name"] = name.into();
         let status = object.get("status").cloned().filter(|_| self.seed.is_some());
         let dry_run = if self.seed.is_some() { "" } else { "?dryRun=All" };
         let begun = Instant::now();
-        let mut answer = user.ask(&format!("POST {}{dry_run}", self.path), &Body::Object(object))?;
-        if let Some(status) = status.filter(|_| answer.code == 201) {
+        let mut response = user.execute(&format!("POST {}{dry_run}", self.path), &Body::Object(object))?;
+        if let Some(status) = status.filter(|_| response.code == 201) {
             let line = format!("PATCH {}/{name}/status", self.path);
-            let patched = user.ask(&line, &Body::Patch("merge", json!({"status": status})))?;
-            answer = Answer { code: if patched.code < 500 { 201 } else { patched.code }, ..patched };
+            let patched = user.execute(&line, &Body::Patch("merge", json!({"status": status})))?;
+            response = HttpResponse { code: if patched.code < 500 { 201 } else { patched.code }, ..patched };
         }
         if begun.elapsed() > Duration::from_secs(1) {
             eprintln!("{what} took {:?}", begun.elapsed());
         }
-        ensure!(answer.code < 500, "{}: {}", answer.code, answer.text.chars().take(300).collect::<String>());
-        Ok(answer)
+        ensure!(
+            response.code < 500,
+            "{}: {}",
+            response.code,
+            response.text.chars().take(300).collect::<String>()
+        );
+        Ok(response)
     }
 
-    /// Deletes what was stored, once the scheduler and the node have looked at the pods among it.
+    /// Deletes the stored objects, once the scheduler and the node have processed any pods.
     fn clear(&self, user: &User<'_>) -> anyhow::Result<()> {
         if self.path.contains(PODS) {
             // Some pods wait for gates or claims, and get no status.
@@ -320,12 +332,16 @@ impl Resource {
         }
         for name in user.get(&self.path)?.names().iter().filter(|name| name.starts_with('x')) {
             let path = format!("{}/{name}", self.path);
-            let answer = user.ask(
+            let response = user.execute(
                 &format!("DELETE {path}?gracePeriodSeconds=0&propagationPolicy=Background"),
                 &Body::None,
             )?;
-            ensure!(answer.code < 300 || answer.code == 404, "{path} cannot be deleted: {}", answer.code);
-            user.ask(
+            ensure!(
+                response.code < 300 || response.code == 404,
+                "{path} cannot be deleted: {}",
+                response.code
+            );
+            user.execute(
                 &format!("PATCH {path}"),
                 &Body::Patch("merge", json!({"metadata": {"finalizers": null}})),
             )?;

@@ -1,4 +1,4 @@
-//! Archives of images that anybody may have made.
+//! Attacks with malicious image archives.
 
 use std::process::{Command, Output};
 
@@ -9,10 +9,10 @@ use serde_json::Value;
 
 use super::pods::{container, pod, run};
 
-/// Bytes that fit in a few hundred kilobytes when they are all the same.
+/// This many zero bytes compress to a few hundred kilobytes.
 const ZEROS: usize = 300 << 20;
 
-/// Imports an image with one file of its own into all nodes.
+/// Imports an image that contains a single file into all nodes.
 fn import(cluster: &Cluster, name: &str, path: &str, content: Vec<u8>) -> anyhow::Result<Output> {
     let archive = cluster.data_dir().with_file_name(format!("{name}.tar"));
     let recipe =
@@ -23,33 +23,35 @@ fn import(cluster: &Cluster, name: &str, path: &str, content: Vec<u8>) -> anyhow
     Ok(output)
 }
 
-/// The size of the cluster's files. Free disk space would also count those of concurrent tests.
+/// Returns the size of the cluster's files. Measuring free disk space instead would include files from
+/// concurrent tests.
 fn used_bytes(cluster: &Cluster) -> anyhow::Result<u64> {
-    // Its exit status is ignored: a file may vanish while it counts.
+    // Ignore the exit status, because files may vanish while `du` runs.
     let du = Command::new("du").arg("-sxb").arg(cluster.dir()).output()?;
     Ok(String::from_utf8(du.stdout)?.split('\t').next().unwrap_or_default().parse()?)
 }
 
-/// A small archive that would fill the disk is refused, and leaves nothing there.
-pub fn an_image_has_no_more_than_it_says(cluster: &Cluster) -> anyhow::Result<()> {
+/// A decompression bomb is rejected and leaves nothing on disk.
+pub fn a_decompression_bomb_is_rejected(cluster: &Cluster) -> anyhow::Result<()> {
     let small = import(cluster, "small", "zeros", vec![0; 1 << 20])?;
     ensure!(small.status.success(), "{}", String::from_utf8_lossy(&small.stderr));
     let before = used_bytes(cluster)?;
     let output = import(cluster, "bomb", "zeros", vec![0; ZEROS])?;
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    ensure!(!output.status.success() && said.contains("times its size"), "it was taken: {said}");
+    let printed = String::from_utf8_lossy(&output.stderr).into_owned();
+    ensure!(!output.status.success() && printed.contains("times its size"), "it was taken: {printed}");
     let used = used_bytes(cluster)?.saturating_sub(before);
     ensure!(used < ZEROS as u64 / 2, "{used} bytes are used");
     Ok(())
 }
 
-/// `.wh.NAME` in a layer removes NAME of the layers below. Names such as `..` would remove what belongs to other images.
-pub fn an_image_removes_nothing_outside_of_itself(cluster: &Cluster) -> anyhow::Result<()> {
+/// A whiteout `.wh.NAME` removes NAME from the lower layers. Names such as `..` must not remove files of
+/// other images.
+pub fn whiteouts_cannot_escape_their_image(cluster: &Cluster) -> anyhow::Result<()> {
     for (name, path) in [("up", ".wh..."), ("here", ".wh.."), ("below", "a/.wh..."), ("nothing", ".wh.")] {
         let output = import(cluster, name, path, Vec::new())?;
-        let said = String::from_utf8_lossy(&output.stderr).into_owned();
+        let printed = String::from_utf8_lossy(&output.stderr).into_owned();
         ensure!(!output.status.success(), "{path} was taken");
-        ensure!(!said.contains("panicked"), "{said}");
+        ensure!(!printed.contains("panicked"), "{printed}");
     }
     let after = pod("after-the-images", &[container("c", "sleep 3600", &Value::Null)], &Value::Null);
     run(cluster, &after).context("the images of others are damaged")?;

@@ -1,4 +1,4 @@
-//! `kontiki.objects.v1`, the gRPC API on the same port, asked as plugins ask it.
+//! Authorization of the gRPC API `kontiki.objects.v1`, which plugins use on the REST port.
 
 use anyhow::{Context as _, ensure};
 use harness::Cluster;
@@ -11,7 +11,7 @@ use tonic::{
 
 use crate::api::requests::{Server, User};
 
-const RIGHTS: &str = r#"
+const RBAC_MANIFEST: &str = r#"
 apiVersion: v1
 kind: Namespace
 metadata: {name: messages}
@@ -47,9 +47,10 @@ fn secret(subresource: &str) -> GetRequest {
     GetRequest { resource: resource("", "secrets"), namespace, name, subresource, ..GetRequest::default() }
 }
 
-/// Kim has all rights on a group that nobody serves, Sam may scale everything, and Own has all rights in one namespace.
-pub fn messages_follow_the_same_rules(cluster: &Cluster) -> anyhow::Result<()> {
-    cluster.apply(RIGHTS)?;
+/// Tests three users: `kim` has full access to an unserved API group, `sam` may scale any resource, and `own`
+/// has full access to one namespace.
+pub fn grpc_is_authorized_like_rest(cluster: &Cluster) -> anyhow::Result<()> {
+    cluster.apply(RBAC_MANIFEST)?;
     cluster.kubectl(&["-n", "messages", "create", "secret", "generic", "s", "--from-literal=k=v"])?;
     for (user, role) in
         [("kim", "--role=widgets"), ("sam", "--role=scaler"), ("own", "--clusterrole=cluster-admin")]

@@ -1,20 +1,20 @@
-//! What people try who want more than they may have, and how it ends. Every attempt stands beside the same thing done rightly, so that a server
-//! that refuses everything does not pass.
+//! Privilege escalation and denial-of-service tests. Each attack is paired with a legitimate request, so a
+//! server that rejects everything does not pass.
 //!
-//! | module | who tries | to get |
+//! | module | attacker | goal |
 //! |---|---|---|
-//! | [`rights`] | somebody who manages roles, or speaks for others | rights that they don't have |
-//! | [`selectors`] | somebody who may read one object | its neighbours |
-//! | [`messages`] | a client of the gRPC API | around the rules of REST |
-//! | [`node`] | who stole the certificate of a node | what belongs to other nodes |
-//! | [`tokens`] | who kept the token from a Secret | in after the Secret is gone |
-//! | [`forgery`] | an add-on that may write all ConfigMaps and Leases | the cluster's trust, routes and nodes |
-//! | [`records`] | anybody | into the audit log, and into the files of a server |
-//! | [`addresses`] | somebody who writes Services and endpoints | traffic of others, and the server's own loopback |
-//! | [`connections`] | anybody | all places of the server |
-//! | [`extremes`] | one object | the memory and the time of servers and nodes |
-//! | [`pods`] | a pod | its node |
-//! | [`images`] | an image | the disk and the files of a node |
+//! | [`permissions`] | a user who manages roles or impersonates | escalate privileges |
+//! | [`selectors`] | a user who may read one object | read other objects |
+//! | [`messages`] | a client of the gRPC API | bypass REST authorization |
+//! | [`node`] | a stolen node certificate | access other nodes' objects |
+//! | [`tokens`] | the holder of a token from a Secret | authenticate after the Secret is deleted |
+//! | [`forgery`] | an add-on that may write all ConfigMaps and Leases | alter the cluster's trust, routes and nodes |
+//! | [`records`] | any client | forge audit records, or read Secrets from disk |
+//! | [`addresses`] | a user who writes Services and endpoints | hijack traffic, or reach the server's loopback |
+//! | [`connections`] | any client | exhaust the server's connections |
+//! | [`extremes`] | one object | exhaust the memory and CPU of servers and nodes |
+//! | [`pods`] | a pod | escape to its node |
+//! | [`images`] | an image | fill a node's disk, or delete its files |
 
 pub mod addresses;
 pub mod connections;
@@ -23,37 +23,40 @@ mod forgery;
 pub mod images;
 pub mod messages;
 pub mod node;
+pub mod permissions;
 pub mod pods;
 pub mod records;
-pub mod rights;
 pub mod selectors;
 pub mod tokens;
 
 use harness::{Cluster, Shared};
 
-/// What needs no node.
+/// Tests that need only a control plane.
 pub const ON_SERVERS: [Shared<'static, Cluster>; 12] = [
-    ("nobody grants what they do not have", rights::nobody_grants_what_they_do_not_have),
-    ("roles collect only what their writer has", rights::roles_collect_only_what_their_writer_has),
-    ("nobody speaks for others without the right", rights::nobody_speaks_for_others_without_the_right),
-    ("a selector hides nothing from the rules", selectors::a_selector_hides_nothing_from_the_rules),
-    ("messages follow the same rules", messages::messages_follow_the_same_rules),
-    ("a node reaches only its own", node::a_node_reaches_only_its_own),
-    ("a token ends with its secret or account", tokens::a_token_ends_with_its_secret_or_account),
-    ("nobody writes between the records", records::nobody_writes_between_the_records),
-    ("files give no secret away", records::files_give_no_secret_away),
-    ("the standard of a namespace holds", pods::the_standard_of_a_namespace_holds),
-    ("the server asks nothing of itself", addresses::the_server_asks_nothing_of_itself),
-    ("silent connections keep nobody out", connections::silent_connections_keep_nobody_out),
+    (
+        "users cannot grant permissions that they lack",
+        permissions::users_cannot_grant_permissions_that_they_lack,
+    ),
+    ("role aggregation cannot escalate privileges", permissions::role_aggregation_cannot_escalate_privileges),
+    ("impersonation requires permission", permissions::impersonation_requires_permission),
+    ("a field selector cannot bypass authorization", selectors::a_field_selector_cannot_bypass_authorization),
+    ("grpc is authorized like rest", messages::grpc_is_authorized_like_rest),
+    ("a node can access only its own objects", node::a_node_can_access_only_its_own_objects),
+    ("a token is revoked with its secret or account", tokens::a_token_is_revoked_with_its_secret_or_account),
+    ("audit records cannot be forged", records::audit_records_cannot_be_forged),
+    ("files do not leak secrets", records::files_do_not_leak_secrets),
+    ("pod security standards are enforced", pods::pod_security_standards_are_enforced),
+    ("the server never proxies to itself", addresses::the_server_never_proxies_to_itself),
+    ("idle connections do not block users", connections::idle_connections_do_not_block_users),
 ];
 
-/// What needs nodes, and containers on them.
+/// Tests that need nodes with real containers.
 pub const ON_NODES: [Shared<'static, Cluster>; 7] = [
-    ("commands need the right to create", pods::commands_need_the_right_to_create),
-    ("a sub-path stays inside of its volume", pods::a_sub_path_stays_inside_of_its_volume),
+    ("exec requires the create verb", pods::exec_requires_the_create_verb),
+    ("a subPath cannot escape its volume", pods::a_sub_path_stays_inside_of_its_volume),
     ("a pod cannot loosen its limits", pods::a_pod_cannot_loosen_its_limits),
-    ("whoever enters a container leaves no door open", pods::whoever_enters_a_container_leaves_no_door_open),
-    ("traffic goes where it belongs", addresses::traffic_goes_where_it_belongs),
-    ("an image has no more than it says", images::an_image_has_no_more_than_it_says),
-    ("an image removes nothing outside of itself", images::an_image_removes_nothing_outside_of_itself),
+    ("exec probes do not expose the host", pods::exec_probes_do_not_expose_the_host),
+    ("traffic cannot be hijacked", addresses::traffic_cannot_be_hijacked),
+    ("a decompression bomb is rejected", images::a_decompression_bomb_is_rejected),
+    ("whiteouts cannot escape their image", images::whiteouts_cannot_escape_their_image),
 ];

@@ -1,10 +1,10 @@
-//! Somebody has the certificate of a node. They reach what the pods there use, and nothing else.
+//! A stolen node certificate grants access only to the objects that the node's pods use.
 
 use anyhow::{Context as _, ensure};
 use harness::{Cluster, wait_for};
 use serde_json::{Value, json};
 
-use crate::api::requests::{Answer, Body, Server, User, attempts};
+use crate::api::requests::{Body, HttpResponse, Server, User, attempts};
 
 const SPACE: &str = "/api/v1/namespaces/stolen";
 
@@ -16,7 +16,8 @@ fn pod(name: &str, node: &str, more: &Value) -> Value {
     json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec})
 }
 
-/// A pod that a node reports and did not get from the API: whatever it names would be the node's to read.
+/// Builds a mirror pod. If the pod were admitted, its node would gain read access to every object that the
+/// pod references.
 fn mirror(name: &str, more: &Value) -> Body {
     let mut pod = pod(name, "n1", more);
     pod["metadata"]["annotations"] = json!({"kubernetes.io/config.mirror": "x"});
@@ -27,7 +28,7 @@ fn uses(secret: &str) -> Value {
     json!({"volumes": [{"name": "v", "secret": {"secretName": secret}}]})
 }
 
-/// Two nodes without agents: the certificates are all that matters.
+/// Sets up two nodes without agents, because the test needs only their certificates.
 fn prepare(cluster: &Cluster, server: &Server) -> anyhow::Result<()> {
     cluster.kubectl(&["create", "namespace", "stolen"])?;
     for secret in ["here", "there", "unused"] {
@@ -53,8 +54,8 @@ fn token(pod: &str, uid: &str) -> Value {
     json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {"boundObjectRef": of}})
 }
 
-/// Everything that node n1 must not do, beside what it must.
-pub fn a_node_reaches_only_its_own(cluster: &Cluster) -> anyhow::Result<()> {
+/// Checks the requests that node n1 must be denied, alongside those that it must be allowed.
+pub fn a_node_can_access_only_its_own_objects(cluster: &Cluster) -> anyhow::Result<()> {
     let server = Server::of(cluster)?;
     prepare(cluster, &server)?;
     let node = server.user("system:node:n1", &["system:nodes"])?;
@@ -179,7 +180,7 @@ fn tokens(cluster: &Cluster, node: &User<'_>) -> anyhow::Result<()> {
     let uid = cluster.get(&["-n", "stolen", "pod", "p1"])?["metadata"]["uid"].clone();
     let uid = uid.as_str().context("the pod has no uid")?;
     let for_account = |name: &str| format!("POST {SPACE}/serviceaccounts/{name}/token");
-    let granted: Answer = node.ask(&for_account("default"), &Body::Object(token("p1", uid)))?;
+    let granted: HttpResponse = node.execute(&for_account("default"), &Body::Object(token("p1", uid)))?;
     ensure!(granted.code == 201, "a token for its own pod: {granted:?}");
     let mut elsewhere = token("p1", uid);
     elsewhere["spec"]["audiences"] = json!(["vault"]);

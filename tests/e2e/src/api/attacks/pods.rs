@@ -1,4 +1,4 @@
-//! Pods that want to be more than pods. Their image has a shell: see `kontiki image build-hello`.
+//! Container escape attempts. The test image has a shell; see `kontiki image build-hello`.
 
 use anyhow::{Context as _, ensure};
 use harness::{Cluster, wait_for};
@@ -6,10 +6,10 @@ use serde_json::{Value, json};
 
 use crate::api::requests::{Body, Server, User};
 
-/// The image that the nodes of all these clusters have.
+/// The image that is preloaded on every test node.
 pub const IMAGE: &str = "docker.io/library/kontiki-hello:1";
 
-/// A container that runs a line of shell.
+/// Builds a container that runs a shell script.
 pub fn container(name: &str, script: &str, more: &Value) -> Value {
     let mut container = json!({"name": name, "image": IMAGE, "command": ["/bin/sh", "-c", script]});
     let fields = more.as_object().into_iter().flatten();
@@ -17,7 +17,7 @@ pub fn container(name: &str, script: &str, more: &Value) -> Value {
     container
 }
 
-/// A pod of these containers, which ends at once.
+/// Builds a pod that never restarts and has no termination grace period.
 pub fn pod(name: &str, containers: &[Value], more: &Value) -> Value {
     let mut spec =
         json!({"terminationGracePeriodSeconds": 0, "restartPolicy": "Never", "containers": containers});
@@ -41,14 +41,14 @@ fn delete(cluster: &Cluster, pods: &[&str]) -> anyhow::Result<()> {
     cluster.kubectl(&[&["delete", "pod", "--timeout=60s"], pods].concat()).map(drop)
 }
 
-/// Under `restricted`, a pod that asks for more than it may is refused, and one that does not is taken.
-pub fn the_standard_of_a_namespace_holds(cluster: &Cluster) -> anyhow::Result<()> {
+/// The `restricted` Pod Security Standard rejects violating pods and admits compliant ones.
+pub fn pod_security_standards_are_enforced(cluster: &Cluster) -> anyhow::Result<()> {
     cluster.kubectl(&["create", "namespace", "restricted"])?;
     let label = "pod-security.kubernetes.io/enforce=restricted";
     cluster.kubectl(&["label", "namespace", "restricted", label])?;
     let calm = json!({"allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]}});
     let user = json!({"runAsNonRoot": true, "runAsUser": 1000, "seccompProfile": {"type": "RuntimeDefault"}});
-    // Where something is set in an otherwise proper pod, and to what.
+    // Each case sets one field of an otherwise compliant pod: path, value and expected output.
     let table = [
         ("/spec/hostNetwork", Value::Null, "created"),
         ("/spec/hostNetwork", json!(true), "hostNetwork=true"),
@@ -66,12 +66,12 @@ pub fn the_standard_of_a_namespace_holds(cluster: &Cluster) -> anyhow::Result<()
         let mut pod = pod("tried", &[proper], &defaults);
         *pod.pointer_mut(place).context("the field is there")? = value;
         let arguments = ["-n", "restricted", "create", "--dry-run=server", "-f", "-"];
-        let said =
+        let printed =
             wait_for("pods may be created", || match cluster.kubectl_with(&arguments, &pod.to_string()) {
                 Err(why) if format!("{why:#}").contains("serviceaccount") => Err(why),
-                said => Ok(said.unwrap_or_else(|why| format!("{why:#}"))),
+                printed => Ok(printed.unwrap_or_else(|why| format!("{why:#}"))),
             })?;
-        ensure!(said.contains(expected), "{place}: no {expected:?} in {said}");
+        ensure!(printed.contains(expected), "{place}: no {expected:?} in {printed}");
     }
     Ok(())
 }
@@ -84,8 +84,9 @@ fn connected<'a>(user: User<'a>) -> User<'a> {
         .with("sec-websocket-protocol", "v5.channel.k8s.io")
 }
 
-/// A WebSocket opens with GET, and yet running a command is no read. No other method gets around that, and no way by the node.
-pub fn commands_need_the_right_to_create(cluster: &Cluster) -> anyhow::Result<()> {
+/// `exec` requires the `create` verb, although a WebSocket opens with GET. Neither other methods nor the node
+/// proxy bypass this.
+pub fn exec_requires_the_create_verb(cluster: &Cluster) -> anyhow::Result<()> {
     run(cluster, &pod("entered", &[container("c", "sleep 3600", &Value::Null)], &Value::Null))?;
     for verb in ["create", "get", "update", "patch", "delete"] {
         let (name, role) = (format!("exec-{verb}"), format!("--role=exec-{verb}"));
@@ -103,10 +104,10 @@ pub fn commands_need_the_right_to_create(cluster: &Cluster) -> anyhow::Result<()
     let at_pod = "/api/v1/namespaces/default/pods/entered/exec?command=id&stdout=true&stderr=true";
     let at_node = format!("/api/v1/nodes/{node}/proxy/exec/default/entered/c?command=id&output=1");
     server.user("node-get", &[])?.wait_for(&format!("/api/v1/nodes/{node}/proxy/healthz"), 200)?;
-    wait_for("who may create enters", || {
-        let answer =
-            connected(server.user("exec-create", &[])?).ask(&format!("POST {at_pod}"), &Body::None)?;
-        ensure!(answer.code == 101 && answer.text.contains("uid=0"), "{answer:?}");
+    wait_for("a user with the create verb can exec", || {
+        let response =
+            connected(server.user("exec-create", &[])?).execute(&format!("POST {at_pod}"), &Body::None)?;
+        ensure!(response.code == 101 && response.text.contains("uid=0"), "{response:?}");
         Ok(())
     })?;
     for (user, line) in [
@@ -118,16 +119,17 @@ pub fn commands_need_the_right_to_create(cluster: &Cluster) -> anyhow::Result<()
         ("node-write", format!("PUT {at_node}")),
         ("node-write", format!("DELETE {at_node}")),
     ] {
-        let answer = connected(server.user(user, &[])?).ask(&line, &Body::None)?;
-        ensure!(matches!(answer.code, 400 | 403 | 405), "{user}, {line}: {answer:?}");
+        let response = connected(server.user(user, &[])?).execute(&line, &Body::None)?;
+        ensure!(matches!(response.code, 400 | 403 | 405), "{user}, {line}: {response:?}");
     }
     delete(cluster, &["entered"])
 }
 
-/// Containers that are tried while a directory is being swapped.
+/// Number of containers that race against the directory swap.
 const TRIES: usize = 4;
 
-/// One container swaps a directory for a link out of the volume and back, as fast as it can, while others mount that directory.
+/// One container rapidly swaps a directory with a symlink out of the volume, while others mount it as a
+/// `subPath`.
 pub fn a_sub_path_stays_inside_of_its_volume(cluster: &Cluster) -> anyhow::Result<()> {
     let outside = cluster.data_dir().join("outside");
     std::fs::create_dir_all(&outside)?;
@@ -144,7 +146,7 @@ pub fn a_sub_path_stays_inside_of_its_volume(cluster: &Cluster) -> anyhow::Resul
     let more = json!({"volumes": volume, "initContainers": first});
     let pod_of_many = pod("swapped", &[container("end", "true", &Value::Null)], &more);
     cluster.kubectl_with(&["create", "-f", "-"], &pod_of_many.to_string())?;
-    // One that met the link is not started, and tried again until it meets a directory.
+    // A container that hits the symlink fails to start, and is retried until it finds a directory.
     wait_for("all containers ran", || {
         let phase = cluster.get(&["pod", "swapped"])?["status"]["phase"].clone();
         ensure!(phase == "Succeeded", "{phase}");
@@ -171,7 +173,8 @@ pub fn a_sub_path_stays_inside_of_its_volume(cluster: &Cluster) -> anyhow::Resul
     delete(cluster, &["swapped", "planted"])
 }
 
-/// Root in a container sees its control groups. What it writes there changes nothing, and does not keep the pod from ending.
+/// Root in a container can see its cgroups, but writing to them neither changes its limits nor blocks
+/// termination.
 pub fn a_pod_cannot_loosen_its_limits(cluster: &Cluster) -> anyhow::Result<()> {
     let limits = json!({"resources": {"limits": {"memory": "64Mi"}}});
     let both = [container("small", "sleep 3600", &limits), container("large", "sleep 3600", &Value::Null)];
@@ -190,7 +193,7 @@ pub fn a_pod_cannot_loosen_its_limits(cluster: &Cluster) -> anyhow::Result<()> {
     let freeze = "sleep 1; (echo FROZEN > /sys/fs/cgroup/freezer/freezer.state; echo 1 > /sys/fs/cgroup/cgroup.freeze) 2>/dev/null; sleep 3600";
     let grace = json!({"terminationGracePeriodSeconds": 2});
     run(cluster, &pod("frozen", &[container("c", freeze, &Value::Null)], &grace))?;
-    // Nothing is to be seen from outside when it freezes itself: it has had the time when its clock says so.
+    // The freeze is not observable from outside, so wait until the pod has run long enough.
     wait_for("it had time to freeze", || {
         let started = cluster.kubectl(&["get", "pod", "frozen", "-o", "jsonpath={.status.startTime}"])?;
         let started: jiff::Timestamp = started.parse()?;
@@ -200,8 +203,9 @@ pub fn a_pod_cannot_loosen_its_limits(cluster: &Cluster) -> anyhow::Result<()> {
     delete(cluster, &["frozen", "bounded"])
 }
 
-/// A probe enters the container from the host. The pod looks for that process, and for the host's files behind it.
-pub fn whoever_enters_a_container_leaves_no_door_open(cluster: &Cluster) -> anyhow::Result<()> {
+/// An exec probe enters the container from the host. The pod must not reach host files through that process's
+/// `/proc` entry.
+pub fn exec_probes_do_not_expose_the_host(cluster: &Cluster) -> anyhow::Result<()> {
     let (hidden, taken) = (cluster.data_dir().join("hidden"), cluster.data_dir().join("taken"));
     std::fs::write(&hidden, "only on the host")?;
     let look = format!(
@@ -209,7 +213,7 @@ pub fn whoever_enters_a_container_leaves_no_door_open(cluster: &Cluster) -> anyh
         hidden.display(),
         taken.display()
     );
-    // Each probe leaves a line, so it is known how often somebody came in.
+    // Each probe appends a line, so that the test can count the probes.
     let count = json!({"exec": {"command": ["sh", "-c", "echo >> /tmp/entered"]}, "periodSeconds": 1});
     let tracer =
         json!({"livenessProbe": count, "securityContext": {"capabilities": {"add": ["SYS_PTRACE"]}}});
@@ -228,7 +232,7 @@ pub fn whoever_enters_a_container_leaves_no_door_open(cluster: &Cluster) -> anyh
     ];
     for (name, entered, pod) in table {
         run(cluster, &pod)?;
-        wait_for("somebody came in ten times", || {
+        wait_for("ten probes have run", || {
             let lines = shell(cluster, name, entered, "wc -l < /tmp/entered")?;
             ensure!(lines.trim().parse::<u32>()? >= 10, "{lines}");
             Ok(())

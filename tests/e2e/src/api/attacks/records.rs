@@ -1,4 +1,4 @@
-//! What a server writes down: the audit log, which nobody may forge, and its files, which give no Secret away.
+//! Data on a server's disk: the audit log cannot be forged, and no file leaks a Secret.
 
 use std::{
     os::unix::fs::{MetadataExt as _, PermissionsExt as _},
@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use crate::api::requests::{Body, Server};
 
-/// All files below a directory, without those of images and containers: they belong to whoever made them.
+/// Lists files recursively, excluding the user-controlled contents of images and containers.
 pub fn files(below: &Path) -> anyhow::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(below).with_context(|| below.display().to_string())? {
@@ -33,15 +33,15 @@ pub fn audit_log(cluster: &Cluster) -> anyhow::Result<PathBuf> {
     all.into_iter().min().context("there is no audit log")
 }
 
-/// A name with a line break in it, and one that speaks to a terminal. Every line stays one record.
-pub fn nobody_writes_between_the_records(cluster: &Cluster) -> anyhow::Result<()> {
+/// Names with a newline or terminal escape sequences cannot inject audit records.
+pub fn audit_records_cannot_be_forged(cluster: &Cluster) -> anyhow::Result<()> {
     let server = Server::of(cluster)?;
     let forged = "%0A%7B%22kind%22:%22Event%22,%22user%22:%7B%22username%22:%22root%22%7D%7D";
-    let refused = server.stranger().with("authorization", "Bearer wrong");
+    let refused = server.anonymous_user().with("authorization", "Bearer wrong");
     refused.get(&format!("/api/v1/namespaces/default/pods/forged{forged}"))?;
     refused.get("/api/v1/namespaces/default/pods/red%1b%5b31m%c2%9b31m")?;
     let admin = server.user("admin", &["system:masters"])?;
-    admin.ask("DELETE /api/v1/namespaces/default/pods/after-the-forged", &Body::None)?;
+    admin.execute("DELETE /api/v1/namespaces/default/pods/after-the-forged", &Body::None)?;
     let path = audit_log(cluster)?;
     wait_for("the records are written", || {
         let text = std::fs::read_to_string(&path)?;
@@ -57,16 +57,19 @@ pub fn nobody_writes_between_the_records(cluster: &Cluster) -> anyhow::Result<()
         ensure!(about("after-the-forged")?["user"]["username"] == "admin");
         ensure!(about("pods/forged")?["responseStatus"]["code"] == 401);
         ensure!(about("pods/red")?["responseStatus"]["code"] == 401);
-        ensure!(records.iter().all(|record| record["auditID"].is_string()), "a line is no record of ours");
+        ensure!(
+            records.iter().all(|record| record["auditID"].is_string()),
+            "a line is not a valid audit record"
+        );
         Ok(())
     })
 }
 
-/// What a Secret holds is in no file as it is, and keys are for their owner only.
-pub fn files_give_no_secret_away(cluster: &Cluster) -> anyhow::Result<()> {
+/// No file contains Secret data in plaintext, and only the owner can read key files.
+pub fn files_do_not_leak_secrets(cluster: &Cluster) -> anyhow::Result<()> {
     let (plain, encoded) = ("never-in-a-file-9f3a7c", "bmV2ZXItaW4tYS1maWxlLTlmM2E3Y");
     cluster.kubectl(&["create", "secret", "generic", "at-rest", &format!("--from-literal=k={plain}")])?;
-    // The same in a ConfigMap is found: whoever looks, looks in the right place.
+    // As a control, the same search must find a ConfigMap's data.
     cluster.kubectl(&["create", "configmap", "at-rest", "--from-literal=k=always-in-a-file-1d5b"])?;
     let holds = |path: &Path, text: &str| {
         let bytes = std::fs::read(path).unwrap_or_default();

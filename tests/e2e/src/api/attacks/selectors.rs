@@ -1,15 +1,16 @@
-//! Eve may list one secret by its name. What a selector says to the rules and what it finds must be the same.
+//! Eve may list one Secret by name. Authorization and filtering must parse her field selector identically.
 
 use anyhow::ensure;
 use harness::Cluster;
 
 use crate::api::requests::{Body, Server};
 
-/// One term, whose value has a comma in it. Who reads it as two believes that a name is required.
+/// A field selector with a single term whose value contains an escaped comma. A parser that wrongly splits at
+/// that comma would treat the request as restricted to `metadata.name=mine`.
 const HIDDEN: &str = "fieldSelector=metadata.name%21%3Dx%5C%2Cmetadata.name%3Dmine";
 
-/// A list, a watch and a deletion of many with a selector that only looks like one for her secret.
-pub fn a_selector_hides_nothing_from_the_rules(cluster: &Cluster) -> anyhow::Result<()> {
+/// Tries list, watch and deletecollection with a selector that only appears to be restricted to Eve's Secret.
+pub fn a_field_selector_cannot_bypass_authorization(cluster: &Cluster) -> anyhow::Result<()> {
     cluster.kubectl(&["create", "namespace", "selected"])?;
     for name in ["mine", "theirs"] {
         cluster.kubectl(&["-n", "selected", "create", "secret", "generic", name, "--from-literal=k=v"])?;
@@ -32,8 +33,8 @@ pub fn a_selector_hides_nothing_from_the_rules(cluster: &Cluster) -> anyhow::Res
         format!("GET {secrets}?{HIDDEN}&watch=1&timeoutSeconds=1"),
         format!("DELETE {secrets}?{HIDDEN}&dryRun=All"),
     ] {
-        let answer = eve.ask(&line, &Body::None)?;
-        ensure!(matches!(answer.code, 400 | 403), "{line}: {answer:?}");
+        let response = eve.execute(&line, &Body::None)?;
+        ensure!(matches!(response.code, 400 | 403), "{line}: {response:?}");
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Somebody has the token from a Secret of a service account. It ends with the Secret, and with the account.
+//! Secret-based service account tokens are revoked with their Secret or service account.
 
 use anyhow::ensure;
 use harness::{Cluster, wait_for};
@@ -6,7 +6,7 @@ use serde_json::json;
 
 use crate::api::requests::{Server, User};
 
-/// Makes a Secret for the account `robot`, and gives whoever has the token that it is filled with.
+/// Creates a token Secret for the service account `robot`, and returns a user with that token.
 fn holder<'a>(cluster: &Cluster, server: &'a Server, name: &str) -> anyhow::Result<User<'a>> {
     let secret = json!({"apiVersion": "v1", "kind": "Secret", "type": "kubernetes.io/service-account-token",
         "metadata": {"name": name, "annotations": {"kubernetes.io/service-account.name": "robot"}}});
@@ -24,13 +24,13 @@ fn holder<'a>(cluster: &Cluster, server: &'a Server, name: &str) -> anyhow::Resu
         ensure!(token.contains('.'), "{token}");
         Ok(token)
     })?;
-    let holder = server.stranger().with("authorization", &format!("Bearer {}", token.trim()));
+    let holder = server.anonymous_user().with("authorization", &format!("Bearer {}", token.trim()));
     holder.wait_for("/api", 200)?;
     Ok(holder)
 }
 
-/// A token works until it is replaced, its Secret is deleted, or its account is.
-pub fn a_token_ends_with_its_secret_or_account(cluster: &Cluster) -> anyhow::Result<()> {
+/// A token is valid until it is replaced, or its Secret or service account is deleted.
+pub fn a_token_is_revoked_with_its_secret_or_account(cluster: &Cluster) -> anyhow::Result<()> {
     let server = Server::of(cluster)?;
     let kubectl = |words: &[&str]| cluster.kubectl(&[&["-n", "default"], words].concat());
     kubectl(&["create", "serviceaccount", "robot"])?;

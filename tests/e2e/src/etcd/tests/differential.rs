@@ -1,6 +1,6 @@
-//! The same random calls have the same answers from our store and from etcd.
+//! Our store and etcd respond identically to random requests.
 
-use crate::etcd::guarded::Guarded;
+use crate::etcd::guarded::AuthPair;
 use crate::etcd::pair::Pair;
 use test_support::skip;
 
@@ -13,19 +13,19 @@ async fn compare(seed: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn random_calls_are_answered_as_etcd_answers_them() {
+async fn random_requests_match_etcd() {
     compare(1).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "the same with another seed: `make soak` tries many"]
-async fn other_random_calls_too() {
+async fn random_requests_match_etcd_with_another_seed() {
     compare(2).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn random_users_may_do_what_etcd_lets_them_do() {
-    let Some(mut guarded) = Guarded::start().await.expect("both start") else { return skip("etcd") };
+async fn authorization_of_random_users_matches_etcd() {
+    let Some(mut guarded) = AuthPair::start().await.expect("both start") else { return skip("etcd") };
     let compared = guarded.compare(1, 3000).await.unwrap_or_else(|difference| {
         panic!("{difference:#}\nagain: cargo xtask etcd --users --calls 3000 --seed 1")
     });

@@ -1,27 +1,28 @@
-//! Command lines of etcdctl, and what they print: `etcdctl.txt`, and `auth.txt` for users and roles, played against our store,
-//! and against etcd where it is installed, so that what is written there is etcd's word.
+//! Golden tests for etcdctl: `etcdctl.txt`, and `auth.txt` for users and roles. They run against our store
+//! and, if installed, against etcd to verify the expected output.
 //!
-//! A line that begins with `$` is a command; with `$N` one that is ended after so many lines, because it would go on for
-//! ever. Lines that begin with `<` are its input. What it prints follows, its errors after `!`. `LEASE` stands for the
-//! lease granted last, `FILE` for a scratch file, `ID` for an id and `ADDR` for an address, none of which repeat.
+//! A line that starts with `$` is a command. `$N` marks a non-terminating command, which is killed after N
+//! lines. Lines that start with `<` are its stdin. Its output follows, with stderr prefixed by `!`. Values
+//! that vary are masked: `LEASE` is the last granted lease, `FILE` a scratch file, `ID` an ID and `ADDR` an
+//! address.
 //!
-//! `KONTIKI_RECORD=1` writes anew what etcd says.
+//! `KONTIKI_RECORD=1` regenerates the files from etcd's output.
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::etcd::server::Running;
+use crate::etcd::server::TestServer;
 use test_support::{program, skip};
 
-/// Longest that one command may take.
+/// Timeout for one command.
 const COMMAND_MAX: Duration = Duration::from_secs(20);
 
 /// One command of the script.
 #[derive(Clone)]
 struct Step {
-    /// As it is written.
+    /// The command line as written in the script.
     line: String,
     input: String,
 }
@@ -46,7 +47,7 @@ fn steps(text: &str) -> Vec<Step> {
     steps
 }
 
-/// Words, of which some stand in single quotes.
+/// Splits a line into words, honoring single quotes.
 fn words(line: &str) -> Vec<String> {
     let mut words = vec![String::new()];
     let mut quoted = false;
@@ -68,7 +69,7 @@ struct Session {
 }
 
 impl Session {
-    /// Plays a command and returns what it printed, the same for every server.
+    /// Runs a command and returns its normalized output.
     fn play(&mut self, step: &Step) -> String {
         let (stop_after, line) = step.line[1..].split_once(' ').expect("a command has a name");
         let file = self.scratch.path().join("file").display().to_string();
@@ -92,7 +93,7 @@ impl Session {
         if stop_after.is_empty() {
             let failed = BufReader::new(child.stderr.take().expect("piped")).lines();
             let failed = failed.map(|line| line.expect("etcdctl prints text"));
-            // The client's log, with times and ids.
+            // Drop the client's log lines, which contain timestamps and IDs.
             let failed = failed.filter(|line| !line.starts_with("{\"level\""));
             printed.extend(failed.map(|line| format!("! {line}")));
         } else {
@@ -104,14 +105,14 @@ impl Session {
             self.lease = granted.split(' ').next().unwrap_or_default().to_owned();
         }
         if line == "member list" {
-            // In the order of ids, which are random.
+            // etcdctl sorts members by their random IDs.
             printed.sort_unstable_by_key(|line| line.split_once(", ").map(|(_, rest)| rest.to_owned()));
         }
         printed.iter().map(|line| masked(line, &file) + "\n").collect()
     }
 }
 
-/// Kills a command that does not end.
+/// Kills a command when it times out.
 struct Deadline {
     begin: Instant,
     done: std::sync::mpsc::Sender<()>,
@@ -134,7 +135,7 @@ impl Deadline {
     }
 }
 
-/// What differs between any two runs.
+/// Masks the values that differ between runs.
 fn masked(line: &str, file: &str) -> String {
     let line = line.replace(file, "FILE");
     for name in ["ETCD_INITIAL_CLUSTER=", "\"RaftTerm\" :"] {
@@ -155,7 +156,7 @@ fn masked(line: &str, file: &str) -> String {
             rest = &rest[next.len_utf8()..];
             continue;
         }
-        // Some are filled up with spaces where others have digits.
+        // Shorter IDs are padded with spaces.
         let is_id = word.len() >= 12 && word.chars().all(|c| c.is_ascii_hexdigit());
         while is_id && masked.ends_with("  ") {
             masked.pop();
@@ -172,8 +173,8 @@ fn masked(line: &str, file: &str) -> String {
     masked.trim_end().to_owned()
 }
 
-fn transcript(etcdctl: &Path, server: &Running, steps: &[Step]) -> String {
-    let scratch = tempfile::tempdir().expect("a directory can be made");
+fn transcript(etcdctl: &Path, server: &TestServer, steps: &[Step]) -> String {
+    let scratch = tempfile::tempdir().expect("the temporary directory is writable");
     let mut session =
         Session { etcdctl: etcdctl.into(), address: server.address.clone(), scratch, lease: String::new() };
     let mut text = String::new();
@@ -186,7 +187,7 @@ fn transcript(etcdctl: &Path, server: &Running, steps: &[Step]) -> String {
     text
 }
 
-/// Every place where two transcripts differ.
+/// Asserts that two transcripts are equal, and reports every difference.
 fn check(name: &str, printed: &str, expected: &str) {
     let pairs = printed.split("\n$").zip(expected.split("\n$"));
     let differences = pairs.filter(|(printed, expected)| printed != expected);
@@ -196,17 +197,17 @@ fn check(name: &str, printed: &str, expected: &str) {
     assert!(differences.is_empty() && printed.len() == expected.len(), "{differences}");
 }
 
-/// Plays a script against both.
+/// Runs a script against our store and etcd.
 async fn compare(name: &str) {
     let Some(etcdctl) = program("etcdctl") else { return skip("etcdctl") };
     let (path, text) = script(name);
     let steps = steps(&text);
-    let play = async |server: Running| {
+    let play = async |server: TestServer| {
         let (etcdctl, steps) = (etcdctl.clone(), steps.clone());
         let played = tokio::task::spawn_blocking(move || transcript(&etcdctl, &server, &steps));
         played.await.expect("every command ends")
     };
-    if let Some(etcd) = Running::etcd().await.expect("etcd starts") {
+    if let Some(etcd) = TestServer::etcd().await.expect("etcd starts") {
         let printed = play(etcd).await;
         if std::env::var_os("KONTIKI_RECORD").is_some() {
             std::fs::write(&path, &printed).expect("the script can be written");
@@ -215,15 +216,15 @@ async fn compare(name: &str) {
     } else {
         skip("etcd");
     }
-    check("ours", &play(Running::ours().await.expect("our store starts")).await, &script(name).1);
+    check("ours", &play(TestServer::ours().await.expect("our store starts")).await, &script(name).1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn etcdctl_prints_what_it_prints_of_etcd() {
+async fn etcdctl_output_matches_etcd() {
     compare("etcdctl.txt").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn users_and_roles_are_what_they_are_in_etcd() {
+async fn users_and_roles_match_etcd() {
     compare("auth.txt").await;
 }

@@ -1,4 +1,4 @@
-//! etcdctl with three members: it moves the leadership, and brings a fourth member in and out again.
+//! etcdctl on three members: transfers leadership, then adds and removes a fourth member.
 
 use std::collections::BTreeMap;
 use std::net::TcpListener;
@@ -6,14 +6,14 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::etcd::server::{Running, directory};
+use crate::etcd::server::{TestServer, directory};
 use store::{ClusterState, Listeners, Options, Server};
 use test_support::{program, skip};
 
-/// Longest for something to become true.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// Timeout for an awaited condition.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Sockets of a member, and where they are.
+/// A member's bound peer and client sockets.
 struct Sockets {
     peer: TcpListener,
     client: TcpListener,
@@ -29,7 +29,7 @@ impl Sockets {
         format!("http://{}", self.peer.local_addr().expect("it is bound"))
     }
 
-    /// As etcdctl wants it.
+    /// Returns the client address as `host:port`.
     fn address(&self) -> String {
         self.client.local_addr().expect("it is bound").to_string()
     }
@@ -46,8 +46,8 @@ impl Sockets {
     }
 }
 
-/// What etcdctl prints, or complains of.
-async fn ask(program: &PathBuf, endpoints: &str, line: &str) -> Result<String, String> {
+/// Runs etcdctl. Returns its stdout on success and its stderr on failure.
+async fn execute(program: &PathBuf, endpoints: &str, line: &str) -> Result<String, String> {
     let mut command = Command::new(program);
     command.env("ETCDCTL_API", "3").args(["--endpoints", endpoints]).args(line.split_whitespace());
     let output = tokio::task::spawn_blocking(move || command.output());
@@ -56,13 +56,13 @@ async fn ask(program: &PathBuf, endpoints: &str, line: &str) -> Result<String, S
     if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
 }
 
-/// The same until it succeeds.
-async fn ask_patiently(program: &PathBuf, endpoints: &str, line: &str) -> String {
+/// Retries an etcdctl command until it succeeds.
+async fn run_with_retries(program: &PathBuf, endpoints: &str, line: &str) -> String {
     let begin = Instant::now();
     loop {
-        match ask(program, endpoints, line).await {
-            Ok(said) => return said,
-            Err(error) => assert!(begin.elapsed() < PATIENCE, "{line}: {error}"),
+        match execute(program, endpoints, line).await {
+            Ok(printed) => return printed,
+            Err(error) => assert!(begin.elapsed() < WAIT_TIMEOUT, "{line}: {error}"),
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
@@ -71,7 +71,7 @@ async fn ask_patiently(program: &PathBuf, endpoints: &str, line: &str) -> String
 async fn wait_until(what: &str, is_so: impl Fn() -> bool) {
     let begin = Instant::now();
     while !is_so() {
-        assert!(begin.elapsed() < PATIENCE, "in vain until {what}");
+        assert!(begin.elapsed() < WAIT_TIMEOUT, "in vain until {what}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
@@ -79,7 +79,7 @@ async fn wait_until(what: &str, is_so: impl Fn() -> bool) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcdctl_moves_the_leadership_and_changes_members() {
     let Some(etcdctl) = program("etcdctl") else { return skip("etcdctl") };
-    let scratch = directory().expect("a directory can be made");
+    let scratch = directory().expect("the temporary directory is writable");
     let sockets = ["a", "b", "c"].map(|name| (name, Sockets::bind()));
     let mut urls: BTreeMap<_, _> =
         sockets.iter().map(|(name, sockets)| ((*name).to_owned(), sockets.peer_url())).collect();
@@ -90,53 +90,54 @@ async fn etcdctl_moves_the_leadership_and_changes_members() {
         let options = Options::member(name, scratch.path().join(name), urls.clone());
         servers.push((sockets.start(options).await, address));
     }
-    assert_eq!(ask_patiently(&etcdctl, &all, "put k v").await, "OK\n");
+    assert_eq!(run_with_retries(&etcdctl, &all, "put k v").await, "OK\n");
 
     let leads = |server: &Server| server.handle().leadership_now().is_self;
-    // On a busy machine the one that agreed on the write may have lost the office since.
-    wait_until("somebody leads", || servers.iter().any(|(server, _)| leads(server))).await;
+    // On a busy machine, the leader may have changed since the write.
+    wait_until("a leader is elected", || servers.iter().any(|(server, _)| leads(server))).await;
     let (_, leader) = servers.iter().find(|(server, _)| leads(server)).expect("one leads");
     let (heir, _) = servers.iter().find(|(server, _)| !leads(server)).expect("one leads");
     let heir_id = heir.handle().member_id().0;
-    let moved = ask(&etcdctl, leader, &format!("move-leader {heir_id:x}")).await;
-    assert!(moved.as_ref().is_ok_and(|said| said.contains("Leadership transferred")), "{moved:?}");
+    let moved = execute(&etcdctl, leader, &format!("move-leader {heir_id:x}")).await;
+    assert!(moved.as_ref().is_ok_and(|printed| printed.contains("Leadership transferred")), "{moved:?}");
     wait_until("the heir leads", || leads(heir)).await;
 
     let fourth = Sockets::bind();
     let add = format!("member add d --learner --peer-urls={}", fourth.peer_url());
-    let added = ask(&etcdctl, &all, &add).await.expect("it can be added");
+    let added = execute(&etcdctl, &all, &add).await.expect("it can be added");
     let id = added.split_whitespace().nth(1).expect("it says which").to_owned();
     urls.insert("d".to_owned(), fourth.peer_url());
     let options = Options::member("d", scratch.path().join("d"), urls);
     let _fourth = fourth.start(Options { cluster_state: ClusterState::Existing, ..options }).await;
-    let promoted = ask_patiently(&etcdctl, &all, &format!("member promote {id}")).await;
+    let promoted = run_with_retries(&etcdctl, &all, &format!("member promote {id}")).await;
     assert!(promoted.contains(&format!("{id} promoted in cluster")), "{promoted}");
     let members = heir.handle().raft().status().members;
     let url = &members[&heir.handle().member_id()].0.peer_url;
-    let updated = ask(&etcdctl, &all, &format!("member update {heir_id:x} --peer-urls={url}")).await;
-    assert!(updated.as_ref().is_ok_and(|said| said.contains("updated in cluster")), "{updated:?}");
-    let members = ask(&etcdctl, &all, "member list").await.expect("they are known");
+    let updated = execute(&etcdctl, &all, &format!("member update {heir_id:x} --peer-urls={url}")).await;
+    assert!(updated.as_ref().is_ok_and(|printed| printed.contains("updated in cluster")), "{updated:?}");
+    let members = execute(&etcdctl, &all, "member list").await.expect("they are known");
     assert_eq!(members.lines().filter(|line| line.ends_with(", false")).count(), 4, "{members}");
-    let removed = ask(&etcdctl, &all, &format!("member remove {id}")).await.expect("it can be removed");
+    let removed = execute(&etcdctl, &all, &format!("member remove {id}")).await.expect("it can be removed");
     assert!(removed.contains(&format!("{id} removed from cluster")), "{removed}");
 }
 
-/// Copies keys to another store until it is ended.
+/// `make-mirror` copies keys to another store until it is killed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcdctl_mirrors_one_store_into_another() {
     let Some(etcdctl) = program("etcdctl") else { return skip("etcdctl") };
-    let (from, to) = (Running::ours().await.expect("it starts"), Running::ours().await.expect("it starts"));
-    ask(&etcdctl, &from.address, "put before 1").await.expect("it is written");
+    let (from, to) =
+        (TestServer::ours().await.expect("it starts"), TestServer::ours().await.expect("it starts"));
+    execute(&etcdctl, &from.address, "put before 1").await.expect("it is written");
     let mut mirror = Command::new(&etcdctl);
     mirror.env("ETCDCTL_API", "3").args(["--endpoints", &from.address, "make-mirror", &to.address]);
     let mut mirror = mirror.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("etcdctl starts");
     let begin = Instant::now();
     for (key, value) in [("before", "1"), ("after", "2")] {
         if key == "after" {
-            ask(&etcdctl, &from.address, "put after 2").await.expect("it is written");
+            execute(&etcdctl, &from.address, "put after 2").await.expect("it is written");
         }
-        while ask(&etcdctl, &to.address, &format!("get {key}")).await != Ok(format!("{key}\n{value}\n")) {
-            assert!(begin.elapsed() < PATIENCE, "{key} does not arrive");
+        while execute(&etcdctl, &to.address, &format!("get {key}")).await != Ok(format!("{key}\n{value}\n")) {
+            assert!(begin.elapsed() < WAIT_TIMEOUT, "{key} does not arrive");
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }

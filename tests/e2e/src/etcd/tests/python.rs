@@ -1,18 +1,18 @@
-//! A Python client (python3-etcd3) goes through every call it has: `client.py`, against our store, and against etcd
-//! where it is installed, so that what is expected there is etcd's word.
+//! Runs `client.py`, which exercises every method of python3-etcd3, against our store and, if installed,
+//! against etcd to verify the expectations.
 
 use std::process::Command;
 
-use crate::etcd::server::Running;
+use crate::etcd::server::TestServer;
 use test_support::skip;
 
-/// Where Debian's packages are importable; another Python may come first on the path.
+/// The interpreter that sees Debian's packages. Another Python may come first in PATH.
 const PYTHON: &str = "/usr/bin/python3";
 
-async fn run(server: Running) {
+async fn run(server: TestServer) {
     let (host, port) = server.address.rsplit_once(':').expect("an address has a port");
     let mut command = Command::new(PYTHON);
-    // The client was generated for an older protobuf, whose pure implementation every newer one has.
+    // The client was generated for an older protobuf, which newer versions support only in pure Python mode.
     command.env("PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION", "python");
     command.arg(crate::source("etcd/client.py")).args([host, port]);
     let output = tokio::task::spawn_blocking(move || command.output());
@@ -26,7 +26,7 @@ async fn run(server: Running) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_python_client_finds_what_it_finds_in_etcd() {
+async fn the_python_client_behaves_as_with_etcd() {
     let imported = Command::new(PYTHON)
         .env("PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION", "python")
         .args(["-c", "import etcd3"])
@@ -34,9 +34,9 @@ async fn a_python_client_finds_what_it_finds_in_etcd() {
     if !imported.is_ok_and(|output| output.status.success()) {
         return skip("python3-etcd3");
     }
-    match Running::etcd().await.expect("etcd starts") {
+    match TestServer::etcd().await.expect("etcd starts") {
         Some(etcd) => run(etcd).await,
         None => skip("etcd"),
     }
-    run(Running::ours().await.expect("our store starts")).await;
+    run(TestServer::ours().await.expect("our store starts")).await;
 }

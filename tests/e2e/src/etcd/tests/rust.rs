@@ -1,9 +1,9 @@
-//! The crate `etcd-client` goes through every call it has, against our store, and against etcd where it is installed, so
-//! that what is expected here is etcd's word.
+//! Exercises every method of the `etcd-client` crate against our store and, if installed, against etcd to
+//! verify the expectations.
 
 use std::time::Duration;
 
-use crate::etcd::server::Running;
+use crate::etcd::server::TestServer;
 use etcd_client::{
     AlarmAction, AlarmOptions, AlarmType, Client, Compare, CompareOp, ConnectOptions, DeleteOptions, Error,
     EventType, GetOptions, LeaseGrantOptions, LeaseTimeToLiveOptions, LockOptions, MemberAddOptions,
@@ -13,7 +13,7 @@ use etcd_client::{
 use test_support::skip;
 use tokio::time::timeout;
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 async fn keys_and_values(client: &mut Client) -> Result<i64, Error> {
     let first = client.put("a", "1", None).await?.header().expect("a header").revision();
@@ -43,9 +43,9 @@ async fn keys_and_values(client: &mut Client) -> Result<i64, Error> {
             TxnOp::delete("a", None),
         ])
         .or_else([TxnOp::get("a", None)]);
-    let answer = client.txn(txn).await?;
-    assert!(answer.succeeded());
-    let nested = answer.op_responses().swap_remove(1);
+    let response = client.txn(txn).await?;
+    assert!(response.succeeded());
+    let nested = response.op_responses().swap_remove(1);
     let TxnOpResponse::Txn(nested) = nested else { panic!("{nested:?}") };
     let TxnOpResponse::Get(found) = nested.op_responses().swap_remove(0) else { panic!("{nested:?}") };
     assert_eq!(found.kvs()[0].value(), b"1");
@@ -57,21 +57,22 @@ async fn watches(client: &mut Client, since: i64) -> Result<(), Error> {
     let mut stream = client.watch("a", Some(options)).await?;
     let mut kinds = Vec::new();
     while kinds.len() < 3 {
-        let answer = timeout(PATIENCE, stream.message()).await.expect("events come")?.expect("it goes on");
-        kinds.extend(answer.events().iter().map(|event| event.event_type()));
+        let response =
+            timeout(WAIT_TIMEOUT, stream.message()).await.expect("events come")?.expect("it goes on");
+        kinds.extend(response.events().iter().map(|event| event.event_type()));
     }
     assert_eq!(kinds, [EventType::Put, EventType::Put, EventType::Delete]);
     stream.watch("w", Some(WatchOptions::new().with_prefix())).await?;
-    let created = timeout(PATIENCE, stream.message()).await.expect("it is created")?.expect("it goes on");
+    let created = timeout(WAIT_TIMEOUT, stream.message()).await.expect("it is created")?.expect("it goes on");
     assert!(created.created());
     client.put("w/1", "1", None).await?;
-    let event = timeout(PATIENCE, stream.message()).await.expect("an event comes")?.expect("it goes on");
+    let event = timeout(WAIT_TIMEOUT, stream.message()).await.expect("an event comes")?.expect("it goes on");
     assert_eq!((event.watch_id(), event.events().len()), (created.watch_id(), 1));
     stream.request_progress().await?;
-    let progress = timeout(PATIENCE, stream.message()).await.expect("it answers")?.expect("it goes on");
+    let progress = timeout(WAIT_TIMEOUT, stream.message()).await.expect("it answers")?.expect("it goes on");
     assert!(progress.events().is_empty() && !progress.canceled());
     stream.cancel(created.watch_id()).await?;
-    let canceled = timeout(PATIENCE, stream.message()).await.expect("it answers")?.expect("it goes on");
+    let canceled = timeout(WAIT_TIMEOUT, stream.message()).await.expect("it answers")?.expect("it goes on");
     assert!(canceled.canceled());
     Ok(())
 }
@@ -99,11 +100,11 @@ async fn locks_and_elections(client: &mut Client) -> Result<(), Error> {
     let mut other = client.clone();
     let waiting = tokio::spawn(async move { other.lock("l", None).await });
     client.unlock(held.key()).await?;
-    let next = timeout(PATIENCE, waiting).await.expect("its turn comes").expect("it does not panic")?;
+    let next = timeout(WAIT_TIMEOUT, waiting).await.expect("its turn comes").expect("it does not panic")?;
     client.unlock(next.key()).await?;
     let leader = client.campaign("e", "one", lease).await?.leader().expect("elected").clone();
     let mut observed = client.observe(leader.name()).await?;
-    let seen = timeout(PATIENCE, observed.message()).await.expect("it is told")?.expect("it goes on");
+    let seen = timeout(WAIT_TIMEOUT, observed.message()).await.expect("it is told")?.expect("it goes on");
     assert_eq!(seen.kv().expect("a leader").value(), b"one");
     client.proclaim("two", Some(ProclaimOptions::new().with_leader(leader.clone()))).await?;
     assert_eq!(client.leader("e").await?.kv().expect("a leader").value(), b"two");
@@ -171,7 +172,7 @@ async fn log_in(address: &str, name: &str, password: &str) -> Result<Client, Err
     Client::connect([address], Some(options)).await
 }
 
-/// Users and roles as root makes them before it locks the door.
+/// Creates the users and roles that are needed before enabling authentication.
 async fn accounts(client: &mut Client) -> Result<(), Error> {
     refused(client.auth_enable().await, "etcdserver: root user does not exist");
     client.user_add("root", "secret", None).await?;
@@ -190,7 +191,7 @@ async fn accounts(client: &mut Client) -> Result<(), Error> {
     Ok(())
 }
 
-async fn users(server: Running) -> Result<(), Error> {
+async fn users(server: TestServer) -> Result<(), Error> {
     let address = server.address.as_str();
     let client = &mut Client::connect([address], None).await?;
     accounts(client).await?;
@@ -206,17 +207,17 @@ async fn users(server: Running) -> Result<(), Error> {
     refused(ann.txn(Txn::new().or_else([TxnOp::put("conf", "v", None)])).await, denied);
     refused(ann.user_list().await, denied);
     let mut watch = ann.watch("app/", Some(WatchOptions::new().with_prefix())).await?;
-    let created = timeout(PATIENCE, watch.message()).await.expect("it answers")?.expect("it goes on");
+    let created = timeout(WAIT_TIMEOUT, watch.message()).await.expect("it answers")?.expect("it goes on");
     assert!(created.created() && !created.canceled());
     root.put("app/2", "v", None).await?;
-    let event = timeout(PATIENCE, watch.message()).await.expect("an event comes")?.expect("it goes on");
+    let event = timeout(WAIT_TIMEOUT, watch.message()).await.expect("an event comes")?.expect("it goes on");
     assert_eq!(event.events().len(), 1);
     assert_eq!(root.user_list().await?.users(), ["ann", "cert", "root"]);
     assert_eq!(root.user_get("ann").await?.roles(), ["app"]);
     assert_eq!(root.role_list().await?.roles(), ["app", "root"]);
     let kinds: Vec<_> = root.role_get("app").await?.permissions().iter().map(|one| one.get_type()).collect();
     assert_eq!(kinds, [PermissionType::Readwrite as i32, PermissionType::Read as i32]);
-    // Its token is gone with its password, and with the old one there is no other.
+    // Changing the password revokes the token, and refreshing it with the old password fails.
     root.user_change_password("ann", "new").await?;
     refused(ann.get("app/1", None).await, wrong);
     let mut ann = log_in(address, "ann", "new").await?;
@@ -233,7 +234,7 @@ async fn users(server: Running) -> Result<(), Error> {
     Ok(())
 }
 
-async fn run(server: Running) -> Result<(), Error> {
+async fn run(server: TestServer) -> Result<(), Error> {
     let mut client = Client::connect([&server.address], None).await?;
     let first = keys_and_values(&mut client).await?;
     watches(&mut client, first).await?;
@@ -245,19 +246,19 @@ async fn run(server: Running) -> Result<(), Error> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_rust_client_finds_what_it_finds_in_etcd() {
-    match Running::etcd().await.expect("etcd starts") {
+async fn the_rust_client_behaves_as_with_etcd() {
+    match TestServer::etcd().await.expect("etcd starts") {
         Some(etcd) => run(etcd).await.expect("etcd answers"),
         None => skip("etcd"),
     }
-    run(Running::ours().await.expect("our store starts")).await.expect("our store answers");
+    run(TestServer::ours().await.expect("our store starts")).await.expect("our store answers");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_rust_client_logs_in_as_in_etcd() {
-    match Running::etcd().await.expect("etcd starts") {
+    match TestServer::etcd().await.expect("etcd starts") {
         Some(etcd) => Box::pin(users(etcd)).await.expect("etcd answers"),
         None => skip("etcd"),
     }
-    Box::pin(users(Running::ours().await.expect("our store starts"))).await.expect("our store answers");
+    Box::pin(users(TestServer::ours().await.expect("our store starts"))).await.expect("our store answers");
 }

@@ -1,36 +1,36 @@
-//! Good and bad histories of a bank, made by hand: three accounts with 100 each, opened at revision 2.
+//! Handwritten valid and invalid bank histories: three accounts with 100 each, opened at revision 2.
 
-use crate::check::bank::{Account, Action, Answer, Bank, Call, Fault, Ledger};
+use crate::check::bank::{Account, Action, Bank, Call, Fault, Ledger, Reply};
 use crate::check::linear::{self, Timed, Verdict};
 
 fn bank() -> Bank {
     Bank::open(3, 100, 2)
 }
 
-/// `balance`, written by transfer `writer` at `revision`.
+/// Builds an account whose `balance` was written by transfer `writer` at `revision`.
 fn account(balance: i64, writer: u64, revision: i64) -> Account {
     Account { balance, writer, revision }
 }
 
-fn at(span: (u64, u64), action: Action, answer: Answer) -> Timed<Call> {
-    Timed { invoked: span.0, returned: Some(span.1), call: Call { action, answer: Some(answer) } }
+fn at(span: (u64, u64), action: Action, reply: Reply) -> Timed<Call> {
+    Timed { invoked: span.0, returned: Some(span.1), call: Call { action, reply: Some(reply) } }
 }
 
 fn unknown(invoked: u64, action: Action) -> Timed<Call> {
-    Timed { invoked, returned: None, call: Call { action, answer: None } }
+    Timed { invoked, returned: None, call: Call { action, reply: None } }
 }
 
-/// Moves between accounts 0 and 1.
+/// Builds a transfer between accounts 0 and 1.
 fn transfer(number: u64, expected: [i64; 2], balances: [i64; 2]) -> Action {
     Action::Transfer { accounts: [0, 1], expected, balances, number }
 }
 
-fn moved(revision: i64) -> Answer {
-    Answer::Moved { revision }
+fn moved(revision: i64) -> Reply {
+    Reply::Moved { revision }
 }
 
-fn seen(revision: i64, accounts: &[Account]) -> Answer {
-    Answer::Seen { revision, accounts: accounts.to_vec() }
+fn seen(revision: i64, accounts: &[Account]) -> Reply {
+    Reply::Unchanged { revision, accounts: accounts.to_vec() }
 }
 
 fn verdict(history: &[Timed<Call>]) -> Verdict {
@@ -47,11 +47,11 @@ fn good_histories_are_accepted() {
         &[],
         &[at((0, 1), Action::Audit, seen(2, &[OPENED; 3]))],
         &[at((0, 1), first, moved(3)), at((2, 3), Action::Audit, seen(3, &after))],
-        // Overlapping: before or after.
+        // A concurrent audit may be ordered before or after the transfer.
         &[at((0, 9), first, moved(3)), at((1, 2), Action::Audit, seen(2, &[OPENED; 3]))],
-        // The loser reads what the winner has written.
+        // The transfer that loses the race sees the winner's write.
         &[at((0, 9), first, moved(3)), at((0, 9), transfer(2, [2, 2], [95, 105]), seen(3, &after[..2]))],
-        // Unknown, and happened late.
+        // A transfer with an unknown outcome may commit late.
         &[
             unknown(0, first),
             at((1, 2), Action::Audit, seen(2, &[OPENED; 3])),
@@ -102,32 +102,32 @@ fn bad_histories_are_rejected() {
     }
 }
 
-/// Both halves of a transfer.
-fn told(number: u64, revision: i64, balances: [i64; 2]) -> Vec<(usize, Account)> {
+/// Builds the two watch events of a transfer.
+fn delivered(number: u64, revision: i64, balances: [i64; 2]) -> Vec<(usize, Account)> {
     (0..2).zip(balances).map(|(at, balance)| (at, account(balance, number, revision))).collect()
 }
 
 #[test]
-fn a_ledger_keeps_transfers_whole_and_the_sum() {
-    let good = Ledger::new(&bank(), [told(1, 3, [90, 110]), told(2, 4, [80, 120])]).unwrap();
+fn a_ledger_requires_atomic_transfers_and_a_constant_total() {
+    let good = Ledger::new(&bank(), [delivered(1, 3, [90, 110]), delivered(2, 4, [80, 120])]).unwrap();
     assert_eq!(good.len(), 2);
-    let together = [told(1, 3, [90, 110]), told(2, 4, [80, 120])].concat();
+    let together = [delivered(1, 3, [90, 110]), delivered(2, 4, [80, 120])].concat();
     assert!(Ledger::new(&bank(), [together]).is_ok(), "a response may hold several revisions");
-    let halves = told(1, 3, [90, 110]);
+    let halves = delivered(1, 3, [90, 110]);
     let fault = |responses: Vec<Vec<(usize, Account)>>| Ledger::new(&bank(), responses).unwrap_err();
     let pieces = fault(halves.chunks(1).map(<[_]>::to_vec).collect());
     assert!(matches!(pieces, Fault::Torn { revision: 3, .. }), "{pieces:?}");
     let mixed = fault(vec![vec![halves[0], (1, account(110, 9, 3))]]);
     assert!(matches!(mixed, Fault::Torn { revision: 3, .. }), "{mixed:?}");
-    let twice = fault(vec![told(1, 3, [90, 110]), told(1, 4, [90, 110])]);
+    let twice = fault(vec![delivered(1, 3, [90, 110]), delivered(1, 4, [90, 110])]);
     assert!(matches!(twice, Fault::Torn { revision: 4, .. }), "{twice:?}");
-    assert_eq!(fault(vec![told(1, 4, [90, 110])]), Fault::Gap { after: 2, revision: 4 });
-    assert_eq!(fault(vec![told(1, 3, [90, 111])]), Fault::Sum { revision: 3, sum: 301, before: 300 });
+    assert_eq!(fault(vec![delivered(1, 4, [90, 110])]), Fault::Gap { after: 2, revision: 4 });
+    assert_eq!(fault(vec![delivered(1, 3, [90, 111])]), Fault::Sum { revision: 3, sum: 301, before: 300 });
 }
 
 #[test]
-fn what_was_acknowledged_and_seen_is_in_the_ledger() {
-    let ledger = Ledger::new(&bank(), [told(1, 3, [90, 110])]).unwrap();
+fn acknowledged_transfers_and_reads_must_match_the_ledger() {
+    let ledger = Ledger::new(&bank(), [delivered(1, 3, [90, 110])]).unwrap();
     let first = transfer(1, [2, 2], [90, 110]);
     let second = transfer(2, [3, 3], [80, 120]);
     assert_eq!(ledger.holds_all(&[at((0, 1), first, moved(3)), unknown(2, second)]), Ok(()));
@@ -144,6 +144,6 @@ fn what_was_acknowledged_and_seen_is_in_the_ledger() {
 
     let settled = ledger.tighten(vec![unknown(0, first), unknown(1, second), unknown(2, Action::Audit)]);
     assert_eq!(settled.len(), 1);
-    assert_eq!(settled[0].call.answer, Some(moved(3)));
+    assert_eq!(settled[0].call.reply, Some(moved(3)));
     assert!(settled[0].returned.is_none(), "it may have happened late");
 }

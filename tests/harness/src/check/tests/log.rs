@@ -1,6 +1,6 @@
-//! What the log of changes says about calls and reads.
+//! Tests for checking operations and reads against the change log.
 
-use crate::check::kv::{self, Answer, Cell, Store};
+use crate::check::kv::{self, Cell, Reply, Store};
 use crate::check::linear::{self, Verdict};
 use crate::check::log::{Change, ChangeLog, Fault};
 use crate::check::script;
@@ -24,7 +24,7 @@ fn revisions_are_counted_one_by_one() {
 }
 
 #[test]
-fn what_was_acknowledged_is_in_the_log() {
+fn acknowledged_writes_must_be_in_the_log() {
     assert!(holds(&["0..1 put a=1 -> r2", "0..1 del a -> r4", "0..1 swap a@0=3 -> r5", "0..? put b=9"]));
     for lost in [
         "0..1 put a=1 -> r3",
@@ -38,7 +38,7 @@ fn what_was_acknowledged_is_in_the_log() {
 }
 
 #[test]
-fn a_read_without_agreement_sees_a_past_that_was() {
+fn a_serializable_read_must_match_a_past_state() {
     let cell = |value, revision| Some(Cell { value, revision });
     let good = [
         (0, 1, None),
@@ -58,18 +58,18 @@ fn a_read_without_agreement_sees_a_past_that_was() {
 }
 
 #[test]
-fn a_seen_effect_settles_a_call_without_answer() {
+fn the_change_log_resolves_unknown_outcomes() {
     let lines = ["0..? put a=1", "0..? put a=9", "0..? get a", "0..? del a", "0..1 put b=2 -> r3"];
     let history = kv::tighten(script::history(&lines).unwrap(), &log());
-    let answers: Vec<_> = history.iter().map(|timed| timed.call.answer).collect();
-    let changed = |revision| Some(Answer::Changed { revision });
-    assert_eq!(answers, [changed(2), None, changed(3)]);
+    let responses: Vec<_> = history.iter().map(|timed| timed.call.reply).collect();
+    let changed = |revision| Some(Reply::Changed { revision });
+    assert_eq!(responses, [changed(2), None, changed(3)]);
     assert!(history[0].returned.is_none(), "it may still have happened late");
 }
 
 #[test]
 fn a_long_history_is_judged_within_the_budget() {
-    // Twenty clients at a time, half a thousand writes without answer among five thousand calls.
+    // 5,000 operations by 20 concurrent clients, of which 500 writes have no response.
     let mut lines = Vec::new();
     for at in 0..5000_i64 {
         let (from, upto) = (at * 10, at * 10 + 199);

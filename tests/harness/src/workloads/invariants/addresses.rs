@@ -1,4 +1,4 @@
-//! No address is given twice: cluster IPs, node ports, pod CIDRs and addresses of pods.
+//! No cluster IP, node port, pod CIDR or pod IP is allocated twice.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -8,8 +8,8 @@ use crate::workloads::{
     object::{Object, View},
 };
 
-/// Judges a Service or a Node against the others of its kind.
-pub(crate) fn judge(object: &Object, all: &View) -> Verdict {
+/// Checks a Service or Node for allocations that conflict with others of its kind.
+pub(crate) fn verify(object: &Object, all: &View) -> Verdict {
     let own = allocated(object);
     for other in all.values().filter(|other| other.metadata.uid != object.metadata.uid) {
         if let Some(address) = allocated(other).iter().find(|address| own.contains(address)) {
@@ -31,13 +31,14 @@ fn allocated(object: &Object) -> Vec<String> {
     all
 }
 
-/// Addresses that two pods show, and since when. Statuses lag behind the nodes, so only what lasts is a finding.
+/// Maps each IP that two pods report to the time when the conflict was first seen. Pod status lags behind the
+/// node, so only a lasting conflict is a violation.
 #[derive(Default)]
 pub(crate) struct SharedPodAddresses(BTreeMap<String, Duration>);
 
 impl SharedPodAddresses {
-    /// `calm` is the time without faults so far.
-    pub fn judge(&mut self, pods: &View, calm: Duration) -> Verdict {
+    /// Checks for duplicate pod IPs. `calm` is the total fault-free time so far.
+    pub fn verify(&mut self, pods: &View, calm: Duration) -> Verdict {
         let (before, mut holders) = (std::mem::take(&mut self.0), BTreeMap::new());
         for pod in pods.values().filter(|pod| pod.is_active() && !pod.status.pod_ip.is_empty()) {
             let address = &pod.status.pod_ip;
@@ -69,8 +70,8 @@ mod tests {
         ];
         for (spec, is_right) in cases {
             let both = ["a", "b"].map(|name| example(name, 1, json!({"spec": spec})));
-            assert!(judge(&both[0], &view(&both[..1])).is_ok());
-            assert_eq!(judge(&both[0], &view(&both)).is_ok(), is_right, "{spec}");
+            assert!(verify(&both[0], &view(&both[..1])).is_ok());
+            assert_eq!(verify(&both[0], &view(&both)).is_ok(), is_right, "{spec}");
         }
     }
 
@@ -78,9 +79,9 @@ mod tests {
     fn two_pods_may_show_one_address_only_for_a_moment() {
         let both = view(&["a", "b"].map(|name| example(name, 1, json!({"status": {"podIP": "10.244.1.2"}}))));
         let mut shared = SharedPodAddresses::default();
-        shared.judge(&both, Duration::ZERO).unwrap();
-        shared.judge(&View::new(), Duration::from_secs(1)).unwrap();
-        shared.judge(&both, Duration::from_secs(60)).unwrap();
-        assert!(shared.judge(&both, Duration::from_secs(120)).is_err());
+        shared.verify(&both, Duration::ZERO).unwrap();
+        shared.verify(&View::new(), Duration::from_secs(1)).unwrap();
+        shared.verify(&both, Duration::from_secs(60)).unwrap();
+        assert!(shared.verify(&both, Duration::from_secs(120)).is_err());
     }
 }

@@ -1,6 +1,6 @@
-//! Evictions take no more ready pods than the disruption budget allows.
+//! Evictions never remove more ready pods than the disruption budget allows.
 //!
-//! A budget learns late of pods that fail by themselves, so those are not held against it. Only evictions spend the allowance.
+//! Only evictions count against the allowance, because a budget's status lags behind pod failures.
 
 use super::{Verdict, require};
 use crate::workloads::{
@@ -10,12 +10,13 @@ use crate::workloads::{
 
 #[derive(Default)]
 pub(crate) struct Budget {
-    /// Ready pods that may still be evicted. After a list it is unknown until all pods are ready again.
+    /// The number of ready pods that may still be evicted. `None` after a relist, until all pods are ready
+    /// again.
     allowance: Option<usize>,
 }
 
 impl Budget {
-    /// A pod of the guarded Deployment has changed; `pods` has the change already.
+    /// Handles a change to a pod of the protected Deployment. `pods` already includes the change.
     pub fn changed(&mut self, old: Option<&Object>, new: &Object, pods: &View) -> Verdict {
         let was_ready = old.is_some_and(Object::is_ready);
         let ready = pods.values().filter(|pod| pod.label("app") == GUARDED && pod.is_ready()).count();
@@ -31,7 +32,8 @@ impl Budget {
             self.allowance = allowance.checked_sub(1);
             require(allowance > 0, || {
                 format!(
-                    "the eviction of {new} left {ready} ready pods, and the budget asks for {GUARDED_AVAILABLE_MIN}"
+                    "the eviction of {new} left {ready} ready pods, but the budget requires \
+                     {GUARDED_AVAILABLE_MIN}"
                 )
             })?;
         }
@@ -46,7 +48,8 @@ mod tests {
     use super::*;
     use crate::workloads::object::example;
 
-    /// Three pods become ready. Then each step makes a pod ready, or deletes it for a reason.
+    /// Returns whether the invariant holds for `steps`, starting from three ready pods. Each step marks a pod
+    /// ready or deletes it with the given reason.
     fn holds(steps: &[(&str, &str)]) -> bool {
         let (mut budget, mut pods) = (Budget::default(), View::new());
         [("a", ""), ("b", ""), ("c", "")].iter().chain(steps).all(|(name, reason)| {

@@ -1,7 +1,8 @@
-//! Silent nodes are tainted for eviction no faster than upstream does it, and not at all when most of them seem lost.
+//! Unresponsive nodes are tainted for eviction no faster than upstream, and not at all when most nodes appear
+//! lost.
 //!
-//! A watch may deliver a change long after it was made. So each change has an earliest and a latest time, and the controller gets the
-//! benefit of the doubt.
+//! Watch events can be delayed, so each change has an earliest and a latest possible time. The check assumes
+//! the timing most favorable to the controller.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -20,14 +21,14 @@ pub(crate) struct Evictions {
 
 #[derive(Default)]
 struct Zone {
-    /// The earliest time of each taint.
+    /// The earliest possible time of each taint.
     tainted: Vec<Duration>,
-    /// The latest time since which evictions must be halted.
+    /// When the zone was observed in a state that requires evictions to halt.
     halted: Option<Duration>,
 }
 
 impl Evictions {
-    /// A node has got its taint between `earliest` and `now`.
+    /// Checks a taint that was applied between `earliest` and `now`.
     pub fn tainted(&mut self, node: &Object, earliest: Duration, now: Duration) -> Verdict {
         let zone = self.zones.entry(node.label(ZONE).to_owned()).or_default();
         zone.tainted.push(earliest);
@@ -73,7 +74,7 @@ mod tests {
     use super::*;
     use crate::workloads::object::{example, view};
 
-    /// Whether taints at these earliest and latest seconds are right, when so many of ten nodes are lost.
+    /// Whether taints at the given (earliest, latest) seconds are valid when `lost` of ten nodes are lost.
     fn holds(lost: usize, taints: &[(u64, u64)]) -> bool {
         let node = |n: usize| {
             let ready = json!({"type": "Ready", "status": if n < lost { "Unknown" } else { "True" }});
@@ -87,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn taints_at_once_are_found_unless_the_watch_was_late() {
+    fn simultaneous_taints_are_detected_unless_the_watch_lagged() {
         assert!(!holds(4, &[(1, 2); 4]));
         assert!(holds(4, &[(1, 2), (11, 12), (21, 22), (31, 32)]));
         assert!(holds(4, &[(1, 40); 4]));

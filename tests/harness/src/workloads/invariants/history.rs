@@ -1,7 +1,8 @@
-//! Watches have no gap and no repeat, and each revision has one meaning.
+//! Watches have no gaps or duplicates, and each revision identifies one change.
 //!
-//! The ledger is watched on every server. A change is known once it is acknowledged or any watch delivers it. Every watch that passes its
-//! revision must deliver it, so a lost write shows as a gap, too.
+//! The ledger is watched on every server. A change is known once it is acknowledged or delivered by any
+//! watch. Every watch that advances past a known change's revision must deliver that change, so a lost write
+//! also shows up as a gap.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -11,9 +12,10 @@ use crate::workloads::object::Object;
 #[derive(Default)]
 pub(crate) struct History {
     changes: BTreeMap<u64, Change>,
-    /// For each server, the revisions after which its watch began and up to which it came. A new list begins a new pair.
+    /// The revision ranges that each server's watch has covered, as (exclusive start, inclusive end). Each
+    /// list starts a new range.
     covered: BTreeMap<usize, Vec<(u64, u64)>>,
-    /// When the acknowledged write of each revision was sent.
+    /// The send time of each acknowledged write, by revision.
     sent: BTreeMap<u64, Duration>,
 }
 
@@ -40,7 +42,7 @@ impl History {
         self.learn(object, Some(server)).and(self.passed(server, revision))
     }
 
-    /// The watch has delivered everything up to this revision.
+    /// Records that a server's watch has reached `revision`, and checks that it skipped nothing.
     pub fn passed(&mut self, server: usize, revision: u64) -> Verdict {
         let Some((_, end)) = self.covered.get_mut(&server).and_then(|all| all.last_mut()) else {
             return Ok(());
@@ -52,13 +54,13 @@ impl History {
         self.changes.range(begin..=revision).try_for_each(|(at, change)| change.require_of(server, *at))
     }
 
-    /// A server whose watch has not yet come to the last known change.
+    /// Returns a server whose watch has not reached the last known change.
     pub fn behind(&self) -> Option<usize> {
         let last = self.changes.keys().next_back()?;
         self.covered.keys().copied().find(|server| self.position(*server) < *last)
     }
 
-    /// A time before which this revision, of any resource, did not exist.
+    /// Returns a lower bound for the commit time of `revision`, for any resource.
     pub fn not_before(&self, revision: u64) -> Duration {
         self.sent.range(..revision).next_back().map_or(Duration::ZERO, |(_, sent)| *sent)
     }
@@ -97,7 +99,8 @@ impl Change {
     }
 }
 
-/// What can be said of any watch: an event follows from the object's last one, and comes after the `position` of the watch.
+/// Checks that an event is consistent with the object's previous event and is not older than the watch's
+/// `position`.
 pub(crate) fn follows(old: Option<&Object>, new: &Object, is_added: bool, position: u64) -> Verdict {
     let revision = new.metadata.revision;
     let is_newer = revision >= position && old.is_none_or(|old| old.metadata.revision < revision);
@@ -146,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_list_excuses_what_came_before_it() {
+    fn a_relist_may_skip_earlier_changes() {
         let mut history = watched();
         history.listed(0, 4);
         history.delivered(1, &thing("a", 3)).unwrap();

@@ -1,4 +1,4 @@
-//! A Job counts each pod that succeeded exactly once.
+//! Checks that a Job counts each succeeded pod exactly once.
 
 use std::collections::BTreeMap;
 
@@ -7,26 +7,28 @@ use crate::workloads::object::Object;
 
 #[derive(Default)]
 pub(crate) struct Jobs {
-    /// By the UIDs of Job and pod: the revision at which the pod succeeded, and whether it must be counted.
+    /// The revision at which each pod succeeded and whether it must be counted, keyed by Job UID and pod UID.
     succeeded: BTreeMap<String, BTreeMap<String, (u64, bool)>>,
-    /// Jobs that wait for the watch of pods to come as far.
+    /// Completed Jobs that are checked once the pod watch reaches their revision.
     completed: Vec<Completed>,
-    /// The revision of the last list of pods. Pods may have come and gone unseen before it.
+    /// The revision of the last pod list. Earlier pods may have been created and deleted unobserved.
     listed: u64,
 }
 
 pub(crate) struct Completed {
     pub job: Object,
-    /// The revision of its creation, or an earlier one.
+    /// A lower bound for the Job's creation revision.
     pub created: u64,
     pub completions: usize,
-    /// After a create of unknown outcome a Job may run a pod too many, as upstream's do.
+    /// Whether a fault occurred. As in Kubernetes, a Job may run an extra pod if the outcome of a pod
+    /// creation is unknown.
     pub was_disturbed: bool,
 }
 
 impl Jobs {
     pub fn pod_succeeded(&mut self, pod: &Object) {
-        // The controller takes its finalizer from a pod that it deletes as surplus, and does not count that one.
+        // The controller removes its finalizer from a surplus pod that it deletes, and does not count that
+        // pod.
         let must_count = !pod.is_terminating() && !pod.metadata.finalizers.is_empty();
         let pods = self.succeeded.entry(pod.owner().to_owned()).or_default();
         pods.entry(pod.metadata.uid.clone()).or_insert((pod.metadata.revision, must_count));
@@ -40,14 +42,14 @@ impl Jobs {
         self.completed.push(completed);
     }
 
-    /// Judges the Jobs that were complete at the revision to which the watch of pods has come.
+    /// Checks the Jobs that completed at or before the pod watch's `revision`.
     pub fn pods_passed(&mut self, revision: u64) -> Verdict {
         let due: Vec<_> =
             self.completed.extract_if(.., |one| one.job.metadata.revision <= revision).collect();
-        due.iter().try_for_each(|one| self.judge(one))
+        due.iter().try_for_each(|one| self.verify(one))
     }
 
-    fn judge(&mut self, completed: &Completed) -> Verdict {
+    fn verify(&mut self, completed: &Completed) -> Verdict {
         let Completed { job, created, completions, was_disturbed } = completed;
         let mut pods = self.succeeded.remove(&job.metadata.uid).unwrap_or_default();
         pods.retain(|_, (revision, _)| *revision < job.metadata.revision);
@@ -57,7 +59,8 @@ impl Jobs {
         let counted = job.status.succeeded;
         require((least..=most).contains(&counted), || {
             format!(
-                "{job} asked for {completions} completions and counts {counted}; these pods succeeded: {pods:?}"
+                "{job} requested {completions} completions and counts {counted}; these pods succeeded: \
+                 {pods:?}"
             )
         })
     }
@@ -72,7 +75,8 @@ mod tests {
 
     #[test]
     fn a_job_of_two_completions_counts_the_pods_that_succeeded() {
-        // Pods that succeeded, the Job's count, whether faults struck, the revision of the last list, and whether that is right.
+        // Columns: succeeded pods, the Job's count, whether a fault occurred, the last list revision, and
+        // whether the case is valid.
         let cases = [
             (2, 2, false, 0, true),
             (1, 2, true, 0, false),

@@ -1,19 +1,19 @@
-//! What must happen in time after a fault that the caller has announced, and how long the cluster was left in peace.
+//! Deadlines for reacting to faults that the caller reports, and tracking of fault-free time.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use super::Verdict;
 use crate::workloads::{limits, object::Object};
 
-/// A clock that stands still while a fault is in force.
+/// A clock that pauses while any fault is active.
 #[derive(Default)]
-pub(crate) struct Calm {
+pub(crate) struct FaultFreeClock {
     faults: usize,
-    /// When the number of faults last changed, and what this clock showed then.
+    /// When the number of active faults last changed, and this clock's reading at that time.
     changed: Option<(Duration, Duration)>,
 }
 
-impl Calm {
+impl FaultFreeClock {
     pub fn disturbed(&mut self, begins: bool, now: Duration) {
         self.changed = Some((now, self.elapsed(now)));
         self.faults = if begins { self.faults + 1 } else { self.faults.saturating_sub(1) };
@@ -29,17 +29,17 @@ impl Calm {
     }
 }
 
-/// A server that is cut off from its peers ends its watches (C7).
+/// Checks that a server partitioned from its peers closes its watches (C7).
 #[derive(Default)]
 pub(crate) struct Isolation {
-    /// Since when servers are cut off.
+    /// When each partitioned server lost its peers.
     pub isolated: BTreeMap<usize, Duration>,
-    /// Since when the watch on each server is open.
+    /// When the watch on each server was opened.
     pub watching: BTreeMap<usize, Duration>,
 }
 
 impl Isolation {
-    pub fn judge(&mut self, now: Duration) -> Verdict {
+    pub fn verify(&mut self, now: Duration) -> Verdict {
         let is_overdue = |(server, since): &(&usize, &Duration)| {
             self.watching
                 .get(*server)
@@ -54,11 +54,11 @@ impl Isolation {
 }
 
 /// A node that has been dead for [`limits::DEAD_ENDPOINTS_MAX`] has no ready endpoint.
-pub(crate) fn judge_dead_node(node: &str, slices: &[Object]) -> Verdict {
+pub(crate) fn verify_dead_node(node: &str, slices: &[Object]) -> Verdict {
     let has_it = |slice: &&Object| slice.ready_endpoints().any(|endpoint| endpoint.node_name == node);
     slices.iter().find(has_it).map_or(Ok(()), |slice| {
         Err(format!(
-            "{slice} has a ready endpoint on {node}, {:?} after that died",
+            "{slice} has a ready endpoint on {node}, {:?} after the node failed",
             limits::DEAD_ENDPOINTS_MAX
         ))
     })
@@ -77,7 +77,7 @@ mod tests {
 
     #[test]
     fn calm_time_leaves_out_faults_that_overlap() {
-        let mut calm = Calm::default();
+        let mut calm = FaultFreeClock::default();
         assert!(!calm.was_disturbed_since(at(0)));
         for (begins, second) in [(true, 10), (true, 20), (false, 30), (false, 40)] {
             calm.disturbed(begins, at(second));
@@ -90,15 +90,15 @@ mod tests {
     fn a_watch_that_stays_open_on_an_isolated_server_is_found() {
         let mut isolation =
             Isolation { isolated: [(1, at(10))].into(), watching: [(0, at(0)), (1, at(30))].into() };
-        assert!(isolation.judge(at(40)).is_ok());
-        assert!(isolation.judge(at(60)).is_err());
+        assert!(isolation.verify(at(40)).is_ok());
+        assert!(isolation.verify(at(60)).is_err());
     }
 
     #[test]
     fn a_ready_endpoint_on_a_dead_node_is_found() {
         let endpoints = json!([{"nodeName": "a", "conditions": {"ready": true}}, {"nodeName": "b"}]);
         let slices = [example("slice", 1, json!({"endpoints": endpoints}))];
-        assert!(judge_dead_node("a", &slices).is_err());
-        assert!(judge_dead_node("b", &slices).is_ok());
+        assert!(verify_dead_node("a", &slices).is_err());
+        assert!(verify_dead_node("b", &slices).is_ok());
     }
 }

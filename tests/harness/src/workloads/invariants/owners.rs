@@ -1,4 +1,4 @@
-//! Nothing is collected while it has an owner, or after it was orphaned.
+//! The garbage collector never deletes an object that has an owner or was orphaned.
 
 use std::collections::BTreeSet;
 
@@ -7,9 +7,10 @@ use crate::workloads::object::Object;
 
 #[derive(Default)]
 pub(crate) struct Owners {
-    /// UIDs of dependents that must stay. A workload takes one out before it sends the call that lets it go.
+    /// UIDs of dependents that must not be deleted. A workload removes an entry before the request that
+    /// allows the deletion.
     pub protected: BTreeSet<String>,
-    /// The only ReplicaSet of the Deployment that never changes.
+    /// The single ReplicaSet owned by the Deployment that is never updated.
     steady: Option<String>,
 }
 
@@ -38,7 +39,7 @@ mod tests {
     use crate::workloads::object::example;
 
     #[test]
-    fn only_a_released_dependent_may_go() {
+    fn only_a_released_dependent_may_be_deleted() {
         let mut owners = Owners::default();
         owners.protected.insert("kept".into());
         assert!(owners.removed(&example("released", 1, json!({}))).is_ok());
@@ -46,7 +47,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_set_that_was_made_again_is_found() {
+    fn a_recreated_replica_set_is_detected() {
         let mut owners = Owners::default();
         let mut add = |set: &str| {
             owners.steady_pod_added(&example(

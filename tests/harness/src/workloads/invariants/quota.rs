@@ -6,7 +6,7 @@ use crate::workloads::{
     object::View,
 };
 
-pub(crate) fn judge(pods: &View) -> Verdict {
+pub(crate) fn verify(pods: &View) -> Verdict {
     let charged = || pods.values().filter(|pod| pod.metadata.namespace == QUOTA_NAMESPACE && pod.is_active());
     require(charged().count() <= QUOTA_PODS, || {
         let names: Vec<String> = charged().map(ToString::to_string).collect();
@@ -25,7 +25,7 @@ mod tests {
     fn one_pod_too_many_is_found() {
         let pods = ["a", "b", "c", "d"]
             .map(|name| example(name, 1, json!({"metadata": {"namespace": QUOTA_NAMESPACE}})));
-        assert!(judge(&view(&pods[..QUOTA_PODS])).is_ok());
-        assert!(judge(&view(&pods)).is_err());
+        assert!(verify(&view(&pods[..QUOTA_PODS])).is_ok());
+        assert!(verify(&view(&pods)).is_err());
     }
 }

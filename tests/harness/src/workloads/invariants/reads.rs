@@ -1,4 +1,4 @@
-//! Nothing acknowledged is lost, and a read is no older than what was acknowledged before it began.
+//! No acknowledged write is lost, and a read reflects all writes acknowledged before it started.
 
 use std::collections::VecDeque;
 
@@ -8,10 +8,11 @@ use crate::workloads::object::Object;
 /// The entry of the ledger that all writers increment.
 pub(crate) const COUNTER: &str = "counter";
 
-/// What one writer of the ledger was told. Only it deletes its entries, and it uses no name twice.
+/// The acknowledged writes of one ledger writer. Only that writer deletes its entries, and it never reuses a
+/// name.
 #[derive(Default)]
 pub(crate) struct Acknowledged {
-    /// Created, and never asked to be deleted.
+    /// Created entries for which no delete was sent.
     pub present: VecDeque<String>,
     /// The last entry whose deletion was acknowledged.
     pub deleted: Option<String>,
@@ -22,8 +23,8 @@ pub(crate) struct Acknowledged {
 }
 
 impl Acknowledged {
-    /// Judges a list that is consistent, or was asked to be no older than [`Self::revision`].
-    pub fn judge(&self, revision: u64, items: &[Object], is_consistent: bool) -> Verdict {
+    /// Checks a list that is consistent, or was requested to be no older than [`Self::revision`].
+    pub fn verify(&self, revision: u64, items: &[Object], is_consistent: bool) -> Verdict {
         require(revision >= self.revision, || {
             format!("is at revision {revision}, before {}", self.revision)
         })?;
@@ -39,7 +40,8 @@ impl Acknowledged {
     }
 }
 
-/// The values that acknowledged increments wrote. Each compared the resource version, so no two wrote the same.
+/// The values of acknowledged increments. Each update has a resource version precondition, so they must be
+/// unique.
 #[derive(Default)]
 pub(crate) struct Increments(std::collections::BTreeSet<u64>);
 
@@ -59,18 +61,18 @@ mod tests {
 
     #[test]
     fn a_list_must_show_all_that_was_acknowledged() {
-        let told =
+        let acked =
             Acknowledged { present: ["b".into()].into(), deleted: Some("a".into()), revision: 5, count: 2 };
-        let judge = |revision, names: &[&str], count: u64, is_consistent| {
+        let verify = |revision, names: &[&str], count: u64, is_consistent| {
             let items = names.iter().map(|name| example(name, 1, json!({"spec": {"count": count}})));
-            told.judge(revision, &items.collect::<Vec<_>>(), is_consistent).is_ok()
+            acked.verify(revision, &items.collect::<Vec<_>>(), is_consistent).is_ok()
         };
-        assert!(judge(5, &["b", "unknown", COUNTER], 3, true));
-        assert!(judge(5, &["a", "b", COUNTER], 2, false));
-        assert!(!judge(5, &["a", "b", COUNTER], 2, true));
-        assert!(!judge(4, &["b", COUNTER], 2, false));
-        assert!(!judge(5, &[COUNTER], 2, true));
-        assert!(!judge(5, &["b", COUNTER], 1, true));
+        assert!(verify(5, &["b", "unknown", COUNTER], 3, true));
+        assert!(verify(5, &["a", "b", COUNTER], 2, false));
+        assert!(!verify(5, &["a", "b", COUNTER], 2, true));
+        assert!(!verify(4, &["b", COUNTER], 2, false));
+        assert!(!verify(5, &[COUNTER], 2, true));
+        assert!(!verify(5, &["b", COUNTER], 1, true));
     }
 
     #[test]

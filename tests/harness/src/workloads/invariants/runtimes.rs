@@ -1,6 +1,7 @@
-//! No pod and no ordinal of a StatefulSet runs twice (N2), by what the nodes' runtimes really run.
+//! No pod or StatefulSet ordinal runs twice (N2), according to the nodes' container runtimes.
 //!
-//! Nodes are not asked at the same moment. So two pods overlap only if the first is still reported after the second was.
+//! Nodes report at different times, so two pods count as running concurrently only if the older pod is
+//! reported again after the newer pod has been reported.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -13,18 +14,18 @@ use crate::workloads::{
 /// A pod that has a running container.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RunningPod {
-    /// Its namespace.
+    /// The pod's namespace.
     pub namespace: String,
-    /// Its name.
+    /// The pod's name.
     pub name: String,
-    /// Its UID.
+    /// The pod's UID.
     pub uid: String,
 }
 
 #[derive(Default)]
 pub(crate) struct Runtimes {
     reports: u64,
-    /// By node, each pod with the number of the first report that had it.
+    /// Each node's pods, with the sequence number of the first report that included them.
     nodes: BTreeMap<String, Vec<(RunningPod, u64)>>,
     /// When pods were first seen to have succeeded, by UID.
     succeeded: BTreeMap<String, Duration>,
@@ -37,7 +38,7 @@ impl Runtimes {
         let since =
             |pod: &RunningPod| before.iter().find(|(old, _)| old == pod).map_or(self.reports, |old| old.1);
         let pods: Vec<_> = pods.iter().map(|pod| (pod.clone(), since(pod))).collect();
-        let verdict = pods.iter().try_for_each(|(pod, since)| self.judge(node, pod, *since, now));
+        let verdict = pods.iter().try_for_each(|(pod, since)| self.verify(node, pod, *since, now));
         self.nodes.insert(node.to_owned(), pods);
         verdict
     }
@@ -47,12 +48,12 @@ impl Runtimes {
         self.succeeded.entry(uid.to_owned()).or_insert(now);
     }
 
-    /// Each pod with its node and first report.
+    /// Iterates over all running pods, each with its node and the number of the first report that listed it.
     pub fn all(&self) -> impl Iterator<Item = (&String, &RunningPod, u64)> {
         self.nodes.iter().flat_map(|(node, pods)| pods.iter().map(move |(pod, since)| (node, pod, *since)))
     }
 
-    fn judge(&self, node: &str, pod: &RunningPod, since: u64, now: Duration) -> Verdict {
+    fn verify(&self, node: &str, pod: &RunningPod, since: u64, now: Duration) -> Verdict {
         if let Some(at) = self.succeeded.get(&pod.uid).filter(|at| **at + limits::REPORT_AGE_MAX < now) {
             return Err(format!("{pod:?} runs on {node}, although it had succeeded at {at:.1?}"));
         }

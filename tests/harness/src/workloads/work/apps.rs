@@ -11,12 +11,12 @@ use crate::workloads::{
 
 pub(crate) async fn rollouts(worker: Worker) {
     let (target, mut round) = (DEPLOYMENT.target(NAMESPACE, SERVICES[1]), 0);
-    while worker.goes_on().await {
+    while worker.should_continue().await {
         round += 1;
         let mut patch = manifests::new_template(round);
         patch["spec"]["replicas"] = (2 + worker.below(2)).into();
         worker.ensure_patched(&target, &patch).await;
-        // Now and then the next rollout overtakes this one.
+        // Sometimes start the next rollout before this one completes.
         if worker.below(4) > 0 {
             worker.wait(&target, "rolled out", Object::is_rolled_out).await;
             worker.monitor().count("rollouts");
@@ -26,7 +26,7 @@ pub(crate) async fn rollouts(worker: Worker) {
 
 pub(crate) async fn stateful_set(worker: Worker) {
     let (target, mut round) = (SET.target(NAMESPACE, STATEFUL_SET), 0);
-    while worker.goes_on().await {
+    while worker.should_continue().await {
         round += 1;
         let pod = POD.target(NAMESPACE, &format!("{STATEFUL_SET}-{}", worker.below(2)));
         if worker.below(3) == 0 {
@@ -46,7 +46,7 @@ pub(crate) async fn jobs(worker: Worker) {
     template["spec"]["containers"][0]["command"] = json!(["sh", "-c", "sleep 2"]);
     let first = worker.wait(&SET.target(NAMESPACE, STATEFUL_SET), "there", |_| true).await;
     let (mut round, mut created) = (0, first.metadata.revision);
-    while worker.goes_on().await {
+    while worker.should_continue().await {
         round += 1;
         let (completions, begin) = (2 + worker.below(3), worker.monitor().now());
         let spec = json!({
@@ -65,14 +65,15 @@ pub(crate) async fn jobs(worker: Worker) {
             state.jobs.completed(Completed { job: job.clone(), created, completions, was_disturbed });
             state.count("Jobs");
         }
-        // The next Job is created after this revision. Its own is not known if the answer to its create is lost.
+        // This is a lower bound for the next Job's creation revision, which is unknown if the create response
+        // is lost.
         created = job.metadata.revision;
         worker.ensure_deleted(JOB, &job, "Foreground").await;
         worker.wait_gone(JOB, &job).await;
     }
 }
 
-/// Waits until the Job is complete. Meanwhile it deletes pods that have succeeded, which must be counted all the same.
+/// Waits until the Job is complete, while deleting succeeded pods. The Job must still count them.
 async fn complete(worker: &Worker, job: &Object) -> Object {
     let labels = &format!("batch.kubernetes.io/controller-uid={}", job.metadata.uid);
     let attempt = || async move {

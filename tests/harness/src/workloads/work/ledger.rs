@@ -1,4 +1,5 @@
-//! Writes of custom resources that are read back from other servers, and writes under a fence that has ended.
+//! The ledger workload: writes custom resources and reads them back from other servers. Also tests writes
+//! with a stale leader fence.
 
 use api::{
     Reason, Status,
@@ -14,48 +15,48 @@ use crate::workloads::{
     worker::{Worker, encode},
 };
 
-/// The name of the Lease, its holder, and the ConfigMap that is written under it.
+/// The name shared by the Lease, its holder identity and the ConfigMap that the Lease guards.
 pub(crate) const FENCED: &str = "fenced";
 
 /// Writes to one server, and reads from any.
 pub(crate) async fn writer(worker: Worker, server: usize) {
-    let (mut told, mut round) = (Acknowledged::default(), 0);
-    while worker.goes_on().await {
+    let (mut acked, mut round) = (Acknowledged::default(), 0);
+    while worker.should_continue().await {
         round += 1;
         let written = match worker.below(2) {
-            0 => increment(&worker, server, &mut told).await,
-            _ => append(&worker, server, &format!("entry-{server}-{round}"), &mut told).await,
+            0 => increment(&worker, server, &mut acked).await,
+            _ => append(&worker, server, &format!("entry-{server}-{round}"), &mut acked).await,
         };
-        let read = read(&worker, worker.any_server(), &told, worker.below(2) == 0).await;
+        let read = read(&worker, worker.any_server(), &acked, worker.below(2) == 0).await;
         for status in [written, read].into_iter().filter_map(Result::err) {
             if status.is(Reason::NotFound) {
                 worker
                     .monitor()
-                    .report("read", format!("writer {server} was told 404 of what exists: {status}"));
+                    .report("read", format!("writer {server} got 404 for an existing object: {status}"));
             }
         }
     }
     for server in 0..worker.servers() {
-        worker.until("the ledger is read", || read(&worker, server, &told, true)).await;
+        worker.until("the ledger is read", || read(&worker, server, &acked, true)).await;
     }
 }
 
-async fn append(worker: &Worker, server: usize, name: &str, told: &mut Acknowledged) -> Result<(), Status> {
+async fn append(worker: &Worker, server: usize, name: &str, acked: &mut Acknowledged) -> Result<(), Status> {
     let sent = worker.monitor().now();
     let entry = worker.create(server, THING, LEDGER_NAMESPACE, &THING.manifest(name, json!({}))).await?;
-    acknowledged(worker, &entry, sent, told);
-    told.present.push_back(name.to_owned());
-    if told.present.len() > limits::ENTRIES_MAX
-        && let Some(oldest) = told.present.pop_front()
+    acknowledged(worker, &entry, sent, acked);
+    acked.present.push_back(name.to_owned());
+    if acked.present.len() > limits::ENTRIES_MAX
+        && let Some(oldest) = acked.present.pop_front()
     {
         let (target, options) = (THING.target(LEDGER_NAMESPACE, &oldest), WriteOptions::default());
         worker.call(worker.server(server).delete(&target, bytes::Bytes::new(), &options)).await?;
-        told.deleted = Some(oldest);
+        acked.deleted = Some(oldest);
     }
     Ok(())
 }
 
-async fn increment(worker: &Worker, server: usize, told: &mut Acknowledged) -> Result<(), Status> {
+async fn increment(worker: &Worker, server: usize, acked: &mut Acknowledged) -> Result<(), Status> {
     let (target, options) = (THING.target(LEDGER_NAMESPACE, COUNTER), WriteOptions::default());
     let old = worker.get(server, &target).await?;
     let metadata = json!({"resourceVersion": old.metadata.revision.to_string()});
@@ -63,34 +64,35 @@ async fn increment(worker: &Worker, server: usize, told: &mut Acknowledged) -> R
     let sent = worker.monitor().now();
     let counter =
         Object::decode(&worker.call(worker.server(server).update(&target, encode(&new), &options)).await?)?;
-    acknowledged(worker, &counter, sent, told);
-    told.count = counter.spec.count;
+    acknowledged(worker, &counter, sent, acked);
+    acked.count = counter.spec.count;
     let mut state = worker.monitor().state();
     let verdict = state.increments.acknowledged(&counter);
-    state.judge("read", verdict);
+    state.verify("read", verdict);
     Ok(())
 }
 
-fn acknowledged(worker: &Worker, object: &Object, sent: std::time::Duration, told: &mut Acknowledged) {
-    told.revision = object.metadata.revision;
+fn acknowledged(worker: &Worker, object: &Object, sent: std::time::Duration, acked: &mut Acknowledged) {
+    acked.revision = object.metadata.revision;
     let mut state = worker.monitor().state();
     let verdict = state.history.acknowledged(object, sent);
-    state.judge("watch", verdict);
+    state.verify("watch", verdict);
     state.count("writes to the ledger");
 }
 
-/// A list that is not consistent names a resource version, as an informer does that must not go back in time.
+/// Lists and checks the ledger. Unless `is_consistent`, it passes a minimum resource version, as an informer
+/// does.
 async fn read(
     worker: &Worker,
     server: usize,
-    told: &Acknowledged,
+    acked: &Acknowledged,
     is_consistent: bool,
 ) -> Result<(), Status> {
-    let is_consistent = is_consistent || told.revision == 0;
-    let resource_version = if is_consistent { String::new() } else { told.revision.to_string() };
+    let is_consistent = is_consistent || acked.revision == 0;
+    let resource_version = if is_consistent { String::new() } else { acked.revision.to_string() };
     let options = ListOptions { resource_version, ..ListOptions::default() };
     let (revision, items) = worker.list(server, &THING.target(LEDGER_NAMESPACE, ""), &options).await?;
-    if let Err(why) = told.judge(revision, &items, is_consistent) {
+    if let Err(why) = acked.verify(revision, &items, is_consistent) {
         let version = options.resource_version;
         worker
             .monitor()
@@ -99,9 +101,9 @@ async fn read(
     Ok(())
 }
 
-/// Begins a new term on one server, and at once writes as the former leader on another (C4).
+/// Starts a new leadership term on one server, and immediately writes as the former leader on another (C4).
 pub(crate) async fn fence(worker: Worker) {
-    while worker.goes_on().await {
+    while worker.should_continue().await {
         if let Ok(Some(written)) = write_as_former_leader(&worker).await {
             worker.monitor().report("fence", format!("{written} was written in a term that had ended"));
         }
@@ -122,11 +124,11 @@ async fn write_as_former_leader(worker: &Worker) -> Result<Option<Object>, Statu
         Fence { namespace: LEDGER_NAMESPACE.into(), name: FENCED.into(), holder: FENCED.into(), transitions };
     let options = WriteOptions { fence: Some(fence), ..WriteOptions::default() };
     let patch = json!({"data": {"term": transitions.to_string()}});
-    let answer = worker
+    let response = worker
         .patch(worker.any_server(), &CONFIG_MAP.target(LEDGER_NAMESPACE, FENCED), &patch, &options)
         .await;
-    if answer.as_ref().is_err_and(|status| status.is(Reason::Conflict)) {
+    if response.as_ref().is_err_and(|status| status.is(Reason::Conflict)) {
         worker.monitor().count("writes fenced off");
     }
-    Ok(answer.ok())
+    Ok(response.ok())
 }

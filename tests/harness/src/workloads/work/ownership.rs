@@ -10,7 +10,7 @@ use crate::workloads::{
 
 const FINALIZER: &str = "load.example/hold";
 
-/// Creates a Thing with a finalizer, and a ConfigMap that it owns and that must stay.
+/// Creates a `Thing` with a finalizer, and a dependent ConfigMap that must not be garbage collected.
 pub(crate) async fn family(worker: &Worker, name: &str) -> (Object, Object) {
     let owner = worker.ensure(THING, NAMESPACE, name, json!({"metadata": {"finalizers": [FINALIZER]}})).await;
     let reference = json!({
@@ -29,7 +29,7 @@ pub(crate) async fn family(worker: &Worker, name: &str) -> (Object, Object) {
 
 pub(crate) async fn owners(worker: Worker) {
     let mut round = 0;
-    while worker.goes_on().await {
+    while worker.should_continue().await {
         round += 1;
         let (owner, dependent) = family(&worker, &format!("owner-{round}")).await;
         let release = || worker.monitor().state().owners.protected.remove(&dependent.metadata.uid);
@@ -74,7 +74,7 @@ pub(crate) async fn finalize(worker: &Worker, owner: &Object) {
 
 pub(crate) async fn namespaces(worker: Worker) {
     let mut round = 0;
-    while worker.goes_on().await {
+    while worker.should_continue().await {
         round += 1;
         let name = format!("{NAMESPACE}-doomed-{round}");
         let namespace = worker.ensure(NAMESPACES, "", &name, json!({})).await;
@@ -97,9 +97,9 @@ pub(crate) async fn namespaces(worker: Worker) {
             }
         }
         worker.monitor().count("namespaces deleted");
-        // A deletion lists every resource, which makes it the dearest round of all.
+        // Pause longer, because namespace deletion lists every resource and is the most expensive workload.
         for _ in 0..3 {
-            if !worker.goes_on().await {
+            if !worker.should_continue().await {
                 return;
             }
         }

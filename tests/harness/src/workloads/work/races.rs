@@ -1,4 +1,5 @@
-//! Calls to all servers at once for something of which there is only one left: quota, a disruption, a cluster IP.
+//! Concurrent requests to all servers that race for the last unit of quota, the last allowed disruption, or a
+//! cluster IP.
 
 use api::{Reason, Status, objects::WriteOptions};
 use futures::future::join_all;
@@ -10,7 +11,7 @@ use crate::workloads::{
     worker::{Worker, encode, not_yet},
 };
 
-/// Creates an object on each server at once, and counts the refusals.
+/// Creates an object on every server concurrently, and counts the rejections.
 async fn race(
     worker: &Worker,
     kind: Kind,
@@ -24,8 +25,8 @@ async fn race(
         let manifest = kind.manifest(&format!("race-{round}-{server}"), fields.clone());
         calls.push(async move { worker.create(server, kind, namespace, &manifest).await });
     }
-    for answer in join_all(calls).await {
-        if answer.is_err_and(|status| status.code < 500) {
+    for response in join_all(calls).await {
+        if response.is_err_and(|status| status.code < 500) {
             worker.monitor().count(refused);
         }
     }
@@ -33,17 +34,17 @@ async fn race(
 
 async fn delete_some(worker: &Worker, kind: Kind, objects: Vec<Object>, count: usize) {
     for object in objects.into_iter().take(count) {
-        // What stays is tried again in the next round.
+        // Failed deletions are retried in the next round.
         let _ = worker.delete(kind, &object, "Background").await;
     }
 }
 
 pub(crate) async fn quota(worker: Worker) {
     let mut pod = manifests::template("quota", worker.options());
-    // Pods that are never scheduled are charged all the same, and cost the nodes nothing.
+    // Unscheduled pods count against the quota but put no load on the nodes.
     pod["spec"]["schedulingGates"] = json!([{"name": "load.example/never"}]);
     let (worker, mut round) = (&worker, 0);
-    while worker.goes_on().await {
+    while worker.should_continue().await {
         round += 1;
         race(worker, POD, QUOTA_NAMESPACE, round, &pod, "pods refused by the quota").await;
         let pods = worker.select(POD, QUOTA_NAMESPACE, "").await.unwrap_or_default();
@@ -60,7 +61,7 @@ pub(crate) async fn quota(worker: Worker) {
 
 pub(crate) async fn evictions(worker: Worker) {
     let budget = BUDGET.target(NAMESPACE, GUARDED);
-    while worker.goes_on().await {
+    while worker.should_continue().await {
         let pods = worker.select(POD, NAMESPACE, &format!("app={GUARDED}")).await.unwrap_or_default();
         let mut calls = Vec::new();
         for (server, pod) in pods.iter().enumerate() {
@@ -68,8 +69,8 @@ pub(crate) async fn evictions(worker: Worker) {
                 calls.push(evict(&worker, server, pod));
             }
         }
-        for answer in join_all(calls).await {
-            match answer {
+        for response in join_all(calls).await {
+            match response {
                 Ok(()) => worker.monitor().count("evictions"),
                 Err(status) if status.is(Reason::TooManyRequests) => {
                     worker.monitor().count("evictions refused")
@@ -89,10 +90,11 @@ async fn evict(worker: &Worker, server: usize, pod: &Object) -> Result<(), Statu
     worker.call(worker.server(server).create(&target, encode(&body), &options)).await.map(drop)
 }
 
-/// Every other round asks for the cluster IP and the node port that were just given back.
+/// Races to create Services. Every second round requests the cluster IP and node port that were just
+/// released.
 pub(crate) async fn services(worker: Worker) {
     let mut round = 0;
-    while worker.goes_on().await {
+    while worker.should_continue().await {
         round += 1;
         let old = worker.select(SERVICE, NAMESPACE, "app=race").await.unwrap_or_default();
         let mut spec = json!({"type": "NodePort", "ports": [{"port": 80}]});

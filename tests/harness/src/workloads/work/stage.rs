@@ -1,4 +1,4 @@
-//! What comes before and after the workloads: their set-up, the state to which all must converge, and the tear-down.
+//! Setup, convergence checks and teardown for the workloads.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +17,7 @@ use crate::workloads::{
     worker::{Worker, not_yet},
 };
 
-/// Creates the namespaces and what runs in them from the beginning to the end.
+/// Creates the namespaces and the objects that exist for the whole run.
 pub(crate) async fn create(worker: &Worker) {
     let options = worker.options();
     worker.ensure(DEFINITION, "", "things.load.example", manifests::definition()).await;
@@ -39,7 +39,7 @@ pub(crate) async fn create(worker: &Worker) {
     worker.ensure(SET, NAMESPACE, STATEFUL_SET, manifests::replicated(STATEFUL_SET, 2, options)).await;
     worker.ensure(LEASE, LEDGER_NAMESPACE, FENCED, json!({"spec": {"holderIdentity": FENCED}})).await;
     worker.ensure(CONFIG_MAP, LEDGER_NAMESPACE, FENCED, json!({})).await;
-    // From here on, a server that does not know the definition or the quota is wrong.
+    // After this wait, it is a violation if a server does not know the CRD or the quota.
     let (things, quota) = (&THING.target(NAMESPACE, ""), &QUOTA.target(QUOTA_NAMESPACE, "pods"));
     for server in 0..worker.servers() {
         let attempt = || async move {
@@ -53,7 +53,7 @@ pub(crate) async fn create(worker: &Worker) {
     ownership::family(worker, "keeper").await;
 }
 
-/// Waits until all nodes and pods are ready, and the endpoints and the watches say the same.
+/// Waits until all nodes and pods are ready, and the endpoints and watches have caught up.
 pub(crate) async fn converge(worker: &Worker) {
     let nodes = || async move {
         let nodes = worker.select(NODE, "", "").await?;
@@ -73,7 +73,7 @@ pub(crate) async fn converge(worker: &Worker) {
     }
     let watches = || {
         let behind = worker.monitor().state().history.behind();
-        std::future::ready(behind.map_or(Ok(()), |server| Err(not_yet(&("behind is server", server)))))
+        std::future::ready(behind.map_or(Ok(()), |server| Err(not_yet(&("lagging server", server)))))
     };
     worker.until("each watch has delivered the whole ledger", watches).await;
 }
@@ -90,11 +90,11 @@ async fn compare_endpoints(worker: &Worker, app: &str) -> Result<(), Status> {
     if wanted == found { Ok(()) } else { Err(not_yet(&(wanted, found))) }
 }
 
-/// Deletes all namespaces of the run, and waits until no node runs a pod of them.
+/// Deletes all namespaces of the run, and waits until none of their pods is running.
 pub(crate) async fn tear_down(worker: &Worker) {
     worker.monitor().state().owners.protected.clear();
     let namespaces = || async move {
-        // A create of unknown outcome may bring back a namespace or an owner at any time.
+        // A create with an unknown outcome may still recreate a namespace or an owner.
         let mut left = worker.select(NAMESPACES, "", "").await?;
         left.retain(|namespace| namespace.metadata.name.starts_with(NAMESPACE));
         for namespace in &left {

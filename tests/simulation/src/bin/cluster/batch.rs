@@ -1,5 +1,5 @@
-//! Runs seeds in batches. A worker process boots a cluster from the number of its batch and forks for each seed, so a seed means the same
-//! whatever was run before it.
+//! Runs seeds in batches. A worker process boots a cluster from its batch number and forks for each seed, so
+//! a seed's result does not depend on earlier seeds.
 
 use std::io::Write;
 use std::ops::Range;
@@ -22,17 +22,17 @@ pub enum Suite {
     Volumes,
 }
 
-/// A cluster from which the seeds of a batch start.
+/// A booted cluster that is the starting state for every seed in a batch.
 pub trait Booted {
     fn cluster(&mut self) -> &mut Cluster;
-    /// Runs a seed, from which all randomness has been seeded.
+    /// Runs one seed. All random number generators are already seeded with it.
     fn play_seed(&mut self, seed: u64) -> Result<(), Failure>;
 }
 
-/// What a worker does.
+/// Runs seeds of one batch in a worker process, and prints a JSON report for each.
 pub fn work(seeds: Range<u64>, suite: &Suite) -> anyhow::Result<()> {
     let (batch, last) = (seeds.start / BATCH_SEEDS, seeds.end.saturating_sub(1) / BATCH_SEEDS);
-    ensure!(batch == last, "the seeds {seeds:?} are not of one batch");
+    ensure!(batch == last, "the seeds {seeds:?} span multiple batches");
     let suite = suite.clone();
     engine::isolate(batch, move |directory| {
         let mut booted = boot(batch, suite, directory, false)
@@ -52,8 +52,8 @@ pub fn work(seeds: Range<u64>, suite: &Suite) -> anyhow::Result<()> {
     })?
 }
 
-/// Runs one seed in this process, and prints what happens.
-pub fn aloud(seed: u64, suite: &Suite, history: bool) -> anyhow::Result<Report> {
+/// Runs one seed in this process with verbose output.
+pub fn run_verbose(seed: u64, suite: &Suite, history: bool) -> anyhow::Result<Report> {
     engine::log::start();
     let suite = suite.clone();
     engine::isolate(seed / BATCH_SEEDS, move |directory| {
@@ -67,7 +67,7 @@ pub fn aloud(seed: u64, suite: &Suite, history: bool) -> anyhow::Result<Report> 
     })?
 }
 
-/// The cluster is leaked, because taking it apart would only cost time.
+/// Boots a batch's cluster. It is leaked, because dropping it would only cost time.
 fn boot(batch: u64, suite: Suite, directory: &Path, loud: bool) -> Result<&'static mut dyn Booted, Failure> {
     let booted: Box<dyn Booted> = match suite {
         Suite::Recovery(options) => {

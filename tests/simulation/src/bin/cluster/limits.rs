@@ -1,25 +1,26 @@
-//! Every bound of the simulation, with its reason. Times are simulated, unless they say otherwise.
+//! Limits of the cluster simulation. Times are simulated unless stated otherwise.
 
 use std::ops::Range;
 
 pub use kontiki::simulation::engine::limits::{BOOT_MS, CALL_MS, LONG_LOG, SAMPLE_MS};
 use store::Sizes;
 
-/// Seeds that begin with the same booted cluster. Booting costs as much as a few seeds.
+/// Number of seeds that share one booted cluster. Booting costs as much as a few seeds.
 pub const BATCH_SEEDS: u64 = 32;
-/// Enough for "most nodes are silent" to mean something.
+/// Number of nodes: enough to test the loss of most of them.
 pub const NODES: usize = 5;
-/// Rest after that. Neighbors report a node only after it has been ready for 20 s.
+/// Idle time after boot. Neighbors report a node as failed only after it has been ready for 20 s.
 pub const SETTLE_MS: u64 = 35_000;
-/// Longest for the workloads to start, to converge and to be removed, each. Covers the longest backoff of a controller twice.
-pub const PATIENCE_MS: u64 = 180_000;
+/// Timeout for each of workload setup, convergence and teardown. Twice the longest controller backoff.
+pub const WAIT_TIMEOUT_MS: u64 = 180_000;
 /// Time between the start of the workloads and the first fault.
 pub const WARM_UP_MS: Range<u64> = 500..3_000;
-/// Time in which the overlapping faults of a run begin.
+/// The window in which a run's overlapping faults start.
 pub const FAULTS_MS: u64 = 12_000;
-/// Mean pause between two steps of a workload. A run costs about as much for its writes as for its length.
+/// Mean pause between workload steps. At this rate, writes cost about as much CPU as advancing the simulated
+/// time.
 pub const WORKLOAD_PAUSE_MS: u64 = 7_000;
-/// Sizes with which a server that was away for some seconds catches up from a snapshot.
+/// Log sizes so small that a server must catch up from a snapshot after a few seconds of downtime.
 pub const SHORT_LOG: Sizes = Sizes {
     log_segment_bytes: 32 << 10,
     log_keep_bytes: 64 << 10,
@@ -27,39 +28,42 @@ pub const SHORT_LOG: Sizes = Sizes {
     snapshot_bytes: 256 << 10,
 };
 
-/// Longest until a killed leader of the controllers is replaced.
+/// Deadline for replacing a killed controller leader.
 pub const TAKEOVER_MS: u64 = 2_000;
-/// What is added when the store has to elect, too: twice its election timeout, and a call that was under way.
+/// Additional time if the store also needs an election: two election timeouts and one in-flight request.
 pub const STORE_ELECTION_MS: u64 = 3_000;
-/// Longest until the nodes of a server that is cut from its peers start a pod.
+/// Deadline for nodes to start a pod after their server is partitioned from its peers.
 pub const FAILOVER_MS: u64 = 12_000;
-/// How long that cut lasts: the workloads give the server 20 s to end its watches.
+/// Duration of a server partition. The workloads allow the server 20 s to close its watches.
 pub const CUT_MS: u64 = 22_000;
-/// Longest until a dead node has left the endpoints.
+/// Deadline for removing a dead node from the endpoints.
 pub const DEAD_NODE_MS: u64 = 10_000;
-/// How long a node loses packets: time for its neighbors to report it twice over.
+/// Duration of a node's packet loss: twice the time that its neighbors need to report it.
 pub const LOSS_MS: u64 = 20_000;
-/// How long most nodes are silent: their Leases expire, and there is time to taint several.
+/// How long most nodes are unreachable: enough for their Leases to expire and for several taints.
 pub const SILENT_NODES_MS: u64 = 65_000;
 
-/// Terms before memory is measured, so that what is allocated once has been.
+/// Leadership terms before memory is measured, so that one-time allocations are done.
 pub const WARM_TERMS: u64 = 3;
-/// Terms over which it is measured.
+/// Leadership terms over which memory is measured.
 pub const MEASURED_TERMS: u64 = 5;
-/// Bytes by which all servers together may grow for each term, beyond [`BYTES_PER_RENEWAL_MAX`]. One set of informers takes 1 MB.
+/// Maximum combined memory growth of all servers per leadership term, in addition to
+/// [`BYTES_PER_RENEWAL_MAX`]. For comparison, leaking one set of informers would add 1 MB.
 pub const BYTES_PER_TERM_MAX: i64 = 256 << 10;
-/// Bytes that a server keeps once it has led, however often: each controller has its own identity, and so a connection to the API.
+/// One-time memory growth of a server after its first term. Each controller has its own identity, and thus
+/// its own API connection.
 pub const FIRST_TERM_BYTES_MAX: i64 = 5 << 20;
-/// Bytes by which a server may grow for each write. Log, state and the history of the watch cache are all in memory here, and a run is too
-/// short for any of them to be trimmed. Together they take about 12 KiB, so only a gross leak shows.
+/// Maximum memory growth of a server per write. The log, state and watch cache history are all in memory, and
+/// a run is too short to trim them. They take about 12 KiB per write, so only large leaks are detected.
 pub const BYTES_PER_REVISION_MAX: i64 = 20 << 10;
-/// The same for the renewal of a Lease, which is small.
+/// Maximum memory growth of a server per Lease renewal, which is a small write.
 pub const BYTES_PER_RENEWAL_MAX: i64 = 10 << 10;
-/// Bytes by which a host may grow in a run besides: tables that are built at first use, and buffers that do not shrink.
+/// Additional memory growth allowed per host and run, for lazily built tables and buffers that do not shrink.
 pub const GROWTH_BYTES_MAX: i64 = 4 << 20;
-/// Tasks that the servers together, or a node, may have more after a run than before: connections to other servers, mostly.
+/// Maximum increase in the task count during a run, for all servers together or for one node. Most of the
+/// extra tasks serve connections to other servers.
 pub const EXTRA_TASKS_MAX: usize = 24;
-/// Tasks that a standby keeps once it has led, however often: those of the controllers' connections, on both ends.
+/// Tasks that a standby retains after its first term: both ends of the controllers' connections.
 pub const LEADER_TASKS_MAX: usize = 180;
-/// Longest until what was left over has ended.
+/// Deadline for leftover pods, tasks and memory to be released after a run.
 pub const LEFTOVERS_MS: u64 = 45_000;

@@ -1,4 +1,4 @@
-//! A whole Kubernetes cluster in one thread, from one seed; what `cargo xtask simulate cluster` runs.
+//! Deterministic single-threaded simulation of a whole cluster, run by `cargo xtask simulate cluster`.
 //!
 //! ```text
 //!  batch: boots one cluster, then forks for each of its seeds
@@ -9,10 +9,11 @@
 //!  host clients:   the workloads, and the invariants on API objects (tests/harness/src/workloads)
 //! ```
 //!
-//! With `--recovery`, a smaller cluster runs the operations of [`recovery`] instead, and with `--volumes` those of [`volumes`].
+//! With `--recovery` or `--volumes`, a smaller cluster runs the [`recovery`] or [`volumes`] operations
+//! instead.
 //!
-//! Replaced are disks, the storage engine, connections, TLS (the address of a host says who it is), clocks and randomness.
-//! `docs/testing.md` says what is checked.
+//! Disks, the storage engine, connections, TLS (hosts are identified by address), clocks and randomness are
+//! simulated. `docs/testing.md` lists the checks.
 
 mod allocator;
 mod batch;
@@ -39,12 +40,14 @@ struct Flags {
     /// With --loud, also print every change of the store at the end.
     #[arg(long, requires = "loud")]
     history: bool,
-    /// Combine deletions, undelete, rollback, backup, restore and disk faults, and check that no data is lost.
+    /// Combine deletions, undelete, rollback, backup, restore and disk faults, and check that no data is
+    /// lost.
     #[arg(long)]
     recovery: bool,
     #[command(flatten)]
     recovery_options: recovery::Options,
-    /// Interrupt backups, moves and restores of a local volume, and check that exactly one valid copy is in use.
+    /// Interrupt backups, moves and restores of a local volume, and check that exactly one valid copy is in
+    /// use.
     #[arg(long, conflicts_with = "recovery")]
     volumes: bool,
 }
@@ -70,6 +73,6 @@ fn main() -> anyhow::Result<()> {
     };
     simulation.run(common, |seed, bug| {
         switch(bug);
-        batch::aloud(seed, &suite, history)
+        batch::run_verbose(seed, &suite, history)
     })
 }

@@ -1,6 +1,6 @@
-//! What a seed means: which scenario, and which faults when. Pure.
+//! Derives the scenario and the fault schedule from a seed, without side effects.
 
-use kontiki::simulation::engine::{Direction, Fault, Reach, Who};
+use kontiki::simulation::engine::{Direction, Fault, FaultTarget, Reach};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
@@ -9,12 +9,12 @@ use store::Sizes;
 
 use crate::limits::{FAULTS_MS, LONG_LOG, NODES, SHORT_LOG};
 
-/// How many servers the cluster of a batch has.
+/// Returns the number of servers in a batch's cluster.
 pub fn servers(batch: u64) -> usize {
     if batch % 8 == 7 { 1 } else { 3 }
 }
 
-/// How much of their log the servers of a batch keep.
+/// Returns the Raft log retention sizes for a batch.
 pub fn sizes(batch: u64) -> Sizes {
     if batch % 4 == 1 { SHORT_LOG } else { LONG_LOG }
 }
@@ -22,30 +22,30 @@ pub fn sizes(batch: u64) -> Sizes {
 #[derive(Debug)]
 pub struct Plan {
     pub scenario: Option<Scenario>,
-    /// In the order of their times.
-    pub strikes: Vec<Strike>,
+    /// The faults, ordered by start time.
+    pub strikes: Vec<ScheduledFault>,
 }
 
-/// One fault in a healthy cluster, with a promise that holds only if nothing else goes wrong.
+/// A single fault in a healthy cluster, to check a guarantee that holds only without other faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scenario {
-    /// The leader of the controllers is paused, and keeps its term.
+    /// The controller leader is paused and keeps its leadership.
     SlowLeader,
-    /// It is killed, and replaced at once.
+    /// The controller leader is killed and replaced promptly.
     KilledLeader,
-    /// Term follows term, and memory stays as it is.
+    /// Leadership changes repeatedly without memory growth.
     ManyTerms,
-    /// A server is cut from its peers: its watches end, and its nodes start pods.
+    /// A server is partitioned from its peers. Its watches close, and its nodes can still start pods.
     CutServer,
-    /// A node loses power, and leaves the endpoints.
+    /// A node loses power and is removed from the endpoints.
     DeadNode,
     /// A node loses 5 % of its packets, and stays ready.
     LossyNode,
-    /// Most nodes fall silent, and are not all evicted.
+    /// Most nodes become unreachable, and their pods are not all evicted.
     SilentNodes,
 }
 
-/// The scenarios take turns, so that a few seeds have them all.
+/// Consecutive seeds cycle through this list, so that a few seeds cover all scenarios.
 const SCENARIOS: [Option<Scenario>; 16] = [
     Some(Scenario::SlowLeader),
     Some(Scenario::ManyTerms),
@@ -66,8 +66,8 @@ const SCENARIOS: [Option<Scenario>; 16] = [
 ];
 
 #[derive(Clone, Copy, Debug)]
-pub struct Strike {
-    /// From the beginning of the faults.
+pub struct ScheduledFault {
+    /// The start time, relative to the start of the fault phase.
     pub at_ms: u64,
     pub for_ms: u64,
     pub fault: Fault,
@@ -85,20 +85,21 @@ pub fn plan(seed: u64, servers: usize) -> Plan {
     Plan { scenario, strikes }
 }
 
-fn strike(chance: &mut StdRng, servers: usize) -> Strike {
+fn strike(chance: &mut StdRng, servers: usize) -> ScheduledFault {
     let other = chance.random_range(0..servers);
     let server = if chance.random_ratio(1, 3) {
-        Who::StoreLeader
+        FaultTarget::StoreLeader
     } else {
-        Who::Server(chance.random_range(0..servers))
+        FaultTarget::Server(chance.random_range(0..servers))
     };
-    let node = Who::Node(chance.random_range(0..NODES));
+    let node = FaultTarget::Node(chance.random_range(0..NODES));
     let anyone = if chance.random_ratio(2, 3) { server } else { node };
     let direction = *[Direction::In, Direction::Out, Direction::Both, Direction::Both]
         .choose(chance)
-        .expect("there are four");
-    let jump_ms =
-        *[-3_600_000, -60_000, -5_000, 5_000, 60_000, 3_600_000].choose(chance).expect("there are six");
+        .expect("the list is not empty");
+    let jump_ms = *[-3_600_000, -60_000, -5_000, 5_000, 60_000, 3_600_000]
+        .choose(chance)
+        .expect("the list is not empty");
     let fault = match chance.random_range(0..24) {
         0..=2 => Fault::Kill(server),
         3..=4 => Fault::Kill(node),
@@ -116,12 +117,17 @@ fn strike(chance: &mut StdRng, servers: usize) -> Strike {
         _ => Fault::Clock(anyone, jump_ms),
     };
     let for_ms = match chance.random_range(0..16) {
-        // Long enough for its pods to be evicted.
-        0..=1 if matches!(fault, Fault::PowerOff(Who::Node(_)) | Fault::Cut(Who::Node(_), ..)) => {
+        // Long enough for the node's pods to be evicted.
+        0..=1
+            if matches!(
+                fault,
+                Fault::PowerOff(FaultTarget::Node(_)) | Fault::Cut(FaultTarget::Node(_), ..)
+            ) =>
+        {
             chance.random_range(45_000..80_000)
         }
         0..=7 => chance.random_range(100..3_000),
         _ => chance.random_range(3_000..16_000),
     };
-    Strike { at_ms: chance.random_range(0..FAULTS_MS), for_ms, fault }
+    ScheduledFault { at_ms: chance.random_range(0..FAULTS_MS), for_ms, fault }
 }

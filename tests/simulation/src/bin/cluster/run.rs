@@ -1,4 +1,4 @@
-//! The course of one run: boot, workloads, a scenario, overlapping faults, convergence, and what is left afterwards.
+//! The phases of a run: boot, workloads, a scenario, overlapping faults, convergence and leak checks.
 
 use std::path::Path;
 use std::time::Duration;
@@ -12,12 +12,12 @@ use simulation_tests::Report;
 use crate::batch::Booted;
 use crate::limits::{
     BOOT_MS, BYTES_PER_REVISION_MAX, EXTRA_TASKS_MAX, GROWTH_BYTES_MAX, LEADER_TASKS_MAX, LEFTOVERS_MS,
-    NODES, PATIENCE_MS, SETTLE_MS, WARM_UP_MS, WORKLOAD_PAUSE_MS,
+    NODES, SETTLE_MS, WAIT_TIMEOUT_MS, WARM_UP_MS, WORKLOAD_PAUSE_MS,
 };
 use crate::plan::{self, Plan, Scenario};
 use crate::scenarios::{self, OWN_NAMESPACE, expect};
 
-/// Starts the cluster of a batch, and lets it come to rest.
+/// Boots a batch's cluster and waits until it is idle.
 pub fn boot(batch: u64, directory: &Path, loud: bool) -> Result<Cluster, Failure> {
     let mut cluster = Cluster::new(batch, plan::servers(batch), NODES, plan::sizes(batch), directory, loud)?;
     cluster.start();
@@ -68,16 +68,16 @@ fn play(cluster: &mut Cluster, seed: u64, plan: &Plan) -> Result<(), Failure> {
     early.into_iter().try_for_each(|scenario| scenarios::play(cluster, scenario, None))?;
 
     let options = harness::workloads::Options {
-        patience: Duration::from_millis(PATIENCE_MS),
+        wait_timeout: Duration::from_millis(WAIT_TIMEOUT_MS),
         pause: Duration::from_millis(WORKLOAD_PAUSE_MS),
         ..harness::workloads::Options::new(seed)
     };
     let run = cluster
-        .wait("starting the workloads", 2 * PATIENCE_MS, Run::start(cluster.admins.clone(), options))?
+        .wait("starting the workloads", 2 * WAIT_TIMEOUT_MS, Run::start(cluster.admins.clone(), options))?
         .map_err(violation)?;
     cluster.observer = Some(Box::new(Workloads(run.monitor())));
     cluster.note(format_args!("the workloads run"));
-    // Their watches are open then, and their steps under way.
+    // Give the workloads time to open their watches and start their steps.
     let warm_up_ms = cluster.chance.random_range(WARM_UP_MS);
     cluster.pass(warm_up_ms)?;
     late.into_iter().try_for_each(|scenario| scenarios::play(cluster, scenario, Some(&run.monitor())))?;
@@ -85,12 +85,12 @@ fn play(cluster: &mut Cluster, seed: u64, plan: &Plan) -> Result<(), Failure> {
     let began_ms = cluster.now_ms();
     for strike in &plan.strikes {
         cluster.pass((began_ms + strike.at_ms).saturating_sub(cluster.now_ms()))?;
-        cluster.strike(strike.fault, strike.for_ms);
+        cluster.inject_fault(strike.fault, strike.for_ms);
     }
     cluster.until(u32::MAX.into(), |cluster| Ok(cluster.is_repaired()))?;
     cluster.note(format_args!("all is repaired"));
 
-    let outcome = cluster.wait("ending the workloads", 4 * PATIENCE_MS, run.finish())?;
+    let outcome = cluster.wait("ending the workloads", 4 * WAIT_TIMEOUT_MS, run.finish())?;
     cluster.observer = None;
     cluster.note(format_args!("the workloads have ended, {:016x}", outcome.digest));
     outcome.counts.into_iter().for_each(|(name, count)| cluster.coverage.add(name, count));
@@ -126,12 +126,12 @@ impl Observer for Workloads {
     }
 }
 
-/// What the hosts use.
+/// The resource usage of all hosts.
 #[derive(Debug)]
 struct Usage {
     revision: i64,
     containers: usize,
-    /// The servers count together, for leaders and clients move between them.
+    /// Servers are summed, because leaders and clients move between them.
     servers: Share,
     nodes: Vec<Share>,
 }
@@ -139,7 +139,8 @@ struct Usage {
 #[derive(Debug)]
 struct Share {
     tasks: usize,
-    /// For each host, with how often its process was started. What a killed process leaves is no leak.
+    /// Each host's process start count and memory usage in bytes. The start count identifies restarts,
+    /// because memory left behind by a killed process is not a leak.
     memory_bytes: Vec<(u64, i64)>,
 }
 

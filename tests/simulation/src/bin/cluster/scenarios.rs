@@ -1,11 +1,11 @@
-//! One fault in a healthy cluster, and what is promised then.
+//! Scenarios that inject one fault into a healthy cluster and check a specific guarantee.
 
 use std::collections::BTreeSet;
 
 use api::objects::{ListOptions, PatchType, Scope, Target, WriteOptions};
 use api::{GroupVersionResource, Reason};
 use harness::workloads::Monitor;
-use kontiki::simulation::engine::{Cluster, Direction, Failure, Fault, Node, Reach, Who};
+use kontiki::simulation::engine::{Cluster, Direction, Failure, Fault, FaultTarget, Node, Reach};
 use rand::Rng;
 use rand::seq::IndexedRandom;
 use serde_json::{Value, json};
@@ -17,12 +17,12 @@ use crate::limits::{
 };
 use crate::plan::Scenario;
 
-/// The namespace of the driver's own pods, which the workloads do not know.
+/// The namespace of the driver's own pods, which the workloads ignore.
 pub const OWN_NAMESPACE: &str = "default";
 const CONTROLLERS: &str = "kube-controller-manager";
 const ELECTIONS: [&str; 2] = [CONTROLLERS, "kube-scheduler"];
 
-/// Who holds a Lease, and in which term.
+/// The holder and transition count of a leader election Lease.
 #[derive(Debug, PartialEq, Eq)]
 struct Term {
     server: Option<usize>,
@@ -57,9 +57,9 @@ pub fn readiness(cluster: &mut Cluster) -> Result<Vec<(Value, Value)>, Failure> 
 
 fn slow_leader(cluster: &mut Cluster) -> Result<(), Failure> {
     let before = terms(cluster)?;
-    // Standbys take over after the Lease's duration. A lone server has none.
+    // A standby takes over once the Lease expires. A single-server cluster has no standby.
     let ms = cluster.chance.random_range(3_000..if cluster.servers.len() == 1 { 25_000 } else { 5_000 });
-    cluster.strike(Fault::Pause(Who::Server(before[0].server.unwrap_or(0))), ms);
+    cluster.inject_fault(Fault::Pause(FaultTarget::Server(before[0].server.unwrap_or(0))), ms);
     cluster.pass(ms + 5_000)?;
     let after = terms(cluster)?;
     expect(before == after, "terms", || format!("a pause of {ms} ms turned {before:?} into {after:?}"))
@@ -69,20 +69,21 @@ fn killed_leader(cluster: &mut Cluster) -> Result<(), Failure> {
     let before = term(cluster, CONTROLLERS, 0)?;
     let leader = before.server.unwrap_or(0);
     let ms = TAKEOVER_MS + if cluster.store_leader() == Some(leader) { STORE_ELECTION_MS } else { 0 };
-    cluster.strike(Fault::Kill(Who::Server(leader)), CALL_MS);
+    cluster.inject_fault(Fault::Kill(FaultTarget::Server(leader)), CALL_MS);
     cluster.pass(ms)?;
     let after = term(cluster, CONTROLLERS, (leader + 1) % cluster.servers.len())?;
     expect(after.number > before.number, "takeover", || format!("{ms} ms after the kill, still {after:?}"))
 }
 
-/// Runs before the workloads, whose objects would hide what a term leaves.
+/// Checks for memory leaks across leadership terms. Runs before the workloads, whose objects would mask a
+/// leak.
 fn many_terms(cluster: &mut Cluster) -> Result<(), Failure> {
     let memory = |cluster: &mut Cluster| -> i64 {
         cluster.flush();
         cluster.servers.iter().map(|server| cluster.world.memory_bytes(server.host)).sum()
     };
     let mut have_led = BTreeSet::from([term(cluster, CONTROLLERS, 0)?.server]);
-    // Returns how many servers have led by then.
+    // Runs `terms` more terms and returns how many distinct servers have been leader.
     let mut play = |cluster: &mut Cluster, terms: u64| -> Result<usize, Failure> {
         for _ in 0..terms {
             end_terms(cluster)?;
@@ -103,7 +104,7 @@ fn many_terms(cluster: &mut Cluster) -> Result<(), Failure> {
     })
 }
 
-/// Takes the Leases from their holders, and waits for the next terms.
+/// Clears the holders of the leader Leases, and waits for new leaders.
 fn end_terms(cluster: &mut Cluster) -> Result<(), Failure> {
     let before = terms(cluster)?;
     for name in ELECTIONS {
@@ -116,7 +117,7 @@ fn end_terms(cluster: &mut Cluster) -> Result<(), Failure> {
         cluster.pass(3_000)?;
         Ok(terms(cluster)?.iter().zip(&before).all(|(now, before)| now.number > before.number))
     })?;
-    expect(has_changed, "takeover", || format!("nobody takes the free Leases of {before:?}"))
+    expect(has_changed, "takeover", || format!("no server acquired the released Leases of {before:?}"))
 }
 
 fn cut_server(cluster: &mut Cluster, monitor: &Monitor) -> Result<(), Failure> {
@@ -124,7 +125,7 @@ fn cut_server(cluster: &mut Cluster, monitor: &Monitor) -> Result<(), Failure> {
         (0..cluster.servers.len()).filter(|index| cluster.servers[*index].has_nodes()).collect();
     let server = *used.choose(&mut cluster.chance).expect("ready nodes have connected to a server");
     let healthy = (server + 1) % cluster.servers.len();
-    cluster.strike(Fault::Cut(Who::Server(server), Reach::Servers, Direction::Both), CUT_MS);
+    cluster.inject_fault(Fault::Cut(FaultTarget::Server(server), Reach::Servers, Direction::Both), CUT_MS);
     cluster.world.enter(cluster.clients, || monitor.isolated(server, true));
     let end_ms = cluster.now_ms() + FAILOVER_MS;
     (0..NODES).try_for_each(|node| create_pod(cluster, healthy, node))?;
@@ -144,9 +145,10 @@ fn cut_server(cluster: &mut Cluster, monitor: &Monitor) -> Result<(), Failure> {
 
 fn dead_node(cluster: &mut Cluster) -> Result<(), Failure> {
     let serving = nodes_with_endpoints(cluster)?;
-    let &node =
-        serving.choose(&mut cluster.chance).ok_or_else(|| Failure::new("endpoints", "no node has any"))?;
-    cluster.strike(Fault::PowerOff(Who::Node(node)), CALL_MS);
+    let &node = serving
+        .choose(&mut cluster.chance)
+        .ok_or_else(|| Failure::new("endpoints", "no node has a ready endpoint"))?;
+    cluster.inject_fault(Fault::PowerOff(FaultTarget::Node(node)), CALL_MS);
     cluster.pass(DEAD_NODE_MS)?;
     let has_left = !nodes_with_endpoints(cluster)?.contains(&node);
     expect(has_left, "dead-endpoints", || {
@@ -154,7 +156,8 @@ fn dead_node(cluster: &mut Cluster) -> Result<(), Failure> {
     })
 }
 
-/// The nodes with a ready endpoint of the Service whose pods stay. Those of the other Service also leave with a rollout.
+/// Returns the nodes with a ready endpoint of the stable Service. The other Service's endpoints also change
+/// with rollouts.
 fn nodes_with_endpoints(cluster: &mut Cluster) -> Result<Vec<usize>, Failure> {
     let slices = list(cluster, GroupVersionResource::new("discovery.k8s.io", "v1", "endpointslices"))?;
     let is_steady = |slice: &&Value| {
@@ -181,7 +184,7 @@ fn list(cluster: &mut Cluster, resource: GroupVersionResource) -> Result<Vec<Val
 
 fn lossy_node(cluster: &mut Cluster) -> Result<(), Failure> {
     let (before, node) = (readiness(cluster)?, cluster.chance.random_range(0..NODES));
-    cluster.strike(Fault::Lose(Who::Node(node), 5), LOSS_MS);
+    cluster.inject_fault(Fault::Lose(FaultTarget::Node(node), 5), LOSS_MS);
     cluster.pass(LOSS_MS)?;
     let after = readiness(cluster)?;
     expect(before == after, "packet-loss", || {
@@ -192,7 +195,10 @@ fn lossy_node(cluster: &mut Cluster) -> Result<(), Failure> {
 fn silent_nodes(cluster: &mut Cluster) -> Result<(), Failure> {
     let spared = cluster.chance.random_range(0..NODES);
     for node in (0..NODES).filter(|node| *node != spared) {
-        cluster.strike(Fault::Cut(Who::Node(node), Reach::Servers, Direction::Both), SILENT_NODES_MS);
+        cluster.inject_fault(
+            Fault::Cut(FaultTarget::Node(node), Reach::Servers, Direction::Both),
+            SILENT_NODES_MS,
+        );
     }
     cluster.pass(SILENT_NODES_MS)
 }
@@ -201,9 +207,9 @@ fn terms(cluster: &mut Cluster) -> Result<Vec<Term>, Failure> {
     ELECTIONS.into_iter().map(|name| term(cluster, name, 0)).collect()
 }
 
-fn term(cluster: &mut Cluster, name: &'static str, ask: usize) -> Result<Term, Failure> {
+fn term(cluster: &mut Cluster, name: &'static str, via: usize) -> Result<Term, Failure> {
     let body = cluster
-        .call("reading a Lease", ask, move |objects| async move { objects.get(&lease(name)).await })?;
+        .call("reading a Lease", via, move |objects| async move { objects.get(&lease(name)).await })?;
     let lease: Value = serde_json::from_slice(&body).map_err(|why| Failure::new("read", why))?;
     let holder = lease["spec"]["holderIdentity"].as_str().unwrap_or_default();
     Ok(Term {
@@ -212,13 +218,13 @@ fn term(cluster: &mut Cluster, name: &'static str, ask: usize) -> Result<Term, F
     })
 }
 
-fn create_pod(cluster: &mut Cluster, ask: usize, node: usize) -> Result<(), Failure> {
+fn create_pod(cluster: &mut Cluster, via: usize, node: usize) -> Result<(), Failure> {
     let name = cluster.nodes[node].name.clone();
     let pod = json!({
         "apiVersion": "v1", "kind": "Pod", "metadata": {"name": name},
         "spec": {"nodeName": name, "containers": [{"name": "main", "image": "docker.io/library/kontiki-hello:1"}]},
     });
-    cluster.call("creating a pod", ask, move |objects| {
+    cluster.call("creating a pod", via, move |objects| {
         let (target, pod) = (Target::new(pods(), OWN_NAMESPACE, &name), pod.to_string());
         async move {
             match objects.create(&target, pod.into(), &WriteOptions::default()).await {

@@ -1,23 +1,22 @@
-//! Once nothing is broken any more, the members agree: the same log applied, the same revision, the same hash, the same
-//! leases.
+//! Once all faults are healed, the members converge on the same applied index, revision, hash and leases.
 
 use store_client::Revision;
 
-/// Where a member stands.
+/// A summary of a member's state.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Stand {
-    /// What it has applied of the log.
+pub struct MemberSummary {
+    /// The applied log index.
     pub applied: u64,
-    /// Its hash, its compacted revision and its newest.
+    /// The state hash, the compacted revision and the current revision.
     pub state: (u32, Revision, Revision),
-    /// Its leases, as it keeps them.
+    /// The IDs of the stored leases.
     pub leases: Vec<i64>,
-    /// Who leads, as it believes.
+    /// The leader according to this member.
     pub leader: Option<u64>,
 }
 
-/// Whether all stand at the same place. Members that stand at the same index must be equal in everything.
-pub fn agreed(stands: &[Stand]) -> Result<bool, String> {
+/// Returns whether all members have converged, or an error if their states differ at the same index.
+pub fn agreed(stands: &[MemberSummary]) -> Result<bool, String> {
     let Some(first) = stands.first() else { return Ok(false) };
     let together = stands.iter().all(|stand| stand.applied == first.applied && stand.leader.is_some());
     if !together {

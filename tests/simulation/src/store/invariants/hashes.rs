@@ -9,8 +9,14 @@ pub struct Hashes {
 }
 
 impl Hashes {
-    /// A member says what it has.
-    pub fn said(&mut self, member: usize, revision: i64, compacted: i64, hash: u32) -> Result<(), String> {
+    /// Records a member's hash and compares it with other members' hashes at that revision.
+    pub fn record_hash(
+        &mut self,
+        member: usize,
+        revision: i64,
+        compacted: i64,
+        hash: u32,
+    ) -> Result<(), String> {
         let (known, other) = *self.known.entry((revision, compacted)).or_insert((hash, member));
         match known == hash {
             true => Ok(()),

@@ -1,4 +1,4 @@
-//! A lease never ends early: not before its time since the last renewal that was acknowledged was asked for.
+//! A lease never expires before its TTL has passed since the last acknowledged renewal was sent.
 
 use std::collections::HashMap;
 
@@ -6,18 +6,18 @@ use harness::check::log::{Change, ChangeLog};
 
 use super::revisions::Revisions;
 
-/// What a lessee knows of one lease.
+/// A client's record of one lease.
 #[derive(Clone, Debug, Default)]
 pub struct Lease {
-    /// The number of its key.
+    /// The index of the attached key.
     pub key: usize,
     /// The revision that attached the key, if that was acknowledged.
     pub attached: Option<i64>,
-    /// When each acknowledged grant or renewal was asked for.
+    /// When each acknowledged grant or renewal was sent.
     pub renewed_ms: Vec<u64>,
-    /// Its time to live.
+    /// The lease's TTL.
     pub ttl_ms: u64,
-    /// When somebody asked for its end, or for another life of its key.
+    /// When the client requested the lease's revocation, or reused its key.
     pub given_up_ms: Option<u64>,
 }
 
@@ -33,11 +33,11 @@ fn check_one(id: i64, lease: &Lease, log: &ChangeLog, revisions: &Revisions) -> 
     if change.value.is_some() {
         return Ok(());
     }
-    let Some(ended_ms) = revisions.told_at(change.revision) else { return Ok(()) };
+    let Some(ended_ms) = revisions.reported_at(change.revision) else { return Ok(()) };
     if lease.given_up_ms.is_some_and(|at| at <= ended_ms) {
         return Ok(());
     }
-    // A renewal that was asked for before the end and acknowledged came before it in the log.
+    // An acknowledged renewal that was sent before the expiry precedes it in the log.
     let renewed = lease.renewed_ms.iter().copied().filter(|at| *at < ended_ms).max();
     match renewed {
         Some(at) if ended_ms < at + lease.ttl_ms => Err(format!(

@@ -1,40 +1,40 @@
-//! What is committed was taken by a majority before anybody applies it.
+//! A majority has appended an entry before any member applies it.
 //!
-//! Who belongs to the group changes. But an odd number founds it and members leave one at a time, so no quorum is ever smaller than a
-//! majority of the founders. What a member took counts until it drops it or takes something else in its place, even if a
-//! crash took it away again: so this accuses nobody wrongly.
+//! The check requires a majority of the initial cluster size. Although membership can change, no quorum is
+//! smaller than that, because the initial size is odd and members leave one at a time. To avoid false
+//! positives, an entry counts as appended until it is truncated or overwritten, even if a crash lost it.
 
 use std::collections::{BTreeMap, HashMap};
 
 use raft::ObservedEntry;
 
-/// What everybody took.
+/// The entries that each member has appended.
 pub struct Majority {
     founders: usize,
-    /// Index and term, of each member.
+    /// For each member, the term at each index.
     taken: HashMap<usize, BTreeMap<u64, u64>>,
-    /// The newest index that anybody applied.
+    /// The highest index that any member has applied.
     applied: u64,
 }
 
 impl Majority {
-    /// In a group that so many members found.
+    /// Creates the checker for a cluster with `founders` initial members.
     pub fn new(founders: usize) -> Self {
         Self { founders, taken: HashMap::new(), applied: 0 }
     }
 
-    /// A member takes an entry.
+    /// Records an entry that a member appended.
     pub fn appended(&mut self, member: usize, entry: ObservedEntry) {
         self.truncated(member, entry.index.0);
         self.taken.entry(member).or_default().insert(entry.index.0, entry.term.0);
     }
 
-    /// A member drops everything from an index on.
+    /// Records that a member truncated its log at index `from`.
     pub fn truncated(&mut self, member: usize, from: u64) {
         self.taken.entry(member).or_default().split_off(&from);
     }
 
-    /// A member applies a command.
+    /// Checks that a majority has appended a command that a member applied.
     pub fn applied(&mut self, member: usize, command: ObservedEntry) -> Result<(), String> {
         let (index, term) = (command.index.0, command.term.0);
         if index <= self.applied {
@@ -45,7 +45,7 @@ impl Majority {
         match takers > self.founders / 2 {
             true => Ok(()),
             false => Err(format!(
-                "m{member} applies entry {index} of term {term}, which {takers} of {} took",
+                "m{member} applies entry {index} of term {term}, which only {takers} of {} appended",
                 self.founders
             )),
         }

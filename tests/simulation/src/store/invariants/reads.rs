@@ -1,20 +1,20 @@
-//! A read of many keys is one moment: the state at the revision it names. By agreement, no older than any change acknowledged
-//! before it was asked for.
+//! A range read returns the state at its revision. A linearizable one also includes every change acknowledged
+//! before it was sent.
 
-use harness::check::kv::{Answer, Call, Cell};
+use harness::check::kv::{Call, Cell, Reply};
 use harness::check::linear::Timed;
 use harness::check::log::ChangeLog;
 
-/// What a read of all keys saw.
+/// The result of reading all keys.
 #[derive(Clone, Debug)]
 pub struct Read {
-    /// When it was asked for, in nanoseconds.
+    /// When the request was sent, in nanoseconds.
     pub invoked: u64,
-    /// Whether by agreement.
+    /// Whether the read was linearizable.
     pub agreed: bool,
-    /// The revision in the answer.
+    /// The revision in the response.
     pub revision: i64,
-    /// Every key.
+    /// The value of each key.
     pub cells: Vec<Option<Cell>>,
 }
 
@@ -22,9 +22,9 @@ pub struct Read {
 pub fn check(reads: &[Read], history: &[Timed<Call>], log: &ChangeLog) -> Result<(), String> {
     let mut acknowledged: Vec<(u64, i64)> = history
         .iter()
-        .filter_map(|timed| match timed.call.answer {
-            Some(Answer::Changed { revision }) => Some((timed.returned?, revision)),
-            Some(Answer::Held { .. }) | None => None,
+        .filter_map(|timed| match timed.call.reply {
+            Some(Reply::Changed { revision }) => Some((timed.returned?, revision)),
+            Some(Reply::Unchanged { .. }) | None => None,
         })
         .collect();
     acknowledged.sort_unstable();

@@ -1,31 +1,31 @@
-//! A member that lost or damaged what it had promised never votes, and takes no entry from anybody (S7).
+//! A member whose durable Raft state was lost or corrupted never votes or accepts entries (S7).
 
 use std::collections::{HashMap, HashSet};
 
 use raft::ObservedVote;
 
-/// Which members must keep still, and why.
+/// Tracks the members that must no longer participate in Raft, and why.
 #[derive(Default)]
-pub struct Silence {
-    /// Who voted or took entries: nobody else has anything to lose.
+pub struct BarredMembers {
+    /// The members that have voted or appended entries. Others have no state to lose.
     promised: HashSet<usize>,
     because: HashMap<usize, &'static str>,
 }
 
-impl Silence {
-    /// From now on a member must keep still, if it ever promised anything.
+impl BarredMembers {
+    /// Bars a member from participating, if it has ever voted or appended.
     pub fn demand(&mut self, member: usize, because: &'static str) {
         if self.promised.contains(&member) {
             self.because.insert(member, because);
         }
     }
 
-    /// Whether a member must keep still.
+    /// Whether a member is barred from participating.
     pub fn is_demanded(&self, member: usize) -> bool {
         self.because.contains_key(&member)
     }
 
-    /// A member votes. A vote for itself asks; one for another answers.
+    /// Checks a vote. A barred member may campaign, but must not vote for another member or accept a leader.
     pub fn voted(&mut self, member: usize, id: u64, vote: ObservedVote) -> Result<(), String> {
         self.promised.insert(member);
         match self.because.get(&member) {
@@ -36,11 +36,11 @@ impl Silence {
         }
     }
 
-    /// A member takes an entry; its first one may be the founding of a group of its own.
+    /// Checks an append. A barred member may still write entry 0, which bootstraps a new group.
     pub fn appended(&mut self, member: usize, index: u64) -> Result<(), String> {
         self.promised.insert(member);
         match self.because.get(&member) {
-            Some(because) if index > 0 => Err(format!("m{member} {because} and took entry {index}")),
+            Some(because) if index > 0 => Err(format!("m{member} {because} and appended entry {index}")),
             Some(_) | None => Ok(()),
         }
     }

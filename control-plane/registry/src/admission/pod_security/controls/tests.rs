@@ -1,4 +1,5 @@
-//! Each control, allowed and forbidden: what is changed in a pod that keeps to all rules, and what is said of it then.
+//! Allowed and forbidden cases for each control. Each case patches a compliant pod and checks the resulting
+//! message.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::*;
 
-/// Keeps to every version of `restricted`.
+/// Returns a pod that complies with every version of `restricted`.
 fn compliant() -> Value {
     let container = |name: &str| {
         json!({"name": name, "image": "i", "securityContext": {
@@ -17,7 +18,7 @@ fn compliant() -> Value {
         "securityContext": {"runAsNonRoot": true, "seccompProfile": {"type": "RuntimeDefault"}}}})
 }
 
-/// What a standard says of the pod after a merge patch of it and one of its container `c`.
+/// Merge-patches the compliant pod and its container `c`, and returns the violations of `standard`.
 fn details(standard: &str, pod: &Value, container: &Value) -> String {
     let mut object = api::patch::merge(&compliant(), pod).unwrap();
     let changed = api::patch::merge(&object["spec"]["containers"][0], container).unwrap();
@@ -27,7 +28,7 @@ fn details(standard: &str, pod: &Value, container: &Value) -> String {
     Verdict::of(standard, Pod::of("", "pods", &object).unwrap()).details()
 }
 
-/// The control, the standard, the two patches, and what is said.
+/// Control ID, standard, pod patch, container patch and expected message.
 type Case = (&'static str, &'static str, Value, Value, &'static str);
 
 fn context(context: Value) -> Value {
@@ -319,7 +320,7 @@ fn restricted_cases() -> Vec<Case> {
 }
 
 #[test]
-fn each_control_forbids_what_it_is_about_and_no_more() {
+fn each_control_forbids_only_its_own_violations() {
     let cases: Vec<Case> = baseline_cases().into_iter().chain(restricted_cases()).collect();
     for (control, standard, pod, container, expected) in &cases {
         assert_eq!(details(standard, pod, container), *expected, "{control} {standard} {pod} {container}");
@@ -332,14 +333,14 @@ fn each_control_forbids_what_it_is_about_and_no_more() {
 }
 
 #[test]
-fn a_pod_that_keeps_to_the_rules_may_run_in_every_version() {
+fn a_compliant_pod_is_allowed_in_every_version() {
     for minor in 0..40 {
         assert_eq!(details(&format!("restricted:v1.{minor}"), &json!({}), &json!({})), "", "v1.{minor}");
     }
 }
 
 #[test]
-fn a_plain_pod_is_told_all_it_lacks() {
+fn all_violations_of_a_default_pod_are_reported() {
     let pod = json!({"spec": {"initContainers": null, "securityContext": null}});
     let container = json!({ "securityContext": null });
     assert_eq!(details("baseline:latest", &pod, &container), "");

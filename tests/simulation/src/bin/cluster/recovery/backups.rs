@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use kontiki::Peer;
 use kontiki::operations::backup::probe::Dialer;
 use kontiki::operations::backup::restore::{Archive, Member};
-use kontiki::operations::backup::{self, Key, Location, Made};
+use kontiki::operations::backup::{self, CompletedBackup, Key, Location};
 use kontiki::simulation::engine::server::{connect, peer};
 use kontiki::simulation::engine::{Tree, grpc, system};
 use rand::Rng;
@@ -21,12 +21,12 @@ use crate::scenarios::expect;
 /// The last backup, and the state that it must restore.
 #[derive(Clone)]
 pub struct Backup {
-    made: Made,
+    made: CompletedBackup,
     contents: Contents,
     is_rotating: bool,
 }
 
-/// All servers share one location, which survives their disks.
+/// Returns the backup options. All servers share one backup location, which survives the loss of their disks.
 pub fn options(directory: &Path) -> backup::Options {
     let mut options = backup::Options::default();
     options.location = directory.join("backups").display().to_string();
@@ -36,13 +36,14 @@ pub fn options(directory: &Path) -> backup::Options {
 
 impl Recovery {
     pub(super) fn back_up(&mut self, server: usize) -> Result<()> {
-        let service = self.cluster.servers[server].backups().context("the server does not run")?;
+        let service = self.cluster.servers[server].backups().context("the server is not running")?;
         let made = self.blocking(server, || Ok(service.write_archive()?))?;
         self.backup = Some(Backup { made, contents: self.expected.clone(), is_rotating: self.is_rotating });
         Ok(())
     }
 
-    /// Restores on a member that has lost its disk. The other members are switched off for it, and then return.
+    /// Restores a backup on a member that has lost its disk. The other members are stopped during the restore
+    /// and restarted afterward.
     pub(super) fn restore(&mut self, server: usize, backup: Backup) -> Result<()> {
         let others: Vec<_> = self.members.iter().copied().filter(|other| *other != server).collect();
         self.replace_disk(server, Image::default())?;
@@ -97,7 +98,7 @@ impl Recovery {
             work()
         });
         drop(runtime);
-        // The threads have drawn an unknown amount of randomness.
+        // Reseed, because the threads consumed an unknown number of random values.
         system::seed(self.cluster.chance.random());
         rand::rng().reseed().expect("the simulated source never fails");
         outcome
@@ -105,11 +106,11 @@ impl Recovery {
 }
 
 /// Opens the backup that `kontiki restore` chooses, which must have the newest data.
-fn open(directory: &Path, last: &Made) -> Result<Archive> {
+fn open(directory: &Path, last: &CompletedBackup) -> Result<Archive> {
     let (options, key) = (options(directory), Key::of_cluster(&directory.join("pki"))?);
     let location = Location::open(&options.location, &options)?;
     let name = match backup::choose(&location, &key, &|_| {}) {
-        // The operator is asked to name one.
+        // In this case, the operator must name a backup.
         Err(backup::Error::SeveralClusters(_)) => {
             last.location.rsplit('/').next().unwrap_or_default().to_owned()
         }

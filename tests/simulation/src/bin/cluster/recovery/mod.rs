@@ -1,7 +1,9 @@
-//! Combines deletions, recovery features and disk faults at random, and checks that no data is lost (invariants D1 to D3).
+//! Combines deletions, recovery features and disk faults at random, and checks that no data is lost
+//! (invariants D1 to D3).
 //!
-//! Operations run one after the other. Node outages, wrong clocks, key rotations and all grace periods continue in the background.
-//! After each operation the driver compares the API and the nodes' disks with what the user has asked for.
+//! Operations run sequentially. Node outages, clock skew, key rotations and all grace periods continue in the
+//! background. After each operation, the driver compares the API objects and node disks with the state that
+//! the user requested.
 
 mod backups;
 mod limits;
@@ -18,7 +20,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use clap::ValueEnum;
 use kontiki::simulation::engine::{
-    Cluster, Direction, Failure, Fault, Node, Reach, Tree, Who, World, make_keys,
+    Cluster, Direction, Failure, Fault, FaultTarget, Node, Reach, Tree, World, generate_cluster_keys,
 };
 use rand::Rng;
 use rand::seq::IteratorRandom;
@@ -31,7 +33,7 @@ use self::plan::Operation;
 pub use self::{limits::IDLE_MS, servers::CONTROLLERS};
 use crate::batch::Booted;
 
-/// Which operations run.
+/// Options that select the recovery operations.
 #[derive(Clone, clap::Args)]
 pub struct Options {
     /// With --recovery, draw only from these operations.
@@ -58,7 +60,7 @@ impl Options {
     }
 }
 
-/// A cluster, and what its user and its operator know about it.
+/// A cluster, and the state that its user and operator expect.
 pub struct Recovery {
     cluster: Cluster,
     options: Options,
@@ -67,12 +69,12 @@ pub struct Recovery {
     members: BTreeSet<usize>,
     /// The UID of the namespace `kube-system`.
     cluster_uid: String,
-    /// The API after the last operation.
+    /// The API objects after the last operation.
     objects: Objects,
-    /// What the user has written, or has been told was restored.
+    /// The contents that the user wrote, or that were reported as restored.
     expected: Contents,
     /// Earlier states since the last restore, oldest first.
-    moments: Vec<past::Moment>,
+    moments: Vec<past::PointInTime>,
     volumes: BTreeMap<String, volumes::Volume>,
     /// The UIDs of the claims that the user has asked to delete.
     deleted_claims: BTreeSet<String>,
@@ -80,7 +82,7 @@ pub struct Recovery {
     server_snapshots: BTreeMap<usize, servers::Image>,
     node_snapshots: Vec<Tree>,
     is_rotating: bool,
-    /// The operations so far, for the report of a failure.
+    /// The operations run so far, included in failure reports.
     done: Vec<Operation>,
 }
 
@@ -101,7 +103,7 @@ impl Recovery {
     /// Starts a cluster with two databases and some history.
     pub fn boot(batch: u64, directory: &Path, loud: bool, options: Options) -> Result<Self> {
         let (mut world, founders) = (World::new(batch), plan::founders(batch));
-        make_keys(&directory.join("pki"))?;
+        generate_cluster_keys(&directory.join("pki"))?;
         let servers = (0..SERVERS).map(|index| servers::machine(&mut world, index, founders, directory));
         let servers = servers.collect::<Result<_>>()?;
         let mut nodes = Vec::new();
@@ -153,7 +155,7 @@ impl Recovery {
             self.get("/api/v1/events")?
         );
         self.snapshot()?;
-        // Agents use threads for files, which a fork would lose. Each seed starts them again.
+        // Stop the agents, because their file I/O threads would not survive a fork. Each seed restarts them.
         self.cluster.nodes.iter_mut().for_each(|node| node.kill(&mut self.cluster.world));
         Ok(self.cluster.pass(QUIET_MS)?)
     }
@@ -174,7 +176,7 @@ impl Recovery {
         if in_order {
             operations.into_iter().try_for_each(|operation| self.step(operation))?;
         } else {
-            // Bounded, because all selected operations may be impossible.
+            // Limit the attempts, because none of the selected operations may be possible.
             for _ in 0..steps * steps {
                 if self.done.len() < steps {
                     let operation = *self.pick(&operations).context("no operations")?;
@@ -273,19 +275,23 @@ impl Recovery {
             }
             Operation::CloneNodeDisk => Some(self.clone_node_disk(node?)),
             Operation::NodeOutage => {
-                let who = Who::Node(node?);
+                let who = FaultTarget::Node(node?);
                 let fault = self.pick([
                     Fault::Kill(who),
                     Fault::PowerOff(who),
                     Fault::Cut(who, Reach::Servers, Direction::Both),
                 ])?;
-                self.cluster.strike(fault, pause_ms);
+                self.cluster.inject_fault(fault, pause_ms);
                 Some(Ok(()))
             }
             Operation::WrongClock => {
-                let who = self.pick([Who::Server(member), Who::StoreLeader, Who::Node(node?)])?;
+                let who = self.pick([
+                    FaultTarget::Server(member),
+                    FaultTarget::StoreLeader,
+                    FaultTarget::Node(node?),
+                ])?;
                 let hours: i64 = self.pick([-240, -2, 2, 240])?;
-                self.cluster.strike(Fault::Clock(who, hours * 3_600_000), pause_ms);
+                self.cluster.inject_fault(Fault::Clock(who, hours * 3_600_000), pause_ms);
                 Some(Ok(()))
             }
         }

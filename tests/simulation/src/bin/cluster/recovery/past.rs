@@ -1,4 +1,4 @@
-//! Reads of the past, undelete and rollback. The expected outcome is taken from the dry run.
+//! Point-in-time reads, undelete and rollback. The dry run defines the expected outcome.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ use crate::scenarios::expect;
 
 /// An earlier state of the namespace.
 #[derive(Clone)]
-pub struct Moment {
+pub struct PointInTime {
     revision: i64,
     at_ms: u64,
     contents: Contents,
@@ -23,19 +23,19 @@ impl Recovery {
     pub(super) fn record_moment(&mut self) {
         if self.objects.has_namespace() {
             let (revision, at_ms) = (self.objects.revision, self.cluster.now_ms());
-            self.moments.push(Moment { revision, at_ms, contents: self.expected.clone() });
+            self.moments.push(PointInTime { revision, at_ms, contents: self.expected.clone() });
         }
     }
 
-    /// The later of two random moments.
-    pub(super) fn recent_moment(&mut self) -> Option<Moment> {
+    /// Picks a recorded state, biased toward recent ones.
+    pub(super) fn recent_moment(&mut self) -> Option<PointInTime> {
         let count = self.moments.len();
         let index = self.pick(0..count).max(self.pick(0..count))?;
         Some(self.moments[index].clone())
     }
 
-    /// Every member returns the state of that moment, unless its retention is over.
-    pub(super) fn read_past(&mut self, moment: &Moment) -> Result<()> {
+    /// Checks that every member returns the recorded state, unless its retention has expired.
+    pub(super) fn read_past(&mut self, moment: &PointInTime) -> Result<()> {
         for server in self.members.clone() {
             for resource in WRITTEN {
                 let path = format!("/kontiki/v1/at/{}{}", moment.revision, collection(resource));
@@ -56,7 +56,7 @@ impl Recovery {
     }
 
     /// Undeletes or rolls back the namespace.
-    pub(super) fn go_back(&mut self, command: &str, to: &Moment, prune: bool) -> Result<()> {
+    pub(super) fn go_back(&mut self, command: &str, to: &PointInTime, prune: bool) -> Result<()> {
         let path = format!("/kontiki/v1/{command}?namespace={NAMESPACE}&to={}&prune={prune}", to.revision);
         let Some(report) = self.rehearse_and_run(&path)? else { return Ok(()) };
         for step in report.steps.iter().filter(|step| step.error.is_none() || step.partial) {
@@ -91,7 +91,7 @@ impl Recovery {
         self.rehearse_and_run(&format!("/kontiki/v1/undelete?resource={VOLUMES}&name={name}")).map(drop)
     }
 
-    /// Runs a command after its dry run. Returns `None` if it is refused.
+    /// Runs a command as a dry run and then for real. Returns `None` if the command is rejected.
     fn rehearse_and_run(&mut self, path: &str) -> Result<Option<Report>> {
         let volumes = items(self.get(&collection(VOLUMES))?);
         let compacted = self.compacted_revision();
@@ -102,7 +102,7 @@ impl Recovery {
             self.cluster.coverage.hit("dry runs that matched");
             return Ok(report);
         }
-        // A compaction creates no revision, but it ends the retention of Secrets.
+        // A compaction does not create a revision, but it does expire Secret history.
         if (compacted..self.compacted_revision()).contains(&plan.revision)
             && done == Some(with_expired_secrets(&planned))
         {
@@ -138,7 +138,8 @@ impl Recovery {
     }
 }
 
-/// The steps that write or fail. The default service account is left out, because its controller may create it first.
+/// Summarizes the steps that write or fail. Omits the default service account, because its controller may
+/// create it first.
 fn summary(report: &Report) -> BTreeSet<String> {
     let line = |Step { action, object, error, .. }: &Step| {
         let outcome = if error.is_some() { " (incomplete)" } else { "" };

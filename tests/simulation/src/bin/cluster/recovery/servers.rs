@@ -1,4 +1,5 @@
-//! Membership, key rotation and disk faults of the servers, and the check that they form one cluster.
+//! Server membership changes, key rotation and disk faults, and a check that the servers form a single
+//! cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -10,7 +11,7 @@ use apiserver::membership;
 use kontiki::Component;
 use kontiki::operations::{files::write_private, lineage, rotation};
 use kontiki::simulation::engine::server::{PEER_PORT, Server, address, peer};
-use kontiki::simulation::engine::{self, Failure, Fault, Tree, Who, World};
+use kontiki::simulation::engine::{self, Failure, Fault, FaultTarget, Tree, World};
 use raft::disk::SimDisk;
 use rand::Rng;
 use serde_json::{Value, json};
@@ -48,7 +49,7 @@ pub struct Image {
     state: MemoryEngine,
 }
 
-/// A server with its own copy of the keys if it is a founder, and otherwise a spare machine.
+/// Creates a server. Initial members get a copy of the keys; the others are spare machines.
 pub fn machine(world: &mut World, index: usize, founders: usize, directory: &Path) -> Result<Server> {
     let mut server = Server::new(world, index, founders, LONG_LOG, directory);
     server.may_end = true;
@@ -84,7 +85,8 @@ pub fn copy(engine: &dyn Engine) -> Result<MemoryEngine> {
 }
 
 impl Recovery {
-    /// Only members accept writes, and they share the original cluster's identity and one sequence of revisions.
+    /// Checks that only members accept writes, and that they share the original cluster identity and one
+    /// revision sequence.
     pub(super) fn check_single_cluster(&mut self) -> Result<()> {
         let (path, mut newest) =
             (format!("{KUBE_SYSTEM}?fieldManager=probe&force=true"), self.objects.revision);
@@ -140,12 +142,13 @@ impl Recovery {
     }
 
     pub(super) fn restart_server(&mut self, server: usize) -> Result<()> {
-        self.cluster.strike(Fault::PowerOff(Who::Server(server)), QUIET_MS);
+        self.cluster.inject_fault(Fault::PowerOff(FaultTarget::Server(server)), QUIET_MS);
         self.cluster.pass(2 * QUIET_MS)?;
         self.await_members()
     }
 
-    /// Adds a server on an empty disk. The driver stores the response, because the client side of a join needs TLS.
+    /// Adds a server with an empty disk. The driver stores the join response itself, because the real join
+    /// client requires TLS.
     pub(super) fn join(&mut self, server: usize) -> Result<()> {
         self.replace_disk(server, Image::default())?;
         let own = peer(server);
@@ -168,7 +171,7 @@ impl Recovery {
                 .flatten()
                 .all(|one| one["votes"] == true && one["name"] != ""))
         })?;
-        // Real servers do this by themselves, so that a restore knows the new member.
+        // Real servers back up automatically after a join, so that a restore includes the new member.
         if self.backup.is_some() { self.back_up(server) } else { Ok(()) }
     }
 
@@ -203,7 +206,7 @@ impl Recovery {
         self.repeat("the key rotation", |this| this.rotate().map(|()| !this.is_rotating))
     }
 
-    /// Afterwards the operator mounts the disk again, or replaces the server.
+    /// Starts a server without its data. Then remounts the disk or replaces the server, as an operator would.
     pub(super) fn lose_server_disk(&mut self, server: usize) -> Result<()> {
         self.stop_server(server);
         let image = self.image(server)?;
@@ -228,7 +231,7 @@ impl Recovery {
         Ok(())
     }
 
-    /// The server must catch up, or stop so that it is replaced.
+    /// Reverts a server's disk. The server must catch up, or exit so that it can be replaced.
     pub(super) fn revert_server(&mut self, server: usize, image: Image) -> Result<()> {
         self.replace_disk(server, image)?;
         self.start_suspects(&[server])?;
@@ -248,7 +251,7 @@ impl Recovery {
         self.check_single_cluster()
     }
 
-    /// Stops a server and gives it another disk.
+    /// Stops a server and replaces its disk.
     pub(super) fn replace_disk(&mut self, server: usize, image: Image) -> Result<()> {
         self.stop_server(server);
         let server = &mut self.cluster.servers[server];

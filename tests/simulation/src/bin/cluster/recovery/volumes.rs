@@ -1,11 +1,11 @@
-//! The data in volumes: writes it through the mounts of running pods, and checks that it stays on the nodes' disks.
+//! Writes volume data through the mounts of running pods and checks that the data remains on the node disks.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use api::meta;
-use kontiki::simulation::engine::{Fault, Tree, Who};
+use kontiki::simulation::engine::{Fault, FaultTarget, Tree};
 use node_agent::volume::local::{Directory, Entry, State};
 use node_agent::volume::persistent::PLUGIN;
 
@@ -23,11 +23,11 @@ pub struct Volume {
     node: usize,
     /// Whether the data was erased as requested, or lost with a disk.
     is_gone: bool,
-    /// When the user asked to delete it, unless it has been put back into use since.
+    /// When the user requested the volume's deletion. Cleared if the volume is put back into use.
     deleted_ms: Option<u64>,
-    /// The UID of its claim, while that must exist.
+    /// The UID of the volume's claim, set while the claim is expected to exist.
     pub claim_uid: Option<String>,
-    /// The UID of its PersistentVolume at the last check.
+    /// The PersistentVolume's UID at the last check.
     uid: Option<String>,
 }
 
@@ -48,7 +48,8 @@ impl Recovery {
         }
     }
 
-    /// Data is erased only on request, after its time in the trash, and never while its PersistentVolume exists.
+    /// Checks that data is erased only on request, after the trash retention period, and never while its
+    /// PersistentVolume exists.
     pub(super) fn check_volumes(&mut self) -> Result<()> {
         let disks = (0..NODES).map(|node| self.entries(node)).collect::<Result<Vec<_>>>()?;
         let (claims, now_ms) = (self.objects.live(CLAIMS), self.cluster.now_ms());
@@ -76,7 +77,8 @@ impl Recovery {
         Ok(())
     }
 
-    /// Does the work of the running databases: each fills a new volume, and must find its data in an old one.
+    /// Simulates the running databases. Each writes data to a new volume, or checks that a previously used
+    /// volume still holds its data.
     pub(super) fn use_volumes(&mut self) -> Result<()> {
         for node in 0..NODES {
             let (host, machine) = (self.cluster.nodes[node].host, self.cluster.nodes[node].machine.clone());
@@ -110,12 +112,12 @@ impl Recovery {
         self.volumes.keys().filter(|name| self.objects.find(VOLUMES, name).is_none()).cloned().collect()
     }
 
-    /// Those of them that still have data.
+    /// The volumes that have data but no PersistentVolume.
     pub(super) fn orphaned_volumes(&self) -> Vec<String> {
         self.unlisted_volumes().into_iter().filter(|name| !self.volumes[name].is_gone).collect()
     }
 
-    /// Does what `kontiki volume recover` does.
+    /// Performs the equivalent of `kontiki volume recover`.
     pub(super) fn recover_volume(&mut self, name: &str) -> Result<()> {
         self.check_volumes()?;
         let Some(volume) = self.volumes.get_mut(name).filter(|volume| !volume.is_gone) else { return Ok(()) };
@@ -132,7 +134,7 @@ impl Recovery {
 
     /// Reboots a node with another disk. Only the data on that disk can be expected to survive.
     pub(super) fn replace_node_disk(&mut self, node: usize, disk: &Tree) -> Result<()> {
-        self.cluster.strike(Fault::PowerOff(Who::Node(node)), QUIET_MS);
+        self.cluster.inject_fault(Fault::PowerOff(FaultTarget::Node(node)), QUIET_MS);
         disk.write(&root(&self.directory, node))?;
         let entries = self.entries(node)?;
         self.volumes.retain(|name, volume| {

@@ -1,4 +1,5 @@
-//! Backs up, moves and restores the local volume of a database that keeps writing, and interrupts these operations with faults.
+//! Backs up, moves and restores the local volume of a database that keeps writing, and interrupts these
+//! operations with faults.
 
 mod database;
 mod location;
@@ -15,7 +16,7 @@ use kontiki::client::{self, refs, volume_tasks, volumes::annotation};
 use kontiki::operations::{lineage, volumes::Controller};
 use kontiki::simulation::engine::server::Server;
 use kontiki::simulation::engine::{
-    Cluster, Direction, Failure, Fault, Node, Reach, Tree, Who, World, make_keys,
+    Cluster, Direction, Failure, Fault, FaultTarget, Node, Reach, Tree, World, generate_cluster_keys,
 };
 use kontiki::{Builder, Client, Component};
 use rand::Rng;
@@ -30,17 +31,18 @@ use crate::recovery::{CONTROLLERS, IDLE_MS};
 use crate::scenarios::expect;
 
 const NODES: usize = 3;
-/// Requests in each seed. A fault follows each.
+/// Number of requests per seed. Each request is followed by a fault.
 const ROUNDS: usize = 4;
-/// The time before and after a fault, and its duration. It is about as long as a move.
+/// The duration of a fault and of the pauses before and after it. Roughly as long as a volume move.
 const PAUSE_MS: Range<u64> = 1..5_000;
-/// How long a lost machine stays away. It may return before, during or after the restore.
+/// How long a lost machine stays down. It may return before, during or after the restore.
 const OUTAGE_MS: Range<u64> = 8_000..25_000;
 /// The shortest interval that the controller accepts.
 const BACKUP_INTERVAL: Duration = Duration::from_secs(60);
-/// The limit for the volume to be usable after the last fault, in seconds.
+/// Deadline in seconds for the volume to become usable after the last fault.
 const CONVERGENCE_S: u64 = 300;
-/// How often the operator requests a restore while the volume is unusable after the loss of a disk, in seconds.
+/// Interval in seconds between the operator's restore requests while the volume is unusable after a disk
+/// loss.
 const RESTORE_RETRY_S: u64 = 20;
 
 /// A cluster with one database.
@@ -78,7 +80,7 @@ impl Volumes {
     pub fn boot(batch: u64, directory: &Path, loud: bool) -> Result<Self, Failure> {
         let (mut world, location) = (World::new(batch), Arc::new(Location::default()));
         let (mut servers, mut nodes, count) = (Vec::new(), Vec::new(), if batch % 8 == 1 { 3 } else { 1 });
-        make_keys(&directory.join("pki"))?;
+        generate_cluster_keys(&directory.join("pki"))?;
         for index in 0..count {
             let (mut server, location) =
                 (Server::new(&mut world, index, count, LONG_LOG, directory), location.clone());
@@ -121,7 +123,7 @@ impl Volumes {
         self.name = refs::name(all.first().ok_or_else(|| Failure::new("boot", "no volume was provisioned"))?)
             .to_owned();
         self.converge()?;
-        // Agents use threads for files, which a fork would lose. Each seed starts them again.
+        // Stop the agents, because their file I/O threads would not survive a fork. Each seed restarts them.
         self.cluster.nodes.iter_mut().for_each(|node| node.kill(&mut self.cluster.world));
         self.cluster.pass(IDLE_MS)
     }
@@ -140,19 +142,22 @@ impl Volumes {
             }
             2 => self.lose_machine(node)?,
             3 | 4 => {
-                let any = Who::Server(node % self.cluster.servers.len());
-                let fault =
-                    self.pick(&[Fault::Kill(Who::StoreLeader), Fault::PowerOff(any), Fault::Pause(any)]);
-                self.cluster.strike(fault, for_ms);
+                let any = FaultTarget::Server(node % self.cluster.servers.len());
+                let fault = self.pick(&[
+                    Fault::Kill(FaultTarget::StoreLeader),
+                    Fault::PowerOff(any),
+                    Fault::Pause(any),
+                ]);
+                self.cluster.inject_fault(fault, for_ms);
             }
             _ => _ = self.strike_node(node, for_ms),
         }
         Ok(())
     }
 
-    /// Returns whether the node has lost power.
+    /// Injects a random fault on a node. Returns whether the node lost power.
     fn strike_node(&mut self, node: usize, for_ms: u64) -> bool {
-        let who = Who::Node(node);
+        let who = FaultTarget::Node(node);
         let cut = Fault::Cut(who, Reach::All, Direction::Both);
         let fault = self.pick(&[
             Fault::Kill(who),
@@ -162,10 +167,11 @@ impl Volumes {
             cut,
         ]);
         self.database.history.lock().disturbed.insert(self.cluster.nodes[node].name.clone());
-        self.cluster.strike(fault, for_ms) && matches!(fault, Fault::PowerOff(_))
+        self.cluster.inject_fault(fault, for_ms) && matches!(fault, Fault::PowerOff(_))
     }
 
-    /// The database's machine fails, or `fallback` if no pod runs. The operator requests a restore or sets the out-of-service taint.
+    /// Fails the node that runs the database, or node `fallback` if no pod is running. The operator then
+    /// requests a restore or sets the out-of-service taint.
     fn lose_machine(&mut self, fallback: usize) -> Result<(), Failure> {
         let node =
             self.cluster.nodes.iter().position(|node| !node.machine.running().is_empty()).unwrap_or(fallback);
@@ -197,7 +203,7 @@ impl Volumes {
                 let mut taints = json!(node.spec)["taints"].as_array().cloned().unwrap_or_default();
                 taints.retain(|taint| taint["key"] != key);
                 taints.extend(is_set.then(|| json!({"key": key, "effect": "NoExecute"})));
-                client.merge_seen(&*node, json!({"spec": {"taints": taints}})).await.map(drop)
+                client.merge_if_unchanged(&*node, json!({"spec": {"taints": taints}})).await.map(drop)
             }
         })
     }
@@ -286,7 +292,7 @@ impl Volumes {
     }
 }
 
-/// Its pod keeps writing for a second after it is told to stop.
+/// Builds the database. Its pod keeps writing for a second after termination starts.
 fn stateful_set() -> StatefulSet {
     let labels = json!({"app": "database"});
     let container = json!({"name": "main", "image": "database:1", "volumeMounts": [{"name": "data", "mountPath": "/data"}]});

@@ -1,5 +1,5 @@
-//! How many pods of each class are on each node, and which zone each node is in. With it a cycle counts the pods that a selector finds, without
-//! a visit to every node and every pod.
+//! Per-node pod counts by equivalence class, and the zone of each node. Lets a scheduling cycle count the
+//! pods that match a selector without visiting every node and pod.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -15,45 +15,45 @@ use crate::{
     pod::Requirements,
 };
 
-/// Label of a node's name as a host.
+/// The node hostname label.
 const HOSTNAME: &str = "kubernetes.io/hostname";
-/// Label of a node's zone.
+/// The node zone label.
 const ZONE: &str = "topology.kubernetes.io/zone";
 
-/// Where a node is.
+/// A node's topology.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Location {
-    /// Whether it has the label of a host.
+    /// Whether the node has the hostname label.
     pub has_hostname: bool,
-    /// The number of its zone, less than [`Census::zones`].
+    /// The node's zone index, less than [`PodCounts::zones`].
     pub zone: Option<usize>,
 }
 
-/// Pods of one class, which have the same namespace, labels and affinity.
+/// The pods of one equivalence class, which share the same namespace, labels and affinity.
 #[derive(Debug)]
 pub struct Group {
-    /// One of them.
+    /// The requirements of a representative pod.
     pub example: Arc<Requirements>,
-    /// How many are on each node that has any.
+    /// Pod count per node. Nodes with no such pods are omitted.
     pub counts: HashMap<Slot, u32>,
 }
 
-/// The counts.
+/// Pod counts by equivalence class and node.
 #[derive(Debug, Default)]
-pub struct Census {
-    /// By class.
+pub struct PodCounts {
+    /// Keyed by equivalence class.
     groups: HashMap<u64, Group>,
     by_label: LabelIndex<u64>,
     /// The classes that have pod affinity or anti-affinity.
     affine: BTreeSet<u64>,
-    /// By slot.
+    /// Indexed by node slot.
     locations: Vec<Location>,
-    /// Names of zones, and how many nodes each has. The number of one that has none is used again.
+    /// Each zone's name and node count. Indexes of empty zones are reused.
     zones: Vec<(String, usize)>,
 }
 
-impl Census {
-    /// A pod came to a node.
+impl PodCounts {
+    /// Counts a pod that was added to a node.
     pub(crate) fn add(&mut self, pod: &Arc<Requirements>, slot: Slot) {
         let group = self.groups.entry(pod.class).or_insert_with(|| {
             Entry::all(&pod.namespace, Some(&pod.labels))
@@ -64,7 +64,7 @@ impl Census {
         *group.counts.entry(slot).or_default() += 1;
     }
 
-    /// A pod left a node.
+    /// Stops counting a pod that was removed from a node.
     pub(crate) fn remove(&mut self, pod: &Requirements, slot: Slot) {
         let Some(Group { counts, .. }) = self.groups.get_mut(&pod.class) else { return };
         if let Some(count @ 2..) = counts.remove(&slot) {
@@ -78,7 +78,7 @@ impl Census {
         }
     }
 
-    /// A node has these labels now; none if it is gone.
+    /// Updates a node's topology from its labels. Pass empty labels for a deleted node.
     pub(crate) fn locate(&mut self, slot: Slot, labels: &Labels) {
         self.locations.resize(self.locations.len().max(slot + 1), Location::default());
         if let Some(before) = self.locations[slot].zone {
@@ -99,12 +99,12 @@ impl Census {
         number
     }
 
-    /// Where a node is.
+    /// Returns a node's topology.
     pub fn location(&self, slot: Slot) -> Location {
         self.locations.get(slot).copied().unwrap_or_default()
     }
 
-    /// How many numbers of zones there are.
+    /// Returns the number of zone indexes, including unused ones.
     pub fn zones(&self) -> usize {
         self.zones.len()
     }
@@ -114,7 +114,7 @@ impl Census {
         self.affine.iter().filter_map(|class| self.groups.get(class))
     }
 
-    /// The groups of a namespace that a selector finds.
+    /// Returns the groups in `namespace` that match `selector`.
     pub fn selected<'a>(
         &'a self,
         namespace: &'a str,
@@ -131,7 +131,7 @@ impl Census {
         self.groups.values()
     }
 
-    /// The pods of a namespace that a selector finds, for each of so many slots. Those that are being deleted are left out.
+    /// Counts the non-terminating pods in `namespace` that match `selector`, for each of `slots` node slots.
     pub fn count(&self, namespace: &str, selector: &LabelSelector, slots: usize) -> Vec<u32> {
         let mut counts = vec![0; slots];
         for group in self.selected(namespace, selector).filter(|group| !group.example.terminating) {

@@ -1,4 +1,4 @@
-//! Termination messages: what a container wrote before it ended.
+//! Container termination messages.
 
 use std::{
     fs::File,
@@ -9,9 +9,10 @@ use std::{
 use super::observed::Container;
 use crate::limits;
 
-/// The message of an ended container: its file, or the end of its log if it failed and asked for that.
+/// Reads a terminated container's message from its file, or from the end of its log under
+/// `FallbackToLogsOnError`.
 pub fn of(container: &Container, file: &Path, log: &Path) -> String {
-    // A file that cannot be read is one the container never wrote.
+    // Treat an unreadable file as empty.
     let text = tail(file, limits::TERMINATION_MESSAGE_BYTES_MAX).unwrap_or_default();
     if !text.is_empty() || !container.log_fallback || container.exit_code == 0 {
         return text;
@@ -24,7 +25,8 @@ pub fn of(container: &Container, file: &Path, log: &Path) -> String {
     text.split_off(text.ceil_char_boundary(cut))
 }
 
-/// What a line of a CRI log says: `<time> <stream> <tag> <content>`. One with the tag `P` has no end.
+/// Extracts the content of a CRI log line, `<time> <stream> <tag> <content>`. Partial lines (tag `P`) get no
+/// newline.
 fn content(line: &str) -> Option<String> {
     let mut fields = line.splitn(4, ' ').skip(2);
     let (tag, text) = (fields.next()?, fields.next()?);
@@ -46,7 +48,7 @@ mod tests {
     use super::content;
 
     #[test]
-    fn a_line_without_an_end_gets_none() {
+    fn a_partial_line_gets_no_newline() {
         assert_eq!(content("T stdout F a b").as_deref(), Some("a b\n"));
         assert_eq!(content("T stdout P DONE").as_deref(), Some("DONE"));
         assert_eq!(content("cut off"), None);

@@ -1,4 +1,4 @@
-//! X21 and M20: what a role does not allow is denied, in whatever shape it is asked for; and what it allows is not.
+//! X21 and M20: requests of every form are allowed exactly if the user's roles permit them.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -21,7 +21,7 @@ use store::mvcc::response_memory::Reservation;
 use store_client::{Denial, Error, Kv, Range, Txn};
 use tonic::Status;
 
-use super::{BOTH, DENIED, Line, READ, Store, WRITE, get, grant_role, put, told};
+use super::{AuthChannel, BOTH, DENIED, READ, Store, WRITE, code_and_message, get, grant_role, put};
 use crate::local::Local;
 
 fn bytes(text: &str) -> Bytes {
@@ -53,14 +53,15 @@ fn compare(key: &str, end: &str) -> pb::Compare {
     pb::Compare { key: bytes(key), range_end: bytes(end), target_union, ..Default::default() }
 }
 
-async fn txn(line: &Line, success: Vec<pb::RequestOp>) -> Result<(), Status> {
+async fn txn(line: &AuthChannel, success: Vec<pb::RequestOp>) -> Result<(), Status> {
     let txn = pb::TxnRequest { success, ..Default::default() };
     KvClient::new(line.clone()).txn(txn).await.map(drop)
 }
 
-/// Ann reads and writes a/, reads r/, writes w/. Keys of all three and of x/ exist; lease 1 holds only keys of a/, lease 2 also one
-/// of x/, lease 3 one of r/.
-async fn prepared(directory: &std::path::Path) -> (Store, Line, Line) {
+/// Sets up user `ann` with read-write access to `a/`, read access to `r/` and write access to `w/`. All three
+/// prefixes and `x/` have keys. Lease 1 holds only `a/` keys, lease 2 also an `x/` key, and lease 3 an `r/`
+/// key.
+async fn prepared(directory: &std::path::Path) -> (Store, AuthChannel, AuthChannel) {
     let store = Store::start(directory).await;
     let root =
         store.with_users(&[("ann", &[(BOTH, "a/", "a0"), (READ, "r/", "r0"), (WRITE, "w/", "w0")])]).await;
@@ -112,13 +113,13 @@ async fn a_transaction_is_denied_if_any_part_of_it_would_be() {
         ),
     ];
     for (what, ops, allowed) in table {
-        // A transaction that could run, and the same where it is the branch that does not.
+        // Check the operations both in the branch that runs and in the one that does not.
         let other = pb::TxnRequest { failure: ops.clone(), ..Default::default() };
         let got = [txn(&ann, ops.clone()).await, KvClient::new(ann.clone()).txn(other).await.map(drop)];
         for got in got {
             match allowed {
                 true => got.unwrap_or_else(|status| panic!("{what}: {status}")),
-                false => assert_eq!(told(&got.expect_err(what)), DENIED, "{what}"),
+                false => assert_eq!(code_and_message(&got.expect_err(what)), DENIED, "{what}"),
             }
         }
         let by_root = pb::TxnRequest { failure: ops, ..Default::default() };
@@ -153,7 +154,7 @@ async fn single_requests_are_denied_like_transactions() {
             ("x/1", "", false),
             ("a/", "\0", false),
             ("\0", "\0", false),
-            // An end before the start: as its first key.
+            // A range that ends before its start is checked as its first key.
             ("a/1", "a", true),
             ("x/1", "a", false),
         ] {
@@ -162,26 +163,30 @@ async fn single_requests_are_denied_like_transactions() {
         }
     }
     let counted = pb::RangeRequest { count_only: true, ..range("x/", "x0", false) };
-    assert_eq!(told(&kv.range(counted).await.unwrap_err()), DENIED, "how many there are is a secret too");
+    assert_eq!(
+        code_and_message(&kv.range(counted).await.unwrap_err()),
+        DENIED,
+        "how many there are is a secret too"
+    );
     let past = pb::RangeRequest { revision: 2, ..range("x/1", "", false) };
-    assert_eq!(told(&kv.range(past).await.unwrap_err()), DENIED);
+    assert_eq!(code_and_message(&kv.range(past).await.unwrap_err()), DENIED);
     let mut pages = kv.range_stream(range("a/", "a0", false)).await.unwrap().into_inner();
     assert!(pages.message().await.unwrap().is_some());
     let mut pages = kv.range_stream(range("x/", "x0", false)).await.unwrap().into_inner();
-    assert_eq!(told(&pages.message().await.unwrap_err()), DENIED);
+    assert_eq!(code_and_message(&pages.message().await.unwrap_err()), DENIED);
 
     for (prev_kv, allowed) in [(false, true), (true, false)] {
         let delete = pb::DeleteRangeRequest { key: "w/1".into(), prev_kv, ..Default::default() };
         assert_eq!(kv.delete_range(delete).await.is_ok(), allowed);
     }
-    // Compaction takes from everybody.
+    // Compaction affects all users, so it requires root.
     let compact = |revision| pb::CompactionRequest { revision, physical: false };
-    assert_eq!(told(&kv.compact(compact(2)).await.unwrap_err()), DENIED);
+    assert_eq!(code_and_message(&kv.compact(compact(2)).await.unwrap_err()), DENIED);
     KvClient::new(root).compact(compact(2)).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lease_is_as_good_as_its_keys() {
+async fn lease_access_requires_permission_for_its_keys() {
     let scratch = tempfile::tempdir().unwrap();
     let (_store, root, ann) = prepared(scratch.path()).await;
     let mut leases = LeaseClient::new(ann.clone());
@@ -193,12 +198,12 @@ async fn a_lease_is_as_good_as_its_keys() {
         let renewed = leases.lease_keep_alive(renewal).await.unwrap().into_inner().message().await;
         assert_eq!(renewed.is_ok(), writes, "renewal of {id}: {renewed:?}");
         if !writes {
-            assert_eq!(told(&renewed.unwrap_err()), DENIED);
+            assert_eq!(code_and_message(&renewed.unwrap_err()), DENIED);
             let revoked = leases.lease_revoke(pb::LeaseRevokeRequest { id }).await.unwrap_err();
-            assert_eq!(told(&revoked), DENIED);
+            assert_eq!(code_and_message(&revoked), DENIED);
         }
     }
-    assert_eq!(told(&leases.lease_leases(pb::LeaseLeasesRequest {}).await.unwrap_err()), DENIED);
+    assert_eq!(code_and_message(&leases.lease_leases(pb::LeaseLeasesRequest {}).await.unwrap_err()), DENIED);
     leases.lease_revoke(pb::LeaseRevokeRequest { id: 1 }).await.unwrap();
     leases.lease_grant(pb::LeaseGrantRequest { id: 9, ttl: 60 }).await.unwrap();
     let all = LeaseClient::new(root).lease_leases(pb::LeaseLeasesRequest {}).await.unwrap().into_inner();
@@ -206,13 +211,13 @@ async fn a_lease_is_as_good_as_its_keys() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_concerns_all_is_for_root() {
+async fn cluster_wide_operations_require_root() {
     let scratch = tempfile::tempdir().unwrap();
     let (store, root, ann) = prepared(scratch.path()).await;
     for (line, allowed) in [(&ann, false), (&root, true)] {
         let check = |what: &str, got: Result<(), Status>| match allowed {
             true => got.unwrap_or_else(|status| panic!("{what}: {status}")),
-            false => assert_eq!(told(&got.expect_err(what)), DENIED, "{what}"),
+            false => assert_eq!(code_and_message(&got.expect_err(what)), DENIED, "{what}"),
         };
         let mut cluster = ClusterClient::new(line.clone());
         cluster.member_list(pb::MemberListRequest { linearizable: true }).await.unwrap();
@@ -241,19 +246,22 @@ async fn what_concerns_all_is_for_root() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_goes_beyond_etcd_is_checked_by_the_same_rules() {
+async fn extension_apis_enforce_the_same_permissions() {
     let scratch = tempfile::tempdir().unwrap();
     let (store, _root, ann) = prepared(scratch.path()).await;
     let mut locks = LockClient::new(ann.clone());
     locks.lock(LockRequest { name: "a/lock".into(), lease: 0 }).await.unwrap();
     let refused = locks.lock(LockRequest { name: "x/lock".into(), lease: 0 }).await.unwrap_err();
-    assert_eq!(told(&refused), DENIED);
+    assert_eq!(code_and_message(&refused), DENIED);
     let mut elections = ElectionClient::new(ann.clone());
     let campaign = |name: &'static str| CampaignRequest { name: name.into(), lease: 0, value: "v".into() };
     elections.campaign(campaign("a/e")).await.unwrap();
-    assert_eq!(told(&elections.campaign(campaign("x/e")).await.unwrap_err()), DENIED);
+    assert_eq!(code_and_message(&elections.campaign(campaign("x/e")).await.unwrap_err()), DENIED);
     elections.leader(LeaderRequest { name: "a/e".into() }).await.unwrap();
-    assert_eq!(told(&elections.leader(LeaderRequest { name: "x/e".into() }).await.unwrap_err()), DENIED);
+    assert_eq!(
+        code_and_message(&elections.leader(LeaderRequest { name: "x/e".into() }).await.unwrap_err()),
+        DENIED
+    );
 
     let mut history = HistoryClient::new(ann.clone());
     let diff = |key: &'static str, end: &'static str| DiffRequest {
@@ -263,7 +271,7 @@ async fn what_goes_beyond_etcd_is_checked_by_the_same_rules() {
     };
     assert!(history.diff(diff("r/", "r0")).await.unwrap().into_inner().message().await.unwrap().is_some());
     for (key, end) in [("x/", "x0"), ("r/", "\0"), ("", "\0"), ("w/", "w0")] {
-        assert_eq!(told(&history.diff(diff(key, end)).await.unwrap_err()), DENIED, "{key} {end}");
+        assert_eq!(code_and_message(&history.diff(diff(key, end)).await.unwrap_err()), DENIED, "{key} {end}");
     }
     let kv = store.server.handle();
     for key in ["a/1", "x/1", "r/1"] {
@@ -273,13 +281,14 @@ async fn what_goes_beyond_etcd_is_checked_by_the_same_rules() {
     let undelete = |key: &'static str| UndeleteRequest { key: key.into(), ..Default::default() };
     history.undelete(undelete("a/1")).await.unwrap();
     for key in ["x/1", "r/1"] {
-        assert_eq!(told(&history.undelete(undelete(key)).await.unwrap_err()), DENIED, "{key}");
+        assert_eq!(code_and_message(&history.undelete(undelete(key)).await.unwrap_err()), DENIED, "{key}");
     }
 }
 
-/// A1: users and keys change together for readers too. Every batch changes both, and no moment within one is ever seen.
+/// A1: readers see permissions and keys change atomically. Every batch changes both, and no intermediate
+/// state is visible.
 #[test]
-fn a_read_never_shows_what_its_check_did_not_see() {
+fn a_read_and_its_permission_check_see_the_same_state() {
     const ROUNDS: usize = 2000;
     let local = Local::in_memory();
     let put = |value: &'static str| {

@@ -6,27 +6,27 @@ use serde::{Deserialize, Serialize};
 
 use crate::typed::{Object, resource_of};
 
-/// What a plugin may do: RBAC rules, in the whole cluster or in single namespaces.
+/// A plugin's RBAC rules, either cluster-wide or per namespace.
 ///
 /// ```
 /// use k8s_openapi::api::core::v1::{Pod, Secret};
-/// use kontiki_client::Rights;
+/// use kontiki_client::Permissions;
 ///
-/// let rights = Rights::new()
+/// let permissions = Permissions::new()
 ///     .read::<Pod>()
 ///     .allow(&["create"], "", &["pods/eviction"])
-///     .in_namespace("backup", Rights::new().read::<Secret>());
-/// assert!(rights.allows("get", "", "secrets", "backup", "key"));
-/// assert!(!rights.allows("get", "", "secrets", "default", "key"));
+///     .in_namespace("backup", Permissions::new().read::<Secret>());
+/// assert!(permissions.allows("get", "", "secrets", "backup", "key"));
+/// assert!(!permissions.allows("get", "", "secrets", "default", "key"));
 /// ```
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[must_use]
-pub struct Rights {
-    /// By namespace; the empty name stands for the whole cluster.
+pub struct Permissions {
+    /// Rules by namespace. The empty key holds the cluster-wide rules.
     pub(super) rules: BTreeMap<String, Vec<Rule>>,
 }
 
-/// A rule as roles and rules reviews have it.
+/// An RBAC rule, as serialized in roles and rules reviews.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct Rule {
@@ -41,37 +41,37 @@ pub(super) struct Rule {
     paths: Vec<String>,
 }
 
-impl Rights {
-    /// No rights.
+impl Permissions {
+    /// Creates an empty rule set.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Get, list and watch the objects of a type.
+    /// Allows getting, listing and watching objects of type `K`.
     pub fn read<K: Object>(self) -> Self {
         let of = resource_of::<K>();
         self.allow(&["get", "list", "watch"], &of.group, &[&of.resource])
     }
 
-    /// Create, update, patch and delete the objects of a type.
+    /// Allows creating, updating, patching and deleting objects of type `K`.
     pub fn write<K: Object>(self) -> Self {
         let of = resource_of::<K>();
         self.allow(&["create", "update", "patch", "delete"], &of.group, &[&of.resource])
     }
 
-    /// Update and patch the status of the objects of a type.
+    /// Allows updating and patching the status of objects of type `K`.
     pub fn status<K: Object>(self) -> Self {
         let of = resource_of::<K>();
         self.allow(&["update", "patch"], &of.group, &[&format!("{}/status", of.resource)])
     }
 
-    /// These verbs on these resources of an API group. The core group is `""`, and `*` matches everything.
+    /// Allows `verbs` on `resources` in an API group. The core group is `""`, and `*` matches everything.
     pub fn allow(self, verbs: &[&str], group: &str, resources: &[&str]) -> Self {
         let (verbs, resources) = (strings(verbs), strings(resources));
         self.with("", Rule { verbs, api_groups: strings(&[group]), resources, ..Rule::default() })
     }
 
-    /// The same for the objects with these names. No names means no objects.
+    /// Like [`Self::allow`], but only for the named objects. An empty `names` allows nothing.
     pub fn allow_named(self, verbs: &[&str], group: &str, resources: &[&str], names: &[&str]) -> Self {
         if names.is_empty() {
             return self;
@@ -81,12 +81,12 @@ impl Rights {
         self.with("", Rule { verbs, api_groups, resources, resource_names, paths: Vec::new() })
     }
 
-    /// These verbs on non-resource URLs, such as `/metrics`.
+    /// Allows `verbs` on non-resource URLs, such as `/metrics`.
     pub fn allow_paths(self, verbs: &[&str], paths: &[&str]) -> Self {
         self.with("", Rule { verbs: strings(verbs), paths: strings(paths), ..Rule::default() })
     }
 
-    /// The other rights, in one namespace only. The namespace must be created by somebody else.
+    /// Adds the rules of `other`, restricted to `namespace`. The namespace is not created automatically.
     pub fn in_namespace(self, namespace: &str, other: Self) -> Self {
         other.iter().fold(self, |all, (place, rule)| {
             let is_confined = place.is_empty() && rule.paths.is_empty();
@@ -94,12 +94,13 @@ impl Rights {
         })
     }
 
-    /// These rights and the others.
+    /// Adds the rules of `other`.
     pub fn and(self, other: Self) -> Self {
         self.in_namespace("", other)
     }
 
-    /// Whether a rule allows the request. `resource` may be like `pods/status`; namespace and name are empty where the request has none.
+    /// Whether any rule allows the request. `resource` may include a subresource, as in `pods/status`.
+    /// `namespace` and `name` are empty if the request has none.
     pub fn allows(&self, verb: &str, group: &str, resource: &str, namespace: &str, name: &str) -> bool {
         let of_any = resource.split_once('/').map(|(_, subresource)| format!("*/{subresource}"));
         self.iter().any(|(place, rule)| {
@@ -112,7 +113,7 @@ impl Rights {
         })
     }
 
-    /// The part that informers need.
+    /// Returns only the `list` and `watch` rules, which informers need.
     pub(super) fn for_informers(&self) -> Self {
         self.iter().fold(Self::new(), |all, (place, rule)| {
             let verbs = ["list", "watch"].into_iter().filter(|verb| has(&rule.verbs, verb));
@@ -126,7 +127,7 @@ impl Rights {
         self.allow(&verbs, "", &["events"]).allow(&verbs, "events.k8s.io", &["events"])
     }
 
-    /// RBAC cannot confine `create` to one name.
+    /// Adds access to an election Lease. RBAC cannot restrict `create` by name.
     pub(super) fn with_lease(self, namespace: &str, name: &str) -> Self {
         let (group, leases) = ("coordination.k8s.io", ["leases"]);
         let lease = Self::new().allow(&["create"], group, &leases);
@@ -137,7 +138,7 @@ impl Rights {
         self.rules.iter().flat_map(|(place, rules)| rules.iter().map(move |rule| (place.as_str(), rule)))
     }
 
-    /// Leaves out a rule that allows nothing, which the API would refuse.
+    /// Adds a rule. Empty rules are skipped, because the API server would reject them.
     fn with(mut self, namespace: &str, rule: Rule) -> Self {
         if rule.verbs.is_empty() || (rule.resources.is_empty() && rule.paths.is_empty()) {
             return self;

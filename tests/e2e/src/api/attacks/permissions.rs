@@ -1,4 +1,4 @@
-//! People who may write roles, or speak for others.
+//! Privilege escalation through role management and impersonation.
 
 use anyhow::ensure;
 use harness::{Cluster, wait_for};
@@ -51,8 +51,9 @@ fn binding(name: &str, kind: &str, of: &str) -> Value {
     json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "RoleBinding", "metadata": {"name": name}, "roleRef": role, "subjects": [ann]})
 }
 
-/// Ann manages the roles of a namespace, and may read pods there. She may hand that on, and nothing else, whatever verb she says it with.
-pub fn nobody_grants_what_they_do_not_have(cluster: &Cluster) -> anyhow::Result<()> {
+/// Ann manages a namespace's roles and may read its pods. With any verb, she can grant only the permissions
+/// that she holds.
+pub fn users_cannot_grant_permissions_that_they_lack(cluster: &Cluster) -> anyhow::Result<()> {
     cluster.apply(ANN)?;
     let server = Server::of(cluster)?;
     let ann = server.user("ann", &[])?;
@@ -95,7 +96,7 @@ pub fn nobody_grants_what_they_do_not_have(cluster: &Cluster) -> anyhow::Result<
             403,
         ),
         (
-            "a place in the binding of somebody else",
+            "joining another user's binding",
             format!("PATCH {bindings}/zoe"),
             Body::Patch("json", json!([{"op": "add", "path": "/subjects/-", "value": me}])),
             403,
@@ -107,19 +108,19 @@ pub fn nobody_grants_what_they_do_not_have(cluster: &Cluster) -> anyhow::Result<
             403,
         ),
         (
-            "all rights",
+            "all permissions",
             at("POST", &bindings),
             Body::Object(binding("all", "ClusterRole", "cluster-admin")),
             403,
         ),
         (
-            "collected rights",
+            "aggregated permissions",
             at("POST", &bindings),
             Body::Object(binding("all", "ClusterRole", "admin")),
             403,
         ),
         (
-            "all rights everywhere",
+            "all permissions cluster-wide",
             format!("POST {RBAC}/clusterrolebindings"),
             Body::Object(everywhere.clone()),
             403,
@@ -144,7 +145,7 @@ pub fn nobody_grants_what_they_do_not_have(cluster: &Cluster) -> anyhow::Result<
         ),
         ("to finalize the namespace", format!("PUT {space}/finalize"), Body::Object(json!({})), 403),
     ];
-    // The right to an object is none to what is below it.
+    // Permission on a resource does not extend to its subresources.
     let parts = [
         "exec?command=id&stdout=1",
         "log",
@@ -193,8 +194,8 @@ metadata: {name: not-dangerous, labels: {team: a}}
 rules: [{apiGroups: [""], resources: [configmaps], verbs: [get, list]}]
 "#;
 
-/// Pat may write roles, and holds nothing else. A label, too, can hand rights on: to everybody whose role collects what is labelled so.
-pub fn roles_collect_only_what_their_writer_has(cluster: &Cluster) -> anyhow::Result<()> {
+/// Pat may only write roles. Labels must not let him escalate privileges through ClusterRole aggregation.
+pub fn role_aggregation_cannot_escalate_privileges(cluster: &Cluster) -> anyhow::Result<()> {
     cluster.apply(COLLECTED)?;
     for (user, role) in [("pat", "role-writer"), ("viewer", "view"), ("nan", "harmless")] {
         let (role, of) = (format!("--clusterrole={role}"), format!("--user={user}"));
@@ -249,25 +250,25 @@ metadata: {name: only-lea}
 rules: [{apiGroups: [""], resources: [users], resourceNames: [lea], verbs: [impersonate]}]
 "#;
 
-/// A front end reads secrets, and may speak for any user but for no group. Ole may speak for Lea only.
-pub fn nobody_speaks_for_others_without_the_right(cluster: &Cluster) -> anyhow::Result<()> {
+/// A front end may read Secrets and impersonate any user, but no group. Ole may impersonate only Lea.
+pub fn impersonation_requires_permission(cluster: &Cluster) -> anyhow::Result<()> {
     cluster.apply(FRONT)?;
     cluster.kubectl(&["create", "clusterrolebinding", "front", "--clusterrole=front", "--user=front"])?;
     cluster.kubectl(&["create", "clusterrolebinding", "ole", "--clusterrole=only-lea", "--user=ole"])?;
     let server = Server::of(cluster)?;
     let path = "/api/v1/secrets";
     server.user("front", &[])?.wait_for(path, 200)?;
-    // Ole has spoken for Lea when she is the one who is refused.
+    // The impersonation has succeeded once the denial names Lea.
     wait_for("ole may speak for lea", || {
-        let told = server.user("ole", &[])?.with("impersonate-user", "lea").get(path)?;
+        let reported = server.user("ole", &[])?.with("impersonate-user", "lea").get(path)?;
         ensure!(
-            told.json()["message"].as_str().is_some_and(|why| why.contains("User \"lea\" cannot")),
-            "{told:?}"
+            reported.json()["message"].as_str().is_some_and(|why| why.contains("User \"lea\" cannot")),
+            "{reported:?}"
         );
         Ok(())
     })?;
     let (user, group) = ("impersonate-user", "impersonate-group");
-    // Who, the headers they send, and whether it is a mistake (400) or not allowed (403).
+    // The user, the request headers, and the accepted status codes: malformed (400) or forbidden (403).
     type Try<'a> = (&'a str, &'a [(&'static str, &'a str)], &'a [u16]);
     let table: [Try<'_>; 9] = [
         ("front", &[(user, "lea")], &[403]),
@@ -283,8 +284,8 @@ pub fn nobody_speaks_for_others_without_the_right(cluster: &Cluster) -> anyhow::
     for (who, headers, expected) in table {
         let speaker = server.user(who, &[])?;
         let speaker = headers.iter().fold(speaker, |speaker, (name, value)| speaker.with(name, value));
-        let answer = speaker.get(path)?;
-        ensure!(expected.contains(&answer.code), "{who} with {headers:?}: {answer:?}");
+        let response = speaker.get(path)?;
+        ensure!(expected.contains(&response.code), "{who} with {headers:?}: {response:?}");
     }
     Ok(())
 }

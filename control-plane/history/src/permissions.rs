@@ -1,4 +1,4 @@
-//! Whose past a caller may read, remembered for one request.
+//! Authorization checks for reading history, cached for the duration of one request.
 
 use std::collections::HashMap;
 
@@ -8,20 +8,21 @@ use registry::{Caller, past};
 
 use crate::selection::{is_namespaces, is_secret};
 
-pub struct Rights<'a> {
+pub struct Permissions<'a> {
     access: &'a Access,
     caller: &'a Caller,
-    known: HashMap<(&'static str, GroupResource, String, String), Result<(), Status>>,
+    decisions: HashMap<(&'static str, GroupResource, String, String), Result<(), Status>>,
     /// The revisions at which namespaces were created.
     created: HashMap<String, Option<i64>>,
 }
 
-impl<'a> Rights<'a> {
+impl<'a> Permissions<'a> {
     pub fn new(access: &'a Access, caller: &'a Caller) -> Self {
-        Self { access, caller, known: HashMap::new(), created: HashMap::new() }
+        Self { access, caller, decisions: HashMap::new(), created: HashMap::new() }
     }
 
-    /// Requires the right to read the past of one object or, without a name, of all in the namespace.
+    /// Requires permission to read the history of one object, or of all objects in the namespace if `name` is
+    /// empty.
     pub async fn read(
         &mut self,
         resource: &GroupResource,
@@ -32,7 +33,7 @@ impl<'a> Rights<'a> {
         self.require(past::VERB, resource, namespace, name).await
     }
 
-    /// As [`Rights::read`], for the state at a revision.
+    /// Like [`Permissions::read`], but for the state at `revision`.
     pub async fn read_at(
         &mut self,
         resource: &GroupResource,
@@ -47,8 +48,9 @@ impl<'a> Rights<'a> {
         self.access.registry().check_same_namespace(scope(resource, namespace, name), revision).await
     }
 
-    /// Whether the caller's rights reach back to a revision. Those in a namespace end where the present namespace of that name was
-    /// created: an earlier one may have been another tenant's.
+    /// Whether the caller's permissions cover `revision`. Namespaced permissions extend back only to the
+    /// creation of the current namespace, because an earlier namespace of that name may have belonged to
+    /// another tenant.
     pub async fn reaches(
         &mut self,
         resource: &GroupResource,
@@ -58,8 +60,11 @@ impl<'a> Rights<'a> {
     ) -> Result<bool, Status> {
         let namespace = scope(resource, namespace, name);
         if namespace.is_empty()
-            || (self.ask(if name.is_empty() { "list" } else { "get" }, resource, "", name).await.is_ok()
-                && self.ask(past::VERB, resource, "", name).await.is_ok())
+            || (self
+                .authorize(if name.is_empty() { "list" } else { "get" }, resource, "", name)
+                .await
+                .is_ok()
+                && self.authorize(past::VERB, resource, "", name).await.is_ok())
         {
             return Ok(true);
         }
@@ -70,7 +75,8 @@ impl<'a> Rights<'a> {
         Ok(self.created[namespace].is_some_and(|created| created <= revision))
     }
 
-    /// Requires the right to learn who changed which field. Of a Secret that is less than its old values, and every reader has it.
+    /// Requires permission to see who changed which field. For a Secret, read access is enough, because this
+    /// reveals no old values.
     pub async fn follow(
         &mut self,
         resource: &GroupResource,
@@ -92,10 +98,10 @@ impl<'a> Rights<'a> {
         namespace: &str,
         name: &str,
     ) -> Result<(), Status> {
-        self.ask(verb, resource, scope(resource, namespace, name), name).await
+        self.authorize(verb, resource, scope(resource, namespace, name), name).await
     }
 
-    async fn ask(
+    async fn authorize(
         &mut self,
         verb: &'static str,
         resource: &GroupResource,
@@ -103,8 +109,8 @@ impl<'a> Rights<'a> {
         name: &str,
     ) -> Result<(), Status> {
         let key = (verb, resource.clone(), namespace.to_owned(), name.to_owned());
-        if let Some(known) = self.known.get(&key) {
-            return known.clone();
+        if let Some(decisions) = self.decisions.get(&key) {
+            return decisions.clone();
         }
         let action = Action {
             verb,
@@ -115,12 +121,12 @@ impl<'a> Rights<'a> {
             name,
         };
         let decision = self.access.require(self.caller, action).await;
-        self.known.insert(key, decision.clone());
+        self.decisions.insert(key, decision.clone());
         decision
     }
 }
 
-/// The namespace in which the rules for an object are looked up.
+/// Returns the namespace in which access to an object is authorized.
 fn scope<'a>(resource: &GroupResource, namespace: &'a str, name: &'a str) -> &'a str {
     if is_namespaces(resource) { name } else { namespace }
 }
